@@ -7,7 +7,7 @@ import (
 	"muster.internal/api/module"
 )
 
-func TestCircle(t *testing.T) {
+func TestFindCycle(t *testing.T) {
 	for _, c := range []struct{ after, others, want string }{
 		{"", "", ""},
 		{"b", "", ""}, // the dependency does not exist yet
@@ -25,7 +25,7 @@ func TestCircle(t *testing.T) {
 			name, after, _ := strings.Cut(o, ":")
 			others = append(others, module.Module{Name: name, After: strings.FieldsFunc(after, func(r rune) bool { return r == ',' })})
 		}
-		if got := strings.Join(module.Circle(&m, others), " "); got != c.want {
+		if got := strings.Join(module.FindCycle(&m, others), " "); got != c.want {
 			t.Errorf("a after %q beside %q: %q, want %q", c.after, c.others, got, c.want)
 		}
 	}

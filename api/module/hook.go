@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// Receiver returns the scheme and host of a webhook URL. The user name, path and query
+// WebhookOrigin returns the scheme and host of a webhook URL. The user name, path and query
 // may hold secrets.
-func Receiver(address string) string {
+func WebhookOrigin(address string) string {
 	scheme, rest, is := strings.Cut(address, "://")
 	if !is {
 		return "(invalid URL)"
@@ -24,7 +24,7 @@ func (m Module) Redacted() Module {
 	m.OnExpunge = slices.Clone(m.OnExpunge)
 	for i := range m.OnExpunge {
 		if h := &m.OnExpunge[i]; h.Webhook != "" {
-			h.Webhook = Receiver(h.Webhook)
+			h.Webhook = WebhookOrigin(h.Webhook)
 		}
 	}
 	return m

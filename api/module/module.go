@@ -23,10 +23,10 @@ type Module struct {
 	Version int64  `json:"version,omitempty"`
 	// Base modules are placed first, while a node is initializing. The node enters
 	// service only once they are healthy.
-	Base  bool     `json:"base,omitempty"`
-	Place Rule     `json:"place"`
-	Needs Needs    `json:"needs,omitempty"`
-	Asks  Capacity `json:"asks,omitzero"`
+	Base     bool     `json:"base,omitempty"`
+	Place    Rule     `json:"place"`
+	Needs    Needs    `json:"needs,omitempty"`
+	Requests Capacity `json:"asks,omitzero"`
 	// Moves is the strategy for moving a replica to another node or version.
 	Moves    Movement  `json:"moves,omitempty"`
 	HandOver *HandOver `json:"hand_over,omitempty"`
@@ -145,15 +145,15 @@ type Hook struct {
 // Surges reports whether a new replica starts before the old one stops.
 func (m *Module) Surges() bool { return m.Moves == Surge || m.Moves == Live }
 
-// HoldsData reports whether placements are stateful: they have a durable disk or a
+// IsStateful reports whether placements are stateful: they have a durable disk or a
 // caught_up check.
-func (m *Module) HoldsData() bool {
-	return m.Asks.DurableMiB > 0 || m.Health != nil && m.Health.CaughtUp != ""
+func (m *Module) IsStateful() bool {
+	return m.Requests.DurableMiB > 0 || m.Health != nil && m.Health.CaughtUp != ""
 }
 
 // Movable reports whether placements are stateless replicas, which can leave a quiesced
 // node.
-func (m *Module) Movable() bool { return m.Place.Replicas > 0 && !m.HoldsData() }
+func (m *Module) Movable() bool { return m.Place.Replicas > 0 && !m.IsStateful() }
 
 // Minimum returns the number of placements that must stay available.
 func (m *Module) Minimum() int {

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-const whole = `
+const expandRef = `
 module: db
 version: 3
 place: {replicas: 3, spread: rack, minimum: 2, where: {role: storage}}
@@ -29,11 +29,11 @@ resources:
 `
 
 func TestParse(t *testing.T) {
-	m, err := module.Parse("db.yaml", []byte(whole))
+	m, err := module.Parse("db.yaml", []byte(expandRef))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !m.Surges() || m.Movable() || m.Minimum() != 2 || m.Twice() || m.Asks.DurableMiB != 10240 || m.Needs["virtualised"][0] != "false" {
+	if !m.Surges() || m.Movable() || m.Minimum() != 2 || m.AllowsTwoPerNode() || m.Requests.DurableMiB != 10240 || m.Needs["virtualised"][0] != "false" {
 		t.Errorf("%+v", m)
 	}
 	text, _ := json.Marshal(m)
@@ -131,7 +131,7 @@ func TestNeedNames(t *testing.T) {
 	}
 }
 
-func TestLacks(t *testing.T) {
+func TestFirstUnmet(t *testing.T) {
 	profile := func(name string) string { return map[string]string{"arch": "amd64", "zfs": "openzfs"}[name] }
 	for _, c := range []struct {
 		needs module.Needs
@@ -143,14 +143,14 @@ func TestLacks(t *testing.T) {
 		{module.Needs{"arch": {"arm64", "riscv64"}}, "arch arm64 or riscv64"},
 		{module.Needs{"arch": {"amd64"}, "container_runtime": {module.Any}}, "container_runtime any"},
 	} {
-		if got := c.needs.Lacks(profile); got != c.want {
+		if got := c.needs.FirstUnmet(profile); got != c.want {
 			t.Errorf("%v lacks %q, want %q", c.needs, got, c.want)
 		}
 	}
 }
 
 // A module's resources determine whether two placements fit on one node.
-func TestTwice(t *testing.T) {
+func TestAllowsTwoPerNode(t *testing.T) {
 	for _, c := range []struct {
 		resources string
 		want      bool
@@ -172,8 +172,8 @@ func TestTwice(t *testing.T) {
 			end = `}}`
 		}
 		m, err := module.Parse("m", []byte(`{"module":"m","version":1,"place":{"replicas":2},"resources":[`+c.resources+end))
-		if err != nil || m.Twice() != c.want {
-			t.Errorf("%s: twice %v %v, want %v", c.resources, m.Twice(), err, c.want)
+		if err != nil || m.AllowsTwoPerNode() != c.want {
+			t.Errorf("%s: twice %v %v, want %v", c.resources, m.AllowsTwoPerNode(), err, c.want)
 		}
 	}
 }
@@ -181,7 +181,7 @@ func TestTwice(t *testing.T) {
 // Fill substitutes dotted variables, leaves the others for the agent, and does not
 // modify the module.
 func TestFill(t *testing.T) {
-	m, err := module.Parse("m", []byte(whole))
+	m, err := module.Parse("m", []byte(expandRef))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -202,7 +202,7 @@ func TestFill(t *testing.T) {
 }
 
 // A machine cannot obtain a secret by putting template syntax in its hostname.
-func TestValuesAreNoTemplates(t *testing.T) {
+func TestValuesAreNotTemplates(t *testing.T) {
 	for _, name := range []string{"{{secret_other}}", "{{", "{secret_other}}{", `"}}{{ secret_other }}`} {
 		file := resource.Resource{File: &resource.File{Path: "/a", Template: "{{ node.hostname }}{{ node.hostname }}{{ os }}"}}
 		filled, err := module.Fill([]resource.Resource{file}, func(string) (string, bool) { return name, true })
@@ -241,7 +241,7 @@ func TestFillUnits(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	f.Add([]byte(whole))
+	f.Add([]byte(expandRef))
 	f.Add([]byte(`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/{{ node.id }}","template":"{{ \"{{\" }}"}}]}`))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		m, err := module.Parse("fuzz", text)
@@ -259,6 +259,6 @@ func FuzzParse(f *testing.F) {
 		if err != nil || !m.Equal(&again) {
 			t.Errorf("round trip failed: %v\n%s", err, b)
 		}
-		m.Twice()
+		m.AllowsTwoPerNode()
 	})
 }

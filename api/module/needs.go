@@ -7,10 +7,10 @@ import (
 )
 
 // Needs maps fields of a node's profile (see NeedNames) to their acceptable values.
-type Needs map[string]Words
+type Needs map[string]Alternatives
 
-// Words is a list of acceptable values. In JSON and YAML, a single value needs no list.
-type Words []string
+// Alternatives is a list of acceptable values. In JSON and YAML, a single value needs no list.
+type Alternatives []string
 
 // Any matches every non-empty value.
 const Any = "any"
@@ -21,22 +21,22 @@ var NeedNames = []string{"arch", "container_runtime", "firmware", "graphical_ses
 	"service_manager", "virtualised", "zfs"}
 
 // UnmarshalJSON accepts a string, a list of strings or a boolean.
-func (w *Words) UnmarshalJSON(b []byte) error {
+func (w *Alternatives) UnmarshalJSON(b []byte) error {
 	if len(b) > 0 && b[0] == '[' {
 		return json.Unmarshal(b, (*[]string)(w))
 	}
 	if s := string(b); s == "true" || s == "false" {
-		*w = Words{s}
+		*w = Alternatives{s}
 		return nil
 	}
 	var one string
 	err := json.Unmarshal(b, &one)
-	*w = Words{one}
+	*w = Alternatives{one}
 	return err
 }
 
-// Lacks describes the first requirement that profile does not meet, or returns "".
-func (n Needs) Lacks(profile func(name string) string) string {
+// FirstUnmet describes the first requirement that profile does not meet, or returns "".
+func (n Needs) FirstUnmet(profile func(name string) string) string {
 	first := "" // alphabetically first; avoids sorting, because this runs for every node
 	for name, words := range n {
 		have := profile(name)

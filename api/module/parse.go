@@ -25,7 +25,7 @@ func Parse(source string, text []byte) (Module, error) {
 	if err != nil {
 		return Module{}, fmt.Errorf("%s: %w", source, err)
 	}
-	if err := m.checked(source); err != nil {
+	if err := m.validationError(source); err != nil {
 		return Module{}, err
 	}
 	return m, nil
@@ -45,7 +45,7 @@ func ParseDraft(source string, text []byte) (Module, error) {
 	if draft {
 		m.Version = 1
 	}
-	if err := m.checked(source); err != nil {
+	if err := m.validationError(source); err != nil {
 		return Module{}, err
 	}
 	if draft {
@@ -54,9 +54,9 @@ func ParseDraft(source string, text []byte) (Module, error) {
 	return m, nil
 }
 
-// checked returns all validation errors joined, each prefixed with source.
-func (m *Module) checked(source string) error {
-	errs := m.Check()
+// validationError returns all validation errors joined, each prefixed with source.
+func (m *Module) validationError(source string) error {
+	errs := m.Validate()
 	for i, err := range errs {
 		errs[i] = fmt.Errorf("%s: %w", source, err)
 	}
@@ -67,74 +67,74 @@ func decode(text []byte) (m Module, err error) {
 	if len(text) > MaxBytes {
 		return m, fmt.Errorf("module is larger than %d MiB", MaxBytes>>20)
 	}
-	if text, err = resource.JSON(text); err != nil {
+	if text, err = resource.ToJSON(text); err != nil {
 		return m, err
 	}
 	in := json.NewDecoder(bytes.NewReader(text))
 	in.DisallowUnknownFields()
 	if err := in.Decode(&m); err != nil {
-		return m, fmt.Errorf("%s%w", m.title(), resource.Wrong(err, text))
+		return m, fmt.Errorf("%s%w", m.errorPrefix(), resource.DescribeJSONError(err, text))
 	}
 	if _, err := in.Token(); err != io.EOF {
-		return m, fmt.Errorf("%sunexpected data after the closing brace", m.title())
+		return m, fmt.Errorf("%sunexpected data after the closing brace", m.errorPrefix())
 	}
 	return m, nil
 }
 
-func (m *Module) title() string {
+func (m *Module) errorPrefix() string {
 	if m.Name == "" {
 		return ""
 	}
 	return "module " + m.Name + ": "
 }
 
-// Check returns every validation error in m.
-func (m *Module) Check() (errs []error) {
-	found := func(field, format string, args ...any) {
-		errs = append(errs, fmt.Errorf("%s%s: %s", m.title(), field, fmt.Sprintf(format, args...)))
+// Validate returns every validation error in m.
+func (m *Module) Validate() (errs []error) {
+	report := func(field, format string, args ...any) {
+		errs = append(errs, fmt.Errorf("%s%s: %s", m.errorPrefix(), field, fmt.Sprintf(format, args...)))
 	}
 	if !isName(m.Name) {
-		found("module", "invalid name %q: use at most 40 lowercase letters, digits and hyphens, starting with a letter", m.Name)
+		report("module", "invalid name %q: use at most 40 lowercase letters, digits and hyphens, starting with a letter", m.Name)
 	} else if m.Name == Peers || m.Name == Fleet || m.Name == "placement" || m.Name == "node" {
-		found("module", "%q is reserved for template variables", m.Name)
+		report("module", "%q is reserved for template variables", m.Name)
 	}
 	if m.Version < 1 {
-		found("version", "invalid version %d: versions start at 1; omit it to get the next one", m.Version)
+		report("version", "invalid version %d: versions start at 1; omit it to get the next one", m.Version)
 	} else if m.Version > maxVersion {
-		found("version", "must be at most %d", int64(maxVersion))
+		report("version", "must be at most %d", int64(maxVersion))
 	}
-	m.checkPlace(found)
-	m.checkMoves(found)
+	m.checkPlace(report)
+	m.checkMoves(report)
 	for name, words := range m.Needs {
 		if !slices.Contains(NeedNames, name) {
-			found("needs", "unknown profile field %q; valid fields are %s", name, strings.Join(NeedNames, ", "))
+			report("needs", "unknown profile field %q; valid fields are %s", name, strings.Join(NeedNames, ", "))
 		} else if len(words) == 0 || slices.Contains(words, "") {
-			found("needs", "%s: must be a value, a list of values, or %s", name, Any)
+			report("needs", "%s: must be a value, a list of values, or %s", name, Any)
 		}
 	}
 	for _, a := range []struct {
 		field string
 		value int64
-	}{{"cpu_millis", m.Asks.CPUMillis}, {"memory_mib", m.Asks.MemoryMiB}, {"disk_mib", m.Asks.DiskMiB}, {"durable_mib", m.Asks.DurableMiB}, {"transient_mib", m.Asks.TransientMiB}} {
+	}{{"cpu_millis", m.Requests.CPUMillis}, {"memory_mib", m.Requests.MemoryMiB}, {"disk_mib", m.Requests.DiskMiB}, {"durable_mib", m.Requests.DurableMiB}, {"transient_mib", m.Requests.TransientMiB}} {
 		if a.value < 0 || a.value > 1<<40 {
-			found("asks."+a.field, "%d must be from 0 to 2^40", a.value)
+			report("asks."+a.field, "%d must be from 0 to 2^40", a.value)
 		}
 	}
-	m.checkPorts(found)
-	m.checkHealth(found)
+	m.checkPorts(report)
+	m.checkHealth(report)
 	for i, name := range m.After {
 		if !isName(name) || name == m.Name || slices.Index(m.After, name) < i {
-			found("after", "%q must be the name of another module, listed once", name)
+			report("after", "%q must be the name of another module, listed once", name)
 		}
 	}
-	m.checkResources(found)
-	if what := m.clash(); len(errs) == 0 && m.Place.EachDisk && what != "" {
-		found("place", "two disks on one node would both use %s; include {{ disk.id }} in its name, or declare ports", what)
+	m.checkResources(report)
+	if what := m.selfConflict(); len(errs) == 0 && m.Place.EachDisk && what != "" {
+		report("place", "two disks on one node would both use %s; include {{ disk.id }} in its name, or declare ports", what)
 	}
 	return errs
 }
 
-type finding func(field, format string, args ...any)
+type reportFunc func(field, format string, args ...any)
 
 func isName(s string) bool {
 	if s == "" || len(s) > 40 || s[0] < 'a' || s[0] > 'z' || s[len(s)-1] == '-' {
@@ -145,7 +145,7 @@ func isName(s string) bool {
 	})
 }
 
-func (m *Module) checkPlace(found finding) {
+func (m *Module) checkPlace(report reportFunc) {
 	r := m.Place
 	rules := 0
 	for _, is := range []bool{r.EachNode, r.EachDisk, r.Replicas != 0, len(r.Pinned) > 0} {
@@ -156,68 +156,68 @@ func (m *Module) checkPlace(found finding) {
 	most := max(r.Replicas, len(r.Pinned))
 	switch {
 	case rules != 1:
-		found("place", "must have exactly one of each_node, each_disk, replicas and pinned, but has %d", rules)
+		report("place", "must have exactly one of each_node, each_disk, replicas and pinned, but has %d", rules)
 	case r.Replicas < 0 || r.Replicas > 100_000:
-		found("place.replicas", "%d must be from 1 to 100,000", r.Replicas)
+		report("place.replicas", "%d must be from 1 to 100,000", r.Replicas)
 	case m.Base && !r.EachNode:
-		found("base", "a base module must use each_node")
+		report("base", "a base module must use each_node")
 	case r.Spread != "" && r.Replicas == 0:
-		found("place.spread", "only replicas can be spread")
+		report("place.spread", "only replicas can be spread")
 	case r.Minimum != nil && *r.Minimum < 0:
-		found("place.minimum", "must not be negative")
+		report("place.minimum", "must not be negative")
 	case r.Minimum != nil && most > 0 && *r.Minimum > most:
-		found("place.minimum", "%d is more than the %d placements", *r.Minimum, most)
+		report("place.minimum", "%d is more than the %d placements", *r.Minimum, most)
 	case r.Minimum != nil && most > 0 && *r.Minimum == most && !m.Surges():
-		found("place.minimum", "keeping all %d available would block every move and update; lower the minimum or set moves: surge", most)
+		report("place.minimum", "keeping all %d available would block every move and update; lower the minimum or set moves: surge", most)
 	}
 	for i, id := range r.Pinned {
 		if id == "" || slices.Index(r.Pinned, id) < i {
-			found("place.pinned", "%q must be a node ID, listed once", id)
+			report("place.pinned", "%q must be a node ID, listed once", id)
 		}
 	}
-	if r.WhereDisk != nil && !r.EachDisk && m.Asks.DurableMiB == 0 && m.Asks.TransientMiB == 0 {
-		found("place.where_disk", "the module uses no disk")
+	if r.WhereDisk != nil && !r.EachDisk && m.Requests.DurableMiB == 0 && m.Requests.TransientMiB == 0 {
+		report("place.where_disk", "the module uses no disk")
 	}
-	if r.EachDisk && m.Asks.TransientMiB > 0 {
-		found("asks.transient_mib", "an each_disk module cannot request a second disk")
+	if r.EachDisk && m.Requests.TransientMiB > 0 {
+		report("asks.transient_mib", "an each_disk module cannot request a second disk")
 	}
 }
 
-func (m *Module) checkMoves(found finding) {
+func (m *Module) checkMoves(report reportFunc) {
 	switch {
 	case m.Moves != "" && !slices.Contains(Movements, m.Moves):
-		found("moves", "must be restart, surge or live, not %q", m.Moves)
+		report("moves", "must be restart, surge or live, not %q", m.Moves)
 	case m.Surges() && m.Place.Replicas == 0:
-		found("moves", "%s requires replicas; each_node, each_disk and pinned placements do not move", m.Moves)
+		report("moves", "%s requires replicas; each_node, each_disk and pinned placements do not move", m.Moves)
 	case m.Moves == Live && m.HandOver == nil:
-		found("hand_over", "is required for moves: live")
+		report("hand_over", "is required for moves: live")
 	case m.Moves != Live && m.HandOver != nil:
-		found("hand_over", "is allowed only with moves: live")
+		report("hand_over", "is allowed only with moves: live")
 	}
 }
 
-func (m *Module) checkPorts(found finding) {
+func (m *Module) checkPorts(report reportFunc) {
 	if r := m.Ports; r != nil && (r.From < 1 || r.To > 65535 || r.To < r.From || r.To-r.From >= 1000) {
-		found("ports", "must be an ascending range of at most 1000 ports between 1 and 65535")
+		report("ports", "must be an ascending range of at most 1000 ports between 1 and 65535")
 	}
 }
 
-func (m *Module) checkHealth(found finding) {
+func (m *Module) checkHealth(report reportFunc) {
 	if h := m.Health; h != nil {
 		port := h.Port
 		if port == 0 && m.Ports != nil {
 			port = m.Ports.From
 		}
-		resource.CheckProbe(port, h.Path, h.CaughtUp, func(field, format string, args ...any) { found("health."+field, format, args...) })
+		resource.ValidateProbe(port, h.Path, h.CaughtUp, func(field, format string, args ...any) { report("health."+field, format, args...) })
 	}
 	for i, h := range m.OnExpunge {
 		switch {
 		case (h.Webhook == "") == (h.Event == ""):
-			found("on_expunge", "hook %d must have exactly one of webhook and event", i+1)
+			report("on_expunge", "hook %d must have exactly one of webhook and event", i+1)
 		case h.Webhook != "" && !isWebhook(h.Webhook):
-			found("on_expunge", "hook %d: %q is not an http or https URL", i+1, h.Webhook)
+			report("on_expunge", "hook %d: %q is not an http or https URL", i+1, h.Webhook)
 		case h.Event != "" && !isName(strings.ReplaceAll(h.Event, "_", "-")):
-			found("on_expunge", "hook %d: invalid event name %q", i+1, h.Event)
+			report("on_expunge", "hook %d: invalid event name %q", i+1, h.Event)
 		}
 	}
 }
@@ -236,35 +236,35 @@ func isWebhook(text string) bool {
 }
 
 // checkResources renders the resources for a sample placement and validates the result.
-func (m *Module) checkResources(found finding) {
-	for i, list := range m.Lists() {
+func (m *Module) checkResources(report reportFunc) {
+	for i, list := range m.ResourceLists() {
 		field := []string{"resources", "hand_over.leaving", "hand_over.arriving"}[i]
 		if len(list) == 0 {
-			found(field, "must name at least one resource")
+			report(field, "must name at least one resource")
 			continue
 		}
 		for k := range list {
-			if list[k].OfPool() {
-				found(field, "resource %d (%s): modules cannot change a node's pool; see muster disk --help", k+1, list[k].Ref())
+			if list[k].IsPoolMembership() {
+				report(field, "resource %d (%s): modules cannot change a node's pool; see muster disk --help", k+1, list[k].Ref())
 				return
 			}
 			if list[k].Action != nil {
-				found(field, "resource %d (%s): modules cannot contain actions, because agents reject them from the control plane", k+1, list[k].Ref())
+				report(field, "resource %d (%s): modules cannot contain actions, because agents reject them from the control plane", k+1, list[k].Ref())
 				return
 			}
-			if name := literal(&list[k], m.sample("sample-1", "1")); name != "" {
-				found(field, "resource %d (%s): content is written verbatim, including {{ %s }}; use template instead (where {{ \"{{\" }} writes literal braces)", k+1, list[k].Ref(), name)
+			if name := variableInContent(&list[k], m.sampleValues("sample-1", "1")); name != "" {
+				report(field, "resource %d (%s): content is written verbatim, including {{ %s }}; use template instead (where {{ \"{{\" }} writes literal braces)", k+1, list[k].Ref(), name)
 				return
 			}
 		}
-		filled, err := Fill(list, m.sample("sample-1", "1"))
+		filled, err := Fill(list, m.sampleValues("sample-1", "1"))
 		if err != nil {
-			found(field, "%v; available: %s", err, strings.Join(append(slices.Clone(placementNames), "and .addresses, .endpoints, .hosts and .names of peers, fleet, and module.NAME for each module in after"), ", "))
+			report(field, "%v; available: %s", err, strings.Join(append(slices.Clone(placementNames), "and .addresses, .endpoints, .hosts and .names of peers, fleet, and module.NAME for each module in after"), ", "))
 			continue
 		}
 		text, err := json.Marshal(resource.Declaration{Resources: filled})
 		if err != nil {
-			found(field, "%v", err)
+			report(field, "%v", err)
 			continue
 		}
 		d, err := resource.Parse(field, text)
@@ -273,15 +273,15 @@ func (m *Module) checkResources(found finding) {
 		}
 		if err != nil {
 			for _, line := range strings.Split(err.Error(), "\n") {
-				found(field, "%s", strings.TrimPrefix(line, field+": "))
+				report(field, "%s", strings.TrimPrefix(line, field+": "))
 			}
 		}
 	}
 }
 
-// literal returns a known variable that appears in a file's content, where the author
+// variableInContent returns a known variable that appears in a file's content, where the author
 // probably meant to use template.
-func literal(r *resource.Resource, value Value) string {
+func variableInContent(r *resource.Resource, value Value) string {
 	if r.File == nil {
 		return ""
 	}
@@ -295,10 +295,10 @@ func literal(r *resource.Resource, value Value) string {
 	return ""
 }
 
-// sample returns the variables of a sample placement.
-func (m *Module) sample(own, number string) Value {
+// sampleValues returns the variables of a sample placement.
+func (m *Module) sampleValues(own, number string) Value {
 	return func(name string) (string, bool) {
-		of, what, isList := ListOf(name)
+		of, what, isList := SplitListName(name)
 		named := strings.HasPrefix(name, "module.")
 		switch {
 		case isList && named && of != m.Name && !slices.Contains(m.After, of), isList && !named && of != Peers && of != Fleet:
@@ -330,65 +330,65 @@ func (m *Module) sample(own, number string) Value {
 	}
 }
 
-// A Hold is a resource, path or port that a placement occupies on its node. Two
+// A Occupancy is a resource, path or port that a placement occupies on its node. Two
 // placements can share it only if their Want is equal and not empty.
-type Hold struct {
+type Occupancy struct {
 	Name string // such as "file:/etc/motd" or "port 80/tcp"
 	Want string // desired state; empty means exclusive
 }
 
-// ownPorts is the Want of each port in a range. Ranges may overlap, because the planner
+// sharedPortRange is the Want of each port in a range. Ranges may overlap, because the planner
 // assigns only ports that are free on the node.
-const ownPorts = "one for each placement"
+const sharedPortRange = "one for each placement"
 
-// Holds returns the resources, paths and ports that any placement of m occupies.
-func (m *Module) Holds() []Hold {
-	all := m.holds(m.Name+"-1", "1")
+// Occupies returns the resources, paths and ports that any placement of m occupies.
+func (m *Module) Occupies() []Occupancy {
+	all := m.sampleOccupancy(m.Name+"-1", "1")
 	if r := m.Ports; r != nil {
 		for port := r.From; port <= r.To; port++ {
 			for _, protocol := range []string{"tcp", "udp"} {
-				all = append(all, holdPort(port, protocol, ownPorts))
+				all = append(all, portOccupancy(port, protocol, sharedPortRange))
 			}
 		}
 	}
 	return all
 }
 
-func holdPort(port int, protocol, want string) Hold {
-	return Hold{fmt.Sprintf("port %d/%s", port, cmp.Or(protocol, "tcp")), want}
+func portOccupancy(port int, protocol, want string) Occupancy {
+	return Occupancy{fmt.Sprintf("port %d/%s", port, cmp.Or(protocol, "tcp")), want}
 }
 
-// holdPath returns the occupancies that a resource at a path implies: the path has one kind,
+// pathOccupancy returns the occupancies that a resource at a path implies: the path has one kind,
 // and a file has nothing below it.
-func holdPath(at string, kind resource.Kind) (all []Hold) {
+func pathOccupancy(at string, kind resource.Kind) (all []Occupancy) {
 	if at == "" {
 		return nil
 	}
-	all = append(all, Hold{"the path " + at, string(kind)})
+	all = append(all, Occupancy{"the path " + at, string(kind)})
 	if kind == resource.KindFile {
-		all = append(all, Hold{"the paths below " + at, "nothing"})
+		all = append(all, Occupancy{"the paths below " + at, "nothing"})
 	}
 	for dir := path.Dir(at); len(dir) > 1; dir = path.Dir(dir) {
-		all = append(all, Hold{"the paths below " + dir, "something"})
+		all = append(all, Occupancy{"the paths below " + dir, "something"})
 	}
 	return all
 }
 
-// holds returns the occupancies of a sample placement, without its assigned port.
-func (m *Module) holds(name, number string) (all []Hold) {
+// sampleOccupancy returns the occupancies of a sample placement, without its assigned port.
+func (m *Module) sampleOccupancy(name, number string) (all []Occupancy) {
 	if m.Health != nil && m.Health.Port != 0 {
-		all = append(all, holdPort(m.Health.Port, "tcp", ""))
+		all = append(all, portOccupancy(m.Health.Port, "tcp", ""))
 	}
-	for _, list := range m.Lists() {
-		filled, _ := Fill(list, m.sample(name, number)) // validated by Parse
+	for _, list := range m.ResourceLists() {
+		filled, _ := Fill(list, m.sampleValues(name, number)) // validated by Parse
 		for i := range filled {
 			text, _ := json.Marshal(filled[i])
-			all = append(all, Hold{string(filled[i].Ref()), string(text)})
-			all = append(all, holdPath(filled[i].Path(), filled[i].Kind())...)
+			all = append(all, Occupancy{string(filled[i].Ref()), string(text)})
+			all = append(all, pathOccupancy(filled[i].Path(), filled[i].Kind())...)
 			if c := list[i].Container; c != nil {
 				for _, p := range c.Ports {
 					if p.Host != 0 {
-						all = append(all, holdPort(p.Host, p.Protocol, ""))
+						all = append(all, portOccupancy(p.Host, p.Protocol, ""))
 					}
 				}
 			}
@@ -397,29 +397,29 @@ func (m *Module) holds(name, number string) (all []Hold) {
 	return all
 }
 
-// Twice reports whether one node can run two placements of m: they do not conflict, and
+// AllowsTwoPerNode reports whether one node can run two placements of m: they do not conflict, and
 // they are not identical.
-func (m *Module) Twice() bool {
+func (m *Module) AllowsTwoPerNode() bool {
 	first, all := map[string]bool{}, true
-	for _, h := range m.holds(m.Name+"-1", "1") {
+	for _, h := range m.sampleOccupancy(m.Name+"-1", "1") {
 		first[h.Name] = true
 	}
-	for _, h := range m.holds(m.Name+"-2", "2") {
+	for _, h := range m.sampleOccupancy(m.Name+"-2", "2") {
 		all = all && first[h.Name]
 	}
-	return !all && m.clash() == ""
+	return !all && m.selfConflict() == ""
 }
 
-// clash returns an occupancy that two placements on one node would conflict over, or "".
-func (m *Module) clash() string {
+// selfConflict returns an occupancy that two placements on one node would conflict over, or "".
+func (m *Module) selfConflict() string {
 	if m.Ports != nil && m.Ports.From == m.Ports.To {
 		return fmt.Sprintf("port %d", m.Ports.From)
 	}
 	first := map[string]string{}
-	for _, h := range m.holds(m.Name+"-1", "1") {
+	for _, h := range m.sampleOccupancy(m.Name+"-1", "1") {
 		first[h.Name] = h.Want
 	}
-	for _, h := range m.holds(m.Name+"-2", "2") {
+	for _, h := range m.sampleOccupancy(m.Name+"-2", "2") {
 		if want, taken := first[h.Name]; taken && (want == "" || want != h.Want) {
 			return h.Name
 		}
@@ -427,8 +427,8 @@ func (m *Module) clash() string {
 	return ""
 }
 
-// Same reports whether two resources are identical.
-func Same(a, b *resource.Resource) bool {
+// SameResource reports whether two resources are identical.
+func SameResource(a, b *resource.Resource) bool {
 	x, errX := json.Marshal(a)
 	y, errY := json.Marshal(b)
 	return errX == nil && errY == nil && bytes.Equal(x, y)

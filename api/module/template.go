@@ -32,9 +32,9 @@ type Value func(name string) (string, bool)
 func Fill(all []resource.Resource, value Value) ([]resource.Resource, error) {
 	out := make([]resource.Resource, len(all))
 	for i := range all {
-		out[i] = clone(all[i])
+		out[i] = cloneResource(all[i])
 		err := eachText(&out[i], func(_ string, text *string, template bool) error {
-			filled, err := fill(*text, value, template)
+			filled, err := fillText(*text, value, template)
 			*text = filled
 			return err
 		})
@@ -46,27 +46,27 @@ func Fill(all []resource.Resource, value Value) ([]resource.Resource, error) {
 		}
 		for _, refs := range [][]resource.Ref{out[i].After, out[i].RestartOn()} {
 			for k := range refs {
-				refs[k] = whole(refs[k])
+				refs[k] = expandRef(refs[k])
 			}
 		}
 		if c := out[i].Container; c != nil {
-			ownPort(c.Ports, value)
+			assignHostPorts(c.Ports, value)
 		}
 	}
 	return out, nil
 }
 
-// whole expands a service reference to the full unit name. A templated name gets its
+// expandRef expands a service reference to the full unit name. A templated name gets its
 // suffix only after substitution.
-func whole(ref resource.Ref) resource.Ref {
+func expandRef(ref resource.Ref) resource.Ref {
 	if ref.Kind() == resource.KindService {
 		return resource.NewRef(resource.KindService, resource.UnitName(ref.Key()))
 	}
 	return ref
 }
 
-// ownPort uses the placement's port for each container port that has no host port.
-func ownPort(ports []resource.Port, value Value) {
+// assignHostPorts uses the placement's port for each container port that has no host port.
+func assignHostPorts(ports []resource.Port, value Value) {
 	for i := range ports {
 		if ports[i].Host == 0 {
 			text, _ := value("placement.port")
@@ -77,21 +77,21 @@ func ownPort(ports []resource.Port, value Value) {
 
 // FillRef returns the Ref of r after substitution.
 func FillRef(r *resource.Resource, value Value) (resource.Ref, error) {
-	ref, err := fill(string(r.Ref()), value, false)
-	return whole(resource.Ref(ref)), err
+	ref, err := fillText(string(r.Ref()), value, false)
+	return expandRef(resource.Ref(ref)), err
 }
 
-// fill substitutes the variables that contain a dot. In a file template, it leaves the
+// fillText substitutes the variables that contain a dot. In a file template, it leaves the
 // others for the agent.
-func fill(text string, value Value, template bool) (string, error) {
+func fillText(text string, value Value, template bool) (string, error) {
 	if !strings.Contains(text, "{{") {
 		return text, nil
 	}
 	out := new(strings.Builder)
 	for {
-		before, after, found := strings.Cut(text, "{{")
+		before, after, report := strings.Cut(text, "{{")
 		out.WriteString(before)
-		if !found {
+		if !report {
 			return out.String(), nil
 		}
 		inside, rest, closed := strings.Cut(after, "}}")
@@ -121,58 +121,58 @@ func fill(text string, value Value, template bool) (string, error) {
 // eachText calls do for each field of r that may contain variables.
 func eachText(r *resource.Resource, do func(field string, text *string, template bool) error) error {
 	var err error
-	say := func(field string, text *string) {
+	visit := func(field string, text *string) {
 		if err == nil {
 			err = do(field, text, field == "template")
 		}
 	}
 	switch {
 	case r.File != nil:
-		say("path", &r.File.Path)
-		say("template", &r.File.Template)
+		visit("path", &r.File.Path)
+		visit("template", &r.File.Template)
 	case r.Directory != nil:
-		say("path", &r.Directory.Path)
+		visit("path", &r.Directory.Path)
 	case r.Service != nil:
-		say("name", &r.Service.Name)
-		eachRef(r.Service.RestartOn, say)
+		visit("name", &r.Service.Name)
+		eachRef(r.Service.RestartOn, visit)
 	case r.Container != nil:
-		eachOfContainer(r.Container, say)
+		eachContainerText(r.Container, visit)
 	case r.Disk != nil:
-		say("id", &r.Disk.ID)
-		say("identity", &r.Disk.Identity)
-		say("path", &r.Disk.Path)
+		visit("id", &r.Disk.ID)
+		visit("identity", &r.Disk.Identity)
+		visit("path", &r.Disk.Path)
 	}
-	eachRef(r.After, say)
+	eachRef(r.After, visit)
 	return err
 }
 
-func eachOfContainer(c *resource.Container, say func(string, *string)) {
-	say("name", &c.Name)
+func eachContainerText(c *resource.Container, visit func(string, *string)) {
+	visit("name", &c.Name)
 	for i := range c.Command {
-		say("command", &c.Command[i])
+		visit("command", &c.Command[i])
 	}
 	for _, k := range slices.Sorted(maps.Keys(c.Environment)) {
 		v := c.Environment[k]
-		say("environment", &v)
+		visit("environment", &v)
 		c.Environment[k] = v
 	}
 	for i := range c.Mounts {
-		say("mounts", &c.Mounts[i].Source)
-		say("mounts", &c.Mounts[i].Target)
+		visit("mounts", &c.Mounts[i].Source)
+		visit("mounts", &c.Mounts[i].Target)
 	}
-	eachRef(c.RestartOn, say)
+	eachRef(c.RestartOn, visit)
 }
 
-func eachRef(refs []resource.Ref, say func(string, *string)) {
+func eachRef(refs []resource.Ref, visit func(string, *string)) {
 	for i := range refs {
 		text := string(refs[i])
-		say("after", &text)
+		visit("after", &text)
 		refs[i] = resource.Ref(text)
 	}
 }
 
-// clone copies the parts of r that substitution modifies.
-func clone(r resource.Resource) resource.Resource {
+// cloneResource copies the parts of r that substitution modifies.
+func cloneResource(r resource.Resource) resource.Resource {
 	r.After = slices.Clone(r.After)
 	switch {
 	case r.File != nil:
@@ -197,9 +197,9 @@ func clone(r resource.Resource) resource.Resource {
 	return r
 }
 
-// Lists returns the module's resources, followed by those for both ends of a live move,
+// ResourceLists returns the module's resources, followed by those for both ends of a live move,
 // if any.
-func (m *Module) Lists() [][]resource.Resource {
+func (m *Module) ResourceLists() [][]resource.Resource {
 	if m.HandOver == nil {
 		return [][]resource.Resource{m.Resources}
 	}
@@ -208,14 +208,14 @@ func (m *Module) Lists() [][]resource.Resource {
 
 // Secrets returns the sorted names of the secrets that the module refers to.
 func (m *Module) Secrets() []string {
-	all := resource.Declaration{Resources: slices.Concat(m.Lists()...)}
+	all := resource.Declaration{Resources: slices.Concat(m.ResourceLists()...)}
 	return all.Secrets()
 }
 
 // Names returns the sorted dotted variables that the module uses.
 func (m *Module) Names() []string {
 	names := map[string]bool{}
-	for _, list := range m.Lists() {
+	for _, list := range m.ResourceLists() {
 		Fill(list, func(name string) (string, bool) { // Parse reports errors
 			names[name] = true
 			return "x", true
@@ -224,9 +224,9 @@ func (m *Module) Names() []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// ListOf splits a group variable, such as "peers.addresses", into the group and the
+// SplitListName splits a group variable, such as "peers.addresses", into the group and the
 // field. is reports whether name is a group variable.
-func ListOf(name string) (of, what string, is bool) {
+func SplitListName(name string) (of, what string, is bool) {
 	name = strings.TrimPrefix(name, "module.")
 	i := strings.LastIndexByte(name, '.')
 	if i < 0 || !slices.Contains(listNames, name[i+1:]) {

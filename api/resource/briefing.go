@@ -23,7 +23,7 @@ type Briefing struct {
 type BriefingLine struct {
 	Ref     Ref     `json:"ref"`
 	Outcome Outcome `json:"outcome"` // ok, kept, unknown or failed
-	Did     string  `json:"did,omitempty"`
+	Action  string  `json:"did,omitempty"`
 	Reason  string  `json:"reason,omitempty"`
 	// Differences lists how a kept resource differs from its declaration.
 	Differences []Difference `json:"differences,omitempty"`
@@ -31,10 +31,10 @@ type BriefingLine struct {
 
 // Briefing summarizes r. A changed resource counts as ok.
 func (r Report) Briefing() Briefing {
-	b := Briefing{Generation: r.Generation, Trigger: r.Trigger, Finished: r.Finished, Version: r.Version, Outcome: brief(r.Outcome), Lines: []BriefingLine{},
+	b := Briefing{Generation: r.Generation, Trigger: r.Trigger, Finished: r.Finished, Version: r.Version, Outcome: briefingOutcome(r.Outcome), Lines: []BriefingLine{},
 		Sum: map[Outcome]int{OutcomeOK: 0, OutcomeKept: 0, OutcomeUnknown: 0, OutcomeFailed: 0}}
 	for _, l := range r.Lines {
-		line := BriefingLine{Ref: l.Ref, Outcome: brief(l.Outcome), Did: l.Did, Reason: l.Reason}
+		line := BriefingLine{Ref: l.Ref, Outcome: briefingOutcome(l.Outcome), Action: l.Action, Reason: l.Reason}
 		if line.Outcome == OutcomeKept {
 			line.Differences = l.Differences
 		}
@@ -48,7 +48,7 @@ func (r Report) Briefing() Briefing {
 func (b Briefing) Text() string {
 	t := new(strings.Builder)
 	for _, l := range b.Lines {
-		t.WriteString(lineText(l.Outcome, l.Ref, l.Did, l.Reason))
+		t.WriteString(lineText(l.Outcome, l.Ref, l.Action, l.Reason))
 		for _, d := range l.Differences {
 			is := d.Is
 			if is == "" {
@@ -57,10 +57,10 @@ func (b Briefing) Text() string {
 			fmt.Fprintf(t, "           %s %s → %s\n", d.Field, is, d.Want)
 		}
 	}
-	return t.String() + b.sum()
+	return t.String() + b.summaryLine()
 }
 
-func (b Briefing) sum() string {
+func (b Briefing) summaryLine() string {
 	generation := "applied locally"
 	if b.Generation > 0 {
 		generation = fmt.Sprintf("generation %d", b.Generation)
@@ -69,24 +69,24 @@ func (b Briefing) sum() string {
 		b.Sum[OutcomeUnknown], b.Sum[OutcomeFailed], generation, b.Finished.Local().Format(time.DateTime))
 }
 
-// noteLines is the number of resources that the login note lists.
-const noteLines = 10
+// maxNoteLines is the number of resources that the login note lists.
+const maxNoteLines = 10
 
-// Note formats the briefing for the login banner. It lists the resources that are not
+// LoginNote formats the briefing for the login banner. It lists the resources that are not
 // ok, but omits reasons and differences, which may concern files that the user cannot
 // read.
-func (b Briefing) Note() string {
-	t, named := "This machine is managed by muster-host; "+b.sum(), 0
+func (b Briefing) LoginNote() string {
+	t, named := "This machine is managed by muster-host; "+b.summaryLine(), 0
 	for _, l := range b.Lines {
 		if l.Outcome == OutcomeOK {
 			continue
 		}
-		if named++; named <= noteLines {
+		if named++; named <= maxNoteLines {
 			t += lineText(l.Outcome, l.Ref, "", "")
 		}
 	}
-	if named > noteLines {
-		t += fmt.Sprintf("and %d more\n", named-noteLines)
+	if named > maxNoteLines {
+		t += fmt.Sprintf("and %d more\n", named-maxNoteLines)
 	}
 	if named > 0 {
 		t += "Run `muster-host briefing` as root for details.\n"
@@ -94,12 +94,12 @@ func (b Briefing) Note() string {
 	return t
 }
 
-// newsMost is the number of resources that a log line lists.
-const newsMost = 5
+// maxSummaryLines is the number of resources that a log line lists.
+const maxSummaryLines = 5
 
-// News returns a one-line summary for the log, or "" if nothing changed or failed.
-func (r Report) News() string {
-	sum, words := r.Sum(), []string{}
+// Summary returns a one-line summary for the log, or "" if nothing changed or failed.
+func (r Report) Summary() string {
+	sum, words := r.CountOutcomes(), []string{}
 	for _, o := range []Outcome{OutcomeChanged, OutcomeFailed, OutcomeUnknown} {
 		if sum[o] > 0 {
 			words = append(words, fmt.Sprintf("%d %s", sum[o], o))
@@ -114,7 +114,7 @@ func (r Report) News() string {
 		if l.Outcome == OutcomeOK || l.Outcome == OutcomeKept {
 			continue
 		}
-		if named++; named > newsMost {
+		if named++; named > maxSummaryLines {
 			return text + "; and more, see muster-host briefing"
 		}
 		text += "; " + strings.Join(strings.Fields(l.Text()), " ")
@@ -123,12 +123,12 @@ func (r Report) News() string {
 }
 
 // Text formats the line for a terminal.
-func (l Line) Text() string { return lineText(l.Outcome, l.Ref, l.Did, l.Reason) }
+func (l Line) Text() string { return lineText(l.Outcome, l.Ref, l.Action, l.Reason) }
 
-func lineText(o Outcome, ref Ref, did, reason string) string {
+func lineText(o Outcome, ref Ref, action, reason string) string {
 	text := fmt.Sprintf("%-8s %s", o, ref)
-	if did != "" {
-		text += "  " + did
+	if action != "" {
+		text += "  " + action
 	}
 	if reason != "" {
 		text += ": " + reason
@@ -136,7 +136,7 @@ func lineText(o Outcome, ref Ref, did, reason string) string {
 	return text + "\n"
 }
 
-func brief(o Outcome) Outcome {
+func briefingOutcome(o Outcome) Outcome {
 	if o = Worst(o); o == OutcomeChanged {
 		return OutcomeOK
 	}

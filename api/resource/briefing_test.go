@@ -17,8 +17,8 @@ func TestBriefing(t *testing.T) {
 	differ := []resource.Difference{{Field: "mode", Is: "0644", Want: "0600"}}
 	r := resource.Report{Generation: 3, Trigger: "start", Started: time.Unix(1, 0).UTC(), Finished: time.Unix(2, 0).UTC(), Version: "v1", Outcome: resource.OutcomeFailed, Lines: []resource.Line{
 		{Ref: "file:/a", Outcome: resource.OutcomeOK},
-		{Ref: "file:/b", Outcome: resource.OutcomeChanged, Did: "updated", Differences: differ, Drift: true},
-		{Ref: "file:/c", Outcome: resource.OutcomeKept, Did: "adopted", Reason: "it differs", Differences: differ},
+		{Ref: "file:/b", Outcome: resource.OutcomeChanged, Action: "updated", Differences: differ, Drift: true},
+		{Ref: "file:/c", Outcome: resource.OutcomeKept, Action: "adopted", Reason: "it differs", Differences: differ},
 		{Ref: "file:/d", Outcome: "newer", Reason: "a word of a newer host"},
 		{Ref: "file:/e", Outcome: resource.OutcomeFailed, Reason: "full"},
 	}}
@@ -39,9 +39,9 @@ func TestBriefing(t *testing.T) {
 }
 
 // The login note is readable by all users, so it omits reasons and differences.
-func TestNote(t *testing.T) {
+func TestLoginNote(t *testing.T) {
 	r := resource.Report{Generation: 3, Finished: time.Unix(2, 0), Outcome: resource.OutcomeFailed, Lines: []resource.Line{
-		{Ref: "file:/a", Outcome: resource.OutcomeChanged, Did: "updated"},
+		{Ref: "file:/a", Outcome: resource.OutcomeChanged, Action: "updated"},
 		{Ref: "file:/b", Outcome: resource.OutcomeKept, Reason: "planted", Differences: []resource.Difference{{Field: "content", Is: "planted", Want: "planted"}}},
 		{Ref: "file:/c", Outcome: resource.OutcomeFailed, Reason: "planted"},
 	}}
@@ -49,15 +49,15 @@ func TestNote(t *testing.T) {
 		return "This machine is managed by muster-host; outcome: " + words + ", generation 3, " + time.Unix(2, 0).Format(time.DateTime) + "\n"
 	}
 	want := sum("failed (1 ok, 1 kept, 0 unknown, 1 failed)") + "kept     file:/b\nfailed   file:/c\nRun `muster-host briefing` as root for details.\n"
-	if diff := cmp.Diff(want, r.Briefing().Note()); diff != "" {
+	if diff := cmp.Diff(want, r.Briefing().LoginNote()); diff != "" {
 		t.Error(diff)
 	}
 	r.Outcome, r.Lines = resource.OutcomeOK, r.Lines[:1]
-	if diff := cmp.Diff(sum("ok (1 ok, 0 kept, 0 unknown, 0 failed)"), r.Briefing().Note()); diff != "" {
+	if diff := cmp.Diff(sum("ok (1 ok, 0 kept, 0 unknown, 0 failed)"), r.Briefing().LoginNote()); diff != "" {
 		t.Error(diff)
 	}
 	r.Lines = slices.Repeat([]resource.Line{{Ref: "file:/x", Outcome: resource.OutcomeFailed}}, 13)
-	if note := r.Briefing().Note(); strings.Count(note, "file:/x") != 10 || !strings.Contains(note, "\nand 3 more\n") {
+	if note := r.Briefing().LoginNote(); strings.Count(note, "file:/x") != 10 || !strings.Contains(note, "\nand 3 more\n") {
 		t.Error(note)
 	}
 }

@@ -5,12 +5,12 @@ import (
 	"fmt"
 )
 
-// CheckSent validates d as an agent would on delivery. It returns the first error and
+// ValidateForDelivery validates d as an agent would on delivery. It returns the first error and
 // the number of others.
-func (d *Declaration) CheckSent() error { return d.checkSent(MaxBytes) }
+func (d *Declaration) ValidateForDelivery() error { return d.validateForDelivery(MaxBytes) }
 
-func (d *Declaration) checkSent(limit int) error {
-	errs := d.check()
+func (d *Declaration) validateForDelivery(limit int) error {
+	errs := d.validate()
 	if err := d.CheckRemote(); err != nil {
 		errs = append(errs, err)
 	}
@@ -36,7 +36,7 @@ func (d *Declaration) checkSize(limit int) error {
 	)
 	most := check * len(d.Checks)
 	for i := range d.Resources {
-		most += around + escaped*d.Resources[i].length()
+		most += around + escaped*d.Resources[i].variableLength()
 	}
 	if most < limit {
 		return nil
@@ -47,8 +47,8 @@ func (d *Declaration) checkSize(limit int) error {
 	return fmt.Errorf("declaration is larger than %d MiB", limit>>20)
 }
 
-// length returns the total size of r's variable-length fields.
-func (r *Resource) length() (n int) {
+// variableLength returns the total size of r's variable-length fields.
+func (r *Resource) variableLength() (n int) {
 	const each = 64 // JSON overhead per list element
 	add := func(texts ...string) {
 		for _, t := range texts {

@@ -8,7 +8,7 @@ import (
 
 // CheckSent enforces each limit and reports the first of several errors. A small size
 // limit keeps the test fast.
-func TestCheckSent(t *testing.T) {
+func TestValidateForDelivery(t *testing.T) {
 	const limit = 1 << 20
 	files := func(n int, content string) (d Declaration) {
 		for i := range n {
@@ -36,7 +36,7 @@ func TestCheckSent(t *testing.T) {
 		{"local-only resource", Declaration{Resources: []Resource{{Action: &Action{Name: "a", Command: []string{"true"}}}}}, "cannot be declared remotely"},
 		{"an empty path", Declaration{Resources: []Resource{{File: &File{}}}}, "is required"},
 	} {
-		err := c.d.checkSent(limit)
+		err := c.d.validateForDelivery(limit)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %.200v, want %q", c.what, err, c.want)
 		}

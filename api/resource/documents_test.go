@@ -13,12 +13,12 @@ func TestOneDocument(t *testing.T) {
 		one: false, "---\n" + one: false, one + "...\n": false, one + "---\n": false, one + "---\n# no more\n": false,
 		one + "---\n" + one: true, one + "---\nname: [\n": true, one + "--- 5\n": true,
 	} {
-		_, err := JSON([]byte(text))
+		_, err := ToJSON([]byte(text))
 		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "more than one document") {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
-	if _, err := JSON([]byte("# nothing\n")); err == nil || !strings.Contains(err.Error(), "must be an object") {
+	if _, err := ToJSON([]byte("# nothing\n")); err == nil || !strings.Contains(err.Error(), "must be an object") {
 		t.Errorf("nothing: %v", err)
 	}
 }

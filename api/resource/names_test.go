@@ -8,22 +8,22 @@ import (
 )
 
 // Each shape accepts the same names as an equivalent regular expression.
-func TestShapes(t *testing.T) {
+func TestNamePatterns(t *testing.T) {
 	for _, c := range []struct {
 		expression string
 		most       int
 		is         func(string) bool
 		words      string // fragments to build longer names from
 	}{
-		{`^[A-Za-z0-9][A-Za-z0-9+._@:-]*$`, 128, packageName.fits, "aZ0 + . _ @ : - ~"},
-		{`^[A-Za-z0-9][A-Za-z0-9.+:~_^-]*$`, 128, versionText.fits, "aZ0 . + : ~ _ ^ - @"},
-		{`^[A-Za-z0-9:_.\\@-]+$`, 255, unitName.fits, "aZ0 : _ . \\ @ - +"},
-		{`^[a-zA-Z0-9][a-zA-Z0-9_.-]+$`, 128, containerName.fits, "a Z 0 _ . - +"},
-		{`^[a-z0-9][a-z0-9._-]*$`, 64, actionName.fits, "a 0 . _ - A"},
+		{`^[A-Za-z0-9][A-Za-z0-9+._@:-]*$`, 128, packageName.matches, "aZ0 + . _ @ : - ~"},
+		{`^[A-Za-z0-9][A-Za-z0-9.+:~_^-]*$`, 128, versionText.matches, "aZ0 . + : ~ _ ^ - @"},
+		{`^[A-Za-z0-9:_.\\@-]+$`, 255, unitName.matches, "aZ0 : _ . \\ @ - +"},
+		{`^[a-zA-Z0-9][a-zA-Z0-9_.-]+$`, 128, containerName.matches, "a Z 0 _ . - +"},
+		{`^[a-z0-9][a-z0-9._-]*$`, 64, actionName.matches, "a 0 . _ - A"},
 		{`^([a-z_][a-z0-9_.-]{0,31}\$?|[0-9]{1,10})$`, 33, isAccount, "a 0 00000 _ . - $ A"},
-		{`^[A-Za-z_][A-Za-z0-9_]*$`, MaxBytes, variableName.fits, "a Z 0 _ -"},
+		{`^[A-Za-z_][A-Za-z0-9_]*$`, MaxBytes, variableName.matches, "a Z 0 _ -"},
 		{`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`, 36, isUUID, "0 a - -01ef -01EF 0123abcd 0123456789ab 00112233-4455-4677-8899-aabbccddeeff"},
-		{`^[a-z][a-z0-9_.]*$`, 64, valueName.fits, "a 0 _ . A"},
+		{`^[a-z][a-z0-9_.]*$`, 64, valueName.matches, "a 0 _ . A"},
 		{`^sha256:[0-9a-f]{64}$`, MaxBytes, isHash, "sha256: 0 a F " + strings.Repeat("0a", 32) + " " + strings.Repeat("f", 31)},
 		{`^grant_[a-z][a-z0-9_]*_(user|password|host|port|database)$`, MaxBytes, isGrantValue, "grant_ a 0 _ _user _password _host _port _database user . A"},
 	} {
@@ -46,11 +46,11 @@ func TestShapes(t *testing.T) {
 			}
 		}
 		words := append(strings.Fields(c.words), "\n", "é", "\xff")
-		dice := rand.New(rand.NewPCG(1, 2))
+		rng := rand.New(rand.NewPCG(1, 2))
 		for range 20_000 {
 			word := ""
-			for range dice.IntN(7) {
-				word += strings.Repeat(words[dice.IntN(len(words))], 1+dice.IntN(2))
+			for range rng.IntN(7) {
+				word += strings.Repeat(words[rng.IntN(len(words))], 1+rng.IntN(2))
 			}
 			check(word)
 		}

@@ -25,9 +25,9 @@ type Owned struct {
 	Local      bool      `json:"local,omitempty"`
 	Since      time.Time `json:"since"`
 	Generation int64     `json:"generation"` // generation that last changed or confirmed the resource
-	// Begun marks a write-ahead entry: the agent was about to change the resource and
+	// Pending marks a write-ahead entry: the agent was about to change the resource and
 	// has not recorded the result.
-	Begun bool `json:"begun,omitempty"`
+	Pending bool `json:"begun,omitempty"`
 	// Applied is the state last applied. Found is the state before the agent's first
 	// change.
 	Applied State `json:"applied,omitempty"`
@@ -50,9 +50,9 @@ type Owned struct {
 	Halted bool `json:"halted,omitempty"`
 	// RevertCount counts how often the agent has reverted the same outside change. Drift is
 	// the hash of the state it found, and RevertedAt the time of the last revert.
-	Undone   int        `json:"undone,omitempty"`
-	Drift    string     `json:"drift,omitempty"`
-	UndoneAt *time.Time `json:"undone_at,omitempty"`
+	RevertCount int        `json:"undone,omitempty"`
+	Drift       string     `json:"drift,omitempty"`
+	RevertedAt  *time.Time `json:"undone_at,omitempty"`
 	// Triggers is a digest of the restart_on resources when the service or container
 	// last started. Empty means that a restart is pending.
 	Triggers string `json:"triggers,omitempty"`
@@ -84,7 +84,7 @@ var removals = map[Kind]map[Origin]Removal{
 // OriginText returns the origin, followed by any pending or conflict status.
 func (o Owned) OriginText() string {
 	switch {
-	case o.Begun:
+	case o.Pending:
 		return string(o.Origin) + ", not finished"
 	case o.Conflict:
 		return string(o.Origin) + ", in conflict"

@@ -26,7 +26,7 @@ const (
 func Parse(source string, text []byte) (Declaration, error) {
 	d, errs := decode(text)
 	if len(errs) == 0 {
-		errs = d.check()
+		errs = d.validate()
 	}
 	for i, err := range errs {
 		errs[i] = fmt.Errorf("%s: %w", source, err)
@@ -44,15 +44,15 @@ func decode(text []byte) (Declaration, []error) {
 	if len(bytes.TrimSpace(text)) == 0 {
 		return Declaration{}, []error{errors.New("input is empty; to declare no resources, use {\"resources\":[]}")}
 	}
-	text, err := JSON(text)
+	text, err := ToJSON(text)
 	if err != nil {
 		return Declaration{}, []error{err}
 	}
 	return decodeJSON(text, false)
 }
 
-// JSON converts a JSON or YAML object to JSON.
-func JSON(text []byte) ([]byte, error) {
+// ToJSON converts a JSON or YAML object to JSON.
+func ToJSON(text []byte) ([]byte, error) {
 	if t := bytes.TrimSpace(text); len(t) > 0 && t[0] == '{' {
 		return text, nil
 	}
@@ -82,13 +82,13 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 	in := json.NewDecoder(bytes.NewReader(text))
 	in.DisallowUnknownFields()
 	if _, err := in.Token(); err != nil { // the opening brace
-		return d, []error{Wrong(err, text)}
+		return d, []error{DescribeJSONError(err, text)}
 	}
 	seen := map[string]bool{}
 	for in.More() {
 		t, err := in.Token()
 		if err != nil {
-			return d, []error{Wrong(err, text)}
+			return d, []error{DescribeJSONError(err, text)}
 		}
 		field, _ := t.(string)
 		if seen[field] {
@@ -114,11 +114,11 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 			return d, []error{fmt.Errorf("unknown field %q; valid fields are generation, confirm, values, resources and checks", field)}
 		}
 		if err != nil {
-			return d, []error{fmt.Errorf("%s: %w", field, Wrong(err, text))}
+			return d, []error{fmt.Errorf("%s: %w", field, DescribeJSONError(err, text))}
 		}
 	}
 	if _, err := in.Token(); err != nil { // the closing brace
-		return d, []error{Wrong(err, text)}
+		return d, []error{DescribeJSONError(err, text)}
 	}
 	if _, err := in.Token(); err != io.EOF {
 		return d, []error{errors.New("unexpected data after the closing brace")}
@@ -152,39 +152,39 @@ func decodeResources(in *json.Decoder, text []byte, d *Declaration, newer bool) 
 		case errors.As(err, &syntax) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF):
 			return errs, err
 		case newer:
-			d.Resources[len(d.Resources)-1] = notRead(bytes.TrimLeft(text[from:in.InputOffset()], ", \t\r\n"), len(d.Resources), err)
+			d.Resources[len(d.Resources)-1] = newUnknownResource(bytes.TrimLeft(text[from:in.InputOffset()], ", \t\r\n"), len(d.Resources), err)
 		default:
-			errs = append(errs, fmt.Errorf("%s: %w", d.place(len(d.Resources)-1), forPeople(err)))
+			errs = append(errs, fmt.Errorf("%s: %w", d.describePosition(len(d.Resources)-1), simplifyJSONError(err)))
 		}
 	}
 	_, err = in.Token() // the closing bracket
 	return errs, err
 }
 
-// place identifies resource i in an error message.
-func (d *Declaration) place(i int) string {
+// describePosition identifies resource i in an error message.
+func (d *Declaration) describePosition(i int) string {
 	if ref := d.Resources[i].Ref(); ref.Key() != "" {
 		return fmt.Sprintf("resource %d (%s)", i+1, ref)
 	}
 	return fmt.Sprintf("resource %d", i+1)
 }
 
-// Wrong rewrites an encoding/json error for operators, with the line number in text if
+// DescribeJSONError rewrites an encoding/json error for operators, with the line number in text if
 // it is known.
-func Wrong(err error, text []byte) error {
+func DescribeJSONError(err error, text []byte) error {
 	at := int64(len(text))
 	var syntax *json.SyntaxError
 	if errors.As(err, &syntax) {
 		at = min(syntax.Offset, at)
 	} else if !errors.Is(err, io.ErrUnexpectedEOF) && !errors.Is(err, io.EOF) {
-		return forPeople(err)
+		return simplifyJSONError(err)
 	}
-	return fmt.Errorf("line %d: %w", 1+bytes.Count(text[:at], []byte("\n")), forPeople(err))
+	return fmt.Errorf("line %d: %w", 1+bytes.Count(text[:at], []byte("\n")), simplifyJSONError(err))
 }
 
-// forPeople rewrites an encoding/json error so that it starts with the field and does
+// simplifyJSONError rewrites an encoding/json error so that it starts with the field and does
 // not mention Go types.
-func forPeople(err error) error {
+func simplifyJSONError(err error) error {
 	var t *json.UnmarshalTypeError
 	switch {
 	case errors.As(err, &t):

@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 )
 
-const whole = `{"generation":7,"confirm":"2m","values":{"peer":"10.0.0.2"},"resources":[
+const fullDeclaration = `{"generation":7,"confirm":"2m","values":{"peer":"10.0.0.2"},"resources":[
  {"directory":{"path":"/etc/app","mode":"0750","group":"adm"}},
  {"file":{"path":"/etc/app/app.conf","template":"peer = {{ peer }}\nhost = {{hostname}}\n","mode":"0600"},"adopt":true},
  {"package":{"name":"chrony","version":"4.3-2+deb12u1"}},
@@ -22,7 +22,7 @@ const whole = `{"generation":7,"confirm":"2m","values":{"peer":"10.0.0.2"},"reso
  "checks":[{"id":"p1","port":8080,"path":"/up","caught_up":"/caught-up"}]}`
 
 func TestParse(t *testing.T) {
-	d, err := Parse("node.json", []byte(whole))
+	d, err := Parse("node.json", []byte(fullDeclaration))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func TestParse(t *testing.T) {
 	if got := d.Resources[4].After; got[0] != "service:chrony.service" {
 		t.Errorf("service reference was not expanded: %v", got)
 	}
-	if d.ConfirmWithin().Seconds() != 120 || d.Resources[5].Action.TimeoutAfter().Seconds() != 10 {
+	if d.ConfirmTimeout().Seconds() != 120 || d.Resources[5].Action.TimeoutDuration().Seconds() != 10 {
 		t.Error("wrong confirm or action timeout")
 	}
 	if got := d.LocalOnly(); len(got) != 1 || got[0] != "action:migrate" {
@@ -82,7 +82,7 @@ checks: [{id: p1, port: 8080, path: /up, caught_up: /caught-up}]
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err := Parse("node.json", []byte(whole))
+	b, err := Parse("node.json", []byte(fullDeclaration))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +92,7 @@ checks: [{id: p1, port: 8080, path: /up, caught_up: /caught-up}]
 }
 
 // Every error names the source, the resource and the field.
-func TestParseMistakes(t *testing.T) {
+func TestParseErrors(t *testing.T) {
 	file := func(fields string) string { return `{"resources":[{"file":{` + fields + `}}]}` }
 	disk := func(field string) string { // the later of two duplicate fields wins
 		return `{"resources":[{"disk":{"id":"00112233-4455-4677-8899-aabbccddeeff","identity":"wwn 1","path":"/a","filesystem":"xfs",` + field + `}}]}`
@@ -179,7 +179,7 @@ func TestParseMistakes(t *testing.T) {
 }
 
 // All errors are reported at once.
-func TestParseAllMistakes(t *testing.T) {
+func TestParseReportsAllErrors(t *testing.T) {
 	_, err := Parse("d", []byte(`{"resources":[{"file":{"path":"a"}},{"file":{"path":"/b","mode":"9"}},{"package":{"name":""}}]}`))
 	if n := len(strings.Split(err.Error(), "\n")); n != 3 {
 		t.Errorf("%d lines, not 3: %v", n, err)
@@ -199,7 +199,7 @@ func TestParseTooLarge(t *testing.T) {
 // An accepted declaration has unique names and only backward references, has a desired
 // state for each resource, and survives a round trip.
 func FuzzParse(f *testing.F) {
-	f.Add([]byte(whole))
+	f.Add([]byte(fullDeclaration))
 	f.Add([]byte(`{"resources":[]}`))
 	f.Add([]byte("resources:\n- file: {path: /a, content: x}\n"))
 	f.Add([]byte(`{"resources":[{"service":{"name":"a"},"after":["package:b"]}]}`))
@@ -230,7 +230,7 @@ func FuzzParse(f *testing.F) {
 				}
 			}
 			seen[r.Ref()] = true
-			if w, err := r.Want(names); err != nil || len(w) == 0 {
+			if w, err := r.DesiredState(names); err != nil || len(w) == 0 {
 				t.Errorf("%s wants %v, %v", r.Ref(), w, err)
 			}
 		}

@@ -15,25 +15,25 @@ func (d Declaration) Redacted() Declaration {
 	secret := d.secretValues()
 	d.Resources, d.Values = slices.Clone(d.Resources), maps.Clone(d.Values)
 	for _, name := range secret {
-		d.Values[name] = hidden(d.Values[name])
+		d.Values[name] = redactText(d.Values[name])
 	}
 	for i := range d.Resources {
 		r := &d.Resources[i]
-		if r.Unread != nil { // any field could be a secret
-			u := *r.Unread
+		if r.Unknown != nil { // any field could be a secret
+			u := *r.Unknown
 			u.Text, _ = json.Marshal(map[string]Ref{"unread": u.Ref})
-			r.Unread = &u
+			r.Unknown = &u
 		}
-		if r.Hides() {
+		if r.IsSecret() {
 			f := *r.File
-			f.Content, f.Template = hidden(f.Content), hidden(f.Template)
+			f.Content, f.Template = redactText(f.Content), redactText(f.Template)
 			r.File = &f
 		}
 		if r.Container != nil && len(r.Container.Environment) > 0 {
 			c := *r.Container
 			c.Environment = maps.Clone(c.Environment)
 			for name, v := range c.Environment {
-				c.Environment[name] = hidden(v)
+				c.Environment[name] = redactText(v)
 			}
 			r.Container = &c
 		}
@@ -46,7 +46,7 @@ func (d *Declaration) secretValues() []string {
 	names := map[string]bool{}
 	for i := range d.Resources {
 		r := &d.Resources[i]
-		if !r.Hides() {
+		if !r.IsSecret() {
 			continue
 		}
 		// Templates were validated when parsed. One that is already a hash uses no
@@ -61,35 +61,35 @@ func (d *Declaration) secretValues() []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// hidden returns the hash of text, or text itself if it is empty or already a hash.
-func hidden(text string) string {
+// redactText returns the hash of text, or text itself if it is empty or already a hash.
+func redactText(text string) string {
 	if text == "" || isHash(text) {
 		return text
 	}
 	return Hash(text)
 }
 
-// CheckWhole returns an error if d came from Redacted, because applying it would write
+// CheckNotRedacted returns an error if d came from Redacted, because applying it would write
 // hashes as contents.
-func (d *Declaration) CheckWhole() error {
-	const say = "is a hash from redacted output; replace it with the real value"
+func (d *Declaration) CheckNotRedacted() error {
+	const advice = "is a hash from redacted output; replace it with the real value"
 	for i := range d.Resources {
 		r := &d.Resources[i]
-		if r.Hides() && (isHash(r.File.Content) || isHash(r.File.Template)) {
-			return fmt.Errorf("%s: file.content %s", d.place(i), say)
+		if r.IsSecret() && (isHash(r.File.Content) || isHash(r.File.Template)) {
+			return fmt.Errorf("%s: file.content %s", d.describePosition(i), advice)
 		}
 		if r.Container == nil {
 			continue
 		}
 		for _, name := range slices.Sorted(maps.Keys(r.Container.Environment)) {
 			if isHash(r.Container.Environment[name]) {
-				return fmt.Errorf("%s: container.environment: %s %s", d.place(i), name, say)
+				return fmt.Errorf("%s: container.environment: %s %s", d.describePosition(i), name, advice)
 			}
 		}
 	}
 	for _, name := range d.secretValues() {
 		if isHash(d.Values[name]) {
-			return fmt.Errorf("values: %s %s", name, say)
+			return fmt.Errorf("values: %s %s", name, advice)
 		}
 	}
 	return nil

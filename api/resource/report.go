@@ -37,9 +37,9 @@ func Worst(all ...Outcome) Outcome {
 type Line struct {
 	Ref     Ref     `json:"ref"`
 	Outcome Outcome `json:"outcome"`
-	// Did is the action taken: created, updated, adopted, removed, restored, stopped,
+	// Action is the action taken: created, updated, adopted, removed, restored, stopped,
 	// unmounted, forgotten, restarted, mounted, started or ran.
-	Did    string `json:"did,omitempty"`
+	Action string `json:"did,omitempty"`
 	Reason string `json:"reason,omitempty"`
 	// Differences lists the fields that were changed, or would be in a dry run.
 	// Contents appear as hashes.
@@ -47,13 +47,13 @@ type Line struct {
 	// Drift means that the resource matched its declaration and was then changed
 	// outside muster.
 	Drift bool `json:"drift,omitempty"`
-	// Fought means that the same drift came back after the agent reverted it.
-	Fought bool `json:"fought,omitempty"`
+	// RecurringDrift means that the same drift came back after the agent reverted it.
+	RecurringDrift bool `json:"fought,omitempty"`
 }
 
-// LetGo reports whether the line records that the agent no longer owns the resource.
-func (l Line) LetGo() bool {
-	return slices.Contains([]string{"removed", "stopped", "restored", "unmounted", "forgotten"}, l.Did)
+// Released reports whether the line records that the agent no longer owns the resource.
+func (l Line) Released() bool {
+	return slices.Contains([]string{"removed", "stopped", "restored", "unmounted", "forgotten"}, l.Action)
 }
 
 // DeclarationRef is the Ref of the report line that explains why a declaration was not
@@ -66,8 +66,8 @@ const TriggerRevert = "revert"
 
 // Triggers of the reports that answer a command.
 const (
-	TriggerAsked  = "asked"
-	TriggerRetire = "retire"
+	TriggerRequested = "asked"
+	TriggerRetire    = "retire"
 )
 
 // A Report is the result of one apply.
@@ -79,13 +79,13 @@ type Report struct {
 	Version    string    `json:"version"` // version of the running agent, which may differ from the installed one
 	Outcome    Outcome   `json:"outcome"`
 	Lines      []Line    `json:"lines,omitempty"`
-	// TakenBack is the generation that was reverted because it was not confirmed. It
+	// Reverted is the generation that was reverted because it was not confirmed. It
 	// stays set while the agent uses the previous declaration.
-	TakenBack int64 `json:"taken_back,omitempty"`
+	Reverted int64 `json:"taken_back,omitempty"`
 }
 
-// Sum counts the lines by outcome.
-func (r Report) Sum() map[Outcome]int {
+// CountOutcomes counts the lines by outcome.
+func (r Report) CountOutcomes() map[Outcome]int {
 	n := map[Outcome]int{}
 	for _, l := range r.Lines {
 		n[l.Outcome]++
@@ -93,15 +93,15 @@ func (r Report) Sum() map[Outcome]int {
 	return n
 }
 
-// Then merges the reports of two consecutive applies. It returns next, plus the actions
+// Merge merges the reports of two consecutive applies. It returns next, plus the actions
 // of r on resources that next found already in order.
-func (r Report) Then(next Report) Report {
+func (r Report) Merge(next Report) Report {
 	next.Started, next.Lines = r.Started, slices.Clone(next.Lines)
 	for _, l := range r.Lines {
-		if l.Did == "" {
+		if l.Action == "" {
 			continue
 		}
-		if at := next.line(l.Ref); at.Outcome == OutcomeOK && at.Did == "" {
+		if at := next.lineFor(l.Ref); at.Outcome == OutcomeOK && at.Action == "" {
 			*at, next.Outcome = l, Worst(next.Outcome, l.Outcome)
 		}
 	}
@@ -110,11 +110,11 @@ func (r Report) Then(next Report) Report {
 
 // Fail marks a resource as failed, replacing its line.
 func (r *Report) Fail(ref Ref, reason string) {
-	*r.line(ref), r.Outcome = Line{Ref: ref, Outcome: OutcomeFailed, Reason: reason}, OutcomeFailed
+	*r.lineFor(ref), r.Outcome = Line{Ref: ref, Outcome: OutcomeFailed, Reason: reason}, OutcomeFailed
 }
 
-// line returns the line for ref, adding an ok line if there is none.
-func (r *Report) line(ref Ref) *Line {
+// lineFor returns the line for ref, adding an ok line if there is none.
+func (r *Report) lineFor(ref Ref) *Line {
 	i := slices.IndexFunc(r.Lines, func(l Line) bool { return l.Ref == ref })
 	if i < 0 {
 		i, r.Lines = len(r.Lines), append(r.Lines, Line{Ref: ref, Outcome: OutcomeOK})

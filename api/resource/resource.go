@@ -35,9 +35,9 @@ const (
 // Kinds lists every resource kind.
 var Kinds = []Kind{KindFile, KindDirectory, KindPackage, KindService, KindContainer, KindAction, KindDisk, KindPoolMember, KindFormerMember}
 
-// since gives the lowest agent capability (api.Capability) that supports each kind. A
+// kindCapability gives the lowest agent capability (api.Capability) that supports each kind. A
 // new kind needs a new capability.
-var since = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5}
+var kindCapability = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5}
 
 // A Ref identifies a resource on a machine, such as "file:/etc/motd" or
 // "package:chrony".
@@ -46,8 +46,8 @@ type Ref string
 // NewRef returns the Ref for a kind and a path or name.
 func NewRef(k Kind, key string) Ref { return Ref(string(k) + ":" + key) }
 
-// RefOf converts user input to a Ref. A bare absolute path means a file.
-func RefOf(text string) Ref {
+// ParseRef converts user input to a Ref. A bare absolute path means a file.
+func ParseRef(text string) Ref {
 	if strings.HasPrefix(text, "/") {
 		return NewRef(KindFile, text)
 	}
@@ -114,8 +114,8 @@ type Resource struct {
 	// path implicitly depends on its declared parent directories.
 	After []Ref `json:"after,omitempty"`
 
-	// Unread is set in place of a kind if this version cannot decode the resource.
-	Unread *Unread `json:"-"`
+	// Unknown is set in place of a kind if this version cannot decode the resource.
+	Unknown *UnknownResource `json:"-"`
 }
 
 // A Resolution is an operator's decision on a conflict.
@@ -219,8 +219,8 @@ type DataDisk struct {
 // A PoolMember is a disk that replaces another in the machine's pool. The agent adds it
 // only if it is blank, and leaves it in the pool when it is no longer declared.
 type PoolMember struct {
-	Identity  string `json:"identity"` // as in DataDisk
-	InsteadOf string `json:"instead_of"`
+	Identity string `json:"identity"` // as in DataDisk
+	Replaces string `json:"instead_of"`
 }
 
 // A FormerMember is a disk to remove from the machine's pool. The agent removes it only
@@ -228,9 +228,9 @@ type PoolMember struct {
 // disk rejoins the pool if its slot still exists.
 type FormerMember struct {
 	Identity string `json:"identity"` // as in DataDisk
-	// UnlessInsteadOf is the disk that this one was meant to replace. If the
+	// UnlessReplaced is the disk that this one was meant to replace. If the
 	// replacement has completed, this disk stays.
-	UnlessInsteadOf string `json:"unless_instead_of,omitempty"`
+	UnlessReplaced string `json:"unless_instead_of,omitempty"`
 }
 
 // Kind returns the resource's kind, or "" if none is set. An unknown resource may
@@ -255,8 +255,8 @@ func (r *Resource) Kind() Kind {
 		return KindPoolMember
 	case r.FormerMember != nil:
 		return KindFormerMember
-	case r.Unread != nil:
-		return r.Unread.Ref.Kind()
+	case r.Unknown != nil:
+		return r.Unknown.Ref.Kind()
 	}
 	return ""
 }
@@ -285,8 +285,8 @@ func (r *Resource) key() string {
 		return r.PoolMember.Identity
 	case r.FormerMember != nil:
 		return r.FormerMember.Identity
-	case r.Unread != nil:
-		return r.Unread.Ref.Key()
+	case r.Unknown != nil:
+		return r.Unknown.Ref.Key()
 	}
 	return ""
 }
@@ -302,18 +302,18 @@ func (r *Resource) RestartOn() []Ref {
 	return nil
 }
 
-// OfDisks reports whether r describes a data disk or pool membership. The agent owns
+// IsStorage reports whether r describes a data disk or pool membership. The agent owns
 // such a resource even if it already matches, and a disk that comes and goes is not
 // drift.
-func (r *Resource) OfDisks() bool {
-	return r.Disk != nil || r.OfPool()
+func (r *Resource) IsStorage() bool {
+	return r.Disk != nil || r.IsPoolMembership()
 }
 
-// OfPool reports whether r describes membership in the node's pool.
-func (r *Resource) OfPool() bool { return r.PoolMember != nil || r.FormerMember != nil }
+// IsPoolMembership reports whether r describes membership in the node's pool.
+func (r *Resource) IsPoolMembership() bool { return r.PoolMember != nil || r.FormerMember != nil }
 
-// Hides reports whether r is a secret file.
-func (r *Resource) Hides() bool { return r.File != nil && r.File.Secret }
+// IsSecret reports whether r is a secret file.
+func (r *Resource) IsSecret() bool { return r.File != nil && r.File.Secret }
 
 // Find returns the resource with the given Ref, or nil.
 func (d *Declaration) Find(ref Ref) *Resource {
@@ -336,23 +336,23 @@ func (d *Declaration) LocalOnly() []Ref {
 	return all
 }
 
-// since returns the lowest agent capability that supports every field that r uses.
-func (r *Resource) since() int {
+// requiredCapability returns the lowest agent capability that supports every field that r uses.
+func (r *Resource) requiredCapability() int {
 	if r.Package != nil && len(r.Package.Replaces) > 0 {
 		return 7
 	}
-	if r.FormerMember != nil && r.FormerMember.UnlessInsteadOf != "" {
+	if r.FormerMember != nil && r.FormerMember.UnlessReplaced != "" {
 		return 6
 	}
-	return since[r.Kind()]
+	return kindCapability[r.Kind()]
 }
 
-// Beyond returns the resources that an agent with the given capability does not
+// Unsupported returns the resources that an agent with the given capability does not
 // support.
-func (d *Declaration) Beyond(capability int) []Ref {
+func (d *Declaration) Unsupported(capability int) []Ref {
 	var all []Ref
 	for i := range d.Resources {
-		if r := &d.Resources[i]; r.since() > capability {
+		if r := &d.Resources[i]; r.requiredCapability() > capability {
 			all = append(all, r.Ref())
 		}
 	}
@@ -368,23 +368,23 @@ func (d *Declaration) CheckRemote() error {
 	return nil
 }
 
-// ConfirmWithin returns Confirm as a duration, or zero if it is not set.
-func (d *Declaration) ConfirmWithin() time.Duration {
+// ConfirmTimeout returns Confirm as a duration, or zero if it is not set.
+func (d *Declaration) ConfirmTimeout() time.Duration {
 	t, _ := time.ParseDuration(d.Confirm) // validated when parsed
 	return t
 }
 
 const actionTimeout = 5 * time.Minute
 
-// TimeoutAfter returns Timeout as a duration, or the default.
-func (a *Action) TimeoutAfter() time.Duration {
+// TimeoutDuration returns Timeout as a duration, or the default.
+func (a *Action) TimeoutDuration() time.Duration {
 	if t, err := time.ParseDuration(a.Timeout); err == nil {
 		return t
 	}
 	return actionTimeout
 }
 
-func (r Ref) valid() error {
+func (r Ref) validate() error {
 	if !slices.Contains(Kinds, r.Kind()) || r.Key() == "" {
 		return fmt.Errorf("invalid resource reference %q; use KIND:NAME, such as file:/etc/motd", string(r))
 	}

@@ -80,7 +80,7 @@ func TestText(t *testing.T) {
 }
 
 func TestWant(t *testing.T) {
-	d, err := Parse("d", []byte(whole))
+	d, err := Parse("d", []byte(fullDeclaration))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,7 +99,7 @@ func TestWant(t *testing.T) {
 		{"type": "former_member"},
 	}
 	for i := range d.Resources {
-		got, err := d.Resources[i].Want(names)
+		got, err := d.Resources[i].DesiredState(names)
 		if err != nil {
 			t.Error(err)
 		}
@@ -112,7 +112,7 @@ func TestWant(t *testing.T) {
 // An account is compared as it was declared, by name or by number.
 func TestWantAccounts(t *testing.T) {
 	r := Resource{File: &File{Path: "/a", Owner: "33", Group: "www-data"}}
-	got, err := r.Want(nil)
+	got, err := r.DesiredState(nil)
 	if diff := cmp.Diff(State{"type": "file", "mode": "0644", "owner_id": "33", "group": "www-data", "content": Hash("")}, got); diff != "" || err != nil {
 		t.Error(diff, err)
 	}
@@ -156,9 +156,9 @@ func TestContainerState(t *testing.T) {
 	}
 }
 
-func TestASecretIsItsOwnersAlone(t *testing.T) {
+func TestSecretFileDefaultMode(t *testing.T) {
 	r := Resource{File: &File{Path: "/a", Secret: true}}
-	if want, err := r.Want(nil); want["mode"] != "0600" {
+	if want, err := r.DesiredState(nil); want["mode"] != "0600" {
 		t.Error(want, err)
 	}
 }

@@ -10,7 +10,7 @@ import (
 const SecretPrefix = "secret_"
 
 // IsSecretName reports whether name is a valid secret name.
-func IsSecretName(name string) bool { return secretName.fits(name) }
+func IsSecretName(name string) bool { return secretName.matches(name) }
 
 func isSecretValue(name string) bool {
 	rest, is := strings.CutPrefix(name, SecretPrefix)
@@ -32,7 +32,7 @@ func secretsIn(template string, values map[string]string) (names []string) {
 // Secrets returns the sorted names of the secrets that d's secret files refer to.
 func (d *Declaration) Secrets() (names []string) {
 	for i := range d.Resources {
-		if r := &d.Resources[i]; r.Hides() {
+		if r := &d.Resources[i]; r.IsSecret() {
 			names = append(names, secretsIn(r.File.Template, d.Values)...)
 		}
 	}

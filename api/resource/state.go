@@ -109,9 +109,9 @@ func (is State) Satisfies(want State) bool {
 	return true
 }
 
-// Want returns the desired state of r. names supplies the variables for a file's
+// DesiredState returns the desired state of r. names supplies the variables for a file's
 // template.
-func (r *Resource) Want(names map[string]string) (State, error) {
+func (r *Resource) DesiredState(names map[string]string) (State, error) {
 	switch {
 	case r.File != nil:
 		text, err := r.File.Text(names)
@@ -147,8 +147,8 @@ func pathState(kind, mode, usual, owner, group, content string) State {
 	}
 	perm, _ := ParseMode(mode) // validated when parsed
 	s := State{FieldType: kind, FieldMode: FormatMode(perm)}
-	s[account(owner, FieldOwner, FieldOwnerID)] = orRoot(owner)
-	s[account(group, FieldGroup, FieldGroupID)] = orRoot(group)
+	s[accountField(owner, FieldOwner, FieldOwnerID)] = orRoot(owner)
+	s[accountField(group, FieldGroup, FieldGroupID)] = orRoot(group)
 	if content != "" {
 		s[FieldContent] = content
 	}
@@ -168,13 +168,13 @@ func (c *Container) State(running bool) State {
 	}
 	mounts := slices.SortedFunc(slices.Values(c.Mounts), func(a, b Mount) int { return strings.Compare(a.Target, b.Target) })
 	return State{
-		FieldImage: imageName(c.Image), FieldCommand: list(c.Command), FieldEnvironment: environmentHash(c.Environment),
-		FieldMounts: list(mounts), FieldPorts: list(c.ports()), FieldNetwork: network,
+		FieldImage: imageName(c.Image), FieldCommand: formatList(c.Command), FieldEnvironment: environmentHash(c.Environment),
+		FieldMounts: formatList(mounts), FieldPorts: formatList(c.sortedPorts()), FieldNetwork: network,
 		FieldRestart: restart, FieldRunning: YesNo(running),
 	}
 }
 
-func (c *Container) ports() []Port {
+func (c *Container) sortedPorts() []Port {
 	all := slices.Clone(c.Ports)
 	for i := range all {
 		if all[i].Protocol == "" {
@@ -211,8 +211,8 @@ func environmentHash(env map[string]string) string {
 	return Hash(string(b))
 }
 
-// list returns all as JSON, or "" if it is empty.
-func list[T any](all []T) string {
+// formatList returns all as JSON, or "" if it is empty.
+func formatList[T any](all []T) string {
 	if len(all) == 0 {
 		return ""
 	}
@@ -235,9 +235,9 @@ func FormatMode(m uint32) string {
 	return string([]byte{digit(m >> 9), digit(m >> 6), digit(m >> 3), digit(m)})
 }
 
-// account returns the field to compare an account by: byNumber if it was declared as an
+// accountField returns the field to compare an account by: byNumber if it was declared as an
 // ID, otherwise byName.
-func account(name, byName, byNumber string) string {
+func accountField(name, byName, byNumber string) string {
 	if name != "" && name[0] >= '0' && name[0] <= '9' {
 		return byNumber
 	}

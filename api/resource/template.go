@@ -63,9 +63,9 @@ func unknownName(name string, known []string) error {
 // else. {{ "text" }} is a literal, which allows writing two braces.
 func eachTag(template string, text func(string), name func(string) error) error {
 	for rest, line := template, 1; ; {
-		before, after, found := strings.Cut(rest, "{{")
+		before, after, report := strings.Cut(rest, "{{")
 		text(before)
-		if !found {
+		if !report {
 			return nil
 		}
 		line += strings.Count(before, "\n")

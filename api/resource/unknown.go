@@ -9,38 +9,38 @@ import (
 	"strings"
 )
 
-// An Unread is a resource from a newer control plane that this version cannot decode.
+// An UnknownResource is a resource from a newer control plane that this version cannot decode.
 // It is never applied. Its JSON is preserved so that an updated agent can apply it.
-type Unread struct {
+type UnknownResource struct {
 	Text json.RawMessage
 	Ref  Ref
-	// Why names the kind or field that this version does not support.
-	Why string
-	// Unclear means that Ref is a guess, so the resource could correspond to anything
+	// Reason names the kind or field that this version does not support.
+	Reason string
+	// Unidentified means that Ref is a guess, so the resource could correspond to anything
 	// on the machine.
-	Unclear bool
+	Unidentified bool
 }
 
-// notRead wraps a resource that failed to decode, recovering its Ref and dependencies
+// newUnknownResource wraps a resource that failed to decode, recovering its Ref and dependencies
 // if possible. place is its position, counted from 1.
-func notRead(text []byte, place int, err error) Resource {
-	u := &Unread{Text: text, Unclear: true, Why: fmt.Sprintf("this value (%v)", forPeople(err))}
+func newUnknownResource(text []byte, place int, err error) Resource {
+	u := &UnknownResource{Text: text, Unidentified: true, Reason: fmt.Sprintf("this value (%v)", simplifyJSONError(err))}
 	var fields map[string]json.RawMessage
 	_ = json.Unmarshal(text, &fields) // fields stays empty if text is not an object
-	r := Resource{Unread: u}
+	r := Resource{Unknown: u}
 	_ = json.Unmarshal(fields["after"], &r.After)
-	kind, known := kindAmong(fields)
-	key := keyAmong(kind, known, fields[string(kind)])
+	kind, known := guessKind(fields)
+	key := guessKey(kind, known, fields[string(kind)])
 	if word, is := strings.CutPrefix(err.Error(), "json: unknown field "); is {
-		u.Why = "the field " + word
+		u.Reason = "the field " + word
 	}
 	switch {
 	case kind == "":
 		kind = "resource"
 	case !known:
-		u.Why = fmt.Sprintf("the kind %q", kind)
+		u.Reason = fmt.Sprintf("the kind %q", kind)
 	default:
-		u.Unclear = key == ""
+		u.Unidentified = key == ""
 	}
 	if key == "" {
 		key = fmt.Sprint(place)
@@ -49,9 +49,9 @@ func notRead(text []byte, place int, err error) Resource {
 	return r
 }
 
-// kindAmong guesses the kind of a JSON object: its only known kind or, failing that,
+// guessKind guesses the kind of a JSON object: its only known kind or, failing that,
 // its only field that is an object.
-func kindAmong(fields map[string]json.RawMessage) (kind Kind, known bool) {
+func guessKind(fields map[string]json.RawMessage) (kind Kind, known bool) {
 	var all, others []Kind
 	for name, value := range fields {
 		switch {
@@ -70,8 +70,8 @@ func kindAmong(fields map[string]json.RawMessage) (kind Kind, known bool) {
 	return "", false
 }
 
-// keyAmong returns the path or name in a resource's JSON.
-func keyAmong(kind Kind, known bool, text json.RawMessage) (key string) {
+// guessKey returns the path or name in a resource's JSON.
+func guessKey(kind Kind, known bool, text json.RawMessage) (key string) {
 	var fields map[string]json.RawMessage
 	_ = json.Unmarshal(text, &fields)
 	words := []string{"path", "name"}
@@ -90,11 +90,11 @@ func keyAmong(kind Kind, known bool, text json.RawMessage) (key string) {
 	return key
 }
 
-// Unclear returns the first unknown resource whose target on the machine cannot be
+// FirstUnidentified returns the first unknown resource whose target on the machine cannot be
 // identified, or "".
-func (d *Declaration) Unclear() Ref {
+func (d *Declaration) FirstUnidentified() Ref {
 	for i := range d.Resources {
-		if u := d.Resources[i].Unread; u != nil && u.Unclear {
+		if u := d.Resources[i].Unknown; u != nil && u.Unidentified {
 			return u.Ref
 		}
 	}
@@ -103,15 +103,15 @@ func (d *Declaration) Unclear() Ref {
 
 // MarshalJSON encodes r. An unknown resource is written exactly as it was received.
 func (r Resource) MarshalJSON() ([]byte, error) {
-	if r.Unread != nil {
-		return r.Unread.Text, nil
+	if r.Unknown != nil {
+		return r.Unknown.Text, nil
 	}
 	type plain Resource // has no MarshalJSON method
-	return marshal(plain(r))
+	return marshalUnescaped(plain(r))
 }
 
-// marshal encodes v without HTML escaping; the outer encoder applies its own setting.
-func marshal(v any) ([]byte, error) {
+// marshalUnescaped encodes v without HTML escaping; the outer encoder applies its own setting.
+func marshalUnescaped(v any) ([]byte, error) {
 	var b bytes.Buffer
 	out := json.NewEncoder(&b)
 	out.SetEscapeHTML(false)

@@ -9,7 +9,7 @@ import (
 
 // A declaration from a newer program is decoded as far as possible and re-encoded
 // unchanged. Parse rejects the same text.
-func TestUnread(t *testing.T) {
+func TestUnknownResources(t *testing.T) {
 	for _, c := range []struct{ text, ref, why, unclear string }{
 		{`{"file":{"path":"/a","content":"<x>"}}`, "file:/a", "", ""},
 		{`{"file":{"path":"/a","acl":"x"}}`, "file:/a", `the field "acl"`, ""},
@@ -30,15 +30,15 @@ func TestUnread(t *testing.T) {
 			t.Errorf("%s: %v", c.text, err)
 			continue
 		}
-		if err := d.Check(); err != nil {
+		if err := d.Validate(); err != nil {
 			t.Errorf("%s: %v", c.text, err)
 		}
 		r, why := &d.Resources[1], ""
-		if r.Unread != nil {
-			why = r.Unread.Why
+		if r.Unknown != nil {
+			why = r.Unknown.Reason
 		}
-		if len(d.Resources) != 3 || d.Generation != 3 || r.Ref() != Ref(c.ref) || why != c.why || d.Unclear() != Ref(c.unclear) {
-			t.Errorf("%s: got ref %s, reason %s, unidentified %q", c.text, r.Ref(), why, d.Unclear())
+		if len(d.Resources) != 3 || d.Generation != 3 || r.Ref() != Ref(c.ref) || why != c.why || d.FirstUnidentified() != Ref(c.unclear) {
+			t.Errorf("%s: got ref %s, reason %s, unidentified %q", c.text, r.Ref(), why, d.FirstUnidentified())
 		}
 		if again := string(mustJSON(t, d)); !strings.Contains(strings.NewReplacer(`\u003c`, "<", `\u003e`, ">").Replace(again), c.text+",") {
 			t.Errorf("%s is written as %s", c.text, again)
@@ -50,7 +50,7 @@ func TestUnread(t *testing.T) {
 }
 
 // Unknown resources still take part in validation, LocalOnly and redaction.
-func TestUnreadMistakes(t *testing.T) {
+func TestUnknownResourceValidation(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"resources":{}}`: "must be a list",
 		`{"resources":[`:   "unexpected end",
@@ -64,7 +64,7 @@ func TestUnreadMistakes(t *testing.T) {
 		var d Declaration
 		err := json.Unmarshal([]byte(text), &d)
 		if err == nil {
-			err = d.Check()
+			err = d.Validate()
 		}
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", text, err)
@@ -83,19 +83,19 @@ func TestUnreadMistakes(t *testing.T) {
 }
 
 // Every kind has a minimum capability.
-func TestBeyond(t *testing.T) {
-	d, err := Parse("d", []byte(whole))
+func TestUnsupported(t *testing.T) {
+	d, err := Parse("d", []byte(fullDeclaration))
 	if err != nil {
 		t.Fatal(err)
 	}
 	seen := map[Kind]bool{}
-	for _, ref := range d.Beyond(0) {
+	for _, ref := range d.Unsupported(0) {
 		seen[ref.Kind()] = true
 	}
-	if len(seen) != len(Kinds) || len(since) != len(Kinds) {
+	if len(seen) != len(Kinds) || len(kindCapability) != len(Kinds) {
 		t.Errorf("Beyond(0) covers %v of %v", seen, Kinds)
 	}
-	if got := fmt.Sprint(d.Beyond(1), d.Beyond(3), d.Beyond(4), d.Beyond(5)); got != "[disk:/srv/disk pool_member:wwn naa.5002 former_member:wwn naa.5001] [pool_member:wwn naa.5002 former_member:wwn naa.5001] [pool_member:wwn naa.5002] []" {
+	if got := fmt.Sprint(d.Unsupported(1), d.Unsupported(3), d.Unsupported(4), d.Unsupported(5)); got != "[disk:/srv/disk pool_member:wwn naa.5002 former_member:wwn naa.5001] [pool_member:wwn naa.5002 former_member:wwn naa.5001] [pool_member:wwn naa.5002] []" {
 		t.Errorf("Beyond for capabilities 1, 3, 4 and 5 = %s", got)
 	}
 }
@@ -105,7 +105,7 @@ func TestReplacesNeedsCapability7(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := fmt.Sprint(d.Beyond(6), d.Beyond(7)); got != "[package:b] []" {
+	if got := fmt.Sprint(d.Unsupported(6), d.Unsupported(7)); got != "[package:b] []" {
 		t.Errorf("resources unknown at capabilities 6 and 7 = %s", got)
 	}
 }

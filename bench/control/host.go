@@ -108,7 +108,7 @@ func (h *simulated) Apply(d *resource.Declaration, trigger string) (resource.Rep
 	r := resource.Report{Generation: d.Generation, Trigger: trigger, Started: now, Finished: now, Version: api.Build, Outcome: resource.OutcomeOK}
 	h.owned, h.mirrored, h.runs = nil, false, 0
 	for _, x := range d.Resources {
-		r.Lines = append(r.Lines, resource.Line{Ref: x.Ref(), Outcome: resource.OutcomeOK, Did: "created"})
+		r.Lines = append(r.Lines, resource.Line{Ref: x.Ref(), Outcome: resource.OutcomeOK, Action: "created"})
 		h.owned = append(h.owned, resource.Owned{Ref: x.Ref(), Origin: resource.OriginCreated, Since: now, Generation: d.Generation})
 		text, err := x.File.Text(nil)
 		if err != nil {

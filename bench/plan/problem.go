@@ -25,7 +25,7 @@ func fleet(nodes, count int) planner.Input {
 	in := planner.Input{ID: "first", CreatedAt: time.Unix(0, 0).UTC(), Seed: 1, Modules: []module.Module{{
 		Name: "job", Version: 1, Place: module.Rule{Replicas: count, Spread: "rack", Minimum: &minimum}, Moves: module.Surge,
 		Needs:     module.Needs{"arch": {"amd64"}},
-		Asks:      module.Capacity{CPUMillis: 100, MemoryMiB: 64, DiskMiB: 10},
+		Requests:  module.Capacity{CPUMillis: 100, MemoryMiB: 64, DiskMiB: 10},
 		Resources: []resource.Resource{{Container: &resource.Container{Name: "{{ placement.name }}", Image: "job"}}},
 	}}}
 	for i := range nodes {

@@ -114,7 +114,7 @@ func (a *app) readDeclaration(file string) (resource.Declaration, error) {
 	}
 	d, err := resource.Parse(name, text)
 	if err == nil {
-		if err = errors.Join(d.CheckWhole(), d.CheckRemote()); err != nil {
+		if err = errors.Join(d.CheckNotRedacted(), d.CheckRemote()); err != nil {
 			err = fmt.Errorf("%s: %w", name, err)
 		}
 	}

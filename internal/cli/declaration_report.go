@@ -46,7 +46,7 @@ new report.`,
 			return a.printResult(r, func(w io.Writer) {
 				a.printFields(w, "node", r.NodeID, "generation", fmt.Sprint(r.Report.Generation), "outcome", sanitize(string(r.Report.Outcome)),
 					"reported", a.relativeTime(&r.ReportedAt), "trigger", sanitize(r.Report.Trigger), "version", sanitize(r.Report.Version),
-					"ok", fmt.Sprint(r.Report.Sum()[resource.OutcomeOK]))
+					"ok", fmt.Sprint(r.Report.CountOutcomes()[resource.OutcomeOK]))
 				a.printReport(w, r.Report)
 				if r.Notable != nil && r.Report.Outcome == resource.OutcomeOK {
 					fmt.Fprintf(w, "\nprevious notable apply, %s:\n", a.relativeTime(&r.Notable.Finished))
@@ -89,7 +89,7 @@ The output matches "muster-host briefing" on the machine. Its JSON format is sta
 func sanitizeBriefing(b resource.Briefing) resource.Briefing {
 	b.Lines = slices.Clone(b.Lines)
 	for i, l := range b.Lines {
-		l.Ref, l.Outcome, l.Did, l.Reason = resource.Ref(sanitize(string(l.Ref))), resource.Outcome(sanitize(string(l.Outcome))), sanitize(l.Did), sanitize(l.Reason)
+		l.Ref, l.Outcome, l.Action, l.Reason = resource.Ref(sanitize(string(l.Ref))), resource.Outcome(sanitize(string(l.Outcome))), sanitize(l.Action), sanitize(l.Reason)
 		l.Differences = slices.Clone(l.Differences)
 		for j, d := range l.Differences {
 			l.Differences[j] = resource.Difference{Field: sanitize(d.Field), Is: sanitize(d.Is), Want: sanitize(d.Want)}
@@ -117,7 +117,7 @@ use that command or set "resolve: take" in the module.`,
   muster node resolve 8CX2P53 file:/etc/chrony/chrony.conf take`,
 		Args: exactArgs("NODE", "RESOURCE", "take|keep"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			ref := resource.RefOf(args[1])
+			ref := resource.ParseRef(args[1])
 			word, err := choiceArg("resolution", args[2], []resource.Resolution{resource.ResolveTake, resource.ResolveKeep})
 			if err != nil {
 				return err
@@ -148,12 +148,12 @@ func (a *app) printReport(w io.Writer, r resource.Report) {
 		reason := sanitize(l.Reason)
 		switch {
 		case reason != "":
-		case l.Fought:
+		case l.RecurringDrift:
 			reason = "recurring drift: changed repeatedly outside muster"
 		case l.Drift:
 			reason = "drift: changed outside muster"
 		}
-		rows = append(rows, []string{sanitize(string(l.Ref)), sanitize(string(l.Outcome)), orDash(l.Did), orDash(reason)})
+		rows = append(rows, []string{sanitize(string(l.Ref)), sanitize(string(l.Outcome)), orDash(l.Action), orDash(reason)})
 	}
 	if len(rows) > 0 {
 		fmt.Fprintln(w)
@@ -291,5 +291,5 @@ func (a *app) warnStale(ctx context.Context, f api.Fleet, n api.Node, generation
 // or 0.
 func revertedGeneration(ctx context.Context, f api.Fleet, n api.Node) int64 {
 	r, _ := f.NodeReport(ctx, n.ID) // Only used for a warning, and most new nodes have no report.
-	return r.Report.TakenBack
+	return r.Report.Reverted
 }

@@ -62,7 +62,7 @@ func (m *fakeFleet) NodeReport(_ context.Context, id string) (api.NodeReport, er
 	}
 	r := resource.Report{Generation: 1, Trigger: "declaration", Started: noon.Add(-time.Minute), Finished: noon.Add(-time.Minute), Version: "1.0", Outcome: resource.OutcomeKept, Lines: []resource.Line{
 		{Ref: "package:chrony", Outcome: resource.OutcomeOK},
-		{Ref: "file:/etc/motd", Outcome: resource.OutcomeChanged, Did: "updated", Fought: true},
+		{Ref: "file:/etc/motd", Outcome: resource.OutcomeChanged, Action: "updated", RecurringDrift: true},
 		{Ref: "file:/etc/issue", Outcome: resource.OutcomeKept, Reason: "not managed by muster"},
 	}}
 	return api.NodeReport{NodeID: id, ReportedAt: noon.Add(-time.Minute), Report: r, Notable: &r}, nil

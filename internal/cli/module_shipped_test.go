@@ -40,7 +40,7 @@ func TestShippedModules(t *testing.T) {
 		if m.Version = 1; m.Name != s.Name || len(s.What) < 20 {
 			t.Errorf("%s is module %s: %q", s.Name, m.Name, s.What)
 		}
-		if errs := m.Check(); len(errs) > 0 {
+		if errs := m.Validate(); len(errs) > 0 {
 			t.Errorf("%s: %v", s.Name, errs)
 			continue
 		}

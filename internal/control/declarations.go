@@ -28,7 +28,7 @@ func checkDeclaration(d resource.Declaration) (resource.Declaration, error) {
 	if err := d.CheckRemote(); err != nil {
 		return d, api.Invalid("resources", "%v", err)
 	}
-	if err := d.CheckWhole(); err != nil {
+	if err := d.CheckNotRedacted(); err != nil {
 		return d, api.Invalid("resources", "%v", err)
 	}
 	return d, nil
@@ -60,7 +60,7 @@ func tooOld(n api.Node, d resource.Declaration) error {
 	if n.Link == nil {
 		return nil
 	}
-	beyond := d.Beyond(n.Link.Capability)
+	beyond := d.Unsupported(n.Link.Capability)
 	if len(beyond) == 0 {
 		return nil
 	}

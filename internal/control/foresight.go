@@ -58,13 +58,13 @@ func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.
 // back, and else 0.
 func (s session) takenBack(ctx context.Context, node string) int64 {
 	said, err := s.store.NodeReport(ctx, node)
-	if err != nil || said.Report.TakenBack == 0 {
+	if err != nil || said.Report.Reverted == 0 {
 		return 0
 	}
-	if d, err := s.store.Declaration(ctx, node); err != nil || d.Generation != said.Report.TakenBack {
+	if d, err := s.store.Declaration(ctx, node); err != nil || d.Generation != said.Report.Reverted {
 		return 0
 	}
-	return said.Report.TakenBack
+	return said.Report.Reverted
 }
 
 // knownOf reads what is known of a subject.

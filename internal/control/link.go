@@ -150,7 +150,7 @@ func (s session) LinkReport(ctx context.Context, r resource.Report) error {
 	if err := s.says(); err != nil {
 		return err
 	}
-	if err := cmp.Or(checkGeneration("generation", r.Generation), checkGeneration("taken_back", r.TakenBack)); err != nil {
+	if err := cmp.Or(checkGeneration("generation", r.Generation), checkGeneration("taken_back", r.Reverted)); err != nil {
 		return err
 	}
 	if len(r.Lines) > 2*resource.MaxResources {

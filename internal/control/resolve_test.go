@@ -52,9 +52,9 @@ func TestResolveConflict(t *testing.T) {
 		_, err = p.full.NodeBriefing(p.Context(), h.node)
 		p.refused(err, api.CodeNotFound)
 		p.ok(h.c.LinkReport(p.Context(), resource.Report{Generation: 2, Trigger: "declaration", Version: "1", Outcome: resource.OutcomeChanged, Lines: []resource.Line{
-			{Ref: "file:/etc/motd", Outcome: resource.OutcomeChanged, Did: "updated"}, {Ref: "file:/etc/key", Outcome: resource.OutcomeOK}}}))
+			{Ref: "file:/etc/motd", Outcome: resource.OutcomeChanged, Action: "updated"}, {Ref: "file:/etc/key", Outcome: resource.OutcomeOK}}}))
 		b := must(p, func(ctx context.Context) (resource.Briefing, error) { return p.full.NodeBriefing(ctx, h.node) })
-		if b.Generation != 2 || b.Outcome != resource.OutcomeOK || b.Sum[resource.OutcomeOK] != 2 || b.Lines[0].Did != "updated" {
+		if b.Generation != 2 || b.Outcome != resource.OutcomeOK || b.Sum[resource.OutcomeOK] != 2 || b.Lines[0].Action != "updated" {
 			p.Errorf("%+v", b)
 		}
 	})

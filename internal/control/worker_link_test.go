@@ -78,7 +78,7 @@ func (w *worker) Apply(d *resource.Declaration, trigger string) (resource.Report
 			continue
 		}
 		delete(w.owned, ref)
-		r.Lines = append(r.Lines, resource.Line{Ref: ref, Outcome: resource.OutcomeChanged, Did: "removed"})
+		r.Lines = append(r.Lines, resource.Line{Ref: ref, Outcome: resource.OutcomeChanged, Action: "removed"})
 	}
 	w.f.check()
 	for i := range d.Resources {
@@ -88,7 +88,7 @@ func (w *worker) Apply(d *resource.Declaration, trigger string) (resource.Report
 			l.Outcome, l.Reason = resource.OutcomeFailed, why
 		} else if _, has := w.owned[ref]; !has {
 			w.owned[ref] = resource.Owned{Ref: ref, Origin: resource.OriginCreated, Since: now, Generation: d.Generation}
-			l.Outcome, l.Did = resource.OutcomeChanged, "created"
+			l.Outcome, l.Action = resource.OutcomeChanged, "created"
 		}
 		r.Lines = append(r.Lines, l)
 	}

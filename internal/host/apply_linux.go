@@ -182,7 +182,7 @@ func (e *env) nodeFacts(dir string) map[string]string {
 // printReport prints every line that is not simply ok, followed by a summary.
 func printReport(out io.Writer, r resource.Report, w agent.Work) {
 	for _, l := range r.Lines {
-		if l.Outcome == resource.OutcomeOK && l.Did == "" {
+		if l.Outcome == resource.OutcomeOK && l.Action == "" {
 			continue
 		}
 		fmt.Fprint(out, l.Text())
@@ -190,7 +190,7 @@ func printReport(out io.Writer, r resource.Report, w agent.Work) {
 			printDifferences(out, l, w)
 		}
 	}
-	sum := r.Sum()
+	sum := r.CountOutcomes()
 	var words []string
 	for _, o := range []resource.Outcome{resource.OutcomeOK, resource.OutcomeChanged, resource.OutcomeKept, resource.OutcomeUnknown, resource.OutcomeFailed} {
 		if n := sum[o]; n > 0 {
@@ -220,7 +220,7 @@ func printDifferences(out io.Writer, l resource.Line, w agent.Work) {
 			}
 		}
 		is := d.Is
-		if l.Did == "created" {
+		if l.Action == "created" {
 			continue // every field of a new resource differs
 		}
 		if is == "" {
@@ -244,7 +244,7 @@ func indent(text []byte) []byte {
 // for secret, large or binary files, which are shown only by hash.
 func contentDiff(ref resource.Ref, w agent.Work) ([]byte, bool) {
 	r := w.Declaration.Find(ref)
-	if r == nil || r.File == nil || r.Hides() {
+	if r == nil || r.File == nil || r.IsSecret() {
 		return nil, false
 	}
 	want, err := r.File.Text(w.Names)

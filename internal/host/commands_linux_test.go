@@ -51,7 +51,7 @@ func TestReportNowWithControlPlane(t *testing.T) {
 	r := b.start(nil)
 	first := p.awaitReport(r, id, 1, "")
 	p.sendCommand(id, api.CommandReportNow)
-	second := p.awaitReport(r, id, 1, resource.TriggerAsked)
+	second := p.awaitReport(r, id, 1, resource.TriggerRequested)
 	p.sendCommand(id, api.CommandReportNow)
 	r.waitUntil(t, "it has reported again", func() bool {
 		n, err := p.admin.NodeReport(t.Context(), id)

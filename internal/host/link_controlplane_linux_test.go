@@ -147,7 +147,7 @@ func TestLinkWithControlPlane(t *testing.T) {
 	}
 	r.waitUntil(t, "the ledger is mirrored", func() bool {
 		n, err := p.admin.NodeOwned(t.Context(), id)
-		return err == nil && len(n.Owned) == 1 && !n.Owned[0].Begun
+		return err == nil && len(n.Owned) == 1 && !n.Owned[0].Pending
 	})
 	p.declare(b, id, "resources: []")
 	r.waitUntil(t, "it is removed", func() bool { return b.motd() == "" })
@@ -166,7 +166,7 @@ func TestLostStoreWithControlPlane(t *testing.T) {
 	p.awaitReport(r, id, 1, "")
 	r.waitUntil(t, "the ledger is mirrored", func() bool {
 		n, err := p.admin.NodeOwned(t.Context(), id)
-		return err == nil && len(n.Owned) == 2 && !n.Owned[0].Begun && !n.Owned[1].Begun
+		return err == nil && len(n.Owned) == 2 && !n.Owned[0].Pending && !n.Owned[1].Pending
 	})
 	r.stop()
 	_, owned := b.run("", "owned")

@@ -249,10 +249,10 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		return r, cmp.Or(lost, err)
 	})
 	l.monitor.setDeclaration(d, r)
-	if trigger == resource.TriggerAsked || slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.OfPool() }) {
+	if trigger == resource.TriggerRequested || slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.IsPoolMembership() }) {
 		l.describedAt = 0 // send the inventory again: it was requested, or the pool may have changed
 	}
-	if news := r.News(); news != "" && err == nil {
+	if news := r.Summary(); news != "" && err == nil {
 		l.Log(news)
 	}
 	return r, err

@@ -32,7 +32,7 @@ func TestLinkDeclareDriftAndBriefing(t *testing.T) {
 	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
 	p.declare(b, 1, strings.ReplaceAll(oneFile, "GENERATION", "one"))
 	p.awaitReport(1, "declaration", resource.OutcomeChanged)
-	p.waitUntil("the ledger is mirrored", func() bool { return len(p.owned) == 1 && !p.owned[0].Begun })
+	p.waitUntil("the ledger is mirrored", func() bool { return len(p.owned) == 1 && !p.owned[0].Pending })
 	if b.motd() != "one\n" {
 		t.Errorf("the file contains %q", b.motd())
 	}
@@ -199,7 +199,7 @@ func TestLinkLostStore(t *testing.T) {
 	p.declare(b, 1, `resources: [{file: {path: DIR/motd, content: "one\n", OWNED}}, {file: {path: DIR/b, content: "b\n", OWNED}}]`)
 	r := b.start(p)
 	p.awaitReport(1, "declaration", resource.OutcomeChanged)
-	p.waitUntil("the ledger is mirrored", func() bool { return len(p.owned) == 2 && !p.owned[0].Begun && !p.owned[1].Begun })
+	p.waitUntil("the ledger is mirrored", func() bool { return len(p.owned) == 2 && !p.owned[0].Pending && !p.owned[1].Pending })
 	r.stop()
 	for _, name := range []string{"owned.a", "owned.b", "held.a", "held.b", "report.a", "report.b"} {
 		if err := os.Remove(filepath.Join(b.state, name)); err != nil {

@@ -28,7 +28,7 @@ func (l *link) applyAndMoveState(m stateMover, apply func(*store) (resource.Repo
 		l.e.logf("moved the agent's state (%s) from the disk at %s to the file system below it", l.dir, disk)
 		first := r
 		err = l.withStore(once) // the disk can now be removed
-		if r = first.Then(r); err != nil {
+		if r = first.Merge(r); err != nil {
 			return r, err
 		}
 	}

@@ -47,11 +47,11 @@ func TestStateMoveIsReported(t *testing.T) {
 		l := &link{e: &env{out: io.Discard}, dir: t.TempDir(), stop: func() { stopped = true }, releaseRunLock: func() error { return nil }}
 		r, err := l.applyAndMoveState(m, func(s *store) (resource.Report, error) {
 			if applies++; applies > 1 {
-				return resource.Report{Outcome: "ok", Lines: []resource.Line{{Ref: "disk:/d", Outcome: "ok", Did: "forgotten"}, {Ref: "file:/new", Outcome: "ok"}}}, nil
+				return resource.Report{Outcome: "ok", Lines: []resource.Line{{Ref: "disk:/d", Outcome: "ok", Action: "forgotten"}, {Ref: "file:/new", Outcome: "ok"}}}, nil
 			}
 			s.stateDisk = "/d"
 			return resource.Report{Outcome: "failed", Lines: []resource.Line{
-				{Ref: "file:/old", Outcome: "changed", Did: "removed"}, {Ref: "disk:/d", Outcome: "failed"}, {Ref: "file:/new", Outcome: "changed", Did: "created"}}}, nil
+				{Ref: "file:/old", Outcome: "changed", Action: "removed"}, {Ref: "disk:/d", Outcome: "failed"}, {Ref: "file:/new", Outcome: "changed", Action: "created"}}}, nil
 		})
 		l.releaseRunLock()
 		if want == "" {
@@ -62,7 +62,7 @@ func TestStateMoveIsReported(t *testing.T) {
 		}
 		got := string(r.Outcome)
 		for _, line := range r.Lines {
-			got += fmt.Sprintf("; %s %s%s", line.Ref, line.Did, line.Reason)
+			got += fmt.Sprintf("; %s %s%s", line.Ref, line.Action, line.Reason)
 		}
 		if got != want || err != nil || stopped {
 			t.Errorf("got %s, %v; want %s", got, err, want)

@@ -61,7 +61,7 @@ func restoreCommand(_ context.Context, e *env) error {
 		return err
 	}
 	defer s.close()
-	ref := resource.RefOf(args[0])
+	ref := resource.ParseRef(args[0])
 	o, known := s.ledger.Get(ref)
 	switch {
 	case !known:
@@ -109,7 +109,7 @@ func adoptCommand(_ context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	ref, word := resource.RefOf(args[0]), resource.Resolution(args[1])
+	ref, word := resource.ParseRef(args[0]), resource.Resolution(args[1])
 	if word != resource.ResolveTake && word != resource.ResolveKeep {
 		fmt.Fprintf(e.err, "muster-host adopt resolve: the resolution must be take or keep, not %q\n", args[1])
 		return exitStatus(exitUsage)

@@ -25,7 +25,7 @@ func (b *testHost) takeAndRestore(take func()) resource.Ref {
 	if code, text := b.run("", "restore", path); code != 0 {
 		b.t.Fatal(text)
 	}
-	return resource.RefOf(path)
+	return resource.ParseRef(path)
 }
 
 func TestRestoreIsMirrored(t *testing.T) {

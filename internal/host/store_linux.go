@@ -125,7 +125,7 @@ func writeMOTD(file string, r resource.Report) error {
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 		return err
 	}
-	return atomicfile.Replace(file, []byte(r.Briefing().Note()), 0o644)
+	return atomicfile.Replace(file, []byte(r.Briefing().LoginNote()), 0o644)
 }
 
 // deleteIdentity completes a retirement. It deletes the credential before the key pair

@@ -55,7 +55,7 @@ func TestLabREADME(t *testing.T) {
 		r.follow(ctx, command)
 	}
 
-	if r.report.Outcome != resource.OutcomeChanged || r.report.Sum()[resource.OutcomeKept] > 0 {
+	if r.report.Outcome != resource.OutcomeChanged || r.report.CountOutcomes()[resource.OutcomeKept] > 0 {
 		t.Fatalf("the declaration was not applied: %+v", r.report)
 	}
 	r.waitUntil(ctx, "chronyd sends an NTP request through the gateway", func() (bool, error) { return router.sawChrony.Load(), nil })

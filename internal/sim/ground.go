@@ -163,7 +163,7 @@ func (g *Ground) Update(r *resource.Resource, text string, _ resource.State) err
 		f.Content, f.Template = text, ""
 		q.File = &f
 	}
-	want, err := q.Want(nil)
+	want, err := q.DesiredState(nil)
 	if err != nil {
 		return err
 	}

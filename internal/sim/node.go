@@ -211,7 +211,7 @@ func (it *Node) holder(m inventory.PoolMember) inventory.PoolMember {
 	for range there {
 		for _, ref := range slices.Sorted(maps.Keys(there)) {
 			in := there[ref].From
-			if in != nil && in.PoolMember != nil && in.PoolMember.InsteadOf == m.Identity && there[resource.NewRef(resource.KindFormerMember, ref.Key())].State == nil {
+			if in != nil && in.PoolMember != nil && in.PoolMember.Replaces == m.Identity && there[resource.NewRef(resource.KindFormerMember, ref.Key())].State == nil {
 				m.Identity, m.Name = ref.Key(), ref.Key()
 			}
 		}

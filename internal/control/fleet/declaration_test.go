@@ -192,7 +192,7 @@ func TestCertificateIsRevokedWithKey(t *testing.T) {
 
 func TestReports(t *testing.T) {
 	failed := resource.Line{Ref: "file:/etc/motd", Outcome: resource.OutcomeFailed, Reason: "the disk is full"}
-	fought := resource.Line{Ref: "file:/etc/issue", Outcome: resource.OutcomeChanged, Fought: true}
+	fought := resource.Line{Ref: "file:/etc/issue", Outcome: resource.OutcomeChanged, RecurringDrift: true}
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		setUpSite(t, s)

@@ -158,7 +158,7 @@ func TestAgentReportDecidesReplacement(t *testing.T) {
 		}
 		guarded := func(d, old api.NodeDisk) {
 			t.Helper()
-			if f := declared(d).FormerMember; f == nil || f.UnlessInsteadOf != old.Disk.Identity() {
+			if f := declared(d).FormerMember; f == nil || f.UnlessReplaced != old.Disk.Identity() {
 				t.Errorf("declared for %s: %+v", d.Title(), f)
 			}
 		}

@@ -58,13 +58,13 @@ func TestNodeCommands(t *testing.T) {
 		if got := pendingCommands(t, s, node); got != "report_now" {
 			t.Errorf("pending commands after a periodic report: %q", got)
 		}
-		r.Trigger = resource.TriggerAsked
+		r.Trigger = resource.TriggerRequested
 		for range 2 { // duplicated in transit
 			if err := s.SaveReport(ctx, startTime.Add(2*time.Minute), by, r); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if k := must[api.NodeReport](t)(s.NodeReport(ctx, node)); pendingCommands(t, s, node) != "" || k.Report.Trigger != resource.TriggerAsked || !k.ReportedAt.Equal(startTime.Add(2*time.Minute)) {
+		if k := must[api.NodeReport](t)(s.NodeReport(ctx, node)); pendingCommands(t, s, node) != "" || k.Report.Trigger != resource.TriggerRequested || !k.ReportedAt.Equal(startTime.Add(2*time.Minute)) {
 			t.Errorf("pending commands %q, stored report %+v", pendingCommands(t, s, node), k)
 		}
 		checkStore(t, s)

@@ -57,13 +57,13 @@ func poolMembershipResources(from db.Querier, nodeID string) (all []resource.Res
 	for _, d := range out {
 		former := resource.Resource{FormerMember: &resource.FormerMember{Identity: d.Disk.Identity()}}
 		if IsWithdrawnReplacement(d) {
-			former.FormerMember.UnlessInsteadOf = byID[d.Replaces].Disk.Identity()
+			former.FormerMember.UnlessReplaced = byID[d.Replaces].Disk.Identity()
 		}
 		if !replacing(d) {
 			all = append(all, former)
 			continue
 		}
-		member := resource.Resource{PoolMember: &resource.PoolMember{Identity: byID[d.ReplacedBy].Disk.Identity(), InsteadOf: d.Disk.Identity()}}
+		member := resource.Resource{PoolMember: &resource.PoolMember{Identity: byID[d.ReplacedBy].Disk.Identity(), Replaces: d.Disk.Identity()}}
 		for _, other := range out { // a canceled replacement must leave before the new one joins
 			if other.Replaces == d.ID {
 				member.After = append(member.After, resource.NewRef(resource.KindFormerMember, other.Disk.Identity()))
@@ -104,7 +104,7 @@ func (s *Store) CompleteDeclaration(from db.Querier, nodeID string, d resource.D
 		return d, nil, err
 	}
 	d.Generation = 0
-	declared := slices.DeleteFunc(slices.Clone(d.Resources), func(r resource.Resource) bool { return r.OfPool() })
+	declared := slices.DeleteFunc(slices.Clone(d.Resources), func(r resource.Resource) bool { return r.IsPoolMembership() })
 	if d.Resources = append(declared, pool...); d.Resources == nil {
 		d.Resources = []resource.Resource{}
 	}

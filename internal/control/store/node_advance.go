@@ -120,7 +120,7 @@ func (t *Tx) awaitAgentRetirement(m *Machine, f lifecycle.Facts) (bool, error) {
 		return false, nil
 	}
 	if !m.Node.Manual { // it may have been handed over and still have its manual declaration
-		notPoolResource := func(r resource.Resource) bool { return !r.OfPool() }
+		notPoolResource := func(r resource.Resource) bool { return !r.IsPoolMembership() }
 		if d, err := t.Store.FindDeclaration(t, id); !errors.Is(err, ErrUndecryptable) && (err != nil || !slices.ContainsFunc(d.Declaration.Resources, notPoolResource)) {
 			return false, err
 		}

@@ -59,8 +59,8 @@ func (l *linter) checkModules() {
 				l.addFinding("module %s version %d is out of order or duplicated", m.Name, m.Version)
 			}
 		}
-		l.twice[key{m.Name, m.Version}] = m.Place.Replicas > 0 && m.Twice()
-		for _, err := range m.Check() {
+		l.twice[key{m.Name, m.Version}] = m.Place.Replicas > 0 && m.AllowsTwoPerNode()
+		for _, err := range m.Validate() {
 			l.addFinding("%v", err)
 		}
 	}
@@ -142,7 +142,7 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 	if want := KindOf(m); p.Kind != want {
 		add("kind is %s, but its module's is %s", p.Kind, want)
 	}
-	if (m.Place.EachDisk || m.Asks.DurableMiB > 0) && p.Disk == "" || m.Asks.TransientMiB > 0 && p.Transient == "" {
+	if (m.Place.EachDisk || m.Requests.DurableMiB > 0) && p.Disk == "" || m.Requests.TransientMiB > 0 && p.Transient == "" {
 		add("required disk is not set")
 	}
 	if r := m.Ports; r != nil && (p.Port < r.From || p.Port > r.To) {

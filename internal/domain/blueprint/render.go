@@ -137,7 +137,7 @@ func (r *Renderer) Validate(nodeID string, without map[string]bool) error {
 	if err != nil {
 		return err
 	}
-	return d.CheckSent()
+	return d.ValidateForDelivery()
 }
 
 func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resource.Declaration, error) {
@@ -161,7 +161,7 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 			if k, twice := there[ref]; !twice {
 				there[ref], owner[ref] = len(d.Resources), p.Name
 				d.Resources = append(d.Resources, filled[i])
-			} else if !module.Same(&d.Resources[k], &filled[i]) {
+			} else if !module.SameResource(&d.Resources[k], &filled[i]) {
 				return d, fmt.Errorf("node %s: %s and %s have conflicting declarations of %s", n.ID, owner[ref], p.Name, ref)
 			}
 		}
@@ -280,7 +280,7 @@ func currentResources(m *module.Module, p *api.BlueprintPlacement) []resource.Re
 // templateValues returns the template variable lookup for a placement.
 func (r *Renderer) templateValues(n *api.BlueprintNode, p *api.BlueprintPlacement) module.Value {
 	return func(name string) (string, bool) {
-		if of, what, is := module.ListOf(name); is {
+		if of, what, is := module.SplitListName(name); is {
 			if of == module.Peers {
 				return formatMembers(what, r.members[p.Module], p.ID), true
 			}

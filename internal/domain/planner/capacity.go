@@ -34,7 +34,7 @@ func (p *plan) computeCapacity() {
 			}
 			n.total++
 			if last != nil {
-				n.free = n.free.Minus(last.Asks)
+				n.free = n.free.Minus(last.Requests)
 			}
 		}
 	}
@@ -96,7 +96,7 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) string {
 		return "excluded by an invalid declaration"
 	}
 	if len(m.Needs) > 0 {
-		if what := m.Needs.Lacks(profileLookup(&n.in.Seen.Profile)); what != "" {
+		if what := m.Needs.FirstUnmet(profileLookup(&n.in.Seen.Profile)); what != "" {
 			return "missing " + what
 		}
 	}
@@ -109,13 +109,13 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) string {
 // capacityShortfall returns the resource that the node is short of or the conflict that
 // excludes m, or "" if m fits.
 func (p *plan) capacityShortfall(n *node, m *module.Module) string {
-	left := n.free.Minus(m.Asks)
+	left := n.free.Minus(m.Requests)
 	switch {
-	case left.CPUMillis < 0 && m.Asks.CPUMillis > 0:
+	case left.CPUMillis < 0 && m.Requests.CPUMillis > 0:
 		return "short of CPU"
-	case left.MemoryMiB < 0 && m.Asks.MemoryMiB > 0:
+	case left.MemoryMiB < 0 && m.Requests.MemoryMiB > 0:
 		return "short of memory"
-	case left.DiskMiB < 0 && m.Asks.DiskMiB > 0:
+	case left.DiskMiB < 0 && m.Requests.DiskMiB > 0:
 		return "short of disk space"
 	}
 	for name := range p.conflictsOf(m) {
@@ -130,12 +130,12 @@ func (p *plan) capacityShortfall(n *node, m *module.Module) string {
 		return "" // the caller checks the specific disk
 	}
 	durable := ""
-	if m.Asks.DurableMiB > 0 {
-		if durable = p.findDisk(n, m, m.Asks.DurableMiB, ""); durable == "" {
+	if m.Requests.DurableMiB > 0 {
+		if durable = p.findDisk(n, m, m.Requests.DurableMiB, ""); durable == "" {
 			return "missing a disk with enough space"
 		}
 	}
-	if m.Asks.TransientMiB > 0 && p.findDisk(n, m, m.Asks.TransientMiB, durable) == "" {
+	if m.Requests.TransientMiB > 0 && p.findDisk(n, m, m.Requests.TransientMiB, durable) == "" {
 		return "missing a transient disk with enough space"
 	}
 	return ""
@@ -187,9 +187,9 @@ func (p *plan) diskUsage(n *node, d *Disk) (free int64, count int) {
 		}
 		count++
 		if m := p.defs[key{pl.Module, pl.Version}]; m != nil && pl.Disk == d.ID {
-			free -= m.Asks.DurableMiB
+			free -= m.Requests.DurableMiB
 		} else if m != nil {
-			free -= m.Asks.TransientMiB
+			free -= m.Requests.TransientMiB
 		}
 	}
 	return free, count
@@ -205,7 +205,7 @@ func (p *plan) conflictsOf(m *module.Module) map[string]bool {
 			return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.version, b.version))
 		})
 		for _, k := range keys {
-			for _, h := range p.defs[k].Holds() {
+			for _, h := range p.defs[k].Occupies() {
 				for _, o := range holders[h.Name] {
 					if o.module != k.name && (h.Want == "" || h.Want != o.want) {
 						p.addConflict(o.module, k.name)
@@ -233,17 +233,17 @@ func (p *plan) createPlacement(i int, k *moduleState, pl api.BlueprintPlacement)
 	if m.Place.Replicas > 0 {
 		pl.Number, pl.First = k.nextNumber(p), !slices.ContainsFunc(k.all, func(r ref) bool { _, o := p.at(r); return o.Declared() || o.Held })
 		pl.Name = fmt.Sprintf("%s-%d", k.name, pl.Number)
-		if m.Asks.DurableMiB > 0 {
-			pl.Disk = p.findDisk(n, m, m.Asks.DurableMiB, "")
+		if m.Requests.DurableMiB > 0 {
+			pl.Disk = p.findDisk(n, m, m.Requests.DurableMiB, "")
 		}
 	} else {
 		pl.Name = k.name + "-" + shortID(cmp.Or(map[bool]string{true: pl.Disk}[m.Place.EachDisk], n.now.ID))
-		if m.Asks.DurableMiB > 0 && pl.Disk == "" {
-			pl.Disk = p.findDisk(n, m, m.Asks.DurableMiB, "")
+		if m.Requests.DurableMiB > 0 && pl.Disk == "" {
+			pl.Disk = p.findDisk(n, m, m.Requests.DurableMiB, "")
 		}
 	}
-	if m.Asks.TransientMiB > 0 {
-		pl.Transient = p.findDisk(n, m, m.Asks.TransientMiB, pl.Disk)
+	if m.Requests.TransientMiB > 0 {
+		pl.Transient = p.findDisk(n, m, m.Requests.TransientMiB, pl.Disk)
 	}
 	if m.Ports != nil {
 		pl.Port = n.freePort(m.Ports)
@@ -259,7 +259,7 @@ func (p *plan) createPlacement(i int, k *moduleState, pl api.BlueprintPlacement)
 	}
 	n.now.Placements, n.up = append(n.now.Placements, pl), append(n.up, false)
 	k.all = append(k.all, ref{i, len(n.now.Placements) - 1})
-	n.free, n.total = n.free.Minus(m.Asks), n.total+1
+	n.free, n.total = n.free.Minus(m.Requests), n.total+1
 	return &n.now.Placements[len(n.now.Placements)-1]
 }
 

@@ -41,7 +41,7 @@ func (c candidate) compare(o candidate) int {
 
 func (p *plan) newChooser(k *moduleState, staying []ref) *chooser {
 	p.computeCapacity()
-	c := &chooser{p: p, k: k, byLabel: map[string]*group{}, allowColocation: k.desired.Twice()}
+	c := &chooser{p: p, k: k, byLabel: map[string]*group{}, allowColocation: k.desired.AllowsTwoPerNode()}
 	stay := make([]int, len(p.nodes))
 	for _, r := range staying {
 		c.groupOf(&p.nodes[r.node]).staying++

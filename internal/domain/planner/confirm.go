@@ -172,7 +172,7 @@ func (p *plan) switchTransient(n *node, at int, reason string) bool {
 	if m == nil {
 		return false
 	}
-	other := p.findDisk(n, m, m.Asks.TransientMiB, pl.Disk)
+	other := p.findDisk(n, m, m.Requests.TransientMiB, pl.Disk)
 	if other == "" {
 		return false
 	}

@@ -113,7 +113,7 @@ func (p *plan) affectedModules() (lists, own map[key]bool) {
 	}
 	for k, m := range p.defs {
 		for _, name := range m.Names() {
-			of, _, is := module.ListOf(name)
+			of, _, is := module.SplitListName(name)
 			if of == module.Peers {
 				of = k.name
 			}
@@ -136,7 +136,7 @@ func (p *plan) onlySelfChanged(i int, pl *api.BlueprintPlacement) bool {
 		return false
 	}
 	for _, name := range m.Names() {
-		if of, _, is := module.ListOf(name); is && of != module.Peers {
+		if of, _, is := module.SplitListName(name); is && of != module.Peers {
 			return false
 		}
 	}

@@ -427,7 +427,7 @@ func sameDeclaration(a, b resource.Declaration) bool {
 // can get a new generation with unchanged content.
 func usesMemberLists(b *api.Blueprint) bool {
 	return slices.ContainsFunc(b.Modules, func(m module.Module) bool {
-		return m.HandOver != nil || slices.ContainsFunc(m.Names(), func(name string) bool { _, _, is := module.ListOf(name); return is })
+		return m.HandOver != nil || slices.ContainsFunc(m.Names(), func(name string) bool { _, _, is := module.SplitListName(name); return is })
 	})
 }
 
@@ -455,13 +455,13 @@ func verifyNodes(t tester, in planner.Input, parent, b *api.Blueprint) {
 			if m == nil || p.Gone() {
 				continue
 			}
-			used = used.Plus(m.Asks)
-			disks[p.Disk] += m.Asks.DurableMiB
-			disks[p.Transient] += m.Asks.TransientMiB
+			used = used.Plus(m.Requests)
+			disks[p.Disk] += m.Requests.DurableMiB
+			disks[p.Transient] += m.Requests.TransientMiB
 			if old[p.ID] {
 				continue
 			}
-			fresh, added = true, added.Plus(m.Asks)
+			fresh, added = true, added.Plus(m.Requests)
 			early := p.Kind == api.PlacementBase || p.Kind == api.PlacementPerDisk
 			may := x.Registration == api.Approved && (x.Policy == api.PolicyInService && x.State == api.NodeInService ||
 				early && (x.Policy == api.PolicyInService || x.Policy == api.PolicyNoProvision) && (x.State == api.NodeInService || x.State == api.NodeInitializing))

@@ -95,7 +95,7 @@ func (o *observer) mayExist(ref resource.Ref) bool {
 		return !own.Local
 	}
 	l := o.lines[ref]
-	return l != nil && !l.LetGo()
+	return l != nil && !l.Released()
 }
 
 func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode) (all []SeenPlacement) {
@@ -146,14 +146,14 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, now, besides []res
 		found = found || own != nil || l != nil
 		reason := ""
 		switch {
-		case l != nil && l.LetGo():
+		case l != nil && l.Released():
 			reason = fmt.Sprintf("the agent no longer manages %s", ref)
 		case l != nil && l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged:
 			reason = fmt.Sprintf("%s is %s%s", ref, l.Outcome, reasonSuffix(l.Reason))
 		case l != nil:
 		case own == nil:
 			reason = fmt.Sprintf("the agent does not report %s", ref)
-		case own.Begun:
+		case own.Pending:
 			reason = fmt.Sprintf("the agent has not finished creating %s", ref)
 		case own.Conflict:
 			reason = fmt.Sprintf("%s differs from its declaration and the conflict is unresolved", ref)

@@ -58,7 +58,7 @@ func parseReport(t *testing.T, text string) *resource.Report {
 		}
 		l := resource.Line{Outcome: resource.Outcome(f[0]), Ref: resource.Ref(f[1]), Reason: strings.Join(f[2:], " ")}
 		if f[0] == "removed" || f[0] == "forgotten" {
-			l.Outcome, l.Did = resource.OutcomeChanged, f[0]
+			l.Outcome, l.Action = resource.OutcomeChanged, f[0]
 		}
 		r.Lines = append(r.Lines, l)
 	}
@@ -113,7 +113,7 @@ func TestObserve(t *testing.T) {
 			h := planner.Observed{CurrentGeneration: c.holds, Report: parseReport(t, c.report)}
 			for _, word := range strings.Fields(c.owned) {
 				o := resource.Owned{Ref: resource.Ref(word)}
-				for mark, set := range map[string]*bool{"begun:": &o.Begun, "conflict:": &o.Conflict, "local:": &o.Local} {
+				for mark, set := range map[string]*bool{"begun:": &o.Pending, "conflict:": &o.Conflict, "local:": &o.Local} {
 					if ref, is := strings.CutPrefix(word, mark); is {
 						o.Ref, *set = resource.Ref(ref), true
 					}
@@ -148,7 +148,7 @@ func TestObserve(t *testing.T) {
 func TestObserveDisks(t *testing.T) {
 	mounted := func(id, path string) resource.Owned {
 		r := resource.Resource{Disk: &resource.DataDisk{ID: id, Path: path}}
-		is, err := r.Want(nil)
+		is, err := r.DesiredState(nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -39,7 +39,7 @@ func TestPathsOfTwoModules(t *testing.T) {
 		}
 		d, err := blueprint.NewRenderer(f.target).Declaration("n1")
 		if err == nil {
-			err = d.Check()
+			err = d.Validate()
 		}
 		if err != nil {
 			t.Errorf("%s: invalid declaration: %v", c.what, err)

@@ -224,7 +224,7 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 	p.computeCapacity()
 	reason := p.capacityShortfall(n, m)
 	if reason == "" && d != nil {
-		if free, _ := p.diskUsage(n, d); free < m.Asks.DurableMiB {
+		if free, _ := p.diskUsage(n, d); free < m.Requests.DurableMiB {
 			reason = "short of space on disk " + d.title()
 		}
 	}

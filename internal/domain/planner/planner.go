@@ -175,7 +175,7 @@ func (p *plan) validateModule(m *module.Module) string {
 	} else if d != nil {
 		return ""
 	}
-	if errs := m.Check(); len(errs) > 0 {
+	if errs := m.Validate(); len(errs) > 0 {
 		return errs[0].Error()
 	}
 	if old := p.newestVersion(m.Name); old != nil && describePlacement(old) != describePlacement(m) {

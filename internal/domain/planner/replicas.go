@@ -91,7 +91,7 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 }
 
 func (s *service) findStopped() {
-	if s.stopped = ""; s.k.available > 0 || !s.k.desired.HoldsData() {
+	if s.stopped = ""; s.k.available > 0 || !s.k.desired.IsStateful() {
 		return
 	}
 	for _, r := range s.k.all {
@@ -157,7 +157,7 @@ func (p *plan) drainReason(n *node, pl *api.BlueprintPlacement, m *module.Module
 	if d := n.disk(pl.Disk); d != nil && d.Policy == api.DiskPolicyGracefulRemove {
 		return "its disk is being removed"
 	}
-	if d := n.disk(pl.Transient); d != nil && d.Policy == api.DiskPolicyGracefulRemove && p.findDisk(n, m, m.Asks.TransientMiB, pl.Disk) == "" {
+	if d := n.disk(pl.Transient); d != nil && d.Policy == api.DiskPolicyGracefulRemove && p.findDisk(n, m, m.Requests.TransientMiB, pl.Disk) == "" {
 		return "its transient disk is being removed and its node has no other"
 	}
 	return ""
@@ -297,7 +297,7 @@ func (s *service) neededReason(r ref) string {
 		others--
 	}
 	switch {
-	case others > 0 || !s.k.desired.HoldsData() || pl.Since == 0:
+	case others > 0 || !s.k.desired.IsStateful() || pl.Since == 0:
 		return ""
 	case s.k.desired.Surges():
 		return "it holds data and no other replica is up"

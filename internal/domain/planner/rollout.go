@@ -139,17 +139,17 @@ func (p *plan) updateBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement
 	if old == nil {
 		return ""
 	}
-	if m.Asks.DurableMiB != old.Asks.DurableMiB || m.Asks.TransientMiB != old.Asks.TransientMiB {
+	if m.Requests.DurableMiB != old.Requests.DurableMiB || m.Requests.TransientMiB != old.Requests.TransientMiB {
 		return "unable to change the placement's disks; a new version must keep its disk requests"
 	}
 	p.computeCapacity()
-	free := n.free.Plus(old.Asks).Minus(m.Asks)
+	free := n.free.Plus(old.Requests).Minus(m.Requests)
 	switch {
-	case free.CPUMillis < 0 && m.Asks.CPUMillis > old.Asks.CPUMillis:
+	case free.CPUMillis < 0 && m.Requests.CPUMillis > old.Requests.CPUMillis:
 		return "short of CPU"
-	case free.MemoryMiB < 0 && m.Asks.MemoryMiB > old.Asks.MemoryMiB:
+	case free.MemoryMiB < 0 && m.Requests.MemoryMiB > old.Requests.MemoryMiB:
 		return "short of memory"
-	case free.DiskMiB < 0 && m.Asks.DiskMiB > old.Asks.DiskMiB:
+	case free.DiskMiB < 0 && m.Requests.DiskMiB > old.Requests.DiskMiB:
 		return "short of disk space"
 	}
 	for name := range p.conflictsOf(m) {

@@ -55,7 +55,7 @@ func (in *Input) assumeModule(m module.Module) error {
 			}
 		}
 	}
-	if errs := m.Check(); len(errs) > 0 {
+	if errs := m.Validate(); len(errs) > 0 {
 		return api.Invalid("add_module", "%v", errs[0])
 	}
 	in.Modules = append(slices.DeleteFunc(slices.Clone(in.Modules), func(o module.Module) bool { return o.Name == m.Name }), m)

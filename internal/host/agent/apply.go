@@ -209,7 +209,7 @@ func (a *applier) recordIntents() error {
 	for i := range a.Declaration.Resources {
 		r := &a.Declaration.Resources[i]
 		ref := r.Ref()
-		if ref == agentService || r.Unread != nil {
+		if ref == agentService || r.Unknown != nil {
 			continue
 		}
 		o, known := a.ledger.Get(ref)
@@ -231,8 +231,8 @@ func (a *applier) recordIntents() error {
 
 // claimResource decides whether the agent may own a resource that is not in the ledger.
 func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, error) {
-	o := resource.Owned{Ref: r.Ref(), Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Origin: resource.OriginCreated, Begun: true}
-	want, err := r.Want(a.Names)
+	o := resource.Owned{Ref: r.Ref(), Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Origin: resource.OriginCreated, Pending: true}
+	want, err := r.DesiredState(a.Names)
 	if err != nil {
 		return o, false, err
 	}
@@ -255,7 +255,7 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 	case r.Adopt && r.Path() != "" && is[resource.FieldType] != string(r.Kind()):
 		return o, false, fmt.Errorf("cannot adopt the existing path: want a %s, found type %s", r.Kind(), is[resource.FieldType])
 	case r.Adopt:
-		o.Origin, o.Found, o.Begun = resource.OriginAdopted, is, false
+		o.Origin, o.Found, o.Pending = resource.OriginAdopted, is, false
 		if o.Conflict = !is.Satisfies(want); o.Conflict {
 			o.Applied = is // nothing has been applied yet
 		}
@@ -266,11 +266,11 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 			o.Original, err = a.machine.Backup(r.Ref())
 		}
 		return o, err == nil, err
-	case is.Satisfies(want) && r.OfDisks(): // its ID proves that the agent owns it
-		o.Begun = false
+	case is.Satisfies(want) && r.IsStorage(): // its ID proves that the agent owns it
+		o.Pending = false
 		return o, true, nil
 	case is.Satisfies(want):
-		o.Origin, o.Found, o.Begun = resource.OriginFound, is, false
+		o.Origin, o.Found, o.Pending = resource.OriginFound, is, false
 		return o, true, nil
 	}
 	return o, false, nil
@@ -294,7 +294,7 @@ func (a *applier) record(o resource.Owned) error {
 		return err
 	}
 	a.unsynced++
-	if k := o.Ref.Kind(); !o.Begun && k != resource.KindFile && k != resource.KindDirectory || a.unsynced >= syncInterval {
+	if k := o.Ref.Kind(); !o.Pending && k != resource.KindFile && k != resource.KindDirectory || a.unsynced >= syncInterval {
 		return a.sync()
 	}
 	return nil
@@ -337,7 +337,7 @@ func (a *applier) removeUndeclared() error {
 		}
 		return strings.Compare(y.Ref.Key(), x.Ref.Key()) // deeper paths first
 	})
-	removed, unclear := map[resource.Ref]bool{}, a.Declaration.Unclear()
+	removed, unclear := map[resource.Ref]bool{}, a.Declaration.FirstUnidentified()
 	for _, o := range gone {
 		if unclear != "" {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("no longer declared, but it may have been replaced by %s, which this version of muster-host does not understand; a newer version will check again", unclear)})

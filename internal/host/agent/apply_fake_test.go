@@ -106,7 +106,7 @@ func (m *machine) want(r *resource.Resource, text string) resource.State {
 		f.Content, f.Template = text, ""
 		q.File = &f
 	}
-	s, err := q.Want(nil)
+	s, err := q.DesiredState(nil)
 	if err != nil {
 		panic(err)
 	}

@@ -22,8 +22,8 @@ var agentService = resource.NewRef(resource.KindService, "muster-host.service")
 // applyResource makes one resource match its declaration. It returns only ledger
 // errors.
 func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.Ref) (resource.Line, error) {
-	if r.Unread != nil {
-		return failedLine("this version of muster-host does not support %s; update it", r.Unread.Why), nil
+	if r.Unknown != nil {
+		return failedLine("this version of muster-host does not support %s; update it", r.Unknown.Reason), nil
 	}
 	ref := r.Ref()
 	if on, is := a.failedDependency(r, dirs); is {
@@ -39,7 +39,7 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 	if ref == agentService {
 		return failedLine("the agent cannot manage its own service: its package enables it, and it restarts by itself when its binary changes; remove it from the declaration"), nil
 	}
-	want, err := r.Want(a.Names)
+	want, err := r.DesiredState(a.Names)
 	if err != nil {
 		return failedLine("%v", err), nil
 	}
@@ -97,7 +97,7 @@ func (a *applier) haltDependent(r *resource.Resource, on resource.Ref) (resource
 	if err != nil || is[resource.FieldRunning] != resource.Yes {
 		return line, nil
 	}
-	if line.Did = "stopped"; a.DryRun {
+	if line.Action = "stopped"; a.DryRun {
 		return line, nil
 	}
 	o.Halted = true
@@ -126,7 +126,7 @@ func (a *applier) unmanagedLine(r *resource.Resource, is, want resource.State) r
 
 // applyOwned applies a resource that is in the ledger.
 func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
-	if o.Begun && is != nil && o.Origin == resource.OriginCreated && r.Kind() != resource.KindService && !is.Satisfies(o.Applied) && !is.Satisfies(want) {
+	if o.Pending && is != nil && o.Origin == resource.OriginCreated && r.Kind() != resource.KindService && !is.Satisfies(o.Applied) && !is.Satisfies(want) {
 		// The agent recorded an intent to create it, but something else appeared there
 		// first.
 		line := a.unmanagedLine(r, is, want)
@@ -171,7 +171,7 @@ func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, is, want
 		line.Reason = reasonKeptByOperator
 		return line, a.record(o)
 	}
-	line := resource.Line{Outcome: resource.OutcomeKept, Did: "adopted", Differences: resource.Differences(is, want)}
+	line := resource.Line{Outcome: resource.OutcomeKept, Action: "adopted", Differences: resource.Differences(is, want)}
 	line.Reason = "adopted, but differs from the declaration; the existing state stays until you choose take or keep with `muster-host adopt resolve` or `muster node resolve`"
 	return line, nil
 }
@@ -196,9 +196,9 @@ func (a *applier) resolution(r *resource.Resource, o resource.Owned) resource.Re
 func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, want resource.State) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	local := o.Local && a.Local
-	stale := o.Begun || o.Halted || o.Local != local || !want.Satisfies(o.Applied) || !o.Applied.Satisfies(want)
-	if o.Begun {
-		line.Outcome, line.Did = resource.OutcomeChanged, "created"
+	stale := o.Pending || o.Halted || o.Local != local || !want.Satisfies(o.Applied) || !o.Applied.Satisfies(want)
+	if o.Pending {
+		line.Outcome, line.Action = resource.OutcomeChanged, "created"
 		if !a.intended[o.Ref] { // otherwise an earlier resource created it, such as a package that starts its service
 			line.Reason = "created by an earlier apply that was interrupted"
 		}
@@ -208,11 +208,11 @@ func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, want re
 	case err != nil:
 		return failedLine("matches the declaration, but the restart failed: %v", err), nil
 	case restart:
-		line.Outcome, line.Did, line.Reason = resource.OutcomeChanged, "restarted", ""
+		line.Outcome, line.Action, line.Reason = resource.OutcomeChanged, "restarted", ""
 	}
 	if stale || restart || triggers != o.Triggers {
 		o.Halted = false
-		o.Begun, o.Local, o.Applied, o.Triggers, o.Generation = false, local, want, triggers, a.Declaration.Generation
+		o.Pending, o.Local, o.Applied, o.Triggers, o.Generation = false, local, want, triggers, a.Declaration.Generation
 		return line, a.record(o)
 	}
 	return line, nil
@@ -220,20 +220,20 @@ func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, want re
 
 // applyChange puts a resource into its declared state and reads it back.
 func (a *applier) applyChange(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
-	line := resource.Line{Outcome: resource.OutcomeChanged, Did: "updated", Differences: resource.Differences(is, want)}
+	line := resource.Line{Outcome: resource.OutcomeChanged, Action: "updated", Differences: resource.Differences(is, want)}
 	switch {
 	case r.Disk != nil:
-		line.Did = "mounted"
+		line.Action = "mounted"
 	case r.PoolMember != nil:
-		line.Did = "put into the pool"
+		line.Action = "put into the pool"
 	case r.FormerMember != nil:
-		line.Did = "taken out"
+		line.Action = "taken out"
 	case o.Halted:
-		line.Did = "started"
-	case is == nil || o.Begun:
-		line.Did = "created"
+		line.Action = "started"
+	case is == nil || o.Pending:
+		line.Action = "created"
 	}
-	if line.Drift = !o.Begun && !o.Halted && !r.OfDisks() && !o.Conflict && o.Applied.Satisfies(want) && want.Satisfies(o.Applied); line.Drift {
+	if line.Drift = !o.Pending && !o.Halted && !r.IsStorage() && !o.Conflict && o.Applied.Satisfies(want) && want.Satisfies(o.Applied); line.Drift {
 		if left := a.recordDrift(&o, &line, is); left {
 			return line, nil
 		}
@@ -258,7 +258,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, is, want r
 		return line, nil
 	}
 	o.Halted = false
-	o.Begun, o.Conflict, o.Local, o.Applied, o.Generation = false, false, a.Local && (o.Local || line.Did == "created" || line.Did == "mounted"), want, a.Declaration.Generation
+	o.Pending, o.Conflict, o.Local, o.Applied, o.Generation = false, false, a.Local && (o.Local || line.Action == "created" || line.Action == "mounted"), want, a.Declaration.Generation
 	o.Triggers = a.triggerDigest(r) // it was just started, so it needs no restart
 	return line, a.record(o)
 }
@@ -283,19 +283,19 @@ func (a *applier) createOrUpdate(r *resource.Resource, is resource.State) error 
 func (a *applier) recordDrift(o *resource.Owned, line *resource.Line, is resource.State) (left bool) {
 	now := a.machine.Now()
 	what := resource.Hash(formatDifferences(resource.Differences(is, o.Applied)))
-	if o.Drift != what || o.UndoneAt == nil || now.Sub(*o.UndoneAt) > driftResetAfter {
-		o.Drift, o.Undone = what, 0
+	if o.Drift != what || o.RevertedAt == nil || now.Sub(*o.RevertedAt) > driftResetAfter {
+		o.Drift, o.RevertCount = what, 0
 	}
 	line.Reason = "changed outside muster since it was last applied"
-	if o.Undone >= maxDriftReverts && !a.Local {
-		line.Outcome, line.Did, line.Fought = resource.OutcomeKept, "", true
-		line.Reason = fmt.Sprintf("the same external change keeps recurring; the agent reverted it %d times and now leaves it. Find its source (another configuration tool?). To enforce this resource again, change its declaration or run `muster-host apply`", o.Undone)
+	if o.RevertCount >= maxDriftReverts && !a.Local {
+		line.Outcome, line.Action, line.RecurringDrift = resource.OutcomeKept, "", true
+		line.Reason = fmt.Sprintf("the same external change keeps recurring; the agent reverted it %d times and now leaves it. Find its source (another configuration tool?). To enforce this resource again, change its declaration or run `muster-host apply`", o.RevertCount)
 		return true
 	}
-	o.Undone++
-	o.UndoneAt = &now
-	if line.Fought = o.Undone > 1; line.Fought {
-		line.Reason = fmt.Sprintf("the same external change recurred after the agent reverted it; reverted %d times so far", o.Undone)
+	o.RevertCount++
+	o.RevertedAt = &now
+	if line.RecurringDrift = o.RevertCount > 1; line.RecurringDrift {
+		line.Reason = fmt.Sprintf("the same external change recurred after the agent reverted it; reverted %d times so far", o.RevertCount)
 	}
 	return false
 }
@@ -365,24 +365,24 @@ func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 			return unknownLine("cannot determine whether it is done: %v", err), nil
 		}
 	case known && o.Applied.Satisfies(form):
-		if o.Begun {
+		if o.Pending {
 			return unknownLine("interrupted with an unknown result, and will not be run twice; add an \"unless\" check or run it manually"), nil
 		}
 		done = true
 	}
 	if done {
 		var err error
-		if local := o.Local && a.Local; known && (o.Begun || o.Local != local) {
-			o.Begun, o.Local = false, local
+		if local := o.Local && a.Local; known && (o.Pending || o.Local != local) {
+			o.Pending, o.Local = false, local
 			err = a.record(o)
 		}
 		return resource.Line{Outcome: resource.OutcomeOK}, err
 	}
-	line := resource.Line{Outcome: resource.OutcomeChanged, Did: "ran"}
+	line := resource.Line{Outcome: resource.OutcomeChanged, Action: "ran"}
 	if a.DryRun {
 		return line, nil
 	}
-	o = resource.Owned{Ref: r.Ref(), Origin: resource.OriginCreated, Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Applied: form, Begun: true}
+	o = resource.Owned{Ref: r.Ref(), Origin: resource.OriginCreated, Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Applied: form, Pending: true}
 	err := a.ledger.Write(o)
 	if err == nil {
 		err = a.sync()
@@ -397,7 +397,7 @@ func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 		}
 		return failedLine("%v", err), e
 	}
-	o.Begun = false
+	o.Pending = false
 	return line, a.record(o)
 }
 

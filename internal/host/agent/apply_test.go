@@ -45,13 +45,13 @@ func summarize(r resource.Report) string {
 	b := new(strings.Builder)
 	for _, l := range r.Lines {
 		fmt.Fprintf(b, "%s %s", l.Outcome, l.Ref)
-		if l.Did != "" {
-			fmt.Fprintf(b, " %s", l.Did)
+		if l.Action != "" {
+			fmt.Fprintf(b, " %s", l.Action)
 		}
 		if l.Drift {
 			b.WriteString(" drift")
 		}
-		if l.Fought {
+		if l.RecurringDrift {
 			b.WriteString(" fought")
 		}
 		b.WriteString("\n")
@@ -112,7 +112,7 @@ func TestServiceStartedByItsPackage(t *testing.T) {
 	if reason := r.Lines[1].Reason; reason != "" {
 		t.Errorf("unexpected reason %q", reason)
 	}
-	if o, _ := l.Get("service:chrony.service"); o.Begun {
+	if o, _ := l.Get("service:chrony.service"); o.Pending {
 		t.Error("the ledger entry is still pending")
 	}
 }
@@ -337,16 +337,16 @@ func TestAction(t *testing.T) {
 	expect(t, apply(t, m, l, text), "changed", "changed action:migrate ran")
 	expect(t, apply(t, m, l, text), "ok", "ok action:migrate")
 	expect(t, apply(t, m, l, strings.Replace(text, `"x"`, `"y"`, 1)), "changed", "changed action:migrate ran")
-	l.now["action:migrate"] = resource.Owned{Ref: "action:migrate", Applied: resource.State{"command": "x"}, Begun: true}
+	l.now["action:migrate"] = resource.Owned{Ref: "action:migrate", Applied: resource.State{"command": "x"}, Pending: true}
 	expect(t, apply(t, m, l, text), "unknown", "unknown action:migrate")
 	if m.done["migrate"] != 2 {
 		t.Errorf("it ran %d times", m.done["migrate"])
 	}
 	// An interrupted local action whose "unless" passes is taken over by the
 	// declaration.
-	l.now["action:migrate"] = resource.Owned{Ref: "action:migrate", Applied: resource.State{"command": "x"}, Begun: true, Local: true}
+	l.now["action:migrate"] = resource.Owned{Ref: "action:migrate", Applied: resource.State{"command": "x"}, Pending: true, Local: true}
 	expect(t, apply(t, m, l, strings.Replace(text, `"command"`, `"unless":["x"],"command"`, 1)), "ok", "ok action:migrate")
-	if o := l.now["action:migrate"]; o.Begun || o.Local {
+	if o := l.now["action:migrate"]; o.Pending || o.Local {
 		t.Errorf("%+v", o)
 	}
 	expect(t, apply(t, m, l, `{"resources":[]}`), "ok", "ok action:migrate forgotten")
@@ -421,7 +421,7 @@ func TestContainerUnreadableUntilRuntimeInstalled(t *testing.T) {
 	l := newLedger(m.powerSupply)
 	m.unreadable["container:web"] = 1
 	expect(t, apply(t, m, l, text), resource.OutcomeChanged, "changed package:podman created", "changed container:web created")
-	if o, known := l.durable["container:web"]; !known || o.Begun || o.Origin != resource.OriginCreated {
+	if o, known := l.durable["container:web"]; !known || o.Pending || o.Origin != resource.OriginCreated {
 		t.Errorf("%+v", o)
 	}
 	m.resources["container:other"] = resource.State{"image": "theirs:1"}
@@ -445,7 +445,7 @@ func TestAgentServiceIsNeverManaged(t *testing.T) {
 	}
 	m.resources[agentService] = resource.State{resource.FieldEnabled: "yes", resource.FieldRunning: "yes"}
 	line := Remove(resource.Owned{Ref: agentService, Origin: resource.OriginCreated, Applied: resource.State{resource.FieldRunning: "yes"}}, m, false)
-	if line.Outcome != resource.OutcomeOK || line.Did != "forgotten" {
+	if line.Outcome != resource.OutcomeOK || line.Action != "forgotten" {
 		t.Errorf("%+v", line)
 	}
 }
@@ -468,7 +468,7 @@ func TestApplyUnknownResource(t *testing.T) {
 		l := newLedger(m.powerSupply)
 		apply(t, m, l, `{"resources":[{"file":{"path":"/a"}},{"file":{"path":"/b"}}]}`)
 		var d resource.Declaration
-		if err := errors.Join(json.Unmarshal([]byte(c.text), &d), d.Check()); err != nil {
+		if err := errors.Join(json.Unmarshal([]byte(c.text), &d), d.Validate()); err != nil {
 			t.Fatal(err)
 		}
 		r := apply(t, m, l, `{"resources":[]}`, func(w *Work) { w.Declaration = &d })

@@ -35,7 +35,7 @@ func (n *node) reportRejection(generation int64, reason error) {
 	}
 	n.lastRejection = reason.Error()
 	n.link.Log(n.lastRejection)
-	r := n.failedReport(resource.Report{Generation: generation, Trigger: triggerDeclaration, TakenBack: n.state.revertedGeneration()}, n.lastRejection)
+	r := n.failedReport(resource.Report{Generation: generation, Trigger: triggerDeclaration, Reverted: n.state.revertedGeneration()}, n.lastRejection)
 	n.report = &r
 }
 
@@ -55,7 +55,7 @@ func (n *node) failedReport(r resource.Report, reason string) resource.Report {
 func (n *node) handleCommand(kind api.CommandKind) {
 	switch kind {
 	case api.CommandReportNow:
-		n.trigger = resource.TriggerAsked
+		n.trigger = resource.TriggerRequested
 	case api.CommandRekey:
 		n.rekey = true
 	case api.CommandRetire:

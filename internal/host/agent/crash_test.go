@@ -49,7 +49,7 @@ func TestCrashAnywhere(t *testing.T) {
 			if a := m.resources["file:/srv/a"]["content"]; m.reads["service:db.service"] != a {
 				t.Fatal("the service has not loaded the current file")
 			}
-			if again, _ := Apply(Work{Declaration: d}, m, l); again.Sum()["changed"] != 0 {
+			if again, _ := Apply(Work{Declaration: d}, m, l); again.CountOutcomes()["changed"] != 0 {
 				t.Fatalf("apply does not converge: %s", summarize(again))
 			}
 			for ref := range found {
@@ -117,7 +117,7 @@ func TestForeignFileAppearsAfterIntent(t *testing.T) {
 		m := newFake()
 		l := newLedger(m.powerSupply)
 		m.left = 2 // the intent and its sync
-		if _, err := Apply(Work{Declaration: parseDeclaration(t, text)}, m, l); err == nil || !l.now["file:/etc/a"].Begun {
+		if _, err := Apply(Work{Declaration: parseDeclaration(t, text)}, m, l); err == nil || !l.now["file:/etc/a"].Pending {
 			t.Fatalf("%v %+v", err, l.now)
 		}
 		m.left = 1 << 30

@@ -72,7 +72,7 @@ func (a *applier) stopWorkload(ref resource.Ref) resource.Line {
 	case isActive(is):
 		return failedLine("%s, but this resource is still running or enabled after being stopped; will retry", reason)
 	case isActive(was):
-		return resource.Line{Outcome: resource.OutcomeChanged, Did: "stopped", Reason: reason}
+		return resource.Line{Outcome: resource.OutcomeChanged, Action: "stopped", Reason: reason}
 	}
 	return resource.Line{Outcome: resource.OutcomeKept, Reason: "remains stopped: " + reason}
 }

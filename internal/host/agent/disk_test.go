@@ -39,11 +39,11 @@ func TestDiskDisappearsAndReturns(t *testing.T) {
 		}
 		text := ""
 		for _, line := range r.Lines {
-			if line.Drift || line.Fought {
+			if line.Drift || line.RecurringDrift {
 				t.Errorf("drift reported for %s", line.Ref)
 			}
 			if line.Outcome != resource.OutcomeOK {
-				text += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Did)
+				text += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Action)
 			}
 		}
 		return text + strings.Join(m.log, ", ")
@@ -102,7 +102,7 @@ func TestDiskAlreadyMounted(t *testing.T) {
 		"gone before removal":     {nil, "ok", "unmounted"},
 	} {
 		m, l := newFake(), newLedger(&powerSupply{1 << 30})
-		is, err := d.Resources[0].Want(nil)
+		is, err := d.Resources[0].DesiredState(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -123,7 +123,7 @@ func TestDiskAlreadyMounted(t *testing.T) {
 		r, err = Apply(Work{Declaration: &resource.Declaration{}}, m, l)
 		did := ""
 		if len(r.Lines) > 0 {
-			did = r.Lines[0].Did
+			did = r.Lines[0].Action
 		}
 		if err != nil || did != c.gone || (m.resources["disk:/srv/d"] == nil) != (did == "unmounted") {
 			t.Errorf("%s: removed: %+v %v", name, r, err)

@@ -46,7 +46,7 @@ type verdict struct {
 // apply that may have restarted something, outdates every verdict: it describes
 // processes that may no longer run.
 func (t *HealthTracker) Applied(d *resource.Declaration, r resource.Report, now Moment) {
-	outcomes := r.Sum()
+	outcomes := r.CountOutcomes()
 	outdated := d.Generation != t.generation || outcomes[resource.OutcomeChanged]+outcomes[resource.OutcomeFailed] > 0
 	t.checks, t.generation, t.appliedAt = d.Checks, d.Generation, now.Up
 	kept := map[string]*verdict{}

@@ -258,7 +258,7 @@ func (n *node) reconcile() {
 	case n.ledgerLost, n.loadError != "":
 		return
 	case n.state.Declaration == nil:
-		if trigger == resource.TriggerAsked { // answer with an empty report
+		if trigger == resource.TriggerRequested { // answer with an empty report
 			now := n.link.Moment().Wall
 			n.report = &resource.Report{Trigger: trigger, Started: now, Finished: now, Version: api.Build, Outcome: resource.OutcomeOK}
 		}
@@ -285,7 +285,7 @@ func (n *node) apply(trigger string, generation int64) {
 		r.Trigger = trigger
 		r = n.failedReport(r, err.Error())
 	}
-	r.Generation, r.TakenBack, n.applied = generation, n.state.revertedGeneration(), true
+	r.Generation, r.Reverted, n.applied = generation, n.state.revertedGeneration(), true
 	n.report, n.clean = &r, err == nil && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown
 	t := n.state.PendingConfirm
 	if t == nil || t.Applied {

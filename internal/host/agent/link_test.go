@@ -539,7 +539,7 @@ func TestConfirm(t *testing.T) {
 		then resource.Origin
 	}{
 		"as it was left":               {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, is: applied, then: resource.OriginCreated},
-		"created but still pending":    {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied, Begun: true}, is: applied, then: resource.OriginCreated},
+		"created but still pending":    {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied, Pending: true}, is: applied, then: resource.OriginCreated},
 		"gone":                         {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, want: "it no longer exists"},
 		"changed since":                {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, is: found, want: "content is sha256:0 and should be sha256:1"},
 		"adopted":                      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, is: applied, kept: true, then: resource.OriginAdopted},
@@ -552,7 +552,7 @@ func TestConfirm(t *testing.T) {
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", name, err)
 		}
-		if err == nil && (got.Origin != c.then || got.Begun || got.Origin == resource.OriginFound && got.Original != "") {
+		if err == nil && (got.Origin != c.then || got.Pending || got.Origin == resource.OriginFound && got.Original != "") {
 			t.Errorf("%s: restored as %+v", name, got)
 		}
 	}

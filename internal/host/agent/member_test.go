@@ -30,10 +30,10 @@ func TestFormerMember(t *testing.T) {
 		}
 		said := ""
 		for _, line := range r.Lines {
-			if line.Drift || line.Fought {
+			if line.Drift || line.RecurringDrift {
 				t.Errorf("drift reported for %s", line.Ref)
 			}
-			said += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Did)
+			said += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Action)
 		}
 		return said + strings.Join(m.log, ", ")
 	}
@@ -72,10 +72,10 @@ func TestPoolMember(t *testing.T) {
 		}
 		said := ""
 		for _, line := range r.Lines {
-			if line.Drift || line.Fought {
+			if line.Drift || line.RecurringDrift {
 				t.Errorf("drift reported for %s", line.Ref)
 			}
-			said += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Did)
+			said += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Action)
 		}
 		return said + strings.Join(m.log, ", ")
 	}

@@ -29,7 +29,7 @@ func Confirm(o resource.Owned, is resource.State, kept bool) (resource.Owned, er
 	if o.Original != "" && !kept {
 		o.Origin, o.Original = resource.OriginFound, ""
 	}
-	o.Begun = false
+	o.Pending = false
 	return o, nil
 }
 

@@ -17,7 +17,7 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 		how = resource.RemovalForget
 	}
 	if how == resource.RemovalForget {
-		line.Outcome, line.Did = resource.OutcomeOK, "forgotten"
+		line.Outcome, line.Action = resource.OutcomeOK, "forgotten"
 		return line
 	}
 	is, err := m.Read(o.Ref)
@@ -26,28 +26,28 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 		line.Outcome, line.Reason = resource.OutcomeFailed, fmt.Sprintf("cannot read its state: %v", err)
 		return line
 	case is == nil && how != resource.RemovalRestore:
-		line.Outcome, line.Did, line.Reason = resource.OutcomeOK, "forgotten", "already removed"
+		line.Outcome, line.Action, line.Reason = resource.OutcomeOK, "forgotten", "already removed"
 		if how == resource.RemovalRejoin {
 			line.Reason = "the pool uses it"
 		}
 		if how == resource.RemovalRemove && !dryRun { // clean up after an interrupted creation
 			if err := m.Remove(o.Ref); err != nil {
-				line.Outcome, line.Did, line.Reason = resource.OutcomeFailed, "", err.Error()
+				line.Outcome, line.Action, line.Reason = resource.OutcomeFailed, "", err.Error()
 			}
 		}
 		return line
-	case o.Begun && how != resource.RemovalRestore && !is.Satisfies(o.Applied) && o.Ref.Kind() != resource.KindService:
-		line.Outcome, line.Did, line.Reason = resource.OutcomeKept, "forgotten", "it is not the resource that the agent was about to create"
+	case o.Pending && how != resource.RemovalRestore && !is.Satisfies(o.Applied) && o.Ref.Kind() != resource.KindService:
+		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", "it is not the resource that the agent was about to create"
 		return line
 	case how == resource.RemovalUnmount && is[resource.FieldID] != o.Applied[resource.FieldID] && is[resource.FieldID] != resource.Gone:
-		line.Outcome, line.Did, line.Reason = resource.OutcomeKept, "forgotten", "another file system is now mounted there"
+		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", "another file system is now mounted there"
 		return line
 	case is != nil && o.Applied[resource.FieldType] != is[resource.FieldType]:
-		line.Outcome, line.Did = resource.OutcomeKept, "forgotten"
+		line.Outcome, line.Action = resource.OutcomeKept, "forgotten"
 		line.Reason = fmt.Sprintf("the agent created a %s there, but it is now a %s", o.Applied[resource.FieldType], is[resource.FieldType])
 		return line
 	}
-	if line.Did = removalActions[how]; dryRun {
+	if line.Action = removalActions[how]; dryRun {
 		return line
 	}
 	switch how {
@@ -60,14 +60,14 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	}
 	switch {
 	case errors.Is(err, ErrNotEmpty):
-		line.Outcome, line.Did, line.Reason = resource.OutcomeKept, "forgotten", err.Error()
+		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", err.Error()
 	case err == nil && how == resource.RemovalRemove:
 		if is, err = m.Read(o.Ref); err == nil && is != nil {
 			err = errors.New("still exists after removal; will retry")
 		}
 	}
 	if err != nil && line.Outcome == resource.OutcomeChanged {
-		line.Outcome, line.Did, line.Reason = resource.OutcomeFailed, "", err.Error()
+		line.Outcome, line.Action, line.Reason = resource.OutcomeFailed, "", err.Error()
 	}
 	return line
 }

@@ -48,7 +48,7 @@ func unreachableFor(d time.Duration) *fakeLink {
 func TestReconnectBeforeDeadlineConfirms(t *testing.T) {
 	for away := time.Second; away < 118*time.Second; away += time.Second {
 		l := unreachableFor(away)
-		if runUntilCrash(l); l.state != "1" || l.lastReport.TakenBack != 0 {
+		if runUntilCrash(l); l.state != "1" || l.lastReport.Reverted != 0 {
 			t.Fatalf("unreachable for %v of two minutes: %q", away, l.log)
 		}
 	}
@@ -56,7 +56,7 @@ func TestReconnectBeforeDeadlineConfirms(t *testing.T) {
 
 func TestReportsIncludeRevertedGeneration(t *testing.T) {
 	l := unreachableFor(time.Hour)
-	if runUntilCrash(l); l.lastReport.Trigger != triggerTimer || l.lastReport.TakenBack != 1 {
+	if runUntilCrash(l); l.lastReport.Trigger != triggerTimer || l.lastReport.Reverted != 1 {
 		t.Errorf("%+v", l.lastReport)
 	}
 }

@@ -118,14 +118,14 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 	case len(d.LocalOnly()) > 0:
 		return refuse("it contains %s, which is not allowed over the link", d.LocalOnly()[0])
 	}
-	if err := d.Check(); err != nil {
+	if err := d.Validate(); err != nil {
 		return refuse("%v", err)
 	}
 	next := PersistedState{Node: h.Node, Newest: d.Generation, Digest: digest, Capability: api.Capability, Declaration: &d}
 	if h.Retiring { // rotating a secret creates a generation, which must not bring resources back
 		return next.Retired(), nil
 	}
-	if within := d.ConfirmWithin(); within > 0 {
+	if within := d.ConfirmTimeout(); within > 0 {
 		next.PendingConfirm = &PendingConfirm{Before: h.Declaration, Within: within, Since: now}
 	}
 	return next, nil

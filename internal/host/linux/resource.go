@@ -201,7 +201,7 @@ func unsupportedError(verb string, ref resource.Ref) error {
 // Done runs an action's "unless" command and reports whether it exited with
 // status 0. A missing program means that the action is not done.
 func (m *Resources) Done(a *resource.Action) (bool, error) {
-	_, err := runBounded(a.Unless, a.TimeoutAfter(), nil)
+	_, err := runBounded(a.Unless, a.TimeoutDuration(), nil)
 	var exit *exec.ExitError
 	if errors.As(err, &exit) && exit.Exited() || errors.Is(err, exec.ErrNotFound) {
 		return false, nil
@@ -211,6 +211,6 @@ func (m *Resources) Done(a *resource.Action) (bool, error) {
 
 // Run runs an action.
 func (m *Resources) Run(a *resource.Action) error {
-	out, err := runBounded(a.Command, a.TimeoutAfter(), nil)
+	out, err := runBounded(a.Command, a.TimeoutDuration(), nil)
 	return withOutput(err, out)
 }

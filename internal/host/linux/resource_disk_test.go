@@ -102,7 +102,7 @@ func (s *diskFixture) put(d *resource.DataDisk) string {
 		return err.Error()
 	}
 	r := resource.Resource{Disk: d}
-	want, _ := r.Want(nil)
+	want, _ := r.DesiredState(nil)
 	if is.Satisfies(want) {
 		return "ok"
 	}

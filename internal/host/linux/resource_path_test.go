@@ -52,7 +52,7 @@ func mustPutFile(t *testing.T, p *pathDriver, f *resource.File, text string) {
 	}
 	f.Content = text
 	r := resource.Resource{File: f}
-	want, _ := r.Want(nil)
+	want, _ := r.DesiredState(nil)
 	if is := mustRead(t, p, f.Path); !is.Satisfies(want) {
 		t.Error(cmp.Diff(want, is))
 	}
@@ -244,7 +244,7 @@ func TestPutDirectory(t *testing.T) {
 		if err := p.putDirectory(d, mustRead(t, p, path)); err != nil {
 			t.Fatal(err)
 		}
-		want, _ := (&resource.Resource{Directory: d}).Want(nil)
+		want, _ := (&resource.Resource{Directory: d}).DesiredState(nil)
 		if is := mustRead(t, p, path); !is.Satisfies(want) {
 			t.Error(cmp.Diff(want, is))
 		}

@@ -44,7 +44,7 @@ func (k poolMemberDriver) detachDisk(want *resource.FormerMember) error {
 	if m == nil || !p.Uses(identity) {
 		return nil
 	}
-	if old := want.UnlessInsteadOf; old != "" && p.TookPlace(identity, old) {
+	if old := want.UnlessReplaced; old != "" && p.TookPlace(identity, old) {
 		return fmt.Errorf("cannot remove the disk from the pool: it has already replaced %s, which cannot be undone", old)
 	}
 	if cause := p.Without(identity, nil); cause != "" {
@@ -120,8 +120,8 @@ func awaitFullMember(open func() (poolEditor, *inventory.Pool, error), identity 
 
 // startReplace starts replacing a member with a disk that is not yet in the pool.
 func (k poolMemberDriver) startReplace(editor poolEditor, p *inventory.Pool, want *resource.PoolMember) error {
-	if cause := p.Replaceable(want.InsteadOf); cause != "" {
-		return fmt.Errorf("cannot replace %s: %s", want.InsteadOf, cause)
+	if cause := p.Replaceable(want.Replaces); cause != "" {
+		return fmt.Errorf("cannot replace %s: %s", want.Replaces, cause)
 	}
 	if p.Busy != "" {
 		return fmt.Errorf("the pool is busy (%s); will retry", p.Busy)
@@ -135,7 +135,7 @@ func (k poolMemberDriver) startReplace(editor poolEditor, p *inventory.Pool, wan
 	if err != nil {
 		return fmt.Errorf("cannot add disk %s (%s) to the pool: %w", d.Path, d.Describe(), err)
 	}
-	_, m := p.Place(want.InsteadOf)
+	_, m := p.Place(want.Replaces)
 	return editor.replace(m, d, stale)
 }
 

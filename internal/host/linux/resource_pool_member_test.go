@@ -214,7 +214,7 @@ func (y *poolFixture) detach(i int, reason string) {
 // reason is empty.
 func (y *poolFixture) replace(new, old int, reason string) {
 	y.Helper()
-	want := &resource.PoolMember{Identity: diskIdentity(new), InsteadOf: diskIdentity(old)}
+	want := &resource.PoolMember{Identity: diskIdentity(new), Replaces: diskIdentity(old)}
 	err := y.members.addDisk(want)
 	for n := 0; err != nil && reason == "" && n < 60 && (errors.Is(err, errCopyInProgress) || strings.Contains(err.Error(), "will retry")); n++ {
 		time.Sleep(500 * time.Millisecond)

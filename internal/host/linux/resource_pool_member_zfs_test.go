@@ -136,7 +136,7 @@ func TestMembersOfZFS(t *testing.T) {
 		t.Run("mirror of two", func(t *testing.T) {
 			y := newPool(t, "mirror", "sda", "sdb")
 			y.expectHealth("whole")
-			late := &resource.FormerMember{Identity: diskIdentity(0), UnlessInsteadOf: diskIdentity(7)}
+			late := &resource.FormerMember{Identity: diskIdentity(0), UnlessReplaced: diskIdentity(7)}
 			if err := y.members.detachDisk(late); err == nil || !strings.Contains(err.Error(), "has already replaced") {
 				t.Errorf("withdrawn when the other has left the pool: %v", err)
 			}

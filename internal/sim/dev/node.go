@@ -64,7 +64,7 @@ func (m *machine) link(ctx context.Context, cut context.CancelCauseFunc, l *line
 // Apply implements agent.Link, and says what came of it.
 func (l *linked) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	r, err := l.Life.Apply(d, trigger)
-	if err == nil && r.News() != "" {
+	if err == nil && r.Summary() != "" {
 		l.line.Log(fmt.Sprintf("makes what generation %d of its declaration says: %s, %s", d.Generation, counted(len(d.Resources), "resource"), r.Outcome))
 	}
 	return r, err

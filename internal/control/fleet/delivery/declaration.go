@@ -56,7 +56,7 @@ func (s *Service) Declare(ctx context.Context, now time.Time, by api.Caller, nod
 			return err
 		}
 		sum := sha256.Sum256(text)
-		if prev.Generation > 0 && store.ConstantTimeEqual(prev.Digest, sum[:]) && m.Node.Manual && latest.Report.TakenBack != prev.Generation {
+		if prev.Generation > 0 && store.ConstantTimeEqual(prev.Digest, sum[:]) && m.Node.Manual && latest.Report.Reverted != prev.Generation {
 			out = prev.NodeDeclaration
 			return nil
 		}

@@ -95,7 +95,7 @@ func emitReportEvents(t *store.Tx, prev, is resource.Report) error {
 		action string
 		lines  func(resource.Report) []resource.Ref
 	}{
-		{"recurring_drift", selectRefs(func(l resource.Line) bool { return l.Fought })},
+		{"recurring_drift", selectRefs(func(l resource.Line) bool { return l.RecurringDrift })},
 		{"apply_failed", selectRefs(func(l resource.Line) bool { return l.Outcome == resource.OutcomeFailed })},
 		{"reverted", func(r resource.Report) []resource.Ref {
 			if r.Trigger != resource.TriggerRevert {
@@ -113,8 +113,8 @@ func emitReportEvents(t *store.Tx, prev, is resource.Report) error {
 			return err
 		}
 	}
-	if is.TakenBack > prev.TakenBack && is.Trigger != resource.TriggerRevert { // the revert's own report never arrived
-		_, err := t.Audit("reverted", store.NodeSubject(t.Caller.NodeID), db.Detail{"generation": is.TakenBack})
+	if is.Reverted > prev.Reverted && is.Trigger != resource.TriggerRevert { // the revert's own report never arrived
+		_, err := t.Audit("reverted", store.NodeSubject(t.Caller.NodeID), db.Detail{"generation": is.Reverted})
 		return err
 	}
 	return nil

@@ -92,7 +92,7 @@ func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by a
 // commandAnsweredBy returns the command that a report completes, or "" if there is none.
 func commandAnsweredBy(r resource.Report) api.CommandKind {
 	switch {
-	case r.Trigger == resource.TriggerAsked:
+	case r.Trigger == resource.TriggerRequested:
 		return api.CommandReportNow
 	case r.Trigger == resource.TriggerRetire && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown:
 		return api.CommandRetire

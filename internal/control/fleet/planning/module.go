@@ -114,8 +114,8 @@ func nextVersion(m module.Module, all []api.ModuleVersion) (is module.Module, fo
 // checkModule validates a module and reports all errors. It rejects literal secrets,
 // because anyone who can read a blueprint could read them.
 func checkModule(m module.Module) error {
-	errs := append(m.Check(), checkSelectors(m)...)
-	for _, list := range m.Lists() {
+	errs := append(m.Validate(), checkSelectors(m)...)
+	for _, list := range m.ResourceLists() {
 		for i := range list {
 			if f := list[i].File; f != nil && f.Secret && f.Content != "" {
 				errs = append(errs, fmt.Errorf("module %s: resources: file %s contains a literal secret, which would be visible in stored blueprints and their diffs; store it with muster secret set NAME and reference it in a template ({{ secret_NAME }}), or grant the secret to the node ({{ grant_PROVIDER_password }}); see muster node grant --help", m.Name, f.Path))
@@ -212,7 +212,7 @@ func checkNoDependencyCycle(t *store.Tx, m *module.Module) error {
 	for _, v := range all {
 		wanted = append(wanted, *v.Document)
 	}
-	if cycle := module.Circle(m, wanted); cycle != nil {
+	if cycle := module.FindCycle(m, wanted); cycle != nil {
 		return api.Invalid("after", "dependency cycle: %s; none of these modules could start, so remove one of the dependencies", strings.Join(cycle, " after "))
 	}
 	return nil

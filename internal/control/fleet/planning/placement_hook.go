@@ -165,7 +165,7 @@ func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
 	var created int64
 	var retryAt, done *int64
 	err = scan(&c.ID, &c.Placement, &c.Name, &c.Node, &c.Module, &address, &created, &c.Attempts, &retryAt, &c.Error, &done)
-	c.Receiver, c.CreatedAt, c.RetryAt, c.DoneAt = module.Receiver(address), db.FromMicros(created), db.FromNullableMicros(retryAt), db.FromNullableMicros(done)
+	c.Receiver, c.CreatedAt, c.RetryAt, c.DoneAt = module.WebhookOrigin(address), db.FromMicros(created), db.FromNullableMicros(retryAt), db.FromNullableMicros(done)
 	switch {
 	case done != nil:
 		c.State = api.HookDone
