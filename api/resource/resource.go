@@ -81,16 +81,6 @@ type Declaration struct {
 	Checks []Check `json:"checks,omitempty"`
 }
 
-// A Check is a health check that the agent runs locally for one placement.
-type Check struct {
-	ID   string `json:"id"`             // placement ID
-	Port int    `json:"port"`           // TCP port that must accept connections
-	Path string `json:"path,omitempty"` // optional HTTP path that must return 2xx
-	// CaughtUp is an optional HTTP path that returns 2xx once the replica is in sync
-	// with its peers.
-	CaughtUp string `json:"caught_up,omitempty"`
-}
-
 // A Resource has exactly one kind field set, plus options that apply to all kinds.
 type Resource struct {
 	File      *File      `json:"file,omitempty"`
@@ -125,113 +115,6 @@ const (
 	ResolveTake Resolution = "take" // overwrite the machine's version
 	ResolveKeep Resolution = "keep" // keep the machine's version, unmanaged
 )
-
-// A File is a regular file.
-type File struct {
-	Path string `json:"path"`
-	// Content is written verbatim. Template is written with each {{ name }} replaced by
-	// a fact or value.
-	Content  string `json:"content,omitempty"`
-	Template string `json:"template,omitempty"`
-	// Source is a file to copy, relative to the declaration. Only local declarations
-	// and bundles can use it.
-	Source string `json:"source,omitempty"`
-	Mode   string `json:"mode,omitempty"`  // octal; see DefaultMode
-	Owner  string `json:"owner,omitempty"` // name or numeric ID; default "root"
-	Group  string `json:"group,omitempty"`
-	// Secret makes output and reports show only a hash of the content.
-	Secret bool `json:"secret,omitempty"`
-}
-
-// A Directory is a directory. Its contents are not managed.
-type Directory struct {
-	Path  string `json:"path"`
-	Mode  string `json:"mode,omitempty"` // octal; default "0755"
-	Owner string `json:"owner,omitempty"`
-	Group string `json:"group,omitempty"`
-}
-
-// A Package is installed by the machine's own package manager.
-type Package struct {
-	Name    string `json:"name"`
-	Version string `json:"version,omitempty"` // default: any version
-	// Replaces names the packages that may be removed if they conflict with this
-	// one. No other package is ever removed. Only apt supports it.
-	Replaces []string `json:"replaces,omitempty"`
-}
-
-// A Service is a systemd unit.
-type Service struct {
-	Name    string `json:"name"`              // ".service" is appended if there is no suffix
-	Enabled *bool  `json:"enabled,omitempty"` // start at boot; default true
-	Running *bool  `json:"running,omitempty"` // default true
-	// RestartOn lists earlier resources. If any of them changed, a running service is
-	// restarted once.
-	RestartOn []Ref `json:"restart_on,omitempty"`
-}
-
-// A Container is run by the machine's container runtime.
-type Container struct {
-	Name        string            `json:"name"`
-	Image       string            `json:"image"`
-	Command     []string          `json:"command,omitempty"`
-	Environment map[string]string `json:"environment,omitempty"`
-	Mounts      []Mount           `json:"mounts,omitempty"`
-	Ports       []Port            `json:"ports,omitempty"`
-	Network     string            `json:"network,omitempty"` // default: the runtime's default network
-	Restart     string            `json:"restart,omitempty"` // no, on-failure, always (default) or unless-stopped
-	RestartOn   []Ref             `json:"restart_on,omitempty"`
-}
-
-// A Mount binds a path on the machine into a container.
-type Mount struct {
-	Source   string `json:"source"`
-	Target   string `json:"target"`
-	ReadOnly bool   `json:"read_only,omitempty"`
-}
-
-// A Port publishes a container port on the machine.
-type Port struct {
-	Host      int    `json:"host"`
-	Container int    `json:"container"`
-	Protocol  string `json:"protocol,omitempty"` // tcp (default) or udp
-}
-
-// An Action runs a command. It is allowed in bundles and local files, never in a
-// declaration from the control plane.
-type Action struct {
-	Name    string   `json:"name"`
-	Command []string `json:"command"`
-	Unless  []string `json:"unless,omitempty"`  // skip the action if this command exits 0
-	Timeout string   `json:"timeout,omitempty"` // default "5m"
-}
-
-// A DataDisk is a whole disk with one mounted file system whose UUID is the disk's ID.
-// The agent formats blank disks only, and never writes to a disk with other contents.
-type DataDisk struct {
-	ID string `json:"id"` // a UUID
-	// Identity locates the disk: "wwn …" or "serial …", as in the inventory.
-	Identity   string `json:"identity"`
-	Path       string `json:"path"` // mount point
-	Filesystem string `json:"filesystem"`
-}
-
-// A PoolMember is a disk that replaces another in the machine's pool. The agent adds it
-// only if it is blank, and leaves it in the pool when it is no longer declared.
-type PoolMember struct {
-	Identity string `json:"identity"` // as in DataDisk
-	Replaces string `json:"instead_of"`
-}
-
-// A FormerMember is a disk to remove from the machine's pool. The agent removes it only
-// if all data stays readable, and does not erase it. When it is no longer declared, the
-// disk rejoins the pool if its slot still exists.
-type FormerMember struct {
-	Identity string `json:"identity"` // as in DataDisk
-	// UnlessReplaced is the disk that this one was meant to replace. If the
-	// replacement has completed, this disk stays.
-	UnlessReplaced string `json:"unless_instead_of,omitempty"`
-}
 
 // Kind returns the resource's kind, or "" if none is set. An unknown resource may
 // return a kind that is not in Kinds.
@@ -372,16 +255,6 @@ func (d *Declaration) CheckRemote() error {
 func (d *Declaration) ConfirmTimeout() time.Duration {
 	t, _ := time.ParseDuration(d.Confirm) // validated when parsed
 	return t
-}
-
-const actionTimeout = 5 * time.Minute
-
-// TimeoutDuration returns Timeout as a duration, or the default.
-func (a *Action) TimeoutDuration() time.Duration {
-	if t, err := time.ParseDuration(a.Timeout); err == nil {
-		return t
-	}
-	return actionTimeout
 }
 
 func (r Ref) validate() error {

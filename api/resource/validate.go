@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"path"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -95,14 +94,6 @@ func keyField(k Kind) string {
 		return string(k) + ".identity"
 	}
 	return string(k) + ".name"
-}
-
-// UnitName returns a systemd unit name with ".service" appended if it has no suffix.
-func UnitName(name string) string {
-	if name == "" || strings.Contains(name, ".") {
-		return name
-	}
-	return name + ".service"
 }
 
 // Path returns the path of a file, directory or disk mount, and "" for other kinds.
@@ -228,162 +219,8 @@ func checkName(word string, shape namePattern, field, what string, report report
 	}
 }
 
-func (f *File) validateFields(values map[string]string, report reportFunc) {
-	checkPath(f.Path, report)
-	checkAccess(f.Mode, f.Owner, f.Group, report)
-	if f.Content != "" && f.Template != "" {
-		report("template", "content and template are mutually exclusive")
-	}
-	switch {
-	case f.Source == "":
-	case f.Content != "" || f.Template != "":
-		report("source", "source, content and template are mutually exclusive")
-	case path.IsAbs(f.Source) || path.Clean(f.Source) != f.Source || f.Source == "." || strings.HasPrefix(f.Source, ".."):
-		report("source", "%q must be a clean relative path below the declaration's directory", f.Source)
-	}
-	if err := checkTemplate(f.Template, values); err != nil {
-		report("template", "%v", err)
-	}
-	if !f.Secret && len(secretsIn(f.Template, values)) > 0 {
-		report("secret", "the template uses a secret; set \"secret\": true")
-	}
-	if !f.Secret && usesGrant(f.Template) {
-		report("secret", "the template uses a grant; set \"secret\": true")
-	}
-}
-
-func checkPath(p string, report reportFunc) {
-	switch {
-	case p == "":
-		report("path", "is required")
-	case !path.IsAbs(p):
-		report("path", "%q must begin with /", p)
-	case p == "/" || path.Clean(p) != p:
-		report("path", "%q must be a clean path, without ., .. or a trailing slash", p)
-	case strings.ContainsFunc(p, func(r rune) bool { return r < ' ' || r == 0x7f }):
-		report("path", "%q contains control characters", p)
-	case len(p) > 4095:
-		report("path", "is longer than 4095 bytes")
-	default:
-		for _, f := range forbiddenPaths {
-			if p == f || strings.HasPrefix(p, f+"/") {
-				report("path", "paths in %s cannot be declared", f)
-			}
-		}
-	}
-}
-
-func checkAccess(mode, owner, group string, report reportFunc) {
-	if mode != "" {
-		if _, err := ParseMode(mode); err != nil {
-			report("mode", "%v", err)
-		}
-	}
-	for _, a := range []struct{ field, name string }{{"owner", owner}, {"group", group}} {
-		if a.name != "" && !isAccount(a.name) {
-			report(a.field, "%q is not a valid user or group name or ID", a.name)
-		}
-	}
-}
-
 func checkDuration(s string, most time.Duration, field string, report reportFunc) {
 	if t, err := time.ParseDuration(s); err != nil || t < time.Second || t > most {
 		report(field, "%q must be a duration such as \"2m\", from 1s to %v", s, most)
-	}
-}
-
-func (c *Container) validateFields(report reportFunc) {
-	checkName(c.Name, containerName, "name", "a container", report)
-	if c.Image == "" || strings.ContainsFunc(c.Image, func(r rune) bool { return r <= ' ' || r == 0x7f }) {
-		report("image", "invalid image name %q", c.Image)
-	}
-	for name, value := range c.Environment {
-		if !variableName.matches(name) || strings.ContainsRune(value, 0) {
-			report("environment", "variable %q has an invalid name or value", name)
-		}
-	}
-	for i, m := range c.Mounts {
-		for _, p := range []string{m.Source, m.Target} {
-			if !path.IsAbs(p) || path.Clean(p) != p || strings.ContainsAny(p, ":\x00") {
-				report("mounts", "mount %d: %q must be a clean absolute path", i+1, p)
-			}
-		}
-	}
-	for i, p := range c.Ports {
-		if p.Host < 1 || p.Host > 65535 || p.Container < 1 || p.Container > 65535 {
-			report("ports", "port %d: host and container must be from 1 to 65535", i+1)
-		}
-		if !slices.Contains([]string{"", "tcp", "udp"}, p.Protocol) {
-			report("ports", "port %d: protocol must be tcp or udp, not %q", i+1, p.Protocol)
-		}
-	}
-	if !slices.Contains(restartPolicies, c.Restart) {
-		report("restart", "must be one of %s, not %q", strings.Join(restartPolicies[1:], ", "), c.Restart)
-	}
-}
-
-func (a *Action) validateFields(report reportFunc) {
-	checkName(a.Name, actionName, "name", "an action", report)
-	if len(a.Command) == 0 || a.Command[0] == "" {
-		report("command", "must be a program and its arguments, as a list")
-	}
-	if len(a.Unless) > 0 && a.Unless[0] == "" {
-		report("unless", "must be a program and its arguments, as a list")
-	}
-	if a.Timeout != "" {
-		checkDuration(a.Timeout, 24*time.Hour, "timeout", report)
-	}
-}
-
-func (k *DataDisk) validateFields(report reportFunc) {
-	if !isUUID(k.ID) {
-		report("id", "%q must be a lowercase UUID", k.ID)
-	}
-	checkIdentity(k.Identity, "identity", report)
-	checkPath(k.Path, report)
-	if !slices.Contains(filesystems, k.Filesystem) {
-		report("filesystem", "must be one of %s, not %q", strings.Join(filesystems, ", "), k.Filesystem)
-	}
-}
-
-func checkIdentity(identity, field string, report reportFunc) {
-	if kind, which, _ := strings.Cut(identity, " "); kind != "wwn" && kind != "serial" || which == "" || len(identity) > 300 {
-		report(field, "%q must be \"wwn …\" or \"serial …\", as shown by muster inventory", identity)
-	}
-}
-
-// MaxChecks is the maximum number of health checks in a declaration.
-const MaxChecks = 1000
-
-func (d *Declaration) checkHealthChecks(report reportFunc) {
-	if len(d.Checks) > MaxChecks {
-		report("checks", "more than %d entries", MaxChecks)
-	}
-	seen := map[string]bool{}
-	for i, c := range d.Checks {
-		in := func(field, format string, args ...any) {
-			report(fmt.Sprintf("check %d (%.64s): %s", i+1, c.ID, field), format, args...)
-		}
-		switch {
-		case c.ID == "" || len(c.ID) > 64:
-			in("id", "must be a placement ID of at most 64 bytes")
-		case seen[c.ID]:
-			in("id", "is a duplicate")
-		}
-		seen[c.ID] = true
-		ValidateProbe(c.Port, c.Path, c.CaughtUp, in)
-	}
-}
-
-// ValidateProbe validates the port and paths of a health check, and calls found for each
-// error.
-func ValidateProbe(port int, path, caughtUp string, report func(field, format string, args ...any)) {
-	if port < 1 || port > 65535 {
-		report("port", "%d must be from 1 to 65535", port)
-	}
-	for _, p := range []struct{ field, path string }{{"path", path}, {"caught_up", caughtUp}} {
-		if p.path != "" && (p.path[0] != '/' || len(p.path) > 1024 || strings.ContainsFunc(p.path, func(r rune) bool { return r <= ' ' || r == 0x7f })) {
-			report(p.field, "%q must be a path that begins with /", p.path)
-		}
 	}
 }

@@ -1,0 +1,52 @@
+package resource
+
+import (
+	"fmt"
+	"strings"
+)
+
+// A Check is a health check that the agent runs locally for one placement.
+type Check struct {
+	ID   string `json:"id"`             // placement ID
+	Port int    `json:"port"`           // TCP port that must accept connections
+	Path string `json:"path,omitempty"` // optional HTTP path that must return 2xx
+	// CaughtUp is an optional HTTP path that returns 2xx once the replica is in sync
+	// with its peers.
+	CaughtUp string `json:"caught_up,omitempty"`
+}
+
+// MaxChecks is the maximum number of health checks in a declaration.
+const MaxChecks = 1000
+
+func (d *Declaration) checkHealthChecks(report reportFunc) {
+	if len(d.Checks) > MaxChecks {
+		report("checks", "more than %d entries", MaxChecks)
+	}
+	seen := map[string]bool{}
+	for i, c := range d.Checks {
+		in := func(field, format string, args ...any) {
+			report(fmt.Sprintf("check %d (%.64s): %s", i+1, c.ID, field), format, args...)
+		}
+		switch {
+		case c.ID == "" || len(c.ID) > 64:
+			in("id", "must be a placement ID of at most 64 bytes")
+		case seen[c.ID]:
+			in("id", "is a duplicate")
+		}
+		seen[c.ID] = true
+		ValidateProbe(c.Port, c.Path, c.CaughtUp, in)
+	}
+}
+
+// ValidateProbe validates the port and paths of a health check, and calls found for each
+// error.
+func ValidateProbe(port int, path, caughtUp string, report func(field, format string, args ...any)) {
+	if port < 1 || port > 65535 {
+		report("port", "%d must be from 1 to 65535", port)
+	}
+	for _, p := range []struct{ field, path string }{{"path", path}, {"caught_up", caughtUp}} {
+		if p.path != "" && (p.path[0] != '/' || len(p.path) > 1024 || strings.ContainsFunc(p.path, func(r rune) bool { return r <= ' ' || r == 0x7f })) {
+			report(p.field, "%q must be a path that begins with /", p.path)
+		}
+	}
+}

@@ -1,0 +1,10 @@
+package resource
+
+// A Package is installed by the machine's own package manager.
+type Package struct {
+	Name    string `json:"name"`
+	Version string `json:"version,omitempty"` // default: any version
+	// Replaces names the packages that may be removed if they conflict with this
+	// one. No other package is ever removed. Only apt supports it.
+	Replaces []string `json:"replaces,omitempty"`
+}
