@@ -173,7 +173,7 @@ func TestApplyShowsNoSecret(t *testing.T) {
 func TestApplyBadInput(t *testing.T) {
 	b := newTestHost(t)
 	b.expect("", exitUsage, "muster-host apply: missing FILE\n", "apply")
-	b.expect("{}", exitFailed, "muster-host: -: it has no \"resources\"; a declaration that names nothing says \"resources\":[]\n", "apply", "-")
+	b.expect("{}", exitFailed, "muster-host: -: missing \"resources\"; to declare none, use \"resources\":[]\n", "apply", "-")
 	b.expect("", exitFailed, "muster-host: open DIR/none: no such file or directory\n", "apply", "DIR/none")
 	b.expect(`{"confirm":"2m","resources":[]}`, exitFailed, "muster-host: -: confirm: only a declaration from the control plane can be confirmed\n", "apply", "-")
 	b.expect("resources: [{file: {path: DIR/a, mode: 644}}]", exitFailed, "muster-host: -: resource 1 (file:DIR/a): file.mode: must be a text, in quotes, not a number\n", "apply", "-")

@@ -101,9 +101,9 @@ func TestModules(t *testing.T) {
 func TestModuleValidation(t *testing.T) {
 	s := openFleet(t, sqliteURL(t))
 	for want, r := range map[string]resource.Resource{
-		"no host takes one over the link": {Action: &resource.Action{Name: "x", Command: []string{"true"}}},
-		"muster secret set NAME":          {File: &resource.File{Path: "/etc/key", Secret: true, Content: "planted"}},
-		"must begin with /":               {File: &resource.File{Path: "relative", Content: "x"}},
+		"modules cannot contain actions": {Action: &resource.Action{Name: "x", Command: []string{"true"}}},
+		"muster secret set NAME":         {File: &resource.File{Path: "/etc/key", Secret: true, Content: "planted"}},
+		"must begin with /":              {File: &resource.File{Path: "relative", Content: "x"}},
 	} {
 		m := motdModule("x")
 		m.Resources = []resource.Resource{r}

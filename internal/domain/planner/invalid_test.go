@@ -36,7 +36,7 @@ func TestInvalidDeclarationOnOneNode(t *testing.T) {
 	if got := f.where("one"); len(got) != 1 {
 		t.Errorf("one is on %v", got)
 	}
-	if !strings.Contains(f.lastReport(), `refused: node n2 does not get share: its declaration would be invalid: resource 4 (file:/srv//1): file.path: "/srv//1" must be a plain path`) {
+	if !strings.Contains(f.lastReport(), `refused: node n2 does not get share: its declaration would be invalid: resource 4 (file:/srv//1): file.path: "/srv//1" must be a clean path`) {
 		t.Errorf("report: %s", f.lastReport())
 	}
 	f.node("n2").Address = "10.9.9.9"
@@ -138,7 +138,7 @@ func TestInvalidDeclarationTooManyChecks(t *testing.T) {
 		f.want(fmt.Sprintf(`{"module":"%s","version":1,"place":{"each_disk":true},"ports":{"from":%d000,"to":%d999},"health":{},"resources":[{"file":{"path":"/srv/%s/{{ disk.id }}","content":"x"}}]}`, name, i+2, i+2, name))
 		f.plan()
 	}
-	if len(f.where("left")) != resource.MaxChecks/2+1 || len(f.where("right")) != 0 || !strings.Contains(f.lastReport(), "node n1 does not get right: its declaration would be invalid: checks: there are more than 1000") {
+	if len(f.where("left")) != resource.MaxChecks/2+1 || len(f.where("right")) != 0 || !strings.Contains(f.lastReport(), "node n1 does not get right: its declaration would be invalid: checks: more than 1000 entries") {
 		t.Errorf("left is on %d disks and right on %d: %s", len(f.where("left")), len(f.where("right")), f.lastReport())
 	}
 }
