@@ -18,22 +18,22 @@ const systemUsage = `  smf        print the SMF manifest for running muster-host
   setup      always fails: muster-host does not set up illumos machines
 `
 
-var systemCommands = map[string]func(context.Context, *env) error{"setup": doSetup, "smf": smf}
+var systemCommands = map[string]func(context.Context, *env) error{"setup": setupCommand, "smf": smfCommand}
 
 func newMachine(log *slog.Logger) system { return illumos.New(log) }
 
 // runNode runs a node. On illumos it only sends heartbeats.
-func node(ctx context.Context, e *env, _ string, c setup.Credential, _ bool) error {
-	return live(ctx, e, c, false)
+func runNode(ctx context.Context, e *env, _ string, c setup.Credential, _ bool) error {
+	return runHeartbeat(ctx, e, c, false)
 }
 
 // replaceIdentity only calls store, since illumos keeps no other state.
-func anew(_ string, _ func(string), store func() error) error { return store() }
+func replaceIdentity(_ string, _ func(string), store func() error) error { return store() }
 
 // smfCommand prints the service manifest, to be saved where SmartOS imports manifests
 // at boot.
-func smf(_ context.Context, e *env) error {
-	if err := e.flags("smf", nil); err != nil {
+func smfCommand(_ context.Context, e *env) error {
+	if err := e.parseFlags("smf", nil); err != nil {
 		return err
 	}
 	_, err := e.out.Write(illumos.Manifest)
@@ -42,13 +42,13 @@ func smf(_ context.Context, e *env) error {
 
 // setupCommand reports a failed setup and changes nothing, so that the sender learns
 // the reason immediately.
-func doSetup(_ context.Context, e *env) error {
+func setupCommand(_ context.Context, e *env) error {
 	r := agent.Failed(illumos.ErrSetup)
 	fmt.Fprintln(e.out, r.Line)
-	return status(r.Exit)
+	return exitStatus(r.Exit)
 }
 
 // runNetbooted fails, because muster-host is never PID 1 on illumos.
-func started(context.Context, *env) error { return illumos.ErrBoot }
+func runNetbooted(context.Context, *env) error { return illumos.ErrBoot }
 
-func initrd() error { return illumos.ErrBoot }
+func runInit() error { return illumos.ErrBoot }

@@ -150,7 +150,7 @@ After=multi-user.target
 Type=oneshot
 StandardOutput=file:/shared/log
 StandardError=inherit
-ExecStart=/bin/sh -xec 'systemctl is-active muster-host ssh systemd-networkd; muster-host profile; n=0; until journalctl -u muster-host | grep "hosted: there is no credential"; do n=$$((n+1)); [ $$n -lt 60 ]; sleep 1; done; [ -s /etc/ssh/keys/ssh_host_ed25519_key ]; [ -z "$$(ls /etc/ssh/*_key)" ]; ! command -v perl5.36; systemctl --failed --no-legend; [ -z "$$(systemctl --failed --no-legend)" ]; apt-get check; ls /lib/modules/*/modules.dep; echo ALL WAS SO'
+ExecStart=/bin/sh -xec 'systemctl is-active muster-host ssh systemd-networkd; muster-host profile; n=0; until journalctl -u muster-host | grep "hosted: waiting for a credential"; do n=$$((n+1)); [ $$n -lt 60 ]; sleep 1; done; [ -s /etc/ssh/keys/ssh_host_ed25519_key ]; [ -z "$$(ls /etc/ssh/*_key)" ]; ! command -v perl5.36; systemctl --failed --no-legend; [ -z "$$(systemctl --failed --no-legend)" ]; apt-get check; ls /lib/modules/*/modules.dep; echo ALL PASSED'
 ExecStopPost=systemctl --no-block poweroff
 `
 	if err := os.WriteFile(filepath.Join(root, "etc/systemd/system/inside.service"), []byte(inside), 0o644); err != nil {
@@ -166,7 +166,7 @@ ExecStopPost=systemctl --no-block poweroff
 	late := time.AfterFunc(5*time.Minute, func() { boot.Process.Kill() })
 	err = boot.Run()
 	late.Stop()
-	if log, _ := os.ReadFile(filepath.Join(shared, "log")); !strings.HasSuffix(string(log), "\nALL WAS SO\n") {
+	if log, _ := os.ReadFile(filepath.Join(shared, "log")); !strings.HasSuffix(string(log), "\nALL PASSED\n") {
 		t.Fatalf("%v\n%s\n%s", err, log, said.String())
 	}
 }

@@ -37,8 +37,8 @@ const (
 )
 
 var (
-	initTakesOver = regexp.MustCompile(`muster-host: its root file system [0-9a-f]{12} is mounted`)
-	fetchesRoot   = regexp.MustCompile(`muster-host: fetching its root file system`)
+	initTakesOver = regexp.MustCompile(`muster-host: root file system [0-9a-f]{12} is mounted`)
+	fetchesRoot   = regexp.MustCompile(`muster-host: fetching the root file system`)
 	loginPrompt   = regexp.MustCompile(`^Debian GNU/Linux \S+ (\S+) ttyS0`)
 )
 

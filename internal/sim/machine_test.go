@@ -139,13 +139,13 @@ func TestFaultsAreRefused(t *testing.T) {
 		late  bool   // the fault comes after the approval
 	}{
 		{"a clock that cannot be set", func(m *Machine) { m.Faults.StuckClock = true }, "setting the clock", true},
-		{"a clock that shows another time", func(m *Machine) { m.Faults.WrongClock = time.Hour }, "it was set to", true},
-		{"a disk that was replaced", func(m *Machine) { m.Disks[0].Serial, m.Disks[0].WWN = "OTHER", "" }, "is gone", true},
+		{"a clock that shows another time", func(m *Machine) { m.Faults.WrongClock = time.Hour }, "the clock was set to", true},
+		{"a disk that was replaced", func(m *Machine) { m.Disks[0].Serial, m.Disks[0].WWN = "OTHER", "" }, "is missing", true},
 		{"a disk that was written to", func(m *Machine) { m.Disks[0].Contents = []api.Content{{Kind: "xfs", Name: "data"}} }, "it now contains xfs", true},
 		{"a foreign pool", func(m *Machine) {
 			m.Pools = []Pool{{Kind: api.ZFS, Name: api.PoolName, GUID: "77", Members: []string{m.Disks[0].Identity()}}}
 		}, "zones", true},
-		{"an order for another machine", func(m *Machine) { m.UUID = Hardware(9).UUID }, "the order is for machine", true},
+		{"an order for another machine", func(m *Machine) { m.UUID = Hardware(9).UUID }, "the setup order is for machine", true},
 	} {
 		m := running(t, 1)
 		o, err := order(m, 1, api.SetupRequest{})

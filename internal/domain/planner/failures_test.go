@@ -29,7 +29,7 @@ import (
 //	D-8   disk expunged on a disconnected node        testdata/replaced-at-once; host.TestFlowsForReal
 //	D-9   declaration received but not reconciled     testdata/gone-for-certain, TestObserve
 //	D-10  two planners with different inventories     TestTwoPlanners, testdata/stale
-//	D-11  agent crashes between its two ledgers       agent.TestCrashAnywhere, host.TestApplyCutShort
+//	D-11  agent crashes between its two ledgers       agent.TestCrashAnywhere, host.TestApplyInterrupted
 //	D-12  a crash at every step of adding a node      TestRandomHistories; control.TestControlPlanesAreKilled
 //	D-13  a quorum member is expunged
 //	D-14  an expunged node boots                      control.TestExpungedStarts; host.TestFlowsForReal
