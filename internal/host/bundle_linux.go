@@ -98,7 +98,7 @@ func (e *env) bootstrap(dir, file string, dryRun bool) error {
 	}
 	where := ""
 	if at := e.templateValues(dir, &d)["address"]; at != "" && d.Find(resource.NewRef(resource.KindService, "musterd.service")) != nil {
-		where = ", at https://" + net.JoinHostPort(at, "8443") + " unless /etc/muster/musterd.env says otherwise"
+		where = ", at https://" + net.JoinHostPort(at, "8443") + " unless /etc/muster/musterd.env overrides that"
 	}
 	fmt.Fprintf(e.err, "muster-host: the control plane is up%s. To enroll this machine as a node, run:\n"+
 		"  muster token issue | muster-host enrol --token -\n", where)

@@ -312,7 +312,7 @@ func (m *realMachine) transition(e api.Event) {
 
 func (m *realMachine) expunge() {
 	m.Helper()
-	m.mustSucceed(m.admin.ExpungeNode(m.Context(), m.node, api.ExpungeRequest{Confirm: m.uuid, Reason: "a test says so"}))
+	m.mustSucceed(m.admin.ExpungeNode(m.Context(), m.node, api.ExpungeRequest{Confirm: m.uuid, Reason: "test"}))
 }
 
 // placementsOn returns the module and state of each current placement on a machine.

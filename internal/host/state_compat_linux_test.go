@@ -64,7 +64,7 @@ func TestOpensStateOfEarlierVersion(t *testing.T) {
 		t.Errorf("redelivering the declaration: %v", err)
 	}
 	for _, r := range saved.Declaration.Resources {
-		desired, err := r.Want(nil)
+		desired, err := r.DesiredState(nil)
 		if o, _ := s.ledger.Get(r.Ref()); err != nil || !o.Applied.Satisfies(desired) {
 			t.Errorf("%s is declared as %v, %v; the ledger has %v", r.Ref(), desired, err, o.Applied)
 		}

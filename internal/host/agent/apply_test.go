@@ -283,7 +283,7 @@ func TestDrift(t *testing.T) {
 	}
 }
 
-// A failure stops only what depends on it.
+// A failure blocks only its dependents.
 func TestFailureStopsDependents(t *testing.T) {
 	m := newFake()
 	m.broken["directory:/etc/app"] = "the disk is full"

@@ -32,7 +32,7 @@ func (w *fakeTransport) take(what string) (int, error) {
 
 func (w *fakeTransport) Refresh() error     { _, err := w.take("refresh"); return err }
 func (w *fakeTransport) Beat() (int, error) { return w.take("beat") }
-func (w *fakeTransport) Log(s string)       { w.did = append(w.did, "say "+s) }
+func (w *fakeTransport) Log(s string)       { w.did = append(w.did, "log "+s) }
 func (w *fakeTransport) Rand() float64      { return 0 }
 func (w *fakeTransport) Pause(d time.Duration) error {
 	w.pauses = append(w.pauses, d)
@@ -52,16 +52,16 @@ func TestRunHeartbeat(t *testing.T) {
 		want    error
 		did     string
 	}{
-		{"no errors", false, []any{0, 10, 20}, errEnd, "refresh say beat beat"},
-		{"control plane comes late", false, []any{away, away, 0, 10}, errEnd, "refresh say refresh refresh say beat"},
-		{"disconnects and reconnects", false, []any{0, 10, away, away, 10, 10}, errEnd, "refresh say beat beat say beat beat say beat"},
-		{"disabled, then enabled again", false, []any{0, refused, refused, 10}, errEnd, "refresh say beat say beat beat say"},
-		{"refused for ever", false, []any{refused, refused, refused}, errEnd, "refresh say refresh refresh"},
+		{"no errors", false, []any{0, 10, 20}, errEnd, "refresh log beat beat"},
+		{"control plane comes late", false, []any{away, away, 0, 10}, errEnd, "refresh log refresh refresh log beat"},
+		{"disconnects and reconnects", false, []any{0, 10, away, away, 10, 10}, errEnd, "refresh log beat beat log beat beat log beat"},
+		{"disabled, then enabled again", false, []any{0, refused, refused, 10}, errEnd, "refresh log beat log beat beat log"},
+		{"refused for ever", false, []any{refused, refused, refused}, errEnd, "refresh log refresh refresh"},
 		{"refused, and may announce instead", true, []any{refused}, agent.ErrRefused, "refresh"},
 		{"was expunged, and may announce instead", true, []any{gone}, agent.ErrRefused, "refresh"},
-		{"was expunged, and may not", false, []any{gone, gone}, errEnd, "refresh say refresh"},
-		{"may announce, but only unreachable", true, []any{away, 0, 10}, errEnd, "refresh say refresh say beat"},
-		{"may announce, but was accepted before", true, []any{0, refused}, errEnd, "refresh say beat say"},
+		{"was expunged, and may not", false, []any{gone, gone}, errEnd, "refresh log refresh"},
+		{"may announce, but only unreachable", true, []any{away, 0, 10}, errEnd, "refresh log refresh log beat"},
+		{"may announce, but was accepted before", true, []any{0, refused}, errEnd, "refresh log beat log"},
 	} {
 		w := &fakeTransport{answers: c.answers}
 		if err := agent.RunHeartbeat(w, c.once); !errors.Is(err, c.want) {

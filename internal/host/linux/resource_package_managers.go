@@ -51,8 +51,7 @@ func (p pattern) matches(output string) bool {
 	return p != "" && regexp.MustCompile(string(p)).MatchString(output)
 }
 
-// aptGet keeps the machine's own
-// configuration files. It waits for dpkg's lock by itself, a short while.
+// aptGet keeps locally modified configuration files, and waits briefly for dpkg's lock.
 var aptGet = []string{"apt-get", "-q", "-y", "-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold",
 	"-o", "DPkg::Lock::Timeout=20", "-o", "APT::Color=0"}
 

@@ -319,7 +319,7 @@ func TestAptLocked(t *testing.T) {
 
 func TestLockHolder(t *testing.T) {
 	root := t.TempDir()
-	if got := lockHolder(root, []string{"/no"}); !strings.Contains(got, "nobody") {
+	if got := lockHolder(root, []string{"/no"}); !strings.Contains(got, "an unknown process") {
 		t.Error(got)
 	}
 	os.WriteFile(filepath.Join(root, "pid"), fmt.Appendf(nil, "%d\n", os.Getpid()), 0o600)
