@@ -127,7 +127,7 @@ func flowDiskGone(t *testing.T, f *realFleet) {
 	f.waitUntil("the plan explains what the second module waits for", func() bool {
 		report, _ := f.LastPlan()
 		return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool {
-			return l.Module == "second" && strings.Contains(l.Text, "not plugged in")
+			return l.Module == "second" && strings.Contains(l.Text, "not attached")
 		})
 	})
 	if all := f.placements("second"); len(all) > 0 {
