@@ -32,7 +32,7 @@ require (
 	github.com/google/go-cmp v0.7.0 // differences that can be read
 	github.com/insomniacslk/dhcp v0.0.0-20260901064844-234b97448fae // another DHCP, to compare with
 	github.com/rabbitmq/amqp091-go v1.16.0 // another AMQP, to compare with
-	github.com/rogpeppe/go-internal v1.16.0 // stories of the command line
+	github.com/rogpeppe/go-internal v1.16.0 // script tests of the CLI
 	pgregory.net/rapid v1.3.0 // properties
 )
 

@@ -56,7 +56,7 @@ func TestNodeRootInVM(t *testing.T) {
 	must[Line](t)(m.WaitFor(ctx, 0, initTakesOver))
 	id := s.linked(t, ctx, m, time.Time{})
 	st.Add("linked, under systemd", m.Since())
-	if listed := must[string](t)(s.CLI(ctx, "node", "ls")); !regexp.MustCompile(`\blinked\b`).MatchString(listed) {
+	if listed := must[string](t)(s.CLI(ctx, "node", "ls")); !regexp.MustCompile(`\bconnected\b`).MatchString(listed) {
 		t.Errorf("node ls:\n%s", listed)
 	}
 	must[api.RootPasswordSet](t)(s.Operator.SetRootPassword(ctx, m.UUID, api.RootPassword{Hash: rootHash}))
