@@ -26,7 +26,7 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 		return failedLine("this version of muster-host does not support %s; update it", r.Unknown.Reason), nil
 	}
 	ref := r.Ref()
-	if on, is := a.failedDependency(r, dirs); is {
+	if on, blocked := a.failedDependency(r, dirs); blocked {
 		if a.missing[on] {
 			a.missing[ref] = true
 			return a.haltDependent(r, on)
