@@ -43,11 +43,11 @@ func enrollCommand(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	word, err := e.obtainToken(from)
+	text, err := e.obtainToken(from)
 	if err != nil {
 		return err
 	}
-	t, err := enrolltoken.Decode(word)
+	t, err := enrolltoken.Decode(text)
 	if err != nil {
 		return exitError{exitTokenDamaged, err}
 	}

@@ -107,12 +107,12 @@ func sameFleet(ca string, fingerprint []byte) bool {
 // enrollmentError attaches the matching exit status to an enrollment failure.
 func enrollmentError(err error) error {
 	var p *api.Problem
-	var away *client.Unreachable
+	var unreachable *client.Unreachable
 	var cert *tls.CertificateVerificationError
 	switch {
 	case errors.Is(err, client.ErrUntrusted), errors.As(err, &cert):
 		return exitError{exitUntrusted, fmt.Errorf("nothing was sent: %w", err)}
-	case errors.As(err, &away):
+	case errors.As(err, &unreachable):
 		return exitError{exitUnreachable, fmt.Errorf("enrollment failed: %w", err)}
 	case !errors.As(err, &p):
 		return err

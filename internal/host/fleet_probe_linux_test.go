@@ -16,13 +16,13 @@ import (
 )
 
 const (
-	pollEvery  = 50 * time.Millisecond
-	pollWithin = 3 * time.Second // a slow replica is not dead; a stopped one refuses connections immediately
+	pollInterval = 50 * time.Millisecond
+	pollTimeout  = 3 * time.Second // a slow replica is not dead; a stopped one refuses connections immediately
 )
 
 // httpGet fetches address over a new connection and returns the body, or "" on failure.
 func httpGet(address string) string {
-	ctx, cancel := context.WithTimeout(context.Background(), pollWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), pollTimeout)
 	defer cancel()
 	q, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address, nil)
 	if err != nil {
@@ -61,7 +61,7 @@ type poll struct {
 func startProbe(addresses []string, minimum int) *availabilityProbe {
 	o := &availabilityProbe{addresses: addresses, minimum: minimum, stop: make(chan struct{}), began: time.Now()}
 	o.done.Go(func() {
-		tick := time.NewTicker(pollEvery)
+		tick := time.NewTicker(pollInterval)
 		defer tick.Stop()
 		for {
 			o.polls = append(o.polls, o.poll())

@@ -161,7 +161,7 @@ func flowExpunge(t *testing.T, f *realFleet) {
 	if all := f.placements("db"); len(all) != 3 || strings.Contains(strings.Join(all, ","), name+" ") {
 		t.Errorf("there are %v, and %s was lost", all, name)
 	}
-	told, err := f.admin.Declaration(t.Context(), node)
+	delivered, err := f.admin.Declaration(t.Context(), node)
 	f.mustSucceed(nil, err)
 	seq := f.head()
 
@@ -178,8 +178,8 @@ func flowExpunge(t *testing.T, f *realFleet) {
 	if out, err := m.exec("sh", "-c", "/shared/muster-host enrol --again --token @/shared/"+m.name+"/token --uuid "+m.uuid); err == nil {
 		t.Errorf("it enrolled again: %s", out)
 	}
-	if now, err := f.admin.Declaration(t.Context(), node); err != nil || now.Generation != told.Generation {
-		t.Errorf("it received generation %d after %d: %v", now.Generation, told.Generation, err)
+	if now, err := f.admin.Declaration(t.Context(), node); err != nil || now.Generation != delivered.Generation {
+		t.Errorf("it received generation %d after %d: %v", now.Generation, delivered.Generation, err)
 	}
 	if d := m.detail(); d.State != api.NodeDecommissioned || d.Link != nil && d.Link.Linked {
 		t.Errorf("it is %s, and its link %+v", d.State, d.Link)

@@ -271,10 +271,10 @@ func TestReadOnlyStateIsReported(t *testing.T) {
 	if k.ProcessState != nil || !p.isConnected(id) {
 		t.Errorf("the agent did not keep running: %s", k.out.String())
 	}
-	for _, look := range []string{"owned", "briefing"} {
-		c := b.startProcess(readOnly, look)
-		if err := c.Wait(); err != nil && look == "owned" {
-			t.Errorf("%s: %v %s", look, err, c.out.String())
+	for _, check := range []string{"owned", "briefing"} {
+		c := b.startProcess(readOnly, check)
+		if err := c.Wait(); err != nil && check == "owned" {
+			t.Errorf("%s: %v %s", check, err, c.out.String())
 		}
 	}
 	k.kill()

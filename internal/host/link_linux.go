@@ -445,13 +445,13 @@ func (l *link) Report(r resource.Report) error { return l.certClient.LinkReport(
 func (l *link) Next(holds int64) (api.LinkResponse, error) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
-	woken := false
-	heard := make(chan struct{})
+	interrupted := false
+	done := make(chan struct{})
 	go func() {
-		defer close(heard)
+		defer close(done)
 		select {
 		case <-l.monitor.updates:
-			woken = true
+			interrupted = true
 			cancel()
 		case <-ctx.Done():
 		}
@@ -461,11 +461,11 @@ func (l *link) Next(holds int64) (api.LinkResponse, error) {
 	a, err := l.certClient.LinkNext(ctx, q)
 	l.answered = err == nil
 	cancel()
-	<-heard
+	<-done
 	if l.credentialReplaced() {
 		return api.LinkResponse{}, agent.ErrReplaced
 	}
-	if err != nil && woken && l.ctx.Err() == nil {
+	if err != nil && interrupted && l.ctx.Err() == nil {
 		return api.LinkResponse{NextSeconds: 1}, nil
 	}
 	if err != nil {

@@ -137,9 +137,9 @@ func runCommandOn(ctx context.Context, make func(*slog.Logger) system, args []st
 }
 
 // suggestCommand suggests a command of which word is a prefix or an extension.
-func suggestCommand(word string) string {
+func suggestCommand(input string) string {
 	for _, name := range append(slices.Sorted(maps.Keys(commands)), slices.Sorted(maps.Keys(systemCommands))...) {
-		if strings.HasPrefix(name, word) || strings.HasPrefix(word, name) {
+		if strings.HasPrefix(name, input) || strings.HasPrefix(input, name) {
 			return ": did you mean " + name + "?"
 		}
 	}

@@ -109,8 +109,8 @@ func adoptCommand(_ context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	ref, word := resource.ParseRef(args[0]), resource.Resolution(args[1])
-	if word != resource.ResolveTake && word != resource.ResolveKeep {
+	ref, resolution := resource.ParseRef(args[0]), resource.Resolution(args[1])
+	if resolution != resource.ResolveTake && resolution != resource.ResolveKeep {
 		fmt.Fprintf(e.err, "muster-host adopt resolve: the resolution must be take or keep, not %q\n", args[1])
 		return exitStatus(exitUsage)
 	}
@@ -125,7 +125,7 @@ func adoptCommand(_ context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	w.Resolve = map[resource.Ref]resource.Resolution{ref: word}
+	w.Resolve = map[resource.Ref]resource.Resolution{ref: resolution}
 	return e.applyAndPrint(dir, w)
 }
 

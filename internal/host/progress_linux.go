@@ -88,8 +88,8 @@ type progressWriter struct {
 func (w *progressWriter) Write(b []byte) (int, error) {
 	w.part = append(w.part, b...)
 	for {
-		line, rest, whole := bytes.Cut(w.part, []byte("\n"))
-		if !whole {
+		line, rest, complete := bytes.Cut(w.part, []byte("\n"))
+		if !complete {
 			if len(w.part) > maxOneLine {
 				w.part = nil
 				w.t.lost.Add(1)

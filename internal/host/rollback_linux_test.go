@@ -22,7 +22,7 @@ func TestRollback(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	look := func(result string) string {
+	check := func(result string) string {
 		t.Helper()
 		t.Setenv("SERVICE_RESULT", result)
 		code, out := b.run("", "rollback", "--program", program)
@@ -37,18 +37,18 @@ func TestRollback(t *testing.T) {
 	}
 	there := func(file string) bool { _, err := os.Lstat(filepath.Join(b.state, file)); return err == nil }
 	write(program, "one")
-	if is := look(""); is != "one" || there(candidateFile) { // nothing is proven yet
+	if is := check(""); is != "one" || there(candidateFile) { // nothing is proven yet
 		t.Errorf("%q is installed", is)
 	}
 	write(filepath.Join(b.state, provenFile), "one")
-	look("")
+	check("")
 	write(program, "two")
-	if is := look(""); is != "two" || !there(candidateFile) {
+	if is := check(""); is != "two" || !there(candidateFile) {
 		t.Errorf("%q is installed, candidate recorded: %v", is, there(candidateFile))
 	}
-	look("success") // a clean stop
+	check("success") // a clean stop
 	for i, want := range []string{"two", "two", "one"} {
-		if is := look("signal"); is != want {
+		if is := check("signal"); is != want {
 			t.Errorf("after failure %d %q is installed", i+1, is)
 		}
 	}
@@ -59,7 +59,7 @@ func TestRollback(t *testing.T) {
 	// The package manager reinstalls it, or power was lost before it was replaced.
 	for range 2 {
 		write(program, "two")
-		if is := look(""); is != "one" {
+		if is := check(""); is != "one" {
 			t.Errorf("%q is installed again", is)
 		}
 	}
@@ -69,7 +69,7 @@ func TestRollback(t *testing.T) {
 	// A torn record is ignored, and another version is tried.
 	write(filepath.Join(b.state, rolledBackFile), `{"digest":`)
 	write(program, "three")
-	if is := look(""); is != "three" {
+	if is := check(""); is != "three" {
 		t.Errorf("%q is installed", is)
 	}
 }
@@ -91,7 +91,7 @@ func TestRollbackRequiresReachableControlPlane(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	look := func() (string, string) {
+	check := func() (string, string) {
 		_, out := b.run("", "rollback", "--program", program, "--within", "0s")
 		text, _ := os.ReadFile(program)
 		return string(text), out
@@ -100,16 +100,16 @@ func TestRollbackRequiresReachableControlPlane(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	away := c
-	away.URL = "https://127.0.0.1:1"
+	unreachable := c
+	unreachable.URL = "https://127.0.0.1:1"
 	for _, k := range []struct {
 		c              setup.Credential
 		want, wantText string
-	}{{away, "two", "the previous one cannot either"}, {c, "one", "was rolled back: it did not connect within 0s, but the previous version can"}} {
+	}{{unreachable, "two", "the previous one cannot either"}, {c, "one", "was rolled back: it did not connect within 0s, but the previous version can"}} {
 		if err := credential.Store(credentialFile(b.state), k.c); err != nil {
 			t.Fatal(err)
 		}
-		if is, out := look(); is != k.want || !strings.Contains(out, k.wantText) {
+		if is, out := check(); is != k.want || !strings.Contains(out, k.wantText) {
 			t.Errorf("%s: %q is installed: %s", k.c.URL, is, out)
 		}
 	}

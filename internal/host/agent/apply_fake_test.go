@@ -186,7 +186,7 @@ func newLedger(p *powerSupply) *ledger {
 	return &ledger{p, map[resource.Ref]resource.Owned{}, map[resource.Ref]resource.Owned{}, map[resource.Ref]resource.Owned{}}
 }
 
-func (l *ledger) Get(ref resource.Ref) (resource.Owned, bool) { o, is := l.now[ref]; return o, is }
+func (l *ledger) Get(ref resource.Ref) (resource.Owned, bool) { o, ok := l.now[ref]; return o, ok }
 
 func (l *ledger) All() []resource.Owned {
 	return slices.SortedFunc(maps.Values(l.now), func(a, b resource.Owned) int { return strings.Compare(string(a.Ref), string(b.Ref)) })

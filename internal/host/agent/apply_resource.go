@@ -43,15 +43,15 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 	if err != nil {
 		return failedLine("%v", err), nil
 	}
-	is, err := a.machine.Read(ref)
+	current, err := a.machine.Read(ref)
 	if err != nil {
 		return unknownLine("cannot read its state: %v", err), nil
 	}
-	if b := a.RolledBack; b.blocksInstall(r, is) {
+	if b := a.RolledBack; b.blocksInstall(r, current) {
 		return failedLine("version %s was rolled back on %s and will not be reinstalled: %s. Declare another version", b.Package, b.At.UTC().Format(time.DateTime), b.Reason), nil
 	}
 	o, known := a.ledger.Get(ref)
-	if !known && (is == nil || a.DryRun || r.Adopt) { // recordIntents could not read or back it up, or it has since disappeared
+	if !known && (current == nil || a.DryRun || r.Adopt) { // recordIntents could not read or back it up, or it has since disappeared
 		claimed, may, err := a.claimResource(r)
 		if err != nil {
 			return failedLine("%v", err), nil
@@ -66,7 +66,7 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 		}
 	}
 	if !known {
-		return a.unmanagedLine(r, is, want), nil
+		return a.unmanagedLine(r, current, want), nil
 	}
 	if o.Overruled && !a.Local && r.Resolve != resource.ResolveTake {
 		o.Overruled = false
@@ -74,7 +74,7 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 			return resource.Line{}, err
 		}
 	}
-	return a.applyOwned(r, o, is, want)
+	return a.applyOwned(r, o, current, want)
 }
 
 func failedLine(format string, args ...any) resource.Line {
@@ -155,17 +155,17 @@ func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, is, want re
 // applyConflict handles an adopted resource that differs from its declaration. The
 // existing state stays until an operator resolves the conflict.
 func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
-	word := a.resolution(r, o)
+	resolution := a.resolution(r, o)
 	switch {
 	case is.Satisfies(want):
 		o.Conflict = false
 		return a.applyUnchanged(r, o, want)
-	case word == resource.ResolveTake:
+	case resolution == resource.ResolveTake:
 		o.Conflict = false
 		line, err := a.applyChange(r, o, is, want)
 		return line, err
-	case word == resource.ResolveKeep:
-		o.Origin, o.Conflict, o.Resolved, o.Generation = resource.OriginFound, false, word, a.Declaration.Generation
+	case resolution == resource.ResolveKeep:
+		o.Origin, o.Conflict, o.Resolved, o.Generation = resource.OriginFound, false, resolution, a.Declaration.Generation
 		o.Overruled = r.Resolve == resource.ResolveTake
 		line := a.unmanagedLine(r, is, want)
 		line.Reason = reasonKeptByOperator

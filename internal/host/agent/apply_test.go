@@ -197,15 +197,15 @@ func TestResolveDeclared(t *testing.T) {
 	m := machineWithExistingResources()
 	was := maps.Clone(m.resources)
 	l := newLedger(m.powerSupply)
-	at := func(generation int, word string) string {
-		s := strings.Replace(adopting, `"adopt":true`, `"adopt":true,"resolve":"`+word+`"`, 1)
-		if word == "" {
+	at := func(generation int, resolution string) string {
+		s := strings.Replace(adopting, `"adopt":true`, `"adopt":true,"resolve":"`+resolution+`"`, 1)
+		if resolution == "" {
 			s = adopting
 		}
 		return strings.Replace(s, `{"resources"`, fmt.Sprintf(`{"generation":%d,"resources"`, generation), 1)
 	}
-	by := func(word resource.Resolution) func(*Work) {
-		return func(w *Work) { w.Resolve = map[resource.Ref]resource.Resolution{"file:/etc/a": word} }
+	by := func(resolution resource.Resolution) func(*Work) {
+		return func(w *Work) { w.Resolve = map[resource.Ref]resource.Resolution{"file:/etc/a": resolution} }
 	}
 	const kept, taken, same = "kept file:/etc/a", "changed file:/etc/a updated", "ok file:/etc/a"
 	for _, c := range []struct {

@@ -70,7 +70,7 @@ func (d *fakeClaimClient) Pause(t time.Duration) error {
 func TestClaim(t *testing.T) {
 	pending := api.RegisterStatus{State: api.Pending}
 	approved := api.RegisterStatus{State: api.Approved, APIKey: "mus_k"}
-	away := api.Problemf(api.CodeUnavailable, "not now")
+	unreachable := api.Problemf(api.CodeUnavailable, "not now")
 	for _, c := range []struct {
 		name string
 		door fakeClaimClient
@@ -78,8 +78,8 @@ func TestClaim(t *testing.T) {
 		did  []string
 	}{
 		{"approved at once", fakeClaimClient{answers: []any{approved}}, "", []string{"register", "show ABC-123", "store mus_k", "hide"}},
-		{"approved after a while", fakeClaimClient{answers: []any{pending, errors.New("reset"), away, pending, approved}}, "", []string{"register", "show ABC-123", "store mus_k", "hide"}},
-		{"control plane comes up late", fakeClaimClient{registers: []any{errors.New("refused"), away}, answers: []any{approved}}, "", []string{"register", "register", "register", "show ABC-123", "store mus_k", "hide"}},
+		{"approved after a while", fakeClaimClient{answers: []any{pending, errors.New("reset"), unreachable, pending, approved}}, "", []string{"register", "show ABC-123", "store mus_k", "hide"}},
+		{"control plane comes up late", fakeClaimClient{registers: []any{errors.New("refused"), unreachable}, answers: []any{approved}}, "", []string{"register", "register", "register", "show ABC-123", "store mus_k", "hide"}},
 		{"no code, a window was open", fakeClaimClient{registers: []any{api.RegisterReply{State: api.Approved, PollToken: "t"}}, answers: []any{approved}}, "", []string{"register", "store mus_k", "hide"}},
 		{"refused: already approved", fakeClaimClient{registers: []any{api.Problemf(api.CodeConflict, "it is approved")}}, "it is approved", []string{"register"}},
 		{"never approved", fakeClaimClient{}, "within an hour", []string{"register", "show ABC-123", "hide"}},
@@ -139,8 +139,8 @@ func TestScheduleHeartbeat(t *testing.T) {
 		{"refused", 0, refused, 0, 5 * time.Minute, 10 * time.Minute, "rejected this machine's credential"},
 		{"still refused", 0, refused, 9, 5 * time.Minute, 10 * time.Minute, ""},
 	} {
-		for _, dice := range []float64{0, 0.5, 0.999} {
-			p := agent.ScheduleHeartbeat(c.next, c.err, c.failures, dice)
+		for _, jitter := range []float64{0, 0.5, 0.999} {
+			p := agent.ScheduleHeartbeat(c.next, c.err, c.failures, jitter)
 			if p.After < c.lo || p.After > c.hi || c.say == "" && p.Message != "" || !strings.Contains(p.Message, c.say) {
 				t.Errorf("%s: got %+v, want %v to %v, %q", c.name, p, c.lo, c.hi, c.say)
 			}

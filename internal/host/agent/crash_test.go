@@ -53,7 +53,7 @@ func TestCrashAnywhere(t *testing.T) {
 				t.Fatalf("apply does not converge: %s", summarize(again))
 			}
 			for ref := range found {
-				if o, is := l.now[ref]; (!is || o.Conflict || o.Origin == "found") && !maps.Equal(m.resources[ref], found[ref]) {
+				if o, ok := l.now[ref]; (!ok || o.Conflict || o.Origin == "found") && !maps.Equal(m.resources[ref], found[ref]) {
 					t.Fatalf("existing resource %s was changed: %v", ref, m.resources[ref])
 				}
 			}

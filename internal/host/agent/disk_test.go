@@ -93,7 +93,7 @@ func TestDiskAlreadyMounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]struct {
-		there         func(resource.State)
+		found         func(resource.State)
 		outcome, gone string
 	}{
 		"as declared":             {func(resource.State) {}, "ok", "unmounted"},
@@ -106,8 +106,8 @@ func TestDiskAlreadyMounted(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if c.there != nil {
-			c.there(is)
+		if c.found != nil {
+			c.found(is)
 		}
 		m.resources["disk:/srv/d"] = is
 		r, err := Apply(Work{Declaration: &d}, m, l)

@@ -12,7 +12,7 @@ import (
 // Each character is one probe, or the verdict reported after it: "+" is healthy, "^" is
 // healthy and caught up, a digit is a failure reason, and "." is no report.
 func TestHealthVerdicts(t *testing.T) {
-	for _, c := range []struct{ found, said string }{
+	for _, c := range []struct{ found, output string }{
 		{"^", "^"},
 		{"^^^^^", "^...."},
 		{"111^1^11^11^", "1..^........"}, // two consecutive failures are not an outage
@@ -27,30 +27,30 @@ func TestHealthVerdicts(t *testing.T) {
 	} {
 		w := &HealthTracker{}
 		w.Applied(withChecks(1, "p"), resource.Report{}, Moment{})
-		said := ""
+		output := ""
 		for i, f := range c.found {
 			p := Probe{Healthy: f == '+' || f == '^', CaughtUp: f == '^', Reason: strings.Trim(string(f), "+^")}
 			news := w.Record([]Probe{p}, time.Unix(int64(i), 0))
-			word := "."
+			resolution := "."
 			if news {
 				all, _ := w.Health()
 				h := all[0]
 				switch {
 				case h.CaughtUp:
-					word = "^"
+					resolution = "^"
 				case h.Healthy:
-					word = "+"
+					resolution = "+"
 				default:
-					word = h.Reason
+					resolution = h.Reason
 				}
 				if h.Since.Unix() != int64(i) {
 					t.Errorf("%s: at probe %d, Since is %d", c.found, i, h.Since.Unix())
 				}
 			}
-			said += word
+			output += resolution
 		}
-		if said != c.said {
-			t.Errorf("probes %s: reported %s, want %s", c.found, said, c.said)
+		if output != c.output {
+			t.Errorf("probes %s: reported %s, want %s", c.found, output, c.output)
 		}
 	}
 }
@@ -88,8 +88,8 @@ func TestHealthAcrossDeclarations(t *testing.T) {
 func TestNextProbe(t *testing.T) {
 	w := &HealthTracker{}
 	w.Applied(withChecks(1, "a"), resource.Report{}, Moment{Up: time.Hour})
-	next := func(after time.Duration, dice float64) time.Duration {
-		d, ok := w.NextProbe(Moment{Up: time.Hour + after}, dice)
+	next := func(after time.Duration, jitter float64) time.Duration {
+		d, ok := w.NextProbe(Moment{Up: time.Hour + after}, jitter)
 		if !ok {
 			t.Fatal("no probe is scheduled")
 		}

@@ -43,7 +43,7 @@ func (w *fakeTransport) Pause(d time.Duration) error {
 }
 
 func TestRunHeartbeat(t *testing.T) {
-	away, refused := errors.New("no route"), api.Problemf(api.CodeUnauthenticated, "unknown key")
+	unreachable, refused := errors.New("no route"), api.Problemf(api.CodeUnauthenticated, "unknown key")
 	gone := api.Problemf(api.CodeGone, "expunged: this key is dead for ever")
 	for _, c := range []struct {
 		name    string
@@ -53,14 +53,14 @@ func TestRunHeartbeat(t *testing.T) {
 		did     string
 	}{
 		{"no errors", false, []any{0, 10, 20}, errEnd, "refresh log beat beat"},
-		{"control plane comes late", false, []any{away, away, 0, 10}, errEnd, "refresh log refresh refresh log beat"},
-		{"disconnects and reconnects", false, []any{0, 10, away, away, 10, 10}, errEnd, "refresh log beat beat log beat beat log beat"},
+		{"control plane comes late", false, []any{unreachable, unreachable, 0, 10}, errEnd, "refresh log refresh refresh log beat"},
+		{"disconnects and reconnects", false, []any{0, 10, unreachable, unreachable, 10, 10}, errEnd, "refresh log beat beat log beat beat log beat"},
 		{"disabled, then enabled again", false, []any{0, refused, refused, 10}, errEnd, "refresh log beat log beat beat log"},
 		{"refused for ever", false, []any{refused, refused, refused}, errEnd, "refresh log refresh refresh"},
 		{"refused, and may announce instead", true, []any{refused}, agent.ErrRefused, "refresh"},
 		{"was expunged, and may announce instead", true, []any{gone}, agent.ErrRefused, "refresh"},
 		{"was expunged, and may not", false, []any{gone, gone}, errEnd, "refresh log refresh"},
-		{"may announce, but only unreachable", true, []any{away, 0, 10}, errEnd, "refresh log refresh log beat"},
+		{"may announce, but only unreachable", true, []any{unreachable, 0, 10}, errEnd, "refresh log refresh log beat"},
 		{"may announce, but was accepted before", true, []any{0, refused}, errEnd, "refresh log beat log"},
 	} {
 		w := &fakeTransport{answers: c.answers}
@@ -75,7 +75,7 @@ func TestRunHeartbeat(t *testing.T) {
 			t.Errorf("%s: did %q, want %q", c.name, got, c.did)
 		}
 	}
-	w := &fakeTransport{answers: []any{0, 10, refused, away}}
+	w := &fakeTransport{answers: []any{0, 10, refused, unreachable}}
 	agent.RunHeartbeat(w, false)
 	if want := []time.Duration{9 * time.Second, 5 * time.Minute, time.Second}; !reflect.DeepEqual(w.pauses, want) {
 		t.Errorf("paused %v, want %v", w.pauses, want)

@@ -136,7 +136,7 @@ type node struct {
 // loadState reads the saved state and checks the ledger. Until that succeeds the node
 // applies and accepts nothing, since it could lose track of a pending confirmation.
 func (n *node) loadState() {
-	held, err := n.link.Load()
+	saved, err := n.link.Load()
 	lost := false
 	if err == nil {
 		lost, err = n.link.LedgerLost()
@@ -151,7 +151,7 @@ func (n *node) loadState() {
 		n.loadError = reason
 		return
 	}
-	n.state, n.ledgerLost, n.loadError = held, lost, ""
+	n.state, n.ledgerLost, n.loadError = saved, lost, ""
 	if n.trigger = triggerStart; n.state.CutOff != "" {
 		n.link.Log("not applying declarations: " + n.state.CutOff)
 	}
@@ -391,15 +391,15 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 // dropForeignState discards state that was sent to another node. This happens when the
 // machine has been given a different node's credential.
 func (n *node) dropForeignState() {
-	h, is := n.state, n.link.Node()
-	if h.Node == is || is == "" || n.loadError != "" {
+	h, nodeID := n.state, n.link.Node()
+	if h.Node == nodeID || nodeID == "" || n.loadError != "" {
 		return
 	}
 	if h.Node != "" {
-		n.link.Log(fmt.Sprintf("the saved declaration belongs to node %s, but this machine is now node %s; discarding it and requesting a new one", h.Node, is))
+		n.link.Log(fmt.Sprintf("the saved declaration belongs to node %s, but this machine is now node %s; discarding it and requesting a new one", h.Node, nodeID))
 		h, n.report = PersistedState{}, nil
 	}
-	h.Node = is
+	h.Node = nodeID
 	n.saveBestEffort(h)
 }
 

@@ -45,7 +45,7 @@ type fakeLink struct {
 	readAt      time.Duration
 	now         Moment
 	ends        time.Duration
-	held        PersistedState
+	saved       PersistedState
 	lost        bool
 	gone        bool   // the identity was deleted
 	state       string // name of the applied declaration
@@ -55,7 +55,7 @@ type fakeLink struct {
 	// updated names the declaration that installs another agent version. proven counts
 	// calls to MarkProven.
 	updated string
-	woken   string // pending reconcile trigger
+	trigger string // pending reconcile trigger
 	proven  int
 	plane   func(l *fakeLink, call string, holds int64) (api.LinkResponse, error)
 	log     []string
@@ -76,7 +76,7 @@ func (l *fakeLink) Moment() Moment { return l.now }
 func (l *fakeLink) Rand() float64  { return 0.5 }
 func (l *fakeLink) Log(s string)   {}
 func (l *fakeLink) Pause(d time.Duration) error {
-	if l.woken != "" {
+	if l.trigger != "" {
 		return nil
 	}
 	if l.advance(d); l.now.Up > l.ends {
@@ -88,13 +88,13 @@ func (l *fakeLink) Load() (PersistedState, error) {
 	if l.unread != nil && l.now.Up < l.readAt {
 		return PersistedState{}, l.unread
 	}
-	return l.held, nil
+	return l.saved, nil
 }
 func (l *fakeLink) Save(h PersistedState) error {
 	if l.consume() {
 		panic(errPowerLost)
 	}
-	l.held = h
+	l.saved = h
 	return nil
 }
 func (l *fakeLink) LedgerLost() (bool, error) { return l.lost, nil }
@@ -154,8 +154,8 @@ func (l *fakeLink) Describe() error { return l.call("describe") }
 func (l *fakeLink) Mirror() error   { return l.call("mirror") }
 func (l *fakeLink) Health() error   { return l.call("health") }
 func (l *fakeLink) TakeTrigger() string {
-	defer func() { l.woken = "" }()
-	return l.woken
+	defer func() { l.trigger = "" }()
+	return l.trigger
 }
 func (l *fakeLink) Report(r resource.Report) error {
 	err := l.call("report")
@@ -221,15 +221,15 @@ func stateWith(d *resource.Declaration) PersistedState {
 }
 
 func TestRun(t *testing.T) {
-	trial := stateWith(newDeclaration(5, "2m"))
-	trial.PendingConfirm.Before = newDeclaration(4, "")
-	trial.PendingConfirm.Since, trial.PendingConfirm.Applied = Moment{time.Date(2026, 11, 30, 7, 59, 0, 0, time.UTC), "b1", 59 * time.Minute}, true
-	rebooted := trial
-	of := *trial.PendingConfirm
+	pending := stateWith(newDeclaration(5, "2m"))
+	pending.PendingConfirm.Before = newDeclaration(4, "")
+	pending.PendingConfirm.Since, pending.PendingConfirm.Applied = Moment{time.Date(2026, 11, 30, 7, 59, 0, 0, time.UTC), "b1", 59 * time.Minute}, true
+	rebooted := pending
+	of := *pending.PendingConfirm
 	rebooted.PendingConfirm = &of
 	rebooted.PendingConfirm.Since.Boot = "b0"
-	cutShort := trial
-	of2 := *trial.PendingConfirm
+	cutShort := pending
+	of2 := *pending.PendingConfirm
 	of2.Applied, of2.Since.Up = false, 50*time.Minute
 	cutShort.PendingConfirm = &of2
 	for _, c := range []struct {
@@ -243,72 +243,72 @@ func TestRun(t *testing.T) {
 		{name: "new, and nothing is declared", plane: serving(nil), want: ""},
 		{name: "new, with a declaration", plane: serving(newDeclaration(1, "")), ends: 12 * time.Minute,
 			want: "0s apply 1 declaration; 0s report 1 declaration changed; 10m0s apply 1 timer; 10m0s report 1 timer changed"},
-		{name: "started again", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: serving(newDeclaration(1, "")), ends: 9 * time.Minute,
+		{name: "started again", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: serving(newDeclaration(1, "")), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed"},
-		{name: "control plane unreachable", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: failingWith(errUnreachable), ends: 21 * time.Minute,
+		{name: "control plane unreachable", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: failingWith(errUnreachable), ends: 21 * time.Minute,
 			want: "0s apply 1 start; 10m0s apply 1 timer; 20m0s apply 1 timer"},
-		{name: "control plane returns", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: switchAt(3*time.Minute, failingWith(errUnreachable), serving(newDeclaration(1, ""))), ends: 9 * time.Minute,
+		{name: "control plane returns", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: switchAt(3*time.Minute, failingWith(errUnreachable), serving(newDeclaration(1, ""))), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 3m11s report 1 start changed; 3m31s apply 1 reconnect; 5m11s report 1 reconnect changed"},
-		{name: "permanently revoked", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: failingWith(errRevoked), ends: 21 * time.Minute,
+		{name: "permanently revoked", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: failingWith(errRevoked), ends: 21 * time.Minute,
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer; 15m1s certify anew=true rekey=false; 20m0s apply 1 timer"},
-		{name: "cut off", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: failingWith(errExpunged), ends: 11 * time.Minute,
+		{name: "cut off", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: failingWith(errExpunged), ends: 11 * time.Minute,
 			want: "0s apply 1 start; 0s apply nothing cut_off; 10m0s apply nothing cut_off"},
-		{name: "cut off, and started again", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")); l.held.CutOff = "expunged" }, plane: failingWith(errUnreachable), ends: time.Minute, want: "0s apply nothing cut_off"},
-		{name: "tombstone for another node", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: failingWith(&api.Problem{Code: api.CodeGone, Type: api.TypeExpunged}), ends: 11 * time.Minute,
+		{name: "cut off, and started again", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")); l.saved.CutOff = "expunged" }, plane: failingWith(errUnreachable), ends: time.Minute, want: "0s apply nothing cut_off"},
+		{name: "tombstone for another node", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: failingWith(&api.Problem{Code: api.CodeGone, Type: api.TypeExpunged}), ends: 11 * time.Minute,
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer"},
-		{name: "410 from a proxy, without a tombstone", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: failingWith(api.Problemf(api.CodeGone, "")), ends: 11 * time.Minute,
+		{name: "410 from a proxy, without a tombstone", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: failingWith(api.Problemf(api.CodeGone, "")), ends: 11 * time.Minute,
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer"},
-		{name: "the store was lost", setUp: func(l *fakeLink) { l.lost = true; l.held = stateWith(newDeclaration(1, "")) }, plane: switchAt(12*time.Minute, failingWith(errUnreachable), serving(newDeclaration(1, ""))), ends: 16 * time.Minute,
+		{name: "the store was lost", setUp: func(l *fakeLink) { l.lost = true; l.saved = stateWith(newDeclaration(1, "")) }, plane: switchAt(12*time.Minute, failingWith(errUnreachable), serving(newDeclaration(1, ""))), ends: 16 * time.Minute,
 			want: "12m29s recover; 12m29s apply 1 start; 12m29s report 1 start changed; 12m49s apply 1 reconnect; 14m29s report 1 reconnect changed"},
-		{name: "report command", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: serving(newDeclaration(1, ""), api.CommandReportNow), ends: 9 * time.Minute,
+		{name: "report command", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: serving(newDeclaration(1, ""), api.CommandReportNow), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply 1 asked; 1s report 1 asked changed"},
 		{name: "report command with nothing declared", plane: serving(nil, api.CommandReportNow), ends: 9 * time.Minute, want: "1s report 0 asked ok"},
 		{name: "rekey command", plane: serving(nil, api.CommandRekey), ends: time.Minute, want: "1s certify anew=false rekey=true"},
 		{name: "repeated reboot command", plane: serving(nil, api.CommandReboot, api.CommandReboot), ends: time.Minute, want: "0s reboot"},
 		{name: "unknown command", plane: serving(nil, "sing"), ends: time.Minute, want: ""},
-		{name: "retired", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: serving(newDeclaration(1, ""), api.CommandRetire),
+		{name: "retired", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: serving(newDeclaration(1, ""), api.CommandRetire),
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply nothing retire; 1s report 1 retire changed; 1s forget", err: ErrRetired},
-		{name: "retired, and revoked before reporting", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")).Retired() }, plane: failingWith(errRevoked),
+		{name: "retired, and revoked before reporting", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")).Retired() }, plane: failingWith(errRevoked),
 			want: "0s apply nothing retire; 0s forget", err: ErrRetired},
 		{name: "retired, and something cannot be removed", setUp: func(l *fakeLink) {
-			l.held = stateWith(newDeclaration(1, "")).Retired()
+			l.saved = stateWith(newDeclaration(1, "")).Retired()
 			l.worst = resource.OutcomeFailed
 		}, plane: serving(newDeclaration(1, "")), ends: 5 * time.Minute,
 			want: "0s apply nothing retire; 0s report 1 retire failed"},
 		{name: "updated", setUp: func(l *fakeLink) { l.updated = "2" }, plane: serving(newDeclaration(2, "")),
 			want: "0s apply 2 declaration; 0s report 2 declaration changed", err: ErrUpdated},
-		{name: "updated, exits without polling", setUp: func(l *fakeLink) { l.held, l.updated = stateWith(newDeclaration(2, "")), "2" },
+		{name: "updated, exits without polling", setUp: func(l *fakeLink) { l.saved, l.updated = stateWith(newDeclaration(2, "")), "2" },
 			plane: func(l *fakeLink, call string, _ int64) (a api.LinkResponse, _ error) {
 				if call == "next" {
 					l.logEvent("waits")
 				}
 				return a, nil
 			}, want: "0s apply 2 start; 0s report 2 start changed", err: ErrUpdated},
-		{name: "updated while disconnected", setUp: func(l *fakeLink) { l.held, l.updated = stateWith(newDeclaration(2, "")), "2" }, plane: failingWith(errUnreachable),
+		{name: "updated while disconnected", setUp: func(l *fakeLink) { l.saved, l.updated = stateWith(newDeclaration(2, "")), "2" }, plane: failingWith(errUnreachable),
 			want: "0s apply 2 start", err: ErrUpdated},
-		{name: "a disk disappeared", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) },
+		{name: "a disk disappeared", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) },
 			plane: func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 				if call == "next" && l.now.Up == time.Hour {
-					l.woken = TriggerDisk
+					l.trigger = TriggerDisk
 				}
 				return serving(newDeclaration(1, ""))(l, call, generation)
 			}, ends: 5 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed; 20s apply 1 disk; 2m0s report 1 disk changed"},
-		{name: "updated, same declaration resent", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")); l.held.Capability = 0 }, plane: serving(newDeclaration(1, "")), ends: 5 * time.Minute,
+		{name: "updated, same declaration resent", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")); l.saved.Capability = 0 }, plane: serving(newDeclaration(1, "")), ends: 5 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed"},
 		{name: "updated, declaration has previously ignored fields", setUp: func(l *fakeLink) {
-			l.held = stateWith(newDeclaration(1, ""))
-			l.held.Capability, l.held.Digest = 0, "of less"
+			l.saved = stateWith(newDeclaration(1, ""))
+			l.saved.Capability, l.saved.Digest = 0, "of less"
 		}, plane: serving(newDeclaration(1, "")), ends: 5 * time.Minute,
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply 1 declaration; 0s report 1 declaration changed"},
-		{name: "older declaration", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(7, "")) },
+		{name: "older declaration", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(7, "")) },
 			plane: func(l *fakeLink, call string, _ int64) (api.LinkResponse, error) {
 				return api.LinkResponse{Generation: 3, Declaration: newDeclaration(3, ""), NextSeconds: 100}, nil
 			}, ends: 5 * time.Minute,
 			want: "0s apply 7 start; 0s report 7 start changed; 1m40s report 3 declaration failed"},
-		{name: "reports rejected", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) }, plane: rejecting("report", serving(newDeclaration(2, ""))), ends: 9 * time.Minute,
+		{name: "reports rejected", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: rejecting("report", serving(newDeclaration(2, ""))), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 0s apply 2 declaration"},
-		{name: "report rate limited", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(1, "")) },
+		{name: "report rate limited", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) },
 			plane: func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 				if call == "report" && l.now.Up < time.Hour+70*time.Second {
 					p := api.Problemf(api.CodeTooMany, "too much")
@@ -323,7 +323,7 @@ func TestRun(t *testing.T) {
 
 		{name: "confirmed", plane: serving(newDeclaration(1, "2m")), ends: 9 * time.Minute,
 			want: "0s apply 1 declaration; 0s report 1 declaration changed"},
-		{name: "not confirmed", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(4, "")) }, ends: 9 * time.Minute,
+		{name: "not confirmed", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(4, "")) }, ends: 9 * time.Minute,
 			plane: func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 				if l.state == "5" {
 					return api.LinkResponse{}, errUnreachable
@@ -339,27 +339,27 @@ func TestRun(t *testing.T) {
 				return serving(newDeclaration(5, "2m"))(l, call, generation)
 			},
 			want: "0s apply 5 declaration; 2m0s apply nothing revert; 2m0s report 5 revert changed; 2m20s apply nothing reconnect"},
-		{name: "restarted while unconfirmed, reachable", setUp: func(l *fakeLink) { l.held = trial }, plane: serving(trial.Declaration), ends: 9 * time.Minute,
+		{name: "restarted while unconfirmed, reachable", setUp: func(l *fakeLink) { l.saved = pending }, plane: serving(pending.Declaration), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 0s report 5 start changed"},
-		{name: "restarted while unconfirmed, unreachable", setUp: func(l *fakeLink) { l.held = trial }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
+		{name: "restarted while unconfirmed, unreachable", setUp: func(l *fakeLink) { l.saved = pending }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 1m0s apply 4 revert"},
-		{name: "rebooted while unconfirmed, unreachable", setUp: func(l *fakeLink) { l.held = rebooted }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
+		{name: "rebooted while unconfirmed, unreachable", setUp: func(l *fakeLink) { l.saved = rebooted }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 1m0s apply 4 revert"},
-		{name: "rebooted much later, reachable", setUp: func(l *fakeLink) { l.held = rebooted; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: serving(trial.Declaration), ends: 9 * time.Minute,
+		{name: "rebooted much later, reachable", setUp: func(l *fakeLink) { l.saved = rebooted; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: serving(pending.Declaration), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 0s report 5 start changed"},
-		{name: "rebooted much later, unreachable", setUp: func(l *fakeLink) { l.held = rebooted; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
+		{name: "rebooted much later, unreachable", setUp: func(l *fakeLink) { l.saved = rebooted; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 0s apply 4 revert"},
-		{name: "wall clock change is ignored", setUp: func(l *fakeLink) { l.held = trial; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
+		{name: "wall clock change is ignored", setUp: func(l *fakeLink) { l.saved = pending; l.now.Wall = l.now.Wall.Add(time.Hour) }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
 			want: "0s apply 5 start; 1m0s apply 4 revert"},
 		{name: "state temporarily unreadable", setUp: func(l *fakeLink) {
-			l.held = trial
+			l.saved = pending
 			l.unread, l.readAt = errors.New("read-only"), time.Hour+150*time.Second
 		},
-			plane: serving(trial.Declaration), ends: 9 * time.Minute,
+			plane: serving(pending.Declaration), ends: 9 * time.Minute,
 			want: "0s report 0 start failed; 3m0s apply 5 start; 3m0s report 5 start changed"},
-		{name: "state belongs to another node", setUp: func(l *fakeLink) { l.held = stateWith(newDeclaration(9, "")); l.held.Node, l.nodeID = "n1", "n2" }, plane: serving(newDeclaration(1, "")), ends: 9 * time.Minute,
+		{name: "state belongs to another node", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(9, "")); l.saved.Node, l.nodeID = "n1", "n2" }, plane: serving(newDeclaration(1, "")), ends: 9 * time.Minute,
 			want: "0s apply 9 start; 0s apply 1 declaration; 0s report 1 declaration changed"},
-		{name: "apply never finished", setUp: func(l *fakeLink) { l.held = cutShort }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
+		{name: "apply never finished", setUp: func(l *fakeLink) { l.saved = cutShort }, plane: failingWith(errUnreachable), ends: 9 * time.Minute,
 			want: "0s apply 4 revert"},
 	} {
 		l := newFakeLink(c.plane)
@@ -395,7 +395,7 @@ func TestRunLimitsPollRate(t *testing.T) {
 		"an error, at once": failingWith(errUnreachable),
 	} {
 		l := newFakeLink(plane)
-		l.held = stateWith(newDeclaration(7, ""))
+		l.saved = stateWith(newDeclaration(7, ""))
 		l.ends = 90 * time.Minute
 		Run(l)
 		for i := 1; i < len(l.calls); i++ {
@@ -422,9 +422,9 @@ func TestAccept(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]struct {
-		d    *resource.Declaration
-		want string // substring of the error
-		held int64
+		d     *resource.Declaration
+		want  string // substring of the error
+		saved int64
 	}{
 		"newer":         {newDeclaration(6, ""), "", 6},
 		"doubled":       {newDeclaration(5, ""), "", 5},
@@ -438,7 +438,7 @@ func TestAccept(t *testing.T) {
 		"of a new kind": {unread, "", 6},
 	} {
 		got, err := h.Accept(*c.d, Moment{})
-		if got.Newest != c.held || (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+		if got.Newest != c.saved || (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: newest = %d, %v", name, got.Newest, err)
 		}
 	}
@@ -446,7 +446,7 @@ func TestAccept(t *testing.T) {
 
 func TestPendingConfirmRemaining(t *testing.T) {
 	wall := time.Date(2026, 11, 30, 8, 0, 0, 0, time.UTC)
-	trial := &PendingConfirm{Within: 2 * time.Minute, Since: Moment{wall, "a", time.Hour}}
+	pending := &PendingConfirm{Within: 2 * time.Minute, Since: Moment{wall, "a", time.Hour}}
 	for name, c := range map[string]struct {
 		now  Moment
 		left time.Duration
@@ -460,7 +460,7 @@ func TestPendingConfirmRemaining(t *testing.T) {
 		"another boot, long after":          {Moment{wall.Add(time.Hour), "b", time.Second}, -58 * time.Minute},
 		"another boot, clock reset to 1970": {Moment{time.Unix(0, 0), "b", time.Second}, 2 * time.Minute},
 	} {
-		if got := trial.Remaining(c.now); got != c.left {
+		if got := pending.Remaining(c.now); got != c.left {
 			t.Errorf("%s: %v left, want %v", name, got, c.left)
 		}
 	}
@@ -475,11 +475,11 @@ func TestRunSurvivesCrashes(t *testing.T) {
 		for g := range 4 {
 			bad[fmt.Sprint(g+1)] = rapid.Bool().Draw(t, fmt.Sprintf("%d cuts off", g+1))
 		}
-		newest, away := int64(1), false
+		newest, unreachable := int64(1), false
 		l := newFakeLink(nil)
 		l.state = "nothing"
 		l.plane = func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
-			if away || bad[l.state] {
+			if unreachable || bad[l.state] {
 				return api.LinkResponse{}, errUnreachable
 			}
 			return serving(newDeclaration(newest, "2m"))(l, call, generation)
@@ -489,7 +489,7 @@ func TestRunSurvivesCrashes(t *testing.T) {
 			case 0:
 				newest = min(newest+1, 4)
 			case 1:
-				away = !away
+				unreachable = !unreachable
 			}
 			l.left = rapid.IntRange(0, 12).Draw(t, "effects")
 			l.ends = l.now.Up + 5*time.Minute
@@ -499,19 +499,19 @@ func TestRunSurvivesCrashes(t *testing.T) {
 			runUntilCrash(l)
 		}
 		var want []string
-		if last := fmt.Sprint(newest); newest > l.held.Newest && !bad[last] {
+		if last := fmt.Sprint(newest); newest > l.saved.Newest && !bad[last] {
 			want = []string{last}
 		} else {
-			if on := declarationName(l.held.Declaration); !bad[on] {
+			if on := declarationName(l.saved.Declaration); !bad[on] {
 				want = append(want, on)
 			}
-			if l.held.PendingConfirm != nil { // its confirmation, if any, was not saved
-				want = append(want, declarationName(l.held.PendingConfirm.Before))
+			if l.saved.PendingConfirm != nil { // its confirmation, if any, was not saved
+				want = append(want, declarationName(l.saved.PendingConfirm.Before))
 			}
 		}
-		away, l.left, l.ends = false, 1<<30, l.now.Up+time.Hour
+		unreachable, l.left, l.ends = false, 1<<30, l.now.Up+time.Hour
 		runUntilCrash(l)
-		if !slices.Contains(want, l.state) || l.held.PendingConfirm != nil {
+		if !slices.Contains(want, l.state) || l.saved.PendingConfirm != nil {
 			t.Fatalf("applied %s, want one of %v; disconnecting declarations %v; %s", l.state, want, bad, strings.Join(l.log, "; "))
 		}
 	})

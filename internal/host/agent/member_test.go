@@ -28,14 +28,14 @@ func TestFormerMember(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		said := ""
+		output := ""
 		for _, line := range r.Lines {
 			if line.Drift || line.RecurringDrift {
 				t.Errorf("drift reported for %s", line.Ref)
 			}
-			said += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Action)
+			output += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Action)
 		}
-		return said + strings.Join(m.log, ", ")
+		return output + strings.Join(m.log, ", ")
 	}
 	check := func(what, got, want string) {
 		t.Helper()
@@ -70,14 +70,14 @@ func TestPoolMember(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		said := ""
+		output := ""
 		for _, line := range r.Lines {
 			if line.Drift || line.RecurringDrift {
 				t.Errorf("drift reported for %s", line.Ref)
 			}
-			said += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Action)
+			output += fmt.Sprintf("%s %s %s; ", line.Outcome, line.Ref, line.Action)
 		}
-		return said + strings.Join(m.log, ", ")
+		return output + strings.Join(m.log, ", ")
 	}
 	const both = "resources:\n- pool_member: {identity: wwn 2, instead_of: wwn 1}\n- former_member: {identity: wwn 1}\n  after: [\"pool_member:wwn 2\"]\n"
 	m.broken["pool_member:wwn 2"] = "data is being copied"

@@ -46,10 +46,10 @@ func unreachableFor(d time.Duration) *fakeLink {
 }
 
 func TestReconnectBeforeDeadlineConfirms(t *testing.T) {
-	for away := time.Second; away < 118*time.Second; away += time.Second {
-		l := unreachableFor(away)
+	for unreachable := time.Second; unreachable < 118*time.Second; unreachable += time.Second {
+		l := unreachableFor(unreachable)
 		if runUntilCrash(l); l.state != "1" || l.lastReport.Reverted != 0 {
-			t.Fatalf("unreachable for %v of two minutes: %q", away, l.log)
+			t.Fatalf("unreachable for %v of two minutes: %q", unreachable, l.log)
 		}
 	}
 }
@@ -77,8 +77,8 @@ func (l fullDiskLink) Save(h PersistedState) error {
 func TestRevertSaveIsRetried(t *testing.T) {
 	l := unreachableFor(time.Hour)
 	Run(fullDiskLink{l, time.Minute, 10 * time.Minute})
-	if l.held.PendingConfirm != nil || declarationName(l.held.Declaration) != "nothing" {
-		t.Errorf("saved state is %+v", l.held)
+	if l.saved.PendingConfirm != nil || declarationName(l.saved.Declaration) != "nothing" {
+		t.Errorf("saved state is %+v", l.saved)
 	}
 }
 

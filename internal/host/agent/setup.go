@@ -119,11 +119,11 @@ func (j *setupJob) verifyDisks() error {
 	}
 	var wrong []string
 	j.plan = mapDisks(j.order.Plan, func(d api.Disk) api.Disk {
-		now, there := byID[d.Identity()]
+		now, found := byID[d.Identity()]
 		switch {
 		case d.Identity() == "":
 			wrong = append(wrong, fmt.Sprintf("%s has no stable identity", d.Path))
-		case !there:
+		case !found:
 			wrong = append(wrong, fmt.Sprintf("%s (%s) is missing", d.Path, d.Describe()))
 		default:
 			if reason := disklayout.Mismatch(d, now); reason != "" {

@@ -48,7 +48,7 @@ func approve(m *machine) (setup.Order, error) {
 }
 
 // runSetup runs a setup. cut reports whether a power loss interrupted it.
-func runSetup(m *machine, o setup.Order) (r agent.Result, said []string, cut bool) {
+func runSetup(m *machine, o setup.Order) (r agent.Result, output []string, cut bool) {
 	defer func() {
 		if e := recover(); e != nil {
 			if e != errPower {
@@ -57,8 +57,8 @@ func runSetup(m *machine, o setup.Order) (r agent.Result, said []string, cut boo
 			cut = true
 		}
 	}()
-	r = agent.Setup(o, m, func(p agent.Progress) { said = append(said, fmt.Sprintf("%d/%d %s", p.Step, p.Of, p.Text)) })
-	return r, said, false
+	r = agent.Setup(o, m, func(p agent.Progress) { output = append(output, fmt.Sprintf("%d/%d %s", p.Step, p.Of, p.Text)) })
+	return r, output, false
 }
 
 func TestSetup(t *testing.T) {
@@ -67,7 +67,7 @@ func TestSetup(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, said, _ := runSetup(m, o)
+	r, output, _ := runSetup(m, o)
 	if !r.OK || r.Exit != setup.ExitReboot {
 		t.Fatalf("%+v", r)
 	}
@@ -78,8 +78,8 @@ func TestSetup(t *testing.T) {
 	if want := []string{"clock", "wipe /dev/vdb", "wipe /dev/vdc", "create", "mark", "stamp", "credential", "export"}; !reflect.DeepEqual(m.log, want) {
 		t.Errorf("effects %q, want %q", m.log, want)
 	}
-	if len(said) != 11 || said[0] != "1/11 setting the clock" {
-		t.Errorf("progress %q", said)
+	if len(output) != 11 || output[0] != "1/11 setting the clock" {
+		t.Errorf("progress %q", output)
 	}
 	if m.clock.Before(o.Time) {
 		t.Error("the clock was not set")

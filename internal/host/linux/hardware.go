@@ -150,15 +150,15 @@ func slotOf(sys fs.FS, name string) string {
 		return ""
 	}
 	slot, scsi, ported := "", "", false
-	is := slotParts()
+	patterns := slotParts()
 	for _, part := range strings.Split(target, "/") {
 		switch {
-		case is.pciFunction.MatchString(part):
+		case patterns.pciFunction.MatchString(part):
 			slot, ported = "pci-"+part, false
-		case is.port.MatchString(part) && slot != "":
+		case patterns.port.MatchString(part) && slot != "":
 			slot, ported = slot+"/"+part, true
-		case is.scsiAddress.MatchString(part):
-			scsi = "/scsi-" + is.scsiAddress.FindStringSubmatch(part)[1]
+		case patterns.scsiAddress.MatchString(part):
+			scsi = "/scsi-" + patterns.scsiAddress.FindStringSubmatch(part)[1]
 		}
 	}
 	if slot != "" && !ported {

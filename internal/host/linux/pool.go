@@ -92,12 +92,12 @@ func (k *poolDisks) belongsToPool(d api.Disk) (bool, error) {
 
 // partitionOf reports whether name is a partition of disk, such as sda1 or nvme0n1p1.
 func partitionOf(name, disk string) bool {
-	rest, is := strings.CutPrefix(name, disk)
-	if last := disk[len(disk)-1]; is && last >= '0' && last <= '9' {
-		rest, is = strings.CutPrefix(rest, "p")
+	rest, ok := strings.CutPrefix(name, disk)
+	if last := disk[len(disk)-1]; ok && last >= '0' && last <= '9' {
+		rest, ok = strings.CutPrefix(rest, "p")
 	}
 	n, err := strconv.Atoi(rest)
-	return is && err == nil && n > 0
+	return ok && err == nil && n > 0
 }
 
 var zfsStates = map[string]inventory.MemberState{

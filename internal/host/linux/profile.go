@@ -34,7 +34,7 @@ func profileFrom(sys, proc, root fs.FS) inventory.Profile {
 			p.OSVersion = v
 		}
 	}
-	there := func(names ...string) bool {
+	exists := func(names ...string) bool {
 		for _, n := range names {
 			if all, _ := fs.Glob(root, n); len(all) > 0 {
 				return true
@@ -44,23 +44,23 @@ func profileFrom(sys, proc, root fs.FS) inventory.Profile {
 	}
 	one, _ := fs.ReadFile(proc, "1/comm")
 	switch c := strings.TrimSpace(string(one)); {
-	case there("run/systemd/system"):
+	case exists("run/systemd/system"):
 		p.ServiceManager = "systemd"
 	case c == "init" && p.OS == "muster" || c == "muster-host":
 		p.ServiceManager = "muster-host"
 	default:
 		p.ServiceManager = "other"
 	}
-	p.PackageManager = firstInstalled(there, "apt-get", "dnf", "pacman", "apk")
+	p.PackageManager = firstInstalled(exists, "apt-get", "dnf", "pacman", "apk")
 	p.PackageManager = strings.TrimSuffix(p.PackageManager, "-get")
-	p.ContainerRuntime = firstInstalled(there, "docker", "podman")
-	p.Graphical = there("tmp/.X11-unix/X*", "run/user/*/wayland-*")
+	p.ContainerRuntime = firstInstalled(exists, "docker", "podman")
+	p.Graphical = exists("tmp/.X11-unix/X*", "run/user/*/wayland-*")
 	cpu, _ := fs.ReadFile(proc, "cpuinfo")
 	p.Virtualised = strings.Contains(string(cpu), " hypervisor")
 	switch {
 	case sysHas(sys, "module/zfs"):
 		p.Pools = "openzfs"
-	case firstInstalled(there, "zfs-fuse") != "":
+	case firstInstalled(exists, "zfs-fuse") != "":
 		p.Pools = "zfs-fuse"
 	}
 	return p
@@ -71,10 +71,10 @@ func sysHas(sys fs.FS, name string) bool {
 	return err == nil
 }
 
-func firstInstalled(there func(...string) bool, programs ...string) string {
+func firstInstalled(exists func(...string) bool, programs ...string) string {
 	for _, n := range programs {
 		for _, dir := range filepath.SplitList(Path) {
-			if there(strings.TrimPrefix(dir, "/") + "/" + n) {
+			if exists(strings.TrimPrefix(dir, "/") + "/" + n) {
 				return n
 			}
 		}

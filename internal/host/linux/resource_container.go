@@ -97,9 +97,9 @@ func (c *containerDriver) put(r *resource.Container, was resource.State) error {
 			return e.start(is)
 		}
 	}
-	if _, there, err := e.inspectImage(r.Image); err != nil {
+	if _, exists, err := e.inspectImage(r.Image); err != nil {
 		return fmt.Errorf("cannot inspect image %s: %w", r.Image, err)
-	} else if !there {
+	} else if !exists {
 		if err := e.pull(r.Image); err != nil {
 			return err
 		}

@@ -137,7 +137,7 @@ func (e *engine) inspect(name string) (*containerInfo, error) {
 type imageConfig struct{ Cmd, Env []string }
 
 // inspectImage returns an image's configuration and whether the image exists.
-func (e *engine) inspectImage(name string) (c imageConfig, there bool, err error) {
+func (e *engine) inspectImage(name string) (c imageConfig, exists bool, err error) {
 	var answer struct{ Config imageConfig }
 	err = e.call("GET", "/images/"+name+"/json", nil, nil, &answer)
 	if hasStatus(err, http.StatusNotFound) {
@@ -174,7 +174,7 @@ func (e *engine) pull(image string) error {
 // splitImage splits an image reference into name and tag or digest. The tag defaults to
 // "latest", because a pull without one fetches every tag.
 func splitImage(image string) (name, tag string) {
-	if name, digest, is := strings.Cut(image, "@"); is {
+	if name, digest, ok := strings.Cut(image, "@"); ok {
 		return name, digest
 	}
 	if i := strings.LastIndexByte(image, ':'); i > strings.LastIndexByte(image, '/') {

@@ -73,7 +73,7 @@ type declaredSettings struct {
 func (i *containerInfo) name() string { return strings.TrimPrefix(i.Name, "/") }
 
 // isManaged reports whether the agent created the container.
-func (i *containerInfo) isManaged() bool { _, is := i.Config.Labels[declaredLabel]; return is }
+func (i *containerInfo) isManaged() bool { _, ok := i.Config.Labels[declaredLabel]; return ok }
 
 func (i *containerInfo) isRunning() bool {
 	return i.State.Running && !i.State.Paused && !i.State.Restarting

@@ -321,11 +321,11 @@ func (k *diskDriver) mount(want *resource.DataDisk, d api.Disk) error {
 
 // holdsState reports whether the agent's state is on the file system mounted at a path.
 func (k *diskDriver) holdsState(at string) bool {
-	var state, there unix.Stat_t
+	var state, exists unix.Stat_t
 	if strings.HasPrefix(k.stateDir, at+"/") { // btrfs gives each subvolume its own device number
 		return true
 	}
-	return unix.Stat(k.stateDir, &state) == nil && unix.Stat(at, &there) == nil && state.Dev == there.Dev
+	return unix.Stat(k.stateDir, &state) == nil && unix.Stat(at, &exists) == nil && state.Dev == exists.Dev
 }
 
 // remove unmounts a disk, or detaches the stale mount of a pulled one. The data is

@@ -61,8 +61,8 @@ func (p *packageDriver) read(name string) (resource.State, error) {
 			return nil, fmt.Errorf("cannot list the packages installed by %s: %w", p.name, err)
 		}
 	}
-	version, is := p.installed[name]
-	if !is {
+	version, ok := p.installed[name]
+	if !ok {
 		return nil, nil
 	}
 	return resource.State{resource.FieldType: "installed", resource.FieldVersion: version}, nil

@@ -167,7 +167,7 @@ func parseDpkg(from io.Reader) (map[string]string, error) {
 		if len(line) > 0 && whole {
 			if len(bytes.TrimSpace(line)) == 0 {
 				flush()
-			} else if field, value, is := bytes.Cut(line, []byte(":")); is {
+			} else if field, value, ok := bytes.Cut(line, []byte(":")); ok {
 				switch value = bytes.TrimSpace(value); string(field) {
 				case "Package":
 					name = string(value)

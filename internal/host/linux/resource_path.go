@@ -446,11 +446,11 @@ func (p *pathDriver) restore(o resource.Owned) error {
 	}
 	defer from.Close()
 	var st unix.Stat_t
-	there := unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW) == nil
-	if there && st.Mode&unix.S_IFMT != unix.S_IFREG {
+	exists := unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW) == nil
+	if exists && st.Mode&unix.S_IFMT != unix.S_IFREG {
 		return fmt.Errorf("refusing to replace the %s at %s with the original file", p.stateFromStat(&st)[resource.FieldType], o.Ref.Key())
 	}
-	return p.writeAtomically(dir, name, o.Ref.Key(), there, a, func(fd int) error {
+	return p.writeAtomically(dir, name, o.Ref.Key(), exists, a, func(fd int) error {
 		for {
 			n, err := from.Read(p.buffer)
 			if n > 0 {

@@ -83,11 +83,11 @@ func syncFilesystem(dir string) error {
 
 // emptyDir durably removes everything in dir except move markers.
 func emptyDir(dir string) error {
-	there, err := os.ReadDir(dir)
+	exists, err := os.ReadDir(dir)
 	if err != nil {
 		return err
 	}
-	for _, f := range there {
+	for _, f := range exists {
 		if isMark(f.Name()) {
 			continue
 		}

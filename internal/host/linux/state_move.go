@@ -174,9 +174,9 @@ func (v *stateMove) markDestination() (err error) {
 	if v.lock, err = lockMove(v.destination()); err != nil {
 		return err
 	}
-	if there, err := os.ReadDir(v.destination()); err != nil {
+	if exists, err := os.ReadDir(v.destination()); err != nil {
 		return err
-	} else if len(there) > 0 && !hasMark(v.destination(), copyMark) {
+	} else if len(exists) > 0 && !hasMark(v.destination(), copyMark) {
 		return fmt.Errorf("the file system below %s already has files at %s; unmount the disk and move them away", v.Disk.Path, v.state)
 	}
 	if err := emptyDir(v.destination()); err != nil {
