@@ -25,12 +25,12 @@ import (
 // A DB is an open, migrated database. It is safe for concurrent use.
 type DB struct {
 	engine    engine
-	writePool *sql.DB // on PostgreSQL, the same pool as reader
+	writePool *sql.DB // on PostgreSQL, the same pool as readPool
 	readPool  *sql.DB
 	writer    *groupWriter
 	log       *slog.Logger
 
-	readStmts       sync.Map    // *Query to *sql.Stmt, prepared on reader
+	readStmts       sync.Map    // *Query to *sql.Stmt, prepared on readPool
 	lastWriteFailed atomic.Bool // the last write failed
 	feed            *notifier
 	changes         atomic.Uint64 // see ChangeCount

@@ -15,8 +15,8 @@ import (
 //go:embed migrations/*.sql
 var Migrations embed.FS
 
-// migrate brings the schema up to date. On PostgreSQL a session lock keeps two
-// control planes that start together from doing it twice.
+// migrate brings the schema up to date. On PostgreSQL, a session lock stops replicas
+// that start together from migrating twice.
 func migrate(ctx context.Context, db *sql.DB, e engine) error {
 	p, err := newMigrator(db, e)
 	if err != nil {

@@ -78,9 +78,9 @@ func newestSchemaVersion(t testing.TB) (version int64) {
 
 func fixturePath(version int64) string { return fmt.Sprintf("testdata/schema-%05d.sql", version) }
 
-// TestWriteFixture writes what this code leaves in a database of the newest
-// schema (go test ./internal/control/fleet -run WriteFixture -update), so that later code can be
-// tested on it. A fixture that is there is left alone.
+// TestWriteFixture writes the fixture for the current schema (go test
+// ./internal/control/fleet -run WriteFixture -update), so that later versions can be
+// tested against it. It never overwrites a fixture.
 func TestWriteFixture(t *testing.T) {
 	file := fixturePath(newestSchemaVersion(t))
 	if _, err := os.Stat(file); err == nil || !*update {

@@ -22,7 +22,7 @@ operators/count operators/list operators/other-admins root-passwords/machines sh
 claims/all images/users registrations/other-by-mac machines/unknown providers/all modules/list
 fleet/nodes fleet/addresses fleet/images fleet/registrations fleet/reports fleet/mirrors fleet/generations executions/all
 expected/list secrets/all
-clock/tokens clock/windows clock/windows-old traces/most
+expiry/tokens expiry/windows expiry/windows-old traces/most
 `)
 
 // TestQueriesUseIndexes checks each statement's query plan on both engines.

@@ -22,10 +22,10 @@ const UnannouncedCondition = `touched = 0 AND server_uuid = '' AND state IN ('di
  AND NOT EXISTS (SELECT 1 FROM evidence e WHERE e.kind = 'mac' AND e.value = boot_records.mac)`
 
 var (
-	countUnannouncedQuery = db.Define("noise/cards", `
+	countUnannouncedQuery = db.Define("unannounced/count", `
 SELECT origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END, count(*) FROM boot_records WHERE `+UnannouncedCondition+`
 GROUP BY origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END`)
-	CountUnapprovedByMACQuery = db.Define("noise/of-mac", `SELECT count(*) FROM registrations WHERE state = 'awaiting_setup' AND boot_mac = $1`)
+	CountUnapprovedByMACQuery = db.Define("unapproved/by-mac", `SELECT count(*) FROM registrations WHERE state = 'awaiting_setup' AND boot_mac = $1`)
 )
 
 // UnannouncedCounts holds the counts of unannounced NICs.

@@ -22,7 +22,7 @@ SELECT b.server_uuid, b.pi_digest FROM boot_records b JOIN registrations r ON r.
 WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND r.pi_digest <> ''`
 
 // FindInitrdOnlyImages returns, by server UUID, the image name of each machine that
-// boots an initrd-only image from all its NICs. q is machineImages or fleetImages.
+// boots an initrd-only image from all its NICs. q extends SelectSetupImages.
 func FindInitrdOnlyImages(from db.Querier, q *db.Query, args ...any) (map[string]string, error) {
 	initrdOnly := map[string]string{} // image name by digest
 	err := from.Each(StoredImagesQuery, nil, func(scan func(...any) error) error {

@@ -17,7 +17,7 @@ const HardwareColumns = `machine_id, state, server_uuid, uuid, uuid_key, serial,
 var (
 	HardwareByIDQuery   = db.Define("machines/get", `SELECT `+HardwareColumns+`, note FROM machines WHERE machine_id = $1`)
 	HardwareByUUIDQuery = db.Define("machines/registration", `SELECT `+HardwareColumns+`, note FROM machines WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
-	ConflictsWithQuery  = db.Define("machines/newcomers", `SELECT `+HardwareColumns+`, note FROM machines WHERE incumbent = $1 AND state = 'conflict' ORDER BY machine_id`)
+	ConflictsWithQuery  = db.Define("machines/conflicts", `SELECT `+HardwareColumns+`, note FROM machines WHERE incumbent = $1 AND state = 'conflict' ORDER BY machine_id`)
 	CountConflictsQuery = db.Define("machines/count", `SELECT count(*) FROM machines WHERE state = 'conflict'`)
 	setMachineQuery     = db.Define("machines/set", `
 INSERT INTO machines (`+HardwareColumns+`) VALUES (`+Placeholders(1, 18)+`)

@@ -14,7 +14,7 @@ var (
 	addTombstoneQuery  = db.Define("tombstones/add", `INSERT INTO tombstones (server_uuid, node_id, at, set_by, reason, seq) VALUES ($1, $2, $3, $4, $5, $6)`)
 	dropTombstoneQuery = db.Define("tombstones/drop", `DELETE FROM tombstones WHERE server_uuid = $1`)
 
-	recordRevokedKeyQuery = db.Define("dead-keys/bury", `
+	recordRevokedKeyQuery = db.Define("dead-keys/add", `
 INSERT INTO dead_keys (id, secret_hash, server_uuid, died_at, expunged)
 SELECT id, secret_hash, server_uuid, $2, FALSE FROM api_keys WHERE server_uuid = $1 AND server_uuid <> '' AND scope = 'agent'`)
 	markKeysExpungedQuery = db.Define("dead-keys/expunge", `UPDATE dead_keys SET expunged = TRUE WHERE server_uuid = $1`)

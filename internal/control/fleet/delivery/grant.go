@@ -22,7 +22,7 @@ var (
 	allProvidersQuery      = db.Define("providers/all", `SELECT name, kind, address, sealed, added_at, added_by FROM providers ORDER BY name`)
 	providerByNameQuery    = db.Define("providers/by-name", `SELECT name, kind, address, sealed, added_at, added_by FROM providers WHERE name = $1`)
 	dropProviderQuery      = db.Define("providers/drop", `DELETE FROM providers WHERE name = $1`)
-	countActiveGrantsQuery = db.Define("grants/standing-there", `SELECT count(*) FROM grants WHERE provider = $1 AND state <> 'revoked'`)
+	countActiveGrantsQuery = db.Define("grants/count-active", `SELECT count(*) FROM grants WHERE provider = $1 AND state <> 'revoked'`)
 	dropRevokedQuery       = db.Define("grants/drop-revoked", `DELETE FROM grants WHERE provider = $1 AND state = 'revoked'`)
 
 	addGrantQuery = db.Define("grants/add", `

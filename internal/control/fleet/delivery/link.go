@@ -25,7 +25,7 @@ SELECT l.node_id, l.linked_at FROM node_links l JOIN nodes n ON n.node_id = l.no
 WHERE l.linked_at <= $1 AND l.told < $2 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY l.linked_at`)
 	futureLinksQuery      = db.Define("links/ahead", `SELECT 1 FROM node_links WHERE linked_at > $1 LIMIT 1`)
 	resetFutureLinksQuery = db.Define("links/set-back", `UPDATE node_links SET linked_at = $1 WHERE linked_at > $2`)
-	markLinkReportedQuery = db.Define("links/tell", `UPDATE node_links SET told = $2 WHERE node_id = $1 AND told < $2 AND linked_at = $3`)
+	markLinkReportedQuery = db.Define("links/mark-reported", `UPDATE node_links SET told = $2 WHERE node_id = $1 AND told < $2 AND linked_at = $3`)
 )
 
 // NodeSeen records when a node's agent last polled its link, and the poll's contents.
@@ -76,7 +76,8 @@ func (s *Service) SaveLinks(ctx context.Context, now time.Time, seen []NodeSeen)
 	})
 }
 
-// EmitDisconnected emits an event for each disconnected node, once per threshold in AwayAfter.
+// EmitDisconnected emits an event for each disconnected node, once per threshold in
+// DisconnectThresholds.
 // It returns the number of events.
 func (s *Service) EmitDisconnected(ctx context.Context, now time.Time) (emitted int, err error) {
 	if err := s.resetFutureLinkTimes(ctx, now); err != nil {

@@ -23,7 +23,7 @@ var (
 	dueCommandsQuery = db.Define("node-orders/due", `
 SELECT verb, asked_at, asked_by, told_at FROM node_orders o WHERE node_id = $1 AND `+commandDueCondition+`
 ORDER BY verb`)
-	markCommandsDeliveredQuery = db.Define("node-orders/tell", `
+	markCommandsDeliveredQuery = db.Define("node-orders/deliver", `
 UPDATE node_orders AS o SET told_at = $2, boot_id = $3 WHERE node_id = $1 AND told_at IS NULL AND `+commandDueCondition)
 	deliveredRebootsQuery = db.Define("node-orders/reboots", `
 SELECT verb, boot_id, policy FROM node_orders WHERE node_id = $1 AND verb IN ('reboot', 'reboot_drained') AND told_at IS NOT NULL ORDER BY verb`)

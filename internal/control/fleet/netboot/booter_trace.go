@@ -23,7 +23,7 @@ var (
 	setTraceQuery = db.Define("traces/set", `
 INSERT INTO boot_traces (booter, mac, at, document) VALUES ($1, $2, $3, $4)
 ON CONFLICT (booter, mac) DO UPDATE SET at = excluded.at, document = excluded.document WHERE boot_traces.at <= excluded.at`)
-	tracesByMACQuery   = db.Define("traces/card", `SELECT document FROM boot_traces WHERE mac = $1 ORDER BY booter`)
+	tracesByMACQuery   = db.Define("traces/by-mac", `SELECT document FROM boot_traces WHERE mac = $1 ORDER BY booter`)
 	anyOldTraceQuery   = db.Define("traces/due", `SELECT mac FROM boot_traces WHERE at < $1 LIMIT 1`)
 	dropOldTracesQuery = db.Define("traces/expire", `DELETE FROM boot_traces WHERE at < $1`)
 	traceCutoffQuery   = db.Define("traces/most", `SELECT at FROM boot_traces ORDER BY at DESC LIMIT 1 OFFSET $1`)
@@ -106,7 +106,8 @@ func (s *Service) ExpireTraces(ctx context.Context, now time.Time) error {
 	return s.TrimTraces(ctx, now, maxTraces)
 }
 
-// TrimTraces deletes the boot traces that are past retention or beyond the newest most.
+// TrimTraces deletes the boot traces that are past retention or beyond the newest
+// maxCount.
 func (s *Service) TrimTraces(ctx context.Context, now time.Time, maxCount int) error {
 	return s.Write(ctx, "deleting old boot traces", now, api.SystemCaller, func(t *store.Tx) error {
 		limit := db.Micros(now.Add(-TraceRetention))

@@ -14,8 +14,8 @@ import (
 )
 
 var (
-	isAnnouncedQuery = db.Define("noise/announced", `SELECT machine_id FROM evidence WHERE kind = 'mac' AND value = $1 LIMIT 1`)
-	expiredNICsQuery = db.Define("clock/cards", `
+	isAnnouncedQuery = db.Define("unannounced/is-announced", `SELECT machine_id FROM evidence WHERE kind = 'mac' AND value = $1 LIMIT 1`)
+	expiredNICsQuery = db.Define("expiry/nics", `
 SELECT mac FROM boot_records WHERE `+store.UnannouncedCondition+` AND mode = 'normal' AND pi_name = '' AND pi_digest = '' AND probe_since IS NULL
  AND last_seen <= CASE WHEN state = 'enrolling' THEN CAST($1 AS bigint) ELSE CAST($2 AS bigint) END ORDER BY last_seen, mac LIMIT 5000`)
 	dropRecordQuery    = db.Define("boot-records/drop", `DELETE FROM boot_records WHERE mac = $1 AND state = $2 AND seq = $3`)

@@ -20,7 +20,7 @@ VALUES ($1, $2, $3, $4, $5, 'held', $6, '', '', $6, $7, $8, $9)`)
 	claimByIDQuery     = db.Define("claims/get", store.SelectClaims+` WHERE c.claim_id = $1`)
 	listClaimsQuery    = db.Define("claims/all", store.SelectClaims+` ORDER BY c.made_at, c.claim_id`)
 	expiredClaimsQuery = db.Define("claims/due", store.SelectClaims+` WHERE c.state <> 'released' AND c.expires_at <= $1 ORDER BY c.expires_at, c.claim_id`)
-	OldClaimsQuery     = db.Define("clock/claims-old", `SELECT claim_id FROM claims WHERE state = 'released' AND since <= $1 ORDER BY since LIMIT 5000`)
+	OldClaimsQuery     = db.Define("expiry/claims-old", `SELECT claim_id FROM claims WHERE state = 'released' AND since <= $1 ORDER BY since LIMIT 5000`)
 )
 
 // Audit actions for claims. Renewals are not audited, because no watcher depends on

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var DueNodesQuery = db.Define("clock/nodes", `
+var DueNodesQuery = db.Define("expiry/nodes", `
 SELECT `+store.NodeColumns+` FROM nodes WHERE state <> 'decommissioned' AND
  (policy IN ('graceful_remove', 'expunged') OR policy = 'quiesce' AND state <> 'quiesced' OR state = 'quiesced' AND policy IN ('in_service', 'no_provision'))
 UNION ALL

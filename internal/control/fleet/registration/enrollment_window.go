@@ -24,7 +24,7 @@ UPDATE windows SET taken = taken + 1, seq = $3
 WHERE kind = $1 AND ended = '' AND closes_at > $2 AND (slots IS NULL OR taken < slots)`)
 	markWindowEndedQuery = db.Define("windows/end", `
 UPDATE windows SET ended = $2, ended_at = $3, seq = $4 WHERE kind = $1 AND ended = ''`)
-	ExpiredWindowsQuery = db.Define("clock/windows", `SELECT kind FROM windows WHERE ended = '' AND closes_at <= $1 ORDER BY kind`)
+	ExpiredWindowsQuery = db.Define("expiry/windows", `SELECT kind FROM windows WHERE ended = '' AND closes_at <= $1 ORDER BY kind`)
 )
 
 // maxWindowSeconds is the maximum window duration in seconds.

@@ -7,7 +7,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var ExpiredRegistrationsQuery = db.Define("clock/lapses", `
+var ExpiredRegistrationsQuery = db.Define("expiry/unapproved", `
 SELECT server_uuid FROM registrations r WHERE state IN ('pending', 'awaiting_setup') AND last_seen <= $1
  AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = r.server_uuid AND n.state <> 'decommissioned')
  AND NOT EXISTS (SELECT 1 FROM boot_records b WHERE b.server_uuid = r.server_uuid AND b.server_uuid <> '') ORDER BY server_uuid LIMIT 5000`)
@@ -75,11 +75,11 @@ func ExpireUndeliveredKey(t *store.Tx, uuid string) (bool, error) {
 }
 
 var (
-	OldTokensQuery = db.Define("clock/tokens", `
+	OldTokensQuery = db.Define("expiry/tokens", `
 SELECT id FROM enrolment_tokens WHERE coalesce(used_at, revoked_at, expires_at) <= $1 ORDER BY id LIMIT 5000`)
 	dropTokenQuery = db.Define("enrolment-tokens/drop", `
 DELETE FROM enrolment_tokens WHERE id = $1 AND coalesce(used_at, revoked_at, expires_at) <= $2`)
-	OldWindowsQuery = db.Define("clock/windows-old", `SELECT kind FROM windows WHERE ended <> '' AND ended_at <= $1 ORDER BY kind`)
+	OldWindowsQuery = db.Define("expiry/windows-old", `SELECT kind FROM windows WHERE ended <> '' AND ended_at <= $1 ORDER BY kind`)
 	dropWindowQuery = db.Define("windows/drop", `DELETE FROM windows WHERE kind = $1 AND ended <> '' AND ended_at <= $2`)
 )
 

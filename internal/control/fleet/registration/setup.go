@@ -21,7 +21,7 @@ type Secrets struct {
 	Tickets  setup.TicketKeys
 }
 
-// Sealer builds the setup bundle for r from its new secrets, encrypted to AnnouncedKey. It
+// Sealer builds the setup bundle for r from its new secrets, encrypted to publicKey. It
 // must not retain the secrets, and may be called more than once.
 type Sealer func(r api.Registration, publicKey string, secrets Secrets) (api.TakenBundle, error)
 
