@@ -245,19 +245,19 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 	if r.Kind() == resource.KindAction {
 		return o, false, nil // recorded when it runs
 	}
-	is, err := a.machine.Read(r.Ref())
+	current, err := a.machine.Read(r.Ref())
 	switch {
 	case err != nil:
 		return o, false, err
-	case isUnclaimed(r, is):
+	case isUnclaimed(r, current):
 		a.intended[o.Ref] = true
 		return o, true, nil
-	case r.Adopt && r.Path() != "" && is[resource.FieldType] != string(r.Kind()):
-		return o, false, fmt.Errorf("cannot adopt the existing path: want a %s, found type %s", r.Kind(), is[resource.FieldType])
+	case r.Adopt && r.Path() != "" && current[resource.FieldType] != string(r.Kind()):
+		return o, false, fmt.Errorf("cannot adopt the existing path: want a %s, found type %s", r.Kind(), current[resource.FieldType])
 	case r.Adopt:
-		o.Origin, o.Found, o.Pending = resource.OriginAdopted, is, false
-		if o.Conflict = !is.Satisfies(want); o.Conflict {
-			o.Applied = is // nothing has been applied yet
+		o.Origin, o.Found, o.Pending = resource.OriginAdopted, current, false
+		if o.Conflict = !current.Satisfies(want); o.Conflict {
+			o.Applied = current // nothing has been applied yet
 		}
 		if a.DryRun {
 			return o, true, nil
@@ -266,11 +266,11 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 			o.Original, err = a.machine.Backup(r.Ref())
 		}
 		return o, err == nil, err
-	case is.Satisfies(want) && r.IsStorage(): // its ID proves that the agent owns it
+	case current.Satisfies(want) && r.IsStorage(): // its ID proves that the agent owns it
 		o.Pending = false
 		return o, true, nil
-	case is.Satisfies(want):
-		o.Origin, o.Found, o.Pending = resource.OriginFound, is, false
+	case current.Satisfies(want):
+		o.Origin, o.Found, o.Pending = resource.OriginFound, current, false
 		return o, true, nil
 	}
 	return o, false, nil
@@ -279,8 +279,8 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 // isUnclaimed reports whether the agent can create r without touching anything it does
 // not own. The agent never owns a service's unit file, so a service that is stopped and
 // disabled counts as unclaimed.
-func isUnclaimed(r *resource.Resource, is resource.State) bool {
-	return is == nil || r.Kind() == resource.KindService && !isActive(is)
+func isUnclaimed(r *resource.Resource, current resource.State) bool {
+	return current == nil || r.Kind() == resource.KindService && !isActive(current)
 }
 
 // record writes a ledger entry and syncs when needed. Files and directories can number

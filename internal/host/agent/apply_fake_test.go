@@ -130,9 +130,9 @@ func (m *machine) Create(r *resource.Resource, text string) error {
 	})
 }
 
-func (m *machine) Update(r *resource.Resource, text string, is resource.State) error {
+func (m *machine) Update(r *resource.Resource, text string, current resource.State) error {
 	return m.effect(r.Ref(), "update", func() {
-		if r.Service != nil && is["running"] != "yes" {
+		if r.Service != nil && current["running"] != "yes" {
 			m.start(r.Ref())
 		}
 		m.resources[r.Ref()] = m.want(r, text)

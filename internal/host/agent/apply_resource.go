@@ -93,8 +93,8 @@ func (a *applier) haltDependent(r *resource.Resource, on resource.Ref) (resource
 	if !known || o.Origin == resource.OriginFound || o.Conflict || r.Service == nil && r.Container == nil || r.Ref() == agentService {
 		return line, nil
 	}
-	is, err := a.machine.Read(r.Ref())
-	if err != nil || is[resource.FieldRunning] != resource.Yes {
+	current, err := a.machine.Read(r.Ref())
+	if err != nil || current[resource.FieldRunning] != resource.Yes {
 		return line, nil
 	}
 	if line.Action = "stopped"; a.DryRun {
@@ -115,28 +115,28 @@ func (a *applier) haltDependent(r *resource.Resource, on resource.Ref) (resource
 
 // unmanagedLine returns the report line for an existing resource that the agent has
 // never owned.
-func (a *applier) unmanagedLine(r *resource.Resource, is, want resource.State) resource.Line {
-	if is == nil {
+func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.State) resource.Line {
+	if current == nil {
 		return unknownLine("it disappeared during the apply; the next apply will check again")
 	}
-	line := resource.Line{Outcome: resource.OutcomeKept, Differences: resource.Differences(is, want)}
+	line := resource.Line{Outcome: resource.OutcomeKept, Differences: resource.Differences(current, want)}
 	line.Reason = fmt.Sprintf("this %s already existed and is not managed by the agent; set \"adopt\": true to manage it", r.Kind())
 	return line
 }
 
 // applyOwned applies a resource that is in the ledger.
-func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
-	if o.Pending && is != nil && o.Origin == resource.OriginCreated && r.Kind() != resource.KindService && !is.Satisfies(o.Applied) && !is.Satisfies(want) {
+func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
+	if o.Pending && current != nil && o.Origin == resource.OriginCreated && r.Kind() != resource.KindService && !current.Satisfies(o.Applied) && !current.Satisfies(want) {
 		// The agent recorded an intent to create it, but something else appeared there
 		// first.
-		line := a.unmanagedLine(r, is, want)
+		line := a.unmanagedLine(r, current, want)
 		if a.DryRun {
 			return line, nil
 		}
 		return line, a.ledger.Forget(o.Ref)
 	}
-	if o.Origin == resource.OriginFound && !is.Satisfies(want) {
-		line := a.unmanagedLine(r, is, want)
+	if o.Origin == resource.OriginFound && !current.Satisfies(want) {
+		line := a.unmanagedLine(r, current, want)
 		line.Reason = fmt.Sprintf("this %s already existed as declared, so the agent does not manage it, and it has since changed; set \"adopt\": true to manage it", r.Kind())
 		if o.Resolved == resource.ResolveKeep {
 			line.Reason = reasonKeptByOperator
@@ -144,34 +144,34 @@ func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, is, want re
 		return line, nil
 	}
 	if o.Conflict {
-		return a.applyConflict(r, o, is, want)
+		return a.applyConflict(r, o, current, want)
 	}
-	if is.Satisfies(want) {
+	if current.Satisfies(want) {
 		return a.applyUnchanged(r, o, want)
 	}
-	return a.applyChange(r, o, is, want)
+	return a.applyChange(r, o, current, want)
 }
 
 // applyConflict handles an adopted resource that differs from its declaration. The
 // existing state stays until an operator resolves the conflict.
-func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
+func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
 	resolution := a.resolution(r, o)
 	switch {
-	case is.Satisfies(want):
+	case current.Satisfies(want):
 		o.Conflict = false
 		return a.applyUnchanged(r, o, want)
 	case resolution == resource.ResolveTake:
 		o.Conflict = false
-		line, err := a.applyChange(r, o, is, want)
+		line, err := a.applyChange(r, o, current, want)
 		return line, err
 	case resolution == resource.ResolveKeep:
 		o.Origin, o.Conflict, o.Resolved, o.Generation = resource.OriginFound, false, resolution, a.Declaration.Generation
 		o.Overruled = r.Resolve == resource.ResolveTake
-		line := a.unmanagedLine(r, is, want)
+		line := a.unmanagedLine(r, current, want)
 		line.Reason = reasonKeptByOperator
 		return line, a.record(o)
 	}
-	line := resource.Line{Outcome: resource.OutcomeKept, Action: "adopted", Differences: resource.Differences(is, want)}
+	line := resource.Line{Outcome: resource.OutcomeKept, Action: "adopted", Differences: resource.Differences(current, want)}
 	line.Reason = "adopted, but differs from the declaration; the existing state stays until you choose take or keep with `muster-host adopt resolve` or `muster node resolve`"
 	return line, nil
 }
@@ -219,8 +219,8 @@ func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, want re
 }
 
 // applyChange puts a resource into its declared state and reads it back.
-func (a *applier) applyChange(r *resource.Resource, o resource.Owned, is, want resource.State) (resource.Line, error) {
-	line := resource.Line{Outcome: resource.OutcomeChanged, Action: "updated", Differences: resource.Differences(is, want)}
+func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
+	line := resource.Line{Outcome: resource.OutcomeChanged, Action: "updated", Differences: resource.Differences(current, want)}
 	switch {
 	case r.Disk != nil:
 		line.Action = "mounted"
@@ -230,11 +230,11 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, is, want r
 		line.Action = "taken out"
 	case o.Halted:
 		line.Action = "started"
-	case is == nil || o.Pending:
+	case current == nil || o.Pending:
 		line.Action = "created"
 	}
 	if line.Drift = !o.Pending && !o.Halted && !r.IsStorage() && !o.Conflict && o.Applied.Satisfies(want) && want.Satisfies(o.Applied); line.Drift {
-		if left := a.recordDrift(&o, &line, is); left {
+		if left := a.recordDrift(&o, &line, current); left {
 			return line, nil
 		}
 	}
@@ -244,7 +244,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, is, want r
 	if err := a.markRestartPending(r.Ref()); err != nil {
 		return line, err
 	}
-	if err := a.createOrUpdate(r, is); err != nil {
+	if err := a.createOrUpdate(r, current); err != nil {
 		bad := failedLine("%v", err)
 		bad.Differences, bad.Drift = line.Differences, line.Drift
 		return bad, nil
@@ -263,7 +263,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, is, want r
 	return line, a.record(o)
 }
 
-func (a *applier) createOrUpdate(r *resource.Resource, is resource.State) error {
+func (a *applier) createOrUpdate(r *resource.Resource, current resource.State) error {
 	text := ""
 	if r.File != nil {
 		var err error
@@ -271,18 +271,18 @@ func (a *applier) createOrUpdate(r *resource.Resource, is resource.State) error 
 			return err
 		}
 	}
-	if is == nil {
+	if current == nil {
 		return a.machine.Create(r, text)
 	}
-	return a.machine.Update(r, text, is)
+	return a.machine.Update(r, text, current)
 }
 
 // recordDrift counts an external change to a managed resource, and reports whether to
 // leave it in place. The same change is reverted twice and after that only reported, so
 // that two tools do not fight forever.
-func (a *applier) recordDrift(o *resource.Owned, line *resource.Line, is resource.State) (left bool) {
+func (a *applier) recordDrift(o *resource.Owned, line *resource.Line, current resource.State) (left bool) {
 	now := a.machine.Now()
-	what := resource.Hash(formatDifferences(resource.Differences(is, o.Applied)))
+	what := resource.Hash(formatDifferences(resource.Differences(current, o.Applied)))
 	if o.Drift != what || o.RevertedAt == nil || now.Sub(*o.RevertedAt) > driftResetAfter {
 		o.Drift, o.RevertCount = what, 0
 	}
@@ -410,11 +410,11 @@ func formatDifferences(all []resource.Difference) string {
 		if i > 0 {
 			b.WriteString(", ")
 		}
-		is := d.Is
-		if is == "" {
-			is = "nothing"
+		current := d.Is
+		if current == "" {
+			current = "nothing"
 		}
-		fmt.Fprintf(b, "%s is %s and should be %s", d.Field, is, d.Want)
+		fmt.Fprintf(b, "%s is %s and should be %s", d.Field, current, d.Want)
 	}
 	return b.String()
 }

@@ -357,9 +357,9 @@ func TestAction(t *testing.T) {
 func TestRemoveChecksCurrentState(t *testing.T) {
 	ours := resource.State{"type": "file", "mode": "0644", "owner": "root", "group": "root", "content": resource.Hash("1")}
 	for _, c := range []struct {
-		o    resource.Owned
-		is   resource.State
-		want string
+		o       resource.Owned
+		current resource.State
+		want    string
 	}{
 		{resource.Owned{Ref: "file:/a", Origin: "created", Applied: ours}, nil, "ok file:/a forgotten"},
 		{resource.Owned{Ref: "file:/a", Origin: "adopted", Applied: ours, Conflict: true}, ours, "ok file:/a forgotten"},
@@ -369,8 +369,8 @@ func TestRemoveChecksCurrentState(t *testing.T) {
 		m := newFake()
 		l := newLedger(m.powerSupply)
 		l.now["file:/a"] = c.o
-		if c.is != nil {
-			m.resources["file:/a"] = c.is
+		if c.current != nil {
+			m.resources["file:/a"] = c.current
 		}
 		if got := summarize(apply(t, m, l, `{"resources":[]}`)); got != c.want {
 			t.Errorf("%+v: got %s, want %s", c.o, got, c.want)

@@ -72,7 +72,7 @@ var ownPackage = resource.NewRef(resource.KindPackage, "muster-host")
 
 // blocksInstall reports whether r declares the version that was rolled back. That
 // version is never reinstalled, whatever an operator has installed since.
-func (b RolledBack) blocksInstall(r *resource.Resource, is resource.State) bool {
+func (b RolledBack) blocksInstall(r *resource.Resource, current resource.State) bool {
 	return b.Package != "" && r.Ref() == ownPackage &&
-		(r.Package.Version == b.Package || r.Package.Version == "" && is[resource.FieldVersion] == b.Package)
+		(r.Package.Version == b.Package || r.Package.Version == "" && current[resource.FieldVersion] == b.Package)
 }

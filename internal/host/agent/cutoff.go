@@ -66,10 +66,10 @@ func (a *applier) stopWorkload(ref resource.Ref) resource.Line {
 	if err := a.machine.Stop(ref); err != nil {
 		return failedLine("%s, but stopping this resource failed and will be retried: %v", reason, err)
 	}
-	switch is, err := a.machine.Read(ref); {
+	switch current, err := a.machine.Read(ref); {
 	case err != nil:
 		return unknownLine("cannot read its state after stopping it: %v", err)
-	case isActive(is):
+	case isActive(current):
 		return failedLine("%s, but this resource is still running or enabled after being stopped; will retry", reason)
 	case isActive(was):
 		return resource.Line{Outcome: resource.OutcomeChanged, Action: "stopped", Reason: reason}

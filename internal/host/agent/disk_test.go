@@ -102,23 +102,23 @@ func TestDiskAlreadyMounted(t *testing.T) {
 		"gone before removal":     {nil, "ok", "unmounted"},
 	} {
 		m, l := newFake(), newLedger(&powerSupply{1 << 30})
-		is, err := d.Resources[0].DesiredState(nil)
+		current, err := d.Resources[0].DesiredState(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if c.found != nil {
-			c.found(is)
+			c.found(current)
 		}
-		m.resources["disk:/srv/d"] = is
+		m.resources["disk:/srv/d"] = current
 		r, err := Apply(Work{Declaration: &d}, m, l)
 		if err != nil || string(r.Outcome) != c.outcome {
 			t.Errorf("%s: %+v %v", name, r, err)
 		}
 		switch name {
 		case "replaced before removal":
-			is["id"] = "x"
+			current["id"] = "x"
 		case "gone before removal":
-			is["id"], is["identity"] = resource.Gone, ""
+			current["id"], current["identity"] = resource.Gone, ""
 		}
 		r, err = Apply(Work{Declaration: &resource.Declaration{}}, m, l)
 		did := ""

@@ -532,23 +532,23 @@ func TestConfirm(t *testing.T) {
 	applied := resource.State{"type": "file", "content": "sha256:1"}
 	found := resource.State{"type": "file", "content": "sha256:0"}
 	for name, c := range map[string]struct {
-		o    resource.Owned
-		is   resource.State
-		kept bool
-		want string // substring of the error
-		then resource.Origin
+		o       resource.Owned
+		current resource.State
+		kept    bool
+		want    string // substring of the error
+		then    resource.Origin
 	}{
-		"as it was left":               {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, is: applied, then: resource.OriginCreated},
-		"created but still pending":    {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied, Pending: true}, is: applied, then: resource.OriginCreated},
+		"as it was left":               {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, current: applied, then: resource.OriginCreated},
+		"created but still pending":    {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied, Pending: true}, current: applied, then: resource.OriginCreated},
 		"gone":                         {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, want: "it no longer exists"},
-		"changed since":                {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, is: found, want: "content is sha256:0 and should be sha256:1"},
-		"adopted":                      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, is: applied, kept: true, then: resource.OriginAdopted},
-		"adopted, backup missing":      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, is: applied, then: resource.OriginFound},
-		"in conflict":                  {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1", Conflict: true}, is: found, kept: true, then: resource.OriginAdopted},
-		"mirror without applied state": {o: resource.Owned{Ref: file, Origin: resource.OriginCreated}, is: applied, want: "does not record"},
-		"an action":                    {o: resource.Owned{Ref: "action:x", Applied: resource.State{"command": "x"}}, is: applied, want: "action"},
+		"changed since":                {o: resource.Owned{Ref: file, Origin: resource.OriginCreated, Applied: applied}, current: found, want: "content is sha256:0 and should be sha256:1"},
+		"adopted":                      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, current: applied, kept: true, then: resource.OriginAdopted},
+		"adopted, backup missing":      {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1"}, current: applied, then: resource.OriginFound},
+		"in conflict":                  {o: resource.Owned{Ref: file, Origin: resource.OriginAdopted, Applied: applied, Found: found, Original: "o/1", Conflict: true}, current: found, kept: true, then: resource.OriginAdopted},
+		"mirror without applied state": {o: resource.Owned{Ref: file, Origin: resource.OriginCreated}, current: applied, want: "does not record"},
+		"an action":                    {o: resource.Owned{Ref: "action:x", Applied: resource.State{"command": "x"}}, current: applied, want: "action"},
 	} {
-		got, err := Confirm(c.o, c.is, c.kept)
+		got, err := Confirm(c.o, c.current, c.kept)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -11,7 +11,7 @@ import (
 // records; otherwise the resource may belong to someone else by now. kept reports
 // whether the backup of an adopted file still exists. Without the backup the file
 // cannot be restored, so it is recorded as found.
-func Confirm(o resource.Owned, is resource.State, kept bool) (resource.Owned, error) {
+func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owned, error) {
 	left := o.Applied
 	if o.Conflict { // adopted but never changed
 		left = o.Found
@@ -19,12 +19,12 @@ func Confirm(o resource.Owned, is resource.State, kept bool) (resource.Owned, er
 	switch {
 	case o.Ref.Kind() == resource.KindAction:
 		return o, fmt.Errorf("the effect of an action cannot be verified")
-	case is == nil:
+	case current == nil:
 		return o, fmt.Errorf("it no longer exists")
 	case len(left) == 0:
 		return o, fmt.Errorf("the mirror does not record its applied state")
-	case !is.Satisfies(left):
-		return o, fmt.Errorf("it has changed since the agent applied it: %s", formatDifferences(resource.Differences(is, left)))
+	case !current.Satisfies(left):
+		return o, fmt.Errorf("it has changed since the agent applied it: %s", formatDifferences(resource.Differences(current, left)))
 	}
 	if o.Original != "" && !kept {
 		o.Origin, o.Original = resource.OriginFound, ""
@@ -41,13 +41,13 @@ func Recover(mirror []resource.Owned, m Resources, ledger Ledger, kept func(orig
 		if _, known := ledger.Get(o.Ref); known {
 			continue
 		}
-		var is resource.State
+		var current resource.State
 		reason := error(nil)
 		if o.Ref.Kind() != resource.KindAction {
-			is, reason = m.Read(o.Ref)
+			current, reason = m.Read(o.Ref)
 		}
 		if reason == nil {
-			o, reason = Confirm(o, is, o.Original != "" && kept(o.Original))
+			o, reason = Confirm(o, current, o.Original != "" && kept(o.Original))
 		}
 		if reason != nil {
 			left = append(left, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: reason.Error()})

@@ -20,12 +20,12 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 		line.Outcome, line.Action = resource.OutcomeOK, "forgotten"
 		return line
 	}
-	is, err := m.Read(o.Ref)
+	current, err := m.Read(o.Ref)
 	switch {
 	case err != nil:
 		line.Outcome, line.Reason = resource.OutcomeFailed, fmt.Sprintf("cannot read its state: %v", err)
 		return line
-	case is == nil && how != resource.RemovalRestore:
+	case current == nil && how != resource.RemovalRestore:
 		line.Outcome, line.Action, line.Reason = resource.OutcomeOK, "forgotten", "already removed"
 		if how == resource.RemovalRejoin {
 			line.Reason = "the pool uses it"
@@ -36,15 +36,15 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 			}
 		}
 		return line
-	case o.Pending && how != resource.RemovalRestore && !is.Satisfies(o.Applied) && o.Ref.Kind() != resource.KindService:
+	case o.Pending && how != resource.RemovalRestore && !current.Satisfies(o.Applied) && o.Ref.Kind() != resource.KindService:
 		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", "it is not the resource that the agent was about to create"
 		return line
-	case how == resource.RemovalUnmount && is[resource.FieldID] != o.Applied[resource.FieldID] && is[resource.FieldID] != resource.Gone:
+	case how == resource.RemovalUnmount && current[resource.FieldID] != o.Applied[resource.FieldID] && current[resource.FieldID] != resource.Gone:
 		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", "another file system is now mounted there"
 		return line
-	case is != nil && o.Applied[resource.FieldType] != is[resource.FieldType]:
+	case current != nil && o.Applied[resource.FieldType] != current[resource.FieldType]:
 		line.Outcome, line.Action = resource.OutcomeKept, "forgotten"
-		line.Reason = fmt.Sprintf("the agent created a %s there, but it is now a %s", o.Applied[resource.FieldType], is[resource.FieldType])
+		line.Reason = fmt.Sprintf("the agent created a %s there, but it is now a %s", o.Applied[resource.FieldType], current[resource.FieldType])
 		return line
 	}
 	if line.Action = removalActions[how]; dryRun {
@@ -62,7 +62,7 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	case errors.Is(err, ErrNotEmpty):
 		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", err.Error()
 	case err == nil && how == resource.RemovalRemove:
-		if is, err = m.Read(o.Ref); err == nil && is != nil {
+		if current, err = m.Read(o.Ref); err == nil && current != nil {
 			err = errors.New("still exists after removal; will retry")
 		}
 	}

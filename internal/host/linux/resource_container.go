@@ -83,18 +83,18 @@ func (c *containerDriver) put(r *resource.Container, was resource.State) error {
 	if err := e.recoverReplace(r.Name); err != nil {
 		return err
 	}
-	is, err := e.inspect(r.Name)
+	current, err := e.inspect(r.Name)
 	if err != nil {
 		return err
 	}
-	if is != nil && was == nil && !is.isManaged() {
+	if current != nil && was == nil && !current.isManaged() {
 		return fmt.Errorf("container %s has appeared, and the agent did not create it", r.Name)
 	}
-	if is != nil {
+	if current != nil {
 		if now, err := c.read(r.Name); err != nil {
 			return err
 		} else if d := resource.Differences(now, r.State(true)); len(d) == 0 || len(d) == 1 && d[0].Field == resource.FieldRunning {
-			return e.start(is)
+			return e.start(current)
 		}
 	}
 	if _, exists, err := e.inspectImage(r.Image); err != nil {
@@ -104,7 +104,7 @@ func (c *containerDriver) put(r *resource.Container, was resource.State) error {
 			return err
 		}
 	}
-	if is == nil {
+	if current == nil {
 		if err := e.create(r, r.Name, nil); err != nil {
 			return err
 		}
@@ -114,7 +114,7 @@ func (c *containerDriver) put(r *resource.Container, was resource.State) error {
 		}
 		return err
 	}
-	return e.replace(r, is)
+	return e.replace(r, current)
 }
 
 // recoverReplace cleans up after an interrupted replacement. It keeps the new container
@@ -127,12 +127,12 @@ func (e *engine) recoverReplace(name string) error {
 	if former == nil || err != nil {
 		return err
 	}
-	is, err := e.inspect(name)
+	current, err := e.inspect(name)
 	switch {
 	case err != nil:
 		return err
-	case is == nil:
-	case is.isRunning():
+	case current == nil:
+	case current.isRunning():
 		return e.disposeReplaced(former, name)
 	default: // the new container is not known to have run
 		if err := e.removeManaged(name); err != nil {
@@ -147,8 +147,8 @@ func (e *engine) recoverReplace(name string) error {
 }
 
 // replace replaces a container, and rolls back if the new one does not run.
-func (e *engine) replace(r *resource.Container, is *containerInfo) error {
-	if err := e.create(r, r.Name+freshSuffix, is.anonymousVolumes(r)); err != nil {
+func (e *engine) replace(r *resource.Container, current *containerInfo) error {
+	if err := e.create(r, r.Name+freshSuffix, current.anonymousVolumes(r)); err != nil {
 		return err
 	}
 	made, err := e.inspect(r.Name + freshSuffix)
@@ -158,27 +158,27 @@ func (e *engine) replace(r *resource.Container, is *containerInfo) error {
 	if err != nil {
 		return err
 	}
-	if err = e.swapContainers(r.Name, is, made); err == nil {
-		return e.disposeReplaced(is, r.Name)
+	if err = e.swapContainers(r.Name, current, made); err == nil {
+		return e.disposeReplaced(current, r.Name)
 	}
 	back := e.remove(made)
 	if back == nil {
-		back = e.rename(is, r.Name)
+		back = e.rename(current, r.Name)
 	}
-	if back == nil && is.State.Running {
-		back = e.start(is)
+	if back == nil && current.State.Running {
+		back = e.start(current)
 	}
 	if back != nil {
-		return fmt.Errorf("%w; restoring the previous container %s also failed: %w", err, is.name(), back)
+		return fmt.Errorf("%w; restoring the previous container %s also failed: %w", err, current.name(), back)
 	}
 	return fmt.Errorf("%w; the previous container was restored", err)
 }
 
-func (e *engine) swapContainers(name string, is, made *containerInfo) error {
-	if err := e.stop(is); err != nil {
+func (e *engine) swapContainers(name string, current, made *containerInfo) error {
+	if err := e.stop(current); err != nil {
 		return err
 	}
-	if err := e.rename(is, name+formerSuffix); err != nil {
+	if err := e.rename(current, name+formerSuffix); err != nil {
 		return err
 	}
 	if err := e.rename(made, name); err != nil {

@@ -16,8 +16,8 @@ func testStopped(t *testing.T, c *containerDriver, disables bool) {
 			t.Fatal(err)
 		}
 	}
-	is, err := c.read("st")
-	if err != nil || is[resource.FieldRunning] != resource.No || disables && is[resource.FieldRestart] != "no" || idOf(t, c, "st") != before {
-		t.Errorf("state %v, %v", is, err)
+	current, err := c.read("st")
+	if err != nil || current[resource.FieldRunning] != resource.No || disables && current[resource.FieldRestart] != "no" || idOf(t, c, "st") != before {
+		t.Errorf("state %v, %v", current, err)
 	}
 }

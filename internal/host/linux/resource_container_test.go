@@ -168,11 +168,11 @@ func putContainer(t *testing.T, c *containerDriver, r *resource.Container) {
 
 func expectContainer(t *testing.T, c *containerDriver, r *resource.Container) {
 	t.Helper()
-	is, err := c.read(r.Name)
+	current, err := c.read(r.Name)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := cmp.Diff(r.State(true), is); d != "" {
+	if d := cmp.Diff(r.State(true), current); d != "" {
 		t.Error(d)
 	}
 }
@@ -235,8 +235,8 @@ func testDeclared(t *testing.T, c *containerDriver) {
 	if err := e.stop(i); err != nil {
 		t.Fatal(err)
 	}
-	if is, _ := c.read("aa"); is[resource.FieldRunning] != resource.No {
-		t.Error(is)
+	if current, _ := c.read("aa"); current[resource.FieldRunning] != resource.No {
+		t.Error(current)
 	}
 	putContainer(t, c, forms[len(forms)-1])
 	if idOf(t, c, "aa") != i.ID {
@@ -245,8 +245,8 @@ func testDeclared(t *testing.T, c *containerDriver) {
 	if err := c.restart("aa"); err != nil {
 		t.Error(err)
 	}
-	if is, err := c.read(i.ID[:12]); is != nil || err != nil {
-		t.Errorf("an ID prefix matched as a name: %v, %v", is, err)
+	if current, err := c.read(i.ID[:12]); current != nil || err != nil {
+		t.Errorf("an ID prefix matched as a name: %v, %v", current, err)
 	}
 	if err := c.remove("aa"); err != nil {
 		t.Error(err)
@@ -373,11 +373,11 @@ func testInterrupted(t *testing.T, c *containerDriver) {
 		if len(containerNames(t, c)) == 0 {
 			t.Fatalf("no container exists after %d steps", left)
 		}
-		is, e2 := c.read("aa")
+		current, e2 := c.read("aa")
 		if e2 != nil {
 			t.Fatal(e2)
 		}
-		if e3 := c.put(now, is); e3 != nil {
+		if e3 := c.put(now, current); e3 != nil {
 			t.Fatalf("after %d steps: %v", left, e3)
 		}
 		expectContainer(t, c, now)
@@ -410,8 +410,8 @@ func TestSplitImage(t *testing.T) {
 func TestNoContainerRuntime(t *testing.T) {
 	c := &containerDriver{sockets: []string{"/no/such/socket"}}
 	t.Setenv("PATH", t.TempDir())
-	if is, err := c.read("aa"); is != nil || err != nil {
-		t.Errorf("without a runtime, read returned %v, %v", is, err)
+	if current, err := c.read("aa"); current != nil || err != nil {
+		t.Errorf("without a runtime, read returned %v, %v", current, err)
 	}
 	if err := c.put(&resource.Container{Name: "aa"}, nil); !errors.Is(err, errNoRuntime) {
 		t.Error(err)

@@ -142,14 +142,14 @@ func readSuperblock(r io.ReaderAt) (kind, id string, err error) {
 }
 
 // put mounts a disk, formatting it first if it is blank.
-func (k *diskDriver) put(want *resource.DataDisk, is resource.State) error {
+func (k *diskDriver) put(want *resource.DataDisk, current resource.State) error {
 	switch {
-	case is[resource.FieldID] == resource.Gone: // the stale mount of a pulled disk is unusable
+	case current[resource.FieldID] == resource.Gone: // the stale mount of a pulled disk is unusable
 		if err := unix.Unmount(want.Path, unix.MNT_DETACH); err != nil {
 			return wrapErrno("unmount", want.Path, err)
 		}
-	case is != nil:
-		return fmt.Errorf("something else is mounted at %s: %s %s on %s", want.Path, is[resource.FieldFilesystem], orUnknown(is[resource.FieldID]), orUnknown(is[resource.FieldIdentity]))
+	case current != nil:
+		return fmt.Errorf("something else is mounted at %s: %s %s on %s", want.Path, current[resource.FieldFilesystem], orUnknown(current[resource.FieldID]), orUnknown(current[resource.FieldIdentity]))
 	}
 	d, f, err := k.m.openUnused(want.Identity)
 	if errors.Is(err, errUnplugged) {
@@ -331,12 +331,12 @@ func (k *diskDriver) holdsState(at string) bool {
 // remove unmounts a disk, or detaches the stale mount of a pulled one. The data is
 // kept.
 func (k *diskDriver) remove(at string) error {
-	is, err := k.read(at)
-	if err != nil || is == nil {
+	current, err := k.read(at)
+	if err != nil || current == nil {
 		return err
 	}
 	how := 0
-	if is[resource.FieldID] == resource.Gone {
+	if current[resource.FieldID] == resource.Gone {
 		how = unix.MNT_DETACH
 	} else if k.holdsState(at) {
 		move, err := k.m.planMove(k.stateDir, at)

@@ -97,20 +97,20 @@ func (s *diskFixture) declaredDisk(n, wwn, filesystem string) *resource.DataDisk
 // put applies d as the agent would, and returns the outcome or error text.
 func (s *diskFixture) put(d *resource.DataDisk) string {
 	s.Helper()
-	is, err := s.read(d.Path)
+	current, err := s.read(d.Path)
 	if err != nil {
 		return err.Error()
 	}
 	r := resource.Resource{Disk: d}
 	want, _ := r.DesiredState(nil)
-	if is.Satisfies(want) {
+	if current.Satisfies(want) {
 		return "ok"
 	}
-	if err := s.diskDriver.put(d, is); err != nil {
+	if err := s.diskDriver.put(d, current); err != nil {
 		return err.Error()
 	}
-	if is, err = s.read(d.Path); err != nil || !is.Satisfies(want) {
-		s.Errorf("it reads back as %v, %v", is, err)
+	if current, err = s.read(d.Path); err != nil || !current.Satisfies(want) {
+		s.Errorf("it reads back as %v, %v", current, err)
 	}
 	return "mounted"
 }
@@ -173,8 +173,8 @@ func TestDataDisk(t *testing.T) {
 			if err := s.remove(d.Path); err != nil {
 				t.Error(err)
 			}
-			if is, err := s.read(d.Path); is != nil || err != nil {
-				t.Errorf("%v %v", is, err)
+			if current, err := s.read(d.Path); current != nil || err != nil {
+				t.Errorf("%v %v", current, err)
 			}
 			if _, err := os.Stat(d.Path); !os.IsNotExist(err) {
 				t.Errorf("the mount point was not removed: %v", err)
@@ -188,12 +188,12 @@ func TestDataDisk(t *testing.T) {
 			if s.m.DiskPresence([]resource.DataDisk{*d}) == before {
 				t.Error("DiskPresence did not change")
 			}
-			if is, err := s.read(d.Path); err != nil || is["id"] != resource.Gone {
-				t.Errorf("state after pulling: %v, %v", is, err)
+			if current, err := s.read(d.Path); err != nil || current["id"] != resource.Gone {
+				t.Errorf("state after pulling: %v, %v", current, err)
 			}
 			s.expect("pulled", s.put(d), "disk "+d.ID+" ("+d.Identity+") is missing")
-			if is, err := s.read(d.Path); is != nil || err != nil {
-				t.Errorf("the stale mount remains: %v, %v", is, err)
+			if current, err := s.read(d.Path); current != nil || err != nil {
+				t.Errorf("the stale mount remains: %v, %v", current, err)
 			}
 			exec.Command("losetup", "-d", a).Run()
 			other := s.attach(filepath.Join(s.dir, "a"))

@@ -95,7 +95,7 @@ func (p *packageDriver) install(want *resource.Package) error {
 	if err != nil {
 		return withOutput(fmt.Errorf("%s: %w", command[0], err), out)
 	}
-	if is, err := p.read(want.Name); err == nil && is == nil {
+	if current, err := p.read(want.Name); err == nil && current == nil {
 		return fmt.Errorf("%s succeeded, but no package named %s is installed; if this is a virtual package, declare one that provides it", command[0], want.Name)
 	}
 	return nil

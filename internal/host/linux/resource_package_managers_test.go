@@ -47,8 +47,8 @@ func TestOtherManagersInside(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p := &packageDriver{name: name, root: "/", wait: time.Second}
 			offer(t, "1.0")
-			if is, err := p.read("muster-test"); is != nil || err != nil {
-				t.Fatal(is, err)
+			if current, err := p.read("muster-test"); current != nil || err != nil {
+				t.Fatal(current, err)
 			}
 			mustInstall(t, p, "muster-test", "")
 			mustInstall(t, p, "muster-test", "1.0-1")

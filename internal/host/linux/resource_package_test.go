@@ -152,9 +152,9 @@ func mustInstall(t *testing.T, p *packageDriver, name, version string) {
 	if err := p.install(&resource.Package{Name: name, Version: version}); err != nil {
 		t.Fatal(err)
 	}
-	is, err := p.read(name)
-	if err != nil || is[resource.FieldType] != "installed" || version != "" && is[resource.FieldVersion] != version {
-		t.Errorf("%s: %v, %v", name, is, err)
+	current, err := p.read(name)
+	if err != nil || current[resource.FieldType] != "installed" || version != "" && current[resource.FieldVersion] != version {
+		t.Errorf("%s: %v, %v", name, current, err)
 	}
 }
 
@@ -174,12 +174,12 @@ func expectInstallError(t *testing.T, p *packageDriver, name, version string, wo
 func TestApt(t *testing.T) {
 	p, root := newAptFixture(t)
 	offerPackages(t, root, "Package: tool\nVersion: 1.0", "Package: tool\nVersion: 2.0")
-	if is, err := p.read("tool"); is != nil || err != nil {
-		t.Fatal(is, err)
+	if current, err := p.read("tool"); current != nil || err != nil {
+		t.Fatal(current, err)
 	}
 	mustInstall(t, p, "tool", "") // the package lists are still empty
-	if is, _ := p.read("tool:all"); is[resource.FieldVersion] != "2.0" {
-		t.Error(is)
+	if current, _ := p.read("tool:all"); current[resource.FieldVersion] != "2.0" {
+		t.Error(current)
 	}
 	mustInstall(t, p, "tool", "1.0")
 	// A locally modified file is kept without a prompt.
@@ -199,8 +199,8 @@ func TestApt(t *testing.T) {
 	expectInstallError(t, p, "virtual", "", "no package named virtual is installed")
 	expectInstallError(t, p, "nowhere", "", "Unable to locate package nowhere")
 	expectInstallError(t, p, "fails", "", "fails")
-	if is, err := p.read("fails"); is != nil || err != nil {
-		t.Errorf("a failed package reads as %v, %v", is, err)
+	if current, err := p.read("fails"); current != nil || err != nil {
+		t.Errorf("a failed package reads as %v, %v", current, err)
 	}
 }
 
@@ -261,8 +261,8 @@ func TestAptHeldPackage(t *testing.T) {
 		t.Fatalf("%s", out)
 	}
 	p.installed = nil
-	if is, err := p.read("tool"); err != nil || is[resource.FieldVersion] != "1.0" {
-		t.Errorf("a held package reads as %v, %v", is, err)
+	if current, err := p.read("tool"); err != nil || current[resource.FieldVersion] != "1.0" {
+		t.Errorf("a held package reads as %v, %v", current, err)
 	}
 	expectInstallError(t, p, "tool", "2.0", "Held packages")
 }
@@ -281,7 +281,7 @@ func TestAptInterrupted(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustInstall(t, p, "other", "")
-	if is, _ := p.read("tool"); is == nil {
+	if current, _ := p.read("tool"); current == nil {
 		t.Error("the interrupted run was not completed")
 	}
 }

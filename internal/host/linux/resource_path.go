@@ -145,24 +145,24 @@ func tempName(name string) string {
 
 // putFile writes a file atomically. When it replaces a file, it keeps that file's
 // extended attributes.
-func (p *pathDriver) putFile(f *resource.File, text string, is resource.State) error {
+func (p *pathDriver) putFile(f *resource.File, text string, current resource.State) error {
 	a, err := p.resolvePermissions(f.Mode, f.DefaultMode(), f.Owner, f.Group)
 	if err != nil {
 		return err
 	}
-	if is != nil && is[resource.FieldType] != "file" {
-		return fmt.Errorf("refusing to replace the %s at %s with a file", is[resource.FieldType], f.Path)
+	if current != nil && current[resource.FieldType] != "file" {
+		return fmt.Errorf("refusing to replace the %s at %s with a file", current[resource.FieldType], f.Path)
 	}
 	dir, name, err := openParent(f.Path)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(dir)
-	if is != nil && is[resource.FieldContent] == resource.Hash(text) {
+	if current != nil && current[resource.FieldContent] == resource.Hash(text) {
 		p.pending.addMetadata(f.Path)
 		return wrapErrno("change", f.Path, setAccess(dir, name, unix.O_RDONLY, a))
 	}
-	return p.writeAtomically(dir, name, f.Path, is != nil, a, func(fd int) error { return writeAll(fd, text) })
+	return p.writeAtomically(dir, name, f.Path, current != nil, a, func(fd int) error { return writeAll(fd, text) })
 }
 
 // writeAtomically writes a temporary file and renames it into place. Unless replace is
@@ -302,20 +302,20 @@ func setAccess(dir int, name string, flags int, a permissions) error {
 
 // putDirectory creates a directory atomically with its owner and mode, or updates those
 // of an existing one.
-func (p *pathDriver) putDirectory(d *resource.Directory, is resource.State) error {
+func (p *pathDriver) putDirectory(d *resource.Directory, current resource.State) error {
 	a, err := p.resolvePermissions(d.Mode, "0755", d.Owner, d.Group)
 	if err != nil {
 		return err
 	}
-	if is != nil && is[resource.FieldType] != "directory" {
-		return fmt.Errorf("refusing to replace the %s at %s with a directory", is[resource.FieldType], d.Path)
+	if current != nil && current[resource.FieldType] != "directory" {
+		return fmt.Errorf("refusing to replace the %s at %s with a directory", current[resource.FieldType], d.Path)
 	}
 	dir, name, err := openParent(d.Path)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(dir)
-	if is != nil {
+	if current != nil {
 		p.pending.addMetadata(d.Path)
 		return wrapErrno("change", d.Path, setAccess(dir, name, unix.O_RDONLY|unix.O_DIRECTORY, a))
 	}
@@ -389,7 +389,7 @@ func (p *pathDriver) backup(ref resource.Ref) (string, error) {
 	from := os.NewFile(uintptr(fd), ref.Key())
 	defer from.Close()
 	// The file may since have been replaced by an endless device or a FIFO.
-	if is, err := from.Stat(); err != nil || !is.Mode().IsRegular() {
+	if current, err := from.Stat(); err != nil || !current.Mode().IsRegular() {
 		return "", wrapErrno("keep", ref.Key(), cmp.Or(err, fs.ErrInvalid))
 	}
 	if err := os.MkdirAll(p.originals, 0o700); err != nil {

@@ -53,8 +53,8 @@ func mustPutFile(t *testing.T, p *pathDriver, f *resource.File, text string) {
 	f.Content = text
 	r := resource.Resource{File: f}
 	want, _ := r.DesiredState(nil)
-	if is := mustRead(t, p, f.Path); !is.Satisfies(want) {
-		t.Error(cmp.Diff(want, is))
+	if current := mustRead(t, p, f.Path); !current.Satisfies(want) {
+		t.Error(cmp.Diff(want, current))
 	}
 }
 
@@ -135,11 +135,11 @@ func TestPutFileReplacesNothingElse(t *testing.T) {
 		if err := make(); err != nil {
 			t.Fatal(err)
 		}
-		is := mustRead(t, p, path)
-		if is["type"] != what {
-			t.Errorf("%v is not a %s", is, what)
+		current := mustRead(t, p, path)
+		if current["type"] != what {
+			t.Errorf("%v is not a %s", current, what)
 		}
-		err := p.putFile(ownFile(path, ""), "x", is)
+		err := p.putFile(ownFile(path, ""), "x", current)
 		if want := fmt.Sprintf("refusing to replace the %s at %s with a file", what, path); err == nil || err.Error() != want {
 			t.Errorf("got %v, want %s", err, want)
 		}
@@ -245,8 +245,8 @@ func TestPutDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 		want, _ := (&resource.Resource{Directory: d}).DesiredState(nil)
-		if is := mustRead(t, p, path); !is.Satisfies(want) {
-			t.Error(cmp.Diff(want, is))
+		if current := mustRead(t, p, path); !current.Satisfies(want) {
+			t.Error(cmp.Diff(want, current))
 		}
 	}
 	os.WriteFile(filepath.Join(path, "theirs"), nil, 0o600)

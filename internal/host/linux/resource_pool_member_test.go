@@ -191,9 +191,9 @@ func diskIdentity(i int) string { return fmt.Sprintf("wwn naa.500000000000000%d"
 // expectDetached checks whether the driver reports disk i as out of the pool.
 func (y *poolFixture) expectDetached(i int, want bool) {
 	y.Helper()
-	is, err := y.members.read(diskIdentity(i))
-	if err != nil || (is != nil) != want {
-		y.Errorf("disk %d: %v, %v", i, is, err)
+	current, err := y.members.read(diskIdentity(i))
+	if err != nil || (current != nil) != want {
+		y.Errorf("disk %d: %v, %v", i, current, err)
 	}
 }
 
@@ -223,8 +223,8 @@ func (y *poolFixture) replace(new, old int, reason string) {
 	if (err == nil) != (reason == "") || err != nil && !strings.Contains(err.Error(), reason) {
 		y.Errorf("disk %d replacing disk %d: %v, want %q", new, old, err, reason)
 	}
-	if is, err := y.members.readMember(diskIdentity(new)); err != nil || (is != nil) != (reason == "") {
-		y.Errorf("disk %d in the pool: %v, %v", new, is, err)
+	if current, err := y.members.readMember(diskIdentity(new)); err != nil || (current != nil) != (reason == "") {
+		y.Errorf("disk %d in the pool: %v, %v", new, current, err)
 	}
 }
 

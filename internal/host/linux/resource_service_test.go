@@ -121,8 +121,8 @@ func writeUnit(t *testing.T, name, text string) {
 
 func serviceIs(t *testing.T, s *serviceDriver, name, enabled, running string) {
 	t.Helper()
-	is, err := s.read(name)
-	if d := cmp.Diff(resource.State{resource.FieldEnabled: enabled, resource.FieldRunning: running}, is); d != "" || err != nil {
+	current, err := s.read(name)
+	if d := cmp.Diff(resource.State{resource.FieldEnabled: enabled, resource.FieldRunning: running}, current); d != "" || err != nil {
 		t.Error(name, d, err)
 	}
 }
@@ -136,8 +136,8 @@ func declare(t *testing.T, s *serviceDriver, name string, enabled, running bool)
 }
 
 func testServiceLifecycle(t *testing.T, s *serviceDriver) {
-	if is, err := s.read("a.service"); is != nil || err != nil {
-		t.Errorf("a missing unit reads as %v, %v", is, err)
+	if current, err := s.read("a.service"); current != nil || err != nil {
+		t.Errorf("a missing unit reads as %v, %v", current, err)
 	}
 	writeUnit(t, "a.service", "[Service]\nExecStart="+trap+installSection)
 	serviceIs(t, s, "a.service", "no", "no")

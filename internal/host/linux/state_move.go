@@ -107,18 +107,18 @@ func (m *Machine) planMove(state, at string) (*stateMove, error) {
 	if err != nil {
 		return nil, err
 	}
-	is, err := m.mountedAt(at)
+	current, err := m.mountedAt(at)
 	if err != nil {
 		return nil, err
 	}
-	if len(mounts) != 1 || mounts[0].root != "/" || is[resource.FieldIdentity] == "" { // the state could not be found again after a reboot
+	if len(mounts) != 1 || mounts[0].root != "/" || current[resource.FieldIdentity] == "" { // the state could not be found again after a reboot
 		return nil, byAnotherMount(state)
 	}
 	v, err := openMove(state, at)
 	if err != nil {
 		return nil, err
 	}
-	v.Disk.ID, v.Disk.Identity, v.Disk.Filesystem = is[resource.FieldID], is[resource.FieldIdentity], is[resource.FieldFilesystem]
+	v.Disk.ID, v.Disk.Identity, v.Disk.Filesystem = current[resource.FieldID], current[resource.FieldIdentity], current[resource.FieldFilesystem]
 	if err := checkPersistent(v.below, v.old); err != nil {
 		v.close()
 		return nil, fmt.Errorf("the agent's state (%s) is on this disk, and cannot be moved to the file system below %s: %w", state, at, err)
