@@ -85,7 +85,7 @@ func (e *sqlite) checkPresent() error {
 
 func (e *sqlite) open(ctx context.Context, path string) (*sql.DB, *sql.DB, error) {
 	path = strings.TrimPrefix(path, "sqlite:")
-	if name, is := strings.CutPrefix(path, Memory); is {
+	if name, ok := strings.CutPrefix(path, Memory); ok {
 		return e.openMemory(ctx, name)
 	}
 	// Create the file here so that only the owner can read it, regardless of the umask.

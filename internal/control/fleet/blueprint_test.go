@@ -72,8 +72,8 @@ func TestSetTarget(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()
 		nodes := twoNodes(t, s)
-		if is, b, err := s.Target(ctx); err != nil || b != nil || is.Number != 0 || !is.Planning {
-			t.Fatalf("%+v %v %v", is, b, err)
+		if current, b, err := s.Target(ctx); err != nil || b != nil || current.Number != 0 || !current.Planning {
+			t.Fatalf("%+v %v %v", current, b, err)
 		}
 		_, err := s.Blueprint(ctx, "target")
 		wantCode(t, err, api.CodeNotFound)
@@ -112,9 +112,9 @@ func TestSetTarget(t *testing.T) {
 
 		// Read it back with an empty cache, then list.
 		s.CachedTarget.Store(nil)
-		is, back, err := s.Target(ctx)
-		if err != nil || is.Number != 6 || is.ID != "f" || back.Nodes[1].Placements[0].Name != "web-p2" {
-			t.Fatalf("%+v %+v %v", is, back, err)
+		current, back, err := s.Target(ctx)
+		if err != nil || current.Number != 6 || current.ID != "f" || back.Nodes[1].Placements[0].Name != "web-p2" {
+			t.Fatalf("%+v %+v %v", current, back, err)
 		}
 		for _, ref := range []string{"a", "1"} {
 			got := must[api.BlueprintDetail](t)(s.Blueprint(ctx, ref))
@@ -217,12 +217,12 @@ func TestSetTargetRejectsStalePlans(t *testing.T) {
 
 		_, err := s.SetPlanning(ctx, startTime, ada, false, "")
 		wantCode(t, err, api.CodeInvalid)
-		if is := must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, false, "the auditors are here")); is.Planning || is.SetBy != ada.String() || !is.SetAt.Equal(startTime) {
-			t.Errorf("%+v", is)
+		if current := must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, false, "the auditors are here")); current.Planning || current.SetBy != ada.String() || !current.SetAt.Equal(startTime) {
+			t.Errorf("%+v", current)
 		}
 		refused(childBlueprint(a, "x", nodes), "a", "the auditors are here")
-		if is := must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, true, "")); !is.Planning || is.Reason != "" {
-			t.Errorf("%+v", is)
+		if current := must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, true, "")); !current.Planning || current.Reason != "" {
+			t.Errorf("%+v", current)
 		}
 
 		// Expunging a node ends its placements immediately.

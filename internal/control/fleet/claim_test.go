@@ -63,7 +63,7 @@ func TestClaims(t *testing.T) {
 			t.Helper()
 			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, e))
 		}
-		is := func(want api.NodeState) {
+		check := func(want api.NodeState) {
 			t.Helper()
 			s.mustExpire(t, startTime)
 			if n := must[api.NodeDetail](t)(s.Node(ctx, node)); n.State != want {
@@ -74,12 +74,12 @@ func TestClaims(t *testing.T) {
 		state(api.ClaimHeld, "")
 		raise(lifecycle.Quiesce)
 		state(api.ClaimDraining, "quiesced")
-		is(api.NodeInService)
+		check(api.NodeInService)
 		raise(lifecycle.Resume)
 		state(api.ClaimHeld, "")
 		raise(lifecycle.GracefulRemove)
 		state(api.ClaimDraining, "being removed from the fleet")
-		is(api.NodeInService)
+		check(api.NodeInService)
 		_, err := s.AddClaim(ctx, startTime, scheduler, api.CreateClaimRequest{NodeID: node, Holder: "another"})
 		wantCode(t, err, api.CodeConflict) // a draining node accepts no new claim
 		_, err = s.TransitionRegistration(ctx, startTime, ada, machineNo(1).uuid, lifecycle.FactoryReset)
@@ -87,7 +87,7 @@ func TestClaims(t *testing.T) {
 			t.Errorf("a factory reset must wait for claims too: %v", err)
 		}
 		must[api.Claim](t)(s.ReleaseClaim(ctx, startTime, scheduler, c.ID))
-		is(api.NodeInService) // the second claim remains
+		check(api.NodeInService) // the second claim remains
 		nomad := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{}))[0]
 		_, err = s.BreakClaim(ctx, startTime, ada, nomad.ID, " ")
 		wantCode(t, err, api.CodeInvalid)
@@ -95,7 +95,7 @@ func TestClaims(t *testing.T) {
 		if broken.Ended != api.ClaimBroken || broken.StateReason != "its cluster is gone" {
 			t.Errorf("%+v", broken)
 		}
-		is(api.NodeDecommissioned)
+		check(api.NodeDecommissioned)
 		_, err = s.RenewClaim(ctx, startTime, scheduler, c.ID, api.ClaimRenewal{})
 		wantCode(t, err, api.CodeConflict)
 		if again := must[api.Claim](t)(s.ReleaseClaim(ctx, startTime, ada, c.ID)); again.Ended != api.ClaimReleasedByOwner {

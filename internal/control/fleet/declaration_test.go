@@ -53,12 +53,12 @@ func exerciseLink(t testing.TB, s *Fleet, node string) {
 }
 
 // nodeAuditActions returns a node's audit actions after a feed position.
-func nodeAuditActions(t testing.TB, s *Fleet, node string, after int64) (as []string) {
+func nodeAuditActions(t testing.TB, s *Fleet, node string, after int64) (actions []string) {
 	t.Helper()
 	for _, e := range must[[]api.AuditEntry](t)(s.Audit(t.Context(), api.AuditFilter{After: after, Subject: store.NodeSubject(node)})) {
-		as = append(as, e.Action)
+		actions = append(actions, e.Action)
 	}
-	return as
+	return actions
 }
 
 func TestDeclare(t *testing.T) {

@@ -25,9 +25,9 @@ func reportPool(t testing.TB, s *Fleet, node string, bears int, disks ...api.Nod
 	reportProfile(t, s, node, api.Capability, inventory.Profile{Pool: &p})
 }
 
-func reportProfile(t testing.TB, s *Fleet, node string, capability int, is inventory.Profile) {
+func reportProfile(t testing.TB, s *Fleet, node string, capability int, current inventory.Profile) {
 	t.Helper()
-	text, err := json.Marshal(is)
+	text, err := json.Marshal(current)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -118,7 +118,7 @@ func TestImportAllOrNothing(t *testing.T) {
 			t.Errorf("a dry run of a bad table: %+v", tried)
 		}
 		_, err := s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: bad})
-		if p, is := err.(*api.Problem); !is || p.Code != api.CodeInvalid || len(p.Errors) != 1 || p.Errors[0].Field != "line 9, hostname" || dumpDB(t, db) != before {
+		if p, ok := err.(*api.Problem); !ok || p.Code != api.CodeInvalid || len(p.Errors) != 1 || p.Errors[0].Field != "line 9, hostname" || dumpDB(t, db) != before {
 			t.Errorf("a bad table: %v", err)
 		}
 		// The error list is truncated for a table that is wrong throughout.
@@ -127,7 +127,7 @@ func TestImportAllOrNothing(t *testing.T) {
 			all[i] = api.ExpectedRow{Serial: "A8", Hostname: "h8"}
 		}
 		_, err = s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: all})
-		if p, is := err.(*api.Problem); !is || p.Code != api.CodeInvalid || len(p.Errors) != registration.MaxImportErrors+1 || !strings.Contains(p.Errors[registration.MaxImportErrors].Message, "19896 faults more") {
+		if p, ok := err.(*api.Problem); !ok || p.Code != api.CodeInvalid || len(p.Errors) != registration.MaxImportErrors+1 || !strings.Contains(p.Errors[registration.MaxImportErrors].Message, "19896 faults more") {
 			t.Errorf("a table that is wrong throughout: %.500v", err)
 		}
 		// Two rows swap a NIC and their hostnames.
@@ -177,7 +177,7 @@ func TestImportOfKnownMachines(t *testing.T) {
 		refused := func(name, field, reason string, row api.ExpectedRow) {
 			t.Helper()
 			_, err := s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: []api.ExpectedRow{row}})
-			if p, is := err.(*api.Problem); !is || len(p.Errors) != 1 || p.Errors[0].Field != "line 1, "+field || !strings.Contains(p.Errors[0].Message, reason) {
+			if p, ok := err.(*api.Problem); !ok || len(p.Errors) != 1 || p.Errors[0].Field != "line 1, "+field || !strings.Contains(p.Errors[0].Message, reason) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}

@@ -20,7 +20,7 @@ func TestAdvanceNodesInBatches(t *testing.T) {
 		setUpNode(t, s, machineNo(i), startTime)
 		ids = append(ids, must[api.Registration](t)(s.Registration(t.Context(), machineNo(i).uuid)).NodeID)
 	}
-	all := func(e api.Event, is api.NodeState) (commits int) {
+	all := func(e api.Event, current api.NodeState) (commits int) {
 		t.Helper()
 		for _, id := range ids {
 			must[api.Node](t)(s.TransitionNode(t.Context(), startTime, ada, id, e))
@@ -35,12 +35,12 @@ func TestAdvanceNodesInBatches(t *testing.T) {
 		s.InjectFault(nil)
 		settled := 0
 		for _, node := range must[[]api.Node](t)(s.Nodes(t.Context())) {
-			if node.State == is {
+			if node.State == current {
 				settled++
 			}
 		}
 		if settled != len(ids) || (len(ids) == n) != (err == nil) {
-			t.Errorf("%s: %d of %d nodes are %s: %v", e, settled, len(ids), is, err)
+			t.Errorf("%s: %d of %d nodes are %s: %v", e, settled, len(ids), current, err)
 		}
 		return commits
 	}

@@ -17,7 +17,7 @@ func TestNodeIsHeldWhileUnapproved(t *testing.T) {
 	setUpNode(t, s, b, startTime)
 	node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
 	insertPlacement(t, s, node, "p1", "service", "placed")
-	is := func(want api.RegistrationState) {
+	check := func(want api.RegistrationState) {
 		t.Helper()
 		for where, got := range map[string]api.RegistrationState{
 			"nodes":      must[[]api.Node](t)(s.Nodes(ctx))[0].Held,
@@ -30,13 +30,13 @@ func TestNodeIsHeldWhileUnapproved(t *testing.T) {
 			}
 		}
 	}
-	is("")
+	check("")
 	must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.Disable))
-	is(api.Disabled)
+	check(api.Disabled)
 	must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, b.registerRequest()))
-	is(api.Pending)
+	check(api.Pending)
 	must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: b.uuid, Reason: "burnt"}))
-	is("")
+	check("")
 }
 
 // reportRetired sends the final report of an agent that has retired.

@@ -18,7 +18,7 @@ func TestNodeTransitions(t *testing.T) {
 		k := setUpNode(t, s, b, startTime)
 		_, m := loadMachine(t, s, b.uuid)
 		id := m.Node.ID
-		is := func(p api.NodePolicy, st api.NodeState) {
+		check := func(p api.NodePolicy, st api.NodeState) {
 			t.Helper()
 			if d := must[api.NodeDetail](t)(s.Node(ctx, id)); d.Policy != p || d.State != st {
 				t.Fatalf("%s/%s, want %s/%s", d.Policy, d.State, p, st)
@@ -34,23 +34,23 @@ func TestNodeTransitions(t *testing.T) {
 		raise(lifecycle.NoProvision)
 		raise(lifecycle.Quiesce)
 		s.mustExpire(t, startTime)
-		is(api.PolicyQuiesce, api.NodeInService) // a placement still runs
+		check(api.PolicyQuiesce, api.NodeInService) // a placement still runs
 		execSQL(t, s, "UPDATE placements SET state = 'removed'")
 		s.mustExpire(t, startTime)
-		is(api.PolicyQuiesce, api.NodeQuiesced)
+		check(api.PolicyQuiesce, api.NodeQuiesced)
 		raise(lifecycle.Resume)
 		s.mustExpire(t, startTime)
-		is(api.PolicyInService, api.NodeInService)
+		check(api.PolicyInService, api.NodeInService)
 		insertPlacement(t, s, id, "p2", "service", "reserved")
 		raise(lifecycle.GracefulRemove)
 		s.mustExpire(t, startTime)
-		is(api.PolicyGracefulRemove, api.NodeInService)
+		check(api.PolicyGracefulRemove, api.NodeInService)
 		raise(lifecycle.Resume) // cancels the removal
 		raise(lifecycle.GracefulRemove)
 		execSQL(t, s, "UPDATE placements SET state = 'removed'")
 		before, _ := loadMachine(t, s, b.uuid)
 		s.mustExpire(t, startTime)
-		is(api.PolicyGracefulRemove, api.NodeDecommissioned)
+		check(api.PolicyGracefulRemove, api.NodeDecommissioned)
 		wantLifecycleState(t, s, before, b.uuid, noBlockers, lifecycle.DecommissionNode)
 		_, err := s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)

@@ -61,7 +61,7 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 			if err := errors.Join(saveLink(startTime.Add(time.Second)), s.FlushLastSeen(ctx, startTime)); err != nil {
 				t.Fatal(err)
 			}
-			if is := checkFleetCache(t, s, f, startTime); is.Version != prev.Version {
+			if current := checkFleetCache(t, s, f, startTime); current.Version != prev.Version {
 				t.Fatal("heartbeats alone caused the fleet to be reread")
 			}
 		}
@@ -114,11 +114,11 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 			if err := change.do(); err != nil {
 				t.Fatalf("%s: %v", change.name, err)
 			}
-			is := checkFleetCache(t, s, f, startTime)
-			if is.Version == prev.Version {
+			current := checkFleetCache(t, s, f, startTime)
+			if current.Version == prev.Version {
 				t.Errorf("%s was not seen", change.name)
 			}
-			prev = is
+			prev = current
 		}
 	})
 }
@@ -157,8 +157,8 @@ func TestFullFleetReadDoesNotStartPlanning(t *testing.T) {
 			if whole := must[planning.FleetState](t)(f.ReadAll(t.Context(), startTime)); len(whole.Nodes) != 2 {
 				t.Errorf("the full read has %d nodes", len(whole.Nodes))
 			}
-			if is := must[planning.FleetState](t)(f.Read(t.Context(), startTime)); is.Planned || len(is.Nodes) > 0 {
-				t.Errorf("planned %v, %d nodes", is.Planned, len(is.Nodes))
+			if current := must[planning.FleetState](t)(f.Read(t.Context(), startTime)); current.Planned || len(current.Nodes) > 0 {
+				t.Errorf("planned %v, %d nodes", current.Planned, len(current.Nodes))
 			}
 		}
 	})

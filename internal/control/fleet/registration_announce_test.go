@@ -163,8 +163,8 @@ func TestSetupInputs(t *testing.T) {
 		must[api.SetupGrant](t)(s.ApproveSetup(ctx, startTime, ada, b.uuid, newApproval(t, s, b, startTime)))
 		head := must[int64](t)(s.Head(ctx))
 		_, err = s.SetupInputs(ctx, b.uuid)
-		var no *api.Problem
-		if !errors.As(err, &no) || no.Code != api.CodeConflict || no.State != "setting_up" || !slices.Contains(no.Allowed, "cancel-setup") {
+		var rejection *api.Problem
+		if !errors.As(err, &rejection) || rejection.Code != api.CodeConflict || rejection.State != "setting_up" || !slices.Contains(rejection.Allowed, "cancel-setup") {
 			t.Errorf("%v", err)
 		}
 		if now := must[int64](t)(s.Head(ctx)); now != head {

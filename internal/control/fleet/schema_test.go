@@ -179,9 +179,9 @@ func checkRowsSurvived(t *testing.T, before map[string][]row, s *Fleet) {
 	for table, rows := range before {
 		after := rowsOf(t, db, table)
 		for _, prev := range rows {
-			if !slices.ContainsFunc(after, func(is row) bool {
+			if !slices.ContainsFunc(after, func(current row) bool {
 				for c, v := range prev.values {
-					if have, there := is.values[c]; there && have != v {
+					if have, there := current.values[c]; there && have != v {
 						return false
 					}
 				}

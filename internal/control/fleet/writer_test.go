@@ -25,14 +25,14 @@ func TestFailedJobDoesNotAffectBatch(t *testing.T) {
 				return refused
 			}
 		}
-		no := api.Problemf(api.CodeConflict, "this job is rejected")
+		rejection := api.Problemf(api.CodeConflict, "this job is rejected")
 		jobs := []struct {
 			run  func(*store.Tx) error
 			want error
 		}{
 			{entry("first", nil), nil},
-			{func(*store.Tx) error { return no }, no}, // fails before writing
-			{entry("second", no), no},
+			{func(*store.Tx) error { return rejection }, rejection}, // fails before writing
+			{entry("second", rejection), rejection},
 			{func(*store.Tx) error { panic("a mistake") }, errors.New("")},
 			{entry("third", nil), nil},
 		}
@@ -67,7 +67,7 @@ func TestFailedJobDoesNotAffectBatch(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i, j := range jobs {
-			if err := <-all[i+1]; (err == nil) != (j.want == nil) || j.want == no && !errors.Is(err, no) {
+			if err := <-all[i+1]; (err == nil) != (j.want == nil) || j.want == rejection && !errors.Is(err, rejection) {
 				t.Errorf("job %d: %v", i, err)
 			}
 		}

@@ -30,9 +30,9 @@ func (r *BootRecord) reserveAddress(net *api.AdminNetwork, at netip.Addr) {
 // is the default.
 func (a *Admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 	ns := a.Policy.Networks
-	by := func(is func(n *api.AdminNetwork) bool) *api.AdminNetwork {
+	by := func(match func(n *api.AdminNetwork) bool) *api.AdminNetwork {
 		for i := range ns {
-			if is(&ns[i]) {
+			if match(&ns[i]) {
 				return &ns[i]
 			}
 		}

@@ -36,24 +36,24 @@ func FindTarget(from db.Querier) (t api.BlueprintTarget, err error) {
 
 // FindTargetBlueprint returns the target and its blueprint, which is nil if there is
 // none. The blueprint is cached and must not be modified.
-func (s *Store) FindTargetBlueprint(r db.Querier) (is api.BlueprintTarget, b *api.Blueprint, err error) {
-	if is, err = FindTarget(r); err != nil || is.ID == "" {
-		return is, nil, err
+func (s *Store) FindTargetBlueprint(r db.Querier) (target api.BlueprintTarget, b *api.Blueprint, err error) {
+	if target, err = FindTarget(r); err != nil || target.ID == "" {
+		return target, nil, err
 	}
-	if b = s.CachedTarget.Load(); b != nil && b.ID == is.ID {
-		return is, b, nil
+	if b = s.CachedTarget.Load(); b != nil && b.ID == target.ID {
+		return target, b, nil
 	}
-	d, err := s.FindBlueprint(r, is.ID)
+	d, err := s.FindBlueprint(r, target.ID)
 	if err == nil {
 		s.CachedTarget.Store(&d.Blueprint)
 	}
-	return is, &d.Blueprint, err
+	return target, &d.Blueprint, err
 }
 
 // FindBlueprint returns the blueprint with the given ID or number, or the current one
 // if ref is "target".
 func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, err error) {
-	is, err := FindTarget(r)
+	target, err := FindTarget(r)
 	if err != nil {
 		return d, err
 	}
@@ -61,7 +61,7 @@ func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, 
 	if n, parseErr := strconv.ParseInt(ref, 10, 64); parseErr == nil {
 		q, arg = blueprintByNumberQuery, n
 	} else if ref == targetRef {
-		q, arg = blueprintByNumberQuery, is.Number
+		q, arg = blueprintByNumberQuery, target.Number
 	}
 	found := false
 	err = r.Each(q, []any{arg}, func(scan func(...any) error) error {
@@ -77,7 +77,7 @@ func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, 
 		}
 		return DecodeCompressed(report, &d.Report)
 	})
-	if d.Target = d.Number == is.Number; err == nil && !found {
+	if d.Target = d.Number == target.Number; err == nil && !found {
 		if ref == targetRef {
 			return d, api.Problemf(api.CodeNotFound, "there is no blueprint yet; the first is created once a node or module exists and planning is enabled")
 		}

@@ -178,8 +178,8 @@ func (t *Tx) PutBootRecord(r *BootRecord, seq int64) error {
 }
 
 // boolToInt encodes a boolean as an integer, which both engines can store.
-func boolToInt(is bool) int64 {
-	if is {
+func boolToInt(b bool) int64 {
+	if b {
 		return 1
 	}
 	return 0

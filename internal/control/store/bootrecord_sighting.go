@@ -114,10 +114,10 @@ func (a *Admission) applyPolicy(r *BootRecord, net *api.AdminNetwork) (api.Event
 	for _, e := range []api.Event{lifecycle.Admit, second} {
 		old := r.lifecycleState("")
 		next, err := r.Transition(e, f)
-		var no *lifecycle.Refusal
-		if errors.As(err, &no) {
+		var rejection *lifecycle.Refusal
+		if errors.As(err, &rejection) {
 			if e == lifecycle.Admit {
-				if note = no.Reason(); quotaReason != "" && f.AutoEnroll && (f.OnAllowlist || f.TagWanted) {
+				if note = rejection.Reason(); quotaReason != "" && f.AutoEnroll && (f.OnAllowlist || f.TagWanted) {
 					note = quotaReason
 				}
 			}
@@ -172,9 +172,9 @@ func (a *Admission) applyTransition(r *BootRecord, e api.Event, next lifecycle.B
 // without its machine.
 func (r *BootRecord) Transition(e api.Event, f lifecycle.Facts) (lifecycle.Boot, error) {
 	next, err := lifecycle.Apply(lifecycle.State{Boots: []lifecycle.Boot{r.lifecycleState(r.ServerUUID)}}, e, 0, f)
-	var no *lifecycle.Refusal
-	if errors.As(err, &no) {
-		no.Subject = "boot record " + r.MAC
+	var rejection *lifecycle.Refusal
+	if errors.As(err, &rejection) {
+		rejection.Subject = "boot record " + r.MAC
 	}
 	if err != nil {
 		return lifecycle.Boot{}, err
@@ -204,13 +204,13 @@ const awaitsUUIDNote = "its UUID is shared by many boards; waiting for its first
 // assignUniqueUUID assigns a unique UUID to a machine whose firmware reports a vendor default.
 // The UUID is derived once and stored.
 func (a *Admission) assignUniqueUUID(r *BootRecord, v api.Sighting) (changed bool, err error) {
-	row, is := a.Shared.UUID(v.UUID)
-	if v.UUID == "" || r.AssignedUUID != "" || r.ServerUUID != "" || !is && !r.AwaitsUUID {
+	row, isShared := a.Shared.UUID(v.UUID)
+	if v.UUID == "" || r.AssignedUUID != "" || r.ServerUUID != "" || !isShared && !r.AwaitsUUID {
 		return false, nil
 	}
 	prev, note := r.AwaitsUUID, r.Note
-	r.AwaitsUUID = is
-	if !is {
+	r.AwaitsUUID = isShared
+	if !isShared {
 		return true, nil
 	}
 	assigned, err := a.machineForNIC(r.MAC)
@@ -234,7 +234,7 @@ func (a *Admission) assignUniqueUUID(r *BootRecord, v api.Sighting) (changed boo
 // machineForNIC returns the UUID of the machine that reported a NIC, or "" if the NIC is shared
 // or has no single owner.
 func (a *Admission) machineForNIC(mac string) (uuid string, err error) {
-	if _, is := a.Shared.MAC(mac); is {
+	if _, ok := a.Shared.MAC(mac); ok {
 		return "", nil
 	}
 	return a.Tx.MACOwner(mac)

@@ -139,11 +139,11 @@ func declarationDetail(d resource.Declaration, generation int64, sum []byte) db.
 // does nothing and the changes arrive with that generation. Using up that number would
 // prevent the planned declaration from being delivered.
 func (t *Tx) AmendDeclaration(n api.Node, last int64, d resource.Declaration, text []byte) error {
-	of, err := t.Store.TargetShares(t)
+	shareOf, err := t.Store.TargetShares(t)
 	if err != nil {
 		return err
 	}
-	if share := of(n.ID).share; share != nil && !n.Manual && share.Generation > last {
+	if share := shareOf(n.ID).share; share != nil && !n.Manual && share.Generation > last {
 		return nil
 	}
 	_, err = t.PutDeclaration(n.ID, last, d, text)

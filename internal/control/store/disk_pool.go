@@ -13,11 +13,11 @@ import (
 
 // PoolFromProfile returns the pool in an agent's profile, or nil.
 func PoolFromProfile(profile api.Profile) *inventory.Pool {
-	var is inventory.Profile
-	if json.Unmarshal(profile.Profile, &is) != nil {
+	var decoded inventory.Profile
+	if json.Unmarshal(profile.Profile, &decoded) != nil {
 		return nil
 	}
-	return is.Pool
+	return decoded.Pool
 }
 
 // FindPoolMembers returns the current and former members of a node's pool.

@@ -150,7 +150,7 @@ func (t *Tx) SaveDiskLocations(m *Machine, h api.Hardware) error {
 			continue
 		}
 		exists[identity] = true
-		if prev, is := known[identity]; is && !prev.removed && prev.slot == d.Slot {
+		if prev, ok := known[identity]; ok && !prev.removed && prev.slot == d.Slot {
 			continue
 		}
 		if _, err := t.Exec(setDiskLocationQuery, identity, m.UUID, d.Slot, db.Micros(t.Now)); err != nil {

@@ -244,14 +244,14 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 }
 
 // updateWaitingCount updates the count of unapproved machines.
-func (t *Tx) updateWaitingCount(prev, is api.RegistrationState) {
+func (t *Tx) updateWaitingCount(prev, next api.RegistrationState) {
 	waits := func(s api.RegistrationState) int {
 		if s == api.Pending || s == api.AwaitingSetup {
 			return 1
 		}
 		return 0
 	}
-	t.AddWaitingMachines(waits(is) - waits(prev))
+	t.AddWaitingMachines(waits(next) - waits(prev))
 }
 
 // DeleteCredentials deletes a machine's agent key and ticket keys, which are invalid from

@@ -43,13 +43,13 @@ func (t *Tx) matchImported(machineID string, r *Registration) error {
 
 // SelectExpected returns the imported row that matches a machine, or a verdict
 // describing a conflict.
-func (t *Tx) SelectExpected(xs []api.ExpectedMachine, r *Registration, sh *inventory.Shared) (is api.ExpectedMachine, anomaly inventory.Verdict, err error) {
+func (t *Tx) SelectExpected(xs []api.ExpectedMachine, r *Registration, sh *inventory.Shared) (match api.ExpectedMachine, anomaly inventory.Verdict, err error) {
 	e := sh.EvidenceOf(r.Registration)
-	is, anomaly = api.ExpectedMachine{}, inventory.Verdict{Outcome: inventory.New}
+	match, anomaly = api.ExpectedMachine{}, inventory.Verdict{Outcome: inventory.New}
 	if i := slices.IndexFunc(xs, func(x api.ExpectedMachine) bool { return x.ServerUUID == r.ServerUUID }); i >= 0 {
-		is = xs[i]
+		match = xs[i]
 	}
-	matched := is.ID != ""
+	matched := match.ID != ""
 	for _, x := range xs {
 		if x.ServerUUID == r.ServerUUID {
 			continue
@@ -57,7 +57,7 @@ func (t *Tx) SelectExpected(xs []api.ExpectedMachine, r *Registration, sh *inven
 		var key string
 		if separated, err := t.Get(SeparatedMachinesQuery, []any{x.ID, inventory.UUIDKey(r.ServerUUID)}, &key); err != nil || separated {
 			if err != nil {
-				return is, anomaly, err
+				return match, anomaly, err
 			}
 			continue
 		}
@@ -68,19 +68,19 @@ func (t *Tx) SelectExpected(xs []api.ExpectedMachine, r *Registration, sh *inven
 			continue
 		case v.Outcome == inventory.Same && x.ServerUUID != "":
 			v = inventory.Verdict{Outcome: inventory.Conflict, Reason: fmt.Sprintf("%s was imported for %s, which is already matched to machine %s", v.Reason, name, x.ServerUUID)}
-		case v.Outcome == inventory.Same && is.ID != "":
-			v = inventory.Verdict{Outcome: inventory.Conflict, Reason: fmt.Sprintf("it partly matches two imported machines: %s and, by its %s, %s", inventory.ExpectedName(is.ExpectedRow), v.Reason, name)}
+		case v.Outcome == inventory.Same && match.ID != "":
+			v = inventory.Verdict{Outcome: inventory.Conflict, Reason: fmt.Sprintf("it partly matches two imported machines: %s and, by its %s, %s", inventory.ExpectedName(match.ExpectedRow), v.Reason, name)}
 		case v.Outcome == inventory.Same:
-			is, anomaly = x, v
+			match, anomaly = x, v
 			continue
 		}
 		v.Case = inventory.ImportDiffers
-		return is, v, nil
+		return match, v, nil
 	}
 	if matched {
 		anomaly = inventory.Verdict{Outcome: inventory.New} // the existing match still holds
 	}
-	return is, anomaly, nil
+	return match, anomaly, nil
 }
 
 // MatchExpected binds a machine to its imported row. An existing node gets the row's labels
@@ -160,7 +160,7 @@ func (t *Tx) UpdateImportedLabels(uuid string, prev, now map[string]string) erro
 	c := api.LabelChange{Set: map[string]string{}}
 	for key, value := range now {
 		before, imported := prev[key]
-		if has, is := n.Labels[key]; is == imported && has == before {
+		if has, ok := n.Labels[key]; ok == imported && has == before {
 			c.Set[key] = value
 		}
 	}

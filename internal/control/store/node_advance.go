@@ -21,8 +21,8 @@ type TargetShare struct {
 }
 
 // TargetShares returns a function that looks up the target's view of a node.
-func (s *Store) TargetShares(from db.Querier) (of func(nodeID string) TargetShare, err error) {
-	is, b, err := s.FindTargetBlueprint(from)
+func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) TargetShare, err error) {
+	target, b, err := s.FindTargetBlueprint(from)
 	if err != nil {
 		return nil, err
 	}
@@ -33,7 +33,7 @@ func (s *Store) TargetShares(from db.Querier) (of func(nodeID string) TargetShar
 		}
 	}
 	return func(nodeID string) TargetShare {
-		s := TargetShare{Planned: planned, Planning: is.Planning}
+		s := TargetShare{Planned: planned, Planning: target.Planning}
 		if b == nil {
 			return s
 		}
@@ -82,11 +82,11 @@ func (t *Tx) AdvanceNode(uuid string, retired bool) (moved bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	of, err := t.Store.TargetShares(t)
+	shareOf, err := t.Store.TargetShares(t)
 	if err != nil {
 		return false, err
 	}
-	s := of(m.Node.ID)
+	s := shareOf(m.Node.ID)
 	for _, e := range AutomaticNodeEvents {
 		if !s.AllowsTransition(m.Node, e) && !(retired && e == lifecycle.DecommissionNode) {
 			continue

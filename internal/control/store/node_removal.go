@@ -115,8 +115,8 @@ func (h *RemovalBlockers) SetFacts(e api.Event, f *lifecycle.Facts) {
 
 // Annotate appends the list of blockers to a conflict error.
 func (h *RemovalBlockers) Annotate(err error) error {
-	p, is := err.(*api.Problem)
-	if !is || p.Code != api.CodeConflict {
+	p, ok := err.(*api.Problem)
+	if !ok || p.Code != api.CodeConflict {
 		return err
 	}
 	add := func(label string, names []string) {

@@ -35,7 +35,7 @@ func (m *Machine) ExcludeForeignNICs(macs []string) []string {
 func OutputTail(log string, n int) string {
 	var lines []string
 	for _, l := range strings.Split(strings.ToValidUTF8(log, "\ufffd"), "\n") {
-		if _, _, is := setup.ParseSentinel(l); !is {
+		if _, _, ok := setup.ParseSentinel(l); !ok {
 			lines = append(lines, l)
 		}
 	}

@@ -61,15 +61,15 @@ func ScanInstallLog(scan func(...any) error) (api.InstallLog, error) {
 // syncInstallLog opens the install log when a registration enters setting_up and closes it
 // when the registration leaves, in the same transaction. Every such transition passes
 // through here.
-func (t *Tx) syncInstallLog(m *Machine, prev, is api.RegistrationState) error {
+func (t *Tx) syncInstallLog(m *Machine, prev, next api.RegistrationState) error {
 	switch {
-	case prev != api.SettingUp && is == api.SettingUp:
+	case prev != api.SettingUp && next == api.SettingUp:
 		if err := t.beginLog(m); err != nil {
 			return err
 		}
 		return t.AppendSetupSteps(m.UUID, []api.SetupStep{{At: t.Now, Step: "approved", Text: "approved by " + t.Caller.String()}}, 0)
-	case prev == api.SettingUp && is != api.SettingUp:
-		return t.finishLog(m, is)
+	case prev == api.SettingUp && next != api.SettingUp:
+		return t.finishLog(m, next)
 	}
 	return nil
 }
@@ -96,7 +96,7 @@ func (t *Tx) beginLog(m *Machine) error {
 	return err
 }
 
-func (t *Tx) finishLog(m *Machine, is api.RegistrationState) error {
+func (t *Tx) finishLog(m *Machine, next api.RegistrationState) error {
 	l, err := FindInstallLog(t, runningLogQuery, m.UUID)
 	if err != nil || l == nil { // the setup was approved before install logs existed
 		return err
@@ -104,7 +104,7 @@ func (t *Tx) finishLog(m *Machine, is api.RegistrationState) error {
 	outcome, reason, percent := api.InstallFailed, m.Registration.LastSetupError, l.Percent
 	last := api.SetupStep{At: t.Now, Step: "failed", Percent: percent}
 	switch {
-	case is == api.Approved:
+	case next == api.Approved:
 		outcome, reason, percent = api.InstallComplete, "", 100
 		last = api.SetupStep{At: t.Now, Step: "complete", Percent: 100, Text: "the setup is verified"}
 	case reason == "":

@@ -151,8 +151,8 @@ func (s *Service) AuthenticateNode(ctx context.Context, now time.Time, nodeID, k
 	if err != nil {
 		return c, err
 	}
-	is, err := s.NodeForKey(ctx, c)
-	if err == nil && (is == "" || is != nodeID) {
+	keyNode, err := s.NodeForKey(ctx, c)
+	if err == nil && (keyNode == "" || keyNode != nodeID) {
 		err = store.Unauthenticated()
 	}
 	if err != nil {

@@ -56,21 +56,21 @@ func (s *Service) SaveHealth(ctx context.Context, now time.Time, by api.Caller, 
 func (s *Service) EmitFlapping(ctx context.Context, now time.Time, nodeID string, changes int, since time.Time) error {
 	return s.Write(ctx, "recording flapping placements", now, api.SystemCaller, func(t *store.Tx) error {
 		var document string
-		var is []api.PlacementHealth
+		var health []api.PlacementHealth
 		found, err := t.Get(store.MirrorQuery, []any{nodeID, store.HealthMirror}, new(int64), new([]byte), &document)
 		if err != nil || !found {
 			return err // the node was deleted
 		}
-		if err := json.Unmarshal([]byte(document), &is); err != nil {
+		if err := json.Unmarshal([]byte(document), &health); err != nil {
 			return fmt.Errorf("health of node %s: %w", nodeID, err)
 		}
 		down := []string{}
-		for _, p := range is {
+		for _, p := range health {
 			if !p.Healthy {
 				down = append(down, p.ID)
 			}
 		}
-		_, err = t.Audit(ActionFlapping, store.NodeSubject(nodeID), db.Detail{"changes": changes, "since": since, "healthy": len(is) - len(down), "unhealthy": len(down), "unhealthy_placements": down[:min(len(down), MaxEventRefs)]})
+		_, err = t.Audit(ActionFlapping, store.NodeSubject(nodeID), db.Detail{"changes": changes, "since": since, "healthy": len(health) - len(down), "unhealthy": len(down), "unhealthy_placements": down[:min(len(down), MaxEventRefs)]})
 		return err
 	})
 }

@@ -90,7 +90,7 @@ const (
 
 // emitReportEvents emits events for the conditions that are new since the previous report:
 // recurring drift, failed resources and reverted declarations.
-func emitReportEvents(t *store.Tx, prev, is resource.Report) error {
+func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 	for _, e := range []struct {
 		action string
 		lines  func(resource.Report) []resource.Ref
@@ -104,17 +104,17 @@ func emitReportEvents(t *store.Tx, prev, is resource.Report) error {
 			return selectRefs(func(l resource.Line) bool { return l.Outcome == resource.OutcomeChanged })(r)
 		}},
 	} {
-		before, now := e.lines(prev), e.lines(is)
-		if now == nil || before != nil && prev.Generation == is.Generation && slices.Equal(before, now) {
+		before, now := e.lines(prev), e.lines(next)
+		if now == nil || before != nil && prev.Generation == next.Generation && slices.Equal(before, now) {
 			continue
 		}
-		d := db.Detail{"generation": is.Generation, "count": len(now), "resources": EventRefs(now)}
+		d := db.Detail{"generation": next.Generation, "count": len(now), "resources": EventRefs(now)}
 		if _, err := t.Audit(e.action, store.NodeSubject(t.Caller.NodeID), d); err != nil {
 			return err
 		}
 	}
-	if is.Reverted > prev.Reverted && is.Trigger != resource.TriggerRevert { // the revert's own report never arrived
-		_, err := t.Audit("reverted", store.NodeSubject(t.Caller.NodeID), db.Detail{"generation": is.Reverted})
+	if next.Reverted > prev.Reverted && next.Trigger != resource.TriggerRevert { // the revert's own report never arrived
+		_, err := t.Audit("reverted", store.NodeSubject(t.Caller.NodeID), db.Detail{"generation": next.Reverted})
 		return err
 	}
 	return nil
@@ -133,10 +133,10 @@ func EventRefs(all []resource.Ref) []string {
 
 // selectRefs returns a function that selects the resources of a report's matching lines, or
 // nil if none match.
-func selectRefs(so func(resource.Line) bool) func(resource.Report) []resource.Ref {
+func selectRefs(match func(resource.Line) bool) func(resource.Report) []resource.Ref {
 	return func(r resource.Report) (all []resource.Ref) {
 		for _, l := range r.Lines {
-			if so(l) {
+			if match(l) {
 				all = append(all, l.Ref)
 			}
 		}

@@ -175,7 +175,7 @@ func checkChange(c api.BootChange) error {
 		if err != nil {
 			return api.Invalid("own_uuid", "%v", err)
 		}
-		if row, is := inventory.BuiltinShared().UUID(u); is {
+		if row, ok := inventory.BuiltinShared().UUID(u); ok {
 			return api.Invalid("own_uuid", "%s is a default that many boards share (%s)", u, row.Vendor)
 		}
 	}

@@ -130,8 +130,8 @@ func deleteExpiredNICs(t *store.Tx, macs []string) (int, error) {
 		if err != nil {
 			return 0, err
 		}
-		var of string
-		announced, err := t.Get(isAnnouncedQuery, []any{mac}, &of)
+		var machineID string
+		announced, err := t.Get(isAnnouncedQuery, []any{mac}, &machineID)
 		if err != nil {
 			return 0, err
 		}

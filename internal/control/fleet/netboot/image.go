@@ -29,31 +29,31 @@ ORDER BY 1 LIMIT 4`)
 
 // Images returns the newest image of each name.
 func (s *Service) Images(ctx context.Context) ([]api.Image, error) {
-	is := []api.Image{}
+	images := []api.Image{}
 	err := s.Read(ctx, "listing images", func(r *db.ReadTx) error {
-		is = is[:0]
+		images = images[:0]
 		return r.Each(listImagesQuery, nil, func(scan func(...any) error) error {
 			i, err := store.ScanImage(scan)
-			is = append(is, i)
+			images = append(images, i)
 			return err
 		})
 	})
-	return is, err
+	return images, err
 }
 
 // Manifests returns every image, including those superseded by a newer image of the
 // same name. Machines that resolved the name earlier still boot the old one.
 func (s *Service) Manifests(ctx context.Context) ([]api.Image, error) {
-	var is []api.Image
+	var images []api.Image
 	err := s.Read(ctx, "listing manifests", func(r *db.ReadTx) error {
-		is = nil
+		images = nil
 		return r.Each(store.StoredImagesQuery, nil, func(scan func(...any) error) error {
 			i, err := store.ScanImage(scan)
-			is = append(is, i)
+			images = append(images, i)
 			return err
 		})
 	})
-	return is, err
+	return images, err
 }
 
 // Image finds an image by name or by the digest of its manifest.

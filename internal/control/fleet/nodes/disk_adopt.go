@@ -205,7 +205,7 @@ func filterUnadopted(seen []api.UnadoptedDisk, adopted []api.NodeDisk) []api.Una
 			continue
 		}
 		u.PreviousDiskID = before[k]
-		if d, is := elsewhere[identity]; is && identity != "" && u.Refused == "" {
+		if d, ok := elsewhere[identity]; ok && identity != "" && u.Refused == "" {
 			u.Refused = fmt.Sprintf("it is still in service on node %s, as disk %s", d.NodeID, d.ID)
 		}
 		all = append(all, u)

@@ -101,8 +101,8 @@ func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.
 
 // explainPoolRejection adds to a conflict the reason why the pool needs a disk, and the alternatives.
 func explainPoolRejection(err error, reason string) error {
-	p, is := err.(*api.Problem)
-	if is && p.Code == api.CodeConflict && reason != "" {
+	p, ok := err.(*api.Problem)
+	if ok && p.Code == api.CodeConflict && reason != "" {
 		p.Detail += ": " + reason + ". Replace it with another disk (muster disk replace), or remove the whole node (muster node graceful-remove)"
 		p.Allowed = append(slices.DeleteFunc(p.Allowed, func(verb string) bool { return verb == "graceful-remove" || verb == "expunge" }), "replace")
 	}

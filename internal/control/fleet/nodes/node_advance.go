@@ -31,12 +31,12 @@ func (s *Service) AdvanceNodes(ctx context.Context, now time.Time) (settled int,
 		}); err != nil || len(due) == 0 {
 			return err
 		}
-		of, err := s.TargetShares(r)
+		shareOf, err := s.TargetShares(r)
 		if err != nil {
 			return err
 		}
 		due = slices.DeleteFunc(due, func(n api.Node) bool {
-			s := of(n.ID)
+			s := shareOf(n.ID)
 			return !slices.ContainsFunc(store.AutomaticNodeEvents, func(e api.Event) bool { return eventApplies(n, e) && s.AllowsTransition(n, e) })
 		})
 		return nil

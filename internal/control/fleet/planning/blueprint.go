@@ -134,9 +134,9 @@ func describeTarget(t api.BlueprintTarget) string {
 }
 
 // staleParentError returns the conflict for a blueprint whose parent is no longer the target.
-func staleParentError(b *api.Blueprint, is api.BlueprintTarget) error {
-	p := api.Problemf(api.CodeConflict, "blueprint %s is based on %s, but the target is %s; it was discarded and nothing was changed; plan again from the target", b.ID, orNone(b.Parent), describeTarget(is))
-	p.State = is.ID
+func staleParentError(b *api.Blueprint, target api.BlueprintTarget) error {
+	p := api.Problemf(api.CodeConflict, "blueprint %s is based on %s, but the target is %s; it was discarded and nothing was changed; plan again from the target", b.ID, orNone(b.Parent), describeTarget(target))
+	p.State = target.ID
 	return p
 }
 
@@ -148,24 +148,24 @@ func orNone(id string) string {
 }
 
 func (s *Service) staleParentErrorFromDB(ctx context.Context, b *api.Blueprint) error {
-	var is api.BlueprintTarget
+	var target api.BlueprintTarget
 	if err := s.Read(ctx, "reading the target", func(r *db.ReadTx) (err error) {
-		is, err = store.FindTarget(r)
+		target, err = store.FindTarget(r)
 		return err
 	}); err != nil {
 		return err
 	}
-	return staleParentError(b, is)
+	return staleParentError(b, target)
 }
 
 // Target returns the target and its blueprint, which is nil if there is none yet. The
 // blueprint is shared and must not be modified.
-func (s *Service) Target(ctx context.Context) (is api.BlueprintTarget, b *api.Blueprint, err error) {
+func (s *Service) Target(ctx context.Context) (target api.BlueprintTarget, b *api.Blueprint, err error) {
 	err = s.Snapshot(ctx, "reading the target", func(r *db.ReadTx) (err error) {
-		is, b, err = s.FindTargetBlueprint(r)
+		target, b, err = s.FindTargetBlueprint(r)
 		return err
 	})
-	return is, b, err
+	return target, b, err
 }
 
 // Blueprint returns a blueprint by ID, by number, or by the reference "target".
@@ -226,14 +226,14 @@ func (s *Service) Blueprints(ctx context.Context, before int64, limit int) (all 
 		before = 1<<63 - 1
 	}
 	err = s.Snapshot(ctx, "listing blueprints", func(r *db.ReadTx) error {
-		is, err := store.FindTarget(r)
+		target, err := store.FindTarget(r)
 		if err != nil {
 			return err
 		}
 		all = []api.BlueprintEntry{}
 		return r.Each(blueprintsPageQuery, []any{before, db.PageLimit(limit)}, func(scan func(...any) error) error {
 			e, err := store.ScanBlueprint(scan)
-			e.Target = e.Number == is.Number
+			e.Target = e.Number == target.Number
 			all = append(all, e)
 			return err
 		})
@@ -242,24 +242,24 @@ func (s *Service) Blueprints(ctx context.Context, before int64, limit int) (all 
 }
 
 // SetPlanning enables or stops planning. Stopping requires a reason.
-func (s *Service) SetPlanning(ctx context.Context, now time.Time, by api.Caller, on bool, reason string) (is api.BlueprintTarget, err error) {
+func (s *Service) SetPlanning(ctx context.Context, now time.Time, by api.Caller, on bool, reason string) (target api.BlueprintTarget, err error) {
 	if !on || reason != "" {
 		if err := store.ValidateReason(reason); err != nil {
-			return is, err
+			return target, err
 		}
 	}
 	err = s.Write(ctx, "enabling or stopping planning", now, by, func(t *store.Tx) error {
-		if is, err = store.FindTarget(t); err != nil || is.Planning == on && is.Reason == reason {
+		if target, err = store.FindTarget(t); err != nil || target.Planning == on && target.Reason == reason {
 			return err
 		}
-		is.Planning, is.SetAt, is.SetBy, is.Reason = on, &t.Now, by.String(), reason
-		if err := t.UpdateOne(setPlanningQuery, on, db.Micros(t.Now), is.SetBy, reason); err != nil {
+		target.Planning, target.SetAt, target.SetBy, target.Reason = on, &t.Now, by.String(), reason
+		if err := t.UpdateOne(setPlanningQuery, on, db.Micros(t.Now), target.SetBy, reason); err != nil {
 			return err
 		}
 		_, err := t.Audit(ActionPlanning, "blueprint/target", db.Detail{"planning": on, "reason": reason})
 		return err
 	})
-	return is, err
+	return target, err
 }
 
 // Generations returns each node's latest declared generation, whether planned or
@@ -285,11 +285,11 @@ func (s *Service) PruneBlueprints(ctx context.Context, now time.Time, by api.Cal
 		return 0, api.Invalid("keep", "must be 0 or more; the target itself is always kept")
 	}
 	err = s.Write(ctx, "pruning blueprints", now, by, func(t *store.Tx) error {
-		is, err := store.FindTarget(t)
+		target, err := store.FindTarget(t)
 		if err != nil {
 			return err
 		}
-		if deleted, err = t.Exec(pruneBlueprintsQuery, is.Number-ancestors); err != nil || deleted == 0 {
+		if deleted, err = t.Exec(pruneBlueprintsQuery, target.Number-ancestors); err != nil || deleted == 0 {
 			return err
 		}
 		_, err = t.Audit(ActionPruneBlueprints, "blueprint/target", db.Detail{"forgotten": deleted, "ancestors": ancestors})

@@ -59,13 +59,13 @@ func (s *Service) AddModule(ctx context.Context, now time.Time, by api.Caller, m
 				return err
 			}
 		}
-		is, found, err := nextVersion(m, all)
+		numbered, found, err := nextVersion(m, all)
 		if err != nil {
 			return err
 		}
 		if found != nil {
 			v = *found
-		} else if v, err = putModule(t, is); err != nil {
+		} else if v, err = putModule(t, numbered); err != nil {
 			return err
 		}
 		if want {
@@ -87,7 +87,7 @@ func duplicateCandidate(m module.Module, all []api.ModuleVersion) int {
 
 // nextVersion assigns m its version number, or returns the existing version with
 // identical content. The version that m could duplicate must have its document loaded.
-func nextVersion(m module.Module, all []api.ModuleVersion) (is module.Module, found *api.ModuleVersion, err error) {
+func nextVersion(m module.Module, all []api.ModuleVersion) (numbered module.Module, found *api.ModuleVersion, err error) {
 	newest := int64(0)
 	if len(all) > 0 {
 		newest = all[0].Version

@@ -77,14 +77,14 @@ type placementChange struct {
 
 // syncPlacements writes the placement differences between two targets. Unchanged placements
 // cost no queries.
-func syncPlacements(t *store.Tx, prev, is *api.Blueprint, seq int64, target api.BlueprintTarget) error {
+func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target api.BlueprintTarget) error {
 	if prev == nil {
 		prev = &api.Blueprint{}
 	}
-	f := &placementSync{Tx: t, prev: prev, next: is, seq: seq, target: target}
+	f := &placementSync{Tx: t, prev: prev, next: next, seq: seq, target: target}
 	byID := func(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) }
-	for i := range is.Nodes {
-		n := &is.Nodes[i]
+	for i := range next.Nodes {
+		n := &next.Nodes[i]
 		prevNode := &api.BlueprintNode{}
 		if k, found := slices.BinarySearchFunc(prev.Nodes, n.ID, byID); found {
 			prevNode = &prev.Nodes[k]
@@ -98,7 +98,7 @@ func syncPlacements(t *store.Tx, prev, is *api.Blueprint, seq int64, target api.
 	}
 	for i := range prev.Nodes {
 		if n := &prev.Nodes[i]; len(n.Placements) > 0 {
-			if _, found := slices.BinarySearchFunc(is.Nodes, n.ID, byID); !found {
+			if _, found := slices.BinarySearchFunc(next.Nodes, n.ID, byID); !found {
 				f.diffNode(n.ID, n.Placements, nil)
 			}
 		}
@@ -126,19 +126,19 @@ func (f *placementSync) checkGenerationUnused(n *api.BlueprintNode) error {
 
 // diffNode collects the changed placements of one node. An unchanged list is the same slice
 // in both blueprints; otherwise a placement usually keeps its index.
-func (f *placementSync) diffNode(id string, prev, is []api.BlueprintPlacement) {
-	if len(prev) == len(is) && (len(is) == 0 || &prev[0] == &is[0]) {
+func (f *placementSync) diffNode(id string, prev, next []api.BlueprintPlacement) {
+	if len(prev) == len(next) && (len(next) == 0 || &prev[0] == &next[0]) {
 		return
 	}
-	for i := range is {
-		p := &is[i]
+	for i := range next {
+		p := &next[i]
 		old := placementInList(prev, p.ID, i)
 		if old == nil || old.State != p.State || old.Version != p.Version || old.Disk != p.Disk || old.Transient != p.Transient {
 			f.changes = append(f.changes, placementChange{id, old, p})
 		}
 	}
 	for i := range prev {
-		if old := &prev[i]; !store.PlacementEnded(old.State) && placementInList(is, old.ID, i) == nil {
+		if old := &prev[i]; !store.PlacementEnded(old.State) && placementInList(next, old.ID, i) == nil {
 			removed := *old
 			removed.State = api.PlacementRemoved
 			f.changes = append(f.changes, placementChange{id, old, &removed})

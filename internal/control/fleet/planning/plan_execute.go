@@ -66,10 +66,10 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 		return err
 	}
 	return s.Write(ctx, "publishing a declaration", now, by, func(t *store.Tx) error {
-		if is, err := store.FindTarget(t); err != nil {
+		if target, err := store.FindTarget(t); err != nil {
 			return err
-		} else if is.ID != blueprintID {
-			return api.Problemf(api.CodeConflict, "blueprint %s is no longer the target, which is %s; its declaration was not published to node %s", blueprintID, describeTarget(is), store.NodeTitle(t, nodeID))
+		} else if target.ID != blueprintID {
+			return api.Problemf(api.CodeConflict, "blueprint %s is no longer the target, which is %s; its declaration was not published to node %s", blueprintID, describeTarget(target), store.NodeTitle(t, nodeID))
 		}
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
@@ -145,7 +145,7 @@ func (s *Service) RecordDeliveryFailure(ctx context.Context, now time.Time, by a
 // uses the disk. It is idempotent.
 func (s *Service) DecommissionDisk(ctx context.Context, now time.Time, by api.Caller, diskID, blueprintID string) error {
 	return s.Write(ctx, "decommissioning a disk", now, by, func(t *store.Tx) error {
-		if is, err := store.FindTarget(t); err != nil || is.ID != blueprintID {
+		if target, err := store.FindTarget(t); err != nil || target.ID != blueprintID {
 			return err // left to the replica that executes the current target
 		}
 		d, m, at, err := t.LoadDisk(diskID)

@@ -225,16 +225,16 @@ func (f *FleetReader) loadNodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, er
 
 // loadRegistrations fills in each node's registration state, addresses and capacity.
 func (f *FleetReader) loadRegistrations(r *db.ReadTx, all []FleetNode) error {
-	of := map[string]int{} // index of each machine's live node
+	indexByUUID := map[string]int{} // index of each machine's live node
 	for i := range all {
 		if all[i].State != api.NodeDecommissioned {
-			of[all[i].ServerUUID] = i
+			indexByUUID[all[i].ServerUUID] = i
 		}
 	}
 	if err := r.Each(fleetAddressesQuery, nil, func(scan func(...any) error) error {
 		var uuid, address string
 		err := scan(&uuid, &address)
-		if i, exists := of[uuid]; exists && all[i].ReservedAddress == "" {
+		if i, exists := indexByUUID[uuid]; exists && all[i].ReservedAddress == "" {
 			all[i].ReservedAddress = address
 		}
 		return err
@@ -245,7 +245,7 @@ func (f *FleetReader) loadRegistrations(r *db.ReadTx, all []FleetNode) error {
 	if err != nil {
 		return err
 	}
-	for uuid, i := range of {
+	for uuid, i := range indexByUUID {
 		all[i].InitrdOnlyImage = images[uuid]
 	}
 	var outdated []int
@@ -258,7 +258,7 @@ func (f *FleetReader) loadRegistrations(r *db.ReadTx, all []FleetNode) error {
 		if err := scan(&uuid, &state, &rev, &source, &refreshed, &layout); err != nil {
 			return err
 		}
-		i, exists := of[uuid]
+		i, exists := indexByUUID[uuid]
 		if !exists {
 			return nil
 		}

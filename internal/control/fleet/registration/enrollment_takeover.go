@@ -46,7 +46,7 @@ func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e store.
 	if old, err = t.LoadMachine(old.UUID); err != nil { // reload: its conflict entry may have been removed
 		return reply, nil, err
 	}
-	as := api.EnrollmentOutcome{Outcome: string(lifecycle.AsReplacement), NodeID: e.AsNode,
+	outcome := api.EnrollmentOutcome{Outcome: string(lifecycle.AsReplacement), NodeID: e.AsNode,
 		Reason: fmt.Sprintf("it is now node %s, with its placements, disks and labels; the node's previous machine %s has left the fleet and its key is revoked", e.AsNode, old.UUID)}
 	prev, layout := old.UUID, old.Registration.DiskLayout
 	n := old.Node
@@ -56,7 +56,7 @@ func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e store.
 	n.ServerUUID, n.State = m.UUID, next.NodeState
 	m.Node, m.Disks = n, nil // the disks move with their node, unchanged
 	m.Registration.NodeID, m.Registration.DiskLayout, m.Registration.RefreshedAt = n.ID, layout, nil
-	reply, err = completeRedemption(t, m, next, redemption{event: lifecycle.TakeOver, token: e, request: q, info: info, outcome: as, replaces: prev})
+	reply, err = completeRedemption(t, m, next, redemption{event: lifecycle.TakeOver, token: e, request: q, info: info, outcome: outcome, replaces: prev})
 	return reply, nil, err
 }
 

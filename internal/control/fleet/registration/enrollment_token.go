@@ -241,7 +241,7 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 	if err != nil {
 		return reply, nil, err
 	}
-	if row, is := sh.UUID(uuid); is && m.StoredState == lifecycle.NoRegistration {
+	if row, ok := sh.UUID(uuid); ok && m.StoredState == lifecycle.NoRegistration {
 		return reply, nil, sharedUUIDError(uuid, row)
 	}
 	if e.AsNode != "" {
@@ -270,7 +270,7 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 			return reply, nil, err
 		}
 	}
-	as := m.EnrollmentOutcome(f.MayReplace)
+	outcome := m.EnrollmentOutcome(f.MayReplace)
 	next, _, err := m.Transition(lifecycle.Redeem, f)
 	if err != nil {
 		if existing != nil && m.InConflict(lifecycle.Redeem, f) {
@@ -286,7 +286,7 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, nil, err
 	}
-	reply, err = completeRedemption(t, m, next, redemption{event: lifecycle.Redeem, token: e, request: q, info: info, outcome: as, retry: retry})
+	reply, err = completeRedemption(t, m, next, redemption{event: lifecycle.Redeem, token: e, request: q, info: info, outcome: outcome, retry: retry})
 	return reply, nil, err
 }
 
@@ -304,13 +304,13 @@ type redemption struct {
 // completeRedemption completes an enrollment by token. For a takeover, the node must already be
 // attached to m.
 func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x redemption) (reply api.EnrollReply, err error) {
-	e, q, info, as := x.token, x.request, x.info, x.outcome
+	e, q, info, outcome := x.token, x.request, x.info, x.outcome
 	r := m.Registration
 	r.ApplySysinfo(info)
 	if q.Hostname != "" {
 		r.Hostname = q.Hostname
 	}
-	d := db.Detail{"from": m.StoredState, "token": e.ID, "issued_by": e.CreatedBy, "hostname": r.Hostname, "serial": r.Serial, "macs": r.MACs, "comes_as": as.Outcome}
+	d := db.Detail{"from": m.StoredState, "token": e.ID, "issued_by": e.CreatedBy, "hostname": r.Hostname, "serial": r.Serial, "macs": r.MACs, "comes_as": outcome.Outcome}
 	if x.replaces != "" {
 		d["replaces"], d["node_id"] = x.replaces, m.Node.ID
 	}
@@ -345,7 +345,7 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 	if err := t.SaveMachine(m, next, seq); err != nil {
 		return reply, err
 	}
-	reply.ServerUUID, reply.State, reply.NodeID, reply.EnrollmentOutcome = m.UUID, r.State, r.NodeID, as
+	reply.ServerUUID, reply.State, reply.NodeID, reply.EnrollmentOutcome = m.UUID, r.State, r.NodeID, outcome
 	reply.EnrollmentOutcome.NodeID = m.Node.ID
 	return reply, saveSysinfo(t, m, info)
 }

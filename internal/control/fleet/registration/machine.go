@@ -53,20 +53,20 @@ func (s *Service) Machine(ctx context.Context, id string) (api.Machine, error) {
 
 // MachineState returns a machine's lifecycle state and, if it is registered, its machine
 // ID.
-func (s *Service) MachineState(ctx context.Context, uuid string) (is lifecycle.State, machineID string, err error) {
+func (s *Service) MachineState(ctx context.Context, uuid string) (state lifecycle.State, machineID string, err error) {
 	err = s.Snapshot(ctx, "reading a machine's state", func(r *db.ReadTx) error {
 		m, err := store.FindMachine(r, uuid)
 		if err != nil {
 			return err
 		}
-		is = m.State()
+		state = m.State()
 		h, err := store.FindHardware(r, store.HardwareByUUIDQuery, m.UUID)
 		if h != nil {
 			machineID = h.ID
 		}
 		return err
 	})
-	return is, machineID, err
+	return state, machineID, err
 }
 
 var MachineVerbs = map[api.Event]string{
@@ -123,20 +123,20 @@ func resolveConflict(t *store.Tx, n *api.Machine, e api.Event) error {
 	if err != nil {
 		return err
 	}
-	of := m.UUID
+	otherUUID := m.UUID
 	if n.State == api.MachineKnown {
-		return resolveAnomaly(t, n, e, of, macs, seq)
+		return resolveAnomaly(t, n, e, otherUUID, macs, seq)
 	}
 	if err := deleteConflict(t, n); err != nil {
 		return err
 	}
 	switch e {
 	case lifecycle.Accept:
-		return acceptMachine(t, n, of)
+		return acceptMachine(t, n, otherUUID)
 	case lifecycle.Separate:
-		return separateMachine(t, n, of, assigned)
+		return separateMachine(t, n, otherUUID, assigned)
 	case lifecycle.MoveNIC:
-		return moveNIC(t, n, of)
+		return moveNIC(t, n, otherUUID)
 	}
 	n.Reason = "it is forgotten; if it announces itself again, the conflict is recorded again"
 	return nil
@@ -170,7 +170,7 @@ func explainRejectedResolution(err error, n *api.Machine) error {
 
 // resolveAnomaly resolves a registered machine's identity anomaly, such as its key on
 // different hardware or another machine's NICs.
-func resolveAnomaly(t *store.Tx, n *api.Machine, e api.Event, of string, macs []string, seq int64) error {
+func resolveAnomaly(t *store.Tx, n *api.Machine, e api.Event, otherUUID string, macs []string, seq int64) error {
 	imported := n.Case == string(inventory.ImportDiffers)
 	n.Case, n.Reason, n.Actions = "", "", nil
 	if _, err := t.Exec(store.SetAnomalyQuery, n.ServerUUID, "", "", seq); err != nil {
@@ -182,13 +182,13 @@ func resolveAnomaly(t *store.Tx, n *api.Machine, e api.Event, of string, macs []
 	switch e {
 	case lifecycle.Separate:
 		n.Reason = "both machines may report the NIC; it no longer counts as a conflict between them"
-		if of == "" {
+		if otherUUID == "" {
 			return nil
 		}
-		_, err := t.Exec(markSeparatedQuery, of, inventory.UUIDKey(n.ServerUUID))
+		_, err := t.Exec(markSeparatedQuery, otherUUID, inventory.UUIDKey(n.ServerUUID))
 		return err
 	case lifecycle.MoveNIC:
-		return moveNICsToRegistered(t, n, of, macs)
+		return moveNICsToRegistered(t, n, otherUUID, macs)
 	case lifecycle.Forget:
 		n.Reason = "the anomaly is cleared; it is recorded again if the machine reports the NIC again"
 	}
@@ -197,8 +197,8 @@ func resolveAnomaly(t *store.Tx, n *api.Machine, e api.Event, of string, macs []
 
 // acceptMachine merges a conflicting machine's evidence into the registered machine,
 // which keeps its node and registration. The NICs are assigned the registered UUID.
-func acceptMachine(t *store.Tx, n *api.Machine, of string) error {
-	m, err := t.LoadMachine(of, n.MACs...)
+func acceptMachine(t *store.Tx, n *api.Machine, otherUUID string) error {
+	m, err := t.LoadMachine(otherUUID, n.MACs...)
 	if err != nil {
 		return err
 	}
@@ -227,19 +227,19 @@ func acceptMachine(t *store.Tx, n *api.Machine, of string) error {
 // separateMachine admits a conflicting machine as a distinct machine. It gets a new UUID if it
 // had another machine's, takes the NICs that it reports, and no longer conflicts with
 // the other machine.
-func separateMachine(t *store.Tx, n *api.Machine, of, assigned string) error {
+func separateMachine(t *store.Tx, n *api.Machine, otherUUID, assigned string) error {
 	if existing, err := store.FindRegistration(t, assigned); err != nil {
 		return err
 	} else if existing != nil && assigned != n.UUID {
 		return api.Problemf(api.CodeConflict, "its derived UUID %s is already registered; accept it as that machine, or assign another with muster boot set %s --uuid UUID", assigned, n.BootMAC)
 	}
-	if _, err := t.Exec(markSeparatedQuery, of, inventory.UUIDKey(assigned)); err != nil {
+	if _, err := t.Exec(markSeparatedQuery, otherUUID, inventory.UUIDKey(assigned)); err != nil {
 		return err
 	}
 	// If two machines share a MAC address, the boot record stays where it is. Otherwise
 	// the NIC has moved to the new machine.
 	if n.Case != string(inventory.NICTwice) {
-		if err := detachNICs(t, n, of); err != nil {
+		if err := detachNICs(t, n, otherUUID); err != nil {
 			return err
 		}
 	}
@@ -248,7 +248,7 @@ func separateMachine(t *store.Tx, n *api.Machine, of, assigned string) error {
 		return nil
 	}
 	n.Reason = "it is a separate machine; restart it so that it uses the UUID " + assigned + " (if it does not boot from the network, run muster-host register --uuid " + assigned + ")"
-	return assignUUIDToNICs(t, &api.Machine{BootMAC: n.BootMAC}, assigned, "an operator separated it from machine "+of)
+	return assignUUIDToNICs(t, &api.Machine{BootMAC: n.BootMAC}, assigned, "an operator separated it from machine "+otherUUID)
 }
 
 // checkMachineQuota returns an error if the quotas do not allow another unapproved

@@ -181,20 +181,20 @@ func importMachines(t *store.Tx, rows []api.ExpectedRow) ([]inventory.ImportStep
 // rejectDuplicateHostnames rejects rows whose hostname belongs to a different existing node.
 func rejectDuplicateHostnames(t *store.Tx, steps []inventory.ImportStep) error {
 	type holder struct{ node, uuid string }
-	of := map[string]holder{}
+	byHostname := map[string]holder{}
 	if err := t.Each(liveHostnamesQuery, nil, func(scan func(...any) error) error {
 		var h holder
 		var name string
 		err := scan(&h.node, &h.uuid, &name)
-		of[strings.ToLower(name)] = h
+		byHostname[strings.ToLower(name)] = h
 		return err
 	}); err != nil {
 		return err
 	}
 	for i := range steps {
 		st := &steps[i]
-		h, is := of[st.Row.Hostname]
-		if !is {
+		h, ok := byHostname[st.Row.Hostname]
+		if !ok {
 			continue
 		}
 		m, err := store.FindHardware(t, store.HardwareByUUIDQuery, h.uuid)

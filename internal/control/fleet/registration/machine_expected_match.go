@@ -32,13 +32,13 @@ func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, st *inventory.Impor
 		if err != nil || r == nil {
 			return err
 		}
-		is, v, err := t.SelectExpected(xs, r, sh)
+		match, v, err := t.SelectExpected(xs, r, sh)
 		switch {
 		case err != nil:
 			return err
 		case v.Outcome == inventory.Conflict:
 			st.Refuse(identifyingColumn(*x), "machine %s is already known, and %s", k.uuid, v.Reason)
-		case v.Outcome == inventory.Same && is.ID == x.ID:
+		case v.Outcome == inventory.Same && match.ID == x.ID:
 			st.Line.ServerUUID = k.uuid
 			if err := t.MatchExpected(*x, r, v.Reason); err != nil {
 				return err

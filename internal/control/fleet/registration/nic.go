@@ -51,16 +51,16 @@ func machineMACs(n *api.Machine) []string {
 
 // moveNIC removes a conflicting machine's NICs from the registered machine that owned
 // them.
-func moveNIC(t *store.Tx, n *api.Machine, of string) error {
+func moveNIC(t *store.Tx, n *api.Machine, otherUUID string) error {
 	n.Reason = "it now owns its NICs and will be admitted at its next announcement"
-	return detachNICs(t, n, of)
+	return detachNICs(t, n, otherUUID)
 }
 
 // moveNICsToRegistered transfers NICs from another machine to the registered machine that now
 // reports them.
-func moveNICsToRegistered(t *store.Tx, n *api.Machine, of string, macs []string) error {
+func moveNICsToRegistered(t *store.Tx, n *api.Machine, otherUUID string, macs []string) error {
 	n.MACs = macs
-	if err := detachNICs(t, n, of); err != nil {
+	if err := detachNICs(t, n, otherUUID); err != nil {
 		return err
 	}
 	m, err := t.LoadMachine(n.ServerUUID, macs...)
@@ -70,7 +70,7 @@ func moveNICsToRegistered(t *store.Tx, n *api.Machine, of string, macs []string)
 	for _, mac := range macs {
 		m.Registration.AddMAC(mac)
 	}
-	if m.Registration.Seq, err = t.Audit("evidence", store.RegistrationSubject(m.UUID), db.Detail{"macs": m.Registration.MACs, "from": of}); err != nil {
+	if m.Registration.Seq, err = t.Audit("evidence", store.RegistrationSubject(m.UUID), db.Detail{"macs": m.Registration.MACs, "from": otherUUID}); err != nil {
 		return err
 	}
 	n.MACs, n.Reason = m.Registration.MACs, "it now owns the NIC"
@@ -82,8 +82,8 @@ func moveNICsToRegistered(t *store.Tx, n *api.Machine, of string, macs []string)
 
 // detachNICs removes the NICs that n reports from their previous owner. Their boot
 // records are reset and keep their addresses.
-func detachNICs(t *store.Tx, n *api.Machine, of string) error {
-	m, err := t.LoadMachine(of, n.MACs...)
+func detachNICs(t *store.Tx, n *api.Machine, otherUUID string) error {
+	m, err := t.LoadMachine(otherUUID, n.MACs...)
 	if err != nil {
 		return err
 	}
@@ -116,24 +116,24 @@ func detachNICs(t *store.Tx, n *api.Machine, of string) error {
 
 // resetBootRecord resets a bound boot record to discovered by decommissioning and
 // reactivating it.
-func resetBootRecord(t *store.Tx, mac, of string) error {
+func resetBootRecord(t *store.Tx, mac, otherUUID string) error {
 	m, i, err := t.LoadMachineByMAC(mac)
 	if err != nil {
 		return err
 	}
 	c := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
-	if c.Record.StoredState == lifecycle.Unseen || c.Record.ServerUUID != of && c.Record.AssignedUUID != of {
+	if c.Record.StoredState == lifecycle.Unseen || c.Record.ServerUUID != otherUUID && c.Record.AssignedUUID != otherUUID {
 		return nil
 	}
 	c.Record.AssignedUUID, c.Touched = "", true
-	if c.Record.ServerUUID == of {
+	if c.Record.ServerUUID == otherUUID {
 		for _, e := range []api.Event{lifecycle.Decommission, lifecycle.Reactivate} {
 			if _, err := c.Transition(e, lifecycle.Facts{}); err != nil {
 				return err
 			}
 		}
 	}
-	return c.Save(lifecycle.MoveNIC, db.Detail{"state": c.Record.State, "address": c.Record.Address, "from": of})
+	return c.Save(lifecycle.MoveNIC, db.Detail{"state": c.Record.State, "address": c.Record.Address, "from": otherUUID})
 }
 
 // enrollNewNICs enrolls new NICs of a machine that is already set up, with the same image
@@ -151,7 +151,7 @@ func enrollNewNICs(t *store.Tx, uuid string, macs []string) error {
 	image := m.BootImage()
 	for _, mac := range macs {
 		c := &store.BootRecordChange{Tx: t, Machine: m, Index: m.BootRecordIndex(mac), Record: m.BootRecords[m.BootRecordIndex(mac)]}
-		if _, is := sh.MAC(mac); is || c.Record.StoredState == lifecycle.Unseen {
+		if _, ok := sh.MAC(mac); ok || c.Record.StoredState == lifecycle.Unseen {
 			continue
 		}
 		if _, err := c.Transition(lifecycle.JoinNIC, lifecycle.Facts{}); err != nil {

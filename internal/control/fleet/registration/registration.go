@@ -40,8 +40,8 @@ func (s *Service) Registration(ctx context.Context, serverUUID string) (api.Regi
 		}
 		found = s.PublicRegistration(m.Registration)
 		if m.CanEnroll() {
-			as := m.EnrollmentOutcome(false)
-			found.EnrollmentOutcome = &as
+			outcome := m.EnrollmentOutcome(false)
+			found.EnrollmentOutcome = &outcome
 		}
 		if x := m.Tombstone; x != nil {
 			found.Tombstone = &x.Expunged

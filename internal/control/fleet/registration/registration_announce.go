@@ -75,7 +75,7 @@ func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.
 	if err != nil {
 		return reply, nil, err
 	}
-	if row, is := sh.UUID(uuid); is && m.StoredState == lifecycle.NoRegistration {
+	if row, ok := sh.UUID(uuid); ok && m.StoredState == lifecycle.NoRegistration {
 		rejection, err = rejectDefaultUUID(t, m, uuid, row, sh, a.MAC, info)
 		return reply, rejection, err
 	}

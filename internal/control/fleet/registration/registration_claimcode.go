@@ -86,7 +86,7 @@ func applyRegistration(t *store.Tx, uuid string, q api.RegisterRequest, info sto
 	if err != nil {
 		return reply, nil, err
 	}
-	if row, is := sh.UUID(uuid); is && m.StoredState == lifecycle.NoRegistration {
+	if row, ok := sh.UUID(uuid); ok && m.StoredState == lifecycle.NoRegistration {
 		return reply, sharedUUIDError(uuid, row), nil
 	}
 	existing, verdict, err := checkIdentity(t, m, sh, info)
@@ -234,13 +234,13 @@ func (s *Service) ApproveMachine(ctx context.Context, now time.Time, by api.Call
 		if m.Registration.ClaimCodeExpires == nil || !t.Now.Before(*m.Registration.ClaimCodeExpires) {
 			return unknownCodeError()
 		}
-		as := m.EnrollmentOutcome(false)
+		outcome := m.EnrollmentOutcome(false)
 		if err := approveRegistration(t, m); err != nil {
 			return err
 		}
-		as.NodeID = m.Node.ID
+		outcome.NodeID = m.Node.ID
 		approved = m.Registration.Registration
-		approved.EnrollmentOutcome = &as
+		approved.EnrollmentOutcome = &outcome
 		return nil
 	})
 	return approved, err

@@ -283,7 +283,7 @@ func confirmNode(t *store.Tx, m *store.Machine, arrived bool) error {
 	if m.Node.State != api.NodeInitializing {
 		return nil
 	}
-	if of, err := t.Store.TargetShares(t); err != nil || !of(m.Node.ID).AllowsTransition(m.Node, lifecycle.Confirm) {
+	if shareOf, err := t.Store.TargetShares(t); err != nil || !shareOf(m.Node.ID).AllowsTransition(m.Node, lifecycle.Confirm) {
 		return err
 	}
 	next, changed, err := m.Transition(lifecycle.Confirm, lifecycle.Facts{Inventory: arrived})
