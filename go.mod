@@ -19,6 +19,7 @@ require (
 	go.yaml.in/yaml/v3 v3.0.6 // policies written by hand
 	golang.org/x/crypto v0.59.0 // bcrypt
 	golang.org/x/net v0.62.0 // router advertisements and DNS in the lab
+	golang.org/x/sync v0.25.0 // errgroup
 	golang.org/x/sys v0.50.0 // mounts, modules, segmented sends, capabilities
 	golang.org/x/term v0.48.0 // passwords without echo, how wide a terminal is
 	k8s.io/api v0.36.6 // Kubernetes nodes, pods and evictions
@@ -66,7 +67,6 @@ require (
 	golang.org/x/exp/typeparams v0.0.0-20231108232855-2478ac86f678 // indirect
 	golang.org/x/mod v0.43.0 // indirect
 	golang.org/x/oauth2 v0.34.0 // indirect
-	golang.org/x/sync v0.25.0 // indirect
 	golang.org/x/text v0.44.0 // indirect
 	golang.org/x/time v0.14.0 // indirect
 	golang.org/x/tools v0.52.1-0.20261106145633-d407941a339a // indirect

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
@@ -41,7 +40,7 @@ up to --limit. Use --follow to stream new entries.`,
 			if err != nil {
 				return err
 			}
-			if follow {
+			if follow || a.shared.watch {
 				return a.followAudit(c.Context(), f, filter, es)
 			}
 			return a.printResult(nonNil(es), func(w io.Writer) {
@@ -144,8 +143,8 @@ func (a *app) followAudit(ctx context.Context, f api.Fleet, filter api.AuditFilt
 }
 
 func (a *app) printAuditEntry(ctx context.Context, f api.Fleet, e api.AuditEntry) error {
-	if a.output == "json" {
-		return json.NewEncoder(a.stdout).Encode(e)
+	if a.structuredOutput() {
+		return a.writeStreamItem(a.stdout, e)
 	}
 	_, err := fmt.Fprintf(a.stdout, "%d  %s  %s  %s  %s  %s\n", e.Seq, e.At.UTC().Format(time.DateTime),
 		a.formatActor(ctx, f, e.Actor), a.colorize(bold, sanitize(e.Action)), a.formatSubject(ctx, f, e.Subject), formatAuditDetail(e))

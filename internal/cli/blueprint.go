@@ -14,7 +14,7 @@ import (
 )
 
 func (a *app) blueprintCmd() *cobra.Command {
-	return groupCmd("blueprint", "Manage blueprints, the revisions of the fleet's desired state",
+	c := groupCmd("blueprint", "Manage blueprints, the revisions of the fleet's desired state",
 		`A blueprint is one revision of the fleet's desired state. For every node it lists
 the placements, their module versions and the generation of the node's declaration.
 
@@ -23,8 +23,10 @@ control plane applies one blueprint, the target, and only a child of the target 
 replace it. If several control planes plan at once, one wins and the others plan
 again from its result.
 
-BLUEPRINT is a number, an ID, an ID prefix or the word "target".`,
-		a.blueprintLs(), a.blueprintShow(), a.blueprintDiff(), a.blueprintTarget(), a.blueprintSet(), a.blueprintEnable(), a.blueprintDisable(), a.blueprintPrune())
+BLUEPRINT is a number, an ID, an ID prefix or the word "target".`)
+	return addHelpSections(c,
+		newHelpSection("Inspection", a.blueprintLs(), a.blueprintShow(), a.blueprintDiff(), a.blueprintTarget()),
+		newHelpSection("Planning", a.blueprintEnable(), a.blueprintDisable(), a.blueprintSet(), a.blueprintPrune()))
 }
 
 func (a *app) blueprintLs() *cobra.Command {
@@ -213,7 +215,7 @@ func (a *app) blueprintSet() *cobra.Command {
 removed. Removed placements return to their previous nodes and versions.
 
 Disable planning first, or the next plan would undo the rollback. To roll back one
-module permanently, use "muster module wanted" instead, which works while planning
+module permanently, use "muster module set-desired" instead, which works while planning
 is enabled.
 
 Agents reject generations older than their current one, so the rollback creates a
@@ -226,6 +228,13 @@ since or are out of service are not changed, and deleted data is not restored.`,
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			ref, err := findBlueprint(c.Context(), f, args[0])
 			if err != nil {
+				return err
+			}
+			change := pendingChange{action: "roll the fleet back to blueprint " + ref, verify: func() error {
+				_, err := f.Blueprint(c.Context(), ref)
+				return err
+			}}
+			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
 			e, err := f.SetTarget(c.Context(), api.SetTargetRequest{Blueprint: ref, Reason: reason})
@@ -290,6 +299,9 @@ func (a *app) blueprintPrune() *cobra.Command {
   muster blueprint prune --keep 10`,
 		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			if err := a.confirmChange(c, pendingChange{action: "delete all blueprints except the target and " + api.Count(p.Keep, "ancestor")}); err != nil {
+				return err
+			}
 			done, err := f.PruneBlueprints(c.Context(), p)
 			if err != nil {
 				return err

@@ -55,9 +55,9 @@ func (a *app) booterLs() *cobra.Command {
 				}
 				rows := make([][]string, len(bs))
 				for i, b := range bs {
-					rows[i] = []string{orDash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.SessionCount), a.formatBooterSeen(b)}
+					rows[i] = []string{orDash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.SessionCount), a.formatBooterSeen(b), orDash(b.Address), yesNo(b.Proxy)}
 				}
-				printTable(w, []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN"}, rows)
+				a.printWideTable(w, []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN", "ADDRESS", "PROXY"}, 2, rows)
 				for _, b := range bs {
 					for _, e := range b.Errors {
 						a.warn(w, "%s: %s", sanitize(b.Booter), sanitize(e))
@@ -93,6 +93,9 @@ Exits with code 4 if the booter does not exist, or 6 if it is still reporting.`,
   muster booter rm rack1`,
 		Args: exactArgs("BOOTER"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			if err := confirmRemoval(a, c, "booter", args[0], f.Booters, func(b api.BooterStatus) string { return b.Booter }); err != nil {
+				return err
+			}
 			if err := f.RemoveBooter(c.Context(), args[0]); err != nil {
 				return err
 			}

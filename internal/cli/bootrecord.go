@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) bootCmd() *cobra.Command {
-	return groupCmd("boot", "Manage boot records, which control what each NIC boots",
+	c := groupCmd("boot", "Manage boot records, which control what each NIC boots",
 		`A boot record controls what one admin NIC boots over the network. It is identified
 by its MAC address and has one of these states:
 
@@ -27,15 +27,17 @@ record instead; you can reactivate it later.
 
 Commands that change a record accept --selector instead of NIC. It matches a
 record's state, mode, network or image, or the host, vendor, model, serial or labels
-of its machine.`,
-		a.bootLs(), a.bootShow(), a.bootExplain(), a.bootReplay(), a.withSelector(a.bootSet(), "NIC", bootRecordTargets, "address", "hostname", "uuid"),
-		a.bootTransitionCmd("enroll", "Reserve an address and serve the enrollment image",
-			"enrolling", `  muster boot enroll 52:54:00:77:00:01`),
-		a.bootTransitionCmd("decommission", "Stop serving a NIC, except in rescue mode",
-			"decommissioned", `  muster boot decommission 52:54:00:77:00:01`),
-		a.bootTransitionCmd("reactivate", "Return a decommissioned record to the discovered state",
-			"reactivated", `  muster boot reactivate 52:54:00:77:00:01`),
-		a.bootNetworks(), a.bootLimits())
+of its machine.`)
+	return addHelpSections(c,
+		newHelpSection("Inspection", a.bootLs(), a.bootShow(), a.bootNetworks(), a.bootLimits()),
+		newHelpSection("Troubleshooting", a.bootExplain(), a.bootReplay()),
+		newHelpSection("Change", a.withSelector(a.bootSet(), "NIC", bootRecordTargets, "address", "hostname", "uuid"),
+			a.bootTransitionCmd("enroll", "Reserve an address and serve the enrollment image",
+				"enrolling", `  muster boot enroll 52:54:00:77:00:01`),
+			a.bootTransitionCmd("decommission", "Stop serving a NIC, except in rescue mode",
+				"decommissioned", `  muster boot decommission 52:54:00:77:00:01`),
+			a.bootTransitionCmd("reactivate", "Return a decommissioned record to the discovered state",
+				"reactivated", `  muster boot reactivate 52:54:00:77:00:01`)))
 }
 
 func (a *app) bootLs() *cobra.Command {
@@ -64,9 +66,10 @@ func (a *app) bootLs() *cobra.Command {
 				rows := make([][]string, len(rs))
 				for i, r := range rs {
 					rows[i] = []string{r.MAC, a.formatBootState(r.State), a.formatBootMode(r), orDash(r.Address),
-						orDash(short(firstNonEmpty(r.ServerUUID, r.SeenUUID))), orDash(r.ServiceTag), imageName(r.AssignedImage), a.relativeTime(r.LastSeen), sanitize(r.Note)}
+						orDash(short(firstNonEmpty(r.ServerUUID, r.SeenUUID))), orDash(r.ServiceTag), imageName(r.AssignedImage), a.relativeTime(r.LastSeen), sanitize(r.Note),
+						orDash(r.Network), orDash(strings.Join(r.KernelArgs, " "))}
 				}
-				printTable(w, []string{"MAC", "STATE", "MODE", "ADDRESS", "UUID", "SERIAL", "IMAGE", "SEEN", "NOTE"}, rows)
+				a.printWideTable(w, []string{"MAC", "STATE", "MODE", "ADDRESS", "UUID", "SERIAL", "IMAGE", "SEEN", "NOTE", "NETWORK", "KERNEL ARGS"}, 2, rows)
 			})
 		}),
 	}
@@ -250,6 +253,9 @@ func (a *app) bootTransitionCmd(verb, shortHelp, done, example string) *cobra.Co
 		Example: example,
 		Args:    exactArgs("NIC"),
 		RunE: withResolved(a, findNIC, func(c *cobra.Command, f fleet, mac string) error {
+			if err := a.confirmChange(c, pendingChange{action: verb + " boot record " + mac}); err != nil {
+				return err
+			}
 			r, err := f.TransitionBootRecord(c.Context(), mac, e)
 			if err != nil {
 				return err

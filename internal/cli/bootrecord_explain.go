@@ -133,10 +133,10 @@ func (a *app) followBoot(ctx context.Context, f api.Fleet, mac string) error {
 			return err
 		}
 		verdict := string(x.Verdict) + " " + x.Cause
-		if a.output == "json" {
+		if a.structuredOutput() {
 			if now := fmt.Sprint(verdict, x.LastRequest); now != lastVerdict {
 				lastVerdict = now
-				if err := writeJSON(a.stdout, x); err != nil {
+				if err := a.writeStreamItem(a.stdout, x); err != nil {
 					return err
 				}
 			}

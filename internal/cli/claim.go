@@ -12,7 +12,7 @@ import (
 )
 
 func (a *app) claimCmd() *cobra.Command {
-	return groupCmd("claim", "Manage other schedulers' claims on nodes and disks",
+	c := groupCmd("claim", "Manage other schedulers' claims on nodes and disks",
 		`A claim records that another scheduler, such as Kubernetes, Nomad or a VM manager,
 still uses a node or disk. Quiescing, gracefully removing, retiring or resetting a
 node, and removing a disk, all wait for its claims to end. Those claims become
@@ -22,8 +22,10 @@ wait for claims.
 A claim has a lease of 10 minutes by default and 24 hours at most. The operator or
 full-scope API key that created it must renew or release it. A claim that is not
 renewed expires, but never within one lease of a control plane restart. An operator
-can break a claim held by someone else.`,
-		a.claimLs(), a.claimShow(), a.claimAdd(), a.claimRenew(), a.claimRelease(), a.claimBreak(), a.claimKubernetes())
+can break a claim held by someone else.`)
+	return addHelpSections(c,
+		newHelpSection("Operator", a.claimLs(), a.claimShow(), a.claimBreak()),
+		newHelpSection("Scheduler", a.claimAdd(), a.claimRenew(), a.claimRelease(), a.claimKubernetes()))
 }
 
 // describeClaimTarget names the node or disk that c claims.
@@ -101,7 +103,7 @@ func (a *app) claimShow() *cobra.Command {
 		Use:   "show CLAIM",
 		Short: "Show a claim, or wait for its state to change",
 		Example: `  muster claim show 019add0c-7b00-7000-8000-0000000000c1
-  muster claim show 019add0c-7b00-7000-8000-0000000000c1 --wait -o json`,
+  muster claim show 019add0c-7b00-7000-8000-0000000000c1 --until-changed -o json`,
 		Args: exactArgs("CLAIM"),
 		RunE: withResolved(a, findClaim, func(c *cobra.Command, f fleet, id string) error {
 			k, err := f.Claim(c.Context(), id, api.ClaimWait{})
@@ -117,7 +119,7 @@ func (a *app) claimShow() *cobra.Command {
 			})
 		}),
 	}
-	c.Flags().BoolVar(&wait, "wait", false, "wait until the claim's state changes")
+	c.Flags().BoolVar(&wait, "until-changed", false, "wait until the claim's state changes")
 	return c
 }
 
@@ -240,6 +242,9 @@ Requires an admin login and a reason, which the holder can see.`,
 		Example: `  muster claim break 019add0c-7b00-7000-8000-0000000000c1 --reason "that cluster is gone"`,
 		Args:    exactArgs("CLAIM"),
 		RunE: withResolved(a, findClaim, func(c *cobra.Command, f fleet, id string) error {
+			if err := a.confirmChange(c, pendingChange{action: "break claim " + id, warning: "the claim's holder may lose its workloads"}); err != nil {
+				return err
+			}
 			return a.claimPrinter(c.Context(), f)(f.BreakClaim(c.Context(), id, b))
 		}),
 	}

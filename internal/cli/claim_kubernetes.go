@@ -39,7 +39,7 @@ expire, and a restart within that time resumes them.
 The kubeconfig user must be allowed to list, watch and patch nodes, list pods, and
 create pods/eviction. Set MUSTER_KEY to an API key with scope full.`,
 		Example: `  muster claim kubernetes --kubeconfig /etc/muster/prod.kubeconfig --holder kubernetes/prod
-  muster claim kubernetes --kubeconfig ~/.kube/config --context lab --holder kubernetes/lab --for 2m`,
+  muster claim kubernetes --kubeconfig ~/.kube/config --kube-context lab --holder kubernetes/lab --for 2m`,
 		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if file == "" || holder == "" {
@@ -58,7 +58,7 @@ create pods/eviction. Set MUSTER_KEY to an API key with scope full.`,
 		}),
 	}
 	c.Flags().StringVar(&file, "kubeconfig", "", "path to the kubeconfig file (required)")
-	c.Flags().StringVar(&context, "context", "", "kubeconfig context (default: the current context)")
+	c.Flags().StringVar(&context, "kube-context", "", "kubeconfig context (default: the current context)")
 	c.Flags().StringVar(&holder, "holder", "", "name of this cluster in claims, such as kubernetes/prod (required)")
 	c.Flags().StringVar(&label, "node-label", "muster.internal/node", "Kubernetes node label that identifies the machine")
 	durationVar(c.Flags(), &lease, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration of each claim, at most 24h")

@@ -42,7 +42,7 @@ func (a *app) registerCompletions(c *cobra.Command) {
 	for _, sub := range c.Commands() {
 		a.registerCompletions(sub)
 	}
-	if accepted := argPlaceholders(c); len(accepted) > 0 {
+	if accepted := argPlaceholders(c); c.ValidArgsFunction == nil && len(accepted) > 0 {
 		c.ValidArgsFunction = func(c *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 			at := len(args)
 			if given := c.Flag("selector"); given != nil && given.Changed { // --selector replaces the first argument.

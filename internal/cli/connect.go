@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -19,8 +20,8 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// session is the login stored in session.json, which only its owner can read. The token
-// is only ever sent to URL.
+// session is the login saved in a context's file, which only its owner can read. The
+// token is only ever sent to URL.
 type session struct {
 	URL       string    `json:"url"`
 	CA        string    `json:"ca,omitempty"` // PEM
@@ -30,14 +31,13 @@ type session struct {
 	ExpiresAt time.Time `json:"expires_at"`
 }
 
-func (a *app) sessionFile() string { return filepath.Join(a.configDir, "session.json") }
-
-func (a *app) loadSession() (session, error) {
+// loadContext returns the login saved under name, or the zero session if there is none.
+func (a *app) loadContext(name string) (session, error) {
 	var s session
 	if a.configDir == "" {
 		return s, nil
 	}
-	b, err := os.ReadFile(a.sessionFile())
+	b, err := os.ReadFile(a.contextFile(name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return s, nil
 	}
@@ -45,23 +45,23 @@ func (a *app) loadSession() (session, error) {
 		return s, err
 	}
 	if err := json.Unmarshal(b, &s); err != nil {
-		return session{}, fmt.Errorf("%s is corrupt (%v): delete it and log in again", a.sessionFile(), err)
+		return session{}, fmt.Errorf("%s is corrupt (%v): delete it and log in again", a.contextFile(name), err)
 	}
 	return s, nil
 }
 
-func (a *app) saveSession(s session) error {
+func (a *app) saveContext(name string, s session) error {
 	if a.configDir == "" {
 		return errors.New("cannot save the login: no home directory; use --print and MUSTER_KEY")
 	}
-	if err := os.MkdirAll(a.configDir, 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Dir(a.contextFile(name)), 0o700); err != nil {
 		return err
 	}
 	b, err := json.MarshalIndent(s, "", "  ")
 	if err != nil {
 		return err
 	}
-	return atomicfile.Replace(a.sessionFile(), append(b, '\n'), 0o600)
+	return atomicfile.Replace(a.contextFile(name), append(b, '\n'), 0o600)
 }
 
 // firstLogin returns the initial credentials of the local control plane, or nil if
@@ -78,19 +78,43 @@ func (a *app) firstLogin() (*control.FirstLogin, error) {
 }
 
 // resolveConnection determines the server and credentials. In order of precedence, it
-// uses flags, the environment, the saved login and the local control plane.
-func (a *app) resolveConnection() (connection, error) {
-	saved, err := a.loadSession()
+// uses flags, the environment, the selected context and the local control plane.
+func (a *app) resolveConnection() (connection, error) { return a.resolveConnectionFor(false) }
+
+// resolveConnectionFor implements resolveConnection. If login is set, the selected
+// context need not exist and no credential is needed.
+func (a *app) resolveConnectionFor(login bool) (connection, error) {
+	name, explicit, err := a.selectedContext()
 	if err != nil {
 		return connection{}, err
+	}
+	saved, err := a.loadContext(name)
+	if err != nil {
+		return connection{}, err
+	}
+	getenv := a.getenv
+	switch {
+	case saved.URL == "" && login:
+	case saved.URL == "" && (explicit || name != defaultContext && a.urlFlag+getenv("MUSTER_URL") == ""):
+		return connection{}, contextNotFound(name)
+	case a.contextFlag != "":
+		getenv = func(string) string { return "" } // The variables may be meant for another control plane.
+	case explicit && getenv("MUSTER_URL")+getenv("MUSTER_KEY") != "":
+		return connection{}, usagef("MUSTER_CONTEXT cannot be combined with MUSTER_URL or MUSTER_KEY: unset one, or pass --context")
+	case !login && getenv("MUSTER_KEY") != "" && a.urlFlag+getenv("MUSTER_URL") == "":
+		if all, err := a.contextNames(); err != nil || len(all) > 1 {
+			return connection{}, cmp.Or(err, usagef("MUSTER_KEY is set, but it could belong to any of several contexts: set MUSTER_URL too, or unset MUSTER_KEY"))
+		}
 	}
 	local, err := a.firstLogin()
 	if err != nil {
 		return connection{}, err
 	}
 	c := connection{
-		url:   strings.TrimRight(firstNonEmpty(a.urlFlag, a.getenv("MUSTER_URL"), saved.URL), "/"),
-		token: a.getenv("MUSTER_KEY"),
+		url:      strings.TrimRight(firstNonEmpty(a.urlFlag, getenv("MUSTER_URL"), saved.URL), "/"),
+		token:    getenv("MUSTER_KEY"),
+		context:  name,
+		savedURL: saved.URL,
 	}
 	if local != nil && (c.url == "" || c.url == local.URL) {
 		c.url, c.ca, c.first = local.URL, []byte(local.CA), local
@@ -106,7 +130,7 @@ func (a *app) resolveConnection() (connection, error) {
 			return c, usagef("--key-file: %v", err)
 		}
 	}
-	if c.token == "" && saved.URL == c.url {
+	if !login && c.token == "" && saved.URL == c.url {
 		if c.token = saved.Token; c.token != "" && !saved.ExpiresAt.IsZero() && saved.ExpiresAt.Before(a.now()) {
 			c.token = ""
 			if c.first != nil {
@@ -114,11 +138,11 @@ func (a *app) resolveConnection() (connection, error) {
 			}
 			return c, &hintError{
 				err:  api.Problemf(api.CodeUnauthenticated, "the session of %s at %s has expired", saved.Operator, saved.URL),
-				hint: "log in again: muster login --name " + saved.Operator,
+				hint: "log in again: muster login --name " + saved.Operator + contextArgument(name, explicit),
 			}
 		}
 	}
-	switch path := firstNonEmpty(a.caFlag, a.getenv("MUSTER_CA")); {
+	switch path := firstNonEmpty(a.caFlag, getenv("MUSTER_CA")); {
 	case path != "":
 		if c.ca, err = os.ReadFile(a.abs(path)); err != nil {
 			return c, usagef("cannot read the CA certificate: %v", err)
@@ -154,6 +178,9 @@ func (a *app) readKey() (string, error) {
 // to the local control plane as the first operator, which works until that password is
 // changed.
 func (a *app) connect(ctx context.Context) (fleet, error) {
+	if a.client != nil { // --selector and --watch connect repeatedly, and --key-file - can be read only once.
+		return a.client, nil
+	}
 	c, err := a.resolveConnection()
 	if err == nil && c.token == "" && c.first != nil {
 		c.token, err = a.loginLocal(ctx, c)
@@ -167,7 +194,11 @@ func (a *app) connect(ctx context.Context) (fleet, error) {
 			hint: "set MUSTER_KEY, or log in: muster login",
 		}
 	}
-	return a.dial(c)
+	f, err := a.dial(c)
+	if err == nil {
+		a.client = f
+	}
+	return f, err
 }
 
 // loginLocal logs in with the first-login file, which only its owner can read, and
@@ -185,10 +216,10 @@ func (a *app) loginLocal(ctx context.Context, c connection) (string, error) {
 		return "", err
 	}
 	fmt.Fprintf(a.stderr, "logged in as %s at %s using %s\n", t.Operator, c.url, control.FirstLoginFile(a.controlDir))
-	if a.configDir == "" {
+	if a.configDir == "" || c.context != defaultContext && c.savedURL != c.url {
 		return t.Token, nil
 	}
-	return t.Token, a.saveSession(session{URL: c.url, CA: string(c.ca), Token: t.Token, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt})
+	return t.Token, a.saveContext(c.context, session{URL: c.url, CA: string(c.ca), Token: t.Token, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt})
 }
 
 // withClient adapts do to a cobra RunE function that first connects to the control
@@ -230,4 +261,11 @@ func dial(c connection) (fleet, error) {
 		return nil, usagef("%v", err)
 	}
 	return f, nil
+}
+
+// redirectsContext reports whether saving c would change the address of a named
+// context. That is refused, so that a name keeps meaning one control plane. The default
+// context simply holds the latest login.
+func (c connection) redirectsContext() bool {
+	return c.context != defaultContext && c.savedURL != "" && c.savedURL != c.url
 }

@@ -17,9 +17,8 @@ import (
 )
 
 func (a *app) nodeDeclare() *cobra.Command {
-	var dry bool
 	var d resource.Declaration
-	c := &cobra.Command{
+	return &cobra.Command{
 		Use:   "declare NODE FILE",
 		Short: "Set a node's configuration from a file",
 		Long: `Set a node's configuration from a JSON or YAML file ("-" for standard input). The
@@ -40,16 +39,16 @@ nothing, unless the agent reverted it because it was not confirmed, in which cas
 is retried.
 
 A node configured this way is manually managed: the planner ignores it until you run
-"muster node hand-over". A node that has placements is managed by the planner and
+"muster node manage". A node that has placements is managed by the planner and
 rejects this command. Actions and files with a source are also rejected; deliver
 those in a bundle or with "muster-host apply".`,
 		Example: `  muster node declare 8CX2P53 web.yaml --dry-run
-  muster node declare 8CX2P53 web.yaml`,
+  muster node declare 8CX2P53 web.yaml --wait`,
 		Args: exactArgs("NODE", "FILE"),
 		// Read the file once, however many nodes are selected.
 		PreRunE: func(c *cobra.Command, args []string) (err error) {
 			file := args[len(args)-1]
-			if file == "-" && c.Flags().Changed("selector") && !c.Flags().Changed("yes") {
+			if file == "-" && c.Flags().Changed("selector") && !a.shared.yes && !a.shared.dryRun {
 				return usagef("cannot prompt for confirmation while reading the declaration from standard input: use a file or --yes")
 			}
 			d, err = a.readDeclaration(file)
@@ -68,14 +67,14 @@ those in a bundle or with "muster-host apply".`,
 			if g := revertedGeneration(c.Context(), f, n); g > 0 && g == was.Generation {
 				a.warn(a.stderr, "comparing with generation %d, which the agent reverted because it was not confirmed; its remaining changes will be retried", g)
 			}
-			if dry {
+			if a.shared.dryRun {
 				return a.printResult(map[string]any{"node_id": n.ID, "generation": was.Generation, "changes": nonNil(changes)}, func(w io.Writer) { a.printDeclarationDiff(w, changes) })
 			}
 			now, err := f.Declare(c.Context(), n.ID, d)
 			if err != nil {
 				return err
 			}
-			return a.printResult(now, func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), now, generationIsApplied(f, n.ID, n.Title(), now.Generation), func(w io.Writer) {
 				defer a.warnHeld(n)
 				if now.Generation == was.Generation {
 					fmt.Fprintf(w, "%s (%s) unchanged, generation %d\n", n.ID, nodeName(n), now.Generation)
@@ -87,8 +86,6 @@ those in a bundle or with "muster-host apply".`,
 			})
 		}),
 	}
-	c.Flags().BoolVar(&dry, "dry-run", false, "show the changes without applying them")
-	return c
 }
 
 // readInput reads file, or standard input if file is "-", and returns the name to use
@@ -283,14 +280,14 @@ replaced by their hashes, so output that contains them cannot be declared again.
 	}
 }
 
-func (a *app) nodeHandOver() *cobra.Command {
+func (a *app) nodeManage() *cobra.Command {
 	return &cobra.Command{
-		Use:   "hand-over NODE",
+		Use:   "manage NODE",
 		Short: "Let the planner manage a manually configured node",
 		Long: `Let the planner manage a node that was configured with "muster node declare". The node
 then receives the desired modules, and its agent removes manually declared resources
 that no module contains. To give one node its own configuration, pin a module to it.`,
-		Example: `  muster node hand-over 8CX2P53`,
+		Example: `  muster node manage 8CX2P53`,
 		Args:    exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			n, err := f.HandOver(c.Context(), n.ID)

@@ -16,7 +16,7 @@ import (
 )
 
 func (a *app) nodeReport() *cobra.Command {
-	var now bool
+	var now, briefing, health bool
 	c := &cobra.Command{
 		Use:   "report NODE",
 		Short: "Show the result of a node's last apply",
@@ -29,21 +29,43 @@ are ok are only counted. The others are listed with one of these outcomes:
   failed   the agent could not apply the resource
 
 With --now, the agent applies the declaration again and the command waits for the
-new report.`,
+new report.
+
+--briefing lists every resource as ok, kept, unknown or failed, like "muster-host
+briefing" on the machine. Its JSON format is stable.
+
+--health shows the placements whose modules define a health check. The agent checks
+every 10 seconds; a placement becomes unhealthy after three consecutive failures.
+
+Exits with code 1 if the apply failed or, with --health, if a placement is unhealthy.`,
 		Example: `  muster node report 8CX2P53
-  muster node report 8CX2P53 --now`,
+  muster node report 8CX2P53 --now
+  muster node report 8CX2P53 --briefing -o json
+  muster node report 8CX2P53 --health`,
 		Args: exactArgs("NODE"),
+		PreRunE: func(*cobra.Command, []string) error {
+			if briefing && health {
+				return usagef("--briefing and --health are mutually exclusive")
+			}
+			return nil
+		},
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			if now {
 				if err := a.reportNow(c.Context(), f, n); err != nil {
 					return err
 				}
 			}
+			switch {
+			case briefing:
+				return a.showBriefing(c.Context(), f, n)
+			case health:
+				return a.showHealth(c.Context(), f, n)
+			}
 			r, err := f.NodeReport(c.Context(), n.ID)
 			if err != nil {
 				return err
 			}
-			return a.printResult(r, func(w io.Writer) {
+			err = a.printResult(r, func(w io.Writer) {
 				a.printFields(w, "node", r.NodeID, "generation", fmt.Sprint(r.Report.Generation), "outcome", sanitize(string(r.Report.Outcome)),
 					"reported", a.relativeTime(&r.ReportedAt), "trigger", sanitize(r.Report.Trigger), "version", sanitize(r.Report.Version),
 					"ok", fmt.Sprint(r.Report.CountOutcomes()[resource.OutcomeOK]))
@@ -54,34 +76,34 @@ new report.`,
 				}
 				a.warnStale(c.Context(), f, n, r.Report.Generation)
 			})
+			if err == nil && r.Report.Outcome == resource.OutcomeFailed {
+				return applyFailure(n.Title(), r.Report.Outcome)
+			}
+			return err
 		}),
 	}
 	c.Flags().BoolVar(&now, "now", false, "run an apply first and wait for its report")
+	c.Flags().BoolVar(&briefing, "briefing", false, "list every resource, in the stable briefing format")
+	c.Flags().BoolVar(&health, "health", false, "show the results of health checks instead")
+	c.SuggestFor = []string{"briefing", "health"}
 	return c
 }
 
-func (a *app) nodeBriefing() *cobra.Command {
-	return &cobra.Command{
-		Use:   "briefing NODE",
-		Short: "Show the status of every resource on a node",
-		Long: `Show the status of every resource after a node's last apply: ok (matches the
-declaration), kept (differs, and the machine's version was left in place), unknown
-or failed. The overall outcome is the worst of these.
-
-The output matches "muster-host briefing" on the machine. Its JSON format is stable.`,
-		Example: `  muster node briefing 8CX2P53`,
-		Args:    exactArgs("NODE"),
-		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
-			b, err := f.NodeBriefing(c.Context(), n.ID)
-			if err != nil {
-				return err
-			}
-			return a.printResult(b, func(w io.Writer) {
-				fmt.Fprint(w, sanitizeBriefing(b).Text())
-				a.warnStale(c.Context(), f, n, b.Generation)
-			})
-		}),
+// showBriefing prints the status of every resource on n. It returns an error if the
+// apply failed.
+func (a *app) showBriefing(ctx context.Context, f fleet, n api.Node) error {
+	b, err := f.NodeBriefing(ctx, n.ID)
+	if err != nil {
+		return err
 	}
+	err = a.printResult(b, func(w io.Writer) {
+		fmt.Fprint(w, sanitizeBriefing(b).Text())
+		a.warnStale(ctx, f, n, b.Generation)
+	})
+	if err == nil && b.Outcome == resource.OutcomeFailed {
+		return applyFailure(n.Title(), b.Outcome)
+	}
+	return err
 }
 
 // sanitizeBriefing returns b without terminal control characters. Briefings come from
@@ -131,9 +153,9 @@ use that command or set "resolve: take" in the module.`,
 			if err != nil {
 				return err
 			}
-			return a.printResult(d, func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), d, generationIsApplied(f, n.ID, n.Title(), d.Generation), func(w io.Writer) {
 				fmt.Fprintf(w, "%s (%s) will %s %s, generation %d\n", n.ID, nodeName(n), r.Resolve, sanitize(string(r.Ref)), d.Generation)
-				fmt.Fprintf(a.stderr, "see the result: muster node briefing %s\n", n.ID)
+				fmt.Fprintf(a.stderr, "see the result: muster node report %s\n", n.ID)
 			})
 		}),
 	}
@@ -193,64 +215,51 @@ adopted or found already matching. The agent changes nothing else on the machine
 	}
 }
 
-func (a *app) nodeHealth() *cobra.Command {
-	return &cobra.Command{
-		Use:   "health NODE",
-		Short: "Show the health of a node's placements",
-		Long: `Show the health of a node's placements whose modules define a health check. The
-agent runs the checks locally every 10 seconds and reports changes. A healthy
-placement becomes unhealthy after three consecutive failures.`,
-		Example: `  muster node health 8CX2P53`,
-		Args:    exactArgs("NODE"),
-		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
-			h, err := f.NodeHealth(c.Context(), n.ID)
-			if err != nil {
-				return err
-			}
-			return a.printResult(h, func(w io.Writer) {
-				defer a.warnHeld(n)
-				if h.UnavailableReason != "" {
-					fmt.Fprintf(a.stderr, "health is unknown on %s: %s\n", h.NodeID, h.UnavailableReason)
-				}
-				if len(h.Placements) == 0 {
-					fmt.Fprintf(a.stderr, "the agent on %s has not reported any placement health\n", h.NodeID)
-					return
-				}
-				rows := make([][]string, len(h.Placements))
-				for i, p := range h.Placements {
-					rows[i] = []string{sanitize(p.ID), yesNo(p.Healthy), yesNo(p.CaughtUp), a.relativeTime(&p.Since), orDash(sanitize(p.Reason))}
-				}
-				printTable(w, []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"}, rows)
-			})
-		}),
+// showHealth prints the health of the placements on n. It returns an error if one is
+// unhealthy.
+func (a *app) showHealth(ctx context.Context, f fleet, n api.Node) error {
+	h, err := f.NodeHealth(ctx, n.ID)
+	if err != nil {
+		return err
 	}
+	err = a.printResult(h, func(w io.Writer) {
+		defer a.warnHeld(n)
+		if h.UnavailableReason != "" {
+			fmt.Fprintf(a.stderr, "health is unknown on %s: %s\n", h.NodeID, h.UnavailableReason)
+		}
+		if len(h.Placements) == 0 {
+			fmt.Fprintf(a.stderr, "the agent on %s has not reported any placement health\n", h.NodeID)
+			return
+		}
+		rows := make([][]string, len(h.Placements))
+		for i, p := range h.Placements {
+			rows[i] = []string{sanitize(p.ID), yesNo(p.Healthy), yesNo(p.CaughtUp), a.relativeTime(&p.Since), orDash(sanitize(p.Reason))}
+		}
+		printTable(w, []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"}, rows)
+	})
+	if err == nil && slices.ContainsFunc(h.Placements, func(p api.PlacementHealth) bool { return !p.Healthy }) {
+		return fmt.Errorf("node %s has unhealthy placements", n.Title())
+	}
+	return err
 }
 
-func (a *app) nodeProfile() *cobra.Command {
-	return &cobra.Command{
-		Use:     "profile NODE",
-		Short:   "Show a node's pool status and facts",
-		Long:    "Show the system profile reported by a node's agent: the status of its pool, and the\nfacts that file templates can use.",
-		Example: `  muster node profile 8CX2P53`,
-		Args:    exactArgs("NODE"),
-		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
-			p, err := f.NodeProfile(c.Context(), n.ID)
-			if err != nil {
-				return err
-			}
-			return a.printResult(p, func(w io.Writer) {
-				a.printFields(w, "node", p.NodeID, "reported", a.relativeTime(&p.ProfiledAt))
-				pairs := []string{"pool", poolHealth(p.Profile)}
-				for _, name := range sortedKeys(p.Facts) {
-					pairs = append(pairs, sanitize(name), sanitize(p.Facts[name]))
-				}
-				a.printFields(w, pairs...)
-				if len(p.Profile.Profile) > 0 {
-					fmt.Fprintln(a.stderr, "use -o json for the full profile")
-				}
-			})
-		}),
+// showProfile prints the pool status and the template facts of n.
+func (a *app) showProfile(ctx context.Context, f fleet, n api.Node) error {
+	p, err := f.NodeProfile(ctx, n.ID)
+	if err != nil {
+		return err
 	}
+	return a.printResult(p, func(w io.Writer) {
+		a.printFields(w, "node", p.NodeID, "reported", a.relativeTime(&p.ProfiledAt))
+		pairs := []string{"pool", poolHealth(p.Profile)}
+		for _, name := range sortedKeys(p.Facts) {
+			pairs = append(pairs, sanitize(name), sanitize(p.Facts[name]))
+		}
+		a.printFields(w, pairs...)
+		if len(p.Profile.Profile) > 0 {
+			fmt.Fprintln(a.stderr, "use -o json for the full profile")
+		}
+	})
 }
 
 // poolHealth returns the health of a node's pool, or "" if the agent reported no pool.

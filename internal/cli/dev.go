@@ -47,7 +47,7 @@ demonstrations, --auto approves every setup automatically.`,
 	f.StringVar(&cfg.API, "api", "", "listen address of the control plane (default: the previous one, initially 127.0.0.1:8443)")
 	f.StringVar(&cfg.Dir, "dir", "muster-dev", "state directory")
 	f.BoolVar(&cfg.Auto, "auto", false, "approve every setup automatically")
-	f.Float64Var(&cfg.Hurry, "hurry", 1, "speed up simulated firmware delays by this factor")
+	f.Float64Var(&cfg.Hurry, "speed", 1, "speed up simulated firmware delays by this factor")
 	f.BoolVarP(&verbose, "verbose", "v", false, "enable debug logging for the control plane and booter")
 	return c
 }

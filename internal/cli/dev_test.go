@@ -64,7 +64,7 @@ func TestDevEndToEnd(t *testing.T) {
 	noFile := func(p string) string { return p }
 	dev := env{stdout: out, stderr: out, getenv: func(string) string { return "" }, now: time.Now, dial: dial, abs: noFile}
 	go func() {
-		ended <- run(ctx, dev, []string{"dev", "--machines", "2", "--dir", dir, "--api", "127.0.0.1:0", "--hurry", "20"})
+		ended <- run(ctx, dev, []string{"dev", "--machines", "2", "--dir", dir, "--api", "127.0.0.1:0", "--speed", "20"})
 	}()
 	out.waitFor(t, `in another shell: \. \S+/dev\.env`)
 

@@ -15,32 +15,33 @@ import (
 
 func (a *app) diskCmd() *cobra.Command {
 	selectable := func(c *cobra.Command) *cobra.Command { return a.withSelector(c, "DISK", diskTargets) }
-	return groupCmd("disk", "Manage disks",
+	c := groupCmd("disk", "Manage disks",
 		`The disks in a node's pool are adopted with the node. Adopt other disks with
-"muster disk adopt". DISK is an ID, an ID prefix or a serial number.`,
-		a.diskLs(), a.withSelector(a.diskAdopt(), "NODE DISK", unadoptedDiskTargets), selectable(a.diskLabel()),
-		selectable(a.diskRemove()), a.diskReplace(),
-		selectable(a.diskTransitionCmd("keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
-		selectable(a.diskExpunge()))
+"muster disk adopt". DISK is an ID, an ID prefix or a serial number.`)
+	return addHelpSections(c,
+		newHelpSection("Basic", a.diskLs(), a.withSelector(a.diskAdopt(), "NODE DISK", unadoptedDiskTargets), selectable(a.diskLabel())),
+		newHelpSection("Removal", selectable(a.diskRemove()), a.diskReplace(),
+			selectable(a.diskTransitionCmd("keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
+			selectable(a.diskExpunge())))
 }
 
 func (a *app) diskRemove() *cobra.Command {
-	var o confirmFlags
-	c := a.diskTransitionCmd("graceful-remove", "Move placements off a disk, then remove it",
+	return a.diskTransitionCmd("graceful-remove", "Move placements off a disk, then remove it",
 		`Move placements off a disk, then remove it. A pool member is removed only if all
 data stays readable without it. If the pool would lose redundancy, the command shows
 the effect and asks for the disk's serial number. To swap in another disk instead,
 use "muster disk replace".`,
 		"will be removed once it is drained", func(c *cobra.Command, f fleet, d api.NodeDisk) error {
 			cost, err := poolRemovalCost(c.Context(), f, d)
-			if err != nil || cost == "" {
+			if err != nil {
 				return err
 			}
-			_, err = o.confirm(c.Context(), a, d.Disk.Serial, d.ID, "disk "+d.ID, sanitize(cost))
-			return err
+			change := pendingChange{action: "remove disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: cost, whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Disk: d.ID}}
+			if cost != "" {
+				change.hardware = diskIdentity(d)
+			}
+			return a.confirmChange(c, change)
 		})
-	o.addFlags(c)
-	return c
 }
 
 // poolRemovalCost describes how removing d would affect its pool. It returns "" if
@@ -80,11 +81,14 @@ disk keep" to cancel.`,
   muster disk replace S4EVNX0R --by /dev/sdc`,
 		Args: exactArgs("DISK"),
 		RunE: withResolved(a, findDisk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
+			if err := a.confirmChange(c, pendingChange{action: "replace disk " + firstNonEmpty(d.Disk.Serial, d.ID) + " with " + r.By}); err != nil {
+				return err
+			}
 			d, err := f.ReplaceDisk(c.Context(), d.ID, r)
 			if err != nil {
 				return err
 			}
-			return a.printResult(d, func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
 				fmt.Fprintf(w, "disk %s is replacing disk %s (%s), which will be removed when the copy completes\n", d.ReplacedBy, d.ID, orDash(d.Disk.Serial))
 				a.printClaims(w, d.Claims)
 				a.printProgressHint(api.SubjectDisk, firstNonEmpty(d.Disk.Serial, d.ID))
@@ -121,7 +125,7 @@ func (a *app) diskTransitionCmd(verb, shortHelp, long, done string, before func(
 			if err != nil {
 				return err
 			}
-			return a.printResult(d, func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
 				fmt.Fprintf(w, "disk %s (%s) %s\n", d.ID, orDash(d.Disk.Serial), done)
 				a.printClaims(w, d.Claims)
 				if e == lifecycle.RemoveDisk {
@@ -133,7 +137,6 @@ func (a *app) diskTransitionCmd(verb, shortHelp, long, done string, before func(
 }
 
 func (a *app) diskExpunge() *cobra.Command {
-	var o confirmFlags
 	var reason string
 	c := &cobra.Command{
 		Use:   "expunge DISK",
@@ -151,7 +154,8 @@ Requires an admin login and confirmation of the disk's serial number.`,
 			} else if cost != "" {
 				warning += "; " + sanitize(cost)
 			}
-			typed, err := o.confirm(c.Context(), a, d.Disk.Serial, d.ID, "disk "+d.ID, warning)
+			typed, err := a.confirmChangeBySerial(c, pendingChange{action: "expunge disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: warning,
+				hardware: diskIdentity(d), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Disk: d.ID}})
 			if err != nil {
 				return err
 			}
@@ -159,14 +163,13 @@ Requires an admin login and confirmation of the disk's serial number.`,
 			if err != nil {
 				return err
 			}
-			return a.printResult(d, func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
 				fmt.Fprintf(w, "disk %s (%s) expunged\n", d.ID, orDash(d.Disk.Serial))
 				a.printClaims(w, d.Claims)
 				a.printProgressHint(api.SubjectDisk, firstNonEmpty(d.Disk.Serial, d.ID))
 			})
 		}),
 	}
-	o.addFlags(c)
 	requireReason(c, &reason)
 	return c
 }

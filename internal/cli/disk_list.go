@@ -121,9 +121,10 @@ func (a *app) printFleetDisks(w io.Writer, ds []api.NodeDisk, title func(string)
 	})
 	rows := make([][]string, len(ds))
 	for i, d := range ds {
-		rows[i] = []string{d.ID, title(d.NodeID), orDash(d.Disk.Path), orDash(d.Disk.Serial), formatSize(d.Disk.Size), formatPoolMembership(d), formatDiskPolicy(d), a.formatDiskState(d), orDash(formatLabels(d.Labels))}
+		rows[i] = []string{d.ID, title(d.NodeID), orDash(d.Disk.Path), orDash(d.Disk.Serial), formatSize(d.Disk.Size), formatPoolMembership(d), formatDiskPolicy(d), a.formatDiskState(d), orDash(formatLabels(d.Labels)),
+			orDash(d.Disk.Vendor), orDash(d.Disk.Model), orDash(d.Disk.WWN)}
 	}
-	printTable(w, []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS"}, rows)
+	a.printWideTable(w, []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS", "VENDOR", "MODEL", "WWN"}, 3, rows)
 	for _, d := range ds {
 		a.printClaims(w, d.Claims)
 	}

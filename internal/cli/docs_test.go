@@ -25,6 +25,10 @@ func cliDocs(root *cobra.Command) string {
 			if s.Name() == "help" || s.Hidden {
 				continue
 			}
+			if s.IsAdditionalHelpTopicCommand() {
+				fmt.Fprintf(&b, "\n## muster help %s\n\n%s.\n\n```text\n%s\n```\n", s.Name(), s.Short, s.Long)
+				continue
+			}
 			if s.HasSubCommands() {
 				fmt.Fprintf(&b, "\n## %s\n\n%s.\n", s.CommandPath(), s.Short)
 				if s.Long != "" {
@@ -100,13 +104,18 @@ func TestEveryCommandHasExampleAndScript(t *testing.T) {
 		}
 		text.Write(b)
 	}
+	walkthrough, err := os.ReadFile("testdata/walk.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	text.Write(walkthrough)
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {
 		for _, s := range c.Commands() {
 			if s.Short == "" || strings.HasSuffix(s.Short, ".") {
 				t.Errorf("%s: want a summary without a trailing period, got %q", s.CommandPath(), s.Short)
 			}
-			if s.HasSubCommands() {
+			if s.HasSubCommands() || s.IsAdditionalHelpTopicCommand() {
 				walk(s)
 				continue
 			}
@@ -147,7 +156,7 @@ func TestHelpExitsZero(t *testing.T) {
 		var out, errs bytes.Buffer
 		args := append(strings.Fields(c.CommandPath())[1:], "--help")
 		code := run(context.Background(), env{stdout: &out, stderr: &errs, getenv: func(string) string { return "" }}, args)
-		if code != 0 || errs.Len() > 0 || !strings.Contains(out.String(), "Usage:") {
+		if code != 0 || errs.Len() > 0 || !c.IsAdditionalHelpTopicCommand() && !strings.Contains(out.String(), "Usage:") {
 			t.Errorf("%v: exit %d, %s", args, code, errs.String())
 		}
 		for _, s := range c.Commands() {

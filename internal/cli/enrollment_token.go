@@ -111,6 +111,9 @@ func (a *app) tokenRevoke() *cobra.Command {
 		Example: "  muster token revoke q2qywnguwzb4",
 		Args:    exactArgs("ID"),
 		RunE: withResolved(a, findEnrollmentToken, func(c *cobra.Command, f fleet, id string) error {
+			if err := a.confirmChange(c, pendingChange{action: "revoke enrollment token " + id}); err != nil {
+				return err
+			}
 			if err := f.RevokeEnrollmentToken(c.Context(), id); err != nil {
 				return err
 			}

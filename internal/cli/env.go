@@ -86,6 +86,9 @@ type fleet interface {
 
 // connection holds the control plane's address and the credentials for it.
 type connection struct {
+	// context is the name of the selected context, and savedURL its address, if any.
+	context, savedURL string
+
 	url   string
 	token string // API key or operator token
 	ca    []byte // PEM; nil means the system roots

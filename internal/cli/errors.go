@@ -80,8 +80,8 @@ func (a *app) printError(err error) {
 		fmt.Fprintln(a.stderr, "muster: interrupted")
 		return
 	}
-	if a.output == "json" {
-		a.printErrorJSON(err)
+	if a.structuredOutput() {
+		a.printStructuredError(err)
 		return
 	}
 	printLine := func(kind, s string) {
@@ -113,8 +113,8 @@ func (a *app) printError(err error) {
 	}
 }
 
-// printErrorJSON writes err to stderr as a JSON problem object with a hint.
-func (a *app) printErrorJSON(err error) {
+// printStructuredError writes err to stderr as a JSON problem object with a hint.
+func (a *app) printStructuredError(err error) {
 	var out struct {
 		api.Problem
 		Hint string `json:"hint,omitempty"`
@@ -133,7 +133,7 @@ func (a *app) printErrorJSON(err error) {
 		}
 	}
 	out.Hint = a.hintFor(err)
-	_ = writeJSON(a.stderr, out) // A failure to write to stderr cannot be reported.
+	_ = a.writeStructured(a.stderr, out) // A failure to write to stderr cannot be reported.
 }
 
 func (a *app) hintFor(err error) string {

@@ -98,8 +98,8 @@ func retryDelay(n int) time.Duration {
 }
 
 func (a *app) printEvent(ctx context.Context, f api.Fleet, e api.FeedEvent) error {
-	if a.output == "json" {
-		return json.NewEncoder(a.stdout).Encode(e)
+	if a.structuredOutput() {
+		return a.writeStreamItem(a.stdout, e)
 	}
 	number, text := fmt.Sprint(e.ID), formatAuditDetail(api.AuditEntry{Detail: e.Detail})
 	if e.ID == 0 {

@@ -76,6 +76,9 @@ func (a *app) firmwareRm() *cobra.Command {
 		Example: `  muster firmware minimum rm "Dell Inc." "PowerEdge R640"`,
 		Args:    exactArgs("VENDOR", "PART"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			if err := a.confirmChange(c, pendingChange{action: "remove the minimum firmware for " + args[0] + " " + args[1]}); err != nil {
+				return err
+			}
 			if err := f.RemoveFirmwareMinimum(c.Context(), parseVendor(args[0]), args[1]); err != nil {
 				return err
 			}

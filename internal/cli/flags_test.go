@@ -79,8 +79,8 @@ func TestEmptyValuesAreRejected(t *testing.T) {
 func TestOverlongValuesAreRejected(t *testing.T) {
 	for _, args := range [][]string{
 		{"token", "revoke", strings.Repeat("x", maxArgLen+1)},
-		{"registration", "plan-setup", "SIM00001", "--hostname", strings.Repeat("x", maxArgLen+1)},
-		{"registration", "plan-setup", "SIM00001", "--exclude", "sda," + strings.Repeat("x", maxArgLen+1)},
+		{"registration", "approve-setup", "--dry-run", "SIM00001", "--hostname", strings.Repeat("x", maxArgLen+1)},
+		{"registration", "approve-setup", "--dry-run", "SIM00001", "--exclude", "sda," + strings.Repeat("x", maxArgLen+1)},
 	} {
 		if code, output := runCommand(t, io.Discard, args...); code != exitUsage || !strings.Contains(output, "is longer than 4096 bytes") || strings.Contains(output, "xxx") {
 			t.Errorf("%.30q: exit %d, %.200s", args, code, output)

@@ -78,6 +78,9 @@ func (a *app) providerRm() *cobra.Command {
 		Example: `  muster provider rm app`,
 		Args:    exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			if err := confirmRemoval(a, c, "provider", args[0], f.Providers, func(p api.Provider) string { return p.Name }); err != nil {
+				return err
+			}
 			if err := f.RemoveProvider(c.Context(), args[0]); err != nil {
 				return err
 			}
@@ -109,7 +112,7 @@ dropped. Revocation is retried until it succeeds; "muster node grants" shows err
 			if err != nil {
 				return err
 			}
-			return a.printResult(g, func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), &g, grantIsSettled(f, &g), func(w io.Writer) {
 				fmt.Fprintf(w, "%s (%s) granted role %s at %s\n", n.ID, nodeName(n), sanitize(g.Name), sanitize(g.Provider))
 				fmt.Fprintf(a.stderr, "check its status: muster node grants %s\n", n.ID)
 			})
@@ -128,11 +131,14 @@ func (a *app) nodeRevoke() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if err := a.confirmChange(c, pendingChange{action: "revoke the grant of node " + n.Title() + " at provider " + args[1]}); err != nil {
+				return err
+			}
 			g, err := f.RevokeGrant(c.Context(), n.ID, args[1])
 			if err != nil {
 				return err
 			}
-			return a.printResult(g, func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), &g, grantIsSettled(f, &g), func(w io.Writer) {
 				fmt.Fprintf(w, "revoking role %s of %s at %s\n", sanitize(g.Name), n.ID, sanitize(g.Provider))
 				fmt.Fprintf(a.stderr, "check its status: muster node grants %s\n", n.ID)
 			})

@@ -191,9 +191,9 @@ func (a *app) imageLs() *cobra.Command {
 					for _, v := range i.Variants {
 						archs = append(archs, v.Arch)
 					}
-					rows[n] = []string{sanitize(i.Name), string(i.Kind), strings.Join(archs, " "), formatSize(imageSize(i)), shortDigest(i.Digest), a.relativeTime(i.AddedAt), sanitize(i.Comment)}
+					rows[n] = []string{sanitize(i.Name), string(i.Kind), strings.Join(archs, " "), formatSize(imageSize(i)), shortDigest(i.Digest), a.relativeTime(i.AddedAt), sanitize(i.Comment), sanitize(i.Digest)}
 				}
-				printTable(w, []string{"NAME", "KIND", "ARCH", "SIZE", "DIGEST", "ADDED", "COMMENT"}, rows)
+				a.printWideTable(w, []string{"NAME", "KIND", "ARCH", "SIZE", "DIGEST", "ADDED", "COMMENT", "FULL DIGEST"}, 1, rows)
 			})
 		}),
 	}
@@ -252,6 +252,13 @@ deleted too. Files uploaded in the last 24 hours are kept until a later removal.
 		Example: `  muster image rm debian-12-2`,
 		Args:    exactArgs("IMAGE"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			change := pendingChange{action: "remove image " + args[0], verify: func() error {
+				_, err := f.Image(c.Context(), args[0])
+				return err
+			}}
+			if err := a.confirmChange(c, change); err != nil {
+				return err
+			}
 			if err := f.RemoveImage(c.Context(), args[0]); err != nil {
 				return err
 			}

@@ -14,11 +14,11 @@ import (
 )
 
 func (a *app) nodeInventory() *cobra.Command {
-	var history, diff bool
+	var history, diff, profile bool
 	var numbers [2]int64
 	c := &cobra.Command{
 		Use:   "inventory NODE|MACHINE [FROM TO]",
-		Short: "Show a node's hardware and its changes",
+		Short: "Show a node's hardware, its changes, or the system profile",
 		Long: `Show a node's hardware as last reported by its agent: firmware, processors, memory
 modules, NICs and disks. Firmware below a configured minimum produces a warning (see
 "muster firmware minimum"). You can also name a machine that is not a node yet.
@@ -29,11 +29,15 @@ them (by default the last two), including which machine a disk came from or went
 
 Before a machine becomes a node, its boot image collects the inventory (sysinfo,
 survey); afterwards the agent does. A diff between different sources compares only
-the data that both collect.`,
+the data that both collect.
+
+--profile shows the system instead of the hardware: the status of the node's pool,
+and the facts that file templates can use.`,
 		Example: `  muster node inventory 8CX2P53
   muster node inventory 8CX2P53 --history
   muster node inventory 8CX2P53 --diff
-  muster node inventory 8CX2P53 --diff 3 7`,
+  muster node inventory 8CX2P53 --diff 3 7
+  muster node inventory 8CX2P53 --profile`,
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) != 3 {
 				return exactArgs("NODE")(c, args)
@@ -48,6 +52,9 @@ the data that both collect.`,
 			return nil
 		},
 		PreRunE: func(c *cobra.Command, args []string) error {
+			if profile && (history || diff) {
+				return usagef("--profile cannot be combined with --history or --diff")
+			}
 			if history && diff || len(args) > 1 && !diff {
 				return usagef("--history and --diff are mutually exclusive, and collection numbers require --diff")
 			}
@@ -55,6 +62,12 @@ the data that both collect.`,
 		},
 		RunE: withResolved(a, findNodeOrMachine, func(c *cobra.Command, f fleet, id string) error {
 			switch {
+			case profile:
+				n, err := findNode(c.Context(), f, id)
+				if err != nil {
+					return err
+				}
+				return a.showProfile(c.Context(), f, n)
 			case history:
 				cs, err := f.NodeInventories(c.Context(), id)
 				if err != nil {
@@ -77,6 +90,8 @@ the data that both collect.`,
 	}
 	c.Flags().BoolVar(&history, "history", false, "list the stored collections")
 	c.Flags().BoolVar(&diff, "diff", false, "show the differences between two collections")
+	c.Flags().BoolVar(&profile, "profile", false, "show the pool status and template facts instead")
+	c.SuggestFor = []string{"profile"}
 	return c
 }
 

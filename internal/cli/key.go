@@ -113,6 +113,9 @@ func (a *app) keyRevoke() *cobra.Command {
 		Example: `  muster key revoke q2qywnguwzb4`,
 		Args:    exactArgs("ID"),
 		RunE: withResolved(a, findKey, func(c *cobra.Command, f fleet, id string) error {
+			if err := a.confirmChange(c, pendingChange{action: "revoke key " + id}); err != nil {
+				return err
+			}
 			if err := f.RevokeKey(c.Context(), id); err != nil {
 				return err
 			}

@@ -59,8 +59,8 @@ or {"error"} with exit code 1.`,
 			r, err := disklayout.Plan(q)
 			if err != nil {
 				var refused *disklayout.Refusal
-				if a.output == "json" && errors.As(err, &refused) {
-					must(writeJSON(a.stdout, map[string]string{"error": refused.Text}))
+				if a.structuredOutput() && errors.As(err, &refused) {
+					must(a.writeStructured(a.stdout, map[string]string{"error": refused.Text}))
 				}
 				return fmt.Errorf("cannot build a pool: %w", err)
 			}

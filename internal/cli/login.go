@@ -1,11 +1,8 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -20,9 +17,9 @@ func (a *app) loginCmd() *cobra.Command {
 		Use:   "login",
 		Short: "Log in to a control plane",
 		Long: `Log in as an operator. The password is prompted for, or read from standard input if
-that is not a terminal. The token is saved with the server's URL and CA certificate in
-~/.config/muster/session.json, which only you can read. Use --print to print the token
-instead.
+that is not a terminal. The token is saved with the server's URL and CA certificate as
+a context in ~/.config/muster, which only you can read. Use --context NAME to keep logins
+to several control planes, or --print to print the token instead of saving it.
 
 Specify the CA as a file (--ca or MUSTER_CA), or pass the fingerprint that "musterd
 ca" prints to download and save the certificate.
@@ -33,13 +30,19 @@ musterd's directory. If musterd uses its default directory, other commands log i
 it automatically.`,
 		Example: `  MUSTER_CA=ca.pem muster login --url https://10.77.0.2:8443 --name admin
   muster login --url https://10.77.0.2:8443 --fingerprint 3f1c…
+  muster login --context staging --url https://10.88.0.2:8443 --ca staging.pem
   export MUSTER_KEY=$(muster login --name admin --print < password-file)`,
 		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
-			conn, err := a.resolveConnection()
-			var p *api.Problem
-			if err != nil && !(errors.As(err, &p) && p.Code == api.CodeUnauthenticated) {
-				return err // An expired session is not an error here: login replaces it.
+			conn, err := a.resolveConnectionFor(true)
+			if err != nil {
+				return err
+			}
+			if !print && conn.redirectsContext() {
+				return &hintError{
+					usagef("context %s belongs to %s, not %s", conn.context, conn.savedURL, conn.url),
+					"save this login under another name with --context NAME, or first run muster context rm " + conn.context,
+				}
 			}
 			conn.token = ""
 			if fingerprint != "" {
@@ -72,7 +75,10 @@ it automatically.`,
 				conn.ca = []byte(v.CA)
 			}
 			s := session{URL: conn.url, CA: string(conn.ca), Token: t.Token, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt}
-			if err := a.saveSession(s); err != nil {
+			if err := a.saveContext(conn.context, s); err != nil {
+				return err
+			}
+			if err := a.activateFirstContext(conn.context); err != nil {
 				return err
 			}
 			return a.printResult(map[string]any{"operator": t.Operator, "role": t.Role, "expires_at": t.ExpiresAt}, func(w io.Writer) {
@@ -90,12 +96,12 @@ func (a *app) logoutCmd() *cobra.Command {
 	return &cobra.Command{
 		Use:   "logout",
 		Short: "Delete the saved login token",
-		Long: `Delete the login token saved on this host. The token itself stays valid until it
+		Long: `Delete the token of the current context. The token itself stays valid until it
 expires. To end all of your sessions, run "muster operator password".`,
 		Example: `  muster logout`,
 		Args:    exactArgs(),
 		RunE: func(*cobra.Command, []string) error {
-			if err := os.Remove(a.sessionFile()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			if err := a.deleteSavedToken(); err != nil {
 				return err
 			}
 			fmt.Fprintln(a.stderr, "logged out")

@@ -15,17 +15,19 @@ import (
 )
 
 func (a *app) machineCmd() *cobra.Command {
-	return groupCmd("machine", "Manage physical machines and identity conflicts",
-		machineLong(), a.machineLs(), a.machineShow(), a.machineNote(), a.machineImport(), a.machineUnexpect(),
-		a.machineTransitionCmd("accept", "Resolve a conflict: this is the known machine, with changed hardware",
-			"  muster machine accept 52:54:00:77:00:66"),
-		a.machineTransitionCmd("separate", "Resolve a conflict: this is a different machine, which gets its own UUID",
-			"  muster machine separate 52:54:00:77:00:66"),
-		a.machineTransitionCmd("move-nic", "Resolve a conflict: the NIC has moved to this machine",
-			"  muster machine move-nic 52:54:00:77:00:66"),
-		a.machineTransitionCmd("forget", "Delete a conflicting machine's entry until it registers again",
-			"  muster machine forget 52:54:00:77:00:66"),
-		a.sharedCmd())
+	return addHelpSections(groupCmd("machine", "List and inspect servers, and resolve identity conflicts", machineLong()),
+		newHelpSection("Basic", a.machineLs(), a.machineShow(), a.machineNote()),
+		newHelpSection("Import", a.machineImport(), a.machineRmExpected()),
+		newHelpSection("Identity Conflict",
+			a.machineTransitionCmd("accept", "Resolve a conflict: this is the known machine, with changed hardware",
+				"  muster machine accept 52:54:00:77:00:66"),
+			a.machineTransitionCmd("separate", "Resolve a conflict: this is a different machine, which gets its own UUID",
+				"  muster machine separate 52:54:00:77:00:66"),
+			a.machineTransitionCmd("move-nic", "Resolve a conflict: the NIC has moved to this machine",
+				"  muster machine move-nic 52:54:00:77:00:66"),
+			a.machineTransitionCmd("forget", "Delete a conflicting machine's entry until it registers again",
+				"  muster machine forget 52:54:00:77:00:66"),
+			a.sharedCmd()))
 }
 
 // machineLong builds the help text from the table of conflict cases that the server
@@ -88,11 +90,16 @@ func (a *app) machineLs() *cobra.Command {
 	var unadopted bool
 	c := &cobra.Command{
 		Use:   "ls",
-		Short: "List known, conflicting and expected machines",
-		Long: `List registered machines and machines in conflict, followed by imported machines that
-have not registered yet. --state expected lists all imported machines, including those
-that have registered. JSON output includes imported machines only with that flag.`,
+		Short: "List all servers with their status, image and connection",
+		Long: `List every server that muster knows, one per row, whether it has only asked to boot,
+was imported, awaits approval or is a node. STATUS is the state of its node, or, if it
+is not in the fleet, of its registration or boot record. IMAGE is the image that it is
+assigned to boot.
+
+--state lists identity records instead, with the actions that resolve a conflict.
+--state expected lists all imported machines, including those that have registered.`,
 		Example: `  muster machine ls
+  muster machine ls -o wide --watch
   muster machine ls --state conflict
   muster machine ls --state expected
   muster machine ls --unadopted`,
@@ -118,21 +125,21 @@ that have registered. JSON output includes imported machines only with that flag
 				}
 				return a.printResult(nonNil(xs), func(w io.Writer) { a.printExpected(w, xs, a.machineTitles(c.Context(), f)) })
 			}
+			if state == "" {
+				views, err := listMachineViews(c.Context(), f)
+				if err != nil {
+					return err
+				}
+				return a.printResult(views, func(w io.Writer) { a.printMachineViews(w, views) })
+			}
 			ms, err := allMachines(c.Context(), f, state)
 			if err != nil {
 				return err
 			}
-			var xs []api.ExpectedMachine
-			if state == "" && a.output != "json" {
-				if xs, err = f.ExpectedMachines(c.Context()); err != nil {
-					return err
-				}
-				xs = slices.DeleteFunc(xs, func(x api.ExpectedMachine) bool { return x.ServerUUID != "" })
-			}
-			return a.printResult(nonNil(ms), func(w io.Writer) { a.printMachines(w, ms, xs) })
+			return a.printResult(nonNil(ms), func(w io.Writer) { a.printMachines(w, ms) })
 		}),
 	}
-	choiceVar(c, &state, "state", "", "filter by state", append(slices.Clone(api.MachineStates), stateExpected)...)
+	choiceVar(c, &state, "state", "", "list the identity records in this state", append(slices.Clone(api.MachineStates), stateExpected)...)
 	c.Flags().BoolVar(&unadopted, "unadopted", false, "list known machines that are not in the fleet, with vendor, part and serial number")
 	return c
 }
@@ -140,8 +147,8 @@ that have registered. JSON output includes imported machines only with that flag
 // stateExpected is the state shown for an imported machine that has not registered.
 const stateExpected api.MachineState = "expected"
 
-func (a *app) printMachines(w io.Writer, ms []api.Machine, xs []api.ExpectedMachine) {
-	if len(ms)+len(xs) == 0 {
+func (a *app) printMachines(w io.Writer, ms []api.Machine) {
+	if len(ms) == 0 {
 		fmt.Fprintln(a.stderr, "no machines found")
 		return
 	}
@@ -149,10 +156,6 @@ func (a *app) printMachines(w io.Writer, ms []api.Machine, xs []api.ExpectedMach
 	for _, m := range ms {
 		rows = append(rows, []string{m.ID, a.formatMachineState(m.State), m.UUID, orDash(m.Serial), orDash(firstNonEmpty(m.BootMAC, strings.Join(m.MACs, " "))),
 			orDash(m.Case), orDash(strings.Join(m.Actions, ", ")), a.relativeTime(&m.LastSeen)})
-	}
-	for _, x := range xs {
-		rows = append(rows, []string{sanitize(inventory.ExpectedName(x.ExpectedRow)), string(stateExpected), "-", orDash(x.Serial), orDash(strings.Join(x.MACs, " ")),
-			"-", "-", firstNonEmpty(sanitize(x.Note), "never")})
 	}
 	printTable(w, []string{"MACHINE", "STATE", "UUID", "SERIAL", "MAC", "CASE", "ACTIONS", "SEEN"}, rows)
 }
@@ -167,49 +170,18 @@ func (a *app) formatMachineState(s api.MachineState) string {
 func (a *app) machineShow() *cobra.Command {
 	return &cobra.Command{
 		Use:   "show MACHINE",
-		Short: "Show a machine's identity, conflicts and suggested actions",
-		Long: `Show a machine's identity, conflicts and suggested actions. For an imported machine
-that has not registered, shows the imported data; use any name that "muster machine ls"
-shows for it.`,
-		Example: `  muster machine show 52:54:00:77:00:66
+		Short: "Show a server's registration, boot record, node, image and connection",
+		Long: `Show everything that is known about a server: its hardware, registration, boot records,
+image, node and agent connection. For a machine in conflict, shows the reason and the
+commands that resolve it. For an imported machine that has not registered, shows the
+imported data.`,
+		Example: `  muster machine show web1
+  muster machine show 52:54:00:77:00:66
   muster machine show 019add0c`,
 		Args: exactArgs("MACHINE"),
-		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			m, err := findMachine(c.Context(), f, args[0])
-			if api.IsCode(err, api.CodeNotFound) {
-				if x, is := findExpected(c.Context(), f, args[0]); is == nil {
-					return a.showExpected(c, f, x)
-				}
-			}
-			if err != nil {
-				return err
-			}
-			return a.printResult(m, func(w io.Writer) { a.printMachine(w, m) })
+		RunE: withResolved(a, findMachineView, func(_ *cobra.Command, _ fleet, v machineView) error {
+			return a.printResult(v, func(w io.Writer) { a.printMachineView(w, v) })
 		}),
-	}
-}
-
-func (a *app) printMachine(w io.Writer, m api.Machine) {
-	a.printFields(w,
-		"machine", m.ID,
-		"state", a.formatMachineState(m.State),
-		"registration", m.ServerUUID,
-		"conflicts with", m.Incumbent,
-		"uuid", m.UUID,
-		"serial", sanitize(m.Serial),
-		"product", sanitize(m.Product),
-		"mac", strings.Join(m.MACs, ", "),
-		"source", sanitize(strings.TrimSpace(m.BootMAC+" "+m.Source)),
-		"disks", sanitize(strings.Join(m.Disks, ", ")),
-		"key", sanitize(m.KeyID),
-		"case", m.Case,
-		"reason", sanitize(m.Reason),
-		"seen", a.relativeTime(&m.LastSeen),
-		"conflicting machines", strings.Join(m.ConflictingMachines, ", "),
-		"note", sanitize(m.Note),
-	)
-	for _, v := range m.Actions {
-		fmt.Fprintf(w, "muster machine %s %s\n", v, m.ID)
 	}
 }
 
@@ -221,6 +193,9 @@ func (a *app) machineTransitionCmd(verb, shortHelp, example string) *cobra.Comma
 		Example: example,
 		Args:    exactArgs("MACHINE"),
 		RunE: withResolved(a, findMachine, func(c *cobra.Command, f fleet, m api.Machine) error {
+			if err := a.confirmChange(c, pendingChange{action: verb + " machine " + firstNonEmpty(m.Serial, m.ID)}); err != nil {
+				return err
+			}
 			m, err := f.TransitionMachine(c.Context(), m.ID, e)
 			if err != nil {
 				return err

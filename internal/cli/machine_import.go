@@ -14,8 +14,7 @@ import (
 )
 
 func (a *app) machineImport() *cobra.Command {
-	var dryRun bool
-	c := &cobra.Command{
+	return &cobra.Command{
 		Use:   "import FILE",
 		Short: "Import expected machines from a CSV or JSON file",
 		Long: `Import machines before they are racked. FILE ("-" for standard input) is either CSV
@@ -51,7 +50,7 @@ are updated. Use --dry-run to preview the result of each row.`,
 			if len(bad) > 0 {
 				return a.importParseError(name, bad)
 			}
-			m, err := f.ImportMachines(c.Context(), api.MachineImport{Rows: rows, DryRun: dryRun})
+			m, err := f.ImportMachines(c.Context(), api.MachineImport{Rows: rows, DryRun: a.shared.dryRun})
 			if err != nil {
 				return err
 			}
@@ -64,8 +63,6 @@ are updated. Use --dry-run to preview the result of each row.`,
 			return nil
 		}),
 	}
-	c.Flags().BoolVar(&dryRun, "dry-run", false, "show the result of each row without importing")
-	return c
 }
 
 // importParseError returns an error that lists every row that could not be parsed.
@@ -112,16 +109,19 @@ func (a *app) printImport(w io.Writer, m api.ImportedMachines) {
 	fmt.Fprintln(a.stderr, sum)
 }
 
-func (a *app) machineUnexpect() *cobra.Command {
+func (a *app) machineRmExpected() *cobra.Command {
 	return &cobra.Command{
-		Use:   "unexpect NAME",
+		Use:   "rm-expected NAME",
 		Short: "Remove an imported machine from the expected list",
 		Long: `Remove an imported machine from the expected list and release its hostname. NAME is
 its hostname, serial number, MAC address or ID. If the machine has already
 registered, its registration, node and labels are not changed.`,
-		Example: `  muster machine unexpect web1`,
+		Example: `  muster machine rm-expected web1`,
 		Args:    exactArgs("NAME"),
 		RunE: withResolved(a, findExpected, func(c *cobra.Command, f fleet, x api.ExpectedMachine) error {
+			if err := a.confirmChange(c, pendingChange{action: "remove expected machine " + inventory.ExpectedName(x.ExpectedRow)}); err != nil {
+				return err
+			}
 			if err := f.RemoveExpected(c.Context(), x.ID); err != nil {
 				return err
 			}
@@ -163,20 +163,6 @@ func (a *app) printExpected(w io.Writer, xs []api.ExpectedMachine, titles map[st
 			orDash(strings.TrimSpace(string(x.Pool) + " " + x.Layout)), orDash(a.describeExpectedMatch(x, titles)), a.relativeTime(&x.ImportedAt)}
 	}
 	printTable(w, []string{"EXPECTED", "SERIAL", "MAC", "LABELS", "POOL", "SEEN", "IMPORTED"}, rows)
-}
-
-// showExpected prints an imported machine, or the actual machine if it has registered.
-func (a *app) showExpected(c *cobra.Command, f fleet, x api.ExpectedMachine) error {
-	if x.ServerUUID != "" {
-		if m, err := findMachine(c.Context(), f, x.ServerUUID); err == nil {
-			return a.printResult(m, func(w io.Writer) { a.printMachine(w, m) })
-		}
-	}
-	return a.printResult(x, func(w io.Writer) {
-		a.printFields(w, "expected", x.ID, "state", string(stateExpected), "hostname", sanitize(x.Hostname), "serial", sanitize(x.Serial), "mac", sanitize(strings.Join(x.MACs, ", ")),
-			"labels", sanitize(inventory.LabelText(x.Labels)), "pool", sanitize(strings.TrimSpace(string(x.Pool)+" "+x.Layout)),
-			"seen", firstNonEmpty(a.describeExpectedMatch(x, a.machineTitles(c.Context(), f)), "never"), "imported", a.relativeTime(&x.ImportedAt)+" by "+sanitize(x.ImportedBy))
-	})
 }
 
 // machineTitles maps machine UUIDs to display names.

@@ -80,6 +80,9 @@ func (a *app) sharedRm() *cobra.Command {
 		Example: `  muster machine shared rm mac 00:e0:4c:36:12:ab`,
 		Args:    sharedArgs(&kind),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			if err := a.confirmChange(c, pendingChange{action: "stop treating " + args[0] + " " + args[1] + " as shared"}); err != nil {
+				return err
+			}
 			if err := f.RemoveSharedIdentity(c.Context(), kind, args[1]); err != nil {
 				return err
 			}

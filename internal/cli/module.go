@@ -25,11 +25,11 @@ Module versions are immutable, and at most one version is desired at a time. The
 planner updates placements to that version while keeping the module's minimum
 available. All versions are stored, so you can return to any of them. See
 docs/fleet.md for examples.`,
-		a.moduleAdd(), a.moduleLs(), a.moduleShow(), a.moduleWanted(), a.moduleRm())
+		a.moduleAdd(), a.moduleLs(), a.moduleShow(), a.moduleSetDesired(), a.moduleRm())
 }
 
 func (a *app) moduleAdd() *cobra.Command {
-	var unwanted, builtin bool
+	var storeOnly, builtin bool
 	c := &cobra.Command{
 		Use:   "add FILE",
 		Short: "Add a module version and deploy it",
@@ -53,9 +53,10 @@ A module cannot contain actions or literal secrets. Grant the node a credential 
 With --shipped, FILE is the name of a built-in module ("muster module ls --shipped").
 To customize one, add an edited copy.
 
-To preview the changes, run "muster plan --what-if add-module FILE".`,
+--dry-run shows the placements that would change. --wait waits until every node that
+runs the module has applied it.`,
 		Example: `  muster module add web.yaml
-  muster module add --unwanted web.yaml   # store it without deploying
+  muster module add --store-only web.yaml   # store it without deploying
   muster module add --shipped chrony`,
 		Args: exactArgs("FILE"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
@@ -67,18 +68,25 @@ To preview the changes, run "muster plan --what-if add-module FILE".`,
 			if err != nil {
 				return err
 			}
+			change := pendingChange{action: "add a version of module " + m.Name}
+			if !storeOnly {
+				change.whatIf = &api.WhatIf{AddModule: &m}
+			}
+			if err := a.confirmChange(c, change); err != nil {
+				return err
+			}
 			had, err := f.Modules(c.Context())
 			if err != nil {
 				return err
 			}
-			v, err := f.AddModule(c.Context(), api.AddModuleRequest{Module: m, StoreOnly: unwanted})
+			v, err := f.AddModule(c.Context(), api.AddModuleRequest{Module: m, StoreOnly: storeOnly})
 			if err != nil {
 				return err
 			}
 			same := slices.ContainsFunc(had, func(h api.ModuleVersion) bool {
 				return h.Name == v.Name && h.Version == v.Version && h.Desired == v.Desired
 			})
-			return a.printResult(v, func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), v, moduleIsRolledOut(f, v.Name), func(w io.Writer) {
 				if same {
 					fmt.Fprintf(w, "no changes: identical to version %d\n", v.Version)
 				}
@@ -90,7 +98,7 @@ To preview the changes, run "muster plan --what-if add-module FILE".`,
 		}),
 	}
 	c.Flags().BoolVar(&builtin, "shipped", false, "treat FILE as the name of a built-in module")
-	c.Flags().BoolVar(&unwanted, "unwanted", false, "store the version without making it the desired version")
+	c.Flags().BoolVar(&storeOnly, "store-only", false, "store the version without making it the desired version")
 	return c
 }
 
@@ -200,13 +208,13 @@ passed to "muster module add".`,
 	return c
 }
 
-func (a *app) moduleWanted() *cobra.Command {
+func (a *app) moduleSetDesired() *cobra.Command {
 	return &cobra.Command{
-		Use:   "wanted NAME VERSION",
+		Use:   "set-desired NAME VERSION",
 		Short: "Set a module's desired version",
 		Long: `Make a stored version of a module the desired version. Use this to roll back a bad
 version or to restore a module after "muster module rm".`,
-		Example: `  muster module wanted web 3`,
+		Example: `  muster module set-desired web 3`,
 		Args:    exactArgs("NAME", "VERSION"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			version := int64(0)
@@ -217,7 +225,7 @@ version or to restore a module after "muster module rm".`,
 			if err != nil {
 				return err
 			}
-			return a.printResult(v, func(w io.Writer) { a.printModuleResult(w, v) })
+			return a.printResultAndWait(c.Context(), v, moduleIsRolledOut(f, v.Name), func(w io.Writer) { a.printModuleResult(w, v) })
 		}),
 	}
 }
@@ -227,15 +235,17 @@ func (a *app) moduleRm() *cobra.Command {
 		Use:   "rm NAME",
 		Short: "Remove a module's placements",
 		Long: `Remove all of a module's placements and the resources that agents created for them.
-Its versions stay stored, and "muster module wanted" restores it. To preview the
-removal, run "muster plan --what-if remove-module NAME".`,
+Its versions stay stored, and "muster module set-desired" restores it.`,
 		Example: `  muster module rm web`,
 		Args:    exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			if err := a.confirmChange(c, pendingChange{action: "remove module " + args[0] + " from all nodes", whatIf: &api.WhatIf{RemoveModule: args[0]}}); err != nil {
+				return err
+			}
 			if err := f.RemoveModule(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return a.printResult(map[string]string{"module": args[0]}, func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), map[string]string{"module": args[0]}, moduleIsRemoved(f, args[0]), func(w io.Writer) {
 				fmt.Fprintf(w, "module %s is no longer desired; its placements will be removed\n", args[0])
 				fmt.Fprintf(a.stderr, "follow progress: muster placement ls --module %s\n", args[0])
 			})

@@ -15,7 +15,7 @@ import (
 
 func (a *app) nodeCmd() *cobra.Command {
 	selectable := func(c *cobra.Command) *cobra.Command { return a.withSelector(c, "NODE", nodeTargets) }
-	return groupCmd("node", "Manage nodes, the machines in the fleet",
+	c := groupCmd("node", "Manage nodes, the machines in the fleet",
 		`A node is a machine that belongs to the fleet. Its policy is the state you requested,
 and its state is the actual one. NODE is a node ID, or the machine's serial number,
 hostname, MAC address or UUID.
@@ -23,15 +23,20 @@ hostname, MAC address or UUID.
 Commands that change a node accept --selector instead of NODE, for example --selector
 rack=r1,model="PowerEdge R640". It matches labels and the properties policy, state,
 registration, host, vendor, model and serial. The command lists the matching nodes and
-asks you to type their count. A failure on one node does not stop the others.`,
-		a.nodeLs(), a.nodeShow(), a.nodeAdd(), selectable(a.nodeLabel()), selectable(a.nodeReservoir()), selectable(a.nodeNote()), a.nodeTicket(),
-		selectable(a.nodeDeclare()), selectable(a.nodeHandOver()), a.nodeDeclaration(), selectable(a.nodeReport()), a.nodeBriefing(), a.nodeOwned(), a.nodeHealth(), selectable(a.nodeResolve()), selectable(a.nodeGrant()), a.nodeGrants(), selectable(a.nodeRevoke()), a.nodeProfile(),
-		a.nodeInventory(), selectable(a.nodeReboot()),
-		selectable(a.nodeTransitionCmd("no-provision", "Stop placing new work on a node", "Stop placing new work on a node. Existing placements keep running. Undo with resume.", "will receive no new placements", "")),
-		selectable(a.nodeTransitionCmd("quiesce", "Drain a node for maintenance", "Drain a node for maintenance: move the placements that can move and stop the rest.\nUndo with resume.", "is draining", "")),
-		selectable(a.nodeTransitionCmd("resume", "Return a node to service", "Return a node to service. Cancels no-provision, quiesce or an unfinished graceful\nremoval.", "resumed", "")),
-		selectable(a.nodeTransitionCmd("graceful-remove", "Drain a node, then remove it from the fleet",
-			`Drain a node, then remove it from the fleet. Once it is empty, the node and its disks
+asks you to type their count. A failure on one node does not stop the others.`)
+	return addHelpSections(c,
+		newHelpSection("Inspection", a.nodeLs(), a.nodeShow(), a.nodeInventory()),
+		newHelpSection("Label and Capacity", selectable(a.nodeLabel()), selectable(a.nodeNote()), selectable(a.nodeReservoir())),
+		newHelpSection("Configuration", selectable(a.nodeDeclare()), a.nodeDeclaration(), selectable(a.nodeReport()), a.nodeOwned(), selectable(a.nodeResolve()), selectable(a.nodeManage())),
+		newHelpSection("Maintenance",
+			selectable(withKubectlAlias("cordon", a.nodeTransitionCmd("no-provision", "Stop placing new work on a node", "Stop placing new work on a node. Existing placements keep running. Undo with resume.", "will receive no new placements", ""))),
+			selectable(withKubectlAlias("drain", a.nodeTransitionCmd("quiesce", "Drain a node for maintenance", "Drain a node for maintenance: move the placements that can move and stop the rest.\nUndo with resume.", "is draining", ""))),
+			selectable(withKubectlAlias("uncordon", a.nodeTransitionCmd("resume", "Return a node to service", "Return a node to service. Cancels no-provision, quiesce or an unfinished graceful\nremoval.", "resumed", ""))),
+			selectable(a.nodeReboot())),
+		newHelpSection("Credential", selectable(a.nodeGrant()), a.nodeGrants(), selectable(a.nodeRevoke()), selectable(a.nodeRekey()), a.nodeTicket()),
+		newHelpSection("Join and Removal", a.nodeAdd(),
+			selectable(a.nodeTransitionCmd("graceful-remove", "Drain a node, then remove it from the fleet",
+				`Drain a node, then remove it from the fleet. Once it is empty, the node and its disks
 are decommissioned, its key is revoked and its boot records are no longer served. A
 node with no placements or claims is removed immediately. Until then, resume cancels
 the removal.
@@ -42,8 +47,8 @@ retire". The removal cannot be canceled once the agent has received that command
 With --keep-boot-records, the machine still boots its image at its address, without a
 root password. It is not a fleet member, and its disks are not touched until a factory
 reset and a new approval.`,
-			"will be removed once it is drained", "the node will leave the fleet as soon as it has no placements")),
-		selectable(a.nodeRetire()), selectable(a.nodeRekey()), selectable(a.nodeExpunge()), selectable(a.nodeAcknowledge()))
+				"will be removed once it is drained", "the node will leave the fleet as soon as it has no placements")),
+			selectable(a.nodeRetire()), selectable(a.nodeExpunge()), selectable(a.nodeAcknowledge())))
 }
 
 func (a *app) nodeLs() *cobra.Command {
@@ -68,11 +73,12 @@ func (a *app) nodeLs() *cobra.Command {
 				return err
 			}
 			ns = slices.DeleteFunc(slices.Clone(ns), func(n api.Node) bool { return !module.Selects(want, n.Labels) })
+			filters := slices.Clone(labels)
 			if selector != "" {
 				if ns, err = selectNodes(c.Context(), f, ns, selector); err != nil {
 					return err
 				}
-				labels = append(labels, strings.Split(selector, ",")...)
+				filters = append(filters, strings.Split(selector, ",")...)
 			}
 			hidden := len(ns)
 			ns = slices.DeleteFunc(ns, func(n api.Node) bool { return !all && n.State == api.NodeDecommissioned })
@@ -85,8 +91,8 @@ func (a *app) nodeLs() *cobra.Command {
 				defer a.printHiddenCount(hidden, "node")
 				if len(ns) == 0 {
 					none := "no nodes found"
-					if len(labels) > 0 {
-						none = "no node matches " + strings.Join(labels, " and ")
+					if len(filters) > 0 {
+						none = "no node matches " + strings.Join(filters, " and ")
 					}
 					fmt.Fprintln(a.stderr, none)
 					return
@@ -98,9 +104,11 @@ func (a *app) nodeLs() *cobra.Command {
 				short := uuidShortener(uuids)
 				rows := make([][]string, len(ns))
 				for i, n := range ns {
-					rows[i] = []string{n.ID, orDash(n.Hostname), orDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), sanitize(string(n.State)) + a.heldSuffix(n.Held), a.formatLink(n), a.relativeTime(n.LastSeen), orDash(formatLabels(n.Labels))}
+					link := valueOrZero(n.Link)
+					rows[i] = []string{n.ID, orDash(n.Hostname), orDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), sanitize(string(n.State)) + a.heldSuffix(n.Held), a.formatLink(n), a.relativeTime(n.LastSeen), orDash(formatLabels(n.Labels)),
+						orDash(link.Version), fmt.Sprint(link.CurrentGeneration), yesNo(n.Manual), orDash(n.Note)}
 				}
-				printTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "SEEN", "LABELS"}, rows)
+				a.printWideTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "SEEN", "LABELS", "VERSION", "GENERATION", "MANUAL", "NOTE"}, 4, rows)
 			})
 		}),
 	}

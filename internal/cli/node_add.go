@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) nodeAdd() *cobra.Command {
-	var o approvalFlags
+	var o setupFlags
 	var code string
 	c := &cobra.Command{
 		Use:   "add PART SERIAL",
@@ -33,7 +33,7 @@ planned disks. The command shows the plan and asks for the serial number, like
 		Args: exactArgs("PART", "SERIAL"),
 		PreRunE: func(c *cobra.Command, _ []string) (err error) {
 			if code == "" {
-				return o.validate()
+				return nil
 			}
 			if code, err = api.ParseClaimCode(code); err != nil {
 				return usagef("--code: %v", err)

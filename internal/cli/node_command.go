@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 func (a *app) nodeRekey() *cobra.Command {
@@ -42,7 +43,8 @@ The reboot is complete when the agent reconnects from a new boot. Until then, "m
 node show" lists the pending command, and "muster audit ls" records each step. A
 disconnected agent reboots when it reconnects. muster does not verify a power cycle.`,
 		Example: `  muster node reboot 8CX2P53 --drained
-  muster node reboot --selector rack=r1 --now`,
+  muster node reboot --selector rack=r1 --now
+  muster node reboot --selector rack=r1 --drained --wait   # one at a time`,
 		Args: exactArgs("NODE"),
 		PreRunE: func(*cobra.Command, []string) error {
 			if drained == now {
@@ -51,6 +53,13 @@ disconnected agent reboots when it reconnects. muster does not verify a power cy
 			return nil
 		},
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			change := pendingChange{action: "reboot node " + n.Title()}
+			if drained {
+				change.action, change.whatIf = "drain and "+change.action, &api.WhatIf{Event: lifecycle.Quiesce, Node: n.ID}
+			}
+			if err := a.confirmChange(c, change); err != nil {
+				return err
+			}
 			if drained {
 				return a.sendNodeCommand(c.Context(), f, n, api.CommandRebootDrained, "will reboot the machine once it is drained")
 			}
@@ -69,7 +78,7 @@ func (a *app) sendNodeCommand(ctx context.Context, f fleet, n api.Node, kind api
 	if err != nil {
 		return err
 	}
-	return a.printResult(o, func(w io.Writer) {
+	return a.printResultAndWait(ctx, o, commandIsDone(f, n, kind), func(w io.Writer) {
 		if n.Link != nil && !n.Link.Linked {
 			result += " when it reconnects; disconnected since " + n.Link.LastLinked.UTC().Format(time.DateTime) + " UTC"
 		}

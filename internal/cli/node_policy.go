@@ -18,7 +18,6 @@ import (
 func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *cobra.Command {
 	e := eventForVerb(lifecycle.Nodes, verb)
 	var removal api.RemoveNodeRequest
-	var o confirmFlags
 	c := &cobra.Command{
 		Use:     verb + " NODE",
 		Short:   shortHelp,
@@ -26,18 +25,12 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 		Example: "  muster node " + verb + " 8CX2P53",
 		Args:    exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
-			if warning != "" {
-				d, err := f.Node(c.Context(), n.ID)
-				if err != nil {
-					return err
-				}
-				warning := warning
-				if d.Manual && d.State != api.NodeDecommissioned {
-					warning += "; first, " + explain.ManualRemoval
-				}
-				if _, err := o.confirm(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, warning); err != nil {
-					return err
-				}
+			change := pendingChange{action: verb + " node " + n.Title(), warning: warning, hardware: machineIdentity(n.ServerUUID, n.Serial), whatIf: &api.WhatIf{Event: e, Node: n.ID}}
+			if warning != "" && n.Manual && n.State != api.NodeDecommissioned {
+				change.warning += "; first, " + explain.ManualRemoval
+			}
+			if err := a.confirmChange(c, change); err != nil {
+				return err
 			}
 			was := n
 			var err error
@@ -53,7 +46,7 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 			if err != nil {
 				return err
 			}
-			return a.printResult(n, func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), &n, nodeReachesPolicy(f, &n), func(w io.Writer) {
 				result := done
 				if n.State == api.NodeDecommissioned {
 					result = "decommissioned"
@@ -69,9 +62,6 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 				}
 			})
 		}),
-	}
-	if warning != "" {
-		o.addFlags(c)
 	}
 	if e == lifecycle.GracefulRemove {
 		c.Flags().BoolVar(&removal.KeepBootRecords, "keep-boot-records", false, "keep serving the machine's image from its enrolled boot records")

@@ -7,10 +7,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 func (a *app) nodeExpunge() *cobra.Command {
-	var o confirmFlags
 	var x api.ExpungeRequest
 	c := &cobra.Command{
 		Use:   "expunge NODE",
@@ -33,13 +33,15 @@ again keeps the original reason.`,
 			if err != nil {
 				return err
 			}
-			if x.Confirm, err = o.confirm(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, "the node will be permanently removed and all of its placements lost"); err != nil {
+			change := pendingChange{action: "expunge node " + n.Title(), warning: "the node will be permanently removed and all of its placements lost",
+				hardware: machineIdentity(d.ServerUUID, d.Serial), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Node: n.ID}}
+			if x.Confirm, err = a.confirmChangeBySerial(c, change); err != nil {
 				return err
 			}
 			if d, err = f.ExpungeNode(c.Context(), n.ID, x); err != nil {
 				return err
 			}
-			return a.printResult(d, func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), &d, nodeReachesPolicy(f, &d.Node), func(w io.Writer) {
 				fmt.Fprintf(w, "%s (%s) expunged\n", d.ID, nodeName(d.Node))
 				a.printNodeClaims(w, d)
 				a.printTombstone(w, d.Expunged)
@@ -48,7 +50,6 @@ again keeps the original reason.`,
 			})
 		}),
 	}
-	o.addFlags(c)
 	requireReason(c, &x.Reason)
 	return c
 }
@@ -75,8 +76,7 @@ appear later need a new acknowledgment.`,
 }
 
 func (a *app) nodeRetire() *cobra.Command {
-	var r confirmFlags
-	c := &cobra.Command{
+	return &cobra.Command{
 		Use:   "retire NODE",
 		Short: "Undo a node's configuration, then remove it from the fleet",
 		Long: `Have a node's agent undo its configuration, then remove the node from the fleet.
@@ -94,16 +94,12 @@ receives it. If the agent will never reconnect, use "muster node expunge".`,
 		Example: `  muster node retire 8CX2P53`,
 		Args:    exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
-			d, err := f.Node(c.Context(), n.ID)
-			if err != nil {
-				return err
-			}
-			if _, err := r.confirm(c.Context(), a, d.Serial, d.ServerUUID, "machine "+d.ServerUUID, "the node's configuration will be undone and it will leave the fleet"); err != nil {
+			change := pendingChange{action: "retire node " + n.Title(), warning: "the node's configuration will be undone and it will leave the fleet",
+				hardware: machineIdentity(n.ServerUUID, n.Serial), whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Node: n.ID}}
+			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
 			return a.sendNodeCommand(c.Context(), f, n, api.CommandRetire, "will undo its configuration and leave the fleet")
 		}),
 	}
-	r.addFlags(c)
-	return c
 }

@@ -31,7 +31,7 @@ func (a *app) nodeShow() *cobra.Command {
 func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 	generation, version, status := "", "", ""
 	if d.Manual && d.State != api.NodeDecommissioned {
-		status = `manually; the planner ignores it until "muster node hand-over"`
+		status = `manually; the planner ignores it until "muster node manage"`
 	}
 	if d.Link != nil {
 		generation, version = fmt.Sprint(d.Link.CurrentGeneration), sanitize(d.Link.Version)

@@ -136,6 +136,9 @@ removed. Exits with code 4 if the operator does not exist.`,
 		Example: `  muster operator rm maria`,
 		Args:    exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			if err := confirmRemoval(a, c, "operator", args[0], f.Operators, func(o api.Operator) string { return o.Name }); err != nil {
+				return err
+			}
 			if err := f.RemoveOperator(c.Context(), args[0]); err != nil {
 				return err
 			}

@@ -50,8 +50,9 @@ func (o *errWriter) Write(b []byte) (int, error) {
 
 // printResult prints v as JSON if requested, and otherwise calls printText.
 func (a *app) printResult(v any, printText func(w io.Writer)) error {
-	if a.output == "json" {
-		return writeJSON(a.stdout, v)
+	a.lastShown = v
+	if a.structuredOutput() {
+		return a.writeStructured(a.stdout, v)
 	}
 	printText(a.stdout)
 	return nil

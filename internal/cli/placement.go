@@ -55,9 +55,10 @@ func (a *app) placementLs() *cobra.Command {
 				}
 				rows := make([][]string, len(ps))
 				for i, p := range ps {
-					rows[i] = []string{p.ID, orDash(p.Name), sanitize(p.Module), fmt.Sprint(p.Version), a.formatPlacementState(p.State) + a.heldSuffix(p.NodeHeld), a.relativeTime(&p.ChangedAt), a.nodeTitle(c.Context(), f, p.NodeID)}
+					rows[i] = []string{p.ID, orDash(p.Name), sanitize(p.Module), fmt.Sprint(p.Version), a.formatPlacementState(p.State) + a.heldSuffix(p.NodeHeld), a.relativeTime(&p.ChangedAt), a.nodeTitle(c.Context(), f, p.NodeID),
+						orDash(string(p.Kind)), orDash(p.Disk), a.relativeTime(&p.CreatedAt)}
 				}
-				printTable(w, []string{"PLACEMENT", "NAME", "MODULE", "VERSION", "STATE", "SINCE", "NODE"}, rows)
+				a.printWideTable(w, []string{"PLACEMENT", "NAME", "MODULE", "VERSION", "STATE", "SINCE", "NODE", "KIND", "DISK", "CREATED"}, 3, rows)
 			})
 		}),
 	}

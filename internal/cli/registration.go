@@ -25,20 +25,23 @@ UUID. It has one of these states:
   disabled        its key is revoked
 
 Commands that change a registration accept --selector instead of MACHINE. It matches
-state, door, expunged (yes or no), host, vendor, model, serial, or the node's labels.`,
-		a.registrationLs(), a.registrationShow(), a.registrationHistory(), a.registrationApprove(), a.registrationPlanSetup(),
-		a.withSelector(a.registrationApproveSetup(), "MACHINE", registrationTargets, "hostname"), a.registrationWatch(), a.registrationLog(),
-		selectable(a.registrationTransitionCmd("cancel-setup", "Cancel a running setup",
-			`Cancel a machine's running setup. Its key is revoked immediately, and the machine
+state, method, expunged (yes or no), host, vendor, model, serial, or the node's labels.`)
+	addHelpSections(c,
+		newHelpSection("Inspection", a.registrationLs(), a.registrationShow(), a.registrationHistory(), a.registrationLog()),
+		newHelpSection("Approval", a.registrationApprove(), a.withSelector(a.registrationApproveSetup(), "MACHINE", registrationTargets, "hostname"),
+			selectable(a.registrationTransitionCmd("cancel-setup", "Cancel a running setup",
+				`Cancel a machine's running setup. Its key is revoked immediately, and the machine
 needs a new approval. A setup script that has already reached the machine is not
 stopped and may still write to the approved disks, so reboot the machine before you
 approve it again.`,
-			"is awaiting setup again")),
-		selectable(a.registrationTransitionCmd("disable", "Disable a machine and revoke its key",
-			`Disable a machine and revoke its key immediately. Its workloads keep running. To
+				"is awaiting setup again")),
+			selectable(a.registrationRootPassword())),
+		newHelpSection("Removal",
+			selectable(a.registrationTransitionCmd("disable", "Disable a machine and revoke its key",
+				`Disable a machine and revoke its key immediately. Its workloads keep running. To
 return, the machine must register again with a new claim code or setup.`,
-			"disabled")),
-		selectable(a.registrationFactoryReset()), a.withSelector(a.registrationReadmit(), "UUID", registrationTargets), selectable(a.registrationRootPassword()), selectable(a.registrationRm()))
+				"disabled")),
+			selectable(a.registrationFactoryReset()), a.withSelector(a.registrationReadmit(), "UUID", registrationTargets), selectable(a.registrationRm())))
 	c.Aliases = []string{"reg"}
 	return c
 }
@@ -74,9 +77,10 @@ func (a *app) registrationLs() *cobra.Command {
 				rows := make([][]string, len(rs))
 				for i, r := range rs {
 					rows[i] = []string{short(r.ServerUUID), orDash(r.Hostname), orDash(r.Serial), orDash(r.Product),
-						a.formatRegistrationState(r.State), a.relativeTime(&r.LastSeen), a.registrationNote(r)}
+						a.formatRegistrationState(r.State), a.relativeTime(&r.LastSeen), a.registrationNote(r),
+						r.ServerUUID, orDash(string(r.EnrollmentMethod)), orDash(strings.Join(r.MACs, ",")), orDash(r.NodeID)}
 				}
-				printTable(w, []string{"UUID", "HOSTNAME", "SERIAL", "PRODUCT", "STATE", "SEEN", "NOTE"}, rows)
+				a.printWideTable(w, []string{"UUID", "HOSTNAME", "SERIAL", "PRODUCT", "STATE", "SEEN", "NOTE", "FULL UUID", "METHOD", "MAC", "NODE"}, 4, rows)
 			})
 		}),
 	}
@@ -224,6 +228,13 @@ func (a *app) registrationTransitionCmd(verb, shortHelp, long, done string) *cob
 		Example: "  muster registration " + verb + " 8CX2P53",
 		Args:    exactArgs("MACHINE"),
 		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
+			change := pendingChange{action: "cancel the setup of machine " + machineRef(r)}
+			if e == lifecycle.Disable {
+				change.action = "disable machine " + machineRef(r) + " and revoke its key"
+			}
+			if err := a.confirmChange(c, change); err != nil {
+				return err
+			}
 			r, err := f.TransitionRegistration(c.Context(), r.ServerUUID, e)
 			if err != nil {
 				return err

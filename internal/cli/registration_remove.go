@@ -12,8 +12,7 @@ import (
 )
 
 func (a *app) registrationFactoryReset() *cobra.Command {
-	var o confirmFlags
-	c := &cobra.Command{
+	return &cobra.Command{
 		Use:   "factory-reset MACHINE",
 		Short: "Reset a machine so that it enrolls again as a new node",
 		Long: `Reset an approved or disabled machine. Its keys are revoked, its node and disks are
@@ -33,7 +32,8 @@ The reset is refused, with instructions, if:
   muster registration factory-reset 8CX2P53 --yes --serial 8CX2P53`,
 		Args: exactArgs("MACHINE"),
 		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
-			if _, err := o.confirm(c.Context(), a, r.Serial, r.ServerUUID, "machine "+r.ServerUUID, "the machine's keys will be revoked and it will leave the fleet"); err != nil {
+			change := pendingChange{action: "factory-reset machine " + machineRef(r), warning: "the machine's keys will be revoked and it will leave the fleet", hardware: machineIdentity(r.ServerUUID, r.Serial)}
+			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
 			r, err := f.TransitionRegistration(c.Context(), r.ServerUUID, lifecycle.FactoryReset)
@@ -46,8 +46,6 @@ The reset is refused, with instructions, if:
 			})
 		}),
 	}
-	o.addFlags(c)
-	return c
 }
 
 func (a *app) registrationReadmit() *cobra.Command {
@@ -127,6 +125,13 @@ machine first ("muster node expunge"); that is not possible after deletion.`,
 		RunE: withResolved(a, findUUID, func(c *cobra.Command, f fleet, uuid string) error {
 			n, err := findLiveNode(c.Context(), f, uuid)
 			if err != nil {
+				return err
+			}
+			change := pendingChange{action: "delete registration " + uuid}
+			if n != nil {
+				change.warning = "node " + n.Title() + " and its disks will be permanently decommissioned"
+			}
+			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
 			if err := f.DeleteRegistration(c.Context(), uuid); err != nil {

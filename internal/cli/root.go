@@ -14,10 +14,14 @@ import (
 type app struct {
 	env
 	urlFlag, keyFile, caFlag string
-	output                   string // table or json
+	contextFlag              string
+	shared                   sharedFlags
+	lastShown                any    // the value that printResult printed last, for --watch
+	output                   string // one of outputFormats
 	// lastCommand is the path of the command being run, for use in hints.
 	lastCommand string
 	titles      map[string]string // cache of node display names, by ID
+	client      fleet             // cached by connect
 	helpErr     error             // set when help was requested for an unknown command
 }
 
@@ -32,6 +36,9 @@ func run(ctx context.Context, e env, args []string) int {
 	root.PersistentPreRunE = func(c *cobra.Command, args []string) error {
 		a.lastCommand = c.CommandPath()
 		if err := validateNonEmpty(c, args); err != nil {
+			return err
+		}
+		if err := a.validateSharedFlags(c); err != nil {
 			return err
 		}
 		started = true
@@ -49,8 +56,8 @@ func run(ctx context.Context, e env, args []string) int {
 	}
 	if !started { // Cobra rejected the flags, arguments or command name.
 		a.lastCommand = cmd.CommandPath()
-		if wantsJSON(args) { // Parsing may have stopped before it reached --output.
-			a.output = "json"
+		if format := requestedFormat(args); format != "" { // Parsing may have stopped before it reached --output.
+			a.output = format
 		}
 		if !errors.As(err, new(*usageError)) {
 			err = usagef("%s", strings.TrimSpace(err.Error()))
@@ -60,21 +67,23 @@ func run(ctx context.Context, e env, args []string) int {
 	return exitCode(err)
 }
 
-// wantsJSON reports whether unparsed arguments request JSON output.
-func wantsJSON(args []string) bool {
+// requestedFormat returns "json" or "yaml" if unparsed arguments request that output
+// format, and "" otherwise.
+func requestedFormat(args []string) string {
 	for i, arg := range args {
-		switch arg {
-		case "--":
-			return false
-		case "-ojson", "-o=json", "--output=json":
-			return true
-		case "-o", "--output":
-			if i+1 < len(args) && args[i+1] == "json" {
-				return true
+		if arg == "--" {
+			break
+		}
+		if (arg == "-o" || arg == "--output") && i+1 < len(args) {
+			arg += "=" + args[i+1]
+		}
+		for _, format := range []string{"json", "yaml"} {
+			if arg == "-o"+format || arg == "-o="+format || arg == "--output="+format {
+				return format
 			}
 		}
 	}
-	return false
+	return ""
 }
 
 const rootLong = `muster manages servers through their whole lifecycle: network boot, approval, disk
@@ -85,21 +94,21 @@ Connection settings:
   MUSTER_KEY  --key-file  API key or operator token
   MUSTER_CA   --ca        PEM file of the control plane's CA
 
-Flags override the environment, which overrides the session saved by "muster login".
+Flags override the environment, which overrides the context saved by "muster login".
 Without any of these, muster logs in to your local control plane until its initial
 password is changed. Credentials are never passed as arguments, which other users on
-the host could read.
+the host could read. To work with several control planes, see "muster context --help".
 
 Wherever a machine's UUID is expected, you can use its serial number, hostname, MAC
 address or UUID prefix, as long as it matches only one machine.
 
-Results go to standard output and everything else to standard error. --output json
-prints API objects, and prints errors as one JSON object on standard error. Color is
-used only on terminals; set NO_COLOR to disable it.
+Results go to standard output and everything else to standard error. Color is used only
+on terminals; set NO_COLOR to disable it. "muster help scripting" describes --yes,
+--dry-run, --wait, --watch and --output.
 
 Exit codes:
   0  success
-  1  refused or failed
+  1  refused or failed, or the setup, apply or health check shown has failed
   2  invalid flags, arguments or input
   3  control plane unreachable
   4  not found
@@ -117,9 +126,9 @@ func (a *app) rootCmd() *cobra.Command {
   muster dev --machines 6 --dir ./dev
   . ./dev/dev.env
 
-  # List machines that are waiting for approval, and preview one's setup
-  muster registration ls --state awaiting_setup
-  muster registration plan-setup 8CX2P53`,
+  # See what needs attention, and preview a machine's setup
+  muster status
+  muster registration approve-setup 8CX2P53 --dry-run`,
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	}
@@ -132,26 +141,26 @@ func (a *app) rootCmd() *cobra.Command {
 	pf.StringVar(&a.urlFlag, "url", "", "control plane URL, https://HOST:PORT (MUSTER_URL)")
 	pf.StringVar(&a.keyFile, "key-file", "", "file containing an API key or operator token, or - for standard input (MUSTER_KEY holds the key itself)")
 	pf.StringVar(&a.caFlag, "ca", "", "PEM file of the control plane's certificate authority (MUSTER_CA)")
+	pf.StringVar(&a.contextFlag, "context", "", "saved context to use instead of the current one (MUSTER_CONTEXT)")
+	must(root.RegisterFlagCompletionFunc("context", a.completeContextNames))
 	a.output = "table"
-	pf.VarP(choiceFlag[string]{&a.output, []string{"table", "json"}}, "output", "o", "output format: table or json")
-	must(root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp)))
+	pf.VarP(choiceFlag[string]{&a.output, outputFormats}, "output", "o", "output format: "+joinOr(outputFormats))
+	must(root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(outputFormats, cobra.ShellCompDirectiveNoFileComp)))
 
-	about := func(id, title string, cs ...*cobra.Command) {
-		root.AddGroup(&cobra.Group{ID: id, Title: title})
-		for _, c := range cs {
-			c.GroupID = id
-		}
-		root.AddCommand(cs...)
-	}
-	about("machines", "Machine Commands:", a.registrationCmd(), a.nodeCmd(), a.diskCmd(), a.firmwareCmd(), a.claimCmd(), a.machineCmd())
-	about("fleet", "Workload Commands:", a.moduleCmd(), a.blueprintCmd(), a.placementCmd(), a.planCmd(), a.explainCmd())
-	about("boot", "Network Boot Commands:", a.bootCmd(), a.policyCmd(), a.imageCmd(), a.booterCmd(), a.layoutCmd())
-	about("doors", "Access Commands:", a.loginCmd(), a.logoutCmd(), a.operatorCmd(), a.keyCmd(), a.windowCmd(), a.tokenCmd(), a.providerCmd(), a.secretCmd())
-	about("history", "History Commands:", a.eventsCmd(), a.auditCmd())
-	about("try", "Development Commands:", a.devCmd(), a.labCmd())
-	about("self", "Other Commands:", a.versionCmd())
-	root.SetHelpCommandGroupID("self")
-	root.SetCompletionCommandGroupID("self")
+	addHelpSections(root,
+		newHelpSection("Overview", a.statusCmd(), a.machineCmd(), a.explainCmd()),
+		newHelpSection("Machines", a.registrationCmd(), a.nodeCmd(), a.diskCmd(), a.firmwareCmd(), a.claimCmd()),
+		newHelpSection("Workloads", a.moduleCmd(), a.blueprintCmd(), a.placementCmd(), a.planCmd(), a.providerCmd(), a.secretCmd()),
+		newHelpSection("Network Boot", a.bootCmd(), a.policyCmd(), a.imageCmd(), a.booterCmd(), a.layoutCmd()),
+		newHelpSection("Access", a.loginCmd(), a.logoutCmd(), a.contextCmd(), a.operatorCmd(), a.keyCmd(), a.windowCmd(), a.tokenCmd()),
+		newHelpSection("History", a.eventsCmd(), a.auditCmd()),
+		newHelpSection("Development", a.devCmd(), a.labCmd()),
+		newHelpSection("Other", a.versionCmd()))
+	root.SetHelpCommandGroupID("Other")
+	root.SetCompletionCommandGroupID("Other")
+	root.AddCommand(helpTopics()...)
+	linkRemovalHelp(root)
+	a.addSharedFlags(root)
 	a.rejectUnknownHelp(root)
 	a.registerCompletions(root)
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
@@ -162,15 +171,7 @@ func (a *app) rootCmd() *cobra.Command {
 func groupCmd(use, short, long string, subs ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short, Long: long}
 	requireSubcommand(c)
-	for _, s := range subs { // Suggest these commands for the names that other tools use.
-		switch s.Name() {
-		case "ls":
-			s.SuggestFor = []string{"list"}
-		case "rm", "revoke":
-			s.SuggestFor = []string{"delete", "remove"}
-		}
-	}
-	c.AddCommand(subs...)
+	addSubcommands(c, subs...)
 	return c
 }
 
@@ -191,7 +192,7 @@ func requireSubcommand(c *cobra.Command) {
 		return usagef("unknown command %q for %q; available commands: %s", args[0], c.CommandPath(), strings.Join(subcommandNames(c), ", "))
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		if !c.HasParent() && c.Flag("output").Value.String() != "json" { // A bare "muster" prints the help.
+		if !c.HasParent() && !slices.Contains([]string{"json", "yaml"}, c.Flag("output").Value.String()) { // A bare "muster" prints the help.
 			return c.Help()
 		}
 		return usagef("%s: missing subcommand: %s", c.CommandPath(), strings.Join(subcommandNames(c), ", "))

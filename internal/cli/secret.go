@@ -118,6 +118,9 @@ func (a *app) secretRm() *cobra.Command {
 		Example: `  muster secret rm smtp_password`,
 		Args:    exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			if err := confirmRemoval(a, c, "secret", args[0], f.Secrets, func(s api.Secret) string { return s.Name }); err != nil {
+				return err
+			}
 			if err := f.RemoveSecret(c.Context(), args[0]); err != nil {
 				return err
 			}

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -31,12 +32,7 @@ type targetLister func(ctx context.Context, f fleet) ([]target, error)
 func (a *app) withSelector(c *cobra.Command, what string, find targetLister, own ...string) *cobra.Command {
 	one, check := c.RunE, c.Args
 	var selector string
-	hasConfirmation := c.Flags().Lookup("yes") != nil
-	yes := false
 	c.Flags().StringVar(&selector, "selector", "", "instead of "+what+": select by labels or properties, KEY=VALUE[,KEY=VALUE]...")
-	if !hasConfirmation {
-		c.Flags().BoolVar(&yes, "yes", false, "with --selector, skip the confirmation prompt")
-	}
 	given := func(args []string) []string {
 		if selector == "" {
 			return args
@@ -44,12 +40,6 @@ func (a *app) withSelector(c *cobra.Command, what string, find targetLister, own
 		return append(strings.Fields(what), args...)
 	}
 	c.Args = func(c *cobra.Command, args []string) error {
-		if yes && selector == "" {
-			return usagef("--yes requires --selector")
-		}
-		if hasConfirmation && selector != "" && c.Flags().Changed("yes") {
-			return usagef("--yes cannot be used with --selector here: each match must be confirmed by its serial number")
-		}
 		for _, name := range own {
 			if selector != "" && c.Flags().Changed(name) {
 				return usagef("--%s applies to a single target and cannot be used with --selector", name)
@@ -61,7 +51,7 @@ func (a *app) withSelector(c *cobra.Command, what string, find targetLister, own
 		if selector == "" {
 			return one(c, args)
 		}
-		return a.forEachSelected(c, what, selector, find, yes, func(t target) error {
+		return a.forEachSelected(c, what, selector, find, func(t target) error {
 			return one(c, append(strings.SplitN(t.id, " ", len(strings.Fields(what))), args...))
 		})
 	}
@@ -78,7 +68,7 @@ func parseSelector(selector string) (map[string]string, error) {
 
 // forEachSelected asks for confirmation and then calls do for every match. A failure
 // does not stop the remaining calls.
-func (a *app) forEachSelected(c *cobra.Command, what, selector string, find targetLister, yes bool, do func(target) error) error {
+func (a *app) forEachSelected(c *cobra.Command, what, selector string, find targetLister, do func(target) error) error {
 	want, err := parseSelector(selector)
 	if err != nil {
 		return err
@@ -100,13 +90,14 @@ func (a *app) forEachSelected(c *cobra.Command, what, selector string, find targ
 	if len(ts) == 0 {
 		return api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what), strings.Join(strings.Split(selector, ","), " and "))
 	}
-	if err := a.confirmTargets(c, ts, yes); err != nil {
+	if err := a.confirmTargets(c, ts); err != nil {
 		return err
 	}
+	a.shared.selectionConfirmed = true
 	var failed [][]string
 	for i, t := range ts {
 		fmt.Fprintf(a.stderr, "%d of %d: %s\n", i+1, len(ts), sanitize(t.name))
-		if err := do(t); err != nil {
+		if err := do(t); err != nil && !errors.Is(err, errDryRun) {
 			if c.Context().Err() != nil {
 				return fmt.Errorf("stopped at %s, number %d of %d: %w", t.name, i+1, len(ts), err)
 			}
@@ -122,11 +113,11 @@ func (a *app) forEachSelected(c *cobra.Command, what, selector string, find targ
 
 // confirmTargets lists the targets and, unless yes is set, asks the operator to type
 // their count.
-func (a *app) confirmTargets(c *cobra.Command, ts []target, yes bool) error {
+func (a *app) confirmTargets(c *cobra.Command, ts []target) error {
 	for _, t := range ts {
 		fmt.Fprintf(a.stderr, "%s  %s %s\n", c.CommandPath(), sanitize(t.id), sanitize(t.name))
 	}
-	if yes {
+	if a.shared.yes || a.shared.dryRun {
 		return nil
 	}
 	fmt.Fprintf(a.stderr, "Type the number of targets (%d) to continue, or anything else to cancel: ", len(ts))
@@ -227,7 +218,7 @@ func registrationTargets(ctx context.Context, f fleet) ([]target, error) {
 	}
 	var ts []target
 	for _, r := range rs {
-		is := map[string]string{"state": string(r.State), "door": string(r.EnrollmentMethod), "expunged": yesNo(r.Tombstone != nil), "host": r.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
+		is := map[string]string{"state": string(r.State), "method": string(r.EnrollmentMethod), "expunged": yesNo(r.Tombstone != nil), "host": r.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
 		maps.Copy(is, labels[r.NodeID])
 		ts = append(ts, target{r.ServerUUID, machineRef(r), is})
 	}

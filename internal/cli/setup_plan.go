@@ -42,28 +42,6 @@ func (s *setupFlags) buildRequest(c *cobra.Command) api.SetupRequest {
 	return r
 }
 
-func (a *app) registrationPlanSetup() *cobra.Command {
-	var s setupFlags
-	c := &cobra.Command{
-		Use:   "plan-setup MACHINE",
-		Short: "Preview a machine's disk setup",
-		Long: `Show the pool that approve-setup would create, and the current contents of each disk.
-Nothing is changed.`,
-		Example: `  muster registration plan-setup 8CX2P53
-  muster registration plan-setup 8CX2P53 --layout mirror --exclude /dev/sda`,
-		Args: exactArgs("MACHINE"),
-		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
-			p, err := f.PlanSetup(c.Context(), r.ServerUUID, s.buildRequest(c))
-			if err != nil {
-				return err
-			}
-			return a.printResult(p, func(w io.Writer) { a.printSetupPlan(w, r, p) })
-		}),
-	}
-	s.addFlags(a, c)
-	return c
-}
-
 // printSetupPlan prints the pool that would be created and the data that would be lost.
 func (a *app) printSetupPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 	a.printFields(w,

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
@@ -13,38 +12,25 @@ import (
 	"muster.internal/api"
 )
 
-// Settings of "registration watch". A terminal polls more often, to update the elapsed
-// time.
+// Settings of "registration log --follow". A terminal polls more often, to update the
+// elapsed time.
 const (
 	watchWait     = 20 * time.Second
 	watchTerminal = time.Second
 	barWidth      = 24
 )
 
-func (a *app) registrationWatch() *cobra.Command {
-	return &cobra.Command{
-		Use:   "watch MACHINE",
-		Short: "Watch a machine's setup until it finishes",
-		Long: `Watch a machine's setup until it finishes. Shows each step, the script's output and, on
-a terminal, a progress bar. If the machine is not approved yet, the command waits.
-Ctrl-C stops watching; setup continues.
-
-Exits with code 0 if setup succeeds. If it fails, prints the reason last and exits with
-code 1; "muster registration log" shows the full output.
-
-For a machine with a stock agent that reports no progress, shows what the booter knows:
-when the script was fetched, sent and started.`,
-		Example: `  muster registration watch 8CX2P53
-  muster registration watch 8CX2P53 --output json | jq -r .text`,
-		Args: exactArgs("MACHINE"),
-		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
-			epoch, err := a.epochToWatch(c.Context(), f, r)
-			if err != nil {
-				return err
-			}
-			return a.watchSetup(c.Context(), f, r.ServerUUID, epoch)
-		}),
+// followSetup prints the log of the machine's current or next setup until it ends.
+func (a *app) followSetup(ctx context.Context, f api.Fleet, ref string) error {
+	r, err := findRegistration(ctx, f, ref)
+	if err != nil {
+		return err
 	}
+	epoch, err := a.epochToWatch(ctx, f, r)
+	if err != nil {
+		return err
+	}
+	return a.watchSetup(ctx, f, r.ServerUUID, epoch)
 }
 
 // epochToWatch returns the epoch of the running or completed setup, or waits for the
@@ -150,16 +136,16 @@ func (a *app) watchSetup(ctx context.Context, f api.Fleet, uuid string, epoch in
 }
 
 func (v *setupWatcher) pollTimeout() time.Duration {
-	if v.terminal && v.output != "json" {
+	if v.terminal && !v.structuredOutput() {
 		return watchTerminal
 	}
 	return watchWait
 }
 
 func (v *setupWatcher) update(l api.InstallLog) error {
-	if v.output == "json" {
+	if v.structuredOutput() {
 		for _, line := range l.Lines {
-			if err := json.NewEncoder(v.w).Encode(line); err != nil {
+			if err := v.writeStreamItem(v.w, line); err != nil {
 				return err
 			}
 			v.last = line.N
@@ -218,14 +204,14 @@ func (v *setupWatcher) clearBar() {
 }
 
 func (v *setupWatcher) printOutcome(ctx context.Context, f api.Fleet, l api.InstallLog) error {
-	if v.output == "json" {
+	if v.structuredOutput() {
 		l.Lines = []api.InstallLine{}
-		if err := json.NewEncoder(v.w).Encode(l); err != nil {
+		if err := v.writeStreamItem(v.w, l); err != nil {
 			return err
 		}
 	}
 	if l.Outcome == api.InstallComplete {
-		if v.output != "json" {
+		if !v.structuredOutput() {
 			if r, err := f.Registration(ctx, l.ServerUUID); err == nil {
 				v.printRegistrationResult(v.w, r, "approved")
 			}
@@ -241,22 +227,37 @@ func (v *setupWatcher) printOutcome(ctx context.Context, f api.Fleet, l api.Inst
 
 func (a *app) registrationLog() *cobra.Command {
 	var q api.InstallQuery
+	var follow bool
 	c := &cobra.Command{
 		Use:   "log [MACHINE]",
-		Short: "Show the log of a machine's setup",
+		Short: "Show or follow the log of a machine's setup",
 		Long: `Show the log of a machine's latest setup, or of an earlier one with --epoch. You can
 also select a log by the operation ID from approve-setup or the audit log, even after
 the machine has been deleted.
 
 The last 16 logs of each machine are kept. A long log keeps its first and last lines
-and the end of the script's output. Secrets are redacted.`,
+and the end of the script's output. Secrets are redacted.
+
+--follow prints each step as it happens, with a progress bar on a terminal, until the
+setup ends. If the machine is not approved yet, it waits. Ctrl-C does not stop the
+setup. For a stock agent that reports no progress, it shows when the script was
+fetched, sent and started.
+
+Exits with code 1 if the setup failed.`,
 		Example: `  muster registration log 8CX2P53
+  muster registration log 8CX2P53 --follow
   muster registration log 8CX2P53 --epoch 1
   muster registration log --operation 0190f3a5-7e1c-7c3e-9d5a-0242ac120002 --output json`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			if (len(args) == 1) == (q.OperationID != "") {
 				return usagef("specify either a machine or --operation")
+			}
+			if follow {
+				if q.OperationID != "" || q.Epoch != 0 {
+					return usagef("--follow cannot be combined with --epoch or --operation")
+				}
+				return a.followSetup(c.Context(), f, args[0])
 			}
 			if len(args) == 1 {
 				var err error
@@ -268,11 +269,17 @@ and the end of the script's output. Secrets are redacted.`,
 			if err != nil {
 				return err
 			}
-			return a.printResult(l, func(w io.Writer) { a.printInstallLog(w, l) })
+			err = a.printResult(l, func(w io.Writer) { a.printInstallLog(w, l) })
+			if err == nil && l.Outcome == api.InstallFailed {
+				return fmt.Errorf("setup of %s failed: %s", l.ServerUUID, firstNonEmpty(l.Reason, "no reason given"))
+			}
+			return err
 		}),
 	}
 	numberVar(c.Flags(), &q.Epoch, "epoch", 0, 1, maxSeq, "setup attempt number (default: the latest)")
 	c.Flags().StringVar(&q.OperationID, "operation", "", "operation ID of the setup")
+	c.Flags().BoolVarP(&follow, "follow", "f", false, "print the log as it grows, until the setup ends")
+	c.SuggestFor = []string{"watch"}
 	return c
 }
 

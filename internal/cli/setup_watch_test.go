@@ -110,7 +110,7 @@ func TestWatchOnATerminal(t *testing.T) {
 	code := run(t.Context(), env{stdout: &out, stderr: &stderr, terminal: true, now: func() time.Time { return noon }, dial: m.dial,
 		getenv: func(k string) string {
 			return map[string]string{"MUSTER_URL": testURL, "MUSTER_KEY": goodKey}[k]
-		}}, []string{"registration", "watch", "8DZ6J93"})
+		}}, []string{"registration", "log", "--follow", "8DZ6J93"})
 	bar := "[###############---------]  63%  build  1m"
 	if code != 0 || strings.Count(out.String(), bar+"\r\x1b[K") != 2 || strings.Contains(out.String(), "\x1b[31m") || !strings.Contains(out.String(), ") approved") {
 		t.Errorf("exit %d\n%q\n%s", code, out.String(), stderr.String())

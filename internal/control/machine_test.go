@@ -34,7 +34,7 @@ func TestExplainMachine(t *testing.T) {
 	p.refused(err, api.CodeNotFound)
 	did(p.admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{{Serial: m.serial}}}))
 	imported := must(p, p.admin.ExpectedMachines)[0].ID
-	says(imported, "is expected", "machine unexpect")
+	says(imported, "is expected", "machine rm-expected")
 	m.ready()
 	says(imported, "is awaiting setup since", "deleted at "+in(lifecycle.UnapprovedDeadline), "approve-setup "+m.uuid)
 	m.boot()

@@ -55,7 +55,7 @@ func TestExplainBoot(t *testing.T) {
 		p.ok(err)
 		p.ok(m.survey())
 		if x = explain(rec.MAC); x.Verdict != api.BootWaiting || x.Machine == nil || x.Machine.ServerUUID != m.uuid ||
-			len(x.Advice) < 2 || x.Advice[0].Command != "muster registration plan-setup "+m.serial {
+			len(x.Advice) < 2 || x.Advice[0].Command != "muster registration approve-setup --dry-run "+m.serial {
 			p.Errorf("%+v", x)
 		}
 		trace.Steps[0].Packet = make([]byte, api.TracePacket+1)

@@ -171,7 +171,7 @@ func (c *diagnosis) checkRegistration() bool {
 		if m.LastError != "" {
 			c.x.Summary += " Its last setup failed: " + strings.TrimSuffix(m.LastError, ".") + "."
 		}
-		c.advise("Preview the disk layout.", "muster registration plan-setup "+name)
+		c.advise("Preview the disk layout.", "muster registration approve-setup --dry-run "+name)
 		c.advise("Approve the setup. This destroys the data on the planned disks.", "muster registration approve-setup "+name)
 	case api.Pending:
 		if rebooted {

@@ -242,7 +242,7 @@ func (k *FleetInput) describeNode() (is []string) {
 	case n.Policy == api.PolicyGracefulRemove:
 		is = append(is, "before it is decommissioned, "+ManualRemoval)
 	default:
-		is = append(is, fmt.Sprintf("it is manually managed and gets no placements; to let the scheduler manage it, run muster node hand-over %s", n.ID))
+		is = append(is, fmt.Sprintf("it is manually managed and gets no placements; to let the scheduler manage it, run muster node manage %s", n.ID))
 	}
 	counts := map[api.PlacementState]int{}
 	for _, p := range n.Placements {

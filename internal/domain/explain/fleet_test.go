@@ -153,8 +153,8 @@ func TestDecommissionedObjects(t *testing.T) {
 		x           api.Explanation
 		says, never string
 	}{
-		{explain.Fleet(explain.FleetInput{Node: serving}), "hand-over", "was manually managed"},
-		{explain.Fleet(explain.FleetInput{Node: left}), "removed gracefully", "hand-over"},
+		{explain.Fleet(explain.FleetInput{Node: serving}), "node manage", "was manually managed"},
+		{explain.Fleet(explain.FleetInput{Node: left}), "removed gracefully", "node manage"},
 		{explain.Fleet(explain.FleetInput{Node: deleted}), "no tombstone", "expunged"},
 		{explain.Fleet(explain.FleetInput{Node: left, Disk: disk}), "was a member of its node's pool", "expunged"},
 		{explain.Fleet(explain.FleetInput{Node: left, Disk: disk}), "replaced it", "will replace"},

@@ -85,7 +85,7 @@ func (s *machineExplainer) describeExpected() {
 	for _, mac := range e.MACs {
 		s.suggest("boot explain "+mac, "shows this NIC's boot requests and their answers")
 	}
-	s.suggest("machine unexpect "+e.ID, "removes the expected machine")
+	s.suggest("machine rm-expected "+e.ID, "removes the expected machine")
 }
 
 // describeState adds the machine's state and the event that led to it.
@@ -171,7 +171,7 @@ func (s *machineExplainer) describeAwaitingSetup(r *api.Registration) {
 		s.suggest("boot explain "+s.ID, "shows its boot progress")
 	default:
 		s.addWait("waiting for an admin to approve its setup; nothing is written to its disks until then")
-		s.suggestVerb("plan-setup", "previews the pool without changing anything")
+		s.suggestVerb("approve-setup --dry-run", "previews the pool without changing anything")
 		s.suggestVerb("approve-setup", "installs it, destroying the data on the planned disks")
 	}
 	s.suggestVerb("rm", "deletes it and decommissions its boot records")
@@ -186,7 +186,7 @@ func (s *machineExplainer) describeSettingUp(r *api.Registration) {
 	if r.SetupDeadline != nil {
 		s.addWait("if setup is not complete by %s, the approval expires and a new one is needed", formatTime(*r.SetupDeadline))
 	}
-	s.suggestVerb("watch", "follows the setup")
+	s.suggestVerb("log --follow", "follows the setup")
 	s.suggestVerb("cancel-setup", "cancels the approval; a running script is not stopped")
 }
 

@@ -219,7 +219,7 @@ func meetsBefore(before []api.ExpectedMachine, steps []ImportStep) {
 				continue
 			}
 			if st.Old != nil {
-				st.Refuse(w.column, "%s was imported for %s, and the rest of this line for %s: remove one of them first (muster machine unexpect)",
+				st.Refuse(w.column, "%s was imported for %s, and the rest of this line for %s: remove one of them first (muster machine rm-expected)",
 					w, ExpectedName(old.ExpectedRow), ExpectedName(st.Old.ExpectedRow))
 				continue
 			}
@@ -289,7 +289,7 @@ func (st *ImportStep) compare() {
 		}
 		st.Line.Changes = append(st.Line.Changes, f)
 		if st.Old.ServerUUID != "" && f.Field != "labels" {
-			st.Refuse(f.Field, "it was imported as %q, and the machine has come meanwhile, as %s: only its labels can be changed (or muster machine unexpect %s first)",
+			st.Refuse(f.Field, "it was imported as %q, and the machine has come meanwhile, as %s: only its labels can be changed (or muster machine rm-expected %s first)",
 				f.From, st.Old.ServerUUID, ExpectedName(was))
 		} else if !st.refused() {
 			st.Line.Outcome = api.ImportChanges

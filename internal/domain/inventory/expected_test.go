@@ -48,7 +48,7 @@ func TestPlanImport(t *testing.T) {
 		{"by its card alone", []api.ExpectedRow{{MACs: []string{"52:54:00:00:00:03"}, Serial: "S3"}}, "1 S3 change [serial:  -> S3]\n"},
 		{"labels after it has come", []api.ExpectedRow{{Serial: "S2", Hostname: "web2", Labels: map[string]string{"role": "db"}}}, "1 web2 change [labels:  -> role=db]\n"},
 		{"more than labels after it has come", []api.ExpectedRow{{Serial: "S2", Hostname: "web3"}},
-			"1 web3 refused [hostname: web2 -> web3] (hostname: it was imported as \"web2\", and the machine has come meanwhile, as u2: only its labels can be changed (or muster machine unexpect web2 first))\n"},
+			"1 web3 refused [hostname: web2 -> web3] (hostname: it was imported as \"web2\", and the machine has come meanwhile, as u2: only its labels can be changed (or muster machine rm-expected web2 first))\n"},
 		{"two that trade hostnames", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:01"}, Hostname: "n3", Rack: "r1"}, {MACs: []string{"52:54:00:00:00:03"}, Hostname: "web1"}},
 			"1 n3 change [hostname: web1 -> n3]\n2 web1 change [hostname:  -> web1]\n"},
 		{"a hostname that another keeps", []api.ExpectedRow{{Serial: "S9", Hostname: "web1"}},
@@ -58,7 +58,7 @@ func TestPlanImport(t *testing.T) {
 				"9 a1 refused (serial: serial number a1 is that of line 7, too) (macs: MAC address 52:54:00:00:00:09 is that of line 11, too)\n" +
 				"11 h1 refused (macs: MAC address 52:54:00:00:00:09 is that of line 9, too) (hostname: hostname h1 is that of line 7, too)\n"},
 		{"in part two that were imported", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:03"}}},
-			"1 S1 refused (macs: MAC address 52:54:00:00:00:03 was imported for 52:54:00:00:00:03, and the rest of this line for web1: remove one of them first (muster machine unexpect))\n"},
+			"1 S1 refused (macs: MAC address 52:54:00:00:00:03 was imported for 52:54:00:00:00:03, and the rest of this line for web1: remove one of them first (muster machine rm-expected))\n"},
 		{"one that was imported, on two lines", []api.ExpectedRow{{Serial: "S1"}, {MACs: []string{"52:54:00:00:00:01"}}},
 			"1 S1 refused (serial: it was imported for web1, which line 2 is, too)\n2 52:54:00:00:00:01 refused (macs: MAC address 52:54:00:00:00:01 was imported for web1, which line 1 is, too)\n"},
 		{"a placeholder", []api.ExpectedRow{{Serial: "To be  filled by O.E.M.", MACs: []string{"52:54:00:00:00:09"}}},

@@ -73,7 +73,7 @@ func (n *node) ineligibleReason(kind api.PlacementKind) string {
 // noteManual notes that a manually managed node is skipped.
 func (p *plan) noteManual(n *node) {
 	if n.in != nil && n.in.Manual && !n.isGone() {
-		p.reportNote(subject{node: n.now.ID}, "node %s is manually managed and gets no placements; to let the scheduler manage it, run \"muster node hand-over %s\"", n.title(), cmp.Or(n.now.Hostname, n.now.ID))
+		p.reportNote(subject{node: n.now.ID}, "node %s is manually managed and gets no placements; to let the scheduler manage it, run \"muster node manage %s\"", n.title(), cmp.Or(n.now.Hostname, n.now.ID))
 	}
 }
 

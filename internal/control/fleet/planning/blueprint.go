@@ -120,7 +120,7 @@ func checkPlanningMode(prev api.BlueprintTarget, manual bool) error {
 	}
 	p := api.Problemf(api.CodeConflict, "planning was stopped by %s: %s; the target stays %s", prev.SetBy, prev.Reason, describeTarget(prev))
 	if manual {
-		p = api.Problemf(api.CodeConflict, "planning is enabled, and the next plan would undo this change; stop planning first (muster blueprint disable --reason WHY), or select other modules (muster module wanted)")
+		p = api.Problemf(api.CodeConflict, "planning is enabled, and the next plan would undo this change; stop planning first (muster blueprint disable --reason WHY), or select other modules (muster module set-desired)")
 	}
 	p.State = prev.ID
 	return p

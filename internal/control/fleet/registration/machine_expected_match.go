@@ -108,7 +108,7 @@ func checkHostnameNotReserved(from db.Querier, hostname, uuid string) error {
 	}
 	for _, x := range xs {
 		if x.ServerUUID != uuid {
-			return api.Problemf(api.CodeConflict, "hostname %s is reserved: it was imported for the machine with %s; choose another (--hostname), or remove that row (muster machine unexpect %s)",
+			return api.Problemf(api.CodeConflict, "hostname %s is reserved: it was imported for the machine with %s; choose another (--hostname), or remove that row (muster machine rm-expected %s)",
 				x.Hostname, inventory.ExpectedEvidence(x.ExpectedRow), x.Hostname)
 		}
 	}

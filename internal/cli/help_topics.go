@@ -1,0 +1,132 @@
+package cli
+
+import "github.com/spf13/cobra"
+
+// helpTopics returns the pages that "muster help TOPIC" prints. Cobra treats a
+// command without a Run function as a help topic.
+func helpTopics() []*cobra.Command {
+	return []*cobra.Command{
+		{Use: "removal", Short: "Which command to use to remove a machine or a disk", Long: removalHelp},
+		{Use: "scripting", Short: "What --yes, --dry-run, --wait, --watch and --output do", Long: scriptingHelp},
+	}
+}
+
+const removalHelp = `Choose the command by what you want to do. None of these commands erases a disk.
+
+YOU WANT TO                 COMMAND                     WORKLOADS       TO UNDO
+Do maintenance on a node    node quiesce (drain)        move or stop    node resume (uncordon)
+Remove a working node       node graceful-remove        replaced first  node resume, until done
+Remove it and the identity  node retire                 replaced first  node resume, until the
+  stored on the machine                                                   agent is notified
+Remove a dead or stolen     node expunge                lost            not possible
+  node and keep it out
+Revoke a machine's key now  registration disable        keep running    enroll it again
+Reinstall a machine         registration factory-reset  must be gone    not possible
+Delete a disabled or        registration rm             not stopped     not possible
+  unapproved machine
+Stop network booting a NIC  boot decommission           run until the   boot reactivate
+                                                          next reboot
+Dismiss a machine that      machine forget              none            it reappears at its
+  conflicts with another                                                  next contact
+Delete an imported entry    machine rm-expected         none            machine import
+Remove a working disk       disk graceful-remove        replaced first  disk keep, until done
+Swap a disk in the pool     disk replace                keep running    disk keep, until done
+Remove a dead disk          disk expunge                lost            not possible
+
+If in doubt, use "node graceful-remove" for a machine that works and "node expunge"
+for one that does not. Add --dry-run to see the effect first.
+
+A removed machine can join again, as a new node. An expunged machine needs
+"registration readmit" first. Expunge a stolen machine before you delete its
+registration; afterwards nothing keeps it out.`
+
+const scriptingHelp = `These flags mean the same on every command that has them.
+
+--yes
+    Skip the confirmation prompt. Every command that removes or revokes something
+    asks first, and so does every command given --selector. Without --yes the
+    answer is read from standard input; if there is none, nothing is changed.
+
+--serial SERIAL
+    A command that destroys data or gives it up needs the serial number of the
+    machine or disk even with --yes, so that a mistyped name cannot wipe the wrong
+    one. These commands are registration approve-setup, node add, registration
+    factory-reset, node expunge and disk expunge. If the hardware has no serial
+    number, use the machine's UUID or the disk's ID. With --selector, they prompt
+    for each serial number and do not accept --yes.
+
+--dry-run
+    Look up the target, print what would be done, and change nothing. It never
+    prompts. The control plane can still refuse the real change.
+
+--wait, --timeout DURATION
+    Without --wait, a command returns once the control plane has accepted the
+    change. With it, the command returns once the change has taken effect, and
+    exits with 1 if it failed or --timeout passed. Interrupting the wait does not
+    cancel the change. With --selector, each target is waited for in turn.
+
+--watch
+    Print a list again whenever it changes, until interrupted.
+
+--output table|wide|json|yaml
+    "wide" adds columns to the lists that have more to show. "json" and "yaml"
+    print the same fields, and print errors to standard error in that format.`
+
+// removalCommands are the commands in the table of removalHelp.
+var removalCommands = []string{
+	"node quiesce", "node graceful-remove", "node retire", "node expunge",
+	"registration disable", "registration factory-reset", "registration rm",
+	"boot decommission", "machine forget", "machine rm-expected",
+	"disk graceful-remove", "disk replace", "disk expunge",
+}
+
+// linkRemovalHelp adds a reference to the removal topic to each of removalCommands.
+func linkRemovalHelp(root *cobra.Command) {
+	for _, path := range removalCommands {
+		c := commandAt(root, path)
+		c.Long = firstNonEmpty(c.Long, c.Short+".") + "\n\nSee \"muster help removal\" to choose between the removal commands."
+	}
+}
+
+// A helpSection is a heading in a command's help and the subcommands under it.
+type helpSection struct {
+	title    string
+	commands []*cobra.Command
+}
+
+func newHelpSection(title string, commands ...*cobra.Command) helpSection {
+	return helpSection{title, commands}
+}
+
+// addHelpSections adds subcommands to parent under headings, and returns parent.
+func addHelpSections(parent *cobra.Command, sections ...helpSection) *cobra.Command {
+	for _, s := range sections {
+		parent.AddGroup(&cobra.Group{ID: s.title, Title: s.title + " Commands:"})
+		for _, c := range s.commands {
+			c.GroupID = s.title
+		}
+		addSubcommands(parent, s.commands...)
+	}
+	return parent
+}
+
+// addSubcommands adds commands to parent, and suggests them to users who type the
+// verbs of other tools.
+func addSubcommands(parent *cobra.Command, commands ...*cobra.Command) {
+	for _, c := range commands {
+		switch c.Name() {
+		case "ls":
+			c.SuggestFor = []string{"list"}
+		case "rm", "revoke":
+			c.SuggestFor = []string{"delete", "remove"}
+		}
+	}
+	parent.AddCommand(commands...)
+}
+
+// withKubectlAlias lets c be called by kubectl's name for the same operation.
+func withKubectlAlias(alias string, c *cobra.Command) *cobra.Command {
+	c.Aliases = append(c.Aliases, alias)
+	c.Short += " (alias: " + alias + ")"
+	return c
+}

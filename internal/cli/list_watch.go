@@ -1,0 +1,82 @@
+package cli
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+)
+
+// listWatchInterval is the shortest pause between two runs of a watched list.
+const listWatchInterval = time.Second
+
+// withWatch wraps a list command so that --watch runs it repeatedly. On a terminal
+// the table is redrawn in place. Elsewhere the list is printed again only when its
+// data has changed, not when an age such as "3s ago" has.
+//
+// It polls because the event feed does not report heartbeats, and read-only keys
+// may not read it.
+func (a *app) withWatch(run func(*cobra.Command, []string) error) func(*cobra.Command, []string) error {
+	return func(c *cobra.Command, args []string) error {
+		if !a.shared.watch {
+			return run(c, args)
+		}
+		ctx := c.Context()
+		redraw := a.terminal && !a.structuredOutput()
+		var previous []byte
+		for unreachable := false; ; {
+			start := time.Now()
+			out, notes, err := a.captureOutput(func() error { return run(c, args) })
+			switch {
+			case ctx.Err() != nil:
+				return nil // an interrupt is the normal way to end a watch
+			case err != nil && (previous == nil || !isTransient(err)):
+				return err
+			case err != nil && !unreachable:
+				fmt.Fprintf(a.stderr, "cannot reach the control plane; retrying (%v)\n", err)
+			case err == nil:
+				data, err := json.Marshal(a.lastShown)
+				if err != nil {
+					return err
+				}
+				if redraw || !bytes.Equal(data, previous) {
+					if _, err := a.stdout.Write(append([]byte(a.watchSeparator(redraw, previous == nil)), out...)); err != nil {
+						return err
+					}
+					fmt.Fprintf(a.stderr, "%s", notes)
+				}
+				previous = data
+			}
+			unreachable = err != nil
+			// A list that is expensive to produce is polled less often.
+			if a.sleep(ctx, max(listWatchInterval, 5*time.Since(start))) != nil {
+				return nil
+			}
+		}
+	}
+}
+
+// watchSeparator returns the text to print before a version of a watched list.
+func (a *app) watchSeparator(redraw, isFirst bool) string {
+	switch {
+	case redraw:
+		return "\x1b[H\x1b[2J" // clear the screen
+	case isFirst || a.output == "json":
+		return ""
+	case a.output == "yaml":
+		return "---\n"
+	}
+	return "\n"
+}
+
+// captureOutput calls run and returns what it wrote to standard output and error.
+func (a *app) captureOutput(run func() error) (stdout, stderr []byte, err error) {
+	var out, notes bytes.Buffer
+	realOut, realErr := a.stdout, a.stderr
+	defer func() { a.stdout, a.stderr = realOut, realErr }()
+	a.stdout, a.stderr, a.titles = &out, &notes, nil
+	err = run()
+	return out.Bytes(), notes.Bytes(), err
+}

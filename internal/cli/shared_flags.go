@@ -1,0 +1,170 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+)
+
+// sharedFlags holds the flags that mean the same on every command that has them.
+// scriptingHelp describes them to users.
+type sharedFlags struct {
+	yes     bool
+	serial  string
+	dryRun  bool
+	wait    bool
+	timeout durationFlag
+	watch   bool
+
+	// selectionConfirmed is set once the user has confirmed the matches of
+	// --selector, so that they are not asked again for each one.
+	selectionConfirmed bool
+}
+
+// A commandTrait selects the shared flags of a command.
+type commandTrait int
+
+const (
+	// previewable commands accept --dry-run.
+	previewable commandTrait = 1 << iota
+	// prompting commands ask for confirmation, and accept --yes.
+	prompting
+	// serialRequired commands accept --serial, and need it with --yes.
+	serialRequired
+	// asynchronous commands accept --wait and --timeout. They call printResultAndWait.
+	asynchronous
+	// watchable commands accept --watch. Every "ls" command has this trait.
+	watchable
+
+	// destructive commands call confirmChange before they change anything.
+	destructive  = previewable | prompting
+	destroysData = destructive | serialRequired
+)
+
+// commandTraits lists the traits of each command, by its path below "muster".
+var commandTraits = map[string]commandTrait{
+	"blueprint prune":            destructive,
+	"blueprint set":              destructive,
+	"boot decommission":          destructive,
+	"boot networks":              watchable,
+	"booter rm":                  destructive,
+	"claim break":                destructive,
+	"context rm":                 destructive,
+	"disk expunge":               destroysData | asynchronous,
+	"disk graceful-remove":       destructive | asynchronous,
+	"disk replace":               destructive | asynchronous,
+	"firmware minimum rm":        destructive,
+	"image rm":                   destructive,
+	"key revoke":                 destructive,
+	"machine forget":             destructive,
+	"machine import":             previewable,
+	"machine rm-expected":        destructive,
+	"machine shared rm":          destructive,
+	"module add":                 previewable | asynchronous,
+	"module rm":                  destructive | asynchronous,
+	"module set-desired":         asynchronous,
+	"node add":                   destroysData | asynchronous,
+	"node declare":               previewable | asynchronous,
+	"node expunge":               destroysData | asynchronous,
+	"node graceful-remove":       destructive | asynchronous,
+	"node grant":                 asynchronous,
+	"node grants":                watchable,
+	"node owned":                 watchable,
+	"node quiesce":               previewable | asynchronous,
+	"node reboot":                previewable | asynchronous,
+	"node rekey":                 asynchronous,
+	"node resolve":               asynchronous,
+	"node resume":                asynchronous,
+	"node retire":                destructive | asynchronous,
+	"node revoke":                destructive | asynchronous,
+	"operator rm":                destructive,
+	"placement hooks":            watchable,
+	"placement moves":            watchable,
+	"provider rm":                destructive,
+	"registration approve-setup": destroysData | asynchronous,
+	"registration cancel-setup":  destructive,
+	"registration disable":       destructive,
+	"registration factory-reset": destroysData,
+	"registration history":       watchable,
+	"registration rm":            destructive,
+	"secret rm":                  destructive,
+	"status":                     watchable,
+	"token revoke":               destructive,
+}
+
+// hasTrait reports whether c has every trait in want.
+func hasTrait(c *cobra.Command, want commandTrait) bool {
+	traits := commandTraits[strings.TrimPrefix(c.CommandPath(), "muster ")]
+	if c.Name() == "ls" {
+		traits |= watchable
+	}
+	return traits&want == want
+}
+
+// commandAt returns the command at a path such as "node expunge". It panics if
+// there is none.
+func commandAt(root *cobra.Command, path string) *cobra.Command {
+	c, _, err := root.Find(strings.Fields(path))
+	if err != nil || c.CommandPath() != "muster "+path {
+		must(fmt.Errorf("no command %q", path))
+	}
+	return c
+}
+
+// addSharedFlags defines the shared flags of c and of all commands below it.
+func (a *app) addSharedFlags(c *cobra.Command) {
+	for _, sub := range c.Commands() {
+		a.addSharedFlags(sub)
+	}
+	f := c.Flags()
+	if acceptsYes(c) {
+		f.BoolVarP(&a.shared.yes, "yes", "y", false, "skip the confirmation prompt")
+	}
+	if hasTrait(c, serialRequired) {
+		f.StringVar(&a.shared.serial, "serial", "", `serial number of the target; required with --yes (see "muster help scripting")`)
+	}
+	if hasTrait(c, previewable) {
+		f.BoolVar(&a.shared.dryRun, "dry-run", false, "print what would be done and change nothing")
+		run := c.RunE
+		c.RunE = func(c *cobra.Command, args []string) error {
+			if err := run(c, args); !errors.Is(err, errDryRun) {
+				return err
+			}
+			return nil
+		}
+	}
+	if hasTrait(c, asynchronous) {
+		f.BoolVar(&a.shared.wait, "wait", false, "wait until the change has taken effect; exit with 1 if it fails")
+		durationVar(f, &a.shared.timeout, "timeout", time.Second, 30*24*time.Hour, "with --wait, give up after this long (default: no limit)")
+	}
+	if hasTrait(c, watchable) {
+		f.BoolVarP(&a.shared.watch, "watch", "w", false, "print the list again whenever it changes, until interrupted")
+		if f.Lookup("follow") == nil { // a command that can stream its entries does that instead
+			c.RunE = a.withWatch(c.RunE)
+		}
+	}
+}
+
+// validateSharedFlags rejects combinations of shared flags that c cannot honor.
+func (a *app) validateSharedFlags(c *cobra.Command) error {
+	s := a.shared
+	switch {
+	case s.timeout != 0 && !s.wait:
+		return usagef("--timeout requires --wait")
+	case s.serial != "" && !s.yes:
+		return usagef("--serial requires --yes; without both, you are prompted for the serial number")
+	case s.yes && hasTrait(c, serialRequired) && c.Flags().Changed("selector"):
+		return usagef("--yes cannot be combined with --selector here: each match must be confirmed by its serial number")
+	case s.yes && hasTrait(c, serialRequired) && s.serial == "" && !s.dryRun:
+		return usagef("--yes requires --serial here, so that a typo cannot destroy data on the wrong hardware")
+	}
+	return nil
+}
+
+// acceptsYes reports whether c can prompt: for its change, or for the matches of --selector.
+func acceptsYes(c *cobra.Command) bool {
+	return hasTrait(c, prompting) || c.Flags().Lookup("selector") != nil && !hasTrait(c, watchable)
+}

@@ -1,0 +1,210 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+// TestSharedFlagsAcrossTree checks each command's flags against its name and traits,
+// and that a shared flag has one description everywhere.
+func TestSharedFlagsAcrossTree(t *testing.T) {
+	destructiveVerb := regexp.MustCompile(`^(rm|rm-.*|.*-remove|revoke|expunge|retire|forget|prune|break|decommission|factory-reset|approve-setup|cancel-setup)$`)
+	usages := map[string]string{}
+	forEachCommand(func(path []string, c *cobra.Command) {
+		if destructiveVerb.MatchString(c.Name()) && !hasTrait(c, destructive) {
+			t.Errorf("%s is not marked destructive in commandTraits", c.CommandPath())
+		}
+		for flag, want := range map[string]bool{
+			"yes":     acceptsYes(c),
+			"serial":  hasTrait(c, serialRequired),
+			"dry-run": hasTrait(c, previewable),
+			"wait":    hasTrait(c, asynchronous),
+			"watch":   hasTrait(c, watchable),
+		} {
+			f := c.LocalFlags().Lookup(flag)
+			if (f != nil) != want {
+				t.Errorf("%s: has --%s = %v, want %v", c.CommandPath(), flag, f != nil, want)
+			}
+			if f != nil {
+				if usages[flag] = firstNonEmpty(usages[flag], f.Usage); usages[flag] != f.Usage {
+					t.Errorf("%s: --%s is described differently than elsewhere", c.CommandPath(), flag)
+				}
+			}
+		}
+		if strings.HasPrefix(c.Short, "List ") && !c.HasSubCommands() && !hasTrait(c, watchable) {
+			t.Errorf("%s is a list without --watch", c.CommandPath())
+		}
+		if hasTrait(c, serialRequired) && !strings.Contains(strings.Join(strings.Fields(scriptingHelp), " "), strings.Join(path, " ")) {
+			t.Errorf("the scripting topic does not say that %s needs --serial", c.CommandPath())
+		}
+	})
+	root := (&app{}).rootCmd()
+	for path := range commandTraits {
+		commandAt(root, path)
+	}
+	for _, path := range removalCommands {
+		if !strings.Contains(removalHelp, "  "+path+" ") || !strings.Contains(commandAt(root, path).Long, "muster help removal") {
+			t.Errorf("%s and the removal topic do not refer to each other", path)
+		}
+	}
+}
+
+// TestDestructiveCommandsChangeNothingUnconfirmed runs every command that has
+// --dry-run with that flag, and every destructive one without an answer and with a
+// wrong answer. None may write an audit entry.
+func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
+	t.Parallel()
+	f := newTestFleet(t, 2)
+	f.addNode("SIM00001", "web1")
+	f.eventually("registration approve-setup --dry-run SIM00002", "dry run")
+	f.succeed("module add --wait --timeout 2m " + f.moduleFile("motd", "each_node: true"))
+	f.expect(exitOK, "value\n", "secret set smtp")
+	f.expect(exitOK, "a long enough password\n", "operator create maria")
+	f.succeed("machine import " + f.writeFile("machines.csv", "serial,hostname\nLATER01,later\n"))
+	f.expect(exitOK, f.adminPassword(), "login --context lab")
+	idOf := func(command, field string) string {
+		var object map[string]any
+		if err := json.Unmarshal([]byte(f.succeed(command+" -o json")), &object); err != nil {
+			t.Fatal(err)
+		}
+		id, _ := object[field].(string)
+		return firstNonEmpty(id, "no-"+field)
+	}
+	arguments := map[string]string{
+		"blueprint prune":            "",
+		"blueprint set":              "1 --reason test",
+		"boot decommission":          "web1",
+		"booter rm":                  "dev",
+		"claim break":                idOf("claim add web1 --holder nomad", "claim_id") + " --reason test",
+		"context rm":                 "lab",
+		"disk expunge":               "SIM00001-1 --reason test",
+		"disk graceful-remove":       "SIM00001-1",
+		"disk replace":               "SIM00001-1 --by /dev/sdz",
+		"firmware minimum rm":        "Acme Disk",
+		"image rm":                   "simulated-1",
+		"key revoke":                 idOf("key create --scope read_only", "id"),
+		"machine forget":             "SIM00001",
+		"machine import":             f.writeFile("more.csv", "serial\nLATER02\n"),
+		"machine rm-expected":        "later",
+		"machine shared rm":          "serial ABC",
+		"module add":                 f.moduleFile("issue", "each_node: true"),
+		"module rm":                  "motd",
+		"node declare":               "web1 " + f.writeFile("web1.yaml", "resources: []\n"),
+		"node expunge":               "web1 --reason test",
+		"node graceful-remove":       "web1",
+		"node quiesce":               "--selector host=web1",
+		"node reboot":                "web1 --drained",
+		"node retire":                "web1",
+		"node revoke":                "web1 app",
+		"operator rm":                "maria",
+		"registration approve-setup": "SIM00002",
+		"registration cancel-setup":  "SIM00002",
+		"registration disable":       "web1",
+		"registration factory-reset": "web1",
+		"registration rm":            "SIM00002",
+		"secret rm":                  "smtp",
+		"token revoke":               idOf("token issue", "id"),
+	}
+	// "node add" shares approveSetup with approve-setup. A provider needs a database
+	// server, so "provider rm" is run on one that does not exist.
+	arguments["provider rm"] = "app"
+	operatorChanges := func() int {
+		entries, err := f.dev.Fleet().Audit(t.Context(), api.AuditFilter{Limit: 1000})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return len(slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return !strings.HasPrefix(e.Actor, "operator:") }))
+	}
+	before := operatorChanges()
+	forEachCommand(func(path []string, c *cobra.Command) {
+		name := strings.Join(path, " ")
+		if !hasTrait(c, previewable) || name == "node add" {
+			return
+		}
+		args, ok := arguments[name]
+		if !ok {
+			t.Fatalf("add arguments for %s to this test", name)
+		}
+		wantCode := exitOK
+		if name == "provider rm" {
+			wantCode = exitNotFound
+		}
+		f.expect(wantCode, "", name+" "+args+" --dry-run")
+		if hasTrait(c, destructive) {
+			f.expect(exitFailed, "", name+" "+args, "nothing was changed")
+			f.expect(exitFailed, "no\n", name+" "+args, "nothing was changed")
+		}
+		if hasTrait(c, serialRequired) {
+			f.expect(exitFailed, "y\n", name+" "+args, "is not the serial number")
+			f.expect(exitUsage, "", name+" "+args+" --yes", "requires --serial")
+			f.expect(exitFailed, "", name+" "+args+" --yes --serial WRONG", "is not the serial number")
+		}
+		if after := operatorChanges(); after != before {
+			t.Fatalf("%s changed something", name)
+		}
+	})
+	f.succeed("module rm motd --dry-run", "would remove module motd", "web1")
+	f.expect(exitOK, "y\n", "secret rm smtp", `Remove secret smtp\? \[y/N\]`)
+	f.succeed("operator rm maria --yes")
+}
+
+func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
+	t.Parallel()
+	f := newTestFleet(t, 2)
+	f.addNode("SIM00001", "web1")
+	f.addNode("SIM00002", "web2")
+	const wait = " --wait --timeout 2m"
+
+	f.succeed("node declare web2 "+f.writeFile("web2.yaml", "resources:\n- file: {path: /etc/motd, content: hi}\n")+wait, "done")
+	f.succeed("node report web2", `generation +[1-9]`)
+	f.succeed("node manage web2")
+	f.succeed("module add " + f.moduleFile("issue", "each_node: true") + wait)
+	f.succeed("placement ls", `(?s)placed.*placed`)
+	f.expect(exitFailed, "", "module add "+f.moduleFile("big", "replicas: 1, where: {rack: none}")+wait, "big")
+	f.succeed("module rm big --yes" + wait)
+
+	f.succeed("node cordon web1 -o json", `"policy": "no_provision"`)
+	f.succeed("node drain web1 -o json"+wait, `"state": "quiesced"`)
+	f.succeed("node uncordon web1 -o yaml"+wait, `\nstate: in_service`)
+	f.succeed("node reboot web1 --drained" + wait)
+	f.succeed("machine ls", `web1 +SIM00001 +in_service`)
+	f.succeed("node rekey web1" + wait)
+	f.succeed("module rm issue --yes" + wait)
+	f.succeed("placement ls", "no placements")
+
+	// A claim blocks the drain, so the wait times out and the drain stays requested.
+	f.succeed("claim add web1 --holder nomad")
+	f.expect(exitFailed, "", "node drain web1 --wait --timeout 1s", "timed out after 1s")
+	f.succeed("machine ls", `web1 +SIM00001 +quiesce `)
+	f.expect(exitUsage, "", "node drain web1 --timeout 1s", "requires --wait")
+
+	f.succeed("node graceful-remove web2 --yes -o json"+wait, `"state": "decommissioned"`)
+	f.succeed("node expunge web1 --reason test --yes --serial SIM00001 -o json"+wait, `"state": "decommissioned"`)
+}
+
+func TestWatchPrintsChangesUntilInterrupted(t *testing.T) {
+	t.Parallel()
+	f := newTestFleet(t, 0)
+	out := &outputBuffer{written: make(chan struct{}, 1)}
+	e := f.newEnv("")
+	e.stdout, e.stderr = out, out
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	done := make(chan int, 1)
+	go func() { done <- run(ctx, e, []string{"secret", "ls", "--watch", "-o", "yaml"}) }()
+	out.waitFor(t, `^\[\]\n`)
+	f.expect(exitOK, "value\n", "secret set smtp")
+	out.waitFor(t, `^\[\]\n---\n- name: smtp\n`)
+	interrupt()
+	if code := <-done; code != exitOK || strings.Count(out.String(), "smtp") != 1 {
+		t.Errorf("exit code %d:\n%s", code, out)
+	}
+}

@@ -1,0 +1,289 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+const (
+	// booterSilentAfter is how long a running booter can go without reporting.
+	booterSilentAfter = 45 * time.Second
+	// maxConcurrentNodeChecks limits the requests for reports and health.
+	maxConcurrentNodeChecks = 8
+	// maxItemsPerKind limits the table, so that one outage does not hide other problems.
+	maxItemsPerKind = 10
+)
+
+// A fleetStatus is the result of "muster status". The maps count objects by state.
+type fleetStatus struct {
+	Machines   map[string]int  `json:"machines"`
+	Nodes      map[string]int  `json:"nodes"`
+	Placements map[string]int  `json:"placements"`
+	Booters    map[string]int  `json:"booters"`
+	Attention  []attentionItem `json:"attention"`
+}
+
+// An attentionItem is a problem or a decision that needs a person.
+type attentionItem struct {
+	Kind    string `json:"kind"`
+	Subject string `json:"subject"`
+	Message string `json:"message"`
+	Command string `json:"command"` // what to run next
+}
+
+func (s *fleetStatus) addItem(kind, subject, message, command string) {
+	s.Attention = append(s.Attention, attentionItem{kind, subject, message, "muster " + command})
+}
+
+func (a *app) statusCmd() *cobra.Command {
+	return &cobra.Command{
+		Use:   "status",
+		Short: "Summarize the fleet and list what needs attention",
+		Long: `Summarize the fleet and list what needs a person, each item with the command to run
+next: machines that await approval, failed setups, identity conflicts, disconnected
+nodes, failed applies, missing disks, unhealthy or unplaceable modules, stopped
+planning, and booters that are silent or report errors.
+
+The exit code is 0 whenever the status could be read. A read-only key is enough.`,
+		Example: `  muster status
+  muster status --watch
+  muster status -o json | jq -e '.attention == []'`,
+		Args: exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			s := &fleetStatus{Machines: map[string]int{}, Nodes: map[string]int{}, Placements: map[string]int{}, Booters: map[string]int{}, Attention: []attentionItem{}}
+			if err := s.collect(c.Context(), f, a.now()); err != nil {
+				return err
+			}
+			return a.printResult(s, func(w io.Writer) { a.printFleetStatus(w, s) })
+		}),
+	}
+}
+
+// collect fills s from the control plane.
+func (s *fleetStatus) collect(ctx context.Context, f api.Fleet, now time.Time) error {
+	if err := s.checkBooters(ctx, f, now); err != nil {
+		return err
+	}
+	views, err := listMachineViews(ctx, f)
+	if err != nil {
+		return err
+	}
+	var nodes []api.Node
+	for _, v := range views {
+		s.checkMachine(v)
+		if v.Node != nil && v.Node.State != api.NodeDecommissioned {
+			nodes = append(nodes, *v.Node)
+		}
+	}
+	if err := s.checkNodes(ctx, f, nodes); err != nil {
+		return err
+	}
+	return s.checkPlan(ctx, f)
+}
+
+func (s *fleetStatus) checkBooters(ctx context.Context, f api.Fleet, now time.Time) error {
+	booters, err := f.Booters(ctx)
+	if err != nil {
+		return err
+	}
+	for _, b := range booters {
+		state := "running"
+		switch {
+		case b.Stopped:
+			state = "stopped"
+		case now.Sub(valueOrZero(b.LastSeen)) > booterSilentAfter:
+			state = "silent"
+		}
+		s.Booters[state]++
+		if state != "running" {
+			s.addItem("booter_down", "booter "+b.Booter, state+"; machines that depend on it cannot boot", "booter ls")
+			continue
+		}
+		for _, e := range b.Errors {
+			s.addItem("booter_error", "booter "+b.Booter, e, "booter ls")
+		}
+		for _, other := range b.ConflictingServers() {
+			s.addItem("booter_error", "booter "+b.Booter, "another DHCP server, "+other.Address+", answers on its network", "booter ls")
+		}
+		for _, loop := range b.Loops {
+			s.addItem("boot_loop", "machine "+loop.MAC, "stuck in a boot loop", "boot explain "+loop.MAC)
+		}
+	}
+	policy, err := f.BootPolicy(ctx)
+	if err == nil && len(booters) > 0 && policy.EnrollmentImage == nil {
+		s.addItem("no_enrollment_image", "boot policy", "no enrollment image is set, so new machines cannot boot", "policy set --enrollment-image IMAGE")
+	}
+	return err
+}
+
+func (s *fleetStatus) checkMachine(v machineView) {
+	s.Machines[v.Status]++
+	subject, r := "machine "+v.Name, v.registration()
+	switch m := v.evidence(); {
+	case m.State == api.MachineConflict:
+		s.addItem("conflict", subject, "identity conflict: "+firstNonEmpty(m.Reason, m.Case), "machine show "+m.ID)
+	case r.State == api.Pending:
+		s.addItem("awaiting_approval", subject, "awaiting approval with the claim code on its console", "registration approve CODE")
+	case r.State != api.AwaitingSetup:
+	case r.LastSetupError != "":
+		s.addItem("setup_failed", subject, "setup failed: "+r.LastSetupError, "registration log "+machineRef(r))
+	case r.DisconnectReason != "":
+		s.addItem("awaiting_approval", subject, "awaiting setup, but disconnected: "+r.DisconnectReason, "explain machine "+machineRef(r))
+	default:
+		s.addItem("awaiting_approval", subject, "awaiting approval of its setup", "registration approve-setup "+machineRef(r))
+	}
+}
+
+// commandArgument returns a name for n that is safe to paste into a shell.
+func commandArgument(n api.Node) string {
+	if n.Hostname != "" && strings.Trim(n.Hostname, "abcdefghijklmnopqrstuvwxyz0123456789-.") == "" && n.Hostname[0] != '-' {
+		return n.Hostname
+	}
+	return n.ID
+}
+
+// checkNodes checks the nodes that are not decommissioned. The API has no list of
+// reports or of health, so these take a request per connected node.
+func (s *fleetStatus) checkNodes(ctx context.Context, f api.Fleet, nodes []api.Node) error {
+	placements, err := allPlacements(ctx, f, api.PlacementFilter{})
+	if err != nil {
+		return err
+	}
+	placementsOn := map[string][]api.PlacementRecord{}
+	for _, p := range placements {
+		s.Placements[string(p.State)]++
+		placementsOn[p.NodeID] = append(placementsOn[p.NodeID], p)
+	}
+	disks, err := f.Disks(ctx)
+	if err != nil {
+		return err
+	}
+	for _, d := range disks {
+		if d.MissingSince != nil && d.State == api.DiskInService && d.Policy == api.DiskPolicyInService {
+			s.addItem("disk_missing", "disk "+firstNonEmpty(d.Disk.Serial, d.ID), "no longer visible to its node", "explain disk "+d.ID)
+		}
+	}
+
+	perNode := make([]fleetStatus, len(nodes))
+	checks, ctx := errgroup.WithContext(ctx)
+	checks.SetLimit(maxConcurrentNodeChecks)
+	for i, n := range nodes {
+		name := commandArgument(n)
+		state := "disconnected"
+		switch {
+		case n.Policy == api.PolicyExpunged:
+			continue
+		case n.Held != "":
+			s.addItem("node_disconnected", "node "+name, "receives no updates because its registration is "+string(n.Held), "explain machine "+n.ServerUUID)
+		case n.Link == nil:
+			s.addItem("node_disconnected", "node "+name, "its agent has never connected", "explain node "+name)
+		case !n.Link.Linked && n.State == api.NodeQuiesced: // expected during maintenance
+		case !n.Link.Linked:
+			s.addItem("node_disconnected", "node "+name, "disconnected since "+n.Link.LastLinked.UTC().Format(time.DateTime)+" UTC", "explain node "+name)
+		default:
+			state = "connected"
+			checks.Go(func() error { return perNode[i].checkConnectedNode(ctx, f, n, placementsOn[n.ID]) })
+		}
+		s.Nodes[state]++
+	}
+	err = checks.Wait()
+	for _, found := range perNode {
+		s.Attention = append(s.Attention, found.Attention...)
+	}
+	return err
+}
+
+func (s *fleetStatus) checkConnectedNode(ctx context.Context, f api.Fleet, n api.Node, placements []api.PlacementRecord) error {
+	name := commandArgument(n)
+	switch r, err := f.NodeReport(ctx, n.ID); {
+	case api.IsCode(err, api.CodeNotFound):
+	case err != nil:
+		return err
+	case r.Report.Reverted != 0:
+		s.addItem("apply_failed", "node "+name, fmt.Sprintf("reverted generation %d because it was not confirmed", r.Report.Reverted), "node report "+name)
+	case applyFailure(name, r.Report.Outcome) != nil:
+		message := "last apply: " + string(r.Report.Outcome)
+		if i := slices.IndexFunc(r.Report.Lines, func(l resource.Line) bool { return l.Outcome == r.Report.Outcome }); i >= 0 {
+			message += " (" + string(r.Report.Lines[i].Ref) + ")"
+		}
+		s.addItem("apply_failed", "node "+name, message, "node report "+name)
+	}
+	if len(placements) == 0 || n.State == api.NodeQuiesced {
+		return nil
+	}
+	health, err := f.NodeHealth(ctx, n.ID)
+	if err != nil && !api.IsCode(err, api.CodeNotFound) {
+		return err
+	}
+	for _, p := range placements {
+		if i := slices.IndexFunc(health.Placements, func(h api.PlacementHealth) bool { return h.ID == p.ID && !h.Healthy }); i >= 0 {
+			s.addItem("placement_unhealthy", "module "+p.Module, fmt.Sprintf("unhealthy on %s: %s", name, firstNonEmpty(health.Placements[i].Reason, "no response")), "explain placement "+firstNonEmpty(p.Name, p.ID))
+		}
+	}
+	return nil
+}
+
+func (s *fleetStatus) checkPlan(ctx context.Context, f api.Fleet) error {
+	plan, err := f.Plan(ctx, api.WhatIf{})
+	if err != nil {
+		return err
+	}
+	if plan.Stopped != "" {
+		s.addItem("planning_stopped", "planner", "stopped by "+plan.Stopped, "blueprint enable")
+	}
+	for _, l := range plan.Report.Refused {
+		subject := "planner"
+		if l.Module != "" {
+			subject = "module " + l.Module
+		}
+		s.addItem("plan_refused", subject, l.Text, "plan")
+	}
+	for _, d := range plan.DeliveryFailures {
+		s.addItem("delivery_failed", "node "+d.NodeID, "cannot deliver its declaration: "+d.Error, "explain node "+d.NodeID)
+	}
+	return nil
+}
+
+func (a *app) printFleetStatus(w io.Writer, s *fleetStatus) {
+	a.printFields(w, "machines", formatStateCounts(s.Machines), "nodes", formatStateCounts(s.Nodes), "placements", formatStateCounts(s.Placements), "booters", formatStateCounts(s.Booters))
+	if len(s.Attention) == 0 {
+		fmt.Fprintf(w, "\n%s\n", a.colorize(green, "Nothing needs attention."))
+		return
+	}
+	fmt.Fprintf(w, "\n%s\n", a.colorize(yellow, fmt.Sprintf("Needs attention (%d):", len(s.Attention))))
+	printed, hidden := map[string]int{}, 0
+	for _, item := range s.Attention {
+		if printed[item.Kind]++; printed[item.Kind] > maxItemsPerKind && a.output != "wide" {
+			hidden++
+			continue
+		}
+		fmt.Fprintf(w, "  %s: %s\n      %s\n", a.colorize(bold, sanitize(item.Subject)), sanitize(item.Message), sanitize(item.Command))
+	}
+	if hidden > 0 {
+		fmt.Fprintf(w, "  and %d more; use -o wide to list them all\n", hidden)
+	}
+}
+
+// formatStateCounts returns text such as "3 (1 pending, 2 in_service)".
+func formatStateCounts(counts map[string]int) string {
+	total := 0
+	var parts []string
+	for _, state := range sortedKeys(counts) {
+		total += counts[state]
+		parts = append(parts, fmt.Sprintf("%d %s", counts[state], sanitize(state)))
+	}
+	if total == 0 {
+		return "0"
+	}
+	return fmt.Sprintf("%d (%s)", total, strings.Join(parts, ", "))
+}

@@ -1,0 +1,260 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// Polling for --wait starts quickly, because most changes take effect at once, and
+// then slows down.
+const (
+	minWaitInterval = 100 * time.Millisecond
+	maxWaitInterval = 2 * time.Second
+)
+
+// A waitCondition returns what a change is still waiting for, or "" once it has
+// taken effect. It returns an error if the change failed.
+type waitCondition func(ctx context.Context) (pending string, err error)
+
+// printResultAndWait prints the result of an asynchronous change and, with --wait, waits for
+// done. JSON and YAML are printed after the wait, so done may update *result.
+func (a *app) printResultAndWait(ctx context.Context, result any, done waitCondition, printText func(io.Writer)) error {
+	if !a.shared.wait {
+		return a.printResult(result, printText)
+	}
+	if !a.structuredOutput() {
+		printText(a.stdout)
+	}
+	if err := a.waitUntil(ctx, done); err != nil {
+		return err
+	}
+	return a.printResult(result, func(w io.Writer) { fmt.Fprintln(w, "done") })
+}
+
+// waitUntil polls done until it holds, fails, or --timeout passes. It keeps waiting
+// while the control plane is unreachable.
+func (a *app) waitUntil(ctx context.Context, done waitCondition) error {
+	limited := ctx
+	if a.shared.timeout != 0 {
+		var cancel context.CancelFunc
+		limited, cancel = context.WithTimeout(ctx, time.Duration(a.shared.timeout)*time.Second)
+		defer cancel()
+	}
+	last := ""
+	for interval := minWaitInterval; limited.Err() == nil; interval = min(2*interval, maxWaitInterval) {
+		pending, err := done(limited)
+		switch {
+		case err != nil && limited.Err() != nil:
+			continue
+		case err != nil && isTransient(err):
+			pending = "the control plane to be reachable"
+		case err != nil || pending == "":
+			return err
+		}
+		if pending != last && !a.structuredOutput() {
+			fmt.Fprintf(a.stderr, "waiting for %s\n", sanitize(pending))
+		}
+		last = pending
+		_ = a.sleep(limited, interval) // the loop condition handles cancellation
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return &hintError{
+		fmt.Errorf("timed out after %s waiting for %s", &a.shared.timeout, firstNonEmpty(last, "the control plane")),
+		"the change was not canceled; check it with muster status",
+	}
+}
+
+// nodeReachesPolicy waits until the state of *n matches the policy that it has now,
+// and keeps *n up to date.
+func nodeReachesPolicy(f api.Fleet, n *api.Node) waitCondition {
+	policy, want := n.Policy, api.NodeDecommissioned
+	switch policy {
+	case api.PolicyQuiesce:
+		want = api.NodeQuiesced
+	case api.PolicyInService, api.PolicyNoProvision:
+		want = api.NodeInService
+	}
+	return func(ctx context.Context) (string, error) {
+		d, err := f.Node(ctx, n.ID)
+		if err != nil {
+			return "", err
+		}
+		*n = d.Node
+		if n.Policy != policy {
+			return "", fmt.Errorf("stopped waiting for node %s: its policy was changed to %s", n.Title(), n.Policy)
+		}
+		if n.State != want {
+			return fmt.Sprintf("node %s to become %s", n.Title(), want), nil
+		}
+		return "", nil
+	}
+}
+
+// diskIsDecommissioned waits until *d has left the fleet, and keeps *d up to date.
+func diskIsDecommissioned(f api.Fleet, d *api.NodeDisk) waitCondition {
+	return func(ctx context.Context) (string, error) {
+		n, err := f.Node(ctx, d.NodeID)
+		if err != nil {
+			return "", err
+		}
+		if i := slices.IndexFunc(n.Disks, func(k api.NodeDisk) bool { return k.ID == d.ID }); i >= 0 {
+			*d = n.Disks[i]
+		}
+		name := firstNonEmpty(d.Disk.Serial, d.ID)
+		switch {
+		case d.State == api.DiskDecommissioned:
+			return "", nil
+		case d.Policy == api.DiskPolicyInService:
+			return "", fmt.Errorf("stopped waiting for disk %s: its removal was canceled", name)
+		}
+		return "disk " + name + " to become decommissioned", nil
+	}
+}
+
+// commandIsDone waits until the agent of node n has carried out a command.
+func commandIsDone(f api.Fleet, n api.Node, kind api.CommandKind) waitCondition {
+	return func(ctx context.Context) (string, error) {
+		d, err := f.Node(ctx, n.ID)
+		if err != nil {
+			return "", err
+		}
+		pending := slices.ContainsFunc(d.Commands, func(c api.NodeCommand) bool { return c.Kind == kind })
+		switch gone := d.State == api.NodeDecommissioned; {
+		case kind == api.CommandRetire && gone:
+			return "", nil
+		case gone || d.Policy == api.PolicyExpunged:
+			return "", fmt.Errorf("stopped waiting for node %s: it was removed", n.Title())
+		case kind == api.CommandRetire && !pending && d.Policy != api.PolicyGracefulRemove:
+			return "", fmt.Errorf("stopped waiting for node %s: its retirement was canceled", n.Title())
+		case pending || kind == api.CommandRetire:
+			return fmt.Sprintf("node %s to %s", n.Title(), kind.Describe()), nil
+		case kind == api.CommandRebootDrained && d.State == api.NodeQuiesced && d.Policy != api.PolicyQuiesce:
+			return fmt.Sprintf("node %s to return to service", n.Title()), nil
+		}
+		return "", nil
+	}
+}
+
+// generationIsApplied waits until the agent of a node has reported on a generation of
+// its declaration, or on a later one.
+func generationIsApplied(f api.Fleet, nodeID, name string, generation int64) waitCondition {
+	return func(ctx context.Context) (string, error) {
+		r, err := f.NodeReport(ctx, nodeID)
+		switch {
+		case err != nil && !api.IsCode(err, api.CodeNotFound):
+			return "", err
+		case err == nil && r.Report.Reverted >= generation:
+			return "", fmt.Errorf("node %s reverted generation %d because it was not confirmed", name, r.Report.Reverted)
+		case err != nil || r.Report.Generation < generation:
+			return fmt.Sprintf("node %s to apply generation %d", name, generation), nil
+		}
+		if err := applyFailure(name, r.Report.Outcome); err != nil {
+			return "", &hintError{err, "muster node report " + nodeID}
+		}
+		return "", nil
+	}
+}
+
+// applyFailure returns an error unless outcome means that the node matches its
+// declaration.
+func applyFailure(node string, outcome resource.Outcome) error {
+	if outcome == resource.OutcomeOK || outcome == resource.OutcomeChanged {
+		return nil
+	}
+	return fmt.Errorf("node %s does not match its declaration: the outcome of the last apply is %q", node, outcome)
+}
+
+// moduleIsRolledOut waits until the planner has nothing left to do for a module and
+// every node that runs it has applied the target blueprint.
+func moduleIsRolledOut(f api.Fleet, name string) waitCondition {
+	aboutModule := func(l api.PlanLine) bool { return l.Module == name }
+	return func(ctx context.Context) (string, error) {
+		plan, err := f.Plan(ctx, api.WhatIf{})
+		if err != nil {
+			return "", err
+		}
+		if i := slices.IndexFunc(plan.Report.Refused, aboutModule); i >= 0 {
+			return "", &hintError{errors.New(plan.Report.Refused[i].Text), "muster plan"}
+		}
+		if slices.ContainsFunc(plan.Report.Done, aboutModule) {
+			if plan.Stopped != "" {
+				return "planning to be enabled", nil
+			}
+			return "the planner to update module " + name, nil
+		}
+		pending, err := pendingModuleNode(ctx, f, name)
+		if i := slices.IndexFunc(plan.Report.Waits, aboutModule); i >= 0 && pending == "" && err == nil {
+			pending = "module " + name + ": " + plan.Report.Waits[i].Text
+		}
+		return pending, err
+	}
+}
+
+// pendingModuleNode describes the first node on which a module's placement is not
+// ready. It returns "" if there is none.
+func pendingModuleNode(ctx context.Context, f api.Fleet, name string) (string, error) {
+	target, err := f.Blueprint(ctx, "target")
+	if api.IsCode(err, api.CodeNotFound) {
+		return "", nil
+	} else if err != nil {
+		return "", err
+	}
+	for _, n := range target.Blueprint.Nodes {
+		for _, p := range n.Placements {
+			if p.Module != name || p.State == api.PlacementRemoved || p.State == api.PlacementLost {
+				continue
+			}
+			pending, err := generationIsApplied(f, n.ID, firstNonEmpty(n.Hostname, n.ID), n.Generation)(ctx)
+			if pending != "" || err != nil {
+				return pending, err
+			}
+			if p.State != api.PlacementPlaced {
+				return fmt.Sprintf("placement %s, which is %s", p.Name, p.State), nil
+			}
+		}
+	}
+	return "", nil
+}
+
+// moduleIsRemoved waits until a module has no placements left.
+func moduleIsRemoved(f api.Fleet, name string) waitCondition {
+	return func(ctx context.Context) (string, error) {
+		left, err := allPlacements(ctx, f, api.PlacementFilter{Module: name})
+		if err != nil || len(left) == 0 {
+			return "", err
+		}
+		return fmt.Sprintf("%s of module %s to be removed", api.Count(len(left), "placement"), name), nil
+	}
+}
+
+// grantIsSettled waits until the provider has created or dropped the role of *g, and
+// keeps *g up to date.
+func grantIsSettled(f api.Fleet, g *api.Grant) waitCondition {
+	return func(ctx context.Context) (string, error) {
+		grants, err := f.NodeGrants(ctx, g.NodeID)
+		if err != nil {
+			return "", err
+		}
+		for _, now := range grants {
+			if now.Provider == g.Provider && now.Name == g.Name {
+				*g = now
+			}
+		}
+		switch {
+		case g.State == api.GrantLive || g.State == api.GrantRevoked:
+			return "", nil
+		case g.Error != "":
+			return fmt.Sprintf("provider %s; the last attempt failed: %s", g.Provider, g.Error), nil
+		}
+		return "provider " + g.Provider, nil
+	}
+}
