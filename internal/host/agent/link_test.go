@@ -434,7 +434,7 @@ func TestAccept(t *testing.T) {
 		"an action":     {action, "action:x", 5},
 		"a source":      {source, "file:/x", 5},
 		"not valid":     {broken, "file.path", 5},
-		"of no kind":    {&resource.Declaration{Generation: 6, Resources: []resource.Resource{{}}}, "must be one of", 5},
+		"of no kind":    {&resource.Declaration{Generation: 6, Resources: []resource.Resource{{}}}, "must have exactly one of", 5},
 		"of a new kind": {unread, "", 6},
 	} {
 		got, err := h.Accept(*c.d, Moment{})
