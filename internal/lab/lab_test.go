@@ -386,7 +386,7 @@ func TestLabCommand(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := said.WaitFor(ctx, 0, regexp.MustCompile(`setup proved: approved`)); err != nil {
+	if _, err := said.WaitFor(ctx, 0, regexp.MustCompile(`setup verified: registration approved`)); err != nil {
 		t.Error(err)
 	}
 	if err := c.Process.Signal(os.Interrupt); err != nil {

@@ -13,37 +13,37 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// Firmware kinds: what stands between power-on and iPXE.
+// FirmwareKind identifies the firmware that runs between power-on and iPXE.
 type FirmwareKind string
 
 const (
-	// BIOSiPXE is a BIOS whose network card has iPXE in its ROM.
+	// BIOSiPXE is a BIOS whose NIC has iPXE in its ROM.
 	BIOSiPXE FirmwareKind = "bios"
 	// UEFI is a UEFI x64 PXE client that loads its iPXE by TFTP.
 	UEFI FirmwareKind = "uefi"
 )
 
-// defaultPatience is how long firmware waits for each answer before it asks again, and
-// how often; after the last it gives up.
+// defaultTimeouts are the reply timeouts for successive DHCP attempts. Firmware gives
+// up after the last one.
 var defaultPatience = []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second}
 
 // Firmware boots one machine from the network.
 type Firmware struct {
 	Kind     FirmwareKind
 	MAC      dhcp.MAC
-	UUID     string // as SMBIOS has it
+	UUID     string // SMBIOS system UUID
 	Serial   string
 	Product  string
-	Patience []time.Duration // nil: a real firmware's
-	// Loader tells whether a file got by TFTP is an iPXE that this firmware can
-	// run; nil: every file is.
+	Patience []time.Duration // one per DHCP attempt; nil selects those of real firmware
+	// Loader reports whether this firmware can run a file fetched by TFTP. If nil, it
+	// can run any file.
 	Loader func(name string, content []byte) bool
 }
 
-// ErrNothing means that the network offered nothing to boot.
-var ErrNothing = errors.New("no boot offer: nobody answered DHCP")
+// ErrNoOffer means that no DHCP server offered a boot file.
+var ErrNothing = errors.New("no boot offer: no DHCP server replied")
 
-// Run goes from power-on to a loaded kernel.
+// Run boots from the network and returns the loaded kernel.
 func (f *Firmware) Run(ctx context.Context, w Wire) (Boot, error) {
 	if f.Kind == UEFI {
 		l, err := f.lease(ctx, w, false)
@@ -56,7 +56,7 @@ func (f *Firmware) Run(ctx context.Context, w Wire) (Boot, error) {
 			return Boot{}, fmt.Errorf("loading %s by TFTP from %s: %w", l.file, l.server, err)
 		}
 		if f.Loader != nil && !f.Loader(l.file, content) {
-			return Boot{}, fmt.Errorf("%s (%d bytes) is no program for this firmware", l.file, len(content))
+			return Boot{}, fmt.Errorf("%s (%d bytes) is not executable by this firmware", l.file, len(content))
 		}
 	}
 	l, err := f.lease(ctx, w, true)
@@ -64,20 +64,21 @@ func (f *Firmware) Run(ctx context.Context, w Wire) (Boot, error) {
 		return Boot{}, err
 	}
 	if !strings.HasPrefix(l.file, "http://") {
-		return Boot{}, fmt.Errorf("iPXE was offered %q, which is no URL", l.file)
+		return Boot{}, fmt.Errorf("iPXE was offered %q, which is not a URL", l.file)
 	}
 	w.Say("iPXE: " + l.address.String() + ", " + l.file)
 	p := &ipxe{wire: w, vars: map[string]string{"uuid": f.UUID, "serial": f.Serial, "product": f.Product, "net0/mac": f.MAC.String(), "mac": f.MAC.String()}}
 	return p.chain(ctx, l.file)
 }
 
-// A lease is what DHCP led to.
+// A lease is the result of a DHCP exchange.
 type lease struct {
 	address, server netip.Addr
 	file            string
 }
 
-// lease asks for an address until there is one or patience ends.
+// acquireLease retries DHCP until it gets a lease with a boot file or runs out of
+// attempts.
 func (f *Firmware) lease(ctx context.Context, w Wire, ipxe bool) (lease, error) {
 	patience := f.Patience
 	if patience == nil {
@@ -93,7 +94,7 @@ func (f *Firmware) lease(ctx context.Context, w Wire, ipxe bool) (lease, error) 
 		}
 		l := read(offer)
 		if l.file == "" {
-			continue // an address and nothing to boot: not for firmware
+			continue // firmware ignores offers without a boot file
 		}
 		req := f.message(dhcp.Request, uint32(try), ipxe)
 		your, server := offer.YIAddr.As4(), offer.Addr(dhcp.OptServerID).As4()
@@ -113,7 +114,7 @@ func (f *Firmware) lease(ctx context.Context, w Wire, ipxe bool) (lease, error) 
 	return lease{}, ErrNothing
 }
 
-// exchange sends a message and returns the answer of the wanted type.
+// exchange sends m and returns the reply, which must have type want.
 func (f *Firmware) exchange(ctx context.Context, w Wire, m *dhcp.Packet, want dhcp.MessageType, wait time.Duration) (*dhcp.Packet, error) {
 	b, err := w.DHCP(ctx, m.Append(nil), wait)
 	if err != nil {
@@ -121,10 +122,10 @@ func (f *Firmware) exchange(ctx context.Context, w Wire, m *dhcp.Packet, want dh
 	}
 	p := new(dhcp.Packet)
 	if err := p.Parse(b); err != nil {
-		return nil, fmt.Errorf("the DHCP answer: %w", err)
+		return nil, fmt.Errorf("invalid DHCP reply: %w", err)
 	}
 	if p.XID != m.XID || p.Op != dhcp.BootReply || p.Type() != want || !p.Addr(dhcp.OptServerID).IsValid() {
-		return nil, ErrSilence // for somebody else, or not what was asked
+		return nil, ErrSilence // a reply to another client, or of the wrong type
 	}
 	return p, nil
 }
@@ -140,8 +141,8 @@ func read(p *dhcp.Packet) lease {
 	return l
 }
 
-// message is what a real firmware of this kind sends, byte for byte where it
-// matters: class, architecture, UUID in SMBIOS order, and iPXE's user class.
+// newRequest builds the packet that real firmware of this kind sends. The class,
+// architecture, UUID (in SMBIOS byte order) and iPXE user class match byte for byte.
 func (f *Firmware) message(t dhcp.MessageType, try uint32, ipxe bool) *dhcp.Packet {
 	p := &dhcp.Packet{Op: dhcp.BootRequest, HType: 1, HLen: 6, Flags: dhcp.BroadcastFlag,
 		CIAddr: netip.IPv4Unspecified(), YIAddr: netip.IPv4Unspecified(), SIAddr: netip.IPv4Unspecified(), GIAddr: netip.IPv4Unspecified()}
@@ -168,11 +169,11 @@ func (f *Firmware) message(t dhcp.MessageType, try uint32, ipxe bool) *dhcp.Pack
 	}
 	if ipxe {
 		p.Set(dhcp.OptUserClass, []byte("iPXE"))
-		format := byte(0x18) // Linux kernels by BIOS
+		format := byte(0x18) // bzImage support, on BIOS
 		if arch != 0 {
-			format = 0x24 // anything by UEFI
+			format = 0x24 // EFI image support, on UEFI
 		}
-		p.Set(dhcp.OptIPXE, []byte{0xeb, 3, 1, 0, 0, 0x17, 1, 1, 0x13, 1, 1, format, 1, 1}) // version, DNS, HTTP: what a stock build says
+		p.Set(dhcp.OptIPXE, []byte{0xeb, 3, 1, 0, 0, 0x17, 1, 1, 0x13, 1, 1, format, 1, 1}) // version, DNS and HTTP, as in a stock build
 	}
 	return p
 }

@@ -18,14 +18,14 @@ import (
 	"muster.internal/api"
 )
 
-// segment is a small true boot server: the real decision and rendering, behind
-// a wire without loss.
+// segment is a minimal boot server on a lossless wire. It uses the real boot decision
+// and script rendering.
 type segment struct {
 	rec     *api.BootRecord
 	pol     api.BootPolicy
 	image   api.Image
 	files   map[string][]byte
-	quiet   int // messages that are not answered at first
+	quiet   int // number of initial messages to drop
 	started bool
 	said    []string
 	asked   []string
@@ -43,7 +43,7 @@ func (s *segment) env() boot.Env {
 }
 
 func (s *segment) DHCP(_ context.Context, b []byte, _ time.Duration) ([]byte, error) {
-	// An independent reader must understand what our firmware says.
+	// An independent DHCP library must be able to parse the firmware's packets.
 	if _, err := idhcp.FromBytes(b); err != nil {
 		return nil, err
 	}
@@ -80,7 +80,7 @@ func (s *segment) HTTP(_ context.Context, url string) ([]byte, error) {
 	case strings.HasPrefix(rest, "script.ipxe?"):
 		if !s.started {
 			s.started = true
-			return nil, errors.New("404") // asked again after a while
+			return nil, errors.New("404") // the script retries after a delay
 		}
 		return boot.Render(d, s.rec, site, s.env().Now, boot.Extra{})
 	}
@@ -126,10 +126,10 @@ func TestFirmwareBootsWhatTheDecisionServes(t *testing.T) {
 			t.Errorf("%s: loader by TFTP: %v\n%s", k, got, all)
 		}
 		if !strings.Contains(all, "script.ipxe?uuid=4c4c4544-0043-5810-8032-b8c04f503533&serial=8CX%202P%2653&product=PowerEdge%20R640") {
-			t.Errorf("%s does not say what machine it is:\n%s", k, all)
+			t.Errorf("%s did not send its UUID, serial and product:\n%s", k, all)
 		}
 		if s.slept != 3*time.Second {
-			t.Errorf("%s waited %v before asking again", k, s.slept)
+			t.Errorf("%s waited %v before retrying, want 3s", k, s.slept)
 		}
 	}
 }
@@ -138,34 +138,33 @@ func TestFirmwareHearsSilence(t *testing.T) {
 	s := enrolling()
 	s.rec.State = api.BootDecommissioned
 	if _, err := firmware(UEFI).Run(t.Context(), s); !errors.Is(err, ErrNothing) {
-		t.Errorf("a decommissioned machine was led to %v", err)
+		t.Errorf("booting a decommissioned machine: got %v, want ErrNoOffer", err)
 	}
 	if len(s.said) != len(defaultPatience) {
-		t.Errorf("it asked %d times", len(s.said))
+		t.Errorf("firmware sent %d requests", len(s.said))
 	}
 }
 
 func TestFirmwareRefusesALoaderThatIsNone(t *testing.T) {
 	f := firmware(UEFI)
 	f.Loader = func(string, []byte) bool { return false }
-	if _, err := f.Run(t.Context(), enrolling()); err == nil || !strings.Contains(err.Error(), "no program for this firmware") {
+	if _, err := f.Run(t.Context(), enrolling()); err == nil || !strings.Contains(err.Error(), "not executable by this firmware") {
 		t.Error(err)
 	}
 }
 
-// TestScripts runs the goldens of package boot's own rendering, and the turns
-// that a script may take.
+// TestScripts covers the control flow and errors of the iPXE interpreter.
 func TestScripts(t *testing.T) {
 	for _, c := range []struct{ name, script, want string }{
 		{"goto and loops", "#!ipxe\nset n:int32 0\n:again\ninc n\niseq ${n} 3 && goto out ||\ngoto again\n:out\nkernel http://k n=${n}\nboot\n", "n=3"},
 		{"failure is caught", "#!ipxe\nkernel http://404 || goto other\n:other\nkernel http://k x\nboot", "x"},
 		{"failure is not caught", "#!ipxe\nkernel http://404\nkernel http://k x\nboot", "error: 404"},
 		{"no such label", "#!ipxe\ngoto nowhere\n", `error: the boot script has no label "nowhere"`},
-		{"no such command", "#!ipxe\nsanboot x\n", `error: iPXE has no command "sanboot"`},
-		{"the end", "#!ipxe\necho hello\n", "error: the boot script ended without booting"},
-		{"for ever", "#!ipxe\n:a\ngoto a\n", "error: the boot script runs for ever"},
-		{"over", "#!ipxe\nreboot\n", "error: the boot script starts over"},
-		{"not set is empty", "#!ipxe\nkernel http://k a=${serial}b ${unclosed\nboot\n", "a=b ${unclosed"},
+		{"no such command", "#!ipxe\nsanboot x\n", `error: unknown iPXE command "sanboot"`},
+		{"no boot command", "#!ipxe\necho hello\n", "error: the boot script ended without booting"},
+		{"infinite loop", "#!ipxe\n:a\ngoto a\n", "error: the boot script does not terminate"},
+		{"reboot", "#!ipxe\nreboot\n", "error: the boot script requested a reboot"},
+		{"unset setting is empty", "#!ipxe\nkernel http://k a=${serial}b ${unclosed\nboot\n", "a=b ${unclosed"},
 	} {
 		p := &ipxe{wire: pageWire{"http://s": c.script, "http://k": "K"}, vars: map[string]string{}}
 		b, err := p.chain(t.Context(), "http://s")
@@ -179,7 +178,7 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-// FuzzScript: whatever is served, the interpreter ends.
+// FuzzScript checks that the interpreter terminates on any input.
 func FuzzScript(f *testing.F) {
 	for _, name := range []string{"start.ipxe", "linux-node.ipxe"} {
 		if b, err := os.ReadFile("../domain/boot/testdata/" + name); err == nil {
@@ -195,7 +194,7 @@ func FuzzScript(f *testing.F) {
 	})
 }
 
-// pageWire serves pages by their URL and nothing else.
+// pageWire is a Wire that serves only HTTP, from a map of URLs.
 type pageWire map[string]string
 
 func (p pageWire) DHCP(context.Context, []byte, time.Duration) ([]byte, error) {

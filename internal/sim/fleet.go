@@ -6,9 +6,9 @@ import (
 	"muster.internal/api"
 )
 
-// Hardware makes the n-th machine of an imaginary fleet, counted from 1: always
-// the same one for the same number. Every second one has a BIOS; disks differ
-// from machine to machine, and some carry the remains of an earlier life.
+// Hardware returns machine n of a simulated fleet, counting from 1. The result depends
+// only on n. Odd machines have a BIOS. Disks vary between machines, and some contain
+// old data.
 func Hardware(n int) *Machine {
 	m := &Machine{
 		Name: fmt.Sprintf("m%02d", n), Firmware: UEFI,
@@ -24,12 +24,12 @@ func Hardware(n int) *Machine {
 	switch n % 4 {
 	case 0: // one small disk
 		m.add(1, 480e9, true)
-	case 1: // two solid ones
+	case 1: // two SSDs
 		m.add(2, 960e9, true)
-	case 2: // four spinning ones, a solid one for the log
+	case 2: // four hard disks and an SSD for the log
 		m.add(4, 4e12, false)
 		m.add(1, 240e9, true)
-	case 3: // two, with something left on the second
+	case 3: // two SSDs, with an old file system on the second
 		m.add(2, 960e9, true)
 		m.Disks[1].Contents = []api.Content{{Kind: "ext4", Name: "old-root"}}
 	}
@@ -40,7 +40,7 @@ func mac(nic, n int) string {
 	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", 0x77+nic, n>>8&0xff, n&0xff)
 }
 
-// add puts equal disks into the machine.
+// addDisks adds count identical disks to the machine.
 func (m *Machine) add(count int, bytes float64, solid bool) {
 	for range count {
 		i := len(m.Disks)

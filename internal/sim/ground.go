@@ -11,26 +11,25 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// A Ground is what stands on an imaginary machine beside its pools, and the
-// record of what its host owns of that. Host.Apply works on it. What was not
-// made durable may go back when the power does.
+// FakeResources simulates the resources on a machine, other than its pools, and the
+// agent's ledger of them. Pass it to agent.Apply. Changes that were not synced may be
+// lost in a power cut.
 type Ground struct {
-	// There is what stands there now.
+	// Entries holds the resources that currently exist.
 	There map[resource.Ref]Thing
-	// Faults are knobs for what goes wrong. The zero value is good hardware.
+	// Faults configures injected faults. The zero value injects none.
 	Faults GroundFaults
-	// Changed, if there is one, hears of everything that the host does, before and
-	// after.
+	// Changed, if set, is called with the old and new entry on every change.
 	Changed func(ref resource.Ref, was, is Thing)
-	// Mount, if there is one, has a disk be mounted, or says why it cannot be: also of
-	// one that is mounted, and may have been pulled since.
+	// Mount, if set, mounts a disk or returns why it cannot. It is also called for a
+	// mounted disk, which may have been pulled.
 	Mount func(*resource.DataDisk) error
-	// Clock is the machine's own.
+	// Clock is the machine's clock.
 	Clock func() time.Time
 
-	before  map[resource.Ref]Thing          // how what was changed since the last sync stood then
-	records map[resource.Ref]resource.Owned // of the ledger, in memory
-	durable map[resource.Ref]resource.Owned // and on the disk
+	before  map[resource.Ref]Thing          // entries changed since the last sync, with their values at that sync
+	records map[resource.Ref]resource.Owned // the ledger in memory
+	durable map[resource.Ref]resource.Owned // the ledger on disk
 	effects int
 }
 
@@ -39,38 +38,39 @@ var (
 	_ agent.Ledger    = (*Ground)(nil)
 )
 
-// A Thing is what stands at a reference: how it reads, and the resource that made
-// it so. The zero value is nothing.
+// An Entry is the observed state of a resource and the declaration that produced it.
+// The zero value means that the resource does not exist.
 type Thing struct {
 	State resource.State
 	From  *resource.Resource
 }
 
-// Runs tells whether it is something that runs.
+// Running reports whether the resource is running.
 func (t Thing) Runs() bool { return t.State != nil && t.State[resource.FieldRunning] == resource.Yes }
 
-// GroundFaults are what can be wrong with a ground.
+// ResourceFaults are the faults that FakeResources can inject.
 type GroundFaults struct {
-	// PowerCutAt is the effect, counted from now, in the middle of which the power
-	// goes: 1 is the next one, 0 is never.
+	// PowerCutAt cuts the power during the nth effect from now: 1 is the next effect,
+	// and 0 is never.
 	PowerCutAt int
-	// Lies is how many effects from now on say that they were done and were not.
+	// SilentFailures is the number of upcoming effects that report success but do
+	// nothing.
 	Lies int
 }
 
-// A PowerCut is what a call panics with once the power is gone: nothing runs any
-// more, whatever it was about to do. Who runs the machine recovers it.
+// PowerCut is the panic value that stops the agent immediately when power is lost. The
+// code that runs the machine must recover it.
 type PowerCut struct{}
 
-// NewGround is a machine on which nothing was ever made.
+// NewFakeResources returns a machine with no resources.
 func NewGround() *Ground {
 	g := &Ground{There: map[resource.Ref]Thing{}}
 	g.PowerOff(nil)
 	return g
 }
 
-// PowerOff has the memory lost, and of what was not durable what back says. What
-// runs ends, and no disk is mounted any more.
+// PowerOff simulates a power loss. It discards unsynced ledger records, reverts each
+// unsynced change for which revert returns true, and unmounts all disks.
 func (g *Ground) PowerOff(back func(resource.Ref) bool) {
 	for _, ref := range slices.Sorted(maps.Keys(g.before)) {
 		if was := g.before[ref]; back(ref) {
@@ -89,8 +89,7 @@ func (g *Ground) PowerOff(back func(resource.Ref) bool) {
 	g.durable = maps.Clone(g.records)
 }
 
-// LoseRecord has what its host owns there be known no longer, on the disk either:
-// what stands stays.
+// LoseLedger erases the ledger, in memory and on disk. The resources remain.
 func (g *Ground) LoseRecord() {
 	g.before, g.records, g.durable = map[resource.Ref]Thing{}, map[resource.Ref]resource.Owned{}, map[resource.Ref]resource.Owned{}
 }
@@ -107,8 +106,8 @@ func (g *Ground) put(ref resource.Ref, t Thing) {
 	}
 }
 
-// effect is one act that a power cut can come in the middle of: before it has
-// happened or after it.
+// applyEffect makes one change. An injected power cut strikes either just before or
+// just after it.
 func (g *Ground) effect(ref resource.Ref, t Thing) error {
 	g.effects++
 	cut := g.Faults.PowerCutAt == 1
@@ -136,7 +135,7 @@ func (g *Ground) effect(ref resource.Ref, t Thing) error {
 func (g *Ground) Read(ref resource.Ref) (resource.State, error) {
 	t := g.There[ref]
 	is := maps.Clone(t.State)
-	if t.From != nil && t.From.Disk != nil && g.Mount != nil && g.Mount(t.From.Disk) != nil { // what is mounted there can be read no longer
+	if t.From != nil && t.From.Disk != nil && g.Mount != nil && g.Mount(t.From.Disk) != nil { // the mounted disk is no longer readable
 		is[resource.FieldID], is[resource.FieldIdentity] = resource.Gone, ""
 	}
 	return is, nil
@@ -145,7 +144,7 @@ func (g *Ground) Read(ref resource.Ref) (resource.State, error) {
 // Create implements agent.Resources.
 func (g *Ground) Create(r *resource.Resource, text string) error {
 	if g.There[r.Ref()].State != nil {
-		return fmt.Errorf("%s is there", r.Ref())
+		return fmt.Errorf("%s already exists", r.Ref())
 	}
 	return g.Update(r, text, nil)
 }
@@ -173,7 +172,7 @@ func (g *Ground) Update(r *resource.Resource, text string, _ resource.State) err
 // Restart implements agent.Resources.
 func (g *Ground) Restart(ref resource.Ref) error { return g.effect(ref, g.There[ref]) }
 
-// Done implements agent.Resources: of an action nothing is left to see.
+// Done implements agent.Resources. Actions leave no observable result.
 func (g *Ground) Done(*resource.Action) (bool, error) { return false, nil }
 
 // Run implements agent.Resources.
@@ -199,7 +198,7 @@ func (g *Ground) Stop(ref resource.Ref) error {
 		return nil
 	}
 	if ref.Kind() == resource.KindContainer {
-		return g.Halt(ref) // none starts by itself here
+		return g.Halt(ref) // simulated containers never start on their own
 	}
 	return g.effect(ref, Thing{State: resource.State{resource.FieldEnabled: "no", resource.FieldRunning: "no"}})
 }
@@ -218,8 +217,8 @@ func (g *Ground) Restore(o resource.Owned) error { return g.effect(o.Ref, Thing{
 // Now implements agent.Resources.
 func (g *Ground) Now() time.Time { return g.Clock() }
 
-// Sync implements agent.Resources and agent.Ledger: on a disk like this one, what
-// is durable is all of it.
+// Sync implements agent.Resources and agent.Ledger. It makes both resources and ledger
+// durable.
 func (g *Ground) Sync() error {
 	clear(g.before)
 	g.durable = maps.Clone(g.records)

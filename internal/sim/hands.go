@@ -13,11 +13,10 @@ import (
 	"muster.internal/api"
 )
 
-// Hands are what the real host's brain works with on this machine. Host.Setup
-// and agent.Start take them.
+// Driver returns the machine's driver for agent.Setup and agent.Start.
 func (m *Machine) Hands() *Hands { return &Hands{m} }
 
-// Hands work on an imaginary machine.
+// Driver implements agent.SetupDriver and agent.PoolOpener for a simulated machine.
 type Hands struct{ m *Machine }
 
 var (
@@ -25,31 +24,31 @@ var (
 	_ agent.PoolOpener  = (*Hands)(nil)
 )
 
-// ServerUUID implements agent.Hands.
+// ServerUUID implements agent.SetupDriver.
 func (h *Hands) ServerUUID() string { return h.m.Self() }
 
-// PrivateKey implements agent.Hands.
+// PrivateKey implements agent.SetupDriver.
 func (h *Hands) PrivateKey() []byte { return h.m.private }
 
-// Now implements agent.Hands.
+// Now implements agent.SetupDriver.
 func (h *Hands) Now() time.Time { return h.m.True().Add(h.m.off + h.m.Faults.WrongClock) }
 
-// SetClock implements agent.Hands.
+// SetClock implements agent.SetupDriver.
 func (h *Hands) SetClock(t time.Time) error {
 	if err := h.m.effect(); err != nil {
 		return err
 	}
 	if h.m.Faults.StuckClock {
-		return errors.New("the hardware clock does not take the time")
+		return errors.New("the hardware clock cannot be set")
 	}
 	h.m.off = t.Sub(h.m.True())
 	return nil
 }
 
-// Disks implements agent.Hands.
+// Disks implements agent.SetupDriver.
 func (h *Hands) Disks() ([]api.Disk, error) { return h.m.Survey() }
 
-// Pools implements agent.Hands: those whose members are all there.
+// Pools implements agent.SetupDriver. It omits pools with a missing member.
 func (h *Hands) Pools() ([]agent.Pool, error) {
 	if !h.m.on {
 		return nil, ErrOff
@@ -72,8 +71,8 @@ func (h *Hands) Pools() ([]agent.Pool, error) {
 	return all, nil
 }
 
-// DryRun implements agent.Hands: a disk of a pool cannot be used, unless that
-// pool is this machine's own and to be rebuilt.
+// DryRun implements agent.SetupDriver. It rejects a disk that belongs to a pool, unless
+// the plan rebuilds this machine's own pool.
 func (h *Hands) DryRun(p api.SetupPlan) error {
 	if !h.m.on {
 		return ErrOff
@@ -88,7 +87,7 @@ func (h *Hands) DryRun(p api.SetupPlan) error {
 	return nil
 }
 
-// Destroy implements agent.Hands.
+// Destroy implements agent.SetupDriver.
 func (h *Hands) Destroy(p agent.Pool) error {
 	if err := h.m.effect(); err != nil {
 		return err
@@ -97,7 +96,7 @@ func (h *Hands) Destroy(p agent.Pool) error {
 	return nil
 }
 
-// Wipe implements agent.Hands, disk by disk.
+// Wipe implements agent.SetupDriver. Each disk is a separate effect.
 func (h *Hands) Wipe(p api.SetupPlan) error {
 	for _, d := range p.Members() {
 		if err := h.m.effect(); err != nil {
@@ -110,8 +109,8 @@ func (h *Hands) Wipe(p api.SetupPlan) error {
 	return nil
 }
 
-// Create implements agent.Hands. A power cut comes before it or after it: then
-// the pool is there, marked, and empty.
+// Create implements agent.SetupDriver. A power cut can strike before it, or after it,
+// which leaves a stamped, empty pool.
 func (h *Hands) Create(p api.SetupPlan) error {
 	if err := h.m.effect(); err != nil {
 		return err
@@ -133,7 +132,7 @@ func (h *Hands) Create(p api.SetupPlan) error {
 	return h.m.effect()
 }
 
-// nextGUID numbers a machine's pools.
+// nextGUID returns an unused pool GUID for the machine.
 func (m *Machine) nextGUID() string {
 	n := 1
 	for _, p := range m.Pools {
@@ -147,7 +146,7 @@ func (m *Machine) nextGUID() string {
 	return fmt.Sprintf("%s-%d", m.UUID[:8], n)
 }
 
-// Stamp implements agent.Hands.
+// Stamp implements agent.SetupDriver.
 func (h *Hands) Stamp(p api.SetupPlan) error {
 	if err := h.m.effect(); err != nil {
 		return err
@@ -160,7 +159,7 @@ func (h *Hands) Stamp(p api.SetupPlan) error {
 	return nil
 }
 
-// WriteCredential implements agent.Hands.
+// WriteCredential implements agent.SetupDriver.
 func (h *Hands) WriteCredential(c setup.Credential) error {
 	if err := h.m.effect(); err != nil {
 		return err
@@ -173,7 +172,7 @@ func (h *Hands) WriteCredential(c setup.Credential) error {
 	return nil
 }
 
-// Export implements agent.Hands.
+// Export implements agent.SetupDriver.
 func (h *Hands) Export(api.SetupPlan) error {
 	if err := h.m.effect(); err != nil {
 		return err
@@ -184,7 +183,7 @@ func (h *Hands) Export(api.SetupPlan) error {
 	return nil
 }
 
-// Import implements agent.Keeper.
+// Import implements agent.PoolOpener.
 func (h *Hands) Import(p agent.Pool) error {
 	for i := range h.m.Pools {
 		if h.m.Pools[i].GUID == p.GUID {
@@ -195,15 +194,15 @@ func (h *Hands) Import(p agent.Pool) error {
 	return fmt.Errorf("no pool has guid %s", p.GUID)
 }
 
-// ReadCredential implements agent.Keeper.
+// ReadCredential implements agent.PoolOpener.
 func (h *Hands) ReadCredential() (setup.Credential, error) {
 	if q := h.imported(); q != nil && q.Credential != nil {
 		return *q.Credential, nil
 	}
-	return setup.Credential{}, errors.New("there is none")
+	return setup.Credential{}, errors.New("no credential found")
 }
 
-// Release implements agent.Keeper.
+// Release implements agent.PoolOpener.
 func (h *Hands) Release(p agent.Pool) error {
 	for i := range h.m.Pools {
 		if h.m.Pools[i].GUID == p.GUID {

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// ipxe runs boot scripts as iPXE does, as far as boot scripts of ours go: a
-// command that it does not know is an error, not a guess.
+// ipxe interprets the subset of iPXE scripts that muster generates. An unknown command
+// is an error.
 type ipxe struct {
 	wire   Wire
 	vars   map[string]string
@@ -19,15 +19,15 @@ type ipxe struct {
 	steps  int
 }
 
-// errReboot is how a script asks to start over by way of the firmware.
-var errReboot = errors.New("the boot script starts over")
+// errReboot is returned by the reboot command.
+var errReboot = errors.New("the boot script requested a reboot")
 
 const (
-	maxSteps = 10000   // lines of all scripts of one boot: a loop without a pause is a mistake
-	maxValue = 4 << 10 // bytes of a setting
+	maxSteps = 10000   // script lines per boot, to catch infinite loops
+	maxValue = 4 << 10 // bytes per setting
 )
 
-var errEndless = errors.New("the boot script runs for ever")
+var errEndless = errors.New("the boot script does not terminate")
 
 // chain loads a script and runs it.
 func (p *ipxe) chain(ctx context.Context, url string) (Boot, error) {
@@ -36,13 +36,13 @@ func (p *ipxe) chain(ctx context.Context, url string) (Boot, error) {
 		return Boot{}, err
 	}
 	if !bytes.HasPrefix(b, []byte("#!ipxe\n")) {
-		return Boot{}, fmt.Errorf("%s is no iPXE script", url)
+		return Boot{}, fmt.Errorf("%s is not an iPXE script", url)
 	}
 	return p.run(ctx, strings.Split(string(b), "\n"))
 }
 
-// run goes through a script line by line. A line is commands joined by || and
-// &&; a command that fails ends the script unless || follows.
+// run executes a script line by line. A line consists of commands joined by || and &&.
+// A failed command ends the script unless || follows it.
 func (p *ipxe) run(ctx context.Context, lines []string) (Boot, error) {
 	for at := 0; at < len(lines); {
 		if err := ctx.Err(); err != nil {
@@ -80,10 +80,9 @@ func find(lines []string, label string) int {
 	return -1
 }
 
-// line runs the commands of one line from left to right: the one after || when
-// the last that ran has failed, the one after && when it has not. An empty
-// command succeeds. A label to go to, something booted or a restart ends the
-// line.
+// runLine executes one line from left to right. A command after || runs if the previous
+// one failed, and one after && if it succeeded. An empty command succeeds. A goto, boot
+// or reboot ends the line.
 func (p *ipxe) line(ctx context.Context, line string) (label string, boot *Boot, err error) {
 	words := strings.Fields(line)
 	for join := "&&"; ; {
@@ -122,7 +121,7 @@ func (p *ipxe) command(ctx context.Context, words []string) (label string, boot 
 		p.wire.Say("iPXE: " + strings.Join(args, " "))
 	case "set":
 		if len(arg(1)) > maxValue {
-			return "", nil, fmt.Errorf("a setting has %d bytes at most", maxValue)
+			return "", nil, fmt.Errorf("setting exceeds %d bytes", maxValue)
 		}
 		p.vars[variable(arg(0))] = arg(1)
 	case "inc":
@@ -154,12 +153,12 @@ func (p *ipxe) command(ctx context.Context, words []string) (label string, boot 
 		}
 		boot = p.kernel
 	default:
-		err = fmt.Errorf("iPXE has no command %q", name)
+		err = fmt.Errorf("unknown iPXE command %q", name)
 	}
 	return label, boot, err
 }
 
-// options returns the leading options of a command; --name takes a value.
+// leadingOptions returns the options at the start of args. Only --name takes a value.
 func options(args []string) []string {
 	for i := 0; i < len(args); i++ {
 		if !strings.HasPrefix(args[i], "--") {
@@ -174,7 +173,7 @@ func options(args []string) []string {
 
 func (p *ipxe) load(ctx context.Context, what string, args []string) error {
 	if len(args) == 0 {
-		return fmt.Errorf("%s: no URL", what)
+		return fmt.Errorf("%s: missing URL", what)
 	}
 	b, err := p.wire.HTTP(ctx, args[0])
 	if err != nil {
@@ -185,19 +184,19 @@ func (p *ipxe) load(ctx context.Context, what string, args []string) error {
 		return nil
 	}
 	if p.kernel == nil {
-		return errors.New("an initrd before its kernel")
+		return errors.New("initrd loaded before the kernel")
 	}
 	p.kernel.Initrd = b
 	return nil
 }
 
-// variable drops the type of a setting: tries:int32 is tries.
+// settingName strips the type from a setting: "tries:int32" becomes "tries".
 func variable(s string) string {
 	name, _, _ := strings.Cut(s, ":")
 	return name
 }
 
-// expand replaces ${name} and ${name:uristring}; what is not set is empty.
+// expand replaces ${name} and ${name:uristring}. Unset settings expand to nothing.
 func (p *ipxe) expand(s string) string {
 	var b strings.Builder
 	for {
@@ -221,7 +220,7 @@ func (p *ipxe) expand(s string) string {
 	}
 }
 
-// uriString escapes as iPXE does: all but unreserved characters (RFC 3986).
+// uriString escapes all but the unreserved characters of RFC 3986, as iPXE does.
 func uriString(s string) string {
 	var b strings.Builder
 	for i := range len(s) {

@@ -12,14 +12,13 @@ import (
 	"muster.internal/api"
 )
 
-// A Machine is imaginary hardware. What its exported fields hold outlives a
-// power cut and is what a restart of the simulation comes back to; the rest is
-// memory.
+// A Machine is simulated hardware. Its exported fields survive a power cut and a
+// restart of the simulation; the other fields model RAM.
 type Machine struct {
 	Name         string       `json:"name"`
 	Firmware     FirmwareKind `json:"firmware"`
 	UUID         string       `json:"uuid"`
-	Hostname     string       `json:"hostname,omitempty"` // that a setup gave it
+	Hostname     string       `json:"hostname,omitempty"` // assigned during setup
 	Serial       string       `json:"serial"`
 	Manufacturer string       `json:"manufacturer"`
 	Product      string       `json:"product"`
@@ -27,59 +26,58 @@ type Machine struct {
 	MACs         []string     `json:"macs"` // the first is the admin NIC
 	Disks        []api.Disk   `json:"disks"`
 	Pools        []Pool       `json:"pools,omitempty"`
-	// Drift is how far the hardware clock is off at power-on.
+	// Drift is the error of the hardware clock at power-on.
 	Drift time.Duration `json:"drift,omitempty"`
 
 	Faults Faults `json:"-"`
-	// True is the true time; the machine's own clock drifts from it.
+	// TrueTime returns the correct time, from which the machine's clock drifts.
 	True func() time.Time `json:"-"`
 
-	told            string        // the UUID to call itself, in this boot; empty: SMBIOS's
-	off             time.Duration // of the system clock, in this boot
-	private, public []byte        // of this boot
-	effects         int           // in this boot
+	told            string        // UUID assigned for this boot; empty to use the SMBIOS UUID
+	off             time.Duration // error of the system clock in this boot
+	private, public []byte        // valid for this boot only
+	effects         int           // number of effects in this boot
 	on              bool
 }
 
-// A Pool is what is on disks that belong together. It is there as long as all
-// of its members are.
+// A Pool is a storage pool. It is visible only while all its member disks are present.
 type Pool struct {
 	Kind       api.PoolKind      `json:"kind"`
 	Name       string            `json:"name"`
 	GUID       string            `json:"guid"`
 	Stamp      string            `json:"stamp,omitempty"`
-	Members    []string          `json:"members"` // identities of disks
+	Members    []string          `json:"members"` // disk identities
 	VDevs      []api.VDev        `json:"vdevs,omitempty"`
 	Credential *setup.Credential `json:"credential,omitempty"`
 
 	imported bool
 }
 
-// Faults are knobs for what goes wrong. The zero value is good hardware.
+// Faults configures injected faults. The zero value injects none.
 type Faults struct {
-	// PowerCutAt is the effect on disks or clock, counted from 1, in the middle
-	// of which the power goes; 0 is never.
+	// PowerCutAt cuts the power during the nth change to a disk or the clock, counting
+	// from 1. 0 means never.
 	PowerCutAt int
-	// StuckClock cannot be set.
+	// StuckClock makes setting the clock fail.
 	StuckClock bool
-	// WrongClock can be set, and shows another time all the same.
+	// WrongClock offsets the clock even after it has been set.
 	WrongClock time.Duration
-	// Lying is the path of a disk that says it has done what it has not: a pool
-	// with it is gone at the next power-on.
+	// LossyDisk is the path of a disk that acknowledges writes but drops them. A pool
+	// that includes it is gone after a power cycle.
 	Lying string
-	// Swapped is the path of a disk that somebody replaces by another one of
-	// the same size, right after it was surveyed.
+	// Swapped is the path of a disk that is replaced by another of the same size just
+	// after the survey.
 	Swapped string
 }
 
-// ErrPower is what every effect comes to once the power is gone.
-var ErrPower = errors.New("the power went out")
+// ErrPower is returned by every change attempted after a power cut.
+var ErrPower = errors.New("power lost")
 
 // ErrOff means that the machine is not running.
 var ErrOff = errors.New("the machine is off")
 
-// PowerOn starts the machine: memory is empty, the clock is the hardware's, and
-// the boot has a key pair of its own.
+// PowerOn starts the machine with empty memory, the hardware clock's time, and a new
+// key pair for this boot.
 func (m *Machine) PowerOn() error {
 	m.PowerOff()
 	var err error
@@ -90,8 +88,7 @@ func (m *Machine) PowerOn() error {
 	return nil
 }
 
-// PowerOff takes the power away; what is on disks stays, if the disks are
-// honest.
+// PowerOff cuts the power. Disk contents persist, except on Faults.LossyDisk.
 func (m *Machine) PowerOff() {
 	m.on, m.private, m.public = false, nil, nil
 	for i := range m.Pools {
@@ -102,13 +99,14 @@ func (m *Machine) PowerOff() {
 	}
 }
 
-// On tells whether the machine has power.
+// On reports whether the machine has power.
 func (m *Machine) On() bool { return m.on }
 
-// CallItself is what this boot told the machine about its UUID; empty: nothing.
+// AssignUUID overrides the SMBIOS UUID for this boot. An empty uuid removes the
+// override.
 func (m *Machine) CallItself(uuid string) { m.told = uuid }
 
-// Self is the UUID that the machine goes by in this boot.
+// EffectiveUUID returns the UUID that the machine uses in this boot.
 func (m *Machine) Self() string {
 	if m.told != "" {
 		return m.told
@@ -116,10 +114,10 @@ func (m *Machine) Self() string {
 	return m.UUID
 }
 
-// PublicKey is this boot's, as an announcement carries it.
+// PublicKey returns this boot's public key, encoded as in an announcement.
 func (m *Machine) PublicKey() string { return setup.EncodePublicKey(m.public) }
 
-// Sysinfo is what the machine says of itself on the boot bus.
+// Sysinfo returns the sysinfo that the machine announces on the boot bus.
 func (m *Machine) Sysinfo(version string) json.RawMessage {
 	f := m.facts()
 	f.Version = version
@@ -135,8 +133,8 @@ func (m *Machine) facts() inventory.Facts {
 	}
 }
 
-// Hardware is what the machine's host finds it made of: all that its boot image
-// finds, and what is on the disks.
+// Hardware returns the inventory that the agent would report: everything in the
+// sysinfo, plus disk contents.
 func (m *Machine) Hardware() (api.Hardware, error) {
 	disks, err := m.Survey()
 	if err != nil {
@@ -149,7 +147,7 @@ func (m *Machine) Hardware() (api.Hardware, error) {
 	return h, nil
 }
 
-// Survey reads the disks with what is on them.
+// Survey returns the disks and their contents.
 func (m *Machine) Survey() ([]api.Disk, error) {
 	if !m.on {
 		return nil, ErrOff
@@ -184,14 +182,15 @@ func (m *Machine) byPath(path string) *api.Disk {
 	return nil
 }
 
-// effect is one act that a power cut can come in the middle of.
+// countEffect counts one change to a disk or the clock. It returns ErrPower if the
+// power is off or is cut now.
 func (m *Machine) effect() error {
 	if !m.on {
 		return ErrPower
 	}
 	m.effects++
 	if m.effects == m.Faults.PowerCutAt {
-		m.Faults.PowerCutAt = 0 // once
+		m.Faults.PowerCutAt = 0 // cut the power only once
 		m.PowerOff()
 		return ErrPower
 	}

@@ -27,8 +27,8 @@ func running(t interface{ Fatal(...any) }, n int) *Machine {
 	return m
 }
 
-// order is what a control plane would send after an approval of what the
-// machine's survey shows now.
+// newOrder returns the setup order that the control plane would send after approving
+// the machine's current survey.
 func order(m *Machine, epoch int64, q api.SetupRequest) (setup.Order, error) {
 	disks, err := m.Survey()
 	if err != nil {
@@ -45,7 +45,7 @@ func order(m *Machine, epoch int64, q api.SetupRequest) (setup.Order, error) {
 	if err != nil {
 		return o, err
 	}
-	env, err := o.Env() // as it travels
+	env, err := o.Env() // round-trip through the wire format
 	if err != nil {
 		return o, err
 	}
@@ -73,7 +73,8 @@ func TestASetupMakesANode(t *testing.T) {
 	}
 }
 
-// again is a power cycle of the whole simulation: what is not on disks is gone.
+// powerCycle restarts the machine from its serialized form, so only persistent state
+// survives.
 func again(t interface{ Fatal(...any) }, m *Machine) *Machine {
 	m.PowerOff()
 	b, err := json.Marshal(m)
@@ -91,9 +92,8 @@ func again(t interface{ Fatal(...any) }, m *Machine) *Machine {
 	return n
 }
 
-// TestPowerCutAnywhere cuts the power at every effect of a setup: the machine
-// comes up as a node or enrolls again, and a second approval of what is there
-// then makes it a node. Nothing is ever half of each.
+// TestPowerCutAnywhere cuts the power at each effect of a setup. The machine must
+// either boot as a node, or enroll again and become one after a second approval.
 func TestPowerCutAnywhere(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := running(t, rapid.IntRange(1, 12).Draw(t, "machine"))
@@ -104,14 +104,14 @@ func TestPowerCutAnywhere(t *testing.T) {
 		m.Faults.PowerCutAt = rapid.IntRange(1, 14).Draw(t, "cut at")
 		r := agent.Setup(o, m.Hands(), quiet)
 		if r.OK != m.On() {
-			t.Fatalf("it says %q, and has power: %v", r.Line, m.On())
+			t.Fatalf("setup result %q disagrees with power state %v", r.Line, m.On())
 		}
 		m = again(t, m)
 		for epoch := int64(2); ; epoch++ {
 			b, cred := agent.Start("enroll", m.UUID, m.Hands())
 			if b.Role == agent.RoleNode {
 				if cred.ServerUUID != m.UUID {
-					t.Fatalf("the credential of %s", cred.ServerUUID)
+					t.Fatalf("credential belongs to %s", cred.ServerUUID)
 				}
 				return
 			}
@@ -124,7 +124,7 @@ func TestPowerCutAnywhere(t *testing.T) {
 				t.Fatal(err)
 			}
 			if r := agent.Setup(o, m.Hands(), quiet); !r.OK {
-				t.Fatalf("the second try: %s", r.Line)
+				t.Fatalf("second attempt: %s", r.Line)
 			}
 			m = again(t, m)
 		}
@@ -135,8 +135,8 @@ func TestFaultsAreRefused(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		fault func(m *Machine)
-		want  string // in the line that the booter reads
-		late  bool   // the fault comes after the approval
+		want  string // expected in the result line sent to the booter
+		late  bool   // the fault occurs after approval
 	}{
 		{"a clock that cannot be set", func(m *Machine) { m.Faults.StuckClock = true }, "setting the clock", true},
 		{"a clock that shows another time", func(m *Machine) { m.Faults.WrongClock = time.Hour }, "the clock was set to", true},
@@ -174,7 +174,7 @@ func TestALyingDiskLosesItsPool(t *testing.T) {
 	}
 	m = again(t, m)
 	if b, _ := agent.Start("node", m.UUID, m.Hands()); b.Role != agent.RoleEnroll {
-		t.Errorf("it starts as %s: %s", b.Role, b.Reason)
+		t.Errorf("machine starts as %s, want enroll: %s", b.Role, b.Reason)
 	}
 }
 
@@ -185,7 +185,7 @@ func TestASwappedDiskIsNotTheOneSurveyed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := agent.Setup(o, m.Hands(), quiet); r.OK || !strings.Contains(r.Line, "is gone") {
+	if r := agent.Setup(o, m.Hands(), quiet); r.OK || !strings.Contains(r.Line, "is missing") {
 		t.Error(r.Line)
 	}
 }
@@ -211,8 +211,8 @@ func TestImaginaryMachinesAreToldApart(t *testing.T) {
 	}
 }
 
-// TestHostSeesWhatTheBootImageSaw: to the host of a machine nothing has gone that its
-// boot image had found.
+// TestHardwareMatchesSysinfo checks that the agent's inventory includes everything that
+// the boot image reported.
 func TestHostSeesWhatTheBootImageSaw(t *testing.T) {
 	for n := range 4 {
 		m := running(t, n+1)

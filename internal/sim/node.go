@@ -13,74 +13,74 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// The calls that a node makes of its control plane.
+// The calls from a node to the control plane, with their request types.
 const (
 	CallRefresh  = "refresh"  // api.RefreshRequest
 	CallProfile  = "profile"  // api.Profile
 	CallHardware = "hardware" // api.Hardware
 	CallOwned    = "owned"    // []resource.Owned
-	CallMirror   = "mirror"   // answered with []resource.Owned
+	CallMirror   = "mirror"   // no request; returns []resource.Owned
 	CallHealth   = "health"   // []api.PlacementHealth
 	CallReport   = "report"   // resource.Report
-	CallNext     = "next"     // api.LinkPoll, answered with api.LinkAnswer
+	CallNext     = "next"     // api.LinkPoll; returns api.LinkResponse
 )
 
-// A Line is everything between a node and its control plane: the network, who
-// it is there, and time.
+// A Transport provides a node with its connection to the control plane, its identity
+// and its clock.
 type Line interface {
-	// Call says something and waits for the answer, for as long as the line has
-	// patience.
+	// Call sends a request and waits for the response or a timeout.
 	Call(what string, in, out any) error
-	// Certify sees to it that the node can show who it is.
+	// Certify ensures that the node has a valid certificate.
 	Certify(anew, rekey bool) error
-	// Node is who it is: the node that its certificate speaks for.
+	// Node returns the node ID in the certificate.
 	Node() string
-	// Expunged tells whether its authority has signed this tombstone for it.
+	// Expunged reports whether the node's CA signed this tombstone for the node.
 	Expunged(tombstone string) bool
-	// Forget drops who it is.
+	// DeleteIdentity discards the node's credentials.
 	Forget() error
-	// Reboot restarts the machine, after it has returned.
+	// Reboot schedules a reboot and returns.
 	Reboot() error
-	// Sleep waits; it fails when the machine is to end.
+	// Sleep waits for d. It returns an error if the machine is stopping.
 	Sleep(d time.Duration) error
-	// Moment is the machine's own clock, and what it has run since it has power.
+	// Moment returns the machine's clock and uptime.
 	Moment() agent.Moment
 	Rand() float64 // in [0, 1)
 	Log(text string)
 }
 
-// A Node is an imaginary machine that lives by agent.Linked. It outlives a power
-// cut; a Life does not.
+// A Node is a simulated machine on which agent.Run runs. It survives a power cut; a
+// Session does not.
 type Node struct {
-	Facts   inventory.Facts   // what the machine is
-	Profile inventory.Profile // and its system
+	Facts   inventory.Facts   // hardware facts
+	Profile inventory.Profile // operating system profile
 	Address string
 	Ground  *Ground
-	// Kept is what it holds of what it was told, in JSON.
+	// SavedState is the agent.PersistedState, as JSON.
 	Kept []byte
-	// Hardware, if there is one, is what its host finds the machine made of.
+	// Hardware, if set, returns the inventory that the agent reports.
 	Hardware func() api.Hardware
-	// Holds, if there is one, hears of what is held before it is.
+	// OnSave, if set, is called with the old and new state before each save.
 	Holds func(was, is agent.PersistedState)
 }
 
-// A Life is what a node is between power and power cut. Host.Linked takes it.
+// A Session is one boot of a Node, from power-on to power-off. It implements
+// agent.Link.
 type Life struct {
 	it *Node
-	// Last is the report of what was applied last.
+	// LastReport is the report of the most recent apply.
 	Last resource.Report
 
-	// Tracker judges what is found of the placements that are checked.
+	// Tracker evaluates the health probes of placements.
 	Tracker agent.HealthTracker
 
 	line     Line
-	said     map[string][]byte // by call: what the control plane has taken in
-	answered bool              // the last poll got its answer
+	said     map[string][]byte // last request that the control plane accepted, by call
+	answered bool              // whether the last poll got a response
 }
 
 var _ agent.Link = (*Life)(nil)
 
-// Live gives a node power.
+// PowerOn starts a new session on the node.
 func (n *Node) Live(l Line) *Life {
 	n.Ground.Clock = func() time.Time { return l.Moment().Wall }
 	return &Life{it: n, line: l, said: map[string][]byte{}}
@@ -131,7 +131,7 @@ func (l *Life) Save(h agent.PersistedState) error {
 	return err
 }
 
-// LedgerLost implements agent.Link, as package linux's does.
+// LedgerLost implements agent.Link in the same way as package linux.
 func (l *Life) LedgerLost() (bool, error) { return len(l.it.Ground.All()) == 0, nil }
 
 // Apply implements agent.Link.
@@ -142,7 +142,8 @@ func (l *Life) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	return r, err
 }
 
-// names are those that its host fills in by itself, and what the node was given.
+// templateValues returns the agent's built-in template values, merged with those in the
+// declaration.
 func (l *Life) names(d *resource.Declaration) map[string]string {
 	p := l.it.Profile
 	names := map[string]string{"address": l.it.Address, "arch": p.Arch, "firmware": p.Firmware, "hostname": l.it.Facts.Hostname, "kernel": p.Kernel,
@@ -151,7 +152,7 @@ func (l *Life) names(d *resource.Declaration) map[string]string {
 	return names
 }
 
-// Updated implements agent.Link: nobody has installed another version.
+// Updated implements agent.Link. A simulated agent is never updated.
 func (l *Life) Updated() bool { return false }
 
 // MarkProven implements agent.Link.
@@ -182,14 +183,14 @@ func (l *Life) Recover() error {
 	return err
 }
 
-// Pool is how a machine's pool is, as its host would find it: out are the disks
-// that were taken out of it.
+// Pool returns p as the agent would observe it, with replaced members substituted and
+// removed members offline.
 func (it *Node) Pool(p Pool) *inventory.Pool {
 	found := &inventory.Pool{Kind: p.Kind, GUID: p.GUID}
 	for _, v := range p.VDevs {
 		g := inventory.PoolGroup{Type: v.Type, Bears: map[string]int{"mirror": len(v.Disks) - 1, "raidz": 1, "raidz2": 2, "raidz3": 3}[v.Type]}
 		if p.Kind == api.Btrfs {
-			g.Bears = min(g.Bears, 1) // btrfs keeps two copies, however many disks it has
+			g.Bears = min(g.Bears, 1) // btrfs keeps two copies regardless of the number of disks
 		}
 		for _, d := range v.Disks {
 			m := it.holder(inventory.PoolMember{Identity: d.Identity(), Name: d.Path, State: inventory.MemberOnline})
@@ -204,8 +205,8 @@ func (it *Node) Pool(p Pool) *inventory.Pool {
 	return found
 }
 
-// holder is who has the place of a pool's member by now: its host may have put one
-// disk after another there.
+// currentMember follows the chain of replacements from m and returns the disk that now
+// has its place in the pool.
 func (it *Node) holder(m inventory.PoolMember) inventory.PoolMember {
 	there := it.Ground.There
 	for range there {
@@ -219,7 +220,8 @@ func (it *Node) holder(m inventory.PoolMember) inventory.PoolMember {
 	return m
 }
 
-// once makes a call unless the very same was taken in.
+// sendIfChanged makes a call unless the control plane has already accepted an identical
+// request.
 func (l *Life) once(what string, in any) error {
 	text, err := json.Marshal(in)
 	if err != nil || bytes.Equal(text, l.said[what]) {
@@ -232,8 +234,8 @@ func (l *Life) once(what string, in any) error {
 	return nil
 }
 
-// Describe implements agent.Link: first what the machine is, then its system, then what
-// it is made of.
+// Describe implements agent.Link. It sends the sysinfo, the profile and the hardware
+// inventory, in that order.
 func (l *Life) Describe() error {
 	if err := l.once(CallRefresh, api.RefreshRequest{Hostname: l.it.Facts.Hostname, Sysinfo: l.it.Facts.Sysinfo(), Disks: l.it.Facts.Disks, Version: api.Build}); err != nil {
 		return err

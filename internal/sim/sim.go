@@ -1,11 +1,10 @@
-// Package sim is imaginary hardware: machines with firmware, disks, a clock and
-// a power button, around the real brains. Package host decides what such a
-// machine does with its disks, package dhcp what its firmware says; nothing
-// here is a model of muster.
+// Package sim simulates hardware: machines with firmware, disks, a clock and a power
+// button. It does not model muster itself: the real agent package operates the disks,
+// and package dhcp encodes the firmware's packets.
 //
-// It does no I/O, reads no clock, throws no dice and starts no goroutine:
-// whoever runs a machine hands it a Wire. It must never be kinder than real
-// hardware: what a firmware, a disk or an operator can do wrong has a knob.
+// The package does no I/O, reads no clock, uses no randomness and starts no goroutines;
+// the caller supplies a Wire. It must be no more forgiving than real hardware, so
+// firmware, disk and operator faults can be injected.
 package sim
 
 import (
@@ -15,25 +14,24 @@ import (
 	"time"
 )
 
-// A Wire is everything below a firmware: the network and time.
+// A Wire provides firmware with a network, a clock and a console.
 type Wire interface {
-	// DHCP sends a message and waits for an answer to it, at most patience.
-	// Silence is ErrSilence.
+	// DHCP sends a message and returns the reply, or ErrNoResponse after the timeout.
 	DHCP(ctx context.Context, message []byte, patience time.Duration) ([]byte, error)
 	// TFTP reads a file from a server.
 	TFTP(ctx context.Context, server netip.Addr, name string) ([]byte, error)
-	// HTTP reads what a URL holds.
+	// HTTP fetches a URL.
 	HTTP(ctx context.Context, url string) ([]byte, error)
-	// Sleep waits; it returns early with ctx's error.
+	// Sleep waits for d. It returns ctx's error if ctx is done first.
 	Sleep(ctx context.Context, d time.Duration) error
-	// Say is what the machine's screen shows.
+	// Print writes a line to the machine's console.
 	Say(line string)
 }
 
-// ErrSilence means that nobody answered.
-var ErrSilence = errors.New("nobody answered")
+// ErrNoResponse means that a request timed out.
+var ErrSilence = errors.New("no response")
 
-// A Boot is what firmware has loaded and hands the machine over to.
+// A Boot is the kernel, initrd and command line that firmware loaded.
 type Boot struct {
 	Kernel, Initrd []byte
 	Args           []string // the kernel's command line

@@ -26,7 +26,7 @@ import (
 	"muster.internal/api"
 )
 
-// waits holds announcements back until it is let go.
+// delayedAnnounce blocks announcements until its channel is closed.
 type waits struct {
 	api.BooterService
 	goOn <-chan struct{}
@@ -41,8 +41,8 @@ func (w waits) Announce(ctx context.Context, a api.Announcement) (api.Announced,
 	return w.BooterService.Announce(ctx, a)
 }
 
-// second runs another booter of the installation, as another host would, and
-// returns it with a wire to it.
+// startSecondBooter runs another booter for the installation and returns it with a wire
+// to it.
 func (in *installation) second() (*booter.Booter, *wire) {
 	in.t.Helper()
 	read := func(name string) string {
@@ -75,7 +75,7 @@ func (in *installation) second() (*booter.Booter, *wire) {
 	in.t.Cleanup(func() {
 		cancel()
 		if err := <-ended; err != nil {
-			in.t.Errorf("the second booter ended with: %v", err)
+			in.t.Errorf("second booter failed: %v", err)
 		}
 	})
 	p := b.Ports()
@@ -83,7 +83,7 @@ func (in *installation) second() (*booter.Booter, *wire) {
 		dhcp: netip.AddrPortFrom(in.d.host(3), uint16(p.DHCP)), tftp: netip.AddrPortFrom(in.d.host(3), uint16(p.TFTP))}
 }
 
-// asks is what a machine's firmware, and iPXE, say by DHCP.
+// bootRequests returns the DHCP requests that a machine's firmware and iPXE send.
 func asks(m dhcp.MAC) (all []*dhcp.Packet) {
 	for _, t := range []dhcp.MessageType{dhcp.Discover, dhcp.Request} {
 		for _, ipxe := range []bool{false, true} {
@@ -101,8 +101,8 @@ func asks(m dhcp.MAC) (all []*dhcp.Packet) {
 	return all
 }
 
-// answersTo is the answers to them, with the booter's own address and ports left
-// out: its server identifier and where its files are.
+// bootReplies returns the replies to bootRequests, with the booter's own address and
+// ports masked in the server identifier and file locations.
 func answersTo(ctx context.Context, w *wire, m dhcp.MAC) (all []string) {
 	for _, p := range asks(m) {
 		raw, err := w.DHCP(ctx, p.Append(nil), 20*time.Second)
@@ -134,9 +134,10 @@ func answersTo(ctx context.Context, w *wire, m dhcp.MAC) (all []string) {
 	return all
 }
 
-// TestTwoBootersOnOneSegment: they answer a machine alike, before its setup and
-// after it. The machine has a session with each, as after a power cut that the
-// one booter has not noticed yet; its setup is sent once, to the later.
+// TestTwoBootersOnOneSegment checks that both booters give a machine the same replies
+// before and after setup. The machine has a session with each, as after a power cut
+// that one booter has not noticed yet. The setup must be sent once, to the newer
+// session.
 func TestTwoBootersOnOneSegment(t *testing.T) {
 	t.Parallel()
 	goOn := make(chan struct{})
@@ -153,7 +154,7 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 	alike := func(when string) {
 		t.Helper()
 		var one, two []string
-		in.until("both booters answer alike "+when, func() bool {
+		in.until("identical replies from both booters "+when, func() bool {
 			one, two = answersTo(t.Context(), m.wire, nic), answersTo(t.Context(), w2, nic)
 			return slices.Equal(one, two) && strings.HasPrefix(one[0], "OFFER")
 		})
@@ -161,10 +162,11 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 			t.Errorf("%s: %s", when, one)
 		}
 	}
-	in.until("the machine has booted", func() bool { return in.count(m.hw.Name, "announces itself") > 0 })
+	in.until("the machine to boot", func() bool { return in.count(m.hw.Name, "announcing to the booter") > 0 })
 	alike("before the setup")
 
-	// The earlier session, with the second booter, of a boot that was cut off.
+	// Open the older session, left over from an interrupted boot, with the second
+	// booter.
 	rec, ok := b2.Directory().Record(nic.String())
 	if !ok {
 		t.Fatal("the second booter does not know the machine")
@@ -194,13 +196,13 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 	work.Go(func() { old.Run(ctx) })
 	defer work.Wait()
 	defer cancel()
-	in.until("the earlier session is surveyed", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil })
+	in.until("a survey of the older session", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil })
 	first := in.registration(uuid).SurveyedAt
 
-	letGo() // and now the later one, with the first booter
-	in.until("the later session is surveyed", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil && r.SurveyedAt.After(*first) })
+	letGo() // allow the newer session, with the first booter
+	in.until("a survey of the newer session", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil && r.SurveyedAt.After(*first) })
 	in.approve(uuid, api.SetupRequest{})
-	in.until("the machine is a node", func() bool { return in.count(m.hw.Name, member) > 0 })
+	in.until("the machine to become a node", func() bool { return in.count(m.hw.Name, member) > 0 })
 	if n := in.count(m.hw.Name, "setup done"); n != 1 || setups.Load() != 0 || surveys.Load() == 0 {
 		t.Errorf("set up %d times by the first booter, %d times by the second; %d surveys there", n, setups.Load(), surveys.Load())
 	}

@@ -23,46 +23,48 @@ import (
 	"muster.internal/api"
 )
 
-// DevConfig says what a laptop installation is made of. Dir is needed.
+// Config configures a development installation. Dir is required.
 type DevConfig struct {
-	Machines int    // simulated
-	API      string // HOST:PORT of the control plane; empty: as before, or 127.0.0.1:8443
-	Dir      string // all state
-	Auto     bool   // approve every setup
-	Linked   bool   // nodes also live by the link: they do what they are told
-	// Net is the admin network, a prefix of loopback: .1 is the booter, .2 the
-	// relay, and machines get addresses from .16 on. Not valid: 127.77.0.0/16.
+	Machines int    // number of simulated machines
+	API      string // HOST:PORT of the control plane; defaults to the previous address, or 127.0.0.1:8443
+	Dir      string // directory that holds all state
+	Auto     bool   // approve every setup automatically
+	Linked   bool   // nodes also run the link and apply their declarations
+	// Net is the admin network, a loopback prefix: .1 is the booter, .2 is the relay,
+	// and machine addresses start at .16. The default is 127.77.0.0/16.
 	Net netip.Prefix
-	// Hurry divides the waits of simulated firmware; below 1 is 1.
+	// Speed divides the delays of simulated firmware. Values below 1 count as 1.
 	Hurry float64
-	Log   *slog.Logger // of control plane and booter
-	// Now is the control plane's clock; nil: time.Now.
+	Log   *slog.Logger // receives the control plane's and the booter's logs
+	// Now is the control plane's clock. The default is time.Now.
 	Now func() time.Time
-	// Tell hears what happens; it is called by many goroutines, one at a time.
+	// OnEvent receives each event. It is called from many goroutines, but never
+	// concurrently.
 	Tell func(Happening)
-	// Between stands between the booter and the control plane; nil: nothing does.
+	// Intercept, if set, wraps the booter's control plane clients so that tests can
+	// observe or delay calls.
 	Between func(api.BooterService) api.BooterService
-	// Hardware makes the n-th machine, counted from 1; nil: sim.Hardware.
+	// Hardware creates machine n, counting from 1. The default is sim.Hardware.
 	Hardware func(n int) *sim.Machine
 }
 
-// A Dev is a control plane, a booter and simulated machines in one process,
-// without root. Every message between them is real: DHCP through a relay, TFTP,
-// HTTP, the boot bus, the API over TLS.
+// A Dev runs a control plane, a booter and simulated machines in one unprivileged
+// process. They use the real protocols: relayed DHCP, TFTP, HTTP, the boot bus, and the
+// API over TLS.
 type Dev struct {
 	cfg      DevConfig
 	control  *control.Control
 	booter   *booter.Booter
 	machines []*machine
-	names    map[string]string // UUID or MAC to the machine's name
+	names    map[string]string // machine name by UUID or MAC address
 	env      string
-	password string // the first operator's
+	password string // password of the first operator
 
 	telling sync.Mutex
 }
 
-// OpenDev opens an installation: new in an empty directory, else the one that
-// is there, with every machine as its disks are.
+// Open opens the installation in cfg.Dir, or creates one if the directory is empty.
+// Existing machines keep the contents of their disks.
 func OpenDev(ctx context.Context, cfg DevConfig) (*Dev, error) {
 	if !cfg.Net.IsValid() {
 		cfg.Net = netip.MustParsePrefix("127.77.0.0/16")
@@ -121,7 +123,7 @@ func (d *Dev) open(ctx context.Context) error {
 		if d.names[m.hw.UUID] == "" {
 			d.names[m.hw.UUID] = name
 		} else {
-			d.names[m.hw.UUID] = "?" // two machines claim it
+			d.names[m.hw.UUID] = "?" // two machines share this UUID
 		}
 		for _, mac := range m.hw.MACs {
 			d.names[mac] = name
@@ -131,20 +133,20 @@ func (d *Dev) open(ctx context.Context) error {
 	return nil
 }
 
-// host is the n-th address of the admin network.
+// hostAddr returns address n of the admin network.
 func (d *Dev) host(n int) netip.Addr {
 	a := d.cfg.Net.Masked().Addr().As4()
 	a[2], a[3] = a[2]+byte(n>>8), a[3]+byte(n)
 	return netip.AddrFrom4(a)
 }
 
-// admin is the first operator, in this process.
+// admin returns an in-process session for the first operator.
 func (d *Dev) admin() api.Fleet {
 	return d.control.As(api.Caller{Operator: control.FirstOperator, Role: api.Admin, Source: "muster dev"})
 }
 
-// openControl starts the control plane and writes dev.env, with which the
-// command line speaks as the first operator.
+// openControl starts the control plane and writes dev.env, which authenticates the CLI
+// as the first operator.
 func (d *Dev) openControl(ctx context.Context) (err error) {
 	kept := filepath.Join(d.cfg.Dir, "api")
 	remote, err := apiAddress(kept, d.cfg.API)
@@ -165,7 +167,7 @@ func (d *Dev) openControl(ctx context.Context) (err error) {
 	password, err := keepSecret(filepath.Join(d.cfg.Dir, "admin.password"), func() (string, error) {
 		l, err := control.ReadFirstLogin(dir)
 		if err != nil {
-			return "", fmt.Errorf("admin.password was lost (%w): remove %s and start anew", err, d.cfg.Dir)
+			return "", fmt.Errorf("admin.password is missing (%w); remove %s and start again", err, d.cfg.Dir)
 		}
 		return l.Password, nil
 	})
@@ -195,7 +197,7 @@ func (d *Dev) writeEnv(ctx context.Context) error {
 	return writeSecret(d.env, fmt.Sprintf("export MUSTER_URL='%s'\nexport MUSTER_KEY='%s'\nexport MUSTER_CA='%s'\n", d.control.URL(), t.Token, d.ca())+pathLine())
 }
 
-// pathLine makes a shell find this very program by its name.
+// pathLine returns a shell line that puts this executable on PATH, or "" if it cannot.
 func pathLine() string {
 	self, err := os.Executable()
 	if err != nil || filepath.Base(self) != "muster" || strings.ContainsAny(self, "'\n:") {
@@ -204,20 +206,20 @@ func pathLine() string {
 	return fmt.Sprintf("export PATH='%s':\"$PATH\"\n", filepath.Dir(self))
 }
 
-// renewEvery is shorter than an operator's token lives.
+// renewInterval is shorter than the lifetime of an operator token.
 const renewEvery = 4 * time.Hour
 
-// renew keeps dev.env good while the installation runs.
+// renewEnv periodically rewrites dev.env with a fresh token until ctx is done.
 func (d *Dev) renew(ctx context.Context) {
 	for sleep(ctx, renewEvery) == nil {
 		if err := d.writeEnv(ctx); err != nil {
-			d.cfg.Log.Warn("dev.env could not be renewed", "error", err)
+			d.cfg.Log.Warn("cannot renew dev.env", "error", err)
 		}
 	}
 }
 
-// apiAddress is where the control plane has to be: where it was, since that is
-// what machines that are nodes have written down.
+// apiAddress returns the address that the control plane must listen on. It cannot
+// change between runs, because nodes store it in their credentials.
 func apiAddress(file, wanted string) (string, error) {
 	b, err := os.ReadFile(file)
 	was := strings.TrimSpace(string(b))
@@ -231,15 +233,15 @@ func apiAddress(file, wanted string) (string, error) {
 	case wanted == "" || wanted == was || strings.HasSuffix(wanted, ":0"):
 		return was, nil
 	}
-	return "", fmt.Errorf("the machines here know their control plane at %s, not at %s; start it there, or begin anew in an empty directory", was, wanted)
+	return "", fmt.Errorf("the machines in this directory expect the control plane at %s, not %s; use that address or an empty directory", was, wanted)
 }
 
 func (d *Dev) client(token string) (*client.Client, error) {
 	return client.New(d.control.URL(), token, client.Trust{CA: d.control.CA()})
 }
 
-// openBooter binds a booter that speaks to the control plane with two keys of
-// its own, over TLS like any other.
+// openBooter starts listening as a booter. Like a real one, it calls the control plane
+// over TLS with its own two keys.
 func (d *Dev) openBooter(ctx context.Context) error {
 	keyed := func(scope api.Scope) (*client.Client, error) {
 		secret, err := keepSecret(filepath.Join(d.cfg.Dir, "booter", string(scope)+".key"), func() (string, error) {
@@ -274,8 +276,8 @@ func (d *Dev) openBooter(ctx context.Context) error {
 	return err
 }
 
-// openPolicy sets what a new installation lacks, once: what an operator changes
-// later stays.
+// openPolicy fills in the enrollment image and the admin network if the boot policy has
+// none. It preserves an operator's later changes.
 func (d *Dev) openPolicy(ctx context.Context) error {
 	f := d.admin()
 	ref, err := addDevImage(ctx, f)
@@ -300,24 +302,24 @@ func (d *Dev) openPolicy(ctx context.Context) error {
 	return err
 }
 
-// Env is the file that makes the command line work when a shell reads it.
+// Env returns the path of a shell file that configures the CLI for this installation.
 func (d *Dev) Env() string { return d.env }
 
-// URL is where the control plane is.
+// URL returns the control plane's URL.
 func (d *Dev) URL() string { return d.control.URL() }
 
-// Fleet is the installation as its first operator sees it.
+// Fleet returns the API, called as the first operator.
 func (d *Dev) Fleet() api.Fleet { return d.admin() }
 
-// tell passes on one happening at a time.
+// emit passes events to Config.OnEvent one at a time.
 func (d *Dev) tell(h Happening) {
 	d.telling.Lock()
 	defer d.telling.Unlock()
 	d.cfg.Tell(h)
 }
 
-// Run powers every machine on and lets them live until ctx ends; then
-// everything is closed, and what the disks held is kept.
+// Run powers on every machine and runs until ctx is done. It then closes the
+// installation. Disk contents persist.
 func (d *Dev) Run(ctx context.Context) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
@@ -331,7 +333,7 @@ func (d *Dev) Run(ctx context.Context) error {
 	work.Go(func() { d.renew(ctx) })
 	for i, m := range d.machines {
 		fleet.Go(func() {
-			// A rack's power strip switches its outlets on one by one.
+			// Stagger power-on, as a rack PDU does.
 			if m.wire.Sleep(ctx, time.Duration(i)*150*time.Millisecond) == nil {
 				m.run(ctx)
 			}
@@ -347,7 +349,8 @@ func (d *Dev) Run(ctx context.Context) error {
 	return err
 }
 
-// Close closes what Run would; it is for an installation that is not run.
+// Close releases an installation that was opened but not run. Run calls it before
+// returning.
 func (d *Dev) Close() error {
 	if d.booter != nil {
 		d.booter.Close()

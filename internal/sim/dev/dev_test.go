@@ -26,8 +26,8 @@ import (
 	"muster.internal/api"
 )
 
-// TestAFleetComesUpAndComesBack takes eight machines from power-on to nodes,
-// stops everything, and starts again from what is on disk.
+// TestFleetBootsAndRestarts takes eight machines from power-on to nodes, stops
+// everything, and restarts from the state on disk.
 func TestAFleetComesUpAndComesBack(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -36,24 +36,25 @@ func TestAFleetComesUpAndComesBack(t *testing.T) {
 	in.settled(8)
 	for _, m := range in.d.machines {
 		if want := m.hw.Firmware == sim.UEFI; want != strings.Contains(in.log.String(), "loading "+strings.ReplaceAll(m.hw.MACs[0], ":", "-")+"/snponly.efi") {
-			t.Errorf("%s (%s): its loader came by TFTP: want %v", m.hw.Name, m.hw.Firmware, want)
+			t.Errorf("%s (%s): loader fetched by TFTP: want %v", m.hw.Name, m.hw.Firmware, want)
 		}
 	}
 	in.stop()
 	noSecrets(t, dir, in)
 
-	if _, err := OpenDev(t.Context(), DevConfig{Dir: dir, API: "127.0.0.1:1"}); err == nil || !strings.Contains(err.Error(), "know their control plane at") {
-		t.Errorf("it starts elsewhere than its machines believe: %v", err)
+	if _, err := OpenDev(t.Context(), DevConfig{Dir: dir, API: "127.0.0.1:1"}); err == nil || !strings.Contains(err.Error(), "expect the control plane at") {
+		t.Errorf("Open with a different API address: got %v, want an address mismatch", err)
 	}
 	in = start(t, dir, 101, DevConfig{Machines: 8})
 	in.until("eight nodes again", func() bool { return in.count("", member) >= 8 })
 	in.settled(8)
 	if n := in.count("", "setup"); n != 0 {
-		t.Errorf("%d things were set up again:\n%s", n, in.transcript())
+		t.Errorf("%d setup events after restart, want 0:\n%s", n, in.transcript())
 	}
 }
 
-// noSecrets looks for every secret that the installation has in what it said.
+// checkNoSecretsLogged checks that none of the installation's secrets appears in its
+// log or events.
 func noSecrets(t *testing.T, dir string, in *installation) {
 	t.Helper()
 	said := in.log.String() + in.transcript()
@@ -81,7 +82,7 @@ func noSecrets(t *testing.T, dir string, in *installation) {
 		}
 		secrets = append(secrets, strings.TrimSpace(string(b)))
 		if st, _ := os.Stat(filepath.Join(dir, f)); st.Mode().Perm() != 0o600 {
-			t.Errorf("%s may be read by others: %v", f, st.Mode())
+			t.Errorf("%s has mode %v, want 0600", f, st.Mode())
 		}
 	}
 	env, err := os.ReadFile(filepath.Join(dir, "dev.env"))
@@ -93,25 +94,24 @@ func noSecrets(t *testing.T, dir string, in *installation) {
 		secrets = append(secrets, token)
 	}
 	if len(secrets) != 13 {
-		t.Errorf("%d secrets were found, want 13", len(secrets))
+		t.Errorf("found %d secrets, want 13", len(secrets))
 	}
 	for _, s := range secrets {
 		if len(s) < 16 || strings.Contains(said, s) {
-			t.Errorf("the secret %.8s… was said aloud", s)
+			t.Errorf("secret %.8s… is too short or was logged", s)
 		}
 	}
 }
 
-// twins are two machines whose firmware has the same UUID.
+// sameUUIDHardware returns machines that all have the same firmware UUID.
 func twins(n int) *sim.Machine {
 	m := sim.Hardware(n)
 	m.UUID = sim.Hardware(1).UUID
 	return m
 }
 
-// TestTwoMachinesWithOneUUIDAreNeverMerged approves the one that came first
-// while the other goes on announcing itself: it gets nothing, and hinders
-// nothing.
+// TestDuplicateUUIDsAreNeverMerged approves the first machine while the second keeps
+// announcing. The second must receive nothing and must not block the first.
 func TestTwoMachinesWithOneUUIDAreNeverMerged(t *testing.T) {
 	t.Parallel()
 	uuid := twins(1).UUID
@@ -122,19 +122,19 @@ func TestTwoMachinesWithOneUUIDAreNeverMerged(t *testing.T) {
 			select {
 			case <-taking:
 				if api.IsCode(err, api.CodeConflict) {
-					twin() // the other one came between approval and take
+					twin() // the second machine announced between approval and TakeBundle
 				}
 			default:
 			}
 		}}
 	}})
-	in.until("one of them is registered, and the other noted as a conflict", func() bool { return len(in.registration(uuid).Conflicts) > 0 })
+	in.until("one registration with a recorded conflict", func() bool { return len(in.registration(uuid).Conflicts) > 0 })
 	first := in.registration(uuid)
 	in.approve(uuid, api.SetupRequest{})
 	in.until("one node", func() bool { return in.count("", member) > 0 })
 	recs, err := in.d.Fleet().BootRecords(t.Context(), api.BootFilter{State: api.Enrolled})
 	if err != nil || len(recs) != 1 || !slices.Contains(first.MACs, recs[0].MAC) {
-		t.Errorf("enrolled are %+v (%v), registered is %v", recs, err, first.MACs)
+		t.Errorf("enrolled records = %+v (%v), want one of the registered MACs %v", recs, err, first.MACs)
 	}
 	in.stop()
 	for _, m := range in.d.machines {
@@ -144,10 +144,9 @@ func TestTwoMachinesWithOneUUIDAreNeverMerged(t *testing.T) {
 	}
 }
 
-// TestTwoBoardsWithADefaultUUID: a vendor put one UUID on two boards. Each is told
-// the UUID that is derived from its serial number and card, before it says a
-// word; both are set up, neither is taken for the other, and after a power cut
-// they are who they were.
+// TestTwoBoardsWithDefaultUUID covers two boards that share a vendor's default UUID.
+// Before it announces, each is assigned a UUID derived from its serial number and NIC.
+// Both are set up separately and keep their identity across a power cut.
 func TestTwoBoardsWithADefaultUUID(t *testing.T) {
 	t.Parallel()
 	const shared = "03000200-0400-0500-0006-000700080009"
@@ -169,7 +168,7 @@ func TestTwoBoardsWithADefaultUUID(t *testing.T) {
 			in = start(t, dir, 119, DevConfig{Machines: 2, Hardware: boards})
 			in.until("two nodes again", both(in))
 			if n := in.count("", "setup"); n != 0 {
-				t.Errorf("%d things were set up again", n)
+				t.Errorf("%d setup events after restart, want 0", n)
 			}
 		}
 		in.settled(2)
@@ -196,8 +195,8 @@ func TestTwoBoardsWithADefaultUUID(t *testing.T) {
 	}
 }
 
-// gate stands between booter and control plane: it holds calls up, and hears
-// their answers. A nil hook does nothing.
+// interceptor runs hooks around the booter's calls to the control plane. Nil hooks are
+// skipped.
 type gate struct {
 	api.BooterService
 	take, complete func()
@@ -226,8 +225,8 @@ func (g gate) Announce(ctx context.Context, a api.Announcement) (api.Announced, 
 	return r, err
 }
 
-// TestAnImpostorGetsNothing lets somebody on the segment take the machine's
-// queue name over after the approval: with the machine's address and all.
+// TestImpostorGetsNothing has an attacker on the segment take over the machine's
+// address and queue name after approval.
 func TestAnImpostorGetsNothing(t *testing.T) {
 	t.Parallel()
 	held, release := make(chan struct{}, 8), make(chan struct{})
@@ -243,25 +242,25 @@ func TestAnImpostorGetsNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := speakAs(t, in, rec)
-	in.until("the epoch is void, and the operator is told", func() bool {
+	in.until("the setup to be canceled with a reason", func() bool {
 		r := in.registration(uuid)
 		return r.State == api.AwaitingSetup && r.LastSetupError != ""
 	})
 	close(release)
 	if r := in.registration(uuid); !strings.Contains(r.LastSetupError, rec.Address) || r.BoundKeyID != "" {
-		t.Errorf("the reason is %q, the key %q", r.LastSetupError, r.BoundKeyID)
+		t.Errorf("reason = %q, key = %q; want the impostor's address and no key", r.LastSetupError, r.BoundKeyID)
 	}
 	in.stop()
 	if s := got(); slices.Contains(s, setup.Script) {
-		t.Errorf("the impostor was sent %d scripts, the setup among them", len(s))
+		t.Errorf("the impostor received %d scripts, including the setup", len(s))
 	}
 	if n := len(in.d.machines[0].hw.Pools); n != 0 {
 		t.Errorf("%d pools were built", n)
 	}
 }
 
-// speakAs speaks on the bus as the machine of a boot record, with a key of
-// its own, until the test ends. It returns what it was sent.
+// impersonate connects to the boot bus as the machine in rec, with a different key,
+// until the test ends. The returned function lists the scripts received.
 func speakAs(t *testing.T, in *installation, rec api.BootRecord) (scripts func() []string) {
 	var mu sync.Mutex
 	var got []string
@@ -293,9 +292,9 @@ func speakAs(t *testing.T, in *installation, rec api.BootRecord) (scripts func()
 	return func() []string { mu.Lock(); defer mu.Unlock(); return slices.Clone(got) }
 }
 
-// TestTheControlPlaneGoesAwayInTheMiddle stops the control plane after the
-// machine was set up and before that could be reported, and starts it again
-// when the machine is back: one setup, one node, no second script.
+// TestControlPlaneRestartDuringSetup stops the control plane after setup finishes but
+// before it is reported, and restarts it once the machine has rebooted. Setup must run
+// once and create one node.
 func TestTheControlPlaneGoesAwayInTheMiddle(t *testing.T) {
 	t.Parallel()
 	finished, release := make(chan struct{}, 1), make(chan struct{})
@@ -314,7 +313,7 @@ func TestTheControlPlaneGoesAwayInTheMiddle(t *testing.T) {
 	if err := in.d.control.Close(); err != nil {
 		t.Fatal(err)
 	}
-	in.until("the machine is back from its restart", func() bool { return in.count(name, "starts from its pool") > 0 })
+	in.until("the machine to reboot", func() bool { return in.count(name, "booted from its pool") > 0 })
 	if err := in.d.openControl(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -330,32 +329,32 @@ func TestTheControlPlaneGoesAwayInTheMiddle(t *testing.T) {
 	}
 }
 
-// TestAPowerCutInTheMiddle cuts the power right after the pool was made. The
-// broken connection fails the setup; the machine comes back, and the second try
-// has to say that it rebuilds.
+// TestPowerCutDuringSetup cuts the power just after the pool is created. The lost
+// connection fails the setup, and the second attempt must request a rebuild.
 func TestAPowerCutInTheMiddle(t *testing.T) {
 	t.Parallel()
 	in := start(t, t.TempDir(), 105, DevConfig{Machines: 1, Hardware: func(n int) *sim.Machine {
 		m := sim.Hardware(n)
-		m.Faults.PowerCutAt = 5 // the clock, two disks, and the pool is just there
+		m.Faults.PowerCutAt = 5 // after setting the clock, wiping two disks and creating the pool
 		return m
 	}})
 	uuid := sim.Hardware(1).UUID
 	in.approve(uuid, api.SetupRequest{})
-	in.until("the setup has failed", func() bool {
+	in.until("the setup to fail", func() bool {
 		r := in.registration(uuid)
 		return r.State == api.AwaitingSetup && r.LastSetupError != ""
 	})
 	if r := in.registration(uuid); r.BoundKeyID != "" {
-		t.Errorf("key %s is still there", r.BoundKeyID)
+		t.Errorf("key %s was not revoked", r.BoundKeyID)
 	}
 	in.approve(uuid, api.SetupRequest{Rebuild: true})
 	in.until("a node", func() bool { return in.count("", member) > 0 })
 	in.settled(1)
 }
 
-// TestAForgottenMachineAnnouncesItself: told to enroll, with a credential that
-// nobody knows any more, a machine keeps its pool and asks for another approval.
+// TestDeletedMachineAnnouncesAgain boots a machine in enroll mode with a credential
+// that the control plane has deleted. It must keep its pool and wait for a new
+// approval.
 func TestAForgottenMachineAnnouncesItself(t *testing.T) {
 	t.Parallel()
 	dir, uuid, mac := t.TempDir(), sim.Hardware(1).UUID, sim.Hardware(1).MACs[0]
@@ -376,19 +375,19 @@ func TestAForgottenMachineAnnouncesItself(t *testing.T) {
 	in.stop()
 
 	in = start(t, dir, 106, DevConfig{Machines: 1})
-	in.until("it awaits its setup", func() bool { return in.registration(uuid).State == api.AwaitingSetup })
+	in.until("state awaiting_setup", func() bool { return in.registration(uuid).State == api.AwaitingSetup })
 	in.stop()
 	if pools := in.d.machines[0].hw.Pools; len(pools) != 1 || pools[0].Credential == nil {
-		t.Errorf("its pool was not left alone: %+v", pools)
+		t.Errorf("pool was modified: %+v", pools)
 	}
 }
 
-// TestNodesDoWhatTheyAreTold has a module placed, and sees it placed again after
-// everything was stopped.
+// TestNodesApplyDeclarations places a module and checks that it is placed again after a
+// full restart.
 func TestNodesDoWhatTheyAreTold(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	for _, machines := range []int{1, 2} { // the second comes to what is there
+	for _, machines := range []int{1, 2} { // the second run adds a machine to the existing installation
 		in := start(t, dir, 120, DevConfig{Machines: machines, Auto: true, Linked: true})
 		c := in.d.Fleet()
 		if machines == 1 {
@@ -398,7 +397,7 @@ func TestNodesDoWhatTheyAreTold(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		in.until("it is placed on every node", func() bool {
+		in.until("a placement on every node", func() bool {
 			all, err := c.Placements(t.Context(), api.PlacementFilter{Module: "web", State: api.PlacementPlaced})
 			return err == nil && len(all) == machines
 		})
@@ -406,7 +405,7 @@ func TestNodesDoWhatTheyAreTold(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if machines == 1 { // it is seen once the node is let in again
+		if machines == 1 { // add a disk, which is reported when the node next authenticates
 			m := in.d.machines[0]
 			m.mu.Lock()
 			spare := m.hw.Disks[0]
@@ -418,7 +417,7 @@ func TestNodesDoWhatTheyAreTold(t *testing.T) {
 		if _, err := c.SendCommand(t.Context(), nodes[0].ID, api.CommandRekey); err != nil {
 			t.Fatal(err)
 		}
-		in.until("the node is let in by its next key", func() bool { return in.count("", member) > joined })
+		in.until("the node to authenticate with its new key", func() bool { return in.count("", member) > joined })
 		if machines == 1 {
 			in.replaced(nodes[0].ID, "SPARE")
 		}
@@ -426,12 +425,13 @@ func TestNodesDoWhatTheyAreTold(t *testing.T) {
 	}
 }
 
-// replaced has another disk take the place of a node's first, and sees that go.
+// replaceFirstDisk replaces the node's first disk and waits until the old one is
+// decommissioned.
 func (in *installation) replaced(node, by string) {
 	in.t.Helper()
 	c, ctx := in.d.Fleet(), in.t.Context()
 	old := ""
-	in.until("the disk is taken", func() bool {
+	in.until("the replacement to be accepted", func() bool {
 		d, err := c.Node(ctx, node)
 		if err == nil && old == "" {
 			old = d.Disks[0].ID
@@ -441,7 +441,7 @@ func (in *installation) replaced(node, by string) {
 		}
 		return err == nil
 	})
-	in.until("the disk that was replaced is decommissioned, and the other is of the pool", func() bool {
+	in.until("the old disk to be decommissioned and the new one to join the pool", func() bool {
 		d, err := c.Node(ctx, node)
 		gone, there := false, false
 		for _, k := range d.Disks {

@@ -14,43 +14,43 @@ import (
 	"muster.internal/api"
 )
 
-// devImage is the platform image of simulated machines: it has a name, digests
-// and a size like any other, and boots nothing real.
+// devImage names the image for simulated machines. It has real digests and sizes but
+// cannot boot real hardware.
 const devImage = "simulated-1"
 
-// placeholder stands in for iPXE where the package with its files is not
-// installed: simulated firmware runs it, a real one would not.
+// placeholder replaces the iPXE binaries if they are not installed. Only simulated
+// firmware accepts it.
 const placeholder = "muster: a placeholder for iPXE, for simulated firmware only\n"
 
-// debianIPXE is where Debian's package ipxe has its files.
+// debianIPXE is the directory of Debian's ipxe package.
 const debianIPXE = "/usr/lib/ipxe"
 
-// addDevImage puts the image in place, once, and returns its reference.
+// addDevImage uploads the image unless it exists, and returns its reference.
 func addDevImage(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
 	if i, err := f.Image(ctx, devImage); err == nil {
 		return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil
 	} else if !api.IsCode(err, api.CodeNotFound) {
 		return nil, err
 	}
-	i := api.Image{Name: devImage, Kind: api.LinuxImage, Comment: "for simulated machines: boots nothing real",
+	i := api.Image{Name: devImage, Kind: api.LinuxImage, Comment: "for simulated machines only; not bootable",
 		Variants: []api.ImageVariant{{Arch: "amd64", Args: []string{"quiet"}}}}
 	for _, role := range []string{"kernel", "initrd", "rootfs"} {
 		content := bytes.Repeat([]byte("this "+role+" is for simulated machines\n"), 4096)
 		file := api.ImageFile{Role: role, Digest: image.DigestOf(content), Size: int64(len(content))}
 		if err := f.PutBlob(ctx, file.Digest, file.Size, bytes.NewReader(content)); err != nil {
-			return nil, fmt.Errorf("the %s of image %s: %w", role, devImage, err)
+			return nil, fmt.Errorf("cannot upload the %s of image %s: %w", role, devImage, err)
 		}
 		i.Variants[0].Files = append(i.Variants[0].Files, file)
 	}
 	i, err := f.AddImage(ctx, i)
 	if err != nil {
-		return nil, fmt.Errorf("image %s: %w", devImage, err)
+		return nil, fmt.Errorf("cannot add image %s: %w", devImage, err)
 	}
 	return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil
 }
 
-// loaderDir is a directory with loaders for PCs: Debian's, or one below dir with
-// placeholders.
+// loaderDir returns a directory with the x86 boot loaders: Debian's if installed,
+// otherwise a subdirectory of dir with placeholders.
 func loaderDir(dir string) (string, error) {
 	whole := true
 	for _, name := range []string{"undionly.kpxe", "snponly.efi"} {
@@ -74,8 +74,8 @@ func loaderDir(dir string) (string, error) {
 	return dir, nil
 }
 
-// keepSecret returns what a file holds, or makes it and writes it for its
-// owner alone.
+// loadOrCreateSecret returns the contents of file. If the file does not exist, it
+// generates a secret and writes it with mode 0600.
 func keepSecret(file string, make func() (string, error)) (string, error) {
 	b, err := os.ReadFile(file)
 	if err == nil {

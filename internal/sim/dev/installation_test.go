@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// An installation is a Dev that runs, with ears.
+// An installation is a running Dev whose events and log are recorded.
 type installation struct {
 	t    *testing.T
 	d    *Dev
@@ -23,7 +23,7 @@ type installation struct {
 
 	mu    sync.Mutex
 	heard []Happening
-	news  chan struct{} // has room for one: something happened
+	news  chan struct{} // capacity 1; signaled on each event
 	log   lockedBuffer
 }
 
@@ -44,13 +44,14 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-// started are the directories in which an installation has been, and knows its address.
+// started records the directories that already have an installation, and so a fixed API
+// address.
 var started sync.Map
 
-// patience bounds a test that would never end.
+// waitTimeout bounds each wait in a test.
 const patience = 60 * time.Second
 
-// start opens and runs an installation in dir on a network of its own.
+// start opens and runs an installation in dir on its own loopback network.
 func start(t *testing.T, dir string, network int, cfg DevConfig) *installation {
 	t.Helper()
 	in := &installation{t: t, news: make(chan struct{}, 1)}
@@ -80,10 +81,10 @@ func start(t *testing.T, dir string, network int, cfg DevConfig) *installation {
 	in.stop = sync.OnceFunc(func() {
 		cancel()
 		if err := <-ended; err != nil {
-			t.Errorf("the installation ended with: %v", err)
+			t.Errorf("installation failed: %v", err)
 		}
 		if t.Failed() {
-			t.Logf("what was heard:\n%s", in.transcript())
+			t.Logf("events:\n%s", in.transcript())
 			if os.Getenv("MUSTER_LOG") != "" {
 				t.Logf("log:\n%s", in.log.String())
 			}
@@ -104,7 +105,8 @@ func (in *installation) transcript() string {
 	return b.String()
 }
 
-// count tells how often a machine was heard to say something.
+// countEvents returns the number of events that contain text. An empty machine matches
+// all machines.
 func (in *installation) count(machine, text string) int {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -117,8 +119,7 @@ func (in *installation) count(machine, text string) int {
 	return n
 }
 
-// until waits for what a test wants to see, looking again whenever something
-// happened.
+// waitFor waits until cond is true, checking after each event and once a second.
 func (in *installation) until(what string, is func() bool) {
 	in.t.Helper()
 	limit, again := time.NewTimer(patience), time.NewTicker(time.Second)
@@ -127,9 +128,9 @@ func (in *installation) until(what string, is func() bool) {
 	for !is() {
 		select {
 		case <-in.news:
-		case <-again.C: // a booter that has followed the changes says nothing of it
+		case <-again.C: // a booter emits no event when it syncs
 		case <-limit.C:
-			in.t.Fatalf("it never came to this: %s", what)
+			in.t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
@@ -151,17 +152,17 @@ func (in *installation) registration(uuid string) api.Registration {
 	return api.Registration{}
 }
 
-// approve approves a setup as soon as that can be done: the machine awaits it,
-// is connected, and has shown its disks.
+// approve approves a setup as soon as the machine is awaiting setup, connected and
+// surveyed.
 func (in *installation) approve(uuid string, q api.SetupRequest) {
 	in.t.Helper()
 	var last error
 	defer func() {
 		if last != nil {
-			in.t.Logf("the last refusal: %v", last)
+			in.t.Logf("last approval error: %v", last)
 		}
 	}()
-	in.until("machine "+uuid+" can be approved", func() bool {
+	in.until("machine "+uuid+" to be ready for approval", func() bool {
 		p, err := in.d.Fleet().PlanSetup(in.t.Context(), uuid, q)
 		if err == nil {
 			_, err = in.d.Fleet().ApproveSetup(in.t.Context(), uuid, api.SetupApproval{SetupRequest: q, Plan: p.Digest, Confirm: p.Serial})
@@ -175,7 +176,8 @@ func (in *installation) approve(uuid string, q api.SetupRequest) {
 
 const member = "a node of the fleet"
 
-// settled checks that n machines are nodes in every book.
+// checkEnrolled checks that registrations, nodes and boot records all show n enrolled
+// machines.
 func (in *installation) settled(n int) {
 	in.t.Helper()
 	rs := in.registrations()
@@ -206,6 +208,6 @@ func (in *installation) settled(n int) {
 	}
 	v, err := in.d.Fleet().VerifyAudit(in.t.Context())
 	if err != nil || !v.OK {
-		in.t.Errorf("the audit chain: %+v, %v", v, err)
+		in.t.Errorf("VerifyAudit = %+v, %v", v, err)
 	}
 }

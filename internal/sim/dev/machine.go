@@ -26,49 +26,49 @@ import (
 	"muster.internal/api"
 )
 
-// Stage is where a simulated machine is in its life, for people.
+// Stage is the lifecycle phase of a simulated machine, for display.
 type Stage string
 
 const (
 	StageOff      Stage = "off"
-	StageFirmware Stage = "firmware" // asks the network
-	StageEnroll   Stage = "enroll"   // announced, waits for a decision
-	StageSetup    Stage = "setup"    // builds its pool
-	StageNode     Stage = "node"     // authenticated, heartbeats
+	StageFirmware Stage = "firmware" // booting from the network
+	StageEnroll   Stage = "enroll"   // announced and waiting for approval
+	StageSetup    Stage = "setup"    // creating its pool
+	StageNode     Stage = "node"     // authenticated and sending heartbeats
 	StageRescue   Stage = "rescue"
-	StageControl  Stage = "control" // what the control plane did
+	StageControl  Stage = "control" // marks an action of the control plane
 )
 
-// A Happening is one thing that a simulated machine, or the installation
-// itself, has to say.
+// An Event is one progress message from a simulated machine or from the installation.
 type Happening struct {
 	At      time.Time
-	Machine string // empty: the installation
+	Machine string // empty for the installation itself
 	Stage   Stage
 	Text    string
 }
 
-// A machine is a sim.Machine with power: it boots by a real booter, speaks on
-// the real bus, and reports to the real control plane, until its context ends.
+// A machine runs a sim.Machine against the real booter, boot bus and control plane
+// until its context is done.
 type machine struct {
-	file string // where its disks are kept
+	file string // stores the disk contents
 	wire *wire
 	log  *slog.Logger
 	tell func(Happening)
 
-	mu sync.Mutex // guards hw: scripts run beside the agent
+	mu sync.Mutex // guards hw, because scripts run concurrently with the bus client
 	hw *sim.Machine
 
-	// Of a node that lives by the link: what outlives a restart of the machine.
+	// The remaining fields are for linked nodes and survive a reboot.
 	linked   bool
 	node     *sim.Node
 	identity credential.Identity
-	rekeyed  setup.Credential // after errRekeyed: what it lives by from now on
-	address  string           // of this boot
+	rekeyed  setup.Credential // the new credential, after errRekeyed
+	address  string           // valid for this boot only
 	boots    int
 }
 
-// openMachine returns the machine that a file holds, or a new one.
+// openMachine loads the machine stored in file, or uses fresh if the file does not
+// exist.
 func openMachine(file string, fresh *sim.Machine) (*machine, error) {
 	m := &machine{file: file, hw: fresh}
 	b, err := os.ReadFile(file)
@@ -86,7 +86,7 @@ func openMachine(file string, fresh *sim.Machine) (*machine, error) {
 	return m, m.save()
 }
 
-// save writes the disks to their file, which holds credentials.
+// save writes the machine to its file. The file contains credentials.
 func (m *machine) save() error {
 	b, err := json.MarshalIndent(m.hw, "", "  ")
 	if err != nil {
@@ -106,8 +106,8 @@ func (m *machine) say(s Stage, format string, args ...any) {
 	m.tell(Happening{time.Now(), m.hw.Name, s, fmt.Sprintf(format, args...)})
 }
 
-// run is the machine's life: power on, boot, be what the disks say, and again
-// after each restart.
+// run boots the machine, and boots it again after each reboot or failure, until ctx is
+// done.
 func (m *machine) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		err := m.boot(ctx)
@@ -116,27 +116,27 @@ func (m *machine) run(ctx context.Context) {
 		serr := m.save()
 		m.mu.Unlock()
 		if serr != nil {
-			m.say(StageOff, "its disks cannot be kept: %v", serr)
+			m.say(StageOff, "cannot save disk contents: %v", serr)
 		}
 		if ctx.Err() != nil {
 			return
 		}
 		if errors.Is(err, busclient.ErrReboot) {
-			m.say(StageOff, "restarts")
+			m.say(StageOff, "rebooting")
 			continue
 		}
-		m.say(StageOff, "%v; power cycle", err)
+		m.say(StageOff, "%v; power cycling", err)
 		if m.wire.Sleep(ctx, 5*time.Second) != nil {
 			return
 		}
 	}
 }
 
-// boot is one boot, from power-on to the end of what it leads to.
+// boot runs the machine from power-on until it reboots or fails.
 func (m *machine) boot(ctx context.Context) error {
 	m.mu.Lock()
 	err := m.hw.PowerOn()
-	hw := *m.hw // names do not change
+	hw := *m.hw // the identifying fields never change
 	m.mu.Unlock()
 	if err != nil {
 		return err
@@ -145,7 +145,7 @@ func (m *machine) boot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.say(StageFirmware, "power on (%s), asks the network", strings.ToUpper(string(hw.Firmware)))
+	m.say(StageFirmware, "powered on (%s), booting from the network", strings.ToUpper(string(hw.Firmware)))
 	f := sim.Firmware{Kind: hw.Firmware, MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product, Loader: runnable}
 	loaded, err := f.Run(ctx, m.wire)
 	if err != nil {
@@ -155,7 +155,7 @@ func (m *machine) boot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.say(StageFirmware, "kernel starts with %s, mode %s", args.Address, args.Mode)
+	m.say(StageFirmware, "kernel started with address %s in %s mode", args.Address, args.Mode)
 	m.mu.Lock()
 	m.address = args.Address.Addr().String()
 	m.hw.CallItself(args.UUID)
@@ -178,22 +178,22 @@ func (m *machine) boot(ctx context.Context) error {
 		}
 		start.Reason = err.Error()
 	case agent.RoleRescue:
-		m.say(StageRescue, "rescue: %s", start.Reason)
+		m.say(StageRescue, "rescue mode: %s", start.Reason)
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	m.say(StageEnroll, "announces itself: %s", start.Reason)
+	m.say(StageEnroll, "announcing to the booter: %s", start.Reason)
 	return m.enroll(ctx, args)
 }
 
-// runnable tells whether a loader is one: an EFI program begins with MZ, and
-// the placeholder that stands in for one says so.
+// isLoader reports whether content is an EFI executable, which starts with MZ, or the
+// placeholder.
 func runnable(_ string, content []byte) bool {
 	s := string(content[:min(len(content), len(placeholder))])
 	return strings.HasPrefix(s, "MZ") || s == placeholder
 }
 
-// enroll lives on the boot bus until a setup asks for a restart.
+// enroll serves the boot bus until a setup requests a reboot.
 func (m *machine) enroll(ctx context.Context, args agent.Args) error {
 	ctx, cut := context.WithCancelCause(ctx)
 	defer cut(nil)
@@ -211,7 +211,7 @@ func (m *machine) enroll(ctx context.Context, args agent.Args) error {
 			r := m.execute(msg, func(p setup.Progress) { agent.Progress(msg.ID, p) })
 			m.mu.Lock()
 			defer m.mu.Unlock()
-			if !m.hw.On() { // the power went in the middle: nobody answers
+			if !m.hw.On() { // power was lost during the script, so send no reply
 				cut(sim.ErrPower)
 				<-ctx.Done()
 			}
@@ -226,8 +226,8 @@ func (m *machine) enroll(ctx context.Context, args agent.Args) error {
 	return err
 }
 
-// execute runs what came over the bus: the two scripts that the image knows,
-// by the real brain, and nothing else.
+// execute runs a script received over the boot bus. It supports only the survey and
+// setup scripts, using the real agent logic.
 func (m *machine) execute(msg busclient.Message, report func(setup.Progress)) busclient.Reply {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -241,24 +241,24 @@ func (m *machine) execute(msg busclient.Message, report func(setup.Progress)) bu
 		if err != nil {
 			return busclient.Reply{ExitStatus: 1, Stderr: err.Error()}
 		}
-		m.tell(Happening{time.Now(), m.hw.Name, StageEnroll, fmt.Sprintf("shows its %s, waits for approval: %s", counted(len(disks), "disk"), m.hw.Serial)})
+		m.tell(Happening{time.Now(), m.hw.Name, StageEnroll, fmt.Sprintf("reported %s, waiting for approval: %s", counted(len(disks), "disk"), m.hw.Serial)})
 		return busclient.Reply{Stdout: string(b) + "\n"}
 	case setup.Script:
 		r := m.setUp(msg.Env, report)
 		if err := m.save(); err != nil {
 			r = agent.Failed(err)
 		}
-		text := "setup done, restarts"
+		text := "setup done, rebooting"
 		switch reason, _ := setup.ParseFailure(r.Line); {
 		case !m.hw.On():
-			text = "the power goes out in the middle of it"
+			text = "lost power during setup"
 		case !r.OK:
-			text = "setup refused: " + reason
+			text = "setup rejected: " + reason
 		}
 		m.tell(Happening{time.Now(), m.hw.Name, StageSetup, text})
 		return busclient.Reply{ExitStatus: r.Exit, Stdout: r.Line + "\n"}
 	}
-	return busclient.Reply{ExitStatus: 127, Stderr: "this machine knows no such script\n"}
+	return busclient.Reply{ExitStatus: 127, Stderr: "unknown script\n"}
 }
 
 func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agent.Result {
@@ -276,15 +276,16 @@ func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agen
 	return r
 }
 
-// serve is a node's life: authenticate, then heartbeats for ever, and beside them
-// the link once it was let in. With once it ends when the credential is refused.
+// runNode authenticates and then sends heartbeats indefinitely. A linked node also runs
+// the link once it is accepted. If once is set, runNode returns when the credential is
+// rejected.
 func (m *machine) serve(ctx context.Context, cred setup.Credential, once bool) error {
 	c, err := client.New(cred.URL, cred.APIKey, client.Trust{CA: []byte(cred.CA)})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	m.say(StageNode, "starts from its pool, asks to be let in")
+	m.say(StageNode, "booted from its pool, authenticating")
 	ctx, cut := context.WithCancelCause(ctx)
 	var beside sync.WaitGroup
 	defer beside.Wait()
@@ -300,16 +301,16 @@ func (m *machine) serve(ctx context.Context, cred setup.Credential, once bool) e
 	return err
 }
 
-// A line is a simulated node's line to its control plane.
+// A transport connects a simulated node to the control plane.
 type line struct {
 	ctx   context.Context
 	m     *machine
 	api   api.AgentService
 	epoch int64
-	letIn func() // hears that the control plane has accepted it
+	letIn func() // called when the control plane accepts the node
 }
 
-// Refresh implements agent.Line.
+// Refresh implements agent.Transport.
 func (l *line) Refresh() error {
 	l.m.mu.Lock()
 	r := api.RefreshRequest{Hostname: l.m.hw.Hostname, Epoch: l.epoch, Sysinfo: l.m.hw.Sysinfo(api.Build), Version: api.Build}
@@ -325,21 +326,21 @@ func (l *line) Refresh() error {
 	return err
 }
 
-// Beat implements agent.Line.
+// Beat implements agent.Transport.
 func (l *line) Beat() (int, error) {
 	r, err := l.api.Heartbeat(l.ctx, api.Heartbeat{Version: api.Build})
 	return r.NextSeconds, err
 }
 
-// Log implements agent.Line. What fails because everything ends is no news.
+// Log implements agent.Transport. It drops messages during shutdown.
 func (l *line) Log(text string) {
 	if l.ctx.Err() == nil {
 		l.m.say(StageNode, "%s", text)
 	}
 }
 
-// Rand implements agent.Line.
+// Rand implements agent.Transport.
 func (l *line) Rand() float64 { return rand.Float64() }
 
-// Pause implements agent.Line.
+// Pause implements agent.Transport.
 func (l *line) Pause(d time.Duration) error { return sleep(l.ctx, d) }

@@ -18,27 +18,26 @@ import (
 	"muster.internal/api"
 )
 
-// A linked is a simulated node that does what it is told: package host decides,
-// what it makes stands on a sim.Ground. What is made runs and is healthy at once.
+// A linkedNode is a simulated node that applies declarations to sim.FakeResources using
+// the real agent logic. Its resources run and are healthy immediately.
 type linked struct {
 	*sim.Life
 	line *nodeLine
 }
 
-// A nodeLine is a node's line to its control plane from power-on to power-off,
-// for package sim.
+// A nodeTransport implements sim.Transport for one boot of a node.
 type nodeLine struct {
 	*line
-	cut  context.CancelCauseFunc // of the node's life
+	cut  context.CancelCauseFunc // ends this boot
 	cred setup.Credential
-	by   *client.Client // with the certificate
+	by   *client.Client // authenticates with the node certificate
 	on   time.Time
 }
 
 var _ sim.Line = (*nodeLine)(nil)
 
-// link lives by the link until ctx ends. What stands on the machine is memory: a
-// new process finds nothing, and makes it again.
+// runLink runs the link until ctx is done. Resources exist only in memory, so a new
+// process creates them again.
 func (m *machine) link(ctx context.Context, cut context.CancelCauseFunc, l *line, cred setup.Credential) {
 	if m.node == nil {
 		m.node = &sim.Node{Ground: sim.NewGround(), Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0",
@@ -57,20 +56,20 @@ func (m *machine) link(ctx context.Context, cut context.CancelCauseFunc, l *line
 		n.by.Close()
 	}
 	if ctx.Err() == nil {
-		cut(err) // it was retired
+		cut(err) // the node was retired
 	}
 }
 
-// Apply implements agent.Link, and says what came of it.
+// Apply implements agent.Link and logs the outcome.
 func (l *linked) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	r, err := l.Life.Apply(d, trigger)
 	if err == nil && r.Summary() != "" {
-		l.line.Log(fmt.Sprintf("makes what generation %d of its declaration says: %s, %s", d.Generation, counted(len(d.Resources), "resource"), r.Outcome))
+		l.line.Log(fmt.Sprintf("applied declaration generation %d: %s, %s", d.Generation, counted(len(d.Resources), "resource"), r.Outcome))
 	}
 	return r, err
 }
 
-// Describe implements agent.Link. The machine's pool is as its host left it.
+// Describe implements agent.Link. The reported pool reflects the agent's changes to it.
 func (l *linked) Describe() error {
 	m := l.line.m
 	m.mu.Lock()
@@ -81,7 +80,7 @@ func (l *linked) Describe() error {
 	return l.Life.Describe()
 }
 
-// Health implements agent.Link: whatever is there is healthy.
+// Health implements agent.Link. Every check passes.
 func (l *linked) Health() error {
 	found := make([]agent.Probe, len(l.Tracker.Checks()))
 	for i := range found {
@@ -91,7 +90,8 @@ func (l *linked) Health() error {
 	return l.Life.Health()
 }
 
-// Call implements sim.Line. What the machine is, was said before it linked.
+// Call implements sim.Transport. It skips refresh requests, because the node sent one
+// before it started the link.
 func (n *nodeLine) Call(what string, in, out any) (err error) {
 	switch v := in.(type) {
 	case api.RefreshRequest:
@@ -110,13 +110,13 @@ func (n *nodeLine) Call(what string, in, out any) (err error) {
 	case nil:
 		*out.(*[]resource.Owned), err = n.by.LinkOwned(n.ctx)
 	default:
-		err = fmt.Errorf("a simulated node has no call %q", what)
+		err = fmt.Errorf("simulated node does not support call %q", what)
 	}
 	return err
 }
 
-// hardware says what the machine is made of: a disk that was left out of its pool
-// can be adopted then.
+// reportHardware sends the hardware inventory, so that a disk outside the pool can be
+// adopted.
 func (n *nodeLine) hardware() error {
 	n.m.mu.Lock()
 	h, err := n.m.hw.Hardware()
@@ -127,7 +127,7 @@ func (n *nodeLine) hardware() error {
 	return n.by.LinkHardware(n.ctx, h)
 }
 
-// Certify implements sim.Line.
+// Certify implements sim.Transport.
 func (n *nodeLine) Certify(anew, rekey bool) error {
 	switch id := n.m.identity; {
 	case n.by == nil, anew && !rekey, !rekey && !id.Fresh(time.Now()):
@@ -138,16 +138,16 @@ func (n *nodeLine) Certify(anew, rekey bool) error {
 	return nil
 }
 
-// Expunged implements sim.Line.
+// Expunged implements sim.Transport.
 func (n *nodeLine) Expunged(tombstone string) bool {
 	return credential.VerifyTombstone([]byte(n.cred.CA), n.cred.APIKey, tombstone)
 }
 
-// errRekeyed ends a life that goes on by the next agent key.
-var errRekeyed = errors.New("it has another agent key now")
+// errRekeyed stops runNode so that it restarts with the new agent key.
+var errRekeyed = errors.New("agent key was rotated")
 
-// rekey takes the next agent key, and a certificate for a new key pair with it,
-// which ends the old one.
+// rekey fetches the next agent key and uses it to certify a new key pair, which revokes
+// the old key.
 func (n *nodeLine) rekey() error {
 	next, err := n.by.LinkKey(n.ctx)
 	if err != nil {
@@ -171,7 +171,8 @@ func (n *nodeLine) rekey() error {
 	return n.m.save()
 }
 
-// certify has a certificate signed for a key pair, a new one if there is none.
+// requestCertificate obtains a certificate for the key pair in id, generating one if id
+// has none.
 func (n *nodeLine) certify(id credential.Identity, key string) (err error) {
 	if id.Key == nil {
 		if id, err = credential.NewIdentity(); err != nil {
@@ -207,30 +208,31 @@ func (n *nodeLine) certify(id credential.Identity, key string) (err error) {
 	return nil
 }
 
-// Node implements sim.Line.
+// Node implements sim.Transport.
 func (n *nodeLine) Node() string { return n.m.identity.NodeID() }
 
-// Forget implements sim.Line.
+// DeleteIdentity implements sim.Transport.
 func (n *nodeLine) Forget() error {
 	n.m.identity, n.m.node = credential.Identity{}, nil
 	return nil
 }
 
-// Reboot implements sim.Line.
+// Reboot implements sim.Transport.
 func (n *nodeLine) Reboot() error {
 	n.cut(busclient.ErrReboot)
 	return nil
 }
 
-// Sleep implements sim.Line.
+// Sleep implements sim.Transport.
 func (n *nodeLine) Sleep(d time.Duration) error { return n.Pause(d) }
 
-// Moment implements sim.Line.
+// Moment implements sim.Transport.
 func (n *nodeLine) Moment() agent.Moment {
 	return agent.Moment{Wall: time.Now(), Boot: fmt.Sprint("boot ", n.m.boots), Up: time.Since(n.on)}
 }
 
-// gone tells why a node's life ended that its machine ended itself; nil: it did not.
+// stopCause returns the cause if the node stopped itself by rebooting, rekeying or
+// retiring, and nil otherwise.
 func gone(ctx context.Context) error {
 	if cause := context.Cause(ctx); errors.Is(cause, busclient.ErrReboot) || errors.Is(cause, errRekeyed) || errors.Is(cause, agent.ErrRetired) {
 		return cause

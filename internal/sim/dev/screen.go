@@ -7,19 +7,19 @@ import (
 	"strings"
 )
 
-// A Screen shows happenings as they come: one line each, and on a terminal,
-// below the lines, one row for each machine with where it is now.
+// A Screen prints one line per event. On a terminal it also keeps a status area below
+// the lines, with one row per machine.
 type Screen struct {
 	W        io.Writer
-	Terminal bool // lines may be taken back
+	Terminal bool // W supports cursor movement
 	Colour   bool
-	Rows     int    // machines that fit below the lines; more become one line of counts
-	Columns  int    // of the terminal; 0: 80
-	Foot     string // stands below everything: what to do next
+	Rows     int    // maximum machine rows; with more machines only the totals are shown
+	Columns  int    // terminal width; 0 means 80
+	Foot     string // hint shown on the last line
 
 	state map[string]Happening
 	order []string
-	drawn int // lines below that the next happening takes back
+	drawn int // height of the status area, which the next event erases
 }
 
 var stageColour = map[Stage]string{
@@ -33,7 +33,7 @@ func (s *Screen) paint(code, text string) string {
 	return "\x1b[" + code + "m" + text + "\x1b[0m"
 }
 
-// Tell shows one happening.
+// Print shows one event.
 func (s *Screen) Tell(h Happening) {
 	var b strings.Builder
 	if s.drawn > 0 {
@@ -66,10 +66,10 @@ func (s *Screen) note(h Happening) {
 	s.state[h.Machine] = h
 }
 
-// draw writes what stands below the lines.
+// drawStatus appends the status area to b.
 func (s *Screen) draw(b *strings.Builder) {
 	rows := []string{"", s.counts()}
-	room := s.Columns - 20 // what stands before the text
+	room := s.Columns - 20 // 20 columns precede the text
 	if s.Columns == 0 {
 		room = 60
 	}
@@ -88,7 +88,7 @@ func (s *Screen) draw(b *strings.Builder) {
 	s.drawn = len(rows)
 }
 
-// counts is how many machines are where.
+// stageCounts formats the number of machines in each stage.
 func (s *Screen) counts() string {
 	n := map[Stage]int{}
 	for _, h := range s.state {
@@ -106,7 +106,8 @@ func (s *Screen) counts() string {
 	return strings.Join(parts, ", ")
 }
 
-// Printable keeps what a machine says from steering the terminal.
+// Printable replaces control characters, so that text from a machine cannot control the
+// terminal.
 func Printable(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r < 0x20 || r >= 0x7f && r < 0xa0 {

@@ -17,12 +17,12 @@ func randomHex() (string, error) {
 	return hex.EncodeToString(b), err
 }
 
-// watch follows the audit: what the control plane did is told beside what the
-// machines say, and with Auto every setup that can be approved is.
+// watchAudit emits each new audit entry as an event. If Config.Auto is set, it also
+// approves every pending setup.
 func (d *Dev) watch(ctx context.Context) {
 	f := d.admin()
 	filter := api.AuditFilter{Limit: 1000}
-	for { // what happened before this start is no news
+	for { // skip entries from earlier runs
 		es, err := f.Audit(ctx, filter)
 		if err != nil || len(es) == 0 {
 			break
@@ -49,40 +49,40 @@ func (d *Dev) watch(ctx context.Context) {
 	}
 }
 
-// words are what the audit's actions mean to somebody who watches; the others
-// are told as they are. {actor} is who did it, the rest is the entry's detail.
+// auditMessages describes audit actions; other actions are shown verbatim. {actor}
+// expands to the entry's actor, and other placeholders to fields of its detail.
 var words = map[string]string{
-	"admit":          "the boot policy lets it in with {address}",
-	"sight":          "is seen by the booter",
-	"announce":       "its announcement is on record, serial {serial}",
-	"survey":         "its disks are on record: its setup can be approved",
+	"admit":          "admitted by the boot policy with address {address}",
+	"sight":          "seen by the booter",
+	"announce":       "announcement recorded, serial {serial}",
+	"survey":         "disks recorded; setup can be approved",
 	"approve_setup":  "setup approved by {actor}",
-	"take":           "the booter takes its sealed bundle",
-	"setup_complete": "setup proved: approved, its boot record enrolled, a node made",
+	"take":           "booter fetched the sealed setup bundle",
+	"setup_complete": "setup verified: registration approved, boot record enrolled, node created",
 	"setup_failed":   "setup failed: {reason}",
-	"void":           "setup void: {reason}",
-	"expire":         "setup took too long: {reason}",
-	"refresh":        "authenticates with its own key",
-	"session_lost":   "left the boot bus",
-	"reconnected":    "is back on the boot bus in the middle of its setup",
-	"confirm":        "its node is {to}",
+	"void":           "setup canceled: {reason}",
+	"expire":         "setup timed out: {reason}",
+	"refresh":        "authenticated with its agent key",
+	"session_lost":   "disconnected from the boot bus",
+	"reconnected":    "reconnected to the boot bus during setup",
+	"confirm":        "node is now {to}",
 	"disable":        "disabled by {actor}",
-	"delete":         "forgotten by {actor}",
-	"decommission":   "its boot record is served nothing any more, by {actor}",
-	"reactivate":     "its boot record is discovered again, by {actor}",
+	"delete":         "deleted by {actor}",
+	"decommission":   "boot record decommissioned by {actor}",
+	"reactivate":     "boot record reactivated by {actor}",
 }
 
-// audited tells an audit entry as a happening.
+// auditEvent converts an audit entry to an Event.
 func (d *Dev) audited(e api.AuditEntry) Happening {
 	name, text := DescribeAudit(e, d.names)
 	return Happening{At: e.At, Machine: name, Stage: StageControl, Text: text}
 }
 
-// DescribeAudit is what an audit entry says, and of which machine; names are by UUID
-// and by MAC address.
+// DescribeAudit returns the name of the machine that e concerns, if any, and a
+// description of e. names maps UUIDs and MAC addresses to machine names.
 func DescribeAudit(e api.AuditEntry, names map[string]string) (name, text string) {
 	var detail map[string]any
-	_ = json.Unmarshal(e.Detail, &detail) // what is not there reads as nothing
+	_ = json.Unmarshal(e.Detail, &detail) // the detail is optional
 	pairs := []string{"{actor}", e.Actor}
 	for k, v := range detail {
 		if s, ok := v.(string); ok {
@@ -102,12 +102,12 @@ func DescribeAudit(e api.AuditEntry, names map[string]string) (name, text string
 	return name, strings.NewReplacer(pairs...).Replace(said)
 }
 
-// tries is how often Auto approves one machine: a setup that fails again and
-// again is for people.
+// maxApprovals limits automatic approvals per machine. A setup that keeps failing needs
+// an operator.
 const tries = 3
 
-// approveAll approves what awaits it, as the first operator would: it sees the
-// plan and repeats the serial number.
+// approveAll approves each pending setup as an operator would: it fetches the plan and
+// confirms the serial number.
 func (d *Dev) approveAll(ctx context.Context, f api.Fleet, tried map[string]int) {
 	rs, err := f.Registrations(ctx, api.RegistrationFilter{State: api.AwaitingSetup})
 	if err != nil {
@@ -130,7 +130,7 @@ func (d *Dev) approveAll(ctx context.Context, f api.Fleet, tried map[string]int)
 		}
 		if err != nil && ctx.Err() == nil {
 			tried[r.ServerUUID]++
-			d.tell(Happening{time.Now(), name, StageControl, "not approved: " + err.Error()})
+			d.tell(Happening{time.Now(), name, StageControl, "cannot approve setup: " + err.Error()})
 		}
 	}
 }

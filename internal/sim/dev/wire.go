@@ -19,14 +19,14 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// A wire joins one simulated firmware to a real booter over loopback, as a
-// relay agent on its segment would: DHCP with giaddr and a source port of its
-// own (RFC 8357), since port 67 is root's; TFTP and HTTP as they are.
+// A wire connects one simulated firmware to a real booter over loopback. It acts as a
+// DHCP relay agent with its own source port (RFC 8357), because port 67 requires root.
+// TFTP and HTTP go directly to the booter.
 type wire struct {
-	relay   netip.Addr     // giaddr, an address of loopback
-	dhcp    netip.AddrPort // where the booter answers
+	relay   netip.Addr     // giaddr, a loopback address
+	dhcp    netip.AddrPort // the booter's DHCP address
 	tftp    netip.AddrPort
-	circuit string // option 82's circuit id
+	circuit string // circuit ID for option 82
 	hurry   float64
 	http    *http.Client
 	say     func(string)
@@ -63,20 +63,20 @@ func (w *wire) DHCP(ctx context.Context, message []byte, patience time.Duration)
 	return w.forward(answer[:n])
 }
 
-// forward takes the relay's own option off an answer, as relays do.
+// stripRelayInfo removes option 82 from a reply, as a relay does.
 func (w *wire) forward(answer []byte) ([]byte, error) {
 	var p dhcp.Packet
 	if err := p.Parse(answer); err != nil {
 		return nil, err
 	}
 	if p.GIAddr != w.relay {
-		return nil, fmt.Errorf("an answer for relay %s came to %s", p.GIAddr, w.relay)
+		return nil, fmt.Errorf("reply for relay %s arrived at %s", p.GIAddr, w.relay)
 	}
 	p.Delete(dhcp.OptRelayInfo)
 	return p.Append(nil), nil
 }
 
-// silence is what no answer in time, and nobody listening, come to.
+// mapError converts timeouts and refused connections to sim.ErrNoResponse.
 func (w *wire) silence(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -88,7 +88,7 @@ func (w *wire) silence(ctx context.Context, err error) error {
 	return err
 }
 
-// TFTP implements sim.Wire. Firmware knows port 69; here it is the booter's.
+// TFTP implements sim.Wire. It uses the booter's port instead of port 69.
 func (w *wire) TFTP(ctx context.Context, _ netip.Addr, name string) ([]byte, error) {
 	c, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(netip.AddrPortFrom(w.relay, 0)))
 	if err != nil {
@@ -129,9 +129,9 @@ func (w *wire) TFTP(ctx context.Context, _ netip.Addr, name string) ([]byte, err
 			}
 			continue
 		case to == w.tftp:
-			to = from // the transfer's own port
+			to = from // the server's port for this transfer
 		case from != to:
-			continue // a stranger's
+			continue // not from this transfer
 		}
 		p, err := tftp.Parse(buf[:n])
 		if err != nil {
@@ -143,8 +143,8 @@ func (w *wire) TFTP(ctx context.Context, _ netip.Addr, name string) ([]byte, err
 	}
 }
 
-// HTTP implements sim.Wire. What is named by its digest is checked against it,
-// which is more than iPXE does.
+// HTTP implements sim.Wire. Unlike iPXE, it verifies files that are named by their
+// digest.
 func (w *wire) HTTP(ctx context.Context, url string) ([]byte, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
@@ -164,7 +164,7 @@ func (w *wire) HTTP(ctx context.Context, url string) ([]byte, error) {
 	}
 	if dir, name := path.Split(req.URL.Path); strings.HasSuffix(dir, "/file/") {
 		if sum := sha256.Sum256(b); hex.EncodeToString(sum[:]) != name {
-			return nil, fmt.Errorf("%s has another digest than its name says", url)
+			return nil, fmt.Errorf("%s does not match the digest in its name", url)
 		}
 	}
 	return b, nil
@@ -173,10 +173,10 @@ func (w *wire) HTTP(ctx context.Context, url string) ([]byte, error) {
 // Sleep implements sim.Wire.
 func (w *wire) Sleep(ctx context.Context, d time.Duration) error { return sleep(ctx, w.scaled(d)) }
 
-// Say implements sim.Wire.
+// Print implements sim.Wire.
 func (w *wire) Say(line string) { w.say(line) }
 
-// scaled is a wait of firmware in an installation that is in a hurry.
+// scale shortens a firmware delay by the speed factor.
 func (w *wire) scaled(d time.Duration) time.Duration {
 	if w.hurry > 1 {
 		return time.Duration(float64(d) / w.hurry)
