@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) devCmd() *cobra.Command {
-	var cfg dev.DevConfig
+	var cfg dev.Config
 	var verbose bool
 	c := &cobra.Command{
 		Use:   "dev",
@@ -47,12 +47,12 @@ demonstrations, --auto approves every setup automatically.`,
 	f.StringVar(&cfg.API, "api", "", "listen address of the control plane (default: the previous one, initially 127.0.0.1:8443)")
 	f.StringVar(&cfg.Dir, "dir", "muster-dev", "state directory")
 	f.BoolVar(&cfg.Auto, "auto", false, "approve every setup automatically")
-	f.Float64Var(&cfg.Hurry, "speed", 1, "speed up simulated firmware delays by this factor")
+	f.Float64Var(&cfg.Speed, "speed", 1, "speed up simulated firmware delays by this factor")
 	f.BoolVarP(&verbose, "verbose", "v", false, "enable debug logging for the control plane and booter")
 	return c
 }
 
-func (a *app) runDev(c *cobra.Command, cfg dev.DevConfig, verbose bool) error {
+func (a *app) runDev(c *cobra.Command, cfg dev.Config, verbose bool) error {
 	cfg.Dir = a.abs(cfg.Dir)
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
@@ -69,8 +69,8 @@ func (a *app) runDev(c *cobra.Command, cfg dev.DevConfig, verbose bool) error {
 	cfg.Linked = true
 	cfg.Log = slog.New(slog.NewTextHandler(logFile, &slog.HandlerOptions{Level: level}))
 	screen := a.newDevScreen()
-	cfg.Tell = screen.Tell
-	d, err := dev.OpenDev(c.Context(), cfg)
+	cfg.OnEvent = screen.Print
+	d, err := dev.Open(c.Context(), cfg)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		return &hintError{err: err, hint: "the address is in use: stop the other control plane, or choose another address with --api"}
@@ -78,11 +78,11 @@ func (a *app) runDev(c *cobra.Command, cfg dev.DevConfig, verbose bool) error {
 		return &hintError{err: err, hint: "see the log: " + logFile.Name()}
 	}
 	printLine := func(format string, args ...any) {
-		screen.Tell(dev.Happening{At: a.now(), Stage: dev.StageControl, Text: fmt.Sprintf(format, args...)})
+		screen.Print(dev.Event{At: a.now(), Stage: dev.StageControl, Text: fmt.Sprintf(format, args...)})
 	}
 	printLine("control plane at %s, logging to %s", d.URL(), logFile.Name())
 	printLine("in another shell: . %s && muster registration ls", d.Env())
-	screen.Foot = fmt.Sprintf("in another shell: . %s, then muster registration approve-setup SERIAL; Ctrl-C stops", filepath.Join(cfg.Dir, "dev.env"))
+	screen.Footer = fmt.Sprintf("in another shell: . %s, then muster registration approve-setup SERIAL; Ctrl-C stops", filepath.Join(cfg.Dir, "dev.env"))
 	err = d.Run(c.Context())
 	if err == nil && c.Context().Err() != nil {
 		fmt.Fprintf(a.stderr, "stopped; state is saved in %s; to resume: muster dev --dir %s\n", cfg.Dir, cfg.Dir)
@@ -94,7 +94,7 @@ func (a *app) runDev(c *cobra.Command, cfg dev.DevConfig, verbose bool) error {
 // newDevScreen returns the display for "muster dev": interactive on a terminal, plain
 // lines otherwise.
 func (a *app) newDevScreen() *dev.Screen {
-	s := &dev.Screen{W: a.stdout, Colour: a.color}
+	s := &dev.Screen{W: a.stdout, Color: a.color}
 	if f, ok := a.stdout.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		s.Terminal = true
 		s.Rows = 12

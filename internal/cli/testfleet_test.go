@@ -29,7 +29,7 @@ func newTestFleet(t *testing.T, machines int) *testFleet {
 	f := &testFleet{t: t, dir: t.TempDir(), dial: dial}
 	ctx, stop := context.WithCancel(context.Background())
 	var err error
-	f.dev, err = dev.OpenDev(ctx, dev.DevConfig{Machines: machines, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(f.dir, "dev"), Hurry: 20})
+	f.dev, err = dev.Open(ctx, dev.Config{Machines: machines, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(f.dir, "dev"), Speed: 20})
 	if err != nil {
 		t.Fatal(err)
 	}

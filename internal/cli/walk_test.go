@@ -84,8 +84,8 @@ func newWalk(t *testing.T) *walk {
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	var err error
-	w.dev, err = dev.OpenDev(ctx, dev.DevConfig{Machines: 4, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(w.dir, "dev"), Hurry: 20, Now: w.stage.now, Hardware: w.hardware,
-		Between: func(f api.BooterService) api.BooterService { return gatedBooterAPI{f, w} }})
+	w.dev, err = dev.Open(ctx, dev.Config{Machines: 4, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(w.dir, "dev"), Speed: 20, Now: w.stage.now, Hardware: w.hardware,
+		Intercept: func(f api.BooterService) api.BooterService { return gatedBooterAPI{f, w} }})
 	if err != nil {
 		t.Fatal(err)
 	}

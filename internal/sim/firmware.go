@@ -25,7 +25,7 @@ const (
 
 // defaultTimeouts are the reply timeouts for successive DHCP attempts. Firmware gives
 // up after the last one.
-var defaultPatience = []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second}
+var defaultTimeouts = []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second}
 
 // Firmware boots one machine from the network.
 type Firmware struct {
@@ -34,23 +34,23 @@ type Firmware struct {
 	UUID     string // SMBIOS system UUID
 	Serial   string
 	Product  string
-	Patience []time.Duration // one per DHCP attempt; nil selects those of real firmware
+	Timeouts []time.Duration // one per DHCP attempt; nil selects those of real firmware
 	// Loader reports whether this firmware can run a file fetched by TFTP. If nil, it
 	// can run any file.
 	Loader func(name string, content []byte) bool
 }
 
 // ErrNoOffer means that no DHCP server offered a boot file.
-var ErrNothing = errors.New("no boot offer: no DHCP server replied")
+var ErrNoOffer = errors.New("no boot offer: no DHCP server replied")
 
 // Run boots from the network and returns the loaded kernel.
 func (f *Firmware) Run(ctx context.Context, w Wire) (Boot, error) {
 	if f.Kind == UEFI {
-		l, err := f.lease(ctx, w, false)
+		l, err := f.acquireLease(ctx, w, false)
 		if err != nil {
 			return Boot{}, err
 		}
-		w.Say("PXE: " + l.address.String() + ", loading " + l.file + " by TFTP")
+		w.Print("PXE: " + l.address.String() + ", loading " + l.file + " by TFTP")
 		content, err := w.TFTP(ctx, l.server, l.file)
 		if err != nil {
 			return Boot{}, fmt.Errorf("loading %s by TFTP from %s: %w", l.file, l.server, err)
@@ -59,14 +59,14 @@ func (f *Firmware) Run(ctx context.Context, w Wire) (Boot, error) {
 			return Boot{}, fmt.Errorf("%s (%d bytes) is not executable by this firmware", l.file, len(content))
 		}
 	}
-	l, err := f.lease(ctx, w, true)
+	l, err := f.acquireLease(ctx, w, true)
 	if err != nil {
 		return Boot{}, err
 	}
 	if !strings.HasPrefix(l.file, "http://") {
 		return Boot{}, fmt.Errorf("iPXE was offered %q, which is not a URL", l.file)
 	}
-	w.Say("iPXE: " + l.address.String() + ", " + l.file)
+	w.Print("iPXE: " + l.address.String() + ", " + l.file)
 	p := &ipxe{wire: w, vars: map[string]string{"uuid": f.UUID, "serial": f.Serial, "product": f.Product, "net0/mac": f.MAC.String(), "mac": f.MAC.String()}}
 	return p.chain(ctx, l.file)
 }
@@ -79,39 +79,39 @@ type lease struct {
 
 // acquireLease retries DHCP until it gets a lease with a boot file or runs out of
 // attempts.
-func (f *Firmware) lease(ctx context.Context, w Wire, ipxe bool) (lease, error) {
-	patience := f.Patience
-	if patience == nil {
-		patience = defaultPatience
+func (f *Firmware) acquireLease(ctx context.Context, w Wire, ipxe bool) (lease, error) {
+	timeouts := f.Timeouts
+	if timeouts == nil {
+		timeouts = defaultTimeouts
 	}
-	for try, wait := range patience {
-		offer, err := f.exchange(ctx, w, f.message(dhcp.Discover, uint32(try), ipxe), dhcp.Offer, wait)
-		if errors.Is(err, ErrSilence) {
+	for try, wait := range timeouts {
+		offer, err := f.exchange(ctx, w, f.newRequest(dhcp.Discover, uint32(try), ipxe), dhcp.Offer, wait)
+		if errors.Is(err, ErrNoResponse) {
 			continue
 		}
 		if err != nil {
 			return lease{}, err
 		}
-		l := read(offer)
+		l := parseLease(offer)
 		if l.file == "" {
 			continue // firmware ignores offers without a boot file
 		}
-		req := f.message(dhcp.Request, uint32(try), ipxe)
+		req := f.newRequest(dhcp.Request, uint32(try), ipxe)
 		your, server := offer.YIAddr.As4(), offer.Addr(dhcp.OptServerID).As4()
 		req.Set(dhcp.OptRequestedIP, your[:])
 		req.Set(dhcp.OptServerID, server[:])
 		ack, err := f.exchange(ctx, w, req, dhcp.Ack, wait)
-		if errors.Is(err, ErrSilence) {
+		if errors.Is(err, ErrNoResponse) {
 			continue
 		}
 		if err != nil {
 			return lease{}, err
 		}
-		if got := read(ack); got.address == l.address {
+		if got := parseLease(ack); got.address == l.address {
 			return got, nil
 		}
 	}
-	return lease{}, ErrNothing
+	return lease{}, ErrNoOffer
 }
 
 // exchange sends m and returns the reply, which must have type want.
@@ -125,12 +125,12 @@ func (f *Firmware) exchange(ctx context.Context, w Wire, m *dhcp.Packet, want dh
 		return nil, fmt.Errorf("invalid DHCP reply: %w", err)
 	}
 	if p.XID != m.XID || p.Op != dhcp.BootReply || p.Type() != want || !p.Addr(dhcp.OptServerID).IsValid() {
-		return nil, ErrSilence // a reply to another client, or of the wrong type
+		return nil, ErrNoResponse // a reply to another client, or of the wrong type
 	}
 	return p, nil
 }
 
-func read(p *dhcp.Packet) lease {
+func parseLease(p *dhcp.Packet) lease {
 	l := lease{address: p.YIAddr, server: p.SIAddr, file: string(p.File)}
 	if b := p.Get(dhcp.OptBootFile); len(b) > 0 {
 		l.file = strings.TrimRight(string(b), "\x00")
@@ -143,7 +143,7 @@ func read(p *dhcp.Packet) lease {
 
 // newRequest builds the packet that real firmware of this kind sends. The class,
 // architecture, UUID (in SMBIOS byte order) and iPXE user class match byte for byte.
-func (f *Firmware) message(t dhcp.MessageType, try uint32, ipxe bool) *dhcp.Packet {
+func (f *Firmware) newRequest(t dhcp.MessageType, try uint32, ipxe bool) *dhcp.Packet {
 	p := &dhcp.Packet{Op: dhcp.BootRequest, HType: 1, HLen: 6, Flags: dhcp.BroadcastFlag,
 		CIAddr: netip.IPv4Unspecified(), YIAddr: netip.IPv4Unspecified(), SIAddr: netip.IPv4Unspecified(), GIAddr: netip.IPv4Unspecified()}
 	p.SetMAC(f.MAC)

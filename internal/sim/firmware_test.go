@@ -21,15 +21,15 @@ import (
 // segment is a minimal boot server on a lossless wire. It uses the real boot decision
 // and script rendering.
 type segment struct {
-	rec     *api.BootRecord
-	pol     api.BootPolicy
-	image   api.Image
-	files   map[string][]byte
-	quiet   int // number of initial messages to drop
-	started bool
-	said    []string
-	asked   []string
-	slept   time.Duration
+	rec      *api.BootRecord
+	pol      api.BootPolicy
+	image    api.Image
+	files    map[string][]byte
+	drop     int // number of initial messages to drop
+	started  bool
+	console  []string
+	requests []string
+	slept    time.Duration
 }
 
 var (
@@ -47,9 +47,9 @@ func (s *segment) DHCP(_ context.Context, b []byte, _ time.Duration) ([]byte, er
 	if _, err := idhcp.FromBytes(b); err != nil {
 		return nil, err
 	}
-	if s.quiet > 0 {
-		s.quiet--
-		return nil, ErrSilence
+	if s.drop > 0 {
+		s.drop--
+		return nil, ErrNoResponse
 	}
 	p := new(dhcp.Packet)
 	if err := p.Parse(b); err != nil {
@@ -58,19 +58,19 @@ func (s *segment) DHCP(_ context.Context, b []byte, _ time.Duration) ([]byte, er
 	q, _ := boot.FromDHCP(p)
 	d := boot.Decide(q, boot.NewMachine(s.rec), boot.NewPolicy(&s.pol), s.env())
 	if !d.Serve {
-		s.said = append(s.said, d.Reason.String())
-		return nil, ErrSilence
+		s.console = append(s.console, d.Reason.String())
+		return nil, ErrNoResponse
 	}
 	return boot.AppendOffer(nil, nil, &d, p, site, server), nil
 }
 
 func (s *segment) TFTP(_ context.Context, _ netip.Addr, name string) ([]byte, error) {
-	s.asked = append(s.asked, "tftp "+name)
+	s.requests = append(s.requests, "tftp "+name)
 	return []byte("loader"), nil
 }
 
 func (s *segment) HTTP(_ context.Context, url string) ([]byte, error) {
-	s.asked = append(s.asked, url)
+	s.requests = append(s.requests, url)
 	mac, _ := dhcp.ParseMAC(s.rec.MAC)
 	d := boot.Decide(boot.Request{Via: boot.HTTP, MAC: mac, Want: boot.Script}, boot.NewMachine(s.rec), boot.NewPolicy(&s.pol), s.env())
 	rest := strings.TrimPrefix(url, site.URL(mac)+"/")
@@ -92,9 +92,9 @@ func (s *segment) HTTP(_ context.Context, url string) ([]byte, error) {
 }
 
 func (s *segment) Sleep(_ context.Context, d time.Duration) error { s.slept += d; return nil }
-func (s *segment) Say(line string)                                { s.said = append(s.said, line) }
+func (s *segment) Print(line string)                              { s.console = append(s.console, line) }
 
-func enrolling() *segment {
+func newEnrollingSegment() *segment {
 	k, i := "sha256:"+strings.Repeat("1", 64), "sha256:"+strings.Repeat("2", 64)
 	s := &segment{pol: api.DefaultBootPolicy(), files: map[string][]byte{k: []byte("KERNEL"), i: []byte("INITRD")},
 		rec: &api.BootRecord{MAC: "52:54:00:77:00:a1", State: api.Enrolling, Mode: api.NormalMode, Network: "n", Address: "10.77.0.101", Arch: 7}}
@@ -105,23 +105,23 @@ func enrolling() *segment {
 	return s
 }
 
-func firmware(k FirmwareKind) *Firmware {
+func newFirmware(k FirmwareKind) *Firmware {
 	mac, _ := dhcp.ParseMAC("52:54:00:77:00:a1")
 	return &Firmware{Kind: k, MAC: mac, UUID: "4c4c4544-0043-5810-8032-b8c04f503533", Serial: "8CX 2P&53", Product: "PowerEdge R640"}
 }
 
 func TestFirmwareBootsWhatTheDecisionServes(t *testing.T) {
 	for _, k := range []FirmwareKind{BIOSiPXE, UEFI} {
-		s := enrolling()
-		s.quiet = 2
-		b, err := firmware(k).Run(t.Context(), s)
+		s := newEnrollingSegment()
+		s.drop = 2
+		b, err := newFirmware(k).Run(t.Context(), s)
 		if err != nil {
-			t.Fatalf("%s: %v\n%s", k, err, strings.Join(s.said, "\n"))
+			t.Fatalf("%s: %v\n%s", k, err, strings.Join(s.console, "\n"))
 		}
 		if string(b.Kernel) != "KERNEL" || string(b.Initrd) != "INITRD" || !slices.Contains(b.Args, "muster.mode=enroll") || !slices.Contains(b.Args, "muster.ip=10.77.0.101/24") {
 			t.Errorf("%s booted %+v", k, b)
 		}
-		all := strings.Join(s.asked, "\n")
+		all := strings.Join(s.requests, "\n")
 		if got := strings.Contains(all, "tftp 52-54-00-77-00-a1/snponly.efi"); got != (k == UEFI) {
 			t.Errorf("%s: loader by TFTP: %v\n%s", k, got, all)
 		}
@@ -134,21 +134,21 @@ func TestFirmwareBootsWhatTheDecisionServes(t *testing.T) {
 	}
 }
 
-func TestFirmwareHearsSilence(t *testing.T) {
-	s := enrolling()
+func TestFirmwareGivesUpWithoutOffer(t *testing.T) {
+	s := newEnrollingSegment()
 	s.rec.State = api.BootDecommissioned
-	if _, err := firmware(UEFI).Run(t.Context(), s); !errors.Is(err, ErrNothing) {
+	if _, err := newFirmware(UEFI).Run(t.Context(), s); !errors.Is(err, ErrNoOffer) {
 		t.Errorf("booting a decommissioned machine: got %v, want ErrNoOffer", err)
 	}
-	if len(s.said) != len(defaultPatience) {
-		t.Errorf("firmware sent %d requests", len(s.said))
+	if len(s.console) != len(defaultTimeouts) {
+		t.Errorf("firmware sent %d requests", len(s.console))
 	}
 }
 
-func TestFirmwareRefusesALoaderThatIsNone(t *testing.T) {
-	f := firmware(UEFI)
+func TestFirmwareRejectsInvalidLoader(t *testing.T) {
+	f := newFirmware(UEFI)
 	f.Loader = func(string, []byte) bool { return false }
-	if _, err := f.Run(t.Context(), enrolling()); err == nil || !strings.Contains(err.Error(), "not executable by this firmware") {
+	if _, err := f.Run(t.Context(), newEnrollingSegment()); err == nil || !strings.Contains(err.Error(), "not executable by this firmware") {
 		t.Error(err)
 	}
 }
@@ -198,7 +198,7 @@ func FuzzScript(f *testing.F) {
 type pageWire map[string]string
 
 func (p pageWire) DHCP(context.Context, []byte, time.Duration) ([]byte, error) {
-	return nil, ErrSilence
+	return nil, ErrNoResponse
 }
 func (p pageWire) TFTP(context.Context, netip.Addr, string) ([]byte, error) {
 	return nil, errors.New("404")
@@ -210,4 +210,4 @@ func (p pageWire) HTTP(_ context.Context, url string) ([]byte, error) {
 	return nil, errors.New("404")
 }
 func (p pageWire) Sleep(context.Context, time.Duration) error { return nil }
-func (p pageWire) Say(string)                                 {}
+func (p pageWire) Print(string)                               {}

@@ -16,42 +16,42 @@ func Hardware(n int) *Machine {
 		Serial:       fmt.Sprintf("SIM%05d", n),
 		Manufacturer: "Muster Simulation", Product: "Imaginary 1U",
 		MemoryMiB: 65536,
-		MACs:      []string{mac(0, n), mac(1, n)},
+		MACs:      []string{macAddress(0, n), macAddress(1, n)},
 	}
 	if n%2 == 1 {
 		m.Firmware = BIOSiPXE
 	}
 	switch n % 4 {
 	case 0: // one small disk
-		m.add(1, 480e9, true)
+		m.addDisks(1, 480e9, true)
 	case 1: // two SSDs
-		m.add(2, 960e9, true)
+		m.addDisks(2, 960e9, true)
 	case 2: // four hard disks and an SSD for the log
-		m.add(4, 4e12, false)
-		m.add(1, 240e9, true)
+		m.addDisks(4, 4e12, false)
+		m.addDisks(1, 240e9, true)
 	case 3: // two SSDs, with an old file system on the second
-		m.add(2, 960e9, true)
+		m.addDisks(2, 960e9, true)
 		m.Disks[1].Contents = []api.Content{{Kind: "ext4", Name: "old-root"}}
 	}
 	return m
 }
 
-func mac(nic, n int) string {
+func macAddress(nic, n int) string {
 	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", 0x77+nic, n>>8&0xff, n&0xff)
 }
 
 // addDisks adds count identical disks to the machine.
-func (m *Machine) add(count int, bytes float64, solid bool) {
+func (m *Machine) addDisks(count int, bytes float64, ssd bool) {
 	for range count {
 		i := len(m.Disks)
 		model := "Spinner 7200"
-		if solid {
+		if ssd {
 			model = "Flash 3"
 		}
 		m.Disks = append(m.Disks, api.Disk{
 			Path: fmt.Sprintf("/dev/sd%c", 'a'+i), Vendor: "IMAGINE", Model: model,
 			Serial: fmt.Sprintf("%s-%d", m.Serial, i+1), WWN: fmt.Sprintf("0x5000c500%s%04x", m.UUID[9:13], i+1),
-			Size: int64(bytes), Transport: "SCSI", SSD: solid,
+			Size: int64(bytes), Transport: "SCSI", SSD: ssd,
 		})
 	}
 }

@@ -14,48 +14,50 @@ import (
 // FakeResources simulates the resources on a machine, other than its pools, and the
 // agent's ledger of them. Pass it to agent.Apply. Changes that were not synced may be
 // lost in a power cut.
-type Ground struct {
+type FakeResources struct {
 	// Entries holds the resources that currently exist.
-	There map[resource.Ref]Thing
+	Entries map[resource.Ref]Entry
 	// Faults configures injected faults. The zero value injects none.
-	Faults GroundFaults
+	Faults ResourceFaults
 	// Changed, if set, is called with the old and new entry on every change.
-	Changed func(ref resource.Ref, was, is Thing)
+	Changed func(ref resource.Ref, was, is Entry)
 	// Mount, if set, mounts a disk or returns why it cannot. It is also called for a
 	// mounted disk, which may have been pulled.
 	Mount func(*resource.DataDisk) error
 	// Clock is the machine's clock.
 	Clock func() time.Time
 
-	before  map[resource.Ref]Thing          // entries changed since the last sync, with their values at that sync
-	records map[resource.Ref]resource.Owned // the ledger in memory
-	durable map[resource.Ref]resource.Owned // the ledger on disk
-	effects int
+	unsynced map[resource.Ref]Entry          // entries changed since the last sync, with their values at that sync
+	records  map[resource.Ref]resource.Owned // the ledger in memory
+	durable  map[resource.Ref]resource.Owned // the ledger on disk
+	effects  int
 }
 
 var (
-	_ agent.Resources = (*Ground)(nil)
-	_ agent.Ledger    = (*Ground)(nil)
+	_ agent.Resources = (*FakeResources)(nil)
+	_ agent.Ledger    = (*FakeResources)(nil)
 )
 
 // An Entry is the observed state of a resource and the declaration that produced it.
 // The zero value means that the resource does not exist.
-type Thing struct {
+type Entry struct {
 	State resource.State
 	From  *resource.Resource
 }
 
 // Running reports whether the resource is running.
-func (t Thing) Runs() bool { return t.State != nil && t.State[resource.FieldRunning] == resource.Yes }
+func (t Entry) Running() bool {
+	return t.State != nil && t.State[resource.FieldRunning] == resource.Yes
+}
 
 // ResourceFaults are the faults that FakeResources can inject.
-type GroundFaults struct {
+type ResourceFaults struct {
 	// PowerCutAt cuts the power during the nth effect from now: 1 is the next effect,
 	// and 0 is never.
 	PowerCutAt int
 	// SilentFailures is the number of upcoming effects that report success but do
 	// nothing.
-	Lies int
+	SilentFailures int
 }
 
 // PowerCut is the panic value that stops the agent immediately when power is lost. The
@@ -63,26 +65,26 @@ type GroundFaults struct {
 type PowerCut struct{}
 
 // NewFakeResources returns a machine with no resources.
-func NewGround() *Ground {
-	g := &Ground{There: map[resource.Ref]Thing{}}
+func NewFakeResources() *FakeResources {
+	g := &FakeResources{Entries: map[resource.Ref]Entry{}}
 	g.PowerOff(nil)
 	return g
 }
 
 // PowerOff simulates a power loss. It discards unsynced ledger records, reverts each
 // unsynced change for which revert returns true, and unmounts all disks.
-func (g *Ground) PowerOff(back func(resource.Ref) bool) {
-	for _, ref := range slices.Sorted(maps.Keys(g.before)) {
-		if was := g.before[ref]; back(ref) {
-			g.put(ref, was)
+func (g *FakeResources) PowerOff(revert func(resource.Ref) bool) {
+	for _, ref := range slices.Sorted(maps.Keys(g.unsynced)) {
+		if was := g.unsynced[ref]; revert(ref) {
+			g.setEntry(ref, was)
 		}
 	}
-	for _, ref := range slices.Sorted(maps.Keys(g.There)) {
+	for _, ref := range slices.Sorted(maps.Keys(g.Entries)) {
 		if ref.Kind() == resource.KindDisk {
-			g.put(ref, Thing{})
+			g.setEntry(ref, Entry{})
 		}
 	}
-	g.before, g.records, g.effects = map[resource.Ref]Thing{}, maps.Clone(g.durable), 0
+	g.unsynced, g.records, g.effects = map[resource.Ref]Entry{}, maps.Clone(g.durable), 0
 	if g.records == nil {
 		g.records = map[resource.Ref]resource.Owned{}
 	}
@@ -90,16 +92,16 @@ func (g *Ground) PowerOff(back func(resource.Ref) bool) {
 }
 
 // LoseLedger erases the ledger, in memory and on disk. The resources remain.
-func (g *Ground) LoseRecord() {
-	g.before, g.records, g.durable = map[resource.Ref]Thing{}, map[resource.Ref]resource.Owned{}, map[resource.Ref]resource.Owned{}
+func (g *FakeResources) LoseLedger() {
+	g.unsynced, g.records, g.durable = map[resource.Ref]Entry{}, map[resource.Ref]resource.Owned{}, map[resource.Ref]resource.Owned{}
 }
 
-func (g *Ground) put(ref resource.Ref, t Thing) {
-	was := g.There[ref]
+func (g *FakeResources) setEntry(ref resource.Ref, t Entry) {
+	was := g.Entries[ref]
 	if t.State == nil {
-		delete(g.There, ref)
+		delete(g.Entries, ref)
 	} else {
-		g.There[ref] = t
+		g.Entries[ref] = t
 	}
 	if g.Changed != nil {
 		g.Changed(ref, was, t)
@@ -108,7 +110,7 @@ func (g *Ground) put(ref resource.Ref, t Thing) {
 
 // applyEffect makes one change. An injected power cut strikes either just before or
 // just after it.
-func (g *Ground) effect(ref resource.Ref, t Thing) error {
+func (g *FakeResources) applyEffect(ref resource.Ref, t Entry) error {
 	g.effects++
 	cut := g.Faults.PowerCutAt == 1
 	if g.Faults.PowerCutAt > 0 {
@@ -117,13 +119,13 @@ func (g *Ground) effect(ref resource.Ref, t Thing) error {
 	if cut && g.effects%2 == 0 {
 		panic(PowerCut{})
 	}
-	if g.Faults.Lies > 0 {
-		g.Faults.Lies--
+	if g.Faults.SilentFailures > 0 {
+		g.Faults.SilentFailures--
 	} else {
-		if _, known := g.before[ref]; !known && (ref.Kind() == resource.KindFile || ref.Kind() == resource.KindDirectory) {
-			g.before[ref] = g.There[ref]
+		if _, known := g.unsynced[ref]; !known && (ref.Kind() == resource.KindFile || ref.Kind() == resource.KindDirectory) {
+			g.unsynced[ref] = g.Entries[ref]
 		}
-		g.put(ref, t)
+		g.setEntry(ref, t)
 	}
 	if cut {
 		panic(PowerCut{})
@@ -132,8 +134,8 @@ func (g *Ground) effect(ref resource.Ref, t Thing) error {
 }
 
 // Read implements agent.Resources.
-func (g *Ground) Read(ref resource.Ref) (resource.State, error) {
-	t := g.There[ref]
+func (g *FakeResources) Read(ref resource.Ref) (resource.State, error) {
+	t := g.Entries[ref]
 	is := maps.Clone(t.State)
 	if t.From != nil && t.From.Disk != nil && g.Mount != nil && g.Mount(t.From.Disk) != nil { // the mounted disk is no longer readable
 		is[resource.FieldID], is[resource.FieldIdentity] = resource.Gone, ""
@@ -142,15 +144,15 @@ func (g *Ground) Read(ref resource.Ref) (resource.State, error) {
 }
 
 // Create implements agent.Resources.
-func (g *Ground) Create(r *resource.Resource, text string) error {
-	if g.There[r.Ref()].State != nil {
+func (g *FakeResources) Create(r *resource.Resource, text string) error {
+	if g.Entries[r.Ref()].State != nil {
 		return fmt.Errorf("%s already exists", r.Ref())
 	}
 	return g.Update(r, text, nil)
 }
 
 // Update implements agent.Resources.
-func (g *Ground) Update(r *resource.Resource, text string, _ resource.State) error {
+func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.State) error {
 	if r.Disk != nil && g.Mount != nil {
 		if err := g.Mount(r.Disk); err != nil {
 			return err
@@ -166,81 +168,88 @@ func (g *Ground) Update(r *resource.Resource, text string, _ resource.State) err
 	if err != nil {
 		return err
 	}
-	return g.effect(r.Ref(), Thing{want, &q})
+	return g.applyEffect(r.Ref(), Entry{want, &q})
 }
 
 // Restart implements agent.Resources.
-func (g *Ground) Restart(ref resource.Ref) error { return g.effect(ref, g.There[ref]) }
+func (g *FakeResources) Restart(ref resource.Ref) error { return g.applyEffect(ref, g.Entries[ref]) }
 
 // Done implements agent.Resources. Actions leave no observable result.
-func (g *Ground) Done(*resource.Action) (bool, error) { return false, nil }
+func (g *FakeResources) Done(*resource.Action) (bool, error) { return false, nil }
 
 // Run implements agent.Resources.
-func (g *Ground) Run(a *resource.Action) error {
+func (g *FakeResources) Run(a *resource.Action) error {
 	ref := resource.NewRef(resource.KindAction, a.Name)
-	return g.effect(ref, Thing{State: resource.State{resource.FieldDone: resource.Yes}})
+	return g.applyEffect(ref, Entry{State: resource.State{resource.FieldDone: resource.Yes}})
 }
 
 // Backup implements agent.Resources.
-func (g *Ground) Backup(ref resource.Ref) (string, error) { return "originals/" + ref.Key(), nil }
+func (g *FakeResources) Backup(ref resource.Ref) (string, error) {
+	return "originals/" + ref.Key(), nil
+}
 
 // Remove implements agent.Resources.
-func (g *Ground) Remove(ref resource.Ref) error {
-	if g.There[ref].State == nil {
+func (g *FakeResources) Remove(ref resource.Ref) error {
+	if g.Entries[ref].State == nil {
 		return nil
 	}
-	return g.effect(ref, Thing{})
+	return g.applyEffect(ref, Entry{})
 }
 
 // Stop implements agent.Resources.
-func (g *Ground) Stop(ref resource.Ref) error {
-	if g.There[ref].State == nil {
+func (g *FakeResources) Stop(ref resource.Ref) error {
+	if g.Entries[ref].State == nil {
 		return nil
 	}
 	if ref.Kind() == resource.KindContainer {
 		return g.Halt(ref) // simulated containers never start on their own
 	}
-	return g.effect(ref, Thing{State: resource.State{resource.FieldEnabled: "no", resource.FieldRunning: "no"}})
+	return g.applyEffect(ref, Entry{State: resource.State{resource.FieldEnabled: "no", resource.FieldRunning: "no"}})
 }
 
 // Halt implements agent.Resources.
-func (g *Ground) Halt(ref resource.Ref) error {
-	t := g.There[ref]
+func (g *FakeResources) Halt(ref resource.Ref) error {
+	t := g.Entries[ref]
 	t.State = maps.Clone(t.State)
 	t.State[resource.FieldRunning] = "no"
-	return g.effect(ref, t)
+	return g.applyEffect(ref, t)
 }
 
 // Restore implements agent.Resources.
-func (g *Ground) Restore(o resource.Owned) error { return g.effect(o.Ref, Thing{State: o.Found}) }
+func (g *FakeResources) Restore(o resource.Owned) error {
+	return g.applyEffect(o.Ref, Entry{State: o.Found})
+}
 
 // Now implements agent.Resources.
-func (g *Ground) Now() time.Time { return g.Clock() }
+func (g *FakeResources) Now() time.Time { return g.Clock() }
 
 // Sync implements agent.Resources and agent.Ledger. It makes both resources and ledger
 // durable.
-func (g *Ground) Sync() error {
-	clear(g.before)
+func (g *FakeResources) Sync() error {
+	clear(g.unsynced)
 	g.durable = maps.Clone(g.records)
 	return nil
 }
 
 // Get implements agent.Ledger.
-func (g *Ground) Get(ref resource.Ref) (resource.Owned, bool) { o, is := g.records[ref]; return o, is }
+func (g *FakeResources) Get(ref resource.Ref) (resource.Owned, bool) {
+	o, is := g.records[ref]
+	return o, is
+}
 
 // All implements agent.Ledger.
-func (g *Ground) All() []resource.Owned {
+func (g *FakeResources) All() []resource.Owned {
 	return slices.SortedFunc(maps.Values(g.records), func(a, b resource.Owned) int { return strings.Compare(string(a.Ref), string(b.Ref)) })
 }
 
 // Write implements agent.Ledger.
-func (g *Ground) Write(o resource.Owned) error {
+func (g *FakeResources) Write(o resource.Owned) error {
 	g.records[o.Ref] = o
 	return nil
 }
 
 // Forget implements agent.Ledger.
-func (g *Ground) Forget(ref resource.Ref) error {
+func (g *FakeResources) Forget(ref resource.Ref) error {
 	delete(g.records, ref)
 	return nil
 }

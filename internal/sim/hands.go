@@ -14,56 +14,56 @@ import (
 )
 
 // Driver returns the machine's driver for agent.Setup and agent.Start.
-func (m *Machine) Hands() *Hands { return &Hands{m} }
+func (m *Machine) Driver() *Driver { return &Driver{m} }
 
 // Driver implements agent.SetupDriver and agent.PoolOpener for a simulated machine.
-type Hands struct{ m *Machine }
+type Driver struct{ m *Machine }
 
 var (
-	_ agent.SetupDriver = (*Hands)(nil)
-	_ agent.PoolOpener  = (*Hands)(nil)
+	_ agent.SetupDriver = (*Driver)(nil)
+	_ agent.PoolOpener  = (*Driver)(nil)
 )
 
 // ServerUUID implements agent.SetupDriver.
-func (h *Hands) ServerUUID() string { return h.m.Self() }
+func (h *Driver) ServerUUID() string { return h.m.EffectiveUUID() }
 
 // PrivateKey implements agent.SetupDriver.
-func (h *Hands) PrivateKey() []byte { return h.m.private }
+func (h *Driver) PrivateKey() []byte { return h.m.private }
 
 // Now implements agent.SetupDriver.
-func (h *Hands) Now() time.Time { return h.m.True().Add(h.m.off + h.m.Faults.WrongClock) }
+func (h *Driver) Now() time.Time { return h.m.TrueTime().Add(h.m.clockOffset + h.m.Faults.WrongClock) }
 
 // SetClock implements agent.SetupDriver.
-func (h *Hands) SetClock(t time.Time) error {
-	if err := h.m.effect(); err != nil {
+func (h *Driver) SetClock(t time.Time) error {
+	if err := h.m.countEffect(); err != nil {
 		return err
 	}
 	if h.m.Faults.StuckClock {
 		return errors.New("the hardware clock cannot be set")
 	}
-	h.m.off = t.Sub(h.m.True())
+	h.m.clockOffset = t.Sub(h.m.TrueTime())
 	return nil
 }
 
 // Disks implements agent.SetupDriver.
-func (h *Hands) Disks() ([]api.Disk, error) { return h.m.Survey() }
+func (h *Driver) Disks() ([]api.Disk, error) { return h.m.Survey() }
 
 // Pools implements agent.SetupDriver. It omits pools with a missing member.
-func (h *Hands) Pools() ([]agent.Pool, error) {
+func (h *Driver) Pools() ([]agent.Pool, error) {
 	if !h.m.on {
 		return nil, ErrOff
 	}
-	there := map[string]bool{}
+	present := map[string]bool{}
 	for _, d := range h.m.Disks {
-		there[d.Identity()] = true
+		present[d.Identity()] = true
 	}
 	var all []agent.Pool
 	for _, p := range h.m.Pools {
-		whole := true
+		complete := true
 		for _, id := range p.Members {
-			whole = whole && there[id]
+			complete = complete && present[id]
 		}
-		if whole {
+		if complete {
 			all = append(all, agent.Pool{Kind: p.Kind, Name: p.Name, GUID: p.GUID, Stamp: p.Stamp, Imported: p.imported})
 		}
 	}
@@ -73,7 +73,7 @@ func (h *Hands) Pools() ([]agent.Pool, error) {
 
 // DryRun implements agent.SetupDriver. It rejects a disk that belongs to a pool, unless
 // the plan rebuilds this machine's own pool.
-func (h *Hands) DryRun(p api.SetupPlan) error {
+func (h *Driver) DryRun(p api.SetupPlan) error {
 	if !h.m.on {
 		return ErrOff
 	}
@@ -88,8 +88,8 @@ func (h *Hands) DryRun(p api.SetupPlan) error {
 }
 
 // Destroy implements agent.SetupDriver.
-func (h *Hands) Destroy(p agent.Pool) error {
-	if err := h.m.effect(); err != nil {
+func (h *Driver) Destroy(p agent.Pool) error {
+	if err := h.m.countEffect(); err != nil {
 		return err
 	}
 	h.m.Pools = slices.DeleteFunc(h.m.Pools, func(q Pool) bool { return q.GUID == p.GUID })
@@ -97,12 +97,12 @@ func (h *Hands) Destroy(p agent.Pool) error {
 }
 
 // Wipe implements agent.SetupDriver. Each disk is a separate effect.
-func (h *Hands) Wipe(p api.SetupPlan) error {
+func (h *Driver) Wipe(p api.SetupPlan) error {
 	for _, d := range p.Members() {
-		if err := h.m.effect(); err != nil {
+		if err := h.m.countEffect(); err != nil {
 			return err
 		}
-		if own := h.m.byPath(d.Path); own != nil {
+		if own := h.m.diskByPath(d.Path); own != nil {
 			own.Contents = nil
 		}
 	}
@@ -111,8 +111,8 @@ func (h *Hands) Wipe(p api.SetupPlan) error {
 
 // Create implements agent.SetupDriver. A power cut can strike before it, or after it,
 // which leaves a stamped, empty pool.
-func (h *Hands) Create(p api.SetupPlan) error {
-	if err := h.m.effect(); err != nil {
+func (h *Driver) Create(p api.SetupPlan) error {
+	if err := h.m.countEffect(); err != nil {
 		return err
 	}
 	if err := h.DryRun(api.SetupPlan{VDevs: p.VDevs, Spares: p.Spares, Logs: p.Logs, Cache: p.Cache}); err != nil {
@@ -129,7 +129,7 @@ func (h *Hands) Create(p api.SetupPlan) error {
 		q.Members = append(q.Members, d.Identity())
 	}
 	h.m.Pools = append(h.m.Pools, q)
-	return h.m.effect()
+	return h.m.countEffect()
 }
 
 // nextGUID returns an unused pool GUID for the machine.
@@ -147,11 +147,11 @@ func (m *Machine) nextGUID() string {
 }
 
 // Stamp implements agent.SetupDriver.
-func (h *Hands) Stamp(p api.SetupPlan) error {
-	if err := h.m.effect(); err != nil {
+func (h *Driver) Stamp(p api.SetupPlan) error {
+	if err := h.m.countEffect(); err != nil {
 		return err
 	}
-	q := h.imported()
+	q := h.importedPool()
 	if q == nil {
 		return errors.New("no pool is imported")
 	}
@@ -160,11 +160,11 @@ func (h *Hands) Stamp(p api.SetupPlan) error {
 }
 
 // WriteCredential implements agent.SetupDriver.
-func (h *Hands) WriteCredential(c setup.Credential) error {
-	if err := h.m.effect(); err != nil {
+func (h *Driver) WriteCredential(c setup.Credential) error {
+	if err := h.m.countEffect(); err != nil {
 		return err
 	}
-	q := h.imported()
+	q := h.importedPool()
 	if q == nil {
 		return errors.New("no pool is imported")
 	}
@@ -173,18 +173,18 @@ func (h *Hands) WriteCredential(c setup.Credential) error {
 }
 
 // Export implements agent.SetupDriver.
-func (h *Hands) Export(api.SetupPlan) error {
-	if err := h.m.effect(); err != nil {
+func (h *Driver) Export(api.SetupPlan) error {
+	if err := h.m.countEffect(); err != nil {
 		return err
 	}
-	if q := h.imported(); q != nil {
+	if q := h.importedPool(); q != nil {
 		q.imported = false
 	}
 	return nil
 }
 
 // Import implements agent.PoolOpener.
-func (h *Hands) Import(p agent.Pool) error {
+func (h *Driver) Import(p agent.Pool) error {
 	for i := range h.m.Pools {
 		if h.m.Pools[i].GUID == p.GUID {
 			h.m.Pools[i].imported = true
@@ -195,15 +195,15 @@ func (h *Hands) Import(p agent.Pool) error {
 }
 
 // ReadCredential implements agent.PoolOpener.
-func (h *Hands) ReadCredential() (setup.Credential, error) {
-	if q := h.imported(); q != nil && q.Credential != nil {
+func (h *Driver) ReadCredential() (setup.Credential, error) {
+	if q := h.importedPool(); q != nil && q.Credential != nil {
 		return *q.Credential, nil
 	}
 	return setup.Credential{}, errors.New("no credential found")
 }
 
 // Release implements agent.PoolOpener.
-func (h *Hands) Release(p agent.Pool) error {
+func (h *Driver) Release(p agent.Pool) error {
 	for i := range h.m.Pools {
 		if h.m.Pools[i].GUID == p.GUID {
 			h.m.Pools[i].imported = false
@@ -212,7 +212,7 @@ func (h *Hands) Release(p agent.Pool) error {
 	return nil
 }
 
-func (h *Hands) imported() *Pool {
+func (h *Driver) importedPool() *Pool {
 	for i := range h.m.Pools {
 		if h.m.Pools[i].imported {
 			return &h.m.Pools[i]

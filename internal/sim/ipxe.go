@@ -27,7 +27,7 @@ const (
 	maxValue = 4 << 10 // bytes per setting
 )
 
-var errEndless = errors.New("the boot script does not terminate")
+var errInfiniteLoop = errors.New("the boot script does not terminate")
 
 // chain loads a script and runs it.
 func (p *ipxe) chain(ctx context.Context, url string) (Boot, error) {
@@ -49,21 +49,21 @@ func (p *ipxe) run(ctx context.Context, lines []string) (Boot, error) {
 			return Boot{}, err
 		}
 		if p.steps++; p.steps > maxSteps {
-			return Boot{}, errEndless
+			return Boot{}, errInfiniteLoop
 		}
 		line := strings.TrimSpace(lines[at])
 		at++
 		if line == "" || line[0] == '#' || line[0] == ':' {
 			continue
 		}
-		label, boot, err := p.line(ctx, line)
+		label, boot, err := p.runLine(ctx, line)
 		switch {
 		case err != nil:
 			return Boot{}, err
 		case boot != nil:
 			return *boot, nil
 		case label != "":
-			if at = find(lines, label); at < 0 {
+			if at = findLabel(lines, label); at < 0 {
 				return Boot{}, fmt.Errorf("the boot script has no label %q", label)
 			}
 		}
@@ -71,7 +71,7 @@ func (p *ipxe) run(ctx context.Context, lines []string) (Boot, error) {
 	return Boot{}, errors.New("the boot script ended without booting")
 }
 
-func find(lines []string, label string) int {
+func findLabel(lines []string, label string) int {
 	for i, l := range lines {
 		if strings.TrimSpace(l) == ":"+label {
 			return i
@@ -83,7 +83,7 @@ func find(lines []string, label string) int {
 // runLine executes one line from left to right. A command after || runs if the previous
 // one failed, and one after && if it succeeded. An empty command succeeds. A goto, boot
 // or reboot ends the line.
-func (p *ipxe) line(ctx context.Context, line string) (label string, boot *Boot, err error) {
+func (p *ipxe) runLine(ctx context.Context, line string) (label string, boot *Boot, err error) {
 	words := strings.Fields(line)
 	for join := "&&"; ; {
 		n := 0
@@ -92,9 +92,9 @@ func (p *ipxe) line(ctx context.Context, line string) (label string, boot *Boot,
 		}
 		if (join == "&&") == (err == nil) {
 			if label, boot, err = "", nil, nil; n > 0 {
-				label, boot, err = p.command(ctx, words[:n])
+				label, boot, err = p.runCommand(ctx, words[:n])
 			}
-			if label != "" || boot != nil || errors.Is(err, errReboot) || errors.Is(err, errEndless) || ctx.Err() != nil {
+			if label != "" || boot != nil || errors.Is(err, errReboot) || errors.Is(err, errInfiniteLoop) || ctx.Err() != nil {
 				return label, boot, err
 			}
 		}
@@ -105,7 +105,7 @@ func (p *ipxe) line(ctx context.Context, line string) (label string, boot *Boot,
 	}
 }
 
-func (p *ipxe) command(ctx context.Context, words []string) (label string, boot *Boot, err error) {
+func (p *ipxe) runCommand(ctx context.Context, words []string) (label string, boot *Boot, err error) {
 	name, args := words[0], words[1:]
 	for i, a := range args {
 		args[i] = p.expand(a)
@@ -118,15 +118,15 @@ func (p *ipxe) command(ctx context.Context, words []string) (label string, boot 
 	}
 	switch name {
 	case "echo":
-		p.wire.Say("iPXE: " + strings.Join(args, " "))
+		p.wire.Print("iPXE: " + strings.Join(args, " "))
 	case "set":
 		if len(arg(1)) > maxValue {
 			return "", nil, fmt.Errorf("setting exceeds %d bytes", maxValue)
 		}
-		p.vars[variable(arg(0))] = arg(1)
+		p.vars[settingName(arg(0))] = arg(1)
 	case "inc":
-		n, _ := strconv.Atoi(p.vars[variable(arg(0))])
-		p.vars[variable(arg(0))] = strconv.Itoa(n + 1)
+		n, _ := strconv.Atoi(p.vars[settingName(arg(0))])
+		p.vars[settingName(arg(0))] = strconv.Itoa(n + 1)
 	case "iseq":
 		if arg(0) != arg(1) {
 			err = fmt.Errorf("%q is not %q", arg(0), arg(1))
@@ -142,11 +142,11 @@ func (p *ipxe) command(ctx context.Context, words []string) (label string, boot 
 		err = errReboot
 	case "chain":
 		var b Boot
-		if b, err = p.chain(ctx, arg(len(options(args)))); err == nil {
+		if b, err = p.chain(ctx, arg(len(leadingOptions(args)))); err == nil {
 			boot = &b
 		}
 	case "kernel", "initrd":
-		err = p.load(ctx, name, args[len(options(args)):])
+		err = p.loadImage(ctx, name, args[len(leadingOptions(args)):])
 	case "boot":
 		if p.kernel == nil {
 			return "", nil, errors.New("no kernel was loaded")
@@ -159,7 +159,7 @@ func (p *ipxe) command(ctx context.Context, words []string) (label string, boot 
 }
 
 // leadingOptions returns the options at the start of args. Only --name takes a value.
-func options(args []string) []string {
+func leadingOptions(args []string) []string {
 	for i := 0; i < len(args); i++ {
 		if !strings.HasPrefix(args[i], "--") {
 			return args[:i]
@@ -171,15 +171,15 @@ func options(args []string) []string {
 	return args
 }
 
-func (p *ipxe) load(ctx context.Context, what string, args []string) error {
+func (p *ipxe) loadImage(ctx context.Context, name string, args []string) error {
 	if len(args) == 0 {
-		return fmt.Errorf("%s: missing URL", what)
+		return fmt.Errorf("%s: missing URL", name)
 	}
 	b, err := p.wire.HTTP(ctx, args[0])
 	if err != nil {
 		return err
 	}
-	if what == "kernel" {
+	if name == "kernel" {
 		p.kernel = &Boot{Kernel: b, Args: append([]string(nil), args[1:]...)}
 		return nil
 	}
@@ -191,7 +191,7 @@ func (p *ipxe) load(ctx context.Context, what string, args []string) error {
 }
 
 // settingName strips the type from a setting: "tries:int32" becomes "tries".
-func variable(s string) string {
+func settingName(s string) string {
 	name, _, _ := strings.Cut(s, ":")
 	return name
 }

@@ -31,10 +31,10 @@ type Machine struct {
 
 	Faults Faults `json:"-"`
 	// TrueTime returns the correct time, from which the machine's clock drifts.
-	True func() time.Time `json:"-"`
+	TrueTime func() time.Time `json:"-"`
 
-	told            string        // UUID assigned for this boot; empty to use the SMBIOS UUID
-	off             time.Duration // error of the system clock in this boot
+	assignedUUID    string        // UUID assigned for this boot; empty to use the SMBIOS UUID
+	clockOffset     time.Duration // error of the system clock in this boot
 	private, public []byte        // valid for this boot only
 	effects         int           // number of effects in this boot
 	on              bool
@@ -64,7 +64,7 @@ type Faults struct {
 	WrongClock time.Duration
 	// LossyDisk is the path of a disk that acknowledges writes but drops them. A pool
 	// that includes it is gone after a power cycle.
-	Lying string
+	LossyDisk string
 	// Swapped is the path of a disk that is replaced by another of the same size just
 	// after the survey.
 	Swapped string
@@ -84,7 +84,7 @@ func (m *Machine) PowerOn() error {
 	if m.private, m.public, err = setup.GenerateKey(); err != nil {
 		return err
 	}
-	m.told, m.off, m.effects, m.on = "", m.Drift, 0, true
+	m.assignedUUID, m.clockOffset, m.effects, m.on = "", m.Drift, 0, true
 	return nil
 }
 
@@ -94,8 +94,8 @@ func (m *Machine) PowerOff() {
 	for i := range m.Pools {
 		m.Pools[i].imported = false
 	}
-	if liar := m.byPath(m.Faults.Lying); liar != nil {
-		m.Pools = slices.DeleteFunc(m.Pools, func(p Pool) bool { return slices.Contains(p.Members, liar.Identity()) })
+	if lossy := m.diskByPath(m.Faults.LossyDisk); lossy != nil {
+		m.Pools = slices.DeleteFunc(m.Pools, func(p Pool) bool { return slices.Contains(p.Members, lossy.Identity()) })
 	}
 }
 
@@ -104,12 +104,12 @@ func (m *Machine) On() bool { return m.on }
 
 // AssignUUID overrides the SMBIOS UUID for this boot. An empty uuid removes the
 // override.
-func (m *Machine) CallItself(uuid string) { m.told = uuid }
+func (m *Machine) AssignUUID(uuid string) { m.assignedUUID = uuid }
 
 // EffectiveUUID returns the UUID that the machine uses in this boot.
-func (m *Machine) Self() string {
-	if m.told != "" {
-		return m.told
+func (m *Machine) EffectiveUUID() string {
+	if m.assignedUUID != "" {
+		return m.assignedUUID
 	}
 	return m.UUID
 }
@@ -127,7 +127,7 @@ func (m *Machine) Sysinfo(version string) json.RawMessage {
 func (m *Machine) facts() inventory.Facts {
 	disks, _ := m.Survey()
 	return inventory.Facts{
-		UUID: m.Self(), Hostname: m.Hostname, Manufacturer: m.Manufacturer, Product: m.Product, Serial: m.Serial,
+		UUID: m.EffectiveUUID(), Hostname: m.Hostname, Manufacturer: m.Manufacturer, Product: m.Product, Serial: m.Serial,
 		MemoryMiB: m.MemoryMiB, CPUs: 8, MACs: m.MACs, AdminMAC: m.MACs[0], Disks: disks,
 		PublicKey: m.PublicKey(), Firmware: string(m.Firmware),
 	}
@@ -166,14 +166,14 @@ func (m *Machine) Survey() ([]api.Disk, error) {
 		}
 		all[i] = d
 	}
-	if s := m.byPath(m.Faults.Swapped); s != nil {
+	if s := m.diskByPath(m.Faults.Swapped); s != nil {
 		s.Serial, s.WWN, s.Contents = s.Serial+"X", "", nil
 		m.Faults.Swapped = ""
 	}
 	return all, nil
 }
 
-func (m *Machine) byPath(path string) *api.Disk {
+func (m *Machine) diskByPath(path string) *api.Disk {
 	for i := range m.Disks {
 		if path != "" && m.Disks[i].Path == path {
 			return &m.Disks[i]
@@ -184,7 +184,7 @@ func (m *Machine) byPath(path string) *api.Disk {
 
 // countEffect counts one change to a disk or the clock. It returns ErrPower if the
 // power is off or is cut now.
-func (m *Machine) effect() error {
+func (m *Machine) countEffect() error {
 	if !m.on {
 		return ErrPower
 	}

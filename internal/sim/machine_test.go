@@ -18,9 +18,9 @@ import (
 
 var noon = time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)
 
-func running(t interface{ Fatal(...any) }, n int) *Machine {
+func newRunningMachine(t interface{ Fatal(...any) }, n int) *Machine {
 	m := Hardware(n)
-	m.True = func() time.Time { return noon }
+	m.TrueTime = func() time.Time { return noon }
 	if err := m.PowerOn(); err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func running(t interface{ Fatal(...any) }, n int) *Machine {
 
 // newOrder returns the setup order that the control plane would send after approving
 // the machine's current survey.
-func order(m *Machine, epoch int64, q api.SetupRequest) (setup.Order, error) {
+func newOrder(m *Machine, epoch int64, q api.SetupRequest) (setup.Order, error) {
 	disks, err := m.Survey()
 	if err != nil {
 		return setup.Order{}, err
@@ -52,21 +52,21 @@ func order(m *Machine, epoch int64, q api.SetupRequest) (setup.Order, error) {
 	return setup.ParseOrder(env)
 }
 
-func quiet(agent.Progress) {}
+func ignoreProgress(agent.Progress) {}
 
-func TestASetupMakesANode(t *testing.T) {
+func TestSetupCreatesNode(t *testing.T) {
 	for n := 1; n <= 8; n++ {
-		m := running(t, n)
+		m := newRunningMachine(t, n)
 		m.Drift = -40 * 365 * 24 * time.Hour // a dead battery
-		o, err := order(m, 1, api.SetupRequest{})
+		o, err := newOrder(m, 1, api.SetupRequest{})
 		if err != nil {
 			t.Fatalf("%s: %v", m.Name, err)
 		}
-		if r := agent.Setup(o, m.Hands(), quiet); !r.OK || r.Exit != setup.ExitReboot {
+		if r := agent.Setup(o, m.Driver(), ignoreProgress); !r.OK || r.Exit != setup.ExitReboot {
 			t.Fatalf("%s: %s", m.Name, r.Line)
 		}
-		m = again(t, m)
-		b, cred := agent.Start("node", m.UUID, m.Hands())
+		m = powerCycle(t, m)
+		b, cred := agent.Start("node", m.UUID, m.Driver())
 		if b.Role != agent.RoleNode || cred.APIKey != "key" || cred.Epoch != 1 {
 			t.Errorf("%s starts as %s: %s", m.Name, b.Role, b.Reason)
 		}
@@ -75,7 +75,7 @@ func TestASetupMakesANode(t *testing.T) {
 
 // powerCycle restarts the machine from its serialized form, so only persistent state
 // survives.
-func again(t interface{ Fatal(...any) }, m *Machine) *Machine {
+func powerCycle(t interface{ Fatal(...any) }, m *Machine) *Machine {
 	m.PowerOff()
 	b, err := json.Marshal(m)
 	if err != nil {
@@ -85,7 +85,7 @@ func again(t interface{ Fatal(...any) }, m *Machine) *Machine {
 	if err := json.Unmarshal(b, n); err != nil {
 		t.Fatal(err)
 	}
-	n.True = func() time.Time { return noon }
+	n.TrueTime = func() time.Time { return noon }
 	if err := n.PowerOn(); err != nil {
 		t.Fatal(err)
 	}
@@ -96,19 +96,19 @@ func again(t interface{ Fatal(...any) }, m *Machine) *Machine {
 // either boot as a node, or enroll again and become one after a second approval.
 func TestPowerCutAnywhere(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := running(t, rapid.IntRange(1, 12).Draw(t, "machine"))
-		o, err := order(m, 1, api.SetupRequest{})
+		m := newRunningMachine(t, rapid.IntRange(1, 12).Draw(t, "machine"))
+		o, err := newOrder(m, 1, api.SetupRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		m.Faults.PowerCutAt = rapid.IntRange(1, 14).Draw(t, "cut at")
-		r := agent.Setup(o, m.Hands(), quiet)
+		r := agent.Setup(o, m.Driver(), ignoreProgress)
 		if r.OK != m.On() {
 			t.Fatalf("setup result %q disagrees with power state %v", r.Line, m.On())
 		}
-		m = again(t, m)
+		m = powerCycle(t, m)
 		for epoch := int64(2); ; epoch++ {
-			b, cred := agent.Start("enroll", m.UUID, m.Hands())
+			b, cred := agent.Start("enroll", m.UUID, m.Driver())
 			if b.Role == agent.RoleNode {
 				if cred.ServerUUID != m.UUID {
 					t.Fatalf("credential belongs to %s", cred.ServerUUID)
@@ -118,20 +118,20 @@ func TestPowerCutAnywhere(t *testing.T) {
 			if epoch > 3 {
 				t.Fatalf("still not a node: %s", b.Reason)
 			}
-			pools, _ := m.Hands().Pools()
-			o, err := order(m, epoch, api.SetupRequest{Rebuild: len(pools) > 0})
+			pools, _ := m.Driver().Pools()
+			o, err := newOrder(m, epoch, api.SetupRequest{Rebuild: len(pools) > 0})
 			if err != nil {
 				t.Fatal(err)
 			}
-			if r := agent.Setup(o, m.Hands(), quiet); !r.OK {
+			if r := agent.Setup(o, m.Driver(), ignoreProgress); !r.OK {
 				t.Fatalf("second attempt: %s", r.Line)
 			}
-			m = again(t, m)
+			m = powerCycle(t, m)
 		}
 	})
 }
 
-func TestFaultsAreRefused(t *testing.T) {
+func TestSetupRejectsFaults(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		fault func(m *Machine)
@@ -147,53 +147,53 @@ func TestFaultsAreRefused(t *testing.T) {
 		}, "zones", true},
 		{"an order for another machine", func(m *Machine) { m.UUID = Hardware(9).UUID }, "the setup order is for machine", true},
 	} {
-		m := running(t, 1)
-		o, err := order(m, 1, api.SetupRequest{})
+		m := newRunningMachine(t, 1)
+		o, err := newOrder(m, 1, api.SetupRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		before := len(m.Pools)
 		c.fault(m)
 		before = max(before, len(m.Pools))
-		r := agent.Setup(o, m.Hands(), quiet)
+		r := agent.Setup(o, m.Driver(), ignoreProgress)
 		if r.OK || !strings.Contains(r.Line, c.want) || len(m.Pools) != before {
 			t.Errorf("%s: %q, %d pools", c.name, r.Line, len(m.Pools))
 		}
 	}
 }
 
-func TestALyingDiskLosesItsPool(t *testing.T) {
-	m := running(t, 1)
-	o, err := order(m, 1, api.SetupRequest{})
+func TestLossyDiskLosesPool(t *testing.T) {
+	m := newRunningMachine(t, 1)
+	o, err := newOrder(m, 1, api.SetupRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.Faults.Lying = m.Disks[1].Path
-	if r := agent.Setup(o, m.Hands(), quiet); !r.OK {
+	m.Faults.LossyDisk = m.Disks[1].Path
+	if r := agent.Setup(o, m.Driver(), ignoreProgress); !r.OK {
 		t.Fatal(r.Line)
 	}
-	m = again(t, m)
-	if b, _ := agent.Start("node", m.UUID, m.Hands()); b.Role != agent.RoleEnroll {
+	m = powerCycle(t, m)
+	if b, _ := agent.Start("node", m.UUID, m.Driver()); b.Role != agent.RoleEnroll {
 		t.Errorf("machine starts as %s, want enroll: %s", b.Role, b.Reason)
 	}
 }
 
-func TestASwappedDiskIsNotTheOneSurveyed(t *testing.T) {
-	m := running(t, 1)
+func TestSetupRejectsSwappedDisk(t *testing.T) {
+	m := newRunningMachine(t, 1)
 	m.Faults.Swapped = m.Disks[0].Path
-	o, err := order(m, 1, api.SetupRequest{})
+	o, err := newOrder(m, 1, api.SetupRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := agent.Setup(o, m.Hands(), quiet); r.OK || !strings.Contains(r.Line, "is missing") {
+	if r := agent.Setup(o, m.Driver(), ignoreProgress); r.OK || !strings.Contains(r.Line, "is missing") {
 		t.Error(r.Line)
 	}
 }
 
-func TestImaginaryMachinesAreToldApart(t *testing.T) {
+func TestHardwareIdentifiersAreUnique(t *testing.T) {
 	seen := map[string]string{}
 	for n := 1; n <= 300; n++ {
-		m := running(t, n)
+		m := newRunningMachine(t, n)
 		f, err := inventory.Parse(m.Sysinfo("test"))
 		if err != nil {
 			t.Fatalf("%s: %v", m.Name, err)
@@ -213,9 +213,9 @@ func TestImaginaryMachinesAreToldApart(t *testing.T) {
 
 // TestHardwareMatchesSysinfo checks that the agent's inventory includes everything that
 // the boot image reported.
-func TestHostSeesWhatTheBootImageSaw(t *testing.T) {
+func TestHardwareMatchesSysinfo(t *testing.T) {
 	for n := range 4 {
-		m := running(t, n+1)
+		m := newRunningMachine(t, n+1)
 		f, err := inventory.Parse(m.Sysinfo("test"))
 		if err != nil {
 			t.Fatal(err)

@@ -27,7 +27,7 @@ const (
 
 // A Transport provides a node with its connection to the control plane, its identity
 // and its clock.
-type Line interface {
+type Transport interface {
 	// Call sends a request and waits for the response or a timeout.
 	Call(what string, in, out any) error
 	// Certify ensures that the node has a valid certificate.
@@ -37,7 +37,7 @@ type Line interface {
 	// Expunged reports whether the node's CA signed this tombstone for the node.
 	Expunged(tombstone string) bool
 	// DeleteIdentity discards the node's credentials.
-	Forget() error
+	DeleteIdentity() error
 	// Reboot schedules a reboot and returns.
 	Reboot() error
 	// Sleep waits for d. It returns an error if the machine is stopping.
@@ -51,141 +51,141 @@ type Line interface {
 // A Node is a simulated machine on which agent.Run runs. It survives a power cut; a
 // Session does not.
 type Node struct {
-	Facts   inventory.Facts   // hardware facts
-	Profile inventory.Profile // operating system profile
-	Address string
-	Ground  *Ground
+	Facts     inventory.Facts   // hardware facts
+	Profile   inventory.Profile // operating system profile
+	Address   string
+	Resources *FakeResources
 	// SavedState is the agent.PersistedState, as JSON.
-	Kept []byte
+	SavedState []byte
 	// Hardware, if set, returns the inventory that the agent reports.
 	Hardware func() api.Hardware
 	// OnSave, if set, is called with the old and new state before each save.
-	Holds func(was, is agent.PersistedState)
+	OnSave func(was, is agent.PersistedState)
 }
 
 // A Session is one boot of a Node, from power-on to power-off. It implements
 // agent.Link.
-type Life struct {
-	it *Node
+type Session struct {
+	node *Node
 	// LastReport is the report of the most recent apply.
-	Last resource.Report
+	LastReport resource.Report
 
 	// Tracker evaluates the health probes of placements.
 	Tracker agent.HealthTracker
 
-	line     Line
-	said     map[string][]byte // last request that the control plane accepted, by call
-	answered bool              // whether the last poll got a response
+	transport Transport
+	sent      map[string][]byte // last request that the control plane accepted, by call
+	answered  bool              // whether the last poll got a response
 }
 
-var _ agent.Link = (*Life)(nil)
+var _ agent.Link = (*Session)(nil)
 
 // PowerOn starts a new session on the node.
-func (n *Node) Live(l Line) *Life {
-	n.Ground.Clock = func() time.Time { return l.Moment().Wall }
-	return &Life{it: n, line: l, said: map[string][]byte{}}
+func (n *Node) PowerOn(l Transport) *Session {
+	n.Resources.Clock = func() time.Time { return l.Moment().Wall }
+	return &Session{node: n, transport: l, sent: map[string][]byte{}}
 }
 
 // Moment implements agent.Link.
-func (l *Life) Moment() agent.Moment { return l.line.Moment() }
+func (l *Session) Moment() agent.Moment { return l.transport.Moment() }
 
 // Rand implements agent.Link.
-func (l *Life) Rand() float64 { return l.line.Rand() }
+func (l *Session) Rand() float64 { return l.transport.Rand() }
 
 // Log implements agent.Link.
-func (l *Life) Log(text string) { l.line.Log(text) }
+func (l *Session) Log(text string) { l.transport.Log(text) }
 
 // Pause implements agent.Link.
-func (l *Life) Pause(d time.Duration) error { return l.line.Sleep(d) }
+func (l *Session) Pause(d time.Duration) error { return l.transport.Sleep(d) }
 
 // TakeTrigger implements agent.Link.
-func (l *Life) TakeTrigger() string { return "" }
+func (l *Session) TakeTrigger() string { return "" }
 
 // Health implements agent.Link.
-func (l *Life) Health() error {
-	all, looked := l.Tracker.Health()
-	if !looked {
+func (l *Session) Health() error {
+	all, probed := l.Tracker.Health()
+	if !probed {
 		return nil
 	}
-	return l.once(CallHealth, all)
+	return l.sendIfChanged(CallHealth, all)
 }
 
 // Load implements agent.Link.
-func (l *Life) Load() (h agent.PersistedState, err error) {
-	if l.it.Kept != nil {
-		err = json.Unmarshal(l.it.Kept, &h)
+func (l *Session) Load() (h agent.PersistedState, err error) {
+	if l.node.SavedState != nil {
+		err = json.Unmarshal(l.node.SavedState, &h)
 	}
 	return h, err
 }
 
 // Save implements agent.Link.
-func (l *Life) Save(h agent.PersistedState) error {
+func (l *Session) Save(h agent.PersistedState) error {
 	was, err := l.Load()
 	if err != nil {
 		return err
 	}
-	if l.it.Holds != nil {
-		l.it.Holds(was, h)
+	if l.node.OnSave != nil {
+		l.node.OnSave(was, h)
 	}
-	l.it.Kept, err = json.Marshal(h)
+	l.node.SavedState, err = json.Marshal(h)
 	return err
 }
 
 // LedgerLost implements agent.Link in the same way as package linux.
-func (l *Life) LedgerLost() (bool, error) { return len(l.it.Ground.All()) == 0, nil }
+func (l *Session) LedgerLost() (bool, error) { return len(l.node.Resources.All()) == 0, nil }
 
 // Apply implements agent.Link.
-func (l *Life) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
-	r, err = agent.Apply(agent.Work{Declaration: d, Names: l.names(d), Trigger: trigger, Version: api.Build}, l.it.Ground, l.it.Ground)
-	l.Last = r
+func (l *Session) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
+	r, err = agent.Apply(agent.Work{Declaration: d, Names: l.templateValues(d), Trigger: trigger, Version: api.Build}, l.node.Resources, l.node.Resources)
+	l.LastReport = r
 	l.Tracker.Applied(d, r, l.Moment())
 	return r, err
 }
 
 // templateValues returns the agent's built-in template values, merged with those in the
 // declaration.
-func (l *Life) names(d *resource.Declaration) map[string]string {
-	p := l.it.Profile
-	names := map[string]string{"address": l.it.Address, "arch": p.Arch, "firmware": p.Firmware, "hostname": l.it.Facts.Hostname, "kernel": p.Kernel,
-		"node_id": l.line.Node(), "os": p.OS, "os_version": p.OSVersion, "server_uuid": l.it.Facts.UUID}
+func (l *Session) templateValues(d *resource.Declaration) map[string]string {
+	p := l.node.Profile
+	names := map[string]string{"address": l.node.Address, "arch": p.Arch, "firmware": p.Firmware, "hostname": l.node.Facts.Hostname, "kernel": p.Kernel,
+		"node_id": l.transport.Node(), "os": p.OS, "os_version": p.OSVersion, "server_uuid": l.node.Facts.UUID}
 	maps.Copy(names, d.Values)
 	return names
 }
 
 // Updated implements agent.Link. A simulated agent is never updated.
-func (l *Life) Updated() bool { return false }
+func (l *Session) Updated() bool { return false }
 
 // MarkProven implements agent.Link.
-func (l *Life) MarkProven() error { return nil }
+func (l *Session) MarkProven() error { return nil }
 
 // Reboot implements agent.Link.
-func (l *Life) Reboot() error { return l.line.Reboot() }
+func (l *Session) Reboot() error { return l.transport.Reboot() }
 
 // DeleteIdentity implements agent.Link.
-func (l *Life) DeleteIdentity() error { return l.line.Forget() }
+func (l *Session) DeleteIdentity() error { return l.transport.DeleteIdentity() }
 
 // Certify implements agent.Link.
-func (l *Life) Certify(anew, rekey bool) error { return l.line.Certify(anew, rekey) }
+func (l *Session) Certify(renew, rekey bool) error { return l.transport.Certify(renew, rekey) }
 
 // Node implements agent.Link.
-func (l *Life) Node() string { return l.line.Node() }
+func (l *Session) Node() string { return l.transport.Node() }
 
 // Expunged implements agent.Link.
-func (l *Life) Expunged(tombstone string) bool { return l.line.Expunged(tombstone) }
+func (l *Session) Expunged(tombstone string) bool { return l.transport.Expunged(tombstone) }
 
 // Recover implements agent.Link.
-func (l *Life) Recover() error {
+func (l *Session) Recover() error {
 	var mirror []resource.Owned
-	if err := l.line.Call(CallMirror, nil, &mirror); err != nil && !api.IsCode(err, api.CodeNotFound) {
+	if err := l.transport.Call(CallMirror, nil, &mirror); err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return err
 	}
-	_, _, err := agent.Recover(mirror, l.it.Ground, l.it.Ground, func(string) bool { return true })
+	_, _, err := agent.Recover(mirror, l.node.Resources, l.node.Resources, func(string) bool { return true })
 	return err
 }
 
 // Pool returns p as the agent would observe it, with replaced members substituted and
 // removed members offline.
-func (it *Node) Pool(p Pool) *inventory.Pool {
+func (n *Node) Pool(p Pool) *inventory.Pool {
 	found := &inventory.Pool{Kind: p.Kind, GUID: p.GUID}
 	for _, v := range p.VDevs {
 		g := inventory.PoolGroup{Type: v.Type, Bears: map[string]int{"mirror": len(v.Disks) - 1, "raidz": 1, "raidz2": 2, "raidz3": 3}[v.Type]}
@@ -193,9 +193,9 @@ func (it *Node) Pool(p Pool) *inventory.Pool {
 			g.Bears = min(g.Bears, 1) // btrfs keeps two copies regardless of the number of disks
 		}
 		for _, d := range v.Disks {
-			m := it.holder(inventory.PoolMember{Identity: d.Identity(), Name: d.Path, State: inventory.MemberOnline})
+			m := n.currentMember(inventory.PoolMember{Identity: d.Identity(), Name: d.Path, State: inventory.MemberOnline})
 			out := resource.Resource{FormerMember: &resource.FormerMember{Identity: m.Identity}}
-			if it.Ground.There[out.Ref()].State != nil {
+			if n.Resources.Entries[out.Ref()].State != nil {
 				m.State = inventory.MemberOffline
 			}
 			g.Members = append(g.Members, m)
@@ -207,12 +207,12 @@ func (it *Node) Pool(p Pool) *inventory.Pool {
 
 // currentMember follows the chain of replacements from m and returns the disk that now
 // has its place in the pool.
-func (it *Node) holder(m inventory.PoolMember) inventory.PoolMember {
-	there := it.Ground.There
-	for range there {
-		for _, ref := range slices.Sorted(maps.Keys(there)) {
-			in := there[ref].From
-			if in != nil && in.PoolMember != nil && in.PoolMember.Replaces == m.Identity && there[resource.NewRef(resource.KindFormerMember, ref.Key())].State == nil {
+func (n *Node) currentMember(m inventory.PoolMember) inventory.PoolMember {
+	present := n.Resources.Entries
+	for range present {
+		for _, ref := range slices.Sorted(maps.Keys(present)) {
+			in := present[ref].From
+			if in != nil && in.PoolMember != nil && in.PoolMember.Replaces == m.Identity && present[resource.NewRef(resource.KindFormerMember, ref.Key())].State == nil {
 				m.Identity, m.Name = ref.Key(), ref.Key()
 			}
 		}
@@ -222,44 +222,44 @@ func (it *Node) holder(m inventory.PoolMember) inventory.PoolMember {
 
 // sendIfChanged makes a call unless the control plane has already accepted an identical
 // request.
-func (l *Life) once(what string, in any) error {
+func (l *Session) sendIfChanged(name string, in any) error {
 	text, err := json.Marshal(in)
-	if err != nil || bytes.Equal(text, l.said[what]) {
+	if err != nil || bytes.Equal(text, l.sent[name]) {
 		return err
 	}
-	if err := l.line.Call(what, in, nil); err != nil {
+	if err := l.transport.Call(name, in, nil); err != nil {
 		return err
 	}
-	l.said[what] = text
+	l.sent[name] = text
 	return nil
 }
 
 // Describe implements agent.Link. It sends the sysinfo, the profile and the hardware
 // inventory, in that order.
-func (l *Life) Describe() error {
-	if err := l.once(CallRefresh, api.RefreshRequest{Hostname: l.it.Facts.Hostname, Sysinfo: l.it.Facts.Sysinfo(), Disks: l.it.Facts.Disks, Version: api.Build}); err != nil {
+func (l *Session) Describe() error {
+	if err := l.sendIfChanged(CallRefresh, api.RefreshRequest{Hostname: l.node.Facts.Hostname, Sysinfo: l.node.Facts.Sysinfo(), Disks: l.node.Facts.Disks, Version: api.Build}); err != nil {
 		return err
 	}
-	system, err := json.Marshal(l.it.Profile)
+	system, err := json.Marshal(l.node.Profile)
 	if err != nil {
 		return err
 	}
-	if err := l.once(CallProfile, api.Profile{Profile: system, Facts: map[string]string{"address": l.it.Address}}); err != nil || l.it.Hardware == nil {
+	if err := l.sendIfChanged(CallProfile, api.Profile{Profile: system, Facts: map[string]string{"address": l.node.Address}}); err != nil || l.node.Hardware == nil {
 		return err
 	}
-	return l.once(CallHardware, l.it.Hardware())
+	return l.sendIfChanged(CallHardware, l.node.Hardware())
 }
 
 // Mirror implements agent.Link.
-func (l *Life) Mirror() error { return l.once(CallOwned, l.it.Ground.All()) }
+func (l *Session) Mirror() error { return l.sendIfChanged(CallOwned, l.node.Resources.All()) }
 
 // Report implements agent.Link.
-func (l *Life) Report(r resource.Report) error { return l.line.Call(CallReport, r, nil) }
+func (l *Session) Report(r resource.Report) error { return l.transport.Call(CallReport, r, nil) }
 
 // Next implements agent.Link.
-func (l *Life) Next(holds int64) (a api.LinkResponse, err error) {
-	poll := api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Missed: !l.answered}
-	err = l.line.Call(CallNext, poll, &a)
+func (l *Session) Next(generation int64) (a api.LinkResponse, err error) {
+	poll := api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Missed: !l.answered}
+	err = l.transport.Call(CallNext, poll, &a)
 	l.answered = err == nil
 	return a, err
 }

@@ -25,11 +25,11 @@ type Wire interface {
 	// Sleep waits for d. It returns ctx's error if ctx is done first.
 	Sleep(ctx context.Context, d time.Duration) error
 	// Print writes a line to the machine's console.
-	Say(line string)
+	Print(line string)
 }
 
 // ErrNoResponse means that a request timed out.
-var ErrSilence = errors.New("no response")
+var ErrNoResponse = errors.New("no response")
 
 // A Boot is the kernel, initrd and command line that firmware loaded.
 type Boot struct {

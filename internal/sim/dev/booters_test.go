@@ -27,14 +27,14 @@ import (
 )
 
 // delayedAnnounce blocks announcements until its channel is closed.
-type waits struct {
+type delayedAnnounce struct {
 	api.BooterService
-	goOn <-chan struct{}
+	release <-chan struct{}
 }
 
-func (w waits) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {
+func (w delayedAnnounce) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {
 	select {
-	case <-w.goOn:
+	case <-w.release:
 	case <-ctx.Done():
 		return api.Announced{}, ctx.Err()
 	}
@@ -43,7 +43,7 @@ func (w waits) Announce(ctx context.Context, a api.Announcement) (api.Announced,
 
 // startSecondBooter runs another booter for the installation and returns it with a wire
 // to it.
-func (in *installation) second() (*booter.Booter, *wire) {
+func (in *installation) startSecondBooter() (*booter.Booter, *wire) {
 	in.t.Helper()
 	read := func(name string) string {
 		b, err := os.ReadFile(filepath.Join(in.d.cfg.Dir, "booter", name))
@@ -52,8 +52,8 @@ func (in *installation) second() (*booter.Booter, *wire) {
 		}
 		return strings.TrimSpace(string(b))
 	}
-	keyed := func(scope api.Scope) api.BooterService {
-		c, err := in.d.client(read(string(scope) + ".key"))
+	newKeyClient := func(scope api.Scope) api.BooterService {
+		c, err := in.d.newClient(read(string(scope) + ".key"))
 		if err != nil {
 			in.t.Fatal(err)
 		}
@@ -64,8 +64,8 @@ func (in *installation) second() (*booter.Booter, *wire) {
 	if err != nil {
 		in.t.Fatal(err)
 	}
-	b, err := booter.Listen(booter.Config{Name: "dev-2", Control: keyed(api.ScopeBooter), Enroll: keyed(api.ScopeURenroll), Dir: in.t.TempDir(),
-		IPXE: ipxe, Address: in.d.host(3), BusUser: "dev", BusPassword: read("bus.password"), Log: in.d.cfg.Log.With("booter", "dev-2")})
+	b, err := booter.Listen(booter.Config{Name: "dev-2", Control: newKeyClient(api.ScopeBooter), Enroll: newKeyClient(api.ScopeURenroll), Dir: in.t.TempDir(),
+		IPXE: ipxe, Address: in.d.hostAddr(3), BusUser: "dev", BusPassword: read("bus.password"), Log: in.d.cfg.Log.With("booter", "dev-2")})
 	if err != nil {
 		in.t.Fatal(err)
 	}
@@ -79,12 +79,12 @@ func (in *installation) second() (*booter.Booter, *wire) {
 		}
 	})
 	p := b.Ports()
-	return b, &wire{relay: in.d.host(2), circuit: "sim", hurry: 20, http: &http.Client{Timeout: time.Minute}, say: func(string) {},
-		dhcp: netip.AddrPortFrom(in.d.host(3), uint16(p.DHCP)), tftp: netip.AddrPortFrom(in.d.host(3), uint16(p.TFTP))}
+	return b, &wire{relay: in.d.hostAddr(2), circuit: "sim", speed: 20, http: &http.Client{Timeout: time.Minute}, print: func(string) {},
+		dhcp: netip.AddrPortFrom(in.d.hostAddr(3), uint16(p.DHCP)), tftp: netip.AddrPortFrom(in.d.hostAddr(3), uint16(p.TFTP))}
 }
 
 // bootRequests returns the DHCP requests that a machine's firmware and iPXE send.
-func asks(m dhcp.MAC) (all []*dhcp.Packet) {
+func bootRequests(m dhcp.MAC) (all []*dhcp.Packet) {
 	for _, t := range []dhcp.MessageType{dhcp.Discover, dhcp.Request} {
 		for _, ipxe := range []bool{false, true} {
 			p := &dhcp.Packet{Op: dhcp.BootRequest, XID: uint32(len(all) + 1)}
@@ -103,8 +103,8 @@ func asks(m dhcp.MAC) (all []*dhcp.Packet) {
 
 // bootReplies returns the replies to bootRequests, with the booter's own address and
 // ports masked in the server identifier and file locations.
-func answersTo(ctx context.Context, w *wire, m dhcp.MAC) (all []string) {
-	for _, p := range asks(m) {
+func bootReplies(ctx context.Context, w *wire, m dhcp.MAC) (all []string) {
+	for _, p := range bootRequests(m) {
 		raw, err := w.DHCP(ctx, p.Append(nil), 20*time.Second)
 		if err != nil {
 			all = append(all, err.Error())
@@ -140,30 +140,30 @@ func answersTo(ctx context.Context, w *wire, m dhcp.MAC) (all []string) {
 // session.
 func TestTwoBootersOnOneSegment(t *testing.T) {
 	t.Parallel()
-	goOn := make(chan struct{})
-	letGo := sync.OnceFunc(func() { close(goOn) })
-	t.Cleanup(letGo)
-	in := start(t, t.TempDir(), 118, DevConfig{Machines: 1, Between: func(f api.BooterService) api.BooterService { return waits{f, goOn} }})
+	release := make(chan struct{})
+	releaseAnnounce := sync.OnceFunc(func() { close(release) })
+	t.Cleanup(releaseAnnounce)
+	in := start(t, t.TempDir(), 118, Config{Machines: 1, Intercept: func(f api.BooterService) api.BooterService { return delayedAnnounce{f, release} }})
 	m := in.d.machines[0]
 	uuid := m.hw.UUID
 	nic, err := dhcp.ParseMAC(m.hw.MACs[0])
 	if err != nil {
 		t.Fatal(err)
 	}
-	b2, w2 := in.second()
-	alike := func(when string) {
+	b2, w2 := in.startSecondBooter()
+	checkSameReplies := func(when string) {
 		t.Helper()
 		var one, two []string
-		in.until("identical replies from both booters "+when, func() bool {
-			one, two = answersTo(t.Context(), m.wire, nic), answersTo(t.Context(), w2, nic)
+		in.waitFor("identical replies from both booters "+when, func() bool {
+			one, two = bootReplies(t.Context(), m.wire, nic), bootReplies(t.Context(), w2, nic)
 			return slices.Equal(one, two) && strings.HasPrefix(one[0], "OFFER")
 		})
 		if len(one) != 4 || !strings.HasPrefix(one[2], "ACK") || !strings.Contains(one[1], "/start.ipxe") {
 			t.Errorf("%s: %s", when, one)
 		}
 	}
-	in.until("the machine to boot", func() bool { return in.count(m.hw.Name, "announcing to the booter") > 0 })
-	alike("before the setup")
+	in.waitFor("the machine to boot", func() bool { return in.countEvents(m.hw.Name, "announcing to the booter") > 0 })
+	checkSameReplies("before the setup")
 
 	// Open the older session, left over from an interrupted boot, with the second
 	// booter.
@@ -173,7 +173,7 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 	}
 	var surveys, setups atomic.Int32
 	old := &busclient.Agent{
-		Options: busclient.Options{Addr: netip.AddrPortFrom(in.d.host(3), uint16(b2.Ports().Bus)).String(), User: "dev", Password: b2Password(in),
+		Options: busclient.Options{Addr: netip.AddrPortFrom(in.d.hostAddr(3), uint16(b2.Ports().Bus)).String(), User: "dev", Password: busPassword(in),
 			UUID: uuid, MAC: nic.String(), LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr(rec.Address), 0))},
 		Log: slog.New(slog.DiscardHandler),
 		Sysinfo: func(context.Context) (json.RawMessage, error) {
@@ -196,21 +196,21 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 	work.Go(func() { old.Run(ctx) })
 	defer work.Wait()
 	defer cancel()
-	in.until("a survey of the older session", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil })
+	in.waitFor("a survey of the older session", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil })
 	first := in.registration(uuid).SurveyedAt
 
-	letGo() // allow the newer session, with the first booter
-	in.until("a survey of the newer session", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil && r.SurveyedAt.After(*first) })
+	releaseAnnounce() // allow the newer session, with the first booter
+	in.waitFor("a survey of the newer session", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil && r.SurveyedAt.After(*first) })
 	in.approve(uuid, api.SetupRequest{})
-	in.until("the machine to become a node", func() bool { return in.count(m.hw.Name, member) > 0 })
-	if n := in.count(m.hw.Name, "setup done"); n != 1 || setups.Load() != 0 || surveys.Load() == 0 {
+	in.waitFor("the machine to become a node", func() bool { return in.countEvents(m.hw.Name, joinedMessage) > 0 })
+	if n := in.countEvents(m.hw.Name, "setup done"); n != 1 || setups.Load() != 0 || surveys.Load() == 0 {
 		t.Errorf("set up %d times by the first booter, %d times by the second; %d surveys there", n, setups.Load(), surveys.Load())
 	}
-	in.settled(1)
-	alike("after the setup")
+	in.checkEnrolled(1)
+	checkSameReplies("after the setup")
 }
 
-func b2Password(in *installation) string {
+func busPassword(in *installation) string {
 	b, err := os.ReadFile(filepath.Join(in.d.cfg.Dir, "booter", "bus.password"))
 	if err != nil {
 		in.t.Fatal(err)

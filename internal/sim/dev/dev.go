@@ -24,7 +24,7 @@ import (
 )
 
 // Config configures a development installation. Dir is required.
-type DevConfig struct {
+type Config struct {
 	Machines int    // number of simulated machines
 	API      string // HOST:PORT of the control plane; defaults to the previous address, or 127.0.0.1:8443
 	Dir      string // directory that holds all state
@@ -34,16 +34,16 @@ type DevConfig struct {
 	// and machine addresses start at .16. The default is 127.77.0.0/16.
 	Net netip.Prefix
 	// Speed divides the delays of simulated firmware. Values below 1 count as 1.
-	Hurry float64
+	Speed float64
 	Log   *slog.Logger // receives the control plane's and the booter's logs
 	// Now is the control plane's clock. The default is time.Now.
 	Now func() time.Time
 	// OnEvent receives each event. It is called from many goroutines, but never
 	// concurrently.
-	Tell func(Happening)
+	OnEvent func(Event)
 	// Intercept, if set, wraps the booter's control plane clients so that tests can
 	// observe or delay calls.
-	Between func(api.BooterService) api.BooterService
+	Intercept func(api.BooterService) api.BooterService
 	// Hardware creates machine n, counting from 1. The default is sim.Hardware.
 	Hardware func(n int) *sim.Machine
 }
@@ -52,7 +52,7 @@ type DevConfig struct {
 // process. They use the real protocols: relayed DHCP, TFTP, HTTP, the boot bus, and the
 // API over TLS.
 type Dev struct {
-	cfg      DevConfig
+	cfg      Config
 	control  *control.Control
 	booter   *booter.Booter
 	machines []*machine
@@ -60,23 +60,23 @@ type Dev struct {
 	env      string
 	password string // password of the first operator
 
-	telling sync.Mutex
+	emitMu sync.Mutex
 }
 
 // Open opens the installation in cfg.Dir, or creates one if the directory is empty.
 // Existing machines keep the contents of their disks.
-func OpenDev(ctx context.Context, cfg DevConfig) (*Dev, error) {
+func Open(ctx context.Context, cfg Config) (*Dev, error) {
 	if !cfg.Net.IsValid() {
 		cfg.Net = netip.MustParsePrefix("127.77.0.0/16")
 	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	if cfg.Tell == nil {
-		cfg.Tell = func(Happening) {}
+	if cfg.OnEvent == nil {
+		cfg.OnEvent = func(Event) {}
 	}
-	if cfg.Between == nil {
-		cfg.Between = func(f api.BooterService) api.BooterService { return f }
+	if cfg.Intercept == nil {
+		cfg.Intercept = func(f api.BooterService) api.BooterService { return f }
 	}
 	if cfg.Hardware == nil {
 		cfg.Hardware = sim.Hardware
@@ -116,10 +116,10 @@ func (d *Dev) open(ctx context.Context) error {
 			return fmt.Errorf("machine %s: %w", fresh.Name, err)
 		}
 		name := m.hw.Name
-		m.log, m.tell, m.linked = d.cfg.Log.With("machine", name), d.tell, d.cfg.Linked
-		m.wire = &wire{relay: d.host(2), circuit: name, hurry: d.cfg.Hurry, http: &http.Client{Timeout: time.Minute},
-			dhcp: netip.AddrPortFrom(d.host(1), uint16(p.DHCP)), tftp: netip.AddrPortFrom(d.host(1), uint16(p.TFTP)),
-			say: func(line string) { m.log.Debug("screen", "line", line) }}
+		m.log, m.emit, m.linked = d.cfg.Log.With("machine", name), d.emit, d.cfg.Linked
+		m.wire = &wire{relay: d.hostAddr(2), circuit: name, speed: d.cfg.Speed, http: &http.Client{Timeout: time.Minute},
+			dhcp: netip.AddrPortFrom(d.hostAddr(1), uint16(p.DHCP)), tftp: netip.AddrPortFrom(d.hostAddr(1), uint16(p.TFTP)),
+			print: func(line string) { m.log.Debug("screen", "line", line) }}
 		if d.names[m.hw.UUID] == "" {
 			d.names[m.hw.UUID] = name
 		} else {
@@ -134,7 +134,7 @@ func (d *Dev) open(ctx context.Context) error {
 }
 
 // hostAddr returns address n of the admin network.
-func (d *Dev) host(n int) netip.Addr {
+func (d *Dev) hostAddr(n int) netip.Addr {
 	a := d.cfg.Net.Masked().Addr().As4()
 	a[2], a[3] = a[2]+byte(n>>8), a[3]+byte(n)
 	return netip.AddrFrom4(a)
@@ -148,8 +148,8 @@ func (d *Dev) admin() api.Fleet {
 // openControl starts the control plane and writes dev.env, which authenticates the CLI
 // as the first operator.
 func (d *Dev) openControl(ctx context.Context) (err error) {
-	kept := filepath.Join(d.cfg.Dir, "api")
-	remote, err := apiAddress(kept, d.cfg.API)
+	addrFile := filepath.Join(d.cfg.Dir, "api")
+	remote, err := apiAddress(addrFile, d.cfg.API)
 	if err != nil {
 		return err
 	}
@@ -161,10 +161,10 @@ func (d *Dev) openControl(ctx context.Context) (err error) {
 	if err := d.control.Start(); err != nil {
 		return err
 	}
-	if err := os.WriteFile(kept, []byte(d.control.Addr().String()+"\n"), 0o644); err != nil {
+	if err := os.WriteFile(addrFile, []byte(d.control.Addr().String()+"\n"), 0o644); err != nil {
 		return err
 	}
-	password, err := keepSecret(filepath.Join(d.cfg.Dir, "admin.password"), func() (string, error) {
+	password, err := loadOrCreateSecret(filepath.Join(d.cfg.Dir, "admin.password"), func() (string, error) {
 		l, err := control.ReadFirstLogin(dir)
 		if err != nil {
 			return "", fmt.Errorf("admin.password is missing (%w); remove %s and start again", err, d.cfg.Dir)
@@ -175,26 +175,26 @@ func (d *Dev) openControl(ctx context.Context) (err error) {
 		return err
 	}
 	d.env, d.password = filepath.Join(d.cfg.Dir, "dev.env"), password
-	if err := os.WriteFile(d.ca(), d.control.CA(), 0o644); err != nil {
+	if err := os.WriteFile(d.caFile(), d.control.CA(), 0o644); err != nil {
 		return err
 	}
 	return d.writeEnv(ctx)
 }
 
-func (d *Dev) ca() string { return filepath.Join(d.cfg.Dir, "ca.pem") }
+func (d *Dev) caFile() string { return filepath.Join(d.cfg.Dir, "ca.pem") }
 
 // writeEnv logs the first operator in and writes dev.env.
 func (d *Dev) writeEnv(ctx context.Context) error {
-	anybody, err := d.client("")
+	anonymous, err := d.newClient("")
 	if err != nil {
 		return err
 	}
-	defer anybody.Close()
-	t, err := anybody.Login(ctx, api.Login{Name: control.FirstOperator, Password: d.password})
+	defer anonymous.Close()
+	t, err := anonymous.Login(ctx, api.Login{Name: control.FirstOperator, Password: d.password})
 	if err != nil {
 		return err
 	}
-	return writeSecret(d.env, fmt.Sprintf("export MUSTER_URL='%s'\nexport MUSTER_KEY='%s'\nexport MUSTER_CA='%s'\n", d.control.URL(), t.Token, d.ca())+pathLine())
+	return writeSecret(d.env, fmt.Sprintf("export MUSTER_URL='%s'\nexport MUSTER_KEY='%s'\nexport MUSTER_CA='%s'\n", d.control.URL(), t.Token, d.caFile())+pathLine())
 }
 
 // pathLine returns a shell line that puts this executable on PATH, or "" if it cannot.
@@ -207,11 +207,11 @@ func pathLine() string {
 }
 
 // renewInterval is shorter than the lifetime of an operator token.
-const renewEvery = 4 * time.Hour
+const renewInterval = 4 * time.Hour
 
 // renewEnv periodically rewrites dev.env with a fresh token until ctx is done.
-func (d *Dev) renew(ctx context.Context) {
-	for sleep(ctx, renewEvery) == nil {
+func (d *Dev) renewEnv(ctx context.Context) {
+	for sleep(ctx, renewInterval) == nil {
 		if err := d.writeEnv(ctx); err != nil {
 			d.cfg.Log.Warn("cannot renew dev.env", "error", err)
 		}
@@ -220,44 +220,44 @@ func (d *Dev) renew(ctx context.Context) {
 
 // apiAddress returns the address that the control plane must listen on. It cannot
 // change between runs, because nodes store it in their credentials.
-func apiAddress(file, wanted string) (string, error) {
+func apiAddress(file, requested string) (string, error) {
 	b, err := os.ReadFile(file)
-	was := strings.TrimSpace(string(b))
+	previous := strings.TrimSpace(string(b))
 	switch {
 	case err != nil && !errors.Is(err, os.ErrNotExist):
 		return "", err
-	case was == "" && wanted == "":
+	case previous == "" && requested == "":
 		return "127.0.0.1:8443", nil
-	case was == "":
-		return wanted, nil
-	case wanted == "" || wanted == was || strings.HasSuffix(wanted, ":0"):
-		return was, nil
+	case previous == "":
+		return requested, nil
+	case requested == "" || requested == previous || strings.HasSuffix(requested, ":0"):
+		return previous, nil
 	}
-	return "", fmt.Errorf("the machines in this directory expect the control plane at %s, not %s; use that address or an empty directory", was, wanted)
+	return "", fmt.Errorf("the machines in this directory expect the control plane at %s, not %s; use that address or an empty directory", previous, requested)
 }
 
-func (d *Dev) client(token string) (*client.Client, error) {
+func (d *Dev) newClient(token string) (*client.Client, error) {
 	return client.New(d.control.URL(), token, client.Trust{CA: d.control.CA()})
 }
 
 // openBooter starts listening as a booter. Like a real one, it calls the control plane
 // over TLS with its own two keys.
 func (d *Dev) openBooter(ctx context.Context) error {
-	keyed := func(scope api.Scope) (*client.Client, error) {
-		secret, err := keepSecret(filepath.Join(d.cfg.Dir, "booter", string(scope)+".key"), func() (string, error) {
+	newKeyClient := func(scope api.Scope) (*client.Client, error) {
+		secret, err := loadOrCreateSecret(filepath.Join(d.cfg.Dir, "booter", string(scope)+".key"), func() (string, error) {
 			k, err := d.admin().CreateKey(ctx, api.CreateKeyRequest{Scope: scope, Comment: "muster dev"})
 			return k.Secret, err
 		})
 		if err != nil {
 			return nil, err
 		}
-		return d.client(secret)
+		return d.newClient(secret)
 	}
-	serve, err := keyed(api.ScopeBooter)
+	serve, err := newKeyClient(api.ScopeBooter)
 	if err != nil {
 		return err
 	}
-	announce, err := keyed(api.ScopeURenroll)
+	announce, err := newKeyClient(api.ScopeURenroll)
 	if err != nil {
 		return err
 	}
@@ -265,13 +265,13 @@ func (d *Dev) openBooter(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	busPassword, err := keepSecret(filepath.Join(d.cfg.Dir, "booter", "bus.password"), randomHex)
+	busPassword, err := loadOrCreateSecret(filepath.Join(d.cfg.Dir, "booter", "bus.password"), randomHex)
 	if err != nil {
 		return err
 	}
 	d.booter, err = booter.Listen(booter.Config{
-		Name: "dev", Control: d.cfg.Between(serve), Enroll: d.cfg.Between(announce), Dir: filepath.Join(d.cfg.Dir, "booter"), IPXE: ipxe,
-		Address: d.host(1), BusUser: "dev", BusPassword: busPassword, Log: d.cfg.Log,
+		Name: "dev", Control: d.cfg.Intercept(serve), Enroll: d.cfg.Intercept(announce), Dir: filepath.Join(d.cfg.Dir, "booter"), IPXE: ipxe,
+		Address: d.hostAddr(1), BusUser: "dev", BusPassword: busPassword, Log: d.cfg.Log,
 	})
 	return err
 }
@@ -293,8 +293,8 @@ func (d *Dev) openPolicy(ctx context.Context) error {
 		p.EnrollmentImage, changed = ref, true
 	}
 	if len(p.Networks) == 0 {
-		p.Networks, changed = []api.AdminNetwork{{Name: "dev", Prefix: d.cfg.Net.String(), Start: d.host(16).String(),
-			End: d.host(16 + 4095).String(), Giaddrs: []string{d.host(2).String()}}}, true
+		p.Networks, changed = []api.AdminNetwork{{Name: "dev", Prefix: d.cfg.Net.String(), Start: d.hostAddr(16).String(),
+			End: d.hostAddr(16 + 4095).String(), Giaddrs: []string{d.hostAddr(2).String()}}}, true
 	}
 	if changed {
 		_, err = f.SetBootPolicy(ctx, p)
@@ -312,10 +312,10 @@ func (d *Dev) URL() string { return d.control.URL() }
 func (d *Dev) Fleet() api.Fleet { return d.admin() }
 
 // emit passes events to Config.OnEvent one at a time.
-func (d *Dev) tell(h Happening) {
-	d.telling.Lock()
-	defer d.telling.Unlock()
-	d.cfg.Tell(h)
+func (d *Dev) emit(h Event) {
+	d.emitMu.Lock()
+	defer d.emitMu.Unlock()
+	d.cfg.OnEvent(h)
 }
 
 // Run powers on every machine and runs until ctx is done. It then closes the
@@ -329,8 +329,8 @@ func (d *Dev) Run(ctx context.Context) error {
 			stop(fmt.Errorf("booter: %w", err))
 		}
 	})
-	work.Go(func() { d.watch(ctx) })
-	work.Go(func() { d.renew(ctx) })
+	work.Go(func() { d.watchAudit(ctx) })
+	work.Go(func() { d.renewEnv(ctx) })
 	for i, m := range d.machines {
 		fleet.Go(func() {
 			// Stagger power-on, as a rack PDU does.

@@ -28,36 +28,36 @@ import (
 
 // TestFleetBootsAndRestarts takes eight machines from power-on to nodes, stops
 // everything, and restarts from the state on disk.
-func TestAFleetComesUpAndComesBack(t *testing.T) {
+func TestFleetBootsAndRestarts(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	in := start(t, dir, 101, DevConfig{Machines: 8, Auto: true})
-	in.until("eight nodes", func() bool { return in.count("", member) >= 8 })
-	in.settled(8)
+	in := start(t, dir, 101, Config{Machines: 8, Auto: true})
+	in.waitFor("eight nodes", func() bool { return in.countEvents("", joinedMessage) >= 8 })
+	in.checkEnrolled(8)
 	for _, m := range in.d.machines {
 		if want := m.hw.Firmware == sim.UEFI; want != strings.Contains(in.log.String(), "loading "+strings.ReplaceAll(m.hw.MACs[0], ":", "-")+"/snponly.efi") {
 			t.Errorf("%s (%s): loader fetched by TFTP: want %v", m.hw.Name, m.hw.Firmware, want)
 		}
 	}
 	in.stop()
-	noSecrets(t, dir, in)
+	checkNoSecretsLogged(t, dir, in)
 
-	if _, err := OpenDev(t.Context(), DevConfig{Dir: dir, API: "127.0.0.1:1"}); err == nil || !strings.Contains(err.Error(), "expect the control plane at") {
+	if _, err := Open(t.Context(), Config{Dir: dir, API: "127.0.0.1:1"}); err == nil || !strings.Contains(err.Error(), "expect the control plane at") {
 		t.Errorf("Open with a different API address: got %v, want an address mismatch", err)
 	}
-	in = start(t, dir, 101, DevConfig{Machines: 8})
-	in.until("eight nodes again", func() bool { return in.count("", member) >= 8 })
-	in.settled(8)
-	if n := in.count("", "setup"); n != 0 {
+	in = start(t, dir, 101, Config{Machines: 8})
+	in.waitFor("eight nodes again", func() bool { return in.countEvents("", joinedMessage) >= 8 })
+	in.checkEnrolled(8)
+	if n := in.countEvents("", "setup"); n != 0 {
 		t.Errorf("%d setup events after restart, want 0:\n%s", n, in.transcript())
 	}
 }
 
 // checkNoSecretsLogged checks that none of the installation's secrets appears in its
 // log or events.
-func noSecrets(t *testing.T, dir string, in *installation) {
+func checkNoSecretsLogged(t *testing.T, dir string, in *installation) {
 	t.Helper()
-	said := in.log.String() + in.transcript()
+	output := in.log.String() + in.transcript()
 	var secrets []string
 	files, _ := filepath.Glob(filepath.Join(dir, "machines", "*.json"))
 	for _, f := range files {
@@ -97,14 +97,14 @@ func noSecrets(t *testing.T, dir string, in *installation) {
 		t.Errorf("found %d secrets, want 13", len(secrets))
 	}
 	for _, s := range secrets {
-		if len(s) < 16 || strings.Contains(said, s) {
+		if len(s) < 16 || strings.Contains(output, s) {
 			t.Errorf("secret %.8s… is too short or was logged", s)
 		}
 	}
 }
 
 // sameUUIDHardware returns machines that all have the same firmware UUID.
-func twins(n int) *sim.Machine {
+func sameUUIDHardware(n int) *sim.Machine {
 	m := sim.Hardware(n)
 	m.UUID = sim.Hardware(1).UUID
 	return m
@@ -112,13 +112,13 @@ func twins(n int) *sim.Machine {
 
 // TestDuplicateUUIDsAreNeverMerged approves the first machine while the second keeps
 // announcing. The second must receive nothing and must not block the first.
-func TestTwoMachinesWithOneUUIDAreNeverMerged(t *testing.T) {
+func TestDuplicateUUIDsAreNeverMerged(t *testing.T) {
 	t.Parallel()
-	uuid := twins(1).UUID
+	uuid := sameUUIDHardware(1).UUID
 	taking, came := make(chan struct{}), make(chan struct{})
 	take, twin := sync.OnceFunc(func() { close(taking) }), sync.OnceFunc(func() { close(came) })
-	in := start(t, t.TempDir(), 102, DevConfig{Machines: 2, Hardware: twins, Between: func(f api.BooterService) api.BooterService {
-		return gate{BooterService: f, take: func() { take(); <-came }, announce: func(err error) {
+	in := start(t, t.TempDir(), 102, Config{Machines: 2, Hardware: sameUUIDHardware, Intercept: func(f api.BooterService) api.BooterService {
+		return interceptor{BooterService: f, take: func() { take(); <-came }, announce: func(err error) {
 			select {
 			case <-taking:
 				if api.IsCode(err, api.CodeConflict) {
@@ -128,10 +128,10 @@ func TestTwoMachinesWithOneUUIDAreNeverMerged(t *testing.T) {
 			}
 		}}
 	}})
-	in.until("one registration with a recorded conflict", func() bool { return len(in.registration(uuid).Conflicts) > 0 })
+	in.waitFor("one registration with a recorded conflict", func() bool { return len(in.registration(uuid).Conflicts) > 0 })
 	first := in.registration(uuid)
 	in.approve(uuid, api.SetupRequest{})
-	in.until("one node", func() bool { return in.count("", member) > 0 })
+	in.waitFor("one node", func() bool { return in.countEvents("", joinedMessage) > 0 })
 	recs, err := in.d.Fleet().BootRecords(t.Context(), api.BootFilter{State: api.Enrolled})
 	if err != nil || len(recs) != 1 || !slices.Contains(first.MACs, recs[0].MAC) {
 		t.Errorf("enrolled records = %+v (%v), want one of the registered MACs %v", recs, err, first.MACs)
@@ -147,7 +147,7 @@ func TestTwoMachinesWithOneUUIDAreNeverMerged(t *testing.T) {
 // TestTwoBoardsWithDefaultUUID covers two boards that share a vendor's default UUID.
 // Before it announces, each is assigned a UUID derived from its serial number and NIC.
 // Both are set up separately and keep their identity across a power cut.
-func TestTwoBoardsWithADefaultUUID(t *testing.T) {
+func TestTwoBoardsWithDefaultUUID(t *testing.T) {
 	t.Parallel()
 	const shared = "03000200-0400-0500-0006-000700080009"
 	boards := func(n int) *sim.Machine {
@@ -157,21 +157,23 @@ func TestTwoBoardsWithADefaultUUID(t *testing.T) {
 	}
 	dir := t.TempDir()
 	both := func(in *installation) func() bool {
-		return func() bool { return in.count("m01", member) > 0 && in.count("m02", member) > 0 }
+		return func() bool {
+			return in.countEvents("m01", joinedMessage) > 0 && in.countEvents("m02", joinedMessage) > 0
+		}
 	}
-	in := start(t, dir, 119, DevConfig{Machines: 2, Hardware: boards, Auto: true})
-	in.until("two nodes", both(in))
+	in := start(t, dir, 119, Config{Machines: 2, Hardware: boards, Auto: true})
+	in.waitFor("two nodes", both(in))
 	nodes := map[string]string{}
 	for _, again := range []bool{false, true} {
 		if again {
 			in.stop()
-			in = start(t, dir, 119, DevConfig{Machines: 2, Hardware: boards})
-			in.until("two nodes again", both(in))
-			if n := in.count("", "setup"); n != 0 {
+			in = start(t, dir, 119, Config{Machines: 2, Hardware: boards})
+			in.waitFor("two nodes again", both(in))
+			if n := in.countEvents("", "setup"); n != 0 {
 				t.Errorf("%d setup events after restart, want 0", n)
 			}
 		}
-		in.settled(2)
+		in.checkEnrolled(2)
 		ms, err := in.d.Fleet().Machines(t.Context(), api.MachineFilter{})
 		if err != nil || len(ms) != 2 || slices.ContainsFunc(ms, func(m api.Machine) bool { return m.State != api.MachineKnown || m.Case != "" }) {
 			t.Errorf("%+v, %v", ms, err)
@@ -197,27 +199,27 @@ func TestTwoBoardsWithADefaultUUID(t *testing.T) {
 
 // interceptor runs hooks around the booter's calls to the control plane. Nil hooks are
 // skipped.
-type gate struct {
+type interceptor struct {
 	api.BooterService
 	take, complete func()
 	announce       func(error)
 }
 
-func (g gate) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (api.TakenBundle, error) {
+func (g interceptor) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (api.TakenBundle, error) {
 	if g.take != nil {
 		g.take()
 	}
 	return g.BooterService.TakeBundle(ctx, uuid, r)
 }
 
-func (g gate) SetupComplete(ctx context.Context, uuid string, o api.SetupOutcome) error {
+func (g interceptor) SetupComplete(ctx context.Context, uuid string, o api.SetupOutcome) error {
 	if g.complete != nil {
 		g.complete()
 	}
 	return g.BooterService.SetupComplete(ctx, uuid, o)
 }
 
-func (g gate) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {
+func (g interceptor) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {
 	r, err := g.BooterService.Announce(ctx, a)
 	if g.announce != nil {
 		g.announce(err)
@@ -227,11 +229,11 @@ func (g gate) Announce(ctx context.Context, a api.Announcement) (api.Announced, 
 
 // TestImpostorGetsNothing has an attacker on the segment take over the machine's
 // address and queue name after approval.
-func TestAnImpostorGetsNothing(t *testing.T) {
+func TestImpostorGetsNothing(t *testing.T) {
 	t.Parallel()
 	held, release := make(chan struct{}, 8), make(chan struct{})
-	in := start(t, t.TempDir(), 103, DevConfig{Machines: 1, Between: func(f api.BooterService) api.BooterService {
-		return gate{BooterService: f, take: func() { held <- struct{}{}; <-release }}
+	in := start(t, t.TempDir(), 103, Config{Machines: 1, Intercept: func(f api.BooterService) api.BooterService {
+		return interceptor{BooterService: f, take: func() { held <- struct{}{}; <-release }}
 	}})
 	uuid := sim.Hardware(1).UUID
 	in.approve(uuid, api.SetupRequest{})
@@ -241,8 +243,8 @@ func TestAnImpostorGetsNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := speakAs(t, in, rec)
-	in.until("the setup to be canceled with a reason", func() bool {
+	got := impersonate(t, in, rec)
+	in.waitFor("the setup to be canceled with a reason", func() bool {
 		r := in.registration(uuid)
 		return r.State == api.AwaitingSetup && r.LastSetupError != ""
 	})
@@ -261,12 +263,12 @@ func TestAnImpostorGetsNothing(t *testing.T) {
 
 // impersonate connects to the boot bus as the machine in rec, with a different key,
 // until the test ends. The returned function lists the scripts received.
-func speakAs(t *testing.T, in *installation, rec api.BootRecord) (scripts func() []string) {
+func impersonate(t *testing.T, in *installation, rec api.BootRecord) (scripts func() []string) {
 	var mu sync.Mutex
 	var got []string
-	liar := sim.Hardware(1)
-	liar.True = time.Now
-	if err := liar.PowerOn(); err != nil {
+	impostor := sim.Hardware(1)
+	impostor.TrueTime = time.Now
+	if err := impostor.PowerOn(); err != nil {
 		t.Fatal(err)
 	}
 	password, err := os.ReadFile(filepath.Join(in.d.cfg.Dir, "booter", "bus.password"))
@@ -274,9 +276,9 @@ func speakAs(t *testing.T, in *installation, rec api.BootRecord) (scripts func()
 		t.Fatal(err)
 	}
 	a := &busclient.Agent{
-		Options: busclient.Options{Addr: fmt.Sprintf("%s:%d", in.d.host(1), in.d.booter.Ports().Bus), User: "dev", Password: strings.TrimSpace(string(password)),
-			UUID: liar.UUID, MAC: rec.MAC, LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr(rec.Address), 0))},
-		Sysinfo: func(context.Context) (json.RawMessage, error) { return liar.Sysinfo("impostor"), nil },
+		Options: busclient.Options{Addr: fmt.Sprintf("%s:%d", in.d.hostAddr(1), in.d.booter.Ports().Bus), User: "dev", Password: strings.TrimSpace(string(password)),
+			UUID: impostor.UUID, MAC: rec.MAC, LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr(rec.Address), 0))},
+		Sysinfo: func(context.Context) (json.RawMessage, error) { return impostor.Sysinfo("impostor"), nil },
 		Handle: func(_ context.Context, m busclient.Message) busclient.Reply {
 			mu.Lock()
 			defer mu.Unlock()
@@ -295,11 +297,11 @@ func speakAs(t *testing.T, in *installation, rec api.BootRecord) (scripts func()
 // TestControlPlaneRestartDuringSetup stops the control plane after setup finishes but
 // before it is reported, and restarts it once the machine has rebooted. Setup must run
 // once and create one node.
-func TestTheControlPlaneGoesAwayInTheMiddle(t *testing.T) {
+func TestControlPlaneRestartDuringSetup(t *testing.T) {
 	t.Parallel()
 	finished, release := make(chan struct{}, 1), make(chan struct{})
-	in := start(t, t.TempDir(), 104, DevConfig{Machines: 1, Between: func(f api.BooterService) api.BooterService {
-		return gate{BooterService: f, complete: func() {
+	in := start(t, t.TempDir(), 104, Config{Machines: 1, Intercept: func(f api.BooterService) api.BooterService {
+		return interceptor{BooterService: f, complete: func() {
 			select {
 			case finished <- struct{}{}:
 			default:
@@ -313,34 +315,34 @@ func TestTheControlPlaneGoesAwayInTheMiddle(t *testing.T) {
 	if err := in.d.control.Close(); err != nil {
 		t.Fatal(err)
 	}
-	in.until("the machine to reboot", func() bool { return in.count(name, "booted from its pool") > 0 })
+	in.waitFor("the machine to reboot", func() bool { return in.countEvents(name, "booted from its pool") > 0 })
 	if err := in.d.openControl(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	close(release)
-	in.until("a node", func() bool { return in.count(name, member) > 0 })
-	in.settled(1)
+	in.waitFor("a node", func() bool { return in.countEvents(name, joinedMessage) > 0 })
+	in.checkEnrolled(1)
 	in.stop()
 	if n := len(in.d.machines[0].hw.Pools); n != 1 {
 		t.Errorf("%d pools", n)
 	}
-	if n := in.count(name, "setup 1/"); n != 1 {
+	if n := in.countEvents(name, "setup 1/"); n != 1 {
 		t.Errorf("the setup ran %d times", n)
 	}
 }
 
 // TestPowerCutDuringSetup cuts the power just after the pool is created. The lost
 // connection fails the setup, and the second attempt must request a rebuild.
-func TestAPowerCutInTheMiddle(t *testing.T) {
+func TestPowerCutDuringSetup(t *testing.T) {
 	t.Parallel()
-	in := start(t, t.TempDir(), 105, DevConfig{Machines: 1, Hardware: func(n int) *sim.Machine {
+	in := start(t, t.TempDir(), 105, Config{Machines: 1, Hardware: func(n int) *sim.Machine {
 		m := sim.Hardware(n)
 		m.Faults.PowerCutAt = 5 // after setting the clock, wiping two disks and creating the pool
 		return m
 	}})
 	uuid := sim.Hardware(1).UUID
 	in.approve(uuid, api.SetupRequest{})
-	in.until("the setup to fail", func() bool {
+	in.waitFor("the setup to fail", func() bool {
 		r := in.registration(uuid)
 		return r.State == api.AwaitingSetup && r.LastSetupError != ""
 	})
@@ -348,18 +350,18 @@ func TestAPowerCutInTheMiddle(t *testing.T) {
 		t.Errorf("key %s was not revoked", r.BoundKeyID)
 	}
 	in.approve(uuid, api.SetupRequest{Rebuild: true})
-	in.until("a node", func() bool { return in.count("", member) > 0 })
-	in.settled(1)
+	in.waitFor("a node", func() bool { return in.countEvents("", joinedMessage) > 0 })
+	in.checkEnrolled(1)
 }
 
 // TestDeletedMachineAnnouncesAgain boots a machine in enroll mode with a credential
 // that the control plane has deleted. It must keep its pool and wait for a new
 // approval.
-func TestAForgottenMachineAnnouncesItself(t *testing.T) {
+func TestDeletedMachineAnnouncesAgain(t *testing.T) {
 	t.Parallel()
 	dir, uuid, mac := t.TempDir(), sim.Hardware(1).UUID, sim.Hardware(1).MACs[0]
-	in := start(t, dir, 106, DevConfig{Machines: 1, Auto: true})
-	in.until("a node", func() bool { return in.count("", member) > 0 })
+	in := start(t, dir, 106, Config{Machines: 1, Auto: true})
+	in.waitFor("a node", func() bool { return in.countEvents("", joinedMessage) > 0 })
 	ctx, f := t.Context(), in.d.Fleet()
 	if _, err := f.TransitionRegistration(ctx, uuid, lifecycle.Disable); err != nil {
 		t.Fatal(err)
@@ -374,8 +376,8 @@ func TestAForgottenMachineAnnouncesItself(t *testing.T) {
 	}
 	in.stop()
 
-	in = start(t, dir, 106, DevConfig{Machines: 1})
-	in.until("state awaiting_setup", func() bool { return in.registration(uuid).State == api.AwaitingSetup })
+	in = start(t, dir, 106, Config{Machines: 1})
+	in.waitFor("state awaiting_setup", func() bool { return in.registration(uuid).State == api.AwaitingSetup })
 	in.stop()
 	if pools := in.d.machines[0].hw.Pools; len(pools) != 1 || pools[0].Credential == nil {
 		t.Errorf("pool was modified: %+v", pools)
@@ -384,11 +386,11 @@ func TestAForgottenMachineAnnouncesItself(t *testing.T) {
 
 // TestNodesApplyDeclarations places a module and checks that it is placed again after a
 // full restart.
-func TestNodesDoWhatTheyAreTold(t *testing.T) {
+func TestNodesApplyDeclarations(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	for _, machines := range []int{1, 2} { // the second run adds a machine to the existing installation
-		in := start(t, dir, 120, DevConfig{Machines: machines, Auto: true, Linked: true})
+		in := start(t, dir, 120, Config{Machines: machines, Auto: true, Linked: true})
 		c := in.d.Fleet()
 		if machines == 1 {
 			m := module.Module{Name: "web", Place: module.Rule{EachNode: true}, Needs: module.Needs{"package_manager": {"apt"}}, Health: &module.Health{Port: 80},
@@ -397,7 +399,7 @@ func TestNodesDoWhatTheyAreTold(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		in.until("a placement on every node", func() bool {
+		in.waitFor("a placement on every node", func() bool {
 			all, err := c.Placements(t.Context(), api.PlacementFilter{Module: "web", State: api.PlacementPlaced})
 			return err == nil && len(all) == machines
 		})
@@ -413,13 +415,13 @@ func TestNodesDoWhatTheyAreTold(t *testing.T) {
 			m.hw.Disks = append(m.hw.Disks, spare)
 			m.mu.Unlock()
 		}
-		joined := in.count("", member)
+		joined := in.countEvents("", joinedMessage)
 		if _, err := c.SendCommand(t.Context(), nodes[0].ID, api.CommandRekey); err != nil {
 			t.Fatal(err)
 		}
-		in.until("the node to authenticate with its new key", func() bool { return in.count("", member) > joined })
+		in.waitFor("the node to authenticate with its new key", func() bool { return in.countEvents("", joinedMessage) > joined })
 		if machines == 1 {
-			in.replaced(nodes[0].ID, "SPARE")
+			in.replaceFirstDisk(nodes[0].ID, "SPARE")
 		}
 		in.stop()
 	}
@@ -427,26 +429,26 @@ func TestNodesDoWhatTheyAreTold(t *testing.T) {
 
 // replaceFirstDisk replaces the node's first disk and waits until the old one is
 // decommissioned.
-func (in *installation) replaced(node, by string) {
+func (in *installation) replaceFirstDisk(node, certClient string) {
 	in.t.Helper()
 	c, ctx := in.d.Fleet(), in.t.Context()
 	old := ""
-	in.until("the replacement to be accepted", func() bool {
+	in.waitFor("the replacement to be accepted", func() bool {
 		d, err := c.Node(ctx, node)
 		if err == nil && old == "" {
 			old = d.Disks[0].ID
 		}
 		if err == nil {
-			_, err = c.ReplaceDisk(ctx, old, api.ReplaceDiskRequest{By: by})
+			_, err = c.ReplaceDisk(ctx, old, api.ReplaceDiskRequest{By: certClient})
 		}
 		return err == nil
 	})
-	in.until("the old disk to be decommissioned and the new one to join the pool", func() bool {
+	in.waitFor("the old disk to be decommissioned and the new one to join the pool", func() bool {
 		d, err := c.Node(ctx, node)
 		gone, there := false, false
 		for _, k := range d.Disks {
 			gone = gone || k.ID == old && k.State == api.DiskDecommissioned
-			there = there || k.Disk.Serial == by && k.Member && k.State == api.DiskInService
+			there = there || k.Disk.Serial == certClient && k.Member && k.State == api.DiskInService
 		}
 		return err == nil && gone && there
 	})

@@ -52,13 +52,13 @@ func addDevImage(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
 // loaderDir returns a directory with the x86 boot loaders: Debian's if installed,
 // otherwise a subdirectory of dir with placeholders.
 func loaderDir(dir string) (string, error) {
-	whole := true
+	complete := true
 	for _, name := range []string{"undionly.kpxe", "snponly.efi"} {
 		if _, err := os.Stat(filepath.Join(debianIPXE, name)); err != nil {
-			whole = false
+			complete = false
 		}
 	}
-	if whole {
+	if complete {
 		return debianIPXE, nil
 	}
 	dir = filepath.Join(dir, "ipxe")
@@ -76,7 +76,7 @@ func loaderDir(dir string) (string, error) {
 
 // loadOrCreateSecret returns the contents of file. If the file does not exist, it
 // generates a secret and writes it with mode 0600.
-func keepSecret(file string, make func() (string, error)) (string, error) {
+func loadOrCreateSecret(file string, generate func() (string, error)) (string, error) {
 	b, err := os.ReadFile(file)
 	if err == nil {
 		return string(bytes.TrimSpace(b)), nil
@@ -84,7 +84,7 @@ func keepSecret(file string, make func() (string, error)) (string, error) {
 	if !os.IsNotExist(err) {
 		return "", err
 	}
-	s, err := make()
+	s, err := generate()
 	if err != nil {
 		return "", err
 	}

@@ -21,10 +21,10 @@ type installation struct {
 	d    *Dev
 	stop func()
 
-	mu    sync.Mutex
-	heard []Happening
-	news  chan struct{} // capacity 1; signaled on each event
-	log   lockedBuffer
+	mu     sync.Mutex
+	events []Event
+	notify chan struct{} // capacity 1; signaled on each event
+	log    lockedBuffer
 }
 
 type lockedBuffer struct {
@@ -49,28 +49,28 @@ func (l *lockedBuffer) String() string {
 var started sync.Map
 
 // waitTimeout bounds each wait in a test.
-const patience = 60 * time.Second
+const waitTimeout = 60 * time.Second
 
 // start opens and runs an installation in dir on its own loopback network.
-func start(t *testing.T, dir string, network int, cfg DevConfig) *installation {
+func start(t *testing.T, dir string, network int, cfg Config) *installation {
 	t.Helper()
-	in := &installation{t: t, news: make(chan struct{}, 1)}
-	cfg.Dir, cfg.Hurry = dir, 20
+	in := &installation{t: t, notify: make(chan struct{}, 1)}
+	cfg.Dir, cfg.Speed = dir, 20
 	if _, again := started.LoadOrStore(dir, true); cfg.API == "" && !again {
 		cfg.API = testbed.Address()
 	}
 	cfg.Net = netip.PrefixFrom(netip.AddrFrom4([4]byte{127, byte(network), 0, 0}), 16)
 	cfg.Log = slog.New(slog.NewTextHandler(&in.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-	cfg.Tell = func(h Happening) {
+	cfg.OnEvent = func(h Event) {
 		in.mu.Lock()
-		in.heard = append(in.heard, h)
+		in.events = append(in.events, h)
 		in.mu.Unlock()
 		select {
-		case in.news <- struct{}{}:
+		case in.notify <- struct{}{}:
 		default:
 		}
 	}
-	d, err := OpenDev(t.Context(), cfg)
+	d, err := Open(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,19 +99,19 @@ func (in *installation) transcript() string {
 	defer in.mu.Unlock()
 	var b strings.Builder
 	s := Screen{W: &b}
-	for _, h := range in.heard {
-		s.Tell(h)
+	for _, h := range in.events {
+		s.Print(h)
 	}
 	return b.String()
 }
 
 // countEvents returns the number of events that contain text. An empty machine matches
 // all machines.
-func (in *installation) count(machine, text string) int {
+func (in *installation) countEvents(machine, text string) int {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	n := 0
-	for _, h := range in.heard {
+	for _, h := range in.events {
 		if (machine == "" || h.Machine == machine) && strings.Contains(h.Text, text) {
 			n++
 		}
@@ -120,14 +120,14 @@ func (in *installation) count(machine, text string) int {
 }
 
 // waitFor waits until cond is true, checking after each event and once a second.
-func (in *installation) until(what string, is func() bool) {
+func (in *installation) waitFor(what string, cond func() bool) {
 	in.t.Helper()
-	limit, again := time.NewTimer(patience), time.NewTicker(time.Second)
+	limit, again := time.NewTimer(waitTimeout), time.NewTicker(time.Second)
 	defer limit.Stop()
 	defer again.Stop()
-	for !is() {
+	for !cond() {
 		select {
-		case <-in.news:
+		case <-in.notify:
 		case <-again.C: // a booter emits no event when it syncs
 		case <-limit.C:
 			in.t.Fatalf("timed out waiting for %s", what)
@@ -162,7 +162,7 @@ func (in *installation) approve(uuid string, q api.SetupRequest) {
 			in.t.Logf("last approval error: %v", last)
 		}
 	}()
-	in.until("machine "+uuid+" to be ready for approval", func() bool {
+	in.waitFor("machine "+uuid+" to be ready for approval", func() bool {
 		p, err := in.d.Fleet().PlanSetup(in.t.Context(), uuid, q)
 		if err == nil {
 			_, err = in.d.Fleet().ApproveSetup(in.t.Context(), uuid, api.SetupApproval{SetupRequest: q, Plan: p.Digest, Confirm: p.Serial})
@@ -174,11 +174,11 @@ func (in *installation) approve(uuid string, q api.SetupRequest) {
 	})
 }
 
-const member = "a node of the fleet"
+const joinedMessage = "a node of the fleet"
 
 // checkEnrolled checks that registrations, nodes and boot records all show n enrolled
 // machines.
-func (in *installation) settled(n int) {
+func (in *installation) checkEnrolled(n int) {
 	in.t.Helper()
 	rs := in.registrations()
 	if len(rs) != n {

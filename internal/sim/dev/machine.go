@@ -40,7 +40,7 @@ const (
 )
 
 // An Event is one progress message from a simulated machine or from the installation.
-type Happening struct {
+type Event struct {
 	At      time.Time
 	Machine string // empty for the installation itself
 	Stage   Stage
@@ -53,7 +53,7 @@ type machine struct {
 	file string // stores the disk contents
 	wire *wire
 	log  *slog.Logger
-	tell func(Happening)
+	emit func(Event)
 
 	mu sync.Mutex // guards hw, because scripts run concurrently with the bus client
 	hw *sim.Machine
@@ -82,7 +82,7 @@ func openMachine(file string, fresh *sim.Machine) (*machine, error) {
 			return nil, fmt.Errorf("%s: %w", file, err)
 		}
 	}
-	m.hw.True = time.Now
+	m.hw.TrueTime = time.Now
 	return m, m.save()
 }
 
@@ -95,15 +95,15 @@ func (m *machine) save() error {
 	return atomicfile.Replace(m.file, append(b, '\n'), 0o600)
 }
 
-func counted(n int, what string) string {
+func pluralize(n int, noun string) string {
 	if n == 1 {
-		return "1 " + what
+		return "1 " + noun
 	}
-	return fmt.Sprintf("%d %ss", n, what)
+	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-func (m *machine) say(s Stage, format string, args ...any) {
-	m.tell(Happening{time.Now(), m.hw.Name, s, fmt.Sprintf(format, args...)})
+func (m *machine) emitf(s Stage, format string, args ...any) {
+	m.emit(Event{time.Now(), m.hw.Name, s, fmt.Sprintf(format, args...)})
 }
 
 // run boots the machine, and boots it again after each reboot or failure, until ctx is
@@ -116,16 +116,16 @@ func (m *machine) run(ctx context.Context) {
 		serr := m.save()
 		m.mu.Unlock()
 		if serr != nil {
-			m.say(StageOff, "cannot save disk contents: %v", serr)
+			m.emitf(StageOff, "cannot save disk contents: %v", serr)
 		}
 		if ctx.Err() != nil {
 			return
 		}
 		if errors.Is(err, busclient.ErrReboot) {
-			m.say(StageOff, "rebooting")
+			m.emitf(StageOff, "rebooting")
 			continue
 		}
-		m.say(StageOff, "%v; power cycling", err)
+		m.emitf(StageOff, "%v; power cycling", err)
 		if m.wire.Sleep(ctx, 5*time.Second) != nil {
 			return
 		}
@@ -145,8 +145,8 @@ func (m *machine) boot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.say(StageFirmware, "powered on (%s), booting from the network", strings.ToUpper(string(hw.Firmware)))
-	f := sim.Firmware{Kind: hw.Firmware, MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product, Loader: runnable}
+	m.emitf(StageFirmware, "powered on (%s), booting from the network", strings.ToUpper(string(hw.Firmware)))
+	f := sim.Firmware{Kind: hw.Firmware, MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product, Loader: isLoader}
 	loaded, err := f.Run(ctx, m.wire)
 	if err != nil {
 		return err
@@ -155,51 +155,51 @@ func (m *machine) boot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.say(StageFirmware, "kernel started with address %s in %s mode", args.Address, args.Mode)
+	m.emitf(StageFirmware, "kernel started with address %s in %s mode", args.Address, args.Mode)
 	m.mu.Lock()
 	m.address = args.Address.Addr().String()
-	m.hw.CallItself(args.UUID)
-	start, cred := agent.Start(args.Mode, m.hw.Self(), m.hw.Hands())
+	m.hw.AssignUUID(args.UUID)
+	start, cred := agent.Start(args.Mode, m.hw.EffectiveUUID(), m.hw.Driver())
 	m.mu.Unlock()
 	switch start.Role {
 	case agent.RoleNode:
-		err := m.serve(ctx, cred, args.Mode == string(agent.RoleEnroll))
+		err := m.runNode(ctx, cred, args.Mode == string(agent.RoleEnroll))
 		for errors.Is(err, errRekeyed) {
-			err = m.serve(ctx, m.rekeyed, false)
+			err = m.runNode(ctx, m.rekeyed, false)
 		}
 		if !errors.Is(err, agent.ErrRefused) {
 			return err
 		}
 		m.mu.Lock()
-		rerr := m.hw.Hands().Release(start.Pool)
+		rerr := m.hw.Driver().Release(start.Pool)
 		m.mu.Unlock()
 		if rerr != nil {
 			return rerr
 		}
 		start.Reason = err.Error()
 	case agent.RoleRescue:
-		m.say(StageRescue, "rescue mode: %s", start.Reason)
+		m.emitf(StageRescue, "rescue mode: %s", start.Reason)
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	m.say(StageEnroll, "announcing to the booter: %s", start.Reason)
+	m.emitf(StageEnroll, "announcing to the booter: %s", start.Reason)
 	return m.enroll(ctx, args)
 }
 
 // isLoader reports whether content is an EFI executable, which starts with MZ, or the
 // placeholder.
-func runnable(_ string, content []byte) bool {
+func isLoader(_ string, content []byte) bool {
 	s := string(content[:min(len(content), len(placeholder))])
 	return strings.HasPrefix(s, "MZ") || s == placeholder
 }
 
 // enroll serves the boot bus until a setup requests a reboot.
 func (m *machine) enroll(ctx context.Context, args agent.Args) error {
-	ctx, cut := context.WithCancelCause(ctx)
-	defer cut(nil)
+	ctx, cancelBoot := context.WithCancelCause(ctx)
+	defer cancelBoot(nil)
 	var agent *busclient.Agent
 	agent = &busclient.Agent{
-		Options: busclient.Options{Addr: args.BusAddr, User: args.BusUser, Password: args.BusPassword, UUID: m.hw.Self(), MAC: m.hw.MACs[0],
+		Options: busclient.Options{Addr: args.BusAddr, User: args.BusUser, Password: args.BusPassword, UUID: m.hw.EffectiveUUID(), MAC: m.hw.MACs[0],
 			LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(args.Address.Addr(), 0))},
 		Log: m.log,
 		Sysinfo: func(context.Context) (json.RawMessage, error) {
@@ -212,12 +212,12 @@ func (m *machine) enroll(ctx context.Context, args agent.Args) error {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			if !m.hw.On() { // power was lost during the script, so send no reply
-				cut(sim.ErrPower)
+				cancelBoot(sim.ErrPower)
 				<-ctx.Done()
 			}
 			return r
 		},
-		RetryError: m.wire.scaled(time.Second), RetryClosed: m.wire.scaled(10 * time.Second), AnnounceInterval: m.wire.scaled(time.Minute),
+		RetryError: m.wire.scale(time.Second), RetryClosed: m.wire.scale(10 * time.Second), AnnounceInterval: m.wire.scale(time.Minute),
 	}
 	err := agent.Run(ctx)
 	if cause := context.Cause(ctx); errors.Is(cause, sim.ErrPower) {
@@ -241,7 +241,7 @@ func (m *machine) execute(msg busclient.Message, report func(setup.Progress)) bu
 		if err != nil {
 			return busclient.Reply{ExitStatus: 1, Stderr: err.Error()}
 		}
-		m.tell(Happening{time.Now(), m.hw.Name, StageEnroll, fmt.Sprintf("reported %s, waiting for approval: %s", counted(len(disks), "disk"), m.hw.Serial)})
+		m.emit(Event{time.Now(), m.hw.Name, StageEnroll, fmt.Sprintf("reported %s, waiting for approval: %s", pluralize(len(disks), "disk"), m.hw.Serial)})
 		return busclient.Reply{Stdout: string(b) + "\n"}
 	case setup.Script:
 		r := m.setUp(msg.Env, report)
@@ -255,7 +255,7 @@ func (m *machine) execute(msg busclient.Message, report func(setup.Progress)) bu
 		case !r.OK:
 			text = "setup rejected: " + reason
 		}
-		m.tell(Happening{time.Now(), m.hw.Name, StageSetup, text})
+		m.emit(Event{time.Now(), m.hw.Name, StageSetup, text})
 		return busclient.Reply{ExitStatus: r.Exit, Stdout: r.Line + "\n"}
 	}
 	return busclient.Reply{ExitStatus: 127, Stderr: "unknown script\n"}
@@ -266,8 +266,8 @@ func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agen
 	if err != nil {
 		return agent.Failed(err)
 	}
-	r := agent.Setup(o, m.hw.Hands(), func(p agent.Progress) {
-		m.tell(Happening{time.Now(), m.hw.Name, StageSetup, fmt.Sprintf("setup %d/%d: %s", p.Step, p.Of, p.Text)})
+	r := agent.Setup(o, m.hw.Driver(), func(p agent.Progress) {
+		m.emit(Event{time.Now(), m.hw.Name, StageSetup, fmt.Sprintf("setup %d/%d: %s", p.Step, p.Of, p.Text)})
 		report(setup.Progress{Epoch: o.Epoch, Step: p.Name, Percent: setup.StepPercent(p.Step, p.Of), Text: p.Text})
 	})
 	if r.OK && o.Hostname != "" {
@@ -279,39 +279,39 @@ func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agen
 // runNode authenticates and then sends heartbeats indefinitely. A linked node also runs
 // the link once it is accepted. If once is set, runNode returns when the credential is
 // rejected.
-func (m *machine) serve(ctx context.Context, cred setup.Credential, once bool) error {
+func (m *machine) runNode(ctx context.Context, cred setup.Credential, once bool) error {
 	c, err := client.New(cred.URL, cred.APIKey, client.Trust{CA: []byte(cred.CA)})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	m.say(StageNode, "booted from its pool, authenticating")
-	ctx, cut := context.WithCancelCause(ctx)
-	var beside sync.WaitGroup
-	defer beside.Wait()
-	defer cut(nil)
-	l := &line{ctx, m, c, cred.Epoch, func() {}}
+	m.emitf(StageNode, "booted from its pool, authenticating")
+	ctx, cancelBoot := context.WithCancelCause(ctx)
+	var linkDone sync.WaitGroup
+	defer linkDone.Wait()
+	defer cancelBoot(nil)
+	l := &transport{ctx, m, c, cred.Epoch, func() {}}
 	if m.linked {
-		l.letIn = sync.OnceFunc(func() { beside.Go(func() { m.link(ctx, cut, l, cred) }) })
+		l.onAccepted = sync.OnceFunc(func() { linkDone.Go(func() { m.runLink(ctx, cancelBoot, l, cred) }) })
 	}
 	err = agent.RunHeartbeat(l, once)
-	if why := gone(ctx); why != nil {
-		return why
+	if cause := stopCause(ctx); cause != nil {
+		return cause
 	}
 	return err
 }
 
 // A transport connects a simulated node to the control plane.
-type line struct {
-	ctx   context.Context
-	m     *machine
-	api   api.AgentService
-	epoch int64
-	letIn func() // called when the control plane accepts the node
+type transport struct {
+	ctx        context.Context
+	m          *machine
+	api        api.AgentService
+	epoch      int64
+	onAccepted func() // called when the control plane accepts the node
 }
 
 // Refresh implements agent.Transport.
-func (l *line) Refresh() error {
+func (l *transport) Refresh() error {
 	l.m.mu.Lock()
 	r := api.RefreshRequest{Hostname: l.m.hw.Hostname, Epoch: l.epoch, Sysinfo: l.m.hw.Sysinfo(api.Build), Version: api.Build}
 	var err error
@@ -321,26 +321,26 @@ func (l *line) Refresh() error {
 		return err
 	}
 	if _, err = l.api.Refresh(l.ctx, r); err == nil {
-		l.letIn()
+		l.onAccepted()
 	}
 	return err
 }
 
 // Beat implements agent.Transport.
-func (l *line) Beat() (int, error) {
+func (l *transport) Beat() (int, error) {
 	r, err := l.api.Heartbeat(l.ctx, api.Heartbeat{Version: api.Build})
 	return r.NextSeconds, err
 }
 
 // Log implements agent.Transport. It drops messages during shutdown.
-func (l *line) Log(text string) {
+func (l *transport) Log(text string) {
 	if l.ctx.Err() == nil {
-		l.m.say(StageNode, "%s", text)
+		l.m.emitf(StageNode, "%s", text)
 	}
 }
 
 // Rand implements agent.Transport.
-func (l *line) Rand() float64 { return rand.Float64() }
+func (l *transport) Rand() float64 { return rand.Float64() }
 
 // Pause implements agent.Transport.
-func (l *line) Pause(d time.Duration) error { return sleep(l.ctx, d) }
+func (l *transport) Pause(d time.Duration) error { return sleep(l.ctx, d) }

@@ -20,95 +20,95 @@ import (
 
 // A linkedNode is a simulated node that applies declarations to sim.FakeResources using
 // the real agent logic. Its resources run and are healthy immediately.
-type linked struct {
-	*sim.Life
-	line *nodeLine
+type linkedNode struct {
+	*sim.Session
+	transport *nodeTransport
 }
 
 // A nodeTransport implements sim.Transport for one boot of a node.
-type nodeLine struct {
-	*line
-	cut  context.CancelCauseFunc // ends this boot
-	cred setup.Credential
-	by   *client.Client // authenticates with the node certificate
-	on   time.Time
+type nodeTransport struct {
+	*transport
+	cancel     context.CancelCauseFunc // ends this boot
+	cred       setup.Credential
+	certClient *client.Client // authenticates with the node certificate
+	bootedAt   time.Time
 }
 
-var _ sim.Line = (*nodeLine)(nil)
+var _ sim.Transport = (*nodeTransport)(nil)
 
 // runLink runs the link until ctx is done. Resources exist only in memory, so a new
 // process creates them again.
-func (m *machine) link(ctx context.Context, cut context.CancelCauseFunc, l *line, cred setup.Credential) {
+func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFunc, l *transport, cred setup.Credential) {
 	if m.node == nil {
-		m.node = &sim.Node{Ground: sim.NewGround(), Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0",
+		m.node = &sim.Node{Resources: sim.NewFakeResources(), Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0",
 			Firmware: "bios", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"}}
 		if m.hw.Firmware == sim.UEFI {
 			m.node.Profile.Firmware = "uefi"
 		}
 	}
 	m.mu.Lock()
-	m.node.Facts.UUID, m.node.Facts.Hostname, m.node.Address = m.hw.Self(), m.hw.Hostname, m.address
+	m.node.Facts.UUID, m.node.Facts.Hostname, m.node.Address = m.hw.EffectiveUUID(), m.hw.Hostname, m.address
 	m.mu.Unlock()
 	m.boots++
-	n := &nodeLine{line: &line{ctx, m, l.api, l.epoch, nil}, cut: cut, cred: cred, on: time.Now()}
-	err := agent.Run(&linked{m.node.Live(n), n})
-	if n.by != nil {
-		n.by.Close()
+	n := &nodeTransport{transport: &transport{ctx, m, l.api, l.epoch, nil}, cancel: cancelBoot, cred: cred, bootedAt: time.Now()}
+	err := agent.Run(&linkedNode{m.node.PowerOn(n), n})
+	if n.certClient != nil {
+		n.certClient.Close()
 	}
 	if ctx.Err() == nil {
-		cut(err) // the node was retired
+		cancelBoot(err) // the node was retired
 	}
 }
 
 // Apply implements agent.Link and logs the outcome.
-func (l *linked) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
-	r, err := l.Life.Apply(d, trigger)
+func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+	r, err := l.Session.Apply(d, trigger)
 	if err == nil && r.Summary() != "" {
-		l.line.Log(fmt.Sprintf("applied declaration generation %d: %s, %s", d.Generation, counted(len(d.Resources), "resource"), r.Outcome))
+		l.transport.Log(fmt.Sprintf("applied declaration generation %d: %s, %s", d.Generation, pluralize(len(d.Resources), "resource"), r.Outcome))
 	}
 	return r, err
 }
 
 // Describe implements agent.Link. The reported pool reflects the agent's changes to it.
-func (l *linked) Describe() error {
-	m := l.line.m
+func (l *linkedNode) Describe() error {
+	m := l.transport.m
 	m.mu.Lock()
 	if len(m.hw.Pools) > 0 {
 		m.node.Profile.Pool = m.node.Pool(m.hw.Pools[0])
 	}
 	m.mu.Unlock()
-	return l.Life.Describe()
+	return l.Session.Describe()
 }
 
 // Health implements agent.Link. Every check passes.
-func (l *linked) Health() error {
+func (l *linkedNode) Health() error {
 	found := make([]agent.Probe, len(l.Tracker.Checks()))
 	for i := range found {
 		found[i] = agent.Probe{Healthy: true, CaughtUp: true}
 	}
 	l.Tracker.Record(found, l.Moment().Wall)
-	return l.Life.Health()
+	return l.Session.Health()
 }
 
 // Call implements sim.Transport. It skips refresh requests, because the node sent one
 // before it started the link.
-func (n *nodeLine) Call(what string, in, out any) (err error) {
+func (n *nodeTransport) Call(what string, in, out any) (err error) {
 	switch v := in.(type) {
 	case api.RefreshRequest:
 	case api.Profile:
-		if err = n.by.LinkProfile(n.ctx, v); err == nil {
-			err = n.hardware()
+		if err = n.certClient.LinkProfile(n.ctx, v); err == nil {
+			err = n.reportHardware()
 		}
 	case []resource.Owned:
-		err = n.by.SetLinkOwned(n.ctx, v)
+		err = n.certClient.SetLinkOwned(n.ctx, v)
 	case []api.PlacementHealth:
-		err = n.by.SetLinkHealth(n.ctx, v)
+		err = n.certClient.SetLinkHealth(n.ctx, v)
 	case resource.Report:
-		err = n.by.LinkReport(n.ctx, v)
+		err = n.certClient.LinkReport(n.ctx, v)
 	case api.LinkPoll:
-		*out.(*api.LinkResponse), err = n.by.LinkNext(n.ctx, v)
+		*out.(*api.LinkResponse), err = n.certClient.LinkNext(n.ctx, v)
 	case nil:
-		*out.(*[]resource.Owned), err = n.by.LinkOwned(n.ctx)
+		*out.(*[]resource.Owned), err = n.certClient.LinkOwned(n.ctx)
 	default:
 		err = fmt.Errorf("simulated node does not support call %q", what)
 	}
@@ -117,21 +117,21 @@ func (n *nodeLine) Call(what string, in, out any) (err error) {
 
 // reportHardware sends the hardware inventory, so that a disk outside the pool can be
 // adopted.
-func (n *nodeLine) hardware() error {
+func (n *nodeTransport) reportHardware() error {
 	n.m.mu.Lock()
 	h, err := n.m.hw.Hardware()
 	n.m.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	return n.by.LinkHardware(n.ctx, h)
+	return n.certClient.LinkHardware(n.ctx, h)
 }
 
 // Certify implements sim.Transport.
-func (n *nodeLine) Certify(anew, rekey bool) error {
+func (n *nodeTransport) Certify(renew, rekey bool) error {
 	switch id := n.m.identity; {
-	case n.by == nil, anew && !rekey, !rekey && !id.Fresh(time.Now()):
-		return n.certify(id, n.cred.APIKey)
+	case n.certClient == nil, renew && !rekey, !rekey && !id.Fresh(time.Now()):
+		return n.requestCertificate(id, n.cred.APIKey)
 	case rekey:
 		return n.rekey()
 	}
@@ -139,7 +139,7 @@ func (n *nodeLine) Certify(anew, rekey bool) error {
 }
 
 // Expunged implements sim.Transport.
-func (n *nodeLine) Expunged(tombstone string) bool {
+func (n *nodeTransport) Expunged(tombstone string) bool {
 	return credential.VerifyTombstone([]byte(n.cred.CA), n.cred.APIKey, tombstone)
 }
 
@@ -148,12 +148,12 @@ var errRekeyed = errors.New("agent key was rotated")
 
 // rekey fetches the next agent key and uses it to certify a new key pair, which revokes
 // the old key.
-func (n *nodeLine) rekey() error {
-	next, err := n.by.LinkKey(n.ctx)
+func (n *nodeTransport) rekey() error {
+	next, err := n.certClient.LinkKey(n.ctx)
 	if err != nil {
 		return err
 	}
-	if err := n.certify(credential.Identity{}, next.APIKey); err != nil {
+	if err := n.requestCertificate(credential.Identity{}, next.APIKey); err != nil {
 		return err
 	}
 	n.m.mu.Lock()
@@ -167,13 +167,13 @@ func (n *nodeLine) rekey() error {
 	}
 	n.cred.APIKey = next.APIKey
 	n.m.rekeyed = n.cred
-	n.cut(errRekeyed)
+	n.cancel(errRekeyed)
 	return n.m.save()
 }
 
 // requestCertificate obtains a certificate for the key pair in id, generating one if id
 // has none.
-func (n *nodeLine) certify(id credential.Identity, key string) (err error) {
+func (n *nodeTransport) requestCertificate(id credential.Identity, key string) (err error) {
 	if id.Key == nil {
 		if id, err = credential.NewIdentity(); err != nil {
 			return err
@@ -197,43 +197,43 @@ func (n *nodeLine) certify(id credential.Identity, key string) (err error) {
 		return err
 	}
 	trust.Pair = id.TLS()
-	by, err := client.New(n.cred.URL, "", trust)
+	certClient, err := client.New(n.cred.URL, "", trust)
 	if err != nil {
 		return err
 	}
-	if n.by != nil {
-		n.by.Close()
+	if n.certClient != nil {
+		n.certClient.Close()
 	}
-	n.m.identity, n.by = id, by
+	n.m.identity, n.certClient = id, certClient
 	return nil
 }
 
 // Node implements sim.Transport.
-func (n *nodeLine) Node() string { return n.m.identity.NodeID() }
+func (n *nodeTransport) Node() string { return n.m.identity.NodeID() }
 
 // DeleteIdentity implements sim.Transport.
-func (n *nodeLine) Forget() error {
+func (n *nodeTransport) DeleteIdentity() error {
 	n.m.identity, n.m.node = credential.Identity{}, nil
 	return nil
 }
 
 // Reboot implements sim.Transport.
-func (n *nodeLine) Reboot() error {
-	n.cut(busclient.ErrReboot)
+func (n *nodeTransport) Reboot() error {
+	n.cancel(busclient.ErrReboot)
 	return nil
 }
 
 // Sleep implements sim.Transport.
-func (n *nodeLine) Sleep(d time.Duration) error { return n.Pause(d) }
+func (n *nodeTransport) Sleep(d time.Duration) error { return n.Pause(d) }
 
 // Moment implements sim.Transport.
-func (n *nodeLine) Moment() agent.Moment {
-	return agent.Moment{Wall: time.Now(), Boot: fmt.Sprint("boot ", n.m.boots), Up: time.Since(n.on)}
+func (n *nodeTransport) Moment() agent.Moment {
+	return agent.Moment{Wall: time.Now(), Boot: fmt.Sprint("boot ", n.m.boots), Up: time.Since(n.bootedAt)}
 }
 
 // stopCause returns the cause if the node stopped itself by rebooting, rekeying or
 // retiring, and nil otherwise.
-func gone(ctx context.Context) error {
+func stopCause(ctx context.Context) error {
 	if cause := context.Cause(ctx); errors.Is(cause, busclient.ErrReboot) || errors.Is(cause, errRekeyed) || errors.Is(cause, agent.ErrRetired) {
 		return cause
 	}

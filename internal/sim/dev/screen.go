@@ -12,52 +12,52 @@ import (
 type Screen struct {
 	W        io.Writer
 	Terminal bool // W supports cursor movement
-	Colour   bool
+	Color    bool
 	Rows     int    // maximum machine rows; with more machines only the totals are shown
 	Columns  int    // terminal width; 0 means 80
-	Foot     string // hint shown on the last line
+	Footer   string // hint shown on the last line
 
-	state map[string]Happening
-	order []string
-	drawn int // height of the status area, which the next event erases
+	state        map[string]Event
+	order        []string
+	statusHeight int // height of the status area, which the next event erases
 }
 
-var stageColour = map[Stage]string{
+var stageColors = map[Stage]string{
 	StageOff: "2", StageFirmware: "36", StageEnroll: "33", StageSetup: "35", StageNode: "32", StageRescue: "31", StageControl: "34",
 }
 
-func (s *Screen) paint(code, text string) string {
-	if !s.Colour || code == "" {
+func (s *Screen) colorize(code, text string) string {
+	if !s.Color || code == "" {
 		return text
 	}
 	return "\x1b[" + code + "m" + text + "\x1b[0m"
 }
 
 // Print shows one event.
-func (s *Screen) Tell(h Happening) {
+func (s *Screen) Print(h Event) {
 	var b strings.Builder
-	if s.drawn > 0 {
-		fmt.Fprintf(&b, "\x1b[%dA\x1b[J", s.drawn)
+	if s.statusHeight > 0 {
+		fmt.Fprintf(&b, "\x1b[%dA\x1b[J", s.statusHeight)
 	}
 	name := h.Machine
 	if name == "" {
 		name = "muster"
 	}
-	fmt.Fprintf(&b, "%s  %-6s  %s  %s\n", s.paint("2", h.At.Local().Format("15:04:05")), Printable(name),
-		s.paint(stageColour[h.Stage], fmt.Sprintf("%-8s", h.Stage)), Printable(h.Text))
-	s.note(h)
+	fmt.Fprintf(&b, "%s  %-6s  %s  %s\n", s.colorize("2", h.At.Local().Format("15:04:05")), Printable(name),
+		s.colorize(stageColors[h.Stage], fmt.Sprintf("%-8s", h.Stage)), Printable(h.Text))
+	s.recordState(h)
 	if s.Terminal {
-		s.draw(&b)
+		s.drawStatus(&b)
 	}
 	io.WriteString(s.W, b.String())
 }
 
-func (s *Screen) note(h Happening) {
+func (s *Screen) recordState(h Event) {
 	if h.Machine == "" || h.Stage == StageControl {
 		return
 	}
 	if s.state == nil {
-		s.state = map[string]Happening{}
+		s.state = map[string]Event{}
 	}
 	if _, known := s.state[h.Machine]; !known {
 		s.order = append(s.order, h.Machine)
@@ -67,29 +67,29 @@ func (s *Screen) note(h Happening) {
 }
 
 // drawStatus appends the status area to b.
-func (s *Screen) draw(b *strings.Builder) {
-	rows := []string{"", s.counts()}
-	room := s.Columns - 20 // 20 columns precede the text
+func (s *Screen) drawStatus(b *strings.Builder) {
+	rows := []string{"", s.stageCounts()}
+	width := s.Columns - 20 // 20 columns precede the text
 	if s.Columns == 0 {
-		room = 60
+		width = 60
 	}
 	if len(s.order) <= s.Rows {
 		for _, name := range s.order {
 			h := s.state[name]
-			rows = append(rows, fmt.Sprintf("  %-6s  %s  %s", Printable(name), s.paint(stageColour[h.Stage], fmt.Sprintf("%-8s", h.Stage)), clipped(Printable(h.Text), room)))
+			rows = append(rows, fmt.Sprintf("  %-6s  %s  %s", Printable(name), s.colorize(stageColors[h.Stage], fmt.Sprintf("%-8s", h.Stage)), truncate(Printable(h.Text), width)))
 		}
 	}
-	if s.Foot != "" {
-		rows = append(rows, "", clipped(s.Foot, room+19))
+	if s.Footer != "" {
+		rows = append(rows, "", truncate(s.Footer, width+19))
 	}
 	for _, r := range rows {
 		b.WriteString(r + "\n")
 	}
-	s.drawn = len(rows)
+	s.statusHeight = len(rows)
 }
 
 // stageCounts formats the number of machines in each stage.
-func (s *Screen) counts() string {
+func (s *Screen) stageCounts() string {
 	n := map[Stage]int{}
 	for _, h := range s.state {
 		n[h.Stage]++
@@ -100,7 +100,7 @@ func (s *Screen) counts() string {
 	}
 	for _, st := range []Stage{StageOff, StageFirmware, StageEnroll, StageSetup, StageNode, StageRescue} {
 		if n[st] > 0 {
-			parts = append(parts, s.paint(stageColour[st], fmt.Sprintf("%d %s", n[st], st)))
+			parts = append(parts, s.colorize(stageColors[st], fmt.Sprintf("%d %s", n[st], st)))
 		}
 	}
 	return strings.Join(parts, ", ")
@@ -117,7 +117,7 @@ func Printable(s string) string {
 	}, s)
 }
 
-func clipped(s string, n int) string {
+func truncate(s string, n int) string {
 	r := []rune(s)
 	switch {
 	case n <= 0:

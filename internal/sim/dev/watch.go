@@ -19,7 +19,7 @@ func randomHex() (string, error) {
 
 // watchAudit emits each new audit entry as an event. If Config.Auto is set, it also
 // approves every pending setup.
-func (d *Dev) watch(ctx context.Context) {
+func (d *Dev) watchAudit(ctx context.Context) {
 	f := d.admin()
 	filter := api.AuditFilter{Limit: 1000}
 	for { // skip entries from earlier runs
@@ -29,10 +29,10 @@ func (d *Dev) watch(ctx context.Context) {
 		}
 		filter.After = es[len(es)-1].Seq
 	}
-	tried := map[string]int{}
+	attempts := map[string]int{}
 	for ctx.Err() == nil {
 		if d.cfg.Auto {
-			d.approveAll(ctx, f, tried)
+			d.approveAll(ctx, f, attempts)
 		}
 		filter.Wait = 25 * time.Second
 		es, err := f.Audit(ctx, filter)
@@ -44,14 +44,14 @@ func (d *Dev) watch(ctx context.Context) {
 		}
 		for _, e := range es {
 			filter.After = e.Seq
-			d.tell(d.audited(e))
+			d.emit(d.auditEvent(e))
 		}
 	}
 }
 
 // auditMessages describes audit actions; other actions are shown verbatim. {actor}
 // expands to the entry's actor, and other placeholders to fields of its detail.
-var words = map[string]string{
+var auditMessages = map[string]string{
 	"admit":          "admitted by the boot policy with address {address}",
 	"sight":          "seen by the booter",
 	"announce":       "announcement recorded, serial {serial}",
@@ -73,9 +73,9 @@ var words = map[string]string{
 }
 
 // auditEvent converts an audit entry to an Event.
-func (d *Dev) audited(e api.AuditEntry) Happening {
+func (d *Dev) auditEvent(e api.AuditEntry) Event {
 	name, text := DescribeAudit(e, d.names)
-	return Happening{At: e.At, Machine: name, Stage: StageControl, Text: text}
+	return Event{At: e.At, Machine: name, Stage: StageControl, Text: text}
 }
 
 // DescribeAudit returns the name of the machine that e concerns, if any, and a
@@ -95,26 +95,26 @@ func DescribeAudit(e api.AuditEntry, names map[string]string) (name, text string
 		uuid, _ := detail["server_uuid"].(string)
 		name = names[uuid]
 	}
-	said, known := words[e.Action]
+	message, known := auditMessages[e.Action]
 	if !known || name == "" {
-		said = e.Subject + " " + e.Action + " by {actor}"
+		message = e.Subject + " " + e.Action + " by {actor}"
 	}
-	return name, strings.NewReplacer(pairs...).Replace(said)
+	return name, strings.NewReplacer(pairs...).Replace(message)
 }
 
 // maxApprovals limits automatic approvals per machine. A setup that keeps failing needs
 // an operator.
-const tries = 3
+const maxApprovals = 3
 
 // approveAll approves each pending setup as an operator would: it fetches the plan and
 // confirms the serial number.
-func (d *Dev) approveAll(ctx context.Context, f api.Fleet, tried map[string]int) {
+func (d *Dev) approveAll(ctx context.Context, f api.Fleet, attempts map[string]int) {
 	rs, err := f.Registrations(ctx, api.RegistrationFilter{State: api.AwaitingSetup})
 	if err != nil {
 		return
 	}
 	for _, r := range rs {
-		if r.SurveyedAt == nil || tried[r.ServerUUID] >= tries {
+		if r.SurveyedAt == nil || attempts[r.ServerUUID] >= maxApprovals {
 			continue
 		}
 		name := d.names[r.ServerUUID]
@@ -125,12 +125,12 @@ func (d *Dev) approveAll(ctx context.Context, f api.Fleet, tried map[string]int)
 			if confirm == "" {
 				confirm = p.ServerUUID
 			}
-			tried[r.ServerUUID]++
+			attempts[r.ServerUUID]++
 			_, err = f.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: req, Plan: p.Digest, Confirm: confirm})
 		}
 		if err != nil && ctx.Err() == nil {
-			tried[r.ServerUUID]++
-			d.tell(Happening{time.Now(), name, StageControl, "cannot approve setup: " + err.Error()})
+			attempts[r.ServerUUID]++
+			d.emit(Event{time.Now(), name, StageControl, "cannot approve setup: " + err.Error()})
 		}
 	}
 }

@@ -27,15 +27,15 @@ type wire struct {
 	dhcp    netip.AddrPort // the booter's DHCP address
 	tftp    netip.AddrPort
 	circuit string // circuit ID for option 82
-	hurry   float64
+	speed   float64
 	http    *http.Client
-	say     func(string)
+	print   func(string)
 }
 
 const maxBootFile = 256 << 20
 
 // DHCP implements sim.Wire.
-func (w *wire) DHCP(ctx context.Context, message []byte, patience time.Duration) ([]byte, error) {
+func (w *wire) DHCP(ctx context.Context, message []byte, timeout time.Duration) ([]byte, error) {
 	var p dhcp.Packet
 	if err := p.Parse(message); err != nil {
 		return nil, err
@@ -51,20 +51,20 @@ func (w *wire) DHCP(ctx context.Context, message []byte, patience time.Duration)
 	defer c.Close()
 	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	c.SetDeadline(time.Now().Add(w.scaled(patience)))
+	c.SetDeadline(time.Now().Add(w.scale(timeout)))
 	if _, err := c.Write(p.Append(nil)); err != nil {
-		return nil, w.silence(ctx, err)
+		return nil, w.mapError(ctx, err)
 	}
 	answer := make([]byte, dhcp.MaxSize)
 	n, err := c.Read(answer)
 	if err != nil {
-		return nil, w.silence(ctx, err)
+		return nil, w.mapError(ctx, err)
 	}
-	return w.forward(answer[:n])
+	return w.stripRelayInfo(answer[:n])
 }
 
 // stripRelayInfo removes option 82 from a reply, as a relay does.
-func (w *wire) forward(answer []byte) ([]byte, error) {
+func (w *wire) stripRelayInfo(answer []byte) ([]byte, error) {
 	var p dhcp.Packet
 	if err := p.Parse(answer); err != nil {
 		return nil, err
@@ -77,13 +77,13 @@ func (w *wire) forward(answer []byte) ([]byte, error) {
 }
 
 // mapError converts timeouts and refused connections to sim.ErrNoResponse.
-func (w *wire) silence(ctx context.Context, err error) error {
+func (w *wire) mapError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
 	var op *net.OpError
 	if errors.As(err, &op) {
-		return sim.ErrSilence
+		return sim.ErrNoResponse
 	}
 	return err
 }
@@ -101,7 +101,7 @@ func (w *wire) TFTP(ctx context.Context, _ netip.Addr, name string) ([]byte, err
 	r := tftp.NewReceiver(req, maxBootFile)
 	out, to := tftp.AppendRequest(nil, req), w.tftp
 	buf := make([]byte, 64<<10)
-	for tries := 0; ; {
+	for attempts := 0; ; {
 		if len(out) > 0 {
 			if _, err := c.WriteToUDPAddrPort(out, to); err != nil {
 				return nil, err
@@ -119,8 +119,8 @@ func (w *wire) TFTP(ctx context.Context, _ netip.Addr, name string) ([]byte, err
 		case err != nil && ctx.Err() != nil:
 			return nil, ctx.Err()
 		case err != nil:
-			if tries++; tries > tftp.MaxTries {
-				return nil, sim.ErrSilence
+			if attempts++; attempts > tftp.MaxTries {
+				return nil, sim.ErrNoResponse
 			}
 			if out = out[:0]; to == w.tftp {
 				out = tftp.AppendRequest(out, req)
@@ -171,15 +171,15 @@ func (w *wire) HTTP(ctx context.Context, url string) ([]byte, error) {
 }
 
 // Sleep implements sim.Wire.
-func (w *wire) Sleep(ctx context.Context, d time.Duration) error { return sleep(ctx, w.scaled(d)) }
+func (w *wire) Sleep(ctx context.Context, d time.Duration) error { return sleep(ctx, w.scale(d)) }
 
 // Print implements sim.Wire.
-func (w *wire) Say(line string) { w.say(line) }
+func (w *wire) Print(line string) { w.print(line) }
 
 // scale shortens a firmware delay by the speed factor.
-func (w *wire) scaled(d time.Duration) time.Duration {
-	if w.hurry > 1 {
-		return time.Duration(float64(d) / w.hurry)
+func (w *wire) scale(d time.Duration) time.Duration {
+	if w.speed > 1 {
+		return time.Duration(float64(d) / w.speed)
 	}
 	return d
 }

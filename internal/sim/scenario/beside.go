@@ -64,8 +64,8 @@ func (m *machine) forget() {
 		m.stop()
 		m.lose()
 	}
-	m.node.Kept = nil
-	m.node.Ground.LoseRecord()
+	m.node.SavedState = nil
+	m.node.Resources.LoseLedger()
 	m.w.after(time.Minute, m.powerOn)
 }
 

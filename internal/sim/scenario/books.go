@@ -44,15 +44,15 @@ func (b *books) wrong(w *World) { b.faulted = w.now; b.stir(w) }
 func (b *books) stir(w *World)  { b.stirred = w.now }
 
 // placed is what a thing runs for a placement, if anything.
-func placed(t sim.Thing) (of, name string, runs bool) {
-	if !t.Runs() || t.From == nil || t.From.Container == nil {
+func placed(t sim.Entry) (of, name string, runs bool) {
+	if !t.Running() || t.From == nil || t.From.Container == nil {
 		return "", "", false
 	}
 	return t.From.Container.Environment["MODULE"], t.From.Container.Name, true
 }
 
 // changed hears of everything that a host does.
-func (b *books) changed(m *machine, was, is sim.Thing) {
+func (b *books) changed(m *machine, was, is sim.Entry) {
 	if !m.on || m.gone {
 		return
 	}
@@ -86,8 +86,8 @@ func (b *books) power(m *machine) {
 	}
 	m.counted = by == 1
 	b.wrong(m.w)
-	for _, ref := range slices.Sorted(maps.Keys(m.node.Ground.There)) {
-		t := m.node.Ground.There[ref]
+	for _, ref := range slices.Sorted(maps.Keys(m.node.Resources.Entries)) {
+		t := m.node.Resources.Entries[ref]
 		if of, name, runs := placed(t); runs {
 			if m.on {
 				m.started(t)
@@ -191,8 +191,8 @@ func (b *books) target(w *World) {
 
 // there is what a machine runs, in words.
 func (m *machine) there() (all []string) {
-	for ref, t := range m.node.Ground.There {
-		if ref.Kind() == resource.KindContainer && t.Runs() && t.From != nil {
+	for ref, t := range m.node.Resources.Entries {
+		if ref.Kind() == resource.KindContainer && t.Running() && t.From != nil {
 			all = append(all, fmt.Sprintf("%s (%s)", ref.Key(), t.From.Container.Image))
 		}
 	}
@@ -202,8 +202,8 @@ func (m *machine) there() (all []string) {
 
 // images are those of what a machine runs.
 func (m *machine) images() (all []string) {
-	for ref, t := range m.node.Ground.There {
-		if ref.Kind() == resource.KindContainer && t.Runs() && t.From != nil {
+	for ref, t := range m.node.Resources.Entries {
+		if ref.Kind() == resource.KindContainer && t.Running() && t.From != nil {
 			all = append(all, t.From.Container.Image)
 		}
 	}

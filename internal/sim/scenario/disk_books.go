@@ -117,7 +117,7 @@ func (b *diskBooks) decommissioned(w *World, d api.NodeDisk) {
 	if m == nil || m.nodeID != d.NodeID || m.gone {
 		return
 	}
-	for ref, t := range m.node.Ground.There {
+	for ref, t := range m.node.Resources.Entries {
 		if ref.Kind() == resource.KindDisk && t.State[resource.FieldID] == d.ID {
 			w.fail("disk %s is decommissioned, and %s has it mounted", d.ID, m.name)
 		}

@@ -65,7 +65,7 @@ func (m *machine) refit() {
 func (m *machine) hardware() api.Hardware {
 	h := inventory.HardwareOf(m.node.Facts)
 	for i := range h.Disks {
-		for ref, t := range m.node.Ground.There {
+		for ref, t := range m.node.Resources.Entries {
 			if ref.Kind() == resource.KindDisk && t.From != nil && t.From.Disk.Identity == h.Disks[i].Identity() {
 				h.Disks[i].Contents = []api.Content{{Kind: disklayout.ContentMounted, Name: t.From.Disk.Path}}
 			}
@@ -130,7 +130,7 @@ func (d *drive) move(to *machine) {
 
 // mounted tells whether the machine has a disk mounted.
 func (m *machine) mounted(d *drive) bool {
-	for ref, t := range m.node.Ground.There {
+	for ref, t := range m.node.Resources.Entries {
 		if ref.Kind() == resource.KindDisk && t.From != nil && t.From.Disk.Identity == d.is.Identity() {
 			return true
 		}

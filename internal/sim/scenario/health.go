@@ -16,7 +16,7 @@ const (
 )
 
 // started notes that something begins to run here.
-func (m *machine) started(t sim.Thing) {
+func (m *machine) started(t sim.Entry) {
 	if p := t.From.Container.Environment["PLACEMENT"]; p != "" {
 		m.up[p] = m.w.now.Add(m.w.between(startWithin, catchUpWithin))
 	}
@@ -40,7 +40,7 @@ func (m *machine) probe(c resource.Check) agent.Probe {
 
 // placement tells what a placement is of, and whether it runs here.
 func (m *machine) placement(id string) (module string, runs bool) {
-	for _, t := range m.node.Ground.There {
+	for _, t := range m.node.Resources.Entries {
 		if of, _, runs := placed(t); runs && t.From.Container.Environment["PLACEMENT"] == id {
 			return of, true
 		}
@@ -54,7 +54,7 @@ func (w *World) serving(module string) (n int) {
 		if !m.on || m.gone || m.sick[module].After(w.now) {
 			continue
 		}
-		for _, t := range m.node.Ground.There {
+		for _, t := range m.node.Resources.Entries {
 			if of, _, runs := placed(t); runs && of == module && !m.up[t.From.Container.Environment["PLACEMENT"]].After(w.now) {
 				n++
 			}

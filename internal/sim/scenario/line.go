@@ -72,7 +72,7 @@ func (l line) Expunged(tombstone string) bool {
 	return credential.VerifyTombstone(l.w.plane.ca, l.key, tombstone) || credential.VerifyTombstone(l.w.plane.ca, l.nextKey, tombstone)
 }
 
-func (l line) Forget() error {
+func (l line) DeleteIdentity() error {
 	l.identity, l.key = credential.Identity{}, ""
 	return nil
 }

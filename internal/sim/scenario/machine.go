@@ -34,7 +34,7 @@ type machine struct {
 	on      bool
 	boots   int
 	since   time.Time // it has power
-	life    *sim.Life
+	life    *sim.Session
 	next    func() (ask, bool)
 	stop    func()
 	wait    func(ask) reply // of the coroutine: hands the turn back until there is a reply
@@ -83,14 +83,14 @@ func (w *World) rack(name string) *machine {
 
 // wiped is a machine on which nothing is any more.
 func (m *machine) wiped() {
-	m.node.Kept, m.node.Ground = nil, sim.NewGround()
-	m.node.Holds = func(was, is agent.PersistedState) {
+	m.node.SavedState, m.node.Resources = nil, sim.NewFakeResources()
+	m.node.OnSave = func(was, is agent.PersistedState) {
 		if is.Newest < was.Newest {
 			m.w.fail("%s goes from generation %d to the older %d", m.name, was.Newest, is.Newest)
 		}
 	}
-	m.node.Ground.Mount = m.mount
-	m.node.Ground.Changed = func(ref resource.Ref, was, is sim.Thing) { m.w.books.changed(m, was, is) }
+	m.node.Resources.Mount = m.mount
+	m.node.Resources.Changed = func(ref resource.Ref, was, is sim.Entry) { m.w.books.changed(m, was, is) }
 	for _, d := range m.bays() {
 		d.holds = ""
 	}
@@ -104,7 +104,7 @@ func (m *machine) powerOn() {
 	m.boots++
 	m.on, m.cut, m.ended, m.since = true, false, nil, m.w.now
 	m.w.books.power(m)
-	m.life = m.node.Live(line{m})
+	m.life = m.node.PowerOn(line{m})
 	m.next, m.stop = iter.Pull(func(yield func(ask) bool) {
 		defer func() {
 			if p := recover(); p != nil {
@@ -139,8 +139,8 @@ func (m *machine) lose() {
 	m.on = false
 	m.turn++
 	m.hangUp()
-	m.node.Ground.Faults = sim.GroundFaults{}
-	m.node.Ground.PowerOff(func(resource.Ref) bool { return m.w.dice.IntN(2) == 0 })
+	m.node.Resources.Faults = sim.ResourceFaults{}
+	m.node.Resources.PowerOff(func(resource.Ref) bool { return m.w.dice.IntN(2) == 0 })
 	m.w.books.power(m)
 }
 
@@ -206,19 +206,19 @@ func (m *machine) nudge() {
 
 // atRest tells whether the next reconcile would find what the last one left.
 func (m *machine) atRest() bool {
-	for _, l := range m.life.Last.Lines {
+	for _, l := range m.life.LastReport.Lines {
 		if l.Outcome != resource.OutcomeOK {
 			return false
 		}
 	}
-	return m.life.Last.Outcome != resource.OutcomeFailed
+	return m.life.LastReport.Outcome != resource.OutcomeFailed
 }
 
 // ownsWhatRuns tells whether its host knows that it made all that runs there: one
 // that has lost its record may not.
 func (m *machine) ownsWhatRuns() bool {
-	for ref, t := range m.node.Ground.There {
-		if o, _ := m.node.Ground.Get(ref); t.Runs() && o.Origin != resource.OriginCreated {
+	for ref, t := range m.node.Resources.Entries {
+		if o, _ := m.node.Resources.Get(ref); t.Running() && o.Origin != resource.OriginCreated {
 			return false
 		}
 	}

@@ -110,10 +110,10 @@ func (m *machine) play(verb string, rest []string) {
 	case "away":
 		m.leave(span(rest[0]))
 	case "cut":
-		m.node.Ground.Faults.PowerCutAt = number(rest[0])
+		m.node.Resources.Faults.PowerCutAt = number(rest[0])
 	case "lie":
 		w.books.wrong(w)
-		m.node.Ground.Faults.Lies = number(rest[0])
+		m.node.Resources.Faults.SilentFailures = number(rest[0])
 	case "jump":
 		m.skew += span(rest[0])
 	case "sick":

@@ -40,7 +40,7 @@ func (e *existence) begin() {
 	e.done.Go(func() {
 		for e.reboots = true; e.reboots; {
 			e.began, e.reboots = time.Now(), false
-			_ = agent.Run(&lookedAt{e.m.node.Live(e), e})
+			_ = agent.Run(&lookedAt{e.m.node.PowerOn(e), e})
 		}
 	})
 }
@@ -53,14 +53,14 @@ func (e *existence) end() {
 // lookedAt is a life whose ground the test may look at between its acts, and whose
 // placements are up as soon as they run.
 type lookedAt struct {
-	*sim.Life
+	*sim.Session
 	e *existence
 }
 
 func (l *lookedAt) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	l.e.mu.Lock()
 	defer l.e.mu.Unlock()
-	r, err := l.Life.Apply(d, trigger)
+	r, err := l.Session.Apply(d, trigger)
 	found := make([]agent.Probe, len(d.Checks))
 	for i := range found {
 		found[i] = agent.Probe{Healthy: true, CaughtUp: true}
@@ -72,11 +72,11 @@ func (l *lookedAt) Apply(d *resource.Declaration, trigger string) (resource.Repo
 func (e *existence) Moment() agent.Moment {
 	return agent.Moment{Wall: time.Now(), Boot: fmt.Sprint(e.began.UnixNano()), Up: time.Since(e.began)}
 }
-func (e *existence) Rand() float64 { return rand.Float64() }
-func (e *existence) Log(string)    {}
-func (e *existence) Node() string  { return e.identity.NodeID() }
-func (e *existence) Reboot() error { e.reboots = true; return nil }
-func (e *existence) Forget() error { return nil }
+func (e *existence) Rand() float64         { return rand.Float64() }
+func (e *existence) Log(string)            {}
+func (e *existence) Node() string          { return e.identity.NodeID() }
+func (e *existence) Reboot() error         { e.reboots = true; return nil }
+func (e *existence) DeleteIdentity() error { return nil }
 
 func (e *existence) Expunged(tombstone string) bool {
 	return credential.VerifyTombstone(e.r.m.CA, e.m.key, tombstone)

@@ -213,10 +213,10 @@ func (r *reality) tamper(e *existence, verb string, rest []string) {
 		e.slow = min(span(rest[0]), time.Second)
 		r.after(rest[1], func() { defer r.pause(m.name)(); e.slow = 0 })
 	case "forget":
-		m.node.Kept = nil
-		m.node.Ground.LoseRecord()
+		m.node.SavedState = nil
+		m.node.Resources.LoseLedger()
 	case "lie":
-		m.node.Ground.Faults.Lies = number(rest[0])
+		m.node.Resources.Faults.SilentFailures = number(rest[0])
 		for range number(rest[0]) { // a start stands in for the reconcile of ten minutes
 			r.after("24h", func() { r.pause(m.name)() })
 		}
@@ -244,7 +244,7 @@ func (r *reality) enrol(facts inventory.Facts) (api.EnrollReply, error) {
 }
 
 func (r *reality) adopt(m *machine, labels map[string]string) {
-	m.node.Ground.Changed, m.node.Holds = nil, nil // the simulation's books
+	m.node.Resources.Changed, m.node.OnSave = nil, nil // the simulation's books
 	reply, err := r.enrol(m.node.Facts)
 	r.must(err)
 	m.nodeID, m.key = reply.NodeID, reply.APIKey
