@@ -13,7 +13,7 @@ import (
 
 // The examples in the modules page parse, and the page mentions every field.
 func TestFleetPage(t *testing.T) {
-	text, err := os.ReadFile("../../docs/fleet.md")
+	text, err := os.ReadFile("../../docs/reference/modules.md")
 	if err != nil {
 		t.Fatal(err)
 	}

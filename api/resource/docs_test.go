@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-const declarationsPage = "../../docs/declarations.md"
+const declarationsPage = "../../docs/reference/declarations.md"
 
 // The examples in the declarations page parse, its removal table matches the code, and
 // it mentions every field.

@@ -40,7 +40,7 @@ func capturedRequests(t *testing.T, name string) (ps [][]byte) {
 	return ps
 }
 
-// A bootFailure is one example in docs/explain.md.
+// A bootFailure is one example in docs/how-to/troubleshoot-boot.md.
 type bootFailure struct {
 	title  string
 	pcap   string
@@ -168,10 +168,10 @@ func (c bootFailure) successfulBoot(ask api.BootStep, image api.Image) []api.Boo
 	return steps
 }
 
-// TestExplainDocs generates docs/explain.md, the output of "boot explain" for each kind
+// TestExplainDocs generates docs/how-to/troubleshoot-boot.md, the output of "boot explain" for each kind
 // of failure, and checks that every suggested command exists.
 func TestExplainDocs(t *testing.T) {
-	const path = "../../docs/explain.md"
+	const path = "../../docs/how-to/troubleshoot-boot.md"
 	var b bytes.Buffer
 	b.WriteString("# Why does this machine not boot?\n\nThis page shows the output of `muster boot explain MAC` for each kind of failure. `make generate`\n" +
 		"creates it by running packets captured from real firmware through the booter's decision logic.\n")

@@ -68,7 +68,7 @@ func undent(s string) string {
 }
 
 func TestDocsAreNotStale(t *testing.T) {
-	const path = "../../docs/cli.md"
+	const path = "../../docs/reference/cli.md"
 	a := &app{env: env{getenv: func(string) string { return "" }}}
 	got := cliDocs(a.rootCmd())
 	if *update {

@@ -24,7 +24,7 @@ according to its rule.
 Module versions are immutable, and at most one version is desired at a time. The
 planner updates placements to that version while keeping the module's minimum
 available. All versions are stored, so you can return to any of them. See
-docs/fleet.md for examples.`,
+docs/reference/modules.md for examples.`,
 		a.moduleAdd(), a.moduleLs(), a.moduleShow(), a.moduleSetDesired(), a.moduleRm())
 }
 

@@ -60,7 +60,7 @@ func TestClaimAcrossControlPlanes(t *testing.T) {
 // TestClaimsPage: what the page tells schedulers to ask is answered.
 func TestClaimsPage(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/claims.md")
+	page, err := os.ReadFile("../../docs/how-to/drain-kubernetes-nodes.md")
 	if err != nil {
 		t.Fatal(err)
 	}

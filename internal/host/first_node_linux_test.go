@@ -65,7 +65,7 @@ func TestFirstNodeForReal(t *testing.T) {
 }
 
 // This repeats TestFirstNodeForReal in a virtual machine with its own kernel and disk.
-// With -update, it writes the transcript to docs/first-node.md.
+// With -update, it writes the transcript to docs/tutorials/first-node.md.
 func TestFirstNodeInVM(t *testing.T) {
 	dist := buildBundlePackages(t)
 	page := "# The first node\n\nThis is the output of the README's three commands in a virtual machine without a network.\n" +
@@ -93,13 +93,13 @@ func TestFirstNodeInVM(t *testing.T) {
 		})
 	}
 	if *update && !t.Failed() {
-		if err := os.WriteFile("../../docs/first-node.md", []byte(page), 0o644); err != nil {
+		if err := os.WriteFile("../../docs/tutorials/first-node.md", []byte(page), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-var update = flag.Bool("update", false, "record docs/first-node.md and docs/lost-store.md")
+var update = flag.Bool("update", false, "record docs/tutorials/first-node.md and docs/how-to/recover-agent-state.md")
 
 var bundles = []string{"embedded", "postgresql"}
 

@@ -199,7 +199,7 @@ func TestLostStoreWithControlPlane(t *testing.T) {
 		owned = strings.Replace(owned, strings.Repeat(" ", len(b.dir)-len("/srv")), "", 1) // the heading was padded to the temporary path's width
 		text = regexp.MustCompile(`(?m)^time=.*cannot read disk.*\n`).ReplaceAllString(text, "")
 		page := strings.NewReplacer(b.state, stateDir, b.dir, "/srv", "DIR", "/srv").Replace(fmt.Sprintf(strings.ReplaceAll(lostStorePage, "'", "`"), owned, out, text, n.Report.Briefing().Text()))
-		if err := os.WriteFile("../../docs/lost-store.md", []byte(page), 0o644); err != nil {
+		if err := os.WriteFile("../../docs/how-to/recover-agent-state.md", []byte(page), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -35,10 +35,10 @@ type trackedBody struct{ read bool }
 
 func (u *trackedBody) Read([]byte) (int, error) { u.read = true; return 0, io.EOF }
 
-const accessGolden = "../../../docs/access.md"
+const accessGolden = "../../../docs/reference/permissions.md"
 
 // TestAccess requests every route as every caller and compares the responses with
-// docs/access.md. A denied request must not have its body read or reach the service.
+// docs/reference/permissions.md. A denied request must not have its body read or reach the service.
 func TestAccess(t *testing.T) {
 	f := new(fake)
 	a := httpapi.New(f, httpapi.Options{})
@@ -68,7 +68,7 @@ func TestAccess(t *testing.T) {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(strings.Split(string(want), "\n"), strings.Split(b.String(), "\n")); diff != "" {
-		t.Errorf("docs/access.md differs (-committed +actual):\n%s", diff)
+		t.Errorf("docs/reference/permissions.md differs (-committed +actual):\n%s", diff)
 	}
 	t.Logf("%d routes × %d callers = %d requests", len(a.Routes()), len(callers()), len(a.Routes())*len(callers()))
 }

@@ -118,7 +118,7 @@ func New(svc Service, o Options) *API {
 	return a
 }
 
-// registerRoutes registers every route. The order is that of docs/access.md.
+// registerRoutes registers every route. The order is that of docs/reference/permissions.md.
 func (a *API) registerRoutes() {
 	a.registerHealthRoutes()
 	a.registerRegistrationRoutes()

@@ -53,9 +53,9 @@ func sorted[S ~string](words []S) (out []string) {
 	return out
 }
 
-const golden = "../../../docs/openapi.json"
+const golden = "../../../docs/reference/openapi.json"
 
-// documentedOperations returns the operations of docs/openapi.json as mux patterns.
+// documentedOperations returns the operations of docs/reference/openapi.json as mux patterns.
 func documentedOperations(t *testing.T) (ops []string) {
 	t.Helper()
 	b, err := os.ReadFile(golden)
@@ -76,7 +76,7 @@ func documentedOperations(t *testing.T) (ops []string) {
 	return ops
 }
 
-// TestDocument compares the served document with docs/openapi.json.
+// TestDocument compares the served document with docs/reference/openapi.json.
 func TestDocument(t *testing.T) {
 	got := httpapi.New(new(fake), httpapi.Options{Version: "1"}).Document()
 	if *update {
@@ -89,6 +89,6 @@ func TestDocument(t *testing.T) {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(strings.Split(string(want), "\n"), strings.Split(string(got), "\n")); diff != "" {
-		t.Errorf("docs/openapi.json is stale; regenerate it with: go test ./internal/control/httpapi -run TestDocument -update\n%s", diff)
+		t.Errorf("docs/reference/openapi.json is stale; regenerate it with: go test ./internal/control/httpapi -run TestDocument -update\n%s", diff)
 	}
 }
