@@ -1,7 +1,8 @@
-// Command musterd is the control plane.
+// Command musterd runs the muster control plane.
 //
-// It owns flags, environment, signals and exit codes; everything else is in
-// package control. It must never print a secret but where a command is asked for it.
+// This package handles flags, environment variables, signals and exit codes; package
+// control does the rest. It prints a secret only when a command explicitly requests
+// one.
 package main
 
 import (
@@ -21,8 +22,8 @@ import (
 
 // Exit codes.
 const (
-	failure = 1 // it could not do what was asked, and says why
-	usage   = 2 // the command line is wrong
+	failure = 1 // the command failed
+	usage   = 2 // the command line is invalid
 )
 
 func main() {
@@ -31,7 +32,7 @@ func main() {
 	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// A failed error came from the work, not from the command line.
+// A commandError is an error from running a command, as opposed to a usage error.
 type failed struct{ error }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
@@ -49,7 +50,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return usage
 }
 
-// work marks the errors of a command's work.
+// runE adapts f to cobra and wraps its errors in commandError.
 func work(f func(ctx context.Context, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		if err := f(cmd.Context(), args); err != nil {
@@ -65,11 +66,11 @@ func root(stdout, stderr io.Writer) *cobra.Command {
 	verbose := false
 	cmd := &cobra.Command{
 		Use:   "musterd",
-		Short: "the control plane of muster",
-		Long: "musterd keeps what is known of the machines of a fleet, and answers operators, booters and hosts over HTTPS.\n" +
-			"At its first start it makes a CA, a master key and the operator \"admin\". The password is in DIR/first-login, a\n" +
-			"JSON file for its owner alone. Where DIR is the default, \"muster\" on this machine logs in with that by itself;\n" +
-			"else give its \"password\" to \"muster login\". It goes when the password is changed.",
+		Short: "run the muster control plane",
+		Long: "musterd stores the state of a fleet and serves the HTTPS API for operators, booters and agents.\n" +
+			"On first start it creates a CA, a master key and the operator \"admin\". The password is written to DIR/first-login,\n" +
+			"a JSON file that only its owner can read. If DIR is the default, \"muster\" on this machine logs in automatically;\n" +
+			"otherwise pass the file's \"password\" to \"muster login\". The file is deleted when the password is changed.",
 		Args:          cobra.NoArgs,
 		SilenceUsage:  true,
 		SilenceErrors: true,
@@ -86,13 +87,13 @@ func root(stdout, stderr io.Writer) *cobra.Command {
 	cmd.SetOut(stdout)
 	cmd.SetErr(stderr)
 	all := cmd.PersistentFlags()
-	all.StringVar(&cfg.Dir, "dir", control.DefaultDir(), "directory of its state")
+	all.StringVar(&cfg.Dir, "dir", control.DefaultDir(), "state directory")
 	all.StringVar(&cfg.Store, "store", os.Getenv("MUSTER_STORE"), "postgres://… or the path of a SQLite file (default DIR/muster.db; environment MUSTER_STORE)")
 	own := cmd.Flags()
 	own.StringVar(&cfg.Listen, "listen", "127.0.0.1:8443", "address to serve HTTPS on")
-	own.StringVar(&cfg.Advertise, "advertise", "", "https://HOST:PORT by which machines reach it (default: made from --listen and --name)")
-	own.StringArrayVar(&cfg.Names, "name", nil, "name or address to put into the server's certificate; may be repeated")
-	own.StringArrayVar(&ips, "ip", nil, "the same as --name, for an address")
+	own.StringVar(&cfg.Advertise, "advertise", "", "URL (https://HOST:PORT) at which machines reach the control plane (default: derived from --listen and --name)")
+	own.StringArrayVar(&cfg.Names, "name", nil, "host name or address to include in the server certificate; may be repeated")
+	own.StringArrayVar(&ips, "ip", nil, "IP address to include in the server certificate; same as --name")
 	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
 	cmd.AddCommand(version(stdout), ca(&cfg, stdout), resetPassword(&cfg, stdout), key(&cfg, stdout), adoptMasterKey(&cfg))
 	return cmd
@@ -107,7 +108,7 @@ func version(stdout io.Writer) *cobra.Command {
 }
 
 func ca(cfg *control.Config, stdout io.Writer) *cobra.Command {
-	return &cobra.Command{Use: "ca", Short: "print the CA's certificate and fingerprint", Args: cobra.NoArgs,
+	return &cobra.Command{Use: "ca", Short: "print the CA certificate and its fingerprint", Args: cobra.NoArgs,
 		RunE: work(func(context.Context, []string) error {
 			pem, fingerprint, err := control.ReadCA(cfg.Dir)
 			if err != nil {
@@ -119,8 +120,8 @@ func ca(cfg *control.Config, stdout io.Writer) *cobra.Command {
 }
 
 func resetPassword(cfg *control.Config, stdout io.Writer) *cobra.Command {
-	return &cobra.Command{Use: "reset-password NAME", Short: "give an operator a new password, printed once",
-		Long: "It works on the store itself, so that whoever owns the host can always get in. The operator's tokens end.",
+	return &cobra.Command{Use: "reset-password NAME", Short: "reset an operator's password and print the new one",
+		Long: "Resets the password directly in the database, so the owner of this host can always regain access. The password is\nprinted once, and the operator's tokens are revoked.",
 		Args: cobra.ExactArgs(1),
 		RunE: work(func(ctx context.Context, args []string) error {
 			password, err := control.ResetPassword(ctx, *cfg, args[0])
@@ -133,10 +134,10 @@ func resetPassword(cfg *control.Config, stdout io.Writer) *cobra.Command {
 }
 
 func key(cfg *control.Config, stdout io.Writer) *cobra.Command {
-	cmd := &cobra.Command{Use: "key", Short: "API keys, made on the store itself", Args: cobra.NoArgs}
+	cmd := &cobra.Command{Use: "key", Short: "manage API keys directly in the database", Args: cobra.NoArgs}
 	var n api.CreateKeyRequest
-	create := &cobra.Command{Use: "create --scope SCOPE", Short: "make an API key and print its secret once",
-		Long: "It works on the store itself: this is how a booter on the same host gets its keys. It is audited.",
+	create := &cobra.Command{Use: "create --scope SCOPE", Short: "create an API key and print its secret once",
+		Long: "Creates the key directly in the database, for example for a booter on the same host. The action is audited.",
 		Args: cobra.NoArgs,
 		RunE: work(func(ctx context.Context, _ []string) error {
 			k, err := control.CreateKey(ctx, *cfg, n)
@@ -147,8 +148,8 @@ func key(cfg *control.Config, stdout io.Writer) *cobra.Command {
 			return err
 		})}
 	create.Flags().StringVar((*string)(&n.Scope), "scope", "", "full, read_only, audit_only, booter or ur_enroll")
-	create.Flags().StringVar(&n.Comment, "comment", "", "what it is for")
-	create.Flags().IntVar(&n.ExpiresIn, "expires", 0, "seconds until it expires; 0: never")
+	create.Flags().StringVar(&n.Comment, "comment", "", "purpose of the key")
+	create.Flags().IntVar(&n.ExpiresIn, "expires", 0, "seconds until the key expires (0 means never)")
 	if err := create.MarkFlagRequired("scope"); err != nil {
 		panic(err) // the flag is defined above
 	}
@@ -157,11 +158,11 @@ func key(cfg *control.Config, stdout io.Writer) *cobra.Command {
 }
 
 func adoptMasterKey(cfg *control.Config) *cobra.Command {
-	return &cobra.Command{Use: "adopt-master-key", Short: "go on with another master key when the store's own is lost",
-		Long: "A store is opened only with the master.key that it was made with. When that file is lost, this takes the one\n" +
-			"in --dir, or makes it. Claim codes that wait for approval and ticket keys that are kept are lost, and so are\n" +
-			"secrets, grants and declarations: hosts go on with what they hold. Set secrets and grants again, then declare\n" +
-			"nodes again or add new versions of their modules. It is audited.",
+	return &cobra.Command{Use: "adopt-master-key", Short: "switch to a new master key after the original is lost",
+		Long: "A database opens only with the master.key it was created with. If that file is lost, this command adopts the key\n" +
+			"in --dir, creating one if needed. Pending claim codes, ticket keys, secrets, grants and declarations are lost;\n" +
+			"agents keep running their current declarations. Afterwards, set secrets and grants again, then redeclare the\n" +
+			"nodes or add new versions of their modules. The action is audited.",
 		Args: cobra.NoArgs,
 		RunE: work(func(ctx context.Context, _ []string) error { return control.AdoptMasterKey(ctx, *cfg) })}
 }

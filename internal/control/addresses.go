@@ -8,17 +8,18 @@ import (
 	"muster.internal/internal/control/fleet/planning"
 )
 
-// An address is where a node is reached, or nothing; disputed is why what its host
-// says is not believed.
+// A nodeAddress is the address at which a node is reachable, or empty if unknown. If
+// the address that the agent reported was rejected, disputed gives the reason.
 type address struct{ is, disputed string }
 
-// addressesOf are where nodes are reached: by the address that was reserved for
-// them, else by what their host says, else by where they came from. A host is not
-// believed when it names an address that is another node's by what the control plane
-// itself has seen: reserved for that, or where it came from. Of several that nobody
-// has seen at the address they name, the one keeps it that the target says has it,
-// and else none gets it. Where several came from, as from behind one router, is
-// nobody's.
+// resolveAddresses returns the address of each node: its reserved address, else the
+// address its agent reports, else the source address of its connection.
+//
+// A reported address is rejected if the control plane has evidence that it belongs to
+// another node: it is reserved for that node, or that node connected from it. If
+// several nodes report an address without such evidence, the node that has it in the
+// target keeps it, and otherwise none gets it. A source address shared by several
+// nodes, as behind NAT, is assigned to none of them.
 func addressesOf(nodes []planning.FleetNode, target *api.Blueprint) []address {
 	a := addressing{nodes: nodes, reserved: map[string]int{}, from: map[string][]int{}, said: map[string][]int{}, had: map[string]string{}}
 	for i := range nodes {
@@ -44,10 +45,10 @@ type addressing struct {
 	nodes      []planning.FleetNode
 	reserved   map[string]int
 	from, said map[string][]int
-	had        map[string]string // by whom the target says it is had
+	had        map[string]string // address to the ID of the node that has it in the target
 }
 
-// named is what the host of a node says of where it is.
+// reportedAddress returns the address that the node's agent reported.
 func named(n *planning.FleetNode) string {
 	if n.Profile == nil {
 		return ""
@@ -75,7 +76,7 @@ func (a *addressing) of(i int) address {
 		if disputed = a.disputed(i, said); disputed == "" {
 			return address{is: said}
 		}
-		disputed = fmt.Sprintf("its host says that it is at %s, which is not believed: %s", said, disputed)
+		disputed = fmt.Sprintf("its agent reports address %s, which was rejected: %s", said, disputed)
 	}
 	source := reachable(n.SourceAddress)
 	if owner, taken := a.reserved[source]; taken && owner != i || len(a.from[source]) > 1 {
@@ -84,31 +85,33 @@ func (a *addressing) of(i int) address {
 	return address{source, disputed}
 }
 
-// disputed says why an address that a host names is not its node's.
+// disputeReason returns why the address reported by node i is rejected, or "" if it is
+// accepted.
 func (a *addressing) disputed(i int, said string) string {
 	if owner, taken := a.reserved[said]; taken && owner != i {
-		return fmt.Sprintf("that is reserved for node %s", a.nodes[owner].ID)
+		return fmt.Sprintf("the address is reserved for node %s", a.nodes[owner].ID)
 	}
 	switch from := a.from[said]; {
 	case len(from) > 1:
-		return "several nodes have come from there"
+		return "several nodes have connected from that address"
 	case len(from) == 1 && from[0] == i:
 		return ""
 	case len(from) == 1:
-		return fmt.Sprintf("node %s came from there", a.nodes[from[0]].ID)
+		return fmt.Sprintf("node %s connected from that address", a.nodes[from[0]].ID)
 	}
 	if len(a.said[said]) == 1 || a.had[said] == a.nodes[i].ID {
 		return ""
 	}
 	for _, o := range a.said[said] {
 		if a.nodes[o].ID != a.nodes[i].ID {
-			return fmt.Sprintf("the host of node %s says the same of itself, and nobody has seen which is true", a.nodes[o].ID)
+			return fmt.Sprintf("the agent of node %s reports the same address, and neither report can be verified", a.nodes[o].ID)
 		}
 	}
 	return ""
 }
 
-// reachable is an address that others can reach, or nothing.
+// routableAddress returns the IP address in text if it is a global unicast address, and
+// "" otherwise.
 func reachable(text string) string {
 	a, err := netip.ParseAddr(text)
 	if err != nil {

@@ -27,7 +27,7 @@ func TestAddresses(t *testing.T) {
 		{"a lie about what another says, too", []node{{"", "10.0.0.1:53120", "10.0.0.1"}, {"", "10.0.0.2", "10.0.0.1"}}, nil, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "node n1 came from there"}},
 		{"whose it was stays so", []node{{"", "192.0.2.1", "10.0.0.1"}, {"", "10.0.0.2", "10.0.0.1"}}, map[string]string{"n1": "10.0.0.1"}, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "the host of node n1 says the same"}},
 		{"nobody knows", []node{{"", "192.0.2.1", "10.0.0.1"}, {"", "192.0.2.1", "10.0.0.1"}}, nil, []string{"", ""}, []string{"node n2 says the same", "node n1 says the same"}},
-		{"behind a router", []node{{"", "192.0.2.1", ""}, {"", "192.0.2.1", "10.0.0.2"}, {"", "192.0.2.1", "192.0.2.1"}}, nil, []string{"", "10.0.0.2", ""}, []string{"", "", "several nodes have come from there"}},
+		{"behind a router", []node{{"", "192.0.2.1", ""}, {"", "192.0.2.1", "10.0.0.2"}, {"", "192.0.2.1", "192.0.2.1"}}, nil, []string{"", "10.0.0.2", ""}, []string{"", "", "several nodes have connected from that address"}},
 		{"nonsense", []node{{"", "", "here"}, {"", "127.0.0.1", "fe80::1"}}, nil, []string{"", ""}, nil},
 	} {
 		var nodes []planning.FleetNode

@@ -20,10 +20,11 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Authenticate implements httpapi.Service. A secret is looked at before its source
-// is judged, so that one that is right is never refused for its neighbours:
-// only what fails is counted, and told to wait. That gives guessers nothing, for
-// a secret is 256 random bits, and costs a hash and a look at one row.
+// Authenticate implements httpapi.Service. It verifies the secret before applying the
+// rate limit, so a valid secret is never rejected because of other callers at the same
+// address; only failures are counted and throttled. This does not help an attacker,
+// because a secret has 256 random bits, and each attempt costs only a hash and one row
+// lookup.
 func (c *Control) Authenticate(ctx context.Context, proof httpapi.Credentials, source string) (api.Caller, error) {
 	now := c.now()
 	caller, _, err := c.whose(ctx, now, proof, source)
@@ -33,8 +34,8 @@ func (c *Control) Authenticate(ctx context.Context, proof httpapi.Credentials, s
 	return caller, c.signTombstone(proof, err)
 }
 
-// signTombstone signs the refusal of an expunged machine, for the identity that it
-// has proved. Other errors pass as they are.
+// signTombstone adds a signed tombstone for the proven identity to the error that
+// rejects an expunged machine. It returns other errors unchanged.
 func (c *Control) signTombstone(proof httpapi.Credentials, err error) error {
 	var p *api.Problem
 	if !errors.As(err, &p) || p.Type != api.TypeExpunged {
@@ -50,9 +51,9 @@ func (c *Control) signTombstone(proof httpapi.Credentials, err error) error {
 	return p
 }
 
-// whose finds who speaks with a secret, and how long that may be believed.
-// Sources that fail too often share a few places at the store: they must not
-// keep the others from it.
+// identifyCaller returns the caller that the credentials belong to and the time until
+// which that result is valid. Throttled sources share a few database slots, so that
+// they cannot starve other callers.
 func (c *Control) whose(ctx context.Context, now time.Time, proof httpapi.Credentials, source string) (_ api.Caller, until time.Time, _ error) {
 	if proof.Certificate != nil {
 		return c.whoseCertificate(ctx, now, proof.Certificate, source)
@@ -72,7 +73,7 @@ func (c *Control) whose(ctx context.Context, now time.Time, proof httpapi.Creden
 	}
 	mark := c.keys.mark()
 	caller, ends, err := c.store.AuthenticateUntil(ctx, now, bearer, source)
-	if err == nil && !caller.Expired { // what a key that has no place yet may do changes with its first use
+	if err == nil && !caller.Expired { // not cached: a pending key's permissions change on first use
 		until = c.keys.put(now, mark, bearer, caller, ends)
 	}
 	return caller, until, err
@@ -80,9 +81,9 @@ func (c *Control) whose(ctx context.Context, now time.Time, proof httpapi.Creden
 
 func (s session) Login(ctx context.Context, l api.Login) (api.Token, error) {
 	now := s.now()
-	// Counted by name, too: one guesser with many addresses must not get at one
-	// operator. But guessers must not lock the operator out, either: an address
-	// from which this operator came in before is not held to it.
+	// Limit failures per operator too, to stop an attacker with many addresses.
+	// Addresses from which the operator has logged in before are exempt, so that an
+	// attacker cannot lock the operator out.
 	forgive, known := func() {}, s.welcome.is(l.Name, s.by.Source)
 	if !known {
 		f, err := s.names.enter(now, "operator "+l.Name, false)
@@ -91,9 +92,9 @@ func (s session) Login(ctx context.Context, l api.Login) (api.Token, error) {
 		}
 		forgive = f
 	}
-	// So are those that are under way at the same moment from one address. There
-	// it is those of one name, where that operator came in before: people behind
-	// one address must not lock each other out.
+	// Attempts in flight count against the source address. At a known address they
+	// count per operator, so that people who share an address cannot lock each other
+	// out.
 	from := neighbourhood(s.by.Source)
 	if known {
 		from += " " + l.Name
@@ -103,13 +104,13 @@ func (s session) Login(ctx context.Context, l api.Login) (api.Token, error) {
 		forgive()
 		return api.Token{}, err
 	}
-	// A password is slow to check on purpose; a crowd of guessers must not get
-	// every processor.
+	// Password hashing is deliberately slow. Limit concurrency so that attackers cannot
+	// occupy every CPU.
 	select {
 	case s.hashing <- struct{}{}:
 		defer func() { <-s.hashing }()
 	case <-ctx.Done():
-		return api.Token{}, ctx.Err() // and it counts: it took a place in the queue
+		return api.Token{}, ctx.Err() // still counts as a failure: it occupied the queue
 	}
 	t, err := s.store.Login(ctx, now, s.by.Source, l)
 	if !api.IsCode(err, api.CodeUnauthenticated) {
@@ -140,7 +141,7 @@ func (s session) RevokeKey(ctx context.Context, id string) error {
 	return s.store.RevokeKey(ctx, s.now(), s.by, id)
 }
 
-// Audit waits, if it is asked to, until there is an entry to tell.
+// Audit returns the matching audit entries, waiting up to f.Wait for at least one.
 func (s session) Audit(ctx context.Context, f api.AuditFilter) (es []api.AuditEntry, err error) {
 	err = s.watch.until(ctx, f.Subject, f.Wait, func() (bool, error) {
 		es, err = s.store.Audit(ctx, f)
@@ -153,38 +154,37 @@ func (s session) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	return s.store.VerifyAudit(ctx)
 }
 
-// Bounds of what the cache may believe.
+// Limits of the authentication cache.
 const (
-	// cacheLag bounds how long after a revocation by another process (another
-	// control plane, or musterd's offline commands) a secret may still be
-	// believed. One by this process is seen by the next request.
+	// cacheLag is the longest time a secret stays cached after another process (a
+	// replica or an offline musterd command) revokes it. A revocation by this process
+	// takes effect on the next request.
 	cacheLag = 250 * time.Millisecond
-	// cacheAge bounds how long a secret is believed without another look at the
-	// store; an agent's key, which every heartbeat carries, is believed longer.
+	// cacheTTL is how long a secret is cached. Agent keys, which every heartbeat
+	// carries, are cached for cacheAgentTTL.
 	cacheAge      = 5 * time.Second
 	cacheAgentAge = 10 * time.Minute
 	cacheSize     = 50_000
-	// cacheAway is how long the cache does without a store that did not answer,
-	// so that callers do not queue for it one timeout behind the other.
+	// cacheRetryDelay is how long the cache stops querying the database after a
+	// failure, so that callers do not wait for one timeout after another.
 	cacheAway = time.Second
 )
 
-// An authCache remembers which secrets are right, so that a heartbeat costs no
-// SQL. It follows the change feed: nothing is believed before everything that
-// was committed has been looked at.
+// An authCache caches valid secrets so that a heartbeat needs no SQL. It follows the
+// change feed and returns a hit only after it has processed all committed changes.
 type authCache struct {
 	store *fleet.Fleet
-	begun atomic.Int64 // how often the feed was read, or is about to be
+	begun atomic.Int64 // number of feed reads started
 
 	mu      sync.Mutex
 	known   map[[32]byte]believed
-	seq     int64           // everything up to here has been looked at
-	at      time.Time       // when
-	read    int64           // which reading of the feed was the last to go well
+	seq     int64           // last feed entry processed
+	at      time.Time       // time of the last successful feed read
+	read    int64           // number of the last successful feed read
 	changed <-chan struct{} // closed by the next commit of this process
 	flushes int64
 	emptied chan struct{} // closed by the next flush
-	down    time.Time     // when the store last did not answer
+	down    time.Time     // time of the last database failure
 }
 
 type believed struct {
@@ -196,8 +196,8 @@ func newAuthCache(s *fleet.Fleet) *authCache {
 	return &authCache{store: s, known: map[[32]byte]believed{}, emptied: make(chan struct{})}
 }
 
-// get finds a secret that is right for sure. A store that does not answer is
-// no reason to believe anything.
+// get returns the cached caller for a secret. It reports a miss if the change feed
+// cannot be read.
 func (a *authCache) get(ctx context.Context, now time.Time, secret string) (_ api.Caller, until time.Time, _ bool) {
 	sum := sha256.Sum256([]byte(secret))
 	came := a.begun.Load()
@@ -210,16 +210,16 @@ func (a *authCache) get(ctx context.Context, now time.Time, secret string) (_ ap
 	return b.caller, b.until, ok && now.Before(b.until)
 }
 
-// mark is taken before a secret is looked up in the store: what was revoked in
-// between must not be put.
+// mark returns a value to pass to put. Call it before looking a secret up in the
+// database, so that a secret revoked in between is not cached.
 func (a *authCache) mark() int64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.flushes
 }
 
-// put believes a secret for a while, and never beyond its own end. It tells
-// until when.
+// put caches a secret, at most until the secret expires, and returns the entry's expiry
+// time.
 func (a *authCache) put(now time.Time, mark int64, secret string, c api.Caller, ends *time.Time) (until time.Time) {
 	age := cacheAge
 	if c.Scope == api.ScopeAgent {
@@ -241,8 +241,8 @@ func (a *authCache) put(now time.Time, mark int64, secret string, c api.Caller, 
 	return until
 }
 
-// keepsKeys are the frequent changes that end no secret. Anything else, known
-// or not, empties the cache.
+// keyPreservingActions lists frequent audit actions that never revoke a secret. Any
+// other action, including an unknown one, flushes the cache.
 var keepsKeys = func() map[string]bool {
 	m := map[string]bool{"conflict": true, "session_lost": true, "reconnected": true, "add_image": true, "set_policy": true,
 		"login": true, "open_window": true, "close_window": true, "expire_window": true, "use_up_window": true,
@@ -268,26 +268,25 @@ var keepsKeys = func() map[string]bool {
 	return m
 }()
 
-// doubt returns what is closed when nothing is believed any more, and has to be
-// looked up again.
+// invalidated returns a channel that is closed when the cache is next flushed.
 func (a *authCache) doubt() <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.emptied
 }
 
-// look catches up at once.
+// refresh reads the change feed immediately.
 func (a *authCache) look(ctx context.Context, now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.changed != nil { // else nothing is believed
+	if a.changed != nil { // otherwise the cache is still empty
 		a.follow(ctx, now)
 	}
 }
 
-// catchUp looks at every change that was committed before the caller came, when
-// that many readings of the feed had begun. It is false when that cannot be done. A
-// fleet that comes at once waits for one reading, not each for its own.
+// catchUp processes every change committed before the caller arrived, and reports
+// whether it succeeded. readsAtArrival is the number of feed reads started by then.
+// Callers that arrive together share one read.
 func (a *authCache) catchUp(ctx context.Context, now time.Time, came int64) bool {
 	if a.read > came {
 		return true
@@ -304,7 +303,7 @@ func (a *authCache) catchUp(ctx context.Context, now time.Time, came int64) bool
 	}
 	ok := a.follow(ctx, now)
 	if !ok && ctx.Err() == nil {
-		a.down = time.Now() // not now: that is when a caller began to wait for another
+		a.down = time.Now() // not now, which predates the wait for the lock
 	}
 	return ok
 }
@@ -312,7 +311,7 @@ func (a *authCache) catchUp(ctx context.Context, now time.Time, came int64) bool
 func (a *authCache) follow(ctx context.Context, now time.Time) bool {
 	number := a.begun.Add(1)
 	changed := a.store.Changed()
-	if a.changed == nil { // nothing is believed yet, so the past does not matter
+	if a.changed == nil { // the cache is empty, so earlier entries are irrelevant
 		head, err := a.store.Head(ctx)
 		if err != nil {
 			return false

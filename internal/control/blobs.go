@@ -10,19 +10,20 @@ import (
 	"muster.internal/internal/image"
 )
 
-// blobGrace is how long content stays that no manifest names: an image is sent
-// content first, and whoever was told that a blob is there does not send it.
+// blobGrace is how long an unreferenced blob is kept. Clients upload blobs before the
+// manifest and skip those that the server already has.
 const blobGrace = 24 * time.Hour
 
-// want tells whether a blob is stored here, and if so keeps it for blobGrace.
+// touchBlob reports whether a blob is stored here and, if so, protects it from
+// collection for blobGrace.
 func (c *Control) want(digest string) (bool, error) {
 	c.collecting.Lock()
 	defer c.collecting.Unlock()
 	return c.blobs.Touch(digest, c.now())
 }
 
-// missing lists the files of an image that are not stored here. The others stay
-// for blobGrace, which is longer than any manifest takes to be written down.
+// missingFiles returns the files of an image that are not stored here. It protects the
+// others for blobGrace, which is ample time to store the manifest.
 func (c *Control) missing(i api.Image) ([]api.ImageFile, error) {
 	var ms []api.ImageFile
 	for _, f := range image.Files(i) {
@@ -37,10 +38,10 @@ func (c *Control) missing(i api.Image) ([]api.ImageFile, error) {
 	return ms, nil
 }
 
-// collect removes the blobs that no manifest names, not even one whose name
-// means a newer image by now, and that nobody has wanted for blobGrace. A
-// manifest that is added while this runs has wanted its blobs before it is
-// written down: either they are young here, or they were missed there.
+// collectBlobs deletes blobs that no manifest references, including superseded
+// manifests, and that have not been touched for blobGrace. A concurrent AddImage is
+// safe because it touches its blobs before storing the manifest: either they are recent
+// here, or AddImage finds them missing.
 func (c *Control) collect(ctx context.Context) error {
 	kept, err := c.store.Manifests(ctx)
 	if err != nil {
@@ -70,7 +71,7 @@ func (c *Control) collect(ctx context.Context) error {
 		return false
 	})
 	if removed > 0 {
-		c.log.Info("content that no image names was removed", "blobs", removed)
+		c.log.Info("deleted unreferenced blobs", "blobs", removed)
 	}
 	return err
 }

@@ -43,7 +43,7 @@ func (s session) Blueprints(ctx context.Context, before int64, limit int) ([]api
 func (s session) Blueprint(ctx context.Context, ref string) (api.BlueprintDetail, error) {
 	d, err := s.store.Blueprint(ctx, ref)
 	if err == nil && !s.by.May(api.ActPlanChange) {
-		all := slices.Clone(d.Blueprint.Modules) // which others read, too
+		all := slices.Clone(d.Blueprint.Modules) // the original is shared with other readers
 		for i := range all {
 			all[i] = all[i].Redacted()
 		}
@@ -79,11 +79,11 @@ func (s session) Target(ctx context.Context) (api.BlueprintTarget, error) {
 	return is, err
 }
 
-// SetTarget revives an older blueprint.
+// SetTarget restores an older blueprint as the target.
 func (s session) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.BlueprintEntry, error) {
 	none := api.BlueprintEntry{}
 	if strings.TrimSpace(n.Reason) == "" {
-		return none, api.Invalid("reason", "say why an older blueprint is the target again: whoever asks later is told")
+		return none, api.Invalid("reason", "a reason is required to restore an older blueprint; it is recorded in the blueprint history")
 	}
 	old, err := s.store.Blueprint(ctx, n.Blueprint)
 	if err != nil {
@@ -106,7 +106,7 @@ func (s session) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.Blu
 	}
 	b, report := blueprint.Restore(&old.Blueprint, target, id, s.now(), n.Reason, floors)
 	if len(report.Done) == 0 {
-		p := api.Problemf(api.CodeConflict, "nothing differs between blueprint %d and the target that could be taken back: nodes that came, went or are not in service since stay as they are", old.Number)
+		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: it does not differ from the target in any way that can be reverted; nodes that were added, removed or taken out of service since then are left unchanged", old.Number)
 		p.State = is.ID
 		return none, p
 	}

@@ -33,8 +33,8 @@ func (s session) SetBootPolicy(ctx context.Context, p api.BootPolicy) (api.BootP
 	return s.store.SetBootPolicy(ctx, s.now(), s.by, p)
 }
 
-// ReportSightings checks what a booter reports, whole: a sighting that cannot be read is
-// the booter's mistake, and its name is told.
+// ReportSightings validates and records a booter's sightings. One invalid sighting
+// rejects the whole batch, with an error that names the field.
 func (s session) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
 	if err := checkBooter(booter); err != nil {
 		return nil, err
@@ -50,7 +50,7 @@ func (s session) ReportSightings(ctx context.Context, booter string, seen []api.
 			}
 		}
 		if v.Arch < 0 || v.Arch > 0xffff {
-			return nil, api.Invalid(at+".arch", "%d is no DHCP option 93", v.Arch)
+			return nil, api.Invalid(at+".arch", "%d is not a valid value of DHCP option 93", v.Arch)
 		}
 	}
 	rs, err := s.store.RecordSightings(ctx, s.now(), s.by, booter, seen)
@@ -62,18 +62,19 @@ func (s session) ReportSightings(ctx context.Context, booter string, seen []api.
 
 func checkBooter(name string) error {
 	if !api.ValidStamp(name) {
-		return api.Invalid("booter", "a booter's name is 1 to 64 letters, digits, dots, hyphens or underscores")
+		return api.Invalid("booter", "must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
 	return nil
 }
 
-// Feed answers at once when there is news, else when there is or wait is over.
-// When the server shuts down, or the booter goes, it answers what there is.
+// Feed returns the booter feed after the given position, waiting up to wait for a
+// change. It returns the current feed early if the server shuts down or the booter
+// disconnects.
 func (s session) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
 	if err := checkBooter(booter); err != nil {
 		return api.BooterFeed{}, err
 	}
-	if after > 0 { // it has followed so far, by its own word
+	if after > 0 { // the booter has processed the feed up to this position
 		s.store.RecordBooterPosition(s.now(), booter, after)
 	}
 	waiting, cancel := context.WithTimeout(ctx, wait)
@@ -87,7 +88,7 @@ func (s session) Feed(ctx context.Context, booter string, after int64, wait time
 	return f, err
 }
 
-// Bounds of a booter's report.
+// Limits of a booter's status report.
 const (
 	maxReported = 1000
 	maxErrors   = 64
@@ -96,19 +97,19 @@ const (
 
 func (s session) ReportBooter(ctx context.Context, b api.BooterStatus) error {
 	if len(b.Staged) > maxReported || len(b.Counters) > maxReported || len(b.Errors) > maxErrors || len(b.OtherServers) > maxErrors || len(b.Loops) > maxReported {
-		return api.Invalid("staged", "a report holds up to %d images, counters and loops, and %d errors and servers", maxReported, maxErrors)
+		return api.Invalid("staged", "a report may contain at most %d images, counters and loops, and %d errors and servers", maxReported, maxErrors)
 	}
 	if len(b.Sessions) > maxSessions {
-		return api.Invalid("sessions", "a report holds up to %d bus sessions", maxSessions)
+		return api.Invalid("sessions", "a report may contain at most %d bus sessions", maxSessions)
 	}
 	return s.store.ReportBooter(ctx, s.now(), s.by, b)
 }
 
-// RemoveBooter is refused until booters had the time to speak: which of them are
-// gone is not known before.
+// RemoveBooter removes a booter. It fails shortly after startup, when running booters
+// may not have reported yet.
 func (s session) RemoveBooter(ctx context.Context, name string) error {
 	if up := s.now().Sub(s.opened); up < store.BooterSilence {
-		return api.Problemf(api.CodeConflict, "the control plane has been up for %s: which booters still report is known %s after its start; try again then", up.Round(time.Second), store.BooterSilence)
+		return api.Problemf(api.CodeConflict, "cannot remove a booter yet: the control plane has been up for only %s and needs %s to learn which booters are still running; retry then", up.Round(time.Second), store.BooterSilence)
 	}
 	return s.store.RemoveBooter(ctx, s.now(), s.by, name)
 }

@@ -25,17 +25,17 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// Lives of certificates. The server's is renewed by itself; the CA's outlives
-// the machines that pinned it.
+// Certificate lifetimes. The server certificate is renewed automatically; the CA
+// outlives the machines that pin it.
 const (
 	caLife     = 20 * 365 * 24 * time.Hour
 	serverLife = 365 * 24 * time.Hour
-	renewAt    = serverLife / 3 // left to live
+	renewAt    = serverLife / 3 // remaining lifetime at which to renew
 	backdated  = time.Hour      // for machines whose clocks are behind
 )
 
-// An Authority is the self-made CA of one installation, and the server
-// certificate that it keeps valid. Machines trust it and nothing else.
+// An Authority is the self-signed CA of one installation. It also keeps the server
+// certificate renewed. Machines trust only this CA.
 type Authority struct {
 	dir   string
 	now   func() time.Time
@@ -48,8 +48,8 @@ type Authority struct {
 	server *tls.Certificate
 }
 
-// OpenAuthority loads the CA in dir, or makes it there at the first start.
-// Loopback is always among the server's names.
+// OpenAuthority loads the CA from dir, creating it on first start. The server
+// certificate covers names and the loopback addresses.
 func OpenAuthority(dir string, names []string, now func() time.Time) (*Authority, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
@@ -77,31 +77,31 @@ func serverNames(names []string) []string {
 	return slices.DeleteFunc(slices.Compact(all), func(n string) bool { return n == "" })
 }
 
-// PEM is the CA's certificate.
+// PEM returns the CA certificate in PEM format.
 func (a *Authority) PEM() []byte { return a.pem }
 
-// Fingerprint is the SHA-256 of the CA's certificate in DER, in hex: what
-// people compare and tokens carry.
+// Fingerprint returns the hex SHA-256 of the DER-encoded CA certificate. Operators
+// compare it, and enrollment tokens carry it.
 func (a *Authority) Fingerprint() string {
 	sum := sha256.Sum256(a.cert.Raw)
 	return hex.EncodeToString(sum[:])
 }
 
-// Config is the server's side of TLS. The chain that it shows includes the CA,
-// so that a client can pin the CA by its fingerprint alone.
+// Config returns the server's TLS configuration. The certificate chain includes the CA,
+// so a client can pin the CA by fingerprint alone.
 func (a *Authority) Config() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
-		// Nodes show a certificate of ours, which is looked at with each request:
-		// one that has expired is still good for another. The names of the CA keep
-		// browsers from asking people for theirs.
+		// Client certificates are verified per request, not in the handshake, because
+		// an expired one may still request a renewal. Listing the CA keeps browsers
+		// from prompting users for a certificate.
 		ClientAuth:     tls.RequestClientCert,
 		ClientCAs:      a.pool(),
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return a.certificate() },
 	}
 }
 
-// pool holds the CA alone.
+// certPool returns a pool that contains only the CA.
 func (a *Authority) pool() *x509.CertPool {
 	p := x509.NewCertPool()
 	p.AddCert(a.cert)
@@ -110,16 +110,16 @@ func (a *Authority) pool() *x509.CertPool {
 
 func (a *Authority) load() error {
 	certPEM, err := os.ReadFile(filepath.Join(a.dir, "ca.pem"))
-	if errors.Is(err, fs.ErrNotExist) && a.had("ca.key") && a.had("server.pem") { // no first start that was cut short
-		return fmt.Errorf("ca.key is there but ca.pem is not: restore ca.pem, or remove both to start a new CA that every machine must learn anew")
+	if errors.Is(err, fs.ErrNotExist) && a.had("ca.key") && a.had("server.pem") { // not just an interrupted first start
+		return fmt.Errorf("ca.key exists but ca.pem is missing; restore ca.pem, or remove both to create a new CA that every machine must then be made to trust")
 	}
 	if err != nil {
 		return err
 	}
 	keyPEM, err := os.ReadFile(filepath.Join(a.dir, "ca.key"))
 	if err != nil {
-		if errors.Is(err, fs.ErrNotExist) { // do not make another CA under the old one's feet
-			return fmt.Errorf("ca.pem is there but its key is not: restore ca.key, or remove both to start a new CA that every machine must learn anew")
+		if errors.Is(err, fs.ErrNotExist) { // never silently replace an existing CA
+			return fmt.Errorf("ca.pem exists but its key is missing; restore ca.key, or remove both to create a new CA that every machine must then be made to trust")
 		}
 		return err
 	}
@@ -129,7 +129,7 @@ func (a *Authority) load() error {
 	}
 	key, ok := pair.PrivateKey.(*ecdsa.PrivateKey)
 	if !ok {
-		return errors.New("ca.key is no ECDSA key")
+		return errors.New("ca.key is not an ECDSA key")
 	}
 	a.cert, a.key, a.pem = pair.Leaf, key, certPEM
 	return nil
@@ -163,18 +163,19 @@ func (a *Authority) create() error {
 	if err := writeKey(filepath.Join(a.dir, "ca.key"), key); err != nil {
 		return err
 	}
-	// The certificate last: it is what says that there is a CA.
+	// Write the certificate last: its presence marks the CA as complete.
 	if err := atomicfile.Replace(filepath.Join(a.dir, "ca.pem"), certPEM(der), 0o644); err != nil {
 		return err
 	}
 	return a.load()
 }
 
-// certificate is the server's: the one at hand, the one on disk, or a new one.
+// serverCertificate returns the server certificate from memory or disk, issuing a new
+// one if necessary.
 func (a *Authority) certificate() (*tls.Certificate, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.server != nil && a.inTime(a.server) { // whose it is was looked at when it was taken: every connection comes by here
+	if a.server != nil && a.inTime(a.server) { // runs for every connection; issuer and names were checked on load
 		return a.server, nil
 	}
 	certFile, keyFile := filepath.Join(a.dir, "server.pem"), filepath.Join(a.dir, "server.key")
@@ -185,7 +186,7 @@ func (a *Authority) certificate() (*tls.Certificate, error) {
 	pair, err := a.issue(certFile, keyFile)
 	if err != nil {
 		if a.server != nil && a.now().Before(a.server.Leaf.NotAfter) {
-			return a.server, nil // a full disk must not end what still works
+			return a.server, nil // keep serving if renewal fails, e.g. on a full disk
 		}
 		return nil, err
 	}
@@ -197,8 +198,8 @@ func (a *Authority) good(c *tls.Certificate) bool {
 	return c.Leaf != nil && a.inTime(c) && c.Leaf.CheckSignatureFrom(a.cert) == nil && slices.Equal(namesOf(c.Leaf), a.names)
 }
 
-// inTime tells whether a certificate need not be renewed yet, and was not made
-// while the clock was ahead.
+// isCurrent reports whether a certificate is already valid and not yet due for renewal.
+// One that is not yet valid was issued while the clock was ahead.
 func (a *Authority) inTime(c *tls.Certificate) bool {
 	now := a.now()
 	return now.Before(c.Leaf.NotAfter.Add(-renewAt)) && !now.Before(c.Leaf.NotBefore)

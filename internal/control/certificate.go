@@ -15,16 +15,17 @@ import (
 	"muster.internal/api"
 )
 
-// Sign makes a node's certificate. Its subject names the node and the agent key
-// that it lives and dies with; of the request, only the key is heard.
+// Sign issues a node certificate. Its subject names the node and the agent key;
+// revoking that key invalidates the certificate. Only the public key is taken from the
+// request.
 func (a *Authority) Sign(csr, nodeID, keyID string) (*x509.Certificate, error) {
 	block, _ := pem.Decode([]byte(csr))
 	if block == nil || block.Type != "CERTIFICATE REQUEST" {
-		return nil, api.Invalid("csr", "is no PKCS #10 request in PEM")
+		return nil, api.Invalid("csr", "must be a PEM-encoded PKCS #10 request")
 	}
 	req, err := x509.ParseCertificateRequest(block.Bytes)
 	if err != nil || req.CheckSignature() != nil {
-		return nil, api.Invalid("csr", "is no PKCS #10 request that its own key has signed")
+		return nil, api.Invalid("csr", "must be a PKCS #10 request signed by its own key")
 	}
 	key, ok := req.PublicKey.(*ecdsa.PublicKey)
 	if !ok || key.Curve != elliptic.P256() {
@@ -48,19 +49,19 @@ func (a *Authority) Sign(csr, nodeID, keyID string) (*x509.Certificate, error) {
 	return x509.ParseCertificate(der)
 }
 
-// Verify tells whether a certificate was signed here for a node, and whether
-// its time is over. That who shows it has its key, the handshake has proved.
+// Verify checks that this CA issued c to a node, and reports whether c is outside its
+// validity period. The TLS handshake has already proved possession of the key.
 func (a *Authority) Verify(c *x509.Certificate) (lapsed bool, err error) {
 	if _, err := c.Verify(x509.VerifyOptions{Roots: a.pool(), CurrentTime: c.NotAfter, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil ||
 		c.Subject.CommonName == "" || c.Subject.SerialNumber == "" {
-		return false, api.Problemf(api.CodeUnauthenticated, "this certificate is not a node's of this control plane")
+		return false, api.Problemf(api.CodeUnauthenticated, "the client certificate is not a node certificate of this control plane")
 	}
 	now := a.now()
 	return now.Before(c.NotBefore) || !now.Before(c.NotAfter), nil
 }
 
-// whoseCertificate finds which node speaks with a certificate. It is believed as
-// long as a key would be, by the same cache.
+// identifyByCertificate returns the node that a client certificate belongs to. The
+// result is cached like an API key.
 func (c *Control) whoseCertificate(ctx context.Context, now time.Time, cert *x509.Certificate, source string) (_ api.Caller, until time.Time, _ error) {
 	known := "certificate " + string(cert.Raw)
 	if caller, until, ok := c.keys.get(ctx, now, known); ok {
@@ -83,9 +84,9 @@ func (c *Control) whoseCertificate(ctx context.Context, now time.Time, cert *x50
 	return caller, c.keys.put(now, mark, known, caller, ends), nil
 }
 
-// LinkCertificate signs the key of a node's host.
+// LinkCertificate issues a client certificate to a node's agent.
 func (s session) LinkCertificate(ctx context.Context, r api.CertificateRequest) (api.Certificate, error) {
-	if s.by.Expired && s.by.NodeID == "" { // it comes with its next key
+	if s.by.Expired && s.by.NodeID == "" { // the agent authenticated with its pending key
 		if err := s.store.ActivatePendingKey(ctx, s.now(), s.by); err != nil {
 			return api.Certificate{}, err
 		}
@@ -95,7 +96,7 @@ func (s session) LinkCertificate(ctx context.Context, r api.CertificateRequest) 
 		return api.Certificate{}, err
 	}
 	if nodeID == "" {
-		return api.Certificate{}, api.Problemf(api.CodeConflict, "machine %s is no node yet: its setup has to end first", s.by.ServerUUID)
+		return api.Certificate{}, api.Problemf(api.CodeConflict, "cannot issue a certificate to machine %s: it is not a node until its setup completes", s.by.ServerUUID)
 	}
 	cert, err := s.authority.Sign(r.CSR, nodeID, s.by.KeyID)
 	if err != nil {

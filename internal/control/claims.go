@@ -10,7 +10,7 @@ func (s session) Claims(ctx context.Context, f api.ClaimFilter) ([]api.Claim, er
 	return s.store.Claims(ctx, f)
 }
 
-// Claim waits, if it is asked to, until the claim's state is another one.
+// Claim returns a claim, waiting up to w.Wait for its state to differ from w.Unless.
 func (s session) Claim(ctx context.Context, id string, w api.ClaimWait) (c api.Claim, err error) {
 	err = s.watch.until(ctx, "claim/"+id, w.Wait, func() (bool, error) {
 		c, err = s.store.Claim(ctx, id)

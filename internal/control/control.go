@@ -1,10 +1,10 @@
-// Package control is the control plane: it composes the store, the files
-// beside it (CA, master key, images' content) and the clocks into what the API
-// speaks for, and runs it.
+// Package control runs the control plane. It combines the database, the files in the
+// state directory (CA, master key, image blobs) and the background loops into the
+// service behind the HTTP API.
 //
-// It decides nothing that the lifecycle rows decide and writes nothing that
-// the store does not write. It must never log, return or keep a secret that
-// the store hands out once.
+// State transitions are decided by package lifecycle, and all database writes go
+// through package fleet. A secret that is issued once must never be logged, retained or
+// returned a second time.
 package control
 
 import (
@@ -35,26 +35,27 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// Config says where a control plane keeps its things and how it is reached.
-// Only Dir is needed.
+// Config configures a control plane. Only Dir is required.
 type Config struct {
-	Dir       string   // state: CA, master key, images, and the SQLite file
-	Store     string   // postgres://…, the path of a SQLite file, or memory:NAME; empty: DIR/muster.db
-	Listen    string   // host:port; empty: 127.0.0.1:8443
-	Advertise string   // https://host:port, how machines reach it; empty: made from Listen and Names
-	Names     []string // names and addresses in the server's certificate, beside loopback
+	Dir       string   // state directory: CA, master key, images and the SQLite file
+	Store     string   // postgres://…, a SQLite file path, or memory:NAME; default DIR/muster.db
+	Listen    string   // host:port; default 127.0.0.1:8443
+	Advertise string   // https://host:port that machines use; default derived from Listen and Names
+	Names     []string // names and addresses for the server certificate, in addition to loopback
 	Log       *slog.Logger
-	Now       func() time.Time // the clock; nil: time.Now
-	// Dice is where ids and secrets of the store come from; nil: crypto/rand.
+	Now       func() time.Time // default time.Now
+	// Rand is the source of IDs and secrets. The default is crypto/rand.
 	Dice io.Reader
-	// Beat is how often machines are asked for a heartbeat; 0: 30 s.
+	// HeartbeatInterval is how often machines should send a heartbeat. The default is
+	// 30 seconds.
 	Beat time.Duration
-	// Provider is where grants are made; nil: provider.At.
+	// Provider returns the driver that creates and revokes grants. The default is
+	// provider.New.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
 }
 
-// A Control is an open control plane. It serves once Start was called; As
-// gives a caller in the same process what a client would get from afar.
+// A Control is an open control plane. Call Start to serve HTTPS, or As to use it in
+// process.
 type Control struct {
 	cfg    Config
 	log    *slog.Logger
@@ -62,28 +63,28 @@ type Control struct {
 	opened time.Time
 	store  *fleet.Fleet
 	blobs  *image.Blobs
-	// collecting is held while a blob is wanted or removed.
+	// collecting is held while a blob is touched or deleted.
 	collecting sync.Mutex
-	ticking    sync.Mutex // so that a Tick does not return while another is at what was due
+	ticking    sync.Mutex // keeps Tick from returning while another Tick is still running
 	authority  *Authority
 	keys       *authCache
 	locks      []*flock.Lock
-	secrets    *guard        // keys and operators' tokens
-	doubted    chan struct{} // secrets being looked up for sources that fail too often
-	logins     *guard        // passwords
-	names      *guard        // passwords, by operator
-	welcome    *welcome      // addresses from which operators came in
-	approvers  *welcome      // and from which they approved claim codes
-	codes      *guard        // claim codes
-	polls      *guard        // poll tokens
-	tokens     *guard        // enrolment tokens
-	doors      *guard        // registrations, which anybody may ask for
-	hashing    chan struct{} // passwords being checked
-	hub        *hub          // of who follows events
-	watch      *watch        // of nodes that wait
-	presence   *presence     // of nodes that are linked
-	talk       *talk         // of their hosts
-	flaps      *flaps        // of placements there
+	secrets    *guard        // limits invalid API keys and operator tokens
+	doubted    chan struct{} // semaphore for secret lookups from throttled sources
+	logins     *guard        // limits wrong passwords per source
+	names      *guard        // limits wrong passwords per operator
+	welcome    *welcome      // addresses from which operators have logged in
+	approvers  *welcome      // addresses from which operators have approved claim codes
+	codes      *guard        // limits wrong claim codes
+	polls      *guard        // limits unknown poll tokens
+	tokens     *guard        // limits invalid enrollment tokens
+	doors      *guard        // limits registrations, which are unauthenticated
+	hashing    chan struct{} // semaphore for password hashing
+	hub        *hub          // fans events out to subscribers
+	watch      *watch        // wakes long polls
+	presence   *presence     // tracks connected nodes
+	talk       *talk         // limits reports per node
+	flaps      *flaps        // limits health events per node
 	planning   *planLoop
 	url        string
 
@@ -100,11 +101,11 @@ func (c Config) storeURL() string {
 	return c.Store
 }
 
-// Open opens a control plane's store and files, and makes what the first start
-// makes: CA, master key, first operator.
+// Open opens the database and state directory. On first start it creates the CA, the
+// master key and the first operator.
 func Open(ctx context.Context, cfg Config) (*Control, error) {
 	if cfg.Dir == "" {
-		return nil, errors.New("a control plane needs a directory for its state")
+		return nil, errors.New("a state directory is required")
 	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -122,17 +123,18 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 		cfg.Beat = 30 * time.Second
 	}
 	c := &Control{cfg: cfg, log: cfg.Log, now: cfg.Now, opened: cfg.Now(), hashing: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)),
-		secrets: newGuard("wrong keys and tokens", pace{6 * time.Second, 10}, pace{time.Second / 20, 200}),
+		secrets: newGuard("invalid keys and tokens", pace{6 * time.Second, 10}, pace{time.Second / 20, 200}),
 		doubted: make(chan struct{}, 2),
 		logins:  newGuard("failed attempts", pace{6 * time.Second, 10}, pace{time.Second / 20, 200}),
-		// One address can fail once in six seconds: it takes many to use up an
-		// operator's share.
-		names:   newGuard("failed attempts at this operator", pace{time.Second, 60}, pace{time.Second / 200, 2000}),
+		// One address may fail once every six seconds, so exhausting an operator's
+		// limit takes many addresses.
+		names:   newGuard("failed attempts for this operator", pace{time.Second, 60}, pace{time.Second / 200, 2000}),
 		welcome: new(welcome), approvers: new(welcome),
-		// 30 random bits that live for an hour: some 3650 guesses in that time.
+		// A claim code has 30 random bits and lasts an hour. This allows about 3,650
+		// guesses in that time.
 		codes:  newGuard("wrong claim codes", pace{30 * time.Second, 10}, pace{time.Second, 50}).strict(),
 		polls:  newGuard("unknown poll tokens", pace{6 * time.Second, 20}, pace{time.Second / 20, 200}),
-		tokens: newGuard("wrong enrolment tokens", pace{6 * time.Second, 10}, pace{time.Second / 20, 200}),
+		tokens: newGuard("invalid enrollment tokens", pace{6 * time.Second, 10}, pace{time.Second / 20, 200}),
 		doors:  newGuard("registrations", pace{time.Second / 2, 200}, pace{time.Second / 50, 2000}),
 	}
 	c.hub, c.watch, c.presence = newHub(c), newWatch(c), &presence{nodes: map[string]*present{}}
@@ -150,7 +152,7 @@ func (c *Control) open(ctx context.Context) (err error) {
 		return err
 	}
 	if kind, _, is := strings.Cut(c.cfg.Store, "://"); is && kind != "postgres" && kind != "postgresql" {
-		return fmt.Errorf("a store of kind %.20q is not known: postgres://… or the path of a SQLite file", kind)
+		return fmt.Errorf("unknown store kind %.20q: use postgres://… or the path of a SQLite file", kind)
 	}
 	if err := c.lockAll(); err != nil {
 		return err
@@ -176,8 +178,8 @@ func (c *Control) open(ctx context.Context) (err error) {
 	return c.firstOperator(ctx)
 }
 
-// reachable settles the advertised address and the names that must be in the
-// certificate for it.
+// resolveURL sets the advertised URL and returns the names that the server certificate
+// must cover.
 func (c *Control) reachable() ([]string, error) {
 	host, port, err := net.SplitHostPort(c.cfg.Listen)
 	if err != nil {
@@ -191,7 +193,7 @@ func (c *Control) reachable() ([]string, error) {
 	if ip := net.ParseIP(host); host != "" && (ip == nil || !ip.IsUnspecified()) {
 		names = append(names, host)
 		if ip == nil || !ip.IsLoopback() || len(c.cfg.Names) == 0 {
-			best = host // where it listens is certainly where it is reached
+			best = host // a specific listen address is known to be reachable
 		}
 	}
 	if c.cfg.Advertise == "" {
@@ -201,7 +203,7 @@ func (c *Control) reachable() ([]string, error) {
 	u, err := url.Parse(c.cfg.Advertise)
 	if err != nil || u.Scheme != "https" || u.Hostname() == "" || u.Path != "" && u.Path != "/" ||
 		u.User != nil || u.RawQuery != "" || u.ForceQuery || u.Fragment != "" || !portFits(u.Port()) {
-		return nil, errors.New("the advertised address must be https://HOST:PORT and nothing else: machines are told it as it is")
+		return nil, errors.New("the advertised address must have exactly the form https://HOST:PORT, because machines receive it verbatim")
 	}
 	c.url = u.Scheme + "://" + u.Host
 	names = append(names, u.Hostname())
@@ -215,18 +217,18 @@ func portFits(port string) bool {
 
 var dnsName = regexp.MustCompile(`^([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)(\.[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)*$`)
 
-// namesFit refuses what cannot stand in a certificate: clients throw away the
-// whole certificate for one wrong name.
+// checkServerNames rejects names that are invalid in a certificate. Clients reject a
+// whole certificate if one name is invalid.
 func namesFit(names []string) error {
 	for _, n := range names {
 		if n = strings.Trim(n, "[]"); net.ParseIP(n) == nil && (len(n) > 253 || !dnsName.MatchString(n)) {
-			return fmt.Errorf("%.80q is neither an address nor a host name (letters, digits, hyphens and dots; other scripts as xn--…)", n)
+			return fmt.Errorf("%.80q is neither an address nor a host name (use letters, digits, hyphens and dots; write international names as xn--…)", n)
 		}
 	}
 	return nil
 }
 
-// newPassword makes 120 random bits that people can type.
+// newPassword returns a typeable password with 120 random bits.
 func newPassword() (string, error) {
 	b := make([]byte, 15)
 	if _, err := rand.Read(b); err != nil {
@@ -235,7 +237,7 @@ func newPassword() (string, error) {
 	return base64.RawURLEncoding.EncodeToString(b), nil
 }
 
-// Close ends serving, writes down what was gathered and closes the store.
+// Close stops serving, flushes buffered writes and closes the database.
 func (c *Control) Close() error {
 	c.closing.Do(func() {
 		if c.server != nil {
@@ -255,8 +257,8 @@ func (c *Control) Close() error {
 	return c.closed
 }
 
-// Kill ends a control plane that was never started as a power cut would: what
-// it had gathered and not written down is lost.
+// Kill simulates a power failure: it closes the control plane and discards buffered
+// writes. It must not be called after Start.
 func (c *Control) Kill() error {
 	c.closing.Do(func() {
 		c.hub.close()
@@ -269,13 +271,13 @@ func (c *Control) Kill() error {
 	return c.closed
 }
 
-// URL is how machines reach this control plane.
+// URL returns the URL at which machines reach the control plane.
 func (c *Control) URL() string { return c.url }
 
-// CA is the certificate that they trust, in PEM.
+// CA returns the CA certificate in PEM format.
 func (c *Control) CA() []byte { return c.authority.PEM() }
 
-// Fingerprint is that certificate's, in hex.
+// Fingerprint returns the hex SHA-256 fingerprint of the CA certificate.
 func (c *Control) Fingerprint() string { return c.authority.Fingerprint() }
 
 // Ready implements httpapi.Service.
@@ -288,11 +290,11 @@ func (c *Control) Ready(ctx context.Context) error {
 	return c.store.Ping(ctx)
 }
 
-// As implements httpapi.Service: the control plane as caller sees it. Whoever
-// calls it has decided access.
+// As implements httpapi.Service. It returns a session that acts as caller. The session
+// checks no permissions; the code that calls As must do so.
 func (c *Control) As(caller api.Caller) httpapi.Session { return session{c, caller} }
 
-// A session is one caller's view.
+// A session binds the control plane's operations to one caller.
 type session struct {
 	*Control
 	by api.Caller

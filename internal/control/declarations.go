@@ -11,8 +11,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// checkDeclaration refuses what may not come over the link, and what a host
-// would refuse. It gives names in their full form.
+// checkDeclaration rejects a declaration that may not be sent over the link or that the
+// agent would reject. It returns the declaration with its names normalized.
 func checkDeclaration(d resource.Declaration) (resource.Declaration, error) {
 	text, err := json.Marshal(d)
 	if err != nil {
@@ -54,8 +54,9 @@ func (s session) Declare(ctx context.Context, nodeID string, d resource.Declarat
 	return n, err
 }
 
-// tooOld refuses what the host of a node would not know. Of a node that was
-// never linked nobody knows which host it will have.
+// checkAgentSupports rejects a declaration that uses features the node's agent lacks.
+// It accepts anything for a node that has never connected, whose agent version is
+// unknown.
 func tooOld(n api.Node, d resource.Declaration) error {
 	if n.Link == nil {
 		return nil
@@ -64,7 +65,7 @@ func tooOld(n api.Node, d resource.Declaration) error {
 	if len(beyond) == 0 {
 		return nil
 	}
-	p := api.Problemf(api.CodeConflict, "the host of node %s, muster-host %s (capability %d), is too old for this declaration: it does not know %s. Update muster-host on it first, by declaring its package, for one", n.Title(), n.Link.Version, n.Link.Capability, beyond[0])
+	p := api.Problemf(api.CodeConflict, "the agent of node %s, muster-host %s (capability %d), is too old for this declaration: it does not support %s; update muster-host on the node first, for example by declaring its package", n.Title(), n.Link.Version, n.Link.Capability, beyond[0])
 	p.State = fmt.Sprintf("capability %d", n.Link.Capability)
 	return p
 }
@@ -75,7 +76,8 @@ func (s session) Declaration(ctx context.Context, nodeID string) (api.NodeDeclar
 	return n, err
 }
 
-// ResolveConflict is the standing declaration with a word in it.
+// ResolveConflict republishes the node's current declaration with a resolution set on
+// one resource.
 func (s session) ResolveConflict(ctx context.Context, nodeID string, r api.ConflictResolution) (api.NodeDeclaration, error) {
 	if r.Resolve != resource.ResolveTake && r.Resolve != resource.ResolveKeep {
 		return api.NodeDeclaration{}, api.Invalid("resolve", "%q is neither take nor keep", r.Resolve)
@@ -95,26 +97,26 @@ func (s session) ResolveConflict(ctx context.Context, nodeID string, r api.Confl
 		return was, notOpen(s.nodeTitle(ctx, nodeID), nodeID, r.Ref, mirror.Owned)
 	}
 	if r.Resolve == resource.ResolveTake && slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Overruled }) {
-		return was, api.Problemf(api.CodeConflict, "somebody at node %s has kept %s although the declaration said take, so saying that again does nothing: resolve it (in its module, if it has one) with keep, and with take once the host has applied that; or say it at the machine: muster-host adopt resolve %[2]s take", s.nodeTitle(ctx, nodeID), r.Ref)
+		return was, api.Problemf(api.CodeConflict, "on node %s, %s was kept locally although the declaration specifies take, so repeating take has no effect; resolve it (in its module, if it has one) with keep, then with take once the agent has applied that; or run on the machine: muster-host adopt resolve %[2]s take", s.nodeTitle(ctx, nodeID), r.Ref)
 	}
 	if live, err := s.store.Placements(ctx, api.PlacementFilter{Node: nodeID, Limit: 1}); err != nil || len(live) > 0 {
 		return was, resolveInModule(err, s.nodeTitle(ctx, nodeID), r)
 	}
 	declared.Resolve = r.Resolve
-	return s.Declare(ctx, nodeID, d) // of the generation that was read
+	return s.Declare(ctx, nodeID, d) // fails if the generation changed since it was read
 }
 
-// resolveInModule says where a word on a resource is said that a blueprint declares:
-// beside it, or at the machine.
+// errResolveInModule returns err if it is not nil. Otherwise it returns an error that
+// explains how to resolve a conflict on a node that modules manage.
 func resolveInModule(err error, title string, r api.ConflictResolution) error {
 	if err != nil {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "node %s is told what to be by modules, and so is %s: write resolve: %s beside adopt: true into the module that declares it, and add that as its next version (muster module add), which says it on each of its nodes; for this node alone, say it at the machine: muster-host adopt resolve %s %s",
+	return api.Problemf(api.CodeConflict, "node %s is managed by modules, including %s; to resolve the conflict on every node, add resolve: %s next to adopt: true in the module that declares it and add that as a new version (muster module add); for this node only, run on the machine: muster-host adopt resolve %s %s",
 		title, r.Ref, r.Resolve, r.Ref, r.Resolve)
 }
 
-// nodeTitle names a node to people, in a refusal.
+// nodeTitle returns a node's display name for error messages.
 func (s session) nodeTitle(ctx context.Context, nodeID string) string {
 	if n, err := s.store.Node(ctx, nodeID); err == nil {
 		return n.Title()
@@ -122,14 +124,14 @@ func (s session) nodeTitle(ctx context.Context, nodeID string) string {
 	return nodeID
 }
 
-// open tells whether a word on a resource changes anything: it is in conflict,
-// or was kept by such a word.
+// isResolvable reports whether a resolution would affect a resource: it is in conflict,
+// or an earlier resolution kept it.
 func open(owned []resource.Owned, ref resource.Ref) bool {
 	return slices.ContainsFunc(owned, func(o resource.Owned) bool { return o.Ref == ref && (o.Conflict || o.Resolved != "") })
 }
 
 func notOpen(title, nodeID string, ref resource.Ref, owned []resource.Owned) error {
-	p := api.Problemf(api.CodeConflict, "%s of node %s is in no conflict, by what its host said last; muster node owned %s lists what is", ref, title, api.ShortID(nodeID))
+	p := api.Problemf(api.CodeConflict, "%s on node %s is not in conflict according to the agent's last report; list conflicts with \"muster node owned %s\"", ref, title, api.ShortID(nodeID))
 	p.State = "no conflict"
 	for _, o := range owned {
 		if open(owned, o.Ref) {

@@ -24,7 +24,8 @@ func (s session) EnrollmentTokens(ctx context.Context) ([]api.EnrollmentToken, e
 	return s.store.EnrollmentTokens(ctx, s.now())
 }
 
-// IssueEnrollmentToken puts the word together: the store has only a hash of it.
+// IssueEnrollmentToken creates and encodes an enrollment token. The database stores
+// only a hash of its secret.
 func (s session) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
 	issued, secret, err := s.store.IssueEnrollmentToken(ctx, s.now(), s.by, n)
 	if err != nil {
@@ -42,9 +43,8 @@ func (s session) RevokeEnrollmentToken(ctx context.Context, id string) error {
 	return s.store.RevokeEnrollmentToken(ctx, s.now(), s.by, id)
 }
 
-// Enroll counts wrong tokens by where they come from. One that is right lets its
-// machine in however many wrong ones came from there: its secret is 256 random
-// bits.
+// Enroll enrolls a machine and limits invalid tokens per source. A valid token is
+// accepted even from a throttled source, because its 256-bit secret cannot be guessed.
 func (s session) Enroll(ctx context.Context, r api.EnrollRequest) (api.EnrollReply, error) {
 	now := s.now()
 	reply, err := s.store.Enroll(ctx, now, s.by, r)

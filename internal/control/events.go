@@ -12,33 +12,33 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Of the event stream.
+// Parameters of the event stream.
 const (
-	eventPage   = 200              // entries read at once from the past
-	eventBuffer = 512              // events that may wait for one slow reader
-	eventMark   = 15 * time.Second // how often a reader is told how far it is
+	eventPage   = 200              // audit entries read per query
+	eventBuffer = 512              // events buffered per subscriber
+	eventMark   = 15 * time.Second // how often a subscriber receives its current position
 )
 
-// A hub reads the change feed once for everybody in this process who follows
-// it. The feed is the store's: what another control plane on the same database
-// commits is heard too. It runs while anybody listens.
+// An eventHub reads the change feed once and fans it out to all subscribers in this
+// process. The feed comes from the database, so it includes other replicas' commits.
+// The hub runs only while it has subscribers.
 type hub struct {
 	c *Control
 
 	mu   sync.Mutex
 	subs map[*subscriber]struct{}
-	pos  int64 // everything up to here was handed out
+	pos  int64 // last feed entry broadcast
 	stop context.CancelFunc
-	seen map[string]int64 // of running installs: the last line that was handed out
+	seen map[string]int64 // last line broadcast for each running install
 	work sync.WaitGroup
 }
 
-// A subscriber is one reader. Its channel is closed when it was too slow.
+// A subscriber receives events from the hub. Its channel is closed if it falls behind.
 type subscriber struct{ in chan api.FeedEvent }
 
 func newHub(c *Control) *hub { return &hub{c: c, subs: map[*subscriber]struct{}{}} }
 
-// subscribe adds a reader, which hears everything above pos from now on.
+// subscribe adds a subscriber, which receives every event after pos.
 func (h *hub) subscribe(ctx context.Context) (s *subscriber, pos int64, err error) {
 	s = &subscriber{make(chan api.FeedEvent, eventBuffer)}
 	h.mu.Lock()
@@ -66,7 +66,8 @@ func (h *hub) leave(s *subscriber) {
 	}
 }
 
-// drop takes a reader out; the last one turns off the light. h.mu is held.
+// dropLocked removes a subscriber and stops the hub if it was the last. h.mu must be
+// held.
 func (h *hub) drop(s *subscriber) {
 	delete(h.subs, s)
 	close(s.in)
@@ -75,7 +76,7 @@ func (h *hub) drop(s *subscriber) {
 	}
 }
 
-// close ends what runs, for good.
+// close drops all subscribers and waits for the hub to stop.
 func (h *hub) close() {
 	h.mu.Lock()
 	for s := range h.subs {
@@ -90,7 +91,7 @@ func (h *hub) run(ctx context.Context) {
 		changed := h.c.store.Changed()
 		if err := h.look(ctx); err != nil {
 			if ctx.Err() == nil {
-				h.c.log.Warn("the event stream cannot read the store; trying again", "error", err)
+				h.c.log.Warn("cannot read the change feed for the event stream; retrying", "error", err)
 				pauseFor(ctx, time.Second)
 			}
 			continue
@@ -104,9 +105,9 @@ func (h *hub) run(ctx context.Context) {
 	}
 }
 
-// look hands out what is new. Lines of installs come before changes, so that
-// an install's last words come before its end; also of one that began and ended
-// since the last look, which its approval tells of.
+// broadcastNew broadcasts new events. Install log lines precede changes, so an
+// install's final lines arrive before its completion. An install that started and
+// finished since the last call is found through its approval entry.
 func (h *hub) look(ctx context.Context) error {
 	for {
 		h.mu.Lock()
@@ -146,9 +147,9 @@ func (h *hub) look(ctx context.Context) error {
 	}
 }
 
-// hand gives events to every reader. Nobody waits for one: whose buffer is full
-// is dropped, and asks again after what it has heard. Only the hub that runs
-// may hand out: one that was stopped has a successor, perhaps.
+// broadcast sends events to every subscriber without blocking. A subscriber whose
+// buffer is full is dropped and must resume from its last event. A stopped hub sends
+// nothing, because another run may have replaced it.
 func (h *hub) hand(ctx context.Context, es []api.FeedEvent, pos int64, seen map[string]int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -165,7 +166,7 @@ func (h *hub) hand(ctx context.Context, es []api.FeedEvent, pos int64, seen map[
 			select {
 			case s.in <- e:
 				continue
-			default: // more at once than the buffer holds: it reads them from the store
+			default: // the batch exceeds the buffer; the client resumes from the database
 			}
 			h.drop(s)
 			break
@@ -173,7 +174,7 @@ func (h *hub) hand(ctx context.Context, es []api.FeedEvent, pos int64, seen map[
 	}
 }
 
-// changeEvent is an audit entry as an event.
+// changeEvent converts an audit entry to an event.
 func changeEvent(e api.AuditEntry) api.FeedEvent {
 	on, _, _ := strings.Cut(e.Subject, "/")
 	return api.FeedEvent{ID: e.Seq, Kind: on + "." + e.Action, Subject: e.Subject, At: e.At, Actor: e.Actor, Detail: e.Detail}
@@ -184,15 +185,15 @@ func progressEvents(l api.InstallLog) []api.FeedEvent {
 	for _, line := range l.Lines {
 		d, err := json.Marshal(api.ProgressDetail{OperationID: l.OperationID, Epoch: l.Epoch, InstallLine: line})
 		if err != nil {
-			continue // cannot be: numbers and texts
+			continue // unreachable: the value has only numbers and strings
 		}
 		es = append(es, api.FeedEvent{Kind: api.ProgressKind, Subject: "registration/" + l.ServerUUID, At: line.At, Detail: d})
 	}
 	return es
 }
 
-// Events follows the feed for one reader: first the past, from the store at the
-// reader's own pace, then what comes.
+// Events calls f for each event that matches q. It replays past events from the
+// database at the caller's pace, then streams new ones.
 func (s session) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) error {
 	r := reader{session: s, q: q, f: f, changes: s.by.May(api.ActAuditRead), progress: s.by.May(api.ActRegistrationRead)}
 	head, err := s.store.Head(ctx)
@@ -203,9 +204,9 @@ func (s session) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEv
 	case q.After == api.FromNow:
 		r.pos = max(0, head-int64(max(0, q.Last)))
 	case q.After < 0:
-		return api.Invalid("after", "is the number of an event, or absent for what is yet to come")
+		return api.Invalid("after", "must be an event number; omit it to receive only new events")
 	case q.After > head:
-		return api.Invalid("after", "is %d, but the feed ends at %d: if the control plane's store was restored from a backup, begin again at an earlier event", q.After, head)
+		return api.Invalid("after", "is %d, but the feed ends at %d; if the database was restored from a backup, resume from an earlier event", q.After, head)
 	}
 	if err := r.past(ctx, head); err != nil {
 		return err
@@ -215,7 +216,7 @@ func (s session) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEv
 		return err
 	}
 	defer s.hub.leave(sub)
-	if err := r.past(ctx, pos); err != nil { // what came while it read
+	if err := r.past(ctx, pos); err != nil { // events committed during the first replay
 		return err
 	}
 	return r.live(ctx, sub)
@@ -225,11 +226,11 @@ type reader struct {
 	session
 	q                 api.EventQuery
 	f                 func(api.FeedEvent) error
-	changes, progress bool // what this caller may see
+	changes, progress bool // kinds of event that the caller may see
 	pos               int64
 }
 
-// past tells what the store has, up to a position.
+// replay emits stored events up to position to.
 func (r *reader) past(ctx context.Context, to int64) error {
 	for r.pos < to {
 		if !r.changes {
@@ -268,7 +269,7 @@ func (r *reader) live(ctx context.Context, sub *subscriber) error {
 				return tooSlow(r.pos)
 			}
 			if e.ID != 0 && e.ID <= r.pos {
-				continue // from the past already
+				continue // already replayed
 			}
 			if err := r.tell(e); err != nil {
 				return err
@@ -284,12 +285,13 @@ func (r *reader) live(ctx context.Context, sub *subscriber) error {
 }
 
 func tooSlow(pos int64) error {
-	p := api.Problemf(api.CodeUnavailable, "events come faster than they are read here, or the control plane stops: ask again after event %d", pos)
+	p := api.Problemf(api.CodeUnavailable, "the client is reading events too slowly, or the control plane is stopping; resume after event %d", pos)
 	p.RetryAfter = 1
 	return p
 }
 
-// tell hands one event on, if it was asked for.
+// emit passes an event to the callback if it matches the query and the caller may see
+// it.
 func (r *reader) tell(e api.FeedEvent) error {
 	if e.ID != 0 {
 		r.pos = e.ID

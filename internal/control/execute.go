@@ -12,20 +12,20 @@ import (
 	"muster.internal/internal/control/fleet/planning"
 )
 
-// executeAtOnce is how many nodes are told at the same time: those share
-// commits, and one that hangs keeps no other waiting.
+// maxConcurrentDeliveries is the number of declarations published in parallel. They
+// share commits, and one that hangs does not block the others.
 const executeAtOnce = 32
 
-// A telling is a node that is to be told something.
+// A pendingDelivery is a declaration to be published to a node.
 type telling struct {
 	node *planning.FleetNode
 	d    resource.Declaration
-	err  error // it cannot even be said
+	err  error // set if the declaration could not be rendered
 }
 
-// execute carries the target out, as far as the store knows that it is not: each
-// pass looks at everything, so that whoever comes next goes on where this one
-// was killed. It says whether there was anything to do, or is later.
+// executeTarget performs the outstanding steps of the target blueprint. Every pass
+// examines all nodes, so any replica can continue after a crash. It reports whether
+// there was work to do or a retry is pending.
 func (p *planLoop) execute(ctx context.Context, state planning.FleetState) (any bool, err error) {
 	b := state.Blueprint
 	if b == nil {
@@ -58,7 +58,7 @@ func (p *planLoop) execute(ctx context.Context, state planning.FleetState) (any 
 		}
 		any = true
 		t := telling{node: n}
-		t.d, t.err = p.rendererOf(b).Declaration(n.ID) // here: a renderer is for one at a time
+		t.d, t.err = p.rendererOf(b).Declaration(n.ID) // rendered here: a Renderer is not safe for concurrent use
 		select {
 		case todo <- t:
 		case <-ctx.Done():
@@ -70,8 +70,8 @@ func (p *planLoop) execute(ctx context.Context, state planning.FleetState) (any 
 	return any || tried, errors.Join(failed.joined(), p.tellPools(ctx, state), err)
 }
 
-// Failures are what went wrong with each of many. When nobody can be told anything
-// a few say it for all.
+// An errorList collects the first few errors of a batch and counts the rest, so that an
+// outage does not produce one message per node.
 type failures struct {
 	first []error
 	more  int
@@ -93,7 +93,8 @@ func (f *failures) joined() error {
 	return err
 }
 
-// tellPools tells nodes which disks leave their pools, as far as they do not know.
+// syncPools notifies nodes of disks that must leave their pools, unless they were
+// already notified.
 func (p *planLoop) tellPools(ctx context.Context, state planning.FleetState) error {
 	var nodes []string
 	for i := range state.Nodes {
@@ -106,8 +107,8 @@ func (p *planLoop) tellPools(ctx context.Context, state planning.FleetState) err
 	return p.c.store.SyncPoolMembership(ctx, p.c.now(), api.SystemCaller, nodes)
 }
 
-// untold tells whether a node is to be told now what the target says of it.
-// Nobody speaks to one that was cut off.
+// needsDelivery reports whether the node's declaration from the target should be
+// published now. Decommissioned, expunged and manually managed nodes get none.
 func (p *planLoop) untold(n *planning.FleetNode, share *api.BlueprintNode) bool {
 	switch {
 	case share.Generation <= n.DeclaredGeneration, share.State == api.NodeDecommissioned:
@@ -119,8 +120,8 @@ func (p *planLoop) untold(n *planning.FleetNode, share *api.BlueprintNode) bool 
 	return e == nil || e.Generation != share.Generation || planning.RetryDue(*e, p.c.now())
 }
 
-// tell tells one node. That somebody else did, or that the target is another by
-// now, is as well.
+// deliver publishes a node's declaration. A conflict is not an error: another replica
+// published it, or the target changed.
 func (p *planLoop) tell(ctx context.Context, blueprintID string, t telling) error {
 	d, err := t.d, t.err
 	if err == nil {
@@ -131,18 +132,18 @@ func (p *planLoop) tell(ctx context.Context, blueprintID string, t telling) erro
 		}
 		if err == nil {
 			if err = p.c.store.PublishDeclaration(ctx, p.c.now(), api.SystemCaller, t.node.ID, blueprintID, d); err == nil || api.IsCode(err, api.CodeConflict) {
-				return nil // the next pass sees why
+				return nil // after a conflict, the next pass reads the new state
 			}
 		}
 	}
 	if ctx.Err() != nil || api.IsCode(err, api.CodeUnavailable) {
-		return err // nobody could be told anything
+		return err // an outage, not a problem with this node
 	}
 	_, kept := p.c.store.RecordDeliveryFailure(ctx, p.c.now(), api.SystemCaller, t.node.ID, t.d.Generation, err)
 	return kept
 }
 
-// releaseDisks decommissions what hosts do not use any more.
+// releaseDisks decommissions disks that agents no longer use.
 func (p *planLoop) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map[string]*planning.FleetNode) (tried bool, err error) {
 	var failed failures
 	for i := range b.Nodes {

@@ -88,8 +88,8 @@ func (s session) RemoveOperator(ctx context.Context, name string) error {
 	return err
 }
 
-// ChangePassword counts wrong passwords as logging in does: whoever holds a
-// token that lies about must not guess on at the password.
+// ChangePassword limits wrong passwords as Login does, so that a stolen token cannot be
+// used to guess the password.
 func (s session) ChangePassword(ctx context.Context, c api.PasswordChange) error {
 	now, who := s.now(), "operator "+s.by.Operator
 	if err := s.names.check(now, who); err != nil {
@@ -111,8 +111,8 @@ func (s session) ChangePassword(ctx context.Context, c api.PasswordChange) error
 	return err
 }
 
-// Trusted implements httpapi.Service. Whoever waits is looked at again when a secret
-// may have ended anywhere, and when this one is to be believed no longer.
+// Trusted implements httpapi.Service. It re-authenticates a long-running request
+// whenever any secret may have been revoked and whenever the cache entry expires.
 func (c *Control) Trusted(ctx context.Context, proof httpapi.Credentials, source string) error {
 	leave, err := c.watch.attend(ctx)
 	if err != nil {
@@ -122,7 +122,7 @@ func (c *Control) Trusted(ctx context.Context, proof httpapi.Credentials, source
 	for {
 		doubt := c.keys.doubt()
 		now := c.now()
-		_, until, err := c.whose(ctx, now, proof, source) // was right once: no guess
+		_, until, err := c.whose(ctx, now, proof, source) // not rate limited: these credentials were valid before
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -139,8 +139,8 @@ func (c *Control) Trusted(ctx context.Context, proof httpapi.Credentials, source
 	}
 }
 
-// trustAgain is how soon a waiting caller's secret is looked at again of which
-// nothing is known for longer.
+// minReauthInterval is the minimum delay before Trusted re-authenticates a caller whose
+// cache entry has expired.
 const trustAgain = time.Second
 
 func (s session) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {

@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// masterKey loads the key that encrypts what the store must be able to read
-// again, or makes it. Losing it loses the ticket keys and open claim codes.
+// loadMasterKey loads or creates the key that encrypts recoverable secrets in the
+// database. Losing it loses the ticket keys and pending claim codes.
 func masterKey(path string) ([]byte, error) {
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -24,7 +24,7 @@ func masterKey(path string) ([]byte, error) {
 		if _, err := rand.Read(key); err != nil {
 			return nil, err
 		}
-		// Whoever else is making one at this moment: the first counts.
+		// If several processes create a key at once, the first link wins.
 		fresh := path + "." + rand.Text()
 		defer os.Remove(fresh)
 		if err := atomicfile.Replace(fresh, []byte(hex.EncodeToString(key)+"\n"), 0o600); err != nil {
@@ -43,23 +43,23 @@ func masterKey(path string) ([]byte, error) {
 	}
 	key, err := hex.DecodeString(strings.TrimSpace(string(b)))
 	if err != nil || len(key) != 32 {
-		return nil, fmt.Errorf("%s does not hold a master key of 64 hex digits: restore it from where you keep your secrets", path)
+		return nil, fmt.Errorf("%s does not contain a master key of 64 hex digits; restore it from your backup", path)
 	}
 	return key, nil
 }
 
-// leastRoom is what must be free for the state's directory to be called well,
-// in bytes.
+// minFreeBytes is the free space that the state directory needs for the control plane
+// to be ready.
 const leastRoom = 1 << 20
 
-// room is a problem when dir's file system is as good as full.
+// checkFreeSpace returns an error if dir's file system is nearly full.
 func room(dir string) error {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(dir, &st); err != nil {
-		return api.Problemf(api.CodeUnavailable, "the directory of the state cannot be looked at: %v", err)
+		return api.Problemf(api.CodeUnavailable, "cannot check the state directory: %v", err)
 	}
 	if free := uint64(st.Bavail) * uint64(st.Bsize); free < leastRoom {
-		return api.Problemf(api.CodeUnavailable, "the disk of the state's directory is full: %d KiB are free", free>>10)
+		return api.Problemf(api.CodeUnavailable, "the disk that holds the state directory is full: %d KiB free", free>>10)
 	}
 	return nil
 }

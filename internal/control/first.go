@@ -12,18 +12,18 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// FirstOperator is the name of the admin that the first start makes.
+// FirstOperator is the name of the administrator created on first start.
 const FirstOperator = "admin"
 
-// firstLoginFile is in a control plane's directory until the first operator's
-// password is another.
+// firstLoginFile exists in the state directory until the first operator's password is
+// changed.
 const firstLoginFile = "first-login"
 
-// FirstLoginFile is where a control plane that keeps its things in dir leaves
-// its first login. Whoever can read it owns the host, or is musterd itself.
+// FirstLoginFile returns the path of the first-login file in the state directory dir.
+// Only root and the user that runs musterd can read it.
 func FirstLoginFile(dir string) string { return filepath.Join(dir, firstLoginFile) }
 
-// A FirstLogin is all that it takes to log in as the first operator.
+// A FirstLogin holds everything needed to log in as the first operator.
 type FirstLogin struct {
 	URL      string `json:"url"`
 	Operator string `json:"operator"`
@@ -31,8 +31,8 @@ type FirstLogin struct {
 	CA       string `json:"ca"` // PEM
 }
 
-// ReadFirstLogin reads it. Its error is fs.ErrNotExist when there is none, or
-// none any more.
+// ReadFirstLogin reads the first-login file in dir. It returns fs.ErrNotExist if the
+// file was not yet created or has been deleted.
 func ReadFirstLogin(dir string) (l FirstLogin, err error) {
 	file := FirstLoginFile(dir)
 	b, err := os.ReadFile(file)
@@ -40,14 +40,14 @@ func ReadFirstLogin(dir string) (l FirstLogin, err error) {
 		return l, err
 	}
 	if err := json.Unmarshal(b, &l); err != nil {
-		return l, fmt.Errorf("%s is damaged: %w; have another password made with musterd reset-password %s", file, err, FirstOperator)
+		return l, fmt.Errorf("%s is damaged: %w; create a new password with \"musterd reset-password %s\"", file, err, FirstOperator)
 	}
 	return l, nil
 }
 
-// firstOperator makes the first operator with a password that is nowhere but in
-// the file of the first login: a service's output is kept in a log. The file
-// comes first, so that a start that is cut short leaves none without.
+// createFirstOperator creates the first operator if there are none. The password goes
+// only to the first-login file, because a service's output ends up in logs. The file is
+// written first, so a crash cannot leave an operator whose password is unknown.
 func (c *Control) firstOperator(ctx context.Context) error {
 	ops, err := c.store.Operators(ctx)
 	if err != nil || len(ops) > 0 {
@@ -61,11 +61,11 @@ func (c *Control) firstOperator(ctx context.Context) error {
 		return err
 	}
 	made, err := c.store.CreateFirstOperator(ctx, c.now(), FirstOperator, password)
-	if err == nil && !made { // another control plane of the same store was faster
+	if err == nil && !made { // another replica created the operator first
 		return endFirstLogin(c.cfg.Dir, FirstOperator)
 	}
 	if err == nil {
-		c.log.Info("made the first operator", "operator", FirstOperator, "password_in", FirstLoginFile(c.cfg.Dir))
+		c.log.Info("created the first operator", "operator", FirstOperator, "password_in", FirstLoginFile(c.cfg.Dir))
 	}
 	return err
 }
@@ -78,7 +78,8 @@ func (c *Control) writeFirstLogin(password string) error {
 	return atomicfile.Replace(FirstLoginFile(c.cfg.Dir), append(b, '\n'), 0o600)
 }
 
-// followFirstLogin keeps the address in the file the one at which it serves.
+// updateFirstLoginURL updates the first-login file if the control plane's URL has
+// changed.
 func (c *Control) followFirstLogin() error {
 	l, err := ReadFirstLogin(c.cfg.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -90,11 +91,11 @@ func (c *Control) followFirstLogin() error {
 	return c.writeFirstLogin(l.Password)
 }
 
-// endFirstLogin removes the file once its password is no longer that operator's.
-// It is worth nothing then, so that it stays is no reason to fail.
+// removeFirstLogin deletes the first-login file once its password is no longer valid. A
+// leftover file is harmless, so a failure is only logged.
 func (c *Control) endFirstLogin(operator string) {
 	if err := endFirstLogin(c.cfg.Dir, operator); err != nil {
-		c.log.Warn("the first login is no longer good, and its file stays", "error", err)
+		c.log.Warn("cannot delete the obsolete first-login file", "error", err)
 	}
 }
 
@@ -109,8 +110,8 @@ func endFirstLogin(dir, operator string) error {
 	return err
 }
 
-// DefaultDir is where a control plane keeps its things unless told otherwise:
-// root's where a service's are, anybody else's at home.
+// DefaultDir returns the default state directory: /var/lib/musterd for root, and a
+// directory under the home directory for other users.
 func DefaultDir() string {
 	if os.Geteuid() == 0 {
 		return "/var/lib/musterd"

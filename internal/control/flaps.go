@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// flapPace is how often it is told of one node that placements came up or are down:
-// what goes on for ever must not fill the audit, which is kept for good.
+// flapRate limits placement health events per node, so that endless flapping cannot
+// fill the audit log, which is never pruned.
 var flapPace = pace{every: 10 * time.Minute, burst: 60}
 
-// Flaps know of which nodes more has changed than was told. How it stands is always
-// known, and each control plane tells by itself how often it was otherwise; a restart
-// forgets that.
+// A flapTracker counts the health changes per node whose events were suppressed.
+// Current health is always stored. The counts are kept in memory by each replica and
+// are lost on restart.
 type flaps struct {
 	mu    sync.Mutex
 	nodes map[string]*flap
@@ -23,14 +23,14 @@ type flaps struct {
 
 type flap struct {
 	told    debt
-	untold  int // changes since
+	untold  int // changes suppressed since the time below
 	since   time.Time
 	telling bool
 }
 
 func newFlaps() *flaps { return &flaps{nodes: map[string]*flap{}} }
 
-// may tells whether the next change of a node is told by itself.
+// mayEmit reports whether the node's next health change gets its own event.
 func (f *flaps) may(now time.Time, node string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -38,7 +38,8 @@ func (f *flaps) may(now time.Time, node string) bool {
 	return n == nil || n.untold == 0 && !n.telling && flapPace.wait(n.told, now) == 0
 }
 
-// changed notes what changed on a node, and whether that was told.
+// recordChanges records a node's health changes and whether events were emitted for
+// them.
 func (f *flaps) changed(now time.Time, node string, changes int, told bool) {
 	if changes == 0 {
 		return
@@ -60,8 +61,8 @@ func (f *flaps) changed(now time.Time, node string, changes int, told bool) {
 	n.untold += changes
 }
 
-// due are the nodes of which something untold is to be told, and forgets those that
-// have been calm for long.
+// takeDue returns the nodes that are due for a summary of suppressed changes, and drops
+// nodes that have been stable for a long time.
 func (f *flaps) due(now time.Time) map[string]flap {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -78,7 +79,8 @@ func (f *flaps) due(now time.Time) map[string]flap {
 	return all
 }
 
-// done ends a telling; what could not be told is told later.
+// finishSummary completes a summary returned by takeDue. If it failed, its changes are
+// included in the next one.
 func (f *flaps) done(node string, n flap, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -88,7 +90,8 @@ func (f *flaps) done(node string, n flap, err error) {
 	}
 }
 
-// tellFlaps tells what was left out, as it stands by now.
+// emitFlapSummaries emits one summary event, with the current health, for each node
+// that is due for one.
 func (c *Control) tellFlaps(ctx context.Context) (err error) {
 	now := c.now()
 	due := c.flaps.due(now)

@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// Plan is what the planner would do next, with a change assumed or none.
+// Plan previews the planner's next steps, optionally assuming a hypothetical change.
 func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error) {
 	var d api.PlanPreview
 	in, untold, err := s.assumed(ctx, w)
@@ -27,7 +27,7 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 	return d, nil
 }
 
-// Explain says why a machine, a node, a disk or a placement is as it is.
+// Explain explains the current state of a machine, node, disk or placement.
 func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.Explanation, error) {
 	if kind == api.SubjectMachine {
 		k, err := s.knownMachine(ctx, id)
@@ -54,8 +54,8 @@ func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.
 	return explain.Fleet(k), err
 }
 
-// takenBack is the generation that stands if its host is known to have taken that
-// back, and else 0.
+// revertedGeneration returns the node's current generation if its agent reported
+// reverting it, and 0 otherwise.
 func (s session) takenBack(ctx context.Context, node string) int64 {
 	said, err := s.store.NodeReport(ctx, node)
 	if err != nil || said.Report.Reverted == 0 {
@@ -67,7 +67,7 @@ func (s session) takenBack(ctx context.Context, node string) int64 {
 	return said.Report.Reverted
 }
 
-// knownOf reads what is known of a subject.
+// loadFleetInput loads the facts needed to explain a node, disk or placement.
 func (s session) knownOf(ctx context.Context, kind api.Subject, id string) (k explain.FleetInput, err error) {
 	node := id
 	switch kind {
@@ -83,7 +83,7 @@ func (s session) knownOf(ctx context.Context, kind api.Subject, id string) (k ex
 			}
 		}
 		if k.Disk == nil {
-			return k, api.Problemf(api.CodeNotFound, "there is no disk %.64q", id)
+			return k, api.Problemf(api.CodeNotFound, "disk %.64q not found", id)
 		}
 		if k.OnDisk, err = s.store.Placements(ctx, api.PlacementFilter{Node: node}); err != nil {
 			return k, err
@@ -110,7 +110,7 @@ func (s session) knownOf(ctx context.Context, kind api.Subject, id string) (k ex
 	return k, err
 }
 
-// knownMachine finds a machine by any of its ids.
+// loadMachineInput loads the facts needed to explain a machine, given any of its IDs.
 func (s session) knownMachine(ctx context.Context, id string) (k explain.MachineInput, err error) {
 	switch m, err := s.store.Machine(ctx, id); {
 	case err == nil && m.ServerUUID == "":
@@ -133,12 +133,12 @@ func (s session) knownMachine(ctx context.Context, id string) (k explain.Machine
 	}
 	uuid, err := api.ParseUUID(id)
 	if err != nil {
-		return k, api.Problemf(api.CodeNotFound, "no machine has the UUID or the id %.64q", id)
+		return k, api.Problemf(api.CodeNotFound, "no machine has the UUID or ID %.64q", id)
 	}
 	return s.knownByUUID(ctx, uuid)
 }
 
-// knownByUUID reads what is known of a machine that is registered, or was.
+// loadMachineInputByUUID loads the facts about a machine that is or was registered.
 func (s session) knownByUUID(ctx context.Context, uuid string) (k explain.MachineInput, err error) {
 	k.ID = uuid
 	if k.History, err = s.store.RegistrationHistory(ctx, uuid); err != nil {

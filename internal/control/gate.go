@@ -9,32 +9,33 @@ import (
 	"time"
 )
 
-// A gate lets a few connections at once have the costly part of their TLS
-// handshake computed. When a whole fleet comes back at the same moment, handshakes
-// that share the processors would all end late together, each after its client had
-// given up, and whoever is connected already would wait behind all of them.
+// A HandshakeLimiter limits how many TLS handshakes compute their expensive step at
+// once. Without it, when a whole fleet reconnects, the handshakes share the CPUs and
+// all finish after their clients have timed out, while established connections starve.
 //
-// Nobody holds a place who only keeps silent: one is taken when the client's hello
-// is there, and left when the answer to it is written.
+// An idle connection holds no slot: a slot is acquired when the ClientHello arrives and
+// released when the response is written.
 type gate struct {
 	places   chan struct{}
 	patience time.Duration
 }
 
-// gatePatience is half of what our clients wait for a handshake: whoever was here
-// for longer has gone, or is about to.
+// handshakeQueueTimeout is half of our clients' handshake timeout. A client that has
+// waited longer is likely to give up before the handshake completes.
 const gatePatience = 5 * time.Second
 
 func newGate(places int, patience time.Duration) *gate {
 	return &gate{make(chan struct{}, places), patience}
 }
 
-// serverGate has a place for each processor, and one more that is ready then.
+// NewHandshakeLimiter returns a limiter with two slots per CPU: one running and one
+// ready to run.
 func serverGate() *gate { return newGate(2*runtime.GOMAXPROCS(0), gatePatience) }
 
-var errCrowded = errors.New("too many handshakes wait: come back later")
+var errCrowded = errors.New("too many pending TLS handshakes; retry later")
 
-// enter is for tls.Config.GetConfigForClient. It waits for a place.
+// Acquire waits for a slot. Use it as tls.Config.GetConfigForClient, on a listener
+// returned by Wrap.
 func (g *gate) enter(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	c := hello.Conn.(*greeted)
 	late := time.NewTimer(g.patience)
@@ -50,7 +51,8 @@ func (g *gate) enter(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	}
 }
 
-// guard makes connections of a listener pass the gate.
+// Wrap returns a listener whose connections release their slot when they respond or
+// close.
 func (g *gate) guard(l net.Listener) net.Listener { return &guarding{l, g} }
 
 type guarding struct {
@@ -66,7 +68,7 @@ func (l *guarding) Accept() (net.Conn, error) {
 	return &greeted{Conn: c, gate: l.gate}, nil
 }
 
-// A greeted connection leaves the gate with the first that is written to it.
+// A limitedConn releases its handshake slot on the first write.
 type greeted struct {
 	net.Conn
 	gate   *gate

@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/control/provider"
 )
 
-// grantWithin bounds one try at a provider.
+// grantTimeout limits one attempt to create or revoke a grant.
 const grantWithin = 15 * time.Second
 
 func (s session) AddProvider(ctx context.Context, n api.AddProviderRequest) (api.Provider, error) {
@@ -37,8 +37,9 @@ func (s session) RevokeGrant(ctx context.Context, nodeID, provider string) (api.
 	return s.store.RevokeGrant(ctx, s.now(), s.by, nodeID, provider)
 }
 
-// WorkGrants tells providers what is due there, each on its own: one that does
-// not answer keeps no other waiting. Several control planes may do it at once.
+// ProcessGrants creates and revokes the grants that are due. Providers are handled in
+// parallel, so an unresponsive one does not block the others. Several replicas may call
+// it at once.
 func (c *Control) WorkGrants(ctx context.Context) error {
 	due, err := c.store.GrantsDue(ctx, c.now())
 	if err != nil {
@@ -57,10 +58,10 @@ func (c *Control) WorkGrants(ctx context.Context) error {
 					return
 				}
 				if err := c.store.RecordGrantResult(ctx, c.now(), w, failure); err != nil {
-					c.log.Warn("how a grant went could not be kept; it is tried again", "provider", w.Provider, "role", w.Name, "error", err)
+					c.log.Warn("cannot record the result of a grant; will retry", "provider", w.Provider, "role", w.Name, "error", err)
 				}
 				if failure != nil {
-					return // the others have their turn at the next tick
+					return // this provider's remaining grants wait for the next tick
 				}
 			}
 		})

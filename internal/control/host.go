@@ -8,7 +8,7 @@ import (
 	"muster.internal/api"
 )
 
-// Refresh hears a machine that authenticated itself.
+// Refresh records the disks and agent version that an authenticated machine reports.
 func (s session) Refresh(ctx context.Context, r api.RefreshRequest) (api.Registration, error) {
 	if err := checkDisks("disks", r.Disks); err != nil {
 		return api.Registration{}, err
@@ -19,14 +19,15 @@ func (s session) Refresh(ctx context.Context, r api.RefreshRequest) (api.Registr
 	return s.store.Refresh(ctx, s.now(), s.by, r)
 }
 
-// Heartbeat is answered from memory: the key was checked against the cache and
-// what was heard is written in batches.
+// Heartbeat records that a machine is alive. It needs no SQL: the key is cached, and
+// last-seen times are written in batches.
 func (s session) Heartbeat(_ context.Context, _ api.Heartbeat) (api.HeartbeatReply, error) {
 	s.store.Heartbeat(s.now(), s.by.ServerUUID)
 	return api.HeartbeatReply{NextSeconds: s.nextBeat()}, nil
 }
 
-// nextBeat spreads machines that all started at once over the interval.
+// nextHeartbeatSeconds returns the heartbeat interval with jitter, to spread out
+// machines that started together.
 func (c *Control) nextBeat() int {
 	beat := int64(c.cfg.Beat / time.Second)
 	return int(beat - beat/5 + rand.Int64N(max(1, 2*beat/5)))

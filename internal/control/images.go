@@ -36,7 +36,7 @@ func (s session) PutBlob(_ context.Context, digest string, size int64, r io.Read
 		return api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
 	}
 	if size <= 0 {
-		return api.Invalid("size", "a blob has at least one byte")
+		return api.Invalid("size", "a blob must not be empty")
 	}
 	if there, err := s.want(digest); there || err != nil {
 		return err
@@ -47,18 +47,19 @@ func (s session) PutBlob(_ context.Context, digest string, size int64, r io.Read
 	case err == nil:
 		return nil
 	case body.err != nil:
-		s.log.Info("an upload was broken off", "blob", digest, "caller", s.by.String(), "error", body.err)
-		return api.Invalid("body", "the content ended before its %d bytes had come; nothing was kept", size)
+		s.log.Info("blob upload was interrupted", "blob", digest, "caller", s.by.String(), "error", body.err)
+		return api.Invalid("body", "the upload ended before all %d bytes arrived; nothing was stored", size)
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT), errors.Is(err, syscall.EROFS):
-		s.log.Error("a blob cannot be stored", "blob", digest, "error", err)
-		p := api.Problemf(api.CodeUnavailable, "the disk where images are kept is full or cannot be written; nothing was kept: make room on the control plane's host, then send it again")
+		s.log.Error("cannot store blob", "blob", digest, "error", err)
+		p := api.Problemf(api.CodeUnavailable, "cannot store the blob: the image disk is full or read-only; free space on the control plane's host and upload it again")
 		p.RetryAfter = 30
 		return p
 	}
 	return err
 }
 
-// An upload remembers whether it was its sender that failed.
+// An uploadReader records read errors, to distinguish a failed upload from a failed
+// write.
 type upload struct {
 	r   io.Reader
 	err error
@@ -78,7 +79,7 @@ func (s session) Blob(_ context.Context, digest string) (io.ReadCloser, error) {
 	}
 	f, err := s.blobs.Open(digest)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, api.Problemf(api.CodeNotFound, "no blob %s is stored here", digest)
+		return nil, api.Problemf(api.CodeNotFound, "blob %s not found on this control plane", digest)
 	}
 	if err != nil {
 		return nil, err
@@ -86,8 +87,8 @@ func (s session) Blob(_ context.Context, digest string) (io.ReadCloser, error) {
 	return f, nil
 }
 
-// AddImage stores a manifest. Content comes first, so that what is listed can
-// be booted.
+// AddImage stores a manifest. Its blobs must be uploaded first, so that every listed
+// image is bootable.
 func (s session) AddImage(ctx context.Context, i api.Image) (api.Image, error) {
 	if err := image.Verify(i); err != nil {
 		return api.Image{}, err
@@ -97,9 +98,9 @@ func (s session) AddImage(ctx context.Context, i api.Image) (api.Image, error) {
 		return api.Image{}, err
 	}
 	if len(missing) > 0 {
-		p := api.Problemf(api.CodeConflict, "image %s names content that was not sent: put it first", i.Name)
+		p := api.Problemf(api.CodeConflict, "cannot add image %s: some of its blobs are missing; upload them first", i.Name)
 		for _, f := range missing {
-			p.Errors = append(p.Errors, api.FieldError{Field: f.Role, Message: "blob " + f.Digest + " is not stored here"})
+			p.Errors = append(p.Errors, api.FieldError{Field: f.Role, Message: "blob " + f.Digest + " has not been uploaded"})
 		}
 		return api.Image{}, p
 	}
@@ -107,14 +108,14 @@ func (s session) AddImage(ctx context.Context, i api.Image) (api.Image, error) {
 	return s.store.AddImage(ctx, s.now(), s.by, i)
 }
 
-// RemoveImage forgets the images of a name, and then whatever content nobody
-// needs any more. What cannot be collected now is at the next removal.
+// RemoveImage deletes all images with the given name, then the blobs that are no longer
+// referenced. If blob collection fails, the next removal retries it.
 func (s session) RemoveImage(ctx context.Context, name string) error {
 	if err := s.store.RemoveImage(ctx, s.now(), s.by, name); err != nil {
 		return err
 	}
 	if err := s.collect(ctx); err != nil {
-		s.log.Error("content that no image names could not be removed; it is tried again when the next image is removed", "error", err)
+		s.log.Error("cannot delete unreferenced blobs; will retry when the next image is removed", "error", err)
 	}
 	return nil
 }

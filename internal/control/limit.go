@@ -8,43 +8,41 @@ import (
 	"muster.internal/api"
 )
 
-// A pace is how much of something, such as failure, is borne: burst at once, and
-// one more each time every has passed.
+// A Rate allows Burst events at once and one more per Interval.
 type pace struct {
 	every time.Duration
 	burst int
 }
 
-// A debt is when all failures so far will be forgiven. Each adds one every to
-// it (the generic cell rate algorithm, whose arithmetic is exact).
+// An ArrivalTime is the state of one rate limit: the time at which all recorded events
+// will have expired. Each event advances it by one Interval. This is the theoretical
+// arrival time of the generic cell rate algorithm, whose arithmetic is exact.
 type debt = time.Time
 
-// wait is how long it takes until one more failure is borne.
+// Wait returns how long it takes until one more event is allowed.
 func (p pace) wait(d debt, now time.Time) time.Duration {
 	owed := max(0, d.Sub(now))
 	return max(0, owed+p.every-time.Duration(p.burst)*p.every)
 }
 
-// add books a failure, but never more than the whole burst: whoever is refused
-// is not refused for longer because others came at the same moment.
+// Add records an event and returns the new arrival time. The result is capped at one
+// full burst, so concurrent events do not lengthen the wait.
 func (p pace) add(d debt, now time.Time) debt {
 	owed := max(0, d.Sub(now))
 	return now.Add(min(owed+p.every, time.Duration(p.burst)*p.every))
 }
 
-// A guard counts failures per source and in all, and refuses a source that
-// fails too often: what can be guessed (enter, check) before it is looked at,
-// secrets that cannot (fail) after it turned out to be wrong. An IPv6 source is
-// its /64, which one guesser has whole.
+// A FailureLimiter counts failures per source and in total, and throttles sources that
+// fail too often. For guessable secrets, call Reserve or Check before verifying the
+// secret. For unguessable ones, call Reject after verification fails. An IPv6 source is
+// its /64, since one attacker controls the whole prefix.
 //
-// When failures in all are too many, a soft guard refuses every source that has
-// failed lately, and nobody else: a crowd of guessers must not lock out those
-// who know. A hard one, for secrets that are short enough to guess, refuses
-// every source, but for those that were right before.
+// When the total limit is reached, the limiter by default throttles only sources that
+// failed recently, so that attackers cannot lock out legitimate callers. A strict
+// limiter, meant for short secrets, throttles every source except trusted ones.
 //
-// It is in memory: each control plane process bears as much by itself, and a
-// restart forgets. It remembers guarded sources; beyond them the count in all
-// stands.
+// Counts are kept in memory per process and are lost on restart. At most maxSources
+// sources are tracked; beyond that the total limit still applies.
 type guard struct {
 	what      string
 	each, all pace
@@ -55,17 +53,18 @@ type guard struct {
 	sources map[string]debt
 }
 
-// guarded is how many sources a guard remembers.
+// maxSources is the number of sources that a limiter tracks.
 const guarded = 10_000
 
 func newGuard(what string, each, all pace) *guard {
 	return &guard{what: what, each: each, all: all, sources: map[string]debt{}}
 }
 
-// strict makes a guard hard.
+// Strict makes the total limit apply to all untrusted sources, and returns the limiter.
 func (g *guard) strict() *guard { g.hard = true; return g }
 
-// neighbourhood is what one guesser has at hand: an address, or a /64 of IPv6.
+// SourcePrefix returns the unit in which sources are limited: an IPv4 address or an
+// IPv6 /64. Any other string is returned unchanged.
 func neighbourhood(source string) string {
 	a, err := netip.ParseAddr(source)
 	if err != nil {
@@ -74,28 +73,27 @@ func neighbourhood(source string) string {
 	if a = a.Unmap().WithZone(""); a.Is4() {
 		return a.String()
 	}
-	p, _ := a.Prefix(64) // 64 is a length that IPv6 has
+	p, _ := a.Prefix(64) // cannot fail for an IPv6 address
 	return p.String()
 }
 
-// check is nil when the source may try. Those that try at the same moment may
-// fail together: where that matters there is enter.
+// Check returns an error if the source is throttled. Concurrent attempts can all pass
+// Check and exceed the limit; use Reserve where that matters.
 func (g *guard) check(now time.Time, source string) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.refusal(now, neighbourhood(source), false)
 }
 
-// failed counts a failure.
+// RecordFailure counts a failure.
 func (g *guard) failed(now time.Time, source string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.book(now, neighbourhood(source))
 }
 
-// fail counts a failure that was found out before the source was judged, and
-// says what to answer: why it failed, or, to a source that fails too often, how
-// long to wait.
+// Reject counts a failed attempt and returns the error for the response: cause, or a
+// rate limit error if the source is throttled.
 func (g *guard) fail(now time.Time, source string, why error) error {
 	source = neighbourhood(source)
 	g.mu.Lock()
@@ -107,9 +105,9 @@ func (g *guard) fail(now time.Time, source string, why error) error {
 	return why
 }
 
-// enter counts an attempt as a failure before it is made, so that no number of
-// attempts at once gets past the bound. The caller calls forgive when it did
-// not fail. Whoever was right before (trusted) is not held to what all may do.
+// Reserve counts an attempt as a failure in advance, so that concurrent attempts cannot
+// exceed the limit. Call refund if the attempt succeeds. A trusted source is exempt
+// from a strict limiter's total limit.
 func (g *guard) enter(now time.Time, source string, trusted bool) (forgive func(), err error) {
 	source = neighbourhood(source)
 	g.mu.Lock()
@@ -128,8 +126,9 @@ func (g *guard) enter(now time.Time, source string, trusted bool) (forgive func(
 	}, nil
 }
 
-// refusal tells how long to wait, in whole seconds: who comes back then is
-// heard, unless others failed in the meantime.
+// checkLocked returns a rate limit error if the source is throttled. RetryAfter is
+// rounded up to whole seconds, so a retry at that time is allowed unless other failures
+// intervene.
 func (g *guard) refusal(now time.Time, source string, trusted bool) error {
 	own := g.sources[source]
 	wait := g.each.wait(own, now)
@@ -139,7 +138,7 @@ func (g *guard) refusal(now time.Time, source string, trusted bool) error {
 	if wait == 0 {
 		return nil
 	}
-	p := api.Problemf(api.CodeTooMany, "too many %s: wait before the next one", g.what)
+	p := api.Problemf(api.CodeTooMany, "too many %s; wait before retrying", g.what)
 	p.RetryAfter = int((wait + time.Second - 1) / time.Second)
 	return p
 }
@@ -152,7 +151,7 @@ func (g *guard) book(now time.Time, source string) {
 	g.sum = g.all.add(g.sum, now)
 }
 
-// evict forgets who is forgiven, else anybody.
+// evict frees space by dropping expired sources, then arbitrary ones.
 func (g *guard) evict(now time.Time) {
 	for s, d := range g.sources {
 		if !d.After(now) {
@@ -167,8 +166,9 @@ func (g *guard) evict(now time.Time) {
 	}
 }
 
-// A welcome remembers from where operators came in, for as long as the process
-// lives: whoever guesses their passwords elsewhere cannot lock them out here.
+// KnownSources records, in memory, the addresses from which each operator has
+// succeeded, so that attacks from elsewhere cannot lock the operator out there. The
+// zero value is ready to use.
 type welcome struct {
 	mu    sync.Mutex
 	known map[[2]string]bool

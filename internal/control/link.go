@@ -13,25 +13,25 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Times of the link.
+// Timing and limits of the link.
 const (
-	linkWait  = 45 * time.Second // and up to ten more, so that a fleet does not come all at once
-	linkGrace = 2 * time.Minute  // a poll and some more: who is silent for longer is not linked
-	linkKept  = time.Minute      // how exactly it is written when a node was linked
+	linkWait  = 45 * time.Second // long poll duration, plus up to 10 s of jitter
+	linkGrace = 2 * time.Minute  // silence after which a node counts as disconnected
+	linkKept  = time.Minute      // resolution of the stored last-connected time
 
-	linkAtOnce = 8                // polls of one node that wait: a host has one, and some that broke off
-	linkAgain  = 10 * time.Second // when to come back that have none
+	linkAtOnce = 8                // per node: one live poll plus some broken ones
+	linkAgain  = 10 * time.Second // retry delay for polls beyond that limit
 )
 
-// linkPace is how often one node may ask; a host asks once a second at most, but
-// for what is new.
+// pollRate limits polls per node. An agent polls at most once a second, except after an
+// update.
 var linkPace = pace{every: time.Second, burst: 60}
 
-// linkSoon is after how many seconds a host asks again.
+// nextPollSeconds returns the jittered delay before an agent's next poll.
 func linkSoon() int { return 1 + rand.IntN(3) }
 
-// LinkNext answers when there is a newer declaration or an order, or when its
-// time is over.
+// LinkNext waits until there is a newer declaration or a command for the node, or the
+// poll times out.
 func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse, error) {
 	q, err := s.Arrive(s.by, p)
 	if err != nil {
@@ -42,7 +42,7 @@ func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse
 		return api.LinkResponse{NextSeconds: int(api.LinkBusyInterval / time.Second)}, nil
 	}
 	a, err := q.wait(ctx)
-	if err != nil && ctx.Err() != nil { // this control plane ends; the next is to be asked soon
+	if err != nil && ctx.Err() != nil { // shutting down: have the agent poll again soon
 		return api.LinkResponse{NextSeconds: linkSoon()}, nil
 	}
 	return a, err
@@ -70,8 +70,8 @@ func (q *Poll) wait(ctx context.Context) (api.LinkResponse, error) {
 	}
 }
 
-// A Poll is a host that asks what is new, and may wait for it. Its node counts
-// as linked until it leaves.
+// A Poll is an agent's request for updates. The node counts as connected until End is
+// called.
 type Poll struct {
 	c     *Control
 	by    api.Caller
@@ -79,8 +79,8 @@ type Poll struct {
 	leave func()
 }
 
-// Arrive notes a poll. Whoever has a clock of its own, as a simulation does,
-// looks again when Woken names the node; LinkNext does for all others.
+// BeginPoll registers a poll. Most callers use LinkNext instead. A simulation with its
+// own clock calls BeginPoll, then calls Check whenever NodeToWake returns the node.
 func (c *Control) Arrive(by api.Caller, p api.LinkPoll) (*Poll, error) {
 	for field, text := range map[string]string{"version": p.Version, "boot_id": p.BootID} {
 		if err := checkText(field, text); err != nil {
@@ -91,7 +91,7 @@ func (c *Control) Arrive(by api.Caller, p api.LinkPoll) (*Poll, error) {
 		return nil, err
 	}
 	lasting := p
-	lasting.Busy, lasting.Missed = false, false // which are nothing to remember
+	lasting.Busy, lasting.Missed = false, false // transient fields are not stored
 	leave, err := c.presence.arrive(c.now, by.NodeID, lasting)
 	if err != nil {
 		return nil, err
@@ -99,9 +99,9 @@ func (c *Control) Arrive(by api.Caller, p api.LinkPoll) (*Poll, error) {
 	return &Poll{c, by, p, leave}, nil
 }
 
-// Look is what there is to answer now; unless it tells anything new, the poll
-// may wait. What its host was told before is in the answer, too: it may not have
-// heard it.
+// Check returns the current response and reports whether it contains anything new; if
+// not, the poll may keep waiting. The response repeats commands that were already
+// delivered, in case the agent missed them.
 func (q *Poll) Look(ctx context.Context) (a api.LinkResponse, tells bool, err error) {
 	n, err := q.c.store.PendingUpdates(ctx, q.by.NodeID, q.said.CurrentGeneration)
 	if err != nil {
@@ -118,7 +118,7 @@ func (q *Poll) Look(ctx context.Context) (a api.LinkResponse, tells bool, err er
 					return a, false, err
 				}
 				if back {
-					return q.Look(ctx) // without what is over
+					return q.Look(ctx) // check again without the completed command
 				}
 			}
 			kind = api.CommandReboot
@@ -132,7 +132,8 @@ func (q *Poll) Look(ctx context.Context) (a api.LinkResponse, tells bool, err er
 	return a, untold || again || n.Declaration != nil, err
 }
 
-// back ends the order to restart of a machine that was restarted.
+// completeReboot completes the reboot command if the machine has rebooted, and reports
+// whether it has.
 func (q *Poll) back(ctx context.Context) (back bool, err error) {
 	if back, err = q.c.store.HasRebooted(ctx, q.by.NodeID, q.said.BootID); err != nil || !back {
 		return false, err
@@ -140,10 +141,11 @@ func (q *Poll) back(ctx context.Context) (back bool, err error) {
 	return true, q.c.store.RecordReboot(ctx, q.c.now(), q.by, q.said.BootID)
 }
 
-// Leave ends the poll.
+// End ends the poll.
 func (q *Poll) Leave() { q.leave() }
 
-// says books that the node's host says something of itself, or refuses it.
+// limitReports counts a report from the node's agent, or returns an error if the node
+// exceeded its rate limit.
 func (s session) says() error { return s.talk.take(s.now(), s.by.NodeID) }
 
 func (s session) LinkReport(ctx context.Context, r resource.Report) error {
@@ -154,7 +156,7 @@ func (s session) LinkReport(ctx context.Context, r resource.Report) error {
 		return err
 	}
 	if len(r.Lines) > 2*resource.MaxResources {
-		return api.Invalid("lines", "a report has at most %d lines", 2*resource.MaxResources)
+		return api.Invalid("lines", "a report may contain at most %d lines", 2*resource.MaxResources)
 	}
 	if err := checkText("version", r.Version); err != nil {
 		return err
@@ -187,7 +189,7 @@ func (s session) SetLinkOwned(ctx context.Context, owned []resource.Owned) error
 		return err
 	}
 	if len(owned) > 2*resource.MaxResources {
-		return api.Invalid("owned", "a host answers for at most %d resources", 2*resource.MaxResources)
+		return api.Invalid("owned", "an agent may own at most %d resources", 2*resource.MaxResources)
 	}
 	return s.store.SaveOwned(ctx, s.now(), s.by, owned)
 }
@@ -202,7 +204,7 @@ func (s session) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) e
 		return err
 	}
 	if len(all) > resource.MaxChecks {
-		return api.Invalid("health", "a host checks at most %d placements", resource.MaxChecks)
+		return api.Invalid("health", "an agent may report the health of at most %d placements", resource.MaxChecks)
 	}
 	for _, p := range all {
 		for field, text := range map[string]string{"id": p.ID, "reason": p.Reason} {
@@ -228,24 +230,24 @@ func (s session) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 	return k, err
 }
 
-// A presence knows which nodes are linked here. What it knows is written in
-// batches: of what a crash loses, the next poll tells again.
+// A presenceTracker tracks the nodes connected to this replica. Its state is saved in
+// batches; the next poll restores anything lost in a crash.
 type presence struct {
 	mu    sync.Mutex
 	nodes map[string]*present
 }
 
 type present struct {
-	polls      int // that wait now
+	polls      int // polls in progress
 	asked      debt
 	last, kept time.Time
 	said       api.LinkPoll
 	changed    bool
 }
 
-// arrive notes a poll that comes; what it returns, that it goes. A node that asks
-// as often as no host does is refused: its certificate was copied, as with a disk
-// image, or its host is ill.
+// beginPoll records the start of a poll and returns a function that records its end. It
+// rejects a node that polls faster than one agent would, which indicates a faulty agent
+// or a certificate copied with a disk image.
 func (p *presence) arrive(now func() time.Time, node string, said api.LinkPoll) (leave func(), err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -259,7 +261,7 @@ func (p *presence) arrive(now func() time.Time, node string, said api.LinkPoll) 
 		wait = max(wait, linkAgain)
 	}
 	if wait > 0 {
-		q := api.Problemf(api.CodeTooMany, "node %s asks more often than one host does: are there machines that share its certificate, as copies of one disk do? muster node retire or muster registration disable ends it, and each enrols for itself", node)
+		q := api.Problemf(api.CodeTooMany, "node %s exceeded its poll rate limit; check for cloned machines that share its certificate. If there are any, run \"muster node retire\" or \"muster registration disable\" and enroll each machine separately", node)
 		q.RetryAfter = int((wait + time.Second - 1) / time.Second)
 		return nil, q
 	}
@@ -275,7 +277,7 @@ func (p *presence) arrive(now func() time.Time, node string, said api.LinkPoll) 
 	}, nil
 }
 
-// due are the nodes of which the store must hear.
+// unsavedNodes returns the nodes whose connection state needs saving.
 func (p *presence) due(now time.Time) (seen []delivery.NodeSeen) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -290,14 +292,14 @@ func (p *presence) due(now time.Time) (seen []delivery.NodeSeen) {
 	return seen
 }
 
-// done notes what the store has heard, and forgets who is gone.
+// markSaved records which states were saved, and drops nodes that have disconnected.
 func (p *presence) done(now time.Time, seen []delivery.NodeSeen) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, s := range seen {
 		n := p.nodes[s.NodeID]
 		if n == nil {
-			continue // it went, and was forgotten with an earlier part
+			continue // disconnected, and dropped with an earlier batch
 		}
 		n.kept, n.changed = s.At, n.said != s.Poll
 	}
@@ -308,8 +310,8 @@ func (p *presence) done(now time.Time, seen []delivery.NodeSeen) {
 	}
 }
 
-// show says of a node whether it is linked, by what is known here and what the
-// store knows from others.
+// fillLink sets the node's connection state by merging this replica's view with the
+// stored state from other replicas.
 func (p *presence) show(now time.Time, node *api.Node) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -323,7 +325,8 @@ func (p *presence) show(now time.Time, node *api.Node) {
 		}
 	}
 	if node.Link != nil {
-		// A time to come is of a clock that was ahead, and tells nothing.
+		// A timestamp far in the future came from a clock that was ahead and proves
+		// nothing.
 		node.Link.Linked = now.Sub(node.Link.LastLinked).Abs() < linkGrace && node.State != api.NodeDecommissioned && node.Policy != api.PolicyExpunged
 		if at := node.Link.LastLinked; node.LastSeen == nil || node.LastSeen.Before(at) {
 			node.LastSeen = &at
@@ -331,11 +334,12 @@ func (p *presence) show(now time.Time, node *api.Node) {
 	}
 }
 
-// linksAtOnce is how many nodes are written down in one transaction.
+// linkBatchSize is the number of nodes saved per transaction.
 const linksAtOnce = 500
 
-// KeepLinks writes down who is linked, and tells who is away. After a start
-// hosts have the time to come before any is called away.
+// SaveLinks saves which nodes are connected and emits events for those that
+// disconnected. After startup, agents get linkGrace to reconnect before any is reported
+// as disconnected.
 func (c *Control) KeepLinks(ctx context.Context) error {
 	now := c.now()
 	seen := c.presence.due(now)

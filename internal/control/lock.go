@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// takeLock refuses when another process, or another control plane in this one,
-// has the file.
+// takeLock locks the file at path. It fails if another process, or another Control in
+// this process, holds the lock.
 func takeLock(path, what string) (*flock.Lock, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -20,21 +20,21 @@ func takeLock(path, what string) (*flock.Lock, error) {
 	}
 	l, err := flock.Take(f)
 	if errors.Is(err, flock.ErrHeld) {
-		by, _ := os.ReadFile(path) // who has it is only a hint
-		return nil, fmt.Errorf("another musterd (process %.32s) works with %s: stop it first; "+
-			"several control planes share a PostgreSQL store, each with a directory of its own", strings.TrimSpace(string(by)), what)
+		by, _ := os.ReadFile(path) // the PID is only informational
+		return nil, fmt.Errorf("another musterd (process %.32s) is using %s; stop it first. "+
+			"To run several replicas, use a shared PostgreSQL store and a separate directory for each", strings.TrimSpace(string(by)), what)
 	} else if err != nil {
 		return nil, err
 	}
-	// The number is only a hint: a full disk is no reason not to start.
+	// The PID is only informational, so a full disk does not prevent startup.
 	if f.Truncate(0) == nil {
 		_, _ = fmt.Fprintln(f, os.Getpid())
 	}
 	return l, nil
 }
 
-// lockAll locks the directory, and the SQLite file when there is one. The
-// offline commands do not: SQLite's own locks suffice for one transaction.
+// lockAll locks the state directory and the SQLite file, if there is one. Offline
+// commands skip this, because SQLite's own locking suffices for one transaction.
 func (c *Control) lockAll() error {
 	l, err := takeLock(filepath.Join(c.cfg.Dir, "lock"), c.cfg.Dir)
 	if err != nil {
@@ -47,7 +47,7 @@ func (c *Control) lockAll() error {
 	}
 	file := strings.TrimPrefix(url, "sqlite:")
 	if real, err := filepath.EvalSymlinks(file); err == nil {
-		file = real // by whatever name it is opened
+		file = real // use one lock for all symlinks to the file
 	}
 	if l, err = takeLock(file+".lock", file); err != nil {
 		return err

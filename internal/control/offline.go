@@ -18,29 +18,30 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// Local is who acts on the store itself, as the owner of its host. No operator
-// can be called so.
+// Local is the caller recorded for offline commands, which the host's owner runs
+// directly on the database. It is not a valid operator name.
 var Local = api.Caller{Operator: "local:owner", Role: api.Admin}
 
-// ReadCA reads the CA's certificate and its SHA-256 fingerprint from a
-// control plane's directory.
+// ReadCA returns the PEM-encoded CA certificate and its hex SHA-256 fingerprint from
+// the state directory dir.
 func ReadCA(dir string) (certificate []byte, fingerprint string, err error) {
 	b, err := os.ReadFile(filepath.Join(dir, "tls", "ca.pem"))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, "", fmt.Errorf("no CA in %s: it is made when musterd starts for the first time", dir)
+		return nil, "", fmt.Errorf("no CA in %s: musterd creates it on first start", dir)
 	}
 	if err != nil {
 		return nil, "", err
 	}
 	block, _ := pem.Decode(b)
 	if block == nil {
-		return nil, "", fmt.Errorf("%s/tls/ca.pem holds no certificate", dir)
+		return nil, "", fmt.Errorf("%s/tls/ca.pem contains no certificate", dir)
 	}
 	sum := sha256.Sum256(block.Bytes)
 	return b, hex.EncodeToString(sum[:]), nil
 }
 
-// ResetPassword gives an operator a new password on the store itself.
+// ResetPassword sets and returns a new random password for an operator, directly in the
+// database.
 func ResetPassword(ctx context.Context, cfg Config, name string) (password string, err error) {
 	if password, err = newPassword(); err != nil {
 		return "", err
@@ -54,8 +55,8 @@ func ResetPassword(ctx context.Context, cfg Config, name string) (password strin
 	return password, err
 }
 
-// CreateKey makes an API key on the store itself. Before the first start it
-// makes the store.
+// CreateKey creates an API key directly in the database, creating the database if it
+// does not exist.
 func CreateKey(ctx context.Context, cfg Config, n api.CreateKeyRequest) (k api.CreatedKey, err error) {
 	err = offline(ctx, cfg, func(s *fleet.Fleet) error {
 		k, err = s.CreateKey(ctx, time.Now(), Local, n)
@@ -64,8 +65,8 @@ func CreateKey(ctx context.Context, cfg Config, n api.CreateKeyRequest) (k api.C
 	return k, err
 }
 
-// AdoptMasterKey makes the directory's master key, which is made if there is
-// none, the store's own: for when the one it was made with is lost.
+// AdoptMasterKey switches the database to the master key in the state directory,
+// creating the key if needed. Use it when the original key is lost.
 func AdoptMasterKey(ctx context.Context, cfg Config) error {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
@@ -77,7 +78,8 @@ func AdoptMasterKey(ctx context.Context, cfg Config) error {
 	return store.AdoptMasterKey(ctx, store.Options{URL: cfg.storeURL(), MasterKey: master}, time.Now(), Local)
 }
 
-// offline opens the store beside, or without, a running control plane.
+// withDatabase opens the database and calls f. It works whether or not a control plane
+// is running.
 func offline(ctx context.Context, cfg Config, f func(*fleet.Fleet) error) error {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err

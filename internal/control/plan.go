@@ -16,21 +16,21 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// Times of planning. A large fleet is planned less often: to look at it and to
-// plan it may take a tenth of the time, or a quarter while that changes anything: what
-// is done to a few nodes at a time is gone on with then. How long it takes to keep a
-// plan and to tell nodes of it is no reason to wait.
+// Timing of the planning loop. Large fleets are planned less often: reading and
+// planning may use about a tenth of the time, or a quarter while the target is
+// changing, so that rollouts keep moving. Time spent saving and delivering a plan does
+// not lengthen the pause.
 const (
-	planPause = 400 * time.Millisecond // so that what changes together is planned together
-	planEvery = 10 * time.Second       // though nothing was heard to change
-	planLate  = 30 * time.Second       // and never less often
+	planPause = 400 * time.Millisecond // minimum pause, which batches related changes
+	planEvery = 10 * time.Second       // replan this often even without a change
+	planLate  = 30 * time.Second       // upper bound on the pause
 
 	planShare    = 10
 	planShareNow = 3
 )
 
-// pauseAfter is how long nothing is planned after a pass in which looking and
-// planning took so long, and that moved the target or not.
+// pauseAfter returns the pause after a planning pass, given how long reading and
+// planning took and whether the target changed.
 func pauseAfter(took time.Duration, moved bool) time.Duration {
 	share := time.Duration(planShare)
 	if moved {
@@ -39,22 +39,22 @@ func pauseAfter(took time.Duration, moved bool) time.Duration {
 	return min(max(planPause, share*took), planLate)
 }
 
-// A planLoop is this control plane's part of planning. Others do the same from
-// the same store; who sets the target first wins.
+// A planLoop runs planning on this replica. All replicas plan from the same database,
+// and the first to set the target wins.
 type planLoop struct {
 	c *Control
 
-	pass     sync.Mutex // one at a time
+	pass     sync.Mutex // serializes planning passes
 	reader   *planning.FleetReader
 	planner  planner.Planner
-	renderer *blueprint.Renderer // of the blueprint that was looked at last
+	renderer *blueprint.Renderer // renderer for rendererFor
 	of       *api.Blueprint
-	links    []linked      // as they were in the last pass
-	took     time.Duration // to look and to plan, last time
-	moved    bool          // the target, that pass
-	rest     int64         // the version of the state that, with these, leaves nothing to do; 0: none
+	links    []linked      // link states in the last pass
+	took     time.Duration // time the last pass spent reading and planning
+	moved    bool          // whether the last pass changed the target
+	rest     int64         // state version that, with these links, needs no work; 0 if none
 
-	pause atomic.Int64 // after the last pass; the clock reads it while another may plan
+	pause atomic.Int64 // pause after the last pass; read without holding pass
 
 	mu     sync.Mutex
 	report api.PlanReport
@@ -64,7 +64,7 @@ type planLoop struct {
 
 func newPlanning(c *Control) *planLoop { return &planLoop{c: c, reader: c.store.NewFleetReader()} }
 
-// rendererOf is kept for as long as the target stays.
+// cachedRenderer returns a renderer for b, reusing it while the target is unchanged.
 func (p *planLoop) rendererOf(b *api.Blueprint) *blueprint.Renderer {
 	if b != nil && p.of != b {
 		p.of, p.renderer = b, blueprint.NewRenderer(b)
@@ -75,17 +75,17 @@ func (p *planLoop) rendererOf(b *api.Blueprint) *blueprint.Renderer {
 	return p.renderer
 }
 
-// Plan looks at the fleet, makes a plan the target if it changes anything, and
-// carries the target out. That somebody else was faster is no error: whoever is
-// next plans from theirs. What was looked at and left as it is is not looked at
-// again until something of it has changed.
+// Plan runs one planning pass: it reads the fleet, sets a new target if the plan
+// changes anything, and executes the target. Losing the race to another replica is not
+// an error; the next pass starts from that replica's target. A pass is skipped if the
+// last one had nothing to do and nothing has changed since.
 func (c *Control) Plan(ctx context.Context) error {
 	p := c.planning
 	p.pass.Lock()
 	defer p.pass.Unlock()
 	began := time.Now()
 	defer func() {
-		p.took = cmp.Or(p.took, time.Since(began)) // where it ends early
+		p.took = cmp.Or(p.took, time.Since(began)) // for early returns
 		p.pause.Store(int64(pauseAfter(p.took, p.moved)))
 	}()
 	p.took, p.moved = 0, false
@@ -101,7 +101,7 @@ func (c *Control) Plan(ctx context.Context) error {
 	p.sow(state.Seed)
 	was := state.Blueprint
 	if back := p.awaited(&state); back != "" {
-		p.say(api.PlanReport{Waits: []api.PlanLine{{Node: back, Text: "nothing is planned yet: this control plane has just started, and hosts still have the time to come back to it"}}})
+		p.say(api.PlanReport{Waits: []api.PlanLine{{Node: back, Text: "planning has not started: the control plane has just started and is waiting for agents to reconnect"}}})
 		_, err := p.execute(ctx, state)
 		return err
 	}
@@ -116,15 +116,15 @@ func (c *Control) Plan(ctx context.Context) error {
 	return err
 }
 
-// A linked is what a plan depends on of a node's link.
+// A linkState holds the properties of a node's link that affect planning.
 type linked struct {
 	away       bool
 	holds      int64
 	capability int
 }
 
-// show notes which nodes are linked now, and tells whether that is as it was in
-// the last pass.
+// refreshLinks fills in the current link states and reports whether they are unchanged
+// since the last pass.
 func (p *planLoop) show(state *planning.FleetState) (same bool) {
 	now, was := p.c.now(), p.links
 	p.links = make([]linked, len(state.Nodes))
@@ -139,9 +139,9 @@ func (p *planLoop) show(state *planning.FleetState) (same bool) {
 	return slices.Equal(was, p.links)
 }
 
-// awaited is a node with placements whose host may yet come back after this
-// control plane has started; empty: there is none. Until then nobody knows what is
-// up: taken as down, it would be let go of, and taken as up, others would.
+// awaitedNode returns a node with placements whose agent may still reconnect after
+// startup, or "" if there is none. Planning must wait for it: assuming it is down would
+// remove its placements, and assuming it is up could remove others.
 func (p *planLoop) awaited(state *planning.FleetState) string {
 	if state.Blueprint == nil || p.c.now().Sub(p.c.opened) >= linkGrace {
 		return ""
@@ -160,14 +160,14 @@ func (p *planLoop) awaited(state *planning.FleetState) string {
 	return ""
 }
 
-// next makes the next blueprint the target, if there is one, and notes how long it
-// took since then to look and to plan.
+// planNext plans the next blueprint and, if there is one, makes it the target. It
+// records the time spent since began.
 func (p *planLoop) next(ctx context.Context, state *planning.FleetState, began time.Time) error {
 	in := p.input(*state)
 	b, report := p.planner.Plan(in)
 	p.took = time.Since(began)
 	if !state.Target.Planning {
-		report = api.PlanReport{Parent: report.Parent, Refused: []api.PlanLine{{Text: "nothing is planned: " + state.Target.SetBy + " has stopped it: " + state.Target.Reason}}}
+		report = api.PlanReport{Parent: report.Parent, Refused: []api.PlanLine{{Text: "planning is stopped: " + state.Target.SetBy + " stopped it: " + state.Target.Reason}}}
 		p.say(report)
 		return nil
 	}
@@ -177,17 +177,17 @@ func (p *planLoop) next(ctx context.Context, state *planning.FleetState, began t
 	}
 	if wrong := blueprint.Lint(&b); len(wrong) > 0 {
 		for _, text := range wrong {
-			report.Refused = append(report.Refused, api.PlanLine{Text: "this plan must not be, and was discarded: " + text})
+			report.Refused = append(report.Refused, api.PlanLine{Text: "the plan is invalid and was discarded: " + text})
 		}
-		p.c.log.Error("a plan breaks a rule and was discarded", "rule", wrong[0], "rules", len(wrong))
+		p.c.log.Error("discarded a plan that violates an invariant", "rule", wrong[0], "rules", len(wrong))
 		report.Blueprint, report.Done = "", nil
 		p.say(report)
 		return nil
 	}
 	_, err := p.c.store.SetTarget(ctx, p.c.now(), api.SystemCaller, &b, report)
 	if api.IsCode(err, api.CodeConflict) {
-		p.c.log.Debug("a plan was discarded", "why", err)
-		state.Blueprint = nil // nor is there a target that is known to stand
+		p.c.log.Debug("discarded a plan", "reason", err)
+		state.Blueprint = nil // the current target is now unknown
 		return nil
 	}
 	if err == nil {
@@ -213,7 +213,7 @@ func (p *planLoop) sow(seed uint64) {
 	p.seed = seed
 }
 
-// last is the last plan that was made here; nil: there is none.
+// lastRun returns this replica's most recent planning run, or nil if there is none.
 func (p *planLoop) last() *api.PlanRun {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -223,30 +223,31 @@ func (p *planLoop) last() *api.PlanRun {
 	return &api.PlanRun{At: p.at, Seed: strconv.FormatUint(p.seed, 10), Report: p.report}
 }
 
-// again notes that the last plan would come out the same now.
+// touchReport records that the last plan is still current.
 func (p *planLoop) again() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.at = p.c.now()
 }
 
-// LastPlan is what the newest plan that was made here says: what was done, and,
-// though nothing was, what it waits for. The time is zero before the first.
+// LastPlan returns the report and time of this replica's most recent plan. The report
+// lists what was done and what the plan is waiting for. The time is zero before the
+// first plan.
 func (c *Control) LastPlan() (api.PlanReport, time.Time) {
 	c.planning.mu.Lock()
 	defer c.planning.mu.Unlock()
 	return c.planning.report, c.planning.at
 }
 
-// assumed is what is planned from: the fleet as it stands, with a change that is
-// made nowhere else. Untold are the nodes that could not be told the target.
+// previewInput returns the planner input for the current fleet with the hypothetical
+// change w applied. It also returns the failed deliveries of the target.
 func (c *Control) assumed(ctx context.Context, w api.WhatIf) (in planner.Input, untold []api.DeliveryFailure, err error) {
 	p := c.planning
 	p.pass.Lock()
 	defer p.pass.Unlock()
 	read := p.reader.ReadAll
 	if w == (api.WhatIf{}) {
-		read = p.reader.Read // while nothing was ever to be planned, nothing is
+		read = p.reader.Read // skips the nodes if planning has never been used
 	}
 	state, err := read(ctx, c.now())
 	if err != nil {
@@ -258,15 +259,15 @@ func (c *Control) assumed(ctx context.Context, w api.WhatIf) (in planner.Input, 
 		}
 	}
 	if !p.show(&state) {
-		p.rest = 0 // of these links no pass knows
+		p.rest = 0 // the next pass has not seen these link states
 	}
 	in = p.input(state)
 	err = planner.Assume(&in, w)
 	return in, untold, err
 }
 
-// planClock plans when something has changed, and now and then: of what hosts say
-// to other control planes those hear.
+// runPlanLoop plans after every change. It also plans periodically, because agent
+// reports sent to other replicas do not wake this one.
 func (c *Control) planClock(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := c.store.Changed()
@@ -275,16 +276,16 @@ func (c *Control) planClock(ctx context.Context) {
 			err = c.Plan(ctx)
 		}
 		if err != nil && ctx.Err() == nil {
-			c.log.Warn("the fleet could not be planned; it is tried again", "error", err)
+			c.log.Warn("planning failed; will retry", "error", err)
 		}
-		pause := max(planPause, time.Duration(c.planning.pause.Load())) // there may be no last one
-		pauseFor(ctx, pause+rand.N(pause/2))                            // so that control planes do not all plan at once
+		pause := max(planPause, time.Duration(c.planning.pause.Load())) // pause is zero before the first pass
+		pauseFor(ctx, pause+rand.N(pause/2))                            // jitter keeps replicas from planning in lockstep
 		c.untilNews(ctx, changed, head)
 	}
 }
 
-// untilNews waits until something has changed here, or the feed has moved
-// elsewhere, or for long enough.
+// waitForChange waits for a local commit, a change feed entry from another replica, or
+// planInterval.
 func (c *Control) untilNews(ctx context.Context, changed <-chan struct{}, head int64) {
 	late := time.NewTimer(planEvery)
 	defer late.Stop()

@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// planInput is what a plan is made of, from one moment of the store and from who
-// is linked. The renderer is of the target, and nil while there is none.
+// planInput builds the planner input from a database snapshot with current link states.
+// r renders the target and is nil if there is no target.
 func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
 	in := planner.Input{Parent: state.Blueprint, ID: state.NextBlueprintID, CreatedAt: now.UTC().Truncate(time.Microsecond), Reason: "planned", Seed: state.Seed, Modules: state.Modules,
 		Nodes: make([]planner.Node, len(state.Nodes)), Cleaned: map[string]bool{}}
@@ -38,8 +38,8 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 	if b := state.Blueprint; b != nil {
 		for i := range b.Nodes {
 			for k := range b.Nodes[i].Placements {
-				// What is to be cleaned up after it was done with the target that says
-				// that it is gone.
+				// Cleanup was committed together with the target that marks the
+				// placement as gone.
 				if p := &b.Nodes[i].Placements[k]; p.Gone() {
 					in.Cleaned[p.ID] = true
 				}
@@ -49,7 +49,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 	return in
 }
 
-// claimed says who still needs a node or one of its disks.
+// addClaims adds the holders of claims to the node and its disks.
 func claimed(n *planner.Node, claims []api.Claim) {
 	for _, c := range claims {
 		if c.DiskID == "" {
@@ -75,7 +75,7 @@ func plannedDisks(from *planning.FleetNode) []planner.Disk {
 	return all
 }
 
-// heard is what the host of a node has said.
+// observedState returns the state that the node's agent reported.
 func heard(from *planning.FleetNode) planner.Observed {
 	h := planner.Observed{Report: from.Report, Owned: from.Owned, Profile: from.System, Health: from.Health}
 	if from.Link != nil {
@@ -98,8 +98,9 @@ func heard(from *planning.FleetNode) planner.Observed {
 	return h
 }
 
-// inPool is what the host of a node is told so that a disk leaves its pool, while the
-// pool uses it, or may, or has nothing in its place yet; nil: the pool does without.
+// pendingPoolChanges returns the resources that remove disk d from the node's pool. It
+// returns nil once the pool is known not to use d and contains the replacement, if
+// there is one.
 func inPool(from *planning.FleetNode, d api.NodeDisk) (refs []resource.Ref) {
 	if !d.Member || d.Policy == api.DiskPolicyInService {
 		return nil
@@ -117,9 +118,9 @@ func inPool(from *planning.FleetNode, d api.NodeDisk) (refs []resource.Ref) {
 	return append(refs, former)
 }
 
-// reportedDone tells whether a host has applied what it was told last, and a resource
-// did not fail. What it said of its pool does not do alone: that comes after the
-// report, and may be from before a disk was put in.
+// reportedDone reports whether the agent has applied its latest declaration without
+// failing on ref. The reported pool state alone is not enough: it arrives after the
+// report and may predate the addition of a disk.
 func reportedDone(from *planning.FleetNode, ref resource.Ref) bool {
 	r := from.Report
 	return r != nil && r.Generation >= from.DeclaredGeneration && r.Trigger != resource.TriggerRevert && !slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
@@ -127,7 +128,8 @@ func reportedDone(from *planning.FleetNode, ref resource.Ref) bool {
 	})
 }
 
-// substitute is the disk that takes the place of another, by its identity.
+// replacementIdentity returns the identity of the in-service disk that replaces d, or
+// "".
 func substitute(from *planning.FleetNode, d api.NodeDisk) string {
 	for _, other := range from.Disks {
 		if other.ID == d.ReplacedBy && other.State == api.DiskInService {

@@ -16,10 +16,10 @@ func (s session) SetupProgress(ctx context.Context, serverUUID string, p api.Set
 		return err
 	}
 	if len(p.Steps) > api.MaxProgressSteps {
-		return api.Invalid("steps", "holds %d lines, at most %d are taken at once", len(p.Steps), api.MaxProgressSteps)
+		return api.Invalid("steps", "contains %d lines; the limit per request is %d", len(p.Steps), api.MaxProgressSteps)
 	}
 	now := s.now()
-	for i := range p.Steps { // a booter's clock may be wrong, and its log must not run backwards for long
+	for i := range p.Steps { // the booter's clock may be wrong; keep log times plausible
 		if at := p.Steps[i].At; at.After(now) || now.Sub(at) > api.SetupDeadline {
 			p.Steps[i].At = now
 		}
@@ -27,7 +27,7 @@ func (s session) SetupProgress(ctx context.Context, serverUUID string, p api.Set
 	return s.store.SetupProgress(ctx, now, s.by, uuid, p)
 }
 
-// InstallLog waits, if it is asked to, until there is something to tell.
+// InstallLog returns an install's log, waiting up to q.Wait for new lines.
 func (s session) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
 	if q.OperationID == "" {
 		uuid, err := machineUUID(q.ServerUUID)
@@ -50,14 +50,14 @@ func (s session) InstallLog(ctx context.Context, q api.InstallQuery) (api.Instal
 		case <-waiting.Done():
 			return l, nil
 		}
-		if ctx.Err() != nil { // it went away, or we do
+		if ctx.Err() != nil { // the client disconnected or the server is stopping
 			return l, nil
 		}
 		pauseFor(waiting, lookPause)
 	}
 }
 
-// lookPause lets commits that come together be looked at together.
+// commitBatchDelay lets closely spaced commits be read together.
 const lookPause = 20 * time.Millisecond
 
 func pauseFor(ctx context.Context, d time.Duration) {

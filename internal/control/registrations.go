@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// machineUUID is the canonical spelling of a UUID that came in a path.
+// machineUUID returns the canonical form of a UUID from a request path.
 func machineUUID(s string) (string, error) {
 	uuid, err := api.ParseUUID(s)
 	if err != nil {
@@ -70,9 +70,9 @@ func (s session) ApproveMachine(ctx context.Context, serverUUID, code string) (a
 	return s.approve(ctx, uuid, code)
 }
 
-// approve counts wrong codes by where they come from, and in all: a code is
-// 30 bits, and lives for an hour. Whoever approved one before, from there, is
-// not locked out by others.
+// approveClaimCode approves a machine by claim code. Wrong codes are limited per source
+// and in total, because a code has only 30 bits and lasts an hour. An operator who has
+// approved from the same source before is exempt from the total limit.
 func (s session) approve(ctx context.Context, meant, code string) (api.Registration, error) {
 	now := s.now()
 	forgive, err := s.codes.enter(now, s.by.Source, s.approvers.is(s.by.String(), s.by.Source))
@@ -94,25 +94,25 @@ func (s session) Register(ctx context.Context, r api.RegisterRequest) (api.Regis
 	if err := s.doors.check(now, s.by.Source); err != nil {
 		return api.RegisterReply{}, err
 	}
-	s.doors.failed(now, s.by.Source) // each one counts: it is a write that anybody can cause
+	s.doors.failed(now, s.by.Source) // count every request: it is an unauthenticated write
 	return s.store.Register(ctx, now, s.by, r)
 }
 
-// RegisterStatus waits for the approval.
+// RegisterStatus returns a registration's status, waiting up to wait for approval.
 func (s session) RegisterStatus(ctx context.Context, pollToken string, wait time.Duration) (api.RegisterStatus, error) {
 	if b, err := hex.DecodeString(pollToken); err != nil || len(b) != 16 {
-		return api.RegisterStatus{}, api.Invalid("poll_token", "must be the 32 hex digits that registering gave")
+		return api.RegisterStatus{}, api.Invalid("poll_token", "must be the 32 hex digits returned by registration")
 	}
 	status, err := s.awaitApproval(ctx, pollToken, wait)
 	if api.IsCode(err, api.CodeNotFound) {
-		err = s.polls.fail(s.now(), s.by.Source, err) // 128 random bits: a right one always gets through
+		err = s.polls.fail(s.now(), s.by.Source, err) // a valid token (128 random bits) is never throttled
 	}
 	return status, err
 }
 
-// awaitApproval looks again when the feed speaks of this machine, and not at other
-// changes: a whole delivery may wait at once. The key is made by the look that
-// finds it due.
+// awaitApproval polls the status only when the change feed mentions this machine,
+// because many machines may be waiting at once. The poll that finds the machine
+// approved creates its key.
 func (s session) awaitApproval(ctx context.Context, pollToken string, wait time.Duration) (status api.RegisterStatus, err error) {
 	subject, err := s.store.PollSubject(ctx, pollToken)
 	if err != nil {
@@ -125,8 +125,8 @@ func (s session) awaitApproval(ctx context.Context, pollToken string, wait time.
 	return status, err
 }
 
-// Announce repeats the checks that the booter made; what it checks beyond the
-// sysinfo is here, the rest is the store's.
+// Announce records a machine's announcement, repeating the booter's validation. The
+// sysinfo is validated by the registration service and the other fields here.
 func (s session) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {
 	if err := checkSession("session", a.Session); err != nil {
 		return api.Announced{}, err
@@ -142,7 +142,7 @@ func (s session) Announce(ctx context.Context, a api.Announcement) (api.Announce
 
 func checkSession(field, session string) error {
 	if b, err := hex.DecodeString(session); err != nil || len(b) != 16 {
-		return api.Invalid(field, "must be the 32 hex digits that name a connection")
+		return api.Invalid(field, "must be a bus session ID of 32 hex digits")
 	}
 	return nil
 }
@@ -164,8 +164,8 @@ func checkPublicKey(key string) error {
 	return nil
 }
 
-// maxText bounds a short text that a machine says of itself, in bytes: it is
-// written down, shown and compared.
+// maxText is the maximum length in bytes of a short string reported by a machine. Such
+// strings are stored, displayed and compared.
 const maxText = 256
 
 func (s session) Survey(ctx context.Context, serverUUID string, v api.Survey) error {
@@ -191,11 +191,11 @@ func checkDisks(field string, disks []api.Disk) error {
 
 func checkText(field, s string) error {
 	if len(s) > maxText || !utf8.ValidString(s) {
-		return api.Invalid(field, "holds a text of more than %d bytes, or one that is not UTF-8", maxText)
+		return api.Invalid(field, "must be valid UTF-8 of at most %d bytes", maxText)
 	}
 	for _, r := range s {
 		if !unicode.IsPrint(r) {
-			return api.Invalid(field, "holds a text with a control character")
+			return api.Invalid(field, "must not contain control characters")
 		}
 	}
 	return nil

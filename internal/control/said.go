@@ -12,22 +12,22 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// How much a host may say of its machine: several times what one has.
+// Limits of an agent's profile, several times what a real machine needs.
 const (
 	maxFacts   = 64
-	maxProfile = 256 << 10 // with a pool of a thousand disks
-	maxWay     = 2048      // of the names that lead to a text in it
+	maxProfile = 256 << 10 // bytes; enough for a pool of a thousand disks
+	maxWay     = 2048      // bytes in the path to a nested value
 )
 
-// checkProfile bounds what a host says of its machine, which is kept, shown, and
-// filled into templates.
+// checkProfile limits the size of an agent's profile, which is stored, displayed and
+// used in templates.
 func checkProfile(p api.Profile) error {
 	if len(p.Facts) > maxFacts {
-		return api.Invalid("facts", "a host says at most %d facts", maxFacts)
+		return api.Invalid("facts", "an agent may report at most %d facts", maxFacts)
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.Facts)) {
 		if len(name) == 0 || len(name) > 64 || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_") != "" {
-			return api.Invalid("facts", "the fact %.64q is not named with at most 64 of a to z, 0 to 9 and _", name)
+			return api.Invalid("facts", "fact name %.64q must be 1 to 64 characters from a-z, 0-9 and _", name)
 		}
 		if err := checkSaid("facts."+name, p.Facts[name]); err != nil {
 			return err
@@ -42,22 +42,23 @@ func checkProfile(p api.Profile) error {
 	var is inventory.Profile
 	var said any
 	if err := errors.Join(json.Unmarshal(p.Profile, &is), json.Unmarshal(p.Profile, &said)); err != nil {
-		return api.Invalid("profile", "is not the JSON of a profile: %v", err)
+		return api.Invalid("profile", "is not a valid JSON profile: %v", err)
 	}
 	return checkSaid("profile", said)
 }
 
-// checkSaid bounds every text of a document, also of what a newer host says in it.
-// Which characters there are in it is no reason not to know the rest.
+// checkReportedValue limits the length of every string in a JSON value, including
+// unknown fields from newer agents. String values may contain any characters, so one
+// odd value does not discard the rest.
 func checkSaid(field string, v any) error {
-	if len(field) > maxWay { // every level's is held at once
+	if len(field) > maxWay { // the paths of all levels are in memory at once
 		root, _, _ := strings.Cut(field, ".")
-		return api.Invalid(root, "is nested too deeply: the names that lead to a text are longer than %d bytes", maxWay)
+		return api.Invalid(root, "is nested too deeply: a field path is longer than %d bytes", maxWay)
 	}
 	switch v := v.(type) {
 	case string:
 		if len(v) > maxText {
-			return api.Invalid(field, "holds a text of more than %d bytes", maxText)
+			return api.Invalid(field, "contains a string longer than %d bytes", maxText)
 		}
 	case []any:
 		for i, e := range v {
@@ -67,7 +68,7 @@ func checkSaid(field string, v any) error {
 		}
 	case map[string]any:
 		for _, name := range slices.Sorted(maps.Keys(v)) {
-			if err := checkText(field, name); err != nil { // which the next refusals name
+			if err := checkText(field, name); err != nil { // later errors include the name
 				return err
 			}
 			if err := checkSaid(field+"."+name, v[name]); err != nil {
@@ -78,11 +79,11 @@ func checkSaid(field string, v any) error {
 	return nil
 }
 
-// checkGeneration bounds the generation that a host says it holds or has applied:
-// the next one that its node is told is beyond it, and must be one, too.
+// checkGeneration validates a generation reported by an agent. The node's next
+// generation must be higher and still be valid.
 func checkGeneration(field string, generation int64) error {
 	if generation < 0 || generation > api.MaxGeneration {
-		return api.Invalid(field, "a generation is from 0 to %d", api.MaxGeneration)
+		return api.Invalid(field, "must be a generation from 0 to %d", api.MaxGeneration)
 	}
 	return nil
 }

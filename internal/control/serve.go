@@ -16,15 +16,15 @@ import (
 	"muster.internal/internal/control/httpapi"
 )
 
-// Times of the server.
+// Timing of the server and its background loops.
 const (
-	drainTime   = 10 * time.Second // for requests under way when it is told to stop
-	tickEvery   = time.Second      // overdue setups, codes, keys, rescues, probes
-	flushEvery  = 5 * time.Second  // what was heard of machines
-	tracesEvery = time.Minute      // boot traces that are old or too many
+	drainTime   = 10 * time.Second // time for requests to finish at shutdown
+	tickEvery   = time.Second      // expires setups, claim codes, keys, rescues and probes
+	flushEvery  = 5 * time.Second  // saves last-seen times and link states
+	tracesEvery = time.Minute      // prunes boot traces
 )
 
-// A server is the part of a control plane that listens.
+// A server holds the HTTPS listener and background loops of a started control plane.
 type server struct {
 	api      *httpapi.API
 	http     *http.Server
@@ -35,8 +35,8 @@ type server struct {
 	once     sync.Once
 }
 
-// Start listens and serves, and starts the clocks. With port 0 in
-// Config.Listen, Addr tells which port it became.
+// Start starts the HTTPS server and the background loops. If Config.Listen has port 0,
+// Addr returns the chosen port.
 func (c *Control) Start() error {
 	l, err := net.Listen("tcp", c.cfg.Listen)
 	if err != nil {
@@ -46,7 +46,7 @@ func (c *Control) Start() error {
 		c.learnPort(l.Addr())
 	}
 	if err := c.followFirstLogin(); err != nil {
-		c.log.Warn("the first login does not say where this control plane is now", "error", err)
+		c.log.Warn("cannot update the URL in the first-login file", "error", err)
 	}
 	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log})
 	s := &server{api: a, listener: l, failed: make(chan error, 1)}
@@ -56,7 +56,7 @@ func (c *Control) Start() error {
 		ReadHeaderTimeout: 10 * time.Second,
 		IdleTimeout:       2 * time.Minute,
 		MaxHeaderBytes:    64 << 10,
-		ErrorLog:          slog.NewLogLogger(c.log.Handler(), slog.LevelDebug), // handshakes of strangers
+		ErrorLog:          slog.NewLogLogger(c.log.Handler(), slog.LevelDebug), // mostly failed handshakes from anonymous clients
 	}
 	gate := serverGate()
 	s.http.TLSConfig.GetConfigForClient = gate.enter
@@ -69,18 +69,18 @@ func (c *Control) Start() error {
 	})
 	s.done.Go(func() { c.clocks(ctx) })
 	s.done.Go(func() {
-		c.everyTick(ctx, c.WorkGrants, "what is due at providers could not be looked up; it is tried again")
+		c.everyTick(ctx, c.WorkGrants, "cannot load pending grants; will retry")
 	})
 	s.done.Go(func() {
-		c.everyTick(ctx, c.WorkHooks, "webhooks that are to be called could not be looked up; it is tried again")
+		c.everyTick(ctx, c.WorkHooks, "cannot load pending webhook calls; will retry")
 	})
 	s.done.Go(func() { c.planClock(ctx) })
 	c.server = s
-	c.log.Info("serving", "listen", l.Addr().String(), "url", c.url, "ca_sha256", c.Fingerprint())
+	c.log.Info("serving", "listen", l.Addr().String(), "url", c.url, "fingerprint", c.Fingerprint())
 	return nil
 }
 
-// learnPort puts the port that was chosen into the advertised address.
+// setChosenPort replaces port 0 in the advertised URL with the listener's port.
 func (c *Control) learnPort(addr net.Addr) {
 	host, port, err := net.SplitHostPort(c.url[len("https://"):])
 	if err == nil && port == "0" {
@@ -88,7 +88,7 @@ func (c *Control) learnPort(addr net.Addr) {
 	}
 }
 
-// Addr is where it listens, or nil before Start.
+// Addr returns the listen address, or nil before Start.
 func (c *Control) Addr() net.Addr {
 	if c.server == nil {
 		return nil
@@ -96,14 +96,14 @@ func (c *Control) Addr() net.Addr {
 	return c.server.listener.Addr()
 }
 
-// stop ends long polls, waits for requests under way, and ends the clocks.
+// stop ends long polls, waits for requests in progress and stops the background loops.
 func (s *server) stop() {
 	s.once.Do(func() {
 		s.api.Drain()
 		ctx, cancel := context.WithTimeout(context.Background(), drainTime)
 		defer cancel()
 		if s.http.Shutdown(ctx) != nil {
-			s.http.Close() // whoever is left had its time
+			s.http.Close() // the drain timed out
 		}
 		s.quit()
 		s.done.Wait()
@@ -119,9 +119,9 @@ func Run(ctx context.Context, cfg Config) error {
 	if err := c.Start(); err != nil {
 		return errors.Join(err, c.Close())
 	}
-	// A service manager is told; without one there is nobody to tell.
+	// Notify systemd. This does nothing without a service manager.
 	if _, err := daemon.SdNotify(true, daemon.SdNotifyReady); err != nil {
-		c.log.Warn("the service manager cannot be told that this is ready", "error", err)
+		c.log.Warn("cannot notify the service manager of readiness", "error", err)
 	}
 	select {
 	case <-ctx.Done():
@@ -132,8 +132,8 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 }
 
-// everyTick works something off, away from the other clocks: whom it asks may be
-// slow.
+// runEveryTick calls work on every tick. It runs apart from runMaintenance because work
+// calls external services, which may be slow.
 func (c *Control) everyTick(ctx context.Context, work func(context.Context) error, failed string) {
 	tick := time.NewTicker(tickEvery)
 	defer tick.Stop()
@@ -149,7 +149,7 @@ func (c *Control) everyTick(ctx context.Context, work func(context.Context) erro
 	}
 }
 
-// clocks does what happens by itself.
+// runMaintenance expires overdue state and flushes buffered writes until ctx is done.
 func (c *Control) clocks(ctx context.Context) {
 	tick, flush, traces := time.NewTicker(tickEvery), time.NewTicker(flushEvery), time.NewTicker(tracesEvery)
 	defer tick.Stop()
@@ -161,18 +161,18 @@ func (c *Control) clocks(ctx context.Context) {
 			return
 		case <-tick.C:
 			if err := c.Tick(ctx); err != nil && ctx.Err() == nil {
-				c.log.Warn("what is overdue could not be ended; it is tried again", "error", err)
+				c.log.Warn("cannot expire overdue state; will retry", "error", err)
 			}
 		case <-traces.C:
 			if err := c.store.ExpireTraces(ctx, c.now()); err != nil && ctx.Err() == nil {
-				c.log.Warn("old boot traces could not be forgotten; it is tried again", "error", err)
+				c.log.Warn("cannot prune boot traces; will retry", "error", err)
 			}
 		case <-flush.C:
 			if err := c.store.FlushLastSeen(ctx, c.now()); err != nil && ctx.Err() == nil {
-				c.log.Warn("when machines were last heard could not be written; it is kept", "error", err)
+				c.log.Warn("cannot save last-seen times; will retry", "error", err)
 			}
 			if err := c.KeepLinks(ctx); err != nil && ctx.Err() == nil {
-				c.log.Warn("which nodes are linked could not be written; it is kept", "error", err)
+				c.log.Warn("cannot save link states; will retry", "error", err)
 			}
 		}
 	}

@@ -15,14 +15,14 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// A prepared setup is everything that an approval is about to be bound to.
+// A preparedSetup holds the plan and the inputs that an approval is bound to.
 type prepared struct {
 	registration.SetupInputs
 	plan api.SetupPlan
 }
 
-// prepare realizes a request against the disks that were surveyed. What it leaves
-// open is as it was imported for the machine.
+// prepareSetup builds a setup plan from a request and the surveyed disks. Unset request
+// fields default to the imported values for the machine.
 func (s session) prepare(ctx context.Context, uuid string, q api.SetupRequest) (p prepared, err error) {
 	if p.SetupInputs, err = s.store.SetupInputs(ctx, uuid); err != nil {
 		return p, err
@@ -31,10 +31,10 @@ func (s session) prepare(ctx context.Context, uuid string, q api.SetupRequest) (
 	switch {
 	case r.SurveyedAt == nil && r.DisconnectReason != "":
 		return p, api.Problemf(api.CodeConflict,
-			"machine %s is away (%s), and its disks were not surveyed: power it on, or restart it, and look again when it has announced itself", uuid, r.DisconnectReason)
+			"cannot plan the setup of machine %s: it is disconnected (%s) and its disks were not surveyed; power it on or restart it, and retry once it has announced itself", uuid, r.DisconnectReason)
 	case r.SurveyedAt == nil:
 		return p, api.Problemf(api.CodeConflict,
-			"machine %s has announced itself, but its disks were not surveyed yet: wait until its booter has asked it, and look at the booter's log if that does not come", uuid)
+			"cannot plan the setup of machine %s: its disks were not surveyed yet; wait for the booter to survey it, and check the booter's log if that does not happen", uuid)
 	}
 	kind := api.LinuxImage
 	if p.Image != nil {
@@ -60,9 +60,9 @@ func (s session) prepare(ctx context.Context, uuid string, q api.SetupRequest) (
 	return p, nil
 }
 
-// imported fills in what was imported for a machine where a request says nothing.
-// A layout is of a kind of pool: with another kind than was imported it is the
-// rules' to choose.
+// withImportedDefaults fills unset request fields from the expected machine's imported
+// values. A layout belongs to a pool kind, so the imported layout is ignored if the
+// request selects a different kind.
 func imported(q api.SetupRequest, x api.ExpectedRow, image api.ImageKind) api.SetupRequest {
 	if q.Hostname == "" {
 		q.Hostname = x.Hostname
@@ -85,8 +85,8 @@ func (s session) PlanSetup(ctx context.Context, serverUUID string, q api.SetupRe
 	return p.plan, err
 }
 
-// ApproveSetup hands the rows what the operator saw and what is true now; only
-// they, inside the store's transaction, say yes.
+// ApproveSetup passes the plan that the operator reviewed and the current plan to the
+// lifecycle rules, which decide inside the transaction.
 func (s session) ApproveSetup(ctx context.Context, serverUUID string, a api.SetupApproval) (api.SetupGrant, error) {
 	uuid, err := machineUUID(serverUUID)
 	if err != nil {
@@ -98,7 +98,7 @@ func (s session) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 	}
 	if p.Session.ID != "" && p.Session.PublicKey == "" {
 		return api.SetupGrant{}, api.Problemf(api.CodeConflict,
-			"machine %s announced no public key, so its credential could not be kept from others on the boot segment: boot it with an image made by muster", uuid)
+			"cannot approve the setup of machine %s: it announced no public key, so its credential cannot be encrypted on the boot network; boot it with an image built by muster", uuid)
 	}
 	now := s.now()
 	if err := sendable(p.plan, now); err != nil {
@@ -115,8 +115,8 @@ func (s session) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 	})
 }
 
-// sendable refuses a plan that could not be sent to the machine, before
-// anything is made for it.
+// checkSendable rejects a plan that is too large to send to the machine, before any
+// credentials are created.
 func sendable(plan api.SetupPlan, now time.Time) error {
 	_, err := setup.Order{ServerUUID: plan.ServerUUID, Epoch: 1, Time: now, Hostname: plan.Hostname, Plan: plan, Bundle: make([]byte, 8<<10)}.Env()
 	if err != nil {
@@ -125,7 +125,8 @@ func sendable(plan api.SetupPlan, now time.Time) error {
 	return nil
 }
 
-// confirmed tells whether the operator repeated what is written on the machine.
+// isConfirmed reports whether the operator's confirmation matches the machine's serial
+// number, or its UUID if it has none.
 func confirmed(r api.Registration, said string) bool {
 	said = strings.TrimSpace(said)
 	if r.Serial != "" {
@@ -134,8 +135,8 @@ func confirmed(r api.Registration, said string) bool {
 	return strings.EqualFold(said, r.ServerUUID)
 }
 
-// TakeBundle seals the secrets, which the store has just made, to the machine,
-// and spells the order that goes with them.
+// TakeBundle encrypts the machine's newly created secrets to its public key and returns
+// them with the setup script and its environment.
 func (s session) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRequest) (api.TakenBundle, error) {
 	uuid, err := machineUUID(serverUUID)
 	if err != nil {
@@ -177,20 +178,20 @@ func (s session) SetupFailed(ctx context.Context, serverUUID string, o api.Setup
 	return s.store.SetupFailed(ctx, s.now(), s.by, uuid, o)
 }
 
-// Tick ends what is overdue: setups, codes, keys, rescues, probes, windows, and
-// the bus sessions of booters that are gone.
+// Tick expires overdue setups, claim codes, keys, rescues, probes and windows, and ends
+// the bus sessions of silent booters.
 func (c *Control) Tick(ctx context.Context) error {
 	c.ticking.Lock()
 	defer c.ticking.Unlock()
-	now := c.now() // once: a clock that jumps must not end things out of their order
+	now := c.now() // read once, so a clock jump cannot reorder expirations
 	done, err := c.store.Expire(ctx, now)
 	if done != (fleet.Expired{}) {
-		c.log.Info("ended what was overdue", "setups", done.Setups, "claim_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "doors_forgotten", done.Tokens, "claims", done.Claims)
+		c.log.Info("expired overdue state", "setups", done.Setups, "claim_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "tokens", done.Tokens, "claims", done.Claims)
 	}
-	if err == nil && now.Sub(c.opened) >= store.BooterSilence { // booters had the time to speak
+	if err == nil && now.Sub(c.opened) >= store.BooterSilence { // booters have had time to report
 		lost := 0
 		if lost, err = c.store.EndSilentSessions(ctx, now); lost > 0 {
-			c.log.Warn("machines count as away from the boot bus: their booters are silent", "machines", lost)
+			c.log.Warn("marked machines as disconnected from the boot bus because their booters stopped reporting", "machines", lost)
 		}
 	}
 	return errors.Join(err, c.tellFlaps(ctx))

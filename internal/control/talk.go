@@ -7,27 +7,26 @@ import (
 	"muster.internal/api"
 )
 
-// sayPace is how often what the host of one node says of itself is written down. An
-// apply that changes something says three things at most, and the checks of its
-// placements one each ten seconds.
+// reportRate limits the reports stored per node. An apply that changes something sends
+// at most three, and placement health checks send one every ten seconds.
 var sayPace = pace{every: 500 * time.Millisecond, burst: 60}
 
-// A talk knows how much each node has said lately. Each control plane bears as
-// much by itself, and a restart forgets.
+// A ReportLimiter limits how often each node's agent may report. Counts are kept in
+// memory per process and are lost on restart.
 type talk struct {
 	mu    sync.Mutex
 	nodes map[string]debt
-	sweep int // at so many it forgets those that owe nothing
+	sweep int // map size at which expired entries are dropped
 }
 
 func newTalk() *talk { return &talk{nodes: map[string]debt{}, sweep: guarded} }
 
-// take books that a node says something, or refuses it.
+// Take counts a report from a node, or returns a rate limit error.
 func (t *talk) take(now time.Time, node string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if wait := sayPace.wait(t.nodes[node], now); wait > 0 {
-		p := api.Problemf(api.CodeTooMany, "node %s says more of itself than one host does: what it says is taken again in a moment. If it goes on, its host is ill, or machines share its certificate, as copies of one disk do: see what muster-host logs there", node)
+		p := api.Problemf(api.CodeTooMany, "node %s exceeded its report rate limit; retry shortly. If this persists, check the muster-host log and look for cloned machines sharing its certificate", node)
 		p.RetryAfter = int((wait + time.Second - 1) / time.Second)
 		return p
 	}

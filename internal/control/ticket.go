@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/proto/ticket"
 )
 
-// IssueTicket makes a ticket under one of the machine's own keys; the machine
-// checks it without asking anybody.
+// IssueTicket signs a ticket with one of the machine's own keys, so the machine can
+// verify it offline.
 func (s session) IssueTicket(ctx context.Context, serverUUID string, r api.TicketRequest) (api.Ticket, error) {
 	uuid, err := machineUUID(serverUUID)
 	if err != nil {
@@ -21,7 +21,7 @@ func (s session) IssueTicket(ctx context.Context, serverUUID string, r api.Ticke
 	most := ticket.AtMost[r.Kind]
 	life := time.Duration(r.Seconds) * time.Second
 	if r.Seconds < 0 || r.Seconds > int(most/time.Second) {
-		return api.Ticket{}, api.Invalid("seconds", "a %s ticket lives for 1 to %d seconds", r.Kind, int(most/time.Second))
+		return api.Ticket{}, api.Invalid("seconds", "the lifetime of a %s ticket must be 1 to %d seconds", r.Kind, int(most/time.Second))
 	}
 	if life == 0 {
 		life = most

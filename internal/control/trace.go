@@ -9,19 +9,20 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// Bounds of what a booter may say in a trace.
+// Length limits, in bytes, of the strings in a boot trace.
 const (
 	maxTraceText = 256
 	maxTraceWhy  = 1024
 )
 
-// ReportTraces checks what a booter reports, whole.
+// ReportTraces validates and stores a booter's traces. One invalid trace rejects the
+// whole batch.
 func (s session) ReportTraces(ctx context.Context, booter string, ts []api.BootTrace) error {
 	if err := checkBooter(booter); err != nil {
 		return err
 	}
 	if len(ts) > api.TraceBatch {
-		return api.Invalid("traces", "a report holds up to %d machines", api.TraceBatch)
+		return api.Invalid("traces", "a report may contain at most %d machines", api.TraceBatch)
 	}
 	for i, v := range ts {
 		at := fmt.Sprintf("traces[%d]", i)
@@ -29,27 +30,27 @@ func (s session) ReportTraces(ctx context.Context, booter string, ts []api.BootT
 			return api.Invalid(at+".mac", "%v", err)
 		}
 		if len(v.Steps) > api.TraceSteps {
-			return api.Invalid(at+".steps", "a trace holds up to %d steps", api.TraceSteps)
+			return api.Invalid(at+".steps", "a trace may contain at most %d steps", api.TraceSteps)
 		}
 		for _, st := range v.Steps {
 			if len(st.Packet) > api.TracePacket || len(st.Reply) > api.TracePacket {
-				return api.Invalid(at+".steps", "of a packet up to %d bytes are kept", api.TracePacket)
+				return api.Invalid(at+".steps", "a packet may contain at most %d bytes", api.TracePacket)
 			}
 			for _, text := range []string{st.Via, st.Request, st.Source, st.Interface, st.To, st.Reason, st.Rule, st.Quirk, st.Mode, st.Stage,
 				st.Loader, st.Address, st.Outcome, string(st.Record)} {
 				if len(text) > maxTraceText {
-					return api.Invalid(at+".steps", "a word of a step is longer than %d bytes", maxTraceText)
+					return api.Invalid(at+".steps", "a field of a step is longer than %d bytes", maxTraceText)
 				}
 			}
 			if len(st.Message) > maxTraceWhy || st.Image != nil && len(st.Image.Name)+len(st.Image.Digest) > maxTraceText {
-				return api.Invalid(at+".steps", "a step says more than %d bytes", maxTraceWhy)
+				return api.Invalid(at+".steps", "a step's message is longer than %d bytes, or its image name is too long", maxTraceWhy)
 			}
 		}
 	}
 	return s.store.SaveTraces(ctx, s.now(), s.by, booter, ts)
 }
 
-// ExplainBoot gathers what is known of a NIC and says what it comes to.
+// ExplainBoot collects the evidence about a NIC and explains how it boots.
 func (s session) ExplainBoot(ctx context.Context, mac string) (api.BootExplanation, error) {
 	e := explain.Evidence{Now: s.now().UTC()}
 	var err error
@@ -101,8 +102,8 @@ func (s session) ExplainBoot(ctx context.Context, mac string) (api.BootExplanati
 	return x, lost
 }
 
-// machineOf is the registration that a boot record belongs to: the one that it
-// is bound to, or the one that announced itself from this NIC last.
+// registrationForRecord returns the registration that a boot record is bound to, else
+// the one that last announced itself from that NIC, else nil.
 func (s session) machineOf(ctx context.Context, r api.BootRecord) (*api.Registration, error) {
 	uuid := r.ServerUUID
 	if uuid == "" {

@@ -11,14 +11,14 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A watch reads the change feed once for all who wait in this process, and wakes
-// those that a change is about. It runs while any waits.
+// A feedWatcher reads the change feed once for all long polls in this process and wakes
+// those that a change concerns. It runs only while it has users.
 type watch struct {
 	c *Control
 
 	mu      sync.Mutex
 	here    int
-	waiting map[string]map[chan struct{}]struct{} // by what they have joined
+	waiting map[string]map[chan struct{}]struct{} // keyed by subject or node ID
 	stop    context.CancelFunc
 	work    sync.WaitGroup
 }
@@ -27,8 +27,8 @@ func newWatch(c *Control) *watch {
 	return &watch{c: c, waiting: map[string]map[chan struct{}]struct{}{}}
 }
 
-// attend keeps the watch running, and with it what is known of secrets, until
-// leave.
+// retain keeps the watcher running, and thereby the authentication cache current, until
+// release is called.
 func (w *watch) attend(ctx context.Context) (leave func(), err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -51,11 +51,11 @@ func (w *watch) attend(ctx context.Context) (leave func(), err error) {
 	}, nil
 }
 
-// anything is joined by whoever waits for entries of every subject.
+// anySubject subscribes to entries of every subject.
 const anything = ""
 
-// until looks, and looks again at each change of what it is about, until a look is
-// content or fails. That the wait or ctx ends first is no error.
+// waitUntil calls check now and after each change to subject, until check returns true
+// or an error. Reaching the timeout or the end of ctx is not an error.
 func (w *watch) until(ctx context.Context, about string, wait time.Duration, look func() (content bool, err error)) error {
 	if wait <= 0 {
 		_, err := look()
@@ -76,14 +76,15 @@ func (w *watch) until(ctx context.Context, about string, wait time.Duration, loo
 		case <-over:
 			_, err := look()
 			return err
-		case <-ctx.Done(): // it went away, or we do
+		case <-ctx.Done(): // the client disconnected or the server is stopping
 			return nil
 		}
 	}
 }
 
-// join waits for entries of a subject or, by a node's bare id, for those that have
-// news for its host. Look at the store after joining: what came before is not told.
+// subscribe returns a channel that signals entries for a subject or, given a bare node
+// ID, updates for that node's agent. Earlier entries are not signaled, so read the
+// database after subscribing.
 func (w *watch) join(ctx context.Context, about string) (news <-chan struct{}, leave func(), err error) {
 	end, err := w.attend(ctx)
 	if err != nil {
@@ -107,7 +108,7 @@ func (w *watch) join(ctx context.Context, about string) (news <-chan struct{}, l
 	}, nil
 }
 
-// close waits until it runs no more; nobody may wait any longer.
+// close stops the watcher and waits for it to exit. There must be no remaining waiters.
 func (w *watch) close() {
 	w.mu.Lock()
 	if w.stop != nil {
@@ -123,7 +124,7 @@ func (w *watch) run(ctx context.Context, pos int64) {
 		entries, err := w.c.store.Audit(ctx, api.AuditFilter{After: pos, Limit: eventPage})
 		if err != nil {
 			if ctx.Err() == nil {
-				w.c.log.Warn("waiting nodes cannot be told what is new; trying again", "error", err)
+				w.c.log.Warn("cannot read the change feed for long polls; retrying", "error", err)
 				pauseFor(ctx, time.Second)
 			}
 			continue
@@ -148,10 +149,10 @@ func (w *watch) run(ctx context.Context, pos int64) {
 	}
 }
 
-// Woken tells which node an entry of the feed has news for, if any.
+// NodeToWake returns the node whose poll an audit entry should wake, if any.
 func Woken(e api.AuditEntry) (node string, wakes bool) {
 	id, of := strings.CutPrefix(e.Subject, "node/")
-	quiesced := e.Action == string(lifecycle.Quiesced) // and may be restarted now
+	quiesced := e.Action == string(lifecycle.Quiesced) // a drained reboot may now proceed
 	return id, of && (e.Action == store.ActionDeclare || e.Action == store.ActionCommand || quiesced)
 }
 
@@ -161,7 +162,7 @@ func (w *watch) wake(about string) {
 	for ch := range w.waiting[about] {
 		select {
 		case ch <- struct{}{}:
-		default: // it is told already
+		default: // already signaled
 		}
 	}
 }

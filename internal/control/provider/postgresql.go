@@ -15,42 +15,41 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// postgresql makes login roles that are members of a role. Its own credential
-// needs CREATEROLE, membership WITH ADMIN OPTION of what it grants, and
-// pg_signal_backend.
+// postgresql creates login roles that are members of a group role. Its own credential
+// needs CREATEROLE, pg_signal_backend, and membership WITH ADMIN OPTION in the roles it
+// grants.
 type postgresql struct{ url string }
 
 const (
 	connectWithin = 5 * time.Second
-	endTries      = 20 // looks for connections of a role that ended
+	endTries      = 20 // attempts to terminate a revoked role's connections
 	endPause      = 100 * time.Millisecond
 )
 
 func (p postgresql) connect(ctx context.Context) (*pgx.Conn, error) {
 	conf, err := pgx.ParseConfig(p.url)
 	if err != nil {
-		return nil, errors.New("the provider's URL cannot be read") // and is not repeated
+		return nil, errors.New("cannot parse the provider's URL") // omit err, which may contain the password
 	}
 	conf.ConnectTimeout = connectWithin
 	return pgx.ConnectConfig(ctx, conf)
 }
 
-// alone waits until nobody else is at the role, up to the end of the transaction.
-// An end that comes later finds what was made; of one that came before, the store
-// knows.
+// lockRole locks the role until the transaction ends. A later revocation sees the
+// created role; an earlier one is already recorded in muster's database.
 func alone(ctx context.Context, t pgx.Tx, role string) error {
 	_, err := t.Exec(ctx, "SELECT pg_advisory_xact_lock(hashtextextended($1, 0))", "muster grant "+role)
 	return err
 }
 
-// there tells whether a role is.
+// roleExists reports whether a role exists.
 func there(ctx context.Context, t pgx.Tx, role string) (is bool, err error) {
 	err = t.QueryRow(ctx, "SELECT EXISTS (SELECT 1 FROM pg_roles WHERE rolname = $1)", role).Scan(&is)
 	return is, err
 }
 
-// Make gives the role its password by the verifier alone, which is what
-// PostgreSQL keeps, too.
+// Create implements Provider. It sends only the password's SCRAM verifier, which is
+// what PostgreSQL stores.
 func (p postgresql) Make(ctx context.Context, r Role, still func(context.Context) error) error {
 	c, err := p.connect(ctx)
 	if err != nil {
@@ -77,7 +76,8 @@ func (p postgresql) Make(ctx context.Context, r Role, still func(context.Context
 		if is {
 			do = "ALTER"
 		}
-		// Neither takes parameters. A verifier has letters, digits and $ : + / = alone.
+		// CREATE ROLE and ALTER ROLE take no parameters. A verifier contains only
+		// letters, digits and $ : + / =.
 		if _, err := t.Exec(ctx, fmt.Sprintf("%s ROLE %s WITH LOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE PASSWORD '%s'", do, name, verifier)); err != nil {
 			return err
 		}
@@ -86,8 +86,8 @@ func (p postgresql) Make(ctx context.Context, r Role, still func(context.Context
 	})
 }
 
-// End takes the role its login, its rights and its connections, and drops it.
-// One that owns something stays, and can do nothing.
+// Revoke implements Provider. It removes the role's login and membership, terminates
+// its connections and drops it. A role that owns objects remains, without privileges.
 func (p postgresql) End(ctx context.Context, r Role) error {
 	c, err := p.connect(ctx)
 	if err != nil {
@@ -120,8 +120,8 @@ func (p postgresql) End(ctx context.Context, r Role) error {
 	return nil
 }
 
-// disconnect ends a role's connections, until none is left: one may have been
-// let in just before the login was taken.
+// disconnect terminates a role's connections until none remain. It loops because a
+// connection may have authenticated just before login was disabled.
 func disconnect(ctx context.Context, c *pgx.Conn, role string) error {
 	for range endTries {
 		left := 0
@@ -137,14 +137,15 @@ func disconnect(ctx context.Context, c *pgx.Conn, role string) error {
 			return ctx.Err()
 		}
 	}
-	return fmt.Errorf("role %s cannot log in any more, and a connection of it does not end", role)
+	return fmt.Errorf("role %s can no longer log in, but one of its connections could not be terminated", role)
 }
 
-// missing tells that the role, or the one that it was a member of, is not there.
+// isUndefinedRole reports whether err means that the role or its group role does not
+// exist.
 func missing(err error) bool { return code(err) == "42704" }
 
-// owns tells that something in the database depends on the role (PostgreSQL,
-// Appendix A: dependent_objects_still_exist).
+// hasDependents reports whether err means that database objects depend on the role
+// (PostgreSQL, Appendix A: dependent_objects_still_exist).
 func owns(err error) bool { return code(err) == "2BP01" }
 
 func code(err error) string {
@@ -155,9 +156,9 @@ func code(err error) string {
 	return ""
 }
 
-// scram is what PostgreSQL keeps of a password (RFC 5803): so the password is in
-// no statement, and in no log of one. Ours are letters and digits, which
-// SASLprep (RFC 4013) leaves as they are.
+// scramVerifier returns the verifier that PostgreSQL stores for a password (RFC 5803),
+// which keeps the password out of statements and statement logs. Our passwords are
+// alphanumeric, so SASLprep (RFC 4013) does not change them.
 func scram(password string) (string, error) {
 	const rounds = 4096
 	salt := make([]byte, 16)

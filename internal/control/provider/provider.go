@@ -1,8 +1,8 @@
-// Package provider makes and ends, at the services that nodes use, what each
-// node may use there. It keeps nothing: who may use what is in the store.
+// Package provider creates and revokes per-node credentials at external services. It is
+// stateless; grants are recorded in the database.
 //
-// It must never put a password into a statement, an error or a log: what a
-// service logs, others read.
+// It must never put a password in a statement, error or log, because others can read a
+// service's logs.
 package provider
 
 import (
@@ -12,26 +12,26 @@ import (
 	"muster.internal/api"
 )
 
-// A Role is one node's own, at one provider.
+// A Role is one node's account at one provider.
 type Role struct {
 	Name, MemberOf, Password string
 }
 
-// A Provider makes roles and ends them. Both can be repeated: what is so already
-// is left as it is. Several control planes may be at one role at once.
+// A Provider creates and revokes roles. Both operations are idempotent, and several
+// replicas may operate on the same role at once.
 type Provider interface {
-	// Make asks still once nobody else can end the role before it is made. An error
-	// of that leaves everything as it was.
+	// Create creates the role. It calls stillWanted after locking out concurrent
+	// revocations, and changes nothing if that returns an error.
 	Make(ctx context.Context, r Role, still func(context.Context) error) error
-	// End returns once the role can do nothing any more, in connections that
-	// stood before neither.
+	// Revoke returns once the role has lost all access, including on existing
+	// connections.
 	End(ctx context.Context, r Role) error
 }
 
-// At is the provider of a kind at a URL with its credential.
+// New returns a provider of the given kind. The URL includes the provider's credential.
 func At(kind api.ProviderKind, url string) (Provider, error) {
 	if kind == api.ProviderPostgreSQL {
 		return postgresql{url}, nil
 	}
-	return nil, fmt.Errorf("this version knows no providers of kind %q", kind)
+	return nil, fmt.Errorf("provider kind %q is not supported by this version", kind)
 }
