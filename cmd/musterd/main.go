@@ -22,8 +22,8 @@ import (
 
 // Exit codes.
 const (
-	failure = 1 // the command failed
-	usage   = 2 // the command line is invalid
+	exitFailure = 1 // the command failed
+	exitUsage   = 2 // the command line is invalid
 )
 
 func main() {
@@ -33,34 +33,34 @@ func main() {
 }
 
 // A commandError is an error from running a command, as opposed to a usage error.
-type failed struct{ error }
+type commandError struct{ error }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	cmd := root(stdout, stderr)
+	cmd := newRootCommand(stdout, stderr)
 	cmd.SetArgs(args)
 	err := cmd.ExecuteContext(ctx)
 	if err == nil {
 		return 0
 	}
 	fmt.Fprintln(stderr, "musterd:", err)
-	if _, ok := err.(failed); ok {
-		return failure
+	if _, ok := err.(commandError); ok {
+		return exitFailure
 	}
 	fmt.Fprintln(stderr, "musterd: hint: musterd --help")
-	return usage
+	return exitUsage
 }
 
 // runE adapts f to cobra and wraps its errors in commandError.
-func work(f func(ctx context.Context, args []string) error) func(*cobra.Command, []string) error {
+func runE(f func(ctx context.Context, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		if err := f(cmd.Context(), args); err != nil {
-			return failed{err}
+			return commandError{err}
 		}
 		return nil
 	}
 }
 
-func root(stdout, stderr io.Writer) *cobra.Command {
+func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	var cfg control.Config
 	var ips []string
 	verbose := false
@@ -74,7 +74,7 @@ func root(stdout, stderr io.Writer) *cobra.Command {
 		Args:          cobra.NoArgs,
 		SilenceUsage:  true,
 		SilenceErrors: true,
-		RunE: work(func(ctx context.Context, _ []string) error {
+		RunE: runE(func(ctx context.Context, _ []string) error {
 			cfg.Names = append(cfg.Names, ips...)
 			level := slog.LevelInfo
 			if verbose {
@@ -95,21 +95,21 @@ func root(stdout, stderr io.Writer) *cobra.Command {
 	own.StringArrayVar(&cfg.Names, "name", nil, "host name or address to include in the server certificate; may be repeated")
 	own.StringArrayVar(&ips, "ip", nil, "IP address to include in the server certificate; same as --name")
 	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
-	cmd.AddCommand(version(stdout), ca(&cfg, stdout), resetPassword(&cfg, stdout), key(&cfg, stdout), adoptMasterKey(&cfg))
+	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg))
 	return cmd
 }
 
-func version(stdout io.Writer) *cobra.Command {
+func newVersionCommand(stdout io.Writer) *cobra.Command {
 	return &cobra.Command{Use: "version", Short: "print the version", Args: cobra.NoArgs,
-		RunE: work(func(context.Context, []string) error {
+		RunE: runE(func(context.Context, []string) error {
 			_, err := fmt.Fprintf(stdout, "musterd %s (capability %d)\n", api.Build, api.Capability)
 			return err
 		})}
 }
 
-func ca(cfg *control.Config, stdout io.Writer) *cobra.Command {
+func newCACommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 	return &cobra.Command{Use: "ca", Short: "print the CA certificate and its fingerprint", Args: cobra.NoArgs,
-		RunE: work(func(context.Context, []string) error {
+		RunE: runE(func(context.Context, []string) error {
 			pem, fingerprint, err := control.ReadCA(cfg.Dir)
 			if err != nil {
 				return err
@@ -119,11 +119,11 @@ func ca(cfg *control.Config, stdout io.Writer) *cobra.Command {
 		})}
 }
 
-func resetPassword(cfg *control.Config, stdout io.Writer) *cobra.Command {
+func newResetPasswordCommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 	return &cobra.Command{Use: "reset-password NAME", Short: "reset an operator's password and print the new one",
 		Long: "Resets the password directly in the database, so the owner of this host can always regain access. The password is\nprinted once, and the operator's tokens are revoked.",
 		Args: cobra.ExactArgs(1),
-		RunE: work(func(ctx context.Context, args []string) error {
+		RunE: runE(func(ctx context.Context, args []string) error {
 			password, err := control.ResetPassword(ctx, *cfg, args[0])
 			if err != nil {
 				return err
@@ -133,13 +133,13 @@ func resetPassword(cfg *control.Config, stdout io.Writer) *cobra.Command {
 		})}
 }
 
-func key(cfg *control.Config, stdout io.Writer) *cobra.Command {
+func newKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 	cmd := &cobra.Command{Use: "key", Short: "manage API keys directly in the database", Args: cobra.NoArgs}
 	var n api.CreateKeyRequest
 	create := &cobra.Command{Use: "create --scope SCOPE", Short: "create an API key and print its secret once",
 		Long: "Creates the key directly in the database, for example for a booter on the same host. The action is audited.",
 		Args: cobra.NoArgs,
-		RunE: work(func(ctx context.Context, _ []string) error {
+		RunE: runE(func(ctx context.Context, _ []string) error {
 			k, err := control.CreateKey(ctx, *cfg, n)
 			if err != nil {
 				return err
@@ -157,12 +157,12 @@ func key(cfg *control.Config, stdout io.Writer) *cobra.Command {
 	return cmd
 }
 
-func adoptMasterKey(cfg *control.Config) *cobra.Command {
+func newAdoptMasterKeyCommand(cfg *control.Config) *cobra.Command {
 	return &cobra.Command{Use: "adopt-master-key", Short: "switch to a new master key after the original is lost",
 		Long: "A database opens only with the master.key it was created with. If that file is lost, this command adopts the key\n" +
 			"in --dir, creating one if needed. Pending claim codes, ticket keys, secrets, grants and declarations are lost;\n" +
 			"agents keep running their current declarations. Afterwards, set secrets and grants again, then redeclare the\n" +
 			"nodes or add new versions of their modules. The action is audited.",
 		Args: cobra.NoArgs,
-		RunE: work(func(ctx context.Context, _ []string) error { return control.AdoptMasterKey(ctx, *cfg) })}
+		RunE: runE(func(ctx context.Context, _ []string) error { return control.AdoptMasterKey(ctx, *cfg) })}
 }

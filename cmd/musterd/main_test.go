@@ -32,17 +32,17 @@ func TestCommandLine(t *testing.T) {
 	}{
 		{[]string{"version"}, 0, `^musterd \S+ \(capability 7\)\n$`, `^$`},
 		{[]string{"--help"}, 0, `reset-password`, `^$`},
-		{[]string{"ca", "--dir", dir}, failure, `^$`, `^musterd: no CA in .*state: it is made when musterd starts for the first time\n$`},
-		{[]string{"key", "create", "--dir", dir}, usage, `^$`, `scope`},
-		{[]string{"key", "create", "--scope", "agent", "--dir", dir}, failure, `^$`, `approving a machine`},
+		{[]string{"ca", "--dir", dir}, exitFailure, `^$`, `^musterd: no CA in .*state: it is made when musterd starts for the first time\n$`},
+		{[]string{"key", "create", "--dir", dir}, exitUsage, `^$`, `scope`},
+		{[]string{"key", "create", "--scope", "agent", "--dir", dir}, exitFailure, `^$`, `approving a machine`},
 		{[]string{"key", "create", "--scope", "booter", "--comment", "rack 1", "--dir", dir}, 0, `^mus_[a-z0-9]{12}_[A-Za-z0-9_-]{43}\n$`, `^$`},
-		{[]string{"reset-password", "nobody", "--dir", dir}, failure, `^$`, `no operator nobody`},
-		{[]string{"reset-password"}, usage, `^$`, `arg`},
-		{[]string{"--store", "postgres://127.0.0.1:1/none?connect_timeout=1", "--dir", dir, "--listen", "127.0.0.1:0"}, failure, `^$`, `open the store`},
-		{[]string{"--listen", "nonsense", "--dir", dir}, failure, `^$`, `HOST:PORT`},
-		{[]string{"--advertise", "http://x", "--dir", dir}, failure, `^$`, `https://HOST:PORT`},
-		{[]string{"serve"}, usage, `^$`, `unknown command`},
-		{[]string{"--frobnicate"}, usage, `^$`, `frobnicate`},
+		{[]string{"reset-password", "nobody", "--dir", dir}, exitFailure, `^$`, `no operator nobody`},
+		{[]string{"reset-password"}, exitUsage, `^$`, `arg`},
+		{[]string{"--store", "postgres://127.0.0.1:1/none?connect_timeout=1", "--dir", dir, "--listen", "127.0.0.1:0"}, exitFailure, `^$`, `open the store`},
+		{[]string{"--listen", "nonsense", "--dir", dir}, exitFailure, `^$`, `HOST:PORT`},
+		{[]string{"--advertise", "http://x", "--dir", dir}, exitFailure, `^$`, `https://HOST:PORT`},
+		{[]string{"serve"}, exitUsage, `^$`, `unknown command`},
+		{[]string{"--frobnicate"}, exitUsage, `^$`, `frobnicate`},
 	} {
 		code, stdout, stderr := command(t, c.args...)
 		if code != c.code || !regexp.MustCompile(c.stdout).MatchString(stdout) || !regexp.MustCompile(c.stderr).MatchString(stderr) {

@@ -10,7 +10,7 @@ import (
 
 // A nodeAddress is the address at which a node is reachable, or empty if unknown. If
 // the address that the agent reported was rejected, disputed gives the reason.
-type address struct{ is, disputed string }
+type nodeAddress struct{ addr, disputed string }
 
 // resolveAddresses returns the address of each node: its reserved address, else the
 // address its agent reports, else the source address of its connection.
@@ -20,78 +20,78 @@ type address struct{ is, disputed string }
 // several nodes report an address without such evidence, the node that has it in the
 // target keeps it, and otherwise none gets it. A source address shared by several
 // nodes, as behind NAT, is assigned to none of them.
-func addressesOf(nodes []planning.FleetNode, target *api.Blueprint) []address {
-	a := addressing{nodes: nodes, reserved: map[string]int{}, from: map[string][]int{}, said: map[string][]int{}, had: map[string]string{}}
+func resolveAddresses(nodes []planning.FleetNode, target *api.Blueprint) []nodeAddress {
+	a := addressResolver{nodes: nodes, reserved: map[string]int{}, bySource: map[string][]int{}, reported: map[string][]int{}, targetOwner: map[string]string{}}
 	for i := range nodes {
 		if n := &nodes[i]; n.State != api.NodeDecommissioned {
-			a.add(i)
+			a.indexNode(i)
 		}
 	}
 	if target != nil {
 		for i := range target.Nodes {
-			a.had[target.Nodes[i].Address] = target.Nodes[i].ID
+			a.targetOwner[target.Nodes[i].Address] = target.Nodes[i].ID
 		}
 	}
-	all := make([]address, len(nodes))
+	all := make([]nodeAddress, len(nodes))
 	for i := range nodes {
 		if nodes[i].State != api.NodeDecommissioned {
-			all[i] = a.of(i)
+			all[i] = a.resolve(i)
 		}
 	}
 	return all
 }
 
-type addressing struct {
-	nodes      []planning.FleetNode
-	reserved   map[string]int
-	from, said map[string][]int
-	had        map[string]string // address to the ID of the node that has it in the target
+type addressResolver struct {
+	nodes              []planning.FleetNode
+	reserved           map[string]int
+	bySource, reported map[string][]int
+	targetOwner        map[string]string // address to the ID of the node that has it in the target
 }
 
 // reportedAddress returns the address that the node's agent reported.
-func named(n *planning.FleetNode) string {
+func reportedAddress(n *planning.FleetNode) string {
 	if n.Profile == nil {
 		return ""
 	}
-	return reachable(n.Profile.Facts["address"])
+	return routableAddress(n.Profile.Facts["address"])
 }
 
-func (a *addressing) add(i int) {
+func (a *addressResolver) indexNode(i int) {
 	n := &a.nodes[i]
-	if r := reachable(n.ReservedAddress); r != "" {
+	if r := routableAddress(n.ReservedAddress); r != "" {
 		a.reserved[r] = i
 	}
-	source, said := reachable(n.SourceAddress), named(n)
-	a.from[source] = append(a.from[source], i)
-	a.said[said] = append(a.said[said], i)
+	source, reported := routableAddress(n.SourceAddress), reportedAddress(n)
+	a.bySource[source] = append(a.bySource[source], i)
+	a.reported[reported] = append(a.reported[reported], i)
 }
 
-func (a *addressing) of(i int) address {
+func (a *addressResolver) resolve(i int) nodeAddress {
 	n := &a.nodes[i]
-	if r := reachable(n.ReservedAddress); r != "" {
-		return address{is: r}
+	if r := routableAddress(n.ReservedAddress); r != "" {
+		return nodeAddress{addr: r}
 	}
-	said, disputed := named(n), ""
-	if said != "" {
-		if disputed = a.disputed(i, said); disputed == "" {
-			return address{is: said}
+	reported, disputed := reportedAddress(n), ""
+	if reported != "" {
+		if disputed = a.disputeReason(i, reported); disputed == "" {
+			return nodeAddress{addr: reported}
 		}
-		disputed = fmt.Sprintf("its agent reports address %s, which was rejected: %s", said, disputed)
+		disputed = fmt.Sprintf("its agent reports address %s, which was rejected: %s", reported, disputed)
 	}
-	source := reachable(n.SourceAddress)
-	if owner, taken := a.reserved[source]; taken && owner != i || len(a.from[source]) > 1 {
+	source := routableAddress(n.SourceAddress)
+	if owner, taken := a.reserved[source]; taken && owner != i || len(a.bySource[source]) > 1 {
 		source = ""
 	}
-	return address{source, disputed}
+	return nodeAddress{source, disputed}
 }
 
 // disputeReason returns why the address reported by node i is rejected, or "" if it is
 // accepted.
-func (a *addressing) disputed(i int, said string) string {
-	if owner, taken := a.reserved[said]; taken && owner != i {
+func (a *addressResolver) disputeReason(i int, reported string) string {
+	if owner, taken := a.reserved[reported]; taken && owner != i {
 		return fmt.Sprintf("the address is reserved for node %s", a.nodes[owner].ID)
 	}
-	switch from := a.from[said]; {
+	switch from := a.bySource[reported]; {
 	case len(from) > 1:
 		return "several nodes have connected from that address"
 	case len(from) == 1 && from[0] == i:
@@ -99,10 +99,10 @@ func (a *addressing) disputed(i int, said string) string {
 	case len(from) == 1:
 		return fmt.Sprintf("node %s connected from that address", a.nodes[from[0]].ID)
 	}
-	if len(a.said[said]) == 1 || a.had[said] == a.nodes[i].ID {
+	if len(a.reported[reported]) == 1 || a.targetOwner[reported] == a.nodes[i].ID {
 		return ""
 	}
-	for _, o := range a.said[said] {
+	for _, o := range a.reported[reported] {
 		if a.nodes[o].ID != a.nodes[i].ID {
 			return fmt.Sprintf("the agent of node %s reports the same address, and neither report can be verified", a.nodes[o].ID)
 		}
@@ -112,7 +112,7 @@ func (a *addressing) disputed(i int, said string) string {
 
 // routableAddress returns the IP address in text if it is a global unicast address, and
 // "" otherwise.
-func reachable(text string) string {
+func routableAddress(text string) string {
 	a, err := netip.ParseAddr(text)
 	if err != nil {
 		p, err := netip.ParseAddrPort(text)

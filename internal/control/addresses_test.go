@@ -39,8 +39,8 @@ func TestAddresses(t *testing.T) {
 			b.Nodes = append(b.Nodes, api.BlueprintNode{ID: id, Address: c.had[id]})
 		}
 		got := make([]string, len(nodes))
-		for i, a := range addressesOf(nodes, b) {
-			got[i] = a.is
+		for i, a := range resolveAddresses(nodes, b) {
+			got[i] = a.addr
 			want := ""
 			if c.disputed != nil {
 				want = c.disputed[i]

@@ -25,25 +25,25 @@ import (
 // address; only failures are counted and throttled. This does not help an attacker,
 // because a secret has 256 random bits, and each attempt costs only a hash and one row
 // lookup.
-func (c *Control) Authenticate(ctx context.Context, proof httpapi.Credentials, source string) (api.Caller, error) {
+func (c *Control) Authenticate(ctx context.Context, creds httpapi.Credentials, source string) (api.Caller, error) {
 	now := c.now()
-	caller, _, err := c.whose(ctx, now, proof, source)
+	caller, _, err := c.identifyCaller(ctx, now, creds, source)
 	if api.IsCode(err, api.CodeUnauthenticated) {
-		err = c.secrets.fail(now, source, err)
+		err = c.secretLimiter.Reject(now, source, err)
 	}
-	return caller, c.signTombstone(proof, err)
+	return caller, c.signTombstone(creds, err)
 }
 
 // signTombstone adds a signed tombstone for the proven identity to the error that
 // rejects an expunged machine. It returns other errors unchanged.
-func (c *Control) signTombstone(proof httpapi.Credentials, err error) error {
+func (c *Control) signTombstone(creds httpapi.Credentials, err error) error {
 	var p *api.Problem
 	if !errors.As(err, &p) || p.Type != api.TypeExpunged {
 		return err
 	}
-	keyID := credential.KeyID(proof.Bearer)
-	if proof.Certificate != nil {
-		keyID = proof.Certificate.Subject.SerialNumber
+	keyID := credential.KeyID(creds.Bearer)
+	if creds.Certificate != nil {
+		keyID = creds.Certificate.Subject.SerialNumber
 	}
 	if p.Tombstone, err = credential.SignTombstone(c.authority.key, keyID); err != nil {
 		return err
@@ -54,19 +54,19 @@ func (c *Control) signTombstone(proof httpapi.Credentials, err error) error {
 // identifyCaller returns the caller that the credentials belong to and the time until
 // which that result is valid. Throttled sources share a few database slots, so that
 // they cannot starve other callers.
-func (c *Control) whose(ctx context.Context, now time.Time, proof httpapi.Credentials, source string) (_ api.Caller, until time.Time, _ error) {
-	if proof.Certificate != nil {
-		return c.whoseCertificate(ctx, now, proof.Certificate, source)
+func (c *Control) identifyCaller(ctx context.Context, now time.Time, creds httpapi.Credentials, source string) (_ api.Caller, until time.Time, _ error) {
+	if creds.Certificate != nil {
+		return c.identifyByCertificate(ctx, now, creds.Certificate, source)
 	}
-	bearer := proof.Bearer
+	bearer := creds.Bearer
 	if caller, until, ok := c.keys.get(ctx, now, bearer); ok {
 		caller.Source = source
 		return caller, until, nil
 	}
-	if c.secrets.check(now, source) != nil {
+	if c.secretLimiter.Check(now, source) != nil {
 		select {
-		case c.doubted <- struct{}{}:
-			defer func() { <-c.doubted }()
+		case c.throttledLookups <- struct{}{}:
+			defer func() { <-c.throttledLookups }()
 		case <-ctx.Done():
 			return api.Caller{}, now, ctx.Err()
 		}
@@ -84,24 +84,24 @@ func (s session) Login(ctx context.Context, l api.Login) (api.Token, error) {
 	// Limit failures per operator too, to stop an attacker with many addresses.
 	// Addresses from which the operator has logged in before are exempt, so that an
 	// attacker cannot lock the operator out.
-	forgive, known := func() {}, s.welcome.is(l.Name, s.by.Source)
+	refund, known := func() {}, s.loginSources.Contains(l.Name, s.by.Source)
 	if !known {
-		f, err := s.names.enter(now, "operator "+l.Name, false)
+		f, err := s.operatorLimiter.Reserve(now, "operator "+l.Name, false)
 		if err != nil {
 			return api.Token{}, err
 		}
-		forgive = f
+		refund = f
 	}
 	// Attempts in flight count against the source address. At a known address they
 	// count per operator, so that people who share an address cannot lock each other
 	// out.
-	from := neighbourhood(s.by.Source)
+	from := SourcePrefix(s.by.Source)
 	if known {
 		from += " " + l.Name
 	}
-	right, err := s.logins.enter(now, from, false)
+	refundSource, err := s.loginLimiter.Reserve(now, from, false)
 	if err != nil {
-		forgive()
+		refund()
 		return api.Token{}, err
 	}
 	// Password hashing is deliberately slow. Limit concurrency so that attackers cannot
@@ -114,11 +114,11 @@ func (s session) Login(ctx context.Context, l api.Login) (api.Token, error) {
 	}
 	t, err := s.store.Login(ctx, now, s.by.Source, l)
 	if !api.IsCode(err, api.CodeUnauthenticated) {
-		right()
-		forgive()
+		refundSource()
+		refund()
 	}
 	if err == nil {
-		s.welcome.add(l.Name, s.by.Source)
+		s.loginSources.Add(l.Name, s.by.Source)
 	}
 	return t, err
 }
@@ -143,7 +143,7 @@ func (s session) RevokeKey(ctx context.Context, id string) error {
 
 // Audit returns the matching audit entries, waiting up to f.Wait for at least one.
 func (s session) Audit(ctx context.Context, f api.AuditFilter) (es []api.AuditEntry, err error) {
-	err = s.watch.until(ctx, f.Subject, f.Wait, func() (bool, error) {
+	err = s.watcher.waitUntil(ctx, f.Subject, f.Wait, func() (bool, error) {
 		es, err = s.store.Audit(ctx, f)
 		return len(es) > 0, err
 	})
@@ -162,51 +162,51 @@ const (
 	cacheLag = 250 * time.Millisecond
 	// cacheTTL is how long a secret is cached. Agent keys, which every heartbeat
 	// carries, are cached for cacheAgentTTL.
-	cacheAge      = 5 * time.Second
-	cacheAgentAge = 10 * time.Minute
+	cacheTTL      = 5 * time.Second
+	cacheAgentTTL = 10 * time.Minute
 	cacheSize     = 50_000
 	// cacheRetryDelay is how long the cache stops querying the database after a
 	// failure, so that callers do not wait for one timeout after another.
-	cacheAway = time.Second
+	cacheRetryDelay = time.Second
 )
 
 // An authCache caches valid secrets so that a heartbeat needs no SQL. It follows the
 // change feed and returns a hit only after it has processed all committed changes.
 type authCache struct {
-	store *fleet.Fleet
-	begun atomic.Int64 // number of feed reads started
+	store        *fleet.Fleet
+	readsStarted atomic.Int64 // number of feed reads started
 
-	mu      sync.Mutex
-	known   map[[32]byte]believed
-	seq     int64           // last feed entry processed
-	at      time.Time       // time of the last successful feed read
-	read    int64           // number of the last successful feed read
-	changed <-chan struct{} // closed by the next commit of this process
-	flushes int64
-	emptied chan struct{} // closed by the next flush
-	down    time.Time     // time of the last database failure
+	mu       sync.Mutex
+	entries  map[[32]byte]cacheEntry
+	seq      int64           // last feed entry processed
+	readAt   time.Time       // time of the last successful feed read
+	lastRead int64           // number of the last successful feed read
+	changed  <-chan struct{} // closed by the next commit of this process
+	flushes  int64
+	flushed  chan struct{} // closed by the next flush
+	failedAt time.Time     // time of the last database failure
 }
 
-type believed struct {
+type cacheEntry struct {
 	caller api.Caller
 	until  time.Time
 }
 
 func newAuthCache(s *fleet.Fleet) *authCache {
-	return &authCache{store: s, known: map[[32]byte]believed{}, emptied: make(chan struct{})}
+	return &authCache{store: s, entries: map[[32]byte]cacheEntry{}, flushed: make(chan struct{})}
 }
 
 // get returns the cached caller for a secret. It reports a miss if the change feed
 // cannot be read.
 func (a *authCache) get(ctx context.Context, now time.Time, secret string) (_ api.Caller, until time.Time, _ bool) {
 	sum := sha256.Sum256([]byte(secret))
-	came := a.begun.Load()
+	readsAtArrival := a.readsStarted.Load()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !a.catchUp(ctx, now, came) {
+	if !a.catchUp(ctx, now, readsAtArrival) {
 		return api.Caller{}, now, false
 	}
-	b, ok := a.known[sum]
+	b, ok := a.entries[sum]
 	return b.caller, b.until, ok && now.Before(b.until)
 }
 
@@ -221,9 +221,9 @@ func (a *authCache) mark() int64 {
 // put caches a secret, at most until the secret expires, and returns the entry's expiry
 // time.
 func (a *authCache) put(now time.Time, mark int64, secret string, c api.Caller, ends *time.Time) (until time.Time) {
-	age := cacheAge
+	age := cacheTTL
 	if c.Scope == api.ScopeAgent {
-		age = cacheAgentAge
+		age = cacheAgentTTL
 	}
 	until = now.Add(age)
 	if ends != nil && ends.Before(until) {
@@ -234,16 +234,16 @@ func (a *authCache) put(now time.Time, mark int64, secret string, c api.Caller, 
 	if mark != a.flushes || a.changed == nil {
 		return now
 	}
-	if len(a.known) >= cacheSize {
+	if len(a.entries) >= cacheSize {
 		a.flush()
 	}
-	a.known[sha256.Sum256([]byte(secret))] = believed{c, until}
+	a.entries[sha256.Sum256([]byte(secret))] = cacheEntry{c, until}
 	return until
 }
 
 // keyPreservingActions lists frequent audit actions that never revoke a secret. Any
 // other action, including an unknown one, flushes the cache.
-var keepsKeys = func() map[string]bool {
+var keyPreservingActions = func() map[string]bool {
 	m := map[string]bool{"conflict": true, "session_lost": true, "reconnected": true, "add_image": true, "set_policy": true,
 		"login": true, "open_window": true, "close_window": true, "expire_window": true, "use_up_window": true,
 		"take_slot": true, "issue_token": true, "revoke_token": true, "deliver_root_password": true, "create_key": true, "create_operator": true,
@@ -269,47 +269,47 @@ var keepsKeys = func() map[string]bool {
 }()
 
 // invalidated returns a channel that is closed when the cache is next flushed.
-func (a *authCache) doubt() <-chan struct{} {
+func (a *authCache) invalidated() <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.emptied
+	return a.flushed
 }
 
 // refresh reads the change feed immediately.
-func (a *authCache) look(ctx context.Context, now time.Time) {
+func (a *authCache) refresh(ctx context.Context, now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.changed != nil { // otherwise the cache is still empty
-		a.follow(ctx, now)
+		a.readFeed(ctx, now)
 	}
 }
 
 // catchUp processes every change committed before the caller arrived, and reports
 // whether it succeeded. readsAtArrival is the number of feed reads started by then.
 // Callers that arrive together share one read.
-func (a *authCache) catchUp(ctx context.Context, now time.Time, came int64) bool {
-	if a.read > came {
+func (a *authCache) catchUp(ctx context.Context, now time.Time, readsAtArrival int64) bool {
+	if a.lastRead > readsAtArrival {
 		return true
 	}
-	if a.changed != nil && now.Sub(a.at) < cacheLag && now.Sub(a.at) >= 0 {
+	if a.changed != nil && now.Sub(a.readAt) < cacheLag && now.Sub(a.readAt) >= 0 {
 		select {
 		case <-a.changed:
 		default:
 			return true
 		}
 	}
-	if time.Since(a.down) < cacheAway {
+	if time.Since(a.failedAt) < cacheRetryDelay {
 		return false
 	}
-	ok := a.follow(ctx, now)
+	ok := a.readFeed(ctx, now)
 	if !ok && ctx.Err() == nil {
-		a.down = time.Now() // not now, which predates the wait for the lock
+		a.failedAt = time.Now() // not now, which predates the wait for the lock
 	}
 	return ok
 }
 
-func (a *authCache) follow(ctx context.Context, now time.Time) bool {
-	number := a.begun.Add(1)
+func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
+	number := a.readsStarted.Add(1)
 	changed := a.store.Changed()
 	if a.changed == nil { // the cache is empty, so earlier entries are irrelevant
 		head, err := a.store.Head(ctx)
@@ -325,7 +325,7 @@ func (a *authCache) follow(ctx context.Context, now time.Time) bool {
 		}
 		for _, e := range es {
 			a.seq = e.Seq
-			if !keepsKeys[e.Action] {
+			if !keyPreservingActions[e.Action] {
 				a.flush()
 			}
 		}
@@ -333,13 +333,13 @@ func (a *authCache) follow(ctx context.Context, now time.Time) bool {
 			break
 		}
 	}
-	a.at, a.read, a.changed = now, number, changed
+	a.readAt, a.lastRead, a.changed = now, number, changed
 	return true
 }
 
 func (a *authCache) flush() {
-	clear(a.known)
+	clear(a.entries)
 	a.flushes++
-	close(a.emptied)
-	a.emptied = make(chan struct{})
+	close(a.flushed)
+	a.flushed = make(chan struct{})
 }

@@ -44,7 +44,7 @@ func newKey(t *testing.T, c *Control, n api.CreateKeyRequest) api.CreatedKey {
 // also when another process revoked.
 func TestRevokedAtOnce(t *testing.T) {
 	c, now := opened(t)
-	master, err := masterKey(filepath.Join(c.cfg.Dir, "master.key"))
+	master, err := loadMasterKey(filepath.Join(c.cfg.Dir, "master.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func TestRevokedAtOnce(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if len(c.keys.known) == 0 {
+		if len(c.keys.entries) == 0 {
 			t.Fatal("nothing was cached: the test proves nothing")
 		}
 		if err := revoke(k.ID); err != nil {
@@ -97,7 +97,7 @@ func TestNoForgottenRevocation(t *testing.T) {
 					continue
 				}
 				ends++
-				if keepsKeys[string(e.Event)] {
+				if keyPreservingActions[string(e.Event)] {
 					t.Errorf("%s ends a key (registration %s, bundle %q), but the cache would not notice", e.Event, s, b)
 				}
 			}
@@ -116,7 +116,7 @@ func TestExpiredKey(t *testing.T) {
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
 		t.Fatal(err)
 	}
-	*now = now.Add(time.Second + cacheAge)
+	*now = now.Add(time.Second + cacheTTL)
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); !api.IsCode(err, api.CodeUnauthenticated) {
 		t.Errorf("%v", err)
 	}
@@ -146,14 +146,14 @@ func TestCacheIsReadOnceForAll(t *testing.T) {
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
 		t.Fatal(err)
 	}
-	came := c.keys.begun.Load()
-	c.keys.look(t.Context(), *now)
+	readsAtArrival := c.keys.readsStarted.Load()
+	c.keys.refresh(t.Context(), *now)
 	newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeBooter})
 	c.store.Close() // whoever reads fails
-	if !c.keys.catchUp(t.Context(), *now, came) {
+	if !c.keys.catchUp(t.Context(), *now, readsAtArrival) {
 		t.Error("who came before the feed was read reads it again")
 	}
-	if c.keys.catchUp(t.Context(), *now, c.keys.begun.Load()) {
+	if c.keys.catchUp(t.Context(), *now, c.keys.readsStarted.Load()) {
 		t.Error("who came after it believes what was read before")
 	}
 }
@@ -209,7 +209,7 @@ func TestPasswordGuesses(t *testing.T) {
 	}
 	// A crowd, each with an address of its own.
 	for range 60 {
-		c.names.failed(c.now(), "operator "+FirstOperator)
+		c.operatorLimiter.RecordFailure(c.now(), "operator "+FirstOperator)
 	}
 	if err := login("192.0.2.67", "a wrong password"); !api.IsCode(err, api.CodeTooMany) {
 		t.Errorf("a crowd of guessers at one operator: %v", err)
@@ -271,7 +271,7 @@ func TestHeartbeatsAreSpread(t *testing.T) {
 	c, _ := opened(t)
 	seen := map[int]bool{}
 	for range 200 {
-		n := c.nextBeat()
+		n := c.nextHeartbeatSeconds()
 		if n < 24 || n > 36 {
 			t.Fatalf("%d s", n)
 		}
@@ -298,7 +298,7 @@ func TestAdvertised(t *testing.T) {
 		{"127.0.0.1:8443", "https://front.example", nil, "https://front.example"},
 	} {
 		k := Control{cfg: Config{Listen: c.listen, Advertise: c.advertise, Names: c.names}}
-		if _, err := k.reachable(); err != nil || k.url != c.want {
+		if _, err := k.resolveURL(); err != nil || k.url != c.want {
 			t.Errorf("%+v: %s %v", c, k.url, err)
 		}
 	}

@@ -16,7 +16,7 @@ const blobGrace = 24 * time.Hour
 
 // touchBlob reports whether a blob is stored here and, if so, protects it from
 // collection for blobGrace.
-func (c *Control) want(digest string) (bool, error) {
+func (c *Control) touchBlob(digest string) (bool, error) {
 	c.collecting.Lock()
 	defer c.collecting.Unlock()
 	return c.blobs.Touch(digest, c.now())
@@ -24,10 +24,10 @@ func (c *Control) want(digest string) (bool, error) {
 
 // missingFiles returns the files of an image that are not stored here. It protects the
 // others for blobGrace, which is ample time to store the manifest.
-func (c *Control) missing(i api.Image) ([]api.ImageFile, error) {
+func (c *Control) missingFiles(i api.Image) ([]api.ImageFile, error) {
 	var ms []api.ImageFile
 	for _, f := range image.Files(i) {
-		there, err := c.want(f.Digest)
+		there, err := c.touchBlob(f.Digest)
 		if err != nil {
 			return nil, err
 		}
@@ -42,7 +42,7 @@ func (c *Control) missing(i api.Image) ([]api.ImageFile, error) {
 // manifests, and that have not been touched for blobGrace. A concurrent AddImage is
 // safe because it touches its blobs before storing the manifest: either they are recent
 // here, or AddImage finds them missing.
-func (c *Control) collect(ctx context.Context) error {
+func (c *Control) collectBlobs(ctx context.Context) error {
 	kept, err := c.store.Manifests(ctx)
 	if err != nil {
 		return err

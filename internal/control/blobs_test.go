@@ -100,13 +100,13 @@ func TestCollectionSparesWhatIsBeingAdded(t *testing.T) {
 	}
 	*now = now.Add(48 * time.Hour)
 	i := api.Image{Variants: []api.ImageVariant{{Files: []api.ImageFile{{Digest: d}}}}}
-	if missing, err := c.missing(i); len(missing) != 0 || err != nil {
+	if missing, err := c.missingFiles(i); len(missing) != 0 || err != nil {
 		t.Fatal(missing, err)
 	}
-	if err := c.collect(t.Context()); err != nil {
+	if err := c.collectBlobs(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if missing, err := c.missing(i); len(missing) != 0 || err != nil {
+	if missing, err := c.missingFiles(i); len(missing) != 0 || err != nil {
 		t.Errorf("it was collected before its manifest was written: %v %v", missing, err)
 	}
 }
@@ -121,13 +121,13 @@ func TestNothingIsCollectedBlindly(t *testing.T) {
 	*now = now.Add(48 * time.Hour)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := c.collect(ctx); err == nil {
+	if err := c.collectBlobs(ctx); err == nil {
 		t.Error("collected without a store")
 	}
 	if _, err := os.Stat(file); err != nil {
 		t.Error(err)
 	}
-	if err := c.collect(t.Context()); err != nil {
+	if err := c.collectBlobs(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(file); !os.IsNotExist(err) {

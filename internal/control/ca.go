@@ -28,10 +28,10 @@ import (
 // Certificate lifetimes. The server certificate is renewed automatically; the CA
 // outlives the machines that pin it.
 const (
-	caLife     = 20 * 365 * 24 * time.Hour
-	serverLife = 365 * 24 * time.Hour
-	renewAt    = serverLife / 3 // remaining lifetime at which to renew
-	backdated  = time.Hour      // for machines whose clocks are behind
+	caTTL     = 20 * 365 * 24 * time.Hour
+	serverTTL = 365 * 24 * time.Hour
+	renewAt   = serverTTL / 3 // remaining lifetime at which to renew
+	backdated = time.Hour     // for machines whose clocks are behind
 )
 
 // An Authority is the self-signed CA of one installation. It also keeps the server
@@ -62,7 +62,7 @@ func OpenAuthority(dir string, names []string, now func() time.Time) (*Authority
 	if err != nil {
 		return nil, fmt.Errorf("certificate authority in %s: %w", dir, err)
 	}
-	if _, err := a.certificate(); err != nil {
+	if _, err := a.serverCertificate(); err != nil {
 		return nil, fmt.Errorf("server certificate in %s: %w", dir, err)
 	}
 	return a, nil
@@ -96,13 +96,13 @@ func (a *Authority) Config() *tls.Config {
 		// an expired one may still request a renewal. Listing the CA keeps browsers
 		// from prompting users for a certificate.
 		ClientAuth:     tls.RequestClientCert,
-		ClientCAs:      a.pool(),
-		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return a.certificate() },
+		ClientCAs:      a.certPool(),
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return a.serverCertificate() },
 	}
 }
 
 // certPool returns a pool that contains only the CA.
-func (a *Authority) pool() *x509.CertPool {
+func (a *Authority) certPool() *x509.CertPool {
 	p := x509.NewCertPool()
 	p.AddCert(a.cert)
 	return p
@@ -110,7 +110,7 @@ func (a *Authority) pool() *x509.CertPool {
 
 func (a *Authority) load() error {
 	certPEM, err := os.ReadFile(filepath.Join(a.dir, "ca.pem"))
-	if errors.Is(err, fs.ErrNotExist) && a.had("ca.key") && a.had("server.pem") { // not just an interrupted first start
+	if errors.Is(err, fs.ErrNotExist) && a.fileExists("ca.key") && a.fileExists("server.pem") { // not just an interrupted first start
 		return fmt.Errorf("ca.key exists but ca.pem is missing; restore ca.pem, or remove both to create a new CA that every machine must then be made to trust")
 	}
 	if err != nil {
@@ -135,7 +135,7 @@ func (a *Authority) load() error {
 	return nil
 }
 
-func (a *Authority) had(file string) bool {
+func (a *Authority) fileExists(file string) bool {
 	_, err := os.Lstat(filepath.Join(a.dir, file))
 	return err == nil
 }
@@ -152,7 +152,7 @@ func (a *Authority) create() error {
 	}
 	t := &x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: "muster CA"},
-		NotBefore: now.Add(-backdated), NotAfter: now.Add(caLife),
+		NotBefore: now.Add(-backdated), NotAfter: now.Add(caTTL),
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true,
 		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
@@ -172,18 +172,18 @@ func (a *Authority) create() error {
 
 // serverCertificate returns the server certificate from memory or disk, issuing a new
 // one if necessary.
-func (a *Authority) certificate() (*tls.Certificate, error) {
+func (a *Authority) serverCertificate() (*tls.Certificate, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.server != nil && a.inTime(a.server) { // runs for every connection; issuer and names were checked on load
+	if a.server != nil && a.isCurrent(a.server) { // runs for every connection; issuer and names were checked on load
 		return a.server, nil
 	}
 	certFile, keyFile := filepath.Join(a.dir, "server.pem"), filepath.Join(a.dir, "server.key")
-	if pair, err := tls.LoadX509KeyPair(certFile, keyFile); err == nil && a.good(&pair) {
+	if pair, err := tls.LoadX509KeyPair(certFile, keyFile); err == nil && a.isUsable(&pair) {
 		a.server = &pair
 		return a.server, nil
 	}
-	pair, err := a.issue(certFile, keyFile)
+	pair, err := a.issueServerCertificate(certFile, keyFile)
 	if err != nil {
 		if a.server != nil && a.now().Before(a.server.Leaf.NotAfter) {
 			return a.server, nil // keep serving if renewal fails, e.g. on a full disk
@@ -194,18 +194,18 @@ func (a *Authority) certificate() (*tls.Certificate, error) {
 	return pair, nil
 }
 
-func (a *Authority) good(c *tls.Certificate) bool {
-	return c.Leaf != nil && a.inTime(c) && c.Leaf.CheckSignatureFrom(a.cert) == nil && slices.Equal(namesOf(c.Leaf), a.names)
+func (a *Authority) isUsable(c *tls.Certificate) bool {
+	return c.Leaf != nil && a.isCurrent(c) && c.Leaf.CheckSignatureFrom(a.cert) == nil && slices.Equal(certificateNames(c.Leaf), a.names)
 }
 
 // isCurrent reports whether a certificate is already valid and not yet due for renewal.
 // One that is not yet valid was issued while the clock was ahead.
-func (a *Authority) inTime(c *tls.Certificate) bool {
+func (a *Authority) isCurrent(c *tls.Certificate) bool {
 	now := a.now()
 	return now.Before(c.Leaf.NotAfter.Add(-renewAt)) && !now.Before(c.Leaf.NotBefore)
 }
 
-func namesOf(c *x509.Certificate) []string {
+func certificateNames(c *x509.Certificate) []string {
 	names := slices.Clone(c.DNSNames)
 	for _, ip := range c.IPAddresses {
 		names = append(names, ip.String())
@@ -214,7 +214,7 @@ func namesOf(c *x509.Certificate) []string {
 	return names
 }
 
-func (a *Authority) issue(certFile, keyFile string) (*tls.Certificate, error) {
+func (a *Authority) issueServerCertificate(certFile, keyFile string) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
@@ -226,7 +226,7 @@ func (a *Authority) issue(certFile, keyFile string) (*tls.Certificate, error) {
 	now := a.now()
 	t := &x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: "musterd"},
-		NotBefore: now.Add(-backdated), NotAfter: now.Add(serverLife),
+		NotBefore: now.Add(-backdated), NotAfter: now.Add(serverTTL),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 		BasicConstraintsValid: true,
 	}

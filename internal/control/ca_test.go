@@ -115,18 +115,18 @@ func TestClientPinsAuthority(t *testing.T) {
 
 func TestMasterKey(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "master.key")
-	a, err := masterKey(path)
+	a, err := loadMasterKey(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err := masterKey(path)
+	b, err := loadMasterKey(path)
 	if err != nil || string(a) != string(b) || len(a) != 32 {
 		t.Errorf("%x %x %v", a, b, err)
 	}
 	if err := os.WriteFile(path, []byte("cut sh"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := masterKey(path); err == nil {
+	if _, err := loadMasterKey(path); err == nil {
 		t.Error("a broken master key was taken")
 	}
 }

@@ -51,8 +51,8 @@ func (a *Authority) Sign(csr, nodeID, keyID string) (*x509.Certificate, error) {
 
 // Verify checks that this CA issued c to a node, and reports whether c is outside its
 // validity period. The TLS handshake has already proved possession of the key.
-func (a *Authority) Verify(c *x509.Certificate) (lapsed bool, err error) {
-	if _, err := c.Verify(x509.VerifyOptions{Roots: a.pool(), CurrentTime: c.NotAfter, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil ||
+func (a *Authority) Verify(c *x509.Certificate) (expired bool, err error) {
+	if _, err := c.Verify(x509.VerifyOptions{Roots: a.certPool(), CurrentTime: c.NotAfter, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil ||
 		c.Subject.CommonName == "" || c.Subject.SerialNumber == "" {
 		return false, api.Problemf(api.CodeUnauthenticated, "the client certificate is not a node certificate of this control plane")
 	}
@@ -62,13 +62,13 @@ func (a *Authority) Verify(c *x509.Certificate) (lapsed bool, err error) {
 
 // identifyByCertificate returns the node that a client certificate belongs to. The
 // result is cached like an API key.
-func (c *Control) whoseCertificate(ctx context.Context, now time.Time, cert *x509.Certificate, source string) (_ api.Caller, until time.Time, _ error) {
+func (c *Control) identifyByCertificate(ctx context.Context, now time.Time, cert *x509.Certificate, source string) (_ api.Caller, until time.Time, _ error) {
 	known := "certificate " + string(cert.Raw)
 	if caller, until, ok := c.keys.get(ctx, now, known); ok {
 		caller.Source = source
 		return caller, until, nil
 	}
-	lapsed, err := c.authority.Verify(cert)
+	expired, err := c.authority.Verify(cert)
 	if err != nil {
 		return api.Caller{}, now, err
 	}
@@ -78,7 +78,7 @@ func (c *Control) whoseCertificate(ctx context.Context, now time.Time, cert *x50
 		return caller, now, err
 	}
 	var ends *time.Time
-	if caller.Expired = lapsed; !lapsed {
+	if caller.Expired = expired; !expired {
 		ends = &cert.NotAfter
 	}
 	return caller, c.keys.put(now, mark, known, caller, ends), nil

@@ -12,7 +12,7 @@ func (s session) Claims(ctx context.Context, f api.ClaimFilter) ([]api.Claim, er
 
 // Claim returns a claim, waiting up to w.Wait for its state to differ from w.Unless.
 func (s session) Claim(ctx context.Context, id string, w api.ClaimWait) (c api.Claim, err error) {
-	err = s.watch.until(ctx, "claim/"+id, w.Wait, func() (bool, error) {
+	err = s.watcher.waitUntil(ctx, "claim/"+id, w.Wait, func() (bool, error) {
 		c, err = s.store.Claim(ctx, id)
 		return c.State != w.Unless, err
 	})

@@ -45,10 +45,10 @@ type Config struct {
 	Log       *slog.Logger
 	Now       func() time.Time // default time.Now
 	// Rand is the source of IDs and secrets. The default is crypto/rand.
-	Dice io.Reader
+	Rand io.Reader
 	// HeartbeatInterval is how often machines should send a heartbeat. The default is
 	// 30 seconds.
-	Beat time.Duration
+	HeartbeatInterval time.Duration
 	// Provider returns the driver that creates and revokes grants. The default is
 	// provider.New.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
@@ -64,29 +64,29 @@ type Control struct {
 	store  *fleet.Fleet
 	blobs  *image.Blobs
 	// collecting is held while a blob is touched or deleted.
-	collecting sync.Mutex
-	ticking    sync.Mutex // keeps Tick from returning while another Tick is still running
-	authority  *Authority
-	keys       *authCache
-	locks      []*flock.Lock
-	secrets    *guard        // limits invalid API keys and operator tokens
-	doubted    chan struct{} // semaphore for secret lookups from throttled sources
-	logins     *guard        // limits wrong passwords per source
-	names      *guard        // limits wrong passwords per operator
-	welcome    *welcome      // addresses from which operators have logged in
-	approvers  *welcome      // addresses from which operators have approved claim codes
-	codes      *guard        // limits wrong claim codes
-	polls      *guard        // limits unknown poll tokens
-	tokens     *guard        // limits invalid enrollment tokens
-	doors      *guard        // limits registrations, which are unauthenticated
-	hashing    chan struct{} // semaphore for password hashing
-	hub        *hub          // fans events out to subscribers
-	watch      *watch        // wakes long polls
-	presence   *presence     // tracks connected nodes
-	talk       *talk         // limits reports per node
-	flaps      *flaps        // limits health events per node
-	planning   *planLoop
-	url        string
+	collecting       sync.Mutex
+	ticking          sync.Mutex // keeps Tick from returning while another Tick is still running
+	authority        *Authority
+	keys             *authCache
+	locks            []*flock.Lock
+	secretLimiter    *FailureLimiter  // limits invalid API keys and operator tokens
+	throttledLookups chan struct{}    // semaphore for secret lookups from throttled sources
+	loginLimiter     *FailureLimiter  // limits wrong passwords per source
+	operatorLimiter  *FailureLimiter  // limits wrong passwords per operator
+	loginSources     *KnownSources    // addresses from which operators have logged in
+	approverSources  *KnownSources    // addresses from which operators have approved claim codes
+	codeLimiter      *FailureLimiter  // limits wrong claim codes
+	pollTokenLimiter *FailureLimiter  // limits unknown poll tokens
+	enrollLimiter    *FailureLimiter  // limits invalid enrollment tokens
+	registerLimiter  *FailureLimiter  // limits registrations, which are unauthenticated
+	hashing          chan struct{}    // semaphore for password hashing
+	hub              *eventHub        // fans events out to subscribers
+	watcher          *feedWatcher     // wakes long polls
+	presence         *presenceTracker // tracks connected nodes
+	reportLimiter    *ReportLimiter   // limits reports per node
+	flaps            *flapTracker     // limits health events per node
+	planning         *planLoop
+	url              string
 
 	server *server // nil until Start
 
@@ -117,37 +117,37 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 		cfg.Listen = "127.0.0.1:8443"
 	}
 	if cfg.Provider == nil {
-		cfg.Provider = provider.At
+		cfg.Provider = provider.New
 	}
-	if cfg.Beat == 0 {
-		cfg.Beat = 30 * time.Second
+	if cfg.HeartbeatInterval == 0 {
+		cfg.HeartbeatInterval = 30 * time.Second
 	}
 	c := &Control{cfg: cfg, log: cfg.Log, now: cfg.Now, opened: cfg.Now(), hashing: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)),
-		secrets: newGuard("invalid keys and tokens", pace{6 * time.Second, 10}, pace{time.Second / 20, 200}),
-		doubted: make(chan struct{}, 2),
-		logins:  newGuard("failed attempts", pace{6 * time.Second, 10}, pace{time.Second / 20, 200}),
+		secretLimiter:    NewFailureLimiter("invalid keys and tokens", Rate{6 * time.Second, 10}, Rate{time.Second / 20, 200}),
+		throttledLookups: make(chan struct{}, 2),
+		loginLimiter:     NewFailureLimiter("failed attempts", Rate{6 * time.Second, 10}, Rate{time.Second / 20, 200}),
 		// One address may fail once every six seconds, so exhausting an operator's
 		// limit takes many addresses.
-		names:   newGuard("failed attempts for this operator", pace{time.Second, 60}, pace{time.Second / 200, 2000}),
-		welcome: new(welcome), approvers: new(welcome),
+		operatorLimiter: NewFailureLimiter("failed attempts for this operator", Rate{time.Second, 60}, Rate{time.Second / 200, 2000}),
+		loginSources:    new(KnownSources), approverSources: new(KnownSources),
 		// A claim code has 30 random bits and lasts an hour. This allows about 3,650
 		// guesses in that time.
-		codes:  newGuard("wrong claim codes", pace{30 * time.Second, 10}, pace{time.Second, 50}).strict(),
-		polls:  newGuard("unknown poll tokens", pace{6 * time.Second, 20}, pace{time.Second / 20, 200}),
-		tokens: newGuard("invalid enrollment tokens", pace{6 * time.Second, 10}, pace{time.Second / 20, 200}),
-		doors:  newGuard("registrations", pace{time.Second / 2, 200}, pace{time.Second / 50, 2000}),
+		codeLimiter:      NewFailureLimiter("wrong claim codes", Rate{30 * time.Second, 10}, Rate{time.Second, 50}).Strict(),
+		pollTokenLimiter: NewFailureLimiter("unknown poll tokens", Rate{6 * time.Second, 20}, Rate{time.Second / 20, 200}),
+		enrollLimiter:    NewFailureLimiter("invalid enrollment tokens", Rate{6 * time.Second, 10}, Rate{time.Second / 20, 200}),
+		registerLimiter:  NewFailureLimiter("registrations", Rate{time.Second / 2, 200}, Rate{time.Second / 50, 2000}),
 	}
-	c.hub, c.watch, c.presence = newHub(c), newWatch(c), &presence{nodes: map[string]*present{}}
-	c.talk = newTalk()
-	c.flaps = newFlaps()
-	if err := c.open(ctx); err != nil {
+	c.hub, c.watcher, c.presence = newEventHub(c), newFeedWatcher(c), &presenceTracker{nodes: map[string]*nodePresence{}}
+	c.reportLimiter = NewReportLimiter()
+	c.flaps = newFlapTracker()
+	if err := c.openState(ctx); err != nil {
 		c.Close()
 		return nil, err
 	}
 	return c, nil
 }
 
-func (c *Control) open(ctx context.Context) (err error) {
+func (c *Control) openState(ctx context.Context) (err error) {
 	if err := os.MkdirAll(c.cfg.Dir, 0o700); err != nil {
 		return err
 	}
@@ -157,30 +157,30 @@ func (c *Control) open(ctx context.Context) (err error) {
 	if err := c.lockAll(); err != nil {
 		return err
 	}
-	names, err := c.reachable()
+	names, err := c.resolveURL()
 	if err != nil {
 		return err
 	}
 	if c.authority, err = OpenAuthority(filepath.Join(c.cfg.Dir, "tls"), names, c.now); err != nil {
 		return err
 	}
-	master, err := masterKey(filepath.Join(c.cfg.Dir, "master.key"))
+	master, err := loadMasterKey(filepath.Join(c.cfg.Dir, "master.key"))
 	if err != nil {
 		return err
 	}
 	if c.blobs, err = image.OpenBlobs(filepath.Join(c.cfg.Dir, "blobs")); err != nil {
 		return err
 	}
-	if c.store, err = fleet.Open(ctx, store.Options{URL: c.cfg.storeURL(), MasterKey: master, Rand: c.cfg.Dice, Log: c.log}); err != nil {
+	if c.store, err = fleet.Open(ctx, store.Options{URL: c.cfg.storeURL(), MasterKey: master, Rand: c.cfg.Rand, Log: c.log}); err != nil {
 		return err
 	}
-	c.keys, c.planning = newAuthCache(c.store), newPlanning(c)
-	return c.firstOperator(ctx)
+	c.keys, c.planning = newAuthCache(c.store), newPlanLoop(c)
+	return c.createFirstOperator(ctx)
 }
 
 // resolveURL sets the advertised URL and returns the names that the server certificate
 // must cover.
-func (c *Control) reachable() ([]string, error) {
+func (c *Control) resolveURL() ([]string, error) {
 	host, port, err := net.SplitHostPort(c.cfg.Listen)
 	if err != nil {
 		return nil, fmt.Errorf("listen address %q is not HOST:PORT: %w", c.cfg.Listen, err)
@@ -198,19 +198,19 @@ func (c *Control) reachable() ([]string, error) {
 	}
 	if c.cfg.Advertise == "" {
 		c.url = "https://" + net.JoinHostPort(strings.Trim(best, "[]"), port)
-		return names, namesFit(names)
+		return names, checkServerNames(names)
 	}
 	u, err := url.Parse(c.cfg.Advertise)
 	if err != nil || u.Scheme != "https" || u.Hostname() == "" || u.Path != "" && u.Path != "/" ||
-		u.User != nil || u.RawQuery != "" || u.ForceQuery || u.Fragment != "" || !portFits(u.Port()) {
+		u.User != nil || u.RawQuery != "" || u.ForceQuery || u.Fragment != "" || !validPort(u.Port()) {
 		return nil, errors.New("the advertised address must have exactly the form https://HOST:PORT, because machines receive it verbatim")
 	}
 	c.url = u.Scheme + "://" + u.Host
 	names = append(names, u.Hostname())
-	return names, namesFit(names)
+	return names, checkServerNames(names)
 }
 
-func portFits(port string) bool {
+func validPort(port string) bool {
 	n, err := strconv.ParseUint(port, 10, 16)
 	return port == "" || err == nil && n > 0
 }
@@ -219,7 +219,7 @@ var dnsName = regexp.MustCompile(`^([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)
 
 // checkServerNames rejects names that are invalid in a certificate. Clients reject a
 // whole certificate if one name is invalid.
-func namesFit(names []string) error {
+func checkServerNames(names []string) error {
 	for _, n := range names {
 		if n = strings.Trim(n, "[]"); net.ParseIP(n) == nil && (len(n) > 253 || !dnsName.MatchString(n)) {
 			return fmt.Errorf("%.80q is neither an address nor a host name (use letters, digits, hyphens and dots; write international names as xn--…)", n)
@@ -244,11 +244,11 @@ func (c *Control) Close() error {
 			c.server.stop()
 		}
 		c.hub.close()
-		c.watch.close()
+		c.watcher.close()
 		if c.store != nil {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			defer cancel()
-			c.closed = errors.Join(c.store.FlushLastSeen(ctx, c.now()), c.KeepLinks(ctx), c.store.Close())
+			c.closed = errors.Join(c.store.FlushLastSeen(ctx, c.now()), c.SaveLinks(ctx), c.store.Close())
 		}
 		for _, l := range c.locks {
 			c.closed = errors.Join(c.closed, l.Close())
@@ -262,7 +262,7 @@ func (c *Control) Close() error {
 func (c *Control) Kill() error {
 	c.closing.Do(func() {
 		c.hub.close()
-		c.watch.close()
+		c.watcher.close()
 		c.closed = c.store.Close()
 		for _, l := range c.locks {
 			c.closed = errors.Join(c.closed, l.Close())
@@ -284,7 +284,7 @@ func (c *Control) Fingerprint() string { return c.authority.Fingerprint() }
 func (c *Control) Ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	if err := room(c.cfg.Dir); err != nil {
+	if err := checkFreeSpace(c.cfg.Dir); err != nil {
 		return err
 	}
 	return c.store.Ping(ctx)

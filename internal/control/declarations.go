@@ -46,7 +46,7 @@ func (s session) Declare(ctx context.Context, nodeID string, d resource.Declarat
 	if err := checkNodeImage(node, "declare"); err != nil {
 		return api.NodeDeclaration{}, err
 	}
-	if err := tooOld(node.Node, d); err != nil {
+	if err := checkAgentSupports(node.Node, d); err != nil {
 		return api.NodeDeclaration{}, err
 	}
 	n, err := s.store.Declare(ctx, s.now(), s.by, nodeID, d)
@@ -57,7 +57,7 @@ func (s session) Declare(ctx context.Context, nodeID string, d resource.Declarat
 // checkAgentSupports rejects a declaration that uses features the node's agent lacks.
 // It accepts anything for a node that has never connected, whose agent version is
 // unknown.
-func tooOld(n api.Node, d resource.Declaration) error {
+func checkAgentSupports(n api.Node, d resource.Declaration) error {
 	if n.Link == nil {
 		return nil
 	}
@@ -93,14 +93,14 @@ func (s session) ResolveConflict(ctx context.Context, nodeID string, r api.Confl
 	d := was.Declaration
 	d.Resources = slices.Clone(d.Resources)
 	declared := d.Find(r.Ref)
-	if declared == nil || !open(mirror.Owned, r.Ref) {
-		return was, notOpen(s.nodeTitle(ctx, nodeID), nodeID, r.Ref, mirror.Owned)
+	if declared == nil || !isResolvable(mirror.Owned, r.Ref) {
+		return was, errNoConflict(s.nodeTitle(ctx, nodeID), nodeID, r.Ref, mirror.Owned)
 	}
 	if r.Resolve == resource.ResolveTake && slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Overruled }) {
 		return was, api.Problemf(api.CodeConflict, "on node %s, %s was kept locally although the declaration specifies take, so repeating take has no effect; resolve it (in its module, if it has one) with keep, then with take once the agent has applied that; or run on the machine: muster-host adopt resolve %[2]s take", s.nodeTitle(ctx, nodeID), r.Ref)
 	}
 	if live, err := s.store.Placements(ctx, api.PlacementFilter{Node: nodeID, Limit: 1}); err != nil || len(live) > 0 {
-		return was, resolveInModule(err, s.nodeTitle(ctx, nodeID), r)
+		return was, errResolveInModule(err, s.nodeTitle(ctx, nodeID), r)
 	}
 	declared.Resolve = r.Resolve
 	return s.Declare(ctx, nodeID, d) // fails if the generation changed since it was read
@@ -108,7 +108,7 @@ func (s session) ResolveConflict(ctx context.Context, nodeID string, r api.Confl
 
 // errResolveInModule returns err if it is not nil. Otherwise it returns an error that
 // explains how to resolve a conflict on a node that modules manage.
-func resolveInModule(err error, title string, r api.ConflictResolution) error {
+func errResolveInModule(err error, title string, r api.ConflictResolution) error {
 	if err != nil {
 		return err
 	}
@@ -126,15 +126,15 @@ func (s session) nodeTitle(ctx context.Context, nodeID string) string {
 
 // isResolvable reports whether a resolution would affect a resource: it is in conflict,
 // or an earlier resolution kept it.
-func open(owned []resource.Owned, ref resource.Ref) bool {
+func isResolvable(owned []resource.Owned, ref resource.Ref) bool {
 	return slices.ContainsFunc(owned, func(o resource.Owned) bool { return o.Ref == ref && (o.Conflict || o.Resolved != "") })
 }
 
-func notOpen(title, nodeID string, ref resource.Ref, owned []resource.Owned) error {
+func errNoConflict(title, nodeID string, ref resource.Ref, owned []resource.Owned) error {
 	p := api.Problemf(api.CodeConflict, "%s on node %s is not in conflict according to the agent's last report; list conflicts with \"muster node owned %s\"", ref, title, api.ShortID(nodeID))
 	p.State = "no conflict"
 	for _, o := range owned {
-		if open(owned, o.Ref) {
+		if isResolvable(owned, o.Ref) {
 			p.Allowed = append(p.Allowed, "resolve "+string(o.Ref))
 		}
 	}

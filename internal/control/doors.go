@@ -49,7 +49,7 @@ func (s session) Enroll(ctx context.Context, r api.EnrollRequest) (api.EnrollRep
 	now := s.now()
 	reply, err := s.store.Enroll(ctx, now, s.by, r)
 	if api.IsCode(err, api.CodeUnauthenticated) {
-		err = s.tokens.fail(now, s.by.Source, err)
+		err = s.enrollLimiter.Reject(now, s.by.Source, err)
 	}
 	return reply, err
 }

@@ -14,15 +14,15 @@ import (
 
 // Parameters of the event stream.
 const (
-	eventPage   = 200              // audit entries read per query
-	eventBuffer = 512              // events buffered per subscriber
-	eventMark   = 15 * time.Second // how often a subscriber receives its current position
+	eventPage         = 200              // audit entries read per query
+	eventBuffer       = 512              // events buffered per subscriber
+	eventMarkInterval = 15 * time.Second // how often a subscriber receives its current position
 )
 
 // An eventHub reads the change feed once and fans it out to all subscribers in this
 // process. The feed comes from the database, so it includes other replicas' commits.
 // The hub runs only while it has subscribers.
-type hub struct {
+type eventHub struct {
 	c *Control
 
 	mu   sync.Mutex
@@ -36,10 +36,10 @@ type hub struct {
 // A subscriber receives events from the hub. Its channel is closed if it falls behind.
 type subscriber struct{ in chan api.FeedEvent }
 
-func newHub(c *Control) *hub { return &hub{c: c, subs: map[*subscriber]struct{}{}} }
+func newEventHub(c *Control) *eventHub { return &eventHub{c: c, subs: map[*subscriber]struct{}{}} }
 
 // subscribe adds a subscriber, which receives every event after pos.
-func (h *hub) subscribe(ctx context.Context) (s *subscriber, pos int64, err error) {
+func (h *eventHub) subscribe(ctx context.Context) (s *subscriber, pos int64, err error) {
 	s = &subscriber{make(chan api.FeedEvent, eventBuffer)}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -58,17 +58,17 @@ func (h *hub) subscribe(ctx context.Context) (s *subscriber, pos int64, err erro
 	return s, h.pos, nil
 }
 
-func (h *hub) leave(s *subscriber) {
+func (h *eventHub) unsubscribe(s *subscriber) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if _, there := h.subs[s]; there {
-		h.drop(s)
+		h.dropLocked(s)
 	}
 }
 
 // dropLocked removes a subscriber and stops the hub if it was the last. h.mu must be
 // held.
-func (h *hub) drop(s *subscriber) {
+func (h *eventHub) dropLocked(s *subscriber) {
 	delete(h.subs, s)
 	close(s.in)
 	if len(h.subs) == 0 {
@@ -77,19 +77,19 @@ func (h *hub) drop(s *subscriber) {
 }
 
 // close drops all subscribers and waits for the hub to stop.
-func (h *hub) close() {
+func (h *eventHub) close() {
 	h.mu.Lock()
 	for s := range h.subs {
-		h.drop(s)
+		h.dropLocked(s)
 	}
 	h.mu.Unlock()
 	h.work.Wait()
 }
 
-func (h *hub) run(ctx context.Context) {
+func (h *eventHub) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := h.c.store.Changed()
-		if err := h.look(ctx); err != nil {
+		if err := h.broadcastNew(ctx); err != nil {
 			if ctx.Err() == nil {
 				h.c.log.Warn("cannot read the change feed for the event stream; retrying", "error", err)
 				pauseFor(ctx, time.Second)
@@ -101,14 +101,14 @@ func (h *hub) run(ctx context.Context) {
 		case <-h.c.store.PollTimer():
 		case <-ctx.Done():
 		}
-		pauseFor(ctx, lookPause)
+		pauseFor(ctx, commitBatchDelay)
 	}
 }
 
 // broadcastNew broadcasts new events. Install log lines precede changes, so an
 // install's final lines arrive before its completion. An install that started and
 // finished since the last call is found through its approval entry.
-func (h *hub) look(ctx context.Context) error {
+func (h *eventHub) broadcastNew(ctx context.Context) error {
 	for {
 		h.mu.Lock()
 		pos, seen := h.pos, maps.Clone(h.seen)
@@ -140,7 +140,7 @@ func (h *hub) look(ctx context.Context) error {
 			es = append(es, changeEvent(e))
 			pos = e.Seq
 		}
-		h.hand(ctx, es, pos, next)
+		h.broadcast(ctx, es, pos, next)
 		if len(entries) < eventPage {
 			return nil
 		}
@@ -150,7 +150,7 @@ func (h *hub) look(ctx context.Context) error {
 // broadcast sends events to every subscriber without blocking. A subscriber whose
 // buffer is full is dropped and must resume from its last event. A stopped hub sends
 // nothing, because another run may have replaced it.
-func (h *hub) hand(ctx context.Context, es []api.FeedEvent, pos int64, seen map[string]int64) {
+func (h *eventHub) broadcast(ctx context.Context, es []api.FeedEvent, pos int64, seen map[string]int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if ctx.Err() != nil {
@@ -159,7 +159,7 @@ func (h *hub) hand(ctx context.Context, es []api.FeedEvent, pos int64, seen map[
 	h.pos, h.seen = pos, seen
 	for s := range h.subs {
 		if cap(s.in)-len(s.in) < len(es) && len(s.in) > 0 {
-			h.drop(s)
+			h.dropLocked(s)
 			continue
 		}
 		for _, e := range es {
@@ -168,7 +168,7 @@ func (h *hub) hand(ctx context.Context, es []api.FeedEvent, pos int64, seen map[
 				continue
 			default: // the batch exceeds the buffer; the client resumes from the database
 			}
-			h.drop(s)
+			h.dropLocked(s)
 			break
 		}
 	}
@@ -195,7 +195,7 @@ func progressEvents(l api.InstallLog) []api.FeedEvent {
 // Events calls f for each event that matches q. It replays past events from the
 // database at the caller's pace, then streams new ones.
 func (s session) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) error {
-	r := reader{session: s, q: q, f: f, changes: s.by.May(api.ActAuditRead), progress: s.by.May(api.ActRegistrationRead)}
+	r := eventReader{session: s, q: q, f: f, changes: s.by.May(api.ActAuditRead), progress: s.by.May(api.ActRegistrationRead)}
 	head, err := s.store.Head(ctx)
 	if err != nil {
 		return err
@@ -208,21 +208,21 @@ func (s session) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEv
 	case q.After > head:
 		return api.Invalid("after", "is %d, but the feed ends at %d; if the database was restored from a backup, resume from an earlier event", q.After, head)
 	}
-	if err := r.past(ctx, head); err != nil {
+	if err := r.replay(ctx, head); err != nil {
 		return err
 	}
 	sub, pos, err := s.hub.subscribe(ctx)
 	if err != nil {
 		return err
 	}
-	defer s.hub.leave(sub)
-	if err := r.past(ctx, pos); err != nil { // events committed during the first replay
+	defer s.hub.unsubscribe(sub)
+	if err := r.replay(ctx, pos); err != nil { // events committed during the first replay
 		return err
 	}
-	return r.live(ctx, sub)
+	return r.streamLive(ctx, sub)
 }
 
-type reader struct {
+type eventReader struct {
 	session
 	q                 api.EventQuery
 	f                 func(api.FeedEvent) error
@@ -231,7 +231,7 @@ type reader struct {
 }
 
 // replay emits stored events up to position to.
-func (r *reader) past(ctx context.Context, to int64) error {
+func (r *eventReader) replay(ctx context.Context, to int64) error {
 	for r.pos < to {
 		if !r.changes {
 			r.pos = to
@@ -245,7 +245,7 @@ func (r *reader) past(ctx context.Context, to int64) error {
 			if e.Seq > to {
 				break
 			}
-			if err := r.tell(changeEvent(e)); err != nil {
+			if err := r.emit(changeEvent(e)); err != nil {
 				return err
 			}
 		}
@@ -256,8 +256,8 @@ func (r *reader) past(ctx context.Context, to int64) error {
 	return nil
 }
 
-func (r *reader) live(ctx context.Context, sub *subscriber) error {
-	mark := time.NewTicker(eventMark)
+func (r *eventReader) streamLive(ctx context.Context, sub *subscriber) error {
+	mark := time.NewTicker(eventMarkInterval)
 	defer mark.Stop()
 	if err := r.f(api.FeedEvent{ID: r.pos, At: r.now()}); err != nil {
 		return err
@@ -266,12 +266,12 @@ func (r *reader) live(ctx context.Context, sub *subscriber) error {
 		select {
 		case e, ok := <-sub.in:
 			if !ok {
-				return tooSlow(r.pos)
+				return errTooSlow(r.pos)
 			}
 			if e.ID != 0 && e.ID <= r.pos {
 				continue // already replayed
 			}
-			if err := r.tell(e); err != nil {
+			if err := r.emit(e); err != nil {
 				return err
 			}
 		case <-mark.C:
@@ -284,7 +284,7 @@ func (r *reader) live(ctx context.Context, sub *subscriber) error {
 	}
 }
 
-func tooSlow(pos int64) error {
+func errTooSlow(pos int64) error {
 	p := api.Problemf(api.CodeUnavailable, "the client is reading events too slowly, or the control plane is stopping; resume after event %d", pos)
 	p.RetryAfter = 1
 	return p
@@ -292,7 +292,7 @@ func tooSlow(pos int64) error {
 
 // emit passes an event to the callback if it matches the query and the caller may see
 // it.
-func (r *reader) tell(e api.FeedEvent) error {
+func (r *eventReader) emit(e api.FeedEvent) error {
 	if e.ID != 0 {
 		r.pos = e.ID
 	}

@@ -14,10 +14,10 @@ import (
 
 // maxConcurrentDeliveries is the number of declarations published in parallel. They
 // share commits, and one that hangs does not block the others.
-const executeAtOnce = 32
+const maxConcurrentDeliveries = 32
 
 // A pendingDelivery is a declaration to be published to a node.
-type telling struct {
+type pendingDelivery struct {
 	node *planning.FleetNode
 	d    resource.Declaration
 	err  error // set if the declaration could not be rendered
@@ -26,19 +26,19 @@ type telling struct {
 // executeTarget performs the outstanding steps of the target blueprint. Every pass
 // examines all nodes, so any replica can continue after a crash. It reports whether
 // there was work to do or a retry is pending.
-func (p *planLoop) execute(ctx context.Context, state planning.FleetState) (any bool, err error) {
+func (p *planLoop) executeTarget(ctx context.Context, state planning.FleetState) (busy bool, err error) {
 	b := state.Blueprint
 	if b == nil {
 		return false, nil
 	}
-	todo := make(chan telling)
+	todo := make(chan pendingDelivery)
 	var work sync.WaitGroup
 	var mu sync.Mutex
-	var failed failures
-	for range executeAtOnce {
+	var failed errorList
+	for range maxConcurrentDeliveries {
 		work.Go(func() {
 			for t := range todo {
-				if err := p.tell(ctx, b.ID, t); err != nil {
+				if err := p.deliver(ctx, b.ID, t); err != nil {
 					mu.Lock()
 					failed.add("node "+t.node.ID, err)
 					mu.Unlock()
@@ -52,13 +52,13 @@ func (p *planLoop) execute(ctx context.Context, state planning.FleetState) (any 
 	}
 	for i := range b.Nodes {
 		n := nodes[b.Nodes[i].ID]
-		any = any || n != nil && n.DeliveryFailure != nil
-		if n == nil || !p.untold(n, &b.Nodes[i]) {
+		busy = busy || n != nil && n.DeliveryFailure != nil
+		if n == nil || !p.needsDelivery(n, &b.Nodes[i]) {
 			continue
 		}
-		any = true
-		t := telling{node: n}
-		t.d, t.err = p.rendererOf(b).Declaration(n.ID) // rendered here: a Renderer is not safe for concurrent use
+		busy = true
+		t := pendingDelivery{node: n}
+		t.d, t.err = p.cachedRenderer(b).Declaration(n.ID) // rendered here: a Renderer is not safe for concurrent use
 		select {
 		case todo <- t:
 		case <-ctx.Done():
@@ -67,17 +67,17 @@ func (p *planLoop) execute(ctx context.Context, state planning.FleetState) (any 
 	close(todo)
 	work.Wait()
 	tried, err := p.releaseDisks(ctx, b, nodes)
-	return any || tried, errors.Join(failed.joined(), p.tellPools(ctx, state), err)
+	return busy || tried, errors.Join(failed.joined(), p.syncPools(ctx, state), err)
 }
 
 // An errorList collects the first few errors of a batch and counts the rest, so that an
 // outage does not produce one message per node.
-type failures struct {
+type errorList struct {
 	first []error
 	more  int
 }
 
-func (f *failures) add(what string, err error) {
+func (f *errorList) add(what string, err error) {
 	if len(f.first) < 8 {
 		f.first = append(f.first, fmt.Errorf("%s: %w", what, err))
 		return
@@ -85,7 +85,7 @@ func (f *failures) add(what string, err error) {
 	f.more++
 }
 
-func (f *failures) joined() error {
+func (f *errorList) joined() error {
 	err := errors.Join(f.first...)
 	if f.more > 0 {
 		err = fmt.Errorf("%w\nand %d more", err, f.more)
@@ -95,7 +95,7 @@ func (f *failures) joined() error {
 
 // syncPools notifies nodes of disks that must leave their pools, unless they were
 // already notified.
-func (p *planLoop) tellPools(ctx context.Context, state planning.FleetState) error {
+func (p *planLoop) syncPools(ctx context.Context, state planning.FleetState) error {
 	var nodes []string
 	for i := range state.Nodes {
 		if slices.ContainsFunc(state.Nodes[i].Disks, func(d api.NodeDisk) bool {
@@ -109,7 +109,7 @@ func (p *planLoop) tellPools(ctx context.Context, state planning.FleetState) err
 
 // needsDelivery reports whether the node's declaration from the target should be
 // published now. Decommissioned, expunged and manually managed nodes get none.
-func (p *planLoop) untold(n *planning.FleetNode, share *api.BlueprintNode) bool {
+func (p *planLoop) needsDelivery(n *planning.FleetNode, share *api.BlueprintNode) bool {
 	switch {
 	case share.Generation <= n.DeclaredGeneration, share.State == api.NodeDecommissioned:
 		return false
@@ -122,13 +122,13 @@ func (p *planLoop) untold(n *planning.FleetNode, share *api.BlueprintNode) bool 
 
 // deliver publishes a node's declaration. A conflict is not an error: another replica
 // published it, or the target changed.
-func (p *planLoop) tell(ctx context.Context, blueprintID string, t telling) error {
+func (p *planLoop) deliver(ctx context.Context, blueprintID string, t pendingDelivery) error {
 	d, err := t.d, t.err
 	if err == nil {
 		generation := d.Generation
 		if d, err = checkDeclaration(d); err == nil {
 			d.Generation = generation
-			err = tooOld(t.node.Node, d)
+			err = checkAgentSupports(t.node.Node, d)
 		}
 		if err == nil {
 			if err = p.c.store.PublishDeclaration(ctx, p.c.now(), api.SystemCaller, t.node.ID, blueprintID, d); err == nil || api.IsCode(err, api.CodeConflict) {
@@ -139,13 +139,13 @@ func (p *planLoop) tell(ctx context.Context, blueprintID string, t telling) erro
 	if ctx.Err() != nil || api.IsCode(err, api.CodeUnavailable) {
 		return err // an outage, not a problem with this node
 	}
-	_, kept := p.c.store.RecordDeliveryFailure(ctx, p.c.now(), api.SystemCaller, t.node.ID, t.d.Generation, err)
-	return kept
+	_, recordErr := p.c.store.RecordDeliveryFailure(ctx, p.c.now(), api.SystemCaller, t.node.ID, t.d.Generation, err)
+	return recordErr
 }
 
 // releaseDisks decommissions disks that agents no longer use.
 func (p *planLoop) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map[string]*planning.FleetNode) (tried bool, err error) {
-	var failed failures
+	var failed errorList
 	for i := range b.Nodes {
 		for _, d := range b.Nodes[i].Disks {
 			n := nodes[b.Nodes[i].ID]

@@ -12,7 +12,7 @@ import (
 // Each node that could not be told is named with its own reason, and a fleet of which
 // none can be told does not fill a log.
 func TestFailures(t *testing.T) {
-	var f failures
+	var f errorList
 	if err := f.joined(); err != nil {
 		t.Errorf("nothing failed: %v", err)
 	}

@@ -15,7 +15,7 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	if err != nil {
 		return d, err
 	}
-	s.presence.show(s.now(), &d.Node)
+	s.presence.fillLink(s.now(), &d.Node)
 	h, err := s.store.NodeHealth(ctx, nodeID)
 	d.Health = h.Placements
 	return d, err
@@ -75,7 +75,7 @@ func (s session) RotateKey(ctx context.Context, id string, r api.KeyRotation) (a
 func (s session) ChangeOperator(ctx context.Context, name string, c api.OperatorChange) (api.Operator, error) {
 	o, err := s.store.ChangeOperator(ctx, s.now(), s.by, name, c)
 	if err == nil && c.Password != "" {
-		s.endFirstLogin(name)
+		s.removeFirstLogin(name)
 	}
 	return o, err
 }
@@ -83,7 +83,7 @@ func (s session) ChangeOperator(ctx context.Context, name string, c api.Operator
 func (s session) RemoveOperator(ctx context.Context, name string) error {
 	err := s.store.RemoveOperator(ctx, s.now(), s.by, name)
 	if err == nil {
-		s.endFirstLogin(name)
+		s.removeFirstLogin(name)
 	}
 	return err
 }
@@ -92,7 +92,7 @@ func (s session) RemoveOperator(ctx context.Context, name string) error {
 // used to guess the password.
 func (s session) ChangePassword(ctx context.Context, c api.PasswordChange) error {
 	now, who := s.now(), "operator "+s.by.Operator
-	if err := s.names.check(now, who); err != nil {
+	if err := s.operatorLimiter.Check(now, who); err != nil {
 		return err
 	}
 	select {
@@ -103,35 +103,35 @@ func (s session) ChangePassword(ctx context.Context, c api.PasswordChange) error
 	}
 	err := s.store.ChangePassword(ctx, now, s.by, c)
 	if err == nil {
-		s.endFirstLogin(s.by.Operator)
+		s.removeFirstLogin(s.by.Operator)
 	}
 	if api.IsCode(err, api.CodeForbidden) {
-		s.names.failed(now, who)
+		s.operatorLimiter.RecordFailure(now, who)
 	}
 	return err
 }
 
 // Trusted implements httpapi.Service. It re-authenticates a long-running request
 // whenever any secret may have been revoked and whenever the cache entry expires.
-func (c *Control) Trusted(ctx context.Context, proof httpapi.Credentials, source string) error {
-	leave, err := c.watch.attend(ctx)
+func (c *Control) Trusted(ctx context.Context, creds httpapi.Credentials, source string) error {
+	leave, err := c.watcher.retain(ctx)
 	if err != nil {
 		return err
 	}
 	defer leave()
 	for {
-		doubt := c.keys.doubt()
+		invalidated := c.keys.invalidated()
 		now := c.now()
-		_, until, err := c.whose(ctx, now, proof, source) // not rate limited: these credentials were valid before
+		_, until, err := c.identifyCaller(ctx, now, creds, source) // not rate limited: these credentials were valid before
 		if ctx.Err() != nil {
 			return nil
 		}
 		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
-			return c.signTombstone(proof, err)
+			return c.signTombstone(creds, err)
 		}
-		again := time.NewTimer(max(until.Sub(now), trustAgain))
+		again := time.NewTimer(max(until.Sub(now), minReauthInterval))
 		select {
-		case <-doubt:
+		case <-invalidated:
 		case <-again.C:
 		case <-ctx.Done():
 		}
@@ -141,7 +141,7 @@ func (c *Control) Trusted(ctx context.Context, proof httpapi.Credentials, source
 
 // minReauthInterval is the minimum delay before Trusted re-authenticates a caller whose
 // cache entry has expired.
-const trustAgain = time.Second
+const minReauthInterval = time.Second
 
 func (s session) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
 	return s.store.ReplaceDisk(ctx, s.now(), s.by, diskID, r)

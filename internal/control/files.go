@@ -17,7 +17,7 @@ import (
 
 // loadMasterKey loads or creates the key that encrypts recoverable secrets in the
 // database. Losing it loses the ticket keys and pending claim codes.
-func masterKey(path string) ([]byte, error) {
+func loadMasterKey(path string) ([]byte, error) {
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		key := make([]byte, 32)
@@ -50,15 +50,15 @@ func masterKey(path string) ([]byte, error) {
 
 // minFreeBytes is the free space that the state directory needs for the control plane
 // to be ready.
-const leastRoom = 1 << 20
+const minFreeBytes = 1 << 20
 
 // checkFreeSpace returns an error if dir's file system is nearly full.
-func room(dir string) error {
+func checkFreeSpace(dir string) error {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(dir, &st); err != nil {
 		return api.Problemf(api.CodeUnavailable, "cannot check the state directory: %v", err)
 	}
-	if free := uint64(st.Bavail) * uint64(st.Bsize); free < leastRoom {
+	if free := uint64(st.Bavail) * uint64(st.Bsize); free < minFreeBytes {
 		return api.Problemf(api.CodeUnavailable, "the disk that holds the state directory is full: %d KiB free", free>>10)
 	}
 	return nil

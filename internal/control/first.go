@@ -48,7 +48,7 @@ func ReadFirstLogin(dir string) (l FirstLogin, err error) {
 // createFirstOperator creates the first operator if there are none. The password goes
 // only to the first-login file, because a service's output ends up in logs. The file is
 // written first, so a crash cannot leave an operator whose password is unknown.
-func (c *Control) firstOperator(ctx context.Context) error {
+func (c *Control) createFirstOperator(ctx context.Context) error {
 	ops, err := c.store.Operators(ctx)
 	if err != nil || len(ops) > 0 {
 		return err
@@ -62,7 +62,7 @@ func (c *Control) firstOperator(ctx context.Context) error {
 	}
 	made, err := c.store.CreateFirstOperator(ctx, c.now(), FirstOperator, password)
 	if err == nil && !made { // another replica created the operator first
-		return endFirstLogin(c.cfg.Dir, FirstOperator)
+		return removeFirstLogin(c.cfg.Dir, FirstOperator)
 	}
 	if err == nil {
 		c.log.Info("created the first operator", "operator", FirstOperator, "password_in", FirstLoginFile(c.cfg.Dir))
@@ -80,7 +80,7 @@ func (c *Control) writeFirstLogin(password string) error {
 
 // updateFirstLoginURL updates the first-login file if the control plane's URL has
 // changed.
-func (c *Control) followFirstLogin() error {
+func (c *Control) updateFirstLoginURL() error {
 	l, err := ReadFirstLogin(c.cfg.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -93,13 +93,13 @@ func (c *Control) followFirstLogin() error {
 
 // removeFirstLogin deletes the first-login file once its password is no longer valid. A
 // leftover file is harmless, so a failure is only logged.
-func (c *Control) endFirstLogin(operator string) {
-	if err := endFirstLogin(c.cfg.Dir, operator); err != nil {
+func (c *Control) removeFirstLogin(operator string) {
+	if err := removeFirstLogin(c.cfg.Dir, operator); err != nil {
 		c.log.Warn("cannot delete the obsolete first-login file", "error", err)
 	}
 }
 
-func endFirstLogin(dir, operator string) error {
+func removeFirstLogin(dir, operator string) error {
 	if operator != FirstOperator {
 		return nil
 	}

@@ -11,36 +11,36 @@ import (
 
 // flapRate limits placement health events per node, so that endless flapping cannot
 // fill the audit log, which is never pruned.
-var flapPace = pace{every: 10 * time.Minute, burst: 60}
+var flapRate = Rate{Interval: 10 * time.Minute, Burst: 60}
 
 // A flapTracker counts the health changes per node whose events were suppressed.
 // Current health is always stored. The counts are kept in memory by each replica and
 // are lost on restart.
-type flaps struct {
+type flapTracker struct {
 	mu    sync.Mutex
-	nodes map[string]*flap
+	nodes map[string]*flapState
 }
 
-type flap struct {
-	told    debt
-	untold  int // changes suppressed since the time below
-	since   time.Time
-	telling bool
+type flapState struct {
+	arrival    ArrivalTime
+	suppressed int // changes suppressed since the time below
+	since      time.Time
+	emitting   bool
 }
 
-func newFlaps() *flaps { return &flaps{nodes: map[string]*flap{}} }
+func newFlapTracker() *flapTracker { return &flapTracker{nodes: map[string]*flapState{}} }
 
 // mayEmit reports whether the node's next health change gets its own event.
-func (f *flaps) may(now time.Time, node string) bool {
+func (f *flapTracker) mayEmit(now time.Time, node string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := f.nodes[node]
-	return n == nil || n.untold == 0 && !n.telling && flapPace.wait(n.told, now) == 0
+	return n == nil || n.suppressed == 0 && !n.emitting && flapRate.Wait(n.arrival, now) == 0
 }
 
 // recordChanges records a node's health changes and whether events were emitted for
 // them.
-func (f *flaps) changed(now time.Time, node string, changes int, told bool) {
+func (f *flapTracker) recordChanges(now time.Time, node string, changes int, emitted bool) {
 	if changes == 0 {
 		return
 	}
@@ -48,31 +48,31 @@ func (f *flaps) changed(now time.Time, node string, changes int, told bool) {
 	defer f.mu.Unlock()
 	n := f.nodes[node]
 	if n == nil {
-		n = new(flap)
+		n = new(flapState)
 		f.nodes[node] = n
 	}
-	if told {
-		n.told = flapPace.add(n.told, now)
+	if emitted {
+		n.arrival = flapRate.Add(n.arrival, now)
 		return
 	}
-	if n.untold == 0 {
+	if n.suppressed == 0 {
 		n.since = now
 	}
-	n.untold += changes
+	n.suppressed += changes
 }
 
 // takeDue returns the nodes that are due for a summary of suppressed changes, and drops
 // nodes that have been stable for a long time.
-func (f *flaps) due(now time.Time) map[string]flap {
+func (f *flapTracker) takeDue(now time.Time) map[string]flapState {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	all := map[string]flap{}
+	all := map[string]flapState{}
 	for node, n := range f.nodes {
 		switch {
-		case n.untold > 0 && flapPace.wait(n.told, now) == 0:
+		case n.suppressed > 0 && flapRate.Wait(n.arrival, now) == 0:
 			all[node] = *n
-			n.told, n.untold, n.telling = flapPace.add(n.told, now), 0, true
-		case n.untold == 0 && !n.telling && !n.told.After(now):
+			n.arrival, n.suppressed, n.emitting = flapRate.Add(n.arrival, now), 0, true
+		case n.suppressed == 0 && !n.emitting && !n.arrival.After(now):
 			delete(f.nodes, node)
 		}
 	}
@@ -81,24 +81,24 @@ func (f *flaps) due(now time.Time) map[string]flap {
 
 // finishSummary completes a summary returned by takeDue. If it failed, its changes are
 // included in the next one.
-func (f *flaps) done(node string, n flap, err error) {
+func (f *flapTracker) finishSummary(node string, n flapState, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	is := f.nodes[node]
-	if is.telling = false; err != nil {
-		is.untold, is.since = is.untold+n.untold, n.since
+	if is.emitting = false; err != nil {
+		is.suppressed, is.since = is.suppressed+n.suppressed, n.since
 	}
 }
 
 // emitFlapSummaries emits one summary event, with the current health, for each node
 // that is due for one.
-func (c *Control) tellFlaps(ctx context.Context) (err error) {
+func (c *Control) emitFlapSummaries(ctx context.Context) (err error) {
 	now := c.now()
-	due := c.flaps.due(now)
+	due := c.flaps.takeDue(now)
 	for _, node := range slices.Sorted(maps.Keys(due)) {
 		n := due[node]
-		e := c.store.EmitFlapping(ctx, now, node, n.untold, n.since)
-		c.flaps.done(node, n, e)
+		e := c.store.EmitFlapping(ctx, now, node, n.suppressed, n.since)
+		c.flaps.finishSummary(node, n, e)
 		err = errors.Join(err, e)
 	}
 	return err

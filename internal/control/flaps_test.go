@@ -9,23 +9,23 @@ import (
 // and once it is calm, how it stands.
 func TestFlapsAreToldAtAPace(t *testing.T) {
 	start := time.Date(2026, 7, 1, 0, 0, 0, 0, time.UTC)
-	f := newFlaps()
+	f := newFlapTracker()
 	told, sums, counted, last := 0, 0, 0, time.Time{}
 	at := start
 	sum := func() {
-		for node, n := range f.due(at) {
-			sums, counted, last = sums+1, counted+n.untold, at
+		for node, n := range f.takeDue(at) {
+			sums, counted, last = sums+1, counted+n.suppressed, at
 			if n.since.After(at) || n.since.Before(start) {
 				t.Errorf("%v: since %v", at, n.since)
 			}
-			f.done(node, n, nil)
+			f.finishSummary(node, n, nil)
 		}
 	}
 	const changes = 24 * 3600 / 10
 	for range changes {
 		at = at.Add(10 * time.Second)
-		tells := f.may(at, "n")
-		if f.changed(at, "n", 1, tells); tells {
+		hasUpdate := f.mayEmit(at, "n")
+		if f.recordChanges(at, "n", 1, hasUpdate); hasUpdate {
 			told++
 		}
 		sum()
@@ -44,7 +44,7 @@ func TestFlapsAreToldAtAPace(t *testing.T) {
 	if last.Before(calm) || last.After(calm.Add(20*time.Minute)) {
 		t.Errorf("how it stands was told last at %v, and it is calm since %v", last, calm)
 	}
-	if len(f.nodes) != 0 || !f.may(at, "n") {
+	if len(f.nodes) != 0 || !f.mayEmit(at, "n") {
 		t.Errorf("a node that has been calm for long is not forgotten: %+v", f.nodes)
 	}
 }

@@ -11,7 +11,7 @@ import (
 // Plan previews the planner's next steps, optionally assuming a hypothetical change.
 func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error) {
 	var d api.PlanPreview
-	in, untold, err := s.assumed(ctx, w)
+	in, undelivered, err := s.previewInput(ctx, w)
 	if err != nil {
 		return d, err
 	}
@@ -20,7 +20,7 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 		return d, err
 	}
 	d = planner.Preview(in)
-	d.Last, d.DeliveryFailures = s.planning.last(), untold
+	d.Last, d.DeliveryFailures = s.planning.lastRun(), undelivered
 	if !is.Planning {
 		d.Stopped = is.SetBy + ": " + is.Reason
 	}
@@ -30,45 +30,45 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 // Explain explains the current state of a machine, node, disk or placement.
 func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.Explanation, error) {
 	if kind == api.SubjectMachine {
-		k, err := s.knownMachine(ctx, id)
+		k, err := s.loadMachineInput(ctx, id)
 		if err != nil {
 			return api.Explanation{}, err
 		}
 		return explain.Machine(k), nil
 	}
-	k, err := s.knownOf(ctx, kind, id)
+	k, err := s.loadFleetInput(ctx, kind, id)
 	if err != nil {
 		return api.Explanation{}, err
 	}
-	in, _, err := s.assumed(ctx, api.WhatIf{})
+	in, _, err := s.previewInput(ctx, api.WhatIf{})
 	if err != nil {
 		return api.Explanation{}, err
 	}
 	_, k.Preview = planner.Plan(in)
-	k.Last = s.planning.last()
+	k.Last = s.planning.lastRun()
 	if k.Target, _, err = s.store.Target(ctx); err != nil {
 		return api.Explanation{}, err
 	}
-	k.RevertedGeneration = s.takenBack(ctx, k.Node.ID)
+	k.RevertedGeneration = s.revertedGeneration(ctx, k.Node.ID)
 	k.LastChange, err = s.store.LastChange(ctx, kind, id)
 	return explain.Fleet(k), err
 }
 
 // revertedGeneration returns the node's current generation if its agent reported
 // reverting it, and 0 otherwise.
-func (s session) takenBack(ctx context.Context, node string) int64 {
-	said, err := s.store.NodeReport(ctx, node)
-	if err != nil || said.Report.Reverted == 0 {
+func (s session) revertedGeneration(ctx context.Context, node string) int64 {
+	reported, err := s.store.NodeReport(ctx, node)
+	if err != nil || reported.Report.Reverted == 0 {
 		return 0
 	}
-	if d, err := s.store.Declaration(ctx, node); err != nil || d.Generation != said.Report.Reverted {
+	if d, err := s.store.Declaration(ctx, node); err != nil || d.Generation != reported.Report.Reverted {
 		return 0
 	}
-	return said.Report.Reverted
+	return reported.Report.Reverted
 }
 
 // loadFleetInput loads the facts needed to explain a node, disk or placement.
-func (s session) knownOf(ctx context.Context, kind api.Subject, id string) (k explain.FleetInput, err error) {
+func (s session) loadFleetInput(ctx context.Context, kind api.Subject, id string) (k explain.FleetInput, err error) {
 	node := id
 	switch kind {
 	case api.SubjectNode:
@@ -111,12 +111,12 @@ func (s session) knownOf(ctx context.Context, kind api.Subject, id string) (k ex
 }
 
 // loadMachineInput loads the facts needed to explain a machine, given any of its IDs.
-func (s session) knownMachine(ctx context.Context, id string) (k explain.MachineInput, err error) {
+func (s session) loadMachineInput(ctx context.Context, id string) (k explain.MachineInput, err error) {
 	switch m, err := s.store.Machine(ctx, id); {
 	case err == nil && m.ServerUUID == "":
 		return explain.MachineInput{ID: id, Evidence: &m}, nil
 	case err == nil:
-		return s.knownByUUID(ctx, m.ServerUUID)
+		return s.loadMachineInputByUUID(ctx, m.ServerUUID)
 	case !api.IsCode(err, api.CodeNotFound):
 		return k, err
 	}
@@ -128,18 +128,18 @@ func (s session) knownMachine(ctx context.Context, id string) (k explain.Machine
 		if x.ID == id && x.ServerUUID == "" {
 			return explain.MachineInput{ID: id, Expected: &x}, nil
 		} else if x.ID == id {
-			return s.knownByUUID(ctx, x.ServerUUID)
+			return s.loadMachineInputByUUID(ctx, x.ServerUUID)
 		}
 	}
 	uuid, err := api.ParseUUID(id)
 	if err != nil {
 		return k, api.Problemf(api.CodeNotFound, "no machine has the UUID or ID %.64q", id)
 	}
-	return s.knownByUUID(ctx, uuid)
+	return s.loadMachineInputByUUID(ctx, uuid)
 }
 
 // loadMachineInputByUUID loads the facts about a machine that is or was registered.
-func (s session) knownByUUID(ctx context.Context, uuid string) (k explain.MachineInput, err error) {
+func (s session) loadMachineInputByUUID(ctx context.Context, uuid string) (k explain.MachineInput, err error) {
 	k.ID = uuid
 	if k.History, err = s.store.RegistrationHistory(ctx, uuid); err != nil {
 		return k, err

@@ -15,37 +15,39 @@ import (
 //
 // An idle connection holds no slot: a slot is acquired when the ClientHello arrives and
 // released when the response is written.
-type gate struct {
-	places   chan struct{}
-	patience time.Duration
+type HandshakeLimiter struct {
+	slots   chan struct{}
+	timeout time.Duration
 }
 
 // handshakeQueueTimeout is half of our clients' handshake timeout. A client that has
 // waited longer is likely to give up before the handshake completes.
-const gatePatience = 5 * time.Second
+const handshakeQueueTimeout = 5 * time.Second
 
-func newGate(places int, patience time.Duration) *gate {
-	return &gate{make(chan struct{}, places), patience}
+func newHandshakeLimiter(slots int, timeout time.Duration) *HandshakeLimiter {
+	return &HandshakeLimiter{make(chan struct{}, slots), timeout}
 }
 
 // NewHandshakeLimiter returns a limiter with two slots per CPU: one running and one
 // ready to run.
-func serverGate() *gate { return newGate(2*runtime.GOMAXPROCS(0), gatePatience) }
+func NewHandshakeLimiter() *HandshakeLimiter {
+	return newHandshakeLimiter(2*runtime.GOMAXPROCS(0), handshakeQueueTimeout)
+}
 
-var errCrowded = errors.New("too many pending TLS handshakes; retry later")
+var errTooManyHandshakes = errors.New("too many pending TLS handshakes; retry later")
 
 // Acquire waits for a slot. Use it as tls.Config.GetConfigForClient, on a listener
 // returned by Wrap.
-func (g *gate) enter(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-	c := hello.Conn.(*greeted)
-	late := time.NewTimer(g.patience)
+func (g *HandshakeLimiter) Acquire(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	c := hello.Conn.(*limitedConn)
+	late := time.NewTimer(g.timeout)
 	defer late.Stop()
 	select {
-	case g.places <- struct{}{}:
-		c.inside.Store(true)
+	case g.slots <- struct{}{}:
+		c.holdsSlot.Store(true)
 		return nil, nil
 	case <-late.C:
-		return nil, errCrowded
+		return nil, errTooManyHandshakes
 	case <-hello.Context().Done():
 		return nil, hello.Context().Err()
 	}
@@ -53,40 +55,40 @@ func (g *gate) enter(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 
 // Wrap returns a listener whose connections release their slot when they respond or
 // close.
-func (g *gate) guard(l net.Listener) net.Listener { return &guarding{l, g} }
+func (g *HandshakeLimiter) Wrap(l net.Listener) net.Listener { return &limitedListener{l, g} }
 
-type guarding struct {
+type limitedListener struct {
 	net.Listener
-	gate *gate
+	limiter *HandshakeLimiter
 }
 
-func (l *guarding) Accept() (net.Conn, error) {
+func (l *limitedListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	return &greeted{Conn: c, gate: l.gate}, nil
+	return &limitedConn{Conn: c, limiter: l.limiter}, nil
 }
 
 // A limitedConn releases its handshake slot on the first write.
-type greeted struct {
+type limitedConn struct {
 	net.Conn
-	gate   *gate
-	inside atomic.Bool
+	limiter   *HandshakeLimiter
+	holdsSlot atomic.Bool
 }
 
-func (c *greeted) Write(b []byte) (int, error) {
-	c.leave()
+func (c *limitedConn) Write(b []byte) (int, error) {
+	c.releaseSlot()
 	return c.Conn.Write(b)
 }
 
-func (c *greeted) Close() error {
-	c.leave()
+func (c *limitedConn) Close() error {
+	c.releaseSlot()
 	return c.Conn.Close()
 }
 
-func (c *greeted) leave() {
-	if c.inside.CompareAndSwap(true, false) {
-		<-c.gate.places
+func (c *limitedConn) releaseSlot() {
+	if c.holdsSlot.CompareAndSwap(true, false) {
+		<-c.limiter.slots
 	}
 }

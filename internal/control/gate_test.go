@@ -12,7 +12,7 @@ import (
 )
 
 // passing is a TLS server behind a gate that says "hello" to whoever gets in.
-func passing(t *testing.T, g *gate) (address string, trust *tls.Config) {
+func passing(t *testing.T, g *HandshakeLimiter) (address string, trust *tls.Config) {
 	t.Helper()
 	a, err := OpenAuthority(t.TempDir(), nil, time.Now)
 	if err != nil {
@@ -24,8 +24,8 @@ func passing(t *testing.T, g *gate) (address string, trust *tls.Config) {
 	}
 	t.Cleanup(func() { l.Close() })
 	config := a.Config()
-	config.GetConfigForClient = g.enter
-	behind := tls.NewListener(g.guard(l), config)
+	config.GetConfigForClient = g.Acquire
+	behind := tls.NewListener(g.Wrap(l), config)
 	go func() {
 		for {
 			c, err := behind.Accept()
@@ -49,9 +49,9 @@ func greet(address string, trust *tls.Config) error {
 		return err
 	}
 	defer c.Close()
-	said, err := io.ReadAll(c)
-	if err == nil && string(said) != "hello" {
-		err = errors.New("it said " + string(said))
+	reported, err := io.ReadAll(c)
+	if err == nil && string(reported) != "hello" {
+		err = errors.New("it said " + string(reported))
 	}
 	return err
 }
@@ -60,7 +60,7 @@ func greet(address string, trust *tls.Config) error {
 // go away in the middle and others never say anything; and every place is free in
 // the end.
 func TestGate(t *testing.T) {
-	g := newGate(2, time.Minute)
+	g := newHandshakeLimiter(2, time.Minute)
 	address, trust := passing(t, g)
 	for range 5 {
 		silent, err := net.Dial("tcp", address)
@@ -82,9 +82,9 @@ func TestGate(t *testing.T) {
 		})
 	}
 	work.Wait()
-	for range cap(g.places) {
+	for range cap(g.slots) {
 		select {
-		case g.places <- struct{}{}:
+		case g.slots <- struct{}{}:
 		case <-time.After(time.Minute):
 			t.Fatal("a place was never left")
 		}
@@ -115,14 +115,14 @@ func (c hasty) Write(b []byte) (int, error) {
 // TestGateCrowded: whoever waits too long is sent away, and gets in once there is a
 // place.
 func TestGateCrowded(t *testing.T) {
-	g := newGate(1, time.Millisecond)
+	g := newHandshakeLimiter(1, time.Millisecond)
 	address, trust := passing(t, g)
-	g.places <- struct{}{}
+	g.slots <- struct{}{}
 	if err := greet(address, trust); err == nil {
 		t.Fatal("it got in, and there was no place")
 	}
-	g.patience = time.Minute
-	<-g.places
+	g.timeout = time.Minute
+	<-g.slots
 	if err := greet(address, trust); err != nil {
 		t.Fatal(err)
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // grantTimeout limits one attempt to create or revoke a grant.
-const grantWithin = 15 * time.Second
+const grantTimeout = 15 * time.Second
 
 func (s session) AddProvider(ctx context.Context, n api.AddProviderRequest) (api.Provider, error) {
 	return s.store.AddProvider(ctx, s.now(), s.by, n)
@@ -40,7 +40,7 @@ func (s session) RevokeGrant(ctx context.Context, nodeID, provider string) (api.
 // ProcessGrants creates and revokes the grants that are due. Providers are handled in
 // parallel, so an unresponsive one does not block the others. Several replicas may call
 // it at once.
-func (c *Control) WorkGrants(ctx context.Context) error {
+func (c *Control) ProcessGrants(ctx context.Context) error {
 	due, err := c.store.GrantsDue(ctx, c.now())
 	if err != nil {
 		return err
@@ -53,7 +53,7 @@ func (c *Control) WorkGrants(ctx context.Context) error {
 	for _, works := range at {
 		all.Go(func() {
 			for _, w := range works {
-				failure := c.workGrant(ctx, w)
+				failure := c.processGrant(ctx, w)
 				if ctx.Err() != nil {
 					return
 				}
@@ -70,8 +70,8 @@ func (c *Control) WorkGrants(ctx context.Context) error {
 	return nil
 }
 
-func (c *Control) workGrant(ctx context.Context, w delivery.GrantWork) error {
-	ctx, cancel := context.WithTimeout(ctx, grantWithin)
+func (c *Control) processGrant(ctx context.Context, w delivery.GrantWork) error {
+	ctx, cancel := context.WithTimeout(ctx, grantTimeout)
 	defer cancel()
 	p, err := c.cfg.Provider(w.Kind, w.URL)
 	if err != nil {
@@ -79,7 +79,7 @@ func (c *Control) workGrant(ctx context.Context, w delivery.GrantWork) error {
 	}
 	r := provider.Role{Name: w.Name, MemberOf: w.MemberOf, Password: w.Password}
 	if w.State == api.GrantRevoking {
-		return p.End(ctx, r)
+		return p.Revoke(ctx, r)
 	}
-	return p.Make(ctx, r, func(ctx context.Context) error { return c.store.CheckGrantPending(ctx, w) })
+	return p.Create(ctx, r, func(ctx context.Context) error { return c.store.CheckGrantPending(ctx, w) })
 }

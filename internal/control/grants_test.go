@@ -134,10 +134,10 @@ type held struct {
 	made        chan error
 }
 
-func (h held) Make(ctx context.Context, r provider.Role, still func(context.Context) error) error {
+func (h held) Create(ctx context.Context, r provider.Role, still func(context.Context) error) error {
 	h.begun <- struct{}{}
 	<-h.goOn
-	err := h.Provider.Make(ctx, r, still)
+	err := h.Provider.Create(ctx, r, still)
 	h.made <- err
 	return err
 }
@@ -158,7 +158,7 @@ func TestGrantEndedWhileItIsMade(t *testing.T) {
 	h := held{begun: make(chan struct{}), goOn: make(chan struct{}), made: make(chan error)}
 	p := &place{TB: t, dir: t.TempDir(), store: there, log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second)}
 	p.provider = func(kind api.ProviderKind, url string) (provider.Provider, error) {
-		at, err := provider.At(kind, url)
+		at, err := provider.New(kind, url)
 		return held{at, h.begun, h.goOn, h.made}, err
 	}
 	p.first()

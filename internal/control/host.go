@@ -23,12 +23,12 @@ func (s session) Refresh(ctx context.Context, r api.RefreshRequest) (api.Registr
 // last-seen times are written in batches.
 func (s session) Heartbeat(_ context.Context, _ api.Heartbeat) (api.HeartbeatReply, error) {
 	s.store.Heartbeat(s.now(), s.by.ServerUUID)
-	return api.HeartbeatReply{NextSeconds: s.nextBeat()}, nil
+	return api.HeartbeatReply{NextSeconds: s.nextHeartbeatSeconds()}, nil
 }
 
 // nextHeartbeatSeconds returns the heartbeat interval with jitter, to spread out
 // machines that started together.
-func (c *Control) nextBeat() int {
-	beat := int64(c.cfg.Beat / time.Second)
+func (c *Control) nextHeartbeatSeconds() int {
+	beat := int64(c.cfg.HeartbeatInterval / time.Second)
 	return int(beat - beat/5 + rand.Int64N(max(1, 2*beat/5)))
 }

@@ -28,7 +28,7 @@ func (s session) HasBlob(_ context.Context, digest string) (bool, error) {
 	if !image.ValidDigest(digest) {
 		return false, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
 	}
-	return s.want(digest)
+	return s.touchBlob(digest)
 }
 
 func (s session) PutBlob(_ context.Context, digest string, size int64, r io.Reader) error {
@@ -38,10 +38,10 @@ func (s session) PutBlob(_ context.Context, digest string, size int64, r io.Read
 	if size <= 0 {
 		return api.Invalid("size", "a blob must not be empty")
 	}
-	if there, err := s.want(digest); there || err != nil {
+	if there, err := s.touchBlob(digest); there || err != nil {
 		return err
 	}
-	body := &upload{r: r}
+	body := &uploadReader{r: r}
 	err := s.blobs.Put(digest, size, body)
 	switch {
 	case err == nil:
@@ -60,12 +60,12 @@ func (s session) PutBlob(_ context.Context, digest string, size int64, r io.Read
 
 // An uploadReader records read errors, to distinguish a failed upload from a failed
 // write.
-type upload struct {
+type uploadReader struct {
 	r   io.Reader
 	err error
 }
 
-func (u *upload) Read(b []byte) (int, error) {
+func (u *uploadReader) Read(b []byte) (int, error) {
 	n, err := u.r.Read(b)
 	if err != nil && err != io.EOF {
 		u.err = err
@@ -93,7 +93,7 @@ func (s session) AddImage(ctx context.Context, i api.Image) (api.Image, error) {
 	if err := image.Verify(i); err != nil {
 		return api.Image{}, err
 	}
-	missing, err := s.missing(i)
+	missing, err := s.missingFiles(i)
 	if err != nil {
 		return api.Image{}, err
 	}
@@ -114,7 +114,7 @@ func (s session) RemoveImage(ctx context.Context, name string) error {
 	if err := s.store.RemoveImage(ctx, s.now(), s.by, name); err != nil {
 		return err
 	}
-	if err := s.collect(ctx); err != nil {
+	if err := s.collectBlobs(ctx); err != nil {
 		s.log.Error("cannot delete unreferenced blobs; will retry when the next image is removed", "error", err)
 	}
 	return nil

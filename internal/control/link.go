@@ -15,55 +15,55 @@ import (
 
 // Timing and limits of the link.
 const (
-	linkWait  = 45 * time.Second // long poll duration, plus up to 10 s of jitter
-	linkGrace = 2 * time.Minute  // silence after which a node counts as disconnected
-	linkKept  = time.Minute      // resolution of the stored last-connected time
+	linkWait         = 45 * time.Second // long poll duration, plus up to 10 s of jitter
+	linkGrace        = 2 * time.Minute  // silence after which a node counts as disconnected
+	linkSaveInterval = time.Minute      // resolution of the stored last-connected time
 
-	linkAtOnce = 8                // per node: one live poll plus some broken ones
-	linkAgain  = 10 * time.Second // retry delay for polls beyond that limit
+	maxConcurrentPolls = 8                // per node: one live poll plus some broken ones
+	pollRetryDelay     = 10 * time.Second // retry delay for polls beyond that limit
 )
 
 // pollRate limits polls per node. An agent polls at most once a second, except after an
 // update.
-var linkPace = pace{every: time.Second, burst: 60}
+var pollRate = Rate{Interval: time.Second, Burst: 60}
 
 // nextPollSeconds returns the jittered delay before an agent's next poll.
-func linkSoon() int { return 1 + rand.IntN(3) }
+func nextPollSeconds() int { return 1 + rand.IntN(3) }
 
 // LinkNext waits until there is a newer declaration or a command for the node, or the
 // poll times out.
 func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse, error) {
-	q, err := s.Arrive(s.by, p)
+	q, err := s.BeginPoll(s.by, p)
 	if err != nil {
 		return api.LinkResponse{}, err
 	}
-	defer q.Leave()
+	defer q.End()
 	if p.Busy {
 		return api.LinkResponse{NextSeconds: int(api.LinkBusyInterval / time.Second)}, nil
 	}
-	a, err := q.wait(ctx)
+	a, err := q.awaitUpdate(ctx)
 	if err != nil && ctx.Err() != nil { // shutting down: have the agent poll again soon
-		return api.LinkResponse{NextSeconds: linkSoon()}, nil
+		return api.LinkResponse{NextSeconds: nextPollSeconds()}, nil
 	}
 	return a, err
 }
 
-func (q *Poll) wait(ctx context.Context) (api.LinkResponse, error) {
-	news, leave, err := q.c.watch.join(ctx, q.by.NodeID)
+func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
+	updates, leave, err := q.c.watcher.subscribe(ctx, q.by.NodeID)
 	if err != nil {
 		return api.LinkResponse{}, err
 	}
 	defer leave()
-	over := time.NewTimer(linkWait + rand.N(10*time.Second))
-	defer over.Stop()
+	timeout := time.NewTimer(linkWait + rand.N(10*time.Second))
+	defer timeout.Stop()
 	for ended := false; ; {
-		a, tells, err := q.Look(ctx)
-		if err != nil || tells || ended || ctx.Err() != nil {
+		a, hasUpdate, err := q.Check(ctx)
+		if err != nil || hasUpdate || ended || ctx.Err() != nil {
 			return a, err
 		}
 		select {
-		case <-news:
-		case <-over.C:
+		case <-updates:
+		case <-timeout.C:
 			ended = true
 		case <-ctx.Done():
 		}
@@ -73,15 +73,15 @@ func (q *Poll) wait(ctx context.Context) (api.LinkResponse, error) {
 // A Poll is an agent's request for updates. The node counts as connected until End is
 // called.
 type Poll struct {
-	c     *Control
-	by    api.Caller
-	said  api.LinkPoll
-	leave func()
+	c       *Control
+	by      api.Caller
+	request api.LinkPoll
+	end     func()
 }
 
 // BeginPoll registers a poll. Most callers use LinkNext instead. A simulation with its
 // own clock calls BeginPoll, then calls Check whenever NodeToWake returns the node.
-func (c *Control) Arrive(by api.Caller, p api.LinkPoll) (*Poll, error) {
+func (c *Control) BeginPoll(by api.Caller, p api.LinkPoll) (*Poll, error) {
 	for field, text := range map[string]string{"version": p.Version, "boot_id": p.BootID} {
 		if err := checkText(field, text); err != nil {
 			return nil, err
@@ -90,9 +90,9 @@ func (c *Control) Arrive(by api.Caller, p api.LinkPoll) (*Poll, error) {
 	if err := checkGeneration("holds", p.CurrentGeneration); err != nil {
 		return nil, err
 	}
-	lasting := p
-	lasting.Busy, lasting.Missed = false, false // transient fields are not stored
-	leave, err := c.presence.arrive(c.now, by.NodeID, lasting)
+	stored := p
+	stored.Busy, stored.Missed = false, false // transient fields are not stored
+	leave, err := c.presence.beginPoll(c.now, by.NodeID, stored)
 	if err != nil {
 		return nil, err
 	}
@@ -102,54 +102,54 @@ func (c *Control) Arrive(by api.Caller, p api.LinkPoll) (*Poll, error) {
 // Check returns the current response and reports whether it contains anything new; if
 // not, the poll may keep waiting. The response repeats commands that were already
 // delivered, in case the agent missed them.
-func (q *Poll) Look(ctx context.Context) (a api.LinkResponse, tells bool, err error) {
-	n, err := q.c.store.PendingUpdates(ctx, q.by.NodeID, q.said.CurrentGeneration)
+func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, err error) {
+	n, err := q.c.store.PendingUpdates(ctx, q.by.NodeID, q.request.CurrentGeneration)
 	if err != nil {
 		return a, false, err
 	}
-	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Declaration, NextSeconds: linkSoon()}
-	untold := false
+	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Declaration, NextSeconds: nextPollSeconds()}
+	undelivered := false
 	for _, o := range n.Commands {
 		kind := o.Kind
 		if kind == api.CommandReboot || kind == api.CommandRebootDrained {
 			if o.DeliveredAt != nil {
-				back, err := q.back(ctx)
+				back, err := q.completeReboot(ctx)
 				if err != nil {
 					return a, false, err
 				}
 				if back {
-					return q.Look(ctx) // check again without the completed command
+					return q.Check(ctx) // check again without the completed command
 				}
 			}
 			kind = api.CommandReboot
 		}
-		a.Commands, untold = append(a.Commands, kind), untold || o.DeliveredAt == nil
+		a.Commands, undelivered = append(a.Commands, kind), undelivered || o.DeliveredAt == nil
 	}
-	if untold {
-		err = q.c.store.MarkCommandsDelivered(ctx, q.c.now(), q.by, q.said.BootID)
+	if undelivered {
+		err = q.c.store.MarkCommandsDelivered(ctx, q.c.now(), q.by, q.request.BootID)
 	}
-	again := q.said.Missed && len(a.Commands) > 0
-	return a, untold || again || n.Declaration != nil, err
+	again := q.request.Missed && len(a.Commands) > 0
+	return a, undelivered || again || n.Declaration != nil, err
 }
 
 // completeReboot completes the reboot command if the machine has rebooted, and reports
 // whether it has.
-func (q *Poll) back(ctx context.Context) (back bool, err error) {
-	if back, err = q.c.store.HasRebooted(ctx, q.by.NodeID, q.said.BootID); err != nil || !back {
+func (q *Poll) completeReboot(ctx context.Context) (rebooted bool, err error) {
+	if rebooted, err = q.c.store.HasRebooted(ctx, q.by.NodeID, q.request.BootID); err != nil || !rebooted {
 		return false, err
 	}
-	return true, q.c.store.RecordReboot(ctx, q.c.now(), q.by, q.said.BootID)
+	return true, q.c.store.RecordReboot(ctx, q.c.now(), q.by, q.request.BootID)
 }
 
 // End ends the poll.
-func (q *Poll) Leave() { q.leave() }
+func (q *Poll) End() { q.end() }
 
 // limitReports counts a report from the node's agent, or returns an error if the node
 // exceeded its rate limit.
-func (s session) says() error { return s.talk.take(s.now(), s.by.NodeID) }
+func (s session) limitReports() error { return s.reportLimiter.Take(s.now(), s.by.NodeID) }
 
 func (s session) LinkReport(ctx context.Context, r resource.Report) error {
-	if err := s.says(); err != nil {
+	if err := s.limitReports(); err != nil {
 		return err
 	}
 	if err := cmp.Or(checkGeneration("generation", r.Generation), checkGeneration("taken_back", r.Reverted)); err != nil {
@@ -165,7 +165,7 @@ func (s session) LinkReport(ctx context.Context, r resource.Report) error {
 }
 
 func (s session) LinkProfile(ctx context.Context, p api.Profile) error {
-	if err := s.says(); err != nil {
+	if err := s.limitReports(); err != nil {
 		return err
 	}
 	if err := checkProfile(p); err != nil {
@@ -175,7 +175,7 @@ func (s session) LinkProfile(ctx context.Context, p api.Profile) error {
 }
 
 func (s session) LinkHardware(ctx context.Context, h api.Hardware) error {
-	if err := s.says(); err != nil {
+	if err := s.limitReports(); err != nil {
 		return err
 	}
 	if err := inventory.CheckHardware(h); err != nil {
@@ -185,7 +185,7 @@ func (s session) LinkHardware(ctx context.Context, h api.Hardware) error {
 }
 
 func (s session) SetLinkOwned(ctx context.Context, owned []resource.Owned) error {
-	if err := s.says(); err != nil {
+	if err := s.limitReports(); err != nil {
 		return err
 	}
 	if len(owned) > 2*resource.MaxResources {
@@ -200,7 +200,7 @@ func (s session) LinkOwned(ctx context.Context) ([]resource.Owned, error) {
 }
 
 func (s session) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) error {
-	if err := s.says(); err != nil {
+	if err := s.limitReports(); err != nil {
 		return err
 	}
 	if len(all) > resource.MaxChecks {
@@ -214,16 +214,16 @@ func (s session) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) e
 		}
 	}
 	now, node := s.now(), s.by.NodeID
-	tells := s.flaps.may(now, node)
-	changes, err := s.store.SaveHealth(ctx, now, s.by, all, tells)
+	hasUpdate := s.flaps.mayEmit(now, node)
+	changes, err := s.store.SaveHealth(ctx, now, s.by, all, hasUpdate)
 	if err == nil {
-		s.flaps.changed(now, node, changes, tells)
+		s.flaps.recordChanges(now, node, changes, hasUpdate)
 	}
 	return err
 }
 
 func (s session) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
-	if err := s.says(); err != nil {
+	if err := s.limitReports(); err != nil {
 		return k, err
 	}
 	k.APIKey, err = s.store.IssuePendingKey(ctx, s.now(), s.by)
@@ -232,43 +232,43 @@ func (s session) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 
 // A presenceTracker tracks the nodes connected to this replica. Its state is saved in
 // batches; the next poll restores anything lost in a crash.
-type presence struct {
+type presenceTracker struct {
 	mu    sync.Mutex
-	nodes map[string]*present
+	nodes map[string]*nodePresence
 }
 
-type present struct {
-	polls      int // polls in progress
-	asked      debt
-	last, kept time.Time
-	said       api.LinkPoll
-	changed    bool
+type nodePresence struct {
+	polls         int // polls in progress
+	arrival       ArrivalTime
+	last, savedAt time.Time
+	request       api.LinkPoll
+	changed       bool
 }
 
 // beginPoll records the start of a poll and returns a function that records its end. It
 // rejects a node that polls faster than one agent would, which indicates a faulty agent
 // or a certificate copied with a disk image.
-func (p *presence) arrive(now func() time.Time, node string, said api.LinkPoll) (leave func(), err error) {
+func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported api.LinkPoll) (leave func(), err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := p.nodes[node]
 	if n == nil {
-		n = new(present)
+		n = new(nodePresence)
 		p.nodes[node] = n
 	}
-	wait := linkPace.wait(n.asked, now())
-	if n.polls >= linkAtOnce {
-		wait = max(wait, linkAgain)
+	wait := pollRate.Wait(n.arrival, now())
+	if n.polls >= maxConcurrentPolls {
+		wait = max(wait, pollRetryDelay)
 	}
 	if wait > 0 {
 		q := api.Problemf(api.CodeTooMany, "node %s exceeded its poll rate limit; check for cloned machines that share its certificate. If there are any, run \"muster node retire\" or \"muster registration disable\" and enroll each machine separately", node)
 		q.RetryAfter = int((wait + time.Second - 1) / time.Second)
 		return nil, q
 	}
-	n.asked = linkPace.add(n.asked, now())
+	n.arrival = pollRate.Add(n.arrival, now())
 	n.polls++
-	n.changed = n.changed || n.said != said
-	n.last, n.said = now(), said
+	n.changed = n.changed || n.request != reported
+	n.last, n.request = now(), reported
 	return func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -278,22 +278,22 @@ func (p *presence) arrive(now func() time.Time, node string, said api.LinkPoll) 
 }
 
 // unsavedNodes returns the nodes whose connection state needs saving.
-func (p *presence) due(now time.Time) (seen []delivery.NodeSeen) {
+func (p *presenceTracker) unsavedNodes(now time.Time) (seen []delivery.NodeSeen) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for id, n := range p.nodes {
 		if n.polls > 0 {
 			n.last = now
 		}
-		if n.changed || n.last.Sub(n.kept) >= linkKept {
-			seen = append(seen, delivery.NodeSeen{NodeID: id, At: n.last, Poll: n.said})
+		if n.changed || n.last.Sub(n.savedAt) >= linkSaveInterval {
+			seen = append(seen, delivery.NodeSeen{NodeID: id, At: n.last, Poll: n.request})
 		}
 	}
 	return seen
 }
 
 // markSaved records which states were saved, and drops nodes that have disconnected.
-func (p *presence) done(now time.Time, seen []delivery.NodeSeen) {
+func (p *presenceTracker) markSaved(now time.Time, seen []delivery.NodeSeen) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, s := range seen {
@@ -301,7 +301,7 @@ func (p *presence) done(now time.Time, seen []delivery.NodeSeen) {
 		if n == nil {
 			continue // disconnected, and dropped with an earlier batch
 		}
-		n.kept, n.changed = s.At, n.said != s.Poll
+		n.savedAt, n.changed = s.At, n.request != s.Poll
 	}
 	for id, n := range p.nodes {
 		if n.polls == 0 && !n.changed && now.Sub(n.last) > linkGrace {
@@ -312,7 +312,7 @@ func (p *presence) done(now time.Time, seen []delivery.NodeSeen) {
 
 // fillLink sets the node's connection state by merging this replica's view with the
 // stored state from other replicas.
-func (p *presence) show(now time.Time, node *api.Node) {
+func (p *presenceTracker) fillLink(now time.Time, node *api.Node) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if n := p.nodes[node.ID]; n != nil {
@@ -321,7 +321,7 @@ func (p *presence) show(now time.Time, node *api.Node) {
 			at = now
 		}
 		if node.Link == nil || node.Link.LastLinked.Before(at) || node.Link.LastLinked.Sub(now) > linkGrace {
-			node.Link = &api.NodeLink{LastLinked: at, CurrentGeneration: n.said.CurrentGeneration, Version: n.said.Version, Capability: n.said.Capability}
+			node.Link = &api.NodeLink{LastLinked: at, CurrentGeneration: n.request.CurrentGeneration, Version: n.request.Version, Capability: n.request.Capability}
 		}
 	}
 	if node.Link != nil {
@@ -335,20 +335,20 @@ func (p *presence) show(now time.Time, node *api.Node) {
 }
 
 // linkBatchSize is the number of nodes saved per transaction.
-const linksAtOnce = 500
+const linkBatchSize = 500
 
 // SaveLinks saves which nodes are connected and emits events for those that
 // disconnected. After startup, agents get linkGrace to reconnect before any is reported
 // as disconnected.
-func (c *Control) KeepLinks(ctx context.Context) error {
+func (c *Control) SaveLinks(ctx context.Context) error {
 	now := c.now()
-	seen := c.presence.due(now)
+	seen := c.presence.unsavedNodes(now)
 	for len(seen) > 0 {
-		n := min(len(seen), linksAtOnce)
+		n := min(len(seen), linkBatchSize)
 		if err := c.store.SaveLinks(ctx, now, seen[:n]); err != nil {
 			return err
 		}
-		c.presence.done(now, seen[:n])
+		c.presence.markSaved(now, seen[:n])
 		seen = seen[n:]
 	}
 	if now.Sub(c.opened) < linkGrace {

@@ -84,7 +84,7 @@ func TestMasterKeyOnce(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range keys {
 		wg.Go(func() {
-			k, err := masterKey(path)
+			k, err := loadMasterKey(path)
 			if err != nil {
 				t.Error(err)
 			}

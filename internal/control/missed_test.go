@@ -15,15 +15,15 @@ func TestAMissedOrderIsToldAgainAtOnce(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, "")
 	h := p.host(1)
-	tells := func(missed bool) bool {
-		q, err := p.c.Arrive(api.Caller{NodeID: h.node}, api.LinkPoll{Capability: api.Capability, Missed: missed})
+	hasUpdate := func(missed bool) bool {
+		q, err := p.c.BeginPoll(api.Caller{NodeID: h.node}, api.LinkPoll{Capability: api.Capability, Missed: missed})
 		p.ok(err)
-		defer q.Leave()
-		_, tells, err := q.Look(p.Context())
+		defer q.End()
+		_, hasUpdate, err := q.Check(p.Context())
 		p.ok(err)
-		return tells
+		return hasUpdate
 	}
-	if tells(true) {
+	if hasUpdate(true) {
 		p.Error("there was nothing to miss, and it does not wait")
 	}
 	p.ok(h.c.LinkProfile(p.Context(), api.Profile{Profile: []byte("{}")}))
@@ -32,7 +32,7 @@ func TestAMissedOrderIsToldAgainAtOnce(t *testing.T) {
 	if d, err := p.admin.Node(p.Context(), h.node); err != nil || len(d.Commands) != 1 || d.Commands[0].DeliveredAt != nil {
 		p.Fatalf("nobody has asked yet: %+v, %v", d.Commands, err)
 	}
-	if got := []bool{tells(false), tells(false), tells(true)}; !slices.Equal(got, []bool{true, false, true}) {
+	if got := []bool{hasUpdate(false), hasUpdate(false), hasUpdate(true)}; !slices.Equal(got, []bool{true, false, true}) {
 		p.Errorf("at first, once heard, once missed: %v", got)
 	}
 }

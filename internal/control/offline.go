@@ -46,11 +46,11 @@ func ResetPassword(ctx context.Context, cfg Config, name string) (password strin
 	if password, err = newPassword(); err != nil {
 		return "", err
 	}
-	err = offline(ctx, cfg, func(s *fleet.Fleet) error {
+	err = withDatabase(ctx, cfg, func(s *fleet.Fleet) error {
 		return s.ResetPassword(ctx, time.Now(), Local, name, password)
 	})
 	if err == nil {
-		err = endFirstLogin(cfg.Dir, name)
+		err = removeFirstLogin(cfg.Dir, name)
 	}
 	return password, err
 }
@@ -58,7 +58,7 @@ func ResetPassword(ctx context.Context, cfg Config, name string) (password strin
 // CreateKey creates an API key directly in the database, creating the database if it
 // does not exist.
 func CreateKey(ctx context.Context, cfg Config, n api.CreateKeyRequest) (k api.CreatedKey, err error) {
-	err = offline(ctx, cfg, func(s *fleet.Fleet) error {
+	err = withDatabase(ctx, cfg, func(s *fleet.Fleet) error {
 		k, err = s.CreateKey(ctx, time.Now(), Local, n)
 		return err
 	})
@@ -71,7 +71,7 @@ func AdoptMasterKey(ctx context.Context, cfg Config) error {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	master, err := masterKey(filepath.Join(cfg.Dir, "master.key"))
+	master, err := loadMasterKey(filepath.Join(cfg.Dir, "master.key"))
 	if err != nil {
 		return err
 	}
@@ -80,11 +80,11 @@ func AdoptMasterKey(ctx context.Context, cfg Config) error {
 
 // withDatabase opens the database and calls f. It works whether or not a control plane
 // is running.
-func offline(ctx context.Context, cfg Config, f func(*fleet.Fleet) error) error {
+func withDatabase(ctx context.Context, cfg Config, f func(*fleet.Fleet) error) error {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	master, err := masterKey(filepath.Join(cfg.Dir, "master.key"))
+	master, err := loadMasterKey(filepath.Join(cfg.Dir, "master.key"))
 	if err != nil {
 		return err
 	}

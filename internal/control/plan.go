@@ -21,22 +21,22 @@ import (
 // changing, so that rollouts keep moving. Time spent saving and delivering a plan does
 // not lengthen the pause.
 const (
-	planPause = 400 * time.Millisecond // minimum pause, which batches related changes
-	planEvery = 10 * time.Second       // replan this often even without a change
-	planLate  = 30 * time.Second       // upper bound on the pause
+	minPlanPause = 400 * time.Millisecond // minimum pause, which batches related changes
+	planInterval = 10 * time.Second       // replan this often even without a change
+	maxPlanPause = 30 * time.Second       // upper bound on the pause
 
-	planShare    = 10
-	planShareNow = 3
+	idlePauseFactor   = 10
+	activePauseFactor = 3
 )
 
 // pauseAfter returns the pause after a planning pass, given how long reading and
 // planning took and whether the target changed.
 func pauseAfter(took time.Duration, moved bool) time.Duration {
-	share := time.Duration(planShare)
+	share := time.Duration(idlePauseFactor)
 	if moved {
-		share = planShareNow
+		share = activePauseFactor
 	}
-	return min(max(planPause, share*took), planLate)
+	return min(max(minPlanPause, share*took), maxPlanPause)
 }
 
 // A planLoop runs planning on this replica. All replicas plan from the same database,
@@ -44,15 +44,15 @@ func pauseAfter(took time.Duration, moved bool) time.Duration {
 type planLoop struct {
 	c *Control
 
-	pass     sync.Mutex // serializes planning passes
-	reader   *planning.FleetReader
-	planner  planner.Planner
-	renderer *blueprint.Renderer // renderer for rendererFor
-	of       *api.Blueprint
-	links    []linked      // link states in the last pass
-	took     time.Duration // time the last pass spent reading and planning
-	moved    bool          // whether the last pass changed the target
-	rest     int64         // state version that, with these links, needs no work; 0 if none
+	pass          sync.Mutex // serializes planning passes
+	reader        *planning.FleetReader
+	planner       planner.Planner
+	renderer      *blueprint.Renderer // renderer for rendererFor
+	rendererFor   *api.Blueprint
+	links         []linkState   // link states in the last pass
+	took          time.Duration // time the last pass spent reading and planning
+	targetChanged bool          // whether the last pass changed the target
+	idleVersion   int64         // state version that, with these links, needs no work; 0 if none
 
 	pause atomic.Int64 // pause after the last pass; read without holding pass
 
@@ -62,12 +62,12 @@ type planLoop struct {
 	seed   uint64
 }
 
-func newPlanning(c *Control) *planLoop { return &planLoop{c: c, reader: c.store.NewFleetReader()} }
+func newPlanLoop(c *Control) *planLoop { return &planLoop{c: c, reader: c.store.NewFleetReader()} }
 
 // cachedRenderer returns a renderer for b, reusing it while the target is unchanged.
-func (p *planLoop) rendererOf(b *api.Blueprint) *blueprint.Renderer {
-	if b != nil && p.of != b {
-		p.of, p.renderer = b, blueprint.NewRenderer(b)
+func (p *planLoop) cachedRenderer(b *api.Blueprint) *blueprint.Renderer {
+	if b != nil && p.rendererFor != b {
+		p.rendererFor, p.renderer = b, blueprint.NewRenderer(b)
 	}
 	if b == nil {
 		return nil
@@ -86,54 +86,54 @@ func (c *Control) Plan(ctx context.Context) error {
 	began := time.Now()
 	defer func() {
 		p.took = cmp.Or(p.took, time.Since(began)) // for early returns
-		p.pause.Store(int64(pauseAfter(p.took, p.moved)))
+		p.pause.Store(int64(pauseAfter(p.took, p.targetChanged)))
 	}()
-	p.took, p.moved = 0, false
+	p.took, p.targetChanged = 0, false
 	state, err := p.reader.Read(ctx, c.now())
 	if err != nil || !state.Planned {
 		return err
 	}
-	if same := p.show(&state); same && state.Version == p.rest {
-		p.again()
+	if same := p.refreshLinks(&state); same && state.Version == p.idleVersion {
+		p.touchReport()
 		return nil
 	}
-	p.rest = 0
-	p.sow(state.Seed)
+	p.idleVersion = 0
+	p.setSeed(state.Seed)
 	was := state.Blueprint
-	if back := p.awaited(&state); back != "" {
-		p.say(api.PlanReport{Waits: []api.PlanLine{{Node: back, Text: "planning has not started: the control plane has just started and is waiting for agents to reconnect"}}})
-		_, err := p.execute(ctx, state)
+	if awaited := p.awaitedNode(&state); awaited != "" {
+		p.setReport(api.PlanReport{Waits: []api.PlanLine{{Node: awaited, Text: "planning has not started: the control plane has just started and is waiting for agents to reconnect"}}})
+		_, err := p.executeTarget(ctx, state)
 		return err
 	}
-	if err := p.next(ctx, &state, began); err != nil {
+	if err := p.planNext(ctx, &state, began); err != nil {
 		return err
 	}
-	p.moved = was != state.Blueprint
-	told, err := p.execute(ctx, state)
-	if err == nil && !told && !p.moved {
-		p.rest = state.Version
+	p.targetChanged = was != state.Blueprint
+	busy, err := p.executeTarget(ctx, state)
+	if err == nil && !busy && !p.targetChanged {
+		p.idleVersion = state.Version
 	}
 	return err
 }
 
 // A linkState holds the properties of a node's link that affect planning.
-type linked struct {
-	away       bool
-	holds      int64
-	capability int
+type linkState struct {
+	disconnected bool
+	generation   int64
+	capability   int
 }
 
 // refreshLinks fills in the current link states and reports whether they are unchanged
 // since the last pass.
-func (p *planLoop) show(state *planning.FleetState) (same bool) {
+func (p *planLoop) refreshLinks(state *planning.FleetState) (same bool) {
 	now, was := p.c.now(), p.links
-	p.links = make([]linked, len(state.Nodes))
+	p.links = make([]linkState, len(state.Nodes))
 	for i := range state.Nodes {
 		n := &state.Nodes[i].Node
-		p.c.presence.show(now, n)
-		p.links[i] = linked{away: true}
+		p.c.presence.fillLink(now, n)
+		p.links[i] = linkState{disconnected: true}
 		if n.Link != nil {
-			p.links[i] = linked{!n.Link.Linked, n.Link.CurrentGeneration, n.Link.Capability}
+			p.links[i] = linkState{!n.Link.Linked, n.Link.CurrentGeneration, n.Link.Capability}
 		}
 	}
 	return slices.Equal(was, p.links)
@@ -142,7 +142,7 @@ func (p *planLoop) show(state *planning.FleetState) (same bool) {
 // awaitedNode returns a node with placements whose agent may still reconnect after
 // startup, or "" if there is none. Planning must wait for it: assuming it is down would
 // remove its placements, and assuming it is up could remove others.
-func (p *planLoop) awaited(state *planning.FleetState) string {
+func (p *planLoop) awaitedNode(state *planning.FleetState) string {
 	if state.Blueprint == nil || p.c.now().Sub(p.c.opened) >= linkGrace {
 		return ""
 	}
@@ -162,17 +162,17 @@ func (p *planLoop) awaited(state *planning.FleetState) string {
 
 // planNext plans the next blueprint and, if there is one, makes it the target. It
 // records the time spent since began.
-func (p *planLoop) next(ctx context.Context, state *planning.FleetState, began time.Time) error {
-	in := p.input(*state)
+func (p *planLoop) planNext(ctx context.Context, state *planning.FleetState, began time.Time) error {
+	in := p.buildInput(*state)
 	b, report := p.planner.Plan(in)
 	p.took = time.Since(began)
 	if !state.Target.Planning {
 		report = api.PlanReport{Parent: report.Parent, Refused: []api.PlanLine{{Text: "planning is stopped: " + state.Target.SetBy + " stopped it: " + state.Target.Reason}}}
-		p.say(report)
+		p.setReport(report)
 		return nil
 	}
 	if report.Blueprint == "" {
-		p.say(report)
+		p.setReport(report)
 		return nil
 	}
 	if wrong := blueprint.Lint(&b); len(wrong) > 0 {
@@ -181,7 +181,7 @@ func (p *planLoop) next(ctx context.Context, state *planning.FleetState, began t
 		}
 		p.c.log.Error("discarded a plan that violates an invariant", "rule", wrong[0], "rules", len(wrong))
 		report.Blueprint, report.Done = "", nil
-		p.say(report)
+		p.setReport(report)
 		return nil
 	}
 	_, err := p.c.store.SetTarget(ctx, p.c.now(), api.SystemCaller, &b, report)
@@ -192,29 +192,29 @@ func (p *planLoop) next(ctx context.Context, state *planning.FleetState, began t
 	}
 	if err == nil {
 		state.Blueprint = &b
-		p.say(report)
+		p.setReport(report)
 	}
 	return err
 }
 
-func (p *planLoop) input(state planning.FleetState) planner.Input {
-	return planInput(state, p.rendererOf(state.Blueprint), p.c.now())
+func (p *planLoop) buildInput(state planning.FleetState) planner.Input {
+	return planInput(state, p.cachedRenderer(state.Blueprint), p.c.now())
 }
 
-func (p *planLoop) say(r api.PlanReport) {
+func (p *planLoop) setReport(r api.PlanReport) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.report, p.at = r, p.c.now()
 }
 
-func (p *planLoop) sow(seed uint64) {
+func (p *planLoop) setSeed(seed uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.seed = seed
 }
 
 // lastRun returns this replica's most recent planning run, or nil if there is none.
-func (p *planLoop) last() *api.PlanRun {
+func (p *planLoop) lastRun() *api.PlanRun {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.at.IsZero() {
@@ -224,7 +224,7 @@ func (p *planLoop) last() *api.PlanRun {
 }
 
 // touchReport records that the last plan is still current.
-func (p *planLoop) again() {
+func (p *planLoop) touchReport() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.at = p.c.now()
@@ -241,7 +241,7 @@ func (c *Control) LastPlan() (api.PlanReport, time.Time) {
 
 // previewInput returns the planner input for the current fleet with the hypothetical
 // change w applied. It also returns the failed deliveries of the target.
-func (c *Control) assumed(ctx context.Context, w api.WhatIf) (in planner.Input, untold []api.DeliveryFailure, err error) {
+func (c *Control) previewInput(ctx context.Context, w api.WhatIf) (in planner.Input, undelivered []api.DeliveryFailure, err error) {
 	p := c.planning
 	p.pass.Lock()
 	defer p.pass.Unlock()
@@ -255,20 +255,20 @@ func (c *Control) assumed(ctx context.Context, w api.WhatIf) (in planner.Input, 
 	}
 	for i := range state.Nodes {
 		if u := state.Nodes[i].DeliveryFailure; u != nil && state.Nodes[i].State != api.NodeDecommissioned {
-			untold = append(untold, *u)
+			undelivered = append(undelivered, *u)
 		}
 	}
-	if !p.show(&state) {
-		p.rest = 0 // the next pass has not seen these link states
+	if !p.refreshLinks(&state) {
+		p.idleVersion = 0 // the next pass has not seen these link states
 	}
-	in = p.input(state)
+	in = p.buildInput(state)
 	err = planner.Assume(&in, w)
-	return in, untold, err
+	return in, undelivered, err
 }
 
 // runPlanLoop plans after every change. It also plans periodically, because agent
 // reports sent to other replicas do not wake this one.
-func (c *Control) planClock(ctx context.Context) {
+func (c *Control) runPlanLoop(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := c.store.Changed()
 		head, err := c.store.Head(ctx)
@@ -278,16 +278,16 @@ func (c *Control) planClock(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			c.log.Warn("planning failed; will retry", "error", err)
 		}
-		pause := max(planPause, time.Duration(c.planning.pause.Load())) // pause is zero before the first pass
-		pauseFor(ctx, pause+rand.N(pause/2))                            // jitter keeps replicas from planning in lockstep
-		c.untilNews(ctx, changed, head)
+		pause := max(minPlanPause, time.Duration(c.planning.pause.Load())) // pause is zero before the first pass
+		pauseFor(ctx, pause+rand.N(pause/2))                               // jitter keeps replicas from planning in lockstep
+		c.waitForChange(ctx, changed, head)
 	}
 }
 
 // waitForChange waits for a local commit, a change feed entry from another replica, or
 // planInterval.
-func (c *Control) untilNews(ctx context.Context, changed <-chan struct{}, head int64) {
-	late := time.NewTimer(planEvery)
+func (c *Control) waitForChange(ctx context.Context, changed <-chan struct{}, head int64) {
+	late := time.NewTimer(planInterval)
 	defer late.Stop()
 	for {
 		select {

@@ -20,19 +20,19 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 	if r == nil {
 		r = blueprint.NewRenderer(&api.Blueprint{})
 	}
-	addresses := addressesOf(state.Nodes, state.Blueprint)
+	addresses := resolveAddresses(state.Nodes, state.Blueprint)
 	for i := range state.Nodes {
 		from := &state.Nodes[i]
 		n := &in.Nodes[i]
-		*n = planner.Node{ID: from.ID, Hostname: from.Hostname, Serial: from.Serial, Address: addresses[i].is, Disputed: addresses[i].disputed, Registration: from.Registration, Policy: from.Policy, State: from.State,
+		*n = planner.Node{ID: from.ID, Hostname: from.Hostname, Serial: from.Serial, Address: addresses[i].addr, Disputed: addresses[i].disputed, Registration: from.Registration, Policy: from.Policy, State: from.State,
 			Labels: from.Labels, Reservoir: from.Reservoir, Disconnected: from.Link == nil || !from.Link.Linked, Floor: from.DeclaredGeneration, Manual: from.Manual}
 		if n.Disconnected {
 			n.InitrdOnlyImage = from.InitrdOnlyImage
 		}
 		n.Disks = plannedDisks(from)
-		claimed(n, from.Claims)
+		addClaims(n, from.Claims)
 		if from.HasInventory {
-			n.Seen = planner.Observe(r, from.ID, heard(from))
+			n.Seen = planner.Observe(r, from.ID, observedState(from))
 		}
 	}
 	if b := state.Blueprint; b != nil {
@@ -50,7 +50,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 }
 
 // addClaims adds the holders of claims to the node and its disks.
-func claimed(n *planner.Node, claims []api.Claim) {
+func addClaims(n *planner.Node, claims []api.Claim) {
 	for _, c := range claims {
 		if c.DiskID == "" {
 			n.Claims = append(n.Claims, c.Holder)
@@ -76,7 +76,7 @@ func plannedDisks(from *planning.FleetNode) []planner.Disk {
 }
 
 // observedState returns the state that the node's agent reported.
-func heard(from *planning.FleetNode) planner.Observed {
+func observedState(from *planning.FleetNode) planner.Observed {
 	h := planner.Observed{Report: from.Report, Owned: from.Owned, Profile: from.System, Health: from.Health}
 	if from.Link != nil {
 		h.CurrentGeneration = from.Link.CurrentGeneration
@@ -88,7 +88,7 @@ func heard(from *planning.FleetNode) planner.Observed {
 		if d.MissingSince == nil {
 			h.Disks = append(h.Disks, d.ID)
 		}
-		if refs := inPool(from, d); refs != nil {
+		if refs := pendingPoolChanges(from, d); refs != nil {
 			if h.Pooled == nil {
 				h.Pooled = map[string][]resource.Ref{}
 			}
@@ -101,14 +101,14 @@ func heard(from *planning.FleetNode) planner.Observed {
 // pendingPoolChanges returns the resources that remove disk d from the node's pool. It
 // returns nil once the pool is known not to use d and contains the replacement, if
 // there is one.
-func inPool(from *planning.FleetNode, d api.NodeDisk) (refs []resource.Ref) {
+func pendingPoolChanges(from *planning.FleetNode, d api.NodeDisk) (refs []resource.Ref) {
 	if !d.Member || d.Policy == api.DiskPolicyInService {
 		return nil
 	}
 	p, identity := from.System.Pool, d.Disk.Identity()
 	former := resource.NewRef(resource.KindFormerMember, identity)
 	stays := p == nil || p.Uses(identity) || !reportedDone(from, former)
-	if by := substitute(from, d); by != "" {
+	if by := replacementIdentity(from, d); by != "" {
 		stays = stays || !p.Holds(by)
 		refs = append(refs, resource.NewRef(resource.KindPoolMember, by))
 	}
@@ -130,7 +130,7 @@ func reportedDone(from *planning.FleetNode, ref resource.Ref) bool {
 
 // replacementIdentity returns the identity of the in-service disk that replaces d, or
 // "".
-func substitute(from *planning.FleetNode, d api.NodeDisk) string {
+func replacementIdentity(from *planning.FleetNode, d api.NodeDisk) string {
 	for _, other := range from.Disks {
 		if other.ID == d.ReplacedBy && other.State == api.DiskInService {
 			return other.Disk.Identity()

@@ -16,10 +16,10 @@ func TestAReportOutweighsAnOlderPool(t *testing.T) {
 		n := new(planning.FleetNode)
 		n.System.Pool = new(inventory.Pool)
 		n.Report = &resource.Report{Lines: []resource.Line{{Ref: resource.NewRef(resource.KindFormerMember, d.Disk.Identity()), Outcome: outcome}}}
-		if refs := inPool(n, d); (refs != nil) != stays {
+		if refs := pendingPoolChanges(n, d); (refs != nil) != stays {
 			t.Errorf("%s: %v", outcome, refs)
 		}
-		if n.DeclaredGeneration++; inPool(n, d) == nil {
+		if n.DeclaredGeneration++; pendingPoolChanges(n, d) == nil {
 			t.Errorf("%s of an older declaration lets it go", outcome)
 		}
 	}

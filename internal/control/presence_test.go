@@ -12,10 +12,10 @@ import (
 // forgotten with the first: that must not stop the second.
 func TestPresenceInParts(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
-	p := &presence{nodes: map[string]*present{}}
-	said := api.LinkPoll{}
+	p := &presenceTracker{nodes: map[string]*nodePresence{}}
+	reported := api.LinkPoll{}
 	for _, node := range []string{"here", "gone"} {
-		leave, err := p.arrive(func() time.Time { return now }, node, said)
+		leave, err := p.beginPoll(func() time.Time { return now }, node, reported)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -24,15 +24,15 @@ func TestPresenceInParts(t *testing.T) {
 		}
 	}
 	now = now.Add(linkGrace + time.Minute)
-	seen := p.due(now)
+	seen := p.unsavedNodes(now)
 	if len(seen) != 2 {
 		t.Fatalf("%d nodes are to be written down, want 2", len(seen))
 	}
 	if seen[0].NodeID == "gone" {
 		seen[0], seen[1] = seen[1], seen[0]
 	}
-	p.done(now, seen[:1])
-	p.done(now, []delivery.NodeSeen{seen[1]})
+	p.markSaved(now, seen[:1])
+	p.markSaved(now, []delivery.NodeSeen{seen[1]})
 	if len(p.nodes) != 1 || p.nodes["here"] == nil {
 		t.Errorf("it knows %v, and should know the one that is here", p.nodes)
 	}
@@ -43,8 +43,8 @@ func TestPresenceInParts(t *testing.T) {
 // host says now from being seen.
 func TestPresenceAfterAClockThatWasAhead(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
-	p := &presence{nodes: map[string]*present{}}
-	if _, err := p.arrive(func() time.Time { return now }, "here", api.LinkPoll{CurrentGeneration: 7}); err != nil {
+	p := &presenceTracker{nodes: map[string]*nodePresence{}}
+	if _, err := p.beginPoll(func() time.Time { return now }, "here", api.LinkPoll{CurrentGeneration: 7}); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
@@ -59,7 +59,7 @@ func TestPresenceAfterAClockThatWasAhead(t *testing.T) {
 		{"gone", -24 * time.Hour, false, 3},
 	} {
 		n := api.Node{ID: c.node, Link: &api.NodeLink{LastLinked: now.Add(c.ahead), CurrentGeneration: 3}}
-		if p.show(now, &n); n.Link.Linked != c.linked || n.Link.CurrentGeneration != c.holds {
+		if p.fillLink(now, &n); n.Link.Linked != c.linked || n.Link.CurrentGeneration != c.holds {
 			t.Errorf("%s, %v ahead: linked %v, holds %d", c.node, c.ahead, n.Link.Linked, n.Link.CurrentGeneration)
 		}
 	}

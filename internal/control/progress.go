@@ -53,12 +53,12 @@ func (s session) InstallLog(ctx context.Context, q api.InstallQuery) (api.Instal
 		if ctx.Err() != nil { // the client disconnected or the server is stopping
 			return l, nil
 		}
-		pauseFor(waiting, lookPause)
+		pauseFor(waiting, commitBatchDelay)
 	}
 }
 
 // commitBatchDelay lets closely spaced commits be read together.
-const lookPause = 20 * time.Millisecond
+const commitBatchDelay = 20 * time.Millisecond
 
 func pauseFor(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)

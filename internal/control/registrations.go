@@ -53,13 +53,13 @@ func (s session) DeleteRegistration(ctx context.Context, serverUUID string) erro
 func (s session) Nodes(ctx context.Context) ([]api.Node, error) {
 	ns, err := s.store.Nodes(ctx)
 	for i := range ns {
-		s.presence.show(s.now(), &ns[i])
+		s.presence.fillLink(s.now(), &ns[i])
 	}
 	return ns, err
 }
 
 func (s session) ApproveCode(ctx context.Context, code string) (api.Registration, error) {
-	return s.approve(ctx, "", code)
+	return s.approveClaimCode(ctx, "", code)
 }
 
 func (s session) ApproveMachine(ctx context.Context, serverUUID, code string) (api.Registration, error) {
@@ -67,34 +67,34 @@ func (s session) ApproveMachine(ctx context.Context, serverUUID, code string) (a
 	if err != nil {
 		return api.Registration{}, err
 	}
-	return s.approve(ctx, uuid, code)
+	return s.approveClaimCode(ctx, uuid, code)
 }
 
 // approveClaimCode approves a machine by claim code. Wrong codes are limited per source
 // and in total, because a code has only 30 bits and lasts an hour. An operator who has
 // approved from the same source before is exempt from the total limit.
-func (s session) approve(ctx context.Context, meant, code string) (api.Registration, error) {
+func (s session) approveClaimCode(ctx context.Context, meant, code string) (api.Registration, error) {
 	now := s.now()
-	forgive, err := s.codes.enter(now, s.by.Source, s.approvers.is(s.by.String(), s.by.Source))
+	refund, err := s.codeLimiter.Reserve(now, s.by.Source, s.approverSources.Contains(s.by.String(), s.by.Source))
 	if err != nil {
 		return api.Registration{}, err
 	}
 	r, err := s.store.ApproveMachine(ctx, now, s.by, meant, code)
 	if !api.IsCode(err, api.CodeNotFound) {
-		forgive()
+		refund()
 	}
 	if err == nil {
-		s.approvers.add(s.by.String(), s.by.Source)
+		s.approverSources.Add(s.by.String(), s.by.Source)
 	}
 	return r, err
 }
 
 func (s session) Register(ctx context.Context, r api.RegisterRequest) (api.RegisterReply, error) {
 	now := s.now()
-	if err := s.doors.check(now, s.by.Source); err != nil {
+	if err := s.registerLimiter.Check(now, s.by.Source); err != nil {
 		return api.RegisterReply{}, err
 	}
-	s.doors.failed(now, s.by.Source) // count every request: it is an unauthenticated write
+	s.registerLimiter.RecordFailure(now, s.by.Source) // count every request: it is an unauthenticated write
 	return s.store.Register(ctx, now, s.by, r)
 }
 
@@ -105,7 +105,7 @@ func (s session) RegisterStatus(ctx context.Context, pollToken string, wait time
 	}
 	status, err := s.awaitApproval(ctx, pollToken, wait)
 	if api.IsCode(err, api.CodeNotFound) {
-		err = s.polls.fail(s.now(), s.by.Source, err) // a valid token (128 random bits) is never throttled
+		err = s.pollTokenLimiter.Reject(s.now(), s.by.Source, err) // a valid token (128 random bits) is never throttled
 	}
 	return status, err
 }
@@ -118,7 +118,7 @@ func (s session) awaitApproval(ctx context.Context, pollToken string, wait time.
 	if err != nil {
 		return status, err
 	}
-	err = s.watch.until(ctx, subject, wait, func() (bool, error) {
+	err = s.watcher.waitUntil(ctx, subject, wait, func() (bool, error) {
 		status, err = s.store.RegisterStatus(ctx, s.now(), s.by, pollToken)
 		return status.State != api.Pending, err
 	})

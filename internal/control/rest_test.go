@@ -57,7 +57,7 @@ func TestPlanAtRest(t *testing.T) {
 	}{
 		{"a module is wanted", func() { want("db") }},
 		{"a node is linked", func() {
-			leave, err := c.presence.arrive(c.now, node, api.LinkPoll{CurrentGeneration: 1})
+			leave, err := c.presence.beginPoll(c.now, node, api.LinkPoll{CurrentGeneration: 1})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -97,7 +97,7 @@ func enrolled(t *testing.T, c *Control) (node string) {
 // anything, and never left alone.
 func TestPauseAfter(t *testing.T) {
 	for took, want := range map[time.Duration][2]time.Duration{
-		0: {planPause, planPause}, time.Millisecond: {planPause, planPause}, 300 * time.Millisecond: {3 * time.Second, 900 * time.Millisecond}, time.Hour: {planLate, planLate},
+		0: {minPlanPause, minPlanPause}, time.Millisecond: {minPlanPause, minPlanPause}, 300 * time.Millisecond: {3 * time.Second, 900 * time.Millisecond}, time.Hour: {maxPlanPause, maxPlanPause},
 	} {
 		if got := [2]time.Duration{pauseAfter(took, false), pauseAfter(took, true)}; got != want {
 			t.Errorf("after %v it pauses %v, want %v", took, got, want)

@@ -14,9 +14,9 @@ import (
 
 // Limits of an agent's profile, several times what a real machine needs.
 const (
-	maxFacts   = 64
-	maxProfile = 256 << 10 // bytes; enough for a pool of a thousand disks
-	maxWay     = 2048      // bytes in the path to a nested value
+	maxFacts     = 64
+	maxProfile   = 256 << 10 // bytes; enough for a pool of a thousand disks
+	maxFieldPath = 2048      // bytes in the path to a nested value
 )
 
 // checkProfile limits the size of an agent's profile, which is stored, displayed and
@@ -29,7 +29,7 @@ func checkProfile(p api.Profile) error {
 		if len(name) == 0 || len(name) > 64 || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_") != "" {
 			return api.Invalid("facts", "fact name %.64q must be 1 to 64 characters from a-z, 0-9 and _", name)
 		}
-		if err := checkSaid("facts."+name, p.Facts[name]); err != nil {
+		if err := checkReportedValue("facts."+name, p.Facts[name]); err != nil {
 			return err
 		}
 	}
@@ -40,20 +40,20 @@ func checkProfile(p api.Profile) error {
 		return api.Invalid("profile", "is longer than %d bytes", maxProfile)
 	}
 	var is inventory.Profile
-	var said any
-	if err := errors.Join(json.Unmarshal(p.Profile, &is), json.Unmarshal(p.Profile, &said)); err != nil {
+	var reported any
+	if err := errors.Join(json.Unmarshal(p.Profile, &is), json.Unmarshal(p.Profile, &reported)); err != nil {
 		return api.Invalid("profile", "is not a valid JSON profile: %v", err)
 	}
-	return checkSaid("profile", said)
+	return checkReportedValue("profile", reported)
 }
 
 // checkReportedValue limits the length of every string in a JSON value, including
 // unknown fields from newer agents. String values may contain any characters, so one
 // odd value does not discard the rest.
-func checkSaid(field string, v any) error {
-	if len(field) > maxWay { // the paths of all levels are in memory at once
+func checkReportedValue(field string, v any) error {
+	if len(field) > maxFieldPath { // the paths of all levels are in memory at once
 		root, _, _ := strings.Cut(field, ".")
-		return api.Invalid(root, "is nested too deeply: a field path is longer than %d bytes", maxWay)
+		return api.Invalid(root, "is nested too deeply: a field path is longer than %d bytes", maxFieldPath)
 	}
 	switch v := v.(type) {
 	case string:
@@ -62,7 +62,7 @@ func checkSaid(field string, v any) error {
 		}
 	case []any:
 		for i, e := range v {
-			if err := checkSaid(fmt.Sprintf("%s[%d]", field, i), e); err != nil {
+			if err := checkReportedValue(fmt.Sprintf("%s[%d]", field, i), e); err != nil {
 				return err
 			}
 		}
@@ -71,7 +71,7 @@ func checkSaid(field string, v any) error {
 			if err := checkText(field, name); err != nil { // later errors include the name
 				return err
 			}
-			if err := checkSaid(field+"."+name, v[name]); err != nil {
+			if err := checkReportedValue(field+"."+name, v[name]); err != nil {
 				return err
 			}
 		}

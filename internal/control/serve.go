@@ -18,10 +18,10 @@ import (
 
 // Timing of the server and its background loops.
 const (
-	drainTime   = 10 * time.Second // time for requests to finish at shutdown
-	tickEvery   = time.Second      // expires setups, claim codes, keys, rescues and probes
-	flushEvery  = 5 * time.Second  // saves last-seen times and link states
-	tracesEvery = time.Minute      // prunes boot traces
+	drainTimeout       = 10 * time.Second // time for requests to finish at shutdown
+	tickInterval       = time.Second      // expires setups, claim codes, keys, rescues and probes
+	flushInterval      = 5 * time.Second  // saves last-seen times and link states
+	tracePruneInterval = time.Minute      // prunes boot traces
 )
 
 // A server holds the HTTPS listener and background loops of a started control plane.
@@ -43,9 +43,9 @@ func (c *Control) Start() error {
 		return fmt.Errorf("cannot listen on %s: %w", c.cfg.Listen, err)
 	}
 	if c.cfg.Advertise == "" {
-		c.learnPort(l.Addr())
+		c.setChosenPort(l.Addr())
 	}
-	if err := c.followFirstLogin(); err != nil {
+	if err := c.updateFirstLoginURL(); err != nil {
 		c.log.Warn("cannot update the URL in the first-login file", "error", err)
 	}
 	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log})
@@ -58,30 +58,30 @@ func (c *Control) Start() error {
 		MaxHeaderBytes:    64 << 10,
 		ErrorLog:          slog.NewLogLogger(c.log.Handler(), slog.LevelDebug), // mostly failed handshakes from anonymous clients
 	}
-	gate := serverGate()
-	s.http.TLSConfig.GetConfigForClient = gate.enter
+	handshakes := NewHandshakeLimiter()
+	s.http.TLSConfig.GetConfigForClient = handshakes.Acquire
 	ctx, quit := context.WithCancel(context.Background())
 	s.quit = quit
 	s.done.Go(func() {
-		if err := s.http.ServeTLS(gate.guard(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
+		if err := s.http.ServeTLS(handshakes.Wrap(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
 			s.failed <- err
 		}
 	})
-	s.done.Go(func() { c.clocks(ctx) })
+	s.done.Go(func() { c.runMaintenance(ctx) })
 	s.done.Go(func() {
-		c.everyTick(ctx, c.WorkGrants, "cannot load pending grants; will retry")
+		c.runEveryTick(ctx, c.ProcessGrants, "cannot load pending grants; will retry")
 	})
 	s.done.Go(func() {
-		c.everyTick(ctx, c.WorkHooks, "cannot load pending webhook calls; will retry")
+		c.runEveryTick(ctx, c.ProcessHooks, "cannot load pending webhook calls; will retry")
 	})
-	s.done.Go(func() { c.planClock(ctx) })
+	s.done.Go(func() { c.runPlanLoop(ctx) })
 	c.server = s
 	c.log.Info("serving", "listen", l.Addr().String(), "url", c.url, "fingerprint", c.Fingerprint())
 	return nil
 }
 
 // setChosenPort replaces port 0 in the advertised URL with the listener's port.
-func (c *Control) learnPort(addr net.Addr) {
+func (c *Control) setChosenPort(addr net.Addr) {
 	host, port, err := net.SplitHostPort(c.url[len("https://"):])
 	if err == nil && port == "0" {
 		c.url = fmt.Sprintf("https://%s", net.JoinHostPort(host, fmt.Sprint(addr.(*net.TCPAddr).Port)))
@@ -100,7 +100,7 @@ func (c *Control) Addr() net.Addr {
 func (s *server) stop() {
 	s.once.Do(func() {
 		s.api.Drain()
-		ctx, cancel := context.WithTimeout(context.Background(), drainTime)
+		ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 		defer cancel()
 		if s.http.Shutdown(ctx) != nil {
 			s.http.Close() // the drain timed out
@@ -134,8 +134,8 @@ func Run(ctx context.Context, cfg Config) error {
 
 // runEveryTick calls work on every tick. It runs apart from runMaintenance because work
 // calls external services, which may be slow.
-func (c *Control) everyTick(ctx context.Context, work func(context.Context) error, failed string) {
-	tick := time.NewTicker(tickEvery)
+func (c *Control) runEveryTick(ctx context.Context, work func(context.Context) error, failed string) {
+	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -150,8 +150,8 @@ func (c *Control) everyTick(ctx context.Context, work func(context.Context) erro
 }
 
 // runMaintenance expires overdue state and flushes buffered writes until ctx is done.
-func (c *Control) clocks(ctx context.Context) {
-	tick, flush, traces := time.NewTicker(tickEvery), time.NewTicker(flushEvery), time.NewTicker(tracesEvery)
+func (c *Control) runMaintenance(ctx context.Context) {
+	tick, flush, traces := time.NewTicker(tickInterval), time.NewTicker(flushInterval), time.NewTicker(tracePruneInterval)
 	defer tick.Stop()
 	defer flush.Stop()
 	defer traces.Stop()
@@ -171,7 +171,7 @@ func (c *Control) clocks(ctx context.Context) {
 			if err := c.store.FlushLastSeen(ctx, c.now()); err != nil && ctx.Err() == nil {
 				c.log.Warn("cannot save last-seen times; will retry", "error", err)
 			}
-			if err := c.KeepLinks(ctx); err != nil && ctx.Err() == nil {
+			if err := c.SaveLinks(ctx); err != nil && ctx.Err() == nil {
 				c.log.Warn("cannot save link states; will retry", "error", err)
 			}
 		}

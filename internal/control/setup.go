@@ -16,14 +16,14 @@ import (
 )
 
 // A preparedSetup holds the plan and the inputs that an approval is bound to.
-type prepared struct {
+type preparedSetup struct {
 	registration.SetupInputs
 	plan api.SetupPlan
 }
 
 // prepareSetup builds a setup plan from a request and the surveyed disks. Unset request
 // fields default to the imported values for the machine.
-func (s session) prepare(ctx context.Context, uuid string, q api.SetupRequest) (p prepared, err error) {
+func (s session) prepareSetup(ctx context.Context, uuid string, q api.SetupRequest) (p preparedSetup, err error) {
 	if p.SetupInputs, err = s.store.SetupInputs(ctx, uuid); err != nil {
 		return p, err
 	}
@@ -45,7 +45,7 @@ func (s session) prepare(ctx context.Context, uuid string, q api.SetupRequest) (
 		kind = image.Kind
 	}
 	if x := p.Expected; x != nil {
-		q = imported(q, x.ExpectedRow, kind)
+		q = withImportedDefaults(q, x.ExpectedRow, kind)
 	}
 	q.Pool = cmp.Or(q.Pool, api.DefaultPool(kind, q.Layout))
 	if err := s.store.CheckHostnameAvailable(ctx, q.Hostname, uuid); err != nil {
@@ -63,7 +63,7 @@ func (s session) prepare(ctx context.Context, uuid string, q api.SetupRequest) (
 // withImportedDefaults fills unset request fields from the expected machine's imported
 // values. A layout belongs to a pool kind, so the imported layout is ignored if the
 // request selects a different kind.
-func imported(q api.SetupRequest, x api.ExpectedRow, image api.ImageKind) api.SetupRequest {
+func withImportedDefaults(q api.SetupRequest, x api.ExpectedRow, image api.ImageKind) api.SetupRequest {
 	if q.Hostname == "" {
 		q.Hostname = x.Hostname
 	}
@@ -81,7 +81,7 @@ func (s session) PlanSetup(ctx context.Context, serverUUID string, q api.SetupRe
 	if err != nil {
 		return api.SetupPlan{}, err
 	}
-	p, err := s.prepare(ctx, uuid, q)
+	p, err := s.prepareSetup(ctx, uuid, q)
 	return p.plan, err
 }
 
@@ -92,7 +92,7 @@ func (s session) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 	if err != nil {
 		return api.SetupGrant{}, err
 	}
-	p, err := s.prepare(ctx, uuid, a.SetupRequest)
+	p, err := s.prepareSetup(ctx, uuid, a.SetupRequest)
 	if err != nil {
 		return api.SetupGrant{}, err
 	}
@@ -101,7 +101,7 @@ func (s session) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 			"cannot approve the setup of machine %s: it announced no public key, so its credential cannot be encrypted on the boot network; boot it with an image built by muster", uuid)
 	}
 	now := s.now()
-	if err := sendable(p.plan, now); err != nil {
+	if err := checkSendable(p.plan, now); err != nil {
 		return api.SetupGrant{}, err
 	}
 	return s.store.ApproveSetup(ctx, now, s.by, uuid, registration.Approval{
@@ -110,14 +110,14 @@ func (s session) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 		Session:        p.Session,
 		SurveyedAt:     *p.Registration.SurveyedAt,
 		LayoutValid:    true,
-		Confirmed:      confirmed(p.Registration, a.Confirm),
+		Confirmed:      isConfirmed(p.Registration, a.Confirm),
 		Deadline:       now.Add(api.SetupDeadline),
 	})
 }
 
 // checkSendable rejects a plan that is too large to send to the machine, before any
 // credentials are created.
-func sendable(plan api.SetupPlan, now time.Time) error {
+func checkSendable(plan api.SetupPlan, now time.Time) error {
 	_, err := setup.Order{ServerUUID: plan.ServerUUID, Epoch: 1, Time: now, Hostname: plan.Hostname, Plan: plan, Bundle: make([]byte, 8<<10)}.Env()
 	if err != nil {
 		return api.Invalid("exclude", "%v", err)
@@ -127,12 +127,12 @@ func sendable(plan api.SetupPlan, now time.Time) error {
 
 // isConfirmed reports whether the operator's confirmation matches the machine's serial
 // number, or its UUID if it has none.
-func confirmed(r api.Registration, said string) bool {
-	said = strings.TrimSpace(said)
+func isConfirmed(r api.Registration, reported string) bool {
+	reported = strings.TrimSpace(reported)
 	if r.Serial != "" {
-		return said == r.Serial
+		return reported == r.Serial
 	}
-	return strings.EqualFold(said, r.ServerUUID)
+	return strings.EqualFold(reported, r.ServerUUID)
 }
 
 // TakeBundle encrypts the machine's newly created secrets to its public key and returns
@@ -194,5 +194,5 @@ func (c *Control) Tick(ctx context.Context) error {
 			c.log.Warn("marked machines as disconnected from the boot bus because their booters stopped reporting", "machines", lost)
 		}
 	}
-	return errors.Join(err, c.tellFlaps(ctx))
+	return errors.Join(err, c.emitFlapSummaries(ctx))
 }

@@ -18,19 +18,19 @@ func (s session) IssueTicket(ctx context.Context, serverUUID string, r api.Ticke
 	if err := api.OneOf("kind", r.Kind, api.TicketKinds); err != nil {
 		return api.Ticket{}, err
 	}
-	most := ticket.AtMost[r.Kind]
-	life := time.Duration(r.Seconds) * time.Second
-	if r.Seconds < 0 || r.Seconds > int(most/time.Second) {
-		return api.Ticket{}, api.Invalid("seconds", "the lifetime of a %s ticket must be 1 to %d seconds", r.Kind, int(most/time.Second))
+	maxTTL := ticket.AtMost[r.Kind]
+	ttl := time.Duration(r.Seconds) * time.Second
+	if r.Seconds < 0 || r.Seconds > int(maxTTL/time.Second) {
+		return api.Ticket{}, api.Invalid("seconds", "the lifetime of a %s ticket must be 1 to %d seconds", r.Kind, int(maxTTL/time.Second))
 	}
-	if life == 0 {
-		life = most
+	if ttl == 0 {
+		ttl = maxTTL
 	}
 	now := s.now()
 	k, err := s.store.TicketKey(ctx, now, s.by, uuid, r.Kind)
 	if err != nil {
 		return api.Ticket{}, err
 	}
-	t, err := ticket.Mint(k.Key, r.Kind, k.ServerUUID, s.by.String(), now, life)
-	return api.Ticket{ServerUUID: k.ServerUUID, Kind: r.Kind, Ticket: t, ExpiresAt: now.Add(life).UTC().Truncate(time.Second)}, err
+	t, err := ticket.Mint(k.Key, r.Kind, k.ServerUUID, s.by.String(), now, ttl)
+	return api.Ticket{ServerUUID: k.ServerUUID, Kind: r.Kind, Ticket: t, ExpiresAt: now.Add(ttl).UTC().Truncate(time.Second)}, err
 }

@@ -11,8 +11,8 @@ import (
 
 // Length limits, in bytes, of the strings in a boot trace.
 const (
-	maxTraceText = 256
-	maxTraceWhy  = 1024
+	maxTraceText    = 256
+	maxTraceMessage = 1024
 )
 
 // ReportTraces validates and stores a booter's traces. One invalid trace rejects the
@@ -42,8 +42,8 @@ func (s session) ReportTraces(ctx context.Context, booter string, ts []api.BootT
 					return api.Invalid(at+".steps", "a field of a step is longer than %d bytes", maxTraceText)
 				}
 			}
-			if len(st.Message) > maxTraceWhy || st.Image != nil && len(st.Image.Name)+len(st.Image.Digest) > maxTraceText {
-				return api.Invalid(at+".steps", "a step's message is longer than %d bytes, or its image name is too long", maxTraceWhy)
+			if len(st.Message) > maxTraceMessage || st.Image != nil && len(st.Image.Name)+len(st.Image.Digest) > maxTraceText {
+				return api.Invalid(at+".steps", "a step's message is longer than %d bytes, or its image name is too long", maxTraceMessage)
 			}
 		}
 	}
@@ -69,7 +69,7 @@ func (s session) ExplainBoot(ctx context.Context, mac string) (api.BootExplanati
 	if e.Head, err = s.store.Head(ctx); err != nil {
 		return api.BootExplanation{}, err
 	}
-	if e.Machine, err = s.machineOf(ctx, e.Record); err != nil {
+	if e.Machine, err = s.registrationForRecord(ctx, e.Record); err != nil {
 		return api.BootExplanation{}, err
 	}
 	if e.Machine != nil && e.Machine.State == api.Approved && e.Machine.NodeID != "" {
@@ -104,7 +104,7 @@ func (s session) ExplainBoot(ctx context.Context, mac string) (api.BootExplanati
 
 // registrationForRecord returns the registration that a boot record is bound to, else
 // the one that last announced itself from that NIC, else nil.
-func (s session) machineOf(ctx context.Context, r api.BootRecord) (*api.Registration, error) {
+func (s session) registrationForRecord(ctx context.Context, r api.BootRecord) (*api.Registration, error) {
 	uuid := r.ServerUUID
 	if uuid == "" {
 		var err error

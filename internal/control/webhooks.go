@@ -13,17 +13,17 @@ import (
 )
 
 // hookTimeout limits one webhook call.
-const hookWithin = 15 * time.Second
+const hookTimeout = 15 * time.Second
 
 // hookIDHeader carries the call ID, which lets receivers detect duplicates.
 const hookIDHeader = "Muster-Hook-Id"
 
 // webhookClient does not follow redirects.
-var webhooks = &http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+var webhookClient = &http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 
 // ProcessHooks calls the webhooks that are due, in parallel. Several replicas may call
 // it at once, because each call is leased.
-func (c *Control) WorkHooks(ctx context.Context) error {
+func (c *Control) ProcessHooks(ctx context.Context) error {
 	due, err := c.store.HooksDue(ctx, c.now())
 	if err != nil {
 		return err
@@ -31,7 +31,7 @@ func (c *Control) WorkHooks(ctx context.Context) error {
 	var all sync.WaitGroup
 	for _, call := range due {
 		all.Go(func() {
-			if err := c.workHook(ctx, call); err != nil && ctx.Err() == nil {
+			if err := c.processHook(ctx, call); err != nil && ctx.Err() == nil {
 				c.log.Warn("cannot record the result of a webhook; it will be called again", "call", call.ID, "error", err)
 			}
 		})
@@ -40,7 +40,7 @@ func (c *Control) WorkHooks(ctx context.Context) error {
 	return nil
 }
 
-func (c *Control) workHook(ctx context.Context, call planning.HookCall) error {
+func (c *Control) processHook(ctx context.Context, call planning.HookCall) error {
 	taken, err := c.store.LeaseHook(ctx, c.now(), call)
 	if err != nil || !taken {
 		return err
@@ -55,7 +55,7 @@ func (c *Control) workHook(ctx context.Context, call planning.HookCall) error {
 // callHook posts the event. Errors include only the URL's host, because the rest may
 // contain a token.
 func callHook(ctx context.Context, call planning.HookCall) error {
-	ctx, cancel := context.WithTimeout(ctx, hookWithin)
+	ctx, cancel := context.WithTimeout(ctx, hookTimeout)
 	defer cancel()
 	q, err := http.NewRequestWithContext(ctx, http.MethodPost, call.URL, bytes.NewReader(call.Body))
 	if err != nil {
@@ -63,7 +63,7 @@ func callHook(ctx context.Context, call planning.HookCall) error {
 	}
 	q.Header.Set("Content-Type", "application/json")
 	q.Header.Set(hookIDHeader, call.ID)
-	r, err := webhooks.Do(q)
+	r, err := webhookClient.Do(q)
 	if err != nil {
 		return fmt.Errorf("%s did not respond", q.URL.Host)
 	}

@@ -21,9 +21,9 @@ import (
 type postgresql struct{ url string }
 
 const (
-	connectWithin = 5 * time.Second
-	endTries      = 20 // attempts to terminate a revoked role's connections
-	endPause      = 100 * time.Millisecond
+	connectTimeout     = 5 * time.Second
+	disconnectAttempts = 20 // attempts to terminate a revoked role's connections
+	disconnectInterval = 100 * time.Millisecond
 )
 
 func (p postgresql) connect(ctx context.Context) (*pgx.Conn, error) {
@@ -31,90 +31,90 @@ func (p postgresql) connect(ctx context.Context) (*pgx.Conn, error) {
 	if err != nil {
 		return nil, errors.New("cannot parse the provider's URL") // omit err, which may contain the password
 	}
-	conf.ConnectTimeout = connectWithin
+	conf.ConnectTimeout = connectTimeout
 	return pgx.ConnectConfig(ctx, conf)
 }
 
 // lockRole locks the role until the transaction ends. A later revocation sees the
 // created role; an earlier one is already recorded in muster's database.
-func alone(ctx context.Context, t pgx.Tx, role string) error {
+func lockRole(ctx context.Context, t pgx.Tx, role string) error {
 	_, err := t.Exec(ctx, "SELECT pg_advisory_xact_lock(hashtextextended($1, 0))", "muster grant "+role)
 	return err
 }
 
 // roleExists reports whether a role exists.
-func there(ctx context.Context, t pgx.Tx, role string) (is bool, err error) {
-	err = t.QueryRow(ctx, "SELECT EXISTS (SELECT 1 FROM pg_roles WHERE rolname = $1)", role).Scan(&is)
-	return is, err
+func roleExists(ctx context.Context, t pgx.Tx, role string) (exists bool, err error) {
+	err = t.QueryRow(ctx, "SELECT EXISTS (SELECT 1 FROM pg_roles WHERE rolname = $1)", role).Scan(&exists)
+	return exists, err
 }
 
 // Create implements Provider. It sends only the password's SCRAM verifier, which is
 // what PostgreSQL stores.
-func (p postgresql) Make(ctx context.Context, r Role, still func(context.Context) error) error {
+func (p postgresql) Create(ctx context.Context, r Role, stillWanted func(context.Context) error) error {
 	c, err := p.connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.Close(context.WithoutCancel(ctx))
-	verifier, err := scram(r.Password)
+	verifier, err := scramVerifier(r.Password)
 	if err != nil {
 		return err
 	}
-	name, of := pgx.Identifier{r.Name}.Sanitize(), pgx.Identifier{r.MemberOf}.Sanitize()
+	name, group := pgx.Identifier{r.Name}.Sanitize(), pgx.Identifier{r.MemberOf}.Sanitize()
 	return pgx.BeginFunc(ctx, c, func(t pgx.Tx) error {
-		if err := alone(ctx, t, r.Name); err != nil {
+		if err := lockRole(ctx, t, r.Name); err != nil {
 			return err
 		}
-		if err := still(ctx); err != nil {
+		if err := stillWanted(ctx); err != nil {
 			return err
 		}
-		is, err := there(ctx, t, r.Name)
+		exists, err := roleExists(ctx, t, r.Name)
 		if err != nil {
 			return err
 		}
-		do := "CREATE"
-		if is {
-			do = "ALTER"
+		verb := "CREATE"
+		if exists {
+			verb = "ALTER"
 		}
 		// CREATE ROLE and ALTER ROLE take no parameters. A verifier contains only
 		// letters, digits and $ : + / =.
-		if _, err := t.Exec(ctx, fmt.Sprintf("%s ROLE %s WITH LOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE PASSWORD '%s'", do, name, verifier)); err != nil {
+		if _, err := t.Exec(ctx, fmt.Sprintf("%s ROLE %s WITH LOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE PASSWORD '%s'", verb, name, verifier)); err != nil {
 			return err
 		}
-		_, err = t.Exec(ctx, fmt.Sprintf("GRANT %s TO %s", of, name))
+		_, err = t.Exec(ctx, fmt.Sprintf("GRANT %s TO %s", group, name))
 		return err
 	})
 }
 
 // Revoke implements Provider. It removes the role's login and membership, terminates
 // its connections and drops it. A role that owns objects remains, without privileges.
-func (p postgresql) End(ctx context.Context, r Role) error {
+func (p postgresql) Revoke(ctx context.Context, r Role) error {
 	c, err := p.connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.Close(context.WithoutCancel(ctx))
-	name, of := pgx.Identifier{r.Name}.Sanitize(), pgx.Identifier{r.MemberOf}.Sanitize()
-	is := false
+	name, group := pgx.Identifier{r.Name}.Sanitize(), pgx.Identifier{r.MemberOf}.Sanitize()
+	exists := false
 	if err := pgx.BeginFunc(ctx, c, func(t pgx.Tx) (err error) {
-		if err := alone(ctx, t, r.Name); err != nil {
+		if err := lockRole(ctx, t, r.Name); err != nil {
 			return err
 		}
-		if is, err = there(ctx, t, r.Name); err != nil || !is {
+		if exists, err = roleExists(ctx, t, r.Name); err != nil || !exists {
 			return err
 		}
 		_, err = t.Exec(ctx, "ALTER ROLE "+name+" WITH NOLOGIN PASSWORD NULL")
 		return err
-	}); err != nil || !is {
+	}); err != nil || !exists {
 		return err
 	}
-	if _, err := c.Exec(ctx, fmt.Sprintf("REVOKE %s FROM %s", of, name)); err != nil && !missing(err) {
+	if _, err := c.Exec(ctx, fmt.Sprintf("REVOKE %s FROM %s", group, name)); err != nil && !isUndefinedRole(err) {
 		return err
 	}
 	if err := disconnect(ctx, c, r.Name); err != nil {
 		return err
 	}
-	if _, err := c.Exec(ctx, "DROP ROLE "+name); err != nil && !owns(err) && !missing(err) {
+	if _, err := c.Exec(ctx, "DROP ROLE "+name); err != nil && !hasDependents(err) && !isUndefinedRole(err) {
 		return err
 	}
 	return nil
@@ -123,7 +123,7 @@ func (p postgresql) End(ctx context.Context, r Role) error {
 // disconnect terminates a role's connections until none remain. It loops because a
 // connection may have authenticated just before login was disabled.
 func disconnect(ctx context.Context, c *pgx.Conn, role string) error {
-	for range endTries {
+	for range disconnectAttempts {
 		left := 0
 		if err := c.QueryRow(ctx, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = $1", role).Scan(&left); err != nil {
 			return err
@@ -132,7 +132,7 @@ func disconnect(ctx context.Context, c *pgx.Conn, role string) error {
 			return nil
 		}
 		select {
-		case <-time.After(endPause):
+		case <-time.After(disconnectInterval):
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -142,13 +142,13 @@ func disconnect(ctx context.Context, c *pgx.Conn, role string) error {
 
 // isUndefinedRole reports whether err means that the role or its group role does not
 // exist.
-func missing(err error) bool { return code(err) == "42704" }
+func isUndefinedRole(err error) bool { return sqlState(err) == "42704" }
 
 // hasDependents reports whether err means that database objects depend on the role
 // (PostgreSQL, Appendix A: dependent_objects_still_exist).
-func owns(err error) bool { return code(err) == "2BP01" }
+func hasDependents(err error) bool { return sqlState(err) == "2BP01" }
 
-func code(err error) string {
+func sqlState(err error) string {
 	var p *pgconn.PgError
 	if errors.As(err, &p) {
 		return p.Code
@@ -159,7 +159,7 @@ func code(err error) string {
 // scramVerifier returns the verifier that PostgreSQL stores for a password (RFC 5803),
 // which keeps the password out of statements and statement logs. Our passwords are
 // alphanumeric, so SASLprep (RFC 4013) does not change them.
-func scram(password string) (string, error) {
+func scramVerifier(password string) (string, error) {
 	const rounds = 4096
 	salt := make([]byte, 16)
 	rand.Read(salt)

@@ -22,14 +22,14 @@ type Role struct {
 type Provider interface {
 	// Create creates the role. It calls stillWanted after locking out concurrent
 	// revocations, and changes nothing if that returns an error.
-	Make(ctx context.Context, r Role, still func(context.Context) error) error
+	Create(ctx context.Context, r Role, still func(context.Context) error) error
 	// Revoke returns once the role has lost all access, including on existing
 	// connections.
-	End(ctx context.Context, r Role) error
+	Revoke(ctx context.Context, r Role) error
 }
 
 // New returns a provider of the given kind. The URL includes the provider's credential.
-func At(kind api.ProviderKind, url string) (Provider, error) {
+func New(kind api.ProviderKind, url string) (Provider, error) {
 	if kind == api.ProviderPostgreSQL {
 		return postgresql{url}, nil
 	}

@@ -70,7 +70,7 @@ func (p *plane) first(w *World, seed uint64) error {
 		key[i] = byte(seed >> (i % 8 * 8))
 	}
 	p.w = w
-	p.config = control.Config{Dir: w.dir, Store: fmt.Sprintf("%sworld-%d", db.Memory, worlds.Add(1)), Now: func() time.Time { return w.now }, Dice: rand.NewChaCha8(key)}
+	p.config = control.Config{Dir: w.dir, Store: fmt.Sprintf("%sworld-%d", db.Memory, worlds.Add(1)), Now: func() time.Time { return w.now }, Rand: rand.NewChaCha8(key)}
 	if err := p.open(); err != nil {
 		return err
 	}
@@ -148,7 +148,7 @@ func (p *plane) clock(which int) {
 			return
 		}
 		p.w.must(p.c.Tick(p.w.ctx))
-		p.w.must(p.c.KeepLinks(p.w.ctx))
+		p.w.must(p.c.SaveLinks(p.w.ctx))
 		p.heard = true
 		if p.w.now.Sub(p.plannedAt) >= planLate {
 			p.plan()
@@ -267,16 +267,16 @@ func take[T any](a ask, do func(T) (any, error)) (any, error) {
 func (p *plane) next(m *machine, turn int, a ask, by api.Caller) {
 	var said api.LinkPoll
 	p.w.must(json.Unmarshal(a.text, &said))
-	poll, err := p.c.Arrive(by, said)
+	poll, err := p.c.BeginPoll(by, said)
 	if err != nil {
 		p.w.reply(m, turn, a, nil, err)
 		return
 	}
 	q := &parked{m, turn, a, by.NodeID, poll}
-	answer, tells, err := poll.Look(p.w.ctx)
+	answer, tells, err := poll.Check(p.w.ctx)
 	p.heard = true
 	if tells || err != nil {
-		poll.Leave()
+		poll.End()
 		p.say(q, answer, err)
 		return
 	}
@@ -311,7 +311,7 @@ func (p *plane) look(q *parked, over bool) {
 	if !slices.Contains(p.parked[q.node], q) {
 		return
 	}
-	a, tells, err := q.poll.Look(p.w.ctx)
+	a, tells, err := q.poll.Check(p.w.ctx)
 	p.heard = true
 	if tells || over || err != nil {
 		p.drop(q)
@@ -341,7 +341,7 @@ func (p *plane) drop(q *parked) {
 	if q.m.poll == q {
 		q.m.poll = nil
 	}
-	q.poll.Leave()
+	q.poll.End()
 }
 
 // cut ends a node's polls, as a revocation does with real ones.
@@ -362,7 +362,7 @@ func (p *plane) follow() {
 		for _, e := range entries {
 			p.feed = e.Seq
 			p.w.books.entry(p.w, e)
-			if id, wakes := control.Woken(e); wakes {
+			if id, wakes := control.NodeToWake(e); wakes {
 				woken = append(woken, id)
 			} else if e.Action == string(lifecycle.Expunge) {
 				p.cut(id)
