@@ -16,6 +16,7 @@ require (
 	github.com/pressly/goose/v3 v3.30.0 // migrations, the same for both databases
 	github.com/spf13/cobra v1.10.2 // commands, help, completion
 	github.com/spf13/pflag v1.0.10 // flags that say what they take
+	github.com/u-root/u-root v0.16.0 // SMBIOS tables
 	go.yaml.in/yaml/v3 v3.0.6 // policies written by hand
 	golang.org/x/crypto v0.59.0 // bcrypt
 	golang.org/x/net v0.62.0 // router advertisements and DNS in the lab

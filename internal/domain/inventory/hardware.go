@@ -31,8 +31,8 @@ func HardwareOf(f Facts) api.Hardware {
 // CheckHardware tells what is wrong with what a host says of its hardware; nil:
 // nothing.
 func CheckHardware(h api.Hardware) error {
-	if len(h.CPUs) > maxModules || len(h.DIMMs) > maxModules || len(h.NICs) > maxNICs || len(h.Foreign) > maxDisks {
-		return fmt.Errorf("a machine has at most %d processors, memory modules and cards, and %d workloads", maxModules, maxDisks)
+	if len(h.CPUs) > MaxModules || len(h.DIMMs) > MaxModules || len(h.NICs) > maxNICs || len(h.Foreign) > maxDisks {
+		return fmt.Errorf("a machine has at most %d processors, memory modules and cards, and %d workloads", MaxModules, maxDisks)
 	}
 	words := []string{h.Vendor, h.Product, h.Serial, h.BIOS.Vendor, h.BIOS.Version, h.BIOS.Date}
 	for _, c := range h.CPUs {

@@ -71,7 +71,7 @@ func Read(b []byte) (Facts, json.RawMessage, error) {
 	if err != nil {
 		return Facts{}, nil, err
 	}
-	redacted, err := spell(redact(root))
+	redacted, err := encode(redact(root))
 	return f, redacted, err
 }
 
@@ -109,6 +109,10 @@ func tagOrDefault(tag string) string {
 	}
 	return tag
 }
+
+// MaxModules is the most processors, and the most memory modules, that CheckHardware
+// accepts.
+const MaxModules = 512
 
 const (
 	maxNICs  = 512
@@ -315,7 +319,7 @@ func Extend(sysinfo []byte, f Facts) (json.RawMessage, error) {
 		return nil, err
 	}
 	root["UUID"], root["Muster"] = f.UUID, f.own()
-	b, err := spell(root)
+	b, err := encode(root)
 	if err != nil {
 		return nil, err
 	}
@@ -329,5 +333,5 @@ func Rename(sysinfo []byte, uuid string) (json.RawMessage, error) {
 		return nil, err
 	}
 	root["UUID"] = uuid
-	return spell(root)
+	return encode(root)
 }

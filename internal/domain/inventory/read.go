@@ -46,6 +46,15 @@ func decode(b []byte) (map[string]any, error) {
 	return root, nil
 }
 
+// encode returns the canonical JSON of a decoded object: compact, with sorted keys.
+func encode(root any) (json.RawMessage, error) {
+	b, err := json.Marshal(root)
+	if err != nil {
+		return nil, api.Invalid("sysinfo", "cannot be encoded as JSON: %v", err)
+	}
+	return b, nil
+}
+
 // depth counts brackets outside strings.
 func depth(b []byte) (deepest int) {
 	d, quoted := 0, false

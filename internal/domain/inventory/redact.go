@@ -38,7 +38,7 @@ func Redact(sysinfo []byte) (json.RawMessage, error) {
 	if err != nil {
 		return nil, err
 	}
-	return spell(redact(root))
+	return encode(redact(root))
 }
 
 // ownKeys are keys and tokens that muster itself gave out, wherever they stand.

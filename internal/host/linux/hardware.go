@@ -64,7 +64,7 @@ func (m *Machine) Revisions(disks []api.Disk) *inventory.Revisions {
 
 func hardwareFrom(sys, proc, root fs.FS) api.Hardware {
 	table, _ := fs.ReadFile(sys, "firmware/dmi/tables/DMI")
-	h := inventory.ParseSMBIOS(table)
+	h := parseSMBIOS(table)
 	f := factsFrom(sys, proc, root)
 	h.MemoryMiB = f.MemoryMiB
 	h.Vendor, h.Product, h.Serial = firstNonEmpty(f.Manufacturer, h.Vendor), firstNonEmpty(f.Product, h.Product), firstNonEmpty(f.Serial, h.Serial)
