@@ -21,7 +21,7 @@ import (
 //
 //	D-1   every request on every policy and state     lifecycle.TestNodeProducts, TestDiskProducts
 //	D-2   node expunged twice while adopting a disk   store.TestExpungedWhileAdopting
-//	D-3   the same hardware rejoins four times        TestHardwareRejoinsAsNewNode; scenario/testdata/removed-and-back; host.TestFlowsForReal
+//	D-3   the same hardware rejoins four times        TestHardwareRejoinsAsNewNode; scenario/testdata/rejoin; host.TestFlowsForReal
 //	D-4   disk reinserted before and after expunge    testdata/disk-pulled, TestDiskReadopted; store.TestReplug, TestReadoptDisk, TestDiskInAnotherNode; host.TestFlowsForReal
 //	D-5   an old declaration after a newer one        fleet.deliver, in every test; TestRestoredBlueprintGenerations; store.TestRealise
 //	D-6   one generation with two contents            fleet.deliver and verifyGenerations, in every test; store.TestRealise
