@@ -7,8 +7,8 @@ import (
 	"muster.internal/api/module"
 )
 
-// catalogue is what scenarios can want. What stands for its resources is a
-// container that says which placement it is of; a version is another image.
+// catalog lists the modules that scenarios can deploy. Each runs one container that
+// identifies its placement, and each version uses a different image.
 var catalogue = map[string]string{
 	"time":   `"base":true,"place":{"each_node":true}`,
 	"agent":  `"place":{"each_node":true},"after":["time"]`,
@@ -20,8 +20,8 @@ var catalogue = map[string]string{
 	"vault":  `"place":{"replicas":2,"spread":"rack","minimum":1},"moves":"surge","asks":{"durable_mib":1024},"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`,
 }
 
-// wanted is a module of the catalogue. Only replicas know of each other: else each
-// node that comes would change all others.
+// catalogModule returns a version of a catalog module. Only replicated modules list
+// their peers; otherwise each new node would change every other node.
 func wanted(name string, version int) (*module.Module, error) {
 	peers, disk := "", ""
 	if strings.Contains(catalogue[name], "replicas") {

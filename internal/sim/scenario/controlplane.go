@@ -23,27 +23,28 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// A plane is the control plane: the real one, whose clocks the heap calls. What
-// kills it leaves its store, which a second connection keeps in memory.
+// A controlPlane is the real control plane, with its background loops driven by the
+// event queue. A second connection keeps its in-memory database alive when it is
+// killed.
 type plane struct {
 	w      *World
 	config control.Config
-	c      *control.Control // nil: it is dead
+	c      *control.Control // nil while it is down
 	ca     []byte
 	anchor *fleet.Fleet
-	feed   int64 // everything up to here has been looked at
+	feed   int64 // last audit sequence number processed
 	parked map[string][]*parked
-	heard  bool // hosts or operators have spoken since the feed was looked at
+	heard  bool // whether the audit log may have new entries
 
-	kill      time.Duration // for how long it is dead once it has committed something for a host; 0: it lives on
-	tick      time.Duration // of its clocks; slower at rest
-	ticking   int           // the clock that counts
-	planAt    time.Time     // the next plan, if one is due
+	kill      time.Duration // if nonzero, crash for this long after the next commit that would wake a node
+	tick      time.Duration // interval of the background loops; longer when idle
+	ticking   int           // identifies the current tick loop; older loops stop
+	planAt    time.Time     // time of the next plan; zero if none is due
 	plannedAt time.Time
-	quietFrom time.Time // nothing has happened since that could need a plan
+	quietFrom time.Time // time of the last activity that could require a plan
 }
 
-// A parked poll waits for news.
+// A parkedPoll is a long poll that is waiting for an update.
 type parked struct {
 	m    *machine
 	turn int
@@ -52,25 +53,26 @@ type parked struct {
 	poll *control.Poll
 }
 
-// Times of the clocks. At rest they slow down: what they would find is the same.
+// Intervals of the background loops. They slow down when the fleet is idle, because
+// they would find nothing new.
 const (
 	tickFast = 2 * time.Second
 	tickSlow = 10 * time.Minute
-	planSoon = 600 * time.Millisecond // after the feed has moved
-	planLate = 10 * time.Second       // after a host has said something
+	planSoon = 600 * time.Millisecond // after a new audit entry
+	planLate = 10 * time.Second       // after a call from an agent
 )
 
-// worlds numbers stores, since all of a process share their names.
+// databaseCount numbers the in-memory databases, whose names are global to the process.
 var worlds atomic.Int64
 
-// first makes a control plane that has nobody yet.
+// create starts an empty control plane.
 func (p *plane) first(w *World, seed uint64) error {
 	var key [32]byte
 	for i := range key {
 		key[i] = byte(seed >> (i % 8 * 8))
 	}
 	p.w = w
-	p.config = control.Config{Dir: w.dir, Store: fmt.Sprintf("%sworld-%d", db.Memory, worlds.Add(1)), Now: func() time.Time { return w.now }, Rand: rand.NewChaCha8(key)}
+	p.config = control.Config{Dir: w.dir, Store: fmt.Sprintf("%sscenario-%d", db.Memory, worlds.Add(1)), Now: func() time.Time { return w.now }, Rand: rand.NewChaCha8(key)}
 	if err := p.open(); err != nil {
 		return err
 	}
@@ -107,7 +109,8 @@ func (p *plane) end() {
 	}
 }
 
-// die kills it, for a time. Hosts that wait for it notice.
+// crash kills the control plane and restarts it after d. Waiting agents see their
+// connections reset.
 func (p *plane) die(d time.Duration) {
 	if p.c == nil {
 		return
@@ -127,12 +130,12 @@ func (p *plane) die(d time.Duration) {
 	}
 	p.parked = nil
 	p.w.after(d, func() {
-		p.w.say("the control plane is started again")
+		p.w.say("the control plane is restarted")
 		p.w.must(p.open())
 	})
 }
 
-// busy has the clocks go at their usual pace.
+// markBusy returns the background loops to their normal interval.
 func (p *plane) busy() {
 	p.quietFrom = p.w.now
 	if p.tick != tickFast {
@@ -160,7 +163,7 @@ func (p *plane) clock(which int) {
 	})
 }
 
-// planSoon has a plan made within a time.
+// schedulePlan ensures that the planner runs within the given time.
 func (p *plane) planSoon(within time.Duration) {
 	at := p.w.now.Add(within)
 	if !p.planAt.IsZero() && !p.planAt.After(at) {
@@ -184,14 +187,14 @@ func (p *plane) plan() {
 	p.w.must(p.c.Plan(p.w.ctx))
 }
 
-// as is the control plane as somebody sees it.
+// as returns an API session for the caller.
 func (p *plane) as(by api.Caller) httpapi.Session {
 	p.heard = true
 	p.busy()
 	return p.c.As(by)
 }
 
-// hear takes a host's call.
+// receive handles a call from an agent.
 func (p *plane) hear(m *machine, turn int, a ask) {
 	if p.c == nil {
 		p.w.after(p.w.transit(), func() { m.answer(turn, reply{err: errRefused}) })
@@ -225,7 +228,7 @@ func (p *plane) count() {
 	}
 }
 
-// serve makes what a call says of the control plane's own method.
+// serve dispatches a call to the matching session method.
 func (p *plane) serve(s httpapi.Session, by string, a ask) (out any, err error) {
 	ctx := p.w.ctx
 	switch a.what {
@@ -252,7 +255,7 @@ func (p *plane) serve(s httpapi.Session, by string, a ask) (out any, err error) 
 	case callKey:
 		return s.LinkKey(ctx)
 	}
-	return nil, fmt.Errorf("the world knows no call %q", a.what)
+	return nil, fmt.Errorf("unknown call %q", a.what)
 }
 
 func take[T any](a ask, do func(T) (any, error)) (any, error) {
@@ -263,7 +266,7 @@ func take[T any](a ask, do func(T) (any, error)) (any, error) {
 	return do(q)
 }
 
-// next answers a poll that there is news for, and parks every other.
+// handlePoll answers a poll immediately if there is an update, and parks it otherwise.
 func (p *plane) next(m *machine, turn int, a ask, by api.Caller) {
 	var said api.LinkPoll
 	p.w.must(json.Unmarshal(a.text, &said))
@@ -282,7 +285,7 @@ func (p *plane) next(m *machine, turn int, a ask, by api.Caller) {
 	}
 	p.parked[q.node] = append(p.parked[q.node], q)
 	if !m.on || m.turn != turn {
-		p.w.after(p.w.between(time.Second, 55*time.Second), func() { p.drop(q) }) // nobody listens any more
+		p.w.after(p.w.between(time.Second, 55*time.Second), func() { p.drop(q) }) // the agent is no longer waiting
 		return
 	}
 	m.poll = q
@@ -294,19 +297,19 @@ func (p *plane) next(m *machine, turn int, a ask, by api.Caller) {
 	}
 }
 
-// say answers a poll.
+// answerPoll sends the response to a poll.
 func (p *plane) say(q *parked, a api.LinkResponse, err error) {
 	if err == nil && a.Declaration != nil {
 		if q.m.gone && q.node == q.m.nodeID {
-			p.w.fail("%s is told generation %d, and was expunged", q.m.name, a.Generation)
+			p.w.fail("%s was sent generation %d after it was expunged", q.m.name, a.Generation)
 		}
 		p.busy()
 	}
-	a.NextSeconds = 1 + p.w.dice.IntN(3) // where the control plane throws its own
+	a.NextSeconds = 1 + p.w.dice.IntN(3) // replace the control plane's own jitter with a seeded one
 	p.w.reply(q.m, q.turn, q.ask, a, err)
 }
 
-// look is the control plane's when a poll is woken, or over.
+// recheckPoll checks a parked poll for updates when it is woken or has timed out.
 func (p *plane) look(q *parked, over bool) {
 	if !slices.Contains(p.parked[q.node], q) {
 		return
@@ -316,20 +319,20 @@ func (p *plane) look(q *parked, over bool) {
 	if tells || over || err != nil {
 		p.drop(q)
 		p.say(q, a, err)
-	} else if len(a.Commands) > 0 { // another poll was told, which may have nobody who listens
+	} else if len(a.Commands) > 0 { // the commands went to another poll, which the agent may have abandoned
 		p.remind(q)
 	}
 }
 
-// remind has a poll end when a real one would: its host may not have heard of what
-// it is asked for.
+// scheduleExpiry ends a poll when a real one would time out, because the agent may have
+// missed its commands.
 func (p *plane) remind(q *parked) {
 	p.w.after(p.w.between(45*time.Second, 55*time.Second), func() { p.over(q) })
 }
 
 func (p *plane) over(q *parked) { p.look(q, true) }
 
-// drop is the end of a poll.
+// dropPoll removes a parked poll without answering it.
 func (p *plane) drop(q *parked) {
 	if !slices.Contains(p.parked[q.node], q) {
 		return
@@ -344,7 +347,7 @@ func (p *plane) drop(q *parked) {
 	q.poll.End()
 }
 
-// cut ends a node's polls, as a revocation does with real ones.
+// resetPolls ends a node's polls, as revoking its credentials does.
 func (p *plane) cut(node string) {
 	for _, q := range slices.Clone(p.parked[node]) {
 		p.drop(q)
@@ -352,7 +355,7 @@ func (p *plane) cut(node string) {
 	}
 }
 
-// follow reads what is new in the feed and wakes whom it is about.
+// processAudit checks new audit entries and wakes the polls of the affected nodes.
 func (p *plane) follow() {
 	for p.c != nil && p.heard {
 		p.heard = false
@@ -375,7 +378,7 @@ func (p *plane) follow() {
 		p.heard = true
 		p.busy()
 		p.planSoon(planSoon)
-		if len(woken) > 0 && p.kill > 0 { // between the commit and the sending
+		if len(woken) > 0 && p.kill > 0 { // crash between the commit and the response
 			p.die(p.kill)
 			return
 		}

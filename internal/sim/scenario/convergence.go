@@ -10,24 +10,24 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// settled holds the fleet at the end against what operators asked for.
+// checkConverged compares the final state of the fleet with what operators requested.
 func (w *World) settled() {
 	if w.plane.c == nil {
-		w.fail("the control plane is dead at the end: a scenario must start it again")
+		w.fail("the control plane is still down at the end of the scenario")
 		return
 	}
 	w.plane.plan()
 	report, _ := w.plane.c.LastPlan()
-	refused := func(n string) bool { // whoever lacks room has to be helped
+	refused := func(n string) bool { // a refusal, such as for lack of capacity, needs an operator
 		return slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Node == n })
 	}
 	for _, l := range report.Waits {
 		if !refused(l.Node) {
-			w.fail("it has not come to rest: %s", l.Text)
+			w.fail("the fleet has not converged: %s", l.Text)
 		}
 	}
 	for _, l := range report.Refused {
-		w.say("refused: %s", w.named(l.Text))
+		w.say("rejected: %s", w.named(l.Text))
 	}
 	nodes, err := w.plane.as(operator).Nodes(w.ctx)
 	w.must(err)
@@ -45,12 +45,12 @@ func (w *World) settled() {
 	for name, m := range w.books.wanted {
 		refused := slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Module == name })
 		if n := len(w.books.runs[name]); m.Place.Replicas > 0 && n != m.Place.Replicas && !refused {
-			w.fail("%d of %s run, of which there should be %d, and nobody says why", n, name, m.Place.Replicas)
+			w.fail("%d replicas of %s are running, want %d, and the plan gives no reason", n, name, m.Place.Replicas)
 		}
 	}
 }
 
-// states are what each policy comes to.
+// finalStates maps each policy to the state that it must lead to.
 var states = map[api.NodePolicy]api.NodeState{
 	api.PolicyInService: api.NodeInService, api.PolicyNoProvision: api.NodeInService, api.PolicyQuiesce: api.NodeQuiesced,
 	api.PolicyGracefulRemove: api.NodeDecommissioned, api.PolicyExpunged: api.NodeDecommissioned,
@@ -58,12 +58,12 @@ var states = map[api.NodePolicy]api.NodeState{
 
 func (w *World) settledNode(n api.Node, target *api.Blueprint, refused bool) {
 	if want := states[n.Policy]; n.State != want && !refused {
-		w.fail("%s is %s, and its policy is %s", n.Hostname, n.State, n.Policy)
+		w.fail("%s is %s, but its policy is %s", n.Hostname, n.State, n.Policy)
 	}
 	w.end["nodes "+string(n.State)]++
 	m := w.nodes[n.ID]
 	if m != nil && m.nodeID == n.ID && m.on && !m.away && n.Policy == api.PolicyExpunged && len(m.there()) > 0 && m.ownsWhatRuns() {
-		w.fail("%s was expunged, and still runs %s", m.name, m.there())
+		w.fail("%s was expunged but still runs %s", m.name, m.there())
 	}
 	if m == nil || m.nodeID != n.ID || n.State == api.NodeDecommissioned {
 		return
@@ -84,13 +84,13 @@ func (w *World) settledNode(n api.Node, target *api.Blueprint, refused bool) {
 	there := m.there()
 	w.say("%s is %s: %s", m.name, n.State, cmp.Or(strings.Join(there, ", "), "nothing"))
 	if !slices.Equal(there, should) {
-		w.fail("%s runs %s, and should run %s", m.name, there, should)
+		w.fail("%s runs %s, want %s", m.name, there, should)
 	}
 }
 
 func (w *World) holds(m *machine, h agent.PersistedState, generation int64) {
 	if h.Newest != generation {
-		w.fail("%s holds generation %d, and the target says %d", m.name, h.Newest, generation)
+		w.fail("%s is at generation %d, but the target has %d", m.name, h.Newest, generation)
 	}
 }
 
@@ -104,11 +104,11 @@ func declared(n *api.BlueprintNode) (all []string) {
 	return all
 }
 
-// audited follows the audit's chain to its end.
+// checkAuditChain verifies the whole audit chain.
 func (w *World) audited() {
 	v, err := w.plane.anchor.VerifyAudit(w.ctx)
 	w.must(err)
 	if !v.OK {
-		w.fail("the audit is broken at %d: %s", v.BrokenAt, v.Reason)
+		w.fail("the audit chain is broken at entry %d: %s", v.BrokenAt, v.Reason)
 	}
 }

@@ -13,15 +13,15 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A drive is a disk, wherever it is.
+// A drive is a physical disk, which can move between machines.
 type drive struct {
 	name  string
 	is    api.Disk
-	in    *machine // nil: on a shelf
-	holds string   // the id of the file system on it; empty: it is blank
+	in    *machine // nil if not installed
+	holds string   // ID of its file system; empty if blank
 }
 
-// fit gives the n-th machine the disks that it comes with.
+// installDrives gives machine n its initial disks.
 func (m *machine) fit(n int) {
 	for i := range 2 {
 		d := &drive{name: fmt.Sprintf("%s.%d", m.name, i), in: m, is: api.Disk{Path: fmt.Sprintf("/dev/sd%c", 'a'+i), Vendor: "IMAGINE", Model: "Flash 3", Serial: fmt.Sprintf("W%05d-%d", n, i),
@@ -31,8 +31,8 @@ func (m *machine) fit(n int) {
 	m.refit()
 }
 
-// drive is the one that a scenario names: with a number, of those that this machine
-// came with.
+// findDrive resolves a disk name in a scenario. A bare number refers to one of this
+// machine's initial disks.
 func (m *machine) drive(name string) *drive {
 	if !strings.Contains(name, ".") {
 		name = m.name + "." + name
@@ -40,7 +40,7 @@ func (m *machine) drive(name string) *drive {
 	return m.w.drives[name]
 }
 
-// bays are the disks that are in a machine.
+// installedDrives returns the disks that are currently in the machine.
 func (m *machine) bays() (all []*drive) {
 	for _, d := range m.w.drives {
 		if d.in == m {
@@ -53,7 +53,7 @@ func (m *machine) bays() (all []*drive) {
 	return all
 }
 
-// refit has the machine be made of what is in it.
+// updateDiskFacts updates the machine's facts to match its installed disks.
 func (m *machine) refit() {
 	m.node.Facts.Disks = nil
 	for _, d := range m.bays() {
@@ -61,7 +61,7 @@ func (m *machine) refit() {
 	}
 }
 
-// hardware is what its host finds the machine made of.
+// inventory returns the hardware inventory that the agent reports.
 func (m *machine) hardware() api.Hardware {
 	h := inventory.HardwareOf(m.node.Facts)
 	for i := range h.Disks {
@@ -74,22 +74,22 @@ func (m *machine) hardware() api.Hardware {
 	return h
 }
 
-// mount is for the machine's ground.
+// mount is the machine's sim.FakeResources.Mount hook.
 func (m *machine) mount(want *resource.DataDisk) error {
 	for _, d := range m.bays() {
 		switch {
 		case d.is.Identity() != want.Identity:
 		case d.holds != "" && d.holds != want.ID:
-			return fmt.Errorf("disk %s holds another file system than %s", d.is.Path, want.ID)
+			return fmt.Errorf("disk %s has a file system other than %s", d.is.Path, want.ID)
 		default:
 			d.holds = want.ID
 			return nil
 		}
 	}
-	return fmt.Errorf("disk %s (%s) is not there", want.ID, want.Identity)
+	return fmt.Errorf("disk %s (%s) is missing", want.ID, want.Identity)
 }
 
-// playDisk does what a step says of a disk.
+// playDisk executes a disk step.
 func (m *machine) playDisk(verb string, d *drive, rest []string) error {
 	w := m.w
 	switch verb {
@@ -109,7 +109,7 @@ func (m *machine) playDisk(verb string, d *drive, rest []string) error {
 	default:
 		err := m.raiseDisk(w.plane.as(operator), d, rest[0])
 		if err == nil && rest[0] == "expunge" {
-			w.books.wrong(w) // what is on it is lost
+			w.books.wrong(w) // its data is lost
 		}
 		return err
 	}
@@ -117,7 +117,7 @@ func (m *machine) playDisk(verb string, d *drive, rest []string) error {
 	return nil
 }
 
-// move takes a disk out of where it is and puts it elsewhere.
+// moveTo moves the disk to another machine, or removes it if to is nil.
 func (d *drive) move(to *machine) {
 	for _, m := range []*machine{d.in, to} {
 		if d.in = to; m != nil {
@@ -128,7 +128,7 @@ func (d *drive) move(to *machine) {
 	}
 }
 
-// mounted tells whether the machine has a disk mounted.
+// isMounted reports whether the machine has mounted d.
 func (m *machine) mounted(d *drive) bool {
 	for ref, t := range m.node.Resources.Entries {
 		if ref.Kind() == resource.KindDisk && t.From != nil && t.From.Disk.Identity == d.is.Identity() {
@@ -138,7 +138,7 @@ func (m *machine) mounted(d *drive) bool {
 	return false
 }
 
-// raiseDisk is what an operator does to a disk of this machine.
+// transitionDisk performs an operator action on one of the machine's disks.
 func (m *machine) raiseDisk(s api.Fleet, d *drive, event string) error {
 	w := m.w
 	if event == "adopt" {
@@ -153,10 +153,10 @@ func (m *machine) raiseDisk(s api.Fleet, d *drive, event string) error {
 		return k.NodeID == m.nodeID && k.Disk.Identity() == d.is.Identity() && k.State == api.DiskInService
 	})
 	if at < 0 {
-		return fmt.Errorf("disk %s is not in service at %s", d.name, m.name)
+		return fmt.Errorf("disk %s is not in service on %s", d.name, m.name)
 	}
 	if event == "expunge" {
-		_, err = s.ExpungeDisk(w.ctx, all[at].ID, api.ExpungeRequest{Confirm: all[at].ID, Reason: "a scenario says so"})
+		_, err = s.ExpungeDisk(w.ctx, all[at].ID, api.ExpungeRequest{Confirm: all[at].ID, Reason: "scenario step"})
 		return err
 	}
 	e := map[string]api.Event{"remove": lifecycle.RemoveDisk, "keep": lifecycle.KeepDisk}[event]

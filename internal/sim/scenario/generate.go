@@ -8,25 +8,26 @@ import (
 	"time"
 )
 
-// A generator makes up what operators do and what goes wrong. It knows only what
-// it has said itself, and leaves enough machines for everything to have a place.
+// A generator produces random operator actions and faults. It tracks only its own
+// steps, not the simulated fleet, and keeps enough machines in service to place every
+// replica.
 type generator struct {
 	dice  *rand.Rand
 	s     Scenario
 	now   time.Duration
 	racks map[string]string
-	in    []string // machines that serve
-	left  []string // and those that were removed
+	in    []string // machines in service
+	left  []string // machines that were removed
 	wants map[string]int
 	disks []*spindle
-	ends  time.Duration // of what goes wrong for a time
+	ends  time.Duration // when the last temporary fault ends
 }
 
-// enough machines must serve for all replicas to have room in all racks.
+// minMachines is the number of machines needed to spread all replicas over the racks.
 const enough = 4
 
-// Generate makes the scenario of a seed: some days of a small fleet, with faults,
-// and then rest.
+// Generate returns the scenario for a seed: a few days of operations and faults on a
+// small fleet, followed by a quiet period.
 func Generate(seed uint64) Scenario {
 	g := &generator{dice: rand.New(rand.NewPCG(seed, 1)), s: Scenario{Seed: seed}, racks: map[string]string{}, wants: map[string]int{}}
 	for _, m := range []string{"time", "db", "web", "one", "agent", "volume", "vault"} {
@@ -44,7 +45,7 @@ func Generate(seed uint64) Scenario {
 			g.disks = append(g.disks, &spindle{name: fmt.Sprintf("%s.%d", name, i), in: name})
 		}
 	}
-	g.now += 10 * time.Minute // until hosts have said which disks they have
+	g.now += 10 * time.Minute // time for the agents to report their disks
 	for _, d := range g.disks {
 		if g.dice.IntN(2) == 0 {
 			g.adoptDisk(d)
@@ -75,7 +76,8 @@ func (g *generator) step(format string, args ...any) {
 
 func (g *generator) one(all []string) string { return all[g.dice.IntN(len(all))] }
 
-// lasts is for how long something goes wrong.
+// faultDuration returns a random duration for a fault and extends the scenario to cover
+// it.
 func (g *generator) lasts(most time.Duration) time.Duration {
 	d := g.upTo(most)
 	g.ends = max(g.ends, g.now+d)
@@ -84,10 +86,10 @@ func (g *generator) lasts(most time.Duration) time.Duration {
 
 func (g *generator) want(module string) {
 	g.wants[module]++
-	g.step("want %s %d", module, g.wants[module])
+	g.step("deploy %s %d", module, g.wants[module])
 }
 
-// operator does something.
+// addOperatorAction adds a random operator action.
 func (g *generator) operator() {
 	name := g.one(g.in)
 	switch n := g.dice.IntN(20); {
@@ -95,12 +97,12 @@ func (g *generator) operator() {
 		g.want(g.one([]string{"time", "db", "web", "one", "agent", "volume", "vault"}))
 	case n == 3:
 		if m := g.one([]string{"web", "one", "agent", "volume", "vault"}); g.wants[m] > 0 {
-			g.step("unwant %s", m)
+			g.step("undeploy %s", m)
 		}
 	case n == 4:
 		g.step("label %s zone=z%d", name, g.dice.IntN(3))
 	case n == 5:
-		g.step("twin %s", name)
+		g.step("duplicate_uuid %s", name)
 	case n == 6:
 		g.step("node %s no_provision", name)
 		g.later(20*time.Hour, "node %s resume", name)
@@ -111,7 +113,7 @@ func (g *generator) operator() {
 	case n < 10 && len(g.in) > enough:
 		g.remove(name, g.one([]string{"graceful_remove", "expunge"}))
 	case n == 12:
-		g.step("order %s %s", name, g.one([]string{"report_now", "rekey", "reboot", "reboot_drained"}))
+		g.step("command %s %s", name, g.one([]string{"report_now", "rekey", "reboot", "reboot_drained"}))
 	case n == 13:
 		g.step("claim %s %s", name, spell(g.lasts(8*time.Hour)))
 	case n > 13:
@@ -124,7 +126,7 @@ func (g *generator) operator() {
 	}
 }
 
-// later adds a step for another time.
+// addLater adds a step at a random time within the given duration.
 func (g *generator) later(within time.Duration, format string, args ...any) {
 	at := g.now
 	g.now += g.upTo(within)
@@ -142,28 +144,28 @@ func (g *generator) remove(name, event string) {
 	g.left = append(g.left, name)
 }
 
-// fault has something go wrong.
+// addFault adds a random fault.
 func (g *generator) fault() {
 	name := g.one(g.in)
 	switch g.dice.IntN(15) {
 	case 0, 1:
-		g.step("net loss=0.%d twice=0.%d delay=%ds", g.dice.IntN(4), g.dice.IntN(4), 1+g.dice.IntN(40))
+		g.step("net loss=0.%d duplicate=0.%d delay=%ds", g.dice.IntN(4), g.dice.IntN(4), 1+g.dice.IntN(40))
 	case 2:
 		g.step("net")
 	case 3:
 		g.step("off %s %s", name, spell(g.lasts(5*time.Hour)))
 	case 4:
-		g.step("cut %s %d", name, 1+g.dice.IntN(6))
+		g.step("power_cut %s %d", name, 1+g.dice.IntN(6))
 	case 5:
-		g.step("lie %s %d", name, 1+g.dice.IntN(4))
+		g.step("fail_silently %s %d", name, 1+g.dice.IntN(4))
 	case 6:
-		g.step("jump %s %s", name, g.one([]string{"-3h", "26h", "40s", "-40s"}))
+		g.step("shift_clock %s %s", name, g.one([]string{"-3h", "26h", "40s", "-40s"}))
 	case 7:
-		g.step("away %s %s", name, spell(g.lasts(60*time.Hour)))
+		g.step("partition %s %s", name, spell(g.lasts(60*time.Hour)))
 	case 8:
 		g.step("%s %s", g.one([]string{"kill", "kill_on_commit"}), spell(g.lasts(20*time.Minute)))
 	case 9:
-		g.step("sick %s db %s", name, spell(g.lasts(2*time.Hour)))
+		g.step("unhealthy %s db %s", name, spell(g.lasts(2*time.Hour)))
 	case 10:
 		g.step("off all %s", spell(g.lasts(2*time.Hour)))
 	case 11:
@@ -171,8 +173,8 @@ func (g *generator) fault() {
 	case 12:
 		g.step("slow %s %ds %s", name, 5+g.dice.IntN(60), spell(g.lasts(10*time.Hour)))
 	case 13:
-		g.step("forget %s", name)
+		g.step("lose_state %s", name)
 	case 14:
-		g.step("clone %s", name)
+		g.step("duplicate_nic %s", name)
 	}
 }

@@ -2,11 +2,11 @@ package scenario
 
 import "time"
 
-// A spindle is a disk as a generator knows it.
+// A generatedDisk is the generator's record of a disk.
 type spindle struct {
 	name, in string
 	adopted  bool
-	until    time.Duration // something is done to it that is not over before
+	until    time.Duration // end of the operation in progress on this disk
 }
 
 func (g *generator) adoptDisk(d *spindle) {
@@ -14,7 +14,7 @@ func (g *generator) adoptDisk(d *spindle) {
 	d.adopted = true
 }
 
-// free is a disk to which nothing is done, if there is one.
+// idleDisk returns a random disk with no operation in progress, or nil.
 func (g *generator) free() *spindle {
 	var all []*spindle
 	for _, d := range g.disks {
@@ -28,7 +28,7 @@ func (g *generator) free() *spindle {
 	return all[g.dice.IntN(len(all))]
 }
 
-// disk is what an operator does to one.
+// addDiskAction adds a random operator action on a disk.
 func (g *generator) disk() {
 	d := g.free()
 	switch {
@@ -40,7 +40,8 @@ func (g *generator) disk() {
 	}
 }
 
-// leaves has a disk go, one way or the other, and most of them come back.
+// removeDisk removes a disk in one of several ways. Most removed disks are adopted
+// again later.
 func (g *generator) leaves(d *spindle) {
 	switch g.dice.IntN(7) {
 	case 0:
@@ -50,7 +51,7 @@ func (g *generator) leaves(d *spindle) {
 	case 1, 2:
 		g.step("disk %s %s remove", d.in, d.name)
 	case 3:
-		g.step("away %s %s", d.in, spell(g.lasts(20*time.Hour)))
+		g.step("partition %s %s", d.in, spell(g.lasts(20*time.Hour)))
 		g.inAWhile(d, time.Hour, func() { g.step("disk %s %s expunge", d.in, d.name) })
 		d.adopted = false
 		return
@@ -83,8 +84,8 @@ func (g *generator) comes(d *spindle) {
 	g.adoptDisk(d)
 }
 
-// elsewhere has a disk go to another machine: it is taken out before or after an
-// operator has said so.
+// moveDisk moves a disk to another machine. It is pulled either before or after the
+// operator expunges it.
 func (g *generator) elsewhere(d *spindle) {
 	pulled := g.dice.IntN(2) == 0
 	if pulled {
@@ -102,7 +103,7 @@ func (g *generator) elsewhere(d *spindle) {
 	})
 }
 
-// pull takes a disk out for a time.
+// pullDisk removes a disk temporarily.
 func (g *generator) pull() {
 	if d := g.free(); d != nil {
 		g.step("pull %s %s", d.in, d.name)
@@ -110,8 +111,8 @@ func (g *generator) pull() {
 	}
 }
 
-// inAWhile does something to a disk at another time, until which nothing else is
-// done to it.
+// scheduleDiskSteps adds steps at a random later time, and reserves the disk until
+// then.
 func (g *generator) inAWhile(d *spindle, within time.Duration, do func()) {
 	at := g.now
 	g.now += g.upTo(within)

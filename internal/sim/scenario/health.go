@@ -9,36 +9,36 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// Times of what runs.
+// Startup times of a placement.
 const (
 	startWithin   = 10 * time.Second // until it is healthy
-	catchUpWithin = 4 * time.Minute  // and until it has what the others have
+	catchUpWithin = 4 * time.Minute  // until it has caught up with the other replicas, at most
 )
 
-// started notes that something begins to run here.
+// onStart records that a placement has started on the machine.
 func (m *machine) started(t sim.Entry) {
 	if p := t.From.Container.Environment["PLACEMENT"]; p != "" {
 		m.up[p] = m.w.now.Add(m.w.between(startWithin, catchUpWithin))
 	}
 }
 
-// probe is what one look at a placement finds.
+// probe returns the result of one health check.
 func (m *machine) probe(c resource.Check) agent.Probe {
 	of, runs := m.placement(c.ID)
 	switch left := m.up[c.ID].Sub(m.w.now); {
 	case !runs:
-		return agent.Probe{Reason: "nothing answers"}
+		return agent.Probe{Reason: "no response"}
 	case m.sick[of].After(m.w.now):
-		return agent.Probe{Reason: "it is sick"}
+		return agent.Probe{Reason: "injected failure"}
 	case left > catchUpWithin-startWithin:
-		return agent.Probe{Reason: "it starts"}
+		return agent.Probe{Reason: "starting"}
 	case left > 0 && c.CaughtUp != "":
-		return agent.Probe{Healthy: true, Reason: "it catches up"}
+		return agent.Probe{Healthy: true, Reason: "catching up"}
 	}
 	return agent.Probe{Healthy: true, CaughtUp: true}
 }
 
-// placement tells what a placement is of, and whether it runs here.
+// findPlacement returns a placement's module and whether it is running on the machine.
 func (m *machine) placement(id string) (module string, runs bool) {
 	for _, t := range m.node.Resources.Entries {
 		if of, _, runs := placed(t); runs && t.From.Container.Environment["PLACEMENT"] == id {
@@ -48,7 +48,8 @@ func (m *machine) placement(id string) (module string, runs bool) {
 	return "", false
 }
 
-// serving is how many of a module really serve.
+// countServing returns the number of a module's replicas that are healthy and caught
+// up.
 func (w *World) serving(module string) (n int) {
 	for _, m := range w.all {
 		if !m.on || m.gone || m.sick[module].After(w.now) {
@@ -63,8 +64,8 @@ func (w *World) serving(module string) (n int) {
 	return n
 }
 
-// lookSoon has the host look at what it is told to check, for as long as that is
-// on its way to somewhere. At rest nobody looks: it would find the same.
+// startProbing runs the agent's health checks until their results are stable. Stable
+// placements are not probed, because the results would not change.
 func (m *machine) lookSoon() {
 	if !m.on || len(m.life.Tracker.Checks()) == 0 {
 		return
@@ -75,7 +76,7 @@ func (m *machine) lookSoon() {
 
 func (m *machine) look(which, same int) {
 	after, any := m.life.Tracker.NextProbe(m.life.Moment(), m.w.dice.Float64())
-	if !any || same > 3 { // more often than it takes to believe bad news
+	if !any || same > 3 { // more probes than it takes to mark a placement unhealthy
 		return
 	}
 	m.w.after(after, func() {
@@ -99,7 +100,7 @@ func (m *machine) look(which, same int) {
 	})
 }
 
-// news has a host end what it waits for, to say what it has seen.
+// interruptPoll ends the agent's long poll so that it reports a health change.
 func (m *machine) news() {
 	if p := m.poll; p != nil {
 		m.w.plane.drop(p)
@@ -107,10 +108,10 @@ func (m *machine) news() {
 	}
 }
 
-// sicken has nothing of a module be healthy here for a time.
+// makeUnhealthy fails the module's health checks on this machine for d.
 func (m *machine) sicken(module string, d time.Duration) error {
 	if catalogue[module] == "" {
-		return fmt.Errorf("there is no module %q", module)
+		return fmt.Errorf("unknown module %q", module)
 	}
 	m.sick[module] = m.w.now.Add(d)
 	m.w.books.wrong(m.w)

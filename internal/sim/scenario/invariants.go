@@ -16,20 +16,20 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// Books are what really runs where, beside what was promised of it.
+// invariants tracks what actually runs where and checks it against the modules'
+// guarantees.
 type books struct {
 	wanted  map[string]*module.Module
-	runs    map[string]map[string]int // by module: names of placements, and how many machines run each
-	reached map[string]bool           // as many as must be available were there
-	faulted time.Time                 // something went wrong last
-	stirred time.Time                 // and something at all happened that a plan may follow
-	bad     int                       // faults that last
-	names   map[string]string         // of placements, and where they are or were, by id
+	runs    map[string]map[string]int // by module and placement name: the number of machines running it
+	reached map[string]bool           // by module: whether it has ever reached its minimum replica count
+	faulted time.Time                 // time of the last fault
+	stirred time.Time                 // time of the last change that could justify a new plan
+	bad     int                       // number of ongoing faults
+	names   map[string]string         // by placement ID: its name and node, for the transcript
 	disks   diskBooks
 }
 
-// Times that planners are given to see what went wrong, and fleets to come to
-// rest.
+// The time allowed for the planner to notice a fault, and for the fleet to converge.
 const (
 	seenWithin = 45 * time.Minute
 	restWithin = 3 * time.Hour
@@ -39,11 +39,11 @@ func newBooks() books {
 	return books{wanted: map[string]*module.Module{}, runs: map[string]map[string]int{}, reached: map[string]bool{}, names: map[string]string{}, disks: newDiskBooks(), faulted: start, stirred: start}
 }
 
-// wrong notes that something goes wrong, and stir that anything happens.
+// noteFault records that a fault began or ended. noteActivity records any change.
 func (b *books) wrong(w *World) { b.faulted = w.now; b.stir(w) }
 func (b *books) stir(w *World)  { b.stirred = w.now }
 
-// placed is what a thing runs for a placement, if anything.
+// runningPlacement returns the module and name of the placement that t runs, if any.
 func placed(t sim.Entry) (of, name string, runs bool) {
 	if !t.Running() || t.From == nil || t.From.Container == nil {
 		return "", "", false
@@ -51,7 +51,7 @@ func placed(t sim.Entry) (of, name string, runs bool) {
 	return t.From.Container.Environment["MODULE"], t.From.Container.Name, true
 }
 
-// changed hears of everything that a host does.
+// onChange checks each resource change that an agent makes.
 func (b *books) changed(m *machine, was, is sim.Entry) {
 	if !m.on || m.gone {
 		return
@@ -74,8 +74,7 @@ func (b *books) changed(m *machine, was, is sim.Entry) {
 	}
 }
 
-// power hears that a machine has power, or has none any more, and with it what
-// runs there.
+// onPower updates the running counts when a machine gains or loses power.
 func (b *books) power(m *machine) {
 	by := -1
 	if m.on && !m.gone {
@@ -97,8 +96,8 @@ func (b *books) power(m *machine) {
 	}
 }
 
-// count notes that one more, or one less, runs, and sees that no more do than
-// may.
+// addRunning adjusts the count of a running placement and checks that the module does
+// not exceed its replica limit.
 func (b *books) count(w *World, of, name string, by int) {
 	if b.runs[of] == nil {
 		b.runs[of] = map[string]int{}
@@ -117,15 +116,16 @@ func (b *books) count(w *World, of, name string, by int) {
 		return
 	}
 	if n := b.runs[of][name]; n > 1 {
-		w.fail("%s runs on %d machines at once, and may run on one", name, n)
+		w.fail("%s runs on %d machines at once, want at most one", name, n)
 	}
 	if n := len(b.runs[of]); n > m.Place.Replicas {
-		w.fail("%d of %s run, of which there may be %d", n, of, m.Place.Replicas)
+		w.fail("%d replicas of %s are running, want at most %d", n, of, m.Place.Replicas)
 	}
 }
 
-// available sees that a host takes nothing away of which too little would stay,
-// unless something has gone wrong that planners may not have seen yet.
+// checkAvailability fails if an agent stops a replica and leaves fewer than the
+// minimum. It is skipped after a recent fault, which the planner may not have noticed
+// yet.
 func (b *books) available(m *machine, of, name string) {
 	want := b.wanted[of]
 	if want == nil || !m.acting || !b.reached[of] || b.bad > 0 || m.w.now.Sub(b.faulted) < seenWithin {
@@ -136,17 +136,17 @@ func (b *books) available(m *machine, of, name string) {
 		n = m.w.serving(of)
 	}
 	if n < want.Minimum() {
-		m.w.fail("%s is taken away on %s, and %d of %s stay, of which %d must", name, m.name, n, of, want.Minimum())
+		m.w.fail("%s was stopped on %s, leaving %d replicas of %s, want at least %d", name, m.name, n, of, want.Minimum())
 	}
 }
 
-// passedOver are entries of the feed that a transcript goes without.
+// omittedActions are the audit actions left out of transcripts.
 var passedOver = []string{"declare", "sign_certificate", "issue_token", "refresh", "label", "create_operator", "login"}
 
-// entry looks at what has happened.
+// onAuditEntry checks an audit entry and adds it to the transcript.
 func (b *books) entry(w *World, e api.AuditEntry) {
 	if strings.HasPrefix(e.Action, "expunge") && !strings.HasPrefix(e.Actor, "operator:") {
-		w.fail("%s was expunged by %s: nobody but an operator may", e.Subject, e.Actor)
+		w.fail("%s was expunged by %s, which is not an operator", e.Subject, e.Actor)
 	}
 	w.claimed(e)
 	b.disks.entry(w, e)
@@ -167,11 +167,11 @@ func (b *books) entry(w *World, e api.AuditEntry) {
 	w.say("%s %s", e.Action, about)
 }
 
-// target looks at a new one.
+// checkTarget checks a new target blueprint.
 func (b *books) target(w *World) {
 	w.load.Blueprints++
 	if rest := w.now.Sub(b.stirred); rest > restWithin {
-		w.fail("a blueprint is made although nothing has happened for %v", rest)
+		w.fail("a blueprint was created although nothing has changed for %v", rest)
 	}
 	_, target, err := w.plane.anchor.Target(w.ctx)
 	w.must(err)
@@ -185,11 +185,12 @@ func (b *books) target(w *World) {
 		}
 	}
 	for _, line := range blueprint.Lint(target) {
-		w.fail("the target must not be so: %s", line)
+		w.fail("invalid target blueprint: %s", line)
 	}
 }
 
-// there is what a machine runs, in words.
+// runningContainers returns the sorted names and images of the machine's running
+// containers.
 func (m *machine) there() (all []string) {
 	for ref, t := range m.node.Resources.Entries {
 		if ref.Kind() == resource.KindContainer && t.Running() && t.From != nil {
@@ -200,7 +201,7 @@ func (m *machine) there() (all []string) {
 	return all
 }
 
-// images are those of what a machine runs.
+// runningImages returns the images of the machine's running containers.
 func (m *machine) images() (all []string) {
 	for ref, t := range m.node.Resources.Entries {
 		if ref.Kind() == resource.KindContainer && t.Running() && t.From != nil {

@@ -9,16 +9,16 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// DiskBooks are what was said of adopted disks, and done to them.
+// diskInvariants tracks adopted disks and checks that each change to one has a cause.
 type diskBooks struct {
-	held   map[string]heldDisk // by id
-	seen   map[string][]string // by node: the identities of what its host said last
-	causes map[string]string   // by disk or node: what was done to it since the last look
-	on     map[string]string   // by placement: its disk
-	moved  bool                // the feed has, since the last look
+	held   map[string]heldDisk // by disk ID
+	seen   map[string][]string // by node: the disk identities that its agent last reported
+	causes map[string]string   // by disk or node ID: the kinds of change permitted since the last check
+	on     map[string]string   // disk ID by placement ID
+	moved  bool                // whether the audit log has advanced since the last check
 }
 
-// A heldDisk is an adopted disk as it was at the last look.
+// A trackedDisk is an adopted disk as of the last check.
 type heldDisk struct {
 	name string
 	is   api.NodeDisk
@@ -28,7 +28,7 @@ func newDiskBooks() diskBooks {
 	return diskBooks{held: map[string]heldDisk{}, seen: map[string][]string{}, causes: map[string]string{}, on: map[string]string{}}
 }
 
-// said notes which disks a host says that it has.
+// onHardwareReport records the disks that an agent reported.
 func (b *diskBooks) said(node string, h api.Hardware, err error) {
 	if err != nil {
 		return
@@ -39,7 +39,7 @@ func (b *diskBooks) said(node string, h api.Hardware, err error) {
 	}
 }
 
-// entry notes what may change a disk.
+// onAuditEntry records which disk changes the entry permits.
 func (b *diskBooks) entry(w *World, e api.AuditEntry) {
 	b.moved = true
 	kind, id, _ := strings.Cut(e.Subject, "/")
@@ -69,8 +69,8 @@ func (b *diskBooks) entry(w *World, e api.AuditEntry) {
 	}
 }
 
-// look sees that nothing has become of a disk that nobody did: least of all
-// because it was pulled.
+// checkChanges fails if a disk's policy or state changed without a cause. Pulling a
+// disk is not a cause.
 func (b *diskBooks) look(w *World) {
 	if !b.moved || len(b.held) == 0 {
 		return
@@ -80,10 +80,10 @@ func (b *diskBooks) look(w *World) {
 		was := b.held[d.ID]
 		why := b.causes[d.ID] + b.causes[d.NodeID]
 		if d.Policy != was.is.Policy && !strings.Contains(why, "policy") {
-			w.fail("disk %s is to be %s, and was to be %s: nobody said so", d.ID, d.Policy, was.is.Policy)
+			w.fail("disk %s has policy %s, previously %s, without an operator request", d.ID, d.Policy, was.is.Policy)
 		}
 		if d.State != was.is.State && !strings.Contains(why, "state") {
-			w.fail("disk %s is %s, and was %s: nothing was done to it", d.ID, d.State, was.is.State)
+			w.fail("disk %s has state %s, previously %s, without a cause", d.ID, d.State, was.is.State)
 		}
 		if d.State != was.is.State && d.State == api.DiskDecommissioned {
 			b.decommissioned(w, d)
@@ -94,7 +94,7 @@ func (b *diskBooks) look(w *World) {
 	clear(b.causes)
 }
 
-// disks are all that were ever adopted.
+// allDisks returns every disk that was ever adopted.
 func (w *World) disks() []api.NodeDisk {
 	all, err := w.plane.anchor.Disks(w.ctx)
 	w.must(err)
@@ -110,8 +110,7 @@ func (w *World) nameOf(d api.NodeDisk) string {
 	return d.ID
 }
 
-// decommissioned sees that nothing uses a disk that is: of a machine that is in the
-// fleet its host has said so.
+// checkUnused fails if a decommissioned disk is still in use on a machine in the fleet.
 func (b *diskBooks) decommissioned(w *World, d api.NodeDisk) {
 	m := w.nodes[d.NodeID]
 	if m == nil || m.nodeID != d.NodeID || m.gone {
@@ -119,16 +118,16 @@ func (b *diskBooks) decommissioned(w *World, d api.NodeDisk) {
 	}
 	for ref, t := range m.node.Resources.Entries {
 		if ref.Kind() == resource.KindDisk && t.State[resource.FieldID] == d.ID {
-			w.fail("disk %s is decommissioned, and %s has it mounted", d.ID, m.name)
+			w.fail("disk %s is decommissioned but still mounted on %s", d.ID, m.name)
 		}
 		if _, name, runs := placed(t); runs && b.on[t.From.Container.Environment["PLACEMENT"]] == d.ID {
-			w.fail("disk %s is decommissioned, and %s on %s runs on it", d.ID, name, m.name)
+			w.fail("disk %s is decommissioned but still used by %s on %s", d.ID, name, m.name)
 		}
 	}
 }
 
-// placed sees that a placement comes only to a disk that serves and is there, as far
-// as its host has said.
+// checkPlacement fails if a placement is assigned to a disk that is not in service or
+// is missing from the agent's last report.
 func (b *diskBooks) placed(w *World, node string, p *api.BlueprintPlacement) {
 	if p.Disk == "" || !p.Declared() || b.on[p.ID] == p.Disk {
 		return
@@ -140,13 +139,13 @@ func (b *diskBooks) placed(w *World, node string, p *api.BlueprintPlacement) {
 	case i < 0:
 		w.fail("%s is placed on disk %s, which %s does not have", p.Name, p.Disk, node)
 	case all[i].Policy != api.DiskPolicyInService || all[i].State != api.DiskInService:
-		w.fail("%s is placed on disk %s, which is to be %s and is %s", p.Name, p.Disk, all[i].Policy, all[i].State)
+		w.fail("%s is placed on disk %s, which has policy %s and state %s", p.Name, p.Disk, all[i].Policy, all[i].State)
 	case !slices.Contains(b.seen[node], all[i].Disk.Identity()):
-		w.fail("%s is placed on disk %s, which is not there", p.Name, p.Disk)
+		w.fail("%s is placed on disk %s, which is missing", p.Name, p.Disk)
 	}
 }
 
-// settledDisks holds the disks at the end against what operators asked for.
+// checkDisksConverged compares the final state of the disks with their policies.
 func (w *World) settledDisks(nodes []api.Node, target *api.Blueprint, report api.PlanReport) {
 	for _, d := range w.disks() {
 		n := slices.IndexFunc(nodes, func(n api.Node) bool { return n.ID == d.NodeID })
@@ -159,7 +158,7 @@ func (w *World) settledDisks(nodes []api.Node, target *api.Blueprint, report api
 			wants = api.DiskDecommissioned
 		}
 		if d.State != wants && !refused {
-			w.fail("disk %s is %s, and its policy is %s", d.ID, d.State, d.Policy)
+			w.fail("disk %s is %s, but its policy is %s", d.ID, d.State, d.Policy)
 		}
 		if w.books.wanted["volume"] == nil || d.State != api.DiskInService || d.MissingSince != nil || nodes[n].State != api.NodeInService || refused || target == nil {
 			continue
@@ -169,7 +168,7 @@ func (w *World) settledDisks(nodes []api.Node, target *api.Blueprint, report api
 				return p.Module == "volume" && p.Disk == d.ID && p.State == api.PlacementPlaced
 			})
 		}) {
-			w.fail("there is no volume on disk %s, and nobody says why", d.ID)
+			w.fail("disk %s has no volume, and the plan gives no reason", d.ID)
 		}
 	}
 }

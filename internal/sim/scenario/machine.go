@@ -14,46 +14,46 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// A machine is an imaginary one, and its host as a coroutine: that runs when it
-// is handed the turn, until it waits for time or for an answer.
+// A machine is a simulated machine whose agent runs as a coroutine. When resumed, the
+// agent runs until it sleeps or makes a call.
 type machine struct {
 	w    *World
 	name string
 	node *sim.Node
 
 	nodeID   string
-	key      string // the agent's
+	key      string // agent key
 	identity credential.Identity
-	gone     bool // an operator expunged it, or it was retired: nobody counts on it
-	away     bool // nothing comes through to it
+	gone     bool // expunged or retired, so its replicas do not count
+	away     bool // cut off from the network
 	skew     time.Duration
-	slow     time.Duration // what each message takes at most, beside the network
-	nextKey  string        // that a rekeying brought, until it is in its place
-	claims   []string      // of other schedulers, that are held
+	slow     time.Duration // maximum extra delay per message
+	nextKey  string        // the new key during a rekey
+	claims   []string      // IDs of the claims held by external schedulers
 
 	on      bool
 	boots   int
-	since   time.Time // it has power
+	since   time.Time // time of power-on
 	life    *sim.Session
 	next    func() (ask, bool)
 	stop    func()
-	wait    func(ask) reply // of the coroutine: hands the turn back until there is a reply
-	turn    int             // of its host: what was meant for an older one comes too late
+	wait    func(ask) reply // called by the coroutine; yields until there is a reply
+	turn    int             // counts resumptions, so that stale replies can be dropped
 	reply   reply
-	cut     bool  // its power went in the middle of an effect
-	ended   error // why its host ended by itself
-	counted bool  // what runs here is in the books
-	acting  bool  // it is its host's turn
+	cut     bool  // power was lost during an effect
+	ended   error // the error with which the agent exited
+	counted bool  // its placements are counted in the invariants
+	acting  bool  // its agent is running now
 	poll    *parked
-	looks   int                  // after the health of what runs here: the one that counts
-	up      map[string]time.Time // by placement, when it has caught up
-	sick    map[string]time.Time // by module, until when nothing of it is healthy here
+	looks   int                  // identifies the current probe loop; older loops stop
+	up      map[string]time.Time // by placement: when it will have caught up
+	sick    map[string]time.Time // by module: when the injected health failure ends
 }
 
-// An ask is what a host waits for: time, or an answer.
+// A request is a sleep or a call for which an agent is waiting.
 type ask struct {
 	sleep time.Duration
-	what  string // empty: time
+	what  string // name of the call; empty for a sleep
 	text  []byte
 	proof httpapi.Credentials
 }
@@ -63,7 +63,7 @@ type reply struct {
 	err  error
 }
 
-// rack puts a machine into the world, without power.
+// addMachine adds a powered-off machine to the simulation.
 func (w *World) rack(name string) *machine {
 	n := len(w.all) + 1
 	mac := fmt.Sprintf("52:54:00:79:%02x:%02x", n>>8, n&0xff)
@@ -81,12 +81,12 @@ func (w *World) rack(name string) *machine {
 	return m
 }
 
-// wiped is a machine on which nothing is any more.
+// wipe resets the machine to blank disks with no agent state.
 func (m *machine) wiped() {
 	m.node.SavedState, m.node.Resources = nil, sim.NewFakeResources()
 	m.node.OnSave = func(was, is agent.PersistedState) {
 		if is.Newest < was.Newest {
-			m.w.fail("%s goes from generation %d to the older %d", m.name, was.Newest, is.Newest)
+			m.w.fail("%s went from generation %d back to %d", m.name, was.Newest, is.Newest)
 		}
 	}
 	m.node.Resources.Mount = m.mount
@@ -96,7 +96,7 @@ func (m *machine) wiped() {
 	}
 }
 
-// powerOn starts the machine: what it runs comes up by itself, then its host.
+// powerOn starts the machine's existing containers and then its agent.
 func (m *machine) powerOn() {
 	if m.on || m.nodeID == "" {
 		return
@@ -125,7 +125,7 @@ func (m *machine) powerOn() {
 	m.resume(reply{})
 }
 
-// powerOff takes the power away.
+// powerOff stops the agent and cuts the power.
 func (m *machine) powerOff() {
 	if !m.on {
 		return
@@ -134,7 +134,7 @@ func (m *machine) powerOff() {
 	m.lose()
 }
 
-// lose is what a power cut leaves.
+// losePower applies the effects of a power cut.
 func (m *machine) lose() {
 	m.on = false
 	m.turn++
@@ -144,7 +144,7 @@ func (m *machine) lose() {
 	m.w.books.power(m)
 }
 
-// resume gives a host its turn.
+// resume runs the agent until it next waits or exits.
 func (m *machine) resume(r reply) {
 	m.turn++
 	m.reply, m.acting = r, true
@@ -155,20 +155,20 @@ func (m *machine) resume(r reply) {
 		m.handle(a)
 		m.lookSoon()
 	case m.cut:
-		m.w.say("%s loses its power in the middle of something", m.name)
+		m.w.say("%s loses power during a change", m.name)
 		m.lose()
 		m.w.after(m.w.between(time.Minute, 10*time.Minute), m.powerOn)
 	default:
 		m.lose()
 		m.gone = true
 		m.w.books.power(m)
-		if m.w.say("the host of %s ends: %v", m.name, m.ended); !errors.Is(m.ended, agent.ErrRetired) {
-			m.w.fail("the host of %s ended: %v", m.name, m.ended)
+		if m.w.say("the agent on %s exits: %v", m.name, m.ended); !errors.Is(m.ended, agent.ErrRetired) {
+			m.w.fail("the agent on %s exited unexpectedly: %v", m.name, m.ended)
 		}
 	}
 }
 
-// handle has what a host waits for come.
+// dispatch sends the agent's call or schedules the end of its sleep.
 func (m *machine) handle(a ask) {
 	if a.what != "" {
 		m.w.send(m, a)
@@ -178,15 +178,15 @@ func (m *machine) handle(a ask) {
 	m.w.after(a.sleep, func() { m.answer(turn, reply{}) })
 }
 
-// answer resumes a host that still waits for this.
+// deliverReply resumes the agent if it is still waiting for this reply.
 func (m *machine) answer(turn int, r reply) {
 	if m.on && m.turn == turn {
 		m.resume(r)
 	}
 }
 
-// hangUp is what a control plane notices of a machine that went silent: its poll
-// ends when its time is over.
+// abandonPoll leaves the machine's poll to time out, which is how the control plane
+// notices a silent machine.
 func (m *machine) hangUp() {
 	if p := m.poll; p != nil {
 		m.poll = nil
@@ -194,8 +194,8 @@ func (m *machine) hangUp() {
 	}
 }
 
-// nudge has a parked poll end as it would by itself within a minute, so that the
-// host does what is due.
+// expirePoll ends a parked poll within a minute, as a real one would, so that the agent
+// does its pending work.
 func (m *machine) nudge() {
 	m.w.after(m.w.between(time.Second, 55*time.Second), func() {
 		if p := m.poll; p != nil {
@@ -204,7 +204,7 @@ func (m *machine) nudge() {
 	})
 }
 
-// atRest tells whether the next reconcile would find what the last one left.
+// isConverged reports whether the next reconcile would change nothing.
 func (m *machine) atRest() bool {
 	for _, l := range m.life.LastReport.Lines {
 		if l.Outcome != resource.OutcomeOK {
@@ -214,8 +214,8 @@ func (m *machine) atRest() bool {
 	return m.life.LastReport.Outcome != resource.OutcomeFailed
 }
 
-// ownsWhatRuns tells whether its host knows that it made all that runs there: one
-// that has lost its record may not.
+// ownsRunning reports whether the ledger shows every running resource as created by the
+// agent. This may be false after the ledger is lost.
 func (m *machine) ownsWhatRuns() bool {
 	for ref, t := range m.node.Resources.Entries {
 		if o, _ := m.node.Resources.Get(ref); t.Running() && o.Origin != resource.OriginCreated {

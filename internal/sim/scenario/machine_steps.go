@@ -10,10 +10,10 @@ import (
 	"muster.internal/internal/credential"
 )
 
-// claim has another scheduler need this machine for a time.
+// addClaim has an external scheduler claim the machine for d.
 func (m *machine) claim(d time.Duration) error {
 	w := m.w
-	c, err := w.plane.as(operator).AddClaim(w.ctx, api.CreateClaimRequest{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "it has something here", Lease: int(min(max(2*d, api.MinClaimLease), api.MaxClaimLease) / time.Second)})
+	c, err := w.plane.as(operator).AddClaim(w.ctx, api.CreateClaimRequest{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "runs a workload here", Lease: int(min(max(2*d, api.MinClaimLease), api.MaxClaimLease) / time.Second)})
 	if err != nil {
 		return err
 	}
@@ -22,7 +22,7 @@ func (m *machine) claim(d time.Duration) error {
 	return nil
 }
 
-// release ends a claim, once there is somebody to hear it.
+// releaseClaim releases a claim, retrying while the control plane is down.
 func (m *machine) release(id string) {
 	if m.w.plane.c == nil {
 		m.w.after(time.Minute, func() { m.release(id) })
@@ -33,20 +33,20 @@ func (m *machine) release(id string) {
 	m.w.refused(err)
 }
 
-// claimed sees that nobody takes a machine away that another scheduler needs,
-// unless an operator said that it is gone.
+// checkClaims fails if a claimed node is decommissioned, unless an operator expunged
+// it.
 func (w *World) claimed(e api.AuditEntry) {
 	if e.Action != "decommission_node" {
 		return
 	}
 	for _, m := range w.all {
 		if len(m.claims) > 0 && !m.gone && w.named(e.Subject) == "node/"+m.name {
-			w.fail("%s is decommissioned, and is claimed", m.name)
+			w.fail("%s was decommissioned while claimed", m.name)
 		}
 	}
 }
 
-// lag has each message from and to a machine take up to so long, for a time.
+// addLatency delays each message to and from the machine by up to maxDelay, for d.
 func (m *machine) lag(most, d time.Duration) {
 	m.slow = most
 	m.w.books.wrong(m.w)
@@ -56,8 +56,8 @@ func (m *machine) lag(most, d time.Duration) {
 	})
 }
 
-// forget takes away what the host keeps on its disk of what it was told and of
-// what it owns, and restarts it: what runs there stays.
+// loseAgentState erases the agent's saved state and ledger, then restarts the machine.
+// Its resources remain.
 func (m *machine) forget() {
 	m.w.books.wrong(m.w)
 	if m.on {
@@ -69,24 +69,23 @@ func (m *machine) forget() {
 	m.w.after(time.Minute, m.powerOn)
 }
 
-// clone has another machine come that has a network card of this one. It must not
-// get anything of the one that is there.
+// enrollDuplicateNIC enrolls another machine with this machine's MAC address. It must
+// not take over this machine's node.
 func (m *machine) clone() {
 	r, err := m.enrol(strings.Replace(m.node.Facts.UUID, "5ca1ab1e", "c10ec10e", 1), m.node.Facts.Serial+"C", m.node.Facts.MACs)
 	m.w.refused(err)
 	if err == nil && r.NodeID == m.nodeID {
-		m.w.fail("a stranger with the network card of %s was let in as its node", m.name)
+		m.w.fail("a machine with the MAC address of %s was enrolled as its node", m.name)
 	}
 }
 
-// rekey is what a host does that is asked for another key pair: the next agent key
-// is kept before it is used, and takes the place of the old one with the first
-// certificate.
+// rekey rotates the agent key as the real agent does: it saves the new key before using
+// it, and drops the old key once the new one has obtained a certificate.
 func (l line) rekey() error {
 	m := l.machine
 	var k api.LinkKey
 	if err := m.call(callKey, nil, &k, httpapi.Credentials{Certificate: l.identity.Certificate}); api.IsCode(err, api.CodeConflict) {
-		return nil // nobody asks for it any more
+		return nil // the rekey is no longer requested
 	} else if err != nil {
 		return err
 	}
@@ -111,7 +110,8 @@ func (l line) takeNext() error {
 	return nil
 }
 
-// certified gets a certificate for a key pair.
+// requestCertificate obtains a certificate for the key pair in id, authenticating with
+// key.
 func (l line) certified(id credential.Identity, key string) error {
 	m := l.machine
 	csr, err := id.Request()
@@ -129,11 +129,11 @@ func (l line) certified(id credential.Identity, key string) error {
 	return nil
 }
 
-// ordered sees that no host was asked in vain.
+// checkCommandsDone fails if the node has pending commands.
 func (w *World) ordered(m *machine) {
 	n, err := w.plane.as(operator).Node(w.ctx, m.nodeID)
 	w.must(err)
 	for _, o := range n.Commands {
-		w.fail("%s was asked for %s and has not done it", m.name, o.Kind)
+		w.fail("%s has not completed command %s", m.name, o.Kind)
 	}
 }

@@ -9,28 +9,27 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// A network is what is between machines and the control plane. The zero value is
-// a good one.
+// A network describes the faults between machines and the control plane. The zero value
+// has none.
 type network struct {
-	loss, twice float64       // of a message, each way
-	delay       time.Duration // at most
+	loss, twice float64       // probability per message, in each direction
+	delay       time.Duration // maximum delay
 }
 
-// Times of the network.
+// Network delays and timeouts.
 const (
 	quick      = 20 * time.Millisecond
-	patience   = 30 * time.Second // of a host for an answer
-	pollIsOver = 75 * time.Second // and for one that may take its time
+	patience   = 30 * time.Second // the agent's timeout for an ordinary call
+	pollIsOver = 75 * time.Second // the agent's timeout for a long poll
 )
 
 var (
-	errSilence = errors.New("the control plane does not answer")
-	errRefused = errors.New("the control plane is not there: connection refused")
+	errSilence = errors.New("no response from the control plane")
+	errRefused = errors.New("cannot reach the control plane: connection refused")
 	errReset   = errors.New("the control plane closed the connection")
 )
 
-// transit is how long a message takes. Each takes its own time, and so they come
-// in another order.
+// latency returns a random delay for one message. Independent delays reorder messages.
 func (w *World) transit() time.Duration {
 	return w.between(time.Millisecond, max(quick, w.network.delay))
 }
@@ -42,7 +41,7 @@ func (w *World) transitOf(m *machine) time.Duration {
 	return w.transit() + w.between(0, m.slow)
 }
 
-// send brings a call to the control plane: once, twice or not at all.
+// send delivers a call to the control plane once, twice or not at all.
 func (w *World) send(m *machine, a ask) {
 	turn, copies := m.turn, 1
 	if w.chance(w.network.twice) {
@@ -57,7 +56,8 @@ func (w *World) send(m *machine, a ask) {
 	}
 }
 
-// unanswered has a host lose its patience, if nothing else comes.
+// scheduleTimeout fails the call after the agent's timeout, unless a reply arrives
+// first.
 func (w *World) unanswered(m *machine, turn int, a ask) {
 	limit := patience
 	if a.what == sim.CallNext {
@@ -66,7 +66,7 @@ func (w *World) unanswered(m *machine, turn int, a ask) {
 	w.after(limit, func() { m.answer(turn, reply{err: errSilence}) })
 }
 
-// reply brings an answer to a host, as it is on the wire.
+// sendReply delivers a serialized response to an agent.
 func (w *World) reply(m *machine, turn int, a ask, out any, err error) {
 	if m.away || w.chance(w.network.loss) {
 		w.unanswered(m, turn, a)
@@ -82,7 +82,7 @@ func (w *World) reply(m *machine, turn int, a ask, out any, err error) {
 	w.after(w.transitOf(m), func() { m.answer(turn, r) })
 }
 
-// overTheWire is a problem as whoever gets it reads it.
+// roundTripError returns err as a client would decode it.
 func overTheWire(err error) error {
 	var p *api.Problem
 	if !errors.As(err, &p) {

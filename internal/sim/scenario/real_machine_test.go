@@ -18,7 +18,7 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// An existence is a machine's with its line: for package sim.
+// A liveMachine runs a machine against a real musterd. It implements sim.Transport.
 type existence struct {
 	r        *reality
 	m        *machine
@@ -27,14 +27,14 @@ type existence struct {
 	done     sync.WaitGroup
 	began    time.Time
 	reboots  bool
-	slow     time.Duration // each call
+	slow     time.Duration // delay per call
 	identity credential.Identity
 	byKey    *client.Client
 	line     *client.Client
-	mu       sync.Mutex // of what it is, which the test looks at
+	mu       sync.Mutex // guards the machine's resources, which the test reads
 }
 
-// begin gives it power. What is done to its machine is done between end and begin.
+// powerOn starts the agent. Modify the machine only between powerOff and powerOn.
 func (e *existence) begin() {
 	e.ctx, e.stop = context.WithCancel(context.Background())
 	e.done.Go(func() {
@@ -50,8 +50,8 @@ func (e *existence) end() {
 	e.done.Wait()
 }
 
-// lookedAt is a life whose ground the test may look at between its acts, and whose
-// placements are up as soon as they run.
+// lockedSession applies declarations under the machine's lock, and reports placements
+// as healthy as soon as they run.
 type lookedAt struct {
 	*sim.Session
 	e *existence
@@ -84,7 +84,7 @@ func (e *existence) Expunged(tombstone string) bool {
 
 func (e *existence) Sleep(d time.Duration) error {
 	if e.reboots {
-		return errors.New("it restarts")
+		return errors.New("rebooting")
 	}
 	select {
 	case <-time.After(d):

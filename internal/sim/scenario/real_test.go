@@ -25,14 +25,14 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-var real = flag.Bool("real", false, "play the kept scenarios against a real musterd, too")
+var real = flag.Bool("real", false, "also play the saved scenarios against a real musterd")
 
-// TestReal plays the kept scenarios against a real musterd, with the same machines
-// over real TLS, and compares what it comes to. Of times only their order is played:
-// each step waits until the one before has come to rest.
+// TestReal plays the saved scenarios against a real musterd over TLS, and compares the
+// final state with the simulation's. Only the order of steps is preserved: each step
+// waits for the previous one to converge.
 func TestReal(t *testing.T) {
 	if !*real {
-		t.Skip("-real plays it")
+		t.Skip("run with -real")
 	}
 	program := filepath.Join(t.TempDir(), "musterd")
 	if out, err := exec.Command("go", "build", "-o", program, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {
@@ -58,25 +58,25 @@ func TestReal(t *testing.T) {
 		r.pass(s.Until + 24*time.Hour)
 		r.patiently(func() error {
 			if got := r.end(); !maps.Equal(got, want.end) {
-				return fmt.Errorf("it comes to\n%v\nand in the simulation to\n%v", got, want.end)
+				return fmt.Errorf("final state:\n%v\nsimulated final state:\n%v", got, want.end)
 			}
 			return nil
 		})
 	})
 }
 
-// A reality is a musterd as a process, and machines that live by the real time.
+// A liveFleet is a musterd process and machines that run in real time.
 type reality struct {
 	*testing.T
 	m        *process.Musterd
 	dead     bool
-	imagined *World // for its hardware
+	imagined *World // supplies the hardware
 	lives    map[string]*existence
-	now      time.Duration // of the scenario
-	endings  []ending      // by time
+	now      time.Duration // current scenario time
+	endings  []ending      // sorted by time
 }
 
-// An ending is when something is over that a step began.
+// An ending is the scheduled end of a temporary fault or claim.
 type ending struct {
 	at time.Duration
 	do func()
@@ -87,7 +87,7 @@ func (r *reality) after(d string, do func()) {
 	slices.SortStableFunc(r.endings, func(a, b ending) int { return cmp.Compare(a.at, b.at) })
 }
 
-// pass lets the scenario's time go on.
+// advanceTo advances the scenario time, running the endings that are due.
 func (r *reality) pass(to time.Duration) {
 	for ; len(r.endings) > 0 && r.endings[0].at <= to; r.endings = r.endings[1:] {
 		r.rest()
@@ -99,7 +99,8 @@ func (r *reality) pass(to time.Duration) {
 	r.now = to
 }
 
-// patiently tries until it works: what looked like rest may be a host that backs off.
+// retry calls try until it succeeds. A fleet that looks idle may have an agent that is
+// backing off.
 func (r *reality) patiently(try func() error) {
 	r.Helper()
 	err := try()
@@ -116,7 +117,7 @@ func (r *reality) must(err error) {
 	}
 }
 
-// pause takes the power from a machine, or from all, until resume.
+// pause powers off one machine, or "all", until resume is called.
 func (r *reality) pause(name string) (resume func()) {
 	paused := map[string]*existence{}
 	for n, e := range r.lives {
@@ -136,62 +137,62 @@ func (r *reality) pause(name string) (resume func()) {
 
 func (r *reality) play(verb string, rest []string) error {
 	switch verb {
-	case "want":
+	case "deploy":
 		m, err := wanted(rest[0], number(rest[1]))
 		r.must(err)
 		_, err = r.m.Admin.AddModule(r.Context(), api.AddModuleRequest{Module: *m})
 		return err
-	case "unwant":
+	case "undeploy":
 		return r.m.Admin.RemoveModule(r.Context(), rest[0])
 	case "adopt":
 		r.adopt(r.imagined.rack(rest[0]), labels(rest[1:]))
-	case "off", "away":
+	case "off", "partition":
 		r.after(rest[1], r.pause(rest[0]))
 	case "kill":
 		r.must(r.m.Kill())
 		r.dead = true
 		r.after(rest[0], func() { r.must(r.m.Serve(r.Context())); r.dead = false })
-	case "kill_on_commit": // from outside no commit can be aimed at
+	case "kill_on_commit": // a kill from outside the process cannot be timed to a commit
 		r.after(rest[0], func() { r.must(errors.Join(r.m.Kill(), r.m.Serve(r.Context()))) })
 	default:
 		if len(rest) == 0 || r.lives[rest[0]] == nil {
-			r.Fatalf("%s is played in the simulation alone", verb)
+			r.Fatalf("step %s is supported only in the simulation", verb)
 		}
 		return r.operate(r.lives[rest[0]], verb, rest[1:])
 	}
 	return nil
 }
 
-// operate does what a step says of one machine.
+// play executes a step that concerns one machine.
 func (r *reality) operate(e *existence, verb string, rest []string) (err error) {
 	ctx, admin, m := r.Context(), r.m.Admin, e.m
 	switch verb {
 	case "label":
 		_, err = admin.LabelNode(ctx, m.nodeID, api.LabelChange{Set: labels(rest)})
-	case "order":
+	case "command":
 		_, err = admin.SendCommand(ctx, m.nodeID, api.CommandKind(rest[0]))
 	case "disk":
 		err = m.raiseDisk(admin, m.drive(rest[0]), rest[1])
 	case "node":
 		if rest[0] == "expunge" {
-			_, err = admin.ExpungeNode(ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "a scenario says so"})
+			_, err = admin.ExpungeNode(ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "scenario step"})
 		} else {
 			_, err = admin.TransitionNode(ctx, m.nodeID, api.Event(rest[0]))
 		}
 	case "claim":
-		c, err := admin.AddClaim(ctx, api.CreateClaimRequest{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "it has something here", Lease: 3600})
+		c, err := admin.AddClaim(ctx, api.CreateClaimRequest{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "runs a workload here", Lease: 3600})
 		r.must(err)
 		r.after(rest[0], func() { _, err := admin.ReleaseClaim(ctx, c.ID); r.must(err) })
-	case "clone":
+	case "duplicate_nic":
 		facts := m.node.Facts
 		facts.UUID, facts.Serial = "c10ec10e"+facts.UUID[8:], facts.Serial+"C"
 		if _, err := r.enrol(facts); !api.IsCode(err, api.CodeConflict) {
-			r.Fatalf("a stranger with the network card of %s hears %v", m.name, err)
+			r.Fatalf("enrolling a machine with the MAC address of %s: got %v, want a conflict", m.name, err)
 		}
 	case "readd":
 		n, err := admin.Node(ctx, m.nodeID)
 		if r.must(err); n.State != api.NodeDecommissioned {
-			return fmt.Errorf("%s has not left", m.name)
+			return fmt.Errorf("%s is not decommissioned", m.name)
 		}
 		if e.end(); n.Expunged != nil {
 			_, err := admin.TransitionRegistration(ctx, m.node.Facts.UUID, lifecycle.Readmit)
@@ -205,19 +206,20 @@ func (r *reality) operate(e *existence, verb string, rest []string) (err error) 
 	return err
 }
 
-// tamper changes a machine while none runs: disks go from one to another.
+// tamper modifies a machine. It pauses all machines, because disks can move between
+// them.
 func (r *reality) tamper(e *existence, verb string, rest []string) {
 	defer r.pause("all")()
 	switch m := e.m; verb {
 	case "slow":
 		e.slow = min(span(rest[0]), time.Second)
 		r.after(rest[1], func() { defer r.pause(m.name)(); e.slow = 0 })
-	case "forget":
+	case "lose_state":
 		m.node.SavedState = nil
 		m.node.Resources.LoseLedger()
-	case "lie":
+	case "fail_silently":
 		m.node.Resources.Faults.SilentFailures = number(rest[0])
-		for range number(rest[0]) { // a start stands in for the reconcile of ten minutes
+		for range number(rest[0]) { // a restart replaces the ten-minute reconcile
 			r.after("24h", func() { r.pause(m.name)() })
 		}
 	case "pull":
@@ -227,7 +229,7 @@ func (r *reality) tamper(e *existence, verb string, rest []string) {
 	case "blank":
 		m.drive(rest[0]).holds = ""
 	default:
-		r.Fatalf("%s is played in the simulation alone", verb)
+		r.Fatalf("step %s is supported only in the simulation", verb)
 	}
 	for _, m := range r.imagined.all {
 		m.refit()
@@ -244,7 +246,7 @@ func (r *reality) enrol(facts inventory.Facts) (api.EnrollReply, error) {
 }
 
 func (r *reality) adopt(m *machine, labels map[string]string) {
-	m.node.Resources.Changed, m.node.OnSave = nil, nil // the simulation's books
+	m.node.Resources.Changed, m.node.OnSave = nil, nil // disable the simulation's invariant checks
 	reply, err := r.enrol(m.node.Facts)
 	r.must(err)
 	m.nodeID, m.key = reply.NodeID, reply.APIKey
@@ -257,7 +259,7 @@ func (r *reality) adopt(m *machine, labels map[string]string) {
 	e.begin()
 }
 
-// rest waits until nobody has anything to do for a moment.
+// waitIdle waits until the fleet's state has stopped changing.
 func (r *reality) rest() {
 	var was string
 	for same, end := 0, time.Now().Add(5*time.Minute); same < 8 && !r.dead; {
@@ -276,12 +278,12 @@ func (r *reality) rest() {
 			same = 0
 		}
 		if was = string(text); time.Now().After(end) {
-			r.must(errors.New("it does not come to rest: " + was))
+			r.must(errors.New("the fleet did not converge: " + was))
 		}
 	}
 }
 
-// end is what it has come to, as the simulation counts it.
+// finalCounts summarizes the fleet in the same way as the simulation.
 func (r *reality) end() map[string]int {
 	all := map[string]int{}
 	nodes, err := r.m.Admin.Nodes(r.Context())
@@ -289,13 +291,13 @@ func (r *reality) end() map[string]int {
 	for _, n := range nodes {
 		all["nodes "+string(n.State)]++
 		for _, e := range r.lives {
-			if e.m.nodeID != n.ID { // of one that has left nothing may run, so that counts too
+			if e.m.nodeID != n.ID { // removed nodes are counted too, because they must run nothing
 				continue
 			}
 			detail, err := r.m.Admin.Node(r.Context(), n.ID)
 			r.must(err)
 			for _, o := range detail.Commands {
-				all["not done: "+string(o.Kind)]++
+				all["pending command: "+string(o.Kind)]++
 			}
 			e.mu.Lock()
 			for _, image := range e.m.images() {

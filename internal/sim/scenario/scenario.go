@@ -10,15 +10,15 @@ import (
 	"time"
 )
 
-// A Scenario is what happens to a fleet from outside.
+// A Scenario is a timed list of operator actions and faults.
 type Scenario struct {
 	Comment []string
 	Seed    uint64
-	Until   time.Duration // when everything must have come to rest
-	Steps   []Step        // by time
+	Until   time.Duration // time by which the fleet must have converged
+	Steps   []Step        // sorted by time
 }
 
-// A Step is one thing that an operator does, or that goes wrong.
+// A Step is one operator action or fault.
 type Step struct {
 	At    time.Duration
 	Words []string
@@ -26,7 +26,7 @@ type Step struct {
 
 func (s Step) String() string { return "at " + spell(s.At) + " " + strings.Join(s.Words, " ") }
 
-// spell writes a time without the zeros at its end.
+// formatDuration formats d without trailing zero units.
 func spell(d time.Duration) string {
 	s := d.String()
 	if strings.HasSuffix(s, "m0s") {
@@ -38,7 +38,7 @@ func spell(d time.Duration) string {
 	return s
 }
 
-// String is the scenario as Parse reads it.
+// String formats the scenario in the syntax that Parse accepts.
 func (s Scenario) String() string {
 	b := new(strings.Builder)
 	for _, c := range s.Comment {
@@ -52,34 +52,35 @@ func (s Scenario) String() string {
 	return b.String()
 }
 
-// Parse reads a scenario: a line "seed N", lines "at TIME STEP", a line "until
-// TIME". Lines that begin with # are comments, and those that begin with a space
-// are a transcript, which is passed over. Steps are:
+// Parse reads a scenario: a line "seed N", lines "at TIME STEP", and a line "until
+// TIME". Lines that begin with # are comments. Lines that begin with a space are a
+// transcript and are ignored. In the steps below, D is a duration.
 //
-//	adopt MACHINE [LABEL=VALUE]...     a machine comes, with a token
-//	label MACHINE LABEL=VALUE...
-//	want MODULE VERSION                of those that Modules names
-//	unwant MODULE
-//	node MACHINE EVENT                 quiesce, resume, no_provision, graceful_remove, expunge
-//	readd MACHINE [LABEL=VALUE]...     the same hardware, wiped, comes again
-//	twin MACHINE                       another one comes with its UUID
-//	clone MACHINE                      another one comes with its network card
-//	order MACHINE ORDER                report_now, rekey, reboot or reboot_drained
-//	claim MACHINE D                    another scheduler needs it
-//	net [loss=P] [twice=P] [delay=D]   what the network is from now on; bare: good
-//	away MACHINE D                     nothing comes through to it
-//	slow MACHINE DELAY D               each message of it takes up to so long
-//	off MACHINE|all D                  no power
-//	cut MACHINE N                      its power goes in the N-th effect from now
-//	lie MACHINE N                      the next N effects do nothing, and say that they did
-//	jump MACHINE D                     its clock is set
-//	forget MACHINE                     what its host keeps on its disk is lost
-//	sick MACHINE MODULE D              nothing of it is healthy there
-//	pull MACHINE DISK                  the disk is taken out: 0 or 1, or n2.1 for one that came with n2
-//	plug MACHINE DISK                  and put in, wherever it was
-//	blank MACHINE DISK                 somebody empties it
-//	disk MACHINE DISK EVENT            adopt, remove, keep, expunge
-//	kill D, kill_on_commit D           the control plane, at once or between a commit and what it sends
+//	adopt MACHINE [LABEL=VALUE]...         enroll a new machine with a token
+//	label MACHINE LABEL=VALUE...           set labels
+//	deploy MODULE VERSION                  set the desired version of a catalog module
+//	undeploy MODULE                        remove a module
+//	node MACHINE EVENT                     quiesce, resume, no_provision, graceful_remove or expunge
+//	readd MACHINE [LABEL=VALUE]...         wipe the machine and enroll it again
+//	duplicate_uuid MACHINE                 enroll another machine with the same UUID
+//	duplicate_nic MACHINE                  enroll another machine with the same MAC address
+//	command MACHINE KIND                   report_now, rekey, reboot or reboot_drained
+//	claim MACHINE D                        an external scheduler claims the node
+//	net [loss=P] [duplicate=P] [delay=D]   set network faults; no arguments clears them
+//	partition MACHINE D                    drop all its messages
+//	slow MACHINE DELAY D                   delay each of its messages by up to DELAY
+//	off MACHINE|all D                      cut the power
+//	power_cut MACHINE N                    cut the power during the Nth effect from now
+//	fail_silently MACHINE N                the next N effects report success but do nothing
+//	shift_clock MACHINE D                  move its clock by D
+//	lose_state MACHINE                     erase the agent's saved state and ledger
+//	unhealthy MACHINE MODULE D             fail the module's health checks on the machine
+//	pull MACHINE DISK                      remove a disk: 0, 1, or n2.1 for one that came with n2
+//	plug MACHINE DISK                      insert a disk, wherever it was
+//	blank MACHINE DISK                     erase a disk
+//	disk MACHINE DISK EVENT                adopt, remove, keep or expunge
+//	kill D                                 kill the control plane
+//	kill_on_commit D                       kill it between a commit and the response
 func Parse(text io.Reader) (s Scenario, err error) {
 	in := bufio.NewScanner(text)
 	for n := 1; in.Scan(); n++ {
@@ -91,38 +92,38 @@ func Parse(text io.Reader) (s Scenario, err error) {
 			s.Comment = append(s.Comment, strings.TrimSpace(in.Text()[1:]))
 		case words[0] == "seed" && len(words) == 2:
 			if s.Seed, err = strconv.ParseUint(words[1], 10, 64); err != nil {
-				return s, wrong("a seed is a number")
+				return s, wrong("the seed must be a number")
 			}
 		case words[0] == "until" && len(words) == 2:
 			if s.Until, err = time.ParseDuration(words[1]); err != nil {
-				return s, wrong("until when?")
+				return s, wrong("invalid duration")
 			}
 		case words[0] == "at" && len(words) > 2:
 			step := Step{Words: words[2:]}
 			if step.At, err = time.ParseDuration(words[1]); err != nil {
-				return s, wrong("at what time?")
+				return s, wrong("invalid step time")
 			}
 			if err := step.check(); err != nil {
 				return s, wrong(err.Error())
 			}
 			s.Steps = append(s.Steps, step)
 		default:
-			return s, wrong("is neither seed, nor at, nor until")
+			return s, wrong(`expected "seed", "at" or "until"`)
 		}
 	}
 	slices.SortStableFunc(s.Steps, func(a, b Step) int { return int(a.At - b.At) })
 	return s, in.Err()
 }
 
-// words is how many a step has at least, and what the last one is.
+// stepSyntax gives each step's minimum number of words and the type of its last word.
 var words = map[string]struct {
 	least int
 	last  string
 }{
-	"adopt": {2, ""}, "label": {3, ""}, "want": {3, "number"}, "unwant": {2, ""}, "node": {3, ""}, "readd": {2, ""}, "twin": {2, ""}, "net": {1, ""},
-	"away": {3, "time"}, "off": {3, "time"}, "cut": {3, "number"}, "lie": {3, "number"}, "jump": {3, "time"}, "sick": {4, "time"}, "pull": {3, ""}, "plug": {3, ""},
+	"adopt": {2, ""}, "label": {3, ""}, "deploy": {3, "number"}, "undeploy": {2, ""}, "node": {3, ""}, "readd": {2, ""}, "duplicate_uuid": {2, ""}, "net": {1, ""},
+	"partition": {3, "time"}, "off": {3, "time"}, "power_cut": {3, "number"}, "fail_silently": {3, "number"}, "shift_clock": {3, "time"}, "unhealthy": {4, "time"}, "pull": {3, ""}, "plug": {3, ""},
 	"blank": {3, ""}, "disk": {4, ""},
-	"clone": {2, ""}, "order": {3, ""}, "claim": {3, "time"}, "slow": {4, "time"}, "forget": {2, ""},
+	"duplicate_nic": {2, ""}, "command": {3, ""}, "claim": {3, "time"}, "slow": {4, "time"}, "lose_state": {2, ""},
 	"kill": {2, "time"}, "kill_on_commit": {2, "time"},
 }
 
@@ -131,9 +132,9 @@ func (s Step) check() error {
 	last := s.Words[len(s.Words)-1]
 	switch {
 	case !known:
-		return fmt.Errorf("there is no step %q", s.Words[0])
+		return fmt.Errorf("unknown step %q", s.Words[0])
 	case len(s.Words) < w.least:
-		return fmt.Errorf("%s has %d words", s.Words[0], w.least)
+		return fmt.Errorf("step %s needs at least %d words", s.Words[0], w.least)
 	case w.last == "number":
 		_, err := strconv.Atoi(last)
 		return err
@@ -143,8 +144,8 @@ func (s Step) check() error {
 	case s.Words[0] == "net":
 		_, err := parseNetwork(s.Words[1:])
 		return err
-	case s.Words[0] == "want" && catalogue[s.Words[1]] == "":
-		return fmt.Errorf("there is no module %q", s.Words[1])
+	case s.Words[0] == "deploy" && catalogue[s.Words[1]] == "":
+		return fmt.Errorf("unknown module %q", s.Words[1])
 	}
 	return nil
 }
@@ -155,12 +156,12 @@ func parseNetwork(words []string) (n network, err error) {
 		switch name {
 		case "loss":
 			n.loss, err = strconv.ParseFloat(value, 64)
-		case "twice":
+		case "duplicate":
 			n.twice, err = strconv.ParseFloat(value, 64)
 		case "delay":
 			n.delay, err = time.ParseDuration(value)
 		default:
-			err = fmt.Errorf("a network has no %q", name)
+			err = fmt.Errorf("unknown network setting %q", name)
 		}
 		if err != nil {
 			return n, err
@@ -169,7 +170,7 @@ func parseNetwork(words []string) (n network, err error) {
 	return n, nil
 }
 
-// labels reads LABEL=VALUE words.
+// parseLabels parses LABEL=VALUE words.
 func labels(words []string) map[string]string {
 	all := map[string]string{}
 	for _, word := range words {

@@ -13,11 +13,11 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the transcripts")
 
-// kept runs a test of each scenario in testdata.
+// forEachScenario runs test as a subtest for each scenario in testdata.
 func kept(t *testing.T, test func(t *testing.T, file, text string, s Scenario)) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
-		t.Fatal("there are no scenarios", err)
+		t.Fatal("no scenarios found:", err)
 	}
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
@@ -35,7 +35,8 @@ func kept(t *testing.T, test func(t *testing.T, file, text string, s Scenario)) 
 	}
 }
 
-// TestScenarios plays the kept scenarios. Each has its transcript below it.
+// TestScenarios plays the saved scenarios and compares each with the transcript in its
+// file.
 func TestScenarios(t *testing.T) {
 	kept(t, func(t *testing.T, file, text string, s Scenario) {
 		r, err := Run(t.Context(), s)
@@ -52,29 +53,29 @@ func TestScenarios(t *testing.T) {
 				t.Fatal(err)
 			}
 		} else if got != text {
-			t.Errorf("it came otherwise; -update rewrites the transcript:\n%s", difference(text, got))
+			t.Errorf("transcript differs; run with -update to rewrite it:\n%s", difference(text, got))
 		}
 	})
 }
 
-// difference shows the first lines that differ.
+// firstDifference describes the first line that differs.
 func difference(want, got string) string {
 	a, b := strings.Split(want, "\n"), strings.Split(got, "\n")
 	for i := range min(len(a), len(b)) {
 		if a[i] != b[i] {
-			return fmt.Sprintf("line %d was\n%s\nand is\n%s", i+1, a[i], b[i])
+			return fmt.Sprintf("line %d: want\n%s\ngot\n%s", i+1, a[i], b[i])
 		}
 	}
-	return fmt.Sprintf("%d lines were, and %d are", len(a), len(b))
+	return fmt.Sprintf("want %d lines, got %d", len(a), len(b))
 }
 
 var (
-	seeds = flag.Int("seeds", 0, "how many seeds to run; 0: a short list")
-	from  = flag.Uint64("from", 1, "the first of them")
+	seeds = flag.Int("seeds", 0, "number of seeds to run; 0 runs a short default list")
+	from  = flag.Uint64("from", 1, "first seed")
 )
 
-// TestSeeds plays what seeds make up. One that fails is made smaller and printed,
-// to be kept in testdata.
+// TestSeeds plays generated scenarios. A failing one is minimized and printed, so that
+// it can be added to testdata.
 func TestSeeds(t *testing.T) {
 	list := []uint64{1}
 	if *seeds > 0 {
@@ -102,12 +103,12 @@ func TestSeeds(t *testing.T) {
 			if s, r, err = Shrink(t.Context(), s, tries); err != nil {
 				t.Fatal(err)
 			}
-			t.Errorf("seed %d: %s\nPut this into world/testdata/NAME.txt to keep it:\n%s%s", seed, strings.Join(r.Wrong, "\n"), s, r)
+			t.Errorf("seed %d: %s\nTo keep it, save this as internal/sim/scenario/testdata/NAME.txt:\n%s%s", seed, strings.Join(r.Wrong, "\n"), s, r)
 		})
 	}
 }
 
-// TestSame: a seed comes to the same end, event for event.
+// TestDeterministic checks that a seed always produces the same transcript.
 func TestSame(t *testing.T) {
 	s := Generate(4)
 	s.Steps, s.Until = s.Steps[:12], s.Steps[12].At
@@ -118,19 +119,19 @@ func TestSame(t *testing.T) {
 			t.Fatal(err)
 		}
 		if was != "" && was != r.String() {
-			t.Fatalf("the same seed came to another end:\n%s", difference(was, r.String()))
+			t.Fatalf("two runs of the same seed differ:\n%s", difference(was, r.String()))
 		}
 		was = r.String()
 	}
 }
 
 var (
-	nodes = flag.Int("nodes", 0, "how many machines TestMonth has; 0: a few")
-	days  = flag.Int("days", 3, "and for how long")
+	nodes = flag.Int("nodes", 0, "number of machines in TestMonth; 0 selects a small fleet")
+	days  = flag.Int("days", 3, "simulated days in TestMonth")
 )
 
-// TestMonth is a large fleet at work: something is done every day, and power fails
-// once everywhere. Nobody may storm the control plane when that is back.
+// TestMonth runs a large fleet with one operation a day, including a fleet-wide power
+// outage. Agents must not overload the control plane when power returns.
 func TestMonth(t *testing.T) {
 	n := *nodes
 	if n == 0 {
@@ -145,21 +146,21 @@ func TestMonth(t *testing.T) {
 		t.Error(wrong)
 	}
 	if most := n/5 + 20; r.Load.Return > most {
-		t.Errorf("hosts made %d calls in one second after power came back, and should make at most %d", r.Load.Return, most)
+		t.Errorf("agents made %d calls in one second after power returned, want at most %d", r.Load.Return, most)
 	}
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
 	t.Logf("%d nodes for %d days: %+v in %v, %d MB from the system", n, *days, r.Load, time.Since(began), memory.Sys>>20)
 }
 
-// month is what is done to n machines.
+// monthScenario returns the TestMonth scenario for n machines.
 func month(n, days int) Scenario {
 	s := Scenario{Seed: 9, Until: time.Duration(days) * 24 * time.Hour}
 	at := func(d time.Duration, format string, args ...any) {
 		s.Steps = append(s.Steps, Step{d, strings.Fields(fmt.Sprintf(format, args...))})
 	}
 	for _, m := range []string{"time", "db", "web", "one"} {
-		at(0, "want %s 1", m)
+		at(0, "deploy %s 1", m)
 	}
 	for i := range n {
 		at(time.Duration(i/20)*2*time.Minute, "adopt n%d rack=r%d", i+1, i/20%20)
@@ -169,16 +170,16 @@ func month(n, days int) Scenario {
 		name := fmt.Sprintf("n%d", day*7%n+1)
 		switch day % 5 {
 		case 0:
-			at(noon, "want time %d", day)
+			at(noon, "deploy time %d", day)
 		case 1:
 			at(noon, "off all 1h")
 		case 2:
 			at(noon, "node %s graceful_remove", name)
 			at(noon+6*time.Hour, "readd %s rack=r1", name)
 		case 3:
-			at(noon, "away %s 20h", name)
+			at(noon, "partition %s 20h", name)
 		case 4:
-			at(noon, "want db %d", day)
+			at(noon, "deploy db %d", day)
 		}
 	}
 	return s

@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// Shrink drops steps for as long as what is left goes wrong in the same way, at
-// most so many tries, and returns the smallest scenario that does with what it
-// comes to.
+// Shrink removes steps from a failing scenario for as long as it still fails in the
+// same way, using at most maxRuns extra runs. It returns the smallest such scenario and
+// its result.
 func Shrink(ctx context.Context, s Scenario, tries int) (Scenario, Result, error) {
 	smallest, err := Run(ctx, s)
 	if err != nil || len(smallest.Wrong) == 0 {

@@ -1,19 +1,18 @@
-// Package scenario is a whole fleet in one goroutine: imaginary machines that live
-// by the real host, the real control plane on a store in memory, and a network
-// between them that loses, doubles, delays and reorders. One heap of times drives
-// all of it, and one seed decides what is left to chance: the same scenario comes
-// to the same end.
+// Package scenario simulates a whole fleet in one goroutine. Simulated machines run the
+// real agent logic against the real control plane with an in-memory database, over a
+// network that loses, duplicates, delays and reorders messages. One event queue drives
+// everything and one seed supplies all randomness, so a scenario always has the same
+// result.
 //
-// After each event what must always hold is looked at, and once all faults have
-// ceased everything must come to what operators asked for. A scenario is a text
-// (see Parse); one that fails is made smaller (see Shrink) and printed to be kept.
+// Invariants are checked after each event. Once the faults have ended, the fleet must
+// converge on what operators requested. Scenarios are text (see [Parse]); a failing one
+// can be minimized (see [Shrink]) and saved as a regression test.
 //
-// It must never be kinder than the real thing, nor decide anything that the real
-// thing decides. A machine at rest costs no event: its poll stays parked until the
-// change feed names its node, where a real one is answered "nothing new" every
-// minute and asks again; and the reconcile of ten minutes is left out while
-// nothing on the machine has changed since one that found everything as declared,
-// for it would read, compare and report the same.
+// The simulation must be no more forgiving than a real fleet, and must leave every
+// decision to the real code. It takes two shortcuts so that an idle machine costs no
+// events. Its poll stays parked until the audit log mentions its node, whereas a real
+// poll times out and is repeated every minute. And its ten-minute reconcile is skipped
+// while the machine is unchanged since a reconcile that found no drift.
 package scenario
 
 import (
@@ -29,10 +28,10 @@ import (
 	"muster.internal/api"
 )
 
-// start is when every world begins.
+// startTime is the simulated time at which every scenario begins.
 var start = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 
-// A World is a fleet in time.
+// A simulation is the state of one scenario run.
 type World struct {
 	ctx     context.Context
 	dice    *rand.Rand
@@ -42,40 +41,41 @@ type World struct {
 	dir     string
 	network network
 	plane   plane
-	all     []*machine // in the order in which they came
+	all     []*machine // in order of creation
 	names   map[string]*machine
-	nodes   map[string]*machine // by id; of one that came back, each of them
+	nodes   map[string]*machine // by node ID; a machine that rejoined has several
 	drives  map[string]*drive   // by name
 	books   books
 	load    Load
 	said    []string
 	wrong   []string
-	kind    string // of the first of them
+	kind    string // format string of the first failure
 	end     map[string]int
 }
 
-// A Load is what a world had to do.
+// Load counts the work done during a run.
 type Load struct {
 	Events, Calls, Plans, Blueprints int
-	Busiest                          int // calls in one second
-	Return                           int // and in one second of the half hour after power came back everywhere
+	Busiest                          int // peak calls per second
+	Return                           int // peak calls per second in the 30 minutes after a fleet-wide power outage
 	second                           int64
 	inSecond                         int
-	returned                         int64 // until when that half hour is
+	returned                         int64 // end of those 30 minutes, in Unix seconds
 }
 
-// A Result is how a world went.
+// A Result is the outcome of a run.
 type Result struct {
 	Transcript []string
-	Wrong      []string // what must not be, or did not come to be
+	Wrong      []string // violated invariants and convergence failures
 	Load       Load
-	kind       string         // of what went wrong first
-	end        map[string]int // how many nodes are in each state, and run each version of each module
+	kind       string         // format string of the first failure
+	end        map[string]int // number of nodes in each state and of replicas of each module version
 }
 
-// Run plays a scenario to its end.
+// Run plays a scenario to its end or its first failure. Failures are reported in the
+// Result; an error means that the simulation could not start.
 func Run(ctx context.Context, s Scenario) (r Result, err error) {
-	dir, err := os.MkdirTemp("", "muster-world")
+	dir, err := os.MkdirTemp("", "muster-scenario")
 	if err != nil {
 		return r, err
 	}
@@ -105,7 +105,7 @@ func (w *World) close() {
 	w.plane.end()
 }
 
-// run has happen what is due until a time, or until something is wrong.
+// run processes events until the given time or the first failure.
 func (w *World) run(until time.Time) {
 	for len(w.wrong) == 0 && w.ctx.Err() == nil && len(w.queue) > 0 && !w.queue[0].at.After(until) {
 		e := heap.Pop(&w.queue).(event)
@@ -115,7 +115,7 @@ func (w *World) run(until time.Time) {
 		w.plane.follow()
 	}
 	if err := w.ctx.Err(); err != nil {
-		w.fail("it took too long: %v", err)
+		w.fail("the simulation timed out: %v", err)
 	} else if len(w.wrong) == 0 {
 		w.now = until
 	}
@@ -128,19 +128,19 @@ func (w *World) at(t time.Time, do func()) {
 
 func (w *World) after(d time.Duration, do func()) { w.at(w.now.Add(d), do) }
 
-// between is a time from least to most.
+// randomDuration returns a duration from least to most, inclusive.
 func (w *World) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(w.dice.Int64N(int64(most-least)+1))
 }
 
 func (w *World) chance(p float64) bool { return p > 0 && w.dice.Float64() < p }
 
-// say adds a line to the transcript.
+// logf adds a line to the transcript.
 func (w *World) say(format string, args ...any) {
 	w.said = append(w.said, clock(w.now.Sub(start))+" "+fmt.Sprintf(format, args...))
 }
 
-// fail says what must not be.
+// fail records a violated invariant.
 func (w *World) fail(format string, args ...any) {
 	text := w.named(fmt.Sprintf(format, args...))
 	if w.kind == "" {
@@ -148,25 +148,25 @@ func (w *World) fail(format string, args ...any) {
 	}
 	if !slices.Contains(w.wrong, text) {
 		w.wrong = append(w.wrong, text)
-		w.say("WRONG: %s", text)
+		w.say("FAIL: %s", text)
 	}
 }
 
-// must is for what cannot fail unless the world itself is broken.
+// must records an error that indicates a bug in the simulation itself.
 func (w *World) must(err error) {
 	if err != nil {
-		w.fail("the world is broken: %v", err)
+		w.fail("internal simulation error: %v", err)
 	}
 }
 
-// clock spells a time since the beginning.
+// formatElapsed formats a time since the start of the scenario.
 func clock(d time.Duration) string {
 	days := d / (24 * time.Hour)
 	d -= days * 24 * time.Hour
 	return fmt.Sprintf("%dd %02d:%02d:%02d", days, int(d.Hours()), int(d.Minutes())%60, int(d.Seconds())%60)
 }
 
-// named puts names in the place of ids.
+// replaceIDs replaces node IDs, UUIDs and disk IDs in text with their scenario names.
 func (w *World) named(text string) string {
 	for id, m := range w.nodes {
 		text = strings.ReplaceAll(text, id, m.name)
@@ -180,7 +180,7 @@ func (w *World) named(text string) string {
 	return text
 }
 
-// operator is who does what a scenario says.
+// operator is the caller for a scenario's operator actions.
 var operator = api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.1"}
 
 type event struct {
@@ -204,7 +204,7 @@ func (q *events) Pop() any {
 	return x
 }
 
-// String is the transcript as a scenario file has it.
+// String formats the transcript as it appears in a scenario file.
 func (r Result) String() string {
 	b := new(strings.Builder)
 	for _, line := range r.Transcript {

@@ -14,14 +14,13 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// play does what a step says. What the control plane refuses an operator is in
-// the transcript.
+// play executes one step. Rejected operator requests are recorded in the transcript.
 func (w *World) play(s Step) {
 	verb, rest := s.Words[0], s.Words[1:]
 	w.say("> %s", strings.Join(s.Words, " "))
 	w.books.stir(w)
-	if w.plane.c == nil && slices.Contains([]string{"adopt", "label", "want", "unwant", "node", "readd", "twin", "clone", "order", "claim", "disk"}, verb) {
-		w.after(time.Minute, func() { w.play(s) }) // operators try again
+	if w.plane.c == nil && slices.Contains([]string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk"}, verb) {
+		w.after(time.Minute, func() { w.play(s) }) // the operator retries
 		return
 	}
 	switch verb {
@@ -31,9 +30,9 @@ func (w *World) play(s Step) {
 			m = w.rack(rest[0])
 		}
 		w.refused(m.adopt(labels(rest[1:])))
-	case "want":
+	case "deploy":
 		w.refused(w.want(rest[0], number(rest[1])))
-	case "unwant":
+	case "undeploy":
 		delete(w.books.wanted, rest[0])
 		delete(w.books.reached, rest[0])
 		w.refused(w.plane.as(operator).RemoveModule(w.ctx, rest[0]))
@@ -67,7 +66,7 @@ func (w *World) play(s Step) {
 
 func (w *World) refused(err error) {
 	if err != nil {
-		w.say("refused: %s", w.named(err.Error()))
+		w.say("rejected: %s", w.named(err.Error()))
 	}
 }
 
@@ -83,7 +82,7 @@ func (w *World) want(name string, version int) error {
 	return err
 }
 
-// play does what a step says of one machine.
+// play executes a step that concerns one machine.
 func (m *machine) play(verb string, rest []string) {
 	w := m.w
 	switch verb {
@@ -94,29 +93,29 @@ func (m *machine) play(verb string, rest []string) {
 		w.refused(m.policy(rest[0]))
 	case "readd":
 		w.refused(m.readd(labels(rest)))
-	case "twin":
+	case "duplicate_uuid":
 		m.twin()
-	case "clone":
+	case "duplicate_nic":
 		m.clone()
-	case "order":
+	case "command":
 		_, err := w.plane.as(operator).SendCommand(w.ctx, m.nodeID, api.CommandKind(rest[0]))
 		w.refused(err)
 	case "claim":
 		w.refused(m.claim(span(rest[0])))
 	case "slow":
 		m.lag(span(rest[0]), span(rest[1]))
-	case "forget":
+	case "lose_state":
 		m.forget()
-	case "away":
+	case "partition":
 		m.leave(span(rest[0]))
-	case "cut":
+	case "power_cut":
 		m.node.Resources.Faults.PowerCutAt = number(rest[0])
-	case "lie":
+	case "fail_silently":
 		w.books.wrong(w)
 		m.node.Resources.Faults.SilentFailures = number(rest[0])
-	case "jump":
+	case "shift_clock":
 		m.skew += span(rest[0])
-	case "sick":
+	case "unhealthy":
 		w.refused(m.sicken(rest[0], span(rest[1])))
 	case "pull", "plug", "blank", "disk":
 		if d := m.drive(rest[0]); d != nil {
@@ -125,11 +124,11 @@ func (m *machine) play(verb string, rest []string) {
 	}
 }
 
-// adopt lets a machine in by a token, names it and gives it power.
+// adopt enrolls the machine with a token, labels it and powers it on.
 func (m *machine) adopt(labels map[string]string) error {
 	w := m.w
 	if m.nodeID != "" {
-		return fmt.Errorf("%s is a node", m.name)
+		return fmt.Errorf("%s is already a node", m.name)
 	}
 	reply, err := m.enrol(m.node.Facts.UUID, m.node.Facts.Serial, m.node.Facts.MACs)
 	if err != nil {
@@ -146,7 +145,7 @@ func (m *machine) adopt(labels map[string]string) error {
 	return nil
 }
 
-// enrol redeems a token for a machine that is this one, but for what is given.
+// enroll redeems a new token with this machine's facts and the given identifiers.
 func (m *machine) enrol(uuid, serial string, macs []string) (r api.EnrollReply, err error) {
 	w := m.w
 	issued, err := w.plane.as(operator).IssueEnrollmentToken(w.ctx, api.IssueEnrollmentTokenRequest{})
@@ -170,20 +169,20 @@ func (m *machine) policy(event string) error {
 		_, err := s.TransitionNode(m.w.ctx, m.nodeID, api.Event(event))
 		return err
 	}
-	_, err := s.ExpungeNode(m.w.ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "a scenario says so"})
+	_, err := s.ExpungeNode(m.w.ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "scenario step"})
 	if err == nil {
 		m.leaves()
 	}
 	return err
 }
 
-// leaves has a machine count for nothing any more: an operator said so.
+// markGone stops counting the machine's replicas after an operator has expunged it.
 func (m *machine) leaves() {
 	m.gone = true
 	m.w.books.power(m)
 }
 
-// readd wipes a machine that has left the fleet and lets it in again.
+// readd wipes a decommissioned machine and enrolls it again.
 func (m *machine) readd(labels map[string]string) error {
 	w := m.w
 	s := w.plane.as(operator)
@@ -192,7 +191,7 @@ func (m *machine) readd(labels map[string]string) error {
 		return err
 	}
 	if n.State != api.NodeDecommissioned {
-		return fmt.Errorf("%s has not left: it is %s, %s", m.name, n.Policy, n.State)
+		return fmt.Errorf("%s is not decommissioned: policy %s, state %s", m.name, n.Policy, n.State)
 	}
 	if n.Expunged != nil {
 		if _, err := s.TransitionRegistration(w.ctx, m.node.Facts.UUID, lifecycle.Readmit); err != nil {
@@ -205,17 +204,17 @@ func (m *machine) readd(labels map[string]string) error {
 	return m.adopt(labels)
 }
 
-// twin has another machine come with the same UUID. It must not get anything of
-// the one that is there.
+// enrollDuplicateUUID enrolls another machine with this machine's UUID. It must not
+// take over this machine's node.
 func (m *machine) twin() {
 	r, err := m.enrol(m.node.Facts.UUID, m.node.Facts.Serial+"T", []string{strings.Replace(m.node.Facts.MACs[0], "52:54", "52:55", 1)})
 	m.w.refused(err)
 	if err == nil && r.NodeID == m.nodeID && !m.gone {
-		m.w.fail("a stranger with the UUID of %s was let in as its node", m.name)
+		m.w.fail("a machine with the UUID of %s was enrolled as its node", m.name)
 	}
 }
 
-// leave cuts a machine's network for a time.
+// partition cuts the machine off from the network for d.
 func (m *machine) leave(d time.Duration) {
 	w := m.w
 	if m.away {

@@ -11,13 +11,13 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// A line is a machine's to its control plane, for package sim.
+// A transport implements sim.Transport over the simulated network.
 type line struct{ *machine }
 
-// callCertificate asks for a certificate, with the agent's key.
+// callCertificate requests a certificate, authenticating with the agent key.
 const callCertificate = "certificate"
 
-// callKey asks for the next agent key.
+// callKey requests the next agent key.
 const callKey = "key"
 
 func (l line) Call(what string, in, out any) error {
@@ -61,7 +61,7 @@ func (l line) Certify(anew, rekey bool) error {
 	}
 	err := l.certified(id, m.key)
 	if err != nil && m.identity.Valid(now) && !anew && !rekey {
-		return nil // it is tried again
+		return nil // the renewal is retried later
 	}
 	return err
 }
@@ -94,4 +94,4 @@ func (l line) Moment() agent.Moment {
 
 func (l line) Rand() float64 { return l.w.dice.Float64() }
 
-func (l line) Log(text string) { l.w.say("%s says: %s", l.name, l.w.named(text)) }
+func (l line) Log(text string) { l.w.say("%s logs: %s", l.name, l.w.named(text)) }
