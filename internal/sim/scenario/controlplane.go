@@ -26,31 +26,31 @@ import (
 // A controlPlane is the real control plane, with its background loops driven by the
 // event queue. A second connection keeps its in-memory database alive when it is
 // killed.
-type plane struct {
-	w      *World
-	config control.Config
-	c      *control.Control // nil while it is down
-	ca     []byte
-	anchor *fleet.Fleet
-	feed   int64 // last audit sequence number processed
-	parked map[string][]*parked
-	heard  bool // whether the audit log may have new entries
+type controlPlane struct {
+	w            *simulation
+	config       control.Config
+	c            *control.Control // nil while it is down
+	ca           []byte
+	anchor       *fleet.Fleet
+	feed         int64 // last audit sequence number processed
+	parked       map[string][]*parkedPoll
+	auditPending bool // whether the audit log may have new entries
 
-	kill      time.Duration // if nonzero, crash for this long after the next commit that would wake a node
-	tick      time.Duration // interval of the background loops; longer when idle
-	ticking   int           // identifies the current tick loop; older loops stop
-	planAt    time.Time     // time of the next plan; zero if none is due
-	plannedAt time.Time
-	quietFrom time.Time // time of the last activity that could require a plan
+	killOnCommit time.Duration // if nonzero, crash for this long after the next commit that would wake a node
+	tick         time.Duration // interval of the background loops; longer when idle
+	tickLoop     int           // identifies the current tick loop; older loops stop
+	planAt       time.Time     // time of the next plan; zero if none is due
+	plannedAt    time.Time
+	quietFrom    time.Time // time of the last activity that could require a plan
 }
 
 // A parkedPoll is a long poll that is waiting for an update.
-type parked struct {
-	m    *machine
-	turn int
-	ask  ask
-	node string
-	poll *control.Poll
+type parkedPoll struct {
+	m       *machine
+	turn    int
+	request request
+	node    string
+	poll    *control.Poll
 }
 
 // Intervals of the background loops. They slow down when the fleet is idle, because
@@ -63,16 +63,16 @@ const (
 )
 
 // databaseCount numbers the in-memory databases, whose names are global to the process.
-var worlds atomic.Int64
+var databaseCount atomic.Int64
 
 // create starts an empty control plane.
-func (p *plane) first(w *World, seed uint64) error {
+func (p *controlPlane) create(w *simulation, seed uint64) error {
 	var key [32]byte
 	for i := range key {
 		key[i] = byte(seed >> (i % 8 * 8))
 	}
 	p.w = w
-	p.config = control.Config{Dir: w.dir, Store: fmt.Sprintf("%sscenario-%d", db.Memory, worlds.Add(1)), Now: func() time.Time { return w.now }, Rand: rand.NewChaCha8(key)}
+	p.config = control.Config{Dir: w.dir, Store: fmt.Sprintf("%sscenario-%d", db.Memory, databaseCount.Add(1)), Now: func() time.Time { return w.now }, Rand: rand.NewChaCha8(key)}
 	if err := p.open(); err != nil {
 		return err
 	}
@@ -88,19 +88,19 @@ func (p *plane) first(w *World, seed uint64) error {
 	return err
 }
 
-func (p *plane) open() (err error) {
+func (p *controlPlane) open() (err error) {
 	if p.c, err = control.Open(p.w.ctx, p.config); err != nil {
 		return err
 	}
 	p.ca = p.c.CA()
-	p.parked = map[string][]*parked{}
+	p.parked = map[string][]*parkedPoll{}
 	p.tick = 0
-	p.busy()
-	p.planSoon(planSoon)
+	p.markBusy()
+	p.schedulePlan(planSoon)
 	return nil
 }
 
-func (p *plane) end() {
+func (p *controlPlane) close() {
 	if p.c != nil {
 		p.c.Kill()
 	}
@@ -111,60 +111,60 @@ func (p *plane) end() {
 
 // crash kills the control plane and restarts it after d. Waiting agents see their
 // connections reset.
-func (p *plane) die(d time.Duration) {
+func (p *controlPlane) crash(d time.Duration) {
 	if p.c == nil {
 		return
 	}
-	p.w.say("the control plane is killed")
+	p.w.logf("the control plane is killed")
 	p.w.must(p.c.Kill())
-	p.c, p.kill = nil, 0
-	p.ticking++
-	var waiting []*parked
+	p.c, p.killOnCommit = nil, 0
+	p.tickLoop++
+	var waiting []*parkedPoll
 	for _, all := range p.parked {
 		waiting = append(waiting, all...)
 	}
-	slices.SortFunc(waiting, func(a, b *parked) int { return strings.Compare(a.m.name, b.m.name) })
+	slices.SortFunc(waiting, func(a, b *parkedPoll) int { return strings.Compare(a.m.name, b.m.name) })
 	for _, q := range waiting {
 		q.m.poll = nil
-		p.w.after(p.w.transit(), func() { q.m.answer(q.turn, reply{err: errReset}) })
+		p.w.after(p.w.latency(), func() { q.m.deliverReply(q.turn, reply{err: errReset}) })
 	}
 	p.parked = nil
 	p.w.after(d, func() {
-		p.w.say("the control plane is restarted")
+		p.w.logf("the control plane is restarted")
 		p.w.must(p.open())
 	})
 }
 
 // markBusy returns the background loops to their normal interval.
-func (p *plane) busy() {
+func (p *controlPlane) markBusy() {
 	p.quietFrom = p.w.now
 	if p.tick != tickFast {
 		p.tick = tickFast
-		p.ticking++
-		p.clock(p.ticking)
+		p.tickLoop++
+		p.scheduleTick(p.tickLoop)
 	}
 }
 
-func (p *plane) clock(which int) {
+func (p *controlPlane) scheduleTick(loop int) {
 	p.w.after(p.tick, func() {
-		if which != p.ticking || p.c == nil {
+		if loop != p.tickLoop || p.c == nil {
 			return
 		}
 		p.w.must(p.c.Tick(p.w.ctx))
 		p.w.must(p.c.SaveLinks(p.w.ctx))
-		p.heard = true
+		p.auditPending = true
 		if p.w.now.Sub(p.plannedAt) >= planLate {
 			p.plan()
 		}
 		if p.w.now.Sub(p.quietFrom) > 5*time.Minute {
 			p.tick = min(2*p.tick, tickSlow)
 		}
-		p.clock(which)
+		p.scheduleTick(loop)
 	})
 }
 
 // schedulePlan ensures that the planner runs within the given time.
-func (p *plane) planSoon(within time.Duration) {
+func (p *controlPlane) schedulePlan(within time.Duration) {
 	at := p.w.now.Add(within)
 	if !p.planAt.IsZero() && !p.planAt.After(at) {
 		return
@@ -177,167 +177,167 @@ func (p *plane) planSoon(within time.Duration) {
 	})
 }
 
-func (p *plane) plan() {
+func (p *controlPlane) plan() {
 	p.planAt, p.plannedAt = time.Time{}, p.w.now
 	if p.c == nil {
 		return
 	}
 	p.w.load.Plans++
-	p.heard = true
+	p.auditPending = true
 	p.w.must(p.c.Plan(p.w.ctx))
 }
 
 // as returns an API session for the caller.
-func (p *plane) as(by api.Caller) httpapi.Session {
-	p.heard = true
-	p.busy()
+func (p *controlPlane) as(by api.Caller) httpapi.Session {
+	p.auditPending = true
+	p.markBusy()
 	return p.c.As(by)
 }
 
 // receive handles a call from an agent.
-func (p *plane) hear(m *machine, turn int, a ask) {
+func (p *controlPlane) receive(m *machine, turn int, a request) {
 	if p.c == nil {
-		p.w.after(p.w.transit(), func() { m.answer(turn, reply{err: errRefused}) })
+		p.w.after(p.w.latency(), func() { m.deliverReply(turn, reply{err: errRefused}) })
 		return
 	}
-	p.count()
-	caller, err := p.c.Authenticate(p.w.ctx, a.proof, m.node.Address)
+	p.countCall()
+	caller, err := p.c.Authenticate(p.w.ctx, a.credentials, m.node.Address)
 	if err != nil {
-		p.w.reply(m, turn, a, nil, err)
+		p.w.sendReply(m, turn, a, nil, err)
 		return
 	}
-	if a.what == sim.CallNext {
-		p.next(m, turn, a, caller)
+	if a.call == sim.CallNext {
+		p.handlePoll(m, turn, a, caller)
 		return
 	}
-	p.planSoon(planLate)
+	p.schedulePlan(planLate)
 	out, err := p.serve(p.as(caller), caller.NodeID, a)
-	p.w.reply(m, turn, a, out, err)
+	p.w.sendReply(m, turn, a, out, err)
 }
 
-func (p *plane) count() {
+func (p *controlPlane) countCall() {
 	l := &p.w.load
 	l.Calls++
 	if s := p.w.now.Unix(); s != l.second {
 		l.second, l.inSecond = s, 0
 	}
 	l.inSecond++
-	l.Busiest = max(l.Busiest, l.inSecond)
-	if l.second < l.returned {
-		l.Return = max(l.Return, l.inSecond)
+	l.PeakCalls = max(l.PeakCalls, l.inSecond)
+	if l.second < l.recoveryEnd {
+		l.RecoveryPeakCalls = max(l.RecoveryPeakCalls, l.inSecond)
 	}
 }
 
 // serve dispatches a call to the matching session method.
-func (p *plane) serve(s httpapi.Session, by string, a ask) (out any, err error) {
+func (p *controlPlane) serve(s httpapi.Session, by string, a request) (out any, err error) {
 	ctx := p.w.ctx
-	switch a.what {
+	switch a.call {
 	case callCertificate:
-		return take(a, func(q api.CertificateRequest) (any, error) { return s.LinkCertificate(ctx, q) })
+		return decodeAndCall(a, func(q api.CertificateRequest) (any, error) { return s.LinkCertificate(ctx, q) })
 	case sim.CallRefresh:
-		return take(a, func(q api.RefreshRequest) (any, error) { return s.Refresh(ctx, q) })
+		return decodeAndCall(a, func(q api.RefreshRequest) (any, error) { return s.Refresh(ctx, q) })
 	case sim.CallProfile:
-		return take(a, func(q api.Profile) (any, error) { return nil, s.LinkProfile(ctx, q) })
+		return decodeAndCall(a, func(q api.Profile) (any, error) { return nil, s.LinkProfile(ctx, q) })
 	case sim.CallHardware:
-		return take(a, func(q api.Hardware) (any, error) {
+		return decodeAndCall(a, func(q api.Hardware) (any, error) {
 			err := s.LinkHardware(ctx, q)
-			p.w.books.disks.said(by, q, err)
+			p.w.invariants.disks.onHardwareReport(by, q, err)
 			return nil, err
 		})
 	case sim.CallOwned:
-		return take(a, func(q []resource.Owned) (any, error) { return nil, s.SetLinkOwned(ctx, q) })
+		return decodeAndCall(a, func(q []resource.Owned) (any, error) { return nil, s.SetLinkOwned(ctx, q) })
 	case sim.CallHealth:
-		return take(a, func(q []api.PlacementHealth) (any, error) { return nil, s.SetLinkHealth(ctx, q) })
+		return decodeAndCall(a, func(q []api.PlacementHealth) (any, error) { return nil, s.SetLinkHealth(ctx, q) })
 	case sim.CallReport:
-		return take(a, func(q resource.Report) (any, error) { return nil, s.LinkReport(ctx, q) })
+		return decodeAndCall(a, func(q resource.Report) (any, error) { return nil, s.LinkReport(ctx, q) })
 	case sim.CallMirror:
 		return s.LinkOwned(ctx)
 	case callKey:
 		return s.LinkKey(ctx)
 	}
-	return nil, fmt.Errorf("unknown call %q", a.what)
+	return nil, fmt.Errorf("unknown call %q", a.call)
 }
 
-func take[T any](a ask, do func(T) (any, error)) (any, error) {
+func decodeAndCall[T any](a request, do func(T) (any, error)) (any, error) {
 	var q T
-	if err := json.Unmarshal(a.text, &q); err != nil {
+	if err := json.Unmarshal(a.body, &q); err != nil {
 		return nil, err
 	}
 	return do(q)
 }
 
 // handlePoll answers a poll immediately if there is an update, and parks it otherwise.
-func (p *plane) next(m *machine, turn int, a ask, by api.Caller) {
-	var said api.LinkPoll
-	p.w.must(json.Unmarshal(a.text, &said))
-	poll, err := p.c.BeginPoll(by, said)
+func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller) {
+	var pollRequest api.LinkPoll
+	p.w.must(json.Unmarshal(a.body, &pollRequest))
+	poll, err := p.c.BeginPoll(by, pollRequest)
 	if err != nil {
-		p.w.reply(m, turn, a, nil, err)
+		p.w.sendReply(m, turn, a, nil, err)
 		return
 	}
-	q := &parked{m, turn, a, by.NodeID, poll}
-	answer, tells, err := poll.Check(p.w.ctx)
-	p.heard = true
-	if tells || err != nil {
+	q := &parkedPoll{m, turn, a, by.NodeID, poll}
+	answer, hasUpdate, err := poll.Check(p.w.ctx)
+	p.auditPending = true
+	if hasUpdate || err != nil {
 		poll.End()
-		p.say(q, answer, err)
+		p.answerPoll(q, answer, err)
 		return
 	}
 	p.parked[q.node] = append(p.parked[q.node], q)
 	if !m.on || m.turn != turn {
-		p.w.after(p.w.between(time.Second, 55*time.Second), func() { p.drop(q) }) // the agent is no longer waiting
+		p.w.after(p.w.randomDuration(time.Second, 55*time.Second), func() { p.dropPoll(q) }) // the agent is no longer waiting
 		return
 	}
 	m.poll = q
 	switch {
 	case len(answer.Commands) > 0:
-		p.remind(q)
-	case !m.atRest():
-		p.w.after(p.w.between(10*time.Minute, 12*time.Minute), func() { p.over(q) })
+		p.scheduleExpiry(q)
+	case !m.isConverged():
+		p.w.after(p.w.randomDuration(10*time.Minute, 12*time.Minute), func() { p.timeOutPoll(q) })
 	}
 }
 
 // answerPoll sends the response to a poll.
-func (p *plane) say(q *parked, a api.LinkResponse, err error) {
+func (p *controlPlane) answerPoll(q *parkedPoll, a api.LinkResponse, err error) {
 	if err == nil && a.Declaration != nil {
 		if q.m.gone && q.node == q.m.nodeID {
 			p.w.fail("%s was sent generation %d after it was expunged", q.m.name, a.Generation)
 		}
-		p.busy()
+		p.markBusy()
 	}
-	a.NextSeconds = 1 + p.w.dice.IntN(3) // replace the control plane's own jitter with a seeded one
-	p.w.reply(q.m, q.turn, q.ask, a, err)
+	a.NextSeconds = 1 + p.w.rng.IntN(3) // replace the control plane's own jitter with a seeded one
+	p.w.sendReply(q.m, q.turn, q.request, a, err)
 }
 
 // recheckPoll checks a parked poll for updates when it is woken or has timed out.
-func (p *plane) look(q *parked, over bool) {
+func (p *controlPlane) recheckPoll(q *parkedPoll, over bool) {
 	if !slices.Contains(p.parked[q.node], q) {
 		return
 	}
-	a, tells, err := q.poll.Check(p.w.ctx)
-	p.heard = true
-	if tells || over || err != nil {
-		p.drop(q)
-		p.say(q, a, err)
+	a, hasUpdate, err := q.poll.Check(p.w.ctx)
+	p.auditPending = true
+	if hasUpdate || over || err != nil {
+		p.dropPoll(q)
+		p.answerPoll(q, a, err)
 	} else if len(a.Commands) > 0 { // the commands went to another poll, which the agent may have abandoned
-		p.remind(q)
+		p.scheduleExpiry(q)
 	}
 }
 
 // scheduleExpiry ends a poll when a real one would time out, because the agent may have
 // missed its commands.
-func (p *plane) remind(q *parked) {
-	p.w.after(p.w.between(45*time.Second, 55*time.Second), func() { p.over(q) })
+func (p *controlPlane) scheduleExpiry(q *parkedPoll) {
+	p.w.after(p.w.randomDuration(45*time.Second, 55*time.Second), func() { p.timeOutPoll(q) })
 }
 
-func (p *plane) over(q *parked) { p.look(q, true) }
+func (p *controlPlane) timeOutPoll(q *parkedPoll) { p.recheckPoll(q, true) }
 
 // dropPoll removes a parked poll without answering it.
-func (p *plane) drop(q *parked) {
+func (p *controlPlane) dropPoll(q *parkedPoll) {
 	if !slices.Contains(p.parked[q.node], q) {
 		return
 	}
-	p.parked[q.node] = slices.DeleteFunc(p.parked[q.node], func(o *parked) bool { return o == q })
+	p.parked[q.node] = slices.DeleteFunc(p.parked[q.node], func(o *parkedPoll) bool { return o == q })
 	if len(p.parked[q.node]) == 0 {
 		delete(p.parked, q.node)
 	}
@@ -348,44 +348,44 @@ func (p *plane) drop(q *parked) {
 }
 
 // resetPolls ends a node's polls, as revoking its credentials does.
-func (p *plane) cut(node string) {
+func (p *controlPlane) resetPolls(node string) {
 	for _, q := range slices.Clone(p.parked[node]) {
-		p.drop(q)
-		p.w.reply(q.m, q.turn, q.ask, nil, errReset)
+		p.dropPoll(q)
+		p.w.sendReply(q.m, q.turn, q.request, nil, errReset)
 	}
 }
 
 // processAudit checks new audit entries and wakes the polls of the affected nodes.
-func (p *plane) follow() {
-	for p.c != nil && p.heard {
-		p.heard = false
+func (p *controlPlane) processAudit() {
+	for p.c != nil && p.auditPending {
+		p.auditPending = false
 		entries, err := p.anchor.Audit(p.w.ctx, api.AuditFilter{After: p.feed})
 		p.w.must(err)
 		var woken []string
 		for _, e := range entries {
 			p.feed = e.Seq
-			p.w.books.entry(p.w, e)
+			p.w.invariants.onAuditEntry(p.w, e)
 			if id, wakes := control.NodeToWake(e); wakes {
 				woken = append(woken, id)
 			} else if e.Action == string(lifecycle.Expunge) {
-				p.cut(id)
+				p.resetPolls(id)
 			}
 		}
 		if len(entries) == 0 {
-			p.w.books.disks.look(p.w)
+			p.w.invariants.disks.checkChanges(p.w)
 			return
 		}
-		p.heard = true
-		p.busy()
-		p.planSoon(planSoon)
-		if len(woken) > 0 && p.kill > 0 { // crash between the commit and the response
-			p.die(p.kill)
+		p.auditPending = true
+		p.markBusy()
+		p.schedulePlan(planSoon)
+		if len(woken) > 0 && p.killOnCommit > 0 { // crash between the commit and the response
+			p.crash(p.killOnCommit)
 			return
 		}
 		slices.Sort(woken)
 		for _, id := range slices.Compact(woken) {
 			for _, q := range slices.Clone(p.parked[id]) {
-				p.look(q, false)
+				p.recheckPoll(q, false)
 			}
 		}
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // checkConverged compares the final state of the fleet with what operators requested.
-func (w *World) settled() {
+func (w *simulation) checkConverged() {
 	if w.plane.c == nil {
 		w.fail("the control plane is still down at the end of the scenario")
 		return
@@ -27,43 +27,43 @@ func (w *World) settled() {
 		}
 	}
 	for _, l := range report.Refused {
-		w.say("rejected: %s", w.named(l.Text))
+		w.logf("rejected: %s", w.replaceIDs(l.Text))
 	}
 	nodes, err := w.plane.as(operator).Nodes(w.ctx)
 	w.must(err)
 	_, target, err := w.plane.anchor.Target(w.ctx)
 	w.must(err)
 	slices.SortFunc(nodes, func(a, b api.Node) int { return strings.Compare(a.Hostname, b.Hostname) })
-	w.end = map[string]int{}
+	w.finalCounts = map[string]int{}
 	for _, n := range nodes {
-		w.settledNode(n, target, refused(n.ID))
+		w.checkNodeConverged(n, target, refused(n.ID))
 	}
-	w.settledDisks(nodes, target, report)
+	w.checkDisksConverged(nodes, target, report)
 	if target == nil {
 		return
 	}
-	for name, m := range w.books.wanted {
+	for name, m := range w.invariants.desired {
 		refused := slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Module == name })
-		if n := len(w.books.runs[name]); m.Place.Replicas > 0 && n != m.Place.Replicas && !refused {
+		if n := len(w.invariants.runs[name]); m.Place.Replicas > 0 && n != m.Place.Replicas && !refused {
 			w.fail("%d replicas of %s are running, want %d, and the plan gives no reason", n, name, m.Place.Replicas)
 		}
 	}
 }
 
 // finalStates maps each policy to the state that it must lead to.
-var states = map[api.NodePolicy]api.NodeState{
+var finalStates = map[api.NodePolicy]api.NodeState{
 	api.PolicyInService: api.NodeInService, api.PolicyNoProvision: api.NodeInService, api.PolicyQuiesce: api.NodeQuiesced,
 	api.PolicyGracefulRemove: api.NodeDecommissioned, api.PolicyExpunged: api.NodeDecommissioned,
 }
 
-func (w *World) settledNode(n api.Node, target *api.Blueprint, refused bool) {
-	if want := states[n.Policy]; n.State != want && !refused {
+func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refused bool) {
+	if want := finalStates[n.Policy]; n.State != want && !refused {
 		w.fail("%s is %s, but its policy is %s", n.Hostname, n.State, n.Policy)
 	}
-	w.end["nodes "+string(n.State)]++
+	w.finalCounts["nodes "+string(n.State)]++
 	m := w.nodes[n.ID]
-	if m != nil && m.nodeID == n.ID && m.on && !m.away && n.Policy == api.PolicyExpunged && len(m.there()) > 0 && m.ownsWhatRuns() {
-		w.fail("%s was expunged but still runs %s", m.name, m.there())
+	if m != nil && m.nodeID == n.ID && m.on && !m.partitioned && n.Policy == api.PolicyExpunged && len(m.runningContainers()) > 0 && m.ownsRunning() {
+		w.fail("%s was expunged but still runs %s", m.name, m.runningContainers())
 	}
 	if m == nil || m.nodeID != n.ID || n.State == api.NodeDecommissioned {
 		return
@@ -71,30 +71,30 @@ func (w *World) settledNode(n api.Node, target *api.Blueprint, refused bool) {
 	var should []string
 	if target != nil {
 		if i := slices.IndexFunc(target.Nodes, func(b api.BlueprintNode) bool { return b.ID == n.ID }); i >= 0 {
-			should = declared(&target.Nodes[i])
-			h, err := m.life.Load()
+			should = declaredPlacements(&target.Nodes[i])
+			h, err := m.session.Load()
 			w.must(err)
-			w.holds(m, h, target.Nodes[i].Generation)
+			w.checkGeneration(m, h, target.Nodes[i].Generation)
 		}
 	}
-	w.ordered(m)
-	for _, image := range m.images() {
-		w.end[image]++
+	w.checkCommandsDone(m)
+	for _, image := range m.runningImages() {
+		w.finalCounts[image]++
 	}
-	there := m.there()
-	w.say("%s is %s: %s", m.name, n.State, cmp.Or(strings.Join(there, ", "), "nothing"))
+	there := m.runningContainers()
+	w.logf("%s is %s: %s", m.name, n.State, cmp.Or(strings.Join(there, ", "), "nothing"))
 	if !slices.Equal(there, should) {
 		w.fail("%s runs %s, want %s", m.name, there, should)
 	}
 }
 
-func (w *World) holds(m *machine, h agent.PersistedState, generation int64) {
+func (w *simulation) checkGeneration(m *machine, h agent.PersistedState, generation int64) {
 	if h.Newest != generation {
 		w.fail("%s is at generation %d, but the target has %d", m.name, h.Newest, generation)
 	}
 }
 
-func declared(n *api.BlueprintNode) (all []string) {
+func declaredPlacements(n *api.BlueprintNode) (all []string) {
 	for _, p := range n.Placements {
 		if p.Declared() {
 			all = append(all, fmt.Sprintf("%s (%s:%d)", p.Name, p.Module, p.Version))
@@ -105,7 +105,7 @@ func declared(n *api.BlueprintNode) (all []string) {
 }
 
 // checkAuditChain verifies the whole audit chain.
-func (w *World) audited() {
+func (w *simulation) checkAuditChain() {
 	v, err := w.plane.anchor.VerifyAudit(w.ctx)
 	w.must(err)
 	if !v.OK {

@@ -15,25 +15,25 @@ import (
 
 // A drive is a physical disk, which can move between machines.
 type drive struct {
-	name  string
-	is    api.Disk
-	in    *machine // nil if not installed
-	holds string   // ID of its file system; empty if blank
+	name         string
+	disk         api.Disk
+	in           *machine // nil if not installed
+	filesystemID string   // ID of its file system; empty if blank
 }
 
 // installDrives gives machine n its initial disks.
-func (m *machine) fit(n int) {
+func (m *machine) installDrives(n int) {
 	for i := range 2 {
-		d := &drive{name: fmt.Sprintf("%s.%d", m.name, i), in: m, is: api.Disk{Path: fmt.Sprintf("/dev/sd%c", 'a'+i), Vendor: "IMAGINE", Model: "Flash 3", Serial: fmt.Sprintf("W%05d-%d", n, i),
+		d := &drive{name: fmt.Sprintf("%s.%d", m.name, i), in: m, disk: api.Disk{Path: fmt.Sprintf("/dev/sd%c", 'a'+i), Vendor: "IMAGINE", Model: "Flash 3", Serial: fmt.Sprintf("W%05d-%d", n, i),
 			WWN: fmt.Sprintf("0x5000c500%04x%04x", n, i), Size: 960e9, Transport: "SCSI", SSD: true}}
 		m.w.drives[d.name] = d
 	}
-	m.refit()
+	m.updateDiskFacts()
 }
 
 // findDrive resolves a disk name in a scenario. A bare number refers to one of this
 // machine's initial disks.
-func (m *machine) drive(name string) *drive {
+func (m *machine) findDrive(name string) *drive {
 	if !strings.Contains(name, ".") {
 		name = m.name + "." + name
 	}
@@ -41,28 +41,28 @@ func (m *machine) drive(name string) *drive {
 }
 
 // installedDrives returns the disks that are currently in the machine.
-func (m *machine) bays() (all []*drive) {
+func (m *machine) installedDrives() (all []*drive) {
 	for _, d := range m.w.drives {
 		if d.in == m {
 			all = append(all, d)
 		}
 	}
 	slices.SortFunc(all, func(a, b *drive) int {
-		return cmp.Or(strings.Compare(a.is.Path, b.is.Path), strings.Compare(a.name, b.name))
+		return cmp.Or(strings.Compare(a.disk.Path, b.disk.Path), strings.Compare(a.name, b.name))
 	})
 	return all
 }
 
 // updateDiskFacts updates the machine's facts to match its installed disks.
-func (m *machine) refit() {
+func (m *machine) updateDiskFacts() {
 	m.node.Facts.Disks = nil
-	for _, d := range m.bays() {
-		m.node.Facts.Disks = append(m.node.Facts.Disks, d.is)
+	for _, d := range m.installedDrives() {
+		m.node.Facts.Disks = append(m.node.Facts.Disks, d.disk)
 	}
 }
 
 // inventory returns the hardware inventory that the agent reports.
-func (m *machine) hardware() api.Hardware {
+func (m *machine) inventory() api.Hardware {
 	h := inventory.HardwareOf(m.node.Facts)
 	for i := range h.Disks {
 		for ref, t := range m.node.Resources.Entries {
@@ -76,13 +76,13 @@ func (m *machine) hardware() api.Hardware {
 
 // mount is the machine's sim.FakeResources.Mount hook.
 func (m *machine) mount(want *resource.DataDisk) error {
-	for _, d := range m.bays() {
+	for _, d := range m.installedDrives() {
 		switch {
-		case d.is.Identity() != want.Identity:
-		case d.holds != "" && d.holds != want.ID:
-			return fmt.Errorf("disk %s has a file system other than %s", d.is.Path, want.ID)
+		case d.disk.Identity() != want.Identity:
+		case d.filesystemID != "" && d.filesystemID != want.ID:
+			return fmt.Errorf("disk %s has a file system other than %s", d.disk.Path, want.ID)
 		default:
-			d.holds = want.ID
+			d.filesystemID = want.ID
 			return nil
 		}
 	}
@@ -95,43 +95,43 @@ func (m *machine) playDisk(verb string, d *drive, rest []string) error {
 	switch verb {
 	case "pull":
 		if d.in == m {
-			d.move(nil)
+			d.moveTo(nil)
 		}
 	case "plug":
 		if d.in != m {
-			d.move(m)
+			d.moveTo(m)
 		}
 	case "blank":
-		if d.in == m && m.mounted(d) {
+		if d.in == m && m.isMounted(d) {
 			return fmt.Errorf("disk %s is mounted on %s", d.name, m.name)
 		}
-		d.holds = ""
+		d.filesystemID = ""
 	default:
-		err := m.raiseDisk(w.plane.as(operator), d, rest[0])
+		err := m.transitionDisk(w.plane.as(operator), d, rest[0])
 		if err == nil && rest[0] == "expunge" {
-			w.books.wrong(w) // its data is lost
+			w.invariants.noteFault(w) // its data is lost
 		}
 		return err
 	}
-	w.books.stir(w)
+	w.invariants.noteActivity(w)
 	return nil
 }
 
 // moveTo moves the disk to another machine, or removes it if to is nil.
-func (d *drive) move(to *machine) {
+func (d *drive) moveTo(to *machine) {
 	for _, m := range []*machine{d.in, to} {
 		if d.in = to; m != nil {
-			m.w.books.wrong(m.w)
-			m.refit()
-			m.nudge()
+			m.w.invariants.noteFault(m.w)
+			m.updateDiskFacts()
+			m.expirePoll()
 		}
 	}
 }
 
 // isMounted reports whether the machine has mounted d.
-func (m *machine) mounted(d *drive) bool {
+func (m *machine) isMounted(d *drive) bool {
 	for ref, t := range m.node.Resources.Entries {
-		if ref.Kind() == resource.KindDisk && t.From != nil && t.From.Disk.Identity == d.is.Identity() {
+		if ref.Kind() == resource.KindDisk && t.From != nil && t.From.Disk.Identity == d.disk.Identity() {
 			return true
 		}
 	}
@@ -139,10 +139,10 @@ func (m *machine) mounted(d *drive) bool {
 }
 
 // transitionDisk performs an operator action on one of the machine's disks.
-func (m *machine) raiseDisk(s api.Fleet, d *drive, event string) error {
+func (m *machine) transitionDisk(s api.Fleet, d *drive, event string) error {
 	w := m.w
 	if event == "adopt" {
-		_, err := s.AdoptDisk(w.ctx, m.nodeID, api.AdoptDiskRequest{Disk: d.is.Serial})
+		_, err := s.AdoptDisk(w.ctx, m.nodeID, api.AdoptDiskRequest{Disk: d.disk.Serial})
 		return err
 	}
 	all, err := s.Disks(w.ctx)
@@ -150,7 +150,7 @@ func (m *machine) raiseDisk(s api.Fleet, d *drive, event string) error {
 		return err
 	}
 	at := slices.IndexFunc(all, func(k api.NodeDisk) bool {
-		return k.NodeID == m.nodeID && k.Disk.Identity() == d.is.Identity() && k.State == api.DiskInService
+		return k.NodeID == m.nodeID && k.Disk.Identity() == d.disk.Identity() && k.State == api.DiskInService
 	})
 	if at < 0 {
 		return fmt.Errorf("disk %s is not in service on %s", d.name, m.name)

@@ -3,20 +3,20 @@ package scenario
 import "time"
 
 // A generatedDisk is the generator's record of a disk.
-type spindle struct {
+type generatedDisk struct {
 	name, in string
 	adopted  bool
 	until    time.Duration // end of the operation in progress on this disk
 }
 
-func (g *generator) adoptDisk(d *spindle) {
-	g.step("disk %s %s adopt", d.in, d.name)
+func (g *generator) adoptDisk(d *generatedDisk) {
+	g.addStep("disk %s %s adopt", d.in, d.name)
 	d.adopted = true
 }
 
 // idleDisk returns a random disk with no operation in progress, or nil.
-func (g *generator) free() *spindle {
-	var all []*spindle
+func (g *generator) idleDisk() *generatedDisk {
+	var all []*generatedDisk
 	for _, d := range g.disks {
 		if d.until < g.now {
 			all = append(all, d)
@@ -25,53 +25,53 @@ func (g *generator) free() *spindle {
 	if len(all) == 0 {
 		return nil
 	}
-	return all[g.dice.IntN(len(all))]
+	return all[g.rng.IntN(len(all))]
 }
 
 // addDiskAction adds a random operator action on a disk.
-func (g *generator) disk() {
-	d := g.free()
+func (g *generator) addDiskAction() {
+	d := g.idleDisk()
 	switch {
 	case d == nil:
 	case !d.adopted:
-		g.comes(d)
+		g.blankAndAdopt(d)
 	default:
-		g.leaves(d)
+		g.removeDisk(d)
 	}
 }
 
 // removeDisk removes a disk in one of several ways. Most removed disks are adopted
 // again later.
-func (g *generator) leaves(d *spindle) {
-	switch g.dice.IntN(7) {
+func (g *generator) removeDisk(d *generatedDisk) {
+	switch g.rng.IntN(7) {
 	case 0:
-		g.step("disk %s %s remove", d.in, d.name)
-		g.inAWhile(d, time.Hour, func() { g.step("disk %s %s keep", d.in, d.name) })
+		g.addStep("disk %s %s remove", d.in, d.name)
+		g.scheduleDiskSteps(d, time.Hour, func() { g.addStep("disk %s %s keep", d.in, d.name) })
 		return
 	case 1, 2:
-		g.step("disk %s %s remove", d.in, d.name)
+		g.addStep("disk %s %s remove", d.in, d.name)
 	case 3:
-		g.step("partition %s %s", d.in, spell(g.lasts(20*time.Hour)))
-		g.inAWhile(d, time.Hour, func() { g.step("disk %s %s expunge", d.in, d.name) })
+		g.addStep("partition %s %s", d.in, formatDuration(g.faultDuration(20*time.Hour)))
+		g.scheduleDiskSteps(d, time.Hour, func() { g.addStep("disk %s %s expunge", d.in, d.name) })
 		d.adopted = false
 		return
 	case 4:
-		g.step("disk %s %s expunge", d.in, d.name)
-		if g.dice.IntN(3) == 0 && len(g.in) > enough && g.serves(d.in) {
-			g.remove(d.in, "expunge")
+		g.addStep("disk %s %s expunge", d.in, d.name)
+		if g.rng.IntN(3) == 0 && len(g.active) > minMachines && g.isActive(d.in) {
+			g.removeNode(d.in, "expunge")
 		}
 	case 5:
-		g.elsewhere(d)
+		g.moveDisk(d)
 		return
 	default:
-		g.step("disk %s %s expunge", d.in, d.name)
+		g.addStep("disk %s %s expunge", d.in, d.name)
 	}
 	d.adopted = false
-	g.inAWhile(d, 10*time.Hour, func() { g.comes(d) })
+	g.scheduleDiskSteps(d, 10*time.Hour, func() { g.blankAndAdopt(d) })
 }
 
-func (g *generator) serves(name string) bool {
-	for _, n := range g.in {
+func (g *generator) isActive(name string) bool {
+	for _, n := range g.active {
 		if n == name {
 			return true
 		}
@@ -79,41 +79,41 @@ func (g *generator) serves(name string) bool {
 	return false
 }
 
-func (g *generator) comes(d *spindle) {
-	g.step("blank %s %s", d.in, d.name)
+func (g *generator) blankAndAdopt(d *generatedDisk) {
+	g.addStep("blank %s %s", d.in, d.name)
 	g.adoptDisk(d)
 }
 
 // moveDisk moves a disk to another machine. It is pulled either before or after the
 // operator expunges it.
-func (g *generator) elsewhere(d *spindle) {
-	pulled := g.dice.IntN(2) == 0
+func (g *generator) moveDisk(d *generatedDisk) {
+	pulled := g.rng.IntN(2) == 0
 	if pulled {
-		g.step("pull %s %s", d.in, d.name)
+		g.addStep("pull %s %s", d.in, d.name)
 	}
-	g.step("disk %s %s expunge", d.in, d.name)
+	g.addStep("disk %s %s expunge", d.in, d.name)
 	was := d.in
-	g.inAWhile(d, 10*time.Hour, func() {
-		if d.in = g.one(g.in); !pulled {
-			g.step("pull %s %s", was, d.name)
+	g.scheduleDiskSteps(d, 10*time.Hour, func() {
+		if d.in = g.pickOne(g.active); !pulled {
+			g.addStep("pull %s %s", was, d.name)
 		}
-		g.step("plug %s %s", d.in, d.name)
+		g.addStep("plug %s %s", d.in, d.name)
 		g.now += 5 * time.Minute
-		g.comes(d)
+		g.blankAndAdopt(d)
 	})
 }
 
 // pullDisk removes a disk temporarily.
-func (g *generator) pull() {
-	if d := g.free(); d != nil {
-		g.step("pull %s %s", d.in, d.name)
-		g.inAWhile(d, 5*time.Hour, func() { g.step("plug %s %s", d.in, d.name) })
+func (g *generator) pullDisk() {
+	if d := g.idleDisk(); d != nil {
+		g.addStep("pull %s %s", d.in, d.name)
+		g.scheduleDiskSteps(d, 5*time.Hour, func() { g.addStep("plug %s %s", d.in, d.name) })
 	}
 }
 
 // scheduleDiskSteps adds steps at a random later time, and reserves the disk until
 // then.
-func (g *generator) inAWhile(d *spindle, within time.Duration, do func()) {
+func (g *generator) scheduleDiskSteps(d *generatedDisk, within time.Duration, do func()) {
 	at := g.now
 	g.now += g.upTo(within)
 	do()

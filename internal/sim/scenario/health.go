@@ -11,26 +11,26 @@ import (
 
 // Startup times of a placement.
 const (
-	startWithin   = 10 * time.Second // until it is healthy
-	catchUpWithin = 4 * time.Minute  // until it has caught up with the other replicas, at most
+	startupTime    = 10 * time.Second // until it is healthy
+	maxCatchUpTime = 4 * time.Minute  // until it has caught up with the other replicas, at most
 )
 
 // onStart records that a placement has started on the machine.
-func (m *machine) started(t sim.Entry) {
+func (m *machine) onStart(t sim.Entry) {
 	if p := t.From.Container.Environment["PLACEMENT"]; p != "" {
-		m.up[p] = m.w.now.Add(m.w.between(startWithin, catchUpWithin))
+		m.caughtUpAt[p] = m.w.now.Add(m.w.randomDuration(startupTime, maxCatchUpTime))
 	}
 }
 
 // probe returns the result of one health check.
 func (m *machine) probe(c resource.Check) agent.Probe {
-	of, runs := m.placement(c.ID)
-	switch left := m.up[c.ID].Sub(m.w.now); {
+	of, runs := m.findPlacement(c.ID)
+	switch left := m.caughtUpAt[c.ID].Sub(m.w.now); {
 	case !runs:
 		return agent.Probe{Reason: "no response"}
-	case m.sick[of].After(m.w.now):
+	case m.unhealthyUntil[of].After(m.w.now):
 		return agent.Probe{Reason: "injected failure"}
-	case left > catchUpWithin-startWithin:
+	case left > maxCatchUpTime-startupTime:
 		return agent.Probe{Reason: "starting"}
 	case left > 0 && c.CaughtUp != "":
 		return agent.Probe{Healthy: true, Reason: "catching up"}
@@ -39,9 +39,9 @@ func (m *machine) probe(c resource.Check) agent.Probe {
 }
 
 // findPlacement returns a placement's module and whether it is running on the machine.
-func (m *machine) placement(id string) (module string, runs bool) {
+func (m *machine) findPlacement(id string) (module string, runs bool) {
 	for _, t := range m.node.Resources.Entries {
-		if of, _, runs := placed(t); runs && t.From.Container.Environment["PLACEMENT"] == id {
+		if of, _, runs := runningPlacement(t); runs && t.From.Container.Environment["PLACEMENT"] == id {
 			return of, true
 		}
 	}
@@ -50,13 +50,13 @@ func (m *machine) placement(id string) (module string, runs bool) {
 
 // countServing returns the number of a module's replicas that are healthy and caught
 // up.
-func (w *World) serving(module string) (n int) {
-	for _, m := range w.all {
-		if !m.on || m.gone || m.sick[module].After(w.now) {
+func (w *simulation) countServing(module string) (n int) {
+	for _, m := range w.machines {
+		if !m.on || m.gone || m.unhealthyUntil[module].After(w.now) {
 			continue
 		}
 		for _, t := range m.node.Resources.Entries {
-			if of, _, runs := placed(t); runs && of == module && !m.up[t.From.Container.Environment["PLACEMENT"]].After(w.now) {
+			if of, _, runs := runningPlacement(t); runs && of == module && !m.caughtUpAt[t.From.Container.Environment["PLACEMENT"]].After(w.now) {
 				n++
 			}
 		}
@@ -66,59 +66,59 @@ func (w *World) serving(module string) (n int) {
 
 // startProbing runs the agent's health checks until their results are stable. Stable
 // placements are not probed, because the results would not change.
-func (m *machine) lookSoon() {
-	if !m.on || len(m.life.Tracker.Checks()) == 0 {
+func (m *machine) startProbing() {
+	if !m.on || len(m.session.Tracker.Checks()) == 0 {
 		return
 	}
-	m.looks++
-	m.look(m.looks, 0)
+	m.probeLoop++
+	m.scheduleProbe(m.probeLoop, 0)
 }
 
-func (m *machine) look(which, same int) {
-	after, any := m.life.Tracker.NextProbe(m.life.Moment(), m.w.dice.Float64())
+func (m *machine) scheduleProbe(loop, same int) {
+	after, any := m.session.Tracker.NextProbe(m.session.Moment(), m.w.rng.Float64())
 	if !any || same > 3 { // more probes than it takes to mark a placement unhealthy
 		return
 	}
 	m.w.after(after, func() {
-		if !m.on || which != m.looks {
+		if !m.on || loop != m.probeLoop {
 			return
 		}
 		var found []agent.Probe
 		rest := true
-		for _, c := range m.life.Tracker.Checks() {
+		for _, c := range m.session.Tracker.Checks() {
 			p := m.probe(c)
 			found = append(found, p)
 			rest = rest && p.CaughtUp
 		}
-		if m.life.Tracker.Record(found, m.life.Moment().Wall) {
-			m.news()
+		if m.session.Tracker.Record(found, m.session.Moment().Wall) {
+			m.interruptPoll()
 		}
 		if same++; !rest {
 			same = 0
 		}
-		m.look(which, same)
+		m.scheduleProbe(loop, same)
 	})
 }
 
 // interruptPoll ends the agent's long poll so that it reports a health change.
-func (m *machine) news() {
+func (m *machine) interruptPoll() {
 	if p := m.poll; p != nil {
-		m.w.plane.drop(p)
-		m.answer(p.turn, reply{text: []byte(`{"next_seconds":1}`)})
+		m.w.plane.dropPoll(p)
+		m.deliverReply(p.turn, reply{body: []byte(`{"next_seconds":1}`)})
 	}
 }
 
 // makeUnhealthy fails the module's health checks on this machine for d.
-func (m *machine) sicken(module string, d time.Duration) error {
-	if catalogue[module] == "" {
+func (m *machine) makeUnhealthy(module string, d time.Duration) error {
+	if catalog[module] == "" {
 		return fmt.Errorf("unknown module %q", module)
 	}
-	m.sick[module] = m.w.now.Add(d)
-	m.w.books.wrong(m.w)
-	m.lookSoon()
+	m.unhealthyUntil[module] = m.w.now.Add(d)
+	m.w.invariants.noteFault(m.w)
+	m.startProbing()
 	m.w.after(d, func() {
-		m.w.books.wrong(m.w)
-		m.lookSoon()
+		m.w.invariants.noteFault(m.w)
+		m.startProbing()
 	})
 	return nil
 }

@@ -18,33 +18,33 @@ import (
 
 // invariants tracks what actually runs where and checks it against the modules'
 // guarantees.
-type books struct {
-	wanted  map[string]*module.Module
-	runs    map[string]map[string]int // by module and placement name: the number of machines running it
-	reached map[string]bool           // by module: whether it has ever reached its minimum replica count
-	faulted time.Time                 // time of the last fault
-	stirred time.Time                 // time of the last change that could justify a new plan
-	bad     int                       // number of ongoing faults
-	names   map[string]string         // by placement ID: its name and node, for the transcript
-	disks   diskBooks
+type invariants struct {
+	desired        map[string]*module.Module
+	runs           map[string]map[string]int // by module and placement name: the number of machines running it
+	reachedMinimum map[string]bool           // by module: whether it has ever reached its minimum replica count
+	lastFault      time.Time                 // time of the last fault
+	lastActivity   time.Time                 // time of the last change that could justify a new plan
+	activeFaults   int                       // number of ongoing faults
+	names          map[string]string         // by placement ID: its name and node, for the transcript
+	disks          diskInvariants
 }
 
 // The time allowed for the planner to notice a fault, and for the fleet to converge.
 const (
-	seenWithin = 45 * time.Minute
-	restWithin = 3 * time.Hour
+	faultDetectionTime = 45 * time.Minute
+	convergenceTime    = 3 * time.Hour
 )
 
-func newBooks() books {
-	return books{wanted: map[string]*module.Module{}, runs: map[string]map[string]int{}, reached: map[string]bool{}, names: map[string]string{}, disks: newDiskBooks(), faulted: start, stirred: start}
+func newInvariants() invariants {
+	return invariants{desired: map[string]*module.Module{}, runs: map[string]map[string]int{}, reachedMinimum: map[string]bool{}, names: map[string]string{}, disks: newDiskInvariants(), lastFault: startTime, lastActivity: startTime}
 }
 
 // noteFault records that a fault began or ended. noteActivity records any change.
-func (b *books) wrong(w *World) { b.faulted = w.now; b.stir(w) }
-func (b *books) stir(w *World)  { b.stirred = w.now }
+func (b *invariants) noteFault(w *simulation)    { b.lastFault = w.now; b.noteActivity(w) }
+func (b *invariants) noteActivity(w *simulation) { b.lastActivity = w.now }
 
 // runningPlacement returns the module and name of the placement that t runs, if any.
-func placed(t sim.Entry) (of, name string, runs bool) {
+func runningPlacement(t sim.Entry) (of, name string, runs bool) {
 	if !t.Running() || t.From == nil || t.From.Container == nil {
 		return "", "", false
 	}
@@ -52,30 +52,30 @@ func placed(t sim.Entry) (of, name string, runs bool) {
 }
 
 // onChange checks each resource change that an agent makes.
-func (b *books) changed(m *machine, was, is sim.Entry) {
+func (b *invariants) onChange(m *machine, was, is sim.Entry) {
 	if !m.on || m.gone {
 		return
 	}
-	b.stir(m.w)
-	before, name, ran := placed(was)
-	of, now, runs := placed(is)
+	b.noteActivity(m.w)
+	before, name, ran := runningPlacement(was)
+	of, now, runs := runningPlacement(is)
 	if ran && runs && name == now && was.From.Container.Image == is.From.Container.Image {
 		return // not restarted
 	}
 	if runs {
-		m.started(is) // first, so that a restarting replica does not count as serving
+		m.onStart(is) // first, so that a restarting replica does not count as serving
 	}
 	if ran {
-		b.count(m.w, before, name, -1)
-		b.available(m, before, name)
+		b.addRunning(m.w, before, name, -1)
+		b.checkAvailability(m, before, name)
 	}
 	if runs {
-		b.count(m.w, of, now, 1)
+		b.addRunning(m.w, of, now, 1)
 	}
 }
 
 // onPower updates the running counts when a machine gains or loses power.
-func (b *books) power(m *machine) {
+func (b *invariants) onPower(m *machine) {
 	by := -1
 	if m.on && !m.gone {
 		by = 1
@@ -84,33 +84,33 @@ func (b *books) power(m *machine) {
 		return
 	}
 	m.counted = by == 1
-	b.wrong(m.w)
+	b.noteFault(m.w)
 	for _, ref := range slices.Sorted(maps.Keys(m.node.Resources.Entries)) {
 		t := m.node.Resources.Entries[ref]
-		if of, name, runs := placed(t); runs {
+		if of, name, runs := runningPlacement(t); runs {
 			if m.on {
-				m.started(t)
+				m.onStart(t)
 			}
-			b.count(m.w, of, name, by)
+			b.addRunning(m.w, of, name, by)
 		}
 	}
 }
 
 // addRunning adjusts the count of a running placement and checks that the module does
 // not exceed its replica limit.
-func (b *books) count(w *World, of, name string, by int) {
+func (b *invariants) addRunning(w *simulation, of, name string, by int) {
 	if b.runs[of] == nil {
 		b.runs[of] = map[string]int{}
 	}
 	if b.runs[of][name] += by; b.runs[of][name] == 0 {
 		delete(b.runs[of], name)
 	}
-	m := b.wanted[of]
+	m := b.desired[of]
 	if m == nil || by < 0 {
 		return
 	}
 	if len(b.runs[of]) >= m.Minimum() {
-		b.reached[of] = true
+		b.reachedMinimum[of] = true
 	}
 	if m.Surges() || m.Place.Replicas == 0 {
 		return
@@ -126,14 +126,14 @@ func (b *books) count(w *World, of, name string, by int) {
 // checkAvailability fails if an agent stops a replica and leaves fewer than the
 // minimum. It is skipped after a recent fault, which the planner may not have noticed
 // yet.
-func (b *books) available(m *machine, of, name string) {
-	want := b.wanted[of]
-	if want == nil || !m.acting || !b.reached[of] || b.bad > 0 || m.w.now.Sub(b.faulted) < seenWithin {
+func (b *invariants) checkAvailability(m *machine, of, name string) {
+	want := b.desired[of]
+	if want == nil || !m.acting || !b.reachedMinimum[of] || b.activeFaults > 0 || m.w.now.Sub(b.lastFault) < faultDetectionTime {
 		return
 	}
 	n := len(b.runs[of])
 	if want.Health != nil {
-		n = m.w.serving(of)
+		n = m.w.countServing(of)
 	}
 	if n < want.Minimum() {
 		m.w.fail("%s was stopped on %s, leaving %d replicas of %s, want at least %d", name, m.name, n, of, want.Minimum())
@@ -141,36 +141,36 @@ func (b *books) available(m *machine, of, name string) {
 }
 
 // omittedActions are the audit actions left out of transcripts.
-var passedOver = []string{"declare", "sign_certificate", "issue_token", "refresh", "label", "create_operator", "login"}
+var omittedActions = []string{"declare", "sign_certificate", "issue_token", "refresh", "label", "create_operator", "login"}
 
 // onAuditEntry checks an audit entry and adds it to the transcript.
-func (b *books) entry(w *World, e api.AuditEntry) {
+func (b *invariants) onAuditEntry(w *simulation, e api.AuditEntry) {
 	if strings.HasPrefix(e.Action, "expunge") && !strings.HasPrefix(e.Actor, "operator:") {
 		w.fail("%s was expunged by %s, which is not an operator", e.Subject, e.Actor)
 	}
-	w.claimed(e)
-	b.disks.entry(w, e)
-	about := w.named(e.Subject)
+	w.checkClaims(e)
+	b.disks.onAuditEntry(w, e)
+	about := w.replaceIDs(e.Subject)
 	if e.Action == planning.ActionSetTarget {
-		b.target(w)
+		b.checkTarget(w)
 		about = fmt.Sprint(w.load.Blueprints)
 	}
 	if id, of := strings.CutPrefix(about, "placement/"); of {
 		about = cmp.Or(b.names[id], id)
 	}
-	if slices.Contains(passedOver, e.Action) {
+	if slices.Contains(omittedActions, e.Action) {
 		return
 	}
 	if by, of := strings.CutPrefix(e.Actor, "operator:"); of {
 		about += ", by " + by
 	}
-	w.say("%s %s", e.Action, about)
+	w.logf("%s %s", e.Action, about)
 }
 
 // checkTarget checks a new target blueprint.
-func (b *books) target(w *World) {
+func (b *invariants) checkTarget(w *simulation) {
 	w.load.Blueprints++
-	if rest := w.now.Sub(b.stirred); rest > restWithin {
+	if rest := w.now.Sub(b.lastActivity); rest > convergenceTime {
 		w.fail("a blueprint was created although nothing has changed for %v", rest)
 	}
 	_, target, err := w.plane.anchor.Target(w.ctx)
@@ -180,7 +180,7 @@ func (b *books) target(w *World) {
 	}
 	for i := range target.Nodes {
 		for _, p := range target.Nodes[i].Placements {
-			b.disks.placed(w, target.Nodes[i].ID, &p)
+			b.disks.checkPlacement(w, target.Nodes[i].ID, &p)
 			b.names[p.ID] = p.Name + " on " + target.Nodes[i].Hostname
 		}
 	}
@@ -191,7 +191,7 @@ func (b *books) target(w *World) {
 
 // runningContainers returns the sorted names and images of the machine's running
 // containers.
-func (m *machine) there() (all []string) {
+func (m *machine) runningContainers() (all []string) {
 	for ref, t := range m.node.Resources.Entries {
 		if ref.Kind() == resource.KindContainer && t.Running() && t.From != nil {
 			all = append(all, fmt.Sprintf("%s (%s)", ref.Key(), t.From.Container.Image))
@@ -202,7 +202,7 @@ func (m *machine) there() (all []string) {
 }
 
 // runningImages returns the images of the machine's running containers.
-func (m *machine) images() (all []string) {
+func (m *machine) runningImages() (all []string) {
 	for ref, t := range m.node.Resources.Entries {
 		if ref.Kind() == resource.KindContainer && t.Running() && t.From != nil {
 			all = append(all, t.From.Container.Image)

@@ -10,38 +10,38 @@ import (
 )
 
 // diskInvariants tracks adopted disks and checks that each change to one has a cause.
-type diskBooks struct {
-	held   map[string]heldDisk // by disk ID
-	seen   map[string][]string // by node: the disk identities that its agent last reported
-	causes map[string]string   // by disk or node ID: the kinds of change permitted since the last check
-	on     map[string]string   // disk ID by placement ID
-	moved  bool                // whether the audit log has advanced since the last check
+type diskInvariants struct {
+	tracked       map[string]trackedDisk // by disk ID
+	reported      map[string][]string    // by node: the disk identities that its agent last reported
+	causes        map[string]string      // by disk or node ID: the kinds of change permitted since the last check
+	placementDisk map[string]string      // disk ID by placement ID
+	dirty         bool                   // whether the audit log has advanced since the last check
 }
 
 // A trackedDisk is an adopted disk as of the last check.
-type heldDisk struct {
+type trackedDisk struct {
 	name string
-	is   api.NodeDisk
+	disk api.NodeDisk
 }
 
-func newDiskBooks() diskBooks {
-	return diskBooks{held: map[string]heldDisk{}, seen: map[string][]string{}, causes: map[string]string{}, on: map[string]string{}}
+func newDiskInvariants() diskInvariants {
+	return diskInvariants{tracked: map[string]trackedDisk{}, reported: map[string][]string{}, causes: map[string]string{}, placementDisk: map[string]string{}}
 }
 
 // onHardwareReport records the disks that an agent reported.
-func (b *diskBooks) said(node string, h api.Hardware, err error) {
+func (b *diskInvariants) onHardwareReport(node string, h api.Hardware, err error) {
 	if err != nil {
 		return
 	}
-	b.seen[node] = nil
+	b.reported[node] = nil
 	for _, d := range h.Disks {
-		b.seen[node] = append(b.seen[node], d.Identity())
+		b.reported[node] = append(b.reported[node], d.Identity())
 	}
 }
 
 // onAuditEntry records which disk changes the entry permits.
-func (b *diskBooks) entry(w *World, e api.AuditEntry) {
-	b.moved = true
+func (b *diskInvariants) onAuditEntry(w *simulation, e api.AuditEntry) {
+	b.dirty = true
 	kind, id, _ := strings.Cut(e.Subject, "/")
 	switch kind {
 	case "disk":
@@ -49,9 +49,9 @@ func (b *diskBooks) entry(w *World, e api.AuditEntry) {
 		case lifecycle.DecommissionDisk:
 			b.causes[id] += "state "
 		case lifecycle.AdoptDisk:
-			for _, d := range w.disks() {
-				if _, known := b.held[d.ID]; !known {
-					b.held[d.ID] = heldDisk{w.nameOf(d), d}
+			for _, d := range w.allDisks() {
+				if _, known := b.tracked[d.ID]; !known {
+					b.tracked[d.ID] = trackedDisk{w.diskName(d), d}
 				}
 			}
 		case lifecycle.RemoveDisk, lifecycle.KeepDisk, lifecycle.ExpungeDisk:
@@ -71,39 +71,39 @@ func (b *diskBooks) entry(w *World, e api.AuditEntry) {
 
 // checkChanges fails if a disk's policy or state changed without a cause. Pulling a
 // disk is not a cause.
-func (b *diskBooks) look(w *World) {
-	if !b.moved || len(b.held) == 0 {
+func (b *diskInvariants) checkChanges(w *simulation) {
+	if !b.dirty || len(b.tracked) == 0 {
 		return
 	}
-	b.moved = false
-	for _, d := range w.disks() {
-		was := b.held[d.ID]
-		why := b.causes[d.ID] + b.causes[d.NodeID]
-		if d.Policy != was.is.Policy && !strings.Contains(why, "policy") {
-			w.fail("disk %s has policy %s, previously %s, without an operator request", d.ID, d.Policy, was.is.Policy)
+	b.dirty = false
+	for _, d := range w.allDisks() {
+		was := b.tracked[d.ID]
+		causes := b.causes[d.ID] + b.causes[d.NodeID]
+		if d.Policy != was.disk.Policy && !strings.Contains(causes, "policy") {
+			w.fail("disk %s has policy %s, previously %s, without an operator request", d.ID, d.Policy, was.disk.Policy)
 		}
-		if d.State != was.is.State && !strings.Contains(why, "state") {
-			w.fail("disk %s has state %s, previously %s, without a cause", d.ID, d.State, was.is.State)
+		if d.State != was.disk.State && !strings.Contains(causes, "state") {
+			w.fail("disk %s has state %s, previously %s, without a cause", d.ID, d.State, was.disk.State)
 		}
-		if d.State != was.is.State && d.State == api.DiskDecommissioned {
-			b.decommissioned(w, d)
+		if d.State != was.disk.State && d.State == api.DiskDecommissioned {
+			b.checkUnused(w, d)
 		}
-		was.is = d
-		b.held[d.ID] = was
+		was.disk = d
+		b.tracked[d.ID] = was
 	}
 	clear(b.causes)
 }
 
 // allDisks returns every disk that was ever adopted.
-func (w *World) disks() []api.NodeDisk {
+func (w *simulation) allDisks() []api.NodeDisk {
 	all, err := w.plane.anchor.Disks(w.ctx)
 	w.must(err)
 	return all
 }
 
-func (w *World) nameOf(d api.NodeDisk) string {
+func (w *simulation) diskName(d api.NodeDisk) string {
 	for name, k := range w.drives {
-		if k.is.Identity() == d.Disk.Identity() {
+		if k.disk.Identity() == d.Disk.Identity() {
 			return name
 		}
 	}
@@ -111,7 +111,7 @@ func (w *World) nameOf(d api.NodeDisk) string {
 }
 
 // checkUnused fails if a decommissioned disk is still in use on a machine in the fleet.
-func (b *diskBooks) decommissioned(w *World, d api.NodeDisk) {
+func (b *diskInvariants) checkUnused(w *simulation, d api.NodeDisk) {
 	m := w.nodes[d.NodeID]
 	if m == nil || m.nodeID != d.NodeID || m.gone {
 		return
@@ -120,7 +120,7 @@ func (b *diskBooks) decommissioned(w *World, d api.NodeDisk) {
 		if ref.Kind() == resource.KindDisk && t.State[resource.FieldID] == d.ID {
 			w.fail("disk %s is decommissioned but still mounted on %s", d.ID, m.name)
 		}
-		if _, name, runs := placed(t); runs && b.on[t.From.Container.Environment["PLACEMENT"]] == d.ID {
+		if _, name, runs := runningPlacement(t); runs && b.placementDisk[t.From.Container.Environment["PLACEMENT"]] == d.ID {
 			w.fail("disk %s is decommissioned but still used by %s on %s", d.ID, name, m.name)
 		}
 	}
@@ -128,26 +128,26 @@ func (b *diskBooks) decommissioned(w *World, d api.NodeDisk) {
 
 // checkPlacement fails if a placement is assigned to a disk that is not in service or
 // is missing from the agent's last report.
-func (b *diskBooks) placed(w *World, node string, p *api.BlueprintPlacement) {
-	if p.Disk == "" || !p.Declared() || b.on[p.ID] == p.Disk {
+func (b *diskInvariants) checkPlacement(w *simulation, node string, p *api.BlueprintPlacement) {
+	if p.Disk == "" || !p.Declared() || b.placementDisk[p.ID] == p.Disk {
 		return
 	}
-	b.on[p.ID] = p.Disk
-	all := w.disks()
+	b.placementDisk[p.ID] = p.Disk
+	all := w.allDisks()
 	i := slices.IndexFunc(all, func(d api.NodeDisk) bool { return d.ID == p.Disk && d.NodeID == node })
 	switch {
 	case i < 0:
 		w.fail("%s is placed on disk %s, which %s does not have", p.Name, p.Disk, node)
 	case all[i].Policy != api.DiskPolicyInService || all[i].State != api.DiskInService:
 		w.fail("%s is placed on disk %s, which has policy %s and state %s", p.Name, p.Disk, all[i].Policy, all[i].State)
-	case !slices.Contains(b.seen[node], all[i].Disk.Identity()):
+	case !slices.Contains(b.reported[node], all[i].Disk.Identity()):
 		w.fail("%s is placed on disk %s, which is missing", p.Name, p.Disk)
 	}
 }
 
 // checkDisksConverged compares the final state of the disks with their policies.
-func (w *World) settledDisks(nodes []api.Node, target *api.Blueprint, report api.PlanReport) {
-	for _, d := range w.disks() {
+func (w *simulation) checkDisksConverged(nodes []api.Node, target *api.Blueprint, report api.PlanReport) {
+	for _, d := range w.allDisks() {
 		n := slices.IndexFunc(nodes, func(n api.Node) bool { return n.ID == d.NodeID })
 		if n < 0 || nodes[n].State == api.NodeDecommissioned {
 			continue
@@ -160,7 +160,7 @@ func (w *World) settledDisks(nodes []api.Node, target *api.Blueprint, report api
 		if d.State != wants && !refused {
 			w.fail("disk %s is %s, but its policy is %s", d.ID, d.State, d.Policy)
 		}
-		if w.books.wanted["volume"] == nil || d.State != api.DiskInService || d.MissingSince != nil || nodes[n].State != api.NodeInService || refused || target == nil {
+		if w.invariants.desired["volume"] == nil || d.State != api.DiskInService || d.MissingSince != nil || nodes[n].State != api.NodeInService || refused || target == nil {
 			continue
 		}
 		if !slices.ContainsFunc(target.Nodes, func(b api.BlueprintNode) bool {

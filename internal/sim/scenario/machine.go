@@ -17,72 +17,72 @@ import (
 // A machine is a simulated machine whose agent runs as a coroutine. When resumed, the
 // agent runs until it sleeps or makes a call.
 type machine struct {
-	w    *World
+	w    *simulation
 	name string
 	node *sim.Node
 
-	nodeID   string
-	key      string // agent key
-	identity credential.Identity
-	gone     bool // expunged or retired, so its replicas do not count
-	away     bool // cut off from the network
-	skew     time.Duration
-	slow     time.Duration // maximum extra delay per message
-	nextKey  string        // the new key during a rekey
-	claims   []string      // IDs of the claims held by external schedulers
+	nodeID      string
+	key         string // agent key
+	identity    credential.Identity
+	gone        bool // expunged or retired, so its replicas do not count
+	partitioned bool // cut off from the network
+	skew        time.Duration
+	slow        time.Duration // maximum extra delay per message
+	nextKey     string        // the new key during a rekey
+	claims      []string      // IDs of the claims held by external schedulers
 
-	on      bool
-	boots   int
-	since   time.Time // time of power-on
-	life    *sim.Session
-	next    func() (ask, bool)
-	stop    func()
-	wait    func(ask) reply // called by the coroutine; yields until there is a reply
-	turn    int             // counts resumptions, so that stale replies can be dropped
-	reply   reply
-	cut     bool  // power was lost during an effect
-	ended   error // the error with which the agent exited
-	counted bool  // its placements are counted in the invariants
-	acting  bool  // its agent is running now
-	poll    *parked
-	looks   int                  // identifies the current probe loop; older loops stop
-	up      map[string]time.Time // by placement: when it will have caught up
-	sick    map[string]time.Time // by module: when the injected health failure ends
+	on             bool
+	boots          int
+	since          time.Time // time of power-on
+	session        *sim.Session
+	next           func() (request, bool)
+	stop           func()
+	wait           func(request) reply // called by the coroutine; yields until there is a reply
+	turn           int                 // counts resumptions, so that stale replies can be dropped
+	reply          reply
+	lostPower      bool  // power was lost during an effect
+	exitErr        error // the error with which the agent exited
+	counted        bool  // its placements are counted in the invariants
+	acting         bool  // its agent is running now
+	poll           *parkedPoll
+	probeLoop      int                  // identifies the current probe loop; older loops stop
+	caughtUpAt     map[string]time.Time // by placement: when it will have caught up
+	unhealthyUntil map[string]time.Time // by module: when the injected health failure ends
 }
 
 // A request is a sleep or a call for which an agent is waiting.
-type ask struct {
-	sleep time.Duration
-	what  string // name of the call; empty for a sleep
-	text  []byte
-	proof httpapi.Credentials
+type request struct {
+	sleep       time.Duration
+	call        string // name of the call; empty for a sleep
+	body        []byte
+	credentials httpapi.Credentials
 }
 
 type reply struct {
-	text []byte
+	body []byte
 	err  error
 }
 
 // addMachine adds a powered-off machine to the simulation.
-func (w *World) rack(name string) *machine {
-	n := len(w.all) + 1
+func (w *simulation) addMachine(name string) *machine {
+	n := len(w.machines) + 1
 	mac := fmt.Sprintf("52:54:00:79:%02x:%02x", n>>8, n&0xff)
-	m := &machine{w: w, name: name, up: map[string]time.Time{}, sick: map[string]time.Time{}, node: &sim.Node{
+	m := &machine{w: w, name: name, caughtUpAt: map[string]time.Time{}, unhealthyUntil: map[string]time.Time{}, node: &sim.Node{
 		Facts: inventory.Facts{UUID: fmt.Sprintf("5ca1ab1e-%04x-4000-8000-525400790000", n), Hostname: name, Manufacturer: "Muster Simulation", Product: "Imaginary 1U",
 			Serial: fmt.Sprintf("W%05d", n), MemoryMiB: 65536, CPUs: 16, MACs: []string{mac}, AdminMAC: mac, Firmware: "uefi"},
 		Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0", Firmware: "uefi", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"},
 		Address: fmt.Sprintf("10.1.%d.%d", n/250, n%250+1),
 	}}
-	m.node.Hardware = m.hardware
-	m.fit(n)
-	m.wiped()
-	w.all = append(w.all, m)
+	m.node.Hardware = m.inventory
+	m.installDrives(n)
+	m.wipe()
+	w.machines = append(w.machines, m)
 	w.names[name] = m
 	return m
 }
 
 // wipe resets the machine to blank disks with no agent state.
-func (m *machine) wiped() {
+func (m *machine) wipe() {
 	m.node.SavedState, m.node.Resources = nil, sim.NewFakeResources()
 	m.node.OnSave = func(was, is agent.PersistedState) {
 		if is.Newest < was.Newest {
@@ -90,9 +90,9 @@ func (m *machine) wiped() {
 		}
 	}
 	m.node.Resources.Mount = m.mount
-	m.node.Resources.Changed = func(ref resource.Ref, was, is sim.Entry) { m.w.books.changed(m, was, is) }
-	for _, d := range m.bays() {
-		d.holds = ""
+	m.node.Resources.Changed = func(ref resource.Ref, was, is sim.Entry) { m.w.invariants.onChange(m, was, is) }
+	for _, d := range m.installedDrives() {
+		d.filesystemID = ""
 	}
 }
 
@@ -102,25 +102,25 @@ func (m *machine) powerOn() {
 		return
 	}
 	m.boots++
-	m.on, m.cut, m.ended, m.since = true, false, nil, m.w.now
-	m.w.books.power(m)
-	m.life = m.node.PowerOn(line{m})
-	m.next, m.stop = iter.Pull(func(yield func(ask) bool) {
+	m.on, m.lostPower, m.exitErr, m.since = true, false, nil, m.w.now
+	m.w.invariants.onPower(m)
+	m.session = m.node.PowerOn(transport{m})
+	m.next, m.stop = iter.Pull(func(yield func(request) bool) {
 		defer func() {
 			if p := recover(); p != nil {
 				if _, is := p.(sim.PowerCut); !is {
 					panic(p)
 				}
-				m.cut = true
+				m.lostPower = true
 			}
 		}()
-		m.wait = func(a ask) reply {
+		m.wait = func(a request) reply {
 			if !yield(a) {
 				panic(sim.PowerCut{})
 			}
 			return m.reply
 		}
-		m.ended = agent.Run(m.life)
+		m.exitErr = agent.Run(m.session)
 	})
 	m.resume(reply{})
 }
@@ -131,17 +131,17 @@ func (m *machine) powerOff() {
 		return
 	}
 	m.stop()
-	m.lose()
+	m.losePower()
 }
 
 // losePower applies the effects of a power cut.
-func (m *machine) lose() {
+func (m *machine) losePower() {
 	m.on = false
 	m.turn++
-	m.hangUp()
+	m.abandonPoll()
 	m.node.Resources.Faults = sim.ResourceFaults{}
-	m.node.Resources.PowerOff(func(resource.Ref) bool { return m.w.dice.IntN(2) == 0 })
-	m.w.books.power(m)
+	m.node.Resources.PowerOff(func(resource.Ref) bool { return m.w.rng.IntN(2) == 0 })
+	m.w.invariants.onPower(m)
 }
 
 // resume runs the agent until it next waits or exits.
@@ -152,34 +152,34 @@ func (m *machine) resume(r reply) {
 	m.acting = false
 	switch {
 	case more:
-		m.handle(a)
-		m.lookSoon()
-	case m.cut:
-		m.w.say("%s loses power during a change", m.name)
-		m.lose()
-		m.w.after(m.w.between(time.Minute, 10*time.Minute), m.powerOn)
+		m.dispatch(a)
+		m.startProbing()
+	case m.lostPower:
+		m.w.logf("%s loses power during a change", m.name)
+		m.losePower()
+		m.w.after(m.w.randomDuration(time.Minute, 10*time.Minute), m.powerOn)
 	default:
-		m.lose()
+		m.losePower()
 		m.gone = true
-		m.w.books.power(m)
-		if m.w.say("the agent on %s exits: %v", m.name, m.ended); !errors.Is(m.ended, agent.ErrRetired) {
-			m.w.fail("the agent on %s exited unexpectedly: %v", m.name, m.ended)
+		m.w.invariants.onPower(m)
+		if m.w.logf("the agent on %s exits: %v", m.name, m.exitErr); !errors.Is(m.exitErr, agent.ErrRetired) {
+			m.w.fail("the agent on %s exited unexpectedly: %v", m.name, m.exitErr)
 		}
 	}
 }
 
 // dispatch sends the agent's call or schedules the end of its sleep.
-func (m *machine) handle(a ask) {
-	if a.what != "" {
+func (m *machine) dispatch(a request) {
+	if a.call != "" {
 		m.w.send(m, a)
 		return
 	}
 	turn := m.turn
-	m.w.after(a.sleep, func() { m.answer(turn, reply{}) })
+	m.w.after(a.sleep, func() { m.deliverReply(turn, reply{}) })
 }
 
 // deliverReply resumes the agent if it is still waiting for this reply.
-func (m *machine) answer(turn int, r reply) {
+func (m *machine) deliverReply(turn int, r reply) {
 	if m.on && m.turn == turn {
 		m.resume(r)
 	}
@@ -187,36 +187,36 @@ func (m *machine) answer(turn int, r reply) {
 
 // abandonPoll leaves the machine's poll to time out, which is how the control plane
 // notices a silent machine.
-func (m *machine) hangUp() {
+func (m *machine) abandonPoll() {
 	if p := m.poll; p != nil {
 		m.poll = nil
-		m.w.after(m.w.between(time.Second, 55*time.Second), func() { m.w.plane.drop(p) })
+		m.w.after(m.w.randomDuration(time.Second, 55*time.Second), func() { m.w.plane.dropPoll(p) })
 	}
 }
 
 // expirePoll ends a parked poll within a minute, as a real one would, so that the agent
 // does its pending work.
-func (m *machine) nudge() {
-	m.w.after(m.w.between(time.Second, 55*time.Second), func() {
+func (m *machine) expirePoll() {
+	m.w.after(m.w.randomDuration(time.Second, 55*time.Second), func() {
 		if p := m.poll; p != nil {
-			m.w.plane.over(p)
+			m.w.plane.timeOutPoll(p)
 		}
 	})
 }
 
 // isConverged reports whether the next reconcile would change nothing.
-func (m *machine) atRest() bool {
-	for _, l := range m.life.LastReport.Lines {
+func (m *machine) isConverged() bool {
+	for _, l := range m.session.LastReport.Lines {
 		if l.Outcome != resource.OutcomeOK {
 			return false
 		}
 	}
-	return m.life.LastReport.Outcome != resource.OutcomeFailed
+	return m.session.LastReport.Outcome != resource.OutcomeFailed
 }
 
 // ownsRunning reports whether the ledger shows every running resource as created by the
 // agent. This may be false after the ledger is lost.
-func (m *machine) ownsWhatRuns() bool {
+func (m *machine) ownsRunning() bool {
 	for ref, t := range m.node.Resources.Entries {
 		if o, _ := m.node.Resources.Get(ref); t.Running() && o.Origin != resource.OriginCreated {
 			return false

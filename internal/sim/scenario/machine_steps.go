@@ -11,58 +11,58 @@ import (
 )
 
 // addClaim has an external scheduler claim the machine for d.
-func (m *machine) claim(d time.Duration) error {
+func (m *machine) addClaim(d time.Duration) error {
 	w := m.w
 	c, err := w.plane.as(operator).AddClaim(w.ctx, api.CreateClaimRequest{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "runs a workload here", Lease: int(min(max(2*d, api.MinClaimLease), api.MaxClaimLease) / time.Second)})
 	if err != nil {
 		return err
 	}
 	m.claims = append(m.claims, c.ID)
-	w.after(d, func() { m.release(c.ID) })
+	w.after(d, func() { m.releaseClaim(c.ID) })
 	return nil
 }
 
 // releaseClaim releases a claim, retrying while the control plane is down.
-func (m *machine) release(id string) {
+func (m *machine) releaseClaim(id string) {
 	if m.w.plane.c == nil {
-		m.w.after(time.Minute, func() { m.release(id) })
+		m.w.after(time.Minute, func() { m.releaseClaim(id) })
 		return
 	}
 	m.claims = slices.DeleteFunc(m.claims, func(c string) bool { return c == id })
 	_, err := m.w.plane.as(operator).ReleaseClaim(m.w.ctx, id)
-	m.w.refused(err)
+	m.w.logRejection(err)
 }
 
 // checkClaims fails if a claimed node is decommissioned, unless an operator expunged
 // it.
-func (w *World) claimed(e api.AuditEntry) {
+func (w *simulation) checkClaims(e api.AuditEntry) {
 	if e.Action != "decommission_node" {
 		return
 	}
-	for _, m := range w.all {
-		if len(m.claims) > 0 && !m.gone && w.named(e.Subject) == "node/"+m.name {
+	for _, m := range w.machines {
+		if len(m.claims) > 0 && !m.gone && w.replaceIDs(e.Subject) == "node/"+m.name {
 			w.fail("%s was decommissioned while claimed", m.name)
 		}
 	}
 }
 
 // addLatency delays each message to and from the machine by up to maxDelay, for d.
-func (m *machine) lag(most, d time.Duration) {
-	m.slow = most
-	m.w.books.wrong(m.w)
+func (m *machine) addLatency(maxDelay, d time.Duration) {
+	m.slow = maxDelay
+	m.w.invariants.noteFault(m.w)
 	m.w.after(d, func() {
 		m.slow = 0
-		m.w.books.wrong(m.w)
+		m.w.invariants.noteFault(m.w)
 	})
 }
 
 // loseAgentState erases the agent's saved state and ledger, then restarts the machine.
 // Its resources remain.
-func (m *machine) forget() {
-	m.w.books.wrong(m.w)
+func (m *machine) loseAgentState() {
+	m.w.invariants.noteFault(m.w)
 	if m.on {
 		m.stop()
-		m.lose()
+		m.losePower()
 	}
 	m.node.SavedState = nil
 	m.node.Resources.LoseLedger()
@@ -71,9 +71,9 @@ func (m *machine) forget() {
 
 // enrollDuplicateNIC enrolls another machine with this machine's MAC address. It must
 // not take over this machine's node.
-func (m *machine) clone() {
-	r, err := m.enrol(strings.Replace(m.node.Facts.UUID, "5ca1ab1e", "c10ec10e", 1), m.node.Facts.Serial+"C", m.node.Facts.MACs)
-	m.w.refused(err)
+func (m *machine) enrollDuplicateNIC() {
+	r, err := m.enroll(strings.Replace(m.node.Facts.UUID, "5ca1ab1e", "c10ec10e", 1), m.node.Facts.Serial+"C", m.node.Facts.MACs)
+	m.w.logRejection(err)
 	if err == nil && r.NodeID == m.nodeID {
 		m.w.fail("a machine with the MAC address of %s was enrolled as its node", m.name)
 	}
@@ -81,7 +81,7 @@ func (m *machine) clone() {
 
 // rekey rotates the agent key as the real agent does: it saves the new key before using
 // it, and drops the old key once the new one has obtained a certificate.
-func (l line) rekey() error {
+func (l transport) rekey() error {
 	m := l.machine
 	var k api.LinkKey
 	if err := m.call(callKey, nil, &k, httpapi.Credentials{Certificate: l.identity.Certificate}); api.IsCode(err, api.CodeConflict) {
@@ -90,16 +90,16 @@ func (l line) rekey() error {
 		return err
 	}
 	m.nextKey = k.APIKey
-	return l.takeNext()
+	return l.activateNextKey()
 }
 
-func (l line) takeNext() error {
+func (l transport) activateNextKey() error {
 	m := l.machine
 	id, err := credential.NewIdentity()
 	if err != nil {
 		return err
 	}
-	switch err := l.certified(id, m.nextKey); {
+	switch err := l.requestCertificate(id, m.nextKey); {
 	case api.IsCode(err, api.CodeUnauthenticated):
 		m.nextKey = ""
 		return nil
@@ -112,7 +112,7 @@ func (l line) takeNext() error {
 
 // requestCertificate obtains a certificate for the key pair in id, authenticating with
 // key.
-func (l line) certified(id credential.Identity, key string) error {
+func (l transport) requestCertificate(id credential.Identity, key string) error {
 	m := l.machine
 	csr, err := id.Request()
 	if err != nil {
@@ -130,7 +130,7 @@ func (l line) certified(id credential.Identity, key string) error {
 }
 
 // checkCommandsDone fails if the node has pending commands.
-func (w *World) ordered(m *machine) {
+func (w *simulation) checkCommandsDone(m *machine) {
 	n, err := w.plane.as(operator).Node(w.ctx, m.nodeID)
 	w.must(err)
 	for _, o := range n.Commands {

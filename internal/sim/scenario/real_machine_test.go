@@ -19,8 +19,8 @@ import (
 )
 
 // A liveMachine runs a machine against a real musterd. It implements sim.Transport.
-type existence struct {
-	r        *reality
+type liveMachine struct {
+	r        *liveFleet
 	m        *machine
 	ctx      context.Context
 	stop     context.CancelFunc
@@ -30,34 +30,34 @@ type existence struct {
 	slow     time.Duration // delay per call
 	identity credential.Identity
 	byKey    *client.Client
-	line     *client.Client
+	byCert   *client.Client
 	mu       sync.Mutex // guards the machine's resources, which the test reads
 }
 
 // powerOn starts the agent. Modify the machine only between powerOff and powerOn.
-func (e *existence) begin() {
+func (e *liveMachine) powerOn() {
 	e.ctx, e.stop = context.WithCancel(context.Background())
 	e.done.Go(func() {
 		for e.reboots = true; e.reboots; {
 			e.began, e.reboots = time.Now(), false
-			_ = agent.Run(&lookedAt{e.m.node.PowerOn(e), e})
+			_ = agent.Run(&lockedSession{e.m.node.PowerOn(e), e})
 		}
 	})
 }
 
-func (e *existence) end() {
+func (e *liveMachine) powerOff() {
 	e.stop()
 	e.done.Wait()
 }
 
 // lockedSession applies declarations under the machine's lock, and reports placements
 // as healthy as soon as they run.
-type lookedAt struct {
+type lockedSession struct {
 	*sim.Session
-	e *existence
+	e *liveMachine
 }
 
-func (l *lookedAt) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+func (l *lockedSession) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	l.e.mu.Lock()
 	defer l.e.mu.Unlock()
 	r, err := l.Session.Apply(d, trigger)
@@ -69,20 +69,20 @@ func (l *lookedAt) Apply(d *resource.Declaration, trigger string) (resource.Repo
 	return r, err
 }
 
-func (e *existence) Moment() agent.Moment {
+func (e *liveMachine) Moment() agent.Moment {
 	return agent.Moment{Wall: time.Now(), Boot: fmt.Sprint(e.began.UnixNano()), Up: time.Since(e.began)}
 }
-func (e *existence) Rand() float64         { return rand.Float64() }
-func (e *existence) Log(string)            {}
-func (e *existence) Node() string          { return e.identity.NodeID() }
-func (e *existence) Reboot() error         { e.reboots = true; return nil }
-func (e *existence) DeleteIdentity() error { return nil }
+func (e *liveMachine) Rand() float64         { return rand.Float64() }
+func (e *liveMachine) Log(string)            {}
+func (e *liveMachine) Node() string          { return e.identity.NodeID() }
+func (e *liveMachine) Reboot() error         { e.reboots = true; return nil }
+func (e *liveMachine) DeleteIdentity() error { return nil }
 
-func (e *existence) Expunged(tombstone string) bool {
+func (e *liveMachine) Expunged(tombstone string) bool {
 	return credential.VerifyTombstone(e.r.m.CA, e.m.key, tombstone)
 }
 
-func (e *existence) Sleep(d time.Duration) error {
+func (e *liveMachine) Sleep(d time.Duration) error {
 	if e.reboots {
 		return errors.New("rebooting")
 	}
@@ -94,12 +94,12 @@ func (e *existence) Sleep(d time.Duration) error {
 	}
 }
 
-func (e *existence) Certify(anew, rekey bool) (err error) {
-	if e.line != nil && !anew && !rekey {
+func (e *liveMachine) Certify(anew, rekey bool) (err error) {
+	if e.byCert != nil && !anew && !rekey {
 		return nil
 	}
 	if rekey {
-		k, err := e.line.LinkKey(e.ctx)
+		k, err := e.byCert.LinkKey(e.ctx)
 		if err != nil {
 			return err
 		}
@@ -121,11 +121,11 @@ func (e *existence) Certify(anew, rekey bool) (err error) {
 	if e.identity, err = e.identity.WithPEM(c.Certificate); err != nil {
 		return err
 	}
-	e.line, err = e.r.m.Client("", client.Trust{CA: e.r.m.CA, Pair: e.identity.TLS()})
+	e.byCert, err = e.r.m.Client("", client.Trust{CA: e.r.m.CA, Pair: e.identity.TLS()})
 	return err
 }
 
-func (e *existence) Call(what string, in, out any) (err error) {
+func (e *liveMachine) Call(name string, in, out any) (err error) {
 	if err := e.Sleep(e.slow); err != nil {
 		return err
 	}
@@ -133,19 +133,19 @@ func (e *existence) Call(what string, in, out any) (err error) {
 	case api.RefreshRequest:
 		_, err = e.byKey.Refresh(e.ctx, v)
 	case api.Profile:
-		err = e.line.LinkProfile(e.ctx, v)
+		err = e.byCert.LinkProfile(e.ctx, v)
 	case api.Hardware:
-		err = e.line.LinkHardware(e.ctx, v)
+		err = e.byCert.LinkHardware(e.ctx, v)
 	case []resource.Owned:
-		err = e.line.SetLinkOwned(e.ctx, v)
+		err = e.byCert.SetLinkOwned(e.ctx, v)
 	case []api.PlacementHealth:
-		err = e.line.SetLinkHealth(e.ctx, v)
+		err = e.byCert.SetLinkHealth(e.ctx, v)
 	case resource.Report:
-		err = e.line.LinkReport(e.ctx, v)
+		err = e.byCert.LinkReport(e.ctx, v)
 	case api.LinkPoll:
-		*out.(*api.LinkResponse), err = e.line.LinkNext(e.ctx, v)
+		*out.(*api.LinkResponse), err = e.byCert.LinkNext(e.ctx, v)
 	default:
-		*out.(*[]resource.Owned), err = e.line.LinkOwned(e.ctx)
+		*out.(*[]resource.Owned), err = e.byCert.LinkOwned(e.ctx)
 	}
 	return err
 }

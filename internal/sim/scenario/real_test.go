@@ -38,27 +38,27 @@ func TestReal(t *testing.T) {
 	if out, err := exec.Command("go", "build", "-o", program, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	kept(t, func(t *testing.T, _, _ string, s Scenario) {
+	forEachScenario(t, func(t *testing.T, _, _ string, s Scenario) {
 		want, err := Run(t.Context(), s)
-		if err != nil || len(want.Wrong) > 0 {
-			t.Fatal(want.Wrong, err)
+		if err != nil || len(want.Failures) > 0 {
+			t.Fatal(want.Failures, err)
 		}
 		m, err := process.Start(t.Context(), program)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer m.Close()
-		r := &reality{T: t, m: m, imagined: &World{ctx: t.Context(), names: map[string]*machine{}, drives: map[string]*drive{}}, lives: map[string]*existence{}}
+		r := &liveFleet{T: t, m: m, simulated: &simulation{ctx: t.Context(), names: map[string]*machine{}, drives: map[string]*drive{}}, machines: map[string]*liveMachine{}}
 		defer func() { r.pause("all") }()
 		for _, step := range s.Steps {
-			r.pass(step.At)
+			r.advanceTo(step.At)
 			t.Log(step)
-			r.patiently(func() error { return r.play(step.Words[0], step.Words[1:]) })
+			r.retry(func() error { return r.play(step.Words[0], step.Words[1:]) })
 		}
-		r.pass(s.Until + 24*time.Hour)
-		r.patiently(func() error {
-			if got := r.end(); !maps.Equal(got, want.end) {
-				return fmt.Errorf("final state:\n%v\nsimulated final state:\n%v", got, want.end)
+		r.advanceTo(s.Until + 24*time.Hour)
+		r.retry(func() error {
+			if got := r.finalCounts(); !maps.Equal(got, want.finalCounts) {
+				return fmt.Errorf("final state:\n%v\nsimulated final state:\n%v", got, want.finalCounts)
 			}
 			return nil
 		})
@@ -66,14 +66,14 @@ func TestReal(t *testing.T) {
 }
 
 // A liveFleet is a musterd process and machines that run in real time.
-type reality struct {
+type liveFleet struct {
 	*testing.T
-	m        *process.Musterd
-	dead     bool
-	imagined *World // supplies the hardware
-	lives    map[string]*existence
-	now      time.Duration // current scenario time
-	endings  []ending      // sorted by time
+	m         *process.Musterd
+	dead      bool
+	simulated *simulation // supplies the hardware
+	machines  map[string]*liveMachine
+	now       time.Duration // current scenario time
+	endings   []ending      // sorted by time
 }
 
 // An ending is the scheduled end of a temporary fault or claim.
@@ -82,26 +82,26 @@ type ending struct {
 	do func()
 }
 
-func (r *reality) after(d string, do func()) {
-	r.endings = append(r.endings, ending{r.now + span(d), do})
+func (r *liveFleet) after(d string, do func()) {
+	r.endings = append(r.endings, ending{r.now + parseDuration(d), do})
 	slices.SortStableFunc(r.endings, func(a, b ending) int { return cmp.Compare(a.at, b.at) })
 }
 
 // advanceTo advances the scenario time, running the endings that are due.
-func (r *reality) pass(to time.Duration) {
+func (r *liveFleet) advanceTo(to time.Duration) {
 	for ; len(r.endings) > 0 && r.endings[0].at <= to; r.endings = r.endings[1:] {
-		r.rest()
+		r.waitIdle()
 		r.endings[0].do()
 	}
 	if to > r.now {
-		r.rest()
+		r.waitIdle()
 	}
 	r.now = to
 }
 
 // retry calls try until it succeeds. A fleet that looks idle may have an agent that is
 // backing off.
-func (r *reality) patiently(try func() error) {
+func (r *liveFleet) retry(try func() error) {
 	r.Helper()
 	err := try()
 	for end := time.Now().Add(5 * time.Minute); err != nil && time.Now().Before(end); err = try() {
@@ -110,7 +110,7 @@ func (r *reality) patiently(try func() error) {
 	r.must(err)
 }
 
-func (r *reality) must(err error) {
+func (r *liveFleet) must(err error) {
 	r.Helper()
 	if err != nil {
 		r.Fatal(err)
@@ -118,34 +118,34 @@ func (r *reality) must(err error) {
 }
 
 // pause powers off one machine, or "all", until resume is called.
-func (r *reality) pause(name string) (resume func()) {
-	paused := map[string]*existence{}
-	for n, e := range r.lives {
+func (r *liveFleet) pause(name string) (resume func()) {
+	paused := map[string]*liveMachine{}
+	for n, e := range r.machines {
 		if (name == "all" || name == n) && e.ctx.Err() == nil {
-			e.end()
+			e.powerOff()
 			paused[n] = e
 		}
 	}
 	return func() {
 		for n, e := range paused {
-			if r.lives[n] == e {
-				e.begin()
+			if r.machines[n] == e {
+				e.powerOn()
 			}
 		}
 	}
 }
 
-func (r *reality) play(verb string, rest []string) error {
+func (r *liveFleet) play(verb string, rest []string) error {
 	switch verb {
 	case "deploy":
-		m, err := wanted(rest[0], number(rest[1]))
+		m, err := catalogModule(rest[0], parseInt(rest[1]))
 		r.must(err)
 		_, err = r.m.Admin.AddModule(r.Context(), api.AddModuleRequest{Module: *m})
 		return err
 	case "undeploy":
 		return r.m.Admin.RemoveModule(r.Context(), rest[0])
 	case "adopt":
-		r.adopt(r.imagined.rack(rest[0]), labels(rest[1:]))
+		r.adopt(r.simulated.addMachine(rest[0]), parseLabels(rest[1:]))
 	case "off", "partition":
 		r.after(rest[1], r.pause(rest[0]))
 	case "kill":
@@ -155,24 +155,24 @@ func (r *reality) play(verb string, rest []string) error {
 	case "kill_on_commit": // a kill from outside the process cannot be timed to a commit
 		r.after(rest[0], func() { r.must(errors.Join(r.m.Kill(), r.m.Serve(r.Context()))) })
 	default:
-		if len(rest) == 0 || r.lives[rest[0]] == nil {
+		if len(rest) == 0 || r.machines[rest[0]] == nil {
 			r.Fatalf("step %s is supported only in the simulation", verb)
 		}
-		return r.operate(r.lives[rest[0]], verb, rest[1:])
+		return r.playMachineStep(r.machines[rest[0]], verb, rest[1:])
 	}
 	return nil
 }
 
 // play executes a step that concerns one machine.
-func (r *reality) operate(e *existence, verb string, rest []string) (err error) {
+func (r *liveFleet) playMachineStep(e *liveMachine, verb string, rest []string) (err error) {
 	ctx, admin, m := r.Context(), r.m.Admin, e.m
 	switch verb {
 	case "label":
-		_, err = admin.LabelNode(ctx, m.nodeID, api.LabelChange{Set: labels(rest)})
+		_, err = admin.LabelNode(ctx, m.nodeID, api.LabelChange{Set: parseLabels(rest)})
 	case "command":
 		_, err = admin.SendCommand(ctx, m.nodeID, api.CommandKind(rest[0]))
 	case "disk":
-		err = m.raiseDisk(admin, m.drive(rest[0]), rest[1])
+		err = m.transitionDisk(admin, m.findDrive(rest[0]), rest[1])
 	case "node":
 		if rest[0] == "expunge" {
 			_, err = admin.ExpungeNode(ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "scenario step"})
@@ -186,7 +186,7 @@ func (r *reality) operate(e *existence, verb string, rest []string) (err error) 
 	case "duplicate_nic":
 		facts := m.node.Facts
 		facts.UUID, facts.Serial = "c10ec10e"+facts.UUID[8:], facts.Serial+"C"
-		if _, err := r.enrol(facts); !api.IsCode(err, api.CodeConflict) {
+		if _, err := r.enroll(facts); !api.IsCode(err, api.CodeConflict) {
 			r.Fatalf("enrolling a machine with the MAC address of %s: got %v, want a conflict", m.name, err)
 		}
 	case "readd":
@@ -194,12 +194,12 @@ func (r *reality) operate(e *existence, verb string, rest []string) (err error) 
 		if r.must(err); n.State != api.NodeDecommissioned {
 			return fmt.Errorf("%s is not decommissioned", m.name)
 		}
-		if e.end(); n.Expunged != nil {
+		if e.powerOff(); n.Expunged != nil {
 			_, err := admin.TransitionRegistration(ctx, m.node.Facts.UUID, lifecycle.Readmit)
 			r.must(err)
 		}
-		m.wiped()
-		r.adopt(m, labels(rest))
+		m.wipe()
+		r.adopt(m, parseLabels(rest))
 	default:
 		r.tamper(e, verb, rest)
 	}
@@ -208,35 +208,35 @@ func (r *reality) operate(e *existence, verb string, rest []string) (err error) 
 
 // tamper modifies a machine. It pauses all machines, because disks can move between
 // them.
-func (r *reality) tamper(e *existence, verb string, rest []string) {
+func (r *liveFleet) tamper(e *liveMachine, verb string, rest []string) {
 	defer r.pause("all")()
 	switch m := e.m; verb {
 	case "slow":
-		e.slow = min(span(rest[0]), time.Second)
+		e.slow = min(parseDuration(rest[0]), time.Second)
 		r.after(rest[1], func() { defer r.pause(m.name)(); e.slow = 0 })
 	case "lose_state":
 		m.node.SavedState = nil
 		m.node.Resources.LoseLedger()
 	case "fail_silently":
-		m.node.Resources.Faults.SilentFailures = number(rest[0])
-		for range number(rest[0]) { // a restart replaces the ten-minute reconcile
+		m.node.Resources.Faults.SilentFailures = parseInt(rest[0])
+		for range parseInt(rest[0]) { // a restart replaces the ten-minute reconcile
 			r.after("24h", func() { r.pause(m.name)() })
 		}
 	case "pull":
-		m.drive(rest[0]).in = nil
+		m.findDrive(rest[0]).in = nil
 	case "plug":
-		m.drive(rest[0]).in = m
+		m.findDrive(rest[0]).in = m
 	case "blank":
-		m.drive(rest[0]).holds = ""
+		m.findDrive(rest[0]).filesystemID = ""
 	default:
 		r.Fatalf("step %s is supported only in the simulation", verb)
 	}
-	for _, m := range r.imagined.all {
-		m.refit()
+	for _, m := range r.simulated.machines {
+		m.updateDiskFacts()
 	}
 }
 
-func (r *reality) enrol(facts inventory.Facts) (api.EnrollReply, error) {
+func (r *liveFleet) enroll(facts inventory.Facts) (api.EnrollReply, error) {
 	issued, err := r.m.Admin.IssueEnrollmentToken(r.Context(), api.IssueEnrollmentTokenRequest{})
 	r.must(err)
 	token, err := enrolltoken.Decode(issued.Token)
@@ -245,22 +245,22 @@ func (r *reality) enrol(facts inventory.Facts) (api.EnrollReply, error) {
 		Nonce: fmt.Sprintf("%032x", rand.Uint64()), ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
 }
 
-func (r *reality) adopt(m *machine, labels map[string]string) {
+func (r *liveFleet) adopt(m *machine, labels map[string]string) {
 	m.node.Resources.Changed, m.node.OnSave = nil, nil // disable the simulation's invariant checks
-	reply, err := r.enrol(m.node.Facts)
+	reply, err := r.enroll(m.node.Facts)
 	r.must(err)
 	m.nodeID, m.key = reply.NodeID, reply.APIKey
 	_, err = r.m.Admin.LabelNode(r.Context(), m.nodeID, api.LabelChange{Set: labels})
 	r.must(err)
-	e := &existence{r: r, m: m}
+	e := &liveMachine{r: r, m: m}
 	e.byKey, err = r.m.Client(reply.APIKey, client.Trust{CA: r.m.CA})
 	r.must(err)
-	r.lives[m.name] = e
-	e.begin()
+	r.machines[m.name] = e
+	e.powerOn()
 }
 
 // waitIdle waits until the fleet's state has stopped changing.
-func (r *reality) rest() {
+func (r *liveFleet) waitIdle() {
 	var was string
 	for same, end := 0, time.Now().Add(5*time.Minute); same < 8 && !r.dead; {
 		time.Sleep(500 * time.Millisecond)
@@ -272,7 +272,7 @@ func (r *reality) rest() {
 		for _, n := range nodes {
 			is = append(is, n.ID, n.State, n.Policy)
 		}
-		text, err := json.Marshal(append(is, target.Number, r.end()))
+		text, err := json.Marshal(append(is, target.Number, r.finalCounts()))
 		r.must(err)
 		if same++; string(text) != was {
 			same = 0
@@ -284,13 +284,13 @@ func (r *reality) rest() {
 }
 
 // finalCounts summarizes the fleet in the same way as the simulation.
-func (r *reality) end() map[string]int {
+func (r *liveFleet) finalCounts() map[string]int {
 	all := map[string]int{}
 	nodes, err := r.m.Admin.Nodes(r.Context())
 	r.must(err)
 	for _, n := range nodes {
 		all["nodes "+string(n.State)]++
-		for _, e := range r.lives {
+		for _, e := range r.machines {
 			if e.m.nodeID != n.ID { // removed nodes are counted too, because they must run nothing
 				continue
 			}
@@ -300,7 +300,7 @@ func (r *reality) end() map[string]int {
 				all["pending command: "+string(o.Kind)]++
 			}
 			e.mu.Lock()
-			for _, image := range e.m.images() {
+			for _, image := range e.m.runningImages() {
 				all[image]++
 			}
 			e.mu.Unlock()

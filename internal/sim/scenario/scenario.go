@@ -24,10 +24,10 @@ type Step struct {
 	Words []string
 }
 
-func (s Step) String() string { return "at " + spell(s.At) + " " + strings.Join(s.Words, " ") }
+func (s Step) String() string { return "at " + formatDuration(s.At) + " " + strings.Join(s.Words, " ") }
 
 // formatDuration formats d without trailing zero units.
-func spell(d time.Duration) string {
+func formatDuration(d time.Duration) string {
 	s := d.String()
 	if strings.HasSuffix(s, "m0s") {
 		s = s[:len(s)-2]
@@ -48,7 +48,7 @@ func (s Scenario) String() string {
 	for _, step := range s.Steps {
 		fmt.Fprintln(b, step)
 	}
-	fmt.Fprintln(b, "until", spell(s.Until))
+	fmt.Fprintln(b, "until", formatDuration(s.Until))
 	return b.String()
 }
 
@@ -85,30 +85,30 @@ func Parse(text io.Reader) (s Scenario, err error) {
 	in := bufio.NewScanner(text)
 	for n := 1; in.Scan(); n++ {
 		words := strings.Fields(in.Text())
-		wrong := func(what string) error { return fmt.Errorf("line %d: %q: %s", n, in.Text(), what) }
+		lineError := func(name string) error { return fmt.Errorf("line %d: %q: %s", n, in.Text(), name) }
 		switch {
 		case len(words) == 0, strings.HasPrefix(in.Text(), " "):
 		case strings.HasPrefix(in.Text(), "#"):
 			s.Comment = append(s.Comment, strings.TrimSpace(in.Text()[1:]))
 		case words[0] == "seed" && len(words) == 2:
 			if s.Seed, err = strconv.ParseUint(words[1], 10, 64); err != nil {
-				return s, wrong("the seed must be a number")
+				return s, lineError("the seed must be a number")
 			}
 		case words[0] == "until" && len(words) == 2:
 			if s.Until, err = time.ParseDuration(words[1]); err != nil {
-				return s, wrong("invalid duration")
+				return s, lineError("invalid duration")
 			}
 		case words[0] == "at" && len(words) > 2:
 			step := Step{Words: words[2:]}
 			if step.At, err = time.ParseDuration(words[1]); err != nil {
-				return s, wrong("invalid step time")
+				return s, lineError("invalid step time")
 			}
 			if err := step.check(); err != nil {
-				return s, wrong(err.Error())
+				return s, lineError(err.Error())
 			}
 			s.Steps = append(s.Steps, step)
 		default:
-			return s, wrong(`expected "seed", "at" or "until"`)
+			return s, lineError(`expected "seed", "at" or "until"`)
 		}
 	}
 	slices.SortStableFunc(s.Steps, func(a, b Step) int { return int(a.At - b.At) })
@@ -116,7 +116,7 @@ func Parse(text io.Reader) (s Scenario, err error) {
 }
 
 // stepSyntax gives each step's minimum number of words and the type of its last word.
-var words = map[string]struct {
+var stepSyntax = map[string]struct {
 	least int
 	last  string
 }{
@@ -128,7 +128,7 @@ var words = map[string]struct {
 }
 
 func (s Step) check() error {
-	w, known := words[s.Words[0]]
+	w, known := stepSyntax[s.Words[0]]
 	last := s.Words[len(s.Words)-1]
 	switch {
 	case !known:
@@ -144,7 +144,7 @@ func (s Step) check() error {
 	case s.Words[0] == "net":
 		_, err := parseNetwork(s.Words[1:])
 		return err
-	case s.Words[0] == "deploy" && catalogue[s.Words[1]] == "":
+	case s.Words[0] == "deploy" && catalog[s.Words[1]] == "":
 		return fmt.Errorf("unknown module %q", s.Words[1])
 	}
 	return nil
@@ -157,7 +157,7 @@ func parseNetwork(words []string) (n network, err error) {
 		case "loss":
 			n.loss, err = strconv.ParseFloat(value, 64)
 		case "duplicate":
-			n.twice, err = strconv.ParseFloat(value, 64)
+			n.duplicate, err = strconv.ParseFloat(value, 64)
 		case "delay":
 			n.delay, err = time.ParseDuration(value)
 		default:
@@ -171,7 +171,7 @@ func parseNetwork(words []string) (n network, err error) {
 }
 
 // parseLabels parses LABEL=VALUE words.
-func labels(words []string) map[string]string {
+func parseLabels(words []string) map[string]string {
 	all := map[string]string{}
 	for _, word := range words {
 		k, v, _ := strings.Cut(word, "=")

@@ -14,7 +14,7 @@ import (
 var update = flag.Bool("update", false, "rewrite the transcripts")
 
 // forEachScenario runs test as a subtest for each scenario in testdata.
-func kept(t *testing.T, test func(t *testing.T, file, text string, s Scenario)) {
+func forEachScenario(t *testing.T, test func(t *testing.T, file, text string, s Scenario)) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatal("no scenarios found:", err)
@@ -38,13 +38,13 @@ func kept(t *testing.T, test func(t *testing.T, file, text string, s Scenario)) 
 // TestScenarios plays the saved scenarios and compares each with the transcript in its
 // file.
 func TestScenarios(t *testing.T) {
-	kept(t, func(t *testing.T, file, text string, s Scenario) {
+	forEachScenario(t, func(t *testing.T, file, text string, s Scenario) {
 		r, err := Run(t.Context(), s)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, wrong := range r.Wrong {
-			t.Error(wrong)
+		for _, failure := range r.Failures {
+			t.Error(failure)
 		}
 		t.Logf("%+v", r.Load)
 		got := s.String() + r.String()
@@ -53,13 +53,13 @@ func TestScenarios(t *testing.T) {
 				t.Fatal(err)
 			}
 		} else if got != text {
-			t.Errorf("transcript differs; run with -update to rewrite it:\n%s", difference(text, got))
+			t.Errorf("transcript differs; run with -update to rewrite it:\n%s", firstDifference(text, got))
 		}
 	})
 }
 
 // firstDifference describes the first line that differs.
-func difference(want, got string) string {
+func firstDifference(want, got string) string {
 	a, b := strings.Split(want, "\n"), strings.Split(got, "\n")
 	for i := range min(len(a), len(b)) {
 		if a[i] != b[i] {
@@ -93,23 +93,23 @@ func TestSeeds(t *testing.T) {
 				t.Fatal(err)
 			}
 			t.Logf("%d steps in %v: %+v", len(s.Steps), s.Until, r.Load)
-			if len(r.Wrong) == 0 {
+			if len(r.Failures) == 0 {
 				return
 			}
-			tries := 0
+			maxRuns := 0
 			if *seeds > 0 {
-				tries = 200
+				maxRuns = 200
 			}
-			if s, r, err = Shrink(t.Context(), s, tries); err != nil {
+			if s, r, err = Shrink(t.Context(), s, maxRuns); err != nil {
 				t.Fatal(err)
 			}
-			t.Errorf("seed %d: %s\nTo keep it, save this as internal/sim/scenario/testdata/NAME.txt:\n%s%s", seed, strings.Join(r.Wrong, "\n"), s, r)
+			t.Errorf("seed %d: %s\nTo keep it, save this as internal/sim/scenario/testdata/NAME.txt:\n%s%s", seed, strings.Join(r.Failures, "\n"), s, r)
 		})
 	}
 }
 
 // TestDeterministic checks that a seed always produces the same transcript.
-func TestSame(t *testing.T) {
+func TestDeterministic(t *testing.T) {
 	s := Generate(4)
 	s.Steps, s.Until = s.Steps[:12], s.Steps[12].At
 	var was string
@@ -119,7 +119,7 @@ func TestSame(t *testing.T) {
 			t.Fatal(err)
 		}
 		if was != "" && was != r.String() {
-			t.Fatalf("two runs of the same seed differ:\n%s", difference(was, r.String()))
+			t.Fatalf("two runs of the same seed differ:\n%s", firstDifference(was, r.String()))
 		}
 		was = r.String()
 	}
@@ -138,15 +138,15 @@ func TestMonth(t *testing.T) {
 		n = 20
 	}
 	began := time.Now()
-	r, err := Run(t.Context(), month(n, *days))
+	r, err := Run(t.Context(), monthScenario(n, *days))
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, wrong := range r.Wrong {
-		t.Error(wrong)
+	for _, failure := range r.Failures {
+		t.Error(failure)
 	}
-	if most := n/5 + 20; r.Load.Return > most {
-		t.Errorf("agents made %d calls in one second after power returned, want at most %d", r.Load.Return, most)
+	if most := n/5 + 20; r.Load.RecoveryPeakCalls > most {
+		t.Errorf("agents made %d calls in one second after power returned, want at most %d", r.Load.RecoveryPeakCalls, most)
 	}
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
@@ -154,7 +154,7 @@ func TestMonth(t *testing.T) {
 }
 
 // monthScenario returns the TestMonth scenario for n machines.
-func month(n, days int) Scenario {
+func monthScenario(n, days int) Scenario {
 	s := Scenario{Seed: 9, Until: time.Duration(days) * 24 * time.Hour}
 	at := func(d time.Duration, format string, args ...any) {
 		s.Steps = append(s.Steps, Step{d, strings.Fields(fmt.Sprintf(format, args...))})

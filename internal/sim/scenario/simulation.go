@@ -29,47 +29,47 @@ import (
 )
 
 // startTime is the simulated time at which every scenario begins.
-var start = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+var startTime = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 
 // A simulation is the state of one scenario run.
-type World struct {
-	ctx     context.Context
-	dice    *rand.Rand
-	now     time.Time
-	queue   events
-	count   int
-	dir     string
-	network network
-	plane   plane
-	all     []*machine // in order of creation
-	names   map[string]*machine
-	nodes   map[string]*machine // by node ID; a machine that rejoined has several
-	drives  map[string]*drive   // by name
-	books   books
-	load    Load
-	said    []string
-	wrong   []string
-	kind    string // format string of the first failure
-	end     map[string]int
+type simulation struct {
+	ctx         context.Context
+	rng         *rand.Rand
+	now         time.Time
+	queue       eventQueue
+	eventSeq    int
+	dir         string
+	network     network
+	plane       controlPlane
+	machines    []*machine // in order of creation
+	names       map[string]*machine
+	nodes       map[string]*machine // by node ID; a machine that rejoined has several
+	drives      map[string]*drive   // by name
+	invariants  invariants
+	load        Load
+	transcript  []string
+	failures    []string
+	failureKind string // format string of the first failure
+	finalCounts map[string]int
 }
 
 // Load counts the work done during a run.
 type Load struct {
 	Events, Calls, Plans, Blueprints int
-	Busiest                          int // peak calls per second
-	Return                           int // peak calls per second in the 30 minutes after a fleet-wide power outage
+	PeakCalls                        int // peak calls per second
+	RecoveryPeakCalls                int // peak calls per second in the 30 minutes after a fleet-wide power outage
 	second                           int64
 	inSecond                         int
-	returned                         int64 // end of those 30 minutes, in Unix seconds
+	recoveryEnd                      int64 // end of those 30 minutes, in Unix seconds
 }
 
 // A Result is the outcome of a run.
 type Result struct {
-	Transcript []string
-	Wrong      []string // violated invariants and convergence failures
-	Load       Load
-	kind       string         // format string of the first failure
-	end        map[string]int // number of nodes in each state and of replicas of each module version
+	Transcript  []string
+	Failures    []string // violated invariants and convergence failures
+	Load        Load
+	failureKind string         // format string of the first failure
+	finalCounts map[string]int // number of nodes in each state and of replicas of each module version
 }
 
 // Run plays a scenario to its end or its first failure. Failures are reported in the
@@ -80,101 +80,101 @@ func Run(ctx context.Context, s Scenario) (r Result, err error) {
 		return r, err
 	}
 	defer os.RemoveAll(dir)
-	w := &World{ctx: ctx, dir: dir, now: start, dice: rand.New(rand.NewPCG(s.Seed, 7)), names: map[string]*machine{}, nodes: map[string]*machine{}, drives: map[string]*drive{}, books: newBooks()}
-	if err := w.plane.first(w, s.Seed); err != nil {
+	w := &simulation{ctx: ctx, dir: dir, now: startTime, rng: rand.New(rand.NewPCG(s.Seed, 7)), names: map[string]*machine{}, nodes: map[string]*machine{}, drives: map[string]*drive{}, invariants: newInvariants()}
+	if err := w.plane.create(w, s.Seed); err != nil {
 		return r, err
 	}
 	defer w.close()
 	for _, step := range s.Steps {
-		w.at(start.Add(step.At), func() { w.play(step) })
+		w.at(startTime.Add(step.At), func() { w.play(step) })
 	}
-	w.run(start.Add(s.Until))
-	if len(w.wrong) == 0 {
-		w.settled()
+	w.run(startTime.Add(s.Until))
+	if len(w.failures) == 0 {
+		w.checkConverged()
 	}
-	if len(w.wrong) == 0 {
-		w.audited()
+	if len(w.failures) == 0 {
+		w.checkAuditChain()
 	}
-	return Result{w.said, w.wrong, w.load, w.kind, w.end}, nil
+	return Result{w.transcript, w.failures, w.load, w.failureKind, w.finalCounts}, nil
 }
 
-func (w *World) close() {
-	for _, m := range w.all {
+func (w *simulation) close() {
+	for _, m := range w.machines {
 		m.powerOff()
 	}
-	w.plane.end()
+	w.plane.close()
 }
 
 // run processes events until the given time or the first failure.
-func (w *World) run(until time.Time) {
-	for len(w.wrong) == 0 && w.ctx.Err() == nil && len(w.queue) > 0 && !w.queue[0].at.After(until) {
+func (w *simulation) run(until time.Time) {
+	for len(w.failures) == 0 && w.ctx.Err() == nil && len(w.queue) > 0 && !w.queue[0].at.After(until) {
 		e := heap.Pop(&w.queue).(event)
 		w.now = e.at
 		w.load.Events++
 		e.do()
-		w.plane.follow()
+		w.plane.processAudit()
 	}
 	if err := w.ctx.Err(); err != nil {
 		w.fail("the simulation timed out: %v", err)
-	} else if len(w.wrong) == 0 {
+	} else if len(w.failures) == 0 {
 		w.now = until
 	}
 }
 
-func (w *World) at(t time.Time, do func()) {
-	w.count++
-	heap.Push(&w.queue, event{t, w.count, do})
+func (w *simulation) at(t time.Time, do func()) {
+	w.eventSeq++
+	heap.Push(&w.queue, event{t, w.eventSeq, do})
 }
 
-func (w *World) after(d time.Duration, do func()) { w.at(w.now.Add(d), do) }
+func (w *simulation) after(d time.Duration, do func()) { w.at(w.now.Add(d), do) }
 
 // randomDuration returns a duration from least to most, inclusive.
-func (w *World) between(least, most time.Duration) time.Duration {
-	return least + time.Duration(w.dice.Int64N(int64(most-least)+1))
+func (w *simulation) randomDuration(least, most time.Duration) time.Duration {
+	return least + time.Duration(w.rng.Int64N(int64(most-least)+1))
 }
 
-func (w *World) chance(p float64) bool { return p > 0 && w.dice.Float64() < p }
+func (w *simulation) withProbability(p float64) bool { return p > 0 && w.rng.Float64() < p }
 
 // logf adds a line to the transcript.
-func (w *World) say(format string, args ...any) {
-	w.said = append(w.said, clock(w.now.Sub(start))+" "+fmt.Sprintf(format, args...))
+func (w *simulation) logf(format string, args ...any) {
+	w.transcript = append(w.transcript, formatElapsed(w.now.Sub(startTime))+" "+fmt.Sprintf(format, args...))
 }
 
 // fail records a violated invariant.
-func (w *World) fail(format string, args ...any) {
-	text := w.named(fmt.Sprintf(format, args...))
-	if w.kind == "" {
-		w.kind = format
+func (w *simulation) fail(format string, args ...any) {
+	text := w.replaceIDs(fmt.Sprintf(format, args...))
+	if w.failureKind == "" {
+		w.failureKind = format
 	}
-	if !slices.Contains(w.wrong, text) {
-		w.wrong = append(w.wrong, text)
-		w.say("FAIL: %s", text)
+	if !slices.Contains(w.failures, text) {
+		w.failures = append(w.failures, text)
+		w.logf("FAIL: %s", text)
 	}
 }
 
 // must records an error that indicates a bug in the simulation itself.
-func (w *World) must(err error) {
+func (w *simulation) must(err error) {
 	if err != nil {
 		w.fail("internal simulation error: %v", err)
 	}
 }
 
 // formatElapsed formats a time since the start of the scenario.
-func clock(d time.Duration) string {
+func formatElapsed(d time.Duration) string {
 	days := d / (24 * time.Hour)
 	d -= days * 24 * time.Hour
 	return fmt.Sprintf("%dd %02d:%02d:%02d", days, int(d.Hours()), int(d.Minutes())%60, int(d.Seconds())%60)
 }
 
 // replaceIDs replaces node IDs, UUIDs and disk IDs in text with their scenario names.
-func (w *World) named(text string) string {
+func (w *simulation) replaceIDs(text string) string {
 	for id, m := range w.nodes {
 		text = strings.ReplaceAll(text, id, m.name)
 	}
-	for _, m := range w.all {
+	for _, m := range w.machines {
 		text = strings.ReplaceAll(text, m.node.Facts.UUID, m.name)
 	}
-	for id, d := range w.books.disks.held {
+	for id, d := range w.invariants.disks.tracked {
 		text = strings.ReplaceAll(text, id, d.name)
 	}
 	return text
@@ -189,15 +189,15 @@ type event struct {
 	do func()
 }
 
-type events []event
+type eventQueue []event
 
-func (q events) Len() int { return len(q) }
-func (q events) Less(i, k int) bool {
+func (q eventQueue) Len() int { return len(q) }
+func (q eventQueue) Less(i, k int) bool {
 	return q[i].at.Before(q[k].at) || q[i].at.Equal(q[k].at) && q[i].n < q[k].n
 }
-func (q events) Swap(i, k int) { q[i], q[k] = q[k], q[i] }
-func (q *events) Push(x any)   { *q = append(*q, x.(event)) }
-func (q *events) Pop() any {
+func (q eventQueue) Swap(i, k int) { q[i], q[k] = q[k], q[i] }
+func (q *eventQueue) Push(x any)   { *q = append(*q, x.(event)) }
+func (q *eventQueue) Pop() any {
 	x := (*q)[len(*q)-1]
 	(*q)[len(*q)-1] = event{}
 	*q = (*q)[:len(*q)-1]

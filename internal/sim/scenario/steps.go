@@ -15,10 +15,10 @@ import (
 )
 
 // play executes one step. Rejected operator requests are recorded in the transcript.
-func (w *World) play(s Step) {
+func (w *simulation) play(s Step) {
 	verb, rest := s.Words[0], s.Words[1:]
-	w.say("> %s", strings.Join(s.Words, " "))
-	w.books.stir(w)
+	w.logf("> %s", strings.Join(s.Words, " "))
+	w.invariants.noteActivity(w)
 	if w.plane.c == nil && slices.Contains([]string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk"}, verb) {
 		w.after(time.Minute, func() { w.play(s) }) // the operator retries
 		return
@@ -27,34 +27,34 @@ func (w *World) play(s Step) {
 	case "adopt":
 		m := w.names[rest[0]]
 		if m == nil {
-			m = w.rack(rest[0])
+			m = w.addMachine(rest[0])
 		}
-		w.refused(m.adopt(labels(rest[1:])))
+		w.logRejection(m.adopt(parseLabels(rest[1:])))
 	case "deploy":
-		w.refused(w.want(rest[0], number(rest[1])))
+		w.logRejection(w.deployModule(rest[0], parseInt(rest[1])))
 	case "undeploy":
-		delete(w.books.wanted, rest[0])
-		delete(w.books.reached, rest[0])
-		w.refused(w.plane.as(operator).RemoveModule(w.ctx, rest[0]))
+		delete(w.invariants.desired, rest[0])
+		delete(w.invariants.reachedMinimum, rest[0])
+		w.logRejection(w.plane.as(operator).RemoveModule(w.ctx, rest[0]))
 	case "net":
 		n, err := parseNetwork(rest)
 		w.must(err)
 		w.network = n
-		w.books.wrong(w)
+		w.invariants.noteFault(w)
 	case "kill":
-		w.books.wrong(w)
-		w.plane.die(span(rest[0]))
+		w.invariants.noteFault(w)
+		w.plane.crash(parseDuration(rest[0]))
 	case "kill_on_commit":
-		w.books.wrong(w)
-		w.plane.kill = span(rest[0])
+		w.invariants.noteFault(w)
+		w.plane.killOnCommit = parseDuration(rest[0])
 	case "off":
 		if rest[0] == "all" {
-			w.load.returned = w.now.Add(span(rest[1]) + 30*time.Minute).Unix()
+			w.load.recoveryEnd = w.now.Add(parseDuration(rest[1]) + 30*time.Minute).Unix()
 		}
-		for _, m := range w.all {
+		for _, m := range w.machines {
 			if rest[0] == "all" || rest[0] == m.name {
 				m.powerOff()
-				w.after(span(rest[1])+w.between(time.Minute, 3*time.Minute), m.powerOn)
+				w.after(parseDuration(rest[1])+w.randomDuration(time.Minute, 3*time.Minute), m.powerOn)
 			}
 		}
 	default:
@@ -64,20 +64,20 @@ func (w *World) play(s Step) {
 	}
 }
 
-func (w *World) refused(err error) {
+func (w *simulation) logRejection(err error) {
 	if err != nil {
-		w.say("rejected: %s", w.named(err.Error()))
+		w.logf("rejected: %s", w.replaceIDs(err.Error()))
 	}
 }
 
-func number(text string) int         { n, _ := strconv.Atoi(text); return n }
-func span(text string) time.Duration { d, _ := time.ParseDuration(text); return d }
+func parseInt(text string) int                { n, _ := strconv.Atoi(text); return n }
+func parseDuration(text string) time.Duration { d, _ := time.ParseDuration(text); return d }
 
-func (w *World) want(name string, version int) error {
-	m, err := wanted(name, version)
+func (w *simulation) deployModule(name string, version int) error {
+	m, err := catalogModule(name, version)
 	w.must(err)
 	if _, err = w.plane.as(operator).AddModule(w.ctx, api.AddModuleRequest{Module: *m}); err == nil {
-		w.books.wanted[name] = m
+		w.invariants.desired[name] = m
 	}
 	return err
 }
@@ -87,39 +87,39 @@ func (m *machine) play(verb string, rest []string) {
 	w := m.w
 	switch verb {
 	case "label":
-		_, err := w.plane.as(operator).LabelNode(w.ctx, m.nodeID, api.LabelChange{Set: labels(rest)})
-		w.refused(err)
+		_, err := w.plane.as(operator).LabelNode(w.ctx, m.nodeID, api.LabelChange{Set: parseLabels(rest)})
+		w.logRejection(err)
 	case "node":
-		w.refused(m.policy(rest[0]))
+		w.logRejection(m.setPolicy(rest[0]))
 	case "readd":
-		w.refused(m.readd(labels(rest)))
+		w.logRejection(m.readd(parseLabels(rest)))
 	case "duplicate_uuid":
-		m.twin()
+		m.enrollDuplicateUUID()
 	case "duplicate_nic":
-		m.clone()
+		m.enrollDuplicateNIC()
 	case "command":
 		_, err := w.plane.as(operator).SendCommand(w.ctx, m.nodeID, api.CommandKind(rest[0]))
-		w.refused(err)
+		w.logRejection(err)
 	case "claim":
-		w.refused(m.claim(span(rest[0])))
+		w.logRejection(m.addClaim(parseDuration(rest[0])))
 	case "slow":
-		m.lag(span(rest[0]), span(rest[1]))
+		m.addLatency(parseDuration(rest[0]), parseDuration(rest[1]))
 	case "lose_state":
-		m.forget()
+		m.loseAgentState()
 	case "partition":
-		m.leave(span(rest[0]))
+		m.partition(parseDuration(rest[0]))
 	case "power_cut":
-		m.node.Resources.Faults.PowerCutAt = number(rest[0])
+		m.node.Resources.Faults.PowerCutAt = parseInt(rest[0])
 	case "fail_silently":
-		w.books.wrong(w)
-		m.node.Resources.Faults.SilentFailures = number(rest[0])
+		w.invariants.noteFault(w)
+		m.node.Resources.Faults.SilentFailures = parseInt(rest[0])
 	case "shift_clock":
-		m.skew += span(rest[0])
+		m.skew += parseDuration(rest[0])
 	case "unhealthy":
-		w.refused(m.sicken(rest[0], span(rest[1])))
+		w.logRejection(m.makeUnhealthy(rest[0], parseDuration(rest[1])))
 	case "pull", "plug", "blank", "disk":
-		if d := m.drive(rest[0]); d != nil {
-			w.refused(m.playDisk(verb, d, rest[1:]))
+		if d := m.findDrive(rest[0]); d != nil {
+			w.logRejection(m.playDisk(verb, d, rest[1:]))
 		}
 	}
 }
@@ -130,7 +130,7 @@ func (m *machine) adopt(labels map[string]string) error {
 	if m.nodeID != "" {
 		return fmt.Errorf("%s is already a node", m.name)
 	}
-	reply, err := m.enrol(m.node.Facts.UUID, m.node.Facts.Serial, m.node.Facts.MACs)
+	reply, err := m.enroll(m.node.Facts.UUID, m.node.Facts.Serial, m.node.Facts.MACs)
 	if err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func (m *machine) adopt(labels map[string]string) error {
 }
 
 // enroll redeems a new token with this machine's facts and the given identifiers.
-func (m *machine) enrol(uuid, serial string, macs []string) (r api.EnrollReply, err error) {
+func (m *machine) enroll(uuid, serial string, macs []string) (r api.EnrollReply, err error) {
 	w := m.w
 	issued, err := w.plane.as(operator).IssueEnrollmentToken(w.ctx, api.IssueEnrollmentTokenRequest{})
 	if err != nil {
@@ -159,11 +159,11 @@ func (m *machine) enrol(uuid, serial string, macs []string) (r api.EnrollReply, 
 	facts := m.node.Facts
 	facts.UUID, facts.Serial, facts.MACs, facts.AdminMAC = uuid, serial, macs, macs[0]
 	return w.plane.as(api.Caller{Source: m.node.Address}).Enroll(w.ctx, api.EnrollRequest{
-		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", w.dice.Uint64()),
+		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", w.rng.Uint64()),
 		ServerUUID: facts.UUID, Hostname: facts.Hostname, Sysinfo: facts.Sysinfo()})
 }
 
-func (m *machine) policy(event string) error {
+func (m *machine) setPolicy(event string) error {
 	s := m.w.plane.as(operator)
 	if event != "expunge" {
 		_, err := s.TransitionNode(m.w.ctx, m.nodeID, api.Event(event))
@@ -171,15 +171,15 @@ func (m *machine) policy(event string) error {
 	}
 	_, err := s.ExpungeNode(m.w.ctx, m.nodeID, api.ExpungeRequest{Confirm: m.node.Facts.UUID, Reason: "scenario step"})
 	if err == nil {
-		m.leaves()
+		m.markGone()
 	}
 	return err
 }
 
 // markGone stops counting the machine's replicas after an operator has expunged it.
-func (m *machine) leaves() {
+func (m *machine) markGone() {
 	m.gone = true
-	m.w.books.power(m)
+	m.w.invariants.onPower(m)
 }
 
 // readd wipes a decommissioned machine and enrolls it again.
@@ -199,37 +199,37 @@ func (m *machine) readd(labels map[string]string) error {
 		}
 	}
 	m.powerOff()
-	m.wiped()
-	m.nodeID, m.identity.Certificate, m.nextKey, m.away, m.claims = "", nil, "", false, nil
+	m.wipe()
+	m.nodeID, m.identity.Certificate, m.nextKey, m.partitioned, m.claims = "", nil, "", false, nil
 	return m.adopt(labels)
 }
 
 // enrollDuplicateUUID enrolls another machine with this machine's UUID. It must not
 // take over this machine's node.
-func (m *machine) twin() {
-	r, err := m.enrol(m.node.Facts.UUID, m.node.Facts.Serial+"T", []string{strings.Replace(m.node.Facts.MACs[0], "52:54", "52:55", 1)})
-	m.w.refused(err)
+func (m *machine) enrollDuplicateUUID() {
+	r, err := m.enroll(m.node.Facts.UUID, m.node.Facts.Serial+"T", []string{strings.Replace(m.node.Facts.MACs[0], "52:54", "52:55", 1)})
+	m.w.logRejection(err)
 	if err == nil && r.NodeID == m.nodeID && !m.gone {
 		m.w.fail("a machine with the UUID of %s was enrolled as its node", m.name)
 	}
 }
 
 // partition cuts the machine off from the network for d.
-func (m *machine) leave(d time.Duration) {
+func (m *machine) partition(d time.Duration) {
 	w := m.w
-	if m.away {
+	if m.partitioned {
 		return
 	}
-	m.away = true
-	w.books.bad++
+	m.partitioned = true
+	w.invariants.activeFaults++
 	turn := m.turn
 	if m.poll != nil {
-		m.hangUp()
-		w.unanswered(m, turn, ask{what: sim.CallNext})
+		m.abandonPoll()
+		w.scheduleTimeout(m, turn, request{call: sim.CallNext})
 	}
 	w.after(d, func() {
-		m.away = false
-		w.books.bad--
-		w.books.wrong(w)
+		m.partitioned = false
+		w.invariants.activeFaults--
+		w.invariants.noteFault(w)
 	})
 }

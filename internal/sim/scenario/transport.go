@@ -12,7 +12,7 @@ import (
 )
 
 // A transport implements sim.Transport over the simulated network.
-type line struct{ *machine }
+type transport struct{ *machine }
 
 // callCertificate requests a certificate, authenticating with the agent key.
 const callCertificate = "certificate"
@@ -20,34 +20,34 @@ const callCertificate = "certificate"
 // callKey requests the next agent key.
 const callKey = "key"
 
-func (l line) Call(what string, in, out any) error {
-	proof := httpapi.Credentials{Certificate: l.identity.Certificate}
-	if what == sim.CallRefresh {
-		proof = httpapi.Credentials{Bearer: l.key}
+func (l transport) Call(name string, in, out any) error {
+	credentials := httpapi.Credentials{Certificate: l.identity.Certificate}
+	if name == sim.CallRefresh {
+		credentials = httpapi.Credentials{Bearer: l.key}
 	}
-	return l.call(what, in, out, proof)
+	return l.call(name, in, out, credentials)
 }
 
-func (m *machine) call(what string, in, out any, proof httpapi.Credentials) error {
+func (m *machine) call(name string, in, out any, credentials httpapi.Credentials) error {
 	text, err := json.Marshal(in)
 	if err != nil {
 		return err
 	}
-	r := m.wait(ask{what: what, text: text, proof: proof})
+	r := m.wait(request{call: name, body: text, credentials: credentials})
 	if r.err != nil || out == nil {
 		return r.err
 	}
-	return json.Unmarshal(r.text, out)
+	return json.Unmarshal(r.body, out)
 }
 
-func (l line) Certify(anew, rekey bool) error {
+func (l transport) Certify(anew, rekey bool) error {
 	m := l.machine
 	now := m.w.now.Add(m.skew)
 	if !anew && !rekey && m.nextKey == "" && m.identity.Fresh(now) {
 		return nil
 	}
 	if m.nextKey != "" {
-		return l.takeNext()
+		return l.activateNextKey()
 	}
 	if rekey && m.identity.Valid(now) {
 		return l.rekey()
@@ -59,25 +59,25 @@ func (l line) Certify(anew, rekey bool) error {
 			return err
 		}
 	}
-	err := l.certified(id, m.key)
+	err := l.requestCertificate(id, m.key)
 	if err != nil && m.identity.Valid(now) && !anew && !rekey {
 		return nil // the renewal is retried later
 	}
 	return err
 }
 
-func (l line) Node() string { return l.identity.NodeID() }
+func (l transport) Node() string { return l.identity.NodeID() }
 
-func (l line) Expunged(tombstone string) bool {
+func (l transport) Expunged(tombstone string) bool {
 	return credential.VerifyTombstone(l.w.plane.ca, l.key, tombstone) || credential.VerifyTombstone(l.w.plane.ca, l.nextKey, tombstone)
 }
 
-func (l line) DeleteIdentity() error {
+func (l transport) DeleteIdentity() error {
 	l.identity, l.key = credential.Identity{}, ""
 	return nil
 }
 
-func (l line) Reboot() error {
+func (l transport) Reboot() error {
 	m := l.machine
 	m.w.after(time.Second, func() {
 		m.powerOff()
@@ -86,12 +86,12 @@ func (l line) Reboot() error {
 	return nil
 }
 
-func (l line) Sleep(d time.Duration) error { l.wait(ask{sleep: d}); return nil }
+func (l transport) Sleep(d time.Duration) error { l.wait(request{sleep: d}); return nil }
 
-func (l line) Moment() agent.Moment {
+func (l transport) Moment() agent.Moment {
 	return agent.Moment{Wall: l.w.now.Add(l.skew), Boot: fmt.Sprint(l.name, " ", l.boots), Up: l.w.now.Sub(l.since)}
 }
 
-func (l line) Rand() float64 { return l.w.dice.Float64() }
+func (l transport) Rand() float64 { return l.w.rng.Float64() }
 
-func (l line) Log(text string) { l.w.say("%s logs: %s", l.name, l.w.named(text)) }
+func (l transport) Log(text string) { l.w.logf("%s logs: %s", l.name, l.w.replaceIDs(text)) }
