@@ -14,7 +14,7 @@ import (
 	"muster.internal/internal/control"
 )
 
-// command runs a command line and gives what it said.
+// runCommand runs a command line and returns its exit code and output.
 func command(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, err strings.Builder
@@ -32,7 +32,7 @@ func TestCommandLine(t *testing.T) {
 	}{
 		{[]string{"version"}, 0, `^musterd \S+ \(capability 7\)\n$`, `^$`},
 		{[]string{"--help"}, 0, `reset-password`, `^$`},
-		{[]string{"ca", "--dir", dir}, exitFailure, `^$`, `^musterd: no CA in .*state: it is made when musterd starts for the first time\n$`},
+		{[]string{"ca", "--dir", dir}, exitFailure, `^$`, `^musterd: no CA in .*state: musterd creates it on first start\n$`},
 		{[]string{"key", "create", "--dir", dir}, exitUsage, `^$`, `scope`},
 		{[]string{"key", "create", "--scope", "agent", "--dir", dir}, exitFailure, `^$`, `approving a machine`},
 		{[]string{"key", "create", "--scope", "booter", "--comment", "rack 1", "--dir", dir}, 0, `^mus_[a-z0-9]{12}_[A-Za-z0-9_-]{43}\n$`, `^$`},
@@ -51,7 +51,7 @@ func TestCommandLine(t *testing.T) {
 	}
 }
 
-// TestServe starts it as a service manager would, and stops it.
+// TestServe starts and stops musterd as a service manager would.
 func TestServe(t *testing.T) {
 	dir := t.TempDir()
 	ctx, stop := context.WithCancel(t.Context())
@@ -72,13 +72,13 @@ func TestServe(t *testing.T) {
 		}
 	}
 	go func() { _, _ = io.Copy(io.Discard, r) }()
-	// Where it runs as a service, what it says is kept in a log.
+	// A service's output ends up in logs, so it must not contain the password.
 	first, err := control.ReadFirstLogin(dir)
 	if err != nil || first.Password == "" || strings.Contains(said.String(), first.Password) {
-		t.Errorf("%v, or the password is in what it says: %s", err, said)
+		t.Errorf("error %v, or the output contains the password: %s", err, said)
 	}
 	if i, err := os.Stat(control.FirstLoginFile(dir)); err != nil || i.Mode() != 0o600 {
-		t.Errorf("%v %v: others can read the password", i.Mode(), err)
+		t.Errorf("first-login has mode %v (error %v), want 0600", i.Mode(), err)
 	}
 	code, pem, _ := command(t, "ca", "--dir", dir)
 	fingerprint := regexp.MustCompile(`sha256:([0-9a-f]{64})`).FindStringSubmatch(pem)
@@ -97,6 +97,6 @@ func TestServe(t *testing.T) {
 	}
 	stop()
 	if code := <-done; code != 0 {
-		t.Errorf("exit %d after being told to stop", code)
+		t.Errorf("exit code after stop = %d, want 0", code)
 	}
 }

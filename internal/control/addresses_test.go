@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/control/fleet/planning"
 )
 
-// A host's word never takes an address from a node that has it by what the control
-// plane has seen.
+// A reported address never overrides the control plane's evidence that another node has
+// it.
 func TestAddresses(t *testing.T) {
 	type node struct{ reserved, source, says string }
 	for _, c := range []struct {
@@ -19,15 +19,15 @@ func TestAddresses(t *testing.T) {
 		nodes    []node
 		had      map[string]string
 		want     []string
-		disputed []string // by node; a part of what is said
+		disputed []string // expected substring for each node
 	}{
-		{"each as it is", []node{{"10.0.0.1", "10.0.0.1", ""}, {"", "10.0.0.2", ""}, {"", "192.0.2.1", "10.0.0.3"}}, nil, []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"}, nil},
-		{"a lie about one that is reserved", []node{{"10.0.0.1", "", ""}, {"", "10.0.0.2", "10.0.0.1"}}, nil, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "10.0.0.1, which is not believed: that is reserved for node n1"}},
-		{"a lie about where another came from", []node{{"", "10.0.0.1", ""}, {"", "10.0.0.2", "10.0.0.1"}}, nil, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "node n1 came from there"}},
-		{"a lie about what another says, too", []node{{"", "10.0.0.1:53120", "10.0.0.1"}, {"", "10.0.0.2", "10.0.0.1"}}, nil, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "node n1 came from there"}},
-		{"whose it was stays so", []node{{"", "192.0.2.1", "10.0.0.1"}, {"", "10.0.0.2", "10.0.0.1"}}, map[string]string{"n1": "10.0.0.1"}, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "the host of node n1 says the same"}},
-		{"nobody knows", []node{{"", "192.0.2.1", "10.0.0.1"}, {"", "192.0.2.1", "10.0.0.1"}}, nil, []string{"", ""}, []string{"node n2 says the same", "node n1 says the same"}},
-		{"behind a router", []node{{"", "192.0.2.1", ""}, {"", "192.0.2.1", "10.0.0.2"}, {"", "192.0.2.1", "192.0.2.1"}}, nil, []string{"", "10.0.0.2", ""}, []string{"", "", "several nodes have connected from that address"}},
+		{"no conflicts", []node{{"10.0.0.1", "10.0.0.1", ""}, {"", "10.0.0.2", ""}, {"", "192.0.2.1", "10.0.0.3"}}, nil, []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"}, nil},
+		{"reports a reserved address", []node{{"10.0.0.1", "", ""}, {"", "10.0.0.2", "10.0.0.1"}}, nil, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "10.0.0.1, which was rejected: the address is reserved for node n1"}},
+		{"reports another node's source address", []node{{"", "10.0.0.1", ""}, {"", "10.0.0.2", "10.0.0.1"}}, nil, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "node n1 connected from that address"}},
+		{"reports an address that its owner also reports", []node{{"", "10.0.0.1:53120", "10.0.0.1"}, {"", "10.0.0.2", "10.0.0.1"}}, nil, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "node n1 connected from that address"}},
+		{"owner in the target keeps the address", []node{{"", "192.0.2.1", "10.0.0.1"}, {"", "10.0.0.2", "10.0.0.1"}}, map[string]string{"n1": "10.0.0.1"}, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "the agent of node n1 reports the same"}},
+		{"no evidence for either node", []node{{"", "192.0.2.1", "10.0.0.1"}, {"", "192.0.2.1", "10.0.0.1"}}, nil, []string{"", ""}, []string{"node n2 reports the same", "node n1 reports the same"}},
+		{"behind NAT", []node{{"", "192.0.2.1", ""}, {"", "192.0.2.1", "10.0.0.2"}, {"", "192.0.2.1", "192.0.2.1"}}, nil, []string{"", "10.0.0.2", ""}, []string{"", "", "several nodes have connected from that address"}},
 		{"nonsense", []node{{"", "", "here"}, {"", "127.0.0.1", "fe80::1"}}, nil, []string{"", ""}, nil},
 	} {
 		var nodes []planning.FleetNode
@@ -46,7 +46,7 @@ func TestAddresses(t *testing.T) {
 				want = c.disputed[i]
 			}
 			if (a.disputed == "") != (want == "") || !strings.Contains(a.disputed, want) {
-				t.Errorf("%s: node n%d is disputed by %q, want %q", c.what, i+1, a.disputed, want)
+				t.Errorf("%s: node n%d: disputed = %q, want %q", c.what, i+1, a.disputed, want)
 			}
 		}
 		if !slices.Equal(got, c.want) {

@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// opened is a control plane without a server, whose clock the test moves.
+// openControl returns a control plane that does not serve, and its adjustable clock.
 func opened(t *testing.T) (*Control, *time.Time) {
 	t.Helper()
 	now := time.Now()
@@ -40,8 +40,8 @@ func newKey(t *testing.T, c *Control, n api.CreateKeyRequest) api.CreatedKey {
 	return k
 }
 
-// TestRevokedAtOnce: the request after a revocation fails, cached or not, and
-// also when another process revoked.
+// The request after a revocation fails, even if the key was cached or another process
+// revoked it.
 func TestRevokedAtOnce(t *testing.T) {
 	c, now := opened(t)
 	master, err := loadMasterKey(filepath.Join(c.cfg.Dir, "master.key"))
@@ -57,7 +57,7 @@ func TestRevokedAtOnce(t *testing.T) {
 		"here": func(id string) error { return c.As(root).RevokeKey(t.Context(), id) },
 		"there": func(id string) error {
 			err := other.RevokeKey(t.Context(), *now, root, id)
-			*now = now.Add(cacheLag) // the stated bound
+			*now = now.Add(cacheLag) // the documented bound
 			return err
 		},
 	} {
@@ -68,7 +68,7 @@ func TestRevokedAtOnce(t *testing.T) {
 			}
 		}
 		if len(c.keys.entries) == 0 {
-			t.Fatal("nothing was cached: the test proves nothing")
+			t.Fatal("the key was not cached, so the test is ineffective")
 		}
 		if err := revoke(k.ID); err != nil {
 			t.Fatal(err)
@@ -79,8 +79,7 @@ func TestRevokedAtOnce(t *testing.T) {
 	}
 }
 
-// TestNoForgottenRevocation asks the rows which events end a live key: none of
-// them may be among those that the cache overlooks.
+// No lifecycle event that revokes a live key may be listed in keyPreservingActions.
 func TestNoForgottenRevocation(t *testing.T) {
 	everything := lifecycle.Facts{}
 	v := reflect.ValueOf(&everything).Elem()
@@ -98,17 +97,17 @@ func TestNoForgottenRevocation(t *testing.T) {
 				}
 				ends++
 				if keyPreservingActions[string(e.Event)] {
-					t.Errorf("%s ends a key (registration %s, bundle %q), but the cache would not notice", e.Event, s, b)
+					t.Errorf("%s revokes a key (registration %s, bundle %q) but does not flush the cache", e.Event, s, b)
 				}
 			}
 		}
 	}
 	if ends == 0 {
-		t.Error("no event ends a key: the test proves nothing")
+		t.Error("no event revokes a key, so the test is ineffective")
 	}
 }
 
-// TestExpiredKey is believed no longer than the stated bound.
+// An expired key is rejected within the documented bound.
 func TestExpiredKey(t *testing.T) {
 	c, now := opened(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull, ExpiresIn: 60})
@@ -122,7 +121,7 @@ func TestExpiredKey(t *testing.T) {
 	}
 }
 
-// TestCacheNeedsTheStore: when it is away nobody is believed.
+// The cache authenticates no caller while the database is unavailable.
 func TestCacheNeedsTheStore(t *testing.T) {
 	c, now := opened(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
@@ -134,12 +133,12 @@ func TestCacheNeedsTheStore(t *testing.T) {
 	c.store.Close()
 	*now = now.Add(cacheLag)
 	if caller, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err == nil {
-		t.Errorf("believed %v without a store", caller)
+		t.Errorf("authenticated %v without a database", caller)
 	}
 }
 
-// TestCacheIsReadOnceForAll: who came before the feed was read need not read it
-// again, whatever was committed since; who came later must.
+// A caller that arrived before a feed read shares that read, regardless of later
+// commits. A caller that arrived after it needs a new one.
 func TestCacheIsReadOnceForAll(t *testing.T) {
 	c, now := opened(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
@@ -149,12 +148,12 @@ func TestCacheIsReadOnceForAll(t *testing.T) {
 	readsAtArrival := c.keys.readsStarted.Load()
 	c.keys.refresh(t.Context(), *now)
 	newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeBooter})
-	c.store.Close() // whoever reads fails
+	c.store.Close() // any further read fails
 	if !c.keys.catchUp(t.Context(), *now, readsAtArrival) {
-		t.Error("who came before the feed was read reads it again")
+		t.Error("a caller that arrived before the feed read caused another read")
 	}
 	if c.keys.catchUp(t.Context(), *now, c.keys.readsStarted.Load()) {
-		t.Error("who came after it believes what was read before")
+		t.Error("a caller that arrived after the feed read reused it")
 	}
 }
 
@@ -170,10 +169,10 @@ func TestGuessesAreLimited(t *testing.T) {
 		t.Fatalf("after 11 guesses: %v", err)
 	}
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, "192.0.2.1"); err != nil {
-		t.Errorf("elsewhere: %v", err)
+		t.Errorf("valid key from another address: %v", err)
 	}
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, "192.0.2.66"); err != nil {
-		t.Errorf("a secret known to be right is refused for its neighbours: %v", err)
+		t.Errorf("valid key from the throttled address: %v", err)
 	}
 	*now = now.Add(time.Minute)
 	if _, err = c.Authenticate(t.Context(), httpapi.Credentials{Bearer: guess}, "192.0.2.66"); !api.IsCode(err, api.CodeUnauthenticated) {
@@ -181,7 +180,7 @@ func TestGuessesAreLimited(t *testing.T) {
 	}
 }
 
-// TestPasswordGuesses: a guesser is stopped, and with him nobody else.
+// Password guessing throttles the attacker but not the operator.
 func TestPasswordGuesses(t *testing.T) {
 	dir, now := t.TempDir(), time.Unix(1_800_000_000, 0)
 	c, err := Open(t.Context(), Config{Dir: dir, Now: func() time.Time { return now }})
@@ -205,17 +204,17 @@ func TestPasswordGuesses(t *testing.T) {
 		t.Errorf("after 11 guesses: %v", err)
 	}
 	if err := login("192.0.2.1", password); err != nil {
-		t.Errorf("one guesser locks the operator out: %v", err)
+		t.Errorf("one attacker locked the operator out: %v", err)
 	}
-	// A crowd, each with an address of its own.
+	// Simulate many attackers, each with its own address.
 	for range 60 {
 		c.operatorLimiter.RecordFailure(c.now(), "operator "+FirstOperator)
 	}
 	if err := login("192.0.2.67", "a wrong password"); !api.IsCode(err, api.CodeTooMany) {
-		t.Errorf("a crowd of guessers at one operator: %v", err)
+		t.Errorf("guess during a distributed attack: %v", err)
 	}
 	if err := login("192.0.2.1", password); err != nil {
-		t.Errorf("the operator, from where he came in before: %v", err)
+		t.Errorf("login from a known address: %v", err)
 	}
 }
 
@@ -242,7 +241,7 @@ func TestOffline(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := ReadFirstLogin(dir); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a first login that is good no more is still there: %v", err)
+		t.Errorf("the obsolete first-login file still exists: %v", err)
 	}
 	login := func(password string) error {
 		_, err := c.As(api.Caller{}).Login(context.Background(), api.Login{Name: FirstOperator, Password: password})
@@ -263,7 +262,7 @@ func TestOffline(t *testing.T) {
 		t.Errorf("%s %v", fingerprint, err)
 	}
 	if _, _, err := ReadCA(filepath.Join(dir, "nothing")); err == nil {
-		t.Error("a CA where there is none")
+		t.Error("ReadCA succeeded in a directory without a CA")
 	}
 }
 
@@ -282,7 +281,7 @@ func TestHeartbeatsAreSpread(t *testing.T) {
 	}
 }
 
-// TestAdvertised: how machines are told to reach it.
+// TestAdvertisedURL checks the URL that machines are given.
 func TestAdvertised(t *testing.T) {
 	for _, c := range []struct {
 		listen, advertise string

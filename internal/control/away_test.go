@@ -12,19 +12,19 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// A run of the booter is what the control plane hears of it; one that was killed
-// says nothing more, and the next one knows nothing of its connections.
+// A booterRun simulates one booter process. A killed process stops reporting, and its
+// successor knows nothing about its connections.
 type run struct {
 	p    *place
 	name string
 	held []string
-	// stopped: it has said its last word.
+	// stopped marks the final report of a clean shutdown.
 	stopped bool
 }
 
 func (p *place) run(n int) *run { return &run{p: p, name: fmt.Sprintf("run-%d", n)} }
 
-// hears is a machine that comes to this run.
+// accept simulates a machine connecting to this process.
 func (r *run) hears(m *bare) {
 	r.p.Helper()
 	a := m.announcement()
@@ -37,7 +37,7 @@ func (r *run) hears(m *bare) {
 	}
 }
 
-// reports says what it holds, having followed the feed to its end.
+// sendStatus reads the feed to its end and reports the open sessions.
 func (r *run) reports() {
 	r.p.Helper()
 	f, err := r.p.booter.Feed(r.p.Context(), "b1", 0, 0)
@@ -54,12 +54,12 @@ func (m *bare) approve() (api.SetupGrant, error) {
 	return m.p.admin.ApproveSetup(ctx, m.uuid, api.SetupApproval{Plan: plan.Digest, Confirm: m.serial})
 }
 
-// reconnects is the same boot of the machine over another connection.
+// reconnect opens a new connection without rebooting.
 func (m *bare) reconnects() { m.session = fmt.Sprintf("%032x", sessions.Add(1)) }
 
-// TestBooterKilled at each point of a setup's way: an approval is refused as soon
-// as it is known that it cannot be carried out, one that was given before is good
-// for its own connection alone, and what is said is what happened.
+// TestBooterKilled kills the booter at each stage of a setup. An approval is rejected
+// once it is known to be undeliverable, an earlier approval is valid only for its own
+// connection, and messages give the real cause.
 func TestBooterKilled(t *testing.T) {
 	engines(t, func(p *place) {
 		p.content()
@@ -71,7 +71,7 @@ func TestBooterKilled(t *testing.T) {
 			r.hears(m)
 			r.reports()
 			if away := p.registration(m.uuid).DisconnectReason; away != "" {
-				p.Fatalf("it is there, and said to be away: %s", away)
+				p.Fatalf("a connected machine has disconnect reason %s", away)
 			}
 			return m, r
 		}
@@ -79,15 +79,15 @@ func TestBooterKilled(t *testing.T) {
 			p.Helper()
 			for _, w := range words {
 				if !strings.Contains(text, w) {
-					p.Errorf("%s: %q does not say %q", what, text, w)
+					p.Errorf("%s: %q does not contain %q", what, text, w)
 				}
 			}
 			if strings.Contains(text, "claimed this machine's name") {
-				p.Errorf("%s reads like an intruder: %q", what, text)
+				p.Errorf("%s wrongly reports an intruder: %q", what, text)
 			}
 		}
 
-		// Before the approval; it is back before the machine is.
+		// Killed before the approval; the booter returns before the machine does.
 		m, _ := there()
 		next := p.run(2*n + 1)
 		next.reports()
@@ -98,17 +98,17 @@ func TestBooterKilled(t *testing.T) {
 		next.hears(m)
 		next.reports()
 		if _, err := m.approve(); err != nil || p.registration(m.uuid).DisconnectReason != "" {
-			p.Errorf("the machine is back: %v", err)
+			p.Errorf("approval after reconnecting: %v", err)
 		}
 
-		// Before the approval, which comes before anybody can know of it.
+		// Killed before the approval, but not yet detected.
 		for name, back := range map[string]struct {
 			come  func(m *bare, r *run)
 			words []string
 		}{
-			"the machine speaks first":  {func(m *bare, r *run) { m.reconnects(); r.hears(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
-			"the booter speaks first":   {func(m *bare, r *run) { r.reports(); m.reconnects(); r.hears(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
-			"the machine boots as well": {func(m *bare, r *run) { m.boot(); r.hears(m) }, []string{"booter b1 was restarted", "after a reboot", "nothing was run on it"}},
+			"machine reconnects first": {func(m *bare, r *run) { m.reconnects(); r.hears(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
+			"booter reports first":     {func(m *bare, r *run) { r.reports(); m.reconnects(); r.hears(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
+			"machine also reboots":     {func(m *bare, r *run) { m.boot(); r.hears(m) }, []string{"booter b1 was restarted", "after a reboot", "nothing was run on it"}},
 		} {
 			m, old := there()
 			grant := must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
@@ -128,25 +128,25 @@ func TestBooterKilled(t *testing.T) {
 				return p.admin.InstallLog(ctx, api.InstallQuery{ServerUUID: m.uuid})
 			})
 			if log.Outcome != api.InstallFailed || log.Reason != r.LastSetupError {
-				p.Errorf("%s: the log says %s, %q", name, log.Outcome, log.Reason)
+				p.Errorf("%s: install log has outcome %s, reason %q", name, log.Outcome, log.Reason)
 			}
 		}
 
-		// Nobody waits for the machine to come back, or for the deadline: what was
-		// approved is void as soon as it is known that it cannot be carried out.
+		// An undeliverable approval is canceled immediately, without waiting for the
+		// machine or the deadline.
 		m, r := there()
 		must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
 		r.held, r.stopped = nil, true
 		r.reports()
 		if is := p.registration(m.uuid); is.State != api.AwaitingSetup {
-			p.Errorf("its booter stopped: %s", is.State)
+			p.Errorf("state after the booter stopped = %s", is.State)
 		} else {
-			says("a booter that stops", is.LastSetupError, "after the approval booter b1 was stopped", "nothing was run on the machine: approve again when it reconnects")
+			says("stopped booter", is.LastSetupError, "after the approval booter b1 was stopped", "nothing was run on the machine: approve again when it reconnects")
 			says("away", is.DisconnectReason, "booter b1 was stopped")
 		}
 
-		// After the bundle was taken: the machine that comes back in the same boot
-		// goes on, and who watches sees it leave and come.
+		// Killed after the bundle was taken: a machine that reconnects without
+		// rebooting continues, and the install log shows both events.
 		m, _ = there()
 		grant := must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
 		b := m.opened(grant.Epoch)
@@ -160,24 +160,24 @@ func TestBooterKilled(t *testing.T) {
 		})
 		for _, want := range []string{"disconnected from the boot bus: booter b1 was restarted", "reconnected to the boot bus"} {
 			if !slices.ContainsFunc(log.Lines, func(l api.InstallLine) bool { return strings.Contains(l.Text, want) }) {
-				p.Errorf("the log does not tell %q: %+v", want, log.Lines)
+				p.Errorf("install log does not contain %q: %+v", want, log.Lines)
 			}
 		}
 		p.ok(m.complete(b))
 
-		// An intruder while the connection stands is called one.
+		// A takeover of a live connection is reported as an intruder.
 		m, _ = there()
 		must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
 		r = p.run(2 * n)
 		m.boot()
 		r.hears(m)
 		if why := p.registration(m.uuid).LastSetupError; !strings.Contains(why, "claimed this machine's name") {
-			p.Errorf("a takeover under a living booter: %q", why)
+			p.Errorf("takeover with a running booter: %q", why)
 		}
 	})
 }
 
-// TestBooterGoneForGood: nobody comes back to say so; its silence does.
+// A booter that never returns is detected by its silence.
 func TestBooterGoneForGood(t *testing.T) {
 	engines(t, func(p *place) {
 		p.content()
@@ -188,45 +188,45 @@ func TestBooterGoneForGood(t *testing.T) {
 		p.advance(store.BooterSilence - time.Second)
 		p.ok(p.c.Tick(p.Context()))
 		if away := p.registration(m.uuid).DisconnectReason; away != "" {
-			p.Errorf("too early: %s", away)
+			p.Errorf("disconnected too early: %s", away)
 		}
 		p.advance(2 * time.Second)
 		p.ok(p.c.Tick(p.Context()))
 		if away := p.registration(m.uuid).DisconnectReason; !strings.Contains(away, "has not reported for 45s") {
-			p.Errorf("away: %q", away)
+			p.Errorf("disconnect reason = %q", away)
 		}
 		_, err := m.approve()
 		if d := p.refused(err, api.CodeConflict).Detail; !strings.Contains(d, "has not reported") {
 			p.Errorf("%s", d)
 		}
-		// A report that is older than the machine's announcement says nothing of it.
+		// A report older than the machine's announcement does not affect the machine.
 		m.reconnects()
 		r.hears(m)
 		p.ok(p.booter.ReportBooter(p.Context(), api.BooterStatus{Booter: "b1", Seq: 1, Staged: []string{}, Run: "run-0"}))
 		if away := p.registration(m.uuid).DisconnectReason; away != "" {
-			p.Errorf("an old report: %s", away)
+			p.Errorf("disconnected by an old report: %s", away)
 		}
 		bs := must(p, p.admin.Booters)
 		if len(bs) != 1 || bs[0].Sessions != nil {
-			p.Errorf("sessions are shown: %+v", bs)
+			p.Errorf("the booter list exposes sessions: %+v", bs)
 		}
-		// A booter that is silent is removed; nobody is in the first 45 seconds.
+		// A booter can be removed only after 45 seconds of silence.
 		p.refused(p.admin.RemoveBooter(p.Context(), "b1"), api.CodeConflict)
 		p.advance(store.BooterSilence)
-		m.reconnects() // or the clock may end its session first
+		m.reconnects() // otherwise the expiry loop may end its session first
 		r.hears(m)
 		p.ok(p.admin.RemoveBooter(p.Context(), "b1"))
 		if away := p.registration(m.uuid).DisconnectReason; !strings.Contains(away, "booter b1, which held its connection, was removed") {
-			p.Errorf("its booter was removed: %q", away)
+			p.Errorf("disconnect reason after removing the booter = %q", away)
 		}
 		r.reports()
 		m.reconnects()
 		r.hears(m)
 		if bs := must(p, p.admin.Booters); len(bs) != 1 || p.registration(m.uuid).DisconnectReason != "" {
-			p.Errorf("it is a booter again: %+v", bs)
+			p.Errorf("the booter did not register again: %+v", bs)
 		}
-		// After a restart of the control plane nobody is away, and no booter is
-		// removed, before booters had the time to speak.
+		// After a control plane restart, no machine is disconnected and no booter can
+		// be removed until booters have had time to report.
 		p.ok(p.c.Close())
 		p.advance(time.Hour)
 		p.start()
@@ -235,7 +235,7 @@ func TestBooterGoneForGood(t *testing.T) {
 		if away := p.registration(m.uuid).DisconnectReason; away != "" {
 			p.Errorf("after a restart of the control plane: %s", away)
 		}
-		if d := p.refused(p.admin.RemoveBooter(p.Context(), "b1"), api.CodeConflict).Detail; !strings.Contains(d, "is known 45s after its start") {
+		if d := p.refused(p.admin.RemoveBooter(p.Context(), "b1"), api.CodeConflict).Detail; !strings.Contains(d, "needs 45s to learn") {
 			p.Errorf("removing after a restart: %s", d)
 		}
 	})

@@ -16,15 +16,15 @@ import (
 	"muster.internal/api"
 )
 
-// cpu is the processor time that this process has used, server and client both.
+// cpuTime returns the CPU time used by this process, which runs both server and client.
 func cpu() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// BenchmarkHeartbeat asks over kept-alive TLS connections. Its "cpu-µs/op" is
-// of client and server together.
+// BenchmarkHeartbeat sends heartbeats over persistent TLS connections. The "cpu-µs/op"
+// metric covers client and server.
 func BenchmarkHeartbeat(b *testing.B) {
 	p := newPlace(b, "")
 	reply, err := p.anyone.Register(b.Context(), api.RegisterRequest{ServerUUID: claimUUID, Hostname: "box", Sysinfo: json.RawMessage(`{"UUID":"` + claimUUID + `"}`)})

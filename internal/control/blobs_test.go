@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/image"
 )
 
-// TestContentGoesWithTheLastImageThatNamesIt, and not before.
+// A blob is deleted with the last image that references it, and not earlier.
 func TestContentGoesWithTheLastImageThatNamesIt(t *testing.T) {
 	c, now := opened(t)
 	s := c.As(root)
@@ -42,16 +42,16 @@ func TestContentGoesWithTheLastImageThatNamesIt(t *testing.T) {
 	}
 	there := func(when string, want map[string]bool) {
 		t.Helper()
-		for content, want := range want { // not by HasBlob, which keeps what it is asked for
+		for content, want := range want { // avoid HasBlob, which would touch the blob
 			if c.blobs.Has(image.DigestOf([]byte(content))) != want {
-				t.Errorf("%s: %q is there: %v", when, content, !want)
+				t.Errorf("%s: blob %q exists = %v", when, content, !want)
 			}
 		}
 	}
 	kernel, old, newer, other := put("kernel"), put("old"), put("newer"), put("other")
 	orphan := put("orphan")
 	add(made("a", kernel, old))
-	add(made("a", kernel, newer)) // retires the first, which a record may still name
+	add(made("a", kernel, newer)) // supersedes the first, which a boot record may still reference
 	add(made("b", kernel, other))
 	add(made("young", kernel, put("young")))
 
@@ -65,32 +65,32 @@ func TestContentGoesWithTheLastImageThatNamesIt(t *testing.T) {
 	remove("b")
 	there("a day later", map[string]bool{"kernel": true, "old": true, "newer": true, "other": false, "young": false, "orphan": true})
 
-	// Who was told that content is there may name it, a day long.
+	// After HasBlob returns true, the blob can be referenced for a day.
 	*now = now.Add(23 * time.Hour)
-	remove("nothing of this name")
+	remove("no such image")
 	add(made("c", kernel, orphan))
 	*now = now.Add(25 * time.Hour)
 	remove("a")
-	there("two images fewer", map[string]bool{"kernel": true, "old": false, "newer": false, "orphan": true})
+	there("after removing two images", map[string]bool{"kernel": true, "old": false, "newer": false, "orphan": true})
 
-	// What was collected is asked for again, not listed without content.
+	// An image whose blobs were collected needs them uploaded again.
 	_, err := s.AddImage(t.Context(), made("b", kernel, other))
 	if !api.IsCode(err, api.CodeConflict) {
-		t.Errorf("an image without its content: %v", err)
+		t.Errorf("adding an image with missing blobs: %v", err)
 	}
 	put("other")
 	add(made("b", kernel, other))
 	remove("b")
 	remove("c")
 	*now = now.Add(25 * time.Hour)
-	remove("nothing of this name")
+	remove("no such image")
 	if left, err := c.blobs.List(); err != nil || len(left) != 0 {
-		t.Errorf("left: %v %v", left, err)
+		t.Errorf("remaining blobs: %v %v", left, err)
 	}
 }
 
-// TestCollectionSparesWhatIsBeingAdded: the manifests are read first, and an
-// image that is added after that has wanted its content.
+// An image added after collection has read the manifests keeps its blobs, because it
+// touched them.
 func TestCollectionSparesWhatIsBeingAdded(t *testing.T) {
 	c, now := opened(t)
 	content := []byte("kernel")
@@ -107,11 +107,11 @@ func TestCollectionSparesWhatIsBeingAdded(t *testing.T) {
 		t.Fatal(err)
 	}
 	if missing, err := c.missingFiles(i); len(missing) != 0 || err != nil {
-		t.Errorf("it was collected before its manifest was written: %v %v", missing, err)
+		t.Errorf("a blob was collected before its manifest was stored: %v %v", missing, err)
 	}
 }
 
-// TestNothingIsCollectedBlindly: without the manifests everything stays.
+// Nothing is collected if the manifests cannot be read.
 func TestNothingIsCollectedBlindly(t *testing.T) {
 	c, now := opened(t)
 	file := filepath.Join(c.cfg.Dir, "blobs", image.DigestOf([]byte("x"))[len("sha256:"):])
@@ -122,7 +122,7 @@ func TestNothingIsCollectedBlindly(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := c.collectBlobs(ctx); err == nil {
-		t.Error("collected without a store")
+		t.Error("collection succeeded without the database")
 	}
 	if _, err := os.Stat(file); err != nil {
 		t.Error(err)
@@ -131,6 +131,6 @@ func TestNothingIsCollectedBlindly(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(file); !os.IsNotExist(err) {
-		t.Errorf("an old file that nothing names is still there: %v", err)
+		t.Errorf("an old unreferenced blob still exists: %v", err)
 	}
 }

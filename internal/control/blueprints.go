@@ -111,7 +111,7 @@ func (s session) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.Blu
 		return none, p
 	}
 	if found := blueprint.Lint(&b); len(found) > 0 {
-		p := api.Problemf(api.CodeConflict, "what blueprint %d says cannot be so again: %s; want the modules that it had instead (muster module set-desired), and let planning go on", old.Number, found[0])
+		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: %s; select its module versions with \"muster module set-desired\" and resume planning", old.Number, found[0])
 		p.State = is.ID
 		return none, p
 	}

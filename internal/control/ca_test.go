@@ -34,15 +34,15 @@ func TestAuthorityStaysAndRenews(t *testing.T) {
 	}
 	again := openAuthority(t, dir, now.Add(200*24*time.Hour), "muster.example", "192.0.2.7", "2001:db8::1")
 	if again.Fingerprint() != first.Fingerprint() || again.server.Leaf.SerialNumber.Cmp(leaf.SerialNumber) != 0 {
-		t.Error("a restart made new certificates")
+		t.Error("a restart created new certificates")
 	}
 	old := openAuthority(t, dir, now.Add(300*24*time.Hour), "muster.example", "192.0.2.7", "2001:db8::1")
 	if old.Fingerprint() != first.Fingerprint() || old.server.Leaf.SerialNumber.Cmp(leaf.SerialNumber) == 0 {
-		t.Error("near its end the server's certificate is renewed, and the CA is not")
+		t.Error("near expiry, want a new server certificate and the same CA")
 	}
 	renamed := openAuthority(t, dir, now, "other.example")
 	if renamed.server.Leaf.VerifyHostname("other.example") != nil || renamed.server.Leaf.VerifyHostname("muster.example") == nil {
-		t.Error("other names need another certificate")
+		t.Error("changing the names did not issue a matching certificate")
 	}
 	for name, want := range map[string]os.FileMode{"ca.key": 0o600, "server.key": 0o600, "ca.pem": 0o644, "server.pem": 0o644} {
 		st, err := os.Stat(filepath.Join(dir, name))
@@ -52,7 +52,7 @@ func TestAuthorityStaysAndRenews(t *testing.T) {
 	}
 }
 
-// TestRenewsWhileRunning: the certificate of a server that nobody restarts.
+// The server certificate is renewed without a restart.
 func TestRenewsWhileRunning(t *testing.T) {
 	now := time.Now()
 	a, err := OpenAuthority(t.TempDir(), nil, func() time.Time { return now })
@@ -65,9 +65,9 @@ func TestRenewsWhileRunning(t *testing.T) {
 	if err != nil || before.Leaf.SerialNumber.Cmp(after.Leaf.SerialNumber) == 0 {
 		t.Errorf("not renewed: %v", err)
 	}
-	now = now.Add(-300 * 24 * time.Hour) // it was ahead, and is set right: nobody would believe that certificate for months
+	now = now.Add(-300 * 24 * time.Hour) // the clock is corrected; the new certificate would not be valid for months
 	if again, err := a.Config().GetCertificate(nil); err != nil || now.Before(again.Leaf.NotBefore) {
-		t.Errorf("good from %v on, and it is %v (%v)", again.Leaf.NotBefore, now, err)
+		t.Errorf("certificate is valid from %v, but the time is %v (%v)", again.Leaf.NotBefore, now, err)
 	}
 }
 
@@ -78,11 +78,11 @@ func TestLostKeyIsNotReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := OpenAuthority(dir, nil, time.Now); err == nil {
-		t.Error("a new CA took the place of one that machines trust")
+		t.Error("a new CA replaced the one that machines trust")
 	}
 }
 
-// TestClientPinsAuthority: by PEM and by fingerprint alone.
+// A client can pin the CA by PEM or by fingerprint alone.
 func TestClientPinsAuthority(t *testing.T) {
 	a := openAuthority(t, t.TempDir(), time.Now())
 	other := openAuthority(t, t.TempDir(), time.Now())
@@ -91,7 +91,7 @@ func TestClientPinsAuthority(t *testing.T) {
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	defer srv.Close()
-	// httptest adds a certificate of its own; ours must be the one that is shown.
+	// httptest adds its own certificate; remove it so that ours is served.
 	srv.TLS.Certificates = []tls.Certificate{}
 	for name, c := range map[string]struct {
 		trust client.Trust
@@ -127,6 +127,6 @@ func TestMasterKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := loadMasterKey(path); err == nil {
-		t.Error("a broken master key was taken")
+		t.Error("a damaged master key was accepted")
 	}
 }

@@ -36,8 +36,8 @@ func (p *place) poll(token string) api.RegisterStatus {
 	})
 }
 
-// TestClaimDoor is the whole of it: from a machine that runs already to a node,
-// out again, and in again.
+// TestClaimCodeEnrollment enrolls a running machine by claim code, disables it and
+// enrolls it again.
 func TestClaimDoor(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
@@ -50,7 +50,7 @@ func TestClaimDoor(t *testing.T) {
 			p.Errorf("registration: %+v", r)
 		}
 
-		// Codes are guessed in vain, and approved by people or full keys.
+		// Wrong codes fail. Approval needs an administrator or a full key.
 		_, err := p.admin.ApproveCode(ctx, "ZZZ-ZZZ")
 		p.refused(err, api.CodeNotFound)
 		_, err = p.viewer.ApproveCode(ctx, reply.ClaimCode)
@@ -84,12 +84,12 @@ func TestClaimDoor(t *testing.T) {
 			p.Errorf("hostname %q", r.Hostname)
 		}
 
-		// Nobody on the network can take a live machine's place.
+		// Another machine cannot take over a live registration.
 		_, err = p.register()
 		p.refused(err, api.CodeConflict)
 
-		// The reply was lost, say: disabled, it registers again, and the old
-		// credential is dead.
+		// Recovery from a lost reply: once disabled, the machine registers again and
+		// its old key is invalid.
 		node := r.NodeID
 		must(p, func(ctx context.Context) (api.Registration, error) {
 			return p.admin.TransitionRegistration(ctx, claimUUID, "disable")
@@ -108,18 +108,18 @@ func TestClaimDoor(t *testing.T) {
 		_, err = p.anyone.WithToken(s.APIKey).Heartbeat(ctx, api.Heartbeat{})
 		p.ok(err)
 		if r := p.registration(claimUUID); r.NodeID != node {
-			p.Errorf("hardware that was only disabled came back as node %s, not %s", r.NodeID, node)
+			p.Errorf("a disabled machine returned as node %s, want %s", r.NodeID, node)
 		}
 		if rs := must(p, func(ctx context.Context) ([]api.BootRecord, error) {
 			return p.admin.BootRecords(ctx, api.BootFilter{})
 		}); len(rs) != 0 {
-			p.Errorf("the claim door made boot records: %+v", rs)
+			p.Errorf("claim code enrollment created boot records: %+v", rs)
 		}
 		p.nothingShows()
 	})
 }
 
-// TestClaimCodeExpires after an hour; the machine registers again.
+// A claim code expires after an hour, and the machine can register again.
 func TestClaimCodeExpires(t *testing.T) {
 	engines(t, func(p *place) {
 		reply := p.registered()
@@ -137,7 +137,7 @@ func TestClaimCodeExpires(t *testing.T) {
 	})
 }
 
-// TestKeyThatNobodyFetches dies with its hour, and the machine is not lost.
+// A key that is not fetched expires after an hour, and the machine can register again.
 func TestKeyThatNobodyFetches(t *testing.T) {
 	engines(t, func(p *place) {
 		reply := p.registered()
@@ -147,13 +147,13 @@ func TestKeyThatNobodyFetches(t *testing.T) {
 		p.advance(time.Hour + time.Second)
 		p.ok(p.c.Tick(p.Context()))
 		if s, err := p.anyone.RegisterStatus(p.Context(), reply.PollToken, 0); err == nil && s.APIKey != "" {
-			p.Errorf("delivered after its hour: %+v", s.State)
+			p.Errorf("key was delivered after it expired: %+v", s.State)
 		}
 		p.registered()
 	})
 }
 
-// TestPollWaits: the approval wakes the machine that waits for it.
+// An approval wakes the machine's long poll.
 func TestPollWaits(t *testing.T) {
 	engines(t, func(p *place) {
 		reply := p.registered()
@@ -167,12 +167,12 @@ func TestPollWaits(t *testing.T) {
 		wg.Wait()
 		p.ok(err)
 		if s.APIKey == "" {
-			p.Errorf("woken with %+v", s)
+			p.Errorf("poll returned %+v", s)
 		}
 	})
 }
 
-// TestGuessing: wrong codes are limited per address.
+// Wrong claim codes are limited per address.
 func TestGuessing(t *testing.T) {
 	engines(t, func(p *place) {
 		reply := p.registered()
@@ -186,11 +186,11 @@ func TestGuessing(t *testing.T) {
 			p.Errorf("%+v", problem)
 		}
 		_, err = p.full.ApproveCode(p.Context(), reply.ClaimCode)
-		p.refused(err, api.CodeTooMany) // the right one too: it would tell
+		p.refused(err, api.CodeTooMany) // the right code too, or guessing could continue
 	})
 }
 
-// TestFiftyApproveOneCode: exactly one wins, nobody gets a 500.
+// Exactly one concurrent approval succeeds, and none gets an internal error.
 func TestFiftyApproveOneCode(t *testing.T) {
 	engines(t, func(p *place) {
 		reply := p.registered()
@@ -213,12 +213,12 @@ func TestFiftyApproveOneCode(t *testing.T) {
 			}
 		}
 		if won != 1 {
-			p.Errorf("%d won", won)
+			p.Errorf("%d approvals succeeded, want 1", won)
 		}
 	})
 }
 
-// TestConsolePinComesWithPort, or neither does.
+// The console pin and port must be valid and given together.
 func TestConsolePinComesWithPort(t *testing.T) {
 	engines(t, func(p *place) {
 		before := p.head()
@@ -228,7 +228,7 @@ func TestConsolePinComesWithPort(t *testing.T) {
 			p.refused(err, api.CodeInvalid)
 		}
 		if p.head() != before {
-			p.Error("a refused registration changed something")
+			p.Error("a rejected registration changed state")
 		}
 	})
 }

@@ -12,9 +12,8 @@ import (
 	"muster.internal/api"
 )
 
-// TestClaimAcrossControlPlanes: who waits for a claim at one control plane hears
-// of what is wanted at another; a restart gives its holder a lease's time; and a
-// person breaks what a key made.
+// A long poll on a claim at one replica sees a drain requested at another, and an
+// operator can break a claim that an API key created.
 func TestClaimAcrossControlPlanes(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, postgresURL(t))
@@ -46,7 +45,7 @@ func TestClaimAcrossControlPlanes(t *testing.T) {
 	}
 
 	_, err = p.full.BreakClaim(ctx, c.ID, api.ClaimBreak{Reason: "it is gone"})
-	p.refused(err, api.CodeForbidden) // it takes a person
+	p.refused(err, api.CodeForbidden) // requires an operator
 	broken := must(p, func(ctx context.Context) (api.Claim, error) {
 		return q.admin.BreakClaim(ctx, c.ID, api.ClaimBreak{Reason: "that cluster is gone"})
 	})
@@ -57,7 +56,7 @@ func TestClaimAcrossControlPlanes(t *testing.T) {
 	p.refused(err, api.CodeConflict)
 }
 
-// TestClaimsPage: what the page tells schedulers to ask is answered.
+// The example requests in docs/claims.md succeed.
 func TestClaimsPage(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../docs/how-to/drain-kubernetes-nodes.md")

@@ -10,19 +10,19 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestExpungedStarts: a node that was expunged while it was off, and starts, gets
-// neither key nor certificate nor link nor declaration, nor is it let in anew by its
-// own word: it is told that it was cut off, and nothing becomes of it.
+// A node expunged while powered off gets no key, certificate, link or declaration when
+// it starts, and cannot re-enroll itself. It receives its tombstone, and no state
+// changes.
 func TestExpungedStarts(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, postgresURL(t))
 	f := p.newWorkers()
 	f.want(timeModule)
 	w := f.add(nil)
-	f.until("it serves", func() bool { _, s := w.state(); return s == api.NodeInService })
+	f.until("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
 	w.cut()
 	w.expunge()
-	f.until("it is decommissioned", func() bool { _, s := w.state(); return s == api.NodeDecommissioned })
+	f.until("decommissioned", func() bool { _, s := w.state(); return s == api.NodeDecommissioned })
 	told, err := f.s.Declaration(t.Context(), w.node)
 	f.ok(err)
 	heard := w.told.Load()
@@ -30,7 +30,7 @@ func TestExpungedStarts(t *testing.T) {
 	f.ok(err)
 
 	w.on()
-	f.until("it has heard that it was cut off", func() bool { f.mu.Lock(); defer f.mu.Unlock(); return w.cutOff != "" })
+	f.until("agent has received its tombstone", func() bool { f.mu.Lock(); defer f.mu.Unlock(); return w.cutOff != "" })
 	byKey, err := client.New(p.c.URL(), w.key, client.Trust{CA: f.ca})
 	f.ok(err)
 	defer byKey.Close()
@@ -45,9 +45,9 @@ func TestExpungedStarts(t *testing.T) {
 			_, err := byKey.LinkCertificate(t.Context(), api.CertificateRequest{CSR: csr})
 			return err
 		},
-		"another key": func() error { _, err := line.LinkKey(t.Context()); return err },
-		"the link":    func() error { _, err := line.LinkNext(t.Context(), api.LinkPoll{}); return err },
-		"the mirror":  func() error { _, err := line.LinkOwned(t.Context()); return err },
+		"a new key":           func() error { _, err := line.LinkKey(t.Context()); return err },
+		"a poll":              func() error { _, err := line.LinkNext(t.Context(), api.LinkPoll{}); return err },
+		"the owned resources": func() error { _, err := line.LinkOwned(t.Context()); return err },
 	} {
 		p := f.gone(what, call())
 		if p != nil && (p.Type != api.TypeExpunged || !w.Expunged(p.Tombstone)) {
@@ -55,45 +55,45 @@ func TestExpungedStarts(t *testing.T) {
 		}
 	}
 	if now, err := f.s.Declaration(t.Context(), w.node); err != nil || now.Generation != told.Generation || w.told.Load() != heard {
-		t.Errorf("it was told generation %d after %d, %v", now.Generation, told.Generation, err)
+		t.Errorf("generation %d was delivered after %d, %v", now.Generation, told.Generation, err)
 	}
 	entries, err := f.s.Audit(t.Context(), api.AuditFilter{After: head})
 	f.ok(err)
 	for _, e := range entries {
 		if e.Subject == "node/"+w.node || strings.HasSuffix(e.Subject, w.uuid) {
-			t.Errorf("something became of it: %s %s", e.Action, e.Subject)
+			t.Errorf("unexpected audit entry: %s %s", e.Action, e.Subject)
 		}
 	}
 }
 
-// gone is the problem of a call that must be answered with 410.
+// wantGone checks that err is a 410 problem and returns it.
 func (f *workers) gone(what string, err error) *api.Problem {
 	f.Helper()
 	if p, is := err.(*api.Problem); is && p.Code == api.CodeGone && p.Status == 410 {
 		return p
 	}
-	f.Errorf("%s: %v, and it should be told that it is gone", what, err)
+	f.Errorf("%s: got %v, want 410 Gone", what, err)
 	return nil
 }
 
-// TestDiskBeforeAnyBlueprint: a disk that was adopted and expunged before anything was
-// ever planned is decommissioned all the same.
+// A disk that is adopted and expunged before the first blueprint is still
+// decommissioned.
 func TestDiskBeforeAnyBlueprint(t *testing.T) {
 	t.Parallel()
 	f := newPlace(t, postgresURL(t)).newWorkers()
 	w := f.add(nil)
-	f.until("it serves", func() bool { _, s := w.state(); return s == api.NodeInService })
+	f.until("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
 	by := api.Caller{NodeID: w.node, ServerUUID: w.uuid}
 	f.ok(f.s.SaveHardware(t.Context(), time.Now(), by, api.Hardware{Disks: []api.HardwareDisk{{Disk: api.Disk{Path: "/dev/sdx", Serial: "X1", Model: "m", Size: 1 << 40}}}}))
 	d, err := f.admin().AdoptDisk(t.Context(), w.node, api.AdoptDiskRequest{Disk: "X1"})
 	f.ok(err)
 	_, err = f.admin().ExpungeDisk(t.Context(), d.ID, api.ExpungeRequest{Confirm: d.ID, Reason: "reads fail"})
 	f.ok(err)
-	f.until("it is decommissioned", func() bool {
+	f.until("decommissioned", func() bool {
 		n, err := f.s.Node(t.Context(), w.node)
 		f.ok(err)
 		return len(n.Disks) == 1 && n.Disks[0].State == api.DiskDecommissioned
 	})
 	w.raise(lifecycle.GracefulRemove)
-	f.until("its node goes", func() bool { _, s := w.state(); return s == api.NodeDecommissioned })
+	f.until("node is decommissioned", func() bool { _, s := w.state(); return s == api.NodeDecommissioned })
 }

@@ -24,14 +24,14 @@ func doorSysinfo(n int) json.RawMessage {
 	return json.RawMessage(fmt.Sprintf(`{"UUID":%q,"Serial Number":"D-%d"}`, doorUUID(n), n))
 }
 
-// TestWindowDoor: a hundred machines at ten slots, over the wire.
+// A hundred machines compete over HTTP for a window with ten slots.
 func TestWindowDoor(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx, ten := p.Context(), 10
 		p.withViewer()
 		for _, c := range []*api.OpenWindowRequest{{Duration: 60}} {
 			_, err := p.full.OpenWindow(ctx, api.AutoApproveWindow, *c)
-			p.refused(err, api.CodeForbidden) // it takes a person
+			p.refused(err, api.CodeForbidden) // requires an operator
 			_, err = p.viewer.OpenWindow(ctx, api.AutoApproveWindow, *c)
 			p.refused(err, api.CodeForbidden)
 		}
@@ -64,7 +64,7 @@ func TestWindowDoor(t *testing.T) {
 		wg.Wait()
 		p.Logf("100 machines, 10 slots: %d approved, %d pending with a code", in.Load(), waits.Load())
 		if in.Load() != 10 || waits.Load() != 90 {
-			p.Errorf("%d in, %d wait", in.Load(), waits.Load())
+			p.Errorf("%d approved and %d pending, want 10 and 90", in.Load(), waits.Load())
 		}
 		w, err = p.viewer.Window(ctx, api.AutoApproveWindow)
 		p.ok(err)
@@ -75,7 +75,7 @@ func TestWindowDoor(t *testing.T) {
 	})
 }
 
-// TestTokenDoor: what the token carries leads to this control plane and in.
+// An enrollment token identifies this control plane and enrolls a machine.
 func TestTokenDoor(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
@@ -98,7 +98,8 @@ func TestTokenDoor(t *testing.T) {
 		host := p.anyone.WithToken(reply.APIKey)
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
 		p.ok(err)
-		// The answer was lost, say: asked again, the first key is dead at once.
+		// Repeating the request, as after a lost reply, revokes the first key
+		// immediately.
 		again, err := p.anyone.Enroll(ctx, q)
 		p.ok(err)
 		p.keep(again.APIKey)
@@ -115,8 +116,7 @@ func TestTokenDoor(t *testing.T) {
 	})
 }
 
-// TestTokenGuessing is limited by where it comes from; the wait that is told is
-// long enough.
+// Token guessing is limited per source, and waiting for Retry-After is enough.
 func TestTokenGuessing(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
@@ -131,7 +131,7 @@ func TestTokenGuessing(t *testing.T) {
 		_, err := p.anyone.Enroll(ctx, q)
 		wait := p.refused(err, api.CodeTooMany).RetryAfter
 		if wait != 6 {
-			p.Errorf("wait %d s", wait)
+			p.Errorf("Retry-After = %d s", wait)
 		}
 		p.mu.Lock()
 		p.now = p.now.Add(time.Duration(wait) * time.Second)
@@ -141,9 +141,8 @@ func TestTokenGuessing(t *testing.T) {
 	})
 }
 
-// TestCodesAreNotLockedOut: guessers use up what all may do, each from an
-// address of its own; the operator who approved before, from where he did, goes
-// on.
+// When attackers at many addresses exhaust the total limit, an operator can still
+// approve from a known address.
 func TestCodesAreNotLockedOut(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
@@ -164,7 +163,7 @@ func TestCodesAreNotLockedOut(t *testing.T) {
 		fresh := as("bob", "192.0.2.2")
 		last := code(2)
 		if wait := p.refused(fresh(last), api.CodeTooMany).RetryAfter; wait != 1 {
-			p.Errorf("wait %d s", wait)
+			p.Errorf("Retry-After = %d s", wait)
 		}
 		p.ok(ada(code(3)))
 		p.mu.Lock()

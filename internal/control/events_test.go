@@ -9,8 +9,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestOperatorEvents: whatever the rows let an operator say, the API hears, and
-// it hears nothing else.
+// The API accepts exactly the operator events of the lifecycle tables.
 func TestOperatorEvents(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, "")
@@ -21,7 +20,7 @@ func TestOperatorEvents(t *testing.T) {
 	for _, c := range []struct {
 		on   lifecycle.Subject
 		path string
-		own  map[string][3]string // verbs that are not the last segment of a POST: method, path, body
+		own  map[string][3]string // method, path and body of verbs that are not POST .../VERB
 	}{
 		{lifecycle.Registrations, "/v1/registrations/" + nobody, map[string][3]string{
 			"approve":       {"POST", "/v1/claim-codes/approve", `{"code":"000-000"}`},
@@ -46,7 +45,7 @@ func TestOperatorEvents(t *testing.T) {
 			verb := strings.ReplaceAll(string(i.Event), "_", "-")
 			if i.Subject == c.on && !verbs[verb] {
 				if status, problem := p.raw("POST", c.path+"/"+verb, key, ""); status != 404 || !strings.Contains(problem.Detail, "has no operator event") {
-					t.Errorf("nobody may say %s, and it is answered with %d %s", verb, status, problem.Detail)
+					t.Errorf("%s is not an operator event, but the response is %d %s", verb, status, problem.Detail)
 				}
 			}
 		}

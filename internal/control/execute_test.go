@@ -9,12 +9,12 @@ import (
 	"muster.internal/api"
 )
 
-// Each node that could not be told is named with its own reason, and a fleet of which
-// none can be told does not fill a log.
+// Each failed node is listed with its own reason, and the message stays short when a
+// whole fleet fails.
 func TestFailures(t *testing.T) {
 	var f errorList
 	if err := f.joined(); err != nil {
-		t.Errorf("nothing failed: %v", err)
+		t.Errorf("empty list: %v", err)
 	}
 	f.add("node n1", errors.New("full"))
 	f.add("node n2", api.Problemf(api.CodeUnavailable, "locked"))

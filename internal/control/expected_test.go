@@ -9,9 +9,8 @@ import (
 	"muster.internal/api"
 )
 
-// What was imported for a machine is what its setup proposes, where an approval
-// says nothing else; its hostname is nobody else's, and firmware below its minimum
-// is said in the plan.
+// Imported values are the defaults of a machine's setup plan. Its hostname is reserved,
+// and the plan warns about firmware below the minimum.
 func TestImportedMachinesAreSetUpAsWrittenDown(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, filepath.Join(t.TempDir(), "store.db"))
@@ -37,7 +36,7 @@ func TestImportedMachinesAreSetUpAsWrittenDown(t *testing.T) {
 	for _, c := range []struct{ q, want api.SetupRequest }{
 		{api.SetupRequest{Hostname: "db1"}, api.SetupRequest{Hostname: "db1", Pool: api.Btrfs, Layout: "single"}},
 		{api.SetupRequest{Layout: "mirror"}, api.SetupRequest{Hostname: "web1", Pool: api.Btrfs, Layout: "mirror"}},
-		{api.SetupRequest{Pool: api.ZFS}, api.SetupRequest{Hostname: "web1", Pool: api.ZFS, Layout: "mirror"}}, // the rules' own
+		{api.SetupRequest{Pool: api.ZFS}, api.SetupRequest{Hostname: "web1", Pool: api.ZFS, Layout: "mirror"}}, // default layout
 	} {
 		plan, err := p.admin.PlanSetup(ctx, m.uuid, c.q)
 		p.ok(err)

@@ -27,7 +27,7 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// raw sends bytes that no client of ours would.
+// rawRequest sends a request that package client would not send.
 func (p *place) raw(method, path, token, body string) (int, api.Problem) {
 	p.Helper()
 	pool := x509.NewCertPool()
@@ -38,7 +38,7 @@ func (p *place) raw(method, path, token, body string) (int, api.Problem) {
 	req.Header.Set("Authorization", "Bearer "+token)
 	resp, err := h.Do(req)
 	if err != nil {
-		// The server answered before it had read all that was sent, and closed.
+		// The server responded and closed the connection before reading the whole body.
 		return http.StatusRequestEntityTooLarge, api.Problem{}
 	}
 	defer resp.Body.Close()
@@ -51,8 +51,7 @@ func (p *place) raw(method, path, token, body string) (int, api.Problem) {
 	return resp.StatusCode, problem
 }
 
-// TestBadInputChangesNothing: 400 with the field's name, and the end of the
-// audit chain stays where it was.
+// Invalid input gets a 4xx response that names the field, and adds no audit entry.
 func TestBadInputChangesNothing(t *testing.T) {
 	engines(t, func(p *place) {
 		p.content()
@@ -109,12 +108,12 @@ func TestBadInputChangesNothing(t *testing.T) {
 			{"policy: image", "PUT", "/v1/boot-policy", full, `{"auto_enroll":true,"answer_only_pxe":true,"allow":[],"networks":[],"enrollment_pi":{"name":"no such image"}}`, ""},
 			{"kernel argument", "PATCH", "/v1/boot-records/" + m.mac, full, `{"kernel_args":["a\nb"]}`, ""},
 			{"mode", "PATCH", "/v1/boot-records/" + m.mac, full, `{"mode":"sideways"}`, ""},
-			{"rescue for ever", "PATCH", "/v1/boot-records/" + m.mac, full, `{"mode":"rescue","rescue_seconds":9999999}`, ""},
-			{"record of no MAC", "PATCH", "/v1/boot-records/xyz", full, `{"kernel_args":[]}`, ""},
-			{"blob of another digest", "PUT", "/v1/blobs/sha256:" + strings.Repeat("0", 64), full, "content", "digest"},
-			{"blob of no digest", "PUT", "/v1/blobs/..%2f..%2fetc%2fpasswd", full, "content", "digest"},
-			{"image without its blobs' shape", "POST", "/v1/images", full, `{"name":"../x","kind":"linux","variants":[]}`, ""},
-			{"event that nobody raises", "POST", "/v1/registrations/" + m.uuid + "/take", full, "", ""},
+			{"rescue too long", "PATCH", "/v1/boot-records/" + m.mac, full, `{"mode":"rescue","rescue_seconds":9999999}`, ""},
+			{"record with an invalid MAC", "PATCH", "/v1/boot-records/xyz", full, `{"kernel_args":[]}`, ""},
+			{"blob with the wrong digest", "PUT", "/v1/blobs/sha256:" + strings.Repeat("0", 64), full, "content", "digest"},
+			{"blob with an invalid digest", "PUT", "/v1/blobs/..%2f..%2fetc%2fpasswd", full, "content", "digest"},
+			{"malformed image", "POST", "/v1/images", full, `{"name":"../x","kind":"linux","variants":[]}`, ""},
+			{"non-operator event", "POST", "/v1/registrations/" + m.uuid + "/take", full, "", ""},
 		} {
 			status, problem := p.raw(c.method, c.path, c.token, c.body)
 			if status < 400 || status > 413 || status == 401 || status == 403 {
@@ -125,21 +124,21 @@ func TestBadInputChangesNothing(t *testing.T) {
 				p.Errorf("%s: field %+v, want %s", c.name, problem.Errors, c.field)
 			}
 			if now := p.head(); now != before {
-				p.Errorf("%s: something changed", c.name)
+				p.Errorf("%s: state changed", c.name)
 				before = now
 			}
 		}
 	})
 }
 
-// TestEmptyBlob: nothing is no content.
+// An empty blob is rejected.
 func TestEmptyBlob(t *testing.T) {
 	p := newPlace(t, "")
 	err := p.c.As(api.Caller{}).PutBlob(t.Context(), "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", 0, bytes.NewReader(nil))
 	p.refused(err, api.CodeInvalid)
 }
 
-// TestRestart: everything is still there, the first login too, with where it serves now.
+// State survives a restart, and the first-login file gets the new URL.
 func TestRestart(t *testing.T) {
 	engines(t, func(p *place) {
 		p.content()
@@ -153,10 +152,10 @@ func TestRestart(t *testing.T) {
 		again, err := control.ReadFirstLogin(p.dir)
 		p.ok(err)
 		if again.Password != first.Password || p.c.Fingerprint() != fingerprint {
-			p.Error("a restart made another operator or another CA")
+			p.Error("a restart created a new operator or CA")
 		}
 		if again.URL != p.c.URL() || again.URL == first.URL {
-			p.Errorf("the first login is for %s, and %s serves", again.URL, p.c.URL())
+			p.Errorf("first-login URL = %s, server URL = %s", again.URL, p.c.URL())
 		}
 		p.login()
 		p.booter, p.enroll = p.key(api.ScopeBooter), p.key(api.ScopeURenroll)
@@ -167,7 +166,7 @@ func TestRestart(t *testing.T) {
 	})
 }
 
-// TestShutdownEndsLongPolls: closing does not wait for a minute.
+// Close does not wait for long polls to time out.
 func TestShutdownEndsLongPolls(t *testing.T) {
 	p := newPlace(t, "")
 	var wg sync.WaitGroup
@@ -179,11 +178,11 @@ func TestShutdownEndsLongPolls(t *testing.T) {
 	p.ok(p.c.Close())
 	wg.Wait()
 	if err == nil {
-		t.Log("the poll was answered before the end")
+		t.Log("the poll returned before shutdown")
 	}
 }
 
-// child is a real musterd in a process of its own.
+// runChild runs a real control plane in a child process.
 func child(dir string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
@@ -223,7 +222,7 @@ func spawn(t *testing.T, dir string, environ ...string) *process {
 	if pr.url == "" {
 		t.Fatal("musterd did not start")
 	}
-	go func() { // a full pipe would stop it
+	go func() { // drain the pipe so that the child does not block
 		_, _ = io.Copy(io.Discard, out)
 	}()
 	return pr
@@ -234,8 +233,8 @@ func (pr *process) kill() {
 	_ = pr.cmd.Wait()
 }
 
-// TestKill kills a musterd while it answers, three times: what was
-// acknowledged is there afterwards, and the chain is whole.
+// TestKill kills a busy musterd three times. Acknowledged writes must survive, and the
+// audit chain must verify.
 func TestKill(t *testing.T) {
 	dir := t.TempDir()
 	kept := map[string]bool{}
@@ -268,7 +267,7 @@ func TestKill(t *testing.T) {
 		}
 		for id := range kept {
 			if !there[id] {
-				t.Errorf("round %d: key %s was acknowledged and is gone", round, id)
+				t.Errorf("round %d: acknowledged key %s was lost", round, id)
 			}
 		}
 		var mu sync.Mutex
@@ -278,7 +277,7 @@ func TestKill(t *testing.T) {
 				for n := 0; ; n++ {
 					k, err := admin.CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeReadOnly})
 					if err != nil {
-						return // it was killed
+						return // the server was killed
 					}
 					mu.Lock()
 					kept[k.ID] = true

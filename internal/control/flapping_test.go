@@ -8,11 +8,11 @@ import (
 	"muster.internal/api"
 )
 
-// A health check that is up and down makes no more entries than are told at a pace,
-// and how it stands is known all the while.
+// A flapping health check adds a limited number of audit entries, and its current state
+// is always stored.
 func TestFlappingHealthIsToldAtAPace(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, "") // the pace is no database's
+	p := newPlace(t, "") // the limit does not depend on the database
 	h := p.host(1)
 	for i := range 70 {
 		p.advance(10 * time.Second)
@@ -31,11 +31,11 @@ func TestFlappingHealthIsToldAtAPace(t *testing.T) {
 		p.Errorf("%v", n)
 	}
 	if is := must(p, func(ctx context.Context) (api.NodeHealth, error) { return p.admin.NodeHealth(ctx, h.node) }); is.Placements[0].Healthy {
-		p.Errorf("it is down, and known as %+v", is)
+		p.Errorf("health = %+v, want unhealthy", is)
 	}
 	p.advance(20 * time.Minute)
 	p.ok(p.c.Tick(p.Context()))
 	if n := count(); n["placements_flapping"] < 1 {
-		p.Errorf("nobody says that it goes on and off: %v", n)
+		p.Errorf("no flapping event: %v", n)
 	}
 }

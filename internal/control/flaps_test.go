@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// What goes on and off for a day is told some times one by one, then how often it was;
-// and once it is calm, how it stands.
+// A day of flapping produces some individual events, then summaries, and a final
+// summary once it stops.
 func TestFlapsAreToldAtAPace(t *testing.T) {
 	start := time.Date(2026, 7, 1, 0, 0, 0, 0, time.UTC)
 	f := newFlapTracker()
@@ -31,7 +31,7 @@ func TestFlapsAreToldAtAPace(t *testing.T) {
 		sum()
 	}
 	if told < 60 || told > 70 || sums < 100 || sums > 24*6 {
-		t.Errorf("%d were told, and %d sums", told, sums)
+		t.Errorf("got %d individual events and %d summaries", told, sums)
 	}
 	calm := at
 	for range 90 {
@@ -39,12 +39,12 @@ func TestFlapsAreToldAtAPace(t *testing.T) {
 		sum()
 	}
 	if told+counted != changes {
-		t.Errorf("%d changes, of which %d were told and %d counted", changes, told, counted)
+		t.Errorf("of %d changes, %d were emitted and %d summarized", changes, told, counted)
 	}
 	if last.Before(calm) || last.After(calm.Add(20*time.Minute)) {
-		t.Errorf("how it stands was told last at %v, and it is calm since %v", last, calm)
+		t.Errorf("last summary at %v, but flapping stopped at %v", last, calm)
 	}
 	if len(f.nodes) != 0 || !f.mayEmit(at, "n") {
-		t.Errorf("a node that has been calm for long is not forgotten: %+v", f.nodes)
+		t.Errorf("a stable node is still tracked: %+v", f.nodes)
 	}
 }

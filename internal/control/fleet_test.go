@@ -24,9 +24,9 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// A place is a control plane that serves, and the clients of everybody who
-// talks to it. Its clock only moves when a test moves it, but starts at now,
-// since certificates are checked by the real one.
+// A testServer is a running control plane with a client for each kind of caller. Its
+// clock advances only when a test advances it, but starts at the real time, which TLS
+// uses to check certificates.
 type place struct {
 	testing.TB
 	c     *control.Control
@@ -35,11 +35,11 @@ type place struct {
 	log   *lockedBuffer
 	mu    sync.Mutex
 	now   time.Time
-	// provider is where grants are made; nil: the real ones.
+	// provider replaces the real grant providers if it is not nil.
 	provider func(kind api.ProviderKind, url string) (provider.Provider, error)
 
 	anyone, admin, viewer, full, booter, enroll *client.Client
-	secrets                                     []string // everything that must never show
+	secrets                                     []string // values that must not leak
 }
 
 type lockedBuffer struct {
@@ -59,7 +59,7 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-// engines runs a test on a fresh control plane over each database.
+// forEachEngine runs a test against a new control plane on each database engine.
 func engines(t *testing.T, f func(p *place)) {
 	t.Parallel()
 	t.Run("sqlite", func(t *testing.T) { t.Parallel(); f(newPlace(t, "")) })
@@ -78,7 +78,7 @@ func newPlace(t testing.TB, storeURL string) *place {
 	return p
 }
 
-// first starts a control plane that has nobody yet.
+// bootstrap starts a new control plane and creates the clients.
 func (p *place) first() {
 	p.Helper()
 	p.start()
@@ -94,7 +94,7 @@ func (p *place) first() {
 	p.enroll = p.key(api.ScopeURenroll)
 }
 
-// withViewer makes an operator who may only look.
+// withViewer creates an operator with the viewer role.
 func (p *place) withViewer() {
 	p.Helper()
 	must(p, func(ctx context.Context) (api.Operator, error) {
@@ -107,7 +107,7 @@ func (p *place) withViewer() {
 	p.keep("a viewer's password", tok.Token)
 }
 
-// start opens and serves; after a stop it is a restart.
+// start starts or restarts the control plane.
 func (p *place) start() {
 	p.Helper()
 	c, err := control.Open(p.Context(), control.Config{
@@ -169,7 +169,7 @@ func must[T any](p *place, f func(context.Context) (T, error)) T {
 	return v
 }
 
-// refused demands a problem of this code.
+// wantProblem fails the test unless err is a problem with the given code.
 func (p *place) refused(err error, code api.Code) *api.Problem {
 	p.Helper()
 	if !api.IsCode(err, code) {
@@ -195,7 +195,7 @@ func (p *place) record(mac string) api.BootRecord {
 	return must(p, func(ctx context.Context) (api.BootRecord, error) { return p.admin.BootRecord(ctx, mac) })
 }
 
-// head is the end of the audit chain, which moves with every change.
+// auditHead returns the end of the audit chain, which changes with every write.
 func (p *place) head() string {
 	p.Helper()
 	v := must(p, p.admin.VerifyAudit)
@@ -205,7 +205,7 @@ func (p *place) head() string {
 	return fmt.Sprint(v.VerifiedTo, v.Head)
 }
 
-// content puts a small image there and a policy that boots it.
+// addBootImage adds a small image and a policy that boots it.
 func (p *place) content() api.Image {
 	p.Helper()
 	i := api.Image{Name: "linux-1", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64"}}}
@@ -223,7 +223,7 @@ func (p *place) content() api.Image {
 	return i
 }
 
-// A bare is a machine with empty disks, as the booter hears it.
+// A bareMachine is a machine with empty disks, as a booter sees it.
 type bare struct {
 	p             *place
 	uuid, mac     string
@@ -245,7 +245,7 @@ func (p *place) bare(n int) *bare {
 	return m
 }
 
-// boot is a power-on: a new session and a new key.
+// boot simulates a power-on, with a new session and key pair.
 func (m *bare) boot() {
 	m.p.Helper()
 	private, public, err := setup.GenerateKey()
@@ -256,7 +256,7 @@ func (m *bare) boot() {
 
 var sessions atomic.Int64
 
-// sighted makes the booter report it, and is what became of its record.
+// reportSighting reports the machine as a booter would and returns its boot record.
 func (m *bare) sighted() api.BootRecord {
 	m.p.Helper()
 	rs := must(m.p, func(ctx context.Context) ([]api.BootRecord, error) {
@@ -294,7 +294,7 @@ func (m *bare) survey() error {
 	return m.p.enroll.Survey(m.p.Context(), m.uuid, api.Survey{Session: m.session, Disks: m.disks})
 }
 
-// ready brings it to where an operator can approve, and plans.
+// readyForApproval announces and surveys the machine and returns its setup plan.
 func (m *bare) ready() api.SetupPlan {
 	m.p.Helper()
 	m.sighted()
@@ -309,7 +309,7 @@ func (m *bare) ready() api.SetupPlan {
 	})
 }
 
-// approved brings it to setting_up.
+// startSetup brings the machine to the state setting_up.
 func (m *bare) approved() api.SetupGrant {
 	m.p.Helper()
 	plan := m.ready()
@@ -322,7 +322,7 @@ func (m *bare) take(epoch int64) (api.TakenBundle, error) {
 	return m.p.booter.TakeBundle(m.p.Context(), m.uuid, api.TakeRequest{Epoch: epoch, Session: m.session})
 }
 
-// opened takes the bundle and opens it as the machine would.
+// openBundle takes the bundle and decrypts it as the machine would.
 func (m *bare) opened(epoch int64) setup.Bundle {
 	m.p.Helper()
 	taken, err := m.take(epoch)
@@ -345,7 +345,8 @@ func (m *bare) opened(epoch int64) setup.Bundle {
 	return b
 }
 
-// complete reports success; others are more cards that the booter saw.
+// complete reports a successful setup. others lists additional NICs that the booter
+// saw.
 func (m *bare) complete(b setup.Bundle, others ...string) error {
 	return m.p.booter.SetupComplete(m.p.Context(), m.uuid, api.SetupOutcome{
 		Epoch: b.Epoch, Session: m.session, Proof: setup.Proof(b.ProofKey, m.uuid, b.Epoch), MACs: append(others, m.mac)})
@@ -360,18 +361,18 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// searched looks for every secret in a text.
+// checkNoSecrets fails the test if text contains a known secret.
 func (p *place) searched(where, text string) {
 	p.Helper()
 	for _, s := range p.secrets {
 		if strings.Contains(text, s) {
-			p.Errorf("%s holds a secret: …%s…", where, s[:min(6, len(s))])
+			p.Errorf("%s contains a secret: …%s…", where, s[:min(6, len(s))])
 		}
 	}
 }
 
-// files reads everything in the state directory but the keys themselves and the
-// first login.
+// walkStateFiles calls f for each file in the state directory except the keys and the
+// first-login file.
 func (p *place) files(f func(path string, content string)) {
 	p.Helper()
 	p.ok(filepath.WalkDir(p.dir, func(path string, d os.DirEntry, err error) error {

@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/control"
 )
 
-// TestEventsSurviveKills: a follower that comes back after its last event hears
-// every change once and in order, however often musterd is killed meanwhile.
+// A client that resumes from its last event receives every change once and in order,
+// even if musterd is killed repeatedly.
 func TestEventsSurviveKills(t *testing.T) {
 	for _, engine := range []string{"sqlite", "postgres"} {
 		t.Run(engine, func(t *testing.T) {
@@ -53,7 +53,7 @@ func followKilled(t *testing.T, dir string) {
 		admin := anyone.WithToken(tok.Token)
 		ctx, end := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
-		if round == 2 { // to the end, at last
+		if round == 2 { // last round: read to the end
 			head, err := admin.VerifyAudit(ctx)
 			if err != nil || !head.OK {
 				t.Fatalf("%+v %v", head, err)
@@ -89,7 +89,7 @@ func followKilled(t *testing.T, dir string) {
 				}
 				heard = append(heard, e.ID)
 				if n++; n == changesARound {
-					pr.kill() // what is on its way is still read
+					pr.kill() // events in flight are still received
 				}
 				return nil
 			})
@@ -112,9 +112,9 @@ func followKilled(t *testing.T, dir string) {
 	t.Logf("%d events, each once and in order, over two kills", len(heard))
 }
 
-// TestEventsOfAnInstall: an install is told step by step, before its end, also
-// at another control plane; who may read registrations alone hears steps alone,
-// and who may read the audit alone changes alone.
+// Install steps arrive before the completion event, also at another replica. A key that
+// may read only registrations gets only steps, and one that may read only the audit log
+// gets only changes.
 func TestEventsOfAnInstall(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, postgresURL(t))
@@ -176,17 +176,17 @@ func TestEventsOfAnInstall(t *testing.T) {
 	steps := "1/approved 2/taken 3/build 4/ 5/complete"
 	for name, want := range map[string]string{"read_only": steps, "audit_only": "approve_setup take setup_complete"} {
 		if have := strings.Join(got[name].kinds, " "); have != want {
-			t.Errorf("%s hears %s, want %s", name, have, want)
+			t.Errorf("%s received %s, want %s", name, have, want)
 		}
 	}
 	all := strings.Join(got["admin"].kinds, " ")
 	if strings.Index(all, "5/complete") > strings.Index(all, "setup_complete") || len(got["admin"].kinds) != 8 {
-		t.Errorf("admin hears %s", all)
+		t.Errorf("admin received %s", all)
 	}
 }
 
-// TestSlowFollower: who does not read is dropped, told so, and comes back to the
-// same place.
+// A subscriber that stops reading is dropped with an error and can resume where it left
+// off.
 func TestSlowFollower(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, "")
@@ -213,7 +213,7 @@ func TestSlowFollower(t *testing.T) {
 	first := going
 	go func() { ended <- s.Events(t.Context(), q, listen) }()
 	<-first
-	const n = 700 // more than waits for one
+	const n = 700 // more than eventBuffer
 	change := func() {
 		must(p, func(ctx context.Context) (api.CreatedKey, error) {
 			return s.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})
@@ -222,7 +222,8 @@ func TestSlowFollower(t *testing.T) {
 	for range n - 1 {
 		change()
 	}
-	// The hub has had enough of it once another follower hears the last one live.
+	// Once another subscriber has received the last event live, the hub has dropped the
+	// slow one.
 	done, lastChange := errors.New("heard"), sync.OnceFunc(change)
 	if err := s.Events(t.Context(), api.EventQuery{After: must(p, s.VerifyAudit).VerifiedTo}, func(e api.FeedEvent) error {
 		if lastChange(); e.Kind != "" {
@@ -234,7 +235,7 @@ func TestSlowFollower(t *testing.T) {
 	}
 	close(stuck)
 	if err := <-ended; !api.IsCode(err, api.CodeUnavailable) {
-		t.Fatalf("it ended with %v", err)
+		t.Fatalf("the stream ended with %v", err)
 	}
 	lost := len(heard)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -254,6 +255,6 @@ func TestSlowFollower(t *testing.T) {
 		}
 	}
 	if len(heard) != n || lost >= n {
-		t.Errorf("%d heard, %d of them before it was dropped", len(heard), lost)
+		t.Errorf("received %d events, %d of them before being dropped", len(heard), lost)
 	}
 }

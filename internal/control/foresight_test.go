@@ -11,9 +11,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestForesight: what a plan would do is said and not done, things are explained,
-// and an older blueprint is made the target again by hand, while planning is
-// stopped, so that hosts take it.
+// Previews change nothing, subjects can be explained, and an older blueprint restored
+// while planning is stopped reaches the agents.
 func TestForesight(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, postgresURL(t))
@@ -22,21 +21,21 @@ func TestForesight(t *testing.T) {
 	a := f.add(nil)
 	one, err := module.Parse("test", []byte(oneModule))
 	f.ok(err)
-	f.until("what would be placed is said before anything ever was", func() bool {
+	f.until("preview shows a placement before the first blueprint", func() bool {
 		d, err := p.admin.Plan(ctx, api.WhatIf{AddModule: &one})
 		f.ok(err)
 		return len(d.Diff.Nodes) == 1 && len(d.Diff.Nodes[0].Placements) == 1
 	})
-	f.until("nothing is wanted, and nothing would be done but to write the node down", func() bool {
+	f.until("preview without modules is empty", func() bool {
 		d, err := p.admin.Plan(ctx, api.WhatIf{})
 		f.ok(err)
 		return len(d.Diff.Nodes) == 0
 	})
 
 	f.want(oneModule)
-	f.until("it is there", func() bool { return f.on("one") == "w1" })
+	f.until("module is placed", func() bool { return f.on("one") == "w1" })
 	b := f.add(nil)
-	f.until("both serve", func() bool {
+	f.until("both nodes are in service", func() bool {
 		_, s := b.state()
 		return s == api.NodeInService && len(f.target().Nodes) == 2 && b.share().State == api.NodeInService &&
 			a.share().Address != "" && b.share().Address != "" && a.share().Placements[0].State == api.PlacementPlaced
@@ -47,12 +46,12 @@ func TestForesight(t *testing.T) {
 	d, err := p.admin.Plan(ctx, api.WhatIf{Node: a.node, Event: lifecycle.Expunge})
 	f.ok(err)
 	if text := fmt.Sprint(d.Report.Done); !strings.Contains(text, "is lost with its node") || !strings.Contains(text, "is scheduled on") {
-		t.Errorf("of an expunge it says %s", text)
+		t.Errorf("preview of an expunge = %s", text)
 	}
 	_, err = p.admin.Plan(ctx, api.WhatIf{Node: "nobody", Event: lifecycle.Expunge})
 	p.refused(err, api.CodeNotFound)
 	if now, err := p.admin.Target(ctx); err != nil || now.Number != before.Number || f.on("one") != "w1" {
-		t.Errorf("it was only asked, and the target is %+v instead of %+v", now, before)
+		t.Errorf("a preview changed the target: got %+v, want %+v", now, before)
 	}
 
 	placed, err := p.admin.Placements(ctx, api.PlacementFilter{Module: "one"})
@@ -60,9 +59,9 @@ func TestForesight(t *testing.T) {
 	x, err := p.admin.Explain(ctx, api.SubjectPlacement, placed[0].ID)
 	f.ok(err)
 	if x.LastChange == nil || !strings.Contains(fmt.Sprint(x.LastChange.Lines), "is up") || !strings.Contains(x.Status[0], "has been placed since") || len(x.Next) != 0 {
-		t.Errorf("the placement: %+v", x)
+		t.Errorf("explanation of the placement: %+v", x)
 	}
-	// What its host sees of it is shown with it, and on its node.
+	// Reported health appears on the placement and on its node.
 	_, err = f.s.SaveHealth(ctx, p.now, api.Caller{NodeID: a.node}, []api.PlacementHealth{{ID: placed[0].ID, Reason: "port 80 refuses", Since: p.now}}, true)
 	f.ok(err)
 	shown, err := p.admin.Placement(ctx, placed[0].ID)
@@ -74,14 +73,15 @@ func TestForesight(t *testing.T) {
 	if shown.Health == nil || shown.Health.Reason != "port 80 refuses" || len(whole.Health) != 1 || !strings.Contains(fmt.Sprint(x.Status), "the agent reports it unhealthy since") {
 		t.Errorf("health: %+v, %+v, %v", shown.Health, whole.Health, x.Status)
 	}
-	// What a module declares is settled in the module, or at the machine.
+	// A conflict on a module's resource must be resolved in the module or on the
+	// machine.
 	declared, err := p.admin.Declaration(ctx, a.node)
 	f.ok(err)
 	ref := declared.Declaration.Resources[0].Ref()
 	f.ok(f.s.SaveOwned(ctx, p.now, api.Caller{NodeID: a.node}, []resource.Owned{{Ref: ref, Origin: resource.OriginAdopted, Since: p.now, Conflict: true}}))
 	_, err = p.admin.ResolveConflict(ctx, a.node, api.ConflictResolution{Ref: ref, Resolve: resource.ResolveTake})
-	if c := p.refused(err, api.CodeConflict); !strings.Contains(c.Detail, "resolve: take beside adopt: true into the module") || !strings.Contains(c.Detail, "muster-host adopt resolve "+string(ref)+" take") {
-		t.Errorf("it says %v", c)
+	if c := p.refused(err, api.CodeConflict); !strings.Contains(c.Detail, "resolve: take next to adopt: true in the module") || !strings.Contains(c.Detail, "muster-host adopt resolve "+string(ref)+" take") {
+		t.Errorf("unexpected error: %v", c)
 	}
 	for kind, id := range map[api.Subject]string{api.SubjectNode: "nobody", api.SubjectDisk: "nothing", api.SubjectPlacement: "nothing"} {
 		_, err := p.admin.Explain(ctx, kind, id)
@@ -90,7 +90,7 @@ func TestForesight(t *testing.T) {
 	_, err = p.admin.Explain(ctx, "fleet", "x")
 	p.refused(err, api.CodeInvalid)
 
-	// The next version comes, and the blueprint before it comes back by hand.
+	// Roll out the next version, then restore the previous blueprint manually.
 	f.want(strings.Replace(oneModule, `"content": "x"`, `"content": "y"`, 1))
 	version := func(want int64) func() bool {
 		return func() bool {
@@ -99,28 +99,28 @@ func TestForesight(t *testing.T) {
 			return len(ps) == 1 && ps[0].Version == want
 		}
 	}
-	f.until("the second version is up", version(2))
-	old := api.SetTargetRequest{Blueprint: fmt.Sprint(before.Number), Reason: "the second is no good"}
+	f.until("version 2 is placed", version(2))
+	old := api.SetTargetRequest{Blueprint: fmt.Sprint(before.Number), Reason: "version 2 is broken"}
 	if c := p.refused(func() error { _, err := p.admin.SetTarget(ctx, old); return err }(), api.CodeConflict); !strings.Contains(c.Detail, "muster blueprint disable") {
-		t.Errorf("it does not say what to do: %v", c)
+		t.Errorf("the error gives no next step: %v", c)
 	}
-	_, err = p.admin.SetPlanning(ctx, api.PlanningChange{Reason: "the second is no good"})
+	_, err = p.admin.SetPlanning(ctx, api.PlanningChange{Reason: "version 2 is broken"})
 	f.ok(err)
 	set, err := p.admin.SetTarget(ctx, old)
 	f.ok(err)
-	f.until("its host has the first again", func() bool {
+	f.until("agent has version 1 again", func() bool {
 		n, err := p.admin.Node(ctx, a.node)
 		f.ok(err)
 		return a.share().Placements[0].Version == 1 && n.Link != nil && n.Link.CurrentGeneration == a.share().Generation
 	})
 	_, err = p.admin.SetTarget(ctx, api.SetTargetRequest{Blueprint: set.ID, Reason: "again"})
-	f.ok(err) // it is the target already
+	f.ok(err) // already the target
 	diff, err := p.admin.BlueprintDiff(ctx, "", set.ID)
 	f.ok(err)
 	if len(diff.Nodes) != 1 || diff.Nodes[0].Placements[0].Fields[0] != (api.FieldChange{Field: "version", From: "2", To: "1"}) {
-		t.Errorf("it changed %+v", diff)
+		t.Errorf("diff = %+v", diff)
 	}
 	_, err = p.admin.SetPlanning(ctx, api.PlanningChange{Planning: true})
 	f.ok(err)
-	f.until("planning goes on to what is wanted", version(2))
+	f.until("planning returns to the desired version", version(2))
 }

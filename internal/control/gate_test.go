@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// passing is a TLS server behind a gate that says "hello" to whoever gets in.
+// startLimitedServer starts a TLS server behind g that writes "hello" to each client.
 func passing(t *testing.T, g *HandshakeLimiter) (address string, trust *tls.Config) {
 	t.Helper()
 	a, err := OpenAuthority(t.TempDir(), nil, time.Now)
@@ -51,14 +51,13 @@ func greet(address string, trust *tls.Config) error {
 	defer c.Close()
 	reported, err := io.ReadAll(c)
 	if err == nil && string(reported) != "hello" {
-		err = errors.New("it said " + string(reported))
+		err = errors.New("unexpected response: " + string(reported))
 	}
 	return err
 }
 
-// TestGate: many more than there are places get in, each in its turn, though some
-// go away in the middle and others never say anything; and every place is free in
-// the end.
+// Many more clients than slots all succeed, although some disconnect mid-handshake and
+// others stay idle. All slots are free afterwards.
 func TestGate(t *testing.T) {
 	g := newHandshakeLimiter(2, time.Minute)
 	address, trust := passing(t, g)
@@ -74,7 +73,7 @@ func TestGate(t *testing.T) {
 		work.Go(func() {
 			if i%4 == 0 {
 				if err := tls.Client(severed{t, address}.dial(), trust).Handshake(); err == nil {
-					t.Error("a connection that was cut shook hands")
+					t.Error("the handshake succeeded on a closed connection")
 				}
 			} else if err := greet(address, trust); err != nil {
 				t.Error(err)
@@ -86,12 +85,12 @@ func TestGate(t *testing.T) {
 		select {
 		case g.slots <- struct{}{}:
 		case <-time.After(time.Minute):
-			t.Fatal("a place was never left")
+			t.Fatal("a slot was never released")
 		}
 	}
 }
 
-// A severed connection says its hello and is closed.
+// An abortingDialer opens connections that close after sending the ClientHello.
 type severed struct {
 	t       *testing.T
 	address string
@@ -112,14 +111,13 @@ func (c hasty) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// TestGateCrowded: whoever waits too long is sent away, and gets in once there is a
-// place.
+// A client that waits too long is rejected, and succeeds once a slot is free.
 func TestGateCrowded(t *testing.T) {
 	g := newHandshakeLimiter(1, time.Millisecond)
 	address, trust := passing(t, g)
 	g.slots <- struct{}{}
 	if err := greet(address, trust); err == nil {
-		t.Fatal("it got in, and there was no place")
+		t.Fatal("the handshake succeeded without a free slot")
 	}
 	g.timeout = time.Minute
 	<-g.slots

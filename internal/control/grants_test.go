@@ -16,9 +16,8 @@ import (
 	"muster.internal/internal/control/provider"
 )
 
-// TestGrantPostgreSQL: a node's role in a real database is made, delivered with
-// its declaration alone, and ended in the database when the node is disabled,
-// in connections that stood before, too.
+// A node's role is created in a real database and delivered only in its declaration.
+// Disabling the node revokes the role and ends its open connections.
 func TestGrantPostgreSQL(t *testing.T) {
 	t.Parallel()
 	there, err := url.Parse(postgresURL(t))
@@ -45,7 +44,7 @@ func TestGrantPostgreSQL(t *testing.T) {
 	granter.User = url.UserPassword("granter", "planted-granter")
 	ctx := p.Context()
 	_, err = p.full.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: granter.String()})
-	p.refused(err, api.CodeForbidden) // it takes a person
+	p.refused(err, api.CodeForbidden) // requires an operator
 	at := must(p, func(ctx context.Context) (api.Provider, error) {
 		return p.admin.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: granter.String()})
 	})
@@ -63,13 +62,13 @@ func TestGrantPostgreSQL(t *testing.T) {
 	a, err := h.next(p, 1)
 	p.ok(err)
 	if a.Declaration == nil || a.Generation != 2 {
-		t.Fatalf("the host hears %+v", a)
+		t.Fatalf("agent received %+v", a)
 	}
 	text, err := a.Declaration.Resources[0].File.Text(a.Declaration.Values)
 	p.ok(err)
 	parts := strings.Fields(text)
 	if len(parts) != 4 || parts[0] != g.Name || parts[2] != there.Hostname() || "/"+parts[3] != there.Path {
-		t.Fatalf("its file says %q", text)
+		t.Fatalf("file content = %q", text)
 	}
 	p.keep(parts[1])
 	login := func(password string) (*sql.Conn, error) {
@@ -81,7 +80,7 @@ func TestGrantPostgreSQL(t *testing.T) {
 		return db.Conn(ctx)
 	}
 	if _, err := login("wrong"); err == nil {
-		t.Error("any password is good")
+		t.Error("a wrong password was accepted")
 	}
 	c, err := login(parts[1])
 	p.ok(err)
@@ -95,10 +94,10 @@ func TestGrantPostgreSQL(t *testing.T) {
 	})
 	p.granted(h.node, api.GrantRevoked)
 	if err := c.QueryRowContext(ctx, "SELECT n FROM things").Scan(&n); err == nil {
-		t.Error("a connection that stood before still answers")
+		t.Error("an existing connection still works")
 	}
 	if _, err := login(parts[1]); err == nil {
-		t.Error("it can still log in")
+		t.Error("the role can still log in")
 	}
 	if err := super.QueryRow("SELECT count(*) FROM pg_roles WHERE rolname = $1", g.Name).Scan(&n); err != nil || n != 0 {
 		t.Errorf("%d roles are left: %v", n, err)
@@ -106,7 +105,7 @@ func TestGrantPostgreSQL(t *testing.T) {
 	all := must(p, func(ctx context.Context) ([]api.Grant, error) { return p.admin.NodeGrants(ctx, h.node) })
 	for _, g := range all {
 		if g.State != api.GrantRevoked {
-			t.Errorf("after all it has %+v", g)
+			t.Errorf("grant was not revoked: %+v", g)
 		}
 	}
 	p.searched("the grants", fmt.Sprintf("%+v", all))
@@ -115,19 +114,19 @@ func TestGrantPostgreSQL(t *testing.T) {
 	})
 	var happened []string
 	for _, e := range es {
-		p.searched("the audit", string(e.Detail))
+		p.searched("the audit log", string(e.Detail))
 		if strings.Contains(e.Action, "grant") {
 			happened = append(happened, e.Action)
 		}
 	}
 	if want := []string{"grant", "grant_live", "revoke_grant", "grant_revoked"}; !slices.Equal(happened, want) {
-		t.Errorf("the audit tells of %v", happened)
+		t.Errorf("audit actions = %v", happened)
 	}
 	p.searched("the log", p.log.String())
 	p.ok(p.admin.RemoveProvider(ctx, "app"))
 }
 
-// held is a provider whose Make waits, once it has begun, until it is let go.
+// A blockingProvider is a provider whose Create blocks until it is released.
 type held struct {
 	provider.Provider
 	begun, goOn chan struct{}
@@ -142,8 +141,8 @@ func (h held) Create(ctx context.Context, r provider.Role, still func(context.Co
 	return err
 }
 
-// Of two control planes one is about to make a role; the other ends it meanwhile.
-// No role is left that nobody knows of.
+// One replica is about to create a role while another revokes it. No orphaned role may
+// remain.
 func TestGrantEndedWhileItIsMade(t *testing.T) {
 	t.Parallel()
 	there := postgresURL(t)
@@ -177,15 +176,15 @@ func TestGrantEndedWhileItIsMade(t *testing.T) {
 	q.granted(n.node, api.GrantRevoked)
 	close(h.goOn)
 	if err := <-h.made; err == nil {
-		t.Error("a role was made that nobody wants any more")
+		t.Error("a role was created for a revoked grant")
 	}
 	left := 0
 	if err := super.QueryRow("SELECT count(*) FROM pg_roles WHERE rolname = $1", g.Name).Scan(&left); err != nil || left != 0 {
-		t.Errorf("%d roles are left that nobody knows of: %v", left, err)
+		t.Errorf("%d orphaned roles remain: %v", left, err)
 	}
 }
 
-// granted waits until the newest grant of a node is in a state.
+// waitForGrant waits until the node's newest grant is in the given state.
 func (p *place) granted(node string, state api.GrantState) (g api.Grant) {
 	p.Helper()
 	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
@@ -194,13 +193,13 @@ func (p *place) granted(node string, state api.GrantState) (g api.Grant) {
 			return g
 		}
 		if time.Now().After(end) {
-			p.Fatalf("it is not %s: %+v", state, g)
+			p.Fatalf("grant did not reach state %s: %+v", state, g)
 		}
-		p.advance(time.Second) // the next try is due by its clock
+		p.advance(time.Second) // retries follow the control plane's clock
 	}
 }
 
-// wantPasswords makes the cluster ask everybody but its owner for a password.
+// requirePasswords makes the cluster require a password from everyone except its owner.
 func wantPasswords(t *testing.T, super *sql.DB) {
 	t.Helper()
 	file := ""

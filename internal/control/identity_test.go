@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// TestTwoMachinesOneUUID: never merged, never installed by each other's
+// Two machines with one UUID are never merged, and neither is installed by the other's
 // approval.
 func TestTwoMachinesOneUUID(t *testing.T) {
 	engines(t, func(p *place) {
@@ -28,10 +28,10 @@ func TestTwoMachinesOneUUID(t *testing.T) {
 		err = p.enroll.Survey(p.Context(), m.uuid, api.Survey{Session: twin.session, Disks: twin.disks})
 		p.refused(err, api.CodeConflict)
 		if r := p.registration(m.uuid); r.Disks[0].Serial != "D1-0" {
-			p.Errorf("the twin's disks were written down: %+v", r.Disks)
+			p.Errorf("the twin's disks were stored: %+v", r.Disks)
 		}
-		// The twin announces itself every minute: that must not end the
-		// incumbent's setup, before the take or after it.
+		// The twin announces itself every minute. That must not end the first machine's
+		// setup, before or after the bundle is taken.
 		m.boot()
 		grant := m.approved()
 		_, err = twin.announce()
@@ -39,16 +39,16 @@ func TestTwoMachinesOneUUID(t *testing.T) {
 		b := m.opened(grant.Epoch)
 		_, err = twin.announce()
 		p.refused(err, api.CodeConflict)
-		// The booter saw both cards claim this UUID.
+		// The booter saw both NICs claim this UUID.
 		p.ok(m.complete(b, twin.mac))
 		if r := p.registration(m.uuid); r.State != api.Approved || slices.Contains(r.MACs, twin.mac) || p.record(twin.mac).State != api.Enrolling {
-			p.Errorf("the incumbent is %+v, the twin's card %+v", r, p.record(twin.mac))
+			p.Errorf("first machine: %+v, twin's boot record: %+v", r, p.record(twin.mac))
 		}
 	})
 }
 
-// Somebody asks for something to boot with one machine's MAC and another's
-// UUID and serial number: the end of the one's setup does not take the other's record away.
+// A boot request combines machine B's MAC with machine A's UUID and serial number.
+// Completing A's setup must not take over B's boot record.
 func TestAMachineKeepsItsOwnRecord(t *testing.T) {
 	engines(t, func(p *place) {
 		p.content()
@@ -62,20 +62,19 @@ func TestAMachineKeepsItsOwnRecord(t *testing.T) {
 		p.ok(p.booter.SetupComplete(p.Context(), a.uuid, api.SetupOutcome{Epoch: grant.Epoch, Session: a.session,
 			Proof: setup.Proof(key.ProofKey, a.uuid, grant.Epoch), MACs: []string{a.mac, b.mac, "52:54:00:00:00:77"}}))
 		if r := p.record(a.mac); r.State != api.Enrolled || r.ServerUUID != a.uuid {
-			p.Errorf("its own record: %+v", r)
+			p.Errorf("A's record: %+v", r)
 		}
 		if r := p.record(b.mac); r.State != api.Enrolling || r.ServerUUID != "" {
-			p.Errorf("the other's record: %+v", r)
+			p.Errorf("B's record: %+v", r)
 		}
 		if r := p.registration(a.uuid); len(r.MACs) != 1 {
-			p.Errorf("it has the NICs %v", r.MACs)
+			p.Errorf("A's NICs = %v", r.MACs)
 		}
 	})
 }
 
-// An operator looks at a plan; before the approval, somebody on the segment
-// announces itself in the machine's own words, with a key of its own. What was
-// seen was another machine, and whoever that is gets nothing for it.
+// After an operator reviews a plan, an impostor announces the same identity with its
+// own key. The approval must fail, and the impostor must get nothing.
 func TestApprovalIsForTheMachineThatWasSeen(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
@@ -97,8 +96,8 @@ func TestApprovalIsForTheMachineThatWasSeen(t *testing.T) {
 			p.Fatalf("approved: %+v", r)
 		}
 
-		// The machine itself comes back on a new connection of the same boot:
-		// once it was surveyed, what was seen is true again.
+		// The real machine reconnects without rebooting. After a new survey, the
+		// reviewed plan is valid again.
 		m.session = fmt.Sprintf("%032x", sessions.Add(1))
 		_, err = m.announce()
 		p.ok(err)

@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/proto/ticket"
 )
 
-// TestFirstLife is a bare machine's way from power-on to node, as everybody
-// sees it who takes part.
+// TestNetbootToNode follows a bare machine from power-on to node, from the view of
+// every participant.
 func TestFirstLife(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
@@ -21,7 +21,7 @@ func TestFirstLife(t *testing.T) {
 		img := p.content()
 		m := p.bare(1)
 
-		// Seen by DHCP: it gets the lowest free address.
+		// Seen by DHCP: the machine gets the lowest free address.
 		rec := m.sighted()
 		if rec.State != api.Enrolling || rec.Address != "10.77.0.100" || rec.Networking == nil || rec.Networking.Address != "10.77.0.100/24" {
 			p.Fatalf("sighted: %+v", rec)
@@ -46,10 +46,10 @@ func TestFirstLife(t *testing.T) {
 			p.Fatalf("surveyed: %+v", r)
 		}
 		if strings.Contains(string(r.Sysinfo), bootPassword) {
-			p.Errorf("sysinfo holds the bus password: %s", r.Sysinfo)
+			p.Errorf("sysinfo contains the bus password: %s", r.Sysinfo)
 		}
 
-		// Planned: exactly these disks, and nothing changes.
+		// Planned: the plan lists exactly these disks and changes no state.
 		before := p.head()
 		plan := must(p, func(ctx context.Context) (api.SetupPlan, error) {
 			return p.viewer.PlanSetup(ctx, m.uuid, api.SetupRequest{})
@@ -58,10 +58,11 @@ func TestFirstLife(t *testing.T) {
 			p.Fatalf("plan: %+v", plan)
 		}
 		if p.head() != before {
-			p.Error("planning changed something")
+			p.Error("planning changed state")
 		}
 
-		// Approved: by a person, of what was seen, naming the machine.
+		// Approved: only by an operator, for the reviewed plan, with the right serial
+		// number.
 		right := api.SetupApproval{Plan: plan.Digest, Confirm: m.serial}
 		for _, c := range []struct {
 			name string
@@ -77,7 +78,7 @@ func TestFirstLife(t *testing.T) {
 				_, err := p.admin.ApproveSetup(ctx, m.uuid, w)
 				return err
 			}, api.CodeConflict},
-			{"another request under the seen plan", func() error {
+			{"changed request with the reviewed digest", func() error {
 				w := right
 				w.Layout = "single"
 				_, err := p.admin.ApproveSetup(ctx, m.uuid, w)
@@ -89,14 +90,14 @@ func TestFirstLife(t *testing.T) {
 				_, err := p.admin.ApproveSetup(ctx, m.uuid, w)
 				return err
 			}, api.CodeInvalid},
-			{"take before", func() error { _, err := m.take(1); return err }, api.CodeConflict},
+			{"take before approval", func() error { _, err := m.take(1); return err }, api.CodeConflict},
 		} {
 			if err := c.call(); !api.IsCode(err, c.code) {
 				p.Errorf("%s: %v, want %s", c.name, err, c.code)
 			}
 		}
 		if p.head() != before {
-			p.Error("a refused approval changed something")
+			p.Error("a rejected approval changed state")
 		}
 		grant := must(p, func(ctx context.Context) (api.SetupGrant, error) { return p.admin.ApproveSetup(ctx, m.uuid, right) })
 		if grant.Epoch != 1 || !grant.Deadline.Equal(p.clock().Add(api.SetupDeadline)) || grant.OperationID == "" || grant.Registration.State != api.SettingUp {
@@ -117,15 +118,15 @@ func TestFirstLife(t *testing.T) {
 		p.refused(err, api.CodeConflict)
 		b := m.opened(grant.Epoch)
 		if b.URL != p.c.URL() || b.CA != string(p.c.CA()) || b.ServerUUID != m.uuid || b.Plan != plan.Digest {
-			p.Fatalf("bundle of another setup: %s %s %s", b.URL, b.ServerUUID, b.Plan)
+			p.Fatalf("bundle belongs to another setup: %s %s %s", b.URL, b.ServerUUID, b.Plan)
 		}
 		_, err = m.take(grant.Epoch)
 		p.refused(err, api.CodeConflict)
 
-		// Complete: only by proof, and again is success.
+		// Complete: needs a valid proof, and is idempotent.
 		forged := api.SetupOutcome{Epoch: 1, Session: m.session, Proof: setup.Proof(make([]byte, 32), m.uuid, 1), MACs: []string{m.mac}}
 		if err := p.booter.SetupComplete(ctx, m.uuid, forged); err == nil {
-			p.Error("a forged proof was taken")
+			p.Error("a forged proof was accepted")
 		}
 		p.ok(m.complete(b))
 		p.ok(m.complete(b))
@@ -141,7 +142,7 @@ func TestFirstLife(t *testing.T) {
 			p.Errorf("nodes: %+v", nodes)
 		}
 
-		// Back from its own pool: it refreshes and lives.
+		// Booted from its own pool: the machine refreshes and sends heartbeats.
 		host := p.anyone.WithToken(b.APIKey)
 		r, err = host.Refresh(ctx, api.RefreshRequest{Epoch: b.Epoch, Sysinfo: m.sysinfo(), Version: "1"})
 		p.ok(err)
@@ -173,8 +174,8 @@ func TestFirstLife(t *testing.T) {
 	})
 }
 
-// nothingShows looks for planted and made secrets wherever something is
-// written down.
+// checkNoLeaks searches the audit log, the log, the registrations and the state files
+// for known secrets.
 func (p *place) nothingShows() {
 	p.Helper()
 	p.keep(bootPassword)
@@ -182,7 +183,7 @@ func (p *place) nothingShows() {
 		return p.admin.Audit(ctx, api.AuditFilter{})
 	}))
 	p.ok(err)
-	p.searched("the audit", string(audit))
+	p.searched("the audit log", string(audit))
 	p.searched("the log", p.log.String())
 	regs, err := json.Marshal(must(p, func(ctx context.Context) ([]api.Registration, error) {
 		return p.admin.Registrations(ctx, api.RegistrationFilter{})
@@ -193,8 +194,8 @@ func (p *place) nothingShows() {
 	p.files(p.searched)
 }
 
-// TestInstallsThatEndBadly: every way leads back to awaiting_setup, leaves no
-// key, and a second try works.
+// Every kind of setup failure returns the machine to awaiting_setup, leaves no valid
+// key and allows a second attempt.
 func TestInstallsThatEndBadly(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
@@ -248,13 +249,13 @@ func TestInstallsThatEndBadly(t *testing.T) {
 					p.Errorf("%s: its key still works: %v", c.name, err)
 				}
 				if err := m.complete(b); !api.IsCode(err, api.CodeConflict) {
-					p.Errorf("%s: a late success was taken: %v", c.name, err)
+					p.Errorf("%s: late success: got %v, want a conflict", c.name, err)
 				}
 			}
 			if _, err := m.take(grant.Epoch); !api.IsCode(err, api.CodeConflict) {
-				p.Errorf("%s: the old epoch can be taken: %v", c.name, err)
+				p.Errorf("%s: taking the old epoch: got %v, want a conflict", c.name, err)
 			}
-			// Again, after another boot.
+			// Retry after a reboot.
 			m.boot()
 			second := m.approved()
 			if second.Epoch != grant.Epoch+1 {
@@ -262,7 +263,7 @@ func TestInstallsThatEndBadly(t *testing.T) {
 			}
 			p.ok(m.complete(m.opened(second.Epoch)))
 			if r := p.registration(m.uuid); r.State != api.Approved || r.LastSetupError != "" {
-				p.Errorf("%s: after the second try: %+v", c.name, r)
+				p.Errorf("%s: after the second attempt: %+v", c.name, r)
 			}
 			must(p, func(ctx context.Context) (api.BootRecord, error) {
 				return p.admin.TransitionBootRecord(ctx, m.mac, "decommission")
@@ -277,7 +278,7 @@ func TestInstallsThatEndBadly(t *testing.T) {
 	})
 }
 
-// TestReconnect: the same machine on a new connection keeps its install.
+// An install continues when the machine reconnects.
 func TestReconnect(t *testing.T) {
 	engines(t, func(p *place) {
 		p.content()
@@ -294,7 +295,7 @@ func TestReconnect(t *testing.T) {
 	})
 }
 
-// TestRefreshIsProof: the report was lost, the machine is not.
+// An authenticated refresh completes a setup whose completion report was lost.
 func TestRefreshIsProof(t *testing.T) {
 	engines(t, func(p *place) {
 		p.content()
@@ -309,14 +310,14 @@ func TestRefreshIsProof(t *testing.T) {
 		if r.State != api.Approved || p.record(m.mac).State != api.Enrolled {
 			p.Errorf("refreshed: %+v %+v", r, p.record(m.mac))
 		}
-		p.ok(m.complete(b)) // the report, late
+		p.ok(m.complete(b)) // the late report
 
-		// From here on a ticket opens the machine to whoever holds it.
+		// The machine can now verify tickets.
 		ticketed, err := p.admin.IssueTicket(p.Context(), m.uuid, api.TicketRequest{Kind: api.TicketMetadata, Seconds: 600})
 		p.ok(err)
 		holder, _, err := ticket.Verify(b.Tickets.Metadata, api.TicketMetadata, m.uuid, ticketed.Ticket, time.Now())
 		if err != nil || !strings.HasPrefix(holder, "operator:") {
-			p.Errorf("the machine reads %q, %v", holder, err)
+			p.Errorf("ticket holder = %q, %v", holder, err)
 		}
 		_, err = p.admin.IssueTicket(p.Context(), m.uuid, api.TicketRequest{Kind: "root"})
 		p.refused(err, api.CodeInvalid)
@@ -329,7 +330,7 @@ func TestRefreshIsProof(t *testing.T) {
 	})
 }
 
-// TestForeignPool: a pool by our name that is not the machine's.
+// Planning fails if a disk holds a foreign pool with our pool's name.
 func TestForeignPool(t *testing.T) {
 	engines(t, func(p *place) {
 		p.content()

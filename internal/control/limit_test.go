@@ -15,18 +15,18 @@ var limitNow = time.Unix(1_800_000_000, 0)
 func retryAfter(t *testing.T, err error) int {
 	t.Helper()
 	if !api.IsCode(err, api.CodeTooMany) {
-		t.Fatalf("not refused: %v", err)
+		t.Fatalf("got %v, want a rate limit error", err)
 	}
 	return err.(*api.Problem).RetryAfter
 }
 
-// TestGuard: what is told in Retry-After is what comes true, to the second.
+// Retry-After is accurate to the second.
 func TestGuard(t *testing.T) {
 	now := limitNow
 	g := NewFailureLimiter("guesses", Rate{10 * time.Second, 3}, Rate{time.Second, 100})
 	for range 3 {
 		if err := g.Check(now, "a"); err != nil {
-			t.Fatalf("refused too early: %v", err)
+			t.Fatalf("throttled too early: %v", err)
 		}
 		g.RecordFailure(now, "a")
 	}
@@ -36,28 +36,28 @@ func TestGuard(t *testing.T) {
 		}
 	}
 	if err := g.Check(now, "b"); err != nil {
-		t.Errorf("another source is refused: %v", err)
+		t.Errorf("another source is throttled: %v", err)
 	}
 	now = now.Add(10 * time.Second)
 	if err := g.Check(now, "a"); err != nil {
-		t.Errorf("refused after the wait that was told: %v", err)
+		t.Errorf("still throttled after Retry-After: %v", err)
 	}
 	g.RecordFailure(now, "a")
 	if got := retryAfter(t, g.Check(now, "a")); got != 10 {
 		t.Errorf("one failure later: %d", got)
 	}
-	for range 1000 { // that were under way: they make it no longer
+	for range 1000 { // concurrent failures do not lengthen the wait
 		g.RecordFailure(now, "a")
 	}
 	if got := retryAfter(t, g.Check(now, "a")); got != 10 {
 		t.Errorf("a thousand failures later: %d", got)
 	}
 	if err := g.Check(now.Add(30*time.Second), "a"); err != nil {
-		t.Errorf("not forgiven: %v", err)
+		t.Errorf("failures did not expire: %v", err)
 	}
 }
 
-// TestGuardInAll: a crowd, each failing once.
+// Many sources fail once each.
 func TestGuardInAll(t *testing.T) {
 	now := limitNow
 	g := NewFailureLimiter("guesses", Rate{10 * time.Second, 3}, Rate{time.Second, 20})
@@ -65,18 +65,17 @@ func TestGuardInAll(t *testing.T) {
 		g.RecordFailure(now, fmt.Sprint("guesser", i))
 	}
 	if got := retryAfter(t, g.Check(now, "guesser0")); got != 1 {
-		t.Errorf("a guesser in a crowd waits %d s", got)
+		t.Errorf("Retry-After for an attacker = %d s, want 1", got)
 	}
 	if err := g.Check(now, "bystander"); err != nil {
-		t.Errorf("a bystander is refused: %v", err)
+		t.Errorf("a source without failures is throttled: %v", err)
 	}
 	if err := g.Check(now.Add(time.Second), "guesser0"); err != nil {
-		t.Errorf("refused after the wait that was told: %v", err)
+		t.Errorf("still throttled after Retry-After: %v", err)
 	}
 }
 
-// TestHardGuard: for codes that can be guessed, a crowd of fresh addresses is
-// bounded, too; whoever was right before is not locked out by it.
+// A strict limiter also throttles new addresses, but not trusted ones.
 func TestHardGuard(t *testing.T) {
 	now := limitNow
 	g := NewFailureLimiter("guesses", Rate{30 * time.Second, 10}, Rate{time.Second, 50}).Strict()
@@ -93,21 +92,20 @@ func TestHardGuard(t *testing.T) {
 	}
 	now = now.Add(3599 * time.Second)
 	if got := retryAfter(t, g.Check(now, "192.0.2.1")); got != 1 {
-		t.Errorf("wait %d s", got)
+		t.Errorf("Retry-After = %d s", got)
 	}
 	for range 10 {
 		if _, err := g.Reserve(now, "192.0.2.1", true); err != nil {
-			t.Fatalf("who was right before is refused: %v", err)
+			t.Fatalf("a trusted source is throttled: %v", err)
 		}
 	}
 	if got := retryAfter(t, func() error { _, err := g.Reserve(now, "192.0.2.1", true); return err }()); got != 30 {
-		t.Errorf("trusted, and failing: wait %d s", got)
+		t.Errorf("Retry-After for a failing trusted source = %d s, want 30", got)
 	}
 	t.Logf("%d guesses in an hour from 72000 addresses", tried)
 }
 
-// TestGuardAtOnce: however many come at the same moment, the bound holds; and
-// those that were right have cost nothing.
+// The limit holds for concurrent attempts, and refunded attempts do not count.
 func TestGuardAtOnce(t *testing.T) {
 	g := NewFailureLimiter("guesses", Rate{30 * time.Second, 10}, Rate{time.Second, 50})
 	var let atomic.Int64
@@ -121,7 +119,7 @@ func TestGuardAtOnce(t *testing.T) {
 	}
 	wg.Wait()
 	if let.Load() != 10 {
-		t.Errorf("%d of 200 at once were let try, want 10", let.Load())
+		t.Errorf("%d of 200 concurrent attempts were allowed, want 10", let.Load())
 	}
 	for range 200 {
 		refund, err := g.Reserve(limitNow, "right", false)
@@ -138,11 +136,11 @@ func TestGuardIsBounded(t *testing.T) {
 		g.RecordFailure(limitNow, fmt.Sprint(i))
 	}
 	if n := len(g.sources); n > maxSources {
-		t.Errorf("%d sources remembered", n)
+		t.Errorf("%d sources tracked", n)
 	}
 }
 
-// TestGuardKnowsNeighbourhoods: whoever has one address of a /64 has them all.
+// All addresses of an IPv6 /64 share one limit.
 func TestGuardKnowsNeighbourhoods(t *testing.T) {
 	g := NewFailureLimiter("guesses", Rate{10 * time.Second, 3}, Rate{time.Second, 100})
 	for i := range 3 {
@@ -155,7 +153,7 @@ func TestGuardKnowsNeighbourhoods(t *testing.T) {
 	for range 3 {
 		g.RecordFailure(limitNow, "::ffff:192.0.2.1")
 	}
-	retryAfter(t, g.Check(limitNow, "192.0.2.1")) // one address, in two spellings
+	retryAfter(t, g.Check(limitNow, "192.0.2.1")) // the same address in IPv4 form
 	if err := g.Check(limitNow, "192.0.2.2"); err != nil {
 		t.Errorf("another address: %v", err)
 	}

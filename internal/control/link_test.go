@@ -20,7 +20,7 @@ import (
 	"muster.internal/client"
 )
 
-// A hosted is a node's host with a key pair and certificate of its own.
+// A testAgent is a node's agent with its own key pair and certificate.
 type hosted struct {
 	node, uuid, key string
 	private         *ecdsa.PrivateKey
@@ -28,7 +28,7 @@ type hosted struct {
 	c               *client.Client
 }
 
-// host takes a machine to a node, and has its key signed.
+// newAgent sets up machine n as a node and gets a certificate for it.
 func (p *place) host(n int) *hosted {
 	p.Helper()
 	m := p.bare(n)
@@ -53,7 +53,7 @@ func (h *hosted) csr(p *place) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der}))
 }
 
-// take uses a certificate from now on.
+// useCertificate switches the client to cert.
 func (h *hosted) take(p *place, cert api.Certificate) {
 	p.Helper()
 	block, _ := pem.Decode([]byte(cert.Certificate))
@@ -84,21 +84,22 @@ func (h *hosted) next(p *place, holds int64) (api.LinkResponse, error) {
 	return h.c.LinkNext(p.Context(), api.LinkPoll{CurrentGeneration: holds, Version: "1", Capability: api.Capability, BootID: "b"})
 }
 
-// TestLink: over TLS, with certificates, from the first key to the revocation.
+// TestLink exercises the link over mutual TLS, from the first key to revocation.
 func TestLink(t *testing.T) {
 	engines(t, func(p *place) {
 		p.content()
 		p.keep(planted)
 		a, b, c := p.host(1), p.host(2), p.host(3)
-		for i := range 3 { // away all the while
+		for i := range 3 { // while the agent is disconnected
 			p.declare(a.node, string(rune('a'+i)))
 		}
 		n, err := a.next(p, 0)
 		p.ok(err)
 		if n.Generation != 3 || n.Declaration == nil || n.Declaration.Resources[0].File.Content != "c" || n.Declaration.Resources[1].File.Content != planted {
-			p.Fatalf("the newest: %+v", n)
+			p.Fatalf("want the newest declaration, got %+v", n)
 		}
-		// What is declared while it waits comes at once; the other one's does not.
+		// A waiting poll receives its own node's declaration immediately, and no other
+		// node's.
 		got := make(chan api.LinkResponse, 1)
 		go func() {
 			n, err := a.next(p, 3)
@@ -111,7 +112,7 @@ func TestLink(t *testing.T) {
 		p.declare(b.node, "not for a")
 		p.declare(a.node, "d")
 		if n := <-got; n.Generation != 4 || n.Declaration == nil || n.Declaration.Resources[0].File.Content != "d" {
-			p.Fatalf("while it waited: %+v", n)
+			p.Fatalf("waiting poll returned %+v", n)
 		}
 		nodes := must(p, func(ctx context.Context) ([]api.Node, error) { return p.admin.Nodes(ctx) })
 		for _, n := range nodes {
@@ -124,7 +125,7 @@ func TestLink(t *testing.T) {
 		}
 		p.ok(b.c.SetLinkOwned(p.Context(), []resource.Owned{{Ref: "file:/etc/b", Origin: resource.OriginCreated, Since: p.clock()}}))
 		if o, err := a.c.LinkOwned(p.Context()); err != nil || len(o) != 0 {
-			p.Errorf("a reads %+v, %v", o, err)
+			p.Errorf("a's owned resources = %+v, %v", o, err)
 		}
 		p.ok(b.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Healthy: true, Since: p.clock()}}))
 		p.refused(b.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Reason: "\x1b[2J"}}), api.CodeInvalid)
@@ -134,12 +135,12 @@ func TestLink(t *testing.T) {
 				p.Errorf("health of %s: %+v", node, h)
 			}
 		}
-		// The agent key alone is not enough, and a certificate is good for the link alone.
+		// The link needs a certificate, and a certificate is valid only for the link.
 		p.refused(p.anyone.WithToken(a.key).LinkReport(p.Context(), resource.Report{}), api.CodeForbidden)
 		_, err = a.c.Nodes(p.Context())
 		p.refused(err, api.CodeForbidden)
 		p.forged(a)
-		// A revocation cuts what waits.
+		// A revocation ends a waiting poll.
 		ended := make(chan error, 1)
 		go func() { _, err := a.next(p, 4); ended <- err }()
 		p.head()
@@ -148,7 +149,7 @@ func TestLink(t *testing.T) {
 			return p.admin.TransitionRegistration(ctx, a.uuid, "disable")
 		})
 		p.refused(<-ended, api.CodeUnauthenticated)
-		p.Logf("cut after %v", time.Since(began).Round(time.Millisecond))
+		p.Logf("poll ended after %v", time.Since(began).Round(time.Millisecond))
 		must(p, func(ctx context.Context) (api.NodeDetail, error) {
 			return p.admin.ExpungeNode(ctx, b.node, api.ExpungeRequest{Confirm: "SN-0002", Reason: "stolen"})
 		})
@@ -158,20 +159,21 @@ func TestLink(t *testing.T) {
 			return p.admin.Audit(ctx, api.AuditFilter{})
 		})
 		for _, e := range es {
-			p.searched("the audit", string(e.Detail))
+			p.searched("the audit log", string(e.Detail))
 		}
 		p.searched("the log", p.log.String())
 		p.lapses(c)
 	})
 }
 
-// forged: a certificate of another authority, with the same names.
+// checkForgedCertificate checks that a certificate with the same names from another CA
+// is rejected.
 func (p *place) forged(a *hosted) {
 	p.Helper()
 	ours, _ := pem.Decode(p.c.CA())
 	like, err := x509.ParseCertificate(ours.Bytes)
 	p.ok(err)
-	like.PublicKey = nil // of the same name, with another key
+	like.PublicKey = nil // same name, different key
 	real, err := x509.ParseCertificate(a.pair.Certificate[0])
 	p.ok(err)
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -185,8 +187,8 @@ func (p *place) forged(a *hosted) {
 	p.refused(err, api.CodeUnauthenticated)
 }
 
-// An order comes at once to a host that waits; told, it comes again only when
-// the poll's time is over or there is something else to say.
+// A waiting poll receives a command immediately. A delivered command is repeated only
+// when the poll times out or has another update.
 func TestLinkOrders(t *testing.T) {
 	engines(t, func(p *place) {
 		h := p.host(1)
@@ -208,12 +210,12 @@ func TestLinkOrders(t *testing.T) {
 			return p.full.SendCommand(ctx, h.node, api.CommandRekey)
 		})
 		if n := <-got; len(n.Commands) != 1 || n.Commands[0] != api.CommandRekey {
-			p.Fatalf("while it waited: %+v", n)
+			p.Fatalf("waiting poll returned %+v", n)
 		}
 		ask()
 		select {
 		case n := <-got:
-			p.Fatalf("told already, it comes again at once: %+v", n)
+			p.Fatalf("a delivered command was repeated immediately: %+v", n)
 		case <-time.After(100 * time.Millisecond):
 		}
 		p.declare(h.node, "two")
@@ -224,7 +226,7 @@ func TestLinkOrders(t *testing.T) {
 		p.refused(err, api.CodeUnauthenticated)
 		_, err = h.c.SendCommand(p.Context(), h.node, api.CommandRetire)
 		p.refused(err, api.CodeForbidden)
-		// A key that has not taken the other's place yet can do that and no more.
+		// A pending key may only request a certificate, which activates it.
 		k, err := h.c.LinkKey(p.Context())
 		p.ok(err)
 		p.keep(k.APIKey)
@@ -242,13 +244,13 @@ func TestLinkOrders(t *testing.T) {
 		h.take(p, cert)
 		_, err = h.c.LinkOwned(p.Context())
 		p.ok(err)
-		_, err = next.Heartbeat(p.Context(), api.Heartbeat{}) // it is the machine's now
+		_, err = next.Heartbeat(p.Context(), api.Heartbeat{}) // the key is now active
 		p.ok(err)
 		p.searched("the log", p.log.String())
 	})
 }
 
-// events are what the audit says of a node's link.
+// linkEvents returns the node's disconnected and reconnected audit actions.
 func (p *place) events(node string) string {
 	p.Helper()
 	var all []string
@@ -262,8 +264,8 @@ func (p *place) events(node string) string {
 	return strings.Join(all, " ")
 }
 
-// Who is silent is told of; who is busy is not silent; and after a restart of the
-// control plane hosts have the time to come before any is told of.
+// A silent node is reported as disconnected, and a busy one is not. After a control
+// plane restart, agents get time to reconnect.
 func TestLinkAway(t *testing.T) {
 	engines(t, func(p *place) {
 		h := p.host(1)
@@ -283,9 +285,9 @@ func TestLinkAway(t *testing.T) {
 				p.Errorf("%s: %+v, events %q, want linked %v and %q", when, d.Link, got, linked, events)
 			}
 		}
-		p.declare(h.node, "not for who is busy")
+		p.declare(h.node, "not for a busy agent")
 		poll()
-		for range 20 { // an apply of twenty minutes
+		for range 20 { // a twenty-minute apply
 			p.advance(time.Minute)
 			poll()
 		}
@@ -298,23 +300,23 @@ func TestLinkAway(t *testing.T) {
 		at("silent for six minutes", false, "disconnected")
 		p.advance(20 * time.Second)
 		poll()
-		at("there again", true, "disconnected reconnected")
-		// The control plane is off for an hour, and nobody could come.
+		at("polling again", true, "disconnected reconnected")
+		// The control plane is down for an hour, so no agent can connect.
 		p.ok(p.c.Close())
 		p.advance(time.Hour)
 		p.start()
 		p.login()
 		at("after a restart", false, "disconnected reconnected")
 		p.advance(time.Minute)
-		at("within the grace", false, "disconnected reconnected")
+		at("within the grace period", false, "disconnected reconnected")
 		h.again(p)
 		poll()
 		p.advance(90 * time.Second)
-		at("it came in time", true, "disconnected reconnected")
+		at("reconnected in time", true, "disconnected reconnected")
 	})
 }
 
-// again is a host that dials a control plane which was restarted.
+// redial connects to a restarted control plane.
 func (h *hosted) again(p *place) {
 	p.Helper()
 	var err error
@@ -323,8 +325,8 @@ func (h *hosted) again(p *place) {
 	p.Cleanup(h.c.Close)
 }
 
-// What comes twice or out of order, in another's name, or with a certificate of
-// last season.
+// TestLinkEdgeCases covers duplicate and reordered reports, mismatched credentials and
+// expired certificates.
 func TestLinkOddities(t *testing.T) {
 	engines(t, func(p *place) {
 		a, b := p.host(1), p.host(2)
@@ -336,41 +338,42 @@ func TestLinkOddities(t *testing.T) {
 			return must(p, func(ctx context.Context) (api.NodeReport, error) { return p.admin.NodeReport(ctx, a.node) }).Report
 		}
 		one, two := report(1, 0, resource.OutcomeFailed), report(2, time.Minute, resource.OutcomeOK)
-		for _, r := range []resource.Report{one, one, two, one, two} { // doubled, and overtaken
+		for _, r := range []resource.Report{one, one, two, one, two} { // duplicated and reordered
 			p.ok(a.c.LinkReport(p.Context(), r))
 		}
 		if r := newest(); r.Generation != 2 || r.Outcome != resource.OutcomeOK {
-			p.Errorf("kept %+v", r)
+			p.Errorf("stored report = %+v", r)
 		}
-		// An action never comes to be told.
+		// Action resources may not be sent over the link.
 		action, err := resource.Parse("test", []byte(`{"resources":[{"action":{"name":"x","command":["/bin/true"]}}]}`))
 		p.ok(err)
 		_, err = p.full.Declare(p.Context(), a.node, action)
 		p.refused(err, api.CodeInvalid)
-		// A request for a key that its sender does not have.
+		// A certificate request for a key that the sender does not hold.
 		block, _ := pem.Decode([]byte(a.csr(p)))
 		other, _ := pem.Decode([]byte(b.csr(p)))
 		mixed := append([]byte(nil), block.Bytes...)
 		copy(mixed[len(mixed)-20:], other.Bytes[len(other.Bytes)-20:])
 		_, err = a.c.LinkCertificate(p.Context(), api.CertificateRequest{CSR: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: mixed}))})
 		p.refused(err, api.CodeInvalid)
-		// A's certificate with b's key does not so much as shake hands.
+		// Agent a's certificate with agent b's private key fails the handshake.
 		stolen, err := client.New(p.c.URL(), "", client.Trust{CA: p.c.CA(), Pair: &tls.Certificate{Certificate: a.pair.Certificate, PrivateKey: b.private}})
 		p.ok(err)
 		defer stolen.Close()
 		if _, err := stolen.LinkOwned(p.Context()); err == nil {
-			p.Error("a's certificate was taken with b's key")
+			p.Error("a's certificate was accepted with b's key")
 		}
-		// Nor does b's key with a's certificate say anything of a: who has a token means it.
+		// With both a's certificate and b's API key, a call that accepts the key acts
+		// as b.
 		mixedUp := a.c.WithToken(b.key)
 		_, err = mixedUp.LinkOwned(p.Context())
-		p.ok(err) // the call is made by the certificate alone
+		p.ok(err) // this call uses only the certificate
 		cert, err := mixedUp.LinkCertificate(p.Context(), api.CertificateRequest{CSR: b.csr(p)})
 		p.ok(err)
 		if cert.NodeID != b.node {
-			p.Errorf("b's key got a certificate of %s", cert.NodeID)
+			p.Errorf("b's key got a certificate for %s", cert.NodeID)
 		}
-		// A laptop that was shut for three months.
+		// A machine that was off for three months.
 		p.advance(90 * 24 * time.Hour)
 		_, err = a.c.LinkOwned(p.Context())
 		p.refused(err, api.CodeForbidden)
@@ -382,7 +385,8 @@ func TestLinkOddities(t *testing.T) {
 	})
 }
 
-// lapses: a certificate whose time is over is good for the next one alone.
+// checkExpiredCertificate checks that an expired certificate can only request a new
+// one.
 func (p *place) lapses(h *hosted) {
 	p.Helper()
 	p.advance(api.CertificateTTL + time.Hour)
@@ -396,12 +400,12 @@ func (p *place) lapses(h *hosted) {
 	p.ok(err)
 }
 
-// TestTooOld: what the host of a node would not know is refused before it is
-// told, and what it would is not.
+// A declaration is rejected if the node's agent is too old for it, and accepted after
+// an update.
 func TestTooOld(t *testing.T) {
 	engines(t, func(p *place) {
 		h := p.host(1)
-		p.declare(h.node, "before it ever was linked")
+		p.declare(h.node, "before the first connection")
 		_, err := h.c.LinkNext(p.Context(), api.LinkPoll{Version: "0.9", BootID: "b"})
 		p.ok(err)
 		_, err = p.full.Declare(p.Context(), h.node, told(p, "two"))
@@ -421,8 +425,8 @@ func TestTooOld(t *testing.T) {
 	})
 }
 
-// Whoever asks as no host does, as many machines with one certificate, is told to
-// wait, and so is whoever asks without a pause; the one that waits stays linked.
+// Too many concurrent polls, as from cloned machines, are throttled, and so are polls
+// in a tight loop. The node stays connected.
 func TestLinkTooOften(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, "")
@@ -456,7 +460,7 @@ func TestLinkTooOften(t *testing.T) {
 		}
 	}
 	if n != 60 {
-		t.Errorf("%d at once are borne", n)
+		t.Errorf("%d requests were allowed in a burst, want 60", n)
 	}
 	p.advance(time.Second)
 	if _, err := other.c.LinkNext(t.Context(), api.LinkPoll{Busy: true}); err != nil {
@@ -464,8 +468,8 @@ func TestLinkTooOften(t *testing.T) {
 	}
 }
 
-// A host that says more of itself than one does is told to wait, whatever it says;
-// it stays linked, no other is held to that, and what it says later is taken.
+// All kinds of report share one limit per node. A throttled node stays connected, other
+// nodes are unaffected, and later reports are accepted.
 func TestLinkSaysTooMuch(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, "")
@@ -486,14 +490,14 @@ func TestLinkSaysTooMuch(t *testing.T) {
 		}
 	}
 	if n != 60 {
-		t.Errorf("%d at once are borne", n)
+		t.Errorf("%d requests were allowed in a burst, want 60", n)
 	}
 	for _, say := range says {
 		if q := p.refused(say(h.c), api.CodeTooMany); q.RetryAfter != 1 || !strings.Contains(q.Detail, h.node) {
 			t.Errorf("%+v", q)
 		}
 		if err := say(other.c); api.IsCode(err, api.CodeTooMany) {
-			t.Errorf("the other one: %v", err)
+			t.Errorf("another node was throttled: %v", err)
 		}
 	}
 	if _, err := h.c.LinkNext(t.Context(), api.LinkPoll{Busy: true}); err != nil {
@@ -503,7 +507,7 @@ func TestLinkSaysTooMuch(t *testing.T) {
 	p.ok(says[0](h.c))
 }
 
-// What is no UTF-8, or JSON that no database takes, is the sender's fault.
+// Invalid UTF-8 is a client error, and unusual JSON escapes never cause a server error.
 func TestLinkOddText(t *testing.T) {
 	engines(t, func(p *place) {
 		h := p.host(1)
@@ -512,7 +516,7 @@ func TestLinkOddText(t *testing.T) {
 		web := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{h.pair}}}}
 		for body, want := range map[string]int{
 			"{\"profile\":{\"os\":\"\xff\xfe\"}}":   400,
-			`{"profile":{"os":"\u0000"}}`:           204, // as it came, which is text
+			`{"profile":{"os":"\u0000"}}`:           204, // stored verbatim as text
 			`{"profile":{"os":"\ud800"}}`:           204,
 			"{\"facts\":{\"os\":\"\xc3\x28\"}}":     400,
 			`{"profile":{"os":"b\u00f6se \u2028"}}`: 204,

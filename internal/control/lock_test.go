@@ -11,8 +11,8 @@ import (
 	"muster.internal/api"
 )
 
-// TestOneControlPlaneADirectory: a second one is refused, naming the first,
-// and can start when that has ended.
+// A second control plane on the same directory or SQLite file fails with an error that
+// names the first, and can start once the first has stopped.
 func TestOneControlPlaneADirectory(t *testing.T) {
 	dir, db := t.TempDir(), filepath.Join(t.TempDir(), "m.db")
 	open := func(dir, store string) (*Control, error) {
@@ -40,12 +40,12 @@ func TestOneControlPlaneADirectory(t *testing.T) {
 	}
 	second, err := open(dir, db)
 	if err != nil {
-		t.Fatalf("after the first has ended: %v", err)
+		t.Fatalf("after the first was closed: %v", err)
 	}
 	second.Close()
 }
 
-// TestFirstStartTwiceAtOnce: one of them makes everything.
+// Of several concurrent first starts, exactly one succeeds.
 func TestFirstStartTwiceAtOnce(t *testing.T) {
 	dir := t.TempDir()
 	var wg sync.WaitGroup
@@ -63,21 +63,21 @@ func TestFirstStartTwiceAtOnce(t *testing.T) {
 	}
 	wg.Wait()
 	if len(open) != 1 {
-		t.Fatalf("%d are open", len(open))
+		t.Fatalf("%d control planes are open, want 1", len(open))
 	}
 	first, err := ReadFirstLogin(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := open[0].As(api.Caller{}).Login(t.Context(), api.Login{Name: first.Operator, Password: first.Password}); err != nil {
-		t.Errorf("the first login is not the one that was made: %v", err)
+		t.Errorf("the first-login password does not work: %v", err)
 	}
 	for _, c := range open {
 		c.Close()
 	}
 }
 
-// TestMasterKeyOnce: musterd and its offline commands may start together.
+// musterd and its offline commands may create the master key concurrently.
 func TestMasterKeyOnce(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "master.key")
 	keys := make([]string, 16)
@@ -94,7 +94,7 @@ func TestMasterKeyOnce(t *testing.T) {
 	wg.Wait()
 	for _, k := range keys {
 		if len(k) != 32 || k != keys[0] {
-			t.Fatal("two of them made a key each")
+			t.Fatal("concurrent calls returned different keys")
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A machine is explained from before it comes until after it is forgotten.
+// A machine can be explained at every stage, from import to deletion.
 func TestExplainMachine(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, filepath.Join(t.TempDir(), "store.db"))
@@ -25,7 +25,7 @@ func TestExplainMachine(t *testing.T) {
 		p.ok(err)
 		for _, w := range words {
 			if w, not := strings.CutPrefix(w, "!"); strings.Contains(fmt.Sprint(x), w) == not {
-				t.Errorf("%q (wanted: %v) in %v", w, !not, x)
+				t.Errorf("%q (want present: %v) in %v", w, !not, x)
 			}
 		}
 	}
@@ -66,7 +66,8 @@ func TestExplainMachine(t *testing.T) {
 	says(r.ServerUUID, "has not fetched its key")
 }
 
-// A machine can be looked at before it is adopted, and is let in by no other's code.
+// A machine's inventory is available before adoption, and another machine's claim code
+// cannot approve it.
 func TestBeforeAdoption(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, filepath.Join(t.TempDir(), "store.db"))

@@ -10,7 +10,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-// An order may be told to a poll whose host has just died.
+// A command may be delivered to a poll whose agent has just died.
 func TestAMissedOrderIsToldAgainAtOnce(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, "")
@@ -24,20 +24,21 @@ func TestAMissedOrderIsToldAgainAtOnce(t *testing.T) {
 		return hasUpdate
 	}
 	if hasUpdate(true) {
-		p.Error("there was nothing to miss, and it does not wait")
+		p.Error("the poll has an update although no command was missed")
 	}
 	p.ok(h.c.LinkProfile(p.Context(), api.Profile{Profile: []byte("{}")}))
 	_, err := p.admin.SendCommand(p.Context(), h.node, api.CommandRekey)
 	p.ok(err)
 	if d, err := p.admin.Node(p.Context(), h.node); err != nil || len(d.Commands) != 1 || d.Commands[0].DeliveredAt != nil {
-		p.Fatalf("nobody has asked yet: %+v, %v", d.Commands, err)
+		p.Fatalf("want one undelivered command, got %+v, %v", d.Commands, err)
 	}
 	if got := []bool{hasUpdate(false), hasUpdate(false), hasUpdate(true)}; !slices.Equal(got, []bool{true, false, true}) {
-		p.Errorf("at first, once heard, once missed: %v", got)
+		p.Errorf("updates on the first, repeated and missed poll = %v", got)
 	}
 }
 
-// A host that is told no time waits for half a minute, and a restart takes a second.
+// Without a retry delay the agent would wait half a minute, although a restart takes
+// only a second.
 func TestAPollThatIsCutShortSaysWhenToAskAgain(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, "")
@@ -66,11 +67,11 @@ func TestWhatWasTakenBackIsSaidAndCanBeTriedAgain(t *testing.T) {
 		all, err := p.admin.Audit(p.Context(), api.AuditFilter{Subject: "node/" + h.node})
 		p.ok(err)
 		if all = slices.DeleteFunc(all, func(e api.AuditEntry) bool { return e.Action != "reverted" }); len(all) != 1 {
-			p.Errorf("the revert is told as %+v", all)
+			p.Errorf("want one reverted entry, got %+v", all)
 		}
 		for range 2 {
 			if d := p.declare(h.node, "b"); d.Generation != 3 {
-				p.Errorf("declared again, it is generation %d", d.Generation)
+				p.Errorf("generation after redeclaring = %d, want 3", d.Generation)
 			}
 		}
 	})

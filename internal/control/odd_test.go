@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestOddAddresses: what machines could not use, or would make every client
-// throw the certificate away, ends the start.
+// Open rejects addresses that machines could not use and names that would make the
+// certificate invalid.
 func TestOddAddresses(t *testing.T) {
 	for _, c := range []Config{
 		{Advertise: "http://x:1"}, {Advertise: "https://"}, {Advertise: "https://x:99999"}, {Advertise: "https://x:0"},
@@ -40,8 +40,8 @@ func TestOddAddresses(t *testing.T) {
 	}
 }
 
-// TestLostCertificateIsNotReplaced: another CA under the old one's feet would
-// leave every machine behind. A first start that was cut short goes on.
+// Silently replacing the CA would disconnect every machine. An interrupted first start,
+// however, can be resumed.
 func TestLostCertificateIsNotReplaced(t *testing.T) {
 	dir := t.TempDir()
 	open := func() error {
@@ -66,6 +66,6 @@ func TestLostCertificateIsNotReplaced(t *testing.T) {
 	}
 	remove("server.pem")
 	if err := open(); err != nil {
-		t.Errorf("after a first start that was cut short: %v", err)
+		t.Errorf("after an interrupted first start: %v", err)
 	}
 }

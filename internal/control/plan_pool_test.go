@@ -9,7 +9,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// A disk that its host did not take out is in the pool, whatever it said of that before.
+// A disk that the agent failed to remove is still in the pool, regardless of an older
+// pool report.
 func TestAReportOutweighsAnOlderPool(t *testing.T) {
 	d := api.NodeDisk{Member: true, Policy: api.DiskPolicyGracefulRemove, Disk: api.Disk{WWN: "naa.5001"}}
 	for outcome, stays := range map[resource.Outcome]bool{resource.OutcomeOK: false, resource.OutcomeFailed: true, resource.OutcomeUnknown: true} {
@@ -20,7 +21,7 @@ func TestAReportOutweighsAnOlderPool(t *testing.T) {
 			t.Errorf("%s: %v", outcome, refs)
 		}
 		if n.DeclaredGeneration++; pendingPoolChanges(n, d) == nil {
-			t.Errorf("%s of an older declaration lets it go", outcome)
+			t.Errorf("outcome %s for an older declaration released the disk", outcome)
 		}
 	}
 }

@@ -22,57 +22,54 @@ const (
 	oneModule  = `{"module": "one", "version": 1, "place": {"replicas": 1, "minimum": 0}, "moves": "restart", "resources": [{"file": {"path": "/one/{{ placement.id }}", "content": "x"}}]}`
 )
 
-// TestNodesComeAndGo: a node comes in, serves once its base modules are up, is
-// kept free, is quiesced and comes back, and leaves; of two replicas two are
-// there all the while.
+// Nodes join, enter service once their base modules are up, and leave. A node is not
+// removed until its replica has somewhere to move.
 func TestNodesComeAndGo(t *testing.T) {
 	t.Parallel()
 	f := newPlace(t, postgresURL(t)).newWorkers()
 	f.want(timeModule)
 	a, b := f.add(nil), f.add(nil)
 	for _, w := range []*worker{a, b} {
-		f.until("it serves", func() bool { _, s := w.state(); return s == api.NodeInService })
+		f.until("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
 	}
 	if on := f.on("time"); on != "w1 w2" {
-		t.Errorf("they serve, and time is on %s", on)
+		t.Errorf("module time is on %s, want w1 w2", on)
 	}
 	f.want(dbModule)
-	f.until("both have one", func() bool { return f.on("db") == "w1 w2" })
+	f.until("both nodes run db", func() bool { return f.on("db") == "w1 w2" })
 
 	c := f.add(nil)
 	c.raise(lifecycle.NoProvision)
-	f.until("the third has base modules alone", func() bool { return f.on("time") == "w1 w2 w3" })
+	f.until("third node runs only base modules", func() bool { return f.on("time") == "w1 w2 w3" })
 	a.raise(lifecycle.GracefulRemove)
-	f.until("it is said that there is no room", func() bool {
+	f.until("plan reports that db cannot be moved", func() bool {
 		return f.on("db") == "w1 w2" && f.says("cannot be moved")
 	})
 	c.raise(lifecycle.Resume)
-	f.until("the first is let go", func() bool { _, s := a.state(); return s == api.NodeDecommissioned })
+	f.until("first node is decommissioned", func() bool { _, s := a.state(); return s == api.NodeDecommissioned })
 }
 
-// TestSlowNode: a machine that takes its time to apply what it was told delays
-// itself alone: the others are told and follow, again and again.
+// A node that is slow to apply declarations does not delay the others.
 func TestSlowNode(t *testing.T) {
 	t.Parallel()
 	f := newPlace(t, postgresURL(t)).newWorkers()
 	slow, others := f.add(nil), []*worker{f.add(nil), f.add(nil)}
 	f.want(timeModule)
-	f.until("all serve", func() bool { return f.on("time") == "w1 w2 w3" })
+	f.until("all nodes run time", func() bool { return f.on("time") == "w1 w2 w3" })
 	done := make(chan struct{})
 	slow.slow.Store(&done)
 	for i := range 3 {
 		f.want(fmt.Sprintf(`{"module": "m%d", "version": 1, "place": {"each_node": true}, "resources": [{"file": {"path": "/m%d/conf", "content": "x"}}]}`, i, i))
-		f.until("the others have it", func() bool { return f.on(fmt.Sprint("m", i)) == "w2 w3" })
+		f.until("other nodes run the module", func() bool { return f.on(fmt.Sprint("m", i)) == "w2 w3" })
 	}
 	others[0].raise(lifecycle.GracefulRemove)
-	f.until("another leaves", func() bool { _, s := others[0].state(); return s == api.NodeDecommissioned })
+	f.until("another node is decommissioned", func() bool { _, s := others[0].state(); return s == api.NodeDecommissioned })
 	close(done)
-	f.until("the slow one has come after", func() bool { return f.on("m2") == "w1 w3" })
+	f.until("slow node catches up", func() bool { return f.on("m2") == "w1 w3" })
 }
 
-// TestLostIsTold: what was on an expunged node is placed elsewhere, its module's
-// webhook is called until it answers, with the same id, and nothing is said to
-// the node any more.
+// An expunged node's placement is rescheduled, the module's webhook is retried with the
+// same ID until it succeeds, and the node gets no further declarations.
 func TestLostIsTold(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
@@ -91,7 +88,7 @@ func TestLostIsTold(t *testing.T) {
 	f := p.newWorkers()
 	f.want(`{"module": "one", "version": 1, "place": {"replicas": 1}, "moves": "restart", "on_expunge": [{"webhook": "` + hook.URL + `/a-token"}], "resources": [{"file": {"path": "/one/conf", "content": "x"}}]}`)
 	a, b := f.add(nil), f.add(nil)
-	f.until("it is somewhere", func() bool { return f.on("one") != "" })
+	f.until("module is placed", func() bool { return f.on("one") != "" })
 	readOnly := p.key(api.ScopeReadOnly)
 	for who, c := range map[string]*client.Client{"admin": p.admin, "read_only": readOnly} {
 		m := must(p, func(ctx context.Context) ([]api.ModuleVersion, error) { return c.Module(ctx, "one") })
@@ -108,9 +105,9 @@ func TestLostIsTold(t *testing.T) {
 	lost.cut()
 	told := lost.share().Generation
 	lost.expunge()
-	f.until("it is elsewhere", func() bool { return strings.Contains(f.on("one"), fmt.Sprintf("w%d", other.n)) })
-	f.until("the webhook has answered", func() bool {
-		p.advance(time.Minute) // the pauses between calls
+	f.until("module is rescheduled", func() bool { return strings.Contains(f.on("one"), fmt.Sprintf("w%d", other.n)) })
+	f.until("webhook succeeds", func() bool {
+		p.advance(time.Minute) // skip the retry delays
 		mu.Lock()
 		defer mu.Unlock()
 		return len(calls) >= 3
@@ -118,14 +115,14 @@ func TestLostIsTold(t *testing.T) {
 	mu.Lock()
 	for _, c := range calls {
 		if c != calls[0] || !strings.Contains(c, `"event":"lost_placement"`) {
-			t.Errorf("a call is otherwise: %s", c)
+			t.Errorf("unexpected webhook call: %s", c)
 		}
 	}
 	mu.Unlock()
 	if d, err := f.s.Declaration(t.Context(), lost.node); err != nil || d.Generation > told {
-		t.Errorf("the expunged node was told generation %d after %d: %v", d.Generation, told, err)
+		t.Errorf("the expunged node received generation %d after %d: %v", d.Generation, told, err)
 	}
 	if _, s := lost.state(); s != api.NodeDecommissioned {
-		f.until("it is decommissioned", func() bool { _, s := lost.state(); return s == api.NodeDecommissioned })
+		f.until("decommissioned", func() bool { _, s := lost.state(); return s == api.NodeDecommissioned })
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// postgresURL makes a migrated database without rows in a private cluster, or
-// skips by name.
+// postgresURL creates an empty, migrated database in a private cluster. It skips the
+// test if PostgreSQL is not installed.
 func postgresURL(t testing.TB) string {
 	t.Helper()
 	pg, err := cluster()
@@ -33,8 +33,8 @@ func postgresURL(t testing.TB) string {
 	return pg.URL(name)
 }
 
-// migrated brings a database to the newest schema for others to be copied from,
-// which is faster than to migrate each, and has it forget the key that it was made with.
+// createTemplate migrates a database and removes its master key check, so that tests
+// can copy it instead of migrating their own.
 func migrated(driver, url string) error {
 	s, err := fleet.Open(context.Background(), store.Options{URL: url, MasterKey: make([]byte, 32)})
 	if err != nil {
@@ -51,7 +51,7 @@ func migrated(driver, url string) error {
 	return errors.Join(err, db.Close())
 }
 
-// migratedSQLite is the file that a control plane's directory begins with.
+// migratedSQLite returns the contents of an empty, migrated SQLite file.
 var migratedSQLite = sync.OnceValues(func() ([]byte, error) {
 	dir, err := os.MkdirTemp("", "muster-control-sqlite")
 	if err != nil {

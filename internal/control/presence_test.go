@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/control/fleet/delivery"
 )
 
-// Nodes are written down in parts. One that went, and is in the second part, is
-// forgotten with the first: that must not stop the second.
+// Nodes are saved in batches. A disconnected node in the second batch is dropped when
+// the first is saved, which must not break the second.
 func TestPresenceInParts(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	p := &presenceTracker{nodes: map[string]*nodePresence{}}
@@ -26,7 +26,7 @@ func TestPresenceInParts(t *testing.T) {
 	now = now.Add(linkGrace + time.Minute)
 	seen := p.unsavedNodes(now)
 	if len(seen) != 2 {
-		t.Fatalf("%d nodes are to be written down, want 2", len(seen))
+		t.Fatalf("%d unsaved nodes, want 2", len(seen))
 	}
 	if seen[0].NodeID == "gone" {
 		seen[0], seen[1] = seen[1], seen[0]
@@ -34,13 +34,12 @@ func TestPresenceInParts(t *testing.T) {
 	p.markSaved(now, seen[:1])
 	p.markSaved(now, []delivery.NodeSeen{seen[1]})
 	if len(p.nodes) != 1 || p.nodes["here"] == nil {
-		t.Errorf("it knows %v, and should know the one that is here", p.nodes)
+		t.Errorf("tracked nodes = %v, want only the connected one", p.nodes)
 	}
 }
 
-// TestPresenceAfterAClockThatWasAhead: what a control plane wrote while its clock was
-// a day ahead must not keep a node that is dead linked for that day, nor what its
-// host says now from being seen.
+// A timestamp written while the clock was a day ahead must not keep a dead node
+// connected or hide its agent's current state.
 func TestPresenceAfterAClockThatWasAhead(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	p := &presenceTracker{nodes: map[string]*nodePresence{}}
@@ -55,12 +54,12 @@ func TestPresenceAfterAClockThatWasAhead(t *testing.T) {
 	}{
 		{"here", 24 * time.Hour, true, 7},
 		{"gone", 24 * time.Hour, false, 3},
-		{"elsewhere", time.Minute, true, 3}, // to a control plane whose clock differs a little
+		{"elsewhere", time.Minute, true, 3}, // connected to a replica with a small clock skew
 		{"gone", -24 * time.Hour, false, 3},
 	} {
 		n := api.Node{ID: c.node, Link: &api.NodeLink{LastLinked: now.Add(c.ahead), CurrentGeneration: 3}}
 		if p.fillLink(now, &n); n.Link.Linked != c.linked || n.Link.CurrentGeneration != c.holds {
-			t.Errorf("%s, %v ahead: linked %v, holds %d", c.node, c.ahead, n.Link.Linked, n.Link.CurrentGeneration)
+			t.Errorf("%s, %v ahead: linked %v, generation %d", c.node, c.ahead, n.Link.Linked, n.Link.CurrentGeneration)
 		}
 	}
 }

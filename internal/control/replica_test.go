@@ -14,7 +14,7 @@ import (
 	"muster.internal/internal/control"
 )
 
-// replica is a second control plane on the same database.
+// replica starts a second control plane on the same database.
 func (p *place) replica() *place {
 	p.Helper()
 	q := &place{TB: p.TB, dir: p.TempDir(), store: p.store, log: new(lockedBuffer), now: p.clock()}
@@ -23,7 +23,7 @@ func (p *place) replica() *place {
 	p.ok(os.WriteFile(filepath.Join(q.dir, "master.key"), key, 0o600))
 	q.start()
 	if _, err := control.ReadFirstLogin(q.dir); !errors.Is(err, fs.ErrNotExist) {
-		p.Errorf("the second control plane made another first operator: %v", err)
+		p.Errorf("the second control plane created another first operator: %v", err)
 	}
 	q.secrets = p.secrets
 	q.login()
@@ -31,7 +31,7 @@ func (p *place) replica() *place {
 	return q
 }
 
-// TestTwoControlPlanes on one database: what one does the other knows.
+// Two control planes on one database see each other's changes.
 func TestTwoControlPlanes(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t, postgresURL(t))
@@ -39,7 +39,7 @@ func TestTwoControlPlanes(t *testing.T) {
 	q := p.replica()
 	ctx := t.Context()
 
-	// A change made at one wakes a booter that waits at the other.
+	// A change at one replica wakes a booter that waits at the other.
 	feed, err := q.booter.Feed(ctx, "b1", 0, 0)
 	p.ok(err)
 	var woken api.BooterFeed
@@ -53,14 +53,14 @@ func TestTwoControlPlanes(t *testing.T) {
 		t.Errorf("woken at %d, which is not past %d", woken.Seq, feed.Seq)
 	}
 
-	// Approved here, taken there, completed here.
+	// Approve at p, take the bundle at q, complete at p.
 	grant := m.approved()
 	m.p = q
 	b := m.opened(grant.Epoch)
 	m.p = p
 	p.ok(m.complete(b))
 
-	// Disabled here: refused there, within the stated bound.
+	// A machine disabled at p is rejected at q within the documented bound.
 	host := q.anyone.WithToken(b.APIKey)
 	for range 2 {
 		if _, err := host.Heartbeat(ctx, api.Heartbeat{}); err != nil {
@@ -74,7 +74,7 @@ func TestTwoControlPlanes(t *testing.T) {
 	_, err = host.Heartbeat(ctx, api.Heartbeat{})
 	p.refused(err, api.CodeUnauthenticated)
 
-	// Both approve at once: one wins.
+	// Of two concurrent approvals, one succeeds.
 	n := p.bare(2)
 	plan := n.ready()
 	errs := make([]error, 2)

@@ -10,8 +10,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// TestResolveConflict: a person's word on an adopted resource goes to the host
-// with the next generation, which is otherwise the same, secrets included.
+// A resolution reaches the agent in a new generation that is otherwise unchanged,
+// including secrets.
 func TestResolveConflict(t *testing.T) {
 	engines(t, func(p *place) {
 		h := p.host(1)
@@ -20,7 +20,7 @@ func TestResolveConflict(t *testing.T) {
 		must(p, func(ctx context.Context) (api.NodeDeclaration, error) { return p.full.Declare(ctx, h.node, d) })
 		take := api.ConflictResolution{Ref: "file:/etc/motd", Resolve: resource.ResolveTake}
 		_, err := p.full.ResolveConflict(p.Context(), h.node, take)
-		p.refused(err, api.CodeConflict) // nothing is known of the machine yet
+		p.refused(err, api.CodeConflict) // the agent has not reported yet
 		p.ok(h.c.SetLinkOwned(p.Context(), []resource.Owned{
 			{Ref: "file:/etc/motd", Origin: resource.OriginAdopted, Since: p.clock(), Conflict: true},
 			{Ref: "file:/etc/key", Origin: resource.OriginCreated, Since: p.clock()},
@@ -38,7 +38,7 @@ func TestResolveConflict(t *testing.T) {
 			p.refused(err, c.code)
 			var problem *api.Problem
 			if errors.As(err, &problem); c.code == api.CodeConflict && !slices.Contains(problem.Allowed, "resolve file:/etc/motd") {
-				p.Errorf("%+v does not say what is allowed: %v", c.r, problem.Allowed)
+				p.Errorf("%+v: the error does not list the allowed resolution: %v", c.r, problem.Allowed)
 			}
 		}
 		n := must(p, func(ctx context.Context) (api.NodeDeclaration, error) {
@@ -47,7 +47,7 @@ func TestResolveConflict(t *testing.T) {
 		a, err := h.next(p, 1)
 		p.ok(err)
 		if n.Generation != 2 || a.Generation != 2 || a.Declaration == nil || a.Declaration.Resources[0].Resolve != resource.ResolveTake || a.Declaration.Resources[1].File.Content != planted {
-			p.Errorf("%d; the host hears %+v", n.Generation, a)
+			p.Errorf("generation %d; agent received %+v", n.Generation, a)
 		}
 		_, err = p.full.NodeBriefing(p.Context(), h.node)
 		p.refused(err, api.CodeNotFound)

@@ -11,9 +11,8 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-// TestPlanAtRest: a fleet that was planned is looked at again when something has
-// happened, be it that a node's link is otherwise or that somebody asks for
-// something, and not before.
+// An idle fleet is replanned only after a change, such as a new module or a change in a
+// node's link.
 func TestPlanAtRest(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
@@ -35,46 +34,46 @@ func TestPlanAtRest(t *testing.T) {
 	}
 	looked := func() (again bool) {
 		t.Helper()
-		c.planning.report.Parent = "nobody has looked"
+		c.planning.report.Parent = "not replanned"
 		if err := c.Plan(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		return c.planning.report.Parent != "nobody has looked"
+		return c.planning.report.Parent != "not replanned"
 	}
 	want("web")
 	node := enrolled(t, c)
 	if !looked() {
-		t.Fatal("a new fleet is not looked at")
+		t.Fatal("a new fleet was not planned")
 	}
-	for looked() { // what a plan writes is news for the next
+	for looked() { // a plan's own writes trigger another pass
 	}
 	if _, at := c.LastPlan(); !at.Equal(now) {
-		t.Errorf("the last plan is of %v", at)
+		t.Errorf("last plan time = %v", at)
 	}
 	for _, step := range []struct {
 		name string
 		do   func()
 	}{
-		{"a module is wanted", func() { want("db") }},
-		{"a node is linked", func() {
+		{"a module is added", func() { want("db") }},
+		{"a node connects", func() {
 			leave, err := c.presence.beginPoll(c.now, node, api.LinkPoll{CurrentGeneration: 1})
 			if err != nil {
 				t.Fatal(err)
 			}
 			leave()
 		}},
-		{"it is away", func() { now = now.Add(2 * linkGrace) }},
+		{"a node disconnects", func() { now = now.Add(2 * linkGrace) }},
 	} {
 		step.do()
 		if !looked() {
-			t.Errorf("%s, and nobody has looked", step.name)
+			t.Errorf("%s, but the fleet was not replanned", step.name)
 		}
 		for looked() {
 		}
 	}
 }
 
-// enrolled lets a machine in.
+// enrollNode enrolls a machine and returns its node ID.
 func enrolled(t *testing.T, c *Control) (node string) {
 	t.Helper()
 	issued, err := c.As(api.Caller{Operator: "ada", Role: api.Admin}).IssueEnrollmentToken(t.Context(), api.IssueEnrollmentTokenRequest{})
@@ -93,14 +92,14 @@ func enrolled(t *testing.T, c *Control) (node string) {
 	return r.NodeID
 }
 
-// TestPauseAfter: a large fleet is planned less often, more often while that changes
-// anything, and never left alone.
+// The pause grows with planning time, is shorter while the target is changing, and is
+// bounded.
 func TestPauseAfter(t *testing.T) {
 	for took, want := range map[time.Duration][2]time.Duration{
 		0: {minPlanPause, minPlanPause}, time.Millisecond: {minPlanPause, minPlanPause}, 300 * time.Millisecond: {3 * time.Second, 900 * time.Millisecond}, time.Hour: {maxPlanPause, maxPlanPause},
 	} {
 		if got := [2]time.Duration{pauseAfter(took, false), pauseAfter(took, true)}; got != want {
-			t.Errorf("after %v it pauses %v, want %v", took, got, want)
+			t.Errorf("pauses after %v = %v, want %v", took, got, want)
 		}
 	}
 }

@@ -20,8 +20,8 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-// TestRevocationEndsWhatIsOpen: what waits ends with the key, or with the
-// operator, that opened it, and says why; at another control plane, too.
+// Revoking a key or removing an operator ends its open requests with an authentication
+// error, also at another replica.
 func TestRevocationEndsWhatIsOpen(t *testing.T) {
 	engines(t, func(p *place) {
 		at := map[string]*place{"here": p}
@@ -34,7 +34,7 @@ func TestRevocationEndsWhatIsOpen(t *testing.T) {
 					ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { open() }})
 					es, err := c.Audit(ctx, api.AuditFilter{After: 1 << 40, Wait: time.Minute})
 					if err == nil && len(es) == 0 {
-						err = fmt.Errorf("it waited to its own end")
+						err = fmt.Errorf("the poll ran until its timeout")
 					}
 					return err
 				},
@@ -64,15 +64,15 @@ func TestRevocationEndsWhatIsOpen(t *testing.T) {
 					},
 				} {
 					c, revoke := end()
-					ctx, cancel := context.WithTimeout(p.Context(), 12*time.Second) // a mark of the stream comes after 15
+					ctx, cancel := context.WithTimeout(p.Context(), 12*time.Second) // shorter than eventMarkInterval
 					opened := make(chan struct{})
 					ended := make(chan error, 1)
 					go func() { ended <- hold(ctx, c, sync.OnceFunc(func() { close(opened) })) }()
 					<-opened
-					p.head() // a round trip, in which the other one arrives
+					p.head() // a round trip gives the request time to arrive
 					p.ok(revoke())
 					began := time.Now()
-					q.advance(time.Second) // its clock stands still otherwise
+					q.advance(time.Second) // the fake clock does not advance by itself
 					err := <-ended
 					cancel()
 					p.Logf("%s of %s, revoked %s, ended after %v", what, door, where, time.Since(began).Round(time.Millisecond))
@@ -85,7 +85,7 @@ func TestRevocationEndsWhatIsOpen(t *testing.T) {
 	})
 }
 
-// bearer asks who may read, as somebody with this secret.
+// getWithBearer sends a read request with the given secret.
 func (p *place) bearer(secret string) *http.Response {
 	p.Helper()
 	r, err := http.NewRequestWithContext(p.Context(), "GET", p.c.URL()+"/v1/images", nil)
@@ -102,8 +102,8 @@ func (p *place) bearer(secret string) *http.Response {
 	return resp
 }
 
-// TestGuessersLockNobodyOut: over HTTP, from one address, what fails is told to
-// wait, and what is right is answered, seen before or not.
+// From one address, invalid secrets are throttled while valid ones are accepted, cached
+// or not.
 func TestGuessersLockNobodyOut(t *testing.T) {
 	engines(t, func(p *place) {
 		seen := must(p, func(ctx context.Context) (api.CreatedKey, error) {
@@ -119,18 +119,18 @@ func TestGuessersLockNobodyOut(t *testing.T) {
 			resp := p.bearer(guess)
 			codes[resp.StatusCode]++
 			if wait, err := strconv.Atoi(resp.Header.Get("Retry-After")); resp.StatusCode == 429 && (err != nil || wait < 1 || wait > 6) {
-				p.Errorf("told to wait %q", resp.Header.Get("Retry-After"))
+				p.Errorf("Retry-After = %q", resp.Header.Get("Retry-After"))
 			}
 		}
 		if codes[401] != 10 || codes[429] != 30 {
-			p.Errorf("guesses were answered %v", codes)
+			p.Errorf("status codes of guesses = %v", codes)
 		}
-		for name, secret := range map[string]string{"a key that was seen before": seen.Secret, "a key that was not": fresh.Secret} {
+		for name, secret := range map[string]string{"cached key": seen.Secret, "uncached key": fresh.Secret} {
 			if resp := p.bearer(secret); resp.StatusCode != 200 {
-				p.Errorf("%s, among guessers: %s", name, resp.Status)
+				p.Errorf("%s from the throttled address: %s", name, resp.Status)
 			}
 		}
-		// Passwords are another matter than keys: the guesses at those cost no login.
+		// Keys and passwords have separate limits, so login still works.
 		p.login()
 		p.advance(6 * time.Second)
 		if resp := p.bearer("nonsense"); resp.StatusCode != 401 {
@@ -139,9 +139,8 @@ func TestGuessersLockNobodyOut(t *testing.T) {
 	})
 }
 
-// TestNeighboursOfGuessers: a machine with a good enrolment token, or one that
-// asks for its key, gets in from where others guess; claim codes, which are
-// short, stay shut there.
+// Valid enrollment and poll tokens work from a throttled address. Claim codes, which
+// are short, do not.
 func TestNeighboursOfGuessers(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
@@ -157,10 +156,10 @@ func TestNeighboursOfGuessers(t *testing.T) {
 		p.ok(err)
 		for range 20 {
 			if redeem(tok.ID, make([]byte, 32)) == nil {
-				p.Fatal("a guess was right")
+				p.Fatal("a guess was accepted")
 			}
 			if _, err := p.anyone.RegisterStatus(ctx, strings.Repeat("0", 32), 0); err == nil {
-				p.Fatal("a guess was right")
+				p.Fatal("a guess was accepted")
 			}
 		}
 		_, err = p.anyone.RegisterStatus(ctx, strings.Repeat("0", 32), 0)
@@ -168,13 +167,13 @@ func TestNeighboursOfGuessers(t *testing.T) {
 		p.refused(redeem(tok.ID, make([]byte, 32)), api.CodeTooMany)
 
 		if err := redeem(tok.ID, tok.Secret); err != nil {
-			p.Errorf("a good token: %v", err)
+			p.Errorf("valid enrollment token: %v", err)
 		}
 		reply := must(p, func(ctx context.Context) (api.RegisterReply, error) {
 			return p.anyone.Register(ctx, api.RegisterRequest{ServerUUID: doorUUID(2), Hostname: "box", Sysinfo: doorSysinfo(2)})
 		})
 		if s, err := p.anyone.RegisterStatus(ctx, reply.PollToken, 0); err != nil || s.State != api.Pending {
-			p.Errorf("a good poll token: %+v, %v", s, err)
+			p.Errorf("valid poll token: %+v, %v", s, err)
 		}
 		for range 10 {
 			_, err := p.admin.ApproveCode(ctx, "AAA-AAA")
@@ -182,13 +181,13 @@ func TestNeighboursOfGuessers(t *testing.T) {
 		}
 		_, err = p.admin.ApproveCode(ctx, reply.ClaimCode)
 		if wait := p.refused(err, api.CodeTooMany).RetryAfter; wait != 30 {
-			p.Errorf("a right code after ten wrong ones: wait %d s", wait)
+			p.Errorf("Retry-After for a valid code after ten wrong ones = %d s, want 30", wait)
 		}
 	})
 }
 
-// TestColleaguesOfGuessers: behind one address, whoever logged in there before
-// does again while somebody guesses at another's password.
+// An operator can log in from a known address while another name's password is being
+// guessed from it.
 func TestColleaguesOfGuessers(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()

@@ -10,7 +10,7 @@ import (
 	"muster.internal/api"
 )
 
-// What a host says of its machine is bounded, and a refusal names the field.
+// Profiles and generations are validated, and errors name the field.
 func TestWhatHostsSayIsBounded(t *testing.T) {
 	facts := func(n int) map[string]string {
 		all := map[string]string{}
@@ -40,7 +40,7 @@ func TestWhatHostsSayIsBounded(t *testing.T) {
 	} {
 		err := checkProfile(api.Profile{Profile: json.RawMessage(c.profile), Facts: c.facts})
 		if got := fieldOf(err); got != c.field {
-			t.Errorf("%.60s %.60v: the field is %q, want %q (%v)", c.profile, c.facts, got, c.field, err)
+			t.Errorf("%.60s %.60v: field = %q, want %q (%v)", c.profile, c.facts, got, c.field, err)
 		}
 	}
 	for generation, ok := range map[int64]bool{-1: false, 0: true, api.MaxGeneration: true, api.MaxGeneration + 1: false, 1<<63 - 1: false} {
@@ -50,7 +50,7 @@ func TestWhatHostsSayIsBounded(t *testing.T) {
 	}
 }
 
-// fieldOf is the field that a problem names; empty: there is none.
+// errorField returns the first field that a problem names, or "".
 func fieldOf(err error) string {
 	var p *api.Problem
 	if errors.As(err, &p) && len(p.Errors) > 0 {

@@ -21,7 +21,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A replicaSet is control planes in processes of their own, on one database.
+// A replicaSet runs control planes in separate processes on one database.
 type replicaSet struct {
 	*testing.T
 	store string
@@ -34,7 +34,7 @@ func newReplicaSet(t *testing.T, n int) *replicaSet {
 	r := &replicaSet{T: t, store: postgresURL(t), up: make([]*process, n)}
 	for i := range n {
 		r.dirs = append(r.dirs, t.TempDir())
-		if i > 0 { // the same master key and CA, as an operator copies them
+		if i > 0 { // copy the master key and CA, as an operator would
 			if err := exec.Command("cp", "-r", filepath.Join(r.dirs[0], "master.key"), filepath.Join(r.dirs[0], "tls"), r.dirs[i]).Run(); err != nil {
 				t.Fatal(err)
 			}
@@ -70,7 +70,7 @@ func (r *replicaSet) urls() (all []string) {
 	return all
 }
 
-// admin is an operator's client of the first.
+// admin returns an administrator's client for the first running replica.
 func (r *replicaSet) admin() *client.Client {
 	r.Helper()
 	first, err := control.ReadFirstLogin(r.dirs[0])
@@ -92,10 +92,9 @@ func (r *replicaSet) admin() *client.Client {
 	return anyone.WithToken(tok.Token)
 }
 
-// TestControlPlanesAreKilled: three control planes on one database are killed at
-// random while nodes come and policies, labels and modules change. In the end every node is
-// exactly what the target says, a plan of the end state changes nothing, and at no
-// time did anything run twice of which one is allowed.
+// TestControlPlanesAreKilled kills three replicas at random while nodes join and
+// policies, labels and modules change. Every node must converge to the target, and a
+// single-replica module must never run twice at once.
 func TestControlPlanesAreKilled(t *testing.T) {
 	t.Parallel()
 	changes := 8
@@ -110,21 +109,21 @@ func TestControlPlanesAreKilled(t *testing.T) {
 	twice := ""
 	f.check = func() {
 		if on := f.runs("one"); len(on) > 1 && twice == "" {
-			twice = fmt.Sprintf("one ran on w%d and w%d at once", on[0].n, on[1].n)
+			twice = fmt.Sprintf("module one ran on w%d and w%d at once", on[0].n, on[1].n)
 		}
 	}
 	f.want(timeModule, dbModule, oneModule)
 	for i := range 5 {
 		f.add(map[string]string{"rack": fmt.Sprintf("r%d", i%3)})
 	}
-	f.until("one runs somewhere", func() bool { return f.on("one") != "" })
+	f.until("module one is placed", func() bool { return f.on("one") != "" })
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	dice := rand.New(rand.NewPCG(seed, 1))
 	killed := 0
 	for n := range changes {
 		f.change(dice, n)
-		if n%20 == 3 { // a kill follows, at any step of its coming
+		if n%20 == 3 { // a kill follows while the node is joining
 			admin = r.admin()
 			f.add(map[string]string{"rack": "r0"})
 		}
@@ -139,9 +138,9 @@ func TestControlPlanesAreKilled(t *testing.T) {
 	for _, w := range f.all {
 		w.raise(lifecycle.Resume)
 	}
-	for i := range 3 { // what runs once moves, while one of the three is away
+	for i := range 3 { // move the single-replica module while one control plane is down
 		var from *worker
-		f.until("one runs", func() bool {
+		f.until("module one is running", func() bool {
 			f.mu.Lock()
 			defer f.mu.Unlock()
 			on := f.runs("one")
@@ -153,26 +152,26 @@ func TestControlPlanesAreKilled(t *testing.T) {
 		from.raise(lifecycle.Quiesce)
 		r.kill(i)
 		killed++
-		f.until("one runs elsewhere", func() bool {
+		f.until("module one has moved", func() bool {
 			on := f.on("one")
 			return on != "" && !slices.Contains(strings.Fields(on), fmt.Sprintf("w%d", from.n))
 		})
 		r.start(i)
 		from.raise(lifecycle.Resume)
 	}
-	f.until("every node is what the target says, and nothing is to be planned", f.settled)
+	f.until("all nodes match the target", f.settled)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if twice != "" {
 		t.Error(twice)
 	}
 	if on := f.runs("one"); len(on) != 1 {
-		t.Errorf("one runs on %d", len(on))
+		t.Errorf("module one runs on %d nodes, want 1", len(on))
 	}
 	t.Logf("%d changes, %d kills", changes, killed)
 }
 
-// change is one of an operator's.
+// randomChange makes one random operator change.
 func (f *workers) change(dice *rand.Rand, n int) {
 	f.Helper()
 	w := f.all[dice.IntN(len(f.all))]
@@ -190,8 +189,8 @@ func (f *workers) change(dice *rand.Rand, n int) {
 	}
 }
 
-// settled tells whether each host has exactly what the target declares of its
-// node, and whether all that is wanted is placed.
+// converged reports whether every agent has applied the target and all desired modules
+// are placed.
 func (f *workers) settled() bool {
 	state, err := f.s.NewFleetReader().Read(f.Context(), time.Now())
 	if err != nil || state.Blueprint == nil {
@@ -222,7 +221,7 @@ func (f *workers) settled() bool {
 	return string(want) == string(is) && f.hold(state.Blueprint)
 }
 
-// hold tells whether each machine has what its node was told, and no more.
+// ownExactlyDeclared reports whether each machine owns exactly its declared resources.
 func (f *workers) hold(b *api.Blueprint) bool {
 	for _, w := range f.all {
 		d, err := f.s.Declaration(context.WithoutCancel(f.Context()), w.node)

@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// TestExplainBoot: what a booter tells is joined with record, policy, image and
-// machine, and the present decision is asked.
+// ExplainBoot combines a booter's trace with the record, policy, image and machine, and
+// evaluates the current boot decision.
 func TestExplainBoot(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
@@ -45,12 +45,12 @@ func TestExplainBoot(t *testing.T) {
 			len(x.Steps) != 1 || len(x.Booters) != 1 || !x.Booters[0].Alive || !x.Booters[0].Seen || x.Booters[0].Staged {
 			p.Errorf("%+v", x)
 		}
-		// Once it is staged the same packet would be served.
+		// Once the image is staged, the same packet would be served.
 		p.ok(p.booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", Address: "10.77.0.2", Seq: 1, Staged: []string{img.Digest}}))
 		if x = explain(rec.MAC); x.Now == nil || !x.Now.Serve || !strings.Contains(x.Summary, "the next one will be") {
 			p.Errorf("%+v", x)
 		}
-		// It announces itself, and waits for an operator.
+		// The machine announces itself and waits for approval.
 		_, err = m.announce()
 		p.ok(err)
 		p.ok(m.survey())
@@ -64,9 +64,8 @@ func TestExplainBoot(t *testing.T) {
 	})
 }
 
-// TestExplainTombstone: a machine that was expunged is told so as long as its
-// tombstone stands, when its registration is gone and its card another one, and
-// in the other byte order.
+// An expunged machine is explained as such while its tombstone exists, even with its
+// registration deleted, another NIC, or a byte-swapped UUID.
 func TestExplainTombstone(t *testing.T) {
 	engines(t, func(p *place) {
 		ctx := p.Context()
@@ -95,12 +94,12 @@ func TestExplainTombstone(t *testing.T) {
 	})
 }
 
-// asked is a trace of firmware that asks and is not answered.
+// unansweredTrace returns the trace of a DHCP request that got no reply.
 func asked(p *place, mac, uuid string) api.BootTrace {
 	p.Helper()
 	m, err := dhcp.ParseMAC(mac)
 	p.ok(err)
-	raw, err := hex.DecodeString(strings.ReplaceAll(api.SwapUUID(uuid), "-", "")) // SMBIOS's byte order
+	raw, err := hex.DecodeString(strings.ReplaceAll(api.SwapUUID(uuid), "-", "")) // SMBIOS byte order
 	p.ok(err)
 	d := &dhcp.Packet{Op: dhcp.BootRequest, XID: 7}
 	d.SetMAC(m)

@@ -10,12 +10,12 @@ import (
 	"muster.internal/api"
 )
 
-// TestWaitersSleepThroughOthersChanges: what a registration costs does not grow with
-// the machines that wait for their approval, and each is woken by what is its own.
+// The cost of a registration does not grow with the number of machines waiting for
+// approval, and each waiter wakes only for its own changes.
 func TestWaitersSleepThroughOthersChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
-		var looks atomic.Int64 // each asks for the time
+		var looks atomic.Int64 // each status check reads the clock
 		c, err := Open(ctx, Config{Dir: t.TempDir(), Now: func() time.Time { looks.Add(1); return time.Now() }})
 		if err != nil {
 			t.Fatal(err)
@@ -44,15 +44,15 @@ func TestWaitersSleepThroughOthersChanges(t *testing.T) {
 		looks.Store(0)
 		register(waiting)
 		if synctest.Wait(); looks.Load() >= waiting {
-			t.Errorf("%d looks for one registration beside %d that wait", looks.Load(), waiting)
+			t.Errorf("%d clock reads for one registration with %d waiters", looks.Load(), waiting)
 		}
 		woken := func(err error, want string) {
 			t.Helper()
 			if synctest.Wait(); err != nil || len(told) != 1 {
-				t.Fatalf("%d are woken (%v), want %s", len(told), err, want)
+				t.Fatalf("%d waiters woke (%v), want %s", len(told), err, want)
 			}
 			if got := <-told; got != want {
-				t.Errorf("woken is %s, want %s", got, want)
+				t.Errorf("woke %s, want %s", got, want)
 			}
 		}
 		_, err = operator.ApproveCode(ctx, machines[0].ClaimCode)
@@ -62,7 +62,7 @@ func TestWaitersSleepThroughOthersChanges(t *testing.T) {
 		woken(operator.DeleteRegistration(ctx, machines[2].ServerUUID), `2: "", unknown true`)
 		register(3)
 		woken(nil, `3: "", unknown true`)
-		for range waiting - 4 { // when their minute is over
+		for range waiting - 4 { // the rest time out after a minute
 			<-told
 		}
 	})

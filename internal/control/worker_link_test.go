@@ -34,7 +34,7 @@ func (w *worker) Save(held agent.PersistedState) error {
 func (w *worker) LedgerLost() (bool, error) { return false, nil }
 func (w *worker) DeleteIdentity() error     { return nil }
 func (w *worker) Node() string              { return w.identity.NodeID() }
-func (w *worker) Reboot() error             { return errors.New("nobody restarts it") }
+func (w *worker) Reboot() error             { return errors.New("test workers cannot reboot") }
 func (w *worker) Recover() error            { return nil }
 func (w *worker) MarkProven() error         { return nil }
 func (w *worker) Updated() bool             { return false }
@@ -52,9 +52,9 @@ func (w *worker) Pause(d time.Duration) error {
 	}
 }
 
-// Apply makes what is declared, and reports as a real host does.
+// Apply simulates applying a declaration and reports as a real agent does.
 func (w *worker) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
-	time.Sleep(rand.N(100 * time.Millisecond)) // what ends takes its time
+	time.Sleep(rand.N(100 * time.Millisecond)) // applying takes time
 	if slow := w.slow.Load(); slow != nil {
 		select {
 		case <-*slow:
@@ -102,12 +102,12 @@ func (w *worker) Apply(d *resource.Declaration, trigger string) (resource.Report
 	return r, nil
 }
 
-// to makes a call at a control plane that is up; when that fails, the next call
-// is another's.
+// dial returns a client for a running control plane. After a failure the worker moves
+// on to the next one.
 func (w *worker) to(pair *client.Trust, key string) (*client.Client, error) {
 	urls := w.f.urls()
 	if len(urls) == 0 {
-		return nil, errors.New("no control plane is up")
+		return nil, errors.New("no control plane is running")
 	}
 	trust := client.Trust{CA: w.f.ca}
 	if pair != nil {
@@ -152,7 +152,8 @@ func (w *worker) connect() (err error) {
 	return err
 }
 
-// heard passes an error on; who does not answer is not asked again.
+// failOver returns err, first switching to another control plane if this one is
+// unavailable.
 func (w *worker) heard(err error) error {
 	var p *api.Problem
 	if err != nil && (!errors.As(err, &p) || p.Code == api.CodeUnavailable) && w.ctx.Err() == nil {
@@ -206,5 +207,3 @@ func (w *worker) Next(holds int64) (api.LinkResponse, error) {
 	}
 	return a, w.heard(err)
 }
-
-// runs are the nodes that have something of a module: a file below /MODULE/.

@@ -27,29 +27,29 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-// Ada is who changes things in these tests, beside the control planes.
+// ada is the operator in these tests.
 var ada = api.Caller{Operator: "ada", Role: api.Admin}
 
-// workers are nodes that live by package host, on machines that are made up.
-// Time is fast for them: a second of theirs takes a tenth.
+// A workerFleet runs the real agent logic on simulated machines, whose time passes ten
+// times faster.
 type workers struct {
 	testing.TB
-	s     *fleet.Fleet // of the same database: an operator's hand
+	s     *fleet.Fleet // direct database access for operator actions
 	admin func() *client.Client
-	urls  func() []string // of the control planes that are up
+	urls  func() []string // URLs of the running control planes
 	plan  func() api.PlanReport
 	ca    []byte
 	began time.Time
 
 	mu  sync.Mutex
 	all []*worker
-	// check is called whenever what runs on some machine has changed.
+	// check is called whenever the resources on a machine change.
 	check func()
 }
 
 const quicker = 10
 
-// A worker is one of them: it is the agent.Link of its machine.
+// A worker is one simulated machine. It implements agent.Link.
 type worker struct {
 	f        *workers
 	n        int
@@ -67,15 +67,15 @@ type worker struct {
 	held                agent.PersistedState
 	mirrored, described bool
 
-	owned  map[resource.Ref]resource.Owned // under f.mu, as what follows
-	stuck  map[resource.Ref]string         // cannot be removed, and why
-	wrong  map[resource.Ref]string         // cannot be made, and why
-	slow   atomic.Pointer[chan struct{}]   // what it applies waits for this
-	told   atomic.Int64                    // answers that brought it something
-	cutOff string                          // what it holds of why it was cut off for good; under f.mu
+	owned  map[resource.Ref]resource.Owned // guarded by f.mu, as are stuck and wrong
+	stuck  map[resource.Ref]string         // resources that fail to be removed, with the reason
+	wrong  map[resource.Ref]string         // resources that fail to apply, with the reason
+	slow   atomic.Pointer[chan struct{}]   // if set, Apply waits for this channel
+	told   atomic.Int64                    // responses that contained a declaration or command
+	cutOff string                          // saved reason for being permanently blocked; guarded by f.mu
 }
 
-// newWorkers works on the database of a place.
+// newWorkers returns an empty fleet that uses the server's database.
 func (p *place) newWorkers() *workers {
 	p.Helper()
 	f := newWorkers(p.TB, p.dir, p.store)
@@ -115,7 +115,7 @@ func (f *workers) ok(err error) {
 	}
 }
 
-// want has modules wanted.
+// addModules adds modules and makes them the desired versions.
 func (f *workers) want(texts ...string) {
 	f.Helper()
 	for _, text := range texts {
@@ -127,7 +127,7 @@ func (f *workers) want(texts ...string) {
 	}
 }
 
-// add brings a machine in, by a token, and lets it live.
+// add enrolls a new machine by token and starts its agent.
 func (f *workers) add(labels map[string]string) *worker {
 	f.Helper()
 	f.mu.Lock()
@@ -145,7 +145,8 @@ func (f *workers) add(labels map[string]string) *worker {
 	return w
 }
 
-// comes redeems a token and lives. What an earlier life owned is still there.
+// enroll redeems a token and starts the agent. Resources from an earlier enrollment
+// remain.
 func (w *worker) comes() {
 	f := w.f
 	f.Helper()
@@ -169,7 +170,7 @@ func (w *worker) facts() inventory.Facts {
 	return inventory.Facts{UUID: w.uuid, Hostname: fmt.Sprintf("w%d", w.n), Serial: fmt.Sprintf("B-%d", w.n), MemoryMiB: 64 << 10, CPUs: 16, Disks: w.disks}
 }
 
-// on switches the machine on, and cut cuts its power.
+// powerOn starts the agent.
 func (w *worker) on() {
 	w.ctx, w.off = context.WithCancel(context.Background())
 	ctx, ended := w.ctx, make(chan error, 1)
@@ -185,10 +186,11 @@ func (w *worker) on() {
 
 func (w *worker) cut() {
 	w.off()
-	w.ended <- <-w.ended // it is looked at again
+	w.ended <- <-w.ended // put the result back for stop
 }
 
-// The caller holds f.mu.
+// workersRunning returns the workers that own a file under /MODULE/. The caller must
+// hold f.mu.
 func (f *workers) runs(module string) (on []*worker) {
 	for _, w := range f.all {
 		for ref := range w.owned {
@@ -200,7 +202,7 @@ func (f *workers) runs(module string) (on []*worker) {
 	return on
 }
 
-// on are the names of those workers, in order.
+// namesRunning returns the sorted names of the workers that run a module.
 func (f *workers) on(module string) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -212,7 +214,7 @@ func (f *workers) on(module string) string {
 	return strings.Join(names, " ")
 }
 
-// target is the blueprint that is the target now.
+// target returns the current target blueprint.
 func (f *workers) target() *api.Blueprint {
 	f.Helper()
 	_, b, err := f.s.Target(f.Context())
@@ -223,13 +225,13 @@ func (f *workers) target() *api.Blueprint {
 	return b
 }
 
-// says tells whether the newest plan says something.
+// planMentions reports whether the latest plan report contains text.
 func (f *workers) says(text string) bool {
 	r := f.plan()
 	return slices.ContainsFunc(slices.Concat(r.Done, r.Waits, r.Refused, r.Notes), func(l api.PlanLine) bool { return strings.Contains(l.Text, text) })
 }
 
-// share is what the target says of a worker.
+// targetNode returns the worker's entry in the target blueprint.
 func (w *worker) share() api.BlueprintNode {
 	b := w.f.target()
 	for _, n := range b.Nodes {
@@ -255,17 +257,17 @@ func (w *worker) raise(e api.Event) {
 
 func (w *worker) expunge() {
 	w.f.Helper()
-	_, err := w.f.s.ExpungeNode(w.f.Context(), time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "it burns"})
+	_, err := w.f.s.ExpungeNode(w.f.Context(), time.Now(), ada, w.node, api.ExpungeRequest{Confirm: w.uuid, Reason: "destroyed by fire"})
 	w.f.ok(err)
 }
 
-// until waits for something that comes by itself.
+// waitFor polls until cond is true and fails the test on timeout.
 func (f *workers) until(what string, is func() bool) {
 	f.Helper()
 	for end := time.Now().Add(2 * time.Minute); !is(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			text, _ := json.MarshalIndent(f.target().Nodes, "", " ")
-			f.Fatalf("it never came: %s\n%s", what, text)
+			f.Fatalf("timed out waiting for: %s\n%s", what, text)
 		}
 	}
 }
