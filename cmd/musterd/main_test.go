@@ -15,7 +15,7 @@ import (
 )
 
 // runCommand runs a command line and returns its exit code and output.
-func command(t *testing.T, args ...string) (code int, stdout, stderr string) {
+func runCommand(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, err strings.Builder
 	code = run(t.Context(), args, &out, &err)
@@ -44,7 +44,7 @@ func TestCommandLine(t *testing.T) {
 		{[]string{"serve"}, exitUsage, `^$`, `unknown command`},
 		{[]string{"--frobnicate"}, exitUsage, `^$`, `frobnicate`},
 	} {
-		code, stdout, stderr := command(t, c.args...)
+		code, stdout, stderr := runCommand(t, c.args...)
 		if code != c.code || !regexp.MustCompile(c.stdout).MatchString(stdout) || !regexp.MustCompile(c.stderr).MatchString(stderr) {
 			t.Errorf("%q: exit %d\nstdout %q\nstderr %q", c.args, code, stdout, stderr)
 		}
@@ -61,31 +61,31 @@ func TestServe(t *testing.T) {
 		done <- run(ctx, []string{"--dir", dir, "--listen", "127.0.0.1:0", "--name", "muster.example", "--ip", "192.0.2.7"}, io.Discard, w)
 		w.Close()
 	}()
-	said := new(strings.Builder)
+	output := new(strings.Builder)
 	url := regexp.MustCompile(`msg=serving .*url=(\S+)`)
 	buf := make([]byte, 4096)
-	for url.FindStringSubmatch(said.String()) == nil {
+	for url.FindStringSubmatch(output.String()) == nil {
 		n, err := r.Read(buf)
-		said.Write(buf[:n])
+		output.Write(buf[:n])
 		if err != nil {
-			t.Fatalf("%v after %q", err, said)
+			t.Fatalf("%v after %q", err, output)
 		}
 	}
 	go func() { _, _ = io.Copy(io.Discard, r) }()
 	// A service's output ends up in logs, so it must not contain the password.
 	first, err := control.ReadFirstLogin(dir)
-	if err != nil || first.Password == "" || strings.Contains(said.String(), first.Password) {
-		t.Errorf("error %v, or the output contains the password: %s", err, said)
+	if err != nil || first.Password == "" || strings.Contains(output.String(), first.Password) {
+		t.Errorf("error %v, or the output contains the password: %s", err, output)
 	}
 	if i, err := os.Stat(control.FirstLoginFile(dir)); err != nil || i.Mode() != 0o600 {
 		t.Errorf("first-login has mode %v (error %v), want 0600", i.Mode(), err)
 	}
-	code, pem, _ := command(t, "ca", "--dir", dir)
+	code, pem, _ := runCommand(t, "ca", "--dir", dir)
 	fingerprint := regexp.MustCompile(`sha256:([0-9a-f]{64})`).FindStringSubmatch(pem)
 	if code != 0 || fingerprint == nil {
 		t.Fatalf("%d %q", code, pem)
 	}
-	addr := strings.Replace(url.FindStringSubmatch(said.String())[1], "muster.example", "127.0.0.1", 1)
+	addr := strings.Replace(url.FindStringSubmatch(output.String())[1], "muster.example", "127.0.0.1", 1)
 	c, err := client.New(addr, "", client.Trust{Fingerprint: fingerprint[1]})
 	if err != nil {
 		t.Fatal(err)

@@ -12,7 +12,7 @@ import (
 
 // A reported address never overrides the control plane's evidence that another node has
 // it.
-func TestAddresses(t *testing.T) {
+func TestResolveAddresses(t *testing.T) {
 	type node struct{ reserved, source, says string }
 	for _, c := range []struct {
 		what     string

@@ -18,7 +18,7 @@ import (
 )
 
 // openControl returns a control plane that does not serve, and its adjustable clock.
-func opened(t *testing.T) (*Control, *time.Time) {
+func openControl(t *testing.T) (*Control, *time.Time) {
 	t.Helper()
 	now := time.Now()
 	c, err := Open(t.Context(), Config{Dir: t.TempDir(), Now: func() time.Time { return now }})
@@ -42,8 +42,8 @@ func newKey(t *testing.T, c *Control, n api.CreateKeyRequest) api.CreatedKey {
 
 // The request after a revocation fails, even if the key was cached or another process
 // revoked it.
-func TestRevokedAtOnce(t *testing.T) {
-	c, now := opened(t)
+func TestRevocationIsImmediate(t *testing.T) {
+	c, now := openControl(t)
 	master, err := loadMasterKey(filepath.Join(c.cfg.Dir, "master.key"))
 	if err != nil {
 		t.Fatal(err)
@@ -80,7 +80,7 @@ func TestRevokedAtOnce(t *testing.T) {
 }
 
 // No lifecycle event that revokes a live key may be listed in keyPreservingActions.
-func TestNoForgottenRevocation(t *testing.T) {
+func TestRevokingEventsFlushCache(t *testing.T) {
 	everything := lifecycle.Facts{}
 	v := reflect.ValueOf(&everything).Elem()
 	for i := range v.NumField() {
@@ -109,7 +109,7 @@ func TestNoForgottenRevocation(t *testing.T) {
 
 // An expired key is rejected within the documented bound.
 func TestExpiredKey(t *testing.T) {
-	c, now := opened(t)
+	c, now := openControl(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull, ExpiresIn: 60})
 	*now = now.Add(59 * time.Second)
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
@@ -122,8 +122,8 @@ func TestExpiredKey(t *testing.T) {
 }
 
 // The cache authenticates no caller while the database is unavailable.
-func TestCacheNeedsTheStore(t *testing.T) {
-	c, now := opened(t)
+func TestAuthCacheFailsClosed(t *testing.T) {
+	c, now := openControl(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
 	for range 2 {
 		if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
@@ -139,8 +139,8 @@ func TestCacheNeedsTheStore(t *testing.T) {
 
 // A caller that arrived before a feed read shares that read, regardless of later
 // commits. A caller that arrived after it needs a new one.
-func TestCacheIsReadOnceForAll(t *testing.T) {
-	c, now := opened(t)
+func TestAuthCacheSharesFeedReads(t *testing.T) {
+	c, now := openControl(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
 		t.Fatal(err)
@@ -158,7 +158,7 @@ func TestCacheIsReadOnceForAll(t *testing.T) {
 }
 
 func TestGuessesAreLimited(t *testing.T) {
-	c, now := opened(t)
+	c, now := openControl(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
 	guess := k.Secret[:len(k.Secret)-12] + "AAAAAAAAAAAA"
 	var err error
@@ -218,7 +218,7 @@ func TestPasswordGuesses(t *testing.T) {
 	}
 }
 
-func TestOffline(t *testing.T) {
+func TestOfflineCommands(t *testing.T) {
 	dir := t.TempDir()
 	k, err := CreateKey(t.Context(), Config{Dir: dir}, api.CreateKeyRequest{Scope: api.ScopeBooter})
 	if err != nil || !strings.HasPrefix(k.Secret, "mus_") {
@@ -267,7 +267,7 @@ func TestOffline(t *testing.T) {
 }
 
 func TestHeartbeatsAreSpread(t *testing.T) {
-	c, _ := opened(t)
+	c, _ := openControl(t)
 	seen := map[int]bool{}
 	for range 200 {
 		n := c.nextHeartbeatSeconds()
@@ -282,7 +282,7 @@ func TestHeartbeatsAreSpread(t *testing.T) {
 }
 
 // TestAdvertisedURL checks the URL that machines are given.
-func TestAdvertised(t *testing.T) {
+func TestAdvertisedURL(t *testing.T) {
 	for _, c := range []struct {
 		listen, advertise string
 		names             []string

@@ -14,18 +14,20 @@ import (
 
 // A booterRun simulates one booter process. A killed process stops reporting, and its
 // successor knows nothing about its connections.
-type run struct {
-	p    *place
+type booterRun struct {
+	p    *testServer
 	name string
 	held []string
 	// stopped marks the final report of a clean shutdown.
 	stopped bool
 }
 
-func (p *place) run(n int) *run { return &run{p: p, name: fmt.Sprintf("run-%d", n)} }
+func (p *testServer) newBooterRun(n int) *booterRun {
+	return &booterRun{p: p, name: fmt.Sprintf("run-%d", n)}
+}
 
 // accept simulates a machine connecting to this process.
-func (r *run) hears(m *bare) {
+func (r *booterRun) accept(m *bareMachine) {
 	r.p.Helper()
 	a := m.announcement()
 	a.Run = r.name
@@ -38,14 +40,14 @@ func (r *run) hears(m *bare) {
 }
 
 // sendStatus reads the feed to its end and reports the open sessions.
-func (r *run) reports() {
+func (r *booterRun) sendStatus() {
 	r.p.Helper()
 	f, err := r.p.booter.Feed(r.p.Context(), "b1", 0, 0)
 	r.p.ok(err)
 	r.p.ok(r.p.booter.ReportBooter(r.p.Context(), api.BooterStatus{Booter: "b1", Seq: f.Seq, Staged: []string{}, Run: r.name, Sessions: r.held, Stopped: r.stopped}))
 }
 
-func (m *bare) approve() (api.SetupGrant, error) {
+func (m *bareMachine) approve() (api.SetupGrant, error) {
 	ctx := m.p.Context()
 	plan, err := m.p.admin.PlanSetup(ctx, m.uuid, api.SetupRequest{})
 	if err != nil {
@@ -55,27 +57,27 @@ func (m *bare) approve() (api.SetupGrant, error) {
 }
 
 // reconnect opens a new connection without rebooting.
-func (m *bare) reconnects() { m.session = fmt.Sprintf("%032x", sessions.Add(1)) }
+func (m *bareMachine) reconnect() { m.session = fmt.Sprintf("%032x", sessions.Add(1)) }
 
 // TestBooterKilled kills the booter at each stage of a setup. An approval is rejected
 // once it is known to be undeliverable, an earlier approval is valid only for its own
 // connection, and messages give the real cause.
 func TestBooterKilled(t *testing.T) {
-	engines(t, func(p *place) {
-		p.content()
+	forEachEngine(t, func(p *testServer) {
+		p.addBootImage()
 		n := 0
-		there := func() (*bare, *run) {
+		there := func() (*bareMachine, *booterRun) {
 			n++
-			m, r := p.bare(n), p.run(2*n)
-			m.sighted()
-			r.hears(m)
-			r.reports()
+			m, r := p.newBareMachine(n), p.newBooterRun(2*n)
+			m.reportSighting()
+			r.accept(m)
+			r.sendStatus()
 			if away := p.registration(m.uuid).DisconnectReason; away != "" {
 				p.Fatalf("a connected machine has disconnect reason %s", away)
 			}
 			return m, r
 		}
-		says := func(what, text string, words ...string) {
+		wantContains := func(what, text string, words ...string) {
 			p.Helper()
 			for _, w := range words {
 				if !strings.Contains(text, w) {
@@ -89,40 +91,40 @@ func TestBooterKilled(t *testing.T) {
 
 		// Killed before the approval; the booter returns before the machine does.
 		m, _ := there()
-		next := p.run(2*n + 1)
-		next.reports()
-		says("away", p.registration(m.uuid).DisconnectReason, "booter b1 was restarted")
+		next := p.newBooterRun(2*n + 1)
+		next.sendStatus()
+		wantContains("away", p.registration(m.uuid).DisconnectReason, "booter b1 was restarted")
 		_, err := m.approve()
-		says("approving", p.refused(err, api.CodeConflict).Detail, "disconnected", "booter b1 was restarted", "Nothing was approved", "restart it")
-		m.reconnects()
-		next.hears(m)
-		next.reports()
+		wantContains("approving", p.wantProblem(err, api.CodeConflict).Detail, "disconnected", "booter b1 was restarted", "Nothing was approved", "restart it")
+		m.reconnect()
+		next.accept(m)
+		next.sendStatus()
 		if _, err := m.approve(); err != nil || p.registration(m.uuid).DisconnectReason != "" {
 			p.Errorf("approval after reconnecting: %v", err)
 		}
 
 		// Killed before the approval, but not yet detected.
 		for name, back := range map[string]struct {
-			come  func(m *bare, r *run)
+			come  func(m *bareMachine, r *booterRun)
 			words []string
 		}{
-			"machine reconnects first": {func(m *bare, r *run) { m.reconnects(); r.hears(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
-			"booter reports first":     {func(m *bare, r *run) { r.reports(); m.reconnects(); r.hears(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
-			"machine also reboots":     {func(m *bare, r *run) { m.boot(); r.hears(m) }, []string{"booter b1 was restarted", "after a reboot", "nothing was run on it"}},
+			"machine reconnects first": {func(m *bareMachine, r *booterRun) { m.reconnect(); r.accept(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
+			"booter reports first":     {func(m *bareMachine, r *booterRun) { r.sendStatus(); m.reconnect(); r.accept(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
+			"machine also reboots":     {func(m *bareMachine, r *booterRun) { m.boot(); r.accept(m) }, []string{"booter b1 was restarted", "after a reboot", "nothing was run on it"}},
 		} {
 			m, old := there()
 			grant := must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
 			bound := old.held[0]
-			back.come(m, p.run(2*n+1))
+			back.come(m, p.newBooterRun(2*n+1))
 			r := p.registration(m.uuid)
 			if r.State != api.AwaitingSetup {
 				p.Errorf("%s: %s", name, r.State)
 			}
-			says(name, r.LastSetupError, back.words...)
+			wantContains(name, r.LastSetupError, back.words...)
 			// S4: neither connection gets the bundle.
 			for _, s := range []string{bound, m.session} {
 				_, err := p.booter.TakeBundle(p.Context(), m.uuid, api.TakeRequest{Epoch: grant.Epoch, Session: s})
-				p.refused(err, api.CodeConflict)
+				p.wantProblem(err, api.CodeConflict)
 			}
 			log := must(p, func(ctx context.Context) (api.InstallLog, error) {
 				return p.admin.InstallLog(ctx, api.InstallQuery{ServerUUID: m.uuid})
@@ -137,24 +139,24 @@ func TestBooterKilled(t *testing.T) {
 		m, r := there()
 		must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
 		r.held, r.stopped = nil, true
-		r.reports()
+		r.sendStatus()
 		if is := p.registration(m.uuid); is.State != api.AwaitingSetup {
 			p.Errorf("state after the booter stopped = %s", is.State)
 		} else {
-			says("stopped booter", is.LastSetupError, "after the approval booter b1 was stopped", "nothing was run on the machine: approve again when it reconnects")
-			says("away", is.DisconnectReason, "booter b1 was stopped")
+			wantContains("stopped booter", is.LastSetupError, "after the approval booter b1 was stopped", "nothing was run on the machine: approve again when it reconnects")
+			wantContains("away", is.DisconnectReason, "booter b1 was stopped")
 		}
 
 		// Killed after the bundle was taken: a machine that reconnects without
 		// rebooting continues, and the install log shows both events.
 		m, _ = there()
 		grant := must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
-		b := m.opened(grant.Epoch)
-		next = p.run(2*n + 1)
-		next.reports()
-		m.reconnects()
-		next.hears(m)
-		next.reports()
+		b := m.openBundle(grant.Epoch)
+		next = p.newBooterRun(2*n + 1)
+		next.sendStatus()
+		m.reconnect()
+		next.accept(m)
+		next.sendStatus()
 		log := must(p, func(ctx context.Context) (api.InstallLog, error) {
 			return p.admin.InstallLog(ctx, api.InstallQuery{ServerUUID: m.uuid})
 		})
@@ -168,23 +170,23 @@ func TestBooterKilled(t *testing.T) {
 		// A takeover of a live connection is reported as an intruder.
 		m, _ = there()
 		must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
-		r = p.run(2 * n)
+		r = p.newBooterRun(2 * n)
 		m.boot()
-		r.hears(m)
-		if why := p.registration(m.uuid).LastSetupError; !strings.Contains(why, "claimed this machine's name") {
-			p.Errorf("takeover with a running booter: %q", why)
+		r.accept(m)
+		if reason := p.registration(m.uuid).LastSetupError; !strings.Contains(reason, "claimed this machine's name") {
+			p.Errorf("takeover with a running booter: %q", reason)
 		}
 	})
 }
 
 // A booter that never returns is detected by its silence.
-func TestBooterGoneForGood(t *testing.T) {
-	engines(t, func(p *place) {
-		p.content()
-		m, r := p.bare(1), p.run(1)
-		m.sighted()
-		r.hears(m)
-		r.reports()
+func TestSilentBooter(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		p.addBootImage()
+		m, r := p.newBareMachine(1), p.newBooterRun(1)
+		m.reportSighting()
+		r.accept(m)
+		r.sendStatus()
 		p.advance(store.BooterSilence - time.Second)
 		p.ok(p.c.Tick(p.Context()))
 		if away := p.registration(m.uuid).DisconnectReason; away != "" {
@@ -196,12 +198,12 @@ func TestBooterGoneForGood(t *testing.T) {
 			p.Errorf("disconnect reason = %q", away)
 		}
 		_, err := m.approve()
-		if d := p.refused(err, api.CodeConflict).Detail; !strings.Contains(d, "has not reported") {
+		if d := p.wantProblem(err, api.CodeConflict).Detail; !strings.Contains(d, "has not reported") {
 			p.Errorf("%s", d)
 		}
 		// A report older than the machine's announcement does not affect the machine.
-		m.reconnects()
-		r.hears(m)
+		m.reconnect()
+		r.accept(m)
 		p.ok(p.booter.ReportBooter(p.Context(), api.BooterStatus{Booter: "b1", Seq: 1, Staged: []string{}, Run: "run-0"}))
 		if away := p.registration(m.uuid).DisconnectReason; away != "" {
 			p.Errorf("disconnected by an old report: %s", away)
@@ -211,17 +213,17 @@ func TestBooterGoneForGood(t *testing.T) {
 			p.Errorf("the booter list exposes sessions: %+v", bs)
 		}
 		// A booter can be removed only after 45 seconds of silence.
-		p.refused(p.admin.RemoveBooter(p.Context(), "b1"), api.CodeConflict)
+		p.wantProblem(p.admin.RemoveBooter(p.Context(), "b1"), api.CodeConflict)
 		p.advance(store.BooterSilence)
-		m.reconnects() // otherwise the expiry loop may end its session first
-		r.hears(m)
+		m.reconnect() // otherwise the expiry loop may end its session first
+		r.accept(m)
 		p.ok(p.admin.RemoveBooter(p.Context(), "b1"))
 		if away := p.registration(m.uuid).DisconnectReason; !strings.Contains(away, "booter b1, which held its connection, was removed") {
 			p.Errorf("disconnect reason after removing the booter = %q", away)
 		}
-		r.reports()
-		m.reconnects()
-		r.hears(m)
+		r.sendStatus()
+		m.reconnect()
+		r.accept(m)
 		if bs := must(p, p.admin.Booters); len(bs) != 1 || p.registration(m.uuid).DisconnectReason != "" {
 			p.Errorf("the booter did not register again: %+v", bs)
 		}
@@ -235,7 +237,7 @@ func TestBooterGoneForGood(t *testing.T) {
 		if away := p.registration(m.uuid).DisconnectReason; away != "" {
 			p.Errorf("after a restart of the control plane: %s", away)
 		}
-		if d := p.refused(p.admin.RemoveBooter(p.Context(), "b1"), api.CodeConflict).Detail; !strings.Contains(d, "needs 45s to learn") {
+		if d := p.wantProblem(p.admin.RemoveBooter(p.Context(), "b1"), api.CodeConflict).Detail; !strings.Contains(d, "needs 45s to learn") {
 			p.Errorf("removing after a restart: %s", d)
 		}
 	})

@@ -17,7 +17,7 @@ import (
 )
 
 // cpuTime returns the CPU time used by this process, which runs both server and client.
-func cpu() time.Duration {
+func cpuTime() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
@@ -26,7 +26,7 @@ func cpu() time.Duration {
 // BenchmarkHeartbeat sends heartbeats over persistent TLS connections. The "cpu-µs/op"
 // metric covers client and server.
 func BenchmarkHeartbeat(b *testing.B) {
-	p := newPlace(b, "")
+	p := newTestServer(b, "")
 	reply, err := p.anyone.Register(b.Context(), api.RegisterRequest{ServerUUID: claimUUID, Hostname: "box", Sysinfo: json.RawMessage(`{"UUID":"` + claimUUID + `"}`)})
 	p.ok(err)
 	must(p, func(ctx context.Context) (api.Registration, error) {
@@ -56,7 +56,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 	}
 	p.ok(beat())
 	b.ResetTimer()
-	start := cpu()
+	start := cpuTime()
 	b.RunParallel(func(pb *testing.PB) {
 		for pb.Next() {
 			if err := beat(); err != nil {
@@ -64,5 +64,5 @@ func BenchmarkHeartbeat(b *testing.B) {
 			}
 		}
 	})
-	b.ReportMetric(float64((cpu()-start).Microseconds())/float64(b.N), "cpu-µs/op")
+	b.ReportMetric(float64((cpuTime()-start).Microseconds())/float64(b.N), "cpu-µs/op")
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // A blob is deleted with the last image that references it, and not earlier.
-func TestContentGoesWithTheLastImageThatNamesIt(t *testing.T) {
-	c, now := opened(t)
+func TestBlobIsDeletedWithLastImage(t *testing.T) {
+	c, now := openControl(t)
 	s := c.As(root)
 	put := func(content string) api.ImageFile {
 		d := image.DigestOf([]byte(content))
@@ -91,8 +91,8 @@ func TestContentGoesWithTheLastImageThatNamesIt(t *testing.T) {
 
 // An image added after collection has read the manifests keeps its blobs, because it
 // touched them.
-func TestCollectionSparesWhatIsBeingAdded(t *testing.T) {
-	c, now := opened(t)
+func TestCollectionKeepsTouchedBlobs(t *testing.T) {
+	c, now := openControl(t)
 	content := []byte("kernel")
 	d := image.DigestOf(content)
 	if err := c.As(root).PutBlob(t.Context(), d, int64(len(content)), iotest.OneByteReader(bytes.NewReader(content))); err != nil {
@@ -112,8 +112,8 @@ func TestCollectionSparesWhatIsBeingAdded(t *testing.T) {
 }
 
 // Nothing is collected if the manifests cannot be read.
-func TestNothingIsCollectedBlindly(t *testing.T) {
-	c, now := opened(t)
+func TestCollectionNeedsManifests(t *testing.T) {
+	c, now := openControl(t)
 	file := filepath.Join(c.cfg.Dir, "blobs", image.DigestOf([]byte("x"))[len("sha256:"):])
 	if err := os.WriteFile(file, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)

@@ -23,7 +23,7 @@ func openAuthority(t *testing.T, dir string, now time.Time, names ...string) *Au
 	return a
 }
 
-func TestAuthorityStaysAndRenews(t *testing.T) {
+func TestAuthorityPersistsAndRenews(t *testing.T) {
 	dir, now := t.TempDir(), time.Now()
 	first := openAuthority(t, dir, now, "Muster.example", "192.0.2.7", "[2001:db8::1]")
 	leaf := first.server.Leaf

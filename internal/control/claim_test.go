@@ -13,23 +13,23 @@ import (
 
 const claimUUID = "4c4c4544-0042-4a10-8054-00000000c1a1"
 
-func (p *place) register() (api.RegisterReply, error) {
+func (p *testServer) register() (api.RegisterReply, error) {
 	return p.anyone.Register(p.Context(), api.RegisterRequest{ServerUUID: claimUUID, Hostname: "box",
 		Sysinfo: json.RawMessage(`{"UUID":"` + claimUUID + `","Serial Number":"CL-1"}`)})
 }
 
-func (p *place) registered() api.RegisterReply {
+func (p *testServer) mustRegister() api.RegisterReply {
 	p.Helper()
 	r, err := p.register()
 	p.ok(err)
 	if r.State != api.Pending || len(r.ClaimCode) != 7 || len(r.PollToken) != 32 || r.ClaimCodeExpires == nil {
 		p.Fatalf("registered: %+v", r)
 	}
-	p.keep(r.PollToken, r.ClaimCode)
+	p.addSecrets(r.PollToken, r.ClaimCode)
 	return r
 }
 
-func (p *place) poll(token string) api.RegisterStatus {
+func (p *testServer) poll(token string) api.RegisterStatus {
 	p.Helper()
 	return must(p, func(ctx context.Context) (api.RegisterStatus, error) {
 		return p.anyone.RegisterStatus(ctx, token, 0)
@@ -38,11 +38,11 @@ func (p *place) poll(token string) api.RegisterStatus {
 
 // TestClaimCodeEnrollment enrolls a running machine by claim code, disables it and
 // enrolls it again.
-func TestClaimDoor(t *testing.T) {
-	engines(t, func(p *place) {
+func TestClaimCodeEnrollment(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
 		p.withViewer()
-		reply := p.registered()
+		reply := p.mustRegister()
 		if s := p.poll(reply.PollToken); s.State != api.Pending || s.APIKey != "" {
 			p.Fatalf("polled: %+v", s)
 		}
@@ -52,12 +52,12 @@ func TestClaimDoor(t *testing.T) {
 
 		// Wrong codes fail. Approval needs an administrator or a full key.
 		_, err := p.admin.ApproveCode(ctx, "ZZZ-ZZZ")
-		p.refused(err, api.CodeNotFound)
+		p.wantProblem(err, api.CodeNotFound)
 		_, err = p.viewer.ApproveCode(ctx, reply.ClaimCode)
-		p.refused(err, api.CodeForbidden)
+		p.wantProblem(err, api.CodeForbidden)
 		for _, bad := range []string{"", "short", "ILO-UUU", "ABCDEFG", "'; --"} {
 			_, err := p.admin.ApproveCode(ctx, bad)
-			p.refused(err, api.CodeInvalid)
+			p.wantProblem(err, api.CodeInvalid)
 		}
 		r := must(p, func(ctx context.Context) (api.Registration, error) {
 			return p.admin.ApproveCode(ctx, strings.ToLower(strings.Replace(reply.ClaimCode, "-", " ", 1)))
@@ -66,14 +66,14 @@ func TestClaimDoor(t *testing.T) {
 			p.Fatalf("approved: %+v", r)
 		}
 		_, err = p.admin.ApproveCode(ctx, reply.ClaimCode) // single use
-		p.refused(err, api.CodeConflict)
+		p.wantProblem(err, api.CodeConflict)
 
 		// The key is delivered once.
 		s := p.poll(reply.PollToken)
 		if s.State != api.Approved || !strings.HasPrefix(s.APIKey, "mus_") {
 			p.Fatalf("delivery: %+v", s)
 		}
-		p.keep(s.APIKey)
+		p.addSecrets(s.APIKey)
 		if again := p.poll(reply.PollToken); again.APIKey != "" || !again.Delivered {
 			p.Errorf("delivered twice: %+v", again)
 		}
@@ -86,7 +86,7 @@ func TestClaimDoor(t *testing.T) {
 
 		// Another machine cannot take over a live registration.
 		_, err = p.register()
-		p.refused(err, api.CodeConflict)
+		p.wantProblem(err, api.CodeConflict)
 
 		// Recovery from a lost reply: once disabled, the machine registers again and
 		// its old key is invalid.
@@ -95,8 +95,8 @@ func TestClaimDoor(t *testing.T) {
 			return p.admin.TransitionRegistration(ctx, claimUUID, "disable")
 		})
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
-		p.refused(err, api.CodeUnauthenticated)
-		second := p.registered()
+		p.wantProblem(err, api.CodeUnauthenticated)
+		second := p.mustRegister()
 		if _, err := p.anyone.RegisterStatus(ctx, reply.PollToken, 0); err == nil {
 			p.Error("the old poll token still works")
 		}
@@ -104,7 +104,7 @@ func TestClaimDoor(t *testing.T) {
 			return p.admin.ApproveCode(ctx, second.ClaimCode)
 		})
 		s = p.poll(second.PollToken)
-		p.keep(s.APIKey)
+		p.addSecrets(s.APIKey)
 		_, err = p.anyone.WithToken(s.APIKey).Heartbeat(ctx, api.Heartbeat{})
 		p.ok(err)
 		if r := p.registration(claimUUID); r.NodeID != node {
@@ -115,14 +115,14 @@ func TestClaimDoor(t *testing.T) {
 		}); len(rs) != 0 {
 			p.Errorf("claim code enrollment created boot records: %+v", rs)
 		}
-		p.nothingShows()
+		p.checkNoLeaks()
 	})
 }
 
 // A claim code expires after an hour, and the machine can register again.
 func TestClaimCodeExpires(t *testing.T) {
-	engines(t, func(p *place) {
-		reply := p.registered()
+	forEachEngine(t, func(p *testServer) {
+		reply := p.mustRegister()
 		p.advance(time.Hour + time.Second)
 		p.login()
 		_, err := p.admin.ApproveCode(p.Context(), reply.ClaimCode)
@@ -130,7 +130,7 @@ func TestClaimCodeExpires(t *testing.T) {
 			p.Fatal("an expired code was approved")
 		}
 		p.ok(p.c.Tick(p.Context()))
-		again := p.registered()
+		again := p.mustRegister()
 		must(p, func(ctx context.Context) (api.Registration, error) {
 			return p.admin.ApproveCode(ctx, again.ClaimCode)
 		})
@@ -138,9 +138,9 @@ func TestClaimCodeExpires(t *testing.T) {
 }
 
 // A key that is not fetched expires after an hour, and the machine can register again.
-func TestKeyThatNobodyFetches(t *testing.T) {
-	engines(t, func(p *place) {
-		reply := p.registered()
+func TestUnfetchedKeyExpires(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		reply := p.mustRegister()
 		must(p, func(ctx context.Context) (api.Registration, error) {
 			return p.admin.ApproveCode(ctx, reply.ClaimCode)
 		})
@@ -149,14 +149,14 @@ func TestKeyThatNobodyFetches(t *testing.T) {
 		if s, err := p.anyone.RegisterStatus(p.Context(), reply.PollToken, 0); err == nil && s.APIKey != "" {
 			p.Errorf("key was delivered after it expired: %+v", s.State)
 		}
-		p.registered()
+		p.mustRegister()
 	})
 }
 
 // An approval wakes the machine's long poll.
-func TestPollWaits(t *testing.T) {
-	engines(t, func(p *place) {
-		reply := p.registered()
+func TestApprovalWakesPoll(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		reply := p.mustRegister()
 		var s api.RegisterStatus
 		var err error
 		var wg sync.WaitGroup
@@ -173,27 +173,27 @@ func TestPollWaits(t *testing.T) {
 }
 
 // Wrong claim codes are limited per address.
-func TestGuessing(t *testing.T) {
-	engines(t, func(p *place) {
-		reply := p.registered()
+func TestClaimCodeGuessingIsLimited(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		reply := p.mustRegister()
 		var err error
 		for range 11 {
 			if _, err = p.full.ApproveCode(p.Context(), "AAA-AAA"); api.IsCode(err, api.CodeTooMany) {
 				break
 			}
 		}
-		if problem := p.refused(err, api.CodeTooMany); problem.RetryAfter <= 0 {
+		if problem := p.wantProblem(err, api.CodeTooMany); problem.RetryAfter <= 0 {
 			p.Errorf("%+v", problem)
 		}
 		_, err = p.full.ApproveCode(p.Context(), reply.ClaimCode)
-		p.refused(err, api.CodeTooMany) // the right code too, or guessing could continue
+		p.wantProblem(err, api.CodeTooMany) // the right code too, or guessing could continue
 	})
 }
 
 // Exactly one concurrent approval succeeds, and none gets an internal error.
-func TestFiftyApproveOneCode(t *testing.T) {
-	engines(t, func(p *place) {
-		reply := p.registered()
+func TestConcurrentCodeApproval(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		reply := p.mustRegister()
 		errs := make([]error, 50)
 		var wg sync.WaitGroup
 		for i := range errs {
@@ -220,25 +220,25 @@ func TestFiftyApproveOneCode(t *testing.T) {
 
 // The console pin and port must be valid and given together.
 func TestConsolePinComesWithPort(t *testing.T) {
-	engines(t, func(p *place) {
-		before := p.head()
+	forEachEngine(t, func(p *testServer) {
+		before := p.auditHead()
 		for _, r := range []api.RegisterRequest{{ConsolePort: 443}, {ConsolePin: strings.Repeat("a", 64)}, {ConsolePort: 70000, ConsolePin: strings.Repeat("a", 64)}, {ConsolePort: 443, ConsolePin: "a"}} {
 			r.ServerUUID, r.Hostname, r.Sysinfo = claimUUID, "box", json.RawMessage(`{"UUID":"`+claimUUID+`"}`)
 			_, err := p.anyone.Register(p.Context(), r)
-			p.refused(err, api.CodeInvalid)
+			p.wantProblem(err, api.CodeInvalid)
 		}
-		if p.head() != before {
+		if p.auditHead() != before {
 			p.Error("a rejected registration changed state")
 		}
 	})
 }
 
 // login renews the admin's token after the clock was moved.
-func (p *place) login() {
+func (p *testServer) login() {
 	p.Helper()
 	tok := must(p, func(ctx context.Context) (api.Token, error) {
 		return p.anyone.Login(ctx, api.Login{Name: "admin", Password: p.secrets[0]})
 	})
-	p.keep(tok.Token)
+	p.addSecrets(tok.Token)
 	p.admin = p.anyone.WithToken(tok.Token)
 }

@@ -16,36 +16,36 @@ import (
 // operator can break a claim that an API key created.
 func TestClaimAcrossControlPlanes(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, postgresURL(t))
-	p.content()
-	m := p.bare(1)
-	m.sighted()
-	p.ok(m.complete(m.opened(m.approved().Epoch)))
+	p := newTestServer(t, postgresURL(t))
+	p.addBootImage()
+	m := p.newBareMachine(1)
+	m.reportSighting()
+	p.ok(m.complete(m.openBundle(m.startSetup().Epoch)))
 	q := p.replica()
 	ctx := p.Context()
 	node := must(p, p.admin.Nodes)[0].ID
 	c := must(p, func(ctx context.Context) (api.Claim, error) {
 		return p.full.AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod", Lease: 60})
 	})
-	_, err := p.key(api.ScopeReadOnly).AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "nomad"})
-	p.refused(err, api.CodeForbidden)
+	_, err := p.newKeyClient(api.ScopeReadOnly).AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "nomad"})
+	p.wantProblem(err, api.CodeForbidden)
 
-	var heard api.Claim
+	var received api.Claim
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		heard, err = q.admin.Claim(ctx, c.ID, api.ClaimWait{Unless: api.ClaimHeld, Wait: time.Minute})
+		received, err = q.admin.Claim(ctx, c.ID, api.ClaimWait{Unless: api.ClaimHeld, Wait: time.Minute})
 	})
 	must(p, func(ctx context.Context) (api.Node, error) {
 		return p.admin.TransitionNode(ctx, node, "graceful_remove")
 	})
 	wg.Wait()
 	p.ok(err)
-	if heard.State != api.ClaimDraining || heard.StateReason == "" {
-		t.Errorf("%+v", heard)
+	if received.State != api.ClaimDraining || received.StateReason == "" {
+		t.Errorf("%+v", received)
 	}
 
 	_, err = p.full.BreakClaim(ctx, c.ID, api.ClaimBreak{Reason: "it is gone"})
-	p.refused(err, api.CodeForbidden) // requires an operator
+	p.wantProblem(err, api.CodeForbidden) // requires an operator
 	broken := must(p, func(ctx context.Context) (api.Claim, error) {
 		return q.admin.BreakClaim(ctx, c.ID, api.ClaimBreak{Reason: "that cluster is gone"})
 	})
@@ -53,7 +53,7 @@ func TestClaimAcrossControlPlanes(t *testing.T) {
 		t.Errorf("%+v", broken)
 	}
 	_, err = p.full.RenewClaim(ctx, c.ID, api.ClaimRenewal{})
-	p.refused(err, api.CodeConflict)
+	p.wantProblem(err, api.CodeConflict)
 }
 
 // The example requests in docs/claims.md succeed.
@@ -63,11 +63,11 @@ func TestClaimsPage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := newPlace(t, "")
-	p.content()
-	m := p.bare(1)
-	m.sighted()
-	p.ok(m.complete(m.opened(m.approved().Epoch)))
+	p := newTestServer(t, "")
+	p.addBootImage()
+	m := p.newBareMachine(1)
+	m.reportSighting()
+	p.ok(m.complete(m.openBundle(m.startSetup().Epoch)))
 	k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
 		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull})
 	})
@@ -78,7 +78,7 @@ func TestClaimsPage(t *testing.T) {
 	}
 	for _, e := range examples {
 		in := strings.NewReplacer("NODE", node, "CLAIM", claim)
-		if code, problem := p.raw(e[1], in.Replace(e[2]), k.Secret, in.Replace(e[3])); code >= 300 {
+		if code, problem := p.rawRequest(e[1], in.Replace(e[2]), k.Secret, in.Replace(e[3])); code >= 300 {
 			t.Errorf("%s %s: %d %+v", e[1], e[2], code, problem)
 		}
 		for _, c := range must(p, func(ctx context.Context) ([]api.Claim, error) { return p.admin.Claims(ctx, api.ClaimFilter{}) }) {

@@ -15,22 +15,22 @@ import (
 // changes.
 func TestExpungedStarts(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, postgresURL(t))
+	p := newTestServer(t, postgresURL(t))
 	f := p.newWorkers()
-	f.want(timeModule)
+	f.addModules(timeModule)
 	w := f.add(nil)
-	f.until("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
-	w.cut()
+	f.waitFor("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
+	w.powerOff()
 	w.expunge()
-	f.until("decommissioned", func() bool { _, s := w.state(); return s == api.NodeDecommissioned })
-	told, err := f.s.Declaration(t.Context(), w.node)
+	f.waitFor("decommissioned", func() bool { _, s := w.state(); return s == api.NodeDecommissioned })
+	declared, err := f.s.Declaration(t.Context(), w.node)
 	f.ok(err)
-	heard := w.told.Load()
+	received := w.updates.Load()
 	head, err := f.s.Head(t.Context())
 	f.ok(err)
 
-	w.on()
-	f.until("agent has received its tombstone", func() bool { f.mu.Lock(); defer f.mu.Unlock(); return w.cutOff != "" })
+	w.powerOn()
+	f.waitFor("agent has received its tombstone", func() bool { f.mu.Lock(); defer f.mu.Unlock(); return w.cutOff != "" })
 	byKey, err := client.New(p.c.URL(), w.key, client.Trust{CA: f.ca})
 	f.ok(err)
 	defer byKey.Close()
@@ -49,13 +49,13 @@ func TestExpungedStarts(t *testing.T) {
 		"a poll":              func() error { _, err := line.LinkNext(t.Context(), api.LinkPoll{}); return err },
 		"the owned resources": func() error { _, err := line.LinkOwned(t.Context()); return err },
 	} {
-		p := f.gone(what, call())
+		p := f.wantGone(what, call())
 		if p != nil && (p.Type != api.TypeExpunged || !w.Expunged(p.Tombstone)) {
 			t.Errorf("%s: %+v", what, p)
 		}
 	}
-	if now, err := f.s.Declaration(t.Context(), w.node); err != nil || now.Generation != told.Generation || w.told.Load() != heard {
-		t.Errorf("generation %d was delivered after %d, %v", now.Generation, told.Generation, err)
+	if now, err := f.s.Declaration(t.Context(), w.node); err != nil || now.Generation != declared.Generation || w.updates.Load() != received {
+		t.Errorf("generation %d was delivered after %d, %v", now.Generation, declared.Generation, err)
 	}
 	entries, err := f.s.Audit(t.Context(), api.AuditFilter{After: head})
 	f.ok(err)
@@ -67,7 +67,7 @@ func TestExpungedStarts(t *testing.T) {
 }
 
 // wantGone checks that err is a 410 problem and returns it.
-func (f *workers) gone(what string, err error) *api.Problem {
+func (f *workerFleet) wantGone(what string, err error) *api.Problem {
 	f.Helper()
 	if p, is := err.(*api.Problem); is && p.Code == api.CodeGone && p.Status == 410 {
 		return p
@@ -80,20 +80,20 @@ func (f *workers) gone(what string, err error) *api.Problem {
 // decommissioned.
 func TestDiskBeforeAnyBlueprint(t *testing.T) {
 	t.Parallel()
-	f := newPlace(t, postgresURL(t)).newWorkers()
+	f := newTestServer(t, postgresURL(t)).newWorkers()
 	w := f.add(nil)
-	f.until("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
+	f.waitFor("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
 	by := api.Caller{NodeID: w.node, ServerUUID: w.uuid}
 	f.ok(f.s.SaveHardware(t.Context(), time.Now(), by, api.Hardware{Disks: []api.HardwareDisk{{Disk: api.Disk{Path: "/dev/sdx", Serial: "X1", Model: "m", Size: 1 << 40}}}}))
 	d, err := f.admin().AdoptDisk(t.Context(), w.node, api.AdoptDiskRequest{Disk: "X1"})
 	f.ok(err)
 	_, err = f.admin().ExpungeDisk(t.Context(), d.ID, api.ExpungeRequest{Confirm: d.ID, Reason: "reads fail"})
 	f.ok(err)
-	f.until("decommissioned", func() bool {
+	f.waitFor("decommissioned", func() bool {
 		n, err := f.s.Node(t.Context(), w.node)
 		f.ok(err)
 		return len(n.Disks) == 1 && n.Disks[0].State == api.DiskDecommissioned
 	})
-	w.raise(lifecycle.GracefulRemove)
-	f.until("node is decommissioned", func() bool { _, s := w.state(); return s == api.NodeDecommissioned })
+	w.transition(lifecycle.GracefulRemove)
+	f.waitFor("node is decommissioned", func() bool { _, s := w.state(); return s == api.NodeDecommissioned })
 }

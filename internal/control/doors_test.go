@@ -18,22 +18,22 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-func doorUUID(n int) string { return fmt.Sprintf("4c4c4544-0000-4000-8000-%012x", n+1) }
+func testUUID(n int) string { return fmt.Sprintf("4c4c4544-0000-4000-8000-%012x", n+1) }
 
-func doorSysinfo(n int) json.RawMessage {
-	return json.RawMessage(fmt.Sprintf(`{"UUID":%q,"Serial Number":"D-%d"}`, doorUUID(n), n))
+func testSysinfo(n int) json.RawMessage {
+	return json.RawMessage(fmt.Sprintf(`{"UUID":%q,"Serial Number":"D-%d"}`, testUUID(n), n))
 }
 
 // A hundred machines compete over HTTP for a window with ten slots.
-func TestWindowDoor(t *testing.T) {
-	engines(t, func(p *place) {
+func TestWindowEnrollment(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
 		ctx, ten := p.Context(), 10
 		p.withViewer()
 		for _, c := range []*api.OpenWindowRequest{{Duration: 60}} {
 			_, err := p.full.OpenWindow(ctx, api.AutoApproveWindow, *c)
-			p.refused(err, api.CodeForbidden) // requires an operator
+			p.wantProblem(err, api.CodeForbidden) // requires an operator
 			_, err = p.viewer.OpenWindow(ctx, api.AutoApproveWindow, *c)
-			p.refused(err, api.CodeForbidden)
+			p.wantProblem(err, api.CodeForbidden)
 		}
 		w, err := p.admin.OpenWindow(ctx, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 48 * 3600, Count: &ten})
 		p.ok(err)
@@ -44,7 +44,7 @@ func TestWindowDoor(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 100 {
 			wg.Go(func() {
-				r, err := p.anyone.Register(ctx, api.RegisterRequest{ServerUUID: doorUUID(i), Hostname: "box", Sysinfo: doorSysinfo(i)})
+				r, err := p.anyone.Register(ctx, api.RegisterRequest{ServerUUID: testUUID(i), Hostname: "box", Sysinfo: testSysinfo(i)})
 				switch {
 				case err != nil:
 					p.Errorf("machine %d: %v", i, err)
@@ -76,25 +76,25 @@ func TestWindowDoor(t *testing.T) {
 }
 
 // An enrollment token identifies this control plane and enrolls a machine.
-func TestTokenDoor(t *testing.T) {
-	engines(t, func(p *place) {
+func TestTokenEnrollment(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
 		_, err := p.full.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
-		p.refused(err, api.CodeForbidden)
+		p.wantProblem(err, api.CodeForbidden)
 		issued, err := p.admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
 		p.ok(err)
 		tok, err := enrolltoken.Decode(issued.Token)
 		p.ok(err)
 		secret := base64.RawURLEncoding.EncodeToString(tok.Secret)
-		p.keep(issued.Token, secret)
+		p.addSecrets(issued.Token, secret)
 		ca, _ := pem.Decode(p.c.CA())
 		if sum := sha256.Sum256(ca.Bytes); !bytes.Equal(sum[:], tok.Fingerprint) || tok.URL != p.c.URL() || tok.ID != issued.ID {
 			p.Fatalf("the token is for %s, %x", tok.URL, tok.Fingerprint)
 		}
-		q := api.EnrollRequest{TokenID: tok.ID, Secret: secret, Nonce: strings.Repeat("ab", 16), ServerUUID: doorUUID(1), Hostname: "box", Sysinfo: doorSysinfo(1)}
+		q := api.EnrollRequest{TokenID: tok.ID, Secret: secret, Nonce: strings.Repeat("ab", 16), ServerUUID: testUUID(1), Hostname: "box", Sysinfo: testSysinfo(1)}
 		reply, err := p.anyone.Enroll(ctx, q)
 		p.ok(err)
-		p.keep(reply.APIKey)
+		p.addSecrets(reply.APIKey)
 		host := p.anyone.WithToken(reply.APIKey)
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
 		p.ok(err)
@@ -102,26 +102,26 @@ func TestTokenDoor(t *testing.T) {
 		// immediately.
 		again, err := p.anyone.Enroll(ctx, q)
 		p.ok(err)
-		p.keep(again.APIKey)
+		p.addSecrets(again.APIKey)
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
-		p.refused(err, api.CodeUnauthenticated)
+		p.wantProblem(err, api.CodeUnauthenticated)
 		_, err = p.anyone.WithToken(again.APIKey).Heartbeat(ctx, api.Heartbeat{})
 		p.ok(err)
 		ts, err := p.admin.EnrollmentTokens(ctx)
 		p.ok(err)
-		if len(ts) != 1 || ts[0].State != api.TokenUsed || ts[0].UsedBy != doorUUID(1) {
+		if len(ts) != 1 || ts[0].State != api.TokenUsed || ts[0].UsedBy != testUUID(1) {
 			p.Errorf("%+v", ts)
 		}
-		p.nothingShows()
+		p.checkNoLeaks()
 	})
 }
 
 // Token guessing is limited per source, and waiting for Retry-After is enough.
 func TestTokenGuessing(t *testing.T) {
-	engines(t, func(p *place) {
+	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
 		q := api.EnrollRequest{TokenID: "aaaaaaaaaaaa", Secret: base64.RawURLEncoding.EncodeToString(make([]byte, 32)),
-			Nonce: strings.Repeat("ab", 16), ServerUUID: doorUUID(1), Sysinfo: doorSysinfo(1)}
+			Nonce: strings.Repeat("ab", 16), ServerUUID: testUUID(1), Sysinfo: testSysinfo(1)}
 		for i := range 10 {
 			_, err := p.anyone.Enroll(ctx, q)
 			if !api.IsCode(err, api.CodeUnauthenticated) {
@@ -129,7 +129,7 @@ func TestTokenGuessing(t *testing.T) {
 			}
 		}
 		_, err := p.anyone.Enroll(ctx, q)
-		wait := p.refused(err, api.CodeTooMany).RetryAfter
+		wait := p.wantProblem(err, api.CodeTooMany).RetryAfter
 		if wait != 6 {
 			p.Errorf("Retry-After = %d s", wait)
 		}
@@ -137,14 +137,14 @@ func TestTokenGuessing(t *testing.T) {
 		p.now = p.now.Add(time.Duration(wait) * time.Second)
 		p.mu.Unlock()
 		_, err = p.anyone.Enroll(ctx, q)
-		p.refused(err, api.CodeUnauthenticated)
+		p.wantProblem(err, api.CodeUnauthenticated)
 	})
 }
 
 // When attackers at many addresses exhaust the total limit, an operator can still
 // approve from a known address.
 func TestCodesAreNotLockedOut(t *testing.T) {
-	engines(t, func(p *place) {
+	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
 		as := func(name, source string) func(code string) error {
 			s := p.c.As(api.Caller{Operator: name, Role: api.Admin, Source: source})
@@ -152,17 +152,17 @@ func TestCodesAreNotLockedOut(t *testing.T) {
 		}
 		code := func(n int) string {
 			return must(p, func(ctx context.Context) (api.RegisterReply, error) {
-				return p.anyone.Register(ctx, api.RegisterRequest{ServerUUID: doorUUID(n), Hostname: "box", Sysinfo: doorSysinfo(n)})
+				return p.anyone.Register(ctx, api.RegisterRequest{ServerUUID: testUUID(n), Hostname: "box", Sysinfo: testSysinfo(n)})
 			}).ClaimCode
 		}
 		ada := as("ada", "192.0.2.1")
 		p.ok(ada(code(1)))
 		for i := range 50 {
-			p.refused(as("eve", fmt.Sprintf("2001:db8:%x::1", i))("AAA-AAA"), api.CodeNotFound)
+			p.wantProblem(as("eve", fmt.Sprintf("2001:db8:%x::1", i))("AAA-AAA"), api.CodeNotFound)
 		}
 		fresh := as("bob", "192.0.2.2")
 		last := code(2)
-		if wait := p.refused(fresh(last), api.CodeTooMany).RetryAfter; wait != 1 {
+		if wait := p.wantProblem(fresh(last), api.CodeTooMany).RetryAfter; wait != 1 {
 			p.Errorf("Retry-After = %d s", wait)
 		}
 		p.ok(ada(code(3)))

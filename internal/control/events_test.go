@@ -12,7 +12,7 @@ import (
 // The API accepts exactly the operator events of the lifecycle tables.
 func TestOperatorEvents(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, "")
+	p := newTestServer(t, "")
 	key := must(p, func(ctx context.Context) (api.CreatedKey, error) {
 		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull})
 	}).Secret
@@ -36,7 +36,7 @@ func TestOperatorEvents(t *testing.T) {
 			if !own {
 				ask = [3]string{"POST", c.path + "/" + i.Verb, ""}
 			}
-			status, problem := p.raw(ask[0], ask[1], key, ask[2])
+			status, problem := p.rawRequest(ask[0], ask[1], key, ask[2])
 			if status == 405 || strings.Contains(problem.Detail, "has no operator event") || strings.Contains(problem.Detail, "no such route") {
 				t.Errorf("%s %s: %d %s", ask[0], ask[1], status, problem.Detail)
 			}
@@ -44,7 +44,7 @@ func TestOperatorEvents(t *testing.T) {
 		for _, i := range lifecycle.Events() {
 			verb := strings.ReplaceAll(string(i.Event), "_", "-")
 			if i.Subject == c.on && !verbs[verb] {
-				if status, problem := p.raw("POST", c.path+"/"+verb, key, ""); status != 404 || !strings.Contains(problem.Detail, "has no operator event") {
+				if status, problem := p.rawRequest("POST", c.path+"/"+verb, key, ""); status != 404 || !strings.Contains(problem.Detail, "has no operator event") {
 					t.Errorf("%s is not an operator event, but the response is %d %s", verb, status, problem.Detail)
 				}
 			}

@@ -11,7 +11,7 @@ import (
 
 // Each failed node is listed with its own reason, and the message stays short when a
 // whole fleet fails.
-func TestFailures(t *testing.T) {
+func TestErrorList(t *testing.T) {
 	var f errorList
 	if err := f.joined(); err != nil {
 		t.Errorf("empty list: %v", err)

@@ -11,12 +11,12 @@ import (
 
 // Imported values are the defaults of a machine's setup plan. Its hostname is reserved,
 // and the plan warns about firmware below the minimum.
-func TestImportedMachinesAreSetUpAsWrittenDown(t *testing.T) {
+func TestSetupUsesImportedDefaults(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, filepath.Join(t.TempDir(), "store.db"))
+	p := newTestServer(t, filepath.Join(t.TempDir(), "store.db"))
 	ctx := p.Context()
-	p.content()
-	m, other := p.bare(1), p.bare(2)
+	p.addBootImage()
+	m, other := p.newBareMachine(1), p.newBareMachine(2)
 	got := must(p, func(ctx context.Context) (api.ImportedMachines, error) {
 		return p.admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{{Serial: m.serial, Hostname: "web1", Pool: api.Btrfs, Layout: "single", Rack: "r1"}}})
 	})
@@ -26,7 +26,7 @@ func TestImportedMachinesAreSetUpAsWrittenDown(t *testing.T) {
 	m.disks[0].Model = "Disk 9"
 	_, err := p.admin.SetFirmwareMinimum(ctx, api.FirmwareMinimum{Vendor: m.disks[0].Vendor, Part: "Disk 9", Version: "2"})
 	p.ok(err)
-	plan := m.ready()
+	plan := m.readyForApproval()
 	if plan.Hostname != "web1" || plan.Pool != api.Btrfs || plan.Layout != "single" {
 		t.Errorf("proposed: %+v", plan)
 	}
@@ -44,9 +44,9 @@ func TestImportedMachinesAreSetUpAsWrittenDown(t *testing.T) {
 			t.Errorf("%+v: %+v", c.q, plan)
 		}
 	}
-	other.ready()
+	other.readyForApproval()
 	_, err = p.admin.PlanSetup(ctx, other.uuid, api.SetupRequest{Hostname: "web1"})
-	p.refused(err, api.CodeConflict)
+	p.wantProblem(err, api.CodeConflict)
 
 	_, err = p.admin.ApproveSetup(ctx, m.uuid, api.SetupApproval{Plan: plan.Digest, Confirm: m.serial})
 	p.ok(err)

@@ -28,7 +28,7 @@ import (
 )
 
 // rawRequest sends a request that package client would not send.
-func (p *place) raw(method, path, token, body string) (int, api.Problem) {
+func (p *testServer) rawRequest(method, path, token, body string) (int, api.Problem) {
 	p.Helper()
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(p.c.CA())
@@ -53,10 +53,10 @@ func (p *place) raw(method, path, token, body string) (int, api.Problem) {
 
 // Invalid input gets a 4xx response that names the field, and adds no audit entry.
 func TestBadInputChangesNothing(t *testing.T) {
-	engines(t, func(p *place) {
-		p.content()
-		m := p.bare(1)
-		m.sighted()
+	forEachEngine(t, func(p *testServer) {
+		p.addBootImage()
+		m := p.newBareMachine(1)
+		m.reportSighting()
 		secret := func(s api.Scope) string {
 			k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
 				return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: s})
@@ -77,7 +77,7 @@ func TestBadInputChangesNothing(t *testing.T) {
 		policy := func(network string) string {
 			return `{"auto_enroll":true,"answer_only_pxe":true,"allow":[],"networks":[` + network + `]}`
 		}
-		before := p.head()
+		before := p.auditHead()
 		for _, c := range []struct {
 			name, method, path, token, body string
 			field                           string
@@ -115,7 +115,7 @@ func TestBadInputChangesNothing(t *testing.T) {
 			{"malformed image", "POST", "/v1/images", full, `{"name":"../x","kind":"linux","variants":[]}`, ""},
 			{"non-operator event", "POST", "/v1/registrations/" + m.uuid + "/take", full, "", ""},
 		} {
-			status, problem := p.raw(c.method, c.path, c.token, c.body)
+			status, problem := p.rawRequest(c.method, c.path, c.token, c.body)
 			if status < 400 || status > 413 || status == 401 || status == 403 {
 				p.Errorf("%s: %d %+v", c.name, status, problem)
 				continue
@@ -123,7 +123,7 @@ func TestBadInputChangesNothing(t *testing.T) {
 			if named := len(problem.Errors) > 0 && problem.Errors[0].Field != ""; c.field != "" && (!named || problem.Errors[0].Field != c.field) {
 				p.Errorf("%s: field %+v, want %s", c.name, problem.Errors, c.field)
 			}
-			if now := p.head(); now != before {
+			if now := p.auditHead(); now != before {
 				p.Errorf("%s: state changed", c.name)
 				before = now
 			}
@@ -133,17 +133,17 @@ func TestBadInputChangesNothing(t *testing.T) {
 
 // An empty blob is rejected.
 func TestEmptyBlob(t *testing.T) {
-	p := newPlace(t, "")
+	p := newTestServer(t, "")
 	err := p.c.As(api.Caller{}).PutBlob(t.Context(), "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", 0, bytes.NewReader(nil))
-	p.refused(err, api.CodeInvalid)
+	p.wantProblem(err, api.CodeInvalid)
 }
 
 // State survives a restart, and the first-login file gets the new URL.
 func TestRestart(t *testing.T) {
-	engines(t, func(p *place) {
-		p.content()
-		m := p.bare(1)
-		grant := m.approved()
+	forEachEngine(t, func(p *testServer) {
+		p.addBootImage()
+		m := p.newBareMachine(1)
+		grant := m.startSetup()
 		fingerprint := p.c.Fingerprint()
 		p.ok(p.c.Close())
 		first, err := control.ReadFirstLogin(p.dir)
@@ -158,8 +158,8 @@ func TestRestart(t *testing.T) {
 			p.Errorf("first-login URL = %s, server URL = %s", again.URL, p.c.URL())
 		}
 		p.login()
-		p.booter, p.enroll = p.key(api.ScopeBooter), p.key(api.ScopeURenroll)
-		p.ok(m.complete(m.opened(grant.Epoch)))
+		p.booter, p.enroll = p.newKeyClient(api.ScopeBooter), p.newKeyClient(api.ScopeURenroll)
+		p.ok(m.complete(m.openBundle(grant.Epoch)))
 		if r := p.registration(m.uuid); r.State != api.Approved {
 			p.Errorf("%+v", r)
 		}
@@ -168,7 +168,7 @@ func TestRestart(t *testing.T) {
 
 // Close does not wait for long polls to time out.
 func TestShutdownEndsLongPolls(t *testing.T) {
-	p := newPlace(t, "")
+	p := newTestServer(t, "")
 	var wg sync.WaitGroup
 	var err error
 	p.booter.Pause = func(context.Context, time.Duration) {}
@@ -183,7 +183,7 @@ func TestShutdownEndsLongPolls(t *testing.T) {
 }
 
 // runChild runs a real control plane in a child process.
-func child(dir string) int {
+func runChild(dir string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	err := control.Run(ctx, control.Config{Dir: dir, Store: os.Getenv("MUSTERD_TEST_STORE"), Listen: os.Getenv("MUSTERD_TEST_LISTEN"), Log: slog.New(slog.NewTextHandler(os.Stderr, nil))})

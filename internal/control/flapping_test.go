@@ -10,10 +10,10 @@ import (
 
 // A flapping health check adds a limited number of audit entries, and its current state
 // is always stored.
-func TestFlappingHealthIsToldAtAPace(t *testing.T) {
+func TestFlappingHealthIsRateLimited(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, "") // the limit does not depend on the database
-	h := p.host(1)
+	p := newTestServer(t, "") // the limit does not depend on the database
+	h := p.newAgent(1)
 	for i := range 70 {
 		p.advance(10 * time.Second)
 		p.ok(h.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Healthy: i%2 == 0, Since: p.clock()}}))

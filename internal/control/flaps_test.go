@@ -7,10 +7,10 @@ import (
 
 // A day of flapping produces some individual events, then summaries, and a final
 // summary once it stops.
-func TestFlapsAreToldAtAPace(t *testing.T) {
+func TestFlapTrackerSummarizesChanges(t *testing.T) {
 	start := time.Date(2026, 7, 1, 0, 0, 0, 0, time.UTC)
 	f := newFlapTracker()
-	told, sums, counted, last := 0, 0, 0, time.Time{}
+	emitted, sums, counted, last := 0, 0, 0, time.Time{}
 	at := start
 	sum := func() {
 		for node, n := range f.takeDue(at) {
@@ -26,20 +26,20 @@ func TestFlapsAreToldAtAPace(t *testing.T) {
 		at = at.Add(10 * time.Second)
 		hasUpdate := f.mayEmit(at, "n")
 		if f.recordChanges(at, "n", 1, hasUpdate); hasUpdate {
-			told++
+			emitted++
 		}
 		sum()
 	}
-	if told < 60 || told > 70 || sums < 100 || sums > 24*6 {
-		t.Errorf("got %d individual events and %d summaries", told, sums)
+	if emitted < 60 || emitted > 70 || sums < 100 || sums > 24*6 {
+		t.Errorf("got %d individual events and %d summaries", emitted, sums)
 	}
 	calm := at
 	for range 90 {
 		at = at.Add(10 * time.Minute)
 		sum()
 	}
-	if told+counted != changes {
-		t.Errorf("of %d changes, %d were emitted and %d summarized", changes, told, counted)
+	if emitted+counted != changes {
+		t.Errorf("of %d changes, %d were emitted and %d summarized", changes, emitted, counted)
 	}
 	if last.Before(calm) || last.After(calm.Add(20*time.Minute)) {
 		t.Errorf("last summary at %v, but flapping stopped at %v", last, calm)

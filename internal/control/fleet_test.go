@@ -27,7 +27,7 @@ import (
 // A testServer is a running control plane with a client for each kind of caller. Its
 // clock advances only when a test advances it, but starts at the real time, which TLS
 // uses to check certificates.
-type place struct {
+type testServer struct {
 	testing.TB
 	c     *control.Control
 	dir   string
@@ -60,26 +60,26 @@ func (l *lockedBuffer) String() string {
 }
 
 // forEachEngine runs a test against a new control plane on each database engine.
-func engines(t *testing.T, f func(p *place)) {
+func forEachEngine(t *testing.T, f func(p *testServer)) {
 	t.Parallel()
-	t.Run("sqlite", func(t *testing.T) { t.Parallel(); f(newPlace(t, "")) })
-	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(newPlace(t, postgresURL(t))) })
+	t.Run("sqlite", func(t *testing.T) { t.Parallel(); f(newTestServer(t, "")) })
+	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(newTestServer(t, postgresURL(t))) })
 }
 
-func newPlace(t testing.TB, storeURL string) *place {
+func newTestServer(t testing.TB, storeURL string) *testServer {
 	t.Helper()
-	p := &place{TB: t, dir: t.TempDir(), store: storeURL, log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second)}
+	p := &testServer{TB: t, dir: t.TempDir(), store: storeURL, log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second)}
 	if storeURL == "" {
 		file, err := migratedSQLite()
 		p.ok(err)
 		p.ok(os.WriteFile(filepath.Join(p.dir, "muster.db"), file, 0o600))
 	}
-	p.first()
+	p.bootstrap()
 	return p
 }
 
 // bootstrap starts a new control plane and creates the clients.
-func (p *place) first() {
+func (p *testServer) bootstrap() {
 	p.Helper()
 	p.start()
 	first, err := control.ReadFirstLogin(p.dir)
@@ -88,14 +88,14 @@ func (p *place) first() {
 		return p.anyone.Login(ctx, api.Login{Name: first.Operator, Password: first.Password})
 	})
 	p.admin = p.anyone.WithToken(tok.Token)
-	p.keep(first.Password, tok.Token)
-	p.full = p.key(api.ScopeFull)
-	p.booter = p.key(api.ScopeBooter)
-	p.enroll = p.key(api.ScopeURenroll)
+	p.addSecrets(first.Password, tok.Token)
+	p.full = p.newKeyClient(api.ScopeFull)
+	p.booter = p.newKeyClient(api.ScopeBooter)
+	p.enroll = p.newKeyClient(api.ScopeURenroll)
 }
 
 // withViewer creates an operator with the viewer role.
-func (p *place) withViewer() {
+func (p *testServer) withViewer() {
 	p.Helper()
 	must(p, func(ctx context.Context) (api.Operator, error) {
 		return p.admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: "vic", Role: api.Viewer, Password: "a viewer's password"})
@@ -104,11 +104,11 @@ func (p *place) withViewer() {
 		return p.anyone.Login(ctx, api.Login{Name: "vic", Password: "a viewer's password"})
 	})
 	p.viewer = p.anyone.WithToken(tok.Token)
-	p.keep("a viewer's password", tok.Token)
+	p.addSecrets("a viewer's password", tok.Token)
 }
 
 // start starts or restarts the control plane.
-func (p *place) start() {
+func (p *testServer) start() {
 	p.Helper()
 	c, err := control.Open(p.Context(), control.Config{
 		Dir: p.dir, Store: p.store, Listen: testbed.Address(), Now: p.clock, Provider: p.provider,
@@ -137,30 +137,30 @@ func (p *place) start() {
 	p.Cleanup(p.anyone.Close)
 }
 
-func (p *place) clock() time.Time {
+func (p *testServer) clock() time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.now
 }
 
-func (p *place) advance(d time.Duration) {
+func (p *testServer) advance(d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.now = p.now.Add(d)
 }
 
-func (p *place) keep(secrets ...string) { p.secrets = append(p.secrets, secrets...) }
+func (p *testServer) addSecrets(secrets ...string) { p.secrets = append(p.secrets, secrets...) }
 
-func (p *place) key(s api.Scope) *client.Client {
+func (p *testServer) newKeyClient(s api.Scope) *client.Client {
 	p.Helper()
 	k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
 		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: s})
 	})
-	p.keep(k.Secret)
+	p.addSecrets(k.Secret)
 	return p.anyone.WithToken(k.Secret)
 }
 
-func must[T any](p *place, f func(context.Context) (T, error)) T {
+func must[T any](p *testServer, f func(context.Context) (T, error)) T {
 	p.Helper()
 	v, err := f(p.Context())
 	if err != nil {
@@ -170,7 +170,7 @@ func must[T any](p *place, f func(context.Context) (T, error)) T {
 }
 
 // wantProblem fails the test unless err is a problem with the given code.
-func (p *place) refused(err error, code api.Code) *api.Problem {
+func (p *testServer) wantProblem(err error, code api.Code) *api.Problem {
 	p.Helper()
 	if !api.IsCode(err, code) {
 		p.Fatalf("got %v, want %s", err, code)
@@ -178,25 +178,25 @@ func (p *place) refused(err error, code api.Code) *api.Problem {
 	return err.(*api.Problem)
 }
 
-func (p *place) ok(err error) {
+func (p *testServer) ok(err error) {
 	p.Helper()
 	if err != nil {
 		p.Fatal(err)
 	}
 }
 
-func (p *place) registration(uuid string) api.Registration {
+func (p *testServer) registration(uuid string) api.Registration {
 	p.Helper()
 	return must(p, func(ctx context.Context) (api.Registration, error) { return p.admin.Registration(ctx, uuid) })
 }
 
-func (p *place) record(mac string) api.BootRecord {
+func (p *testServer) bootRecord(mac string) api.BootRecord {
 	p.Helper()
 	return must(p, func(ctx context.Context) (api.BootRecord, error) { return p.admin.BootRecord(ctx, mac) })
 }
 
 // auditHead returns the end of the audit chain, which changes with every write.
-func (p *place) head() string {
+func (p *testServer) auditHead() string {
 	p.Helper()
 	v := must(p, p.admin.VerifyAudit)
 	if !v.OK {
@@ -206,7 +206,7 @@ func (p *place) head() string {
 }
 
 // addBootImage adds a small image and a policy that boots it.
-func (p *place) content() api.Image {
+func (p *testServer) addBootImage() api.Image {
 	p.Helper()
 	i := api.Image{Name: "linux-1", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64"}}}
 	for _, role := range []string{"kernel", "initrd", "rootfs"} {
@@ -224,8 +224,8 @@ func (p *place) content() api.Image {
 }
 
 // A bareMachine is a machine with empty disks, as a booter sees it.
-type bare struct {
-	p             *place
+type bareMachine struct {
+	p             *testServer
 	uuid, mac     string
 	serial        string
 	session, addr string
@@ -234,9 +234,9 @@ type bare struct {
 	disks         []api.Disk
 }
 
-func (p *place) bare(n int) *bare {
+func (p *testServer) newBareMachine(n int) *bareMachine {
 	p.Helper()
-	m := &bare{p: p, uuid: fmt.Sprintf("4c4c4544-0042-4a10-8054-%012x", n), mac: fmt.Sprintf("52:54:00:00:00:%02x", n), serial: fmt.Sprintf("SN-%04d", n)}
+	m := &bareMachine{p: p, uuid: fmt.Sprintf("4c4c4544-0042-4a10-8054-%012x", n), mac: fmt.Sprintf("52:54:00:00:00:%02x", n), serial: fmt.Sprintf("SN-%04d", n)}
 	for i := range 2 {
 		m.disks = append(m.disks, api.Disk{Path: fmt.Sprintf("/dev/vd%c", 'b'+i), Vendor: "ACME", Model: "Disk", Serial: fmt.Sprintf("D%d-%d", n, i),
 			Size: 8 << 30, Transport: "virtio"})
@@ -246,7 +246,7 @@ func (p *place) bare(n int) *bare {
 }
 
 // boot simulates a power-on, with a new session and key pair.
-func (m *bare) boot() {
+func (m *bareMachine) boot() {
 	m.p.Helper()
 	private, public, err := setup.GenerateKey()
 	m.p.ok(err)
@@ -257,7 +257,7 @@ func (m *bare) boot() {
 var sessions atomic.Int64
 
 // reportSighting reports the machine as a booter would and returns its boot record.
-func (m *bare) sighted() api.BootRecord {
+func (m *bareMachine) reportSighting() api.BootRecord {
 	m.p.Helper()
 	rs := must(m.p, func(ctx context.Context) ([]api.BootRecord, error) {
 		return m.p.booter.ReportSightings(ctx, "b1", []api.Sighting{{MAC: m.mac, Arch: 7, Interface: "br0", At: m.p.clock()}})
@@ -271,7 +271,7 @@ func (m *bare) sighted() api.BootRecord {
 
 const bootPassword = "planted-bus-password"
 
-func (m *bare) sysinfo() json.RawMessage {
+func (m *bareMachine) sysinfo() json.RawMessage {
 	b, err := json.Marshal(map[string]any{
 		"UUID": m.uuid, "Hostname": "bare", "Manufacturer": "ACME", "Product": "Server 1", "Serial Number": m.serial, "MiB of Memory": 2048,
 		"Boot Parameters":    map[string]string{"muster.bus": "guest:" + bootPassword + ":10.77.0.1:5672", "rabbitmq": "guest:" + bootPassword + ":10.77.0.1:5672", "root_shadow": bootPassword},
@@ -282,22 +282,22 @@ func (m *bare) sysinfo() json.RawMessage {
 	return b
 }
 
-func (m *bare) announcement() api.Announcement {
+func (m *bareMachine) announcement() api.Announcement {
 	return api.Announcement{ServerUUID: m.uuid, MAC: m.mac, Session: m.session, Source: m.addr, PublicKey: m.public, Booter: "b1", Sysinfo: m.sysinfo()}
 }
 
-func (m *bare) announce() (api.Announced, error) {
+func (m *bareMachine) announce() (api.Announced, error) {
 	return m.p.enroll.Announce(m.p.Context(), m.announcement())
 }
 
-func (m *bare) survey() error {
+func (m *bareMachine) survey() error {
 	return m.p.enroll.Survey(m.p.Context(), m.uuid, api.Survey{Session: m.session, Disks: m.disks})
 }
 
 // readyForApproval announces and surveys the machine and returns its setup plan.
-func (m *bare) ready() api.SetupPlan {
+func (m *bareMachine) readyForApproval() api.SetupPlan {
 	m.p.Helper()
-	m.sighted()
+	m.reportSighting()
 	a, err := m.announce()
 	m.p.ok(err)
 	if a.State != api.AwaitingSetup || !a.Survey {
@@ -310,22 +310,22 @@ func (m *bare) ready() api.SetupPlan {
 }
 
 // startSetup brings the machine to the state setting_up.
-func (m *bare) approved() api.SetupGrant {
+func (m *bareMachine) startSetup() api.SetupGrant {
 	m.p.Helper()
-	plan := m.ready()
+	plan := m.readyForApproval()
 	return must(m.p, func(ctx context.Context) (api.SetupGrant, error) {
 		return m.p.admin.ApproveSetup(ctx, m.uuid, api.SetupApproval{Plan: plan.Digest, Confirm: m.serial})
 	})
 }
 
-func (m *bare) take(epoch int64) (api.TakenBundle, error) {
+func (m *bareMachine) takeBundle(epoch int64) (api.TakenBundle, error) {
 	return m.p.booter.TakeBundle(m.p.Context(), m.uuid, api.TakeRequest{Epoch: epoch, Session: m.session})
 }
 
 // openBundle takes the bundle and decrypts it as the machine would.
-func (m *bare) opened(epoch int64) setup.Bundle {
+func (m *bareMachine) openBundle(epoch int64) setup.Bundle {
 	m.p.Helper()
-	taken, err := m.take(epoch)
+	taken, err := m.takeBundle(epoch)
 	m.p.ok(err)
 	if taken.Script != setup.Script {
 		m.p.Fatalf("script: %q", taken.Script)
@@ -335,26 +335,26 @@ func (m *bare) opened(epoch int64) setup.Bundle {
 	b, err := setup.Open(m.private, order.Bundle)
 	m.p.ok(err)
 	m.p.ok(order.Check(b))
-	m.p.keep(b.APIKey, string(b.ProofKey), string(b.Tickets.Console))
+	m.p.addSecrets(b.APIKey, string(b.ProofKey), string(b.Tickets.Console))
 	for _, k := range [][]byte{b.ProofKey, b.Tickets.Console, b.Tickets.Metadata, b.Tickets.Move} {
 		if len(k) != 32 {
 			m.p.Fatalf("a key of %d bytes", len(k))
 		}
-		m.p.keep(base64.StdEncoding.EncodeToString(k), base64.RawURLEncoding.EncodeToString(k))
+		m.p.addSecrets(base64.StdEncoding.EncodeToString(k), base64.RawURLEncoding.EncodeToString(k))
 	}
 	return b
 }
 
 // complete reports a successful setup. others lists additional NICs that the booter
 // saw.
-func (m *bare) complete(b setup.Bundle, others ...string) error {
+func (m *bareMachine) complete(b setup.Bundle, others ...string) error {
 	return m.p.booter.SetupComplete(m.p.Context(), m.uuid, api.SetupOutcome{
 		Epoch: b.Epoch, Session: m.session, Proof: setup.Proof(b.ProofKey, m.uuid, b.Epoch), MACs: append(others, m.mac)})
 }
 
 func TestMain(m *testing.M) {
 	if dir := os.Getenv("MUSTERD_TEST_DIR"); dir != "" {
-		os.Exit(child(dir))
+		os.Exit(runChild(dir))
 	}
 	code := m.Run()
 	stopCluster()
@@ -362,7 +362,7 @@ func TestMain(m *testing.M) {
 }
 
 // checkNoSecrets fails the test if text contains a known secret.
-func (p *place) searched(where, text string) {
+func (p *testServer) checkNoSecrets(where, text string) {
 	p.Helper()
 	for _, s := range p.secrets {
 		if strings.Contains(text, s) {
@@ -373,7 +373,7 @@ func (p *place) searched(where, text string) {
 
 // walkStateFiles calls f for each file in the state directory except the keys and the
 // first-login file.
-func (p *place) files(f func(path string, content string)) {
+func (p *testServer) walkStateFiles(f func(path string, content string)) {
 	p.Helper()
 	p.ok(filepath.WalkDir(p.dir, func(path string, d os.DirEntry, err error) error {
 		if err != nil || d.IsDir() || strings.HasSuffix(path, ".key") || path == control.FirstLoginFile(p.dir) {

@@ -30,10 +30,10 @@ func TestEventsSurviveKills(t *testing.T) {
 	}
 }
 
-const changesARound = 40
+const changesPerRound = 40
 
 func followKilled(t *testing.T, dir string) {
-	var heard []int64
+	var received []int64
 	q := api.EventQuery{} // from the beginning
 	for round := range 3 {
 		pr := spawn(t, dir)
@@ -60,7 +60,7 @@ func followKilled(t *testing.T, dir string) {
 			}
 			err = admin.Events(ctx, q, func(e api.FeedEvent) error {
 				if e.Kind != "" {
-					heard = append(heard, e.ID)
+					received = append(received, e.ID)
 				} else if e.ID >= head.VerifiedTo {
 					return errors.ErrUnsupported
 				}
@@ -87,8 +87,8 @@ func followKilled(t *testing.T, dir string) {
 				if e.Kind == "" {
 					return nil
 				}
-				heard = append(heard, e.ID)
-				if n++; n == changesARound {
+				received = append(received, e.ID)
+				if n++; n == changesPerRound {
 					pr.kill() // events in flight are still received
 				}
 				return nil
@@ -101,27 +101,27 @@ func followKilled(t *testing.T, dir string) {
 		wg.Wait()
 		pr.kill()
 	}
-	for i, id := range heard {
+	for i, id := range received {
 		if id != int64(i+1) {
 			t.Fatalf("event %d is number %d", i+1, id)
 		}
 	}
-	if len(heard) < 2*changesARound {
-		t.Fatalf("%d events", len(heard))
+	if len(received) < 2*changesPerRound {
+		t.Fatalf("%d events", len(received))
 	}
-	t.Logf("%d events, each once and in order, over two kills", len(heard))
+	t.Logf("%d events, each once and in order, over two kills", len(received))
 }
 
 // Install steps arrive before the completion event, also at another replica. A key that
 // may read only registrations gets only steps, and one that may read only the audit log
 // gets only changes.
-func TestEventsOfAnInstall(t *testing.T) {
+func TestInstallEvents(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, postgresURL(t))
-	p.content()
+	p := newTestServer(t, postgresURL(t))
+	p.addBootImage()
 	o := p.replica()
-	readers := map[string]*client.Client{"admin": o.admin, "read_only": o.key(api.ScopeReadOnly), "audit_only": o.key(api.ScopeAuditOnly)}
-	m := p.bare(1)
+	readers := map[string]*client.Client{"admin": o.admin, "read_only": o.newKeyClient(api.ScopeReadOnly), "audit_only": o.newKeyClient(api.ScopeAuditOnly)}
+	m := p.newBareMachine(1)
 	type told struct{ kinds []string }
 	got := map[string]*told{}
 	var wg, ready sync.WaitGroup
@@ -157,8 +157,8 @@ func TestEventsOfAnInstall(t *testing.T) {
 		})
 	}
 	ready.Wait()
-	grant := m.approved()
-	b := m.opened(grant.Epoch)
+	grant := m.startSetup()
+	b := m.openBundle(grant.Epoch)
 	p.ok(p.booter.SetupProgress(p.Context(), m.uuid, api.SetupProgress{Epoch: grant.Epoch, Session: m.session,
 		Steps: []api.SetupStep{{Step: "build", Percent: 60, Text: "building the pool"}, {Text: "a line"}}}))
 	wait, err := o.admin.InstallLog(p.Context(), api.InstallQuery{ServerUUID: m.uuid, After: 2, Wait: 30 * time.Second})
@@ -187,12 +187,12 @@ func TestEventsOfAnInstall(t *testing.T) {
 
 // A subscriber that stops reading is dropped with an error and can resume where it left
 // off.
-func TestSlowFollower(t *testing.T) {
+func TestSlowSubscriberIsDropped(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, "")
+	p := newTestServer(t, "")
 	s := p.c.As(api.Caller{Operator: "ada", Role: api.Admin})
 	stuck, going := make(chan struct{}), make(chan struct{})
-	var heard []int64
+	var received []int64
 	q := api.EventQuery{After: api.FromNow}
 	listen := func(e api.FeedEvent) error {
 		if e.ID > 0 {
@@ -205,7 +205,7 @@ func TestSlowFollower(t *testing.T) {
 			}
 			return nil
 		}
-		heard = append(heard, e.ID)
+		received = append(received, e.ID)
 		<-stuck
 		return nil
 	}
@@ -237,24 +237,24 @@ func TestSlowFollower(t *testing.T) {
 	if err := <-ended; !api.IsCode(err, api.CodeUnavailable) {
 		t.Fatalf("the stream ended with %v", err)
 	}
-	lost := len(heard)
+	lost := len(received)
 	ctx, cancel := context.WithCancel(t.Context())
 	last := must(p, s.VerifyAudit).VerifiedTo
 	s.Events(ctx, q, func(e api.FeedEvent) error {
 		if e.Kind != "" {
-			heard = append(heard, e.ID)
+			received = append(received, e.ID)
 		}
 		if e.ID >= last {
 			cancel()
 		}
 		return nil
 	})
-	for i, id := range heard {
-		if id != heard[0]+int64(i) {
-			t.Fatalf("%d follows %d", id, heard[max(0, i-1)])
+	for i, id := range received {
+		if id != received[0]+int64(i) {
+			t.Fatalf("%d follows %d", id, received[max(0, i-1)])
 		}
 	}
-	if len(heard) != n || lost >= n {
-		t.Errorf("received %d events, %d of them before being dropped", len(heard), lost)
+	if len(received) != n || lost >= n {
+		t.Errorf("received %d events, %d of them before being dropped", len(received), lost)
 	}
 }

@@ -13,32 +13,32 @@ import (
 
 // Previews change nothing, subjects can be explained, and an older blueprint restored
 // while planning is stopped reaches the agents.
-func TestForesight(t *testing.T) {
+func TestPreviewExplainAndRestore(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, postgresURL(t))
+	p := newTestServer(t, postgresURL(t))
 	f := p.newWorkers()
 	ctx := t.Context()
 	a := f.add(nil)
 	one, err := module.Parse("test", []byte(oneModule))
 	f.ok(err)
-	f.until("preview shows a placement before the first blueprint", func() bool {
+	f.waitFor("preview shows a placement before the first blueprint", func() bool {
 		d, err := p.admin.Plan(ctx, api.WhatIf{AddModule: &one})
 		f.ok(err)
 		return len(d.Diff.Nodes) == 1 && len(d.Diff.Nodes[0].Placements) == 1
 	})
-	f.until("preview without modules is empty", func() bool {
+	f.waitFor("preview without modules is empty", func() bool {
 		d, err := p.admin.Plan(ctx, api.WhatIf{})
 		f.ok(err)
 		return len(d.Diff.Nodes) == 0
 	})
 
-	f.want(oneModule)
-	f.until("module is placed", func() bool { return f.on("one") == "w1" })
+	f.addModules(oneModule)
+	f.waitFor("module is placed", func() bool { return f.namesRunning("one") == "w1" })
 	b := f.add(nil)
-	f.until("both nodes are in service", func() bool {
+	f.waitFor("both nodes are in service", func() bool {
 		_, s := b.state()
-		return s == api.NodeInService && len(f.target().Nodes) == 2 && b.share().State == api.NodeInService &&
-			a.share().Address != "" && b.share().Address != "" && a.share().Placements[0].State == api.PlacementPlaced
+		return s == api.NodeInService && len(f.target().Nodes) == 2 && b.targetNode().State == api.NodeInService &&
+			a.targetNode().Address != "" && b.targetNode().Address != "" && a.targetNode().Placements[0].State == api.PlacementPlaced
 	})
 	before, err := p.admin.Target(ctx)
 	f.ok(err)
@@ -49,8 +49,8 @@ func TestForesight(t *testing.T) {
 		t.Errorf("preview of an expunge = %s", text)
 	}
 	_, err = p.admin.Plan(ctx, api.WhatIf{Node: "nobody", Event: lifecycle.Expunge})
-	p.refused(err, api.CodeNotFound)
-	if now, err := p.admin.Target(ctx); err != nil || now.Number != before.Number || f.on("one") != "w1" {
+	p.wantProblem(err, api.CodeNotFound)
+	if now, err := p.admin.Target(ctx); err != nil || now.Number != before.Number || f.namesRunning("one") != "w1" {
 		t.Errorf("a preview changed the target: got %+v, want %+v", now, before)
 	}
 
@@ -80,18 +80,18 @@ func TestForesight(t *testing.T) {
 	ref := declared.Declaration.Resources[0].Ref()
 	f.ok(f.s.SaveOwned(ctx, p.now, api.Caller{NodeID: a.node}, []resource.Owned{{Ref: ref, Origin: resource.OriginAdopted, Since: p.now, Conflict: true}}))
 	_, err = p.admin.ResolveConflict(ctx, a.node, api.ConflictResolution{Ref: ref, Resolve: resource.ResolveTake})
-	if c := p.refused(err, api.CodeConflict); !strings.Contains(c.Detail, "resolve: take next to adopt: true in the module") || !strings.Contains(c.Detail, "muster-host adopt resolve "+string(ref)+" take") {
+	if c := p.wantProblem(err, api.CodeConflict); !strings.Contains(c.Detail, "resolve: take next to adopt: true in the module") || !strings.Contains(c.Detail, "muster-host adopt resolve "+string(ref)+" take") {
 		t.Errorf("unexpected error: %v", c)
 	}
 	for kind, id := range map[api.Subject]string{api.SubjectNode: "nobody", api.SubjectDisk: "nothing", api.SubjectPlacement: "nothing"} {
 		_, err := p.admin.Explain(ctx, kind, id)
-		p.refused(err, api.CodeNotFound)
+		p.wantProblem(err, api.CodeNotFound)
 	}
 	_, err = p.admin.Explain(ctx, "fleet", "x")
-	p.refused(err, api.CodeInvalid)
+	p.wantProblem(err, api.CodeInvalid)
 
 	// Roll out the next version, then restore the previous blueprint manually.
-	f.want(strings.Replace(oneModule, `"content": "x"`, `"content": "y"`, 1))
+	f.addModules(strings.Replace(oneModule, `"content": "x"`, `"content": "y"`, 1))
 	version := func(want int64) func() bool {
 		return func() bool {
 			ps, err := p.admin.Placements(ctx, api.PlacementFilter{Module: "one", State: api.PlacementPlaced})
@@ -99,19 +99,19 @@ func TestForesight(t *testing.T) {
 			return len(ps) == 1 && ps[0].Version == want
 		}
 	}
-	f.until("version 2 is placed", version(2))
+	f.waitFor("version 2 is placed", version(2))
 	old := api.SetTargetRequest{Blueprint: fmt.Sprint(before.Number), Reason: "version 2 is broken"}
-	if c := p.refused(func() error { _, err := p.admin.SetTarget(ctx, old); return err }(), api.CodeConflict); !strings.Contains(c.Detail, "muster blueprint disable") {
+	if c := p.wantProblem(func() error { _, err := p.admin.SetTarget(ctx, old); return err }(), api.CodeConflict); !strings.Contains(c.Detail, "muster blueprint disable") {
 		t.Errorf("the error gives no next step: %v", c)
 	}
 	_, err = p.admin.SetPlanning(ctx, api.PlanningChange{Reason: "version 2 is broken"})
 	f.ok(err)
 	set, err := p.admin.SetTarget(ctx, old)
 	f.ok(err)
-	f.until("agent has version 1 again", func() bool {
+	f.waitFor("agent has version 1 again", func() bool {
 		n, err := p.admin.Node(ctx, a.node)
 		f.ok(err)
-		return a.share().Placements[0].Version == 1 && n.Link != nil && n.Link.CurrentGeneration == a.share().Generation
+		return a.targetNode().Placements[0].Version == 1 && n.Link != nil && n.Link.CurrentGeneration == a.targetNode().Generation
 	})
 	_, err = p.admin.SetTarget(ctx, api.SetTargetRequest{Blueprint: set.ID, Reason: "again"})
 	f.ok(err) // already the target
@@ -122,5 +122,5 @@ func TestForesight(t *testing.T) {
 	}
 	_, err = p.admin.SetPlanning(ctx, api.PlanningChange{Planning: true})
 	f.ok(err)
-	f.until("planning returns to the desired version", version(2))
+	f.waitFor("planning returns to the desired version", version(2))
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // startLimitedServer starts a TLS server behind g that writes "hello" to each client.
-func passing(t *testing.T, g *HandshakeLimiter) (address string, trust *tls.Config) {
+func startLimitedServer(t *testing.T, g *HandshakeLimiter) (address string, trust *tls.Config) {
 	t.Helper()
 	a, err := OpenAuthority(t.TempDir(), nil, time.Now)
 	if err != nil {
@@ -43,7 +43,7 @@ func passing(t *testing.T, g *HandshakeLimiter) (address string, trust *tls.Conf
 	return l.Addr().String(), &tls.Config{RootCAs: roots}
 }
 
-func greet(address string, trust *tls.Config) error {
+func dialAndRead(address string, trust *tls.Config) error {
 	c, err := tls.Dial("tcp", address, trust)
 	if err != nil {
 		return err
@@ -58,9 +58,9 @@ func greet(address string, trust *tls.Config) error {
 
 // Many more clients than slots all succeed, although some disconnect mid-handshake and
 // others stay idle. All slots are free afterwards.
-func TestGate(t *testing.T) {
+func TestHandshakeLimiter(t *testing.T) {
 	g := newHandshakeLimiter(2, time.Minute)
-	address, trust := passing(t, g)
+	address, trust := startLimitedServer(t, g)
 	for range 5 {
 		silent, err := net.Dial("tcp", address)
 		if err != nil {
@@ -72,10 +72,10 @@ func TestGate(t *testing.T) {
 	for i := range 40 {
 		work.Go(func() {
 			if i%4 == 0 {
-				if err := tls.Client(severed{t, address}.dial(), trust).Handshake(); err == nil {
+				if err := tls.Client(abortingDialer{t, address}.dial(), trust).Handshake(); err == nil {
 					t.Error("the handshake succeeded on a closed connection")
 				}
-			} else if err := greet(address, trust); err != nil {
+			} else if err := dialAndRead(address, trust); err != nil {
 				t.Error(err)
 			}
 		})
@@ -91,37 +91,37 @@ func TestGate(t *testing.T) {
 }
 
 // An abortingDialer opens connections that close after sending the ClientHello.
-type severed struct {
+type abortingDialer struct {
 	t       *testing.T
 	address string
 }
 
-func (s severed) dial() net.Conn {
+func (s abortingDialer) dial() net.Conn {
 	c, err := net.Dial("tcp", s.address)
 	if err != nil {
 		s.t.Error(err)
 	}
-	return hasty{c}
+	return closeAfterWriteConn{c}
 }
 
-type hasty struct{ net.Conn }
+type closeAfterWriteConn struct{ net.Conn }
 
-func (c hasty) Write(b []byte) (int, error) {
+func (c closeAfterWriteConn) Write(b []byte) (int, error) {
 	defer c.Close()
 	return c.Conn.Write(b)
 }
 
 // A client that waits too long is rejected, and succeeds once a slot is free.
-func TestGateCrowded(t *testing.T) {
+func TestHandshakeLimiterTimeout(t *testing.T) {
 	g := newHandshakeLimiter(1, time.Millisecond)
-	address, trust := passing(t, g)
+	address, trust := startLimitedServer(t, g)
 	g.slots <- struct{}{}
-	if err := greet(address, trust); err == nil {
+	if err := dialAndRead(address, trust); err == nil {
 		t.Fatal("the handshake succeeded without a free slot")
 	}
 	g.timeout = time.Minute
 	<-g.slots
-	if err := greet(address, trust); err != nil {
+	if err := dialAndRead(address, trust); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -35,31 +35,31 @@ func TestGrantPostgreSQL(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	wantPasswords(t, super)
+	requirePasswords(t, super)
 	do("CREATE ROLE app_rw; CREATE TABLE things (n int); INSERT INTO things VALUES (7); GRANT SELECT ON things TO app_rw")
 	do("CREATE ROLE granter LOGIN CREATEROLE PASSWORD 'planted-granter'; GRANT app_rw TO granter WITH ADMIN OPTION; GRANT pg_signal_backend TO granter")
-	p := newPlace(t, "")
-	p.keep("planted-granter")
+	p := newTestServer(t, "")
+	p.addSecrets("planted-granter")
 	granter := *there
 	granter.User = url.UserPassword("granter", "planted-granter")
 	ctx := p.Context()
 	_, err = p.full.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: granter.String()})
-	p.refused(err, api.CodeForbidden) // requires an operator
+	p.wantProblem(err, api.CodeForbidden) // requires an operator
 	at := must(p, func(ctx context.Context) (api.Provider, error) {
 		return p.admin.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: granter.String()})
 	})
 	if strings.Contains(fmt.Sprint(at), "planted") {
 		t.Errorf("%+v", at)
 	}
-	h := p.host(1)
+	h := p.newAgent(1)
 	d, err := resource.Parse("test", []byte(`{"resources":[{"file":{"path":"/etc/app.env","template":"{{ grant_app_user }} {{ grant_app_password }} {{ grant_app_host }} {{ grant_app_database }}","secret":true}}]}`))
 	p.ok(err)
 	must(p, func(ctx context.Context) (api.NodeDeclaration, error) { return p.full.Declare(ctx, h.node, d) })
 	must(p, func(ctx context.Context) (api.Grant, error) {
 		return p.full.GrantNode(ctx, h.node, api.CreateGrantRequest{Provider: "app", MemberOf: "app_rw"})
 	})
-	g := p.granted(h.node, api.GrantLive)
-	a, err := h.next(p, 1)
+	g := p.waitForGrant(h.node, api.GrantLive)
+	a, err := h.pollLink(p, 1)
 	p.ok(err)
 	if a.Declaration == nil || a.Generation != 2 {
 		t.Fatalf("agent received %+v", a)
@@ -70,7 +70,7 @@ func TestGrantPostgreSQL(t *testing.T) {
 	if len(parts) != 4 || parts[0] != g.Name || parts[2] != there.Hostname() || "/"+parts[3] != there.Path {
 		t.Fatalf("file content = %q", text)
 	}
-	p.keep(parts[1])
+	p.addSecrets(parts[1])
 	login := func(password string) (*sql.Conn, error) {
 		u := *there
 		u.User = url.UserPassword(g.Name, password)
@@ -92,7 +92,7 @@ func TestGrantPostgreSQL(t *testing.T) {
 	must(p, func(ctx context.Context) (api.Registration, error) {
 		return p.admin.TransitionRegistration(ctx, h.uuid, "disable")
 	})
-	p.granted(h.node, api.GrantRevoked)
+	p.waitForGrant(h.node, api.GrantRevoked)
 	if err := c.QueryRowContext(ctx, "SELECT n FROM things").Scan(&n); err == nil {
 		t.Error("an existing connection still works")
 	}
@@ -108,13 +108,13 @@ func TestGrantPostgreSQL(t *testing.T) {
 			t.Errorf("grant was not revoked: %+v", g)
 		}
 	}
-	p.searched("the grants", fmt.Sprintf("%+v", all))
+	p.checkNoSecrets("the grants", fmt.Sprintf("%+v", all))
 	es := must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
 		return p.admin.Audit(ctx, api.AuditFilter{})
 	})
 	var happened []string
 	for _, e := range es {
-		p.searched("the audit log", string(e.Detail))
+		p.checkNoSecrets("the audit log", string(e.Detail))
 		if strings.Contains(e.Action, "grant") {
 			happened = append(happened, e.Action)
 		}
@@ -122,28 +122,28 @@ func TestGrantPostgreSQL(t *testing.T) {
 	if want := []string{"grant", "grant_live", "revoke_grant", "grant_revoked"}; !slices.Equal(happened, want) {
 		t.Errorf("audit actions = %v", happened)
 	}
-	p.searched("the log", p.log.String())
+	p.checkNoSecrets("the log", p.log.String())
 	p.ok(p.admin.RemoveProvider(ctx, "app"))
 }
 
 // A blockingProvider is a provider whose Create blocks until it is released.
-type held struct {
+type blockingProvider struct {
 	provider.Provider
-	begun, goOn chan struct{}
-	made        chan error
+	started, release chan struct{}
+	result           chan error
 }
 
-func (h held) Create(ctx context.Context, r provider.Role, still func(context.Context) error) error {
-	h.begun <- struct{}{}
-	<-h.goOn
+func (h blockingProvider) Create(ctx context.Context, r provider.Role, still func(context.Context) error) error {
+	h.started <- struct{}{}
+	<-h.release
 	err := h.Provider.Create(ctx, r, still)
-	h.made <- err
+	h.result <- err
 	return err
 }
 
 // One replica is about to create a role while another revokes it. No orphaned role may
 // remain.
-func TestGrantEndedWhileItIsMade(t *testing.T) {
+func TestGrantRevokedDuringCreation(t *testing.T) {
 	t.Parallel()
 	there := postgresURL(t)
 	super, err := sql.Open("pgx", there)
@@ -154,28 +154,28 @@ func TestGrantEndedWhileItIsMade(t *testing.T) {
 	if _, err := super.Exec("CREATE ROLE race_rw"); err != nil {
 		t.Fatal(err)
 	}
-	h := held{begun: make(chan struct{}), goOn: make(chan struct{}), made: make(chan error)}
-	p := &place{TB: t, dir: t.TempDir(), store: there, log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second)}
+	h := blockingProvider{started: make(chan struct{}), release: make(chan struct{}), result: make(chan error)}
+	p := &testServer{TB: t, dir: t.TempDir(), store: there, log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second)}
 	p.provider = func(kind api.ProviderKind, url string) (provider.Provider, error) {
 		at, err := provider.New(kind, url)
-		return held{at, h.begun, h.goOn, h.made}, err
+		return blockingProvider{at, h.started, h.release, h.result}, err
 	}
-	p.first()
+	p.bootstrap()
 	at, _ := url.Parse(there)
 	at.User = url.UserPassword("muster", "any")
 	must(p, func(ctx context.Context) (api.Provider, error) {
 		return p.admin.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: at.String()})
 	})
-	n := p.host(1)
+	n := p.newAgent(1)
 	g := must(p, func(ctx context.Context) (api.Grant, error) {
 		return p.full.GrantNode(ctx, n.node, api.CreateGrantRequest{Provider: "app", MemberOf: "race_rw"})
 	})
-	<-h.begun
+	<-h.started
 	q := p.replica()
 	must(p, func(ctx context.Context) (api.Grant, error) { return q.admin.RevokeGrant(ctx, n.node, "app") })
-	q.granted(n.node, api.GrantRevoked)
-	close(h.goOn)
-	if err := <-h.made; err == nil {
+	q.waitForGrant(n.node, api.GrantRevoked)
+	close(h.release)
+	if err := <-h.result; err == nil {
 		t.Error("a role was created for a revoked grant")
 	}
 	left := 0
@@ -185,7 +185,7 @@ func TestGrantEndedWhileItIsMade(t *testing.T) {
 }
 
 // waitForGrant waits until the node's newest grant is in the given state.
-func (p *place) granted(node string, state api.GrantState) (g api.Grant) {
+func (p *testServer) waitForGrant(node string, state api.GrantState) (g api.Grant) {
 	p.Helper()
 	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
 		all := must(p, func(ctx context.Context) ([]api.Grant, error) { return p.admin.NodeGrants(ctx, node) })
@@ -200,7 +200,7 @@ func (p *place) granted(node string, state api.GrantState) (g api.Grant) {
 }
 
 // requirePasswords makes the cluster require a password from everyone except its owner.
-func wantPasswords(t *testing.T, super *sql.DB) {
+func requirePasswords(t *testing.T, super *sql.DB) {
 	t.Helper()
 	file := ""
 	if err := super.QueryRow("SHOW hba_file").Scan(&file); err != nil {

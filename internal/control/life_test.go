@@ -14,15 +14,15 @@ import (
 
 // TestNetbootToNode follows a bare machine from power-on to node, from the view of
 // every participant.
-func TestFirstLife(t *testing.T) {
-	engines(t, func(p *place) {
+func TestNetbootToNode(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
 		p.withViewer()
-		img := p.content()
-		m := p.bare(1)
+		img := p.addBootImage()
+		m := p.newBareMachine(1)
 
 		// Seen by DHCP: the machine gets the lowest free address.
-		rec := m.sighted()
+		rec := m.reportSighting()
 		if rec.State != api.Enrolling || rec.Address != "10.77.0.100" || rec.Networking == nil || rec.Networking.Address != "10.77.0.100/24" {
 			p.Fatalf("sighted: %+v", rec)
 		}
@@ -39,7 +39,7 @@ func TestFirstLife(t *testing.T) {
 			p.Fatalf("announced: %+v", a)
 		}
 		_, err = p.admin.PlanSetup(ctx, m.uuid, api.SetupRequest{})
-		p.refused(err, api.CodeConflict)
+		p.wantProblem(err, api.CodeConflict)
 		p.ok(m.survey())
 		r := p.registration(m.uuid)
 		if r.Serial != m.serial || len(r.Disks) != 2 || r.SurveyedAt == nil || r.EnrollmentMethod != api.EnrollByNetboot || r.BoundKeyID != "" {
@@ -50,14 +50,14 @@ func TestFirstLife(t *testing.T) {
 		}
 
 		// Planned: the plan lists exactly these disks and changes no state.
-		before := p.head()
+		before := p.auditHead()
 		plan := must(p, func(ctx context.Context) (api.SetupPlan, error) {
 			return p.viewer.PlanSetup(ctx, m.uuid, api.SetupRequest{})
 		})
 		if len(plan.Members()) != 2 || plan.Members()[0].Serial != "D1-0" || plan.Layout != "mirror" || plan.Digest != setup.PlanDigest(plan) || plan.Image == nil || plan.Image.Digest != img.Digest {
 			p.Fatalf("plan: %+v", plan)
 		}
-		if p.head() != before {
+		if p.auditHead() != before {
 			p.Error("planning changed state")
 		}
 
@@ -90,13 +90,13 @@ func TestFirstLife(t *testing.T) {
 				_, err := p.admin.ApproveSetup(ctx, m.uuid, w)
 				return err
 			}, api.CodeInvalid},
-			{"take before approval", func() error { _, err := m.take(1); return err }, api.CodeConflict},
+			{"take before approval", func() error { _, err := m.takeBundle(1); return err }, api.CodeConflict},
 		} {
 			if err := c.call(); !api.IsCode(err, c.code) {
 				p.Errorf("%s: %v, want %s", c.name, err, c.code)
 			}
 		}
-		if p.head() != before {
+		if p.auditHead() != before {
 			p.Error("a rejected approval changed state")
 		}
 		grant := must(p, func(ctx context.Context) (api.SetupGrant, error) { return p.admin.ApproveSetup(ctx, m.uuid, right) })
@@ -104,7 +104,7 @@ func TestFirstLife(t *testing.T) {
 			p.Fatalf("granted: %+v", grant)
 		}
 		_, err = p.admin.ApproveSetup(ctx, m.uuid, right)
-		p.refused(err, api.CodeConflict)
+		p.wantProblem(err, api.CodeConflict)
 
 		// Taken: once, by epoch and session, sealed to the machine.
 		feed, err = p.booter.Feed(ctx, "b1", feed.Seq, 0)
@@ -112,16 +112,16 @@ func TestFirstLife(t *testing.T) {
 		if len(feed.Installs) != 1 || feed.Installs[0].Session != m.session || feed.Installs[0].Epoch != 1 || feed.Installs[0].Taken || feed.Installs[0].OperationID != grant.OperationID {
 			p.Fatalf("installs: %+v", feed.Installs)
 		}
-		_, err = m.take(2)
-		p.refused(err, api.CodeConflict)
+		_, err = m.takeBundle(2)
+		p.wantProblem(err, api.CodeConflict)
 		_, err = p.booter.TakeBundle(ctx, m.uuid, api.TakeRequest{Epoch: 1, Session: strings.Repeat("f", 32)})
-		p.refused(err, api.CodeConflict)
-		b := m.opened(grant.Epoch)
+		p.wantProblem(err, api.CodeConflict)
+		b := m.openBundle(grant.Epoch)
 		if b.URL != p.c.URL() || b.CA != string(p.c.CA()) || b.ServerUUID != m.uuid || b.Plan != plan.Digest {
 			p.Fatalf("bundle belongs to another setup: %s %s %s", b.URL, b.ServerUUID, b.Plan)
 		}
-		_, err = m.take(grant.Epoch)
-		p.refused(err, api.CodeConflict)
+		_, err = m.takeBundle(grant.Epoch)
+		p.wantProblem(err, api.CodeConflict)
 
 		// Complete: needs a valid proof, and is idempotent.
 		forged := api.SetupOutcome{Epoch: 1, Session: m.session, Proof: setup.Proof(make([]byte, 32), m.uuid, 1), MACs: []string{m.mac}}
@@ -130,7 +130,7 @@ func TestFirstLife(t *testing.T) {
 		}
 		p.ok(m.complete(b))
 		p.ok(m.complete(b))
-		r, rec = p.registration(m.uuid), p.record(m.mac)
+		r, rec = p.registration(m.uuid), p.bootRecord(m.mac)
 		if r.State != api.Approved || r.NodeID == "" || r.BoundKeyID == "" {
 			p.Errorf("complete: %+v", r)
 		}
@@ -169,73 +169,73 @@ func TestFirstLife(t *testing.T) {
 			return p.admin.TransitionRegistration(ctx, m.uuid, "disable")
 		})
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
-		p.refused(err, api.CodeUnauthenticated)
-		p.nothingShows()
+		p.wantProblem(err, api.CodeUnauthenticated)
+		p.checkNoLeaks()
 	})
 }
 
 // checkNoLeaks searches the audit log, the log, the registrations and the state files
 // for known secrets.
-func (p *place) nothingShows() {
+func (p *testServer) checkNoLeaks() {
 	p.Helper()
-	p.keep(bootPassword)
+	p.addSecrets(bootPassword)
 	audit, err := json.Marshal(must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
 		return p.admin.Audit(ctx, api.AuditFilter{})
 	}))
 	p.ok(err)
-	p.searched("the audit log", string(audit))
-	p.searched("the log", p.log.String())
+	p.checkNoSecrets("the audit log", string(audit))
+	p.checkNoSecrets("the log", p.log.String())
 	regs, err := json.Marshal(must(p, func(ctx context.Context) ([]api.Registration, error) {
 		return p.admin.Registrations(ctx, api.RegistrationFilter{})
 	}))
 	p.ok(err)
-	p.searched("the list of registrations", string(regs))
+	p.checkNoSecrets("the list of registrations", string(regs))
 	p.c.Close()
-	p.files(p.searched)
+	p.walkStateFiles(p.checkNoSecrets)
 }
 
 // Every kind of setup failure returns the machine to awaiting_setup, leaves no valid
 // key and allows a second attempt.
-func TestInstallsThatEndBadly(t *testing.T) {
-	engines(t, func(p *place) {
+func TestFailedInstallsCanBeRetried(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
-		p.content()
+		p.addBootImage()
 		n := 0
 		for _, c := range []struct {
 			name   string
 			taken  bool
-			end    func(m *bare, epoch int64) error
+			end    func(m *bareMachine, epoch int64) error
 			reason string
 		}{
-			{"the script failed", true, func(m *bare, epoch int64) error {
+			{"the script failed", true, func(m *bareMachine, epoch int64) error {
 				return p.booter.SetupFailed(ctx, m.uuid, api.SetupOutcome{Epoch: epoch, Session: m.session, Reason: "zpool create: no such device " + strings.Repeat("x", 600)})
 			}, "zpool create"},
-			{"an impostor came before the take", false, func(m *bare, _ int64) error {
+			{"an impostor came before the take", false, func(m *bareMachine, _ int64) error {
 				return p.enroll.SessionChanged(ctx, m.uuid, api.SessionChange{Session: strings.Repeat("e", 32), MAC: m.mac, Source: "10.77.0.66", Reason: "took the queue name over"})
 			}, "10.77.0.66"},
-			{"an impostor was refused before the take", false, func(m *bare, _ int64) error {
+			{"an impostor was refused before the take", false, func(m *bareMachine, _ int64) error {
 				return p.enroll.SessionChanged(ctx, m.uuid, api.SessionChange{MAC: m.mac, Source: "10.77.0.67", Reason: "wrong source address"})
 			}, "10.77.0.67"},
-			{"another key announced itself after the take", true, func(m *bare, _ int64) error {
+			{"another key announced itself after the take", true, func(m *bareMachine, _ int64) error {
 				m.boot()
 				_, err := m.announce()
 				return err
 			}, "10.77.0."},
-			{"the deadline passed", true, func(*bare, int64) error {
+			{"the deadline passed", true, func(*bareMachine, int64) error {
 				p.advance(api.SetupDeadline + time.Second)
 				return p.c.Tick(ctx)
 			}, ""},
-			{"the deadline passed before the take", false, func(*bare, int64) error {
+			{"the deadline passed before the take", false, func(*bareMachine, int64) error {
 				p.advance(api.SetupDeadline + time.Second)
 				return p.c.Tick(ctx)
 			}, ""},
 		} {
 			n++
-			m := p.bare(n)
-			grant := m.approved()
+			m := p.newBareMachine(n)
+			grant := m.startSetup()
 			var b setup.Bundle
 			if c.taken {
-				b = m.opened(grant.Epoch)
+				b = m.openBundle(grant.Epoch)
 			}
 			p.ok(c.end(m, grant.Epoch))
 			r := p.registration(m.uuid)
@@ -252,16 +252,16 @@ func TestInstallsThatEndBadly(t *testing.T) {
 					p.Errorf("%s: late success: got %v, want a conflict", c.name, err)
 				}
 			}
-			if _, err := m.take(grant.Epoch); !api.IsCode(err, api.CodeConflict) {
+			if _, err := m.takeBundle(grant.Epoch); !api.IsCode(err, api.CodeConflict) {
 				p.Errorf("%s: taking the old epoch: got %v, want a conflict", c.name, err)
 			}
 			// Retry after a reboot.
 			m.boot()
-			second := m.approved()
+			second := m.startSetup()
 			if second.Epoch != grant.Epoch+1 {
 				p.Errorf("%s: second epoch %d", c.name, second.Epoch)
 			}
-			p.ok(m.complete(m.opened(second.Epoch)))
+			p.ok(m.complete(m.openBundle(second.Epoch)))
 			if r := p.registration(m.uuid); r.State != api.Approved || r.LastSetupError != "" {
 				p.Errorf("%s: after the second attempt: %+v", c.name, r)
 			}
@@ -274,17 +274,17 @@ func TestInstallsThatEndBadly(t *testing.T) {
 				must(p, func(ctx context.Context) (api.BootPolicy, error) { return p.admin.SetBootPolicy(ctx, pol) })
 			}
 		}
-		p.nothingShows()
+		p.checkNoLeaks()
 	})
 }
 
 // An install continues when the machine reconnects.
 func TestReconnect(t *testing.T) {
-	engines(t, func(p *place) {
-		p.content()
-		m := p.bare(1)
-		grant := m.approved()
-		b := m.opened(grant.Epoch)
+	forEachEngine(t, func(p *testServer) {
+		p.addBootImage()
+		m := p.newBareMachine(1)
+		grant := m.startSetup()
+		b := m.openBundle(grant.Epoch)
 		m.session = strings.Repeat("d", 32)
 		a, err := m.announce()
 		p.ok(err)
@@ -296,19 +296,19 @@ func TestReconnect(t *testing.T) {
 }
 
 // An authenticated refresh completes a setup whose completion report was lost.
-func TestRefreshIsProof(t *testing.T) {
-	engines(t, func(p *place) {
-		p.content()
-		m := p.bare(1)
-		grant := m.approved()
-		b := m.opened(grant.Epoch)
+func TestRefreshCompletesSetup(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		p.addBootImage()
+		m := p.newBareMachine(1)
+		grant := m.startSetup()
+		b := m.openBundle(grant.Epoch)
 		host := p.anyone.WithToken(b.APIKey)
 		_, err := host.Refresh(p.Context(), api.RefreshRequest{Epoch: grant.Epoch + 1, Sysinfo: m.sysinfo()})
-		p.refused(err, api.CodeConflict)
+		p.wantProblem(err, api.CodeConflict)
 		r, err := host.Refresh(p.Context(), api.RefreshRequest{Epoch: grant.Epoch, Sysinfo: m.sysinfo()})
 		p.ok(err)
-		if r.State != api.Approved || p.record(m.mac).State != api.Enrolled {
-			p.Errorf("refreshed: %+v %+v", r, p.record(m.mac))
+		if r.State != api.Approved || p.bootRecord(m.mac).State != api.Enrolled {
+			p.Errorf("refreshed: %+v %+v", r, p.bootRecord(m.mac))
 		}
 		p.ok(m.complete(b)) // the late report
 
@@ -320,28 +320,28 @@ func TestRefreshIsProof(t *testing.T) {
 			p.Errorf("ticket holder = %q, %v", holder, err)
 		}
 		_, err = p.admin.IssueTicket(p.Context(), m.uuid, api.TicketRequest{Kind: "root"})
-		p.refused(err, api.CodeInvalid)
+		p.wantProblem(err, api.CodeInvalid)
 		_, err = p.admin.IssueTicket(p.Context(), m.uuid, api.TicketRequest{Kind: api.TicketConsole, Seconds: 61})
-		p.refused(err, api.CodeInvalid)
+		p.wantProblem(err, api.CodeInvalid)
 		_, err = p.admin.TransitionRegistration(p.Context(), m.uuid, "disable")
 		p.ok(err)
 		_, err = p.admin.IssueTicket(p.Context(), m.uuid, api.TicketRequest{Kind: api.TicketMetadata})
-		p.refused(err, api.CodeConflict)
+		p.wantProblem(err, api.CodeConflict)
 	})
 }
 
 // Planning fails if a disk holds a foreign pool with our pool's name.
 func TestForeignPool(t *testing.T) {
-	engines(t, func(p *place) {
-		p.content()
-		m := p.bare(1)
+	forEachEngine(t, func(p *testServer) {
+		p.addBootImage()
+		m := p.newBareMachine(1)
 		m.disks[1].Contents = []api.Content{{Kind: "zpool", Name: "zones", GUID: "1234567890"}}
-		m.sighted()
+		m.reportSighting()
 		_, err := m.announce()
 		p.ok(err)
 		p.ok(m.survey())
 		_, err = p.admin.PlanSetup(p.Context(), m.uuid, api.SetupRequest{})
-		if problem := p.refused(err, api.CodeConflict); !strings.Contains(problem.Detail, "zones") || !strings.Contains(problem.Detail, "1234567890") {
+		if problem := p.wantProblem(err, api.CodeConflict); !strings.Contains(problem.Detail, "zones") || !strings.Contains(problem.Detail, "1234567890") {
 			p.Errorf("%v", problem)
 		}
 	})

@@ -21,7 +21,7 @@ func retryAfter(t *testing.T, err error) int {
 }
 
 // Retry-After is accurate to the second.
-func TestGuard(t *testing.T) {
+func TestFailureLimiterRetryAfter(t *testing.T) {
 	now := limitNow
 	g := NewFailureLimiter("guesses", Rate{10 * time.Second, 3}, Rate{time.Second, 100})
 	for range 3 {
@@ -58,7 +58,7 @@ func TestGuard(t *testing.T) {
 }
 
 // Many sources fail once each.
-func TestGuardInAll(t *testing.T) {
+func TestFailureLimiterTotalLimit(t *testing.T) {
 	now := limitNow
 	g := NewFailureLimiter("guesses", Rate{10 * time.Second, 3}, Rate{time.Second, 20})
 	for i := range 20 {
@@ -76,7 +76,7 @@ func TestGuardInAll(t *testing.T) {
 }
 
 // A strict limiter also throttles new addresses, but not trusted ones.
-func TestHardGuard(t *testing.T) {
+func TestFailureLimiterStrict(t *testing.T) {
 	now := limitNow
 	g := NewFailureLimiter("guesses", Rate{30 * time.Second, 10}, Rate{time.Second, 50}).Strict()
 	tried := 0
@@ -106,7 +106,7 @@ func TestHardGuard(t *testing.T) {
 }
 
 // The limit holds for concurrent attempts, and refunded attempts do not count.
-func TestGuardAtOnce(t *testing.T) {
+func TestFailureLimiterConcurrentAttempts(t *testing.T) {
 	g := NewFailureLimiter("guesses", Rate{30 * time.Second, 10}, Rate{time.Second, 50})
 	var let atomic.Int64
 	var wg sync.WaitGroup
@@ -130,7 +130,7 @@ func TestGuardAtOnce(t *testing.T) {
 	}
 }
 
-func TestGuardIsBounded(t *testing.T) {
+func TestFailureLimiterBoundsSources(t *testing.T) {
 	g := NewFailureLimiter("guesses", Rate{time.Hour, 3}, Rate{time.Second, 20})
 	for i := range maxSources + 500 {
 		g.RecordFailure(limitNow, fmt.Sprint(i))
@@ -141,7 +141,7 @@ func TestGuardIsBounded(t *testing.T) {
 }
 
 // All addresses of an IPv6 /64 share one limit.
-func TestGuardKnowsNeighbourhoods(t *testing.T) {
+func TestFailureLimiterGroupsPrefixes(t *testing.T) {
 	g := NewFailureLimiter("guesses", Rate{10 * time.Second, 3}, Rate{time.Second, 100})
 	for i := range 3 {
 		g.RecordFailure(limitNow, fmt.Sprintf("2001:db8::%d", i+1))

@@ -21,7 +21,7 @@ import (
 )
 
 // A testAgent is a node's agent with its own key pair and certificate.
-type hosted struct {
+type testAgent struct {
 	node, uuid, key string
 	private         *ecdsa.PrivateKey
 	pair            tls.Certificate
@@ -29,12 +29,12 @@ type hosted struct {
 }
 
 // newAgent sets up machine n as a node and gets a certificate for it.
-func (p *place) host(n int) *hosted {
+func (p *testServer) newAgent(n int) *testAgent {
 	p.Helper()
-	m := p.bare(n)
-	b := m.opened(m.approved().Epoch)
+	m := p.newBareMachine(n)
+	b := m.openBundle(m.startSetup().Epoch)
 	p.ok(m.complete(b))
-	h := &hosted{uuid: m.uuid, key: b.APIKey}
+	h := &testAgent{uuid: m.uuid, key: b.APIKey}
 	var err error
 	h.private, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	p.ok(err)
@@ -42,11 +42,11 @@ func (p *place) host(n int) *hosted {
 		return p.anyone.WithToken(h.key).LinkCertificate(ctx, api.CertificateRequest{CSR: h.csr(p)})
 	})
 	h.node = cert.NodeID
-	h.take(p, cert)
+	h.useCertificate(p, cert)
 	return h
 }
 
-func (h *hosted) csr(p *place) string {
+func (h *testAgent) csr(p *testServer) string {
 	p.Helper()
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, h.private)
 	p.ok(err)
@@ -54,7 +54,7 @@ func (h *hosted) csr(p *place) string {
 }
 
 // useCertificate switches the client to cert.
-func (h *hosted) take(p *place, cert api.Certificate) {
+func (h *testAgent) useCertificate(p *testServer, cert api.Certificate) {
 	p.Helper()
 	block, _ := pem.Decode([]byte(cert.Certificate))
 	h.pair = tls.Certificate{Certificate: [][]byte{block.Bytes}, PrivateKey: h.private}
@@ -66,34 +66,34 @@ func (h *hosted) take(p *place, cert api.Certificate) {
 
 const planted = "a planted secret of a file"
 
-func told(p *place, motd string) resource.Declaration {
+func motdDeclaration(p *testServer, motd string) resource.Declaration {
 	p.Helper()
 	d, err := resource.Parse("test", []byte(`{"resources":[{"file":{"path":"/etc/motd","content":"`+motd+`"}},{"file":{"path":"/etc/key","content":"`+planted+`","secret":true}}]}`))
 	p.ok(err)
 	return d
 }
 
-func (p *place) declare(node, motd string) api.NodeDeclaration {
+func (p *testServer) declare(node, motd string) api.NodeDeclaration {
 	p.Helper()
 	return must(p, func(ctx context.Context) (api.NodeDeclaration, error) {
-		return p.full.Declare(ctx, node, told(p, motd))
+		return p.full.Declare(ctx, node, motdDeclaration(p, motd))
 	})
 }
 
-func (h *hosted) next(p *place, holds int64) (api.LinkResponse, error) {
-	return h.c.LinkNext(p.Context(), api.LinkPoll{CurrentGeneration: holds, Version: "1", Capability: api.Capability, BootID: "b"})
+func (h *testAgent) pollLink(p *testServer, generation int64) (api.LinkResponse, error) {
+	return h.c.LinkNext(p.Context(), api.LinkPoll{CurrentGeneration: generation, Version: "1", Capability: api.Capability, BootID: "b"})
 }
 
 // TestLink exercises the link over mutual TLS, from the first key to revocation.
 func TestLink(t *testing.T) {
-	engines(t, func(p *place) {
-		p.content()
-		p.keep(planted)
-		a, b, c := p.host(1), p.host(2), p.host(3)
+	forEachEngine(t, func(p *testServer) {
+		p.addBootImage()
+		p.addSecrets(planted)
+		a, b, c := p.newAgent(1), p.newAgent(2), p.newAgent(3)
 		for i := range 3 { // while the agent is disconnected
 			p.declare(a.node, string(rune('a'+i)))
 		}
-		n, err := a.next(p, 0)
+		n, err := a.pollLink(p, 0)
 		p.ok(err)
 		if n.Generation != 3 || n.Declaration == nil || n.Declaration.Resources[0].File.Content != "c" || n.Declaration.Resources[1].File.Content != planted {
 			p.Fatalf("want the newest declaration, got %+v", n)
@@ -102,13 +102,13 @@ func TestLink(t *testing.T) {
 		// node's.
 		got := make(chan api.LinkResponse, 1)
 		go func() {
-			n, err := a.next(p, 3)
+			n, err := a.pollLink(p, 3)
 			if err != nil {
 				p.Error(err)
 			}
 			got <- n
 		}()
-		p.head()
+		p.auditHead()
 		p.declare(b.node, "not for a")
 		p.declare(a.node, "d")
 		if n := <-got; n.Generation != 4 || n.Declaration == nil || n.Declaration.Resources[0].File.Content != "d" {
@@ -128,7 +128,7 @@ func TestLink(t *testing.T) {
 			p.Errorf("a's owned resources = %+v, %v", o, err)
 		}
 		p.ok(b.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Healthy: true, Since: p.clock()}}))
-		p.refused(b.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Reason: "\x1b[2J"}}), api.CodeInvalid)
+		p.wantProblem(b.c.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Reason: "\x1b[2J"}}), api.CodeInvalid)
 		for node, want := range map[string]string{a.node: "", b.node: "the agent has never connected"} {
 			h := must(p, func(ctx context.Context) (api.NodeHealth, error) { return p.admin.NodeHealth(ctx, node) })
 			if h.UnavailableReason != want || len(h.Placements) != map[bool]int{true: 1}[node == b.node] {
@@ -136,39 +136,39 @@ func TestLink(t *testing.T) {
 			}
 		}
 		// The link needs a certificate, and a certificate is valid only for the link.
-		p.refused(p.anyone.WithToken(a.key).LinkReport(p.Context(), resource.Report{}), api.CodeForbidden)
+		p.wantProblem(p.anyone.WithToken(a.key).LinkReport(p.Context(), resource.Report{}), api.CodeForbidden)
 		_, err = a.c.Nodes(p.Context())
-		p.refused(err, api.CodeForbidden)
-		p.forged(a)
+		p.wantProblem(err, api.CodeForbidden)
+		p.checkForgedCertificate(a)
 		// A revocation ends a waiting poll.
 		ended := make(chan error, 1)
-		go func() { _, err := a.next(p, 4); ended <- err }()
-		p.head()
+		go func() { _, err := a.pollLink(p, 4); ended <- err }()
+		p.auditHead()
 		began := time.Now()
 		must(p, func(ctx context.Context) (api.Registration, error) {
 			return p.admin.TransitionRegistration(ctx, a.uuid, "disable")
 		})
-		p.refused(<-ended, api.CodeUnauthenticated)
+		p.wantProblem(<-ended, api.CodeUnauthenticated)
 		p.Logf("poll ended after %v", time.Since(began).Round(time.Millisecond))
 		must(p, func(ctx context.Context) (api.NodeDetail, error) {
 			return p.admin.ExpungeNode(ctx, b.node, api.ExpungeRequest{Confirm: "SN-0002", Reason: "stolen"})
 		})
-		_, err = b.next(p, 0)
-		p.refused(err, api.CodeGone)
+		_, err = b.pollLink(p, 0)
+		p.wantProblem(err, api.CodeGone)
 		es := must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
 			return p.admin.Audit(ctx, api.AuditFilter{})
 		})
 		for _, e := range es {
-			p.searched("the audit log", string(e.Detail))
+			p.checkNoSecrets("the audit log", string(e.Detail))
 		}
-		p.searched("the log", p.log.String())
-		p.lapses(c)
+		p.checkNoSecrets("the log", p.log.String())
+		p.checkExpiredCertificate(c)
 	})
 }
 
 // checkForgedCertificate checks that a certificate with the same names from another CA
 // is rejected.
-func (p *place) forged(a *hosted) {
+func (p *testServer) checkForgedCertificate(a *testAgent) {
 	p.Helper()
 	ours, _ := pem.Decode(p.c.CA())
 	like, err := x509.ParseCertificate(ours.Bytes)
@@ -184,20 +184,20 @@ func (p *place) forged(a *hosted) {
 	p.ok(err)
 	defer c.Close()
 	_, err = c.LinkOwned(p.Context())
-	p.refused(err, api.CodeUnauthenticated)
+	p.wantProblem(err, api.CodeUnauthenticated)
 }
 
 // A waiting poll receives a command immediately. A delivered command is repeated only
 // when the poll times out or has another update.
-func TestLinkOrders(t *testing.T) {
-	engines(t, func(p *place) {
-		h := p.host(1)
+func TestLinkCommands(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		h := p.newAgent(1)
 		p.ok(h.c.SetLinkOwned(p.Context(), []resource.Owned{}))
 		p.declare(h.node, "one")
 		got := make(chan api.LinkResponse, 1)
 		ask := func() {
 			go func() {
-				n, err := h.next(p, 1)
+				n, err := h.pollLink(p, 1)
 				if err != nil {
 					p.Error(err)
 				}
@@ -205,7 +205,7 @@ func TestLinkOrders(t *testing.T) {
 			}()
 		}
 		ask()
-		p.head()
+		p.auditHead()
 		must(p, func(ctx context.Context) (api.NodeCommand, error) {
 			return p.full.SendCommand(ctx, h.node, api.CommandRekey)
 		})
@@ -223,35 +223,35 @@ func TestLinkOrders(t *testing.T) {
 			p.Fatalf("with a declaration: %+v", n)
 		}
 		_, err := p.anyone.SendCommand(p.Context(), h.node, api.CommandRetire)
-		p.refused(err, api.CodeUnauthenticated)
+		p.wantProblem(err, api.CodeUnauthenticated)
 		_, err = h.c.SendCommand(p.Context(), h.node, api.CommandRetire)
-		p.refused(err, api.CodeForbidden)
+		p.wantProblem(err, api.CodeForbidden)
 		// A pending key may only request a certificate, which activates it.
 		k, err := h.c.LinkKey(p.Context())
 		p.ok(err)
-		p.keep(k.APIKey)
+		p.addSecrets(k.APIKey)
 		next := p.anyone.WithToken(k.APIKey)
 		_, err = next.Heartbeat(p.Context(), api.Heartbeat{})
-		p.refused(err, api.CodeForbidden)
+		p.wantProblem(err, api.CodeForbidden)
 		_, err = h.c.LinkOwned(p.Context())
 		p.ok(err)
 		cert, err := next.LinkCertificate(p.Context(), api.CertificateRequest{CSR: h.csr(p)})
 		p.ok(err)
 		_, err = h.c.LinkOwned(p.Context())
-		p.refused(err, api.CodeUnauthenticated)
+		p.wantProblem(err, api.CodeUnauthenticated)
 		_, err = p.anyone.WithToken(h.key).LinkCertificate(p.Context(), api.CertificateRequest{CSR: h.csr(p)})
-		p.refused(err, api.CodeUnauthenticated)
-		h.take(p, cert)
+		p.wantProblem(err, api.CodeUnauthenticated)
+		h.useCertificate(p, cert)
 		_, err = h.c.LinkOwned(p.Context())
 		p.ok(err)
 		_, err = next.Heartbeat(p.Context(), api.Heartbeat{}) // the key is now active
 		p.ok(err)
-		p.searched("the log", p.log.String())
+		p.checkNoSecrets("the log", p.log.String())
 	})
 }
 
 // linkEvents returns the node's disconnected and reconnected audit actions.
-func (p *place) events(node string) string {
+func (p *testServer) linkEvents(node string) string {
 	p.Helper()
 	var all []string
 	for _, e := range must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
@@ -266,9 +266,9 @@ func (p *place) events(node string) string {
 
 // A silent node is reported as disconnected, and a busy one is not. After a control
 // plane restart, agents get time to reconnect.
-func TestLinkAway(t *testing.T) {
-	engines(t, func(p *place) {
-		h := p.host(1)
+func TestLinkDisconnectEvents(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		h := p.newAgent(1)
 		poll := func() {
 			t.Helper()
 			a, err := h.c.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true})
@@ -281,7 +281,7 @@ func TestLinkAway(t *testing.T) {
 			t.Helper()
 			p.ok(p.c.SaveLinks(p.Context()))
 			d := must(p, func(ctx context.Context) (api.NodeDetail, error) { return p.admin.Node(ctx, h.node) })
-			if got := p.events(h.node); d.Link == nil || d.Link.Linked != linked || got != events {
+			if got := p.linkEvents(h.node); d.Link == nil || d.Link.Linked != linked || got != events {
 				p.Errorf("%s: %+v, events %q, want linked %v and %q", when, d.Link, got, linked, events)
 			}
 		}
@@ -309,7 +309,7 @@ func TestLinkAway(t *testing.T) {
 		at("after a restart", false, "disconnected reconnected")
 		p.advance(time.Minute)
 		at("within the grace period", false, "disconnected reconnected")
-		h.again(p)
+		h.redial(p)
 		poll()
 		p.advance(90 * time.Second)
 		at("reconnected in time", true, "disconnected reconnected")
@@ -317,7 +317,7 @@ func TestLinkAway(t *testing.T) {
 }
 
 // redial connects to a restarted control plane.
-func (h *hosted) again(p *place) {
+func (h *testAgent) redial(p *testServer) {
 	p.Helper()
 	var err error
 	h.c, err = client.New(p.c.URL(), "", client.Trust{CA: p.c.CA(), Pair: &h.pair})
@@ -327,9 +327,9 @@ func (h *hosted) again(p *place) {
 
 // TestLinkEdgeCases covers duplicate and reordered reports, mismatched credentials and
 // expired certificates.
-func TestLinkOddities(t *testing.T) {
-	engines(t, func(p *place) {
-		a, b := p.host(1), p.host(2)
+func TestLinkEdgeCases(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		a, b := p.newAgent(1), p.newAgent(2)
 		report := func(generation int64, after time.Duration, o resource.Outcome) resource.Report {
 			at := p.clock().Add(after)
 			return resource.Report{Generation: generation, Trigger: "timer", Started: at, Finished: at, Version: "1", Outcome: o}
@@ -348,14 +348,14 @@ func TestLinkOddities(t *testing.T) {
 		action, err := resource.Parse("test", []byte(`{"resources":[{"action":{"name":"x","command":["/bin/true"]}}]}`))
 		p.ok(err)
 		_, err = p.full.Declare(p.Context(), a.node, action)
-		p.refused(err, api.CodeInvalid)
+		p.wantProblem(err, api.CodeInvalid)
 		// A certificate request for a key that the sender does not hold.
 		block, _ := pem.Decode([]byte(a.csr(p)))
 		other, _ := pem.Decode([]byte(b.csr(p)))
 		mixed := append([]byte(nil), block.Bytes...)
 		copy(mixed[len(mixed)-20:], other.Bytes[len(other.Bytes)-20:])
 		_, err = a.c.LinkCertificate(p.Context(), api.CertificateRequest{CSR: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: mixed}))})
-		p.refused(err, api.CodeInvalid)
+		p.wantProblem(err, api.CodeInvalid)
 		// Agent a's certificate with agent b's private key fails the handshake.
 		stolen, err := client.New(p.c.URL(), "", client.Trust{CA: p.c.CA(), Pair: &tls.Certificate{Certificate: a.pair.Certificate, PrivateKey: b.private}})
 		p.ok(err)
@@ -376,10 +376,10 @@ func TestLinkOddities(t *testing.T) {
 		// A machine that was off for three months.
 		p.advance(90 * 24 * time.Hour)
 		_, err = a.c.LinkOwned(p.Context())
-		p.refused(err, api.CodeForbidden)
+		p.wantProblem(err, api.CodeForbidden)
 		cert, err = a.c.LinkCertificate(p.Context(), api.CertificateRequest{CSR: a.csr(p)})
 		p.ok(err)
-		a.take(p, cert)
+		a.useCertificate(p, cert)
 		_, err = a.c.LinkOwned(p.Context())
 		p.ok(err)
 	})
@@ -387,29 +387,29 @@ func TestLinkOddities(t *testing.T) {
 
 // checkExpiredCertificate checks that an expired certificate can only request a new
 // one.
-func (p *place) lapses(h *hosted) {
+func (p *testServer) checkExpiredCertificate(h *testAgent) {
 	p.Helper()
 	p.advance(api.CertificateTTL + time.Hour)
 	_, err := h.c.LinkOwned(p.Context())
-	p.refused(err, api.CodeForbidden)
+	p.wantProblem(err, api.CodeForbidden)
 	cert := must(p, func(ctx context.Context) (api.Certificate, error) {
 		return h.c.LinkCertificate(ctx, api.CertificateRequest{CSR: h.csr(p)})
 	})
-	h.take(p, cert)
+	h.useCertificate(p, cert)
 	_, err = h.c.LinkOwned(p.Context())
 	p.ok(err)
 }
 
 // A declaration is rejected if the node's agent is too old for it, and accepted after
 // an update.
-func TestTooOld(t *testing.T) {
-	engines(t, func(p *place) {
-		h := p.host(1)
+func TestDeclareRejectsOldAgent(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		h := p.newAgent(1)
 		p.declare(h.node, "before the first connection")
 		_, err := h.c.LinkNext(p.Context(), api.LinkPoll{Version: "0.9", BootID: "b"})
 		p.ok(err)
-		_, err = p.full.Declare(p.Context(), h.node, told(p, "two"))
-		p.refused(err, api.CodeConflict)
+		_, err = p.full.Declare(p.Context(), h.node, motdDeclaration(p, "two"))
+		p.wantProblem(err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "muster-host 0.9 (capability 0)") || !strings.Contains(err.Error(), "file:/etc/motd") {
 			p.Error(err)
 		}
@@ -417,7 +417,7 @@ func TestTooOld(t *testing.T) {
 		if !strings.Contains(seen.UnavailableReason, "muster-host 0.9 (capability 0), is too old to check placements") {
 			p.Errorf("%+v", seen)
 		}
-		_, err = h.next(p, 0)
+		_, err = h.pollLink(p, 0)
 		p.ok(err)
 		if n := p.declare(h.node, "two"); n.Generation != 2 {
 			p.Errorf("%+v", n)
@@ -427,10 +427,10 @@ func TestTooOld(t *testing.T) {
 
 // Too many concurrent polls, as from cloned machines, are throttled, and so are polls
 // in a tight loop. The node stays connected.
-func TestLinkTooOften(t *testing.T) {
+func TestLinkPollRateLimit(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, "")
-	h := p.host(1)
+	p := newTestServer(t, "")
+	h := p.newAgent(1)
 	refused := make(chan error, 100)
 	ctx, cancel := context.WithCancel(t.Context())
 	var all sync.WaitGroup
@@ -442,7 +442,7 @@ func TestLinkTooOften(t *testing.T) {
 		})
 	}
 	for range 12 {
-		q := p.refused(<-refused, api.CodeTooMany)
+		q := p.wantProblem(<-refused, api.CodeTooMany)
 		if q.RetryAfter != 10 || !strings.Contains(q.Detail, h.node) {
 			t.Errorf("%+v", q)
 		}
@@ -452,10 +452,10 @@ func TestLinkTooOften(t *testing.T) {
 	}
 	cancel()
 	all.Wait()
-	other, n := p.host(2), 0
+	other, n := p.newAgent(2), 0
 	for ; n < 100; n++ {
 		if _, err := other.c.LinkNext(t.Context(), api.LinkPoll{Busy: true}); err != nil {
-			p.refused(err, api.CodeTooMany)
+			p.wantProblem(err, api.CodeTooMany)
 			break
 		}
 	}
@@ -470,11 +470,11 @@ func TestLinkTooOften(t *testing.T) {
 
 // All kinds of report share one limit per node. A throttled node stays connected, other
 // nodes are unaffected, and later reports are accepted.
-func TestLinkSaysTooMuch(t *testing.T) {
+func TestLinkReportRateLimit(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, "")
-	h, other := p.host(1), p.host(2)
-	says := []func(*client.Client) error{
+	p := newTestServer(t, "")
+	h, other := p.newAgent(1), p.newAgent(2)
+	reports := []func(*client.Client) error{
 		func(c *client.Client) error {
 			return c.SetLinkHealth(t.Context(), []api.PlacementHealth{{ID: "a", Healthy: true}})
 		},
@@ -485,18 +485,18 @@ func TestLinkSaysTooMuch(t *testing.T) {
 	}
 	n := 0
 	for ; n < 100; n++ {
-		if err := says[n%2](h.c); api.IsCode(err, api.CodeTooMany) {
+		if err := reports[n%2](h.c); api.IsCode(err, api.CodeTooMany) {
 			break
 		}
 	}
 	if n != 60 {
 		t.Errorf("%d requests were allowed in a burst, want 60", n)
 	}
-	for _, say := range says {
-		if q := p.refused(say(h.c), api.CodeTooMany); q.RetryAfter != 1 || !strings.Contains(q.Detail, h.node) {
+	for _, report := range reports {
+		if q := p.wantProblem(report(h.c), api.CodeTooMany); q.RetryAfter != 1 || !strings.Contains(q.Detail, h.node) {
 			t.Errorf("%+v", q)
 		}
-		if err := say(other.c); api.IsCode(err, api.CodeTooMany) {
+		if err := report(other.c); api.IsCode(err, api.CodeTooMany) {
 			t.Errorf("another node was throttled: %v", err)
 		}
 	}
@@ -504,13 +504,13 @@ func TestLinkSaysTooMuch(t *testing.T) {
 		t.Error(err)
 	}
 	p.advance(time.Second)
-	p.ok(says[0](h.c))
+	p.ok(reports[0](h.c))
 }
 
 // Invalid UTF-8 is a client error, and unusual JSON escapes never cause a server error.
-func TestLinkOddText(t *testing.T) {
-	engines(t, func(p *place) {
-		h := p.host(1)
+func TestLinkInvalidText(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		h := p.newAgent(1)
 		roots := x509.NewCertPool()
 		roots.AppendCertsFromPEM(p.c.CA())
 		web := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{h.pair}}}}

@@ -13,7 +13,7 @@ import (
 
 // A second control plane on the same directory or SQLite file fails with an error that
 // names the first, and can start once the first has stopped.
-func TestOneControlPlaneADirectory(t *testing.T) {
+func TestStateDirectoryIsLocked(t *testing.T) {
 	dir, db := t.TempDir(), filepath.Join(t.TempDir(), "m.db")
 	open := func(dir, store string) (*Control, error) {
 		return Open(t.Context(), Config{Dir: dir, Store: store, Listen: "127.0.0.1:0"})
@@ -46,7 +46,7 @@ func TestOneControlPlaneADirectory(t *testing.T) {
 }
 
 // Of several concurrent first starts, exactly one succeeds.
-func TestFirstStartTwiceAtOnce(t *testing.T) {
+func TestConcurrentFirstStart(t *testing.T) {
 	dir := t.TempDir()
 	var wg sync.WaitGroup
 	var mu sync.Mutex
@@ -78,7 +78,7 @@ func TestFirstStartTwiceAtOnce(t *testing.T) {
 }
 
 // musterd and its offline commands may create the master key concurrently.
-func TestMasterKeyOnce(t *testing.T) {
+func TestConcurrentMasterKeyCreation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "master.key")
 	keys := make([]string, 16)
 	var wg sync.WaitGroup

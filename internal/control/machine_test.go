@@ -14,12 +14,12 @@ import (
 // A machine can be explained at every stage, from import to deletion.
 func TestExplainMachine(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, filepath.Join(t.TempDir(), "store.db"))
+	p := newTestServer(t, filepath.Join(t.TempDir(), "store.db"))
 	ctx := p.Context()
-	p.content()
+	p.addBootImage()
 	did := func(_ any, err error) { t.Helper(); p.ok(err) }
 	in := func(d time.Duration) string { return p.clock().Add(d).UTC().Format(time.RFC3339) }
-	says := func(id string, words ...string) {
+	wantContains := func(id string, words ...string) {
 		t.Helper()
 		x, err := p.admin.Explain(ctx, api.SubjectMachine, id)
 		p.ok(err)
@@ -29,52 +29,52 @@ func TestExplainMachine(t *testing.T) {
 			}
 		}
 	}
-	m := p.bare(1)
+	m := p.newBareMachine(1)
 	_, err := p.admin.Explain(ctx, api.SubjectMachine, m.uuid)
-	p.refused(err, api.CodeNotFound)
+	p.wantProblem(err, api.CodeNotFound)
 	did(p.admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{{Serial: m.serial}}}))
 	imported := must(p, p.admin.ExpectedMachines)[0].ID
-	says(imported, "is expected", "machine rm-expected")
-	m.ready()
-	says(imported, "is awaiting setup since", "deleted at "+in(lifecycle.UnapprovedDeadline), "approve-setup "+m.uuid)
+	wantContains(imported, "is expected", "machine rm-expected")
+	m.readyForApproval()
+	wantContains(imported, "is awaiting setup since", "deleted at "+in(lifecycle.UnapprovedDeadline), "approve-setup "+m.uuid)
 	m.boot()
-	g := m.approved()
-	says(m.uuid, "is setting up", "nothing has been sent", in(api.SetupDeadline), "cancel-setup", "!will be deleted")
-	p.ok(m.complete(m.opened(g.Epoch)))
+	g := m.startSetup()
+	wantContains(m.uuid, "is setting up", "nothing has been sent", in(api.SetupDeadline), "cancel-setup", "!will be deleted")
+	p.ok(m.complete(m.openBundle(g.Epoch)))
 	node := p.registration(m.uuid).NodeID
 
-	twin := p.bare(2)
+	twin := p.newBareMachine(2)
 	twin.uuid = m.uuid
-	twin.sighted()
+	twin.reportSighting()
 	_, err = twin.announce()
-	p.refused(err, api.CodeConflict)
+	p.wantProblem(err, api.CodeConflict)
 	waiting, err := p.admin.Machines(ctx, api.MachineFilter{State: api.MachineConflict})
 	p.ok(err)
-	says(waiting[0].ID, "in conflict with machine "+m.uuid, in(lifecycle.ConflictDeadline), "machine separate")
-	says(m.uuid, "is approved", "explain machine "+waiting[0].ID, "!fetched")
+	wantContains(waiting[0].ID, "in conflict with machine "+m.uuid, in(lifecycle.ConflictDeadline), "machine separate")
+	wantContains(m.uuid, "is approved", "explain machine "+waiting[0].ID, "!fetched")
 
 	did(p.admin.TransitionRegistration(ctx, m.uuid, lifecycle.Disable))
-	says(m.uuid, "(disable, by operator:", "is held", "token issue --as "+node)
+	wantContains(m.uuid, "(disable, by operator:", "is held", "token issue --as "+node)
 	did(p.admin.ExpungeNode(ctx, node, api.ExpungeRequest{Confirm: m.serial, Reason: "stolen"}))
-	says(m.uuid, "stolen", "readmit", "!token issue")
+	wantContains(m.uuid, "stolen", "readmit", "!token issue")
 	p.ok(p.admin.DeleteRegistration(ctx, m.uuid))
-	says(m.uuid, "is deleted", "stolen", "readmit", "!registration rm")
+	wantContains(m.uuid, "is deleted", "stolen", "readmit", "!registration rm")
 
-	r := p.registered()
-	says(r.ServerUUID, "is pending", "expires at "+in(time.Hour), "approve CODE", "!"+r.ClaimCode)
+	r := p.mustRegister()
+	wantContains(r.ServerUUID, "is pending", "expires at "+in(time.Hour), "approve CODE", "!"+r.ClaimCode)
 	did(p.admin.ApproveCode(ctx, r.ClaimCode))
-	says(r.ServerUUID, "has not fetched its key")
+	wantContains(r.ServerUUID, "has not fetched its key")
 }
 
 // A machine's inventory is available before adoption, and another machine's claim code
 // cannot approve it.
 func TestBeforeAdoption(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, filepath.Join(t.TempDir(), "store.db"))
+	p := newTestServer(t, filepath.Join(t.TempDir(), "store.db"))
 	ctx := p.Context()
-	p.content()
-	m, r := p.bare(1), p.registered()
-	m.ready()
+	p.addBootImage()
+	m, r := p.newBareMachine(1), p.mustRegister()
+	m.readyForApproval()
 	c, err := p.admin.NodeInventory(ctx, m.uuid, 0)
 	if p.ok(err); c.Source != api.SourceSurvey || len(c.Hardware.Disks) != len(m.disks) {
 		t.Errorf("%+v", c)
@@ -85,7 +85,7 @@ func TestBeforeAdoption(t *testing.T) {
 	}
 	for uuid, code := range map[string]string{m.uuid: r.ClaimCode, r.ServerUUID: "AAA-AAA"} {
 		_, err = p.admin.ApproveMachine(ctx, uuid, code)
-		p.refused(err, api.CodeNotFound)
+		p.wantProblem(err, api.CodeNotFound)
 	}
 	in, err := p.admin.ApproveMachine(ctx, r.ServerUUID, r.ClaimCode)
 	if p.ok(err); in.State != api.Approved {

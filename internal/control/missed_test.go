@@ -11,10 +11,10 @@ import (
 )
 
 // A command may be delivered to a poll whose agent has just died.
-func TestAMissedOrderIsToldAgainAtOnce(t *testing.T) {
+func TestMissedCommandIsRedelivered(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, "")
-	h := p.host(1)
+	p := newTestServer(t, "")
+	h := p.newAgent(1)
 	hasUpdate := func(missed bool) bool {
 		q, err := p.c.BeginPoll(api.Caller{NodeID: h.node}, api.LinkPoll{Capability: api.Capability, Missed: missed})
 		p.ok(err)
@@ -39,10 +39,10 @@ func TestAMissedOrderIsToldAgainAtOnce(t *testing.T) {
 
 // Without a retry delay the agent would wait half a minute, although a restart takes
 // only a second.
-func TestAPollThatIsCutShortSaysWhenToAskAgain(t *testing.T) {
+func TestCanceledPollReturnsRetryDelay(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, "")
-	h := p.host(1)
+	p := newTestServer(t, "")
+	h := p.newAgent(1)
 	s := p.c.As(api.Caller{NodeID: h.node})
 	ended, cancel := context.WithCancel(p.Context())
 	cancel()
@@ -51,9 +51,9 @@ func TestAPollThatIsCutShortSaysWhenToAskAgain(t *testing.T) {
 	}
 }
 
-func TestWhatWasTakenBackIsSaidAndCanBeTriedAgain(t *testing.T) {
-	engines(t, func(p *place) {
-		h := p.host(1)
+func TestRevertIsReportedAndRetriable(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		h := p.newAgent(1)
 		p.declare(h.node, "a")
 		p.declare(h.node, "b")
 		// The report of the revert itself was never delivered.

@@ -13,7 +13,7 @@ import (
 
 // setEnrollmentImage adds a copy of from with the given name, kind and file roles,
 // and makes it the enrollment image.
-func (p *place) setEnrollmentImage(from api.Image, name string, kind api.ImageKind, roles ...string) {
+func (p *testServer) setEnrollmentImage(from api.Image, name string, kind api.ImageKind, roles ...string) {
 	p.Helper()
 	variant := api.ImageVariant{Arch: "amd64"}
 	for n, role := range roles {
@@ -30,23 +30,23 @@ func (p *place) setEnrollmentImage(from api.Image, name string, kind api.ImageKi
 }
 
 func TestInitrdOnlyNodeErrorsNameTheImage(t *testing.T) {
-	engines(t, func(p *place) {
+	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
-		full := p.content()
+		full := p.addBootImage()
 		p.setEnrollmentImage(full, "tiny", api.LinuxImage, "kernel", "initrd")
-		m := p.bare(1)
-		p.ok(m.complete(m.opened(m.approved().Epoch)))
+		m := p.newBareMachine(1)
+		p.ok(m.complete(m.openBundle(m.startSetup().Epoch)))
 		id := p.registration(m.uuid).NodeID
 		declaration := resource.Declaration{Resources: []resource.Resource{{Package: &resource.Package{Name: "chrony"}}}}
 		mod, err := module.Parse("test", []byte(`{"module":"time","version":1,"place":{"each_node":true},"resources":[{"package":{"name":"chrony"}}]}`))
 		p.ok(err)
 
 		_, declareErr := p.admin.Declare(ctx, id, declaration)
-		p.refused(declareErr, api.CodeConflict)
+		p.wantProblem(declareErr, api.CodeConflict)
 		_, rebootErr := p.admin.SendCommand(ctx, id, api.CommandReboot)
-		p.refused(rebootErr, api.CodeConflict)
+		p.wantProblem(rebootErr, api.CodeConflict)
 		_, reportErr := p.admin.NodeReport(ctx, id)
-		p.refused(reportErr, api.CodeNotFound)
+		p.wantProblem(reportErr, api.CodeNotFound)
 		explanation := must(p, func(ctx context.Context) (api.Explanation, error) { return p.admin.Explain(ctx, api.SubjectNode, id) })
 		for name, result := range map[string]any{"declare": declareErr, "reboot": rebootErr, "report": reportErr, "explain": explanation} {
 			text := fmt.Sprint(result)
@@ -70,8 +70,8 @@ func TestInitrdOnlyNodeErrorsNameTheImage(t *testing.T) {
 
 func TestTokenNodeIgnoresInitrdOnlyEnrollmentImage(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, postgresURL(t))
-	p.setEnrollmentImage(p.content(), "tiny", api.LinuxImage, "kernel", "initrd")
+	p := newTestServer(t, postgresURL(t))
+	p.setEnrollmentImage(p.addBootImage(), "tiny", api.LinuxImage, "kernel", "initrd")
 	id := p.newWorkers().add(nil).node
 	node, err := p.admin.Node(t.Context(), id)
 	p.ok(err)
@@ -84,10 +84,10 @@ func TestTokenNodeIgnoresInitrdOnlyEnrollmentImage(t *testing.T) {
 
 func TestDefaultPoolFollowsTheImage(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, "")
-	linux := p.content()
-	m := p.bare(1)
-	if got := m.ready().Pool; got != api.Btrfs {
+	p := newTestServer(t, "")
+	linux := p.addBootImage()
+	m := p.newBareMachine(1)
+	if got := m.readyForApproval().Pool; got != api.Btrfs {
 		t.Errorf("pool for a Linux image = %s, want btrfs", got)
 	}
 	p.setEnrollmentImage(linux, "smartos", api.SmartOSImage, "unix", "boot_archive")

@@ -9,7 +9,7 @@ import (
 
 // Open rejects addresses that machines could not use and names that would make the
 // certificate invalid.
-func TestOddAddresses(t *testing.T) {
+func TestOpenValidatesAddresses(t *testing.T) {
 	for _, c := range []Config{
 		{Advertise: "http://x:1"}, {Advertise: "https://"}, {Advertise: "https://x:99999"}, {Advertise: "https://x:0"},
 		{Advertise: "https://u:p4ssw0rd@x:1"}, {Advertise: "https://x:1/?q"}, {Advertise: "https://x:1?"}, {Advertise: "https://x:1#f"}, {Advertise: "https://x:1/a"},

@@ -11,7 +11,7 @@ import (
 
 // A disk that the agent failed to remove is still in the pool, regardless of an older
 // pool report.
-func TestAReportOutweighsAnOlderPool(t *testing.T) {
+func TestReportOverridesOlderPoolState(t *testing.T) {
 	d := api.NodeDisk{Member: true, Policy: api.DiskPolicyGracefulRemove, Disk: api.Disk{WWN: "naa.5001"}}
 	for outcome, stays := range map[resource.Outcome]bool{resource.OutcomeOK: false, resource.OutcomeFailed: true, resource.OutcomeUnknown: true} {
 		n := new(planning.FleetNode)

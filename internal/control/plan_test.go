@@ -24,53 +24,53 @@ const (
 
 // Nodes join, enter service once their base modules are up, and leave. A node is not
 // removed until its replica has somewhere to move.
-func TestNodesComeAndGo(t *testing.T) {
+func TestNodesJoinAndLeave(t *testing.T) {
 	t.Parallel()
-	f := newPlace(t, postgresURL(t)).newWorkers()
-	f.want(timeModule)
+	f := newTestServer(t, postgresURL(t)).newWorkers()
+	f.addModules(timeModule)
 	a, b := f.add(nil), f.add(nil)
 	for _, w := range []*worker{a, b} {
-		f.until("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
+		f.waitFor("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
 	}
-	if on := f.on("time"); on != "w1 w2" {
+	if on := f.namesRunning("time"); on != "w1 w2" {
 		t.Errorf("module time is on %s, want w1 w2", on)
 	}
-	f.want(dbModule)
-	f.until("both nodes run db", func() bool { return f.on("db") == "w1 w2" })
+	f.addModules(dbModule)
+	f.waitFor("both nodes run db", func() bool { return f.namesRunning("db") == "w1 w2" })
 
 	c := f.add(nil)
-	c.raise(lifecycle.NoProvision)
-	f.until("third node runs only base modules", func() bool { return f.on("time") == "w1 w2 w3" })
-	a.raise(lifecycle.GracefulRemove)
-	f.until("plan reports that db cannot be moved", func() bool {
-		return f.on("db") == "w1 w2" && f.says("cannot be moved")
+	c.transition(lifecycle.NoProvision)
+	f.waitFor("third node runs only base modules", func() bool { return f.namesRunning("time") == "w1 w2 w3" })
+	a.transition(lifecycle.GracefulRemove)
+	f.waitFor("plan reports that db cannot be moved", func() bool {
+		return f.namesRunning("db") == "w1 w2" && f.planMentions("cannot be moved")
 	})
-	c.raise(lifecycle.Resume)
-	f.until("first node is decommissioned", func() bool { _, s := a.state(); return s == api.NodeDecommissioned })
+	c.transition(lifecycle.Resume)
+	f.waitFor("first node is decommissioned", func() bool { _, s := a.state(); return s == api.NodeDecommissioned })
 }
 
 // A node that is slow to apply declarations does not delay the others.
 func TestSlowNode(t *testing.T) {
 	t.Parallel()
-	f := newPlace(t, postgresURL(t)).newWorkers()
+	f := newTestServer(t, postgresURL(t)).newWorkers()
 	slow, others := f.add(nil), []*worker{f.add(nil), f.add(nil)}
-	f.want(timeModule)
-	f.until("all nodes run time", func() bool { return f.on("time") == "w1 w2 w3" })
+	f.addModules(timeModule)
+	f.waitFor("all nodes run time", func() bool { return f.namesRunning("time") == "w1 w2 w3" })
 	done := make(chan struct{})
 	slow.slow.Store(&done)
 	for i := range 3 {
-		f.want(fmt.Sprintf(`{"module": "m%d", "version": 1, "place": {"each_node": true}, "resources": [{"file": {"path": "/m%d/conf", "content": "x"}}]}`, i, i))
-		f.until("other nodes run the module", func() bool { return f.on(fmt.Sprint("m", i)) == "w2 w3" })
+		f.addModules(fmt.Sprintf(`{"module": "m%d", "version": 1, "place": {"each_node": true}, "resources": [{"file": {"path": "/m%d/conf", "content": "x"}}]}`, i, i))
+		f.waitFor("other nodes run the module", func() bool { return f.namesRunning(fmt.Sprint("m", i)) == "w2 w3" })
 	}
-	others[0].raise(lifecycle.GracefulRemove)
-	f.until("another node is decommissioned", func() bool { _, s := others[0].state(); return s == api.NodeDecommissioned })
+	others[0].transition(lifecycle.GracefulRemove)
+	f.waitFor("another node is decommissioned", func() bool { _, s := others[0].state(); return s == api.NodeDecommissioned })
 	close(done)
-	f.until("slow node catches up", func() bool { return f.on("m2") == "w1 w3" })
+	f.waitFor("slow node catches up", func() bool { return f.namesRunning("m2") == "w1 w3" })
 }
 
 // An expunged node's placement is rescheduled, the module's webhook is retried with the
 // same ID until it succeeds, and the node gets no further declarations.
-func TestLostIsTold(t *testing.T) {
+func TestLostPlacementCallsWebhook(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
 	var calls []string
@@ -84,12 +84,12 @@ func TestLostIsTold(t *testing.T) {
 		}
 	}))
 	defer hook.Close()
-	p := newPlace(t, postgresURL(t))
+	p := newTestServer(t, postgresURL(t))
 	f := p.newWorkers()
-	f.want(`{"module": "one", "version": 1, "place": {"replicas": 1}, "moves": "restart", "on_expunge": [{"webhook": "` + hook.URL + `/a-token"}], "resources": [{"file": {"path": "/one/conf", "content": "x"}}]}`)
+	f.addModules(`{"module": "one", "version": 1, "place": {"replicas": 1}, "moves": "restart", "on_expunge": [{"webhook": "` + hook.URL + `/a-token"}], "resources": [{"file": {"path": "/one/conf", "content": "x"}}]}`)
 	a, b := f.add(nil), f.add(nil)
-	f.until("module is placed", func() bool { return f.on("one") != "" })
-	readOnly := p.key(api.ScopeReadOnly)
+	f.waitFor("module is placed", func() bool { return f.namesRunning("one") != "" })
+	readOnly := p.newKeyClient(api.ScopeReadOnly)
 	for who, c := range map[string]*client.Client{"admin": p.admin, "read_only": readOnly} {
 		m := must(p, func(ctx context.Context) ([]api.ModuleVersion, error) { return c.Module(ctx, "one") })
 		b := must(p, func(ctx context.Context) (api.BlueprintDetail, error) { return c.Blueprint(ctx, "target") })
@@ -99,14 +99,14 @@ func TestLostIsTold(t *testing.T) {
 		}
 	}
 	lost, other := a, b
-	if f.on("one") == "w2" {
+	if f.namesRunning("one") == "w2" {
 		lost, other = b, a
 	}
-	lost.cut()
-	told := lost.share().Generation
+	lost.powerOff()
+	generation := lost.targetNode().Generation
 	lost.expunge()
-	f.until("module is rescheduled", func() bool { return strings.Contains(f.on("one"), fmt.Sprintf("w%d", other.n)) })
-	f.until("webhook succeeds", func() bool {
+	f.waitFor("module is rescheduled", func() bool { return strings.Contains(f.namesRunning("one"), fmt.Sprintf("w%d", other.n)) })
+	f.waitFor("webhook succeeds", func() bool {
 		p.advance(time.Minute) // skip the retry delays
 		mu.Lock()
 		defer mu.Unlock()
@@ -119,10 +119,10 @@ func TestLostIsTold(t *testing.T) {
 		}
 	}
 	mu.Unlock()
-	if d, err := f.s.Declaration(t.Context(), lost.node); err != nil || d.Generation > told {
-		t.Errorf("the expunged node received generation %d after %d: %v", d.Generation, told, err)
+	if d, err := f.s.Declaration(t.Context(), lost.node); err != nil || d.Generation > generation {
+		t.Errorf("the expunged node received generation %d after %d: %v", d.Generation, generation, err)
 	}
 	if _, s := lost.state(); s != api.NodeDecommissioned {
-		f.until("decommissioned", func() bool { _, s := lost.state(); return s == api.NodeDecommissioned })
+		f.waitFor("decommissioned", func() bool { _, s := lost.state(); return s == api.NodeDecommissioned })
 	}
 }

@@ -35,7 +35,7 @@ func postgresURL(t testing.TB) string {
 
 // createTemplate migrates a database and removes its master key check, so that tests
 // can copy it instead of migrating their own.
-func migrated(driver, url string) error {
+func createTemplate(driver, url string) error {
 	s, err := fleet.Open(context.Background(), store.Options{URL: url, MasterKey: make([]byte, 32)})
 	if err != nil {
 		return err
@@ -59,7 +59,7 @@ var migratedSQLite = sync.OnceValues(func() ([]byte, error) {
 	}
 	defer os.RemoveAll(dir)
 	file := filepath.Join(dir, "muster.db")
-	if err := migrated("sqlite", file); err != nil {
+	if err := createTemplate("sqlite", file); err != nil {
 		return nil, err
 	}
 	return os.ReadFile(file)
@@ -79,5 +79,5 @@ var cluster = sync.OnceValues(func() (*testbed.Postgres, error) {
 	if _, err := pg.Admin.Exec("CREATE DATABASE migrated"); err != nil {
 		return nil, err
 	}
-	return pg, migrated("pgx", pg.URL("migrated"))
+	return pg, createTemplate("pgx", pg.URL("migrated"))
 })

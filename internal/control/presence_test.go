@@ -10,7 +10,7 @@ import (
 
 // Nodes are saved in batches. A disconnected node in the second batch is dropped when
 // the first is saved, which must not break the second.
-func TestPresenceInParts(t *testing.T) {
+func TestPresenceSavesInBatches(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	p := &presenceTracker{nodes: map[string]*nodePresence{}}
 	reported := api.LinkPoll{}
@@ -40,17 +40,17 @@ func TestPresenceInParts(t *testing.T) {
 
 // A timestamp written while the clock was a day ahead must not keep a dead node
 // connected or hide its agent's current state.
-func TestPresenceAfterAClockThatWasAhead(t *testing.T) {
+func TestPresenceIgnoresFutureTimestamps(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	p := &presenceTracker{nodes: map[string]*nodePresence{}}
 	if _, err := p.beginPoll(func() time.Time { return now }, "here", api.LinkPoll{CurrentGeneration: 7}); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
-		node   string
-		ahead  time.Duration
-		linked bool
-		holds  int64
+		node       string
+		ahead      time.Duration
+		linked     bool
+		generation int64
 	}{
 		{"here", 24 * time.Hour, true, 7},
 		{"gone", 24 * time.Hour, false, 3},
@@ -58,7 +58,7 @@ func TestPresenceAfterAClockThatWasAhead(t *testing.T) {
 		{"gone", -24 * time.Hour, false, 3},
 	} {
 		n := api.Node{ID: c.node, Link: &api.NodeLink{LastLinked: now.Add(c.ahead), CurrentGeneration: 3}}
-		if p.fillLink(now, &n); n.Link.Linked != c.linked || n.Link.CurrentGeneration != c.holds {
+		if p.fillLink(now, &n); n.Link.Linked != c.linked || n.Link.CurrentGeneration != c.generation {
 			t.Errorf("%s, %v ahead: linked %v, generation %d", c.node, c.ahead, n.Link.Linked, n.Link.CurrentGeneration)
 		}
 	}

@@ -15,9 +15,9 @@ import (
 )
 
 // replica starts a second control plane on the same database.
-func (p *place) replica() *place {
+func (p *testServer) replica() *testServer {
 	p.Helper()
-	q := &place{TB: p.TB, dir: p.TempDir(), store: p.store, log: new(lockedBuffer), now: p.clock()}
+	q := &testServer{TB: p.TB, dir: p.TempDir(), store: p.store, log: new(lockedBuffer), now: p.clock()}
 	key, err := os.ReadFile(filepath.Join(p.dir, "master.key"))
 	p.ok(err)
 	p.ok(os.WriteFile(filepath.Join(q.dir, "master.key"), key, 0o600))
@@ -27,15 +27,15 @@ func (p *place) replica() *place {
 	}
 	q.secrets = p.secrets
 	q.login()
-	q.booter, q.enroll = q.key(api.ScopeBooter), q.key(api.ScopeURenroll)
+	q.booter, q.enroll = q.newKeyClient(api.ScopeBooter), q.newKeyClient(api.ScopeURenroll)
 	return q
 }
 
 // Two control planes on one database see each other's changes.
 func TestTwoControlPlanes(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t, postgresURL(t))
-	p.content()
+	p := newTestServer(t, postgresURL(t))
+	p.addBootImage()
 	q := p.replica()
 	ctx := t.Context()
 
@@ -45,8 +45,8 @@ func TestTwoControlPlanes(t *testing.T) {
 	var woken api.BooterFeed
 	var wg sync.WaitGroup
 	wg.Go(func() { woken, err = q.booter.Feed(ctx, "b1", feed.Seq, time.Minute) })
-	m := p.bare(1)
-	m.sighted()
+	m := p.newBareMachine(1)
+	m.reportSighting()
 	wg.Wait()
 	p.ok(err)
 	if woken.Seq <= feed.Seq {
@@ -54,9 +54,9 @@ func TestTwoControlPlanes(t *testing.T) {
 	}
 
 	// Approve at p, take the bundle at q, complete at p.
-	grant := m.approved()
+	grant := m.startSetup()
 	m.p = q
-	b := m.opened(grant.Epoch)
+	b := m.openBundle(grant.Epoch)
 	m.p = p
 	p.ok(m.complete(b))
 
@@ -72,13 +72,13 @@ func TestTwoControlPlanes(t *testing.T) {
 	})
 	q.advance(250 * time.Millisecond)
 	_, err = host.Heartbeat(ctx, api.Heartbeat{})
-	p.refused(err, api.CodeUnauthenticated)
+	p.wantProblem(err, api.CodeUnauthenticated)
 
 	// Of two concurrent approvals, one succeeds.
-	n := p.bare(2)
-	plan := n.ready()
+	n := p.newBareMachine(2)
+	plan := n.readyForApproval()
 	errs := make([]error, 2)
-	for i, c := range []*place{p, q} {
+	for i, c := range []*testServer{p, q} {
 		wg.Go(func() {
 			_, errs[i] = c.admin.ApproveSetup(ctx, n.uuid, api.SetupApproval{Plan: plan.Digest, Confirm: n.serial})
 		})

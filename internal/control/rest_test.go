@@ -13,7 +13,7 @@ import (
 
 // An idle fleet is replanned only after a change, such as a new module or a change in a
 // node's link.
-func TestPlanAtRest(t *testing.T) {
+func TestPlanSkipsIdleFleet(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
 	c, err := Open(t.Context(), Config{Dir: t.TempDir(), Store: "memory:" + t.Name(), Now: func() time.Time { return now }})
@@ -32,7 +32,7 @@ func TestPlanAtRest(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	looked := func() (again bool) {
+	replanned := func() (again bool) {
 		t.Helper()
 		c.planning.report.Parent = "not replanned"
 		if err := c.Plan(t.Context()); err != nil {
@@ -41,11 +41,11 @@ func TestPlanAtRest(t *testing.T) {
 		return c.planning.report.Parent != "not replanned"
 	}
 	want("web")
-	node := enrolled(t, c)
-	if !looked() {
+	node := enrollNode(t, c)
+	if !replanned() {
 		t.Fatal("a new fleet was not planned")
 	}
-	for looked() { // a plan's own writes trigger another pass
+	for replanned() { // a plan's own writes trigger another pass
 	}
 	if _, at := c.LastPlan(); !at.Equal(now) {
 		t.Errorf("last plan time = %v", at)
@@ -65,16 +65,16 @@ func TestPlanAtRest(t *testing.T) {
 		{"a node disconnects", func() { now = now.Add(2 * linkGrace) }},
 	} {
 		step.do()
-		if !looked() {
+		if !replanned() {
 			t.Errorf("%s, but the fleet was not replanned", step.name)
 		}
-		for looked() {
+		for replanned() {
 		}
 	}
 }
 
 // enrollNode enrolls a machine and returns its node ID.
-func enrolled(t *testing.T, c *Control) (node string) {
+func enrollNode(t *testing.T, c *Control) (node string) {
 	t.Helper()
 	issued, err := c.As(api.Caller{Operator: "ada", Role: api.Admin}).IssueEnrollmentToken(t.Context(), api.IssueEnrollmentTokenRequest{})
 	if err != nil {

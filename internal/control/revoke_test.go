@@ -22,9 +22,9 @@ import (
 
 // Revoking a key or removing an operator ends its open requests with an authentication
 // error, also at another replica.
-func TestRevocationEndsWhatIsOpen(t *testing.T) {
-	engines(t, func(p *place) {
-		at := map[string]*place{"here": p}
+func TestRevocationEndsOpenRequests(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		at := map[string]*testServer{"here": p}
 		if p.store != "" {
 			at["there"] = p.replica()
 		}
@@ -46,7 +46,7 @@ func TestRevocationEndsWhatIsOpen(t *testing.T) {
 				},
 			} {
 				who := fmt.Sprintf("eve-%s-%d", where, len(what))
-				for door, end := range map[string]func() (*client.Client, func() error){
+				for credentialKind, end := range map[string]func() (*client.Client, func() error){
 					"a key": func() (*client.Client, func() error) {
 						k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
 							return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeAuditOnly})
@@ -69,15 +69,15 @@ func TestRevocationEndsWhatIsOpen(t *testing.T) {
 					ended := make(chan error, 1)
 					go func() { ended <- hold(ctx, c, sync.OnceFunc(func() { close(opened) })) }()
 					<-opened
-					p.head() // a round trip gives the request time to arrive
+					p.auditHead() // a round trip gives the request time to arrive
 					p.ok(revoke())
 					began := time.Now()
 					q.advance(time.Second) // the fake clock does not advance by itself
 					err := <-ended
 					cancel()
-					p.Logf("%s of %s, revoked %s, ended after %v", what, door, where, time.Since(began).Round(time.Millisecond))
+					p.Logf("%s of %s, revoked %s, ended after %v", what, credentialKind, where, time.Since(began).Round(time.Millisecond))
 					if !api.IsCode(err, api.CodeUnauthenticated) {
-						p.Errorf("%s of %s, revoked %s: %v", what, door, where, err)
+						p.Errorf("%s of %s, revoked %s: %v", what, credentialKind, where, err)
 					}
 				}
 			}
@@ -86,7 +86,7 @@ func TestRevocationEndsWhatIsOpen(t *testing.T) {
 }
 
 // getWithBearer sends a read request with the given secret.
-func (p *place) bearer(secret string) *http.Response {
+func (p *testServer) getWithBearer(secret string) *http.Response {
 	p.Helper()
 	r, err := http.NewRequestWithContext(p.Context(), "GET", p.c.URL()+"/v1/images", nil)
 	p.ok(err)
@@ -104,19 +104,19 @@ func (p *place) bearer(secret string) *http.Response {
 
 // From one address, invalid secrets are throttled while valid ones are accepted, cached
 // or not.
-func TestGuessersLockNobodyOut(t *testing.T) {
-	engines(t, func(p *place) {
+func TestThrottledSourceAcceptsValidKeys(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
 		seen := must(p, func(ctx context.Context) (api.CreatedKey, error) {
 			return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})
 		})
 		fresh := must(p, func(ctx context.Context) (api.CreatedKey, error) {
 			return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})
 		})
-		p.bearer(seen.Secret)
+		p.getWithBearer(seen.Secret)
 		codes := map[int]int{}
 		for i := range 40 {
 			guess := []string{"nonsense", seen.Secret[:len(seen.Secret)-12] + "AAAAAAAAAAAA", "mus_" + strings.Repeat("a", 12) + "_" + strings.Repeat("A", 43)}[i%3]
-			resp := p.bearer(guess)
+			resp := p.getWithBearer(guess)
 			codes[resp.StatusCode]++
 			if wait, err := strconv.Atoi(resp.Header.Get("Retry-After")); resp.StatusCode == 429 && (err != nil || wait < 1 || wait > 6) {
 				p.Errorf("Retry-After = %q", resp.Header.Get("Retry-After"))
@@ -126,14 +126,14 @@ func TestGuessersLockNobodyOut(t *testing.T) {
 			p.Errorf("status codes of guesses = %v", codes)
 		}
 		for name, secret := range map[string]string{"cached key": seen.Secret, "uncached key": fresh.Secret} {
-			if resp := p.bearer(secret); resp.StatusCode != 200 {
+			if resp := p.getWithBearer(secret); resp.StatusCode != 200 {
 				p.Errorf("%s from the throttled address: %s", name, resp.Status)
 			}
 		}
 		// Keys and passwords have separate limits, so login still works.
 		p.login()
 		p.advance(6 * time.Second)
-		if resp := p.bearer("nonsense"); resp.StatusCode != 401 {
+		if resp := p.getWithBearer("nonsense"); resp.StatusCode != 401 {
 			p.Errorf("after the wait: %s", resp.Status)
 		}
 	})
@@ -141,12 +141,12 @@ func TestGuessersLockNobodyOut(t *testing.T) {
 
 // Valid enrollment and poll tokens work from a throttled address. Claim codes, which
 // are short, do not.
-func TestNeighboursOfGuessers(t *testing.T) {
-	engines(t, func(p *place) {
+func TestThrottledSourceAcceptsValidTokens(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
 		redeem := func(id string, secret []byte) error {
 			_, err := p.anyone.Enroll(ctx, api.EnrollRequest{TokenID: id, Secret: base64.RawURLEncoding.EncodeToString(secret),
-				Nonce: strings.Repeat("ab", 16), ServerUUID: doorUUID(1), Hostname: "box", Sysinfo: doorSysinfo(1)})
+				Nonce: strings.Repeat("ab", 16), ServerUUID: testUUID(1), Hostname: "box", Sysinfo: testSysinfo(1)})
 			return err
 		}
 		issued := must(p, func(ctx context.Context) (api.IssuedEnrollmentToken, error) {
@@ -163,24 +163,24 @@ func TestNeighboursOfGuessers(t *testing.T) {
 			}
 		}
 		_, err = p.anyone.RegisterStatus(ctx, strings.Repeat("0", 32), 0)
-		p.refused(err, api.CodeTooMany)
-		p.refused(redeem(tok.ID, make([]byte, 32)), api.CodeTooMany)
+		p.wantProblem(err, api.CodeTooMany)
+		p.wantProblem(redeem(tok.ID, make([]byte, 32)), api.CodeTooMany)
 
 		if err := redeem(tok.ID, tok.Secret); err != nil {
 			p.Errorf("valid enrollment token: %v", err)
 		}
 		reply := must(p, func(ctx context.Context) (api.RegisterReply, error) {
-			return p.anyone.Register(ctx, api.RegisterRequest{ServerUUID: doorUUID(2), Hostname: "box", Sysinfo: doorSysinfo(2)})
+			return p.anyone.Register(ctx, api.RegisterRequest{ServerUUID: testUUID(2), Hostname: "box", Sysinfo: testSysinfo(2)})
 		})
 		if s, err := p.anyone.RegisterStatus(ctx, reply.PollToken, 0); err != nil || s.State != api.Pending {
 			p.Errorf("valid poll token: %+v, %v", s, err)
 		}
 		for range 10 {
 			_, err := p.admin.ApproveCode(ctx, "AAA-AAA")
-			p.refused(err, api.CodeNotFound)
+			p.wantProblem(err, api.CodeNotFound)
 		}
 		_, err = p.admin.ApproveCode(ctx, reply.ClaimCode)
-		if wait := p.refused(err, api.CodeTooMany).RetryAfter; wait != 30 {
+		if wait := p.wantProblem(err, api.CodeTooMany).RetryAfter; wait != 30 {
 			p.Errorf("Retry-After for a valid code after ten wrong ones = %d s, want 30", wait)
 		}
 	})
@@ -188,21 +188,21 @@ func TestNeighboursOfGuessers(t *testing.T) {
 
 // An operator can log in from a known address while another name's password is being
 // guessed from it.
-func TestColleaguesOfGuessers(t *testing.T) {
-	engines(t, func(p *place) {
+func TestThrottledSourceAcceptsKnownOperator(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
 		guess := func(name string) error {
 			_, err := p.anyone.Login(ctx, api.Login{Name: name, Password: "wrong password"})
 			return err
 		}
 		for range 10 {
-			p.refused(guess("nobody"), api.CodeUnauthenticated)
+			p.wantProblem(guess("nobody"), api.CodeUnauthenticated)
 		}
-		p.refused(guess("nobody"), api.CodeTooMany)
+		p.wantProblem(guess("nobody"), api.CodeTooMany)
 		p.login()
 		for range 10 {
-			p.refused(guess("admin"), api.CodeUnauthenticated)
+			p.wantProblem(guess("admin"), api.CodeUnauthenticated)
 		}
-		p.refused(guess("admin"), api.CodeTooMany)
+		p.wantProblem(guess("admin"), api.CodeTooMany)
 	})
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // Profiles and generations are validated, and errors name the field.
-func TestWhatHostsSayIsBounded(t *testing.T) {
+func TestAgentReportsAreValidated(t *testing.T) {
 	facts := func(n int) map[string]string {
 		all := map[string]string{}
 		for i := range n {
@@ -39,7 +39,7 @@ func TestWhatHostsSayIsBounded(t *testing.T) {
 		{"profile", strings.Repeat(`{"a_name_of_some_length":`, 5000) + `"x"` + strings.Repeat("}", 5000), nil},
 	} {
 		err := checkProfile(api.Profile{Profile: json.RawMessage(c.profile), Facts: c.facts})
-		if got := fieldOf(err); got != c.field {
+		if got := errorField(err); got != c.field {
 			t.Errorf("%.60s %.60v: field = %q, want %q (%v)", c.profile, c.facts, got, c.field, err)
 		}
 	}
@@ -51,7 +51,7 @@ func TestWhatHostsSayIsBounded(t *testing.T) {
 }
 
 // errorField returns the first field that a problem names, or "".
-func fieldOf(err error) string {
+func errorField(err error) string {
 	var p *api.Problem
 	if errors.As(err, &p) && len(p.Errors) > 0 {
 		return p.Errors[0].Field

@@ -108,90 +108,90 @@ func TestControlPlanesAreKilled(t *testing.T) {
 	f.plan = func() api.PlanReport { return api.PlanReport{} }
 	twice := ""
 	f.check = func() {
-		if on := f.runs("one"); len(on) > 1 && twice == "" {
+		if on := f.workersRunning("one"); len(on) > 1 && twice == "" {
 			twice = fmt.Sprintf("module one ran on w%d and w%d at once", on[0].n, on[1].n)
 		}
 	}
-	f.want(timeModule, dbModule, oneModule)
+	f.addModules(timeModule, dbModule, oneModule)
 	for i := range 5 {
 		f.add(map[string]string{"rack": fmt.Sprintf("r%d", i%3)})
 	}
-	f.until("module one is placed", func() bool { return f.on("one") != "" })
+	f.waitFor("module one is placed", func() bool { return f.namesRunning("one") != "" })
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
-	dice := rand.New(rand.NewPCG(seed, 1))
+	rng := rand.New(rand.NewPCG(seed, 1))
 	killed := 0
 	for n := range changes {
-		f.change(dice, n)
+		f.randomChange(rng, n)
 		if n%20 == 3 { // a kill follows while the node is joining
 			admin = r.admin()
 			f.add(map[string]string{"rack": "r0"})
 		}
-		time.Sleep(time.Duration(dice.IntN(150)) * time.Millisecond)
-		if dice.IntN(4) == 0 || n%4 == 3 {
-			i := dice.IntN(3)
+		time.Sleep(time.Duration(rng.IntN(150)) * time.Millisecond)
+		if rng.IntN(4) == 0 || n%4 == 3 {
+			i := rng.IntN(3)
 			r.kill(i)
 			killed++
 			r.start(i)
 		}
 	}
 	for _, w := range f.all {
-		w.raise(lifecycle.Resume)
+		w.transition(lifecycle.Resume)
 	}
 	for i := range 3 { // move the single-replica module while one control plane is down
 		var from *worker
-		f.until("module one is running", func() bool {
+		f.waitFor("module one is running", func() bool {
 			f.mu.Lock()
 			defer f.mu.Unlock()
-			on := f.runs("one")
+			on := f.workersRunning("one")
 			if len(on) > 0 {
 				from = on[0]
 			}
 			return len(on) > 0
 		})
-		from.raise(lifecycle.Quiesce)
+		from.transition(lifecycle.Quiesce)
 		r.kill(i)
 		killed++
-		f.until("module one has moved", func() bool {
-			on := f.on("one")
+		f.waitFor("module one has moved", func() bool {
+			on := f.namesRunning("one")
 			return on != "" && !slices.Contains(strings.Fields(on), fmt.Sprintf("w%d", from.n))
 		})
 		r.start(i)
-		from.raise(lifecycle.Resume)
+		from.transition(lifecycle.Resume)
 	}
-	f.until("all nodes match the target", f.settled)
+	f.waitFor("all nodes match the target", f.converged)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if twice != "" {
 		t.Error(twice)
 	}
-	if on := f.runs("one"); len(on) != 1 {
+	if on := f.workersRunning("one"); len(on) != 1 {
 		t.Errorf("module one runs on %d nodes, want 1", len(on))
 	}
 	t.Logf("%d changes, %d kills", changes, killed)
 }
 
 // randomChange makes one random operator change.
-func (f *workers) change(dice *rand.Rand, n int) {
+func (f *workerFleet) randomChange(rng *rand.Rand, n int) {
 	f.Helper()
-	w := f.all[dice.IntN(len(f.all))]
-	switch dice.IntN(4) {
+	w := f.all[rng.IntN(len(f.all))]
+	switch rng.IntN(4) {
 	case 0:
 		verbs := []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume}
-		w.raise(verbs[dice.IntN(3)])
+		w.transition(verbs[rng.IntN(3)])
 	case 1:
-		_, err := f.s.LabelNode(f.Context(), time.Now(), ada, w.node, api.LabelChange{Set: map[string]string{"rack": fmt.Sprintf("r%d", dice.IntN(4))}})
+		_, err := f.s.LabelNode(f.Context(), time.Now(), ada, w.node, api.LabelChange{Set: map[string]string{"rack": fmt.Sprintf("r%d", rng.IntN(4))}})
 		f.ok(err)
 	case 2:
-		f.want(strings.Replace(dbModule, `"content": "x"`, fmt.Sprintf(`"content": "db %d"`, n), 1))
+		f.addModules(strings.Replace(dbModule, `"content": "x"`, fmt.Sprintf(`"content": "db %d"`, n), 1))
 	default:
-		f.want(strings.Replace(oneModule, `"content": "x"`, fmt.Sprintf(`"content": "one %d"`, n), 1))
+		f.addModules(strings.Replace(oneModule, `"content": "x"`, fmt.Sprintf(`"content": "one %d"`, n), 1))
 	}
 }
 
 // converged reports whether every agent has applied the target and all desired modules
 // are placed.
-func (f *workers) settled() bool {
+func (f *workerFleet) converged() bool {
 	state, err := f.s.NewFleetReader().Read(f.Context(), time.Now())
 	if err != nil || state.Blueprint == nil {
 		return false
@@ -218,11 +218,11 @@ func (f *workers) settled() bool {
 	}
 	want, _ := json.Marshal(map[string]int{"time": len(f.all), "db": 2, "one": 1})
 	is, _ := json.Marshal(there)
-	return string(want) == string(is) && f.hold(state.Blueprint)
+	return string(want) == string(is) && f.ownExactlyDeclared(state.Blueprint)
 }
 
 // ownExactlyDeclared reports whether each machine owns exactly its declared resources.
-func (f *workers) hold(b *api.Blueprint) bool {
+func (f *workerFleet) ownExactlyDeclared(b *api.Blueprint) bool {
 	for _, w := range f.all {
 		d, err := f.s.Declaration(context.WithoutCancel(f.Context()), w.node)
 		if err != nil {

@@ -15,7 +15,7 @@ import (
 // ExplainBoot combines a booter's trace with the record, policy, image and machine, and
 // evaluates the current boot decision.
 func TestExplainBoot(t *testing.T) {
-	engines(t, func(p *place) {
+	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
 		p.withViewer()
 		explain := func(mac string) api.BootExplanation {
@@ -25,9 +25,9 @@ func TestExplainBoot(t *testing.T) {
 		if x := explain("52-54-00-99-00-01"); x.Verdict != api.BootNeverSeen || x.Cause != "no_booter" || x.MAC != "52:54:00:99:00:01" {
 			p.Errorf("%+v", x)
 		}
-		img := p.content()
-		m := p.bare(1)
-		rec := m.sighted()
+		img := p.addBootImage()
+		m := p.newBareMachine(1)
+		rec := m.reportSighting()
 		p.ok(p.booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", Address: "10.77.0.2", Seq: 1}))
 
 		mac, err := dhcp.ParseMAC(rec.MAC)
@@ -59,23 +59,23 @@ func TestExplainBoot(t *testing.T) {
 			p.Errorf("%+v", x)
 		}
 		trace.Steps[0].Packet = make([]byte, api.TracePacket+1)
-		p.refused(p.booter.ReportTraces(ctx, "b1", []api.BootTrace{trace}), api.CodeInvalid)
-		p.refused(p.booter.ReportTraces(ctx, "no such name", nil), api.CodeInvalid)
+		p.wantProblem(p.booter.ReportTraces(ctx, "b1", []api.BootTrace{trace}), api.CodeInvalid)
+		p.wantProblem(p.booter.ReportTraces(ctx, "no such name", nil), api.CodeInvalid)
 	})
 }
 
 // An expunged machine is explained as such while its tombstone exists, even with its
 // registration deleted, another NIC, or a byte-swapped UUID.
 func TestExplainTombstone(t *testing.T) {
-	engines(t, func(p *place) {
+	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
-		m := p.bare(1)
-		g := m.approved()
-		p.ok(m.complete(m.opened(g.Epoch)))
+		m := p.newBareMachine(1)
+		g := m.startSetup()
+		p.ok(m.complete(m.openBundle(g.Epoch)))
 		_, err := p.admin.ExpungeNode(ctx, p.registration(m.uuid).NodeID, api.ExpungeRequest{Confirm: m.serial, Reason: "stolen"})
 		p.ok(err)
-		other := asked(p, "52:54:00:00:00:99", api.SwapUUID(m.uuid))
-		p.ok(p.booter.ReportTraces(ctx, "b1", []api.BootTrace{other, asked(p, m.mac, m.uuid)}))
+		other := unansweredTrace(p, "52:54:00:00:00:99", api.SwapUUID(m.uuid))
+		p.ok(p.booter.ReportTraces(ctx, "b1", []api.BootTrace{other, unansweredTrace(p, m.mac, m.uuid)}))
 		expunged := func(when string, want bool) {
 			p.Helper()
 			for _, mac := range []string{m.mac, other.MAC} {
@@ -95,7 +95,7 @@ func TestExplainTombstone(t *testing.T) {
 }
 
 // unansweredTrace returns the trace of a DHCP request that got no reply.
-func asked(p *place, mac, uuid string) api.BootTrace {
+func unansweredTrace(p *testServer, mac, uuid string) api.BootTrace {
 	p.Helper()
 	m, err := dhcp.ParseMAC(mac)
 	p.ok(err)

@@ -12,19 +12,19 @@ import (
 
 // The cost of a registration does not grow with the number of machines waiting for
 // approval, and each waiter wakes only for its own changes.
-func TestWaitersSleepThroughOthersChanges(t *testing.T) {
+func TestWaitersIgnoreUnrelatedChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
-		var looks atomic.Int64 // each status check reads the clock
-		c, err := Open(ctx, Config{Dir: t.TempDir(), Now: func() time.Time { looks.Add(1); return time.Now() }})
+		var clockReads atomic.Int64 // each status check reads the clock
+		c, err := Open(ctx, Config{Dir: t.TempDir(), Now: func() time.Time { clockReads.Add(1); return time.Now() }})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		stranger, operator := c.As(api.Caller{Source: "192.0.2.9"}), c.As(api.Caller{Operator: "ada", Role: api.Admin})
+		anonymous, operator := c.As(api.Caller{Source: "192.0.2.9"}), c.As(api.Caller{Operator: "ada", Role: api.Admin})
 		register := func(i int) api.RegisterReply {
 			uuid := fmt.Sprintf("6d757374-6572-4000-8000-%012x", i+1)
-			r, err := stranger.Register(ctx, api.RegisterRequest{ServerUUID: uuid, Sysinfo: []byte(`{"UUID":"` + uuid + `"}`)})
+			r, err := anonymous.Register(ctx, api.RegisterRequest{ServerUUID: uuid, Sysinfo: []byte(`{"UUID":"` + uuid + `"}`)})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -36,15 +36,15 @@ func TestWaitersSleepThroughOthersChanges(t *testing.T) {
 		for i := range machines {
 			machines[i] = register(i)
 			go func() {
-				s, err := stranger.RegisterStatus(ctx, machines[i].PollToken, time.Minute)
+				s, err := anonymous.RegisterStatus(ctx, machines[i].PollToken, time.Minute)
 				told <- fmt.Sprintf("%d: %q, unknown %t", i, s.State, api.IsCode(err, api.CodeNotFound))
 			}()
 			synctest.Wait()
 		}
-		looks.Store(0)
+		clockReads.Store(0)
 		register(waiting)
-		if synctest.Wait(); looks.Load() >= waiting {
-			t.Errorf("%d clock reads for one registration with %d waiters", looks.Load(), waiting)
+		if synctest.Wait(); clockReads.Load() >= waiting {
+			t.Errorf("%d clock reads for one registration with %d waiters", clockReads.Load(), waiting)
 		}
 		woken := func(err error, want string) {
 			t.Helper()

@@ -20,7 +20,7 @@ import (
 )
 
 func (w *worker) Moment() agent.Moment {
-	return agent.Moment{Wall: time.Now(), Boot: "b", Up: quicker * time.Since(w.f.began)}
+	return agent.Moment{Wall: time.Now(), Boot: "b", Up: speedup * time.Since(w.f.began)}
 }
 func (w *worker) Rand() float64                       { return 0.5 }
 func (w *worker) Log(string)                          {}
@@ -45,7 +45,7 @@ func (w *worker) Expunged(tombstone string) bool {
 
 func (w *worker) Pause(d time.Duration) error {
 	select {
-	case <-time.After(d / quicker):
+	case <-time.After(d / speedup):
 		return nil
 	case <-w.ctx.Done():
 		return w.ctx.Err()
@@ -73,8 +73,8 @@ func (w *worker) Apply(d *resource.Declaration, trigger string) (resource.Report
 		if declared[ref] {
 			continue
 		}
-		if why := w.stuck[ref]; why != "" {
-			r.Lines = append(r.Lines, resource.Line{Ref: ref, Outcome: resource.OutcomeFailed, Reason: why})
+		if reason := w.stuck[ref]; reason != "" {
+			r.Lines = append(r.Lines, resource.Line{Ref: ref, Outcome: resource.OutcomeFailed, Reason: reason})
 			continue
 		}
 		delete(w.owned, ref)
@@ -84,8 +84,8 @@ func (w *worker) Apply(d *resource.Declaration, trigger string) (resource.Report
 	for i := range d.Resources {
 		ref := d.Resources[i].Ref()
 		l := resource.Line{Ref: ref, Outcome: resource.OutcomeOK}
-		if why := w.wrong[ref]; why != "" {
-			l.Outcome, l.Reason = resource.OutcomeFailed, why
+		if reason := w.wrong[ref]; reason != "" {
+			l.Outcome, l.Reason = resource.OutcomeFailed, reason
 		} else if _, has := w.owned[ref]; !has {
 			w.owned[ref] = resource.Owned{Ref: ref, Origin: resource.OriginCreated, Since: now, Generation: d.Generation}
 			l.Outcome, l.Action = resource.OutcomeChanged, "created"
@@ -104,7 +104,7 @@ func (w *worker) Apply(d *resource.Declaration, trigger string) (resource.Report
 
 // dial returns a client for a running control plane. After a failure the worker moves
 // on to the next one.
-func (w *worker) to(pair *client.Trust, key string) (*client.Client, error) {
+func (w *worker) dial(pair *client.Trust, key string) (*client.Client, error) {
 	urls := w.f.urls()
 	if len(urls) == 0 {
 		return nil, errors.New("no control plane is running")
@@ -117,7 +117,7 @@ func (w *worker) to(pair *client.Trust, key string) (*client.Client, error) {
 }
 
 func (w *worker) Certify(anew, _ bool) (err error) {
-	if w.line != nil && !anew {
+	if w.link != nil && !anew {
 		return nil
 	}
 	if w.identity, err = credential.NewIdentity(); err != nil {
@@ -127,7 +127,7 @@ func (w *worker) Certify(anew, _ bool) (err error) {
 	if q.CSR, err = w.identity.Request(); err != nil {
 		return err
 	}
-	byKey, err := w.to(nil, w.key)
+	byKey, err := w.dial(nil, w.key)
 	if err != nil {
 		return err
 	}
@@ -145,16 +145,16 @@ func (w *worker) Certify(anew, _ bool) (err error) {
 }
 
 func (w *worker) connect() (err error) {
-	if w.line != nil {
-		w.line.Close()
+	if w.link != nil {
+		w.link.Close()
 	}
-	w.line, err = w.to(&client.Trust{CA: w.f.ca, Pair: w.identity.TLS()}, "")
+	w.link, err = w.dial(&client.Trust{CA: w.f.ca, Pair: w.identity.TLS()}, "")
 	return err
 }
 
 // failOver returns err, first switching to another control plane if this one is
 // unavailable.
-func (w *worker) heard(err error) error {
+func (w *worker) failOver(err error) error {
 	var p *api.Problem
 	if err != nil && (!errors.As(err, &p) || p.Code == api.CodeUnavailable) && w.ctx.Err() == nil {
 		w.turn++
@@ -169,18 +169,18 @@ func (w *worker) Describe() error {
 	if w.described {
 		return nil
 	}
-	byKey, err := w.to(nil, w.key)
+	byKey, err := w.dial(nil, w.key)
 	if err != nil {
 		return err
 	}
 	defer byKey.Close()
 	if _, err := byKey.Refresh(w.ctx, api.RefreshRequest{Sysinfo: w.facts().Sysinfo(), Disks: w.disks, Version: api.Build}); err != nil {
-		return w.heard(err)
+		return w.failOver(err)
 	}
 	profile, _ := json.Marshal(inventory.Profile{Arch: "amd64", OS: "debian", Firmware: "uefi", ServiceManager: "systemd", PackageManager: "apt"})
-	err = w.line.LinkProfile(w.ctx, api.Profile{Profile: profile, Facts: map[string]string{"address": fmt.Sprintf("10.0.0.%d", w.n)}})
+	err = w.link.LinkProfile(w.ctx, api.Profile{Profile: profile, Facts: map[string]string{"address": fmt.Sprintf("10.0.0.%d", w.n)}})
 	w.described = err == nil
-	return w.heard(err)
+	return w.failOver(err)
 }
 
 func (w *worker) Mirror() error {
@@ -190,20 +190,20 @@ func (w *worker) Mirror() error {
 	w.f.mu.Lock()
 	all := slices.SortedFunc(maps.Values(w.owned), func(a, b resource.Owned) int { return strings.Compare(string(a.Ref), string(b.Ref)) })
 	w.f.mu.Unlock()
-	err := w.line.SetLinkOwned(w.ctx, all)
+	err := w.link.SetLinkOwned(w.ctx, all)
 	w.mirrored = err == nil
-	return w.heard(err)
+	return w.failOver(err)
 }
 
 func (w *worker) Health() error       { return nil }
 func (w *worker) TakeTrigger() string { return "" }
 
-func (w *worker) Report(r resource.Report) error { return w.heard(w.line.LinkReport(w.ctx, r)) }
+func (w *worker) Report(r resource.Report) error { return w.failOver(w.link.LinkReport(w.ctx, r)) }
 
-func (w *worker) Next(holds int64) (api.LinkResponse, error) {
-	a, err := w.line.LinkNext(w.ctx, api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: "b"})
+func (w *worker) Next(generation int64) (api.LinkResponse, error) {
+	a, err := w.link.LinkNext(w.ctx, api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: "b"})
 	if err == nil && (a.Declaration != nil || len(a.Commands) > 0) {
-		w.told.Add(1)
+		w.updates.Add(1)
 	}
-	return a, w.heard(err)
+	return a, w.failOver(err)
 }

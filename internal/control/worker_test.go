@@ -32,7 +32,7 @@ var ada = api.Caller{Operator: "ada", Role: api.Admin}
 
 // A workerFleet runs the real agent logic on simulated machines, whose time passes ten
 // times faster.
-type workers struct {
+type workerFleet struct {
 	testing.TB
 	s     *fleet.Fleet // direct database access for operator actions
 	admin func() *client.Client
@@ -47,11 +47,11 @@ type workers struct {
 	check func()
 }
 
-const quicker = 10
+const speedup = 10
 
 // A worker is one simulated machine. It implements agent.Link.
 type worker struct {
-	f        *workers
+	f        *workerFleet
 	n        int
 	uuid     string
 	node     string
@@ -61,22 +61,22 @@ type worker struct {
 	off      context.CancelFunc
 	ended    chan error
 	identity credential.Identity
-	line     *client.Client
+	link     *client.Client
 	turn     int
 
 	held                agent.PersistedState
 	mirrored, described bool
 
-	owned  map[resource.Ref]resource.Owned // guarded by f.mu, as are stuck and wrong
-	stuck  map[resource.Ref]string         // resources that fail to be removed, with the reason
-	wrong  map[resource.Ref]string         // resources that fail to apply, with the reason
-	slow   atomic.Pointer[chan struct{}]   // if set, Apply waits for this channel
-	told   atomic.Int64                    // responses that contained a declaration or command
-	cutOff string                          // saved reason for being permanently blocked; guarded by f.mu
+	owned   map[resource.Ref]resource.Owned // guarded by f.mu, as are stuck and wrong
+	stuck   map[resource.Ref]string         // resources that fail to be removed, with the reason
+	wrong   map[resource.Ref]string         // resources that fail to apply, with the reason
+	slow    atomic.Pointer[chan struct{}]   // if set, Apply waits for this channel
+	updates atomic.Int64                    // responses that contained a declaration or command
+	cutOff  string                          // saved reason for being permanently blocked; guarded by f.mu
 }
 
 // newWorkers returns an empty fleet that uses the server's database.
-func (p *place) newWorkers() *workers {
+func (p *testServer) newWorkers() *workerFleet {
 	p.Helper()
 	f := newWorkers(p.TB, p.dir, p.store)
 	f.admin = func() *client.Client { return p.admin }
@@ -85,9 +85,9 @@ func (p *place) newWorkers() *workers {
 	return f
 }
 
-func newWorkers(t testing.TB, dir, url string) *workers {
+func newWorkers(t testing.TB, dir, url string) *workerFleet {
 	t.Helper()
-	f := &workers{TB: t, began: time.Now(), check: func() {}}
+	f := &workerFleet{TB: t, began: time.Now(), check: func() {}}
 	text, err := os.ReadFile(filepath.Join(dir, "master.key"))
 	f.ok(err)
 	master, err := hex.DecodeString(strings.TrimSpace(string(text)))
@@ -101,14 +101,14 @@ func newWorkers(t testing.TB, dir, url string) *workers {
 	return f
 }
 
-func (f *workers) stop() {
+func (f *workerFleet) stop() {
 	for _, w := range f.all {
 		w.off()
 		<-w.ended
 	}
 }
 
-func (f *workers) ok(err error) {
+func (f *workerFleet) ok(err error) {
 	f.Helper()
 	if err != nil {
 		f.Fatal(err)
@@ -116,7 +116,7 @@ func (f *workers) ok(err error) {
 }
 
 // addModules adds modules and makes them the desired versions.
-func (f *workers) want(texts ...string) {
+func (f *workerFleet) addModules(texts ...string) {
 	f.Helper()
 	for _, text := range texts {
 		m, err := module.Parse("test", []byte(text))
@@ -128,7 +128,7 @@ func (f *workers) want(texts ...string) {
 }
 
 // add enrolls a new machine by token and starts its agent.
-func (f *workers) add(labels map[string]string) *worker {
+func (f *workerFleet) add(labels map[string]string) *worker {
 	f.Helper()
 	f.mu.Lock()
 	w := &worker{f: f, n: len(f.all) + 1}
@@ -137,7 +137,7 @@ func (f *workers) add(labels map[string]string) *worker {
 	w.uuid = fmt.Sprintf("6d757374-6572-4000-8000-%012x", w.n)
 	w.disks = []api.Disk{{Path: "/dev/sda", Serial: fmt.Sprintf("S%d", w.n), Model: "m", Size: 1 << 40}}
 	w.owned, w.stuck, w.wrong = map[resource.Ref]resource.Owned{}, map[resource.Ref]string{}, map[resource.Ref]string{}
-	w.comes()
+	w.enroll()
 	if labels != nil {
 		_, err := f.s.LabelNode(f.Context(), time.Now(), ada, w.node, api.LabelChange{Set: labels})
 		f.ok(err)
@@ -147,7 +147,7 @@ func (f *workers) add(labels map[string]string) *worker {
 
 // enroll redeems a token and starts the agent. Resources from an earlier enrollment
 // remain.
-func (w *worker) comes() {
+func (w *worker) enroll() {
 	f := w.f
 	f.Helper()
 	issued, err := f.admin().IssueEnrollmentToken(f.Context(), api.IssueEnrollmentTokenRequest{})
@@ -162,8 +162,8 @@ func (w *worker) comes() {
 		ServerUUID: w.uuid, Hostname: fmt.Sprintf("w%d", w.n), Sysinfo: w.facts().Sysinfo(),
 	})
 	f.ok(err)
-	w.node, w.key, w.held, w.line, w.mirrored, w.described = reply.NodeID, reply.APIKey, agent.PersistedState{}, nil, false, false
-	w.on()
+	w.node, w.key, w.held, w.link, w.mirrored, w.described = reply.NodeID, reply.APIKey, agent.PersistedState{}, nil, false, false
+	w.powerOn()
 }
 
 func (w *worker) facts() inventory.Facts {
@@ -171,7 +171,7 @@ func (w *worker) facts() inventory.Facts {
 }
 
 // powerOn starts the agent.
-func (w *worker) on() {
+func (w *worker) powerOn() {
 	w.ctx, w.off = context.WithCancel(context.Background())
 	ctx, ended := w.ctx, make(chan error, 1)
 	w.ended = ended
@@ -184,14 +184,14 @@ func (w *worker) on() {
 	}()
 }
 
-func (w *worker) cut() {
+func (w *worker) powerOff() {
 	w.off()
 	w.ended <- <-w.ended // put the result back for stop
 }
 
 // workersRunning returns the workers that own a file under /MODULE/. The caller must
 // hold f.mu.
-func (f *workers) runs(module string) (on []*worker) {
+func (f *workerFleet) workersRunning(module string) (on []*worker) {
 	for _, w := range f.all {
 		for ref := range w.owned {
 			if strings.HasPrefix(string(ref), "file:/"+module+"/") {
@@ -203,11 +203,11 @@ func (f *workers) runs(module string) (on []*worker) {
 }
 
 // namesRunning returns the sorted names of the workers that run a module.
-func (f *workers) on(module string) string {
+func (f *workerFleet) namesRunning(module string) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var names []string
-	for _, w := range f.runs(module) {
+	for _, w := range f.workersRunning(module) {
 		names = append(names, fmt.Sprintf("w%d", w.n))
 	}
 	slices.Sort(names)
@@ -215,7 +215,7 @@ func (f *workers) on(module string) string {
 }
 
 // target returns the current target blueprint.
-func (f *workers) target() *api.Blueprint {
+func (f *workerFleet) target() *api.Blueprint {
 	f.Helper()
 	_, b, err := f.s.Target(f.Context())
 	f.ok(err)
@@ -226,13 +226,13 @@ func (f *workers) target() *api.Blueprint {
 }
 
 // planMentions reports whether the latest plan report contains text.
-func (f *workers) says(text string) bool {
+func (f *workerFleet) planMentions(text string) bool {
 	r := f.plan()
 	return slices.ContainsFunc(slices.Concat(r.Done, r.Waits, r.Refused, r.Notes), func(l api.PlanLine) bool { return strings.Contains(l.Text, text) })
 }
 
 // targetNode returns the worker's entry in the target blueprint.
-func (w *worker) share() api.BlueprintNode {
+func (w *worker) targetNode() api.BlueprintNode {
 	b := w.f.target()
 	for _, n := range b.Nodes {
 		if n.ID == w.node {
@@ -249,7 +249,7 @@ func (w *worker) state() (api.NodePolicy, api.NodeState) {
 	return d.Policy, d.State
 }
 
-func (w *worker) raise(e api.Event) {
+func (w *worker) transition(e api.Event) {
 	w.f.Helper()
 	_, err := w.f.s.TransitionNode(w.f.Context(), time.Now(), ada, w.node, e)
 	w.f.ok(err)
@@ -262,9 +262,9 @@ func (w *worker) expunge() {
 }
 
 // waitFor polls until cond is true and fails the test on timeout.
-func (f *workers) until(what string, is func() bool) {
+func (f *workerFleet) waitFor(what string, cond func() bool) {
 	f.Helper()
-	for end := time.Now().Add(2 * time.Minute); !is(); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(2 * time.Minute); !cond(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			text, _ := json.MarshalIndent(f.target().Nodes, "", " ")
 			f.Fatalf("timed out waiting for: %s\n%s", what, text)
