@@ -92,7 +92,7 @@ func TestPoolMemberRemovalRequiresRedundancy(t *testing.T) {
 		reportPool(t, s, node, 1, disks...)
 		must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disks[0].ID, lifecycle.RemoveDisk, nil))
 		wantDeclared("[$0]")
-		refused(1, "1 other that is on the way out")
+		refused(1, "1 other disk being removed")
 		must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disks[0].ID, lifecycle.KeepDisk, nil))
 		wantDeclared("[]")
 

@@ -64,7 +64,7 @@ func TestReplaceDisk(t *testing.T) {
 		reportPool(t, s, node, 1, disks...)
 		refused(disks[0].ID, "none", "no disk with the serial number")
 		refused(disks[0].ID, "S1", "too small")
-		refused(disks[0].ID, "F1", "it holds ext4")
+		refused(disks[0].ID, "F1", "it contains ext4")
 		refused(disks[0].ID, disks[0].ID, "it is the same disk")
 		refused(disks[0].ID, disks[1].ID, "it is already in the pool")
 		refused("none", "A1", "there is no disk")

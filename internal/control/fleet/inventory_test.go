@@ -287,7 +287,7 @@ func TestReadoptDisk(t *testing.T) {
 		g.reportDisks(0, diskInSlot("sdx", "X1", api.Content{Kind: "zpool", Name: "tank"}))
 		_, err := g.adopt(0, "X1")
 		wantCode(t, err, api.CodeConflict)
-		if !strings.Contains(err.Error(), "zpool tank") || !strings.Contains(err.Error(), "empty it first") {
+		if !strings.Contains(err.Error(), "zpool tank") || !strings.Contains(err.Error(), "then erase the disk") {
 			t.Errorf("with an old pool: %v", err)
 		}
 		g.reportDisks(0, diskInSlot("sdx", "X1"))

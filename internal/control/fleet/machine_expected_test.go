@@ -276,7 +276,7 @@ func TestSetupInputsWarnOfFirmware(t *testing.T) {
 		}
 		must[api.FirmwareMinimum](t)(s.SetFirmwareMinimum(ctx, startTime, ada, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
 		g := must[registration.SetupInputs](t)(s.SetupInputs(ctx, b.uuid))
-		if len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "is not known; 1.1 is the minimum") {
+		if len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "is unknown; 1.1 is the minimum") {
 			t.Errorf("%q", g.Warnings)
 		}
 	})

@@ -216,6 +216,6 @@ func (r *Result) addVDevs(kind string, storage []Device, spares, width, data int
 
 func markLeftOver(r *Result, ds []Device) {
 	for _, d := range ds {
-		r.Unused[d.Name] = "left over: layout " + r.Layout + " has no place for it"
+		r.Unused[d.Name] = "not needed by layout " + r.Layout
 	}
 }

@@ -72,14 +72,14 @@ func Distinct(disks []api.Disk) (usable []api.Disk, unused []api.UnusedDisk) {
 		i, known := at[id]
 		switch {
 		case id == "":
-			unused = append(unused, api.UnusedDisk{Disk: d, Reason: "it has no WWN, EUI or NGUID and no serial number: it could not be recognised again"})
+			unused = append(unused, api.UnusedDisk{Disk: d, Reason: "cannot be identified reliably: no WWN, EUI, NGUID or serial number"})
 		case !known:
 			at[id] = len(usable)
 			usable = append(usable, d)
 		default:
 			first := &usable[i]
 			if d.Size != first.Size {
-				differs[id] = fmt.Sprintf("%s and %s say they are the same disk (%s), but differ in size", first.Path, d.Path, d.Describe())
+				differs[id] = fmt.Sprintf("%s and %s report the same identity (%s), but differ in size", first.Path, d.Path, d.Describe())
 			}
 			if len(first.Paths) == 0 {
 				first.Paths = []string{first.Path}

@@ -175,7 +175,7 @@ func exclusionReason(d api.Disk, exclude []string) string {
 		case ContentInUse:
 			return "in use by " + c.Name
 		case ContentHidden:
-			return "what is on it cannot be read: " + c.Name
+			return "contents cannot be read: " + c.Name
 		}
 	}
 	return ""
@@ -193,7 +193,7 @@ func planBtrfs(q Request) (Result, error) {
 		return Result{}, err
 	}
 	for _, d := range append(ro.logs, ro.cache...) {
-		r.Unused[d.Name] = "btrfs has no logs and no caches"
+		r.Unused[d.Name] = "btrfs does not support log or cache disks"
 	}
 	if r.Layout = q.Layout; r.Layout == "" {
 		r.Layout = "mirror"
@@ -247,7 +247,7 @@ func planWarnings(p api.SetupPlan) []string {
 		}
 	}
 	if p.Layout == "single" {
-		all = append(all, "the pool is one disk: when it fails, what is on it is lost")
+		all = append(all, "the pool has no redundancy: if its only disk fails, all data is lost")
 	}
 	return all
 }

@@ -82,7 +82,7 @@ func assignRoles(q Request, unused map[string]string) (roles, error) {
 			continue
 		}
 		for _, d := range b.disks {
-			unused[d.Name] = "would be a cache, and caches are switched off"
+			unused[d.Name] = "would be a cache disk, but cache disks are disabled"
 		}
 	}
 	slices.SortFunc(ro.cache, bySize) // sort across buckets

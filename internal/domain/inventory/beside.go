@@ -8,12 +8,13 @@ import (
 	"muster.internal/api"
 )
 
-// Foremost are as many workloads as a machine may name. With more, all that it says
-// would be refused, and none would stand in the way of a reset.
+// TruncateWorkloads returns at most as many workloads as CheckHardware accepts. A
+// longer list would get the whole report rejected, and then no workload would block a
+// reset.
 func Foremost(all []api.ForeignName) []api.ForeignName { return all[:min(len(all), maxDisks)] }
 
-// beside reads what our own host says for a collection alone. It is held to what a
-// linked host may say.
+// readCollectionFields reads the agent's fields that are only used for inventory
+// collections. They are validated like a connected agent's hardware report.
 func (f *Facts) beside(m *reader) {
 	read := func(key string, into any, said func() api.Hardware) {
 		if m.object[key] == nil {
@@ -34,15 +35,15 @@ func (f *Facts) beside(m *reader) {
 	read("revisions", &f.Revisions, func() api.Hardware { return f.Revisions.alone() })
 }
 
-// Revisions are those of a machine's firmware. It says them at the door, so that who
-// lets it in can be warned.
+// Revisions holds a machine's firmware versions. The machine reports them at
+// enrollment, so that the approving operator can be warned about old firmware.
 type Revisions struct {
 	BIOS  api.BIOS          `json:"bios,omitzero"`
 	NICs  []api.NIC         `json:"nics,omitempty"`
-	Disks map[string]string `json:"disks,omitempty"` // by path
+	Disks map[string]string `json:"disks,omitempty"` // firmware version by disk path
 }
 
-// alone is hardware of which nothing else is known.
+// asHardware returns an api.Hardware that holds only the revisions.
 func (r *Revisions) alone() api.Hardware {
 	h := api.Hardware{BIOS: r.BIOS, NICs: r.NICs}
 	for _, path := range slices.Sorted(maps.Keys(r.Disks)) {
@@ -51,7 +52,7 @@ func (r *Revisions) alone() api.Hardware {
 	return h
 }
 
-// addTo gives the parts that there are their revisions.
+// addTo sets the firmware versions of the parts that h already lists. r may be nil.
 func (r *Revisions) addTo(h *api.Hardware) {
 	if r == nil {
 		return

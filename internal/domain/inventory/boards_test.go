@@ -11,10 +11,9 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// What boards say of themselves, and what each is called because of it: its own
-// UUID, a derived one, or none, when nothing that it says is its own. A machine
-// announces itself by these words for years: a line of the golden file never
-// changes.
+// The golden file records the UUID that each board gets: its own, a derived one, or
+// none if it reports nothing unique. Machines keep these UUIDs for years, so existing
+// lines must never change.
 func TestGoldenBoards(t *testing.T) {
 	in, err := os.ReadFile("testdata/boards.tsv")
 	if err != nil {
@@ -26,7 +25,7 @@ func TestGoldenBoards(t *testing.T) {
 	for line := range strings.Lines(string(in)) {
 		f := strings.Split(strings.TrimSuffix(line, "\n"), "\t")
 		if len(f) != 3 {
-			t.Fatalf("a board has a UUID, a serial number and a MAC address: %q", line)
+			t.Fatalf("want a UUID, a serial number and a MAC address, got %q", line)
 		}
 		called, how := f[0], "its own"
 		if u, err := api.ParseUUID(f[0]); err != nil {
@@ -54,6 +53,6 @@ func TestGoldenBoards(t *testing.T) {
 	}
 	want, err := os.ReadFile(golden)
 	if err != nil || !bytes.Equal(want, out.Bytes()) {
-		t.Errorf("%s differs (%v); have:\n%s", golden, err, out.Bytes())
+		t.Errorf("%s differs (%v); got:\n%s", golden, err, out.Bytes())
 	}
 }

@@ -2,7 +2,7 @@ package inventory
 
 import "slices"
 
-// A Case names what is odd about a machine, so that it can be looked up.
+// A Case names a kind of identity conflict, so that operators can look it up.
 type Case string
 
 const (
@@ -19,7 +19,8 @@ const (
 	ImportDiffers Case = "import_differs"
 )
 
-// An operator's verbs, the last segments of POST /v1/machines/{id}/{verb}.
+// Actions that resolve a conflict. Each is the last segment of POST
+// /v1/machines/{id}/{verb}.
 const (
 	VerbAccept   = "accept"
 	VerbSeparate = "separate"
@@ -27,31 +28,29 @@ const (
 	VerbForget   = "forget"
 )
 
-// A CaseRow says of a case what it looks like and what an operator can do, the
-// likeliest first.
+// A CaseRow describes a case and lists the actions that resolve it, most likely first.
 type CaseRow struct {
 	Case  Case
 	Looks string
 	Verbs []string
 }
 
-// Cases is the table that refusals, the command line and the documentation
-// share.
+// Cases describes every case. Error messages, the CLI and the documentation all use it.
 var Cases = []CaseRow{
-	{OneUUID, "two machines have one UUID", []string{VerbSeparate, VerbAccept, VerbForget}},
-	{OneChassis, "two machines have one UUID and one serial number, as the blades of some chassis do", []string{VerbSeparate, VerbAccept, VerbForget}},
-	{SerialChanged, "UUID and NIC are the same, the serial number is another: firmware was updated, or the board replaced", []string{VerbAccept, VerbSeparate, VerbForget}},
-	{DisksMoved, "the disks of a machine are in other hardware, which takes its UUID from them", []string{VerbAccept, VerbSeparate, VerbForget}},
-	{UUIDChanged, "everything is the same but the UUID: a BMC's fault, or other firmware settings", []string{VerbAccept, VerbForget}},
-	{BoardSwapped, "the disks, or the pool on them, are a known machine's, in hardware with another UUID", []string{VerbAccept, VerbSeparate, VerbForget}},
-	{NICMoved, "a known machine's NIC is in hardware with another UUID, or a dongle is passed around", []string{VerbMoveNIC, VerbAccept, VerbForget}},
-	{NICTwice, "a registered machine shows a NIC that another registered machine has: it was moved, or two have one MAC address", []string{VerbMoveNIC, VerbSeparate, VerbForget}},
-	{DefaultUUID, "the UUID is a vendor's default, and nothing else tells which machine it is", []string{VerbSeparate, VerbForget}},
-	{ImportDiffers, "a machine has, in part, the serial number and MAC addresses of another that was imported: the table is wrong, or a board or card was swapped", []string{VerbAccept, VerbSeparate, VerbForget}},
-	{KeyMoved, "a node's credential is used by other hardware than it was given to", []string{VerbAccept}},
+	{OneUUID, "two machines have the same UUID", []string{VerbSeparate, VerbAccept, VerbForget}},
+	{OneChassis, "two machines have the same UUID and serial number, as blades in some chassis do", []string{VerbSeparate, VerbAccept, VerbForget}},
+	{SerialChanged, "the UUID and a NIC match but the serial number changed: a firmware update or a replaced board", []string{VerbAccept, VerbSeparate, VerbForget}},
+	{DisksMoved, "a machine's disks are in different hardware, which takes its UUID from them", []string{VerbAccept, VerbSeparate, VerbForget}},
+	{UUIDChanged, "only the UUID changed: a BMC fault or changed firmware settings", []string{VerbAccept, VerbForget}},
+	{BoardSwapped, "a known machine's disks or pool are in hardware with a different UUID", []string{VerbAccept, VerbSeparate, VerbForget}},
+	{NICMoved, "a known machine's NIC is in hardware with a different UUID, or machines share a USB adapter", []string{VerbMoveNIC, VerbAccept, VerbForget}},
+	{NICTwice, "two registered machines report the same NIC: it was moved, or a MAC address is duplicated", []string{VerbMoveNIC, VerbSeparate, VerbForget}},
+	{DefaultUUID, "the UUID is a vendor default, and nothing else identifies the machine", []string{VerbSeparate, VerbForget}},
+	{ImportDiffers, "the serial number and MAC addresses only partly match an imported machine: the table is wrong, or a board or NIC was swapped", []string{VerbAccept, VerbSeparate, VerbForget}},
+	{KeyMoved, "a node's credential is in use on different hardware than it was issued to", []string{VerbAccept}},
 }
 
-// Row finds a case; the zero row has no verbs.
+// Row returns the entry of Cases for c, or the zero CaseRow if c is unknown.
 func (c Case) Row() CaseRow {
 	if i := slices.IndexFunc(Cases, func(r CaseRow) bool { return r.Case == c }); i >= 0 {
 		return Cases[i]
@@ -59,5 +58,5 @@ func (c Case) Row() CaseRow {
 	return CaseRow{}
 }
 
-// Verbs are what an operator can do about the case.
+// Verbs returns the actions that resolve the case, most likely first.
 func (c Case) Verbs() []string { return c.Row().Verbs }

@@ -6,16 +6,18 @@ import (
 	"strings"
 )
 
-// derived begins what is hashed, so that no other use of SHA-256 over the same
-// words leads to the same UUID.
+// derivePrefix starts the hashed text, so that no other use of SHA-256 on the same
+// values produces the same UUID.
 const derived = "muster machine uuid 1\n"
 
-// Derive makes a machine's own UUID from its serial number and a permanent MAC
-// address, where the firmware has none: a version 8 UUID (RFC 9562, section
-// 5.8) of the first 16 bytes of SHA-256 over a fixed prefix, the serial number
-// in lower case and the canonical MAC, each ended by a newline. Either may be
-// empty when it is none of the machine's own (a placeholder, a shared dongle);
-// with neither there is no UUID. The same words give the same UUID for ever.
+// Derive returns a UUID for a machine whose firmware has no unique one. It is a version
+// 8 UUID (RFC 9562, section 5.8) made from the first 16 bytes of the SHA-256 of a fixed
+// prefix, the lowercase serial number and the canonical permanent MAC address, each
+// followed by a newline.
+//
+// Pass "" for a value that is not unique to the machine, such as a placeholder or a
+// shared USB adapter. If both are empty, ok is false. The result for given inputs must
+// never change.
 func Derive(serial, mac string) (uuid string, ok bool) {
 	serial = strings.ToLower(strings.Join(strings.Fields(serial), " "))
 	if serial == "" && mac == "" {
@@ -28,7 +30,8 @@ func Derive(serial, mac string) (uuid string, ok bool) {
 	return h[:8] + "-" + h[8:12] + "-" + h[12:16] + "-" + h[16:20] + "-" + h[20:], true
 }
 
-// Own derives a machine's own UUID from what of its evidence is its own.
+// DeriveUUID is like Derive, but ignores a serial number or MAC address that is shared
+// by many machines.
 func (s *Shared) Own(serial, mac string) (uuid string, ok bool) {
 	if _, is := s.MAC(mac); is {
 		mac = ""

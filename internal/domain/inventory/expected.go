@@ -10,16 +10,15 @@ import (
 	"muster.internal/api"
 )
 
-// An ImportStep is what becomes of one row of an import: the row in canonical
-// spelling, the one that it changes, if it is there already, and what people are
-// told of it.
+// An ImportStep is the plan for one row of an import: the normalized row, the existing
+// entry that it updates, and the result to show the operator.
 type ImportStep struct {
 	Row  api.ExpectedRow
-	Old  *api.ExpectedMachine // nil: it is new
+	Old  *api.ExpectedMachine // nil for a new machine
 	Line api.ImportedLine
 }
 
-// Refuse says why a row is, by its column.
+// Refuse marks the row as rejected and records an error for the column.
 func (s *ImportStep) Refuse(column, format string, args ...any) {
 	s.Line.Outcome = api.ImportRefused
 	s.Line.Errors = append(s.Line.Errors, api.FieldError{Field: column, Message: fmt.Sprintf(format, args...)})
@@ -27,8 +26,9 @@ func (s *ImportStep) Refuse(column, format string, args ...any) {
 
 func (s *ImportStep) refused() bool { return s.Line.Outcome == api.ImportRefused }
 
-// PlanImport says what an import comes to beside what was imported before. It
-// looks at nothing else: which machines are known already is the store's to add.
+// PlanImport validates rows against each other and against earlier imports, and returns
+// one step per row. The caller must check for conflicts with machines that are already
+// registered.
 func (s *Shared) PlanImport(before []api.ExpectedMachine, rows []api.ExpectedRow) []ImportStep {
 	steps := make([]ImportStep, len(rows))
 	for i, r := range rows {
@@ -49,7 +49,8 @@ func (s *Shared) PlanImport(before []api.ExpectedMachine, rows []api.ExpectedRow
 	return steps
 }
 
-// ExpectedName is how people find an imported machine.
+// ExpectedName returns the display name of an imported machine: its hostname, serial
+// number or first MAC address.
 func ExpectedName(r api.ExpectedRow) string {
 	switch {
 	case r.Hostname != "":
@@ -62,46 +63,47 @@ func ExpectedName(r api.ExpectedRow) string {
 	return "?"
 }
 
-// Hostname is one as it is compared: names differ by more than case (RFC 4343).
+// Hostname normalizes a hostname for comparison. Hostnames are case-insensitive (RFC
+// 4343).
 func Hostname(name string) string { return strings.ToLower(strings.TrimSpace(name)) }
 
-// spreadsheets is what stands where a spreadsheet took a serial number for a number
-// or a formula.
+// spreadsheetArtifact matches serial numbers that a spreadsheet has converted to a
+// number, a formula or an error value.
 var spreadsheets = regexp.MustCompile(`^(=.*|[0-9](\.[0-9]+)?E\+[0-9]+|#(N/A|REF!|NAME\?|VALUE!|DIV/0!|NUM!|NULL!|#+))$`)
 
-// spell brings a row into canonical spelling, and refuses what says nothing of
-// which machine this is, or cannot be.
+// normalizeRow converts a row to canonical form. It rejects the row if a value is
+// invalid or nothing identifies the machine.
 func (s *Shared) spell(st *ImportStep) {
 	r := &st.Row
 	if given := strings.Join(strings.Fields(r.Serial), " "); given != "" {
 		r.Serial = s.Serial(given)
 		switch {
 		case r.Serial == "":
-			st.Refuse("serial", "%.64q is a placeholder that many machines have, and tells none from another: leave it empty and give its MAC addresses", given)
+			st.Refuse("serial", "%.64q is a placeholder shared by many machines; leave the serial number empty and list the MAC addresses", given)
 		case len(given) > 64 || strings.ContainsFunc(given, func(c rune) bool { return c < 0x20 || c > 0x7e }):
-			st.Refuse("serial", "a serial number has at most 64 printable characters")
+			st.Refuse("serial", "must be at most 64 printable ASCII characters")
 		case spreadsheets.MatchString(given):
-			st.Refuse("serial", "%.64q is what a spreadsheet makes of a serial number, and not the number itself: have the column hold text, and save the table again", given)
+			st.Refuse("serial", "%.64q looks like a serial number altered by a spreadsheet; format the column as text and save the table again", given)
 		}
 	} else {
 		r.Serial = ""
 	}
 	s.spellMACs(st)
 	if r.Serial == "" && len(r.MACs) == 0 && !st.refused() {
-		st.Refuse("serial", "neither a serial number nor a MAC address: nothing would tell that this machine has come")
+		st.Refuse("serial", "a serial number or MAC address is required to recognize the machine")
 	}
 	r.Hostname = Hostname(r.Hostname)
 	if r.Hostname != "" && !api.ValidHostname(r.Hostname) {
-		st.Refuse("hostname", "%.64q is not an RFC 1123 label: letters, digits and dashes, at most 63, no dots", r.Hostname)
+		st.Refuse("hostname", "%.64q is not an RFC 1123 label: use at most 63 letters, digits and dashes, without dots", r.Hostname)
 	}
 	r.Pool, r.Layout = api.PoolKind(strings.ToLower(string(r.Pool))), strings.ToLower(r.Layout)
 	if r.Pool != "" && !slices.Contains(api.PoolKinds, r.Pool) {
-		st.Refuse("pool", "%.20q is none of %s", r.Pool, api.JoinList(api.PoolKinds))
+		st.Refuse("pool", "%.20q is not one of %s", r.Pool, api.JoinList(api.PoolKinds))
 	}
 	if r.Layout != "" && !slices.Contains(api.Layouts, r.Layout) {
-		st.Refuse("layout", "%.20q is none of %s", r.Layout, api.JoinList(api.Layouts))
+		st.Refuse("layout", "%.20q is not one of %s", r.Layout, api.JoinList(api.Layouts))
 	} else if r.Pool == api.Btrfs && strings.HasPrefix(r.Layout, "raidz") {
-		st.Refuse("layout", "btrfs is built as single or mirror only, not %s", r.Layout)
+		st.Refuse("layout", "btrfs supports only single and mirror, not %s", r.Layout)
 	}
 	spellLabels(st)
 }
@@ -115,7 +117,7 @@ func (s *Shared) spellMACs(st *ImportStep) {
 			continue
 		}
 		if row, is := s.MAC(mac); is {
-			st.Refuse("macs", "%s is on many machines (%s), and tells none from another: muster machine shared ls", mac, row.Value)
+			st.Refuse("macs", "%s is shared by many machines (rule %s) and cannot identify one; see \"muster machine shared ls\"", mac, row.Value)
 			continue
 		}
 		if !slices.Contains(macs, mac) {
@@ -124,17 +126,17 @@ func (s *Shared) spellMACs(st *ImportStep) {
 	}
 	slices.Sort(macs)
 	if st.Row.MACs = macs; len(macs) > api.MaxExpectedMACs {
-		st.Refuse("macs", "%d are the most", api.MaxExpectedMACs)
+		st.Refuse("macs", "at most %d MAC addresses are allowed", api.MaxExpectedMACs)
 	}
 }
 
-// spellLabels makes a label of the rack, and looks at all of them.
+// normalizeLabels converts the rack column to a label and validates all labels.
 func spellLabels(st *ImportStep) {
 	r := &st.Row
 	labels := maps.Clone(r.Labels)
 	if rack := strings.TrimSpace(r.Rack); rack != "" {
 		if other, is := labels[api.RackLabel]; is && other != rack {
-			st.Refuse("rack", "it says %q, and the label %s=%s something else", rack, api.RackLabel, other)
+			st.Refuse("rack", "%q conflicts with the label %s=%s", rack, api.RackLabel, other)
 		}
 		if labels == nil {
 			labels = map[string]string{}
@@ -151,12 +153,12 @@ func spellLabels(st *ImportStep) {
 		}
 	}
 	if len(labels) > api.MaxLabels {
-		st.Refuse("labels", "it would have %d labels, %d are the most", len(labels), api.MaxLabels)
+		st.Refuse("labels", "%d labels exceed the limit of %d", len(labels), api.MaxLabels)
 	}
 	r.Rack, r.Labels = "", labels
 }
 
-// A word is one value that no two machines may have.
+// An identifier is a value that must be unique among machines.
 type word struct{ column, value string }
 
 func (w word) String() string {
@@ -169,7 +171,7 @@ func (w word) String() string {
 	return w.column + " " + w.value
 }
 
-// words are a row's, so that the same one is spelled the same.
+// rowIdentifiers returns a row's identifiers, normalized for comparison.
 func words(r api.ExpectedRow) (all []word) {
 	if r.Serial != "" {
 		all = append(all, word{"serial", strings.ToLower(r.Serial)})
@@ -183,8 +185,8 @@ func words(r api.ExpectedRow) (all []word) {
 	return all
 }
 
-// twice refuses rows of one table that say the same of two machines; either is
-// named.
+// rejectDuplicates rejects rows of one table that share an identifier. Each error names
+// the other line.
 func twice(steps []ImportStep) {
 	first := map[word]*ImportStep{}
 	for i := range steps {
@@ -195,14 +197,14 @@ func twice(steps []ImportStep) {
 				first[w] = st
 				continue
 			}
-			st.Refuse(w.column, "%s is that of line %d, too", w, other.Line.Line)
-			other.Refuse(w.column, "%s is that of line %d, too", w, st.Line.Line)
+			st.Refuse(w.column, "%s is also on line %d", w, other.Line.Line)
+			other.Refuse(w.column, "%s is also on line %d", w, st.Line.Line)
 		}
 	}
 }
 
-// meetsBefore finds the rows that were imported before, by their serial numbers
-// and MAC addresses.
+// matchExisting sets Old for each row that matches an earlier import by serial number
+// or MAC address. It rejects ambiguous matches.
 func meetsBefore(before []api.ExpectedMachine, steps []ImportStep) {
 	by := map[word]*api.ExpectedMachine{}
 	for i := range before {
@@ -219,13 +221,13 @@ func meetsBefore(before []api.ExpectedMachine, steps []ImportStep) {
 				continue
 			}
 			if st.Old != nil {
-				st.Refuse(w.column, "%s was imported for %s, and the rest of this line for %s: remove one of them first (muster machine rm-expected)",
+				st.Refuse(w.column, "%s was imported for %s, but the rest of this line matches %s; remove one of them first with \"muster machine rm-expected\"",
 					w, ExpectedName(old.ExpectedRow), ExpectedName(st.Old.ExpectedRow))
 				continue
 			}
 			if other := of[old]; other != nil {
-				st.Refuse(w.column, "%s was imported for %s, which line %d is, too", w, ExpectedName(old.ExpectedRow), other.Line.Line)
-				other.Refuse("serial", "it was imported for %s, which line %d is, too", ExpectedName(old.ExpectedRow), st.Line.Line)
+				st.Refuse(w.column, "%s was imported for %s, which line %d also matches", w, ExpectedName(old.ExpectedRow), other.Line.Line)
+				other.Refuse("serial", "this line matches the imported machine %s, which line %d also matches", ExpectedName(old.ExpectedRow), st.Line.Line)
 				continue
 			}
 			st.Old, of[old] = old, st
@@ -233,7 +235,8 @@ func meetsBefore(before []api.ExpectedMachine, steps []ImportStep) {
 	}
 }
 
-// clashes refuses hostnames that another imported machine keeps.
+// rejectReservedHostnames rejects rows whose hostname belongs to an imported machine
+// that this import does not update.
 func clashes(before []api.ExpectedMachine, steps []ImportStep) {
 	changed := map[string]bool{}
 	for i := range steps {
@@ -250,12 +253,13 @@ func clashes(before []api.ExpectedMachine, steps []ImportStep) {
 	for i := range steps {
 		st := &steps[i]
 		if m := keeps[st.Row.Hostname]; m != nil {
-			st.Refuse("hostname", "hostname %s is reserved to the machine with %s, imported %s", m.Hostname, ExpectedEvidence(m.ExpectedRow), m.ImportedAt.UTC().Format("2006-01-02"))
+			st.Refuse("hostname", "hostname %s is reserved for the machine with %s, imported %s", m.Hostname, ExpectedEvidence(m.ExpectedRow), m.ImportedAt.UTC().Format("2006-01-02"))
 		}
 	}
 }
 
-// ExpectedEvidence is what an imported machine will be known by.
+// ExpectedEvidence describes the serial number or MAC address that identifies an
+// imported machine. The row must have at least one of them.
 func ExpectedEvidence(r api.ExpectedRow) string {
 	if r.Serial != "" {
 		return "serial number " + r.Serial
@@ -263,8 +267,8 @@ func ExpectedEvidence(r api.ExpectedRow) string {
 	return "MAC address " + r.MACs[0]
 }
 
-// compare says what a row changes. Of a machine that has come only the labels
-// can be changed: the rest was used.
+// recordChanges sets the row's outcome and changed fields. Once a machine has been
+// matched, only its labels can change, because the other values have already been used.
 func (st *ImportStep) compare() {
 	st.Line.Outcome = api.ImportAdds
 	was := api.ExpectedRow{}
@@ -289,7 +293,7 @@ func (st *ImportStep) compare() {
 		}
 		st.Line.Changes = append(st.Line.Changes, f)
 		if st.Old.ServerUUID != "" && f.Field != "labels" {
-			st.Refuse(f.Field, "it was imported as %q, and the machine has come meanwhile, as %s: only its labels can be changed (or muster machine rm-expected %s first)",
+			st.Refuse(f.Field, "imported as %q and already matched to machine %s, so only labels can be changed; to change more, run \"muster machine rm-expected %s\" first",
 				f.From, st.Old.ServerUUID, ExpectedName(was))
 		} else if !st.refused() {
 			st.Line.Outcome = api.ImportChanges
@@ -297,7 +301,7 @@ func (st *ImportStep) compare() {
 	}
 }
 
-// LabelText writes labels as people do, sorted.
+// LabelText formats labels as sorted, space-separated key=value pairs.
 func LabelText(labels map[string]string) string {
 	var all []string
 	for _, k := range slices.Sorted(maps.Keys(labels)) {
@@ -306,20 +310,20 @@ func LabelText(labels map[string]string) string {
 	return strings.Join(all, " ")
 }
 
-// Meets says whether a machine that came is the one that was expected: Same,
-// Conflict when the evidence is in part another's, or New.
+// MatchExpected compares a machine's evidence with an imported row. The outcome is Same
+// for a match, Conflict for a partial match, and New otherwise.
 func Meets(x api.ExpectedRow, e Evidence) Verdict {
 	serial := compareTexts(x.Serial, e.Serial)
 	macs, mac := compareSets(x.MACs, e.MACs)
 	switch {
 	case serial == agrees && macs == differs:
-		return Verdict{Conflict, ImportDiffers, fmt.Sprintf("serial number %s was imported with MAC address %s, and the machine has %s", x.Serial, strings.Join(x.MACs, ", "), strings.Join(e.MACs, ", "))}
+		return Verdict{Conflict, ImportDiffers, fmt.Sprintf("serial number %s was imported with MAC address %s, but the machine has %s", x.Serial, strings.Join(x.MACs, ", "), strings.Join(e.MACs, ", "))}
 	case serial == differs && macs == agrees:
-		return Verdict{Conflict, ImportDiffers, fmt.Sprintf("MAC address %s was imported with serial number %s, and the machine has %s", mac, x.Serial, e.Serial)}
+		return Verdict{Conflict, ImportDiffers, fmt.Sprintf("MAC address %s was imported with serial number %s, but the machine has %s", mac, x.Serial, e.Serial)}
 	case serial == agrees:
 		return Verdict{Same, "", "serial number " + x.Serial}
 	case macs == agrees:
 		return Verdict{Same, "", "MAC address " + mac}
 	}
-	return Verdict{New, "", "neither serial number nor MAC address"}
+	return Verdict{New, "", "neither the serial number nor a MAC address matches"}
 }

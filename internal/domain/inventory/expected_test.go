@@ -12,7 +12,7 @@ import (
 	"muster.internal/api"
 )
 
-// said is what a table comes to, a line for each row.
+// formatSteps renders an import plan with one line per row.
 func said(steps []ImportStep) string {
 	var b strings.Builder
 	for _, st := range steps {
@@ -40,45 +40,45 @@ func TestPlanImport(t *testing.T) {
 		rows []api.ExpectedRow
 		want string
 	}{
-		{"the same again", []api.ExpectedRow{{Serial: "s1", MACs: []string{"5254.0000.0001"}, Hostname: "WEB1", Rack: "r1"}, {Serial: "S2", Hostname: "web2"}},
+		{"unchanged", []api.ExpectedRow{{Serial: "s1", MACs: []string{"5254.0000.0001"}, Hostname: "WEB1", Rack: "r1"}, {Serial: "S2", Hostname: "web2"}},
 			"1 WEB1 same\n2 web2 same\n"},
-		{"another spelling changes nothing", []api.ExpectedRow{{Serial: " S1 ", MACs: []string{"52-54-0-0-0-1", "525400000001"}, Hostname: "web1", Rack: "r1"}}, "1 web1 same\n"},
-		{"changed while it has not come", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:01"}, Hostname: "db1", Rack: "r2", Layout: "mirror", Pool: "btrfs"}},
+		{"different formatting is not a change", []api.ExpectedRow{{Serial: " S1 ", MACs: []string{"52-54-0-0-0-1", "525400000001"}, Hostname: "web1", Rack: "r1"}}, "1 web1 same\n"},
+		{"changed before it is matched", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:01"}, Hostname: "db1", Rack: "r2", Layout: "mirror", Pool: "btrfs"}},
 			"1 db1 change [hostname: web1 -> db1] [pool:  -> btrfs] [layout:  -> mirror] [labels: rack=r1 -> rack=r2]\n"},
-		{"by its card alone", []api.ExpectedRow{{MACs: []string{"52:54:00:00:00:03"}, Serial: "S3"}}, "1 S3 change [serial:  -> S3]\n"},
-		{"labels after it has come", []api.ExpectedRow{{Serial: "S2", Hostname: "web2", Labels: map[string]string{"role": "db"}}}, "1 web2 change [labels:  -> role=db]\n"},
-		{"more than labels after it has come", []api.ExpectedRow{{Serial: "S2", Hostname: "web3"}},
-			"1 web3 refused [hostname: web2 -> web3] (hostname: it was imported as \"web2\", and the machine has come meanwhile, as u2: only its labels can be changed (or muster machine rm-expected web2 first))\n"},
-		{"two that trade hostnames", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:01"}, Hostname: "n3", Rack: "r1"}, {MACs: []string{"52:54:00:00:00:03"}, Hostname: "web1"}},
+		{"matched by MAC address only", []api.ExpectedRow{{MACs: []string{"52:54:00:00:00:03"}, Serial: "S3"}}, "1 S3 change [serial:  -> S3]\n"},
+		{"labels changed after it is matched", []api.ExpectedRow{{Serial: "S2", Hostname: "web2", Labels: map[string]string{"role": "db"}}}, "1 web2 change [labels:  -> role=db]\n"},
+		{"hostname changed after it is matched", []api.ExpectedRow{{Serial: "S2", Hostname: "web3"}},
+			"1 web3 refused [hostname: web2 -> web3] (hostname: imported as \"web2\" and already matched to machine u2, so only labels can be changed; to change more, run \"muster machine rm-expected web2\" first)\n"},
+		{"hostname moves between two machines", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:01"}, Hostname: "n3", Rack: "r1"}, {MACs: []string{"52:54:00:00:00:03"}, Hostname: "web1"}},
 			"1 n3 change [hostname: web1 -> n3]\n2 web1 change [hostname:  -> web1]\n"},
-		{"a hostname that another keeps", []api.ExpectedRow{{Serial: "S9", Hostname: "web1"}},
-			"1 web1 refused (hostname: hostname web1 is reserved to the machine with serial number S1, imported 2026-03-04)\n"},
-		{"twice in one table", []api.ExpectedRow{{Line: 7, Serial: "A1", Hostname: "h1"}, {Line: 9, Serial: "a1", MACs: []string{"52:54:00:00:00:09"}}, {Line: 11, MACs: []string{"52:54:00:00:00:09"}, Hostname: "h1"}},
-			"7 h1 refused (serial: serial number a1 is that of line 9, too) (hostname: hostname h1 is that of line 11, too)\n" +
-				"9 a1 refused (serial: serial number a1 is that of line 7, too) (macs: MAC address 52:54:00:00:00:09 is that of line 11, too)\n" +
-				"11 h1 refused (macs: MAC address 52:54:00:00:00:09 is that of line 9, too) (hostname: hostname h1 is that of line 7, too)\n"},
-		{"in part two that were imported", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:03"}}},
-			"1 S1 refused (macs: MAC address 52:54:00:00:00:03 was imported for 52:54:00:00:00:03, and the rest of this line for web1: remove one of them first (muster machine rm-expected))\n"},
-		{"one that was imported, on two lines", []api.ExpectedRow{{Serial: "S1"}, {MACs: []string{"52:54:00:00:00:01"}}},
-			"1 S1 refused (serial: it was imported for web1, which line 2 is, too)\n2 52:54:00:00:00:01 refused (macs: MAC address 52:54:00:00:00:01 was imported for web1, which line 1 is, too)\n"},
+		{"reserved hostname", []api.ExpectedRow{{Serial: "S9", Hostname: "web1"}},
+			"1 web1 refused (hostname: hostname web1 is reserved for the machine with serial number S1, imported 2026-03-04)\n"},
+		{"duplicates in one table", []api.ExpectedRow{{Line: 7, Serial: "A1", Hostname: "h1"}, {Line: 9, Serial: "a1", MACs: []string{"52:54:00:00:00:09"}}, {Line: 11, MACs: []string{"52:54:00:00:00:09"}, Hostname: "h1"}},
+			"7 h1 refused (serial: serial number a1 is also on line 9) (hostname: hostname h1 is also on line 11)\n" +
+				"9 a1 refused (serial: serial number a1 is also on line 7) (macs: MAC address 52:54:00:00:00:09 is also on line 11)\n" +
+				"11 h1 refused (macs: MAC address 52:54:00:00:00:09 is also on line 9) (hostname: hostname h1 is also on line 7)\n"},
+		{"line matches two imported machines", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:03"}}},
+			"1 S1 refused (macs: MAC address 52:54:00:00:00:03 was imported for 52:54:00:00:00:03, but the rest of this line matches web1; remove one of them first with \"muster machine rm-expected\")\n"},
+		{"two lines match one imported machine", []api.ExpectedRow{{Serial: "S1"}, {MACs: []string{"52:54:00:00:00:01"}}},
+			"1 S1 refused (serial: this line matches the imported machine web1, which line 2 also matches)\n2 52:54:00:00:00:01 refused (macs: MAC address 52:54:00:00:00:01 was imported for web1, which line 1 also matches)\n"},
 		{"a placeholder", []api.ExpectedRow{{Serial: "To be  filled by O.E.M.", MACs: []string{"52:54:00:00:00:09"}}},
-			"1 To be  filled by O.E.M. refused (serial: \"To be filled by O.E.M.\" is a placeholder that many machines have, and tells none from another: leave it empty and give its MAC addresses)\n"},
-		{"what a spreadsheet made of it", []api.ExpectedRow{{Serial: "1.23457E+11", Hostname: "h"}, {Serial: "#N/A", Hostname: "i"}, {Serial: `="00123"`, Hostname: "j"}, {Serial: "5E12", Hostname: "k"}},
-			"1 h refused (serial: \"1.23457E+11\" is what a spreadsheet makes of a serial number, and not the number itself: have the column hold text, and save the table again)\n" +
-				"2 i refused (serial: \"#N/A\" is what a spreadsheet makes of a serial number, and not the number itself: have the column hold text, and save the table again)\n" +
-				"3 j refused (serial: \"=\\\"00123\\\"\" is what a spreadsheet makes of a serial number, and not the number itself: have the column hold text, and save the table again)\n4 k add\n"},
-		{"nothing to know it by", []api.ExpectedRow{{Hostname: "h"}},
-			"1 h refused (serial: neither a serial number nor a MAC address: nothing would tell that this machine has come)\n"},
-		{"no card's address", []api.ExpectedRow{{MACs: []string{"ff:ff:ff:ff:ff:ff", "x"}}},
+			"1 To be  filled by O.E.M. refused (serial: \"To be filled by O.E.M.\" is a placeholder shared by many machines; leave the serial number empty and list the MAC addresses)\n"},
+		{"serial numbers altered by a spreadsheet", []api.ExpectedRow{{Serial: "1.23457E+11", Hostname: "h"}, {Serial: "#N/A", Hostname: "i"}, {Serial: `="00123"`, Hostname: "j"}, {Serial: "5E12", Hostname: "k"}},
+			"1 h refused (serial: \"1.23457E+11\" looks like a serial number altered by a spreadsheet; format the column as text and save the table again)\n" +
+				"2 i refused (serial: \"#N/A\" looks like a serial number altered by a spreadsheet; format the column as text and save the table again)\n" +
+				"3 j refused (serial: \"=\\\"00123\\\"\" looks like a serial number altered by a spreadsheet; format the column as text and save the table again)\n4 k add\n"},
+		{"no identifier", []api.ExpectedRow{{Hostname: "h"}},
+			"1 h refused (serial: a serial number or MAC address is required to recognize the machine)\n"},
+		{"invalid MAC addresses", []api.ExpectedRow{{MACs: []string{"ff:ff:ff:ff:ff:ff", "x"}}},
 			"1 ff:ff:ff:ff:ff:ff refused (macs: MAC address ff:ff:ff:ff:ff:ff is the broadcast address: not a valid NIC address) (macs: \"x\" is not a MAC address)\n"},
 		{"a dongle's address", []api.ExpectedRow{{MACs: []string{"00:e0:4c:68:00:01"}}},
-			"1 00:e0:4c:68:00:01 refused (macs: 00:e0:4c:68:00:01 is on many machines (00:e0:4c:68:00:01), and tells none from another: muster machine shared ls)\n"},
-		{"words that are none", []api.ExpectedRow{{Serial: "A1", Hostname: "a.b", Pool: "ext4", Layout: "raid5", Rack: "r 1", Labels: map[string]string{"ROLE": "x"}}},
-			"1 a.b refused (hostname: \"a.b\" is not an RFC 1123 label: letters, digits and dashes, at most 63, no dots) (pool: \"ext4\" is none of zfs, btrfs) (layout: \"raid5\" is none of single, mirror, raidz1, raidz2, raidz3) " +
+			"1 00:e0:4c:68:00:01 refused (macs: 00:e0:4c:68:00:01 is shared by many machines (rule 00:e0:4c:68:00:01) and cannot identify one; see \"muster machine shared ls\")\n"},
+		{"invalid values", []api.ExpectedRow{{Serial: "A1", Hostname: "a.b", Pool: "ext4", Layout: "raid5", Rack: "r 1", Labels: map[string]string{"ROLE": "x"}}},
+			"1 a.b refused (hostname: \"a.b\" is not an RFC 1123 label: use at most 63 letters, digits and dashes, without dots) (pool: \"ext4\" is not one of zfs, btrfs) (layout: \"raid5\" is not one of single, mirror, raidz1, raidz2, raidz3) " +
 				"(labels: invalid label name \"ROLE\": use at most 63 lowercase letters, digits and . / - _, starting and ending with a letter or digit) " +
 				"(rack: \"r 1\" is not a valid value of label rack: use at most 63 letters, digits and . _ : / @ + -, starting and ending with a letter or digit)\n"},
-		{"what btrfs cannot be", []api.ExpectedRow{{Serial: "A1", Pool: "btrfs", Layout: "raidz1"}}, "1 A1 refused (layout: btrfs is built as single or mirror only, not raidz1)\n"},
-		{"two racks", []api.ExpectedRow{{Serial: "A1", Rack: "r1", Labels: map[string]string{"rack": "r2"}}}, "1 A1 refused (rack: it says \"r1\", and the label rack=r2 something else)\n"},
+		{"layout unsupported by btrfs", []api.ExpectedRow{{Serial: "A1", Pool: "btrfs", Layout: "raidz1"}}, "1 A1 refused (layout: btrfs supports only single and mirror, not raidz1)\n"},
+		{"conflicting racks", []api.ExpectedRow{{Serial: "A1", Rack: "r1", Labels: map[string]string{"rack": "r2"}}}, "1 A1 refused (rack: \"r1\" conflicts with the label rack=r2)\n"},
 	} {
 		if diff := cmp.Diff(c.want, said(builtin.PlanImport(before, c.rows))); diff != "" {
 			t.Errorf("%s (-want +have):\n%s", c.what, diff)
@@ -100,7 +100,7 @@ func TestMeets(t *testing.T) {
 		{row("S"), Evidence{Serial: "S", MACs: []string{m1}}, Same},
 		{row("S", m1), Evidence{Serial: "S"}, Same},
 		{row("", m1), Evidence{Serial: "T", MACs: []string{m1}}, Same},
-		{row("S", m1), Evidence{MACs: []string{m1}}, Same}, // its firmware says none
+		{row("S", m1), Evidence{MACs: []string{m1}}, Same}, // the firmware reports no serial number
 		{row("S", m1), Evidence{Serial: "S", MACs: []string{m2}}, Conflict},
 		{row("S", m1), Evidence{Serial: "T", MACs: []string{m1}}, Conflict},
 		{row("S", m1), Evidence{Serial: "T", MACs: []string{m2}}, New},
@@ -134,20 +134,20 @@ func TestParseTable(t *testing.T) {
 
 func TestTableFaults(t *testing.T) {
 	for text, want := range map[string]string{
-		"":                                    "1 : it holds no machine: one line for each, below a line with the names of the columns (serial,macs,rack,labels,hostname,pool,layout)",
-		"serial\n":                            "1 : it holds no machine: one line for each, below a line with the names of the columns (serial,macs,rack,labels,hostname,pool,layout)",
-		"serial,cpu\nA,4\n":                   "1 cpu: no such column: the first line names those that follow, of serial, macs, rack, labels, hostname, pool, layout",
-		"mac,MACs\nA,B\n":                     "1 MACs: this column is there twice",
-		"serial,rack\nA\nB,r1,x\n":            "2 : it has 1 fields, and the first line names 2 columns|3 : it has 3 fields, and the first line names 2 columns",
-		"serial,labels\nA,role\nB,a=1 a=2\n":  "2 labels: \"role\" is no label: several of them are written as key=value other=value|3 labels: label \"a\" is there twice",
+		"":                                    "1 : the table has no machines; write a header line with column names (serial,macs,rack,labels,hostname,pool,layout), then one line per machine",
+		"serial\n":                            "1 : the table has no machines; write a header line with column names (serial,macs,rack,labels,hostname,pool,layout), then one line per machine",
+		"serial,cpu\nA,4\n":                   "1 cpu: unknown column; the header line may contain serial, macs, rack, labels, hostname, pool, layout",
+		"mac,MACs\nA,B\n":                     "1 MACs: duplicate column",
+		"serial,rack\nA\nB,r1,x\n":            "2 : the line has 1 fields, but the header has 2|3 : the line has 3 fields, but the header has 2",
+		"serial,labels\nA,role\nB,a=1 a=2\n":  "2 labels: \"role\" is not a label; write labels as key=value other=value|3 labels: duplicate label \"a\"",
 		"serial,rack\nA,\"r1\nB,r2\n":         "3 : extraneous or missing \" in quoted-field (at character 6)",
-		"serial\nA\xff\n":                     "2 : it is not UTF-8: save the table as UTF-8 text",
-		"serial\nA\nB\x00\n":                  "3 : it holds a NUL, which no text does",
-		"[{\"serial\": \"A\"},\n5]":           "2 : each machine is an object, and this is not",
-		"[{\"serial\": 4}]":                   "1 serial: it is a number, and not string",
+		"serial\nA\xff\n":                     "2 : invalid UTF-8; save the table as UTF-8 text",
+		"serial\nA\nB\x00\n":                  "3 : unexpected NUL character; the table must be text",
+		"[{\"serial\": \"A\"},\n5]":           "2 : each machine must be a JSON object",
+		"[{\"serial\": 4}]":                   "1 serial: got a JSON number, expected string",
 		"[\n{\"serial\": \"A\", \"cpu\": 4}]": "2 : unknown field \"cpu\"",
-		"[{\"serial\": \"A\"}":                "1 : it is not JSON: EOF",
-		"[{\"serial\": \"A\"}] x":             "1 : something follows the list",
+		"[{\"serial\": \"A\"}":                "1 : invalid JSON: EOF",
+		"[{\"serial\": \"A\"}] x":             "1 : unexpected data after the JSON array",
 	} {
 		_, bad := ParseTable([]byte(text))
 		var have []string
@@ -162,8 +162,8 @@ func TestTableFaults(t *testing.T) {
 	}
 }
 
-// Whatever a table holds, it is read or refused, each line by its number, and
-// what is taken in says the same when it is taken in again.
+// FuzzTable checks that every error has a line number, and that importing an accepted
+// table twice changes nothing.
 func FuzzTable(f *testing.F) {
 	f.Add([]byte("serial,macs,labels\nA1,52:54:00:00:00:01,a=1 b=2\n"))
 	f.Add([]byte("[{\"serial\": \"A\", \"rack\": \"r1\"}]"))
@@ -181,7 +181,7 @@ func FuzzTable(f *testing.F) {
 		for i, st := range builtin.PlanImport(nil, rows) {
 			if st.refused() {
 				if len(st.Line.Errors) == 0 {
-					t.Fatalf("refused for nothing: %+v", st)
+					t.Fatalf("rejected without an error: %+v", st)
 				}
 				return
 			}
@@ -189,7 +189,7 @@ func FuzzTable(f *testing.F) {
 		}
 		again := builtin.PlanImport(kept, rows)
 		if slices.ContainsFunc(again, func(st ImportStep) bool { return st.Line.Outcome != api.ImportSame }) {
-			t.Fatalf("not the same again:\n%s", said(again))
+			t.Fatalf("second import is not a no-op:\n%s", said(again))
 		}
 	})
 }

@@ -11,7 +11,8 @@ import (
 	"muster.internal/api"
 )
 
-// HardwareOf is what a machine said of itself at a door, as a collection has it.
+// HardwareOf converts the facts that a machine reported at enrollment to the form used
+// in inventory collections.
 func HardwareOf(f Facts) api.Hardware {
 	h := api.Hardware{Vendor: f.Manufacturer, Product: f.Product, Serial: f.Serial, MemoryMiB: f.MemoryMiB, Foreign: f.Foreign, ForeignScanned: f.Foreign != nil}
 	if f.CPUs > 0 {
@@ -21,18 +22,18 @@ func HardwareOf(f Facts) api.Hardware {
 		h.NICs = append(h.NICs, api.NIC{MAC: mac, Tags: f.Tags[mac]})
 	}
 	for _, d := range f.Disks {
-		d.Contents = nil // nobody opened it
+		d.Contents = nil // the disk was not inspected
 		h.Disks = append(h.Disks, api.HardwareDisk{Disk: d})
 	}
 	f.Revisions.addTo(&h)
 	return h
 }
 
-// CheckHardware tells what is wrong with what a host says of its hardware; nil:
-// nothing.
+// CheckHardware returns an error if a hardware report has too many parts, or strings
+// that are too long or not printable.
 func CheckHardware(h api.Hardware) error {
 	if len(h.CPUs) > MaxModules || len(h.DIMMs) > MaxModules || len(h.NICs) > maxNICs || len(h.Foreign) > maxDisks {
-		return fmt.Errorf("a machine has at most %d processors, memory modules and cards, and %d workloads", MaxModules, maxDisks)
+		return fmt.Errorf("too many parts: the limits are %d each of processors, memory modules and NICs, and %d workloads", MaxModules, maxDisks)
 	}
 	words := []string{h.Vendor, h.Product, h.Serial, h.BIOS.Vendor, h.BIOS.Version, h.BIOS.Date}
 	for _, c := range h.CPUs {
@@ -55,14 +56,14 @@ func CheckHardware(h api.Hardware) error {
 	}
 	for _, w := range words {
 		if len(w) > maxWord || !utf8.ValidString(w) || strings.ContainsFunc(w, func(r rune) bool { return !unicode.IsPrint(r) }) {
-			return fmt.Errorf("%.40q is longer than %d bytes or cannot be printed", w, maxWord)
+			return fmt.Errorf("%.40q is longer than %d bytes or not printable", w, maxWord)
 		}
 	}
 	return CheckDisks(disks)
 }
 
-// DiffHardware is what differs from a to b: what went, what came, what is in
-// another slot, what is otherwise.
+// DiffHardware returns the parts that were removed, added, moved or changed from a to
+// b.
 func DiffHardware(a, b api.Hardware) []api.HardwareChange {
 	d := differ{all: []api.HardwareChange{}}
 	d.field("machine", "the machine", "vendor", a.Vendor, b.Vendor)
@@ -80,9 +81,9 @@ func DiffHardware(a, b api.Hardware) []api.HardwareChange {
 	return d.all
 }
 
-// DiffCollections is what differs between two collections. Where different ones
-// looked, it is only what both could see: a machine loses no card by that its boot
-// image read more of it than its host does.
+// DiffCollections returns the differences between two collections. If their sources
+// differ, it compares only data that both sources report, so that a part seen by the
+// boot image but not by the agent does not appear as removed.
 func DiffCollections(from, to api.Collection) []api.HardwareChange {
 	a, b := *from.Hardware, *to.Hardware
 	if from.Source != to.Source {
@@ -91,8 +92,8 @@ func DiffCollections(from, to api.Collection) []api.HardwareChange {
 	return DiffHardware(a, b)
 }
 
-// shared are two views of a machine without what one of them does not have. opened
-// says that both looked at what is on the disks.
+// commonView returns a and b without the data that only one of them has.
+// contentsScanned is true if both sources inspected disk contents.
 func shared(a, b api.Hardware, opened bool) (x, y api.Hardware) {
 	x, y = a, b
 	bothWords(&x.Vendor, &y.Vendor)
@@ -105,7 +106,7 @@ func shared(a, b api.Hardware, opened bool) (x, y api.Hardware) {
 	whole := func(cs []api.CPU) bool {
 		return slices.ContainsFunc(cs, func(c api.CPU) bool { return c.Socket == "" })
 	}
-	if whole(x.CPUs) || whole(y.CPUs) { // one of them counted all processors together
+	if whole(x.CPUs) || whole(y.CPUs) { // one source reports only a total for all processors
 		x.CPUs, y.CPUs = together(x.CPUs), together(y.CPUs)
 	}
 	x.CPUs, y.CPUs = bothHave(x.CPUs, y.CPUs, cpuParts, func(p, q *api.CPU) {
@@ -123,7 +124,7 @@ func shared(a, b api.Hardware, opened bool) (x, y api.Hardware) {
 	x.Disks, y.Disks = bothHave(x.Disks, y.Disks, diskParts, func(p, q *api.HardwareDisk) {
 		bothWords(&p.Firmware, &q.Firmware)
 		bothCount(&p.Size, &q.Size)
-		if bothWords(&p.Slot, &q.Slot); p.Slot == "" { // a path is of the system that ran
+		if bothWords(&p.Slot, &q.Slot); p.Slot == "" { // device paths depend on the running OS
 			p.Path, q.Path = "", ""
 		}
 		if !opened {
@@ -133,7 +134,7 @@ func shared(a, b api.Hardware, opened bool) (x, y api.Hardware) {
 	return x, y
 }
 
-// bothWords and bothCount empty what one of two does not know.
+// clearStringsIfUnknown and clearCountsIfUnknown clear both values if either is unset.
 func bothWords(a, b *string) {
 	if *a == "" || *b == "" {
 		*a, *b = "", ""
@@ -146,8 +147,8 @@ func bothCount(a, b *int64) {
 	}
 }
 
-// bothHave are the parts of two views, if both have parts of this kind at all; of
-// one that is in both, only what both know.
+// commonParts returns copies of was and is, after calling both on each pair of matching
+// parts. It returns nil, nil if either list is empty.
 func bothHave[T any](was, is []T, k kind[T], both func(p, q *T)) (x, y []T) {
 	if len(was) == 0 || len(is) == 0 {
 		return nil, nil
@@ -166,7 +167,7 @@ func bothHave[T any](was, is []T, k kind[T], both func(p, q *T)) (x, y []T) {
 	return x, y
 }
 
-// together counts all processors as one.
+// sumCPUs merges all processors into one entry with the total thread count.
 func together(cs []api.CPU) []api.CPU {
 	var all api.CPU
 	for _, c := range cs {
@@ -186,16 +187,17 @@ func (d *differ) field(part, name, field, from, to string) {
 	}
 }
 
-// A kind says how parts of one kind are told apart and described.
+// A partKind defines how parts of one type are identified and described.
 type kind[T any] struct {
 	part string
-	// key is by what one is known again; empty: by its place alone.
+	// key identifies a part across collections. If it returns "", the part is
+	// identified by its place.
 	key, place, name, serial func(T) string
-	identity                 func(T) string // of a disk
+	identity                 func(T) string // disks only
 	fields                   func(T) [][2]string
 }
 
-// id is by what a part of one view is found in another.
+// id returns the string that matches a part across collections.
 func (k kind[T]) id(t T) string {
 	if key := k.key(t); key != "" {
 		return "known " + key
@@ -243,8 +245,8 @@ var (
 		fields: func(api.ForeignName) [][2]string { return nil }}
 )
 
-// parts compares the parts of one kind. One that is known again is the same
-// wherever it is; of others, the place tells which is which.
+// diffParts compares the parts of one kind. Parts with a key are matched wherever they
+// are; the others are matched by place.
 func parts[T any](d *differ, was, is []T, k kind[T]) {
 	id := k.id
 	before := map[string][]T{}
@@ -297,7 +299,7 @@ func describe(name, otherwise, place string) string {
 	return strings.TrimSpace(cmp.Or(name, otherwise+" "+place))
 }
 
-// contents are those of a disk, in words.
+// describeContents formats a disk's contents for display.
 func contents(cs []api.Content) string {
 	var words []string
 	for _, c := range cs {
@@ -306,14 +308,14 @@ func contents(cs []api.Content) string {
 	return strings.Join(words, ", ")
 }
 
-// Occupied says why a disk cannot be adopted as it is; empty: it can. Whatever
-// is on it may be somebody's.
+// AdoptionBlocker returns the reason why a disk cannot be adopted, or "" if it can. Any
+// existing content blocks adoption, because the data may still be needed.
 func Occupied(d api.Disk) string {
 	if d.Identity() == "" {
-		return "it has neither a serial number nor a WWN, so that it could not be known again"
+		return "it has no serial number or WWN, so it cannot be identified reliably"
 	}
 	if len(d.Contents) == 0 {
 		return ""
 	}
-	return "it holds " + contents(d.Contents) + ": look whose that is, and empty it first"
+	return "it contains " + contents(d.Contents) + "; check who owns the data, then erase the disk"
 }

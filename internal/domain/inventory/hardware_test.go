@@ -18,7 +18,7 @@ func plugged(slot, serial string, contents ...api.Content) api.HardwareDisk {
 	return api.HardwareDisk{Disk: api.Disk{Path: "/dev/sda", Vendor: "ATA", Model: "M", Serial: serial, Size: 1e9, Contents: contents}, Firmware: "1.0", Slot: slot}
 }
 
-// Each line of a diff, as "what: part name (serial) field from -> to".
+// Each change is formatted as "change part name (serial) field from -> to".
 func TestDiffHardware(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -26,33 +26,33 @@ func TestDiffHardware(t *testing.T) {
 		want []string
 	}{
 		{"nothing", api.Hardware{}, api.Hardware{}, nil},
-		{"a DIMM that went", api.Hardware{MemoryMiB: 32768, DIMMs: []api.DIMM{dimm("A1", "11"), dimm("A2", "22")}},
+		{"DIMM removed", api.Hardware{MemoryMiB: 32768, DIMMs: []api.DIMM{dimm("A1", "11"), dimm("A2", "22")}},
 			api.Hardware{MemoryMiB: 16384, DIMMs: []api.DIMM{dimm("A1", "11")}},
 			[]string{"changed memory the memory () size 32768 MiB -> 16384 MiB", "removed dimm 16384 MiB Hynix HMA82GR7 (22)  A2 -> "}},
-		{"DIMMs that changed places", api.Hardware{DIMMs: []api.DIMM{dimm("A1", "11"), dimm("A2", "22")}},
+		{"DIMMs swapped", api.Hardware{DIMMs: []api.DIMM{dimm("A1", "11"), dimm("A2", "22")}},
 			api.Hardware{DIMMs: []api.DIMM{dimm("A1", "22"), dimm("A2", "11")}},
 			[]string{"moved dimm 16384 MiB Hynix HMA82GR7 (22)  A2 -> A1", "moved dimm 16384 MiB Hynix HMA82GR7 (11)  A1 -> A2"}},
-		{"a DIMM in the place of another", api.Hardware{DIMMs: []api.DIMM{dimm("A1", "11")}},
+		{"DIMM replaced", api.Hardware{DIMMs: []api.DIMM{dimm("A1", "11")}},
 			api.Hardware{DIMMs: []api.DIMM{dimm("A1", "33")}},
 			[]string{"removed dimm 16384 MiB Hynix HMA82GR7 (11)  A1 -> ", "added dimm 16384 MiB Hynix HMA82GR7 (33)   -> A1"}},
-		{"DIMMs without serial numbers go by their slots", api.Hardware{DIMMs: []api.DIMM{{Slot: "A1", SizeMiB: 8}, {Slot: "A2", SizeMiB: 8}}},
+		{"DIMMs without serial numbers are matched by slot", api.Hardware{DIMMs: []api.DIMM{{Slot: "A1", SizeMiB: 8}, {Slot: "A2", SizeMiB: 8}}},
 			api.Hardware{DIMMs: []api.DIMM{{Slot: "A1", SizeMiB: 16}}},
 			[]string{"removed dimm 8 MiB ()  A2 -> ", "changed dimm 16 MiB () size 8 MiB -> 16 MiB"}},
-		{"a disk in another slot", api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1")}}, api.Hardware{Disks: []api.HardwareDisk{plugged("ata2", "s1")}},
+		{"disk moved to another slot", api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1")}}, api.Hardware{Disks: []api.HardwareDisk{plugged("ata2", "s1")}},
 			[]string{"moved disk ATA M serial s1 (s1)  ata1 -> ata2"}},
-		{"a disk under another path is where it was", api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1")}},
+		{"a new device path is not a move", api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1")}},
 			api.Hardware{Disks: []api.HardwareDisk{func() api.HardwareDisk { d := plugged("ata1", "s1"); d.Path = "/dev/sdb"; return d }()}}, nil},
-		{"a disk for another", api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1")}}, api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s2")}},
+		{"disk replaced", api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1")}}, api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s2")}},
 			[]string{"removed disk ATA M serial s1 (s1)  ata1 -> ", "added disk ATA M serial s2 (s2)   -> ata1"}},
-		{"a disk that was written", api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1")}}, api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1", api.Content{Kind: "ext4", Name: "data"})}},
+		{"disk contents changed", api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1")}}, api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1", api.Content{Kind: "ext4", Name: "data"})}},
 			[]string{"changed disk ATA M serial s1 (s1) contents  -> ext4 data"}},
 		{"firmware", api.Hardware{BIOS: api.BIOS{Version: "1.2"}, NICs: []api.NIC{{MAC: "m", Firmware: "5"}}}, api.Hardware{BIOS: api.BIOS{Version: "1.3"}, NICs: []api.NIC{{MAC: "m", Firmware: "6", Name: "eth7"}}},
 			[]string{"changed bios the firmware () version 1.2 -> 1.3", "changed nic m () firmware 5 -> 6"}},
 		{"a processor", api.Hardware{CPUs: []api.CPU{{Socket: "CPU1", Model: "X", Cores: 8}}}, api.Hardware{CPUs: []api.CPU{{Socket: "CPU1", Model: "X", Cores: 6}, {Socket: "CPU2"}}},
 			[]string{"changed cpu X () cores 8 -> 6", "added cpu processor CPU2 ()   -> CPU2"}},
-		{"a workload that was looked for", api.Hardware{ForeignScanned: true}, api.Hardware{ForeignScanned: true, Foreign: []api.ForeignName{{Kind: "container", Name: "db"}}},
+		{"workload added between scans", api.Hardware{ForeignScanned: true}, api.Hardware{ForeignScanned: true, Foreign: []api.ForeignName{{Kind: "container", Name: "db"}}},
 			[]string{"added workload container db ()   -> "}},
-		{"a workload that nobody looked for", api.Hardware{ForeignScanned: true, Foreign: []api.ForeignName{{Kind: "container", Name: "db"}}}, api.Hardware{}, nil},
+		{"workloads not scanned", api.Hardware{ForeignScanned: true, Foreign: []api.ForeignName{{Kind: "container", Name: "db"}}}, api.Hardware{}, nil},
 	} {
 		var got []string
 		for _, x := range inventory.DiffHardware(c.a, c.b) {
@@ -64,8 +64,7 @@ func TestDiffHardware(t *testing.T) {
 	}
 }
 
-// Between what a boot image and what a host says of one machine nothing differs that
-// only one of them can see; what both see is compared.
+// Collections from different sources are compared only on the data that both report.
 func TestDiffOfTwoSources(t *testing.T) {
 	disk := func(serial string, contents ...api.Content) api.HardwareDisk {
 		return api.HardwareDisk{Disk: api.Disk{Path: "/dev/vda", Model: "M", Serial: serial, Size: 1e9, Contents: contents}}
@@ -87,21 +86,21 @@ func TestDiffOfTwoSources(t *testing.T) {
 		a, b api.Collection
 		want []string
 	}{
-		"door and host":         {of(api.SourceSysinfo, door), of(api.SourceHost, host), nil},
-		"host and door":         {of(api.SourceHost, host), of(api.SourceSysinfo, door), nil},
-		"survey and host":       {of(api.SourceSurvey, survey), of(api.SourceHost, host), []string{"changed disk M serial s1 contents  -> zpool zones"}},
-		"what really went":      {of(api.SourceSysinfo, door), of(api.SourceHost, less), []string{"changed cpu processor threads 32 -> 16", "removed nic m2   -> "}},
-		"one who looked twice":  {of(api.SourceHost, host), of(api.SourceHost, survey), nil},
-		"a disk for another":    {of(api.SourceSurvey, survey), of(api.SourceSysinfo, api.Hardware{Disks: []api.HardwareDisk{disk("s2")}}), []string{"removed disk M serial s1  /dev/vda -> ", "added disk M serial s2   -> /dev/vda"}},
-		"nobody knows anything": {of(api.SourceSurvey, api.Hardware{}), of(api.SourceHost, host), nil},
+		"sysinfo and agent": {of(api.SourceSysinfo, door), of(api.SourceHost, host), nil},
+		"agent and sysinfo": {of(api.SourceHost, host), of(api.SourceSysinfo, door), nil},
+		"survey and agent":  {of(api.SourceSurvey, survey), of(api.SourceHost, host), []string{"changed disk M serial s1 contents  -> zpool zones"}},
+		"parts removed":     {of(api.SourceSysinfo, door), of(api.SourceHost, less), []string{"changed cpu processor threads 32 -> 16", "removed nic m2   -> "}},
+		"same source twice": {of(api.SourceHost, host), of(api.SourceHost, survey), nil},
+		"disk replaced":     {of(api.SourceSurvey, survey), of(api.SourceSysinfo, api.Hardware{Disks: []api.HardwareDisk{disk("s2")}}), []string{"removed disk M serial s1  /dev/vda -> ", "added disk M serial s2   -> /dev/vda"}},
+		"empty survey":      {of(api.SourceSurvey, api.Hardware{}), of(api.SourceHost, host), nil},
 	} {
 		var got []string
 		for _, x := range inventory.DiffCollections(c.a, c.b) {
 			got = append(got, fmt.Sprintf("%s %s %s %s %s -> %s", x.Change, x.Part, x.Name, x.Field, x.From, x.To))
 		}
-		if name == "one who looked twice" {
+		if name == "same source twice" {
 			if len(got) < 5 {
-				t.Errorf("%s: what the same one does not see any more is gone, and only %q is said", name, got)
+				t.Errorf("%s: got only %q, want every part that the source no longer reports", name, got)
 			}
 			continue
 		}
@@ -110,12 +109,12 @@ func TestDiffOfTwoSources(t *testing.T) {
 		}
 	}
 	if host.Disks[0].Slot != "ata1" || len(host.Disks[0].Contents) == 0 || host.CPUs[0].Cores != 8 {
-		t.Errorf("comparing changed what was compared: %+v", host)
+		t.Errorf("DiffCollections modified its input: %+v", host)
 	}
 }
 
 func TestCompareVersions(t *testing.T) {
-	// Each is above the one before it.
+	// Each line is in ascending order.
 	for _, line := range []string{"1.9 1.10 1.10.1 2", "1.rc 1.0", "GDC5302Q GDC5602Q", "HPG1 HPG2 HPG10", "F.20 F.21", "0001 0002 10", "2.1a 2.1b"} {
 		versions := strings.Fields(line)
 		for i := range versions {
@@ -148,7 +147,7 @@ func TestBelowMinimum(t *testing.T) {
 		{minimum("Dell Inc.", "R640", "2.8.1"), ""},
 		{minimum("Dell Inc.", "R740", "9"), ""},
 		{minimum("ATA", "M", "1.1"), "the firmware of disk ATA M serial s1 is 1.0; 1.1 is the minimum"},
-		{minimum("intel", "8086:1521", "1.7"), "the firmware of network card m1 is 1.6; 1.7 is the minimum|the firmware of network card m2 is not known; 1.7 is the minimum"},
+		{minimum("intel", "8086:1521", "1.7"), "the firmware of NIC m1 is 1.6; 1.7 is the minimum|the firmware of NIC m2 is unknown; 1.7 is the minimum"},
 	} {
 		if got := strings.Join(inventory.BelowMinimum(h, []api.FirmwareMinimum{c.m}), "|"); got != c.want {
 			t.Errorf("%+v: %s, want %s", c.m, got, c.want)

@@ -1,10 +1,11 @@
-// Package inventory reads what a machine says of itself: the sysinfo object
-// that stock SmartOS agents and our own host announce. It draws the facts out,
-// strikes out secrets, and judges by named rules whether two descriptions are
-// of one machine.
+// Package inventory parses and compares descriptions of machines. It extracts facts
+// from the sysinfo object that stock SmartOS agents and muster-host announce, redacts
+// secrets, and decides by explicit rules whether two descriptions are of the same
+// machine. It also plans machine imports, compares hardware, and checks whether a disk
+// can leave its pool.
 //
-// It must never believe that input: everything is bounded, checked and spelled
-// canonically, and nothing in it can make it panic.
+// All input is untrusted: it is bounded, validated and normalized, and must never cause
+// a panic.
 package inventory
 
 import (
@@ -22,37 +23,36 @@ import (
 	"muster.internal/api"
 )
 
-// Facts are what a machine said of itself, checked and in canonical spelling.
+// Facts holds the validated and normalized values of a machine's sysinfo.
 type Facts struct {
 	UUID         string
 	Hostname     string
 	Manufacturer string
 	Product      string
-	Serial       string // empty when the machine has none, or a placeholder
+	Serial       string // empty if absent or a placeholder
 	MemoryMiB    int64
-	CPUs         int64    // logical
-	MACs         []string // of physical NICs, sorted
-	AdminMAC     string   // of the NIC it booted from, if known
+	CPUs         int64    // logical CPUs
+	MACs         []string // addresses of the physical NICs, sorted
+	AdminMAC     string   // address of the boot NIC, if known
 	AdminIP      string
-	Tags         map[string][]string // what a SmartOS machine calls its NICs, by MAC
-	Disks        []api.Disk          // with serial numbers only when our own host spoke
-	SetUp        bool                // it says it has been set up
+	Tags         map[string][]string // SmartOS NIC tags by MAC address
+	Disks        []api.Disk          // only muster-host reports serial numbers
+	SetUp        bool                // the machine reports that it has been set up
 
-	// What only our own host says.
-	PublicKey string // this boot's, base64
+	// Only muster-host reports the remaining fields.
+	PublicKey string // base64; generated for each boot
 	Version   string
-	Firmware  string // bios, uefi
-	// RootMiB is the size of the file system that its root is on, where that is
-	// kept over a restart.
+	Firmware  string // bios or uefi
+	// RootMiB is the size of the root file system, if that persists across reboots.
 	RootMiB int64
-	// Foreign are the workloads of a machine that has no link to name them over; nil:
-	// nobody looked.
+	// Foreign lists the unmanaged workloads of a machine that has no link to report
+	// them over. It is nil if the machine was not scanned.
 	Foreign   []api.ForeignName
 	Revisions *Revisions
 }
 
-// Parse reads a sysinfo object. Errors are *api.Problem, invalid, and name
-// the field.
+// Parse returns the facts in a sysinfo object. Errors are *api.Problem with the code
+// invalid, and name the field.
 func Parse(b []byte) (Facts, error) {
 	root, err := decode(b)
 	if err != nil {
@@ -61,7 +61,7 @@ func Parse(b []byte) (Facts, error) {
 	return facts(root)
 }
 
-// Read is Parse and Redact in one, for what is both looked at and kept.
+// Read combines Parse and Redact, decoding the object only once.
 func Read(b []byte) (Facts, json.RawMessage, error) {
 	root, err := decode(b)
 	if err != nil {
@@ -117,24 +117,24 @@ const MaxModules = 512
 const (
 	maxNICs  = 512
 	maxDisks = 1024
-	// of one disk: GPT has 128 partitions
+	// per disk; GPT allows 128 partitions
 	maxContents = 256
 	maxWord     = 1024 // bytes
 )
 
-// cards collects the addresses of physical NICs, the one with the tag of the
-// network that it booted from, and what a SmartOS machine calls each. An
-// aggregation has the address of one of its ports, so it adds none.
+// readNICs sets the MAC addresses and SmartOS tags of the physical NICs. The NIC that
+// has the given tag is the boot NIC. Link aggregations are ignored, because each uses
+// the address of one of its ports.
 func (f *Facts) cards(r, nics *reader, tag string) {
 	if len(nics.object) > maxNICs {
-		r.wrong("Network Interfaces", "a machine has %d at most", maxNICs)
+		r.wrong("Network Interfaces", "must have at most %d entries", maxNICs)
 		return
 	}
 	for _, name := range slices.Sorted(maps.Keys(nics.object)) {
 		nic := nics.child(name)
 		spelled := nic.text("MAC Address")
 		mac, err := api.ParseMAC(spelled)
-		if spelled != "" && err != nil && !errors.Is(err, api.ErrNotNICAddress) { // a card that was given none yet says zeros
+		if spelled != "" && err != nil && !errors.Is(err, api.ErrNotNICAddress) { // a NIC without an assigned address reports zeros
 			nic.wrong("MAC Address", "%v", err)
 		}
 		if err != nil {
@@ -159,19 +159,19 @@ func (f *Facts) cards(r, nics *reader, tag string) {
 	f.MACs = slices.Compact(f.MACs)
 }
 
-// scsiName is a SmartOS device name that has the disk's WWN in it.
+// scsiName matches a SmartOS device name that contains the disk's WWN.
 var scsiName = regexp.MustCompile(`^c\d+t([0-9A-F]{16})d\d+$`)
 
 func stockDisks(r *reader, disks *reader) []api.Disk {
 	if len(disks.object) > maxDisks {
-		r.wrong("Disks", "a machine has %d at most", maxDisks)
+		r.wrong("Disks", "must have at most %d entries", maxDisks)
 		return nil
 	}
 	var all []api.Disk
 	for _, name := range slices.Sorted(maps.Keys(disks.object)) {
 		gb := disks.child(name).number("Size in GB")
 		if gb < 0 || gb > 1<<33 {
-			disks.wrong(name, "a size of %d GB cannot be", gb)
+			disks.wrong(name, "invalid size %d GB", gb)
 			continue
 		}
 		d := api.Disk{Path: name, Size: gb * 1e9}
@@ -188,7 +188,7 @@ func stockDisks(r *reader, disks *reader) []api.Disk {
 	return all
 }
 
-// ours reads the part that only our own host sends.
+// readAgentFields reads the "Muster" object, which only muster-host sends.
 func (f *Facts) ours(r, m *reader) {
 	f.PublicKey, f.Version, f.Firmware = m.text("public_key"), m.text("version"), m.text("firmware")
 	f.RootMiB = m.number("root_mib")
@@ -227,29 +227,28 @@ func (f *Facts) ours(r, m *reader) {
 	}
 }
 
-// ParseDisks reads a JSON array of disks, as a survey prints it.
+// ParseDisks decodes and validates a JSON array of disks, as printed by a survey.
 func ParseDisks(b []byte) ([]api.Disk, error) {
 	if len(b) > maxBytes {
-		return nil, fmt.Errorf("a list of disks has %d bytes at most", maxBytes)
+		return nil, fmt.Errorf("disk list exceeds %d bytes", maxBytes)
 	}
 	var ds []api.Disk
 	if err := json.Unmarshal(b, &ds); err != nil {
-		return nil, fmt.Errorf("not a list of disks: %w", err)
+		return nil, fmt.Errorf("invalid disk list: %w", err)
 	}
 	return ds, CheckDisks(ds)
 }
 
-// CheckDisks tells what is wrong with a list of disks, wherever it comes from;
-// nil: nothing. What a machine says is written down, shown and compared, so it
-// must be short and printable. Whoever can announce a list can be surveyed and
-// refreshed with it: there is no other check.
+// CheckDisks validates a list of disks from any source. The values are stored,
+// displayed and compared, so they must be short and printable. Announcements, surveys
+// and refreshes all use only this check, so a list accepted by one is accepted by all.
 func CheckDisks(ds []api.Disk) error {
 	if len(ds) > maxDisks {
-		return fmt.Errorf("%d disks are more than the %d that a machine may have", len(ds), maxDisks)
+		return fmt.Errorf("%d disks exceed the limit of %d per machine", len(ds), maxDisks)
 	}
 	for i, d := range ds {
 		if d.Path == "" || d.Size < 0 || len(d.Contents) > maxContents || len(d.Paths) > maxContents {
-			return fmt.Errorf("disk %d (%.40q) needs a path, a size, and no more than %d contents and paths", i, d.Path, maxContents)
+			return fmt.Errorf("disk %d (%.40q) must have a path, a non-negative size, and at most %d contents and paths", i, d.Path, maxContents)
 		}
 		words := append([]string{d.Path, d.Vendor, d.Model, d.Serial, d.WWN, d.Transport}, d.Paths...)
 		for _, c := range d.Contents {
@@ -257,15 +256,15 @@ func CheckDisks(ds []api.Disk) error {
 		}
 		for _, w := range words {
 			if len(w) > maxWord || !utf8.ValidString(w) || strings.ContainsFunc(w, func(r rune) bool { return !unicode.IsPrint(r) }) {
-				return fmt.Errorf("disk %d (%.40q) is described with %.40q, which is longer than %d bytes or cannot be printed", i, d.Path, w, maxWord)
+				return fmt.Errorf("disk %d (%.40q): value %.40q is longer than %d bytes or not printable", i, d.Path, w, maxWord)
 			}
 		}
 	}
 	return nil
 }
 
-// Sysinfo spells facts as the announcement carries them: the keys of a stock
-// agent, and one more of ours.
+// Sysinfo encodes the facts for an announcement: the keys of a stock SmartOS agent,
+// plus "Muster".
 func (f Facts) Sysinfo() json.RawMessage {
 	nics, disks := map[string]any{}, map[string]any{}
 	for i, mac := range f.MACs {
@@ -290,12 +289,12 @@ func (f Facts) Sysinfo() json.RawMessage {
 		"Muster": f.own(),
 	})
 	if err != nil {
-		panic("inventory: facts are plain data: " + err.Error())
+		panic("inventory: cannot encode facts: " + err.Error())
 	}
 	return b
 }
 
-// own is what only our own host says.
+// agentFields returns the "Muster" object, which only muster-host sends.
 func (f Facts) own() map[string]any {
 	own := map[string]any{"public_key": f.PublicKey, "version": f.Version, "macs": f.MACs, "boot_mac": f.AdminMAC, "firmware": f.Firmware, "disks": f.Disks}
 	if f.RootMiB > 0 {
@@ -310,9 +309,8 @@ func (f Facts) own() map[string]any {
 	return own
 }
 
-// Extend adds to a stock agent's object what only our own host says, under the
-// UUID of the facts, and strikes the secrets out. Errors are *api.Problem,
-// invalid.
+// Extend adds the UUID and the muster-host fields of f to a stock agent's sysinfo
+// object, and redacts secrets. Errors are *api.Problem with the code invalid.
 func Extend(sysinfo []byte, f Facts) (json.RawMessage, error) {
 	root, err := decode(sysinfo)
 	if err != nil {
@@ -326,7 +324,7 @@ func Extend(sysinfo []byte, f Facts) (json.RawMessage, error) {
 	return Redact(b)
 }
 
-// Rename gives a sysinfo object another UUID, or its first one.
+// SetUUID returns the sysinfo object with its UUID set to uuid.
 func Rename(sysinfo []byte, uuid string) (json.RawMessage, error) {
 	root, err := decode(sysinfo)
 	if err != nil {

@@ -34,12 +34,13 @@ func samples(t testing.TB) map[string]json.RawMessage {
 	return all
 }
 
-// What the stock agents' objects come to, facts and redacted form.
+// TestStockSysinfo checks the facts and the redacted form of stock SmartOS agents'
+// objects.
 func TestStockSysinfo(t *testing.T) {
 	out := map[string]any{}
 	for name, s := range samples(t) {
 		f, err := inventory.Parse(s)
-		if err != nil { // two samples lack a UUID; they get one
+		if err != nil { // two samples have no UUID, so add one
 			if !strings.Contains(err.Error(), "sysinfo.UUID") {
 				t.Errorf("%s: %v", name, err)
 			}
@@ -88,8 +89,7 @@ func TestOurOwnSysinfoComesBack(t *testing.T) {
 	}
 }
 
-// TestWhatIsAnnouncedCanBeSurveyed: one limit holds for both ways in which disks
-// come in.
+// Announcements and surveys must apply the same limits to disks.
 func TestWhatIsAnnouncedCanBeSurveyed(t *testing.T) {
 	many := func(n int) (ds []api.Disk) {
 		for i := range n {
@@ -107,7 +107,7 @@ func TestWhatIsAnnouncedCanBeSurveyed(t *testing.T) {
 		"1024":                     {many(1024), true},
 		"1025":                     {many(1025), false},
 		"a long model":             {one(api.Disk{Path: "a", Model: strings.Repeat("m", 1024)}), true},
-		"too long a model":         {one(api.Disk{Path: "a", Model: strings.Repeat("m", 1025)}), false},
+		"model too long":           {one(api.Disk{Path: "a", Model: strings.Repeat("m", 1025)}), false},
 		"no path":                  {one(api.Disk{Size: 1}), false},
 		"a negative size":          {one(api.Disk{Path: "a", Size: -1}), false},
 		"128 partitions":           {one(api.Disk{Path: "a", Contents: make([]api.Content, 128)}), true},
@@ -160,7 +160,7 @@ func TestBadSysinfoNamesTheField(t *testing.T) {
 		_, err := inventory.Parse([]byte(c.in))
 		p, ok := err.(*api.Problem)
 		if !ok || p.Code != api.CodeInvalid || len(p.Errors) != 1 || p.Errors[0].Field != c.field {
-			t.Errorf("%.60q: got %v, want a word about %s", c.in, err, c.field)
+			t.Errorf("%.60q: got %v, want an error for field %s", c.in, err, c.field)
 		}
 	}
 }
@@ -190,14 +190,14 @@ func TestRealSerial(t *testing.T) {
 func TestSharedUUIDs(t *testing.T) {
 	for _, s := range []string{"00020003-0004-0005-0006-000700080009", "03000200-0400-0500-0006-000700080009"} {
 		if !inventory.SharedUUID(s) {
-			t.Errorf("%s is on many boards", s)
+			t.Errorf("SharedUUID(%s) = false, want true", s)
 		}
 	}
 	if inventory.SharedUUID(uuid) || inventory.SharedUUID("00000000-0000-0000-0000-ac1f6b2c3d0a") {
-		t.Error("a UUID with the MAC in its tail is as good as any")
+		t.Error("a unique UUID, or one that ends in the MAC address, is treated as shared")
 	}
 	if got := api.SwapUUID(uuid); got != "33221100-5544-7766-8899-aabbccddeea1" || api.SwapUUID(got) != uuid {
-		t.Errorf("swapped to %s", got)
+		t.Errorf("SwapUUID returned %s", got)
 	}
 }
 
@@ -209,15 +209,15 @@ func TestJudge(t *testing.T) {
 		change func(k, n *inventory.Evidence)
 		want   inventory.Outcome
 	}{
-		{"the same again", func(k, n *inventory.Evidence) {}, inventory.Same},
+		{"unchanged", func(k, n *inventory.Evidence) {}, inventory.Same},
 		{"UUID in the other byte order", func(k, n *inventory.Evidence) { n.UUID = api.SwapUUID(uuid) }, inventory.Same},
-		{"new NIC beside the old", func(k, n *inventory.Evidence) { n.MACs = []string{"c", "a"} }, inventory.Same},
+		{"NIC added", func(k, n *inventory.Evidence) { n.MACs = []string{"c", "a"} }, inventory.Same},
 		{"all disks new", func(k, n *inventory.Evidence) { n.Disks = []string{"x"} }, inventory.Same},
 		{"NICs replaced", func(k, n *inventory.Evidence) { n.MACs = []string{"c"} }, inventory.Same},
 		{"no serials", func(k, n *inventory.Evidence) { k.Serial, n.Serial = "", "" }, inventory.Same},
-		{"nothing but UUID", func(k, n *inventory.Evidence) { *k = inventory.Evidence{UUID: uuid} }, inventory.Same},
-		{"another board with one UUID", func(k, n *inventory.Evidence) { n.Serial, n.MACs, n.Disks = "S2", []string{"c"}, []string{"x"} }, inventory.Conflict},
-		{"blade of one chassis", func(k, n *inventory.Evidence) { n.MACs, n.Disks = []string{"c"}, []string{"x"} }, inventory.Conflict},
+		{"UUID only", func(k, n *inventory.Evidence) { *k = inventory.Evidence{UUID: uuid} }, inventory.Same},
+		{"different board with the same UUID", func(k, n *inventory.Evidence) { n.Serial, n.MACs, n.Disks = "S2", []string{"c"}, []string{"x"} }, inventory.Conflict},
+		{"blade in the same chassis", func(k, n *inventory.Evidence) { n.MACs, n.Disks = []string{"c"}, []string{"x"} }, inventory.Conflict},
 		{"disks moved, same UUID from the stamp", func(k, n *inventory.Evidence) { n.Serial, n.MACs = "S2", []string{"c"} }, inventory.Conflict},
 		{"clone without serial", func(k, n *inventory.Evidence) { n.Serial, n.MACs = "", []string{"c"} }, inventory.Conflict},
 		{"clone without serial and NICs", func(k, n *inventory.Evidence) { n.Serial, n.MACs, n.Disks = "", nil, []string{"x"} }, inventory.Conflict},
@@ -228,14 +228,14 @@ func TestJudge(t *testing.T) {
 		{"disks in another machine", func(k, n *inventory.Evidence) {
 			n.UUID, n.Serial, n.MACs = "11111111-0000-0000-0000-000000000001", "S2", []string{"c"}
 		}, inventory.Conflict},
-		{"one disk of it in another machine", func(k, n *inventory.Evidence) {
+		{"one disk in another machine", func(k, n *inventory.Evidence) {
 			n.UUID, n.Serial, n.MACs, n.Disks = "11111111-0000-0000-0000-000000000001", "S2", []string{"c"}, []string{"d", "x"}
 		}, inventory.New},
 		{"default UUID, another board", func(k, n *inventory.Evidence) { k.UUID, n.UUID, n.MACs, n.Disks = shared, shared, []string{"c"}, nil }, inventory.Conflict},
 		{"default UUID, same board", func(k, n *inventory.Evidence) { k.UUID, n.UUID = shared, shared }, inventory.Same},
 		{"same key", func(k, n *inventory.Evidence) { k.Key, n.Key = "k", "k" }, inventory.Same},
 		{"new key", func(k, n *inventory.Evidence) { k.Key, n.Key = "k", "l" }, inventory.SameHardwareNewKey},
-		{"no key shown", func(k, n *inventory.Evidence) { k.Key = "k" }, inventory.Same},
+		{"no key presented", func(k, n *inventory.Evidence) { k.Key = "k" }, inventory.Same},
 		{"key on other hardware", func(k, n *inventory.Evidence) {
 			k.Key, n.Key, n.UUID, n.MACs = "k", "k", "11111111-0000-0000-0000-000000000001", []string{"c"}
 		}, inventory.SameKeyNewHardware},
@@ -248,8 +248,8 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// Judging never panics, always gives a reason, and is blind to which of the two
-// was there first.
+// Judge must never panic, must always give a reason, and must reach the same outcome
+// with its arguments swapped.
 func TestJudgeIsTotalAndSymmetric(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		draw := func(label string) inventory.Evidence {
@@ -282,7 +282,7 @@ func TestEvidenceLeavesOutWhatTellsNothing(t *testing.T) {
 	}
 	r := api.Registration{ServerUUID: f.UUID, Serial: f.Serial, MACs: f.MACs, Disks: f.Disks}
 	if fmt.Sprint(inventory.BuiltinShared().EvidenceOf(r)) != fmt.Sprint(e) {
-		t.Error("a registration has other evidence than the facts it came from")
+		t.Error("a registration's evidence differs from that of its facts")
 	}
 }
 
@@ -299,12 +299,12 @@ func FuzzParse(f *testing.F) {
 		facts, err := inventory.Parse(b)
 		if err != nil {
 			if !api.IsCode(err, api.CodeInvalid) {
-				t.Errorf("%v is no refusal of input", err)
+				t.Errorf("got %v, want an invalid-input error", err)
 			}
 			return
 		}
 		if _, err := inventory.Redact(b); err != nil {
-			t.Errorf("understood, and cannot be redacted: %v", err)
+			t.Errorf("Parse succeeded but Redact failed: %v", err)
 		}
 		again, err := inventory.Parse(facts.Sysinfo())
 		if err != nil || again.UUID != facts.UUID || again.Serial != facts.Serial || !slices.Equal(again.MACs, facts.MACs) {

@@ -8,26 +8,26 @@ import (
 	"muster.internal/api"
 )
 
-// Evidence is what tells one machine from another.
+// Evidence holds the values that distinguish one machine from another.
 type Evidence struct {
 	UUID string
-	// SharedUUID says that this UUID is on many boards.
+	// SharedUUID is true if many boards have this UUID.
 	SharedUUID bool
-	Serial     string   // without placeholders
-	MACs       []string // permanent ones, without shared ones
-	Disks      []string // identities
-	// Stamps are the UUIDs of the machines that the pools on the disks were
-	// made for.
+	Serial     string   // empty if a placeholder
+	MACs       []string // permanent addresses, excluding shared ones
+	Disks      []string // disk identities
+	// Stamps lists the UUIDs of the machines that the pools on the disks were created
+	// for.
 	Stamps []string
-	// Key names the credential with which the machine showed that it is a node;
-	// empty for one that has none yet.
+	// Key identifies the node credential that the machine authenticated with. It is
+	// empty if the machine has none yet.
 	Key string
 }
 
-// Evidence draws the evidence from what a machine said of itself.
+// Evidence returns the identifying values in f, ignoring those shared by many machines.
 func (f Facts) Evidence() Evidence { return builtin.Evidence(f) }
 
-// Outcome is a judgement's name.
+// An Outcome is the result of comparing two machines' evidence.
 type Outcome string
 
 const (
@@ -38,27 +38,27 @@ const (
 	New                Outcome = "new"
 )
 
-// A Verdict is an outcome with its reason, for people. A conflict has a case,
-// which says what can be done about it.
+// A Verdict is an outcome with a human-readable reason. For a conflict, Case determines
+// how an operator can resolve it.
 type Verdict struct {
 	Outcome Outcome
 	Case    Case
 	Reason  string
 }
 
-// relation is how one kind of evidence compares.
+// A relation is the result of comparing one kind of evidence.
 type relation string
 
 const (
 	agrees   relation = "agrees"
 	differs  relation = "differs"
-	missing  relation = "missing" // one side has none
-	whole    relation = "whole"   // agrees, in every member: fits where agrees does, too
-	whatever relation = ""        // in a rule only
+	missing  relation = "missing" // one side has no value
+	whole    relation = "whole"   // all members agree; also satisfies agrees
+	whatever relation = ""        // wildcard, used only in rules
 )
 
-// A rule names what must hold of UUID, serial, MACs and disks. The first that
-// fits decides; the last fits always.
+// A rule maps the relations of UUID, serial number, MACs and disks to an outcome. The
+// first matching rule wins. The last rule for each UUID relation always matches.
 type rule struct {
 	uuid, serial, macs, disks relation
 	outcome                   Outcome
@@ -67,36 +67,36 @@ type rule struct {
 }
 
 var rules = []rule{
-	// One UUID: what else agrees?
-	{agrees, agrees, agrees, whatever, Same, "", "UUID, serial number and a NIC are the same"},
-	{agrees, agrees, differs, agrees, Same, "", "UUID, serial number and a disk are the same; its NICs were replaced"},
-	{agrees, differs, agrees, agrees, Same, "", "UUID, a NIC and a disk are the same, though the serial number is another"},
-	{agrees, agrees, missing, whatever, Same, "", "UUID and serial number are the same"},
-	{agrees, missing, agrees, whatever, Same, "", "UUID and a NIC are the same"},
-	{agrees, missing, missing, agrees, Same, "", "UUID and a disk are the same"},
-	{agrees, missing, missing, missing, Same, "", "the UUID is the same and nothing speaks against it"},
-	{agrees, agrees, differs, whatever, Conflict, OneChassis, "UUID and serial number are the same, but no NIC and no disk is: some vendors give a whole chassis one identity"},
-	{agrees, differs, agrees, whatever, Conflict, SerialChanged, "UUID and a NIC are the same, but the serial number is another"},
-	{agrees, differs, whatever, agrees, Conflict, DisksMoved, "the UUID and a disk are the same, but serial number and NICs are others: its disks may have moved to another machine"},
-	{agrees, differs, whatever, whatever, Conflict, OneUUID, "the UUID is the same, but the serial number is another"},
-	{agrees, whatever, differs, whatever, Conflict, OneUUID, "the UUID is the same, but no NIC is"},
-	{agrees, whatever, whatever, whatever, Conflict, OneUUID, "the UUID is the same, but no disk is"},
-	// Another UUID.
-	{differs, agrees, agrees, whatever, Conflict, UUIDChanged, "serial number and a NIC are the same, but the UUID is another: its firmware or BMC was changed"},
-	{differs, missing, agrees, agrees, Conflict, UUIDChanged, "a NIC and a disk are the same, but the UUID is another: its firmware or BMC was changed"},
-	{differs, differs, agrees, agrees, Conflict, BoardSwapped, "a NIC and a disk are the same, but UUID and serial number are others: its board was replaced"},
-	{differs, whatever, agrees, whatever, Conflict, NICMoved, "a NIC is the same, but the UUID is another: the card or dongle moved, or two machines have one MAC address"},
-	{differs, agrees, whatever, agrees, Conflict, UUIDChanged, "serial number and a disk are the same, but the UUID is another"},
-	{differs, whatever, whatever, whole, Conflict, BoardSwapped, "its disks are the same, but the UUID is another: its board was replaced, its disks moved, or two virtual machines see one disk"},
-	{differs, whatever, whatever, whatever, New, "", "the UUID is another and no NIC is shared"},
-	// A UUID that says nothing.
-	{missing, whatever, agrees, whatever, Same, "", "a NIC is the same (the UUID is a vendor's default and says nothing)"},
-	{missing, agrees, whatever, agrees, Same, "", "serial number and a disk are the same (the UUID is a vendor's default and says nothing)"},
-	{missing, whatever, whatever, whatever, Conflict, DefaultUUID, "the UUID is a vendor's default that many boards share, and no NIC is the same: give the machine a UUID of its own in its firmware"},
+	// Same UUID.
+	{agrees, agrees, agrees, whatever, Same, "", "the UUID, serial number and a NIC match"},
+	{agrees, agrees, differs, agrees, Same, "", "the UUID, serial number and a disk match; the NICs were replaced"},
+	{agrees, differs, agrees, agrees, Same, "", "the UUID, a NIC and a disk match, although the serial number differs"},
+	{agrees, agrees, missing, whatever, Same, "", "the UUID and serial number match"},
+	{agrees, missing, agrees, whatever, Same, "", "the UUID and a NIC match"},
+	{agrees, missing, missing, agrees, Same, "", "the UUID and a disk match"},
+	{agrees, missing, missing, missing, Same, "", "the UUID matches and no other evidence conflicts"},
+	{agrees, agrees, differs, whatever, Conflict, OneChassis, "the UUID and serial number match, but no NIC or disk does: some vendors give all blades in a chassis the same identity"},
+	{agrees, differs, agrees, whatever, Conflict, SerialChanged, "the UUID and a NIC match, but the serial number differs"},
+	{agrees, differs, whatever, agrees, Conflict, DisksMoved, "the UUID and a disk match, but the serial number and NICs differ: the disks may have moved to another machine"},
+	{agrees, differs, whatever, whatever, Conflict, OneUUID, "the UUID matches, but the serial number differs"},
+	{agrees, whatever, differs, whatever, Conflict, OneUUID, "the UUID matches, but no NIC does"},
+	{agrees, whatever, whatever, whatever, Conflict, OneUUID, "the UUID matches, but no disk does"},
+	// Different UUID.
+	{differs, agrees, agrees, whatever, Conflict, UUIDChanged, "the serial number and a NIC match, but the UUID differs: the firmware or BMC was changed"},
+	{differs, missing, agrees, agrees, Conflict, UUIDChanged, "a NIC and a disk match, but the UUID differs: the firmware or BMC was changed"},
+	{differs, differs, agrees, agrees, Conflict, BoardSwapped, "a NIC and a disk match, but the UUID and serial number differ: the board was replaced"},
+	{differs, whatever, agrees, whatever, Conflict, NICMoved, "a NIC matches, but the UUID differs: the NIC or USB adapter was moved, or two machines have the same MAC address"},
+	{differs, agrees, whatever, agrees, Conflict, UUIDChanged, "the serial number and a disk match, but the UUID differs"},
+	{differs, whatever, whatever, whole, Conflict, BoardSwapped, "all disks match, but the UUID differs: the board was replaced, the disks were moved, or two virtual machines share a disk"},
+	{differs, whatever, whatever, whatever, New, "", "the UUID differs and no NIC matches"},
+	// Missing or shared UUID.
+	{missing, whatever, agrees, whatever, Same, "", "a NIC matches (the UUID is a vendor default and is ignored)"},
+	{missing, agrees, whatever, agrees, Same, "", "the serial number and a disk match (the UUID is a vendor default and is ignored)"},
+	{missing, whatever, whatever, whatever, Conflict, DefaultUUID, "the UUID is a vendor default shared by many boards, and no NIC matches: set a unique UUID in the machine's firmware"},
 }
 
-// Judge says whether newcomer is the machine that is known. It never decides
-// by a sum of weights: one named rule fits, and gives the reason.
+// Judge decides whether candidate is the known machine. It uses no weighted score: a
+// single rule matches and supplies the reason.
 func Judge(known, newcomer Evidence) Verdict {
 	v := judgeHardware(known, newcomer)
 	if known.Key == "" || newcomer.Key == "" {
@@ -105,9 +105,9 @@ func Judge(known, newcomer Evidence) Verdict {
 	sameKey := known.Key == newcomer.Key
 	switch {
 	case sameKey && v.Outcome != Same:
-		return Verdict{SameKeyNewHardware, KeyMoved, "it holds this node's credential, but " + v.Reason}
+		return Verdict{SameKeyNewHardware, KeyMoved, "it has this node's credential, but " + v.Reason}
 	case !sameKey && v.Outcome == Same:
-		return Verdict{SameHardwareNewKey, "", v.Reason + "; its credential is another"}
+		return Verdict{SameHardwareNewKey, "", v.Reason + "; its credential differs"}
 	}
 	return v
 }
@@ -122,14 +122,14 @@ func judgeHardware(a, b Evidence) Verdict {
 			return Verdict{r.outcome, r.kind, r.why + details(a, b, serial, mac, disk)}
 		}
 	}
-	panic("inventory: the last rule of each UUID relation fits always")
+	panic("inventory: no identity rule matched")
 }
 
 func fits(want, have relation) bool {
 	return want == whatever || want == have || want == agrees && have == whole
 }
 
-// details quotes the evidence, so that people can look it up.
+// describeEvidence formats the relevant values, so that an operator can look them up.
 func details(a, b Evidence, serial relation, mac, disk string) string {
 	var parts []string
 	if serial == differs {
@@ -159,8 +159,8 @@ func compareUUIDs(a, b Evidence) relation {
 	return agrees
 }
 
-// compareDisks takes a pool that was made for the other machine for all of its
-// disks.
+// compareDisks compares the sets of disks. A pool stamped with the other machine's UUID
+// counts as a match of all disks.
 func compareDisks(a, b Evidence) (relation, string) {
 	for _, p := range [][2]Evidence{{a, b}, {b, a}} {
 		for _, s := range p[1].Stamps {
@@ -190,7 +190,7 @@ func compareTexts(a, b string) relation {
 	return differs
 }
 
-// compareSets returns the first common member, too.
+// compareSets returns the relation of two sets and their first common member.
 func compareSets(a, b []string) (relation, string) {
 	if len(a) == 0 || len(b) == 0 {
 		return missing, ""

@@ -9,27 +9,27 @@ import (
 	"muster.internal/api"
 )
 
-// A Pool is a node's own pool as its host finds it now: its disks in groups, each
-// of which holds its data by itself.
+// A Pool is the current state of a node's storage pool, as reported by its agent. Its
+// disks form groups, each with its own redundancy.
 type Pool struct {
 	Kind   api.PoolKind `json:"kind"`
 	GUID   string       `json:"guid"`
 	Groups []PoolGroup  `json:"groups"`
-	// Busy is why its redundancy is not to be counted on for now: data is being
-	// copied. Damaged is what the pool says of data that it has lost.
+	// Busy, if set, describes a data copy in progress, during which redundancy cannot
+	// be relied on. Damaged, if set, is the pool's report of lost data.
 	Busy    string `json:"busy,omitempty"`
 	Damaged string `json:"damaged,omitempty"`
 }
 
-// A PoolGroup is one of a pool's groups of disks.
+// A PoolGroup is a redundancy group of disks, such as a ZFS vdev.
 type PoolGroup struct {
-	Type string `json:"type"` // disk, mirror, raidz1 …; log, cache, spare, which hold no data
-	// Bears is how many of its disks can be missing without a loss.
+	Type string `json:"type"` // disk, mirror, raidz1, ...; or log, cache or spare, which store no data
+	// FaultTolerance is the number of disks that can be missing without data loss.
 	Bears int `json:"bears"`
-	// Least, if any, is the fewest disks that it can be made of: a disk that is taken
-	// out is emptied onto the others first, as btrfs does.
+	// MinDisks, if nonzero, is the minimum size of a group that moves a disk's data to
+	// the other disks before removing it, as btrfs does.
 	Least int `json:"least,omitempty"`
-	// Uneven: what was written while a disk was missing is spread more weakly than
+	// Uneven is true if data written while a disk was missing has less redundancy than
 	// the rest.
 	Uneven  bool         `json:"uneven,omitempty"`
 	Members []PoolMember `json:"members"`
@@ -37,29 +37,30 @@ type PoolGroup struct {
 
 // A PoolMember is one disk of a pool.
 type PoolMember struct {
-	Identity string      `json:"identity,omitempty"` // empty: no disk here is it
-	Name     string      `json:"name"`               // as the pool calls it
+	Identity string      `json:"identity,omitempty"` // empty if no identifiable attached disk matches
+	Name     string      `json:"name"`               // the pool's name for the disk
 	State    MemberState `json:"state"`
-	// Newcomer: it is taking another's place, and does not hold its data yet.
+	// Incoming is true if the disk is replacing another and does not have all its data
+	// yet.
 	Newcomer bool `json:"newcomer,omitempty"`
 }
 
-// A MemberState is what a pool makes of one of its disks.
+// A MemberState is the state of a disk according to its pool.
 type MemberState string
 
 const (
 	MemberOnline  MemberState = "online"
-	MemberOffline MemberState = "offline" // it was taken out, and its place is kept
-	MemberFailing MemberState = "failing" // it is there, and the pool does not rely on it
+	MemberOffline MemberState = "offline" // taken offline; the pool keeps its slot
+	MemberFailing MemberState = "failing" // attached, but the pool does not rely on it
 	MemberAbsent  MemberState = "absent"
 )
 
-// Auxiliary tells whether the pool holds no data there.
+// Auxiliary reports whether the group stores no pool data.
 func (g *PoolGroup) Auxiliary() bool {
 	return g.Type == "log" || g.Type == "cache" || g.Type == "spare"
 }
 
-// places is how many disks it is made of.
+// countSlots returns the number of disks in the group, excluding incoming replacements.
 func (g *PoolGroup) places() (n int) {
 	for _, m := range g.Members {
 		if !m.Newcomer {
@@ -69,7 +70,8 @@ func (g *PoolGroup) places() (n int) {
 	return n
 }
 
-// lacking is how many of its disks do not hold what they should.
+// countUnavailable returns the number of disks that are not online, excluding incoming
+// replacements.
 func (g *PoolGroup) lacking() (n int) {
 	for _, m := range g.Members {
 		if m.State != MemberOnline && !m.Newcomer {
@@ -79,10 +81,10 @@ func (g *PoolGroup) lacking() (n int) {
 	return n
 }
 
-// Readable tells whether all of a group's data is there.
+// Readable reports whether all of the group's data is available.
 func (g *PoolGroup) Readable() bool { return g.Auxiliary() || g.lacking() <= g.Bears }
 
-// Find is the place of a disk in the pool, or nil.
+// Find returns the group and member with the given disk identity, or nil, nil.
 func (p *Pool) Find(identity string) (*PoolGroup, *PoolMember) {
 	for i := range p.Groups {
 		g := &p.Groups[i]
@@ -95,28 +97,29 @@ func (p *Pool) Find(identity string) (*PoolGroup, *PoolMember) {
 	return nil, nil
 }
 
-// Uses tells whether the pool reads or writes a disk.
+// Uses reports whether the pool reads or writes the disk.
 func (p *Pool) Uses(identity string) bool {
 	_, m := p.Find(identity)
 	return m != nil && m.State != MemberOffline && m.State != MemberAbsent
 }
 
-// Holds tells whether a disk is a whole member: all that it should hold is on it.
+// IsSynced reports whether the disk is an online member that has all its data.
 func (p *Pool) Holds(identity string) bool {
 	g, m := p.Find(identity)
 	return m != nil && m.State == MemberOnline && !m.Newcomer && !g.Uneven
 }
 
-// TookPlace tells whether a disk that was to take the place of an old one has: the pool
-// counts on it, and there is no way back to the other.
+// HasReplaced reports whether the disk has finished replacing old. From then on the
+// pool depends on it, and the replacement cannot be reverted.
 func (p *Pool) TookPlace(identity, old string) bool {
 	_, m := p.Find(identity)
 	return m != nil && !m.Newcomer && !p.Uses(old)
 }
 
-// Place is the group and the member whose place another disk is to take: the disk
-// itself, or one that is missing. Nobody can tell which of those it was, which makes no
-// difference within one group; among several there is no place.
+// FindSlot returns the group and member that a replacement for the disk would take
+// over: the disk itself if the pool lists it, or else a missing member. Missing members
+// cannot be told apart. That does not matter within one group, but if several groups
+// have one, FindSlot returns nil, nil.
 func (p *Pool) Place(identity string) (*PoolGroup, *PoolMember) {
 	if g, m := p.Find(identity); m != nil {
 		return g, m
@@ -127,7 +130,7 @@ func (p *Pool) Place(identity string) (*PoolGroup, *PoolMember) {
 	return nil, nil
 }
 
-// short are the groups that miss a disk which another could stand for.
+// incompleteGroups returns the groups that have a missing disk that could be replaced.
 func (p *Pool) short() (all []*PoolGroup) {
 	for i := range p.Groups {
 		if g := &p.Groups[i]; g.missing() != nil && !g.keepsNothing() {
@@ -139,11 +142,11 @@ func (p *Pool) short() (all []*PoolGroup) {
 
 func (g *PoolGroup) keepsNothing() bool { return g.Type == "cache" || g.Type == "spare" }
 
-// missing is the first of its members that no disk here is, or nil.
+// firstMissing returns the first member that matches no attached disk, or nil.
 func (g *PoolGroup) missing() *PoolMember {
 	for k := range g.Members {
 		m := &g.Members[k]
-		unused := m.State == MemberAbsent || m.State == MemberOffline // one that is used may have no identity, too
+		unused := m.State == MemberAbsent || m.State == MemberOffline // a disk in use may also lack an identity
 		if unused && m.Identity == "" && !m.Newcomer {
 			return m
 		}
@@ -151,18 +154,19 @@ func (g *PoolGroup) missing() *PoolMember {
 	return nil
 }
 
-// Replaceable says why no other disk can take the place of this one; empty: one can.
+// ReplacementBlocker returns the reason why the disk cannot be replaced, or "" if it
+// can.
 func (p *Pool) Replaceable(identity string) string {
 	if why := cmp.Or(p.unreadable(), p.twins(identity)); why != "" {
 		return why
 	}
 	switch g, m := p.Place(identity); {
 	case m == nil && len(p.short()) > 1:
-		return fmt.Sprintf("%d groups of its pool miss a disk, and nobody can tell which it was of: plug it in again, or make the others whole at the machine (zpool status, zpool replace)", len(p.short()))
+		return fmt.Sprintf("%d groups in its pool are missing a disk, so its group is unknown; reconnect the disk, or repair the other groups on the machine (zpool status, zpool replace)", len(p.short()))
 	case m == nil:
-		return "its pool does not use it, and misses no disk"
+		return "its pool does not use it and is not missing a disk"
 	case g.keepsNothing():
-		return "its pool keeps nothing on a " + g.Type + " disk: take it out (muster disk graceful-remove)"
+		return "its pool stores no data on a " + g.Type + " disk; remove it with \"muster disk graceful-remove\""
 	}
 	return ""
 }
@@ -170,14 +174,14 @@ func (p *Pool) Replaceable(identity string) string {
 func (p *Pool) unreadable() string {
 	for i := range p.Groups {
 		if g := &p.Groups[i]; !g.Readable() {
-			return fmt.Sprintf("of its pool's %s only %s: not all of its data can be read as it is", g.describe(), g.present())
+			return fmt.Sprintf("in its pool's %s only %s, so some data is already unreadable", g.describe(), g.present())
 		}
 	}
 	return ""
 }
 
-// twins says that an identity is that of several disks, so that nobody can tell which
-// is meant. A spare in use is listed twice, and is one.
+// ambiguityReason returns a reason if several pool members have the identity, or ""
+// otherwise. A spare in use is listed twice but counts once.
 func (p *Pool) twins(identity string) string {
 	n := 0
 	for i := range p.Groups {
@@ -190,35 +194,35 @@ func (p *Pool) twins(identity string) string {
 	if n < 2 {
 		return ""
 	}
-	return fmt.Sprintf("%d disks of its pool have its identity, and nobody can tell which is meant", n)
+	return fmt.Sprintf("%d disks in its pool have the same identity and cannot be told apart", n)
 }
 
-// Cost says what a pool is once a disk has left it that it can do without; empty:
-// nothing changes.
+// RemovalImpact describes the state of the pool after the disk is removed, assuming
+// that removal is allowed. It returns "" if nothing changes.
 func (p *Pool) Cost(identity string) string {
 	g, m := p.Find(identity)
 	switch {
 	case !p.Uses(identity) || m.Newcomer:
 		return ""
 	case g.Auxiliary():
-		return fmt.Sprintf("its pool is without this %s; all data stays where it is", g.Type)
+		return fmt.Sprintf("its pool loses this %s disk; no data is moved", g.Type)
 	case g.Least > 0:
-		return fmt.Sprintf("what is on it is copied to the other disks of its pool's %s first, which have less room for it; the pool stays whole", g.describe())
+		return fmt.Sprintf("its data is first copied to the other disks in its pool's %s, reducing free space; the pool stays healthy", g.describe())
 	}
 	bears := g.Bears - g.lacking()
 	if m.State == MemberOnline {
 		bears--
 	}
-	more := "one more lost, and data is lost"
+	more := "one more disk failure would lose data"
 	if bears > 0 {
-		more = fmt.Sprintf("it bears the loss of %d more", bears)
+		more = fmt.Sprintf("can tolerate the loss of %d more", bears)
 	}
-	return fmt.Sprintf("its pool is degraded until another disk takes its place: its %s is one short, and %s", g.describe(), more)
+	return fmt.Sprintf("its pool is degraded until the disk is replaced: the %s is one disk short, and %s", g.describe(), more)
 }
 
-// Without says why a disk cannot be taken out of the pool with all data staying
-// readable, when the others of leaving are on their way out as well; empty: it can
-// be, or nothing is left to take out.
+// RemovalBlocker returns the reason why the disk cannot be removed with all data
+// staying readable, given that the disks in leaving are also being removed. It returns
+// "" if removal is safe or the pool no longer uses the disk.
 func (p *Pool) Without(identity string, leaving []string) string {
 	if why := cmp.Or(p.unreadable(), p.twins(identity)); why != "" {
 		return why
@@ -228,9 +232,9 @@ func (p *Pool) Without(identity string, leaving []string) string {
 	case !p.Uses(identity) || g.Auxiliary() || at.Newcomer:
 		return ""
 	case p.Damaged != "":
-		return "its pool has lost data already (" + p.Damaged + "): what is left may be on this disk"
+		return "its pool has already lost data (" + p.Damaged + "), and this disk may hold the only copy of what remains"
 	case p.Busy != "":
-		return "its pool is busy (" + p.Busy + "): wait until that is over"
+		return "its pool is busy (" + p.Busy + "); wait for that to finish"
 	}
 	out := []string{identity}
 	for _, other := range leaving {
@@ -239,29 +243,29 @@ func (p *Pool) Without(identity string, leaving []string) string {
 		}
 	}
 	if at.State != MemberOnline {
-		out = out[1:] // the pool does without it already
+		out = out[1:] // the pool already does not rely on it
 	}
 	also := ""
 	if len(out) > 1 {
-		also = fmt.Sprintf(", with %s on the way out", api.Count(len(out)-1, "other that is", "others that are"))
+		also = fmt.Sprintf(", with %s being removed", api.Count(len(out)-1, "other disk", "other disks"))
 	}
 	left := g.places() - g.lacking() - len(out)
 	switch {
 	case g.Bears == 0 && g.Least == 0 || g.Least > 0 && g.places() == 1:
-		return fmt.Sprintf("its pool's %s has no redundancy: without it data is lost", g.describe())
+		return fmt.Sprintf("its pool's %s has no redundancy, so removing the disk would lose data", g.describe())
 	case g.Least > 0 && g.lacking() > 0:
-		return fmt.Sprintf("of its pool's %s only %s: no more can be taken out", g.describe(), g.present())
+		return fmt.Sprintf("in its pool's %s only %s, so no more disks can be removed", g.describe(), g.present())
 	case g.Least > 0 && left < g.Least:
-		return fmt.Sprintf("its pool's %s cannot be made of fewer than %d%s", g.describe(), g.Least, also)
+		return fmt.Sprintf("its pool's %s cannot shrink below %d%s", g.describe(), g.Least, also)
 	case g.Least == 0 && g.lacking()+len(out) > g.Bears:
-		return fmt.Sprintf("of its pool's %s, %s, no more than %d can be missing%s", g.describe(), g.present(), g.Bears, also)
+		return fmt.Sprintf("in its pool's %s, %s and at most %d may be missing%s", g.describe(), g.present(), g.Bears, also)
 	}
 	return ""
 }
 
 func (g *PoolGroup) describe() string {
 	if g.places() == 1 {
-		return "group of one disk"
+		return "single-disk group"
 	}
 	return fmt.Sprintf("%s of %d disks", g.Type, g.places())
 }
@@ -274,24 +278,25 @@ func (g *PoolGroup) present() string {
 	return fmt.Sprintf("%d are online", n)
 }
 
-// Health says in a word how the pool is: whole, degraded, unreadable; and why.
+// Health returns "healthy", "degraded" or "unreadable", followed by any details in
+// parentheses.
 func (p *Pool) Health() string {
-	word := "whole"
+	word := "healthy"
 	var why []string
 	for i := range p.Groups {
 		g := &p.Groups[i]
 		for _, m := range g.Members {
 			if m.State != MemberOnline {
-				why = append(why, fmt.Sprintf("%s of its %s is %s", m.Name, g.Type, m.State))
+				why = append(why, fmt.Sprintf("%s in its %s is %s", m.Name, g.Type, m.State))
 			}
 		}
 		if g.Uneven {
-			why = append(why, "what was written while a disk was missing is on fewer disks than the rest")
+			why = append(why, "data written while a disk was missing has reduced redundancy")
 		}
 		switch {
 		case !g.Readable():
 			word = "unreadable"
-		case (g.lacking() > 0 || g.Uneven) && word == "whole":
+		case (g.lacking() > 0 || g.Uneven) && word == "healthy":
 			word = "degraded"
 		}
 	}

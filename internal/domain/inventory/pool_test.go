@@ -6,9 +6,10 @@ import (
 	"testing"
 )
 
-// poolOf spells a pool: groups such as "mirror/1/0 a+ b- c0 ?-", of a type, what it
-// bears, its least, and members that are online (+), offline (0), failing (!) or
-// absent (-), or take another's place (*); ? is a disk that nobody knows.
+// poolOf builds a pool from groups such as "mirror/1/0 a+ b- c0 ?-". The first field is
+// type/FaultTolerance/MinDisks. Each member is online (+), offline (0), failing (!) or
+// absent (-), and may be an incoming replacement (*). The name ? is a disk without an
+// identity.
 func poolOf(groups ...string) *Pool {
 	p := new(Pool)
 	for _, text := range groups {
@@ -36,57 +37,57 @@ func TestPoolWithout(t *testing.T) {
 		pool    *Pool
 		disk    string
 		leaving string
-		want    string // what the refusal says; empty: it can
+		want    string // substring of the reason; empty if removal is allowed
 	}{
-		{poolOf("disk/0/0 a+"), "a", "", "group of one disk has no redundancy"},
-		{poolOf("disk/0/0 a+"), "b", "", ""}, // it is none of its disks
+		{poolOf("disk/0/0 a+"), "a", "", "single-disk group has no redundancy"},
+		{poolOf("disk/0/0 a+"), "b", "", ""}, // not a member
 		{poolOf("mirror/1/0 a+ b+"), "a", "", ""},
-		{poolOf("mirror/1/0 a+ b+"), "a", "b", "no more than 1 can be missing, with 1 other that is on the way out"},
+		{poolOf("mirror/1/0 a+ b+"), "a", "b", "at most 1 may be missing, with 1 other disk being removed"},
 		{poolOf("mirror/1/0 a+ b+"), "a", "a", ""},
-		{poolOf("mirror/1/0 a+ b0"), "a", "b", "1 is online, no more than 1 can be missing"},
-		{poolOf("mirror/1/0 a+ b0"), "b", "", ""}, // it is out
-		{poolOf("mirror/1/0 a+ b!"), "b", "", ""}, // the pool does without it already
-		{poolOf("mirror/1/0 a+ b!"), "a", "", "no more than 1 can be missing"},
-		{poolOf("mirror/1/0 a+ ?-"), "a", "", "no more than 1 can be missing"},
-		{poolOf("mirror/1/0 a+ ?-"), "b", "", ""}, // pulled
-		{poolOf("mirror/1/0 a! ?-"), "b", "", "not all of its data can be read"},
+		{poolOf("mirror/1/0 a+ b0"), "a", "b", "1 is online and at most 1 may be missing"},
+		{poolOf("mirror/1/0 a+ b0"), "b", "", ""}, // already offline
+		{poolOf("mirror/1/0 a+ b!"), "b", "", ""}, // the pool already does not rely on it
+		{poolOf("mirror/1/0 a+ b!"), "a", "", "at most 1 may be missing"},
+		{poolOf("mirror/1/0 a+ ?-"), "a", "", "at most 1 may be missing"},
+		{poolOf("mirror/1/0 a+ ?-"), "b", "", ""}, // already unplugged
+		{poolOf("mirror/1/0 a! ?-"), "b", "", "some data is already unreadable"},
 		{poolOf("mirror/2/0 a+ b+ c+"), "a", "b", ""},
-		{poolOf("mirror/2/0 a+ b+ c+"), "a", "b c", "no more than 2 can be missing"},
-		{poolOf("mirror/1/0 a+ b+", "mirror/1/0 c+ d+"), "a", "c", ""}, // each group for itself
+		{poolOf("mirror/2/0 a+ b+ c+"), "a", "b c", "at most 2 may be missing"},
+		{poolOf("mirror/1/0 a+ b+", "mirror/1/0 c+ d+"), "a", "c", ""}, // groups are independent
 		{poolOf("mirror/1/0 a+ b+", "disk/0/0 c+"), "c", "", "no redundancy"},
-		{poolOf("mirror/1/0 a+ b+", "disk/0/0 ?-"), "a", "", "not all of its data can be read"},
+		{poolOf("mirror/1/0 a+ b+", "disk/0/0 ?-"), "a", "", "some data is already unreadable"},
 		{poolOf("raidz1/1/0 a+ b+ c+"), "a", "", ""},
-		{poolOf("raidz1/1/0 a+ b+ c+"), "a", "b", "no more than 1 can be missing"},
+		{poolOf("raidz1/1/0 a+ b+ c+"), "a", "b", "at most 1 may be missing"},
 		{poolOf("raidz2/2/0 a+ b+ c+ d+"), "a", "b", ""},
-		{poolOf("raidz2/2/0 a+ b+ c0 d+"), "a", "b", "3 are online, no more than 2 can be missing"},
+		{poolOf("raidz2/2/0 a+ b+ c0 d+"), "a", "b", "3 are online and at most 2 may be missing"},
 		{poolOf("mirror/1/0 a+ b+", "log/0/0 c+"), "c", "", ""},
 		{poolOf("mirror/1/0 a+ b0", "cache/0/0 c+", "spare/0/0 d-"), "c", "", ""},
-		{poolOf("mirror/1/0 a+ b+ c+*"), "c", "", ""}, // it does not hold its data yet
-		{poolOf("raid1/1/2 a+ b+ c+*"), "a", "", "cannot be made of fewer than 2"},
-		{poolOf("mirror/1/0 a0 b+ c+*"), "b", "", "1 is online, no more than 1 can be missing"},
-		{poolOf("mirror/2/0 a+ b+ a+"), "a", "", "2 disks of its pool have its identity"},
+		{poolOf("mirror/1/0 a+ b+ c+*"), "c", "", ""}, // an incoming replacement has no data yet
+		{poolOf("raid1/1/2 a+ b+ c+*"), "a", "", "cannot shrink below 2"},
+		{poolOf("mirror/1/0 a0 b+ c+*"), "b", "", "1 is online and at most 1 may be missing"},
+		{poolOf("mirror/2/0 a+ b+ a+"), "a", "", "2 disks in its pool have the same identity"},
 		{busy, "a", "", "its pool is busy (data is being copied)"},
 		{busy, "c", "", ""},
-		{damaged, "a", "", "has lost data already (1 data errors)"},
-		// btrfs empties a disk onto the others.
+		{damaged, "a", "", "has already lost data (1 data errors)"},
+		// btrfs moves a disk's data to the other disks.
 		{poolOf("single/0/1 a+"), "a", "", "no redundancy"},
 		{poolOf("single/0/1 a+ b+"), "a", "", ""},
-		{poolOf("single/0/1 a+ b+"), "a", "b", "cannot be made of fewer than 1"},
-		{poolOf("raid1/1/2 a+ b+"), "a", "", "cannot be made of fewer than 2"},
+		{poolOf("single/0/1 a+ b+"), "a", "b", "cannot shrink below 1"},
+		{poolOf("raid1/1/2 a+ b+"), "a", "", "cannot shrink below 2"},
 		{poolOf("raid1/1/2 a+ ?-"), "b", "", ""},
-		{poolOf("raid1/1/2 a+ ?-"), "a", "", "1 is online: no more can be taken out"},
+		{poolOf("raid1/1/2 a+ ?-"), "a", "", "1 is online, so no more disks can be removed"},
 		{poolOf("raid1/1/2 a+ b+ c+"), "a", "", ""},
-		{poolOf("raid1/1/2 a+ b+ c+"), "a", "b", "cannot be made of fewer than 2"},
-		{poolOf("raid1/1/2 a+ b+ ?-"), "a", "", "no more can be taken out"},
+		{poolOf("raid1/1/2 a+ b+ c+"), "a", "b", "cannot shrink below 2"},
+		{poolOf("raid1/1/2 a+ b+ ?-"), "a", "", "no more disks can be removed"},
 	} {
 		got := c.pool.Without(c.disk, strings.Fields(c.leaving))
 		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
-			t.Errorf("%s without %s, %q leaving: %q, not %q", c.pool.Health(), c.disk, c.leaving, got, c.want)
+			t.Errorf("%s without %s, %q leaving: got %q, want %q", c.pool.Health(), c.disk, c.leaving, got, c.want)
 		}
 	}
 }
 
-// What is allowed of a group leaves it readable, whatever there is: all groups of up
+// Every allowed removal must leave the group readable. The test covers all groups of up
 // to four disks in every state.
 func TestPoolStaysReadable(t *testing.T) {
 	states := []MemberState{MemberOnline, MemberOffline, MemberFailing, MemberAbsent}
@@ -120,23 +121,23 @@ func TestPoolStaysReadable(t *testing.T) {
 		}
 	}
 	if allowed < 100 {
-		t.Errorf("only %d were allowed", allowed)
+		t.Errorf("only %d removals were allowed", allowed)
 	}
 }
 
-// What a pool is once a disk has left is said before; of one that it does not use
-// there is nothing to say.
+// RemovalImpact must describe the pool after a removal, and return "" for a disk that
+// the pool does not use.
 func TestPoolCost(t *testing.T) {
 	for want, c := range map[string]*Pool{
-		"degraded until another disk takes its place: its mirror of 2 disks is one short, and one more lost, and data is lost": poolOf("mirror/1/0 a+ b+"),
-		"its mirror of 3 disks is one short, and it bears the loss of 1 more":                                                  poolOf("mirror/2/0 a+ b+ c+"),
-		"its raidz2 of 4 disks is one short, and one more lost, and data is lost":                                              poolOf("raidz2/2/0 a+ b0 c+ d+"),
-		"it bears the loss of 1 more":  poolOf("raidz2/2/0 a! b+ c+ d+"), // the pool does without it already
-		"its pool is without this log": poolOf("mirror/1/0 b+ c+", "log/0/0 a+"),
-		"copied to the other disks":    poolOf("raid1/1/2 a+ b+ c+"),
+		"degraded until the disk is replaced: the mirror of 2 disks is one disk short, and one more disk failure would lose data": poolOf("mirror/1/0 a+ b+"),
+		"the mirror of 3 disks is one disk short, and can tolerate the loss of 1 more":                                            poolOf("mirror/2/0 a+ b+ c+"),
+		"the raidz2 of 4 disks is one disk short, and one more disk failure would lose data":                                      poolOf("raidz2/2/0 a+ b0 c+ d+"),
+		"can tolerate the loss of 1 more": poolOf("raidz2/2/0 a! b+ c+ d+"), // the pool already does not rely on it
+		"its pool loses this log disk":    poolOf("mirror/1/0 b+ c+", "log/0/0 a+"),
+		"copied to the other disks":       poolOf("raid1/1/2 a+ b+ c+"),
 	} {
 		if got := c.Cost("a"); !strings.Contains(got, want) {
-			t.Errorf("%q, not %q", got, want)
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 	for _, p := range []*Pool{poolOf("mirror/1/0 a0 b+"), poolOf("mirror/1/0 b+ c+"), poolOf("mirror/1/0 b+ c+ a+*")} {
@@ -146,7 +147,7 @@ func TestPoolCost(t *testing.T) {
 	}
 }
 
-// Another disk takes a disk's own place, or that of one that is missing.
+// A replacement takes the slot of the disk itself or of a missing disk.
 func TestPoolReplaceable(t *testing.T) {
 	for _, c := range []struct {
 		pool       *Pool
@@ -157,28 +158,28 @@ func TestPoolReplaceable(t *testing.T) {
 		{poolOf("mirror/1/0 b+ ?-"), "?", ""},
 		{poolOf("mirror/1/0 b+ c+", "raidz1/1/0 d+ ?0 e+"), "?", ""},
 		{poolOf("mirror/1/0 a0 b+", "mirror/1/0 c+ ?-"), "a", ""},
-		{poolOf("mirror/1/0 b+ ?-", "mirror/1/0 c+ ?-"), "", "2 groups of its pool miss a disk"},
-		{poolOf("mirror/1/0 b+ ?-", "log/0/0 ?-"), "", "2 groups of its pool miss a disk"},
+		{poolOf("mirror/1/0 b+ ?-", "mirror/1/0 c+ ?-"), "", "2 groups in its pool are missing a disk"},
+		{poolOf("mirror/1/0 b+ ?-", "log/0/0 ?-"), "", "2 groups in its pool are missing a disk"},
 		{poolOf("cache/0/0 ?-", "raidz2/2/0 b+ c+ ?- ?-"), "?", ""},
-		{poolOf("raidz1/1/0 ?+ d+"), "", "misses no disk"},
-		{poolOf("mirror/1/0 b+ c+"), "", "does not use it, and misses no disk"},
-		{poolOf("mirror/1/0 b+ c+ ?-*"), "", "misses no disk"},
-		{poolOf("mirror/1/0 b+ c+", "spare/0/0 a+"), "a", "keeps nothing on a spare disk"},
+		{poolOf("raidz1/1/0 ?+ d+"), "", "is not missing a disk"},
+		{poolOf("mirror/1/0 b+ c+"), "", "does not use it and is not missing a disk"},
+		{poolOf("mirror/1/0 b+ c+ ?-*"), "", "is not missing a disk"},
+		{poolOf("mirror/1/0 b+ c+", "spare/0/0 a+"), "a", "stores no data on a spare disk"},
 		{poolOf("mirror/1/0 b+ c+", "log/0/0 a+"), "a", ""},
-		{poolOf("mirror/1/0 a+ b+", "disk/0/0 ?-"), "a", "not all of its data can be read"},
-		{poolOf("mirror/1/0 b+ ?+"), "", "misses no disk"}, // one without an identity is in use
-		{poolOf("mirror/1/0 b+ ?!"), "", "misses no disk"},
+		{poolOf("mirror/1/0 a+ b+", "disk/0/0 ?-"), "a", "some data is already unreadable"},
+		{poolOf("mirror/1/0 b+ ?+"), "", "is not missing a disk"}, // a disk without an identity is in use
+		{poolOf("mirror/1/0 b+ ?!"), "", "is not missing a disk"},
 		{poolOf("mirror/1/0 b+ ?+", "mirror/1/0 c+ ?-"), "?", ""},
-		{poolOf("mirror/1/0 a+ a+"), "a", "2 disks of its pool have its identity"},
-		{poolOf("mirror/1/0 a! b+ a+*", "spare/0/0 c+"), "a", "2 disks of its pool have its identity"},
+		{poolOf("mirror/1/0 a+ a+"), "a", "2 disks in its pool have the same identity"},
+		{poolOf("mirror/1/0 a! b+ a+*", "spare/0/0 c+"), "a", "2 disks in its pool have the same identity"},
 		{poolOf("mirror/1/0 b+ c! a+*", "spare/0/0 a+"), "a", ""}, // a spare in use
 	} {
 		got := c.pool.Replaceable("a")
 		if (got == "") != (c.refuse == "") || !strings.Contains(got, c.refuse) {
-			t.Errorf("%s: %q, not %q", c.pool.Health(), got, c.refuse)
+			t.Errorf("%s: got %q, want %q", c.pool.Health(), got, c.refuse)
 		}
 		if _, m := c.pool.Place("a"); (m == nil) != (c.at == "") || m != nil && (m.Name != "/dev/"+c.at || m.Identity == "" && m.State != MemberAbsent && m.State != MemberOffline) {
-			t.Errorf("%s: the place is %+v, not %s", c.pool.Health(), m, c.at)
+			t.Errorf("%s: got slot %+v, want %s", c.pool.Health(), m, c.at)
 		}
 	}
 	uneven := poolOf("raid1/0/2 a+ b+")
@@ -188,24 +189,24 @@ func TestPoolReplaceable(t *testing.T) {
 			t.Errorf("%s: %v", p.Health(), !want)
 		}
 	}
-	if !strings.HasPrefix(uneven.Health(), "degraded (what was written") {
+	if !strings.HasPrefix(uneven.Health(), "degraded (data written") {
 		t.Error(uneven.Health())
 	}
 }
 
 func TestPoolHealth(t *testing.T) {
 	for text, p := range map[string]*Pool{
-		"whole": poolOf("mirror/1/0 a+ b+", "spare/0/0 c+"),
-		"degraded (/dev/b of its mirror is offline)":    poolOf("mirror/1/0 a+ b0"),
-		"degraded (/dev/c of its cache is absent)":      poolOf("mirror/1/0 a+ b+", "cache/0/0 c-"),
-		"unreadable (/dev/a of its disk is failing; x)": {Groups: poolOf("disk/0/0 a!").Groups, Damaged: "x"},
+		"healthy": poolOf("mirror/1/0 a+ b+", "spare/0/0 c+"),
+		"degraded (/dev/b in its mirror is offline)":    poolOf("mirror/1/0 a+ b0"),
+		"degraded (/dev/c in its cache is absent)":      poolOf("mirror/1/0 a+ b+", "cache/0/0 c-"),
+		"unreadable (/dev/a in its disk is failing; x)": {Groups: poolOf("disk/0/0 a!").Groups, Damaged: "x"},
 	} {
 		if got := p.Health(); got != text {
-			t.Errorf("%q, not %q", got, text)
+			t.Errorf("got %q, want %q", got, text)
 		}
 	}
 	if p := poolOf("mirror/1/0 a0 b-"); p.Uses("a") || p.Uses("b") || p.Uses("") || p.Uses("c") {
-		t.Error("it uses what it does not")
+		t.Error("Uses returned true for an offline, absent or unknown disk")
 	}
 }
 

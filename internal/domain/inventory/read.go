@@ -11,36 +11,36 @@ import (
 )
 
 const (
-	maxBytes = 5 << 20 // what a stock agent may send
+	maxBytes = 5 << 20 // the most that a stock SmartOS agent may send
 	maxDepth = 32
 	maxText  = 1024
 )
 
-// decode reads one JSON object, after a look at its size and depth that costs
-// no memory. NUL is refused everywhere: no store and no shell can hold it.
+// decode parses one JSON object, after checking its size and depth without allocating.
+// It rejects NUL characters anywhere, because databases and shells cannot store them.
 func decode(b []byte) (map[string]any, error) {
 	switch {
 	case len(b) > maxBytes:
-		return nil, api.Invalid("sysinfo", "it is %d bytes, and may be %d", len(b), maxBytes)
+		return nil, api.Invalid("sysinfo", "%d bytes exceed the limit of %d", len(b), maxBytes)
 	case depth(b) > maxDepth:
-		return nil, api.Invalid("sysinfo", "it is nested more than %d deep", maxDepth)
+		return nil, api.Invalid("sysinfo", "nested more than %d levels deep", maxDepth)
 	}
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.UseNumber()
 	var v any
 	if err := d.Decode(&v); err != nil {
-		return nil, api.Invalid("sysinfo", "it is not JSON: %v", err)
+		return nil, api.Invalid("sysinfo", "invalid JSON: %v", err)
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return nil, api.Invalid("sysinfo", "more follows the object")
+		return nil, api.Invalid("sysinfo", "unexpected data after the JSON object")
 	}
 	root, ok := v.(map[string]any)
 	if !ok {
-		return nil, api.Invalid("sysinfo", "it is not a JSON object")
+		return nil, api.Invalid("sysinfo", "must be a JSON object")
 	}
-	if bytes.Contains(b, []byte(`\u0000`)) { // there is no other way to spell one
+	if bytes.Contains(b, []byte(`\u0000`)) { // the only way to encode NUL in JSON
 		if at := findNUL(root, "sysinfo"); at != "" {
-			return nil, api.Invalid(at, "it holds a NUL character")
+			return nil, api.Invalid(at, "must not contain a NUL character")
 		}
 	}
 	return root, nil
@@ -55,7 +55,7 @@ func encode(root any) (json.RawMessage, error) {
 	return b, nil
 }
 
-// depth counts brackets outside strings.
+// nestingDepth returns the deepest nesting of brackets and braces outside strings.
 func depth(b []byte) (deepest int) {
 	d, quoted := 0, false
 	for i := 0; i < len(b); i++ {
@@ -100,8 +100,8 @@ func findNUL(v any, path string) string {
 	return ""
 }
 
-// A reader draws typed values out of an object; the first that has the wrong
-// shape is remembered, by name.
+// A reader extracts typed values from a JSON object. It records the first error, with
+// the path of the field.
 type reader struct {
 	object map[string]any
 	name   string
@@ -109,7 +109,7 @@ type reader struct {
 	err    error
 }
 
-// path is where the object is, from the outermost on.
+// path returns the dotted path from the root to the object.
 func (r *reader) path() string {
 	if r.parent == nil {
 		return r.name
@@ -125,8 +125,8 @@ func (r *reader) wrong(key, format string, args ...any) {
 	}
 }
 
-// text reads a string; a number stands for its digits, and what is absent is
-// empty.
+// readString returns the string at key, or "" if it is absent. Numbers and booleans are
+// converted to text.
 func (r *reader) text(key string) string {
 	switch v := r.object[key].(type) {
 	case nil:
@@ -137,16 +137,17 @@ func (r *reader) text(key string) string {
 		return strconv.FormatBool(v)
 	case string:
 		if len(v) > maxText {
-			r.wrong(key, "it is %d bytes, and may be %d", len(v), maxText)
+			r.wrong(key, "%d bytes exceed the limit of %d", len(v), maxText)
 			return ""
 		}
 		return v
 	}
-	r.wrong(key, "it is not a string")
+	r.wrong(key, "must be a string")
 	return ""
 }
 
-// number reads an integer, which stock agents write as a string.
+// readInt returns the non-negative integer at key. Stock SmartOS agents encode integers
+// as strings.
 func (r *reader) number(key string) int64 {
 	s := r.text(key)
 	if s == "" {
@@ -154,7 +155,7 @@ func (r *reader) number(key string) int64 {
 	}
 	n, err := strconv.ParseInt(s, 10, 64)
 	if err != nil || n < 0 {
-		r.wrong(key, "%.40q is not a whole number", s)
+		r.wrong(key, "%.40q is not a non-negative integer", s)
 		return 0
 	}
 	return n
@@ -167,14 +168,14 @@ func (r *reader) texts(key string) []string {
 	}
 	list, ok := v.([]any)
 	if !ok || len(list) > maxNICs {
-		r.wrong(key, "it is not a list of at most %d strings", maxNICs)
+		r.wrong(key, "must be a list of at most %d strings", maxNICs)
 		return nil
 	}
 	var all []string
 	for _, e := range list {
 		s, ok := e.(string)
 		if !ok || len(s) > maxText {
-			r.wrong(key, "it is not a list of short strings")
+			r.wrong(key, "must be a list of short strings")
 			return nil
 		}
 		all = append(all, s)
@@ -189,7 +190,7 @@ func (r *reader) child(key string) *reader {
 	case map[string]any:
 		c.object = v
 	default:
-		r.wrong(key, "it is not an object")
+		r.wrong(key, "must be an object")
 	}
 	return c
 }

@@ -7,11 +7,12 @@ import (
 	"unicode"
 )
 
-// Redacted stands where a secret stood.
+// Redacted is the text that replaces a secret.
 const Redacted = "REDACTED"
 
-// secretKeys, without case and with every sign other than letters and digits
-// read as an underscore, hold a secret wherever they stand.
+// secretKeys lists the keys whose values are secret at any depth. Keys are compared in
+// lowercase, with every character other than a letter or digit replaced by an
+// underscore.
 var secretKeys = map[string]bool{
 	"root_shadow":    true,
 	"rabbitmq":       true,
@@ -28,11 +29,11 @@ var secretKeys = map[string]bool{
 
 const longestSecret = len("admin_password")
 
-// secretArgs are the same secrets inside a command line.
+// secretArgs matches secrets passed as key=value in a command line.
 var secretArgs = regexp.MustCompile(`(?i)\b(root_shadow|rabbitmq(?:_dns)?|muster[._](?:bus|once)|[a-z_]*password|passwd|api_key|token)=("[^"]*"|'[^']*'|[^\s,]*)`)
 
-// Redact strikes secrets out of a sysinfo object and spells it canonically.
-// Errors are *api.Problem, invalid.
+// Redact returns a sysinfo object as canonical JSON with its secrets replaced. Errors
+// are *api.Problem with the code invalid.
 func Redact(sysinfo []byte) (json.RawMessage, error) {
 	root, err := decode(sysinfo)
 	if err != nil {
@@ -41,13 +42,13 @@ func Redact(sysinfo []byte) (json.RawMessage, error) {
 	return encode(redact(root))
 }
 
-// ownKeys are keys and tokens that muster itself gave out, wherever they stand.
+// issuedKeys matches the API keys and tokens that muster issues.
 var ownKeys = regexp.MustCompile(`\b(mus(?:op)?_[A-Za-z0-9_-]{12}_)[A-Za-z0-9_-]+`)
 
-// RedactLine strikes secrets out of a line: a kernel's command line, or what a
-// script said.
+// RedactLine replaces the secrets in a line of text, such as a kernel command line or
+// script output.
 func RedactLine(s string) string {
-	if strings.Contains(s, "=") { // few texts are lines of arguments
+	if strings.Contains(s, "=") { // skip the regexp for most strings
 		s = secretArgs.ReplaceAllString(s, "$1="+Redacted)
 	}
 	if strings.Contains(s, "mus") {
@@ -76,7 +77,7 @@ func redact(v any) any {
 	return v
 }
 
-// isSecret tells whether what stands under a key is a secret.
+// isSecret reports whether the value at key is a secret.
 func isSecret(key string) bool {
 	var plain [longestSecret]byte
 	n := 0

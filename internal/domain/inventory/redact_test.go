@@ -16,11 +16,11 @@ func TestRedactEncodesCanonically(t *testing.T) {
 	}
 }
 
-// Every key of a secret fits into the room where keys are compared.
+// Every secret key must fit in the fixed-size buffer of isSecret.
 func TestSecretKeysAreFound(t *testing.T) {
 	for key := range secretKeys {
 		if !isSecret(key) {
-			t.Errorf("%s is not taken for a secret", key)
+			t.Errorf("isSecret(%q) = false, want true", key)
 		}
 	}
 }

@@ -14,8 +14,9 @@ import (
 //go:embed shared.tsv
 var sharedRows string
 
-// Shared are the values that are on many machines: those that come with
-// muster, and those that an operator has added.
+// Shared is a set of UUIDs, serial numbers and MAC addresses that many machines have,
+// and that therefore identify none. It has built-in entries and entries added by
+// operators.
 type Shared struct {
 	values map[api.SharedKind]map[string]api.SharedIdentity
 }
@@ -28,7 +29,7 @@ var builtin = func() *Shared {
 		}
 		f := strings.Split(strings.TrimSuffix(line, "\n"), "\t")
 		if len(f) != 4 {
-			panic("inventory: shared.tsv has a row without four fields: " + line)
+			panic("inventory: shared.tsv: row does not have four fields: " + line)
 		}
 		row := api.SharedIdentity{Kind: api.SharedKind(f[0]), Value: f[1], Vendor: f[2], Comment: f[3], Builtin: true}
 		if err := s.add(row); err != nil {
@@ -38,10 +39,11 @@ var builtin = func() *Shared {
 	return s
 }()
 
-// BuiltinShared is what comes with muster.
+// BuiltinShared returns the built-in set of shared values.
 func BuiltinShared() *Shared { return builtin }
 
-// With adds an operator's rows; what is not canonical in them is left out.
+// With returns s extended by an operator's rows, skipping invalid ones. It does not
+// modify s.
 func (s *Shared) With(rows []api.SharedIdentity) *Shared {
 	if len(rows) == 0 {
 		return s
@@ -51,7 +53,7 @@ func (s *Shared) With(rows []api.SharedIdentity) *Shared {
 		more.values[kind] = maps.Clone(vs)
 	}
 	for _, r := range rows {
-		_ = more.add(r) // was checked when it was added
+		_ = more.add(r) // validated when the operator added it
 	}
 	return more
 }
@@ -68,7 +70,7 @@ func (s *Shared) add(r api.SharedIdentity) error {
 	return nil
 }
 
-// Rows lists everything, by kind and value.
+// Rows returns all entries, sorted by kind and value.
 func (s *Shared) Rows() []api.SharedIdentity {
 	var rows []api.SharedIdentity
 	for _, k := range api.SharedKinds {
@@ -79,9 +81,9 @@ func (s *Shared) Rows() []api.SharedIdentity {
 	return rows
 }
 
-// CanonicalShared is how a value is kept: a UUID in the lesser of its byte
-// orders, a serial number in lower case, a MAC address or its beginning in
-// canonical octets. Errors say what is wrong with it.
+// CanonicalShared validates a shared value and returns its stored form: for a UUID the
+// lesser of its two byte orders, for a serial number lowercase, and for a MAC address
+// or prefix canonical octets.
 func CanonicalShared(kind api.SharedKind, value string) (string, error) {
 	switch kind {
 	case api.SharedUUID:
@@ -93,7 +95,7 @@ func CanonicalShared(kind api.SharedKind, value string) (string, error) {
 	case api.SharedSerial:
 		v := strings.ToLower(strings.Join(strings.Fields(value), " "))
 		if v == "" || len(v) > 64 {
-			return "", fmt.Errorf("a serial number has 1 to 64 characters")
+			return "", fmt.Errorf("a serial number must have 1 to 64 characters")
 		}
 		return v, nil
 	case api.SharedMAC:
@@ -107,22 +109,23 @@ func CanonicalShared(kind api.SharedKind, value string) (string, error) {
 				return m[:3*n-1], nil
 			}
 		}
-		return "", fmt.Errorf("%.40q is neither a MAC address nor the first two to five octets of some", value)
+		return "", fmt.Errorf("%.40q is not a MAC address or a prefix of two to five octets", value)
 	}
-	return "", fmt.Errorf("%.20q is none of %s", kind, api.JoinList(api.SharedKinds))
+	return "", fmt.Errorf("%.20q is not one of %s", kind, api.JoinList(api.SharedKinds))
 }
 
-// UUIDKey is the same for both byte orders of a canonical UUID.
+// UUIDKey returns a key that is equal for both byte orders of a canonical UUID.
 func UUIDKey(uuid string) string { return min(uuid, api.SwapUUID(uuid)) }
 
-// UUID tells whether a UUID is on many boards, and what is known of it.
+// UUID returns the entry for uuid and reports whether the UUID is shared.
 func (s *Shared) UUID(uuid string) (api.SharedIdentity, bool) {
 	r, is := s.values[api.SharedUUID][UUIDKey(uuid)]
 	return r, is
 }
 
-// MAC tells whether an address is on many adapters, or one adapter on many
-// machines.
+// MAC returns the entry that matches mac, exactly or by prefix, and reports whether
+// there is one. An address is shared if many adapters have it, or if one adapter is
+// used on many machines.
 func (s *Shared) MAC(mac string) (api.SharedIdentity, bool) {
 	for n := 17; n >= 5; n -= 3 {
 		if n > len(mac) {
@@ -135,8 +138,8 @@ func (s *Shared) MAC(mac string) (api.SharedIdentity, bool) {
 	return api.SharedIdentity{}, false
 }
 
-// Serial returns a machine's serial number, or "" when what stands there tells
-// nothing: a placeholder, or one sign repeated.
+// Serial returns serial with whitespace normalized, or "" if it is a placeholder or a
+// single repeated character.
 func (s *Shared) Serial(serial string) string {
 	serial = strings.Join(strings.Fields(serial), " ")
 	low := strings.ToLower(serial)
@@ -146,12 +149,12 @@ func (s *Shared) Serial(serial string) string {
 	return serial
 }
 
-// Evidence draws the evidence from what a machine said of itself.
+// Evidence returns the identifying values in f, ignoring those shared by many machines.
 func (s *Shared) Evidence(f Facts) Evidence {
 	return s.evidence(f.UUID, f.Serial, f.MACs, f.Disks)
 }
 
-// EvidenceOf draws the evidence from what is known of a registered machine.
+// EvidenceOf is like Evidence for a registered machine.
 func (s *Shared) EvidenceOf(r api.Registration) Evidence {
 	return s.evidence(r.ServerUUID, r.Serial, r.MACs, r.Disks)
 }
@@ -179,8 +182,8 @@ func (s *Shared) evidence(uuid, serial string, macs []string, disks []api.Disk) 
 	return e
 }
 
-// RealSerial is Shared.Serial of what comes with muster.
+// RealSerial calls Shared.Serial on the built-in set.
 func RealSerial(s string) string { return builtin.Serial(s) }
 
-// SharedUUID tells whether a UUID is known to be on many boards.
+// SharedUUID reports whether uuid is in the built-in set of shared values.
 func SharedUUID(uuid string) bool { _, is := builtin.UUID(uuid); return is }

@@ -33,10 +33,10 @@ func TestOperatorsAddShared(t *testing.T) {
 	})
 	for _, u := range []string{"33221100-aa44-7766-8899-aabbccddeea1", "00112233-44aa-6677-8899-aabbccddeea1"} {
 		if _, is := s.UUID(u); !is {
-			t.Errorf("%s is the same in the other byte order", u)
+			t.Errorf("%s is not recognized as shared in this byte order", u)
 		}
 		if inventory.SharedUUID(u) {
-			t.Error("the rows that come with muster have changed")
+			t.Error("With modified the built-in set")
 		}
 	}
 	e := s.Evidence(inventory.Facts{UUID: uuid, Serial: "chassis 7", MACs: []string{"a0:ce:c8:01:02:03", "00:50:b6:12:34:56", "00:50:b7:12:34:56", "02:42:ac:11:00:02"}})
@@ -49,20 +49,19 @@ func TestOperatorsAddShared(t *testing.T) {
 		{Kind: api.SharedMAC, Value: "00"}, {Kind: api.SharedMAC, Value: "00:gg"}, {Kind: api.SharedMAC, Value: "1:2:3:4:5:6:7"},
 	} {
 		if v, err := inventory.CanonicalShared(bad.Kind, bad.Value); err == nil {
-			t.Errorf("%+v was taken as %q", bad, v)
+			t.Errorf("invalid %+v was accepted as %q", bad, v)
 		}
 	}
 }
 
-// The derived UUID is what machines announce themselves by for years: it must
-// never change.
+// Machines identify themselves by the derived UUID for years, so it must never change.
 func TestDeriveIsForEver(t *testing.T) {
 	got, ok := inventory.Derive(" S1 ", "52:54:00:77:00:01")
 	if want := "46c9d51a-113a-834b-9f05-bd0718c78223"; !ok || got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	if _, ok := inventory.Derive("", ""); ok {
-		t.Error("a UUID was made of nothing")
+		t.Error("Derive returned a UUID for empty inputs")
 	}
 	shape := regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-8[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$`)
 	rapid.Check(t, func(t *rapid.T) {
@@ -75,7 +74,7 @@ func TestDeriveIsForEver(t *testing.T) {
 			t.Fatalf("%q %q and %q %q lead to %s and %s", s, m, s2, m2, a, b)
 		}
 		if a != "" && !shape.MatchString(a) {
-			t.Fatalf("%s is no UUID of version 8", a)
+			t.Fatalf("%s is not a version 8 UUID", a)
 		}
 	})
 }
@@ -123,7 +122,7 @@ func TestEveryCaseHasItsRow(t *testing.T) {
 	}
 	for _, r := range inventory.Cases {
 		if r.Case != inventory.KeyMoved && !slices.Contains(r.Verbs, inventory.VerbForget) {
-			t.Errorf("a newcomer in case %s cannot be forgotten", r.Case)
+			t.Errorf("case %s does not offer the forget action", r.Case)
 		}
 	}
 }

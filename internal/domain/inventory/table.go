@@ -14,25 +14,25 @@ import (
 	"muster.internal/api"
 )
 
-// TableColumns are those that a table of machines may have, in the order in
-// which people read them.
+// TableColumns lists the allowed columns of an import table, in display order.
 var TableColumns = []string{"serial", "macs", "rack", "labels", "hostname", "pool", "layout"}
 
-// ParseTable reads a table of machines: JSON, a list of objects, if it begins
-// with a bracket; else CSV (RFC 4180) whose first line names the columns, in any
-// order. Spreadsheets separate by semicolons or tabs as well, and begin with a
-// mark of their encoding: both is understood. What is wrong is said of each line;
-// what it says is not looked at any further.
+// ParseTable parses a table of machines to import. Text that starts with a bracket is a
+// JSON array of objects. Any other text is CSV (RFC 4180) with a header line that names
+// the columns in any order. Semicolons, tabs and a byte order mark, as written by
+// spreadsheets, are accepted.
+//
+// It returns the rows and any syntax errors by line. PlanImport validates the values.
 func ParseTable(text []byte) ([]api.ExpectedRow, []api.ImportedLine) {
 	text = bytes.TrimPrefix(text, []byte("\xef\xbb\xbf"))
 	if !utf8.Valid(text) {
-		return nil, badLine(1+bytes.Count(text[:invalidAt(text)], []byte("\n")), "", "it is not UTF-8: save the table as UTF-8 text")
+		return nil, badLine(1+bytes.Count(text[:invalidAt(text)], []byte("\n")), "", "invalid UTF-8; save the table as UTF-8 text")
 	}
 	if at := bytes.IndexByte(text, 0); at >= 0 {
-		return nil, badLine(1+bytes.Count(text[:at], []byte("\n")), "", "it holds a NUL, which no text does")
+		return nil, badLine(1+bytes.Count(text[:at], []byte("\n")), "", "unexpected NUL character; the table must be text")
 	}
 	if !bytes.Contains(text, []byte("\n")) {
-		text = bytes.ReplaceAll(text, []byte("\r"), []byte("\n")) // as old spreadsheets end a line
+		text = bytes.ReplaceAll(text, []byte("\r"), []byte("\n")) // old spreadsheets end lines with CR
 	}
 	var rows []api.ExpectedRow
 	var bad []api.ImportedLine
@@ -42,10 +42,10 @@ func ParseTable(text []byte) ([]api.ExpectedRow, []api.ImportedLine) {
 		rows, bad = parseCSV(text)
 	}
 	if len(bad) == 0 && len(rows) == 0 {
-		bad = badLine(1, "", "it holds no machine: one line for each, below a line with the names of the columns (%s)", strings.Join(TableColumns, ","))
+		bad = badLine(1, "", "the table has no machines; write a header line with column names (%s), then one line per machine", strings.Join(TableColumns, ","))
 	}
 	if len(rows) > api.MaxImportRows {
-		bad = append(bad, badLine(rows[api.MaxImportRows].Line, "", "%d machines are the most in one table", api.MaxImportRows)...)
+		bad = append(bad, badLine(rows[api.MaxImportRows].Line, "", "a table may have at most %d machines", api.MaxImportRows)...)
 	}
 	return rows, bad
 }
@@ -65,7 +65,7 @@ func badLine(line int, column, format string, args ...any) []api.ImportedLine {
 	return []api.ImportedLine{{Line: line, Outcome: api.ImportRefused, Errors: []api.FieldError{{Field: column, Message: fmt.Sprintf(format, args...)}}}}
 }
 
-// separator is the one that the first line has most of.
+// detectSeparator returns the most frequent separator in the first line.
 func separator(text []byte) rune {
 	line, _, _ := bytes.Cut(text, []byte("\n"))
 	best := ','
@@ -80,7 +80,7 @@ func separator(text []byte) rune {
 func parseCSV(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
 	r := csv.NewReader(bytes.NewReader(text))
 	r.Comma, r.FieldsPerRecord = separator(text), -1
-	r.TrimLeadingSpace = r.Comma != '\t' // which is a blank itself
+	r.TrimLeadingSpace = r.Comma != '\t' // trimming would remove tab separators
 	header, err := r.Read()
 	if errors.Is(err, io.EOF) {
 		return nil, nil
@@ -95,13 +95,13 @@ func parseCSV(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
 		}
 		switch {
 		case !slices.Contains(TableColumns, header[i]):
-			bad = append(bad, badLine(1, name, "no such column: the first line names those that follow, of %s", strings.Join(TableColumns, ", "))...)
+			bad = append(bad, badLine(1, name, "unknown column; the header line may contain %s", strings.Join(TableColumns, ", "))...)
 		case slices.Contains(header[:i], header[i]):
-			bad = append(bad, badLine(1, name, "this column is there twice")...)
+			bad = append(bad, badLine(1, name, "duplicate column")...)
 		}
 	}
 	if len(bad) > 0 {
-		return nil, bad[:min(len(bad), 2*len(TableColumns))] // who reads so many has seen that this is no table
+		return nil, bad[:min(len(bad), 2*len(TableColumns))] // enough errors to show that the input is not a table
 	}
 	for {
 		fields, err := r.Read()
@@ -113,10 +113,10 @@ func parseCSV(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
 		}
 		line, _ := r.FieldPos(0)
 		if strings.TrimSpace(strings.Join(fields, "")) == "" {
-			continue // a spreadsheet's empty row
+			continue // empty spreadsheet row
 		}
 		if len(fields) != len(header) {
-			bad = append(bad, badLine(line, "", "it has %d fields, and the first line names %d columns", len(fields), len(header))...)
+			bad = append(bad, badLine(line, "", "the line has %d fields, but the header has %d", len(fields), len(header))...)
 			continue
 		}
 		row := api.ExpectedRow{Line: line}
@@ -137,7 +137,7 @@ func unreadable(err error) []api.ImportedLine {
 	return badLine(1, "", "%v", err)
 }
 
-// put takes one field into its row.
+// setField stores the value of one column in r.
 func put(r *api.ExpectedRow, column, value string) error {
 	switch column {
 	case "serial":
@@ -158,10 +158,10 @@ func put(r *api.ExpectedRow, column, value string) error {
 		for _, word := range several(value) {
 			key, of, is := strings.Cut(word, "=")
 			if !is {
-				return fmt.Errorf("%.70q is no label: several of them are written as key=value other=value", word)
+				return fmt.Errorf("%.70q is not a label; write labels as key=value other=value", word)
 			}
 			if _, twice := r.Labels[key]; twice {
-				return fmt.Errorf("label %.70q is there twice", key)
+				return fmt.Errorf("duplicate label %.70q", key)
 			}
 			if r.Labels == nil {
 				r.Labels = map[string]string{}
@@ -172,7 +172,7 @@ func put(r *api.ExpectedRow, column, value string) error {
 	return nil
 }
 
-// several are the words of a field, by blanks, commas or semicolons.
+// splitList splits a field at whitespace, commas and semicolons.
 func several(value string) []string {
 	return strings.FieldsFunc(value, func(c rune) bool { return strings.ContainsRune(" \t\r\n,;", c) })
 }
@@ -181,12 +181,12 @@ func parseJSON(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
 	d := json.NewDecoder(bytes.NewReader(text))
 	line := func() int { return 1 + bytes.Count(text[:min(int(d.InputOffset()), len(text))], []byte("\n")) }
 	if _, err := d.Token(); err != nil {
-		return nil, badLine(line(), "", "it is not JSON: %v", err)
+		return nil, badLine(line(), "", "invalid JSON: %v", err)
 	}
 	for d.More() {
 		var raw json.RawMessage
 		if err := d.Decode(&raw); err != nil {
-			return rows, append(bad, badLine(line(), "", "it is not JSON: %v", err)...)
+			return rows, append(bad, badLine(line(), "", "invalid JSON: %v", err)...)
 		}
 		at := line() - bytes.Count(raw, []byte("\n"))
 		strict := json.NewDecoder(bytes.NewReader(raw))
@@ -195,9 +195,9 @@ func parseJSON(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
 		if err := strict.Decode(&row); err != nil {
 			var wrong *json.UnmarshalTypeError
 			if errors.As(err, &wrong) && wrong.Field == "" {
-				bad = append(bad, badLine(at, "", "each machine is an object, and this is not")...)
+				bad = append(bad, badLine(at, "", "each machine must be a JSON object")...)
 			} else if errors.As(err, &wrong) {
-				bad = append(bad, badLine(at, wrong.Field, "it is a %s, and not %s", wrong.Value, wrong.Type)...)
+				bad = append(bad, badLine(at, wrong.Field, "got a JSON %s, expected %s", wrong.Value, wrong.Type)...)
 			} else {
 				bad = append(bad, badLine(at, "", "%s", strings.TrimPrefix(err.Error(), "json: "))...)
 			}
@@ -207,10 +207,10 @@ func parseJSON(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
 		rows = append(rows, row)
 	}
 	if _, err := d.Token(); err != nil {
-		bad = append(bad, badLine(line(), "", "it is not JSON: %v", err)...)
+		bad = append(bad, badLine(line(), "", "invalid JSON: %v", err)...)
 	}
 	if d.More() {
-		bad = append(bad, badLine(line(), "", "something follows the list")...)
+		bad = append(bad, badLine(line(), "", "unexpected data after the JSON array")...)
 	}
 	return rows, bad
 }

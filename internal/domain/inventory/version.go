@@ -8,9 +8,10 @@ import (
 	"muster.internal/api"
 )
 
-// CompareVersions compares firmware versions part by part: runs of digits as
-// numbers, all else without case; what one has more of is newer. So 2.10 is
-// above 2.9, and GDC5602Q above GDC5302Q.
+// CompareVersions returns -1, 0 or +1 as firmware version a is older than, equal to or
+// newer than b. It compares segment by segment: digits numerically, and other text
+// ignoring case. A version with extra segments is newer. For example, 2.10 is newer
+// than 2.9, and GDC5602Q is newer than GDC5302Q.
 func CompareVersions(a, b string) int {
 	for {
 		a, b = strings.TrimLeft(a, separators), strings.TrimLeft(b, separators)
@@ -28,7 +29,7 @@ func CompareVersions(a, b string) int {
 
 const separators = " .-_/:,+()"
 
-// part cuts off the run of digits, or of anything else, that s begins with.
+// cutSegment splits s after its leading run of digits or of non-digits.
 func part(s string) (first, rest string) {
 	digits := digit(s[0])
 	for i := range len(s) {
@@ -46,7 +47,7 @@ func compareParts(x, y string) int {
 	case digit(x[0]) && digit(y[0]):
 		x, y = strings.TrimLeft(x, "0"), strings.TrimLeft(y, "0")
 		return cmp.Or(cmp.Compare(len(x), len(y)), strings.Compare(x, y))
-	case digit(x[0]) != digit(y[0]): // a number is above a word: 1.0 is above 1.rc
+	case digit(x[0]) != digit(y[0]): // numbers sort after text: 1.0 is newer than 1.rc
 		return cmp.Compare(btoi(digit(x[0])), btoi(digit(y[0])))
 	}
 	return strings.Compare(strings.ToLower(x), strings.ToLower(y))
@@ -59,8 +60,8 @@ func btoi(b bool) int {
 	return 0
 }
 
-// BelowMinimum says of each part whose firmware is below a stated minimum, or
-// cannot be compared with it because it is not known.
+// BelowMinimum returns a warning for each part that has a minimum firmware version and
+// whose firmware is older or unknown.
 func BelowMinimum(h api.Hardware, minimums []api.FirmwareMinimum) []string {
 	var all []string
 	check := func(what, vendor, part, version string) {
@@ -70,7 +71,7 @@ func BelowMinimum(h api.Hardware, minimums []api.FirmwareMinimum) []string {
 			}
 			switch {
 			case version == "":
-				all = append(all, fmt.Sprintf("the firmware of %s is not known; %s is the minimum", what, m.Version))
+				all = append(all, fmt.Sprintf("the firmware of %s is unknown; %s is the minimum", what, m.Version))
 			case CompareVersions(version, m.Version) < 0:
 				all = append(all, fmt.Sprintf("the firmware of %s is %s; %s is the minimum", what, version, m.Version))
 			}
@@ -80,7 +81,7 @@ func BelowMinimum(h api.Hardware, minimums []api.FirmwareMinimum) []string {
 		check(strings.TrimSpace("the machine, a "+h.Vendor+" "+h.Product)+",", h.Vendor, h.Product, h.BIOS.Version)
 	}
 	for _, n := range h.NICs {
-		check("network card "+n.MAC, n.Vendor, n.Part, n.Firmware)
+		check("NIC "+n.MAC, n.Vendor, n.Part, n.Firmware)
 	}
 	for _, d := range h.Disks {
 		check("disk "+d.Describe(), d.Vendor, d.Model, d.Firmware)
@@ -88,7 +89,7 @@ func BelowMinimum(h api.Hardware, minimums []api.FirmwareMinimum) []string {
 	return all
 }
 
-// sameWord compares names of vendors and parts as people write them.
+// equalNames compares vendor or part names, ignoring case and extra whitespace.
 func sameWord(a, b string) bool {
 	return strings.EqualFold(strings.Join(strings.Fields(a), " "), strings.Join(strings.Fields(b), " "))
 }

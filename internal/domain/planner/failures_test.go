@@ -133,8 +133,8 @@ func TestDiskReplaced(t *testing.T) {
 			in.Nodes[0].Disks[0].Policy, in.Nodes[0].Disks[0].ReplacedBy = api.DiskPolicyGracefulRemove, "d9"
 			return nil
 		},
-		"its mirror of 2 disks is one short": assume,
-		"cannot remove disk d1 of node n1: of its pool's mirror of 2 disks, 2 are online, no more than 1 can be missing, with 1 other that is on the way out": func(in *planner.Input) error {
+		"the mirror of 2 disks is one disk short": assume,
+		"cannot remove disk d1 of node n1: in its pool's mirror of 2 disks, 2 are online and at most 1 may be missing, with 1 other disk being removed": func(in *planner.Input) error {
 			in.Nodes[0].Disks[1].Policy = api.DiskPolicyGracefulRemove
 			return assume(in)
 		},

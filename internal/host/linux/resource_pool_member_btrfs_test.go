@@ -59,12 +59,12 @@ func TestMembersOfBtrfs(t *testing.T) {
 	}
 	t.Run("mirror of three", func(t *testing.T) {
 		y, _ := newPool(t, "mirror", 3)
-		y.expectHealth("whole")
+		y.expectHealth("healthy")
 		y.expectDetached(0, false)
 		y.detach(0, "")
 		y.expectDetached(0, true)
-		y.expectHealth("whole")
-		y.detach(1, "cannot be made of fewer than 2")
+		y.expectHealth("healthy")
+		y.detach(1, "cannot shrink below 2")
 		y.reopen()
 		y.expectDetached(0, true)
 		if err := y.members.reattachDisk(diskIdentity(0)); err != nil {
@@ -91,14 +91,14 @@ func TestMembersOfBtrfs(t *testing.T) {
 	})
 	t.Run("replaced", func(t *testing.T) {
 		y, names := newPool(t, "mirror", 2, "", "")
-		y.replace(2, 7, "misses no disk")
+		y.replace(2, 7, "is not missing a disk")
 		mustRun(t, "mkfs.ext4", "-q", "/dev/"+names[3])
 		y.replace(3, 0, "it contains ext4")
 		y.replace(4, 0, "the disk is not plugged in")
 		y.replace(2, 0, "")
 		y.replace(2, 0, "") // already a member
 		y.expectDetached(0, true)
-		y.expectHealth("whole")
+		y.expectHealth("healthy")
 		y.reopen()
 		y.expectDetached(1, false)
 	})
@@ -112,7 +112,7 @@ func TestMembersOfBtrfs(t *testing.T) {
 		cmd.Process.Kill()
 		cmd.Wait()
 		y.replace(2, 0, "")
-		y.expectHealth("whole")
+		y.expectHealth("healthy")
 		y.reopen()
 	})
 	t.Run("replaced, pulled before", func(t *testing.T) {
@@ -126,7 +126,7 @@ func TestMembersOfBtrfs(t *testing.T) {
 		y.start()
 		after := y.write("after")
 		y.replace(2, 0, "")
-		y.expectHealth("whole")
+		y.expectHealth("healthy")
 		back()
 		y.replace(0, 2, "") // it holds an older part of the pool, as after an interrupted attempt
 		y.reopen()
@@ -145,11 +145,11 @@ func TestMembersOfBtrfs(t *testing.T) {
 		}
 		defer unix.Unmount("/dev/"+names[0], unix.MNT_DETACH)
 		y.replace(2, 0, "")
-		y.expectHealth("whole")
+		y.expectHealth("healthy")
 	})
 	t.Run("mirror of two, one pulled", func(t *testing.T) {
 		y, names := newPool(t, "mirror", 2)
-		y.detach(0, "cannot be made of fewer than 2")
+		y.detach(0, "cannot shrink below 2")
 		pools, _ := y.Pools()
 		if err := y.Release(pools[0]); err != nil {
 			t.Fatal(err)

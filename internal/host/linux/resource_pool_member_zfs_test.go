@@ -135,7 +135,7 @@ func TestMembersOfZFS(t *testing.T) {
 	withZFSPools(t, func(newPool func(t *testing.T, vdev string, names ...string) *poolFixture) {
 		t.Run("mirror of two", func(t *testing.T) {
 			y := newPool(t, "mirror", "sda", "sdb")
-			y.expectHealth("whole")
+			y.expectHealth("healthy")
 			late := &resource.FormerMember{Identity: diskIdentity(0), UnlessReplaced: diskIdentity(7)}
 			if err := y.members.detachDisk(late); err == nil || !strings.Contains(err.Error(), "has already replaced") {
 				t.Errorf("withdrawn when the other has left the pool: %v", err)
@@ -145,7 +145,7 @@ func TestMembersOfZFS(t *testing.T) {
 			y.expectDetached(0, true)
 			y.expectDetached(1, false)
 			y.detach(0, "") // already detached
-			y.detach(1, "no more than 1 can be missing")
+			y.detach(1, "at most 1 may be missing")
 			after := y.write("after")
 			y.reopen() // it stays detached
 			y.expectDetached(0, true)
@@ -153,7 +153,7 @@ func TestMembersOfZFS(t *testing.T) {
 			if err := y.members.reattachDisk(diskIdentity(0)); err != nil {
 				t.Error(err)
 			}
-			y.expectHealth("whole")
+			y.expectHealth("healthy")
 			y.expectDetached(0, false)
 			y.detach(1, "") // the first disk now has the data written meanwhile
 			y.reopen()
@@ -194,7 +194,7 @@ func TestMembersOfZFSForReal(t *testing.T) {
 			y.expectHealth("degraded")
 			y.expectDetached(0, true)
 			y.detach(0, "")
-			y.detach(1, "no more than 1 can be missing")
+			y.detach(1, "at most 1 may be missing")
 			back()
 			os.Rename(dev+".gone", dev)
 			y.reopen()
@@ -204,18 +204,18 @@ func TestMembersOfZFSForReal(t *testing.T) {
 		})
 		t.Run("replaced", func(t *testing.T) {
 			y := newPool(t, "mirror", "sda", "sdb", "beside", "sdc")
-			y.replace(2, 7, "misses no disk")
+			y.replace(2, 7, "is not missing a disk")
 			y.detach(0, "") // its slot is kept
 			y.replace(2, 0, "")
 			y.replace(2, 0, "") // already a member
 			y.expectDetached(0, true)
-			y.expectHealth("whole")
+			y.expectHealth("healthy")
 			y.detach(1, "") // the new disk has all the data
 			y.reopen()
 			if err := y.members.reattachDisk(diskIdentity(1)); err != nil {
 				t.Error(err)
 			}
-			y.expectHealth("whole")
+			y.expectHealth("healthy")
 		})
 		t.Run("replaced, pulled before", func(t *testing.T) {
 			y := newPool(t, "raidz", "sda", "sdb", "sdc", "beside", "sdd")
@@ -230,7 +230,7 @@ func TestMembersOfZFSForReal(t *testing.T) {
 			}
 			y.start()
 			y.replace(3, 0, "")
-			y.expectHealth("whole")
+			y.expectHealth("healthy")
 			y.reopen()
 			y.detach(1, "")
 			y.reopen()
@@ -239,13 +239,13 @@ func TestMembersOfZFSForReal(t *testing.T) {
 			y := newPool(t, "mirror", "sda", "sdb", "sdc")
 			y.detach(0, "")
 			y.detach(1, "")
-			y.detach(2, "no more than 2 can be missing")
+			y.detach(2, "at most 2 may be missing")
 			y.reopen()
 		})
 		t.Run("raidz", func(t *testing.T) {
 			y := newPool(t, "raidz", "sda", "sdb", "sdc")
 			y.detach(2, "")
-			y.detach(1, "no more than 1 can be missing")
+			y.detach(1, "at most 1 may be missing")
 			y.reopen()
 		})
 		t.Run("single", func(t *testing.T) {
