@@ -58,10 +58,10 @@ func poolRemovalCost(ctx context.Context, f fleet, d api.NodeDisk) (string, erro
 	}
 	var system inventory.Profile
 	identity := d.Disk.Identity()
-	if json.Unmarshal(p.Profile.Profile, &system) != nil || system.Pool == nil || system.Pool.Without(identity, nil) != "" {
+	if json.Unmarshal(p.Profile.Profile, &system) != nil || system.Pool == nil || system.Pool.RemovalBlocker(identity, nil) != "" {
 		return "", nil
 	}
-	return system.Pool.Cost(identity), nil
+	return system.Pool.RemovalImpact(identity), nil
 }
 
 func (a *app) diskReplace() *cobra.Command {

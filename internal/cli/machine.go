@@ -41,7 +41,7 @@ conflict cases and the commands that resolve them, most likely first:
 
 `)
 	for _, c := range inventory.Cases {
-		fmt.Fprintf(b, "  %-15s %s\n  %-15s   -> %s\n", c.Case, c.Looks, "", strings.Join(c.Verbs, ", "))
+		fmt.Fprintf(b, "  %-15s %s\n  %-15s   -> %s\n", c.Case, c.Description, "", strings.Join(c.Verbs, ", "))
 	}
 	b.WriteString(`
 MACHINE is a machine ID, an ID prefix, a UUID, a serial number or a MAC address. An

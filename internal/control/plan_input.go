@@ -109,7 +109,7 @@ func pendingPoolChanges(from *planning.FleetNode, d api.NodeDisk) (refs []resour
 	former := resource.NewRef(resource.KindFormerMember, identity)
 	stays := p == nil || p.Uses(identity) || !reportedDone(from, former)
 	if by := replacementIdentity(from, d); by != "" {
-		stays = stays || !p.Holds(by)
+		stays = stays || !p.IsSynced(by)
 		refs = append(refs, resource.NewRef(resource.KindPoolMember, by))
 	}
 	if !stays {

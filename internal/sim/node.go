@@ -188,9 +188,9 @@ func (l *Session) Recover() error {
 func (n *Node) Pool(p Pool) *inventory.Pool {
 	found := &inventory.Pool{Kind: p.Kind, GUID: p.GUID}
 	for _, v := range p.VDevs {
-		g := inventory.PoolGroup{Type: v.Type, Bears: map[string]int{"mirror": len(v.Disks) - 1, "raidz": 1, "raidz2": 2, "raidz3": 3}[v.Type]}
+		g := inventory.PoolGroup{Type: v.Type, FaultTolerance: map[string]int{"mirror": len(v.Disks) - 1, "raidz": 1, "raidz2": 2, "raidz3": 3}[v.Type]}
 		if p.Kind == api.Btrfs {
-			g.Bears = min(g.Bears, 1) // btrfs keeps two copies regardless of the number of disks
+			g.FaultTolerance = min(g.FaultTolerance, 1) // btrfs keeps two copies regardless of the number of disks
 		}
 		for _, d := range v.Disks {
 			m := n.currentMember(inventory.PoolMember{Identity: d.Identity(), Name: d.Path, State: inventory.MemberOnline})

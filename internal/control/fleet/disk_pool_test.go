@@ -18,7 +18,7 @@ import (
 // number of failures.
 func reportPool(t testing.TB, s *Fleet, node string, bears int, disks ...api.NodeDisk) {
 	t.Helper()
-	p := inventory.Pool{Kind: api.ZFS, GUID: "1", Groups: []inventory.PoolGroup{{Type: "mirror", Bears: bears}}}
+	p := inventory.Pool{Kind: api.ZFS, GUID: "1", Groups: []inventory.PoolGroup{{Type: "mirror", FaultTolerance: bears}}}
 	for _, d := range disks {
 		p.Groups[0].Members = append(p.Groups[0].Members, inventory.PoolMember{Identity: d.Disk.Identity(), Name: d.Disk.Path, State: inventory.MemberOnline})
 	}

@@ -218,7 +218,7 @@ func (a *Admission) assignUniqueUUID(r *BootRecord, v api.Sighting) (changed boo
 		return false, err
 	}
 	if assigned == "" && (v.Script || v.ServiceTag != "") {
-		assigned, _ = a.Shared.Own(v.ServiceTag, r.MAC)
+		assigned, _ = a.Shared.DeriveUUID(v.ServiceTag, r.MAC)
 		if assigned == "" {
 			r.Note = fmt.Sprintf("its UUID is shared by many boards (%s), and neither its serial number nor its MAC address is unique; run muster boot set %s --uuid UUID", row.Vendor, r.MAC)
 		}

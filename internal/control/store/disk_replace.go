@@ -54,7 +54,7 @@ func (t *Tx) FinishDiskReplacements(nodeID string, pool *inventory.Pool) error {
 		if err != nil {
 			return err
 		}
-		if !pool.TookPlace(d.Disk.Identity(), old.Disk.Identity()) {
+		if !pool.HasReplaced(d.Disk.Identity(), old.Disk.Identity()) {
 			continue
 		}
 		g, _ := pool.Find(d.Disk.Identity())

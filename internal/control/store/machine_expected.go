@@ -61,7 +61,7 @@ func (t *Tx) SelectExpected(xs []api.ExpectedMachine, r *Registration, sh *inven
 			}
 			continue
 		}
-		v := inventory.Meets(x.ExpectedRow, e)
+		v := inventory.MatchExpected(x.ExpectedRow, e)
 		name := inventory.ExpectedName(x.ExpectedRow)
 		switch {
 		case v.Outcome == inventory.New:

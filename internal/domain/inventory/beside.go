@@ -11,12 +11,12 @@ import (
 // TruncateWorkloads returns at most as many workloads as CheckHardware accepts. A
 // longer list would get the whole report rejected, and then no workload would block a
 // reset.
-func Foremost(all []api.ForeignName) []api.ForeignName { return all[:min(len(all), maxDisks)] }
+func TruncateWorkloads(all []api.ForeignName) []api.ForeignName { return all[:min(len(all), maxDisks)] }
 
 // readCollectionFields reads the agent's fields that are only used for inventory
 // collections. They are validated like a connected agent's hardware report.
-func (f *Facts) beside(m *reader) {
-	read := func(key string, into any, said func() api.Hardware) {
+func (f *Facts) readCollectionFields(m *reader) {
+	read := func(key string, into any, asHardware func() api.Hardware) {
 		if m.object[key] == nil {
 			return
 		}
@@ -25,14 +25,14 @@ func (f *Facts) beside(m *reader) {
 			err = json.Unmarshal(b, into)
 		}
 		if err == nil {
-			err = CheckHardware(said())
+			err = CheckHardware(asHardware())
 		}
 		if err != nil {
-			m.wrong(key, "%v", err)
+			m.setError(key, "%v", err)
 		}
 	}
 	read("foreign", &f.Foreign, func() api.Hardware { return api.Hardware{Foreign: f.Foreign} })
-	read("revisions", &f.Revisions, func() api.Hardware { return f.Revisions.alone() })
+	read("revisions", &f.Revisions, func() api.Hardware { return f.Revisions.asHardware() })
 }
 
 // Revisions holds a machine's firmware versions. The machine reports them at
@@ -44,7 +44,7 @@ type Revisions struct {
 }
 
 // asHardware returns an api.Hardware that holds only the revisions.
-func (r *Revisions) alone() api.Hardware {
+func (r *Revisions) asHardware() api.Hardware {
 	h := api.Hardware{BIOS: r.BIOS, NICs: r.NICs}
 	for _, path := range slices.Sorted(maps.Keys(r.Disks)) {
 		h.Disks = append(h.Disks, api.HardwareDisk{Disk: api.Disk{Path: path}, Firmware: r.Disks[path]})

@@ -33,7 +33,7 @@ func TestGoldenBoards(t *testing.T) {
 		} else if _, is := s.UUID(u); is {
 			mac, _ := api.ParseMAC(f[2])
 			how = "derived"
-			if own, ok := s.Own(f[1], mac); ok {
+			if own, ok := s.DeriveUUID(f[1], mac); ok {
 				called = own
 			} else {
 				called, how = "-", "an operator gives it one"

@@ -30,9 +30,9 @@ const (
 
 // A CaseRow describes a case and lists the actions that resolve it, most likely first.
 type CaseRow struct {
-	Case  Case
-	Looks string
-	Verbs []string
+	Case        Case
+	Description string
+	Verbs       []string
 }
 
 // Cases describes every case. Error messages, the CLI and the documentation all use it.

@@ -8,7 +8,7 @@ import (
 
 // derivePrefix starts the hashed text, so that no other use of SHA-256 on the same
 // values produces the same UUID.
-const derived = "muster machine uuid 1\n"
+const derivePrefix = "muster machine uuid 1\n"
 
 // Derive returns a UUID for a machine whose firmware has no unique one. It is a version
 // 8 UUID (RFC 9562, section 5.8) made from the first 16 bytes of the SHA-256 of a fixed
@@ -23,7 +23,7 @@ func Derive(serial, mac string) (uuid string, ok bool) {
 	if serial == "" && mac == "" {
 		return "", false
 	}
-	sum := sha256.Sum256([]byte(derived + serial + "\n" + mac + "\n"))
+	sum := sha256.Sum256([]byte(derivePrefix + serial + "\n" + mac + "\n"))
 	b := sum[:16]
 	b[6], b[8] = b[6]&0x0f|0x80, b[8]&0x3f|0x80
 	h := hex.EncodeToString(b)
@@ -32,7 +32,7 @@ func Derive(serial, mac string) (uuid string, ok bool) {
 
 // DeriveUUID is like Derive, but ignores a serial number or MAC address that is shared
 // by many machines.
-func (s *Shared) Own(serial, mac string) (uuid string, ok bool) {
+func (s *Shared) DeriveUUID(serial, mac string) (uuid string, ok bool) {
 	if _, is := s.MAC(mac); is {
 		mac = ""
 	}

@@ -24,7 +24,7 @@ func (s *ImportStep) Refuse(column, format string, args ...any) {
 	s.Line.Errors = append(s.Line.Errors, api.FieldError{Field: column, Message: fmt.Sprintf(format, args...)})
 }
 
-func (s *ImportStep) refused() bool { return s.Line.Outcome == api.ImportRefused }
+func (s *ImportStep) isRefused() bool { return s.Line.Outcome == api.ImportRefused }
 
 // PlanImport validates rows against each other and against earlier imports, and returns
 // one step per row. The caller must check for conflicts with machines that are already
@@ -36,14 +36,14 @@ func (s *Shared) PlanImport(before []api.ExpectedMachine, rows []api.ExpectedRow
 			r.Line = i + 1
 		}
 		steps[i] = ImportStep{Row: r, Line: api.ImportedLine{Line: r.Line, Name: fmt.Sprintf("%.64s", ExpectedName(r))}}
-		s.spell(&steps[i])
+		s.normalizeRow(&steps[i])
 	}
-	twice(steps)
-	meetsBefore(before, steps)
-	clashes(before, steps)
+	rejectDuplicates(steps)
+	matchExisting(before, steps)
+	rejectReservedHostnames(before, steps)
 	for i := range steps {
-		if st := &steps[i]; !st.refused() {
-			st.compare()
+		if st := &steps[i]; !st.isRefused() {
+			st.recordChanges()
 		}
 	}
 	return steps
@@ -69,11 +69,11 @@ func Hostname(name string) string { return strings.ToLower(strings.TrimSpace(nam
 
 // spreadsheetArtifact matches serial numbers that a spreadsheet has converted to a
 // number, a formula or an error value.
-var spreadsheets = regexp.MustCompile(`^(=.*|[0-9](\.[0-9]+)?E\+[0-9]+|#(N/A|REF!|NAME\?|VALUE!|DIV/0!|NUM!|NULL!|#+))$`)
+var spreadsheetArtifact = regexp.MustCompile(`^(=.*|[0-9](\.[0-9]+)?E\+[0-9]+|#(N/A|REF!|NAME\?|VALUE!|DIV/0!|NUM!|NULL!|#+))$`)
 
 // normalizeRow converts a row to canonical form. It rejects the row if a value is
 // invalid or nothing identifies the machine.
-func (s *Shared) spell(st *ImportStep) {
+func (s *Shared) normalizeRow(st *ImportStep) {
 	r := &st.Row
 	if given := strings.Join(strings.Fields(r.Serial), " "); given != "" {
 		r.Serial = s.Serial(given)
@@ -82,14 +82,14 @@ func (s *Shared) spell(st *ImportStep) {
 			st.Refuse("serial", "%.64q is a placeholder shared by many machines; leave the serial number empty and list the MAC addresses", given)
 		case len(given) > 64 || strings.ContainsFunc(given, func(c rune) bool { return c < 0x20 || c > 0x7e }):
 			st.Refuse("serial", "must be at most 64 printable ASCII characters")
-		case spreadsheets.MatchString(given):
+		case spreadsheetArtifact.MatchString(given):
 			st.Refuse("serial", "%.64q looks like a serial number altered by a spreadsheet; format the column as text and save the table again", given)
 		}
 	} else {
 		r.Serial = ""
 	}
-	s.spellMACs(st)
-	if r.Serial == "" && len(r.MACs) == 0 && !st.refused() {
+	s.normalizeMACs(st)
+	if r.Serial == "" && len(r.MACs) == 0 && !st.isRefused() {
 		st.Refuse("serial", "a serial number or MAC address is required to recognize the machine")
 	}
 	r.Hostname = Hostname(r.Hostname)
@@ -105,10 +105,10 @@ func (s *Shared) spell(st *ImportStep) {
 	} else if r.Pool == api.Btrfs && strings.HasPrefix(r.Layout, "raidz") {
 		st.Refuse("layout", "btrfs supports only single and mirror, not %s", r.Layout)
 	}
-	spellLabels(st)
+	normalizeLabels(st)
 }
 
-func (s *Shared) spellMACs(st *ImportStep) {
+func (s *Shared) normalizeMACs(st *ImportStep) {
 	var macs []string
 	for _, given := range st.Row.MACs {
 		mac, err := api.ParseMAC(given)
@@ -131,7 +131,7 @@ func (s *Shared) spellMACs(st *ImportStep) {
 }
 
 // normalizeLabels converts the rack column to a label and validates all labels.
-func spellLabels(st *ImportStep) {
+func normalizeLabels(st *ImportStep) {
 	r := &st.Row
 	labels := maps.Clone(r.Labels)
 	if rack := strings.TrimSpace(r.Rack); rack != "" {
@@ -159,9 +159,9 @@ func spellLabels(st *ImportStep) {
 }
 
 // An identifier is a value that must be unique among machines.
-type word struct{ column, value string }
+type identifier struct{ column, value string }
 
-func (w word) String() string {
+func (w identifier) String() string {
 	switch w.column {
 	case "serial":
 		return "serial number " + w.value
@@ -172,26 +172,26 @@ func (w word) String() string {
 }
 
 // rowIdentifiers returns a row's identifiers, normalized for comparison.
-func words(r api.ExpectedRow) (all []word) {
+func rowIdentifiers(r api.ExpectedRow) (all []identifier) {
 	if r.Serial != "" {
-		all = append(all, word{"serial", strings.ToLower(r.Serial)})
+		all = append(all, identifier{"serial", strings.ToLower(r.Serial)})
 	}
 	for _, m := range r.MACs {
-		all = append(all, word{"macs", m})
+		all = append(all, identifier{"macs", m})
 	}
 	if r.Hostname != "" {
-		all = append(all, word{"hostname", r.Hostname})
+		all = append(all, identifier{"hostname", r.Hostname})
 	}
 	return all
 }
 
 // rejectDuplicates rejects rows of one table that share an identifier. Each error names
 // the other line.
-func twice(steps []ImportStep) {
-	first := map[word]*ImportStep{}
+func rejectDuplicates(steps []ImportStep) {
+	first := map[identifier]*ImportStep{}
 	for i := range steps {
 		st := &steps[i]
-		for _, w := range words(st.Row) {
+		for _, w := range rowIdentifiers(st.Row) {
 			other := first[w]
 			if other == nil {
 				first[w] = st
@@ -205,18 +205,18 @@ func twice(steps []ImportStep) {
 
 // matchExisting sets Old for each row that matches an earlier import by serial number
 // or MAC address. It rejects ambiguous matches.
-func meetsBefore(before []api.ExpectedMachine, steps []ImportStep) {
-	by := map[word]*api.ExpectedMachine{}
+func matchExisting(before []api.ExpectedMachine, steps []ImportStep) {
+	byIdentifier := map[identifier]*api.ExpectedMachine{}
 	for i := range before {
-		for _, w := range words(before[i].ExpectedRow) {
-			by[w] = &before[i]
+		for _, w := range rowIdentifiers(before[i].ExpectedRow) {
+			byIdentifier[w] = &before[i]
 		}
 	}
-	of := map[*api.ExpectedMachine]*ImportStep{}
+	matchedBy := map[*api.ExpectedMachine]*ImportStep{}
 	for i := range steps {
 		st := &steps[i]
-		for _, w := range words(st.Row) {
-			old := by[w]
+		for _, w := range rowIdentifiers(st.Row) {
+			old := byIdentifier[w]
 			if old == nil || w.column == "hostname" || old == st.Old {
 				continue
 			}
@@ -225,34 +225,34 @@ func meetsBefore(before []api.ExpectedMachine, steps []ImportStep) {
 					w, ExpectedName(old.ExpectedRow), ExpectedName(st.Old.ExpectedRow))
 				continue
 			}
-			if other := of[old]; other != nil {
+			if other := matchedBy[old]; other != nil {
 				st.Refuse(w.column, "%s was imported for %s, which line %d also matches", w, ExpectedName(old.ExpectedRow), other.Line.Line)
 				other.Refuse("serial", "this line matches the imported machine %s, which line %d also matches", ExpectedName(old.ExpectedRow), st.Line.Line)
 				continue
 			}
-			st.Old, of[old] = old, st
+			st.Old, matchedBy[old] = old, st
 		}
 	}
 }
 
 // rejectReservedHostnames rejects rows whose hostname belongs to an imported machine
 // that this import does not update.
-func clashes(before []api.ExpectedMachine, steps []ImportStep) {
+func rejectReservedHostnames(before []api.ExpectedMachine, steps []ImportStep) {
 	changed := map[string]bool{}
 	for i := range steps {
 		if o := steps[i].Old; o != nil {
 			changed[o.ID] = true
 		}
 	}
-	keeps := map[string]*api.ExpectedMachine{}
+	reserved := map[string]*api.ExpectedMachine{}
 	for i := range before {
 		if m := &before[i]; m.Hostname != "" && !changed[m.ID] {
-			keeps[m.Hostname] = m
+			reserved[m.Hostname] = m
 		}
 	}
 	for i := range steps {
 		st := &steps[i]
-		if m := keeps[st.Row.Hostname]; m != nil {
+		if m := reserved[st.Row.Hostname]; m != nil {
 			st.Refuse("hostname", "hostname %s is reserved for the machine with %s, imported %s", m.Hostname, ExpectedEvidence(m.ExpectedRow), m.ImportedAt.UTC().Format("2006-01-02"))
 		}
 	}
@@ -269,7 +269,7 @@ func ExpectedEvidence(r api.ExpectedRow) string {
 
 // recordChanges sets the row's outcome and changed fields. Once a machine has been
 // matched, only its labels can change, because the other values have already been used.
-func (st *ImportStep) compare() {
+func (st *ImportStep) recordChanges() {
 	st.Line.Outcome = api.ImportAdds
 	was := api.ExpectedRow{}
 	if st.Old != nil {
@@ -295,7 +295,7 @@ func (st *ImportStep) compare() {
 		if st.Old.ServerUUID != "" && f.Field != "labels" {
 			st.Refuse(f.Field, "imported as %q and already matched to machine %s, so only labels can be changed; to change more, run \"muster machine rm-expected %s\" first",
 				f.From, st.Old.ServerUUID, ExpectedName(was))
-		} else if !st.refused() {
+		} else if !st.isRefused() {
 			st.Line.Outcome = api.ImportChanges
 		}
 	}
@@ -312,7 +312,7 @@ func LabelText(labels map[string]string) string {
 
 // MatchExpected compares a machine's evidence with an imported row. The outcome is Same
 // for a match, Conflict for a partial match, and New otherwise.
-func Meets(x api.ExpectedRow, e Evidence) Verdict {
+func MatchExpected(x api.ExpectedRow, e Evidence) Verdict {
 	serial := compareTexts(x.Serial, e.Serial)
 	macs, mac := compareSets(x.MACs, e.MACs)
 	switch {

@@ -13,7 +13,7 @@ import (
 )
 
 // formatSteps renders an import plan with one line per row.
-func said(steps []ImportStep) string {
+func formatSteps(steps []ImportStep) string {
 	var b strings.Builder
 	for _, st := range steps {
 		fmt.Fprintf(&b, "%d %s %s", st.Line.Line, st.Line.Name, st.Line.Outcome)
@@ -80,13 +80,13 @@ func TestPlanImport(t *testing.T) {
 		{"layout unsupported by btrfs", []api.ExpectedRow{{Serial: "A1", Pool: "btrfs", Layout: "raidz1"}}, "1 A1 refused (layout: btrfs supports only single and mirror, not raidz1)\n"},
 		{"conflicting racks", []api.ExpectedRow{{Serial: "A1", Rack: "r1", Labels: map[string]string{"rack": "r2"}}}, "1 A1 refused (rack: \"r1\" conflicts with the label rack=r2)\n"},
 	} {
-		if diff := cmp.Diff(c.want, said(builtin.PlanImport(before, c.rows))); diff != "" {
+		if diff := cmp.Diff(c.want, formatSteps(builtin.PlanImport(before, c.rows))); diff != "" {
 			t.Errorf("%s (-want +have):\n%s", c.what, diff)
 		}
 	}
 }
 
-func TestMeets(t *testing.T) {
+func TestMatchExpected(t *testing.T) {
 	const m1, m2 = "52:54:00:00:00:01", "52:54:00:00:00:02"
 	row := func(serial string, macs ...string) api.ExpectedRow {
 		return api.ExpectedRow{Serial: serial, MACs: macs}
@@ -107,7 +107,7 @@ func TestMeets(t *testing.T) {
 		{row("S"), Evidence{MACs: []string{m2}}, New},
 		{row("", m1), Evidence{Serial: "S"}, New},
 	} {
-		if v := Meets(c.x, c.e); v.Outcome != c.want || v.Outcome == Conflict && v.Case != ImportDiffers {
+		if v := MatchExpected(c.x, c.e); v.Outcome != c.want || v.Outcome == Conflict && v.Case != ImportDiffers {
 			t.Errorf("%+v, %+v: %+v, want %s", c.x, c.e, v, c.want)
 		}
 	}
@@ -132,7 +132,7 @@ func TestParseTable(t *testing.T) {
 	}
 }
 
-func TestTableFaults(t *testing.T) {
+func TestParseTableErrors(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                                    "1 : the table has no machines; write a header line with column names (serial,macs,rack,labels,hostname,pool,layout), then one line per machine",
 		"serial\n":                            "1 : the table has no machines; write a header line with column names (serial,macs,rack,labels,hostname,pool,layout), then one line per machine",
@@ -179,7 +179,7 @@ func FuzzTable(f *testing.F) {
 		}
 		var kept []api.ExpectedMachine
 		for i, st := range builtin.PlanImport(nil, rows) {
-			if st.refused() {
+			if st.isRefused() {
 				if len(st.Line.Errors) == 0 {
 					t.Fatalf("rejected without an error: %+v", st)
 				}
@@ -189,7 +189,7 @@ func FuzzTable(f *testing.F) {
 		}
 		again := builtin.PlanImport(kept, rows)
 		if slices.ContainsFunc(again, func(st ImportStep) bool { return st.Line.Outcome != api.ImportSame }) {
-			t.Fatalf("second import is not a no-op:\n%s", said(again))
+			t.Fatalf("second import is not a no-op:\n%s", formatSteps(again))
 		}
 	})
 }

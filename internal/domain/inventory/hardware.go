@@ -35,28 +35,28 @@ func CheckHardware(h api.Hardware) error {
 	if len(h.CPUs) > MaxModules || len(h.DIMMs) > MaxModules || len(h.NICs) > maxNICs || len(h.Foreign) > maxDisks {
 		return fmt.Errorf("too many parts: the limits are %d each of processors, memory modules and NICs, and %d workloads", MaxModules, maxDisks)
 	}
-	words := []string{h.Vendor, h.Product, h.Serial, h.BIOS.Vendor, h.BIOS.Version, h.BIOS.Date}
+	values := []string{h.Vendor, h.Product, h.Serial, h.BIOS.Vendor, h.BIOS.Version, h.BIOS.Date}
 	for _, c := range h.CPUs {
-		words = append(words, c.Socket, c.Model)
+		values = append(values, c.Socket, c.Model)
 	}
 	for _, d := range h.DIMMs {
-		words = append(words, d.Slot, d.Vendor, d.Part, d.Serial)
+		values = append(values, d.Slot, d.Vendor, d.Part, d.Serial)
 	}
 	for _, n := range h.NICs {
-		words = append(words, n.Name, n.MAC, n.Vendor, n.Part, n.Driver, n.Firmware)
-		words = append(words, n.Tags...)
+		values = append(values, n.Name, n.MAC, n.Vendor, n.Part, n.Driver, n.Firmware)
+		values = append(values, n.Tags...)
 	}
 	disks := make([]api.Disk, len(h.Disks))
 	for i, d := range h.Disks {
 		disks[i] = d.Disk
-		words = append(words, d.Firmware, d.Slot)
+		values = append(values, d.Firmware, d.Slot)
 	}
 	for _, f := range h.Foreign {
-		words = append(words, f.Kind, f.Name)
+		values = append(values, f.Kind, f.Name)
 	}
-	for _, w := range words {
-		if len(w) > maxWord || !utf8.ValidString(w) || strings.ContainsFunc(w, func(r rune) bool { return !unicode.IsPrint(r) }) {
-			return fmt.Errorf("%.40q is longer than %d bytes or not printable", w, maxWord)
+	for _, w := range values {
+		if len(w) > maxValueLen || !utf8.ValidString(w) || strings.ContainsFunc(w, func(r rune) bool { return !unicode.IsPrint(r) }) {
+			return fmt.Errorf("%.40q is longer than %d bytes or not printable", w, maxValueLen)
 		}
 	}
 	return CheckDisks(disks)
@@ -66,17 +66,17 @@ func CheckHardware(h api.Hardware) error {
 // b.
 func DiffHardware(a, b api.Hardware) []api.HardwareChange {
 	d := differ{all: []api.HardwareChange{}}
-	d.field("machine", "the machine", "vendor", a.Vendor, b.Vendor)
-	d.field("machine", "the machine", "product", a.Product, b.Product)
-	d.field("machine", "the machine", "serial", a.Serial, b.Serial)
-	d.field("bios", "the firmware", "version", a.BIOS.Version, b.BIOS.Version)
-	d.field("memory", "the memory", "size", mebibytes(a.MemoryMiB), mebibytes(b.MemoryMiB))
-	parts(&d, a.CPUs, b.CPUs, cpuParts)
-	parts(&d, a.DIMMs, b.DIMMs, dimmParts)
-	parts(&d, a.NICs, b.NICs, nicParts)
-	parts(&d, a.Disks, b.Disks, diskParts)
+	d.compareField("machine", "the machine", "vendor", a.Vendor, b.Vendor)
+	d.compareField("machine", "the machine", "product", a.Product, b.Product)
+	d.compareField("machine", "the machine", "serial", a.Serial, b.Serial)
+	d.compareField("bios", "the firmware", "version", a.BIOS.Version, b.BIOS.Version)
+	d.compareField("memory", "the memory", "size", formatMiB(a.MemoryMiB), formatMiB(b.MemoryMiB))
+	diffParts(&d, a.CPUs, b.CPUs, cpuParts)
+	diffParts(&d, a.DIMMs, b.DIMMs, dimmParts)
+	diffParts(&d, a.NICs, b.NICs, nicParts)
+	diffParts(&d, a.Disks, b.Disks, diskParts)
 	if a.ForeignScanned && b.ForeignScanned {
-		parts(&d, a.Foreign, b.Foreign, foreignParts)
+		diffParts(&d, a.Foreign, b.Foreign, foreignParts)
 	}
 	return d.all
 }
@@ -87,47 +87,47 @@ func DiffHardware(a, b api.Hardware) []api.HardwareChange {
 func DiffCollections(from, to api.Collection) []api.HardwareChange {
 	a, b := *from.Hardware, *to.Hardware
 	if from.Source != to.Source {
-		a, b = shared(a, b, from.Source != api.SourceSysinfo && to.Source != api.SourceSysinfo)
+		a, b = commonView(a, b, from.Source != api.SourceSysinfo && to.Source != api.SourceSysinfo)
 	}
 	return DiffHardware(a, b)
 }
 
 // commonView returns a and b without the data that only one of them has.
 // contentsScanned is true if both sources inspected disk contents.
-func shared(a, b api.Hardware, opened bool) (x, y api.Hardware) {
+func commonView(a, b api.Hardware, contentsScanned bool) (x, y api.Hardware) {
 	x, y = a, b
-	bothWords(&x.Vendor, &y.Vendor)
-	bothWords(&x.Product, &y.Product)
-	bothWords(&x.Serial, &y.Serial)
-	bothWords(&x.BIOS.Version, &y.BIOS.Version)
+	clearStringsIfUnknown(&x.Vendor, &y.Vendor)
+	clearStringsIfUnknown(&x.Product, &y.Product)
+	clearStringsIfUnknown(&x.Serial, &y.Serial)
+	clearStringsIfUnknown(&x.BIOS.Version, &y.BIOS.Version)
 	if x.MemoryMiB == 0 || y.MemoryMiB == 0 {
 		x.MemoryMiB, y.MemoryMiB = 0, 0
 	}
-	whole := func(cs []api.CPU) bool {
+	isTotal := func(cs []api.CPU) bool {
 		return slices.ContainsFunc(cs, func(c api.CPU) bool { return c.Socket == "" })
 	}
-	if whole(x.CPUs) || whole(y.CPUs) { // one source reports only a total for all processors
-		x.CPUs, y.CPUs = together(x.CPUs), together(y.CPUs)
+	if isTotal(x.CPUs) || isTotal(y.CPUs) { // one source reports only a total for all processors
+		x.CPUs, y.CPUs = sumCPUs(x.CPUs), sumCPUs(y.CPUs)
 	}
-	x.CPUs, y.CPUs = bothHave(x.CPUs, y.CPUs, cpuParts, func(p, q *api.CPU) {
-		bothWords(&p.Model, &q.Model)
-		bothCount(&p.Cores, &q.Cores)
-		bothCount(&p.Threads, &q.Threads)
+	x.CPUs, y.CPUs = commonParts(x.CPUs, y.CPUs, cpuParts, func(p, q *api.CPU) {
+		clearStringsIfUnknown(&p.Model, &q.Model)
+		clearCountsIfUnknown(&p.Cores, &q.Cores)
+		clearCountsIfUnknown(&p.Threads, &q.Threads)
 	})
-	x.DIMMs, y.DIMMs = bothHave(x.DIMMs, y.DIMMs, dimmParts, func(p, q *api.DIMM) {})
-	x.NICs, y.NICs = bothHave(x.NICs, y.NICs, nicParts, func(p, q *api.NIC) {
-		bothWords(&p.Firmware, &q.Firmware)
+	x.DIMMs, y.DIMMs = commonParts(x.DIMMs, y.DIMMs, dimmParts, func(p, q *api.DIMM) {})
+	x.NICs, y.NICs = commonParts(x.NICs, y.NICs, nicParts, func(p, q *api.NIC) {
+		clearStringsIfUnknown(&p.Firmware, &q.Firmware)
 		if len(p.Tags) == 0 || len(q.Tags) == 0 {
 			p.Tags, q.Tags = nil, nil
 		}
 	})
-	x.Disks, y.Disks = bothHave(x.Disks, y.Disks, diskParts, func(p, q *api.HardwareDisk) {
-		bothWords(&p.Firmware, &q.Firmware)
-		bothCount(&p.Size, &q.Size)
-		if bothWords(&p.Slot, &q.Slot); p.Slot == "" { // device paths depend on the running OS
+	x.Disks, y.Disks = commonParts(x.Disks, y.Disks, diskParts, func(p, q *api.HardwareDisk) {
+		clearStringsIfUnknown(&p.Firmware, &q.Firmware)
+		clearCountsIfUnknown(&p.Size, &q.Size)
+		if clearStringsIfUnknown(&p.Slot, &q.Slot); p.Slot == "" { // device paths depend on the running OS
 			p.Path, q.Path = "", ""
 		}
-		if !opened {
+		if !contentsScanned {
 			p.Contents, q.Contents = nil, nil
 		}
 	})
@@ -135,13 +135,13 @@ func shared(a, b api.Hardware, opened bool) (x, y api.Hardware) {
 }
 
 // clearStringsIfUnknown and clearCountsIfUnknown clear both values if either is unset.
-func bothWords(a, b *string) {
+func clearStringsIfUnknown(a, b *string) {
 	if *a == "" || *b == "" {
 		*a, *b = "", ""
 	}
 }
 
-func bothCount(a, b *int64) {
+func clearCountsIfUnknown(a, b *int64) {
 	if *a == 0 || *b == 0 {
 		*a, *b = 0, 0
 	}
@@ -149,7 +149,7 @@ func bothCount(a, b *int64) {
 
 // commonParts returns copies of was and is, after calling both on each pair of matching
 // parts. It returns nil, nil if either list is empty.
-func bothHave[T any](was, is []T, k kind[T], both func(p, q *T)) (x, y []T) {
+func commonParts[T any](was, is []T, k partKind[T], both func(p, q *T)) (x, y []T) {
 	if len(was) == 0 || len(is) == 0 {
 		return nil, nil
 	}
@@ -168,7 +168,7 @@ func bothHave[T any](was, is []T, k kind[T], both func(p, q *T)) (x, y []T) {
 }
 
 // sumCPUs merges all processors into one entry with the total thread count.
-func together(cs []api.CPU) []api.CPU {
+func sumCPUs(cs []api.CPU) []api.CPU {
 	var all api.CPU
 	for _, c := range cs {
 		all.Threads += c.Threads
@@ -181,14 +181,14 @@ func together(cs []api.CPU) []api.CPU {
 
 type differ struct{ all []api.HardwareChange }
 
-func (d *differ) field(part, name, field, from, to string) {
+func (d *differ) compareField(part, name, field, from, to string) {
 	if from != to {
 		d.all = append(d.all, api.HardwareChange{Part: part, Change: "changed", Name: name, Field: field, From: from, To: to})
 	}
 }
 
 // A partKind defines how parts of one type are identified and described.
-type kind[T any] struct {
+type partKind[T any] struct {
 	part string
 	// key identifies a part across collections. If it returns "", the part is
 	// identified by its place.
@@ -198,22 +198,22 @@ type kind[T any] struct {
 }
 
 // id returns the string that matches a part across collections.
-func (k kind[T]) id(t T) string {
+func (k partKind[T]) id(t T) string {
 	if key := k.key(t); key != "" {
 		return "known " + key
 	}
 	return "in " + k.place(t)
 }
 
-func none[T any](T) string { return "" }
+func emptyString[T any](T) string { return "" }
 
 var (
-	cpuParts = kind[api.CPU]{part: "cpu", key: none[api.CPU], place: func(c api.CPU) string { return c.Socket },
-		name: func(c api.CPU) string { return describe(c.Model, "processor", c.Socket) }, serial: none[api.CPU], identity: none[api.CPU],
+	cpuParts = partKind[api.CPU]{part: "cpu", key: emptyString[api.CPU], place: func(c api.CPU) string { return c.Socket },
+		name: func(c api.CPU) string { return describePart(c.Model, "processor", c.Socket) }, serial: emptyString[api.CPU], identity: emptyString[api.CPU],
 		fields: func(c api.CPU) [][2]string {
-			return [][2]string{{"model", c.Model}, {"cores", counted(c.Cores)}, {"threads", counted(c.Threads)}}
+			return [][2]string{{"model", c.Model}, {"cores", formatCount(c.Cores)}, {"threads", formatCount(c.Threads)}}
 		}}
-	dimmParts = kind[api.DIMM]{part: "dimm",
+	dimmParts = partKind[api.DIMM]{part: "dimm",
 		key: func(d api.DIMM) string {
 			if d.Serial == "" {
 				return ""
@@ -222,53 +222,53 @@ var (
 		},
 		place: func(d api.DIMM) string { return d.Slot },
 		name: func(d api.DIMM) string {
-			return describe(strings.TrimSpace(mebibytes(d.SizeMiB)+" "+d.Vendor+" "+d.Part), "memory module", d.Slot)
+			return describePart(strings.TrimSpace(formatMiB(d.SizeMiB)+" "+d.Vendor+" "+d.Part), "memory module", d.Slot)
 		},
-		serial: func(d api.DIMM) string { return d.Serial }, identity: none[api.DIMM],
+		serial: func(d api.DIMM) string { return d.Serial }, identity: emptyString[api.DIMM],
 		fields: func(d api.DIMM) [][2]string {
-			return [][2]string{{"size", mebibytes(d.SizeMiB)}, {"part", d.Part}, {"serial", d.Serial}}
+			return [][2]string{{"size", formatMiB(d.SizeMiB)}, {"part", d.Part}, {"serial", d.Serial}}
 		}}
-	nicParts = kind[api.NIC]{part: "nic", key: func(n api.NIC) string { return n.MAC }, place: none[api.NIC],
-		name: func(n api.NIC) string { return n.MAC }, serial: none[api.NIC], identity: none[api.NIC],
+	nicParts = partKind[api.NIC]{part: "nic", key: func(n api.NIC) string { return n.MAC }, place: emptyString[api.NIC],
+		name: func(n api.NIC) string { return n.MAC }, serial: emptyString[api.NIC], identity: emptyString[api.NIC],
 		fields: func(n api.NIC) [][2]string {
 			return [][2]string{{"firmware", n.Firmware}, {"tags", strings.Join(n.Tags, " ")}}
 		}}
-	diskParts = kind[api.HardwareDisk]{part: "disk", key: func(d api.HardwareDisk) string { return d.Identity() },
+	diskParts = partKind[api.HardwareDisk]{part: "disk", key: func(d api.HardwareDisk) string { return d.Identity() },
 		place: func(d api.HardwareDisk) string { return cmp.Or(d.Slot, d.Path) },
 		name:  func(d api.HardwareDisk) string { return d.Describe() }, serial: func(d api.HardwareDisk) string { return d.Serial },
 		identity: func(d api.HardwareDisk) string { return d.Identity() },
 		fields: func(d api.HardwareDisk) [][2]string {
-			return [][2]string{{"size", counted(d.Size)}, {"firmware", d.Firmware}, {"contents", contents(d.Contents)}}
+			return [][2]string{{"size", formatCount(d.Size)}, {"firmware", d.Firmware}, {"contents", describeContents(d.Contents)}}
 		}}
-	foreignParts = kind[api.ForeignName]{part: "workload", key: func(f api.ForeignName) string { return f.Kind + " " + f.Name }, place: none[api.ForeignName],
-		name: func(f api.ForeignName) string { return f.Kind + " " + f.Name }, serial: none[api.ForeignName], identity: none[api.ForeignName],
+	foreignParts = partKind[api.ForeignName]{part: "workload", key: func(f api.ForeignName) string { return f.Kind + " " + f.Name }, place: emptyString[api.ForeignName],
+		name: func(f api.ForeignName) string { return f.Kind + " " + f.Name }, serial: emptyString[api.ForeignName], identity: emptyString[api.ForeignName],
 		fields: func(api.ForeignName) [][2]string { return nil }}
 )
 
 // diffParts compares the parts of one kind. Parts with a key are matched wherever they
 // are; the others are matched by place.
-func parts[T any](d *differ, was, is []T, k kind[T]) {
+func diffParts[T any](d *differ, was, is []T, k partKind[T]) {
 	id := k.id
 	before := map[string][]T{}
 	for _, t := range was {
 		before[id(t)] = append(before[id(t)], t)
 	}
-	var came []api.HardwareChange
+	var changes []api.HardwareChange
 	for _, t := range is {
 		same := before[id(t)]
 		if len(same) == 0 {
-			came = append(came, api.HardwareChange{Part: k.part, Change: "added", Name: k.name(t), Serial: k.serial(t), To: k.place(t), Identity: k.identity(t)})
+			changes = append(changes, api.HardwareChange{Part: k.part, Change: "added", Name: k.name(t), Serial: k.serial(t), To: k.place(t), Identity: k.identity(t)})
 			continue
 		}
 		old := same[0]
 		before[id(t)] = same[1:]
 		if k.place(old) != k.place(t) {
-			came = append(came, api.HardwareChange{Part: k.part, Change: "moved", Name: k.name(t), Serial: k.serial(t), From: k.place(old), To: k.place(t), Identity: k.identity(t)})
+			changes = append(changes, api.HardwareChange{Part: k.part, Change: "moved", Name: k.name(t), Serial: k.serial(t), From: k.place(old), To: k.place(t), Identity: k.identity(t)})
 		}
-		then := k.fields(old)
+		oldFields := k.fields(old)
 		for i, f := range k.fields(t) {
-			if then[i][1] != f[1] {
-				came = append(came, api.HardwareChange{Part: k.part, Change: "changed", Name: k.name(t), Serial: k.serial(t), Field: f[0], From: then[i][1], To: f[1]})
+			if oldFields[i][1] != f[1] {
+				changes = append(changes, api.HardwareChange{Part: k.part, Change: "changed", Name: k.name(t), Serial: k.serial(t), Field: f[0], From: oldFields[i][1], To: f[1]})
 			}
 		}
 	}
@@ -278,29 +278,29 @@ func parts[T any](d *differ, was, is []T, k kind[T]) {
 			d.all = append(d.all, api.HardwareChange{Part: k.part, Change: "removed", Name: k.name(t), Serial: k.serial(t), From: k.place(t), Identity: k.identity(t)})
 		}
 	}
-	d.all = append(d.all, came...)
+	d.all = append(d.all, changes...)
 }
 
-func mebibytes(n int64) string {
+func formatMiB(n int64) string {
 	if n == 0 {
 		return ""
 	}
 	return fmt.Sprintf("%d MiB", n)
 }
 
-func counted(n int64) string {
+func formatCount(n int64) string {
 	if n == 0 {
 		return ""
 	}
 	return fmt.Sprint(n)
 }
 
-func describe(name, otherwise, place string) string {
+func describePart(name, otherwise, place string) string {
 	return strings.TrimSpace(cmp.Or(name, otherwise+" "+place))
 }
 
 // describeContents formats a disk's contents for display.
-func contents(cs []api.Content) string {
+func describeContents(cs []api.Content) string {
 	var words []string
 	for _, c := range cs {
 		words = append(words, strings.TrimSpace(c.Kind+" "+c.Name))
@@ -310,12 +310,12 @@ func contents(cs []api.Content) string {
 
 // AdoptionBlocker returns the reason why a disk cannot be adopted, or "" if it can. Any
 // existing content blocks adoption, because the data may still be needed.
-func Occupied(d api.Disk) string {
+func AdoptionBlocker(d api.Disk) string {
 	if d.Identity() == "" {
 		return "it has no serial number or WWN, so it cannot be identified reliably"
 	}
 	if len(d.Contents) == 0 {
 		return ""
 	}
-	return "it contains " + contents(d.Contents) + "; check who owns the data, then erase the disk"
+	return "it contains " + describeContents(d.Contents) + "; check who owns the data, then erase the disk"
 }

@@ -10,11 +10,11 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-func dimm(slot, serial string) api.DIMM {
+func newDIMM(slot, serial string) api.DIMM {
 	return api.DIMM{Slot: slot, SizeMiB: 16384, Vendor: "Hynix", Part: "HMA82GR7", Serial: serial}
 }
 
-func plugged(slot, serial string, contents ...api.Content) api.HardwareDisk {
+func diskInSlot(slot, serial string, contents ...api.Content) api.HardwareDisk {
 	return api.HardwareDisk{Disk: api.Disk{Path: "/dev/sda", Vendor: "ATA", Model: "M", Serial: serial, Size: 1e9, Contents: contents}, Firmware: "1.0", Slot: slot}
 }
 
@@ -26,25 +26,25 @@ func TestDiffHardware(t *testing.T) {
 		want []string
 	}{
 		{"nothing", api.Hardware{}, api.Hardware{}, nil},
-		{"DIMM removed", api.Hardware{MemoryMiB: 32768, DIMMs: []api.DIMM{dimm("A1", "11"), dimm("A2", "22")}},
-			api.Hardware{MemoryMiB: 16384, DIMMs: []api.DIMM{dimm("A1", "11")}},
+		{"DIMM removed", api.Hardware{MemoryMiB: 32768, DIMMs: []api.DIMM{newDIMM("A1", "11"), newDIMM("A2", "22")}},
+			api.Hardware{MemoryMiB: 16384, DIMMs: []api.DIMM{newDIMM("A1", "11")}},
 			[]string{"changed memory the memory () size 32768 MiB -> 16384 MiB", "removed dimm 16384 MiB Hynix HMA82GR7 (22)  A2 -> "}},
-		{"DIMMs swapped", api.Hardware{DIMMs: []api.DIMM{dimm("A1", "11"), dimm("A2", "22")}},
-			api.Hardware{DIMMs: []api.DIMM{dimm("A1", "22"), dimm("A2", "11")}},
+		{"DIMMs swapped", api.Hardware{DIMMs: []api.DIMM{newDIMM("A1", "11"), newDIMM("A2", "22")}},
+			api.Hardware{DIMMs: []api.DIMM{newDIMM("A1", "22"), newDIMM("A2", "11")}},
 			[]string{"moved dimm 16384 MiB Hynix HMA82GR7 (22)  A2 -> A1", "moved dimm 16384 MiB Hynix HMA82GR7 (11)  A1 -> A2"}},
-		{"DIMM replaced", api.Hardware{DIMMs: []api.DIMM{dimm("A1", "11")}},
-			api.Hardware{DIMMs: []api.DIMM{dimm("A1", "33")}},
+		{"DIMM replaced", api.Hardware{DIMMs: []api.DIMM{newDIMM("A1", "11")}},
+			api.Hardware{DIMMs: []api.DIMM{newDIMM("A1", "33")}},
 			[]string{"removed dimm 16384 MiB Hynix HMA82GR7 (11)  A1 -> ", "added dimm 16384 MiB Hynix HMA82GR7 (33)   -> A1"}},
 		{"DIMMs without serial numbers are matched by slot", api.Hardware{DIMMs: []api.DIMM{{Slot: "A1", SizeMiB: 8}, {Slot: "A2", SizeMiB: 8}}},
 			api.Hardware{DIMMs: []api.DIMM{{Slot: "A1", SizeMiB: 16}}},
 			[]string{"removed dimm 8 MiB ()  A2 -> ", "changed dimm 16 MiB () size 8 MiB -> 16 MiB"}},
-		{"disk moved to another slot", api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1")}}, api.Hardware{Disks: []api.HardwareDisk{plugged("ata2", "s1")}},
+		{"disk moved to another slot", api.Hardware{Disks: []api.HardwareDisk{diskInSlot("ata1", "s1")}}, api.Hardware{Disks: []api.HardwareDisk{diskInSlot("ata2", "s1")}},
 			[]string{"moved disk ATA M serial s1 (s1)  ata1 -> ata2"}},
-		{"a new device path is not a move", api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1")}},
-			api.Hardware{Disks: []api.HardwareDisk{func() api.HardwareDisk { d := plugged("ata1", "s1"); d.Path = "/dev/sdb"; return d }()}}, nil},
-		{"disk replaced", api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1")}}, api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s2")}},
+		{"a new device path is not a move", api.Hardware{Disks: []api.HardwareDisk{diskInSlot("ata1", "s1")}},
+			api.Hardware{Disks: []api.HardwareDisk{func() api.HardwareDisk { d := diskInSlot("ata1", "s1"); d.Path = "/dev/sdb"; return d }()}}, nil},
+		{"disk replaced", api.Hardware{Disks: []api.HardwareDisk{diskInSlot("ata1", "s1")}}, api.Hardware{Disks: []api.HardwareDisk{diskInSlot("ata1", "s2")}},
 			[]string{"removed disk ATA M serial s1 (s1)  ata1 -> ", "added disk ATA M serial s2 (s2)   -> ata1"}},
-		{"disk contents changed", api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1")}}, api.Hardware{Disks: []api.HardwareDisk{plugged("ata1", "s1", api.Content{Kind: "ext4", Name: "data"})}},
+		{"disk contents changed", api.Hardware{Disks: []api.HardwareDisk{diskInSlot("ata1", "s1")}}, api.Hardware{Disks: []api.HardwareDisk{diskInSlot("ata1", "s1", api.Content{Kind: "ext4", Name: "data"})}},
 			[]string{"changed disk ATA M serial s1 (s1) contents  -> ext4 data"}},
 		{"firmware", api.Hardware{BIOS: api.BIOS{Version: "1.2"}, NICs: []api.NIC{{MAC: "m", Firmware: "5"}}}, api.Hardware{BIOS: api.BIOS{Version: "1.3"}, NICs: []api.NIC{{MAC: "m", Firmware: "6", Name: "eth7"}}},
 			[]string{"changed bios the firmware () version 1.2 -> 1.3", "changed nic m () firmware 5 -> 6"}},
@@ -70,11 +70,11 @@ func TestDiffOfTwoSources(t *testing.T) {
 		return api.HardwareDisk{Disk: api.Disk{Path: "/dev/vda", Model: "M", Serial: serial, Size: 1e9, Contents: contents}}
 	}
 	zones := api.Content{Kind: "zpool", Name: "zones"}
-	door := inventory.HardwareOf(inventory.Facts{Manufacturer: "Dell", Product: "R640", Serial: "8CX", MemoryMiB: 100, CPUs: 32, MACs: []string{"m1", "m2"},
+	sysinfo := inventory.HardwareOf(inventory.Facts{Manufacturer: "Dell", Product: "R640", Serial: "8CX", MemoryMiB: 100, CPUs: 32, MACs: []string{"m1", "m2"},
 		Tags: map[string][]string{"m1": {"admin"}}, Disks: []api.Disk{disk("s1").Disk}})
 	host := api.Hardware{Vendor: "Dell", Product: "R640", Serial: "8CX", MemoryMiB: 100, BIOS: api.BIOS{Version: "1.2"},
 		CPUs:  []api.CPU{{Socket: "CPU1", Model: "X", Cores: 8, Threads: 16}, {Socket: "CPU2", Model: "X", Cores: 8, Threads: 16}},
-		DIMMs: []api.DIMM{dimm("A1", "11")}, NICs: []api.NIC{{MAC: "m1", Firmware: "5"}, {MAC: "m2"}}, Disks: []api.HardwareDisk{plugged("ata1", "s1", zones)}}
+		DIMMs: []api.DIMM{newDIMM("A1", "11")}, NICs: []api.NIC{{MAC: "m1", Firmware: "5"}, {MAC: "m2"}}, Disks: []api.HardwareDisk{diskInSlot("ata1", "s1", zones)}}
 	host.Disks[0].Vendor = ""
 	less := host
 	less.CPUs, less.NICs = less.CPUs[:1], less.NICs[:1]
@@ -86,10 +86,10 @@ func TestDiffOfTwoSources(t *testing.T) {
 		a, b api.Collection
 		want []string
 	}{
-		"sysinfo and agent": {of(api.SourceSysinfo, door), of(api.SourceHost, host), nil},
-		"agent and sysinfo": {of(api.SourceHost, host), of(api.SourceSysinfo, door), nil},
+		"sysinfo and agent": {of(api.SourceSysinfo, sysinfo), of(api.SourceHost, host), nil},
+		"agent and sysinfo": {of(api.SourceHost, host), of(api.SourceSysinfo, sysinfo), nil},
 		"survey and agent":  {of(api.SourceSurvey, survey), of(api.SourceHost, host), []string{"changed disk M serial s1 contents  -> zpool zones"}},
-		"parts removed":     {of(api.SourceSysinfo, door), of(api.SourceHost, less), []string{"changed cpu processor threads 32 -> 16", "removed nic m2   -> "}},
+		"parts removed":     {of(api.SourceSysinfo, sysinfo), of(api.SourceHost, less), []string{"changed cpu processor threads 32 -> 16", "removed nic m2   -> "}},
 		"same source twice": {of(api.SourceHost, host), of(api.SourceHost, survey), nil},
 		"disk replaced":     {of(api.SourceSurvey, survey), of(api.SourceSysinfo, api.Hardware{Disks: []api.HardwareDisk{disk("s2")}}), []string{"removed disk M serial s1  /dev/vda -> ", "added disk M serial s2   -> /dev/vda"}},
 		"empty survey":      {of(api.SourceSurvey, api.Hardware{}), of(api.SourceHost, host), nil},
@@ -135,7 +135,7 @@ func TestCompareVersions(t *testing.T) {
 
 func TestBelowMinimum(t *testing.T) {
 	h := api.Hardware{Vendor: "Dell Inc.", Product: "R640", BIOS: api.BIOS{Version: "2.8.1"},
-		NICs: []api.NIC{{MAC: "m1", Vendor: "Intel", Part: "8086:1521", Firmware: "1.6"}, {MAC: "m2", Vendor: "Intel", Part: "8086:1521"}}, Disks: []api.HardwareDisk{plugged("ata1", "s1")}}
+		NICs: []api.NIC{{MAC: "m1", Vendor: "Intel", Part: "8086:1521", Firmware: "1.6"}, {MAC: "m2", Vendor: "Intel", Part: "8086:1521"}}, Disks: []api.HardwareDisk{diskInSlot("ata1", "s1")}}
 	minimum := func(vendor, part, version string) api.FirmwareMinimum {
 		return api.FirmwareMinimum{Vendor: vendor, Part: part, Version: version}
 	}

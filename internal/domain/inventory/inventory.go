@@ -58,7 +58,7 @@ func Parse(b []byte) (Facts, error) {
 	if err != nil {
 		return Facts{}, err
 	}
-	return facts(root)
+	return extractFacts(root)
 }
 
 // Read combines Parse and Redact, decoding the object only once.
@@ -67,35 +67,35 @@ func Read(b []byte) (Facts, json.RawMessage, error) {
 	if err != nil {
 		return Facts{}, nil, err
 	}
-	f, err := facts(root)
+	f, err := extractFacts(root)
 	if err != nil {
 		return Facts{}, nil, err
 	}
-	redacted, err := encode(redact(root))
+	redacted, err := encode(redactValue(root))
 	return f, redacted, err
 }
 
-func facts(root map[string]any) (f Facts, err error) {
+func extractFacts(root map[string]any) (f Facts, err error) {
 	r := reader{object: root, name: "sysinfo"}
 	f = Facts{
-		Hostname: r.text("Hostname"), Manufacturer: r.text("Manufacturer"), Product: r.text("Product"),
-		Serial: RealSerial(r.text("Serial Number")), MemoryMiB: r.number("MiB of Memory"), CPUs: r.number("CPU Total Cores"),
-		AdminIP: r.text("Admin IP"), SetUp: r.text("Setup") == "true",
+		Hostname: r.readString("Hostname"), Manufacturer: r.readString("Manufacturer"), Product: r.readString("Product"),
+		Serial: RealSerial(r.readString("Serial Number")), MemoryMiB: r.readInt("MiB of Memory"), CPUs: r.readInt("CPU Total Cores"),
+		AdminIP: r.readString("Admin IP"), SetUp: r.readString("Setup") == "true",
 	}
-	uuid := r.text("UUID")
+	uuid := r.readString("UUID")
 	if r.err == nil {
 		if f.UUID, err = api.ParseUUID(uuid); err != nil {
-			r.wrong("UUID", "%v", err)
+			r.setError("UUID", "%v", err)
 		}
 	}
-	nics := r.child("Network Interfaces")
-	f.cards(&r, nics, tagOrDefault(r.text("Admin NIC Tag")))
-	if mac, err := api.ParseMAC(r.child("Boot Parameters").text("admin_nic")); err == nil {
+	nics := r.readObject("Network Interfaces")
+	f.readNICs(&r, nics, tagOrDefault(r.readString("Admin NIC Tag")))
+	if mac, err := api.ParseMAC(r.readObject("Boot Parameters").readString("admin_nic")); err == nil {
 		f.AdminMAC = mac
 	}
-	f.Disks = stockDisks(&r, r.child("Disks"))
+	f.Disks = readStockDisks(&r, r.readObject("Disks"))
 	if _, ours := root["Muster"]; ours {
-		f.ours(&r, r.child("Muster"))
+		f.readAgentFields(&r, r.readObject("Muster"))
 	}
 	if r.err != nil {
 		return Facts{}, r.err
@@ -119,29 +119,29 @@ const (
 	maxDisks = 1024
 	// per disk; GPT allows 128 partitions
 	maxContents = 256
-	maxWord     = 1024 // bytes
+	maxValueLen = 1024 // bytes
 )
 
 // readNICs sets the MAC addresses and SmartOS tags of the physical NICs. The NIC that
 // has the given tag is the boot NIC. Link aggregations are ignored, because each uses
 // the address of one of its ports.
-func (f *Facts) cards(r, nics *reader, tag string) {
+func (f *Facts) readNICs(r, nics *reader, tag string) {
 	if len(nics.object) > maxNICs {
-		r.wrong("Network Interfaces", "must have at most %d entries", maxNICs)
+		r.setError("Network Interfaces", "must have at most %d entries", maxNICs)
 		return
 	}
 	for _, name := range slices.Sorted(maps.Keys(nics.object)) {
-		nic := nics.child(name)
-		spelled := nic.text("MAC Address")
-		mac, err := api.ParseMAC(spelled)
-		if spelled != "" && err != nil && !errors.Is(err, api.ErrNotNICAddress) { // a NIC without an assigned address reports zeros
-			nic.wrong("MAC Address", "%v", err)
+		nic := nics.readObject(name)
+		rawMAC := nic.readString("MAC Address")
+		mac, err := api.ParseMAC(rawMAC)
+		if rawMAC != "" && err != nil && !errors.Is(err, api.ErrNotNICAddress) { // a NIC without an assigned address reports zeros
+			nic.setError("MAC Address", "%v", err)
 		}
 		if err != nil {
 			continue
 		}
 		f.MACs = append(f.MACs, mac)
-		names := nic.texts("NIC Names")
+		names := nic.readStrings("NIC Names")
 		if slices.Contains(names, tag) {
 			f.AdminMAC = mac
 		}
@@ -162,16 +162,16 @@ func (f *Facts) cards(r, nics *reader, tag string) {
 // scsiName matches a SmartOS device name that contains the disk's WWN.
 var scsiName = regexp.MustCompile(`^c\d+t([0-9A-F]{16})d\d+$`)
 
-func stockDisks(r *reader, disks *reader) []api.Disk {
+func readStockDisks(r *reader, disks *reader) []api.Disk {
 	if len(disks.object) > maxDisks {
-		r.wrong("Disks", "must have at most %d entries", maxDisks)
+		r.setError("Disks", "must have at most %d entries", maxDisks)
 		return nil
 	}
 	var all []api.Disk
 	for _, name := range slices.Sorted(maps.Keys(disks.object)) {
-		gb := disks.child(name).number("Size in GB")
+		gb := disks.readObject(name).readInt("Size in GB")
 		if gb < 0 || gb > 1<<33 {
-			disks.wrong(name, "invalid size %d GB", gb)
+			disks.setError(name, "invalid size %d GB", gb)
 			continue
 		}
 		d := api.Disk{Path: name, Size: gb * 1e9}
@@ -183,39 +183,39 @@ func stockDisks(r *reader, disks *reader) []api.Disk {
 		all = append(all, d)
 	}
 	if err := CheckDisks(all); err != nil {
-		r.wrong("Disks", "%v", err)
+		r.setError("Disks", "%v", err)
 	}
 	return all
 }
 
 // readAgentFields reads the "Muster" object, which only muster-host sends.
-func (f *Facts) ours(r, m *reader) {
-	f.PublicKey, f.Version, f.Firmware = m.text("public_key"), m.text("version"), m.text("firmware")
-	f.RootMiB = m.number("root_mib")
-	f.beside(m)
-	for _, s := range m.texts("macs") {
+func (f *Facts) readAgentFields(r, m *reader) {
+	f.PublicKey, f.Version, f.Firmware = m.readString("public_key"), m.readString("version"), m.readString("firmware")
+	f.RootMiB = m.readInt("root_mib")
+	f.readCollectionFields(m)
+	for _, s := range m.readStrings("macs") {
 		mac, err := api.ParseMAC(s)
 		if errors.Is(err, api.ErrNotNICAddress) {
 			continue
 		}
 		if err != nil {
-			m.wrong("macs", "%v", err)
+			m.setError("macs", "%v", err)
 			return
 		}
 		f.MACs = append(f.MACs, mac)
 	}
 	slices.Sort(f.MACs)
 	f.MACs = slices.Compact(f.MACs)
-	if s := m.text("boot_mac"); s != "" {
+	if s := m.readString("boot_mac"); s != "" {
 		mac, err := api.ParseMAC(s)
 		if err != nil {
-			m.wrong("boot_mac", "%v", err)
+			m.setError("boot_mac", "%v", err)
 			return
 		}
 		f.AdminMAC = mac
 	}
-	v, there := m.object["disks"]
-	if !there || v == nil {
+	v, ok := m.object["disks"]
+	if !ok || v == nil {
 		return
 	}
 	b, err := json.Marshal(v)
@@ -223,7 +223,7 @@ func (f *Facts) ours(r, m *reader) {
 		f.Disks, err = ParseDisks(b)
 	}
 	if err != nil {
-		m.wrong("disks", "%v", err)
+		m.setError("disks", "%v", err)
 	}
 }
 
@@ -250,13 +250,13 @@ func CheckDisks(ds []api.Disk) error {
 		if d.Path == "" || d.Size < 0 || len(d.Contents) > maxContents || len(d.Paths) > maxContents {
 			return fmt.Errorf("disk %d (%.40q) must have a path, a non-negative size, and at most %d contents and paths", i, d.Path, maxContents)
 		}
-		words := append([]string{d.Path, d.Vendor, d.Model, d.Serial, d.WWN, d.Transport}, d.Paths...)
+		values := append([]string{d.Path, d.Vendor, d.Model, d.Serial, d.WWN, d.Transport}, d.Paths...)
 		for _, c := range d.Contents {
-			words = append(words, c.Kind, c.Name, c.GUID, c.Stamp)
+			values = append(values, c.Kind, c.Name, c.GUID, c.Stamp)
 		}
-		for _, w := range words {
-			if len(w) > maxWord || !utf8.ValidString(w) || strings.ContainsFunc(w, func(r rune) bool { return !unicode.IsPrint(r) }) {
-				return fmt.Errorf("disk %d (%.40q): value %.40q is longer than %d bytes or not printable", i, d.Path, w, maxWord)
+		for _, w := range values {
+			if len(w) > maxValueLen || !utf8.ValidString(w) || strings.ContainsFunc(w, func(r rune) bool { return !unicode.IsPrint(r) }) {
+				return fmt.Errorf("disk %d (%.40q): value %.40q is longer than %d bytes or not printable", i, d.Path, w, maxValueLen)
 			}
 		}
 	}
@@ -286,7 +286,7 @@ func (f Facts) Sysinfo() json.RawMessage {
 		"MiB of Memory": strconv.FormatInt(f.MemoryMiB, 10), "CPU Total Cores": f.CPUs, "System Type": "Linux",
 		"Admin NIC Tag": "admin", "Admin IP": f.AdminIP, "Setup": setup, "Disks": disks, "Network Interfaces": nics,
 		"Virtual Network Interfaces": map[string]any{}, "Link Aggregations": map[string]any{}, "Boot Parameters": map[string]any{},
-		"Muster": f.own(),
+		"Muster": f.agentFields(),
 	})
 	if err != nil {
 		panic("inventory: cannot encode facts: " + err.Error())
@@ -295,7 +295,7 @@ func (f Facts) Sysinfo() json.RawMessage {
 }
 
 // agentFields returns the "Muster" object, which only muster-host sends.
-func (f Facts) own() map[string]any {
+func (f Facts) agentFields() map[string]any {
 	own := map[string]any{"public_key": f.PublicKey, "version": f.Version, "macs": f.MACs, "boot_mac": f.AdminMAC, "firmware": f.Firmware, "disks": f.Disks}
 	if f.RootMiB > 0 {
 		own["root_mib"] = f.RootMiB
@@ -316,7 +316,7 @@ func Extend(sysinfo []byte, f Facts) (json.RawMessage, error) {
 	if err != nil {
 		return nil, err
 	}
-	root["UUID"], root["Muster"] = f.UUID, f.own()
+	root["UUID"], root["Muster"] = f.UUID, f.agentFields()
 	b, err := encode(root)
 	if err != nil {
 		return nil, err
@@ -325,7 +325,7 @@ func Extend(sysinfo []byte, f Facts) (json.RawMessage, error) {
 }
 
 // SetUUID returns the sysinfo object with its UUID set to uuid.
-func Rename(sysinfo []byte, uuid string) (json.RawMessage, error) {
+func SetUUID(sysinfo []byte, uuid string) (json.RawMessage, error) {
 	root, err := decode(sysinfo)
 	if err != nil {
 		return nil, err

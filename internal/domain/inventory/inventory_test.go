@@ -21,7 +21,7 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 
 const uuid = "00112233-4455-6677-8899-aabbccddeea1"
 
-func samples(t testing.TB) map[string]json.RawMessage {
+func loadSamples(t testing.TB) map[string]json.RawMessage {
 	b, err := os.ReadFile("testdata/samples.json")
 	if err != nil {
 		t.Fatal(err)
@@ -38,7 +38,7 @@ func samples(t testing.TB) map[string]json.RawMessage {
 // objects.
 func TestStockSysinfo(t *testing.T) {
 	out := map[string]any{}
-	for name, s := range samples(t) {
+	for name, s := range loadSamples(t) {
 		f, err := inventory.Parse(s)
 		if err != nil { // two samples have no UUID, so add one
 			if !strings.Contains(err.Error(), "sysinfo.UUID") {
@@ -72,7 +72,7 @@ func TestStockSysinfo(t *testing.T) {
 	}
 }
 
-func ours() inventory.Facts {
+func agentFacts() inventory.Facts {
 	return inventory.Facts{
 		UUID: uuid, Hostname: "52-54-00-00-00-01", Manufacturer: "QEMU", Product: "Standard PC", Serial: "LAB-1", MemoryMiB: 512, CPUs: 2,
 		MACs: []string{"52:54:00:00:00:01", "52:54:00:00:00:02"}, AdminMAC: "52:54:00:00:00:01", AdminIP: "10.77.0.101",
@@ -82,15 +82,15 @@ func ours() inventory.Facts {
 	}
 }
 
-func TestOurOwnSysinfoComesBack(t *testing.T) {
-	got, err := inventory.Parse(ours().Sysinfo())
-	if err != nil || !reflect.DeepEqual(got, ours()) {
-		t.Errorf("%v\n got %+v\nwant %+v", err, got, ours())
+func TestSysinfoRoundTrip(t *testing.T) {
+	got, err := inventory.Parse(agentFacts().Sysinfo())
+	if err != nil || !reflect.DeepEqual(got, agentFacts()) {
+		t.Errorf("%v\n got %+v\nwant %+v", err, got, agentFacts())
 	}
 }
 
 // Announcements and surveys must apply the same limits to disks.
-func TestWhatIsAnnouncedCanBeSurveyed(t *testing.T) {
+func TestDiskLimitsMatchForAnnouncementAndSurvey(t *testing.T) {
 	many := func(n int) (ds []api.Disk) {
 		for i := range n {
 			ds = append(ds, api.Disk{Path: fmt.Sprintf("/dev/sd%d", i), Size: 1})
@@ -116,7 +116,7 @@ func TestWhatIsAnnouncedCanBeSurveyed(t *testing.T) {
 		"a terminal's control":     {one(api.Disk{Path: "a", Serial: "\x1b[2J"}), false},
 		"a line break in contents": {one(api.Disk{Path: "a", Contents: []api.Content{{Name: "x\ny"}}}), false},
 	} {
-		f := ours()
+		f := agentFacts()
 		f.Disks = c.disks
 		if _, err := inventory.Parse(f.Sysinfo()); (err == nil) != c.ok {
 			t.Errorf("%s, announced: %v", name, err)
@@ -130,7 +130,7 @@ func TestWhatIsAnnouncedCanBeSurveyed(t *testing.T) {
 func TestBadSysinfoNamesTheField(t *testing.T) {
 	with := func(key string, v any) string {
 		var o map[string]any
-		json.Unmarshal(ours().Sysinfo(), &o)
+		json.Unmarshal(agentFacts().Sysinfo(), &o)
 		o[key] = v
 		b, _ := json.Marshal(o)
 		return string(b)
@@ -272,8 +272,8 @@ func TestJudgeIsTotalAndSymmetric(t *testing.T) {
 	})
 }
 
-func TestEvidenceLeavesOutWhatTellsNothing(t *testing.T) {
-	f := ours()
+func TestEvidenceOmitsSharedValues(t *testing.T) {
+	f := agentFacts()
 	f.Serial, f.MACs = "Default string", append(f.MACs, "00:e0:4c:68:00:01")
 	f.Disks = append(f.Disks, api.Disk{Path: "/dev/sdz", Serial: "stick", Removable: true}, api.Disk{Path: "/dev/sdy"})
 	e := f.Evidence()
@@ -287,10 +287,10 @@ func TestEvidenceLeavesOutWhatTellsNothing(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	for _, s := range samples(f) {
+	for _, s := range loadSamples(f) {
 		f.Add([]byte(s))
 	}
-	f.Add([]byte(ours().Sysinfo()))
+	f.Add([]byte(agentFacts().Sysinfo()))
 	for _, name := range []string{"", "c1\x7f0d0"} {
 		f.Add([]byte(`{"UUID":"` + uuid + `","Disks":{"` + name + `":{}}}`))
 	}

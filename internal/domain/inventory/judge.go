@@ -53,8 +53,8 @@ const (
 	agrees   relation = "agrees"
 	differs  relation = "differs"
 	missing  relation = "missing" // one side has no value
-	whole    relation = "whole"   // all members agree; also satisfies agrees
-	whatever relation = ""        // wildcard, used only in rules
+	allAgree relation = "whole"   // all members agree; also satisfies agrees
+	ignored  relation = ""        // wildcard, used only in rules
 )
 
 // A rule maps the relations of UUID, serial number, MACs and disks to an outcome. The
@@ -63,46 +63,46 @@ type rule struct {
 	uuid, serial, macs, disks relation
 	outcome                   Outcome
 	kind                      Case
-	why                       string
+	reason                    string
 }
 
 var rules = []rule{
 	// Same UUID.
-	{agrees, agrees, agrees, whatever, Same, "", "the UUID, serial number and a NIC match"},
+	{agrees, agrees, agrees, ignored, Same, "", "the UUID, serial number and a NIC match"},
 	{agrees, agrees, differs, agrees, Same, "", "the UUID, serial number and a disk match; the NICs were replaced"},
 	{agrees, differs, agrees, agrees, Same, "", "the UUID, a NIC and a disk match, although the serial number differs"},
-	{agrees, agrees, missing, whatever, Same, "", "the UUID and serial number match"},
-	{agrees, missing, agrees, whatever, Same, "", "the UUID and a NIC match"},
+	{agrees, agrees, missing, ignored, Same, "", "the UUID and serial number match"},
+	{agrees, missing, agrees, ignored, Same, "", "the UUID and a NIC match"},
 	{agrees, missing, missing, agrees, Same, "", "the UUID and a disk match"},
 	{agrees, missing, missing, missing, Same, "", "the UUID matches and no other evidence conflicts"},
-	{agrees, agrees, differs, whatever, Conflict, OneChassis, "the UUID and serial number match, but no NIC or disk does: some vendors give all blades in a chassis the same identity"},
-	{agrees, differs, agrees, whatever, Conflict, SerialChanged, "the UUID and a NIC match, but the serial number differs"},
-	{agrees, differs, whatever, agrees, Conflict, DisksMoved, "the UUID and a disk match, but the serial number and NICs differ: the disks may have moved to another machine"},
-	{agrees, differs, whatever, whatever, Conflict, OneUUID, "the UUID matches, but the serial number differs"},
-	{agrees, whatever, differs, whatever, Conflict, OneUUID, "the UUID matches, but no NIC does"},
-	{agrees, whatever, whatever, whatever, Conflict, OneUUID, "the UUID matches, but no disk does"},
+	{agrees, agrees, differs, ignored, Conflict, OneChassis, "the UUID and serial number match, but no NIC or disk does: some vendors give all blades in a chassis the same identity"},
+	{agrees, differs, agrees, ignored, Conflict, SerialChanged, "the UUID and a NIC match, but the serial number differs"},
+	{agrees, differs, ignored, agrees, Conflict, DisksMoved, "the UUID and a disk match, but the serial number and NICs differ: the disks may have moved to another machine"},
+	{agrees, differs, ignored, ignored, Conflict, OneUUID, "the UUID matches, but the serial number differs"},
+	{agrees, ignored, differs, ignored, Conflict, OneUUID, "the UUID matches, but no NIC does"},
+	{agrees, ignored, ignored, ignored, Conflict, OneUUID, "the UUID matches, but no disk does"},
 	// Different UUID.
-	{differs, agrees, agrees, whatever, Conflict, UUIDChanged, "the serial number and a NIC match, but the UUID differs: the firmware or BMC was changed"},
+	{differs, agrees, agrees, ignored, Conflict, UUIDChanged, "the serial number and a NIC match, but the UUID differs: the firmware or BMC was changed"},
 	{differs, missing, agrees, agrees, Conflict, UUIDChanged, "a NIC and a disk match, but the UUID differs: the firmware or BMC was changed"},
 	{differs, differs, agrees, agrees, Conflict, BoardSwapped, "a NIC and a disk match, but the UUID and serial number differ: the board was replaced"},
-	{differs, whatever, agrees, whatever, Conflict, NICMoved, "a NIC matches, but the UUID differs: the NIC or USB adapter was moved, or two machines have the same MAC address"},
-	{differs, agrees, whatever, agrees, Conflict, UUIDChanged, "the serial number and a disk match, but the UUID differs"},
-	{differs, whatever, whatever, whole, Conflict, BoardSwapped, "all disks match, but the UUID differs: the board was replaced, the disks were moved, or two virtual machines share a disk"},
-	{differs, whatever, whatever, whatever, New, "", "the UUID differs and no NIC matches"},
+	{differs, ignored, agrees, ignored, Conflict, NICMoved, "a NIC matches, but the UUID differs: the NIC or USB adapter was moved, or two machines have the same MAC address"},
+	{differs, agrees, ignored, agrees, Conflict, UUIDChanged, "the serial number and a disk match, but the UUID differs"},
+	{differs, ignored, ignored, allAgree, Conflict, BoardSwapped, "all disks match, but the UUID differs: the board was replaced, the disks were moved, or two virtual machines share a disk"},
+	{differs, ignored, ignored, ignored, New, "", "the UUID differs and no NIC matches"},
 	// Missing or shared UUID.
-	{missing, whatever, agrees, whatever, Same, "", "a NIC matches (the UUID is a vendor default and is ignored)"},
-	{missing, agrees, whatever, agrees, Same, "", "the serial number and a disk match (the UUID is a vendor default and is ignored)"},
-	{missing, whatever, whatever, whatever, Conflict, DefaultUUID, "the UUID is a vendor default shared by many boards, and no NIC matches: set a unique UUID in the machine's firmware"},
+	{missing, ignored, agrees, ignored, Same, "", "a NIC matches (the UUID is a vendor default and is ignored)"},
+	{missing, agrees, ignored, agrees, Same, "", "the serial number and a disk match (the UUID is a vendor default and is ignored)"},
+	{missing, ignored, ignored, ignored, Conflict, DefaultUUID, "the UUID is a vendor default shared by many boards, and no NIC matches: set a unique UUID in the machine's firmware"},
 }
 
 // Judge decides whether candidate is the known machine. It uses no weighted score: a
 // single rule matches and supplies the reason.
-func Judge(known, newcomer Evidence) Verdict {
-	v := judgeHardware(known, newcomer)
-	if known.Key == "" || newcomer.Key == "" {
+func Judge(known, candidate Evidence) Verdict {
+	v := judgeHardware(known, candidate)
+	if known.Key == "" || candidate.Key == "" {
 		return v
 	}
-	sameKey := known.Key == newcomer.Key
+	sameKey := known.Key == candidate.Key
 	switch {
 	case sameKey && v.Outcome != Same:
 		return Verdict{SameKeyNewHardware, KeyMoved, "it has this node's credential, but " + v.Reason}
@@ -118,19 +118,19 @@ func judgeHardware(a, b Evidence) Verdict {
 	macs, mac := compareSets(a.MACs, b.MACs)
 	disks, disk := compareDisks(a, b)
 	for _, r := range rules {
-		if fits(r.uuid, uuid) && fits(r.serial, serial) && fits(r.macs, macs) && fits(r.disks, disks) {
-			return Verdict{r.outcome, r.kind, r.why + details(a, b, serial, mac, disk)}
+		if relationMatches(r.uuid, uuid) && relationMatches(r.serial, serial) && relationMatches(r.macs, macs) && relationMatches(r.disks, disks) {
+			return Verdict{r.outcome, r.kind, r.reason + describeEvidence(a, b, serial, mac, disk)}
 		}
 	}
 	panic("inventory: no identity rule matched")
 }
 
-func fits(want, have relation) bool {
-	return want == whatever || want == have || want == agrees && have == whole
+func relationMatches(want, have relation) bool {
+	return want == ignored || want == have || want == agrees && have == allAgree
 }
 
 // describeEvidence formats the relevant values, so that an operator can look them up.
-func details(a, b Evidence, serial relation, mac, disk string) string {
+func describeEvidence(a, b Evidence, serial relation, mac, disk string) string {
 	var parts []string
 	if serial == differs {
 		parts = append(parts, fmt.Sprintf("serial %s, now %s", a.Serial, b.Serial))
@@ -165,18 +165,18 @@ func compareDisks(a, b Evidence) (relation, string) {
 	for _, p := range [][2]Evidence{{a, b}, {b, a}} {
 		for _, s := range p[1].Stamps {
 			if p[0].UUID != "" && !p[0].SharedUUID && api.SameUUID(s, p[0].UUID) {
-				return whole, "with the pool of " + s
+				return allAgree, "with the pool of " + s
 			}
 		}
 	}
 	r, common := compareSets(a.Disks, b.Disks)
-	if r == agrees && within(a.Disks, b.Disks) && within(b.Disks, a.Disks) {
-		r = whole
+	if r == agrees && isSubset(a.Disks, b.Disks) && isSubset(b.Disks, a.Disks) {
+		r = allAgree
 	}
 	return r, common
 }
 
-func within(as, bs []string) bool {
+func isSubset(as, bs []string) bool {
 	return !slices.ContainsFunc(as, func(a string) bool { return !slices.Contains(bs, a) })
 }
 

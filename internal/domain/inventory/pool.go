@@ -25,10 +25,10 @@ type Pool struct {
 type PoolGroup struct {
 	Type string `json:"type"` // disk, mirror, raidz1, ...; or log, cache or spare, which store no data
 	// FaultTolerance is the number of disks that can be missing without data loss.
-	Bears int `json:"bears"`
+	FaultTolerance int `json:"bears"`
 	// MinDisks, if nonzero, is the minimum size of a group that moves a disk's data to
 	// the other disks before removing it, as btrfs does.
-	Least int `json:"least,omitempty"`
+	MinDisks int `json:"least,omitempty"`
 	// Uneven is true if data written while a disk was missing has less redundancy than
 	// the rest.
 	Uneven  bool         `json:"uneven,omitempty"`
@@ -42,7 +42,7 @@ type PoolMember struct {
 	State    MemberState `json:"state"`
 	// Incoming is true if the disk is replacing another and does not have all its data
 	// yet.
-	Newcomer bool `json:"newcomer,omitempty"`
+	Incoming bool `json:"newcomer,omitempty"`
 }
 
 // A MemberState is the state of a disk according to its pool.
@@ -61,9 +61,9 @@ func (g *PoolGroup) Auxiliary() bool {
 }
 
 // countSlots returns the number of disks in the group, excluding incoming replacements.
-func (g *PoolGroup) places() (n int) {
+func (g *PoolGroup) countSlots() (n int) {
 	for _, m := range g.Members {
-		if !m.Newcomer {
+		if !m.Incoming {
 			n++
 		}
 	}
@@ -72,9 +72,9 @@ func (g *PoolGroup) places() (n int) {
 
 // countUnavailable returns the number of disks that are not online, excluding incoming
 // replacements.
-func (g *PoolGroup) lacking() (n int) {
+func (g *PoolGroup) countUnavailable() (n int) {
 	for _, m := range g.Members {
-		if m.State != MemberOnline && !m.Newcomer {
+		if m.State != MemberOnline && !m.Incoming {
 			n++
 		}
 	}
@@ -82,7 +82,7 @@ func (g *PoolGroup) lacking() (n int) {
 }
 
 // Readable reports whether all of the group's data is available.
-func (g *PoolGroup) Readable() bool { return g.Auxiliary() || g.lacking() <= g.Bears }
+func (g *PoolGroup) Readable() bool { return g.Auxiliary() || g.countUnavailable() <= g.FaultTolerance }
 
 // Find returns the group and member with the given disk identity, or nil, nil.
 func (p *Pool) Find(identity string) (*PoolGroup, *PoolMember) {
@@ -104,50 +104,50 @@ func (p *Pool) Uses(identity string) bool {
 }
 
 // IsSynced reports whether the disk is an online member that has all its data.
-func (p *Pool) Holds(identity string) bool {
+func (p *Pool) IsSynced(identity string) bool {
 	g, m := p.Find(identity)
-	return m != nil && m.State == MemberOnline && !m.Newcomer && !g.Uneven
+	return m != nil && m.State == MemberOnline && !m.Incoming && !g.Uneven
 }
 
 // HasReplaced reports whether the disk has finished replacing old. From then on the
 // pool depends on it, and the replacement cannot be reverted.
-func (p *Pool) TookPlace(identity, old string) bool {
+func (p *Pool) HasReplaced(identity, old string) bool {
 	_, m := p.Find(identity)
-	return m != nil && !m.Newcomer && !p.Uses(old)
+	return m != nil && !m.Incoming && !p.Uses(old)
 }
 
 // FindSlot returns the group and member that a replacement for the disk would take
 // over: the disk itself if the pool lists it, or else a missing member. Missing members
 // cannot be told apart. That does not matter within one group, but if several groups
 // have one, FindSlot returns nil, nil.
-func (p *Pool) Place(identity string) (*PoolGroup, *PoolMember) {
+func (p *Pool) FindSlot(identity string) (*PoolGroup, *PoolMember) {
 	if g, m := p.Find(identity); m != nil {
 		return g, m
 	}
-	if short := p.short(); len(short) == 1 {
-		return short[0], short[0].missing()
+	if short := p.incompleteGroups(); len(short) == 1 {
+		return short[0], short[0].firstMissing()
 	}
 	return nil, nil
 }
 
 // incompleteGroups returns the groups that have a missing disk that could be replaced.
-func (p *Pool) short() (all []*PoolGroup) {
+func (p *Pool) incompleteGroups() (all []*PoolGroup) {
 	for i := range p.Groups {
-		if g := &p.Groups[i]; g.missing() != nil && !g.keepsNothing() {
+		if g := &p.Groups[i]; g.firstMissing() != nil && !g.isCacheOrSpare() {
 			all = append(all, g)
 		}
 	}
 	return all
 }
 
-func (g *PoolGroup) keepsNothing() bool { return g.Type == "cache" || g.Type == "spare" }
+func (g *PoolGroup) isCacheOrSpare() bool { return g.Type == "cache" || g.Type == "spare" }
 
 // firstMissing returns the first member that matches no attached disk, or nil.
-func (g *PoolGroup) missing() *PoolMember {
+func (g *PoolGroup) firstMissing() *PoolMember {
 	for k := range g.Members {
 		m := &g.Members[k]
 		unused := m.State == MemberAbsent || m.State == MemberOffline // a disk in use may also lack an identity
-		if unused && m.Identity == "" && !m.Newcomer {
+		if unused && m.Identity == "" && !m.Incoming {
 			return m
 		}
 	}
@@ -156,25 +156,25 @@ func (g *PoolGroup) missing() *PoolMember {
 
 // ReplacementBlocker returns the reason why the disk cannot be replaced, or "" if it
 // can.
-func (p *Pool) Replaceable(identity string) string {
-	if why := cmp.Or(p.unreadable(), p.twins(identity)); why != "" {
-		return why
+func (p *Pool) ReplacementBlocker(identity string) string {
+	if reason := cmp.Or(p.unreadableReason(), p.ambiguityReason(identity)); reason != "" {
+		return reason
 	}
-	switch g, m := p.Place(identity); {
-	case m == nil && len(p.short()) > 1:
-		return fmt.Sprintf("%d groups in its pool are missing a disk, so its group is unknown; reconnect the disk, or repair the other groups on the machine (zpool status, zpool replace)", len(p.short()))
+	switch g, m := p.FindSlot(identity); {
+	case m == nil && len(p.incompleteGroups()) > 1:
+		return fmt.Sprintf("%d groups in its pool are missing a disk, so its group is unknown; reconnect the disk, or repair the other groups on the machine (zpool status, zpool replace)", len(p.incompleteGroups()))
 	case m == nil:
 		return "its pool does not use it and is not missing a disk"
-	case g.keepsNothing():
+	case g.isCacheOrSpare():
 		return "its pool stores no data on a " + g.Type + " disk; remove it with \"muster disk graceful-remove\""
 	}
 	return ""
 }
 
-func (p *Pool) unreadable() string {
+func (p *Pool) unreadableReason() string {
 	for i := range p.Groups {
 		if g := &p.Groups[i]; !g.Readable() {
-			return fmt.Sprintf("in its pool's %s only %s, so some data is already unreadable", g.describe(), g.present())
+			return fmt.Sprintf("in its pool's %s only %s, so some data is already unreadable", g.describe(), g.describeOnline())
 		}
 	}
 	return ""
@@ -182,7 +182,7 @@ func (p *Pool) unreadable() string {
 
 // ambiguityReason returns a reason if several pool members have the identity, or ""
 // otherwise. A spare in use is listed twice but counts once.
-func (p *Pool) twins(identity string) string {
+func (p *Pool) ambiguityReason(identity string) string {
 	n := 0
 	for i := range p.Groups {
 		for _, m := range p.Groups[i].Members {
@@ -199,23 +199,23 @@ func (p *Pool) twins(identity string) string {
 
 // RemovalImpact describes the state of the pool after the disk is removed, assuming
 // that removal is allowed. It returns "" if nothing changes.
-func (p *Pool) Cost(identity string) string {
+func (p *Pool) RemovalImpact(identity string) string {
 	g, m := p.Find(identity)
 	switch {
-	case !p.Uses(identity) || m.Newcomer:
+	case !p.Uses(identity) || m.Incoming:
 		return ""
 	case g.Auxiliary():
 		return fmt.Sprintf("its pool loses this %s disk; no data is moved", g.Type)
-	case g.Least > 0:
+	case g.MinDisks > 0:
 		return fmt.Sprintf("its data is first copied to the other disks in its pool's %s, reducing free space; the pool stays healthy", g.describe())
 	}
-	bears := g.Bears - g.lacking()
+	tolerance := g.FaultTolerance - g.countUnavailable()
 	if m.State == MemberOnline {
-		bears--
+		tolerance--
 	}
 	more := "one more disk failure would lose data"
-	if bears > 0 {
-		more = fmt.Sprintf("can tolerate the loss of %d more", bears)
+	if tolerance > 0 {
+		more = fmt.Sprintf("can tolerate the loss of %d more", tolerance)
 	}
 	return fmt.Sprintf("its pool is degraded until the disk is replaced: the %s is one disk short, and %s", g.describe(), more)
 }
@@ -223,13 +223,13 @@ func (p *Pool) Cost(identity string) string {
 // RemovalBlocker returns the reason why the disk cannot be removed with all data
 // staying readable, given that the disks in leaving are also being removed. It returns
 // "" if removal is safe or the pool no longer uses the disk.
-func (p *Pool) Without(identity string, leaving []string) string {
-	if why := cmp.Or(p.unreadable(), p.twins(identity)); why != "" {
-		return why
+func (p *Pool) RemovalBlocker(identity string, leaving []string) string {
+	if reason := cmp.Or(p.unreadableReason(), p.ambiguityReason(identity)); reason != "" {
+		return reason
 	}
 	g, at := p.Find(identity)
 	switch {
-	case !p.Uses(identity) || g.Auxiliary() || at.Newcomer:
+	case !p.Uses(identity) || g.Auxiliary() || at.Incoming:
 		return ""
 	case p.Damaged != "":
 		return "its pool has already lost data (" + p.Damaged + "), and this disk may hold the only copy of what remains"
@@ -249,29 +249,29 @@ func (p *Pool) Without(identity string, leaving []string) string {
 	if len(out) > 1 {
 		also = fmt.Sprintf(", with %s being removed", api.Count(len(out)-1, "other disk", "other disks"))
 	}
-	left := g.places() - g.lacking() - len(out)
+	left := g.countSlots() - g.countUnavailable() - len(out)
 	switch {
-	case g.Bears == 0 && g.Least == 0 || g.Least > 0 && g.places() == 1:
+	case g.FaultTolerance == 0 && g.MinDisks == 0 || g.MinDisks > 0 && g.countSlots() == 1:
 		return fmt.Sprintf("its pool's %s has no redundancy, so removing the disk would lose data", g.describe())
-	case g.Least > 0 && g.lacking() > 0:
-		return fmt.Sprintf("in its pool's %s only %s, so no more disks can be removed", g.describe(), g.present())
-	case g.Least > 0 && left < g.Least:
-		return fmt.Sprintf("its pool's %s cannot shrink below %d%s", g.describe(), g.Least, also)
-	case g.Least == 0 && g.lacking()+len(out) > g.Bears:
-		return fmt.Sprintf("in its pool's %s, %s and at most %d may be missing%s", g.describe(), g.present(), g.Bears, also)
+	case g.MinDisks > 0 && g.countUnavailable() > 0:
+		return fmt.Sprintf("in its pool's %s only %s, so no more disks can be removed", g.describe(), g.describeOnline())
+	case g.MinDisks > 0 && left < g.MinDisks:
+		return fmt.Sprintf("its pool's %s cannot shrink below %d%s", g.describe(), g.MinDisks, also)
+	case g.MinDisks == 0 && g.countUnavailable()+len(out) > g.FaultTolerance:
+		return fmt.Sprintf("in its pool's %s, %s and at most %d may be missing%s", g.describe(), g.describeOnline(), g.FaultTolerance, also)
 	}
 	return ""
 }
 
 func (g *PoolGroup) describe() string {
-	if g.places() == 1 {
+	if g.countSlots() == 1 {
 		return "single-disk group"
 	}
-	return fmt.Sprintf("%s of %d disks", g.Type, g.places())
+	return fmt.Sprintf("%s of %d disks", g.Type, g.countSlots())
 }
 
-func (g *PoolGroup) present() string {
-	n := g.places() - g.lacking()
+func (g *PoolGroup) describeOnline() string {
+	n := g.countSlots() - g.countUnavailable()
 	if n == 1 {
 		return "1 is online"
 	}
@@ -281,32 +281,32 @@ func (g *PoolGroup) present() string {
 // Health returns "healthy", "degraded" or "unreadable", followed by any details in
 // parentheses.
 func (p *Pool) Health() string {
-	word := "healthy"
-	var why []string
+	status := "healthy"
+	var reason []string
 	for i := range p.Groups {
 		g := &p.Groups[i]
 		for _, m := range g.Members {
 			if m.State != MemberOnline {
-				why = append(why, fmt.Sprintf("%s in its %s is %s", m.Name, g.Type, m.State))
+				reason = append(reason, fmt.Sprintf("%s in its %s is %s", m.Name, g.Type, m.State))
 			}
 		}
 		if g.Uneven {
-			why = append(why, "data written while a disk was missing has reduced redundancy")
+			reason = append(reason, "data written while a disk was missing has reduced redundancy")
 		}
 		switch {
 		case !g.Readable():
-			word = "unreadable"
-		case (g.lacking() > 0 || g.Uneven) && word == "healthy":
-			word = "degraded"
+			status = "unreadable"
+		case (g.countUnavailable() > 0 || g.Uneven) && status == "healthy":
+			status = "degraded"
 		}
 	}
 	for _, text := range []string{p.Busy, p.Damaged} {
 		if text != "" {
-			why = append(why, text)
+			reason = append(reason, text)
 		}
 	}
-	if len(why) == 0 {
-		return word
+	if len(reason) == 0 {
+		return status
 	}
-	return word + " (" + strings.Join(why, "; ") + ")"
+	return status + " (" + strings.Join(reason, "; ") + ")"
 }

@@ -16,10 +16,10 @@ func poolOf(groups ...string) *Pool {
 		words := strings.Fields(text)
 		kind := strings.Split(words[0], "/")
 		g := PoolGroup{Type: kind[0]}
-		fmt.Sscan(kind[1], &g.Bears)
-		fmt.Sscan(kind[2], &g.Least)
+		fmt.Sscan(kind[1], &g.FaultTolerance)
+		fmt.Sscan(kind[2], &g.MinDisks)
 		for _, w := range words[1:] {
-			m := PoolMember{Newcomer: strings.HasSuffix(w, "*"), Name: "/dev/" + w[:1], State: map[byte]MemberState{'+': MemberOnline, '0': MemberOffline, '!': MemberFailing, '-': MemberAbsent}[w[1]]}
+			m := PoolMember{Incoming: strings.HasSuffix(w, "*"), Name: "/dev/" + w[:1], State: map[byte]MemberState{'+': MemberOnline, '0': MemberOffline, '!': MemberFailing, '-': MemberAbsent}[w[1]]}
 			if w[:1] != "?" {
 				m.Identity = w[:1]
 			}
@@ -30,7 +30,7 @@ func poolOf(groups ...string) *Pool {
 	return p
 }
 
-func TestPoolWithout(t *testing.T) {
+func TestPoolRemovalBlocker(t *testing.T) {
 	busy, damaged := poolOf("mirror/1/0 a+ b+"), poolOf("mirror/1/0 a+ b+")
 	busy.Busy, damaged.Damaged = "data is being copied", "1 data errors"
 	for _, c := range []struct {
@@ -80,7 +80,7 @@ func TestPoolWithout(t *testing.T) {
 		{poolOf("raid1/1/2 a+ b+ c+"), "a", "b", "cannot shrink below 2"},
 		{poolOf("raid1/1/2 a+ b+ ?-"), "a", "", "no more disks can be removed"},
 	} {
-		got := c.pool.Without(c.disk, strings.Fields(c.leaving))
+		got := c.pool.RemovalBlocker(c.disk, strings.Fields(c.leaving))
 		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%s without %s, %q leaving: got %q, want %q", c.pool.Health(), c.disk, c.leaving, got, c.want)
 		}
@@ -93,9 +93,9 @@ func TestPoolStaysReadable(t *testing.T) {
 	states := []MemberState{MemberOnline, MemberOffline, MemberFailing, MemberAbsent}
 	allowed := 0
 	for n := 1; n <= 4; n++ {
-		for bears := 0; bears < n; bears++ {
+		for tolerance := 0; tolerance < n; tolerance++ {
 			for code := 0; code < 1<<(2*n); code++ {
-				g := PoolGroup{Type: "raidz", Bears: bears}
+				g := PoolGroup{Type: "raidz", FaultTolerance: tolerance}
 				for k := range n {
 					m := PoolMember{Identity: string(rune('a' + k)), State: states[code>>(2*k)&3]}
 					if m.State == MemberAbsent {
@@ -106,7 +106,7 @@ func TestPoolStaysReadable(t *testing.T) {
 				p := &Pool{Groups: []PoolGroup{g}}
 				for k := range n {
 					id := string(rune('a' + k))
-					if !p.Uses(id) || p.Without(id, nil) != "" {
+					if !p.Uses(id) || p.RemovalBlocker(id, nil) != "" {
 						continue
 					}
 					allowed++
@@ -127,7 +127,7 @@ func TestPoolStaysReadable(t *testing.T) {
 
 // RemovalImpact must describe the pool after a removal, and return "" for a disk that
 // the pool does not use.
-func TestPoolCost(t *testing.T) {
+func TestPoolRemovalImpact(t *testing.T) {
 	for want, c := range map[string]*Pool{
 		"degraded until the disk is replaced: the mirror of 2 disks is one disk short, and one more disk failure would lose data": poolOf("mirror/1/0 a+ b+"),
 		"the mirror of 3 disks is one disk short, and can tolerate the loss of 1 more":                                            poolOf("mirror/2/0 a+ b+ c+"),
@@ -136,19 +136,19 @@ func TestPoolCost(t *testing.T) {
 		"its pool loses this log disk":    poolOf("mirror/1/0 b+ c+", "log/0/0 a+"),
 		"copied to the other disks":       poolOf("raid1/1/2 a+ b+ c+"),
 	} {
-		if got := c.Cost("a"); !strings.Contains(got, want) {
+		if got := c.RemovalImpact("a"); !strings.Contains(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 	for _, p := range []*Pool{poolOf("mirror/1/0 a0 b+"), poolOf("mirror/1/0 b+ c+"), poolOf("mirror/1/0 b+ c+ a+*")} {
-		if got := p.Cost("a"); got != "" {
+		if got := p.RemovalImpact("a"); got != "" {
 			t.Errorf("%s: %s", p.Health(), got)
 		}
 	}
 }
 
 // A replacement takes the slot of the disk itself or of a missing disk.
-func TestPoolReplaceable(t *testing.T) {
+func TestPoolReplacementBlocker(t *testing.T) {
 	for _, c := range []struct {
 		pool       *Pool
 		at, refuse string
@@ -174,18 +174,18 @@ func TestPoolReplaceable(t *testing.T) {
 		{poolOf("mirror/1/0 a! b+ a+*", "spare/0/0 c+"), "a", "2 disks in its pool have the same identity"},
 		{poolOf("mirror/1/0 b+ c! a+*", "spare/0/0 a+"), "a", ""}, // a spare in use
 	} {
-		got := c.pool.Replaceable("a")
+		got := c.pool.ReplacementBlocker("a")
 		if (got == "") != (c.refuse == "") || !strings.Contains(got, c.refuse) {
 			t.Errorf("%s: got %q, want %q", c.pool.Health(), got, c.refuse)
 		}
-		if _, m := c.pool.Place("a"); (m == nil) != (c.at == "") || m != nil && (m.Name != "/dev/"+c.at || m.Identity == "" && m.State != MemberAbsent && m.State != MemberOffline) {
+		if _, m := c.pool.FindSlot("a"); (m == nil) != (c.at == "") || m != nil && (m.Name != "/dev/"+c.at || m.Identity == "" && m.State != MemberAbsent && m.State != MemberOffline) {
 			t.Errorf("%s: got slot %+v, want %s", c.pool.Health(), m, c.at)
 		}
 	}
 	uneven := poolOf("raid1/0/2 a+ b+")
 	uneven.Groups[0].Uneven = true
 	for p, want := range map[*Pool]bool{poolOf("mirror/1/0 a+ b+"): true, poolOf("mirror/1/0 b+ c+ a+*"): false, poolOf("mirror/1/0 a! b+"): false, poolOf("mirror/1/0 b+ c+"): false, uneven: false} {
-		if p.Holds("a") != want {
+		if p.IsSynced("a") != want {
 			t.Errorf("%s: %v", p.Health(), !want)
 		}
 	}
@@ -210,9 +210,9 @@ func TestPoolHealth(t *testing.T) {
 	}
 }
 
-func TestPoolTookPlace(t *testing.T) {
+func TestPoolHasReplaced(t *testing.T) {
 	for members, want := range map[string]bool{"x+ b+": true, "x+ b!": true, "x+ a+": false, "x+ a+ b+*": false, "x+ ?- b+*": false, "x+ a+ b+": false} {
-		if poolOf("mirror/1/0 "+members).TookPlace("b", "a") != want {
+		if poolOf("mirror/1/0 "+members).HasReplaced("b", "a") != want {
 			t.Errorf("%s: %v", members, !want)
 		}
 	}

@@ -22,7 +22,7 @@ func decode(b []byte) (map[string]any, error) {
 	switch {
 	case len(b) > maxBytes:
 		return nil, api.Invalid("sysinfo", "%d bytes exceed the limit of %d", len(b), maxBytes)
-	case depth(b) > maxDepth:
+	case nestingDepth(b) > maxDepth:
 		return nil, api.Invalid("sysinfo", "nested more than %d levels deep", maxDepth)
 	}
 	d := json.NewDecoder(bytes.NewReader(b))
@@ -56,7 +56,7 @@ func encode(root any) (json.RawMessage, error) {
 }
 
 // nestingDepth returns the deepest nesting of brackets and braces outside strings.
-func depth(b []byte) (deepest int) {
+func nestingDepth(b []byte) (deepest int) {
 	d, quoted := 0, false
 	for i := 0; i < len(b); i++ {
 		switch c := b[i]; {
@@ -117,7 +117,7 @@ func (r *reader) path() string {
 	return r.parent.path() + "." + r.name
 }
 
-func (r *reader) wrong(key, format string, args ...any) {
+func (r *reader) setError(key, format string, args ...any) {
 	for p := r; p != nil; p = p.parent {
 		if p.err == nil {
 			p.err = api.Invalid(r.path()+"."+key, format, args...)
@@ -127,7 +127,7 @@ func (r *reader) wrong(key, format string, args ...any) {
 
 // readString returns the string at key, or "" if it is absent. Numbers and booleans are
 // converted to text.
-func (r *reader) text(key string) string {
+func (r *reader) readString(key string) string {
 	switch v := r.object[key].(type) {
 	case nil:
 		return ""
@@ -137,45 +137,45 @@ func (r *reader) text(key string) string {
 		return strconv.FormatBool(v)
 	case string:
 		if len(v) > maxText {
-			r.wrong(key, "%d bytes exceed the limit of %d", len(v), maxText)
+			r.setError(key, "%d bytes exceed the limit of %d", len(v), maxText)
 			return ""
 		}
 		return v
 	}
-	r.wrong(key, "must be a string")
+	r.setError(key, "must be a string")
 	return ""
 }
 
 // readInt returns the non-negative integer at key. Stock SmartOS agents encode integers
 // as strings.
-func (r *reader) number(key string) int64 {
-	s := r.text(key)
+func (r *reader) readInt(key string) int64 {
+	s := r.readString(key)
 	if s == "" {
 		return 0
 	}
 	n, err := strconv.ParseInt(s, 10, 64)
 	if err != nil || n < 0 {
-		r.wrong(key, "%.40q is not a non-negative integer", s)
+		r.setError(key, "%.40q is not a non-negative integer", s)
 		return 0
 	}
 	return n
 }
 
-func (r *reader) texts(key string) []string {
+func (r *reader) readStrings(key string) []string {
 	v := r.object[key]
 	if v == nil {
 		return nil
 	}
 	list, ok := v.([]any)
 	if !ok || len(list) > maxNICs {
-		r.wrong(key, "must be a list of at most %d strings", maxNICs)
+		r.setError(key, "must be a list of at most %d strings", maxNICs)
 		return nil
 	}
 	var all []string
 	for _, e := range list {
 		s, ok := e.(string)
 		if !ok || len(s) > maxText {
-			r.wrong(key, "must be a list of short strings")
+			r.setError(key, "must be a list of short strings")
 			return nil
 		}
 		all = append(all, s)
@@ -183,14 +183,14 @@ func (r *reader) texts(key string) []string {
 	return all
 }
 
-func (r *reader) child(key string) *reader {
+func (r *reader) readObject(key string) *reader {
 	c := &reader{name: key, parent: r}
 	switch v := r.object[key].(type) {
 	case nil:
 	case map[string]any:
 		c.object = v
 	default:
-		r.wrong(key, "must be an object")
+		r.setError(key, "must be an object")
 	}
 	return c
 }

@@ -39,11 +39,11 @@ func Redact(sysinfo []byte) (json.RawMessage, error) {
 	if err != nil {
 		return nil, err
 	}
-	return encode(redact(root))
+	return encode(redactValue(root))
 }
 
 // issuedKeys matches the API keys and tokens that muster issues.
-var ownKeys = regexp.MustCompile(`\b(mus(?:op)?_[A-Za-z0-9_-]{12}_)[A-Za-z0-9_-]+`)
+var issuedKeys = regexp.MustCompile(`\b(mus(?:op)?_[A-Za-z0-9_-]{12}_)[A-Za-z0-9_-]+`)
 
 // RedactLine replaces the secrets in a line of text, such as a kernel command line or
 // script output.
@@ -52,18 +52,18 @@ func RedactLine(s string) string {
 		s = secretArgs.ReplaceAllString(s, "$1="+Redacted)
 	}
 	if strings.Contains(s, "mus") {
-		s = ownKeys.ReplaceAllString(s, "${1}"+Redacted)
+		s = issuedKeys.ReplaceAllString(s, "${1}"+Redacted)
 	}
 	return s
 }
 
-func redact(v any) any {
+func redactValue(v any) any {
 	switch v := v.(type) {
 	case string:
 		return RedactLine(v)
 	case []any:
 		for i := range v {
-			v[i] = redact(v[i])
+			v[i] = redactValue(v[i])
 		}
 	case map[string]any:
 		for k, e := range v {
@@ -71,7 +71,7 @@ func redact(v any) any {
 				v[k] = Redacted
 				continue
 			}
-			v[k] = redact(e)
+			v[k] = redactValue(e)
 		}
 	}
 	return v

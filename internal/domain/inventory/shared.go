@@ -151,15 +151,15 @@ func (s *Shared) Serial(serial string) string {
 
 // Evidence returns the identifying values in f, ignoring those shared by many machines.
 func (s *Shared) Evidence(f Facts) Evidence {
-	return s.evidence(f.UUID, f.Serial, f.MACs, f.Disks)
+	return s.buildEvidence(f.UUID, f.Serial, f.MACs, f.Disks)
 }
 
 // EvidenceOf is like Evidence for a registered machine.
 func (s *Shared) EvidenceOf(r api.Registration) Evidence {
-	return s.evidence(r.ServerUUID, r.Serial, r.MACs, r.Disks)
+	return s.buildEvidence(r.ServerUUID, r.Serial, r.MACs, r.Disks)
 }
 
-func (s *Shared) evidence(uuid, serial string, macs []string, disks []api.Disk) Evidence {
+func (s *Shared) buildEvidence(uuid, serial string, macs []string, disks []api.Disk) Evidence {
 	e := Evidence{UUID: uuid, Serial: s.Serial(serial)}
 	if _, is := s.UUID(uuid); is {
 		e.SharedUUID = true

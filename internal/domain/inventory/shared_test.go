@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-func TestSharedRowsSayWhoseAndWhereFrom(t *testing.T) {
+func TestSharedRowsHaveVendorAndComment(t *testing.T) {
 	rows := inventory.BuiltinShared().Rows()
 	for _, r := range rows {
 		if r.Vendor == "" || r.Comment == "" || !r.Builtin {
@@ -55,7 +55,7 @@ func TestOperatorsAddShared(t *testing.T) {
 }
 
 // Machines identify themselves by the derived UUID for years, so it must never change.
-func TestDeriveIsForEver(t *testing.T) {
+func TestDeriveIsStable(t *testing.T) {
 	got, ok := inventory.Derive(" S1 ", "52:54:00:77:00:01")
 	if want := "46c9d51a-113a-834b-9f05-bd0718c78223"; !ok || got != want {
 		t.Errorf("got %s, want %s", got, want)
@@ -79,13 +79,13 @@ func TestDeriveIsForEver(t *testing.T) {
 	})
 }
 
-func TestOwnUsesWhatIsItsOwn(t *testing.T) {
+func TestDeriveUUIDIgnoresSharedValues(t *testing.T) {
 	s := inventory.BuiltinShared()
 	const dongle = "00:e0:4c:68:00:01"
-	both, _ := s.Own("S1", "52:54:00:00:00:01")
-	serial, _ := s.Own("S1", dongle)
-	mac, _ := s.Own("Default string", "52:54:00:00:00:01")
-	_, none := s.Own("Default string", dongle)
+	both, _ := s.DeriveUUID("S1", "52:54:00:00:00:01")
+	serial, _ := s.DeriveUUID("S1", dongle)
+	mac, _ := s.DeriveUUID("Default string", "52:54:00:00:00:01")
+	_, none := s.DeriveUUID("Default string", dongle)
 	if none || both == serial || both == mac || serial == mac {
 		t.Error(both, serial, mac, none)
 	}
@@ -116,7 +116,7 @@ func TestEveryCaseHasItsRow(t *testing.T) {
 			k.UUID, k.SharedUUID = n.UUID, true
 		}
 		v := inventory.Judge(k, n)
-		if v.Case != want || len(v.Case.Verbs()) == 0 || v.Case.Row().Looks == "" {
+		if v.Case != want || len(v.Case.Verbs()) == 0 || v.Case.Row().Description == "" {
 			t.Errorf("%s: %+v", want, v)
 		}
 	}

@@ -66,7 +66,7 @@ func badLine(line int, column, format string, args ...any) []api.ImportedLine {
 }
 
 // detectSeparator returns the most frequent separator in the first line.
-func separator(text []byte) rune {
+func detectSeparator(text []byte) rune {
 	line, _, _ := bytes.Cut(text, []byte("\n"))
 	best := ','
 	for _, c := range ";\t" {
@@ -79,14 +79,14 @@ func separator(text []byte) rune {
 
 func parseCSV(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
 	r := csv.NewReader(bytes.NewReader(text))
-	r.Comma, r.FieldsPerRecord = separator(text), -1
+	r.Comma, r.FieldsPerRecord = detectSeparator(text), -1
 	r.TrimLeadingSpace = r.Comma != '\t' // trimming would remove tab separators
 	header, err := r.Read()
 	if errors.Is(err, io.EOF) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, unreadable(err)
+		return nil, csvErrorLines(err)
 	}
 	for i, name := range header {
 		header[i] = strings.ToLower(strings.TrimSpace(name))
@@ -109,7 +109,7 @@ func parseCSV(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
 			return rows, bad
 		}
 		if err != nil {
-			return rows, append(bad, unreadable(err)...)
+			return rows, append(bad, csvErrorLines(err)...)
 		}
 		line, _ := r.FieldPos(0)
 		if strings.TrimSpace(strings.Join(fields, "")) == "" {
@@ -121,7 +121,7 @@ func parseCSV(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
 		}
 		row := api.ExpectedRow{Line: line}
 		for i, column := range header {
-			if err := put(&row, column, strings.TrimSpace(fields[i])); err != nil {
+			if err := setField(&row, column, strings.TrimSpace(fields[i])); err != nil {
 				bad = append(bad, badLine(line, column, "%v", err)...)
 			}
 		}
@@ -129,7 +129,7 @@ func parseCSV(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
 	}
 }
 
-func unreadable(err error) []api.ImportedLine {
+func csvErrorLines(err error) []api.ImportedLine {
 	var p *csv.ParseError
 	if errors.As(err, &p) {
 		return badLine(p.Line, "", "%v (at character %d)", p.Err, p.Column)
@@ -138,13 +138,13 @@ func unreadable(err error) []api.ImportedLine {
 }
 
 // setField stores the value of one column in r.
-func put(r *api.ExpectedRow, column, value string) error {
+func setField(r *api.ExpectedRow, column, value string) error {
 	switch column {
 	case "serial":
 		r.Serial = value
 	case "macs":
 		if value != "" {
-			r.MACs = several(value)
+			r.MACs = splitList(value)
 		}
 	case "rack":
 		r.Rack = value
@@ -155,7 +155,7 @@ func put(r *api.ExpectedRow, column, value string) error {
 	case "layout":
 		r.Layout = value
 	case "labels":
-		for _, word := range several(value) {
+		for _, word := range splitList(value) {
 			key, of, is := strings.Cut(word, "=")
 			if !is {
 				return fmt.Errorf("%.70q is not a label; write labels as key=value other=value", word)
@@ -173,7 +173,7 @@ func put(r *api.ExpectedRow, column, value string) error {
 }
 
 // splitList splits a field at whitespace, commas and semicolons.
-func several(value string) []string {
+func splitList(value string) []string {
 	return strings.FieldsFunc(value, func(c rune) bool { return strings.ContainsRune(" \t\r\n,;", c) })
 }
 

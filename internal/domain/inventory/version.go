@@ -19,9 +19,9 @@ func CompareVersions(a, b string) int {
 			return cmp.Compare(len(a), len(b))
 		}
 		var x, y string
-		x, a = part(a)
-		y, b = part(b)
-		if c := compareParts(x, y); c != 0 {
+		x, a = cutSegment(a)
+		y, b = cutSegment(b)
+		if c := compareSegments(x, y); c != 0 {
 			return c
 		}
 	}
@@ -30,25 +30,25 @@ func CompareVersions(a, b string) int {
 const separators = " .-_/:,+()"
 
 // cutSegment splits s after its leading run of digits or of non-digits.
-func part(s string) (first, rest string) {
-	digits := digit(s[0])
+func cutSegment(s string) (first, rest string) {
+	digits := isDigit(s[0])
 	for i := range len(s) {
-		if digit(s[i]) != digits || strings.IndexByte(separators, s[i]) >= 0 {
+		if isDigit(s[i]) != digits || strings.IndexByte(separators, s[i]) >= 0 {
 			return s[:i], s[i:]
 		}
 	}
 	return s, ""
 }
 
-func digit(c byte) bool { return '0' <= c && c <= '9' }
+func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 
-func compareParts(x, y string) int {
+func compareSegments(x, y string) int {
 	switch {
-	case digit(x[0]) && digit(y[0]):
+	case isDigit(x[0]) && isDigit(y[0]):
 		x, y = strings.TrimLeft(x, "0"), strings.TrimLeft(y, "0")
 		return cmp.Or(cmp.Compare(len(x), len(y)), strings.Compare(x, y))
-	case digit(x[0]) != digit(y[0]): // numbers sort after text: 1.0 is newer than 1.rc
-		return cmp.Compare(btoi(digit(x[0])), btoi(digit(y[0])))
+	case isDigit(x[0]) != isDigit(y[0]): // numbers sort after text: 1.0 is newer than 1.rc
+		return cmp.Compare(btoi(isDigit(x[0])), btoi(isDigit(y[0])))
 	}
 	return strings.Compare(strings.ToLower(x), strings.ToLower(y))
 }
@@ -66,7 +66,7 @@ func BelowMinimum(h api.Hardware, minimums []api.FirmwareMinimum) []string {
 	var all []string
 	check := func(what, vendor, part, version string) {
 		for _, m := range minimums {
-			if !sameWord(m.Part, part) || !sameWord(m.Vendor, vendor) {
+			if !equalNames(m.Part, part) || !equalNames(m.Vendor, vendor) {
 				continue
 			}
 			switch {
@@ -90,6 +90,6 @@ func BelowMinimum(h api.Hardware, minimums []api.FirmwareMinimum) []string {
 }
 
 // equalNames compares vendor or part names, ignoring case and extra whitespace.
-func sameWord(a, b string) bool {
+func equalNames(a, b string) bool {
 	return strings.EqualFold(strings.Join(strings.Fields(a), " "), strings.Join(strings.Fields(b), " "))
 }

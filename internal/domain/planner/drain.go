@@ -200,7 +200,7 @@ func (n *node) poolImpact(in *Disk) string {
 	if s == nil || s.Profile.Pool == nil {
 		return "the pool's status is unknown"
 	}
-	return s.Profile.Pool.Cost(in.Identity)
+	return s.Profile.Pool.RemovalImpact(in.Identity)
 }
 
 // evacuateDisk moves or removes the placements on a departing disk. It returns what

@@ -113,7 +113,7 @@ func TestDiskOfPool(t *testing.T) {
 // The plan names a pool disk's replacement, or the redundancy lost without one, also in
 // previews. Removing a disk that the pool needs is rejected.
 func TestDiskReplaced(t *testing.T) {
-	pool := inventory.Pool{Groups: []inventory.PoolGroup{{Type: "mirror", Bears: 1, Members: []inventory.PoolMember{
+	pool := inventory.Pool{Groups: []inventory.PoolGroup{{Type: "mirror", FaultTolerance: 1, Members: []inventory.PoolMember{
 		{Identity: "wwn 1", Name: "sda", State: inventory.MemberOnline}, {Identity: "wwn 2", Name: "sdb", State: inventory.MemberOnline}}}}}
 	said := func(change func(*planner.Input) error) string {
 		in := planner.Input{ID: "b1", Nodes: []planner.Node{{ID: "n1", Registration: api.Approved, Policy: api.PolicyInService, State: api.NodeInService,

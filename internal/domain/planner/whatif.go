@@ -126,5 +126,5 @@ func (n *Node) poolNeeds(d *Disk) string {
 			leaving = append(leaving, other.Identity)
 		}
 	}
-	return n.Seen.Profile.Pool.Without(d.Identity, leaving)
+	return n.Seen.Profile.Pool.RemovalBlocker(d.Identity, leaving)
 }

@@ -39,5 +39,5 @@ func (m *Machine) Foreign() []api.ForeignName {
 		}
 		all = append(all, w)
 	}
-	return inventory.Foremost(all)
+	return inventory.TruncateWorkloads(all)
 }

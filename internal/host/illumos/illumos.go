@@ -81,7 +81,7 @@ func (m *Machine) Facts() (inventory.Facts, error) {
 		return inventory.Facts{}, err
 	}
 	if m.UUID != "" {
-		if output, err = inventory.Rename(output, m.UUID); err != nil {
+		if output, err = inventory.SetUUID(output, m.UUID); err != nil {
 			return inventory.Facts{}, m.sysinfoError(err)
 		}
 	}

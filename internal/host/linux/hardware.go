@@ -32,7 +32,7 @@ func (m *Machine) Hardware(ours func(container string) bool) (api.Hardware, erro
 		h.Disks = append(h.Disks, api.HardwareDisk{Disk: d, Firmware: diskFirmware(m.Sys, path.Base(d.Path)), Slot: slotOf(m.Sys, path.Base(d.Path))})
 	}
 	h.Foreign, h.ForeignScanned = foreignContainers(engineSockets, ours)
-	h.Foreign = inventory.Foremost(append(h.Foreign, listGuests(m.Proc, os.DirFS(m.Root))...))
+	h.Foreign = inventory.TruncateWorkloads(append(h.Foreign, listGuests(m.Proc, os.DirFS(m.Root))...))
 	return h, nil
 }
 

@@ -39,7 +39,7 @@ func (m *Machine) Facts() (inventory.Facts, error) {
 	if m.UUID == "" && inventory.SharedUUID(f.UUID) && len(f.MACs) > 0 {
 		// This is a vendor default. The booter normally assigns a replacement, but a
 		// machine that was not netbooted must derive its own.
-		if own, ok := inventory.BuiltinShared().Own(f.Serial, f.MACs[0]); ok {
+		if own, ok := inventory.BuiltinShared().DeriveUUID(f.Serial, f.MACs[0]); ok {
 			f.UUID = own
 		}
 	}

@@ -180,20 +180,20 @@ func (t *statusTree) addLine(line string) {
 	if !known {
 		state = inventory.MemberFailing
 	}
-	addMember(&p.Groups[len(p.Groups)-1], inventory.PoolMember{Name: f[0], State: state, Newcomer: t.second})
+	addMember(&p.Groups[len(p.Groups)-1], inventory.PoolMember{Name: f[0], State: state, Incoming: t.second})
 	t.second = t.replacing > 0
 }
 
 // addMember adds a disk to a ZFS group and updates the group's fault tolerance.
 func addMember(g *inventory.PoolGroup, m inventory.PoolMember) {
-	if g.Members = append(g.Members, m); m.Newcomer {
+	if g.Members = append(g.Members, m); m.Incoming {
 		return
 	}
 	switch parity := strings.TrimLeft(g.Type, "draiz"); { // draid2:4d:6c:0s
 	case g.Type == "mirror" && len(g.Members) > 1:
-		g.Bears++
+		g.FaultTolerance++
 	case len(parity) < len(g.Type) && strings.Contains(g.Type, "raid"):
-		g.Bears, _ = strconv.Atoi(cmp.Or(parity, "1")[:1])
+		g.FaultTolerance, _ = strconv.Atoi(cmp.Or(parity, "1")[:1])
 	}
 }
 
@@ -253,7 +253,7 @@ func (m *Machine) ownsStamp(stamp string) bool {
 func (z *zfs) detach(g *inventory.PoolGroup, m *inventory.PoolMember) error {
 	how := "offline"
 	switch {
-	case m.Newcomer: // cancel the replacement; the original disk stays
+	case m.Incoming: // cancel the replacement; the original disk stays
 		how = "detach"
 	case g.Auxiliary():
 		how = "remove"

@@ -41,7 +41,7 @@ var raidProfiles = []raidProfile{
 // demanding one sets the minimum disk count.
 func btrfsGroup(flags []uint64) inventory.PoolGroup {
 	const profiles = 0x7f8
-	g := inventory.PoolGroup{Type: "disk", Bears: -1, Least: 1}
+	g := inventory.PoolGroup{Type: "disk", FaultTolerance: -1, MinDisks: 1}
 	mirrored := false
 	for _, f := range flags {
 		profile := raidProfile{name: "unknown", minDisks: 1 << 20} // a profile from a newer kernel: never allow removing a disk
@@ -50,14 +50,14 @@ func btrfsGroup(flags []uint64) inventory.PoolGroup {
 				profile = w
 			}
 		}
-		if g.Bears < 0 || profile.tolerates < g.Bears {
-			g.Bears, g.Type = profile.tolerates, profile.name
+		if g.FaultTolerance < 0 || profile.tolerates < g.FaultTolerance {
+			g.FaultTolerance, g.Type = profile.tolerates, profile.name
 		}
-		g.Least = max(g.Least, profile.minDisks)
+		g.MinDisks = max(g.MinDisks, profile.minDisks)
 		mirrored = mirrored || profile.name == "raid1"
 	}
-	g.Bears = max(g.Bears, 0)
-	g.Uneven = mirrored && g.Bears == 0 // setup never creates such a pool
+	g.FaultTolerance = max(g.FaultTolerance, 0)
+	g.Uneven = mirrored && g.FaultTolerance == 0 // setup never creates such a pool
 	return g
 }
 
@@ -110,7 +110,7 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 		if !strings.HasPrefix(m.Name, "/") {
 			m.State = inventory.MemberAbsent
 		}
-		m.Newcomer = id == 0
+		m.Incoming = id == 0
 		g.Members, ids = append(g.Members, m), append(ids, id)
 	}
 	p.Groups = []inventory.PoolGroup{g}
@@ -161,7 +161,7 @@ func (b *btrfs) runningOperation(fsid string) string {
 // detach moves a disk's data to the other disks and removes it. The kernel refuses if
 // there is not enough space.
 func (b *btrfs) detach(_ *inventory.PoolGroup, m *inventory.PoolMember) error {
-	if m.Newcomer { // cancel the replacement; the original disk stays
+	if m.Incoming { // cancel the replacement; the original disk stays
 		_, err := b.m.run("btrfs", "replace", "cancel", b.mountPoint())
 		return err
 	}

@@ -44,10 +44,10 @@ func (k poolMemberDriver) detachDisk(want *resource.FormerMember) error {
 	if m == nil || !p.Uses(identity) {
 		return nil
 	}
-	if old := want.UnlessReplaced; old != "" && p.TookPlace(identity, old) {
+	if old := want.UnlessReplaced; old != "" && p.HasReplaced(identity, old) {
 		return fmt.Errorf("cannot remove the disk from the pool: it has already replaced %s, which cannot be undone", old)
 	}
-	if cause := p.Without(identity, nil); cause != "" {
+	if cause := p.RemovalBlocker(identity, nil); cause != "" {
 		return fmt.Errorf("cannot remove the disk from the pool: %s", cause)
 	}
 	return editor.detach(g, m)
@@ -69,7 +69,7 @@ func (k poolMemberDriver) reattachDisk(identity string) error {
 // member.
 func (k poolMemberDriver) readMember(identity string) (resource.State, error) {
 	_, p, err := k.open()
-	if err != nil || !p.Holds(identity) {
+	if err != nil || !p.IsSynced(identity) {
 		return nil, err
 	}
 	return resource.State{resource.FieldType: string(resource.KindPoolMember)}, nil
@@ -103,11 +103,11 @@ func awaitFullMember(open func() (poolEditor, *inventory.Pool, error), identity 
 	rebalanced := false
 	for end := time.Now().Add(timeout); ; time.Sleep(200 * time.Millisecond) {
 		editor, p, err := open()
-		if err != nil || p.Holds(identity) {
+		if err != nil || p.IsSynced(identity) {
 			return err
 		}
 		switch g, m := p.Find(identity); {
-		case m != nil && m.State == inventory.MemberOnline && !m.Newcomer && g.Uneven && p.Busy == "" && !rebalanced:
+		case m != nil && m.State == inventory.MemberOnline && !m.Incoming && g.Uneven && p.Busy == "" && !rebalanced:
 			if err := editor.rebalance(); err != nil {
 				return err
 			}
@@ -120,7 +120,7 @@ func awaitFullMember(open func() (poolEditor, *inventory.Pool, error), identity 
 
 // startReplace starts replacing a member with a disk that is not yet in the pool.
 func (k poolMemberDriver) startReplace(editor poolEditor, p *inventory.Pool, want *resource.PoolMember) error {
-	if cause := p.Replaceable(want.Replaces); cause != "" {
+	if cause := p.ReplacementBlocker(want.Replaces); cause != "" {
 		return fmt.Errorf("cannot replace %s: %s", want.Replaces, cause)
 	}
 	if p.Busy != "" {
@@ -135,7 +135,7 @@ func (k poolMemberDriver) startReplace(editor poolEditor, p *inventory.Pool, wan
 	if err != nil {
 		return fmt.Errorf("cannot add disk %s (%s) to the pool: %w", d.Path, d.Describe(), err)
 	}
-	_, m := p.Place(want.Replaces)
+	_, m := p.FindSlot(want.Replaces)
 	return editor.replace(m, d, stale)
 }
 

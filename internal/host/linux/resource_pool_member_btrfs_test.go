@@ -25,7 +25,7 @@ func TestBtrfsGroup(t *testing.T) {
 		"unknown 0 1048576": {data | 3<<5},
 		"disk 0 1":          nil,
 	} {
-		if g := btrfsGroup(flags); fmt.Sprint(g.Type, " ", g.Bears, " ", g.Least) != want {
+		if g := btrfsGroup(flags); fmt.Sprint(g.Type, " ", g.FaultTolerance, " ", g.MinDisks) != want {
 			t.Errorf("%+v, want %s", g, want)
 		}
 	}
@@ -133,7 +133,7 @@ func TestMembersOfBtrfs(t *testing.T) {
 		if y.read("after") != after {
 			t.Error("data written while a disk was missing has changed")
 		}
-		if _, p, _ := y.openPool(); p == nil || len(p.Groups) != 1 || p.Groups[0].Bears != 1 || p.Groups[0].Uneven {
+		if _, p, _ := y.openPool(); p == nil || len(p.Groups) != 1 || p.Groups[0].FaultTolerance != 1 || p.Groups[0].Uneven {
 			t.Errorf("the pool is not a mirror again: %+v", p)
 		}
 	})

@@ -54,9 +54,9 @@ func TestParseStatus(t *testing.T) {
 	p := parseStatus(mirrorStatus)
 	b := new(strings.Builder)
 	for _, g := range p.Groups {
-		fmt.Fprintf(b, "%s/%d", g.Type, g.Bears)
+		fmt.Fprintf(b, "%s/%d", g.Type, g.FaultTolerance)
 		for _, m := range g.Members {
-			fmt.Fprintf(b, " %s:%s%s", filepath.Base(m.Name), m.State, map[bool]string{true: "+"}[m.Newcomer])
+			fmt.Fprintf(b, " %s:%s%s", filepath.Base(m.Name), m.State, map[bool]string{true: "+"}[m.Incoming])
 		}
 		b.WriteString("\n")
 	}

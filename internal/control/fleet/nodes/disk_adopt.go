@@ -42,7 +42,7 @@ func (s *Service) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, n
 			return err
 		}
 		inService := slices.ContainsFunc(m.Disks, func(k *store.Disk) bool { return k.Identity == d.Identity() && k.State == api.DiskInService })
-		if reason := inventory.Occupied(d.Disk); reason != "" && !inService { // the data on an in-service disk is muster's own
+		if reason := inventory.AdoptionBlocker(d.Disk); reason != "" && !inService { // the data on an in-service disk is muster's own
 			return api.Problemf(api.CodeConflict, "cannot adopt disk %s of node %s: %s", d.Describe(), m.Node.Title(), reason)
 		}
 		id, err := adoptDisk(t, m, d)
@@ -146,7 +146,7 @@ func adoptByPolicy(t *store.Tx, m *store.Machine, h api.Hardware) error {
 	}
 	for _, d := range h.Disks {
 		known := slices.ContainsFunc(m.Disks, func(k *store.Disk) bool { return k.Identity == d.Identity() })
-		if known || d.Removable || inventory.Occupied(d.Disk) != "" {
+		if known || d.Removable || inventory.AdoptionBlocker(d.Disk) != "" {
 			continue
 		}
 		if _, err := adoptDisk(t, m, d); err != nil && !api.IsCode(err, api.CodeConflict) {
@@ -171,7 +171,7 @@ func (s *Service) UnadoptedDisks(ctx context.Context) (all []api.UnadoptedDisk, 
 				return fmt.Errorf("inventory of node %s: %w", node, err)
 			}
 			for _, d := range h.Disks {
-				all = append(all, api.UnadoptedDisk{NodeID: node, Hostname: hostname, Disk: d, Refused: inventory.Occupied(d.Disk)})
+				all = append(all, api.UnadoptedDisk{NodeID: node, Hostname: hostname, Disk: d, Refused: inventory.AdoptionBlocker(d.Disk)})
 			}
 			return nil
 		})

@@ -58,7 +58,7 @@ func reasonPoolNeedsDisk(from db.Querier, d api.NodeDisk) (reason string, err er
 			leaving = append(leaving, other.Disk.Identity())
 		}
 	}
-	return p.Without(d.Disk.Identity(), leaving), err
+	return p.RemovalBlocker(d.Disk.Identity(), leaving), err
 }
 
 // removesFromPool reports whether an event removes a disk from its pool.

@@ -86,7 +86,7 @@ func checkReplaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if unknown != "" {
 		return refused("its pool cannot be checked or changed: " + unknown)
 	}
-	if reason := pool.Replaceable(d.Disk.Identity()); reason != "" {
+	if reason := pool.ReplacementBlocker(d.Disk.Identity()); reason != "" {
 		return refused(reason)
 	}
 	return nil
@@ -141,7 +141,7 @@ func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d api
 			return refused(reason)
 		}
 	}
-	switch reason := inventory.Occupied(d.Disk); {
+	switch reason := inventory.AdoptionBlocker(d.Disk); {
 	case reason != "":
 		return refused(reason)
 	case d.Size < old.Disk.Size:
@@ -244,7 +244,7 @@ func cancelReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if err != nil {
 		return err
 	}
-	if by.Replaces != d.ID || pool != nil && pool.TookPlace(by.Disk.Identity(), d.Disk.Identity()) {
+	if by.Replaces != d.ID || pool != nil && pool.HasReplaced(by.Disk.Identity(), d.Disk.Identity()) {
 		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s has already replaced disk %s in its pool; to use a different disk, replace %[1]s", by.Title(), d.Title())
 	}
 	if reason := cmp.Or(unknown, link.CancelReplaceBlocker()); reason != "" {

@@ -110,7 +110,7 @@ func resolveConflict(t *store.Tx, n *api.Machine, e api.Event) error {
 	assigned := n.UUID
 	f.UniqueUUID = true
 	if api.SameUUID(n.UUID, m.UUID) {
-		assigned, f.UniqueUUID = sh.Own(n.Serial, n.BootMAC)
+		assigned, f.UniqueUUID = sh.DeriveUUID(n.Serial, n.BootMAC)
 	}
 	if _, err := lifecycle.Apply(lifecycle.State{Machine: n.State}, e, -1, f); err != nil {
 		return explainRejectedResolution(store.RefusalProblem(err, "machine "+n.ID), n)

@@ -201,7 +201,7 @@ func rejectDuplicateHostnames(t *store.Tx, steps []inventory.ImportStep) error {
 		if err != nil {
 			return err
 		}
-		if m != nil && inventory.Meets(st.Row, inventory.Evidence{Serial: m.Serial, MACs: m.MACs}).Outcome == inventory.Same {
+		if m != nil && inventory.MatchExpected(st.Row, inventory.Evidence{Serial: m.Serial, MACs: m.MACs}).Outcome == inventory.Same {
 			continue // the row describes that node
 		}
 		st.Refuse("hostname", "node %s has the hostname %s", h.node, st.Row.Hostname)

@@ -70,7 +70,7 @@ func resolveImportMismatch(t *store.Tx, n *api.Machine, same bool) error {
 	xs = slices.DeleteFunc(xs, func(x api.ExpectedMachine) bool { return x.ServerUUID == r.ServerUUID })
 	// If there are several rows, the serial number selects one.
 	at := slices.IndexFunc(xs, func(x api.ExpectedMachine) bool {
-		return x.Serial != "" && inventory.Meets(api.ExpectedRow{Serial: x.Serial}, inventory.Evidence{Serial: r.Serial}).Outcome == inventory.Same
+		return x.Serial != "" && inventory.MatchExpected(api.ExpectedRow{Serial: x.Serial}, inventory.Evidence{Serial: r.Serial}).Outcome == inventory.Same
 	})
 	at = max(at, 0)
 	n.Reason = "it is not one of the imported machines"

@@ -187,7 +187,7 @@ func explainConflict(err error, v inventory.Verdict) error {
 // rejectDefaultUUID rejects a machine whose UUID is a vendor default, and assigns it a unique
 // UUID for its next boot.
 func rejectDefaultUUID(t *store.Tx, m *store.Machine, uuid string, row api.SharedIdentity, sh *inventory.Shared, mac string, info store.Sysinfo) (rejection, err error) {
-	assigned, ok := sh.Own(info.Facts.Serial, mac)
+	assigned, ok := sh.DeriveUUID(info.Facts.Serial, mac)
 	if i := m.BootRecordIndex(mac); i >= 0 && m.BootRecords[i].StoredState != lifecycle.Unseen && m.BootRecords[i].AssignedUUID != "" {
 		assigned, ok = m.BootRecords[i].AssignedUUID, true
 	} else if i >= 0 && ok && m.BootRecords[i].StoredState != lifecycle.Unseen {
