@@ -2,7 +2,7 @@ module muster.internal
 
 go 1.26.0
 
-// What the programs are made of.
+// Dependencies of the programs.
 require (
 	github.com/coreos/go-systemd/v22 v22.7.0 // services, over D-Bus
 	github.com/danielgtaylor/huma/v2 v2.37.2 // OpenAPI 3.1 and validation from the Go types
@@ -11,31 +11,31 @@ require (
 	github.com/google/uuid v1.6.0 // node ids (UUIDv7)
 	github.com/gopacket/gopacket v1.7.7 // packet captures, pcap and pcapng
 	github.com/jackc/pgx/v5 v5.12.0 // PostgreSQL
-	github.com/jedib0t/go-pretty/v6 v6.8.3 // tables that know how wide a rune is
+	github.com/jedib0t/go-pretty/v6 v6.8.3 // terminal tables
 	github.com/klauspost/compress v1.20.4 // zstd, for initrds
 	github.com/pressly/goose/v3 v3.30.0 // migrations, the same for both databases
 	github.com/spf13/cobra v1.10.2 // commands, help, completion
-	github.com/spf13/pflag v1.0.10 // flags that say what they take
+	github.com/spf13/pflag v1.0.10 // typed flags
 	github.com/u-root/u-root v0.16.0 // SMBIOS tables
-	go.yaml.in/yaml/v3 v3.0.6 // policies written by hand
+	go.yaml.in/yaml/v3 v3.0.6 // YAML input and output
 	golang.org/x/crypto v0.59.0 // bcrypt
 	golang.org/x/net v0.62.0 // router advertisements and DNS in the lab
 	golang.org/x/sync v0.25.0 // errgroup
 	golang.org/x/sys v0.50.0 // mounts, modules, segmented sends, capabilities
-	golang.org/x/term v0.48.0 // passwords without echo, how wide a terminal is
+	golang.org/x/term v0.48.0 // password prompts, terminal width
 	k8s.io/api v0.36.6 // Kubernetes nodes, pods and evictions
 	k8s.io/apimachinery v0.36.6 // Kubernetes object metadata
 	k8s.io/client-go v0.36.6 // kubeconfig, credentials and transport
 	modernc.org/sqlite v1.62.0 // the embedded store, without C
 )
 
-// What only the tests need.
+// Dependencies of the tests only.
 require (
-	github.com/google/go-cmp v0.7.0 // differences that can be read
-	github.com/insomniacslk/dhcp v0.0.0-20260901064844-234b97448fae // another DHCP, to compare with
-	github.com/rabbitmq/amqp091-go v1.16.0 // another AMQP, to compare with
+	github.com/google/go-cmp v0.7.0 // readable diffs
+	github.com/insomniacslk/dhcp v0.0.0-20260901064844-234b97448fae // reference DHCP implementation
+	github.com/rabbitmq/amqp091-go v1.16.0 // reference AMQP client
 	github.com/rogpeppe/go-internal v1.16.0 // script tests of the CLI
-	pgregory.net/rapid v1.3.0 // properties
+	pgregory.net/rapid v1.3.0 // property tests
 )
 
 require (

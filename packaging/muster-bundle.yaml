@@ -6,9 +6,9 @@ section: admin
 maintainer: The maintainers of muster
 license: Apache-2.0
 description: |
-  What a machine needs to raise the control plane of muster
-  With it, muster-host reconcile makes a control plane of a machine that belongs
-  to none, without any network; that machine then joins like any other.
+  Offline installer for the muster control plane
+  Lets "muster-host reconcile" install a control plane on an unenrolled machine
+  without network access. The machine can then enroll like any other.
 depends: [muster-host]
 contents:
   - src: ${BIN}/musterd

@@ -6,9 +6,9 @@ section: admin
 maintainer: The maintainers of muster
 license: Apache-2.0
 description: |
-  Node host of muster
-  Looks after this machine: makes it what its control plane declares, beside
-  its owner, and touches nothing else. Until it is enrolled it does nothing.
+  muster node agent
+  Applies the configuration that a muster control plane declares for this machine,
+  and changes nothing else. It stays idle until the machine is enrolled.
 contents:
   - src: ${BIN}/muster-host
     dst: /usr/bin/muster-host

@@ -6,9 +6,9 @@ section: admin
 maintainer: The maintainers of muster
 license: Apache-2.0
 description: |
-  Control plane, boot server and command line of muster
-  Carries computers through their life in a fleet: musterd knows and decides,
-  muster-booter boots them from the network, muster is for people.
+  muster control plane, boot server and CLI
+  Manages servers from network boot to removal. Contains musterd (control plane),
+  muster-booter (DHCP, TFTP and HTTP boot) and muster (command line).
 depends: [systemd]
 overrides:
   deb:

@@ -1,12 +1,10 @@
-// Package packaging is what the packages of muster's programs are made from.
-// A root file system that is built here gets the same unit as the packages.
-//
-// It must never hold what one installation alone has: no key, address or name.
+// Package packaging holds the units, scripts and metadata of the distribution packages.
+// Built images use the same agent unit. Nothing here is specific to one installation.
 package packaging
 
 import _ "embed"
 
-// HostUnit is the unit of muster-host.
+// HostUnit is the systemd unit of muster-host.
 //
 //go:embed muster-host.service
 var HostUnit string

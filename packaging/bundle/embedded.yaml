@@ -1,7 +1,7 @@
-# Raises the control plane on this machine, with its store in a file of its own:
+# Installs the control plane on this machine, with SQLite as its database:
 #   muster-host reconcile
-# Nothing is fetched; everything it needs lies beside this file. It may be applied
-# again at any time, and by name with muster-host apply FILE.
+# Nothing is downloaded; the files it needs are in this directory. It is safe to apply
+# again, also with muster-host apply FILE.
 resources:
 - file: {path: /usr/bin/musterd, source: musterd, mode: "0755"}
 - file: {path: /usr/bin/muster-booter, source: muster-booter, mode: "0755"}

@@ -1,9 +1,7 @@
-# Raises the control plane on this machine, with its store in PostgreSQL, which
-# comes first:
+# Installs PostgreSQL with apt, then the control plane, on Debian or a derivative:
 #   muster-host reconcile --bundle postgresql
-# It is for Debian and its like, and PostgreSQL comes by apt. The control plane
-# enters its database as the user that it runs as, so there is no password; it
-# makes the tables before it serves.
+# musterd connects with peer authentication, so there is no password. It creates its
+# tables at startup.
 resources:
 - package: {name: postgresql}
 - service: {name: postgresql}
