@@ -19,7 +19,7 @@ import (
 	"muster.internal/internal/booter"
 )
 
-// settings are the flags.
+// settings holds the command-line flags.
 type settings struct {
 	name, control, ca      string
 	keyFile, enrollKeyFile string
@@ -35,35 +35,35 @@ func command(stderr io.Writer) *cobra.Command {
 	var s settings
 	c := &cobra.Command{
 		Use:   "muster-booter",
-		Short: "The boot server of one network segment: DHCP, TFTP, HTTP and the boot bus",
-		Long: `muster-booter answers machines that ask the network for something to boot, as
-the control plane's records and boot policy say. It answers from memory: known
-machines keep booting while the control plane is away.
+		Short: "Boot server for one network segment: DHCP, TFTP, HTTP and the boot bus",
+		Long: `muster-booter network-boots machines according to the control plane's boot
+records and boot policy. It answers from memory, so known machines keep booting
+while the control plane is unreachable.
 
-It needs two keys, made with "muster key create": one of scope booter, one of
-scope ur_enroll. Started as root with --user it binds its sockets and then lives
-on as that user. With ports above 1023 it needs no privilege.`,
+It needs two keys from "muster key create": one with scope booter and one with
+scope ur_enroll. When started as root with --user, it binds its sockets and then
+switches to that user. With ports above 1023 it needs no privileges.`,
 		Args: cobra.NoArgs, SilenceUsage: true, SilenceErrors: true, Version: api.Build,
 		RunE: func(c *cobra.Command, _ []string) error { return s.serve(c, stderr) },
 	}
 	f := c.Flags()
 	f.StringVar(&s.control, "control", "", "`URL` of the control plane, https://HOST:PORT")
 	f.StringVar(&s.ca, "ca", "", "the control plane's CA: a PEM `FILE`, or its SHA-256 fingerprint")
-	f.StringVar(&s.keyFile, "key-file", "", "`FILE` with the key of scope booter")
-	f.StringVar(&s.enrollKeyFile, "enroll-key-file", "", "`FILE` with the key of scope ur_enroll")
+	f.StringVar(&s.keyFile, "key-file", "", "`FILE` containing the key with scope booter")
+	f.StringVar(&s.enrollKeyFile, "enroll-key-file", "", "`FILE` containing the key with scope ur_enroll")
 	f.StringVar(&s.name, "name", "", "this booter's name (default: the host name)")
-	f.StringVar(&s.iface, "interface", "", "the `INTERFACE` that machines boot on (default: any)")
-	f.StringVar(&s.address, "address", "", "our `ADDRESS` as machines see it (default: the interface's first)")
-	f.IntVar(&s.dhcp, "dhcp-port", 67, "UDP `PORT` for DHCP; below 0: not served")
-	f.IntVar(&s.tftp, "tftp-port", 69, "UDP `PORT` for TFTP; below 0: not served")
-	f.IntVar(&s.http, "http-port", 80, "TCP `PORT` for HTTP; below 0: not served")
-	f.IntVar(&s.amqp, "bus-port", 5672, "TCP `PORT` for the boot bus; below 0: not served")
+	f.StringVar(&s.iface, "interface", "", "network `INTERFACE` that machines boot on (default: any)")
+	f.StringVar(&s.address, "address", "", "the booter's `ADDRESS` as machines see it (default: the interface's first address)")
+	f.IntVar(&s.dhcp, "dhcp-port", 67, "UDP `PORT` for DHCP; negative to disable")
+	f.IntVar(&s.tftp, "tftp-port", 69, "UDP `PORT` for TFTP; negative to disable")
+	f.IntVar(&s.http, "http-port", 80, "TCP `PORT` for HTTP; negative to disable")
+	f.IntVar(&s.amqp, "bus-port", 5672, "TCP `PORT` for the boot bus; negative to disable")
 	f.StringVar(&s.dir, "dir", "/var/lib/muster-booter", "`DIRECTORY` for cache, images and journal")
 	f.StringVar(&s.ipxe, "ipxe", "/usr/lib/ipxe", "`DIRECTORY` with undionly.kpxe, snponly.efi and, for arm64, ipxe-arm64.efi")
-	f.BoolVar(&s.proxy, "proxy", false, "say only what to boot: a DHCP server of the site gives addresses here, and reserves one for each machine")
-	f.StringVar(&s.busUser, "bus-user", "muster", "`NAME` that machines log in to the boot bus with")
-	f.StringVar(&s.busPasswordAt, "bus-password-file", "", "`FILE` with their password (default: one is made and kept in --dir)")
-	f.StringVar(&s.user, "user", "", "`USER` to become once the sockets are bound")
+	f.BoolVar(&s.proxy, "proxy", false, "ProxyDHCP mode: supply only the boot file; the site's DHCP server must reserve an address for each machine")
+	f.StringVar(&s.busUser, "bus-user", "muster", "user `NAME` that machines use to log in to the boot bus")
+	f.StringVar(&s.busPasswordAt, "bus-password-file", "", "`FILE` containing the boot bus password (default: generated and stored in --dir)")
+	f.StringVar(&s.user, "user", "", "`USER` to switch to after binding the sockets")
 	f.BoolVar(&s.debug, "debug", false, "log every transfer")
 	c.AddCommand(loaders())
 	for _, name := range []string{"control", "ca", "key-file", "enroll-key-file"} {
@@ -72,7 +72,8 @@ on as that user. With ports above 1023 it needs no privilege.`,
 	return c
 }
 
-// serve reads what only root may read, binds, drops privileges and runs.
+// serve reads the root-only files, binds the sockets, drops privileges and runs the
+// booter.
 func (s *settings) serve(c *cobra.Command, stderr io.Writer) error {
 	who, err := lookup(s.user)
 	if err != nil {
@@ -110,7 +111,7 @@ func (s *settings) config(stderr io.Writer) (booter.Config, error) {
 	if cfg.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {
-			return cfg, fmt.Errorf("this host has no name; give the booter one with --name: %w", err)
+			return cfg, fmt.Errorf("cannot determine the host name; set --name: %w", err)
 		}
 		cfg.Name = host
 	}
@@ -120,7 +121,7 @@ func (s *settings) config(stderr io.Writer) (booter.Config, error) {
 			return cfg, fmt.Errorf("--address: %w", err)
 		}
 		if !a.Is4() {
-			return cfg, fmt.Errorf("--address: %s is an IPv6 address: machines boot over IPv4 alone, give an IPv4 address", a)
+			return cfg, fmt.Errorf("--address: %s is an IPv6 address; network boot requires IPv4", a)
 		}
 		cfg.Address = a
 	}
@@ -146,7 +147,7 @@ func (s *settings) config(stderr io.Writer) (booter.Config, error) {
 	return cfg, nil
 }
 
-// secret reads a file with one secret in it.
+// readSecret reads a file that contains one secret.
 func secret(flag, file string) (string, error) {
 	b, err := os.ReadFile(file)
 	if err != nil {
@@ -159,14 +160,14 @@ func secret(flag, file string) (string, error) {
 	return t, nil
 }
 
-// busPassword reads the password of the boot bus, or makes one that lasts:
-// machines that have booted go on using theirs after a restart of ours.
+// busPassword reads the boot bus password, or generates and stores one. It must
+// persist, because booted machines keep using it after the booter restarts.
 func (s *settings) busPassword(who identity) (string, error) {
 	if s.busPasswordAt != "" {
 		return secret("--bus-password-file", s.busPasswordAt)
 	}
 	const name = "bus-password"
-	// The directory is another user's: no link may lead out of it.
+	// Another user owns the directory, so do not follow symlinks out of it.
 	root, err := os.OpenRoot(s.dir)
 	if err != nil {
 		return "", err
@@ -177,13 +178,13 @@ func (s *settings) busPassword(who identity) (string, error) {
 		return string(b), nil
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("reading the boot bus's password: %w", err)
+		return "", fmt.Errorf("reading the boot bus password: %w", err)
 	}
 	raw := make([]byte, 18)
 	rand.Read(raw)
 	b = []byte(base64.RawURLEncoding.EncodeToString(raw))
 	if err := root.WriteFile(name, b, 0o600); err != nil {
-		return "", fmt.Errorf("keeping the boot bus's password: %w", err)
+		return "", fmt.Errorf("saving the boot bus password: %w", err)
 	}
 	return string(b), who.own(root, name)
 }

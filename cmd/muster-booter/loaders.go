@@ -8,18 +8,19 @@ import (
 	"muster.internal/internal/image"
 )
 
-// loaders fetches boot loaders for a Debian whose own package ipxe lacks some.
+// newLoadersCommand returns the command that downloads the boot loaders missing from an
+// older Debian's ipxe package.
 func loaders() *cobra.Command {
 	var o image.LoaderOptions
 	c := &cobra.Command{
 		Use:   "loaders DIR",
-		Short: "Fetch boot loaders for every kind of firmware, arm64 among them, into a directory",
-		Long: `Debian 12's package ipxe has no loader for arm64; Debian 13's has. This fetches
-that package from the mirror that this system's apt uses, takes the loaders out
-of it and installs nothing. The package is the one that muster is tested with,
-checked against its SHA-256; when the mirror has only a newer one, that one is
-taken, checked against Debian's signed index. On Debian 13 and later the package
-ipxe is enough.`,
+		Short: "Download boot loaders for all firmware types, including arm64, into a directory",
+		Long: `Debian 12's ipxe package has no loader for arm64; Debian 13's does. This command
+downloads the newer package from the system's apt mirror and extracts the
+loaders without installing anything. It uses the version that muster is tested
+with and verifies its SHA-256. If the mirror has only a newer version, it uses
+that one and verifies it against Debian's signed index. On Debian 13 and later,
+install the ipxe package instead.`,
 		Example: `  muster-booter loaders /var/lib/muster-booter/ipxe
   muster-booter --ipxe /var/lib/muster-booter/ipxe …`,
 		Args: cobra.ExactArgs(1),
@@ -32,6 +33,6 @@ ipxe is enough.`,
 			return nil
 		},
 	}
-	c.Flags().StringVar(&o.Cache, "cache", "", "`DIRECTORY` where downloads are kept (default: the user's cache directory)")
+	c.Flags().StringVar(&o.Cache, "cache", "", "`DIRECTORY` for cached downloads (default: the user's cache directory)")
 	return c
 }

@@ -1,9 +1,9 @@
-// Command muster-booter is the boot server of one network segment: DHCP, TFTP,
-// HTTP and the boot bus. It owns flags, signals, privileges and exit codes, and
-// nothing else; package booter does the work.
+// Command muster-booter is the boot server of one network segment: DHCP, TFTP, HTTP and
+// the boot bus. It handles flags, signals, privileges and exit codes; package booter
+// does the rest.
 //
-// Started as root with --user it binds its sockets, then lives on as that user
-// with no capability at all. It must never print a key or a password.
+// When started as root with --user, it binds its sockets and then runs as that user
+// without capabilities. It must never print a key or a password.
 package main
 
 import (
@@ -20,7 +20,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	c := command(os.Stderr)
 	begun := false
-	c.PreRun = func(*cobra.Command, []string) { begun = true } // flags and arguments were right
+	c.PreRun = func(*cobra.Command, []string) { begun = true } // flags and arguments are valid
 	err := c.ExecuteContext(ctx)
 	stop()
 	if err != nil {

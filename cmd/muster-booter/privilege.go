@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An identity is the user to become; the zero value is whoever we are.
+// An identity is the user to switch to. The zero value keeps the current user.
 type identity struct {
 	name     string
 	uid, gid int
@@ -32,17 +32,17 @@ func lookup(name string) (identity, error) {
 		return identity{}, err
 	}
 	if uid == 0 {
-		return identity{}, errors.New("--user: root is what this flag is to get away from; name another user")
+		return identity{}, errors.New("--user must name an unprivileged user, not root")
 	}
 	return identity{name, uid, gid}, nil
 }
 
-// makeDir makes the booter's directory if it is not there, and gives it to the
-// user if it is root's and empty. One that is in use is left as it is.
+// makeDir creates the booter's directory if necessary. It transfers ownership to the
+// user only if the directory is empty and owned by root.
 func makeDir(dir string, who identity) error {
 	err := os.Mkdir(dir, 0o700)
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w; make the directory above it", err)
+		return fmt.Errorf("%w; create the parent directory first", err)
 	}
 	if err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
@@ -64,7 +64,7 @@ func makeDir(dir string, who identity) error {
 	return os.Lchown(dir, who.uid, who.gid)
 }
 
-// own gives a file below root to the user.
+// chown makes the user the owner of a file under root.
 func (who identity) own(root *os.Root, name string) error {
 	if who.name == "" {
 		return nil
@@ -72,8 +72,8 @@ func (who identity) own(root *os.Root, name string) error {
 	return root.Lchown(name, who.uid, who.gid)
 }
 
-// become gives up root for good: no group, no capability, no way back. The
-// sockets that are bound go on working.
+// dropPrivileges permanently switches to the user, dropping root's groups and
+// capabilities. Bound sockets keep working.
 func (who identity) become() error {
 	if who.name == "" {
 		return nil
@@ -82,25 +82,24 @@ func (who identity) become() error {
 		if os.Geteuid() == who.uid {
 			return nil
 		}
-		return fmt.Errorf("--user %s needs root to start with; start as %s and leave the flag out", who.name, who.name)
+		return fmt.Errorf("--user %s requires starting as root; alternatively start as %s and omit the flag", who.name, who.name)
 	}
-	// These act on every thread of the process; the last one cannot when the
-	// program is linked with cgo, and then the kernel's rule has to do that no
-	// capability outlives the change of user.
+	// These calls apply to every thread. The last one is unsupported in cgo builds,
+	// which rely on the kernel clearing capabilities when the user changes.
 	if err := syscall.Setgroups([]int{who.gid}); err != nil {
-		return fmt.Errorf("leaving root's groups: %w", err)
+		return fmt.Errorf("dropping supplementary groups: %w", err)
 	}
 	if err := syscall.Setresgid(who.gid, who.gid, who.gid); err != nil {
-		return fmt.Errorf("becoming group %d: %w", who.gid, err)
+		return fmt.Errorf("switching to group %d: %w", who.gid, err)
 	}
 	if err := syscall.Setresuid(who.uid, who.uid, who.uid); err != nil {
-		return fmt.Errorf("becoming user %s: %w", who.name, err)
+		return fmt.Errorf("switching to user %s: %w", who.name, err)
 	}
 	if _, _, errno := syscall.AllThreadsSyscall6(syscall.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0); errno != 0 && errno != syscall.ENOTSUP {
-		return fmt.Errorf("giving up new privileges: %w", errno)
+		return fmt.Errorf("setting no_new_privs: %w", errno)
 	}
 	if os.Geteuid() == 0 || syscall.Setuid(0) == nil {
-		return errors.New("root could not be given up; nothing is served")
+		return errors.New("cannot drop root privileges; refusing to serve")
 	}
 	return nil
 }

@@ -20,36 +20,38 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// Ports are what the booter listens on. In a Config 0 means any free port, and
-// below 0 that the protocol is not served.
+// Ports are the ports that the booter listens on. In a Config, 0 selects any free port
+// and a negative value disables the protocol.
 //
-// PXE is the port of PXE boot servers, 4011 by the book. It goes with DHCP: it
-// is not served without, and 0 is 4011 where DHCP is on its own port.
+// PXE is the PXE boot server port. It is served only together with DHCP, and 0 means
+// the standard 4011 when DHCP uses its standard port.
 type Ports struct{ DHCP, TFTP, HTTP, Bus, PXE int }
 
-// A Config is a booter's settings.
+// Config configures a Booter.
 type Config struct {
 	// Name is this booter's name in the control plane.
 	Name string
-	// Control speaks with the booter key, Enroll with the ur_enroll key.
+	// Control authenticates with the booter key, Enroll with the ur_enroll key.
 	Control, Enroll api.BooterService
 	// Dir holds the cache, staged images and the install journal.
 	Dir string
-	// IPXE is the directory with the boot loaders, as Debian's package ipxe has them.
+	// IPXE is the directory of boot loaders, laid out as in Debian's ipxe package.
 	IPXE string
-	// Interface is the one that machines boot on; empty: any that has Address.
+	// Interface is the network interface that machines boot on. Empty means any
+	// interface that has Address.
 	Interface string
-	// Address is ours as machines see it; not valid: the interface's first.
+	// Address is the booter's address as machines see it. It defaults to the first IPv4
+	// address of Interface.
 	Address netip.Addr
 	Ports   Ports
-	// Proxy: a DHCP server of the site gives addresses on this segment, and the
-	// booter says only what to boot.
+	// Proxy enables ProxyDHCP: the site's DHCP server assigns addresses, and the booter
+	// supplies only the boot file.
 	Proxy bool
-	// BusUser and BusPassword are what every machine logs in to the boot bus
-	// with; the script that a machine boots carries them.
+	// BusUser and BusPassword are the boot bus credentials that all machines share.
+	// They are passed in the boot script.
 	BusUser, BusPassword string
 	Log                  *slog.Logger
-	// Now is the clock; nil: time.Now.
+	// Now returns the current time. It defaults to time.Now.
 	Now func() time.Time
 }
 
@@ -70,20 +72,20 @@ type Booter struct {
 	watch   *watch
 	rivals  *rivals
 	env     boot.Env
-	report  chan struct{} // poked when there is something new to report
+	report  chan struct{} // signaled when the status has changed
 	bus     *Bus
 	install *installer // nil until open
 
-	dhcp   *net.UDPConn // nil: not served
+	dhcp   *net.UDPConn // nil if DHCP is disabled
 	pxe    *net.UDPConn
-	frames *frames // nil: no privilege for it, or no need
+	frames *frames // nil if not needed or not permitted
 	tftp   *net.UDPConn
 	http   net.Listener
 	amqp   net.Listener
 }
 
-// Listen binds the sockets, which may need privileges that Run does not. It
-// touches no file, so that Run can begin as somebody else.
+// Listen binds the sockets, which may need privileges that Run does not. It touches no
+// files, so the process can switch user before calling Run.
 func Listen(cfg Config) (*Booter, error) {
 	b := &Booter{cfg: cfg, log: cfg.Log, now: cfg.Now, dir: newDirectory(), tally: &tally{}, report: make(chan struct{}, 1)}
 	if b.log == nil {
@@ -114,7 +116,7 @@ func Listen(cfg Config) (*Booter, error) {
 func (b *Booter) check() error {
 	c := &b.cfg
 	if c.Name == "" || c.Dir == "" || c.Control == nil || c.Enroll == nil {
-		return errors.New("a booter needs a name, a directory and a control plane, with one key to serve and one to announce")
+		return errors.New("booter configuration needs a name, a directory, and control plane clients for the booter key and the enrollment key")
 	}
 	if !c.Address.IsValid() {
 		a, err := firstAddress(c.Interface)
@@ -124,13 +126,13 @@ func (b *Booter) check() error {
 		c.Address = a
 	}
 	if !c.Address.Is4() {
-		return fmt.Errorf("the booter's address %s must be an IPv4 address", c.Address)
+		return fmt.Errorf("booter address %s is not an IPv4 address", c.Address)
 	}
 	b.site = boot.Site{BusUser: c.BusUser, BusPassword: c.BusPassword}
 	return b.site.Check()
 }
 
-// open reads what the last run has left in Dir, and the boot loaders.
+// open loads the boot loaders and the state that the previous run left in Dir.
 func (b *Booter) open() (err error) {
 	if err := os.MkdirAll(b.cfg.Dir, 0o700); err != nil {
 		return fmt.Errorf("opening the booter's directory: %w", err)
@@ -139,7 +141,7 @@ func (b *Booter) open() (err error) {
 		return fmt.Errorf("opening the booter's image store: %w", err)
 	}
 	if err := loadCache(b.cacheFile(), b.dir); err != nil {
-		b.log.Warn("the booter's cache cannot be read; machines are served once the control plane has spoken", "file", b.cacheFile(), "error", err)
+		b.log.Warn("cannot read the cache; no machines are served until the control plane responds", "file", b.cacheFile(), "error", err)
 	}
 	b.loaders.refresh()
 	b.install, err = newInstaller(installerOptions{Journal: filepath.Join(b.cfg.Dir, "installs"), Machines: b.dir, Bus: b.bus, Control: b.cfg.Control,
@@ -147,9 +149,9 @@ func (b *Booter) open() (err error) {
 	return err
 }
 
-// bind opens every socket that is served. DHCP hears broadcasts, so it listens
-// on all addresses of the interface unless the booter lives on loopback, where
-// machines come by way of a relay.
+// bind opens the socket of every enabled protocol. DHCP must receive broadcasts, so it
+// listens on all addresses of the interface, except on loopback, where requests arrive
+// through a relay.
 func (b *Booter) bind() (err error) {
 	c := &b.cfg
 	any := netip.IPv4Unspecified()
@@ -185,9 +187,9 @@ func (b *Booter) bind() (err error) {
 	return nil
 }
 
-// bindPXE opens the port of PXE boot servers and the packet socket, neither of
-// which a segment needs that has no other server: without them the booter says
-// so and goes on.
+// bindPXE opens the PXE boot server port and the packet socket. A segment without
+// another DHCP server needs neither, so a failure is only logged, unless proxy mode
+// requires the port.
 func (b *Booter) bindPXE(any netip.Addr) (err error) {
 	c := &b.cfg
 	if b.dhcp == nil || c.Ports.PXE < 0 && !c.Proxy {
@@ -201,19 +203,19 @@ func (b *Booter) bindPXE(any netip.Addr) (err error) {
 		if c.Proxy {
 			return fmt.Errorf("listening for PXE boot server requests: %w", err)
 		}
-		b.log.Warn("the port of PXE boot servers is taken; firmware that insists on it does not boot", "error", err)
+		b.log.Warn("cannot listen on the PXE boot server port; firmware that requires it will not boot", "error", err)
 	}
 	if c.Address.IsLoopback() {
 		return nil
 	}
 	if b.frames, err = openFrames(c.Interface); err != nil {
 		b.frames = nil
-		b.log.Info("no packet socket: answers to machines without an address are broadcast, and other DHCP servers are only noticed when machines name them", "error", err)
+		b.log.Info("no packet socket; replies to machines without an address are broadcast, and other DHCP servers are detected only from client requests", "error", err)
 	}
 	return nil
 }
 
-// Ports tells what the booter listens on; below 0: not at all.
+// Ports returns the bound ports. A disabled protocol has a negative port.
 func (b *Booter) Ports() Ports {
 	p := Ports{-1, -1, -1, -1, -1}
 	if b.pxe != nil {
@@ -234,17 +236,17 @@ func (b *Booter) Ports() Ports {
 	return p
 }
 
-// Directory is what the booter knows of machines.
+// Directory returns the booter's copy of the boot records and policy.
 func (b *Booter) Directory() *Directory { return b.dir }
 
-// Counters returns how often each thing happened since the start.
+// Counters returns the event counts since startup, by name.
 func (b *Booter) Counters() map[string]int64 {
 	all := b.tally.snapshot()
 	maps.Copy(all, b.bus.Counters())
 	return all
 }
 
-// Close closes the sockets of a booter that is not run.
+// Close closes the sockets. Call it only if Run is not called.
 func (b *Booter) Close() {
 	for _, c := range []interface{ Close() error }{b.dhcp, b.pxe, b.tftp, b.http, b.amqp} {
 		switch c := c.(type) {
@@ -262,7 +264,7 @@ func (b *Booter) Close() {
 	}
 }
 
-// Run serves until ctx ends, and returns when everything has come to rest.
+// Run serves until ctx is canceled, and returns after all its goroutines have stopped.
 func (b *Booter) Run(ctx context.Context) error {
 	if err := b.open(); err != nil {
 		b.Close()
@@ -278,15 +280,15 @@ func (b *Booter) Run(ctx context.Context) error {
 			}
 		})
 	}
-	// What changed while the booter was off goes before what it remembers: the
-	// sockets are bound, so what machines ask meanwhile waits in them.
+	// Wait briefly for the change feed, so that changes made while the booter was down
+	// override the cache. The sockets are already bound and queue requests meanwhile.
 	asked := make(chan struct{})
 	part("change feed", func(ctx context.Context) error { return b.follow(ctx, sync.OnceFunc(func() { close(asked) })) })
 	late := time.NewTimer(catchUp)
 	select {
 	case <-asked:
 	case <-late.C:
-		b.log.Warn("the control plane is slow to answer; known machines are served from memory meanwhile")
+		b.log.Warn("control plane is slow to respond; serving known machines from the cache")
 	case <-ctx.Done():
 	}
 	late.Stop()
@@ -329,7 +331,7 @@ func (b *Booter) Run(ctx context.Context) error {
 	return nil
 }
 
-// decide is the one gate for every protocol.
+// decide makes the boot decision for a request. Every protocol goes through it.
 func (b *Booter) decide(q boot.Request) (boot.Decision, *api.BootRecord) {
 	return b.decideAt(q, b.now())
 }
@@ -345,7 +347,7 @@ func (b *Booter) decideAt(q boot.Request, now time.Time) (boot.Decision, *api.Bo
 		return boot.Decide(q, nil, pol, env), nil
 	}
 	if m.State == api.Enrolling && b.install != nil && b.install.finishedMAC(m.MAC) {
-		// Its setup is over, and we know it before the control plane does.
+		// The setup has finished, but the control plane has not recorded it yet.
 		own := *m
 		own.State = api.Enrolled
 		if own.AssignedImage == nil {
@@ -358,7 +360,7 @@ func (b *Booter) decideAt(q boot.Request, now time.Time) (boot.Decision, *api.Bo
 
 func firstAddress(name string) (netip.Addr, error) {
 	if name == "" {
-		return netip.Addr{}, errors.New("a booter needs the address that machines see it by, or the interface that has it")
+		return netip.Addr{}, errors.New("booter configuration needs an address or an interface")
 	}
 	i, err := net.InterfaceByName(name)
 	if err != nil {
@@ -373,5 +375,5 @@ func firstAddress(name string) (netip.Addr, error) {
 			return p.Addr(), nil
 		}
 	}
-	return netip.Addr{}, fmt.Errorf("interface %s has no IPv4 address; give it one, or name ours", name)
+	return netip.Addr{}, fmt.Errorf("interface %s has no IPv4 address; assign one or specify the booter's address", name)
 }

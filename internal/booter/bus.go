@@ -15,45 +15,45 @@ import (
 	"muster.internal/internal/proto/amqp"
 )
 
-// busOptions say what a boot bus works with. Zero limits get the defaults.
+// busOptions configures a Bus. Zero limits take the defaults.
 type busOptions struct {
 	Booter   string // this booter's name
-	User     string // what the boot parameters tell every machine
+	User     string // passed to every machine in its boot parameters
 	Password string
 	Machines *Directory
 	Control  api.BooterService
 	Log      *slog.Logger
 
-	MaxConnections int           // in all; default 4096
+	MaxConnections int           // total; default 4096
 	MaxPerSource   int           // per source address; default 8
-	MaxMessage     int           // bytes; default 6 MiB, for a reply with 5 MiB of output
-	MaxBuffered    int           // bytes held for all clients together; default 64 MiB
-	Settle         time.Duration // until a client must have logged in and named its queue; default 60 s
-	AskAfter       time.Duration // how long a new connection may keep silent before it is asked who it is; default 2 s
+	MaxMessage     int           // in bytes; default 6 MiB, enough for a reply with 5 MiB of output
+	MaxBuffered    int           // bytes buffered for all clients together; default 64 MiB
+	Settle         time.Duration // time to log in and declare a queue; default 60 s
+	AskAfter       time.Duration // wait before requesting sysinfo from a silent new connection; default 2 s
 }
 
-// A Bus is the server's end of the boot bus. It checks who speaks before it
-// tells the control plane, and addresses what it sends to one connection,
-// never to a UUID that two machines may share. Nothing that a machine
-// publishes reaches another machine.
+// A Bus is the server side of the boot bus. It validates a client's identity before
+// reporting it to the control plane. It addresses messages to a connection, never to a
+// UUID, which two machines may share. Messages that one machine publishes never reach
+// another.
 type Bus struct {
 	o      busOptions
-	run    string // names this run: its sessions end with it
+	run    string // identifies this process run; sessions do not outlive it
 	counts *counters
 
 	mu       sync.Mutex
 	ctx      context.Context
 	conns    map[*busConn]struct{}
 	sources  map[netip.Addr]int
-	holders  map[string]*busConn // queue name, canonical → the connection that holds it
+	holders  map[string]*busConn // connections by canonical queue name
 	expected map[string]*expectation
-	changed  chan struct{} // closed when a session comes, goes or says who it is
+	changed  chan struct{} // closed when a session starts, ends or identifies itself
 	told     sessionChanges
 	work     sync.WaitGroup
 	buffered int
 }
 
-// newBus returns a bus that Serve brings to life.
+// newBus returns a Bus. Call Serve to start it.
 func newBus(o busOptions) *Bus {
 	def := func(v *int, d int) {
 		if *v == 0 {
@@ -76,11 +76,11 @@ func newBus(o busOptions) *Bus {
 	}
 }
 
-// Counters returns how often each thing happened since the start.
+// Counters returns the event counts since startup, by name.
 func (b *Bus) Counters() map[string]int64 { return b.counts.snapshot() }
 
-// Changed returns a channel that is closed when a session comes, goes or says
-// who it is. Take it before reading.
+// Changed returns a channel that is closed when a session starts, ends or identifies
+// itself. Call it before reading state, or a change may be missed.
 func (b *Bus) Changed() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -94,8 +94,8 @@ func (b *Bus) wake() {
 	b.changed = make(chan struct{})
 }
 
-// Serve accepts machines until ctx ends, then says goodbye to them and waits
-// until everything has come to rest.
+// Serve accepts connections until ctx is canceled, then closes them gracefully and
+// waits for their goroutines.
 func (b *Bus) Serve(ctx context.Context, l net.Listener) error {
 	b.mu.Lock()
 	b.ctx = ctx
@@ -117,8 +117,8 @@ func (b *Bus) Serve(ctx context.Context, l net.Listener) error {
 			b.closeAll()
 			return ctx.Err()
 		}
-		b.o.Log.Error("boot bus: cannot accept a connection; trying again", "error", err)
-		pause(ctx, rest) // out of file descriptors, most likely: give some back first
+		b.o.Log.Error("boot bus: cannot accept a connection; retrying", "error", err)
+		pause(ctx, rest) // probably out of file descriptors; wait for some to be closed
 		rest = min(2*rest, time.Second)
 	}
 }
@@ -129,11 +129,11 @@ func (b *Bus) accept(ctx context.Context, nc net.Conn) {
 	reason := ""
 	switch {
 	case !ok:
-		reason = "its address cannot be read"
+		reason = "cannot parse the client's address"
 	case len(b.conns) >= b.o.MaxConnections:
-		reason = "too many connections in all"
+		reason = "too many connections"
 	case b.sources[source] >= b.o.MaxPerSource:
-		reason = "too many connections from its address"
+		reason = "too many connections from this address"
 	}
 	if reason != "" {
 		b.mu.Unlock()
@@ -155,7 +155,7 @@ func sourceOf(c net.Conn) (netip.Addr, bool) {
 	return ap.Addr().Unmap(), err == nil
 }
 
-// forget takes a connection out of the books; it may hold a name no more.
+// removeConn unregisters a closed connection and releases its queue name.
 func (b *Bus) forget(c *busConn) {
 	b.mu.Lock()
 	delete(b.conns, c)
@@ -176,8 +176,8 @@ func (b *Bus) forget(c *busConn) {
 	b.wake()
 }
 
-// hold gives a queue name to its newest connection. The one before is closed:
-// it is half open most of the time, and its machine has come back.
+// claimQueueName assigns a queue name to the newest connection and closes the previous
+// holder, which is usually a half-open connection of the same machine.
 func (b *Bus) hold(c *busConn) {
 	b.mu.Lock()
 	old := b.holders[c.name]
@@ -186,10 +186,10 @@ func (b *Bus) hold(c *busConn) {
 	if old != nil {
 		b.counts.add("bus_takeovers")
 		if !b.counts.often(c.source.String()+"|"+c.uuid+"|takeover", time.Now()) {
-			b.o.Log.Warn("boot bus: a newer connection takes a machine's name over", "machine", c.uuid, "mac", c.mac,
+			b.o.Log.Warn("boot bus: newer connection took over the machine's queue name", "machine", c.uuid, "mac", c.mac,
 				"source", c.source, "session", c.session, "old_session", old.session)
 		}
-		old.close(amqp.ConnectionForced, "a newer connection from "+c.source.String()+" holds this queue name")
+		old.close(amqp.ConnectionForced, "a newer connection from "+c.source.String()+" took over this queue name")
 	}
 	b.wake()
 }
@@ -202,11 +202,12 @@ func (b *Bus) closeAll() {
 	}
 	b.mu.Unlock()
 	for _, c := range all {
-		c.close(amqp.ConnectionForced, "the booter stops")
+		c.close(amqp.ConnectionForced, "the booter is shutting down")
 	}
 }
 
-// recheck closes connections whose address is reserved for them no more.
+// enforceReservations closes connections whose source address is no longer reserved for
+// their MAC.
 func (b *Bus) recheck(ctx context.Context) {
 	for {
 		changed := b.o.Machines.Changed()
@@ -230,38 +231,38 @@ func (b *Bus) recheck(ctx context.Context) {
 	}
 }
 
-// belongs tells why an address may not speak for a MAC; "" if it may.
+// checkSource returns the reason why source may not act for mac, or "" if it may.
 func (b *Bus) belongs(mac string, source netip.Addr) string {
 	r, ok := b.o.Machines.Record(mac)
 	if !ok {
-		return "no boot record is known for that MAC address"
+		return "no boot record exists for this MAC address"
 	}
 	if r.Address == "" {
-		return "no address is reserved for that MAC address"
+		return "no address is reserved for this MAC address"
 	}
 	if a, err := netip.ParseAddr(r.Address); err != nil || a.Unmap() != source {
-		return "it does not speak from the address that is reserved for its MAC address, " + r.Address
+		return "source address differs from the one reserved for this MAC address, " + r.Address
 	}
 	return ""
 }
 
-// login compares in constant time, user and password both.
+// checkCredentials compares both user and password in constant time.
 func (b *Bus) login(user, password string) bool {
 	u := subtle.ConstantTimeCompare([]byte(user), []byte(b.o.User))
 	p := subtle.ConstantTimeCompare([]byte(password), []byte(b.o.Password))
 	return u&p == 1
 }
 
-// refused says once in a while who was refused and why.
+// logRejection logs a rejected client and the reason, subject to a rate limit.
 func (b *Bus) refused(source netip.Addr, uuid, mac, reason string) {
 	if b.counts.often(source.String()+"|"+uuid+"|"+reason, time.Now()) {
 		return
 	}
-	b.o.Log.Warn("boot bus: refused", "source", source, "machine", uuid, "mac", mac, "reason", reason)
+	b.o.Log.Warn("boot bus: rejected", "source", source, "machine", uuid, "mac", mac, "reason", reason)
 }
 
-// charge books how much a connection makes us hold; false: too much for all.
-// A little each may hold always.
+// accountBuffer records how many bytes are buffered for c and reports whether the total
+// is within the limit. The first freeBuffer bytes of each connection are not counted.
 func (b *Bus) charge(c *busConn, bytes int) bool {
 	bytes = max(0, bytes-freeBuffer)
 	b.mu.Lock()
@@ -271,8 +272,8 @@ func (b *Bus) charge(c *busConn, bytes int) bool {
 	return b.buffered <= b.o.MaxBuffered || bytes == 0
 }
 
-// Holder tells who holds a live session: a connection that has said who it is
-// and listens for scripts.
+// Holder returns the machine behind a live session. A session is live if its connection
+// has identified itself and can receive scripts.
 func (b *Bus) Holder(session string) (uuid, mac, publicKey string, ok bool) {
 	if c := b.find(session); c != nil && c.listens() {
 		return c.uuid, c.mac, c.key(), true
@@ -280,7 +281,7 @@ func (b *Bus) Holder(session string) (uuid, mac, publicKey string, ok bool) {
 	return "", "", "", false
 }
 
-// Sessions lists the sessions that are held, and names the run that holds them.
+// Sessions returns the ID of this run and its current sessions.
 func (b *Bus) Sessions() (run string, sessions []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -16,8 +16,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// Routing keys of the boot bus: a key is a prefix, a machine, and perhaps an
-// id. Words hold no dots.
+// Routing key prefixes of the boot bus. A key consists of a prefix, a machine and an
+// optional request ID, separated by dots.
 const (
 	startupKey   = "ur.startup."
 	sysinfoKey   = "ur.sysinfo."
@@ -30,29 +30,29 @@ const (
 
 const (
 	surveyTimeout = 5 * time.Minute
-	// identifyBy is how long the holder of a name may keep silent about who it is.
+	// identifyTimeout is how long a connection may hold a queue name without
+	// identifying itself.
 	identifyBy = 90 * time.Second
-	maxHeld    = 4 // answers that wait for their giver's identity
+	maxHeld    = 4 // replies buffered until their sender has identified itself
 
-	maxReceived = 16 << 10 // bytes of a list of requests
+	maxReceived = 16 << 10 // size limit of a list of received requests, in bytes
 )
 
-// An execRequest is the body of an execute.
+// An execRequest is the body of a ur.execute message.
 type execRequest struct {
 	Type   string            `json:"type"`
 	Script string            `json:"script"`
 	Env    map[string]string `json:"env,omitempty"`
 }
 
-// A busReply is the body of an execute-reply. Stock agents put a number or an
-// error's name into exit_status and leave stderr out when a signal killed the
-// script.
+// A busReply is the body of a ur.execute-reply message. Stock agents put a number or an
+// error name in exit_status, and omit stderr if a signal killed the script.
 type busReply struct {
 	id     string
 	Status string
 	Stdout string
 	Stderr string
-	lost   bool // there is no answer: the request did not reach the machine
+	lost   bool // the request never reached the machine, so there is no real reply
 }
 
 func parseReply(id string, body []byte) (busReply, error) {
@@ -73,19 +73,19 @@ func parseReply(id string, body []byte) (busReply, error) {
 
 func parseObject(body []byte, into any) error {
 	if b := bytes.TrimSpace(body); len(b) == 0 || b[0] != '{' {
-		return errors.New("it is no JSON object")
+		return errors.New("message is not a JSON object")
 	}
 	if err := json.Unmarshal(body, into); err != nil {
-		return fmt.Errorf("its JSON cannot be read: %v", err)
+		return fmt.Errorf("message is not valid JSON: %v", err)
 	}
 	return nil
 }
 
-// parseSysinfo checks what a machine says of itself against the name under
-// which it says so, and returns the public key of its boot, "" if it has none.
+// parseSysinfo validates a machine's sysinfo against the UUID it was published under.
+// It returns the public key of the current boot, or "" if there is none.
 func parseSysinfo(uuid string, body []byte) (publicKey string, err error) {
 	if len(body) > maxSysinfo {
-		return "", fmt.Errorf("its sysinfo has %d bytes", len(body))
+		return "", fmt.Errorf("sysinfo is too large: %d bytes", len(body))
 	}
 	var m map[string]json.RawMessage
 	if err := parseObject(body, &m); err != nil {
@@ -93,20 +93,20 @@ func parseSysinfo(uuid string, body []byte) (publicKey string, err error) {
 	}
 	var said string
 	if json.Unmarshal(m["UUID"], &said) != nil {
-		return "", errors.New("its sysinfo has no UUID")
+		return "", errors.New("sysinfo has no UUID")
 	}
 	got, err := api.ParseUUID(said)
 	if err != nil {
 		return "", err
 	}
 	if got != uuid {
-		return "", fmt.Errorf("its sysinfo says UUID %s", got)
+		return "", fmt.Errorf("sysinfo has a different UUID, %s", got)
 	}
 	var own struct {
 		PublicKey string `json:"public_key"`
 	}
 	if raw, ok := m["Muster"]; ok && json.Unmarshal(raw, &own) != nil {
-		return "", errors.New("the part Muster of its sysinfo cannot be read")
+		return "", errors.New("cannot parse the Muster field of sysinfo")
 	}
 	if own.PublicKey != "" {
 		if _, err := setup.ParsePublicKey(own.PublicKey); err != nil {
@@ -116,7 +116,7 @@ func parseSysinfo(uuid string, body []byte) (publicKey string, err error) {
 	return own.PublicKey, nil
 }
 
-// handle takes in an event of the session; only the reading goroutine calls it.
+// handleEvent processes one AMQP session event. Only the reader goroutine calls it.
 func (c *busConn) handle(ctx context.Context, e amqp.Event, work *sync.WaitGroup) {
 	switch e := e.(type) {
 	case amqp.Declared:
@@ -165,7 +165,7 @@ func (c *busConn) published(m amqp.Message) {
 		r, err := parseReply(id, m.Body)
 		if err != nil {
 			c.bus.counts.add("bus_refused_messages")
-			c.bus.refused(c.source, c.uuid, c.mac, "an answer: "+err.Error())
+			c.bus.refused(c.source, c.uuid, c.mac, "invalid reply: "+err.Error())
 			return
 		}
 		c.answered(r)
@@ -176,8 +176,8 @@ func (c *busConn) published(m amqp.Message) {
 	}
 }
 
-// understand tells what a message is, after the checks that come before
-// anybody else hears of it. Kind "" is none of ours.
+// classifyMessage validates a message and returns its kind (a routing key prefix) and
+// request ID. The kind is "" for messages that the bus ignores.
 func (c *busConn) understand(m amqp.Message) (kind, id string, err error) {
 	rest := ""
 	for _, k := range []string{startupKey, sysinfoKey, replyKey, progressKey, receivedKey} {
@@ -195,7 +195,7 @@ func (c *busConn) understand(m amqp.Message) (kind, id string, err error) {
 		return "", "", err
 	}
 	if uuid != c.uuid {
-		return "", "", fmt.Errorf("it speaks for machine %s, but holds the queue of %s", uuid, c.uuid)
+		return "", "", fmt.Errorf("message is from machine %s, but the connection holds the queue of %s", uuid, c.uuid)
 	}
 	if kind == replyKey && id != "" && id == c.askedAs() {
 		kind = startupKey
@@ -209,7 +209,7 @@ func (c *busConn) understand(m amqp.Message) (kind, id string, err error) {
 			return "", "", err
 		}
 		if old := c.key(); old != "" && key != old {
-			return "", "", errors.New("it announces another public key than before on the same connection")
+			return "", "", errors.New("public key changed within one connection")
 		}
 	}
 	return kind, id, nil
@@ -221,7 +221,7 @@ func (c *busConn) askedAs() string {
 	return c.asked
 }
 
-// identified takes in a sysinfo that passed the checks.
+// handleSysinfo stores a validated sysinfo.
 func (c *busConn) identified(body []byte) {
 	key, _ := parseSysinfo(c.uuid, body)
 	c.mu.Lock()
@@ -239,7 +239,7 @@ func (c *busConn) identified(body []byte) {
 	}
 }
 
-// answered hands an answer to whoever waits for it.
+// handleReply passes a reply to the caller that is waiting for it.
 func (c *busConn) answered(r busReply) {
 	c.mu.Lock()
 	wait := c.waiting[r.id]
@@ -253,11 +253,11 @@ func (c *busConn) answered(r busReply) {
 	case wait != nil:
 		wait <- r
 	case known && !c.bus.expectedBy(c, r):
-		c.bus.counts.add("bus_unexpected_answers") // a repetition, most likely
+		c.bus.counts.add("bus_unexpected_answers") // probably a duplicate
 	}
 }
 
-// execute runs a script on this connection's machine and waits for the answer.
+// runScript runs a script on this connection's machine and waits for the reply.
 func (c *busConn) execute(ctx context.Context, script string) (busReply, error) {
 	id := nonce()
 	answer := make(chan busReply, 1)
@@ -286,22 +286,23 @@ func (c *busConn) execute(ctx context.Context, script string) (busReply, error) 
 	}
 }
 
-// An expectation is an answer that may also come by a later connection of the
-// same machine in the same boot.
+// An expectation is a pending reply. It may also arrive on a later connection from the
+// same boot of the same machine.
 type expectation struct {
 	uuid, mac, session, publicKey string
 	answer                        chan busReply
-	progress                      func(setup.Progress) // nil: nobody wants to know
+	progress                      func(setup.Progress) // nil if progress is not wanted
 }
 
-// of tells whether a connection may speak for what is expected.
+// accepts reports whether connection c, with the given public key, may send the
+// expected reply.
 func (e *expectation) of(c *busConn, key string) bool {
 	same := e.session == c.session || e.publicKey != "" && e.publicKey == key
 	return api.SameUUID(e.uuid, c.uuid) && e.mac == c.mac && same
 }
 
-// Follow has f called for what the machine says of request id, which must be
-// expected, while it runs. f must not block.
+// Follow registers f to receive the progress reports of request id, which must have
+// been passed to Expect. f must not block.
 func (b *Bus) Follow(id string, f func(setup.Progress)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -310,8 +311,8 @@ func (b *Bus) Follow(id string, f func(setup.Progress)) {
 	}
 }
 
-// progressed takes in how a script fares, from the connection that runs it and
-// from no other.
+// handleProgress processes a script's progress report. It accepts reports only from the
+// machine that runs the script.
 func (c *busConn) progressed(id string, body []byte) {
 	b := c.bus
 	key := c.key()
@@ -327,10 +328,10 @@ func (c *busConn) progressed(id string, body []byte) {
 	e.progress(p)
 }
 
-// received takes in which requests have reached the machine, which muster-host
-// tells over each connection but the first of a boot (a stock agent does not). A
-// request that went out over an earlier connection of the same boot and is not
-// among them is lost: nothing can come over a connection that is over.
+// handleReceived processes the list of requests that reached the machine. muster-host
+// sends it on every reconnect within a boot; stock agents never do. A request that was
+// sent on an earlier connection of this boot and is not listed is lost, because that
+// connection is closed.
 func (c *busConn) received(body []byte) {
 	var got struct {
 		Requests []string `json:"requests"`
@@ -348,14 +349,14 @@ func (c *busConn) received(body []byte) {
 		}
 		select {
 		case e.answer <- busReply{id: id, lost: true}:
-		default: // it has been answered
+		default: // already answered
 		}
 	}
 }
 
-// Expect waits for the answer to request id. It is accepted from the session
-// it was sent to, and from a later connection of the same machine that
-// announced the same public key. Call forget when the answer is wanted no more.
+// Expect registers interest in the reply to request id. The reply is accepted from the
+// session it was sent to, or from a later connection of the same machine with the same
+// public key. Call forget when the reply is no longer needed.
 func (b *Bus) Expect(id, uuid, mac, session, publicKey string) (answer <-chan busReply, forget func()) {
 	e := &expectation{uuid: uuid, mac: mac, session: session, publicKey: publicKey, answer: make(chan busReply, 1)}
 	b.mu.Lock()
@@ -378,18 +379,18 @@ func (b *Bus) expectedBy(c *busConn, r busReply) bool {
 	}
 	if !e.of(c, key) {
 		b.counts.add("bus_refused_answers")
-		b.refused(c.source, c.uuid, c.mac, "it answers a request that was sent to another machine or another boot")
+		b.refused(c.source, c.uuid, c.mac, "reply is for a request sent to another machine or another boot")
 		return true
 	}
 	select {
 	case e.answer <- r:
-	default: // the first one counts
+	default: // keep the first reply
 	}
 	return true
 }
 
-// Send puts a script with its environment on the connection of one live
-// session. The answer, if any, comes to who expects it.
+// Send sends a script and its environment to one live session. Use Expect to receive
+// the reply.
 func (b *Bus) Send(session, id, script string, env map[string]string) error {
 	c := b.find(session)
 	if c == nil {

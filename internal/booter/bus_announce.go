@@ -14,8 +14,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// speak is the goroutine that tells the control plane of this connection: who
-// it is, again whenever it says so, and what disks it has when they are wanted.
+// announceLoop announces this connection's machine to the control plane whenever it
+// sends its sysinfo, and surveys its disks on request.
 func (c *busConn) speak(ctx context.Context) {
 	if !c.introduced(ctx) {
 		return
@@ -29,7 +29,7 @@ func (c *busConn) speak(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		if err != nil { // not ours to repeat: the machine says who it is again within a minute
+		if err != nil { // no retry here: the machine resends its sysinfo within a minute
 			c.bus.counts.add("bus_refused_announcements")
 			c.bus.refused(c.source, c.uuid, c.mac, err.Error())
 		}
@@ -39,7 +39,7 @@ func (c *busConn) speak(ctx context.Context) {
 			case <-ctx.Done():
 				return
 			}
-			// A starting agent says the same thing up to three times at once.
+			// A starting agent sends the same sysinfo up to three times in a row.
 			c.mu.Lock()
 			fresh = err != nil || !bytes.Equal(c.told, c.sysinfo) || time.Since(heard) > 30*time.Second
 			c.mu.Unlock()
@@ -47,8 +47,8 @@ func (c *busConn) speak(ctx context.Context) {
 	}
 }
 
-// introduced waits until the machine has said who it is, and asks if it does
-// not do so by itself: an agent that reconnects says nothing.
+// awaitIdentity waits for the machine's sysinfo and reports whether it arrived. It
+// requests the sysinfo if necessary, because a reconnecting agent does not send it.
 func (c *busConn) introduced(ctx context.Context) bool {
 	wait := time.NewTimer(c.bus.o.AskAfter)
 	defer wait.Stop()
@@ -62,7 +62,7 @@ func (c *busConn) introduced(ctx context.Context) bool {
 		case <-wait.C:
 		}
 		if !time.Now().Before(end) {
-			reason := "it holds a machine's queue name and does not say who it is"
+			reason := "connection holds a machine's queue name but sent no sysinfo"
 			c.bus.counts.add("bus_refused_names")
 			c.bus.refused(c.source, c.uuid, c.mac, reason)
 			c.bus.told.add(change{uuid: c.uuid, SessionChange: api.SessionChange{MAC: c.mac, Source: c.source.String(), Reason: reason}})
@@ -81,11 +81,10 @@ func (c *busConn) ask() {
 	}
 	id := c.asked
 	c.mu.Unlock()
-	c.deliver(broadcastKey+id, []byte("{}")) // not yet bound: the next attempt will do
+	c.deliver(broadcastKey+id, []byte("{}")) // fails if the queue is not bound yet; the caller retries
 }
 
-// announce says who is there until the control plane has heard it, always in
-// the newest words.
+// announce sends the latest sysinfo to the control plane, retrying on transient errors.
 func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
 	err = persist(ctx, func() error {
 		unlock := c.bus.told.lock(c.uuid)
@@ -94,7 +93,7 @@ func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
 			return err
 		}
 		if ctx.Err() != nil {
-			return ctx.Err() // our own end may have been told just now
+			return ctx.Err() // the end of this session may just have been reported
 		}
 		select {
 		case <-c.news:
@@ -116,33 +115,33 @@ func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
 		surveyWanted = got.Survey
 		return nil
 	}, func(err error) {
-		c.bus.refused(c.source, c.uuid, c.mac, "the control plane cannot be told of it yet: "+err.Error())
+		c.bus.refused(c.source, c.uuid, c.mac, "cannot announce the machine yet: "+err.Error())
 	})
 	if err != nil {
-		return false, fmt.Errorf("the control plane does not take its announcement: %w", err)
+		return false, fmt.Errorf("the control plane rejected the announcement: %w", err)
 	}
 	return surveyWanted, nil
 }
 
-// survey asks the machine for its disks, over this very connection.
+// surveyDisks runs the disk survey over this connection and reports the result.
 func (c *busConn) survey(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	r, err := c.execute(limited, setup.SurveyScript)
 	if err != nil {
-		return fmt.Errorf("its disks cannot be surveyed: %w", err)
+		return fmt.Errorf("cannot survey disks: %w", err)
 	}
 	disks, err := parseSurvey(r)
 	if err != nil {
-		return fmt.Errorf("its disks cannot be surveyed: %w", err)
+		return fmt.Errorf("cannot survey disks: %w", err)
 	}
 	err = persist(ctx, func() error {
 		return c.bus.o.Control.Survey(ctx, c.uuid, api.Survey{Session: c.session, Disks: disks})
 	}, func(err error) {
-		c.bus.refused(c.source, c.uuid, c.mac, "the control plane cannot be told of its disks yet: "+err.Error())
+		c.bus.refused(c.source, c.uuid, c.mac, "cannot report the disk survey yet: "+err.Error())
 	})
 	if err != nil {
-		return fmt.Errorf("the control plane does not take the survey of its disks: %w", err)
+		return fmt.Errorf("the control plane rejected the disk survey: %w", err)
 	}
 	c.bus.counts.add("bus_surveys")
 	return nil
@@ -150,11 +149,11 @@ func (c *busConn) survey(ctx context.Context) error {
 
 func parseSurvey(r busReply) ([]api.Disk, error) {
 	if r.Status != "0" {
-		return nil, fmt.Errorf("the survey ended with status %s: %s", r.Status, setup.CutReason(tail(r.Stderr, 200)))
+		return nil, fmt.Errorf("survey exited with status %s: %s", r.Status, setup.CutReason(tail(r.Stderr, 200)))
 	}
 	disks := []api.Disk{}
 	if err := json.Unmarshal([]byte(r.Stdout), &disks); err != nil {
-		return nil, fmt.Errorf("the survey is no list of disks: %v", err)
+		return nil, fmt.Errorf("survey output is not a list of disks: %v", err)
 	}
 	if disks == nil {
 		disks = []api.Disk{}
@@ -162,9 +161,8 @@ func parseSurvey(r busReply) ([]api.Disk, error) {
 	return disks, nil
 }
 
-// persist repeats a call until it succeeds or is refused. Between attempts it
-// waits longer and longer, up to half a minute, and never as long as another
-// caller that began at the same time.
+// retry repeats call until it succeeds or fails permanently, with jittered exponential
+// backoff of up to about 30 seconds. It passes each transient error to onError.
 func persist(ctx context.Context, call func() error, grieve func(error)) error {
 	for n := 0; ; n++ {
 		err := call()
@@ -178,7 +176,8 @@ func persist(ctx context.Context, call func() error, grieve func(error)) error {
 	}
 }
 
-// backoff is full jitter below a bound that doubles from one second to thirty.
+// backoff returns a random delay whose upper bound doubles with n, from one second to
+// thirty.
 func backoff(n int) time.Duration {
 	bound := 30 * time.Second
 	if n < 5 {
@@ -198,8 +197,8 @@ func pause(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// passing tells whether an error may go away by itself: anything but a clear
-// answer of the control plane that it will not.
+// isTransient reports whether a retry may succeed. Only a 4xx response from the control
+// plane, other than rate limiting, is permanent.
 func passing(err error) bool {
 	var p *api.Problem
 	if !errors.As(err, &p) {
@@ -208,7 +207,7 @@ func passing(err error) bool {
 	return p.Status < 400 || p.Status >= 500 || p.Code == api.CodeTooMany
 }
 
-// tail returns at most n bytes of the end of s, whole characters only.
+// tail returns at most the last n bytes of s, without splitting a character.
 func tail(s string, n int) string {
 	if len(s) <= n {
 		return s

@@ -9,22 +9,22 @@ import (
 	"muster.internal/api"
 )
 
-// change is what the control plane should hear about a machine's session. With
-// a name, the connection that held it ended and nobody holds it now; without,
-// somebody was refused.
+// A change is a session event to report to the control plane. If name is set, the
+// connection that held that queue name ended and has no successor. Otherwise a client
+// was rejected.
 type change struct {
 	uuid string
 	name string
 	api.SessionChange
 }
 
-// sessionChanges holds what has not been told yet: of each machine and name
-// the newest. What is told of one machine is told in order: every call about
-// it is made under that machine's lock.
+// sessionChanges holds the newest unreported change for each machine and queue name.
+// All control plane calls about a machine are made under that machine's lock, which
+// keeps them in order.
 type sessionChanges struct {
 	mu      *sync.Mutex
-	pending map[string]map[string]change // by machine, then by name
-	last    map[string]string            // name → the session that was announced last
+	pending map[string]map[string]change // by machine UUID, then by queue name
+	last    map[string]string            // last announced session, by queue name
 	locks   map[string]*machineLock
 	more    chan struct{}
 }
@@ -34,7 +34,7 @@ type machineLock struct {
 	users int
 }
 
-// maxPending bounds what an attacker can make us remember.
+// maxPending limits the memory that an attacker can make the bus use.
 const maxPending = 1024
 
 func newSessionChanges() sessionChanges {
@@ -47,8 +47,8 @@ func (s *sessionChanges) add(cs ...change) {
 	defer s.mu.Unlock()
 	for _, c := range cs {
 		if s.pending[c.uuid] == nil {
-			// That a session ended is never lost: there are no more of them
-			// than connections. Who was refused may name any machine at all.
+			// Session ends are never dropped, because the number of connections bounds
+			// them. Rejections are, because a rejected client can claim any UUID.
 			if c.name == "" && len(s.pending) >= maxPending {
 				continue
 			}
@@ -59,15 +59,15 @@ func (s *sessionChanges) add(cs ...change) {
 	poke(s.more)
 }
 
-// announced remembers which session the control plane may have heard of.
+// markAnnounced records a session that the control plane may know about.
 func (s *sessionChanges) announced(name, session string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.last[name] = session
 }
 
-// take returns what is to be told of one machine. That nobody holds a name any
-// more is news only if the control plane has heard of a session under it.
+// takePending removes and returns a machine's unreported changes. It omits the end of a
+// session that was never announced.
 func (s *sessionChanges) take(uuid string) []change {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -98,7 +98,7 @@ func (s *sessionChanges) machines() []string {
 	return out
 }
 
-// lock keeps what is told of one machine in order.
+// lock serializes the reports about one machine.
 func (s *sessionChanges) lock(uuid string) (unlock func()) {
 	s.mu.Lock()
 	l := s.locks[uuid]
@@ -119,8 +119,8 @@ func (s *sessionChanges) lock(uuid string) (unlock func()) {
 	}
 }
 
-// flush tells what is pending about one machine; the caller holds its lock.
-// What cannot be told now is kept.
+// flushChanges reports a machine's pending changes, and keeps those that fail with a
+// transient error. The caller holds the machine's lock.
 func (b *Bus) flush(ctx context.Context, uuid string) error {
 	all := b.told.take(uuid)
 	for i, c := range all {
@@ -129,12 +129,12 @@ func (b *Bus) flush(ctx context.Context, uuid string) error {
 			b.told.add(all[i:]...)
 			return err
 		}
-		b.counts.add("bus_session_changes") // 404, 409: no registration that it matters to
+		b.counts.add("bus_session_changes") // includes 404 and 409: no registration is affected
 	}
 	return nil
 }
 
-// reportChanges tells of sessions that ended and of those that were refused.
+// reportChanges reports ended sessions and rejected clients until ctx is canceled.
 func (b *Bus) reportChanges(ctx context.Context) {
 	for n := 0; ; {
 		select {
@@ -150,8 +150,7 @@ func (b *Bus) reportChanges(ctx context.Context) {
 		}
 		if !failed {
 			n = 0
-			// A machine that is refused comes again every second: tell of it
-			// in bundles.
+			// A rejected machine reconnects every second, so batch the reports.
 			if !pause(ctx, time.Second) {
 				return
 			}
@@ -165,7 +164,7 @@ func (b *Bus) reportChanges(ctx context.Context) {
 	}
 }
 
-// counters count by name, and remember what was said lately.
+// busCounters counts bus events by name and rate-limits log lines.
 type counters struct {
 	mu    sync.Mutex
 	names map[string]int64
@@ -191,9 +190,9 @@ func (c *counters) snapshot() map[string]int64 {
 	return out
 }
 
-// often tells whether a line should not be logged: the same was said within ten
-// seconds, or too much is said in all. A client may call itself what it likes,
-// so that what is new must not be what is unbounded.
+// suppressLog reports whether to drop a log line, because the same key was logged
+// within ten seconds or the overall rate is exceeded. The overall limit is needed
+// because clients control the keys.
 func (c *counters) often(what string, now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -18,48 +18,48 @@ import (
 )
 
 const (
-	beatEvery    = 15 * time.Second // shorter than any client waits
+	beatEvery    = 15 * time.Second // shorter than any client's timeout
 	writeTimeout = 30 * time.Second
 	lingerFor    = time.Second
-	maxOutbox    = 1 << 20   // bytes that may wait for a slow reader
-	lowOutbox    = 128 << 10 // below this a client's next bytes are read
+	maxOutbox    = 1 << 20   // bytes queued for a slow reader
+	lowOutbox    = 128 << 10 // reading resumes when the outbox is below this size
 	maxSysinfo   = 1 << 20
-	freeBuffer   = 2 * amqp.FrameMax // bytes that each connection may make us hold
+	freeBuffer   = 2 * amqp.FrameMax // bytes per connection that do not count toward MaxBuffered
 	requestQueue = "ur.request."
 )
 
-// busConn is one TCP connection. Three goroutines serve it: one reads, one
-// writes, and one, once the machine is known, speaks with the control plane.
-// Nobody writes to the socket while holding a lock.
+// busConn is one TCP connection. It has three goroutines: a reader, a writer and, once
+// the machine is known, one that calls the control plane. No lock is held while writing
+// to the socket.
 type busConn struct {
 	bus     *Bus
 	net     net.Conn
 	source  netip.Addr
-	session string // nonce: names this connection and no other
+	session string // random ID of this connection
 	wakeup  chan struct{}
 	room    chan struct{}
-	news    chan struct{} // sysinfo came
-	gone    chan struct{} // closed at the end
-	counted int           // under bus.mu
-	refused bool          // and said so; the reading goroutine's
+	news    chan struct{} // signaled when sysinfo arrives
+	gone    chan struct{} // closed when the connection ends
+	counted int           // bytes included in bus.buffered; guarded by bus.mu
+	refused bool          // a rejection was already logged; reader goroutine only
 
-	// Identity, from the queue name. Written once, under mu, by the reading
-	// goroutine before the connection is among bus.holders; who finds it there
-	// may read it without.
+	// Identity, parsed from the queue name. The reader goroutine writes it once, under
+	// mu, before adding the connection to bus.holders. Code that finds the connection
+	// there may read it without the lock.
 	name, uuid, mac string
-	spelled         string // UUID and MAC as the machine spells them in its keys
+	spelled         string // UUID and MAC as the machine formats them in routing keys
 
 	mu        sync.Mutex
 	sess      *amqp.Session
 	out       []byte
-	handling  bool // of what was received
+	handling  bool // received events are being processed
 	publicKey string
-	sysinfo   json.RawMessage // the last one that passed the checks
-	told      json.RawMessage // the last one that the control plane heard
-	early     *amqp.Message   // said before the queue was named
-	asked     string          // id under which it was asked who it is
+	sysinfo   json.RawMessage // last valid sysinfo
+	told      json.RawMessage // last sysinfo that the control plane accepted
+	early     *amqp.Message   // sysinfo published before the queue was declared
+	asked     string          // request ID of the booter's sysinfo request
 	waiting   map[string]chan busReply
-	held      []busReply // answers that wait until we know who gives them
+	held      []busReply // replies buffered until the sender has identified itself
 }
 
 func newBusConn(b *Bus, nc net.Conn, source netip.Addr) *busConn {
@@ -89,7 +89,7 @@ func (c *busConn) run(ctx context.Context) {
 	work.Wait()
 }
 
-// read takes bytes from the socket until the connection is over.
+// read reads from the socket until the connection ends.
 func (c *busConn) read(ctx context.Context, work *sync.WaitGroup) {
 	settle := time.Now().Add(c.bus.o.Settle)
 	buf := make([]byte, 16<<10)
@@ -120,7 +120,7 @@ func (c *busConn) read(ctx context.Context, work *sync.WaitGroup) {
 			return
 		case !c.bus.charge(c, held):
 			c.bus.counts.add("bus_out_of_memory")
-			c.close(amqp.ResourceError, "too much is being sent to the booter at once")
+			c.close(amqp.ResourceError, "the booter's receive buffers are full")
 		}
 		if !c.awaitRoom() {
 			return
@@ -128,7 +128,8 @@ func (c *busConn) read(ctx context.Context, work *sync.WaitGroup) {
 	}
 }
 
-// kept is how many bytes of the machine's words are kept; c.mu is held.
+// retainedBytes returns the size of the messages retained from this machine. The caller
+// holds c.mu.
 func (c *busConn) kept() int {
 	n := len(c.sysinfo) + len(c.told)
 	if c.early != nil {
@@ -140,15 +141,14 @@ func (c *busConn) kept() int {
 	return n
 }
 
-// setDeadline says when silence becomes too long: twice the agreed heartbeat,
-// and for a connection that has not said who it is, the time to settle. False:
-// the session is over.
+// setDeadline sets the read deadline: twice the negotiated heartbeat, or the login
+// deadline if no queue has been declared. It returns false if the session has ended.
 func (c *busConn) setDeadline(settle time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t := settle
 	if c.name != "" {
-		t = time.Time{} // a client that wants no heartbeats: TCP keep-alive must do
+		t = time.Time{} // the client disabled heartbeats; rely on TCP keep-alive
 		if beat := c.sess.Heartbeat(); beat != 0 {
 			t = time.Now().Add(2 * time.Duration(beat) * time.Second)
 		}
@@ -161,16 +161,16 @@ func (c *busConn) silence(err error) {
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
 		return
 	}
-	reason := "it has been silent for twice its heartbeat"
+	reason := "no data received for two heartbeat intervals"
 	if c.name == "" {
-		reason = "it did not log in and name a machine's queue in time"
+		reason = "timed out waiting for login and queue declaration"
 	}
 	c.bus.counts.add("bus_silent")
 	c.bus.refused(c.source, c.uuid, c.mac, reason)
 }
 
-// linger lets the peer read our last words: closing a socket that still has
-// unread input would destroy them on the way.
+// drainInput gives the peer time to read the final frames. Closing a socket with unread
+// input would reset the connection and discard them.
 func (c *busConn) linger(buf []byte) {
 	end := time.Now().Add(lingerFor)
 	c.net.SetReadDeadline(end)
@@ -181,7 +181,7 @@ func (c *busConn) linger(buf []byte) {
 	}
 }
 
-// awaitRoom holds a client back that does not read its answers.
+// awaitOutboxSpace applies backpressure to a client that does not read its responses.
 func (c *busConn) awaitRoom() bool {
 	for {
 		c.mu.Lock()
@@ -198,7 +198,7 @@ func (c *busConn) awaitRoom() bool {
 	}
 }
 
-// write sends what is in the outbox, and heartbeats.
+// write sends the outbox and heartbeats.
 func (c *busConn) write(ctx context.Context) {
 	beat := time.NewTicker(beatEvery)
 	defer beat.Stop()
@@ -214,9 +214,9 @@ func (c *busConn) write(ctx context.Context) {
 				if errors.Is(err, os.ErrDeadlineExceeded) {
 					c.bus.counts.add("bus_slow_readers")
 					uuid, mac := c.who()
-					c.bus.refused(c.source, uuid, mac, "it does not read what is sent to it")
+					c.bus.refused(c.source, uuid, mac, "write timed out: the client is not reading")
 				}
-				c.net.Close() // ends the reader
+				c.net.Close() // stops the reader
 				c.discard()
 				return
 			}
@@ -227,7 +227,7 @@ func (c *busConn) write(ctx context.Context) {
 				t.CloseWrite()
 			}
 			c.mu.Lock()
-			c.net.SetReadDeadline(time.Now().Add(lingerFor)) // the reader may be deep in a wait
+			c.net.SetReadDeadline(time.Now().Add(lingerFor)) // the reader may be blocked with a distant deadline
 			c.mu.Unlock()
 			return
 		}
@@ -239,14 +239,14 @@ func (c *busConn) write(ctx context.Context) {
 			c.collect()
 			c.mu.Unlock()
 		case <-ctx.Done():
-			c.close(amqp.ConnectionForced, "the booter stops")
+			c.close(amqp.ConnectionForced, "the booter is shutting down")
 		case <-c.gone:
 			return
 		}
 	}
 }
 
-// discard empties the outbox of a socket that is broken.
+// discardOutbox empties the outbox after a socket error.
 func (c *busConn) discard() {
 	c.mu.Lock()
 	c.out = nil
@@ -254,7 +254,7 @@ func (c *busConn) discard() {
 	poke(c.room)
 }
 
-// close says why and ends the connection once that is written.
+// close sends the reason to the client and then ends the connection.
 func (c *busConn) close(code uint16, reason string) {
 	c.mu.Lock()
 	c.sess.Close(code, reason)
@@ -262,9 +262,9 @@ func (c *busConn) close(code uint16, reason string) {
 	c.mu.Unlock()
 }
 
-// collect moves what the session says into the outbox; c.mu is held. Nothing
-// is answered while a client's words are being handled: an answer means that
-// what came before it was.
+// collectOutput moves the session's output to the outbox. The caller holds c.mu. Output
+// is held back while received events are being processed, so that a response implies
+// that all earlier messages were processed.
 func (c *busConn) collect() {
 	if !c.handling {
 		c.out = append(c.out, c.sess.Output()...)
@@ -291,15 +291,15 @@ func (c *busConn) key() string {
 	return c.publicKey
 }
 
-// listens tells whether the machine has said who it is and would hear an
-// execute that is addressed to it alone.
+// canExecute reports whether the machine has identified itself and would receive a
+// ur.execute message addressed to it alone.
 func (c *busConn) listens() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.sysinfo != nil && c.sess.Ready() && c.sess.Routes(executeKey+c.spelled+".x") > 0
 }
 
-// deliver sends a message to this connection, and says so if nobody listens.
+// deliver sends a message on this connection. It fails if no queue matches the key.
 func (c *busConn) deliver(key string, body []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -307,23 +307,24 @@ func (c *busConn) deliver(key string, body []byte) error {
 		return errConnectionOver
 	}
 	if len(c.out)+len(body) > maxOutbox && len(c.out) > 0 {
-		return errors.New("the machine does not read what was sent to it before")
+		return errors.New("the machine has not read earlier messages")
 	}
 	n, err := c.sess.Deliver(amqp.Message{Exchange: "amq.topic", Key: key, Properties: amqp.JSON, Body: body})
 	c.collect()
 	if err == nil && n == 0 {
-		err = errors.New("the machine has no queue that listens for it")
+		err = errors.New("the machine has no queue bound to this routing key")
 	}
 	return err
 }
 
-var errConnectionOver = errors.New("the connection to the machine is over")
+var errConnectionOver = errors.New("the connection to the machine is closed")
 
-// admit decides on a new queue name. It runs under c.mu and must not block.
+// authorizeQueue validates the name of a new queue. It runs under c.mu and must not
+// block.
 func (c *busConn) admit(queue string) *amqp.Error {
 	rest, is := strings.CutPrefix(queue, requestQueue)
 	if !is {
-		return nil // a private queue; nothing is routed there but pings
+		return nil // a private queue, used only for pings
 	}
 	refuse := func(uuid, mac, reason string, tell bool) *amqp.Error {
 		c.refused = true
@@ -337,14 +338,14 @@ func (c *busConn) admit(queue string) *amqp.Error {
 	u, m, _ := strings.Cut(rest, ".")
 	uuid, err := api.ParseUUID(u)
 	if err != nil {
-		return refuse("", "", "its queue name holds no usable UUID: "+err.Error(), false)
+		return refuse("", "", "invalid UUID in queue name: "+err.Error(), false)
 	}
 	mac, err := api.ParseMAC(m)
 	if err != nil {
-		return refuse(uuid, "", "its queue name holds no MAC address: "+err.Error(), false)
+		return refuse(uuid, "", "invalid MAC address in queue name: "+err.Error(), false)
 	}
 	if c.name != "" {
-		return refuse(uuid, mac, "its connection speaks for another machine already", false)
+		return refuse(uuid, mac, "the connection already belongs to another machine", false)
 	}
 	if reason := c.bus.belongs(mac, c.source); reason != "" {
 		return refuse(uuid, mac, reason, true)

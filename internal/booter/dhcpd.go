@@ -15,12 +15,12 @@ import (
 	"muster.internal/internal/sys/udp"
 )
 
-// A responder answers DHCP messages one at a time. All its memory is reused:
-// an exchange creates no garbage.
+// A responder answers DHCP messages one at a time. It reuses its buffers, so an
+// exchange does not allocate.
 type responder struct {
 	b     *Booter
-	atPXE bool      // it answers on the port of PXE boot servers
-	now   time.Time // of the message: the clock is read once for each
+	atPXE bool      // serves the PXE boot server port
+	now   time.Time // arrival time of the current message
 	x     boot.Exchange
 	judge boot.Judge
 }
@@ -31,7 +31,8 @@ func newResponder(b *Booter, atPXE bool) *responder {
 	return r
 }
 
-// answer turns a message into an answer and its way; nil: silence.
+// respond returns the reply to msg and its route. The reply is nil if the message is
+// ignored.
 func (r *responder) answer(msg []byte, src netip.AddrPort, index int) ([]byte, dhcp.Route) {
 	b, x := r.b, &r.x
 	r.now = b.now()
@@ -71,7 +72,7 @@ func (r *responder) answer(msg []byte, src netip.AddrPort, index int) ([]byte, d
 	return out, way
 }
 
-// way is where the answer just made goes.
+// replyRoute returns the destination of the reply that was just built.
 func (r *responder) way(src netip.AddrPort) dhcp.Route {
 	if r.atPXE {
 		return dhcp.PXEDestination(src)
@@ -83,19 +84,18 @@ func (r *responder) way(src netip.AddrPort) dhcp.Route {
 	return dhcp.Destination(&r.x.Packet, yours, src)
 }
 
-// A voice sends answers from one socket.
+// A replySender sends DHCP replies from one socket.
 type voice struct {
 	b     *Booter
 	conn  *udp.Messages
 	port  uint16
-	bound bool           // to one address, which the kernel sends from
-	out   []udp.Datagram // answers that are due
-	macs  []dhcp.MAC     // and whose they are
+	bound bool           // the socket is bound to one address, which is the source of replies
+	out   []udp.Datagram // queued replies
+	macs  []dhcp.MAC     // client of each queued reply
 }
 
-// serveDHCP answers on one socket until it is closed. One goroutine is enough:
-// an answer takes less time than the two system calls around it, and these never
-// wait.
+// serveDHCP answers requests on one socket until it is closed. One goroutine is enough:
+// building a reply takes less time than the two non-blocking system calls around it.
 func (b *Booter) serveDHCP(ctx context.Context, conn *net.UDPConn, atPXE bool) error {
 	r := newResponder(b, atPXE)
 	at := conn.LocalAddr().(*net.UDPAddr)
@@ -129,9 +129,8 @@ func (b *Booter) serveDHCP(ctx context.Context, conn *net.UDPConn, atPXE bool) e
 	}
 }
 
-// say sends an answer with the next flush. A frame, which goes at once, that
-// cannot be made becomes a broadcast, which RFC 2131 §4.1 allows where unicast
-// is not possible.
+// enqueue queues a reply for the next flush. A raw frame is sent immediately; if that
+// fails, the reply is broadcast, as RFC 2131 §4.1 allows when unicast is not possible.
 func (v *voice) say(out []byte, way dhcp.Route, m dhcp.MAC, index int) {
 	b := v.b
 	if way.Frame {
@@ -148,34 +147,35 @@ func (v *voice) say(out []byte, way dhcp.Route, m dhcp.MAC, index int) {
 	}
 	n := len(v.out)
 	v.out = slices.Grow(v.out, 1)[:n+1]
-	d := &v.out[n] // its memory is used again
+	d := &v.out[n] // buffers are reused
 	d.Payload, d.Control, d.Far = append(d.Payload[:0], out...), d.Control[:0], way.To
 	v.macs = append(v.macs, m)
 	if !v.bound {
 		if way.To.Addr() != dhcp.Everybody.Addr() {
-			index = 0 // the routes know where a relay is
+			index = 0 // let the routing table choose the interface for a relay
 		}
 		d.Control = departure(d.Control, b.cfg.Address, index)
 	}
 }
 
-// flush sends what is due. One answer that cannot be sent stops no other.
+// flush sends the queued replies. A failed reply does not stop the others.
 func (v *voice) flush() {
 	for at := 0; at < len(v.out); {
 		sent, err := v.conn.Write(v.out[at:])
 		if at += sent; err == nil {
 			continue
 		}
-		if !errors.Is(err, syscall.ENOBUFS) { // the interface is behind: the client asks again
+		if !errors.Is(err, syscall.ENOBUFS) { // ENOBUFS means a congested interface; the client retries
 			v.b.tally.add(countSendErrors)
-			v.b.log.Warn("a DHCP answer could not be sent", "mac", v.macs[at].String(), "to", v.out[at].Far.String(), "error", err)
+			v.b.log.Warn("cannot send DHCP reply", "mac", v.macs[at].String(), "to", v.out[at].Far.String(), "error", err)
 		}
 		at++
 	}
 	v.out, v.macs = v.out[:0], v.macs[:0]
 }
 
-// stepped keeps account of a stage that was served, and says when it is a loop.
+// recordStage records a served boot stage and logs a warning if the machine is in a
+// boot loop.
 func (b *Booter) stepped(d *boot.Decision, xid uint32, now time.Time) {
 	l := b.watch.Served(d, xid, now)
 	if l.Count == 0 {
@@ -185,5 +185,5 @@ func (b *Booter) stepped(d *boot.Decision, xid uint32, now time.Time) {
 	told := *d
 	told.Loop = l
 	told = told.Deny(boot.Looping)
-	b.log.Warn("a machine goes round in a loop; serving it rests", "mac", d.MAC.String(), "stage", l.Stage.String(), "times", l.Count, "until", l.Until, "why", told.Why())
+	b.log.Warn("boot loop detected; pausing service to this machine", "mac", d.MAC.String(), "stage", l.Stage.String(), "times", l.Count, "until", l.Until, "why", told.Why())
 }

@@ -420,7 +420,7 @@ func TestOneBadAnswerStopsNoOther(t *testing.T) {
 	b := &Booter{log: slog.New(slog.NewTextHandler(&log, nil)), tally: &tally{}}
 	v := &voice{b: b, conn: quick, bound: true}
 	way := dhcp.Route{To: far.LocalAddr().(*net.UDPAddr).AddrPort()}
-	for range 2 { // its memory is used again
+	for range 2 { // buffers are reused
 		v.say([]byte("one"), way, dhcp.MAC{2, 0, 0, 0, 0, 1}, 0)
 		v.say(make([]byte, 1<<16), way, dhcp.MAC{2, 0, 0, 0, 0, 2}, 0)
 		v.say([]byte("three"), way, dhcp.MAC{2, 0, 0, 0, 0, 3}, 0)

@@ -1,9 +1,9 @@
-// Package booter is the boot server: DHCP, TFTP, HTTP and the boot bus of one
-// segment. It answers from memory, by decisions of package boot, and asks the
-// control plane nothing while a machine waits for a packet.
+// Package booter is the boot server of one network segment: DHCP, TFTP, HTTP and the
+// boot bus. It answers from memory, using the decisions of package boot, and never
+// calls the control plane while a machine waits for a packet.
 //
-// It must never send a DHCPNAK, serve a byte that package boot has not decided
-// to serve, or send an install twice.
+// It must never send a DHCPNAK, serve anything that package boot has not allowed, or
+// send an install twice.
 package booter
 
 import (
@@ -17,32 +17,31 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A Directory is what the booter knows of machines, policy and approved
-// installs: a copy that follows the control plane's change feed. Lookups are
-// O(1) and allocate nothing. Values handed out are shared and must not be
-// changed.
+// A Directory is the booter's copy of the boot records, the boot policy and the
+// approved installs, kept current by the control plane's change feed. Lookups are O(1)
+// and do not allocate. Returned values are shared and must not be modified.
 type Directory struct {
 	mu       sync.RWMutex
 	seq      int64
 	machines map[dhcp.MAC]*boot.Machine
 	policy   *boot.Policy
 	installs []api.Install
-	live     bool // the control plane has spoken since this process started
-	proxy    bool // a DHCP server of the site gives addresses: given, not the records', count
+	live     bool // the feed has responded since this process started
+	proxy    bool // the site's DHCP server assigns addresses; use given instead of the records' addresses
 	given    map[dhcp.MAC]netip.Addr
 	givenTo  map[netip.Addr]dhcp.MAC
 	changed  chan struct{} // closed at the next change
 }
 
-// newDirectory returns an empty directory: every machine is unknown.
+// newDirectory returns an empty directory.
 func newDirectory() *Directory {
 	p := api.DefaultBootPolicy()
 	return &Directory{machines: map[dhcp.MAC]*boot.Machine{}, policy: boot.NewPolicy(&p), changed: make(chan struct{})}
 }
 
-// Record returns the boot record of a MAC in any usual spelling. Not ok: the
-// control plane has never told of it. Beside a DHCP server of the site its
-// address is the one that server was seen to give; empty: none was seen.
+// Record returns the boot record of a MAC address in any common format, and whether one
+// exists. In proxy mode, the record's Address is the one that the site's DHCP server
+// was observed to assign, or empty if none was observed.
 func (d *Directory) Record(mac string) (api.BootRecord, bool) {
 	m, err := dhcp.ParseMAC(mac)
 	if err != nil {
@@ -63,9 +62,9 @@ func (d *Directory) Record(mac string) (api.BootRecord, bool) {
 	return out, true
 }
 
-// give notes the address that the site's DHCP server has given to a machine,
-// as the machine itself or that server says. An address is one machine's: the
-// last that has it.
+// recordLease records the address that the site's DHCP server assigned to a machine, as
+// observed in a packet from either of them. An address belongs to the last machine that
+// was seen with it.
 func (d *Directory) give(m dhcp.MAC, a netip.Addr) {
 	if !d.proxy || !a.Is4() || a.IsUnspecified() {
 		return
@@ -73,7 +72,7 @@ func (d *Directory) give(m dhcp.MAC, a netip.Addr) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.given[m] == a || d.machines[m] == nil {
-		return // strangers are not remembered
+		return // unchanged, or an unknown machine
 	}
 	if d.given == nil {
 		d.given, d.givenTo = map[dhcp.MAC]netip.Addr{}, map[netip.Addr]dhcp.MAC{}
@@ -86,8 +85,8 @@ func (d *Directory) give(m dhcp.MAC, a netip.Addr) {
 	d.wake()
 }
 
-// givenAddresses are those that the site's DHCP server was seen to give; for
-// the cache.
+// leasedAddresses returns the observed leases of the site's DHCP server, for the cache
+// file.
 func (d *Directory) givenAddresses() map[string]netip.Addr {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -101,43 +100,44 @@ func (d *Directory) givenAddresses() map[string]netip.Addr {
 	return all
 }
 
-// Installs returns the setups that are approved and not over.
+// Installs returns the setups that are approved and unfinished.
 func (d *Directory) Installs() []api.Install {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	return slices.Clone(d.installs)
 }
 
-// Changed returns a channel that is closed at the next change. Take it before
-// reading, or a change in between goes unnoticed.
+// Changed returns a channel that is closed at the next change. Call it before reading,
+// or a change may be missed.
 func (d *Directory) Changed() <-chan struct{} {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	return d.changed
 }
 
-// Live tells whether the control plane has spoken since this process started;
-// before that the directory is what the cache remembers.
+// Live reports whether the change feed has responded since this process started. Until
+// then, the directory holds cached data.
 func (d *Directory) Live() bool {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	return d.live
 }
 
-// Seq is the position in the change feed.
+// Seq returns the position in the change feed.
 func (d *Directory) Seq() int64 {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	return d.seq
 }
 
-// lookup finds a machine; nil: unknown.
+// lookup returns the machine with MAC m, or nil if it is unknown.
 func (d *Directory) lookup(m dhcp.MAC) *boot.Machine {
 	r, _ := d.judgedBy(m)
 	return r
 }
 
-// judgedBy is what a decision about a machine goes by; for the packet path.
+// machineAndPolicy returns the inputs of a boot decision. It is called for every
+// packet.
 func (d *Directory) judgedBy(m dhcp.MAC) (*boot.Machine, *boot.Policy) {
 	d.mu.RLock()
 	r, p := d.machines[m], d.policy
@@ -145,9 +145,9 @@ func (d *Directory) judgedBy(m dhcp.MAC) (*boot.Machine, *boot.Policy) {
 	return r, p
 }
 
-// Apply takes in an answer of the change feed to the question what came after
-// position after. The answer to 0 is everything and replaces what is known.
-// Records whose MAC cannot be read are left out, and returned.
+// Apply applies the feed's changes since position after. If after is 0, f is a full
+// snapshot and replaces all records. Apply skips records with an invalid MAC and
+// returns those MACs.
 func (d *Directory) Apply(after int64, f api.BooterFeed) (odd []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -170,7 +170,7 @@ func (d *Directory) Apply(after int64, f api.BooterFeed) (odd []string) {
 	return odd
 }
 
-// Learn takes in records that came as the answer to a sighting, ahead of the
+// Learn stores the records returned for a sighting report, which arrive ahead of the
 // feed.
 func (d *Directory) Learn(records []api.BootRecord) {
 	d.mu.Lock()
@@ -181,7 +181,8 @@ func (d *Directory) Learn(records []api.BootRecord) {
 	d.wake()
 }
 
-// put reads r and stores it unless a later one is known.
+// putRecord stores r unless a newer record is known. It returns false if r's MAC is
+// invalid.
 func (d *Directory) put(r *api.BootRecord) bool {
 	m, err := dhcp.ParseMAC(r.MAC)
 	if err != nil {
@@ -198,7 +199,7 @@ func (d *Directory) wake() {
 	d.changed = make(chan struct{})
 }
 
-// snapshot copies the directory as one answer of the feed; for the cache.
+// snapshot returns the directory as a full feed response, for the cache file.
 func (d *Directory) snapshot() api.BooterFeed {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -211,9 +212,9 @@ func (d *Directory) snapshot() api.BooterFeed {
 	return f
 }
 
-// restore takes in a snapshot from the cache. The control plane has not
-// confirmed it, and installs are never resumed from it: only a session that the
-// control plane still stands by may be sent anything.
+// restore loads a snapshot from the cache file. The snapshot is unconfirmed, so its
+// installs are dropped: a script may be sent only to a session that the control plane
+// currently approves.
 func (d *Directory) restore(f api.BooterFeed) {
 	f.Installs = nil
 	d.Apply(0, f)

@@ -19,25 +19,25 @@ import (
 )
 
 const (
-	feedWait    = 30 * time.Second // how long the control plane may hold a question
+	feedWait    = 30 * time.Second // long-poll duration
 	feedTimeout = feedWait + 15*time.Second
-	feedPause   = 200 * time.Millisecond // between questions at least, when the answers come at once
-	cachePause  = 2 * time.Second        // between writes of the cache at least
-	reportEvery = 10 * time.Second       // on average; store.BooterSilence is some times as long
-	lastWord    = 3 * time.Second        // that it may take to say that we stop
+	feedPause   = 200 * time.Millisecond // minimum interval between polls
+	cachePause  = 2 * time.Second        // minimum interval between cache writes
+	reportEvery = 10 * time.Second       // average; the control plane's timeout for a silent booter is several times longer
+	lastWord    = 3 * time.Second        // for the status report at shutdown
 	maxLoops    = 1000
-	// catchUp is how long a start waits for the first answer; firmware asks for
-	// much longer than that.
+	// catchUpTimeout is how long startup waits for the first feed response. Firmware
+	// retries for much longer than that.
 	catchUp = 3 * time.Second
 )
 
-// tellEvery is how many failures in a row there are to a line in the log.
+// logEveryNFailures is the number of consecutive failures per log line.
 const tellEvery = 20
 
-// failures are the calls to the control plane that failed in a row.
+// failures counts consecutive failed calls to the control plane.
 type failures int
 
-// another counts one more. Tell: the log should have it; rest: before the next
+// record counts a failure. It returns whether to log it and the delay before the next
 // attempt.
 func (f *failures) another() (tell bool, rest time.Duration) {
 	tell, rest = *f%tellEvery == 0, backoff(int(*f))
@@ -45,10 +45,9 @@ func (f *failures) another() (tell bool, rest time.Duration) {
 	return tell, rest
 }
 
-// follow keeps the directory up to date with the control plane's change feed.
-// It begins with everything: the cache may be older than the control plane's
-// memory, or of another control plane. After the first answer, or the first
-// failure, it calls asked.
+// followFeed keeps the directory current with the control plane's change feed. It
+// starts with a full snapshot, because the cache may predate the feed's history or come
+// from another control plane. It calls polled after each response or failure.
 func (b *Booter) follow(ctx context.Context, asked func()) error {
 	var after int64
 	var failed failures
@@ -63,7 +62,7 @@ func (b *Booter) follow(ctx context.Context, asked func()) error {
 			}
 			tell, rest := failed.another()
 			if tell {
-				b.log.Warn("the control plane does not answer; known machines are served from memory meanwhile", "error", err)
+				b.log.Warn("cannot reach the control plane; serving known machines from memory", "error", err)
 			}
 			b.tally.add(countFeedErrors)
 			asked()
@@ -71,17 +70,17 @@ func (b *Booter) follow(ctx context.Context, asked func()) error {
 			continue
 		}
 		if failed > 0 {
-			b.log.Info("the control plane answers again", "attempts", int(failed))
+			b.log.Info("control plane is reachable again", "attempts", int(failed))
 			failed = 0
 		}
-		if f.Seq < after { // it was restored to an earlier state
-			b.log.Warn("the control plane's feed went back; everything is read again", "from", after, "to", f.Seq)
+		if f.Seq < after { // the database was restored from a backup
+			b.log.Warn("change feed position moved backward; reloading all records", "from", after, "to", f.Seq)
 			after = 0
 			pause(ctx, feedPause)
 			continue
 		}
 		if odd := b.dir.Apply(after, f); len(odd) > 0 {
-			b.log.Warn("boot records with a MAC that cannot be read were left out", "macs", odd)
+			b.log.Warn("skipped boot records with invalid MAC addresses", "macs", odd)
 		}
 		after = f.Seq
 		asked()
@@ -94,14 +93,14 @@ func (b *Booter) follow(ctx context.Context, asked func()) error {
 
 func (b *Booter) cacheFile() string { return filepath.Join(b.cfg.Dir, "directory.json") }
 
-// keepCache writes the directory to disk when it changed, so that known
-// machines boot while the control plane is away, even after a restart of ours.
+// saveCacheLoop writes the directory to disk after each change, so that known machines
+// can boot during a control plane outage even if the booter restarts.
 func (b *Booter) keepCache(ctx context.Context) error {
 	for {
 		changed := b.dir.Changed()
 		if b.dir.Live() {
 			if err := saveCache(b.cacheFile(), b.dir); err != nil {
-				b.log.Error("the booter's cache could not be written; after a restart only the control plane could say whom to serve", "error", err)
+				b.log.Error("cannot write the cache; after a restart the booter will need the control plane to serve machines", "error", err)
 			}
 		}
 		select {
@@ -136,11 +135,12 @@ func loadCache(file string, d *Directory) error {
 	return nil
 }
 
-// cached is what the cache file holds.
+// cacheContents is the format of the cache file.
 type cached struct {
 	api.BooterFeed
-	// Given are the addresses that the site's DHCP server was seen to give, by
-	// MAC: machines that renew theirs with that server alone do not tell us again.
+	// Given holds the observed leases of the site's DHCP server, by MAC. They are
+	// cached because renewals are unicast to that server and the booter does not see
+	// them.
 	Given map[string]netip.Addr `json:"given,omitempty"`
 }
 
@@ -152,7 +152,7 @@ func saveCache(file string, d *Directory) error {
 	return atomicfile.Replace(file, raw, 0o600)
 }
 
-// loops lists the machines that go round now, as many as a report holds.
+// loopingMachines returns up to maxLoops machines that are in a boot loop.
 func (b *Booter) loops() []api.LoopingMachine {
 	var all []api.LoopingMachine
 	for m, l := range b.watch.All(b.now()) {
@@ -162,8 +162,8 @@ func (b *Booter) loops() []api.LoopingMachine {
 	return all[:min(len(all), maxLoops)]
 }
 
-// reportStatus tells the control plane how the booter fares: when something
-// was staged, and every ten seconds: what it does not say for long is taken for
+// reportStatus reports the booter's status after staging changes and about every ten
+// seconds. The control plane treats the sessions of a booter that stops reporting as
 // lost.
 func (b *Booter) reportStatus(ctx context.Context) error {
 	var failed failures
@@ -175,7 +175,7 @@ func (b *Booter) reportStatus(ctx context.Context) error {
 		if err != nil && ctx.Err() == nil {
 			var tell bool
 			if tell, next = failed.another(); tell {
-				b.log.Warn("the booter's status could not be reported; it is tried again", "error", err)
+				b.log.Warn("cannot report booter status; retrying", "error", err)
 			}
 		} else {
 			failed = 0
@@ -192,21 +192,20 @@ func (b *Booter) reportStatus(ctx context.Context) error {
 	}
 }
 
-// reportEnd tells the control plane, once nothing is served any more, that what
-// this run held is over. If it cannot be told now, the next run's report or our
-// silence tells.
+// reportShutdown reports that this run and its sessions have ended. If the call fails,
+// the control plane finds out from the next run's report or from a timeout.
 func (b *Booter) reportEnd() {
 	call, cancel := context.WithTimeout(context.Background(), lastWord)
 	defer cancel()
 	s := b.status()
 	s.Stopped = true
 	if err := b.cfg.Control.ReportBooter(call, s); err != nil {
-		b.log.Warn("the control plane could not be told that the booter stops; it will notice", "error", err)
+		b.log.Warn("cannot report shutdown; the control plane will detect it by timeout", "error", err)
 	}
 }
 
-// status is what the booter says of itself. How far it has followed the feed is
-// read first: of machines that were announced later it says nothing.
+// status returns the booter's status. The feed position is read first, so the status
+// makes no claim about machines that were announced after it.
 func (b *Booter) status() api.BooterStatus {
 	s := api.BooterStatus{Booter: b.cfg.Name, Address: b.cfg.Address.String(), Seq: b.dir.Seq(),
 		Counters: b.Counters(), Proxy: b.cfg.Proxy, OtherServers: b.rivals.list(), Loops: b.loops()}

@@ -13,16 +13,17 @@ import (
 	"muster.internal/internal/sys/udp"
 )
 
-// frames is a packet socket. Opening one needs CAP_NET_RAW, using it does not.
+// packetSocket is an AF_PACKET socket. Opening one needs CAP_NET_RAW; using it does
+// not.
 type frames struct {
 	fd   int      // for sending
-	ears *os.File // hears what other DHCP servers say; nil when it is only for sending
+	ears *os.File // receives other DHCP servers' replies; nil if the socket only sends
 	to   unix.SockaddrLinklayer
 	buf  []byte
 }
 
-// openFrames opens a packet socket that hears DHCP servers on one interface, or
-// on all when it is not named.
+// openPacketSocket opens a packet socket that receives DHCP server replies on device,
+// or on all interfaces if device is empty.
 func openFrames(device string) (*frames, error) {
 	index := 0
 	if device != "" {
@@ -32,9 +33,9 @@ func openFrames(device string) (*frames, error) {
 		}
 		index = i.Index
 	}
-	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0) // hears nothing yet
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0) // protocol 0 receives nothing until bound
 	if err != nil {
-		return nil, fmt.Errorf("a packet socket: %w", err)
+		return nil, fmt.Errorf("opening a packet socket: %w", err)
 	}
 	if err := listenServers(fd, index); err != nil {
 		unix.Close(fd)
@@ -45,9 +46,9 @@ func openFrames(device string) (*frames, error) {
 	return f, nil
 }
 
-// listenServers lets through unfragmented answers from the port of DHCP servers,
-// and nothing that leaves this host. Relays pass on what machines ask from the
-// same port: that is most of the traffic, and none of it is to wake anybody.
+// filterServerReplies makes fd receive only incoming, unfragmented replies from the
+// DHCP server port. Relays forward client requests from the same port; those are most
+// of the traffic, and must not wake the process.
 func listenServers(fd, index int) error {
 	ld, jump := uint16(unix.BPF_LD|unix.BPF_ABS), uint16(unix.BPF_JMP|unix.BPF_K)
 	code := []unix.SockFilter{ // offsets from the IPv4 header
@@ -58,7 +59,7 @@ func listenServers(fd, index int) error {
 		{Code: unix.BPF_LDX | unix.BPF_B | unix.BPF_MSH, K: 0},
 		{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_IND, K: 0},
 		{Code: jump | unix.BPF_JEQ, K: dhcp.ServerPort, Jf: 3},
-		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_IND, K: 8}, // behind the UDP header
+		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_IND, K: 8}, // first byte after the UDP header
 		{Code: jump | unix.BPF_JEQ, K: dhcp.BootReply, Jf: 1},
 		{Code: unix.BPF_RET | unix.BPF_K, K: 0xffff},
 		{Code: unix.BPF_RET | unix.BPF_K, K: 0},
@@ -67,7 +68,7 @@ func listenServers(fd, index int) error {
 		return fmt.Errorf("filtering a packet socket: %w", err)
 	}
 	if err := unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1); err != nil {
-		return fmt.Errorf("a packet socket without what we send: %w", err)
+		return fmt.Errorf("setting PACKET_IGNORE_OUTGOING: %w", err)
 	}
 	if err := unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: udp.NetworkOrder(unix.ETH_P_IP), Ifindex: index}); err != nil {
 		return fmt.Errorf("binding a packet socket: %w", err)
@@ -75,7 +76,7 @@ func listenServers(fd, index int) error {
 	return nil
 }
 
-// send sends a datagram to a hardware address. One goroutine at a time.
+// send sends a datagram to a hardware address. It is not safe for concurrent use.
 func (f *frames) send(index int, m dhcp.MAC, from, to netip.AddrPort, payload []byte) error {
 	f.buf = dhcp.AppendDatagram(f.buf[:0], from, to, payload)
 	f.to.Ifindex = index
@@ -83,7 +84,7 @@ func (f *frames) send(index int, m dhcp.MAC, from, to netip.AddrPort, payload []
 	return unix.Sendto(f.fd, f.buf, 0, &f.to)
 }
 
-// receive returns the next datagram of a DHCP server.
+// receive returns the next datagram from a DHCP server.
 func (f *frames) receive(buf []byte) (payload []byte, from netip.Addr, err error) {
 	for {
 		n, err := f.ears.Read(buf)

@@ -23,22 +23,22 @@ import (
 
 const (
 	maxHTTPConns   = 4096
-	maxHTTPSource  = 64 // from one address
+	maxHTTPSource  = 64 // per source address
 	httpHeaderTime = 10 * time.Second
 	httpIdleTime   = 2 * time.Minute
 	httpHeaderSize = 16 << 10
-	httpGrace      = 2 * time.Second // for answers going on when we end
-	// A file may take this long, and a second more for each of slowRate bytes.
+	httpGrace      = 2 * time.Second // for responses in flight at shutdown
+	// The write timeout of a file is fileGrace plus one second per slowRate bytes.
 	fileGrace = time.Minute
 	slowRate  = 64 << 10
-	// Smaller pieces cost more, larger ones are less fair.
+	// Smaller chunks cost more CPU; larger ones are less fair.
 	fileTurn = 4 << 20
 )
 
-// serveHTTP serves scripts and image files until ctx ends.
+// serveHTTP serves scripts and image files until ctx is canceled.
 func (b *Booter) serveHTTP(ctx context.Context) error {
 	each := maxHTTPSource
-	if b.cfg.Address.IsLoopback() { // everybody comes from the same address
+	if b.cfg.Address.IsLoopback() { // all clients share one address
 		each = maxHTTPConns
 	}
 	l := limitConns(b.http, maxHTTPConns, each)
@@ -65,9 +65,9 @@ func (b *Booter) serveHTTP(ctx context.Context) error {
 	return nil
 }
 
-// handle answers /boot/MAC/…, by GET and HEAD. Paths are taken as they are: a
-// redirect to a tidier one is more than some firmware can follow. The response
-// writer is handed on as it is, or in byTurns, so that files go by sendfile.
+// handleHTTP serves GET and HEAD for /boot/MAC/…. Paths are not cleaned, because some
+// firmware cannot follow redirects. The response writer is passed on unwrapped, or in a
+// fairWriter, so that files are sent with sendfile.
 func (b *Booter) handle(w http.ResponseWriter, r *http.Request) {
 	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(fileGrace))
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
@@ -91,7 +91,7 @@ func (b *Booter) handle(w http.ResponseWriter, r *http.Request) {
 		b.start(w, r, m)
 	case "script.ipxe":
 		b.script(w, r, m)
-	case autoexec: // what a loader looks for beside itself first
+	case autoexec: // iPXE first looks for this file next to its own binary
 		d, _ := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.Autoexec})
 		if trace, ok := b.allowed(w, r, autoexec, &d, 0); ok {
 			text(w, r, nil)
@@ -114,9 +114,8 @@ func (b *Booter) handle(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// program serves a boot loader to firmware that boots by HTTP. Firmware goes by
-// the content type before it looks at the name (UEFI 2.10, §24.7.3), and asks
-// for the size first.
+// serveLoader serves a boot loader for UEFI HTTP boot. Firmware checks the content type
+// before the file name (UEFI 2.10, §24.7.3), and requests the size first.
 func (b *Booter) program(w http.ResponseWriter, r *http.Request, m dhcp.MAC, name string) {
 	content, d := b.loader(boot.HTTP, m, name)
 	trace, ok := b.allowed(w, r, name, &d, int64(len(content)))
@@ -126,7 +125,7 @@ func (b *Booter) program(w http.ResponseWriter, r *http.Request, m dhcp.MAC, nam
 	if r.Method == http.MethodGet {
 		b.tally.add(countLoaders)
 	}
-	b.log.Debug("loader asked for", "mac", m.String(), "file", name, "method", r.Method)
+	b.log.Debug("loader requested", "mac", m.String(), "file", name, "method", r.Method)
 	w.Header().Set("Content-Type", "application/octet-stream")
 	if strings.HasSuffix(name, ".efi") {
 		w.Header().Set("Content-Type", "application/efi")
@@ -149,8 +148,8 @@ func (b *Booter) start(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
 	}
 }
 
-// script renders what the machine boots. The firmware tells who the machine
-// says it is; for a machine that is probed that is all that was wanted.
+// serveScript serves the machine's boot script. The query string carries the identity
+// that the firmware reports, which is all that a probe needs.
 func (b *Booter) script(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
 	if arch, ok := buildArch(r.URL.RawQuery); ok {
 		b.sight.built(m, b.dir.lookup(m) != nil, arch, b.now())
@@ -174,13 +173,13 @@ func (b *Booter) script(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
 	if err != nil {
 		b.traces.done(trace, "failed", 0, b.now())
 		b.tally.add(countRenderErrors)
-		b.log.Error("no boot script", "mac", m.String(), "image", d.Image.Name, "error", err)
-		refuse(w, http.StatusInternalServerError, "no boot script: "+err.Error())
+		b.log.Error("cannot render boot script", "mac", m.String(), "image", d.Image.Name, "error", err)
+		refuse(w, http.StatusInternalServerError, "cannot render boot script: "+err.Error())
 		return
 	}
 	b.tally.add(countScripts)
 	address := d.Address.Addr()
-	if !address.IsValid() { // the site's DHCP server has given it one
+	if !address.IsValid() { // assigned by the site's DHCP server
 		src, _ := netip.ParseAddrPort(r.RemoteAddr)
 		address = src.Addr().Unmap()
 	}
@@ -192,8 +191,8 @@ func (b *Booter) script(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
 	b.traces.done(trace, "done", 0, b.now())
 }
 
-// buildArch is the architecture that iPXE is built for, the last of what the
-// first stage tells.
+// buildArch returns iPXE's build architecture, the last query parameter that the
+// first-stage script sends.
 func buildArch(query string) (uint16, bool) {
 	i := strings.LastIndex(query, "&buildarch=")
 	if i < 0 {
@@ -202,8 +201,9 @@ func buildArch(query string) (uint16, bool) {
 	return boot.ArchOfBuild(query[i+len("&buildarch="):])
 }
 
-// serviceTag is the serial number that the first stage tells. It stands
-// between two names that are ours, because iPXE leaves ampersands in values.
+// serviceTag returns the serial number that the first-stage script sends. It is
+// delimited by the neighboring parameter names, because iPXE does not escape ampersands
+// in values.
 func serviceTag(query string) string {
 	_, value, _ := strings.Cut(query, "serial=")
 	if i := strings.LastIndex(value, "&product="); i >= 0 {
@@ -215,8 +215,8 @@ func serviceTag(query string) string {
 	return strings.TrimSpace(clip([]byte(value), 64))
 }
 
-// rendered serves a file that is made for this machine's normal boot, or its
-// hash.
+// serveRendered serves a file that is generated for this machine's normal boot, or the
+// file's hash.
 func (b *Booter) rendered(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path string, render func(boot.Decision, *api.BootRecord) ([]byte, error)) {
 	d, rec := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.File})
 	if d.Serve && (d.Mode == boot.Rescue || d.Image == nil || d.Image.Kind != api.SmartOSImage) {
@@ -230,7 +230,7 @@ func (b *Booter) rendered(w http.ResponseWriter, r *http.Request, m dhcp.MAC, pa
 	if err != nil {
 		b.traces.done(trace, "failed", 0, b.now())
 		b.tally.add(countRenderErrors)
-		b.log.Error("a file of the boot cannot be made", "mac", m.String(), "file", path, "error", err)
+		b.log.Error("cannot render boot file", "mac", m.String(), "file", path, "error", err)
 		refuse(w, http.StatusInternalServerError, err.Error())
 		return
 	}
@@ -241,7 +241,7 @@ func (b *Booter) rendered(w http.ResponseWriter, r *http.Request, m dhcp.MAC, pa
 	b.traces.done(trace, "done", 0, b.now())
 }
 
-// file serves a file of the image that the machine boots, and no other.
+// serveImageFile serves a file only if it belongs to the image that the machine boots.
 func (b *Booter) file(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path string) {
 	d, _ := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.File})
 	f, ok := d.Find(path)
@@ -250,7 +250,7 @@ func (b *Booter) file(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path s
 	}
 	asked := f.Role
 	if asked == "" {
-		asked = "another file" // whose name is anybody's
+		asked = "another file" // the requested name is untrusted
 	}
 	trace, ok := b.allowed(w, r, asked, &d, f.Size)
 	if !ok {
@@ -259,8 +259,8 @@ func (b *Booter) file(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path s
 	c, err := b.stage.blobs.Open(f.Digest)
 	if err != nil {
 		b.traces.done(trace, "failed", 0, b.now())
-		b.log.Error("a staged file cannot be opened", "mac", m.String(), "digest", f.Digest, "error", err)
-		refuse(w, http.StatusInternalServerError, "the file cannot be opened")
+		b.log.Error("cannot open staged file", "mac", m.String(), "digest", f.Digest, "error", err)
+		refuse(w, http.StatusInternalServerError, "cannot open the file")
 		return
 	}
 	defer c.Close()
@@ -270,7 +270,7 @@ func (b *Booter) file(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path s
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("ETag", `"`+strings.TrimPrefix(f.Digest, "sha256:")+`"`)
 	http.ServeContent(byTurns{w}, r, "", time.Time{}, c)
-	// How far the file was read is how much of it went out, to its last buffer.
+	// The file offset equals the bytes sent, to within one buffer.
 	at, err := c.Seek(0, io.SeekCurrent)
 	outcome := "done"
 	if r.Method != http.MethodHead && (err != nil || r.Context().Err() != nil || r.Header.Get("Range") == "" && at < f.Size) {
@@ -279,14 +279,13 @@ func (b *Booter) file(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path s
 	b.traces.done(trace, outcome, at, b.now())
 }
 
-// byTurns is a response writer that lets others have their turn after each piece
-// of a file. The kernel sends as long as there is room in the socket, and a
-// machine that takes what it is sent makes room: without turns, those that are
-// being served may get their whole file before others get any more of theirs.
+// fairWriter is a response writer that yields after each chunk of a file. sendfile
+// continues as long as the socket has space, so without yielding, fast clients starve
+// the other downloads.
 type byTurns struct{ http.ResponseWriter }
 
-// ReadFrom hands on each piece with nothing but a limit around the file, as the
-// kernel can send it.
+// ReadFrom passes on each chunk as an io.LimitedReader directly around the file, which
+// lets net/http use sendfile.
 func (w byTurns) ReadFrom(src io.Reader) (sent int64, err error) {
 	part, ok := src.(*io.LimitedReader)
 	if !ok {
@@ -299,14 +298,15 @@ func (w byTurns) ReadFrom(src io.Reader) (sent int64, err error) {
 		part.N -= n
 		runtime.Gosched()
 	}
-	if errors.Is(err, io.EOF) { // the end of the source is no failure (io.ReaderFrom)
+	if errors.Is(err, io.EOF) { // io.ReaderFrom does not return EOF
 		err = nil
 	}
 	return sent, err
 }
 
-// allowed refuses what was decided against, with the reason. It notes what was
-// asked by what it is for: paths and queries may hold what is nobody's business.
+// authorize traces the request and, if d denies it, responds with the reason. The trace
+// records the file's purpose instead of the URL, because paths and queries may contain
+// secrets.
 func (b *Booter) allowed(w http.ResponseWriter, r *http.Request, asked string, d *boot.Decision, size int64) (trace handle, ok bool) {
 	src, _ := netip.ParseAddrPort(r.RemoteAddr)
 	trace = b.traces.request(boot.HTTP, asked, d, src, size, b.now())
@@ -335,11 +335,10 @@ func refuse(w http.ResponseWriter, status int, why string) {
 	fmt.Fprintln(w, why)
 }
 
-// A connLimit accepts at most as many connections at a time as it has slots,
-// and of one address no more than each: the rest are closed at once, so that
-// nobody keeps all others out. It hands connections on as they are, since a
-// wrapper would hide sendfile; the server tells by its state hook when one is
-// over.
+// A connLimit limits concurrent connections in total and per source address.
+// Connections over the per-address limit are closed immediately, so that one client
+// cannot lock out the others. It does not wrap connections, which would disable
+// sendfile; the server's ConnState hook reports closes instead.
 type connLimit struct {
 	net.Listener
 	slots  chan struct{}
@@ -374,8 +373,8 @@ func (l *connLimit) Accept() (net.Conn, error) {
 	}
 }
 
-// count books a connection, or takes it out of the books; false: there are too
-// many from its address.
+// adjustCount adds by to the connection count of c's source address. It returns false
+// if the address is at its limit.
 func (l *connLimit) count(c net.Conn, by int) bool {
 	source, ok := sourceOf(c)
 	l.mu.Lock()
@@ -394,7 +393,7 @@ func (l *connLimit) Close() error {
 	return l.Listener.Close()
 }
 
-// state is the server's hook.
+// onConnState is the http.Server's ConnState hook.
 func (l *connLimit) state(c net.Conn, s http.ConnState) {
 	if s == http.StateClosed || s == http.StateHijacked {
 		l.count(c, -1)

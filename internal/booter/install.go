@@ -9,64 +9,63 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// An action is what is to be done about one machine's install.
+// An action is the next step for one machine's install.
 type action int
 
 const (
-	actWait   action = iota // nothing now
-	actTake                 // ask for the bundle
+	actWait   action = iota // do nothing for now
+	actTake                 // fetch the bundle
 	actSend                 // send the script
-	actFail                 // it ended badly, for the reason given
-	actReport               // tell the control plane how it ended
-	actForget               // it is over, for everybody
+	actFail                 // record a failure with the given reason
+	actReport               // report the outcome to the control plane
+	actForget               // delete the journal entry
 )
 
 var actionNames = [...]string{"wait", "take", "send", "fail", "report", "forget"}
 
 func (a action) String() string { return actionNames[a] }
 
-// A situation is all that the decision depends on.
+// installState holds all inputs of decideAction.
 type situation struct {
-	entry   *entry       // what the journal remembers; nil: nothing
-	install *api.Install // what the control plane wants; nil: nothing
+	entry   *entry       // the journal entry, or nil
+	install *api.Install // the install that the control plane requests, or nil
 	fresh   bool         // the directory is at least as new as the entry
-	alive   bool         // the install's session is live, here, and belongs to that machine
+	alive   bool         // the install's session is live on this booter and belongs to the machine
 	holding bool         // the bundle of the entry's epoch is in memory
-	running bool         // a script of ours still runs in that boot of the machine
-	seq     int64        // of the directory
+	running bool         // an earlier script is still running in this boot of the machine
+	seq     int64        // feed position of the directory
 	now     time.Time
 }
 
-// Reasons for people. Each says whether anything was run.
+// Failure reasons shown to operators. Each states whether anything ran on the machine.
 const (
-	whyNothingRan = "the connection to the machine ended, or the booter was restarted, before the script was sent; nothing was run on the machine"
+	whyNothingRan = "the connection to the machine ended, or the booter restarted, before the script was sent; nothing was run on the machine"
 	whyLost       = "the connection to the machine ended before the script reached it; nothing was run on the machine"
-	whySilent     = "the machine gave no answer in time; it may have been cut off while it built its pool"
-	whyBusy       = "the script of an earlier approval still runs on the machine; nothing more was sent to it; restart the machine, then approve again"
+	whySilent     = "timed out waiting for the machine's reply; it may have been interrupted while creating its pool"
+	whyBusy       = "the script of an earlier approval is still running on the machine, so no new script was sent; restart the machine, then approve again"
 )
 
-// keepReported is how long an end that was reported is remembered at most,
-// should the feed never catch up.
+// reportedTTL limits how long a reported outcome is kept if the feed never catches up.
 const keepReported = time.Hour
 
-// decide is the whole logic of the install driver: what the journal, the
-// control plane and the live sessions together allow.
+// decideAction returns the next action for an install, and the reason if it is actFail.
+// It holds all the logic of the installer.
 //
-// The script of an epoch is sent once: only from "taken", which exists only in
-// the process that took the bundle; and to the session that the approval is
-// bound to, which ends with the process at the latest.
+// The script of an epoch is sent at most once. It is sent only from step "taken", by
+// the process that holds the bundle in memory, and only to the approved session, which
+// cannot outlive that process.
 func decide(s situation) (action, string) {
 	e, in := s.entry, s.install
 	if e == nil {
 		switch {
 		case in == nil || in.Taken || !s.alive:
-			return actWait, "" // somebody else's, or the machine is not here
+			return actWait, "" // another booter has the bundle, or the machine is not connected here
 		case s.running:
 			return actFail, whyBusy
 		}
 		return actTake, ""
 	}
-	if in != nil && in.Epoch < e.Epoch { // old news
+	if in != nil && in.Epoch < e.Epoch { // the directory is stale
 		in, s.fresh = nil, false
 	}
 	over := in == nil && s.fresh || in != nil && in.Epoch > e.Epoch
@@ -79,12 +78,12 @@ func decide(s situation) (action, string) {
 	case stepOutcome:
 		return actReport, ""
 	}
-	if over { // expired, voided, or proved by the machine itself
+	if over { // expired, voided, or completed by the machine's own proof
 		return actForget, ""
 	}
 	switch e.Step {
 	case stepTaking:
-		if s.alive { // the answer got lost, in this very process
+		if s.alive { // the response was lost within this process; retry
 			return actTake, ""
 		}
 		return actFail, whyNothingRan
@@ -100,11 +99,11 @@ func decide(s situation) (action, string) {
 	return actWait, ""
 }
 
-// maxLog is how much of a script's words is kept, in bytes.
+// maxLog is the size limit of a script's stored output, in bytes.
 const maxLog = 16 << 10
 
-// outcome reads a script's answer. Only the sentinel of this epoch means
-// success, whatever the exit status says.
+// parseOutcome interprets a script's reply. Only this epoch's sentinel line means
+// success, regardless of the exit status.
 func outcome(epoch int64, r busReply) (o api.SetupOutcome, success bool) {
 	if r.lost {
 		return api.SetupOutcome{Epoch: epoch, Reason: whyLost}, false
@@ -120,9 +119,9 @@ func outcome(epoch int64, r busReply) (o api.SetupOutcome, success bool) {
 	} else if reason, is := setup.ParseFailure(r.Stderr); is {
 		o.Reason = reason
 	} else if ok {
-		o.Reason = fmt.Sprintf("the machine reports the success of setup %d, which is not the one that was sent (%d)", e, epoch)
+		o.Reason = fmt.Sprintf("the machine reported success for setup %d, but setup %d was sent", e, epoch)
 	} else {
-		o.Reason = setup.CutReason(fmt.Sprintf("the script ended with status %s and without a word of success: %s", r.Status, lastWords(r)))
+		o.Reason = setup.CutReason(fmt.Sprintf("the script exited with status %s without reporting success: %s", r.Status, lastWords(r)))
 	}
 	if o.Reason == "" {
 		o.Reason = "the script failed and gave no reason"
@@ -136,13 +135,13 @@ func lastWords(r busReply) string {
 			return tail(s, 300)
 		}
 	}
-	return "it said nothing"
+	return "no output"
 }
 
-// maxStream is how much is kept of each of the script's streams, in bytes.
+// maxStream is the size limit of the stored stdout and of the stored stderr, in bytes.
 const maxStream = 8 << 10
 
-// scriptLog is the end of what a script said, without the proof in it.
+// scriptLog returns the end of a script's output, with the proof removed.
 func scriptLog(r busReply) string {
 	log := ""
 	for _, s := range []string{r.Stdout, r.Stderr} {
@@ -153,8 +152,8 @@ func scriptLog(r busReply) string {
 	return tail(log, maxLog)
 }
 
-// withoutProof is the end of a stream, at most n bytes, without the lines that
-// hold a proof.
+// withoutProof returns at most the last n bytes of s, omitting lines that contain a
+// proof.
 func withoutProof(s string, n int) string {
 	var b strings.Builder
 	for line := range strings.Lines(tail(s, 2*n)) {

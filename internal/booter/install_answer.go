@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// expect tells the bus that an answer to e is wanted.
+// expectReply registers with the bus for the reply to e's script.
 func (i *installer) expect(e entry) {
 	answer, forget := i.o.Bus.Expect(e.Request, e.ServerUUID, e.MAC, e.Session, e.PublicKey)
 	i.mu.Lock()
@@ -19,9 +19,9 @@ func (i *installer) expect(e entry) {
 	i.o.Bus.Follow(e.Request, func(p setup.Progress) { i.progressed(e, p) })
 }
 
-// awaitAnswer waits for the machine's answer for as long as anybody wants it.
-// An install that was given up is waited for too: until its script has ended,
-// the machine must not be sent another.
+// awaitReply waits in the background for the machine's reply. It keeps waiting after
+// the install is abandoned, because the machine must not be sent another script until
+// this one has ended.
 func (i *installer) awaitAnswer(ctx context.Context, e entry) {
 	i.mu.Lock()
 	a := i.awaited[e.ServerUUID]
@@ -44,7 +44,7 @@ func (i *installer) awaitAnswer(ctx context.Context, e entry) {
 				if err == nil || errors.Is(err, errStale) || ctx.Err() != nil {
 					return
 				}
-				i.o.Log.Error("the outcome of an install cannot be written down yet", "machine", e.ServerUUID, "error", err)
+				i.o.Log.Error("cannot write install outcome to the journal; retrying", "machine", e.ServerUUID, "error", err)
 				pause(ctx, backoff(n))
 			}
 		}
@@ -61,7 +61,8 @@ func (i *installer) answered(e entry, r busReply) error {
 	return i.ended(e, o, success)
 }
 
-// ended writes an outcome down; errStale if the install has one already.
+// recordOutcome writes an outcome to the journal. It returns errStale if the install
+// already has one.
 func (i *installer) ended(e entry, o api.SetupOutcome, success bool) error {
 	o.Session = e.Session
 	macs := append(slices.Clone(i.o.Seen(e.ServerUUID)), e.MAC)
@@ -72,12 +73,12 @@ func (i *installer) ended(e entry, o api.SetupOutcome, success bool) error {
 		return err
 	}
 	i.drop(e.ServerUUID)
-	i.o.Log.Info("an install ended", "machine", e.ServerUUID, "epoch", e.Epoch, "success", success, "reason", o.Reason)
+	i.o.Log.Info("install ended", "machine", e.ServerUUID, "epoch", e.Epoch, "success", success, "reason", o.Reason)
 	poke(i.wakeup)
 	return nil
 }
 
-// drop forgets what this process holds about a machine's install.
+// dropState discards the in-memory state of a machine's install.
 func (i *installer) drop(uuid string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -90,8 +91,8 @@ func (i *installer) drop(uuid string) {
 	delete(i.tries, uuid)
 }
 
-// leave is drop for an install that was given up: the answer to its script is
-// still listened for.
+// abandon is like dropState, but keeps waiting for the reply to a script that was
+// already sent.
 func (i *installer) leave(uuid string) {
 	i.mu.Lock()
 	if _, sent := i.running[uuid]; sent {
@@ -101,7 +102,8 @@ func (i *installer) leave(uuid string) {
 	i.drop(uuid)
 }
 
-// report tells the control plane until it has heard, or knows better.
+// reportOutcome reports an outcome, retrying until the control plane accepts or
+// permanently rejects it.
 func (i *installer) report(ctx context.Context, e entry) error {
 	i.lastWords(ctx, e.ServerUUID)
 	for n := 0; ; n++ {
@@ -115,20 +117,20 @@ func (i *installer) report(ctx context.Context, e entry) error {
 		}
 		if err == nil || final(err) {
 			if err != nil {
-				i.o.Log.Warn("the control plane does not want the outcome of an install", "machine", e.ServerUUID, "epoch", e.Epoch, "success", e.Success, "error", err)
-				e.Success = false // its record is right, then
+				i.o.Log.Warn("control plane rejected install outcome", "machine", e.ServerUUID, "epoch", e.Epoch, "success", e.Success, "error", err)
+				e.Success = false // the control plane's boot record takes precedence
 			}
 			return i.write(&e, stepReported)
 		}
-		i.o.Log.Warn("the outcome of an install cannot be reported yet", "machine", e.ServerUUID, "epoch", e.Epoch, "error", err)
+		i.o.Log.Warn("cannot report install outcome; retrying", "machine", e.ServerUUID, "epoch", e.Epoch, "error", err)
 		if !pause(ctx, backoff(n)) {
 			return nil
 		}
 	}
 }
 
-// final tells that the control plane has answered about this very install:
-// asking again would not change it.
+// isFinalRejection reports whether the control plane rejected this specific install, so
+// that a retry cannot succeed.
 func final(err error) bool {
 	var p *api.Problem
 	return errors.As(err, &p) && (p.Code == api.CodeNotFound || p.Code == api.CodeConflict || p.Code == api.CodeInvalid)

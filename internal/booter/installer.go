@@ -14,51 +14,51 @@ import (
 	"muster.internal/api"
 )
 
-// installerOptions say what an installer works with.
+// installerOptions configures an installer.
 type installerOptions struct {
-	Journal  string // file
+	Journal  string // path of the journal file
 	Machines *Directory
 	Bus      *Bus
-	Control  api.BooterService // with the booter key
+	Control  api.BooterService // authenticated with the booter key
 	Log      *slog.Logger
-	// Seen lists the MACs from which a machine asked to boot, in this boot.
+	// Seen returns the MACs from which a machine sent boot requests during its current
+	// boot.
 	Seen func(serverUUID string) []string
-	// Now is the clock of deadlines; nil: time.Now.
+	// Now is the clock for deadlines. It defaults to time.Now.
 	Now func() time.Time
 
-	disk disk // nil: the real one
+	disk disk // defaults to osDisk
 }
 
-// An installer carries approved setups out: it takes the bundle, sends the
-// script once, and reports how it ended. What to do next is decided by decide;
-// the installer does it, and writes each step down first.
+// An installer runs approved setups: it fetches the bundle, sends the script once, and
+// reports the outcome. decideAction chooses each step, and the installer writes it to
+// the journal before performing it.
 type installer struct {
 	o       installerOptions
 	journal *journal
-	counts  *counters // the bus's
+	counts  *counters // shared with the bus
 	wakeup  chan struct{}
 	work    sync.WaitGroup
 
 	mu      sync.Mutex
-	busy    map[string]bool            // machines that something is being done about
-	bundles map[string]api.TakenBundle // taken and not yet sent
-	running map[string]sentRun         // scripts that were sent and not answered, by machine
-	tries   map[string]int             // of asking for a bundle
-	awaited map[string]awaited         // answers, by machine
+	busy    map[string]bool            // machines with an action in progress
+	bundles map[string]api.TakenBundle // fetched but not yet sent
+	running map[string]sentRun         // unanswered scripts, by machine UUID
+	tries   map[string]int             // failed attempts to fetch the bundle
+	awaited map[string]awaited         // by machine UUID
 
 	progress *progresses
 }
 
-// awaited is an answer that may come.
+// pendingReply is a script reply that has not arrived yet.
 type awaited struct {
 	answer <-chan busReply
 	forget func()
-	over   chan struct{} // closed when nobody wants it any more
+	over   chan struct{} // closed when the reply is no longer needed
 }
 
-// newInstaller opens the journal of the run before. It must be called before
-// the bus is served: a machine that was sent a script by that run may answer
-// with its first words.
+// newInstaller opens the journal of the previous run. Call it before serving the bus,
+// because a machine's first message may be the reply to a script from that run.
 func newInstaller(o installerOptions) (*installer, error) {
 	if o.disk == nil {
 		o.disk = osDisk{}
@@ -76,7 +76,7 @@ func newInstaller(o installerOptions) (*installer, error) {
 	i := &installer{o: o, journal: j, counts: o.Bus.counts, wakeup: make(chan struct{}, 1), busy: map[string]bool{},
 		bundles: map[string]api.TakenBundle{}, running: map[string]sentRun{}, tries: map[string]int{}, awaited: map[string]awaited{}, progress: newProgresses()}
 	for _, e := range j.all() {
-		o.Log.Info("an install of the run before", "machine", e.ServerUUID, "epoch", e.Epoch, "step", string(e.Step))
+		o.Log.Info("resuming install from the previous run", "machine", e.ServerUUID, "epoch", e.Epoch, "step", string(e.Step))
 		if e.Step == stepSent {
 			i.expect(e)
 		}
@@ -84,25 +84,25 @@ func newInstaller(o installerOptions) (*installer, error) {
 	return i, nil
 }
 
-// A sentRun is a script on its way on a machine. After a restart of ours there is
-// none to know of; the machine itself refuses a second one beside the first.
+// A runningScript is a script in progress on a machine. This state is lost when the
+// booter restarts; the machine itself then refuses a concurrent second script.
 type sentRun struct {
 	boot string
-	end  time.Time // it counts for nothing after this
+	end  time.Time // the entry is ignored after this time
 }
 
-// bootOf tells one boot of a machine from another: by the key that was made in
-// it, which outlives a connection, or else by the connection.
+// bootID identifies one boot of a machine: by its per-boot public key, which survives
+// reconnects, or else by the session.
 func bootOf(session, publicKey string) string { return cmp.Or(publicKey, session) }
 
-// finishedMAC tells that an install of the machine that boots from a MAC ended
-// well and the control plane may not have said so yet: then its boot record
-// still says enrolling, and is wrong.
+// finishedMAC reports whether the machine with this MAC has finished an install that
+// the control plane may not have recorded yet. If so, a boot record in state enrolling
+// is out of date.
 func (i *installer) finishedMAC(mac string) bool {
 	return i.journal.any(func(e *entry) bool { return e.finished() && slices.Contains(e.Outcome.MACs, mac) })
 }
 
-// Run works until ctx ends.
+// Run processes installs until ctx is canceled.
 func (i *installer) Run(ctx context.Context) error {
 	defer i.journal.close()
 	defer i.work.Wait()
@@ -129,8 +129,8 @@ func (i *installer) Run(ctx context.Context) error {
 	}
 }
 
-// look decides about every machine and starts what is to be done. It returns
-// when to look again if nothing happens.
+// reconcile starts the next action for every machine that has one. It returns how long
+// to wait before the next pass if nothing changes.
 func (i *installer) look(ctx context.Context) time.Duration {
 	next := time.Hour
 	machines := map[string]bool{}
@@ -151,7 +151,7 @@ func (i *installer) look(ctx context.Context) time.Duration {
 	return next
 }
 
-// situation gathers what there is to know about one machine.
+// currentState collects the inputs of decideAction for one machine.
 func (i *installer) situation(uuid string) situation {
 	s := situation{now: i.o.Now(), seq: i.o.Machines.Seq()}
 	live := i.o.Machines.Live()
@@ -180,8 +180,9 @@ func (i *installer) situation(uuid string) situation {
 	return s
 }
 
-// begin does one thing about a machine, one at a time. What it is is decided
-// once nothing else can change it.
+// startAction runs the next action for a machine, unless one is in progress. The action
+// is decided again after the machine is marked busy, so that no other action can
+// invalidate it.
 func (i *installer) begin(ctx context.Context, uuid string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -191,9 +192,9 @@ func (i *installer) begin(ctx context.Context, uuid string) {
 	i.busy[uuid] = true
 	i.work.Go(func() {
 		err := i.do(ctx, uuid, i.situation(uuid))
-		if err != nil && !errors.Is(err, errStale) && ctx.Err() == nil { // without the journal nothing may be done
+		if err != nil && !errors.Is(err, errStale) && ctx.Err() == nil { // no action may proceed without the journal
 			i.counts.add("install_journal_errors")
-			i.o.Log.Error("an install cannot go on; trying again", "machine", uuid, "error", err)
+			i.o.Log.Error("cannot continue install; retrying", "machine", uuid, "error", err)
 			pause(ctx, 10*time.Second)
 		}
 		i.mu.Lock()
@@ -221,14 +222,14 @@ func (i *installer) do(ctx context.Context, uuid string, s situation) error {
 	case actReport:
 		return i.report(ctx, e)
 	case actForget:
-		i.o.Log.Info("an install is over", "machine", uuid, "epoch", e.Epoch, "step", string(e.Step))
+		i.o.Log.Info("install removed from the journal", "machine", uuid, "epoch", e.Epoch, "step", string(e.Step))
 		i.leave(uuid)
 		return i.write(&e, stepGone)
 	}
 	return nil
 }
 
-// write makes a step durable.
+// writeStep durably records that e has reached step s.
 func (i *installer) write(e *entry, s step) error {
 	from := e.Step
 	e.Step, e.At = s, i.o.Now().UTC()
@@ -249,16 +250,16 @@ func (i *installer) take(ctx context.Context, e entry) error {
 	}
 	b, err := i.o.Control.TakeBundle(ctx, e.ServerUUID, api.TakeRequest{Epoch: e.Epoch, Session: e.Session})
 	if err == nil && (b.Epoch != e.Epoch || b.Script == "") {
-		err = api.Problemf(api.CodeConflict, "the bundle is of setup %d", b.Epoch)
+		err = api.Problemf(api.CodeConflict, "the bundle is for setup %d", b.Epoch)
 	}
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil
 		}
 		if final(err) {
-			return i.ended(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "the control plane does not hand out the bundle: " + err.Error()}, false)
+			return i.ended(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "cannot fetch the bundle from the control plane: " + err.Error()}, false)
 		}
-		i.o.Log.Warn("the bundle of an approved setup cannot be fetched yet", "machine", e.ServerUUID, "epoch", e.Epoch, "error", err)
+		i.o.Log.Warn("cannot fetch setup bundle; retrying", "machine", e.ServerUUID, "epoch", e.Epoch, "error", err)
 		i.mu.Lock()
 		i.tries[e.ServerUUID]++
 		n := i.tries[e.ServerUUID]
@@ -272,7 +273,7 @@ func (i *installer) take(ctx context.Context, e entry) error {
 	sum := sha256.Sum256([]byte(b.Script))
 	e.Script = "sha256:" + hex.EncodeToString(sum[:])
 	if err := i.write(&e, stepTaken); err != nil {
-		return err // it will be a failure: what was not written down does not exist
+		return err // the install will fail: an unrecorded bundle must not be used
 	}
 	i.mu.Lock()
 	i.bundles[e.ServerUUID] = b
@@ -280,7 +281,7 @@ func (i *installer) take(ctx context.Context, e entry) error {
 	return nil
 }
 
-// send is the one place from which a script of an install leaves.
+// sendScript is the only place that sends an install script.
 func (i *installer) send(ctx context.Context, e entry) error {
 	i.mu.Lock()
 	b := i.bundles[e.ServerUUID]
@@ -288,7 +289,7 @@ func (i *installer) send(ctx context.Context, e entry) error {
 	i.mu.Unlock()
 	e.Request = nonce()
 	if end := i.o.Now().Add(api.SetupDeadline); end.After(e.GiveUp) {
-		e.GiveUp = end // by our own clock, should it be ahead of the control plane's
+		e.GiveUp = end // the local clock may be ahead of the control plane's
 	}
 	if err := i.write(&e, stepSent); err != nil {
 		return err
@@ -303,7 +304,7 @@ func (i *installer) send(ctx context.Context, e entry) error {
 		i.mu.Lock()
 		delete(i.running, e.ServerUUID)
 		i.mu.Unlock()
-		return i.ended(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "the script could not be sent, nothing was run on the machine: " + err.Error()}, false)
+		return i.ended(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "cannot send the script; nothing was run on the machine: " + err.Error()}, false)
 	}
 	i.sentStep(e)
 	return nil

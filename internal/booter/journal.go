@@ -16,22 +16,21 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// A step is how far an install has come. Each is on disk before what it
-// permits is done; that is how a booter that was killed knows what it may
-// still do.
+// A step is the progress of an install. Each step is on disk before the action it
+// permits, so that a booter knows after a crash what it may still do.
 type step string
 
 const (
-	stepTaking   step = "taking"   // the bundle is being asked for
-	stepTaken    step = "taken"    // the control plane has handed it out; nothing was sent
-	stepSent     step = "sent"     // the script may have reached the machine: never again
-	stepOutcome  step = "outcome"  // how it ended is known
-	stepReported step = "reported" // and the control plane knows it too
-	stepGone     step = "gone"     // tombstone: nothing is remembered of this machine
+	stepTaking   step = "taking"   // the bundle is being fetched
+	stepTaken    step = "taken"    // the bundle was fetched; nothing was sent
+	stepSent     step = "sent"     // the script may have reached the machine and must not be resent
+	stepOutcome  step = "outcome"  // the outcome is known
+	stepReported step = "reported" // the control plane has received the outcome
+	stepGone     step = "gone"     // tombstone that deletes the machine's entry
 )
 
-// An entry is what the journal remembers of one machine: its newest install.
-// It holds no secret of the bundle.
+// An entry is the journal's record of a machine's latest install. It contains none of
+// the bundle's secrets.
 type entry struct {
 	ServerUUID string            `json:"server_uuid"`
 	Epoch      int64             `json:"setup_epoch,omitempty"`
@@ -40,25 +39,26 @@ type entry struct {
 	Session    string            `json:"session,omitempty"`
 	MAC        string            `json:"mac,omitempty"`
 	PublicKey  string            `json:"public_key,omitempty"`
-	Request    string            `json:"request,omitempty"`  // id of the execute
-	FeedSeq    int64             `json:"feed_seq,omitempty"` // of the feed that showed the install
-	GiveUp     time.Time         `json:"give_up,omitzero"`   // no answer is awaited after this
-	Script     string            `json:"script,omitempty"`   // digest of what was taken
+	Request    string            `json:"request,omitempty"`  // ID of the ur.execute request
+	FeedSeq    int64             `json:"feed_seq,omitempty"` // feed position at which the install appeared
+	GiveUp     time.Time         `json:"give_up,omitzero"`   // deadline for the reply
+	Script     string            `json:"script,omitempty"`   // digest of the fetched script
 	Success    bool              `json:"success,omitempty"`
 	Outcome    *api.SetupOutcome `json:"outcome,omitempty"`
 }
 
-// finished: it went well, and the control plane may not have said so yet.
+// succeeded reports whether the install succeeded. The control plane may not have
+// recorded that yet.
 func (e *entry) finished() bool {
 	return e.Success && e.Outcome != nil && (e.Step == stepOutcome || e.Step == stepReported)
 }
 
-// A disk is where a journal lives; tests pull its plug.
+// disk is the journal's file system. Tests replace it to simulate power failures.
 type disk interface {
 	ReadFile(path string) ([]byte, error)
-	// Append opens a file to write at its end; create empties it first.
+	// Append opens a file for appending. If create is set, it truncates the file first.
 	Append(path string, create bool) (diskFile, error)
-	// Rename replaces to, for good.
+	// Rename durably replaces to with from.
 	Rename(from, to string) error
 }
 
@@ -68,23 +68,22 @@ type diskFile interface {
 	Truncate(size int64) error
 }
 
-// compactAt is the size, in bytes, above which a journal is rewritten when
-// most of it is history.
+// compactAt is the size in bytes above which a mostly obsolete journal is rewritten.
 const compactAt = 64 << 10
 
-// errStale refuses a step that does not follow from what is true now.
-var errStale = errors.New("the install has moved on")
+// errStale is returned for a step that does not follow from the current entry.
+var errStale = errors.New("the install's state has changed")
 
-// A journal is an append-only file of JSON lines, one entry a line, the last
-// one of a machine being true.
+// A journal is an append-only file with one JSON entry per line. A machine's last entry
+// is its current state.
 type journal struct {
 	path string
 	disk disk
 
-	writing sync.Mutex // held while the disk works; readers need not wait for it
+	writing sync.Mutex // held during disk I/O; readers do not take it
 	file    diskFile
-	size    int64 // of the whole lines in file
-	broken  error // file is not to be written to: the journal must be rewritten first
+	size    int64 // bytes of complete lines in file
+	broken  error // if set, the journal must be rewritten before the next append
 
 	rewritten int64 // size after the last rewrite
 
@@ -92,10 +91,9 @@ type journal struct {
 	entries map[string]entry
 }
 
-// openJournal reads a journal; a file that does not exist is an empty one. A
-// last line that was cut off while it was written never happened. Any other
-// line that cannot be read is an error: what it said could be that a script
-// was sent.
+// openJournal reads a journal. A missing file is an empty journal, and a torn last line
+// is ignored. Any other invalid line is an error, because it may have recorded that a
+// script was sent.
 func openJournal(path string, d disk) (*journal, error) {
 	j := &journal{path: path, disk: d, entries: map[string]entry{}}
 	b, err := d.ReadFile(path)
@@ -107,7 +105,7 @@ func openJournal(path string, d disk) (*journal, error) {
 		var e entry
 		if err := json.Unmarshal(line, &e); err != nil || e.ServerUUID == "" || e.Step == "" {
 			if whole && len(rest) > 0 {
-				return nil, fmt.Errorf("the install journal %s is damaged at line %d: if no install is under way, move it away and start the booter again", path, n)
+				return nil, fmt.Errorf("install journal %s is corrupt at line %d; if no install is in progress, move the file aside and restart the booter", path, n)
 			}
 			break
 		}
@@ -117,9 +115,9 @@ func openJournal(path string, d disk) (*journal, error) {
 		j.apply(e)
 		b = rest
 	}
-	// Beginning with a fresh file also gets rid of a cut-off line. A full disk
-	// keeps nobody from reading what is true, nor machines of the fleet from
-	// booting: no install goes on until it can be written down.
+	// Rewriting also removes a torn line. A failure, such as a full disk, must not
+	// prevent reading the journal or booting nodes. It only blocks installs until a
+	// write succeeds.
 	j.broken = j.rewrite()
 	return j, nil
 }
@@ -134,8 +132,9 @@ func (j *journal) apply(e entry) {
 	j.entries[e.ServerUUID] = e
 }
 
-// put makes an entry durable, then true, provided that the machine's entry is
-// of the same epoch and at step from; "" means that there must be none.
+// put durably writes e and then makes it the current entry. The machine's existing
+// entry must have the same epoch and be at step from; if from is "", there must be
+// none. Otherwise put returns errStale.
 func (j *journal) put(from step, e entry) error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
@@ -144,7 +143,7 @@ func (j *journal) put(from step, e entry) error {
 	}
 	if j.broken != nil {
 		if err := j.rewrite(); err != nil {
-			return fmt.Errorf("the install journal %s cannot be written: %w", j.path, err)
+			return fmt.Errorf("cannot write install journal %s: %w", j.path, err)
 		}
 	}
 	line, err := json.Marshal(e)
@@ -152,17 +151,17 @@ func (j *journal) put(from step, e entry) error {
 		return fmt.Errorf("encoding a line of the install journal: %w", err)
 	}
 	if err := j.append(append(line, '\n')); err != nil {
-		return fmt.Errorf("the install journal %s cannot be written: %w", j.path, err)
+		return fmt.Errorf("cannot write install journal %s: %w", j.path, err)
 	}
 	j.apply(e)
 	if j.size > compactAt && j.size > 4*j.rewritten {
-		j.rewrite() // if it fails, the next line tries again first
+		j.rewrite() // on failure, the next put retries
 	}
 	return nil
 }
 
-// append writes a line and waits for the disk. A line that may be there in
-// part is taken back: the next one must not be glued to it.
+// append writes and syncs a line. On failure it truncates any partial line, which would
+// corrupt the next one.
 func (j *journal) append(line []byte) error {
 	_, err := j.file.Write(line)
 	if err == nil {
@@ -178,7 +177,7 @@ func (j *journal) append(line []byte) error {
 	return err
 }
 
-// rewrite replaces the file by one that holds only what is true now.
+// rewrite replaces the file with one that contains only the current entries.
 func (j *journal) rewrite() error {
 	var b bytes.Buffer
 	for _, e := range j.all() {
@@ -199,7 +198,7 @@ func (j *journal) rewrite() error {
 	}
 	if err != nil {
 		f.Close()
-		j.broken = err // the old file may have been replaced all the same: it is not written to again
+		j.broken = err // the rename may have succeeded, so never write to the old file again
 		return err
 	}
 	if j.file != nil {
@@ -226,7 +225,7 @@ func (j *journal) all() []entry {
 	return out
 }
 
-// any tells whether there is an entry like that; it makes no garbage.
+// containsFunc reports whether any entry satisfies like. It does not allocate.
 func (j *journal) any(like func(*entry) bool) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -247,7 +246,7 @@ func (j *journal) close() error {
 	return j.file.Close()
 }
 
-// osDisk is the real one.
+// osDisk implements disk with the real file system.
 type osDisk struct{}
 
 func (osDisk) ReadFile(path string) ([]byte, error) { return os.ReadFile(path) }

@@ -18,11 +18,11 @@ import (
 )
 
 const (
-	maxLoader    = 8 << 20 // bytes
+	maxLoader    = 8 << 20 // in bytes
 	loadersEvery = 10 * time.Second
 )
 
-// loaders are the boot loaders of the iPXE directory, in memory.
+// loaders caches the boot loaders of the iPXE directory in memory.
 type loaders struct {
 	dir   string
 	log   *slog.Logger
@@ -37,7 +37,8 @@ type loaderStamp struct {
 	time time.Time
 }
 
-// has is for the packet path.
+// has reports whether a loader is available. It takes no lock, because it is called for
+// every packet.
 func (l *loaders) has(name string) bool {
 	f := l.files.Load()
 	return f != nil && len((*f)[name]) > 0
@@ -57,8 +58,8 @@ func (l *loaders) run(ctx context.Context) error {
 	return nil
 }
 
-// refresh reads what has changed in the directory. An empty file is as good as
-// none: firmware would hang on it.
+// refresh reloads changed files. An empty file is treated as missing, because firmware
+// would hang on it.
 func (l *loaders) refresh() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -77,7 +78,7 @@ func (l *loaders) refresh() {
 			case err != nil:
 				delete(files, name)
 				if _, ok := l.stamp[name]; ok || !errors.Is(err, fs.ErrNotExist) {
-					l.log.Warn("a boot loader cannot be used", "file", filepath.Join(l.dir, name), "error", err)
+					l.log.Warn("cannot use boot loader", "file", filepath.Join(l.dir, name), "error", err)
 				}
 				continue
 			case content != nil:
@@ -87,7 +88,7 @@ func (l *loaders) refresh() {
 			there++
 		}
 		if there == 0 && (before > 0 || l.stamp == nil) {
-			l.log.Warn("no boot loader for this kind of firmware; such machines are not served", "firmware", set.Arch,
+			l.log.Warn("no boot loader for this firmware type; such machines are not served", "firmware", set.Arch,
 				"directory", l.dir, "files", strings.Join(set.Files, " or "), "hint", set.Remedy)
 		}
 	}
@@ -95,7 +96,7 @@ func (l *loaders) refresh() {
 	l.files.Store(&files)
 }
 
-// read returns a loader's content, nil if it is the one that is known already.
+// read returns a loader's content, or nil if the file is unchanged.
 func (l *loaders) read(name string) ([]byte, loaderStamp, error) {
 	path := filepath.Join(l.dir, name)
 	st, err := os.Stat(path)
@@ -103,7 +104,7 @@ func (l *loaders) read(name string) ([]byte, loaderStamp, error) {
 	case err != nil:
 		return nil, loaderStamp{}, err
 	case !st.Mode().IsRegular() || st.Size() == 0 || st.Size() > maxLoader:
-		return nil, loaderStamp{}, fmt.Errorf("it must be a file of 1 to %d bytes", maxLoader)
+		return nil, loaderStamp{}, fmt.Errorf("must be a regular file of 1 to %d bytes", maxLoader)
 	}
 	stamp := loaderStamp{st.Size(), st.ModTime()}
 	if l.stamp[name] == stamp {
@@ -111,7 +112,7 @@ func (l *loaders) read(name string) ([]byte, loaderStamp, error) {
 	}
 	content, err := os.ReadFile(path)
 	if err == nil && len(content) == 0 {
-		err = errors.New("it is empty")
+		err = errors.New("file is empty")
 	}
 	return content, stamp, err
 }

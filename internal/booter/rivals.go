@@ -15,20 +15,20 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A refusal is a DHCPNAK (RFC 2132 §9.6) of another server, one that thinks that
-// the segment is its own. Nothing of ours sends one, so that dhcp has no name
-// for it.
+// dhcpNAK is the DHCPNAK message type (RFC 2132 §9.6), sent by another server that
+// considers itself authoritative for the segment. Package dhcp does not define it,
+// because muster never sends one.
 const refusal dhcp.MessageType = 6
 
-const maxRivals = 64 // servers that are told apart; whoever makes up more does not fill memory
+const maxRivals = 64 // bounds the memory that forged server IDs can use
 
-// rivals are the other DHCP servers of the segment. One that says what the boot
-// records say is another booter, or as good as one; any other takes machines
-// away from their addresses and is warned of, once.
+// otherDHCPServers tracks the other DHCP servers on the segment. A server whose replies
+// match the boot records is assumed to be another booter. Any other server moves
+// machines off their reserved addresses, and is logged once.
 type rivals struct {
 	log   *slog.Logger
 	tally *tally
-	proxy bool // one is meant to be there
+	proxy bool // proxy mode: another server is expected
 
 	mu   sync.Mutex
 	seen map[netip.Addr]*api.OtherDHCPServer
@@ -38,8 +38,8 @@ func newRivals(log *slog.Logger, t *tally, proxy bool) *rivals {
 	return &rivals{log: log, tally: t, proxy: proxy, seen: map[netip.Addr]*api.OtherDHCPServer{}}
 }
 
-// note takes in that a server gave, or was asked for, an address for a machine.
-// Same: it is what the machine's record says.
+// observe records that a server offered an address to a machine, or that the machine
+// requested it from that server. same is whether the address matches the boot record.
 func (r *rivals) note(server netip.Addr, m dhcp.MAC, offered netip.Addr, same bool, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -55,7 +55,7 @@ func (r *rivals) note(server netip.Addr, m dhcp.MAC, offered netip.Addr, same bo
 	s.LastSeen = now
 	if same {
 		if s.Same++; s.Same == 1 {
-			r.log.Info("another server answers as the boot records say; it is taken for another booter", "server", server)
+			r.log.Info("another DHCP server's replies match the boot records; assuming it is a booter", "server", server)
 		}
 		return
 	}
@@ -67,14 +67,14 @@ func (r *rivals) note(server netip.Addr, m dhcp.MAC, offered netip.Addr, same bo
 		s.Offered = offered.String()
 	}
 	if r.proxy {
-		r.log.Info("a DHCP server of the site gives addresses here", "server", server, "mac", s.MAC, "offered", s.Offered)
+		r.log.Info("detected the site's DHCP server", "server", server, "mac", s.MAC, "offered", s.Offered)
 		return
 	}
-	r.log.Warn("a second DHCP server answers on this segment; machines that take its offer do not boot from here",
-		"server", server, "mac", s.MAC, "offered", s.Offered, "hint", "turn it off here, let it leave these machines alone, or run this booter with --proxy beside it")
+	r.log.Warn("a second DHCP server answers on this segment; machines that accept its offer will not boot from this booter",
+		"server", server, "mac", s.MAC, "offered", s.Offered, "hint", "disable it on this segment, make it ignore these machines, or run this booter with --proxy")
 }
 
-// list is for the status.
+// list returns the servers, sorted by address, for the status report.
 func (r *rivals) list() []api.OtherDHCPServer {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -88,8 +88,8 @@ func (r *rivals) list() []api.OtherDHCPServer {
 	return all
 }
 
-// witness takes in what a client's message tells of the server that it has
-// chosen, and of the address that it has from it.
+// observeClient records the server that a client's request selects and the address that
+// the client claims.
 func (b *Booter) witness(x *boot.Exchange, now time.Time) {
 	q := &x.Request
 	if q.Type != dhcp.Request && q.Type != dhcp.Inform || !q.Claimed.IsValid() {
@@ -106,7 +106,7 @@ func (b *Booter) witness(x *boot.Exchange, now time.Time) {
 	}
 }
 
-// listenServers hears what other DHCP servers say, until ctx ends.
+// watchOtherServers receives other DHCP servers' replies until ctx is canceled.
 func (b *Booter) listenServers(ctx context.Context) error {
 	buf := make([]byte, dhcp.MaxSize+128)
 	var p dhcp.Packet
@@ -125,7 +125,7 @@ func (b *Booter) listenServers(ctx context.Context) error {
 	}
 }
 
-// heard takes in one message of another DHCP server, or of a relay.
+// observeReply processes one message from another DHCP server or a relay.
 func (b *Booter) heard(p *dhcp.Packet, msg []byte, from netip.Addr) {
 	if p.Parse(msg) != nil || p.Op != dhcp.BootReply {
 		return
@@ -139,7 +139,8 @@ func (b *Booter) heard(p *dhcp.Packet, msg []byte, from netip.Addr) {
 	if !ok || t != dhcp.Offer && t != dhcp.Ack && t != refusal || server == b.cfg.Address || server.IsUnspecified() {
 		return
 	}
-	// Another booter may know a machine before we do: its boot files name it.
+	// Another booter may learn of a machine first; its boot file name identifies it as
+	// a booter.
 	b.rivals.note(server, m, p.YIAddr, b.dir.lookup(m).Reserves(p.YIAddr) || boot.IsBooterReply(p, m), b.now())
 	if t == dhcp.Ack {
 		b.dir.give(m, p.YIAddr)

@@ -13,15 +13,15 @@ import (
 )
 
 const (
-	// secretWait bounds what a boot waits for the control plane: without an
-	// answer it goes on without its root password.
+	// secretTimeout limits how long a boot waits for the control plane before
+	// continuing without its root password.
 	secretWait = 3 * time.Second
-	// secretLife is how long a boot may take to ask for what it was promised.
+	// nonceTTL is how long a boot has to redeem its nonce.
 	secretLife = 15 * time.Minute
 )
 
-// secrets are the nonces that boots were given, one a machine: what a boot
-// carries that is secret is fetched with it, once. No secret is kept here.
+// secretNonces holds one single-use nonce per machine, which a boot redeems to fetch
+// its root password hash. It stores no secrets.
 type secrets struct {
 	mu    sync.Mutex
 	given map[dhcp.MAC]given
@@ -32,7 +32,7 @@ type given struct {
 	until time.Time
 }
 
-// give makes a boot's nonce; the one of an earlier boot is dead.
+// issue creates a nonce for a boot and invalidates the machine's previous one.
 func (s *secrets) give(m dhcp.MAC, now time.Time) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -49,7 +49,7 @@ func (s *secrets) give(m dhcp.MAC, now time.Time) string {
 	return g.nonce
 }
 
-// take tells whether the nonce is this machine's, and spends it.
+// redeem reports whether nonce is valid for machine m, and consumes it if so.
 func (s *secrets) take(m dhcp.MAC, nonce string, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -61,24 +61,24 @@ func (s *secrets) take(m dhcp.MAC, nonce string, now time.Time) bool {
 	return true
 }
 
-// own tells whether a request comes from the address that the machine was
-// given. Whoever else asks for its boot script is told and promised no secret,
-// and does not spend the promise that the machine has. A booter on loopback
-// serves machines that have no addresses of their own.
+// isFromMachine reports whether a request comes from the machine's assigned address.
+// Other clients that request its boot script get no secret or nonce, and cannot
+// invalidate the machine's nonce. On loopback it always returns true, because machines
+// have no addresses of their own there.
 func (b *Booter) own(d *boot.Decision, remote string) bool {
 	from, err := netip.ParseAddrPort(remote)
 	return err == nil && (from.Addr().Unmap() == d.Address.Addr() || b.cfg.Address.IsLoopback())
 }
 
-// extra is what a boot gets beyond its record: a promise of its root password,
-// or, where the boot loader must hand it over, the hash itself.
+// bootSecrets returns the secret inputs of a boot script: a nonce for fetching the root
+// password hash or, if the boot loader must pass it to the kernel, the hash itself.
 func (b *Booter) extra(r *http.Request, m dhcp.MAC, d *boot.Decision, rec *api.BootRecord) (x boot.Extra) {
 	if r.Method != http.MethodGet || d.Mode != boot.Node || !rec.RootPassword || d.Image == nil {
 		return x
 	}
 	if !b.own(d, r.RemoteAddr) {
 		b.tally.add(countSecretsRefused)
-		b.log.Debug("a boot script was asked for from an address that is not the machine's: it gets no root password", "mac", m.String(), "from", r.RemoteAddr)
+		b.log.Debug("boot script requested from an address other than the machine's; omitting the root password", "mac", m.String(), "from", r.RemoteAddr)
 		return x
 	}
 	nonce := b.secrets.give(m, b.now())
@@ -92,25 +92,25 @@ func (b *Booter) extra(r *http.Request, m dhcp.MAC, d *boot.Decision, rec *api.B
 	return x
 }
 
-// rootPassword fetches the hash for one boot. Without it the machine boots all
-// the same, and the log says so.
+// rootPassword fetches the hash for one boot. On failure it logs a warning and returns
+// "", and the machine boots without it.
 func (b *Booter) rootPassword(ctx context.Context, m dhcp.MAC, nonce string) string {
 	ctx, cancel := context.WithTimeout(ctx, secretWait)
 	defer cancel()
 	s, err := b.cfg.Control.TakeRootPassword(ctx, m.String(), api.BootSecretRequest{Booter: b.cfg.Name, Nonce: nonce})
 	if err != nil {
-		b.log.Warn("the machine boots without its root password: the control plane did not hand it out", "mac", m.String(), "error", err)
+		b.log.Warn("the machine boots without its root password: cannot fetch it from the control plane", "mac", m.String(), "error", err)
 		return ""
 	}
 	if !boot.ValidShadow(s.RootPasswordHash) {
-		b.log.Warn("the machine boots without its root password: what the control plane handed out is no crypt(3) hash", "mac", m.String())
+		b.log.Warn("the machine boots without its root password: the control plane returned an invalid crypt(3) hash", "mac", m.String())
 		return ""
 	}
 	return s.RootPasswordHash
 }
 
-// once hands a booted machine its root password's hash, for the nonce that its
-// boot was given, from the address that is reserved for it.
+// serveRootPassword serves a machine's root password hash once. The request must carry
+// the boot's nonce and come from the machine's reserved address.
 func (b *Booter) once(w http.ResponseWriter, r *http.Request, m dhcp.MAC, nonce string) {
 	d, _ := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.File})
 	trace, ok := b.allowed(w, r, "root password", &d, 0)
@@ -119,13 +119,13 @@ func (b *Booter) once(w http.ResponseWriter, r *http.Request, m dhcp.MAC, nonce 
 	}
 	if r.Method != http.MethodGet || d.Mode != boot.Node || !b.own(&d, r.RemoteAddr) || !b.secrets.take(m, nonce, b.now()) {
 		b.traces.done(trace, "refused", 0, b.now())
-		refuse(w, http.StatusNotFound, "this boot was promised nothing, or has had it")
+		refuse(w, http.StatusNotFound, "the nonce is invalid or already used")
 		return
 	}
 	hash := b.rootPassword(r.Context(), m, nonce)
 	if hash == "" {
 		b.traces.done(trace, "failed", 0, b.now())
-		refuse(w, http.StatusServiceUnavailable, "the control plane did not hand it out")
+		refuse(w, http.StatusServiceUnavailable, "cannot fetch the root password from the control plane")
 		return
 	}
 	text(w, r, []byte(hash+"\n"))

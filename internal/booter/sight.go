@@ -12,18 +12,18 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// How sightings are told to the control plane.
+// Limits and timing of sighting reports.
 const (
-	sightUnserved = 5 * time.Second // how often of a machine that is not served
-	sightServed   = time.Minute     // and of one that is
+	sightUnserved = 5 * time.Second // report interval for a machine that is not served
+	sightServed   = time.Minute     // report interval for a machine that is served
 	sightBatch    = 500
-	sightStrange  = 8192 // machines without a record that are remembered
+	sightStrange  = 8192 // tracked machines without a boot record
 	sightTimeout  = 30 * time.Second
 )
 
-// sightings tells the control plane who asks for something to boot: in
-// batches, each machine at most once in flight, from a queue that is bounded
-// by the number of machines. Nothing here waits on the packet path.
+// sightings reports boot requests to the control plane in batches. Each machine is
+// queued at most once and has at most one report in flight. The packet path never waits
+// for a report.
 type sightings struct {
 	booter  string
 	control api.BooterService
@@ -33,20 +33,20 @@ type sightings struct {
 
 	mu      sync.Mutex
 	seen    map[dhcp.MAC]*sighted
-	strange int        // of seen, without a record when it was seen
-	queue   []dhcp.MAC // those that are due
+	strange int        // entries of seen that had no boot record when added
+	queue   []dhcp.MAC // machines to report
 	links   interfaceNames
 	more    chan struct{}
 }
 
-// sighted is the last that was seen of a machine.
+// sighted is the latest observation of a machine.
 type sighted struct {
 	api.Sighting
 	strange  bool
 	queued   bool
 	inFlight bool
-	told     time.Time // when it was told last
-	arch     uint16    // the latest, with what its own boot program says
+	told     time.Time // time of the last reported sighting
+	arch     uint16    // latest architecture, from DHCP or from iPXE
 	hasArch  bool
 }
 
@@ -55,7 +55,7 @@ func newSightings(booter string, control api.BooterService, dir *Directory, log 
 		seen: map[dhcp.MAC]*sighted{}, links: interfaceNames{}, more: make(chan struct{}, 1)}
 }
 
-// packet notes a DHCP request. Known: there is a record.
+// recordPacket records a DHCP request. known is whether the machine has a boot record.
 func (s *sightings) packet(p *dhcp.Packet, q *boot.Request, d *boot.Decision, known bool, index int, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -86,7 +86,7 @@ func (s *sightings) packet(p *dhcp.Packet, q *boot.Request, d *boot.Decision, kn
 	s.due(q.MAC, e)
 }
 
-// tag notes what the first-stage script says of a machine.
+// recordIdentity records the UUID and service tag that the first-stage script reports.
 func (s *sightings) tag(m dhcp.MAC, rec *api.BootRecord, uuid, serviceTag string, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -96,7 +96,7 @@ func (s *sightings) tag(m dhcp.MAC, rec *api.BootRecord, uuid, serviceTag string
 	}
 	news := serviceTag != e.ServiceTag || !e.Script || now.Sub(e.told) >= sightUnserved
 	if rec != nil && e.At.IsZero() {
-		e.Arch = rec.Arch // this booter has not seen its DHCP, maybe before a restart
+		e.Arch = rec.Arch // this run has not seen the machine's DHCP request
 	}
 	e.At, e.ServiceTag, e.Script = now, serviceTag, true
 	if uuid != "" {
@@ -107,8 +107,8 @@ func (s *sightings) tag(m dhcp.MAC, rec *api.BootRecord, uuid, serviceTag string
 	}
 }
 
-// archOf is the architecture of a machine that asks by another protocol, as this
-// booter has seen it: later than its record, which hears of it by a report.
+// archOf returns the last observed architecture of a machine, for TFTP and HTTP
+// requests. It is more current than the boot record, which is updated only by a report.
 func (s *sightings) archOf(m dhcp.MAC) (uint16, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,7 +118,7 @@ func (s *sightings) archOf(m dhcp.MAC) (uint16, bool) {
 	return 0, false
 }
 
-// built notes for what architecture a machine's iPXE says that it is built.
+// recordBuildArch records the architecture that a machine's iPXE was built for.
 func (s *sightings) built(m dhcp.MAC, known bool, arch uint16, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -146,7 +146,8 @@ func (s *sightings) entry(m dhcp.MAC, known bool, now time.Time) *sighted {
 	return e
 }
 
-// sweep forgets strangers who have been told and have not come back.
+// evictUnknown removes unknown machines that were reported and have not been seen
+// since.
 func (s *sightings) sweep(now time.Time) {
 	for m, e := range s.seen {
 		if e.strange && !e.queued && !e.inFlight && now.Sub(e.told) > sightServed {
@@ -159,14 +160,14 @@ func (s *sightings) sweep(now time.Time) {
 func (s *sightings) due(m dhcp.MAC, e *sighted) {
 	e.queued = true
 	if e.inFlight {
-		return // goes out when that call is over
+		return // queued again when the current call returns
 	}
 	s.queue = append(s.queue, m)
 	poke(s.more)
 }
 
-// run tells until ctx ends. A call that fails is tried again with what is then
-// the latest.
+// run sends reports until ctx is canceled. A failed call is retried with the latest
+// data.
 func (s *sightings) run(ctx context.Context) error {
 	var failed failures
 	for {
@@ -195,7 +196,7 @@ func (s *sightings) run(ctx context.Context) error {
 		s.tally.add(countSightingErrors)
 		tell, rest := failed.another()
 		if tell {
-			s.log.Warn("machines seen on the wire could not be reported; they are reported again", "machines", len(batch), "error", err)
+			s.log.Warn("cannot report sightings; retrying", "machines", len(batch), "error", err)
 		}
 		if !pause(ctx, rest) {
 			return nil
@@ -233,7 +234,7 @@ func (s *sightings) done(macs []dhcp.MAC, err error) {
 	}
 }
 
-// seenMACs lists the MACs that asked to boot and claimed this UUID.
+// seenMACs returns the MACs whose boot requests claimed this UUID.
 func (b *Booter) seenMACs(uuid string) []string {
 	b.sight.mu.Lock()
 	defer b.sight.mu.Unlock()
@@ -247,7 +248,8 @@ func (b *Booter) seenMACs(uuid string) []string {
 	return macs
 }
 
-// clip makes bytes off the wire safe to store and show.
+// sanitizeBytes truncates untrusted bytes to n and replaces all but printable ASCII
+// with dots.
 func clip(b []byte, n int) string {
 	b = b[:min(n, len(b))]
 	out := make([]byte, len(b))

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// listenUDP opens a UDP socket, on one interface only if it is named, that may
-// broadcast and tells by which interface a datagram came.
+// listenUDP opens a UDP socket that can broadcast and reports each datagram's incoming
+// interface. If device is not empty, the socket is bound to it.
 func listenUDP(at netip.AddrPort, device string) (*net.UDPConn, error) {
 	lc := net.ListenConfig{Control: control(device, func(fd int) error {
 		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BROADCAST, 1); err != nil {
@@ -25,7 +25,7 @@ func listenUDP(at netip.AddrPort, device string) (*net.UDPConn, error) {
 		return nil, err
 	}
 	u := c.(*net.UDPConn)
-	u.SetReadBuffer(4 << 20) // a fleet that powers on at once; less is granted without privileges
+	u.SetReadBuffer(4 << 20) // for a whole fleet powering on at once; the kernel may grant less
 	return u, nil
 }
 
@@ -51,7 +51,8 @@ func control(device string, set func(fd int) error) func(string, string, syscall
 	}
 }
 
-// arrival is the index of the interface that a datagram came by; 0: unknown.
+// incomingInterface returns the index of the interface that received a datagram, or 0
+// if unknown.
 func arrival(oob []byte) int {
 	for len(oob) > 0 {
 		h, data, rest, err := unix.ParseOneSocketControlMessage(oob)
@@ -66,8 +67,8 @@ func arrival(oob []byte) int {
 	return 0
 }
 
-// departure makes a control message that sends from an address, and by an
-// interface unless its index is 0. It writes into buf.
+// sourceControlMessage builds in buf a control message that sets the source address
+// and, unless index is 0, the outgoing interface.
 func departure(buf []byte, from netip.Addr, index int) []byte {
 	size := unix.CmsgLen(unix.SizeofInet4Pktinfo)
 	buf = append(buf[:0], make([]byte, unix.CmsgSpace(unix.SizeofInet4Pktinfo))...)
@@ -81,8 +82,8 @@ func departure(buf []byte, from netip.Addr, index int) []byte {
 	return buf
 }
 
-// segment makes the kernel cut what is sent on c into datagrams of n bytes
-// (UDP GSO); 0 ends that. Not every kernel and interface can.
+// setSegmentSize makes the kernel split writes on c into datagrams of n bytes (UDP
+// GSO); 0 disables that. Not every kernel and interface supports it.
 func segment(c *net.UDPConn, n int) error {
 	raw, err := c.SyscallConn()
 	if err != nil {
@@ -97,7 +98,7 @@ func segment(c *net.UDPConn, n int) error {
 	return set
 }
 
-// interfaceNames remembers what interfaces are called, by index.
+// interfaceNames caches interface names by index.
 type interfaceNames map[int]string
 
 func (n interfaceNames) name(index int) string {

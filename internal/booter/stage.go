@@ -20,11 +20,11 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// A stage is the images that can be served: those that policy and records
-// name, fetched by digest, checked, whole.
+// An imageStager downloads the images that the policy and the boot records reference.
+// An image is served only after it is complete and its digests are verified.
 type stage struct {
-	dir     string       // of manifests, each in a file named after its digest
-	blobs   *image.Blobs // opened when the booter runs
+	dir     string       // manifest directory; files are named by digest
+	blobs   *image.Blobs // opened by Booter.Run
 	control api.BooterService
 	machine *Directory
 	log     *slog.Logger
@@ -32,7 +32,7 @@ type stage struct {
 
 	mu     sync.RWMutex
 	images map[string]*api.Image // by manifest digest
-	errs   map[string]string     // what goes wrong, by manifest digest
+	errs   map[string]string     // staging errors, by manifest digest
 }
 
 func newStage(dir string, control api.BooterService, d *Directory, log *slog.Logger, changed func()) *stage {
@@ -40,7 +40,7 @@ func newStage(dir string, control api.BooterService, d *Directory, log *slog.Log
 		images: map[string]*api.Image{}, errs: map[string]string{}}
 }
 
-// lookup is for the packet path; nil: not staged.
+// lookup returns a staged image, or nil. It is called for every packet.
 func (s *stage) lookup(digest string) *api.Image {
 	s.mu.RLock()
 	i := s.images[digest]
@@ -48,19 +48,19 @@ func (s *stage) lookup(digest string) *api.Image {
 	return i
 }
 
-// status lists what is staged and what goes wrong.
+// status returns the digests of the staged images and the current staging errors.
 func (s *stage) status() (staged, errs []string) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return slices.Sorted(maps.Keys(s.images)), slices.Sorted(maps.Values(s.errs))
 }
 
-// Between looks at what is wanted, at least.
+// stagePause is the minimum interval between checks for missing images.
 const stagePause = 100 * time.Millisecond
 
-// run reads what the last run has staged, then fetches what is missing as the
-// directory changes. One image after the other: machines that boot meanwhile
-// share the same wire.
+// run loads the images that the previous run staged, then fetches missing ones as the
+// directory changes. It fetches one at a time, because booting machines share the
+// network.
 func (s *stage) run(ctx context.Context) error {
 	if err := os.MkdirAll(s.dir, 0o755); err != nil {
 		return err
@@ -86,7 +86,8 @@ func (s *stage) run(ctx context.Context) error {
 	}
 }
 
-// rest waits for a change, or until it is time to try again.
+// awaitChangeOrRetry waits for a directory change or, after a failure, for the backoff
+// delay.
 func (s *stage) rest(ctx context.Context, changed <-chan struct{}, failed int) {
 	var again <-chan time.Time
 	if failed > 0 {
@@ -101,8 +102,8 @@ func (s *stage) rest(ctx context.Context, changed <-chan struct{}, failed int) {
 	}
 }
 
-// load takes in the manifests on disk whose content is still what it should
-// be. What is damaged is removed, and fetched again when it is wanted.
+// load verifies and loads the manifests on disk. It removes corrupt images, which are
+// fetched again if needed.
 func (s *stage) load() error {
 	files, err := os.ReadDir(s.dir)
 	if err != nil {
@@ -114,7 +115,7 @@ func (s *stage) load() error {
 			continue
 		}
 		if err := s.loadImage("sha256:" + name); err != nil {
-			s.log.Error("a staged image is damaged; it is fetched again if it is still wanted", "digest", name, "error", err)
+			s.log.Error("staged image is corrupt; it will be fetched again if needed", "digest", name, "error", err)
 			os.Remove(filepath.Join(s.dir, f.Name()))
 		}
 	}
@@ -154,7 +155,7 @@ func verify(i *api.Image, digest string) error {
 		return err
 	}
 	if got := image.Digest(*i); got != digest {
-		return fmt.Errorf("the manifest is %s", got)
+		return fmt.Errorf("the manifest has a different digest, %s", got)
 	}
 	i.Digest = digest
 	return nil
@@ -168,8 +169,8 @@ func (s *stage) put(digest string, i *api.Image) {
 	s.changed()
 }
 
-// missing lists the images that policy and records name and that are not here.
-// Errors about images that nobody wants any more are forgotten.
+// missingImages returns the referenced images that are not staged. It also clears the
+// errors of images that are no longer referenced.
 func (s *stage) missing() []api.ImageRef {
 	wanted := s.machine.wanted()
 	s.mu.Lock()
@@ -188,7 +189,8 @@ func (s *stage) missing() []api.ImageRef {
 	return refs
 }
 
-// fetch stages one image; false: it did not work, and is worth trying again.
+// stageImage stages one image. It returns false if the attempt failed and should be
+// retried.
 func (s *stage) fetch(ctx context.Context, ref api.ImageRef) bool {
 	began := time.Now()
 	bytes, err := s.pull(ctx, ref.Digest)
@@ -199,20 +201,20 @@ func (s *stage) fetch(ctx context.Context, ref api.ImageRef) bool {
 	if ctx.Err() != nil {
 		return false
 	}
-	text := fmt.Sprintf("image %s (%s) cannot be staged: %v", ref.Name, ref.Digest, err)
+	text := fmt.Sprintf("cannot stage image %s (%s): %v", ref.Name, ref.Digest, err)
 	s.mu.Lock()
 	news := s.errs[ref.Digest] != text
 	s.errs[ref.Digest] = text
 	s.mu.Unlock()
 	if news {
-		s.log.Error("an image cannot be staged; it is tried again", "image", ref.Name, "digest", ref.Digest, "error", err)
+		s.log.Error("cannot stage image; retrying", "image", ref.Name, "digest", ref.Digest, "error", err)
 		s.changed()
 	}
 	return false
 }
 
-// pull fetches the manifest and the blobs that are not here yet, so that an
-// interrupted fetch goes on with the blob that it stopped in.
+// downloadImage fetches the manifest and the missing blobs, so an interrupted download
+// resumes at the incomplete blob.
 func (s *stage) pull(ctx context.Context, digest string) (bytes int64, err error) {
 	if !image.ValidDigest(digest) {
 		return 0, fmt.Errorf("%q is not a digest", digest)
@@ -250,7 +252,8 @@ func (s *stage) pullBlob(ctx context.Context, f api.ImageFile) error {
 	return s.blobs.Put(f.Digest, f.Size, r)
 }
 
-// wanted is what policy and records name: digest to name.
+// referencedImages returns the names of the images that the policy and the records
+// reference, by digest.
 func (d *Directory) wanted() map[string]string {
 	d.mu.RLock()
 	defer d.mu.RUnlock()

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A count is something that happens and is counted.
+// A counterID identifies one of the booter's counters.
 type count int
 
 const (
@@ -57,7 +57,7 @@ var countNames = [countEnd]string{"dhcp_offers", "dhcp_acks", "dhcp_renewals", "
 
 const maxReasons = 64
 
-// A tally counts without a lock and without garbage.
+// counters counts events without locking or allocating.
 type tally struct {
 	counts [countEnd]atomic.Int64
 	silent [3][maxReasons]atomic.Int64 // by protocol and reason
@@ -82,12 +82,11 @@ func (t *tally) snapshot() map[string]int64 {
 	return out
 }
 
-// How often the same silence is logged, and how many lines a second there may
-// be at most: made-up MACs must not fill a disk.
+// Rate limits for logging unserved requests, so that forged MACs cannot fill the disk.
 const (
 	silenceEvery  = time.Minute
 	silenceBurst  = 50
-	silenceRate   = 20 // lines a second
+	silenceRate   = 20 // lines per second
 	silencesKnown = 8192
 )
 
@@ -97,8 +96,8 @@ type silenceKey struct {
 	via    boot.Via
 }
 
-// silences logs why a machine is not served: one line for a machine and reason
-// each minute.
+// denialLog logs why machines are not served, at most once a minute per machine and
+// reason.
 type silences struct {
 	log   *slog.Logger
 	tally *tally
@@ -108,8 +107,8 @@ type silences struct {
 	pace pace
 }
 
-// pace bounds how many lines are logged in all, whoever makes up the names in
-// them: a bucket of silenceBurst that fills at silenceRate.
+// logLimiter is a token bucket that limits the total rate of log lines, regardless of
+// their content. It holds logBurst tokens and refills at logRate.
 type pace struct {
 	tokens float64
 	filled time.Time
@@ -117,7 +116,7 @@ type pace struct {
 
 func newPace() pace { return pace{tokens: silenceBurst} }
 
-// take tells whether one more line may be logged now.
+// allow reports whether one more line may be logged now.
 func (p *pace) take(now time.Time) bool {
 	p.tokens = min(silenceBurst, p.tokens+silenceRate*max(0, now.Sub(p.filled).Seconds()))
 	p.filled = now
@@ -132,14 +131,14 @@ func newSilences(log *slog.Logger, t *tally) *silences {
 	return &silences{log: log, tally: t, said: map[silenceKey]time.Time{}, pace: newPace()}
 }
 
-// note counts a silence, and logs it if it is news.
+// record counts an unserved request and logs it unless it was logged recently.
 func (s *silences) note(via boot.Via, d *boot.Decision, now time.Time) {
 	s.tally.silent[via][d.Reason].Add(1)
 	if !s.news(silenceKey{d.MAC, d.Reason, via}, now) {
 		return
 	}
 	level := slog.LevelInfo
-	if d.Reason == boot.Declined { // somebody has a machine's address
+	if d.Reason == boot.Declined { // another host is using the machine's address
 		level = slog.LevelWarn
 	}
 	s.log.Log(context.Background(), level, "not served", "mac", d.MAC.String(), "via", via.String(), "reason", d.Reason.String(), "rule", string(d.Rule), "quirks", d.Quirks.String(), "why", d.Why())

@@ -20,11 +20,11 @@ import (
 const (
 	maxTransfers  = 2048
 	autoexec      = "autoexec.ipxe"
-	segmentsAbove = 1 // blocks in a window, for one segmented send
+	segmentsAbove = 1 // use UDP GSO for windows of more blocks than this
 )
 
-// serveTFTP takes requests until the socket is closed. Each transfer has its
-// own connected socket, so that the kernel drops what others send to it.
+// serveTFTP accepts requests until the socket is closed. Each transfer has its own
+// connected socket, so the kernel drops packets from other sources.
 func (b *Booter) serveTFTP(ctx context.Context) error {
 	t := &transfers{b: b, max: maxTransfers, active: map[netip.AddrPort]*transfer{}}
 	defer t.work.Wait()
@@ -46,8 +46,8 @@ func (b *Booter) serveTFTP(ctx context.Context) error {
 	}
 }
 
-// passingRead tells whether reading may go on after an error; it rests a
-// little, so that a broken socket does not eat a processor.
+// retryRead reports whether to keep reading after err. It sleeps briefly, so that a
+// broken socket does not cause a busy loop.
 func passingRead(err error) bool {
 	if errors.Is(err, net.ErrClosed) {
 		return false
@@ -56,10 +56,10 @@ func passingRead(err error) bool {
 	return true
 }
 
-// transfers are the ones going on.
+// transfers tracks the active TFTP transfers.
 type transfers struct {
 	b      *Booter
-	max    int // at once
+	max    int // limit on concurrent transfers
 	mu     sync.Mutex
 	active map[netip.AddrPort]*transfer
 	work   sync.WaitGroup
@@ -68,14 +68,14 @@ type transfers struct {
 type transfer struct {
 	request string
 	conn    *net.UDPConn
-	moved   atomic.Int64 // when the client last showed that it is there, by Unix nanoseconds
+	moved   atomic.Int64 // time of the client's last progress, in Unix nanoseconds
 }
 
-// touch notes that the client is there.
+// markActive records that the client made progress.
 func (t *transfer) touch() { t.moved.Store(time.Now().UnixNano()) }
 
-// request begins a transfer, or returns an error to tell. What is not a
-// request is never answered: errors must not answer errors.
+// handleRequest starts a transfer, or returns the TFTP error to send. It never answers
+// packets that are not requests, which prevents error loops.
 func (t *transfers) request(ctx context.Context, raw []byte, src netip.AddrPort) (code uint16, text string) {
 	b := t.b
 	r, err := tftp.ParseRequest(raw)
@@ -85,11 +85,11 @@ func (t *transfers) request(ctx context.Context, raw []byte, src netip.AddrPort)
 	}
 	if r.Write {
 		b.tally.add(countBadRequests)
-		return tftp.CodeAccess, "nothing can be written here"
+		return tftp.CodeAccess, "this server is read-only"
 	}
 	if !strings.EqualFold(r.Mode, "octet") {
 		b.tally.add(countBadRequests)
-		return tftp.CodeUndefined, "only mode octet is served; clients call it binary"
+		return tftp.CodeUndefined, "only mode octet (binary) is supported"
 	}
 	content, d := b.tftpFile(r.Name)
 	if content == nil {
@@ -105,7 +105,7 @@ func (t *transfers) request(ctx context.Context, raw []byte, src netip.AddrPort)
 	if tr == nil {
 		return 0, ""
 	}
-	b.log.Debug("loader asked for", "mac", d.MAC.String(), "file", r.Name, "blksize", r.BlkSize, "window", r.Window)
+	b.log.Debug("loader requested", "mac", d.MAC.String(), "file", r.Name, "blksize", r.BlkSize, "window", r.Window)
 	b.tally.add(countTransfers)
 	trace := b.traces.request(boot.TFTP, fileOf(r.Name), &d, src, int64(len(content)), b.now())
 	t.work.Go(func() {
@@ -122,8 +122,8 @@ func (t *transfers) request(ctx context.Context, raw []byte, src netip.AddrPort)
 	return 0, ""
 }
 
-// tftpFile finds what a name stands for; a nil content means that no machine
-// has such a file.
+// tftpFile resolves a requested file name. The content is nil if the name is not valid
+// for any machine.
 func (b *Booter) tftpFile(name string) ([]byte, boot.Decision) {
 	dir, file, ok := strings.Cut(strings.TrimLeft(name, "/"), "/")
 	m, err := dhcp.ParseMAC(dir)
@@ -140,8 +140,8 @@ func (b *Booter) tftpFile(name string) ([]byte, boot.Decision) {
 	return b.loader(boot.TFTP, m, file)
 }
 
-// loader decides on a loader file by name, over any protocol. The content is
-// empty when there is nothing to serve.
+// resolveLoader decides a request for a loader file over any protocol. The content is
+// empty if the loader is missing.
 func (b *Booter) loader(via boot.Via, m dhcp.MAC, file string) ([]byte, boot.Decision) {
 	d, _ := b.decide(boot.Request{Via: via, MAC: m, Want: boot.Loader})
 	d.Loader = file
@@ -155,17 +155,16 @@ func (b *Booter) loader(via boot.Via, m dhcp.MAC, file string) ([]byte, boot.Dec
 	return content, d
 }
 
-// fileOf is what a request's name asks for, without the machine's directory.
+// fileOf returns a requested name without its MAC directory.
 func fileOf(name string) string { return name[strings.LastIndexByte(name, '/')+1:] }
 
-// transferOutcomes are how a transfer's end is told.
+// transferOutcomes maps a transfer's result to its name in a boot trace.
 var transferOutcomes = map[count]string{countTransfersDone: "done", countTransfersAborted: "aborted", countTransfersLost: "lost"}
 
-// open makes the socket of a transfer; nil: there is one already that answers
-// this very request. A client that asks for something else from the same port
-// has given the old transfer up. When there are too many, the one whose client
-// was not heard for the longest time makes room: those who ask and then say
-// nothing, or who never were where the request said, must not keep others out.
+// open creates a transfer and its socket. It returns nil if the same request is already
+// being served. A different request from the same port replaces the old transfer. At
+// the limit, the longest-idle transfer is evicted, so that silent or spoofed clients
+// cannot lock out others.
 func (t *transfers) open(raw []byte, src netip.AddrPort) *transfer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -181,7 +180,7 @@ func (t *transfers) open(raw []byte, src netip.AddrPort) *transfer {
 	}
 	conn, err := net.DialUDP("udp4", net.UDPAddrFromAddrPort(netip.AddrPortFrom(t.b.cfg.Address, 0)), net.UDPAddrFromAddrPort(src))
 	if err != nil {
-		t.b.log.Warn("no socket for a TFTP transfer", "to", src.String(), "error", err)
+		t.b.log.Warn("cannot open a socket for a TFTP transfer", "to", src.String(), "error", err)
 		return nil
 	}
 	tr := &transfer{request: string(raw), conn: conn}
@@ -190,8 +189,7 @@ func (t *transfers) open(raw []byte, src netip.AddrPort) *transfer {
 	return tr
 }
 
-// makeRoom ends the transfer that has not moved for the longest time; t.mu is
-// held.
+// evictIdlest ends the transfer that has been idle longest. The caller holds t.mu.
 func (t *transfers) makeRoom() {
 	var at netip.AddrPort
 	var oldest *transfer
@@ -217,8 +215,8 @@ func (t *transfers) close(src netip.AddrPort, tr *transfer) {
 
 var buffers = sync.Pool{New: func() any { b := make([]byte, 0, 1<<16); return &b }}
 
-// send is the shell around a tftp.Sender. It returns how the transfer ended,
-// and calls moved whenever the client has more than before.
+// sendFile performs the I/O for a tftp.Sender and returns the transfer's result. It
+// calls moved whenever the client makes progress.
 func send(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) count {
 	terms := tftp.Negotiate(r)
 	quick, err := udp.NewConn(conn)
@@ -262,7 +260,7 @@ func send(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) count
 		step = tftp.Step{}
 		switch {
 		case err != nil:
-		case p.Op == tftp.OpError: // EDK2 only wanted the size, and says so like this
+		case p.Op == tftp.OpError: // EDK2 aborts this way when it only wanted the size
 			return countTransfersAborted
 		case p.Op == tftp.OpAck:
 			if step = s.Ack(p.Block); step.Do != tftp.Wait {
@@ -272,11 +270,12 @@ func send(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) count
 	}
 }
 
-// A windowWriter sends the packets of a window, in one call if the kernel can.
+// A windowWriter sends the packets of a window, in one system call if the kernel
+// supports it.
 type windowWriter struct {
 	conn      *net.UDPConn
-	quick     *udp.Conn // the same
-	size      int       // of each packet but the last
+	quick     *udp.Conn // fast wrapper of conn
+	size      int       // size of every packet but the last
 	segmented bool
 }
 
@@ -286,7 +285,7 @@ func (w *windowWriter) write(b []byte) error {
 		if err == nil || !w.segmented || len(b) <= w.size {
 			return err
 		}
-		// This interface cannot: send one by one, now and from here on.
+		// The interface does not support GSO. Send single packets from now on.
 		w.segmented = false
 		if err := segment(w.conn, 0); err != nil {
 			return err

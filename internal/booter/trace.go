@@ -13,22 +13,21 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// How much is remembered of machines, and how often it is told. A boot is about
-// ten exchanges; ten thousand machines that boot at once must not become a
-// hundred thousand rows.
+// Limits and timing of boot traces. A boot takes about ten exchanges, and 10,000
+// simultaneous boots must not produce 100,000 database writes.
 const (
 	tracedKnown   = 4096 // machines with a boot record
-	tracedStrange = 1024 // and without: noise must not push the others out
+	tracedStrange = 1024 // machines without one; separate so that they cannot evict the others
 	traceEvery    = time.Second
-	traceNews     = 2 * time.Second  // of one machine, at least between reports
-	traceRepeats  = 15 * time.Second // and when it only did the same again
+	traceNews     = 2 * time.Second  // minimum interval between reports of one machine
+	traceRepeats  = 15 * time.Second // the same, if the machine only repeated a request
 	traceTimeout  = 30 * time.Second
 )
 
-// traces remember, for each machine, the last exchanges: what was asked, what
-// was decided and what was sent. Noting one is cheap and makes no garbage once
-// its place was used before; telling the control plane is the work of run.
-// What boot scripts and files say is never noted: they hold the bus password.
+// traces records each machine's latest exchanges: request, decision and response.
+// Recording is cheap and does not allocate once a slot has been used; run reports to
+// the control plane in the background. The contents of scripts and files are never
+// recorded, because they include the bus password.
 type traces struct {
 	booter  string
 	control api.BooterService
@@ -40,35 +39,35 @@ type traces struct {
 	known    recent
 	strange  recent
 	serial   uint64
-	queue    []*traced // those that are due to be told
+	queue    []*traced // machines to report
 	more     chan struct{}
 
-	links interfaceNames // of run alone
+	links interfaceNames // used only by run
 }
 
-// traced is one machine. Its memory goes to another one when it was not heard
-// for longest.
+// machineTrace is the trace of one machine. The least recently seen machine's trace is
+// reused for a new one.
 type traced struct {
 	mac        dhcp.MAC
 	list       *recent
 	prev, next *traced
-	steps      []exchange // a ring once it is full
+	steps      []exchange // a ring buffer once full
 	oldest     int
 	queued     bool
-	news       bool // more than repetitions since it was told
+	news       bool // has new exchanges, not just repeats, since the last report
 	told       time.Time
 }
 
-// An exchange is one step of a trace, as it is noted.
+// An exchange is one step of a trace.
 type exchange struct {
-	id          uint64 // names it as long as it is remembered
+	id          uint64 // unique within this process
 	first, at   time.Time
 	count       int
 	via         boot.Via
 	typ         dhcp.MessageType
-	asked       string // TFTP and HTTP
+	asked       string // requested file, for TFTP and HTTP
 	src, dst    netip.AddrPort
-	index       int // of the interface
+	index       int // interface index
 	packet, out []byte
 	d           boot.Decision
 	outcome     string
@@ -76,7 +75,7 @@ type exchange struct {
 	took        time.Duration
 }
 
-// A handle finds an exchange that is under way.
+// A traceHandle identifies an exchange in progress.
 type handle struct {
 	mac dhcp.MAC
 	id  uint64
@@ -87,7 +86,8 @@ func newTraces(booter string, control api.BooterService, log *slog.Logger, t *ta
 		known: recent{most: tracedKnown}, strange: recent{most: tracedStrange}, more: make(chan struct{}, 1), links: interfaceNames{}}
 }
 
-// packet notes a DHCP message and its answer; nil: silence.
+// recordPacket records a DHCP message and its reply, which is nil if the message was
+// ignored.
 func (t *traces) packet(q *boot.Request, d *boot.Decision, msg, out []byte, src, dst netip.AddrPort, index int, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -111,14 +111,14 @@ func (e *exchange) keep(msg, out []byte) {
 	e.out = append(e.out[:0], out[:min(len(out), api.TracePacket)]...)
 }
 
-// same tells whether two decisions say the same of two messages.
+// sameDecision reports whether two decisions are equivalent for a trace.
 func same(a, b *boot.Decision) bool {
 	return a.Serve == b.Serve && a.Reason == b.Reason && a.Rule == b.Rule && a.Stage == b.Stage && a.Mode == b.Mode && a.State == b.State &&
 		a.Arch == b.Arch && a.Loader == b.Loader && a.Image == b.Image && a.Address == b.Address
 }
 
-// request notes that a machine asked for a file, by TFTP or HTTP. What is
-// refused is over at once; the rest ends with done.
+// recordRequest records a TFTP or HTTP file request. A denied request is complete
+// immediately; call recordResult for the others.
 func (t *traces) request(via boot.Via, asked string, d *boot.Decision, src netip.AddrPort, size int64, now time.Time) handle {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -137,7 +137,7 @@ func (t *traces) request(via boot.Via, asked string, d *boot.Decision, src netip
 	return handle{m.mac, e.id}
 }
 
-// done notes how a transfer ended, if it is still remembered.
+// recordResult records a transfer's outcome, if its exchange is still in the trace.
 func (t *traces) done(h handle, outcome string, sent int64, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -153,8 +153,8 @@ func (t *traces) done(h handle, outcome string, sent int64, now time.Time) {
 	}
 }
 
-// machine finds a machine's trace and makes it the most recent, or makes one
-// in the place of what was not heard for longest.
+// traceFor returns a machine's trace and marks it most recently used. It creates the
+// trace if necessary, evicting the least recently used one.
 func (t *traces) machine(d *boot.Decision) *traced {
 	list := &t.known
 	if d.State == "" {
@@ -174,7 +174,7 @@ func (t *traces) machine(d *boot.Decision) *traced {
 		t.machines[d.MAC] = m
 		m.mac, m.steps, m.oldest, m.told, m.news = d.MAC, m.steps[:0], 0, time.Time{}, false
 	}
-	if list.n >= list.most { // it became known, or unknown
+	if list.n >= list.most { // the machine moved between the known and unknown lists
 		old := list.last
 		list.remove(old)
 		delete(t.machines, old.mac)
@@ -192,8 +192,8 @@ func (m *traced) last() *exchange {
 	return &m.steps[(m.oldest+n-1)%n]
 }
 
-// next is the place for one more exchange: a new one, or that of the oldest.
-// Its packets' memory is used again.
+// nextSlot returns a slot for a new exchange, overwriting the oldest if the trace is
+// full. Packet buffers are reused.
 func (t *traces) next(m *traced) *exchange {
 	n := len(m.steps)
 	var e *exchange
@@ -223,7 +223,7 @@ func (t *traces) due(m *traced, news bool) {
 	poke(t.more)
 }
 
-// recent is a list of machines, the one heard last in front.
+// lruList is a list of traces, most recently seen first.
 type recent struct {
 	first, last *traced
 	n, most     int
@@ -255,8 +255,8 @@ func (r *recent) remove(m *traced) {
 	r.n--
 }
 
-// run tells until ctx ends: one batch a second at most, each machine at most
-// every two. What could not be told is told later, as it is then.
+// run reports traces until ctx is canceled: at most one batch per second, and each
+// machine at most every two seconds. A failed report is retried with the latest data.
 func (t *traces) run(ctx context.Context) error {
 	var failed failures
 	for {
@@ -284,7 +284,7 @@ func (t *traces) run(ctx context.Context) error {
 				t.tally.add(countTraceErrors)
 				var tell bool
 				if tell, wait = failed.another(); tell {
-					t.log.Warn("what passed between machines and this booter could not be told; it is told again", "machines", len(batch), "error", err)
+					t.log.Warn("cannot report boot traces; retrying", "machines", len(batch), "error", err)
 				}
 				t.again(batch)
 			}
@@ -295,7 +295,7 @@ func (t *traces) run(ctx context.Context) error {
 	}
 }
 
-// take picks the machines that are due at now. Left: others wait for their time.
+// takeBatch returns the traces that are due at now, and whether others remain queued.
 func (t *traces) take(now time.Time) (batch []api.BootTrace, left bool) {
 	t.mu.Lock()
 	queue := t.queue
@@ -309,7 +309,7 @@ func (t *traces) take(now time.Time) (batch []api.BootTrace, left bool) {
 			every = traceNews
 		}
 		switch {
-		case m.list == nil: // forgotten
+		case m.list == nil: // evicted
 			m.queued = false
 		case len(batch) == api.TraceBatch || now.Sub(m.told) < every:
 			later = append(later, m)
@@ -317,7 +317,7 @@ func (t *traces) take(now time.Time) (batch []api.BootTrace, left bool) {
 			m.queued, m.news, m.told = false, false, now
 			steps := m.copy()
 			mac := m.mac
-			t.mu.Unlock() // what follows makes garbage: nobody waits for it
+			t.mu.Unlock() // toAPI allocates; do not block the packet path meanwhile
 			batch = append(batch, t.tell(mac, steps))
 			t.mu.Lock()
 		}
@@ -330,7 +330,7 @@ func (t *traces) take(now time.Time) (batch []api.BootTrace, left bool) {
 	return batch, left
 }
 
-// again puts back what was not told.
+// requeue queues the machines of a failed report again.
 func (t *traces) again(batch []api.BootTrace) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -342,7 +342,8 @@ func (t *traces) again(batch []api.BootTrace) {
 	}
 }
 
-// copy returns the exchanges, oldest first, for use without the lock.
+// copyExchanges returns a copy of the exchanges, oldest first, for use without the
+// lock.
 func (m *traced) copy() []exchange {
 	out := make([]exchange, 0, len(m.steps))
 	for i := range m.steps {
@@ -353,7 +354,7 @@ func (m *traced) copy() []exchange {
 	return out
 }
 
-// tell is a machine's trace as the control plane keeps it.
+// toAPI converts a machine's exchanges to an api.BootTrace.
 func (t *traces) tell(mac dhcp.MAC, steps []exchange) api.BootTrace {
 	b := api.BootTrace{Booter: t.booter, MAC: mac.String(), Steps: make([]api.BootStep, 0, len(steps))}
 	for i := range steps {

@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A watch is boot.Watch for all the protocols at once.
+// A watch wraps boot.Watch with a mutex, so that all protocols can share it.
 type watch struct {
 	mu sync.Mutex
 	w  *boot.Watch
