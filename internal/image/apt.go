@@ -18,27 +18,27 @@ import (
 	"strings"
 )
 
-// apt fetches packages without installing any: as any user, with lists of its
-// own when the system's are missing, stale or for another architecture.
+// apt downloads packages without installing them, as any user. It uses private package
+// lists if the system's are missing, stale or for another architecture.
 type apt struct {
 	work string // cache directory
 	arch string
 	say  func(format string, args ...any)
-	own  bool // lists of our own
-	// archives are lines of sources.list made from what this system uses; empty
-	// lists: what it uses, as it is.
+	own  bool // use private package lists
+	// archives returns the sources.list lines for the private lists. If it is nil, the
+	// system's sources are used.
 	archives func(ctx context.Context) ([]string, error)
 }
 
-// A deb is a package file, downloaded and checked.
+// A deb is a downloaded and verified package file.
 type deb struct{ name, version, file, sum string }
 
-// fetch downloads the packages and, of what they depend on, the libraries.
-// The kernel is a metapackage; which package it means today is returned too.
+// fetch downloads the packages and the libraries that they depend on. kernel is a
+// metapackage; fetch also returns the package that it currently resolves to.
 func (a *apt) fetch(ctx context.Context, kernel string, names []string) (debs []deb, kernelPackage string, err error) {
 	for _, tool := range []string{"apt-get", "apt-cache", "dpkg-deb"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			return nil, "", fmt.Errorf("%s is not here: images are built from Debian packages, on Debian or a relative", tool)
+			return nil, "", fmt.Errorf("%s not found: building an image requires Debian or a derivative", tool)
 		}
 	}
 	if a.arch != runtime.GOARCH || a.archives != nil {
@@ -50,7 +50,7 @@ func (a *apt) fetch(ctx context.Context, kernel string, names []string) (debs []
 	if err == nil || a.own || ctx.Err() != nil {
 		return debs, kernelPackage, err
 	}
-	a.say("the system's package lists do not serve (%v); fetching lists of our own", err)
+	a.say("cannot use the system's package lists (%v); downloading private lists", err)
 	if err := a.update(ctx); err != nil {
 		return nil, "", err
 	}
@@ -70,7 +70,7 @@ func (a *apt) tryFetch(ctx context.Context, meta string, names []string) ([]deb,
 	return debs, kernel, err
 }
 
-// kernel returns the package that a kernel metapackage stands for today.
+// resolveKernel returns the package that a kernel metapackage currently depends on.
 func (a *apt) kernel(ctx context.Context, meta string) (string, error) {
 	deps, err := a.depends(ctx, meta)
 	if err != nil {
@@ -84,8 +84,8 @@ func (a *apt) kernel(ctx context.Context, meta string) (string, error) {
 	return "", fmt.Errorf("package %s depends on no linux-image package: %s", meta, strings.Join(deps, ", "))
 }
 
-// closure adds to the packages the libraries that they depend on, and those
-// that these depend on; nothing else of what a package wants is for an initrd.
+// withLibraries returns the packages and their transitive library dependencies. An
+// initrd needs no other dependencies.
 func (a *apt) closure(ctx context.Context, names []string) ([]string, error) {
 	all, next := slices.Clone(names), names
 	for len(next) > 0 {
@@ -105,7 +105,8 @@ func (a *apt) closure(ctx context.Context, names []string) ([]string, error) {
 	return all, nil
 }
 
-// depends lists what packages depend on, first alternatives only.
+// dependencies returns the direct dependencies of the packages, taking the first of any
+// alternatives.
 func (a *apt) depends(ctx context.Context, names ...string) ([]string, error) {
 	out, err := a.run(ctx, "", "apt-cache", append([]string{"show", "--no-all-versions"}, names...)...)
 	if err != nil {
@@ -133,7 +134,7 @@ func parseDepends(record string) []string {
 	return deps
 }
 
-// uriLine is what `apt-get --print-uris` says of one package.
+// uriLine matches one package in the output of `apt-get --print-uris`.
 var uriLine = regexp.MustCompile(`^'([^']+)' (\S+) (\d+) SHA256:([0-9a-f]{64})$`)
 
 func (a *apt) download(ctx context.Context, names []string) ([]deb, error) {
@@ -141,7 +142,7 @@ func (a *apt) download(ctx context.Context, names []string) ([]deb, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
-	// Asked elsewhere: apt-get is silent about files that lie where it stands.
+	// Run outside dir, because apt-get omits files that exist in its working directory.
 	out, err := a.run(ctx, a.work, "apt-get", append([]string{"download", "--print-uris"}, names...)...)
 	if err != nil {
 		return nil, err
@@ -151,7 +152,7 @@ func (a *apt) download(ctx context.Context, names []string) ([]deb, error) {
 		return nil, err
 	}
 	if len(debs) != len(names) {
-		return nil, fmt.Errorf("apt-get knows where %d of %d packages are: %s", len(debs), len(names), strings.Join(names, " "))
+		return nil, fmt.Errorf("apt-get found only %d of %d packages: %s", len(debs), len(names), strings.Join(names, " "))
 	}
 	var want []string
 	for _, d := range debs {
@@ -168,7 +169,7 @@ func (a *apt) download(ctx context.Context, names []string) ([]deb, error) {
 	}
 	for _, d := range debs {
 		if got := fileSum(d.file); got != d.sum {
-			return nil, fmt.Errorf("package file %s is not what the package list promises (SHA-256 %s, expected %s)", d.file, got, d.sum)
+			return nil, fmt.Errorf("package file %s does not match the package list (SHA-256 %s, expected %s)", d.file, got, d.sum)
 		}
 	}
 	return debs, nil
@@ -183,11 +184,11 @@ func parseURIs(out, dir string) ([]deb, error) {
 		}
 		part := strings.SplitN(f[2], "_", 3)
 		if len(part) != 3 || filepath.Base(f[2]) != f[2] {
-			return nil, fmt.Errorf("apt-get names a package file %q", f[2])
+			return nil, fmt.Errorf("apt-get returned an invalid package file name %q", f[2])
 		}
 		version, err := url.PathUnescape(part[1])
 		if err != nil {
-			return nil, fmt.Errorf("apt-get names a package file %q", f[2])
+			return nil, fmt.Errorf("apt-get returned an invalid package file name %q", f[2])
 		}
 		debs = append(debs, deb{part[0], version, filepath.Join(dir, f[2]), f[4]})
 	}
@@ -208,8 +209,8 @@ func fileSum(name string) string {
 	return hex.EncodeToString(h.Sum(nil))
 }
 
-// unpack extracts the packages into one directory, which it returns: in the
-// cache, and the same for the same packages.
+// unpack extracts the packages into a cache directory and returns it. The same packages
+// always use the same directory.
 func (a *apt) unpack(ctx context.Context, debs []deb) (string, error) {
 	id := sha256.New()
 	for _, d := range debs {
@@ -232,14 +233,14 @@ func (a *apt) unpack(ctx context.Context, debs []deb) (string, error) {
 	}
 	if err := os.Rename(tmp, root); err != nil {
 		if _, there := os.Stat(root); there == nil {
-			return root, nil // another build was quicker
+			return root, nil // a concurrent build created it first
 		}
 		return "", err
 	}
 	return root, nil
 }
 
-// update fetches package lists of our own, and uses them from then on.
+// updateLists downloads private package lists and switches to them.
 func (a *apt) update(ctx context.Context) error {
 	a.own = true
 	for _, d := range []string{"apt/state/lists/partial", "apt/cache/archives/partial"} {
@@ -260,13 +261,13 @@ func (a *apt) update(ctx context.Context) error {
 		}
 	}
 	if _, err := a.run(ctx, "", "apt-get", "update"); err != nil {
-		return fmt.Errorf("no package lists (is there a network?): %w", err)
+		return fmt.Errorf("cannot download package lists (check the network): %w", err)
 	}
 	return nil
 }
 
-// versions lists what installing packages into an empty system would bring, one
-// file a line.
+// installSet returns the package files that installing names on an empty system would
+// download, one per line.
 func (a *apt) versions(ctx context.Context, names []string) (string, error) {
 	nothing := filepath.Join(a.work, "nothing")
 	if err := os.WriteFile(nothing, nil, 0o644); err != nil {
@@ -287,9 +288,9 @@ func (a *apt) versions(ctx context.Context, names []string) (string, error) {
 	return strings.Join(files, ""), nil
 }
 
-// sources are lines of sources.list for the distribution that this system is,
-// or for its mirror that was named: its main component, and contrib for OpenZFS,
-// which few systems list.
+// aptSources returns sources.list lines for this system's release, from o.Mirror if
+// set. They include the main component and, for OpenZFS, contrib, which few systems
+// enable.
 func (o Options) sources(ctx context.Context) ([]string, error) {
 	components := "main"
 	if o.ZFS == "openzfs" {
@@ -301,12 +302,12 @@ func (o Options) sources(ctx context.Context) ([]string, error) {
 	}
 	lines, err := systemArchives(ctx, "deb $(REPO_URI) $(RELEASE) "+components, "Created-By: Packages", "Component: main", "Origin: Debian")
 	if err == nil && len(lines) == 0 {
-		err = errors.New("apt takes nothing from Debian on this system, or has no package lists: run apt-get update, or name a mirror")
+		err = errors.New("apt has no Debian source or no package lists on this system: run apt-get update, or specify a mirror")
 	}
 	return lines, err
 }
 
-// codename is the release that this system is (os-release(5)).
+// releaseCodename returns this system's release codename from os-release(5).
 func codename() (string, error) {
 	b, err := os.ReadFile("/etc/os-release")
 	if err != nil {
@@ -317,23 +318,25 @@ func codename() (string, error) {
 			return strings.Trim(v, `"`), nil
 		}
 	}
-	return "", errors.New("/etc/os-release names no release of Debian")
+	return "", errors.New("/etc/os-release has no VERSION_CODENAME")
 }
 
-// systemArchives lists what this system takes packages from, each line once.
+// systemArchives returns this system's apt sources in the given format, without
+// duplicates.
 func systemArchives(ctx context.Context, format string, which ...string) ([]string, error) {
 	c := exec.CommandContext(ctx, "apt-get", append([]string{"indextargets", "--format", format}, which...)...)
 	c.Env = append(os.Environ(), "LC_ALL=C")
 	out, err := c.Output()
 	if err != nil {
-		return nil, fmt.Errorf("asking apt which archives this system uses: %w", err)
+		return nil, fmt.Errorf("listing this system's apt sources: %w", err)
 	}
 	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 	slices.Sort(lines)
 	return slices.DeleteFunc(slices.Compact(lines), func(l string) bool { return l == "" }), nil
 }
 
-// run runs a tool and returns what it printed; its complaints become the error.
+// run runs a tool and returns its standard output. On failure, the error includes the
+// tool's error message.
 func (a *apt) run(ctx context.Context, dir, tool string, args ...string) (string, error) {
 	if strings.HasPrefix(tool, "apt-") {
 		args = append(a.options(), args...)
@@ -354,7 +357,7 @@ func (a *apt) run(ctx context.Context, dir, tool string, args ...string) (string
 
 func (a *apt) options() []string {
 	o := []string{"-q", "-o", "APT::Sandbox::User=root", "-o", "Acquire::Retries=3",
-		// Parsed lists of our own: only root may keep the system's.
+		// Use a private package cache, because only root can write the system's.
 		"-o", "Dir::Cache::pkgcache=" + filepath.Join(a.work, a.arch+"-pkgcache.bin"),
 		"-o", "Dir::Cache::srcpkgcache=" + filepath.Join(a.work, a.arch+"-srcpkgcache.bin")}
 	if a.own {

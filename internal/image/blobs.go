@@ -16,14 +16,14 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// Blobs is content on disk, each in a file named after its digest. Several
-// goroutines may use one; a directory has one process that writes to it.
+// Blobs is a content-addressed store: a directory of files named by digest. It is safe
+// for concurrent use, but only one process may write to a directory.
 type Blobs struct{ dir string }
 
 const partial = "partial-"
 
-// OpenBlobs makes the directory if it is not there, and removes what an
-// interrupted Put has left.
+// OpenBlobs creates the directory if necessary and removes the temporary files of
+// interrupted Put calls.
 func OpenBlobs(dir string) (*Blobs, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
@@ -40,15 +40,16 @@ func OpenBlobs(dir string) (*Blobs, error) {
 	return &Blobs{dir}, nil
 }
 
-// Path is where a blob lies, or would. A digest that is not one has no path.
+// Path returns the file name of a blob, whether or not it exists. It fails for an
+// invalid digest.
 func (b *Blobs) Path(digest string) (string, error) {
 	if !ValidDigest(digest) {
-		return "", api.Invalid("digest", "%q is not sha256: and 64 hex digits", digest)
+		return "", api.Invalid("digest", "%q is not \"sha256:\" followed by 64 hex digits", digest)
 	}
 	return filepath.Join(b.dir, strings.TrimPrefix(digest, "sha256:")), nil
 }
 
-// Has tells whether a blob is there.
+// Has reports whether a blob exists.
 func (b *Blobs) Has(digest string) bool {
 	p, err := b.Path(digest)
 	if err != nil {
@@ -58,8 +59,8 @@ func (b *Blobs) Has(digest string) bool {
 	return err == nil && st.Mode().IsRegular()
 }
 
-// Touch notes that a blob was wanted at a time, as if it had been put then. It
-// is false when the blob is not there.
+// Touch sets a blob's last-used time, as if it had been stored then. It returns false
+// if the blob does not exist.
 func (b *Blobs) Touch(digest string, at time.Time) (bool, error) {
 	if !b.Has(digest) {
 		return false, nil
@@ -75,7 +76,7 @@ func (b *Blobs) Touch(digest string, at time.Time) (bool, error) {
 	return err == nil, err
 }
 
-// Wanted is when a blob was last put or touched.
+// LastUsed returns the time when a blob was last stored or touched.
 func (b *Blobs) Wanted(digest string) (time.Time, error) {
 	p, err := b.Path(digest)
 	if err != nil {
@@ -88,7 +89,7 @@ func (b *Blobs) Wanted(digest string) (time.Time, error) {
 	return st.ModTime(), nil
 }
 
-// Open returns a blob; the caller closes it. An absent one is fs.ErrNotExist.
+// Open opens a blob for reading. It returns fs.ErrNotExist if the blob does not exist.
 func (b *Blobs) Open(digest string) (*os.File, error) {
 	p, err := b.Path(digest)
 	if err != nil {
@@ -97,9 +98,9 @@ func (b *Blobs) Open(digest string) (*os.File, error) {
 	return os.Open(p)
 }
 
-// Put keeps what r says, if it has this digest and size (below 0: any size).
-// After it returns nil the blob is on disk, whole; after an error nothing is.
-// A blob that is there already is not read again.
+// Put stores the content of r if it has the given digest and size; a negative size is
+// not checked. On success the blob is durably stored, and on error nothing is. If the
+// blob already exists, r is not read.
 func (b *Blobs) Put(digest string, size int64, r io.Reader) (err error) {
 	p, err := b.Path(digest)
 	if err != nil {
@@ -121,7 +122,7 @@ func (b *Blobs) Put(digest string, size int64, r io.Reader) (err error) {
 	sum := sha256.New()
 	src := r
 	if size >= 0 {
-		src = io.LimitReader(r, size+1) // one more, to notice that there is more
+		src = io.LimitReader(r, size+1) // one extra byte detects oversized content
 	}
 	n, err := io.Copy(io.MultiWriter(f, sum), src)
 	if err != nil {
@@ -131,7 +132,7 @@ func (b *Blobs) Put(digest string, size int64, r io.Reader) (err error) {
 		return api.Invalid("size", "blob %s: got %s, expected %d bytes", digest, amount(n, size), size)
 	}
 	if got := "sha256:" + hex.EncodeToString(sum.Sum(nil)); got != digest {
-		return api.Invalid("digest", "the content is %s, not %s", got, digest)
+		return api.Invalid("digest", "the content has digest %s, want %s", got, digest)
 	}
 	if err := f.Chmod(0o644); err != nil {
 		return err
@@ -155,7 +156,7 @@ func amount(n, size int64) string {
 	return fmt.Sprintf("%d", n)
 }
 
-// Check reads a blob again and tells whether it still is what its name says.
+// Check reads a blob and verifies its digest.
 func (b *Blobs) Check(digest string) error {
 	f, err := b.Open(digest)
 	if err != nil {
@@ -167,12 +168,12 @@ func (b *Blobs) Check(digest string) error {
 		return fmt.Errorf("reading blob %s: %w", digest, err)
 	}
 	if got := "sha256:" + hex.EncodeToString(sum.Sum(nil)); got != digest {
-		return fmt.Errorf("blob %s is damaged: its content is %s; remove it and fetch it again", digest, got)
+		return fmt.Errorf("blob %s is damaged: its content has digest %s; remove it and fetch it again", digest, got)
 	}
 	return nil
 }
 
-// Remove removes a blob; an absent one is a success.
+// Remove deletes a blob. A missing blob is not an error.
 func (b *Blobs) Remove(digest string) error {
 	p, err := b.Path(digest)
 	if err != nil {
@@ -184,7 +185,7 @@ func (b *Blobs) Remove(digest string) error {
 	return nil
 }
 
-// List returns every digest that is there, in order.
+// List returns the digests of all blobs, sorted.
 func (b *Blobs) List() ([]string, error) {
 	es, err := os.ReadDir(b.dir)
 	if err != nil {
@@ -199,7 +200,7 @@ func (b *Blobs) List() ([]string, error) {
 	return ds, nil
 }
 
-// Missing returns the files of an image that are not there.
+// Missing returns the files of an image that are not in the store.
 func (b *Blobs) Missing(i api.Image) []api.ImageFile {
 	var ms []api.ImageFile
 	for _, f := range Files(i) {
@@ -210,7 +211,7 @@ func (b *Blobs) Missing(i api.Image) []api.ImageFile {
 	return ms
 }
 
-// Sweep removes every blob that keep does not want.
+// Sweep removes every blob for which keep returns false.
 func (b *Blobs) Sweep(keep func(digest string) bool) error {
 	ds, err := b.List()
 	if err != nil {

@@ -25,44 +25,44 @@ import (
 // Options describe the Linux image to build. The zero value builds an image for
 // virtual machines, with a root file system, into the directory NAME.
 type Options struct {
-	Name   string   // of the image; default linux-FLAVOUR-KERNELVERSION
-	Out    string   // directory to make; default: the image's name
-	Arches []string // one variant each, under one name; default amd64
-	Kernel string   // flavour: "cloud" (default; virtual machines) or "generic" (also real hardware)
-	// ZFS is "fuse" (Debian's zfs-fuse), "openzfs" (with kernel modules built
-	// elsewhere, in ZFSModules; one architecture at a time) or "none". The
-	// default is fuse where Debian has it and none elsewhere, which is arm64:
-	// there pools are btrfs.
+	Name   string   // image name; default linux-FLAVOR-KERNELVERSION
+	Out    string   // output directory; default: the image name
+	Arches []string // one variant per architecture; default amd64
+	Kernel string   // flavor: "cloud" (default; virtual machines) or "generic" (also real hardware)
+	// ZFS is "fuse" (Debian's zfs-fuse), "openzfs" or "none". OpenZFS needs prebuilt
+	// kernel modules in ZFSModules and supports one architecture per build. The default
+	// is "fuse" where Debian has it, and "none" on arm64, where pools use btrfs.
 	ZFS        string
 	ZFSModules string
-	// Host is the static muster-host to boot; default: beside the running
-	// program, as muster-host or muster-host-ARCH, else built by go when run in
-	// muster's source tree. A named one is for the architecture that it is for.
+	// Host is the path of the static muster-host binary, used for the architecture that
+	// it was built for. By default, Build looks for muster-host or muster-host-ARCH
+	// next to the running program, and otherwise compiles it if run in muster's source
+	// tree.
 	Host string
 	// InitrdOnly leaves out the root file system (Debian with systemd, the agent
 	// and RootPackages). Such an image can set up a machine, but its nodes cannot
 	// apply declarations.
 	InitrdOnly   bool
 	RootPackages []string
-	Mirror       string   // of Debian; default: what apt uses on this system
+	Mirror       string   // Debian mirror; default: this system's apt sources
 	Compress     string   // "zstd" (default) or "gzip"
-	Args         []string // kernel arguments after the usual ones
+	Args         []string // kernel arguments, appended to the defaults
 	Cache        string   // default: muster/image in the user's cache directory
-	// Progress hears one line for each step; default: nobody.
+	// Progress receives one line per step. It may be nil.
 	Progress io.Writer
 
-	arch string // of the variant that is being built
+	arch string // architecture of the variant being built
 }
 
-// defaultArgs are what every boot of a Linux image carries: a console on the
-// screen and one on the first serial line (the last one is /dev/console), and
-// a reboot instead of a dead machine when the kernel panics.
+// defaultArgs returns the kernel arguments of every Linux image: consoles on the screen
+// and the first serial port (the last one becomes /dev/console), and a reboot after a
+// kernel panic.
 func defaultArgs(arch string) []string {
 	return []string{"console=tty0", "console=" + machines[arch].serial + ",115200n8", "panic=10", "quiet", "random.trust_cpu=on"}
 }
 
-// Build makes an image directory in one go and returns it. It needs apt and a
-// network (or a filled cache), and mmdebstrap unless o.InitrdOnly is set.
+// Build creates an image directory and returns its path. It needs apt, a network or a
+// populated cache, and mmdebstrap unless o.InitrdOnly is set.
 func Build(ctx context.Context, o Options) (string, error) {
 	if err := o.complete(); err != nil {
 		return "", err
@@ -96,17 +96,17 @@ func Build(ctx context.Context, o Options) (string, error) {
 	return o.Out, o.write(all, say)
 }
 
-// ingredients are what one variant is made of.
+// variantInputs holds the inputs for building one variant.
 type ingredients struct {
 	Options // with the variant's architecture and pool tools
 	host    string
 	debs    []deb
-	root    string // where the packages are unpacked
-	version string // of the kernel
-	rootfs  string // file with the root file system; empty: none
+	root    string // directory of the unpacked packages
+	version string // kernel version
+	rootfs  string // root file system archive; empty if there is none
 }
 
-// gather fetches what a variant is made of.
+// fetchInputs downloads or builds the inputs of one variant.
 func (o Options) gather(ctx context.Context, arch string, say func(string, ...any)) (*ingredients, error) {
 	o.arch = arch
 	setDefault(&o.ZFS, machines[arch].zfs)
@@ -134,7 +134,7 @@ func (o Options) gather(ctx context.Context, arch string, say func(string, ...an
 	return v, err
 }
 
-// lockCache lets one build at a time download and unpack into a cache.
+// lockCache locks a cache directory, so that only one build at a time uses it.
 func lockCache(ctx context.Context, dir string, say func(string, ...any)) (unlock func(), err error) {
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
@@ -171,7 +171,7 @@ func (o *Options) complete() error {
 			return fmt.Errorf("architecture %q is not one of %s, each at most once", arch, strings.Join(Arches, ", "))
 		}
 		if o.ZFS == "fuse" && machines[arch].zfs != "fuse" {
-			return fmt.Errorf("zfs fuse: Debian has no zfs-fuse for %s; leave it out for pools of btrfs there", arch)
+			return fmt.Errorf("zfs fuse: Debian has no zfs-fuse for %s; omit the option to use btrfs pools there", arch)
 		}
 	}
 	if _, ok := flavours[o.Kernel]; !ok {
@@ -181,16 +181,16 @@ func (o *Options) complete() error {
 		return fmt.Errorf("zfs %q is not one of fuse, openzfs, none", o.ZFS)
 	}
 	if o.ZFS == "openzfs" && len(o.Arches) > 1 {
-		return fmt.Errorf("zfs openzfs: its modules are for one kernel; build one architecture at a time")
+		return fmt.Errorf("zfs openzfs: the modules are built for one kernel; build one architecture at a time")
 	}
 	if o.ZFS == "openzfs" && o.ZFSModules == "" {
-		return fmt.Errorf("zfs openzfs needs the directory of the kernel modules, built for this kernel: Debian has no package of them")
+		return fmt.Errorf("zfs openzfs needs a directory of modules built for this kernel, because Debian does not package them")
 	}
 	if !slices.Contains([]string{"zstd", "gzip"}, o.Compress) {
 		return fmt.Errorf("compression %q is not one of zstd, gzip", o.Compress)
 	}
 	if o.Name != "" && !api.ValidStamp(o.Name) {
-		return fmt.Errorf("%q is not an image name: letters, digits, dots, hyphens and underscores, at most 64", o.Name)
+		return fmt.Errorf("%q is not an image name: use at most 64 letters, digits, dots, hyphens and underscores", o.Name)
 	}
 	if len(o.RootPackages) > 0 && o.InitrdOnly {
 		return errors.New("cannot add root packages to an initrd-only image: it has no root file system")
@@ -205,7 +205,7 @@ func (o *Options) complete() error {
 	}
 	for _, arg := range o.Args {
 		if !api.ValidArg(arg) {
-			return fmt.Errorf("%q is not a kernel argument that a boot script can carry", arg)
+			return fmt.Errorf("%q is not a valid kernel argument for a boot script", arg)
 		}
 	}
 	if _, err := exec.LookPath("mmdebstrap"); err != nil && !o.InitrdOnly {
@@ -219,12 +219,12 @@ var (
 	mirrorURL   = regexp.MustCompile(`^https?://[^\s\[\]#]+$`)
 )
 
-// cacheDir is where downloaded packages are kept.
+// cacheDir returns the absolute path of the download cache.
 func cacheDir(named string) (string, error) {
 	if named == "" {
 		c, err := os.UserCacheDir()
 		if err != nil {
-			return "", fmt.Errorf("where to keep downloaded packages? %w; or name a cache directory", err)
+			return "", fmt.Errorf("cannot locate the package cache: %w; specify a cache directory", err)
 		}
 		named = filepath.Join(c, "muster", "image")
 	}
@@ -237,7 +237,8 @@ func setDefault(s *string, to string) {
 	}
 }
 
-// comment says what an image is made of, within the manifest's limit.
+// packageSummary lists an image's main packages, omitting libraries to fit the
+// manifest's comment limit.
 func comment(all []*ingredients) string {
 	var parts []string
 	for _, v := range all {
@@ -255,7 +256,8 @@ func (o *Options) write(all []*ingredients, say func(string, ...any)) error {
 	if err := os.MkdirAll(o.Out, 0o755); err != nil {
 		return err
 	}
-	// Without a manifest the directory is no image, until the new one is whole.
+	// Remove the manifest first, so that the directory is not a valid image until the
+	// new one is complete.
 	if err := os.Remove(filepath.Join(o.Out, manifestName)); err != nil && !os.IsNotExist(err) {
 		return err
 	}
@@ -285,7 +287,7 @@ func (o *Options) write(all []*ingredients, say func(string, ...any)) error {
 	return nil
 }
 
-// write puts a variant's files among the blobs; tmp is for the unfinished initrd.
+// write stores a variant's files in blobs. tmp is a temporary path for the initrd.
 func (g *ingredients) write(blobs *Blobs, tmp string, say func(string, ...any)) (api.ImageVariant, error) {
 	v := api.ImageVariant{Arch: g.arch, Args: append(defaultArgs(g.arch), g.Args...)}
 	t, err := initrd(g.Options, g.root, g.version, g.host, say)
@@ -312,7 +314,7 @@ func (g *ingredients) write(blobs *Blobs, tmp string, say func(string, ...any)) 
 	return v, nil
 }
 
-// pack writes the tree as a compressed cpio archive.
+// writeCompressed writes the tree as a compressed cpio archive.
 func (t tree) pack(file, compress string) error {
 	f, err := os.Create(file)
 	if err != nil {
@@ -323,8 +325,8 @@ func (t tree) pack(file, compress string) error {
 	if compress == "gzip" {
 		z, err = gzip.NewWriterLevel(f, gzip.BestCompression)
 	} else {
-		// One goroutine: the bytes must not depend on the machine. The kernel's
-		// decoder takes windows up to 128 MiB; this level uses 8.
+		// Use one goroutine, so that the output does not depend on the build machine.
+		// The kernel's decoder accepts windows of up to 128 MiB; this level uses 8 MiB.
 		z, err = zstd.NewWriter(f, zstd.WithEncoderLevel(zstd.SpeedBetterCompression), zstd.WithEncoderConcurrency(1))
 	}
 	if err != nil {

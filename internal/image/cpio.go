@@ -10,15 +10,15 @@ import (
 	"strings"
 )
 
-// A tree is what goes into an initrd: each path, relative and clean, once.
-// The same tree makes the same bytes, whoever builds it, where and when.
+// A tree holds the contents of an initrd, by clean relative path. The same tree always
+// produces the same bytes.
 type tree map[string]entry
 
 type entry struct {
 	mode   uint32 // type and permissions, as in stat(2)
-	body   []byte // of a file or a symbolic link
-	source string // of a file: where its content is, instead of body
-	major  uint32 // of a device
+	body   []byte // file content or symlink target
+	source string // path to read the content from, instead of body
+	major  uint32 // device number
 	minor  uint32
 }
 
@@ -45,9 +45,9 @@ func (t tree) charDev(name string, mode, major, minor uint32) {
 	t[name] = entry{mode: modeCharDev | mode, major: major, minor: minor}
 }
 
-// writeCPIO writes the tree as a cpio archive in the "newc" form (Linux
-// Documentation/driver-api/early-userspace/buffer-format.rst): directories
-// before what is in them, owner root, no times, inodes counted.
+// writeCPIO writes the tree as a cpio archive in "newc" format (Linux
+// Documentation/driver-api/early-userspace/buffer-format.rst). Directories precede
+// their contents, the owner is root, times are zero and inode numbers are sequential.
 func (t tree) writeCPIO(w io.Writer) error {
 	for n := range t {
 		if n != path.Clean(n) || path.IsAbs(n) || n == "." || strings.HasPrefix(n, "..") {
@@ -64,7 +64,7 @@ func (t tree) writeCPIO(w io.Writer) error {
 	return c.end()
 }
 
-// addParents adds the directories that something is in.
+// addParents adds missing parent directories.
 func (t tree) addParents() {
 	for n := range t {
 		for d := path.Dir(n); d != "."; d = path.Dir(d) {
@@ -105,7 +105,7 @@ func (c *cpioWriter) add(name string, e entry) error {
 		size = st.Size()
 	}
 	if size >= 1<<32 {
-		return fmt.Errorf("%d bytes are more than the format can say", size)
+		return fmt.Errorf("%d bytes exceeds the file size limit of cpio", size)
 	}
 	c.ino++
 	if err := c.header(name, e, uint32(size)); err != nil {

@@ -12,16 +12,16 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// An image directory is how an image travels: manifest.json and blobs/, a
-// store of its own. It is what Build makes and what `muster image add` takes.
+// An image directory is the portable form of an image: manifest.json and a blob store
+// in blobs/. Build creates one, and `muster image add` reads one.
 const (
 	manifestName = "manifest.json"
 	blobsName    = "blobs"
 )
 
-// ReadDir opens an image directory. The manifest is verified; the blobs are
-// all there with their right sizes, and whoever puts them elsewhere checks
-// their digests.
+// ReadDir opens an image directory. It verifies the manifest and checks that every blob
+// exists with the right size. Blob digests are verified when the blobs are copied to
+// another store.
 func ReadDir(dir string) (api.Image, *Blobs, error) {
 	var i api.Image
 	raw, err := os.ReadFile(filepath.Join(dir, manifestName))
@@ -34,7 +34,7 @@ func ReadDir(dir string) (api.Image, *Blobs, error) {
 		return i, nil, fmt.Errorf("%s: %w", filepath.Join(dir, manifestName), err)
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return i, nil, fmt.Errorf("%s: something follows the manifest", filepath.Join(dir, manifestName))
+		return i, nil, fmt.Errorf("%s: trailing data after the manifest", filepath.Join(dir, manifestName))
 	}
 	if err := Verify(i); err != nil {
 		return i, nil, fmt.Errorf("%s: %w", filepath.Join(dir, manifestName), err)
@@ -51,14 +51,14 @@ func ReadDir(dir string) (api.Image, *Blobs, error) {
 			return i, nil, fmt.Errorf("the image's %s is missing: %w", f.Role, err)
 		}
 		if st.Size() != f.Size {
-			return i, nil, fmt.Errorf("the image's %s in %s has %d bytes, the manifest says %d", f.Role, p, st.Size(), f.Size)
+			return i, nil, fmt.Errorf("the image's %s in %s has %d bytes, but the manifest specifies %d", f.Role, p, st.Size(), f.Size)
 		}
 	}
 	return i, b, nil
 }
 
-// writeDir finishes an image directory whose blobs are there: the manifest
-// comes last, so that a directory with one is whole.
+// writeDir writes the manifest of an image directory that already holds the blobs. The
+// manifest is written last, so a directory that has one is complete.
 func writeDir(dir string, i api.Image) (api.Image, error) {
 	if err := Verify(i); err != nil {
 		return i, err
@@ -72,7 +72,7 @@ func writeDir(dir string, i api.Image) (api.Image, error) {
 	if err != nil {
 		return i, err
 	}
-	defer os.Remove(f.Name()) // gone already when all went well
+	defer os.Remove(f.Name()) // no-op after a successful rename
 	if _, err := f.Write(append(raw, '\n')); err != nil {
 		f.Close()
 		return i, err

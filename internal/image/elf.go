@@ -8,8 +8,8 @@ import (
 	"slices"
 )
 
-// addProgram puts a program and every shared library that it needs into the
-// tree. Libraries are found by reading the files, never by running anything.
+// addProgram adds a program and its shared libraries to the tree. It finds the
+// libraries by reading ELF headers and never executes anything.
 func (t tree) addProgram(root, from, name string, arch string) error {
 	src := filepath.Join(root, from)
 	t.copy(name, src, 0o755)
@@ -37,7 +37,7 @@ func (t tree) addLibraries(root, file, arch string) error {
 	return nil
 }
 
-// addLibrary puts a library by its soname where the dynamic loader looks.
+// addLibrary adds a library, by soname, to the dynamic loader's search path.
 func (t tree) addLibrary(root, lib, arch string) error {
 	m := machines[arch]
 	name := filepath.Join("lib", m.triplet, lib)
@@ -59,7 +59,8 @@ func (t tree) addLibrary(root, lib, arch string) error {
 	return fmt.Errorf("%s, which is in none of the packages", lib)
 }
 
-// within follows links as if root were "/": a package's links may be absolute.
+// resolveInRoot follows symlinks as if root were "/", because a package's links may be
+// absolute.
 func within(root, p string) (string, error) {
 	for range 16 {
 		st, err := os.Lstat(p)
@@ -82,19 +83,20 @@ func within(root, p string) (string, error) {
 	return "", fmt.Errorf("%s: too many links", p)
 }
 
-// machines tells what differs between architectures.
+// archInfo holds the architecture-specific settings.
 var machines = map[string]struct {
 	elf     elf.Machine
 	triplet string // Debian's library directory
-	loader  string // where the dynamic loader must be
-	serial  string // the first serial line
-	zfs     string // what Options.ZFS is by default
+	loader  string // required path of the dynamic loader
+	serial  string // first serial port
+	zfs     string // default for Options.ZFS
 }{
 	"amd64": {elf.EM_X86_64, "x86_64-linux-gnu", "lib64/ld-linux-x86-64.so.2", "ttyS0", "fuse"},
 	"arm64": {elf.EM_AARCH64, "aarch64-linux-gnu", "lib/ld-linux-aarch64.so.1", "ttyAMA0", "none"},
 }
 
-// checkStatic refuses a program that cannot be init of an empty system.
+// checkStatic returns an error unless file is a static binary for arch, as init must
+// be.
 func checkStatic(file, arch string) error {
 	f, err := elf.Open(file)
 	if err != nil {

@@ -1,9 +1,8 @@
-// Package image is what a machine boots: platform images, as a manifest that
-// names content by digest, the store of that content on disk, and the builder
-// of a Linux image from a distribution's packages.
+// Package image handles boot images: manifests that reference content by digest, an
+// on-disk store for that content, and building a Linux image from Debian packages.
 //
-// It never serves anything, and it never trusts a name: content is known by
-// its SHA-256 alone, and is checked before it is kept.
+// It serves nothing. Content is identified only by its SHA-256, and is verified before
+// it is stored.
 package image
 
 import (
@@ -20,19 +19,18 @@ import (
 	"muster.internal/internal/domain/boot"
 )
 
-// Roles that a file may have in an image of each kind; the ones without which
-// nothing boots come first.
+// roles lists the required and optional file roles for each kind of image.
 var roles = map[api.ImageKind]struct{ needed, optional []string }{
 	api.LinuxImage:   {needed: []string{"kernel", "initrd"}, optional: []string{"rootfs"}},
 	api.SmartOSImage: {needed: []string{"unix", "boot_archive"}, optional: []string{"hash"}},
 }
 
-// Arches are the architectures that a variant may be for, as Go spells them.
+// Arches lists the supported architectures, by GOARCH name.
 var Arches = []string{"amd64", "arm64"}
 
-// Canonical is the one spelling of a manifest that its digest covers: JSON
-// with variants ordered by architecture and files by role, without the digest
-// itself and without what a server adds.
+// Canonical returns the encoding of a manifest that its digest covers: JSON with
+// variants sorted by architecture and files by role, without the digest and the
+// server-assigned fields.
 func Canonical(i api.Image) []byte {
 	i.Digest, i.AddedAt = "", nil
 	i.Variants = slices.Clone(i.Variants)
@@ -51,27 +49,27 @@ func Canonical(i api.Image) []byte {
 	return bytes.TrimSuffix(b.Bytes(), []byte("\n"))
 }
 
-// Digest names a manifest: "sha256:" and the hash of its canonical JSON.
+// Digest returns a manifest's digest: "sha256:" and the hash of its canonical JSON.
 func Digest(i api.Image) string { return DigestOf(Canonical(i)) }
 
-// DigestOf names content.
+// DigestOf returns the digest of b.
 func DigestOf(b []byte) string {
 	sum := sha256.Sum256(b)
 	return "sha256:" + hex.EncodeToString(sum[:])
 }
 
-// ValidDigest tells whether s is "sha256:" and 64 lower-case hex digits, which
-// also makes it safe as a file name.
+// ValidDigest reports whether s is "sha256:" followed by 64 lowercase hex digits. A
+// valid digest is safe to use as a file name.
 func ValidDigest(s string) bool {
 	h, ok := strings.CutPrefix(s, "sha256:")
 	return ok && len(h) == 64 && strings.Trim(h, "0123456789abcdef") == ""
 }
 
-// Verify checks a manifest's shape, and its digest when it carries one. The
-// error is a problem that names the field.
+// Verify validates a manifest, including its digest if it has one. The error is an
+// *api.Problem that names the field.
 func Verify(i api.Image) error {
 	if !api.ValidStamp(i.Name) {
-		return api.Invalid("name", "%q is not an image name: letters, digits, dots, hyphens and underscores, at most 64", i.Name)
+		return api.Invalid("name", "%q is not an image name: use at most 64 letters, digits, dots, hyphens and underscores", i.Name)
 	}
 	role, known := roles[i.Kind]
 	if !known {
@@ -95,7 +93,7 @@ func Verify(i api.Image) error {
 		}
 	}
 	if i.Digest != "" && i.Digest != Digest(i) {
-		return api.Invalid("digest", "the manifest says %s, but its content is %s", i.Digest, Digest(i))
+		return api.Invalid("digest", "the manifest specifies %s, but its content hashes to %s", i.Digest, Digest(i))
 	}
 	return nil
 }
@@ -108,9 +106,9 @@ func verifyVariant(field string, v api.ImageVariant, needed, optional []string) 
 		case !slices.Contains(needed, f.Role) && !slices.Contains(optional, f.Role) || have[f.Role]:
 			return api.Invalid(at+".role", "%q must be one of %s, each at most once", f.Role, strings.Join(slices.Concat(needed, optional), ", "))
 		case !ValidDigest(f.Digest):
-			return api.Invalid(at+".digest", "%q is not sha256: and 64 hex digits", f.Digest)
+			return api.Invalid(at+".digest", "%q is not \"sha256:\" followed by 64 hex digits", f.Digest)
 		case f.Size <= 0:
-			return api.Invalid(at+".size", "must be the size in bytes, above 0")
+			return api.Invalid(at+".size", "must be a positive size in bytes")
 		}
 		have[f.Role] = true
 	}
@@ -121,7 +119,7 @@ func verifyVariant(field string, v api.ImageVariant, needed, optional []string) 
 	}
 	for n, a := range v.Args {
 		if !api.ValidArg(a) {
-			return api.Invalid(fmt.Sprintf("%s.args[%d]", field, n), "%q is not a kernel argument that a boot script can carry", a)
+			return api.Invalid(fmt.Sprintf("%s.args[%d]", field, n), "%q is not a valid kernel argument for a boot script", a)
 		}
 		if boot.HarmsPools(a) {
 			return api.Invalid(fmt.Sprintf("%s.args[%d]", field, n), "%q would make the platform destroy or import pools", a)
@@ -130,7 +128,7 @@ func verifyVariant(field string, v api.ImageVariant, needed, optional []string) 
 	return nil
 }
 
-// Files lists each content of an image once, for those who fetch or collect.
+// Files returns the files of all variants of an image, without duplicate digests.
 func Files(i api.Image) []api.ImageFile {
 	var fs []api.ImageFile
 	seen := map[string]bool{}

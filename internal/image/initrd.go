@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// flavours are the kernels that a distribution offers, and the drivers that an
-// image with it carries. What a kernel has built in or lacks is passed over.
+// kernelFlavors maps each kernel flavor to its package and the drivers to include.
+// Drivers that are built in or unavailable are skipped.
 var flavours = map[string]struct {
 	meta    string // metapackage without the architecture
 	drivers []string
@@ -26,7 +26,7 @@ var flavours = map[string]struct {
 const virtualDrivers = `virtio_pci virtio_net virtio_blk virtio_scsi virtio_rng virtio_console sd_mod ahci nvme
 	vmxnet3 vmw_pvscsi`
 
-// fileSystems are what setup and a node's own disks need, whatever the hardware.
+// fileSystems lists the modules that setup and a node's disks need on any hardware.
 var fileSystems = strings.Fields("fuse btrfs overlay ext4 vfat nls_ascii nls_cp437")
 
 var zfsPackages = map[string][]string{
@@ -35,7 +35,7 @@ var zfsPackages = map[string][]string{
 	"none":    {},
 }
 
-// programs are the tools that an image carries, as its packages hold them.
+// programs lists the tools to include for each ZFS option, by path in their packages.
 var programs = map[string][]string{
 	"":        {"bin/btrfs", "sbin/mkfs.btrfs"},
 	"fuse":    {"sbin/zpool", "sbin/zfs", "sbin/zfs-fuse", "sbin/zdb"},
@@ -43,11 +43,10 @@ var programs = map[string][]string{
 	"none":    {},
 }
 
-// openZFSModules are what a kernel needs for OpenZFS 2.1, in load order.
+// openZFSModules lists the kernel modules of OpenZFS 2.1, in load order.
 var openZFSModules = strings.Fields("spl znvpair zcommon icp zavl zunicode zzstd zlua zfs")
 
-// applets of busybox that get a name of their own; a shell on the console of a
-// machine in trouble is worth its few links.
+// applets lists the busybox applets to link, for debugging on a machine's console.
 var applets = strings.Fields(`sh ash awk basename blkid cat chmod chown clear cmp cp cut date dd df dirname dmesg
 	du echo env expr false find free fuser grep gunzip gzip halt head hexdump hostname id ifconfig insmod ip kill
 	killall less ln losetup ls lsmod lspci md5sum mkdir mkfifo mknod mktemp modinfo modprobe more mount mv nc
@@ -55,8 +54,8 @@ var applets = strings.Fields(`sh ash awk basename blkid cat chmod chown clear cm
 	sha256sum sleep sort stat strings stty switch_root sync tail tar tee telnet test time top touch tr traceroute
 	true tty udhcpc umount uname uniq uptime vi wc wget which xargs zcat`)
 
-// initrd assembles what a machine boots into: muster-host as init, a shell,
-// the pool tools with their libraries, and the kernel modules in load order.
+// buildInitrd assembles the initrd: muster-host as init, a shell, the pool tools with
+// their libraries, and the kernel modules in load order.
 func initrd(o Options, root, version, host string, say func(string, ...any)) (tree, error) {
 	t := tree{}
 	t.dir("bin", "sbin", "dev", "etc", "proc", "sys", "run", "tmp", "mnt", "root", "usr", "var/lib/muster-host",
@@ -121,7 +120,7 @@ func (t tree) addModules(o Options, root, version string, say func(string, ...an
 		return err
 	}
 	if len(absent) > 0 {
-		say("drivers that this kernel comes without: %s", strings.Join(absent, ", "))
+		say("drivers not available in this kernel: %s", strings.Join(absent, ", "))
 	}
 	var list strings.Builder
 	for _, f := range files {
@@ -138,7 +137,7 @@ func (t tree) addModules(o Options, root, version string, say func(string, ...an
 			if info, err := readModinfo(from); err != nil {
 				return err
 			} else if v := strings.Join(info["vermagic"], ""); !strings.HasPrefix(v, version+" ") {
-				return fmt.Errorf("%s is for kernel %q, the image's is %s", from, v, version)
+				return fmt.Errorf("%s is built for kernel %q, but the image uses %s", from, v, version)
 			}
 			rel := dir + "/extra/" + n + ".ko"
 			t.copy(rel, from, 0o644)
@@ -146,11 +145,11 @@ func (t tree) addModules(o Options, root, version string, say func(string, ...an
 		}
 	}
 	t.text(strings.TrimPrefix(ModulesFile, "/"), list.String())
-	say("%d kernel modules of %s", strings.Count(list.String(), "\n"), version)
+	say("%d kernel modules for %s", strings.Count(list.String(), "\n"), version)
 	return nil
 }
 
-// addUdev adds what OpenZFS waits for after it has labelled a disk.
+// addUdev adds udev, which OpenZFS waits for after labeling a disk.
 func (t tree) addUdev(root, arch string) error {
 	t.link("lib/systemd/systemd-udevd", "../../bin/udevadm")
 	for _, r := range []string{"50-udev-default.rules", "60-block.rules", "60-persistent-storage.rules", "64-btrfs.rules", "80-drivers.rules"} {
@@ -163,9 +162,9 @@ func (t tree) addUdev(root, arch string) error {
 	return nil
 }
 
-// findHost finds or makes the muster-host that an image boots.
+// findHost locates or compiles the muster-host binary for an image.
 func findHost(ctx context.Context, o Options, say func(string, ...any)) (string, error) {
-	// With several architectures the named one can be for one of them only.
+	// In a multi-architecture build, o.Host matches only one architecture.
 	if o.Host != "" && (len(o.Arches) < 2 || checkStatic(o.Host, o.arch) == nil) {
 		return o.Host, nil
 	}
@@ -180,7 +179,7 @@ func findHost(ctx context.Context, o Options, say func(string, ...any)) (string,
 	}
 	top, ok := sourceTree()
 	if !ok {
-		return "", fmt.Errorf("no static muster-host for %s beside %s, and this is not muster's source tree: name one", o.arch, self)
+		return "", fmt.Errorf("no static muster-host for %s next to %s, and the working directory is not in muster's source tree: specify the binary", o.arch, self)
 	}
 	out := filepath.Join(o.Cache, "muster-host-"+o.arch)
 	say("building muster-host for %s", o.arch)
@@ -193,7 +192,8 @@ func findHost(ctx context.Context, o Options, say func(string, ...any)) (string,
 	return out, nil
 }
 
-// sourceTree finds the root of muster's source above the working directory.
+// sourceTree returns the root of the muster source tree that contains the working
+// directory.
 func sourceTree() (string, bool) {
 	dir, err := os.Getwd()
 	for ; err == nil && dir != "/"; dir = filepath.Dir(dir) {

@@ -14,31 +14,32 @@ import (
 	"muster.internal/internal/domain/boot"
 )
 
-// The release of Debian whose package ipxe is the first with loaders for arm64,
-// and the package that muster is tested with. Debian 12's has none.
+// The first Debian release whose ipxe package has arm64 loaders (Debian 12's has none),
+// and the package version that muster is tested with.
 const (
 	loadersRelease = "trixie"
 	loadersVersion = "1.21.1+git20250501.dad20602+dfsg-1"
 	loadersSum     = "eeaca79dbde0fb86c102bf1d362c6f6a67ed0ddab38b3dd12e1b332339f5dd99"
 )
 
-// debianKeys are what Debian signs its indexes with. A Debian 12 that is up to
-// date has those of the next release too.
+// debianKeys is the keyring for Debian's package indexes. An up-to-date Debian 12 also
+// has the next release's keys.
 const debianKeys = "/usr/share/keyrings/debian-archive-keyring.gpg"
 
-// LoaderOptions say where boot loaders go.
+// LoaderOptions configures FetchLoaders.
 type LoaderOptions struct {
-	Dir      string    // made if need be
-	Cache    string    // default: as for images
-	Progress io.Writer // hears one line a step; default: nobody
+	Dir      string    // destination; created if necessary
+	Cache    string    // same default as Options.Cache
+	Progress io.Writer // receives one line per step; may be nil
 }
 
-// FetchLoaders takes iPXE's loaders, those for arm64 among them, out of a newer
-// Debian's package without installing anything, and returns the files' names.
-// The mirror is the one that this system's apt uses. The package is the tested
-// one, checked against its pinned SHA-256; when the mirror no longer has that
-// version, the release's present one is taken, checked against apt's index,
-// whose signature apt has checked with this system's Debian keys.
+// FetchLoaders extracts the iPXE loaders, including those for arm64, from a newer
+// Debian's package without installing it, and returns their file names. It uses this
+// system's apt mirror.
+//
+// It prefers the tested package version and verifies its pinned SHA-256. If the mirror
+// no longer has that version, it uses the release's current one, verified against apt's
+// index and this system's Debian keys.
 func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 	if o.Progress == nil {
 		o.Progress = io.Discard
@@ -48,7 +49,7 @@ func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	cache = filepath.Join(cache, "loaders") // other package lists than images have
+	cache = filepath.Join(cache, "loaders") // needs different package lists than image builds
 	if err := os.MkdirAll(cache, 0o755); err != nil {
 		return nil, err
 	}
@@ -73,7 +74,7 @@ func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 	return names, err
 }
 
-// loaders is the package file: kept from before, or fetched and checked.
+// fetchIPXE returns the verified ipxe package, downloading it if it is not cached.
 func (a *apt) loaders(ctx context.Context) (deb, error) {
 	kept := deb{"ipxe", loadersVersion, filepath.Join(a.work, "debs", "ipxe_"+loadersVersion+"_all.deb"), loadersSum}
 	if fileSum(kept.file) == loadersSum {
@@ -85,19 +86,19 @@ func (a *apt) loaders(ctx context.Context) (deb, error) {
 	debs, err := a.download(ctx, []string{"ipxe=" + loadersVersion})
 	if err == nil {
 		if debs[0].sum != loadersSum {
-			return deb{}, fmt.Errorf("the mirror's ipxe %s has SHA-256 %s, not %s as the tested one: it is not used", loadersVersion, debs[0].sum, loadersSum)
+			return deb{}, fmt.Errorf("refusing to use the mirror's ipxe %s: its SHA-256 is %s, want %s", loadersVersion, debs[0].sum, loadersSum)
 		}
 		return debs[0], nil
 	}
-	a.say("this mirror no longer has ipxe %s (%v); taking the present one of %s", loadersVersion, err, loadersRelease)
+	a.say("this mirror no longer has ipxe %s (%v); using the current version from %s", loadersVersion, err, loadersRelease)
 	if debs, err = a.download(ctx, []string{"ipxe"}); err != nil {
 		return deb{}, err
 	}
 	return debs[0], nil
 }
 
-// newerDebian is the Debian archive that this system uses, of the release that
-// has the loaders.
+// newerDebian returns a sources.list line for loadersRelease on this system's Debian
+// mirror.
 func newerDebian(ctx context.Context) ([]string, error) {
 	lines, err := systemArchives(ctx, "$(ORIGIN)|$(LABEL)|$(REPO_URI)", "Created-By: Packages")
 	if err != nil {
@@ -116,13 +117,13 @@ func newerDebian(ctx context.Context) ([]string, error) {
 		sources = append(sources, "deb "+signed+f[2]+" "+loadersRelease+" main\n")
 	}
 	if len(sources) == 0 {
-		return nil, errors.New("apt uses no Debian archive on this system, or has no lists of it yet (apt-get update): put the loaders where muster-booter --ipxe points by hand")
+		return nil, errors.New("apt has no Debian source or no package lists on this system: run apt-get update, or copy the loaders manually to the directory given to muster-booter --ipxe")
 	}
 	return sources[:1], nil
 }
 
-// copyLoaders copies what a booter can serve; a file that is there is replaced
-// in one step, since a booter may be serving it.
+// copyLoaders copies the loaders that a booter can serve. It replaces existing files
+// atomically, because a booter may be reading them.
 func copyLoaders(from, to string) ([]string, error) {
 	if err := os.MkdirAll(to, 0o755); err != nil {
 		return nil, err

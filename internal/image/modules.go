@@ -11,17 +11,17 @@ import (
 	"strings"
 )
 
-// ModulesFile lists, in an image, the kernel modules to load: one path a line,
-// each after those that it needs.
+// ModulesFile is the file in an image that lists the kernel modules to load, one path
+// per line, in dependency order.
 const ModulesFile = "/modules.list"
 
-// modules are a kernel package's loadable modules. What they need is read from
-// the modules themselves (their .modinfo section), so that depmod is not.
+// modules indexes a kernel package's loadable modules. Dependencies are read from each
+// module's .modinfo section, so depmod is not needed.
 type modules struct {
 	dir     string            // lib/modules/VERSION
 	path    map[string]string // by name, with underscores
 	builtin map[string]bool
-	alias   map[string]string // of ciphers and checksums only: what softdeps name
+	alias   map[string]string // only for ciphers and checksums, which softdeps refer to by alias
 }
 
 func moduleName(file string) string {
@@ -48,11 +48,11 @@ func readModules(dir string) (*modules, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("the kernel's modules: %w", err)
+		return nil, fmt.Errorf("reading kernel modules: %w", err)
 	}
 	list, err := os.ReadFile(filepath.Join(dir, "modules.builtin"))
 	if err != nil {
-		return nil, fmt.Errorf("the kernel's modules: %w", err)
+		return nil, fmt.Errorf("reading kernel modules: %w", err)
 	}
 	for f := range strings.FieldsSeq(string(list)) {
 		m.builtin[moduleName(f)] = true
@@ -60,15 +60,15 @@ func readModules(dir string) (*modules, error) {
 	return m, nil
 }
 
-// order returns the files of the wanted modules and of all that they need,
-// each after what it needs; absent names what the kernel does not have.
+// loadOrder returns the files of the wanted modules and their dependencies,
+// dependencies first. absent lists the wanted modules that the kernel lacks.
 func (m *modules) order(wanted []string) (files, absent []string, err error) {
 	done := map[string]bool{}
 	var visit func(name string, chain []string) error
 	visit = func(name string, chain []string) error {
 		name = strings.ReplaceAll(name, "-", "_")
 		if slices.Contains(chain, name) {
-			return fmt.Errorf("modules need each other in a circle: %s", strings.Join(append(chain, name), " "))
+			return fmt.Errorf("kernel modules have a dependency cycle: %s", strings.Join(append(chain, name), " "))
 		}
 		if done[name] || m.builtin[name] {
 			return nil
@@ -102,8 +102,8 @@ func (m *modules) order(wanted []string) (files, absent []string, err error) {
 	return files, absent, nil
 }
 
-// needs lists a module's dependencies: hard ones, and those "soft" ones that
-// it asks for before itself and that exist, since no modprobe will do it later.
+// dependencies returns a module's hard dependencies and its available "pre" soft
+// dependencies. The latter are included because no modprobe runs to load them.
 func (m *modules) needs(info map[string][]string) []string {
 	var ds []string
 	for _, d := range info["softdep"] {
@@ -128,7 +128,7 @@ func (m *modules) needs(info map[string][]string) []string {
 // readModinfo reads the key=value strings of a module's .modinfo section.
 func readModinfo(file string) (map[string][]string, error) {
 	if !strings.HasSuffix(file, ".ko") {
-		return nil, fmt.Errorf("%s is compressed: kernels with plain modules only (Debian 12)", file)
+		return nil, fmt.Errorf("%s is compressed: only kernels with uncompressed modules are supported (Debian 12)", file)
 	}
 	f, err := elf.Open(file)
 	if err != nil {

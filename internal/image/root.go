@@ -23,23 +23,22 @@ import (
 	"muster.internal/packaging"
 )
 
-// rootPackages are in every root file system, beside what Debian itself calls
-// required and apt: a system that is started, looked after, reached and told
-// the time.
+// rootPackages lists the packages in every root file system, in addition to apt and
+// Debian's required set. They provide init, networking, SSH and time synchronization.
 var rootPackages = strings.Fields(`systemd-sysv dbus udev kmod usr-is-merged iproute2 iputils-ping libnss-myhostname
 	systemd-timesyncd ca-certificates openssh-server btrfs-progs`)
 
-// rootZFS are the tools of the pool, and what they must not do by themselves: the
-// initrd has imported it, and its daemon runs already.
+// rootZFS lists the pool tools for each ZFS option. Their services are masked, because
+// the initrd has already imported the pool and started the daemon.
 var rootZFS = map[string][]string{"fuse": {"zfs-fuse"}, "openzfs": {"zfsutils-linux"}, "none": nil}
 
-// unread are files of packages that a server has no reader for. They stay out
-// of what is installed later, too.
+// excludedPaths lists package files that a server does not need. They are also excluded
+// from packages installed later.
 var unread = []string{"/usr/share/man/*", "/usr/share/info/*", "/usr/share/doc/*", "/usr/share/locale/*/LC_MESSAGES/*"}
 
-// makeRoot makes the root file system of a variant, in the cache, and returns the
-// file: a tar archive, compressed by zstd. Debian's part is built by mmdebstrap
-// and kept for the next time; ours is added behind it.
+// makeRoot builds a variant's root file system as a zstd-compressed tar archive in the
+// cache, and returns its path. mmdebstrap builds the Debian base, which is cached;
+// muster's files are appended to it.
 func (g *ingredients) makeRoot(ctx context.Context, a *apt, say func(string, ...any)) (string, error) {
 	kernel, err := os.Stat(filepath.Join(g.root, "boot/vmlinuz-"+g.version))
 	if err != nil {
@@ -49,7 +48,7 @@ func (g *ingredients) makeRoot(ctx context.Context, a *apt, say func(string, ...
 	if s := os.Getenv("SOURCE_DATE_EPOCH"); s != "" {
 		seconds, err := strconv.ParseInt(s, 10, 64)
 		if err != nil {
-			return "", fmt.Errorf("SOURCE_DATE_EPOCH is %q, and no number of seconds", s)
+			return "", fmt.Errorf("SOURCE_DATE_EPOCH is %q, which is not a number of seconds", s)
 		}
 		epoch = time.Unix(seconds, 0)
 	}
@@ -64,7 +63,7 @@ func (g *ingredients) makeRoot(ctx context.Context, a *apt, say func(string, ...
 	id := sha256.Sum256([]byte(strings.Join(slices.Concat(args, emptied, unsettled, []string{versions, epoch.UTC().String()}), "\n")))
 	base := filepath.Join(g.Cache, "base-"+hex.EncodeToString(id[:])[:16]+".tar.zst")
 	if _, err := os.Stat(base); err != nil {
-		say("building a root file system for %s of %d packages", g.arch, strings.Count(versions, "\n"))
+		say("building a root file system for %s from %d packages", g.arch, strings.Count(versions, "\n"))
 		if err := debootstrap(ctx, args, epoch, base); err != nil {
 			return "", err
 		}
@@ -73,7 +72,7 @@ func (g *ingredients) makeRoot(ctx context.Context, a *apt, say func(string, ...
 	return out, finish(out, base, g.host, epoch)
 }
 
-// bootstrap are the arguments of mmdebstrap, and the packages that it is to take.
+// bootstrapArgs returns the arguments for mmdebstrap and the packages to install.
 func (g *ingredients) bootstrap(ctx context.Context) (args, packages []string, err error) {
 	packages = slices.Concat(rootPackages, rootZFS[g.ZFS], g.RootPackages)
 	sources, err := g.sources(ctx)
@@ -86,7 +85,7 @@ func (g *ingredients) bootstrap(ctx context.Context) (args, packages []string, e
 		args = append(args, "--dpkgopt=path-exclude="+p)
 	}
 	args = append(args, "--dpkgopt=path-include=/usr/share/doc/*/copyright",
-		"--hook-dir=/usr/share/mmdebstrap/hooks/maybe-merged-usr") // else a tool that merges is installed, with all of Perl
+		"--hook-dir=/usr/share/mmdebstrap/hooks/maybe-merged-usr") // otherwise usrmerge is installed, which pulls in Perl
 	for _, hook := range []string{
 		`mkdir -p "$1/usr/lib/modules"`,
 		`copy-in '` + modules + `' /usr/lib/modules`,
@@ -100,8 +99,8 @@ func (g *ingredients) bootstrap(ctx context.Context) (args, packages []string, e
 	return append(append(args, suite, "-"), sources...), packages, err
 }
 
-// debootstrap runs mmdebstrap and keeps of what it makes what is the same
-// whoever makes it, where and when. The file is there, whole, or it is not.
+// runMmdebstrap runs mmdebstrap and writes the reproducible part of its output to the
+// file to. The file is created atomically.
 func debootstrap(ctx context.Context, args []string, epoch time.Time, to string) error {
 	c := exec.CommandContext(ctx, "mmdebstrap", args...)
 	c.Env = append(os.Environ(), "LC_ALL=C", "SOURCE_DATE_EPOCH="+strconv.FormatInt(epoch.Unix(), 10))
@@ -117,7 +116,7 @@ func debootstrap(ctx context.Context, args []string, epoch time.Time, to string)
 	tmp := to + ".part"
 	defer os.Remove(tmp)
 	err = writeTar(tmp, false, func(w *tar.Writer) error { return settle(w, out) })
-	io.Copy(io.Discard, out) // so that it ends
+	io.Copy(io.Discard, out) // drain the pipe so that the process can exit
 	if bad := c.Wait(); bad != nil {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -125,13 +124,13 @@ func debootstrap(ctx context.Context, args []string, epoch time.Time, to string)
 		return fmt.Errorf("mmdebstrap: %s (%w)", firstComplaint(complaints.String()), bad)
 	}
 	if err != nil {
-		return fmt.Errorf("what mmdebstrap made: %w", err)
+		return fmt.Errorf("processing mmdebstrap output: %w", err)
 	}
 	return os.Rename(tmp, to)
 }
 
-// writeTar writes an archive compressed by zstd, or with more to follow the
-// part of one: parts are put together by putting their bytes together.
+// writeTar writes a zstd-compressed tar archive. Unless last is set, it omits the
+// end-of-archive marker, so that parts can be concatenated.
 func writeTar(file string, last bool, write func(*tar.Writer) error) error {
 	f, err := os.Create(file)
 	if err != nil {
@@ -153,11 +152,12 @@ func writeTar(file string, last bool, write func(*tar.Writer) error) error {
 	return errors.Join(end(), z.Close(), f.Close())
 }
 
-// emptied are directories in which something else is mounted at every start.
+// mountPoints lists directories that are mounted over at every boot, so their contents
+// are omitted.
 var emptied = []string{"dev/", "proc/", "sys/", "run/", "tmp/"}
 
-// unsettled is what differs from build to build, or is a secret that machines
-// must not share, or is made for each machine.
+// unreproducible lists files that differ between builds, hold secrets that machines
+// must not share, or are generated per machine.
 var unsettled = []string{"etc/hostname", "etc/resolv.conf", "etc/machine-id", "etc/ssh/ssh_host_*", "etc/.pwd.lock", "etc/*-",
 	"var/log/*.log", "var/log/apt/*", "var/cache/apt/*.bin", "var/cache/debconf/*-old", "var/cache/ldconfig/*", "var/lib/dpkg/*-old",
 	"var/lib/dbus/machine-id", "var/lib/systemd/random-seed"}
@@ -195,8 +195,8 @@ func settle(w *tar.Writer, from io.Reader) error {
 	}
 }
 
-// ownFiles are ours in a root: the host as a unit, and a door for the operator
-// whose host key is the machine's, not the image's.
+// ownFiles returns the files that muster adds to a root file system: the agent's unit,
+// and an SSH configuration that generates a host key per machine.
 func ownFiles() tree {
 	t := tree{}
 	t.text("usr/lib/systemd/system/muster-host.service", packaging.HostUnit)
@@ -209,14 +209,14 @@ ExecStartPre=
 ExecStartPre=/bin/sh -c 'k=/etc/ssh/keys/ssh_host_ed25519_key; [ -s $k ] || { rm -f $k* && ssh-keygen -q -t ed25519 -N "" -f $k.new && sync $k.new && mv $k.new.pub $k.pub && mv $k.new $k; }'
 ExecStartPre=/usr/sbin/sshd -t
 `)
-	// There is nothing to be brought up to date at the first start
-	// (systemd-update-done.service(8)).
+	// Skip the post-update services on first boot (systemd-update-done.service(8)).
 	t.text("etc/.updated", "")
 	t.text("var/.updated", "")
 	return t
 }
 
-// finish writes a whole root: Debian's part as it is, and ours behind it.
+// assembleRoot writes a complete root file system: the Debian base followed by muster's
+// files.
 func finish(to, base, host string, epoch time.Time) error {
 	own := ownFiles()
 	own.copy("usr/bin/muster-host", host, 0o755)
@@ -243,8 +243,7 @@ func finish(to, base, host string, epoch time.Time) error {
 	return f.Close()
 }
 
-// writeTar writes the tree's files and links, owned by root, with the
-// directories that they are in.
+// writeTar writes the tree's files, links and parent directories, owned by root.
 func (t tree) writeTar(w *tar.Writer, at time.Time) error {
 	t.addParents()
 	for _, name := range t.names() {

@@ -20,16 +20,16 @@ import (
 	"muster.internal/api"
 )
 
-// A Platform says where a SmartOS platform is and what image to make of it.
+// A Platform describes a SmartOS platform to import as an image.
 type Platform struct {
-	From string   // its directory, or a tar file of it, gzip or not
-	Out  string   // image directory to make
-	Name string   // empty: smartos- and the platform's stamp
-	Args []string // boot properties for every boot of it, NAME=VALUE
+	From string   // platform directory, or a tar file of it, optionally gzipped
+	Out  string   // output image directory
+	Name string   // default: "smartos-" and the platform's build stamp
+	Args []string // boot properties, as NAME=VALUE
 }
 
-// parts are a platform's files that a boot needs, by the path that the kernel
-// knows them by, and their roles.
+// platformParts lists the platform files needed to boot, by the path that the kernel
+// expects, with their roles.
 var parts = []struct {
 	path, role string
 	needed     bool
@@ -40,12 +40,12 @@ var parts = []struct {
 	{"i86pc/amd64/boot_archive.hash", "hash", false, 1 << 10},
 }
 
-// ImportPlatform makes an image directory of a SmartOS platform. The boot
-// archive must be what its hash says; that shows damage, and proves nothing.
+// ImportPlatform creates an image directory from a SmartOS platform. The boot archive
+// must match its hash file, which detects corruption but does not prove authenticity.
 func ImportPlatform(p Platform) (api.Image, error) {
 	none := api.Image{}
 	if _, err := os.Lstat(filepath.Join(p.Out, manifestName)); !errors.Is(err, fs.ErrNotExist) {
-		return none, fmt.Errorf("%s holds an image already: name another directory", p.Out)
+		return none, fmt.Errorf("%s already contains an image: choose another directory", p.Out)
 	}
 	blobs, err := OpenBlobs(filepath.Join(p.Out, blobsName))
 	if err != nil {
@@ -68,14 +68,14 @@ func ImportPlatform(p Platform) (api.Image, error) {
 	for _, part := range parts {
 		f, ok := in.found[part.role]
 		if !ok && part.needed {
-			return none, fmt.Errorf("%s is not a SmartOS platform: it holds no %s", p.From, part.path)
+			return none, fmt.Errorf("%s is not a SmartOS platform: it has no %s", p.From, part.path)
 		}
 		if ok {
 			v.Files = append(v.Files, f)
 		}
 	}
 	if in.hash != "" && in.hash != in.archive {
-		return none, fmt.Errorf("%s is damaged: SHA-1 of its boot archive is %s, and boot_archive.hash says %s", p.From, in.archive, in.hash)
+		return none, fmt.Errorf("%s is damaged: the SHA-1 of its boot archive is %s, but boot_archive.hash contains %s", p.From, in.archive, in.hash)
 	}
 	if p.Name == "" {
 		p.Name = platformName(p.From, in.top)
@@ -83,7 +83,8 @@ func ImportPlatform(p Platform) (api.Image, error) {
 	return writeDir(p.Out, api.Image{Name: p.Name, Kind: api.SmartOSImage, Variants: []api.ImageVariant{v}})
 }
 
-// platformName finds the stamp, 20190228T233723Z, in one of the names.
+// platformName derives an image name from a build stamp, such as 20190228T233723Z, in
+// either path.
 func platformName(from, top string) string {
 	for _, s := range []string{top, filepath.Base(from)} {
 		for _, w := range strings.FieldsFunc(s, func(r rune) bool { return r == '-' || r == '.' || r == '/' }) {
@@ -95,15 +96,16 @@ func platformName(from, top string) string {
 	return "smartos"
 }
 
-// A platform is one that is being read.
+// A platformImporter holds the state of one import.
 type platform struct {
 	blobs         *Blobs
 	found         map[string]api.ImageFile // by role
-	top           string                   // what stands before i86pc/
-	hash, archive string                   // of the boot archive: as said, as it is
+	top           string                   // path prefix before i86pc/
+	hash, archive string                   // expected and actual SHA-1 of the boot archive
 }
 
-// want tells which part a path is, wherever the platform begins in it.
+// matchPart returns the index in platformParts that a path matches, and the path's
+// prefix.
 func want(name string) (part int, top string, ok bool) {
 	name = path.Clean("/" + name)[1:]
 	for i, p := range parts {
@@ -127,7 +129,7 @@ func (in *platform) readTree(tree fs.FS) error {
 			return nil
 		}
 		if !d.Type().IsRegular() {
-			return fmt.Errorf("%s is not a plain file", name)
+			return fmt.Errorf("%s is not a regular file", name)
 		}
 		f, err := tree.Open(name)
 		if err != nil {
@@ -160,14 +162,14 @@ func (in *platform) readTar(file string) error {
 		case err == io.EOF:
 			return nil
 		case err != nil:
-			return fmt.Errorf("it is neither a directory nor a whole tar file: %w", err)
+			return fmt.Errorf("not a directory or a complete tar file: %w", err)
 		}
 		i, top, ok := want(h.Name)
 		if !ok || h.Typeflag == tar.TypeDir {
 			continue
 		}
 		if h.Typeflag != tar.TypeReg {
-			return fmt.Errorf("%s is not a plain file", h.Name)
+			return fmt.Errorf("%s is not a regular file", h.Name)
 		}
 		if err := in.take(i, top, t); err != nil {
 			return err
@@ -175,11 +177,11 @@ func (in *platform) readTar(file string) error {
 	}
 }
 
-// take keeps one part.
+// storePart validates and stores one platform file.
 func (in *platform) take(i int, top string, r io.Reader) error {
 	p := parts[i]
 	if _, twice := in.found[p.role]; twice {
-		return fmt.Errorf("it holds %s twice: name one platform", p.path)
+		return fmt.Errorf("it contains %s twice: specify a single platform", p.path)
 	}
 	in.top = top
 	tmp, err := os.CreateTemp(in.blobs.dir, partial)
@@ -220,7 +222,7 @@ func (in *platform) take(i int, top string, r io.Reader) error {
 	return in.blobs.Put(digest, n, tmp)
 }
 
-// first keeps the first bytes of what is written.
+// prefixWriter retains the first n bytes written to it.
 type first struct {
 	b *bytes.Buffer
 	n int

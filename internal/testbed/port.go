@@ -1,7 +1,7 @@
-// Package testbed is what tests of several packages need of the machine that they
-// share: a port that stays theirs, a PostgreSQL of their own.
+// Package testbed provides shared test resources: reserved ports and a private
+// PostgreSQL server.
 //
-// It must never know muster, and no program that is shipped links it.
+// It must not import other muster packages, and no released program links it.
 package testbed
 
 import (
@@ -9,13 +9,12 @@ import (
 	"syscall"
 )
 
-// Port is a TCP port that the kernel gives to nobody else while this process lives.
-// Connections to it are refused until a server is told to listen there, of this
-// process or another, and again when that has ended. A port that was listened at and
-// closed is not that: the next test that asks for any may get it.
+// Port reserves a TCP port for the lifetime of this process. Connections are refused
+// unless a server, in any process, listens on it. Unlike a port that was opened and
+// closed, it is never assigned to another test that asks for a free port.
 //
-// It is held by a socket that is bound and never listens, which Linux lets a listener
-// join when both have SO_REUSEADDR (socket(7)). It panics when there is no port.
+// The reservation is a bound socket that never listens. Linux allows a listener on the
+// same port if both set SO_REUSEADDR (socket(7)). Port panics if no port is available.
 func Port() int {
 	port, err := reserve(syscall.AF_INET6, &syscall.SockaddrInet6{})
 	if err != nil {
@@ -27,7 +26,7 @@ func Port() int {
 	return port
 }
 
-// Address is a Port of 127.0.0.1.
+// Address returns 127.0.0.1 with a port reserved by Port.
 func Address() string { return fmt.Sprintf("127.0.0.1:%d", Port()) }
 
 func reserve(family int, anywhere syscall.Sockaddr) (port int, err error) {

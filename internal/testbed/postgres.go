@@ -13,17 +13,16 @@ import (
 	"syscall"
 	"time"
 
-	_ "github.com/jackc/pgx/v5/stdlib" // the driver "pgx"
+	_ "github.com/jackc/pgx/v5/stdlib" // registers the "pgx" driver
 )
 
-// ErrNoPostgres is the only reason to skip a test that needs one: a server that is
-// installed and does not start must not pass for that.
-var ErrNoPostgres = errors.New("PostgreSQL is not installed (package postgresql): its half of the suite is skipped")
+// ErrNoPostgres is returned if PostgreSQL is not installed. It is the only error that
+// justifies skipping a test; a server that fails to start must fail the test.
+var ErrNoPostgres = errors.New("PostgreSQL is not installed (package postgresql); skipping the PostgreSQL tests")
 
-// A Postgres is a private server on loopback that trusts everybody, and keeps nothing
-// through a crash.
+// A Postgres is a private server on loopback, without authentication or crash safety.
 type Postgres struct {
-	Admin *sql.DB // to make databases with
+	Admin *sql.DB // for creating databases
 
 	port   int
 	dir    string
@@ -31,8 +30,8 @@ type Postgres struct {
 	ended  chan struct{}
 }
 
-// StartPostgres returns when the server answers. It ends with Stop, or with this
-// process.
+// StartPostgres starts a server and waits until it responds. The server runs until Stop
+// is called or this process exits.
 func StartPostgres() (*Postgres, error) {
 	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(installed) == 0 {
@@ -50,15 +49,15 @@ func StartPostgres() (*Postgres, error) {
 	return p, nil
 }
 
-// URL is the address of one of its databases.
+// URL returns the connection URL of a database.
 func (p *Postgres) URL(database string) string {
 	return fmt.Sprintf("postgres://muster@127.0.0.1:%d/%s?sslmode=disable", p.port, database)
 }
 
-// Stop ends the server, and removes its files.
+// Stop stops the server and removes its files.
 func (p *Postgres) Stop() {
 	if p.server != nil {
-		_ = p.server.Signal(syscall.SIGQUIT) // it may have ended by itself
+		_ = p.server.Signal(syscall.SIGQUIT) // it may have exited already
 		<-p.ended
 	}
 	os.RemoveAll(p.dir)
@@ -96,7 +95,7 @@ func (p *Postgres) start(bin string) error {
 		}
 		select {
 		case <-p.ended:
-			return fmt.Errorf("it has ended: %s", &said)
+			return fmt.Errorf("server exited: %s", &said)
 		case <-tooLong:
 			return err
 		case <-time.After(50 * time.Millisecond):
@@ -104,8 +103,9 @@ func (p *Postgres) start(bin string) error {
 	}
 }
 
-// unprivileged hands a directory to the user whom root has the server run as, since it
-// refuses to be root. Anybody else runs it as themselves: nil.
+// serverCredential returns the user to run the server as, or nil for the current user.
+// PostgreSQL refuses to run as root, so for root it returns the postgres user and makes
+// it the owner of dir.
 func unprivileged(dir string) (*syscall.Credential, error) {
 	if os.Geteuid() != 0 {
 		return nil, nil

@@ -1,13 +1,11 @@
-// Package amqp speaks the subset of AMQP 0-9-1 that the boot bus needs, as
-// values: bytes in, frames, methods and events out, and the other way round.
-// Both directions are here, because the booter is a server and the host on a
-// machine a client.
+// Package amqp implements the subset of AMQP 0-9-1 that the boot bus needs. It converts
+// between bytes and frames, methods and events. It supports both directions, because
+// the booter is a server and the agent is a client.
 //
-// It must never panic, whatever the bytes, and never hold more memory than its
-// limits say: what it reads comes from a network segment that nobody trusts.
-// It does no I/O, reads no clock and starts no goroutine.
+// Its input comes from an untrusted network, so it must never panic or exceed its
+// memory limits. It does no I/O, reads no clock and starts no goroutines.
 //
-// Section numbers in comments are those of the AMQP 0-9-1 specification.
+// Section numbers in comments refer to the AMQP 0-9-1 specification.
 package amqp
 
 import (
@@ -15,7 +13,7 @@ import (
 	"fmt"
 )
 
-// Header opens a connection (section 4.2.2).
+// Header is the protocol header that opens a connection (section 4.2.2).
 const Header = "AMQP\x00\x00\x09\x01"
 
 // Frame types (section 4.2.3).
@@ -31,12 +29,12 @@ const (
 	frameOverhead = 8 // type, channel, size, end
 )
 
-// FrameMax is the frame size that we negotiate, in bytes. Stock agents fill a
-// body payload up to this size, so that the frame around it is 8 bytes larger:
-// such frames are accepted, as RabbitMQ does.
+// FrameMax is the negotiated frame size, in bytes. Stock agents fill a body payload to
+// this size, which makes the frame 8 bytes larger. Like RabbitMQ, this package accepts
+// such frames.
 const FrameMax = 131072
 
-// minFrameMax is what every peer must accept (section 4.2.3).
+// minFrameMax is the frame size that every peer must accept (section 4.2.3).
 const minFrameMax = 4096
 
 // Reply codes (section 1.2 of the generated reference).
@@ -59,8 +57,8 @@ const (
 	InternalError      = 541
 )
 
-// An Error ends a channel or a connection; Class and Method name the method
-// that caused it, when one did.
+// An Error closes a channel or a connection. Class and Method identify the method that
+// caused it, if any.
 type Error struct {
 	Code   uint16
 	Text   string
@@ -72,8 +70,8 @@ type Error struct {
 
 func (e *Error) Error() string { return fmt.Sprintf("AMQP %d: %s", e.Code, e.Text) }
 
-// Soft tells whether the error closes only the channel (section 1.2: codes 3xx
-// and 403 to 406, but for 320).
+// Soft reports whether the error closes only the channel (section 1.2: codes 3xx except
+// 320, and 403 to 406).
 func (e *Error) Soft() bool {
 	if e.Hard {
 		return false
@@ -89,15 +87,15 @@ func errorf(code uint16, format string, args ...any) *Error {
 	return &Error{Code: code, Text: fmt.Sprintf(format, args...)}
 }
 
-// A Frame is the unit of transport. Payload may alias the buffer it was read
-// from: it is good until the next call to the Splitter.
+// A Frame is the unit of transport. Payload may alias the read buffer and is valid
+// until the next call to the Splitter.
 type Frame struct {
 	Type    uint8
 	Channel uint16
 	Payload []byte
 }
 
-// AppendFrame writes f at the end of dst.
+// AppendFrame appends the encoding of f to dst.
 func AppendFrame(dst []byte, f Frame) []byte {
 	dst = append(dst, f.Type)
 	dst = binary.BigEndian.AppendUint16(dst, f.Channel)
@@ -106,9 +104,9 @@ func AppendFrame(dst []byte, f Frame) []byte {
 	return append(dst, frameEnd)
 }
 
-// ParseFrame reads the frame at the start of b and returns how long it is. A
-// length of 0 without an error means that more bytes are needed. A payload
-// larger than max is an error, known from the first seven bytes on.
+// ParseFrame parses the frame at the start of b and returns its length. A length of 0
+// with a nil error means that more bytes are needed. A payload larger than max is an
+// error, detected from the first seven bytes.
 func ParseFrame(b []byte, max int) (Frame, int, error) {
 	if len(b) < 7 {
 		return Frame{}, 0, nil
@@ -118,32 +116,32 @@ func ParseFrame(b []byte, max int) (Frame, int, error) {
 	switch f.Type {
 	case FrameMethod, FrameHeader, FrameBody, FrameHeartbeat:
 	default:
-		return Frame{}, 0, errorf(FrameError, "frame type %d", f.Type)
+		return Frame{}, 0, errorf(FrameError, "unknown frame type %d", f.Type)
 	}
 	if uint64(size) > uint64(max) {
-		return Frame{}, 0, errorf(FrameError, "a frame of %d bytes where at most %d are agreed", size, max)
+		return Frame{}, 0, errorf(FrameError, "frame of %d bytes exceeds the negotiated maximum of %d", size, max)
 	}
 	n := int(size) + frameOverhead
 	if len(b) < n {
 		return Frame{}, 0, nil
 	}
 	if b[n-1] != frameEnd {
-		return Frame{}, 0, errorf(FrameError, "a frame does not end in 0xce")
+		return Frame{}, 0, errorf(FrameError, "frame does not end in 0xce")
 	}
 	f.Payload = b[7 : n-1 : n-1]
 	return f, n, nil
 }
 
-// A Splitter cuts a stream of bytes into frames. It holds at most one
-// incomplete frame and what was pushed after it. The zero value expects frames
-// of up to FrameMax bytes of payload.
+// A Splitter splits a byte stream into frames. It buffers at most one incomplete frame
+// plus the data pushed after it. The zero value accepts payloads of up to FrameMax
+// bytes.
 type Splitter struct {
-	Max int // largest payload; 0: FrameMax
+	Max int // maximum payload size; 0 means FrameMax
 	buf []byte
 	off int
 }
 
-// Push adds bytes from the stream. Frames returned before become invalid.
+// Push adds bytes from the stream. It invalidates previously returned frames.
 func (s *Splitter) Push(b []byte) {
 	switch {
 	case s.off == len(s.buf):
@@ -152,7 +150,7 @@ func (s *Splitter) Push(b []byte) {
 		s.buf, s.off = s.buf[:copy(s.buf, s.buf[s.off:])], 0
 	}
 	if cap(s.buf) > 2*frameOverhead+4096 && len(s.buf)+len(b) < 1024 {
-		s.buf = append([]byte(nil), s.buf...) // a large frame is gone: let its memory go too
+		s.buf = append([]byte(nil), s.buf...) // release the memory of an earlier large frame
 	}
 	s.buf = append(s.buf, b...)
 }
@@ -171,8 +169,8 @@ func (s *Splitter) Next() (Frame, bool, error) {
 	return f, true, nil
 }
 
-// Buffered is how many bytes wait for the rest of their frame.
+// Buffered returns the number of bytes not yet returned in a frame.
 func (s *Splitter) Buffered() int { return len(s.buf) - s.off }
 
-// AppendHeartbeat writes a heartbeat frame (section 4.2.7).
+// AppendHeartbeat appends a heartbeat frame (section 4.2.7).
 func AppendHeartbeat(dst []byte) []byte { return AppendFrame(dst, Frame{Type: FrameHeartbeat}) }

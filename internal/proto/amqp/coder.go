@@ -5,12 +5,11 @@ import (
 	"math"
 )
 
-// A coder reads or writes the fields of a method, so that each method is
-// described once and cannot be read otherwise than it is written. It accepts
-// exactly one spelling of each value: what was read is written back byte for
-// byte.
+// A coder encodes or decodes the fields of a method, so that one description serves
+// both directions. It accepts exactly one encoding of each value, so a decoded value
+// re-encodes to the same bytes.
 type coder struct {
-	b       []byte // reading: what is left; writing: what was written
+	b       []byte // remaining input when decoding; output when encoding
 	writing bool
 	err     *Error
 }
@@ -22,10 +21,10 @@ func (c *coder) fail(what string) {
 	c.b = nil
 }
 
-// take returns the next n bytes, or nil after the end.
+// readBytes returns the next n bytes, or nil if the input is too short.
 func (c *coder) take(n int) []byte {
 	if c.err != nil || n < 0 || len(c.b) < n {
-		c.fail("a field goes beyond the end of its frame")
+		c.fail("field extends past the end of the frame")
 		return nil
 	}
 	v := c.b[:n]
@@ -65,7 +64,8 @@ func (c *coder) longlong(v *uint64) {
 	}
 }
 
-// shortstr is cut at 255 bytes when written; callers check names before.
+// shortstr codes a short string. Encoding truncates to 255 bytes, so callers must
+// validate names first.
 func (c *coder) shortstr(v *string) {
 	if c.writing {
 		s := *v
@@ -88,14 +88,14 @@ func (c *coder) longstr(v *string) {
 		return
 	}
 	if uint64(n) > uint64(len(c.b)) {
-		c.fail("a string goes beyond the end of its frame")
+		c.fail("string extends past the end of the frame")
 		return
 	}
 	*v = string(c.take(int(n)))
 }
 
-// bits packs up to eight flags into an octet, the first in the lowest bit
-// (section 4.2.5.2). A flag that nobody defined must be zero.
+// bits packs up to eight flags into an octet, starting at the lowest bit (section
+// 4.2.5.2). Undefined bits must be zero.
 func (c *coder) bits(flags ...*bool) {
 	var o uint8
 	for i, f := range flags {
@@ -112,8 +112,7 @@ func (c *coder) bits(flags ...*bool) {
 	}
 }
 
-// A Field is one entry of a table; a Table keeps the order in which its fields
-// came, and repeated names too.
+// A Field is one entry of a Table. Tables preserve field order and duplicate names.
 type Field struct {
 	Name  string
 	Value any
@@ -130,7 +129,7 @@ type Decimal struct {
 	Value uint32
 }
 
-// A Timestamp counts seconds since 1970.
+// A Timestamp is a Unix time in seconds.
 type Timestamp uint64
 
 // Get returns the string field of that name, or "".
@@ -143,7 +142,7 @@ func (t Table) Get(name string) string {
 	return ""
 }
 
-// size is roughly how many bytes a table takes in memory.
+// memorySize returns the approximate number of bytes that the table occupies in memory.
 func (t Table) size() int {
 	n := 64 * cap(t)
 	for _, f := range t {
@@ -170,7 +169,7 @@ func valueSize(v any) int {
 	return 16
 }
 
-// maxDepth bounds tables within tables.
+// maxDepth limits the nesting of tables.
 const maxDepth = 8
 
 func (c *coder) table(t *Table) { c.tableAt(t, maxDepth) }
@@ -185,25 +184,25 @@ func (c *coder) tableAt(t *Table, depth int) {
 	c.within(func(in *coder) { in.tableBody(t, depth) })
 }
 
-// open leaves room for a length that shut fills in.
+// beginLength reserves space for a length prefix, which endLength fills in.
 func (c *coder) open() int {
 	c.b = append(c.b, 0, 0, 0, 0)
 	return len(c.b)
 }
 
 func (c *coder) shut(start int) {
-	if c.err != nil { // too deep to be written: nothing is
+	if c.err != nil { // nested too deeply; the output was discarded
 		return
 	}
 	binary.BigEndian.PutUint32(c.b[start-4:], uint32(len(c.b)-start))
 }
 
-// within reads a length and hands on exactly that many bytes.
+// readDelimited reads a length prefix and passes exactly that many bytes to read.
 func (c *coder) within(read func(*coder)) {
 	var n uint32
 	c.long(&n)
 	if uint64(n) > uint64(len(c.b)) {
-		c.fail("a table goes beyond the end of its frame")
+		c.fail("table extends past the end of the frame")
 		return
 	}
 	in := coder{b: c.take(int(n))}
@@ -213,7 +212,7 @@ func (c *coder) within(read func(*coder)) {
 	}
 }
 
-// tableBody is a table without its length: what AMQPLAIN sends as its response.
+// tableBody codes a table without its length prefix, as in an AMQPLAIN response.
 func (c *coder) tableBody(t *Table, depth int) {
 	if c.writing {
 		for _, f := range *t {
@@ -233,7 +232,7 @@ func (c *coder) tableBody(t *Table, depth int) {
 
 func (c *coder) value(v *any, depth int) {
 	if depth == 0 {
-		c.fail("tables are nested too deep")
+		c.fail("tables are nested too deeply")
 		return
 	}
 	if c.writing {
@@ -302,7 +301,7 @@ func (c *coder) readValue(kind uint8, depth int) any {
 		})
 		return a
 	}
-	c.fail("a table field of an unknown type")
+	c.fail("unknown table field type")
 	return nil
 }
 
@@ -349,6 +348,6 @@ func (c *coder) writeValue(v any, depth int) {
 		}
 		c.shut(start)
 	default:
-		c.err = errorf(InternalError, "a table cannot hold a %T", v)
+		c.err = errorf(InternalError, "unsupported table value type %T", v)
 	}
 }

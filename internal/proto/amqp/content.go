@@ -18,7 +18,7 @@ const (
 	HasClusterID       = 1 << 2
 )
 
-// Properties describe a message. Only the fields whose flag is set are there.
+// Properties describes a message. A field is present only if its flag is set.
 type Properties struct {
 	Flags           uint16
 	ContentType     string
@@ -37,8 +37,8 @@ type Properties struct {
 	ClusterID       string
 }
 
-// JSON are the properties that every message on the boot bus carries. Without
-// the content type a stock agent ignores what it gets.
+// JSON holds the properties of every message on the boot bus. Stock agents ignore
+// messages without this content type.
 var JSON = Properties{Flags: HasContentType, ContentType: "application/json"}
 
 // A ContentHeader precedes a message's body.
@@ -55,10 +55,10 @@ func (h *ContentHeader) fields(c *coder) {
 	c.longlong(&h.Size)
 	c.short(&h.Flags)
 	if weight != 0 {
-		c.fail("a content header with a weight")
+		c.fail("content header has a nonzero weight")
 	}
 	if h.Flags&3 != 0 {
-		c.fail("a content header with undefined properties")
+		c.fail("content header has undefined property flags")
 	}
 	on := func(flag uint16, f func()) {
 		if h.Flags&flag != 0 {
@@ -81,13 +81,13 @@ func (h *ContentHeader) fields(c *coder) {
 	on(HasClusterID, func() { c.shortstr(&h.ClusterID) })
 }
 
-// ParseHeader reads the payload of a content header frame.
+// ParseHeader parses the payload of a content header frame.
 func ParseHeader(payload []byte) (ContentHeader, error) {
 	c := coder{b: payload}
 	var h ContentHeader
 	h.fields(&c)
 	if c.err == nil && len(c.b) > 0 {
-		c.fail("bytes after the last property")
+		c.fail("trailing bytes after the last property")
 	}
 	if c.err != nil {
 		return ContentHeader{}, c.err
@@ -95,8 +95,8 @@ func ParseHeader(payload []byte) (ContentHeader, error) {
 	return h, nil
 }
 
-// AppendContent writes a message's header and body frames, none of them larger
-// than frameMax bytes in all.
+// AppendContent appends a message's header and body frames. No frame exceeds frameMax
+// bytes, including overhead.
 func AppendContent(dst []byte, channel uint16, p Properties, body []byte, frameMax int) []byte {
 	c := coder{b: make([]byte, 0, 64), writing: true}
 	h := ContentHeader{Class: basic >> 16, Size: uint64(len(body)), Properties: p}
@@ -110,7 +110,7 @@ func AppendContent(dst []byte, channel uint16, p Properties, body []byte, frameM
 	return dst
 }
 
-// A Message is what is published and delivered.
+// A Message is a published or delivered message.
 type Message struct {
 	Exchange string
 	Key      string // routing key
@@ -118,44 +118,44 @@ type Message struct {
 	Body []byte
 }
 
-// An Assembly puts a message together from the frames of one channel. The zero
-// value expects a publish or deliver method.
+// An Assembly reassembles a message from the frames of one channel. The zero value
+// expects a publish or deliver method.
 type Assembly struct {
 	msg     Message
 	left    uint64
-	table   int   // bytes that the headers take in memory
-	stage   uint8 // 0 idle, 1 wants the header, 2 wants body
-	Discard bool  // of a message that was refused: count it, keep nothing
+	table   int   // memory used by the headers, in bytes
+	stage   uint8 // 0: idle, 1: awaiting the header, 2: awaiting the body
+	Discard bool  // the message was rejected; count its bytes but do not store them
 }
 
-// Begin starts a message; a message before it must be complete.
+// Begin starts a message. The previous message must be complete.
 func (a *Assembly) Begin(exchange, key string) error {
 	if a.stage != 0 {
-		return errorf(UnexpectedFrame, "a method in the middle of a message")
+		return errorf(UnexpectedFrame, "method frame in the middle of a message")
 	}
 	*a = Assembly{msg: Message{Exchange: exchange, Key: key}, stage: 1}
 	return nil
 }
 
-// Busy tells whether a message is incomplete.
+// Busy reports whether a message is incomplete.
 func (a *Assembly) Busy() bool { return a.stage != 0 }
 
-// Buffered is how many bytes are held: the body, and the table of headers, which
-// takes many times the memory that it took on the wire.
+// Buffered returns the memory used by the body and the header table, in bytes. A
+// decoded table can be many times larger than its encoding.
 func (a *Assembly) Buffered() int { return cap(a.msg.Body) + a.table }
 
-// Header takes the content header. A body larger than max is 311; its frames
-// must still be handed in, and are dropped.
+// Header processes the content header. A body larger than max is error 311; the caller
+// must still pass in its frames, which are discarded.
 func (a *Assembly) Header(payload []byte, max int) (done bool, err error) {
 	if a.stage != 1 {
-		return false, errorf(UnexpectedFrame, "a content header without a method")
+		return false, errorf(UnexpectedFrame, "content header without a preceding method")
 	}
 	h, err := ParseHeader(payload)
 	if err != nil {
 		return false, err
 	}
 	if h.Class != basic>>16 {
-		return false, errorf(FrameError, "a content header of class %d", h.Class)
+		return false, errorf(FrameError, "content header has unexpected class %d", h.Class)
 	}
 	a.msg.Properties, a.left, a.stage, a.table = h.Properties, h.Size, 2, h.Headers.size()
 	if h.Size > uint64(max) {
@@ -165,13 +165,13 @@ func (a *Assembly) Header(payload []byte, max int) (done bool, err error) {
 	return a.left == 0, err
 }
 
-// Body takes a body frame.
+// Body processes a body frame.
 func (a *Assembly) Body(payload []byte) (done bool, err error) {
 	if a.stage != 2 || a.left == 0 {
-		return false, errorf(UnexpectedFrame, "a body frame without a content header")
+		return false, errorf(UnexpectedFrame, "body frame without a content header")
 	}
 	if uint64(len(payload)) > a.left {
-		return false, errorf(FrameError, "more body than the header said")
+		return false, errorf(FrameError, "body is longer than the header declared")
 	}
 	a.left -= uint64(len(payload))
 	if !a.Discard {
@@ -180,7 +180,7 @@ func (a *Assembly) Body(payload []byte) (done bool, err error) {
 	return a.left == 0, nil
 }
 
-// Take returns the complete message and is ready for the next; false when the
+// Take returns the complete message and resets the Assembly. It returns false if the
 // message was discarded.
 func (a *Assembly) Take() (Message, bool) {
 	m, kept := a.msg, !a.Discard

@@ -1,18 +1,18 @@
 package amqp
 
-// A Method is a command of the protocol, one struct each below. Reserved
-// fields are kept as they came, so that reading and writing agree.
+// A Method is a protocol command; each has its own struct type. Reserved fields are
+// preserved, so that decoding and encoding round-trip.
 type Method interface {
 	id() uint32 // class in the upper half
 	fields(*coder)
 }
 
-// ClassMethod returns a method's two numbers.
+// ClassMethod returns the class ID and method ID of m.
 func ClassMethod(m Method) (class, method uint16) {
 	return uint16(m.id() >> 16), uint16(m.id())
 }
 
-// AppendMethod writes m as a frame on a channel.
+// AppendMethod appends m as a frame on a channel.
 func AppendMethod(dst []byte, channel uint16, m Method) []byte {
 	c := coder{b: make([]byte, 0, 64), writing: true}
 	id := m.id()
@@ -21,8 +21,8 @@ func AppendMethod(dst []byte, channel uint16, m Method) []byte {
 	return AppendFrame(dst, Frame{Type: FrameMethod, Channel: channel, Payload: c.b})
 }
 
-// ParseMethod reads the payload of a method frame. Its errors are *Error:
-// 540 for a method outside the subset, 502 for one that is malformed.
+// ParseMethod parses the payload of a method frame. Errors have type *Error, with code
+// 540 for an unsupported method and 502 for a malformed one.
 func ParseMethod(payload []byte) (Method, error) {
 	c := coder{b: payload}
 	var id uint32
@@ -32,11 +32,11 @@ func ParseMethod(payload []byte) (Method, error) {
 	}
 	m := newMethod(id)
 	if m == nil {
-		return nil, &Error{Code: NotImplemented, Text: "method is not part of the boot bus", Class: uint16(id >> 16), Method: uint16(id)}
+		return nil, &Error{Code: NotImplemented, Text: "method is not supported by the boot bus", Class: uint16(id >> 16), Method: uint16(id)}
 	}
 	m.fields(&c)
 	if c.err == nil && len(c.b) > 0 {
-		c.fail("bytes after the last field")
+		c.fail("trailing bytes after the last field")
 	}
 	if c.err != nil {
 		c.err.Class, c.err.Method = ClassMethod(m)

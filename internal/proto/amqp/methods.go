@@ -4,7 +4,7 @@ package amqp
 type ConnectionStart struct {
 	Major, Minor uint8
 	Properties   Table
-	Mechanisms   string // separated by blanks
+	Mechanisms   string // space-separated
 	Locales      string
 }
 
@@ -33,7 +33,7 @@ func (m *ConnectionStartOK) fields(c *coder) {
 	c.shortstr(&m.Locale)
 }
 
-// ConnectionTune proposes limits; 0 is "no limit", heartbeats in seconds.
+// ConnectionTune proposes limits, where 0 means no limit. Heartbeat is in seconds.
 type ConnectionTune struct {
 	ChannelMax uint16
 	FrameMax   uint32
@@ -47,7 +47,7 @@ func (m *ConnectionTune) fields(c *coder) {
 	c.short(&m.Heartbeat)
 }
 
-// ConnectionTuneOK settles them.
+// ConnectionTuneOK carries the limits that the client accepts.
 type ConnectionTuneOK ConnectionTune
 
 func (*ConnectionTuneOK) id() uint32        { return connection | 31 }
@@ -73,7 +73,8 @@ type ConnectionOpenOK struct{ Reserved string }
 func (*ConnectionOpenOK) id() uint32        { return connection | 41 }
 func (m *ConnectionOpenOK) fields(c *coder) { c.shortstr(&m.Reserved) }
 
-// ConnectionClose says why; class and method name the offender.
+// ConnectionClose closes the connection with a reason. Class and Method identify the
+// method that caused it.
 type ConnectionClose struct {
 	Code          uint16
 	Text          string
@@ -88,7 +89,7 @@ func (m *ConnectionClose) fields(c *coder) {
 	c.short(&m.Method)
 }
 
-// ConnectionCloseOK agrees.
+// ConnectionCloseOK confirms ConnectionClose.
 type ConnectionCloseOK struct{}
 
 func (*ConnectionCloseOK) id() uint32    { return connection | 51 }
@@ -100,7 +101,7 @@ type ChannelOpen struct{ Reserved string }
 func (*ChannelOpen) id() uint32        { return channel | 10 }
 func (m *ChannelOpen) fields(c *coder) { c.shortstr(&m.Reserved) }
 
-// ChannelOpenOK agrees.
+// ChannelOpenOK confirms ChannelOpen.
 type ChannelOpenOK struct{ Reserved string }
 
 func (*ChannelOpenOK) id() uint32        { return channel | 11 }
@@ -112,25 +113,25 @@ type ChannelFlow struct{ Active bool }
 func (*ChannelFlow) id() uint32        { return channel | 20 }
 func (m *ChannelFlow) fields(c *coder) { c.bits(&m.Active) }
 
-// ChannelFlowOK agrees.
+// ChannelFlowOK confirms ChannelFlow.
 type ChannelFlowOK struct{ Active bool }
 
 func (*ChannelFlowOK) id() uint32        { return channel | 21 }
 func (m *ChannelFlowOK) fields(c *coder) { c.bits(&m.Active) }
 
-// ChannelClose says why.
+// ChannelClose closes a channel with a reason.
 type ChannelClose ConnectionClose
 
 func (*ChannelClose) id() uint32        { return channel | 40 }
 func (m *ChannelClose) fields(c *coder) { (*ConnectionClose)(m).fields(c) }
 
-// ChannelCloseOK agrees.
+// ChannelCloseOK confirms ChannelClose.
 type ChannelCloseOK struct{}
 
 func (*ChannelCloseOK) id() uint32    { return channel | 41 }
 func (*ChannelCloseOK) fields(*coder) {}
 
-// ExchangeDeclare names an exchange.
+// ExchangeDeclare creates an exchange or checks that it exists.
 type ExchangeDeclare struct {
 	Reserved                                       uint16
 	Exchange, Type                                 string
@@ -147,13 +148,14 @@ func (m *ExchangeDeclare) fields(c *coder) {
 	c.table(&m.Arguments)
 }
 
-// ExchangeDeclareOK agrees.
+// ExchangeDeclareOK confirms ExchangeDeclare.
 type ExchangeDeclareOK struct{}
 
 func (*ExchangeDeclareOK) id() uint32    { return exchange | 11 }
 func (*ExchangeDeclareOK) fields(*coder) {}
 
-// QueueDeclare names a queue; an empty name asks the server for one.
+// QueueDeclare creates a queue or checks that it exists. If the name is empty, the
+// server generates one.
 type QueueDeclare struct {
 	Reserved                                        uint16
 	Queue                                           string
@@ -169,7 +171,7 @@ func (m *QueueDeclare) fields(c *coder) {
 	c.table(&m.Arguments)
 }
 
-// QueueDeclareOK tells the queue's name and fill.
+// QueueDeclareOK returns the queue's name and its message and consumer counts.
 type QueueDeclareOK struct {
 	Queue               string
 	Messages, Consumers uint32
@@ -200,7 +202,7 @@ func (m *QueueBind) fields(c *coder) {
 	c.table(&m.Arguments)
 }
 
-// QueueBindOK agrees.
+// QueueBindOK confirms QueueBind.
 type QueueBindOK struct{}
 
 func (*QueueBindOK) id() uint32    { return queue | 21 }
@@ -220,7 +222,7 @@ func (m *QueuePurge) fields(c *coder) {
 	c.bits(&m.NoWait)
 }
 
-// QueuePurgeOK counts what was thrown away.
+// QueuePurgeOK returns the number of purged messages.
 type QueuePurgeOK struct{ Messages uint32 }
 
 func (*QueuePurgeOK) id() uint32        { return queue | 31 }
@@ -240,13 +242,13 @@ func (m *QueueDelete) fields(c *coder) {
 	c.bits(&m.IfUnused, &m.IfEmpty, &m.NoWait)
 }
 
-// QueueDeleteOK counts what was in it.
+// QueueDeleteOK returns the number of deleted messages.
 type QueueDeleteOK struct{ Messages uint32 }
 
 func (*QueueDeleteOK) id() uint32        { return queue | 41 }
 func (m *QueueDeleteOK) fields(c *coder) { c.long(&m.Messages) }
 
-// QueueUnbind undoes a binding.
+// QueueUnbind removes a binding.
 type QueueUnbind struct {
 	Reserved             uint16
 	Queue, Exchange, Key string
@@ -262,13 +264,13 @@ func (m *QueueUnbind) fields(c *coder) {
 	c.table(&m.Arguments)
 }
 
-// QueueUnbindOK agrees.
+// QueueUnbindOK confirms QueueUnbind.
 type QueueUnbindOK struct{}
 
 func (*QueueUnbindOK) id() uint32    { return queue | 51 }
 func (*QueueUnbindOK) fields(*coder) {}
 
-// BasicQos bounds how many deliveries may wait for their acknowledgement.
+// BasicQos limits the number of unacknowledged deliveries.
 type BasicQos struct {
 	PrefetchSize  uint32
 	PrefetchCount uint16
@@ -282,7 +284,7 @@ func (m *BasicQos) fields(c *coder) {
 	c.bits(&m.Global)
 }
 
-// BasicQosOK agrees.
+// BasicQosOK confirms BasicQos.
 type BasicQosOK struct{}
 
 func (*BasicQosOK) id() uint32    { return basic | 11 }
@@ -305,7 +307,7 @@ func (m *BasicConsume) fields(c *coder) {
 	c.table(&m.Arguments)
 }
 
-// BasicConsumeOK repeats or gives the consumer's tag.
+// BasicConsumeOK returns the consumer's tag.
 type BasicConsumeOK struct{ Tag string }
 
 func (*BasicConsumeOK) id() uint32        { return basic | 21 }
@@ -323,7 +325,7 @@ func (m *BasicCancel) fields(c *coder) {
 	c.bits(&m.NoWait)
 }
 
-// BasicCancelOK agrees.
+// BasicCancelOK confirms BasicCancel.
 type BasicCancelOK struct{ Tag string }
 
 func (*BasicCancelOK) id() uint32        { return basic | 31 }
@@ -373,7 +375,7 @@ func (m *BasicAck) fields(c *coder) {
 	c.bits(&m.Multiple)
 }
 
-// BasicReject refuses one delivery.
+// BasicReject rejects one delivery.
 type BasicReject struct {
 	DeliveryTag uint64
 	Requeue     bool
@@ -385,7 +387,7 @@ func (m *BasicReject) fields(c *coder) {
 	c.bits(&m.Requeue)
 }
 
-// BasicNack refuses one delivery, or all up to it (RabbitMQ's extension).
+// BasicNack rejects one delivery, or all up to it (a RabbitMQ extension).
 type BasicNack struct {
 	DeliveryTag       uint64
 	Multiple, Requeue bool

@@ -5,21 +5,21 @@ import (
 	"strings"
 )
 
-// A Policy is what a server allows on one connection. Zero limits are replaced
-// by the defaults below.
+// A Policy sets the limits and access checks of one connection. Zero limits take the
+// defaults.
 type Policy struct {
 	Product     string
 	Heartbeat   uint16 // seconds, proposed to the client
-	MaxBody     int    // bytes of one message from the client
+	MaxBody     int    // size of one client message, in bytes
 	MaxChannels int
 	MaxQueues   int
 	MaxBindings int
 	MaxTags     int // consumers
-	MaxWaiting  int // messages that wait in one queue
+	MaxWaiting  int // messages per queue
 	// Login checks a user's password.
 	Login func(user, password string) bool
-	// Declare decides on a new queue; nil allows it. Its *Error closes channel
-	// or connection, as the code says.
+	// Declare authorizes a new queue by returning nil. An error closes the channel or
+	// the connection, depending on its code.
 	Declare func(queue string) *Error
 }
 
@@ -49,20 +49,20 @@ func (p Policy) withDefaults() Policy {
 	return p
 }
 
-// Events tell what a client did. They are for the server's owner: nothing that
-// a client publishes ever reaches another client by itself.
+// Events report a client's actions to the caller. A Session never forwards a published
+// message to another client.
 type (
-	// Opened: the client has logged in.
+	// Opened reports that the client has logged in.
 	Opened struct{ User, Product string }
-	// Declared: a queue that was not there before.
+	// Declared reports a new queue.
 	Declared struct{ Queue string }
-	// Listening: a queue's bindings or consumers grew.
+	// Listening reports that a queue gained a binding or a consumer.
 	Listening struct{ Queue string }
-	// Published: a whole message.
+	// Published carries a complete message from the client.
 	Published struct{ Message }
-	// Rejected: a delivery was refused; it is not repeated.
+	// Rejected reports that the client rejected a delivery. It is not redelivered.
 	Rejected struct{ DeliveryTag uint64 }
-	// Closed: the connection is over. Err is nil when the client closed it.
+	// Closed reports the end of the connection. Err is nil if the client closed it.
 	Closed struct{ Err *Error }
 )
 
@@ -80,15 +80,15 @@ const (
 	done
 )
 
-// A Session is the server's end of one connection. Queues belong to it alone:
-// two clients that declare the same name have two queues. Deliveries are made
-// at most once: what a client does not acknowledge, or refuses, is not
-// repeated, because a script must never run twice.
+// A Session is the server side of one connection. Queues are private to a session: two
+// clients that declare the same name get separate queues. Delivery is at most once.
+// Unacknowledged or rejected messages are not redelivered, because a script must never
+// run twice.
 type Session struct {
 	policy    Policy
 	state     sessionState
 	split     Splitter
-	head      []byte // of the protocol header
+	head      []byte // protocol header bytes received so far
 	out       []byte
 	events    []Event
 	user      string
@@ -100,10 +100,10 @@ type Session struct {
 	queues    []*sessionQueue
 	bindings  int
 	tags      int
-	serial    int // of names that the server gives
+	serial    int // counter for server-generated names
 }
 
-// NewSession waits for a client's protocol header.
+// NewSession returns a Session that expects a client's protocol header.
 func NewSession(p Policy) *Session {
 	return &Session{
 		policy: p.withDefaults(), frameMax: FrameMax, split: Splitter{Max: FrameMax},
@@ -111,8 +111,8 @@ func NewSession(p Policy) *Session {
 	}
 }
 
-// Receive takes what came from the client, in pieces of any size, and returns
-// what it meant. What must be sent back is in Output.
+// Receive processes bytes from the client, in chunks of any size, and returns the
+// resulting events. Call Output for the response.
 func (s *Session) Receive(b []byte) []Event {
 	s.events = nil
 	if s.state == wantHeader {
@@ -125,7 +125,7 @@ func (s *Session) Receive(b []byte) []Event {
 		s.start()
 	}
 	for s.state != done && len(b) > 0 {
-		n := min(len(b), 4096) // so that a dead session buffers nothing more
+		n := min(len(b), 4096) // small steps, so that a closed session stops buffering
 		s.split.Push(b[:n])
 		b = b[n:]
 		s.frames()
@@ -148,20 +148,21 @@ func (s *Session) frames() {
 	}
 }
 
-// Output returns the bytes that must be sent to the client, once.
+// Output returns and clears the bytes to send to the client.
 func (s *Session) Output() []byte {
 	b := s.out
 	s.out = nil
 	return b
 }
 
-// Done tells that the connection can be closed once the output is sent.
+// Done reports whether the connection can be closed once the output is sent.
 func (s *Session) Done() bool { return s.state == done }
 
-// Ready tells that the client has logged in and not been closed.
+// Ready reports whether the client is logged in and the connection is open.
 func (s *Session) Ready() bool { return s.state == running }
 
-// Heartbeat is the agreed interval in seconds; 0: none.
+// Heartbeat returns the negotiated interval in seconds, or 0 if heartbeats are
+// disabled.
 func (s *Session) Heartbeat() uint16 { return s.heartbeat }
 
 // Beat appends a heartbeat to the output.
@@ -171,16 +172,16 @@ func (s *Session) Beat() {
 	}
 }
 
-// What a channel and a consumer take in memory at most, beside bodies, in bytes.
+// Upper bounds on the memory of a channel, a message and a consumer, in bytes,
+// excluding bodies.
 const (
 	channelCost = 512
-	messageCost = 4 << 10 // of properties, names and keys
+	messageCost = 4 << 10 // properties, names and keys
 	tagCost     = 512
 )
 
-// Buffered is how many bytes the session holds for the client: incomplete
-// frames, incomplete messages, messages that wait, and what channels and
-// consumers take.
+// Buffered returns the memory that the session uses for the client, in bytes:
+// incomplete frames and messages, queued messages, channels and consumers.
 func (s *Session) Buffered() int {
 	n := s.split.Buffered() + len(s.channels)*channelCost + s.tags*tagCost
 	for _, c := range s.channels {
@@ -197,7 +198,7 @@ func (s *Session) Buffered() int {
 
 func (s *Session) start() {
 	if string(s.head) != Header {
-		s.out = append(s.out, Header...) // section 4.2.2: say what would do, and close
+		s.out = append(s.out, Header...) // section 4.2.2: send the supported header, then close
 		s.end(errorf(FrameError, "not an AMQP 0-9-1 client"))
 		return
 	}
@@ -218,15 +219,15 @@ func (s *Session) end(err *Error) {
 	s.split, s.channels, s.queues, s.tags = Splitter{}, map[uint16]*sessionChannel{}, nil, 0
 }
 
-// Close ends the connection from our side, with a reason for the client.
+// Close closes the connection from the server side and sends the reason to the client.
 func (s *Session) Close(code uint16, text string) {
 	if s.state != done {
 		s.fail(0, &Error{Code: code, Text: text, Hard: true})
 	}
 }
 
-// fail closes what the error says: channel or connection. Of a connection it
-// is the end at once: nobody waits for close-ok.
+// fail closes the channel or the connection, depending on the error. A connection ends
+// immediately, without waiting for close-ok.
 func (s *Session) fail(channel uint16, err *Error) {
 	if c := s.channels[channel]; c != nil && err.Soft() && s.state == running {
 		s.drop(channel)
@@ -242,7 +243,7 @@ func (s *Session) frame(f Frame) error {
 	switch f.Type {
 	case FrameHeartbeat:
 		if f.Channel != 0 || len(f.Payload) != 0 {
-			return errorf(FrameError, "a heartbeat that carries something")
+			return errorf(FrameError, "heartbeat frame has a channel or a payload")
 		}
 		return nil
 	case FrameMethod:
@@ -283,7 +284,7 @@ func (s *Session) connectionMethod(m Method) error {
 			break
 		}
 		if m.VirtualHost != "/" {
-			return errorf(NotAllowed, "there is no virtual host but /")
+			return errorf(NotAllowed, "unknown virtual host; only / exists")
 		}
 		s.state = running
 		s.send(0, &ConnectionOpenOK{})
@@ -302,7 +303,7 @@ func (s *Session) login(m *ConnectionStartOK) error {
 	case "PLAIN": // RFC 4616: authorization identity, user, password
 		parts := strings.Split(m.Response, "\x00")
 		if len(parts) != 3 {
-			return errorf(SyntaxError, "a PLAIN response has three parts")
+			return errorf(SyntaxError, "PLAIN response must have three parts")
 		}
 		user, password = parts[1], parts[2]
 	case "AMQPLAIN":
@@ -314,7 +315,7 @@ func (s *Session) login(m *ConnectionStartOK) error {
 		}
 		user, password = t.Get("LOGIN"), t.Get("PASSWORD")
 	default:
-		return &Error{Code: AccessRefused, Text: "the mechanisms are AMQPLAIN and PLAIN", Hard: true}
+		return &Error{Code: AccessRefused, Text: "unsupported mechanism; use AMQPLAIN or PLAIN", Hard: true}
 	}
 	if !s.policy.Login(user, password) {
 		return &Error{Code: AccessRefused, Text: "wrong user or password", Hard: true}
@@ -324,7 +325,7 @@ func (s *Session) login(m *ConnectionStartOK) error {
 	return nil
 }
 
-// Login builds the response of a mechanism; it is what a client sends.
+// Login returns the response that a client sends for an authentication mechanism.
 func Login(mechanism, user, password string) string {
 	if mechanism == "PLAIN" {
 		return "\x00" + user + "\x00" + password
@@ -337,12 +338,12 @@ func Login(mechanism, user, password string) string {
 func (s *Session) tune(m *ConnectionTuneOK) error {
 	if m.FrameMax != 0 {
 		if m.FrameMax < minFrameMax || m.FrameMax > FrameMax {
-			return errorf(NotAllowed, "frame-max must lie between %d and %d", minFrameMax, FrameMax)
+			return errorf(NotAllowed, "frame-max must be between %d and %d", minFrameMax, FrameMax)
 		}
 		s.frameMax = int(m.FrameMax)
 		s.split.Max = s.frameMax
 	}
-	// channel-max 0 is what stock agents answer, always; our own limit holds.
+	// Stock agents always answer channel-max 0; the server's limit still applies.
 	if n := int(m.ChannelMax); n != 0 && n < s.policy.MaxChannels {
 		s.policy.MaxChannels = n
 	}
@@ -350,7 +351,7 @@ func (s *Session) tune(m *ConnectionTuneOK) error {
 	return nil
 }
 
-// serverName makes a name where a client left it empty.
+// serverName generates a name for a client that left it empty.
 func (s *Session) serverName(kind string) string {
 	s.serial++
 	return fmt.Sprintf("amq.%s-%d", kind, s.serial)

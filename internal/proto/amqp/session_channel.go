@@ -5,16 +5,16 @@ import "slices"
 // sessionChannel is one channel of a session.
 type sessionChannel struct {
 	asm      Assembly
-	closing  bool // we sent close: everything but close-ok is dropped
+	closing  bool // close was sent; ignore everything until close-ok
 	paused   bool
-	prefetch int // 0: no limit but maxUnacked
+	prefetch int // 0 means maxUnacked
 	nextTag  uint64
 	unacked  []uint64 // delivery tags, ascending
 	tags     map[string]*sessionQueue
-	queue    string // the last one declared: what an empty name means
+	queue    string // the last declared queue, which an empty name refers to
 }
 
-// sessionQueue holds what waits for one of its consumers.
+// sessionQueue holds messages until a consumer can take them.
 type sessionQueue struct {
 	name      string
 	keys      []string
@@ -41,10 +41,10 @@ func (s *Session) channelMethod(n uint16, m Method) error {
 	c := s.channels[n]
 	if _, open := m.(*ChannelOpen); open {
 		if c != nil {
-			return errorf(ChannelError, "channel %d is open", n)
+			return errorf(ChannelError, "channel %d is already open", n)
 		}
 		if len(s.channels) >= s.policy.MaxChannels {
-			return errorf(NotAllowed, "no more than %d channels", s.policy.MaxChannels)
+			return errorf(NotAllowed, "limit of %d channels exceeded", s.policy.MaxChannels)
 		}
 		s.channels[n] = &sessionChannel{tags: map[string]*sessionQueue{}}
 		s.send(n, &ChannelOpenOK{})
@@ -56,7 +56,7 @@ func (s *Session) channelMethod(n uint16, m Method) error {
 	switch m.(type) {
 	case *ChannelCloseOK:
 		if !c.closing {
-			return errorf(CommandInvalid, "a close-ok that nobody asked for")
+			return errorf(CommandInvalid, "unexpected close-ok")
 		}
 		delete(s.channels, n)
 		return nil
@@ -70,7 +70,7 @@ func (s *Session) channelMethod(n uint16, m Method) error {
 		return nil
 	}
 	if c.asm.Busy() {
-		return errorf(UnexpectedFrame, "a method in the middle of a message")
+		return errorf(UnexpectedFrame, "method frame in the middle of a message")
 	}
 	switch m := m.(type) {
 	case *ChannelFlow:
@@ -105,10 +105,10 @@ func (s *Session) channelMethod(n uint16, m Method) error {
 		return nil
 	case *BasicPublish:
 		if m.Immediate {
-			return errorf(NotImplemented, "immediate messages are not part of the boot bus")
+			return errorf(NotImplemented, "immediate messages are not supported by the boot bus")
 		}
 		if m.Exchange != "" && !s.exchanges[m.Exchange] {
-			return errorf(NotFound, "there is no exchange of that name")
+			return errorf(NotFound, "no such exchange")
 		}
 		return c.asm.Begin(m.Exchange, m.Key)
 	case *BasicAck:
@@ -121,7 +121,7 @@ func (s *Session) channelMethod(n uint16, m Method) error {
 	return errorf(CommandInvalid, "method not expected from a client")
 }
 
-// content takes header and body frames.
+// handleContent processes header and body frames.
 func (s *Session) content(f Frame) error {
 	c := s.channels[f.Channel]
 	if c == nil || s.state != running {
@@ -148,7 +148,7 @@ func (s *Session) content(f Frame) error {
 	return nil
 }
 
-// drop forgets what a channel consumes and what it was sending.
+// resetChannel cancels a channel's consumers and discards its incomplete message.
 func (s *Session) drop(n uint16) {
 	c := s.channels[n]
 	for tag := range c.tags {
@@ -160,10 +160,10 @@ func (s *Session) drop(n uint16) {
 func (s *Session) declareExchange(n uint16, m *ExchangeDeclare) error {
 	if !s.exchanges[m.Exchange] {
 		if m.Passive || m.Exchange == "" {
-			return errorf(NotFound, "there is no exchange of that name")
+			return errorf(NotFound, "no such exchange")
 		}
 		if len(s.exchanges) >= s.policy.MaxQueues {
-			return errorf(NotAllowed, "no more than %d exchanges", s.policy.MaxQueues)
+			return errorf(NotAllowed, "limit of %d exchanges exceeded", s.policy.MaxQueues)
 		}
 		s.exchanges[m.Exchange] = true
 	}
@@ -184,10 +184,10 @@ func (s *Session) declareQueue(n uint16, c *sessionChannel, m *QueueDeclare) err
 	q := s.queue(name)
 	if q == nil {
 		if m.Passive {
-			return errorf(NotFound, "there is no queue of that name")
+			return errorf(NotFound, "no such queue")
 		}
 		if len(s.queues) >= s.policy.MaxQueues {
-			return errorf(NotAllowed, "no more than %d queues", s.policy.MaxQueues)
+			return errorf(NotAllowed, "limit of %d queues exceeded", s.policy.MaxQueues)
 		}
 		if err := s.policy.Declare(name); err != nil {
 			return err
@@ -210,7 +210,7 @@ func (s *Session) find(c *sessionChannel, name string) (*sessionQueue, error) {
 	if q := s.queue(name); q != nil {
 		return q, nil
 	}
-	return nil, errorf(NotFound, "there is no queue of that name")
+	return nil, errorf(NotFound, "no such queue")
 }
 
 func (s *Session) queue(name string) *sessionQueue {
@@ -228,11 +228,11 @@ func (s *Session) bind(n uint16, c *sessionChannel, m *QueueBind) error {
 		return err
 	}
 	if !s.exchanges[m.Exchange] {
-		return errorf(NotFound, "there is no exchange of that name")
+		return errorf(NotFound, "no such exchange")
 	}
 	if !slices.Contains(q.keys, m.Key) { // stock agents bind everything twice
 		if s.bindings >= s.policy.MaxBindings {
-			return errorf(NotAllowed, "no more than %d bindings", s.policy.MaxBindings)
+			return errorf(NotAllowed, "limit of %d bindings exceeded", s.policy.MaxBindings)
 		}
 		s.bindings++
 		q.keys = append(q.keys, m.Key)

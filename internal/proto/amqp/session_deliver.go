@@ -5,11 +5,10 @@ import (
 	"slices"
 )
 
-// ErrFull refuses a message when too many wait for this client already.
-var ErrFull = errors.New("amqp: too many messages wait for this client")
+// ErrFull is returned by Deliver when a destination queue is full.
+var ErrFull = errors.New("amqp: the client's queue is full")
 
-// Routes counts the queues of this session that a key reaches and that have a
-// consumer.
+// Routes returns the number of queues that match key and have a consumer.
 func (s *Session) Routes(key string) int {
 	n := 0
 	for _, q := range s.queues {
@@ -29,9 +28,8 @@ func (q *sessionQueue) wants(key string) bool {
 	return false
 }
 
-// Deliver puts a message into every queue of this session that its key
-// reaches, once each, and tells how many these are. Nothing is queued when one
-// of them is full.
+// Deliver adds a message once to every queue that matches its key, and returns the
+// number of such queues. If any of them is full, it queues nothing and returns ErrFull.
 func (s *Session) Deliver(m Message) (int, error) {
 	if s.state != running {
 		return 0, nil
@@ -60,7 +58,7 @@ func (s *Session) pumpAll() {
 	}
 }
 
-// pump sends what a queue's consumers have room for, in turn.
+// dispatch sends queued messages round-robin to the consumers that have capacity.
 func (s *Session) pump(q *sessionQueue) {
 	for len(q.waiting) > 0 {
 		k := q.turn(s)
@@ -81,7 +79,8 @@ func (s *Session) pump(q *sessionQueue) {
 	}
 }
 
-// turn picks the next consumer with room and moves it to the end of the line.
+// nextConsumer returns the first consumer with capacity and moves it to the end of the
+// list.
 func (q *sessionQueue) turn(s *Session) *consumer {
 	for i := range q.consumers {
 		k := q.consumers[i]
@@ -109,10 +108,10 @@ func (s *Session) consume(n uint16, c *sessionChannel, m *BasicConsume) error {
 		tag = s.serverName("ctag")
 	}
 	if c.tags[tag] != nil {
-		return errorf(NotAllowed, "that consumer tag is in use")
+		return errorf(NotAllowed, "consumer tag is already in use")
 	}
 	if s.tags >= s.policy.MaxTags {
-		return errorf(NotAllowed, "no more than %d consumers", s.policy.MaxTags)
+		return errorf(NotAllowed, "limit of %d consumers exceeded", s.policy.MaxTags)
 	}
 	s.tags++
 	c.tags[tag] = q
@@ -135,7 +134,8 @@ func (s *Session) cancel(n uint16, c *sessionChannel, tag string) {
 	q.consumers = slices.DeleteFunc(q.consumers, func(k consumer) bool { return k.channel == n && k.tag == tag })
 }
 
-// settle takes acknowledgements and refusals. Tag 0 with multiple means all.
+// acknowledge processes acknowledgments and rejections. Tag 0 with multiple set means
+// all deliveries.
 func (s *Session) settle(c *sessionChannel, tag uint64, multiple, refused bool) error {
 	if tag == 0 && !multiple || tag > c.nextTag {
 		return errorf(PreconditionFailed, "unknown delivery tag %d", tag)
@@ -155,7 +155,7 @@ func (s *Session) settle(c *sessionChannel, tag uint64, multiple, refused bool) 
 	}
 	c.unacked = kept
 	if !found {
-		return errorf(PreconditionFailed, "delivery tag %d is settled", tag)
+		return errorf(PreconditionFailed, "delivery tag %d was already acknowledged", tag)
 	}
 	s.pumpAll()
 	return nil

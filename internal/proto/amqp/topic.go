@@ -2,18 +2,18 @@ package amqp
 
 import "strings"
 
-// Match tells whether a routing key fits a topic pattern (section 3.1.3.3):
-// words are separated by dots, * stands for exactly one word, # for any number.
-// The time it takes grows with the product of the two lengths, never faster.
+// Match reports whether a routing key matches a topic pattern (section 3.1.3.3). Words
+// are separated by dots; * matches exactly one word and # matches any number. The
+// running time is at most proportional to the product of the two lengths.
 func Match(pattern, key string) bool {
 	p, k := strings.Split(pattern, "."), strings.Split(key, ".")
 	if key == "" {
-		k = nil // no key has no words, so that "#" alone fits it
+		k = nil // an empty key has no words, so it matches "#" but not "*"
 	}
 	if pattern == "" {
 		p = nil
 	}
-	star, mark := -1, 0 // the last # and how much of the key it has eaten
+	star, mark := -1, 0 // position of the last #, and how much of the key it has consumed
 	i, j := 0, 0
 	for j < len(k) {
 		switch {

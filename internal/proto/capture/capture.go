@@ -1,9 +1,8 @@
-// Package capture reads packet captures, pcap and pcapng, as frames that carry
-// UDP or TCP over IPv4: what a network boot consists of.
+// Package capture reads the UDP and TCP over IPv4 frames of a network boot from pcap
+// and pcapng files.
 //
-// It reads what it is handed and opens nothing. Whatever is in a file, it must
-// not panic and must not hold more than a bounded amount of it, and a frame
-// that cannot be read is said, never dropped without a word.
+// It opens no files itself. For any input it must not panic, must use bounded memory,
+// and must report unreadable frames instead of dropping them.
 package capture
 
 import (
@@ -27,40 +26,41 @@ const (
 	TCP = 6
 )
 
-// Bounds of what one file may hold, since it is kept in memory: compressed ones
-// may be much longer than they look.
+// Limits on one file. The frames are kept in memory, and a compressed file may be much
+// larger than it appears.
 const (
 	maxFrames = 1_000_000
-	maxBytes  = 512 << 20 // of frames of interest
+	maxBytes  = 512 << 20 // total size of the retained frames
 )
 
 // A Frame is one datagram or segment.
 type Frame struct {
-	Number         int // in its file, from 1
+	Number         int // position in the file, starting at 1
 	At             time.Time
 	SrcMAC, DstMAC [6]byte
 	VLANs          []uint16 // outer first
-	Proto          byte     // UDP or TCP; 0: see Fault
+	Proto          byte     // UDP or TCP; 0 if Fault is set
 	Src, Dst       netip.AddrPort
 	Payload        []byte
-	// Fault says why a frame that looked like one of interest cannot be read.
+	// Fault is the reason why an IPv4 frame could not be decoded.
 	Fault string
 }
 
-// A File is the frames of interest of a capture.
+// A File holds the relevant frames of a capture.
 type File struct {
 	Frames []Frame
 	Total  int // frames in the file
-	Other  int // that are of other protocols
-	// Fault says what of the boots that the file shows could not be read: its
-	// end is missing, or frames are damaged or were captured in part.
+	Other  int // frames of other protocols
+	// Fault describes data that could not be read: the file is truncated, or frames are
+	// corrupt or partially captured.
 	Fault string
 }
 
-// fragment is the fault of a frame that was so on the wire.
-const fragment = "it is a fragment; no firmware puts those together"
+// fragment is the Fault of an IP fragment. It does not indicate a damaged capture.
+const fragment = "IP fragment; firmware does not reassemble fragments"
 
-// ErrNotCapture: the file is neither pcap nor pcapng of a link that is known.
+// ErrNotCapture is returned for a file that is not pcap or pcapng with a supported link
+// type.
 var ErrNotCapture = errors.New("this is not a packet capture (pcap or pcapng) of Ethernet")
 
 type source interface {
@@ -68,12 +68,13 @@ type source interface {
 	LinkType() layers.LinkType
 }
 
-// Read reads a capture, as far as the bounds go. An error means that there is
-// nothing to show; a file that breaks off reads as far as it goes.
+// Read reads a capture, up to the size limits. It returns an error only if there is
+// nothing to show. For a truncated file it returns the frames read so far and sets
+// Fault.
 func Read(r io.Reader) (f File, err error) {
 	defer func() {
-		if p := recover(); p != nil { // the library met what it did not expect
-			f.Fault = fmt.Sprintf("frame %d cannot be read: %v", f.Total+1, p)
+		if p := recover(); p != nil { // gopacket panics on some malformed input
+			f.Fault = fmt.Sprintf("cannot read frame %d: %v", f.Total+1, p)
 			if f.Total == 0 {
 				err = ErrNotCapture
 			}
@@ -86,15 +87,15 @@ func Read(r io.Reader) (f File, err error) {
 	kept, short, broken := 0, 0, 0
 	for {
 		data, info, err := src.ReadPacketData()
-		if errors.Is(err, io.EOF) && info.CaptureLength == 0 { // else it ends behind a frame's header
+		if errors.Is(err, io.EOF) && info.CaptureLength == 0 { // otherwise the file is truncated after a frame header
 			f.Fault = damage(short, broken)
 			return f, nil
 		}
 		if err != nil {
 			if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-				err = errors.New("its end is missing")
+				err = errors.New("unexpected end of file")
 			}
-			f.Fault = fmt.Sprintf("after frame %d the file breaks off: %v", f.Total, err)
+			f.Fault = fmt.Sprintf("the file is truncated after frame %d: %v", f.Total, err)
 			return f, nil
 		}
 		f.Total++
@@ -108,7 +109,7 @@ func Read(r io.Reader) (f File, err error) {
 			continue
 		}
 		if kept += len(data); kept > maxBytes {
-			f.Fault = fmt.Sprintf("only the first %d frames were read: they are too much to keep", f.Total-1)
+			f.Fault = fmt.Sprintf("only the first %d frames were read: the size limit was reached", f.Total-1)
 			return f, nil
 		}
 		switch {
@@ -122,11 +123,11 @@ func Read(r io.Reader) (f File, err error) {
 	}
 }
 
-// damage says what is wrong with frames that are there.
+// describeDamage summarizes the truncated and corrupt frames.
 func damage(short, broken int) string {
 	var faults []string
 	if short > 0 {
-		faults = append(faults, fmt.Sprintf("of %d frames the file holds the beginning alone: capture whole frames (tcpdump -s 0)", short))
+		faults = append(faults, fmt.Sprintf("%d frames were only partially captured: capture whole frames (tcpdump -s 0)", short))
 	}
 	if broken > 0 {
 		faults = append(faults, fmt.Sprintf("the headers of %d frames are damaged", broken))
@@ -152,7 +153,7 @@ func open(r io.Reader) (source, error) {
 	return s, nil
 }
 
-// link is the link type of one frame: in pcapng each interface has its own.
+// linkType returns the link type of one frame. In pcapng, each interface has its own.
 func link(s source, info gopacket.CaptureInfo) layers.LinkType {
 	if ng, ok := s.(*pcapgo.NgReader); ok {
 		if i, err := ng.Interface(info.InterfaceIndex); err == nil {
@@ -162,7 +163,7 @@ func link(s source, info gopacket.CaptureInfo) layers.LinkType {
 	return s.LinkType()
 }
 
-// parse reads a frame; not ok: it is of no interest.
+// parse decodes a frame. It returns false for an irrelevant protocol.
 func parse(data []byte, l layers.LinkType) (f Frame, ok bool) {
 	var kind uint16
 	switch l {
@@ -173,7 +174,7 @@ func parse(data []byte, l layers.LinkType) (f Frame, ok bool) {
 		copy(f.DstMAC[:], data)
 		copy(f.SrcMAC[:], data[6:])
 		kind, data = binary.BigEndian.Uint16(data[12:]), data[14:]
-	case layers.LinkTypeLinuxSLL: // tcpdump -i any, as it was
+	case layers.LinkTypeLinuxSLL: // tcpdump -i any, older versions
 		if len(data) < 16 {
 			return f, false
 		}
@@ -181,7 +182,7 @@ func parse(data []byte, l layers.LinkType) (f Frame, ok bool) {
 			copy(f.SrcMAC[:], data[6:])
 		}
 		kind, data = binary.BigEndian.Uint16(data[14:]), data[16:]
-	case layers.LinkTypeLinuxSLL2: // tcpdump -i any, as it is
+	case layers.LinkTypeLinuxSLL2: // tcpdump -i any, current versions
 		if len(data) < 20 {
 			return f, false
 		}
@@ -205,11 +206,11 @@ func parse(data []byte, l layers.LinkType) (f Frame, ok bool) {
 	return ipv4(f, data)
 }
 
-// ipv4 reads what an IP packet carries.
+// parseIPv4 decodes an IPv4 packet and its UDP or TCP header into f.
 func ipv4(f Frame, data []byte) (Frame, bool) {
 	var ip layers.IPv4
 	if err := ip.DecodeFromBytes(data, gopacket.NilDecodeFeedback); err != nil {
-		f.Fault = "its IP header is broken: " + err.Error()
+		f.Fault = "invalid IP header: " + err.Error()
 		return f, true
 	}
 	src, _ := netip.AddrFromSlice(ip.SrcIP.To4())
@@ -226,7 +227,7 @@ func ipv4(f Frame, data []byte) (Frame, bool) {
 	case layers.IPProtocolUDP:
 		var u layers.UDP
 		if err := u.DecodeFromBytes(ip.Payload, gopacket.NilDecodeFeedback); err != nil {
-			f.Fault = "its UDP header is broken: " + err.Error()
+			f.Fault = "invalid UDP header: " + err.Error()
 			return f, true
 		}
 		f.Proto, f.Payload = UDP, u.Payload
@@ -234,7 +235,7 @@ func ipv4(f Frame, data []byte) (Frame, bool) {
 	case layers.IPProtocolTCP:
 		var t layers.TCP
 		if err := t.DecodeFromBytes(ip.Payload, gopacket.NilDecodeFeedback); err != nil {
-			f.Fault = "its TCP header is broken: " + err.Error()
+			f.Fault = "invalid TCP header: " + err.Error()
 			return f, true
 		}
 		f.Proto, f.Payload = TCP, t.Payload

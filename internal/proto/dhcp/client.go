@@ -1,16 +1,16 @@
 package dhcp
 
-// An IPXEMark is how iPXE says that it is iPXE.
+// An IPXEMark is the way in which a client identifies itself as iPXE.
 type IPXEMark byte
 
 const (
 	NoIPXE          IPXEMark = iota
-	IPXEClass                // user class, raw: what iPXE itself sends
-	IPXELengthClass          // user class, length-prefixed as RFC 3004 §4 wants it
-	IPXEOptions              // only option 175: vendors' builds leave the user class out
+	IPXEClass                // raw user class, as sent by upstream iPXE
+	IPXELengthClass          // length-prefixed user class (RFC 3004 §4)
+	IPXEOptions              // option 175 only; some vendor builds omit the user class
 )
 
-// IPXEMark is how the client says that it is iPXE, if it is.
+// IPXEMark returns how the client identifies itself as iPXE, or NoIPXE.
 func (p *Packet) IPXEMark() IPXEMark {
 	class := p.Get(OptUserClass)
 	if string(class) == "iPXE" {
@@ -29,22 +29,22 @@ func (p *Packet) IPXEMark() IPXEMark {
 	return NoIPXE
 }
 
-// IPXE tells whether iPXE asks.
+// IPXE reports whether the client is iPXE.
 func (p *Packet) IPXE() bool { return p.IPXEMark() != NoIPXE }
 
-// Features are what an iPXE has built in, of what it lists in option 175.
+// Features is a set of the iPXE build features listed in option 175.
 type Features byte
 
 const (
-	// ListsFeatures is set when it lists any feature at all.
+	// ListsFeatures is set if the client lists any feature.
 	ListsFeatures Features = 1 << iota
 	HasHTTP
-	HasBzImage // Linux kernels, by BIOS
-	HasEFI     // anything, by UEFI
+	HasBzImage // can boot Linux kernels under BIOS
+	HasEFI     // can boot EFI binaries
 )
 
-// IPXEFeatures reads option 175: sub-options, of which those from 16 to 127
-// name a feature each (iPXE, "DHCP encapsulated options").
+// IPXEFeatures parses option 175. Each sub-option from 16 to 127 indicates one feature
+// (iPXE, "DHCP encapsulated options").
 func (p *Packet) IPXEFeatures() Features {
 	var f Features
 	v := p.Get(OptIPXE)
@@ -64,14 +64,14 @@ func (p *Packet) IPXEFeatures() Features {
 	return f
 }
 
-// A Class is what kind of client asks, by option 60.
+// A Class is the kind of client, according to option 60.
 type Class byte
 
 const (
-	OtherClass Class = iota // an operating system, a printer, anything
+	OtherClass Class = iota // any other client, such as an operating system or a printer
 	PXEClass                // "PXEClient…": firmware, and iPXE
 	HTTPClass               // "HTTPClient…": UEFI HTTP boot
-	SunClass                // "SUNW…": a SmartOS that configures its admin NIC
+	SunClass                // "SUNW…": SmartOS configuring its admin NIC
 	UBootClass              // "U-Boot…": firmware of small boards
 )
 
@@ -79,7 +79,7 @@ func (c Class) String() string {
 	return [...]string{"other", "PXEClient", "HTTPClient", "SUNW", "U-Boot"}[c]
 }
 
-// Class is the client's class.
+// Class returns the client's class.
 func (p *Packet) Class() Class {
 	v := p.Get(OptClassID)
 	for c := PXEClass; c <= UBootClass; c++ {
@@ -90,7 +90,7 @@ func (p *Packet) Class() Class {
 	return OtherClass
 }
 
-// ClassArch is the architecture that the class names: five digits after
+// ClassArch returns the architecture in the class identifier: the five digits after
 // ":Arch:" (PXE specification 2.1, §2.1.1).
 func (p *Packet) ClassArch() (arch uint16, ok bool) {
 	v := p.Get(OptClassID)

@@ -9,7 +9,7 @@ import (
 	"muster.internal/api"
 )
 
-// Option codes (RFC 2132 unless said otherwise).
+// Option codes (RFC 2132 unless noted).
 const (
 	OptPad         = 0
 	OptSubnetMask  = 1
@@ -44,14 +44,14 @@ const (
 	RelaySourcePort = 19 // RFC 8357 §5.1
 )
 
-// pxeBootItem is the sub-option of OptVendorInfo that names what a PXE client
-// wants of a boot server (PXE 2.1, table 2-1).
+// pxeBootItem is the sub-option of OptVendorInfo that identifies the item a PXE client
+// requests from a boot server (PXE 2.1, table 2-1).
 const pxeBootItem = 71
 
 // A MessageType is the value of option 53.
 type MessageType byte
 
-// Message types (RFC 2132 §9.6). There is no NAK here: nothing of ours sends one.
+// Message types (RFC 2132 §9.6). NAK is omitted because muster never sends one.
 const (
 	Discover MessageType = 1
 	Offer    MessageType = 2
@@ -75,7 +75,7 @@ func (t MessageType) String() string {
 // A MAC is an Ethernet address.
 type MAC [6]byte
 
-// ParseMAC reads any usual spelling of an Ethernet address.
+// ParseMAC parses an Ethernet address in any common format.
 func ParseMAC(s string) (MAC, error) {
 	var m MAC
 	t, err := api.ParseMAC(s)
@@ -88,11 +88,10 @@ func ParseMAC(s string) (MAC, error) {
 	return m, nil
 }
 
-// String is the canonical spelling: lower case, colons.
+// String returns the canonical format: lowercase with colons.
 func (m MAC) String() string { return string(m.appendTo(nil, ':')) }
 
-// AppendHyphens appends the spelling in file names and URLs to dst: lower case,
-// hyphens.
+// AppendHyphens appends the format used in file names and URLs: lowercase with hyphens.
 func (m MAC) AppendHyphens(dst []byte) []byte { return m.appendTo(dst, '-') }
 
 func (m MAC) appendTo(dst []byte, sep byte) []byte {
@@ -105,7 +104,7 @@ func (m MAC) appendTo(dst []byte, sep byte) []byte {
 	return dst
 }
 
-// Type is option 53; 0 for plain BOOTP.
+// Type returns option 53, or 0 for plain BOOTP.
 func (p *Packet) Type() MessageType {
 	if v := p.Get(OptMessageType); len(v) == 1 {
 		return MessageType(v[0])
@@ -113,20 +112,21 @@ func (p *Packet) Type() MessageType {
 	return 0
 }
 
-// MAC is the client's hardware address; not ok unless it is one of Ethernet.
+// MAC returns the client's hardware address, and whether it is a valid unicast Ethernet
+// address.
 func (p *Packet) MAC() (m MAC, ok bool) {
 	copy(m[:], p.CHAddr[:])
 	return m, p.HType == 1 && p.HLen == 6 && m != MAC{} && m[0]&1 == 0
 }
 
-// SetMAC makes m the client's hardware address.
+// SetMAC sets the client's hardware address.
 func (p *Packet) SetMAC(m MAC) {
 	p.HType, p.HLen = 1, 6
 	copy(p.CHAddr[:], m[:])
 }
 
-// Addr is an option that holds one IPv4 address; not valid when it is absent
-// or of another length.
+// Addr returns the IPv4 address in an option, or the zero Addr if the option is absent
+// or has the wrong length.
 func (p *Packet) Addr(code byte) netip.Addr {
 	if v := p.Get(code); len(v) == 4 {
 		return addr(v)
@@ -134,11 +134,10 @@ func (p *Packet) Addr(code byte) netip.Addr {
 	return netip.Addr{}
 }
 
-// Arch is the first architecture of option 93; not ok when there is none.
+// Arch returns the first architecture in option 93, if there is one.
 func (p *Packet) Arch() (arch uint16, ok bool) { return p.ArchAt(0) }
 
-// ArchAt is the n-th architecture of option 93, which is a list, counted from
-// 0; not ok when there are not so many.
+// ArchAt returns the architecture at index n of option 93, if there is one.
 func (p *Packet) ArchAt(n int) (arch uint16, ok bool) {
 	v := p.Get(OptArch)
 	if len(v) < 2*n+2 {
@@ -147,12 +146,12 @@ func (p *Packet) ArchAt(n int) (arch uint16, ok bool) {
 	return binary.BigEndian.Uint16(v[2*n:]), true
 }
 
-// A BootItem is what a client asks a PXE boot server for: a type and a layer of
-// it. The zero value is none.
+// A BootItem is the type and layer that a client requests from a PXE boot server. The
+// zero value means no item.
 type BootItem [4]byte
 
-// BootItem reads sub-option 71 of the vendor options; none for clients that are
-// not of the PXE class, whose options mean something else (PXE 2.1, table 2-1).
+// BootItem returns sub-option 71 of the vendor options (PXE 2.1, table 2-1). It returns
+// the zero value for non-PXE clients, whose vendor options have other meanings.
 func (p *Packet) BootItem() BootItem {
 	if p.Class() != PXEClass {
 		return BootItem{}
@@ -173,8 +172,8 @@ func (p *Packet) BootItem() BootItem {
 	return BootItem{}
 }
 
-// RelaySub returns a sub-option of the relay agent's information, nil when it
-// is absent; a malformed option reads as far as it makes sense.
+// RelaySub returns a sub-option of the relay agent information, or nil if it is absent.
+// A malformed option is read up to the first error.
 func (p *Packet) RelaySub(sub byte) []byte {
 	v := p.Get(OptRelayInfo)
 	for len(v) >= 2 && len(v) >= 2+int(v[1]) {
@@ -187,9 +186,9 @@ func (p *Packet) RelaySub(sub byte) []byte {
 	return nil
 }
 
-// MachineUUID is option 97 in the spelling that operating systems show: the
-// wire has the first three fields in little-endian order (SMBIOS). Empty when
-// the option is absent or says nothing about the machine.
+// MachineUUID returns option 97 in the format that operating systems display. On the
+// wire, the first three fields are little-endian (SMBIOS). It returns "" if the option
+// is absent or is not a usable UUID.
 func (p *Packet) MachineUUID() string {
 	v := p.Get(OptMachineID)
 	if len(v) != 17 || v[0] != 0 {

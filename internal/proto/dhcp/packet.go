@@ -1,10 +1,9 @@
-// Package dhcp reads and writes DHCPv4 messages (RFC 2131, 2132) and says what
-// the shape and the destination of an answer must be.
+// Package dhcp encodes and decodes DHCPv4 messages (RFC 2131, 2132) and determines the
+// format and destination of replies.
 //
-// Reading keeps views into the datagram and writing appends to the caller's
-// buffer, so that a server that reuses both creates no garbage. The package
-// decides nothing about machines, opens no socket and reads no clock. It never
-// writes a DHCPNAK.
+// Decoded values alias the datagram and encoding appends to the caller's buffer, so a
+// server that reuses both does not allocate. The package makes no decisions about
+// machines, opens no sockets and reads no clock. It never writes a DHCPNAK.
 package dhcp
 
 import (
@@ -19,11 +18,11 @@ const (
 	BootReply   = 2
 )
 
-// Sizes in bytes (RFC 2131 §2). Relays discard answers below MinSize.
+// Sizes in bytes (RFC 2131 §2). Relays discard replies shorter than MinSize.
 const (
 	headerSize = 236
 	MinSize    = 300
-	MaxSize    = 4096 // of a message that Parse accepts
+	MaxSize    = 4096 // largest message that Parse accepts
 )
 
 // UDP ports (RFC 2131 §4.1, PXE 2.1 §2.2.3).
@@ -33,23 +32,23 @@ const (
 	PXEPort    = 4011
 )
 
-// BroadcastFlag in Packet.Flags asks for a broadcast answer (RFC 2131 §2).
+// BroadcastFlag in Packet.Flags requests a broadcast reply (RFC 2131 §2).
 const BroadcastFlag = 0x8000
 
 const cookie = 0x63825363
 
 // Errors of Parse.
 var (
-	ErrShort     = errors.New("dhcp: shorter than a BOOTP header with the magic cookie")
-	ErrLong      = errors.New("dhcp: longer than any message a firmware sends")
-	ErrCookie    = errors.New("dhcp: no magic cookie, this is not DHCP")
+	ErrShort     = errors.New("dhcp: message is shorter than a BOOTP header and magic cookie")
+	ErrLong      = errors.New("dhcp: message is too long")
+	ErrCookie    = errors.New("dhcp: missing magic cookie")
 	ErrHardware  = errors.New("dhcp: hardware address longer than its field")
-	ErrTruncated = errors.New("dhcp: an option reaches past the end of its field")
-	ErrOverload  = errors.New("dhcp: option 52 has an impossible value")
+	ErrTruncated = errors.New("dhcp: option extends past the end of its field")
+	ErrOverload  = errors.New("dhcp: invalid value for option 52")
 )
 
-// A Packet is one DHCP message. After Parse its slices are views into the
-// datagram: they are good until the buffer is used again.
+// A Packet is one DHCP message. After Parse, its slices alias the datagram and are
+// valid until that buffer is reused.
 type Packet struct {
 	Op, HType, HLen, Hops byte
 	XID                   uint32
@@ -60,17 +59,17 @@ type Packet struct {
 	SName, File           []byte // up to the first NUL; empty when they hold options
 	Options               []Option
 
-	joined []byte // values of options that came in several parts (RFC 3396)
+	joined []byte // concatenated values of split options (RFC 3396)
 }
 
-// An Option is a code with its whole value.
+// An Option is an option code and its complete value.
 type Option struct {
 	Code  byte
 	Value []byte
 }
 
-// Parse reads a message into p and reuses what p holds. A missing END is
-// tolerated, as are messages shorter than 300 bytes.
+// Parse decodes a message into p, reusing p's storage. It tolerates a missing END
+// option and messages shorter than 300 bytes.
 func (p *Packet) Parse(b []byte) error {
 	p.reset()
 	switch {
@@ -92,8 +91,8 @@ func (p *Packet) Parse(b []byte) error {
 	return p.parseOptions(b[44:108], b[108:236], b[headerSize+4:])
 }
 
-// parseOptions reads the options field and, where option 52 says so, the file
-// and sname fields, in this order (RFC 2131 §4.1).
+// parseOptions parses the options field and, if option 52 overloads them, the file and
+// sname fields, in that order (RFC 2131 §4.1).
 func (p *Packet) parseOptions(sname, file, field []byte) error {
 	if err := p.scan(field); err != nil {
 		return err
@@ -122,13 +121,13 @@ func (p *Packet) parseOptions(sname, file, field []byte) error {
 			return err
 		}
 	}
-	p.Delete(OptOverload) // a second one, inside file or sname, means nothing
+	p.Delete(OptOverload) // ignore a second overload option inside file or sname
 	p.join(fields)
 	return nil
 }
 
-// scan notes each option of one field. The first part of an option is its
-// value for now; a split one is marked by a nil value until join.
+// scanOptions records each option of one field. A split option is marked with a nil
+// value until joinSplitOptions runs.
 func (p *Packet) scan(field []byte) error {
 	for code, value, rest := byte(0), []byte(nil), field; ; {
 		var ok bool
@@ -147,8 +146,8 @@ func (p *Packet) scan(field []byte) error {
 	}
 }
 
-// join concatenates the parts of split options (RFC 3396 §7). Each part is
-// copied once, so the work is bounded by the message's size.
+// joinSplitOptions concatenates the parts of split options (RFC 3396 §7). Each part is
+// copied once, so the work is bounded by the message size.
 func (p *Packet) join(fields [3][]byte) {
 	for i := range p.Options {
 		o := &p.Options[i]
@@ -174,7 +173,7 @@ func (p *Packet) join(fields [3][]byte) {
 	}
 }
 
-// next cuts the first option off a field; the end of the field reads as END.
+// nextOption splits the first option off b. The end of the field is treated as END.
 func next(b []byte) (code byte, value, rest []byte, ok bool) {
 	for len(b) > 0 && b[0] == OptPad {
 		b = b[1:]
@@ -189,7 +188,7 @@ func next(b []byte) (code byte, value, rest []byte, ok bool) {
 	return b[0], b[2:n:n], b[n:], true
 }
 
-// Get returns an option's value, nil when it is absent.
+// Get returns an option's value, or nil if it is absent.
 func (p *Packet) Get(code byte) []byte {
 	if i := p.index(code); i >= 0 {
 		return p.Options[i].Value
@@ -229,9 +228,9 @@ func (p *Packet) reset() {
 	*p = Packet{Options: p.Options[:0], joined: p.joined[:0]}
 }
 
-// Append writes the message to dst: options in their order, long ones split
-// (RFC 3396), END, and zeros up to MinSize. SName and File longer than their
-// fields are cut.
+// Append appends the encoded message to dst. It writes options in order, splits long
+// ones (RFC 3396), and pads with zeros after END up to MinSize. SName and File are
+// truncated to fit their fields.
 func (p *Packet) Append(dst []byte) []byte {
 	start := len(dst)
 	dst = appendHeader(dst, p)
@@ -265,8 +264,8 @@ func appendOption(dst []byte, code byte, value []byte) []byte {
 
 var zeros [MinSize]byte
 
-// finish writes END and pads after it: some clients choke on padding before
-// END, and relays drop what is shorter than a BOOTP message.
+// appendEnd appends END and the padding. Some clients reject padding before END, and
+// relays drop messages shorter than a BOOTP message.
 func finish(dst []byte, start int) []byte {
 	dst = append(dst, OptEnd)
 	if n := len(dst) - start; n < MinSize {

@@ -5,34 +5,35 @@ import (
 	"net/netip"
 )
 
-// A Reply is what a server answers. Zero fields send nothing.
+// A Reply describes a server's response. Zero fields are omitted.
 type Reply struct {
-	Type MessageType  // Offer or Ack; 0: plain BOOTP (RFC 1534 §2)
-	Your netip.Prefix // the address and its network; not valid: another server gives it
-	// NoAddress: only what goes with the address is wanted (RFC 2131 §4.3.5).
+	Type MessageType  // Offer or Ack; 0 for plain BOOTP (RFC 1534 §2)
+	Your netip.Prefix // the client's address and network; zero if another server assigns it
+	// NoAddress sends the network parameters without an address or a lease (RFC 2131
+	// §4.3.5).
 	NoAddress bool
-	Server    netip.Addr // our address: option 54, siaddr, option 66
+	Server    netip.Addr // server address, for option 54, siaddr and option 66
 	Router    netip.Addr
-	DNS       [3]netip.Addr // up to the first that is not valid
+	DNS       [3]netip.Addr // the list ends at the first zero address
 	Lease     uint32        // seconds
-	// File is the boot file: a TFTP name or, for iPXE and HTTP boot, a URL. It
-	// goes into the header field and into option 67, since clients read either.
+	// File is the boot file: a TFTP name or, for iPXE and HTTP boot, a URL. It is sent
+	// in both the header and option 67, because clients may read either.
 	File []byte
-	// Shape is the kind of client that is answered.
+	// Shape selects the options for the kind of client.
 	Shape Shape
-	// Item is echoed to a PXE client that asked a boot server for it: without
-	// that it takes the answer for somebody else's.
+	// Item is echoed to a PXE client that requested it from a boot server. Without it,
+	// the client ignores the reply.
 	Item BootItem
 }
 
-// A Shape is a kind of answer.
+// A Shape is a reply format for one kind of client.
 type Shape byte
 
 const (
-	// Plain carries an address and, if any, a boot file.
+	// Plain carries an address and an optional boot file.
 	Plain Shape = iota
-	// PXE carries the class and, always beside it, the PXE options: without
-	// them EDK2 takes the answer for a boot server list and asks port 4011.
+	// PXE carries the class PXEClient and always the PXE options too. Without them,
+	// EDK2 treats the reply as a boot server list and queries port 4011.
 	PXE
 	// HTTP carries the class HTTPClient, and never PXE options.
 	HTTP
@@ -48,18 +49,21 @@ func (s Shape) String() string {
 var (
 	pxeClass  = []byte("PXEClient")
 	httpClass = []byte("HTTPClient")
-	// pxeInfo is PXE_DISCOVERY_CONTROL = 8: use the boot file, ask nobody else.
+	// pxeInfo is PXE_DISCOVERY_CONTROL = 8: use the boot file and skip boot server
+	// discovery.
 	pxeInfo = []byte{6, 1, 8, 255}
-	// noPXEDHCP is iPXE's "no-pxedhcp": saves its three seconds for a ProxyDHCP.
+	// noPXEDHCP is iPXE's "no-pxedhcp" setting, which skips its three-second wait for
+	// ProxyDHCP.
 	noPXEDHCP = []byte{0xb0, 1, 1}
 )
 
-// MaxFile is the length of a boot file that fits the header's field with a NUL.
+// MaxFile is the longest boot file name that fits in the header field with its NUL
+// terminator.
 const MaxFile = 127
 
-// AppendReply appends the answer to request req. It copies flags, giaddr and
-// hardware address, and echoes options 97 and 82, the latter last (RFC 3046
-// §2.2). It is at least MinSize long.
+// AppendReply appends the reply to req, padded to at least MinSize. It copies the
+// flags, giaddr and hardware address, and echoes options 97 and 82, with 82 last (RFC
+// 3046 §2.2).
 func AppendReply(dst []byte, req *Packet, r *Reply) []byte {
 	start := len(dst)
 	h := Packet{Op: BootReply, HType: req.HType, HLen: req.HLen, XID: req.XID, Flags: req.Flags,
@@ -153,23 +157,26 @@ func appendAddrOption(dst []byte, code byte, a netip.Addr) []byte {
 	return appendAddr(append(dst, code, 4), a)
 }
 
-// A Route is the way that an answer takes.
+// A Route is the destination of a reply.
 type Route struct {
 	To netip.AddrPort
-	// Frame: the client has no address yet and did not ask for a broadcast, so
-	// the datagram to To goes in a frame to its hardware address, which no
-	// routing table knows. Who cannot make frames sends it to everybody.
+	// Frame is set if the client has no address yet and did not request a broadcast. To
+	// is then not routable, so the datagram must be sent in a raw frame to the client's
+	// hardware address. A sender without a packet socket broadcasts instead.
 	Frame bool
 }
 
-// Everybody is where clients without an address hear a server.
+// Broadcast is the destination that reaches clients without an address.
 var Everybody = netip.AddrPortFrom(netip.AddrFrom4([4]byte{255, 255, 255, 255}), ClientPort)
 
-// Destination says where the answer to req, received from src, goes, if it
-// gives the address yours (RFC 2131 §4.1): to the relay that giaddr names,
-// whatever the flags say, on the server port unless the relay asks for its own
-// (RFC 8357); to the client's address if it has one; to everybody if it asks
-// for that, or is given no address; else to its hardware address.
+// Destination returns the route of the reply to req, which was received from src and is
+// assigned the address yours (RFC 2131 §4.1).
+//
+// If giaddr is set, the reply goes to that relay regardless of the flags, on the server
+// port unless the relay requests its source port (RFC 8357). Otherwise it goes to the
+// client's current address, if it has one. Otherwise it is broadcast if the client
+// requests that or is assigned no address, and else sent to the client's hardware
+// address.
 func Destination(req *Packet, yours netip.Addr, src netip.AddrPort) Route {
 	switch {
 	case !req.GIAddr.IsUnspecified():
@@ -185,8 +192,8 @@ func Destination(req *Packet, yours netip.Addr, src netip.AddrPort) Route {
 	return Route{To: netip.AddrPortFrom(yours, ClientPort), Frame: true}
 }
 
-// PXEDestination says where the answer to a request at PXEPort goes: back to
-// where it came from (PXE 2.1, §2.2.3), or to everybody if that has no address.
+// PXEDestination returns the route of the reply to a request on PXEPort: back to src
+// (PXE 2.1, §2.2.3), or broadcast if src has no address.
 func PXEDestination(src netip.AddrPort) Route {
 	if src.Addr().IsUnspecified() {
 		return Route{To: Everybody}
@@ -194,13 +201,13 @@ func PXEDestination(src netip.AddrPort) Route {
 	return Route{To: src}
 }
 
-// AppendDatagram appends an IPv4 packet with a UDP datagram to dst, for a Route
-// that takes a frame.
+// AppendDatagram appends an IPv4 packet containing a UDP datagram to dst. It is used
+// for a Route with Frame set.
 func AppendDatagram(dst []byte, from, to netip.AddrPort, payload []byte) []byte {
 	start := len(dst)
 	dst = append(dst, 0x45, 0)
 	dst = binary.BigEndian.AppendUint16(dst, uint16(28+len(payload)))
-	dst = append(dst, 0, 0, 0, 0, 64, 17, 0, 0) // one fragment, time to live, UDP, checksum
+	dst = append(dst, 0, 0, 0, 0, 64, 17, 0, 0) // not fragmented, TTL, UDP, checksum
 	dst = appendAddr(dst, from.Addr())
 	dst = appendAddr(dst, to.Addr())
 	binary.BigEndian.PutUint16(dst[start+10:], ^sum(0, dst[start:start+20]))
@@ -217,7 +224,7 @@ func AppendDatagram(dst []byte, from, to netip.AddrPort, payload []byte) []byte 
 	return dst
 }
 
-// sum is the Internet checksum (RFC 1071), not yet inverted.
+// internetChecksum returns the Internet checksum (RFC 1071) before inversion.
 func sum(acc uint32, b []byte) uint16 {
 	for ; len(b) >= 2; b = b[2:] {
 		acc += uint32(b[0])<<8 | uint32(b[1])

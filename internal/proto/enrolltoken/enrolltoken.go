@@ -1,8 +1,8 @@
-// Package enrolltoken spells enrolment tokens: the one word that a new machine is
-// given, with where its control plane is, by which certificate it is known, and
-// a secret that is good for one machine.
+// Package enrolltoken encodes and decodes enrollment tokens. A token is a single string
+// that gives a new machine the control plane's address, the fingerprint of its CA, and
+// a secret that is valid for one machine.
 //
-// It is pure, and must never put a token or a part of it into an error.
+// The package does no I/O, and its errors must never include any part of a token.
 package enrolltoken
 
 import (
@@ -16,8 +16,7 @@ import (
 	"unicode"
 )
 
-// Prefix tells what the word is, for people and for scanners of leaks, and in
-// which version it is spelled.
+// Prefix identifies a token and its format version, for people and for secret scanners.
 const Prefix = "musen1_"
 
 const (
@@ -25,24 +24,24 @@ const (
 	secretLen = 32
 	printLen  = 32
 	sumLen    = 4
-	maxURL    = 255 // its length takes one byte
+	maxURL    = 255 // the length is encoded in one byte
 )
 
-// A Token is what the word says.
+// A Token is a decoded enrollment token.
 //
-// After Prefix comes, in base64url without padding (RFC 4648 section 5): the
-// secret, the fingerprint, the id, one byte with the length of the address,
-// the address without its "https://", and the CRC-32 (IEEE, big endian) of
-// Prefix and all of that. Letters, digits, hyphens and underscores: no shell
-// takes them for anything else.
+// The encoding is Prefix followed by unpadded base64url (RFC 4648 section 5) of: the
+// secret, the fingerprint, the ID, one byte for the length of the address, the address
+// without "https://", and the CRC-32 (IEEE, big-endian) of Prefix and the preceding
+// fields. It contains only letters, digits, hyphens and underscores, so it needs no
+// shell quoting.
 type Token struct {
-	URL         string // of the control plane: https://HOST:PORT
-	Fingerprint []byte // SHA-256 of its CA certificate (DER)
+	URL         string // control plane address, https://HOST:PORT
+	Fingerprint []byte // SHA-256 of the control plane's CA certificate (DER)
 	ID          string // 12 letters and digits
 	Secret      []byte // 32 bytes
 }
 
-// Encode writes the word.
+// Encode validates the token and returns its string form.
 func (t Token) Encode() (string, error) {
 	host, err := t.host()
 	if err != nil {
@@ -59,31 +58,31 @@ func sum(body []byte) uint32 {
 	return crc32.Update(crc32.ChecksumIEEE([]byte(Prefix)), crc32.IEEETable, body)
 }
 
-// host checks the fields; it is the address without its scheme.
+// validatedHost validates all fields and returns the address without its scheme.
 func (t Token) host() (string, error) {
 	host, https := strings.CutPrefix(t.URL, "https://")
 	u, err := url.Parse(t.URL)
 	switch {
 	case err != nil || !https || len(host) > maxURL || u.Host != host || u.Hostname() == "":
-		return "", errors.New("the address of a control plane is https://HOST:PORT, with at most 255 characters")
+		return "", errors.New("the control plane address must be https://HOST:PORT, with at most 255 characters")
 	case len(t.Fingerprint) != printLen:
-		return "", errors.New("a fingerprint is a SHA-256, of 32 bytes")
+		return "", errors.New("the fingerprint must be a 32-byte SHA-256 hash")
 	case len(t.ID) != idLen || strings.Trim(t.ID, "abcdefghijklmnopqrstuvwxyz234567") != "":
-		return "", errors.New("the id of an enrolment token has 12 letters and digits")
+		return "", errors.New("the enrollment token ID must be 12 letters and digits")
 	case len(t.Secret) != secretLen:
-		return "", errors.New("the secret of an enrolment token has 32 bytes")
+		return "", errors.New("the enrollment token secret must be 32 bytes")
 	}
 	return host, nil
 }
 
 var (
-	errForeign = errors.New("this is not an enrolment token: one begins with " + Prefix)
-	errNothing = errors.New("no enrolment token came: nothing was given (did `muster token issue` fail?)")
-	errDamaged = errors.New("this enrolment token is cut short or mistyped: copy the whole word again; nothing was sent")
+	errForeign = errors.New("this is not an enrollment token: a token begins with " + Prefix)
+	errNothing = errors.New("the enrollment token is empty (did `muster token issue` fail?)")
+	errDamaged = errors.New("the enrollment token is truncated or mistyped: copy the whole token again; nothing was sent")
 )
 
-// Decode reads the word. White space, which terminals put into long words, is
-// passed over. A word that was cut or changed is refused.
+// Decode parses a token. It ignores whitespace, which terminals insert when they wrap
+// long lines, and rejects a truncated or altered token.
 func Decode(s string) (Token, error) {
 	s = strings.Map(func(r rune) rune {
 		if unicode.IsSpace(r) {
@@ -98,7 +97,7 @@ func Decode(s string) (Token, error) {
 	if !ok {
 		if v, later := strings.CutPrefix(s, Prefix[:5]); later {
 			if n, _, ok := strings.Cut(v, "_"); ok && n != "" && len(n) < 4 && strings.Trim(n, "0123456789") == "" {
-				return Token{}, fmt.Errorf("this enrolment token is of version %s, which this program does not know: install a newer one", n)
+				return Token{}, fmt.Errorf("the enrollment token has unsupported version %s: install a newer version of this program", n)
 			}
 		}
 		return Token{}, errForeign

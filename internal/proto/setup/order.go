@@ -12,8 +12,7 @@ import (
 	"muster.internal/api"
 )
 
-// The environment variables of an order; an agent runs the script with these
-// and nothing else.
+// The environment variables of an Order. The agent runs the script with only these.
 const (
 	EnvServerUUID = "MUSTER_SERVER_UUID"
 	EnvEpoch      = "MUSTER_EPOCH"
@@ -23,22 +22,22 @@ const (
 	EnvBundle     = "MUSTER_BUNDLE"
 )
 
-// maxEnv bounds one variable: Linux refuses an argument string of 128 KiB.
+// maxEnv limits the size of one variable, because Linux rejects argument strings of 128
+// KiB.
 const maxEnv = 120 << 10
 
-// An Order is everything about one approved setup that differs from machine to
-// machine.
+// An Order holds the machine-specific parameters of one approved setup.
 type Order struct {
 	ServerUUID string
 	Epoch      int64
-	Time       time.Time // what the clock is to be set to; whole seconds
-	Hostname   string    // empty: none chosen
+	Time       time.Time // the time to set the machine's clock to, in whole seconds
+	Hostname   string    // empty if none was chosen
 	Plan       api.SetupPlan
 	Bundle     []byte // sealed
 }
 
-// Env spells an order as environment variables. It refuses what ParseOrder
-// would refuse, so that nothing is sent that cannot be understood.
+// Env encodes the order as environment variables. It applies the validation of
+// ParseOrder, so an order that the machine would reject is never sent.
 func (o Order) Env() (map[string]string, error) {
 	plan, err := json.Marshal(o.Plan)
 	if err != nil {
@@ -58,8 +57,7 @@ func (o Order) Env() (map[string]string, error) {
 	return env, nil
 }
 
-// ParseOrder reads an order from environment variables, as Env spelled it.
-// Every value passes a gate before anything else sees it.
+// ParseOrder decodes and validates an order that Env encoded.
 func ParseOrder(env map[string]string) (Order, error) {
 	var o Order
 	for _, k := range []string{EnvServerUUID, EnvEpoch, EnvTime, EnvHostname, EnvPlan, EnvBundle} {
@@ -68,26 +66,26 @@ func ParseOrder(env map[string]string) (Order, error) {
 			return o, fmt.Errorf("the order has no %s", k)
 		}
 		if len(v) > maxEnv {
-			return o, fmt.Errorf("%s is %d bytes; a machine can be handed %d at most (exclude disks that the setup does not need)", k, len(v), maxEnv)
+			return o, fmt.Errorf("%s is %d bytes, but the limit is at most %d; exclude disks that the setup does not need", k, len(v), maxEnv)
 		}
 		if strings.ContainsAny(v, "\x00\r\n") {
-			return o, fmt.Errorf("%s holds a character that no order has", k)
+			return o, fmt.Errorf("%s contains a NUL or line break character", k)
 		}
 	}
 	var err error
 	if o.ServerUUID, err = api.ParseUUID(env[EnvServerUUID]); err != nil || o.ServerUUID != env[EnvServerUUID] {
-		return Order{}, fmt.Errorf("%s is not a machine's UUID in canonical spelling", EnvServerUUID)
+		return Order{}, fmt.Errorf("%s is not a machine UUID in canonical format", EnvServerUUID)
 	}
 	if o.Epoch, err = number(env[EnvEpoch]); err != nil || o.Epoch < 1 {
 		return Order{}, fmt.Errorf("%s is not a setup epoch", EnvEpoch)
 	}
 	secs, err := number(env[EnvTime])
 	if err != nil || secs < 1 || secs > 253402300799 { // the year 9999
-		return Order{}, fmt.Errorf("%s is not a time in seconds since 1970", EnvTime)
+		return Order{}, fmt.Errorf("%s is not a valid Unix time", EnvTime)
 	}
 	o.Time = time.Unix(secs, 0).UTC()
 	if o.Hostname = env[EnvHostname]; o.Hostname != "" && !api.ValidHostname(o.Hostname) {
-		return Order{}, fmt.Errorf("%s is not one RFC 1123 label", EnvHostname)
+		return Order{}, fmt.Errorf("%s is not a single RFC 1123 label", EnvHostname)
 	}
 	if o.Bundle, err = base64.StdEncoding.Strict().DecodeString(env[EnvBundle]); err != nil {
 		return Order{}, fmt.Errorf("%s is not base64", EnvBundle)
@@ -96,10 +94,10 @@ func ParseOrder(env map[string]string) (Order, error) {
 		return Order{}, err
 	}
 	if o.Plan.ServerUUID != o.ServerUUID {
-		return Order{}, fmt.Errorf("the plan is for machine %q, the order for %s", o.Plan.ServerUUID, o.ServerUUID)
+		return Order{}, fmt.Errorf("the plan is for machine %q, but the order is for %s", o.Plan.ServerUUID, o.ServerUUID)
 	}
 	if o.Plan.Hostname != o.Hostname {
-		return Order{}, fmt.Errorf("the plan's hostname %q is not the order's %q", o.Plan.Hostname, o.Hostname)
+		return Order{}, fmt.Errorf("the plan's hostname %q differs from the order's %q", o.Plan.Hostname, o.Hostname)
 	}
 	return o, nil
 }
@@ -112,30 +110,31 @@ func parsePlan(s string) (api.SetupPlan, error) {
 		return p, fmt.Errorf("%s is not a setup plan: %v", EnvPlan, err)
 	}
 	if d.More() {
-		return p, fmt.Errorf("%s holds more than a plan", EnvPlan)
+		return p, fmt.Errorf("%s has trailing data after the plan", EnvPlan)
 	}
 	if got := PlanDigest(p); p.Digest != got {
-		return api.SetupPlan{}, fmt.Errorf("the plan's digest is %q, but its content has %s: it was changed on the way", p.Digest, got)
+		return api.SetupPlan{}, fmt.Errorf("the plan's digest is %q, but its content hashes to %s: it was modified in transit", p.Digest, got)
 	}
 	return p, nil
 }
 
-// Check tells whether an opened bundle belongs to this order.
+// Check returns an error if the decrypted bundle is incomplete or does not belong to
+// this order.
 func (o Order) Check(b Bundle) error {
 	switch {
 	case b.ServerUUID != o.ServerUUID:
-		return fmt.Errorf("the bundle is for machine %s, the order for %s", b.ServerUUID, o.ServerUUID)
+		return fmt.Errorf("the bundle is for machine %s, but the order is for %s", b.ServerUUID, o.ServerUUID)
 	case b.Epoch != o.Epoch:
-		return fmt.Errorf("the bundle is of epoch %d, the order of %d", b.Epoch, o.Epoch)
+		return fmt.Errorf("the bundle is for epoch %d, but the order is for %d", b.Epoch, o.Epoch)
 	case b.Plan != o.Plan.Digest:
-		return fmt.Errorf("the bundle was made for another plan than the order carries")
+		return fmt.Errorf("the bundle was created for a different plan than the order's")
 	case len(b.ProofKey) < 32 || b.APIKey == "" || b.URL == "":
 		return fmt.Errorf("the bundle is incomplete")
 	}
 	return nil
 }
 
-// number reads decimal digits and nothing else.
+// parseDecimal parses a decimal integer in canonical form.
 func number(s string) (int64, error) {
 	n, err := strconv.ParseInt(s, 10, 64)
 	if err == nil && strconv.FormatInt(n, 10) != s {

@@ -15,35 +15,37 @@ const (
 	failedWord   = "MUSTER-SETUP-FAILED"
 )
 
-// MaxReason is how long a failure's reason may be, in bytes.
+// MaxReason is the maximum length of a failure reason, in bytes.
 const MaxReason = 512
 
-// Proof shows that whoever finished a setup held the sealed bundle.
+// Proof returns the HMAC by which a machine proves that it decrypted the bundle of a
+// completed setup.
 func Proof(key []byte, serverUUID string, epoch int64) string {
 	m := hmac.New(sha256.New, key)
 	fmt.Fprintf(m, "muster setup complete\n%s\n%d", serverUUID, epoch)
 	return hex.EncodeToString(m.Sum(nil))
 }
 
-// HashProof is what the control plane keeps of the proof it expects.
+// HashProof returns the hash of a proof, which the control plane stores instead of the
+// proof.
 func HashProof(proof string) string {
 	sum := sha256.Sum256([]byte(proof))
 	return hex.EncodeToString(sum[:])
 }
 
-// ProofMatches compares a proof with what HashProof kept, in constant time.
+// ProofMatches reports, in constant time, whether proof matches a hash from HashProof.
 func ProofMatches(proof, hash string) bool {
 	return hmac.Equal([]byte(HashProof(proof)), []byte(hash))
 }
 
-// Sentinel is the one line that means success. Nothing else does, whatever the
-// exit status.
+// Sentinel returns the output line that signals success. Nothing else does, regardless
+// of the exit status.
 func Sentinel(epoch int64, proof string) string {
 	return fmt.Sprintf("%s epoch=%d proof=%s", completeWord, epoch, proof)
 }
 
-// ParseSentinel finds the sentinel among a script's output. Two different ones
-// are none.
+// ParseSentinel finds the sentinel in a script's output. It fails if there are two
+// different sentinels.
 func ParseSentinel(output string) (epoch int64, proof string, ok bool) {
 	for line := range strings.Lines(output) {
 		e, p, is := sentinel(strings.TrimRight(line, "\r\n"))
@@ -76,11 +78,10 @@ func sentinel(line string) (epoch int64, proof string, ok bool) {
 	return n, ps, true
 }
 
-// FailureLine says why a setup failed, for people.
+// FailureLine returns the output line that reports why a setup failed.
 func FailureLine(reason string) string { return failedWord + " " + CutReason(reason) }
 
-// ParseFailure finds the reason of a failure among a script's output; the last
-// one counts.
+// ParseFailure returns the last failure reason in a script's output.
 func ParseFailure(output string) (reason string, ok bool) {
 	for line := range strings.Lines(output) {
 		if r, is := strings.CutPrefix(strings.TrimRight(line, "\r\n"), failedWord+" "); is {
@@ -90,7 +91,7 @@ func ParseFailure(output string) (reason string, ok bool) {
 	return reason, ok
 }
 
-// CutReason makes a reason one printable line of at most MaxReason bytes.
+// CutReason converts s to one printable line of at most MaxReason bytes.
 func CutReason(s string) string {
 	s = strings.Map(func(r rune) rune {
 		switch {

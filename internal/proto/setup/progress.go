@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// A Progress is what a machine says, on the boot bus, of a setup on its way:
-// that a step begins, or, without Step, a line that its script wrote.
+// A Progress is a boot bus message about a running setup. It reports the start of a
+// step or, if Step is empty, a line of script output.
 type Progress struct {
 	Epoch   int64  `json:"epoch"`
 	Step    string `json:"step,omitempty"`
@@ -17,39 +17,39 @@ type Progress struct {
 	Text    string `json:"text,omitempty"`
 }
 
-// maxProgress bounds one message, in bytes.
+// maxProgress is the size limit of one message, in bytes.
 const maxProgress = 4 << 10
 
 func isStepName(name string) bool {
 	return name != "" && len(name) <= 32 && name[0] >= 'a' && name[0] <= 'z' && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
 }
 
-// ParseProgress reads a message, which comes from a machine that nobody trusts.
+// ParseProgress parses and validates a message from an untrusted machine.
 func ParseProgress(body []byte) (Progress, error) {
 	var p Progress
 	if len(body) > maxProgress {
-		return p, fmt.Errorf("its report of progress has %d bytes", len(body))
+		return p, fmt.Errorf("progress report is too large: %d bytes", len(body))
 	}
 	if err := json.Unmarshal(body, &p); err != nil {
-		return p, fmt.Errorf("its report of progress cannot be read: %v", err)
+		return p, fmt.Errorf("cannot parse progress report: %v", err)
 	}
 	switch {
 	case p.Step != "" && !isStepName(p.Step):
-		return p, errors.New("its report of progress names no step")
+		return p, errors.New("progress report has an invalid step name")
 	case p.Step == "" && strings.TrimSpace(p.Text) == "":
-		return p, errors.New("its report of progress says nothing")
+		return p, errors.New("progress report is empty")
 	}
 	p.Percent = min(max(p.Percent, 0), 100)
 	return p, nil
 }
 
-// StepLine is the line by which a setup says on standard output that a step
-// begins. Steps count from 1.
+// StepLine returns the line that a setup prints to standard output when a step starts.
+// Steps are numbered from 1.
 func StepLine(step, of int, name, text string) string {
 	return fmt.Sprintf("setup %d/%d %s: %s", step, of, name, text)
 }
 
-// parseStepLine reads such a line, with the host's name before it or without.
+// parseStepLine parses a StepLine, with an optional "muster-host: " prefix.
 func parseStepLine(line string) (step, of int, name, text string, is bool) {
 	rest, is := strings.CutPrefix(strings.TrimPrefix(line, "muster-host: "), "setup ")
 	count, rest, _ := strings.Cut(rest, " ")
@@ -65,9 +65,9 @@ func stepNumber(digits string) (int, bool) {
 	return n, err == nil && len(digits) <= 3 && strings.Trim(digits, "0123456789") == ""
 }
 
-// ParseLine makes a report of a line that a setup wrote; of one that says that a
-// step begins, with how much is done by then. Percent is otherwise that of the
-// line before. Words that carry the proof of success make no report.
+// ParseLine converts a line of setup output to a Progress. A step line determines its
+// own percentage; other lines keep percent. It returns false for blank lines and for
+// the sentinel, which contains the proof.
 func ParseLine(epoch int64, percent int, line string) (Progress, bool) {
 	line = strings.TrimSpace(line)
 	if _, _, secret := ParseSentinel(line); secret || line == "" {
@@ -82,5 +82,5 @@ func ParseLine(epoch int64, percent int, line string) (Progress, bool) {
 	return Progress{Epoch: epoch, Percent: percent, Text: line}, true
 }
 
-// StepPercent is how much is done when a step begins.
+// StepPercent returns the percentage completed at the start of a step.
 func StepPercent(step, of int) int { return (step - 1) * 100 / of }

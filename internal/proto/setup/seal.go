@@ -17,29 +17,29 @@ func suite() (hpke.KEM, hpke.KDF, hpke.AEAD) {
 	return hpke.DHKEM(ecdh.X25519()), hpke.HKDFSHA256(), hpke.AES256GCM()
 }
 
-// GenerateKey makes the key pair that a machine announces, anew at each boot.
-// Both halves are 32 bytes.
+// GenerateKey creates the key pair whose public key a machine announces. A machine
+// generates a new pair at each boot. Both keys are 32 bytes.
 func GenerateKey() (private, public []byte, err error) {
 	kem, _, _ := suite()
 	k, err := kem.GenerateKey()
 	if err != nil {
-		return nil, nil, fmt.Errorf("making this boot's key: %w", err)
+		return nil, nil, fmt.Errorf("generating the key for this boot: %w", err)
 	}
 	private, err = k.Bytes()
 	return private, k.PublicKey().Bytes(), err
 }
 
-// EncodePublicKey spells a public key as an announcement carries it.
+// EncodePublicKey encodes a public key for an announcement.
 func EncodePublicKey(public []byte) string { return base64.StdEncoding.EncodeToString(public) }
 
-// ParsePublicKey reads a public key as an announcement carries it. Anything
-// that could not have come from GenerateKey is refused.
+// ParsePublicKey decodes a public key from an announcement. It rejects keys that
+// GenerateKey could not have produced.
 func ParsePublicKey(s string) ([]byte, error) {
 	b, err := base64.StdEncoding.Strict().DecodeString(s)
 	if err != nil || len(b) != 32 || len(s) != base64.StdEncoding.EncodedLen(32) {
 		return nil, errors.New("the announced public key is not 32 bytes in base64")
 	}
-	if _, err := Seal(b, Bundle{}); err != nil { // points of small order show only in use
+	if _, err := Seal(b, Bundle{}); err != nil { // low-order points are detected only when used
 		return nil, errors.New("the announced public key is not a usable X25519 key")
 	}
 	return b, nil
@@ -52,7 +52,7 @@ func Seal(public []byte, b Bundle) ([]byte, error) {
 	kem, kdf, aead := suite()
 	pk, err := kem.NewPublicKey(public)
 	if err != nil {
-		return nil, fmt.Errorf("the machine's public key cannot be used: %w", err)
+		return nil, fmt.Errorf("invalid machine public key: %w", err)
 	}
 	text, err := json.Marshal(b)
 	if err != nil {
@@ -65,14 +65,14 @@ func Seal(public []byte, b Bundle) ([]byte, error) {
 	return sealed, nil
 }
 
-// Open decrypts a bundle. That it opens says that it was meant for this boot of
-// this machine, not who sealed it.
+// Open decrypts a bundle. Success proves that the bundle was sealed for this boot of
+// this machine, but does not authenticate the sender.
 func Open(private, sealed []byte) (Bundle, error) {
 	kem, kdf, aead := suite()
 	var b Bundle
 	k, err := kem.NewPrivateKey(private)
 	if err != nil {
-		return b, errors.New("this boot's private key cannot be used; restart the machine and approve again")
+		return b, errors.New("the private key of this boot is invalid; restart the machine and approve again")
 	}
 	text, err := hpke.Open(k, kdf, aead, []byte(sealInfo), sealed)
 	if err != nil {
@@ -81,7 +81,7 @@ func Open(private, sealed []byte) (Bundle, error) {
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&b); err != nil {
-		return Bundle{}, errors.New("the setup bundle does not have the shape this host knows; use an image of the control plane's version")
+		return Bundle{}, errors.New("the setup bundle has an unsupported format; use an image that matches the control plane's version")
 	}
 	return b, nil
 }

@@ -1,9 +1,8 @@
-// Package tftp is the TFTP protocol (RFC 1350) with its options (RFC 2347,
-// 2348, 2349, 7440): a codec, the negotiation, and both ends of a transfer as
-// state machines.
+// Package tftp implements TFTP (RFC 1350) and its options (RFC 2347, 2348, 2349, 7440):
+// a codec, option negotiation, and state machines for both ends of a transfer.
 //
-// It opens no socket and no file and reads no clock: a shell tells it what came
-// and when time is up, and sends what it says.
+// It does no I/O and reads no clock. The caller passes in packets and timeouts, and
+// sends the packets that result.
 package tftp
 
 import (
@@ -30,12 +29,12 @@ const (
 	CodeAccess      = 2
 	CodeIllegal     = 4
 	CodeUnknownID   = 5
-	CodeBadOption   = 8 // EDK2 sends it after an OACK that it only wanted the size from
+	CodeBadOption   = 8 // EDK2 sends this after an OACK when it only wanted the size
 	maxRequest      = 512
 	headerSize      = 4
 	DefaultBlkSize  = 512
-	MaxBlkSize      = 1468 // what fits an Ethernet frame
-	MaxWindow       = 64   // segments that the kernel sends in one call
+	MaxBlkSize      = 1468 // fits in one Ethernet frame
+	MaxWindow       = 64   // most segments that the kernel sends in one call
 	maxWindowBytes  = 65507
 	DefaultTimeout  = time.Second
 	MaxTries        = 6
@@ -48,7 +47,7 @@ var (
 	ErrTooLong   = errors.New("tftp: request longer than 512 bytes")
 )
 
-// A Request asks to read a file, or to write one. Zero options are absent.
+// A Request is a read or write request. A zero option is absent.
 type Request struct {
 	Write   bool
 	Name    string
@@ -59,8 +58,8 @@ type Request struct {
 	TSize   bool
 }
 
-// ParseRequest reads an RRQ or WRQ. Options that are unknown, or whose value
-// makes no sense, are ignored as RFC 2347 wants it.
+// ParseRequest parses an RRQ or WRQ. It ignores unknown options and invalid option
+// values, as RFC 2347 requires.
 func ParseRequest(b []byte) (Request, error) {
 	var r Request
 	if len(b) > maxRequest {
@@ -108,7 +107,7 @@ func (r *Request) option(key, value []byte) {
 	}
 }
 
-// AppendRequest writes a request to dst.
+// AppendRequest appends a request to dst.
 func AppendRequest(dst []byte, r Request) []byte {
 	op := byte(OpRead)
 	if r.Write {
@@ -141,19 +140,19 @@ func appendOption(dst []byte, key string, value int64) []byte {
 	return append(strconv.AppendInt(dst, value, 10), 0)
 }
 
-// A Packet is anything but a request.
+// A Packet is any packet other than a request.
 type Packet struct {
 	Op    uint16
 	Block uint16 // DATA, ACK
-	Data  []byte // DATA: a view into the datagram
+	Data  []byte // DATA; aliases the datagram
 	Code  uint16 // ERROR
 	Text  string // ERROR
-	// OACK: what was granted; TSize is below 0 when it was not told.
+	// OACK: the granted options. TSize is negative if absent.
 	BlkSize, Window int
 	TSize           int64
 }
 
-// Parse reads a DATA, ACK, ERROR or OACK packet.
+// Parse parses a DATA, ACK, ERROR or OACK packet.
 func Parse(b []byte) (Packet, error) {
 	p := Packet{TSize: -1}
 	if len(b) < headerSize {
@@ -169,7 +168,7 @@ func Parse(b []byte) (Packet, error) {
 		p.Code = binary.BigEndian.Uint16(b[2:])
 		text, _, ok := cut(b[headerSize:])
 		if !ok {
-			text = b[headerSize:] // some clients leave the NUL out
+			text = b[headerSize:] // some clients omit the NUL
 		}
 		p.Text = string(text)
 	case OpOACK:
@@ -202,24 +201,24 @@ func (p *Packet) options(rest []byte) error {
 	return nil
 }
 
-// AppendData writes a DATA packet to dst.
+// AppendData appends a DATA packet to dst.
 func AppendData(dst []byte, block uint16, data []byte) []byte {
 	dst = append(dst, 0, OpData, byte(block>>8), byte(block))
 	return append(dst, data...)
 }
 
-// AppendAck writes an ACK packet to dst.
+// AppendAck appends an ACK packet to dst.
 func AppendAck(dst []byte, block uint16) []byte {
 	return append(dst, 0, OpAck, byte(block>>8), byte(block))
 }
 
-// AppendError writes an ERROR packet to dst.
+// AppendError appends an ERROR packet to dst.
 func AppendError(dst []byte, code uint16, text string) []byte {
 	dst = append(dst, 0, OpError, byte(code>>8), byte(code))
 	return append(append(dst, text...), 0)
 }
 
-// cut takes a NUL-terminated string off b.
+// cutString splits a NUL-terminated string off b.
 func cut(b []byte) (s, rest []byte, ok bool) {
 	for i, c := range b {
 		if c == 0 {

@@ -5,20 +5,20 @@ import (
 	"time"
 )
 
-// Terms are what a transfer has agreed on.
+// Terms holds the negotiated parameters of a transfer.
 type Terms struct {
 	BlkSize int
 	Window  int
 	Timeout time.Duration
-	// Options tells that the client asked for any option, so that the transfer
-	// begins with an OACK.
+	// Options is set if the client requested any option. The transfer then starts with
+	// an OACK.
 	Options bool
 
 	req Request
 }
 
-// Negotiate grants what a request asks for, as far as it fits: blocks that fit
-// an Ethernet frame, windows that fit one segmented send.
+// Negotiate grants the requested options, limiting a block to one Ethernet frame and a
+// window to one segmented send.
 func Negotiate(r Request) Terms {
 	t := Terms{BlkSize: DefaultBlkSize, Window: 1, Timeout: DefaultTimeout, req: r}
 	if r.BlkSize > 0 {
@@ -34,8 +34,8 @@ func Negotiate(r Request) Terms {
 	return t
 }
 
-// AppendOACK writes the OACK packet for a file of size bytes to dst: an option
-// that was not asked for is not told.
+// AppendOACK appends the OACK packet for a file of size bytes to dst. It includes only
+// the requested options.
 func (t Terms) AppendOACK(dst []byte, size int64) []byte {
 	dst = append(dst, 0, OpOACK)
 	if t.req.TSize {
@@ -51,10 +51,10 @@ func (t Terms) AppendOACK(dst []byte, size int64) []byte {
 	return appendOptions(dst, blksize, window, t.req.Timeout)
 }
 
-// A Step is what a sender does next.
+// A Step is a sender's next action.
 type Step struct {
 	Do Do
-	// First and Count are the blocks to send, the first block being 1.
+	// First and Count select the blocks to send. Blocks are numbered from 1.
 	First int64
 	Count int
 }
@@ -63,11 +63,11 @@ type Step struct {
 type Do byte
 
 const (
-	Wait   Do = iota // for an ACK, or for the time to run out
+	Wait   Do = iota // wait for an ACK or a timeout
 	Offer            // send the OACK
 	Send             // send Count blocks from First
-	Finish           // the client has everything
-	GiveUp           // the client has gone
+	Finish           // the transfer is complete
+	GiveUp           // the client stopped responding
 )
 
 func (d Do) String() string { return [...]string{"wait", "offer", "send", "finish", "give up"}[d] }
@@ -75,19 +75,19 @@ func (d Do) String() string { return [...]string{"wait", "offer", "send", "finis
 // A Sender is the sending end of a transfer.
 type Sender struct {
 	terms  Terms
-	blocks int64 // in all; the last is shorter than a block, maybe empty
-	acked  int64 // blocks that have arrived, in order
+	blocks int64 // total; the last block is short and may be empty
+	acked  int64 // blocks acknowledged so far
 	sent   int64 // the last block sent
-	oack   bool  // the OACK is not acknowledged
+	oack   bool  // the OACK is not yet acknowledged
 	tries  int
 }
 
-// NewSender begins a transfer of size bytes.
+// NewSender returns a Sender for a transfer of size bytes.
 func NewSender(size int64, t Terms) Sender {
 	return Sender{terms: t, blocks: size/int64(t.BlkSize) + 1, oack: t.Options}
 }
 
-// Start is the first step.
+// Start returns the first step.
 func (s *Sender) Start() Step {
 	if s.oack {
 		return Step{Do: Offer}
@@ -95,10 +95,9 @@ func (s *Sender) Start() Step {
 	return s.window()
 }
 
-// Ack takes in an ACK. A duplicate never leads to sending again: two ends that
-// answer each other's duplicates double every packet to the end (the
-// Sorcerer's Apprentice). Lost blocks are sent again when a later ACK shows
-// the gap, or when time is up.
+// Ack processes an ACK and returns the next step. A duplicate ACK never causes a
+// retransmission, which would double every remaining packet (the Sorcerer's Apprentice
+// bug). Lost blocks are resent when a later ACK reveals the gap, or on timeout.
 func (s *Sender) Ack(block uint16) Step {
 	ahead := int64(block - uint16(s.acked)) // block numbers roll over at 65536
 	switch {
@@ -116,7 +115,7 @@ func (s *Sender) Ack(block uint16) Step {
 	return s.window()
 }
 
-// Timeout is the step when nothing came in time.
+// Timeout returns the next step after the wait for an ACK has timed out.
 func (s *Sender) Timeout() Step {
 	if s.tries++; s.tries > MaxTries {
 		return Step{Do: GiveUp}
@@ -127,11 +126,11 @@ func (s *Sender) Timeout() Step {
 	return s.window()
 }
 
-// maxPatience bounds what a client may ask for: it must not hold a transfer
-// for an hour by saying nothing.
+// maxAckTimeout caps the timeout that a client may request, so that a silent client
+// cannot hold a transfer open for an hour.
 const maxPatience = 15 * time.Second
 
-// Patience is how long to wait for the next ACK: longer with every try.
+// AckTimeout returns how long to wait for the next ACK. It grows with each retry.
 func (s *Sender) Patience() time.Duration {
 	return min(s.terms.Timeout<<min(s.tries, 3), maxPatience)
 }
@@ -142,8 +141,8 @@ func (s *Sender) window() Step {
 	return Step{Do: Send, First: s.acked + 1, Count: int(n)}
 }
 
-// AppendBlocks writes the DATA packets of a step, one after the other, to dst.
-// All but the last of the file are of BlkSize+4 bytes.
+// AppendBlocks appends the DATA packets of a step to dst, back to back. Every packet
+// but the file's last is BlkSize+4 bytes long.
 func (t Terms) AppendBlocks(dst, content []byte, s Step) []byte {
 	for n := s.First; n < s.First+int64(s.Count); n++ {
 		from := (n - 1) * int64(t.BlkSize)
@@ -153,7 +152,7 @@ func (t Terms) AppendBlocks(dst, content []byte, s Step) []byte {
 	return dst
 }
 
-// SegmentSize is the length of every packet of AppendBlocks but the last.
+// SegmentSize returns the length of a full DATA packet.
 func (t Terms) SegmentSize() int { return t.BlkSize + headerSize }
 
 // A Receiver is the receiving end of a read.
@@ -161,20 +160,20 @@ type Receiver struct {
 	blksize, window int
 	max             int64
 	Data            []byte
-	Size            int64 // told by the server; below 0: not told
+	Size            int64 // as reported by the server; negative if unknown
 	Done            bool
 	blocks          int64 // received in order
 	since           int   // blocks since the last ACK
 	started, told   bool
 }
 
-// NewReceiver takes in at most max bytes of what r asked for.
+// NewReceiver returns a Receiver for request r that accepts at most max bytes.
 func NewReceiver(r Request, max int64) *Receiver {
 	return &Receiver{blksize: DefaultBlkSize, window: 1, max: max, Size: -1}
 }
 
-// Receive takes in a packet and appends the answer, if any, to dst. An error
-// ends the transfer.
+// Receive processes a packet and appends the response, if any, to dst. An error ends
+// the transfer.
 func (r *Receiver) Receive(dst []byte, p Packet) ([]byte, error) {
 	switch p.Op {
 	case OpError:
@@ -200,8 +199,8 @@ func (r *Receiver) Receive(dst []byte, p Packet) ([]byte, error) {
 func (r *Receiver) data(dst []byte, p Packet) ([]byte, error) {
 	r.started = true
 	if p.Block != uint16(r.blocks+1) {
-		// A duplicate is acknowledged again, since the ACK may have been lost;
-		// of a gap the sender is told once.
+		// Acknowledge a duplicate again, since the ACK may have been lost. Report a gap
+		// only once.
 		gap := int16(p.Block-uint16(r.blocks)) > 0
 		if gap && r.told {
 			return dst, nil
@@ -210,7 +209,7 @@ func (r *Receiver) data(dst []byte, p Packet) ([]byte, error) {
 		return AppendAck(dst, uint16(r.blocks)), nil
 	}
 	if len(p.Data) > r.blksize || int64(len(r.Data)+len(p.Data)) > r.max {
-		return dst, fmt.Errorf("tftp: more data than agreed on")
+		return dst, fmt.Errorf("tftp: data exceeds the block size or the size limit")
 	}
 	r.Data = append(r.Data, p.Data...)
 	r.blocks++
@@ -224,7 +223,7 @@ func (r *Receiver) data(dst []byte, p Packet) ([]byte, error) {
 	return dst, nil
 }
 
-// Timeout appends what to send when nothing came in time: the last ACK again.
+// Timeout appends the packet to send after a timeout, which is the last ACK.
 func (r *Receiver) Timeout(dst []byte) []byte {
 	r.since, r.told = 0, false
 	return AppendAck(dst, uint16(r.blocks))

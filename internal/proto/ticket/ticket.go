@@ -1,8 +1,8 @@
-// Package ticket makes and checks the short-lived tickets by which somebody
-// proves to a machine that the control plane sent them: HS256 tokens (RFC 7519,
-// RFC 7515) under one of the machine's three ticket keys.
+// Package ticket creates and verifies short-lived tickets, which prove to a machine
+// that the control plane authorized the holder. A ticket is an HS256 token (RFC 7519,
+// RFC 7515) signed with one of the machine's three ticket keys.
 //
-// It must never read a clock: the time is an argument.
+// The package reads no clock; callers pass the time.
 package ticket
 
 import (
@@ -16,14 +16,14 @@ import (
 	"muster.internal/api"
 )
 
-// AtMost is how long a ticket of each kind may live.
+// MaxTTL is the maximum lifetime of each kind of ticket.
 var AtMost = map[api.TicketKind]time.Duration{
 	api.TicketConsole:  time.Minute,
 	api.TicketMetadata: 6 * time.Hour,
 	api.TicketMove:     10 * time.Minute,
 }
 
-// Mint makes a ticket for one machine. A key that is not 32 bytes is an error.
+// Mint creates a ticket for one machine. The key must be 32 bytes.
 func Mint(key []byte, kind api.TicketKind, serverUUID, holder string, now time.Time, life time.Duration) (string, error) {
 	if len(key) != 32 {
 		return "", fmt.Errorf("the %s key of machine %s is not 32 bytes", kind, serverUUID)
@@ -37,8 +37,8 @@ func Mint(key []byte, kind api.TicketKind, serverUUID, holder string, now time.T
 	}).SignedString(key)
 }
 
-// Verify tells who holds a ticket, and until when. The error says what is
-// wrong with it, and never quotes it.
+// Verify checks a ticket and returns its holder and expiry time. Errors never include
+// the ticket.
 func Verify(key []byte, kind api.TicketKind, serverUUID, token string, now time.Time) (holder string, until time.Time, err error) {
 	var c jwt.RegisteredClaims
 	_, err = jwt.ParseWithClaims(token, &c, func(*jwt.Token) (any, error) { return key, nil },
@@ -46,11 +46,11 @@ func Verify(key []byte, kind api.TicketKind, serverUUID, token string, now time.
 		jwt.WithTimeFunc(func() time.Time { return now }), jwt.WithIssuedAt(), jwt.WithLeeway(30*time.Second))
 	switch {
 	case len(key) != 32 || errors.Is(err, jwt.ErrTokenSignatureInvalid) || errors.Is(err, jwt.ErrTokenUnverifiable):
-		return "", time.Time{}, fmt.Errorf("the ticket was not made with this machine's %s key", kind)
+		return "", time.Time{}, fmt.Errorf("the ticket was not signed with this machine's %s key", kind)
 	case errors.Is(err, jwt.ErrTokenExpired):
 		return "", time.Time{}, fmt.Errorf("the ticket expired at %s", c.ExpiresAt.UTC().Format(time.RFC3339))
 	case errors.Is(err, jwt.ErrTokenUsedBeforeIssued):
-		return "", time.Time{}, fmt.Errorf("the ticket was made at %s, which is still to come: compare the clocks", c.IssuedAt.UTC().Format(time.RFC3339))
+		return "", time.Time{}, fmt.Errorf("the ticket was issued in the future, at %s: compare the clocks", c.IssuedAt.UTC().Format(time.RFC3339))
 	case err != nil:
 		return "", time.Time{}, errors.New("this is not a ticket")
 	case !slices.Contains(c.Audience, audience(kind, serverUUID)):

@@ -1,7 +1,8 @@
-// Package atomicfile replaces files so that a power cut leaves the old one or the
-// new one, whole, and never one that others than its mode allows can read.
+// Package atomicfile replaces files atomically. After a power failure, either the old
+// or the new file exists in full. The content is never more widely readable than its
+// mode allows.
 //
-// It must never know what is in them.
+// The package does not interpret file contents.
 package atomicfile
 
 import (
@@ -15,9 +16,8 @@ import (
 	"syscall"
 )
 
-// Replace writes a file in place of the one that is there, if one is. A
-// directory that is missing is made, for its owner alone. An error leaves the
-// old file, and nothing beside it.
+// Replace atomically creates or replaces a file. It creates missing parent directories
+// with mode 0700. On error, the old file remains and no temporary file is left.
 func Replace(path string, content []byte, mode fs.FileMode) error {
 	if err := replace(path, content, mode); err != nil {
 		return fmt.Errorf("writing %s: %w", path, err)
@@ -30,11 +30,11 @@ func replace(path string, content []byte, mode fs.FileMode) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(dir, fmt.Sprintf(".%s.%d.*", filepath.Base(path), os.Getpid())) // 0600, and nobody else's
+	f, err := os.CreateTemp(dir, fmt.Sprintf(".%s.%d.*", filepath.Base(path), os.Getpid())) // mode 0600, created exclusively
 	if err != nil {
 		return nameless(err)
 	}
-	defer os.Remove(f.Name()) // when it was not renamed
+	defer os.Remove(f.Name()) // no-op after a successful rename
 	_, err = f.Write(content)
 	if err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
 		return nameless(err)
@@ -45,8 +45,8 @@ func replace(path string, content []byte, mode fs.FileMode) error {
 	return SyncDir(dir)
 }
 
-// nameless leaves the name of the temporary file out of an error. It is another one
-// each time, and whoever says an error once would say it for ever.
+// stripPath removes the temporary file's name from an error. The name is random, and
+// would defeat callers that log each distinct error only once.
 func nameless(err error) error {
 	var one *fs.PathError
 	var two *os.LinkError
@@ -59,9 +59,8 @@ func nameless(err error) error {
 	return err
 }
 
-// Sweep removes what processes that were killed have left half-written in a
-// directory: files whose name begins with a dot. One that a process is at stays.
-// What cannot be removed does no harm.
+// Sweep removes the temporary files (names starting with a dot) that killed processes
+// left in dir. It keeps the files of running processes and ignores errors.
 func Sweep(dir string) {
 	left, _ := filepath.Glob(filepath.Join(dir, ".*"))
 	for _, name := range left {
@@ -75,8 +74,8 @@ func Sweep(dir string) {
 	}
 }
 
-// SyncDir makes last what was made, renamed or removed in a directory. A file
-// system in user space that cannot, and says so, is no error.
+// SyncDir makes file creations, renames and removals in dir durable. It succeeds on
+// FUSE file systems that do not support syncing directories.
 func SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -89,6 +88,6 @@ func SyncDir(dir string) error {
 	return nil
 }
 
-// CopyMark is the name of a file in a directory that is being filled as a copy of
-// another: while it is there, nothing beside it counts.
+// CopyMark is the name of a marker file in a directory that is being filled from
+// another. While it exists, the directory's other contents are invalid.
 const CopyMark = "moving"

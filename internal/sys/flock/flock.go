@@ -1,7 +1,5 @@
-// Package flock lets one process at a time have a file or a directory (flock(2)). The
-// kernel ends a lock with its process, however that ends.
-//
-// It must never know what a lock is for.
+// Package flock provides exclusive locks on files and directories with flock(2). The
+// kernel releases a lock when its process exits for any reason.
 package flock
 
 import (
@@ -13,16 +11,18 @@ import (
 	"time"
 )
 
-// ErrHeld means that somebody else has the lock, in this process or another.
+// ErrHeld is returned if the lock is already held, by this process or another.
 var ErrHeld = errors.New("it is locked")
 
-// A Lock is an open file that nobody else can lock.
+// A Lock is an open, exclusively locked file.
 type Lock struct{ *os.File }
 
-// Take locks f now, or closes it and fails: with ErrHeld where somebody has it.
+// Take locks f without waiting. On failure it closes f, and returns ErrHeld if the lock
+// is already held.
 func Take(f *os.File) (*Lock, error) { return take(f, func() bool { return false }) }
 
-// Wait is Take for as long as ctx lasts, and once even if that has ended.
+// Wait is like Take, but retries until ctx is done. It always makes at least one
+// attempt.
 func Wait(ctx context.Context, f *os.File) (*Lock, error) {
 	return take(f, func() bool {
 		select {
@@ -50,15 +50,15 @@ func take(f *os.File, again func() bool) (*Lock, error) {
 	}
 }
 
-// Removed tells whether the file has no name any more. Such a lock keeps nobody out:
-// whoever had it before removed the file, and the next one makes another.
+// Removed reports whether the locked file has been unlinked. Such a lock provides no
+// exclusion, because the next process creates and locks a new file.
 func (l *Lock) Removed() bool {
 	var st syscall.Stat_t
 	return syscall.Fstat(int(l.Fd()), &st) == nil && st.Nlink == 0
 }
 
-// Close unlocks first: a child that was forked and has not run its program yet has the
-// file, too, and would keep the lock.
+// Close unlocks and closes the file. The explicit unlock is needed because a forked
+// child that has not yet called exec shares the descriptor and would keep the lock.
 func (l *Lock) Close() error {
 	return errors.Join(syscall.Flock(int(l.Fd()), syscall.LOCK_UN), l.File.Close())
 }

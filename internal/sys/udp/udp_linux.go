@@ -1,9 +1,9 @@
-// Package udp reads and writes datagrams with system calls that the Go runtime's
-// scheduler is not told of. They never wait, so it need not know; being told of
-// each, it would wake its monitor for every packet of a server that sleeps
-// between packets, which costs as much as a third of serving them.
+// Package udp reads and writes datagrams with raw system calls that bypass the Go
+// scheduler. That is safe because the calls never block. Ordinary calls would wake the
+// runtime's monitor thread for every packet of a mostly idle server, which costs up to
+// a third of the time spent serving.
 //
-// It must never look into a datagram.
+// The package does not interpret datagrams.
 package udp
 
 import (
@@ -16,17 +16,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A Conn is a connected UDP socket. It is for one user at a time.
+// A Conn is a connected UDP socket. It is not safe for concurrent use.
 type Conn struct {
 	raw         syscall.RawConn
 	read, write func(fd uintptr) bool
 
-	b   []byte // of the call under way, and what came of it
+	b   []byte // arguments and results of the current call
 	n   int
 	err error
 }
 
-// NewConn makes c quick.
+// NewConn returns a Conn that uses c's socket.
 func NewConn(c *net.UDPConn) (*Conn, error) {
 	raw, err := c.SyscallConn()
 	if err != nil {
@@ -58,8 +58,8 @@ func (q *Conn) Write(b []byte) error {
 	return q.err
 }
 
-// call tells whether the call was made; if not it must wait for the socket,
-// which the network poller does.
+// trySyscall makes the system call. It returns false if the call would block, in which
+// case the network poller waits for the socket.
 func (q *Conn) call(number, fd uintptr) bool {
 	for {
 		n, _, errno := syscall.RawSyscall(number, fd, uintptr(unsafe.Pointer(&q.b[0])), uintptr(len(q.b)))
@@ -77,14 +77,14 @@ func (q *Conn) call(number, fd uintptr) bool {
 	}
 }
 
-// Messages are a UDP socket over IPv4, with control messages, that takes several
-// datagrams to a system call: who is behind enters the kernel less often. It is
-// for one user at a time.
+// Messages is an IPv4 UDP socket with control messages that transfers several datagrams
+// per system call, which reduces overhead under load. It is not safe for concurrent
+// use.
 type Messages struct {
 	raw           syscall.RawConn
 	receive, send func(fd uintptr) bool
 
-	heads [BatchSize]messageHead // of the call under way, and what came of it
+	heads [BatchSize]messageHead // arguments and results of the current call
 	parts [BatchSize]unix.Iovec
 	fars  [BatchSize]unix.RawSockaddrInet4
 	asked int
@@ -92,8 +92,8 @@ type Messages struct {
 	err   error
 }
 
-// BatchSize is how many datagrams go with one call at most. More save next to
-// nothing, and the first waits for the last.
+// BatchSize is the maximum number of datagrams per system call. Larger batches save
+// little and delay the first datagram.
 const BatchSize = 16
 
 // messageHead is struct mmsghdr (recvmmsg(2)).
@@ -102,13 +102,13 @@ type messageHead struct {
 	size uint32
 }
 
-// A Datagram is one that is to go, or has the room for one that comes.
+// A Datagram is a datagram to send, or a buffer to receive one.
 type Datagram struct {
 	Payload, Control []byte
-	Far              netip.AddrPort // not valid: that of a connected socket
+	Far              netip.AddrPort // remote address; zero means the peer of a connected socket
 }
 
-// NewMessages makes c quick.
+// NewMessages returns a Messages that uses c's socket.
 func NewMessages(c *net.UDPConn) (*Messages, error) {
 	raw, err := c.SyscallConn()
 	if err != nil {
@@ -120,8 +120,8 @@ func NewMessages(c *net.UDPConn) (*Messages, error) {
 	return q, nil
 }
 
-// Read waits for datagrams and returns how many have come. What they are read
-// into may have been read into before: its capacity counts.
+// Read waits for datagrams and returns how many it received. It uses the full capacity
+// of each buffer, so buffers can be reused without reslicing.
 func (q *Messages) Read(in []Datagram) (int, error) {
 	for i := range in {
 		in[i].Payload, in[i].Control = in[i].Payload[:cap(in[i].Payload)], in[i].Control[:cap(in[i].Control)]
@@ -138,8 +138,8 @@ func (q *Messages) Read(in []Datagram) (int, error) {
 	return q.n, q.err
 }
 
-// Write sends datagrams and returns how many have gone; the error is that of the
-// next one. No payload may be empty.
+// Write sends datagrams and returns how many were sent. An error applies to out[sent].
+// Payloads must not be empty.
 func (q *Messages) Write(out []Datagram) (sent int, err error) {
 	for sent < len(out) {
 		q.prepare(out[sent:], false)
@@ -154,7 +154,7 @@ func (q *Messages) Write(out []Datagram) (sent int, err error) {
 	return sent, nil
 }
 
-// prepare makes ready as many datagrams as fit.
+// prepareBatch sets up the message headers for up to BatchSize datagrams.
 func (q *Messages) prepare(ds []Datagram, reading bool) {
 	q.asked = min(len(ds), BatchSize)
 	for i := range q.asked {
@@ -176,14 +176,14 @@ func (q *Messages) prepare(ds []Datagram, reading bool) {
 	}
 }
 
-// NetworkOrder is a number with its bytes as the wire has them.
+// NetworkOrder converts between host and network byte order.
 func NetworkOrder(v uint16) uint16 {
 	var b [2]byte
 	binary.BigEndian.PutUint16(b[:], v)
 	return binary.NativeEndian.Uint16(b[:])
 }
 
-// call is as that of a Conn.
+// trySyscall is like Conn.trySyscall.
 func (q *Messages) call(number, fd uintptr) bool {
 	for {
 		n, _, errno := syscall.RawSyscall6(number, fd, uintptr(unsafe.Pointer(&q.heads[0])), uintptr(q.asked), 0, 0, 0)
