@@ -21,17 +21,17 @@ import (
 
 // settings holds the command-line flags.
 type settings struct {
-	name, control, ca      string
-	keyFile, enrollKeyFile string
-	iface, address         string
-	dir, ipxe              string
-	busUser, busPasswordAt string
-	user                   string
-	debug, proxy           bool
-	dhcp, tftp, http, amqp int
+	name, control, ca        string
+	keyFile, enrollKeyFile   string
+	iface, address           string
+	dir, ipxe                string
+	busUser, busPasswordFile string
+	user                     string
+	debug, proxy             bool
+	dhcp, tftp, http, amqp   int
 }
 
-func command(stderr io.Writer) *cobra.Command {
+func newRootCommand(stderr io.Writer) *cobra.Command {
 	var s settings
 	c := &cobra.Command{
 		Use:   "muster-booter",
@@ -62,10 +62,10 @@ switches to that user. With ports above 1023 it needs no privileges.`,
 	f.StringVar(&s.ipxe, "ipxe", "/usr/lib/ipxe", "`DIRECTORY` with undionly.kpxe, snponly.efi and, for arm64, ipxe-arm64.efi")
 	f.BoolVar(&s.proxy, "proxy", false, "ProxyDHCP mode: supply only the boot file; the site's DHCP server must reserve an address for each machine")
 	f.StringVar(&s.busUser, "bus-user", "muster", "user `NAME` that machines use to log in to the boot bus")
-	f.StringVar(&s.busPasswordAt, "bus-password-file", "", "`FILE` containing the boot bus password (default: generated and stored in --dir)")
+	f.StringVar(&s.busPasswordFile, "bus-password-file", "", "`FILE` containing the boot bus password (default: generated and stored in --dir)")
 	f.StringVar(&s.user, "user", "", "`USER` to switch to after binding the sockets")
 	f.BoolVar(&s.debug, "debug", false, "log every transfer")
-	c.AddCommand(loaders())
+	c.AddCommand(newLoadersCommand())
 	for _, name := range []string{"control", "ca", "key-file", "enroll-key-file"} {
 		c.MarkFlagRequired(name)
 	}
@@ -75,11 +75,11 @@ switches to that user. With ports above 1023 it needs no privileges.`,
 // serve reads the root-only files, binds the sockets, drops privileges and runs the
 // booter.
 func (s *settings) serve(c *cobra.Command, stderr io.Writer) error {
-	who, err := lookup(s.user)
+	who, err := lookupUser(s.user)
 	if err != nil {
 		return err
 	}
-	cfg, err := s.config(stderr)
+	cfg, err := s.booterConfig(stderr)
 	if err != nil {
 		return err
 	}
@@ -93,14 +93,14 @@ func (s *settings) serve(c *cobra.Command, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	if err := who.become(); err != nil {
+	if err := who.dropPrivileges(); err != nil {
 		b.Close()
 		return err
 	}
 	return b.Run(c.Context())
 }
 
-func (s *settings) config(stderr io.Writer) (booter.Config, error) {
+func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	level := slog.LevelInfo
 	if s.debug {
 		level = slog.LevelDebug
@@ -131,11 +131,11 @@ func (s *settings) config(stderr io.Writer) (booter.Config, error) {
 	} else if strings.ContainsAny(s.ca, "./") {
 		return cfg, fmt.Errorf("--ca: %w", err)
 	}
-	key, err := secret("--key-file", s.keyFile)
+	key, err := readSecret("--key-file", s.keyFile)
 	if err != nil {
 		return cfg, err
 	}
-	enrollKey, err := secret("--enroll-key-file", s.enrollKeyFile)
+	enrollKey, err := readSecret("--enroll-key-file", s.enrollKeyFile)
 	if err != nil {
 		return cfg, err
 	}
@@ -148,7 +148,7 @@ func (s *settings) config(stderr io.Writer) (booter.Config, error) {
 }
 
 // readSecret reads a file that contains one secret.
-func secret(flag, file string) (string, error) {
+func readSecret(flag, file string) (string, error) {
 	b, err := os.ReadFile(file)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", flag, err)
@@ -163,8 +163,8 @@ func secret(flag, file string) (string, error) {
 // busPassword reads the boot bus password, or generates and stores one. It must
 // persist, because booted machines keep using it after the booter restarts.
 func (s *settings) busPassword(who identity) (string, error) {
-	if s.busPasswordAt != "" {
-		return secret("--bus-password-file", s.busPasswordAt)
+	if s.busPasswordFile != "" {
+		return readSecret("--bus-password-file", s.busPasswordFile)
 	}
 	const name = "bus-password"
 	// Another user owns the directory, so do not follow symlinks out of it.
@@ -186,5 +186,5 @@ func (s *settings) busPassword(who identity) (string, error) {
 	if err := root.WriteFile(name, b, 0o600); err != nil {
 		return "", fmt.Errorf("saving the boot bus password: %w", err)
 	}
-	return string(b), who.own(root, name)
+	return string(b), who.chown(root, name)
 }

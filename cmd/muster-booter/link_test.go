@@ -18,10 +18,10 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// TestFramesAfterGivingUpRoot: the packet socket that was opened as root goes
+// TestPacketSocketWorksAfterDroppingRoot: the packet socket that was opened as root goes
 // on working: a machine that has no address, and asks for no broadcast, is
 // answered at its hardware address.
-func TestFramesAfterGivingUpRoot(t *testing.T) {
+func TestPacketSocketWorksAfterDroppingRoot(t *testing.T) {
 	const mark = "MUSTER_TEST_NAMESPACE"
 	if os.Getenv(mark) == "" {
 		if os.Getuid() != 0 {
@@ -49,13 +49,13 @@ func TestFramesAfterGivingUpRoot(t *testing.T) {
 			t.Fatalf("ip %s: %v: %s", c, err, out)
 		}
 	}
-	args := flags(t, "--user=nobody", "--interface=seg0", "--address=10.77.0.1", "--dhcp-port=67", "--tftp-port=-1", "--http-port=-1", "--bus-port=-1")
+	args := testFlags(t, "--user=nobody", "--interface=seg0", "--address=10.77.0.1", "--dhcp-port=67", "--tftp-port=-1", "--http-port=-1", "--bus-port=-1")
 	dir := strings.TrimPrefix(args[9], "--dir=")
-	remembered(t, dir)
-	c, log := start(t, args)
-	_, said := serving(t, log)
-	if strings.Contains(said, "no packet socket") {
-		t.Fatal(said)
+	seedCache(t, dir)
+	c, log := startBooter(t, args)
+	_, output := awaitServing(t, log)
+	if strings.Contains(output, "no packet socket") {
+		t.Fatal(output)
 	}
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, int(htons(unix.ETH_P_IP)))
 	if err != nil {
@@ -108,9 +108,9 @@ func TestFramesAfterGivingUpRoot(t *testing.T) {
 
 func htons(v uint16) uint16 { return v<<8 | v>>8 }
 
-// remembered leaves a booter's memory of one machine, since its control plane
+// seedCache leaves a booter's memory of one machine, since its control plane
 // is away.
-func remembered(t *testing.T, dir string) {
+func seedCache(t *testing.T, dir string) {
 	t.Helper()
 	pol := api.DefaultBootPolicy()
 	pol.Networks = []api.AdminNetwork{{Name: "admin", Prefix: "10.77.0.0/24"}}
@@ -128,7 +128,7 @@ func remembered(t *testing.T, dir string) {
 	if err := os.WriteFile(dir+"/bus-password", []byte("planted-secret-planted-1"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	nobody, err := lookup("nobody")
+	nobody, err := lookupUser("nobody")
 	if err != nil {
 		t.Skip("there is no user nobody to become")
 	}

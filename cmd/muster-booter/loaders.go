@@ -10,7 +10,7 @@ import (
 
 // newLoadersCommand returns the command that downloads the boot loaders missing from an
 // older Debian's ipxe package.
-func loaders() *cobra.Command {
+func newLoadersCommand() *cobra.Command {
 	var o image.LoaderOptions
 	c := &cobra.Command{
 		Use:   "loaders DIR",

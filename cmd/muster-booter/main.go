@@ -18,7 +18,7 @@ import (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	c := command(os.Stderr)
+	c := newRootCommand(os.Stderr)
 	begun := false
 	c.PreRun = func(*cobra.Command, []string) { begun = true } // flags and arguments are valid
 	err := c.ExecuteContext(ctx)

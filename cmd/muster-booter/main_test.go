@@ -30,8 +30,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// flags for a booter on loopback whose control plane is away.
-func flags(t *testing.T, more ...string) []string {
+// testFlags for a booter on loopback whose control plane is away.
+func testFlags(t *testing.T, more ...string) []string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "muster-booter")
 	if err != nil {
@@ -51,7 +51,7 @@ func flags(t *testing.T, more ...string) []string {
 		"--bus-port=0", "--dir=" + dir + "/state", "--ipxe=" + dir, "--name=b1"}, more...)
 }
 
-func start(t *testing.T, args []string) (*exec.Cmd, *bufio.Reader) {
+func startBooter(t *testing.T, args []string) (*exec.Cmd, *bufio.Reader) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	t.Cleanup(cancel)
@@ -67,8 +67,8 @@ func start(t *testing.T, args []string) (*exec.Cmd, *bufio.Reader) {
 	return c, bufio.NewReader(out)
 }
 
-// serving reads the log up to the line that says so.
-func serving(t *testing.T, r *bufio.Reader) (line, all string) {
+// awaitServing reads the log up to the line that says so.
+func awaitServing(t *testing.T, r *bufio.Reader) (line, all string) {
 	t.Helper()
 	for {
 		line, err := r.ReadString('\n')
@@ -82,10 +82,10 @@ func serving(t *testing.T, r *bufio.Reader) (line, all string) {
 	}
 }
 
-func TestServesAndEnds(t *testing.T) {
-	args := flags(t)
-	c, log := start(t, args)
-	line, said := serving(t, log)
+func TestServeAndShutdown(t *testing.T) {
+	args := testFlags(t)
+	c, log := startBooter(t, args)
+	line, output := awaitServing(t, log)
 	port := regexp.MustCompile(`http=(\d+)`).FindStringSubmatch(line)
 	if port == nil {
 		t.Fatal(line)
@@ -109,14 +109,14 @@ func TestServesAndEnds(t *testing.T) {
 		t.Fatalf("%q, %v", password, err)
 	}
 	for _, secret := range []string{"planted-secret", string(password)} {
-		if bytes.Contains(cmdline, []byte(secret)) || strings.Contains(said+string(rest), secret) {
+		if bytes.Contains(cmdline, []byte(secret)) || strings.Contains(output+string(rest), secret) {
 			t.Errorf("%s shows up", secret)
 		}
 	}
 }
 
-// TestBecomesAnotherUser looks at the process from outside.
-func TestBecomesAnotherUser(t *testing.T) {
+// TestDropsPrivileges looks at the process from outside.
+func TestDropsPrivileges(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can become another user")
 	}
@@ -124,12 +124,12 @@ func TestBecomesAnotherUser(t *testing.T) {
 	if err != nil {
 		t.Skip("there is no user nobody to become")
 	}
-	args := flags(t, "--user=nobody")
+	args := testFlags(t, "--user=nobody")
 	if err := os.Mkdir(strings.TrimPrefix(args[9], "--dir="), 0o700); err != nil { // root's until now
 		t.Fatal(err)
 	}
-	c, log := start(t, args)
-	serving(t, log)
+	c, log := startBooter(t, args)
+	awaitServing(t, log)
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", c.Process.Pid))
 	if err != nil || len(threads) == 0 {
 		t.Fatal(err)
@@ -156,7 +156,7 @@ func TestBecomesAnotherUser(t *testing.T) {
 	}
 }
 
-func TestRefusals(t *testing.T) {
+func TestInvalidFlags(t *testing.T) {
 	for name, f := range map[string]func([]string) []string{
 		"no control plane":   func(a []string) []string { return a[1:] },
 		"no such key file":   func(a []string) []string { return append(a, "--key-file=/nonexistent") },
@@ -169,10 +169,10 @@ func TestRefusals(t *testing.T) {
 		"plain HTTP control": func(a []string) []string { return append(a, "--control=http://127.0.0.1:1") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			c, log := start(t, f(flags(t)))
-			said, _ := io.ReadAll(log)
-			if err := c.Wait(); err == nil || !strings.Contains(string(said), "muster-booter: ") || strings.Contains(string(said), "planted-secret") {
-				t.Errorf("%v: %s", err, said)
+			c, log := startBooter(t, f(testFlags(t)))
+			output, _ := io.ReadAll(log)
+			if err := c.Wait(); err == nil || !strings.Contains(string(output), "muster-booter: ") || strings.Contains(string(output), "planted-secret") {
+				t.Errorf("%v: %s", err, output)
 			}
 		})
 	}

@@ -18,7 +18,7 @@ type identity struct {
 	uid, gid int
 }
 
-func lookup(name string) (identity, error) {
+func lookupUser(name string) (identity, error) {
 	if name == "" {
 		return identity{}, nil
 	}
@@ -65,7 +65,7 @@ func makeDir(dir string, who identity) error {
 }
 
 // chown makes the user the owner of a file under root.
-func (who identity) own(root *os.Root, name string) error {
+func (who identity) chown(root *os.Root, name string) error {
 	if who.name == "" {
 		return nil
 	}
@@ -74,7 +74,7 @@ func (who identity) own(root *os.Root, name string) error {
 
 // dropPrivileges permanently switches to the user, dropping root's groups and
 // capabilities. Bound sockets keep working.
-func (who identity) become() error {
+func (who identity) dropPrivileges() error {
 	if who.name == "" {
 		return nil
 	}

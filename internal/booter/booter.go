@@ -57,52 +57,52 @@ type Config struct {
 
 // A Booter is a boot server whose sockets are bound.
 type Booter struct {
-	cfg     Config
-	log     *slog.Logger
-	now     func() time.Time
-	site    boot.Site
-	dir     *Directory
-	stage   *stage
-	loaders *loaders
-	sight   *sightings
-	secrets secrets
-	quiet   *silences
-	traces  *traces
-	tally   *tally
-	watch   *watch
-	rivals  *rivals
-	env     boot.Env
-	report  chan struct{} // signaled when the status has changed
-	bus     *Bus
-	install *installer // nil until open
+	cfg           Config
+	log           *slog.Logger
+	now           func() time.Time
+	site          boot.Site
+	dir           *Directory
+	stage         *imageStager
+	loaders       *loaders
+	sightings     *sightings
+	secrets       secretNonces
+	denials       *denialLog
+	traces        *traces
+	counters      *tally
+	watch         *watch
+	otherServers  *otherDHCPServers
+	env           boot.Env
+	statusChanged chan struct{} // signaled when the status has changed
+	bus           *Bus
+	install       *installer // nil until open
 
-	dhcp   *net.UDPConn // nil if DHCP is disabled
-	pxe    *net.UDPConn
-	frames *frames // nil if not needed or not permitted
-	tftp   *net.UDPConn
-	http   net.Listener
-	amqp   net.Listener
+	dhcp         *net.UDPConn // nil if DHCP is disabled
+	pxe          *net.UDPConn
+	packetSocket *packetSocket // nil if not needed or not permitted
+	tftp         *net.UDPConn
+	http         net.Listener
+	amqp         net.Listener
 }
 
 // Listen binds the sockets, which may need privileges that Run does not. It touches no
 // files, so the process can switch user before calling Run.
 func Listen(cfg Config) (*Booter, error) {
-	b := &Booter{cfg: cfg, log: cfg.Log, now: cfg.Now, dir: newDirectory(), tally: &tally{}, report: make(chan struct{}, 1)}
+	b := &Booter{cfg: cfg, log: cfg.Log, now: cfg.Now, dir: newDirectory(), counters: &tally{}, statusChanged: make(chan struct{}, 1)}
 	if b.log == nil {
 		b.log = slog.New(slog.DiscardHandler)
 	}
 	if b.now == nil {
 		b.now = time.Now
 	}
-	if err := b.check(); err != nil {
+	if err := b.validateConfig(); err != nil {
 		return nil, err
 	}
-	b.stage = newStage(filepath.Join(cfg.Dir, "images"), cfg.Control, b.dir, b.log, func() { poke(b.report) })
+	b.stage = newImageStager(filepath.Join(cfg.Dir, "images"), cfg.Control, b.dir, b.log, func() { trySignal(b.statusChanged) })
 	b.loaders = &loaders{dir: cfg.IPXE, log: b.log}
-	b.sight = newSightings(cfg.Name, cfg.Control, b.dir, b.log, b.tally)
-	b.quiet = newSilences(b.log, b.tally)
-	b.traces = newTraces(cfg.Name, cfg.Control, b.log, b.tally)
-	b.watch, b.rivals = newWatch(), newRivals(b.log, b.tally, cfg.Proxy)
+	b.sightings = newSightings(cfg.Name, cfg.Control, b.dir, b.log, b.counters)
+	b.denials = newDenialLog(b.log, b.counters)
+	b.traces = newTraces(cfg.Name, cfg.Control, b.log, b.counters)
+	b.watch, b.otherServers = newWatch(), newOtherDHCPServers(b.log, b.counters, cfg.Proxy)
 	b.env = boot.Env{Server: b.cfg.Address, Proxy: cfg.Proxy, Staged: b.stage.lookup, HasLoader: b.loaders.has, Loop: b.watch.Loop}
 	b.dir.proxy = cfg.Proxy
 	b.bus = newBus(busOptions{Booter: cfg.Name, User: cfg.BusUser, Password: cfg.BusPassword, Machines: b.dir, Control: cfg.Enroll, Log: b.log})
@@ -113,7 +113,7 @@ func Listen(cfg Config) (*Booter, error) {
 	return b, nil
 }
 
-func (b *Booter) check() error {
+func (b *Booter) validateConfig() error {
 	c := &b.cfg
 	if c.Name == "" || c.Dir == "" || c.Control == nil || c.Enroll == nil {
 		return errors.New("booter configuration needs a name, a directory, and control plane clients for the booter key and the enrollment key")
@@ -208,8 +208,8 @@ func (b *Booter) bindPXE(any netip.Addr) (err error) {
 	if c.Address.IsLoopback() {
 		return nil
 	}
-	if b.frames, err = openFrames(c.Interface); err != nil {
-		b.frames = nil
+	if b.packetSocket, err = openPacketSocket(c.Interface); err != nil {
+		b.packetSocket = nil
 		b.log.Info("no packet socket; replies to machines without an address are broadcast, and other DHCP servers are detected only from client requests", "error", err)
 	}
 	return nil
@@ -241,7 +241,7 @@ func (b *Booter) Directory() *Directory { return b.dir }
 
 // Counters returns the event counts since startup, by name.
 func (b *Booter) Counters() map[string]int64 {
-	all := b.tally.snapshot()
+	all := b.counters.snapshot()
 	maps.Copy(all, b.bus.Counters())
 	return all
 }
@@ -259,8 +259,8 @@ func (b *Booter) Close() {
 			c.Close()
 		}
 	}
-	if b.frames != nil {
-		b.frames.close()
+	if b.packetSocket != nil {
+		b.packetSocket.close()
 	}
 }
 
@@ -273,7 +273,7 @@ func (b *Booter) Run(ctx context.Context) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	var work sync.WaitGroup
-	part := func(name string, run func(context.Context) error) {
+	spawn := func(name string, run func(context.Context) error) {
 		work.Go(func() {
 			if err := run(ctx); err != nil && ctx.Err() == nil {
 				stop(fmt.Errorf("%s: %w", name, err))
@@ -282,40 +282,40 @@ func (b *Booter) Run(ctx context.Context) error {
 	}
 	// Wait briefly for the change feed, so that changes made while the booter was down
 	// override the cache. The sockets are already bound and queue requests meanwhile.
-	asked := make(chan struct{})
-	part("change feed", func(ctx context.Context) error { return b.follow(ctx, sync.OnceFunc(func() { close(asked) })) })
-	late := time.NewTimer(catchUp)
+	polled := make(chan struct{})
+	spawn("change feed", func(ctx context.Context) error { return b.followFeed(ctx, sync.OnceFunc(func() { close(polled) })) })
+	late := time.NewTimer(catchUpTimeout)
 	select {
-	case <-asked:
+	case <-polled:
 	case <-late.C:
 		b.log.Warn("control plane is slow to respond; serving known machines from the cache")
 	case <-ctx.Done():
 	}
 	late.Stop()
-	part("cache", b.keepCache)
-	part("staging", b.stage.run)
-	part("loaders", b.loaders.run)
-	part("sightings", b.sight.run)
-	part("traces", b.traces.run)
-	part("status", b.reportStatus)
+	spawn("cache", b.saveCacheLoop)
+	spawn("staging", b.stage.run)
+	spawn("loaders", b.loaders.run)
+	spawn("sightings", b.sightings.run)
+	spawn("traces", b.traces.run)
+	spawn("status", b.reportStatus)
 	if b.dhcp != nil {
-		part("DHCP", func(ctx context.Context) error { return b.serveDHCP(ctx, b.dhcp, false) })
+		spawn("DHCP", func(ctx context.Context) error { return b.serveDHCP(ctx, b.dhcp, false) })
 	}
 	if b.pxe != nil {
-		part("PXE boot server", func(ctx context.Context) error { return b.serveDHCP(ctx, b.pxe, true) })
+		spawn("PXE boot server", func(ctx context.Context) error { return b.serveDHCP(ctx, b.pxe, true) })
 	}
-	if b.frames != nil {
-		part("other DHCP servers", b.listenServers)
+	if b.packetSocket != nil {
+		spawn("other DHCP servers", b.watchOtherServers)
 	}
 	if b.tftp != nil {
-		part("TFTP", b.serveTFTP)
+		spawn("TFTP", b.serveTFTP)
 	}
 	if b.http != nil {
-		part("HTTP", b.serveHTTP)
+		spawn("HTTP", b.serveHTTP)
 	}
 	if b.amqp != nil {
-		part("boot bus", func(ctx context.Context) error { return b.bus.Serve(ctx, b.amqp) })
-		part("installs", b.install.Run)
+		spawn("boot bus", func(ctx context.Context) error { return b.bus.Serve(ctx, b.amqp) })
+		spawn("installs", b.install.Run)
 	}
 	p := b.Ports()
 	b.log.Info("serving", "booter", b.cfg.Name, "address", b.cfg.Address, "interface", cmp.Or(b.cfg.Interface, "any"),
@@ -323,7 +323,7 @@ func (b *Booter) Run(ctx context.Context) error {
 	<-ctx.Done()
 	b.Close()
 	work.Wait()
-	b.reportEnd()
+	b.reportShutdown()
 	b.log.Info("ended", "booter", b.cfg.Name, "counters", b.Counters())
 	if err := context.Cause(ctx); err != nil && !errors.Is(err, context.Canceled) {
 		return err
@@ -338,11 +338,11 @@ func (b *Booter) decide(q boot.Request) (boot.Decision, *api.BootRecord) {
 
 func (b *Booter) decideAt(q boot.Request, now time.Time) (boot.Decision, *api.BootRecord) {
 	if q.Via != boot.DHCP && !q.HasArch {
-		q.Arch, q.HasArch = b.sight.archOf(q.MAC)
+		q.Arch, q.HasArch = b.sightings.archOf(q.MAC)
 	}
 	env := b.env
 	env.Now = now
-	m, pol := b.dir.judgedBy(q.MAC)
+	m, pol := b.dir.machineAndPolicy(q.MAC)
 	if m == nil {
 		return boot.Decide(q, nil, pol, env), nil
 	}

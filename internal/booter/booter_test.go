@@ -339,24 +339,24 @@ func TestStrangersAreBounded(t *testing.T) {
 	tl := &tally{}
 	s := newSightings("b", newPlane(), newDirectory(), slog.New(slog.DiscardHandler), tl)
 	now := time.Unix(1795000000, 0)
-	for n := range sightStrange + 1000 {
+	for n := range maxUnknownSightings + 1000 {
 		m, _ := dhcp.ParseMAC(mac(n))
 		s.mu.Lock()
-		if e := s.entry(m, false, now); e != nil && !e.queued {
-			s.due(m, e)
+		if e := s.entryFor(m, false, now); e != nil && !e.queued {
+			s.markDue(m, e)
 		}
 		s.mu.Unlock()
 	}
-	if len(s.seen) != sightStrange || len(s.queue) != sightStrange || tl.snapshot()["sightings_dropped"] != 1000 {
+	if len(s.seen) != maxUnknownSightings || len(s.queue) != maxUnknownSightings || tl.snapshot()["sightings_dropped"] != 1000 {
 		t.Errorf("%d seen, %d queued, %v", len(s.seen), len(s.queue), tl.snapshot())
 	}
 	// Those who have been told make room after a while.
 	for len(s.queue) > 0 {
-		macs, _ := s.take()
-		s.done(macs, nil)
+		macs, _ := s.takeBatch()
+		s.finishBatch(macs, nil)
 	}
 	m, _ := dhcp.ParseMAC("00:00:00:00:00:01")
-	if s.entry(m, false, now.Add(time.Hour)) == nil || len(s.seen) != 1 {
+	if s.entryFor(m, false, now.Add(time.Hour)) == nil || len(s.seen) != 1 {
 		t.Errorf("%d seen", len(s.seen))
 	}
 }
@@ -364,24 +364,24 @@ func TestStrangersAreBounded(t *testing.T) {
 func TestSilencesAreRateLimited(t *testing.T) {
 	log := &lines{t: t}
 	tl := &tally{}
-	s := newSilences(slog.New(slog.NewTextHandler(log, nil)), tl)
+	s := newDenialLog(slog.New(slog.NewTextHandler(log, nil)), tl)
 	now := time.Unix(1795000000, 0)
 	d := decision(mac(1))
 	for range 100 {
-		s.note(0, &d, now)
+		s.record(0, &d, now)
 	}
 	if n := strings.Count(log.String(), "\n"); n != 1 {
 		t.Errorf("%d lines for one silence", n)
 	}
-	s.note(0, &d, now.Add(silenceEvery))
+	s.record(0, &d, now.Add(denialLogInterval))
 	for n := range 1000 {
 		d := decision(mac(n + 2))
-		s.note(0, &d, now.Add(silenceEvery))
+		s.record(0, &d, now.Add(denialLogInterval))
 	}
-	if n := strings.Count(log.String(), "\n"); n != 1+silenceBurst {
+	if n := strings.Count(log.String(), "\n"); n != 1+logBurst {
 		t.Errorf("%d lines for 1000 made-up machines at once", n)
 	}
-	if got := tl.snapshot(); got["dhcp_silent_unknown"] != 1101 || got["logs_suppressed"] != 1001-silenceBurst {
+	if got := tl.snapshot(); got["dhcp_silent_unknown"] != 1101 || got["logs_suppressed"] != 1001-logBurst {
 		t.Errorf("%v", got)
 	}
 }

@@ -28,7 +28,7 @@ type busOptions struct {
 	MaxPerSource   int           // per source address; default 8
 	MaxMessage     int           // in bytes; default 6 MiB, enough for a reply with 5 MiB of output
 	MaxBuffered    int           // bytes buffered for all clients together; default 64 MiB
-	Settle         time.Duration // time to log in and declare a queue; default 60 s
+	LoginTimeout   time.Duration // time to log in and declare a queue; default 60 s
 	AskAfter       time.Duration // wait before requesting sysinfo from a silent new connection; default 2 s
 }
 
@@ -39,7 +39,7 @@ type busOptions struct {
 type Bus struct {
 	o      busOptions
 	run    string // identifies this process run; sessions do not outlive it
-	counts *counters
+	counts *busCounters
 
 	mu       sync.Mutex
 	ctx      context.Context
@@ -48,7 +48,7 @@ type Bus struct {
 	holders  map[string]*busConn // connections by canonical queue name
 	expected map[string]*expectation
 	changed  chan struct{} // closed when a session starts, ends or identifies itself
-	told     sessionChanges
+	changes  sessionChanges
 	work     sync.WaitGroup
 	buffered int
 }
@@ -64,15 +64,15 @@ func newBus(o busOptions) *Bus {
 	def(&o.MaxPerSource, 8)
 	def(&o.MaxMessage, 6<<20)
 	def(&o.MaxBuffered, 64<<20)
-	if o.Settle == 0 {
-		o.Settle = time.Minute
+	if o.LoginTimeout == 0 {
+		o.LoginTimeout = time.Minute
 	}
 	if o.AskAfter == 0 {
 		o.AskAfter = 2 * time.Second
 	}
 	return &Bus{
-		o: o, run: nonce(), counts: newCounters(), conns: map[*busConn]struct{}{}, sources: map[netip.Addr]int{}, holders: map[string]*busConn{},
-		expected: map[string]*expectation{}, changed: make(chan struct{}), told: newSessionChanges(),
+		o: o, run: newNonce(), counts: newBusCounters(), conns: map[*busConn]struct{}{}, sources: map[netip.Addr]int{}, holders: map[string]*busConn{},
+		expected: map[string]*expectation{}, changed: make(chan struct{}), changes: newSessionChanges(),
 	}
 }
 
@@ -87,7 +87,7 @@ func (b *Bus) Changed() <-chan struct{} {
 	return b.changed
 }
 
-func (b *Bus) wake() {
+func (b *Bus) notifyChanged() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	close(b.changed)
@@ -103,14 +103,14 @@ func (b *Bus) Serve(ctx context.Context, l net.Listener) error {
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	defer stop()
 	b.work.Go(func() { b.reportChanges(ctx) })
-	b.work.Go(func() { b.recheck(ctx) })
+	b.work.Go(func() { b.enforceReservations(ctx) })
 	defer b.work.Wait()
-	rest := 5 * time.Millisecond
+	delay := 5 * time.Millisecond
 	for {
 		c, err := l.Accept()
 		if err == nil {
-			rest = 5 * time.Millisecond
-			b.accept(ctx, c)
+			delay = 5 * time.Millisecond
+			b.acceptConn(ctx, c)
 			continue
 		}
 		if ctx.Err() != nil || errors.Is(err, net.ErrClosed) {
@@ -118,12 +118,12 @@ func (b *Bus) Serve(ctx context.Context, l net.Listener) error {
 			return ctx.Err()
 		}
 		b.o.Log.Error("boot bus: cannot accept a connection; retrying", "error", err)
-		pause(ctx, rest) // probably out of file descriptors; wait for some to be closed
-		rest = min(2*rest, time.Second)
+		sleepContext(ctx, delay) // probably out of file descriptors; wait for some to be closed
+		delay = min(2*delay, time.Second)
 	}
 }
 
-func (b *Bus) accept(ctx context.Context, nc net.Conn) {
+func (b *Bus) acceptConn(ctx context.Context, nc net.Conn) {
 	source, ok := sourceOf(nc)
 	b.mu.Lock()
 	reason := ""
@@ -139,7 +139,7 @@ func (b *Bus) accept(ctx context.Context, nc net.Conn) {
 		b.mu.Unlock()
 		nc.Close()
 		b.counts.add("bus_turned_away")
-		b.refused(source, "", "", reason)
+		b.logRejection(source, "", "", reason)
 		return
 	}
 	c := newBusConn(b, nc, source)
@@ -156,7 +156,7 @@ func sourceOf(c net.Conn) (netip.Addr, bool) {
 }
 
 // removeConn unregisters a closed connection and releases its queue name.
-func (b *Bus) forget(c *busConn) {
+func (b *Bus) removeConn(c *busConn) {
 	b.mu.Lock()
 	delete(b.conns, c)
 	if b.sources[c.source]--; b.sources[c.source] <= 0 {
@@ -170,28 +170,28 @@ func (b *Bus) forget(c *busConn) {
 	stopping := b.ctx.Err() != nil
 	b.mu.Unlock()
 	if held && !stopping {
-		b.told.add(change{uuid: c.uuid, name: c.name, SessionChange: api.SessionChange{
-			MAC: c.mac, Source: c.source.String(), PublicKey: c.key(), Reason: "the connection ended"}})
+		b.changes.add(change{uuid: c.uuid, name: c.name, SessionChange: api.SessionChange{
+			MAC: c.mac, Source: c.source.String(), PublicKey: c.currentPublicKey(), Reason: "the connection ended"}})
 	}
-	b.wake()
+	b.notifyChanged()
 }
 
 // claimQueueName assigns a queue name to the newest connection and closes the previous
 // holder, which is usually a half-open connection of the same machine.
-func (b *Bus) hold(c *busConn) {
+func (b *Bus) claimQueueName(c *busConn) {
 	b.mu.Lock()
 	old := b.holders[c.name]
 	b.holders[c.name] = c
 	b.mu.Unlock()
 	if old != nil {
 		b.counts.add("bus_takeovers")
-		if !b.counts.often(c.source.String()+"|"+c.uuid+"|takeover", time.Now()) {
+		if !b.counts.suppressLog(c.source.String()+"|"+c.uuid+"|takeover", time.Now()) {
 			b.o.Log.Warn("boot bus: newer connection took over the machine's queue name", "machine", c.uuid, "mac", c.mac,
 				"source", c.source, "session", c.session, "old_session", old.session)
 		}
 		old.close(amqp.ConnectionForced, "a newer connection from "+c.source.String()+" took over this queue name")
 	}
-	b.wake()
+	b.notifyChanged()
 }
 
 func (b *Bus) closeAll() {
@@ -208,7 +208,7 @@ func (b *Bus) closeAll() {
 
 // enforceReservations closes connections whose source address is no longer reserved for
 // their MAC.
-func (b *Bus) recheck(ctx context.Context) {
+func (b *Bus) enforceReservations(ctx context.Context) {
 	for {
 		changed := b.o.Machines.Changed()
 		b.mu.Lock()
@@ -218,8 +218,8 @@ func (b *Bus) recheck(ctx context.Context) {
 		}
 		b.mu.Unlock()
 		for _, c := range held {
-			if reason := b.belongs(c.mac, c.source); reason != "" {
-				b.refused(c.source, c.uuid, c.mac, reason)
+			if reason := b.checkSource(c.mac, c.source); reason != "" {
+				b.logRejection(c.source, c.uuid, c.mac, reason)
 				c.close(amqp.ConnectionForced, reason)
 			}
 		}
@@ -232,7 +232,7 @@ func (b *Bus) recheck(ctx context.Context) {
 }
 
 // checkSource returns the reason why source may not act for mac, or "" if it may.
-func (b *Bus) belongs(mac string, source netip.Addr) string {
+func (b *Bus) checkSource(mac string, source netip.Addr) string {
 	r, ok := b.o.Machines.Record(mac)
 	if !ok {
 		return "no boot record exists for this MAC address"
@@ -247,15 +247,15 @@ func (b *Bus) belongs(mac string, source netip.Addr) string {
 }
 
 // checkCredentials compares both user and password in constant time.
-func (b *Bus) login(user, password string) bool {
+func (b *Bus) checkCredentials(user, password string) bool {
 	u := subtle.ConstantTimeCompare([]byte(user), []byte(b.o.User))
 	p := subtle.ConstantTimeCompare([]byte(password), []byte(b.o.Password))
 	return u&p == 1
 }
 
 // logRejection logs a rejected client and the reason, subject to a rate limit.
-func (b *Bus) refused(source netip.Addr, uuid, mac, reason string) {
-	if b.counts.often(source.String()+"|"+uuid+"|"+reason, time.Now()) {
+func (b *Bus) logRejection(source netip.Addr, uuid, mac, reason string) {
+	if b.counts.suppressLog(source.String()+"|"+uuid+"|"+reason, time.Now()) {
 		return
 	}
 	b.o.Log.Warn("boot bus: rejected", "source", source, "machine", uuid, "mac", mac, "reason", reason)
@@ -263,7 +263,7 @@ func (b *Bus) refused(source netip.Addr, uuid, mac, reason string) {
 
 // accountBuffer records how many bytes are buffered for c and reports whether the total
 // is within the limit. The first freeBuffer bytes of each connection are not counted.
-func (b *Bus) charge(c *busConn, bytes int) bool {
+func (b *Bus) accountBuffer(c *busConn, bytes int) bool {
 	bytes = max(0, bytes-freeBuffer)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -275,8 +275,8 @@ func (b *Bus) charge(c *busConn, bytes int) bool {
 // Holder returns the machine behind a live session. A session is live if its connection
 // has identified itself and can receive scripts.
 func (b *Bus) Holder(session string) (uuid, mac, publicKey string, ok bool) {
-	if c := b.find(session); c != nil && c.listens() {
-		return c.uuid, c.mac, c.key(), true
+	if c := b.findSession(session); c != nil && c.canExecute() {
+		return c.uuid, c.mac, c.currentPublicKey(), true
 	}
 	return "", "", "", false
 }
@@ -292,7 +292,7 @@ func (b *Bus) Sessions() (run string, sessions []string) {
 	return b.run, sessions
 }
 
-func (b *Bus) find(session string) *busConn {
+func (b *Bus) findSession(session string) *busConn {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, c := range b.holders {

@@ -32,8 +32,8 @@ const (
 	surveyTimeout = 5 * time.Minute
 	// identifyTimeout is how long a connection may hold a queue name without
 	// identifying itself.
-	identifyBy = 90 * time.Second
-	maxHeld    = 4 // replies buffered until their sender has identified itself
+	identifyTimeout = 90 * time.Second
+	maxHeld         = 4 // replies buffered until their sender has identified itself
 
 	maxReceived = 16 << 10 // size limit of a list of received requests, in bytes
 )
@@ -91,11 +91,11 @@ func parseSysinfo(uuid string, body []byte) (publicKey string, err error) {
 	if err := parseObject(body, &m); err != nil {
 		return "", err
 	}
-	var said string
-	if json.Unmarshal(m["UUID"], &said) != nil {
+	var reported string
+	if json.Unmarshal(m["UUID"], &reported) != nil {
 		return "", errors.New("sysinfo has no UUID")
 	}
-	got, err := api.ParseUUID(said)
+	got, err := api.ParseUUID(reported)
 	if err != nil {
 		return "", err
 	}
@@ -117,33 +117,33 @@ func parseSysinfo(uuid string, body []byte) (publicKey string, err error) {
 }
 
 // handleEvent processes one AMQP session event. Only the reader goroutine calls it.
-func (c *busConn) handle(ctx context.Context, e amqp.Event, work *sync.WaitGroup) {
+func (c *busConn) handleEvent(ctx context.Context, e amqp.Event, work *sync.WaitGroup) {
 	switch e := e.(type) {
 	case amqp.Declared:
 		if strings.HasPrefix(e.Queue, requestQueue) {
-			c.bus.hold(c)
-			work.Go(func() { c.speak(ctx) })
+			c.bus.claimQueueName(c)
+			work.Go(func() { c.announceLoop(ctx) })
 			c.mu.Lock()
 			early := c.early
 			c.early = nil
 			c.mu.Unlock()
 			if early != nil {
-				c.published(*early)
+				c.handleMessage(*early)
 			}
 		}
 	case amqp.Listening:
-		c.bus.wake()
+		c.bus.notifyChanged()
 	case amqp.Published:
-		c.published(e.Message)
+		c.handleMessage(e.Message)
 	case amqp.Closed:
 		if e.Err != nil && !c.refused {
 			c.bus.counts.add("bus_errors")
-			c.bus.refused(c.source, c.uuid, c.mac, e.Err.Error())
+			c.bus.logRejection(c.source, c.uuid, c.mac, e.Err.Error())
 		}
 	}
 }
 
-func (c *busConn) published(m amqp.Message) {
+func (c *busConn) handleMessage(m amqp.Message) {
 	if c.name == "" {
 		if len(m.Body) <= maxSysinfo && strings.HasPrefix(m.Key, sysinfoKey) {
 			c.mu.Lock()
@@ -152,33 +152,33 @@ func (c *busConn) published(m amqp.Message) {
 		}
 		return
 	}
-	kind, id, err := c.understand(m)
+	kind, id, err := c.classifyMessage(m)
 	if err != nil {
 		c.bus.counts.add("bus_refused_messages")
-		c.bus.refused(c.source, c.uuid, c.mac, err.Error())
+		c.bus.logRejection(c.source, c.uuid, c.mac, err.Error())
 		return
 	}
 	switch kind {
 	case sysinfoKey:
-		c.identified(m.Body)
+		c.handleSysinfo(m.Body)
 	case replyKey:
 		r, err := parseReply(id, m.Body)
 		if err != nil {
 			c.bus.counts.add("bus_refused_messages")
-			c.bus.refused(c.source, c.uuid, c.mac, "invalid reply: "+err.Error())
+			c.bus.logRejection(c.source, c.uuid, c.mac, "invalid reply: "+err.Error())
 			return
 		}
-		c.answered(r)
+		c.handleReply(r)
 	case progressKey:
-		c.progressed(id, m.Body)
+		c.handleProgress(id, m.Body)
 	case receivedKey:
-		c.received(m.Body)
+		c.handleReceived(m.Body)
 	}
 }
 
 // classifyMessage validates a message and returns its kind (a routing key prefix) and
 // request ID. The kind is "" for messages that the bus ignores.
-func (c *busConn) understand(m amqp.Message) (kind, id string, err error) {
+func (c *busConn) classifyMessage(m amqp.Message) (kind, id string, err error) {
 	rest := ""
 	for _, k := range []string{startupKey, sysinfoKey, replyKey, progressKey, receivedKey} {
 		if r, is := strings.CutPrefix(m.Key, k); is {
@@ -197,7 +197,7 @@ func (c *busConn) understand(m amqp.Message) (kind, id string, err error) {
 	if uuid != c.uuid {
 		return "", "", fmt.Errorf("message is from machine %s, but the connection holds the queue of %s", uuid, c.uuid)
 	}
-	if kind == replyKey && id != "" && id == c.askedAs() {
+	if kind == replyKey && id != "" && id == c.sysinfoRequestID() {
 		kind = startupKey
 	}
 	if kind == startupKey {
@@ -208,21 +208,21 @@ func (c *busConn) understand(m amqp.Message) (kind, id string, err error) {
 		if err != nil {
 			return "", "", err
 		}
-		if old := c.key(); old != "" && key != old {
+		if old := c.currentPublicKey(); old != "" && key != old {
 			return "", "", errors.New("public key changed within one connection")
 		}
 	}
 	return kind, id, nil
 }
 
-func (c *busConn) askedAs() string {
+func (c *busConn) sysinfoRequestID() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.asked
+	return c.sysinfoRequest
 }
 
 // handleSysinfo stores a validated sysinfo.
-func (c *busConn) identified(body []byte) {
+func (c *busConn) handleSysinfo(body []byte) {
 	key, _ := parseSysinfo(c.uuid, body)
 	c.mu.Lock()
 	first := c.sysinfo == nil
@@ -230,17 +230,17 @@ func (c *busConn) identified(body []byte) {
 	held := c.held
 	c.held = nil
 	c.mu.Unlock()
-	poke(c.news)
+	trySignal(c.sysinfoArrived)
 	if first {
-		c.bus.wake()
+		c.bus.notifyChanged()
 	}
 	for _, r := range held {
-		c.answered(r)
+		c.handleReply(r)
 	}
 }
 
 // handleReply passes a reply to the caller that is waiting for it.
-func (c *busConn) answered(r busReply) {
+func (c *busConn) handleReply(r busReply) {
 	c.mu.Lock()
 	wait := c.waiting[r.id]
 	delete(c.waiting, r.id)
@@ -252,14 +252,14 @@ func (c *busConn) answered(r busReply) {
 	switch {
 	case wait != nil:
 		wait <- r
-	case known && !c.bus.expectedBy(c, r):
+	case known && !c.bus.deliverExpected(c, r):
 		c.bus.counts.add("bus_unexpected_answers") // probably a duplicate
 	}
 }
 
 // runScript runs a script on this connection's machine and waits for the reply.
-func (c *busConn) execute(ctx context.Context, script string) (busReply, error) {
-	id := nonce()
+func (c *busConn) runScript(ctx context.Context, script string) (busReply, error) {
+	id := newNonce()
 	answer := make(chan busReply, 1)
 	c.mu.Lock()
 	c.waiting[id] = answer
@@ -273,7 +273,7 @@ func (c *busConn) execute(ctx context.Context, script string) (busReply, error) 
 	if err != nil {
 		return busReply{}, err
 	}
-	if err := c.deliver(executeKey+c.spelled+"."+id, body); err != nil {
+	if err := c.deliver(executeKey+c.routingID+"."+id, body); err != nil {
 		return busReply{}, err
 	}
 	select {
@@ -281,7 +281,7 @@ func (c *busConn) execute(ctx context.Context, script string) (busReply, error) 
 		return r, nil
 	case <-ctx.Done():
 		return busReply{}, ctx.Err()
-	case <-c.gone:
+	case <-c.closed:
 		return busReply{}, errConnectionOver
 	}
 }
@@ -296,7 +296,7 @@ type expectation struct {
 
 // accepts reports whether connection c, with the given public key, may send the
 // expected reply.
-func (e *expectation) of(c *busConn, key string) bool {
+func (e *expectation) accepts(c *busConn, key string) bool {
 	same := e.session == c.session || e.publicKey != "" && e.publicKey == key
 	return api.SameUUID(e.uuid, c.uuid) && e.mac == c.mac && same
 }
@@ -313,12 +313,12 @@ func (b *Bus) Follow(id string, f func(setup.Progress)) {
 
 // handleProgress processes a script's progress report. It accepts reports only from the
 // machine that runs the script.
-func (c *busConn) progressed(id string, body []byte) {
+func (c *busConn) handleProgress(id string, body []byte) {
 	b := c.bus
-	key := c.key()
+	key := c.currentPublicKey()
 	b.mu.Lock()
 	e := b.expected[id]
-	wanted := e != nil && e.progress != nil && e.of(c, key)
+	wanted := e != nil && e.progress != nil && e.accepts(c, key)
 	b.mu.Unlock()
 	p, err := setup.ParseProgress(body)
 	if err != nil || !wanted {
@@ -332,7 +332,7 @@ func (c *busConn) progressed(id string, body []byte) {
 // sends it on every reconnect within a boot; stock agents never do. A request that was
 // sent on an earlier connection of this boot and is not listed is lost, because that
 // connection is closed.
-func (c *busConn) received(body []byte) {
+func (c *busConn) handleReceived(body []byte) {
 	var got struct {
 		Requests []string `json:"requests"`
 	}
@@ -340,11 +340,11 @@ func (c *busConn) received(body []byte) {
 		c.bus.counts.add("bus_refused_messages")
 		return
 	}
-	key, b := c.key(), c.bus
+	key, b := c.currentPublicKey(), c.bus
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for id, e := range b.expected {
-		if e.session == c.session || !e.of(c, key) || slices.Contains(got.Requests, id) {
+		if e.session == c.session || !e.accepts(c, key) || slices.Contains(got.Requests, id) {
 			continue
 		}
 		select {
@@ -369,17 +369,17 @@ func (b *Bus) Expect(id, uuid, mac, session, publicKey string) (answer <-chan bu
 	}
 }
 
-func (b *Bus) expectedBy(c *busConn, r busReply) bool {
-	key := c.key()
+func (b *Bus) deliverExpected(c *busConn, r busReply) bool {
+	key := c.currentPublicKey()
 	b.mu.Lock()
 	e := b.expected[r.id]
 	b.mu.Unlock()
 	if e == nil {
 		return false
 	}
-	if !e.of(c, key) {
+	if !e.accepts(c, key) {
 		b.counts.add("bus_refused_answers")
-		b.refused(c.source, c.uuid, c.mac, "reply is for a request sent to another machine or another boot")
+		b.logRejection(c.source, c.uuid, c.mac, "reply is for a request sent to another machine or another boot")
 		return true
 	}
 	select {
@@ -392,7 +392,7 @@ func (b *Bus) expectedBy(c *busConn, r busReply) bool {
 // Send sends a script and its environment to one live session. Use Expect to receive
 // the reply.
 func (b *Bus) Send(session, id, script string, env map[string]string) error {
-	c := b.find(session)
+	c := b.findSession(session)
 	if c == nil {
 		return errConnectionOver
 	}
@@ -400,5 +400,5 @@ func (b *Bus) Send(session, id, script string, env map[string]string) error {
 	if err != nil {
 		return err
 	}
-	return c.deliver(executeKey+c.spelled+"."+id, body)
+	return c.deliver(executeKey+c.routingID+"."+id, body)
 }

@@ -16,32 +16,32 @@ import (
 
 // announceLoop announces this connection's machine to the control plane whenever it
 // sends its sysinfo, and surveys its disks on request.
-func (c *busConn) speak(ctx context.Context) {
-	if !c.introduced(ctx) {
+func (c *busConn) announceLoop(ctx context.Context) {
+	if !c.awaitIdentity(ctx) {
 		return
 	}
 	for {
 		wanted, err := c.announce(ctx)
-		heard := time.Now()
+		announcedAt := time.Now()
 		if err == nil && wanted {
-			err = c.survey(ctx)
+			err = c.surveyDisks(ctx)
 		}
 		if ctx.Err() != nil {
 			return
 		}
 		if err != nil { // no retry here: the machine resends its sysinfo within a minute
 			c.bus.counts.add("bus_refused_announcements")
-			c.bus.refused(c.source, c.uuid, c.mac, err.Error())
+			c.bus.logRejection(c.source, c.uuid, c.mac, err.Error())
 		}
 		for fresh := false; !fresh; {
 			select {
-			case <-c.news:
+			case <-c.sysinfoArrived:
 			case <-ctx.Done():
 				return
 			}
 			// A starting agent sends the same sysinfo up to three times in a row.
 			c.mu.Lock()
-			fresh = err != nil || !bytes.Equal(c.told, c.sysinfo) || time.Since(heard) > 30*time.Second
+			fresh = err != nil || !bytes.Equal(c.announcedSysinfo, c.sysinfo) || time.Since(announcedAt) > 30*time.Second
 			c.mu.Unlock()
 		}
 	}
@@ -49,13 +49,13 @@ func (c *busConn) speak(ctx context.Context) {
 
 // awaitIdentity waits for the machine's sysinfo and reports whether it arrived. It
 // requests the sysinfo if necessary, because a reconnecting agent does not send it.
-func (c *busConn) introduced(ctx context.Context) bool {
+func (c *busConn) awaitIdentity(ctx context.Context) bool {
 	wait := time.NewTimer(c.bus.o.AskAfter)
 	defer wait.Stop()
-	end := time.Now().Add(identifyBy)
+	end := time.Now().Add(identifyTimeout)
 	for {
 		select {
-		case <-c.news:
+		case <-c.sysinfoArrived:
 			return true
 		case <-ctx.Done():
 			return false
@@ -64,58 +64,58 @@ func (c *busConn) introduced(ctx context.Context) bool {
 		if !time.Now().Before(end) {
 			reason := "connection holds a machine's queue name but sent no sysinfo"
 			c.bus.counts.add("bus_refused_names")
-			c.bus.refused(c.source, c.uuid, c.mac, reason)
-			c.bus.told.add(change{uuid: c.uuid, SessionChange: api.SessionChange{MAC: c.mac, Source: c.source.String(), Reason: reason}})
+			c.bus.logRejection(c.source, c.uuid, c.mac, reason)
+			c.bus.changes.add(change{uuid: c.uuid, SessionChange: api.SessionChange{MAC: c.mac, Source: c.source.String(), Reason: reason}})
 			c.close(amqp.ConnectionForced, reason)
 			return false
 		}
-		c.ask()
+		c.requestSysinfo()
 		wait.Reset(max(c.bus.o.AskAfter, 10*time.Second))
 	}
 }
 
-func (c *busConn) ask() {
+func (c *busConn) requestSysinfo() {
 	c.mu.Lock()
-	if c.asked == "" {
-		c.asked = nonce()
+	if c.sysinfoRequest == "" {
+		c.sysinfoRequest = newNonce()
 	}
-	id := c.asked
+	id := c.sysinfoRequest
 	c.mu.Unlock()
 	c.deliver(broadcastKey+id, []byte("{}")) // fails if the queue is not bound yet; the caller retries
 }
 
 // announce sends the latest sysinfo to the control plane, retrying on transient errors.
 func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
-	err = persist(ctx, func() error {
-		unlock := c.bus.told.lock(c.uuid)
+	err = retry(ctx, func() error {
+		unlock := c.bus.changes.lock(c.uuid)
 		defer unlock()
-		if err := c.bus.flush(ctx, c.uuid); err != nil {
+		if err := c.bus.flushChanges(ctx, c.uuid); err != nil {
 			return err
 		}
 		if ctx.Err() != nil {
 			return ctx.Err() // the end of this session may just have been reported
 		}
 		select {
-		case <-c.news:
+		case <-c.sysinfoArrived:
 		default:
 		}
 		c.mu.Lock()
 		a := api.Announcement{ServerUUID: c.uuid, MAC: c.mac, Session: c.session, Source: c.source.String(),
 			PublicKey: c.publicKey, Booter: c.bus.o.Booter, Run: c.bus.run, Sysinfo: bytes.Clone(c.sysinfo)}
 		c.mu.Unlock()
-		c.bus.told.announced(c.name, c.session)
+		c.bus.changes.markAnnounced(c.name, c.session)
 		got, err := c.bus.o.Control.Announce(ctx, a)
 		if err != nil {
 			return err
 		}
 		c.mu.Lock()
-		c.told = a.Sysinfo
+		c.announcedSysinfo = a.Sysinfo
 		c.mu.Unlock()
 		c.bus.counts.add("bus_announcements")
 		surveyWanted = got.Survey
 		return nil
 	}, func(err error) {
-		c.bus.refused(c.source, c.uuid, c.mac, "cannot announce the machine yet: "+err.Error())
+		c.bus.logRejection(c.source, c.uuid, c.mac, "cannot announce the machine yet: "+err.Error())
 	})
 	if err != nil {
 		return false, fmt.Errorf("the control plane rejected the announcement: %w", err)
@@ -124,10 +124,10 @@ func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
 }
 
 // surveyDisks runs the disk survey over this connection and reports the result.
-func (c *busConn) survey(ctx context.Context) error {
+func (c *busConn) surveyDisks(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	r, err := c.execute(limited, setup.SurveyScript)
+	r, err := c.runScript(limited, setup.SurveyScript)
 	if err != nil {
 		return fmt.Errorf("cannot survey disks: %w", err)
 	}
@@ -135,10 +135,10 @@ func (c *busConn) survey(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("cannot survey disks: %w", err)
 	}
-	err = persist(ctx, func() error {
+	err = retry(ctx, func() error {
 		return c.bus.o.Control.Survey(ctx, c.uuid, api.Survey{Session: c.session, Disks: disks})
 	}, func(err error) {
-		c.bus.refused(c.source, c.uuid, c.mac, "cannot report the disk survey yet: "+err.Error())
+		c.bus.logRejection(c.source, c.uuid, c.mac, "cannot report the disk survey yet: "+err.Error())
 	})
 	if err != nil {
 		return fmt.Errorf("the control plane rejected the disk survey: %w", err)
@@ -163,14 +163,14 @@ func parseSurvey(r busReply) ([]api.Disk, error) {
 
 // retry repeats call until it succeeds or fails permanently, with jittered exponential
 // backoff of up to about 30 seconds. It passes each transient error to onError.
-func persist(ctx context.Context, call func() error, grieve func(error)) error {
+func retry(ctx context.Context, call func() error, onError func(error)) error {
 	for n := 0; ; n++ {
 		err := call()
-		if err == nil || ctx.Err() != nil || !passing(err) {
+		if err == nil || ctx.Err() != nil || !isTransient(err) {
 			return err
 		}
-		grieve(err)
-		if !pause(ctx, backoff(n)) {
+		onError(err)
+		if !sleepContext(ctx, backoff(n)) {
 			return ctx.Err()
 		}
 	}
@@ -186,7 +186,7 @@ func backoff(n int) time.Duration {
 	return bound/10 + rand.N(bound)
 }
 
-func pause(ctx context.Context, d time.Duration) bool {
+func sleepContext(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -199,7 +199,7 @@ func pause(ctx context.Context, d time.Duration) bool {
 
 // isTransient reports whether a retry may succeed. Only a 4xx response from the control
 // plane, other than rate limiting, is permanent.
-func passing(err error) bool {
+func isTransient(err error) bool {
 	var p *api.Problem
 	if !errors.As(err, &p) {
 		return true

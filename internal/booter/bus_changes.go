@@ -56,11 +56,11 @@ func (s *sessionChanges) add(cs ...change) {
 		}
 		s.pending[c.uuid][c.name] = c
 	}
-	poke(s.more)
+	trySignal(s.more)
 }
 
 // markAnnounced records a session that the control plane may know about.
-func (s *sessionChanges) announced(name, session string) {
+func (s *sessionChanges) markAnnounced(name, session string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.last[name] = session
@@ -68,7 +68,7 @@ func (s *sessionChanges) announced(name, session string) {
 
 // takePending removes and returns a machine's unreported changes. It omits the end of a
 // session that was never announced.
-func (s *sessionChanges) take(uuid string) []change {
+func (s *sessionChanges) takePending(uuid string) []change {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var out []change
@@ -88,7 +88,7 @@ func (s *sessionChanges) take(uuid string) []change {
 	return out
 }
 
-func (s *sessionChanges) machines() []string {
+func (s *sessionChanges) pendingMachines() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var out []string
@@ -121,12 +121,12 @@ func (s *sessionChanges) lock(uuid string) (unlock func()) {
 
 // flushChanges reports a machine's pending changes, and keeps those that fail with a
 // transient error. The caller holds the machine's lock.
-func (b *Bus) flush(ctx context.Context, uuid string) error {
-	all := b.told.take(uuid)
+func (b *Bus) flushChanges(ctx context.Context, uuid string) error {
+	all := b.changes.takePending(uuid)
 	for i, c := range all {
 		err := b.o.Control.SessionChanged(ctx, uuid, c.SessionChange)
-		if err != nil && passing(err) {
-			b.told.add(all[i:]...)
+		if err != nil && isTransient(err) {
+			b.changes.add(all[i:]...)
 			return err
 		}
 		b.counts.add("bus_session_changes") // includes 404 and 409: no registration is affected
@@ -138,51 +138,51 @@ func (b *Bus) flush(ctx context.Context, uuid string) error {
 func (b *Bus) reportChanges(ctx context.Context) {
 	for n := 0; ; {
 		select {
-		case <-b.told.more:
+		case <-b.changes.more:
 		case <-ctx.Done():
 			return
 		}
 		failed := false
-		for _, uuid := range b.told.machines() {
-			unlock := b.told.lock(uuid)
-			failed = b.flush(ctx, uuid) != nil || failed
+		for _, uuid := range b.changes.pendingMachines() {
+			unlock := b.changes.lock(uuid)
+			failed = b.flushChanges(ctx, uuid) != nil || failed
 			unlock()
 		}
 		if !failed {
 			n = 0
 			// A rejected machine reconnects every second, so batch the reports.
-			if !pause(ctx, time.Second) {
+			if !sleepContext(ctx, time.Second) {
 				return
 			}
 			continue
 		}
-		if !pause(ctx, backoff(n)) {
+		if !sleepContext(ctx, backoff(n)) {
 			return
 		}
 		n++
-		poke(b.told.more)
+		trySignal(b.changes.more)
 	}
 }
 
 // busCounters counts bus events by name and rate-limits log lines.
-type counters struct {
-	mu    sync.Mutex
-	names map[string]int64
-	said  map[string]time.Time
-	pace  pace
+type busCounters struct {
+	mu         sync.Mutex
+	names      map[string]int64
+	lastLogged map[string]time.Time
+	limiter    logLimiter
 }
 
-func newCounters() *counters {
-	return &counters{names: map[string]int64{}, said: map[string]time.Time{}, pace: newPace()}
+func newBusCounters() *busCounters {
+	return &busCounters{names: map[string]int64{}, lastLogged: map[string]time.Time{}, limiter: newLogLimiter()}
 }
 
-func (c *counters) add(name string) {
+func (c *busCounters) add(name string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.names[name]++
 }
 
-func (c *counters) snapshot() map[string]int64 {
+func (c *busCounters) snapshot() map[string]int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	out := make(map[string]int64, len(c.names))
@@ -193,19 +193,19 @@ func (c *counters) snapshot() map[string]int64 {
 // suppressLog reports whether to drop a log line, because the same key was logged
 // within ten seconds or the overall rate is exceeded. The overall limit is needed
 // because clients control the keys.
-func (c *counters) often(what string, now time.Time) bool {
+func (c *busCounters) suppressLog(key string, now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if t, ok := c.said[what]; ok && now.Sub(t) < 10*time.Second {
+	if t, ok := c.lastLogged[key]; ok && now.Sub(t) < 10*time.Second {
 		return true
 	}
-	if !c.pace.take(now) {
+	if !c.limiter.allow(now) {
 		c.names["bus_logs_suppressed"]++
 		return true
 	}
-	if len(c.said) > 1024 {
-		clear(c.said)
+	if len(c.lastLogged) > 1024 {
+		clear(c.lastLogged)
 	}
-	c.said[what] = now
+	c.lastLogged[key] = now
 	return false
 }

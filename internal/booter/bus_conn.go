@@ -18,60 +18,60 @@ import (
 )
 
 const (
-	beatEvery    = 15 * time.Second // shorter than any client's timeout
-	writeTimeout = 30 * time.Second
-	lingerFor    = time.Second
-	maxOutbox    = 1 << 20   // bytes queued for a slow reader
-	lowOutbox    = 128 << 10 // reading resumes when the outbox is below this size
-	maxSysinfo   = 1 << 20
-	freeBuffer   = 2 * amqp.FrameMax // bytes per connection that do not count toward MaxBuffered
-	requestQueue = "ur.request."
+	heartbeatInterval = 15 * time.Second // shorter than any client's timeout
+	writeTimeout      = 30 * time.Second
+	lingerTimeout     = time.Second
+	maxOutbox         = 1 << 20   // bytes queued for a slow reader
+	lowOutbox         = 128 << 10 // reading resumes when the outbox is below this size
+	maxSysinfo        = 1 << 20
+	freeBuffer        = 2 * amqp.FrameMax // bytes per connection that do not count toward MaxBuffered
+	requestQueue      = "ur.request."
 )
 
 // busConn is one TCP connection. It has three goroutines: a reader, a writer and, once
 // the machine is known, one that calls the control plane. No lock is held while writing
 // to the socket.
 type busConn struct {
-	bus     *Bus
-	net     net.Conn
-	source  netip.Addr
-	session string // random ID of this connection
-	wakeup  chan struct{}
-	room    chan struct{}
-	news    chan struct{} // signaled when sysinfo arrives
-	gone    chan struct{} // closed when the connection ends
-	counted int           // bytes included in bus.buffered; guarded by bus.mu
-	refused bool          // a rejection was already logged; reader goroutine only
+	bus            *Bus
+	net            net.Conn
+	source         netip.Addr
+	session        string // random ID of this connection
+	wakeup         chan struct{}
+	outboxSpace    chan struct{}
+	sysinfoArrived chan struct{} // signaled when sysinfo arrives
+	closed         chan struct{} // closed when the connection ends
+	counted        int           // bytes included in bus.buffered; guarded by bus.mu
+	refused        bool          // a rejection was already logged; reader goroutine only
 
 	// Identity, parsed from the queue name. The reader goroutine writes it once, under
 	// mu, before adding the connection to bus.holders. Code that finds the connection
 	// there may read it without the lock.
 	name, uuid, mac string
-	spelled         string // UUID and MAC as the machine formats them in routing keys
+	routingID       string // UUID and MAC as the machine formats them in routing keys
 
-	mu        sync.Mutex
-	sess      *amqp.Session
-	out       []byte
-	handling  bool // received events are being processed
-	publicKey string
-	sysinfo   json.RawMessage // last valid sysinfo
-	told      json.RawMessage // last sysinfo that the control plane accepted
-	early     *amqp.Message   // sysinfo published before the queue was declared
-	asked     string          // request ID of the booter's sysinfo request
-	waiting   map[string]chan busReply
-	held      []busReply // replies buffered until the sender has identified itself
+	mu               sync.Mutex
+	sess             *amqp.Session
+	out              []byte
+	handling         bool // received events are being processed
+	publicKey        string
+	sysinfo          json.RawMessage // last valid sysinfo
+	announcedSysinfo json.RawMessage // last sysinfo that the control plane accepted
+	early            *amqp.Message   // sysinfo published before the queue was declared
+	sysinfoRequest   string          // request ID of the booter's sysinfo request
+	waiting          map[string]chan busReply
+	held             []busReply // replies buffered until the sender has identified itself
 }
 
 func newBusConn(b *Bus, nc net.Conn, source netip.Addr) *busConn {
 	c := &busConn{
-		bus: b, net: nc, source: source, session: nonce(), wakeup: make(chan struct{}, 1), room: make(chan struct{}, 1),
-		news: make(chan struct{}, 1), gone: make(chan struct{}), waiting: map[string]chan busReply{},
+		bus: b, net: nc, source: source, session: newNonce(), wakeup: make(chan struct{}, 1), outboxSpace: make(chan struct{}, 1),
+		sysinfoArrived: make(chan struct{}, 1), closed: make(chan struct{}), waiting: map[string]chan busReply{},
 	}
-	c.sess = amqp.NewSession(amqp.Policy{Product: "muster-booter", MaxBody: b.o.MaxMessage, Login: b.login, Declare: c.admit})
+	c.sess = amqp.NewSession(amqp.Policy{Product: "muster-booter", MaxBody: b.o.MaxMessage, Login: b.checkCredentials, Declare: c.authorizeQueue})
 	return c
 }
 
-func nonce() string {
+func newNonce() string {
 	var b [16]byte
 	rand.Read(b[:])
 	return hex.EncodeToString(b[:])
@@ -82,20 +82,20 @@ func (c *busConn) run(ctx context.Context) {
 	var work sync.WaitGroup
 	work.Go(func() { c.write(ctx) })
 	c.read(ctx, &work)
-	close(c.gone)
+	close(c.closed)
 	cancel()
 	c.net.Close()
-	c.bus.forget(c)
+	c.bus.removeConn(c)
 	work.Wait()
 }
 
 // read reads from the socket until the connection ends.
 func (c *busConn) read(ctx context.Context, work *sync.WaitGroup) {
-	settle := time.Now().Add(c.bus.o.Settle)
+	loginDeadline := time.Now().Add(c.bus.o.LoginTimeout)
 	buf := make([]byte, 16<<10)
 	for {
-		if !c.setDeadline(settle) {
-			c.linger(buf)
+		if !c.setDeadline(loginDeadline) {
+			c.drainInput(buf)
 			return
 		}
 		n, err := c.net.Read(buf)
@@ -104,25 +104,25 @@ func (c *busConn) read(ctx context.Context, work *sync.WaitGroup) {
 		c.handling = true
 		c.mu.Unlock()
 		for _, e := range events {
-			c.handle(ctx, e, work)
+			c.handleEvent(ctx, e, work)
 		}
 		c.mu.Lock()
 		c.handling = false
-		c.collect()
-		held, done := c.sess.Buffered()+c.kept(), c.sess.Done()
+		c.collectOutput()
+		held, done := c.sess.Buffered()+c.retainedBytes(), c.sess.Done()
 		c.mu.Unlock()
 		switch {
 		case done:
-			c.linger(buf)
+			c.drainInput(buf)
 			return
 		case err != nil:
-			c.silence(err)
+			c.handleReadError(err)
 			return
-		case !c.bus.charge(c, held):
+		case !c.bus.accountBuffer(c, held):
 			c.bus.counts.add("bus_out_of_memory")
 			c.close(amqp.ResourceError, "the booter's receive buffers are full")
 		}
-		if !c.awaitRoom() {
+		if !c.awaitOutboxSpace() {
 			return
 		}
 	}
@@ -130,8 +130,8 @@ func (c *busConn) read(ctx context.Context, work *sync.WaitGroup) {
 
 // retainedBytes returns the size of the messages retained from this machine. The caller
 // holds c.mu.
-func (c *busConn) kept() int {
-	n := len(c.sysinfo) + len(c.told)
+func (c *busConn) retainedBytes() int {
+	n := len(c.sysinfo) + len(c.announcedSysinfo)
 	if c.early != nil {
 		n += len(c.early.Body)
 	}
@@ -143,10 +143,10 @@ func (c *busConn) kept() int {
 
 // setDeadline sets the read deadline: twice the negotiated heartbeat, or the login
 // deadline if no queue has been declared. It returns false if the session has ended.
-func (c *busConn) setDeadline(settle time.Time) bool {
+func (c *busConn) setDeadline(loginDeadline time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	t := settle
+	t := loginDeadline
 	if c.name != "" {
 		t = time.Time{} // the client disabled heartbeats; rely on TCP keep-alive
 		if beat := c.sess.Heartbeat(); beat != 0 {
@@ -157,7 +157,7 @@ func (c *busConn) setDeadline(settle time.Time) bool {
 	return !c.sess.Done()
 }
 
-func (c *busConn) silence(err error) {
+func (c *busConn) handleReadError(err error) {
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
 		return
 	}
@@ -166,13 +166,13 @@ func (c *busConn) silence(err error) {
 		reason = "timed out waiting for login and queue declaration"
 	}
 	c.bus.counts.add("bus_silent")
-	c.bus.refused(c.source, c.uuid, c.mac, reason)
+	c.bus.logRejection(c.source, c.uuid, c.mac, reason)
 }
 
 // drainInput gives the peer time to read the final frames. Closing a socket with unread
 // input would reset the connection and discard them.
-func (c *busConn) linger(buf []byte) {
-	end := time.Now().Add(lingerFor)
+func (c *busConn) drainInput(buf []byte) {
+	end := time.Now().Add(lingerTimeout)
 	c.net.SetReadDeadline(end)
 	for time.Now().Before(end) {
 		if _, err := c.net.Read(buf); err != nil {
@@ -182,7 +182,7 @@ func (c *busConn) linger(buf []byte) {
 }
 
 // awaitOutboxSpace applies backpressure to a client that does not read its responses.
-func (c *busConn) awaitRoom() bool {
+func (c *busConn) awaitOutboxSpace() bool {
 	for {
 		c.mu.Lock()
 		full := len(c.out) > lowOutbox
@@ -191,8 +191,8 @@ func (c *busConn) awaitRoom() bool {
 			return true
 		}
 		select {
-		case <-c.room:
-		case <-c.gone:
+		case <-c.outboxSpace:
+		case <-c.closed:
 			return false
 		}
 	}
@@ -200,24 +200,24 @@ func (c *busConn) awaitRoom() bool {
 
 // write sends the outbox and heartbeats.
 func (c *busConn) write(ctx context.Context) {
-	beat := time.NewTicker(beatEvery)
+	beat := time.NewTicker(heartbeatInterval)
 	defer beat.Stop()
 	for {
 		c.mu.Lock()
 		b, done := c.out, c.sess.Done() && !c.handling
 		c.out = nil
 		c.mu.Unlock()
-		poke(c.room)
+		trySignal(c.outboxSpace)
 		if len(b) > 0 {
 			c.net.SetWriteDeadline(time.Now().Add(writeTimeout))
 			if _, err := c.net.Write(b); err != nil {
 				if errors.Is(err, os.ErrDeadlineExceeded) {
 					c.bus.counts.add("bus_slow_readers")
-					uuid, mac := c.who()
-					c.bus.refused(c.source, uuid, mac, "write timed out: the client is not reading")
+					uuid, mac := c.machineIdentity()
+					c.bus.logRejection(c.source, uuid, mac, "write timed out: the client is not reading")
 				}
 				c.net.Close() // stops the reader
-				c.discard()
+				c.discardOutbox()
 				return
 			}
 			continue
@@ -227,7 +227,7 @@ func (c *busConn) write(ctx context.Context) {
 				t.CloseWrite()
 			}
 			c.mu.Lock()
-			c.net.SetReadDeadline(time.Now().Add(lingerFor)) // the reader may be blocked with a distant deadline
+			c.net.SetReadDeadline(time.Now().Add(lingerTimeout)) // the reader may be blocked with a distant deadline
 			c.mu.Unlock()
 			return
 		}
@@ -236,56 +236,56 @@ func (c *busConn) write(ctx context.Context) {
 		case <-beat.C:
 			c.mu.Lock()
 			c.sess.Beat()
-			c.collect()
+			c.collectOutput()
 			c.mu.Unlock()
 		case <-ctx.Done():
 			c.close(amqp.ConnectionForced, "the booter is shutting down")
-		case <-c.gone:
+		case <-c.closed:
 			return
 		}
 	}
 }
 
 // discardOutbox empties the outbox after a socket error.
-func (c *busConn) discard() {
+func (c *busConn) discardOutbox() {
 	c.mu.Lock()
 	c.out = nil
 	c.mu.Unlock()
-	poke(c.room)
+	trySignal(c.outboxSpace)
 }
 
 // close sends the reason to the client and then ends the connection.
 func (c *busConn) close(code uint16, reason string) {
 	c.mu.Lock()
 	c.sess.Close(code, reason)
-	c.collect()
+	c.collectOutput()
 	c.mu.Unlock()
 }
 
 // collectOutput moves the session's output to the outbox. The caller holds c.mu. Output
 // is held back while received events are being processed, so that a response implies
 // that all earlier messages were processed.
-func (c *busConn) collect() {
+func (c *busConn) collectOutput() {
 	if !c.handling {
 		c.out = append(c.out, c.sess.Output()...)
-		poke(c.wakeup)
+		trySignal(c.wakeup)
 	}
 }
 
-func poke(c chan struct{}) {
+func trySignal(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
 	}
 }
 
-func (c *busConn) who() (uuid, mac string) {
+func (c *busConn) machineIdentity() (uuid, mac string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.uuid, c.mac
 }
 
-func (c *busConn) key() string {
+func (c *busConn) currentPublicKey() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.publicKey
@@ -293,10 +293,10 @@ func (c *busConn) key() string {
 
 // canExecute reports whether the machine has identified itself and would receive a
 // ur.execute message addressed to it alone.
-func (c *busConn) listens() bool {
+func (c *busConn) canExecute() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.sysinfo != nil && c.sess.Ready() && c.sess.Routes(executeKey+c.spelled+".x") > 0
+	return c.sysinfo != nil && c.sess.Ready() && c.sess.Routes(executeKey+c.routingID+".x") > 0
 }
 
 // deliver sends a message on this connection. It fails if no queue matches the key.
@@ -310,7 +310,7 @@ func (c *busConn) deliver(key string, body []byte) error {
 		return errors.New("the machine has not read earlier messages")
 	}
 	n, err := c.sess.Deliver(amqp.Message{Exchange: "amq.topic", Key: key, Properties: amqp.JSON, Body: body})
-	c.collect()
+	c.collectOutput()
 	if err == nil && n == 0 {
 		err = errors.New("the machine has no queue bound to this routing key")
 	}
@@ -321,17 +321,17 @@ var errConnectionOver = errors.New("the connection to the machine is closed")
 
 // authorizeQueue validates the name of a new queue. It runs under c.mu and must not
 // block.
-func (c *busConn) admit(queue string) *amqp.Error {
+func (c *busConn) authorizeQueue(queue string) *amqp.Error {
 	rest, is := strings.CutPrefix(queue, requestQueue)
 	if !is {
 		return nil // a private queue, used only for pings
 	}
-	refuse := func(uuid, mac, reason string, tell bool) *amqp.Error {
+	refuse := func(uuid, mac, reason string, report bool) *amqp.Error {
 		c.refused = true
 		c.bus.counts.add("bus_refused_names")
-		c.bus.refused(c.source, uuid, mac, reason)
-		if tell {
-			c.bus.told.add(change{uuid: uuid, SessionChange: api.SessionChange{MAC: mac, Source: c.source.String(), Reason: reason}})
+		c.bus.logRejection(c.source, uuid, mac, reason)
+		if report {
+			c.bus.changes.add(change{uuid: uuid, SessionChange: api.SessionChange{MAC: mac, Source: c.source.String(), Reason: reason}})
 		}
 		return &amqp.Error{Code: amqp.AccessRefused, Text: reason, Hard: true}
 	}
@@ -347,9 +347,9 @@ func (c *busConn) admit(queue string) *amqp.Error {
 	if c.name != "" {
 		return refuse(uuid, mac, "the connection already belongs to another machine", false)
 	}
-	if reason := c.bus.belongs(mac, c.source); reason != "" {
+	if reason := c.bus.checkSource(mac, c.source); reason != "" {
 		return refuse(uuid, mac, reason, true)
 	}
-	c.name, c.uuid, c.mac, c.spelled = uuid+"."+mac, uuid, mac, u+"-"+m
+	c.name, c.uuid, c.mac, c.routingID = uuid+"."+mac, uuid, mac, u+"-"+m
 	return nil
 }

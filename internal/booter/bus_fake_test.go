@@ -295,7 +295,7 @@ func (b *testBus) sessions() []string {
 	slices.SortFunc(held, func(x, y *busConn) int { return slices.Compare([]string{x.name}, []string{y.name}) })
 	var out []string
 	for _, c := range held {
-		if c.listens() {
+		if c.canExecute() {
 			out = append(out, c.session)
 		}
 	}

@@ -154,12 +154,12 @@ func TestRefusalsDisplaceNoNews(t *testing.T) {
 	for i := range 2 * maxPending {
 		s.add(change{uuid: fmt.Sprint("made up ", i)})
 	}
-	s.announced(uuidA+"."+macA, "s1")
+	s.markAnnounced(uuidA+"."+macA, "s1")
 	s.add(change{uuid: uuidA, name: uuidA + "." + macA})
-	if got := s.take(uuidA); len(got) != 1 || got[0].Lost != "s1" {
+	if got := s.takePending(uuidA); len(got) != 1 || got[0].Lost != "s1" {
 		t.Errorf("told %+v", got)
 	}
-	if n := len(s.machines()); n != maxPending {
+	if n := len(s.pendingMachines()); n != maxPending {
 		t.Errorf("%d machines are remembered", n)
 	}
 }
@@ -332,11 +332,11 @@ func TestBackoffIsBounded(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := persist(ctx, func() error { return errors.New("away") }, func(error) {}); err == nil {
+	if err := retry(ctx, func() error { return errors.New("away") }, func(error) {}); err == nil {
 		t.Error("persist goes on after its context")
 	}
 	n := 0
-	err := persist(t.Context(), func() error { n++; return api.Problemf(api.CodeConflict, "no") }, func(error) {})
+	err := retry(t.Context(), func() error { n++; return api.Problemf(api.CodeConflict, "no") }, func(error) {})
 	if n != 1 || !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("%d attempts, %v", n, err)
 	}

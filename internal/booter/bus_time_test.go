@@ -193,7 +193,7 @@ func TestNameWithoutIdentity(t *testing.T) {
 				asked++
 			}
 		}
-		if d := time.Since(start); d < identifyBy || d > identifyBy+15*time.Second || asked < 5 {
+		if d := time.Since(start); d < identifyTimeout || d > identifyTimeout+15*time.Second || asked < 5 {
 			t.Errorf("asked %d times, closed after %v", asked, d)
 		}
 		time.Sleep(5 * time.Second)

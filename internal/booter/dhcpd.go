@@ -33,47 +33,47 @@ func newResponder(b *Booter, atPXE bool) *responder {
 
 // respond returns the reply to msg and its route. The reply is nil if the message is
 // ignored.
-func (r *responder) answer(msg []byte, src netip.AddrPort, index int) ([]byte, dhcp.Route) {
+func (r *responder) respond(msg []byte, src netip.AddrPort, index int) ([]byte, dhcp.Route) {
 	b, x := r.b, &r.x
 	r.now = b.now()
 	out, err := x.Answer(msg, r.atPXE, r.judge, b.site, b.cfg.Address)
 	if err != nil {
 		if errors.Is(err, boot.ErrNotEthernet) {
-			b.tally.add(countNotEthernet)
+			b.counters.add(countNotEthernet)
 		} else {
-			b.tally.add(countMalformed)
+			b.counters.add(countMalformed)
 		}
 		return nil, dhcp.Route{}
 	}
 	now, d := r.now, &x.Decision
 	if d.Sight {
-		b.sight.packet(&x.Packet, &x.Request, d, x.Record != nil, index, now)
+		b.sightings.recordPacket(&x.Packet, &x.Request, d, x.Record != nil, index, now)
 		b.watch.Asked(d, now)
 	}
-	b.witness(x, now)
+	b.observeClient(x, now)
 	if out == nil {
-		b.quiet.note(boot.DHCP, d, now)
-		b.traces.packet(&x.Request, d, msg, nil, src, src, index, now)
+		b.denials.record(boot.DHCP, d, now)
+		b.traces.recordPacket(&x.Request, d, msg, nil, src, src, index, now)
 		return nil, dhcp.Route{}
 	}
 	if x.Request.Type == dhcp.Discover {
-		b.tally.add(countOffers)
+		b.counters.add(countOffers)
 	} else {
-		b.tally.add(countAcks)
+		b.counters.add(countAcks)
 		if d.Stage == boot.Start {
-			b.stepped(d, x.Packet.XID, now)
+			b.recordStage(d, x.Packet.XID, now)
 		}
 	}
 	if d.Holder {
-		b.tally.add(countRenewals)
+		b.counters.add(countRenewals)
 	}
-	way := r.way(src)
-	b.traces.packet(&x.Request, d, msg, out, src, way.To, index, now)
-	return out, way
+	route := r.replyRoute(src)
+	b.traces.recordPacket(&x.Request, d, msg, out, src, route.To, index, now)
+	return out, route
 }
 
 // replyRoute returns the destination of the reply that was just built.
-func (r *responder) way(src netip.AddrPort) dhcp.Route {
+func (r *responder) replyRoute(src netip.AddrPort) dhcp.Route {
 	if r.atPXE {
 		return dhcp.PXEDestination(src)
 	}
@@ -85,7 +85,7 @@ func (r *responder) way(src netip.AddrPort) dhcp.Route {
 }
 
 // A replySender sends DHCP replies from one socket.
-type voice struct {
+type replySender struct {
 	b     *Booter
 	conn  *udp.Messages
 	port  uint16
@@ -103,7 +103,7 @@ func (b *Booter) serveDHCP(ctx context.Context, conn *net.UDPConn, atPXE bool) e
 	if err != nil {
 		return err
 	}
-	v := &voice{b: b, conn: quick, port: uint16(at.Port), bound: !at.IP.IsUnspecified()}
+	v := &replySender{b: b, conn: quick, port: uint16(at.Port), bound: !at.IP.IsUnspecified()}
 	in := make([]udp.Datagram, udp.BatchSize)
 	for i := range in {
 		in[i] = udp.Datagram{Payload: make([]byte, dhcp.MaxSize+1), Control: make([]byte, 128)}
@@ -114,15 +114,15 @@ func (b *Booter) serveDHCP(ctx context.Context, conn *net.UDPConn, atPXE bool) e
 			if ctx.Err() != nil {
 				return nil
 			}
-			if passingRead(err) {
+			if retryRead(err) {
 				continue
 			}
 			return err
 		}
 		for _, d := range in[:n] {
-			index := arrival(d.Control)
-			if out, way := r.answer(d.Payload, d.Far, index); out != nil {
-				v.say(out, way, r.x.Decision.MAC, index)
+			index := incomingInterface(d.Control)
+			if out, route := r.respond(d.Payload, d.Remote, index); out != nil {
+				v.enqueue(out, route, r.x.Decision.MAC, index)
 			}
 		}
 		v.flush()
@@ -131,43 +131,43 @@ func (b *Booter) serveDHCP(ctx context.Context, conn *net.UDPConn, atPXE bool) e
 
 // enqueue queues a reply for the next flush. A raw frame is sent immediately; if that
 // fails, the reply is broadcast, as RFC 2131 §4.1 allows when unicast is not possible.
-func (v *voice) say(out []byte, way dhcp.Route, m dhcp.MAC, index int) {
+func (v *replySender) enqueue(out []byte, route dhcp.Route, m dhcp.MAC, index int) {
 	b := v.b
-	if way.Frame {
-		if b.frames != nil && index != 0 && !v.bound {
+	if route.Frame {
+		if b.packetSocket != nil && index != 0 && !v.bound {
 			from := netip.AddrPortFrom(b.cfg.Address, v.port)
-			err := b.frames.send(index, m, from, way.To, out)
+			err := b.packetSocket.send(index, m, from, route.To, out)
 			if err == nil {
-				b.tally.add(countFrames)
+				b.counters.add(countFrames)
 				return
 			}
-			b.tally.add(countFrameErrors)
+			b.counters.add(countFrameErrors)
 		}
-		way.To = dhcp.Everybody
+		route.To = dhcp.Broadcast
 	}
 	n := len(v.out)
 	v.out = slices.Grow(v.out, 1)[:n+1]
 	d := &v.out[n] // buffers are reused
-	d.Payload, d.Control, d.Far = append(d.Payload[:0], out...), d.Control[:0], way.To
+	d.Payload, d.Control, d.Remote = append(d.Payload[:0], out...), d.Control[:0], route.To
 	v.macs = append(v.macs, m)
 	if !v.bound {
-		if way.To.Addr() != dhcp.Everybody.Addr() {
+		if route.To.Addr() != dhcp.Broadcast.Addr() {
 			index = 0 // let the routing table choose the interface for a relay
 		}
-		d.Control = departure(d.Control, b.cfg.Address, index)
+		d.Control = sourceControlMessage(d.Control, b.cfg.Address, index)
 	}
 }
 
 // flush sends the queued replies. A failed reply does not stop the others.
-func (v *voice) flush() {
+func (v *replySender) flush() {
 	for at := 0; at < len(v.out); {
 		sent, err := v.conn.Write(v.out[at:])
 		if at += sent; err == nil {
 			continue
 		}
 		if !errors.Is(err, syscall.ENOBUFS) { // ENOBUFS means a congested interface; the client retries
-			v.b.tally.add(countSendErrors)
-			v.b.log.Warn("cannot send DHCP reply", "mac", v.macs[at].String(), "to", v.out[at].Far.String(), "error", err)
+			v.b.counters.add(countSendErrors)
+			v.b.log.Warn("cannot send DHCP reply", "mac", v.macs[at].String(), "to", v.out[at].Remote.String(), "error", err)
 		}
 		at++
 	}
@@ -176,14 +176,14 @@ func (v *voice) flush() {
 
 // recordStage records a served boot stage and logs a warning if the machine is in a
 // boot loop.
-func (b *Booter) stepped(d *boot.Decision, xid uint32, now time.Time) {
+func (b *Booter) recordStage(d *boot.Decision, xid uint32, now time.Time) {
 	l := b.watch.Served(d, xid, now)
 	if l.Count == 0 {
 		return
 	}
-	b.tally.add(countLoops)
-	told := *d
-	told.Loop = l
-	told = told.Deny(boot.Looping)
-	b.log.Warn("boot loop detected; pausing service to this machine", "mac", d.MAC.String(), "stage", l.Stage.String(), "times", l.Count, "until", l.Until, "why", told.Why())
+	b.counters.add(countLoops)
+	looping := *d
+	looping.Loop = l
+	looping = looping.Deny(boot.Looping)
+	b.log.Warn("boot loop detected; pausing service to this machine", "mac", d.MAC.String(), "stage", l.Stage.String(), "times", l.Count, "until", l.Until, "why", looping.Why())
 }

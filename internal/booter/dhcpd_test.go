@@ -142,7 +142,7 @@ func TestCapturedFirmware(t *testing.T) {
 		}
 		before := b.Counters()
 		raw := req.Append(nil)
-		got, dst := r.answer(raw, f.src, 0)
+		got, dst := r.respond(raw, f.src, 0)
 		fmt.Fprintf(&out, "%s %v arch %x ipxe %v\n", f.file, req.Type(), req.Get(dhcp.OptArch), req.IPXE())
 		if got == nil {
 			fmt.Fprintf(&out, "    silence: %s\n", grown(before, b.Counters()))
@@ -254,11 +254,11 @@ func TestPacketPathMakesNoGarbage(t *testing.T) {
 	stop() // allocations are counted for the whole process
 	for name, f := range machines {
 		msg := f.message(dhcp.Discover).Append(nil)
-		got, _ := r.answer(msg, src, 0) // the first time there is something to report and to log
+		got, _ := r.respond(msg, src, 0) // the first time there is something to report and to log
 		if (got != nil) != (name == "served") {
 			t.Fatalf("%s: %x", name, got)
 		}
-		if n := testing.AllocsPerRun(100, func() { r.answer(msg, src, 0) }); n != 0 {
+		if n := testing.AllocsPerRun(100, func() { r.respond(msg, src, 0) }); n != 0 {
 			t.Errorf("%s: %v allocations for each packet", name, n)
 		}
 	}
@@ -320,7 +320,7 @@ func BenchmarkAnswer(b *testing.B) {
 					copy(msgs[1][claimed:], addresses[i][:])
 					for _, msg := range msgs {
 						copy(msg[28:], machines[i][:])
-						if out, _ := r.answer(msg, src, 0); out == nil {
+						if out, _ := r.respond(msg, src, 0); out == nil {
 							b.Fatalf("silence: %s", r.x.Decision.Why())
 						}
 					}
@@ -359,7 +359,7 @@ func FuzzAnswer(f *testing.F) {
 	r := knowing(f, 256) // whatever the last byte of a MAC is turned into
 	src := netip.MustParseAddrPort("127.0.0.1:4011")
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		out, _ := r.answer(raw, src, 0)
+		out, _ := r.respond(raw, src, 0)
 		if out == nil {
 			return
 		}
@@ -417,13 +417,13 @@ func TestOneBadAnswerStopsNoOther(t *testing.T) {
 		t.Fatal(err)
 	}
 	var log bytes.Buffer
-	b := &Booter{log: slog.New(slog.NewTextHandler(&log, nil)), tally: &tally{}}
-	v := &voice{b: b, conn: quick, bound: true}
+	b := &Booter{log: slog.New(slog.NewTextHandler(&log, nil)), counters: &tally{}}
+	v := &replySender{b: b, conn: quick, bound: true}
 	way := dhcp.Route{To: far.LocalAddr().(*net.UDPAddr).AddrPort()}
 	for range 2 { // buffers are reused
-		v.say([]byte("one"), way, dhcp.MAC{2, 0, 0, 0, 0, 1}, 0)
-		v.say(make([]byte, 1<<16), way, dhcp.MAC{2, 0, 0, 0, 0, 2}, 0)
-		v.say([]byte("three"), way, dhcp.MAC{2, 0, 0, 0, 0, 3}, 0)
+		v.enqueue([]byte("one"), way, dhcp.MAC{2, 0, 0, 0, 0, 1}, 0)
+		v.enqueue(make([]byte, 1<<16), way, dhcp.MAC{2, 0, 0, 0, 0, 2}, 0)
+		v.enqueue([]byte("three"), way, dhcp.MAC{2, 0, 0, 0, 0, 3}, 0)
 		v.flush()
 		in := make([]byte, 100)
 		far.SetReadDeadline(time.Now().Add(10 * time.Second))
@@ -433,7 +433,7 @@ func TestOneBadAnswerStopsNoOther(t *testing.T) {
 			}
 		}
 	}
-	if n := b.tally.counts[countSendErrors].Load(); n != 2 || strings.Count(log.String(), "02:00:00:00:00:02") != 2 {
+	if n := b.counters.counts[countSendErrors].Load(); n != 2 || strings.Count(log.String(), "02:00:00:00:00:02") != 2 {
 		t.Errorf("%d errors counted: %s", n, log.String())
 	}
 }

@@ -65,7 +65,7 @@ func (d *Directory) Record(mac string) (api.BootRecord, bool) {
 // recordLease records the address that the site's DHCP server assigned to a machine, as
 // observed in a packet from either of them. An address belongs to the last machine that
 // was seen with it.
-func (d *Directory) give(m dhcp.MAC, a netip.Addr) {
+func (d *Directory) recordLease(m dhcp.MAC, a netip.Addr) {
 	if !d.proxy || !a.Is4() || a.IsUnspecified() {
 		return
 	}
@@ -82,12 +82,12 @@ func (d *Directory) give(m dhcp.MAC, a netip.Addr) {
 	}
 	delete(d.givenTo, d.given[m])
 	d.given[m], d.givenTo[a] = a, m
-	d.wake()
+	d.notifyChanged()
 }
 
 // leasedAddresses returns the observed leases of the site's DHCP server, for the cache
 // file.
-func (d *Directory) givenAddresses() map[string]netip.Addr {
+func (d *Directory) leasedAddresses() map[string]netip.Addr {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	if len(d.given) == 0 {
@@ -132,13 +132,13 @@ func (d *Directory) Seq() int64 {
 
 // lookup returns the machine with MAC m, or nil if it is unknown.
 func (d *Directory) lookup(m dhcp.MAC) *boot.Machine {
-	r, _ := d.judgedBy(m)
+	r, _ := d.machineAndPolicy(m)
 	return r
 }
 
 // machineAndPolicy returns the inputs of a boot decision. It is called for every
 // packet.
-func (d *Directory) judgedBy(m dhcp.MAC) (*boot.Machine, *boot.Policy) {
+func (d *Directory) machineAndPolicy(m dhcp.MAC) (*boot.Machine, *boot.Policy) {
 	d.mu.RLock()
 	r, p := d.machines[m], d.policy
 	d.mu.RUnlock()
@@ -148,26 +148,26 @@ func (d *Directory) judgedBy(m dhcp.MAC) (*boot.Machine, *boot.Policy) {
 // Apply applies the feed's changes since position after. If after is 0, f is a full
 // snapshot and replaces all records. Apply skips records with an invalid MAC and
 // returns those MACs.
-func (d *Directory) Apply(after int64, f api.BooterFeed) (odd []string) {
+func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	news := after == 0 || len(f.Records) > 0 || f.Policy != nil || !d.live || !slices.Equal(d.installs, f.Installs)
+	changed := after == 0 || len(f.Records) > 0 || f.Policy != nil || !d.live || !slices.Equal(d.installs, f.Installs)
 	if after == 0 {
 		d.machines = make(map[dhcp.MAC]*boot.Machine, len(f.Records))
 	}
 	for i := range f.Records {
-		if !d.put(&f.Records[i]) {
-			odd = append(odd, f.Records[i].MAC)
+		if !d.putRecord(&f.Records[i]) {
+			invalid = append(invalid, f.Records[i].MAC)
 		}
 	}
 	if f.Policy != nil {
 		d.policy = boot.NewPolicy(f.Policy)
 	}
 	d.seq, d.installs, d.live = f.Seq, slices.Clone(f.Installs), true
-	if news {
-		d.wake()
+	if changed {
+		d.notifyChanged()
 	}
-	return odd
+	return invalid
 }
 
 // Learn stores the records returned for a sighting report, which arrive ahead of the
@@ -176,14 +176,14 @@ func (d *Directory) Learn(records []api.BootRecord) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for i := range records {
-		d.put(&records[i])
+		d.putRecord(&records[i])
 	}
-	d.wake()
+	d.notifyChanged()
 }
 
 // putRecord stores r unless a newer record is known. It returns false if r's MAC is
 // invalid.
-func (d *Directory) put(r *api.BootRecord) bool {
+func (d *Directory) putRecord(r *api.BootRecord) bool {
 	m, err := dhcp.ParseMAC(r.MAC)
 	if err != nil {
 		return false
@@ -194,7 +194,7 @@ func (d *Directory) put(r *api.BootRecord) bool {
 	return true
 }
 
-func (d *Directory) wake() {
+func (d *Directory) notifyChanged() {
 	close(d.changed)
 	d.changed = make(chan struct{})
 }

@@ -14,10 +14,10 @@ func record(mac string, state api.BootState, seq int64) api.BootRecord {
 func TestDirectoryFollowsTheFeed(t *testing.T) {
 	d := newDirectory()
 	before := d.Changed()
-	if odd := d.Apply(0, api.BooterFeed{Seq: 7, Records: []api.BootRecord{
+	if invalid := d.Apply(0, api.BooterFeed{Seq: 7, Records: []api.BootRecord{
 		record("52:54:00:77:00:a1", api.Discovered, 5), record("52:54:00:77:00:a2", api.Enrolled, 7), record("nonsense", api.Enrolled, 6)},
-		Installs: []api.Install{{ServerUUID: "u", Epoch: 1}}}); len(odd) != 1 {
-		t.Errorf("odd records %v", odd)
+		Installs: []api.Install{{ServerUUID: "u", Epoch: 1}}}); len(invalid) != 1 {
+		t.Errorf("odd records %v", invalid)
 	}
 	select {
 	case <-before:

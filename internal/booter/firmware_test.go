@@ -74,8 +74,8 @@ func TestArchOfTheMomentGoesBeforeTheRecord(t *testing.T) {
 	staged(t, b, ref)
 	url := b.site.URL(dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 1}) + "/script.ipxe?uuid=&serial=&product=a&b"
 	get(t, url, 200)
-	if why := get(t, url+"&buildarch=arm64", 404); !strings.Contains(why, "nothing for UEFI arm64") {
-		t.Errorf("an arm64 iPXE is told %q", why)
+	if reason := get(t, url+"&buildarch=arm64", 404); !strings.Contains(reason, "nothing for UEFI arm64") {
+		t.Errorf("an arm64 iPXE is told %q", reason)
 	}
 	get(t, url, 404) // it is still the same machine
 	get(t, url+"&buildarch=i386", 200)
@@ -273,22 +273,22 @@ func TestOtherServers(t *testing.T) {
 	}
 	var pkt dhcp.Packet
 	from := netip.MustParseAddr("10.77.0.9")
-	b.heard(&pkt, reply(7, 102, ""), from)                             // as recorded
-	b.heard(&pkt, reply(8, 55, "52-54-00-77-00-01/snponly.efi"), from) // a booter that knows more
+	b.observeReply(&pkt, reply(7, 102, ""), from)                             // as recorded
+	b.observeReply(&pkt, reply(8, 55, "52-54-00-77-00-01/snponly.efi"), from) // a booter that knows more
 	for range 3 {
-		b.heard(&pkt, reply(9, 200, "pxelinux.0"), from)
+		b.observeReply(&pkt, reply(9, 200, "pxelinux.0"), from)
 	}
 	nak := f.message(dhcp.Discover) // one that refuses machines what we gave them
 	nak.Op = dhcp.BootReply
-	nak.Set(dhcp.OptMessageType, []byte{byte(refusal)})
+	nak.Set(dhcp.OptMessageType, []byte{byte(dhcpNAK)})
 	nak.Set(dhcp.OptServerID, []byte{10, 77, 0, 10})
-	b.heard(&pkt, nak.Append(nil), from)
+	b.observeReply(&pkt, nak.Append(nil), from)
 	q := f.message(dhcp.Request) // and as machines tell
 	q.Set(dhcp.OptServerID, []byte{10, 77, 0, 9})
 	q.Set(dhcp.OptRequestedIP, []byte{10, 77, 0, 200})
 	f.ask(q, 20*time.Millisecond)
 	until(t, "all are listed", func() bool {
-		l := b.rivals.list()
+		l := b.otherServers.list()
 		return len(l) == 4 && l[3].Differs == 1 && l[3].Address == "10.77.0.10" && l[3].MAC == mac(1) && l[3].Offered == "" && l[0].Same == 1 && l[0].Differs == 0 && l[1].Differs == 0 && l[2].Differs == 4 && l[2].Same == 0 &&
 			l[2].Address == "10.77.0.9" && l[2].Offered == "10.77.0.200" && l[2].MAC == mac(1)
 	})

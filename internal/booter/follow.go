@@ -19,36 +19,36 @@ import (
 )
 
 const (
-	feedWait    = 30 * time.Second // long-poll duration
-	feedTimeout = feedWait + 15*time.Second
-	feedPause   = 200 * time.Millisecond // minimum interval between polls
-	cachePause  = 2 * time.Second        // minimum interval between cache writes
-	reportEvery = 10 * time.Second       // average; the control plane's timeout for a silent booter is several times longer
-	lastWord    = 3 * time.Second        // for the status report at shutdown
-	maxLoops    = 1000
+	feedWait              = 30 * time.Second // long-poll duration
+	feedTimeout           = feedWait + 15*time.Second
+	feedPause             = 200 * time.Millisecond // minimum interval between polls
+	cachePause            = 2 * time.Second        // minimum interval between cache writes
+	reportInterval        = 10 * time.Second       // average; the control plane's timeout for a silent booter is several times longer
+	shutdownReportTimeout = 3 * time.Second        // for the status report at shutdown
+	maxLoops              = 1000
 	// catchUpTimeout is how long startup waits for the first feed response. Firmware
 	// retries for much longer than that.
-	catchUp = 3 * time.Second
+	catchUpTimeout = 3 * time.Second
 )
 
 // logEveryNFailures is the number of consecutive failures per log line.
-const tellEvery = 20
+const logEveryNFailures = 20
 
 // failures counts consecutive failed calls to the control plane.
 type failures int
 
 // record counts a failure. It returns whether to log it and the delay before the next
 // attempt.
-func (f *failures) another() (tell bool, rest time.Duration) {
-	tell, rest = *f%tellEvery == 0, backoff(int(*f))
+func (f *failures) record() (shouldLog bool, delay time.Duration) {
+	shouldLog, delay = *f%logEveryNFailures == 0, backoff(int(*f))
 	*f++
-	return tell, rest
+	return shouldLog, delay
 }
 
 // followFeed keeps the directory current with the control plane's change feed. It
 // starts with a full snapshot, because the cache may predate the feed's history or come
 // from another control plane. It calls polled after each response or failure.
-func (b *Booter) follow(ctx context.Context, asked func()) error {
+func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 	var after int64
 	var failed failures
 	for ctx.Err() == nil {
@@ -60,13 +60,13 @@ func (b *Booter) follow(ctx context.Context, asked func()) error {
 			if ctx.Err() != nil {
 				break
 			}
-			tell, rest := failed.another()
-			if tell {
+			shouldLog, delay := failed.record()
+			if shouldLog {
 				b.log.Warn("cannot reach the control plane; serving known machines from memory", "error", err)
 			}
-			b.tally.add(countFeedErrors)
-			asked()
-			pause(ctx, rest)
+			b.counters.add(countFeedErrors)
+			polled()
+			sleepContext(ctx, delay)
 			continue
 		}
 		if failed > 0 {
@@ -76,16 +76,16 @@ func (b *Booter) follow(ctx context.Context, asked func()) error {
 		if f.Seq < after { // the database was restored from a backup
 			b.log.Warn("change feed position moved backward; reloading all records", "from", after, "to", f.Seq)
 			after = 0
-			pause(ctx, feedPause)
+			sleepContext(ctx, feedPause)
 			continue
 		}
-		if odd := b.dir.Apply(after, f); len(odd) > 0 {
-			b.log.Warn("skipped boot records with invalid MAC addresses", "macs", odd)
+		if invalid := b.dir.Apply(after, f); len(invalid) > 0 {
+			b.log.Warn("skipped boot records with invalid MAC addresses", "macs", invalid)
 		}
 		after = f.Seq
-		asked()
+		polled()
 		if time.Since(began) < feedPause {
-			pause(ctx, feedPause)
+			sleepContext(ctx, feedPause)
 		}
 	}
 	return nil
@@ -95,7 +95,7 @@ func (b *Booter) cacheFile() string { return filepath.Join(b.cfg.Dir, "directory
 
 // saveCacheLoop writes the directory to disk after each change, so that known machines
 // can boot during a control plane outage even if the booter restarts.
-func (b *Booter) keepCache(ctx context.Context) error {
+func (b *Booter) saveCacheLoop(ctx context.Context) error {
 	for {
 		changed := b.dir.Changed()
 		if b.dir.Live() {
@@ -108,7 +108,7 @@ func (b *Booter) keepCache(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		}
-		if !pause(ctx, cachePause) && b.dir.Live() {
+		if !sleepContext(ctx, cachePause) && b.dir.Live() {
 			return saveCache(b.cacheFile(), b.dir)
 		}
 	}
@@ -122,21 +122,21 @@ func loadCache(file string, d *Directory) error {
 	if err != nil {
 		return err
 	}
-	var c cached
+	var c cacheContents
 	if err := json.Unmarshal(raw, &c); err != nil {
 		return err
 	}
 	d.restore(c.BooterFeed)
 	for mac, a := range c.Given {
 		if m, err := dhcp.ParseMAC(mac); err == nil {
-			d.give(m, a)
+			d.recordLease(m, a)
 		}
 	}
 	return nil
 }
 
 // cacheContents is the format of the cache file.
-type cached struct {
+type cacheContents struct {
 	api.BooterFeed
 	// Given holds the observed leases of the site's DHCP server, by MAC. They are
 	// cached because renewals are unicast to that server and the booter does not see
@@ -145,7 +145,7 @@ type cached struct {
 }
 
 func saveCache(file string, d *Directory) error {
-	raw, err := json.Marshal(cached{d.snapshot(), d.givenAddresses()})
+	raw, err := json.Marshal(cacheContents{d.snapshot(), d.leasedAddresses()})
 	if err != nil {
 		return err
 	}
@@ -153,7 +153,7 @@ func saveCache(file string, d *Directory) error {
 }
 
 // loopingMachines returns up to maxLoops machines that are in a boot loop.
-func (b *Booter) loops() []api.LoopingMachine {
+func (b *Booter) loopingMachines() []api.LoopingMachine {
 	var all []api.LoopingMachine
 	for m, l := range b.watch.All(b.now()) {
 		all = append(all, api.LoopingMachine{MAC: m.String(), Stage: l.Stage.String(), Count: l.Count, Until: l.Until})
@@ -171,10 +171,10 @@ func (b *Booter) reportStatus(ctx context.Context) error {
 		call, cancel := context.WithTimeout(ctx, feedTimeout)
 		err := b.cfg.Control.ReportBooter(call, b.status())
 		cancel()
-		next := reportEvery/2 + rand.N(reportEvery)
+		next := reportInterval/2 + rand.N(reportInterval)
 		if err != nil && ctx.Err() == nil {
-			var tell bool
-			if tell, next = failed.another(); tell {
+			var shouldLog bool
+			if shouldLog, next = failed.record(); shouldLog {
 				b.log.Warn("cannot report booter status; retrying", "error", err)
 			}
 		} else {
@@ -183,7 +183,7 @@ func (b *Booter) reportStatus(ctx context.Context) error {
 		t := time.NewTimer(next)
 		select {
 		case <-t.C:
-		case <-b.report:
+		case <-b.statusChanged:
 		case <-ctx.Done():
 			t.Stop()
 			return nil
@@ -194,8 +194,8 @@ func (b *Booter) reportStatus(ctx context.Context) error {
 
 // reportShutdown reports that this run and its sessions have ended. If the call fails,
 // the control plane finds out from the next run's report or from a timeout.
-func (b *Booter) reportEnd() {
-	call, cancel := context.WithTimeout(context.Background(), lastWord)
+func (b *Booter) reportShutdown() {
+	call, cancel := context.WithTimeout(context.Background(), shutdownReportTimeout)
 	defer cancel()
 	s := b.status()
 	s.Stopped = true
@@ -208,7 +208,7 @@ func (b *Booter) reportEnd() {
 // makes no claim about machines that were announced after it.
 func (b *Booter) status() api.BooterStatus {
 	s := api.BooterStatus{Booter: b.cfg.Name, Address: b.cfg.Address.String(), Seq: b.dir.Seq(),
-		Counters: b.Counters(), Proxy: b.cfg.Proxy, OtherServers: b.rivals.list(), Loops: b.loops()}
+		Counters: b.Counters(), Proxy: b.cfg.Proxy, OtherServers: b.otherServers.list(), Loops: b.loopingMachines()}
 	s.Staged, s.Errors = b.stage.status()
 	s.Run, s.Sessions = b.bus.Sessions()
 	return s

@@ -15,16 +15,16 @@ import (
 
 // packetSocket is an AF_PACKET socket. Opening one needs CAP_NET_RAW; using it does
 // not.
-type frames struct {
-	fd   int      // for sending
-	ears *os.File // receives other DHCP servers' replies; nil if the socket only sends
-	to   unix.SockaddrLinklayer
-	buf  []byte
+type packetSocket struct {
+	fd       int      // for sending
+	receiver *os.File // receives other DHCP servers' replies; nil if the socket only sends
+	to       unix.SockaddrLinklayer
+	buf      []byte
 }
 
 // openPacketSocket opens a packet socket that receives DHCP server replies on device,
 // or on all interfaces if device is empty.
-func openFrames(device string) (*frames, error) {
+func openPacketSocket(device string) (*packetSocket, error) {
 	index := 0
 	if device != "" {
 		i, err := net.InterfaceByName(device)
@@ -37,11 +37,11 @@ func openFrames(device string) (*frames, error) {
 	if err != nil {
 		return nil, fmt.Errorf("opening a packet socket: %w", err)
 	}
-	if err := listenServers(fd, index); err != nil {
+	if err := filterServerReplies(fd, index); err != nil {
 		unix.Close(fd)
 		return nil, err
 	}
-	f := &frames{fd: fd, ears: os.NewFile(uintptr(fd), "packet socket"), buf: make([]byte, 0, 2048)}
+	f := &packetSocket{fd: fd, receiver: os.NewFile(uintptr(fd), "packet socket"), buf: make([]byte, 0, 2048)}
 	f.to = unix.SockaddrLinklayer{Protocol: udp.NetworkOrder(unix.ETH_P_IP), Halen: 6}
 	return f, nil
 }
@@ -49,7 +49,7 @@ func openFrames(device string) (*frames, error) {
 // filterServerReplies makes fd receive only incoming, unfragmented replies from the
 // DHCP server port. Relays forward client requests from the same port; those are most
 // of the traffic, and must not wake the process.
-func listenServers(fd, index int) error {
+func filterServerReplies(fd, index int) error {
 	ld, jump := uint16(unix.BPF_LD|unix.BPF_ABS), uint16(unix.BPF_JMP|unix.BPF_K)
 	code := []unix.SockFilter{ // offsets from the IPv4 header
 		{Code: ld | unix.BPF_B, K: 9},
@@ -77,7 +77,7 @@ func listenServers(fd, index int) error {
 }
 
 // send sends a datagram to a hardware address. It is not safe for concurrent use.
-func (f *frames) send(index int, m dhcp.MAC, from, to netip.AddrPort, payload []byte) error {
+func (f *packetSocket) send(index int, m dhcp.MAC, from, to netip.AddrPort, payload []byte) error {
 	f.buf = dhcp.AppendDatagram(f.buf[:0], from, to, payload)
 	f.to.Ifindex = index
 	copy(f.to.Addr[:], m[:])
@@ -85,9 +85,9 @@ func (f *frames) send(index int, m dhcp.MAC, from, to netip.AddrPort, payload []
 }
 
 // receive returns the next datagram from a DHCP server.
-func (f *frames) receive(buf []byte) (payload []byte, from netip.Addr, err error) {
+func (f *packetSocket) receive(buf []byte) (payload []byte, from netip.Addr, err error) {
 	for {
-		n, err := f.ears.Read(buf)
+		n, err := f.receiver.Read(buf)
 		if err != nil {
 			return nil, netip.Addr{}, err
 		}
@@ -107,4 +107,4 @@ func (f *frames) receive(buf []byte) (payload []byte, from netip.Addr, err error
 	}
 }
 
-func (f *frames) close() { f.ears.Close() }
+func (f *packetSocket) close() { f.receiver.Close() }

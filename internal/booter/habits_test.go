@@ -174,8 +174,8 @@ func TestHabits(t *testing.T) {
 		{"a connection.close gets no close-ok", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := startStock(t, l, uuidA, macA, ipA)
 			s.sysinfo()
-			b.find(b.control.await(t, "announce", nil).session).close(amqp.ConnectionForced, "because")
-			time.Sleep(3 * lingerFor)
+			b.findSession(b.control.await(t, "announce", nil).session).close(amqp.ConnectionForced, "because")
+			time.Sleep(3 * lingerTimeout)
 			if !s.over() {
 				t.Error("it is waited for")
 			}

@@ -32,7 +32,7 @@ const (
 	fileGrace = time.Minute
 	slowRate  = 64 << 10
 	// Smaller chunks cost more CPU; larger ones are less fair.
-	fileTurn = 4 << 20
+	fileChunk = 4 << 20
 )
 
 // serveHTTP serves scripts and image files until ctx is canceled.
@@ -42,8 +42,8 @@ func (b *Booter) serveHTTP(ctx context.Context) error {
 		each = maxHTTPConns
 	}
 	l := limitConns(b.http, maxHTTPConns, each)
-	s := &http.Server{Handler: http.HandlerFunc(b.handle), ReadHeaderTimeout: httpHeaderTime, IdleTimeout: httpIdleTime,
-		MaxHeaderBytes: httpHeaderSize, DisableGeneralOptionsHandler: true, ConnState: l.state,
+	s := &http.Server{Handler: http.HandlerFunc(b.handleHTTP), ReadHeaderTimeout: httpHeaderTime, IdleTimeout: httpIdleTime,
+		MaxHeaderBytes: httpHeaderSize, DisableGeneralOptionsHandler: true, ConnState: l.onConnState,
 		ErrorLog: slog.NewLogLogger(b.log.Handler(), slog.LevelDebug)}
 	done := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
@@ -68,62 +68,62 @@ func (b *Booter) serveHTTP(ctx context.Context) error {
 // handleHTTP serves GET and HEAD for /boot/MAC/…. Paths are not cleaned, because some
 // firmware cannot follow redirects. The response writer is passed on unwrapped, or in a
 // fairWriter, so that files are sent with sendfile.
-func (b *Booter) handle(w http.ResponseWriter, r *http.Request) {
+func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(fileGrace))
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
 		w.Header().Set("Allow", "GET, HEAD")
-		refuse(w, http.StatusMethodNotAllowed, "only GET and HEAD are served")
+		writeError(w, http.StatusMethodNotAllowed, "only GET and HEAD are served")
 		return
 	}
 	if r.URL.Path == "/healthz" {
-		text(w, r, []byte("ok\n"))
+		writeText(w, r, []byte("ok\n"))
 		return
 	}
 	rest, ok := strings.CutPrefix(r.URL.Path, "/boot/")
 	dir, file, ok2 := strings.Cut(rest, "/")
 	m, err := dhcp.ParseMAC(dir)
 	if !ok || !ok2 || err != nil {
-		refuse(w, http.StatusNotFound, "no such file; paths are /boot/MAC-WITH-HYPHENS/…")
+		writeError(w, http.StatusNotFound, "no such file; paths are /boot/MAC-WITH-HYPHENS/…")
 		return
 	}
 	switch file {
 	case "start.ipxe":
-		b.start(w, r, m)
+		b.serveStartScript(w, r, m)
 	case "script.ipxe":
-		b.script(w, r, m)
+		b.serveScript(w, r, m)
 	case autoexec: // iPXE first looks for this file next to its own binary
 		d, _ := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.Autoexec})
-		if trace, ok := b.allowed(w, r, autoexec, &d, 0); ok {
-			text(w, r, nil)
-			b.traces.done(trace, "done", 0, b.now())
+		if trace, ok := b.authorize(w, r, autoexec, &d, 0); ok {
+			writeText(w, r, nil)
+			b.traces.recordResult(trace, "done", 0, b.now())
 		}
 	case boot.NetworkingPath, boot.NetworkingPath + boot.HashSuffix:
-		b.rendered(w, r, m, file, boot.Networking)
+		b.serveRendered(w, r, m, file, boot.Networking)
 	case boot.NodeConfigPath, boot.NodeConfigPath + boot.HashSuffix:
-		b.rendered(w, r, m, file, func(d boot.Decision, _ *api.BootRecord) ([]byte, error) { return boot.NodeConfig(d) })
+		b.serveRendered(w, r, m, file, func(d boot.Decision, _ *api.BootRecord) ([]byte, error) { return boot.NodeConfig(d) })
 	default:
 		if nonce, ok := strings.CutPrefix(file, boot.OncePath); ok {
-			b.once(w, r, m, nonce)
+			b.serveRootPassword(w, r, m, nonce)
 			return
 		}
 		if boot.IsLoader(file) {
-			b.program(w, r, m, file)
+			b.serveLoader(w, r, m, file)
 			return
 		}
-		b.file(w, r, m, file)
+		b.serveImageFile(w, r, m, file)
 	}
 }
 
 // serveLoader serves a boot loader for UEFI HTTP boot. Firmware checks the content type
 // before the file name (UEFI 2.10, §24.7.3), and requests the size first.
-func (b *Booter) program(w http.ResponseWriter, r *http.Request, m dhcp.MAC, name string) {
-	content, d := b.loader(boot.HTTP, m, name)
-	trace, ok := b.allowed(w, r, name, &d, int64(len(content)))
+func (b *Booter) serveLoader(w http.ResponseWriter, r *http.Request, m dhcp.MAC, name string) {
+	content, d := b.resolveLoader(boot.HTTP, m, name)
+	trace, ok := b.authorize(w, r, name, &d, int64(len(content)))
 	if !ok {
 		return
 	}
 	if r.Method == http.MethodGet {
-		b.tally.add(countLoaders)
+		b.counters.add(countLoaders)
 	}
 	b.log.Debug("loader requested", "mac", m.String(), "file", name, "method", r.Method)
 	w.Header().Set("Content-Type", "application/octet-stream")
@@ -132,27 +132,27 @@ func (b *Booter) program(w http.ResponseWriter, r *http.Request, m dhcp.MAC, nam
 	}
 	w.Header().Set("Cache-Control", "no-store")
 	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(content))
-	b.traces.done(trace, "done", int64(len(content)), b.now())
+	b.traces.recordResult(trace, "done", int64(len(content)), b.now())
 	if r.Method == http.MethodGet && r.Header.Get("Range") == "" {
-		b.stepped(&d, 0, b.now())
+		b.recordStage(&d, 0, b.now())
 	}
 }
 
-func (b *Booter) start(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
+func (b *Booter) serveStartScript(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
 	b.watch.Fetched(m, boot.Start)
 	d, _ := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.Start})
-	if trace, ok := b.allowed(w, r, "start.ipxe", &d, 0); ok {
-		b.tally.add(countStarts)
-		text(w, r, boot.StartScript(b.site, m))
-		b.traces.done(trace, "done", 0, b.now())
+	if trace, ok := b.authorize(w, r, "start.ipxe", &d, 0); ok {
+		b.counters.add(countStarts)
+		writeText(w, r, boot.StartScript(b.site, m))
+		b.traces.recordResult(trace, "done", 0, b.now())
 	}
 }
 
 // serveScript serves the machine's boot script. The query string carries the identity
 // that the firmware reports, which is all that a probe needs.
-func (b *Booter) script(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
+func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
 	if arch, ok := buildArch(r.URL.RawQuery); ok {
-		b.sight.built(m, b.dir.lookup(m) != nil, arch, b.now())
+		b.sightings.recordBuildArch(m, b.dir.lookup(m) != nil, arch, b.now())
 	}
 	b.watch.Fetched(m, boot.Script)
 	d, rec := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.Script})
@@ -162,22 +162,22 @@ func (b *Booter) script(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
 			uuid = ""
 		}
 		if d.Serve || d.Reason == boot.Probing || d.Reason == boot.AwaitingUUID {
-			b.sight.tag(m, rec, uuid, tag, b.now())
+			b.sightings.recordIdentity(m, rec, uuid, tag, b.now())
 		}
 	}
-	trace, ok := b.allowed(w, r, "script.ipxe", &d, 0)
+	trace, ok := b.authorize(w, r, "script.ipxe", &d, 0)
 	if !ok {
 		return
 	}
-	s, err := boot.Render(d, rec, b.site, b.now(), b.extra(r, m, &d, rec))
+	s, err := boot.Render(d, rec, b.site, b.now(), b.bootSecrets(r, m, &d, rec))
 	if err != nil {
-		b.traces.done(trace, "failed", 0, b.now())
-		b.tally.add(countRenderErrors)
+		b.traces.recordResult(trace, "failed", 0, b.now())
+		b.counters.add(countRenderErrors)
 		b.log.Error("cannot render boot script", "mac", m.String(), "image", d.Image.Name, "error", err)
-		refuse(w, http.StatusInternalServerError, "cannot render boot script: "+err.Error())
+		writeError(w, http.StatusInternalServerError, "cannot render boot script: "+err.Error())
 		return
 	}
-	b.tally.add(countScripts)
+	b.counters.add(countScripts)
 	address := d.Address.Addr()
 	if !address.IsValid() { // assigned by the site's DHCP server
 		src, _ := netip.ParseAddrPort(r.RemoteAddr)
@@ -185,10 +185,10 @@ func (b *Booter) script(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
 	}
 	b.log.Info("boots", "mac", m.String(), "mode", d.Mode.String(), "image", d.Image.Name, "digest", d.Image.Digest, "address", address.String(), "rule", string(d.Rule))
 	if r.Method == http.MethodGet {
-		b.stepped(&d, 0, b.now())
+		b.recordStage(&d, 0, b.now())
 	}
-	text(w, r, s)
-	b.traces.done(trace, "done", 0, b.now())
+	writeText(w, r, s)
+	b.traces.recordResult(trace, "done", 0, b.now())
 }
 
 // buildArch returns iPXE's build architecture, the last query parameter that the
@@ -212,37 +212,37 @@ func serviceTag(query string) string {
 	if plain, err := url.PathUnescape(value); err == nil {
 		value = plain
 	}
-	return strings.TrimSpace(clip([]byte(value), 64))
+	return strings.TrimSpace(sanitizeBytes([]byte(value), 64))
 }
 
 // serveRendered serves a file that is generated for this machine's normal boot, or the
 // file's hash.
-func (b *Booter) rendered(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path string, render func(boot.Decision, *api.BootRecord) ([]byte, error)) {
+func (b *Booter) serveRendered(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path string, render func(boot.Decision, *api.BootRecord) ([]byte, error)) {
 	d, rec := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.File})
 	if d.Serve && (d.Mode == boot.Rescue || d.Image == nil || d.Image.Kind != api.SmartOSImage) {
 		d = d.Deny(boot.NotOffered)
 	}
-	trace, ok := b.allowed(w, r, path, &d, 0)
+	trace, ok := b.authorize(w, r, path, &d, 0)
 	if !ok {
 		return
 	}
 	body, err := render(d, rec)
 	if err != nil {
-		b.traces.done(trace, "failed", 0, b.now())
-		b.tally.add(countRenderErrors)
+		b.traces.recordResult(trace, "failed", 0, b.now())
+		b.counters.add(countRenderErrors)
 		b.log.Error("cannot render boot file", "mac", m.String(), "file", path, "error", err)
-		refuse(w, http.StatusInternalServerError, err.Error())
+		writeError(w, http.StatusInternalServerError, err.Error())
 		return
 	}
 	if strings.HasSuffix(path, boot.HashSuffix) {
 		body = boot.FileHash(body)
 	}
-	text(w, r, body)
-	b.traces.done(trace, "done", 0, b.now())
+	writeText(w, r, body)
+	b.traces.recordResult(trace, "done", 0, b.now())
 }
 
 // serveImageFile serves a file only if it belongs to the image that the machine boots.
-func (b *Booter) file(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path string) {
+func (b *Booter) serveImageFile(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path string) {
 	d, _ := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.File})
 	f, ok := d.Find(path)
 	if d.Serve && !ok {
@@ -252,48 +252,48 @@ func (b *Booter) file(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path s
 	if asked == "" {
 		asked = "another file" // the requested name is untrusted
 	}
-	trace, ok := b.allowed(w, r, asked, &d, f.Size)
+	trace, ok := b.authorize(w, r, asked, &d, f.Size)
 	if !ok {
 		return
 	}
 	c, err := b.stage.blobs.Open(f.Digest)
 	if err != nil {
-		b.traces.done(trace, "failed", 0, b.now())
+		b.traces.recordResult(trace, "failed", 0, b.now())
 		b.log.Error("cannot open staged file", "mac", m.String(), "digest", f.Digest, "error", err)
-		refuse(w, http.StatusInternalServerError, "cannot open the file")
+		writeError(w, http.StatusInternalServerError, "cannot open the file")
 		return
 	}
 	defer c.Close()
-	b.tally.add(countFiles)
+	b.counters.add(countFiles)
 	b.watch.Fetched(m, boot.File)
 	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(fileGrace + time.Duration(f.Size/slowRate)*time.Second))
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("ETag", `"`+strings.TrimPrefix(f.Digest, "sha256:")+`"`)
-	http.ServeContent(byTurns{w}, r, "", time.Time{}, c)
+	http.ServeContent(fairWriter{w}, r, "", time.Time{}, c)
 	// The file offset equals the bytes sent, to within one buffer.
 	at, err := c.Seek(0, io.SeekCurrent)
 	outcome := "done"
 	if r.Method != http.MethodHead && (err != nil || r.Context().Err() != nil || r.Header.Get("Range") == "" && at < f.Size) {
 		outcome = "cut"
 	}
-	b.traces.done(trace, outcome, at, b.now())
+	b.traces.recordResult(trace, outcome, at, b.now())
 }
 
 // fairWriter is a response writer that yields after each chunk of a file. sendfile
 // continues as long as the socket has space, so without yielding, fast clients starve
 // the other downloads.
-type byTurns struct{ http.ResponseWriter }
+type fairWriter struct{ http.ResponseWriter }
 
 // ReadFrom passes on each chunk as an io.LimitedReader directly around the file, which
 // lets net/http use sendfile.
-func (w byTurns) ReadFrom(src io.Reader) (sent int64, err error) {
+func (w fairWriter) ReadFrom(src io.Reader) (sent int64, err error) {
 	part, ok := src.(*io.LimitedReader)
 	if !ok {
 		return io.Copy(w.ResponseWriter, src)
 	}
 	for part.N > 0 && err == nil {
 		var n int64
-		n, err = io.CopyN(w.ResponseWriter, part.R, min(part.N, fileTurn))
+		n, err = io.CopyN(w.ResponseWriter, part.R, min(part.N, fileChunk))
 		sent += n
 		part.N -= n
 		runtime.Gosched()
@@ -307,18 +307,18 @@ func (w byTurns) ReadFrom(src io.Reader) (sent int64, err error) {
 // authorize traces the request and, if d denies it, responds with the reason. The trace
 // records the file's purpose instead of the URL, because paths and queries may contain
 // secrets.
-func (b *Booter) allowed(w http.ResponseWriter, r *http.Request, asked string, d *boot.Decision, size int64) (trace handle, ok bool) {
+func (b *Booter) authorize(w http.ResponseWriter, r *http.Request, asked string, d *boot.Decision, size int64) (trace traceHandle, ok bool) {
 	src, _ := netip.ParseAddrPort(r.RemoteAddr)
-	trace = b.traces.request(boot.HTTP, asked, d, src, size, b.now())
+	trace = b.traces.recordRequest(boot.HTTP, asked, d, src, size, b.now())
 	if d.Serve {
 		return trace, true
 	}
-	b.quiet.note(boot.HTTP, d, b.now())
-	refuse(w, http.StatusNotFound, d.Why())
+	b.denials.record(boot.HTTP, d, b.now())
+	writeError(w, http.StatusNotFound, d.Why())
 	return trace, false
 }
 
-func text(w http.ResponseWriter, r *http.Request, body []byte) {
+func writeText(w http.ResponseWriter, r *http.Request, body []byte) {
 	h := w.Header()
 	h.Set("Content-Type", "text/plain; charset=utf-8")
 	h.Set("Content-Length", fmt.Sprint(len(body)))
@@ -328,11 +328,11 @@ func text(w http.ResponseWriter, r *http.Request, body []byte) {
 	}
 }
 
-func refuse(w http.ResponseWriter, status int, why string) {
+func writeError(w http.ResponseWriter, status int, reason string) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(status)
-	fmt.Fprintln(w, why)
+	fmt.Fprintln(w, reason)
 }
 
 // A connLimit limits concurrent connections in total and per source address.
@@ -341,17 +341,17 @@ func refuse(w http.ResponseWriter, status int, why string) {
 // sendfile; the server's ConnState hook reports closes instead.
 type connLimit struct {
 	net.Listener
-	slots  chan struct{}
-	each   int
-	closed chan struct{}
-	once   sync.Once
+	slots     chan struct{}
+	perSource int
+	closed    chan struct{}
+	once      sync.Once
 
 	mu      sync.Mutex
 	sources map[netip.Addr]int
 }
 
 func limitConns(l net.Listener, n, each int) *connLimit {
-	return &connLimit{Listener: l, slots: make(chan struct{}, n), each: each, closed: make(chan struct{}), sources: map[netip.Addr]int{}}
+	return &connLimit{Listener: l, slots: make(chan struct{}, n), perSource: each, closed: make(chan struct{}), sources: map[netip.Addr]int{}}
 }
 
 func (l *connLimit) Accept() (net.Conn, error) {
@@ -366,7 +366,7 @@ func (l *connLimit) Accept() (net.Conn, error) {
 			<-l.slots
 			return nil, err
 		}
-		if l.count(c, 1) {
+		if l.adjustCount(c, 1) {
 			return c, nil
 		}
 		c.Close()
@@ -375,11 +375,11 @@ func (l *connLimit) Accept() (net.Conn, error) {
 
 // adjustCount adds by to the connection count of c's source address. It returns false
 // if the address is at its limit.
-func (l *connLimit) count(c net.Conn, by int) bool {
+func (l *connLimit) adjustCount(c net.Conn, by int) bool {
 	source, ok := sourceOf(c)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if by > 0 && (!ok || l.sources[source] >= l.each) {
+	if by > 0 && (!ok || l.sources[source] >= l.perSource) {
 		return false
 	}
 	if l.sources[source] += by; l.sources[source] <= 0 {
@@ -394,9 +394,9 @@ func (l *connLimit) Close() error {
 }
 
 // onConnState is the http.Server's ConnState hook.
-func (l *connLimit) state(c net.Conn, s http.ConnState) {
+func (l *connLimit) onConnState(c net.Conn, s http.ConnState) {
 	if s == http.StateClosed || s == http.StateHijacked {
-		l.count(c, -1)
+		l.adjustCount(c, -1)
 		<-l.slots
 	}
 }

@@ -211,7 +211,7 @@ func TestFilesLeaveBySendfile(t *testing.T) {
 // TestFilesLeaveByTurns: a large file leaves whole, in pieces that the kernel
 // sends, none of them larger than a turn; so does what is shorter than was said.
 func TestFilesLeaveByTurns(t *testing.T) {
-	const size = 2*fileTurn + 12345
+	const size = 2*fileChunk + 12345
 	f, err := os.Create(filepath.Join(t.TempDir(), "image"))
 	if err != nil {
 		t.Fatal(err)
@@ -231,8 +231,8 @@ func TestFilesLeaveByTurns(t *testing.T) {
 	served := make(chan struct{})
 	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer close(served)
-		http.ServeContent(byTurns{w}, r, "", time.Time{}, f)
-		if n, err := io.CopyN(byTurns{httptest.NewRecorder()}, f, 5); n != 0 || err != io.EOF {
+		http.ServeContent(fairWriter{w}, r, "", time.Time{}, f)
+		if n, err := io.CopyN(fairWriter{httptest.NewRecorder()}, f, 5); n != 0 || err != io.EOF {
 			t.Errorf("past the end: %d bytes, %v", n, err)
 		}
 	})}
@@ -243,7 +243,7 @@ func TestFilesLeaveByTurns(t *testing.T) {
 	if len(got) != size || !strings.HasSuffix(got, "\x00the end") {
 		t.Errorf("%d bytes of %d", len(got), size)
 	}
-	if spy.files.Load() != 3 || spy.bytes.Load() < size-4096 || spy.most.Load() > fileTurn {
+	if spy.files.Load() != 3 || spy.bytes.Load() < size-4096 || spy.most.Load() > fileChunk {
 		t.Errorf("%d pieces of at most %d bytes, %d of %d left by sendfile", spy.files.Load(), spy.most.Load(), spy.bytes.Load(), size)
 	}
 }
@@ -254,7 +254,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 		t.Fatal(err)
 	}
 	l := limitConns(inner, 2, 2)
-	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.Write([]byte("ok")) }), ConnState: l.state}
+	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.Write([]byte("ok")) }), ConnState: l.onConnState}
 	go s.Serve(l)
 	defer s.Close()
 	var held []net.Conn
@@ -289,7 +289,7 @@ func TestOneAddressKeepsNobodyOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	l := limitConns(inner, 4, 2)
-	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.Write([]byte("ok")) }), ConnState: l.state}
+	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.Write([]byte("ok")) }), ConnState: l.onConnState}
 	go s.Serve(l)
 	defer s.Close()
 	ask := func(source string, say bool) (net.Conn, string) {

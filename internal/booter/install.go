@@ -26,7 +26,7 @@ var actionNames = [...]string{"wait", "take", "send", "fail", "report", "forget"
 func (a action) String() string { return actionNames[a] }
 
 // installState holds all inputs of decideAction.
-type situation struct {
+type installState struct {
 	entry   *entry       // the journal entry, or nil
 	install *api.Install // the install that the control plane requests, or nil
 	fresh   bool         // the directory is at least as new as the entry
@@ -39,14 +39,14 @@ type situation struct {
 
 // Failure reasons shown to operators. Each states whether anything ran on the machine.
 const (
-	whyNothingRan = "the connection to the machine ended, or the booter restarted, before the script was sent; nothing was run on the machine"
-	whyLost       = "the connection to the machine ended before the script reached it; nothing was run on the machine"
-	whySilent     = "timed out waiting for the machine's reply; it may have been interrupted while creating its pool"
-	whyBusy       = "the script of an earlier approval is still running on the machine, so no new script was sent; restart the machine, then approve again"
+	reasonNothingRan = "the connection to the machine ended, or the booter restarted, before the script was sent; nothing was run on the machine"
+	reasonLost       = "the connection to the machine ended before the script reached it; nothing was run on the machine"
+	reasonTimeout    = "timed out waiting for the machine's reply; it may have been interrupted while creating its pool"
+	reasonBusy       = "the script of an earlier approval is still running on the machine, so no new script was sent; restart the machine, then approve again"
 )
 
 // reportedTTL limits how long a reported outcome is kept if the feed never catches up.
-const keepReported = time.Hour
+const reportedTTL = time.Hour
 
 // decideAction returns the next action for an install, and the reason if it is actFail.
 // It holds all the logic of the installer.
@@ -54,14 +54,14 @@ const keepReported = time.Hour
 // The script of an epoch is sent at most once. It is sent only from step "taken", by
 // the process that holds the bundle in memory, and only to the approved session, which
 // cannot outlive that process.
-func decide(s situation) (action, string) {
+func decideAction(s installState) (action, string) {
 	e, in := s.entry, s.install
 	if e == nil {
 		switch {
 		case in == nil || in.Taken || !s.alive:
 			return actWait, "" // another booter has the bundle, or the machine is not connected here
 		case s.running:
-			return actFail, whyBusy
+			return actFail, reasonBusy
 		}
 		return actTake, ""
 	}
@@ -71,7 +71,7 @@ func decide(s situation) (action, string) {
 	over := in == nil && s.fresh || in != nil && in.Epoch > e.Epoch
 	switch e.Step {
 	case stepReported:
-		if over || s.now.Sub(e.At) > keepReported {
+		if over || s.now.Sub(e.At) > reportedTTL {
 			return actForget, ""
 		}
 		return actWait, ""
@@ -86,15 +86,15 @@ func decide(s situation) (action, string) {
 		if s.alive { // the response was lost within this process; retry
 			return actTake, ""
 		}
-		return actFail, whyNothingRan
+		return actFail, reasonNothingRan
 	case stepTaken:
 		if s.alive && s.holding {
 			return actSend, ""
 		}
-		return actFail, whyNothingRan
+		return actFail, reasonNothingRan
 	}
 	if s.now.After(e.GiveUp) {
-		return actFail, whySilent
+		return actFail, reasonTimeout
 	}
 	return actWait, ""
 }
@@ -104,9 +104,9 @@ const maxLog = 16 << 10
 
 // parseOutcome interprets a script's reply. Only this epoch's sentinel line means
 // success, regardless of the exit status.
-func outcome(epoch int64, r busReply) (o api.SetupOutcome, success bool) {
+func parseOutcome(epoch int64, r busReply) (o api.SetupOutcome, success bool) {
 	if r.lost {
-		return api.SetupOutcome{Epoch: epoch, Reason: whyLost}, false
+		return api.SetupOutcome{Epoch: epoch, Reason: reasonLost}, false
 	}
 	o = api.SetupOutcome{Epoch: epoch, Log: scriptLog(r), Stdout: withoutProof(r.Stdout, maxStream), Stderr: withoutProof(r.Stderr, maxStream)}
 	e, proof, ok := setup.ParseSentinel(r.Stdout)
@@ -121,7 +121,7 @@ func outcome(epoch int64, r busReply) (o api.SetupOutcome, success bool) {
 	} else if ok {
 		o.Reason = fmt.Sprintf("the machine reported success for setup %d, but setup %d was sent", e, epoch)
 	} else {
-		o.Reason = setup.CutReason(fmt.Sprintf("the script exited with status %s without reporting success: %s", r.Status, lastWords(r)))
+		o.Reason = setup.CutReason(fmt.Sprintf("the script exited with status %s without reporting success: %s", r.Status, lastOutput(r)))
 	}
 	if o.Reason == "" {
 		o.Reason = "the script failed and gave no reason"
@@ -129,7 +129,7 @@ func outcome(epoch int64, r busReply) (o api.SetupOutcome, success bool) {
 	return o, false
 }
 
-func lastWords(r busReply) string {
+func lastOutput(r busReply) string {
 	for _, s := range []string{r.Stderr, r.Stdout} {
 		if s = strings.TrimSpace(s); s != "" {
 			return tail(s, 300)

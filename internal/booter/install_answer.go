@@ -11,18 +11,18 @@ import (
 )
 
 // expectReply registers with the bus for the reply to e's script.
-func (i *installer) expect(e entry) {
+func (i *installer) expectReply(e entry) {
 	answer, forget := i.o.Bus.Expect(e.Request, e.ServerUUID, e.MAC, e.Session, e.PublicKey)
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.awaited[e.ServerUUID] = awaited{answer, forget, make(chan struct{})}
-	i.o.Bus.Follow(e.Request, func(p setup.Progress) { i.progressed(e, p) })
+	i.awaited[e.ServerUUID] = pendingReply{answer, forget, make(chan struct{})}
+	i.o.Bus.Follow(e.Request, func(p setup.Progress) { i.handleProgress(e, p) })
 }
 
 // awaitReply waits in the background for the machine's reply. It keeps waiting after
 // the install is abandoned, because the machine must not be sent another script until
 // this one has ended.
-func (i *installer) awaitAnswer(ctx context.Context, e entry) {
+func (i *installer) awaitReply(ctx context.Context, e entry) {
 	i.mu.Lock()
 	a := i.awaited[e.ServerUUID]
 	i.mu.Unlock()
@@ -30,8 +30,8 @@ func (i *installer) awaitAnswer(ctx context.Context, e entry) {
 		late := time.NewTimer(e.GiveUp.Sub(i.o.Now()) + time.Hour)
 		defer late.Stop()
 		defer a.forget()
-		defer i.progress.forget(e.ServerUUID)
-		silent := time.AfterFunc(progressGrace, func() { i.silentStep(e, e.At) })
+		defer i.progress.deleteMachine(e.ServerUUID)
+		silent := time.AfterFunc(progressGrace, func() { i.addRunningStep(e, e.At) })
 		defer silent.Stop()
 		select {
 		case <-ctx.Done():
@@ -40,46 +40,46 @@ func (i *installer) awaitAnswer(ctx context.Context, e entry) {
 		case r := <-a.answer:
 			silent.Stop()
 			for n := 0; ; n++ {
-				err := i.answered(e, r)
+				err := i.handleReply(e, r)
 				if err == nil || errors.Is(err, errStale) || ctx.Err() != nil {
 					return
 				}
 				i.o.Log.Error("cannot write install outcome to the journal; retrying", "machine", e.ServerUUID, "error", err)
-				pause(ctx, backoff(n))
+				sleepContext(ctx, backoff(n))
 			}
 		}
 	})
 }
 
-func (i *installer) answered(e entry, r busReply) error {
+func (i *installer) handleReply(e entry, r busReply) error {
 	i.mu.Lock()
-	if i.running[e.ServerUUID].boot == bootOf(e.Session, e.PublicKey) {
+	if i.running[e.ServerUUID].boot == bootID(e.Session, e.PublicKey) {
 		delete(i.running, e.ServerUUID)
 	}
 	i.mu.Unlock()
-	o, success := outcome(e.Epoch, r)
-	return i.ended(e, o, success)
+	o, success := parseOutcome(e.Epoch, r)
+	return i.recordOutcome(e, o, success)
 }
 
 // recordOutcome writes an outcome to the journal. It returns errStale if the install
 // already has one.
-func (i *installer) ended(e entry, o api.SetupOutcome, success bool) error {
+func (i *installer) recordOutcome(e entry, o api.SetupOutcome, success bool) error {
 	o.Session = e.Session
 	macs := append(slices.Clone(i.o.Seen(e.ServerUUID)), e.MAC)
 	slices.Sort(macs)
 	o.MACs = slices.DeleteFunc(slices.Compact(macs), func(m string) bool { return m == "" })
 	e.Outcome, e.Success = &o, success
-	if err := i.write(&e, stepOutcome); err != nil {
+	if err := i.writeStep(&e, stepOutcome); err != nil {
 		return err
 	}
-	i.drop(e.ServerUUID)
+	i.dropState(e.ServerUUID)
 	i.o.Log.Info("install ended", "machine", e.ServerUUID, "epoch", e.Epoch, "success", success, "reason", o.Reason)
-	poke(i.wakeup)
+	trySignal(i.wakeup)
 	return nil
 }
 
 // dropState discards the in-memory state of a machine's install.
-func (i *installer) drop(uuid string) {
+func (i *installer) dropState(uuid string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if a, ok := i.awaited[uuid]; ok {
@@ -88,24 +88,24 @@ func (i *installer) drop(uuid string) {
 	}
 	delete(i.awaited, uuid)
 	delete(i.bundles, uuid)
-	delete(i.tries, uuid)
+	delete(i.attempts, uuid)
 }
 
 // abandon is like dropState, but keeps waiting for the reply to a script that was
 // already sent.
-func (i *installer) leave(uuid string) {
+func (i *installer) abandon(uuid string) {
 	i.mu.Lock()
 	if _, sent := i.running[uuid]; sent {
 		delete(i.awaited, uuid)
 	}
 	i.mu.Unlock()
-	i.drop(uuid)
+	i.dropState(uuid)
 }
 
 // reportOutcome reports an outcome, retrying until the control plane accepts or
 // permanently rejects it.
-func (i *installer) report(ctx context.Context, e entry) error {
-	i.lastWords(ctx, e.ServerUUID)
+func (i *installer) reportOutcome(ctx context.Context, e entry) error {
+	i.flushFinalProgress(ctx, e.ServerUUID)
 	for n := 0; ; n++ {
 		call := i.o.Control.SetupFailed
 		if e.Success {
@@ -115,15 +115,15 @@ func (i *installer) report(ctx context.Context, e entry) error {
 		if ctx.Err() != nil && err != nil {
 			return nil
 		}
-		if err == nil || final(err) {
+		if err == nil || isFinalRejection(err) {
 			if err != nil {
 				i.o.Log.Warn("control plane rejected install outcome", "machine", e.ServerUUID, "epoch", e.Epoch, "success", e.Success, "error", err)
 				e.Success = false // the control plane's boot record takes precedence
 			}
-			return i.write(&e, stepReported)
+			return i.writeStep(&e, stepReported)
 		}
 		i.o.Log.Warn("cannot report install outcome; retrying", "machine", e.ServerUUID, "epoch", e.Epoch, "error", err)
-		if !pause(ctx, backoff(n)) {
+		if !sleepContext(ctx, backoff(n)) {
 			return nil
 		}
 	}
@@ -131,7 +131,7 @@ func (i *installer) report(ctx context.Context, e entry) error {
 
 // isFinalRejection reports whether the control plane rejected this specific install, so
 // that a retry cannot succeed.
-func final(err error) bool {
+func isFinalRejection(err error) bool {
 	var p *api.Problem
 	return errors.As(err, &p) && (p.Code == api.CodeNotFound || p.Code == api.CodeConflict || p.Code == api.CodeInvalid)
 }

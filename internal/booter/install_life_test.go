@@ -159,7 +159,7 @@ func TestCancelledWhileItRuns(t *testing.T) {
 		}
 		reconnect(40 * time.Second)
 		l.plane.mu.Lock()
-		if l.plane.approvals < 2 || l.plane.ends[1] != "failed: "+whyBusy {
+		if l.plane.approvals < 2 || l.plane.ends[1] != "failed: "+reasonBusy {
 			t.Errorf("%d approvals, ends %q", l.plane.approvals, l.plane.ends)
 		}
 		l.plane.mu.Unlock()

@@ -401,7 +401,7 @@ func inLife(t *testing.T, n int, down time.Duration, script func(int64) busclien
 		cancel()
 		work.Wait()
 		l.kill()
-		if e := l.install.journal.all(); len(e) > 0 && e[0].Step != stepTaking {
+		if e := l.install.journal.allEntries(); len(e) > 0 && e[0].Step != stepTaking {
 			t.Errorf("the journal still remembers %+v", e)
 		}
 	})

@@ -13,30 +13,30 @@ import (
 
 // Limits and timing of install progress reports.
 const (
-	progressEvery = 500 * time.Millisecond // between batches
-	progressHeld  = api.MaxProgressSteps
-	progressGrace = 30 * time.Second // after this, assume that the agent does not report progress
-	flushAtEnd    = 2 * time.Second
+	progressInterval    = 500 * time.Millisecond // between batches
+	maxBufferedProgress = api.MaxProgressSteps
+	progressGrace       = 30 * time.Second // after this, assume that the agent does not report progress
+	flushAtEnd          = 2 * time.Second
 )
 
 // progressBuffer holds setup progress until the control plane has received it. It keeps
 // a bounded number of lines per machine and counts the dropped ones. It keeps the
 // newest lines, because the end of a log matters most.
-type progresses struct {
-	mu      sync.Mutex
-	waiting map[string]*progressBatch // by machine UUID
-	spoke   map[string]int64          // by machine UUID, the epoch for which the agent has reported progress
-	more    chan struct{}
-	sending sync.Mutex // one batch at a time, so that lines stay in order
+type progressBuffer struct {
+	mu            sync.Mutex
+	waiting       map[string]*progressBatch // by machine UUID
+	reportedEpoch map[string]int64          // by machine UUID, the epoch for which the agent has reported progress
+	more          chan struct{}
+	sending       sync.Mutex // one batch at a time, so that lines stay in order
 }
 
 type progressBatch struct{ api.SetupProgress }
 
-func newProgresses() *progresses {
-	return &progresses{waiting: map[string]*progressBatch{}, spoke: map[string]int64{}, more: make(chan struct{}, 1)}
+func newProgressBuffer() *progressBuffer {
+	return &progressBuffer{waiting: map[string]*progressBatch{}, reportedEpoch: map[string]int64{}, more: make(chan struct{}, 1)}
 }
 
-func (ps *progresses) add(uuid string, epoch int64, session string, steps ...api.SetupStep) {
+func (ps *progressBuffer) add(uuid string, epoch int64, session string, steps ...api.SetupStep) {
 	ps.mu.Lock()
 	b := ps.waiting[uuid]
 	if b == nil || b.Epoch < epoch {
@@ -48,12 +48,12 @@ func (ps *progresses) add(uuid string, epoch int64, session string, steps ...api
 		b.trim()
 	}
 	ps.mu.Unlock()
-	poke(ps.more)
+	trySignal(ps.more)
 }
 
 // trim drops excess lines: first old output lines, then old step lines too.
 func (b *progressBatch) trim() {
-	for i := 0; len(b.Steps) > progressHeld; {
+	for i := 0; len(b.Steps) > maxBufferedProgress; {
 		if i < len(b.Steps)/2 && b.Steps[i].Step != "" {
 			i++
 			continue
@@ -67,7 +67,7 @@ func (b *progressBatch) trim() {
 }
 
 // takeBatch removes and returns a machine's buffered progress.
-func (ps *progresses) take(uuid string) *progressBatch {
+func (ps *progressBuffer) takeBatch(uuid string) *progressBatch {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	b := ps.waiting[uuid]
@@ -76,7 +76,7 @@ func (ps *progresses) take(uuid string) *progressBatch {
 }
 
 // requeue puts an unsent batch back in front of any newer lines.
-func (ps *progresses) giveBack(uuid string, b *progressBatch) {
+func (ps *progressBuffer) requeue(uuid string, b *progressBatch) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	switch since := ps.waiting[uuid]; {
@@ -87,10 +87,10 @@ func (ps *progresses) giveBack(uuid string, b *progressBatch) {
 		since.Dropped += b.Dropped
 		since.trim()
 	}
-	poke(ps.more)
+	trySignal(ps.more)
 }
 
-func (ps *progresses) machines() []string {
+func (ps *progressBuffer) pendingMachines() []string {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	var out []string
@@ -102,29 +102,29 @@ func (ps *progresses) machines() []string {
 
 // agentReports reports whether the machine's agent has sent progress for this epoch. If
 // mark is true, it first records that it has.
-func (ps *progresses) heard(uuid string, epoch int64, itself bool) bool {
+func (ps *progressBuffer) agentReports(uuid string, epoch int64, mark bool) bool {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	if itself {
-		ps.spoke[uuid] = epoch
+	if mark {
+		ps.reportedEpoch[uuid] = epoch
 	}
-	return ps.spoke[uuid] == epoch
+	return ps.reportedEpoch[uuid] == epoch
 }
 
-func (ps *progresses) forget(uuid string) {
+func (ps *progressBuffer) deleteMachine(uuid string) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	delete(ps.spoke, uuid)
+	delete(ps.reportedEpoch, uuid)
 }
 
 // handleProgress buffers a progress report for e. The bus has validated the connection;
 // this validates the epoch.
-func (i *installer) progressed(e entry, p setup.Progress) {
+func (i *installer) handleProgress(e entry, p setup.Progress) {
 	if p.Epoch != e.Epoch {
 		i.counts.add("bus_refused_progress")
 		return
 	}
-	i.progress.heard(e.ServerUUID, e.Epoch, true)
+	i.progress.agentReports(e.ServerUUID, e.Epoch, true)
 	i.progress.add(e.ServerUUID, e.Epoch, e.Session, api.SetupStep{At: i.o.Now().UTC(), Step: p.Step, Percent: p.Percent, Text: oneLine(p.Text)})
 }
 
@@ -139,12 +139,12 @@ func oneLine(s string) string {
 
 // addSentStep and addRunningStep add progress lines generated by the booter. They are
 // the only progress for agents that report none, such as the stock agent.
-func (i *installer) sentStep(e entry) {
+func (i *installer) addSentStep(e entry) {
 	i.progress.add(e.ServerUUID, e.Epoch, e.Session, api.SetupStep{At: i.o.Now().UTC(), Step: "sent", Text: "the script was sent to " + e.MAC})
 }
 
-func (i *installer) silentStep(e entry, since time.Time) {
-	if !i.progress.heard(e.ServerUUID, e.Epoch, false) {
+func (i *installer) addRunningStep(e entry, since time.Time) {
+	if !i.progress.agentReports(e.ServerUUID, e.Epoch, false) {
 		i.progress.add(e.ServerUUID, e.Epoch, e.Session, api.SetupStep{At: i.o.Now().UTC(), Step: "running",
 			Text: fmt.Sprintf("the script has been running since %s; this machine's agent does not report progress", since.UTC().Format(time.TimeOnly+" MST"))})
 	}
@@ -152,23 +152,23 @@ func (i *installer) silentStep(e entry, since time.Time) {
 
 // forwardProgress sends buffered progress to the control plane in batches until ctx is
 // canceled.
-func (i *installer) forward(ctx context.Context) {
+func (i *installer) forwardProgress(ctx context.Context) {
 	for n := 0; ; {
 		select {
 		case <-i.progress.more:
 		case <-ctx.Done():
 			return
 		}
-		wait := progressEvery
-		for _, uuid := range i.progress.machines() {
-			if err := i.flush(ctx, uuid); err != nil {
+		wait := progressInterval
+		for _, uuid := range i.progress.pendingMachines() {
+			if err := i.flushProgress(ctx, uuid); err != nil {
 				wait = backoff(n)
 			}
 		}
-		if n++; wait == progressEvery {
+		if n++; wait == progressInterval {
 			n = 0
 		}
-		if !pause(ctx, wait) {
+		if !sleepContext(ctx, wait) {
 			return
 		}
 	}
@@ -176,10 +176,10 @@ func (i *installer) forward(ctx context.Context) {
 
 // flushProgress sends a machine's buffered progress. A rejected batch is dropped,
 // because the control plane has closed that setup's log.
-func (i *installer) flush(ctx context.Context, uuid string) error {
+func (i *installer) flushProgress(ctx context.Context, uuid string) error {
 	i.progress.sending.Lock()
 	defer i.progress.sending.Unlock()
-	b := i.progress.take(uuid)
+	b := i.progress.takeBatch(uuid)
 	if b == nil {
 		return nil
 	}
@@ -187,8 +187,8 @@ func (i *installer) flush(ctx context.Context, uuid string) error {
 	switch {
 	case err == nil:
 		i.counts.add("install_progress_reports")
-	case passing(err):
-		i.progress.giveBack(uuid, b)
+	case isTransient(err):
+		i.progress.requeue(uuid, b)
 		return err
 	default:
 		i.counts.add("install_progress_refused")
@@ -198,10 +198,10 @@ func (i *installer) flush(ctx context.Context, uuid string) error {
 
 // flushFinalProgress makes one short attempt to send the remaining progress before the
 // outcome is reported, which closes the log.
-func (i *installer) lastWords(ctx context.Context, uuid string) {
+func (i *installer) flushFinalProgress(ctx context.Context, uuid string) {
 	ctx, cancel := context.WithTimeout(ctx, flushAtEnd)
 	defer cancel()
-	if i.flush(ctx, uuid) != nil {
-		i.progress.take(uuid)
+	if i.flushProgress(ctx, uuid) != nil {
+		i.progress.takeBatch(uuid)
 	}
 }

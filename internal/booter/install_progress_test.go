@@ -136,7 +136,7 @@ func TestSilentAgent(t *testing.T) {
 // TestProgressIsBounded: the lines are bounded, steps outlive
 // other lines, and what is missing is counted.
 func TestProgressIsBounded(t *testing.T) {
-	ps := newProgresses()
+	ps := newProgressBuffer()
 	for n := range 5000 {
 		s := api.SetupStep{Text: fmt.Sprint(n)}
 		if n%100 == 0 {
@@ -144,22 +144,22 @@ func TestProgressIsBounded(t *testing.T) {
 		}
 		ps.add(uuidA, 1, "s", s)
 	}
-	b := ps.take(uuidA)
+	b := ps.takeBatch(uuidA)
 	ps.add(uuidA, 1, "s", api.SetupStep{Text: "later"})
-	ps.giveBack(uuidA, b)
-	b = ps.take(uuidA)
+	ps.requeue(uuidA, b)
+	b = ps.takeBatch(uuidA)
 	steps := 0
 	for _, s := range b.Steps {
 		if s.Step != "" {
 			steps++
 		}
 	}
-	if len(b.Steps) != progressHeld || len(b.Steps)+b.Dropped != 5001 || steps != 50 || b.Steps[len(b.Steps)-1].Text != "later" {
+	if len(b.Steps) != maxBufferedProgress || len(b.Steps)+b.Dropped != 5001 || steps != 50 || b.Steps[len(b.Steps)-1].Text != "later" {
 		t.Errorf("%d lines, %d steps, %d left out, the last is %q", len(b.Steps), steps, b.Dropped, b.Steps[len(b.Steps)-1].Text)
 	}
 	ps.add(uuidA, 2, "s2", api.SetupStep{Text: "x"})
 	ps.add(uuidA, 1, "s", api.SetupStep{Text: "of an epoch that is over"})
-	if b := ps.take(uuidA); b.Epoch != 2 || len(b.Steps) != 1 {
+	if b := ps.takeBatch(uuidA); b.Epoch != 2 || len(b.Steps) != 1 {
 		t.Errorf("%+v", b)
 	}
 }

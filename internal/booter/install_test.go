@@ -24,39 +24,39 @@ func TestDecideTable(t *testing.T) {
 	late := noon.Add(2 * time.Hour)
 	for _, c := range []struct {
 		name string
-		s    situation
+		s    installState
 		want action
 	}{
-		{"nothing at all", situation{}, actWait},
-		{"approved, the machine is here", situation{install: install(2, false), alive: true}, actTake},
-		{"approved, the machine is gone", situation{install: install(2, false)}, actWait},
-		{"taken by somebody else", situation{install: install(2, true), alive: true}, actWait},
-		{"approved, but an older script runs", situation{install: install(2, false), alive: true, running: true}, actFail},
-		{"taking, the answer was lost", situation{entry: at(stepTaking), install: install(2, true), alive: true}, actTake},
-		{"taking, restarted", situation{entry: at(stepTaking), install: install(2, false)}, actFail},
-		{"taking, voided", situation{entry: at(stepTaking), fresh: true, alive: true}, actForget},
-		{"taking, the directory is old", situation{entry: at(stepTaking)}, actFail},
-		{"taken", situation{entry: at(stepTaken), install: install(2, true), alive: true, holding: true}, actSend},
-		{"taken, the machine is gone", situation{entry: at(stepTaken), install: install(2, true), holding: true}, actFail},
-		{"taken, restarted", situation{entry: at(stepTaken), install: install(2, true), alive: true}, actFail},
-		{"taken, voided", situation{entry: at(stepTaken), fresh: true, alive: true, holding: true}, actForget},
-		{"sent", situation{entry: at(stepSent), install: install(2, true), alive: true, running: true}, actWait},
-		{"sent, the machine is gone", situation{entry: at(stepSent), install: install(2, true)}, actWait},
-		{"sent, proved by a refresh", situation{entry: at(stepSent), fresh: true}, actForget},
-		{"sent, the directory is old", situation{entry: at(stepSent)}, actWait},
-		{"sent, no answer in time", situation{entry: at(stepSent), install: install(2, true), now: late}, actFail},
-		{"sent, approved anew", situation{entry: at(stepSent), install: install(3, false), alive: true}, actForget},
-		{"sent, an older install is shown", situation{entry: at(stepSent), install: install(1, false), fresh: true}, actWait},
-		{"outcome", situation{entry: at(stepOutcome), install: install(2, true)}, actReport},
-		{"outcome, already over", situation{entry: at(stepOutcome), fresh: true}, actReport},
-		{"reported, the feed lags", situation{entry: at(stepReported), install: install(2, true), fresh: true}, actWait},
-		{"reported, the feed agrees", situation{entry: at(stepReported), fresh: true}, actForget},
-		{"reported, the feed never agrees", situation{entry: at(stepReported), install: install(1, false), now: late}, actForget},
+		{"nothing at all", installState{}, actWait},
+		{"approved, the machine is here", installState{install: install(2, false), alive: true}, actTake},
+		{"approved, the machine is gone", installState{install: install(2, false)}, actWait},
+		{"taken by somebody else", installState{install: install(2, true), alive: true}, actWait},
+		{"approved, but an older script runs", installState{install: install(2, false), alive: true, running: true}, actFail},
+		{"taking, the answer was lost", installState{entry: at(stepTaking), install: install(2, true), alive: true}, actTake},
+		{"taking, restarted", installState{entry: at(stepTaking), install: install(2, false)}, actFail},
+		{"taking, voided", installState{entry: at(stepTaking), fresh: true, alive: true}, actForget},
+		{"taking, the directory is old", installState{entry: at(stepTaking)}, actFail},
+		{"taken", installState{entry: at(stepTaken), install: install(2, true), alive: true, holding: true}, actSend},
+		{"taken, the machine is gone", installState{entry: at(stepTaken), install: install(2, true), holding: true}, actFail},
+		{"taken, restarted", installState{entry: at(stepTaken), install: install(2, true), alive: true}, actFail},
+		{"taken, voided", installState{entry: at(stepTaken), fresh: true, alive: true, holding: true}, actForget},
+		{"sent", installState{entry: at(stepSent), install: install(2, true), alive: true, running: true}, actWait},
+		{"sent, the machine is gone", installState{entry: at(stepSent), install: install(2, true)}, actWait},
+		{"sent, proved by a refresh", installState{entry: at(stepSent), fresh: true}, actForget},
+		{"sent, the directory is old", installState{entry: at(stepSent)}, actWait},
+		{"sent, no answer in time", installState{entry: at(stepSent), install: install(2, true), now: late}, actFail},
+		{"sent, approved anew", installState{entry: at(stepSent), install: install(3, false), alive: true}, actForget},
+		{"sent, an older install is shown", installState{entry: at(stepSent), install: install(1, false), fresh: true}, actWait},
+		{"outcome", installState{entry: at(stepOutcome), install: install(2, true)}, actReport},
+		{"outcome, already over", installState{entry: at(stepOutcome), fresh: true}, actReport},
+		{"reported, the feed lags", installState{entry: at(stepReported), install: install(2, true), fresh: true}, actWait},
+		{"reported, the feed agrees", installState{entry: at(stepReported), fresh: true}, actForget},
+		{"reported, the feed never agrees", installState{entry: at(stepReported), install: install(1, false), now: late}, actForget},
 	} {
 		if c.s.now.IsZero() {
 			c.s.now = noon
 		}
-		if got, _ := decide(c.s); got != c.want {
+		if got, _ := decideAction(c.s); got != c.want {
 			t.Errorf("%s: %s, want %s", c.name, got, c.want)
 		}
 	}
@@ -70,7 +70,7 @@ func TestDecidePromises(t *testing.T) {
 		for _, epoch := range []int64{0, 1, 2, 3} { // 0: no install
 			for bits := range 64 {
 				bit := func(i int) bool { return bools[bits>>i&1] }
-				s := situation{fresh: bit(0), alive: bit(1), holding: bit(2), running: bit(3), now: noon}
+				s := installState{fresh: bit(0), alive: bit(1), holding: bit(2), running: bit(3), now: noon}
 				if bit(4) {
 					s.now = noon.Add(100 * time.Hour)
 				}
@@ -81,7 +81,7 @@ func TestDecidePromises(t *testing.T) {
 					s.install = &api.Install{ServerUUID: uuidA, Epoch: epoch, Session: "s", Taken: bit(5)}
 				}
 				n++
-				a, why := decide(s)
+				a, reason := decideAction(s)
 				where := fmt.Sprintf("%+v, entry %+v, install %+v: %s", s, s.entry, s.install, a)
 				over := s.install == nil && s.fresh || epoch > 2
 				if a == actSend && (st != stepTaken || !s.alive || !s.holding || over) {
@@ -90,7 +90,7 @@ func TestDecidePromises(t *testing.T) {
 				if a == actTake && (!s.alive || st != "" && (st != stepTaking || over) || st == "" && (epoch == 0 || s.install.Taken || s.running)) {
 					t.Errorf("takes without permission: %s", where)
 				}
-				if (a == actFail) != (why != "") {
+				if (a == actFail) != (reason != "") {
 					t.Errorf("a failure and its reason come together: %s", where)
 				}
 				if st == stepOutcome && a != actReport || a == actReport && st != stepOutcome {
@@ -134,7 +134,7 @@ func TestOutcome(t *testing.T) {
 		{"killed", busReply{Status: "1", Stdout: "wiping\n"}, false, "the script ended with status 1 and without a word of success: wiping"},
 		{"no interpreter", busReply{Status: "ENOENT"}, false, "the script ended with status ENOENT and without a word of success: it said nothing"},
 	} {
-		o, ok := outcome(7, c.r)
+		o, ok := parseOutcome(7, c.r)
 		if ok != c.ok || ok && o.Proof != proof || !ok && o.Proof != "" || o.Epoch != 7 {
 			t.Errorf("%s: %v %+v", c.name, ok, o)
 		}
@@ -145,7 +145,7 @@ func TestOutcome(t *testing.T) {
 			t.Errorf("%s: the proof is in the log", c.name)
 		}
 	}
-	o, _ := outcome(7, busReply{Status: "1", Stdout: strings.Repeat("é\x00\xff line\n", 10000), Stderr: "last"})
+	o, _ := parseOutcome(7, busReply{Status: "1", Stdout: strings.Repeat("é\x00\xff line\n", 10000), Stderr: "last"})
 	if len(o.Log) > maxLog || !strings.HasSuffix(o.Log, "last\n") || strings.Contains(o.Log, "\x00") || o.Log != strings.ToValidUTF8(o.Log, "") {
 		t.Errorf("log of %d bytes: %.40q", len(o.Log), o.Log)
 	}
@@ -155,7 +155,7 @@ func FuzzOutcome(f *testing.F) {
 	f.Add("0", setup.Sentinel(7, strings.Repeat("ab", 32)), "")
 	f.Add("1", setup.FailureLine("x"), "\xff\x00")
 	f.Fuzz(func(t *testing.T, status, stdout, stderr string) {
-		o, ok := outcome(7, busReply{Status: status, Stdout: stdout, Stderr: stderr})
+		o, ok := parseOutcome(7, busReply{Status: status, Stdout: stdout, Stderr: stderr})
 		if ok != (o.Proof != "") || ok == (o.Reason != "") || len(o.Reason) > setup.MaxReason || len(o.Log) > maxLog || strings.ContainsRune(o.Log, 0) {
 			t.Fatalf("%v %+v", ok, o)
 		}

@@ -36,22 +36,22 @@ type installerOptions struct {
 type installer struct {
 	o       installerOptions
 	journal *journal
-	counts  *counters // shared with the bus
+	counts  *busCounters // shared with the bus
 	wakeup  chan struct{}
 	work    sync.WaitGroup
 
-	mu      sync.Mutex
-	busy    map[string]bool            // machines with an action in progress
-	bundles map[string]api.TakenBundle // fetched but not yet sent
-	running map[string]sentRun         // unanswered scripts, by machine UUID
-	tries   map[string]int             // failed attempts to fetch the bundle
-	awaited map[string]awaited         // by machine UUID
+	mu       sync.Mutex
+	busy     map[string]bool            // machines with an action in progress
+	bundles  map[string]api.TakenBundle // fetched but not yet sent
+	running  map[string]runningScript   // unanswered scripts, by machine UUID
+	attempts map[string]int             // failed attempts to fetch the bundle
+	awaited  map[string]pendingReply    // by machine UUID
 
-	progress *progresses
+	progress *progressBuffer
 }
 
 // pendingReply is a script reply that has not arrived yet.
-type awaited struct {
+type pendingReply struct {
 	answer <-chan busReply
 	forget func()
 	over   chan struct{} // closed when the reply is no longer needed
@@ -74,11 +74,11 @@ func newInstaller(o installerOptions) (*installer, error) {
 		return nil, err
 	}
 	i := &installer{o: o, journal: j, counts: o.Bus.counts, wakeup: make(chan struct{}, 1), busy: map[string]bool{},
-		bundles: map[string]api.TakenBundle{}, running: map[string]sentRun{}, tries: map[string]int{}, awaited: map[string]awaited{}, progress: newProgresses()}
-	for _, e := range j.all() {
+		bundles: map[string]api.TakenBundle{}, running: map[string]runningScript{}, attempts: map[string]int{}, awaited: map[string]pendingReply{}, progress: newProgressBuffer()}
+	for _, e := range j.allEntries() {
 		o.Log.Info("resuming install from the previous run", "machine", e.ServerUUID, "epoch", e.Epoch, "step", string(e.Step))
 		if e.Step == stepSent {
-			i.expect(e)
+			i.expectReply(e)
 		}
 	}
 	return i, nil
@@ -86,35 +86,35 @@ func newInstaller(o installerOptions) (*installer, error) {
 
 // A runningScript is a script in progress on a machine. This state is lost when the
 // booter restarts; the machine itself then refuses a concurrent second script.
-type sentRun struct {
+type runningScript struct {
 	boot string
 	end  time.Time // the entry is ignored after this time
 }
 
 // bootID identifies one boot of a machine: by its per-boot public key, which survives
 // reconnects, or else by the session.
-func bootOf(session, publicKey string) string { return cmp.Or(publicKey, session) }
+func bootID(session, publicKey string) string { return cmp.Or(publicKey, session) }
 
 // finishedMAC reports whether the machine with this MAC has finished an install that
 // the control plane may not have recorded yet. If so, a boot record in state enrolling
 // is out of date.
 func (i *installer) finishedMAC(mac string) bool {
-	return i.journal.any(func(e *entry) bool { return e.finished() && slices.Contains(e.Outcome.MACs, mac) })
+	return i.journal.containsFunc(func(e *entry) bool { return e.succeeded() && slices.Contains(e.Outcome.MACs, mac) })
 }
 
 // Run processes installs until ctx is canceled.
 func (i *installer) Run(ctx context.Context) error {
 	defer i.journal.close()
 	defer i.work.Wait()
-	i.work.Go(func() { i.forward(ctx) })
-	for _, e := range i.journal.all() {
+	i.work.Go(func() { i.forwardProgress(ctx) })
+	for _, e := range i.journal.allEntries() {
 		if e.Step == stepSent {
-			i.awaitAnswer(ctx, e)
+			i.awaitReply(ctx, e)
 		}
 	}
 	for {
 		machines, sessions := i.o.Machines.Changed(), i.o.Bus.Changed()
-		next := i.look(ctx)
+		next := i.reconcile(ctx)
 		t := time.NewTimer(next)
 		select {
 		case <-machines:
@@ -131,29 +131,29 @@ func (i *installer) Run(ctx context.Context) error {
 
 // reconcile starts the next action for every machine that has one. It returns how long
 // to wait before the next pass if nothing changes.
-func (i *installer) look(ctx context.Context) time.Duration {
+func (i *installer) reconcile(ctx context.Context) time.Duration {
 	next := time.Hour
 	machines := map[string]bool{}
 	for _, in := range i.o.Machines.Installs() {
 		machines[in.ServerUUID] = true
 	}
-	for _, e := range i.journal.all() {
+	for _, e := range i.journal.allEntries() {
 		machines[e.ServerUUID] = true
 		if e.Step == stepSent {
 			next = min(next, max(time.Second, e.GiveUp.Sub(i.o.Now())+time.Second))
 		}
 	}
 	for uuid := range machines {
-		if a, _ := decide(i.situation(uuid)); a != actWait {
-			i.begin(ctx, uuid)
+		if a, _ := decideAction(i.currentState(uuid)); a != actWait {
+			i.startAction(ctx, uuid)
 		}
 	}
 	return next
 }
 
 // currentState collects the inputs of decideAction for one machine.
-func (i *installer) situation(uuid string) situation {
-	s := situation{now: i.o.Now(), seq: i.o.Machines.Seq()}
+func (i *installer) currentState(uuid string) installState {
+	s := installState{now: i.o.Now(), seq: i.o.Machines.Seq()}
 	live := i.o.Machines.Live()
 	if live {
 		for _, in := range i.o.Machines.Installs() {
@@ -176,14 +176,14 @@ func (i *installer) situation(uuid string) situation {
 	b, ok := i.bundles[uuid]
 	s.holding = ok && s.entry != nil && b.Epoch == s.entry.Epoch
 	r := i.running[uuid]
-	s.running = here && r.boot == bootOf(session, key) && s.now.Before(r.end)
+	s.running = here && r.boot == bootID(session, key) && s.now.Before(r.end)
 	return s
 }
 
 // startAction runs the next action for a machine, unless one is in progress. The action
 // is decided again after the machine is marked busy, so that no other action can
 // invalidate it.
-func (i *installer) begin(ctx context.Context, uuid string) {
+func (i *installer) startAction(ctx context.Context, uuid string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if i.busy[uuid] {
@@ -191,20 +191,20 @@ func (i *installer) begin(ctx context.Context, uuid string) {
 	}
 	i.busy[uuid] = true
 	i.work.Go(func() {
-		err := i.do(ctx, uuid, i.situation(uuid))
+		err := i.performAction(ctx, uuid, i.currentState(uuid))
 		if err != nil && !errors.Is(err, errStale) && ctx.Err() == nil { // no action may proceed without the journal
 			i.counts.add("install_journal_errors")
 			i.o.Log.Error("cannot continue install; retrying", "machine", uuid, "error", err)
-			pause(ctx, 10*time.Second)
+			sleepContext(ctx, 10*time.Second)
 		}
 		i.mu.Lock()
 		delete(i.busy, uuid)
 		i.mu.Unlock()
-		poke(i.wakeup)
+		trySignal(i.wakeup)
 	})
 }
 
-func (i *installer) do(ctx context.Context, uuid string, s situation) error {
+func (i *installer) performAction(ctx context.Context, uuid string, s installState) error {
 	var e entry
 	if s.entry != nil {
 		e = *s.entry
@@ -212,25 +212,25 @@ func (i *installer) do(ctx context.Context, uuid string, s situation) error {
 		e = entry{ServerUUID: uuid, Epoch: in.Epoch, Session: in.Session, FeedSeq: s.seq, GiveUp: in.Deadline}
 		_, e.MAC, e.PublicKey, _ = i.o.Bus.Holder(in.Session)
 	}
-	switch a, why := decide(s); a {
+	switch a, reason := decideAction(s); a {
 	case actTake:
-		return i.take(ctx, e)
+		return i.takeBundle(ctx, e)
 	case actSend:
-		return i.send(ctx, e)
+		return i.sendScript(ctx, e)
 	case actFail:
-		return i.ended(e, api.SetupOutcome{Epoch: e.Epoch, Reason: why}, false)
+		return i.recordOutcome(e, api.SetupOutcome{Epoch: e.Epoch, Reason: reason}, false)
 	case actReport:
-		return i.report(ctx, e)
+		return i.reportOutcome(ctx, e)
 	case actForget:
 		i.o.Log.Info("install removed from the journal", "machine", uuid, "epoch", e.Epoch, "step", string(e.Step))
-		i.leave(uuid)
-		return i.write(&e, stepGone)
+		i.abandon(uuid)
+		return i.writeStep(&e, stepGone)
 	}
 	return nil
 }
 
 // writeStep durably records that e has reached step s.
-func (i *installer) write(e *entry, s step) error {
+func (i *installer) writeStep(e *entry, s step) error {
 	from := e.Step
 	e.Step, e.At = s, i.o.Now().UTC()
 	if err := i.journal.put(from, *e); err != nil {
@@ -242,9 +242,9 @@ func (i *installer) write(e *entry, s step) error {
 	return nil
 }
 
-func (i *installer) take(ctx context.Context, e entry) error {
+func (i *installer) takeBundle(ctx context.Context, e entry) error {
 	if e.Step != stepTaking {
-		if err := i.write(&e, stepTaking); err != nil {
+		if err := i.writeStep(&e, stepTaking); err != nil {
 			return err
 		}
 	}
@@ -256,23 +256,23 @@ func (i *installer) take(ctx context.Context, e entry) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		if final(err) {
-			return i.ended(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "cannot fetch the bundle from the control plane: " + err.Error()}, false)
+		if isFinalRejection(err) {
+			return i.recordOutcome(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "cannot fetch the bundle from the control plane: " + err.Error()}, false)
 		}
 		i.o.Log.Warn("cannot fetch setup bundle; retrying", "machine", e.ServerUUID, "epoch", e.Epoch, "error", err)
 		i.mu.Lock()
-		i.tries[e.ServerUUID]++
-		n := i.tries[e.ServerUUID]
+		i.attempts[e.ServerUUID]++
+		n := i.attempts[e.ServerUUID]
 		i.mu.Unlock()
-		pause(ctx, backoff(n-1))
+		sleepContext(ctx, backoff(n-1))
 		return nil
 	}
 	i.mu.Lock()
-	delete(i.tries, e.ServerUUID)
+	delete(i.attempts, e.ServerUUID)
 	i.mu.Unlock()
 	sum := sha256.Sum256([]byte(b.Script))
 	e.Script = "sha256:" + hex.EncodeToString(sum[:])
-	if err := i.write(&e, stepTaken); err != nil {
+	if err := i.writeStep(&e, stepTaken); err != nil {
 		return err // the install will fail: an unrecorded bundle must not be used
 	}
 	i.mu.Lock()
@@ -282,30 +282,30 @@ func (i *installer) take(ctx context.Context, e entry) error {
 }
 
 // sendScript is the only place that sends an install script.
-func (i *installer) send(ctx context.Context, e entry) error {
+func (i *installer) sendScript(ctx context.Context, e entry) error {
 	i.mu.Lock()
 	b := i.bundles[e.ServerUUID]
 	delete(i.bundles, e.ServerUUID)
 	i.mu.Unlock()
-	e.Request = nonce()
+	e.Request = newNonce()
 	if end := i.o.Now().Add(api.SetupDeadline); end.After(e.GiveUp) {
 		e.GiveUp = end // the local clock may be ahead of the control plane's
 	}
-	if err := i.write(&e, stepSent); err != nil {
+	if err := i.writeStep(&e, stepSent); err != nil {
 		return err
 	}
 	i.mu.Lock()
-	i.running[e.ServerUUID] = sentRun{bootOf(e.Session, e.PublicKey), e.GiveUp}
+	i.running[e.ServerUUID] = runningScript{bootID(e.Session, e.PublicKey), e.GiveUp}
 	i.mu.Unlock()
-	i.expect(e)
-	i.awaitAnswer(ctx, e)
+	i.expectReply(e)
+	i.awaitReply(ctx, e)
 	if err := i.o.Bus.Send(e.Session, e.Request, b.Script, b.Env); err != nil {
-		i.drop(e.ServerUUID)
+		i.dropState(e.ServerUUID)
 		i.mu.Lock()
 		delete(i.running, e.ServerUUID)
 		i.mu.Unlock()
-		return i.ended(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "cannot send the script; nothing was run on the machine: " + err.Error()}, false)
+		return i.recordOutcome(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "cannot send the script; nothing was run on the machine: " + err.Error()}, false)
 	}
-	i.sentStep(e)
+	i.addSentStep(e)
 	return nil
 }

@@ -49,7 +49,7 @@ type entry struct {
 
 // succeeded reports whether the install succeeded. The control plane may not have
 // recorded that yet.
-func (e *entry) finished() bool {
+func (e *entry) succeeded() bool {
 	return e.Success && e.Outcome != nil && (e.Step == stepOutcome || e.Step == stepReported)
 }
 
@@ -112,7 +112,7 @@ func openJournal(path string, d disk) (*journal, error) {
 		if !whole {
 			break
 		}
-		j.apply(e)
+		j.applyEntry(e)
 		b = rest
 	}
 	// Rewriting also removes a torn line. A failure, such as a full disk, must not
@@ -122,7 +122,7 @@ func openJournal(path string, d disk) (*journal, error) {
 	return j, nil
 }
 
-func (j *journal) apply(e entry) {
+func (j *journal) applyEntry(e entry) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if e.Step == stepGone {
@@ -153,7 +153,7 @@ func (j *journal) put(from step, e entry) error {
 	if err := j.append(append(line, '\n')); err != nil {
 		return fmt.Errorf("cannot write install journal %s: %w", j.path, err)
 	}
-	j.apply(e)
+	j.applyEntry(e)
 	if j.size > compactAt && j.size > 4*j.rewritten {
 		j.rewrite() // on failure, the next put retries
 	}
@@ -180,7 +180,7 @@ func (j *journal) append(line []byte) error {
 // rewrite replaces the file with one that contains only the current entries.
 func (j *journal) rewrite() error {
 	var b bytes.Buffer
-	for _, e := range j.all() {
+	for _, e := range j.allEntries() {
 		if err := json.NewEncoder(&b).Encode(e); err != nil {
 			return err
 		}
@@ -215,7 +215,7 @@ func (j *journal) get(uuid string) (entry, bool) {
 	return e, ok
 }
 
-func (j *journal) all() []entry {
+func (j *journal) allEntries() []entry {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	out := make([]entry, 0, len(j.entries))
@@ -226,7 +226,7 @@ func (j *journal) all() []entry {
 }
 
 // containsFunc reports whether any entry satisfies like. It does not allocate.
-func (j *journal) any(like func(*entry) bool) bool {
+func (j *journal) containsFunc(like func(*entry) bool) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, e := range j.entries {

@@ -133,7 +133,7 @@ func life(j *journal) (done map[string]entry, cut entry, err error) {
 
 func remembered(j *journal) map[string]entry {
 	m := map[string]entry{}
-	for _, e := range j.all() {
+	for _, e := range j.allEntries() {
 		m[e.ServerUUID] = e
 	}
 	return m

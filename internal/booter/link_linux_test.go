@@ -265,11 +265,11 @@ func TestRogueServerOnALink(t *testing.T) {
 		w.say(rogue, "192.168.0.1:5000", "255.255.255.255:68", q.Append(nil)) // not from the servers' port
 		w.say(rogue, "192.168.0.1:67", "255.255.255.255:68", []byte("nonsense"))
 	}
-	until(t, "the other server is noticed", func() bool { l := b.rivals.list(); return len(l) == 1 && l[0].Differs == 3 })
+	until(t, "the other server is noticed", func() bool { l := b.otherServers.list(); return len(l) == 1 && l[0].Differs == 3 })
 	if n := strings.Count(log.String(), "a second DHCP server answers on this segment"); n != 1 {
 		t.Errorf("warned %d times:\n%s", n, log)
 	}
-	poke(b.report)
+	trySignal(b.statusChanged)
 	var told []api.OtherDHCPServer
 	until(t, "it is reported", func() bool {
 		p.mu.Lock()
@@ -291,7 +291,7 @@ func TestOnlyServersAreHeard(t *testing.T) {
 		return
 	}
 	w := newWire(t)
-	f, err := openFrames("seg0")
+	f, err := openPacketSocket("seg0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -327,7 +327,7 @@ func TestOnlyServersAreHeard(t *testing.T) {
 			w.put(relay, tt.datagram)
 			w.put(relay, datagram("10.77.0.2:67", dhcp.BootReply, "next"))
 			buf := make([]byte, 2048)
-			f.ears.SetReadDeadline(time.Now().Add(10 * time.Second))
+			f.receiver.SetReadDeadline(time.Now().Add(10 * time.Second))
 			for _, mark := range []string{"it", "next"} {
 				if mark == "it" && !tt.heard {
 					continue

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	maxLoader    = 8 << 20 // in bytes
-	loadersEvery = 10 * time.Second
+	maxLoader             = 8 << 20 // in bytes
+	loaderRefreshInterval = 10 * time.Second
 )
 
 // loaders caches the boot loaders of the iPXE directory in memory.
@@ -52,7 +52,7 @@ func (l *loaders) get(name string) []byte {
 }
 
 func (l *loaders) run(ctx context.Context) error {
-	for pause(ctx, loadersEvery) {
+	for sleepContext(ctx, loaderRefreshInterval) {
 		l.refresh()
 	}
 	return nil

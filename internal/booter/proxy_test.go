@@ -37,7 +37,7 @@ func TestGivenAddressesOutliveUs(t *testing.T) {
 	until(t, "both are kept", func() bool {
 		d := newDirectory()
 		d.proxy = true
-		return loadCache(b.cacheFile(), d) == nil && len(d.givenAddresses()) == 2
+		return loadCache(b.cacheFile(), d) == nil && len(d.leasedAddresses()) == 2
 	})
 	stop()
 	b, _ = run(t, cfg)

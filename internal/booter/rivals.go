@@ -18,35 +18,35 @@ import (
 // dhcpNAK is the DHCPNAK message type (RFC 2132 §9.6), sent by another server that
 // considers itself authoritative for the segment. Package dhcp does not define it,
 // because muster never sends one.
-const refusal dhcp.MessageType = 6
+const dhcpNAK dhcp.MessageType = 6
 
-const maxRivals = 64 // bounds the memory that forged server IDs can use
+const maxOtherServers = 64 // bounds the memory that forged server IDs can use
 
 // otherDHCPServers tracks the other DHCP servers on the segment. A server whose replies
 // match the boot records is assumed to be another booter. Any other server moves
 // machines off their reserved addresses, and is logged once.
-type rivals struct {
-	log   *slog.Logger
-	tally *tally
-	proxy bool // proxy mode: another server is expected
+type otherDHCPServers struct {
+	log      *slog.Logger
+	counters *tally
+	proxy    bool // proxy mode: another server is expected
 
 	mu   sync.Mutex
 	seen map[netip.Addr]*api.OtherDHCPServer
 }
 
-func newRivals(log *slog.Logger, t *tally, proxy bool) *rivals {
-	return &rivals{log: log, tally: t, proxy: proxy, seen: map[netip.Addr]*api.OtherDHCPServer{}}
+func newOtherDHCPServers(log *slog.Logger, t *tally, proxy bool) *otherDHCPServers {
+	return &otherDHCPServers{log: log, counters: t, proxy: proxy, seen: map[netip.Addr]*api.OtherDHCPServer{}}
 }
 
 // observe records that a server offered an address to a machine, or that the machine
 // requested it from that server. same is whether the address matches the boot record.
-func (r *rivals) note(server netip.Addr, m dhcp.MAC, offered netip.Addr, same bool, now time.Time) {
+func (r *otherDHCPServers) observe(server netip.Addr, m dhcp.MAC, offered netip.Addr, same bool, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.seen[server]
 	if s == nil {
-		if len(r.seen) >= maxRivals {
-			r.tally.add(countServersUnlisted)
+		if len(r.seen) >= maxOtherServers {
+			r.counters.add(countServersUnlisted)
 			return
 		}
 		s = &api.OtherDHCPServer{Address: server.String(), FirstSeen: now}
@@ -59,7 +59,7 @@ func (r *rivals) note(server netip.Addr, m dhcp.MAC, offered netip.Addr, same bo
 		}
 		return
 	}
-	r.tally.add(countForeignAnswers)
+	r.counters.add(countForeignAnswers)
 	if s.Differs++; s.Differs > 1 {
 		return
 	}
@@ -75,7 +75,7 @@ func (r *rivals) note(server netip.Addr, m dhcp.MAC, offered netip.Addr, same bo
 }
 
 // list returns the servers, sorted by address, for the status report.
-func (r *rivals) list() []api.OtherDHCPServer {
+func (r *otherDHCPServers) list() []api.OtherDHCPServer {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var all []api.OtherDHCPServer
@@ -90,43 +90,43 @@ func (r *rivals) list() []api.OtherDHCPServer {
 
 // observeClient records the server that a client's request selects and the address that
 // the client claims.
-func (b *Booter) witness(x *boot.Exchange, now time.Time) {
+func (b *Booter) observeClient(x *boot.Exchange, now time.Time) {
 	q := &x.Request
 	if q.Type != dhcp.Request && q.Type != dhcp.Inform || !q.Claimed.IsValid() {
 		return
 	}
 	if b.cfg.Proxy {
-		b.dir.give(q.MAC, q.Claimed)
+		b.dir.recordLease(q.MAC, q.Claimed)
 	}
 	if !q.ServerID.IsValid() || q.ServerID == b.cfg.Address || q.ServerID.IsUnspecified() {
 		return
 	}
 	if m := b.dir.lookup(q.MAC); m != nil && m.Address != "" {
-		b.rivals.note(q.ServerID, q.MAC, q.Claimed, m.Reserves(q.Claimed), now)
+		b.otherServers.observe(q.ServerID, q.MAC, q.Claimed, m.Reserves(q.Claimed), now)
 	}
 }
 
 // watchOtherServers receives other DHCP servers' replies until ctx is canceled.
-func (b *Booter) listenServers(ctx context.Context) error {
+func (b *Booter) watchOtherServers(ctx context.Context) error {
 	buf := make([]byte, dhcp.MaxSize+128)
 	var p dhcp.Packet
 	for {
-		msg, from, err := b.frames.receive(buf)
+		msg, from, err := b.packetSocket.receive(buf)
 		if err != nil {
 			if ctx.Err() != nil || errors.Is(err, os.ErrClosed) {
 				return nil
 			}
-			if passingRead(err) {
+			if retryRead(err) {
 				continue
 			}
 			return err
 		}
-		b.heard(&p, msg, from)
+		b.observeReply(&p, msg, from)
 	}
 }
 
 // observeReply processes one message from another DHCP server or a relay.
-func (b *Booter) heard(p *dhcp.Packet, msg []byte, from netip.Addr) {
+func (b *Booter) observeReply(p *dhcp.Packet, msg []byte, from netip.Addr) {
 	if p.Parse(msg) != nil || p.Op != dhcp.BootReply {
 		return
 	}
@@ -136,13 +136,13 @@ func (b *Booter) heard(p *dhcp.Packet, msg []byte, from netip.Addr) {
 		server = from
 	}
 	m, ok := p.MAC()
-	if !ok || t != dhcp.Offer && t != dhcp.Ack && t != refusal || server == b.cfg.Address || server.IsUnspecified() {
+	if !ok || t != dhcp.Offer && t != dhcp.Ack && t != dhcpNAK || server == b.cfg.Address || server.IsUnspecified() {
 		return
 	}
 	// Another booter may learn of a machine first; its boot file name identifies it as
 	// a booter.
-	b.rivals.note(server, m, p.YIAddr, b.dir.lookup(m).Reserves(p.YIAddr) || boot.IsBooterReply(p, m), b.now())
+	b.otherServers.observe(server, m, p.YIAddr, b.dir.lookup(m).Reserves(p.YIAddr) || boot.IsBooterReply(p, m), b.now())
 	if t == dhcp.Ack {
-		b.dir.give(m, p.YIAddr)
+		b.dir.recordLease(m, p.YIAddr)
 	}
 }

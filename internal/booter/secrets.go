@@ -15,49 +15,49 @@ import (
 const (
 	// secretTimeout limits how long a boot waits for the control plane before
 	// continuing without its root password.
-	secretWait = 3 * time.Second
+	secretTimeout = 3 * time.Second
 	// nonceTTL is how long a boot has to redeem its nonce.
-	secretLife = 15 * time.Minute
+	nonceTTL = 15 * time.Minute
 )
 
 // secretNonces holds one single-use nonce per machine, which a boot redeems to fetch
 // its root password hash. It stores no secrets.
-type secrets struct {
-	mu    sync.Mutex
-	given map[dhcp.MAC]given
+type secretNonces struct {
+	mu     sync.Mutex
+	issued map[dhcp.MAC]issuedNonce
 }
 
-type given struct {
+type issuedNonce struct {
 	nonce string
 	until time.Time
 }
 
 // issue creates a nonce for a boot and invalidates the machine's previous one.
-func (s *secrets) give(m dhcp.MAC, now time.Time) string {
+func (s *secretNonces) issue(m dhcp.MAC, now time.Time) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.given == nil {
-		s.given = map[dhcp.MAC]given{}
+	if s.issued == nil {
+		s.issued = map[dhcp.MAC]issuedNonce{}
 	}
-	for k, g := range s.given {
+	for k, g := range s.issued {
 		if now.After(g.until) {
-			delete(s.given, k)
+			delete(s.issued, k)
 		}
 	}
-	g := given{nonce(), now.Add(secretLife)}
-	s.given[m] = g
+	g := issuedNonce{newNonce(), now.Add(nonceTTL)}
+	s.issued[m] = g
 	return g.nonce
 }
 
 // redeem reports whether nonce is valid for machine m, and consumes it if so.
-func (s *secrets) take(m dhcp.MAC, nonce string, now time.Time) bool {
+func (s *secretNonces) redeem(m dhcp.MAC, nonce string, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g, ok := s.given[m]
+	g, ok := s.issued[m]
 	if !ok || g.nonce != nonce || now.After(g.until) {
 		return false
 	}
-	delete(s.given, m)
+	delete(s.issued, m)
 	return true
 }
 
@@ -65,28 +65,28 @@ func (s *secrets) take(m dhcp.MAC, nonce string, now time.Time) bool {
 // Other clients that request its boot script get no secret or nonce, and cannot
 // invalidate the machine's nonce. On loopback it always returns true, because machines
 // have no addresses of their own there.
-func (b *Booter) own(d *boot.Decision, remote string) bool {
+func (b *Booter) isFromMachine(d *boot.Decision, remote string) bool {
 	from, err := netip.ParseAddrPort(remote)
 	return err == nil && (from.Addr().Unmap() == d.Address.Addr() || b.cfg.Address.IsLoopback())
 }
 
 // bootSecrets returns the secret inputs of a boot script: a nonce for fetching the root
 // password hash or, if the boot loader must pass it to the kernel, the hash itself.
-func (b *Booter) extra(r *http.Request, m dhcp.MAC, d *boot.Decision, rec *api.BootRecord) (x boot.Extra) {
+func (b *Booter) bootSecrets(r *http.Request, m dhcp.MAC, d *boot.Decision, rec *api.BootRecord) (x boot.Extra) {
 	if r.Method != http.MethodGet || d.Mode != boot.Node || !rec.RootPassword || d.Image == nil {
 		return x
 	}
-	if !b.own(d, r.RemoteAddr) {
-		b.tally.add(countSecretsRefused)
+	if !b.isFromMachine(d, r.RemoteAddr) {
+		b.counters.add(countSecretsRefused)
 		b.log.Debug("boot script requested from an address other than the machine's; omitting the root password", "mac", m.String(), "from", r.RemoteAddr)
 		return x
 	}
-	nonce := b.secrets.give(m, b.now())
+	nonce := b.secrets.issue(m, b.now())
 	if d.Image.Kind == api.LinuxImage {
 		x.Nonce = nonce
 		return x
 	}
-	if b.secrets.take(m, nonce, b.now()) {
+	if b.secrets.redeem(m, nonce, b.now()) {
 		x.RootShadow = b.rootPassword(r.Context(), m, nonce)
 	}
 	return x
@@ -95,7 +95,7 @@ func (b *Booter) extra(r *http.Request, m dhcp.MAC, d *boot.Decision, rec *api.B
 // rootPassword fetches the hash for one boot. On failure it logs a warning and returns
 // "", and the machine boots without it.
 func (b *Booter) rootPassword(ctx context.Context, m dhcp.MAC, nonce string) string {
-	ctx, cancel := context.WithTimeout(ctx, secretWait)
+	ctx, cancel := context.WithTimeout(ctx, secretTimeout)
 	defer cancel()
 	s, err := b.cfg.Control.TakeRootPassword(ctx, m.String(), api.BootSecretRequest{Booter: b.cfg.Name, Nonce: nonce})
 	if err != nil {
@@ -111,23 +111,23 @@ func (b *Booter) rootPassword(ctx context.Context, m dhcp.MAC, nonce string) str
 
 // serveRootPassword serves a machine's root password hash once. The request must carry
 // the boot's nonce and come from the machine's reserved address.
-func (b *Booter) once(w http.ResponseWriter, r *http.Request, m dhcp.MAC, nonce string) {
+func (b *Booter) serveRootPassword(w http.ResponseWriter, r *http.Request, m dhcp.MAC, nonce string) {
 	d, _ := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.File})
-	trace, ok := b.allowed(w, r, "root password", &d, 0)
+	trace, ok := b.authorize(w, r, "root password", &d, 0)
 	if !ok {
 		return
 	}
-	if r.Method != http.MethodGet || d.Mode != boot.Node || !b.own(&d, r.RemoteAddr) || !b.secrets.take(m, nonce, b.now()) {
-		b.traces.done(trace, "refused", 0, b.now())
-		refuse(w, http.StatusNotFound, "the nonce is invalid or already used")
+	if r.Method != http.MethodGet || d.Mode != boot.Node || !b.isFromMachine(&d, r.RemoteAddr) || !b.secrets.redeem(m, nonce, b.now()) {
+		b.traces.recordResult(trace, "refused", 0, b.now())
+		writeError(w, http.StatusNotFound, "the nonce is invalid or already used")
 		return
 	}
 	hash := b.rootPassword(r.Context(), m, nonce)
 	if hash == "" {
-		b.traces.done(trace, "failed", 0, b.now())
-		refuse(w, http.StatusServiceUnavailable, "cannot fetch the root password from the control plane")
+		b.traces.recordResult(trace, "failed", 0, b.now())
+		writeError(w, http.StatusServiceUnavailable, "cannot fetch the root password from the control plane")
 		return
 	}
-	text(w, r, []byte(hash+"\n"))
-	b.traces.done(trace, "done", 0, b.now())
+	writeText(w, r, []byte(hash+"\n"))
+	b.traces.recordResult(trace, "done", 0, b.now())
 }

@@ -124,7 +124,7 @@ func TestRootPasswordIsItsOwnMachines(t *testing.T) {
 	for _, kind := range []api.ImageKind{api.LinuxImage, api.SmartOSImage} {
 		d := boot.Decision{Serve: true, Mode: boot.Node, Image: &api.Image{Kind: kind}, Address: netip.MustParsePrefix("10.77.0.102/16")}
 		asks := func(from string) boot.Extra {
-			return b.extra(&http.Request{Method: http.MethodGet, RemoteAddr: from}, m, &d, &rec)
+			return b.bootSecrets(&http.Request{Method: http.MethodGet, RemoteAddr: from}, m, &d, &rec)
 		}
 		mine := asks("10.77.0.102:4711")
 		if (mine.Nonce != "") != (kind == api.LinuxImage) || (mine.RootShadow != "") != (kind == api.SmartOSImage) {
@@ -135,11 +135,11 @@ func TestRootPasswordIsItsOwnMachines(t *testing.T) {
 				t.Errorf("%s: %q gets %+v", kind, from, x)
 			}
 		}
-		if kind == api.LinuxImage && !b.secrets.take(m, mine.Nonce, time.Now()) {
+		if kind == api.LinuxImage && !b.secrets.redeem(m, mine.Nonce, time.Now()) {
 			t.Error("a stranger's request killed the machine's nonce")
 		}
 	}
-	if n := b.tally.snapshot()["http_secrets_refused"]; n != 10 {
+	if n := b.counters.snapshot()["http_secrets_refused"]; n != 10 {
 		t.Errorf("%d refusals counted", n)
 	}
 }

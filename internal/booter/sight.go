@@ -14,26 +14,26 @@ import (
 
 // Limits and timing of sighting reports.
 const (
-	sightUnserved = 5 * time.Second // report interval for a machine that is not served
-	sightServed   = time.Minute     // report interval for a machine that is served
-	sightBatch    = 500
-	sightStrange  = 8192 // tracked machines without a boot record
-	sightTimeout  = 30 * time.Second
+	sightUnserved       = 5 * time.Second // report interval for a machine that is not served
+	sightServed         = time.Minute     // report interval for a machine that is served
+	sightBatch          = 500
+	maxUnknownSightings = 8192 // tracked machines without a boot record
+	sightTimeout        = 30 * time.Second
 )
 
 // sightings reports boot requests to the control plane in batches. Each machine is
 // queued at most once and has at most one report in flight. The packet path never waits
 // for a report.
 type sightings struct {
-	booter  string
-	control api.BooterService
-	dir     *Directory
-	log     *slog.Logger
-	tally   *tally
+	booter   string
+	control  api.BooterService
+	dir      *Directory
+	log      *slog.Logger
+	counters *tally
 
 	mu      sync.Mutex
 	seen    map[dhcp.MAC]*sighted
-	strange int        // entries of seen that had no boot record when added
+	unknown int        // entries of seen that had no boot record when added
 	queue   []dhcp.MAC // machines to report
 	links   interfaceNames
 	more    chan struct{}
@@ -42,24 +42,24 @@ type sightings struct {
 // sighted is the latest observation of a machine.
 type sighted struct {
 	api.Sighting
-	strange  bool
-	queued   bool
-	inFlight bool
-	told     time.Time // time of the last reported sighting
-	arch     uint16    // latest architecture, from DHCP or from iPXE
-	hasArch  bool
+	unknown    bool
+	queued     bool
+	inFlight   bool
+	reportedAt time.Time // time of the last reported sighting
+	arch       uint16    // latest architecture, from DHCP or from iPXE
+	hasArch    bool
 }
 
 func newSightings(booter string, control api.BooterService, dir *Directory, log *slog.Logger, t *tally) *sightings {
-	return &sightings{booter: booter, control: control, dir: dir, log: log, tally: t,
+	return &sightings{booter: booter, control: control, dir: dir, log: log, counters: t,
 		seen: map[dhcp.MAC]*sighted{}, links: interfaceNames{}, more: make(chan struct{}, 1)}
 }
 
 // recordPacket records a DHCP request. known is whether the machine has a boot record.
-func (s *sightings) packet(p *dhcp.Packet, q *boot.Request, d *boot.Decision, known bool, index int, now time.Time) {
+func (s *sightings) recordPacket(p *dhcp.Packet, q *boot.Request, d *boot.Decision, known bool, index int, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	e := s.entry(q.MAC, known, now)
+	e := s.entryFor(q.MAC, known, now)
 	if e == nil {
 		return
 	}
@@ -70,31 +70,31 @@ func (s *sightings) packet(p *dhcp.Packet, q *boot.Request, d *boot.Decision, kn
 	if d.Serve {
 		every = sightServed
 	}
-	if e.queued || e.Arch == int(d.Arch) && now.Sub(e.told) < every {
+	if e.queued || e.Arch == int(d.Arch) && now.Sub(e.reportedAt) < every {
 		return
 	}
 	e.At, e.Arch = now, int(d.Arch)
 	if u := p.MachineUUID(); u != "" {
 		e.UUID = u
 	}
-	e.Class = clip(p.Get(dhcp.OptClassID), 64)
-	e.CircuitID = clip(p.RelaySub(dhcp.RelayCircuitID), 64)
+	e.Class = sanitizeBytes(p.Get(dhcp.OptClassID), 64)
+	e.CircuitID = sanitizeBytes(p.RelaySub(dhcp.RelayCircuitID), 64)
 	e.Giaddr, e.Interface = "", s.links.name(index)
 	if !p.GIAddr.IsUnspecified() {
 		e.Giaddr = p.GIAddr.String()
 	}
-	s.due(q.MAC, e)
+	s.markDue(q.MAC, e)
 }
 
 // recordIdentity records the UUID and service tag that the first-stage script reports.
-func (s *sightings) tag(m dhcp.MAC, rec *api.BootRecord, uuid, serviceTag string, now time.Time) {
+func (s *sightings) recordIdentity(m dhcp.MAC, rec *api.BootRecord, uuid, serviceTag string, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	e := s.entry(m, rec != nil, now)
+	e := s.entryFor(m, rec != nil, now)
 	if e == nil {
 		return
 	}
-	news := serviceTag != e.ServiceTag || !e.Script || now.Sub(e.told) >= sightUnserved
+	news := serviceTag != e.ServiceTag || !e.Script || now.Sub(e.reportedAt) >= sightUnserved
 	if rec != nil && e.At.IsZero() {
 		e.Arch = rec.Arch // this run has not seen the machine's DHCP request
 	}
@@ -103,7 +103,7 @@ func (s *sightings) tag(m dhcp.MAC, rec *api.BootRecord, uuid, serviceTag string
 		e.UUID = uuid
 	}
 	if news && !e.queued {
-		s.due(m, e)
+		s.markDue(m, e)
 	}
 }
 
@@ -119,51 +119,51 @@ func (s *sightings) archOf(m dhcp.MAC) (uint16, bool) {
 }
 
 // recordBuildArch records the architecture that a machine's iPXE was built for.
-func (s *sightings) built(m dhcp.MAC, known bool, arch uint16, now time.Time) {
+func (s *sightings) recordBuildArch(m dhcp.MAC, known bool, arch uint16, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if e := s.entry(m, known, now); e != nil {
+	if e := s.entryFor(m, known, now); e != nil {
 		e.arch, e.hasArch = arch, true
 	}
 }
 
-func (s *sightings) entry(m dhcp.MAC, known bool, now time.Time) *sighted {
+func (s *sightings) entryFor(m dhcp.MAC, known bool, now time.Time) *sighted {
 	if e := s.seen[m]; e != nil {
 		return e
 	}
 	if !known {
-		if s.strange >= sightStrange {
-			s.sweep(now)
+		if s.unknown >= maxUnknownSightings {
+			s.evictUnknown(now)
 		}
-		if s.strange >= sightStrange {
-			s.tally.add(countSightingsDropped)
+		if s.unknown >= maxUnknownSightings {
+			s.counters.add(countSightingsDropped)
 			return nil
 		}
-		s.strange++
+		s.unknown++
 	}
-	e := &sighted{Sighting: api.Sighting{MAC: m.String()}, strange: !known}
+	e := &sighted{Sighting: api.Sighting{MAC: m.String()}, unknown: !known}
 	s.seen[m] = e
 	return e
 }
 
 // evictUnknown removes unknown machines that were reported and have not been seen
 // since.
-func (s *sightings) sweep(now time.Time) {
+func (s *sightings) evictUnknown(now time.Time) {
 	for m, e := range s.seen {
-		if e.strange && !e.queued && !e.inFlight && now.Sub(e.told) > sightServed {
+		if e.unknown && !e.queued && !e.inFlight && now.Sub(e.reportedAt) > sightServed {
 			delete(s.seen, m)
-			s.strange--
+			s.unknown--
 		}
 	}
 }
 
-func (s *sightings) due(m dhcp.MAC, e *sighted) {
+func (s *sightings) markDue(m dhcp.MAC, e *sighted) {
 	e.queued = true
 	if e.inFlight {
 		return // queued again when the current call returns
 	}
 	s.queue = append(s.queue, m)
-	poke(s.more)
+	trySignal(s.more)
 }
 
 // run sends reports until ctx is canceled. A failed call is retried with the latest
@@ -171,7 +171,7 @@ func (s *sightings) due(m dhcp.MAC, e *sighted) {
 func (s *sightings) run(ctx context.Context) error {
 	var failed failures
 	for {
-		macs, batch := s.take()
+		macs, batch := s.takeBatch()
 		if len(batch) == 0 {
 			select {
 			case <-s.more:
@@ -183,28 +183,28 @@ func (s *sightings) run(ctx context.Context) error {
 		call, cancel := context.WithTimeout(ctx, sightTimeout)
 		records, err := s.control.ReportSightings(call, s.booter, batch)
 		cancel()
-		s.done(macs, err)
+		s.finishBatch(macs, err)
 		if err == nil {
 			failed = 0
 			s.dir.Learn(records)
-			s.tally.counts[countSightings].Add(int64(len(batch)))
+			s.counters.counts[countSightings].Add(int64(len(batch)))
 			continue
 		}
 		if ctx.Err() != nil {
 			return nil
 		}
-		s.tally.add(countSightingErrors)
-		tell, rest := failed.another()
-		if tell {
+		s.counters.add(countSightingErrors)
+		shouldLog, delay := failed.record()
+		if shouldLog {
 			s.log.Warn("cannot report sightings; retrying", "machines", len(batch), "error", err)
 		}
-		if !pause(ctx, rest) {
+		if !sleepContext(ctx, delay) {
 			return nil
 		}
 	}
 }
 
-func (s *sightings) take() (macs []dhcp.MAC, batch []api.Sighting) {
+func (s *sightings) takeBatch() (macs []dhcp.MAC, batch []api.Sighting) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := min(len(s.queue), sightBatch)
@@ -218,28 +218,28 @@ func (s *sightings) take() (macs []dhcp.MAC, batch []api.Sighting) {
 	return macs, batch
 }
 
-func (s *sightings) done(macs []dhcp.MAC, err error) {
+func (s *sightings) finishBatch(macs []dhcp.MAC, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range macs {
 		e := s.seen[m]
 		e.inFlight = false
 		if err == nil {
-			e.told = e.At
+			e.reportedAt = e.At
 		}
 		if err != nil || e.queued {
 			e.queued = false
-			s.due(m, e)
+			s.markDue(m, e)
 		}
 	}
 }
 
 // seenMACs returns the MACs whose boot requests claimed this UUID.
 func (b *Booter) seenMACs(uuid string) []string {
-	b.sight.mu.Lock()
-	defer b.sight.mu.Unlock()
+	b.sightings.mu.Lock()
+	defer b.sightings.mu.Unlock()
 	var macs []string
-	for _, e := range b.sight.seen {
+	for _, e := range b.sightings.seen {
 		if uuid != "" && api.SameUUID(e.UUID, uuid) {
 			macs = append(macs, e.MAC)
 		}
@@ -250,7 +250,7 @@ func (b *Booter) seenMACs(uuid string) []string {
 
 // sanitizeBytes truncates untrusted bytes to n and replaces all but printable ASCII
 // with dots.
-func clip(b []byte, n int) string {
+func sanitizeBytes(b []byte, n int) string {
 	b = b[:min(n, len(b))]
 	out := make([]byte, len(b))
 	for i, c := range b {

@@ -25,12 +25,12 @@ func TestEverySilenceIsCountedAndTold(t *testing.T) {
 	for via, pre := range prefix {
 		for i, r := range boot.Reasons() {
 			log, counts := &lines{t: t}, &tally{}
-			q := newSilences(slog.New(slog.NewTextHandler(log, nil)), counts)
+			q := newDenialLog(slog.New(slog.NewTextHandler(log, nil)), counts)
 			d := boot.Decision{Serve: true, Rule: boot.RuleEnrolled, MAC: dhcp.MAC{2, 0, 0, 0, 0, byte(i)}, State: api.Enrolled, Mode: boot.Node,
 				Loader: "snponly.efi", Named: &api.ImageRef{Name: "node-1", Digest: "sha256:1"}, Address: netip.MustParsePrefix("10.77.0.101/24"),
 				Loop: boot.Loop{Stage: boot.Loader, Count: 5, Until: now}}.Deny(r)
-			q.note(via, &d, now)
-			q.note(via, &d, now.Add(time.Second)) // counted, and no news
+			q.record(via, &d, now)
+			q.record(via, &d, now.Add(time.Second)) // counted, and no news
 			if got := counts.snapshot(); len(got) != 1 || got[pre+r.String()] != 2 {
 				t.Errorf("%s by %v is counted as %v", r, via, got)
 			}

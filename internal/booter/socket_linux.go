@@ -14,7 +14,7 @@ import (
 // listenUDP opens a UDP socket that can broadcast and reports each datagram's incoming
 // interface. If device is not empty, the socket is bound to it.
 func listenUDP(at netip.AddrPort, device string) (*net.UDPConn, error) {
-	lc := net.ListenConfig{Control: control(device, func(fd int) error {
+	lc := net.ListenConfig{Control: socketControl(device, func(fd int) error {
 		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BROADCAST, 1); err != nil {
 			return err
 		}
@@ -30,11 +30,11 @@ func listenUDP(at netip.AddrPort, device string) (*net.UDPConn, error) {
 }
 
 func listenTCP(at netip.AddrPort, device string) (net.Listener, error) {
-	lc := net.ListenConfig{Control: control(device, func(int) error { return nil })}
+	lc := net.ListenConfig{Control: socketControl(device, func(int) error { return nil })}
 	return lc.Listen(context.Background(), "tcp4", at.String())
 }
 
-func control(device string, set func(fd int) error) func(string, string, syscall.RawConn) error {
+func socketControl(device string, set func(fd int) error) func(string, string, syscall.RawConn) error {
 	return func(_, _ string, c syscall.RawConn) error {
 		var err error
 		if e := c.Control(func(fd uintptr) {
@@ -53,7 +53,7 @@ func control(device string, set func(fd int) error) func(string, string, syscall
 
 // incomingInterface returns the index of the interface that received a datagram, or 0
 // if unknown.
-func arrival(oob []byte) int {
+func incomingInterface(oob []byte) int {
 	for len(oob) > 0 {
 		h, data, rest, err := unix.ParseOneSocketControlMessage(oob)
 		if err != nil {
@@ -69,7 +69,7 @@ func arrival(oob []byte) int {
 
 // sourceControlMessage builds in buf a control message that sets the source address
 // and, unless index is 0, the outgoing interface.
-func departure(buf []byte, from netip.Addr, index int) []byte {
+func sourceControlMessage(buf []byte, from netip.Addr, index int) []byte {
 	size := unix.CmsgLen(unix.SizeofInet4Pktinfo)
 	buf = append(buf[:0], make([]byte, unix.CmsgSpace(unix.SizeofInet4Pktinfo))...)
 	h := (*unix.Cmsghdr)(unsafe.Pointer(&buf[0]))
@@ -84,7 +84,7 @@ func departure(buf []byte, from netip.Addr, index int) []byte {
 
 // setSegmentSize makes the kernel split writes on c into datagrams of n bytes (UDP
 // GSO); 0 disables that. Not every kernel and interface supports it.
-func segment(c *net.UDPConn, n int) error {
+func setSegmentSize(c *net.UDPConn, n int) error {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return err

@@ -22,7 +22,7 @@ import (
 
 // An imageStager downloads the images that the policy and the boot records reference.
 // An image is served only after it is complete and its digests are verified.
-type stage struct {
+type imageStager struct {
 	dir     string       // manifest directory; files are named by digest
 	blobs   *image.Blobs // opened by Booter.Run
 	control api.BooterService
@@ -35,13 +35,13 @@ type stage struct {
 	errs   map[string]string     // staging errors, by manifest digest
 }
 
-func newStage(dir string, control api.BooterService, d *Directory, log *slog.Logger, changed func()) *stage {
-	return &stage{dir: dir, control: control, machine: d, log: log, changed: changed,
+func newImageStager(dir string, control api.BooterService, d *Directory, log *slog.Logger, changed func()) *imageStager {
+	return &imageStager{dir: dir, control: control, machine: d, log: log, changed: changed,
 		images: map[string]*api.Image{}, errs: map[string]string{}}
 }
 
 // lookup returns a staged image, or nil. It is called for every packet.
-func (s *stage) lookup(digest string) *api.Image {
+func (s *imageStager) lookup(digest string) *api.Image {
 	s.mu.RLock()
 	i := s.images[digest]
 	s.mu.RUnlock()
@@ -49,7 +49,7 @@ func (s *stage) lookup(digest string) *api.Image {
 }
 
 // status returns the digests of the staged images and the current staging errors.
-func (s *stage) status() (staged, errs []string) {
+func (s *imageStager) status() (staged, errs []string) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return slices.Sorted(maps.Keys(s.images)), slices.Sorted(maps.Values(s.errs))
@@ -61,7 +61,7 @@ const stagePause = 100 * time.Millisecond
 // run loads the images that the previous run staged, then fetches missing ones as the
 // directory changes. It fetches one at a time, because booting machines share the
 // network.
-func (s *stage) run(ctx context.Context) error {
+func (s *imageStager) run(ctx context.Context) error {
 	if err := os.MkdirAll(s.dir, 0o755); err != nil {
 		return err
 	}
@@ -71,16 +71,16 @@ func (s *stage) run(ctx context.Context) error {
 	failed := 0
 	for {
 		changed := s.machine.Changed()
-		missing := s.missing()
+		missing := s.missingImages()
 		ok := true
 		for _, ref := range missing {
-			ok = s.fetch(ctx, ref) && ok
+			ok = s.stageImage(ctx, ref) && ok
 		}
 		if failed++; ok {
 			failed = 0
 		}
-		s.rest(ctx, changed, failed)
-		if !pause(ctx, stagePause) {
+		s.awaitChangeOrRetry(ctx, changed, failed)
+		if !sleepContext(ctx, stagePause) {
 			return nil
 		}
 	}
@@ -88,7 +88,7 @@ func (s *stage) run(ctx context.Context) error {
 
 // awaitChangeOrRetry waits for a directory change or, after a failure, for the backoff
 // delay.
-func (s *stage) rest(ctx context.Context, changed <-chan struct{}, failed int) {
+func (s *imageStager) awaitChangeOrRetry(ctx context.Context, changed <-chan struct{}, failed int) {
 	var again <-chan time.Time
 	if failed > 0 {
 		t := time.NewTimer(backoff(failed - 1))
@@ -104,7 +104,7 @@ func (s *stage) rest(ctx context.Context, changed <-chan struct{}, failed int) {
 
 // load verifies and loads the manifests on disk. It removes corrupt images, which are
 // fetched again if needed.
-func (s *stage) load() error {
+func (s *imageStager) load() error {
 	files, err := os.ReadDir(s.dir)
 	if err != nil {
 		return err
@@ -122,8 +122,8 @@ func (s *stage) load() error {
 	return nil
 }
 
-func (s *stage) loadImage(digest string) error {
-	raw, err := os.ReadFile(s.manifest(digest))
+func (s *imageStager) loadImage(digest string) error {
+	raw, err := os.ReadFile(s.manifestPath(digest))
 	if err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func (s *stage) loadImage(digest string) error {
 	if err := json.Unmarshal(raw, &i); err != nil {
 		return err
 	}
-	if err := verify(&i, digest); err != nil {
+	if err := verifyManifest(&i, digest); err != nil {
 		return err
 	}
 	for _, f := range image.Files(i) {
@@ -142,15 +142,15 @@ func (s *stage) loadImage(digest string) error {
 			return err
 		}
 	}
-	s.put(digest, &i)
+	s.markStaged(digest, &i)
 	return nil
 }
 
-func (s *stage) manifest(digest string) string {
+func (s *imageStager) manifestPath(digest string) string {
 	return filepath.Join(s.dir, strings.TrimPrefix(digest, "sha256:")+".json")
 }
 
-func verify(i *api.Image, digest string) error {
+func verifyManifest(i *api.Image, digest string) error {
 	if err := image.Verify(*i); err != nil {
 		return err
 	}
@@ -161,7 +161,7 @@ func verify(i *api.Image, digest string) error {
 	return nil
 }
 
-func (s *stage) put(digest string, i *api.Image) {
+func (s *imageStager) markStaged(digest string, i *api.Image) {
 	s.mu.Lock()
 	s.images[digest] = i
 	delete(s.errs, digest)
@@ -171,8 +171,8 @@ func (s *stage) put(digest string, i *api.Image) {
 
 // missingImages returns the referenced images that are not staged. It also clears the
 // errors of images that are no longer referenced.
-func (s *stage) missing() []api.ImageRef {
-	wanted := s.machine.wanted()
+func (s *imageStager) missingImages() []api.ImageRef {
+	wanted := s.machine.referencedImages()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for d := range s.errs {
@@ -191,9 +191,9 @@ func (s *stage) missing() []api.ImageRef {
 
 // stageImage stages one image. It returns false if the attempt failed and should be
 // retried.
-func (s *stage) fetch(ctx context.Context, ref api.ImageRef) bool {
+func (s *imageStager) stageImage(ctx context.Context, ref api.ImageRef) bool {
 	began := time.Now()
-	bytes, err := s.pull(ctx, ref.Digest)
+	bytes, err := s.downloadImage(ctx, ref.Digest)
 	if err == nil {
 		s.log.Info("image staged", "image", ref.Name, "digest", ref.Digest, "fetched_bytes", bytes, "seconds", time.Since(began).Seconds())
 		return true
@@ -215,7 +215,7 @@ func (s *stage) fetch(ctx context.Context, ref api.ImageRef) bool {
 
 // downloadImage fetches the manifest and the missing blobs, so an interrupted download
 // resumes at the incomplete blob.
-func (s *stage) pull(ctx context.Context, digest string) (bytes int64, err error) {
+func (s *imageStager) downloadImage(ctx context.Context, digest string) (bytes int64, err error) {
 	if !image.ValidDigest(digest) {
 		return 0, fmt.Errorf("%q is not a digest", digest)
 	}
@@ -223,11 +223,11 @@ func (s *stage) pull(ctx context.Context, digest string) (bytes int64, err error
 	if err != nil {
 		return 0, err
 	}
-	if err := verify(&i, digest); err != nil {
+	if err := verifyManifest(&i, digest); err != nil {
 		return 0, err
 	}
 	for _, f := range s.blobs.Missing(i) {
-		if err := s.pullBlob(ctx, f); err != nil {
+		if err := s.downloadBlob(ctx, f); err != nil {
 			return bytes, fmt.Errorf("%s: %w", f.Role, err)
 		}
 		bytes += f.Size
@@ -236,14 +236,14 @@ func (s *stage) pull(ctx context.Context, digest string) (bytes int64, err error
 	if err != nil {
 		return bytes, err
 	}
-	if err := atomicfile.Replace(s.manifest(digest), raw, 0o600); err != nil {
+	if err := atomicfile.Replace(s.manifestPath(digest), raw, 0o600); err != nil {
 		return bytes, err
 	}
-	s.put(digest, &i)
+	s.markStaged(digest, &i)
 	return bytes, nil
 }
 
-func (s *stage) pullBlob(ctx context.Context, f api.ImageFile) error {
+func (s *imageStager) downloadBlob(ctx context.Context, f api.ImageFile) error {
 	r, err := s.control.Blob(ctx, f.Digest)
 	if err != nil {
 		return err
@@ -254,7 +254,7 @@ func (s *stage) pullBlob(ctx context.Context, f api.ImageFile) error {
 
 // referencedImages returns the names of the images that the policy and the records
 // reference, by digest.
-func (d *Directory) wanted() map[string]string {
+func (d *Directory) referencedImages() map[string]string {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	w := map[string]string{}

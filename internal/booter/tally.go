@@ -12,10 +12,10 @@ import (
 )
 
 // A counterID identifies one of the booter's counters.
-type count int
+type counterID int
 
 const (
-	countOffers count = iota
+	countOffers counterID = iota
 	countAcks
 	countRenewals
 	countFrames
@@ -63,7 +63,7 @@ type tally struct {
 	silent [3][maxReasons]atomic.Int64 // by protocol and reason
 }
 
-func (t *tally) add(c count) { t.counts[c].Add(1) }
+func (t *tally) add(c counterID) { t.counts[c].Add(1) }
 
 func (t *tally) snapshot() map[string]int64 {
 	out := map[string]int64{}
@@ -84,13 +84,13 @@ func (t *tally) snapshot() map[string]int64 {
 
 // Rate limits for logging unserved requests, so that forged MACs cannot fill the disk.
 const (
-	silenceEvery  = time.Minute
-	silenceBurst  = 50
-	silenceRate   = 20 // lines per second
-	silencesKnown = 8192
+	denialLogInterval = time.Minute
+	logBurst          = 50
+	logRate           = 20 // lines per second
+	maxDenialKeys     = 8192
 )
 
-type silenceKey struct {
+type denialKey struct {
 	mac    dhcp.MAC
 	reason boot.Reason
 	via    boot.Via
@@ -98,27 +98,27 @@ type silenceKey struct {
 
 // denialLog logs why machines are not served, at most once a minute per machine and
 // reason.
-type silences struct {
-	log   *slog.Logger
-	tally *tally
+type denialLog struct {
+	log      *slog.Logger
+	counters *tally
 
-	mu   sync.Mutex
-	said map[silenceKey]time.Time
-	pace pace
+	mu         sync.Mutex
+	lastLogged map[denialKey]time.Time
+	limiter    logLimiter
 }
 
 // logLimiter is a token bucket that limits the total rate of log lines, regardless of
 // their content. It holds logBurst tokens and refills at logRate.
-type pace struct {
+type logLimiter struct {
 	tokens float64
 	filled time.Time
 }
 
-func newPace() pace { return pace{tokens: silenceBurst} }
+func newLogLimiter() logLimiter { return logLimiter{tokens: logBurst} }
 
 // allow reports whether one more line may be logged now.
-func (p *pace) take(now time.Time) bool {
-	p.tokens = min(silenceBurst, p.tokens+silenceRate*max(0, now.Sub(p.filled).Seconds()))
+func (p *logLimiter) allow(now time.Time) bool {
+	p.tokens = min(logBurst, p.tokens+logRate*max(0, now.Sub(p.filled).Seconds()))
 	p.filled = now
 	if p.tokens < 1 {
 		return false
@@ -127,14 +127,14 @@ func (p *pace) take(now time.Time) bool {
 	return true
 }
 
-func newSilences(log *slog.Logger, t *tally) *silences {
-	return &silences{log: log, tally: t, said: map[silenceKey]time.Time{}, pace: newPace()}
+func newDenialLog(log *slog.Logger, t *tally) *denialLog {
+	return &denialLog{log: log, counters: t, lastLogged: map[denialKey]time.Time{}, limiter: newLogLimiter()}
 }
 
 // record counts an unserved request and logs it unless it was logged recently.
-func (s *silences) note(via boot.Via, d *boot.Decision, now time.Time) {
-	s.tally.silent[via][d.Reason].Add(1)
-	if !s.news(silenceKey{d.MAC, d.Reason, via}, now) {
+func (s *denialLog) record(via boot.Via, d *boot.Decision, now time.Time) {
+	s.counters.silent[via][d.Reason].Add(1)
+	if !s.shouldLog(denialKey{d.MAC, d.Reason, via}, now) {
 		return
 	}
 	level := slog.LevelInfo
@@ -144,26 +144,26 @@ func (s *silences) note(via boot.Via, d *boot.Decision, now time.Time) {
 	s.log.Log(context.Background(), level, "not served", "mac", d.MAC.String(), "via", via.String(), "reason", d.Reason.String(), "rule", string(d.Rule), "quirks", d.Quirks.String(), "why", d.Why())
 }
 
-func (s *silences) news(k silenceKey, now time.Time) bool {
+func (s *denialLog) shouldLog(k denialKey, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if t, ok := s.said[k]; ok && now.Sub(t) < silenceEvery {
+	if t, ok := s.lastLogged[k]; ok && now.Sub(t) < denialLogInterval {
 		return false
 	}
-	if !s.pace.take(now) {
-		s.tally.add(countLogsSuppressed)
+	if !s.limiter.allow(now) {
+		s.counters.add(countLogsSuppressed)
 		return false
 	}
-	if len(s.said) >= silencesKnown {
-		for k, t := range s.said {
-			if now.Sub(t) >= silenceEvery {
-				delete(s.said, k)
+	if len(s.lastLogged) >= maxDenialKeys {
+		for k, t := range s.lastLogged {
+			if now.Sub(t) >= denialLogInterval {
+				delete(s.lastLogged, k)
 			}
 		}
-		if len(s.said) >= silencesKnown {
-			clear(s.said)
+		if len(s.lastLogged) >= maxDenialKeys {
+			clear(s.lastLogged)
 		}
 	}
-	s.said[k] = now
+	s.lastLogged[k] = now
 	return true
 }

@@ -18,12 +18,12 @@ func TestBusRefusalsAreRateLimited(t *testing.T) {
 	began := time.Now()
 	const tries = 5000
 	for n := range tries {
-		b.refused(source, fmt.Sprintf("00112233-4455-6677-8899-%012x", n), "", "its address is not the reserved one")
+		b.logRejection(source, fmt.Sprintf("00112233-4455-6677-8899-%012x", n), "", "its address is not the reserved one")
 	}
-	most := silenceBurst + int(silenceRate*time.Since(began).Seconds()) + 1
+	most := logBurst + int(logRate*time.Since(began).Seconds()) + 1
 	lines := strings.Count(log.String(), "\n")
-	if lines < silenceBurst || lines > most {
-		t.Errorf("%d lines, expected %d to %d", lines, silenceBurst, most)
+	if lines < logBurst || lines > most {
+		t.Errorf("%d lines, expected %d to %d", lines, logBurst, most)
 	}
 	if n := b.Counters()["bus_logs_suppressed"]; n != int64(tries-lines) {
 		t.Errorf("%d lines and %d suppressed of %d", lines, n, tries)
@@ -32,14 +32,14 @@ func TestBusRefusalsAreRateLimited(t *testing.T) {
 
 // TestTheSameRefusalIsNewsAgain after ten seconds, and others are by then.
 func TestTheSameRefusalIsNewsAgain(t *testing.T) {
-	c, now := newCounters(), time.Unix(1795000000, 0)
-	if c.often("a", now) || !c.often("a", now.Add(9*time.Second)) || c.often("a", now.Add(10*time.Second)) {
+	c, now := newBusCounters(), time.Unix(1795000000, 0)
+	if c.suppressLog("a", now) || !c.suppressLog("a", now.Add(9*time.Second)) || c.suppressLog("a", now.Add(10*time.Second)) {
 		t.Error("a line is to come once in ten seconds")
 	}
-	for n := range 2 * silenceBurst {
-		c.often(fmt.Sprint(n), now.Add(10*time.Second))
+	for n := range 2 * logBurst {
+		c.suppressLog(fmt.Sprint(n), now.Add(10*time.Second))
 	}
-	if !c.often("b", now.Add(10*time.Second)) || c.often("b", now.Add(11*time.Second)) {
+	if !c.suppressLog("b", now.Add(10*time.Second)) || c.suppressLog("b", now.Add(11*time.Second)) {
 		t.Error("the rate does not hold, or does not recover")
 	}
 }

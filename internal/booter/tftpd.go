@@ -35,12 +35,12 @@ func (b *Booter) serveTFTP(ctx context.Context) error {
 			if ctx.Err() != nil {
 				return nil
 			}
-			if passingRead(err) {
+			if retryRead(err) {
 				continue
 			}
 			return err
 		}
-		if code, text := t.request(ctx, in[:n], src); text != "" {
+		if code, text := t.handleRequest(ctx, in[:n], src); text != "" {
 			b.tftp.WriteToUDPAddrPort(tftp.AppendError(nil, code, text), src)
 		}
 	}
@@ -48,7 +48,7 @@ func (b *Booter) serveTFTP(ctx context.Context) error {
 
 // retryRead reports whether to keep reading after err. It sleeps briefly, so that a
 // broken socket does not cause a busy loop.
-func passingRead(err error) bool {
+func retryRead(err error) bool {
 	if errors.Is(err, net.ErrClosed) {
 		return false
 	}
@@ -72,33 +72,33 @@ type transfer struct {
 }
 
 // markActive records that the client made progress.
-func (t *transfer) touch() { t.moved.Store(time.Now().UnixNano()) }
+func (t *transfer) markActive() { t.moved.Store(time.Now().UnixNano()) }
 
 // handleRequest starts a transfer, or returns the TFTP error to send. It never answers
 // packets that are not requests, which prevents error loops.
-func (t *transfers) request(ctx context.Context, raw []byte, src netip.AddrPort) (code uint16, text string) {
+func (t *transfers) handleRequest(ctx context.Context, raw []byte, src netip.AddrPort) (code uint16, text string) {
 	b := t.b
 	r, err := tftp.ParseRequest(raw)
 	if err != nil {
-		b.tally.add(countBadRequests)
+		b.counters.add(countBadRequests)
 		return 0, ""
 	}
 	if r.Write {
-		b.tally.add(countBadRequests)
+		b.counters.add(countBadRequests)
 		return tftp.CodeAccess, "this server is read-only"
 	}
 	if !strings.EqualFold(r.Mode, "octet") {
-		b.tally.add(countBadRequests)
+		b.counters.add(countBadRequests)
 		return tftp.CodeUndefined, "only mode octet (binary) is supported"
 	}
 	content, d := b.tftpFile(r.Name)
 	if content == nil {
-		b.tally.add(countBadRequests)
+		b.counters.add(countBadRequests)
 		return tftp.CodeNotFound, "no such file; names are MAC-WITH-HYPHENS/LOADER"
 	}
 	if !d.Serve {
-		b.quiet.note(boot.TFTP, &d, b.now())
-		b.traces.request(boot.TFTP, fileOf(r.Name), &d, src, int64(len(content)), b.now())
+		b.denials.record(boot.TFTP, &d, b.now())
+		b.traces.recordRequest(boot.TFTP, fileOf(r.Name), &d, src, int64(len(content)), b.now())
 		return tftp.CodeNotFound, "not served: " + d.Reason.String()
 	}
 	tr := t.open(raw, src)
@@ -106,17 +106,17 @@ func (t *transfers) request(ctx context.Context, raw []byte, src netip.AddrPort)
 		return 0, ""
 	}
 	b.log.Debug("loader requested", "mac", d.MAC.String(), "file", r.Name, "blksize", r.BlkSize, "window", r.Window)
-	b.tally.add(countTransfers)
-	trace := b.traces.request(boot.TFTP, fileOf(r.Name), &d, src, int64(len(content)), b.now())
+	b.counters.add(countTransfers)
+	trace := b.traces.recordRequest(boot.TFTP, fileOf(r.Name), &d, src, int64(len(content)), b.now())
 	t.work.Go(func() {
 		stop := context.AfterFunc(ctx, func() { tr.conn.Close() })
 		defer stop()
 		defer t.close(src, tr)
-		ended := send(tr.conn, content, r, tr.touch)
-		b.tally.add(ended)
-		b.traces.done(trace, transferOutcomes[ended], 0, b.now())
+		ended := sendFile(tr.conn, content, r, tr.markActive)
+		b.counters.add(ended)
+		b.traces.recordResult(trace, transferOutcomes[ended], 0, b.now())
 		if ended == countTransfersDone && d.Stage == boot.Loader {
-			b.stepped(&d, 0, b.now())
+			b.recordStage(&d, 0, b.now())
 		}
 	})
 	return 0, ""
@@ -137,12 +137,12 @@ func (b *Booter) tftpFile(name string) ([]byte, boot.Decision) {
 	if !boot.IsLoader(file) {
 		return nil, boot.Decision{MAC: m}
 	}
-	return b.loader(boot.TFTP, m, file)
+	return b.resolveLoader(boot.TFTP, m, file)
 }
 
 // resolveLoader decides a request for a loader file over any protocol. The content is
 // empty if the loader is missing.
-func (b *Booter) loader(via boot.Via, m dhcp.MAC, file string) ([]byte, boot.Decision) {
+func (b *Booter) resolveLoader(via boot.Via, m dhcp.MAC, file string) ([]byte, boot.Decision) {
 	d, _ := b.decide(boot.Request{Via: via, MAC: m, Want: boot.Loader})
 	d.Loader = file
 	content := b.loaders.get(file)
@@ -159,7 +159,7 @@ func (b *Booter) loader(via boot.Via, m dhcp.MAC, file string) ([]byte, boot.Dec
 func fileOf(name string) string { return name[strings.LastIndexByte(name, '/')+1:] }
 
 // transferOutcomes maps a transfer's result to its name in a boot trace.
-var transferOutcomes = map[count]string{countTransfersDone: "done", countTransfersAborted: "aborted", countTransfersLost: "lost"}
+var transferOutcomes = map[counterID]string{countTransfersDone: "done", countTransfersAborted: "aborted", countTransfersLost: "lost"}
 
 // open creates a transfer and its socket. It returns nil if the same request is already
 // being served. A different request from the same port replaces the old transfer. At
@@ -170,13 +170,13 @@ func (t *transfers) open(raw []byte, src netip.AddrPort) *transfer {
 	defer t.mu.Unlock()
 	if old := t.active[src]; old != nil {
 		if old.request == string(raw) {
-			t.b.tally.add(countTransfersDoubled)
+			t.b.counters.add(countTransfersDoubled)
 			return nil
 		}
 		old.conn.Close()
 	} else if len(t.active) >= t.max {
-		t.b.tally.add(countTransfersBusy)
-		t.makeRoom()
+		t.b.counters.add(countTransfersBusy)
+		t.evictIdlest()
 	}
 	conn, err := net.DialUDP("udp4", net.UDPAddrFromAddrPort(netip.AddrPortFrom(t.b.cfg.Address, 0)), net.UDPAddrFromAddrPort(src))
 	if err != nil {
@@ -184,13 +184,13 @@ func (t *transfers) open(raw []byte, src netip.AddrPort) *transfer {
 		return nil
 	}
 	tr := &transfer{request: string(raw), conn: conn}
-	tr.touch()
+	tr.markActive()
 	t.active[src] = tr
 	return tr
 }
 
 // evictIdlest ends the transfer that has been idle longest. The caller holds t.mu.
-func (t *transfers) makeRoom() {
+func (t *transfers) evictIdlest() {
 	var at netip.AddrPort
 	var oldest *transfer
 	for src, tr := range t.active {
@@ -217,14 +217,14 @@ var buffers = sync.Pool{New: func() any { b := make([]byte, 0, 1<<16); return &b
 
 // sendFile performs the I/O for a tftp.Sender and returns the transfer's result. It
 // calls moved whenever the client makes progress.
-func send(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) count {
+func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) counterID {
 	terms := tftp.Negotiate(r)
 	quick, err := udp.NewConn(conn)
 	if err != nil {
 		return countTransfersLost
 	}
 	w := &windowWriter{conn: conn, quick: quick, size: terms.SegmentSize(), segmented: terms.Window > segmentsAbove}
-	if w.segmented && segment(conn, w.size) != nil {
+	if w.segmented && setSegmentSize(conn, w.size) != nil {
 		w.segmented = false
 	}
 	buf := buffers.Get().(*[]byte)
@@ -246,7 +246,7 @@ func send(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) count
 			if w.write(*buf) != nil {
 				return countTransfersLost
 			}
-			conn.SetReadDeadline(time.Now().Add(s.Patience()))
+			conn.SetReadDeadline(time.Now().Add(s.AckTimeout()))
 		}
 		n, err := quick.Read(in)
 		switch {
@@ -287,7 +287,7 @@ func (w *windowWriter) write(b []byte) error {
 		}
 		// The interface does not support GSO. Send single packets from now on.
 		w.segmented = false
-		if err := segment(w.conn, 0); err != nil {
+		if err := setSegmentSize(w.conn, 0); err != nil {
 			return err
 		}
 	}

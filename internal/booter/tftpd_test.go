@@ -242,7 +242,7 @@ func TestSilentClientsKeepNobodyOut(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { c.Close() })
-		if _, text := ts.request(ctx, raw, c.LocalAddr().(*net.UDPAddr).AddrPort()); text != "" {
+		if _, text := ts.handleRequest(ctx, raw, c.LocalAddr().(*net.UDPAddr).AddrPort()); text != "" {
 			t.Fatal(text)
 		}
 		buf := make([]byte, 2048)
@@ -293,7 +293,7 @@ func TestWithoutSegmentation(t *testing.T) {
 	defer c.Close()
 	window := bytes.Repeat([]byte{7}, 3*100+50)
 	for _, segmented := range []bool{false, true} {
-		if segmented && segment(c, 100) != nil {
+		if segmented && setSegmentSize(c, 100) != nil {
 			t.Skip("this kernel has no UDP segmentation: windows are sent packet by packet, as the other half of this test shows")
 		}
 		quick, err := udp.NewConn(c)

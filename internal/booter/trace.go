@@ -16,12 +16,12 @@ import (
 // Limits and timing of boot traces. A boot takes about ten exchanges, and 10,000
 // simultaneous boots must not produce 100,000 database writes.
 const (
-	tracedKnown   = 4096 // machines with a boot record
-	tracedStrange = 1024 // machines without one; separate so that they cannot evict the others
-	traceEvery    = time.Second
-	traceNews     = 2 * time.Second  // minimum interval between reports of one machine
-	traceRepeats  = 15 * time.Second // the same, if the machine only repeated a request
-	traceTimeout  = 30 * time.Second
+	maxKnownTraces      = 4096 // machines with a boot record
+	maxUnknownTraces    = 1024 // machines without one; separate so that they cannot evict the others
+	traceBatchInterval  = time.Second
+	traceChangeInterval = 2 * time.Second  // minimum interval between reports of one machine
+	traceRepeatInterval = 15 * time.Second // the same, if the machine only repeated a request
+	traceTimeout        = 30 * time.Second
 )
 
 // traces records each machine's latest exchanges: request, decision and response.
@@ -29,17 +29,17 @@ const (
 // the control plane in the background. The contents of scripts and files are never
 // recorded, because they include the bus password.
 type traces struct {
-	booter  string
-	control api.BooterService
-	log     *slog.Logger
-	tally   *tally
+	booter   string
+	control  api.BooterService
+	log      *slog.Logger
+	counters *tally
 
 	mu       sync.Mutex
-	machines map[dhcp.MAC]*traced
-	known    recent
-	strange  recent
+	machines map[dhcp.MAC]*machineTrace
+	known    lruList
+	unknown  lruList
 	serial   uint64
-	queue    []*traced // machines to report
+	queue    []*machineTrace // machines to report
 	more     chan struct{}
 
 	links interfaceNames // used only by run
@@ -47,15 +47,15 @@ type traces struct {
 
 // machineTrace is the trace of one machine. The least recently seen machine's trace is
 // reused for a new one.
-type traced struct {
+type machineTrace struct {
 	mac        dhcp.MAC
-	list       *recent
-	prev, next *traced
+	list       *lruList
+	prev, next *machineTrace
 	steps      []exchange // a ring buffer once full
 	oldest     int
 	queued     bool
-	news       bool // has new exchanges, not just repeats, since the last report
-	told       time.Time
+	changed    bool // has new exchanges, not just repeats, since the last report
+	reportedAt time.Time
 }
 
 // An exchange is one step of a trace.
@@ -76,69 +76,69 @@ type exchange struct {
 }
 
 // A traceHandle identifies an exchange in progress.
-type handle struct {
+type traceHandle struct {
 	mac dhcp.MAC
 	id  uint64
 }
 
 func newTraces(booter string, control api.BooterService, log *slog.Logger, t *tally) *traces {
-	return &traces{booter: booter, control: control, log: log, tally: t, machines: map[dhcp.MAC]*traced{},
-		known: recent{most: tracedKnown}, strange: recent{most: tracedStrange}, more: make(chan struct{}, 1), links: interfaceNames{}}
+	return &traces{booter: booter, control: control, log: log, counters: t, machines: map[dhcp.MAC]*machineTrace{},
+		known: lruList{limit: maxKnownTraces}, unknown: lruList{limit: maxUnknownTraces}, more: make(chan struct{}, 1), links: interfaceNames{}}
 }
 
 // recordPacket records a DHCP message and its reply, which is nil if the message was
 // ignored.
-func (t *traces) packet(q *boot.Request, d *boot.Decision, msg, out []byte, src, dst netip.AddrPort, index int, now time.Time) {
+func (t *traces) recordPacket(q *boot.Request, d *boot.Decision, msg, out []byte, src, dst netip.AddrPort, index int, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	m := t.machine(d)
-	if e := m.last(); e != nil && e.via == boot.DHCP && e.typ == q.Type && e.index == index && same(&e.d, d) {
+	m := t.traceFor(d)
+	if e := m.lastExchange(); e != nil && e.via == boot.DHCP && e.typ == q.Type && e.index == index && sameDecision(&e.d, d) {
 		e.count++
 		e.at, e.d, e.src, e.dst = now, *d, src, dst
-		e.keep(msg, out)
-		t.due(m, false)
+		e.savePackets(msg, out)
+		t.markDue(m, false)
 		return
 	}
-	e := t.next(m)
+	e := t.nextSlot(m)
 	e.via, e.typ, e.first, e.at, e.count = boot.DHCP, q.Type, now, now, 1
 	e.d, e.src, e.dst, e.index = *d, src, dst, index
-	e.keep(msg, out)
-	t.due(m, true)
+	e.savePackets(msg, out)
+	t.markDue(m, true)
 }
 
-func (e *exchange) keep(msg, out []byte) {
+func (e *exchange) savePackets(msg, out []byte) {
 	e.packet = append(e.packet[:0], msg[:min(len(msg), api.TracePacket)]...)
 	e.out = append(e.out[:0], out[:min(len(out), api.TracePacket)]...)
 }
 
 // sameDecision reports whether two decisions are equivalent for a trace.
-func same(a, b *boot.Decision) bool {
+func sameDecision(a, b *boot.Decision) bool {
 	return a.Serve == b.Serve && a.Reason == b.Reason && a.Rule == b.Rule && a.Stage == b.Stage && a.Mode == b.Mode && a.State == b.State &&
 		a.Arch == b.Arch && a.Loader == b.Loader && a.Image == b.Image && a.Address == b.Address
 }
 
 // recordRequest records a TFTP or HTTP file request. A denied request is complete
 // immediately; call recordResult for the others.
-func (t *traces) request(via boot.Via, asked string, d *boot.Decision, src netip.AddrPort, size int64, now time.Time) handle {
+func (t *traces) recordRequest(via boot.Via, asked string, d *boot.Decision, src netip.AddrPort, size int64, now time.Time) traceHandle {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	m := t.machine(d)
-	e := m.last()
-	if e != nil && e.via == via && e.asked == asked && !d.Serve && same(&e.d, d) {
+	m := t.traceFor(d)
+	e := m.lastExchange()
+	if e != nil && e.via == via && e.asked == asked && !d.Serve && sameDecision(&e.d, d) {
 		e.count++
 		e.at, e.src = now, src
-		t.due(m, false)
-		return handle{m.mac, e.id}
+		t.markDue(m, false)
+		return traceHandle{m.mac, e.id}
 	}
-	e = t.next(m)
+	e = t.nextSlot(m)
 	e.via, e.asked, e.first, e.at, e.count = via, asked, now, now, 1
 	e.d, e.src, e.size = *d, src, size
-	t.due(m, true)
-	return handle{m.mac, e.id}
+	t.markDue(m, true)
+	return traceHandle{m.mac, e.id}
 }
 
 // recordResult records a transfer's outcome, if its exchange is still in the trace.
-func (t *traces) done(h handle, outcome string, sent int64, now time.Time) {
+func (t *traces) recordResult(h traceHandle, outcome string, sent int64, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.machines[h.mac]
@@ -148,33 +148,33 @@ func (t *traces) done(h handle, outcome string, sent int64, now time.Time) {
 	for i := range m.steps {
 		if e := &m.steps[i]; e.id == h.id && e.outcome == "" {
 			e.outcome, e.sent, e.took = outcome, sent, now.Sub(e.at)
-			t.due(m, true)
+			t.markDue(m, true)
 		}
 	}
 }
 
 // traceFor returns a machine's trace and marks it most recently used. It creates the
 // trace if necessary, evicting the least recently used one.
-func (t *traces) machine(d *boot.Decision) *traced {
+func (t *traces) traceFor(d *boot.Decision) *machineTrace {
 	list := &t.known
 	if d.State == "" {
-		list = &t.strange
+		list = &t.unknown
 	}
 	m := t.machines[d.MAC]
 	switch {
 	case m != nil:
 		m.list.remove(m)
-	case list.n < list.most:
-		m = &traced{mac: d.MAC}
+	case list.n < list.limit:
+		m = &machineTrace{mac: d.MAC}
 		t.machines[d.MAC] = m
 	default:
 		m = list.last
 		list.remove(m)
 		delete(t.machines, m.mac)
 		t.machines[d.MAC] = m
-		m.mac, m.steps, m.oldest, m.told, m.news = d.MAC, m.steps[:0], 0, time.Time{}, false
+		m.mac, m.steps, m.oldest, m.reportedAt, m.changed = d.MAC, m.steps[:0], 0, time.Time{}, false
 	}
-	if list.n >= list.most { // the machine moved between the known and unknown lists
+	if list.n >= list.limit { // the machine moved between the known and unknown lists
 		old := list.last
 		list.remove(old)
 		delete(t.machines, old.mac)
@@ -184,7 +184,7 @@ func (t *traces) machine(d *boot.Decision) *traced {
 	return m
 }
 
-func (m *traced) last() *exchange {
+func (m *machineTrace) lastExchange() *exchange {
 	n := len(m.steps)
 	if n == 0 {
 		return nil
@@ -194,7 +194,7 @@ func (m *traced) last() *exchange {
 
 // nextSlot returns a slot for a new exchange, overwriting the oldest if the trace is
 // full. Packet buffers are reused.
-func (t *traces) next(m *traced) *exchange {
+func (t *traces) nextSlot(m *machineTrace) *exchange {
 	n := len(m.steps)
 	var e *exchange
 	switch {
@@ -213,23 +213,23 @@ func (t *traces) next(m *traced) *exchange {
 	return e
 }
 
-func (t *traces) due(m *traced, news bool) {
-	m.news = m.news || news
+func (t *traces) markDue(m *machineTrace, news bool) {
+	m.changed = m.changed || news
 	if m.queued {
 		return
 	}
 	m.queued = true
 	t.queue = append(t.queue, m)
-	poke(t.more)
+	trySignal(t.more)
 }
 
 // lruList is a list of traces, most recently seen first.
-type recent struct {
-	first, last *traced
-	n, most     int
+type lruList struct {
+	first, last *machineTrace
+	n, limit    int
 }
 
-func (r *recent) push(m *traced) {
+func (r *lruList) push(m *machineTrace) {
 	m.list, m.prev, m.next = r, nil, r.first
 	if r.first != nil {
 		r.first.prev = m
@@ -240,7 +240,7 @@ func (r *recent) push(m *traced) {
 	r.n++
 }
 
-func (r *recent) remove(m *traced) {
+func (r *lruList) remove(m *machineTrace) {
 	if m.prev != nil {
 		m.prev.next = m.next
 	} else {
@@ -260,7 +260,7 @@ func (r *recent) remove(m *traced) {
 func (t *traces) run(ctx context.Context) error {
 	var failed failures
 	for {
-		batch, left := t.take(time.Now())
+		batch, left := t.takeBatch(time.Now())
 		if len(batch) == 0 && !left {
 			select {
 			case <-t.more:
@@ -269,7 +269,7 @@ func (t *traces) run(ctx context.Context) error {
 				return nil
 			}
 		}
-		wait := traceEvery
+		wait := traceBatchInterval
 		if len(batch) > 0 {
 			call, cancel := context.WithTimeout(ctx, traceTimeout)
 			err := t.control.ReportTraces(call, t.booter, batch)
@@ -277,48 +277,48 @@ func (t *traces) run(ctx context.Context) error {
 			switch {
 			case err == nil:
 				failed = 0
-				t.tally.counts[countTraces].Add(int64(len(batch)))
+				t.counters.counts[countTraces].Add(int64(len(batch)))
 			case ctx.Err() != nil:
 				return nil
 			default:
-				t.tally.add(countTraceErrors)
-				var tell bool
-				if tell, wait = failed.another(); tell {
+				t.counters.add(countTraceErrors)
+				var shouldLog bool
+				if shouldLog, wait = failed.record(); shouldLog {
 					t.log.Warn("cannot report boot traces; retrying", "machines", len(batch), "error", err)
 				}
-				t.again(batch)
+				t.requeue(batch)
 			}
 		}
-		if !pause(ctx, wait) {
+		if !sleepContext(ctx, wait) {
 			return nil
 		}
 	}
 }
 
 // takeBatch returns the traces that are due at now, and whether others remain queued.
-func (t *traces) take(now time.Time) (batch []api.BootTrace, left bool) {
+func (t *traces) takeBatch(now time.Time) (batch []api.BootTrace, left bool) {
 	t.mu.Lock()
 	queue := t.queue
 	t.queue = nil
 	t.mu.Unlock()
-	var later []*traced
+	var later []*machineTrace
 	for _, m := range queue {
 		t.mu.Lock()
-		every := traceRepeats
-		if m.news {
-			every = traceNews
+		every := traceRepeatInterval
+		if m.changed {
+			every = traceChangeInterval
 		}
 		switch {
 		case m.list == nil: // evicted
 			m.queued = false
-		case len(batch) == api.TraceBatch || now.Sub(m.told) < every:
+		case len(batch) == api.TraceBatch || now.Sub(m.reportedAt) < every:
 			later = append(later, m)
 		default:
-			m.queued, m.news, m.told = false, false, now
-			steps := m.copy()
+			m.queued, m.changed, m.reportedAt = false, false, now
+			steps := m.copyExchanges()
 			mac := m.mac
 			t.mu.Unlock() // toAPI allocates; do not block the packet path meanwhile
-			batch = append(batch, t.tell(mac, steps))
+			batch = append(batch, t.toAPI(mac, steps))
 			t.mu.Lock()
 		}
 		t.mu.Unlock()
@@ -331,20 +331,20 @@ func (t *traces) take(now time.Time) (batch []api.BootTrace, left bool) {
 }
 
 // requeue queues the machines of a failed report again.
-func (t *traces) again(batch []api.BootTrace) {
+func (t *traces) requeue(batch []api.BootTrace) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, b := range batch {
 		if m, err := dhcp.ParseMAC(b.MAC); err == nil && t.machines[m] != nil {
-			t.machines[m].told = time.Time{}
-			t.due(t.machines[m], true)
+			t.machines[m].reportedAt = time.Time{}
+			t.markDue(t.machines[m], true)
 		}
 	}
 }
 
 // copyExchanges returns a copy of the exchanges, oldest first, for use without the
 // lock.
-func (m *traced) copy() []exchange {
+func (m *machineTrace) copyExchanges() []exchange {
 	out := make([]exchange, 0, len(m.steps))
 	for i := range m.steps {
 		e := m.steps[(m.oldest+i)%len(m.steps)]
@@ -355,7 +355,7 @@ func (m *traced) copy() []exchange {
 }
 
 // toAPI converts a machine's exchanges to an api.BootTrace.
-func (t *traces) tell(mac dhcp.MAC, steps []exchange) api.BootTrace {
+func (t *traces) toAPI(mac dhcp.MAC, steps []exchange) api.BootTrace {
 	b := api.BootTrace{Booter: t.booter, MAC: mac.String(), Steps: make([]api.BootStep, 0, len(steps))}
 	for i := range steps {
 		e := &steps[i]

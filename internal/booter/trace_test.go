@@ -96,20 +96,20 @@ func TestTracesAreBounded(t *testing.T) {
 		if known {
 			d.State = api.Enrolled
 		}
-		tr.packet(&boot.Request{MAC: d.MAC, Type: typ}, &d, msg, nil, src, src, 0, now)
+		tr.recordPacket(&boot.Request{MAC: d.MAC, Type: typ}, &d, msg, nil, src, src, 0, now)
 	}
-	for n := range tracedKnown {
+	for n := range maxKnownTraces {
 		note(n, true, dhcp.Discover, boot.NoAddress)
 	}
 	for n := range 20_000 { // made-up MACs
 		note(1<<20+n, false, dhcp.Discover, boot.Unknown)
 	}
-	if len(tr.machines) != tracedKnown+tracedStrange || tr.known.n != tracedKnown || tr.strange.n != tracedStrange {
-		t.Fatalf("%d machines are remembered, %d of them known, %d strange", len(tr.machines), tr.known.n, tr.strange.n)
+	if len(tr.machines) != maxKnownTraces+maxUnknownTraces || tr.known.n != maxKnownTraces || tr.unknown.n != maxUnknownTraces {
+		t.Fatalf("%d machines are remembered, %d of them known, %d strange", len(tr.machines), tr.known.n, tr.unknown.n)
 	}
 	note(1<<20+19_999, true, dhcp.Discover, boot.NoAddress) // one of them becomes known
-	if tr.known.n != tracedKnown || tr.strange.n != tracedStrange-1 || tr.machines[at(0)] != nil {
-		t.Fatalf("known %d, strange %d", tr.known.n, tr.strange.n)
+	if tr.known.n != maxKnownTraces || tr.unknown.n != maxUnknownTraces-1 || tr.machines[at(0)] != nil {
+		t.Fatalf("known %d, strange %d", tr.known.n, tr.unknown.n)
 	}
 	for i := range 100 { // alternating, so that nothing folds
 		note(7, true, []dhcp.MessageType{dhcp.Discover, dhcp.Request}[i%2], boot.NoAddress)
@@ -118,16 +118,16 @@ func TestTracesAreBounded(t *testing.T) {
 	if len(m.steps) != api.TraceSteps || len(m.steps[0].packet) != api.TracePacket {
 		t.Fatalf("%d steps with %d bytes", len(m.steps), len(m.steps[0].packet))
 	}
-	if s := m.copy(); s[0].id >= s[len(s)-1].id {
+	if s := m.copyExchanges(); s[0].id >= s[len(s)-1].id {
 		t.Error("steps are not in their order")
 	}
 
 	// One batch a second: a minute of the storm is at most sixty batches.
 	rows := 0
 	for range 60 {
-		batch, _ := tr.take(now)
+		batch, _ := tr.takeBatch(now)
 		rows += len(batch)
-		now = now.Add(traceEvery)
+		now = now.Add(traceBatchInterval)
 		for n := range 2000 {
 			note(n+100, true, dhcp.Discover, boot.NoAddress)
 		}
@@ -140,7 +140,7 @@ func TestTracesAreBounded(t *testing.T) {
 	tr, rows = quiet, 0
 	for range 60 {
 		note(1, true, dhcp.Discover, boot.NoAddress)
-		batch, _ := tr.take(now)
+		batch, _ := tr.takeBatch(now)
 		rows += len(batch)
 		now = now.Add(time.Second)
 	}
@@ -156,17 +156,17 @@ func TestTracesComeBack(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	d := boot.Decision{MAC: dhcp.MAC{2, 1}, State: api.Enrolled, Reason: boot.NoImage}
 	q := boot.Request{MAC: d.MAC, Type: dhcp.Discover}
-	tr.packet(&q, &d, []byte("one"), nil, netip.AddrPort{}, netip.AddrPort{}, 0, now)
-	batch, left := tr.take(now)
+	tr.recordPacket(&q, &d, []byte("one"), nil, netip.AddrPort{}, netip.AddrPort{}, 0, now)
+	batch, left := tr.takeBatch(now)
 	if len(batch) != 1 || left {
 		t.Fatalf("%d, %v", len(batch), left)
 	}
-	tr.again(batch)
-	tr.packet(&q, &d, []byte("two"), nil, netip.AddrPort{}, netip.AddrPort{}, 0, now)
-	if batch, _ = tr.take(now); len(batch) != 1 || batch[0].Steps[0].Count != 2 || string(batch[0].Steps[0].Packet) != "two" {
+	tr.requeue(batch)
+	tr.recordPacket(&q, &d, []byte("two"), nil, netip.AddrPort{}, netip.AddrPort{}, 0, now)
+	if batch, _ = tr.takeBatch(now); len(batch) != 1 || batch[0].Steps[0].Count != 2 || string(batch[0].Steps[0].Packet) != "two" {
 		t.Errorf("%+v", batch)
 	}
-	if batch, left = tr.take(now); len(batch) != 0 || left {
+	if batch, left = tr.takeBatch(now); len(batch) != 0 || left {
 		t.Errorf("told twice: %+v", batch)
 	}
 }

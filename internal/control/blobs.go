@@ -60,7 +60,7 @@ func (c *Control) collectBlobs(ctx context.Context) error {
 		if named[digest] {
 			return true
 		}
-		wanted, err := c.blobs.Wanted(digest)
+		wanted, err := c.blobs.LastUsed(digest)
 		if err != nil {
 			return !errors.Is(err, fs.ErrNotExist)
 		}

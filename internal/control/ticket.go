@@ -18,7 +18,7 @@ func (s session) IssueTicket(ctx context.Context, serverUUID string, r api.Ticke
 	if err := api.OneOf("kind", r.Kind, api.TicketKinds); err != nil {
 		return api.Ticket{}, err
 	}
-	maxTTL := ticket.AtMost[r.Kind]
+	maxTTL := ticket.MaxTTL[r.Kind]
 	ttl := time.Duration(r.Seconds) * time.Second
 	if r.Seconds < 0 || r.Seconds > int(maxTTL/time.Second) {
 		return api.Ticket{}, api.Invalid("seconds", "the lifetime of a %s ticket must be 1 to %d seconds", r.Kind, int(maxTTL/time.Second))

@@ -21,10 +21,10 @@ import (
 // apt downloads packages without installing them, as any user. It uses private package
 // lists if the system's are missing, stale or for another architecture.
 type apt struct {
-	work string // cache directory
-	arch string
-	say  func(format string, args ...any)
-	own  bool // use private package lists
+	work         string // cache directory
+	arch         string
+	logf         func(format string, args ...any)
+	privateLists bool // use private package lists
 	// archives returns the sources.list lines for the private lists. If it is nil, the
 	// system's sources are used.
 	archives func(ctx context.Context) ([]string, error)
@@ -42,27 +42,27 @@ func (a *apt) fetch(ctx context.Context, kernel string, names []string) (debs []
 		}
 	}
 	if a.arch != runtime.GOARCH || a.archives != nil {
-		if err := a.update(ctx); err != nil {
+		if err := a.updateLists(ctx); err != nil {
 			return nil, "", err
 		}
 	}
 	debs, kernelPackage, err = a.tryFetch(ctx, kernel, names)
-	if err == nil || a.own || ctx.Err() != nil {
+	if err == nil || a.privateLists || ctx.Err() != nil {
 		return debs, kernelPackage, err
 	}
-	a.say("cannot use the system's package lists (%v); downloading private lists", err)
-	if err := a.update(ctx); err != nil {
+	a.logf("cannot use the system's package lists (%v); downloading private lists", err)
+	if err := a.updateLists(ctx); err != nil {
 		return nil, "", err
 	}
 	return a.tryFetch(ctx, kernel, names)
 }
 
 func (a *apt) tryFetch(ctx context.Context, meta string, names []string) ([]deb, string, error) {
-	kernel, err := a.kernel(ctx, meta)
+	kernel, err := a.resolveKernel(ctx, meta)
 	if err != nil {
 		return nil, "", err
 	}
-	all, err := a.closure(ctx, names)
+	all, err := a.withLibraries(ctx, names)
 	if err != nil {
 		return nil, "", err
 	}
@@ -71,8 +71,8 @@ func (a *apt) tryFetch(ctx context.Context, meta string, names []string) ([]deb,
 }
 
 // resolveKernel returns the package that a kernel metapackage currently depends on.
-func (a *apt) kernel(ctx context.Context, meta string) (string, error) {
-	deps, err := a.depends(ctx, meta)
+func (a *apt) resolveKernel(ctx context.Context, meta string) (string, error) {
+	deps, err := a.dependencies(ctx, meta)
 	if err != nil {
 		return "", err
 	}
@@ -86,10 +86,10 @@ func (a *apt) kernel(ctx context.Context, meta string) (string, error) {
 
 // withLibraries returns the packages and their transitive library dependencies. An
 // initrd needs no other dependencies.
-func (a *apt) closure(ctx context.Context, names []string) ([]string, error) {
+func (a *apt) withLibraries(ctx context.Context, names []string) ([]string, error) {
 	all, next := slices.Clone(names), names
 	for len(next) > 0 {
-		deps, err := a.depends(ctx, next...)
+		deps, err := a.dependencies(ctx, next...)
 		if err != nil {
 			return nil, err
 		}
@@ -107,7 +107,7 @@ func (a *apt) closure(ctx context.Context, names []string) ([]string, error) {
 
 // dependencies returns the direct dependencies of the packages, taking the first of any
 // alternatives.
-func (a *apt) depends(ctx context.Context, names ...string) ([]string, error) {
+func (a *apt) dependencies(ctx context.Context, names ...string) ([]string, error) {
 	out, err := a.run(ctx, "", "apt-cache", append([]string{"show", "--no-all-versions"}, names...)...)
 	if err != nil {
 		return nil, fmt.Errorf("package %s: %w", strings.Join(names, " "), err)
@@ -163,7 +163,7 @@ func (a *apt) download(ctx context.Context, names []string) ([]deb, error) {
 	if len(want) == 0 {
 		return debs, nil
 	}
-	a.say("downloading %d packages: %s", len(want), strings.Join(want, " "))
+	a.logf("downloading %d packages: %s", len(want), strings.Join(want, " "))
 	if _, err := a.run(ctx, dir, "apt-get", append([]string{"download"}, want...)...); err != nil {
 		return nil, err
 	}
@@ -220,7 +220,7 @@ func (a *apt) unpack(ctx context.Context, debs []deb) (string, error) {
 	if _, err := os.Stat(root); err == nil {
 		return root, nil
 	}
-	a.say("unpacking %d packages", len(debs))
+	a.logf("unpacking %d packages", len(debs))
 	tmp, err := os.MkdirTemp(a.work, "unpacking-")
 	if err != nil {
 		return "", err
@@ -241,8 +241,8 @@ func (a *apt) unpack(ctx context.Context, debs []deb) (string, error) {
 }
 
 // updateLists downloads private package lists and switches to them.
-func (a *apt) update(ctx context.Context) error {
-	a.own = true
+func (a *apt) updateLists(ctx context.Context) error {
+	a.privateLists = true
 	for _, d := range []string{"apt/state/lists/partial", "apt/cache/archives/partial"} {
 		if err := os.MkdirAll(filepath.Join(a.work, d), 0o755); err != nil {
 			return err
@@ -268,7 +268,7 @@ func (a *apt) update(ctx context.Context) error {
 
 // installSet returns the package files that installing names on an empty system would
 // download, one per line.
-func (a *apt) versions(ctx context.Context, names []string) (string, error) {
+func (a *apt) installSet(ctx context.Context, names []string) (string, error) {
 	nothing := filepath.Join(a.work, "nothing")
 	if err := os.WriteFile(nothing, nil, 0o644); err != nil {
 		return "", err
@@ -291,13 +291,13 @@ func (a *apt) versions(ctx context.Context, names []string) (string, error) {
 // aptSources returns sources.list lines for this system's release, from o.Mirror if
 // set. They include the main component and, for OpenZFS, contrib, which few systems
 // enable.
-func (o Options) sources(ctx context.Context) ([]string, error) {
+func (o Options) aptSources(ctx context.Context) ([]string, error) {
 	components := "main"
 	if o.ZFS == "openzfs" {
 		components = "main contrib"
 	}
 	if o.Mirror != "" {
-		suite, err := codename()
+		suite, err := releaseCodename()
 		return []string{"deb " + o.Mirror + " " + suite + " " + components}, err
 	}
 	lines, err := systemArchives(ctx, "deb $(REPO_URI) $(RELEASE) "+components, "Created-By: Packages", "Component: main", "Origin: Debian")
@@ -308,7 +308,7 @@ func (o Options) sources(ctx context.Context) ([]string, error) {
 }
 
 // releaseCodename returns this system's release codename from os-release(5).
-func codename() (string, error) {
+func releaseCodename() (string, error) {
 	b, err := os.ReadFile("/etc/os-release")
 	if err != nil {
 		return "", err
@@ -339,28 +339,28 @@ func systemArchives(ctx context.Context, format string, which ...string) ([]stri
 // tool's error message.
 func (a *apt) run(ctx context.Context, dir, tool string, args ...string) (string, error) {
 	if strings.HasPrefix(tool, "apt-") {
-		args = append(a.options(), args...)
+		args = append(a.commonArgs(), args...)
 	}
 	c := exec.CommandContext(ctx, tool, args...)
 	c.Dir = dir
 	c.Env = append(os.Environ(), "LC_ALL=C", "DEBIAN_FRONTEND=noninteractive")
-	var out, complaints bytes.Buffer
-	c.Stdout, c.Stderr = &out, &complaints
+	var out, stderr bytes.Buffer
+	c.Stdout, c.Stderr = &out, &stderr
 	if err := c.Run(); err != nil {
 		if ctx.Err() != nil {
 			return "", ctx.Err()
 		}
-		return "", fmt.Errorf("%s: %s (%w)", tool, firstComplaint(complaints.String()), err)
+		return "", fmt.Errorf("%s: %s (%w)", tool, firstError(stderr.String()), err)
 	}
 	return out.String(), nil
 }
 
-func (a *apt) options() []string {
+func (a *apt) commonArgs() []string {
 	o := []string{"-q", "-o", "APT::Sandbox::User=root", "-o", "Acquire::Retries=3",
 		// Use a private package cache, because only root can write the system's.
 		"-o", "Dir::Cache::pkgcache=" + filepath.Join(a.work, a.arch+"-pkgcache.bin"),
 		"-o", "Dir::Cache::srcpkgcache=" + filepath.Join(a.work, a.arch+"-srcpkgcache.bin")}
-	if a.own {
+	if a.privateLists {
 		o = append(o, "-o", "APT::Architecture="+a.arch, "-o", "APT::Architectures="+a.arch,
 			"-o", "Dir::State="+filepath.Join(a.work, "apt/state"),
 			"-o", "Dir::State::status="+filepath.Join(a.work, "apt/status"),
@@ -372,7 +372,7 @@ func (a *apt) options() []string {
 	return o
 }
 
-func firstComplaint(s string) string {
+func firstError(s string) string {
 	for line := range strings.Lines(s) {
 		if l := strings.TrimSpace(line); strings.HasPrefix(l, "E: ") || strings.HasPrefix(l, "dpkg") {
 			return strings.TrimPrefix(l, "E: ")

@@ -77,7 +77,7 @@ func (b *Blobs) Touch(digest string, at time.Time) (bool, error) {
 }
 
 // LastUsed returns the time when a blob was last stored or touched.
-func (b *Blobs) Wanted(digest string) (time.Time, error) {
+func (b *Blobs) LastUsed(digest string) (time.Time, error) {
 	p, err := b.Path(digest)
 	if err != nil {
 		return time.Time{}, err
@@ -129,7 +129,7 @@ func (b *Blobs) Put(digest string, size int64, r io.Reader) (err error) {
 		return fmt.Errorf("storing blob %s: %w", digest, err)
 	}
 	if size >= 0 && n != size {
-		return api.Invalid("size", "blob %s: got %s, expected %d bytes", digest, amount(n, size), size)
+		return api.Invalid("size", "blob %s: got %s, expected %d bytes", digest, describeSize(n, size), size)
 	}
 	if got := "sha256:" + hex.EncodeToString(sum.Sum(nil)); got != digest {
 		return api.Invalid("digest", "the content has digest %s, want %s", got, digest)
@@ -149,7 +149,7 @@ func (b *Blobs) Put(digest string, size int64, r io.Reader) (err error) {
 	return atomicfile.SyncDir(b.dir)
 }
 
-func amount(n, size int64) string {
+func describeSize(n, size int64) string {
 	if n > size {
 		return "more"
 	}

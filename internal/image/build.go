@@ -58,27 +58,27 @@ type Options struct {
 // and the first serial port (the last one becomes /dev/console), and a reboot after a
 // kernel panic.
 func defaultArgs(arch string) []string {
-	return []string{"console=tty0", "console=" + machines[arch].serial + ",115200n8", "panic=10", "quiet", "random.trust_cpu=on"}
+	return []string{"console=tty0", "console=" + archInfo[arch].serial + ",115200n8", "panic=10", "quiet", "random.trust_cpu=on"}
 }
 
 // Build creates an image directory and returns its path. It needs apt, a network or a
 // populated cache, and mmdebstrap unless o.InitrdOnly is set.
 func Build(ctx context.Context, o Options) (string, error) {
-	if err := o.complete(); err != nil {
+	if err := o.validateAndDefault(); err != nil {
 		return "", err
 	}
-	say := func(format string, args ...any) { fmt.Fprintf(o.Progress, format+"\n", args...) }
+	logf := func(format string, args ...any) { fmt.Fprintf(o.Progress, format+"\n", args...) }
 	if err := os.MkdirAll(o.Cache, 0o755); err != nil {
 		return "", err
 	}
-	unlock, err := lockCache(ctx, o.Cache, say)
+	unlock, err := lockCache(ctx, o.Cache, logf)
 	if err != nil {
 		return "", err
 	}
 	defer unlock()
-	var all []*ingredients
+	var all []*variantInputs
 	for _, arch := range o.Arches {
-		v, err := o.gather(ctx, arch, say)
+		v, err := o.fetchInputs(ctx, arch, logf)
 		if err != nil {
 			return "", err
 		}
@@ -93,11 +93,11 @@ func Build(ctx context.Context, o Options) (string, error) {
 	if o.Out == "" {
 		o.Out = o.Name
 	}
-	return o.Out, o.write(all, say)
+	return o.Out, o.writeImage(all, logf)
 }
 
 // variantInputs holds the inputs for building one variant.
-type ingredients struct {
+type variantInputs struct {
 	Options // with the variant's architecture and pool tools
 	host    string
 	debs    []deb
@@ -107,42 +107,42 @@ type ingredients struct {
 }
 
 // fetchInputs downloads or builds the inputs of one variant.
-func (o Options) gather(ctx context.Context, arch string, say func(string, ...any)) (*ingredients, error) {
+func (o Options) fetchInputs(ctx context.Context, arch string, logf func(string, ...any)) (*variantInputs, error) {
 	o.arch = arch
-	setDefault(&o.ZFS, machines[arch].zfs)
-	v := &ingredients{Options: o}
+	setDefault(&o.ZFS, archInfo[arch].zfs)
+	v := &variantInputs{Options: o}
 	var err error
-	if v.host, err = findHost(ctx, o, say); err != nil {
+	if v.host, err = findHost(ctx, o, logf); err != nil {
 		return nil, err
 	}
 	if err := checkStatic(v.host, arch); err != nil {
 		return nil, err
 	}
 	packages := append([]string{"busybox-static", "btrfs-progs"}, zfsPackages[o.ZFS]...)
-	a := &apt{work: o.Cache, arch: arch, say: say}
+	a := &apt{work: o.Cache, arch: arch, logf: logf}
 	if o.Mirror != "" || o.ZFS == "openzfs" {
-		a.archives = o.sources
+		a.archives = o.aptSources
 	}
 	var kernel string
-	if v.debs, kernel, err = a.fetch(ctx, flavours[o.Kernel].meta+arch, packages); err != nil {
+	if v.debs, kernel, err = a.fetch(ctx, kernelFlavors[o.Kernel].meta+arch, packages); err != nil {
 		return nil, err
 	}
 	v.version = strings.TrimPrefix(kernel, "linux-image-")
 	if v.root, err = a.unpack(ctx, v.debs); err == nil && !o.InitrdOnly {
-		v.rootfs, err = v.makeRoot(ctx, a, say)
+		v.rootfs, err = v.makeRoot(ctx, a, logf)
 	}
 	return v, err
 }
 
 // lockCache locks a cache directory, so that only one build at a time uses it.
-func lockCache(ctx context.Context, dir string, say func(string, ...any)) (unlock func(), err error) {
+func lockCache(ctx context.Context, dir string, logf func(string, ...any)) (unlock func(), err error) {
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
 		return nil, err
 	}
 	l, err := flock.Take(f)
 	if errors.Is(err, flock.ErrHeld) {
-		say("another build uses the package cache %s; waiting for it", dir)
+		logf("another build uses the package cache %s; waiting for it", dir)
 		if f, err = os.OpenFile(f.Name(), os.O_RDWR, 0); err == nil {
 			l, err = flock.Wait(ctx, f)
 		}
@@ -153,7 +153,7 @@ func lockCache(ctx context.Context, dir string, say func(string, ...any)) (unloc
 	return func() { l.Close() }, nil
 }
 
-func (o *Options) complete() error {
+func (o *Options) validateAndDefault() error {
 	if o.Progress == nil {
 		o.Progress = io.Discard
 	}
@@ -167,14 +167,14 @@ func (o *Options) complete() error {
 		return err
 	}
 	for n, arch := range o.Arches {
-		if _, ok := machines[arch]; !ok || slices.Contains(o.Arches[:n], arch) {
+		if _, ok := archInfo[arch]; !ok || slices.Contains(o.Arches[:n], arch) {
 			return fmt.Errorf("architecture %q is not one of %s, each at most once", arch, strings.Join(Arches, ", "))
 		}
-		if o.ZFS == "fuse" && machines[arch].zfs != "fuse" {
+		if o.ZFS == "fuse" && archInfo[arch].zfs != "fuse" {
 			return fmt.Errorf("zfs fuse: Debian has no zfs-fuse for %s; omit the option to use btrfs pools there", arch)
 		}
 	}
-	if _, ok := flavours[o.Kernel]; !ok {
+	if _, ok := kernelFlavors[o.Kernel]; !ok {
 		return fmt.Errorf("kernel %q is not one of cloud, generic", o.Kernel)
 	}
 	if _, ok := zfsPackages[o.ZFS]; !ok && o.ZFS != "" {
@@ -239,7 +239,7 @@ func setDefault(s *string, to string) {
 
 // packageSummary lists an image's main packages, omitting libraries to fit the
 // manifest's comment limit.
-func comment(all []*ingredients) string {
+func packageSummary(all []*variantInputs) string {
 	var parts []string
 	for _, v := range all {
 		for _, d := range v.debs {
@@ -252,7 +252,7 @@ func comment(all []*ingredients) string {
 	return strings.Join(parts, ", ")
 }
 
-func (o *Options) write(all []*ingredients, say func(string, ...any)) error {
+func (o *Options) writeImage(all []*variantInputs, logf func(string, ...any)) error {
 	if err := os.MkdirAll(o.Out, 0o755); err != nil {
 		return err
 	}
@@ -265,10 +265,10 @@ func (o *Options) write(all []*ingredients, say func(string, ...any)) error {
 	if err != nil {
 		return err
 	}
-	i := api.Image{Name: o.Name, Kind: api.LinuxImage, Comment: comment(all)}
+	i := api.Image{Name: o.Name, Kind: api.LinuxImage, Comment: packageSummary(all)}
 	for _, v := range all {
 		v.Name = o.Name
-		made, err := v.write(blobs, filepath.Join(o.Out, blobsName, partial+"initrd"), say)
+		made, err := v.write(blobs, filepath.Join(o.Out, blobsName, partial+"initrd"), logf)
 		if err != nil {
 			return err
 		}
@@ -283,19 +283,19 @@ func (o *Options) write(all []*ingredients, say func(string, ...any)) error {
 	}); err != nil {
 		return err
 	}
-	say("image %s %s in %s", i.Name, i.Digest, o.Out)
+	logf("image %s %s in %s", i.Name, i.Digest, o.Out)
 	return nil
 }
 
 // write stores a variant's files in blobs. tmp is a temporary path for the initrd.
-func (g *ingredients) write(blobs *Blobs, tmp string, say func(string, ...any)) (api.ImageVariant, error) {
+func (g *variantInputs) write(blobs *Blobs, tmp string, logf func(string, ...any)) (api.ImageVariant, error) {
 	v := api.ImageVariant{Arch: g.arch, Args: append(defaultArgs(g.arch), g.Args...)}
-	t, err := initrd(g.Options, g.root, g.version, g.host, say)
+	t, err := buildInitrd(g.Options, g.root, g.version, g.host, logf)
 	if err != nil {
 		return v, err
 	}
 	defer os.Remove(tmp)
-	if err := t.pack(tmp, g.Compress); err != nil {
+	if err := t.writeCompressed(tmp, g.Compress); err != nil {
 		return v, err
 	}
 	parts := []struct{ role, from string }{{"kernel", filepath.Join(g.root, "boot/vmlinuz-"+g.version)}, {"initrd", tmp}}
@@ -304,18 +304,18 @@ func (g *ingredients) write(blobs *Blobs, tmp string, say func(string, ...any)) 
 		parts = append(parts, struct{ role, from string }{"rootfs", g.rootfs})
 	}
 	for _, f := range parts {
-		file, err := keep(blobs, f.role, f.from)
+		file, err := storeFile(blobs, f.role, f.from)
 		if err != nil {
 			return v, err
 		}
-		say("%s %-7s %9d bytes  %s", g.arch, f.role, file.Size, file.Digest)
+		logf("%s %-7s %9d bytes  %s", g.arch, f.role, file.Size, file.Digest)
 		v.Files = append(v.Files, file)
 	}
 	return v, nil
 }
 
 // writeCompressed writes the tree as a compressed cpio archive.
-func (t tree) pack(file, compress string) error {
+func (t tree) writeCompressed(file, compress string) error {
 	f, err := os.Create(file)
 	if err != nil {
 		return err
@@ -341,7 +341,7 @@ func (t tree) pack(file, compress string) error {
 	return f.Close()
 }
 
-func keep(blobs *Blobs, role, from string) (api.ImageFile, error) {
+func storeFile(blobs *Blobs, role, from string) (api.ImageFile, error) {
 	f, err := os.Open(from)
 	if err != nil {
 		return api.ImageFile{}, fmt.Errorf("the image's %s: %w", role, err)

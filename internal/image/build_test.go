@@ -14,7 +14,7 @@ import (
 	"testing"
 )
 
-func TestCPIOIsWhatOthersRead(t *testing.T) {
+func TestCPIOIsReadableByGNUCpio(t *testing.T) {
 	if _, err := exec.LookPath("cpio"); err != nil {
 		t.Skip("needs GNU cpio (Debian package cpio)")
 	}
@@ -23,10 +23,10 @@ func TestCPIOIsWhatOthersRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	in := tree{}
-	in.text("etc/deep/er/file", "hello\n")
-	in.copy("bin/tool", src, 0o755)
-	in.link("bin/sh", "tool")
-	in.charDev("dev/null", 0o666, 1, 3)
+	in.addText("etc/deep/er/file", "hello\n")
+	in.addFile("bin/tool", src, 0o755)
+	in.addSymlink("bin/sh", "tool")
+	in.addCharDev("dev/null", 0o666, 1, 3)
 	var first, second bytes.Buffer
 	for _, b := range []*bytes.Buffer{&first, &second} {
 		if err := in.writeCPIO(b); err != nil {
@@ -63,10 +63,10 @@ func TestCPIOIsWhatOthersRead(t *testing.T) {
 	}
 }
 
-func TestCPIORefusesPathsThatLeadOut(t *testing.T) {
+func TestCPIORejectsUncleanPaths(t *testing.T) {
 	for _, n := range []string{"../x", "/x", "a//b", "a/../b"} {
 		in := tree{}
-		in.text(n, "")
+		in.addText(n, "")
 		if err := in.writeCPIO(&bytes.Buffer{}); err == nil {
 			t.Errorf("%q: accepted", n)
 		}
@@ -121,7 +121,7 @@ func TestModuleOrder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	files, absent, err := m.order([]string{"virtio_net", "btrfs", "virtio", "mlx5_core"})
+	files, absent, err := m.loadOrder([]string{"virtio_net", "btrfs", "virtio", "mlx5_core"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -135,14 +135,14 @@ func TestModuleOrder(t *testing.T) {
 	if !slices.Equal(absent, []string{"mlx5_core"}) {
 		t.Error(absent)
 	}
-	for name, says := range map[string]string{"orphan": "orphan needs gone", "a": "circle: a b a"} {
-		if _, _, err := m.order([]string{name}); err == nil || !strings.Contains(err.Error(), says) {
+	for name, want := range map[string]string{"orphan": "orphan needs gone", "a": "circle: a b a"} {
+		if _, _, err := m.loadOrder([]string{name}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
 
-func TestLibrariesOfAProgram(t *testing.T) {
+func TestAddProgramIncludesLibraries(t *testing.T) {
 	const prog = "bin/bash"
 	if f, err := elf.Open("/" + prog); err != nil || runtime.GOARCH != "amd64" {
 		t.Skip("needs a dynamic /bin/bash for amd64")
@@ -186,7 +186,7 @@ func TestParseURIs(t *testing.T) {
 
 // A builder that cannot get its packages says what apt said, and leaves nothing
 // that looks like an image.
-func TestBuildWithoutAPackage(t *testing.T) {
+func TestBuildReportsAptErrors(t *testing.T) {
 	bin := t.TempDir()
 	script := "#!/bin/sh\necho 'W: noise' >&2\necho 'E: Temporary failure resolving deb.example.org' >&2\nexit 100\n"
 	for _, n := range []string{"apt-get", "apt-cache", "dpkg-deb"} {
@@ -213,7 +213,7 @@ func TestBuildWithoutAPackage(t *testing.T) {
 	}
 }
 
-func TestOptionsAreChecked(t *testing.T) {
+func TestBuildValidatesOptions(t *testing.T) {
 	for want, o := range map[string]Options{
 		"architecture": {Arches: []string{"sparc"}},
 		"kernel":       {Kernel: "hurd"},

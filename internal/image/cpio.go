@@ -29,19 +29,19 @@ const (
 	modeCharDev = 0o020000
 )
 
-func (t tree) dir(names ...string) {
+func (t tree) addDirs(names ...string) {
 	for _, n := range names {
 		t[n] = entry{mode: modeDir | 0o755}
 	}
 }
-func (t tree) text(name, body string) { t[name] = entry{mode: modeFile | 0o644, body: []byte(body)} }
-func (t tree) link(name, target string) {
+func (t tree) addText(name, body string) { t[name] = entry{mode: modeFile | 0o644, body: []byte(body)} }
+func (t tree) addSymlink(name, target string) {
 	t[name] = entry{mode: modeLink | 0o777, body: []byte(target)}
 }
-func (t tree) copy(name, from string, mode uint32) {
+func (t tree) addFile(name, from string, mode uint32) {
 	t[name] = entry{mode: modeFile | mode, source: from}
 }
-func (t tree) charDev(name string, mode, major, minor uint32) {
+func (t tree) addCharDev(name string, mode, major, minor uint32) {
 	t[name] = entry{mode: modeCharDev | mode, major: major, minor: minor}
 }
 
@@ -56,12 +56,12 @@ func (t tree) writeCPIO(w io.Writer) error {
 	}
 	t.addParents()
 	c := &cpioWriter{w: w}
-	for _, n := range t.names() {
-		if err := c.add(n, t[n]); err != nil {
+	for _, n := range t.sortedNames() {
+		if err := c.writeEntry(n, t[n]); err != nil {
 			return fmt.Errorf("initrd: %s: %w", n, err)
 		}
 	}
-	return c.end()
+	return c.writeTrailer()
 }
 
 // addParents adds missing parent directories.
@@ -69,13 +69,13 @@ func (t tree) addParents() {
 	for n := range t {
 		for d := path.Dir(n); d != "."; d = path.Dir(d) {
 			if _, ok := t[d]; !ok {
-				t.dir(d)
+				t.addDirs(d)
 			}
 		}
 	}
 }
 
-func (t tree) names() []string { return slices.Sorted(maps.Keys(t)) }
+func (t tree) sortedNames() []string { return slices.Sorted(maps.Keys(t)) }
 
 type cpioWriter struct {
 	w   io.Writer
@@ -89,7 +89,7 @@ func (c *cpioWriter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func (c *cpioWriter) add(name string, e entry) error {
+func (c *cpioWriter) writeEntry(name string, e entry) error {
 	size := int64(len(e.body))
 	var src *os.File
 	if e.source != "" {
@@ -108,7 +108,7 @@ func (c *cpioWriter) add(name string, e entry) error {
 		return fmt.Errorf("%d bytes exceeds the file size limit of cpio", size)
 	}
 	c.ino++
-	if err := c.header(name, e, uint32(size)); err != nil {
+	if err := c.writeHeader(name, e, uint32(size)); err != nil {
 		return err
 	}
 	if src == nil {
@@ -121,7 +121,7 @@ func (c *cpioWriter) add(name string, e entry) error {
 	return c.pad(4)
 }
 
-func (c *cpioWriter) header(name string, e entry, size uint32) error {
+func (c *cpioWriter) writeHeader(name string, e entry, size uint32) error {
 	links := uint32(1)
 	if e.mode&0o170000 == modeDir {
 		links = 2
@@ -140,9 +140,9 @@ func (c *cpioWriter) pad(to int64) error {
 	return err
 }
 
-func (c *cpioWriter) end() error {
+func (c *cpioWriter) writeTrailer() error {
 	c.ino = 0
-	if err := c.header("TRAILER!!!", entry{}, 0); err != nil {
+	if err := c.writeHeader("TRAILER!!!", entry{}, 0); err != nil {
 		return err
 	}
 	return c.pad(512)

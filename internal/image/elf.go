@@ -12,7 +12,7 @@ import (
 // libraries by reading ELF headers and never executes anything.
 func (t tree) addProgram(root, from, name string, arch string) error {
 	src := filepath.Join(root, from)
-	t.copy(name, src, 0o755)
+	t.addFile(name, src, 0o755)
 	return t.addLibraries(root, src, arch)
 }
 
@@ -22,7 +22,7 @@ func (t tree) addLibraries(root, file, arch string) error {
 		return fmt.Errorf("%s: %w", file, err)
 	}
 	defer f.Close()
-	if want := machines[arch].elf; f.Machine != want {
+	if want := archInfo[arch].elf; f.Machine != want {
 		return fmt.Errorf("%s is for %v, the image is for %v", file, f.Machine, want)
 	}
 	needed, err := f.ImportedLibraries()
@@ -39,7 +39,7 @@ func (t tree) addLibraries(root, file, arch string) error {
 
 // addLibrary adds a library, by soname, to the dynamic loader's search path.
 func (t tree) addLibrary(root, lib, arch string) error {
-	m := machines[arch]
+	m := archInfo[arch]
 	name := filepath.Join("lib", m.triplet, lib)
 	if lib == filepath.Base(m.loader) {
 		name = m.loader
@@ -49,11 +49,11 @@ func (t tree) addLibrary(root, lib, arch string) error {
 	}
 	for _, d := range []string{"lib/" + m.triplet, "usr/lib/" + m.triplet, "lib", "usr/lib", filepath.Dir(m.loader)} {
 		p := filepath.Join(root, d, lib)
-		real, err := within(root, p)
+		real, err := resolveInRoot(root, p)
 		if err != nil {
 			continue
 		}
-		t.copy(name, real, 0o755)
+		t.addFile(name, real, 0o755)
 		return t.addLibraries(root, real, arch)
 	}
 	return fmt.Errorf("%s, which is in none of the packages", lib)
@@ -61,7 +61,7 @@ func (t tree) addLibrary(root, lib, arch string) error {
 
 // resolveInRoot follows symlinks as if root were "/", because a package's links may be
 // absolute.
-func within(root, p string) (string, error) {
+func resolveInRoot(root, p string) (string, error) {
 	for range 16 {
 		st, err := os.Lstat(p)
 		if err != nil {
@@ -84,7 +84,7 @@ func within(root, p string) (string, error) {
 }
 
 // archInfo holds the architecture-specific settings.
-var machines = map[string]struct {
+var archInfo = map[string]struct {
 	elf     elf.Machine
 	triplet string // Debian's library directory
 	loader  string // required path of the dynamic loader
@@ -103,7 +103,7 @@ func checkStatic(file, arch string) error {
 		return fmt.Errorf("%s: %w", file, err)
 	}
 	defer f.Close()
-	if want := machines[arch].elf; f.Machine != want {
+	if want := archInfo[arch].elf; f.Machine != want {
 		return fmt.Errorf("%s is for %v, the image is for %v", file, f.Machine, want)
 	}
 	if slices.ContainsFunc(f.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP }) {

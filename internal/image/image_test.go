@@ -16,7 +16,7 @@ import (
 	"muster.internal/api"
 )
 
-func sample() api.Image {
+func sampleImage() api.Image {
 	return api.Image{Name: "linux-1", Kind: api.LinuxImage, Comment: "a<b & c", Variants: []api.ImageVariant{
 		{Arch: "arm64", Files: []api.ImageFile{
 			{Role: "kernel", Digest: DigestOf([]byte("k2")), Size: 2}, {Role: "initrd", Digest: DigestOf([]byte("i")), Size: 1}}},
@@ -26,13 +26,13 @@ func sample() api.Image {
 }
 
 // The spelling is what digests of years to come depend on.
-func TestCanonicalSpelling(t *testing.T) {
+func TestCanonicalEncoding(t *testing.T) {
 	want := `{"name":"linux-1","kind":"linux","variants":[` +
 		`{"arch":"amd64","files":[{"role":"initrd","digest":"sha256:de7d1b721a1e0632b7cf04edf5032c8ecffa9f9a08492152b926f1a5a7e765d7","size":1},` +
 		`{"role":"kernel","digest":"sha256:8254c329a92850f6d539dd376f4816ee2764517da5e0235514af433164480d7a","size":1}],"args":["console=ttyS0"]},` +
 		`{"arch":"arm64","files":[{"role":"initrd","digest":"sha256:de7d1b721a1e0632b7cf04edf5032c8ecffa9f9a08492152b926f1a5a7e765d7","size":1},` +
 		`{"role":"kernel","digest":"sha256:015f7e6bc5aeaf483724089e9252cc13b50951a6b69412522765cff4d780306e","size":2}]}],"comment":"a<b & c"}`
-	i := sample()
+	i := sampleImage()
 	got := string(Canonical(i))
 	if got != want {
 		t.Errorf("canonical JSON changed:\n%s", got)
@@ -73,7 +73,7 @@ func TestVerifyNamesTheField(t *testing.T) {
 			i.Variants[0].Files[0].Digest = "sha256:" + strings.Repeat("A", 64)
 		},
 	} {
-		i := sample()
+		i := sampleImage()
 		spoil(&i)
 		var p *api.Problem
 		if err := Verify(i); !errors.As(err, &p) || len(p.Errors) != 1 || p.Errors[0].Field != field {
@@ -148,7 +148,7 @@ func TestBlobs(t *testing.T) {
 	}
 }
 
-func TestOpenBlobsSweepsWhatAKilledPutLeft(t *testing.T) {
+func TestOpenBlobsRemovesPartialFiles(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, partial+"1"), []byte("half"), 0o600); err != nil {
 		t.Fatal(err)
@@ -160,7 +160,7 @@ func TestOpenBlobsSweepsWhatAKilledPutLeft(t *testing.T) {
 	if left, _ := os.ReadDir(dir); len(left) != 0 {
 		t.Error("left:", left)
 	}
-	i := sample()
+	i := sampleImage()
 	if got := b.Missing(i); len(got) != 3 {
 		t.Error("missing:", got)
 	}
@@ -180,7 +180,7 @@ func TestImageDirectory(t *testing.T) {
 	if _, _, err := ReadDir(dir); err == nil {
 		t.Error("no manifest, no error")
 	}
-	made, err := writeDir(dir, sample())
+	made, err := writeDir(dir, sampleImage())
 	if err != nil {
 		t.Fatal(err)
 	}

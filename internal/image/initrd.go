@@ -11,7 +11,7 @@ import (
 
 // kernelFlavors maps each kernel flavor to its package and the drivers to include.
 // Drivers that are built in or unavailable are skipped.
-var flavours = map[string]struct {
+var kernelFlavors = map[string]struct {
 	meta    string // metapackage without the architecture
 	drivers []string
 }{
@@ -56,29 +56,29 @@ var applets = strings.Fields(`sh ash awk basename blkid cat chmod chown clear cm
 
 // buildInitrd assembles the initrd: muster-host as init, a shell, the pool tools with
 // their libraries, and the kernel modules in load order.
-func initrd(o Options, root, version, host string, say func(string, ...any)) (tree, error) {
+func buildInitrd(o Options, root, version, host string, logf func(string, ...any)) (tree, error) {
 	t := tree{}
-	t.dir("bin", "sbin", "dev", "etc", "proc", "sys", "run", "tmp", "mnt", "root", "usr", "var/lib/muster-host",
+	t.addDirs("bin", "sbin", "dev", "etc", "proc", "sys", "run", "tmp", "mnt", "root", "usr", "var/lib/muster-host",
 		"var/lock/zfs", "var/run/zfs", "var/log")
-	t.link("usr/bin", "../bin")
-	t.link("usr/sbin", "../sbin")
-	t.link("usr/lib", "../lib")
-	t.charDev("dev/console", 0o600, 5, 1)
-	t.charDev("dev/null", 0o666, 1, 3)
-	t.text("etc/passwd", "root:x:0:0:root:/root:/bin/sh\n")
-	t.text("etc/group", "root:x:0:\ndisk:x:6:\n")
-	t.text("etc/hosts", "127.0.0.1 localhost\n::1 localhost\n")
-	t.text("etc/os-release", fmt.Sprintf("NAME=muster\nID=muster\nPRETTY_NAME=\"muster platform image\"\nIMAGE_ID=%s\nVERSION_ID=%s\n", o.Name, version))
-	t.link("etc/mtab", "../proc/mounts")
-	t.copy("bin/muster-host", host, 0o755)
-	t.link("init", "bin/muster-host")
-	t.copy("bin/busybox", filepath.Join(root, "bin/busybox"), 0o755)
+	t.addSymlink("usr/bin", "../bin")
+	t.addSymlink("usr/sbin", "../sbin")
+	t.addSymlink("usr/lib", "../lib")
+	t.addCharDev("dev/console", 0o600, 5, 1)
+	t.addCharDev("dev/null", 0o666, 1, 3)
+	t.addText("etc/passwd", "root:x:0:0:root:/root:/bin/sh\n")
+	t.addText("etc/group", "root:x:0:\ndisk:x:6:\n")
+	t.addText("etc/hosts", "127.0.0.1 localhost\n::1 localhost\n")
+	t.addText("etc/os-release", fmt.Sprintf("NAME=muster\nID=muster\nPRETTY_NAME=\"muster platform image\"\nIMAGE_ID=%s\nVERSION_ID=%s\n", o.Name, version))
+	t.addSymlink("etc/mtab", "../proc/mounts")
+	t.addFile("bin/muster-host", host, 0o755)
+	t.addSymlink("init", "bin/muster-host")
+	t.addFile("bin/busybox", filepath.Join(root, "bin/busybox"), 0o755)
 	for _, a := range applets {
-		t.link("bin/"+a, "busybox")
+		t.addSymlink("bin/"+a, "busybox")
 	}
 	for _, set := range []string{"", o.ZFS} {
 		for _, p := range programs[set] {
-			from, err := oneOf(root, p, "usr/"+p)
+			from, err := firstExisting(root, p, "usr/"+p)
 			if err != nil {
 				return nil, err
 			}
@@ -97,10 +97,10 @@ func initrd(o Options, root, version, host string, say func(string, ...any)) (tr
 			return nil, err
 		}
 	}
-	return t, t.addModules(o, root, version, say)
+	return t, t.addModules(o, root, version, logf)
 }
 
-func oneOf(root string, names ...string) (string, error) {
+func firstExisting(root string, names ...string) (string, error) {
 	for _, n := range names {
 		if _, err := os.Stat(filepath.Join(root, n)); err == nil {
 			return n, nil
@@ -109,18 +109,18 @@ func oneOf(root string, names ...string) (string, error) {
 	return "", fmt.Errorf("none of the packages has %s", names[0])
 }
 
-func (t tree) addModules(o Options, root, version string, say func(string, ...any)) error {
+func (t tree) addModules(o Options, root, version string, logf func(string, ...any)) error {
 	dir := "lib/modules/" + version
 	m, err := readModules(filepath.Join(root, dir))
 	if err != nil {
 		return err
 	}
-	files, absent, err := m.order(append(append([]string{}, flavours[o.Kernel].drivers...), fileSystems...))
+	files, absent, err := m.loadOrder(append(append([]string{}, kernelFlavors[o.Kernel].drivers...), fileSystems...))
 	if err != nil {
 		return err
 	}
 	if len(absent) > 0 {
-		say("drivers not available in this kernel: %s", strings.Join(absent, ", "))
+		logf("drivers not available in this kernel: %s", strings.Join(absent, ", "))
 	}
 	var list strings.Builder
 	for _, f := range files {
@@ -128,7 +128,7 @@ func (t tree) addModules(o Options, root, version string, say func(string, ...an
 		if err != nil {
 			return err
 		}
-		t.copy(rel, f, 0o644)
+		t.addFile(rel, f, 0o644)
 		fmt.Fprintln(&list, "/"+rel)
 	}
 	if o.ZFS == "openzfs" {
@@ -140,30 +140,30 @@ func (t tree) addModules(o Options, root, version string, say func(string, ...an
 				return fmt.Errorf("%s is built for kernel %q, but the image uses %s", from, v, version)
 			}
 			rel := dir + "/extra/" + n + ".ko"
-			t.copy(rel, from, 0o644)
+			t.addFile(rel, from, 0o644)
 			fmt.Fprintln(&list, "/"+rel)
 		}
 	}
-	t.text(strings.TrimPrefix(ModulesFile, "/"), list.String())
-	say("%d kernel modules for %s", strings.Count(list.String(), "\n"), version)
+	t.addText(strings.TrimPrefix(ModulesFile, "/"), list.String())
+	logf("%d kernel modules for %s", strings.Count(list.String(), "\n"), version)
 	return nil
 }
 
 // addUdev adds udev, which OpenZFS waits for after labeling a disk.
 func (t tree) addUdev(root, arch string) error {
-	t.link("lib/systemd/systemd-udevd", "../../bin/udevadm")
+	t.addSymlink("lib/systemd/systemd-udevd", "../../bin/udevadm")
 	for _, r := range []string{"50-udev-default.rules", "60-block.rules", "60-persistent-storage.rules", "64-btrfs.rules", "80-drivers.rules"} {
-		from, err := oneOf(root, "lib/udev/rules.d/"+r, "usr/lib/udev/rules.d/"+r)
+		from, err := firstExisting(root, "lib/udev/rules.d/"+r, "usr/lib/udev/rules.d/"+r)
 		if err != nil {
 			return err
 		}
-		t.copy("lib/udev/rules.d/"+r, filepath.Join(root, from), 0o644)
+		t.addFile("lib/udev/rules.d/"+r, filepath.Join(root, from), 0o644)
 	}
 	return nil
 }
 
 // findHost locates or compiles the muster-host binary for an image.
-func findHost(ctx context.Context, o Options, say func(string, ...any)) (string, error) {
+func findHost(ctx context.Context, o Options, logf func(string, ...any)) (string, error) {
 	// In a multi-architecture build, o.Host matches only one architecture.
 	if o.Host != "" && (len(o.Arches) < 2 || checkStatic(o.Host, o.arch) == nil) {
 		return o.Host, nil
@@ -182,12 +182,12 @@ func findHost(ctx context.Context, o Options, say func(string, ...any)) (string,
 		return "", fmt.Errorf("no static muster-host for %s next to %s, and the working directory is not in muster's source tree: specify the binary", o.arch, self)
 	}
 	out := filepath.Join(o.Cache, "muster-host-"+o.arch)
-	say("building muster-host for %s", o.arch)
+	logf("building muster-host for %s", o.arch)
 	c := exec.CommandContext(ctx, "go", "build", "-trimpath", "-ldflags=-s -w", "-o", out, "./cmd/muster-host")
 	c.Dir = top
 	c.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+o.arch)
 	if msg, err := c.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("building muster-host: %w: %s", err, firstComplaint(string(msg)))
+		return "", fmt.Errorf("building muster-host: %w: %s", err, firstError(string(msg)))
 	}
 	return out, nil
 }

@@ -44,7 +44,7 @@ func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 	if o.Progress == nil {
 		o.Progress = io.Discard
 	}
-	say := func(format string, args ...any) { fmt.Fprintf(o.Progress, format+"\n", args...) }
+	logf := func(format string, args ...any) { fmt.Fprintf(o.Progress, format+"\n", args...) }
 	cache, err := cacheDir(o.Cache)
 	if err != nil {
 		return nil, err
@@ -53,13 +53,13 @@ func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 	if err := os.MkdirAll(cache, 0o755); err != nil {
 		return nil, err
 	}
-	unlock, err := lockCache(ctx, cache, say)
+	unlock, err := lockCache(ctx, cache, logf)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	a := &apt{work: cache, arch: runtime.GOARCH, archives: newerDebian, say: say}
-	d, err := a.loaders(ctx)
+	a := &apt{work: cache, arch: runtime.GOARCH, archives: newerDebian, logf: logf}
+	d, err := a.fetchIPXE(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -69,18 +69,18 @@ func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 	}
 	names, err := copyLoaders(filepath.Join(root, "usr/lib/ipxe"), o.Dir)
 	if err == nil {
-		say("ipxe %s: %s are in %s", d.version, strings.Join(names, ", "), o.Dir)
+		logf("ipxe %s: %s are in %s", d.version, strings.Join(names, ", "), o.Dir)
 	}
 	return names, err
 }
 
 // fetchIPXE returns the verified ipxe package, downloading it if it is not cached.
-func (a *apt) loaders(ctx context.Context) (deb, error) {
+func (a *apt) fetchIPXE(ctx context.Context) (deb, error) {
 	kept := deb{"ipxe", loadersVersion, filepath.Join(a.work, "debs", "ipxe_"+loadersVersion+"_all.deb"), loadersSum}
 	if fileSum(kept.file) == loadersSum {
 		return kept, nil
 	}
-	if err := a.update(ctx); err != nil {
+	if err := a.updateLists(ctx); err != nil {
 		return deb{}, err
 	}
 	debs, err := a.download(ctx, []string{"ipxe=" + loadersVersion})
@@ -90,7 +90,7 @@ func (a *apt) loaders(ctx context.Context) (deb, error) {
 		}
 		return debs[0], nil
 	}
-	a.say("this mirror no longer has ipxe %s (%v); using the current version from %s", loadersVersion, err, loadersRelease)
+	a.logf("this mirror no longer has ipxe %s (%v); using the current version from %s", loadersVersion, err, loadersRelease)
 	if debs, err = a.download(ctx, []string{"ipxe"}); err != nil {
 		return deb{}, err
 	}

@@ -62,7 +62,7 @@ func readModules(dir string) (*modules, error) {
 
 // loadOrder returns the files of the wanted modules and their dependencies,
 // dependencies first. absent lists the wanted modules that the kernel lacks.
-func (m *modules) order(wanted []string) (files, absent []string, err error) {
+func (m *modules) loadOrder(wanted []string) (files, absent []string, err error) {
 	done := map[string]bool{}
 	var visit func(name string, chain []string) error
 	visit = func(name string, chain []string) error {
@@ -86,7 +86,7 @@ func (m *modules) order(wanted []string) (files, absent []string, err error) {
 		if err != nil {
 			return err
 		}
-		for _, d := range m.needs(info) {
+		for _, d := range m.dependencies(info) {
 			if err := visit(d, append(chain, name)); err != nil {
 				return err
 			}
@@ -104,7 +104,7 @@ func (m *modules) order(wanted []string) (files, absent []string, err error) {
 
 // dependencies returns a module's hard dependencies and its available "pre" soft
 // dependencies. The latter are included because no modprobe runs to load them.
-func (m *modules) needs(info map[string][]string) []string {
+func (m *modules) dependencies(info map[string][]string) []string {
 	var ds []string
 	for _, d := range info["softdep"] {
 		pre := false

@@ -34,12 +34,12 @@ var rootZFS = map[string][]string{"fuse": {"zfs-fuse"}, "openzfs": {"zfsutils-li
 
 // excludedPaths lists package files that a server does not need. They are also excluded
 // from packages installed later.
-var unread = []string{"/usr/share/man/*", "/usr/share/info/*", "/usr/share/doc/*", "/usr/share/locale/*/LC_MESSAGES/*"}
+var excludedPaths = []string{"/usr/share/man/*", "/usr/share/info/*", "/usr/share/doc/*", "/usr/share/locale/*/LC_MESSAGES/*"}
 
 // makeRoot builds a variant's root file system as a zstd-compressed tar archive in the
 // cache, and returns its path. mmdebstrap builds the Debian base, which is cached;
 // muster's files are appended to it.
-func (g *ingredients) makeRoot(ctx context.Context, a *apt, say func(string, ...any)) (string, error) {
+func (g *variantInputs) makeRoot(ctx context.Context, a *apt, logf func(string, ...any)) (string, error) {
 	kernel, err := os.Stat(filepath.Join(g.root, "boot/vmlinuz-"+g.version))
 	if err != nil {
 		return "", err
@@ -52,36 +52,36 @@ func (g *ingredients) makeRoot(ctx context.Context, a *apt, say func(string, ...
 		}
 		epoch = time.Unix(seconds, 0)
 	}
-	args, packages, err := g.bootstrap(ctx)
+	args, packages, err := g.bootstrapArgs(ctx)
 	if err != nil {
 		return "", err
 	}
-	versions, err := a.versions(ctx, packages)
+	versions, err := a.installSet(ctx, packages)
 	if err != nil {
 		return "", err
 	}
-	id := sha256.Sum256([]byte(strings.Join(slices.Concat(args, emptied, unsettled, []string{versions, epoch.UTC().String()}), "\n")))
+	id := sha256.Sum256([]byte(strings.Join(slices.Concat(args, mountPoints, unreproducible, []string{versions, epoch.UTC().String()}), "\n")))
 	base := filepath.Join(g.Cache, "base-"+hex.EncodeToString(id[:])[:16]+".tar.zst")
 	if _, err := os.Stat(base); err != nil {
-		say("building a root file system for %s from %d packages", g.arch, strings.Count(versions, "\n"))
-		if err := debootstrap(ctx, args, epoch, base); err != nil {
+		logf("building a root file system for %s from %d packages", g.arch, strings.Count(versions, "\n"))
+		if err := runMmdebstrap(ctx, args, epoch, base); err != nil {
 			return "", err
 		}
 	}
 	out := filepath.Join(g.Cache, partial+"root-"+g.arch)
-	return out, finish(out, base, g.host, epoch)
+	return out, assembleRoot(out, base, g.host, epoch)
 }
 
 // bootstrapArgs returns the arguments for mmdebstrap and the packages to install.
-func (g *ingredients) bootstrap(ctx context.Context) (args, packages []string, err error) {
+func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []string, err error) {
 	packages = slices.Concat(rootPackages, rootZFS[g.ZFS], g.RootPackages)
-	sources, err := g.sources(ctx)
+	sources, err := g.aptSources(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
 	modules := filepath.Join(g.root, "lib/modules", g.version)
 	args = []string{"--quiet", "--variant=minbase", "--format=tar", "--architectures=" + g.arch, "--include=" + strings.Join(packages, ",")}
-	for _, p := range unread {
+	for _, p := range excludedPaths {
 		args = append(args, "--dpkgopt=path-exclude="+p)
 	}
 	args = append(args, "--dpkgopt=path-include=/usr/share/doc/*/copyright",
@@ -95,17 +95,17 @@ func (g *ingredients) bootstrap(ctx context.Context) (args, packages []string, e
 	} {
 		args = append(args, "--customize-hook="+hook)
 	}
-	suite, err := codename()
+	suite, err := releaseCodename()
 	return append(append(args, suite, "-"), sources...), packages, err
 }
 
 // runMmdebstrap runs mmdebstrap and writes the reproducible part of its output to the
 // file to. The file is created atomically.
-func debootstrap(ctx context.Context, args []string, epoch time.Time, to string) error {
+func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, to string) error {
 	c := exec.CommandContext(ctx, "mmdebstrap", args...)
 	c.Env = append(os.Environ(), "LC_ALL=C", "SOURCE_DATE_EPOCH="+strconv.FormatInt(epoch.Unix(), 10))
-	var complaints bytes.Buffer
-	c.Stderr = &complaints
+	var stderr bytes.Buffer
+	c.Stderr = &stderr
 	out, err := c.StdoutPipe()
 	if err != nil {
 		return err
@@ -115,13 +115,13 @@ func debootstrap(ctx context.Context, args []string, epoch time.Time, to string)
 	}
 	tmp := to + ".part"
 	defer os.Remove(tmp)
-	err = writeTar(tmp, false, func(w *tar.Writer) error { return settle(w, out) })
+	err = writeTar(tmp, false, func(w *tar.Writer) error { return normalizeTar(w, out) })
 	io.Copy(io.Discard, out) // drain the pipe so that the process can exit
 	if bad := c.Wait(); bad != nil {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		return fmt.Errorf("mmdebstrap: %s (%w)", firstComplaint(complaints.String()), bad)
+		return fmt.Errorf("mmdebstrap: %s (%w)", firstError(stderr.String()), bad)
 	}
 	if err != nil {
 		return fmt.Errorf("processing mmdebstrap output: %w", err)
@@ -154,15 +154,15 @@ func writeTar(file string, last bool, write func(*tar.Writer) error) error {
 
 // mountPoints lists directories that are mounted over at every boot, so their contents
 // are omitted.
-var emptied = []string{"dev/", "proc/", "sys/", "run/", "tmp/"}
+var mountPoints = []string{"dev/", "proc/", "sys/", "run/", "tmp/"}
 
 // unreproducible lists files that differ between builds, hold secrets that machines
 // must not share, or are generated per machine.
-var unsettled = []string{"etc/hostname", "etc/resolv.conf", "etc/machine-id", "etc/ssh/ssh_host_*", "etc/.pwd.lock", "etc/*-",
+var unreproducible = []string{"etc/hostname", "etc/resolv.conf", "etc/machine-id", "etc/ssh/ssh_host_*", "etc/.pwd.lock", "etc/*-",
 	"var/log/*.log", "var/log/apt/*", "var/cache/apt/*.bin", "var/cache/debconf/*-old", "var/cache/ldconfig/*", "var/lib/dpkg/*-old",
 	"var/lib/dbus/machine-id", "var/lib/systemd/random-seed"}
 
-func settle(w *tar.Writer, from io.Reader) error {
+func normalizeTar(w *tar.Writer, from io.Reader) error {
 	for r := tar.NewReader(from); ; {
 		h, err := r.Next()
 		if err == io.EOF {
@@ -172,8 +172,8 @@ func settle(w *tar.Writer, from io.Reader) error {
 			return err
 		}
 		name := path.Clean(strings.TrimPrefix(h.Name, "./"))
-		if slices.ContainsFunc(emptied, func(d string) bool { return strings.HasPrefix(name, d) }) ||
-			slices.ContainsFunc(unsettled, func(p string) bool { ok, _ := path.Match(p, name); return ok }) {
+		if slices.ContainsFunc(mountPoints, func(d string) bool { return strings.HasPrefix(name, d) }) ||
+			slices.ContainsFunc(unreproducible, func(p string) bool { ok, _ := path.Match(p, name); return ok }) {
 			continue
 		}
 		clean := tar.Header{Typeflag: h.Typeflag, Name: name, Linkname: h.Linkname, Size: h.Size, Mode: h.Mode, Uid: h.Uid, Gid: h.Gid,
@@ -199,27 +199,27 @@ func settle(w *tar.Writer, from io.Reader) error {
 // and an SSH configuration that generates a host key per machine.
 func ownFiles() tree {
 	t := tree{}
-	t.text("usr/lib/systemd/system/muster-host.service", packaging.HostUnit)
-	t.link("etc/systemd/system/multi-user.target.wants/muster-host.service", "/lib/systemd/system/muster-host.service")
+	t.addText("usr/lib/systemd/system/muster-host.service", packaging.HostUnit)
+	t.addSymlink("etc/systemd/system/multi-user.target.wants/muster-host.service", "/lib/systemd/system/muster-host.service")
 	// Translated package descriptions would add half to every index refresh.
-	t.text("etc/apt/apt.conf.d/50muster", "Acquire::Languages \"none\";\n")
-	t.text("etc/ssh/sshd_config.d/muster.conf", "HostKey /etc/ssh/keys/ssh_host_ed25519_key\n")
-	t.text("usr/lib/systemd/system/ssh.service.d/muster.conf", `[Service]
+	t.addText("etc/apt/apt.conf.d/50muster", "Acquire::Languages \"none\";\n")
+	t.addText("etc/ssh/sshd_config.d/muster.conf", "HostKey /etc/ssh/keys/ssh_host_ed25519_key\n")
+	t.addText("usr/lib/systemd/system/ssh.service.d/muster.conf", `[Service]
 ExecStartPre=
 ExecStartPre=/bin/sh -c 'k=/etc/ssh/keys/ssh_host_ed25519_key; [ -s $k ] || { rm -f $k* && ssh-keygen -q -t ed25519 -N "" -f $k.new && sync $k.new && mv $k.new.pub $k.pub && mv $k.new $k; }'
 ExecStartPre=/usr/sbin/sshd -t
 `)
 	// Skip the post-update services on first boot (systemd-update-done.service(8)).
-	t.text("etc/.updated", "")
-	t.text("var/.updated", "")
+	t.addText("etc/.updated", "")
+	t.addText("var/.updated", "")
 	return t
 }
 
 // assembleRoot writes a complete root file system: the Debian base followed by muster's
 // files.
-func finish(to, base, host string, epoch time.Time) error {
+func assembleRoot(to, base, host string, epoch time.Time) error {
 	own := ownFiles()
-	own.copy("usr/bin/muster-host", host, 0o755)
+	own.addFile("usr/bin/muster-host", host, 0o755)
 	mine := to + ".own"
 	defer os.Remove(mine)
 	if err := writeTar(mine, true, func(w *tar.Writer) error { return own.writeTar(w, epoch) }); err != nil {
@@ -246,7 +246,7 @@ func finish(to, base, host string, epoch time.Time) error {
 // writeTar writes the tree's files, links and parent directories, owned by root.
 func (t tree) writeTar(w *tar.Writer, at time.Time) error {
 	t.addParents()
-	for _, name := range t.names() {
+	for _, name := range t.sortedNames() {
 		e := t[name]
 		h := &tar.Header{Name: name, Mode: int64(e.mode & 0o7777), ModTime: at, Format: tar.FormatPAX}
 		switch e.mode & 0o170000 {

@@ -15,8 +15,8 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// made is what mmdebstrap prints, at some time of some day.
-func made(t *testing.T, at time.Time) *bytes.Buffer {
+// fakeBootstrapOutput is what mmdebstrap prints, at some time of some day.
+func fakeBootstrapOutput(t *testing.T, at time.Time) *bytes.Buffer {
 	t.Helper()
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
@@ -50,7 +50,7 @@ func made(t *testing.T, at time.Time) *bytes.Buffer {
 
 // What is the image's own is in it, with owners, modes and capabilities; what is
 // each machine's, or each build's, is not. The same makes the same bytes.
-func TestRootIsSettled(t *testing.T) {
+func TestRootIsReproducible(t *testing.T) {
 	dir := t.TempDir()
 	host := filepath.Join(dir, "host")
 	if err := os.WriteFile(host, []byte("the host"), 0o600); err != nil {
@@ -59,11 +59,11 @@ func TestRootIsSettled(t *testing.T) {
 	var all [2][]byte
 	for n := range all {
 		base, out := filepath.Join(dir, fmt.Sprint("base", n)), filepath.Join(dir, fmt.Sprint("out", n))
-		from := made(t, time.Unix(1700000000, int64(n)*12345678))
-		if err := writeTar(base, false, func(w *tar.Writer) error { return settle(w, from) }); err != nil {
+		from := fakeBootstrapOutput(t, time.Unix(1700000000, int64(n)*12345678))
+		if err := writeTar(base, false, func(w *tar.Writer) error { return normalizeTar(w, from) }); err != nil {
 			t.Fatal(err)
 		}
-		if err := finish(out, base, host, time.Unix(1700000000, 0)); err != nil {
+		if err := assembleRoot(out, base, host, time.Unix(1700000000, 0)); err != nil {
 			t.Fatal(err)
 		}
 		all[n], _ = os.ReadFile(out)
@@ -161,12 +161,12 @@ ExecStopPost=systemctl --no-block poweroff
 	}
 	boot := exec.CommandContext(t.Context(), "../../scripts/nspawn", "-b", "-D", root, "--private-network", "--console=read-only",
 		fmt.Sprintf("--machine=muster-root-%d", os.Getpid()), "--bind="+shared+":/shared", "systemd.wants=inside.service")
-	var said bytes.Buffer
-	boot.Stdout, boot.Stderr, boot.WaitDelay = &said, &said, 10*time.Second
+	var output bytes.Buffer
+	boot.Stdout, boot.Stderr, boot.WaitDelay = &output, &output, 10*time.Second
 	late := time.AfterFunc(5*time.Minute, func() { boot.Process.Kill() })
 	err = boot.Run()
 	late.Stop()
 	if log, _ := os.ReadFile(filepath.Join(shared, "log")); !strings.HasSuffix(string(log), "\nALL PASSED\n") {
-		t.Fatalf("%v\n%s\n%s", err, log, said.String())
+		t.Fatalf("%v\n%s\n%s", err, log, output.String())
 	}
 }

@@ -30,7 +30,7 @@ type Platform struct {
 
 // platformParts lists the platform files needed to boot, by the path that the kernel
 // expects, with their roles.
-var parts = []struct {
+var platformParts = []struct {
 	path, role string
 	needed     bool
 	limit      int64 // bytes
@@ -51,7 +51,7 @@ func ImportPlatform(p Platform) (api.Image, error) {
 	if err != nil {
 		return none, err
 	}
-	in := &platform{blobs: blobs, found: map[string]api.ImageFile{}}
+	in := &platformImporter{blobs: blobs, found: map[string]api.ImageFile{}}
 	st, err := os.Stat(p.From)
 	switch {
 	case err != nil:
@@ -65,7 +65,7 @@ func ImportPlatform(p Platform) (api.Image, error) {
 		return none, fmt.Errorf("%s: %w", p.From, err)
 	}
 	v := api.ImageVariant{Arch: "amd64", Args: p.Args}
-	for _, part := range parts {
+	for _, part := range platformParts {
 		f, ok := in.found[part.role]
 		if !ok && part.needed {
 			return none, fmt.Errorf("%s is not a SmartOS platform: it has no %s", p.From, part.path)
@@ -97,7 +97,7 @@ func platformName(from, top string) string {
 }
 
 // A platformImporter holds the state of one import.
-type platform struct {
+type platformImporter struct {
 	blobs         *Blobs
 	found         map[string]api.ImageFile // by role
 	top           string                   // path prefix before i86pc/
@@ -106,9 +106,9 @@ type platform struct {
 
 // matchPart returns the index in platformParts that a path matches, and the path's
 // prefix.
-func want(name string) (part int, top string, ok bool) {
+func matchPart(name string) (part int, top string, ok bool) {
 	name = path.Clean("/" + name)[1:]
-	for i, p := range parts {
+	for i, p := range platformParts {
 		if top, is := strings.CutSuffix(name, p.path); is && (top == "" || strings.HasSuffix(top, "/")) {
 			return i, top, true
 		}
@@ -116,7 +116,7 @@ func want(name string) (part int, top string, ok bool) {
 	return 0, "", false
 }
 
-func (in *platform) readTree(tree fs.FS) error {
+func (in *platformImporter) readTree(tree fs.FS) error {
 	return fs.WalkDir(tree, ".", func(name string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -124,7 +124,7 @@ func (in *platform) readTree(tree fs.FS) error {
 		if d.IsDir() && strings.Count(name, "/") > 6 {
 			return fs.SkipDir
 		}
-		i, top, ok := want(name)
+		i, top, ok := matchPart(name)
 		if !ok || d.IsDir() {
 			return nil
 		}
@@ -136,11 +136,11 @@ func (in *platform) readTree(tree fs.FS) error {
 			return err
 		}
 		defer f.Close()
-		return in.take(i, top, f)
+		return in.storePart(i, top, f)
 	})
 }
 
-func (in *platform) readTar(file string) error {
+func (in *platformImporter) readTar(file string) error {
 	f, err := os.Open(file)
 	if err != nil {
 		return err
@@ -164,22 +164,22 @@ func (in *platform) readTar(file string) error {
 		case err != nil:
 			return fmt.Errorf("not a directory or a complete tar file: %w", err)
 		}
-		i, top, ok := want(h.Name)
+		i, top, ok := matchPart(h.Name)
 		if !ok || h.Typeflag == tar.TypeDir {
 			continue
 		}
 		if h.Typeflag != tar.TypeReg {
 			return fmt.Errorf("%s is not a regular file", h.Name)
 		}
-		if err := in.take(i, top, t); err != nil {
+		if err := in.storePart(i, top, t); err != nil {
 			return err
 		}
 	}
 }
 
 // storePart validates and stores one platform file.
-func (in *platform) take(i int, top string, r io.Reader) error {
-	p := parts[i]
+func (in *platformImporter) storePart(i int, top string, r io.Reader) error {
+	p := platformParts[i]
 	if _, twice := in.found[p.role]; twice {
 		return fmt.Errorf("it contains %s twice: specify a single platform", p.path)
 	}
@@ -192,7 +192,7 @@ func (in *platform) take(i int, top string, r io.Reader) error {
 	defer tmp.Close()
 	strong, weak := sha256.New(), sha1.New()
 	var head bytes.Buffer
-	n, err := io.Copy(io.MultiWriter(tmp, strong, weak), io.TeeReader(io.LimitReader(r, p.limit+1), &first{&head, 128}))
+	n, err := io.Copy(io.MultiWriter(tmp, strong, weak), io.TeeReader(io.LimitReader(r, p.limit+1), &prefixWriter{&head, 128}))
 	switch {
 	case err != nil:
 		return fmt.Errorf("%s: %w", p.path, err)
@@ -223,12 +223,12 @@ func (in *platform) take(i int, top string, r io.Reader) error {
 }
 
 // prefixWriter retains the first n bytes written to it.
-type first struct {
+type prefixWriter struct {
 	b *bytes.Buffer
 	n int
 }
 
-func (f *first) Write(p []byte) (int, error) {
+func (f *prefixWriter) Write(p []byte) (int, error) {
 	if room := f.n - f.b.Len(); room > 0 {
 		f.b.Write(p[:min(room, len(p))])
 	}

@@ -104,7 +104,7 @@ func TestImportPlatform(t *testing.T) {
 	}
 }
 
-func TestImportPlatformRefuses(t *testing.T) {
+func TestImportPlatformRejectsInvalidInput(t *testing.T) {
 	const top = "platform-20190228T233723Z/"
 	for name, c := range map[string]struct {
 		change func(map[string]string)

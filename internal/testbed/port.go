@@ -16,9 +16,9 @@ import (
 // The reservation is a bound socket that never listens. Linux allows a listener on the
 // same port if both set SO_REUSEADDR (socket(7)). Port panics if no port is available.
 func Port() int {
-	port, err := reserve(syscall.AF_INET6, &syscall.SockaddrInet6{})
+	port, err := reservePort(syscall.AF_INET6, &syscall.SockaddrInet6{})
 	if err != nil {
-		port, err = reserve(syscall.AF_INET, &syscall.SockaddrInet4{})
+		port, err = reservePort(syscall.AF_INET, &syscall.SockaddrInet4{})
 	}
 	if err != nil {
 		panic(fmt.Errorf("reserving a port: %w", err))
@@ -29,7 +29,7 @@ func Port() int {
 // Address returns 127.0.0.1 with a port reserved by Port.
 func Address() string { return fmt.Sprintf("127.0.0.1:%d", Port()) }
 
-func reserve(family int, anywhere syscall.Sockaddr) (port int, err error) {
+func reservePort(family int, anywhere syscall.Sockaddr) (port int, err error) {
 	fd, err := syscall.Socket(family, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return 0, err

@@ -16,7 +16,7 @@ func listen(t *testing.T, address string) net.Listener {
 	return l
 }
 
-func TestAServerComesAndGoes(t *testing.T) {
+func TestPortSurvivesServerRestart(t *testing.T) {
 	address := Address()
 	for range 3 {
 		if _, err := net.Dial("tcp", address); !errors.Is(err, syscall.ECONNREFUSED) {
@@ -33,7 +33,7 @@ func TestAServerComesAndGoes(t *testing.T) {
 }
 
 // Were they only closed, some fifteen of these ports would be given out again.
-func TestNobodyElseIsGivenIt(t *testing.T) {
+func TestPortIsNotReassigned(t *testing.T) {
 	ours := map[string]bool{}
 	for range 400 {
 		address := Address()

@@ -64,7 +64,7 @@ func (p *Postgres) Stop() {
 }
 
 func (p *Postgres) start(bin string) error {
-	as, err := unprivileged(p.dir)
+	as, err := serverCredential(p.dir)
 	if err != nil {
 		return err
 	}
@@ -79,8 +79,8 @@ func (p *Postgres) start(bin string) error {
 	server := command("postgres", "-p", strconv.Itoa(p.port), "--listen_addresses=127.0.0.1", "--unix_socket_directories="+p.dir,
 		"--fsync=off", "--synchronous_commit=off", "--full_page_writes=off", "--wal_level=minimal", "--max_wal_senders=0",
 		"--max_connections=200", "--shared_buffers=32MB", "--autovacuum=off")
-	var said bytes.Buffer
-	server.Stdout, server.Stderr = &said, &said
+	var output bytes.Buffer
+	server.Stdout, server.Stderr = &output, &output
 	if err := server.Start(); err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (p *Postgres) start(bin string) error {
 		}
 		select {
 		case <-p.ended:
-			return fmt.Errorf("server exited: %s", &said)
+			return fmt.Errorf("server exited: %s", &output)
 		case <-tooLong:
 			return err
 		case <-time.After(50 * time.Millisecond):
@@ -106,7 +106,7 @@ func (p *Postgres) start(bin string) error {
 // serverCredential returns the user to run the server as, or nil for the current user.
 // PostgreSQL refuses to run as root, so for root it returns the postgres user and makes
 // it the owner of dir.
-func unprivileged(dir string) (*syscall.Credential, error) {
+func serverCredential(dir string) (*syscall.Credential, error) {
 	if os.Geteuid() != 0 {
 		return nil, nil
 	}

@@ -38,7 +38,7 @@ func everyMethod() []Method {
 	}
 }
 
-func TestMethodsReadWhatTheyWrite(t *testing.T) {
+func TestMethodRoundTrip(t *testing.T) {
 	seen := map[uint32]bool{}
 	for _, m := range everyMethod() {
 		seen[m.id()] = true
@@ -125,7 +125,7 @@ func TestFrames(t *testing.T) {
 	}
 }
 
-func TestSplitterDoesNotCareAboutPieces(t *testing.T) {
+func TestSplitterIgnoresChunkBoundaries(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var stream []byte
 		var want []string

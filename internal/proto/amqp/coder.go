@@ -14,15 +14,15 @@ type coder struct {
 	err     *Error
 }
 
-func (c *coder) fail(what string) {
+func (c *coder) fail(reason string) {
 	if c.err == nil {
-		c.err = errorf(SyntaxError, "%s", what)
+		c.err = errorf(SyntaxError, "%s", reason)
 	}
 	c.b = nil
 }
 
 // readBytes returns the next n bytes, or nil if the input is too short.
-func (c *coder) take(n int) []byte {
+func (c *coder) readBytes(n int) []byte {
 	if c.err != nil || n < 0 || len(c.b) < n {
 		c.fail("field extends past the end of the frame")
 		return nil
@@ -35,7 +35,7 @@ func (c *coder) take(n int) []byte {
 func (c *coder) octet(v *uint8) {
 	if c.writing {
 		c.b = append(c.b, *v)
-	} else if b := c.take(1); b != nil {
+	} else if b := c.readBytes(1); b != nil {
 		*v = b[0]
 	}
 }
@@ -43,7 +43,7 @@ func (c *coder) octet(v *uint8) {
 func (c *coder) short(v *uint16) {
 	if c.writing {
 		c.b = binary.BigEndian.AppendUint16(c.b, *v)
-	} else if b := c.take(2); b != nil {
+	} else if b := c.readBytes(2); b != nil {
 		*v = binary.BigEndian.Uint16(b)
 	}
 }
@@ -51,7 +51,7 @@ func (c *coder) short(v *uint16) {
 func (c *coder) long(v *uint32) {
 	if c.writing {
 		c.b = binary.BigEndian.AppendUint32(c.b, *v)
-	} else if b := c.take(4); b != nil {
+	} else if b := c.readBytes(4); b != nil {
 		*v = binary.BigEndian.Uint32(b)
 	}
 }
@@ -59,7 +59,7 @@ func (c *coder) long(v *uint32) {
 func (c *coder) longlong(v *uint64) {
 	if c.writing {
 		c.b = binary.BigEndian.AppendUint64(c.b, *v)
-	} else if b := c.take(8); b != nil {
+	} else if b := c.readBytes(8); b != nil {
 		*v = binary.BigEndian.Uint64(b)
 	}
 }
@@ -77,7 +77,7 @@ func (c *coder) shortstr(v *string) {
 	}
 	var n uint8
 	c.octet(&n)
-	*v = string(c.take(int(n)))
+	*v = string(c.readBytes(int(n)))
 }
 
 func (c *coder) longstr(v *string) {
@@ -91,7 +91,7 @@ func (c *coder) longstr(v *string) {
 		c.fail("string extends past the end of the frame")
 		return
 	}
-	*v = string(c.take(int(n)))
+	*v = string(c.readBytes(int(n)))
 }
 
 // bits packs up to eight flags into an octet, starting at the lowest bit (section
@@ -143,7 +143,7 @@ func (t Table) Get(name string) string {
 }
 
 // memorySize returns the approximate number of bytes that the table occupies in memory.
-func (t Table) size() int {
+func (t Table) memorySize() int {
 	n := 64 * cap(t)
 	for _, f := range t {
 		n += len(f.Name) + valueSize(f.Value)
@@ -158,7 +158,7 @@ func valueSize(v any) int {
 	case []byte:
 		return len(v) + 24
 	case Table:
-		return v.size() + 24
+		return v.memorySize() + 24
 	case []any:
 		n := 32*cap(v) + 24
 		for _, e := range v {
@@ -176,21 +176,21 @@ func (c *coder) table(t *Table) { c.tableAt(t, maxDepth) }
 
 func (c *coder) tableAt(t *Table, depth int) {
 	if c.writing {
-		start := c.open()
+		start := c.beginLength()
 		c.tableBody(t, depth)
-		c.shut(start)
+		c.endLength(start)
 		return
 	}
-	c.within(func(in *coder) { in.tableBody(t, depth) })
+	c.readDelimited(func(in *coder) { in.tableBody(t, depth) })
 }
 
 // beginLength reserves space for a length prefix, which endLength fills in.
-func (c *coder) open() int {
+func (c *coder) beginLength() int {
 	c.b = append(c.b, 0, 0, 0, 0)
 	return len(c.b)
 }
 
-func (c *coder) shut(start int) {
+func (c *coder) endLength(start int) {
 	if c.err != nil { // nested too deeply; the output was discarded
 		return
 	}
@@ -198,14 +198,14 @@ func (c *coder) shut(start int) {
 }
 
 // readDelimited reads a length prefix and passes exactly that many bytes to read.
-func (c *coder) within(read func(*coder)) {
+func (c *coder) readDelimited(read func(*coder)) {
 	var n uint32
 	c.long(&n)
 	if uint64(n) > uint64(len(c.b)) {
 		c.fail("table extends past the end of the frame")
 		return
 	}
-	in := coder{b: c.take(int(n))}
+	in := coder{b: c.readBytes(int(n))}
 	read(&in)
 	if in.err != nil {
 		c.err, c.b = in.err, nil
@@ -292,7 +292,7 @@ func (c *coder) readValue(kind uint8, depth int) any {
 		return t
 	case 'A':
 		a := []any{}
-		c.within(func(in *coder) {
+		c.readDelimited(func(in *coder) {
 			for len(in.b) > 0 && in.err == nil {
 				var v any
 				in.value(&v, depth-1)
@@ -342,11 +342,11 @@ func (c *coder) writeValue(v any, depth int) {
 		c.tableAt(&v, depth-1)
 	case []any:
 		kind('A')
-		start := c.open()
+		start := c.beginLength()
 		for _, e := range v {
 			c.value(&e, depth-1)
 		}
-		c.shut(start)
+		c.endLength(start)
 	default:
 		c.err = errorf(InternalError, "unsupported table value type %T", v)
 	}

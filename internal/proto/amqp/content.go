@@ -157,7 +157,7 @@ func (a *Assembly) Header(payload []byte, max int) (done bool, err error) {
 	if h.Class != basic>>16 {
 		return false, errorf(FrameError, "content header has unexpected class %d", h.Class)
 	}
-	a.msg.Properties, a.left, a.stage, a.table = h.Properties, h.Size, 2, h.Headers.size()
+	a.msg.Properties, a.left, a.stage, a.table = h.Properties, h.Size, 2, h.Headers.memorySize()
 	if h.Size > uint64(max) {
 		a.Discard = true
 		err = &Error{Code: ContentTooLarge, Text: "the message is too large", Class: 60, Method: 40}

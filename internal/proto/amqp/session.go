@@ -122,25 +122,25 @@ func (s *Session) Receive(b []byte) []Event {
 		if len(s.head) < len(Header) {
 			return nil
 		}
-		s.start()
+		s.startHandshake()
 	}
 	for s.state != done && len(b) > 0 {
 		n := min(len(b), 4096) // small steps, so that a closed session stops buffering
 		s.split.Push(b[:n])
 		b = b[n:]
-		s.frames()
+		s.processFrames()
 	}
 	return s.events
 }
 
-func (s *Session) frames() {
+func (s *Session) processFrames() {
 	for s.state != done {
 		f, ok, err := s.split.Next()
 		if err == nil && !ok {
 			return
 		}
 		if err == nil {
-			err = s.frame(f)
+			err = s.handleFrame(f)
 		}
 		if err != nil {
 			s.fail(f.Channel, err.(*Error))
@@ -196,7 +196,7 @@ func (s *Session) Buffered() int {
 	return n
 }
 
-func (s *Session) start() {
+func (s *Session) startHandshake() {
 	if string(s.head) != Header {
 		s.out = append(s.out, Header...) // section 4.2.2: send the supported header, then close
 		s.end(errorf(FrameError, "not an AMQP 0-9-1 client"))
@@ -230,7 +230,7 @@ func (s *Session) Close(code uint16, text string) {
 // immediately, without waiting for close-ok.
 func (s *Session) fail(channel uint16, err *Error) {
 	if c := s.channels[channel]; c != nil && err.Soft() && s.state == running {
-		s.drop(channel)
+		s.resetChannel(channel)
 		c.closing = true
 		s.send(channel, &ChannelClose{Code: err.Code, Text: err.Text, Class: err.Class, Method: err.Method})
 		return
@@ -239,7 +239,7 @@ func (s *Session) fail(channel uint16, err *Error) {
 	s.end(err)
 }
 
-func (s *Session) frame(f Frame) error {
+func (s *Session) handleFrame(f Frame) error {
 	switch f.Type {
 	case FrameHeartbeat:
 		if f.Channel != 0 || len(f.Payload) != 0 {
@@ -262,7 +262,7 @@ func (s *Session) frame(f Frame) error {
 		}
 		return err
 	}
-	return s.content(f)
+	return s.handleContent(f)
 }
 
 func (s *Session) connectionMethod(m Method) error {
@@ -273,11 +273,11 @@ func (s *Session) connectionMethod(m Method) error {
 		return nil
 	case *ConnectionStartOK:
 		if s.state == wantStartOK {
-			return s.login(m)
+			return s.handleLogin(m)
 		}
 	case *ConnectionTuneOK:
 		if s.state == wantTuneOK {
-			return s.tune(m)
+			return s.handleTune(m)
 		}
 	case *ConnectionOpen:
 		if s.state != wantOpen {
@@ -297,7 +297,7 @@ func (s *Session) connectionMethod(m Method) error {
 	return errorf(CommandInvalid, "method not expected now")
 }
 
-func (s *Session) login(m *ConnectionStartOK) error {
+func (s *Session) handleLogin(m *ConnectionStartOK) error {
 	var user, password string
 	switch m.Mechanism {
 	case "PLAIN": // RFC 4616: authorization identity, user, password
@@ -335,7 +335,7 @@ func Login(mechanism, user, password string) string {
 	return string(c.b)
 }
 
-func (s *Session) tune(m *ConnectionTuneOK) error {
+func (s *Session) handleTune(m *ConnectionTuneOK) error {
 	if m.FrameMax != 0 {
 		if m.FrameMax < minFrameMax || m.FrameMax > FrameMax {
 			return errorf(NotAllowed, "frame-max must be between %d and %d", minFrameMax, FrameMax)

@@ -61,7 +61,7 @@ func (s *Session) channelMethod(n uint16, m Method) error {
 		delete(s.channels, n)
 		return nil
 	case *ChannelClose:
-		s.drop(n)
+		s.resetChannel(n)
 		delete(s.channels, n)
 		s.send(n, &ChannelCloseOK{})
 		return nil
@@ -76,29 +76,29 @@ func (s *Session) channelMethod(n uint16, m Method) error {
 	case *ChannelFlow:
 		c.paused = !m.Active
 		s.send(n, &ChannelFlowOK{Active: m.Active})
-		s.pumpAll()
+		s.dispatchAll()
 		return nil
 	case *ExchangeDeclare:
 		return s.declareExchange(n, m)
 	case *QueueDeclare:
 		return s.declareQueue(n, c, m)
 	case *QueueBind:
-		return s.bind(n, c, m)
+		return s.bindQueue(n, c, m)
 	case *QueueUnbind:
-		return s.unbind(n, c, m)
+		return s.unbindQueue(n, c, m)
 	case *QueuePurge:
-		return s.purge(n, c, m)
+		return s.purgeQueue(n, c, m)
 	case *QueueDelete:
 		return s.deleteQueue(n, c, m)
 	case *BasicQos:
 		c.prefetch = int(m.PrefetchCount)
 		s.send(n, &BasicQosOK{})
-		s.pumpAll()
+		s.dispatchAll()
 		return nil
 	case *BasicConsume:
-		return s.consume(n, c, m)
+		return s.addConsumer(n, c, m)
 	case *BasicCancel:
-		s.cancel(n, c, m.Tag)
+		s.cancelConsumer(n, c, m.Tag)
 		if !m.NoWait {
 			s.send(n, &BasicCancelOK{Tag: m.Tag})
 		}
@@ -112,17 +112,17 @@ func (s *Session) channelMethod(n uint16, m Method) error {
 		}
 		return c.asm.Begin(m.Exchange, m.Key)
 	case *BasicAck:
-		return s.settle(c, m.DeliveryTag, m.Multiple, false)
+		return s.acknowledge(c, m.DeliveryTag, m.Multiple, false)
 	case *BasicReject:
-		return s.settle(c, m.DeliveryTag, false, true)
+		return s.acknowledge(c, m.DeliveryTag, false, true)
 	case *BasicNack:
-		return s.settle(c, m.DeliveryTag, m.Multiple, true)
+		return s.acknowledge(c, m.DeliveryTag, m.Multiple, true)
 	}
 	return errorf(CommandInvalid, "method not expected from a client")
 }
 
 // handleContent processes header and body frames.
-func (s *Session) content(f Frame) error {
+func (s *Session) handleContent(f Frame) error {
 	c := s.channels[f.Channel]
 	if c == nil || s.state != running {
 		return errorf(ChannelError, "content on channel %d, which is not open", f.Channel)
@@ -149,10 +149,10 @@ func (s *Session) content(f Frame) error {
 }
 
 // resetChannel cancels a channel's consumers and discards its incomplete message.
-func (s *Session) drop(n uint16) {
+func (s *Session) resetChannel(n uint16) {
 	c := s.channels[n]
 	for tag := range c.tags {
-		s.cancel(n, c, tag)
+		s.cancelConsumer(n, c, tag)
 	}
 	c.asm, c.unacked = Assembly{}, nil
 }
@@ -181,7 +181,7 @@ func (s *Session) declareQueue(n uint16, c *sessionChannel, m *QueueDeclare) err
 	case name == "":
 		name = s.serverName("gen")
 	}
-	q := s.queue(name)
+	q := s.queueByName(name)
 	if q == nil {
 		if m.Passive {
 			return errorf(NotFound, "no such queue")
@@ -203,17 +203,17 @@ func (s *Session) declareQueue(n uint16, c *sessionChannel, m *QueueDeclare) err
 	return nil
 }
 
-func (s *Session) find(c *sessionChannel, name string) (*sessionQueue, error) {
+func (s *Session) resolveQueue(c *sessionChannel, name string) (*sessionQueue, error) {
 	if name == "" {
 		name = c.queue
 	}
-	if q := s.queue(name); q != nil {
+	if q := s.queueByName(name); q != nil {
 		return q, nil
 	}
 	return nil, errorf(NotFound, "no such queue")
 }
 
-func (s *Session) queue(name string) *sessionQueue {
+func (s *Session) queueByName(name string) *sessionQueue {
 	for _, q := range s.queues {
 		if q.name == name {
 			return q
@@ -222,8 +222,8 @@ func (s *Session) queue(name string) *sessionQueue {
 	return nil
 }
 
-func (s *Session) bind(n uint16, c *sessionChannel, m *QueueBind) error {
-	q, err := s.find(c, m.Queue)
+func (s *Session) bindQueue(n uint16, c *sessionChannel, m *QueueBind) error {
+	q, err := s.resolveQueue(c, m.Queue)
 	if err != nil {
 		return err
 	}
@@ -244,8 +244,8 @@ func (s *Session) bind(n uint16, c *sessionChannel, m *QueueBind) error {
 	return nil
 }
 
-func (s *Session) unbind(n uint16, c *sessionChannel, m *QueueUnbind) error {
-	q, err := s.find(c, m.Queue)
+func (s *Session) unbindQueue(n uint16, c *sessionChannel, m *QueueUnbind) error {
+	q, err := s.resolveQueue(c, m.Queue)
 	if err != nil {
 		return err
 	}
@@ -257,8 +257,8 @@ func (s *Session) unbind(n uint16, c *sessionChannel, m *QueueUnbind) error {
 	return nil
 }
 
-func (s *Session) purge(n uint16, c *sessionChannel, m *QueuePurge) error {
-	q, err := s.find(c, m.Queue)
+func (s *Session) purgeQueue(n uint16, c *sessionChannel, m *QueuePurge) error {
+	q, err := s.resolveQueue(c, m.Queue)
 	if err != nil {
 		return err
 	}
@@ -271,7 +271,7 @@ func (s *Session) purge(n uint16, c *sessionChannel, m *QueuePurge) error {
 }
 
 func (s *Session) deleteQueue(n uint16, c *sessionChannel, m *QueueDelete) error {
-	q, err := s.find(c, m.Queue)
+	q, err := s.resolveQueue(c, m.Queue)
 	if err != nil {
 		return err
 	}

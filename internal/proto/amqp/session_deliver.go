@@ -12,14 +12,14 @@ var ErrFull = errors.New("amqp: the client's queue is full")
 func (s *Session) Routes(key string) int {
 	n := 0
 	for _, q := range s.queues {
-		if len(q.consumers) > 0 && q.wants(key) {
+		if len(q.consumers) > 0 && q.matchesKey(key) {
 			n++
 		}
 	}
 	return n
 }
 
-func (q *sessionQueue) wants(key string) bool {
+func (q *sessionQueue) matchesKey(key string) bool {
 	for _, k := range q.keys {
 		if Match(k, key) {
 			return true
@@ -36,7 +36,7 @@ func (s *Session) Deliver(m Message) (int, error) {
 	}
 	var to []*sessionQueue
 	for _, q := range s.queues {
-		if !q.wants(m.Key) {
+		if !q.matchesKey(m.Key) {
 			continue
 		}
 		if len(q.waiting) >= s.policy.MaxWaiting || len(q.waiting) > 0 && q.bytes+len(m.Body) > maxQueueBytes {
@@ -47,21 +47,21 @@ func (s *Session) Deliver(m Message) (int, error) {
 	for _, q := range to {
 		q.waiting = append(q.waiting, m)
 		q.bytes += len(m.Body)
-		s.pump(q)
+		s.dispatch(q)
 	}
 	return len(to), nil
 }
 
-func (s *Session) pumpAll() {
+func (s *Session) dispatchAll() {
 	for _, q := range s.queues {
-		s.pump(q)
+		s.dispatch(q)
 	}
 }
 
 // dispatch sends queued messages round-robin to the consumers that have capacity.
-func (s *Session) pump(q *sessionQueue) {
+func (s *Session) dispatch(q *sessionQueue) {
 	for len(q.waiting) > 0 {
-		k := q.turn(s)
+		k := q.nextConsumer(s)
 		if k == nil {
 			return
 		}
@@ -81,7 +81,7 @@ func (s *Session) pump(q *sessionQueue) {
 
 // nextConsumer returns the first consumer with capacity and moves it to the end of the
 // list.
-func (q *sessionQueue) turn(s *Session) *consumer {
+func (q *sessionQueue) nextConsumer(s *Session) *consumer {
 	for i := range q.consumers {
 		k := q.consumers[i]
 		c := s.channels[k.channel]
@@ -98,8 +98,8 @@ func (q *sessionQueue) turn(s *Session) *consumer {
 	return nil
 }
 
-func (s *Session) consume(n uint16, c *sessionChannel, m *BasicConsume) error {
-	q, err := s.find(c, m.Queue)
+func (s *Session) addConsumer(n uint16, c *sessionChannel, m *BasicConsume) error {
+	q, err := s.resolveQueue(c, m.Queue)
 	if err != nil {
 		return err
 	}
@@ -120,11 +120,11 @@ func (s *Session) consume(n uint16, c *sessionChannel, m *BasicConsume) error {
 		s.send(n, &BasicConsumeOK{Tag: tag})
 	}
 	s.events = append(s.events, Listening{q.name})
-	s.pump(q)
+	s.dispatch(q)
 	return nil
 }
 
-func (s *Session) cancel(n uint16, c *sessionChannel, tag string) {
+func (s *Session) cancelConsumer(n uint16, c *sessionChannel, tag string) {
 	q := c.tags[tag]
 	if q == nil {
 		return
@@ -136,7 +136,7 @@ func (s *Session) cancel(n uint16, c *sessionChannel, tag string) {
 
 // acknowledge processes acknowledgments and rejections. Tag 0 with multiple set means
 // all deliveries.
-func (s *Session) settle(c *sessionChannel, tag uint64, multiple, refused bool) error {
+func (s *Session) acknowledge(c *sessionChannel, tag uint64, multiple, refused bool) error {
 	if tag == 0 && !multiple || tag > c.nextTag {
 		return errorf(PreconditionFailed, "unknown delivery tag %d", tag)
 	}
@@ -157,6 +157,6 @@ func (s *Session) settle(c *sessionChannel, tag uint64, multiple, refused bool) 
 	if !found {
 		return errorf(PreconditionFailed, "delivery tag %d was already acknowledged", tag)
 	}
-	s.pumpAll()
+	s.dispatchAll()
 	return nil
 }

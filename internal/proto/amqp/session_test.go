@@ -51,8 +51,8 @@ func testPolicy() Policy {
 	return Policy{Product: "test", Login: func(u, p string) bool { return u == "guest" && p == "guest" }}
 }
 
-// said spells the frames that a session sent, one a line.
-func said(t *testing.T, out []byte) []string {
+// describeFrames spells the frames that a session sent, one a line.
+func describeFrames(t *testing.T, out []byte) []string {
 	t.Helper()
 	var lines []string
 	for len(out) > 0 {
@@ -116,7 +116,7 @@ func eventNames(es []Event) []string {
 func TestStockAgent(t *testing.T) {
 	s := NewSession(testPolicy())
 	events := s.Receive([]byte(stockAgent("/")))
-	expect(t, "answers", said(t, s.Output()),
+	expect(t, "answers", describeFrames(t, s.Output()),
 		"0 ConnectionStart", "0 ConnectionTune", "0 ConnectionOpenOK",
 		"1 ChannelOpenOK", "2 ChannelOpenOK", "2 QueueDeclareOK", "2 QueueBindOK", "2 QueueBindOK", "2 QueueBindOK", "2 BasicQosOK", "2 BasicConsumeOK",
 		"3 ChannelOpenOK", "3 QueueDeclareOK", "3 BasicQosOK", "3 BasicConsumeOK", "3 QueueBindOK")
@@ -136,16 +136,16 @@ func TestStockAgent(t *testing.T) {
 	deliver("ur.execute.00000000-0000-0000-0000-000000000001.2", 0)
 	deliver("ur.broadcast.sysinfo.3", 1)
 	deliver("ur.ping."+testUUID, 1)
-	expect(t, "prefetch 1", said(t, s.Output()),
+	expect(t, "prefetch 1", describeFrames(t, s.Output()),
 		"2 deliver 1 ur.execute."+testUUID+"-"+testMAC+".1", `2 body {"k":"ur.execute.`+testUUID+"-"+testMAC+`.1"}`,
 		"3 deliver 1 ur.ping."+testUUID, `3 body {"k":"ur.ping.`+testUUID+`"}`)
 	s.Receive([]byte(frames(2, &BasicAck{DeliveryTag: 1})))
-	expect(t, "after the ack", said(t, s.Output()), "2 deliver 2 ur.broadcast.sysinfo.3", `2 body {"k":"ur.broadcast.sysinfo.3"}`)
+	expect(t, "after the ack", describeFrames(t, s.Output()), "2 deliver 2 ur.broadcast.sysinfo.3", `2 body {"k":"ur.broadcast.sysinfo.3"}`)
 
 	expect(t, "a publication", eventNames(s.Receive([]byte(publish(1, "ur.sysinfo."+testUUID+".9", strings.Repeat("x", 300000))))),
 		"Published ur.sysinfo."+testUUID+".9 300000")
 	expect(t, "the client goes", eventNames(s.Receive([]byte(frames(0, &ConnectionClose{Code: 200})))), "Closed")
-	expect(t, "and is told so", said(t, s.Output()), "0 ConnectionCloseOK")
+	expect(t, "and is told so", describeFrames(t, s.Output()), "0 ConnectionCloseOK")
 	if !s.Done() || s.Buffered() != 0 {
 		t.Error("something is left of a closed session")
 	}
@@ -162,13 +162,13 @@ func TestMessagesBeforeBindings(t *testing.T) {
 	if n, _ := s.Deliver(Message{Key: "a.b", Body: []byte("later")}); n != 1 || s.Routes("a.b") != 0 {
 		t.Error("a bound queue without consumers must keep the message, and say that nobody listens")
 	}
-	expect(t, "nobody listens", said(t, s.Output()), "1 QueueBindOK")
+	expect(t, "nobody listens", describeFrames(t, s.Output()), "1 QueueBindOK")
 	s.Receive([]byte(frames(1, &BasicConsume{Queue: "", Tag: "t", NoAck: true})))
-	expect(t, "somebody does", said(t, s.Output()), "1 BasicConsumeOK", "1 deliver 1 a.b", "1 body later")
+	expect(t, "somebody does", describeFrames(t, s.Output()), "1 BasicConsumeOK", "1 deliver 1 a.b", "1 body later")
 	for i := range 40 {
 		s.Deliver(Message{Key: "a.b", Body: []byte{byte('a' + i%26)}})
 	}
-	if n := len(said(t, s.Output())); n != 80 {
+	if n := len(describeFrames(t, s.Output())); n != 80 {
 		t.Errorf("%d lines for 40 messages without acknowledgement", n)
 	}
 }
@@ -247,7 +247,7 @@ func TestSessionErrors(t *testing.T) {
 	} {
 		s := NewSession(p)
 		s.Receive([]byte(c.in))
-		got := said(t, s.Output())
+		got := describeFrames(t, s.Output())
 		if got[len(got)-1] != c.want {
 			t.Errorf("%s: %q, want %q", c.name, got[len(got)-1], c.want)
 		}
@@ -257,13 +257,13 @@ func TestSessionErrors(t *testing.T) {
 	}
 }
 
-func TestClosedChannelIsDeafUntilCloseOK(t *testing.T) {
+func TestClosedChannelIgnoresFramesUntilCloseOK(t *testing.T) {
 	s := NewSession(testPolicy())
 	in := handshake("/") + frames(1, &ChannelOpen{}, 1, &BasicPublish{Exchange: "none"}) + publish(1, "k", "lost")
 	expect(t, "events", eventNames(s.Receive([]byte(in))), "Opened")
 	s.Output()
 	expect(t, "open again", eventNames(s.Receive([]byte(frames(1, &ChannelCloseOK{}, 1, &ChannelOpen{})+publish(1, "k", "heard")))), "Published k 5")
-	expect(t, "answer", said(t, s.Output()), "1 ChannelOpenOK")
+	expect(t, "answer", describeFrames(t, s.Output()), "1 ChannelOpenOK")
 }
 
 // TestNothingIsDeliveredTwice holds for refusals, for a channel that closes and
@@ -277,12 +277,12 @@ func TestNothingIsDeliveredTwice(t *testing.T) {
 	for _, b := range []string{"one", "two", "three", "four"} {
 		s.Deliver(Message{Key: "k", Body: []byte(b)})
 	}
-	expect(t, "in turn", said(t, s.Output()), "1 deliver 1 k", "1 body one", "2 deliver 1 k", "2 body two")
+	expect(t, "in turn", describeFrames(t, s.Output()), "1 deliver 1 k", "1 body one", "2 deliver 1 k", "2 body two")
 	expect(t, "refused", eventNames(s.Receive([]byte(frames(1, &BasicNack{DeliveryTag: 1, Requeue: true})))), "Rejected")
-	expect(t, "the next one", said(t, s.Output()), "1 deliver 2 k", "1 body three")
+	expect(t, "the next one", describeFrames(t, s.Output()), "1 deliver 2 k", "1 body three")
 	s.Receive([]byte(frames(1, &ChannelClose{Code: 200})))
 	s.Receive([]byte(frames(2, &BasicAck{Multiple: true})))
-	expect(t, "the other consumer gets the rest", said(t, s.Output()), "1 ChannelCloseOK", "2 deliver 2 k", "2 body four")
+	expect(t, "the other consumer gets the rest", describeFrames(t, s.Output()), "1 ChannelCloseOK", "2 deliver 2 k", "2 body four")
 }
 
 func TestOtherMethods(t *testing.T) {
@@ -292,27 +292,27 @@ func TestOtherMethods(t *testing.T) {
 	in := frames(1, &ExchangeDeclare{Exchange: "e", Type: "topic"}, 1, &ChannelFlow{Active: false})
 	s.Receive([]byte(in))
 	s.Deliver(Message{Key: "k", Body: []byte("b")})
-	expect(t, "paused", said(t, s.Output()), "1 ExchangeDeclareOK", "1 ChannelFlowOK")
+	expect(t, "paused", describeFrames(t, s.Output()), "1 ExchangeDeclareOK", "1 ChannelFlowOK")
 	s.Receive([]byte(frames(1, &ChannelFlow{Active: true})))
-	expect(t, "resumed", said(t, s.Output()), "1 ChannelFlowOK", "1 deliver 1 k", "1 body b")
+	expect(t, "resumed", describeFrames(t, s.Output()), "1 ChannelFlowOK", "1 deliver 1 k", "1 body b")
 	s.Receive([]byte(frames(1, &QueueUnbind{Exchange: "amq.topic", Key: "k"}, 1, &QueueDelete{Queue: "q", IfUnused: true})))
-	expect(t, "in use", said(t, s.Output()), "1 QueueUnbindOK", "1 close channel 406")
+	expect(t, "in use", describeFrames(t, s.Output()), "1 QueueUnbindOK", "1 close channel 406")
 	if n, _ := s.Deliver(Message{Key: "k"}); n != 0 {
 		t.Error("an unbound queue still gets messages")
 	}
 	s.Receive([]byte(frames(1, &ChannelCloseOK{}, 1, &ChannelOpen{}, 1, &QueueDelete{Queue: "q"})))
-	expect(t, "deleted", said(t, s.Output()), "1 ChannelOpenOK", "1 QueueDeleteOK")
+	expect(t, "deleted", describeFrames(t, s.Output()), "1 ChannelOpenOK", "1 QueueDeleteOK")
 	s.Beat()
 	s.Close(ConnectionForced, "taken over")
-	expect(t, "the end", said(t, s.Output()), "heartbeat", "0 close connection 320")
+	expect(t, "the end", describeFrames(t, s.Output()), "heartbeat", "0 close connection 320")
 	if s.Receive([]byte(publish(1, "k", "late"))) != nil || s.Output() != nil {
 		t.Error("a dead session answers")
 	}
 }
 
-// TestTablesAreCounted: a table of empty fields takes dozens of times more
+// TestBufferedIncludesTables: a table of empty fields takes dozens of times more
 // memory than it has bytes, and each channel could hold one.
-func TestTablesAreCounted(t *testing.T) {
+func TestBufferedIncludesTables(t *testing.T) {
 	headers := make(Table, 30000)
 	for i := range headers {
 		headers[i] = Field{Value: true}

@@ -80,7 +80,7 @@ func Read(r io.Reader) (f File, err error) {
 			}
 		}
 	}()
-	src, err := open(r)
+	src, err := newSource(r)
 	if err != nil {
 		return f, err
 	}
@@ -88,7 +88,7 @@ func Read(r io.Reader) (f File, err error) {
 	for {
 		data, info, err := src.ReadPacketData()
 		if errors.Is(err, io.EOF) && info.CaptureLength == 0 { // otherwise the file is truncated after a frame header
-			f.Fault = damage(short, broken)
+			f.Fault = describeDamage(short, broken)
 			return f, nil
 		}
 		if err != nil {
@@ -103,7 +103,7 @@ func Read(r io.Reader) (f File, err error) {
 			f.Fault = fmt.Sprintf("only the first %d frames were read", maxFrames)
 			return f, nil
 		}
-		frame, ok := parse(data, link(src, info))
+		frame, ok := parse(data, linkType(src, info))
 		if !ok {
 			f.Other++
 			continue
@@ -124,7 +124,7 @@ func Read(r io.Reader) (f File, err error) {
 }
 
 // describeDamage summarizes the truncated and corrupt frames.
-func damage(short, broken int) string {
+func describeDamage(short, broken int) string {
 	var faults []string
 	if short > 0 {
 		faults = append(faults, fmt.Sprintf("%d frames were only partially captured: capture whole frames (tcpdump -s 0)", short))
@@ -135,7 +135,7 @@ func damage(short, broken int) string {
 	return strings.Join(faults, "; ")
 }
 
-func open(r io.Reader) (source, error) {
+func newSource(r io.Reader) (source, error) {
 	b := bufio.NewReaderSize(r, 1<<16)
 	magic, err := b.Peek(4)
 	if err != nil {
@@ -154,7 +154,7 @@ func open(r io.Reader) (source, error) {
 }
 
 // linkType returns the link type of one frame. In pcapng, each interface has its own.
-func link(s source, info gopacket.CaptureInfo) layers.LinkType {
+func linkType(s source, info gopacket.CaptureInfo) layers.LinkType {
 	if ng, ok := s.(*pcapgo.NgReader); ok {
 		if i, err := ng.Interface(info.InterfaceIndex); err == nil {
 			return i.LinkType
@@ -203,11 +203,11 @@ func parse(data []byte, l layers.LinkType) (f Frame, ok bool) {
 	if kind != 0x0800 {
 		return f, false
 	}
-	return ipv4(f, data)
+	return parseIPv4(f, data)
 }
 
 // parseIPv4 decodes an IPv4 packet and its UDP or TCP header into f.
-func ipv4(f Frame, data []byte) (Frame, bool) {
+func parseIPv4(f Frame, data []byte) (Frame, bool) {
 	var ip layers.IPv4
 	if err := ip.DecodeFromBytes(data, gopacket.NilDecodeFeedback); err != nil {
 		f.Fault = "invalid IP header: " + err.Error()

@@ -13,7 +13,7 @@ import (
 	"github.com/gopacket/gopacket/pcapgo"
 )
 
-func pcap(t *testing.T, name string) []byte {
+func readPcap(t *testing.T, name string) []byte {
 	t.Helper()
 	b, err := os.ReadFile("../dhcp/testdata/pcap/" + name)
 	if err != nil {
@@ -25,7 +25,7 @@ func pcap(t *testing.T, name string) []byte {
 // TestFormats: the same frames read the same from pcap and from pcapng, with a
 // VLAN tag too; a file that is cut off reads as far as it goes.
 func TestFormats(t *testing.T) {
-	raw := pcap(t, "gold-b-ovmf-pxe-snponly2025.pcap")
+	raw := readPcap(t, "gold-b-ovmf-pxe-snponly2025.pcap")
 	plain, err := Read(bytes.NewReader(raw))
 	if err != nil || len(plain.Frames) != 8 || plain.Fault != "" {
 		t.Fatalf("%d frames, %v %s", len(plain.Frames), err, plain.Fault)
@@ -74,8 +74,8 @@ func TestFormats(t *testing.T) {
 	}
 }
 
-// ng writes frames as pcapng.
-func ng(t *testing.T, raw []byte) []byte {
+// toPcapng writes frames as pcapng.
+func toPcapng(t *testing.T, raw []byte) []byte {
 	t.Helper()
 	r, err := pcapgo.NewReader(bytes.NewReader(raw))
 	if err != nil {
@@ -102,11 +102,11 @@ func ng(t *testing.T, raw []byte) []byte {
 	return b.Bytes()
 }
 
-// TestCutAnywhere: a file that ends where no frame ends says so, whatever the
+// TestTruncationIsReported: a file that ends where no frame ends says so, whatever the
 // byte; one that ends between two frames cannot.
-func TestCutAnywhere(t *testing.T) {
-	raw := pcap(t, "gold-b-ovmf-pxe-snponly2025.pcap")
-	packed := ng(t, raw)
+func TestTruncationIsReported(t *testing.T) {
+	raw := readPcap(t, "gold-b-ovmf-pxe-snponly2025.pcap")
+	packed := toPcapng(t, raw)
 	ends := func(b []byte, at, size, within int) map[int]bool {
 		all := map[int]bool{at: true}
 		for at < len(b) {

@@ -129,7 +129,7 @@ func (p *Packet) SetMAC(m MAC) {
 // or has the wrong length.
 func (p *Packet) Addr(code byte) netip.Addr {
 	if v := p.Get(code); len(v) == 4 {
-		return addr(v)
+		return readAddr(v)
 	}
 	return netip.Addr{}
 }

@@ -85,8 +85,8 @@ func (p *Packet) Parse(b []byte) error {
 	p.Op, p.HType, p.HLen, p.Hops = b[0], b[1], b[2], b[3]
 	p.XID = binary.BigEndian.Uint32(b[4:])
 	p.Secs, p.Flags = binary.BigEndian.Uint16(b[8:]), binary.BigEndian.Uint16(b[10:])
-	p.CIAddr, p.YIAddr = addr(b[12:]), addr(b[16:])
-	p.SIAddr, p.GIAddr = addr(b[20:]), addr(b[24:])
+	p.CIAddr, p.YIAddr = readAddr(b[12:]), readAddr(b[16:])
+	p.SIAddr, p.GIAddr = readAddr(b[20:]), readAddr(b[24:])
 	copy(p.CHAddr[:], b[28:44])
 	return p.parseOptions(b[44:108], b[108:236], b[headerSize+4:])
 }
@@ -94,7 +94,7 @@ func (p *Packet) Parse(b []byte) error {
 // parseOptions parses the options field and, if option 52 overloads them, the file and
 // sname fields, in that order (RFC 2131 §4.1).
 func (p *Packet) parseOptions(sname, file, field []byte) error {
-	if err := p.scan(field); err != nil {
+	if err := p.scanOptions(field); err != nil {
 		return err
 	}
 	overload := byte(0)
@@ -109,36 +109,36 @@ func (p *Packet) parseOptions(sname, file, field []byte) error {
 	if overload&1 != 0 {
 		fields[1] = file
 	} else {
-		p.File = text(file)
+		p.File = trimAtNUL(file)
 	}
 	if overload&2 != 0 {
 		fields[2] = sname
 	} else {
-		p.SName = text(sname)
+		p.SName = trimAtNUL(sname)
 	}
 	for _, f := range fields[1:] {
-		if err := p.scan(f); err != nil {
+		if err := p.scanOptions(f); err != nil {
 			return err
 		}
 	}
 	p.Delete(OptOverload) // ignore a second overload option inside file or sname
-	p.join(fields)
+	p.joinSplitOptions(fields)
 	return nil
 }
 
 // scanOptions records each option of one field. A split option is marked with a nil
 // value until joinSplitOptions runs.
-func (p *Packet) scan(field []byte) error {
+func (p *Packet) scanOptions(field []byte) error {
 	for code, value, rest := byte(0), []byte(nil), field; ; {
 		var ok bool
-		code, value, rest, ok = next(rest)
+		code, value, rest, ok = nextOption(rest)
 		if !ok {
 			return ErrTruncated
 		}
 		if code == OptEnd {
 			return nil
 		}
-		if i := p.index(code); i >= 0 {
+		if i := p.optionIndex(code); i >= 0 {
 			p.Options[i].Value = nil
 		} else {
 			p.Options = append(p.Options, Option{code, value})
@@ -148,7 +148,7 @@ func (p *Packet) scan(field []byte) error {
 
 // joinSplitOptions concatenates the parts of split options (RFC 3396 §7). Each part is
 // copied once, so the work is bounded by the message size.
-func (p *Packet) join(fields [3][]byte) {
+func (p *Packet) joinSplitOptions(fields [3][]byte) {
 	for i := range p.Options {
 		o := &p.Options[i]
 		if o.Value != nil {
@@ -157,7 +157,7 @@ func (p *Packet) join(fields [3][]byte) {
 		start := len(p.joined)
 		for _, rest := range fields {
 			for {
-				code, value, more, ok := next(rest)
+				code, value, more, ok := nextOption(rest)
 				if !ok || code == OptEnd {
 					break
 				}
@@ -174,7 +174,7 @@ func (p *Packet) join(fields [3][]byte) {
 }
 
 // nextOption splits the first option off b. The end of the field is treated as END.
-func next(b []byte) (code byte, value, rest []byte, ok bool) {
+func nextOption(b []byte) (code byte, value, rest []byte, ok bool) {
 	for len(b) > 0 && b[0] == OptPad {
 		b = b[1:]
 	}
@@ -190,7 +190,7 @@ func next(b []byte) (code byte, value, rest []byte, ok bool) {
 
 // Get returns an option's value, or nil if it is absent.
 func (p *Packet) Get(code byte) []byte {
-	if i := p.index(code); i >= 0 {
+	if i := p.optionIndex(code); i >= 0 {
 		return p.Options[i].Value
 	}
 	return nil
@@ -201,7 +201,7 @@ func (p *Packet) Set(code byte, value []byte) {
 	if value == nil {
 		value = []byte{}
 	}
-	if i := p.index(code); i >= 0 {
+	if i := p.optionIndex(code); i >= 0 {
 		p.Options[i].Value = value
 		return
 	}
@@ -210,12 +210,12 @@ func (p *Packet) Set(code byte, value []byte) {
 
 // Delete removes an option.
 func (p *Packet) Delete(code byte) {
-	if i := p.index(code); i >= 0 {
+	if i := p.optionIndex(code); i >= 0 {
 		p.Options = append(p.Options[:i], p.Options[i+1:]...)
 	}
 }
 
-func (p *Packet) index(code byte) int {
+func (p *Packet) optionIndex(code byte) int {
 	for i := range p.Options {
 		if p.Options[i].Code == code {
 			return i
@@ -237,7 +237,7 @@ func (p *Packet) Append(dst []byte) []byte {
 	for _, o := range p.Options {
 		dst = appendOption(dst, o.Code, o.Value)
 	}
-	return finish(dst, start)
+	return appendEnd(dst, start)
 }
 
 func appendHeader(dst []byte, p *Packet) []byte {
@@ -266,7 +266,7 @@ var zeros [MinSize]byte
 
 // appendEnd appends END and the padding. Some clients reject padding before END, and
 // relays drop messages shorter than a BOOTP message.
-func finish(dst []byte, start int) []byte {
+func appendEnd(dst []byte, start int) []byte {
 	dst = append(dst, OptEnd)
 	if n := len(dst) - start; n < MinSize {
 		dst = append(dst, zeros[:MinSize-n]...)
@@ -290,9 +290,9 @@ func appendAddr(dst []byte, a netip.Addr) []byte {
 	return append(dst, v[:]...)
 }
 
-func addr(b []byte) netip.Addr { return netip.AddrFrom4([4]byte(b[:4])) }
+func readAddr(b []byte) netip.Addr { return netip.AddrFrom4([4]byte(b[:4])) }
 
-func text(b []byte) []byte {
+func trimAtNUL(b []byte) []byte {
 	for i, c := range b {
 		if c == 0 {
 			return b[:i:i]

@@ -30,7 +30,7 @@ func TestCaptures(t *testing.T) {
 		if err := p.Parse(f.payload); err != nil {
 			t.Fatalf("%s: %v", f.file, err)
 		}
-		agree(t, f.payload, &p)
+		compareWithLibrary(t, f.payload, &p)
 		if p.Op != BootRequest {
 			continue
 		}
@@ -62,8 +62,8 @@ func golden(t *testing.T, name, got string) {
 	}
 }
 
-// agree compares with insomniacslk/dhcp, where it accepts the message.
-func agree(t testing.TB, raw []byte, p *Packet) {
+// compareWithLibrary compares with insomniacslk/dhcp, where it accepts the message.
+func compareWithLibrary(t testing.TB, raw []byte, p *Packet) {
 	t.Helper()
 	o, err := dhcpv4.FromBytes(raw)
 	if err != nil {
@@ -154,9 +154,9 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// stable is the property that an attacker must not be able to break: what is
+// checkRoundTrip is the property that an attacker must not be able to break: what is
 // read, written and read again is the same, and is written the same.
-func stable(t testing.TB, raw []byte, p *Packet) {
+func checkRoundTrip(t testing.TB, raw []byte, p *Packet) {
 	t.Helper()
 	once := p.Append(nil)
 	if len(once) > MaxSize {
@@ -194,8 +194,8 @@ func FuzzParse(f *testing.F) {
 		if p.Parse(raw) != nil {
 			return
 		}
-		agree(t, raw, &p)
-		stable(t, raw, &p)
+		compareWithLibrary(t, raw, &p)
+		checkRoundTrip(t, raw, &p)
 		// The readers of single options must stand whatever is in them.
 		p.IPXE()
 		p.Class()
@@ -247,7 +247,7 @@ func TestRoundTrip(t *testing.T) {
 	})
 }
 
-func TestSteadyStateMakesNoGarbage(t *testing.T) {
+func TestSteadyStateDoesNotAllocate(t *testing.T) {
 	var request []byte
 	for _, c := range captures(t) {
 		if c.dstPort == ServerPort && strings.HasPrefix(c.file, "gold-f") {

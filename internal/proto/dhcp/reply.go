@@ -94,7 +94,7 @@ func AppendReply(dst []byte, req *Packet, r *Reply) []byte {
 	if v := req.Get(OptRelayInfo); v != nil {
 		dst = appendOption(dst, OptRelayInfo, v)
 	}
-	return finish(dst, start)
+	return appendEnd(dst, start)
 }
 
 func appendNetwork(dst []byte, r *Reply) []byte {
@@ -167,7 +167,7 @@ type Route struct {
 }
 
 // Broadcast is the destination that reaches clients without an address.
-var Everybody = netip.AddrPortFrom(netip.AddrFrom4([4]byte{255, 255, 255, 255}), ClientPort)
+var Broadcast = netip.AddrPortFrom(netip.AddrFrom4([4]byte{255, 255, 255, 255}), ClientPort)
 
 // Destination returns the route of the reply to req, which was received from src and is
 // assigned the address yours (RFC 2131 §4.1).
@@ -187,7 +187,7 @@ func Destination(req *Packet, yours netip.Addr, src netip.AddrPort) Route {
 	case !req.CIAddr.IsUnspecified():
 		return Route{To: netip.AddrPortFrom(req.CIAddr, ClientPort)}
 	case req.Flags&BroadcastFlag != 0 || !yours.IsValid() || yours.IsUnspecified():
-		return Route{To: Everybody}
+		return Route{To: Broadcast}
 	}
 	return Route{To: netip.AddrPortFrom(yours, ClientPort), Frame: true}
 }
@@ -196,7 +196,7 @@ func Destination(req *Packet, yours netip.Addr, src netip.AddrPort) Route {
 // (PXE 2.1, §2.2.3), or broadcast if src has no address.
 func PXEDestination(src netip.AddrPort) Route {
 	if src.Addr().IsUnspecified() {
-		return Route{To: Everybody}
+		return Route{To: Broadcast}
 	}
 	return Route{To: src}
 }
@@ -210,13 +210,13 @@ func AppendDatagram(dst []byte, from, to netip.AddrPort, payload []byte) []byte 
 	dst = append(dst, 0, 0, 0, 0, 64, 17, 0, 0) // not fragmented, TTL, UDP, checksum
 	dst = appendAddr(dst, from.Addr())
 	dst = appendAddr(dst, to.Addr())
-	binary.BigEndian.PutUint16(dst[start+10:], ^sum(0, dst[start:start+20]))
+	binary.BigEndian.PutUint16(dst[start+10:], ^internetChecksum(0, dst[start:start+20]))
 	dst = binary.BigEndian.AppendUint16(dst, from.Port())
 	dst = binary.BigEndian.AppendUint16(dst, to.Port())
 	dst = binary.BigEndian.AppendUint16(dst, uint16(8+len(payload)))
 	dst = append(append(dst, 0, 0), payload...)
 	// The checksum covers the addresses, protocol and length too (RFC 768).
-	c := ^sum(uint32(17+8+len(payload)), dst[start+12:])
+	c := ^internetChecksum(uint32(17+8+len(payload)), dst[start+12:])
 	if c == 0 {
 		c = 0xffff
 	}
@@ -225,7 +225,7 @@ func AppendDatagram(dst []byte, from, to netip.AddrPort, payload []byte) []byte 
 }
 
 // internetChecksum returns the Internet checksum (RFC 1071) before inversion.
-func sum(acc uint32, b []byte) uint16 {
+func internetChecksum(acc uint32, b []byte) uint16 {
 	for ; len(b) >= 2; b = b[2:] {
 		acc += uint32(b[0])<<8 | uint32(b[1])
 	}

@@ -8,8 +8,8 @@ import (
 )
 
 func request(options ...Option) *Packet {
-	p := &Packet{Op: BootRequest, XID: 0x01020304, Flags: BroadcastFlag, CIAddr: addr(zeros[:]), YIAddr: addr(zeros[:]),
-		SIAddr: addr(zeros[:]), GIAddr: addr(zeros[:])}
+	p := &Packet{Op: BootRequest, XID: 0x01020304, Flags: BroadcastFlag, CIAddr: readAddr(zeros[:]), YIAddr: readAddr(zeros[:]),
+		SIAddr: readAddr(zeros[:]), GIAddr: readAddr(zeros[:])}
 	p.SetMAC(MAC{0x52, 0x54, 0, 0x77, 0, 0xa1})
 	for _, o := range options {
 		p.Set(o.Code, o.Value)
@@ -73,7 +73,7 @@ func TestReplyShapes(t *testing.T) {
 }
 
 // The class never goes without the PXE options, and they never without it.
-func TestClassAndVendorOptionsAreOne(t *testing.T) {
+func TestPXEClassImpliesVendorOptions(t *testing.T) {
 	for s := Plain; s <= IPXE; s++ {
 		p := answer(t, request(), Reply{Type: Ack, Server: netip.MustParseAddr("10.77.0.1"), Shape: s})
 		if (string(p.Get(OptClassID)) == "PXEClient") != (p.Get(OptVendorInfo) != nil) {
@@ -82,7 +82,7 @@ func TestClassAndVendorOptionsAreOne(t *testing.T) {
 	}
 }
 
-func TestLongFileGoesIntoTheOptionAlone(t *testing.T) {
+func TestLongFileNameUsesOnlyOption67(t *testing.T) {
 	long := bytes.Repeat([]byte{'x'}, 300)
 	p := answer(t, request(), Reply{Type: Ack, Server: netip.MustParseAddr("10.77.0.1"), File: long})
 	if len(p.File) != 0 || !bytes.Equal(p.Get(OptBootFile), long) {

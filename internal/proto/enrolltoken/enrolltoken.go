@@ -20,11 +20,11 @@ import (
 const Prefix = "musen1_"
 
 const (
-	idLen     = 12
-	secretLen = 32
-	printLen  = 32
-	sumLen    = 4
-	maxURL    = 255 // the length is encoded in one byte
+	idLen          = 12
+	secretLen      = 32
+	fingerprintLen = 32
+	sumLen         = 4
+	maxURL         = 255 // the length is encoded in one byte
 )
 
 // A Token is a decoded enrollment token.
@@ -43,29 +43,29 @@ type Token struct {
 
 // Encode validates the token and returns its string form.
 func (t Token) Encode() (string, error) {
-	host, err := t.host()
+	host, err := t.validatedHost()
 	if err != nil {
 		return "", err
 	}
 	b := append(append([]byte(nil), t.Secret...), t.Fingerprint...)
 	b = append(b, t.ID...)
 	b = append(append(b, byte(len(host))), host...)
-	b = binary.BigEndian.AppendUint32(b, sum(b))
+	b = binary.BigEndian.AppendUint32(b, checksum(b))
 	return Prefix + base64.RawURLEncoding.EncodeToString(b), nil
 }
 
-func sum(body []byte) uint32 {
+func checksum(body []byte) uint32 {
 	return crc32.Update(crc32.ChecksumIEEE([]byte(Prefix)), crc32.IEEETable, body)
 }
 
 // validatedHost validates all fields and returns the address without its scheme.
-func (t Token) host() (string, error) {
+func (t Token) validatedHost() (string, error) {
 	host, https := strings.CutPrefix(t.URL, "https://")
 	u, err := url.Parse(t.URL)
 	switch {
 	case err != nil || !https || len(host) > maxURL || u.Host != host || u.Hostname() == "":
 		return "", errors.New("the control plane address must be https://HOST:PORT, with at most 255 characters")
-	case len(t.Fingerprint) != printLen:
+	case len(t.Fingerprint) != fingerprintLen:
 		return "", errors.New("the fingerprint must be a 32-byte SHA-256 hash")
 	case len(t.ID) != idLen || strings.Trim(t.ID, "abcdefghijklmnopqrstuvwxyz234567") != "":
 		return "", errors.New("the enrollment token ID must be 12 letters and digits")
@@ -76,9 +76,9 @@ func (t Token) host() (string, error) {
 }
 
 var (
-	errForeign = errors.New("this is not an enrollment token: a token begins with " + Prefix)
-	errNothing = errors.New("the enrollment token is empty (did `muster token issue` fail?)")
-	errDamaged = errors.New("the enrollment token is truncated or mistyped: copy the whole token again; nothing was sent")
+	errNotToken = errors.New("this is not an enrollment token: a token begins with " + Prefix)
+	errEmpty    = errors.New("the enrollment token is empty (did `muster token issue` fail?)")
+	errDamaged  = errors.New("the enrollment token is truncated or mistyped: copy the whole token again; nothing was sent")
 )
 
 // Decode parses a token. It ignores whitespace, which terminals insert when they wrap
@@ -92,7 +92,7 @@ func Decode(s string) (Token, error) {
 	}, s)
 	body, ok := strings.CutPrefix(s, Prefix)
 	if s == "" {
-		return Token{}, errNothing
+		return Token{}, errEmpty
 	}
 	if !ok {
 		if v, later := strings.CutPrefix(s, Prefix[:5]); later {
@@ -100,20 +100,20 @@ func Decode(s string) (Token, error) {
 				return Token{}, fmt.Errorf("the enrollment token has unsupported version %s: install a newer version of this program", n)
 			}
 		}
-		return Token{}, errForeign
+		return Token{}, errNotToken
 	}
-	const fixed = secretLen + printLen + idLen + 1
+	const fixed = secretLen + fingerprintLen + idLen + 1
 	b, err := base64.RawURLEncoding.Strict().DecodeString(body)
 	if err != nil || len(b) < fixed+sumLen {
 		return Token{}, errDamaged
 	}
 	b, check := b[:len(b)-sumLen], b[len(b)-sumLen:]
-	if binary.BigEndian.Uint32(check) != sum(b) || len(b) != fixed+int(b[fixed-1]) {
+	if binary.BigEndian.Uint32(check) != checksum(b) || len(b) != fixed+int(b[fixed-1]) {
 		return Token{}, errDamaged
 	}
-	t := Token{Secret: b[:secretLen:secretLen], Fingerprint: b[secretLen : secretLen+printLen : secretLen+printLen],
-		ID: string(b[secretLen+printLen : fixed-1]), URL: "https://" + string(b[fixed:])}
-	if _, err := t.host(); err != nil {
+	t := Token{Secret: b[:secretLen:secretLen], Fingerprint: b[secretLen : secretLen+fingerprintLen : secretLen+fingerprintLen],
+		ID: string(b[secretLen+fingerprintLen : fixed-1]), URL: "https://" + string(b[fixed:])}
+	if _, err := t.validatedHost(); err != nil {
 		return Token{}, errDamaged
 	}
 	return t, nil

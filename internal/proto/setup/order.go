@@ -76,10 +76,10 @@ func ParseOrder(env map[string]string) (Order, error) {
 	if o.ServerUUID, err = api.ParseUUID(env[EnvServerUUID]); err != nil || o.ServerUUID != env[EnvServerUUID] {
 		return Order{}, fmt.Errorf("%s is not a machine UUID in canonical format", EnvServerUUID)
 	}
-	if o.Epoch, err = number(env[EnvEpoch]); err != nil || o.Epoch < 1 {
+	if o.Epoch, err = parseDecimal(env[EnvEpoch]); err != nil || o.Epoch < 1 {
 		return Order{}, fmt.Errorf("%s is not a setup epoch", EnvEpoch)
 	}
-	secs, err := number(env[EnvTime])
+	secs, err := parseDecimal(env[EnvTime])
 	if err != nil || secs < 1 || secs > 253402300799 { // the year 9999
 		return Order{}, fmt.Errorf("%s is not a valid Unix time", EnvTime)
 	}
@@ -135,7 +135,7 @@ func (o Order) Check(b Bundle) error {
 }
 
 // parseDecimal parses a decimal integer in canonical form.
-func number(s string) (int64, error) {
+func parseDecimal(s string) (int64, error) {
 	n, err := strconv.ParseInt(s, 10, 64)
 	if err == nil && strconv.FormatInt(n, 10) != s {
 		err = strconv.ErrSyntax

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	completeWord = "MUSTER-SETUP-COMPLETE"
-	failedWord   = "MUSTER-SETUP-FAILED"
+	completeMarker = "MUSTER-SETUP-COMPLETE"
+	failedMarker   = "MUSTER-SETUP-FAILED"
 )
 
 // MaxReason is the maximum length of a failure reason, in bytes.
@@ -41,14 +41,14 @@ func ProofMatches(proof, hash string) bool {
 // Sentinel returns the output line that signals success. Nothing else does, regardless
 // of the exit status.
 func Sentinel(epoch int64, proof string) string {
-	return fmt.Sprintf("%s epoch=%d proof=%s", completeWord, epoch, proof)
+	return fmt.Sprintf("%s epoch=%d proof=%s", completeMarker, epoch, proof)
 }
 
 // ParseSentinel finds the sentinel in a script's output. It fails if there are two
 // different sentinels.
 func ParseSentinel(output string) (epoch int64, proof string, ok bool) {
 	for line := range strings.Lines(output) {
-		e, p, is := sentinel(strings.TrimRight(line, "\r\n"))
+		e, p, is := parseSentinelLine(strings.TrimRight(line, "\r\n"))
 		if !is {
 			continue
 		}
@@ -60,9 +60,9 @@ func ParseSentinel(output string) (epoch int64, proof string, ok bool) {
 	return epoch, proof, ok
 }
 
-func sentinel(line string) (epoch int64, proof string, ok bool) {
+func parseSentinelLine(line string) (epoch int64, proof string, ok bool) {
 	f := strings.Split(line, " ")
-	if len(f) != 3 || f[0] != completeWord {
+	if len(f) != 3 || f[0] != completeMarker {
 		return 0, "", false
 	}
 	es, is1 := strings.CutPrefix(f[1], "epoch=")
@@ -71,7 +71,7 @@ func sentinel(line string) (epoch int64, proof string, ok bool) {
 	if !is1 || !is2 || err != nil || len(raw) != sha256.Size || ps != strings.ToLower(ps) {
 		return 0, "", false
 	}
-	n, err := number(es)
+	n, err := parseDecimal(es)
 	if err != nil || n < 0 {
 		return 0, "", false
 	}
@@ -79,12 +79,12 @@ func sentinel(line string) (epoch int64, proof string, ok bool) {
 }
 
 // FailureLine returns the output line that reports why a setup failed.
-func FailureLine(reason string) string { return failedWord + " " + CutReason(reason) }
+func FailureLine(reason string) string { return failedMarker + " " + CutReason(reason) }
 
 // ParseFailure returns the last failure reason in a script's output.
 func ParseFailure(output string) (reason string, ok bool) {
 	for line := range strings.Lines(output) {
-		if r, is := strings.CutPrefix(strings.TrimRight(line, "\r\n"), failedWord+" "); is {
+		if r, is := strings.CutPrefix(strings.TrimRight(line, "\r\n"), failedMarker+" "); is {
 			reason, ok = CutReason(r), true
 		}
 	}

@@ -13,14 +13,14 @@ import (
 // sealInfo separates this use of the keys from any other (RFC 9180, 5.1).
 const sealInfo = "muster setup bundle 1"
 
-func suite() (hpke.KEM, hpke.KDF, hpke.AEAD) {
+func cipherSuite() (hpke.KEM, hpke.KDF, hpke.AEAD) {
 	return hpke.DHKEM(ecdh.X25519()), hpke.HKDFSHA256(), hpke.AES256GCM()
 }
 
 // GenerateKey creates the key pair whose public key a machine announces. A machine
 // generates a new pair at each boot. Both keys are 32 bytes.
 func GenerateKey() (private, public []byte, err error) {
-	kem, _, _ := suite()
+	kem, _, _ := cipherSuite()
 	k, err := kem.GenerateKey()
 	if err != nil {
 		return nil, nil, fmt.Errorf("generating the key for this boot: %w", err)
@@ -49,7 +49,7 @@ func ParsePublicKey(s string) ([]byte, error) {
 // belongs to public can read it (RFC 9180 base mode: X25519, HKDF-SHA256,
 // AES-256-GCM).
 func Seal(public []byte, b Bundle) ([]byte, error) {
-	kem, kdf, aead := suite()
+	kem, kdf, aead := cipherSuite()
 	pk, err := kem.NewPublicKey(public)
 	if err != nil {
 		return nil, fmt.Errorf("invalid machine public key: %w", err)
@@ -68,7 +68,7 @@ func Seal(public []byte, b Bundle) ([]byte, error) {
 // Open decrypts a bundle. Success proves that the bundle was sealed for this boot of
 // this machine, but does not authenticate the sender.
 func Open(private, sealed []byte) (Bundle, error) {
-	kem, kdf, aead := suite()
+	kem, kdf, aead := cipherSuite()
 	var b Bundle
 	k, err := kem.NewPrivateKey(private)
 	if err != nil {

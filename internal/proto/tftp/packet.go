@@ -75,26 +75,26 @@ func ParseRequest(b []byte) (Request, error) {
 	default:
 		return r, ErrMalformed
 	}
-	name, rest, ok1 := cut(b[2:])
-	mode, rest, ok2 := cut(rest)
+	name, rest, ok1 := cutString(b[2:])
+	mode, rest, ok2 := cutString(rest)
 	if !ok1 || !ok2 || len(name) == 0 {
 		return r, ErrMalformed
 	}
 	r.Name, r.Mode = string(name), string(mode)
 	for len(rest) > 0 {
-		key, more, ok1 := cut(rest)
-		value, more, ok2 := cut(more)
+		key, more, ok1 := cutString(rest)
+		value, more, ok2 := cutString(more)
 		if !ok1 || !ok2 {
 			return r, ErrMalformed
 		}
-		r.option(key, value)
+		r.parseOption(key, value)
 		rest = more
 	}
 	return r, nil
 }
 
-func (r *Request) option(key, value []byte) {
-	n, ok := number(value)
+func (r *Request) parseOption(key, value []byte) {
+	n, ok := parseNumber(value)
 	switch {
 	case equalFold(key, "blksize") && ok && n >= 8 && n <= 65464 && r.BlkSize == 0:
 		r.BlkSize = n
@@ -166,27 +166,27 @@ func Parse(b []byte) (Packet, error) {
 		p.Block = binary.BigEndian.Uint16(b[2:])
 	case OpError:
 		p.Code = binary.BigEndian.Uint16(b[2:])
-		text, _, ok := cut(b[headerSize:])
+		text, _, ok := cutString(b[headerSize:])
 		if !ok {
 			text = b[headerSize:] // some clients omit the NUL
 		}
 		p.Text = string(text)
 	case OpOACK:
-		return p, p.options(b[2:])
+		return p, p.parseOptions(b[2:])
 	default:
 		return p, ErrMalformed
 	}
 	return p, nil
 }
 
-func (p *Packet) options(rest []byte) error {
+func (p *Packet) parseOptions(rest []byte) error {
 	for len(rest) > 0 {
-		key, more, ok1 := cut(rest)
-		value, more, ok2 := cut(more)
+		key, more, ok1 := cutString(rest)
+		value, more, ok2 := cutString(more)
 		if !ok1 || !ok2 {
 			return ErrMalformed
 		}
-		n, ok := number(value)
+		n, ok := parseNumber(value)
 		switch {
 		case !ok:
 		case equalFold(key, "blksize"):
@@ -219,7 +219,7 @@ func AppendError(dst []byte, code uint16, text string) []byte {
 }
 
 // cutString splits a NUL-terminated string off b.
-func cut(b []byte) (s, rest []byte, ok bool) {
+func cutString(b []byte) (s, rest []byte, ok bool) {
 	for i, c := range b {
 		if c == 0 {
 			return b[:i], b[i+1:], true
@@ -228,7 +228,7 @@ func cut(b []byte) (s, rest []byte, ok bool) {
 	return nil, nil, false
 }
 
-func number(b []byte) (int, bool) {
+func parseNumber(b []byte) (int, bool) {
 	if len(b) == 0 || len(b) > maxOptionDigits {
 		return 0, false
 	}

@@ -92,12 +92,12 @@ func TestSender(t *testing.T) {
 
 // A client may ask for a timeout of minutes; it cannot hold a transfer that
 // long by saying nothing.
-func TestPatienceHasAnEnd(t *testing.T) {
+func TestAckTimeoutIsCapped(t *testing.T) {
 	s := NewSender(100, Negotiate(Request{Timeout: 255}))
 	s.Start()
-	waited := s.Patience()
+	waited := s.AckTimeout()
 	for s.Timeout().Do != GiveUp {
-		waited += s.Patience()
+		waited += s.AckTimeout()
 	}
 	if waited > 2*time.Minute {
 		t.Errorf("a silent client is waited for %v", waited)
@@ -109,7 +109,7 @@ func TestSenderGivesUp(t *testing.T) {
 	s.Start()
 	last := time.Duration(0)
 	for range MaxTries {
-		if p := s.Patience(); p < last {
+		if p := s.AckTimeout(); p < last {
 			t.Errorf("patience went from %v to %v", last, p)
 		} else {
 			last = p
@@ -138,7 +138,7 @@ func TestTransfer(t *testing.T) {
 		content := bytes.Repeat([]byte("muster"), max(0, size)/6+1)[:max(0, size)]
 		loss := rapid.SampledFrom([]float64{0, 0.05, 0.3}).Draw(t, "loss")
 		seed := rapid.Uint64().Draw(t, "seed")
-		got, sent := run(t, req, content, loss, seed)
+		got, sent := simulateTransfer(t, req, content, loss, seed)
 		if !bytes.Equal(got, content) {
 			t.Fatalf("%d bytes arrived of %d", len(got), len(content))
 		}
@@ -148,22 +148,22 @@ func TestTransfer(t *testing.T) {
 	})
 }
 
-// run is a network in one goroutine: it returns what arrived and how many DATA
+// simulateTransfer is a network in one goroutine: it returns what arrived and how many DATA
 // packets the sender sent.
-func run(t interface{ Fatal(...any) }, req Request, content []byte, loss float64, seed uint64) (data []byte, sent int) {
-	dice := rand.New(rand.NewPCG(seed, 1))
+func simulateTransfer(t interface{ Fatal(...any) }, req Request, content []byte, loss float64, seed uint64) (data []byte, sent int) {
+	rng := rand.New(rand.NewPCG(seed, 1))
 	terms := Negotiate(req)
 	s := NewSender(int64(len(content)), terms)
 	r := NewReceiver(req, int64(len(content)))
 	var toClient, toServer [][]byte
 	post := func(q *[][]byte, b []byte) {
-		if loss > 0 && dice.Float64() < loss {
+		if loss > 0 && rng.Float64() < loss {
 			return
 		}
 		*q = append(*q, b)
-		if loss > 0 && dice.Float64() < loss { // doubled and late
+		if loss > 0 && rng.Float64() < loss { // doubled and late
 			*q = append(*q, b)
-			i := dice.IntN(len(*q))
+			i := rng.IntN(len(*q))
 			(*q)[i], (*q)[len(*q)-1] = (*q)[len(*q)-1], (*q)[i]
 		}
 	}
@@ -223,14 +223,14 @@ func run(t interface{ Fatal(...any) }, req Request, content []byte, loss float64
 func TestRollover(t *testing.T) {
 	content := bytes.Repeat([]byte("0123456789abcdef"), 70000*8/16)
 	for _, window := range []int{0, 16} {
-		got, sent := run(t, Request{BlkSize: 8, Window: window}, content, 0, 1)
+		got, sent := simulateTransfer(t, Request{BlkSize: 8, Window: window}, content, 0, 1)
 		if !bytes.Equal(got, content) || sent != 70001 {
 			t.Errorf("window %d: %d bytes of %d in %d packets", window, len(got), len(content), sent)
 		}
 	}
 }
 
-func TestReceiverRefusesMoreThanAgreed(t *testing.T) {
+func TestReceiverRejectsOversizedData(t *testing.T) {
 	r := NewReceiver(Request{}, 100)
 	if _, err := r.Receive(nil, Packet{Op: OpData, Block: 1, Data: make([]byte, 512)}); err == nil {
 		t.Error("512 bytes of at most 100 were taken")
@@ -244,7 +244,7 @@ func TestReceiverRefusesMoreThanAgreed(t *testing.T) {
 	}
 }
 
-func TestSteadyStateMakesNoGarbage(t *testing.T) {
+func TestSteadyStateDoesNotAllocate(t *testing.T) {
 	content := make([]byte, 1<<20)
 	terms := Negotiate(Request{BlkSize: 1468, Window: 16})
 	buf := make([]byte, 0, maxWindowBytes)

@@ -92,7 +92,7 @@ func (s *Sender) Start() Step {
 	if s.oack {
 		return Step{Do: Offer}
 	}
-	return s.window()
+	return s.nextWindow()
 }
 
 // Ack processes an ACK and returns the next step. A duplicate ACK never causes a
@@ -103,7 +103,7 @@ func (s *Sender) Ack(block uint16) Step {
 	switch {
 	case s.oack && block == 0:
 		s.oack, s.tries = false, 0
-		return s.window()
+		return s.nextWindow()
 	case s.oack || ahead == 0 || ahead > s.sent-s.acked:
 		return Step{Do: Wait}
 	}
@@ -112,7 +112,7 @@ func (s *Sender) Ack(block uint16) Step {
 	if s.acked == s.blocks {
 		return Step{Do: Finish}
 	}
-	return s.window()
+	return s.nextWindow()
 }
 
 // Timeout returns the next step after the wait for an ACK has timed out.
@@ -123,19 +123,19 @@ func (s *Sender) Timeout() Step {
 	if s.oack {
 		return Step{Do: Offer}
 	}
-	return s.window()
+	return s.nextWindow()
 }
 
 // maxAckTimeout caps the timeout that a client may request, so that a silent client
 // cannot hold a transfer open for an hour.
-const maxPatience = 15 * time.Second
+const maxAckTimeout = 15 * time.Second
 
 // AckTimeout returns how long to wait for the next ACK. It grows with each retry.
-func (s *Sender) Patience() time.Duration {
-	return min(s.terms.Timeout<<min(s.tries, 3), maxPatience)
+func (s *Sender) AckTimeout() time.Duration {
+	return min(s.terms.Timeout<<min(s.tries, 3), maxAckTimeout)
 }
 
-func (s *Sender) window() Step {
+func (s *Sender) nextWindow() Step {
 	n := min(int64(s.terms.Window), s.blocks-s.acked)
 	s.sent = s.acked + n
 	return Step{Do: Send, First: s.acked + 1, Count: int(n)}
@@ -157,14 +157,14 @@ func (t Terms) SegmentSize() int { return t.BlkSize + headerSize }
 
 // A Receiver is the receiving end of a read.
 type Receiver struct {
-	blksize, window int
-	max             int64
-	Data            []byte
-	Size            int64 // as reported by the server; negative if unknown
-	Done            bool
-	blocks          int64 // received in order
-	since           int   // blocks since the last ACK
-	started, told   bool
+	blksize, window      int
+	max                  int64
+	Data                 []byte
+	Size                 int64 // as reported by the server; negative if unknown
+	Done                 bool
+	blocks               int64 // received in order
+	since                int   // blocks since the last ACK
+	started, gapReported bool
 }
 
 // NewReceiver returns a Receiver for request r that accepts at most max bytes.
@@ -191,21 +191,21 @@ func (r *Receiver) Receive(dst []byte, p Packet) ([]byte, error) {
 		r.Size = p.TSize
 		return AppendAck(dst, 0), nil
 	case OpData:
-		return r.data(dst, p)
+		return r.handleData(dst, p)
 	}
 	return dst, ErrMalformed
 }
 
-func (r *Receiver) data(dst []byte, p Packet) ([]byte, error) {
+func (r *Receiver) handleData(dst []byte, p Packet) ([]byte, error) {
 	r.started = true
 	if p.Block != uint16(r.blocks+1) {
 		// Acknowledge a duplicate again, since the ACK may have been lost. Report a gap
 		// only once.
 		gap := int16(p.Block-uint16(r.blocks)) > 0
-		if gap && r.told {
+		if gap && r.gapReported {
 			return dst, nil
 		}
-		r.told, r.since = gap, 0
+		r.gapReported, r.since = gap, 0
 		return AppendAck(dst, uint16(r.blocks)), nil
 	}
 	if len(p.Data) > r.blksize || int64(len(r.Data)+len(p.Data)) > r.max {
@@ -214,7 +214,7 @@ func (r *Receiver) data(dst []byte, p Packet) ([]byte, error) {
 	r.Data = append(r.Data, p.Data...)
 	r.blocks++
 	r.since++
-	r.told = false
+	r.gapReported = false
 	r.Done = len(p.Data) < r.blksize
 	if r.Done || r.since >= r.window {
 		r.since = 0
@@ -225,6 +225,6 @@ func (r *Receiver) data(dst []byte, p Packet) ([]byte, error) {
 
 // Timeout appends the packet to send after a timeout, which is the last ACK.
 func (r *Receiver) Timeout(dst []byte) []byte {
-	r.since, r.told = 0, false
+	r.since, r.gapReported = 0, false
 	return AppendAck(dst, uint16(r.blocks))
 }

@@ -17,14 +17,14 @@ import (
 )
 
 // MaxTTL is the maximum lifetime of each kind of ticket.
-var AtMost = map[api.TicketKind]time.Duration{
+var MaxTTL = map[api.TicketKind]time.Duration{
 	api.TicketConsole:  time.Minute,
 	api.TicketMetadata: 6 * time.Hour,
 	api.TicketMove:     10 * time.Minute,
 }
 
 // Mint creates a ticket for one machine. The key must be 32 bytes.
-func Mint(key []byte, kind api.TicketKind, serverUUID, holder string, now time.Time, life time.Duration) (string, error) {
+func Mint(key []byte, kind api.TicketKind, serverUUID, holder string, now time.Time, ttl time.Duration) (string, error) {
 	if len(key) != 32 {
 		return "", fmt.Errorf("the %s key of machine %s is not 32 bytes", kind, serverUUID)
 	}
@@ -33,7 +33,7 @@ func Mint(key []byte, kind api.TicketKind, serverUUID, holder string, now time.T
 		Audience:  jwt.ClaimStrings{audience(kind, serverUUID)},
 		Subject:   holder,
 		IssuedAt:  jwt.NewNumericDate(now),
-		ExpiresAt: jwt.NewNumericDate(now.Add(life)),
+		ExpiresAt: jwt.NewNumericDate(now.Add(ttl)),
 	}).SignedString(key)
 }
 

@@ -32,22 +32,22 @@ func replace(path string, content []byte, mode fs.FileMode) error {
 	}
 	f, err := os.CreateTemp(dir, fmt.Sprintf(".%s.%d.*", filepath.Base(path), os.Getpid())) // mode 0600, created exclusively
 	if err != nil {
-		return nameless(err)
+		return stripPath(err)
 	}
 	defer os.Remove(f.Name()) // no-op after a successful rename
 	_, err = f.Write(content)
 	if err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
-		return nameless(err)
+		return stripPath(err)
 	}
 	if err := os.Rename(f.Name(), path); err != nil {
-		return nameless(err)
+		return stripPath(err)
 	}
 	return SyncDir(dir)
 }
 
 // stripPath removes the temporary file's name from an error. The name is random, and
 // would defeat callers that log each distinct error only once.
-func nameless(err error) error {
+func stripPath(err error) error {
 	var one *fs.PathError
 	var two *os.LinkError
 	switch {

@@ -19,12 +19,12 @@ type Lock struct{ *os.File }
 
 // Take locks f without waiting. On failure it closes f, and returns ErrHeld if the lock
 // is already held.
-func Take(f *os.File) (*Lock, error) { return take(f, func() bool { return false }) }
+func Take(f *os.File) (*Lock, error) { return acquire(f, func() bool { return false }) }
 
 // Wait is like Take, but retries until ctx is done. It always makes at least one
 // attempt.
 func Wait(ctx context.Context, f *os.File) (*Lock, error) {
-	return take(f, func() bool {
+	return acquire(f, func() bool {
 		select {
 		case <-ctx.Done():
 			return false
@@ -34,7 +34,7 @@ func Wait(ctx context.Context, f *os.File) (*Lock, error) {
 	})
 }
 
-func take(f *os.File, again func() bool) (*Lock, error) {
+func acquire(f *os.File, retry func() bool) (*Lock, error) {
 	for {
 		switch err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); {
 		case err == nil:
@@ -43,7 +43,7 @@ func take(f *os.File, again func() bool) (*Lock, error) {
 		case err != syscall.EWOULDBLOCK:
 			f.Close()
 			return nil, fmt.Errorf("locking %s: %w", f.Name(), err)
-		case !again():
+		case !retry():
 			f.Close()
 			return nil, ErrHeld
 		}

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// held is a lock, and a way to open its file again.
-func held(t *testing.T) (*Lock, func() *os.File) {
+// newHeldLock is a lock, and a way to open its file again.
+func newHeldLock(t *testing.T) (*Lock, func() *os.File) {
 	path := filepath.Join(t.TempDir(), "lock")
 	open := func() *os.File {
 		f, err := os.Create(path)
@@ -28,8 +28,8 @@ func held(t *testing.T) (*Lock, func() *os.File) {
 	return l, open
 }
 
-func TestOneAtATime(t *testing.T) {
-	l, open := held(t)
+func TestLockIsExclusive(t *testing.T) {
+	l, open := newHeldLock(t)
 	f := open()
 	if _, err := Take(f); !errors.Is(err, ErrHeld) || !errors.Is(f.Close(), os.ErrClosed) {
 		t.Fatalf("a second one: %v, or its file was left open", err)
@@ -50,8 +50,8 @@ func TestOneAtATime(t *testing.T) {
 	}
 }
 
-func TestAChildDoesNotKeepIt(t *testing.T) {
-	l, open := held(t)
+func TestCloseUnlocksInheritedDescriptor(t *testing.T) {
+	l, open := newHeldLock(t)
 	inherited, err := syscall.Dup(int(l.Fd()))
 	if err != nil {
 		t.Fatal(err)
@@ -64,7 +64,7 @@ func TestAChildDoesNotKeepIt(t *testing.T) {
 }
 
 func TestRemoved(t *testing.T) {
-	l, _ := held(t)
+	l, _ := newHeldLock(t)
 	before := l.Removed()
 	if os.Remove(l.Name()); before || !l.Removed() {
 		t.Errorf("before %v, after %v", before, l.Removed())

@@ -33,8 +33,8 @@ func NewConn(c *net.UDPConn) (*Conn, error) {
 		return nil, err
 	}
 	q := &Conn{raw: raw}
-	q.read = func(fd uintptr) bool { return q.call(syscall.SYS_READ, fd) }
-	q.write = func(fd uintptr) bool { return q.call(syscall.SYS_WRITE, fd) }
+	q.read = func(fd uintptr) bool { return q.trySyscall(syscall.SYS_READ, fd) }
+	q.write = func(fd uintptr) bool { return q.trySyscall(syscall.SYS_WRITE, fd) }
 	return q, nil
 }
 
@@ -60,7 +60,7 @@ func (q *Conn) Write(b []byte) error {
 
 // trySyscall makes the system call. It returns false if the call would block, in which
 // case the network poller waits for the socket.
-func (q *Conn) call(number, fd uintptr) bool {
+func (q *Conn) trySyscall(number, fd uintptr) bool {
 	for {
 		n, _, errno := syscall.RawSyscall(number, fd, uintptr(unsafe.Pointer(&q.b[0])), uintptr(len(q.b)))
 		switch errno {
@@ -84,12 +84,12 @@ type Messages struct {
 	raw           syscall.RawConn
 	receive, send func(fd uintptr) bool
 
-	heads [BatchSize]messageHead // arguments and results of the current call
-	parts [BatchSize]unix.Iovec
-	fars  [BatchSize]unix.RawSockaddrInet4
-	asked int
-	n     int
-	err   error
+	heads    [BatchSize]messageHead // arguments and results of the current call
+	parts    [BatchSize]unix.Iovec
+	addrs    [BatchSize]unix.RawSockaddrInet4
+	batchLen int
+	n        int
+	err      error
 }
 
 // BatchSize is the maximum number of datagrams per system call. Larger batches save
@@ -105,7 +105,7 @@ type messageHead struct {
 // A Datagram is a datagram to send, or a buffer to receive one.
 type Datagram struct {
 	Payload, Control []byte
-	Far              netip.AddrPort // remote address; zero means the peer of a connected socket
+	Remote           netip.AddrPort // remote address; zero means the peer of a connected socket
 }
 
 // NewMessages returns a Messages that uses c's socket.
@@ -115,8 +115,8 @@ func NewMessages(c *net.UDPConn) (*Messages, error) {
 		return nil, err
 	}
 	q := &Messages{raw: raw}
-	q.receive = func(fd uintptr) bool { return q.call(unix.SYS_RECVMMSG, fd) }
-	q.send = func(fd uintptr) bool { return q.call(unix.SYS_SENDMMSG, fd) }
+	q.receive = func(fd uintptr) bool { return q.trySyscall(unix.SYS_RECVMMSG, fd) }
+	q.send = func(fd uintptr) bool { return q.trySyscall(unix.SYS_SENDMMSG, fd) }
 	return q, nil
 }
 
@@ -126,14 +126,14 @@ func (q *Messages) Read(in []Datagram) (int, error) {
 	for i := range in {
 		in[i].Payload, in[i].Control = in[i].Payload[:cap(in[i].Payload)], in[i].Control[:cap(in[i].Control)]
 	}
-	q.prepare(in, true)
+	q.prepareBatch(in, true)
 	if err := q.raw.Read(q.receive); err != nil {
 		return 0, err
 	}
 	for i := range q.n {
-		d, h, far := &in[i], &q.heads[i], &q.fars[i]
+		d, h, far := &in[i], &q.heads[i], &q.addrs[i]
 		d.Payload, d.Control = d.Payload[:h.size], d.Control[:h.Controllen]
-		d.Far = netip.AddrPortFrom(netip.AddrFrom4(far.Addr), NetworkOrder(far.Port))
+		d.Remote = netip.AddrPortFrom(netip.AddrFrom4(far.Addr), NetworkOrder(far.Port))
 	}
 	return q.n, q.err
 }
@@ -142,7 +142,7 @@ func (q *Messages) Read(in []Datagram) (int, error) {
 // Payloads must not be empty.
 func (q *Messages) Write(out []Datagram) (sent int, err error) {
 	for sent < len(out) {
-		q.prepare(out[sent:], false)
+		q.prepareBatch(out[sent:], false)
 		if err := q.raw.Write(q.send); err != nil {
 			return sent, err
 		}
@@ -155,18 +155,18 @@ func (q *Messages) Write(out []Datagram) (sent int, err error) {
 }
 
 // prepareBatch sets up the message headers for up to BatchSize datagrams.
-func (q *Messages) prepare(ds []Datagram, reading bool) {
-	q.asked = min(len(ds), BatchSize)
-	for i := range q.asked {
+func (q *Messages) prepareBatch(ds []Datagram, reading bool) {
+	q.batchLen = min(len(ds), BatchSize)
+	for i := range q.batchLen {
 		d, h := &ds[i], &q.heads[i]
 		q.parts[i].Base = &d.Payload[0]
 		q.parts[i].SetLen(len(d.Payload))
 		h.Msghdr = unix.Msghdr{Iov: &q.parts[i]}
-		if reading || d.Far.Addr().Is4() {
-			h.Name, h.Namelen = (*byte)(unsafe.Pointer(&q.fars[i])), unix.SizeofSockaddrInet4
+		if reading || d.Remote.Addr().Is4() {
+			h.Name, h.Namelen = (*byte)(unsafe.Pointer(&q.addrs[i])), unix.SizeofSockaddrInet4
 		}
-		if !reading && d.Far.Addr().Is4() {
-			q.fars[i] = unix.RawSockaddrInet4{Family: unix.AF_INET, Port: NetworkOrder(d.Far.Port()), Addr: d.Far.Addr().As4()}
+		if !reading && d.Remote.Addr().Is4() {
+			q.addrs[i] = unix.RawSockaddrInet4{Family: unix.AF_INET, Port: NetworkOrder(d.Remote.Port()), Addr: d.Remote.Addr().As4()}
 		}
 		h.SetIovlen(1)
 		if len(d.Control) > 0 {
@@ -184,9 +184,9 @@ func NetworkOrder(v uint16) uint16 {
 }
 
 // trySyscall is like Conn.trySyscall.
-func (q *Messages) call(number, fd uintptr) bool {
+func (q *Messages) trySyscall(number, fd uintptr) bool {
 	for {
-		n, _, errno := syscall.RawSyscall6(number, fd, uintptr(unsafe.Pointer(&q.heads[0])), uintptr(q.asked), 0, 0, 0)
+		n, _, errno := syscall.RawSyscall6(number, fd, uintptr(unsafe.Pointer(&q.heads[0])), uintptr(q.batchLen), 0, 0, 0)
 		switch errno {
 		case 0:
 			q.n, q.err = int(n), nil

@@ -105,8 +105,8 @@ func TestMessages(t *testing.T) {
 		}
 		for i, d := range in[:n] {
 			m, err := unix.ParseSocketControlMessage(d.Control)
-			if err != nil || len(m) != 1 || binary.NativeEndian.Uint32(m[0].Data) != uint32(lo.Index) || string(d.Payload) != want[i] || d.Far != from {
-				t.Errorf("%q from %v with %v, %v", d.Payload, d.Far, m, err)
+			if err != nil || len(m) != 1 || binary.NativeEndian.Uint32(m[0].Data) != uint32(lo.Index) || string(d.Payload) != want[i] || d.Remote != from {
+				t.Errorf("%q from %v with %v, %v", d.Payload, d.Remote, m, err)
 			}
 		}
 	}
@@ -143,7 +143,7 @@ func TestMessages(t *testing.T) {
 			t.Fatalf("%v instead of %d, %v", b[:n], i, err)
 		}
 	}
-	out := []Datagram{{Payload: []byte("first"), Far: from}, {Payload: make([]byte, 1<<16), Far: from}, {Payload: []byte("x")}, {Payload: []byte("last"), Far: from}}
+	out := []Datagram{{Payload: []byte("first"), Remote: from}, {Payload: make([]byte, 1<<16), Remote: from}, {Payload: []byte("x")}, {Payload: []byte("last"), Remote: from}}
 	for _, step := range []struct {
 		left, sent int
 		err        error
