@@ -182,7 +182,7 @@ func TestImportOfKnownMachines(t *testing.T) {
 			}
 		}
 		refused("a node's hostname", "hostname", "node "+currentNode(t, s, old.uuid).ID+" has the hostname", api.ExpectedRow{Serial: "X1", Hostname: "Node-" + old.serial})
-		refused("new hostname for a matched machine", "hostname", "only its labels can be changed", api.ExpectedRow{MACs: []string{waits.mac}, Hostname: "web9"})
+		refused("new hostname for a matched machine", "hostname", "only labels can be changed", api.ExpectedRow{MACs: []string{waits.mac}, Hostname: "web9"})
 		refused("partial match with a known machine", "serial", "is already known, and serial number "+other.serial+" was imported with MAC address", func() api.ExpectedRow {
 			announceAndSurvey(t, s, other, startTime)
 			return api.ExpectedRow{Serial: other.serial, MACs: []string{"52:54:00:ee:00:01"}}

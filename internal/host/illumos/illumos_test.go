@@ -84,11 +84,11 @@ func profile(m *illumos.Machine) inventory.Profile {
 func TestInvalidSysinfo(t *testing.T) {
 	for name, c := range map[string]struct{ script, want string }{
 		"fails":          {"echo 'boot: rabbitmq=u:planted:1.2.3.4:5672 is odd' >&2; exit 7", "failed: exit status 7: boot: rabbitmq=REDACTED"},
-		"prints nothing": {"exit 0", "not JSON"},
-		"bad string":     {`echo '{"UUID": "a", "Product": "19" rack"}'`, "not JSON"},
+		"prints nothing": {"exit 0", "invalid JSON"},
+		"bad string":     {`echo '{"UUID": "a", "Product": "19" rack"}'`, "invalid JSON"},
 		"two objects":    {`echo '{} {}'`, "unexpected data after the JSON object"},
 		"no machine":     {`echo '{"UUID": "00000000-0000-0000-0000-000000000000"}'`, "placeholder of unprogrammed firmware"},
-		"endless":        {`head -c 6000000 /dev/zero | tr '\0' '['`, "it is 5242881 bytes"},
+		"endless":        {`head -c 6000000 /dev/zero | tr '\0' '['`, "5242881 bytes exceed"},
 		"memory in GiB":  {`echo '{"UUID": "00112233-4455-6677-8899-aabbccddeea1", "MiB of Memory": "32.5"}'`, "MiB of Memory"},
 	} {
 		_, err := machine(t, c.script).Facts()
