@@ -2,22 +2,13 @@ package control
 
 import (
 	"context"
-	"crypto/sha256"
+	"crypto/x509"
 	"errors"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet"
-	"muster.internal/internal/control/fleet/delivery"
-	"muster.internal/internal/control/fleet/nodes"
-	"muster.internal/internal/control/fleet/planning"
-	"muster.internal/internal/control/fleet/registration"
 	"muster.internal/internal/control/httpapi"
-	"muster.internal/internal/control/store"
 	"muster.internal/internal/credential"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 // Authenticate implements httpapi.Service. It verifies the secret before applying the
@@ -45,7 +36,7 @@ func (c *Control) signTombstone(creds httpapi.Credentials, err error) error {
 	if creds.Certificate != nil {
 		keyID = creds.Certificate.Subject.SerialNumber
 	}
-	if p.Tombstone, err = credential.SignTombstone(c.authority.key, keyID); err != nil {
+	if p.Tombstone, err = c.authority.SignTombstone(keyID); err != nil {
 		return err
 	}
 	return p
@@ -79,267 +70,58 @@ func (c *Control) identifyCaller(ctx context.Context, now time.Time, creds httpa
 	return caller, until, err
 }
 
-func (s session) Login(ctx context.Context, l api.Login) (api.Token, error) {
-	now := s.now()
-	// Limit failures per operator too, to stop an attacker with many addresses.
-	// Addresses from which the operator has logged in before are exempt, so that an
-	// attacker cannot lock the operator out.
-	refund, known := func() {}, s.loginSources.Contains(l.Name, s.by.Source)
-	if !known {
-		f, err := s.operatorLimiter.Reserve(now, "operator "+l.Name, false)
-		if err != nil {
-			return api.Token{}, err
-		}
-		refund = f
+// identifyByCertificate returns the node that a client certificate belongs to. The
+// result is cached like an API key.
+func (c *Control) identifyByCertificate(ctx context.Context, now time.Time, cert *x509.Certificate, source string) (_ api.Caller, until time.Time, _ error) {
+	known := "certificate " + string(cert.Raw)
+	if caller, until, ok := c.keys.get(ctx, now, known); ok {
+		caller.Source = source
+		return caller, until, nil
 	}
-	// Attempts in flight count against the source address. At a known address they
-	// count per operator, so that people who share an address cannot lock each other
-	// out.
-	from := SourcePrefix(s.by.Source)
-	if known {
-		from += " " + l.Name
-	}
-	refundSource, err := s.loginLimiter.Reserve(now, from, false)
+	expired, err := c.authority.Verify(cert)
 	if err != nil {
-		refund()
-		return api.Token{}, err
+		return api.Caller{}, now, err
 	}
-	// Password hashing is deliberately slow. Limit concurrency so that attackers cannot
-	// occupy every CPU.
-	select {
-	case s.hashing <- struct{}{}:
-		defer func() { <-s.hashing }()
-	case <-ctx.Done():
-		return api.Token{}, ctx.Err() // still counts as a failure: it occupied the queue
+	mark := c.keys.mark()
+	caller, err := c.store.AuthenticateNode(ctx, now, cert.Subject.CommonName, cert.Subject.SerialNumber, source)
+	if err != nil {
+		return caller, now, err
 	}
-	t, err := s.store.Login(ctx, now, s.by.Source, l)
-	if !api.IsCode(err, api.CodeUnauthenticated) {
-		refundSource()
-		refund()
+	var ends *time.Time
+	if caller.Expired = expired; !expired {
+		ends = &cert.NotAfter
 	}
-	if err == nil {
-		s.loginSources.Add(l.Name, s.by.Source)
-	}
-	return t, err
+	return caller, c.keys.put(now, mark, known, caller, ends), nil
 }
 
-func (s session) Operators(ctx context.Context) ([]api.Operator, error) {
-	return s.store.Operators(ctx)
-}
-
-func (s session) CreateOperator(ctx context.Context, n api.CreateOperatorRequest) (api.Operator, error) {
-	return s.store.CreateOperator(ctx, s.now(), s.by, n)
-}
-
-func (s session) Keys(ctx context.Context) ([]api.APIKey, error) { return s.store.Keys(ctx) }
-
-func (s session) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
-	return s.store.CreateKey(ctx, s.now(), s.by, n)
-}
-
-func (s session) RevokeKey(ctx context.Context, id string) error {
-	return s.store.RevokeKey(ctx, s.now(), s.by, id)
-}
-
-// Audit returns the matching audit entries, waiting up to f.Wait for at least one.
-func (s session) Audit(ctx context.Context, f api.AuditFilter) (es []api.AuditEntry, err error) {
-	err = s.watcher.waitUntil(ctx, f.Subject, f.Wait, func() (bool, error) {
-		es, err = s.store.Audit(ctx, f)
-		return len(es) > 0, err
-	})
-	return es, err
-}
-
-func (s session) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
-	return s.store.VerifyAudit(ctx)
-}
-
-// Limits of the authentication cache.
-const (
-	// cacheLag is the longest time a secret stays cached after another process (a
-	// replica or an offline musterd command) revokes it. A revocation by this process
-	// takes effect on the next request.
-	cacheLag = 250 * time.Millisecond
-	// cacheTTL is how long a secret is cached. Agent keys, which every heartbeat
-	// carries, are cached for cacheAgentTTL.
-	cacheTTL      = 5 * time.Second
-	cacheAgentTTL = 10 * time.Minute
-	cacheSize     = 50_000
-	// cacheRetryDelay is how long the cache stops querying the database after a
-	// failure, so that callers do not wait for one timeout after another.
-	cacheRetryDelay = time.Second
-)
-
-// An authCache caches valid secrets so that a heartbeat needs no SQL. It follows the
-// change feed and returns a hit only after it has processed all committed changes.
-type authCache struct {
-	store        *fleet.Fleet
-	readsStarted atomic.Int64 // number of feed reads started
-
-	mu       sync.Mutex
-	entries  map[[32]byte]cacheEntry
-	seq      int64           // last feed entry processed
-	readAt   time.Time       // time of the last successful feed read
-	lastRead int64           // number of the last successful feed read
-	changed  <-chan struct{} // closed by the next commit of this process
-	flushes  int64
-	flushed  chan struct{} // closed by the next flush
-	failedAt time.Time     // time of the last database failure
-}
-
-type cacheEntry struct {
-	caller api.Caller
-	until  time.Time
-}
-
-func newAuthCache(s *fleet.Fleet) *authCache {
-	return &authCache{store: s, entries: map[[32]byte]cacheEntry{}, flushed: make(chan struct{})}
-}
-
-// get returns the cached caller for a secret. It reports a miss if the change feed
-// cannot be read.
-func (a *authCache) get(ctx context.Context, now time.Time, secret string) (_ api.Caller, until time.Time, _ bool) {
-	sum := sha256.Sum256([]byte(secret))
-	readsAtArrival := a.readsStarted.Load()
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if !a.catchUp(ctx, now, readsAtArrival) {
-		return api.Caller{}, now, false
+// Trusted implements httpapi.Service. It re-authenticates a long-running request
+// whenever any secret may have been revoked and whenever the cache entry expires.
+func (c *Control) Trusted(ctx context.Context, creds httpapi.Credentials, source string) error {
+	leave, err := c.watcher.retain(ctx)
+	if err != nil {
+		return err
 	}
-	b, ok := a.entries[sum]
-	return b.caller, b.until, ok && now.Before(b.until)
-}
-
-// mark returns a value to pass to put. Call it before looking a secret up in the
-// database, so that a secret revoked in between is not cached.
-func (a *authCache) mark() int64 {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.flushes
-}
-
-// put caches a secret, at most until the secret expires, and returns the entry's expiry
-// time.
-func (a *authCache) put(now time.Time, mark int64, secret string, c api.Caller, ends *time.Time) (until time.Time) {
-	age := cacheTTL
-	if c.Scope == api.ScopeAgent {
-		age = cacheAgentTTL
-	}
-	until = now.Add(age)
-	if ends != nil && ends.Before(until) {
-		until = *ends
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if mark != a.flushes || a.changed == nil {
-		return now
-	}
-	if len(a.entries) >= cacheSize {
-		a.flush()
-	}
-	a.entries[sha256.Sum256([]byte(secret))] = cacheEntry{c, until}
-	return until
-}
-
-// keyPreservingActions lists frequent audit actions that never revoke a secret. Any
-// other action, including an unknown one, flushes the cache.
-var keyPreservingActions = func() map[string]bool {
-	m := map[string]bool{"conflict": true, "session_lost": true, "reconnected": true, "add_image": true, "set_policy": true,
-		"login": true, "open_window": true, "close_window": true, "expire_window": true, "use_up_window": true,
-		"take_slot": true, "issue_token": true, "revoke_token": true, "deliver_root_password": true, "create_key": true, "create_operator": true,
-		"declare": true, "command": true, store.ActionCommandCanceled: true, "next_key": true, "retired": true, "sign_certificate": true, "disconnected": true, "recurring_drift": true, "add_provider": true, "remove_provider": true,
-		nodes.ActionClaim: true, store.ActionClaimDrain: true, store.ActionClaimCancelDrain: true, store.ActionClaimRelease: true, store.ActionClaimBreak: true, store.ActionClaimExpire: true, store.ActionClaimEnd: true,
-		delivery.ActionGrant: true, delivery.ActionGrantLive: true, delivery.ActionGrantRevoke: true, delivery.ActionGrantRevoked: true, delivery.ActionGrantFailed: true, store.ActionLabel: true, "rebooted": true, "keep_boot_records": true, nodes.ActionReservoir: true, nodes.ActionNote: true, nodes.ActionDiskMissing: true, nodes.ActionDiskReturned: true, store.ActionReplaceDisk: true, store.ActionReplaceCanceled: true, store.ActionReplaced: true, nodes.ActionSetFirmwareMinimum: true, nodes.ActionRemoveFirmwareMinimum: true,
-		registration.ActionAddExpected: true, registration.ActionChangeExpected: true, registration.ActionRemoveExpected: true, store.ActionExpectedMatched: true, "apply_failed": true, "reverted": true, "placement_healthy": true, "placement_unhealthy": true, delivery.ActionFlapping: true,
-		delivery.ActionSetSecret: true, delivery.ActionRemoveSecret: true, store.ActionFirmwareWarning: true,
-		planning.ActionAddModule: true, planning.ActionSetDesiredModule: true, planning.ActionRemoveModule: true, planning.ActionSetTarget: true, planning.ActionPlanning: true,
-		planning.ActionPruneBlueprints: true, delivery.ActionHandOver: true, planning.ActionDeclareFailed: true, planning.ActionHook: true, planning.ActionHookDone: true, planning.ActionHookFailed: true,
-		string(lifecycle.DecommissionDisk): true}
-	for _, state := range api.PlacementStates {
-		m[store.ActionPlacement(state)] = true
-	}
-	for _, e := range []api.Event{
-		lifecycle.Sight, lifecycle.Admit, lifecycle.StartProbe, lifecycle.Dismiss, lifecycle.SetRecord, lifecycle.Enroll,
-		lifecycle.Announce, lifecycle.Survey, lifecycle.ApproveSetup, lifecycle.Take, lifecycle.SetupComplete,
-		lifecycle.Refresh, lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.Register, lifecycle.Approve, lifecycle.Deliver, lifecycle.AdoptDisk,
-	} {
-		m[string(e)] = true
-	}
-	return m
-}()
-
-// invalidated returns a channel that is closed when the cache is next flushed.
-func (a *authCache) invalidated() <-chan struct{} {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.flushed
-}
-
-// refresh reads the change feed immediately.
-func (a *authCache) refresh(ctx context.Context, now time.Time) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.changed != nil { // otherwise the cache is still empty
-		a.readFeed(ctx, now)
-	}
-}
-
-// catchUp processes every change committed before the caller arrived, and reports
-// whether it succeeded. readsAtArrival is the number of feed reads started by then.
-// Callers that arrive together share one read.
-func (a *authCache) catchUp(ctx context.Context, now time.Time, readsAtArrival int64) bool {
-	if a.lastRead > readsAtArrival {
-		return true
-	}
-	if a.changed != nil && now.Sub(a.readAt) < cacheLag && now.Sub(a.readAt) >= 0 {
-		select {
-		case <-a.changed:
-		default:
-			return true
-		}
-	}
-	if time.Since(a.failedAt) < cacheRetryDelay {
-		return false
-	}
-	ok := a.readFeed(ctx, now)
-	if !ok && ctx.Err() == nil {
-		a.failedAt = time.Now() // not now, which predates the wait for the lock
-	}
-	return ok
-}
-
-func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
-	number := a.readsStarted.Add(1)
-	changed := a.store.Changed()
-	if a.changed == nil { // the cache is empty, so earlier entries are irrelevant
-		head, err := a.store.Head(ctx)
-		if err != nil {
-			return false
-		}
-		a.seq = head
-	}
+	defer leave()
 	for {
-		es, err := a.store.Audit(ctx, api.AuditFilter{After: a.seq, Limit: eventPage})
-		if err != nil {
-			return false
+		invalidated := c.keys.invalidated()
+		now := c.now()
+		_, until, err := c.identifyCaller(ctx, now, creds, source) // not rate limited: these credentials were valid before
+		if ctx.Err() != nil {
+			return nil
 		}
-		for _, e := range es {
-			a.seq = e.Seq
-			if !keyPreservingActions[e.Action] {
-				a.flush()
-			}
+		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
+			return c.signTombstone(creds, err)
 		}
-		if len(es) < eventPage {
-			break
+		again := time.NewTimer(max(until.Sub(now), minReauthInterval))
+		select {
+		case <-invalidated:
+		case <-again.C:
+		case <-ctx.Done():
 		}
+		again.Stop()
 	}
-	a.readAt, a.lastRead, a.changed = now, number, changed
-	return true
 }
 
-func (a *authCache) flush() {
-	clear(a.entries)
-	a.flushes++
-	close(a.flushed)
-	a.flushed = make(chan struct{})
-}
+// minReauthInterval is the minimum delay before Trusted re-authenticates a caller whose
+// cache entry has expired.
+const minReauthInterval = time.Second

@@ -9,33 +9,6 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-func (s session) AddModule(ctx context.Context, n api.AddModuleRequest) (api.ModuleVersion, error) {
-	return s.store.AddModule(ctx, s.now(), s.by, n.Module, !n.StoreOnly)
-}
-
-func (s session) Modules(ctx context.Context) ([]api.ModuleVersion, error) {
-	return s.store.Modules(ctx)
-}
-
-func (s session) Module(ctx context.Context, name string) ([]api.ModuleVersion, error) {
-	all, err := s.store.Module(ctx, name)
-	if err == nil && !s.by.May(api.ActPlanChange) {
-		for i := range all {
-			m := all[i].Document.Redacted()
-			all[i].Document = &m
-		}
-	}
-	return all, err
-}
-
-func (s session) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
-	return s.store.SetDesiredVersion(ctx, s.now(), s.by, name, version)
-}
-
-func (s session) RemoveModule(ctx context.Context, name string) error {
-	return s.store.RemoveModule(ctx, s.now(), s.by, name)
-}
-
 func (s session) Blueprints(ctx context.Context, before int64, limit int) ([]api.BlueprintEntry, error) {
 	return s.store.Blueprints(ctx, before, limit)
 }
@@ -125,51 +98,4 @@ func (s session) SetPlanning(ctx context.Context, c api.PlanningChange) (api.Blu
 func (s session) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) (api.BlueprintsPruned, error) {
 	n, err := s.store.PruneBlueprints(ctx, s.now(), s.by, p.Keep)
 	return api.BlueprintsPruned{Deleted: n}, err
-}
-
-func (s session) Placements(ctx context.Context, f api.PlacementFilter) ([]api.PlacementRecord, error) {
-	return s.store.Placements(ctx, f)
-}
-
-func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail, error) {
-	p, err := s.store.Placement(ctx, id)
-	if err != nil {
-		return api.PlacementDetail{}, err
-	}
-	d := api.PlacementDetail{PlacementRecord: p}
-	if d.Hooks, err = s.store.PlacementHooks(ctx, id); err != nil {
-		return d, err
-	}
-	h, err := s.store.NodeHealth(ctx, p.NodeID)
-	if err != nil {
-		return d, err
-	}
-	if i := slices.IndexFunc(h.Placements, func(h api.PlacementHealth) bool { return h.ID == id }); i >= 0 {
-		d.Health = &h.Placements[i]
-	}
-	_, target, err := s.store.Target(ctx)
-	if err != nil || target == nil {
-		return d, err
-	}
-	for i := range target.Nodes {
-		n := &target.Nodes[i]
-		if n.ID != p.NodeID {
-			continue
-		}
-		d.Hostname = n.Hostname
-		for k := range n.Placements {
-			if n.Placements[k].ID == id {
-				d.Target = &n.Placements[k]
-			}
-		}
-	}
-	return d, nil
-}
-
-func (s session) HookCalls(ctx context.Context, f api.HookFilter) ([]api.HookCall, error) {
-	return s.store.HookCalls(ctx, f)
-}
-
-func (s session) HandOver(ctx context.Context, nodeID string) (api.Node, error) {
-	return s.store.HandOver(ctx, s.now(), s.by, nodeID)
 }

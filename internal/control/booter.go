@@ -9,30 +9,6 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-func (s session) BootRecords(ctx context.Context, f api.BootFilter) ([]api.BootRecord, error) {
-	return s.store.BootRecords(ctx, f)
-}
-
-func (s session) BootRecord(ctx context.Context, mac string) (api.BootRecord, error) {
-	return s.store.BootRecord(ctx, mac)
-}
-
-func (s session) SetBootRecord(ctx context.Context, mac string, c api.BootChange) (api.BootRecord, error) {
-	return s.store.SetBootRecord(ctx, s.now(), s.by, mac, c)
-}
-
-func (s session) TransitionBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
-	return s.store.TransitionBootRecord(ctx, s.now(), s.by, mac, e)
-}
-
-func (s session) BootPolicy(ctx context.Context) (api.BootPolicy, error) {
-	return s.store.BootPolicy(ctx)
-}
-
-func (s session) SetBootPolicy(ctx context.Context, p api.BootPolicy) (api.BootPolicy, error) {
-	return s.store.SetBootPolicy(ctx, s.now(), s.by, p)
-}
-
 // ReportSightings validates and records a booter's sightings. One invalid sighting
 // rejects the whole batch, with an error that names the field.
 func (s session) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
@@ -58,13 +34,6 @@ func (s session) ReportSightings(ctx context.Context, booter string, seen []api.
 		return nil, err
 	}
 	return rs, s.store.MarkPasswords(ctx, rs)
-}
-
-func checkBooter(name string) error {
-	if !api.ValidStamp(name) {
-		return api.Invalid("booter", "must be 1 to 64 letters, digits, dots, hyphens or underscores")
-	}
-	return nil
 }
 
 // Feed returns the booter feed after the given position, waiting up to wait for a
@@ -116,4 +85,63 @@ func (s session) RemoveBooter(ctx context.Context, name string) error {
 
 func (s session) Booters(ctx context.Context) ([]api.BooterStatus, error) {
 	return s.store.Booters(ctx)
+}
+
+// Announce records a machine's announcement, repeating the booter's validation. The
+// sysinfo is validated by the registration service and the other fields here.
+func (s session) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {
+	if err := checkSession("session", a.Session); err != nil {
+		return api.Announced{}, err
+	}
+	if err := checkSource(a.Source); err != nil {
+		return api.Announced{}, err
+	}
+	if err := checkPublicKey(a.PublicKey); err != nil {
+		return api.Announced{}, err
+	}
+	return s.store.Announce(ctx, s.now(), s.by, a)
+}
+
+func (s session) Survey(ctx context.Context, serverUUID string, v api.Survey) error {
+	uuid, err := machineUUID(serverUUID)
+	if err != nil {
+		return err
+	}
+	if err := checkSession("session", v.Session); err != nil {
+		return err
+	}
+	if err := checkDisks("disks", v.Disks); err != nil {
+		return err
+	}
+	return s.store.Survey(ctx, s.now(), s.by, uuid, v)
+}
+
+func (s session) SessionChanged(ctx context.Context, serverUUID string, c api.SessionChange) error {
+	uuid, err := machineUUID(serverUUID)
+	if err != nil {
+		return err
+	}
+	for field, id := range map[string]string{"session": c.Session, "lost": c.Lost} {
+		if id == "" {
+			continue
+		}
+		if err := checkSession(field, id); err != nil {
+			return err
+		}
+	}
+	if err := checkSource(c.Source); err != nil {
+		return err
+	}
+	if err := checkPublicKey(c.PublicKey); err != nil {
+		return err
+	}
+	if c.MAC != "" {
+		if c.MAC, err = api.ParseMAC(c.MAC); err != nil {
+			return api.Invalid("mac", "%v", err)
+		}
+	}
+	if err := checkText("reason", c.Reason); err != nil {
+		return err
+	}
+	return s.store.SessionChanged(ctx, s.now(), s.by, uuid, c)
 }

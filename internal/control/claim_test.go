@@ -56,7 +56,7 @@ func TestClaimAcrossControlPlanes(t *testing.T) {
 	p.wantProblem(err, api.CodeConflict)
 }
 
-// The example requests in docs/claims.md succeed.
+// The example requests in docs/how-to/drain-kubernetes-nodes.md succeed.
 func TestClaimsPage(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../docs/how-to/drain-kubernetes-nodes.md")

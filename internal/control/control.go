@@ -9,8 +9,6 @@ package control
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -20,7 +18,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -29,6 +26,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/image"
@@ -57,6 +55,8 @@ type Config struct {
 // A Control is an open control plane. Call Start to serve HTTPS, or As to use it in
 // process.
 type Control struct {
+	limits
+
 	cfg    Config
 	log    *slog.Logger
 	now    func() time.Time
@@ -64,29 +64,17 @@ type Control struct {
 	store  *fleet.Fleet
 	blobs  *image.Blobs
 	// collecting is held while a blob is touched or deleted.
-	collecting       sync.Mutex
-	ticking          sync.Mutex // keeps Tick from returning while another Tick is still running
-	authority        *Authority
-	keys             *authCache
-	locks            []*flock.Lock
-	secretLimiter    *FailureLimiter  // limits invalid API keys and operator tokens
-	throttledLookups chan struct{}    // semaphore for secret lookups from throttled sources
-	loginLimiter     *FailureLimiter  // limits wrong passwords per source
-	operatorLimiter  *FailureLimiter  // limits wrong passwords per operator
-	loginSources     *KnownSources    // addresses from which operators have logged in
-	approverSources  *KnownSources    // addresses from which operators have approved claim codes
-	codeLimiter      *FailureLimiter  // limits wrong claim codes
-	pollTokenLimiter *FailureLimiter  // limits unknown poll tokens
-	enrollLimiter    *FailureLimiter  // limits invalid enrollment tokens
-	registerLimiter  *FailureLimiter  // limits registrations, which are unauthenticated
-	hashing          chan struct{}    // semaphore for password hashing
-	hub              *eventHub        // fans events out to subscribers
-	watcher          *feedWatcher     // wakes long polls
-	presence         *presenceTracker // tracks connected nodes
-	reportLimiter    *ReportLimiter   // limits reports per node
-	flaps            *flapTracker     // limits health events per node
-	planning         *planLoop
-	url              string
+	collecting sync.Mutex
+	ticking    sync.Mutex // keeps Tick from returning while another Tick is still running
+	authority  *pki.Authority
+	keys       *authCache
+	locks      []*flock.Lock
+	hub        *eventHub        // fans events out to subscribers
+	watcher    *feedWatcher     // wakes long polls
+	presence   *presenceTracker // tracks connected nodes
+	flaps      *flapTracker     // limits health events per node
+	planning   *planLoop
+	url        string
 
 	server *server // nil until Start
 
@@ -122,24 +110,16 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 	if cfg.HeartbeatInterval == 0 {
 		cfg.HeartbeatInterval = 30 * time.Second
 	}
-	c := &Control{cfg: cfg, log: cfg.Log, now: cfg.Now, opened: cfg.Now(), hashing: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)),
-		secretLimiter:    NewFailureLimiter("invalid keys and tokens", Rate{6 * time.Second, 10}, Rate{time.Second / 20, 200}),
-		throttledLookups: make(chan struct{}, 2),
-		loginLimiter:     NewFailureLimiter("failed attempts", Rate{6 * time.Second, 10}, Rate{time.Second / 20, 200}),
-		// One address may fail once every six seconds, so exhausting an operator's
-		// limit takes many addresses.
-		operatorLimiter: NewFailureLimiter("failed attempts for this operator", Rate{time.Second, 60}, Rate{time.Second / 200, 2000}),
-		loginSources:    new(KnownSources), approverSources: new(KnownSources),
-		// A claim code has 30 random bits and lasts an hour. This allows about 3,650
-		// guesses in that time.
-		codeLimiter:      NewFailureLimiter("wrong claim codes", Rate{30 * time.Second, 10}, Rate{time.Second, 50}).Strict(),
-		pollTokenLimiter: NewFailureLimiter("unknown poll tokens", Rate{6 * time.Second, 20}, Rate{time.Second / 20, 200}),
-		enrollLimiter:    NewFailureLimiter("invalid enrollment tokens", Rate{6 * time.Second, 10}, Rate{time.Second / 20, 200}),
-		registerLimiter:  NewFailureLimiter("registrations", Rate{time.Second / 2, 200}, Rate{time.Second / 50, 2000}),
+	c := &Control{
+		cfg:      cfg,
+		log:      cfg.Log,
+		now:      cfg.Now,
+		opened:   cfg.Now(),
+		limits:   newLimits(),
+		presence: &presenceTracker{nodes: map[string]*nodePresence{}},
+		flaps:    newFlapTracker(),
 	}
-	c.hub, c.watcher, c.presence = newEventHub(c), newFeedWatcher(c), &presenceTracker{nodes: map[string]*nodePresence{}}
-	c.reportLimiter = NewReportLimiter()
-	c.flaps = newFlapTracker()
+	c.hub, c.watcher = newEventHub(c), newFeedWatcher(c)
 	if err := c.openState(ctx); err != nil {
 		c.Close()
 		return nil, err
@@ -161,7 +141,7 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if c.authority, err = OpenAuthority(filepath.Join(c.cfg.Dir, "tls"), names, c.now); err != nil {
+	if c.authority, err = pki.OpenAuthority(filepath.Join(c.cfg.Dir, "tls"), names, c.now); err != nil {
 		return err
 	}
 	master, err := loadMasterKey(filepath.Join(c.cfg.Dir, "master.key"))
@@ -226,15 +206,6 @@ func checkServerNames(names []string) error {
 		}
 	}
 	return nil
-}
-
-// newPassword returns a typeable password with 120 random bits.
-func newPassword() (string, error) {
-	b := make([]byte, 15)
-	if _, err := rand.Read(b); err != nil {
-		return "", err
-	}
-	return base64.RawURLEncoding.EncodeToString(b), nil
 }
 
 // Close stops serving, flushes buffered writes and closes the database.

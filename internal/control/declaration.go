@@ -116,14 +116,6 @@ func errResolveInModule(err error, title string, r api.ConflictResolution) error
 		title, r.Ref, r.Resolve, r.Ref, r.Resolve)
 }
 
-// nodeTitle returns a node's display name for error messages.
-func (s session) nodeTitle(ctx context.Context, nodeID string) string {
-	if n, err := s.store.Node(ctx, nodeID); err == nil {
-		return n.Title()
-	}
-	return nodeID
-}
-
 // isResolvable reports whether a resolution would affect a resource: it is in conflict,
 // or an earlier resolution kept it.
 func isResolvable(owned []resource.Owned, ref resource.Ref) bool {
@@ -146,17 +138,6 @@ func (s session) NodeBriefing(ctx context.Context, nodeID string) (resource.Brie
 	return r.Report.Briefing(), err
 }
 
-func (s session) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
-	node, err := s.Node(ctx, nodeID)
-	if err != nil {
-		return api.NodeCommand{}, err
-	}
-	if err := checkNodeImage(node, "send a command to"); err != nil {
-		return api.NodeCommand{}, err
-	}
-	return s.store.SendCommand(ctx, s.now(), s.by, nodeID, kind)
-}
-
 func (s session) NodeReport(ctx context.Context, nodeID string) (api.NodeReport, error) {
 	r, err := s.store.NodeReport(ctx, nodeID)
 	if api.IsCode(err, api.CodeNotFound) {
@@ -165,18 +146,6 @@ func (s session) NodeReport(ctx context.Context, nodeID string) (api.NodeReport,
 		}
 	}
 	return r, err
-}
-
-// checkNodeImage returns a conflict if the node's image has no agent that could
-// carry out the operation.
-func checkNodeImage(n api.NodeDetail, operation string) error {
-	reason := n.ImageProblem()
-	if reason == "" {
-		return nil
-	}
-	p := api.Problemf(api.CodeConflict, "cannot %s node %s: %s", operation, n.Title(), reason)
-	p.State = string(n.State)
-	return p
 }
 
 func (s session) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {

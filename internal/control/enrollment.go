@@ -42,14 +42,3 @@ func (s session) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollment
 func (s session) RevokeEnrollmentToken(ctx context.Context, id string) error {
 	return s.store.RevokeEnrollmentToken(ctx, s.now(), s.by, id)
 }
-
-// Enroll enrolls a machine and limits invalid tokens per source. A valid token is
-// accepted even from a throttled source, because its 256-bit secret cannot be guessed.
-func (s session) Enroll(ctx context.Context, r api.EnrollRequest) (api.EnrollReply, error) {
-	now := s.now()
-	reply, err := s.store.Enroll(ctx, now, s.by, r)
-	if api.IsCode(err, api.CodeUnauthenticated) {
-		err = s.enrollLimiter.Reject(now, s.by.Source, err)
-	}
-	return reply, err
-}

@@ -22,14 +22,6 @@ func (s session) UnadoptedMachines(ctx context.Context) ([]api.UnadoptedMachine,
 	return s.store.UnadoptedMachines(ctx)
 }
 
-func (s session) UnadoptedDisks(ctx context.Context) ([]api.UnadoptedDisk, error) {
-	return s.store.UnadoptedDisks(ctx)
-}
-
-func (s session) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRequest) (api.AdoptedDisk, error) {
-	return s.store.AdoptDisk(ctx, s.now(), s.by, nodeID, a)
-}
-
 func (s session) FirmwareMinimums(ctx context.Context) ([]api.FirmwareMinimum, error) {
 	return s.store.FirmwareMinimums(ctx)
 }

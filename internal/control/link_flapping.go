@@ -7,11 +7,13 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"muster.internal/internal/control/ratelimit"
 )
 
 // flapRate limits placement health events per node, so that endless flapping cannot
 // fill the audit log, which is never pruned.
-var flapRate = Rate{Interval: 10 * time.Minute, Burst: 60}
+var flapRate = ratelimit.Rate{Interval: 10 * time.Minute, Burst: 60}
 
 // A flapTracker counts the health changes per node whose events were suppressed.
 // Current health is always stored. The counts are kept in memory by each replica and
@@ -22,7 +24,7 @@ type flapTracker struct {
 }
 
 type flapState struct {
-	arrival    ArrivalTime
+	arrival    ratelimit.ArrivalTime
 	suppressed int // changes suppressed since the time below
 	since      time.Time
 	emitting   bool

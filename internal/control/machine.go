@@ -30,10 +30,6 @@ func (s session) RemoveSharedIdentity(ctx context.Context, kind api.SharedKind, 
 	return s.store.RemoveSharedIdentity(ctx, s.now(), s.by, kind, value)
 }
 
-func (s session) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) {
-	return s.store.NetworkUsage(ctx)
-}
-
-func (s session) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {
-	return s.store.DiscoveryQuotas(ctx)
+func (s session) NoteMachine(ctx context.Context, machineID string, n api.Note) (api.Machine, error) {
+	return s.store.NoteMachine(ctx, s.now(), s.by, machineID, n)
 }

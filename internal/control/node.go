@@ -2,13 +2,18 @@ package control
 
 import (
 	"context"
-	"errors"
-	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/httpapi"
-	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/api/module"
 )
+
+func (s session) Nodes(ctx context.Context) ([]api.Node, error) {
+	ns, err := s.store.Nodes(ctx)
+	for i := range ns {
+		s.presence.fillLink(s.now(), &ns[i])
+	}
+	return ns, err
+}
 
 func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {
 	d, err := s.store.Node(ctx, nodeID)
@@ -37,112 +42,49 @@ func (s session) AcknowledgeForeign(ctx context.Context, nodeID string) (api.Nod
 	return s.store.AcknowledgeForeign(ctx, s.now(), s.by, nodeID)
 }
 
-func (s session) TransitionDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
-	return s.store.TransitionDisk(ctx, s.now(), s.by, diskID, e, nil)
+func (s session) HandOver(ctx context.Context, nodeID string) (api.Node, error) {
+	return s.store.HandOver(ctx, s.now(), s.by, nodeID)
 }
 
-func (s session) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
-	return s.store.TransitionDisk(ctx, s.now(), s.by, diskID, lifecycle.ExpungeDisk, &x)
+func (s session) LabelNode(ctx context.Context, nodeID string, c api.LabelChange) (api.Node, error) {
+	return s.store.LabelNode(ctx, s.now(), s.by, nodeID, c)
 }
 
-func (s session) SetRootPassword(ctx context.Context, serverUUID string, p api.RootPassword) (api.RootPasswordSet, error) {
-	uuid, err := machineUUID(serverUUID)
+func (s session) SetReservoir(ctx context.Context, nodeID string, r module.Capacity) (api.Node, error) {
+	return s.store.SetReservoir(ctx, s.now(), s.by, nodeID, r)
+}
+
+func (s session) NoteNode(ctx context.Context, nodeID string, n api.Note) (api.Node, error) {
+	return s.store.NoteNode(ctx, s.now(), s.by, nodeID, n)
+}
+
+func (s session) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
+	node, err := s.Node(ctx, nodeID)
 	if err != nil {
-		return api.RootPasswordSet{}, err
+		return api.NodeCommand{}, err
 	}
-	return s.store.SetRootPassword(ctx, s.now(), s.by, uuid, p)
+	if err := checkNodeImage(node, "send a command to"); err != nil {
+		return api.NodeCommand{}, err
+	}
+	return s.store.SendCommand(ctx, s.now(), s.by, nodeID, kind)
 }
 
-func (s session) ClearRootPassword(ctx context.Context, serverUUID string) error {
-	uuid, err := machineUUID(serverUUID)
-	if err != nil {
-		return err
+// checkNodeImage returns a conflict if the node's image has no agent that could
+// carry out the operation.
+func checkNodeImage(n api.NodeDetail, operation string) error {
+	reason := n.ImageProblem()
+	if reason == "" {
+		return nil
 	}
-	return s.store.ClearRootPassword(ctx, s.now(), s.by, uuid)
+	p := api.Problemf(api.CodeConflict, "cannot %s node %s: %s", operation, n.Title(), reason)
+	p.State = string(n.State)
+	return p
 }
 
-func (s session) TakeRootPassword(ctx context.Context, mac string, q api.BootSecretRequest) (api.BootSecret, error) {
-	if err := checkBooter(q.Booter); err != nil {
-		return api.BootSecret{}, err
+// nodeTitle returns a node's display name for error messages.
+func (s session) nodeTitle(ctx context.Context, nodeID string) string {
+	if n, err := s.store.Node(ctx, nodeID); err == nil {
+		return n.Title()
 	}
-	return s.store.TakeRootPassword(ctx, s.now(), s.by, mac, q)
-}
-
-func (s session) RotateKey(ctx context.Context, id string, r api.KeyRotation) (api.CreatedKey, error) {
-	return s.store.RotateKey(ctx, s.now(), s.by, id, r)
-}
-
-func (s session) ChangeOperator(ctx context.Context, name string, c api.OperatorChange) (api.Operator, error) {
-	o, err := s.store.ChangeOperator(ctx, s.now(), s.by, name, c)
-	if err == nil && c.Password != "" {
-		s.removeFirstLogin(name)
-	}
-	return o, err
-}
-
-func (s session) RemoveOperator(ctx context.Context, name string) error {
-	err := s.store.RemoveOperator(ctx, s.now(), s.by, name)
-	if err == nil {
-		s.removeFirstLogin(name)
-	}
-	return err
-}
-
-// ChangePassword limits wrong passwords as Login does, so that a stolen token cannot be
-// used to guess the password.
-func (s session) ChangePassword(ctx context.Context, c api.PasswordChange) error {
-	now, who := s.now(), "operator "+s.by.Operator
-	if err := s.operatorLimiter.Check(now, who); err != nil {
-		return err
-	}
-	select {
-	case s.hashing <- struct{}{}:
-		defer func() { <-s.hashing }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	err := s.store.ChangePassword(ctx, now, s.by, c)
-	if err == nil {
-		s.removeFirstLogin(s.by.Operator)
-	}
-	if api.IsCode(err, api.CodeForbidden) {
-		s.operatorLimiter.RecordFailure(now, who)
-	}
-	return err
-}
-
-// Trusted implements httpapi.Service. It re-authenticates a long-running request
-// whenever any secret may have been revoked and whenever the cache entry expires.
-func (c *Control) Trusted(ctx context.Context, creds httpapi.Credentials, source string) error {
-	leave, err := c.watcher.retain(ctx)
-	if err != nil {
-		return err
-	}
-	defer leave()
-	for {
-		invalidated := c.keys.invalidated()
-		now := c.now()
-		_, until, err := c.identifyCaller(ctx, now, creds, source) // not rate limited: these credentials were valid before
-		if ctx.Err() != nil {
-			return nil
-		}
-		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
-			return c.signTombstone(creds, err)
-		}
-		again := time.NewTimer(max(until.Sub(now), minReauthInterval))
-		select {
-		case <-invalidated:
-		case <-again.C:
-		case <-ctx.Done():
-		}
-		again.Stop()
-	}
-}
-
-// minReauthInterval is the minimum delay before Trusted re-authenticates a caller whose
-// cache entry has expired.
-const minReauthInterval = time.Second
-
-func (s session) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
-	return s.store.ReplaceDisk(ctx, s.now(), s.by, diskID, r)
+	return nodeID
 }

@@ -8,25 +8,6 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// Plan previews the planner's next steps, optionally assuming a hypothetical change.
-func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error) {
-	var d api.PlanPreview
-	in, undelivered, err := s.previewInput(ctx, w)
-	if err != nil {
-		return d, err
-	}
-	is, _, err := s.store.Target(ctx)
-	if err != nil {
-		return d, err
-	}
-	d = planner.Preview(in)
-	d.Last, d.DeliveryFailures = s.planning.lastRun(), undelivered
-	if !is.Planning {
-		d.Stopped = is.SetBy + ": " + is.Reason
-	}
-	return d, nil
-}
-
 // Explain explains the current state of a machine, node, disk or placement.
 func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.Explanation, error) {
 	if kind == api.SubjectMachine {

@@ -239,33 +239,6 @@ func (c *Control) LastPlan() (api.PlanReport, time.Time) {
 	return c.planning.report, c.planning.at
 }
 
-// previewInput returns the planner input for the current fleet with the hypothetical
-// change w applied. It also returns the failed deliveries of the target.
-func (c *Control) previewInput(ctx context.Context, w api.WhatIf) (in planner.Input, undelivered []api.DeliveryFailure, err error) {
-	p := c.planning
-	p.pass.Lock()
-	defer p.pass.Unlock()
-	read := p.reader.ReadAll
-	if w == (api.WhatIf{}) {
-		read = p.reader.Read // skips the nodes if planning has never been used
-	}
-	state, err := read(ctx, c.now())
-	if err != nil {
-		return in, nil, err
-	}
-	for i := range state.Nodes {
-		if u := state.Nodes[i].DeliveryFailure; u != nil && state.Nodes[i].State != api.NodeDecommissioned {
-			undelivered = append(undelivered, *u)
-		}
-	}
-	if !p.refreshLinks(&state) {
-		p.idleVersion = 0 // the next pass has not seen these link states
-	}
-	in = p.buildInput(state)
-	err = planner.Assume(&in, w)
-	return in, undelivered, err
-}
-
 // runPlanLoop plans after every change. It also plans periodically, because agent
 // reports sent to other replicas do not wake this one.
 func (c *Control) runPlanLoop(ctx context.Context) {

@@ -14,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/ratelimit"
 )
 
 // Timing of the server and its background loops.
@@ -58,7 +59,7 @@ func (c *Control) Start() error {
 		MaxHeaderBytes:    64 << 10,
 		ErrorLog:          slog.NewLogLogger(c.log.Handler(), slog.LevelDebug), // mostly failed handshakes from anonymous clients
 	}
-	handshakes := NewHandshakeLimiter()
+	handshakes := ratelimit.NewHandshakeLimiter()
 	s.http.TLSConfig.GetConfigForClient = handshakes.Acquire
 	ctx, quit := context.WithCancel(context.Background())
 	s.quit = quit
@@ -144,35 +145,6 @@ func (c *Control) runEveryTick(ctx context.Context, work func(context.Context) e
 		case <-tick.C:
 			if err := work(ctx); err != nil && ctx.Err() == nil {
 				c.log.Warn(failed, "error", err)
-			}
-		}
-	}
-}
-
-// runMaintenance expires overdue state and flushes buffered writes until ctx is done.
-func (c *Control) runMaintenance(ctx context.Context) {
-	tick, flush, traces := time.NewTicker(tickInterval), time.NewTicker(flushInterval), time.NewTicker(tracePruneInterval)
-	defer tick.Stop()
-	defer flush.Stop()
-	defer traces.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			if err := c.Tick(ctx); err != nil && ctx.Err() == nil {
-				c.log.Warn("cannot expire overdue state; will retry", "error", err)
-			}
-		case <-traces.C:
-			if err := c.store.ExpireTraces(ctx, c.now()); err != nil && ctx.Err() == nil {
-				c.log.Warn("cannot prune boot traces; will retry", "error", err)
-			}
-		case <-flush.C:
-			if err := c.store.FlushLastSeen(ctx, c.now()); err != nil && ctx.Err() == nil {
-				c.log.Warn("cannot save last-seen times; will retry", "error", err)
-			}
-			if err := c.SaveLinks(ctx); err != nil && ctx.Err() == nil {
-				c.log.Warn("cannot save link states; will retry", "error", err)
 			}
 		}
 	}

@@ -3,14 +3,11 @@ package control
 import (
 	"cmp"
 	"context"
-	"errors"
 	"strings"
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/fleet/registration"
-	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/proto/setup"
 )
@@ -176,23 +173,4 @@ func (s session) SetupFailed(ctx context.Context, serverUUID string, o api.Setup
 		return err
 	}
 	return s.store.SetupFailed(ctx, s.now(), s.by, uuid, o)
-}
-
-// Tick expires overdue setups, claim codes, keys, rescues, probes and windows, and ends
-// the bus sessions of silent booters.
-func (c *Control) Tick(ctx context.Context) error {
-	c.ticking.Lock()
-	defer c.ticking.Unlock()
-	now := c.now() // read once, so a clock jump cannot reorder expirations
-	done, err := c.store.Expire(ctx, now)
-	if done != (fleet.Expired{}) {
-		c.log.Info("expired overdue state", "setups", done.Setups, "claim_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "tokens", done.Tokens, "claims", done.Claims)
-	}
-	if err == nil && now.Sub(c.opened) >= store.BooterSilence { // booters have had time to report
-		lost := 0
-		if lost, err = c.store.EndSilentSessions(ctx, now); lost > 0 {
-			c.log.Warn("marked machines as disconnected from the boot bus because their booters stopped reporting", "machines", lost)
-		}
-	}
-	return errors.Join(err, c.emitFlapSummaries(ctx))
 }

@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"time"
 
 	"muster.internal/api"
 )
@@ -54,17 +53,5 @@ func (s session) InstallLog(ctx context.Context, q api.InstallQuery) (api.Instal
 			return l, nil
 		}
 		pauseFor(waiting, commitBatchDelay)
-	}
-}
-
-// commitBatchDelay lets closely spaced commits be read together.
-const commitBatchDelay = 20 * time.Millisecond
-
-func pauseFor(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
 	}
 }

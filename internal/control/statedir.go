@@ -63,3 +63,16 @@ func checkFreeSpace(dir string) error {
 	}
 	return nil
 }
+
+// DefaultDir returns the default state directory: /var/lib/musterd for root, and a
+// directory under the home directory for other users.
+func DefaultDir() string {
+	if os.Geteuid() == 0 {
+		return "/var/lib/musterd"
+	}
+	home, err := os.UserHomeDir()
+	if err != nil {
+		return "musterd"
+	}
+	return filepath.Join(home, ".local", "share", "musterd")
+}

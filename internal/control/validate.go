@@ -1,15 +1,20 @@
 package control
 
 import (
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/proto/setup"
 )
 
 // Limits of an agent's profile, several times what a real machine needs.
@@ -84,6 +89,69 @@ func checkReportedValue(field string, v any) error {
 func checkGeneration(field string, generation int64) error {
 	if generation < 0 || generation > api.MaxGeneration {
 		return api.Invalid(field, "must be a generation from 0 to %d", api.MaxGeneration)
+	}
+	return nil
+}
+
+// machineUUID returns the canonical form of a UUID from a request path.
+func machineUUID(s string) (string, error) {
+	uuid, err := api.ParseUUID(s)
+	if err != nil {
+		return "", api.Invalid("server_uuid", "%v", err)
+	}
+	return uuid, nil
+}
+
+func checkBooter(name string) error {
+	if !api.ValidStamp(name) {
+		return api.Invalid("booter", "must be 1 to 64 letters, digits, dots, hyphens or underscores")
+	}
+	return nil
+}
+
+func checkSession(field, session string) error {
+	if b, err := hex.DecodeString(session); err != nil || len(b) != 16 {
+		return api.Invalid(field, "must be a bus session ID of 32 hex digits")
+	}
+	return nil
+}
+
+func checkSource(source string) error {
+	if _, err := netip.ParseAddr(source); source != "" && err != nil {
+		return api.Invalid("source", "%.64q is not an address", source)
+	}
+	return nil
+}
+
+func checkPublicKey(key string) error {
+	if key == "" {
+		return nil
+	}
+	if _, err := setup.ParsePublicKey(key); err != nil {
+		return api.Invalid("public_key", "%v", err)
+	}
+	return nil
+}
+
+// maxText is the maximum length in bytes of a short string reported by a machine. Such
+// strings are stored, displayed and compared.
+const maxText = 256
+
+func checkText(field, s string) error {
+	if len(s) > maxText || !utf8.ValidString(s) {
+		return api.Invalid(field, "must be valid UTF-8 of at most %d bytes", maxText)
+	}
+	for _, r := range s {
+		if !unicode.IsPrint(r) {
+			return api.Invalid(field, "must not contain control characters")
+		}
+	}
+	return nil
+}
+
+func checkDisks(field string, disks []api.Disk) error {
+	if err := inventory.CheckDisks(disks); err != nil {
+		return api.Invalid(field, "%v", err)
 	}
 	return nil
 }

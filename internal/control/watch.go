@@ -166,3 +166,15 @@ func (w *feedWatcher) wake(subject string) {
 		}
 	}
 }
+
+// commitBatchDelay lets closely spaced commits be read together.
+const commitBatchDelay = 20 * time.Millisecond
+
+func pauseFor(ctx context.Context, d time.Duration) {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+	case <-ctx.Done():
+	}
+}

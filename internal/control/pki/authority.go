@@ -1,4 +1,6 @@
-package control
+// Package pki is the control plane's certificate authority. It keeps the CA and the server
+// certificate in a directory, and issues and verifies the client certificates of nodes.
+package pki
 
 import (
 	"crypto/ecdsa"
@@ -164,7 +166,7 @@ func (a *Authority) create() error {
 		return err
 	}
 	// Write the certificate last: its presence marks the CA as complete.
-	if err := atomicfile.Replace(filepath.Join(a.dir, "ca.pem"), certPEM(der), 0o644); err != nil {
+	if err := atomicfile.Replace(filepath.Join(a.dir, "ca.pem"), EncodeCertificate(der), 0o644); err != nil {
 		return err
 	}
 	return a.load()
@@ -244,7 +246,7 @@ func (a *Authority) issueServerCertificate(certFile, keyFile string) (*tls.Certi
 	if err := writeKey(keyFile, key); err != nil {
 		return nil, err
 	}
-	if err := atomicfile.Replace(certFile, append(certPEM(der), a.pem...), 0o644); err != nil {
+	if err := atomicfile.Replace(certFile, append(EncodeCertificate(der), a.pem...), 0o644); err != nil {
 		return nil, err
 	}
 	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
@@ -255,7 +257,8 @@ func serialNumber() (*big.Int, error) {
 	return rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 }
 
-func certPEM(der []byte) []byte {
+// EncodeCertificate returns the PEM form of a DER-encoded certificate.
+func EncodeCertificate(der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }
 

@@ -1,4 +1,8 @@
-package control
+// Package ratelimit protects the control plane from guessing and overload. It limits
+// failed authentication attempts, reports per node and concurrent TLS handshakes.
+//
+// All state is in memory, so each replica applies the limits separately.
+package ratelimit
 
 import (
 	"net/netip"
@@ -19,17 +23,17 @@ type Rate struct {
 // arrival time of the generic cell rate algorithm, whose arithmetic is exact.
 type ArrivalTime = time.Time
 
-// Wait returns how long it takes until one more event is allowed.
-func (p Rate) Wait(d ArrivalTime, now time.Time) time.Duration {
-	owed := max(0, d.Sub(now))
-	return max(0, owed+p.Interval-time.Duration(p.Burst)*p.Interval)
+// Wait returns how long it takes until one more event is allbacklog.
+func (r Rate) Wait(d ArrivalTime, now time.Time) time.Duration {
+	backlog := max(0, d.Sub(now))
+	return max(0, backlog+r.Interval-time.Duration(r.Burst)*r.Interval)
 }
 
 // Add records an event and returns the new arrival time. The result is capped at one
 // full burst, so concurrent events do not lengthen the wait.
-func (p Rate) Add(d ArrivalTime, now time.Time) ArrivalTime {
-	owed := max(0, d.Sub(now))
-	return now.Add(min(owed+p.Interval, time.Duration(p.Burst)*p.Interval))
+func (r Rate) Add(d ArrivalTime, now time.Time) ArrivalTime {
+	backlog := max(0, d.Sub(now))
+	return now.Add(min(backlog+r.Interval, time.Duration(r.Burst)*r.Interval))
 }
 
 // A FailureLimiter counts failures per source and in total, and throttles sources that
@@ -56,12 +60,13 @@ type FailureLimiter struct {
 // maxSources is the number of sources that a limiter tracks.
 const maxSources = 10_000
 
+// NewFailureLimiter returns a limiter whose errors read "too many DESCRIPTION".
 func NewFailureLimiter(description string, perSource, total Rate) *FailureLimiter {
 	return &FailureLimiter{description: description, perSource: perSource, total: total, sources: map[string]ArrivalTime{}}
 }
 
 // Strict makes the total limit apply to all untrusted sources, and returns the limiter.
-func (g *FailureLimiter) Strict() *FailureLimiter { g.strictTotal = true; return g }
+func (lim *FailureLimiter) Strict() *FailureLimiter { lim.strictTotal = true; return lim }
 
 // SourcePrefix returns the unit in which sources are limited: an IPv4 address or an
 // IPv6 /64. Any other string is returned unchanged.
@@ -79,90 +84,90 @@ func SourcePrefix(source string) string {
 
 // Check returns an error if the source is throttled. Concurrent attempts can all pass
 // Check and exceed the limit; use Reserve where that matters.
-func (g *FailureLimiter) Check(now time.Time, source string) error {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.checkLocked(now, SourcePrefix(source), false)
+func (lim *FailureLimiter) Check(now time.Time, source string) error {
+	lim.mu.Lock()
+	defer lim.mu.Unlock()
+	return lim.checkLocked(now, SourcePrefix(source), false)
 }
 
 // RecordFailure counts a failure.
-func (g *FailureLimiter) RecordFailure(now time.Time, source string) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.recordLocked(now, SourcePrefix(source))
+func (lim *FailureLimiter) RecordFailure(now time.Time, source string) {
+	lim.mu.Lock()
+	defer lim.mu.Unlock()
+	lim.recordLocked(now, SourcePrefix(source))
 }
 
 // Reject counts a failed attempt and returns the error for the response: cause, or a
 // rate limit error if the source is throttled.
-func (g *FailureLimiter) Reject(now time.Time, source string, cause error) error {
+func (lim *FailureLimiter) Reject(now time.Time, source string, cause error) error {
 	source = SourcePrefix(source)
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if err := g.checkLocked(now, source, false); err != nil {
+	lim.mu.Lock()
+	defer lim.mu.Unlock()
+	if err := lim.checkLocked(now, source, false); err != nil {
 		return err
 	}
-	g.recordLocked(now, source)
+	lim.recordLocked(now, source)
 	return cause
 }
 
 // Reserve counts an attempt as a failure in advance, so that concurrent attempts cannot
 // exceed the limit. Call refund if the attempt succeeds. A trusted source is exempt
 // from a strict limiter's total limit.
-func (g *FailureLimiter) Reserve(now time.Time, source string, trusted bool) (refund func(), err error) {
+func (lim *FailureLimiter) Reserve(now time.Time, source string, trusted bool) (refund func(), err error) {
 	source = SourcePrefix(source)
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if err := g.checkLocked(now, source, trusted); err != nil {
+	lim.mu.Lock()
+	defer lim.mu.Unlock()
+	if err := lim.checkLocked(now, source, trusted); err != nil {
 		return nil, err
 	}
-	g.recordLocked(now, source)
+	lim.recordLocked(now, source)
 	return func() {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		if d, ok := g.sources[source]; ok {
-			g.sources[source] = d.Add(-g.perSource.Interval)
+		lim.mu.Lock()
+		defer lim.mu.Unlock()
+		if d, ok := lim.sources[source]; ok {
+			lim.sources[source] = d.Add(-lim.perSource.Interval)
 		}
-		g.totalArrival = g.totalArrival.Add(-g.total.Interval)
+		lim.totalArrival = lim.totalArrival.Add(-lim.total.Interval)
 	}, nil
 }
 
 // checkLocked returns a rate limit error if the source is throttled. RetryAfter is
-// rounded up to whole seconds, so a retry at that time is allowed unless other failures
+// rounded up to whole seconds, so a retry at that time is allbacklog unless other failures
 // intervene.
-func (g *FailureLimiter) checkLocked(now time.Time, source string, trusted bool) error {
-	own := g.sources[source]
-	wait := g.perSource.Wait(own, now)
-	if g.strictTotal && !trusted || !g.strictTotal && own.After(now) {
-		wait = max(wait, g.total.Wait(g.totalArrival, now))
+func (lim *FailureLimiter) checkLocked(now time.Time, source string, trusted bool) error {
+	own := lim.sources[source]
+	wait := lim.perSource.Wait(own, now)
+	if lim.strictTotal && !trusted || !lim.strictTotal && own.After(now) {
+		wait = max(wait, lim.total.Wait(lim.totalArrival, now))
 	}
 	if wait == 0 {
 		return nil
 	}
-	p := api.Problemf(api.CodeTooMany, "too many %s; wait before retrying", g.description)
+	p := api.Problemf(api.CodeTooMany, "too many %s; wait before retrying", lim.description)
 	p.RetryAfter = int((wait + time.Second - 1) / time.Second)
 	return p
 }
 
-func (g *FailureLimiter) recordLocked(now time.Time, source string) {
-	if _, known := g.sources[source]; !known && len(g.sources) >= maxSources {
-		g.evict(now)
+func (lim *FailureLimiter) recordLocked(now time.Time, source string) {
+	if _, known := lim.sources[source]; !known && len(lim.sources) >= maxSources {
+		lim.evict(now)
 	}
-	g.sources[source] = g.perSource.Add(g.sources[source], now)
-	g.totalArrival = g.total.Add(g.totalArrival, now)
+	lim.sources[source] = lim.perSource.Add(lim.sources[source], now)
+	lim.totalArrival = lim.total.Add(lim.totalArrival, now)
 }
 
 // evict frees space by dropping expired sources, then arbitrary ones.
-func (g *FailureLimiter) evict(now time.Time) {
-	for s, d := range g.sources {
+func (lim *FailureLimiter) evict(now time.Time) {
+	for s, d := range lim.sources {
 		if !d.After(now) {
-			delete(g.sources, s)
+			delete(lim.sources, s)
 		}
 	}
-	for s := range g.sources {
-		if len(g.sources) < maxSources*3/4 {
+	for s := range lim.sources {
+		if len(lim.sources) < maxSources*3/4 {
 			return
 		}
-		delete(g.sources, s)
+		delete(lim.sources, s)
 	}
 }
 
@@ -174,17 +179,19 @@ type KnownSources struct {
 	known map[[2]string]bool
 }
 
-func (w *KnownSources) Contains(name, source string) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.known[[2]string{name, SourcePrefix(source)}]
+// Contains reports whether name has succeeded from source.
+func (k *KnownSources) Contains(name, source string) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.known[[2]string{name, SourcePrefix(source)}]
 }
 
-func (w *KnownSources) Add(name, source string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.known == nil || len(w.known) >= maxSources {
-		w.known = map[[2]string]bool{}
+// Add records that name has succeeded from source. A full set is cleared first.
+func (k *KnownSources) Add(name, source string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.known == nil || len(k.known) >= maxSources {
+		k.known = map[[2]string]bool{}
 	}
-	w.known[[2]string{name, SourcePrefix(source)}] = true
+	k.known[[2]string{name, SourcePrefix(source)}] = true
 }

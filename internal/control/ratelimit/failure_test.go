@@ -1,4 +1,4 @@
-package control
+package ratelimit
 
 import (
 	"fmt"
@@ -23,36 +23,36 @@ func retryAfter(t *testing.T, err error) int {
 // Retry-After is accurate to the second.
 func TestFailureLimiterRetryAfter(t *testing.T) {
 	now := limitNow
-	g := NewFailureLimiter("guesses", Rate{10 * time.Second, 3}, Rate{time.Second, 100})
+	lim := NewFailureLimiter("guesses", Rate{10 * time.Second, 3}, Rate{time.Second, 100})
 	for range 3 {
-		if err := g.Check(now, "a"); err != nil {
+		if err := lim.Check(now, "a"); err != nil {
 			t.Fatalf("throttled too early: %v", err)
 		}
-		g.RecordFailure(now, "a")
+		lim.RecordFailure(now, "a")
 	}
 	for passed, want := range map[time.Duration]int{0: 10, time.Nanosecond: 10, 3 * time.Second: 7, 9500 * time.Millisecond: 1, 10*time.Second - 1: 1} {
-		if got := retryAfter(t, g.Check(now.Add(passed), "a")); got != want {
+		if got := retryAfter(t, lim.Check(now.Add(passed), "a")); got != want {
 			t.Errorf("after %v: wait %d s, want %d", passed, got, want)
 		}
 	}
-	if err := g.Check(now, "b"); err != nil {
+	if err := lim.Check(now, "b"); err != nil {
 		t.Errorf("another source is throttled: %v", err)
 	}
 	now = now.Add(10 * time.Second)
-	if err := g.Check(now, "a"); err != nil {
+	if err := lim.Check(now, "a"); err != nil {
 		t.Errorf("still throttled after Retry-After: %v", err)
 	}
-	g.RecordFailure(now, "a")
-	if got := retryAfter(t, g.Check(now, "a")); got != 10 {
+	lim.RecordFailure(now, "a")
+	if got := retryAfter(t, lim.Check(now, "a")); got != 10 {
 		t.Errorf("one failure later: %d", got)
 	}
 	for range 1000 { // concurrent failures do not lengthen the wait
-		g.RecordFailure(now, "a")
+		lim.RecordFailure(now, "a")
 	}
-	if got := retryAfter(t, g.Check(now, "a")); got != 10 {
+	if got := retryAfter(t, lim.Check(now, "a")); got != 10 {
 		t.Errorf("a thousand failures later: %d", got)
 	}
-	if err := g.Check(now.Add(30*time.Second), "a"); err != nil {
+	if err := lim.Check(now.Add(30*time.Second), "a"); err != nil {
 		t.Errorf("failures did not expire: %v", err)
 	}
 }
@@ -60,17 +60,17 @@ func TestFailureLimiterRetryAfter(t *testing.T) {
 // Many sources fail once each.
 func TestFailureLimiterTotalLimit(t *testing.T) {
 	now := limitNow
-	g := NewFailureLimiter("guesses", Rate{10 * time.Second, 3}, Rate{time.Second, 20})
+	lim := NewFailureLimiter("guesses", Rate{10 * time.Second, 3}, Rate{time.Second, 20})
 	for i := range 20 {
-		g.RecordFailure(now, fmt.Sprint("guesser", i))
+		lim.RecordFailure(now, fmt.Sprint("guesser", i))
 	}
-	if got := retryAfter(t, g.Check(now, "guesser0")); got != 1 {
+	if got := retryAfter(t, lim.Check(now, "guesser0")); got != 1 {
 		t.Errorf("Retry-After for an attacker = %d s, want 1", got)
 	}
-	if err := g.Check(now, "bystander"); err != nil {
+	if err := lim.Check(now, "bystander"); err != nil {
 		t.Errorf("a source without failures is throttled: %v", err)
 	}
-	if err := g.Check(now.Add(time.Second), "guesser0"); err != nil {
+	if err := lim.Check(now.Add(time.Second), "guesser0"); err != nil {
 		t.Errorf("still throttled after Retry-After: %v", err)
 	}
 }
@@ -78,11 +78,11 @@ func TestFailureLimiterTotalLimit(t *testing.T) {
 // A strict limiter also throttles new addresses, but not trusted ones.
 func TestFailureLimiterStrict(t *testing.T) {
 	now := limitNow
-	g := NewFailureLimiter("guesses", Rate{30 * time.Second, 10}, Rate{time.Second, 50}).Strict()
+	lim := NewFailureLimiter("guesses", Rate{30 * time.Second, 10}, Rate{time.Second, 50}).Strict()
 	tried := 0
 	for s := range 3600 {
 		for i := range 20 { // 72000 addresses, one guess each
-			if _, err := g.Reserve(now.Add(time.Duration(s)*time.Second), fmt.Sprintf("2001:db8:%x:%x::1", s, i), false); err == nil {
+			if _, err := lim.Reserve(now.Add(time.Duration(s)*time.Second), fmt.Sprintf("2001:db8:%x:%x::1", s, i), false); err == nil {
 				tried++
 			}
 		}
@@ -91,15 +91,15 @@ func TestFailureLimiterStrict(t *testing.T) {
 		t.Errorf("%d guesses in an hour, want %d", tried, want)
 	}
 	now = now.Add(3599 * time.Second)
-	if got := retryAfter(t, g.Check(now, "192.0.2.1")); got != 1 {
+	if got := retryAfter(t, lim.Check(now, "192.0.2.1")); got != 1 {
 		t.Errorf("Retry-After = %d s", got)
 	}
 	for range 10 {
-		if _, err := g.Reserve(now, "192.0.2.1", true); err != nil {
+		if _, err := lim.Reserve(now, "192.0.2.1", true); err != nil {
 			t.Fatalf("a trusted source is throttled: %v", err)
 		}
 	}
-	if got := retryAfter(t, func() error { _, err := g.Reserve(now, "192.0.2.1", true); return err }()); got != 30 {
+	if got := retryAfter(t, func() error { _, err := lim.Reserve(now, "192.0.2.1", true); return err }()); got != 30 {
 		t.Errorf("Retry-After for a failing trusted source = %d s, want 30", got)
 	}
 	t.Logf("%d guesses in an hour from 72000 addresses", tried)
@@ -107,22 +107,22 @@ func TestFailureLimiterStrict(t *testing.T) {
 
 // The limit holds for concurrent attempts, and refunded attempts do not count.
 func TestFailureLimiterConcurrentAttempts(t *testing.T) {
-	g := NewFailureLimiter("guesses", Rate{30 * time.Second, 10}, Rate{time.Second, 50})
+	lim := NewFailureLimiter("guesses", Rate{30 * time.Second, 10}, Rate{time.Second, 50})
 	var let atomic.Int64
 	var wg sync.WaitGroup
 	for range 200 {
 		wg.Go(func() {
-			if _, err := g.Reserve(limitNow, "a", false); err == nil {
+			if _, err := lim.Reserve(limitNow, "a", false); err == nil {
 				let.Add(1)
 			}
 		})
 	}
 	wg.Wait()
 	if let.Load() != 10 {
-		t.Errorf("%d of 200 concurrent attempts were allowed, want 10", let.Load())
+		t.Errorf("%d of 200 concurrent attempts were allbacklog, want 10", let.Load())
 	}
 	for range 200 {
-		refund, err := g.Reserve(limitNow, "right", false)
+		refund, err := lim.Reserve(limitNow, "right", false)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -131,30 +131,30 @@ func TestFailureLimiterConcurrentAttempts(t *testing.T) {
 }
 
 func TestFailureLimiterBoundsSources(t *testing.T) {
-	g := NewFailureLimiter("guesses", Rate{time.Hour, 3}, Rate{time.Second, 20})
+	lim := NewFailureLimiter("guesses", Rate{time.Hour, 3}, Rate{time.Second, 20})
 	for i := range maxSources + 500 {
-		g.RecordFailure(limitNow, fmt.Sprint(i))
+		lim.RecordFailure(limitNow, fmt.Sprint(i))
 	}
-	if n := len(g.sources); n > maxSources {
+	if n := len(lim.sources); n > maxSources {
 		t.Errorf("%d sources tracked", n)
 	}
 }
 
 // All addresses of an IPv6 /64 share one limit.
 func TestFailureLimiterGroupsPrefixes(t *testing.T) {
-	g := NewFailureLimiter("guesses", Rate{10 * time.Second, 3}, Rate{time.Second, 100})
+	lim := NewFailureLimiter("guesses", Rate{10 * time.Second, 3}, Rate{time.Second, 100})
 	for i := range 3 {
-		g.RecordFailure(limitNow, fmt.Sprintf("2001:db8::%d", i+1))
+		lim.RecordFailure(limitNow, fmt.Sprintf("2001:db8::%d", i+1))
 	}
-	retryAfter(t, g.Check(limitNow, "2001:db8::ffff"))
-	if err := g.Check(limitNow, "2001:db8:0:1::1"); err != nil {
+	retryAfter(t, lim.Check(limitNow, "2001:db8::ffff"))
+	if err := lim.Check(limitNow, "2001:db8:0:1::1"); err != nil {
 		t.Errorf("another network: %v", err)
 	}
 	for range 3 {
-		g.RecordFailure(limitNow, "::ffff:192.0.2.1")
+		lim.RecordFailure(limitNow, "::ffff:192.0.2.1")
 	}
-	retryAfter(t, g.Check(limitNow, "192.0.2.1")) // the same address in IPv4 form
-	if err := g.Check(limitNow, "192.0.2.2"); err != nil {
+	retryAfter(t, lim.Check(limitNow, "192.0.2.1")) // the same address in IPv4 form
+	if err := lim.Check(limitNow, "192.0.2.2"); err != nil {
 		t.Errorf("another address: %v", err)
 	}
 }

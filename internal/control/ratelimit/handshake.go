@@ -1,4 +1,4 @@
-package control
+package ratelimit
 
 import (
 	"crypto/tls"
@@ -38,12 +38,12 @@ var errTooManyHandshakes = errors.New("too many pending TLS handshakes; retry la
 
 // Acquire waits for a slot. Use it as tls.Config.GetConfigForClient, on a listener
 // returned by Wrap.
-func (g *HandshakeLimiter) Acquire(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+func (lim *HandshakeLimiter) Acquire(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	c := hello.Conn.(*limitedConn)
-	late := time.NewTimer(g.timeout)
+	late := time.NewTimer(lim.timeout)
 	defer late.Stop()
 	select {
-	case g.slots <- struct{}{}:
+	case lim.slots <- struct{}{}:
 		c.holdsSlot.Store(true)
 		return nil, nil
 	case <-late.C:
@@ -55,7 +55,7 @@ func (g *HandshakeLimiter) Acquire(hello *tls.ClientHelloInfo) (*tls.Config, err
 
 // Wrap returns a listener whose connections release their slot when they respond or
 // close.
-func (g *HandshakeLimiter) Wrap(l net.Listener) net.Listener { return &limitedListener{l, g} }
+func (lim *HandshakeLimiter) Wrap(l net.Listener) net.Listener { return &limitedListener{l, lim} }
 
 type limitedListener struct {
 	net.Listener

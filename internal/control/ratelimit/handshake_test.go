@@ -1,4 +1,4 @@
-package control
+package ratelimit
 
 import (
 	"crypto/tls"
@@ -9,12 +9,14 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"muster.internal/internal/control/pki"
 )
 
-// startLimitedServer starts a TLS server behind g that writes "hello" to each client.
-func startLimitedServer(t *testing.T, g *HandshakeLimiter) (address string, trust *tls.Config) {
+// startLimitedServer starts a TLS server behind lim that writes "hello" to each client.
+func startLimitedServer(t *testing.T, lim *HandshakeLimiter) (address string, trust *tls.Config) {
 	t.Helper()
-	a, err := OpenAuthority(t.TempDir(), nil, time.Now)
+	a, err := pki.OpenAuthority(t.TempDir(), nil, time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -24,8 +26,8 @@ func startLimitedServer(t *testing.T, g *HandshakeLimiter) (address string, trus
 	}
 	t.Cleanup(func() { l.Close() })
 	config := a.Config()
-	config.GetConfigForClient = g.Acquire
-	behind := tls.NewListener(g.Wrap(l), config)
+	config.GetConfigForClient = lim.Acquire
+	behind := tls.NewListener(lim.Wrap(l), config)
 	go func() {
 		for {
 			c, err := behind.Accept()
@@ -59,8 +61,8 @@ func dialAndRead(address string, trust *tls.Config) error {
 // Many more clients than slots all succeed, although some disconnect mid-handshake and
 // others stay idle. All slots are free afterwards.
 func TestHandshakeLimiter(t *testing.T) {
-	g := newHandshakeLimiter(2, time.Minute)
-	address, trust := startLimitedServer(t, g)
+	lim := newHandshakeLimiter(2, time.Minute)
+	address, trust := startLimitedServer(t, lim)
 	for range 5 {
 		silent, err := net.Dial("tcp", address)
 		if err != nil {
@@ -81,9 +83,9 @@ func TestHandshakeLimiter(t *testing.T) {
 		})
 	}
 	work.Wait()
-	for range cap(g.slots) {
+	for range cap(lim.slots) {
 		select {
-		case g.slots <- struct{}{}:
+		case lim.slots <- struct{}{}:
 		case <-time.After(time.Minute):
 			t.Fatal("a slot was never released")
 		}
@@ -113,14 +115,14 @@ func (c closeAfterWriteConn) Write(b []byte) (int, error) {
 
 // A client that waits too long is rejected, and succeeds once a slot is free.
 func TestHandshakeLimiterTimeout(t *testing.T) {
-	g := newHandshakeLimiter(1, time.Millisecond)
-	address, trust := startLimitedServer(t, g)
-	g.slots <- struct{}{}
+	lim := newHandshakeLimiter(1, time.Millisecond)
+	address, trust := startLimitedServer(t, lim)
+	lim.slots <- struct{}{}
 	if err := dialAndRead(address, trust); err == nil {
 		t.Fatal("the handshake succeeded without a free slot")
 	}
-	g.timeout = time.Minute
-	<-g.slots
+	lim.timeout = time.Minute
+	<-lim.slots
 	if err := dialAndRead(address, trust); err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package control
+package ratelimit
 
 import (
 	"sync"
@@ -19,27 +19,28 @@ type ReportLimiter struct {
 	sweepAt int // map size at which expired entries are dropped
 }
 
+// NewReportLimiter returns a limiter that applies reportRate to each node.
 func NewReportLimiter() *ReportLimiter {
 	return &ReportLimiter{nodes: map[string]ArrivalTime{}, sweepAt: maxSources}
 }
 
 // Take counts a report from a node, or returns a rate limit error.
-func (t *ReportLimiter) Take(now time.Time, node string) error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if wait := reportRate.Wait(t.nodes[node], now); wait > 0 {
+func (lim *ReportLimiter) Take(now time.Time, node string) error {
+	lim.mu.Lock()
+	defer lim.mu.Unlock()
+	if wait := reportRate.Wait(lim.nodes[node], now); wait > 0 {
 		p := api.Problemf(api.CodeTooMany, "node %s exceeded its report rate limit; retry shortly. If this persists, check the muster-host log and look for cloned machines sharing its certificate", node)
 		p.RetryAfter = int((wait + time.Second - 1) / time.Second)
 		return p
 	}
-	t.nodes[node] = reportRate.Add(t.nodes[node], now)
-	if len(t.nodes) > t.sweepAt {
-		for id, d := range t.nodes {
+	lim.nodes[node] = reportRate.Add(lim.nodes[node], now)
+	if len(lim.nodes) > lim.sweepAt {
+		for id, d := range lim.nodes {
 			if !d.After(now) {
-				delete(t.nodes, id)
+				delete(lim.nodes, id)
 			}
 		}
-		t.sweepAt = max(maxSources, 2*len(t.nodes))
+		lim.sweepAt = max(maxSources, 2*len(lim.nodes))
 	}
 	return nil
 }

@@ -98,3 +98,21 @@ func TestConcurrentMasterKeyCreation(t *testing.T) {
 		}
 	}
 }
+
+func TestMasterKey(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "master.key")
+	a, err := loadMasterKey(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	b, err := loadMasterKey(path)
+	if err != nil || string(a) != string(b) || len(a) != 32 {
+		t.Errorf("%x %x %v", a, b, err)
+	}
+	if err := os.WriteFile(path, []byte("cut sh"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := loadMasterKey(path); err == nil {
+		t.Error("a damaged master key was accepted")
+	}
+}

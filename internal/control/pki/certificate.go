@@ -1,18 +1,15 @@
-package control
+package pki
 
 import (
-	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/sha256"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/hex"
 	"encoding/pem"
-	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/credential"
 )
 
 // Sign issues a node certificate. Its subject names the node and the agent key;
@@ -60,51 +57,8 @@ func (a *Authority) Verify(c *x509.Certificate) (expired bool, err error) {
 	return now.Before(c.NotBefore) || !now.Before(c.NotAfter), nil
 }
 
-// identifyByCertificate returns the node that a client certificate belongs to. The
-// result is cached like an API key.
-func (c *Control) identifyByCertificate(ctx context.Context, now time.Time, cert *x509.Certificate, source string) (_ api.Caller, until time.Time, _ error) {
-	known := "certificate " + string(cert.Raw)
-	if caller, until, ok := c.keys.get(ctx, now, known); ok {
-		caller.Source = source
-		return caller, until, nil
-	}
-	expired, err := c.authority.Verify(cert)
-	if err != nil {
-		return api.Caller{}, now, err
-	}
-	mark := c.keys.mark()
-	caller, err := c.store.AuthenticateNode(ctx, now, cert.Subject.CommonName, cert.Subject.SerialNumber, source)
-	if err != nil {
-		return caller, now, err
-	}
-	var ends *time.Time
-	if caller.Expired = expired; !expired {
-		ends = &cert.NotAfter
-	}
-	return caller, c.keys.put(now, mark, known, caller, ends), nil
-}
-
-// LinkCertificate issues a client certificate to a node's agent.
-func (s session) LinkCertificate(ctx context.Context, r api.CertificateRequest) (api.Certificate, error) {
-	if s.by.Expired && s.by.NodeID == "" { // the agent authenticated with its pending key
-		if err := s.store.ActivatePendingKey(ctx, s.now(), s.by); err != nil {
-			return api.Certificate{}, err
-		}
-	}
-	nodeID, err := s.store.NodeForKey(ctx, s.by)
-	if err != nil {
-		return api.Certificate{}, err
-	}
-	if nodeID == "" {
-		return api.Certificate{}, api.Problemf(api.CodeConflict, "cannot issue a certificate to machine %s: it is not a node until its setup completes", s.by.ServerUUID)
-	}
-	cert, err := s.authority.Sign(r.CSR, nodeID, s.by.KeyID)
-	if err != nil {
-		return api.Certificate{}, err
-	}
-	sum := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
-	if err := s.store.RecordCertificate(ctx, s.now(), s.by, nodeID, cert.SerialNumber.Text(16), hex.EncodeToString(sum[:]), cert.NotAfter); err != nil {
-		return api.Certificate{}, err
-	}
-	return api.Certificate{Certificate: string(certPEM(cert.Raw)), NotAfter: cert.NotAfter, RenewAfter: cert.NotAfter.Add(-api.CertificateTTL / 2), NodeID: nodeID}, nil
+// SignTombstone returns a signed statement that the machine with the agent key keyID was
+// expunged.
+func (a *Authority) SignTombstone(keyID string) (string, error) {
+	return credential.SignTombstone(a.key, keyID)
 }

@@ -1,0 +1,34 @@
+package control
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func (s session) Disks(ctx context.Context) ([]api.NodeDisk, error) { return s.store.Disks(ctx) }
+
+func (s session) UnadoptedDisks(ctx context.Context) ([]api.UnadoptedDisk, error) {
+	return s.store.UnadoptedDisks(ctx)
+}
+
+func (s session) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRequest) (api.AdoptedDisk, error) {
+	return s.store.AdoptDisk(ctx, s.now(), s.by, nodeID, a)
+}
+
+func (s session) TransitionDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
+	return s.store.TransitionDisk(ctx, s.now(), s.by, diskID, e, nil)
+}
+
+func (s session) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
+	return s.store.TransitionDisk(ctx, s.now(), s.by, diskID, lifecycle.ExpungeDisk, &x)
+}
+
+func (s session) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
+	return s.store.ReplaceDisk(ctx, s.now(), s.by, diskID, r)
+}
+
+func (s session) LabelDisk(ctx context.Context, diskID string, c api.LabelChange) (api.NodeDisk, error) {
+	return s.store.LabelDisk(ctx, s.now(), s.by, diskID, c)
+}

@@ -1,0 +1,58 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"muster.internal/internal/control/fleet"
+	"muster.internal/internal/control/store"
+)
+
+// Tick expires overdue setups, claim codes, keys, rescues, probes and windows, and ends
+// the bus sessions of silent booters.
+func (c *Control) Tick(ctx context.Context) error {
+	c.ticking.Lock()
+	defer c.ticking.Unlock()
+	now := c.now() // read once, so a clock jump cannot reorder expirations
+	done, err := c.store.Expire(ctx, now)
+	if done != (fleet.Expired{}) {
+		c.log.Info("expired overdue state", "setups", done.Setups, "claim_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "tokens", done.Tokens, "claims", done.Claims)
+	}
+	if err == nil && now.Sub(c.opened) >= store.BooterSilence { // booters have had time to report
+		lost := 0
+		if lost, err = c.store.EndSilentSessions(ctx, now); lost > 0 {
+			c.log.Warn("marked machines as disconnected from the boot bus because their booters stopped reporting", "machines", lost)
+		}
+	}
+	return errors.Join(err, c.emitFlapSummaries(ctx))
+}
+
+// runMaintenance expires overdue state and flushes buffered writes until ctx is done.
+func (c *Control) runMaintenance(ctx context.Context) {
+	tick, flush, traces := time.NewTicker(tickInterval), time.NewTicker(flushInterval), time.NewTicker(tracePruneInterval)
+	defer tick.Stop()
+	defer flush.Stop()
+	defer traces.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			if err := c.Tick(ctx); err != nil && ctx.Err() == nil {
+				c.log.Warn("cannot expire overdue state; will retry", "error", err)
+			}
+		case <-traces.C:
+			if err := c.store.ExpireTraces(ctx, c.now()); err != nil && ctx.Err() == nil {
+				c.log.Warn("cannot prune boot traces; will retry", "error", err)
+			}
+		case <-flush.C:
+			if err := c.store.FlushLastSeen(ctx, c.now()); err != nil && ctx.Err() == nil {
+				c.log.Warn("cannot save last-seen times; will retry", "error", err)
+			}
+			if err := c.SaveLinks(ctx); err != nil && ctx.Err() == nil {
+				c.log.Warn("cannot save link states; will retry", "error", err)
+			}
+		}
+	}
+}

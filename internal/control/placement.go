@@ -1,0 +1,60 @@
+package control
+
+import (
+	"context"
+	"slices"
+
+	"muster.internal/api"
+)
+
+func (s session) Placements(ctx context.Context, f api.PlacementFilter) ([]api.PlacementRecord, error) {
+	return s.store.Placements(ctx, f)
+}
+
+func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail, error) {
+	p, err := s.store.Placement(ctx, id)
+	if err != nil {
+		return api.PlacementDetail{}, err
+	}
+	d := api.PlacementDetail{PlacementRecord: p}
+	if d.Hooks, err = s.store.PlacementHooks(ctx, id); err != nil {
+		return d, err
+	}
+	h, err := s.store.NodeHealth(ctx, p.NodeID)
+	if err != nil {
+		return d, err
+	}
+	if i := slices.IndexFunc(h.Placements, func(h api.PlacementHealth) bool { return h.ID == id }); i >= 0 {
+		d.Health = &h.Placements[i]
+	}
+	_, target, err := s.store.Target(ctx)
+	if err != nil || target == nil {
+		return d, err
+	}
+	for i := range target.Nodes {
+		n := &target.Nodes[i]
+		if n.ID != p.NodeID {
+			continue
+		}
+		d.Hostname = n.Hostname
+		for k := range n.Placements {
+			if n.Placements[k].ID == id {
+				d.Target = &n.Placements[k]
+			}
+		}
+	}
+	return d, nil
+}
+
+func (s session) Moves(ctx context.Context, f api.MoveFilter) (_ []api.MoveRecord, err error) {
+	if f.ServerUUID != "" {
+		if f.ServerUUID, err = machineUUID(f.ServerUUID); err != nil {
+			return nil, err
+		}
+	}
+	return s.store.Moves(ctx, f)
+}
+
+func (s session) HookCalls(ctx context.Context, f api.HookFilter) ([]api.HookCall, error) {
+	return s.store.HookCalls(ctx, f)
+}

@@ -1,0 +1,54 @@
+package control
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/planner"
+)
+
+// Plan previews the planner's next steps, optionally assuming a hypothetical change.
+func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error) {
+	var d api.PlanPreview
+	in, undelivered, err := s.previewInput(ctx, w)
+	if err != nil {
+		return d, err
+	}
+	is, _, err := s.store.Target(ctx)
+	if err != nil {
+		return d, err
+	}
+	d = planner.Preview(in)
+	d.Last, d.DeliveryFailures = s.planning.lastRun(), undelivered
+	if !is.Planning {
+		d.Stopped = is.SetBy + ": " + is.Reason
+	}
+	return d, nil
+}
+
+// previewInput returns the planner input for the current fleet with the hypothetical
+// change w applied. It also returns the failed deliveries of the target.
+func (c *Control) previewInput(ctx context.Context, w api.WhatIf) (in planner.Input, undelivered []api.DeliveryFailure, err error) {
+	p := c.planning
+	p.pass.Lock()
+	defer p.pass.Unlock()
+	read := p.reader.ReadAll
+	if w == (api.WhatIf{}) {
+		read = p.reader.Read // skips the nodes if planning has never been used
+	}
+	state, err := read(ctx, c.now())
+	if err != nil {
+		return in, nil, err
+	}
+	for i := range state.Nodes {
+		if u := state.Nodes[i].DeliveryFailure; u != nil && state.Nodes[i].State != api.NodeDecommissioned {
+			undelivered = append(undelivered, *u)
+		}
+	}
+	if !p.refreshLinks(&state) {
+		p.idleVersion = 0 // the next pass has not seen these link states
+	}
+	in = p.buildInput(state)
+	err = planner.Assume(&in, w)
+	return in, undelivered, err
+}
