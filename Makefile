@@ -41,7 +41,7 @@ test-full: packages ## every test, including all VM tests, full matrices and fuz
 	scripts/soak $(SOAK)
 
 firmware: ## provision a VM with each kind of firmware, and print the time to each stage; needs root
-	scripts/slow TestLabFirstLife
+	scripts/slow TestLabProvision
 
 soak: ## fuzz each target for SOAK (default 1m), then run the long crash and model tests
 	scripts/soak $(SOAK)

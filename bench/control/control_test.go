@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestMain is the operator's process when it is started as that.
+// TestMain runs the operator subprocess if operatorEnv is set.
 func TestMain(m *testing.M) {
 	if os.Getenv(operatorEnv) != "" {
 		leave(operate())
@@ -17,7 +17,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// A small fleet goes through all phases, and musterd itself says so at the end.
+// A small fleet completes all phases and passes the final verification.
 func TestSmallFleet(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "musterd")
 	if out, err := exec.Command("go", "build", "-o", program, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {

@@ -19,29 +19,28 @@ import (
 )
 
 const (
-	atOnce = 16 // calls that an operator has under way
-	// hostsAtOnce is how many hosts make a call other than a poll at the same time.
-	// All of them have the processors of this one machine, where each real one has its
-	// own: more would measure how they time out by themselves. They come back all at
-	// once all the same, for then they poll.
+	atOnce = 16 // maximum concurrent operator calls
+	// maxHostCalls limits concurrent calls other than polls. The simulated hosts share
+	// this machine's CPUs, so a higher limit would measure their own timeouts. Polls
+	// are not limited, so hosts still reconnect all at once.
 	hostsAtOnce = 256
 )
 
-// A fleet is all simulated hosts, and the clock of the bench.
+// A fleet holds the simulated hosts and the benchmark's measurements.
 type fleet struct {
 	ctx    context.Context
 	stop   context.CancelFunc
 	m      *plane.Musterd
 	anyone *client.Client
-	person *operator // once there is a node to look at
+	person *operator // started once the first node exists
 	hosts  []*simulated
-	turns  chan struct{} // of the calls that hosts make at once
+	turns  chan struct{} // semaphore for maxHostCalls
 	lives  sync.WaitGroup
-	cut    context.CancelFunc // the power of all hosts
+	cut    context.CancelFunc // powers off all hosts
 
-	unanswered atomic.Int64 // polls that failed
-	failed     atomic.Int64 // other calls of hosts in this phase that did
-	slowest    atomic.Int64 // answer to a host in this phase, but for polls
+	unanswered atomic.Int64 // failed polls
+	failed     atomic.Int64 // failed calls in this phase, excluding polls
+	slowest    atomic.Int64 // slowest call in this phase, excluding polls
 }
 
 func newFleet(ctx context.Context, m *plane.Musterd, n int) *fleet {
@@ -61,7 +60,7 @@ func (f *fleet) close() {
 	}
 }
 
-// timed makes a call for a host, in its turn, and remembers the slowest.
+// timeCall makes a host's call within the concurrency limit and records the slowest.
 func timed[T any](f *fleet, call func() (T, error)) (T, error) {
 	f.turns <- struct{}{}
 	defer func() { <-f.turns }()
@@ -78,7 +77,7 @@ func raise(to *atomic.Int64, d time.Duration) {
 	}
 }
 
-// phase does something and shows what it took.
+// runPhase runs one phase and prints its cost.
 func (f *fleet) phase(name string, do func() error) error {
 	f.slowest.Store(0)
 	f.failed.Store(0)
@@ -105,13 +104,13 @@ func (f *fleet) phase(name string, do func() error) error {
 	if f.m.Pid() == pid {
 		cpu -= before.cpu
 	}
-	fmt.Printf("%-22s %7.1f s  CPU %6.2f s (%5.1f %%)  memory %4.0f MB, at most %4.0f  store %5.1f MB  worst answer: operator %v, host %v; failed: %d looks, %d calls\n",
+	fmt.Printf("%-22s %7.1f s  CPU %6.2f s (%5.1f %%)  memory %4.0f MB, peak %4.0f  store %5.1f MB  max latency: operator %v, host %v; failed: %d operator calls, %d host calls\n",
 		name, took.Seconds(), cpu.Seconds(), 100*cpu.Seconds()/took.Seconds(), float64(after.resident)/1e6, float64(after.peak)/1e6,
 		float64(after.databases)/1e6, worst.Round(time.Millisecond), time.Duration(f.slowest.Load()).Round(time.Millisecond), vain, f.failed.Load())
 	return nil
 }
 
-// each does something for hosts, some at once.
+// forEach calls do for each host, with limited concurrency.
 func (f *fleet) each(hosts []*simulated, do func(h *simulated) error) error {
 	work := make(chan *simulated)
 	errs := make(chan error, atOnce)
@@ -152,7 +151,7 @@ func (f *fleet) enrol() (err error) {
 	return f.each(f.hosts[1:], func(h *simulated) error { return h.enrol(f.ctx) })
 }
 
-// live gives all hosts power.
+// powerOn starts the agent loop of every host.
 func (f *fleet) live() {
 	var power context.Context
 	power, f.cut = context.WithCancel(f.ctx)
@@ -160,7 +159,7 @@ func (f *fleet) live() {
 		h.power = power
 		f.lives.Go(func() {
 			if err := agent.Run(h); power.Err() == nil {
-				fmt.Fprintf(os.Stderr, "host %d ended: %v\n", h.n, err)
+				fmt.Fprintf(os.Stderr, "host %d exited: %v\n", h.n, err)
 			}
 		})
 	}
@@ -175,7 +174,7 @@ func (f *fleet) wait(d time.Duration) error {
 	}
 }
 
-// until waits for all hosts, for ten minutes at most.
+// waitForAll waits up to ten minutes for the number of pending hosts to reach zero.
 func (f *fleet) until(so func() int) error {
 	missing := 0
 	for range 6000 {
@@ -186,7 +185,7 @@ func (f *fleet) until(so func() int) error {
 			return err
 		}
 	}
-	return fmt.Errorf("%d of %d hosts are missing after ten minutes", missing, len(f.hosts))
+	return fmt.Errorf("%d of %d hosts are still pending after ten minutes", missing, len(f.hosts))
 }
 
 func (f *fleet) count(lacks func(h *simulated) bool) (n int) {
@@ -198,22 +197,21 @@ func (f *fleet) count(lacks func(h *simulated) bool) (n int) {
 	return n
 }
 
-// linkedSince counts the hosts whose question has not been on its way since. It
-// does not ask who waits right now: of a large fleet some are always between two
-// polls.
+// notPolledSince counts the hosts that have not sent a poll since t. It does not count
+// open polls, because in a large fleet some hosts are always between polls.
 func (f *fleet) linkedSince(t time.Time) int {
 	return f.count(func(h *simulated) bool { return h.asked.Load() < t.UnixNano() })
 }
 
-// link gives all hosts power, and waits until each has asked what is new.
+// connectAll powers on all hosts and waits until each has sent a poll.
 func (f *fleet) link() error {
 	now := time.Now()
 	f.live()
 	return f.until(func() int { return f.linkedSince(now) })
 }
 
-// want has a version of a module placed on every node, by the fleet's own
-// planner, and waits until all run it and have said so.
+// deployVersion has the planner place a module version on every node, and waits until
+// all nodes report it.
 func (f *fleet) want(version int64) error {
 	m := module.Module{Name: "service", Version: version, Base: true, Place: module.Rule{EachNode: true}}
 	for i := range 10 {
@@ -226,8 +224,8 @@ func (f *fleet) want(version int64) error {
 	return f.until(func() int { return f.count(func(h *simulated) bool { return h.reported.Load() < version }) })
 }
 
-// crash kills musterd, and with it what else fails; starts it again, and waits
-// until every host has asked it what is new.
+// crashAndRestart kills musterd, calls duringOutage, restarts musterd, and waits until
+// every host has polled again.
 func (f *fleet) crash(besides func() error) error {
 	if err := f.person.tell(sayDown); err != nil {
 		return err
@@ -238,11 +236,11 @@ func (f *fleet) crash(besides func() error) error {
 	if err := besides(); err != nil {
 		return err
 	}
-	if err := f.wait(2 * time.Second); err != nil { // every host notices
+	if err := f.wait(2 * time.Second); err != nil { // long enough for every host to notice
 		return err
 	}
 	failed := f.unanswered.Load()
-	up := time.Now() // nothing can be on its way to it before
+	up := time.Now() // no poll can reach musterd before this time
 	if err := f.m.Serve(f.ctx); err != nil {
 		return err
 	}
@@ -252,12 +250,11 @@ func (f *fleet) crash(besides func() error) error {
 	if err := f.until(func() int { return f.linkedSince(up) }); err != nil {
 		return err
 	}
-	fmt.Printf("%d polls had failed when musterd listened again; all %d hosts had asked again %.1f s after it was started\n", failed, len(f.hosts), time.Since(up).Seconds())
+	fmt.Printf("%d polls failed before musterd restarted; all %d hosts reconnected within %.1f s of the restart\n", failed, len(f.hosts), time.Since(up).Seconds())
 	return nil
 }
 
-// powerLoss ends all hosts and starts them again at once: what each has on its
-// disk it still has.
+// powerLoss restarts all hosts at once. They keep their persistent state.
 func (f *fleet) powerLoss() error {
 	f.cut()
 	f.lives.Wait()
@@ -268,9 +265,9 @@ func (f *fleet) powerLoss() error {
 	return nil
 }
 
-// verify asks musterd itself, which hears of a host a moment after that has
-// asked: all nodes serve and are linked, each with its one placement, and the
-// audit is whole.
+// verify checks with musterd that all nodes are connected and in service with one
+// placement each, and that the audit chain is intact. It retries, because musterd
+// records a connection shortly after the poll.
 func (f *fleet) verify() error {
 	var said string
 	err := f.until(func() int {
@@ -284,7 +281,7 @@ func (f *fleet) verify() error {
 				serving++
 			}
 		}
-		said = fmt.Sprintf("musterd says: %d nodes, %d linked, %d in service; %d polls failed in all", len(nodes), linked, serving, f.unanswered.Load())
+		said = fmt.Sprintf("musterd reports %d nodes, %d connected, %d in service; %d polls failed in total", len(nodes), linked, serving, f.unanswered.Load())
 		if err != nil {
 			said = err.Error()
 		}
@@ -318,9 +315,9 @@ func (f *fleet) verify() error {
 	if err != nil {
 		return err
 	}
-	fmt.Printf("%d placements of version 2, blueprint %d, audit of %d entries whole: %v\n", placed, target.Number, audit.VerifiedTo, audit.OK)
+	fmt.Printf("%d placements of version 2, blueprint %d, audit chain of %d entries intact: %v\n", placed, target.Number, audit.VerifiedTo, audit.OK)
 	if placed != len(f.hosts) || !audit.OK {
-		return fmt.Errorf("%d placements should be there, and the audit whole", len(f.hosts))
+		return fmt.Errorf("want %d placements and an intact audit chain", len(f.hosts))
 	}
 	return nil
 }

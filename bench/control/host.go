@@ -22,8 +22,7 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-// A simulated host is a node without a machine: what it applies always works.
-// It is agent.Link for package host.
+// A simulatedHost implements agent.Link without a machine. Every apply succeeds.
 type simulated struct {
 	f        *fleet
 	n        int
@@ -38,13 +37,13 @@ type simulated struct {
 	held                agent.PersistedState
 	owned               []resource.Owned
 	mirrored, described bool
-	runs                int64 // the version of the module that was applied
+	runs                int64 // module version last applied
 
-	asked    atomic.Int64 // when its last poll was on its way
-	reported atomic.Int64 // the newest version of the module that it has said to run
+	asked    atomic.Int64 // when its last poll was sent, in Unix nanoseconds
+	reported atomic.Int64 // module version last reported
 }
 
-// enrol redeems a token of its own.
+// enroll issues a token and redeems it.
 func (h *simulated) enrol(ctx context.Context) error {
 	issued, err := h.f.m.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
 	if err != nil {
@@ -78,13 +77,13 @@ func (h *simulated) Node() string                         { return h.identity.No
 func (h *simulated) Load() (agent.PersistedState, error)  { return h.held, nil }
 func (h *simulated) Save(held agent.PersistedState) error { h.held = held; return nil }
 func (h *simulated) LedgerLost() (bool, error)            { return false, nil }
-func (h *simulated) Reboot() error                        { return errors.New("nobody restarts it") }
-func (h *simulated) DeleteIdentity() error                { return errors.New("nobody retires it") }
+func (h *simulated) Reboot() error                        { return errors.New("reboot is not supported") }
+func (h *simulated) DeleteIdentity() error                { return errors.New("retirement is not supported") }
 func (h *simulated) Recover() error                       { return nil }
 func (h *simulated) MarkProven() error                    { return nil }
 func (h *simulated) Updated() bool                        { return false }
 
-// boot is a machine that starts again, with what is on its disk.
+// boot resets the host's volatile state, as a reboot does.
 func (h *simulated) boot() {
 	if h.line != nil {
 		h.line.Close()
@@ -121,8 +120,7 @@ func (h *simulated) Apply(d *resource.Declaration, trigger string) (resource.Rep
 	return r, nil
 }
 
-// Certify gets a certificate once, for a key pair of its own; both outlive a
-// loss of power.
+// Certify obtains a certificate once. It and the key pair survive a power loss.
 func (h *simulated) Certify(_, _ bool) (err error) {
 	if h.line != nil {
 		return nil
@@ -154,7 +152,7 @@ func (h *simulated) certify() (err error) {
 	})
 }
 
-// byKey makes a call with the agent's key, over a connection of its own.
+// withAgentKey makes a call with the agent key, on a separate connection.
 func (h *simulated) byKey(call func(c *client.Client) error) error {
 	c, err := h.f.m.Client(h.key, client.Trust{CA: h.f.m.CA})
 	if err != nil {
@@ -164,7 +162,7 @@ func (h *simulated) byKey(call func(c *client.Client) error) error {
 	return call(c)
 }
 
-// Describe says once after each start what the machine is.
+// Describe sends the sysinfo and profile once per boot.
 func (h *simulated) Describe() error {
 	if h.described {
 		return nil
@@ -192,10 +190,11 @@ func (h *simulated) Mirror() error {
 	return err
 }
 
-// Expunged is never so: what a host does then costs the control plane nothing.
+// Expunged returns false. Expunging is not measured, because the agent's cleanup puts
+// no load on the control plane.
 func (h *simulated) Expunged(string) bool { return false }
 
-// Health has nothing to say, and nothing of the machine wakes it.
+// Health reports nothing, because the benchmark module has no health checks.
 func (h *simulated) Health() error       { return nil }
 func (h *simulated) TakeTrigger() string { return "" }
 

@@ -1,14 +1,13 @@
 //go:build linux
 
-// Control measures one musterd with the embedded store and a fleet of simulated
-// hosts. The hosts live by package host's own loop, in this process, over
-// mutual TLS, each with its own key pair and connection; only their hands are
-// missing. An operator looks at a node meanwhile, from a process of its own.
+// Control benchmarks one musterd, using SQLite, under a fleet of simulated hosts. The
+// hosts run the real agent loop in this process over mutual TLS, each with its own key
+// pair and connection; only the resource drivers are omitted. Meanwhile a separate
+// process polls one node as an operator would.
 //
-// It shows how long it takes until all are enrolled, linked, and run what a module
-// places on every node, and then its next version; what musterd costs while nothing
-// happens; and what it does when it is killed and all of them come back, and when
-// power fails everywhere and comes back at once.
+// It measures the time to enroll and connect all hosts, to deploy a module on every
+// node and to update it; the cost of an idle fleet; and recovery from a musterd crash
+// and from a fleet-wide power loss.
 package main
 
 import (
@@ -23,7 +22,7 @@ import (
 	"muster.internal/bench/plane"
 )
 
-// settings are the flags.
+// settings holds the command-line flags.
 type settings struct {
 	hosts   int
 	rest    time.Duration
@@ -35,16 +34,16 @@ func main() {
 		leave(operate())
 	}
 	var s settings
-	flag.IntVar(&s.hosts, "hosts", 5000, "simulated hosts")
-	flag.DurationVar(&s.rest, "rest", time.Minute, "how long nothing happens while musterd is watched")
-	flag.StringVar(&s.program, "musterd", "bin/musterd", "the control plane's `program`")
+	flag.IntVar(&s.hosts, "hosts", 5000, "number of simulated hosts")
+	flag.DurationVar(&s.rest, "rest", time.Minute, "duration of each idle phase")
+	flag.StringVar(&s.program, "musterd", "bin/musterd", "`path` of musterd")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	leave(run(ctx, s))
 }
 
-// leave ends this program.
+// exitWith prints err, if any, and exits.
 func leave(err error) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "control:", err)
@@ -69,14 +68,14 @@ func run(ctx context.Context, s settings) error {
 		name string
 		do   func() error
 	}{
-		{"enrolled", f.enrol},
-		{"linked, all at once", f.link},
-		{"a module on each", func() error { return f.want(1) }},
-		{"at rest", func() error { return f.wait(s.rest) }},
-		{"its next version", func() error { return f.want(2) }},
-		{"back after kill -9", func() error { return f.crash(func() error { return nil }) }},
-		{"at rest again", func() error { return f.wait(s.rest) }},
-		{"back after power loss", func() error { return f.crash(f.powerLoss) }},
+		{"enroll", f.enrol},
+		{"connect all", f.link},
+		{"deploy module", func() error { return f.want(1) }},
+		{"idle", func() error { return f.wait(s.rest) }},
+		{"update module", func() error { return f.want(2) }},
+		{"recover from kill -9", func() error { return f.crash(func() error { return nil }) }},
+		{"idle again", func() error { return f.wait(s.rest) }},
+		{"recover from outage", func() error { return f.crash(f.powerLoss) }},
 	} {
 		if err := f.phase(p.name, p.do); err != nil {
 			return fmt.Errorf("%s: %w", p.name, err)
@@ -85,8 +84,8 @@ func run(ctx context.Context, s settings) error {
 	return f.verify()
 }
 
-// manyFiles raises the limit of open files, for this process and musterd: a
-// connection of each host, and those by which some introduce themselves.
+// raiseFileLimit raises the open file limit of this process and musterd. Each host has
+// one connection, and some briefly have a second.
 func manyFiles(n uint64) error {
 	n += 1000
 	var l syscall.Rlimit
@@ -98,7 +97,7 @@ func manyFiles(n uint64) error {
 	}
 	l.Cur, l.Max = n, max(l.Max, n)
 	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &l); err != nil {
-		return fmt.Errorf("cannot open %d files at once: %w", n, err)
+		return fmt.Errorf("cannot raise the open file limit to %d: %w", n, err)
 	}
 	return nil
 }

@@ -19,19 +19,19 @@ import (
 	"muster.internal/client"
 )
 
-// operatorEnv makes this program the operator.
+// operatorEnv makes this program run as the operator subprocess.
 const operatorEnv = "MUSTER_BENCH_OPERATOR"
 
-// An operator looks at a node, again and again, as a person's screen would. It is a
-// process of its own: beside thousands of hosts in one process it would measure how
-// long it waits behind those.
+// An operator repeatedly fetches one node, as a dashboard would. It is a separate
+// process, because otherwise it would measure scheduling delays behind thousands of
+// simulated hosts.
 type operator struct {
 	cmd   *exec.Cmd
 	to    io.Writer
 	heard *bufio.Reader
 }
 
-// A sight is what the operator's process is told first.
+// An operatorConfig is the first message to the operator subprocess.
 type sight struct {
 	URL, Token, Node string
 	CA               []byte
@@ -60,8 +60,8 @@ func newOperator(m *plane.Musterd, node string) (*operator, error) {
 	return o, json.NewEncoder(o.to).Encode(sight{m.URL(), m.Token, node, m.CA})
 }
 
-// What it is told later: that musterd dies, is there again, and that it shall say
-// for how long it waited at most since it was asked last, and how often in vain.
+// Later messages to the operator subprocess: musterd is down, musterd is up, and a
+// request for the maximum latency and failure count since the previous request.
 const (
 	sayDown  = "down"
 	sayUp    = "up"
@@ -78,34 +78,34 @@ func (o *operator) worst() (wait time.Duration, failed int64, err error) {
 		return 0, 0, err
 	}
 	if _, err := fmt.Fscanln(o.heard, &wait, &failed); err != nil {
-		return 0, 0, fmt.Errorf("the operator is gone: %w", err)
+		return 0, 0, fmt.Errorf("cannot read from the operator process: %w", err)
 	}
 	return wait, failed, nil
 }
 
 func (o *operator) close() {
-	_ = o.cmd.Process.Kill() // else it has gone already
+	_ = o.cmd.Process.Kill() // it may have exited already
 	_ = o.cmd.Wait()
 }
 
-// A look is one that may be under way, in the operator's process.
+// A latencyTracker measures the operator's requests.
 type look struct {
-	since atomic.Int64 // when it began; 0: none is under way
-	up    atomic.Int64 // since when musterd is there
+	since atomic.Int64 // start of the current request; 0 if none
+	up    atomic.Int64 // when musterd last came up
 	worst atomic.Int64
 
 	failed atomic.Int64
 }
 
-// waited takes in how long the look under way has taken, but for the time in which
-// musterd was dead.
+// recordWait records the duration of the current request, excluding time when musterd
+// was down.
 func (l *look) waited() {
 	if since := l.since.Load(); since != 0 {
 		raise(&l.worst, time.Duration(time.Now().UnixNano()-max(since, l.up.Load())))
 	}
 }
 
-// operate is the operator's process.
+// runOperator is the main function of the operator subprocess.
 func operate() error {
 	in := bufio.NewScanner(os.Stdin)
 	in.Scan()
@@ -122,7 +122,7 @@ func operate() error {
 		for ; ; time.Sleep(200 * time.Millisecond) {
 			l.since.Store(time.Now().UnixNano())
 			_, err := c.Node(context.Background(), s.Node)
-			l.waited() // that no answer comes is waiting, too
+			l.waited() // a failed request counts as waiting too
 			if err != nil {
 				l.failed.Add(1)
 			}

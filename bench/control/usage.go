@@ -15,12 +15,12 @@ import (
 	"muster.internal/bench/plane"
 )
 
-// A cost is what the process has used and holds.
+// A usage is the resource consumption of the musterd process.
 type cost struct {
 	cpu       time.Duration
-	resident  int64 // bytes now
-	peak      int64 // bytes at most
-	databases int64 // bytes of the store's files
+	resident  int64 // current resident memory, in bytes
+	peak      int64 // peak resident memory, in bytes
+	databases int64 // size of the database files, in bytes
 }
 
 func costOf(m *plane.Musterd) (c cost, err error) {
@@ -29,7 +29,7 @@ func costOf(m *plane.Musterd) (c cost, err error) {
 	if err != nil {
 		return c, err
 	}
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]) // proc(5): from field 3 on
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]) // starts at field 3 of proc(5)
 	for _, f := range fields[11:13] {                               // user and system time, in ticks of 10 ms
 		n, err := strconv.ParseInt(string(f), 10, 64)
 		if err != nil {
@@ -52,7 +52,7 @@ func costOf(m *plane.Musterd) (c cost, err error) {
 		}
 	}
 	if c.resident == 0 {
-		return c, errors.New("musterd is not there any more")
+		return c, errors.New("musterd has exited")
 	}
 	files, err := filepath.Glob(filepath.Join(m.Dir, "*.db*"))
 	for _, f := range files {

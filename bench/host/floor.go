@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 )
 
-// floor makes what a list says with the least work: it looks at each path, reads
-// and hashes each file, and writes what is missing or differs. It has no
-// declaration to check, no record, no report, and makes nothing durable.
+// runFloor is the baseline: it applies a list of files with the least possible work. It
+// stats each path, hashes each file, and writes those that are missing or differ. It
+// has no validation, ledger, report or fsync.
 func floor(list string) error {
 	text, err := os.ReadFile(list)
 	if err != nil {

@@ -11,7 +11,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// The floor and the declaration say the same, and the floor repairs.
+// The baseline list and the declaration describe the same state, and the baseline
+// repairs drift.
 func TestFloorAndDeclaration(t *testing.T) {
 	w := wanted{dir: t.TempDir(), files: 20, directories: 3}
 	list := filepath.Join(w.dir, "list")

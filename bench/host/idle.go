@@ -22,15 +22,15 @@ import (
 	"muster.internal/bench/plane"
 )
 
-// What a host may cost that is linked and has nothing to do.
+// Limits for a connected, idle agent.
 const (
-	mostIdle    = 15e6 // bytes of proportional set size
-	mostWakeUps = 1.0  // a second
+	mostIdle    = 15e6 // proportional set size, in bytes
+	mostWakeUps = 1.0  // per second
 )
 
-const settled = 15 * time.Second // after the first report: what it was told last is done and its memory given back
+const settled = 15 * time.Second // time after the first report for the agent to finish and release memory
 
-// An idle is what a linked host cost while nothing happened.
+// An idleUsage is the resource consumption of a connected, idle agent.
 type idle struct {
 	pss     int64 // bytes
 	wakeUps float64
@@ -38,8 +38,8 @@ type idle struct {
 	watched time.Duration
 }
 
-// watchIdle enrols a host at a musterd by token, tells it what to be, and
-// watches it for a while once it has reported.
+// measureIdle enrolls an agent with a new musterd, applies a declaration, and measures
+// the agent while it is idle.
 func watchIdle(s settings, dir, program string) (i idle, err error) {
 	ctx, stop := context.WithTimeout(context.Background(), s.idle+2*time.Minute)
 	defer stop()
@@ -56,7 +56,7 @@ func watchIdle(s settings, dir, program string) (i idle, err error) {
 	enrol := exec.CommandContext(ctx, program, "enrol", "--token", "-", "--state", state, "--uuid", "6d757374-6572-4265-8e63-680000000001")
 	enrol.Stdin = strings.NewReader(issued.Token)
 	if out, err := enrol.CombinedOutput(); err != nil {
-		return i, fmt.Errorf("enrolling: %w: %s", err, out)
+		return i, fmt.Errorf("cannot enroll: %w: %s", err, out)
 	}
 	run := exec.CommandContext(ctx, program, "run", "--state", state)
 	run.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -68,7 +68,7 @@ func watchIdle(s settings, dir, program string) (i idle, err error) {
 	defer func() {
 		run.Process.Signal(syscall.SIGTERM)
 		if run.Wait(); err != nil {
-			err = fmt.Errorf("%w: it said %.2000s", err, &said)
+			err = fmt.Errorf("%w; agent output: %.2000s", err, &said)
 		}
 	}()
 	file := filepath.Join(dir, "idle")
@@ -86,20 +86,19 @@ func watchIdle(s settings, dir, program string) (i idle, err error) {
 	i.watched = time.Since(began)
 	after, err := switches(run.Process.Pid)
 	if err != nil {
-		return i, fmt.Errorf("the host has ended: %w", err)
+		return i, fmt.Errorf("the agent has exited: %w", err)
 	}
 	i.cpu = measure.CPU(run.Process.Pid) - used
 	i.wakeUps = float64(after-before) / i.watched.Seconds()
 	i.pss, err = number(fmt.Sprintf("/proc/%d/smaps_rollup", run.Process.Pid), "Pss:")
 	i.pss <<= 10
-	if err == nil { // nobody is awake who is not there: the link must have lasted
+	if err == nil { // a disconnected agent is also quiet, so check that it stayed connected
 		err = declareOne(ctx, m, file, "after")
 	}
 	return i, err
 }
 
-// declareOne declares one file at the only node there is, and waits until the
-// node has reported it.
+// declareOne declares one file on the only node and waits for its report.
 func declareOne(ctx context.Context, m *plane.Musterd, path, content string) error {
 	nodes, err := m.Admin.Nodes(ctx)
 	if err != nil {
@@ -120,14 +119,14 @@ func declareOne(ctx context.Context, m *plane.Musterd, path, content string) err
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("the host has not reported what it was told: %w", err)
+			return fmt.Errorf("the agent did not report the declaration: %w", err)
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
 
-// switches is how often a process's threads were given a processor: each wake-up
-// is one.
+// contextSwitches returns the total context switches of a process's threads. Each
+// wake-up causes one.
 func switches(pid int) (n int64, err error) {
 	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid))
 	for _, t := range tasks {
@@ -142,7 +141,7 @@ func switches(pid int) (n int64, err error) {
 	return n, err
 }
 
-// number is the one behind a name at a line's start.
+// readProcField returns the number that follows name at the start of a line in file.
 func number(file, name string) (int64, error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -157,10 +156,10 @@ func number(file, name string) (int64, error) {
 	return 0, fmt.Errorf("%s has no %s", file, name)
 }
 
-// judgeIdle prints what was seen and says whether it is within bounds.
+// checkIdleGoals prints the measurements and checks them against the limits.
 func judgeIdle(out io.Writer, i idle, v *verdict) {
-	fmt.Fprintf(out, "linked and idle for %.0f s: %.1f MB of memory (proportional), %.2f wake-ups and %.2f ms of CPU a second\n",
+	fmt.Fprintf(out, "connected and idle for %.0f s: %.1f MB of memory (PSS), %.2f wake-ups and %.2f ms of CPU per second\n",
 		i.watched.Seconds(), float64(i.pss)/1e6, i.wakeUps, i.cpu.Seconds()*1e3/i.watched.Seconds())
-	v.say(i.pss <= mostIdle, "linked and idle: %.1f MB, at most %.0f", float64(i.pss)/1e6, mostIdle/1e6)
-	v.say(i.wakeUps <= mostWakeUps, "linked and idle: %.2f wake-ups a second, at most %g", i.wakeUps, mostWakeUps)
+	v.say(i.pss <= mostIdle, "connected and idle: %.1f MB, at most %.0f", float64(i.pss)/1e6, mostIdle/1e6)
+	v.say(i.wakeUps <= mostWakeUps, "connected and idle: %.2f wake-ups per second, at most %g", i.wakeUps, mostWakeUps)
 }

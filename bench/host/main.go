@@ -1,13 +1,12 @@
 //go:build linux
 
-// Host measures `muster-host apply` beside CFEngine, Puppet and the least that a
-// program can do: the same files, directories and packages are made, looked at
-// when nothing has changed, and repaired, round after round, tool by tool. What
-// is compared are the medians of one run, because absolute figures depend on
-// the machine. Then a host is enrolled at a control plane, linked, told what to
-// be, and watched while it has nothing to do.
+// Host benchmarks `muster-host apply` against CFEngine, Puppet and a minimal baseline,
+// the "floor". In each round, each tool creates the same files, directories and
+// packages, verifies them unchanged, and repairs drift. Medians are compared only
+// within one run, because absolute figures depend on the machine. Finally it measures
+// an idle agent that is connected to a control plane.
 //
-// It must run as root. Tools that are not installed are left out, and said so.
+// It must run as root. Tools that are not installed are reported and skipped.
 package main
 
 import (
@@ -20,7 +19,7 @@ import (
 	"time"
 )
 
-// settings are the flags.
+// settings holds the command-line flags.
 type settings struct {
 	rounds, puppetRounds int
 	files, directories   int
@@ -31,14 +30,14 @@ type settings struct {
 
 func main() {
 	var s settings
-	flag.IntVar(&s.rounds, "rounds", 5, "rounds of each tool")
-	flag.IntVar(&s.puppetRounds, "puppet", 2, "rounds of Puppet, which takes long")
+	flag.IntVar(&s.rounds, "rounds", 5, "number of rounds per tool")
+	flag.IntVar(&s.puppetRounds, "puppet", 2, "number of rounds for Puppet, which is slow")
 	flag.IntVar(&s.files, "files", 1000, "files")
-	flag.IntVar(&s.directories, "directories", 100, "directories that they are in")
-	flag.StringVar(&s.host, "host", "bin/muster-host", "the host's `program`")
-	flag.DurationVar(&s.idle, "idle", time.Minute, "how long a host is watched that is linked to a control plane and has nothing to do; 0 leaves that out")
-	flag.StringVar(&s.musterd, "musterd", "bin/musterd", "the control plane's `program`")
-	flag.StringVar(&s.floor, "floor", "", "be the least that a program can do, with this `list`")
+	flag.IntVar(&s.directories, "directories", 100, "number of directories")
+	flag.StringVar(&s.host, "host", "bin/muster-host", "`path` of muster-host")
+	flag.DurationVar(&s.idle, "idle", time.Minute, "how long to measure the idle agent; 0 skips it")
+	flag.StringVar(&s.musterd, "musterd", "bin/musterd", "`path` of musterd")
+	flag.StringVar(&s.floor, "floor", "", "run as the baseline tool with this `list` of files")
 	flag.Parse()
 	do := run
 	if s.floor != "" {
@@ -52,7 +51,7 @@ func main() {
 
 func run(s settings) error {
 	if os.Getuid() != 0 {
-		return errors.New("it makes root's files: run it as root")
+		return errors.New("must run as root, to create files owned by root")
 	}
 	dir, err := os.MkdirTemp("", "muster-bench-host")
 	if err != nil {
@@ -69,7 +68,7 @@ func run(s settings) error {
 		return err
 	}
 	for _, name := range missing {
-		fmt.Printf("left out, not installed: %s\n", name)
+		fmt.Printf("skipped, not installed: %s\n", name)
 	}
 	if s.puppetRounds == 0 {
 		tools = slices.DeleteFunc(tools, func(t *tool) bool { return t.name == "Puppet" })
@@ -96,21 +95,21 @@ func run(s settings) error {
 	if s.idle > 0 {
 		i, err := watchIdle(s, dir, host)
 		if err != nil {
-			return fmt.Errorf("a linked host: %w", err)
+			return fmt.Errorf("cannot measure the idle agent: %w", err)
 		}
 		judgeIdle(os.Stdout, i, v)
 	}
 	return v.err()
 }
 
-// A goal bounds the host's median by a tool's.
+// A goal limits the ratio of the agent's median CPU time to another tool's.
 type goal struct {
 	phase phase
 	tool  string
 	most  float64
 }
 
-// Peak memory and the program's size have their bounds by themselves, in bytes.
+// Absolute limits on peak memory and binary size, in bytes.
 const (
 	mostPeak    = 18e6
 	mostProgram = 15 << 20

@@ -19,8 +19,7 @@ func timed(do func() error) (time.Duration, error) {
 	return time.Since(start), err
 }
 
-// print shows CPU and wall time of each phase: the median, the least and the
-// most.
+// printResults prints the median, minimum and maximum CPU and wall time of each phase.
 func print(out io.Writer, tools []*tool) {
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprint(t, "tool")
@@ -45,7 +44,7 @@ func spread(values []float64) string {
 	return fmt.Sprintf("%.3f [%.3f–%.3f]", measure.Median(values), slices.Min(values), slices.Max(values))
 }
 
-// A verdict says of each goal whether it was met, and counts those that were not.
+// A verdict prints whether each goal was met and counts the misses.
 type verdict struct {
 	out    io.Writer
 	missed int
@@ -66,7 +65,7 @@ func (v *verdict) err() error {
 	return nil
 }
 
-// judge compares the host with the tools that were there.
+// checkGoals compares the agent with the tools that were measured.
 func judge(v *verdict, tools []*tool, program int64) {
 	of := func(name string) *tool {
 		i := slices.IndexFunc(tools, func(t *tool) bool { return t.name == name })
@@ -85,5 +84,5 @@ func judge(v *verdict, tools []*tool, program int64) {
 		v.say(ratio <= g.most, "%s: CPU %.3f of %s's, at most %g", phaseNames[g.phase], ratio, g.tool, g.most)
 	}
 	v.say(host.peak <= mostPeak, "peak memory %.1f MB, at most %.0f", float64(host.peak)/1e6, mostPeak/1e6)
-	v.say(program <= mostProgram, "program %.1f MiB, at most %d", float64(program)/(1<<20), mostProgram>>20)
+	v.say(program <= mostProgram, "binary size %.1f MiB, at most %d", float64(program)/(1<<20), mostProgram>>20)
 }

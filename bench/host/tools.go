@@ -16,10 +16,10 @@ import (
 	"syscall"
 )
 
-// packages are on every Debian machine.
+// packages are installed on every Debian system.
 var packages = strings.Fields("base-files bash coreutils dash debianutils diffutils dpkg findutils grep gzip hostname login mawk ncurses-base passwd perl-base sed sysvinit-utils tar util-linux")
 
-// wanted is the state that all tools are told, each for a directory of its own.
+// A workload is the state that every tool must produce, each in its own directory.
 type wanted struct {
 	dir                string
 	files, directories int
@@ -31,7 +31,8 @@ func (w wanted) file(root string, i int) string {
 	return fmt.Sprintf("%s/d%d/f%d.conf", root, i%w.directories, i)
 }
 
-// content is that of a file, with its number as each tool writes it.
+// fileContent returns a file's content. number is the file's number, or a tool's
+// template expression for it.
 func content(number string) string {
 	b := new(strings.Builder)
 	fmt.Fprintf(b, "# file %s of those that are measured\n", number)
@@ -41,7 +42,8 @@ func content(number string) string {
 	return b.String()
 }
 
-// tools writes what each tool reads, and tells which are not installed.
+// prepareTools writes each tool's configuration, and returns the installed tools and
+// the names of the others.
 func (w wanted) tools(host string) (tools []*tool, missing []string, err error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -74,7 +76,8 @@ func (w wanted) tools(host string) (tools []*tool, missing []string, err error) 
 	return tools, missing, nil
 }
 
-// list is one path and content a line, directories without.
+// floorList returns the baseline's input: one path and content per line, with no
+// content for directories.
 func (w wanted) list() string {
 	b := new(strings.Builder)
 	root := w.root("floor")
@@ -107,8 +110,8 @@ func (w wanted) declaration() string {
 	return string(b)
 }
 
-// policy asks dpkg once for all packages, which is the cheapest that CFEngine
-// can be told.
+// cfenginePolicy returns the CFEngine policy. It queries dpkg once for all packages,
+// which is CFEngine's cheapest method.
 func (w wanted) policy() string {
 	var directories, files []string
 	for i := range w.directories {
@@ -147,31 +150,32 @@ package { ['%[6]s']: ensure => installed }
 `, w.root("Puppet"), w.directories-1, w.files-1, w.directories, w.dir, strings.Join(packages, "', '"))
 }
 
-// A phase is what a tool finds.
+// A phase is the state from which a tool starts.
 type phase int
 
 const (
-	first    phase = iota // nothing
-	noChange              // all as wanted
-	repair                // ten files changed
+	first    phase = iota // nothing exists
+	noChange              // everything is up to date
+	repair                // ten files have drifted
 )
 
 var phaseNames = []string{"first apply", "no change", "repair of ten"}
 
-// A tool is one of those that are measured.
+// A tool is a program under measurement.
 type tool struct {
 	name    string
 	command []string
 	cpu     [3][]float64 // seconds, by phase
 	wall    [3][]float64
-	peak    int64 // bytes, of its largest process
+	peak    int64 // peak memory of its largest process, in bytes
 }
 
-// round measures each phase once, and sees to it that the tool did its work.
+// runRound measures each phase once and verifies the result.
 func (t *tool) round(w wanted) error {
 	root := w.root(t.name)
 	for _, dir := range []string{root, filepath.Join(w.dir, "state")} {
-		// Not removed: ext4 searches long for inodes just after many were freed.
+		// Rename instead of deleting: ext4 allocates inodes slowly just after many are
+		// freed.
 		gone := fmt.Sprintf("%s.gone%d", dir, len(t.cpu[first]))
 		if err := os.Rename(dir, gone); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
@@ -195,7 +199,7 @@ func (t *tool) round(w wanted) error {
 	return nil
 }
 
-// check reads every file back.
+// checkFiles verifies the content of every file.
 func (w wanted) check(root string) error {
 	for i := range w.files {
 		b, err := os.ReadFile(w.file(root, i))
@@ -203,7 +207,7 @@ func (w wanted) check(root string) error {
 			return err
 		}
 		if string(bytes.TrimSpace(b)) != strings.TrimSpace(content(fmt.Sprint(i))) {
-			return fmt.Errorf("%s is not as wanted", w.file(root, i))
+			return fmt.Errorf("%s has the wrong content", w.file(root, i))
 		}
 	}
 	return nil
@@ -227,8 +231,8 @@ func (t *tool) measure(p phase) error {
 	return nil
 }
 
-// shrink makes this program's memory small and its peak be forgotten: the kernel
-// counts that as the peak of what it starts, too.
+// resetPeakMemory frees memory and resets this process's peak RSS, which the kernel
+// would otherwise attribute to its children.
 func shrink() error {
 	debug.FreeOSMemory()
 	return os.WriteFile("/proc/self/clear_refs", []byte("5"), 0)

@@ -1,9 +1,7 @@
 //go:build linux
 
-// Package measure is what the benchmarks have in common: what a process has
-// used, and the middle of several rounds.
-//
-// It must never judge: each benchmark knows its own bounds.
+// Package measure provides helpers that the benchmarks share: process CPU time and
+// medians. Each benchmark defines its own goals.
 package measure
 
 import (
@@ -16,7 +14,7 @@ import (
 	"time"
 )
 
-// Median is the middle one, or between the middle two; 0 of none.
+// Median returns the median of values, or 0 if there are none.
 func Median(values []float64) float64 {
 	v := slices.Sorted(slices.Values(values))
 	if len(v) == 0 {
@@ -25,8 +23,8 @@ func Median(values []float64) float64 {
 	return (v[(len(v)-1)/2] + v[len(v)/2]) / 2
 }
 
-// CPU is what the threads that a process has now have used (proc(5), schedstat,
-// in nanoseconds). A thread that ended takes its share with it: Go keeps its own.
+// CPU returns the CPU time of a process's current threads, from schedstat in proc(5).
+// Exited threads are not counted, but Go programs keep their threads.
 func CPU(pid int) (used time.Duration) {
 	tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", pid))
 	for _, t := range tasks {

@@ -11,7 +11,7 @@ import (
 func TestMedian(t *testing.T) {
 	for want, of := range map[float64][]float64{0: nil, 3: {3}, 2.5: {4, 1, 3, 2}, 2: {9, 1, 2}} {
 		if got := Median(of); got != want {
-			t.Errorf("the median of %v is %v", of, got)
+			t.Errorf("Median(%v) = %v", of, got)
 		}
 	}
 }
@@ -22,9 +22,9 @@ func TestCPU(t *testing.T) {
 		_ = CPU(os.Getpid())
 	}
 	if CPU(os.Getpid()) <= before {
-		t.Error("50 ms of work have used nothing")
+		t.Error("CPU time did not increase after 50 ms of work")
 	}
 	if CPU(1<<30) != 0 {
-		t.Error("no process has used something")
+		t.Error("a nonexistent process has nonzero CPU time")
 	}
 }

@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/image"
 )
 
-// mac and address of the machine with this number.
+// machineMAC returns the MAC address of machine n.
 func mac(n int) [6]byte {
 	return [6]byte{0x02, 0x4d, 0x00, byte(n >> 16), byte(n >> 8), byte(n)}
 }
@@ -37,9 +37,9 @@ func addressText(n int) string {
 	return fmt.Sprintf("%d.%d.%d.%d", a[0], a[1], a[2], a[3])
 }
 
-// booterWith is the booter as it is after a power loss: its control plane is
-// away, and it serves the records and the image that it keeps on disk. That is
-// the same path through memory as with a control plane, without the work of one.
+// prepareBooter configures a booter with cached records and an image on disk, and an
+// unreachable control plane, as after a power loss. It serves requests by the same code
+// path as usual, without the load of running a control plane.
 func (b *bench) booterWith(name string, records int, loader, initrd []byte) (server, string, error) {
 	dir := filepath.Join(b.dir, name)
 	images, ipxe := filepath.Join(dir, "images"), filepath.Join(dir, "ipxe")
@@ -96,7 +96,7 @@ func (b *bench) booterWith(name string, records int, loader, initrd []byte) (ser
 		"--key-file", key, "--enroll-key-file", key, "--dir", dir, "--ipxe", ipxe, "--interface", "s0", "--address", serverIP}}, file, nil
 }
 
-// bytesOf is content that compresses badly and is the same on every run.
+// testBytes returns deterministic, incompressible content.
 func bytesOf(size int) []byte {
 	out := make([]byte, 0, size+sha256.Size)
 	for sum := sha256.Sum256([]byte("muster")); len(out) < size; sum = sha256.Sum256(sum[:]) {

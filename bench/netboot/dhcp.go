@@ -19,9 +19,8 @@ import (
 	"muster.internal/internal/sys/udp"
 )
 
-// dhcp compares DISCOVER, OFFER, REQUEST, ACK as firmware asks and a relay
-// passes it on, and then asks whether the booter's cost depends on how many
-// records it has.
+// benchDHCP compares relayed DISCOVER, OFFER, REQUEST, ACK exchanges, and then checks
+// whether the booter's cost depends on the number of records.
 func (b *bench) dhcp(ctx context.Context) ([]comparison, error) {
 	us, _, err := b.booterWith("muster", b.records, []byte("a loader"), []byte("an initrd"))
 	if err != nil {
@@ -54,7 +53,7 @@ func (b *bench) dhcp(ctx context.Context) ([]comparison, error) {
 			return done, failed, took, err
 		}
 	}
-	four := newComparison(fmt.Sprintf("DHCP: a machine's four messages, relayed, %d reservations, %d at once", b.records, window), "CPU us")
+	four := newComparison(fmt.Sprintf("DHCP: four-message exchange, relayed, %d reservations, %d concurrent", b.records, window), "CPU us")
 	if err := b.compare(ctx, four, append([]server{us}, peers...), ready, exchanges(b.records, 20_000), 1e6); err != nil {
 		return nil, err
 	}
@@ -86,9 +85,9 @@ func (b *bench) dhcp(ctx context.Context) ([]comparison, error) {
 	return []comparison{*four, *one, *same, *all}, nil
 }
 
-// flat asks whether the cost depends on the number of records: first with the
-// same few machines asking, so that only the search differs, then with all of
-// them by turns, so that what is kept of each comes out of memory again.
+// benchScaling checks whether the cost depends on the number of records. First the same
+// few machines send requests, which isolates the lookup. Then all machines take turns,
+// which adds cache misses.
 func (b *bench) flat(ctx context.Context, ready func(server) bool, exchanges func(machines, count int) work) (same, all *comparison, err error) {
 	const few, count = 10, 20_000
 	var servers []server
@@ -100,12 +99,12 @@ func (b *bench) flat(ctx context.Context, ready func(server) bool, exchanges fun
 		}
 		servers, records[s.name] = append(servers, s), n
 	}
-	same = newComparison(fmt.Sprintf("DHCP: the same %d machines, with more and more records", few), "CPU us")
+	same = newComparison(fmt.Sprintf("DHCP: the same %d machines, increasing record count", few), "CPU us")
 	if err := b.compare(ctx, same, servers, ready, exchanges(few, count), 1e6); err != nil {
 		return nil, nil, err
 	}
 	same.atMost(1.2, servers[2].name, servers[0].name)
-	all = newComparison("DHCP: all machines by turns, with more records", "CPU us")
+	all = newComparison("DHCP: all machines in turn, increasing record count", "CPU us")
 	if err := b.compare(ctx, all, servers[1:], ready, func(t *turn, r *result) (int, int, time.Duration, error) {
 		return exchanges(records[t.s.name], count)(t, r)
 	}, 1e6); err != nil {
@@ -115,8 +114,8 @@ func (b *bench) flat(ctx context.Context, ready func(server) bool, exchanges fun
 	return same, all, nil
 }
 
-// dhcpPeers writes the peers' configurations: the same reservations, boot
-// file by architecture where they can.
+// dhcpPeers configures the other DHCP servers with the same reservations and, where
+// supported, a boot file per architecture.
 func (b *bench) dhcpPeers() ([]server, error) {
 	dir := filepath.Join(b.dir, "dhcp-peers")
 	if err := os.MkdirAll(dir, 0o777); err != nil {
@@ -131,7 +130,8 @@ func (b *bench) dhcpPeers() ([]server, error) {
 	}
 	kea, err := json.Marshal(kv{"Dhcp4": kv{
 		"interfaces-config": kv{"interfaces": []string{"s0"}, "dhcp-socket-type": "udp"},
-		// Not persisted: its fastest way, and the nearest to what a booter does.
+		// Not persisting leases is Kea's fastest mode and the closest to the booter's
+		// behavior.
 		"lease-database": kv{"type": "memfile", "persist": false},
 		"valid-lifetime": 3600, "match-client-id": false,
 		"reservations-global": false, "reservations-in-subnet": true, "reservations-out-of-pool": true,
@@ -161,9 +161,8 @@ func (b *bench) dhcpPeers() ([]server, error) {
 	}), nil
 }
 
-// A dhcpLoad plays a relay with many machines behind it, on one socket. A load
-// that costs more than the server would measure itself: it reads and writes as
-// the booter does.
+// A dhcpLoad acts as a relay for many machines on one socket. It uses batched I/O, like
+// the booter, so that the load generator is not the bottleneck.
 type dhcpLoad struct {
 	conn     *net.UDPConn
 	quick    *udp.Messages
@@ -171,11 +170,11 @@ type dhcpLoad struct {
 	machines int
 	next     int
 	xid      uint32
-	pending  map[uint32]*asking // by transaction
-	offers   []float64          // us from DISCOVER to OFFER
+	pending  map[uint32]*asking // by transaction ID
+	offers   []float64          // microseconds from DISCOVER to OFFER
 }
 
-// asking is a machine in the middle of its four messages.
+// An exchange is one machine's DHCP exchange in progress.
 type asking struct {
 	n       int
 	request bool // REQUEST was sent
@@ -195,8 +194,8 @@ func (b *bench) newDHCPLoad(machines int) (*dhcpLoad, error) {
 	})
 }
 
-// run takes count machines through their four messages, window at a time. What
-// is not answered in time has failed.
+// run performs count exchanges, window at a time. An exchange that times out counts as
+// failed.
 func (l *dhcpLoad) run(count, window int, patience time.Duration) (done, failed int, err error) {
 	for done+failed < count {
 		for len(l.pending) < min(window, count-done-failed) {
@@ -209,10 +208,10 @@ func (l *dhcpLoad) run(count, window int, patience time.Duration) (done, failed 
 		l.conn.SetReadDeadline(time.Now().Add(patience))
 		n, err := l.quick.Read(l.in)
 		switch {
-		case errors.Is(err, os.ErrDeadlineExceeded): // all that is under way has gone unanswered
+		case errors.Is(err, os.ErrDeadlineExceeded): // all pending exchanges timed out
 			failed += len(l.pending)
 			clear(l.pending)
-		case err != nil && done == 0 && patience < time.Second: // it is not there yet
+		case err != nil && done == 0 && patience < time.Second: // the server is not listening yet
 			return 0, count, nil
 		case err != nil:
 			return done, failed, err
@@ -230,23 +229,23 @@ func (l *dhcpLoad) run(count, window int, patience time.Duration) (done, failed 
 	return done, failed, nil
 }
 
-// begin has the next machine ask.
+// beginExchange starts an exchange for the next machine.
 func (l *dhcpLoad) begin() {
 	l.xid++
 	a := &asking{n: l.next % l.machines, at: time.Now()}
-	l.next += 7919 // a prime: neighbours in time are no neighbours in the table
+	l.next += 7919 // a prime stride, so consecutive requests use distant records
 	l.pending[l.xid] = a
 	l.say(l.xid, a, nil)
 }
 
-// say queues a machine's DISCOVER, or with a server's identifier its REQUEST.
+// queueMessage queues a DISCOVER, or a REQUEST if server is set.
 func (l *dhcpLoad) say(xid uint32, a *asking, server []byte) {
 	n := len(l.out)
-	l.out = slices.Grow(l.out, 1)[:n+1] // its memory is used again
+	l.out = slices.Grow(l.out, 1)[:n+1] // reuse the slot's buffer
 	l.out[n].Payload = appendMessage(l.out[n].Payload[:0], xid, a, server)
 }
 
-// answered takes in one answer, and tells whether a machine is done with it.
+// handleReply processes one reply and reports whether it completes an exchange.
 func (l *dhcpLoad) answered(in []byte) (over bool, err error) {
 	if len(in) < 240 {
 		return false, nil
@@ -271,8 +270,8 @@ func (l *dhcpLoad) answered(in []byte) (over bool, err error) {
 	return false, nil
 }
 
-// appendMessage appends what 64-bit UEFI sends, passed on by a relay: a DISCOVER, or with
-// a server's identifier a REQUEST.
+// appendMessage appends a relayed message from x64 UEFI firmware: a DISCOVER, or a
+// REQUEST if server is set.
 func appendMessage(p []byte, xid uint32, a *asking, server []byte) []byte {
 	p = append(p, make([]byte, 240)...)
 	p[0], p[1], p[2], p[3] = 1, 1, 6, 1
@@ -300,7 +299,7 @@ func appendMessage(p []byte, xid uint32, a *asking, server []byte) []byte {
 	return append(p, 255)
 }
 
-// option finds one in an answer; nil: it is not there.
+// findOption returns the value of a DHCP option in p, or nil if it is absent.
 func option(p []byte, code byte) []byte {
 	for p = p[240:]; len(p) > 1 && p[0] != 255; {
 		if p[0] == 0 {

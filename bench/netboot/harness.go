@@ -19,21 +19,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The servers live in one namespace and the load in another, joined by a pair
-// of virtual interfaces. The whole of 10/8 is on the wire, so that a hundred
-// thousand reservations fit.
+// The server and the load generator run in separate namespaces joined by a veth pair.
+// The subnet is 10.0.0.0/8, so that 100,000 reservations fit.
 const (
 	serverIP = "10.0.0.1"
 	loadIP   = "10.0.0.2"
-	machines = 200 // more addresses of the load, 10.0.1.0 and on
+	machines = 200 // extra client addresses, starting at 10.0.1.0
 )
 
-// A bench is the stage on which servers take turns.
+// A bench is the environment in which servers are measured, one at a time.
 type bench struct {
 	settings
 	dir           string
 	server, load  string // names of the namespaces
-	group         string // control group of the server on stage
+	group         string // control group of the running server
 	loadNS, ownNS *os.File
 }
 
@@ -56,7 +55,7 @@ func newBench(s settings) (*bench, error) {
 func (b *bench) setUp(id string) error {
 	root, err := exec.Command("findmnt", "-n", "-o", "TARGET", "-t", "cgroup2").Output()
 	if err != nil || len(bytes.TrimSpace(root)) == 0 {
-		return errors.New("there is no control group (version 2) hierarchy mounted")
+		return errors.New("no cgroup v2 hierarchy is mounted")
 	}
 	b.group = filepath.Join(strings.Fields(string(root))[0], "muster-bench-"+id)
 	if err := os.Mkdir(b.group, 0o755); err != nil {
@@ -84,7 +83,7 @@ func (b *bench) setUp(id string) error {
 	add := exec.Command("ip", "-n", b.load, "-batch", "-")
 	add.Stdin = strings.NewReader(more.String())
 	if out, err := add.CombinedOutput(); err != nil {
-		return fmt.Errorf("giving the load its addresses: %w: %s", err, out)
+		return fmt.Errorf("cannot add the client addresses: %w: %s", err, out)
 	}
 	if b.ownNS, err = os.Open("/proc/self/ns/net"); err != nil {
 		return err
@@ -101,7 +100,8 @@ func (b *bench) close() error {
 	return os.RemoveAll(b.dir)
 }
 
-// atLoad runs f where the load is: sockets that it opens stay there.
+// inLoadNamespace runs f in the load generator's namespace. Sockets that f opens stay
+// in that namespace.
 func (b *bench) atLoad(f func() error) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -110,20 +110,20 @@ func (b *bench) atLoad(f func() error) error {
 	}
 	err := f()
 	if back := unix.Setns(int(b.ownNS.Fd()), unix.CLONE_NEWNET); back != nil {
-		panic(back) // this thread would open sockets in the wrong place
+		panic(back) // this thread would keep opening sockets in the wrong namespace
 	}
 	return err
 }
 
-// A server is a program that takes the stage.
+// A server is a program to measure.
 type server struct {
 	name string
 	args []string
 	env  []string
-	peer bool // not ours: what it cannot do is a result
+	peer bool // a third-party server, whose failure is a result rather than an error
 }
 
-// A turn is one server's time on stage.
+// A serverRun is one run of a server.
 type turn struct {
 	b       *bench
 	s       server
@@ -132,7 +132,7 @@ type turn struct {
 	stopped chan struct{}
 }
 
-// start puts a server on stage and waits until ready says that it answers.
+// startServer starts a server and waits until ready returns true.
 func (b *bench) start(ctx context.Context, s server, ready func() bool) (*turn, error) {
 	log, err := os.Create(filepath.Join(b.dir, s.name+".log"))
 	if err != nil {
@@ -159,14 +159,14 @@ func (b *bench) start(ctx context.Context, s server, ready func() bool) (*turn, 
 		select {
 		case <-t.stopped:
 			if t.processes() == "" {
-				return nil, fmt.Errorf("%s ended: %s", s.name, t.words())
+				return nil, fmt.Errorf("%s exited: %s", s.name, t.words())
 			}
 		default:
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
 	t.stop()
-	return nil, fmt.Errorf("%s does not answer: %s", s.name, t.words())
+	return nil, fmt.Errorf("%s is not responding: %s", s.name, t.words())
 }
 
 func (t *turn) processes() string {
@@ -174,13 +174,13 @@ func (t *turn) processes() string {
 	return strings.TrimSpace(string(p))
 }
 
-// words are the last ones of the server's log.
+// logTail returns the end of the server's log.
 func (t *turn) words() string {
 	text, _ := os.ReadFile(t.log.Name())
 	return string(text[max(0, len(text)-800):])
 }
 
-// stop ends the server and what it started, and nothing else.
+// stop kills the processes in the server's control group.
 func (t *turn) stop() {
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
 		for wait := 0; wait < 30 && t.processes() != ""; wait++ {
@@ -197,7 +197,7 @@ func (t *turn) stop() {
 	t.log.Close()
 }
 
-// cpu is what the server and all its children have used so far.
+// cpuTime returns the CPU time used so far by the server and its children.
 func (t *turn) cpu() time.Duration {
 	text, _ := os.ReadFile(filepath.Join(t.b.group, "cpu.stat"))
 	for _, l := range strings.Split(string(text), "\n") {
@@ -209,8 +209,8 @@ func (t *turn) cpu() time.Duration {
 	return 0
 }
 
-// record has perf note where a server spends its time, if that is asked for,
-// until the function that it returns is called.
+// startProfile attaches perf to the server if profiling is enabled. The returned
+// function stops it.
 func (t *turn) record(what string) (func(), error) {
 	if t.b.profile == "" {
 		return func() {}, nil
@@ -219,16 +219,16 @@ func (t *turn) record(what string) (func(), error) {
 	perf := exec.Command("perf", "record", "-q", "-g", "-e", "cpu-clock", "-F", "1999", "-o", file, "-p", strings.Join(strings.Fields(t.processes()), ","))
 	perf.Stdout, perf.Stderr = t.log, t.log
 	if err := perf.Start(); err != nil {
-		return nil, fmt.Errorf("a profile is made by perf, of Debian's package linux-perf: %w", err)
+		return nil, fmt.Errorf("cannot start perf (Debian package linux-perf): %w", err)
 	}
-	time.Sleep(500 * time.Millisecond) // until it has attached
+	time.Sleep(500 * time.Millisecond) // wait for perf to attach
 	return func() {
 		perf.Process.Signal(os.Interrupt)
 		perf.Wait()
 	}, nil
 }
 
-// resident is the peak of the memory of all that runs on stage now.
+// peakMemory returns the sum of the peak RSS of the server's current processes.
 func (t *turn) resident() (sum int64) {
 	for _, pid := range strings.Fields(t.processes()) {
 		text, _ := os.ReadFile("/proc/" + pid + "/status")
@@ -242,11 +242,11 @@ func (t *turn) resident() (sum int64) {
 	return sum
 }
 
-// work is what a server does in its turn: how many units were done and failed,
-// and how long it took.
+// A workload runs against a server and returns the completed and failed units of work
+// and the elapsed time.
 type work func(*turn, *result) (done, failed int, took time.Duration, err error)
 
-// compare lets each server do the work in turn, for all rounds. A peer that
+// compare runs the workload against each server in turn, for all rounds. A peer that
 // fails loses that round.
 func (b *bench) compare(ctx context.Context, c *comparison, servers []server, ready func(server) bool, w work, scale float64) error {
 	for round := range b.rounds {
@@ -263,14 +263,14 @@ func (b *bench) compare(ctx context.Context, c *comparison, servers []server, re
 			}
 			if err != nil {
 				r.Lost++
-				fmt.Fprintf(os.Stderr, "%s has lost this round: %v\n", s.name, err)
+				fmt.Fprintf(os.Stderr, "%s failed this round: %v\n", s.name, err)
 			}
 		}
 	}
 	return nil
 }
 
-// take is one server's turn.
+// measureServer runs the workload once against one server.
 func (b *bench) take(ctx context.Context, s server, what string, r *result, ready func(server) bool, w work, scale float64) error {
 	t, err := b.start(ctx, s, func() bool { return ready(s) })
 	if err != nil {
@@ -297,11 +297,12 @@ func (b *bench) take(ctx context.Context, s server, what string, r *result, read
 	return nil
 }
 
-// installed leaves out the servers whose program is not here, and says so.
+// installedPeers returns the servers that are installed, and reports the others as
+// skipped.
 func installed(ss []server) (here []server) {
 	for _, s := range ss {
 		if _, err := exec.LookPath(s.args[0]); err != nil {
-			fmt.Fprintf(os.Stderr, "%s is left out: %v\n", s.name, err)
+			fmt.Fprintf(os.Stderr, "skipping %s: %v\n", s.name, err)
 			continue
 		}
 		s.peer = true

@@ -28,7 +28,7 @@ const (
 	httpTime = 4 * time.Second
 )
 
-// http compares the fetching of an image of 300 MiB over and over.
+// benchHTTP compares repeated downloads of a 300 MiB image.
 func (b *bench) http(ctx context.Context) ([]comparison, error) {
 	content := bytesOf(httpSize)
 	us, file, err := b.booterWith("muster", 10, []byte("a loader"), content)
@@ -69,7 +69,7 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 		if r.StatusCode != 200 || r.ContentLength != httpSize {
 			return false
 		}
-		if !checked[s.name] { // that it is the image is looked at once
+		if !checked[s.name] { // verify the content once
 			got, err := hashOf(r.Body)
 			want, _ := hashOf(strings.NewReader(string(content)))
 			checked[s.name] = err == nil && got == want
@@ -78,7 +78,7 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 	}
 	var all []comparison
 	for _, connections := range []int{16, 256} {
-		cmp := newComparison(fmt.Sprintf("HTTP: 300 MiB, again and again, %d connections", connections), "CPU s per GiB")
+		cmp := newComparison(fmt.Sprintf("HTTP: repeated 300 MiB downloads, %d connections", connections), "CPU s per GiB")
 		err := b.compare(ctx, cmp, servers, ready, func(t *turn, r *result) (int, int, time.Duration, error) {
 			each, failed, took, err := b.fetchAll(path(t.s), connections)
 			if err != nil {
@@ -116,8 +116,8 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 	return all, nil
 }
 
-// dialHTTP connects as the n-th machine: each has an address of its own, as in
-// a rack; muster-booter bounds what one address may have open.
+// dialHTTP connects from machine n's own address, because muster-booter limits
+// connections per address.
 func (b *bench) dialHTTP(n int) (conn net.Conn, err error) {
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(10, 0, 1, byte(n%machines))}}
 	err = b.atLoad(func() (err error) {
@@ -127,8 +127,8 @@ func (b *bench) dialHTTP(n int) (conn net.Conn, err error) {
 	return conn, err
 }
 
-// fetchAll keeps every connection fetching for a while and says how many bytes
-// each got.
+// fetchAll downloads on every connection for httpTime and returns the bytes that each
+// received.
 func (b *bench) fetchAll(path string, connections int) (each []int64, failed int, took time.Duration, err error) {
 	conns := make([]net.Conn, connections)
 	for i := range conns {
@@ -161,8 +161,8 @@ func (b *bench) fetchAll(path string, connections int) (each []int64, failed int
 	return each, int(bad.Load()), time.Since(began), nil
 }
 
-// fetch asks once and has the kernel throw the content away: what is measured
-// is the server. Total grows as bytes come.
+// fetch makes one request and has the kernel discard the body, so that only the server
+// is measured. It adds to total as bytes arrive.
 func fetch(c net.Conn, path string, total *int64) (int64, error) {
 	if _, err := c.Write([]byte("GET " + path + " HTTP/1.1\r\nHost: " + serverIP + "\r\n\r\n")); err != nil {
 		return 0, err
@@ -184,7 +184,7 @@ func fetch(c net.Conn, path string, total *int64) (int64, error) {
 		}
 	}
 	if !strings.HasPrefix(text, "HTTP/1.1 200") || length < 0 {
-		return 0, fmt.Errorf("answered %q", strings.SplitN(text, "\r\n", 2)[0])
+		return 0, fmt.Errorf("unexpected response %q", strings.SplitN(text, "\r\n", 2)[0])
 	}
 	raw, err := c.(*net.TCPConn).SyscallConn()
 	if err != nil {
@@ -205,7 +205,7 @@ func fetch(c net.Conn, path string, total *int64) (int64, error) {
 			return have, err
 		}
 		if errno != 0 || n == 0 {
-			return have, fmt.Errorf("the connection ended: %v", errno)
+			return have, fmt.Errorf("connection closed: %v", errno)
 		}
 		have += int64(n)
 		*total += int64(n)

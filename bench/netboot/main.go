@@ -1,12 +1,12 @@
 //go:build linux
 
-// Netboot measures muster-booter beside the servers that people run today: Kea
-// and coredhcp for DHCP, atftpd and dnsmasq for TFTP, nginx for HTTP.
-// Each server takes its turn in a network namespace and a control group of its
-// own, under the same load, round after round; what is compared are the
-// medians of one run, because absolute figures depend on the machine.
+// Netboot benchmarks muster-booter against common servers: Kea and coredhcp for DHCP,
+// atftpd and dnsmasq for TFTP, and nginx for HTTP. In each round, the servers run one
+// at a time in a dedicated network namespace and control group, under the same load.
+// Medians are compared only within one run, because absolute figures depend on the
+// machine.
 //
-// It must run as root. Peers that are not installed are left out, and said so.
+// It must run as root. Servers that are not installed are reported and skipped.
 package main
 
 import (
@@ -21,7 +21,7 @@ import (
 	"syscall"
 )
 
-// settings are the flags.
+// settings holds the command-line flags.
 type settings struct {
 	rounds   int
 	records  int
@@ -35,13 +35,13 @@ type settings struct {
 
 func main() {
 	var s settings
-	flag.IntVar(&s.rounds, "rounds", 5, "rounds of each comparison")
-	flag.IntVar(&s.records, "records", 10_000, "boot records, and reservations of the peers")
-	flag.IntVar(&s.many, "many", 100_000, "boot records for the question whether the cost stays flat")
-	flag.StringVar(&s.only, "only", "dhcp,tftp,http", "what to measure")
-	flag.StringVar(&s.booter, "booter", "bin/muster-booter", "the booter's `program`")
-	flag.StringVar(&s.coredhcp, "coredhcp", "coredhcp", "coredhcp's `program`; it has no Debian package")
-	flag.StringVar(&s.profile, "profile", "", "have perf record each turn into this `directory`, which must exist; read it with perf report -i FILE")
+	flag.IntVar(&s.rounds, "rounds", 5, "number of rounds per comparison")
+	flag.IntVar(&s.records, "records", 10_000, "number of boot records, and of reservations for the other servers")
+	flag.IntVar(&s.many, "many", 100_000, "number of boot records for the scaling test")
+	flag.StringVar(&s.only, "only", "dhcp,tftp,http", "protocols to measure")
+	flag.StringVar(&s.booter, "booter", "bin/muster-booter", "`path` of muster-booter")
+	flag.StringVar(&s.coredhcp, "coredhcp", "coredhcp", "`path` of coredhcp, which has no Debian package")
+	flag.StringVar(&s.profile, "profile", "", "write a perf profile of each run to this existing `directory`; read it with perf report -i FILE")
 	flag.BoolVar(&s.json, "json", false, "print the results as JSON")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -55,7 +55,7 @@ func main() {
 
 func run(ctx context.Context, s settings) (err error) {
 	if os.Getuid() != 0 {
-		return errors.New("it makes network namespaces and control groups: run it as root")
+		return errors.New("must run as root, to create network namespaces and control groups")
 	}
 	b, err := newBench(s)
 	if err != nil {

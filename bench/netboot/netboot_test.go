@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// The load must be what the booter takes for firmware, or it measures silence.
+// The booter must recognize the generated packets as firmware requests, or the
+// benchmark would measure dropped packets.
 func TestMessageIsFirmware(t *testing.T) {
 	for _, c := range []struct {
 		server []byte
@@ -49,13 +50,13 @@ func TestAddressesAreApart(t *testing.T) {
 func TestOption(t *testing.T) {
 	p := append(make([]byte, 240), 0, 53, 1, 2, 54, 4, 10, 0, 0, 1, 255, 51, 1, 9)
 	if got := option(p, 54); len(got) != 4 || got[0] != 10 {
-		t.Errorf("54 is %v", got)
+		t.Errorf("option 54 = %v", got)
 	}
 	if got := option(p, 51); got != nil {
-		t.Errorf("51 behind the end is %v", got)
+		t.Errorf("option 51 after the end option = %v, want nil", got)
 	}
 	if got := option(append(make([]byte, 240), 54, 40, 1), 54); got != nil {
-		t.Errorf("an option that is cut is %v", got)
+		t.Errorf("truncated option = %v, want nil", got)
 	}
 }
 
@@ -71,26 +72,26 @@ func TestGoals(t *testing.T) {
 	}
 	c.Goals[0].Ratio, c.Goals[1].Ratio = 0.21, 3.9
 	if c.Goals[0].met() || c.Goals[1].met() {
-		t.Errorf("a goal that is missed is met: %+v", c.Goals)
+		t.Errorf("a missed goal is reported as met: %+v", c.Goals)
 	}
 }
 
 func TestBytesAreTheSame(t *testing.T) {
 	a, b := bytesOf(1000), bytesOf(2000)
 	if len(a) != 1000 || string(a) != string(b[:1000]) || string(a[:32]) == string(a[32:64]) {
-		t.Error("content is not the same on every run, or repeats itself")
+		t.Error("content is not deterministic, or repeats")
 	}
 }
 
-// A peer that does not start, or fails, loses its rounds; the others have theirs.
-// Of ours it is an error.
+// A third-party server that fails or does not start loses its rounds without affecting
+// the others. A failure of muster-booter is an error.
 func TestAPeerMayFail(t *testing.T) {
 	if os.Getuid() != 0 {
-		t.Skip("it takes root to make network namespaces and control groups")
+		t.Skip("needs root to create network namespaces and control groups")
 	}
 	b, err := newBench(settings{rounds: 2})
 	if err != nil {
-		t.Skip("this system does not let us set the stage: ", err)
+		t.Skip("cannot create the namespaces and control group: ", err)
 	}
 	defer b.close()
 	sleeps := []string{"sleep", "1000"}
@@ -101,7 +102,7 @@ func TestAPeerMayFail(t *testing.T) {
 	}{
 		{"does not start", server{name: "other", args: []string{"false"}, peer: true}, false},
 		{"fails", server{name: "other", args: sleeps, peer: true}, false},
-		{"is ours", server{name: "other", args: sleeps}, true},
+		{"is not a peer", server{name: "other", args: sleeps}, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c := newComparison("work", "CPU s")
@@ -109,7 +110,7 @@ func TestAPeerMayFail(t *testing.T) {
 				func(s server) bool { return s.args[0] == "sleep" },
 				func(t *turn, r *result) (int, int, time.Duration, error) {
 					if t.s.name == "other" {
-						return 0, 1, time.Second, errors.New("it broke")
+						return 0, 1, time.Second, errors.New("injected failure")
 					}
 					return 1, 0, time.Second, nil
 				}, 1)

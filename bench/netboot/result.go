@@ -11,24 +11,24 @@ import (
 	"muster.internal/bench/measure"
 )
 
-// A comparison is one kind of work, done by muster-booter and by its peers.
+// A comparison is one workload, run against muster-booter and the other servers.
 type comparison struct {
 	Work    string             `json:"work"`
-	Unit    string             `json:"unit"` // of Value
+	Unit    string             `json:"unit"` // unit of result.Values
 	Results map[string]*result `json:"results"`
 	Goals   []goal             `json:"goals"`
 	order   []string
 }
 
-// A result is one server's rounds.
+// A result holds one server's measurements, one per round.
 type result struct {
 	Values []float64 `json:"values"` // CPU per unit of work
 	Rates  []float64 `json:"rates"`  // units of work per second
 	Peak   int64     `json:"peak_rss_bytes"`
-	Failed int       `json:"failed"` // units of work that were not done
+	Failed int       `json:"failed"` // failed units of work
 	Lost   int       `json:"lost_rounds,omitempty"`
 	Slow   []float64 `json:"slowest_to_median,omitempty"`
-	P50    []float64 `json:"p50_us,omitempty"` // answer time, one at a time
+	P50    []float64 `json:"p50_us,omitempty"` // median latency of sequential requests
 }
 
 // A goal bounds a ratio of two servers' medians.
@@ -36,7 +36,7 @@ type goal struct {
 	What  string  `json:"what"`
 	Ratio float64 `json:"ratio"`
 	Bound float64 `json:"bound"`
-	Least bool    `json:"at_least"` // the bound is a lower one
+	Least bool    `json:"at_least"` // Bound is a minimum rather than a maximum
 }
 
 func (g goal) met() bool {
@@ -50,7 +50,7 @@ func newComparison(work, unit string) *comparison {
 	return &comparison{Work: work, Unit: unit, Results: map[string]*result{}}
 }
 
-// of is the result of a server, made when it is first asked for.
+// resultFor returns a server's result, creating it if necessary.
 func (c *comparison) of(server string) *result {
 	r := c.Results[server]
 	if r == nil {
@@ -61,7 +61,8 @@ func (c *comparison) of(server string) *result {
 	return r
 }
 
-// atMost compares CPU with a peer's, if the peer was there.
+// addCPUGoal limits the ratio of a server's CPU time to a peer's, if both were
+// measured.
 func (c *comparison) atMost(bound float64, server, peer string) {
 	a, b := c.Results[server], c.Results[peer]
 	if a != nil && b != nil && len(a.Values) > 0 && len(b.Values) > 0 {
@@ -69,7 +70,8 @@ func (c *comparison) atMost(bound float64, server, peer string) {
 	}
 }
 
-// faster compares rates with a peer's.
+// addRateGoal sets a minimum ratio of a server's rate to a peer's, if both were
+// measured.
 func (c *comparison) faster(bound float64, server, peer string) {
 	a, b := c.Results[server], c.Results[peer]
 	if a != nil && b != nil && len(a.Rates) > 0 && len(b.Rates) > 0 {
@@ -88,7 +90,7 @@ func (c *comparison) print(w io.Writer) {
 			fmt.Fprintf(t, "\t%d rounds lost", r.Lost)
 		}
 		if len(r.P50) > 0 {
-			fmt.Fprintf(t, "\tone at a time: half within %s us", spread(r.P50))
+			fmt.Fprintf(t, "\tmedian sequential latency %s us", spread(r.P50))
 		}
 		if len(r.Slow) > 0 {
 			fmt.Fprintf(t, "\tslowest connection / median %s", spread(r.Slow))

@@ -19,11 +19,11 @@ import (
 
 const (
 	tftpSize  = 1 << 20
-	tftpBlock = 1468 // what fits a frame, and what firmware asks for
+	tftpBlock = 1468 // fills an Ethernet frame, and is the size that firmware requests
 )
 
-// tftp compares the loading of a boot program of 1 MiB, with the windows that
-// firmware may ask for, and then by very many at once.
+// benchTFTP compares downloads of a 1 MiB loader with the window sizes that firmware
+// uses, and then with many concurrent clients.
 func (b *bench) tftp(ctx context.Context) ([]comparison, error) {
 	loader := bytesOf(tftpSize)
 	us, _, err := b.booterWith("muster", 10, loader, []byte("an initrd"))
@@ -76,7 +76,7 @@ func (b *bench) tftp(ctx context.Context) ([]comparison, error) {
 	for _, c := range []struct {
 		clients, window int
 		what            string
-		peer            string // that it is judged by
+		peer            string // the server to compare with
 	}{{100, 16, "window 16", "atftpd"}, {100, 4, "window 4", "atftpd"}, {100, 0, "no window", "dnsmasq"}, {500, 16, "window 16", ""}} {
 		cmp := newComparison(fmt.Sprintf("TFTP: 1 MiB, %s, %d clients at once", c.what, c.clients), "CPU ms")
 		if err := b.compare(ctx, cmp, append([]server{us}, peers[c.peer]...), ready, loads(c.clients, c.window), 1e3); err != nil {
@@ -97,8 +97,8 @@ func (b *bench) tftp(ctx context.Context) ([]comparison, error) {
 	return all, nil
 }
 
-// load1 loads a file as firmware does (RFC 1350, 2347, 2348, 7440) and checks
-// that it is what it should be.
+// fetchTFTP downloads a file as firmware does (RFC 1350, 2347, 2348, 7440) and verifies
+// its content.
 func (b *bench) load1(name string, window int, patience time.Duration, want []byte) error {
 	var conn *net.UDPConn
 	if err := b.atLoad(func() (err error) {
@@ -163,7 +163,7 @@ func (b *bench) load1(name string, window int, patience time.Duration, want []by
 			}
 		case 3:
 			to = from
-			if binary.BigEndian.Uint16(in[2:]) != expect { // one was lost: say where to go on, once a window
+			if binary.BigEndian.Uint16(in[2:]) != expect { // a block was lost; acknowledge the last good one, once per window
 				if unacked == 0 {
 					unacked = 1
 					if err := ack(expect - 1); err != nil {
@@ -180,7 +180,7 @@ func (b *bench) load1(name string, window int, patience time.Duration, want []by
 					return err
 				}
 				if !bytes.Equal(got, want) {
-					return fmt.Errorf("%s: other content", name)
+					return fmt.Errorf("%s: wrong content", name)
 				}
 				return nil
 			}
@@ -190,8 +190,8 @@ func (b *bench) load1(name string, window int, patience time.Duration, want []by
 				}
 			}
 		case 5:
-			return fmt.Errorf("%s: refused: %s", name, in[4:n])
+			return fmt.Errorf("%s: server error: %s", name, in[4:n])
 		}
 	}
-	return fmt.Errorf("%s: not loaded after %v, %d bytes", name, patience, len(got))
+	return fmt.Errorf("%s: timed out after %v with %d bytes", name, patience, len(got))
 }

@@ -1,10 +1,9 @@
 //go:build linux
 
-// Plan measures the planner alone: replicas spread over fifty racks are placed
-// on an empty fleet, planned again when nothing has changed, and planned again
-// when one node was expunged. Beside it runs the least that a program can do, a
-// bare scan of all nodes for each replica. What counts is the processor time of
-// the whole process, garbage collection included.
+// Plan benchmarks the planner. It places replicas across 50 racks on an empty fleet,
+// replans with no change, and replans after one node is expunged. The baseline is a
+// bare scan of all nodes for each replica. It measures the CPU time of the whole
+// process, including garbage collection.
 package main
 
 import (
@@ -24,7 +23,7 @@ import (
 )
 
 func main() {
-	rounds := flag.Int("rounds", 5, "rounds of each problem")
+	rounds := flag.Int("rounds", 5, "number of rounds per problem size")
 	flag.Parse()
 	if err := run(*rounds); err != nil {
 		fmt.Fprintln(os.Stderr, "plan:", err)
@@ -32,16 +31,16 @@ func main() {
 	}
 }
 
-// A result is one problem's medians.
+// A result holds the medians for one problem size.
 type result struct {
 	nodes, count                int
-	first, none, expunged, bare float64 // seconds of processor time
+	first, none, expunged, bare float64 // CPU seconds
 	placed                      int
 }
 
 func run(rounds int) error {
 	if rounds < 1 {
-		return errors.New("there must be a round")
+		return errors.New("-rounds must be at least 1")
 	}
 	var all []result
 	for _, size := range []int{1000, 5000, 10_000, 20_000, 50_000} {
@@ -52,7 +51,7 @@ func run(rounds int) error {
 		all = append(all, r)
 	}
 	load, _ := os.ReadFile("/proc/loadavg")
-	fmt.Printf("replicas of one module, spread over 50 racks; medians of %d rounds, processor time; load at the end %s", rounds, load)
+	fmt.Printf("replicas of one module, spread over 50 racks; median CPU time of %d rounds; load at the end %s", rounds, load)
 	t := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(t, "nodes\treplicas\tplaced ms\tnothing changed ms\tone node expunged ms\tbare scan ms\t")
 	for _, r := range all {
@@ -74,14 +73,14 @@ func compare(nodes, count, rounds int) (result, error) {
 			return r, fmt.Errorf("%d of %d were placed", got, count)
 		}
 		if again, _ := planner.Plan(in); !alike(&b, &again) {
-			return r, errors.New("the same input made other bytes")
+			return r, errors.New("the same input produced different blueprints")
 		}
 		in = carriedOut(in, &b)
 		up, _ := planner.Plan(in)
 		in.Parent = &up
 		none = append(none, cpu(func() { same, report = planner.Plan(in) }))
 		if report.Blueprint != "" || len(report.Waits) > 0 || same.ID != up.ID {
-			return r, fmt.Errorf("nothing had changed, and it says %d changes and %d waits", len(report.Done), len(report.Waits))
+			return r, fmt.Errorf("replanning unchanged input produced %d changes and %d waits", len(report.Done), len(report.Waits))
 		}
 		in.Nodes[nodes/2].Policy = api.PolicyExpunged
 		expunged = append(expunged, cpu(func() { without, _ = planner.Plan(in) }))
@@ -94,9 +93,9 @@ func compare(nodes, count, rounds int) (result, error) {
 	return r, nil
 }
 
-// cpu is the processor time that something takes in this process. What is quick
-// is done many times, so that its share of collecting garbage is in it; that of
-// what came before is not.
+// measureCPU returns the CPU seconds per call of do. Fast functions are repeated so
+// that their share of garbage collection is included. Earlier garbage is collected
+// first.
 func cpu(do func()) float64 {
 	collect()
 	before := used()

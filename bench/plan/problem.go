@@ -18,8 +18,7 @@ import (
 
 const racks = 50
 
-// fleet is nodes of one size in fifty racks, and a module that wants count
-// replicas.
+// newProblem returns identical nodes in 50 racks and one module with count replicas.
 func fleet(nodes, count int) planner.Input {
 	minimum := count - 1
 	in := planner.Input{ID: "first", CreatedAt: time.Unix(0, 0).UTC(), Seed: 1, Modules: []module.Module{{
@@ -37,10 +36,10 @@ func fleet(nodes, count int) planner.Input {
 	return in
 }
 
-// id looks like a node's, and is in order.
+// nodeID returns a realistic node ID. IDs sort in the order of i.
 func id(i int) string { return fmt.Sprintf("019a0000-%04x-7%03x-8000-%012x", i>>12, i&0xfff, i) }
 
-// carriedOut is the next input, once every host is as it was told.
+// afterApply returns the next input, once every node has applied b.
 func carriedOut(in planner.Input, b *api.Blueprint) planner.Input {
 	in.Parent, in.ID = b, "next"
 	nodes := make([]planner.Node, len(in.Nodes))
@@ -57,8 +56,8 @@ func carriedOut(in planner.Input, b *api.Blueprint) planner.Input {
 	return in
 }
 
-// scan places as the least of programs would: for each replica it looks at every
-// node's room, rack and count. It has no ids, no reasons and no blueprint.
+// bareScan is the baseline placement: for each replica it checks every node's capacity,
+// rack and replica count. It produces no IDs, explanations or blueprint.
 func scan(nodes, count int) int {
 	type node struct{ cpu, memory, disk, rack, n int32 }
 	all := make([]node, nodes)
@@ -89,7 +88,7 @@ func scan(nodes, count int) int {
 
 func collect() { runtime.GC() }
 
-// judge says of each goal whether it was met.
+// checkGoals prints whether each goal was met.
 func judge(all []result) error {
 	missed := 0
 	say := func(is, most float64, unit, format string, args ...any) {
@@ -110,8 +109,8 @@ func judge(all []result) error {
 		}
 	}
 	whole := all[len(all)-1].first / all[0].first / (work(all[len(all)-1].nodes) / work(all[0].nodes))
-	say(whole, 1.5, "", "cost from %d to %d over that of n log n", all[0].nodes, all[len(all)-1].nodes)
-	fmt.Println("met     the same input made the same bytes, each time")
+	say(whole, 1.5, "", "cost growth from %d to %d nodes, relative to n log n", all[0].nodes, all[len(all)-1].nodes)
+	fmt.Println("met     the same input always produced the same blueprint")
 	if missed > 0 {
 		return errors.New("a goal was missed")
 	}

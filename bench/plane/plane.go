@@ -1,9 +1,7 @@
 //go:build linux
 
-// Package plane runs a real musterd with the embedded store on loopback, for
-// benchmarks of what is on either side of it.
-//
-// It must never measure anything itself: each benchmark does that in its own way.
+// Package plane runs a real musterd with SQLite on loopback, for benchmarks and tests.
+// It takes no measurements itself.
 package plane
 
 import (
@@ -22,18 +20,18 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// A Musterd is the process, and an operator of it.
+// A Musterd is a musterd process and an admin client for it.
 type Musterd struct {
 	Dir   string
 	CA    []byte
 	Admin *client.Client
-	Token string // of the same operator
+	Token string // the token that Admin uses
 
 	program, address string
 	cmd              *exec.Cmd
 }
 
-// Start makes a new control plane in a directory of its own, and logs in.
+// Start creates a control plane in a temporary directory, starts it and logs in.
 func Start(ctx context.Context, program string) (_ *Musterd, err error) {
 	m := &Musterd{}
 	if m.program, err = filepath.Abs(program); err != nil {
@@ -47,14 +45,14 @@ func Start(ctx context.Context, program string) (_ *Musterd, err error) {
 			m.Close()
 		}
 	}()
-	m.address = testbed.Address() // the same after a restart
+	m.address = testbed.Address() // stays the same across restarts
 	if err := m.Serve(ctx); err != nil {
 		return nil, err
 	}
 	return m, m.login(ctx)
 }
 
-// Serve starts the process and waits until it answers.
+// Serve starts the process and waits until it accepts connections.
 func (m *Musterd) Serve(ctx context.Context) error {
 	m.cmd = exec.Command(m.program, "--dir", m.Dir, "--listen", m.address, "--advertise", "https://"+m.address)
 	log, err := os.OpenFile(filepath.Join(m.Dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -80,10 +78,10 @@ func (m *Musterd) Serve(ctx context.Context) error {
 		}
 	}
 	text, _ := os.ReadFile(filepath.Join(m.Dir, "log"))
-	return fmt.Errorf("musterd does not listen on %s: %s", m.address, text)
+	return fmt.Errorf("musterd is not listening on %s: %s", m.address, text)
 }
 
-// login makes an operator's client by what the owner of the store may do.
+// login resets the admin password with musterd's local command and logs in with it.
 func (m *Musterd) login(ctx context.Context) error {
 	out, err := exec.CommandContext(ctx, m.program, "--dir", m.Dir, "reset-password", "admin").Output()
 	if err != nil {
@@ -104,27 +102,27 @@ func (m *Musterd) login(ctx context.Context) error {
 	return nil
 }
 
-// URL is where it answers.
+// URL returns the control plane's URL.
 func (m *Musterd) URL() string { return "https://" + m.address }
 
-// Client is one of this control plane, with a bearer token or without.
+// Client returns a client for the control plane. The token may be empty.
 func (m *Musterd) Client(token string, t client.Trust) (*client.Client, error) {
 	return client.New(m.URL(), token, t)
 }
 
-// Kill ends it as a power cut would.
+// Kill sends SIGKILL and waits for the process to exit.
 func (m *Musterd) Kill() error {
 	if err := m.cmd.Process.Kill(); err != nil {
 		return err
 	}
-	m.cmd.Wait() // it was killed
+	m.cmd.Wait() // the error only reports the kill
 	return nil
 }
 
-// Pid is that of the process, another one after each Serve.
+// Pid returns the process ID, which changes with each call to Serve.
 func (m *Musterd) Pid() int { return m.cmd.Process.Pid }
 
-// Close ends it and removes all that it kept.
+// Close kills the process and removes its directory.
 func (m *Musterd) Close() {
 	if m.cmd != nil && m.cmd.Process != nil {
 		m.Kill()

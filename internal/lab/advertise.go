@@ -6,10 +6,9 @@ import (
 	"golang.org/x/net/ipv6"
 )
 
-// advertise answers router solicitations on the bridge (RFC 4861, section 4.2)
-// with a router that routes nothing and a network without prefixes. iPXE asks
-// both IP versions for a configuration and waits 14 seconds for the one that
-// does not answer; nobody on the segment gets an IPv6 route from this.
+// serveRouterAdvertisements answers router solicitations on the bridge (RFC 4861,
+// section 4.2) with no default route and no prefixes. iPXE configures both IPv4 and
+// IPv6, and would otherwise wait 14 seconds for IPv6.
 func (s *Segment) advertise() error {
 	return s.inside(func() error {
 		c, err := net.ListenPacket("ip6:ipv6-icmp", "::")
@@ -28,7 +27,7 @@ func (s *Segment) advertise() error {
 		if err := p.SetMulticastInterface(bridge); err != nil {
 			return err
 		}
-		// So that receivers know that no router has forwarded it.
+		// A hop limit of 255 proves to receivers that the packet was not forwarded.
 		if err := p.SetMulticastHopLimit(255); err != nil {
 			return err
 		}
@@ -44,8 +43,8 @@ const (
 
 func answerSolicitations(c net.PacketConn, bridge string) {
 	everybody := &net.IPAddr{IP: net.ParseIP("ff02::1"), Zone: bridge}
-	// Type, code, checksum (the kernel's), hop limit 64, no flags, lifetime 0:
-	// not a default router; no times.
+	// Type, code, checksum (set by the kernel), hop limit 64, no flags, lifetime 0 (not
+	// a default router), no timers.
 	answer := make([]byte, 16)
 	answer[0], answer[4] = routerAdvertisement, 64
 	buf := make([]byte, 1500)

@@ -18,7 +18,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// said counts the lines of a program after a mark that match.
+// countLines returns the number of p's lines after mark that match re.
 func said(p *Program, mark int, re *regexp.Regexp) (n int) {
 	for _, l := range p.Lines(mark) {
 		if re.MatchString(l.Text) {
@@ -28,12 +28,12 @@ func said(p *Program, mark int, re *regexp.Regexp) (n int) {
 	return n
 }
 
-// boots is how a booter tells that a machine fetched its boot script.
+// bootLogPattern matches the booter's log entry for serving m its boot script.
 func boots(m *Machine) *regexp.Regexp { return regexp.MustCompile(`msg=boots mac=` + m.MAC) }
 
 var sendsSetup = regexp.MustCompile(`msg=install .*step=sent`)
 
-// besides runs another booter on the site's segment, as another host would.
+// startSecondBooter runs another booter on the site's segment, on a separate host.
 func (s *Site) besides(t *testing.T, ctx context.Context, address string) *Program {
 	t.Helper()
 	st := must[*Stranger](t)(s.NewStranger(ctx, address))
@@ -47,8 +47,8 @@ func (s *Site) besides(t *testing.T, ctx context.Context, address string) *Progr
 	return b
 }
 
-// offersTo is what each server has offered a machine since it was switched on,
-// by the transaction: one string that leaves out the server's own address.
+// offersTo returns the DHCP offers that m has received since power-on, by transaction
+// and server. The server's own address is masked.
 func offersTo(t *testing.T, m *Machine) map[uint32]map[netip.Addr]string {
 	t.Helper()
 	raw := must[[]byte](t)(os.ReadFile(m.Wire()))
@@ -72,31 +72,31 @@ func offersTo(t *testing.T, m *Machine) map[uint32]map[netip.Addr]string {
 	return all
 }
 
-// alike: whatever the machine asked, both booters have answered the same.
+// checkSameOffers checks that both booters made the same offer for each request.
 func alike(t *testing.T, m *Machine) {
 	t.Helper()
 	n := 0
 	for xid, offers := range offersTo(t, m) {
 		one, two := offers[netip.MustParseAddr(ServerIP)], offers[netip.MustParseAddr(secondIP)]
 		if one == "" || two == "" {
-			t.Logf("transaction %x: only one has offered: %v", xid, offers)
+			t.Logf("transaction %x: only one booter made an offer: %v", xid, offers)
 			continue
 		}
 		if n++; one != two {
-			t.Errorf("transaction %x: one offers\n%s\nthe other\n%s", xid, one, two)
+			t.Errorf("transaction %x: offers differ:\n%s\nand\n%s", xid, one, two)
 		}
 	}
 	if n == 0 {
-		t.Error("the booters have never answered the same packet")
+		t.Error("no request was answered by both booters")
 	}
 }
 
 const secondIP = "10.77.0.2"
 
-// Two booters on one segment answer a machine alike, and one alone sets it up.
-// The machine boots through the other when the one that it has booted from dies:
-// before its setup, when an operator has approved it meanwhile for a connection
-// that is gone, and as a node.
+// Two booters on one segment make identical offers, and only one performs the setup.
+// When the booter that a machine used dies, the machine boots through the other. This
+// is tested before setup, with an approval for the lost connection, and again once the
+// machine is a node.
 func TestLabTwoBooters(t *testing.T) {
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
@@ -113,16 +113,16 @@ func TestLabTwoBooters(t *testing.T) {
 	}
 	r := must[api.Registration](t)(s.WaitRegistration(ctx, m, "is surveyed through the other booter", surveyedAfter(killed)))
 	if said(alive, 0, boots(m)) == 0 || r.LastSetupError == "" {
-		t.Errorf("it did not boot through %s, or the approval for the dead connection did not end: %q", alive.name, r.LastSetupError)
+		t.Errorf("the machine did not boot through %s, or the approval for the lost connection was not canceled: %q", alive.name, r.LastSetupError)
 	}
-	t.Log("the reason:", r.LastSetupError)
+	t.Log("reason:", r.LastSetupError)
 	noKeys(t, ctx, s, m)
 
 	if err := s.Serve(ctx, dead); err != nil {
 		t.Fatal(err)
 	}
 	if g := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"}); g.Epoch <= void.Epoch {
-		t.Errorf("epoch %d after %d", g.Epoch, void.Epoch)
+		t.Errorf("epoch %d, want more than %d", g.Epoch, void.Epoch)
 	}
 	cameBack(t, ctx, s, m)
 	if n := []int{said(both[0], 0, sendsSetup), said(both[1], 0, sendsSetup)}; n[0]+n[1] != 1 || said(alive, 0, sendsSetup) != 1 {
@@ -135,15 +135,14 @@ func TestLabTwoBooters(t *testing.T) {
 	if err := m.Reset(); err != nil {
 		t.Fatal(err)
 	}
-	must[api.Registration](t)(s.WaitRegistration(ctx, m, "is back through the other booter", refreshedAfter(killed)))
+	must[api.Registration](t)(s.WaitRegistration(ctx, m, "has reconnected through the other booter", refreshedAfter(killed)))
 	if said(alive, mark, boots(m)) == 0 {
-		t.Errorf("it did not boot through %s%s", alive.name, alive.Tail())
+		t.Errorf("the machine did not boot through %s%s", alive.name, alive.Tail())
 	}
 	checkNode(t, ctx, s, m)
 }
 
-// killWhoServed kills the one of two booters that the machine has booted from
-// last.
+// killLastBooter kills the booter from which the machine last booted.
 func killWhoServed(t *testing.T, m *Machine, both []*Program) (alive, dead *Program) {
 	t.Helper()
 	last := [2]time.Duration{-1, -1}
@@ -155,7 +154,7 @@ func killWhoServed(t *testing.T, m *Machine, both []*Program) (alive, dead *Prog
 		}
 	}
 	if last[0] == last[1] {
-		t.Fatal(m.Name, "has booted from neither")
+		t.Fatal(m.Name, "did not boot from either booter")
 	}
 	alive, dead = both[0], both[1]
 	if last[0] > last[1] {
@@ -164,12 +163,12 @@ func killWhoServed(t *testing.T, m *Machine, both []*Program) (alive, dead *Prog
 	if err := dead.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	t.Log(m.Name, "booted from", dead.name+", which is dead now")
+	t.Log(m.Name, "booted from", dead.name+", which is now killed")
 	return alive, dead
 }
 
-// siteDHCP runs a DHCP server that is not muster's, which gives addresses of
-// its own and nothing to boot, and refuses those of others.
+// startSiteDHCP runs an authoritative third-party DHCP server. It offers its own
+// addresses without boot files, and rejects requests for other servers' addresses.
 func (s *Site) siteDHCP(t *testing.T, ctx context.Context, address string) *Program {
 	t.Helper()
 	if _, err := exec.LookPath("dnsmasq"); err != nil {
@@ -188,9 +187,9 @@ func (s *Site) siteDHCP(t *testing.T, ctx context.Context, address string) *Prog
 	return p
 }
 
-// A DHCP server that nobody told muster of is shown to the operator, by its
-// address. Beside a booter that only says what to boot it is the one that gives
-// addresses, and machines boot, are set up and come back.
+// An unknown DHCP server is reported to the operator with its address. With the booter
+// in proxy mode, that server assigns the addresses, and machines boot, are set up and
+// reconnect.
 func TestLabSiteDHCP(t *testing.T) {
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
@@ -214,11 +213,11 @@ func TestLabSiteDHCP(t *testing.T) {
 	t.Log(shown)
 	events := must[string](t)(s.CLI(ctx, "events", "--last", "1000", "--kind", "booter.second_dhcp_server"))
 	if !strings.Contains(events, site) {
-		t.Errorf("muster events does not tell of it: %q", events)
+		t.Errorf("muster events does not mention the other server: %q", events)
 	}
 	bios.Cut()
 
-	if err := s.Booter.Stop(); err != nil { // as it is advised
+	if err := s.Booter.Stop(); err != nil { // follow the warning's advice
 		t.Fatal(err)
 	}
 	s.Booter = s.newBooter(s.namespace, "muster-booter", s.Bridge, "--proxy")
@@ -236,7 +235,7 @@ func TestLabSiteDHCP(t *testing.T) {
 			return strings.Contains(l.Text, "muster-host: network up") && strings.Contains(l.Text, "10.77.0.2")
 		})
 		if !given {
-			t.Errorf("%s has another address than the site's server gives%s", m.Name, m.Tail())
+			t.Errorf("%s did not get its address from the site's DHCP server%s", m.Name, m.Tail())
 		}
 		approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
 	}

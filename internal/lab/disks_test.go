@@ -14,12 +14,12 @@ import (
 	"muster.internal/api"
 )
 
-// oneZFS lets one zfs-fuse run at a time: each leaves a directory in /, which
-// must not be taken from under another.
+// zfsMu serializes zfs-fuse runs. Each uses a directory in /, which must not be removed
+// while another is running.
 var oneZFS sync.Mutex
 
-// withZFS runs a shell script where zfs-fuse serves pools in files: in mount
-// and process namespaces of its own, of which nothing is left afterwards.
+// withZFS runs a shell script with zfs-fuse available, in temporary mount and PID
+// namespaces.
 func withZFS(t *testing.T, script string) string {
 	t.Helper()
 	for _, tool := range []string{"zfs-fuse", "zpool", "unshare"} {
@@ -40,14 +40,15 @@ func withZFS(t *testing.T, script string) string {
 	defer cancel()
 	out, err := exec.CommandContext(ctx, "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation", "private",
 		"sh", "-c", start+script).CombinedOutput()
-	os.Remove("/zfs-kstat") // zfs-fuse makes it; only an empty one goes
+	os.Remove("/zfs-kstat") // created by zfs-fuse; removed only if empty
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return string(out)
 }
 
-// foreignPool makes a disk with a pool by the name of ours, of nobody we know.
+// foreignPool creates a disk image with an unrelated pool that has the same name as
+// muster's.
 func foreignPool(t *testing.T) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "foreign.raw")
@@ -62,14 +63,14 @@ func foreignPool(t *testing.T) string {
 	return file
 }
 
-// onDisks looks at the disks of a machine that is off, with tools of its own:
-// what is stamped on the pool, and the credential kept there.
+// readPool returns the pool's stamp and stored credential, read directly from the disks
+// of a powered-off machine.
 func onDisks(t *testing.T, m *Machine) (stamp, credential string) {
 	t.Helper()
 	if m.On() {
 		t.Fatalf("%s is on", m.Name)
 	}
-	dir := t.TempDir() // looked at in a copy: importing writes
+	dir := t.TempDir() // work on a copy, because importing a pool writes to it
 	for n := range m.Disks {
 		to := filepath.Join(dir, filepath.Base(m.Disk(n)))
 		if out, err := exec.CommandContext(t.Context(), "cp", "--sparse=always", m.Disk(n), to).CombinedOutput(); err != nil {
@@ -97,8 +98,8 @@ func onDisks(t *testing.T, m *Machine) (stamp, credential string) {
 	return read("stamp", said), read("credential", said)
 }
 
-// readBtrfs reads stamp and credential off the disks in a directory, where the
-// kernel's btrfs has them mounted in a namespace of its own.
+// readBtrfs mounts the disk images in dir in a private namespace and copies out the
+// stamp and the credential.
 func readBtrfs(t *testing.T, dir string) string {
 	t.Helper()
 	const script = `set -eu

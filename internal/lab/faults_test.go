@@ -19,7 +19,8 @@ import (
 	"muster.internal/internal/host/busclient"
 )
 
-// failedWith: back where it came from, with a reason that names these words.
+// failedWith matches a registration that is awaiting setup again, with an error that
+// contains all the words.
 func failedWith(words ...string) func(api.Registration) bool {
 	return func(r api.Registration) bool {
 		for _, w := range words {
@@ -31,7 +32,7 @@ func failedWith(words ...string) func(api.Registration) bool {
 	}
 }
 
-// noKeys: a setup that failed has left no live credential.
+// checkNoKeys checks that a failed setup left no valid credential.
 func noKeys(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	t.Helper()
 	r := must[api.Registration](t)(s.Operator.Registration(ctx, m.UUID))
@@ -40,16 +41,16 @@ func noKeys(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	}
 	for _, k := range must[[]api.APIKey](t)(s.Operator.Keys(ctx)) {
 		if k.Scope == api.ScopeAgent && k.ServerUUID == m.UUID {
-			t.Errorf("key %s of %s is still there", k.ID, m.UUID)
+			t.Errorf("key %s of %s was not revoked", k.ID, m.UUID)
 		}
 	}
 	if b := must[api.BootRecord](t)(s.Operator.BootRecord(ctx, m.MAC)); b.State != api.Enrolling {
-		t.Errorf("its boot record is %s", b.State)
+		t.Errorf("boot record is %s, want enrolling", b.State)
 	}
 }
 
-// surveyedAfter: an approval can be offered for a connection that the machine
-// has made since. Approved on an older survey, a setup ends when it comes back.
+// surveyedAfter matches a registration that can be approved on a survey taken after at.
+// An approval of an older survey is canceled when the machine reconnects.
 func surveyedAfter(at time.Time) func(api.Registration) bool {
 	return func(r api.Registration) bool {
 		return r.State == api.AwaitingSetup && r.SurveyedAt != nil && r.SurveyedAt.After(at)
@@ -73,18 +74,18 @@ func approve(t *testing.T, ctx context.Context, s *Site, m *Machine, r api.Setup
 	return g
 }
 
-// cameBack waits for the end of a good setup and for the second boot after it. Both
-// may be over already.
+// waitForNode waits for a successful setup and the reboot that follows. Both may
+// already have happened.
 func cameBack(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	t.Helper()
 	r := must[api.Registration](t)(s.WaitRegistration(ctx, m, "is approved", isApproved))
-	must[api.Registration](t)(s.WaitRegistration(ctx, m, "has come back with its own key", refreshedAfter(r.RegisteredAt)))
+	must[api.Registration](t)(s.WaitRegistration(ctx, m, "has authenticated with its agent key", refreshedAfter(r.RegisteredAt)))
 	checkNode(t, ctx, s, m)
 }
 
-// A pool by the name of ours that is somebody else's stops a setup, even on a
-// disk that the plan does not name; and it is not touched. Here the disk is put
-// in after the operator has seen the plan, so that only the machine can notice.
+// A foreign pool with the same name as muster's stops the setup and is left untouched,
+// even on a disk outside the plan. The disk is plugged in after the survey, so only the
+// machine can detect it.
 func TestLabForeignPool(t *testing.T) {
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
@@ -95,23 +96,23 @@ func TestLabForeignPool(t *testing.T) {
 		t.Fatal(err)
 	}
 	approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
-	r := must[api.Registration](t)(s.WaitRegistration(ctx, m, "is refused", failedWith("zones", "guid")))
-	t.Log("the reason:", r.LastSetupError)
+	r := must[api.Registration](t)(s.WaitRegistration(ctx, m, "has rejected the setup", failedWith("zones", "guid")))
+	t.Log("reason:", r.LastSetupError)
 	noKeys(t, ctx, s, m)
-	// The next survey shows it, and then no plan is offered at all.
+	// The next survey shows the pool, so planning a setup fails.
 	reset := time.Now()
 	if err := m.Reset(); err != nil {
 		t.Fatal(err)
 	}
-	r = must[api.Registration](t)(s.WaitRegistration(ctx, m, "is surveyed anew", surveyedAfter(reset)))
+	r = must[api.Registration](t)(s.WaitRegistration(ctx, m, "is surveyed again", surveyedAfter(reset)))
 	if len(r.Disks) != 3 {
 		t.Fatalf("the survey shows %d disks", len(r.Disks))
 	}
 	if c := r.Disks[2].Contents; len(c) == 0 || c[0].Name != api.PoolName || c[0].Stamp != "" || c[0].GUID == "" {
-		t.Errorf("the survey shows of the foreign pool: %+v", c)
+		t.Errorf("surveyed contents of the foreign disk: %+v", c)
 	}
 	if _, err := s.Operator.PlanSetup(ctx, m.UUID, api.SetupRequest{}); !api.IsCode(err, api.CodeConflict) {
-		t.Errorf("a plan with a foreign pool in the machine: %v", err)
+		t.Errorf("PlanSetup with a foreign pool: got %v, want a conflict", err)
 	}
 	m.Cut()
 	withZFS(t, fmt.Sprintf("mkdir /run/d; ln -s %s /run/d/disk; zpool import -d /run/d zones; zfs list zones/precious; zpool export zones", foreign))
@@ -119,9 +120,9 @@ func TestLabForeignPool(t *testing.T) {
 
 var buildsPool = regexp.MustCompile(`muster-host: setup .*building the pool`)
 
-// cutShort cuts a machine's power when its setup says something, and returns once it
-// waits again. The machine does not stand still for that: one that had stored its
-// credential by then is rightly a node, and the next is tried.
+// interruptSetup cuts a machine's power when its console matches at, and returns once
+// it is awaiting setup again. The cut races with the setup: if the machine has already
+// stored its credential, it correctly becomes a node, and another machine is tried.
 func cutShort(t *testing.T, ctx context.Context, s *Site, at *regexp.Regexp) (m *Machine, epoch int64, r api.Registration) {
 	t.Helper()
 	for n := 1; n <= 3; n++ {
@@ -135,22 +136,21 @@ func cutShort(t *testing.T, ctx context.Context, s *Site, at *regexp.Regexp) (m 
 		if err := m.PowerOn(); err != nil {
 			t.Fatal(err)
 		}
-		r = must[api.Registration](t)(s.WaitRegistration(ctx, m, "is back", func(r api.Registration) bool {
+		r = must[api.Registration](t)(s.WaitRegistration(ctx, m, "has reconnected", func(r api.Registration) bool {
 			return surveyedAfter(cut)(r) || refreshedAfter(cut)(r)
 		}))
 		if r.State == api.AwaitingSetup {
 			return m, epoch, r
 		}
-		t.Logf("machine %d was faster than the cut", n)
+		t.Logf("machine %d stored its credential before the power cut", n)
 		m.Cut()
 	}
-	t.Fatalf("three machines had their credential when they said %q", at)
+	t.Fatalf("three machines stored their credential before the power cut at %q", at)
 	return
 }
 
-// The power goes in the middle of a setup. The machine comes back as another
-// session; the first approval is dead, and a second one goes through, over
-// whatever the first has left.
+// Power is lost during setup. The machine reconnects in a new session, the first
+// approval is canceled, and a second one succeeds over whatever the first left on disk.
 func TestLabPowerCut(t *testing.T) {
 	t.Parallel()
 	for _, at := range []struct {
@@ -165,13 +165,13 @@ func TestLabPowerCut(t *testing.T) {
 			ctx, s := newLab(t, 15*time.Minute)
 			m, epoch, r := cutShort(t, ctx, s, at.seen)
 			if r.LastSetupError == "" {
-				t.Error("the setup that was cut short has left no reason")
+				t.Error("the interrupted setup recorded no error")
 			}
-			t.Log("the reason:", r.LastSetupError)
+			t.Log("reason:", r.LastSetupError)
 			noKeys(t, ctx, s, m)
 			second := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror", Rebuild: true})
 			if second.Epoch <= epoch {
-				t.Errorf("epoch %d after %d", second.Epoch, epoch)
+				t.Errorf("epoch %d, want more than %d", second.Epoch, epoch)
 			}
 			cameBack(t, ctx, s, m)
 			m.Cut()
@@ -180,9 +180,9 @@ func TestLabPowerCut(t *testing.T) {
 	}
 }
 
-// impersonate speaks on the bus as a machine that it is not.
+// impersonate connects to the boot bus from a peer and announces itself as m.
 func impersonate(ctx context.Context, s *Site, st *Stranger, m *Machine) (*busclient.Conn, error) {
-	password, err := os.ReadFile(s.busFile()) // as read off the wire, from the boot script
+	password, err := os.ReadFile(s.busFile()) // an attacker can sniff it from the boot script
 	if err != nil {
 		return nil, err
 	}
@@ -205,7 +205,7 @@ func impersonate(ctx context.Context, s *Site, st *Stranger, m *Machine) (*buscl
 	return c, nil
 }
 
-// overhear collects what a connection is sent, until it ends.
+// collectDeliveries returns the messages that c receives until it is closed.
 func overhear(ctx context.Context, c *busclient.Conn) <-chan string {
 	heard := make(chan string, 64)
 	go func() {
@@ -224,12 +224,12 @@ func overhear(ctx context.Context, c *busclient.Conn) <-chan string {
 	return heard
 }
 
-// told waits until the audit has an entry about the machine with these words,
+// waitForAudit waits for an audit entry about the machine that contains all the words,
 // and returns it.
 func told(t *testing.T, ctx context.Context, s *Site, m *Machine, words ...string) api.AuditEntry {
 	t.Helper()
 	var found api.AuditEntry
-	err := s.Until(ctx, "the operator is told of "+strings.Join(words, ", "), func() (bool, error) {
+	err := s.Until(ctx, "an audit entry mentions "+strings.Join(words, ", "), func() (bool, error) {
 		es, err := s.Operator.Audit(ctx, api.AuditFilter{Subject: "registration/" + m.UUID})
 		for _, e := range es {
 			all := e.Action + " " + string(e.Detail)
@@ -250,15 +250,15 @@ func told(t *testing.T, ctx context.Context, s *Site, m *Machine, words ...strin
 	return found
 }
 
-// Somebody with the machine's address and queue name, after the approval: gets
-// nothing, the epoch is void, and the operator is told.
+// An attacker takes over the machine's address and queue name after approval. It
+// receives no secrets, the setup is canceled, and the audit log records why.
 func TestLabImpostor(t *testing.T) {
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
 	m := s.machine(t, ctx, 1, BIOS)
 	surveyed(t, ctx, s, m)
 	b := must[api.BootRecord](t)(s.Operator.BootRecord(ctx, m.MAC))
-	if err := m.Freeze(); err != nil { // so that it neither answers nor objects
+	if err := m.Freeze(); err != nil { // so that the real machine cannot respond
 		t.Fatal(err)
 	}
 	first := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
@@ -271,18 +271,18 @@ func TestLabImpostor(t *testing.T) {
 		t.Fatal(err)
 	}
 	heard := overhear(ctx, c)
-	r := must[api.Registration](t)(s.WaitRegistration(ctx, m, "is void, and its source named", failedWith(b.Address)))
-	t.Log("the reason:", r.LastSetupError)
-	t.Log("the audit:", string(told(t, ctx, s, m, "void", b.Address).Detail))
+	r := must[api.Registration](t)(s.WaitRegistration(ctx, m, "has a canceled setup that names the source address", failedWith(b.Address)))
+	t.Log("reason:", r.LastSetupError)
+	t.Log("audit entry:", string(told(t, ctx, s, m, "void", b.Address).Detail))
 	noKeys(t, ctx, s, m)
 	c.Close()
 	for d := range heard {
-		// A disk survey may be asked of anybody; a bundle must not come.
+		// Any client may be asked for a survey, but must not receive a bundle.
 		if strings.Contains(d, "MUSTER_BUNDLE") || strings.Contains(d, "muster-host setup") {
 			t.Errorf("the impostor was sent %s", d)
 		}
 	}
-	// The real machine thaws, comes back, and the next approval is for it alone.
+	// The real machine reboots, and a new approval succeeds.
 	if err := ip(ctx, "-n", st.Name, "link", "set", st.Interface, "down"); err != nil {
 		t.Fatal(err)
 	}
@@ -291,22 +291,22 @@ func TestLabImpostor(t *testing.T) {
 	if err := m.PowerOn(); err != nil {
 		t.Fatal(err)
 	}
-	must[api.Registration](t)(s.WaitRegistration(ctx, m, "is surveyed anew", surveyedAfter(cut)))
+	must[api.Registration](t)(s.WaitRegistration(ctx, m, "is surveyed again", surveyedAfter(cut)))
 	second := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
 	if second.Epoch <= first.Epoch {
-		t.Errorf("epoch %d after %d", second.Epoch, first.Epoch)
+		t.Errorf("epoch %d, want more than %d", second.Epoch, first.Epoch)
 	}
 	cameBack(t, ctx, s, m)
 }
 
-// Somebody with an address of his own who names the machine's queue: refused,
-// counted where operators look, and the setup under way goes on.
+// An attacker uses the machine's queue name from a different address. It is rejected
+// and counted in the booter's status, and the setup in progress continues.
 func TestLabStrangerIsRefused(t *testing.T) {
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
 	m := s.machine(t, ctx, 1, BIOS)
 	surveyed(t, ctx, s, m)
-	if err := m.Freeze(); err != nil { // so that the setup is under way for long enough
+	if err := m.Freeze(); err != nil { // keep the setup in progress long enough
 		t.Fatal(err)
 	}
 	approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
@@ -317,14 +317,14 @@ func TestLabStrangerIsRefused(t *testing.T) {
 	}
 	if c, err := impersonate(ctx, s, st, m); err == nil {
 		for d := range overhear(ctx, c) {
-			t.Errorf("the stranger was sent %s", d)
+			t.Errorf("the attacker was sent %s", d)
 		}
 	}
 	if err := m.Thaw(); err != nil {
 		t.Fatal(err)
 	}
 	cameBack(t, ctx, s, m)
-	err = s.Until(ctx, "the booter has told of whom it refused", func() (bool, error) {
+	err = s.Until(ctx, "the booter reports the rejected client", func() (bool, error) {
 		bs, err := s.Operator.Booters(ctx)
 		return err == nil && len(bs) == 1 && bs[0].Counters["bus_refused_names"] > 0, err
 	})
@@ -333,12 +333,12 @@ func TestLabStrangerIsRefused(t *testing.T) {
 	}
 }
 
-// The programs are killed in the middle of an install, at several points; it
-// ends well, or fails cleanly and is approved again; and there is one node.
+// The servers are killed at several points during setup. The setup either succeeds, or
+// fails cleanly and is approved again. Exactly one node results.
 func TestLabKills(t *testing.T) {
 	t.Parallel()
 	points := []*regexp.Regexp{
-		nil, // at once, after the approval
+		nil, // immediately after approval
 		buildsPool,
 		regexp.MustCompile(`muster-host: setup is complete`),
 	}
@@ -354,7 +354,7 @@ func TestLabKills(t *testing.T) {
 				if points[n] != nil {
 					must[Line](t)(m.WaitFor(ctx, mark, points[n]))
 				}
-				if n == 0 && who == "muster-booter" { // when the script may have reached the machine, or not
+				if n == 0 && who == "muster-booter" { // at this point the script may or may not have reached the machine
 					must[Line](t)(s.Booter.WaitFor(ctx, 0, regexp.MustCompile("step=sent")))
 				}
 				killed := time.Now()
@@ -364,7 +364,7 @@ func TestLabKills(t *testing.T) {
 				}
 			}
 			must[api.Registration](t)(s.WaitRegistration(ctx, m, "is approved", isApproved))
-			must[api.Registration](t)(s.WaitRegistration(ctx, m, "has come back with its own key", refreshedAfter(before)))
+			must[api.Registration](t)(s.WaitRegistration(ctx, m, "has authenticated with its agent key", refreshedAfter(before)))
 			checkNode(t, ctx, s, m)
 			m.Cut()
 			checkDisks(t, ctx, s, m)
@@ -382,12 +382,11 @@ func restart(t *testing.T, p *Program) {
 	}
 }
 
-// underWay waits until the machine itself says that it builds its pool. A
-// bundle that was taken is not enough: a booter that died between taking it and
-// sending the script has lost the session that the approval was for, and then
-// the setup must have failed cleanly, and is approved once more: when the
-// machine has been surveyed over the connection that it has since the kill, for
-// the approval of an older one ends when the machine comes back.
+// ensureSetupRunning waits until the machine's console shows that it is building its
+// pool. A fetched bundle is not enough: a booter killed before sending the script loses
+// the approved session. In that case the setup must fail cleanly, and it is approved
+// again. That approval waits for a survey taken after the kill, because an approval of
+// an older survey is canceled when the machine reconnects.
 func underWay(t *testing.T, ctx context.Context, s *Site, m *Machine, mark int, killed time.Time) {
 	t.Helper()
 	builds := func() bool {

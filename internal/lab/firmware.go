@@ -9,33 +9,33 @@ import (
 	"strings"
 )
 
-// Firmware is what a virtual machine starts from.
+// Firmware selects how a virtual machine boots.
 type Firmware string
 
 const (
-	BIOS      Firmware = "bios"       // SeaBIOS, with iPXE as the network card's ROM
+	BIOS      Firmware = "bios"       // SeaBIOS, with iPXE in the NIC's ROM
 	UEFI      Firmware = "uefi"       // OVMF with its own PXE, which loads iPXE
 	UEFIHTTP  Firmware = "uefi-http"  // OVMF with its own HTTP boot, which loads iPXE
 	ARM64     Firmware = "arm64"      // AAVMF with its own PXE, which loads iPXE
 	ARM64HTTP Firmware = "arm64-http" // AAVMF with its own HTTP boot, which loads iPXE
 )
 
-// Firmwares are all kinds, in the order in which help names them.
+// Firmwares lists all kinds of firmware, in the order shown in help.
 var Firmwares = []Firmware{BIOS, UEFI, UEFIHTTP, ARM64, ARM64HTTP}
 
-// A board is what QEMU makes for a kind of firmware.
+// A board is the QEMU machine type for a kind of firmware.
 type board struct {
-	arch       string // as Go spells it
+	arch       string // a GOARCH value
 	qemu       string
 	options    []string
-	code, vars string // of UEFI: the firmware, and the empty store of its settings
+	code, vars string // UEFI only: the firmware image and the empty variable store
 }
 
 var (
 	x64 = board{arch: "amd64", qemu: "qemu-system-x86_64", options: []string{"-machine", "q35,smm=off", "-cpu", "max"},
 		code: "/usr/share/OVMF/OVMF_CODE_4M.fd", vars: "/usr/share/OVMF/OVMF_VARS_4M.fd"}
-	// Without graphics SeaBIOS and iPXE speak on the serial line; when the
-	// network gave nothing to boot, try again instead of halting.
+	// Without graphics, SeaBIOS and iPXE use the serial console. If the network boot
+	// fails, retry instead of halting.
 	pc = board{arch: "amd64", qemu: "qemu-system-x86_64",
 		options: []string{"-machine", "pc,graphics=off", "-cpu", "max", "-vga", "none", "-boot", "reboot-timeout=3000"}}
 	virt = board{arch: "arm64", qemu: "qemu-system-aarch64", options: []string{"-machine", "virt", "-cpu", "cortex-a57"},
@@ -53,7 +53,7 @@ func (f Firmware) board() board {
 	}
 }
 
-// options are QEMU's for the machine up to its network card.
+// qemuArgs returns the QEMU arguments for the board and firmware, excluding the NIC.
 func (f Firmware) options() []string {
 	b := f.board()
 	a := append(slices.Clone(b.options), "-display", "none")
@@ -61,7 +61,7 @@ func (f Firmware) options() []string {
 		a = append(a, "-drive", "if=pflash,format=raw,unit=0,readonly=on,file="+b.code,
 			"-drive", "if=pflash,format=raw,unit=1,file=nvram")
 	}
-	if f == UEFIHTTP || f == ARM64HTTP { // so that HTTP boot is what is left
+	if f == UEFIHTTP || f == ARM64HTTP { // disable PXE, leaving only HTTP boot
 		for _, v := range []string{"IPv4", "IPv6"} {
 			a = append(a, "-fw_cfg", "name=opt/org.tianocore/"+v+"PXESupport,string=n")
 		}
@@ -69,7 +69,7 @@ func (f Firmware) options() []string {
 	return a
 }
 
-// writeNVRAM gives a machine with UEFI settings of its own.
+// writeNVRAM creates a UEFI machine's own variable store.
 func (f Firmware) writeNVRAM(to string) error {
 	from := f.board().vars
 	if from == "" {
@@ -82,7 +82,8 @@ func (f Firmware) writeNVRAM(to string) error {
 	return os.WriteFile(to, vars, 0o644)
 }
 
-// firmwareSet reads what a person asks for: one kind, or several by turns.
+// parseFirmware parses a --firmware value into the kinds to assign to machines in
+// rotation.
 func firmwareSet(name string) ([]Firmware, error) {
 	switch {
 	case name == "both":
@@ -95,7 +96,7 @@ func firmwareSet(name string) ([]Firmware, error) {
 	return nil, fmt.Errorf("firmware %q is not one of %s", name, strings.Join(FirmwareWords(), ", "))
 }
 
-// FirmwareWords is what `muster lab --firmware` takes.
+// FirmwareChoices returns the values that `muster lab --firmware` accepts.
 func FirmwareWords() []string {
 	var ws []string
 	for _, f := range Firmwares {
@@ -104,7 +105,7 @@ func FirmwareWords() []string {
 	return append(ws, "both", "all")
 }
 
-// arches of the machines with these kinds of firmware, amd64 first.
+// architectures returns the distinct architectures of fs, amd64 first.
 func arches(fs []Firmware) []string {
 	var as []string
 	for _, f := range fs {
@@ -116,8 +117,8 @@ func arches(fs []Firmware) []string {
 	return as
 }
 
-// Missing lists what virtual machines with such firmware need and this system
-// lacks.
+// Missing returns the prerequisites for running these kinds of firmware that this
+// system lacks.
 func Missing(fs ...Firmware) []string {
 	tools := map[string]string{"ip": "iproute2"}
 	files := map[string]string{"/usr/lib/ipxe/snponly.efi": "ipxe"}

@@ -18,18 +18,17 @@ import (
 	"muster.internal/internal/sim/dev"
 )
 
-// A LabConfig says what `muster lab` shows.
+// Config configures `muster lab`.
 type LabConfig struct {
-	Dir      string // where everything is kept; made anew
-	Programs string // directory of the other programs; empty: that of the running one
+	Dir      string // directory for all state; recreated on each run
+	Programs string // directory of the muster programs; defaults to that of the running executable
 	Machines int
-	Firmware string // one of FirmwareWords
-	Auto     bool   // approve whatever can be approved
+	Firmware string // one of FirmwareChoices
+	Auto     bool   // approve every setup automatically
 	Out      io.Writer
 }
 
-// RunLab starts a site with virtual machines, tells what happens, and keeps it
-// up until ctx ends.
+// Run starts a site with virtual machines and prints its progress until ctx is done.
 func RunLab(ctx context.Context, c LabConfig) error {
 	kinds, err := c.complete()
 	if err != nil {
@@ -54,16 +53,16 @@ func RunLab(ctx context.Context, c LabConfig) error {
 		if err := m.PowerOn(); err != nil {
 			return err
 		}
-		v.say("%s is switched on: serial number %s, UUID %s, MAC %s", m.Name, m.Serial, m.UUID, m.MAC)
+		v.say("%s powered on: serial number %s, UUID %s, MAC %s", m.Name, m.Serial, m.UUID, m.MAC)
 	}
-	dir, err := filepath.Abs(s.Dir) // another terminal is elsewhere
+	dir, err := filepath.Abs(s.Dir) // another terminal has a different working directory
 	if err != nil {
 		return err
 	}
 	fmt.Fprintf(c.Out, labHelp, s.URL, filepath.Join(dir, "lab.env"), s.program("muster"), s.program("muster"),
 		filepath.Join(dir, "*", "console.log"), s.Name)
 	follow(ctx, s, v, names, c.Auto)
-	v.say("switching everything off")
+	v.say("shutting down")
 	return nil
 }
 
@@ -72,9 +71,9 @@ The control plane is at %s. In another terminal:
   . %s
   %s registration ls
   %s registration approve-setup LAB00001
-What machines show on their serial lines: %s
-A shell on the segment: ip netns exec %s sh
-^C ends everything.
+Serial console logs: %s
+Open a shell on the lab network: ip netns exec %s sh
+Press Ctrl-C to stop the lab.
 
 `
 
@@ -84,13 +83,13 @@ func (c *LabConfig) complete() ([]Firmware, error) {
 		return nil, err
 	}
 	if c.Machines < 1 || c.Machines > 64 {
-		return nil, fmt.Errorf("%d machines are not between 1 and 64", c.Machines)
+		return nil, fmt.Errorf("the number of machines must be between 1 and 64, got %d", c.Machines)
 	}
 	if c.Dir == "" {
 		return nil, errors.New("the lab needs a directory")
 	}
 	if missing := Missing(kinds...); len(missing) > 0 {
-		return nil, fmt.Errorf("the lab needs %s; `make packages` installs what is missing", strings.Join(missing, ", "))
+		return nil, fmt.Errorf("the lab needs %s; run `make packages` to install missing packages", strings.Join(missing, ", "))
 	}
 	if c.Programs == "" {
 		self, err := os.Executable()
@@ -101,7 +100,7 @@ func (c *LabConfig) complete() ([]Firmware, error) {
 	}
 	for _, p := range []string{"musterd", "muster-booter", "muster-host"} {
 		if _, err := os.Stat(filepath.Join(c.Programs, p)); err != nil {
-			return nil, fmt.Errorf("the lab runs the real programs: %w; `make build` makes them", err)
+			return nil, fmt.Errorf("the lab needs the muster programs: %w; run `make build` to build them", err)
 		}
 	}
 	if err := clearLab(c.Dir); err != nil {
@@ -110,15 +109,14 @@ func (c *LabConfig) complete() ([]Firmware, error) {
 	return kinds, os.WriteFile(filepath.Join(c.Dir, labMark), nil, 0o644)
 }
 
-// labMark is in every directory that a lab has made, so that only such a one
-// is ever cleared.
+// labMarker is a file in every lab directory. Directories without it are never cleared.
 const labMark = ".muster-lab"
 
 func clearLab(dir string) error {
 	es, err := os.ReadDir(dir)
 	if err == nil && len(es) > 0 {
 		if _, err := os.Stat(filepath.Join(dir, labMark)); err != nil {
-			return fmt.Errorf("%s is not empty and was not made by a lab: name another directory", dir)
+			return fmt.Errorf("%s is not empty and is not a lab directory; choose another directory", dir)
 		}
 		if err := os.RemoveAll(dir); err != nil {
 			return err
@@ -127,7 +125,7 @@ func clearLab(dir string) error {
 	return os.MkdirAll(dir, 0o755)
 }
 
-// A viewer writes what happens, a line at a time, from several goroutines.
+// A viewer prints timestamped progress lines. It is safe for concurrent use.
 type viewer struct {
 	mu    sync.Mutex
 	out   io.Writer
@@ -147,7 +145,7 @@ func (v *viewer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// console shows the turns of a boot, and what programs warn of.
+// printConsoleLine prints boot stages, warnings and errors, and drops other lines.
 func (v *viewer) console(who string, l Line) {
 	if strings.Contains(l.Text, "level=WARN") || strings.Contains(l.Text, "level=ERROR") {
 		v.say("%-12s %s", who, l.Text)
@@ -161,14 +159,14 @@ func (v *viewer) console(who string, l Line) {
 	}
 }
 
-// follow tells what the control plane writes into its audit, until ctx ends.
+// followAudit prints the control plane's audit entries until ctx is done.
 func follow(ctx context.Context, s *Site, v *viewer, names map[string]string, auto bool) {
 	after := int64(0)
 	for ctx.Err() == nil {
 		es, err := s.Operator.Audit(ctx, api.AuditFilter{After: after, Wait: 2 * time.Second})
 		if err != nil {
 			if ctx.Err() == nil {
-				v.say("the control plane does not answer: %v", err)
+				v.say("cannot reach the control plane: %v", err)
 				select {
 				case <-ctx.Done():
 				case <-time.After(time.Second):
@@ -187,7 +185,7 @@ func follow(ctx context.Context, s *Site, v *viewer, names map[string]string, au
 	}
 }
 
-// approveAll approves what can be approved and has not failed before.
+// approveAll approves every surveyed machine whose setup has not already failed.
 func approveAll(ctx context.Context, s *Site, v *viewer) {
 	rs, err := s.Operator.Registrations(ctx, api.RegistrationFilter{State: api.AwaitingSetup})
 	if err != nil {
@@ -203,7 +201,7 @@ func approveAll(ctx context.Context, s *Site, v *viewer) {
 			_, err = s.Operator.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: how, Plan: plan.Digest, Confirm: r.Serial})
 		}
 		if err != nil {
-			v.say("%s cannot be approved: %v", r.ServerUUID, err)
+			v.say("cannot approve %s: %v", r.ServerUUID, err)
 		}
 	}
 }

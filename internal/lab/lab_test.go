@@ -45,7 +45,8 @@ var built = sync.OnceValues(func() (b struct{ programs, image string }, err erro
 	return
 })
 
-// newerLoaders are those for arm64, too, fetched once for all tests.
+// newerLoaders returns a directory of boot loaders that includes arm64, fetched once
+// for all tests.
 var newerLoaders = sync.OnceValues(func() (string, error) {
 	if _, err := built(); err != nil {
 		return "", err
@@ -66,7 +67,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func labCache() string { return os.Getenv("MUSTER_LAB_CACHE") } // empty: the user's
+func labCache() string { return os.Getenv("MUSTER_LAB_CACHE") } // empty selects the user's cache directory
 
 func buildPrograms(to string) error {
 	c := exec.Command("go", "build", "-trimpath", "-ldflags=-s -w", "-o", to+"/", "./cmd/...")
@@ -76,13 +77,13 @@ func buildPrograms(to string) error {
 	return c.Run()
 }
 
-// newLab makes a site for one test, which may take so long and no longer.
+// newLab creates a site for one test, with a context that expires after limit.
 func newLab(t *testing.T, limit time.Duration) (context.Context, *Site) {
 	t.Helper()
 	return newLabFor(t, limit, BIOS)
 }
 
-// newLabFor is the same for machines with other firmware.
+// newLabFor is newLab for the given firmware.
 func newLabFor(t *testing.T, limit time.Duration, f Firmware) (context.Context, *Site) {
 	t.Helper()
 	return newLabWith(t, limit, f, func() (string, error) {
@@ -91,7 +92,7 @@ func newLabFor(t *testing.T, limit time.Duration, f Firmware) (context.Context, 
 	})
 }
 
-// newLabWith is the same with another image.
+// newLabWith is newLabFor with the given image.
 func newLabWith(t *testing.T, limit time.Duration, f Firmware, image func() (string, error)) (context.Context, *Site) {
 	t.Helper()
 	if os.Getenv("MUSTER_LAB") == "" {
@@ -114,10 +115,10 @@ func newLabWith(t *testing.T, limit time.Duration, f Firmware, image func() (str
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	t.Cleanup(cancel)
-	dir := os.Getenv("MUSTER_LAB_DIR") // to look at afterwards
+	dir := os.Getenv("MUSTER_LAB_DIR") // keeps the files for inspection
 	if dir == "" {
 		dir = t.TempDir()
-		// The booter gives up root, and must still get to its directory.
+		// The booter drops root and must still reach its directory.
 		if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil {
 			t.Fatal(err)
 		}
@@ -165,16 +166,15 @@ func must[T any](t *testing.T) func(T, error) T {
 
 func isApproved(r api.Registration) bool { return r.State == api.Approved }
 
-// refreshedAfter: the machine came back by itself, with its own key.
+// refreshedAfter matches a machine that has authenticated with its agent key after at.
 func refreshedAfter(at time.Time) func(api.Registration) bool {
 	return func(r api.Registration) bool {
 		return r.State == api.Approved && r.RefreshedAt != nil && r.RefreshedAt.After(at)
 	}
 }
 
-// TestLabFirstLife is the whole way, on each firmware: empty disks, power on,
-// and at the end an approved node that speaks with its own key. It tells at
-// which second each came how far.
+// TestLabProvision takes a machine with each kind of firmware from empty disks to an
+// approved, authenticated node. It logs the time of each boot stage.
 func TestLabFirstLife(t *testing.T) {
 	var heads []string
 	all := make([]*Stages, len(Firmwares))
@@ -207,7 +207,7 @@ func firstLife(t *testing.T, ctx context.Context, s *Site, m *Machine, st *Stage
 	st.AddConsole("", m.Lines(0))
 	st.Add("announced, disks surveyed", m.Since())
 	if r.Serial != m.Serial {
-		t.Errorf("the control plane knows serial %q, the machine has %q", r.Serial, m.Serial)
+		t.Errorf("registered serial = %q, want %q", r.Serial, m.Serial)
 	}
 	mark, before := m.Mark(), time.Now()
 	if m.Firmware != BIOS {
@@ -221,7 +221,7 @@ func firstLife(t *testing.T, ctx context.Context, s *Site, m *Machine, st *Stage
 	must[Line](t)(m.WaitFor(ctx, mark, hostRestarts))
 	st.AddConsole("", m.Lines(mark))
 	mark = m.Mark()
-	r = must[api.Registration](t)(s.WaitRegistration(ctx, m, "has come back with its own key", refreshedAfter(before)))
+	r = must[api.Registration](t)(s.WaitRegistration(ctx, m, "has authenticated with its agent key", refreshedAfter(before)))
 	st.AddConsole("second boot: ", m.Lines(mark))
 	st.Add("approved and authenticated after the second boot", m.Since())
 }
@@ -237,15 +237,15 @@ func approveByAPI(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 		serials = append(serials, d.Serial)
 	}
 	if want := []string{m.DiskSerial(0), m.DiskSerial(1)}; !slices.Equal(serials, want) {
-		t.Errorf("the operator saw disks %v, the machine has %v", serials, want)
+		t.Errorf("planned disks = %v, want %v", serials, want)
 	}
 	if grant.Registration.State != api.SettingUp {
-		t.Errorf("after the approval it is %s", grant.Registration.State)
+		t.Errorf("state after approval = %s, want setting_up", grant.Registration.State)
 	}
 }
 
-// approveByHand is the same with the command line, which shows the disks and
-// wants the machine's serial number.
+// approveByCLI approves the setup with the CLI, which shows the disks and requires the
+// machine's serial number.
 func approveByHand(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	t.Helper()
 	shown := must[string](t)(s.CLI(ctx, "registration", "approve-setup", m.Serial, "--dry-run", "--layout", "mirror", "--pool", string(m.Pool())))
@@ -255,7 +255,7 @@ func approveByHand(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 		}
 	}
 	if _, err := s.CLI(ctx, "registration", "approve-setup", m.Serial, "--layout", "mirror", "--pool", string(m.Pool()), "--yes", "--serial", "WRONG"); err == nil {
-		t.Error("a wrong serial number was enough")
+		t.Error("a wrong serial number was accepted")
 	}
 	must[string](t)(s.CLI(ctx, "registration", "approve-setup", m.Serial, "--layout", "mirror", "--pool", string(m.Pool()), "--yes", "--serial", m.Serial))
 	if listed := must[string](t)(s.CLI(ctx, "registration", "ls")); !strings.Contains(listed, m.Serial) {
@@ -263,7 +263,7 @@ func approveByHand(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	}
 }
 
-// checkNode asks the control plane what there is now.
+// checkNode checks the control plane's records of a machine that has become a node.
 func checkNode(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	t.Helper()
 	r := must[api.Registration](t)(s.Operator.Registration(ctx, m.UUID))
@@ -271,13 +271,13 @@ func checkNode(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	if b.State != api.Enrolled || b.ServerUUID != m.UUID || b.AssignedImage == nil || b.AssignedImage.Digest != s.Image.Digest {
 		t.Errorf("boot record: %+v", b)
 	}
-	for n, d := range r.Disks { // as the machine itself reports them now
+	for n, d := range r.Disks { // as last reported by the machine
 		if !slices.ContainsFunc(d.Contents, func(c api.Content) bool { return c.Name == api.PoolName }) {
-			t.Errorf("disk %s holds, it reports, %+v", m.DiskSerial(n), d.Contents)
+			t.Errorf("disk %s does not contain the pool: %+v", m.DiskSerial(n), d.Contents)
 		}
 	}
 	if len(r.Disks) != len(m.Disks) {
-		t.Errorf("it reports %d disks", len(r.Disks))
+		t.Errorf("the machine reports %d disks", len(r.Disks))
 	}
 	var mine []api.Node
 	for _, n := range must[[]api.Node](t)(s.Operator.Nodes(ctx)) {
@@ -293,7 +293,7 @@ func checkNode(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	}
 }
 
-// checkDisks looks at the disks themselves, with the machine off.
+// checkDisks checks the contents of a powered-off machine's disks.
 func checkDisks(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	t.Helper()
 	r := must[api.Registration](t)(s.Operator.Registration(ctx, m.UUID))
@@ -306,25 +306,24 @@ func checkDisks(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 		APIKey     string `json:"api_key"`
 	}
 	if err := json.Unmarshal([]byte(raw), &c); err != nil {
-		t.Fatalf("the credential on the pool: %v", err)
+		t.Fatalf("invalid credential on the pool: %v", err)
 	}
 	if c.ServerUUID != m.UUID || r.BoundKeyID == "" || !strings.HasPrefix(c.APIKey, "mus_"+r.BoundKeyID+"_") {
-		t.Errorf("the credential on the pool is for %s and not with key %s", c.ServerUUID, r.BoundKeyID)
+		t.Errorf("the credential on the pool is for %s, want this machine with key %s", c.ServerUUID, r.BoundKeyID)
 	}
-	// Planted by this very run: the machine's secret and the operator's token
-	// must be nowhere but where they belong.
-	secret := strings.TrimPrefix(c.APIKey, "mus_"+r.BoundKeyID+"_") // which may hold underscores itself
+	// The machine's secret must not appear in any log.
+	secret := strings.TrimPrefix(c.APIKey, "mus_"+r.BoundKeyID+"_") // the secret itself may contain underscores
 	if len(secret) != 43 {
-		t.Fatalf("the key on the pool has a secret of %d letters", len(secret))
+		t.Fatalf("the key on the pool has a secret of %d characters, want 43", len(secret))
 	}
 	for _, where := range s.logs(t) {
 		if b := must[[]byte](t)(os.ReadFile(where)); strings.Contains(string(b), secret) {
-			t.Errorf("%s holds the machine's secret", where)
+			t.Errorf("%s contains the machine's secret", where)
 		}
 	}
 }
 
-// logs are the files in which everything was written that was said.
+// logFiles returns the paths of all program and console logs.
 func (s *Site) logs(t *testing.T) []string {
 	t.Helper()
 	var all []string
@@ -344,14 +343,14 @@ func checkNothingLeaks(t *testing.T, s *Site) {
 		b := string(must[[]byte](t)(os.ReadFile(where)))
 		for name, secret := range map[string]string{"the bus password": bus, "the operator's token": s.Token} {
 			if strings.Contains(b, secret) {
-				t.Errorf("%s holds %s", where, name)
+				t.Errorf("%s contains %s", where, name)
 			}
 		}
 	}
 }
 
-// TestLabCommand is what `make lab` does: everything up, told live, and
-// everything gone at ^C.
+// TestLabCommand runs `muster lab` as `make lab` does. It must start, print progress,
+// and clean up on Ctrl-C.
 func TestLabCommand(t *testing.T) {
 	t.Parallel()
 	if os.Getenv("MUSTER_LAB") == "" {
@@ -380,7 +379,7 @@ func TestLabCommand(t *testing.T) {
 	done := make(chan error, 1)
 	go func() {
 		done <- c.Wait()
-		said.end("has ended")
+		said.end("has exited")
 	}()
 	where, err := said.WaitFor(ctx, 0, regexp.MustCompile(`network namespace (\S+)`))
 	if err != nil {
@@ -397,6 +396,6 @@ func TestLabCommand(t *testing.T) {
 	}
 	name := where.Text[strings.LastIndex(where.Text, " ")+1:]
 	if _, err := os.Stat("/run/netns/" + name); !os.IsNotExist(err) {
-		t.Errorf("namespace %s is left: %v", name, err)
+		t.Errorf("namespace %s was not removed: %v", name, err)
 	}
 }

@@ -22,14 +22,13 @@ type MachineSpec struct {
 	UUID     string
 	Serial   string
 	MAC      string
-	PoolKind api.PoolKind  // of the pool that it is to get; default: the usual one of its architecture
+	PoolKind api.PoolKind  // pool kind for setup; the default depends on the architecture
 	MemoryMB int           // default 512
 	Disks    []int64       // sizes in bytes
-	Lifetime time.Duration // after which it is cut off for good; default 30 minutes
+	Lifetime time.Duration // the machine is killed after this long; default 30 minutes
 }
 
-// A Machine is a virtual machine on a segment. It may be switched on and off
-// as often as one likes; its disks stay.
+// A Machine is a virtual machine on a segment. Its disks persist across power cycles.
 type Machine struct {
 	MachineSpec
 	Dir string
@@ -37,7 +36,7 @@ type Machine struct {
 	seg *Segment
 	tap string
 
-	*Transcript // of the serial console; times count from power-on
+	*Transcript // the serial console, with times since power-on
 
 	mu      sync.Mutex
 	cmd     *exec.Cmd
@@ -45,7 +44,8 @@ type Machine struct {
 	monitor *qmp
 }
 
-// NewMachine makes a machine's disks and plugs it in, switched off.
+// NewMachine creates a machine's disks and connects it to the segment. The machine
+// starts powered off.
 func (s *Segment) NewMachine(ctx context.Context, dir string, spec MachineSpec) (*Machine, error) {
 	if spec.MemoryMB == 0 {
 		spec.MemoryMB = 512
@@ -89,15 +89,14 @@ func (m *Machine) Pool() api.PoolKind {
 
 func (m *Machine) path(name string) string { return filepath.Join(m.Dir, name) }
 
-// Disk is the file that is the machine's n-th disk, counted from 0, sector by
-// sector.
+// Disk returns the path of the raw image of disk n, counting from 0.
 func (m *Machine) Disk(n int) string { return m.path(fmt.Sprintf("disk%d.raw", n)) }
 
-// Wire is the file that everything is written to that has crossed the machine's
-// network card since it was switched on: a packet capture.
+// CaptureFile returns the path of the packet capture of the machine's NIC since
+// power-on.
 func (m *Machine) Wire() string { return m.path("wire.pcap") }
 
-// Console is the file that everything from the serial line is written to.
+// Console returns the path of the serial console log.
 func (m *Machine) Console() string { return m.path("console.log") }
 
 func (m *Machine) args() []string {
@@ -110,7 +109,7 @@ func (m *Machine) args() []string {
 		"-device", "virtio-rng-pci"}
 	nic := "virtio-net-pci,netdev=n0,bootindex=1,mac=" + m.MAC
 	if m.Firmware != BIOS {
-		nic += ",romfile=" // so that the firmware's own network boot is what asks
+		nic += ",romfile=" // no option ROM, so the firmware's own network boot runs
 	}
 	a = append(append(a, m.Firmware.options()...), "-device", nic)
 	for n := range m.Disks {
@@ -120,15 +119,15 @@ func (m *Machine) args() []string {
 	return a
 }
 
-// DiskSerial is the serial number of the machine's n-th disk.
+// DiskSerial returns the serial number of disk n.
 func (m *Machine) DiskSerial(n int) string { return fmt.Sprintf("%s-D%d", m.Serial, n) }
 
-// PowerOn starts the machine. Times on its console count from here.
+// PowerOn starts the machine and resets the console's clock.
 func (m *Machine) PowerOn() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.cmd != nil {
-		return fmt.Errorf("%s is on already", m.Name)
+		return fmt.Errorf("%s is already on", m.Name)
 	}
 	log, err := os.OpenFile(m.Console(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -141,7 +140,7 @@ func (m *Machine) PowerOn() error {
 	}
 	defer theirs.Close()
 	c := exec.Command(m.Firmware.board().qemu, m.args()...)
-	c.Dir = m.Dir // its options cannot carry every path: a comma ends one
+	c.Dir = m.Dir // use relative paths, because a comma ends a QEMU option
 	c.ExtraFiles = []*os.File{theirs}
 	out, err := c.StdoutPipe()
 	if err != nil {
@@ -152,7 +151,7 @@ func (m *Machine) PowerOn() error {
 	m.begin(time.Now(), log)
 	if err := m.seg.Start(c); err != nil {
 		log.Close()
-		return fmt.Errorf("switching %s on: %w", m.Name, err)
+		return fmt.Errorf("cannot power on %s: %w", m.Name, err)
 	}
 	exited := make(chan struct{})
 	m.cmd, m.exited, m.monitor = c, exited, monitor
@@ -175,7 +174,7 @@ func (m *Machine) PowerOn() error {
 	return nil
 }
 
-// Cut takes the power away, in the middle of whatever the machine does.
+// Cut simulates a power cut by killing the machine immediately.
 func (m *Machine) Cut() {
 	m.mu.Lock()
 	c, exited := m.cmd, m.exited
@@ -190,7 +189,7 @@ func (m *Machine) Cut() {
 // Reset presses the reset button.
 func (m *Machine) Reset() error { return m.command("system_reset") }
 
-// PowerDown presses the power button, and waits until the machine is off.
+// PowerDown presses the power button and waits until the machine is off.
 func (m *Machine) PowerDown(ctx context.Context) error {
 	m.mu.Lock()
 	exited := m.exited
@@ -202,15 +201,15 @@ func (m *Machine) PowerDown(ctx context.Context) error {
 	case <-exited:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("%s does not switch itself off: %w%s", m.Name, ctx.Err(), m.Tail())
+		return fmt.Errorf("%s did not power off: %w%s", m.Name, ctx.Err(), m.Tail())
 	}
 }
 
-// Freeze stops the machine's processors, and Thaw lets them go on: to the
-// network it looks like a machine that has lost its way for a while.
+// Freeze pauses the machine's CPUs until Thaw. To the network, the machine appears
+// unreachable.
 func (m *Machine) Freeze() error { return m.command("stop") }
 
-// Thaw ends a freeze.
+// Thaw resumes a frozen machine.
 func (m *Machine) Thaw() error { return m.command("cont") }
 
 func (m *Machine) command(c string) error {
@@ -221,8 +220,8 @@ func (m *Machine) command(c string) error {
 	return q.do(c, nil)
 }
 
-// PlugDisk puts another disk into the running machine, and waits until its
-// driver has taken it. It stays until the power goes.
+// PlugDisk hot-plugs a disk and waits until the guest driver has attached it. The disk
+// remains until power-off.
 func (m *Machine) PlugDisk(ctx context.Context, file, serial string) error {
 	q, err := m.qmp()
 	if err != nil {
@@ -241,7 +240,7 @@ func (m *Machine) PlugDisk(ctx context.Context, file, serial string) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s does not take the disk: %w%s", m.Name, ctx.Err(), m.Tail())
+			return fmt.Errorf("%s did not attach the disk: %w%s", m.Name, ctx.Err(), m.Tail())
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
@@ -256,7 +255,7 @@ func (m *Machine) qmp() (*qmp, error) {
 	return m.monitor, nil
 }
 
-// On tells whether the machine runs.
+// On reports whether the machine is running.
 func (m *Machine) On() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A namespace is one thread of this process inside a network namespace.
+// A namespace runs functions on an OS thread that has joined a network namespace.
 type namespace struct {
 	Name string
 	work chan func()
@@ -24,20 +24,20 @@ func newNamespace(name string) *namespace {
 	return &namespace{Name: name, work: make(chan func()), gone: make(chan struct{})}
 }
 
-// enter starts the thread; the namespace must exist.
+// enter starts the thread. The namespace must exist.
 func (s *namespace) enter() error {
 	ready := make(chan error)
 	go s.live(ready)
 	return <-ready
 }
 
-// leave ends the thread, and with it the processes that it has started.
+// leave stops the thread, which kills the processes that it started.
 func (s *namespace) leave() { close(s.gone) }
 
-// live is one thread inside the namespace. It stays for as long as the segment
-// does: the kernel ends a child when the thread that started it ends.
+// runThread is the thread inside the namespace. It must live as long as the segment,
+// because the kernel kills a child process when the thread that started it exits.
 func (s *namespace) live(ready chan<- error) {
-	runtime.LockOSThread() // never unlocked: the thread is not fit for anything else
+	runtime.LockOSThread() // never unlocked, so the runtime does not reuse the thread
 	ns, err := os.Open("/run/netns/" + s.Name)
 	if err == nil {
 		err = unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET)
@@ -57,8 +57,8 @@ func (s *namespace) live(ready chan<- error) {
 	}
 }
 
-// inside runs f on the thread in the namespace: sockets that it makes and
-// processes that it starts belong there.
+// runInside runs f on the namespace's thread, so its sockets and child processes belong
+// to the namespace.
 func (s *namespace) inside(f func() error) error {
 	done := make(chan error, 1)
 	select {
@@ -69,15 +69,15 @@ func (s *namespace) inside(f func() error) error {
 	}
 }
 
-// Start starts a process in the namespace; it is killed when the segment goes,
-// however that happens.
+// Start starts a process in the namespace. It is killed when the segment is closed or
+// this process dies.
 func (s *namespace) Start(c *exec.Cmd) error {
 	c.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	return s.inside(c.Start)
 }
 
-// dialTimeout bounds how long a connection that is not answered keeps the
-// thread from other work.
+// dialTimeout limits how long an unanswered connection can block the namespace's
+// thread.
 const dialTimeout = 5 * time.Second
 
 // Dial connects from inside the namespace.

@@ -6,14 +6,14 @@ import (
 	"strings"
 )
 
-// A Stranger is somebody else on the segment: a network namespace of its own
-// with one cable into the bridge. What it does on the wire is real.
+// A Peer is another host on the segment: a separate network namespace connected to the
+// bridge by a veth pair.
 type Stranger struct {
 	*namespace
 	Interface string
 }
 
-// NewStranger plugs a stranger in, with an address that may be anybody's.
+// NewPeer connects a peer with the given address, which may duplicate another host's.
 func (s *Segment) NewStranger(ctx context.Context, address string) (*Stranger, error) {
 	s.mu.Lock()
 	n := s.taps
@@ -42,7 +42,7 @@ func (s *Segment) NewStranger(ctx context.Context, address string) (*Stranger, e
 	return st, nil
 }
 
-// closer makes an io.Closer of what cannot fail.
+// closer adapts a function that cannot fail to io.Closer.
 type closer func()
 
 func (c closer) Close() error { c(); return nil }

@@ -11,10 +11,9 @@ import (
 	"time"
 )
 
-// A Program is a real process on a segment: one of muster's own, or another
-// that serves there. It can be killed and started again.
+// A Program is a server process on a segment. It can be killed and restarted.
 type Program struct {
-	*Transcript // of what it logs; times count from the segment's first program
+	*Transcript // its output, with times since the segment's first program started
 
 	ns      *namespace
 	name    string
@@ -31,12 +30,12 @@ func (s *namespace) newProgram(name, logDir string, start time.Time, command fun
 	return &Program{Transcript: newTranscript(name), ns: s, name: name, log: filepath.Join(logDir, name+".log"), start: start, command: command}
 }
 
-// Start starts it; it must not run already.
+// Start starts the program. It returns an error if the program is already running.
 func (p *Program) Start() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.cmd != nil {
-		return fmt.Errorf("%s runs already", p.name)
+		return fmt.Errorf("%s is already running", p.name)
 	}
 	log, err := os.OpenFile(p.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -47,7 +46,7 @@ func (p *Program) Start() error {
 	p.begin(p.start, log)
 	if err := p.ns.Start(c); err != nil {
 		log.Close()
-		return fmt.Errorf("starting %s: %w", p.name, err)
+		return fmt.Errorf("cannot start %s: %w", p.name, err)
 	}
 	exited := make(chan struct{})
 	p.cmd, p.exited = c, exited
@@ -56,7 +55,7 @@ func (p *Program) Start() error {
 		p.mu.Lock()
 		p.cmd = nil
 		p.mu.Unlock()
-		why := "has ended"
+		why := "has exited"
 		if err != nil {
 			why += " (" + err.Error() + ")"
 		}
@@ -67,10 +66,10 @@ func (p *Program) Start() error {
 	return nil
 }
 
-// Kill ends it as a crash would: at once, in the middle of whatever it does.
+// Kill simulates a crash by sending SIGKILL, and waits for the program to exit.
 func (p *Program) Kill() error { return p.stop(syscall.SIGKILL) }
 
-// Stop asks it to end, and waits until it has.
+// Stop sends SIGTERM and waits for the program to exit.
 func (p *Program) Stop() error { return p.stop(syscall.SIGTERM) }
 
 func (p *Program) stop(sig syscall.Signal) error {
@@ -78,7 +77,7 @@ func (p *Program) stop(sig syscall.Signal) error {
 	c, exited := p.cmd, p.exited
 	p.mu.Unlock()
 	if c == nil {
-		return fmt.Errorf("%s does not run%s", p.name, p.Tail())
+		return fmt.Errorf("%s is not running%s", p.name, p.Tail())
 	}
 	if err := c.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err

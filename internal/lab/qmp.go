@@ -11,16 +11,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// qmp talks to a virtual machine's monitor (QEMU's machine protocol).
+// qmp is a QEMU Machine Protocol client for a virtual machine's monitor.
 type qmp struct {
 	mu    sync.Mutex
 	conn  net.Conn
 	in    *json.Decoder
-	ready bool // the negotiation is behind us
+	ready bool // capabilities have been negotiated
 }
 
-// newQMP makes a monitor's two ends: one for QEMU to inherit, and one for us.
-// There is no path in it that could be too long, or left behind.
+// newQMP returns a client and the socket for QEMU to inherit. A socket pair has no path
+// that could be too long or be left behind.
 func newQMP() (*qmp, *os.File, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -41,7 +41,7 @@ func (q *qmp) do(command string, args map[string]any) error {
 	return err
 }
 
-// ask executes one command and waits for its answer; events are passed over.
+// query executes one command and returns its result, skipping events.
 func (q *qmp) ask(command string, args map[string]any) (json.RawMessage, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -49,7 +49,7 @@ func (q *qmp) ask(command string, args map[string]any) (json.RawMessage, error) 
 	if !q.ready {
 		var hello json.RawMessage
 		if err := q.in.Decode(&hello); err != nil {
-			return nil, fmt.Errorf("QEMU's monitor: %w", err)
+			return nil, fmt.Errorf("QEMU monitor: %w", err)
 		}
 		q.ready = true
 		if _, err := q.talk("qmp_capabilities", nil); err != nil {
@@ -65,7 +65,7 @@ func (q *qmp) talk(command string, args map[string]any) (json.RawMessage, error)
 		req["arguments"] = args
 	}
 	if err := json.NewEncoder(q.conn).Encode(req); err != nil {
-		return nil, fmt.Errorf("QEMU's monitor: %s: %w", command, err)
+		return nil, fmt.Errorf("QEMU monitor: %s: %w", command, err)
 	}
 	for {
 		var r struct {
@@ -75,11 +75,11 @@ func (q *qmp) talk(command string, args map[string]any) (json.RawMessage, error)
 			} `json:"error"`
 		}
 		if err := q.in.Decode(&r); err != nil {
-			return nil, fmt.Errorf("QEMU's monitor: %s: %w", command, err)
+			return nil, fmt.Errorf("QEMU monitor: %s: %w", command, err)
 		}
 		switch {
 		case r.Error != nil:
-			return nil, fmt.Errorf("QEMU's monitor: %s: %s", command, r.Error.Desc)
+			return nil, fmt.Errorf("QEMU monitor: %s: %s", command, r.Error.Desc)
 		case r.Return != nil:
 			return r.Return, nil
 		}

@@ -16,8 +16,8 @@ import (
 	"muster.internal/internal/image"
 )
 
-// rootImage is an image with a root file system, built once; Debian's part of
-// it is shared with other runs.
+// rootImage returns an image with a root file system, built once. Its Debian base is
+// cached across runs.
 var rootImage = sync.OnceValues(func() (string, error) {
 	b, err := built()
 	if err != nil {
@@ -42,10 +42,9 @@ var (
 	loginPrompt   = regexp.MustCompile(`^Debian GNU/Linux \S+ (\S+) ttyS0`)
 )
 
-// TestNodeRootInVM is the life of a machine that serves: set up as any other, then
-// in a Debian with systemd that it keeps on its pool, where the host is a unit,
-// linked, and makes it what it is declared to be; and as it was after a restart. It
-// takes minutes, and runs by name: scripts/slow NodeRootInVM.
+// TestNodeRootInVM sets up a machine that then boots Debian with systemd from its pool.
+// The agent runs as a unit, connects and applies a declaration, and the result survives
+// a reboot. The test takes minutes; run it with scripts/slow NodeRootInVM.
 func TestNodeRootInVM(t *testing.T) {
 	t.Parallel()
 	ctx, s := newLabWith(t, 10*time.Minute, BIOS, rootImage)
@@ -55,7 +54,7 @@ func TestNodeRootInVM(t *testing.T) {
 	firstLife(t, ctx, s, m, &st)
 	must[Line](t)(m.WaitFor(ctx, 0, initTakesOver))
 	id := s.linked(t, ctx, m, time.Time{})
-	st.Add("linked, under systemd", m.Since())
+	st.Add("agent connected under systemd", m.Since())
 	if listed := must[string](t)(s.CLI(ctx, "node", "ls")); !regexp.MustCompile(`\bconnected\b`).MatchString(listed) {
 		t.Errorf("node ls:\n%s", listed)
 	}
@@ -67,15 +66,15 @@ func TestNodeRootInVM(t *testing.T) {
 	}
 	must[string](t)(s.CLI(ctx, "node", "declare", id, file))
 	first := s.applied(t, ctx, m, id, time.Time{})
-	st.Add("its declaration is applied", m.Since())
+	st.Add("declaration applied", m.Since())
 	if first.Outcome != resource.OutcomeChanged {
-		t.Errorf("it reports %+v", first)
+		t.Errorf("first report: %+v", first)
 	}
 
 	if err := m.PowerDown(ctx); err != nil {
 		t.Fatal(err)
 	}
-	st.Add("switched off by its button", m.Since())
+	st.Add("shut down by the power button", m.Since())
 	off := time.Now()
 	mark := m.Mark()
 	if err := m.PowerOn(); err != nil {
@@ -83,18 +82,18 @@ func TestNodeRootInVM(t *testing.T) {
 	}
 	s.linked(t, ctx, m, off)
 	if again := s.applied(t, ctx, m, id, off); again.Outcome != resource.OutcomeOK || again.Generation != first.Generation {
-		t.Errorf("after a restart it reports %+v", again)
+		t.Errorf("report after reboot: %+v", again)
 	}
 	again := &Stages{}
 	again.AddConsole("", m.Lines(mark))
-	again.Add("linked, and as it was declared", m.Since())
+	again.Add("agent connected, no drift", m.Since())
 	prompt := must[Line](t)(m.WaitFor(ctx, mark, loginPrompt))
 	if name, want := loginPrompt.FindStringSubmatch(prompt.Text)[1], must[api.NodeDetail](t)(s.Operator.Node(ctx, id)).Hostname; name != want {
-		t.Errorf("it calls itself %q, and is called %q", name, want)
+		t.Errorf("hostname on the console = %q, want %q", name, want)
 	}
 	for _, l := range m.Lines(mark) {
 		if fetchesRoot.MatchString(l.Text) {
-			t.Error("it fetched its root file system again")
+			t.Error("the root file system was fetched again after reboot")
 		}
 	}
 	m.Cut()
@@ -102,10 +101,11 @@ func TestNodeRootInVM(t *testing.T) {
 	t.Logf("\n%s", StageTable([]string{"first", "again"}, []*Stages{&st, again}))
 }
 
-// linked waits until the machine's node has a live link that began after a time.
+// linked waits until the machine's agent has connected after the given time, and
+// returns the node ID.
 func (s *Site) linked(t *testing.T, ctx context.Context, m *Machine, after time.Time) (id string) {
 	t.Helper()
-	err := s.Until(ctx, m.Name+" is linked", func() (bool, error) {
+	err := s.Until(ctx, m.Name+" is connected", func() (bool, error) {
 		r, err := s.Operator.Registration(ctx, m.UUID)
 		if err != nil || r.NodeID == "" {
 			return false, err
@@ -120,7 +120,7 @@ func (s *Site) linked(t *testing.T, ctx context.Context, m *Machine, after time.
 	return id
 }
 
-// applied waits for a report of an apply that began after a time.
+// applied waits for the report of an apply that started after the given time.
 func (s *Site) applied(t *testing.T, ctx context.Context, m *Machine, id string, after time.Time) resource.Report {
 	t.Helper()
 	var r api.NodeReport
@@ -135,8 +135,8 @@ func (s *Site) applied(t *testing.T, ctx context.Context, m *Machine, id string,
 	return r.Report
 }
 
-// checkRoot looks at the disks of a machine that is off: what outlives a root
-// is beside it, and what the boot delivered is in it.
+// checkRoot inspects a powered-off machine's pool. Persistent state must be outside the
+// root file system, and settings delivered at boot must be inside it.
 func checkRoot(t *testing.T, m *Machine) {
 	t.Helper()
 	dir := t.TempDir()
@@ -161,10 +161,10 @@ func checkRoot(t *testing.T, m *Machine) {
 	}
 	for _, want := range []string{"root:" + rootHash + ":", "one machine-id", "ssh_host_ed25519_key.pub", "system.journal", "muster-host"} {
 		if !strings.Contains(string(out), want) {
-			t.Errorf("its pool has no %s:\n%s", want, out)
+			t.Errorf("the pool does not contain %s:\n%s", want, out)
 		}
 	}
 	if strings.Contains(string(out), "ssh_host_rsa_key") {
-		t.Errorf("its root has a host key of the image's:\n%s", out)
+		t.Errorf("the root file system contains an SSH host key from the image:\n%s", out)
 	}
 }

@@ -17,8 +17,8 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// A Segment is a network namespace with one bridge, on which machines boot.
-// Nothing is routed out of it. What is started through it dies with it.
+// A Segment is an isolated network namespace with one bridge, on which machines boot.
+// Closing it kills the processes that it started.
 type Segment struct {
 	Bridge string
 
@@ -32,17 +32,17 @@ type Segment struct {
 
 const (
 	segmentPrefix = "muster-lab-"
-	segmentDir    = "/run/muster-lab" // a lock file for each living segment
+	segmentDir    = "/run/muster-lab" // holds one lock file per live segment
 
-	// ServerIP is the address of control plane and booter on the segment.
+	// ServerIP is the address of the control plane and the booter on the segment.
 	ServerIP       = "10.77.0.1"
 	segmentPrefix4 = "10.77.0.0/24"
 )
 
-// NewSegment makes a segment, and first removes those whose maker is dead.
+// NewSegment creates a segment, after removing any left by dead processes.
 func NewSegment(ctx context.Context) (*Segment, error) {
 	if os.Geteuid() != 0 {
-		return nil, errors.New("the lab needs root, for a network namespace of its own")
+		return nil, errors.New("the lab needs root to create a network namespace")
 	}
 	if err := os.MkdirAll(segmentDir, 0o755); err != nil {
 		return nil, err
@@ -90,8 +90,8 @@ func (s *Segment) build(ctx context.Context) error {
 	return s.advertise()
 }
 
-// Forward lets programs outside reach an address inside, by a port of this
-// host's loopback interface that it returns.
+// Forward proxies a loopback port on the host to an address inside the segment, and
+// returns the loopback address.
 func (s *Segment) Forward(to string) (string, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -124,7 +124,7 @@ func (s *Segment) splice(out net.Conn, to string) {
 	io.Copy(out, in)
 }
 
-// Tap makes a network interface for a virtual machine, plugged into the bridge.
+// Tap creates a tap interface on the bridge and returns its name.
 func (s *Segment) Tap(ctx context.Context) (string, error) {
 	s.mu.Lock()
 	name := fmt.Sprintf("tap%d", s.taps)
@@ -144,7 +144,7 @@ func (s *Segment) closes(c io.Closer) {
 	s.open = append(s.open, c)
 }
 
-// Close ends everything on the segment and removes it.
+// Close kills everything on the segment and removes it.
 func (s *Segment) Close() error {
 	var err error
 	s.once.Do(func() {
@@ -167,15 +167,15 @@ func lockSegment(name string) (*flock.Lock, error) {
 		return nil, err
 	}
 	l, err := flock.Take(f)
-	if err == nil && l.Removed() { // swept away before it was locked
+	if err == nil && l.Removed() { // removed by a sweep before it was locked
 		l.Close()
 		return lockSegment(name)
 	}
 	return l, err
 }
 
-// sweepSegments removes what runs that were killed have left. A living run
-// holds the lock on its segment's file.
+// sweepSegments removes segments left by killed runs. A live run holds the lock on its
+// segment's file.
 func sweepSegments(ctx context.Context) error {
 	es, err := os.ReadDir(segmentDir)
 	if err != nil {
@@ -202,7 +202,8 @@ func sweepSegments(ctx context.Context) error {
 	return nil
 }
 
-// removeSegment kills what runs in the namespaces of a segment, and removes them.
+// removeSegment kills the processes in a segment's namespaces and deletes the
+// namespaces.
 func removeSegment(ctx context.Context, name string) error {
 	all, err := filepath.Glob("/run/netns/" + name + "*")
 	if err != nil {
@@ -211,7 +212,7 @@ func removeSegment(ctx context.Context, name string) error {
 	for _, file := range all {
 		ns := filepath.Base(file)
 		if ns != name && !strings.HasPrefix(ns, name+"-") {
-			continue // another segment, whose number is longer
+			continue // another segment with the same prefix
 		}
 		if err := removeNamespace(ctx, ns); err != nil {
 			return err

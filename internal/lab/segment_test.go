@@ -12,11 +12,11 @@ import (
 	"time"
 )
 
-// needRoot skips what needs a network namespace.
+// needRoot skips the test unless it can create a network namespace.
 func needRoot(t *testing.T) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, for a network namespace of its own")
+		t.Skip("needs root to create a network namespace")
 	}
 	if _, err := exec.LookPath("ip"); err != nil {
 		t.Skip("needs ip (Debian package iproute2)")
@@ -29,7 +29,7 @@ func TestSegment(t *testing.T) {
 	defer cancel()
 	s, err := NewSegment(ctx)
 	if err != nil {
-		t.Skip("this system does not let us make a network namespace:", err)
+		t.Skip("cannot create a network namespace:", err)
 	}
 	defer s.Close()
 	out := new(strings.Builder)
@@ -39,10 +39,10 @@ func TestSegment(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := c.Wait(); err != nil || !strings.Contains(out.String(), ServerIP+"/24") {
-		t.Error("a process inside sees", out, err)
+		t.Error("addresses inside the namespace:", out, err)
 	}
 	if names, err := net.Interfaces(); err != nil || strings.Contains(strings.Join(interfaceNames(names), " "), s.Bridge) {
-		t.Error("the bridge is outside:", err)
+		t.Error("the bridge is visible outside the namespace:", err)
 	}
 	var l net.Listener
 	if err := s.inside(func() (err error) { l, err = net.Listen("tcp", ServerIP+":0"); return err }); err != nil {
@@ -78,14 +78,14 @@ func interfaceNames(is []net.Interface) []string {
 	return ns
 }
 
-// What a killed run has left is removed, and a living run is left alone.
+// A killed run's segment is removed, and a live run's is left alone.
 func TestSegmentsOfTheDeadAreSwept(t *testing.T) {
 	needRoot(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	alive, err := NewSegment(ctx)
 	if err != nil {
-		t.Skip("this system does not let us make a network namespace:", err)
+		t.Skip("cannot create a network namespace:", err)
 	}
 	defer alive.Close()
 	dead, err := NewSegment(ctx)
@@ -96,21 +96,21 @@ func TestSegmentsOfTheDeadAreSwept(t *testing.T) {
 	if err := dead.Start(left); err != nil {
 		t.Fatal(err)
 	}
-	dead.lock.Close() // as when its process is killed; only the lock goes at once
+	dead.lock.Close() // simulate a killed process, which releases only the lock
 	next, err := NewSegment(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer next.Close()
 	if err := left.Wait(); err == nil || left.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
-		t.Error("a process of the dead run lives:", err)
+		t.Error("the dead run's process was not killed:", err)
 	}
 	if _, err := os.Stat("/run/netns/" + alive.Name); err != nil {
-		t.Error("a living run's namespace is gone:", err)
+		t.Error("the live run's namespace was removed:", err)
 	}
-	if next.Name != dead.Name { // the name is free again
+	if next.Name != dead.Name { // the name may have been reused
 		if _, err := os.Stat("/run/netns/" + dead.Name); err == nil {
-			t.Error("the dead run's namespace is still there")
+			t.Error("the dead run's namespace was not removed")
 		}
 	}
 	dead.leave()

@@ -22,15 +22,15 @@ import (
 	"muster.internal/internal/image"
 )
 
-// A Site is a whole installation on a segment: musterd and muster-booter as
-// real processes, an image to enroll with, and an operator's client.
+// A Site is a complete installation on a segment: musterd and muster-booter processes,
+// an enrollment image, and an operator's client.
 type Site struct {
 	*Segment
 	Dir      string
 	Programs string // directory of the programs
-	URL      string // of the control plane, as seen from outside the segment
-	CA       string // file with its CA
-	Token    string // of the first operator
+	URL      string // control plane URL, reachable from outside the segment
+	CA       string // path of the control plane's CA certificate
+	Token    string // the first operator's token
 	Operator *client.Client
 	Image    api.Image
 	Control  *Program
@@ -40,32 +40,32 @@ type Site struct {
 	watch   func(who string, l Line)
 }
 
-// A SiteConfig says what a site is made of.
+// A SiteConfig configures a Site.
 type SiteConfig struct {
-	Dir      string // where everything is kept; it must be empty or absent
+	Dir      string // directory for all state; must be empty or absent
 	Programs string // directory with musterd, muster-booter, muster-host and muster
-	Cache    string // of downloaded packages, for the image
-	// ImageDir is an image that was built before; empty: build one.
+	Cache    string // cache of downloaded packages for the image
+	// ImageDir is a prebuilt image. If empty, an image is built.
 	ImageDir string
-	// Arches are those of the image that is built; default: amd64.
+	// Arches are the architectures of the image to build. The default is amd64.
 	Arches []string
-	// Loaders is a directory with the boot loaders; empty: the package ipxe's,
-	// or, with arm64 among Arches, what a newer Debian has.
+	// Loaders is the directory of boot loaders. The default is the installed ipxe
+	// package or, if Arches includes arm64, one downloaded from a newer Debian release.
 	Loaders string
-	// Say hears one line a step; nil: nobody.
+	// Progress, if set, receives one line per step.
 	Say io.Writer
-	// Watch hears all that programs and machines say; nil: nobody.
+	// Watch, if set, receives every output line of the programs and machines.
 	Watch func(who string, l Line)
 }
 
 const (
 	controlPort = "8443"
-	// AdminNetwork is the site's one network.
+	// AdminNetwork is the name of the site's only network.
 	AdminNetwork = "admin"
 )
 
-// NewSite sets an installation up: everything that a person would do before
-// the first machine is switched on.
+// NewSite starts and configures an installation, ready for the first machine to be
+// powered on.
 func NewSite(ctx context.Context, c SiteConfig) (_ *Site, err error) {
 	if c.Say == nil {
 		c.Say = io.Discard
@@ -75,7 +75,7 @@ func NewSite(ctx context.Context, c SiteConfig) (_ *Site, err error) {
 	}
 	s := &Site{Dir: c.Dir, Programs: c.Programs, CA: filepath.Join(c.Dir, "ca.pem"), watch: c.Watch}
 	if c.ImageDir == "" {
-		fmt.Fprintln(c.Say, "building the image that machines boot")
+		fmt.Fprintln(c.Say, "building the boot image")
 		c.ImageDir, err = image.Build(ctx, image.Options{Name: "lab", InitrdOnly: true, Arches: c.Arches, Out: filepath.Join(c.Dir, "image"), Cache: c.Cache,
 			Host: filepath.Join(c.Programs, "muster-host"), Progress: c.Say})
 		if err != nil {
@@ -143,7 +143,7 @@ func (s *Site) login(ctx context.Context, dir string) error {
 	if err != nil {
 		return fmt.Errorf("musterd ca: %w", err)
 	}
-	// It prints the fingerprint after the certificate.
+	// The output has the fingerprint after the certificate.
 	pem, _, ok := strings.Cut(string(ca), "-----END CERTIFICATE-----")
 	if !ok {
 		return errors.New("musterd ca printed no certificate")
@@ -165,7 +165,7 @@ func (s *Site) login(ctx context.Context, dir string) error {
 		return err
 	}
 	s.Token, s.Operator = token.Token, anonymous.WithToken(token.Token)
-	file, err := filepath.Abs(s.CA) // a shell that reads this goes elsewhere
+	file, err := filepath.Abs(s.CA) // the shell that sources lab.env has a different working directory
 	if err != nil {
 		return err
 	}
@@ -224,11 +224,10 @@ func (s *Site) startBooter(ctx context.Context) error {
 	return s.Serve(ctx, s.Booter)
 }
 
-// newBooter is a booter of the site, to be started where a namespace is plugged
-// in; more are flags. All share the keys and the bus's password, and each has a
-// directory of its own.
+// newBooter returns an unstarted booter in ns, with the given extra flags. All booters
+// share the keys and the bus password, but each has its own directory.
 func (s *Site) newBooter(ns *namespace, name, iface string, more ...string) *Program {
-	dir := filepath.Join(s.Dir, name+".dir") // the booter makes it, for the user that it becomes
+	dir := filepath.Join(s.Dir, name+".dir") // the booter creates it, owned by its unprivileged user
 	b := ns.newProgram(name, s.Dir, s.Control.start, func() *exec.Cmd {
 		return exec.Command(s.program("muster-booter"), append([]string{"--name", name, "--dir", dir, "--control", "https://" + ServerIP + ":" + controlPort,
 			"--ca", s.CA, "--key-file", s.keyFile(api.ScopeBooter), "--enroll-key-file", s.keyFile(api.ScopeURenroll),
@@ -238,7 +237,7 @@ func (s *Site) newBooter(ns *namespace, name, iface string, more ...string) *Pro
 	return b
 }
 
-// Serve starts a booter, and waits until it says that it serves.
+// Serve starts a server and waits until it logs that it is serving.
 func (s *Site) Serve(ctx context.Context, booter *Program) error {
 	mark := booter.Mark()
 	if err := booter.Start(); err != nil {
@@ -251,7 +250,7 @@ func (s *Site) Serve(ctx context.Context, booter *Program) error {
 func (s *Site) keyFile(scope api.Scope) string { return filepath.Join(s.Dir, string(scope)+".key") }
 func (s *Site) busFile() string                { return filepath.Join(s.Dir, "bus.password") }
 
-// Staged waits until a booter can serve the image.
+// WaitStaged waits until a booter can serve the image.
 func (s *Site) Staged(ctx context.Context, booter *Program) error {
 	return s.Until(ctx, booter.name+" has staged the image", func() (bool, error) {
 		bs, err := s.Operator.Booters(ctx)
@@ -261,8 +260,8 @@ func (s *Site) Staged(ctx context.Context, booter *Program) error {
 	})
 }
 
-// Until asks again and again until the answer is yes. The control plane may be
-// away meanwhile.
+// Until polls f until it returns true. It tolerates errors, because the control plane
+// may be restarting.
 func (s *Site) Until(ctx context.Context, what string, f func() (bool, error)) error {
 	for {
 		yes, err := f()
@@ -271,14 +270,14 @@ func (s *Site) Until(ctx context.Context, what string, f func() (bool, error)) e
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("it did not come to pass that %s: %w (last answer: %v)", what, context.Cause(ctx), err)
+			return fmt.Errorf("gave up waiting until %s: %w (last error: %v)", what, context.Cause(ctx), err)
 		case <-time.After(250 * time.Millisecond):
 		}
 	}
 }
 
-// NewMachine plugs a machine into the site, switched off. n, from 1, makes its
-// name, UUID, MAC and serial number; it has two disks.
+// NewMachine adds a powered-off machine with two disks. Its name, UUID, MAC address and
+// serial number are derived from n, which starts at 1.
 func (s *Site) NewMachine(ctx context.Context, n int, f Firmware) (*Machine, error) {
 	m, err := s.Segment.NewMachine(ctx, s.Dir, MachineSpec{
 		Name: fmt.Sprintf("%s%d", f, n), Firmware: f,
@@ -293,7 +292,7 @@ func (s *Site) NewMachine(ctx context.Context, n int, f Firmware) (*Machine, err
 	return m, err
 }
 
-// WaitRegistration waits until a machine's registration is as wanted.
+// WaitRegistration waits until the machine's registration satisfies want.
 func (s *Site) WaitRegistration(ctx context.Context, m *Machine, what string, want func(api.Registration) bool) (api.Registration, error) {
 	var r api.Registration
 	watched, stop := context.WithCancelCause(ctx)
@@ -312,14 +311,14 @@ func (s *Site) WaitRegistration(ctx context.Context, m *Machine, what string, wa
 	return r, err
 }
 
-// Surveyed waits until an approval can be offered.
+// Surveyed waits until the machine's setup can be approved.
 func (s *Site) Surveyed(ctx context.Context, m *Machine) (api.Registration, error) {
-	return s.WaitRegistration(ctx, m, "waits for its setup, with its disks surveyed", func(r api.Registration) bool {
-		return r.State == api.AwaitingSetup && r.SurveyedAt != nil && r.DisconnectReason == "" // the survey may be one of an earlier boot
+	return s.WaitRegistration(ctx, m, "is surveyed and awaiting setup", func(r api.Registration) bool {
+		return r.State == api.AwaitingSetup && r.SurveyedAt != nil && r.DisconnectReason == "" // the survey could be from an earlier boot
 	})
 }
 
-// Approve does what an operator does: looks at the plan, and approves exactly it.
+// Approve fetches the setup plan and approves exactly that plan, as an operator does.
 func (s *Site) Approve(ctx context.Context, m *Machine, r api.SetupRequest) (api.SetupPlan, api.SetupGrant, error) {
 	r.Pool = cmp.Or(r.Pool, m.Pool())
 	plan, err := s.Operator.PlanSetup(ctx, m.UUID, r)
@@ -330,8 +329,7 @@ func (s *Site) Approve(ctx context.Context, m *Machine, r api.SetupRequest) (api
 	return plan, g, err
 }
 
-// CLI runs the operator's command line as its user would, and returns what it
-// printed.
+// CLI runs the muster command as the first operator and returns its standard output.
 func (s *Site) CLI(ctx context.Context, args ...string) (string, error) {
 	c := exec.CommandContext(ctx, s.program("muster"), args...)
 	c.Env = append(os.Environ(), "MUSTER_URL="+s.URL, "MUSTER_KEY="+s.Token, "MUSTER_CA="+s.CA)

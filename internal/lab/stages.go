@@ -9,18 +9,18 @@ import (
 	"time"
 )
 
-// Stages is how far a machine came, and when: seconds from power-on.
+// Stages records when a machine reached each boot stage, relative to power-on.
 type Stages struct {
 	name []string
 	at   []time.Duration
 }
 
-// Add notes a stage.
+// Add records a stage.
 func (s *Stages) Add(name string, at time.Duration) {
 	s.name, s.at = append(s.name, name), append(s.at, at)
 }
 
-// consoleStages are what a serial console tells of a boot.
+// consoleStages are the boot stages that can be recognized on a serial console.
 var consoleStages = []struct {
 	name string
 	re   *regexp.Regexp
@@ -28,22 +28,22 @@ var consoleStages = []struct {
 	{"iPXE has started", regexp.MustCompile(`^iPXE initialising devices`)},
 	{"iPXE has its address", regexp.MustCompile(`^Configuring .*ok$`)},
 	{"boot script rendered", regexp.MustCompile(`script\.ipxe.*ok$`)},
-	// A URL that is longer than a line of the screen is broken there.
+	// iPXE wraps a URL that is wider than the screen.
 	{"kernel and initrd fetched", regexp.MustCompile(`(/file/.*|^[0-9a-f]+)\.\.\. .*ok$`)},
-	{"muster-host runs", regexp.MustCompile(`muster-host: userland`)},
+	{"muster-host started", regexp.MustCompile(`muster-host: userland`)},
 	{"network up", regexp.MustCompile(`muster-host: network up`)},
 	{"announced on the bus", regexp.MustCompile(`muster-host: announced`)},
 	{"setup begins", regexp.MustCompile(`muster-host: setup 1/`)},
 	{"pool is being built", regexp.MustCompile(`muster-host: setup .*building the pool`)},
 	{"setup done, restarting", regexp.MustCompile(`muster-host: restarting`)},
 	{"pool imported", regexp.MustCompile(`muster-host: pool imported`)},
-	{"root file system wanted", regexp.MustCompile(`muster-host: fetching the root`)},
+	{"fetching the root file system", regexp.MustCompile(`muster-host: fetching the root`)},
 	{"root file system fetched", regexp.MustCompile(`muster-host: unpacking the root`)},
 	{"root file system entered", regexp.MustCompile(`muster-host: root file system .* is mounted`)},
 }
 
-// AddConsole notes what the lines tell, the last of repeated lines. The prefix
-// tells first and second boot apart.
+// AddConsole records the stages found in lines, using the last match of each. The
+// prefix distinguishes the first boot from the second.
 func (s *Stages) AddConsole(prefix string, lines []Line) {
 	for _, st := range consoleStages {
 		at := time.Duration(-1)
@@ -58,7 +58,7 @@ func (s *Stages) AddConsole(prefix string, lines []Line) {
 	}
 }
 
-// inOrder are the stages as they came, as indexes.
+// inOrder returns the indexes of the stages, sorted by time.
 func (s *Stages) inOrder() []int {
 	order := make([]int, len(s.name))
 	for i := range order {
@@ -68,9 +68,9 @@ func (s *Stages) inOrder() []int {
 	return order
 }
 
-// StageTable is the stages of several machines side by side, a row a stage,
-// with seconds from power-on. A stage that only some machines have stands before
-// the one that came next in the first of them.
+// StageTable formats several machines' stages side by side, one row per stage, in
+// seconds since power-on. A stage that only some machines have is placed before the
+// stage that followed it on the first such machine.
 func StageTable(heads []string, columns []*Stages) string {
 	var rows []string
 	for _, c := range columns {

@@ -10,22 +10,22 @@ import (
 	"time"
 )
 
-// A Transcript is what a machine or a program says, line by line, with times.
-// It is an io.Writer for the one who speaks, and can be waited on by others.
+// A Transcript records the output of a machine or program as timestamped lines. It is
+// an io.Writer, and callers can wait for a matching line.
 type Transcript struct {
 	who string
 
 	mu      sync.Mutex
-	changed chan struct{} // closed and replaced when a line comes
+	changed chan struct{} // closed and replaced on each write
 	lines   []Line
 	partial string
 	start   time.Time
-	ended   string // why nothing more comes; empty while more may
+	ended   string // why the output ended; empty while running
 	copy    io.Writer
 	watch   func(who string, l Line)
 }
 
-// A Line is something that was said.
+// A Line is one line of output.
 type Line struct {
 	At   time.Duration // since the start
 	Text string
@@ -35,7 +35,7 @@ func newTranscript(who string) *Transcript {
 	return &Transcript{who: who, changed: make(chan struct{}), ended: "was never started"}
 }
 
-// begin starts the clock; everything is also written to w as it comes.
+// begin starts the clock and copies subsequent output to w.
 func (t *Transcript) begin(at time.Time, w io.Writer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -54,7 +54,7 @@ func (t *Transcript) wake() {
 	t.changed = make(chan struct{})
 }
 
-// Watch has f called with every line from now on. It must be quick.
+// Watch calls f with every subsequent line. f must not block.
 func (t *Transcript) Watch(f func(who string, l Line)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -63,13 +63,13 @@ func (t *Transcript) Watch(f func(who string, l Line)) {
 
 var escapes = regexp.MustCompile(`\x1b\[[0-9;?=]*[A-Za-z]|\x1b[=>()c78][0-9A-B]?|[\x00-\x08\x0b\x0c\x0e-\x1a]`)
 
-// Write takes what is said. Lines end with any mix of CR and LF; screen
-// control is left out, and so are empty lines.
+// Write records output. Lines end with any mix of CR and LF. Escape sequences and empty
+// lines are dropped.
 func (t *Transcript) Write(p []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.copy != nil {
-		t.copy.Write(p) // the file is for people; a full disk must not stop a machine
+		t.copy.Write(p) // the log is only for debugging, so a full disk must not stop the machine
 	}
 	at := time.Since(t.start)
 	t.partial += string(p)
@@ -93,21 +93,21 @@ func (t *Transcript) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Since is the time since the start: of a machine, since it was switched on.
+// Since returns the time since the start, which for a machine is power-on.
 func (t *Transcript) Since() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return time.Since(t.start)
 }
 
-// Lines returns what was said, from a mark on.
+// Lines returns the lines from mark onward.
 func (t *Transcript) Lines(mark int) []Line {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return append([]Line(nil), t.lines[min(mark, len(t.lines)):]...)
 }
 
-// Mark is the present end, for WaitFor.
+// Mark returns the current position, for Lines and WaitFor.
 func (t *Transcript) Mark() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -126,20 +126,20 @@ func (t *Transcript) WaitFor(ctx context.Context, mark int, re *regexp.Regexp) (
 			}
 		}
 		if ended != "" {
-			return Line{}, fmt.Errorf("%s %s; it never said %q%s", t.who, ended, re, t.Tail())
+			return Line{}, fmt.Errorf("%s %s and never printed %q%s", t.who, ended, re, t.Tail())
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return Line{}, fmt.Errorf("%s has not said %q: %w%s", t.who, re, ctx.Err(), t.Tail())
+			return Line{}, fmt.Errorf("%s did not print %q: %w%s", t.who, re, ctx.Err(), t.Tail())
 		}
 	}
 }
 
-// Tail is the end of what was said, for an error.
+// Tail formats the last lines for appending to an error message.
 func (t *Transcript) Tail() string {
 	var b strings.Builder
-	b.WriteString("; its last words:")
+	b.WriteString("; last output:")
 	for _, l := range t.Lines(max(0, t.Mark()-15)) {
 		fmt.Fprintf(&b, "\n  %7.1f %s", l.At.Seconds(), l.Text)
 	}
