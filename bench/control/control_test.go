@@ -12,7 +12,7 @@ import (
 // TestMain runs the operator subprocess if operatorEnv is set.
 func TestMain(m *testing.M) {
 	if os.Getenv(operatorEnv) != "" {
-		leave(operate())
+		exitWith(runOperator())
 	}
 	os.Exit(m.Run())
 }

@@ -19,69 +19,69 @@ import (
 )
 
 const (
-	atOnce = 16 // maximum concurrent operator calls
+	maxOperatorCalls = 16 // maximum concurrent operator calls
 	// maxHostCalls limits concurrent calls other than polls. The simulated hosts share
 	// this machine's CPUs, so a higher limit would measure their own timeouts. Polls
 	// are not limited, so hosts still reconnect all at once.
-	hostsAtOnce = 256
+	maxHostCalls = 256
 )
 
 // A fleet holds the simulated hosts and the benchmark's measurements.
 type fleet struct {
-	ctx    context.Context
-	stop   context.CancelFunc
-	m      *plane.Musterd
-	anyone *client.Client
-	person *operator // started once the first node exists
-	hosts  []*simulated
-	turns  chan struct{} // semaphore for maxHostCalls
-	lives  sync.WaitGroup
-	cut    context.CancelFunc // powers off all hosts
+	ctx       context.Context
+	stop      context.CancelFunc
+	m         *plane.Musterd
+	anonymous *client.Client
+	operator  *operator // started once the first node exists
+	hosts     []*simulatedHost
+	callSlots chan struct{} // semaphore for maxHostCalls
+	running   sync.WaitGroup
+	powerOff  context.CancelFunc // powers off all hosts
 
-	unanswered atomic.Int64 // failed polls
-	failed     atomic.Int64 // failed calls in this phase, excluding polls
-	slowest    atomic.Int64 // slowest call in this phase, excluding polls
+	failedPolls atomic.Int64 // failed polls
+	failed      atomic.Int64 // failed calls in this phase, excluding polls
+	slowest     atomic.Int64 // slowest call in this phase, excluding polls
 }
 
 func newFleet(ctx context.Context, m *plane.Musterd, n int) *fleet {
-	f := &fleet{m: m, turns: make(chan struct{}, hostsAtOnce)}
+	f := &fleet{m: m, callSlots: make(chan struct{}, maxHostCalls)}
 	f.ctx, f.stop = context.WithCancel(ctx)
 	for i := range n {
-		f.hosts = append(f.hosts, &simulated{f: f, n: i})
+		f.hosts = append(f.hosts, &simulatedHost{f: f, n: i})
 	}
 	return f
 }
 
 func (f *fleet) close() {
 	f.stop()
-	f.lives.Wait()
-	if f.person != nil {
-		f.person.close()
+	f.running.Wait()
+	if f.operator != nil {
+		f.operator.close()
 	}
 }
 
 // timeCall makes a host's call within the concurrency limit and records the slowest.
-func timed[T any](f *fleet, call func() (T, error)) (T, error) {
-	f.turns <- struct{}{}
-	defer func() { <-f.turns }()
+func timeCall[T any](f *fleet, call func() (T, error)) (T, error) {
+	f.callSlots <- struct{}{}
+	defer func() { <-f.callSlots }()
 	start := time.Now()
 	v, err := call()
-	if raise(&f.slowest, time.Since(start)); err != nil {
+	if storeMax(&f.slowest, time.Since(start)); err != nil {
 		f.failed.Add(1)
 	}
 	return v, err
 }
 
-func raise(to *atomic.Int64, d time.Duration) {
+func storeMax(to *atomic.Int64, d time.Duration) {
 	for old := to.Load(); int64(d) > old && !to.CompareAndSwap(old, int64(d)); old = to.Load() {
 	}
 }
 
 // runPhase runs one phase and prints its cost.
-func (f *fleet) phase(name string, do func() error) error {
+func (f *fleet) runPhase(name string, do func() error) error {
 	f.slowest.Store(0)
 	f.failed.Store(0)
-	before, err := costOf(f.m)
+	before, err := readUsage(f.m)
 	if err != nil {
 		return err
 	}
@@ -92,11 +92,11 @@ func (f *fleet) phase(name string, do func() error) error {
 	if err != nil {
 		return err
 	}
-	worst, vain, err := f.person.worst()
+	worst, operatorFailures, err := f.operator.collectStats()
 	if err != nil {
 		return err
 	}
-	after, err := costOf(f.m)
+	after, err := readUsage(f.m)
 	if err != nil {
 		return err
 	}
@@ -106,15 +106,15 @@ func (f *fleet) phase(name string, do func() error) error {
 	}
 	fmt.Printf("%-22s %7.1f s  CPU %6.2f s (%5.1f %%)  memory %4.0f MB, peak %4.0f  store %5.1f MB  max latency: operator %v, host %v; failed: %d operator calls, %d host calls\n",
 		name, took.Seconds(), cpu.Seconds(), 100*cpu.Seconds()/took.Seconds(), float64(after.resident)/1e6, float64(after.peak)/1e6,
-		float64(after.databases)/1e6, worst.Round(time.Millisecond), time.Duration(f.slowest.Load()).Round(time.Millisecond), vain, f.failed.Load())
+		float64(after.databases)/1e6, worst.Round(time.Millisecond), time.Duration(f.slowest.Load()).Round(time.Millisecond), operatorFailures, f.failed.Load())
 	return nil
 }
 
 // forEach calls do for each host, with limited concurrency.
-func (f *fleet) each(hosts []*simulated, do func(h *simulated) error) error {
-	work := make(chan *simulated)
-	errs := make(chan error, atOnce)
-	for range atOnce {
+func (f *fleet) forEach(hosts []*simulatedHost, do func(h *simulatedHost) error) error {
+	work := make(chan *simulatedHost)
+	errs := make(chan error, maxOperatorCalls)
+	for range maxOperatorCalls {
 		go func() {
 			var err error
 			for h := range work {
@@ -130,7 +130,7 @@ func (f *fleet) each(hosts []*simulated, do func(h *simulated) error) error {
 	}
 	close(work)
 	var err error
-	for range atOnce {
+	for range maxOperatorCalls {
 		if e := <-errs; e != nil {
 			err = e
 		}
@@ -138,26 +138,26 @@ func (f *fleet) each(hosts []*simulated, do func(h *simulated) error) error {
 	return err
 }
 
-func (f *fleet) enrol() (err error) {
-	if f.anyone, err = f.m.Client("", client.Trust{CA: f.m.CA}); err != nil {
+func (f *fleet) enroll() (err error) {
+	if f.anonymous, err = f.m.Client("", client.Trust{CA: f.m.CA}); err != nil {
 		return err
 	}
-	if err := f.hosts[0].enrol(f.ctx); err != nil {
+	if err := f.hosts[0].enroll(f.ctx); err != nil {
 		return err
 	}
-	if f.person, err = newOperator(f.m, f.hosts[0].nodeID); err != nil {
+	if f.operator, err = newOperator(f.m, f.hosts[0].nodeID); err != nil {
 		return err
 	}
-	return f.each(f.hosts[1:], func(h *simulated) error { return h.enrol(f.ctx) })
+	return f.forEach(f.hosts[1:], func(h *simulatedHost) error { return h.enroll(f.ctx) })
 }
 
 // powerOn starts the agent loop of every host.
-func (f *fleet) live() {
+func (f *fleet) powerOn() {
 	var power context.Context
-	power, f.cut = context.WithCancel(f.ctx)
+	power, f.powerOff = context.WithCancel(f.ctx)
 	for _, h := range f.hosts {
 		h.power = power
-		f.lives.Go(func() {
+		f.running.Go(func() {
 			if err := agent.Run(h); power.Err() == nil {
 				fmt.Fprintf(os.Stderr, "host %d exited: %v\n", h.n, err)
 			}
@@ -175,10 +175,10 @@ func (f *fleet) wait(d time.Duration) error {
 }
 
 // waitForAll waits up to ten minutes for the number of pending hosts to reach zero.
-func (f *fleet) until(so func() int) error {
+func (f *fleet) waitForAll(pending func() int) error {
 	missing := 0
 	for range 6000 {
-		if missing = so(); missing == 0 {
+		if missing = pending(); missing == 0 {
 			return nil
 		}
 		if err := f.wait(100 * time.Millisecond); err != nil {
@@ -188,7 +188,7 @@ func (f *fleet) until(so func() int) error {
 	return fmt.Errorf("%d of %d hosts are still pending after ten minutes", missing, len(f.hosts))
 }
 
-func (f *fleet) count(lacks func(h *simulated) bool) (n int) {
+func (f *fleet) countHosts(lacks func(h *simulatedHost) bool) (n int) {
 	for _, h := range f.hosts {
 		if lacks(h) {
 			n++
@@ -199,20 +199,20 @@ func (f *fleet) count(lacks func(h *simulated) bool) (n int) {
 
 // notPolledSince counts the hosts that have not sent a poll since t. It does not count
 // open polls, because in a large fleet some hosts are always between polls.
-func (f *fleet) linkedSince(t time.Time) int {
-	return f.count(func(h *simulated) bool { return h.asked.Load() < t.UnixNano() })
+func (f *fleet) notPolledSince(t time.Time) int {
+	return f.countHosts(func(h *simulatedHost) bool { return h.lastPoll.Load() < t.UnixNano() })
 }
 
 // connectAll powers on all hosts and waits until each has sent a poll.
-func (f *fleet) link() error {
+func (f *fleet) connectAll() error {
 	now := time.Now()
-	f.live()
-	return f.until(func() int { return f.linkedSince(now) })
+	f.powerOn()
+	return f.waitForAll(func() int { return f.notPolledSince(now) })
 }
 
 // deployVersion has the planner place a module version on every node, and waits until
 // all nodes report it.
-func (f *fleet) want(version int64) error {
+func (f *fleet) deployVersion(version int64) error {
 	m := module.Module{Name: "service", Version: version, Base: true, Place: module.Rule{EachNode: true}}
 	for i := range 10 {
 		m.Resources = append(m.Resources, resource.Resource{File: &resource.File{
@@ -221,33 +221,33 @@ func (f *fleet) want(version int64) error {
 	if _, err := f.m.Admin.AddModule(f.ctx, api.AddModuleRequest{Module: m}); err != nil {
 		return err
 	}
-	return f.until(func() int { return f.count(func(h *simulated) bool { return h.reported.Load() < version }) })
+	return f.waitForAll(func() int { return f.countHosts(func(h *simulatedHost) bool { return h.reported.Load() < version }) })
 }
 
 // crashAndRestart kills musterd, calls duringOutage, restarts musterd, and waits until
 // every host has polled again.
-func (f *fleet) crash(besides func() error) error {
-	if err := f.person.tell(sayDown); err != nil {
+func (f *fleet) crashAndRestart(duringOutage func() error) error {
+	if err := f.operator.send(msgDown); err != nil {
 		return err
 	}
 	if err := f.m.Kill(); err != nil {
 		return err
 	}
-	if err := besides(); err != nil {
+	if err := duringOutage(); err != nil {
 		return err
 	}
 	if err := f.wait(2 * time.Second); err != nil { // long enough for every host to notice
 		return err
 	}
-	failed := f.unanswered.Load()
+	failed := f.failedPolls.Load()
 	up := time.Now() // no poll can reach musterd before this time
 	if err := f.m.Serve(f.ctx); err != nil {
 		return err
 	}
-	if err := f.person.tell(sayUp); err != nil {
+	if err := f.operator.send(msgUp); err != nil {
 		return err
 	}
-	if err := f.until(func() int { return f.linkedSince(up) }); err != nil {
+	if err := f.waitForAll(func() int { return f.notPolledSince(up) }); err != nil {
 		return err
 	}
 	fmt.Printf("%d polls failed before musterd restarted; all %d hosts reconnected within %.1f s of the restart\n", failed, len(f.hosts), time.Since(up).Seconds())
@@ -256,12 +256,12 @@ func (f *fleet) crash(besides func() error) error {
 
 // powerLoss restarts all hosts at once. They keep their persistent state.
 func (f *fleet) powerLoss() error {
-	f.cut()
-	f.lives.Wait()
+	f.powerOff()
+	f.running.Wait()
 	for _, h := range f.hosts {
 		h.boot()
 	}
-	f.live()
+	f.powerOn()
 	return nil
 }
 
@@ -269,8 +269,8 @@ func (f *fleet) powerLoss() error {
 // placement each, and that the audit chain is intact. It retries, because musterd
 // records a connection shortly after the poll.
 func (f *fleet) verify() error {
-	var said string
-	err := f.until(func() int {
+	var summary string
+	err := f.waitForAll(func() int {
 		nodes, err := f.m.Admin.Nodes(f.ctx)
 		linked, serving := 0, 0
 		for _, n := range nodes {
@@ -281,13 +281,13 @@ func (f *fleet) verify() error {
 				serving++
 			}
 		}
-		said = fmt.Sprintf("musterd reports %d nodes, %d connected, %d in service; %d polls failed in total", len(nodes), linked, serving, f.unanswered.Load())
+		summary = fmt.Sprintf("musterd reports %d nodes, %d connected, %d in service; %d polls failed in total", len(nodes), linked, serving, f.failedPolls.Load())
 		if err != nil {
-			said = err.Error()
+			summary = err.Error()
 		}
 		return len(f.hosts) - min(linked, serving)
 	})
-	fmt.Println(said)
+	fmt.Println(summary)
 	if err != nil {
 		return err
 	}

@@ -23,28 +23,28 @@ import (
 )
 
 // A simulatedHost implements agent.Link without a machine. Every apply succeeds.
-type simulated struct {
-	f        *fleet
-	n        int
-	power    context.Context
-	boots    int
-	on       time.Time
-	nodeID   string
-	key      string
-	identity credential.Identity
-	line     *client.Client
+type simulatedHost struct {
+	f          *fleet
+	n          int
+	power      context.Context
+	boots      int
+	on         time.Time
+	nodeID     string
+	key        string
+	identity   credential.Identity
+	certClient *client.Client
 
-	held                agent.PersistedState
+	state               agent.PersistedState
 	owned               []resource.Owned
 	mirrored, described bool
-	runs                int64 // module version last applied
+	appliedVersion      int64 // module version last applied
 
-	asked    atomic.Int64 // when its last poll was sent, in Unix nanoseconds
+	lastPoll atomic.Int64 // when its last poll was sent, in Unix nanoseconds
 	reported atomic.Int64 // module version last reported
 }
 
 // enroll issues a token and redeems it.
-func (h *simulated) enrol(ctx context.Context) error {
+func (h *simulatedHost) enroll(ctx context.Context) error {
 	issued, err := h.f.m.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
 	if err != nil {
 		return err
@@ -53,7 +53,7 @@ func (h *simulated) enrol(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	reply, err := h.f.anyone.Enroll(ctx, api.EnrollRequest{
+	reply, err := h.f.anonymous.Enroll(ctx, api.EnrollRequest{
 		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", h.n),
 		ServerUUID: h.uuid(), Hostname: h.hostname(), Sysinfo: h.sysinfo(),
 	})
@@ -62,38 +62,38 @@ func (h *simulated) enrol(ctx context.Context) error {
 	return err
 }
 
-func (h *simulated) uuid() string     { return fmt.Sprintf("6d757374-6572-4000-8000-%012x", h.n) }
-func (h *simulated) hostname() string { return fmt.Sprintf("host%05d", h.n) }
-func (h *simulated) sysinfo() []byte {
+func (h *simulatedHost) uuid() string     { return fmt.Sprintf("6d757374-6572-4000-8000-%012x", h.n) }
+func (h *simulatedHost) hostname() string { return fmt.Sprintf("host%05d", h.n) }
+func (h *simulatedHost) sysinfo() []byte {
 	return fmt.Appendf(nil, `{"UUID":%q,"Serial Number":"B-%d"}`, h.uuid(), h.n)
 }
 
-func (h *simulated) Moment() agent.Moment {
+func (h *simulatedHost) Moment() agent.Moment {
 	return agent.Moment{Wall: time.Now(), Boot: fmt.Sprint("boot ", h.boots), Up: time.Since(h.on)}
 }
-func (h *simulated) Rand() float64                        { return rand.Float64() }
-func (h *simulated) Log(string)                           {}
-func (h *simulated) Node() string                         { return h.identity.NodeID() }
-func (h *simulated) Load() (agent.PersistedState, error)  { return h.held, nil }
-func (h *simulated) Save(held agent.PersistedState) error { h.held = held; return nil }
-func (h *simulated) LedgerLost() (bool, error)            { return false, nil }
-func (h *simulated) Reboot() error                        { return errors.New("reboot is not supported") }
-func (h *simulated) DeleteIdentity() error                { return errors.New("retirement is not supported") }
-func (h *simulated) Recover() error                       { return nil }
-func (h *simulated) MarkProven() error                    { return nil }
-func (h *simulated) Updated() bool                        { return false }
+func (h *simulatedHost) Rand() float64                        { return rand.Float64() }
+func (h *simulatedHost) Log(string)                           {}
+func (h *simulatedHost) Node() string                         { return h.identity.NodeID() }
+func (h *simulatedHost) Load() (agent.PersistedState, error)  { return h.state, nil }
+func (h *simulatedHost) Save(held agent.PersistedState) error { h.state = held; return nil }
+func (h *simulatedHost) LedgerLost() (bool, error)            { return false, nil }
+func (h *simulatedHost) Reboot() error                        { return errors.New("reboot is not supported") }
+func (h *simulatedHost) DeleteIdentity() error                { return errors.New("retirement is not supported") }
+func (h *simulatedHost) Recover() error                       { return nil }
+func (h *simulatedHost) MarkProven() error                    { return nil }
+func (h *simulatedHost) Updated() bool                        { return false }
 
 // boot resets the host's volatile state, as a reboot does.
-func (h *simulated) boot() {
-	if h.line != nil {
-		h.line.Close()
+func (h *simulatedHost) boot() {
+	if h.certClient != nil {
+		h.certClient.Close()
 	}
-	h.line, h.mirrored, h.described = nil, false, false
+	h.certClient, h.mirrored, h.described = nil, false, false
 	h.boots++
 	h.on = time.Now()
 }
 
-func (h *simulated) Pause(d time.Duration) error {
+func (h *simulatedHost) Pause(d time.Duration) error {
 	select {
 	case <-time.After(d):
 		return nil
@@ -102,10 +102,10 @@ func (h *simulated) Pause(d time.Duration) error {
 	}
 }
 
-func (h *simulated) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+func (h *simulatedHost) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	now := time.Now()
 	r := resource.Report{Generation: d.Generation, Trigger: trigger, Started: now, Finished: now, Version: api.Build, Outcome: resource.OutcomeOK}
-	h.owned, h.mirrored, h.runs = nil, false, 0
+	h.owned, h.mirrored, h.appliedVersion = nil, false, 0
 	for _, x := range d.Resources {
 		r.Lines = append(r.Lines, resource.Line{Ref: x.Ref(), Outcome: resource.OutcomeOK, Action: "created"})
 		h.owned = append(h.owned, resource.Owned{Ref: x.Ref(), Origin: resource.OriginCreated, Since: now, Generation: d.Generation})
@@ -114,27 +114,27 @@ func (h *simulated) Apply(d *resource.Declaration, trigger string) (resource.Rep
 			return r, err
 		}
 		if _, version, any := strings.Cut(text, "version = "); any {
-			fmt.Sscan(version, &h.runs)
+			fmt.Sscan(version, &h.appliedVersion)
 		}
 	}
 	return r, nil
 }
 
 // Certify obtains a certificate once. It and the key pair survive a power loss.
-func (h *simulated) Certify(_, _ bool) (err error) {
-	if h.line != nil {
+func (h *simulatedHost) Certify(_, _ bool) (err error) {
+	if h.certClient != nil {
 		return nil
 	}
 	if h.identity.Certificate == nil {
-		if err := h.certify(); err != nil {
+		if err := h.requestCertificate(); err != nil {
 			return err
 		}
 	}
-	h.line, err = h.f.m.Client("", client.Trust{CA: h.f.m.CA, Pair: h.identity.TLS()})
+	h.certClient, err = h.f.m.Client("", client.Trust{CA: h.f.m.CA, Pair: h.identity.TLS()})
 	return err
 }
 
-func (h *simulated) certify() (err error) {
+func (h *simulatedHost) requestCertificate() (err error) {
 	if h.identity, err = credential.NewIdentity(); err != nil {
 		return err
 	}
@@ -142,8 +142,8 @@ func (h *simulated) certify() (err error) {
 	if q.CSR, err = h.identity.Request(); err != nil {
 		return err
 	}
-	return h.byKey(func(c *client.Client) error {
-		signed, err := timed(h.f, func() (api.Certificate, error) { return c.LinkCertificate(h.power, q) })
+	return h.withAgentKey(func(c *client.Client) error {
+		signed, err := timeCall(h.f, func() (api.Certificate, error) { return c.LinkCertificate(h.power, q) })
 		if err != nil {
 			return err
 		}
@@ -153,7 +153,7 @@ func (h *simulated) certify() (err error) {
 }
 
 // withAgentKey makes a call with the agent key, on a separate connection.
-func (h *simulated) byKey(call func(c *client.Client) error) error {
+func (h *simulatedHost) withAgentKey(call func(c *client.Client) error) error {
 	c, err := h.f.m.Client(h.key, client.Trust{CA: h.f.m.CA})
 	if err != nil {
 		return err
@@ -163,12 +163,12 @@ func (h *simulated) byKey(call func(c *client.Client) error) error {
 }
 
 // Describe sends the sysinfo and profile once per boot.
-func (h *simulated) Describe() error {
+func (h *simulatedHost) Describe() error {
 	if h.described {
 		return nil
 	}
-	if err := h.byKey(func(c *client.Client) error {
-		_, err := timed(h.f, func() (api.Registration, error) {
+	if err := h.withAgentKey(func(c *client.Client) error {
+		_, err := timeCall(h.f, func() (api.Registration, error) {
 			return c.Refresh(h.power, api.RefreshRequest{Hostname: h.hostname(), Sysinfo: h.sysinfo(), Version: api.Build})
 		})
 		return err
@@ -176,45 +176,45 @@ func (h *simulated) Describe() error {
 		return err
 	}
 	p := api.Profile{Profile: json.RawMessage(`{"arch":"amd64","os":"debian","service_manager":"systemd","package_manager":"apt"}`)}
-	_, err := timed(h.f, func() (struct{}, error) { return struct{}{}, h.line.LinkProfile(h.power, p) })
+	_, err := timeCall(h.f, func() (struct{}, error) { return struct{}{}, h.certClient.LinkProfile(h.power, p) })
 	h.described = err == nil
 	return err
 }
 
-func (h *simulated) Mirror() error {
+func (h *simulatedHost) Mirror() error {
 	if h.mirrored || h.owned == nil {
 		return nil
 	}
-	_, err := timed(h.f, func() (struct{}, error) { return struct{}{}, h.line.SetLinkOwned(h.power, h.owned) })
+	_, err := timeCall(h.f, func() (struct{}, error) { return struct{}{}, h.certClient.SetLinkOwned(h.power, h.owned) })
 	h.mirrored = err == nil
 	return err
 }
 
 // Expunged returns false. Expunging is not measured, because the agent's cleanup puts
 // no load on the control plane.
-func (h *simulated) Expunged(string) bool { return false }
+func (h *simulatedHost) Expunged(string) bool { return false }
 
 // Health reports nothing, because the benchmark module has no health checks.
-func (h *simulated) Health() error       { return nil }
-func (h *simulated) TakeTrigger() string { return "" }
+func (h *simulatedHost) Health() error       { return nil }
+func (h *simulatedHost) TakeTrigger() string { return "" }
 
-func (h *simulated) Report(r resource.Report) error {
-	_, err := timed(h.f, func() (struct{}, error) { return struct{}{}, h.line.LinkReport(h.power, r) })
+func (h *simulatedHost) Report(r resource.Report) error {
+	_, err := timeCall(h.f, func() (struct{}, error) { return struct{}{}, h.certClient.LinkReport(h.power, r) })
 	if err == nil {
-		h.reported.Store(h.runs)
+		h.reported.Store(h.appliedVersion)
 	}
 	return err
 }
 
-func (h *simulated) Next(holds int64) (api.LinkResponse, error) {
+func (h *simulatedHost) Next(holds int64) (api.LinkResponse, error) {
 	ctx := httptrace.WithClientTrace(h.power, &httptrace.ClientTrace{WroteRequest: func(w httptrace.WroteRequestInfo) {
 		if w.Err == nil {
-			h.asked.Store(time.Now().UnixNano())
+			h.lastPoll.Store(time.Now().UnixNano())
 		}
 	}})
-	a, err := h.line.LinkNext(ctx, api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: h.Moment().Boot})
+	a, err := h.certClient.LinkNext(ctx, api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: h.Moment().Boot})
 	if err != nil {
-		h.f.unanswered.Add(1)
+		h.f.failedPolls.Add(1)
 	}
 	return a, err
 }

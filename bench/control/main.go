@@ -31,7 +31,7 @@ type settings struct {
 
 func main() {
 	if os.Getenv(operatorEnv) != "" {
-		leave(operate())
+		exitWith(runOperator())
 	}
 	var s settings
 	flag.IntVar(&s.hosts, "hosts", 5000, "number of simulated hosts")
@@ -40,11 +40,11 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	leave(run(ctx, s))
+	exitWith(run(ctx, s))
 }
 
 // exitWith prints err, if any, and exits.
-func leave(err error) {
+func exitWith(err error) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "control:", err)
 		os.Exit(1)
@@ -53,7 +53,7 @@ func leave(err error) {
 }
 
 func run(ctx context.Context, s settings) error {
-	if err := manyFiles(3 * uint64(s.hosts) / 2); err != nil {
+	if err := raiseFileLimit(3 * uint64(s.hosts) / 2); err != nil {
 		return err
 	}
 	m, err := plane.Start(ctx, s.program)
@@ -68,16 +68,16 @@ func run(ctx context.Context, s settings) error {
 		name string
 		do   func() error
 	}{
-		{"enroll", f.enrol},
-		{"connect all", f.link},
-		{"deploy module", func() error { return f.want(1) }},
+		{"enroll", f.enroll},
+		{"connect all", f.connectAll},
+		{"deploy module", func() error { return f.deployVersion(1) }},
 		{"idle", func() error { return f.wait(s.rest) }},
-		{"update module", func() error { return f.want(2) }},
-		{"recover from kill -9", func() error { return f.crash(func() error { return nil }) }},
+		{"update module", func() error { return f.deployVersion(2) }},
+		{"recover from kill -9", func() error { return f.crashAndRestart(func() error { return nil }) }},
 		{"idle again", func() error { return f.wait(s.rest) }},
-		{"recover from outage", func() error { return f.crash(f.powerLoss) }},
+		{"recover from outage", func() error { return f.crashAndRestart(f.powerLoss) }},
 	} {
-		if err := f.phase(p.name, p.do); err != nil {
+		if err := f.runPhase(p.name, p.do); err != nil {
 			return fmt.Errorf("%s: %w", p.name, err)
 		}
 	}
@@ -86,7 +86,7 @@ func run(ctx context.Context, s settings) error {
 
 // raiseFileLimit raises the open file limit of this process and musterd. Each host has
 // one connection, and some briefly have a second.
-func manyFiles(n uint64) error {
+func raiseFileLimit(n uint64) error {
 	n += 1000
 	var l syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l); err != nil {

@@ -26,13 +26,13 @@ const operatorEnv = "MUSTER_BENCH_OPERATOR"
 // process, because otherwise it would measure scheduling delays behind thousands of
 // simulated hosts.
 type operator struct {
-	cmd   *exec.Cmd
-	to    io.Writer
-	heard *bufio.Reader
+	cmd  *exec.Cmd
+	to   io.Writer
+	from *bufio.Reader
 }
 
 // An operatorConfig is the first message to the operator subprocess.
-type sight struct {
+type operatorConfig struct {
 	URL, Token, Node string
 	CA               []byte
 }
@@ -53,31 +53,31 @@ func newOperator(m *plane.Musterd, node string) (*operator, error) {
 	if err != nil {
 		return nil, err
 	}
-	o.to, o.heard = in, bufio.NewReader(out)
+	o.to, o.from = in, bufio.NewReader(out)
 	if err := o.cmd.Start(); err != nil {
 		return nil, err
 	}
-	return o, json.NewEncoder(o.to).Encode(sight{m.URL(), m.Token, node, m.CA})
+	return o, json.NewEncoder(o.to).Encode(operatorConfig{m.URL(), m.Token, node, m.CA})
 }
 
 // Later messages to the operator subprocess: musterd is down, musterd is up, and a
 // request for the maximum latency and failure count since the previous request.
 const (
-	sayDown  = "down"
-	sayUp    = "up"
-	sayWorst = "worst"
+	msgDown  = "down"
+	msgUp    = "up"
+	msgStats = "worst"
 )
 
-func (o *operator) tell(what string) error {
+func (o *operator) send(what string) error {
 	_, err := fmt.Fprintln(o.to, what)
 	return err
 }
 
-func (o *operator) worst() (wait time.Duration, failed int64, err error) {
-	if err := o.tell(sayWorst); err != nil {
+func (o *operator) collectStats() (wait time.Duration, failed int64, err error) {
+	if err := o.send(msgStats); err != nil {
 		return 0, 0, err
 	}
-	if _, err := fmt.Fscanln(o.heard, &wait, &failed); err != nil {
+	if _, err := fmt.Fscanln(o.from, &wait, &failed); err != nil {
 		return 0, 0, fmt.Errorf("cannot read from the operator process: %w", err)
 	}
 	return wait, failed, nil
@@ -89,7 +89,7 @@ func (o *operator) close() {
 }
 
 // A latencyTracker measures the operator's requests.
-type look struct {
+type latencyTracker struct {
 	since atomic.Int64 // start of the current request; 0 if none
 	up    atomic.Int64 // when musterd last came up
 	worst atomic.Int64
@@ -99,17 +99,17 @@ type look struct {
 
 // recordWait records the duration of the current request, excluding time when musterd
 // was down.
-func (l *look) waited() {
+func (l *latencyTracker) recordWait() {
 	if since := l.since.Load(); since != 0 {
-		raise(&l.worst, time.Duration(time.Now().UnixNano()-max(since, l.up.Load())))
+		storeMax(&l.worst, time.Duration(time.Now().UnixNano()-max(since, l.up.Load())))
 	}
 }
 
 // runOperator is the main function of the operator subprocess.
-func operate() error {
+func runOperator() error {
 	in := bufio.NewScanner(os.Stdin)
 	in.Scan()
-	var s sight
+	var s operatorConfig
 	if err := json.Unmarshal(in.Bytes(), &s); err != nil {
 		return err
 	}
@@ -117,12 +117,12 @@ func operate() error {
 	if err != nil {
 		return err
 	}
-	var l look
+	var l latencyTracker
 	go func() {
 		for ; ; time.Sleep(200 * time.Millisecond) {
 			l.since.Store(time.Now().UnixNano())
 			_, err := c.Node(context.Background(), s.Node)
-			l.waited() // a failed request counts as waiting too
+			l.recordWait() // a failed request counts as waiting too
 			if err != nil {
 				l.failed.Add(1)
 			}
@@ -131,12 +131,12 @@ func operate() error {
 	}()
 	for in.Scan() {
 		switch in.Text() {
-		case sayDown:
+		case msgDown:
 			l.up.Store(math.MaxInt64)
-		case sayUp:
+		case msgUp:
 			l.up.Store(time.Now().UnixNano())
-		case sayWorst:
-			l.waited()
+		case msgStats:
+			l.recordWait()
 			fmt.Println(l.worst.Swap(0), l.failed.Swap(0))
 		}
 	}

@@ -16,14 +16,14 @@ import (
 )
 
 // A usage is the resource consumption of the musterd process.
-type cost struct {
+type usage struct {
 	cpu       time.Duration
 	resident  int64 // current resident memory, in bytes
 	peak      int64 // peak resident memory, in bytes
 	databases int64 // size of the database files, in bytes
 }
 
-func costOf(m *plane.Musterd) (c cost, err error) {
+func readUsage(m *plane.Musterd) (c usage, err error) {
 	proc := fmt.Sprintf("/proc/%d/", m.Pid())
 	stat, err := os.ReadFile(proc + "stat")
 	if err != nil {

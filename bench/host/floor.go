@@ -12,7 +12,7 @@ import (
 // runFloor is the baseline: it applies a list of files with the least possible work. It
 // stats each path, hashes each file, and writes those that are missing or differ. It
 // has no validation, ledger, report or fsync.
-func floor(list string) error {
+func runFloor(list string) error {
 	text, err := os.ReadFile(list)
 	if err != nil {
 		return err

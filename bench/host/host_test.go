@@ -14,9 +14,9 @@ import (
 // The baseline list and the declaration describe the same state, and the baseline
 // repairs drift.
 func TestFloorAndDeclaration(t *testing.T) {
-	w := wanted{dir: t.TempDir(), files: 20, directories: 3}
+	w := workload{dir: t.TempDir(), files: 20, directories: 3}
 	list := filepath.Join(w.dir, "list")
-	if err := os.WriteFile(list, []byte(w.list()), 0o600); err != nil {
+	if err := os.WriteFile(list, []byte(w.floorList()), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	root := w.root("floor")
@@ -26,10 +26,10 @@ func TestFloorAndDeclaration(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := floor(list); err != nil && !os.IsNotExist(err) { // not every machine has dpkg
+		if err := runFloor(list); err != nil && !os.IsNotExist(err) { // not every machine has dpkg
 			t.Fatal(err)
 		}
-		if err := w.check(root); err != nil {
+		if err := w.checkFiles(root); err != nil {
 			t.Error(err)
 		}
 	}

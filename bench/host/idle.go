@@ -24,14 +24,14 @@ import (
 
 // Limits for a connected, idle agent.
 const (
-	mostIdle    = 15e6 // proportional set size, in bytes
-	mostWakeUps = 1.0  // per second
+	maxIdleMemory = 15e6 // proportional set size, in bytes
+	maxWakeUps    = 1.0  // per second
 )
 
-const settled = 15 * time.Second // time after the first report for the agent to finish and release memory
+const settleTime = 15 * time.Second // time after the first report for the agent to finish and release memory
 
 // An idleUsage is the resource consumption of a connected, idle agent.
-type idle struct {
+type idleUsage struct {
 	pss     int64 // bytes
 	wakeUps float64
 	cpu     time.Duration
@@ -40,7 +40,7 @@ type idle struct {
 
 // measureIdle enrolls an agent with a new musterd, applies a declaration, and measures
 // the agent while it is idle.
-func watchIdle(s settings, dir, program string) (i idle, err error) {
+func measureIdle(s settings, dir, program string) (i idleUsage, err error) {
 	ctx, stop := context.WithTimeout(context.Background(), s.idle+2*time.Minute)
 	defer stop()
 	m, err := plane.Start(ctx, s.musterd)
@@ -60,23 +60,23 @@ func watchIdle(s settings, dir, program string) (i idle, err error) {
 	}
 	run := exec.CommandContext(ctx, program, "run", "--state", state)
 	run.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	var said bytes.Buffer
-	run.Stdout, run.Stderr = &said, &said
+	var output bytes.Buffer
+	run.Stdout, run.Stderr = &output, &output
 	if err := run.Start(); err != nil {
 		return i, err
 	}
 	defer func() {
 		run.Process.Signal(syscall.SIGTERM)
 		if run.Wait(); err != nil {
-			err = fmt.Errorf("%w; agent output: %.2000s", err, &said)
+			err = fmt.Errorf("%w; agent output: %.2000s", err, &output)
 		}
 	}()
 	file := filepath.Join(dir, "idle")
 	if err := declareOne(ctx, m, file, "before"); err != nil {
 		return i, err
 	}
-	time.Sleep(settled)
-	before, err := switches(run.Process.Pid)
+	time.Sleep(settleTime)
+	before, err := contextSwitches(run.Process.Pid)
 	if err != nil {
 		return i, err
 	}
@@ -84,13 +84,13 @@ func watchIdle(s settings, dir, program string) (i idle, err error) {
 	began := time.Now()
 	time.Sleep(s.idle)
 	i.watched = time.Since(began)
-	after, err := switches(run.Process.Pid)
+	after, err := contextSwitches(run.Process.Pid)
 	if err != nil {
 		return i, fmt.Errorf("the agent has exited: %w", err)
 	}
 	i.cpu = measure.CPU(run.Process.Pid) - used
 	i.wakeUps = float64(after-before) / i.watched.Seconds()
-	i.pss, err = number(fmt.Sprintf("/proc/%d/smaps_rollup", run.Process.Pid), "Pss:")
+	i.pss, err = readProcField(fmt.Sprintf("/proc/%d/smaps_rollup", run.Process.Pid), "Pss:")
 	i.pss <<= 10
 	if err == nil { // a disconnected agent is also quiet, so check that it stayed connected
 		err = declareOne(ctx, m, file, "after")
@@ -108,13 +108,13 @@ func declareOne(ctx context.Context, m *plane.Musterd, path, content string) err
 		return fmt.Errorf("%d nodes are enrolled", len(nodes))
 	}
 	d := resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: path, Content: content}}}}
-	told, err := m.Admin.Declare(ctx, nodes[0].ID, d)
+	declared, err := m.Admin.Declare(ctx, nodes[0].ID, d)
 	if err != nil {
 		return err
 	}
 	for {
 		r, err := m.Admin.NodeReport(ctx, nodes[0].ID)
-		if err == nil && r.Report.Generation == told.Generation {
+		if err == nil && r.Report.Generation == declared.Generation {
 			return nil
 		}
 		select {
@@ -127,11 +127,11 @@ func declareOne(ctx context.Context, m *plane.Musterd, path, content string) err
 
 // contextSwitches returns the total context switches of a process's threads. Each
 // wake-up causes one.
-func switches(pid int) (n int64, err error) {
+func contextSwitches(pid int) (n int64, err error) {
 	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid))
 	for _, t := range tasks {
 		for _, kind := range []string{"voluntary_ctxt_switches:", "nonvoluntary_ctxt_switches:"} {
-			k, err := number(t, kind)
+			k, err := readProcField(t, kind)
 			if err != nil {
 				return 0, err
 			}
@@ -142,7 +142,7 @@ func switches(pid int) (n int64, err error) {
 }
 
 // readProcField returns the number that follows name at the start of a line in file.
-func number(file, name string) (int64, error) {
+func readProcField(file, name string) (int64, error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return 0, err
@@ -157,9 +157,9 @@ func number(file, name string) (int64, error) {
 }
 
 // checkIdleGoals prints the measurements and checks them against the limits.
-func judgeIdle(out io.Writer, i idle, v *verdict) {
+func checkIdleGoals(out io.Writer, i idleUsage, v *verdict) {
 	fmt.Fprintf(out, "connected and idle for %.0f s: %.1f MB of memory (PSS), %.2f wake-ups and %.2f ms of CPU per second\n",
 		i.watched.Seconds(), float64(i.pss)/1e6, i.wakeUps, i.cpu.Seconds()*1e3/i.watched.Seconds())
-	v.say(i.pss <= mostIdle, "connected and idle: %.1f MB, at most %.0f", float64(i.pss)/1e6, mostIdle/1e6)
-	v.say(i.wakeUps <= mostWakeUps, "connected and idle: %.2f wake-ups per second, at most %g", i.wakeUps, mostWakeUps)
+	v.record(i.pss <= maxIdleMemory, "connected and idle: %.1f MB, at most %.0f", float64(i.pss)/1e6, maxIdleMemory/1e6)
+	v.record(i.wakeUps <= maxWakeUps, "connected and idle: %.2f wake-ups per second, at most %g", i.wakeUps, maxWakeUps)
 }

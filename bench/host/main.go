@@ -41,7 +41,7 @@ func main() {
 	flag.Parse()
 	do := run
 	if s.floor != "" {
-		do = func(settings) error { return floor(s.floor) }
+		do = func(settings) error { return runFloor(s.floor) }
 	}
 	if err := do(s); err != nil {
 		fmt.Fprintln(os.Stderr, "host:", err)
@@ -62,8 +62,8 @@ func run(s settings) error {
 	if err != nil {
 		return err
 	}
-	w := wanted{dir: dir, files: s.files, directories: s.directories}
-	tools, missing, err := w.tools(host)
+	w := workload{dir: dir, files: s.files, directories: s.directories}
+	tools, missing, err := w.prepareTools(host)
 	if err != nil {
 		return err
 	}
@@ -78,41 +78,41 @@ func run(s settings) error {
 			if t.name == "Puppet" && round >= s.puppetRounds {
 				continue
 			}
-			if err := t.round(w); err != nil {
+			if err := t.runRound(w); err != nil {
 				return fmt.Errorf("%s: %w", t.name, err)
 			}
 		}
 	}
 	load, _ := os.ReadFile("/proc/loadavg")
 	fmt.Printf("%d files of about 1 KiB, %d directories, %d installed packages; %d rounds, %d of Puppet; load at the end %s", s.files, s.directories, len(packages), s.rounds, s.puppetRounds, load)
-	print(os.Stdout, tools)
+	printResults(os.Stdout, tools)
 	v := &verdict{out: os.Stdout}
 	program, err := os.Stat(host)
 	if err != nil {
 		return err
 	}
-	judge(v, tools, program.Size())
+	checkGoals(v, tools, program.Size())
 	if s.idle > 0 {
-		i, err := watchIdle(s, dir, host)
+		i, err := measureIdle(s, dir, host)
 		if err != nil {
 			return fmt.Errorf("cannot measure the idle agent: %w", err)
 		}
-		judgeIdle(os.Stdout, i, v)
+		checkIdleGoals(os.Stdout, i, v)
 	}
 	return v.err()
 }
 
 // A goal limits the ratio of the agent's median CPU time to another tool's.
 type goal struct {
-	phase phase
-	tool  string
-	most  float64
+	phase    phase
+	tool     string
+	maxRatio float64
 }
 
 // Absolute limits on peak memory and binary size, in bytes.
 const (
-	mostPeak    = 18e6
-	mostProgram = 15 << 20
+	maxPeakMemory = 18e6
+	maxBinarySize = 15 << 20
 )
 
 var goals = []goal{{noChange, "CFEngine", 0.15}, {noChange, "Puppet", 0.01}, {repair, "CFEngine", 0.2}, {first, "CFEngine", 0.6}}

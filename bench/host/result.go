@@ -13,14 +13,14 @@ import (
 	"muster.internal/bench/measure"
 )
 
-func timed(do func() error) (time.Duration, error) {
+func timeCall(do func() error) (time.Duration, error) {
 	start := time.Now()
 	err := do()
 	return time.Since(start), err
 }
 
 // printResults prints the median, minimum and maximum CPU and wall time of each phase.
-func print(out io.Writer, tools []*tool) {
+func printResults(out io.Writer, tools []*tool) {
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprint(t, "tool")
 	for _, p := range phaseNames {
@@ -30,14 +30,14 @@ func print(out io.Writer, tools []*tool) {
 	for _, tool := range tools {
 		fmt.Fprint(t, tool.name)
 		for p := range phaseNames {
-			fmt.Fprintf(t, "\t%s\t%s", spread(tool.cpu[p]), spread(tool.wall[p]))
+			fmt.Fprintf(t, "\t%s\t%s", formatSpread(tool.cpu[p]), formatSpread(tool.wall[p]))
 		}
 		fmt.Fprintf(t, "\t%.1f\n", float64(tool.peak)/1e6)
 	}
 	t.Flush()
 }
 
-func spread(values []float64) string {
+func formatSpread(values []float64) string {
 	if len(values) == 0 {
 		return "-"
 	}
@@ -50,7 +50,7 @@ type verdict struct {
 	missed int
 }
 
-func (v *verdict) say(met bool, format string, args ...any) {
+func (v *verdict) record(met bool, format string, args ...any) {
 	word := "met   "
 	if !met {
 		word, v.missed = "missed", v.missed+1
@@ -66,7 +66,7 @@ func (v *verdict) err() error {
 }
 
 // checkGoals compares the agent with the tools that were measured.
-func judge(v *verdict, tools []*tool, program int64) {
+func checkGoals(v *verdict, tools []*tool, program int64) {
 	of := func(name string) *tool {
 		i := slices.IndexFunc(tools, func(t *tool) bool { return t.name == name })
 		if i < 0 {
@@ -81,8 +81,8 @@ func judge(v *verdict, tools []*tool, program int64) {
 			continue
 		}
 		ratio := measure.Median(host.cpu[g.phase]) / measure.Median(peer.cpu[g.phase])
-		v.say(ratio <= g.most, "%s: CPU %.3f of %s's, at most %g", phaseNames[g.phase], ratio, g.tool, g.most)
+		v.record(ratio <= g.maxRatio, "%s: CPU %.3f of %s's, at most %g", phaseNames[g.phase], ratio, g.tool, g.maxRatio)
 	}
-	v.say(host.peak <= mostPeak, "peak memory %.1f MB, at most %.0f", float64(host.peak)/1e6, mostPeak/1e6)
-	v.say(program <= mostProgram, "binary size %.1f MiB, at most %d", float64(program)/(1<<20), mostProgram>>20)
+	v.record(host.peak <= maxPeakMemory, "peak memory %.1f MB, at most %.0f", float64(host.peak)/1e6, maxPeakMemory/1e6)
+	v.record(program <= maxBinarySize, "binary size %.1f MiB, at most %d", float64(program)/(1<<20), maxBinarySize>>20)
 }

@@ -20,20 +20,20 @@ import (
 var packages = strings.Fields("base-files bash coreutils dash debianutils diffutils dpkg findutils grep gzip hostname login mawk ncurses-base passwd perl-base sed sysvinit-utils tar util-linux")
 
 // A workload is the state that every tool must produce, each in its own directory.
-type wanted struct {
+type workload struct {
 	dir                string
 	files, directories int
 }
 
-func (w wanted) root(tool string) string { return filepath.Join(w.dir, strings.ToLower(tool)) }
+func (w workload) root(tool string) string { return filepath.Join(w.dir, strings.ToLower(tool)) }
 
-func (w wanted) file(root string, i int) string {
+func (w workload) file(root string, i int) string {
 	return fmt.Sprintf("%s/d%d/f%d.conf", root, i%w.directories, i)
 }
 
 // fileContent returns a file's content. number is the file's number, or a tool's
 // template expression for it.
-func content(number string) string {
+func fileContent(number string) string {
 	b := new(strings.Builder)
 	fmt.Fprintf(b, "# file %s of those that are measured\n", number)
 	for line := range 14 {
@@ -44,7 +44,7 @@ func content(number string) string {
 
 // prepareTools writes each tool's configuration, and returns the installed tools and
 // the names of the others.
-func (w wanted) tools(host string) (tools []*tool, missing []string, err error) {
+func (w workload) prepareTools(host string) (tools []*tool, missing []string, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, nil, err
@@ -54,10 +54,10 @@ func (w wanted) tools(host string) (tools []*tool, missing []string, err error) 
 		name, file, text string
 		command          []string
 	}{
-		{"floor", "list", w.list(), []string{self, "-floor", at("list")}},
+		{"floor", "list", w.floorList(), []string{self, "-floor", at("list")}},
 		{"muster-host", "declaration.json", w.declaration(), []string{host, "apply", at("declaration.json"), "--state", at("state")}},
-		{"CFEngine", "policy.cf", w.policy(), []string{"cf-agent", "-K", "-f", at("policy.cf")}},
-		{"Puppet", "site.pp", w.manifest(), []string{"puppet", "apply", "--confdir", at("puppet-conf"), "--vardir", at("puppet-var"), at("site.pp")}},
+		{"CFEngine", "policy.cf", w.cfenginePolicy(), []string{"cf-agent", "-K", "-f", at("policy.cf")}},
+		{"Puppet", "site.pp", w.puppetManifest(), []string{"puppet", "apply", "--confdir", at("puppet-conf"), "--vardir", at("puppet-var"), at("site.pp")}},
 	} {
 		if _, err := exec.LookPath(t.command[0]); err != nil {
 			missing = append(missing, t.name)
@@ -68,7 +68,7 @@ func (w wanted) tools(host string) (tools []*tool, missing []string, err error) 
 		}
 		tools = append(tools, &tool{name: t.name, command: t.command})
 	}
-	for name, text := range map[string]string{"cfengine.mustache": content("{{i}}"), "puppet.epp": "<%- | $i | -%>\n" + content("<%= $i %>")} {
+	for name, text := range map[string]string{"cfengine.mustache": fileContent("{{i}}"), "puppet.epp": "<%- | $i | -%>\n" + fileContent("<%= $i %>")} {
 		if err := os.WriteFile(at(name), []byte(text), 0o600); err != nil {
 			return nil, nil, err
 		}
@@ -78,19 +78,19 @@ func (w wanted) tools(host string) (tools []*tool, missing []string, err error) 
 
 // floorList returns the baseline's input: one path and content per line, with no
 // content for directories.
-func (w wanted) list() string {
+func (w workload) floorList() string {
 	b := new(strings.Builder)
 	root := w.root("floor")
 	for i := range w.directories {
 		fmt.Fprintf(b, "%s/d%d\t\n", root, i)
 	}
 	for i := range w.files {
-		fmt.Fprintf(b, "%s\t%s\n", w.file(root, i), strings.ReplaceAll(content(fmt.Sprint(i)), "\n", "\x00"))
+		fmt.Fprintf(b, "%s\t%s\n", w.file(root, i), strings.ReplaceAll(fileContent(fmt.Sprint(i)), "\n", "\x00"))
 	}
 	return b.String()
 }
 
-func (w wanted) declaration() string {
+func (w workload) declaration() string {
 	root := w.root("muster-host")
 	type o = map[string]any
 	all := []o{{"directory": o{"path": root}}}
@@ -98,7 +98,7 @@ func (w wanted) declaration() string {
 		all = append(all, o{"directory": o{"path": fmt.Sprintf("%s/d%d", root, i)}})
 	}
 	for i := range w.files {
-		all = append(all, o{"file": o{"path": w.file(root, i), "content": content(fmt.Sprint(i))}})
+		all = append(all, o{"file": o{"path": w.file(root, i), "content": fileContent(fmt.Sprint(i))}})
 	}
 	for _, p := range packages {
 		all = append(all, o{"package": o{"name": p}})
@@ -112,7 +112,7 @@ func (w wanted) declaration() string {
 
 // cfenginePolicy returns the CFEngine policy. It queries dpkg once for all packages,
 // which is CFEngine's cheapest method.
-func (w wanted) policy() string {
+func (w workload) cfenginePolicy() string {
 	var directories, files []string
 	for i := range w.directories {
 		directories = append(directories, fmt.Sprintf("%q", fmt.Sprint("d", i)))
@@ -139,7 +139,7 @@ files:
 `, strings.Join(directories, ","), strings.Join(files, ","), w.dir, strings.Join(packages, " "), w.root("CFEngine"))
 }
 
-func (w wanted) manifest() string {
+func (w workload) puppetManifest() string {
 	return fmt.Sprintf(`file { '%[1]s': ensure => directory }
 Integer[0, %[2]d].each |$d| { file { "%[1]s/d${d}": ensure => directory, mode => '0755' } }
 Integer[0, %[3]d].each |$i| {
@@ -171,7 +171,7 @@ type tool struct {
 }
 
 // runRound measures each phase once and verifies the result.
-func (t *tool) round(w wanted) error {
+func (t *tool) runRound(w workload) error {
 	root := w.root(t.name)
 	for _, dir := range []string{root, filepath.Join(w.dir, "state")} {
 		// Rename instead of deleting: ext4 allocates inodes slowly just after many are
@@ -192,7 +192,7 @@ func (t *tool) round(w wanted) error {
 		if err := t.measure(p); err != nil {
 			return err
 		}
-		if err := w.check(root); err != nil {
+		if err := w.checkFiles(root); err != nil {
 			return fmt.Errorf("after %s: %w", phaseNames[p], err)
 		}
 	}
@@ -200,13 +200,13 @@ func (t *tool) round(w wanted) error {
 }
 
 // checkFiles verifies the content of every file.
-func (w wanted) check(root string) error {
+func (w workload) checkFiles(root string) error {
 	for i := range w.files {
 		b, err := os.ReadFile(w.file(root, i))
 		if err != nil {
 			return err
 		}
-		if string(bytes.TrimSpace(b)) != strings.TrimSpace(content(fmt.Sprint(i))) {
+		if string(bytes.TrimSpace(b)) != strings.TrimSpace(fileContent(fmt.Sprint(i))) {
 			return fmt.Errorf("%s has the wrong content", w.file(root, i))
 		}
 	}
@@ -217,10 +217,10 @@ func (t *tool) measure(p phase) error {
 	cmd := exec.Command(t.command[0], t.command[1:]...)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
-	if err := shrink(); err != nil {
+	if err := resetPeakMemory(); err != nil {
 		return err
 	}
-	took, err := timed(cmd.Run)
+	took, err := timeCall(cmd.Run)
 	if err != nil {
 		return fmt.Errorf("%w: %.2000s", err, &out)
 	}
@@ -233,7 +233,7 @@ func (t *tool) measure(p phase) error {
 
 // resetPeakMemory frees memory and resets this process's peak RSS, which the kernel
 // would otherwise attribute to its children.
-func shrink() error {
+func resetPeakMemory() error {
 	debug.FreeOSMemory()
 	return os.WriteFile("/proc/self/clear_refs", []byte("5"), 0)
 }

@@ -18,29 +18,29 @@ import (
 )
 
 // machineMAC returns the MAC address of machine n.
-func mac(n int) [6]byte {
+func machineMAC(n int) [6]byte {
 	return [6]byte{0x02, 0x4d, 0x00, byte(n >> 16), byte(n >> 8), byte(n)}
 }
 
 func macText(n int) string {
-	m := mac(n)
+	m := machineMAC(n)
 	return fmt.Sprintf("%02x:%02x:%02x:%02x:%02x:%02x", m[0], m[1], m[2], m[3], m[4], m[5])
 }
 
-func address(n int) [4]byte {
+func machineAddr(n int) [4]byte {
 	n += 16 << 16 // 10.16.0.0
 	return [4]byte{10, byte(n >> 16), byte(n >> 8), byte(n)}
 }
 
 func addressText(n int) string {
-	a := address(n)
+	a := machineAddr(n)
 	return fmt.Sprintf("%d.%d.%d.%d", a[0], a[1], a[2], a[3])
 }
 
 // prepareBooter configures a booter with cached records and an image on disk, and an
 // unreachable control plane, as after a power loss. It serves requests by the same code
 // path as usual, without the load of running a control plane.
-func (b *bench) booterWith(name string, records int, loader, initrd []byte) (server, string, error) {
+func (b *bench) prepareBooter(name string, records int, loader, initrd []byte) (server, string, error) {
 	dir := filepath.Join(b.dir, name)
 	images, ipxe := filepath.Join(dir, "images"), filepath.Join(dir, "ipxe")
 	for _, d := range []string{images, ipxe} {
@@ -97,7 +97,7 @@ func (b *bench) booterWith(name string, records int, loader, initrd []byte) (ser
 }
 
 // testBytes returns deterministic, incompressible content.
-func bytesOf(size int) []byte {
+func testBytes(size int) []byte {
 	out := make([]byte, 0, size+sha256.Size)
 	for sum := sha256.Sum256([]byte("muster")); len(out) < size; sum = sha256.Sum256(sum[:]) {
 		out = append(out, sum[:]...)

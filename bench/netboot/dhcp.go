@@ -21,8 +21,8 @@ import (
 
 // benchDHCP compares relayed DISCOVER, OFFER, REQUEST, ACK exchanges, and then checks
 // whether the booter's cost depends on the number of records.
-func (b *bench) dhcp(ctx context.Context) ([]comparison, error) {
-	us, _, err := b.booterWith("muster", b.records, []byte("a loader"), []byte("an initrd"))
+func (b *bench) benchDHCP(ctx context.Context) ([]comparison, error) {
+	us, _, err := b.prepareBooter("muster", b.records, []byte("a loader"), []byte("an initrd"))
 	if err != nil {
 		return nil, err
 	}
@@ -40,8 +40,8 @@ func (b *bench) dhcp(ctx context.Context) ([]comparison, error) {
 		_, failed, err := l.run(1, 1, 300*time.Millisecond)
 		return err == nil && failed == 0
 	}
-	exchanges := func(machines, count int) work {
-		return func(t *turn, r *result) (done, failed int, took time.Duration, err error) {
+	exchanges := func(machines, count int) workload {
+		return func(t *serverRun, r *result) (done, failed int, took time.Duration, err error) {
 			l, err := b.newDHCPLoad(machines)
 			if err != nil {
 				return 0, 0, 0, err
@@ -57,12 +57,12 @@ func (b *bench) dhcp(ctx context.Context) ([]comparison, error) {
 	if err := b.compare(ctx, four, append([]server{us}, peers...), ready, exchanges(b.records, 20_000), 1e6); err != nil {
 		return nil, err
 	}
-	four.atMost(0.3, "muster", "kea")
-	four.atMost(0.5, "muster", "coredhcp")
-	four.faster(3, "muster", "kea")
+	four.addCPUGoal(0.3, "muster", "kea")
+	four.addCPUGoal(0.5, "muster", "coredhcp")
+	four.addRateGoal(3, "muster", "kea")
 
 	one := newComparison("DHCP: DISCOVER to OFFER, one machine at a time", "CPU us")
-	single := func(t *turn, r *result) (done, failed int, took time.Duration, err error) {
+	single := func(t *serverRun, r *result) (done, failed int, took time.Duration, err error) {
 		l, err := b.newDHCPLoad(b.records)
 		if err != nil {
 			return 0, 0, 0, err
@@ -78,7 +78,7 @@ func (b *bench) dhcp(ctx context.Context) ([]comparison, error) {
 		return nil, err
 	}
 
-	same, all, err := b.flat(ctx, ready, exchanges)
+	same, all, err := b.benchScaling(ctx, ready, exchanges)
 	if err != nil {
 		return []comparison{*four, *one}, err
 	}
@@ -88,12 +88,12 @@ func (b *bench) dhcp(ctx context.Context) ([]comparison, error) {
 // benchScaling checks whether the cost depends on the number of records. First the same
 // few machines send requests, which isolates the lookup. Then all machines take turns,
 // which adds cache misses.
-func (b *bench) flat(ctx context.Context, ready func(server) bool, exchanges func(machines, count int) work) (same, all *comparison, err error) {
+func (b *bench) benchScaling(ctx context.Context, ready func(server) bool, exchanges func(machines, count int) workload) (same, all *comparison, err error) {
 	const few, count = 10, 20_000
 	var servers []server
 	records := map[string]int{}
 	for _, n := range []int{few, b.records, b.many} {
-		s, _, err := b.booterWith(fmt.Sprintf("muster-%d", n), n, []byte("a loader"), []byte("an initrd"))
+		s, _, err := b.prepareBooter(fmt.Sprintf("muster-%d", n), n, []byte("a loader"), []byte("an initrd"))
 		if err != nil {
 			return nil, nil, err
 		}
@@ -103,14 +103,14 @@ func (b *bench) flat(ctx context.Context, ready func(server) bool, exchanges fun
 	if err := b.compare(ctx, same, servers, ready, exchanges(few, count), 1e6); err != nil {
 		return nil, nil, err
 	}
-	same.atMost(1.2, servers[2].name, servers[0].name)
+	same.addCPUGoal(1.2, servers[2].name, servers[0].name)
 	all = newComparison("DHCP: all machines in turn, increasing record count", "CPU us")
-	if err := b.compare(ctx, all, servers[1:], ready, func(t *turn, r *result) (int, int, time.Duration, error) {
+	if err := b.compare(ctx, all, servers[1:], ready, func(t *serverRun, r *result) (int, int, time.Duration, error) {
 		return exchanges(records[t.s.name], count)(t, r)
 	}, 1e6); err != nil {
 		return nil, nil, err
 	}
-	all.atMost(1.2, servers[2].name, servers[1].name)
+	all.addCPUGoal(1.2, servers[2].name, servers[1].name)
 	return same, all, nil
 }
 
@@ -155,7 +155,7 @@ func (b *bench) dhcpPeers() ([]server, error) {
 			return nil, err
 		}
 	}
-	return installed([]server{
+	return installedPeers([]server{
 		{name: "kea", args: []string{"kea-dhcp4", "-c", filepath.Join(dir, "kea.json")}, env: []string{"KEA_PIDFILE_DIR=" + dir, "KEA_LOCKFILE_DIR=" + dir}},
 		{name: "coredhcp", args: []string{b.coredhcp, "-c", filepath.Join(dir, "coredhcp.yml"), "-L", "error", "-N"}},
 	}), nil
@@ -165,30 +165,30 @@ func (b *bench) dhcpPeers() ([]server, error) {
 // the booter, so that the load generator is not the bottleneck.
 type dhcpLoad struct {
 	conn     *net.UDPConn
-	quick    *udp.Messages
+	batch    *udp.Messages
 	in, out  []udp.Datagram
 	machines int
 	next     int
 	xid      uint32
-	pending  map[uint32]*asking // by transaction ID
-	offers   []float64          // microseconds from DISCOVER to OFFER
+	pending  map[uint32]*exchange // by transaction ID
+	offers   []float64            // microseconds from DISCOVER to OFFER
 }
 
 // An exchange is one machine's DHCP exchange in progress.
-type asking struct {
+type exchange struct {
 	n       int
 	request bool // REQUEST was sent
 	at      time.Time
 }
 
 func (b *bench) newDHCPLoad(machines int) (*dhcpLoad, error) {
-	l := &dhcpLoad{machines: machines, pending: map[uint32]*asking{}}
+	l := &dhcpLoad{machines: machines, pending: map[uint32]*exchange{}}
 	for range udp.BatchSize {
 		l.in = append(l.in, udp.Datagram{Payload: make([]byte, 2048)})
 	}
-	return l, b.atLoad(func() (err error) {
+	return l, b.inLoadNamespace(func() (err error) {
 		if l.conn, err = net.DialUDP("udp4", &net.UDPAddr{IP: net.ParseIP(loadIP), Port: 67}, &net.UDPAddr{IP: net.ParseIP(serverIP), Port: 67}); err == nil {
-			l.quick, err = udp.NewMessages(l.conn)
+			l.batch, err = udp.NewMessages(l.conn)
 		}
 		return err
 	})
@@ -196,28 +196,28 @@ func (b *bench) newDHCPLoad(machines int) (*dhcpLoad, error) {
 
 // run performs count exchanges, window at a time. An exchange that times out counts as
 // failed.
-func (l *dhcpLoad) run(count, window int, patience time.Duration) (done, failed int, err error) {
+func (l *dhcpLoad) run(count, window int, timeout time.Duration) (done, failed int, err error) {
 	for done+failed < count {
 		for len(l.pending) < min(window, count-done-failed) {
-			l.begin()
+			l.beginExchange()
 		}
-		if _, err := l.quick.Write(l.out); err != nil {
+		if _, err := l.batch.Write(l.out); err != nil {
 			return done, failed, err
 		}
 		l.out = l.out[:0]
-		l.conn.SetReadDeadline(time.Now().Add(patience))
-		n, err := l.quick.Read(l.in)
+		l.conn.SetReadDeadline(time.Now().Add(timeout))
+		n, err := l.batch.Read(l.in)
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded): // all pending exchanges timed out
 			failed += len(l.pending)
 			clear(l.pending)
-		case err != nil && done == 0 && patience < time.Second: // the server is not listening yet
+		case err != nil && done == 0 && timeout < time.Second: // the server is not listening yet
 			return 0, count, nil
 		case err != nil:
 			return done, failed, err
 		}
 		for _, d := range l.in[:n] {
-			over, err := l.answered(d.Payload)
+			over, err := l.handleReply(d.Payload)
 			if err != nil {
 				return done, failed, err
 			}
@@ -230,23 +230,23 @@ func (l *dhcpLoad) run(count, window int, patience time.Duration) (done, failed 
 }
 
 // beginExchange starts an exchange for the next machine.
-func (l *dhcpLoad) begin() {
+func (l *dhcpLoad) beginExchange() {
 	l.xid++
-	a := &asking{n: l.next % l.machines, at: time.Now()}
+	a := &exchange{n: l.next % l.machines, at: time.Now()}
 	l.next += 7919 // a prime stride, so consecutive requests use distant records
 	l.pending[l.xid] = a
-	l.say(l.xid, a, nil)
+	l.queueMessage(l.xid, a, nil)
 }
 
 // queueMessage queues a DISCOVER, or a REQUEST if server is set.
-func (l *dhcpLoad) say(xid uint32, a *asking, server []byte) {
+func (l *dhcpLoad) queueMessage(xid uint32, a *exchange, server []byte) {
 	n := len(l.out)
 	l.out = slices.Grow(l.out, 1)[:n+1] // reuse the slot's buffer
 	l.out[n].Payload = appendMessage(l.out[n].Payload[:0], xid, a, server)
 }
 
 // handleReply processes one reply and reports whether it completes an exchange.
-func (l *dhcpLoad) answered(in []byte) (over bool, err error) {
+func (l *dhcpLoad) handleReply(in []byte) (over bool, err error) {
 	if len(in) < 240 {
 		return false, nil
 	}
@@ -255,14 +255,14 @@ func (l *dhcpLoad) answered(in []byte) (over bool, err error) {
 	if a == nil {
 		return false, nil
 	}
-	if want := address(a.n); [4]byte(in[16:20]) != want {
+	if want := machineAddr(a.n); [4]byte(in[16:20]) != want {
 		return false, fmt.Errorf("%s was given %v", macText(a.n), net.IP(in[16:20]))
 	}
-	switch kind := option(in, 53); {
+	switch kind := findOption(in, 53); {
 	case len(kind) == 1 && kind[0] == 2 && !a.request:
 		l.offers = append(l.offers, float64(time.Since(a.at).Nanoseconds())/1e3)
 		a.request = true
-		l.say(id, a, option(in, 54))
+		l.queueMessage(id, a, findOption(in, 54))
 	case len(kind) == 1 && kind[0] == 5 && a.request:
 		delete(l.pending, id)
 		return true, nil
@@ -272,12 +272,12 @@ func (l *dhcpLoad) answered(in []byte) (over bool, err error) {
 
 // appendMessage appends a relayed message from x64 UEFI firmware: a DISCOVER, or a
 // REQUEST if server is set.
-func appendMessage(p []byte, xid uint32, a *asking, server []byte) []byte {
+func appendMessage(p []byte, xid uint32, a *exchange, server []byte) []byte {
 	p = append(p, make([]byte, 240)...)
 	p[0], p[1], p[2], p[3] = 1, 1, 6, 1
 	binary.BigEndian.PutUint32(p[4:], xid)
 	copy(p[24:], net.ParseIP(loadIP).To4())
-	m := mac(a.n)
+	m := machineMAC(a.n)
 	copy(p[28:], m[:])
 	copy(p[236:], []byte{0x63, 0x82, 0x53, 0x63})
 	kind := byte(1)
@@ -286,7 +286,7 @@ func appendMessage(p []byte, xid uint32, a *asking, server []byte) []byte {
 	}
 	p = append(p, 53, 1, kind, 57, 2, 0x05, 0xc0)
 	if server != nil {
-		where := address(a.n)
+		where := machineAddr(a.n)
 		p = append(append(p, 54, 4), server...)
 		p = append(append(p, 50, 4), where[:]...)
 	}
@@ -300,7 +300,7 @@ func appendMessage(p []byte, xid uint32, a *asking, server []byte) []byte {
 }
 
 // findOption returns the value of a DHCP option in p, or nil if it is absent.
-func option(p []byte, code byte) []byte {
+func findOption(p []byte, code byte) []byte {
 	for p = p[240:]; len(p) > 1 && p[0] != 255; {
 		if p[0] == 0 {
 			p = p[1:]

@@ -102,7 +102,7 @@ func (b *bench) close() error {
 
 // inLoadNamespace runs f in the load generator's namespace. Sockets that f opens stay
 // in that namespace.
-func (b *bench) atLoad(f func() error) error {
+func (b *bench) inLoadNamespace(f func() error) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := unix.Setns(int(b.loadNS.Fd()), unix.CLONE_NEWNET); err != nil {
@@ -124,7 +124,7 @@ type server struct {
 }
 
 // A serverRun is one run of a server.
-type turn struct {
+type serverRun struct {
 	b       *bench
 	s       server
 	cmd     *exec.Cmd
@@ -133,7 +133,7 @@ type turn struct {
 }
 
 // startServer starts a server and waits until ready returns true.
-func (b *bench) start(ctx context.Context, s server, ready func() bool) (*turn, error) {
+func (b *bench) startServer(ctx context.Context, s server, ready func() bool) (*serverRun, error) {
 	log, err := os.Create(filepath.Join(b.dir, s.name+".log"))
 	if err != nil {
 		return nil, err
@@ -143,7 +143,7 @@ func (b *bench) start(ctx context.Context, s server, ready func() bool) (*turn, 
 		return nil, err
 	}
 	defer group.Close()
-	t := &turn{b: b, s: s, log: log, stopped: make(chan struct{})}
+	t := &serverRun{b: b, s: s, log: log, stopped: make(chan struct{})}
 	t.cmd = exec.Command("nsenter", append([]string{"--net=/run/netns/" + b.server, "--"}, s.args...)...)
 	t.cmd.Env = append(os.Environ(), s.env...)
 	t.cmd.Stdout, t.cmd.Stderr = log, log
@@ -159,29 +159,29 @@ func (b *bench) start(ctx context.Context, s server, ready func() bool) (*turn, 
 		select {
 		case <-t.stopped:
 			if t.processes() == "" {
-				return nil, fmt.Errorf("%s exited: %s", s.name, t.words())
+				return nil, fmt.Errorf("%s exited: %s", s.name, t.logTail())
 			}
 		default:
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
 	t.stop()
-	return nil, fmt.Errorf("%s is not responding: %s", s.name, t.words())
+	return nil, fmt.Errorf("%s is not responding: %s", s.name, t.logTail())
 }
 
-func (t *turn) processes() string {
+func (t *serverRun) processes() string {
 	p, _ := os.ReadFile(filepath.Join(t.b.group, "cgroup.procs"))
 	return strings.TrimSpace(string(p))
 }
 
 // logTail returns the end of the server's log.
-func (t *turn) words() string {
+func (t *serverRun) logTail() string {
 	text, _ := os.ReadFile(t.log.Name())
 	return string(text[max(0, len(text)-800):])
 }
 
 // stop kills the processes in the server's control group.
-func (t *turn) stop() {
+func (t *serverRun) stop() {
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
 		for wait := 0; wait < 30 && t.processes() != ""; wait++ {
 			if wait == 0 || sig == syscall.SIGKILL {
@@ -198,7 +198,7 @@ func (t *turn) stop() {
 }
 
 // cpuTime returns the CPU time used so far by the server and its children.
-func (t *turn) cpu() time.Duration {
+func (t *serverRun) cpuTime() time.Duration {
 	text, _ := os.ReadFile(filepath.Join(t.b.group, "cpu.stat"))
 	for _, l := range strings.Split(string(text), "\n") {
 		if us, ok := strings.CutPrefix(l, "usage_usec "); ok {
@@ -211,7 +211,7 @@ func (t *turn) cpu() time.Duration {
 
 // startProfile attaches perf to the server if profiling is enabled. The returned
 // function stops it.
-func (t *turn) record(what string) (func(), error) {
+func (t *serverRun) startProfile(what string) (func(), error) {
 	if t.b.profile == "" {
 		return func() {}, nil
 	}
@@ -229,7 +229,7 @@ func (t *turn) record(what string) (func(), error) {
 }
 
 // peakMemory returns the sum of the peak RSS of the server's current processes.
-func (t *turn) resident() (sum int64) {
+func (t *serverRun) peakMemory() (sum int64) {
 	for _, pid := range strings.Fields(t.processes()) {
 		text, _ := os.ReadFile("/proc/" + pid + "/status")
 		for _, l := range strings.Split(string(text), "\n") {
@@ -244,17 +244,17 @@ func (t *turn) resident() (sum int64) {
 
 // A workload runs against a server and returns the completed and failed units of work
 // and the elapsed time.
-type work func(*turn, *result) (done, failed int, took time.Duration, err error)
+type workload func(*serverRun, *result) (done, failed int, took time.Duration, err error)
 
 // compare runs the workload against each server in turn, for all rounds. A peer that
 // fails loses that round.
-func (b *bench) compare(ctx context.Context, c *comparison, servers []server, ready func(server) bool, w work, scale float64) error {
+func (b *bench) compare(ctx context.Context, c *comparison, servers []server, ready func(server) bool, w workload, scale float64) error {
 	for round := range b.rounds {
 		for _, s := range servers {
 			turn := fmt.Sprintf("%s, round %d of %d", c.Work, round+1, b.rounds)
 			fmt.Fprintf(os.Stderr, "%s: %s\n", turn, s.name)
-			r := c.of(s.name)
-			err := b.take(ctx, s, turn, r, ready, w, scale)
+			r := c.resultFor(s.name)
+			err := b.measureServer(ctx, s, turn, r, ready, w, scale)
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
@@ -271,21 +271,21 @@ func (b *bench) compare(ctx context.Context, c *comparison, servers []server, re
 }
 
 // measureServer runs the workload once against one server.
-func (b *bench) take(ctx context.Context, s server, what string, r *result, ready func(server) bool, w work, scale float64) error {
-	t, err := b.start(ctx, s, func() bool { return ready(s) })
+func (b *bench) measureServer(ctx context.Context, s server, what string, r *result, ready func(server) bool, w workload, scale float64) error {
+	t, err := b.startServer(ctx, s, func() bool { return ready(s) })
 	if err != nil {
 		return err
 	}
 	defer t.stop()
-	profiled, err := t.record(what)
+	profiled, err := t.startProfile(what)
 	if err != nil {
 		return err
 	}
-	before := t.cpu()
+	before := t.cpuTime()
 	done, failed, took, err := w(t, r)
-	used := t.cpu() - before
+	used := t.cpuTime() - before
 	profiled()
-	r.Peak = max(r.Peak, t.resident())
+	r.Peak = max(r.Peak, t.peakMemory())
 	if err != nil {
 		return err
 	}
@@ -299,7 +299,7 @@ func (b *bench) take(ctx context.Context, s server, what string, r *result, read
 
 // installedPeers returns the servers that are installed, and reports the others as
 // skipped.
-func installed(ss []server) (here []server) {
+func installedPeers(ss []server) (here []server) {
 	for _, s := range ss {
 		if _, err := exec.LookPath(s.args[0]); err != nil {
 			fmt.Fprintf(os.Stderr, "skipping %s: %v\n", s.name, err)

@@ -29,9 +29,9 @@ const (
 )
 
 // benchHTTP compares repeated downloads of a 300 MiB image.
-func (b *bench) http(ctx context.Context) ([]comparison, error) {
-	content := bytesOf(httpSize)
-	us, file, err := b.booterWith("muster", 10, []byte("a loader"), content)
+func (b *bench) benchHTTP(ctx context.Context) ([]comparison, error) {
+	content := testBytes(httpSize)
+	us, file, err := b.prepareBooter("muster", 10, []byte("a loader"), content)
 	if err != nil {
 		return nil, err
 	}
@@ -51,7 +51,7 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 `), 0o644); err != nil {
 		return nil, err
 	}
-	servers := append([]server{us}, installed([]server{{name: "nginx", args: []string{"nginx", "-c", conf}}})...)
+	servers := append([]server{us}, installedPeers([]server{{name: "nginx", args: []string{"nginx", "-c", conf}}})...)
 	path := func(s server) string {
 		if s.name == "muster" {
 			return file
@@ -79,7 +79,7 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 	var all []comparison
 	for _, connections := range []int{16, 256} {
 		cmp := newComparison(fmt.Sprintf("HTTP: repeated 300 MiB downloads, %d connections", connections), "CPU s per GiB")
-		err := b.compare(ctx, cmp, servers, ready, func(t *turn, r *result) (int, int, time.Duration, error) {
+		err := b.compare(ctx, cmp, servers, ready, func(t *serverRun, r *result) (int, int, time.Duration, error) {
 			each, failed, took, err := b.fetchAll(path(t.s), connections)
 			if err != nil {
 				return 0, failed, took, err
@@ -103,12 +103,12 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 				r.Rates[i] /= 1 << 20 // GiB
 			}
 		}
-		ours := cmp.of("muster")
+		ours := cmp.resultFor("muster")
 		switch connections {
 		case 16:
-			cmp.atMost(1.0, "muster", "nginx")
+			cmp.addCPUGoal(1.0, "muster", "nginx")
 		case 256:
-			cmp.atMost(1.6, "muster", "nginx")
+			cmp.addCPUGoal(1.6, "muster", "nginx")
 		}
 		cmp.Goals = append(cmp.Goals, goal{"muster's slowest connection / its median", measure.Median(ours.Slow), 0.25, true})
 		all = append(all, *cmp)
@@ -120,7 +120,7 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 // connections per address.
 func (b *bench) dialHTTP(n int) (conn net.Conn, err error) {
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(10, 0, 1, byte(n%machines))}}
-	err = b.atLoad(func() (err error) {
+	err = b.inLoadNamespace(func() (err error) {
 		conn, err = d.Dial("tcp4", serverIP+":80")
 		return err
 	})

@@ -66,7 +66,7 @@ func run(ctx context.Context, s settings) (err error) {
 	for _, area := range []struct {
 		name    string
 		measure func(context.Context) ([]comparison, error)
-	}{{"dhcp", b.dhcp}, {"tftp", b.tftp}, {"http", b.http}} {
+	}{{"dhcp", b.benchDHCP}, {"tftp", b.benchTFTP}, {"http", b.benchHTTP}} {
 		if !strings.Contains(s.only, area.name) {
 			continue
 		}

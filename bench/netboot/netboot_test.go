@@ -21,7 +21,7 @@ func TestMessageIsFirmware(t *testing.T) {
 		want   dhcp.MessageType
 	}{{nil, dhcp.Discover}, {[]byte{10, 0, 0, 1}, dhcp.Request}} {
 		var p dhcp.Packet
-		if err := p.Parse(appendMessage(nil, 77, &asking{n: 70_000}, c.server)); err != nil {
+		if err := p.Parse(appendMessage(nil, 77, &exchange{n: 70_000}, c.server)); err != nil {
 			t.Fatal(err)
 		}
 		q, ok := boot.FromDHCP(&p)
@@ -37,7 +37,7 @@ func TestMessageIsFirmware(t *testing.T) {
 	}
 }
 
-func TestAddressesAreApart(t *testing.T) {
+func TestAddressesAreUnique(t *testing.T) {
 	seen := map[string]bool{}
 	for n := range 200_000 {
 		seen[addressText(n)] = true
@@ -49,24 +49,24 @@ func TestAddressesAreApart(t *testing.T) {
 
 func TestOption(t *testing.T) {
 	p := append(make([]byte, 240), 0, 53, 1, 2, 54, 4, 10, 0, 0, 1, 255, 51, 1, 9)
-	if got := option(p, 54); len(got) != 4 || got[0] != 10 {
+	if got := findOption(p, 54); len(got) != 4 || got[0] != 10 {
 		t.Errorf("option 54 = %v", got)
 	}
-	if got := option(p, 51); got != nil {
+	if got := findOption(p, 51); got != nil {
 		t.Errorf("option 51 after the end option = %v, want nil", got)
 	}
-	if got := option(append(make([]byte, 240), 54, 40, 1), 54); got != nil {
+	if got := findOption(append(make([]byte, 240), 54, 40, 1), 54); got != nil {
 		t.Errorf("truncated option = %v, want nil", got)
 	}
 }
 
 func TestGoals(t *testing.T) {
 	c := newComparison("work", "CPU us")
-	c.of("muster").Values, c.of("muster").Rates = []float64{5, 1, 3}, []float64{100}
-	c.of("kea").Values, c.of("kea").Rates = []float64{10, 20}, []float64{25}
-	c.atMost(0.2, "muster", "kea")
-	c.faster(4, "muster", "kea")
-	c.atMost(1, "muster", "absent")
+	c.resultFor("muster").Values, c.resultFor("muster").Rates = []float64{5, 1, 3}, []float64{100}
+	c.resultFor("kea").Values, c.resultFor("kea").Rates = []float64{10, 20}, []float64{25}
+	c.addCPUGoal(0.2, "muster", "kea")
+	c.addRateGoal(4, "muster", "kea")
+	c.addCPUGoal(1, "muster", "absent")
 	if len(c.Goals) != 2 || c.Goals[0].Ratio != 0.2 || !c.Goals[0].met() || c.Goals[1].Ratio != 4 || !c.Goals[1].met() {
 		t.Errorf("%+v", c.Goals)
 	}
@@ -76,8 +76,8 @@ func TestGoals(t *testing.T) {
 	}
 }
 
-func TestBytesAreTheSame(t *testing.T) {
-	a, b := bytesOf(1000), bytesOf(2000)
+func TestBytesAreDeterministic(t *testing.T) {
+	a, b := testBytes(1000), testBytes(2000)
 	if len(a) != 1000 || string(a) != string(b[:1000]) || string(a[:32]) == string(a[32:64]) {
 		t.Error("content is not deterministic, or repeats")
 	}
@@ -85,7 +85,7 @@ func TestBytesAreTheSame(t *testing.T) {
 
 // A third-party server that fails or does not start loses its rounds without affecting
 // the others. A failure of muster-booter is an error.
-func TestAPeerMayFail(t *testing.T) {
+func TestPeerFailureLosesRound(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root to create network namespaces and control groups")
 	}
@@ -108,7 +108,7 @@ func TestAPeerMayFail(t *testing.T) {
 			c := newComparison("work", "CPU s")
 			err := b.compare(t.Context(), c, []server{tt.other, {name: "muster", args: sleeps}},
 				func(s server) bool { return s.args[0] == "sleep" },
-				func(t *turn, r *result) (int, int, time.Duration, error) {
+				func(t *serverRun, r *result) (int, int, time.Duration, error) {
 					if t.s.name == "other" {
 						return 0, 1, time.Second, errors.New("injected failure")
 					}
@@ -117,8 +117,8 @@ func TestAPeerMayFail(t *testing.T) {
 			if tt.failed != (err != nil) {
 				t.Fatal(err)
 			}
-			if err == nil && (c.of("other").Lost != 2 || len(c.of("other").Values) != 0 || len(c.of("muster").Values) != 2) {
-				t.Errorf("other %+v, muster %+v", c.of("other"), c.of("muster"))
+			if err == nil && (c.resultFor("other").Lost != 2 || len(c.resultFor("other").Values) != 0 || len(c.resultFor("muster").Values) != 2) {
+				t.Errorf("other %+v, muster %+v", c.resultFor("other"), c.resultFor("muster"))
 			}
 		})
 	}

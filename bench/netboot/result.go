@@ -51,7 +51,7 @@ func newComparison(work, unit string) *comparison {
 }
 
 // resultFor returns a server's result, creating it if necessary.
-func (c *comparison) of(server string) *result {
+func (c *comparison) resultFor(server string) *result {
 	r := c.Results[server]
 	if r == nil {
 		r = &result{}
@@ -63,7 +63,7 @@ func (c *comparison) of(server string) *result {
 
 // addCPUGoal limits the ratio of a server's CPU time to a peer's, if both were
 // measured.
-func (c *comparison) atMost(bound float64, server, peer string) {
+func (c *comparison) addCPUGoal(bound float64, server, peer string) {
 	a, b := c.Results[server], c.Results[peer]
 	if a != nil && b != nil && len(a.Values) > 0 && len(b.Values) > 0 {
 		c.Goals = append(c.Goals, goal{"CPU of " + server + " / " + peer, measure.Median(a.Values) / measure.Median(b.Values), bound, false})
@@ -72,7 +72,7 @@ func (c *comparison) atMost(bound float64, server, peer string) {
 
 // addRateGoal sets a minimum ratio of a server's rate to a peer's, if both were
 // measured.
-func (c *comparison) faster(bound float64, server, peer string) {
+func (c *comparison) addRateGoal(bound float64, server, peer string) {
 	a, b := c.Results[server], c.Results[peer]
 	if a != nil && b != nil && len(a.Rates) > 0 && len(b.Rates) > 0 {
 		c.Goals = append(c.Goals, goal{"rate of " + server + " / " + peer, measure.Median(a.Rates) / measure.Median(b.Rates), bound, true})
@@ -85,15 +85,15 @@ func (c *comparison) print(w io.Writer) {
 	fmt.Fprintf(t, "  server\t%s\tper second\tpeak MB\tfailed\n", c.Unit)
 	for _, name := range c.order {
 		r := c.Results[name]
-		fmt.Fprintf(t, "  %s\t%s\t%s\t%.0f\t%d", name, spread(r.Values), spread(r.Rates), float64(r.Peak)/1e6, r.Failed)
+		fmt.Fprintf(t, "  %s\t%s\t%s\t%.0f\t%d", name, formatSpread(r.Values), formatSpread(r.Rates), float64(r.Peak)/1e6, r.Failed)
 		if r.Lost > 0 {
 			fmt.Fprintf(t, "\t%d rounds lost", r.Lost)
 		}
 		if len(r.P50) > 0 {
-			fmt.Fprintf(t, "\tmedian sequential latency %s us", spread(r.P50))
+			fmt.Fprintf(t, "\tmedian sequential latency %s us", formatSpread(r.P50))
 		}
 		if len(r.Slow) > 0 {
-			fmt.Fprintf(t, "\tslowest connection / median %s", spread(r.Slow))
+			fmt.Fprintf(t, "\tslowest connection / median %s", formatSpread(r.Slow))
 		}
 		fmt.Fprintln(t)
 	}
@@ -110,7 +110,7 @@ func (c *comparison) print(w io.Writer) {
 	}
 }
 
-func spread(v []float64) string {
+func formatSpread(v []float64) string {
 	if len(v) == 0 {
 		return "-"
 	}

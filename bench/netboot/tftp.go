@@ -24,9 +24,9 @@ const (
 
 // benchTFTP compares downloads of a 1 MiB loader with the window sizes that firmware
 // uses, and then with many concurrent clients.
-func (b *bench) tftp(ctx context.Context) ([]comparison, error) {
-	loader := bytesOf(tftpSize)
-	us, _, err := b.booterWith("muster", 10, loader, []byte("an initrd"))
+func (b *bench) benchTFTP(ctx context.Context) ([]comparison, error) {
+	loader := testBytes(tftpSize)
+	us, _, err := b.prepareBooter("muster", 10, loader, []byte("an initrd"))
 	if err != nil {
 		return nil, err
 	}
@@ -38,8 +38,8 @@ func (b *bench) tftp(ctx context.Context) ([]comparison, error) {
 		return nil, err
 	}
 	peers := map[string][]server{
-		"atftpd":  installed([]server{{name: "atftpd", args: []string{"atftpd", "--daemon", "--no-fork", "--user", "root.root", "--bind-address", serverIP, "--maxthread", "1000", "--logfile", filepath.Join(b.dir, "atftpd.txt"), root}}}),
-		"dnsmasq": installed([]server{{name: "dnsmasq", args: []string{"dnsmasq", "-k", "--port=0", "--interface=s0", "--bind-interfaces", "--enable-tftp", "--tftp-root=" + root, "--tftp-max=1000", "--user=root", "-C", "/dev/null", "-x", filepath.Join(b.dir, "dnsmasq.pid")}}}),
+		"atftpd":  installedPeers([]server{{name: "atftpd", args: []string{"atftpd", "--daemon", "--no-fork", "--user", "root.root", "--bind-address", serverIP, "--maxthread", "1000", "--logfile", filepath.Join(b.dir, "atftpd.txt"), root}}}),
+		"dnsmasq": installedPeers([]server{{name: "dnsmasq", args: []string{"dnsmasq", "-k", "--port=0", "--interface=s0", "--bind-interfaces", "--enable-tftp", "--tftp-root=" + root, "--tftp-max=1000", "--user=root", "-C", "/dev/null", "-x", filepath.Join(b.dir, "dnsmasq.pid")}}}),
 	}
 	name := func(s server) string {
 		if s.name == "muster" {
@@ -48,15 +48,15 @@ func (b *bench) tftp(ctx context.Context) ([]comparison, error) {
 		return "snponly.efi"
 	}
 	ready := func(s server) bool {
-		return b.load1(name(s), 0, 500*time.Millisecond, loader) == nil
+		return b.fetchTFTP(name(s), 0, 500*time.Millisecond, loader) == nil
 	}
-	loads := func(clients, window int) work {
-		return func(t *turn, r *result) (done, failed int, took time.Duration, err error) {
+	loads := func(clients, window int) workload {
+		return func(t *serverRun, r *result) (done, failed int, took time.Duration, err error) {
 			began := time.Now()
 			errs := make([]error, clients)
 			var wg sync.WaitGroup
 			for i := range clients {
-				wg.Go(func() { errs[i] = b.load1(name(t.s), window, 30*time.Second, loader) })
+				wg.Go(func() { errs[i] = b.fetchTFTP(name(t.s), window, 30*time.Second, loader) })
 			}
 			wg.Wait()
 			took = time.Since(began)
@@ -84,13 +84,13 @@ func (b *bench) tftp(ctx context.Context) ([]comparison, error) {
 		}
 		switch {
 		case c.clients == 500:
-			cmp.Goals = append(cmp.Goals, goal{"failures of muster", float64(cmp.of("muster").Failed), 0, false})
+			cmp.Goals = append(cmp.Goals, goal{"failures of muster", float64(cmp.resultFor("muster").Failed), 0, false})
 		case c.window == 16:
-			cmp.atMost(0.4, "muster", "atftpd")
+			cmp.addCPUGoal(0.4, "muster", "atftpd")
 		case c.window == 4:
-			cmp.atMost(0.65, "muster", "atftpd")
+			cmp.addCPUGoal(0.65, "muster", "atftpd")
 		default:
-			cmp.atMost(1.5, "muster", "dnsmasq")
+			cmp.addCPUGoal(1.5, "muster", "dnsmasq")
 		}
 		all = append(all, *cmp)
 	}
@@ -99,16 +99,16 @@ func (b *bench) tftp(ctx context.Context) ([]comparison, error) {
 
 // fetchTFTP downloads a file as firmware does (RFC 1350, 2347, 2348, 7440) and verifies
 // its content.
-func (b *bench) load1(name string, window int, patience time.Duration, want []byte) error {
+func (b *bench) fetchTFTP(name string, window int, timeout time.Duration, want []byte) error {
 	var conn *net.UDPConn
-	if err := b.atLoad(func() (err error) {
+	if err := b.inLoadNamespace(func() (err error) {
 		conn, err = net.ListenUDP("udp4", &net.UDPAddr{IP: net.ParseIP(loadIP)})
 		return err
 	}); err != nil {
 		return err
 	}
 	defer conn.Close()
-	end := time.Now().Add(patience)
+	end := time.Now().Add(timeout)
 	ask := []byte("\x00\x01" + name + "\x00octet\x00blksize\x00" + strconv.Itoa(tftpBlock) + "\x00tsize\x000\x00")
 	if window > 0 {
 		ask = append(ask, "windowsize\x00"+strconv.Itoa(window)+"\x00"...)
@@ -131,7 +131,7 @@ func (b *bench) load1(name string, window int, patience time.Duration, want []by
 		return err
 	}
 	for time.Now().Before(end) {
-		conn.SetReadDeadline(time.Now().Add(min(time.Second, patience)))
+		conn.SetReadDeadline(time.Now().Add(min(time.Second, timeout)))
 		n, from, err := conn.ReadFromUDP(in)
 		if err != nil {
 			var timeout net.Error
@@ -193,5 +193,5 @@ func (b *bench) load1(name string, window int, patience time.Duration, want []by
 			return fmt.Errorf("%s: server error: %s", name, in[4:n])
 		}
 	}
-	return fmt.Errorf("%s: timed out after %v with %d bytes", name, patience, len(got))
+	return fmt.Errorf("%s: timed out after %v with %d bytes", name, timeout, len(got))
 }

@@ -44,7 +44,7 @@ func run(rounds int) error {
 	}
 	var all []result
 	for _, size := range []int{1000, 5000, 10_000, 20_000, 50_000} {
-		r, err := compare(size, size, rounds)
+		r, err := measureProblem(size, size, rounds)
 		if err != nil {
 			return err
 		}
@@ -58,36 +58,36 @@ func run(rounds int) error {
 		fmt.Fprintf(t, "%d\t%d\t%.1f\t%.2f\t%.1f\t%.1f\t\n", r.nodes, r.count, r.first*1e3, r.none*1e3, r.expunged*1e3, r.bare*1e3)
 	}
 	t.Flush()
-	return judge(all)
+	return checkGoals(all)
 }
 
-func compare(nodes, count, rounds int) (result, error) {
+func measureProblem(nodes, count, rounds int) (result, error) {
 	r := result{nodes: nodes, count: count}
 	var first, none, expunged, bare []float64
 	for range rounds {
-		in := fleet(nodes, count)
+		in := newProblem(nodes, count)
 		var b, same, without api.Blueprint
 		var report api.PlanReport
-		first = append(first, cpu(func() { b, report = planner.Plan(in) }))
-		if got := placed(&b); got != count {
+		first = append(first, measureCPU(func() { b, report = planner.Plan(in) }))
+		if got := countPlaced(&b); got != count {
 			return r, fmt.Errorf("%d of %d were placed", got, count)
 		}
-		if again, _ := planner.Plan(in); !alike(&b, &again) {
+		if again, _ := planner.Plan(in); !sameBlueprint(&b, &again) {
 			return r, errors.New("the same input produced different blueprints")
 		}
-		in = carriedOut(in, &b)
+		in = afterApply(in, &b)
 		up, _ := planner.Plan(in)
 		in.Parent = &up
-		none = append(none, cpu(func() { same, report = planner.Plan(in) }))
+		none = append(none, measureCPU(func() { same, report = planner.Plan(in) }))
 		if report.Blueprint != "" || len(report.Waits) > 0 || same.ID != up.ID {
 			return r, fmt.Errorf("replanning unchanged input produced %d changes and %d waits", len(report.Done), len(report.Waits))
 		}
 		in.Nodes[nodes/2].Policy = api.PolicyExpunged
-		expunged = append(expunged, cpu(func() { without, _ = planner.Plan(in) }))
-		if got := placed(&without); got != count {
+		expunged = append(expunged, measureCPU(func() { without, _ = planner.Plan(in) }))
+		if got := countPlaced(&without); got != count {
 			return r, fmt.Errorf("%d of %d are placed without the expunged node", got, count)
 		}
-		bare = append(bare, cpu(func() { r.placed = scan(nodes, count) }))
+		bare = append(bare, measureCPU(func() { r.placed = bareScan(nodes, count) }))
 	}
 	r.first, r.none, r.expunged, r.bare = measure.Median(first), measure.Median(none), measure.Median(expunged), measure.Median(bare)
 	return r, nil
@@ -96,30 +96,30 @@ func compare(nodes, count, rounds int) (result, error) {
 // measureCPU returns the CPU seconds per call of do. Fast functions are repeated so
 // that their share of garbage collection is included. Earlier garbage is collected
 // first.
-func cpu(do func()) float64 {
-	collect()
-	before := used()
+func measureCPU(do func()) float64 {
+	collectGarbage()
+	before := processCPU()
 	for times := 1; ; times++ {
 		do()
-		if took := used() - before; took > 100*time.Millisecond {
+		if took := processCPU() - before; took > 100*time.Millisecond {
 			return took.Seconds() / float64(times)
 		}
 	}
 }
 
-func used() time.Duration {
+func processCPU() time.Duration {
 	var u syscall.Rusage
 	syscall.Getrusage(syscall.RUSAGE_SELF, &u)
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-func alike(a, b *api.Blueprint) bool {
+func sameBlueprint(a, b *api.Blueprint) bool {
 	x, errX := json.Marshal(a)
 	y, errY := json.Marshal(b)
 	return errX == nil && errY == nil && bytes.Equal(x, y)
 }
 
-func placed(b *api.Blueprint) (n int) {
+func countPlaced(b *api.Blueprint) (n int) {
 	for i := range b.Nodes {
 		for k := range b.Nodes[i].Placements {
 			if b.Nodes[i].Placements[k].Declared() {

@@ -19,7 +19,7 @@ import (
 const racks = 50
 
 // newProblem returns identical nodes in 50 racks and one module with count replicas.
-func fleet(nodes, count int) planner.Input {
+func newProblem(nodes, count int) planner.Input {
 	minimum := count - 1
 	in := planner.Input{ID: "first", CreatedAt: time.Unix(0, 0).UTC(), Seed: 1, Modules: []module.Module{{
 		Name: "job", Version: 1, Place: module.Rule{Replicas: count, Spread: "rack", Minimum: &minimum}, Moves: module.Surge,
@@ -28,7 +28,7 @@ func fleet(nodes, count int) planner.Input {
 		Resources: []resource.Resource{{Container: &resource.Container{Name: "{{ placement.name }}", Image: "job"}}},
 	}}}
 	for i := range nodes {
-		in.Nodes = append(in.Nodes, planner.Node{ID: id(i), Hostname: fmt.Sprintf("node-%d", i), Address: fmt.Sprintf("10.%d.%d.%d", i>>16, i>>8&255, i&255),
+		in.Nodes = append(in.Nodes, planner.Node{ID: nodeID(i), Hostname: fmt.Sprintf("node-%d", i), Address: fmt.Sprintf("10.%d.%d.%d", i>>16, i>>8&255, i&255),
 			Registration: api.Approved, Policy: api.PolicyInService, State: api.NodeInService,
 			Labels: map[string]string{"rack": fmt.Sprintf("r%02d", i%racks)},
 			Seen:   &planner.Seen{Profile: inventory.Profile{Arch: "amd64", OS: "debian"}, Capacity: module.Capacity{CPUMillis: 4000, MemoryMiB: 32_000, DiskMiB: 100 << 10}}})
@@ -37,10 +37,10 @@ func fleet(nodes, count int) planner.Input {
 }
 
 // nodeID returns a realistic node ID. IDs sort in the order of i.
-func id(i int) string { return fmt.Sprintf("019a0000-%04x-7%03x-8000-%012x", i>>12, i&0xfff, i) }
+func nodeID(i int) string { return fmt.Sprintf("019a0000-%04x-7%03x-8000-%012x", i>>12, i&0xfff, i) }
 
 // afterApply returns the next input, once every node has applied b.
-func carriedOut(in planner.Input, b *api.Blueprint) planner.Input {
+func afterApply(in planner.Input, b *api.Blueprint) planner.Input {
 	in.Parent, in.ID = b, "next"
 	nodes := make([]planner.Node, len(in.Nodes))
 	for i, n := range in.Nodes {
@@ -58,7 +58,7 @@ func carriedOut(in planner.Input, b *api.Blueprint) planner.Input {
 
 // bareScan is the baseline placement: for each replica it checks every node's capacity,
 // rack and replica count. It produces no IDs, explanations or blueprint.
-func scan(nodes, count int) int {
+func bareScan(nodes, count int) int {
 	type node struct{ cpu, memory, disk, rack, n int32 }
 	all := make([]node, nodes)
 	for i := range all {
@@ -86,12 +86,12 @@ func scan(nodes, count int) int {
 	return count
 }
 
-func collect() { runtime.GC() }
+func collectGarbage() { runtime.GC() }
 
 // checkGoals prints whether each goal was met.
-func judge(all []result) error {
+func checkGoals(all []result) error {
 	missed := 0
-	say := func(is, most float64, unit, format string, args ...any) {
+	check := func(is, most float64, unit, format string, args ...any) {
 		word := "met   "
 		if is > most {
 			word, missed = "missed", missed+1
@@ -101,15 +101,15 @@ func judge(all []result) error {
 	for _, r := range all {
 		switch r.nodes {
 		case 1000:
-			say(r.first*1e3, 100, " ms", "1,000 placed on 1,000")
+			check(r.first*1e3, 100, " ms", "1,000 placed on 1,000")
 		case 10_000:
-			say(r.first*1e3, 700, " ms", "10,000 placed on 10,000")
-			say(r.none*1e3, 10, " ms", "10,000 planned again, nothing changed")
-			say(r.expunged*1e3, 50, " ms", "10,000 planned again, one node expunged")
+			check(r.first*1e3, 700, " ms", "10,000 placed on 10,000")
+			check(r.none*1e3, 10, " ms", "10,000 planned again, nothing changed")
+			check(r.expunged*1e3, 50, " ms", "10,000 planned again, one node expunged")
 		}
 	}
-	whole := all[len(all)-1].first / all[0].first / (work(all[len(all)-1].nodes) / work(all[0].nodes))
-	say(whole, 1.5, "", "cost growth from %d to %d nodes, relative to n log n", all[0].nodes, all[len(all)-1].nodes)
+	whole := all[len(all)-1].first / all[0].first / (nLogN(all[len(all)-1].nodes) / nLogN(all[0].nodes))
+	check(whole, 1.5, "", "cost growth from %d to %d nodes, relative to n log n", all[0].nodes, all[len(all)-1].nodes)
 	fmt.Println("met     the same input always produced the same blueprint")
 	if missed > 0 {
 		return errors.New("a goal was missed")
@@ -117,4 +117,4 @@ func judge(all []result) error {
 	return nil
 }
 
-func work(n int) float64 { return float64(n) * math.Log2(float64(n)) }
+func nLogN(n int) float64 { return float64(n) * math.Log2(float64(n)) }

@@ -90,15 +90,15 @@ func (m *Musterd) login(ctx context.Context) error {
 	if m.CA, err = os.ReadFile(filepath.Join(m.Dir, "tls", "ca.pem")); err != nil {
 		return err
 	}
-	anyone, err := m.Client("", client.Trust{CA: m.CA})
+	anonymous, err := m.Client("", client.Trust{CA: m.CA})
 	if err != nil {
 		return err
 	}
-	t, err := anyone.Login(ctx, api.Login{Name: "admin", Password: strings.TrimSpace(string(out))})
+	t, err := anonymous.Login(ctx, api.Login{Name: "admin", Password: strings.TrimSpace(string(out))})
 	if err != nil {
 		return err
 	}
-	m.Admin, m.Token = anyone.WithToken(t.Token), t.Token
+	m.Admin, m.Token = anonymous.WithToken(t.Token), t.Token
 	return nil
 }
 

@@ -8,7 +8,7 @@ import (
 
 // labCmd runs real virtual machines. It affects only the installation that it creates.
 func (a *app) labCmd() *cobra.Command {
-	c := lab.LabConfig{Out: a.stdout}
+	c := lab.Config{Out: a.stdout}
 	cmd := &cobra.Command{
 		Use:   "lab",
 		Short: "Run a lab of virtual machines that boot from the network (requires root)",
@@ -29,12 +29,12 @@ outside the lab's directory and namespace is changed.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c.Dir = a.abs(c.Dir)
-			return lab.RunLab(cmd.Context(), c)
+			return lab.Run(cmd.Context(), c)
 		},
 	}
 	f := cmd.Flags()
 	numberVar(f, &c.Machines, "machines", 2, 1, 64, "number of virtual machines")
-	choiceVar(cmd, &c.Firmware, "firmware", "both", "firmware type", lab.FirmwareWords()...)
+	choiceVar(cmd, &c.Firmware, "firmware", "both", "firmware type", lab.FirmwareChoices()...)
 	f.StringVar(&c.Dir, "dir", "muster-lab", "directory for disks, consoles and logs; recreated on every run")
 	f.BoolVar(&c.Auto, "auto", false, "approve machines automatically")
 	return cmd

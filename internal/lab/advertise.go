@@ -9,13 +9,13 @@ import (
 // serveRouterAdvertisements answers router solicitations on the bridge (RFC 4861,
 // section 4.2) with no default route and no prefixes. iPXE configures both IPv4 and
 // IPv6, and would otherwise wait 14 seconds for IPv6.
-func (s *Segment) advertise() error {
-	return s.inside(func() error {
+func (s *Segment) serveRouterAdvertisements() error {
+	return s.runInside(func() error {
 		c, err := net.ListenPacket("ip6:ipv6-icmp", "::")
 		if err != nil {
 			return err
 		}
-		s.closes(c)
+		s.addCloser(c)
 		bridge, err := net.InterfaceByName(s.Bridge)
 		if err != nil {
 			return err
@@ -42,7 +42,7 @@ const (
 )
 
 func answerSolicitations(c net.PacketConn, bridge string) {
-	everybody := &net.IPAddr{IP: net.ParseIP("ff02::1"), Zone: bridge}
+	allNodes := &net.IPAddr{IP: net.ParseIP("ff02::1"), Zone: bridge}
 	// Type, code, checksum (set by the kernel), hop limit 64, no flags, lifetime 0 (not
 	// a default router), no timers.
 	answer := make([]byte, 16)
@@ -54,7 +54,7 @@ func answerSolicitations(c net.PacketConn, bridge string) {
 			return
 		}
 		if n >= 8 && buf[0] == routerSolicitation {
-			c.WriteTo(answer, everybody)
+			c.WriteTo(answer, allNodes)
 		}
 	}
 }

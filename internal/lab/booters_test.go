@@ -19,7 +19,7 @@ import (
 )
 
 // countLines returns the number of p's lines after mark that match re.
-func said(p *Program, mark int, re *regexp.Regexp) (n int) {
+func countLines(p *Program, mark int, re *regexp.Regexp) (n int) {
 	for _, l := range p.Lines(mark) {
 		if re.MatchString(l.Text) {
 			n++
@@ -29,19 +29,19 @@ func said(p *Program, mark int, re *regexp.Regexp) (n int) {
 }
 
 // bootLogPattern matches the booter's log entry for serving m its boot script.
-func boots(m *Machine) *regexp.Regexp { return regexp.MustCompile(`msg=boots mac=` + m.MAC) }
+func bootLogPattern(m *Machine) *regexp.Regexp { return regexp.MustCompile(`msg=boots mac=` + m.MAC) }
 
 var sendsSetup = regexp.MustCompile(`msg=install .*step=sent`)
 
 // startSecondBooter runs another booter on the site's segment, on a separate host.
-func (s *Site) besides(t *testing.T, ctx context.Context, address string) *Program {
+func (s *Site) startSecondBooter(t *testing.T, ctx context.Context, address string) *Program {
 	t.Helper()
-	st := must[*Stranger](t)(s.NewStranger(ctx, address))
+	st := must[*Peer](t)(s.NewPeer(ctx, address))
 	b := s.newBooter(st.namespace, "muster-booter-2", st.Interface)
 	if err := s.Serve(ctx, b); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Staged(ctx, b); err != nil {
+	if err := s.WaitStaged(ctx, b); err != nil {
 		t.Fatal(err)
 	}
 	return b
@@ -51,7 +51,7 @@ func (s *Site) besides(t *testing.T, ctx context.Context, address string) *Progr
 // and server. The server's own address is masked.
 func offersTo(t *testing.T, m *Machine) map[uint32]map[netip.Addr]string {
 	t.Helper()
-	raw := must[[]byte](t)(os.ReadFile(m.Wire()))
+	raw := must[[]byte](t)(os.ReadFile(m.CaptureFile()))
 	file := must[capture.File](t)(capture.Read(bytes.NewReader(raw)))
 	all := map[uint32]map[netip.Addr]string{}
 	for _, f := range file.Frames {
@@ -73,7 +73,7 @@ func offersTo(t *testing.T, m *Machine) map[uint32]map[netip.Addr]string {
 }
 
 // checkSameOffers checks that both booters made the same offer for each request.
-func alike(t *testing.T, m *Machine) {
+func checkSameOffers(t *testing.T, m *Machine) {
 	t.Helper()
 	n := 0
 	for xid, offers := range offersTo(t, m) {
@@ -100,23 +100,23 @@ const secondIP = "10.77.0.2"
 func TestLabTwoBooters(t *testing.T) {
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
-	both := []*Program{s.Booter, s.besides(t, ctx, secondIP)}
-	m := s.machine(t, ctx, 1, BIOS)
-	surveyed(t, ctx, s, m)
-	alike(t, m)
+	both := []*Program{s.Booter, s.startSecondBooter(t, ctx, secondIP)}
+	m := s.addMachine(t, ctx, 1, BIOS)
+	bootAndSurvey(t, ctx, s, m)
+	checkSameOffers(t, m)
 
 	killed := time.Now()
-	alive, dead := killWhoServed(t, m, both)
+	alive, dead := killLastBooter(t, m, both)
 	void := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
 	if err := m.Reset(); err != nil {
 		t.Fatal(err)
 	}
 	r := must[api.Registration](t)(s.WaitRegistration(ctx, m, "is surveyed through the other booter", surveyedAfter(killed)))
-	if said(alive, 0, boots(m)) == 0 || r.LastSetupError == "" {
+	if countLines(alive, 0, bootLogPattern(m)) == 0 || r.LastSetupError == "" {
 		t.Errorf("the machine did not boot through %s, or the approval for the lost connection was not canceled: %q", alive.name, r.LastSetupError)
 	}
 	t.Log("reason:", r.LastSetupError)
-	noKeys(t, ctx, s, m)
+	checkNoKeys(t, ctx, s, m)
 
 	if err := s.Serve(ctx, dead); err != nil {
 		t.Fatal(err)
@@ -124,31 +124,31 @@ func TestLabTwoBooters(t *testing.T) {
 	if g := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"}); g.Epoch <= void.Epoch {
 		t.Errorf("epoch %d, want more than %d", g.Epoch, void.Epoch)
 	}
-	cameBack(t, ctx, s, m)
-	if n := []int{said(both[0], 0, sendsSetup), said(both[1], 0, sendsSetup)}; n[0]+n[1] != 1 || said(alive, 0, sendsSetup) != 1 {
+	waitForNode(t, ctx, s, m)
+	if n := []int{countLines(both[0], 0, sendsSetup), countLines(both[1], 0, sendsSetup)}; n[0]+n[1] != 1 || countLines(alive, 0, sendsSetup) != 1 {
 		t.Errorf("the booters sent the setup %v times", n)
 	}
 
 	killed = time.Now()
-	alive, _ = killWhoServed(t, m, both)
+	alive, _ = killLastBooter(t, m, both)
 	mark := alive.Mark()
 	if err := m.Reset(); err != nil {
 		t.Fatal(err)
 	}
 	must[api.Registration](t)(s.WaitRegistration(ctx, m, "has reconnected through the other booter", refreshedAfter(killed)))
-	if said(alive, mark, boots(m)) == 0 {
+	if countLines(alive, mark, bootLogPattern(m)) == 0 {
 		t.Errorf("the machine did not boot through %s%s", alive.name, alive.Tail())
 	}
 	checkNode(t, ctx, s, m)
 }
 
 // killLastBooter kills the booter from which the machine last booted.
-func killWhoServed(t *testing.T, m *Machine, both []*Program) (alive, dead *Program) {
+func killLastBooter(t *testing.T, m *Machine, both []*Program) (alive, dead *Program) {
 	t.Helper()
 	last := [2]time.Duration{-1, -1}
 	for n, p := range both {
 		for _, l := range p.Lines(0) {
-			if boots(m).MatchString(l.Text) {
+			if bootLogPattern(m).MatchString(l.Text) {
 				last[n] = l.At
 			}
 		}
@@ -169,12 +169,12 @@ func killWhoServed(t *testing.T, m *Machine, both []*Program) (alive, dead *Prog
 
 // startSiteDHCP runs an authoritative third-party DHCP server. It offers its own
 // addresses without boot files, and rejects requests for other servers' addresses.
-func (s *Site) siteDHCP(t *testing.T, ctx context.Context, address string) *Program {
+func (s *Site) startSiteDHCP(t *testing.T, ctx context.Context, address string) *Program {
 	t.Helper()
 	if _, err := exec.LookPath("dnsmasq"); err != nil {
 		t.Skip("needs dnsmasq (Debian package dnsmasq-base)")
 	}
-	st := must[*Stranger](t)(s.NewStranger(ctx, address))
+	st := must[*Peer](t)(s.NewPeer(ctx, address))
 	p := st.newProgram("dnsmasq", s.Dir, s.Control.start, func() *exec.Cmd {
 		return exec.Command("dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--pid-file=", "--leasefile-ro", "--log-facility=-", "--log-dhcp",
 			"--port=0", "--interface="+st.Interface, "--bind-interfaces", "--no-ping", "--dhcp-authoritative", "--dhcp-option=option:router",
@@ -197,8 +197,8 @@ func TestLabSiteDHCP(t *testing.T) {
 		t.Skip("needs ", strings.Join(missing, ", "))
 	}
 	const site = "10.77.0.66"
-	s.siteDHCP(t, ctx, site)
-	bios, uefi := s.machine(t, ctx, 1, BIOS), s.machine(t, ctx, 2, UEFI)
+	s.startSiteDHCP(t, ctx, site)
+	bios, uefi := s.addMachine(t, ctx, 1, BIOS), s.addMachine(t, ctx, 2, UEFI)
 	if err := bios.PowerOn(); err != nil {
 		t.Fatal(err)
 	}
@@ -240,6 +240,6 @@ func TestLabSiteDHCP(t *testing.T) {
 		approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
 	}
 	for _, m := range []*Machine{bios, uefi} {
-		cameBack(t, ctx, s, m)
+		waitForNode(t, ctx, s, m)
 	}
 }

@@ -16,7 +16,7 @@ import (
 
 // zfsMu serializes zfs-fuse runs. Each uses a directory in /, which must not be removed
 // while another is running.
-var oneZFS sync.Mutex
+var zfsMu sync.Mutex
 
 // withZFS runs a shell script with zfs-fuse available, in temporary mount and PID
 // namespaces.
@@ -27,8 +27,8 @@ func withZFS(t *testing.T, script string) string {
 			t.Skipf("needs %s (Debian packages zfs-fuse, util-linux)", tool)
 		}
 	}
-	oneZFS.Lock()
-	defer oneZFS.Unlock()
+	zfsMu.Lock()
+	defer zfsMu.Unlock()
 	const start = `set -eu
 		mount -t tmpfs tmpfs /run
 		mkdir -p /run/zfs /run/lock/zfs
@@ -65,7 +65,7 @@ func foreignPool(t *testing.T) string {
 
 // readPool returns the pool's stamp and stored credential, read directly from the disks
 // of a powered-off machine.
-func onDisks(t *testing.T, m *Machine) (stamp, credential string) {
+func readPool(t *testing.T, m *Machine) (stamp, credential string) {
 	t.Helper()
 	if m.On() {
 		t.Fatalf("%s is on", m.Name)
@@ -77,16 +77,16 @@ func onDisks(t *testing.T, m *Machine) (stamp, credential string) {
 			t.Fatalf("%v: %s", err, out)
 		}
 	}
-	read := func(name, said string) string {
+	read := func(name, output string) string {
 		b, err := os.ReadFile(filepath.Join(dir, name))
 		if err != nil {
-			t.Fatalf("%v: %s", err, said)
+			t.Fatalf("%v: %s", err, output)
 		}
 		return string(b)
 	}
 	if m.Pool() == api.Btrfs {
-		said := readBtrfs(t, dir)
-		return read("stamp", said), read("credential", said)
+		output := readBtrfs(t, dir)
+		return read("stamp", output), read("credential", output)
 	}
 	script := fmt.Sprintf(`
 		zpool import -f -d %[1]s -R %[1]s/root zones >&2
@@ -94,8 +94,8 @@ func onDisks(t *testing.T, m *Machine) (stamp, credential string) {
 		zfs mount zones/var 2>/dev/null || true
 		cat $(find %[1]s/root -name credential) > %[1]s/credential
 		zpool export zones >&2`, dir)
-	said := withZFS(t, script)
-	return read("stamp", said), read("credential", said)
+	output := withZFS(t, script)
+	return read("stamp", output), read("credential", output)
 }
 
 // readBtrfs mounts the disk images in dir in a private namespace and copies out the

@@ -33,7 +33,7 @@ func failedWith(words ...string) func(api.Registration) bool {
 }
 
 // checkNoKeys checks that a failed setup left no valid credential.
-func noKeys(t *testing.T, ctx context.Context, s *Site, m *Machine) {
+func checkNoKeys(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	t.Helper()
 	r := must[api.Registration](t)(s.Operator.Registration(ctx, m.UUID))
 	if r.BoundKeyID != "" || r.BundleTaken || r.SetupDeadline != nil || r.AssignedImage != nil {
@@ -57,7 +57,7 @@ func surveyedAfter(at time.Time) func(api.Registration) bool {
 	}
 }
 
-func surveyed(t *testing.T, ctx context.Context, s *Site, m *Machine) api.Registration {
+func bootAndSurvey(t *testing.T, ctx context.Context, s *Site, m *Machine) api.Registration {
 	t.Helper()
 	if err := m.PowerOn(); err != nil {
 		t.Fatal(err)
@@ -76,7 +76,7 @@ func approve(t *testing.T, ctx context.Context, s *Site, m *Machine, r api.Setup
 
 // waitForNode waits for a successful setup and the reboot that follows. Both may
 // already have happened.
-func cameBack(t *testing.T, ctx context.Context, s *Site, m *Machine) {
+func waitForNode(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	t.Helper()
 	r := must[api.Registration](t)(s.WaitRegistration(ctx, m, "is approved", isApproved))
 	must[api.Registration](t)(s.WaitRegistration(ctx, m, "has authenticated with its agent key", refreshedAfter(r.RegisteredAt)))
@@ -89,16 +89,16 @@ func cameBack(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 func TestLabForeignPool(t *testing.T) {
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
-	m := s.machine(t, ctx, 1, BIOS)
+	m := s.addMachine(t, ctx, 1, BIOS)
 	foreign := foreignPool(t)
-	surveyed(t, ctx, s, m)
+	bootAndSurvey(t, ctx, s, m)
 	if err := m.PlugDisk(ctx, foreign, "STRANGE1"); err != nil {
 		t.Fatal(err)
 	}
 	approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
 	r := must[api.Registration](t)(s.WaitRegistration(ctx, m, "has rejected the setup", failedWith("zones", "guid")))
 	t.Log("reason:", r.LastSetupError)
-	noKeys(t, ctx, s, m)
+	checkNoKeys(t, ctx, s, m)
 	// The next survey shows the pool, so planning a setup fails.
 	reset := time.Now()
 	if err := m.Reset(); err != nil {
@@ -123,11 +123,11 @@ var buildsPool = regexp.MustCompile(`muster-host: setup .*building the pool`)
 // interruptSetup cuts a machine's power when its console matches at, and returns once
 // it is awaiting setup again. The cut races with the setup: if the machine has already
 // stored its credential, it correctly becomes a node, and another machine is tried.
-func cutShort(t *testing.T, ctx context.Context, s *Site, at *regexp.Regexp) (m *Machine, epoch int64, r api.Registration) {
+func interruptSetup(t *testing.T, ctx context.Context, s *Site, at *regexp.Regexp) (m *Machine, epoch int64, r api.Registration) {
 	t.Helper()
 	for n := 1; n <= 3; n++ {
-		m = s.machine(t, ctx, n, BIOS)
-		surveyed(t, ctx, s, m)
+		m = s.addMachine(t, ctx, n, BIOS)
+		bootAndSurvey(t, ctx, s, m)
 		mark := m.Mark()
 		epoch = approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"}).Epoch
 		must[Line](t)(m.WaitFor(ctx, mark, at))
@@ -163,17 +163,17 @@ func TestLabPowerCut(t *testing.T) {
 		t.Run(at.name, func(t *testing.T) {
 			t.Parallel()
 			ctx, s := newLab(t, 15*time.Minute)
-			m, epoch, r := cutShort(t, ctx, s, at.seen)
+			m, epoch, r := interruptSetup(t, ctx, s, at.seen)
 			if r.LastSetupError == "" {
 				t.Error("the interrupted setup recorded no error")
 			}
 			t.Log("reason:", r.LastSetupError)
-			noKeys(t, ctx, s, m)
+			checkNoKeys(t, ctx, s, m)
 			second := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror", Rebuild: true})
 			if second.Epoch <= epoch {
 				t.Errorf("epoch %d, want more than %d", second.Epoch, epoch)
 			}
-			cameBack(t, ctx, s, m)
+			waitForNode(t, ctx, s, m)
 			m.Cut()
 			checkDisks(t, ctx, s, m)
 		})
@@ -181,7 +181,7 @@ func TestLabPowerCut(t *testing.T) {
 }
 
 // impersonate connects to the boot bus from a peer and announces itself as m.
-func impersonate(ctx context.Context, s *Site, st *Stranger, m *Machine) (*busclient.Conn, error) {
+func impersonate(ctx context.Context, s *Site, st *Peer, m *Machine) (*busclient.Conn, error) {
 	password, err := os.ReadFile(s.busFile()) // an attacker can sniff it from the boot script
 	if err != nil {
 		return nil, err
@@ -206,27 +206,27 @@ func impersonate(ctx context.Context, s *Site, st *Stranger, m *Machine) (*buscl
 }
 
 // collectDeliveries returns the messages that c receives until it is closed.
-func overhear(ctx context.Context, c *busclient.Conn) <-chan string {
-	heard := make(chan string, 64)
+func collectDeliveries(ctx context.Context, c *busclient.Conn) <-chan string {
+	deliveries := make(chan string, 64)
 	go func() {
-		defer close(heard)
+		defer close(deliveries)
 		for {
 			d, err := c.Next(ctx)
 			if err != nil {
 				return
 			}
 			select {
-			case heard <- d.Key + " " + string(d.Body):
+			case deliveries <- d.Key + " " + string(d.Body):
 			default:
 			}
 		}
 	}()
-	return heard
+	return deliveries
 }
 
 // waitForAudit waits for an audit entry about the machine that contains all the words,
 // and returns it.
-func told(t *testing.T, ctx context.Context, s *Site, m *Machine, words ...string) api.AuditEntry {
+func waitForAudit(t *testing.T, ctx context.Context, s *Site, m *Machine, words ...string) api.AuditEntry {
 	t.Helper()
 	var found api.AuditEntry
 	err := s.Until(ctx, "an audit entry mentions "+strings.Join(words, ", "), func() (bool, error) {
@@ -255,14 +255,14 @@ func told(t *testing.T, ctx context.Context, s *Site, m *Machine, words ...strin
 func TestLabImpostor(t *testing.T) {
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
-	m := s.machine(t, ctx, 1, BIOS)
-	surveyed(t, ctx, s, m)
+	m := s.addMachine(t, ctx, 1, BIOS)
+	bootAndSurvey(t, ctx, s, m)
 	b := must[api.BootRecord](t)(s.Operator.BootRecord(ctx, m.MAC))
 	if err := m.Freeze(); err != nil { // so that the real machine cannot respond
 		t.Fatal(err)
 	}
 	first := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
-	st, err := s.NewStranger(ctx, b.Address)
+	st, err := s.NewPeer(ctx, b.Address)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -270,13 +270,13 @@ func TestLabImpostor(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	heard := overhear(ctx, c)
+	deliveries := collectDeliveries(ctx, c)
 	r := must[api.Registration](t)(s.WaitRegistration(ctx, m, "has a canceled setup that names the source address", failedWith(b.Address)))
 	t.Log("reason:", r.LastSetupError)
-	t.Log("audit entry:", string(told(t, ctx, s, m, "void", b.Address).Detail))
-	noKeys(t, ctx, s, m)
+	t.Log("audit entry:", string(waitForAudit(t, ctx, s, m, "void", b.Address).Detail))
+	checkNoKeys(t, ctx, s, m)
 	c.Close()
-	for d := range heard {
+	for d := range deliveries {
 		// Any client may be asked for a survey, but must not receive a bundle.
 		if strings.Contains(d, "MUSTER_BUNDLE") || strings.Contains(d, "muster-host setup") {
 			t.Errorf("the impostor was sent %s", d)
@@ -296,34 +296,34 @@ func TestLabImpostor(t *testing.T) {
 	if second.Epoch <= first.Epoch {
 		t.Errorf("epoch %d, want more than %d", second.Epoch, first.Epoch)
 	}
-	cameBack(t, ctx, s, m)
+	waitForNode(t, ctx, s, m)
 }
 
 // An attacker uses the machine's queue name from a different address. It is rejected
 // and counted in the booter's status, and the setup in progress continues.
-func TestLabStrangerIsRefused(t *testing.T) {
+func TestLabWrongAddressIsRejected(t *testing.T) {
 	t.Parallel()
 	ctx, s := newLab(t, 15*time.Minute)
-	m := s.machine(t, ctx, 1, BIOS)
-	surveyed(t, ctx, s, m)
+	m := s.addMachine(t, ctx, 1, BIOS)
+	bootAndSurvey(t, ctx, s, m)
 	if err := m.Freeze(); err != nil { // keep the setup in progress long enough
 		t.Fatal(err)
 	}
 	approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
 	must[api.Registration](t)(s.WaitRegistration(ctx, m, "is being set up", func(r api.Registration) bool { return r.BundleTaken }))
-	st, err := s.NewStranger(ctx, "10.77.0.66")
+	st, err := s.NewPeer(ctx, "10.77.0.66")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if c, err := impersonate(ctx, s, st, m); err == nil {
-		for d := range overhear(ctx, c) {
+		for d := range collectDeliveries(ctx, c) {
 			t.Errorf("the attacker was sent %s", d)
 		}
 	}
 	if err := m.Thaw(); err != nil {
 		t.Fatal(err)
 	}
-	cameBack(t, ctx, s, m)
+	waitForNode(t, ctx, s, m)
 	err = s.Until(ctx, "the booter reports the rejected client", func() (bool, error) {
 		bs, err := s.Operator.Booters(ctx)
 		return err == nil && len(bs) == 1 && bs[0].Counters["bus_refused_names"] > 0, err
@@ -346,21 +346,21 @@ func TestLabKills(t *testing.T) {
 		t.Run(strings.Join(order, ", "), func(t *testing.T) {
 			t.Parallel()
 			ctx, s := newLab(t, 15*time.Minute)
-			m := s.machine(t, ctx, 1, BIOS)
-			surveyed(t, ctx, s, m)
+			m := s.addMachine(t, ctx, 1, BIOS)
+			bootAndSurvey(t, ctx, s, m)
 			mark, before := m.Mark(), time.Now()
 			approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
-			for n, who := range order {
+			for n, source := range order {
 				if points[n] != nil {
 					must[Line](t)(m.WaitFor(ctx, mark, points[n]))
 				}
-				if n == 0 && who == "muster-booter" { // at this point the script may or may not have reached the machine
+				if n == 0 && source == "muster-booter" { // at this point the script may or may not have reached the machine
 					must[Line](t)(s.Booter.WaitFor(ctx, 0, regexp.MustCompile("step=sent")))
 				}
 				killed := time.Now()
-				restart(t, map[string]*Program{"musterd": s.Control, "muster-booter": s.Booter}[who])
+				killAndRestart(t, map[string]*Program{"musterd": s.Control, "muster-booter": s.Booter}[source])
 				if n == 0 {
-					underWay(t, ctx, s, m, mark, killed)
+					ensureSetupRunning(t, ctx, s, m, mark, killed)
 				}
 			}
 			must[api.Registration](t)(s.WaitRegistration(ctx, m, "is approved", isApproved))
@@ -372,7 +372,7 @@ func TestLabKills(t *testing.T) {
 	}
 }
 
-func restart(t *testing.T, p *Program) {
+func killAndRestart(t *testing.T, p *Program) {
 	t.Helper()
 	if err := p.Kill(); err != nil {
 		t.Fatal(err)
@@ -387,7 +387,7 @@ func restart(t *testing.T, p *Program) {
 // the approved session. In that case the setup must fail cleanly, and it is approved
 // again. That approval waits for a survey taken after the kill, because an approval of
 // an older survey is canceled when the machine reconnects.
-func underWay(t *testing.T, ctx context.Context, s *Site, m *Machine, mark int, killed time.Time) {
+func ensureSetupRunning(t *testing.T, ctx context.Context, s *Site, m *Machine, mark int, killed time.Time) {
 	t.Helper()
 	builds := func() bool {
 		return slices.ContainsFunc(m.Lines(mark), func(l Line) bool { return buildsPool.MatchString(l.Text) })
@@ -399,6 +399,6 @@ func underWay(t *testing.T, ctx context.Context, s *Site, m *Machine, mark int, 
 		return
 	}
 	t.Log("failed cleanly:", r.LastSetupError)
-	noKeys(t, ctx, s, m)
+	checkNoKeys(t, ctx, s, m)
 	approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror", Rebuild: true})
 }

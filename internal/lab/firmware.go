@@ -54,7 +54,7 @@ func (f Firmware) board() board {
 }
 
 // qemuArgs returns the QEMU arguments for the board and firmware, excluding the NIC.
-func (f Firmware) options() []string {
+func (f Firmware) qemuArgs() []string {
 	b := f.board()
 	a := append(slices.Clone(b.options), "-display", "none")
 	if b.code != "" {
@@ -84,7 +84,7 @@ func (f Firmware) writeNVRAM(to string) error {
 
 // parseFirmware parses a --firmware value into the kinds to assign to machines in
 // rotation.
-func firmwareSet(name string) ([]Firmware, error) {
+func parseFirmware(name string) ([]Firmware, error) {
 	switch {
 	case name == "both":
 		return []Firmware{BIOS, UEFI}, nil
@@ -93,11 +93,11 @@ func firmwareSet(name string) ([]Firmware, error) {
 	case slices.Contains(Firmwares, Firmware(name)):
 		return []Firmware{Firmware(name)}, nil
 	}
-	return nil, fmt.Errorf("firmware %q is not one of %s", name, strings.Join(FirmwareWords(), ", "))
+	return nil, fmt.Errorf("firmware %q is not one of %s", name, strings.Join(FirmwareChoices(), ", "))
 }
 
 // FirmwareChoices returns the values that `muster lab --firmware` accepts.
-func FirmwareWords() []string {
+func FirmwareChoices() []string {
 	var ws []string
 	for _, f := range Firmwares {
 		ws = append(ws, string(f))
@@ -106,7 +106,7 @@ func FirmwareWords() []string {
 }
 
 // architectures returns the distinct architectures of fs, amd64 first.
-func arches(fs []Firmware) []string {
+func architectures(fs []Firmware) []string {
 	var as []string
 	for _, f := range fs {
 		if a := f.board().arch; !slices.Contains(as, a) {

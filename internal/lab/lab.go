@@ -19,7 +19,7 @@ import (
 )
 
 // Config configures `muster lab`.
-type LabConfig struct {
+type Config struct {
 	Dir      string // directory for all state; recreated on each run
 	Programs string // directory of the muster programs; defaults to that of the running executable
 	Machines int
@@ -29,15 +29,15 @@ type LabConfig struct {
 }
 
 // Run starts a site with virtual machines and prints its progress until ctx is done.
-func RunLab(ctx context.Context, c LabConfig) error {
-	kinds, err := c.complete()
+func Run(ctx context.Context, c Config) error {
+	kinds, err := c.prepare()
 	if err != nil {
 		return err
 	}
 	v := &viewer{out: c.Out, start: time.Now()}
 	setup, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
-	s, err := NewSite(setup, SiteConfig{Dir: c.Dir, Programs: c.Programs, Arches: arches(kinds), Say: v, Watch: v.console})
+	s, err := NewSite(setup, SiteConfig{Dir: c.Dir, Programs: c.Programs, Arches: architectures(kinds), Progress: v, Watch: v.printConsoleLine})
 	if err != nil {
 		return err
 	}
@@ -53,16 +53,16 @@ func RunLab(ctx context.Context, c LabConfig) error {
 		if err := m.PowerOn(); err != nil {
 			return err
 		}
-		v.say("%s powered on: serial number %s, UUID %s, MAC %s", m.Name, m.Serial, m.UUID, m.MAC)
+		v.printf("%s powered on: serial number %s, UUID %s, MAC %s", m.Name, m.Serial, m.UUID, m.MAC)
 	}
 	dir, err := filepath.Abs(s.Dir) // another terminal has a different working directory
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(c.Out, labHelp, s.URL, filepath.Join(dir, "lab.env"), s.program("muster"), s.program("muster"),
+	fmt.Fprintf(c.Out, labHelp, s.URL, filepath.Join(dir, "lab.env"), s.programPath("muster"), s.programPath("muster"),
 		filepath.Join(dir, "*", "console.log"), s.Name)
-	follow(ctx, s, v, names, c.Auto)
-	v.say("shutting down")
+	followAudit(ctx, s, v, names, c.Auto)
+	v.printf("shutting down")
 	return nil
 }
 
@@ -77,8 +77,8 @@ Press Ctrl-C to stop the lab.
 
 `
 
-func (c *LabConfig) complete() ([]Firmware, error) {
-	kinds, err := firmwareSet(c.Firmware)
+func (c *Config) prepare() ([]Firmware, error) {
+	kinds, err := parseFirmware(c.Firmware)
 	if err != nil {
 		return nil, err
 	}
@@ -106,16 +106,16 @@ func (c *LabConfig) complete() ([]Firmware, error) {
 	if err := clearLab(c.Dir); err != nil {
 		return nil, err
 	}
-	return kinds, os.WriteFile(filepath.Join(c.Dir, labMark), nil, 0o644)
+	return kinds, os.WriteFile(filepath.Join(c.Dir, labMarker), nil, 0o644)
 }
 
 // labMarker is a file in every lab directory. Directories without it are never cleared.
-const labMark = ".muster-lab"
+const labMarker = ".muster-lab"
 
 func clearLab(dir string) error {
 	es, err := os.ReadDir(dir)
 	if err == nil && len(es) > 0 {
-		if _, err := os.Stat(filepath.Join(dir, labMark)); err != nil {
+		if _, err := os.Stat(filepath.Join(dir, labMarker)); err != nil {
 			return fmt.Errorf("%s is not empty and is not a lab directory; choose another directory", dir)
 		}
 		if err := os.RemoveAll(dir); err != nil {
@@ -132,7 +132,7 @@ type viewer struct {
 	start time.Time
 }
 
-func (v *viewer) say(format string, args ...any) {
+func (v *viewer) printf(format string, args ...any) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	fmt.Fprintf(v.out, "%7.1f  %s\n", time.Since(v.start).Seconds(), fmt.Sprintf(format, args...))
@@ -140,33 +140,33 @@ func (v *viewer) say(format string, args ...any) {
 
 func (v *viewer) Write(p []byte) (int, error) {
 	for line := range strings.Lines(string(p)) {
-		v.say("%s", strings.TrimRight(line, "\n"))
+		v.printf("%s", strings.TrimRight(line, "\n"))
 	}
 	return len(p), nil
 }
 
 // printConsoleLine prints boot stages, warnings and errors, and drops other lines.
-func (v *viewer) console(who string, l Line) {
+func (v *viewer) printConsoleLine(source string, l Line) {
 	if strings.Contains(l.Text, "level=WARN") || strings.Contains(l.Text, "level=ERROR") {
-		v.say("%-12s %s", who, l.Text)
+		v.printf("%-12s %s", source, l.Text)
 		return
 	}
 	for _, st := range consoleStages {
 		if st.re.MatchString(l.Text) {
-			v.say("%-12s %s", who, l.Text)
+			v.printf("%-12s %s", source, l.Text)
 			return
 		}
 	}
 }
 
 // followAudit prints the control plane's audit entries until ctx is done.
-func follow(ctx context.Context, s *Site, v *viewer, names map[string]string, auto bool) {
+func followAudit(ctx context.Context, s *Site, v *viewer, names map[string]string, auto bool) {
 	after := int64(0)
 	for ctx.Err() == nil {
 		es, err := s.Operator.Audit(ctx, api.AuditFilter{After: after, Wait: 2 * time.Second})
 		if err != nil {
 			if ctx.Err() == nil {
-				v.say("cannot reach the control plane: %v", err)
+				v.printf("cannot reach the control plane: %v", err)
 				select {
 				case <-ctx.Done():
 				case <-time.After(time.Second):
@@ -177,7 +177,7 @@ func follow(ctx context.Context, s *Site, v *viewer, names map[string]string, au
 		for _, e := range es {
 			after = e.Seq
 			name, text := dev.DescribeAudit(e, names)
-			v.say("%-12s control: %s", name, dev.Printable(text))
+			v.printf("%-12s control: %s", name, dev.Printable(text))
 		}
 		if auto {
 			approveAll(ctx, s, v)
@@ -201,7 +201,7 @@ func approveAll(ctx context.Context, s *Site, v *viewer) {
 			_, err = s.Operator.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: how, Plan: plan.Digest, Confirm: r.Serial})
 		}
 		if err != nil {
-			v.say("cannot approve %s: %v", r.ServerUUID, err)
+			v.printf("cannot approve %s: %v", r.ServerUUID, err)
 		}
 	}
 }

@@ -33,14 +33,14 @@ var builtPrograms = sync.OnceValues(func() (dir string, err error) {
 	return dir, buildPrograms(dir)
 })
 
-// built returns the programs and an initrd-only image that contains their agent.
+// builtArtifacts returns the programs and an initrd-only image that contains their agent.
 // All sites share both. Only downloaded packages are shared with other runs.
-var built = sync.OnceValues(func() (b struct{ programs, image string }, err error) {
+var builtArtifacts = sync.OnceValues(func() (b struct{ programs, image string }, err error) {
 	if b.programs, err = builtPrograms(); err != nil {
 		return
 	}
 	b.image = filepath.Join(builtDir, "image")
-	_, err = image.Build(context.Background(), image.Options{Name: "lab", InitrdOnly: true, Arches: arches(Firmwares), Out: b.image, Cache: labCache(),
+	_, err = image.Build(context.Background(), image.Options{Name: "lab", InitrdOnly: true, Arches: architectures(Firmwares), Out: b.image, Cache: labCache(),
 		Host: filepath.Join(b.programs, "muster-host"), Progress: os.Stderr})
 	return
 })
@@ -48,7 +48,7 @@ var built = sync.OnceValues(func() (b struct{ programs, image string }, err erro
 // newerLoaders returns a directory of boot loaders that includes arm64, fetched once
 // for all tests.
 var newerLoaders = sync.OnceValues(func() (string, error) {
-	if _, err := built(); err != nil {
+	if _, err := builtArtifacts(); err != nil {
 		return "", err
 	}
 	dir := filepath.Join(builtDir, "ipxe")
@@ -87,7 +87,7 @@ func newLab(t *testing.T, limit time.Duration) (context.Context, *Site) {
 func newLabFor(t *testing.T, limit time.Duration, f Firmware) (context.Context, *Site) {
 	t.Helper()
 	return newLabWith(t, limit, f, func() (string, error) {
-		b, err := built()
+		b, err := builtArtifacts()
 		return b.image, err
 	})
 }
@@ -101,7 +101,7 @@ func newLabWith(t *testing.T, limit time.Duration, f Firmware, image func() (str
 	if missing := Missing(f); len(missing) > 0 {
 		t.Skip("needs ", strings.Join(missing, ", "))
 	}
-	b, err := built()
+	b, err := builtArtifacts()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -128,7 +128,7 @@ func newLabWith(t *testing.T, limit time.Duration, f Firmware, image func() (str
 			t.Fatal(err)
 		}
 	}
-	s, err := NewSite(ctx, SiteConfig{Dir: dir, Programs: b.programs, ImageDir: imageDir, Loaders: loaders, Say: t.Output()})
+	s, err := NewSite(ctx, SiteConfig{Dir: dir, Programs: b.programs, ImageDir: imageDir, Loaders: loaders, Progress: t.Output()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -144,7 +144,7 @@ func newLabWith(t *testing.T, limit time.Duration, f Firmware, image func() (str
 	return ctx, s
 }
 
-func (s *Site) machine(t *testing.T, ctx context.Context, n int, f Firmware) *Machine {
+func (s *Site) addMachine(t *testing.T, ctx context.Context, n int, f Firmware) *Machine {
 	t.Helper()
 	m, err := s.NewMachine(ctx, n, f)
 	if err != nil {
@@ -175,7 +175,7 @@ func refreshedAfter(at time.Time) func(api.Registration) bool {
 
 // TestLabProvision takes a machine with each kind of firmware from empty disks to an
 // approved, authenticated node. It logs the time of each boot stage.
-func TestLabFirstLife(t *testing.T) {
+func TestLabProvision(t *testing.T) {
 	var heads []string
 	all := make([]*Stages, len(Firmwares))
 	t.Run("firmware", func(t *testing.T) {
@@ -184,8 +184,8 @@ func TestLabFirstLife(t *testing.T) {
 			t.Run(string(f), func(t *testing.T) {
 				t.Parallel()
 				ctx, s := newLabFor(t, 8*time.Minute, f)
-				m := s.machine(t, ctx, n+1, f)
-				firstLife(t, ctx, s, m, all[n])
+				m := s.addMachine(t, ctx, n+1, f)
+				provisionMachine(t, ctx, s, m, all[n])
 				checkNode(t, ctx, s, m)
 				m.Cut()
 				checkDisks(t, ctx, s, m)
@@ -198,7 +198,7 @@ func TestLabFirstLife(t *testing.T) {
 
 var hostRestarts = regexp.MustCompile(`muster-host: restarting`)
 
-func firstLife(t *testing.T, ctx context.Context, s *Site, m *Machine, st *Stages) {
+func provisionMachine(t *testing.T, ctx context.Context, s *Site, m *Machine, st *Stages) {
 	t.Helper()
 	if err := m.PowerOn(); err != nil {
 		t.Fatal(err)
@@ -211,7 +211,7 @@ func firstLife(t *testing.T, ctx context.Context, s *Site, m *Machine, st *Stage
 	}
 	mark, before := m.Mark(), time.Now()
 	if m.Firmware != BIOS {
-		approveByHand(t, ctx, s, m)
+		approveByCLI(t, ctx, s, m)
 	} else {
 		approveByAPI(t, ctx, s, m)
 	}
@@ -246,7 +246,7 @@ func approveByAPI(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 
 // approveByCLI approves the setup with the CLI, which shows the disks and requires the
 // machine's serial number.
-func approveByHand(t *testing.T, ctx context.Context, s *Site, m *Machine) {
+func approveByCLI(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	t.Helper()
 	shown := must[string](t)(s.CLI(ctx, "registration", "approve-setup", m.Serial, "--dry-run", "--layout", "mirror", "--pool", string(m.Pool())))
 	for n := range m.Disks {
@@ -297,7 +297,7 @@ func checkNode(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 func checkDisks(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	t.Helper()
 	r := must[api.Registration](t)(s.Operator.Registration(ctx, m.UUID))
-	stamp, raw := onDisks(t, m)
+	stamp, raw := readPool(t, m)
 	if strings.TrimSpace(stamp) != m.UUID {
 		t.Errorf("the pool is stamped %q", stamp)
 	}
@@ -316,7 +316,7 @@ func checkDisks(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	if len(secret) != 43 {
 		t.Fatalf("the key on the pool has a secret of %d characters, want 43", len(secret))
 	}
-	for _, where := range s.logs(t) {
+	for _, where := range s.logFiles(t) {
 		if b := must[[]byte](t)(os.ReadFile(where)); strings.Contains(string(b), secret) {
 			t.Errorf("%s contains the machine's secret", where)
 		}
@@ -324,7 +324,7 @@ func checkDisks(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 }
 
 // logFiles returns the paths of all program and console logs.
-func (s *Site) logs(t *testing.T) []string {
+func (s *Site) logFiles(t *testing.T) []string {
 	t.Helper()
 	var all []string
 	for _, p := range []string{"*.log", "*/console.log"} {
@@ -339,7 +339,7 @@ func (s *Site) logs(t *testing.T) []string {
 func checkNothingLeaks(t *testing.T, s *Site) {
 	t.Helper()
 	bus := strings.TrimSpace(string(must[[]byte](t)(os.ReadFile(s.busFile()))))
-	for _, where := range s.logs(t) {
+	for _, where := range s.logFiles(t) {
 		b := string(must[[]byte](t)(os.ReadFile(where)))
 		for name, secret := range map[string]string{"the bus password": bus, "the operator's token": s.Token} {
 			if strings.Contains(b, secret) {
@@ -359,7 +359,7 @@ func TestLabCommand(t *testing.T) {
 	if missing := Missing(BIOS); len(missing) > 0 {
 		t.Skip("needs ", strings.Join(missing, ", "))
 	}
-	b, err := built()
+	b, err := builtArtifacts()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -369,30 +369,30 @@ func TestLabCommand(t *testing.T) {
 	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil {
 		t.Fatal(err)
 	}
-	said := newTranscript("muster lab")
+	output := newTranscript("muster lab")
 	c := exec.CommandContext(ctx, filepath.Join(b.programs, "muster"), "lab", "--machines", "1", "--firmware", "bios", "--auto", "--dir", dir)
-	c.Stdout, c.Stderr = said, said
-	said.begin(time.Now(), nil)
+	c.Stdout, c.Stderr = output, output
+	output.begin(time.Now(), nil)
 	if err := c.Start(); err != nil {
 		t.Fatal(err)
 	}
 	done := make(chan error, 1)
 	go func() {
 		done <- c.Wait()
-		said.end("has exited")
+		output.end("has exited")
 	}()
-	where, err := said.WaitFor(ctx, 0, regexp.MustCompile(`network namespace (\S+)`))
+	where, err := output.WaitFor(ctx, 0, regexp.MustCompile(`network namespace (\S+)`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := said.WaitFor(ctx, 0, regexp.MustCompile(`setup verified: registration approved`)); err != nil {
+	if _, err := output.WaitFor(ctx, 0, regexp.MustCompile(`setup verified: registration approved`)); err != nil {
 		t.Error(err)
 	}
 	if err := c.Process.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-done; err != nil {
-		t.Errorf("after ^C: %v%s", err, said.Tail())
+		t.Errorf("after ^C: %v%s", err, output.Tail())
 	}
 	name := where.Text[strings.LastIndex(where.Text, " ")+1:]
 	if _, err := os.Stat("/run/netns/" + name); !os.IsNotExist(err) {

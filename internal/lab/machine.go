@@ -94,24 +94,24 @@ func (m *Machine) Disk(n int) string { return m.path(fmt.Sprintf("disk%d.raw", n
 
 // CaptureFile returns the path of the packet capture of the machine's NIC since
 // power-on.
-func (m *Machine) Wire() string { return m.path("wire.pcap") }
+func (m *Machine) CaptureFile() string { return m.path("wire.pcap") }
 
 // Console returns the path of the serial console log.
 func (m *Machine) Console() string { return m.path("console.log") }
 
-func (m *Machine) args() []string {
+func (m *Machine) qemuArgs() []string {
 	a := []string{"-name", m.Name, "-accel", "tcg", "-m", fmt.Sprint(m.MemoryMB),
 		"-nodefaults", "-serial", "stdio", "-chardev", "socket,id=monitor,fd=3", "-mon", "chardev=monitor,mode=control",
 		"-uuid", m.UUID,
 		"-smbios", "type=1,manufacturer=QEMU,product=muster-lab,serial=" + m.Serial + ",uuid=" + m.UUID,
 		"-netdev", "tap,id=n0,ifname=" + m.tap + ",script=no,downscript=no,vnet_hdr=off",
-		"-object", "filter-dump,id=wire,netdev=n0,file=" + filepath.Base(m.Wire()),
+		"-object", "filter-dump,id=wire,netdev=n0,file=" + filepath.Base(m.CaptureFile()),
 		"-device", "virtio-rng-pci"}
 	nic := "virtio-net-pci,netdev=n0,bootindex=1,mac=" + m.MAC
 	if m.Firmware != BIOS {
 		nic += ",romfile=" // no option ROM, so the firmware's own network boot runs
 	}
-	a = append(append(a, m.Firmware.options()...), "-device", nic)
+	a = append(append(a, m.Firmware.qemuArgs()...), "-device", nic)
 	for n := range m.Disks {
 		a = append(a, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,file=%s", n, filepath.Base(m.Disk(n))),
 			"-device", fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s", n, m.DiskSerial(n)))
@@ -133,21 +133,21 @@ func (m *Machine) PowerOn() error {
 	if err != nil {
 		return err
 	}
-	monitor, theirs, err := newQMP()
+	monitor, qemuEnd, err := newQMP()
 	if err != nil {
 		log.Close()
 		return err
 	}
-	defer theirs.Close()
-	c := exec.Command(m.Firmware.board().qemu, m.args()...)
+	defer qemuEnd.Close()
+	c := exec.Command(m.Firmware.board().qemu, m.qemuArgs()...)
 	c.Dir = m.Dir // use relative paths, because a comma ends a QEMU option
-	c.ExtraFiles = []*os.File{theirs}
+	c.ExtraFiles = []*os.File{qemuEnd}
 	out, err := c.StdoutPipe()
 	if err != nil {
 		return err
 	}
-	var complaints strings.Builder
-	c.Stderr = &complaints
+	var stderr strings.Builder
+	c.Stderr = &stderr
 	m.begin(time.Now(), log)
 	if err := m.seg.Start(c); err != nil {
 		log.Close()
@@ -160,7 +160,7 @@ func (m *Machine) PowerOn() error {
 		io.Copy(m, out)
 		c.Wait()
 		limit.Stop()
-		if s := strings.TrimSpace(complaints.String()); s != "" {
+		if s := strings.TrimSpace(stderr.String()); s != "" {
 			m.Write([]byte("\nQEMU: " + s + "\n"))
 		}
 		m.mu.Lock()
@@ -187,14 +187,14 @@ func (m *Machine) Cut() {
 }
 
 // Reset presses the reset button.
-func (m *Machine) Reset() error { return m.command("system_reset") }
+func (m *Machine) Reset() error { return m.monitorCommand("system_reset") }
 
 // PowerDown presses the power button and waits until the machine is off.
 func (m *Machine) PowerDown(ctx context.Context) error {
 	m.mu.Lock()
 	exited := m.exited
 	m.mu.Unlock()
-	if err := m.command("system_powerdown"); err != nil {
+	if err := m.monitorCommand("system_powerdown"); err != nil {
 		return err
 	}
 	select {
@@ -207,12 +207,12 @@ func (m *Machine) PowerDown(ctx context.Context) error {
 
 // Freeze pauses the machine's CPUs until Thaw. To the network, the machine appears
 // unreachable.
-func (m *Machine) Freeze() error { return m.command("stop") }
+func (m *Machine) Freeze() error { return m.monitorCommand("stop") }
 
 // Thaw resumes a frozen machine.
-func (m *Machine) Thaw() error { return m.command("cont") }
+func (m *Machine) Thaw() error { return m.monitorCommand("cont") }
 
-func (m *Machine) command(c string) error {
+func (m *Machine) monitorCommand(c string) error {
 	q, err := m.qmp()
 	if err != nil {
 		return err
@@ -234,7 +234,7 @@ func (m *Machine) PlugDisk(ctx context.Context, file, serial string) error {
 		return err
 	}
 	for {
-		st, err := q.ask("x-query-virtio-status", map[string]any{"path": "/machine/peripheral/more/virtio-backend"})
+		st, err := q.query("x-query-virtio-status", map[string]any{"path": "/machine/peripheral/more/virtio-backend"})
 		if err != nil || strings.Contains(string(st), "DRIVER_OK") {
 			return err
 		}

@@ -15,28 +15,28 @@ import (
 
 // A namespace runs functions on an OS thread that has joined a network namespace.
 type namespace struct {
-	Name string
-	work chan func()
-	gone chan struct{}
+	Name   string
+	work   chan func()
+	closed chan struct{}
 }
 
 func newNamespace(name string) *namespace {
-	return &namespace{Name: name, work: make(chan func()), gone: make(chan struct{})}
+	return &namespace{Name: name, work: make(chan func()), closed: make(chan struct{})}
 }
 
 // enter starts the thread. The namespace must exist.
 func (s *namespace) enter() error {
 	ready := make(chan error)
-	go s.live(ready)
+	go s.runThread(ready)
 	return <-ready
 }
 
 // leave stops the thread, which kills the processes that it started.
-func (s *namespace) leave() { close(s.gone) }
+func (s *namespace) leave() { close(s.closed) }
 
 // runThread is the thread inside the namespace. It must live as long as the segment,
 // because the kernel kills a child process when the thread that started it exits.
-func (s *namespace) live(ready chan<- error) {
+func (s *namespace) runThread(ready chan<- error) {
 	runtime.LockOSThread() // never unlocked, so the runtime does not reuse the thread
 	ns, err := os.Open("/run/netns/" + s.Name)
 	if err == nil {
@@ -51,7 +51,7 @@ func (s *namespace) live(ready chan<- error) {
 		select {
 		case f := <-s.work:
 			f()
-		case <-s.gone:
+		case <-s.closed:
 			return
 		}
 	}
@@ -59,12 +59,12 @@ func (s *namespace) live(ready chan<- error) {
 
 // runInside runs f on the namespace's thread, so its sockets and child processes belong
 // to the namespace.
-func (s *namespace) inside(f func() error) error {
+func (s *namespace) runInside(f func() error) error {
 	done := make(chan error, 1)
 	select {
 	case s.work <- func() { done <- f() }:
 		return <-done
-	case <-s.gone:
+	case <-s.closed:
 		return errors.New("the lab's segment is closed")
 	}
 }
@@ -73,7 +73,7 @@ func (s *namespace) inside(f func() error) error {
 // this process dies.
 func (s *namespace) Start(c *exec.Cmd) error {
 	c.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	return s.inside(c.Start)
+	return s.runInside(c.Start)
 }
 
 // dialTimeout limits how long an unanswered connection can block the namespace's
@@ -83,7 +83,7 @@ const dialTimeout = 5 * time.Second
 // Dial connects from inside the namespace.
 func (s *namespace) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	var c net.Conn
-	err := s.inside(func() (err error) {
+	err := s.runInside(func() (err error) {
 		c, err = (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, network, address)
 		return err
 	})

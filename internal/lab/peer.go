@@ -8,18 +8,18 @@ import (
 
 // A Peer is another host on the segment: a separate network namespace connected to the
 // bridge by a veth pair.
-type Stranger struct {
+type Peer struct {
 	*namespace
 	Interface string
 }
 
 // NewPeer connects a peer with the given address, which may duplicate another host's.
-func (s *Segment) NewStranger(ctx context.Context, address string) (*Stranger, error) {
+func (s *Segment) NewPeer(ctx context.Context, address string) (*Peer, error) {
 	s.mu.Lock()
 	n := s.taps
 	s.taps++
 	s.mu.Unlock()
-	st := &Stranger{newNamespace(fmt.Sprintf("%s-%d", s.Name, n)), "eth0"}
+	st := &Peer{newNamespace(fmt.Sprintf("%s-%d", s.Name, n)), "eth0"}
 	near, far := fmt.Sprintf("veth%d", n), st.Interface
 	if err := ip(ctx, "netns", "add", st.Name); err != nil {
 		return nil, err
@@ -38,7 +38,7 @@ func (s *Segment) NewStranger(ctx context.Context, address string) (*Stranger, e
 	if err := st.enter(); err != nil {
 		return nil, err
 	}
-	s.closes(closer(st.leave))
+	s.addCloser(closer(st.leave))
 	return st, nil
 }
 

@@ -55,11 +55,11 @@ func (p *Program) Start() error {
 		p.mu.Lock()
 		p.cmd = nil
 		p.mu.Unlock()
-		why := "has exited"
+		reason := "has exited"
 		if err != nil {
-			why += " (" + err.Error() + ")"
+			reason += " (" + err.Error() + ")"
 		}
-		p.end(why)
+		p.end(reason)
 		log.Close()
 		close(exited)
 	}()

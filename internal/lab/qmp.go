@@ -26,23 +26,23 @@ func newQMP() (*qmp, *os.File, error) {
 	if err != nil {
 		return nil, nil, os.NewSyscallError("socketpair", err)
 	}
-	ours, theirs := os.NewFile(uintptr(fds[0]), "monitor"), os.NewFile(uintptr(fds[1]), "monitor")
-	defer ours.Close()
-	c, err := net.FileConn(ours)
+	localEnd, qemuEnd := os.NewFile(uintptr(fds[0]), "monitor"), os.NewFile(uintptr(fds[1]), "monitor")
+	defer localEnd.Close()
+	c, err := net.FileConn(localEnd)
 	if err != nil {
-		theirs.Close()
+		qemuEnd.Close()
 		return nil, nil, err
 	}
-	return &qmp{conn: c, in: json.NewDecoder(c)}, theirs, nil
+	return &qmp{conn: c, in: json.NewDecoder(c)}, qemuEnd, nil
 }
 
 func (q *qmp) do(command string, args map[string]any) error {
-	_, err := q.ask(command, args)
+	_, err := q.query(command, args)
 	return err
 }
 
 // query executes one command and returns its result, skipping events.
-func (q *qmp) ask(command string, args map[string]any) (json.RawMessage, error) {
+func (q *qmp) query(command string, args map[string]any) (json.RawMessage, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.conn.SetDeadline(time.Now().Add(20 * time.Second))
@@ -52,14 +52,14 @@ func (q *qmp) ask(command string, args map[string]any) (json.RawMessage, error) 
 			return nil, fmt.Errorf("QEMU monitor: %w", err)
 		}
 		q.ready = true
-		if _, err := q.talk("qmp_capabilities", nil); err != nil {
+		if _, err := q.roundTrip("qmp_capabilities", nil); err != nil {
 			return nil, err
 		}
 	}
-	return q.talk(command, args)
+	return q.roundTrip(command, args)
 }
 
-func (q *qmp) talk(command string, args map[string]any) (json.RawMessage, error) {
+func (q *qmp) roundTrip(command string, args map[string]any) (json.RawMessage, error) {
 	req := map[string]any{"execute": command}
 	if args != nil {
 		req["arguments"] = args

@@ -19,7 +19,7 @@ import (
 // rootImage returns an image with a root file system, built once. Its Debian base is
 // cached across runs.
 var rootImage = sync.OnceValues(func() (string, error) {
-	b, err := built()
+	b, err := builtArtifacts()
 	if err != nil {
 		return "", err
 	}
@@ -48,10 +48,10 @@ var (
 func TestNodeRootInVM(t *testing.T) {
 	t.Parallel()
 	ctx, s := newLabWith(t, 10*time.Minute, BIOS, rootImage)
-	m := s.machine(t, ctx, 1, BIOS)
+	m := s.addMachine(t, ctx, 1, BIOS)
 	m.PoolKind = api.Btrfs
 	var st Stages
-	firstLife(t, ctx, s, m, &st)
+	provisionMachine(t, ctx, s, m, &st)
 	must[Line](t)(m.WaitFor(ctx, 0, initTakesOver))
 	id := s.linked(t, ctx, m, time.Time{})
 	st.Add("agent connected under systemd", m.Since())

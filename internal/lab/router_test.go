@@ -28,13 +28,13 @@ type router struct {
 
 func startRouter(t *testing.T, ctx context.Context, s *Segment) *router {
 	t.Helper()
-	host := must[*Stranger](t)(s.NewStranger(ctx, routerIP))
+	host := must[*Peer](t)(s.NewPeer(ctx, routerIP))
 	if err := ip(ctx, "-n", host.Name, "addr", "add", internetIP+"/32", "dev", "lo"); err != nil {
 		t.Fatal(err)
 	}
 	var dns, ntp net.PacketConn
 	var web net.Listener
-	if err := host.inside(func() error {
+	if err := host.runInside(func() error {
 		var errs [3]error
 		dns, errs[0] = net.ListenPacket("udp4", routerIP+":53")
 		ntp, errs[1] = net.ListenPacket("udp4", internetIP+":123")

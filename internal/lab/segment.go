@@ -87,7 +87,7 @@ func (s *Segment) build(ctx context.Context) error {
 	if err := s.enter(); err != nil {
 		return err
 	}
-	return s.advertise()
+	return s.serveRouterAdvertisements()
 }
 
 // Forward proxies a loopback port on the host to an address inside the segment, and
@@ -97,7 +97,7 @@ func (s *Segment) Forward(to string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	s.closes(l)
+	s.addCloser(l)
 	go func() {
 		for {
 			out, err := l.Accept()
@@ -138,7 +138,7 @@ func (s *Segment) Tap(ctx context.Context) (string, error) {
 	return name, nil
 }
 
-func (s *Segment) closes(c io.Closer) {
+func (s *Segment) addCloser(c io.Closer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.open = append(s.open, c)

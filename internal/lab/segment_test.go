@@ -45,7 +45,7 @@ func TestSegment(t *testing.T) {
 		t.Error("the bridge is visible outside the namespace:", err)
 	}
 	var l net.Listener
-	if err := s.inside(func() (err error) { l, err = net.Listen("tcp", ServerIP+":0"); return err }); err != nil {
+	if err := s.runInside(func() (err error) { l, err = net.Listen("tcp", ServerIP+":0"); return err }); err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
@@ -79,7 +79,7 @@ func interfaceNames(is []net.Interface) []string {
 }
 
 // A killed run's segment is removed, and a live run's is left alone.
-func TestSegmentsOfTheDeadAreSwept(t *testing.T) {
+func TestStaleSegmentsAreRemoved(t *testing.T) {
 	needRoot(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()

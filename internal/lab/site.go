@@ -53,7 +53,7 @@ type SiteConfig struct {
 	// package or, if Arches includes arm64, one downloaded from a newer Debian release.
 	Loaders string
 	// Progress, if set, receives one line per step.
-	Say io.Writer
+	Progress io.Writer
 	// Watch, if set, receives every output line of the programs and machines.
 	Watch func(who string, l Line)
 }
@@ -67,24 +67,24 @@ const (
 // NewSite starts and configures an installation, ready for the first machine to be
 // powered on.
 func NewSite(ctx context.Context, c SiteConfig) (_ *Site, err error) {
-	if c.Say == nil {
-		c.Say = io.Discard
+	if c.Progress == nil {
+		c.Progress = io.Discard
 	}
 	if err := os.MkdirAll(c.Dir, 0o755); err != nil {
 		return nil, err
 	}
 	s := &Site{Dir: c.Dir, Programs: c.Programs, CA: filepath.Join(c.Dir, "ca.pem"), watch: c.Watch}
 	if c.ImageDir == "" {
-		fmt.Fprintln(c.Say, "building the boot image")
+		fmt.Fprintln(c.Progress, "building the boot image")
 		c.ImageDir, err = image.Build(ctx, image.Options{Name: "lab", InitrdOnly: true, Arches: c.Arches, Out: filepath.Join(c.Dir, "image"), Cache: c.Cache,
-			Host: filepath.Join(c.Programs, "muster-host"), Progress: c.Say})
+			Host: filepath.Join(c.Programs, "muster-host"), Progress: c.Progress})
 		if err != nil {
 			return nil, err
 		}
 	}
 	if c.Loaders == "" && slices.Contains(c.Arches, "arm64") {
 		c.Loaders = filepath.Join(c.Dir, "ipxe")
-		if _, err = image.FetchLoaders(ctx, image.LoaderOptions{Dir: c.Loaders, Cache: c.Cache, Progress: c.Say}); err != nil {
+		if _, err = image.FetchLoaders(ctx, image.LoaderOptions{Dir: c.Loaders, Cache: c.Cache, Progress: c.Progress}); err != nil {
 			return nil, err
 		}
 	}
@@ -99,7 +99,7 @@ func NewSite(ctx context.Context, c SiteConfig) (_ *Site, err error) {
 			s.Close()
 		}
 	}()
-	fmt.Fprintln(c.Say, "starting musterd and muster-booter in the network namespace", s.Name)
+	fmt.Fprintln(c.Progress, "starting musterd and muster-booter in the network namespace", s.Name)
 	if err := s.startControl(ctx); err != nil {
 		return nil, err
 	}
@@ -112,15 +112,15 @@ func NewSite(ctx context.Context, c SiteConfig) (_ *Site, err error) {
 	if err := s.startBooter(ctx); err != nil {
 		return nil, err
 	}
-	return s, s.Staged(ctx, s.Booter)
+	return s, s.WaitStaged(ctx, s.Booter)
 }
 
-func (s *Site) program(name string) string { return filepath.Join(s.Programs, name) }
+func (s *Site) programPath(name string) string { return filepath.Join(s.Programs, name) }
 
 func (s *Site) startControl(ctx context.Context) error {
 	dir := filepath.Join(s.Dir, "control")
 	s.Control = s.newProgram("musterd", s.Dir, time.Now(), func() *exec.Cmd {
-		return exec.Command(s.program("musterd"), "--dir", dir, "--listen", ServerIP+":"+controlPort)
+		return exec.Command(s.programPath("musterd"), "--dir", dir, "--listen", ServerIP+":"+controlPort)
 	})
 	s.Control.Watch(s.watch)
 	if err := s.Control.Start(); err != nil {
@@ -139,7 +139,7 @@ func (s *Site) login(ctx context.Context, dir string) error {
 		return err
 	}
 	s.URL = "https://" + outside
-	ca, err := exec.CommandContext(ctx, s.program("musterd"), "--dir", dir, "ca").Output()
+	ca, err := exec.CommandContext(ctx, s.programPath("musterd"), "--dir", dir, "ca").Output()
 	if err != nil {
 		return fmt.Errorf("musterd ca: %w", err)
 	}
@@ -226,12 +226,12 @@ func (s *Site) startBooter(ctx context.Context) error {
 
 // newBooter returns an unstarted booter in ns, with the given extra flags. All booters
 // share the keys and the bus password, but each has its own directory.
-func (s *Site) newBooter(ns *namespace, name, iface string, more ...string) *Program {
+func (s *Site) newBooter(ns *namespace, name, iface string, extraFlags ...string) *Program {
 	dir := filepath.Join(s.Dir, name+".dir") // the booter creates it, owned by its unprivileged user
 	b := ns.newProgram(name, s.Dir, s.Control.start, func() *exec.Cmd {
-		return exec.Command(s.program("muster-booter"), append([]string{"--name", name, "--dir", dir, "--control", "https://" + ServerIP + ":" + controlPort,
+		return exec.Command(s.programPath("muster-booter"), append([]string{"--name", name, "--dir", dir, "--control", "https://" + ServerIP + ":" + controlPort,
 			"--ca", s.CA, "--key-file", s.keyFile(api.ScopeBooter), "--enroll-key-file", s.keyFile(api.ScopeURenroll),
-			"--interface", iface, "--bus-password-file", s.busFile(), "--ipxe", s.loaders, "--user", "nobody"}, more...)...)
+			"--interface", iface, "--bus-password-file", s.busFile(), "--ipxe", s.loaders, "--user", "nobody"}, extraFlags...)...)
 	})
 	b.Watch(s.watch)
 	return b
@@ -251,7 +251,7 @@ func (s *Site) keyFile(scope api.Scope) string { return filepath.Join(s.Dir, str
 func (s *Site) busFile() string                { return filepath.Join(s.Dir, "bus.password") }
 
 // WaitStaged waits until a booter can serve the image.
-func (s *Site) Staged(ctx context.Context, booter *Program) error {
+func (s *Site) WaitStaged(ctx context.Context, booter *Program) error {
 	return s.Until(ctx, booter.name+" has staged the image", func() (bool, error) {
 		bs, err := s.Operator.Booters(ctx)
 		return slices.ContainsFunc(bs, func(b api.BooterStatus) bool {
@@ -331,13 +331,13 @@ func (s *Site) Approve(ctx context.Context, m *Machine, r api.SetupRequest) (api
 
 // CLI runs the muster command as the first operator and returns its standard output.
 func (s *Site) CLI(ctx context.Context, args ...string) (string, error) {
-	c := exec.CommandContext(ctx, s.program("muster"), args...)
+	c := exec.CommandContext(ctx, s.programPath("muster"), args...)
 	c.Env = append(os.Environ(), "MUSTER_URL="+s.URL, "MUSTER_KEY="+s.Token, "MUSTER_CA="+s.CA)
-	var complaints strings.Builder
-	c.Stderr = &complaints
+	var stderr strings.Builder
+	c.Stderr = &stderr
 	out, err := c.Output()
 	if err != nil {
-		err = fmt.Errorf("muster %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(complaints.String()))
+		err = fmt.Errorf("muster %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(stderr.String()))
 	}
 	return string(out), err
 }

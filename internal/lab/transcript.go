@@ -13,7 +13,7 @@ import (
 // A Transcript records the output of a machine or program as timestamped lines. It is
 // an io.Writer, and callers can wait for a matching line.
 type Transcript struct {
-	who string
+	source string
 
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced on each write
@@ -31,8 +31,8 @@ type Line struct {
 	Text string
 }
 
-func newTranscript(who string) *Transcript {
-	return &Transcript{who: who, changed: make(chan struct{}), ended: "was never started"}
+func newTranscript(source string) *Transcript {
+	return &Transcript{source: source, changed: make(chan struct{}), ended: "was never started"}
 }
 
 // begin starts the clock and copies subsequent output to w.
@@ -42,10 +42,10 @@ func (t *Transcript) begin(at time.Time, w io.Writer) {
 	t.start, t.copy, t.ended, t.partial = at, w, "", ""
 }
 
-func (t *Transcript) end(why string) {
+func (t *Transcript) end(reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.ended, t.copy = why, nil
+	t.ended, t.copy = reason, nil
 	t.wake()
 }
 
@@ -55,7 +55,7 @@ func (t *Transcript) wake() {
 }
 
 // Watch calls f with every subsequent line. f must not block.
-func (t *Transcript) Watch(f func(who string, l Line)) {
+func (t *Transcript) Watch(f func(source string, l Line)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.watch = f
@@ -81,7 +81,7 @@ func (t *Transcript) Write(p []byte) (int, error) {
 		if text := strings.TrimSpace(escapes.ReplaceAllString(t.partial[:i], "")); text != "" {
 			t.lines = append(t.lines, Line{at, text})
 			if t.watch != nil {
-				t.watch(t.who, Line{at, text})
+				t.watch(t.source, Line{at, text})
 			}
 		}
 		t.partial = t.partial[i+1:]
@@ -126,12 +126,12 @@ func (t *Transcript) WaitFor(ctx context.Context, mark int, re *regexp.Regexp) (
 			}
 		}
 		if ended != "" {
-			return Line{}, fmt.Errorf("%s %s and never printed %q%s", t.who, ended, re, t.Tail())
+			return Line{}, fmt.Errorf("%s %s and never printed %q%s", t.source, ended, re, t.Tail())
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return Line{}, fmt.Errorf("%s did not print %q: %w%s", t.who, re, ctx.Err(), t.Tail())
+			return Line{}, fmt.Errorf("%s did not print %q: %w%s", t.source, re, ctx.Err(), t.Tail())
 		}
 	}
 }
