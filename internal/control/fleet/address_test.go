@@ -25,8 +25,9 @@ func threeNetworkPolicy() api.BootPolicy {
 	return p
 }
 
-// randomAddressOperation performs one random operation that affects reservations: a sighting, enroll,
-// address change, decommission or reactivation. It returns the NIC's MAC address.
+// randomAddressOperation performs one random operation that affects reservations: a
+// sighting, enroll, address change, decommission or reactivation. It returns the NIC's
+// MAC address.
 func randomAddressOperation(ctx context.Context, s *Fleet, d *rand.Rand) (mac, op string, err error) {
 	mac = fmt.Sprintf("52:54:00:aa:00:%02x", d.IntN(60))
 	rack := d.IntN(3)
@@ -71,9 +72,9 @@ func checkReservations(t *testing.T, s *Fleet) (by map[string]api.BootRecord, fu
 	return by, full
 }
 
-// TestRandomOperationsKeepAddressesUnique runs random operations, sequentially and concurrently. Each
-// address must be unique and in its network, a reactivated record must keep its
-// address, and a full network must be reported.
+// TestRandomOperationsKeepAddressesUnique runs random operations, sequentially and
+// concurrently. Each address must be unique and in its network, a reactivated record
+// must keep its address, and a full network must be reported.
 func TestRandomOperationsKeepAddressesUnique(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()

@@ -271,8 +271,8 @@ func TestMoveEndsWithPlacement(t *testing.T) {
 	}
 }
 
-// TestManualAndPlannedManagementAreExclusive checks that a node is managed either manually or by blueprints, never
-// both.
+// TestManualAndPlannedManagementAreExclusive checks that a node is managed either
+// manually or by blueprints, never both.
 func TestManualAndPlannedManagementAreExclusive(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()

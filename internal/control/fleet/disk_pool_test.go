@@ -39,9 +39,9 @@ func reportProfile(t testing.TB, s *Fleet, node string, capability int, current 
 	}
 }
 
-// TestPoolMemberRemovalRequiresRedundancy checks that a pool member can be removed only if the agent's
-// last report shows that the pool can spare it, and that the removal appears in the
-// node's declaration, whoever wrote it.
+// TestPoolMemberRemovalRequiresRedundancy checks that a pool member can be removed only
+// if the agent's last report shows that the pool can spare it, and that the removal
+// appears in the node's declaration, whoever wrote it.
 func TestPoolMemberRemovalRequiresRedundancy(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()

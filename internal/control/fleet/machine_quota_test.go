@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// TestNICFloodLeavesReservedAddresses checks that spoofed NICs take neither the operators' reserve nor
-// a real machine's address, and that they expire.
+// TestNICFloodLeavesReservedAddresses checks that spoofed NICs take neither the
+// operators' reserve nor a real machine's address, and that they expire.
 func TestNICFloodLeavesReservedAddresses(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()

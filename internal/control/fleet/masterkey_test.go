@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// TestWrongMasterKeyIsRejectedUntilAdopted checks that a different master key is rejected until it is
-// adopted.
+// TestWrongMasterKeyIsRejectedUntilAdopted checks that a different master key is
+// rejected until it is adopted.
 func TestWrongMasterKeyIsRejectedUntilAdopted(t *testing.T) {
 	for name, url := range map[string]func(*testing.T) string{
 		"sqlite": func(t *testing.T) string { return sqliteURL(t) }, "postgres": func(t *testing.T) string { return postgresURL(t) }} {

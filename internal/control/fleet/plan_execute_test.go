@@ -181,8 +181,8 @@ func TestHooks(t *testing.T) {
 	})
 }
 
-// TestHooksFireAgainAfterRestore checks that a placement that is restored and lost again calls every
-// webhook again.
+// TestHooksFireAgainAfterRestore checks that a placement that is restored and lost
+// again calls every webhook again.
 func TestHooksFireAgainAfterRestore(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		n := twoNodes(t, s)[0]

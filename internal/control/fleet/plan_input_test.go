@@ -39,8 +39,8 @@ func checkFleetCache(t testing.TB, s *Fleet, f *planning.FleetReader, now time.T
 	return got
 }
 
-// TestFleetReaderCachesIdleFleet checks that heartbeats do not cause an idle fleet to be reread, and
-// that any other write is seen by the next read.
+// TestFleetReaderCachesIdleFleet checks that heartbeats do not cause an idle fleet to
+// be reread, and that any other write is seen by the next read.
 func TestFleetReaderCachesIdleFleet(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()

@@ -28,8 +28,8 @@ var booterSessionsQuery = db.Define("links/of-booter", `
 SELECT server_uuid, session, session_run FROM registrations
 WHERE session_booter = $1 AND session <> '' AND session_seq <= $2 AND state IN ('awaiting_setup', 'setting_up') ORDER BY server_uuid`)
 
-// UnreachableReason returns the reason why a machine that awaits or is running setup is unreachable.
-// It returns "" if the machine is connected or in another state.
+// UnreachableReason returns the reason why a machine that awaits or is running setup is
+// unreachable. It returns "" if the machine is connected or in another state.
 func (r *Registration) UnreachableReason() string {
 	switch {
 	case r.SessionID != "" || r.State != api.AwaitingSetup && r.State != api.SettingUp:
@@ -139,8 +139,8 @@ func booterRestartedReason(booter string) string {
 	return fmt.Sprintf("booter %s was restarted, which ended the machine's connection to it", booter)
 }
 
-// PreviousSessionEndReason returns the reason why a machine's previous connection ended, or "" if it
-// may still be open.
+// PreviousSessionEndReason returns the reason why a machine's previous connection
+// ended, or "" if it may still be open.
 func (r *Registration) PreviousSessionEndReason(a api.Announcement) string {
 	switch {
 	case r.SessionID == "":

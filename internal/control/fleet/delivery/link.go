@@ -77,8 +77,7 @@ func (s *Service) SaveLinks(ctx context.Context, now time.Time, seen []NodeSeen)
 }
 
 // EmitDisconnected emits an event for each disconnected node, once per threshold in
-// DisconnectThresholds.
-// It returns the number of events.
+// DisconnectThresholds. It returns the number of events.
 func (s *Service) EmitDisconnected(ctx context.Context, now time.Time) (emitted int, err error) {
 	if err := s.resetFutureLinkTimes(ctx, now); err != nil {
 		return 0, err

@@ -99,7 +99,8 @@ func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.
 	return nil
 }
 
-// explainPoolRejection adds to a conflict the reason why the pool needs a disk, and the alternatives.
+// explainPoolRejection adds to a conflict the reason why the pool needs a disk, and the
+// alternatives.
 func explainPoolRejection(err error, reason string) error {
 	p, ok := err.(*api.Problem)
 	if ok && p.Code == api.CodeConflict && reason != "" {

@@ -214,8 +214,8 @@ func startReplacement(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, ot
 	return t.RedeclarePool(m)
 }
 
-// describePendingReplacement describes the unfinished replacement in which d is the new disk, and the
-// operator's options. It returns "" if there is none.
+// describePendingReplacement describes the unfinished replacement in which d is the new
+// disk, and the operator's options. It returns "" if there is none.
 func describePendingReplacement(from db.Querier, d api.NodeDisk) string {
 	switch {
 	case d.Replaces == "":

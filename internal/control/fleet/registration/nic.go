@@ -225,9 +225,9 @@ func recordAnomalies(t *store.Tx, m *store.Machine, info *store.Sysinfo) error {
 	return t.RecordIdentityAnomaly(m.UUID, anomaly, info.Facts)
 }
 
-// findDuplicateNICOwner uses a registered machine's latest sysinfo to find the other machine whose NICs
-// it reports, and those NICs. It returns an empty machine if the other one no longer
-// exists.
+// findDuplicateNICOwner uses a registered machine's latest sysinfo to find the other
+// machine whose NICs it reports, and those NICs. It returns an empty machine if the
+// other one no longer exists.
 func findDuplicateNICOwner(t *store.Tx, n *api.Machine, sh *inventory.Shared) (*store.Machine, []string, error) {
 	empty := &store.Machine{Registration: &store.Registration{}}
 	var document string
