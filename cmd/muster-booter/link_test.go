@@ -18,17 +18,16 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// TestPacketSocketWorksAfterDroppingRoot: the packet socket that was opened as root goes
-// on working: a machine that has no address, and asks for no broadcast, is
-// answered at its hardware address.
+// TestPacketSocketWorksAfterDroppingRoot checks that a machine without an address that
+// does not request a broadcast is answered at its hardware address.
 func TestPacketSocketWorksAfterDroppingRoot(t *testing.T) {
 	const mark = "MUSTER_TEST_NAMESPACE"
 	if os.Getenv(mark) == "" {
 		if os.Getuid() != 0 {
-			t.Skip("it takes root to make a network namespace")
+			t.Skip("creating a network namespace requires root")
 		}
 		if _, err := exec.LookPath("ip"); err != nil {
-			t.Skip("there is no ip (package iproute2) to make a link with")
+			t.Skip("requires ip (package iproute2)")
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -37,7 +36,7 @@ func TestPacketSocketWorksAfterDroppingRoot(t *testing.T) {
 		c.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 		out, err := c.CombinedOutput()
 		if err != nil && c.ProcessState == nil {
-			t.Skip("this system does not let us make a network namespace: ", err)
+			t.Skip("cannot create a network namespace: ", err)
 		}
 		if err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()) {
 			t.Errorf("%v\n%s", err, out)
@@ -85,7 +84,7 @@ func TestPacketSocketWorksAfterDroppingRoot(t *testing.T) {
 	buf := make([]byte, 2048)
 	for {
 		n, err := unix.Read(fd, buf)
-		if err == unix.EINTR { // a socket with a timeout is not read again by itself
+		if err == unix.EINTR { // reads with a timeout are not restarted automatically
 			continue
 		}
 		if err != nil {
@@ -108,8 +107,7 @@ func TestPacketSocketWorksAfterDroppingRoot(t *testing.T) {
 
 func htons(v uint16) uint16 { return v<<8 | v>>8 }
 
-// seedCache leaves a booter's memory of one machine, since its control plane
-// is away.
+// seedCache writes a cache with one machine, because the test has no control plane.
 func seedCache(t *testing.T, dir string) {
 	t.Helper()
 	pol := api.DefaultBootPolicy()
@@ -130,7 +128,7 @@ func seedCache(t *testing.T, dir string) {
 	}
 	nobody, err := lookupUser("nobody")
 	if err != nil {
-		t.Skip("there is no user nobody to become")
+		t.Skip("user nobody does not exist")
 	}
 	if err := os.Chown(dir, nobody.uid, nobody.gid); err != nil {
 		t.Fatal(err)

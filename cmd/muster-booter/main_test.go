@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-// The test binary is the command itself when this is set.
+// If this variable is set, the test binary runs main with its value as the arguments.
 const asCommand = "MUSTER_BOOTER_TEST_ARGS"
 
 func TestMain(m *testing.M) {
@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// testFlags for a booter on loopback whose control plane is away.
+// testFlags returns the flags for a loopback booter with an unreachable control plane.
 func testFlags(t *testing.T, more ...string) []string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "muster-booter")
@@ -38,7 +38,7 @@ func testFlags(t *testing.T, more ...string) []string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	if err := os.Chmod(dir, 0o711); err != nil { // another user must be able to pass
+	if err := os.Chmod(dir, 0o711); err != nil { // another user must be able to traverse it
 		t.Fatal(err)
 	}
 	for _, f := range []string{"key", "enroll"} {
@@ -67,7 +67,7 @@ func startBooter(t *testing.T, args []string) (*exec.Cmd, *bufio.Reader) {
 	return c, bufio.NewReader(out)
 }
 
-// awaitServing reads the log up to the line that says so.
+// awaitServing reads the log up to the "serving" line.
 func awaitServing(t *testing.T, r *bufio.Reader) (line, all string) {
 	t.Helper()
 	for {
@@ -110,22 +110,22 @@ func TestServeAndShutdown(t *testing.T) {
 	}
 	for _, secret := range []string{"planted-secret", string(password)} {
 		if bytes.Contains(cmdline, []byte(secret)) || strings.Contains(output+string(rest), secret) {
-			t.Errorf("%s shows up", secret)
+			t.Errorf("secret %s was leaked", secret)
 		}
 	}
 }
 
-// TestDropsPrivileges looks at the process from outside.
+// TestDropsPrivileges checks the process's IDs and capabilities in /proc.
 func TestDropsPrivileges(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can become another user")
 	}
 	nobody, err := user.Lookup("nobody")
 	if err != nil {
-		t.Skip("there is no user nobody to become")
+		t.Skip("user nobody does not exist")
 	}
 	args := testFlags(t, "--user=nobody")
-	if err := os.Mkdir(strings.TrimPrefix(args[9], "--dir="), 0o700); err != nil { // root's until now
+	if err := os.Mkdir(strings.TrimPrefix(args[9], "--dir="), 0o700); err != nil { // initially owned by root
 		t.Fatal(err)
 	}
 	c, log := startBooter(t, args)

@@ -19,9 +19,8 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// TestFirstBoot is a new machine's way through the boot server: unheard of,
-// silence, reported, admitted, then DHCP, TFTP and HTTP in the order in which
-// firmware and iPXE use them.
+// TestFirstBoot follows a new machine: it is ignored, reported and admitted, and then
+// uses DHCP, TFTP and HTTP in the same order as firmware and iPXE.
 func TestFirstBoot(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("enroll-1", "the kernel", "the initrd")
@@ -79,7 +78,7 @@ func TestFirstBoot(t *testing.T) {
 		t.Errorf("MACs of the machine: %v", got)
 	}
 	if p.most > 1 {
-		t.Errorf("%d reports at the same time", p.most)
+		t.Errorf("%d concurrent reports, want at most 1", p.most)
 	}
 }
 
@@ -97,8 +96,8 @@ func get(t *testing.T, url string, want int) string {
 	return string(b)
 }
 
-// TestProbe: a machine whose service tag is wanted gets the first stage, tells
-// the tag, and only then is admitted.
+// TestProbe checks that a probed machine gets the first-stage script, and is admitted
+// only after it reports an allowed service tag.
 func TestProbe(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("enroll-1", "the kernel", "the initrd")
@@ -126,7 +125,7 @@ func TestProbe(t *testing.T) {
 		get(t, url, 200)
 		script := strings.Replace(url, "start", "script", 1) + "?serial=" + tag
 		if body := get(t, script, 404); !strings.Contains(body, "service tag") {
-			t.Errorf("a probed machine is told %q", body)
+			t.Errorf("response to a probed machine = %q", body)
 		}
 		if tag == "RIGHT" {
 			until(t, "the machine is admitted", func() bool {
@@ -138,21 +137,21 @@ func TestProbe(t *testing.T) {
 				return r.StatusCode == 200
 			})
 		} else {
-			until(t, "the machine is turned away", func() bool {
+			until(t, "the machine is rejected", func() bool {
 				r, _ := b.Directory().Record(mac(n))
 				return r.Note != ""
 			})
 			get(t, url, 404)
 			if a := f.ask(f.message(dhcp.Discover), 50*time.Millisecond); a != nil {
-				t.Errorf("turned away, and answered: %+v", a)
+				t.Errorf("a rejected machine got a reply: %+v", a)
 			}
 		}
 	}
 }
 
-// TestControlPlaneAway: known machines boot while the control plane is gone,
-// even after a restart of the booter; unknown ones get silence, are kept, and
-// are reported once it is back.
+// TestControlPlaneOutage checks that known machines boot during an outage, even after a
+// booter restart. Unknown machines are ignored, and are reported once the control plane
+// is back.
 func TestControlPlaneAway(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("node-1", "the kernel", "the initrd")
@@ -167,7 +166,7 @@ func TestControlPlaneAway(t *testing.T) {
 	log := &lines{t: t}
 	cfg.Log = slog.New(slog.NewTextHandler(log, nil))
 	b, stop = run(t, cfg)
-	staged(t, b, ref) // from disk, checked
+	staged(t, b, ref) // loaded from disk and verified
 	f := newFirmware(t, b, mac(1), 7)
 	f.ipxe = true
 	url := strings.Replace(string(f.lease().File), "start", "script", 1)
@@ -176,16 +175,16 @@ func TestControlPlaneAway(t *testing.T) {
 	}
 	stranger := newFirmware(t, b, mac(2), 7)
 	if a := stranger.ask(stranger.message(dhcp.Discover), 50*time.Millisecond); a != nil {
-		t.Errorf("a stranger was answered: %+v", a)
+		t.Errorf("an unknown machine got a reply: %+v", a)
 	}
-	until(t, "the silence is logged", func() bool {
+	until(t, "the ignored request is logged", func() bool {
 		return strings.Contains(log.String(), "mac="+mac(2)) && strings.Contains(log.String(), "reason=unknown")
 	})
 	if b.Directory().Live() || len(p.sightings()) != 0 {
-		t.Error("the control plane was meant to be away")
+		t.Error("the control plane was reached during the outage")
 	}
 	p.do(func() { p.down = false })
-	until(t, "the stranger is reported after all", func() bool {
+	until(t, "the unknown machine is reported after the outage", func() bool {
 		for _, s := range p.sightings() {
 			if s.MAC == mac(2) {
 				return true
@@ -196,12 +195,12 @@ func TestControlPlaneAway(t *testing.T) {
 	until(t, "the directory is live again", func() bool { return b.Directory().Live() })
 	stop()
 	if p.blobGets != 2 {
-		t.Errorf("%d blobs were fetched, though two were enough for both runs", p.blobGets)
+		t.Errorf("fetched %d blobs in both runs, want 2", p.blobGets)
 	}
 }
 
-// TestCatchUp: what changed while the booter was off counts, not what its cache
-// remembers; and who asks meanwhile is answered then.
+// TestFeedOverridesCacheAtStartup checks that changes made while the booter was down
+// override its cache, and that requests are answered once it has caught up.
 func TestCatchUp(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("node-1", "the kernel", "the initrd")
@@ -220,9 +219,9 @@ func TestCatchUp(t *testing.T) {
 	release := sync.OnceFunc(func() { close(hold) })
 	p.do(func() { p.hold = hold })
 	b, _ = run(t, cfg)
-	t.Cleanup(release) // first of all: the booter's end waits for the feed
+	t.Cleanup(release) // runs before the booter stops, because shutdown waits for the feed
 	f, other := newFirmware(t, b, mac(1), 7), newFirmware(t, b, mac(2), 7)
-	for range 6 { // as firmware does; a cache would be ready by then
+	for range 6 { // retry like firmware, long enough for the cache to load
 		if a := f.ask(f.message(dhcp.Discover), 50*time.Millisecond); a != nil {
 			t.Fatalf("a decommissioned machine is served from the cache: %+v", a)
 		}
@@ -235,7 +234,7 @@ func TestCatchUp(t *testing.T) {
 	}
 }
 
-// A cache that cannot be read costs nothing but the machines it knew.
+// TestDamagedCache checks that the booter starts with an unreadable cache.
 func TestDamagedCache(t *testing.T) {
 	p := newPlane()
 	cfg := loopback(t, p)
@@ -243,10 +242,11 @@ func TestDamagedCache(t *testing.T) {
 		t.Fatal(err)
 	}
 	b, _ := run(t, cfg)
-	until(t, "the control plane has spoken", func() bool { return b.Directory().Live() })
+	until(t, "the directory is live", func() bool { return b.Directory().Live() })
 }
 
-// TestStaging: only what is whole is served; what is damaged is fetched anew.
+// TestStaging checks that incomplete images are not served and corrupt ones are fetched
+// again.
 func TestStaging(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("node-1", "the kernel", "the initrd")
@@ -261,11 +261,11 @@ func TestStaging(t *testing.T) {
 	})
 	f := newFirmware(t, b, mac(1), 7)
 	if a := f.ask(f.message(dhcp.Discover), 50*time.Millisecond); a != nil {
-		t.Fatal("a machine is sent to an image that is not here")
+		t.Fatal("a machine was offered an image that is not staged")
 	}
 	p.do(func() { p.truncate = false })
 	staged(t, b, ref)
-	until(t, "what is staged is reported", func() bool {
+	until(t, "the staged image is reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return len(p.status.Staged) == 1 && p.status.Staged[0] == ref.Digest && len(p.status.Errors) == 0
@@ -318,7 +318,8 @@ func TestListenRefuses(t *testing.T) {
 	}
 }
 
-// A feed that goes back makes the booter read everything again.
+// TestFeedRewindReloadsDirectory checks that the booter reloads everything when the
+// feed position moves backward.
 func TestFeedGoesBack(t *testing.T) {
 	p := newPlane()
 	p.do(func() { p.seq = 100 })
@@ -334,7 +335,8 @@ func TestFeedGoesBack(t *testing.T) {
 	})
 }
 
-// Sightings are bounded, whatever is made up on the wire.
+// TestUnknownSightingsAreBounded checks that forged MACs cannot grow the sightings
+// without limit.
 func TestStrangersAreBounded(t *testing.T) {
 	tl := &tally{}
 	s := newSightings("b", newPlane(), newDirectory(), slog.New(slog.DiscardHandler), tl)
@@ -350,7 +352,7 @@ func TestStrangersAreBounded(t *testing.T) {
 	if len(s.seen) != maxUnknownSightings || len(s.queue) != maxUnknownSightings || tl.snapshot()["sightings_dropped"] != 1000 {
 		t.Errorf("%d seen, %d queued, %v", len(s.seen), len(s.queue), tl.snapshot())
 	}
-	// Those who have been told make room after a while.
+	// Reported machines are evicted after a while.
 	for len(s.queue) > 0 {
 		macs, _ := s.takeBatch()
 		s.finishBatch(macs, nil)
@@ -371,7 +373,7 @@ func TestSilencesAreRateLimited(t *testing.T) {
 		s.record(0, &d, now)
 	}
 	if n := strings.Count(log.String(), "\n"); n != 1 {
-		t.Errorf("%d lines for one silence", n)
+		t.Errorf("%d log lines for one repeated denial, want 1", n)
 	}
 	s.record(0, &d, now.Add(denialLogInterval))
 	for n := range 1000 {
@@ -379,15 +381,15 @@ func TestSilencesAreRateLimited(t *testing.T) {
 		s.record(0, &d, now.Add(denialLogInterval))
 	}
 	if n := strings.Count(log.String(), "\n"); n != 1+logBurst {
-		t.Errorf("%d lines for 1000 made-up machines at once", n)
+		t.Errorf("%d log lines for a burst of 1000 forged MACs", n)
 	}
 	if got := tl.snapshot(); got["dhcp_silent_unknown"] != 1101 || got["logs_suppressed"] != 1001-logBurst {
 		t.Errorf("%v", got)
 	}
 }
 
-// TestLastWord: a booter that was told to stop says that it does, and that it
-// holds no machine's connection any more.
+// TestShutdownIsReported checks that a stopping booter reports that it has stopped and
+// has no sessions.
 func TestLastWord(t *testing.T) {
 	p := newPlane()
 	r := enrolled(1, nil)
@@ -396,31 +398,31 @@ func TestLastWord(t *testing.T) {
 	cfg := loopback(t, p)
 	cfg.Enroll = newFakeControl()
 	b, stop := run(t, cfg)
-	until(t, "the record is known, and a first report made", func() bool {
+	until(t, "the record is known and the first status is reported", func() bool {
 		_, ok := b.Directory().Record(r.MAC)
 		return ok && p.lastStatus().Run != ""
 	})
 	if first := p.lastStatus(); first.Stopped {
-		t.Errorf("it says that it stops as it starts: %+v", first)
+		t.Errorf("first status has Stopped set: %+v", first)
 	}
 	conn, err := busclient.Dial(t.Context(), busclient.Options{Addr: fmt.Sprintf("127.0.0.1:%d", b.Ports().Bus), User: cfg.BusUser, Password: cfg.BusPassword, UUID: uuidA, MAC: r.MAC})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	until(t, "it holds the machine's session", func() bool { return len(b.status().Sessions) == 1 })
+	until(t, "the machine has a session", func() bool { return len(b.status().Sessions) == 1 })
 	stop()
 	last := p.lastStatus()
 	if !last.Stopped || len(last.Sessions) != 0 || last.Run == "" || last.Run != b.bus.run || last.Booter != cfg.Name {
-		t.Errorf("its last word: %+v", last)
+		t.Errorf("final status = %+v", last)
 	}
-	// It is no failure that it cannot be told.
+	// Shutdown succeeds even if the report fails.
 	b2, stop := run(t, loopback(t, p))
 	until(t, "the next run reports", func() bool { return p.lastStatus().Run == b2.bus.run })
 	p.do(func() { p.down = true })
 	stop()
 	if last := p.lastStatus(); last.Stopped {
-		t.Errorf("told although it could not be: %+v", last)
+		t.Errorf("shutdown was reported during the outage: %+v", last)
 	}
 }
 

@@ -41,7 +41,7 @@ func publicKey() string {
 	return setup.EncodePublicKey(public)
 }
 
-// said is what the fake control plane was told, in order.
+// controlCall is one call that fakeControl received.
 type said struct {
 	what    string // announce, survey, changed, take, complete, failed
 	uuid    string
@@ -53,10 +53,10 @@ type said struct {
 	p       api.SetupProgress
 }
 
-// fakeControl is a control plane that remembers what it was told. Down makes
-// it unreachable; refuse answers one kind of call with a problem.
+// fakeControl is a control plane that records its calls. down makes it unreachable, and
+// refuse sets the error for one kind of call.
 type fakeControl struct {
-	api.BooterService // what the bus must not call
+	api.BooterService // nil; panics on calls that the bus must not make
 
 	mu     sync.Mutex
 	heard  []said
@@ -139,7 +139,7 @@ func (f *fakeControl) count(what string) int {
 	return n
 }
 
-// await returns the first thing said that fits, now or later.
+// await waits for the first call of the given kind that satisfies fits.
 func (f *fakeControl) await(t *testing.T, what string, fits func(said) bool) said {
 	t.Helper()
 	limit := time.After(20 * time.Second)
@@ -156,7 +156,7 @@ func (f *fakeControl) await(t *testing.T, what string, fits func(said) bool) sai
 		select {
 		case <-more:
 		case <-limit:
-			t.Fatalf("the control plane never heard the %s that was awaited; it heard %s", what, f.all())
+			t.Fatalf("timed out waiting for a %s call; received: %s", what, f.all())
 		}
 	}
 }
@@ -171,7 +171,7 @@ func (f *fakeControl) all() string {
 	return out
 }
 
-// reserved is a boot record that reserves an address for a MAC.
+// reserved returns a boot record that reserves an address for a MAC.
 func reserved(mac, address string) api.BootRecord {
 	return api.BootRecord{MAC: mac, State: api.Enrolling, Address: address}
 }
@@ -182,7 +182,7 @@ func directory(records ...api.BootRecord) *Directory {
 	return d
 }
 
-// testBus is a served bus on a real socket.
+// testBus is a running Bus with a fake control plane.
 type testBus struct {
 	*Bus
 	control *fakeControl
@@ -224,7 +224,7 @@ func serveBus(t *testing.T, l net.Listener, o busOptions, control *fakeControl) 
 	return &testBus{Bus: b, control: control, dir: o.Machines, addr: l.Addr().String(), stop: stop}
 }
 
-// until waits for something about sessions to be true.
+// waitFor waits until a condition on the sessions holds.
 func (b *testBus) until(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	limit := time.After(20 * time.Second)
@@ -236,12 +236,12 @@ func (b *testBus) until(t *testing.T, what string, is func() bool) {
 		select {
 		case <-changed:
 		case <-limit:
-			t.Fatalf("waited in vain for: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }
 
-// options are those of a machine that speaks from source.
+// options returns the client options of a machine that connects from source.
 func (b *testBus) options(uuid, mac, source string) busclient.Options {
 	return busclient.Options{Addr: b.addr, User: "muster", Password: "s3cret", UUID: uuid, MAC: mac,
 		LocalAddr: &net.TCPAddr{IP: net.ParseIP(source)}}
@@ -251,12 +251,12 @@ func sysinfo(uuid, key string) json.RawMessage {
 	return json.RawMessage(fmt.Sprintf(`{"UUID":%q,"Hostname":"h","Muster":{"public_key":%q}}`, uuid, key))
 }
 
-// machine is an agent that runs scripts by a function.
+// machine is an agent that passes scripts to a test function.
 type machine struct {
 	agent *busclient.Agent
 	ran   chan busclient.Message
 	stop  func()
-	err   error // of Run, after stop
+	err   error // result of Run; valid after stop
 }
 
 func (b *testBus) machine(t *testing.T, o busclient.Options, key string, run func(busclient.Message) busclient.Reply) *machine {
@@ -284,7 +284,7 @@ func (b *testBus) machine(t *testing.T, o busclient.Options, key string, run fun
 	return m
 }
 
-// sessions returns the sessions that have said who they are, sorted by name.
+// sessions returns the identified sessions, sorted by queue name.
 func (b *testBus) sessions() []string {
 	b.mu.Lock()
 	var held []*busConn
@@ -302,8 +302,8 @@ func (b *testBus) sessions() []string {
 	return out
 }
 
-// pipeListener serves the ends of pipes, with the addresses that tests give
-// them; it is what synctest can wait for.
+// pipeListener accepts in-memory connections with test-chosen source addresses. Unlike
+// sockets, they work with synctest.
 type pipeListener struct {
 	conns chan net.Conn
 	once  sync.Once
@@ -333,7 +333,7 @@ type pipeConn struct {
 
 func (c pipeConn) RemoteAddr() net.Addr { return c.remote }
 
-// from returns how to connect from an address.
+// from returns a dial function that connects from source.
 func (l *pipeListener) from(source string) func(context.Context, string) (net.Conn, error) {
 	return func(ctx context.Context, _ string) (net.Conn, error) {
 		near, far := net.Pipe()

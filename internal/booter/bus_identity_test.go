@@ -16,11 +16,11 @@ func TestImpostorFromAWrongAddress(t *testing.T) {
 	session := b.control.await(t, "survey", nil).session
 	_, err := busclient.Dial(t.Context(), b.options(uuidA, macA, ipB))
 	if err == nil || !strings.Contains(err.Error(), "403") {
-		t.Fatalf("the impostor is told %v", err)
+		t.Fatalf("impostor's error = %v, want 403", err)
 	}
 	c := b.control.await(t, "changed", nil).c
 	if c.Session != "" || c.Lost != "" || c.MAC != macA || c.Source != ipB || !strings.Contains(c.Reason, ipA) {
-		t.Errorf("told %+v", c)
+		t.Errorf("reported change = %+v", c)
 	}
 	if got := b.sessions(); len(got) != 1 || got[0] != session {
 		t.Errorf("sessions %v, want %s untouched", got, session)
@@ -55,10 +55,10 @@ func TestWrongPassword(t *testing.T) {
 	}
 }
 
-// TestTakeover: from the right address, the newest connection holds the name,
-// and the one before is closed. That is how a half-open connection is
-// replaced, and an impostor that owns the address looks the same: the session
-// is another, and the control plane hears of it.
+// TestTakeover checks that the newest connection from the reserved address takes the
+// queue name, and that the previous one is closed. This replaces half-open connections.
+// An impostor with the same address is indistinguishable, but gets a new session, which
+// the control plane sees.
 func TestTakeover(t *testing.T) {
 	b := startBus(t, busOptions{}, newFakeControl())
 	old, err := busclient.Dial(t.Context(), b.options(uuidA, macA, ipA))
@@ -72,9 +72,9 @@ func TestTakeover(t *testing.T) {
 	b.machine(t, b.options(uuidA, macA, ipA), keyB, silent)
 	second := b.control.await(t, "announce", func(s said) bool { return s.session != first })
 	if second.a.PublicKey != keyB {
-		t.Errorf("the newcomer announced %+v", second.a)
+		t.Errorf("the new connection announced %+v", second.a)
 	}
-	for err == nil { // the survey may have been sent to it before
+	for err == nil { // skip a survey request that may have been sent earlier
 		_, err = old.Next(t.Context())
 	}
 	if !errors.Is(err, busclient.ErrClosed) || !strings.Contains(err.Error(), "320") {
@@ -84,15 +84,15 @@ func TestTakeover(t *testing.T) {
 		t.Error("the old session is still alive")
 	}
 	if err := b.Send(first, "1", "#!/bin/sh\n", nil); err == nil {
-		t.Error("a script goes to the old session")
+		t.Error("Send to the old session succeeded")
 	}
 	if b.control.count("changed") != 0 {
-		t.Errorf("a takeover is told by its announcement alone: %s", b.control.all())
+		t.Errorf("a takeover must be reported only by its announcement: %s", b.control.all())
 	}
 }
 
-// TestTwoMachinesOneUUID: both are told apart by their MACs, and a script goes
-// to the one whose session is named.
+// TestTwoMachinesOneUUID checks that machines with the same UUID are distinguished by
+// MAC, and that a script reaches only the named session.
 func TestTwoMachinesOneUUID(t *testing.T) {
 	b := startBus(t, busOptions{}, newFakeControl())
 	ma := b.machine(t, b.options(uuidA, macA, ipA), keyA, silent)
@@ -120,7 +120,7 @@ func TestTwoMachinesOneUUID(t *testing.T) {
 	}
 }
 
-// TestIdentityChecks: none of these reaches the control plane.
+// TestIdentityChecks checks that invalid messages never reach the control plane.
 func TestIdentityChecks(t *testing.T) {
 	b := startBus(t, busOptions{AskAfter: time.Hour}, newFakeControl())
 	b.control.survey = false
@@ -132,9 +132,9 @@ func TestIdentityChecks(t *testing.T) {
 	bad := [][2]string{
 		{"ur.sysinfo." + uuidA + ".1", `[]`}, {"ur.sysinfo." + uuidA + ".1", `null`}, {"ur.sysinfo." + uuidA + ".1", ``}, {"ur.sysinfo." + uuidA + ".1", `{`},
 		{"ur.sysinfo." + uuidA + ".1", `"` + uuidA + `"`}, {"ur.sysinfo." + uuidA + ".1", `{}`}, {"ur.sysinfo." + uuidA + ".1", `{"UUID":7}`},
-		{"ur.sysinfo." + uuidA + ".1", `{"uuid":"` + uuidA + `"}`}, // JSON keys are exact
+		{"ur.sysinfo." + uuidA + ".1", `{"uuid":"` + uuidA + `"}`}, // JSON keys are case-sensitive
 		{"ur.sysinfo." + uuidA + ".1", string(sysinfo(uuidB, keyA))},
-		{"ur.sysinfo." + uuidB + ".1", string(sysinfo(uuidB, keyA))}, // consistent, but not this queue's
+		{"ur.sysinfo." + uuidB + ".1", string(sysinfo(uuidB, keyA))}, // self-consistent, but for another machine's queue
 		{"ur.sysinfo." + uuidA + ".1", string(sysinfo("00000000-0000-0000-0000-000000000000", keyA))},
 		{"ur.sysinfo.x.1", string(sysinfo(uuidA, keyA))}, {"ur.startup." + uuidB, string(sysinfo(uuidA, keyA))},
 		{"ur.sysinfo." + uuidA + ".1", string(sysinfo(uuidA, "AAAA"))}, {"ur.sysinfo." + uuidA + ".1", string(sysinfo(uuidA, strings.Repeat("A", 43)+"="))},
@@ -147,7 +147,7 @@ func TestIdentityChecks(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// neither for us nor refused: no machine speaks to another over us
+	// Ignored, not rejected: the bus never routes between machines.
 	conn.Publish("ur.execute."+uuidB+".1", []byte(`{"type":"script","script":"#!/bin/sh\n"}`))
 	if err := conn.Sync(t.Context()); err != nil {
 		t.Fatal(err)
@@ -162,7 +162,7 @@ func TestIdentityChecks(t *testing.T) {
 	if b.control.count("announce") != 1 {
 		t.Errorf("announced: %s", b.control.all())
 	}
-	// another key on the same connection is another machine's
+	// A different key on the same connection is rejected.
 	conn.Publish("ur.sysinfo."+uuidA+".2", sysinfo(uuidA, keyB))
 	if err := conn.Sync(t.Context()); err != nil {
 		t.Fatal(err)
@@ -172,8 +172,8 @@ func TestIdentityChecks(t *testing.T) {
 	}
 }
 
-// TestReservationMoves: a machine whose address is reserved for it no more is
-// not heard any longer.
+// TestReservationMoves checks that a connection is closed when its address is no longer
+// reserved for its MAC.
 func TestReservationMoves(t *testing.T) {
 	b := startBus(t, busOptions{}, newFakeControl())
 	conn, err := busclient.Dial(t.Context(), b.options(uuidA, macA, ipA))
@@ -181,13 +181,13 @@ func TestReservationMoves(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if _, err := conn.Next(t.Context()); err != nil { // it is asked who it is
+	if _, err := conn.Next(t.Context()); err != nil { // the sysinfo request
 		t.Fatal(err)
 	}
 	r := reserved(macA, ipB)
 	r.Seq = 2
 	b.dir.Apply(1, api.BooterFeed{Seq: 2, Records: []api.BootRecord{r}})
 	if _, err := conn.Next(t.Context()); !errors.Is(err, busclient.ErrClosed) || !strings.Contains(err.Error(), ipB) {
-		t.Errorf("it hears %v", err)
+		t.Errorf("Next error = %v, want a close with the new address", err)
 	}
 }

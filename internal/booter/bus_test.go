@@ -35,12 +35,12 @@ func TestAnnounceAndSurvey(t *testing.T) {
 		t.Errorf("held by %s %s %s %v", uuid, mac, key, ok)
 	}
 	if _, _, _, ok := b.Holder("00000000000000000000000000000000"); ok {
-		t.Error("a session that never was is held")
+		t.Error("Holder found a nonexistent session")
 	}
 }
 
-// TestAnswerAfterReconnect: an answer may come by a later connection, if the
-// machine is the same and so is its key.
+// TestAnswerAfterReconnect checks that a reply is accepted on a later connection only
+// from the same machine with the same key.
 func TestAnswerAfterReconnect(t *testing.T) {
 	for _, c := range []struct {
 		name, uuid, mac, ip, key string
@@ -62,7 +62,7 @@ func TestAnswerAfterReconnect(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			// the answer first: it must wait until we know whose it is
+			// Send the reply first: it must be buffered until the sender is identified.
 			if err := conn.Publish("ur.execute-reply."+c.uuid+".id1", []byte(`{"exit_status":3,"stdout":"out","stderr":"err"}`)); err != nil {
 				t.Fatal(err)
 			}
@@ -73,7 +73,7 @@ func TestAnswerAfterReconnect(t *testing.T) {
 				t.Fatal(err)
 			}
 			if !c.ok {
-				b.control.await(t, "announce", nil) // so that it has been dealt with
+				b.control.await(t, "announce", nil) // wait until the reply has been processed
 				if n := b.Counters()["bus_refused_answers"]; n != 1 {
 					t.Errorf("%d refused", n)
 				}
@@ -108,7 +108,8 @@ func TestFiveMebibytes(t *testing.T) {
 	if r := <-answer; !strings.HasSuffix(r.Stdout, "xend\n") || len(r.Stdout) < 100<<10 {
 		t.Errorf("%d bytes of output", len(r.Stdout))
 	}
-	// what a stock agent sends at its limit passes, beyond ours the channel closes
+	// A stock agent's largest reply is accepted; one over the bus's limit closes the
+	// channel.
 	conn, err := busclient.Dial(t.Context(), b.options(uuidB, macB, ipB))
 	if err != nil {
 		t.Fatal(err)
@@ -126,8 +127,8 @@ func TestFiveMebibytes(t *testing.T) {
 	}
 }
 
-// TestAnswersOfNobodyAreCounted: what is kept until a machine says who it is
-// counts among what all of them may make us hold.
+// TestBufferedRepliesCountTowardLimit checks that replies buffered for an unidentified
+// machine count toward MaxBuffered.
 func TestAnswersOfNobodyAreCounted(t *testing.T) {
 	b := startBus(t, busOptions{MaxBuffered: 4 << 20}, newFakeControl())
 	conn, err := busclient.Dial(t.Context(), b.options(uuidA, macA, ipA))
@@ -142,13 +143,13 @@ func TestAnswersOfNobodyAreCounted(t *testing.T) {
 	}
 	conn.Publish("ur.execute-reply."+uuidA+".2", answer)
 	if err := conn.Sync(t.Context()); err == nil {
-		t.Error("6 MiB are kept of 4")
+		t.Error("6 MiB were buffered with a limit of 4")
 	}
-	b.until(t, "nothing is held", func() bool { b.mu.Lock(); defer b.mu.Unlock(); return b.buffered == 0 })
+	b.until(t, "the buffers are released", func() bool { b.mu.Lock(); defer b.mu.Unlock(); return b.buffered == 0 })
 }
 
-// TestRefusalsDisplaceNoNews: whoever is refused may name any machine; that a
-// machine's session has ended is told all the same.
+// TestRejectionsDoNotDisplaceSessionEnds checks that a flood of rejected clients with
+// forged UUIDs does not drop the report of an ended session.
 func TestRefusalsDisplaceNoNews(t *testing.T) {
 	s := newSessionChanges()
 	for i := range 2 * maxPending {
@@ -157,15 +158,15 @@ func TestRefusalsDisplaceNoNews(t *testing.T) {
 	s.markAnnounced(uuidA+"."+macA, "s1")
 	s.add(change{uuid: uuidA, name: uuidA + "." + macA})
 	if got := s.takePending(uuidA); len(got) != 1 || got[0].Lost != "s1" {
-		t.Errorf("told %+v", got)
+		t.Errorf("reported change = %+v", got)
 	}
 	if n := len(s.pendingMachines()); n != maxPending {
-		t.Errorf("%d machines are remembered", n)
+		t.Errorf("%d machines are pending", n)
 	}
 }
 
-// TestManyMachines: two hundred at once, all announced; nothing is left when
-// they are gone.
+// TestManyMachines checks that 200 concurrent machines are all announced and that no
+// goroutines leak.
 func TestManyMachines(t *testing.T) {
 	const n = 200
 	before := runtime.NumGoroutine()
@@ -194,7 +195,7 @@ func TestManyMachines(t *testing.T) {
 		m.stop()
 	}
 	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); runtime.Gosched() {
-		if runtime.NumGoroutine() <= before+2 { // those that told us they are done may still be leaving
+		if runtime.NumGoroutine() <= before+2 { // goroutines that signaled completion may still be exiting
 			return
 		}
 	}
@@ -208,7 +209,7 @@ func TestLostSessionIsTold(t *testing.T) {
 	session := b.control.await(t, "survey", nil).session
 	m.stop()
 	if c := b.control.await(t, "changed", nil).c; c.Lost != session || c.Session != "" || c.MAC != macA {
-		t.Errorf("told %+v", c)
+		t.Errorf("reported change = %+v", c)
 	}
 }
 
@@ -230,11 +231,12 @@ func TestConnectionLimits(t *testing.T) {
 		got = append(got, ok)
 	}
 	if want := []bool{true, true, true, false, true, true, false}; fmt.Sprint(got) != fmt.Sprint(want) {
-		t.Errorf("let in: %v, want %v", got, want)
+		t.Errorf("accepted = %v, want %v", got, want)
 	}
 }
 
-// TestOracleAgent: RabbitMQ's client plays the stock agent, by PLAIN.
+// TestOracleAgent uses RabbitMQ's client library as a stock agent, with PLAIN
+// authentication.
 func TestOracleAgent(t *testing.T) {
 	b := startBus(t, busOptions{}, newFakeControl())
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(ipA)}}
@@ -251,7 +253,7 @@ func TestOracleAgent(t *testing.T) {
 	}
 	ch, err := conn.Channel()
 	check(err)
-	name := "ur.request." + strings.ToUpper(uuidA) + "." + macA // keys are spelled as the machine spells them
+	name := "ur.request." + strings.ToUpper(uuidA) + "." + macA // routing keys must use the machine's own formatting
 	_, err = ch.QueueDeclare(name, false, true, true, false, nil)
 	check(err)
 	check(ch.QueueBind(name, "ur.execute."+strings.ToUpper(uuidA)+"-"+macA+".*", "amq.topic", false, nil))
@@ -259,11 +261,11 @@ func TestOracleAgent(t *testing.T) {
 	check(ch.Qos(1, 0, false))
 	in, err := ch.Consume(name, "", false, true, false, false, nil)
 	check(err)
-	// it says nothing by itself, as after a reconnect: so it is asked
+	// The client sends no sysinfo, as after a reconnect, so the bus requests it.
 	d := <-in
 	id, is := strings.CutPrefix(d.RoutingKey, "ur.broadcast.sysinfo.")
 	if !is || d.ContentType != "application/json" {
-		t.Fatalf("asked by %+v", d)
+		t.Fatalf("sysinfo request = %+v", d)
 	}
 	check(d.Ack(false))
 	check(ch.Publish("amq.topic", "ur.execute-reply."+uuidA+"."+id, false, false, amqp091.Publishing{ContentType: "application/json", Body: []byte(`{"UUID":"` + uuidA + `"}`)}))
@@ -333,7 +335,7 @@ func TestBackoffIsBounded(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := retry(ctx, func() error { return errors.New("away") }, func(error) {}); err == nil {
-		t.Error("persist goes on after its context")
+		t.Error("retry succeeded after its context was canceled")
 	}
 	n := 0
 	err := retry(t.Context(), func() error { n++; return api.Problemf(api.CodeConflict, "no") }, func(error) {})

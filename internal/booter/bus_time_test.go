@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/proto/amqp"
 )
 
-// inTime runs a bus in a bubble where time passes by itself.
+// withVirtualTime runs a test against a bus in a synctest bubble.
 func inTime(t *testing.T, test func(t *testing.T, b *testBus, l *pipeListener)) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newPipeListener()
@@ -31,8 +31,8 @@ func (b *testBus) piped(l *pipeListener, uuid, mac, source string) busclient.Opt
 	return o
 }
 
-// rawAgent writes the bytes of a stock agent's start and reads every answer
-// until stopped; then it is as dead as a machine without power.
+// rawAgent writes the startup bytes of a stock agent and then sends nothing more, like
+// a machine that lost power.
 func rawAgent(t *testing.T, l *pipeListener, heartbeat uint16) net.Conn {
 	t.Helper()
 	c, err := l.from(ipA)(t.Context(), "")
@@ -60,8 +60,8 @@ func rawAgent(t *testing.T, l *pipeListener, heartbeat uint16) net.Conn {
 	return c
 }
 
-// TestSilentMachine: twice its heartbeat without a word, and it is gone; until
-// then it hears from us at least every 15 seconds.
+// TestSilentMachine checks that a connection is closed after two silent heartbeat
+// intervals, and that the bus sends a heartbeat at least every 15 seconds until then.
 func TestSilentMachine(t *testing.T) {
 	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.survey = false
@@ -84,18 +84,18 @@ func TestSilentMachine(t *testing.T) {
 		}
 		synctest.Wait()
 		if b.control.count("changed") != 1 || b.Counters()["bus_silent"] != 1 {
-			t.Errorf("told %s", b.control.all())
+			t.Errorf("control plane calls: %s", b.control.all())
 		}
 	})
 }
 
-// TestHalfOpen: the old connection's peer is gone without a word; the machine
-// comes back and has its name at once.
+// TestHalfOpen checks that a reconnecting machine immediately regains its queue name
+// from a half-open connection.
 func TestHalfOpen(t *testing.T) {
 	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.survey = false
 		dead := rawAgent(t, l, 30)
-		go io.CopyN(io.Discard, dead, 600) // reads the handshake's answers, then nothing any more
+		go io.CopyN(io.Discard, dead, 600) // read the handshake responses, then stop reading
 		synctest.Wait()
 		start := time.Now()
 		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, silent)
@@ -103,7 +103,7 @@ func TestHalfOpen(t *testing.T) {
 		if b.control.count("announce") != 2 || time.Since(start) != 0 {
 			t.Errorf("after %v: %s", time.Since(start), b.control.all())
 		}
-		time.Sleep(2 * writeTimeout) // in the bubble: until the dead end has been given up
+		time.Sleep(2 * writeTimeout) // virtual time; long enough for the dead connection to time out
 		synctest.Wait()
 		b.mu.Lock()
 		n := len(b.conns)
@@ -116,8 +116,8 @@ func TestHalfOpen(t *testing.T) {
 	})
 }
 
-// TestSlowReader: who does not read what is sent to it holds up nobody, and
-// not for long.
+// TestSlowReader checks that a client that does not read blocks no other client and is
+// disconnected.
 func TestSlowReader(t *testing.T) {
 	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		c, err := l.from(ipA)(t.Context(), "")
@@ -131,7 +131,7 @@ func TestSlowReader(t *testing.T) {
 		m := b.machine(t, b.piped(l, uuidB, macB, ipB), keyB, silent)
 		synctest.Wait()
 		if b.control.count("announce") != 1 {
-			t.Error("another machine has to wait for it")
+			t.Error("the slow reader blocked another machine")
 		}
 		time.Sleep(writeTimeout + time.Second)
 		synctest.Wait()
@@ -145,7 +145,7 @@ func TestSlowReader(t *testing.T) {
 	})
 }
 
-// TestNobodyLogsIn: a connection that says nothing, or that dawdles, is closed.
+// TestLoginTimeout checks that a silent or slow connection is closed.
 func TestNobodyLogsIn(t *testing.T) {
 	for _, dawdle := range []bool{false, true} {
 		inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
@@ -165,15 +165,15 @@ func TestNobodyLogsIn(t *testing.T) {
 			}
 			io.Copy(io.Discard, c)
 			if d := time.Since(start); d != time.Minute {
-				t.Errorf("dawdling %v: closed after %v", dawdle, d)
+				t.Errorf("slow=%v: closed after %v", dawdle, d)
 			}
 			time.Sleep(5 * time.Minute)
 		})
 	}
 }
 
-// TestNameWithoutIdentity: who takes a name and never says who it is loses it,
-// and the control plane is told.
+// TestNameWithoutIdentity checks that a client that declares a queue but never sends
+// sysinfo is disconnected and reported.
 func TestNameWithoutIdentity(t *testing.T) {
 	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		conn, err := busclient.Dial(t.Context(), b.piped(l, uuidA, macA, ipA))
@@ -199,13 +199,13 @@ func TestNameWithoutIdentity(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
 		if b.control.count("announce") != 0 || b.control.count("changed") != 1 {
-			t.Errorf("told %s", b.control.all())
+			t.Errorf("control plane calls: %s", b.control.all())
 		}
 	})
 }
 
-// TestBusWhileControlPlaneIsAway: the announcement is repeated until it is heard, and an
-// impostor's refusal too; what comes of a minute's words is told at the end.
+// TestBusDuringControlPlaneOutage checks that an announcement and an impostor's
+// rejection are retried during an outage, and that repeated events are coalesced.
 func TestBusWhileControlPlaneIsAway(t *testing.T) {
 	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.setDown(true)
@@ -216,9 +216,9 @@ func TestBusWhileControlPlaneIsAway(t *testing.T) {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		if a, s, c := b.control.count("announce"), b.control.count("survey"), b.control.count("changed"); a < 1 || s != 1 || c != 1 {
-			t.Errorf("heard %s", b.control.all())
+			t.Errorf("control plane calls: %s", b.control.all())
 		}
-		// and while all is well, once a minute
+		// Without an outage, the machine is announced once a minute.
 		before := b.control.count("announce")
 		time.Sleep(10 * time.Minute)
 		synctest.Wait()
@@ -229,8 +229,8 @@ func TestBusWhileControlPlaneIsAway(t *testing.T) {
 	})
 }
 
-// TestRefusedAnnouncement: a clear no is not repeated until the machine speaks
-// again.
+// TestRefusedAnnouncement checks that a permanently rejected announcement is not
+// retried until the machine sends its sysinfo again.
 func TestRefusedAnnouncement(t *testing.T) {
 	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.refuse["announce"] = api.Problemf(api.CodeConflict, "another machine has that UUID")
@@ -247,8 +247,8 @@ func TestRefusedAnnouncement(t *testing.T) {
 	})
 }
 
-// TestClosedDoor: a machine that may not announce itself yet is neither cut off
-// nor forgotten; it gets in once an enrollment window is open.
+// TestAnnounceWaitsForEnrollmentWindow checks that a machine that may not enroll yet
+// stays connected, and is announced once an enrollment window opens.
 func TestClosedDoor(t *testing.T) {
 	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.mu.Lock()
@@ -271,7 +271,7 @@ func TestClosedDoor(t *testing.T) {
 		b.control.mu.Lock()
 		for _, s := range b.control.heard {
 			if s.what == "announce" && s.session != session {
-				t.Errorf("it had to connect again: %s", s.session)
+				t.Errorf("the machine had to reconnect: %s", s.session)
 			}
 		}
 		b.control.mu.Unlock()
@@ -282,8 +282,8 @@ func TestClosedDoor(t *testing.T) {
 	})
 }
 
-// TestOrderOfNews: that a session is lost is told before its successor is
-// announced, however long the control plane is away in between.
+// TestLostSessionIsReportedBeforeSuccessor checks the order of the two reports across a
+// control plane outage.
 func TestOrderOfNews(t *testing.T) {
 	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.survey = false
@@ -316,8 +316,8 @@ func TestOrderOfNews(t *testing.T) {
 	})
 }
 
-// TestGoodbye: when the booter stops, machines are told, and nothing is
-// reported as lost: the next booter process will hear them again.
+// TestBusShutdown checks that a stopping bus closes connections cleanly and reports no
+// lost sessions, because the machines will reconnect to the next process.
 func TestGoodbye(t *testing.T) {
 	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.survey = false
@@ -332,7 +332,7 @@ func TestGoodbye(t *testing.T) {
 			_, err = conn.Next(context.Background())
 		}
 		if !errors.Is(err, busclient.ErrClosed) || b.control.count("announce") != 1 || b.control.count("changed") != 0 {
-			t.Errorf("%v, told %s", err, b.control.all())
+			t.Errorf("%v, control plane calls: %s", err, b.control.all())
 		}
 	})
 }

@@ -25,8 +25,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite golden files")
 
-// A firmware is a machine's end of DHCP, as it arrives by way of a relay that
-// asks for answers on its own port (RFC 8357), since port 67 needs root.
+// A firmware is a DHCP client. It poses as a relay that requests replies on its source
+// port (RFC 8357), because port 67 needs root.
 type firmware struct {
 	t     *testing.T
 	conn  *net.UDPConn
@@ -64,7 +64,7 @@ func (f *firmware) message(typ dhcp.MessageType) *dhcp.Packet {
 	return p
 }
 
-// ask sends a message and returns the answer to it, nil when none comes.
+// ask sends a message and returns its reply, or nil on timeout.
 func (f *firmware) ask(p *dhcp.Packet, patience time.Duration) *dhcp.Packet {
 	f.t.Helper()
 	f.xid++
@@ -83,13 +83,13 @@ func (f *firmware) ask(p *dhcp.Packet, patience time.Duration) *dhcp.Packet {
 		if err := a.Parse(buf[:n]); err != nil {
 			f.t.Fatal(err)
 		}
-		if a.XID == f.xid { // not the late answer to an earlier message
+		if a.XID == f.xid { // skip late replies to earlier messages
 			return &a
 		}
 	}
 }
 
-// lease goes through DISCOVER and REQUEST until there is an ACK.
+// lease performs DISCOVER and REQUEST and returns the ACK.
 func (f *firmware) lease() *dhcp.Packet {
 	f.t.Helper()
 	var offer *dhcp.Packet
@@ -108,8 +108,8 @@ func (f *firmware) lease() *dhcp.Packet {
 	return ack
 }
 
-// TestCapturedFirmware replays what real firmware sent. Each line of the golden
-// file is a request and the answer it gets, or the reason for silence.
+// TestCapturedFirmware replays requests from real firmware. The golden file lists each
+// request with its reply, or the reason why it was ignored.
 func TestCapturedFirmware(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("node-1", "kernel", "initrd", "amd64", "arm64")
@@ -121,7 +121,7 @@ func TestCapturedFirmware(t *testing.T) {
 	}
 	cfg := loopback(t, p)
 	cfg.Ports = Ports{-1, -1, -1, -1, -1}
-	cfg.Address = netip.MustParseAddr("10.77.0.1") // the server that the captures name
+	cfg.Address = netip.MustParseAddr("10.77.0.1") // the server address in the captures
 	b, err := Listen(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -136,7 +136,7 @@ func TestCapturedFirmware(t *testing.T) {
 		if err := req.Parse(f.payload); err != nil {
 			t.Fatal(err)
 		}
-		if v := req.Get(dhcp.OptRequestedIP); v != nil { // what that other server gave
+		if v := req.Get(dhcp.OptRequestedIP); v != nil { // replace the address that the captured server offered
 			m, _ := req.MAC()
 			copy(v, parse4(b.dir.lookup(m).Address))
 		}
@@ -212,7 +212,7 @@ type captured struct {
 	payload []byte
 }
 
-// capturedRequests are the DHCP requests of the captures that package dhcp keeps.
+// capturedRequests returns the DHCP requests in package dhcp's test captures.
 func capturedRequests(t testing.TB) (out []captured) {
 	files, _ := filepath.Glob("../proto/dhcp/testdata/pcap/gold-*.pcap")
 	for _, name := range files {
@@ -254,7 +254,7 @@ func TestPacketPathMakesNoGarbage(t *testing.T) {
 	stop() // allocations are counted for the whole process
 	for name, f := range machines {
 		msg := f.message(dhcp.Discover).Append(nil)
-		got, _ := r.respond(msg, src, 0) // the first time there is something to report and to log
+		got, _ := r.respond(msg, src, 0) // the first request allocates for its report and log line
 		if (got != nil) != (name == "served") {
 			t.Fatalf("%s: %x", name, got)
 		}
@@ -264,7 +264,7 @@ func TestPacketPathMakesNoGarbage(t *testing.T) {
 	}
 }
 
-// deaf is a booter as Listen makes it, without sockets.
+// newOfflineBooter returns a Booter without sockets.
 func deaf(t testing.TB, p *plane) *Booter {
 	t.Helper()
 	b, err := Listen(Config{Name: "b", Control: p, Enroll: p, Dir: t.TempDir(), Address: netip.MustParseAddr("10.77.0.1"),
@@ -275,7 +275,7 @@ func deaf(t testing.TB, p *plane) *Booter {
 	return b
 }
 
-// knowing is a responder that knows so many enrolled machines.
+// newTestResponder returns a responder with the given number of enrolled machines.
 func knowing(t testing.TB, machines int) *responder {
 	p := newPlane()
 	bo := deaf(t, p)
@@ -293,10 +293,10 @@ func knowing(t testing.TB, machines int) *responder {
 	return newResponder(bo, false)
 }
 
-// BenchmarkAnswer is a four-way exchange without the system calls. The cost must
-// not grow with the number of records. With as many machines asking at every
-// size only the search differs; with all of them by turns each is out of the
-// processor's caches again, too. CPU time is what counts on a busy machine.
+// BenchmarkAnswer measures a four-way exchange without system calls. The cost must not
+// grow with the number of records. A fixed set of clients isolates the lookup cost;
+// cycling through all machines adds CPU cache misses. It reports CPU time, which is
+// meaningful on a busy machine.
 func BenchmarkAnswer(b *testing.B) {
 	src := netip.MustParseAddrPort("127.0.0.1:4011")
 	for _, records := range []int{10, 10000, 100000} {
@@ -305,7 +305,7 @@ func BenchmarkAnswer(b *testing.B) {
 			machines := make([]dhcp.MAC, asking)
 			addresses := make([][4]byte, asking)
 			for i := range machines {
-				known := enrolled(i*7919%asking*(records/asking), nil) // neighbours in time are none in the table
+				known := enrolled(i*7919%asking*(records/asking), nil) // scatter consecutive requests across the table
 				machines[i], _ = dhcp.ParseMAC(known.MAC)
 				addresses[i] = [4]byte(parse4(known.Address))
 			}
@@ -325,7 +325,7 @@ func BenchmarkAnswer(b *testing.B) {
 						}
 					}
 				}
-				for i := range machines { // what is kept of each is made at its first
+				for i := range machines { // warm up: per-machine state is allocated on the first request
 					exchange(i)
 				}
 				runtime.GC()
@@ -343,8 +343,8 @@ func BenchmarkAnswer(b *testing.B) {
 	}
 }
 
-// FuzzAnswer: whatever comes, an answer is whole, is an OFFER or an ACK (or BOOTP to BOOTP), and
-// goes to a machine that is known; never a NAK.
+// FuzzAnswer checks that every reply is well formed, goes to a known machine, and is an
+// OFFER, an ACK or a BOOTP reply to a BOOTP request. It must never be a NAK.
 func FuzzAnswer(f *testing.F) {
 	for _, c := range capturedRequests(f) {
 		f.Add(c.payload)
@@ -356,7 +356,7 @@ func FuzzAnswer(f *testing.F) {
 	ofRival.Set(dhcp.OptServerID, []byte{10, 77, 100, 1})
 	ofRival.Set(dhcp.OptRequestedIP, []byte{10, 77, 100, 2})
 	f.Add(ofRival.Append(nil))
-	r := knowing(f, 256) // whatever the last byte of a MAC is turned into
+	r := knowing(f, 256) // covers any mutation of a MAC's last byte
 	src := netip.MustParseAddrPort("127.0.0.1:4011")
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		out, _ := r.respond(raw, src, 0)
@@ -365,7 +365,7 @@ func FuzzAnswer(f *testing.F) {
 		}
 		var a dhcp.Packet
 		if len(out) > dhcp.MaxSize {
-			return // echoed options of a message that was long already
+			return // echoed options of an already long request
 		}
 		if err := a.Parse(out); err != nil || len(out) < dhcp.MinSize {
 			t.Fatalf("%d bytes, %v", len(out), err)
@@ -390,17 +390,17 @@ func TestNoise(t *testing.T) {
 	infini := f.message(dhcp.Discover)
 	infini.HType = 32
 	f.conn.Write(infini.Append(nil))
-	until(t, "noise is counted", func() bool {
+	until(t, "malformed packets are counted", func() bool {
 		c := b.Counters()
 		return c["dhcp_malformed"] >= 4 && c["dhcp_not_ethernet"] == 1
 	})
 	if len(p.sightings()) != 0 {
-		t.Errorf("noise was reported as machines: %+v", p.sightings())
+		t.Errorf("malformed packets were reported as sightings: %+v", p.sightings())
 	}
 }
 
-// TestOneBadAnswerStopsNoOther: answers go out together, and one that the kernel
-// does not take is counted and costs its neighbours nothing.
+// TestSendErrorDoesNotStopBatch checks that a reply that the kernel rejects is counted,
+// and that the rest of its batch is sent.
 func TestOneBadAnswerStopsNoOther(t *testing.T) {
 	near, err := listenUDP(netip.MustParseAddrPort("127.0.0.1:0"), "")
 	if err != nil {
@@ -429,7 +429,7 @@ func TestOneBadAnswerStopsNoOther(t *testing.T) {
 		far.SetReadDeadline(time.Now().Add(10 * time.Second))
 		for _, want := range []string{"one", "three"} {
 			if n, err := far.Read(in); string(in[:n]) != want {
-				t.Errorf("%q instead of %q, %v", in[:n], want, err)
+				t.Errorf("got %q, want %q, %v", in[:n], want, err)
 			}
 		}
 	}

@@ -17,37 +17,37 @@ func TestDirectoryFollowsTheFeed(t *testing.T) {
 	if invalid := d.Apply(0, api.BooterFeed{Seq: 7, Records: []api.BootRecord{
 		record("52:54:00:77:00:a1", api.Discovered, 5), record("52:54:00:77:00:a2", api.Enrolled, 7), record("nonsense", api.Enrolled, 6)},
 		Installs: []api.Install{{ServerUUID: "u", Epoch: 1}}}); len(invalid) != 1 {
-		t.Errorf("odd records %v", invalid)
+		t.Errorf("invalid records = %v, want 1", invalid)
 	}
 	select {
 	case <-before:
 	default:
-		t.Error("the change was not told")
+		t.Error("Changed was not signaled")
 	}
 	if r, ok := d.Record("52-54-00-77-00-A1"); !ok || r.State != api.Discovered {
 		t.Errorf("%+v %v", r, ok)
 	}
-	// The answer to a sighting runs ahead of the feed, which must not undo it.
+	// A sighting response is ahead of the feed, and the feed must not overwrite it.
 	d.Learn([]api.BootRecord{record("52:54:00:77:00:a1", api.Enrolling, 9)})
 	d.Apply(7, api.BooterFeed{Seq: 8, Records: []api.BootRecord{record("52:54:00:77:00:a1", api.Discovered, 8)}})
 	if r, _ := d.Record("52:54:00:77:00:a1"); r.State != api.Enrolling {
 		t.Errorf("an older record won: %+v", r)
 	}
 	if len(d.Installs()) != 0 || d.Seq() != 8 {
-		t.Errorf("installs %v, seq %d: every answer holds all installs", d.Installs(), d.Seq())
+		t.Errorf("installs %v, seq %d: each feed response must replace all installs", d.Installs(), d.Seq())
 	}
-	// An answer without news wakes nobody.
+	// A response without changes does not signal Changed.
 	quiet := d.Changed()
 	d.Apply(8, api.BooterFeed{Seq: 9})
 	select {
 	case <-quiet:
-		t.Error("nothing changed, and everybody was woken")
+		t.Error("Changed was signaled without a change")
 	default:
 	}
-	// The answer to 0 replaces everything.
+	// A full snapshot replaces everything.
 	d.Apply(0, api.BooterFeed{Seq: 20, Records: []api.BootRecord{record("52:54:00:77:00:a3", api.Enrolled, 3)}})
 	if _, ok := d.Record("52:54:00:77:00:a1"); ok {
-		t.Error("a record outlived a whole answer")
+		t.Error("a record survived a full snapshot")
 	}
 }
 

@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// TestHTTPBoot goes the way of UEFI HTTP boot, of both architectures: an offer
-// of its class with a URL, the size, the program, then iPXE's own request.
+// TestHTTPBoot follows UEFI HTTP boot on both architectures: an HTTPClient offer with a
+// URL, a size request, the loader download, and then iPXE's own requests.
 func TestHTTPBoot(t *testing.T) {
 	for _, tt := range []struct {
 		arch   byte
@@ -28,7 +28,7 @@ func TestHTTPBoot(t *testing.T) {
 			p := newPlane()
 			ref := p.addImage("node-1", "kernel", "initrd", "amd64", "arm64")
 			p.policy.Networks = adminNetwork()
-			p.set(enrolled(1, ref)) // its record says BIOS
+			p.set(enrolled(1, ref)) // the record's architecture is BIOS
 			b, _ := run(t, loopback(t, p))
 			staged(t, b, ref)
 			f := newFirmware(t, b, mac(1), tt.arch)
@@ -54,7 +54,7 @@ func TestHTTPBoot(t *testing.T) {
 			if got := get(t, dir+"/autoexec.ipxe", 200); got != "" {
 				t.Errorf("autoexec.ipxe: %q", got)
 			}
-			get(t, dir+"/snponly-arm64.efi", 404) // a loader that is not there
+			get(t, dir+"/snponly-arm64.efi", 404) // a missing loader
 			script := get(t, dir+"/script.ipxe?uuid=&serial=&product=x&buildarch="+tt.build, 200)
 			if !strings.Contains(script, "kernel --name kernel "+dir+"/file/") {
 				t.Errorf("script: %s", script)
@@ -63,8 +63,8 @@ func TestHTTPBoot(t *testing.T) {
 	}
 }
 
-// TestArchOfTheMomentGoesBeforeTheRecord: a record made by hand says BIOS; the
-// files are those of the machine that really asks.
+// TestObservedArchOverridesRecord checks that files are chosen by the client's actual
+// architecture, even if a manually created record specifies BIOS.
 func TestArchOfTheMomentGoesBeforeTheRecord(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("node-1", "kernel", "initrd") // amd64 only
@@ -75,15 +75,15 @@ func TestArchOfTheMomentGoesBeforeTheRecord(t *testing.T) {
 	url := b.site.URL(dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 1}) + "/script.ipxe?uuid=&serial=&product=a&b"
 	get(t, url, 200)
 	if reason := get(t, url+"&buildarch=arm64", 404); !strings.Contains(reason, "nothing for UEFI arm64") {
-		t.Errorf("an arm64 iPXE is told %q", reason)
+		t.Errorf("response to arm64 iPXE = %q", reason)
 	}
-	get(t, url, 404) // it is still the same machine
+	get(t, url, 404) // the architecture is remembered
 	get(t, url+"&buildarch=i386", 200)
 	f := newFirmware(t, b, mac(1), 11)
 	if a := f.ask(f.message(dhcp.Discover), 50*time.Millisecond); a != nil {
 		t.Errorf("an arm64 machine is offered an image for amd64: %+v", a)
 	}
-	until(t, "the silence is counted", func() bool { return b.Counters()["dhcp_silent_no_variant"] == 1 })
+	until(t, "the ignored request is counted", func() bool { return b.Counters()["dhcp_silent_no_variant"] == 1 })
 }
 
 func TestUBoot(t *testing.T) {
@@ -95,7 +95,7 @@ func TestUBoot(t *testing.T) {
 	staged(t, b, ref)
 	f := newFirmware(t, b, mac(1), 22)
 	f.class = "U-Boot.armv8"
-	for _, typ := range []dhcp.MessageType{dhcp.Discover, 0} { // 0: its command bootp
+	for _, typ := range []dhcp.MessageType{dhcp.Discover, 0} { // 0 is U-Boot's bootp command
 		q := f.message(typ)
 		if typ == 0 {
 			q.Delete(dhcp.OptMessageType)
@@ -103,19 +103,19 @@ func TestUBoot(t *testing.T) {
 		}
 		a := f.ask(q, 5*time.Second)
 		if a == nil {
-			t.Fatalf("%v: silence, %v", typ, b.Counters())
+			t.Fatalf("%v: no reply, %v", typ, b.Counters())
 		}
 		if string(a.File) != "52-54-00-77-00-01/ipxe-arm64.efi" || a.SIAddr != netip.MustParseAddr("127.0.0.1") || a.Get(dhcp.OptClassID) != nil {
 			t.Errorf("%v: file %q at %v, %+v", typ, a.File, a.SIAddr, a.Options)
 		}
 		if typ == 0 && (a.Get(dhcp.OptMessageType) != nil || a.Get(dhcp.OptLeaseTime) != nil) {
-			t.Errorf("plain BOOTP is answered by DHCP: %+v", a.Options)
+			t.Errorf("reply to plain BOOTP has DHCP options: %+v", a.Options)
 		}
 	}
 }
 
-// TestHolderKeepsItsAddress: whoever holds a served record's address renews it,
-// whatever it is and whatever is wrong with what it would boot.
+// TestHolderKeepsItsAddress checks that any client can renew the address of a served
+// record, even if the machine has nothing to boot.
 func TestHolderKeepsItsAddress(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
@@ -161,7 +161,7 @@ func TestHolderKeepsItsAddress(t *testing.T) {
 				a := f.ask(q, patience)
 				switch {
 				case a == nil && expect != 0:
-					t.Errorf("machine %d, %s, %s: silence %v", n, class, how, b.Counters())
+					t.Errorf("machine %d, %s, %s: no reply %v", n, class, how, b.Counters())
 				case a != nil && (a.Type() != expect || a.YIAddr != mine):
 					t.Errorf("machine %d, %s, %s: %v of %v", n, class, how, a.Type(), a.YIAddr)
 				}
@@ -170,8 +170,8 @@ func TestHolderKeepsItsAddress(t *testing.T) {
 	}
 }
 
-// TestInform: an INFORM of the holder gets what goes with its address, and no
-// lease (RFC 2131 §4.3.5).
+// TestInform checks that an INFORM gets the network parameters but no lease (RFC 2131
+// §4.3.5).
 func TestInform(t *testing.T) {
 	p := newPlane()
 	p.policy.Networks = adminNetwork()
@@ -193,13 +193,13 @@ func TestInform(t *testing.T) {
 		t.Errorf("a DECLINE is answered: %+v", a)
 	}
 	f.ask(f.message(dhcp.Release), 20*time.Millisecond)
-	until(t, "both are told", func() bool {
+	until(t, "DECLINE is logged and RELEASE is counted", func() bool {
 		return strings.Contains(log.String(), "level=WARN msg=\"not served\" mac="+mac(1)+" via=DHCP reason=declined") && b.Counters()["dhcp_silent_released"] == 1
 	})
 }
 
-// TestProxy: beside a DHCP server of the site a booter says what to boot and
-// gives no address; a bus session counts by the address that server gave.
+// TestProxy checks that in proxy mode the booter supplies a boot file but no address,
+// and tracks the address that the site's DHCP server assigned.
 func TestProxy(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
@@ -223,7 +223,7 @@ func TestProxy(t *testing.T) {
 		t.Errorf("the site's lease is answered: %+v", a)
 	}
 	until(t, "the site's address is known", func() bool { r, _ := b.dir.Record(mac(1)); return r.Address == "192.0.2.77" })
-	// The second way, of firmware that insists: a request to the boot server.
+	// Some firmware also sends a request to the PXE boot server port.
 	at, err := net.DialUDP("udp4", nil, &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: b.Ports().PXE})
 	if err != nil {
 		t.Fatal(err)
@@ -248,12 +248,12 @@ func TestProxy(t *testing.T) {
 		t.Errorf("script:\n%s", s)
 	}
 	if !strings.Contains(log.String(), "msg=boots mac="+mac(1)+" ") || !strings.Contains(log.String(), " address=127.0.0.1 rule=") {
-		t.Errorf("the log does not tell the address that it boots with:\n%s", log)
+		t.Errorf("the log lacks the machine's boot address:\n%s", log)
 	}
 }
 
-// TestOtherServers: one that gives what the records say is another booter; one
-// that does not is warned of once and listed.
+// TestOtherServers checks that a server that agrees with the records is treated as a
+// booter, and that one that disagrees is logged once and listed.
 func TestOtherServers(t *testing.T) {
 	p := newPlane()
 	p.policy.Networks = adminNetwork()
@@ -273,17 +273,17 @@ func TestOtherServers(t *testing.T) {
 	}
 	var pkt dhcp.Packet
 	from := netip.MustParseAddr("10.77.0.9")
-	b.observeReply(&pkt, reply(7, 102, ""), from)                             // as recorded
-	b.observeReply(&pkt, reply(8, 55, "52-54-00-77-00-01/snponly.efi"), from) // a booter that knows more
+	b.observeReply(&pkt, reply(7, 102, ""), from)                             // matches the record
+	b.observeReply(&pkt, reply(8, 55, "52-54-00-77-00-01/snponly.efi"), from) // a booter with newer records
 	for range 3 {
 		b.observeReply(&pkt, reply(9, 200, "pxelinux.0"), from)
 	}
-	nak := f.message(dhcp.Discover) // one that refuses machines what we gave them
+	nak := f.message(dhcp.Discover) // a server that NAKs the booter's leases
 	nak.Op = dhcp.BootReply
 	nak.Set(dhcp.OptMessageType, []byte{byte(dhcpNAK)})
 	nak.Set(dhcp.OptServerID, []byte{10, 77, 0, 10})
 	b.observeReply(&pkt, nak.Append(nil), from)
-	q := f.message(dhcp.Request) // and as machines tell
+	q := f.message(dhcp.Request) // a server detected from a client's request
 	q.Set(dhcp.OptServerID, []byte{10, 77, 0, 9})
 	q.Set(dhcp.OptRequestedIP, []byte{10, 77, 0, 200})
 	f.ask(q, 20*time.Millisecond)

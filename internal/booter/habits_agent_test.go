@@ -9,9 +9,9 @@ import (
 	"muster.internal/internal/proto/amqp"
 )
 
-// A stock is a stock agent, byte by byte: it writes what SmartOS' agent writes,
-// in its order and with its numbers, reads everything, and acknowledges each
-// delivery before it looks at it.
+// A stockAgent imitates the SmartOS agent byte for byte, with the same method order and
+// channel numbers. It reads everything and acknowledges each delivery before processing
+// it.
 type stock struct {
 	t         *testing.T
 	c         net.Conn
@@ -23,7 +23,7 @@ type stock struct {
 	messages []amqp.Message
 	beats    int
 	ended    bool
-	mute     bool // acknowledges nothing, answers nothing
+	mute     bool // sends no acknowledgments or responses
 }
 
 func connectStock(t *testing.T, l *pipeListener, uuid, mac, source string) *stock {
@@ -37,8 +37,8 @@ func connectStock(t *testing.T, l *pipeListener, uuid, mac, source string) *stoc
 	return s
 }
 
-// startStock connects and says all that an agent says until it listens. Neither
-// startup nor sysinfo: that is what a reconnection looks like.
+// startStock connects and sets up the agent's queues. Like a reconnecting agent, it
+// sends neither startup nor sysinfo.
 func startStock(t *testing.T, l *pipeListener, uuid, mac, source string) *stock {
 	s := connectStock(t, l, uuid, mac, source)
 	s.login()
@@ -61,8 +61,8 @@ func (s *stock) send(channel uint16, ms ...amqp.Method) {
 	s.raw(b)
 }
 
-// login is steps 1 to 4: AMQPLAIN, channel-max 0 whatever was proposed, the
-// server's frame-max, heartbeats of 30 seconds.
+// login performs the handshake: AMQPLAIN, channel-max 0 regardless of the proposal, the
+// server's frame-max, and 30-second heartbeats.
 func (s *stock) login() {
 	s.raw([]byte(amqp.Header))
 	s.send(0, &amqp.ConnectionStartOK{Properties: amqp.Table{{Name: "version", Value: "0.0.1"}, {Name: "platform", Value: "node-v20"}, {Name: "product", Value: "node-amqp"}},
@@ -91,8 +91,8 @@ func (s *stock) ping(channel uint16) {
 		&amqp.BasicConsume{Queue: q, Tag: "node-amqp-ping"}, &amqp.QueueBind{Queue: q, Exchange: "amq.topic", Key: q})
 }
 
-// publish fills each body payload up to frame-max: its frame is 8 bytes larger
-// than was agreed.
+// publish fills each body payload to frame-max, so its frames are 8 bytes larger than
+// negotiated.
 func (s *stock) publish(key string, body []byte) {
 	b := amqp.AppendMethod(nil, 1, &amqp.BasicPublish{Exchange: "amq.topic", Key: key})
 	s.raw(amqp.AppendContent(b, 1, amqp.JSON, body, amqp.FrameMax+8))
@@ -156,7 +156,7 @@ func (s *stock) read() {
 	}
 }
 
-// heard are the messages under keys that begin so.
+// received returns the delivered messages whose key starts with prefix.
 func (s *stock) heard(prefix string) (out []amqp.Message) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -168,7 +168,7 @@ func (s *stock) heard(prefix string) (out []amqp.Message) {
 	return out
 }
 
-// answered counts the answers of one kind.
+// responses returns the received methods of type M.
 func answered[M amqp.Method](s *stock) (out []M) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -186,5 +186,5 @@ func (s *stock) over() bool {
 	return s.ended
 }
 
-// id is the last word of a key.
+// requestID returns the last word of a routing key.
 func id(key string) string { return key[strings.LastIndex(key, ".")+1:] }

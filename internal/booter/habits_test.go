@@ -13,14 +13,14 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// TestHabits are a stock agent's habits, and those of what is no agent at all,
-// each with what the bus makes of it.
+// TestClientQuirks checks how the bus handles the quirks of stock agents and of clients
+// that are not agents.
 func TestHabits(t *testing.T) {
 	for _, h := range []struct {
 		habit string
 		test  func(t *testing.T, b *testBus, l *pipeListener)
 	}{
-		{"the start is answered method by method", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"every startup method is answered", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := startStock(t, l, uuidA, macA, ipA)
 			settle()
 			tags := ""
@@ -33,7 +33,7 @@ func TestHabits(t *testing.T) {
 				t.Error(got)
 			}
 		}},
-		{"the AMQPLAIN table in another order, with more in it", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"AMQPLAIN table with reordered and extra fields", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := connectStock(t, l, uuidA, macA, ipA)
 			s.raw([]byte(amqp.Header))
 			table := "\x05extraS\x00\x00\x00\x01x\x08PASSWORDS\x00\x00\x00\x06s3cret\x05LOGINS\x00\x00\x00\x06muster"
@@ -44,7 +44,7 @@ func TestHabits(t *testing.T) {
 				t.Errorf("answered %v", s.answers)
 			}
 		}},
-		{"a reconnection says nothing, and is asked", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"a reconnected agent is asked for sysinfo", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := startStock(t, l, uuidA, macA, ipA)
 			time.Sleep(5 * time.Second)
 			asked := s.heard("ur.broadcast.sysinfo.")
@@ -91,10 +91,10 @@ func TestHabits(t *testing.T) {
 				t.Errorf("closed with %+v", c)
 			}
 		}},
-		{"what is said before the queue is named", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"sysinfo before the queue is declared", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := connectStock(t, l, uuidA, macA, ipA)
 			s.login()
-			s.sysinfo() // the first ur.sysinfo is published before the queues are there
+			s.sysinfo() // the agent publishes its first ur.sysinfo before declaring queues
 			s.listen(2)
 			b.control.await(t, "announce", nil)
 		}},
@@ -119,7 +119,7 @@ func TestHabits(t *testing.T) {
 				t.Errorf("%+v %+v", r1, r2)
 			}
 		}},
-		{"answers as they come", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"reply formats", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := startStock(t, l, uuidA, macA, ipA)
 			s.sysinfo()
 			session := b.control.await(t, "announce", nil).session
@@ -151,7 +151,7 @@ func TestHabits(t *testing.T) {
 				t.Error("it reached a machine, or ended the connection")
 			}
 		}},
-		{"the acknowledgement of a ping has no dot before the client", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"ping acknowledgment has no dot before the client name", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := startStock(t, l, uuidA, macA, ipA)
 			s.sysinfo()
 			s.publish("ur.ackcnapi-1."+uuidA, []byte(`{"req_id":"5","timestamp":"2026-11-30T00:00:00.000Z"}`))
@@ -177,7 +177,7 @@ func TestHabits(t *testing.T) {
 			b.findSession(b.control.await(t, "announce", nil).session).close(amqp.ConnectionForced, "because")
 			time.Sleep(3 * lingerTimeout)
 			if !s.over() {
-				t.Error("it is waited for")
+				t.Error("the bus waits for close-ok")
 			}
 			b.mu.Lock()
 			defer b.mu.Unlock()
@@ -185,7 +185,7 @@ func TestHabits(t *testing.T) {
 				t.Errorf("%d connections are left", len(b.conns))
 			}
 		}},
-		{"heartbeats every 30 seconds keep it", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"heartbeats every 30 seconds keep the connection open", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := startStock(t, l, uuidA, macA, ipA)
 			s.sysinfo()
 			for range 40 {
@@ -197,10 +197,10 @@ func TestHabits(t *testing.T) {
 			beats := s.beats
 			s.mu.Unlock()
 			if s.over() || beats < 75 || beats > 81 {
-				t.Errorf("over %v after 20 minutes, %d heartbeats heard", s.over(), beats)
+				t.Errorf("closed=%v after 20 minutes, %d heartbeats received", s.over(), beats)
 			}
 		}},
-		{"a channel.close of ours is answered, and the channel opened anew", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"a channel closed by the bus can be reopened", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := startStock(t, l, uuidA, macA, ipA)
 			s.sysinfo()
 			s.publish("ur.execute-reply."+uuidA+".1", bytes.Repeat([]byte("x"), 7<<20))
@@ -213,13 +213,13 @@ func TestHabits(t *testing.T) {
 			s.sysinfo()
 			settle()
 			if s.over() || len(b.sessions()) != 1 {
-				t.Error("it cannot go on")
+				t.Error("the session did not recover")
 			}
 		}},
-		{"a script without a type that it knows gets no answer", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"the agent never answers the survey", func(t *testing.T, b *testBus, l *pipeListener) {
 			b.control.survey = true
 			s := startStock(t, l, uuidA, macA, ipA)
-			for range 16 { // it beats, and says nothing of the survey
+			for range 16 { // stay alive without answering the survey
 				s.sysinfo()
 				time.Sleep(25 * time.Second)
 			}
@@ -227,7 +227,7 @@ func TestHabits(t *testing.T) {
 				t.Errorf("over %v, %v", s.over(), b.Counters())
 			}
 		}},
-		{"two machines with one UUID: the one whose session is named", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"two machines with one UUID: only the named session gets the script", func(t *testing.T, b *testBus, l *pipeListener) {
 			one, two := startStock(t, l, uuidA, macA, ipA), startStock(t, l, uuidA, macB, ipB)
 			one.sysinfo()
 			two.sysinfo()
@@ -242,9 +242,9 @@ func TestHabits(t *testing.T) {
 				t.Errorf("two: %+v, one: %+v", got, one.heard("ur.execute."))
 			}
 		}},
-		{"no connection with no-ack is kept from hearing", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"prefetch limits unacknowledged deliveries", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := startStock(t, l, uuidA, macA, ipA)
-			s.mute = true // takes deliveries, acknowledges nothing: with no-ack off the next one waits
+			s.mute = true // never acknowledge, so that the next delivery has to wait
 			s.sysinfo()
 			session := b.control.await(t, "announce", nil).session
 			for n := range 3 {
@@ -272,7 +272,7 @@ func TestHabits(t *testing.T) {
 				c.Close()
 			}
 		}},
-		{"slow words after the header", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"slow handshake after the header", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := connectStock(t, l, uuidA, macA, ipA)
 			s.raw([]byte(amqp.Header))
 			start := time.Now()
@@ -293,7 +293,7 @@ func TestHabits(t *testing.T) {
 				t.Errorf("closed with %+v", c)
 			}
 		}},
-		{"bodies that claim much and send little", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"large declared bodies that are never sent", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := startStock(t, l, uuidA, macA, ipA)
 			for ch := uint16(10); ch < 400; ch++ {
 				s.send(ch, &amqp.ChannelOpen{}, &amqp.BasicPublish{Exchange: "amq.topic", Key: "x"})
@@ -327,7 +327,7 @@ func TestHabits(t *testing.T) {
 				}
 			}
 		}},
-		{"no exclusive queue, no vhost but /", func(t *testing.T, b *testBus, l *pipeListener) {
+		{"unknown virtual host", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := connectStock(t, l, uuidA, macA, ipA)
 			s.raw([]byte(amqp.Header))
 			s.send(0, &amqp.ConnectionStartOK{Mechanism: "AMQPLAIN", Response: amqp.Login("AMQPLAIN", "muster", "s3cret"), Locale: "en_US"},
@@ -348,5 +348,5 @@ func TestHabits(t *testing.T) {
 	}
 }
 
-// settle waits until nothing moves any more, at one moment.
+// settle waits until all goroutines in the bubble are blocked.
 func settle() { synctest.Wait() }

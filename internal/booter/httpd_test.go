@@ -18,7 +18,7 @@ import (
 	"muster.internal/internal/image"
 )
 
-var kernel = strings.Repeat("kernel", 100000) // what serving has staged
+var kernel = strings.Repeat("kernel", 100000) // the kernel that startServing stages
 
 func fileURL(b *Booter, mac string) string {
 	return fmt.Sprintf("http://127.0.0.1:%d/boot/%s/file/%s", b.Ports().HTTP, mac, strings.TrimPrefix(image.DigestOf([]byte(kernel)), "sha256:"))
@@ -76,8 +76,8 @@ func TestHTTPFiles(t *testing.T) {
 	}
 }
 
-// The gate is the one that DHCP has: what a machine does not boot it cannot
-// fetch, and paths are never tidied by a redirect.
+// TestHTTPRefusals checks that HTTP applies the same decisions as DHCP, so a machine
+// can fetch only what it boots, and that paths are never redirected.
 func TestHTTPRefusals(t *testing.T) {
 	b, _ := serving(t)
 	base := fmt.Sprintf("http://127.0.0.1:%d", b.Ports().HTTP)
@@ -154,12 +154,11 @@ func TestKeepAlive(t *testing.T) {
 	}
 }
 
-// A spyListener hands out connections that tell how files leave: through
-// ReadFrom with the *os.File itself, which the kernel sends without a copy
-// through user space.
+// A spyListener counts ReadFrom calls that receive an *os.File, which are the calls
+// that use sendfile.
 type spyListener struct {
 	net.Listener
-	files, bytes, most atomic.Int64 // the most in one piece
+	files, bytes, most atomic.Int64 // most is the largest chunk
 }
 
 type spyConn struct {
@@ -202,14 +201,14 @@ func TestFilesLeaveBySendfile(t *testing.T) {
 	if got := get(t, fileURL(b, "52-54-00-77-00-01"), 200); got != kernel {
 		t.Fatalf("%d bytes", len(got))
 	}
-	// The header goes first, with as much of the file as fits; the rest is the kernel's.
+	// The start of the file is written with the header; the rest uses sendfile.
 	if spy.files.Load() == 0 || spy.bytes.Load() < int64(len(kernel)-4096) {
 		t.Errorf("%d files, %d bytes of %d left by sendfile", spy.files.Load(), spy.bytes.Load(), len(kernel))
 	}
 }
 
-// TestFilesLeaveByTurns: a large file leaves whole, in pieces that the kernel
-// sends, none of them larger than a turn; so does what is shorter than was said.
+// TestFilesAreSentInChunks checks that a large file is sent completely with sendfile,
+// in chunks of at most fileChunk, and that a short source ends cleanly.
 func TestFilesLeaveByTurns(t *testing.T) {
 	const size = 2*fileChunk + 12345
 	f, err := os.Create(filepath.Join(t.TempDir(), "image"))
@@ -272,7 +271,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 	}
 	defer third.Close()
 	fmt.Fprintf(third, "GET / HTTP/1.0\r\n\r\n")
-	held[0].Close() // makes room
+	held[0].Close() // frees a slot
 	answer, err := io.ReadAll(third)
 	if err != nil || !bytes.Contains(answer, []byte("ok")) {
 		t.Errorf("%q, %v", answer, err)
@@ -281,8 +280,8 @@ func TestConnectionsAreLimited(t *testing.T) {
 	until(t, "all slots but the waiting one are free", func() bool { return len(l.slots) == 1 })
 }
 
-// TestOneAddressKeepsNobodyOut: whoever opens more connections than a machine
-// needs is turned away, and others are served.
+// TestPerSourceConnectionLimit checks that excess connections from one address are
+// closed while other addresses are served.
 func TestOneAddressKeepsNobodyOut(t *testing.T) {
 	inner, err := net.Listen("tcp4", "127.0.0.1:0")
 	if err != nil {
@@ -309,19 +308,19 @@ func TestOneAddressKeepsNobodyOut(t *testing.T) {
 	ask("127.0.6.1", false)
 	for range 10 {
 		if _, answer := ask("127.0.6.1", true); answer != "" {
-			t.Errorf("a third connection hears %q", answer)
+			t.Errorf("a third connection received %q", answer)
 		}
 	}
 	if _, answer := ask("127.0.6.2", true); !strings.HasSuffix(answer, "ok") {
-		t.Errorf("another machine hears %q", answer)
+		t.Errorf("another machine received %q", answer)
 	}
 	first.Close()
-	until(t, "its end is booked", func() bool {
+	until(t, "the closed connection is released", func() bool {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		return l.sources[parseAddr("127.0.6.1")] == 1 && len(l.sources) == 1
 	})
 	if _, answer := ask("127.0.6.1", true); !strings.HasSuffix(answer, "ok") {
-		t.Errorf("when one is closed, the next hears %q", answer)
+		t.Errorf("after a close, the next connection received %q", answer)
 	}
 }

@@ -14,43 +14,44 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// TestInstallFromAnnouncementToCompletion, with nothing in its way.
+// TestInstallFromAnnouncementToCompletion runs an install without faults.
 func TestInstallFromAnnouncementToCompletion(t *testing.T) {
 	inLife(t, -1, 0, works, func(l *lifeTest) {
 		if state, how := l.plane.now(); state != api.Approved || l.plane.approvals != 1 || l.runs["1"] != 1 || how != `approved after ["complete"]` {
 			t.Errorf("%s, %d approvals, runs %v", how, l.plane.approvals, l.runs)
 		}
 		if l.install.finishedMAC(macA) {
-			t.Error("what the control plane has said itself need not be outranked")
+			t.Error("finishedMAC is true after the control plane recorded the install")
 		}
 	})
 }
 
-// TestInstallSurvivesKill kills the booter at everything it does: before and
-// after each call to the control plane, in the middle of each line of the
-// journal, before each sync. It ends in an approved machine all the same, no
-// script has run twice, an operator has had to approve again at most once, and
-// nobody has waited until a deadline for a script that never reached the machine.
+// TestInstallSurvivesKill kills the booter at every external operation: before and
+// after each control plane call, in the middle of each journal line, and before each
+// sync. The machine must still end up approved, with no script run twice and at most
+// one extra approval. A script that never reached the machine must not be waited for
+// until its deadline.
 func TestInstallSurvivesKill(t *testing.T) {
 	for _, down := range []time.Duration{time.Second, 10 * time.Minute, 2 * time.Hour} {
 		n := 0
 		for ; inLife(t, n, down, works, func(l *lifeTest) {
 			if state, how := l.plane.now(); state != api.Approved || l.plane.approvals > 2 {
-				t.Errorf("killed at deed %d, back after %v: %s, %d approvals, runs %v", n, down, how, l.plane.approvals, l.runs)
+				t.Errorf("killed at operation %d, restarted after %v: %s, %d approvals, runs %v", n, down, how, l.plane.approvals, l.runs)
 			}
-			if took := l.plane.ended.Sub(l.began); took > down+10*time.Minute { // by the bubble's clock
-				t.Errorf("killed at deed %d, back after %v: set up after %v, %q", n, down, took, l.plane.ends)
+			if took := l.plane.ended.Sub(l.began); took > down+10*time.Minute { // virtual time
+				t.Errorf("killed at operation %d, restarted after %v: set up after %v, %q", n, down, took, l.plane.ends)
 			}
 		}); n++ {
 		}
 		if n < 24 {
-			t.Errorf("only %d deeds", n)
+			t.Errorf("only %d operations", n)
 		}
-		t.Logf("killed at %d deeds, back after %v", n, down)
+		t.Logf("killed at %d operations, restarted after %v", n, down)
 	}
 }
 
-// TestFailingInstallSurvivesKill: the same with a script that fails at first.
+// TestFailingInstallSurvivesKill is like TestInstallSurvivesKill, with a script that
+// fails the first time.
 func TestFailingInstallSurvivesKill(t *testing.T) {
 	for n := 0; ; n++ {
 		tries := 0
@@ -61,7 +62,7 @@ func TestFailingInstallSurvivesKill(t *testing.T) {
 			return works(epoch)
 		}, func(l *lifeTest) {
 			if state, how := l.plane.now(); state != api.Approved || l.plane.approvals > 4 {
-				t.Errorf("killed at deed %d: %s, %d approvals", n, how, l.plane.approvals)
+				t.Errorf("killed at operation %d: %s, %d approvals", n, how, l.plane.approvals)
 			}
 			if n == 0 {
 				return
@@ -71,7 +72,7 @@ func TestFailingInstallSurvivesKill(t *testing.T) {
 				told = told || e == "failed: a foreign pool is on /dev/vdb"
 			}
 			if !told {
-				t.Errorf("killed at deed %d: the reason was lost: %q", n, l.plane.ends)
+				t.Errorf("killed at operation %d: the reason was lost: %q", n, l.plane.ends)
 			}
 		})
 		if !died {
@@ -80,9 +81,9 @@ func TestFailingInstallSurvivesKill(t *testing.T) {
 	}
 }
 
-// TestFinishedInstallOutranksTheRecord: the control plane goes away while the
-// script runs. The booter knows how it ended, also after a restart, until the
-// control plane says so itself.
+// TestFinishedInstallOverridesRecord takes the control plane down while the script
+// runs. The booter must remember the outcome, even across a restart, until the control
+// plane has recorded it.
 func TestFinishedInstallOutranksTheRecord(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &lifeTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
@@ -106,7 +107,7 @@ func TestFinishedInstallOutranksTheRecord(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		is("while the script runs", false)
-		time.Sleep(90 * time.Second) // it ends, and the machine has not yet proved it itself
+		time.Sleep(90 * time.Second) // the script ends, but the machine has not yet sent its own proof
 		is("when it has ended", true)
 		l.kill()
 		l.start(-1, nil)
@@ -123,9 +124,8 @@ func TestFinishedInstallOutranksTheRecord(t *testing.T) {
 	})
 }
 
-// TestCancelledWhileItRuns: the operator gives up on a setup whose script runs,
-// the machine comes back on a new connection, and its setup is approved again.
-// It is sent nothing until the first script has ended.
+// TestCanceledWhileScriptRuns cancels a running setup, then reconnects the machine and
+// approves it again. No script may be sent until the first one has ended.
 func TestCancelledWhileItRuns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &lifeTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
@@ -167,7 +167,7 @@ func TestCancelledWhileItRuns(t *testing.T) {
 		reconnect(10 * time.Minute)
 		synctest.Wait()
 		if state, how := l.plane.now(); state != api.Approved || l.beside != 0 || l.overtime != 0 {
-			t.Errorf("%s, runs %v, %d scripts beside another", how, l.runs, l.beside)
+			t.Errorf("%s, runs %v, %d concurrent scripts", how, l.runs, l.beside)
 		}
 		cancel()
 		work.Wait()
@@ -178,10 +178,9 @@ func TestCancelledWhileItRuns(t *testing.T) {
 	})
 }
 
-// TestImpostorAfterApproval: somebody with the machine's own address takes its
-// name over between approval and script. He gets nothing, the epoch is void,
-// and the machine is set up by the next approval. From another address he
-// gets nothing either.
+// TestImpostorAfterApproval has an impostor claim the machine's queue name between
+// approval and script, from the machine's address or from another. The impostor must
+// receive no script, the epoch is voided, and the next approval sets up the machine.
 func TestImpostorAfterApproval(t *testing.T) {
 	for _, source := range []string{ipA, ipB} {
 		synctest.Test(t, func(t *testing.T) {
@@ -217,7 +216,7 @@ func TestImpostorAfterApproval(t *testing.T) {
 			}
 			time.Sleep(5 * time.Second)
 			l.plane.mu.Lock()
-			if len(l.plane.ends) == 0 || l.plane.ends[0] != "void by a newcomer" && source == ipA || l.plane.ends[0] != "void by a lost session" && source == ipB {
+			if len(l.plane.ends) == 0 || l.plane.ends[0] != "voided by a conflicting session" && source == ipA || l.plane.ends[0] != "voided by a lost session" && source == ipB {
 				t.Errorf("from %s the epoch ended by %q", source, l.plane.ends)
 			}
 			l.plane.holdTake = false

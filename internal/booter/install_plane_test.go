@@ -20,27 +20,27 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// installPlane is a control plane that knows one machine and whose operator
-// approves whatever was surveyed. It keeps the rules of a setup: one epoch at a
-// time, bound to a session, the bundle taken once.
+// installPlane is a control plane with one machine that approves every survey. It
+// enforces the setup rules: one epoch at a time, bound to a session, with the bundle
+// fetched once.
 type installPlane struct {
 	api.BooterService
 
 	mu        sync.Mutex
 	state     api.RegistrationState
 	epoch     int64
-	session   string // that the approval is bound to
+	session   string // the session that the approval is bound to
 	key       string
 	taken     bool
-	surveyed  string // session
+	surveyed  string // the surveyed session
 	deadline  time.Time
 	seq       int64
 	approvals int
-	dir       *Directory // of the booter that runs now
+	dir       *Directory // belongs to the running booter
 	ends      []string   // how each epoch ended
-	ended     time.Time  // the last of them
+	ended     time.Time  // when the last epoch ended
 	down      bool
-	holdTake  bool // the bundle is not handed out for now
+	holdTake  bool // TakeBundle fails temporarily
 }
 
 func newInstallPlane() *installPlane {
@@ -49,7 +49,7 @@ func newInstallPlane() *installPlane {
 
 var proofKey = []byte("a proof key of thirty-two bytes!")
 
-// feed tells the booter what is true; the caller holds mu.
+// feed publishes the current state to the booter. The caller holds mu.
 func (p *installPlane) feed() {
 	p.seq++
 	f := api.BooterFeed{Seq: p.seq, Records: []api.BootRecord{reserved(macA, ipA)}}
@@ -59,7 +59,7 @@ func (p *installPlane) feed() {
 	p.dir.Apply(0, f)
 }
 
-// attach gives a booter that starts its directory.
+// attach returns a new directory for a starting booter.
 func (p *installPlane) attach() *Directory {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -86,7 +86,7 @@ func (p *installPlane) call(f func() error) error {
 func (p *installPlane) Announce(_ context.Context, a api.Announcement) (got api.Announced, err error) {
 	err = p.call(func() error {
 		if p.state == api.SettingUp && a.Session != p.session && (!p.taken || a.PublicKey != p.key) {
-			p.end(api.AwaitingSetup, "void by a newcomer")
+			p.end(api.AwaitingSetup, "voided by a conflicting session")
 		}
 		p.key = a.PublicKey
 		got = api.Announced{State: p.state, Survey: p.state == api.AwaitingSetup && p.surveyed != a.Session}
@@ -120,7 +120,7 @@ func (p *installPlane) Survey(_ context.Context, _ string, s api.Survey) error {
 func (p *installPlane) SessionChanged(_ context.Context, _ string, c api.SessionChange) error {
 	return p.call(func() error {
 		if p.state == api.SettingUp && !p.taken && (c.Lost == p.session || c.Lost == "") {
-			p.end(api.AwaitingSetup, "void by a lost session")
+			p.end(api.AwaitingSetup, "voided by a lost session")
 		}
 		return nil
 	})
@@ -178,7 +178,7 @@ func (p *installPlane) SetupProgress(_ context.Context, _ string, r api.SetupPro
 	})
 }
 
-// refresh is what the machine itself proves on its second boot.
+// refresh simulates the proof that the machine sends on its second boot.
 func (p *installPlane) refresh(epoch int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -193,8 +193,8 @@ func (p *installPlane) now() (api.RegistrationState, string) {
 	return p.state, fmt.Sprintf("%s after %q", p.state, p.ends)
 }
 
-// mortal wraps what a booter process does to the outside, so that it can be
-// killed at any of it. It dies before or after what it does.
+// crashInjector wraps a booter's external operations so that it can be killed before or
+// after any of them.
 type mortal struct {
 	*installPlane
 	*brittleDisk
@@ -206,7 +206,7 @@ func (m mortal) mortally(f func() error) error {
 	}
 	err := f()
 	if !m.step() {
-		return errPower // it has happened, and nobody lives to hear of it
+		return errPower // the operation took effect, but the booter died before seeing the result
 	}
 	return err
 }
@@ -237,14 +237,14 @@ func (m mortal) SetupFailed(ctx context.Context, uuid string, o api.SetupOutcome
 	return m.mortally(func() error { return m.installPlane.SetupFailed(ctx, uuid, o) })
 }
 
-// life is a booter that may die and be started again, and a machine.
+// installTest holds a machine and a booter that can be killed and restarted.
 type lifeTest struct {
 	t       *testing.T
 	plane   *installPlane
 	journal string
 
 	mu       sync.Mutex
-	listener *pipeListener // of the booter that runs now
+	listener *pipeListener // belongs to the running booter
 	bus      *Bus
 	install  *installer
 	stopped  chan struct{}
@@ -253,10 +253,10 @@ type lifeTest struct {
 	began    time.Time
 	runs     map[string]int // setup scripts run, by epoch
 	setUp    int64          // epoch whose credential is on the machine's pool
-	overtime int            // scripts that ran on a machine that was set up
+	overtime int            // scripts that ran after the machine was set up
 	active   int            // setup scripts running now
-	beside   int            // scripts that were started beside another
-	cut      func()         // ends the machine's connection
+	beside   int            // scripts that started while another was running
+	cut      func()         // closes the machine's connection
 }
 
 func (l *lifeTest) start(left int, onDeath func()) {
@@ -271,7 +271,7 @@ func (l *lifeTest) start(left int, onDeath func()) {
 		if !d.dead {
 			l.t.Fatal(err)
 		}
-		return // killed while it opened its journal
+		return // killed while opening the journal
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -311,8 +311,8 @@ func (l *lifeTest) connect(ctx context.Context, addr string) (net.Conn, error) {
 	return c, err
 }
 
-// machine lives until it is set up and has proved it, or ctx ends. It stays
-// in the enrollment image until a script asks for a restart.
+// machine runs a machine until it has been set up and has sent its proof, or ctx is
+// canceled. It stays in the enrollment image until a script requests a reboot.
 func (l *lifeTest) machine(ctx context.Context, script func(epoch int64) busclient.Reply) {
 	key := publicKey()
 	a := &busclient.Agent{
@@ -336,7 +336,7 @@ func (l *lifeTest) machine(ctx context.Context, script func(epoch int64) busclie
 				l.beside++
 			}
 			l.mu.Unlock()
-			time.Sleep(2 * time.Minute) // building a pool, in the bubble's time
+			time.Sleep(2 * time.Minute) // create the pool, in virtual time
 			r := script(epoch)
 			l.mu.Lock()
 			l.active--
@@ -352,7 +352,7 @@ func (l *lifeTest) machine(ctx context.Context, script func(epoch int64) busclie
 	if err := a.Run(ctx); !errors.Is(err, busclient.ErrReboot) {
 		return
 	}
-	time.Sleep(time.Minute) // firmware, kernel
+	time.Sleep(time.Minute) // reboot
 	l.plane.refresh(l.setUp)
 }
 
@@ -360,8 +360,8 @@ func works(epoch int64) busclient.Reply {
 	return busclient.Reply{ExitStatus: setup.ExitReboot, Stdout: "pool zones built\n" + setup.Sentinel(epoch, setup.Proof(proofKey, uuidA, epoch)) + "\n"}
 }
 
-// inLife runs a machine beside a booter in a bubble. The booter is killed at
-// its n-th deed (n < 0: never) and started again a little later.
+// runInstallTest runs a machine and a booter in a synctest bubble. The booter is killed
+// at its n-th operation (never if n < 0) and restarted after down.
 func inLife(t *testing.T, n int, down time.Duration, script func(int64) busclient.Reply, test func(l *lifeTest)) (died bool) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &lifeTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), began: time.Now(), runs: map[string]int{}}
@@ -392,7 +392,7 @@ func inLife(t *testing.T, n int, down time.Duration, script func(int64) busclien
 			}
 		}
 		if l.beside > 0 {
-			t.Errorf("%d scripts were started beside another", l.beside)
+			t.Errorf("%d scripts started while another was running", l.beside)
 		}
 		if l.overtime > 0 {
 			t.Errorf("%d scripts ran on a machine that was set up", l.overtime)
@@ -402,7 +402,7 @@ func inLife(t *testing.T, n int, down time.Duration, script func(int64) busclien
 		work.Wait()
 		l.kill()
 		if e := l.install.journal.allEntries(); len(e) > 0 && e[0].Step != stepTaking {
-			t.Errorf("the journal still remembers %+v", e)
+			t.Errorf("the journal still contains %+v", e)
 		}
 	})
 	return died

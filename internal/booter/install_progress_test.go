@@ -16,7 +16,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// progressed is what the control plane was told of an install, line by line.
+// progressed returns the progress lines that the control plane received, and the number
+// of batches.
 func (f *fakeControl) progressed() (lines []string, batches int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -32,7 +33,8 @@ func (f *fakeControl) progressed() (lines []string, batches int) {
 	return lines, batches
 }
 
-// installing is a bus with an installer whose one machine is approved.
+// startInstaller returns a bus with an installer, and a function that approves its
+// machine.
 func installing(t *testing.T, l *pipeListener) (b *testBus, approve func(session string)) {
 	b = serveBus(t, l, busOptions{}, newFakeControl())
 	b.control.survey = false
@@ -54,8 +56,8 @@ func installing(t *testing.T, l *pipeListener) (b *testBus, approve func(session
 	}
 }
 
-// TestProgressIsTold: in batches, in order, before the end; and only what the
-// connection that runs the install says, of its own epoch.
+// TestProgressIsReported checks that progress is reported in batches, in order and
+// before the outcome, and is accepted only from the install's connection and epoch.
 func TestProgressIsTold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newPipeListener()
@@ -98,7 +100,7 @@ func TestProgressIsTold(t *testing.T) {
 		if got := strings.Join(lines, "; "); got != want || batches < 4 || batches > 6 {
 			t.Errorf("%d batches: %s\nwant %s", batches, got, want)
 		}
-		if n := b.Counters()["bus_refused_progress"]; n != 5 { // other epoch, no step, another request, twin, other
+		if n := b.Counters()["bus_refused_progress"]; n != 5 { // wrong epoch, invalid step, wrong request, twin, other machine
 			t.Errorf("%d refused: %v", n, b.Counters())
 		}
 		b.control.mu.Lock()
@@ -111,7 +113,8 @@ func TestProgressIsTold(t *testing.T) {
 	})
 }
 
-// TestSilentAgent: of a machine that tells nothing there is what we know.
+// TestSilentAgent checks that the booter generates progress lines for an agent that
+// reports none.
 func TestSilentAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newPipeListener()
@@ -126,15 +129,15 @@ func TestSilentAgent(t *testing.T) {
 		approve(session)
 		time.Sleep(time.Minute)
 		lines, _ := b.control.progressed()
-		if len(lines) != 2 || !strings.HasPrefix(lines[0], "sent 0 ") || !strings.HasPrefix(lines[1], "running 0 the script runs since "+began.Format(time.TimeOnly)) {
-			t.Errorf("told %q", lines)
+		if len(lines) != 2 || !strings.HasPrefix(lines[0], "sent 0 ") || !strings.HasPrefix(lines[1], "running 0 the script has been running since "+began.Format(time.TimeOnly)) {
+			t.Errorf("progress = %q", lines)
 		}
 		m.stop()
 	})
 }
 
-// TestProgressIsBounded: the lines are bounded, steps outlive
-// other lines, and what is missing is counted.
+// TestProgressIsBounded checks that the buffer is bounded, drops output lines before
+// step lines, and counts the dropped lines.
 func TestProgressIsBounded(t *testing.T) {
 	ps := newProgressBuffer()
 	for n := range 5000 {

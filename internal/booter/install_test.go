@@ -13,7 +13,7 @@ import (
 
 var noon = time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)
 
-// TestDecideTable: what is done, step by step.
+// TestDecideTable checks the action for each step of an install.
 func TestDecideTable(t *testing.T) {
 	install := func(epoch int64, taken bool) *api.Install {
 		return &api.Install{ServerUUID: uuidA, Epoch: epoch, Session: "s", Taken: taken, Deadline: noon.Add(time.Hour)}
@@ -30,7 +30,7 @@ func TestDecideTable(t *testing.T) {
 		{"nothing at all", installState{}, actWait},
 		{"approved, the machine is here", installState{install: install(2, false), alive: true}, actTake},
 		{"approved, the machine is gone", installState{install: install(2, false)}, actWait},
-		{"taken by somebody else", installState{install: install(2, true), alive: true}, actWait},
+		{"taken by another booter", installState{install: install(2, true), alive: true}, actWait},
 		{"approved, but an older script runs", installState{install: install(2, false), alive: true, running: true}, actFail},
 		{"taking, the answer was lost", installState{entry: at(stepTaking), install: install(2, true), alive: true}, actTake},
 		{"taking, restarted", installState{entry: at(stepTaking), install: install(2, false)}, actFail},
@@ -62,7 +62,8 @@ func TestDecideTable(t *testing.T) {
 	}
 }
 
-// TestDecidePromises goes through every situation there is.
+// TestDecideInvariants checks the safety properties of decideAction in every possible
+// state.
 func TestDecidePromises(t *testing.T) {
 	bools := []bool{false, true}
 	n := 0
@@ -91,19 +92,19 @@ func TestDecidePromises(t *testing.T) {
 					t.Errorf("takes without permission: %s", where)
 				}
 				if (a == actFail) != (reason != "") {
-					t.Errorf("a failure and its reason come together: %s", where)
+					t.Errorf("only actFail must have a reason: %s", where)
 				}
 				if st == stepOutcome && a != actReport || a == actReport && st != stepOutcome {
-					t.Errorf("what ended is reported: %s", where)
+					t.Errorf("actReport must occur exactly at stepOutcome: %s", where)
 				}
 				if a == actForget && (st == "" || st == stepOutcome) {
-					t.Errorf("forgets what was not reported: %s", where)
+					t.Errorf("deletes an unreported entry: %s", where)
 				}
 				if st == stepSent && a != actWait && a != actFail && a != actForget {
-					t.Errorf("does something again: %s", where)
+					t.Errorf("repeats an action after sending: %s", where)
 				}
 				if bit(4) && st != "" && a == actWait {
-					t.Errorf("waits for ever: %s", where)
+					t.Errorf("waits forever: %s", where)
 				}
 			}
 		}
@@ -123,16 +124,16 @@ func TestOutcome(t *testing.T) {
 		reason string
 	}{
 		{"success", busReply{Status: "0", Stdout: "building\n" + good + "\n"}, true, ""},
-		{"success, though the status says otherwise", busReply{Status: "1", Stdout: good}, true, ""},
-		{"success, by a name for a status", busReply{Status: "ENOENT", Stdout: good + "\r\n"}, true, ""},
-		{"status 0 is not success", busReply{Status: "0", Stdout: "all went well\n"}, false, "the script ended with status 0 and without a word of success: all went well"},
-		{"sentinel on stderr is none", busReply{Status: "0", Stderr: good}, false, "the script ended with status 0 and without a word of success: " + good},
-		{"another epoch", busReply{Status: "0", Stdout: setup.Sentinel(6, proof)}, false, "the machine reports the success of setup 6, which is not the one that was sent (7)"},
+		{"success with a nonzero status", busReply{Status: "1", Stdout: good}, true, ""},
+		{"success with an error name as status", busReply{Status: "ENOENT", Stdout: good + "\r\n"}, true, ""},
+		{"status 0 is not success", busReply{Status: "0", Stdout: "all went well\n"}, false, "the script exited with status 0 without reporting success: all went well"},
+		{"sentinel on stderr is ignored", busReply{Status: "0", Stderr: good}, false, "the script exited with status 0 without reporting success: " + good},
+		{"another epoch", busReply{Status: "0", Stdout: setup.Sentinel(6, proof)}, false, "the machine reported success for setup 6, but setup 7 was sent"},
 		{"two sentinels", busReply{Status: "0", Stdout: good + "\n" + setup.Sentinel(7, strings.Repeat("cd", 32))}, false, ""},
 		{"failure", busReply{Status: "1", Stdout: setup.FailureLine("a foreign pool zones is on /dev/vdb"), Stderr: "zpool: no\n"}, false, "a foreign pool zones is on /dev/vdb"},
 		{"failure on stderr", busReply{Status: "1", Stderr: setup.FailureLine("no clock")}, false, "no clock"},
-		{"killed", busReply{Status: "1", Stdout: "wiping\n"}, false, "the script ended with status 1 and without a word of success: wiping"},
-		{"no interpreter", busReply{Status: "ENOENT"}, false, "the script ended with status ENOENT and without a word of success: it said nothing"},
+		{"killed", busReply{Status: "1", Stdout: "wiping\n"}, false, "the script exited with status 1 without reporting success: wiping"},
+		{"no interpreter", busReply{Status: "ENOENT"}, false, "the script exited with status ENOENT without reporting success: no output"},
 	} {
 		o, ok := parseOutcome(7, c.r)
 		if ok != c.ok || ok && o.Proof != proof || !ok && o.Proof != "" || o.Epoch != 7 {

@@ -17,20 +17,20 @@ import (
 	"muster.internal/api"
 )
 
-// brittleDisk is a real disk whose power fails at a certain operation. Writes
-// are cut off in the middle. Nothing works after that.
+// faultyDisk is a real disk that loses power at a chosen operation. That write is torn,
+// and all later operations fail.
 type brittleDisk struct {
 	osDisk
 	mu      sync.Mutex
-	left    int // operations until the power fails; below 0: never
+	left    int // operations until the power fails; negative means never
 	dead    bool
-	failed  bool   // fail that one operation and go on: a full disk
+	failed  bool   // fail only that one operation, like a full disk
 	onDeath func() // called once
 }
 
-var errPower = errors.New("the power is gone")
+var errPower = errors.New("power failure")
 
-// step counts an operation; false: it must not happen, or only in part.
+// step counts an operation. It returns false if the operation must fail or be torn.
 func (d *brittleDisk) step() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -68,7 +68,7 @@ func (d *brittleDisk) Rename(from, to string) error {
 	return os.Rename(from, to)
 }
 
-// quickDisk does not wait for the real disk, and its power never fails.
+// quickDisk returns a disk that skips syncs and never fails.
 func quickDisk() *brittleDisk { return &brittleDisk{left: -1} }
 
 type brittleFile struct {
@@ -97,7 +97,7 @@ func (f brittleFile) Sync() error {
 	if !f.d.step() {
 		return errPower
 	}
-	return nil // a process that is killed leaves its writes to the kernel
+	return nil // the writes of a killed process survive in the kernel
 }
 
 func (f brittleFile) Truncate(size int64) error {
@@ -107,8 +107,8 @@ func (f brittleFile) Truncate(size int64) error {
 	return f.diskFile.Truncate(size)
 }
 
-// life writes the whole life of some installs and returns what was made
-// durable, by machine, and the entry that was being written when it ended.
+// writeInstalls writes every step of several installs. It returns the durable entries
+// by machine, and the entry that was being written at the failure.
 func life(j *journal) (done map[string]entry, cut entry, err error) {
 	done = map[string]entry{}
 	for epoch := range int64(1) {
@@ -139,8 +139,8 @@ func remembered(j *journal) map[string]entry {
 	return m
 }
 
-// TestJournalSurvivesPowerCut cuts the power at every operation there is. What
-// put had promised is there; what it was about to promise may be.
+// TestJournalSurvivesPowerCut cuts the power at every operation. Entries that put
+// confirmed must survive; the one in progress may.
 func TestJournalSurvivesPowerCut(t *testing.T) {
 	for n := 0; ; n++ {
 		path := filepath.Join(t.TempDir(), "journal")
@@ -155,7 +155,7 @@ func TestJournalSurvivesPowerCut(t *testing.T) {
 			if n < 12*2 {
 				t.Fatalf("only %d operations", n)
 			}
-			return // the power lasted for all of it
+			return // no operation failed
 		}
 		again, err := openJournal(path, quickDisk())
 		if err != nil {
@@ -163,7 +163,7 @@ func TestJournalSurvivesPowerCut(t *testing.T) {
 		}
 		got := remembered(again)
 		want := maps.Clone(done)
-		if cut.Step == "" || cmp.Equal(got, want) { // cut while opening: there was nothing yet
+		if cut.Step == "" || cmp.Equal(got, want) { // power failed while opening the empty journal
 			if len(got) != len(want) {
 				t.Fatalf("power cut at operation %d: %v", n, got)
 			}
@@ -180,10 +180,10 @@ func TestJournalSurvivesPowerCut(t *testing.T) {
 	}
 }
 
-// TestJournalOnAFullDisk fails one operation and goes on: the entry is not
-// true, and the next ones are whole.
+// TestJournalOnAFullDisk fails one operation. The failed entry must not take effect,
+// and later entries must be intact.
 func TestJournalOnAFullDisk(t *testing.T) {
-	for n := range 16 { // below four: while it is opened
+	for n := range 16 { // the first four operations belong to openJournal
 		path := filepath.Join(t.TempDir(), "journal")
 		d := &brittleDisk{left: n, failed: true}
 		j, err := openJournal(path, d)
@@ -196,9 +196,9 @@ func TestJournalOnAFullDisk(t *testing.T) {
 			for j.put(from, e) != nil {
 				failures++
 				if now, _ := j.get(uuidA); now.Step != from {
-					t.Fatalf("operation %d: %s is true though it was not written", n, now.Step)
+					t.Fatalf("operation %d: %s took effect although its write failed", n, now.Step)
 				}
-				d.left = -1 // room again
+				d.left = -1 // space is available again
 			}
 			from = to
 		}
@@ -212,10 +212,10 @@ func TestJournalOnAFullDisk(t *testing.T) {
 	}
 }
 
-// lateDisk renames, and says that it failed: the directory could not be synced.
+// lateDisk performs renames but reports failure, as when the directory sync fails.
 type lateDisk struct {
 	*brittleDisk
-	fail int // renames that say so
+	fail int // number of renames that report failure
 }
 
 func (d *lateDisk) Rename(from, to string) error {
@@ -226,9 +226,8 @@ func (d *lateDisk) Rename(from, to string) error {
 	return err
 }
 
-// TestJournalIsWrittenWhereItIsRead: when a rewritten journal has taken the
-// place of the old one though it was called a failure, no line goes to the file
-// that nobody will find again.
+// TestJournalAfterAmbiguousRename checks that no line is appended to the replaced file
+// when a rename reports failure but took effect.
 func TestJournalIsWrittenWhereItIsRead(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "journal")
 	d := &lateDisk{brittleDisk: quickDisk(), fail: 1}
@@ -243,10 +242,10 @@ func TestJournalIsWrittenWhereItIsRead(t *testing.T) {
 		}
 		again, err := openJournal(path, quickDisk())
 		if e, _ := again.get(uuidA); err != nil || e.Step != to {
-			t.Fatalf("%s was promised, %q is read (%v)", to, e.Step, err)
+			t.Fatalf("wrote %s, read %q (%v)", to, e.Step, err)
 		}
 		j.mu.Lock()
-		j.broken = errPower // the reader has replaced the file
+		j.broken = errPower // openJournal has replaced the file
 		j.mu.Unlock()
 	}
 	put("", stepTaking)
@@ -296,14 +295,14 @@ func TestJournalCutAnywhere(t *testing.T) {
 			t.Errorf("cut at %d: %q, want %q", cut, e.Step, want)
 		}
 		if b, _ := os.ReadFile(p); len(b) > 0 && b[len(b)-1] != '\n' {
-			t.Errorf("cut at %d: the piece is still there", cut)
+			t.Errorf("cut at %d: the torn line remains", cut)
 		}
 		j.close()
 	}
 }
 
-// TestJournalRefusesDamage: a line in the middle that cannot be read may have
-// said that a script was sent.
+// TestJournalRefusesDamage checks that a corrupt line in the middle is an error,
+// because it may have recorded that a script was sent.
 func TestJournalRefusesDamage(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "journal")
 	line := `{"server_uuid":"` + uuidA + `","setup_epoch":1,"step":"sent","at":"2026-11-30T12:00:00Z"}` + "\n"
@@ -363,9 +362,9 @@ func TestJournalStaysSmall(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := slices.Sorted(maps.Keys(remembered(again))); len(got) != 5 {
-		t.Errorf("remembers %v", got)
+		t.Errorf("entries = %v", got)
 	}
 	if e, _ := again.get("machine-4"); e.Step != "step-299" {
-		t.Errorf("remembers %s", e.Step)
+		t.Errorf("step = %s", e.Step)
 	}
 }

@@ -21,18 +21,18 @@ import (
 	"muster.internal/internal/sys/udp"
 )
 
-// inside runs a test again in a network namespace of its own, and tells whether
-// this is that run.
+// inNamespace reruns the test in a new network namespace. It reports whether the caller
+// is that rerun.
 func inside(t *testing.T) bool {
 	const mark = "MUSTER_TEST_NAMESPACE"
 	if os.Getenv(mark) == t.Name() {
 		return true
 	}
 	if os.Getuid() != 0 {
-		t.Skip("it takes root to make a network namespace")
+		t.Skip("creating a network namespace requires root")
 	}
 	if _, err := exec.LookPath("ip"); err != nil {
-		t.Skip("there is no ip (package iproute2) to make a link with")
+		t.Skip("requires ip (package iproute2)")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -42,15 +42,15 @@ func inside(t *testing.T) bool {
 	out, err := cmd.CombinedOutput()
 	switch {
 	case err != nil && cmd.ProcessState == nil:
-		t.Skip("this system does not let us make a network namespace: ", err)
+		t.Skip("cannot create a network namespace: ", err)
 	case err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()):
 		t.Errorf("%v\n%s", err, out)
 	}
 	return false
 }
 
-// A wire is the machines' end of an Ethernet whose other end, seg0, has
-// 10.77.0.1. It sees and sends whole frames.
+// A wire is the machines' end of a veth pair whose other end, seg0, has 10.77.0.1. It
+// sends and receives raw frames.
 type wire struct {
 	t  *testing.T
 	fd int
@@ -62,7 +62,7 @@ func newWire(t *testing.T) *wire {
 	t.Helper()
 	for _, c := range []string{"link set lo up", "link add seg0 type veth peer name seg1 address " + wireMAC, "address add 10.77.0.1/16 dev seg0",
 		"link set seg0 up", "link set seg1 up",
-		// Who has these addresses would answer ARP from a machine of its own.
+		// Static neighbors stand in for the ARP replies of real machines.
 		"neighbour add 10.77.0.2 lladdr " + wireMAC + " dev seg0", "neighbour add 10.77.0.102 lladdr " + wireMAC + " dev seg0"} {
 		if out, err := exec.Command("ip", strings.Fields(c)...).CombinedOutput(); err != nil {
 			t.Fatalf("ip %s: %v: %s", c, err, out)
@@ -89,13 +89,13 @@ func newWire(t *testing.T) *wire {
 	return &wire{t, fd}
 }
 
-// say puts a datagram on the wire, as from somebody with this address.
+// sendUDP sends a datagram from the given source address.
 func (w *wire) say(m dhcp.MAC, from, to string, payload []byte) {
 	w.t.Helper()
 	w.put(m, dhcp.AppendDatagram(nil, netip.MustParseAddrPort(from), netip.MustParseAddrPort(to), payload))
 }
 
-// put puts a datagram on the wire as it is.
+// put sends a raw IP datagram.
 func (w *wire) put(m dhcp.MAC, datagram []byte) {
 	w.t.Helper()
 	eth := append([]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}, m[:]...)
@@ -105,20 +105,20 @@ func (w *wire) put(m dhcp.MAC, datagram []byte) {
 	}
 }
 
-// A heardFrame is a datagram of the booter's.
+// A receivedFrame is a datagram from the booter.
 type heardFrame struct {
-	hardware dhcp.MAC // that it is for
+	hardware dhcp.MAC // destination MAC
 	from, to netip.AddrPort
-	raw      []byte // from the IPv4 header on
+	raw      []byte // starting at the IPv4 header
 	p        dhcp.Packet
 }
 
-// hear returns the answer to a message, nil when none comes.
+// receive returns the reply with the given XID, or nil on timeout.
 func (w *wire) hear(xid uint32, patience time.Duration) *heardFrame {
 	buf := make([]byte, 2048)
 	for end := time.Now().Add(patience); time.Now().Before(end); {
 		n, err := unix.Read(w.fd, buf)
-		if err != nil || n < 42 || buf[12] != 8 || buf[13] != 0 || buf[23] != unix.IPPROTO_UDP { // a tag of a VLAN would stand at 12
+		if err != nil || n < 42 || buf[12] != 8 || buf[13] != 0 || buf[23] != unix.IPPROTO_UDP { // a VLAN tag would be at offset 12
 			continue
 		}
 		f := &heardFrame{hardware: dhcp.MAC(buf[:6]), raw: append([]byte(nil), buf[14:n]...)}
@@ -132,7 +132,7 @@ func (w *wire) hear(xid uint32, patience time.Duration) *heardFrame {
 	return nil
 }
 
-// whole tells whether both checksums of a datagram are right.
+// checksumsValid reports whether the IP and UDP checksums are correct.
 func (f *heardFrame) whole() bool {
 	sum := func(acc uint32, b []byte) uint16 {
 		if len(b)%2 == 1 {
@@ -150,8 +150,8 @@ func (f *heardFrame) whole() bool {
 		int(binary.BigEndian.Uint16(f.raw[2:])) == len(f.raw)
 }
 
-// onLink is a booter on seg0 that knows machines 1 and 2, of which only the
-// first boots something, and its log.
+// startOnLink starts a booter on seg0 with machines 1 and 2. Only machine 1 has an
+// image.
 func onLink(t *testing.T) (*wire, *Booter, *plane, *lines) {
 	w := newWire(t)
 	p := newPlane()
@@ -168,8 +168,8 @@ func onLink(t *testing.T) (*wire, *Booter, *plane, *lines) {
 	return w, b, p, log
 }
 
-// TestAnswersOnALink: where an answer goes, as frames on a real interface, for
-// every way that RFC 2131 §4.1 and RFC 8357 know.
+// TestAnswersOnALink checks reply destinations on a real interface, for every case of
+// RFC 2131 §4.1 and RFC 8357.
 func TestAnswersOnALink(t *testing.T) {
 	if !inside(t) {
 		return
@@ -186,7 +186,7 @@ func TestAnswersOnALink(t *testing.T) {
 		typ      dhcp.MessageType
 		set      func(*dhcp.Packet)
 		from     string
-		to       string // the booter's answer goes to
+		to       string // expected destination of the reply
 		hardware dhcp.MAC
 		frame    bool
 	}{
@@ -217,7 +217,7 @@ func TestAnswersOnALink(t *testing.T) {
 			w.say(f.mac, tt.from, "255.255.255.255:67", q.Append(nil))
 			a := w.hear(q.XID, 5*time.Second)
 			if a == nil {
-				t.Fatalf("silence: %v", b.Counters())
+				t.Fatalf("no reply: %v", b.Counters())
 			}
 			hardware := tt.hardware
 			if tt.frame {
@@ -240,9 +240,9 @@ func TestAnswersOnALink(t *testing.T) {
 	}
 }
 
-// TestRogueServerOnALink: a server that answers our machines with addresses of
-// its own is warned of once, and reported for muster booter ls. What goes by
-// without being a server's is not taken for one.
+// TestRogueServerOnALink checks that a server that offers its own addresses to known
+// machines is logged once and reported for muster booter ls, and that other traffic is
+// not mistaken for a server.
 func TestRogueServerOnALink(t *testing.T) {
 	if !inside(t) {
 		return
@@ -255,14 +255,14 @@ func TestRogueServerOnALink(t *testing.T) {
 		q.Hops, q.GIAddr, q.XID = 0, netip.IPv4Unspecified(), xid
 		q.Delete(dhcp.OptRelayInfo)
 		w.say(f.mac, "0.0.0.0:68", "255.255.255.255:67", q.Append(nil))
-		if w.hear(xid, 5*time.Second) == nil { // ours
-			t.Fatalf("silence: %v", b.Counters())
+		if w.hear(xid, 5*time.Second) == nil { // the booter's reply
+			t.Fatalf("no reply: %v", b.Counters())
 		}
-		q.Op, q.YIAddr = dhcp.BootReply, netip.MustParseAddr("192.168.0.77") // and the other's
+		q.Op, q.YIAddr = dhcp.BootReply, netip.MustParseAddr("192.168.0.77") // the rogue server's reply
 		q.Set(dhcp.OptMessageType, []byte{byte(dhcp.Offer)})
 		q.Set(dhcp.OptServerID, []byte{192, 168, 0, 1})
 		w.say(rogue, "192.168.0.1:67", "255.255.255.255:68", q.Append(nil))
-		w.say(rogue, "192.168.0.1:5000", "255.255.255.255:68", q.Append(nil)) // not from the servers' port
+		w.say(rogue, "192.168.0.1:5000", "255.255.255.255:68", q.Append(nil)) // not from the DHCP server port
 		w.say(rogue, "192.168.0.1:67", "255.255.255.255:68", []byte("nonsense"))
 	}
 	until(t, "the other server is noticed", func() bool { l := b.otherServers.list(); return len(l) == 1 && l[0].Differs == 3 })
@@ -280,12 +280,12 @@ func TestRogueServerOnALink(t *testing.T) {
 	if s := told[0]; s.Address != "192.168.0.1" || s.Offered != "192.168.0.77" || s.MAC != mac(1) || s.Same != 0 {
 		t.Errorf("%+v", s)
 	}
-	until(t, "all our answers left as frames", func() bool { return b.Counters()["dhcp_frames"] == 3 })
+	until(t, "all replies were sent as raw frames", func() bool { return b.Counters()["dhcp_frames"] == 3 })
 }
 
-// TestOnlyServersAreHeard: what the kernel lets through to the watch for other
-// DHCP servers. Each message is followed by one that is heard: when that comes
-// first, the message was dropped.
+// TestPacketFilterPassesOnlyServerReplies checks the kernel filter for other DHCP
+// servers. Each message is followed by one that passes; if that arrives first, the
+// message was dropped.
 func TestOnlyServersAreHeard(t *testing.T) {
 	if !inside(t) {
 		return
@@ -310,14 +310,14 @@ func TestOnlyServersAreHeard(t *testing.T) {
 		heard    bool
 	}{
 		{"a server's answer", reply(), true},
-		{"a server's answer behind IP options", func() []byte { // more than the filter knows the place of
+		{"a server's answer behind IP options", func() []byte { // shifts the UDP header
 			d := slices.Insert(reply(), 20, 1, 1, 1, 1)
 			d[0], d[3] = 0x46, d[3]+4
 			return d
 		}(), true},
 		{"a request that a relay passes on", datagram("10.77.0.2:67", dhcp.BootRequest, "it"), false},
 		{"a machine's request", datagram("0.0.0.0:68", dhcp.BootRequest, "it"), false},
-		{"an answer of no server", datagram("10.77.0.2:5000", dhcp.BootReply, "it"), false},
+		{"a reply from another port", datagram("10.77.0.2:5000", dhcp.BootReply, "it"), false},
 		{"a fragment", changed(7, 1), false},
 		{"another protocol", changed(9, unix.IPPROTO_TCP), false},
 		{"too short for a message", reply()[:28], false},

@@ -20,30 +20,30 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A plane is a small true control plane for tests: it keeps records, policy
-// and images, answers the feed, and can be taken away.
+// A fakePlane is a small control plane for tests. It stores records, policy and images,
+// serves the feed, and can simulate an outage.
 type plane struct {
-	api.BooterService // what these tests never call
+	api.BooterService // nil; panics on methods that these tests do not use
 
 	mu         sync.Mutex
 	changed    chan struct{}
 	down       bool
-	hold       chan struct{} // what the feed waits for, if anything
+	hold       chan struct{} // if set, Feed blocks until it is closed
 	seq        int64
 	records    map[string]api.BootRecord
 	policy     api.BootPolicy
 	images     map[string]api.Image
 	blobs      map[string][]byte
-	admit      func(api.Sighting, api.BootRecord) api.BootRecord // what a sighting leads to
+	admit      func(api.Sighting, api.BootRecord) api.BootRecord // computes the record that results from a sighting
 	sights     []api.Sighting
 	inFlight   int
-	most       int // sightings calls at the same time
+	most       int // maximum concurrent ReportSightings calls
 	status     api.BooterStatus
 	blobGets   int
 	traces     map[string]api.BootTrace
 	traceCalls int
 	truncate   bool     // send half of each blob
-	asked      []string // who fetched a root password, with which nonce
+	asked      []string // MAC and nonce of each root password request
 }
 
 var errDown = errors.New("connection refused")
@@ -67,8 +67,7 @@ func (p *plane) set(r api.BootRecord) {
 	p.do(func() { r.Seq = p.seq + 1; p.records[r.MAC] = r })
 }
 
-// addImage makes a Linux image, for amd64 unless said otherwise, and returns a
-// reference to it.
+// addImage adds a Linux image, for amd64 by default, and returns a reference to it.
 func (p *plane) addImage(name, kernel, initrd string, arches ...string) *api.ImageRef {
 	if arches == nil {
 		arches = []string{"amd64"}
@@ -206,8 +205,8 @@ func (p *plane) sightings() []api.Sighting {
 	return append([]api.Sighting(nil), p.sights...)
 }
 
-// loopback is a booter's configuration without privileges: machines come by
-// way of a relay.
+// loopbackConfig returns an unprivileged configuration in which machines connect
+// through a relay.
 func loopback(t *testing.T, p *plane) Config {
 	t.Helper()
 	ipxe := t.TempDir()
@@ -220,7 +219,7 @@ func loopback(t *testing.T, p *plane) Config {
 		BusUser: "guest", BusPassword: "s3cret", Log: slog.New(slog.NewTextHandler(&lines{t: t}, nil))}
 }
 
-// lines sends the log to the test's own.
+// logBuffer collects log output.
 type lines struct {
 	t  *testing.T
 	mu sync.Mutex
@@ -266,7 +265,7 @@ func start(t *testing.T, b *Booter) (stop func()) {
 	return stop
 }
 
-// until asks again at every change of the directory or the stage until f holds.
+// waitFor polls until f returns true.
 func until(t *testing.T, what string, f func() bool) {
 	t.Helper()
 	end := time.After(20 * time.Second)
@@ -276,7 +275,7 @@ func until(t *testing.T, what string, f func() bool) {
 		select {
 		case <-tick.C:
 		case <-end:
-			t.Fatalf("never came true: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }

@@ -9,10 +9,9 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// TestGivenAddressesOutliveUs: what the site's DHCP server gave to a machine is
-// known after a restart of the booter, since the machine renews its lease with
-// that server alone; and an address that went to another machine meanwhile is
-// that one's.
+// TestObservedLeasesSurviveRestart checks that the site DHCP server's leases are
+// remembered across a restart, because the booter does not see renewals. A reassigned
+// address belongs only to its new machine.
 func TestGivenAddressesOutliveUs(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
@@ -34,7 +33,7 @@ func TestGivenAddressesOutliveUs(t *testing.T) {
 	until(t, "records are known", func() bool { _, ok := b.dir.Record(mac(2)); return ok })
 	lease(b, 1, "192.0.2.77")
 	lease(b, 2, "192.0.2.78")
-	until(t, "both are kept", func() bool {
+	until(t, "both leases are cached", func() bool {
 		d := newDirectory()
 		d.proxy = true
 		return loadCache(b.cacheFile(), d) == nil && len(d.leasedAddresses()) == 2

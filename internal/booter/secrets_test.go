@@ -21,7 +21,7 @@ import (
 
 const someShadow = "$6$saltsalt$QQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQ"
 
-// TakeRootPassword is the test plane's: a nonce gets the hash once.
+// TakeRootPassword records the request and returns a fixed hash.
 func (p *plane) TakeRootPassword(_ context.Context, mac string, q api.BootSecretRequest) (api.BootSecret, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -34,8 +34,8 @@ func (p *plane) TakeRootPassword(_ context.Context, mac string, q api.BootSecret
 
 var onceURL = regexp.MustCompile(`muster\.once=(\S+)`)
 
-// TestRootPasswordOnLinux: the script holds a nonce and not the hash; the nonce
-// gets it once, for this machine, and the next boot's replaces it.
+// TestRootPasswordOnLinux checks that the script contains a nonce instead of the hash.
+// The nonce works once, only for its machine, and until the next boot replaces it.
 func TestRootPasswordOnLinux(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("node-1", strings.Repeat("kernel", 10), "initrd")
@@ -75,7 +75,7 @@ func TestRootPasswordOnLinux(t *testing.T) {
 		return m[1]
 	}
 	if _, script := get("52-54-00-77-00-02/script.ipxe"); onceURL.MatchString(script) {
-		t.Error("a machine without a root password is promised one")
+		t.Error("a machine without a root password got a nonce")
 	}
 	stale := promise()
 	url := promise()
@@ -95,7 +95,7 @@ func TestRootPasswordOnLinux(t *testing.T) {
 	if len(p.asked) != 1 || p.asked[0] != mac(1)+" "+nonce {
 		t.Errorf("the control plane was asked %q", p.asked)
 	}
-	// The control plane away: the boot goes on without, and the log says so.
+	// During an outage the boot continues without the password, and logs a warning.
 	url = promise()
 	p.mu.Lock()
 	p.down = true
@@ -105,16 +105,16 @@ func TestRootPasswordOnLinux(t *testing.T) {
 	}
 	said := log.String()
 	if !strings.Contains(said, "the machine boots without its root password") {
-		t.Error("the log says nothing of it")
+		t.Error("the warning was not logged")
 	}
 	if strings.Contains(said, "$6$") || strings.Contains(said, nonce) {
-		t.Error("the log holds the secret")
+		t.Error("the log contains a secret")
 	}
 }
 
-// TestRootPasswordIsItsOwnMachines: who asks for a machine's script from another
-// address gets no secret by either kind of image, and does not spend the promise
-// that the machine has.
+// TestRootPasswordRequiresMachineAddress checks, for both image kinds, that a script
+// request from another address gets no secret and does not invalidate the machine's
+// nonce.
 func TestRootPasswordIsItsOwnMachines(t *testing.T) {
 	p := newPlane()
 	b := deaf(t, p)
@@ -136,7 +136,7 @@ func TestRootPasswordIsItsOwnMachines(t *testing.T) {
 			}
 		}
 		if kind == api.LinuxImage && !b.secrets.redeem(m, mine.Nonce, time.Now()) {
-			t.Error("a stranger's request killed the machine's nonce")
+			t.Error("a request from another address invalidated the machine's nonce")
 		}
 	}
 	if n := b.counters.snapshot()["http_secrets_refused"]; n != 10 {
@@ -144,7 +144,7 @@ func TestRootPasswordIsItsOwnMachines(t *testing.T) {
 	}
 }
 
-// A lockedLog is written by many.
+// A lockedLog is a buffer that is safe for concurrent use.
 type lockedLog struct {
 	mu  sync.Mutex
 	buf bytes.Buffer

@@ -13,12 +13,11 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// TestEverySilenceIsCountedAndTold: whatever the reason and the protocol, there
-// is a counter of its own, and one line in the log that names the machine, the
-// reason, the rule and what to do.
+// TestEveryDenialIsCountedAndLogged checks that each reason and protocol has its own
+// counter, and one log line with the machine, the reason, the rule and the remedy.
 func TestEverySilenceIsCountedAndTold(t *testing.T) {
 	if n := len(boot.Reasons()); n >= maxReasons || n < 20 {
-		t.Fatalf("%d reasons, and place for %d counters", n, maxReasons)
+		t.Fatalf("%d reasons, but capacity for %d counters", n, maxReasons)
 	}
 	prefix := map[boot.Via]string{boot.DHCP: "dhcp_silent_", boot.TFTP: "tftp_refused_", boot.HTTP: "http_refused_"}
 	now := time.Unix(1e9, 0)
@@ -30,13 +29,13 @@ func TestEverySilenceIsCountedAndTold(t *testing.T) {
 				Loader: "snponly.efi", Named: &api.ImageRef{Name: "node-1", Digest: "sha256:1"}, Address: netip.MustParsePrefix("10.77.0.101/24"),
 				Loop: boot.Loop{Stage: boot.Loader, Count: 5, Until: now}}.Deny(r)
 			q.record(via, &d, now)
-			q.record(via, &d, now.Add(time.Second)) // counted, and no news
+			q.record(via, &d, now.Add(time.Second)) // counted but not logged again
 			if got := counts.snapshot(); len(got) != 1 || got[pre+r.String()] != 2 {
 				t.Errorf("%s by %v is counted as %v", r, via, got)
 			}
 			said := log.String()
 			if strings.Count(said, "\n") != 1 {
-				t.Errorf("%s by %v is told as %q", r, via, said)
+				t.Errorf("%s by %v is logged as %q", r, via, said)
 			}
 			for _, want := range []string{"not served", "mac=" + d.MAC.String(), "via=" + via.String(), "reason=" + r.String(), "rule=" + string(d.Rule), fmt.Sprintf("why=%q", d.Why())} {
 				if !strings.Contains(said, want) || d.Rule == "" {

@@ -13,8 +13,8 @@ import (
 	"muster.internal/internal/image"
 )
 
-// A SmartOS machine is given what its script names, with hashes; in a rescue
-// and to other machines nothing but the image is.
+// TestSmartOSFiles checks that a SmartOS machine can fetch every file in its script,
+// with hashes. Rescue boots and other machines get only image files.
 func TestSmartOSFiles(t *testing.T) {
 	p := newPlane()
 	linux := p.addImage("node-1", "kernel", "initrd")

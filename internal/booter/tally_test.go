@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// TestBusRefusalsAreRateLimited: a client that takes another name for each
-// refusal fills neither a disk nor memory, and its refusals are still counted.
+// TestBusRefusalsAreRateLimited checks that a client that changes its name for each
+// rejection cannot flood the log, and that its rejections are still counted.
 func TestBusRefusalsAreRateLimited(t *testing.T) {
 	log := &lines{t: t}
 	b := newBus(busOptions{Log: slog.New(slog.NewTextHandler(log, nil))})
@@ -30,16 +30,17 @@ func TestBusRefusalsAreRateLimited(t *testing.T) {
 	}
 }
 
-// TestTheSameRefusalIsNewsAgain after ten seconds, and others are by then.
+// TestSuppressedLogResumes checks that a repeated line is logged again after ten
+// seconds, and that the overall limit recovers.
 func TestTheSameRefusalIsNewsAgain(t *testing.T) {
 	c, now := newBusCounters(), time.Unix(1795000000, 0)
 	if c.suppressLog("a", now) || !c.suppressLog("a", now.Add(9*time.Second)) || c.suppressLog("a", now.Add(10*time.Second)) {
-		t.Error("a line is to come once in ten seconds")
+		t.Error("want one line per ten seconds")
 	}
 	for n := range 2 * logBurst {
 		c.suppressLog(fmt.Sprint(n), now.Add(10*time.Second))
 	}
 	if !c.suppressLog("b", now.Add(10*time.Second)) || c.suppressLog("b", now.Add(11*time.Second)) {
-		t.Error("the rate does not hold, or does not recover")
+		t.Error("the rate limit is not enforced or does not recover")
 	}
 }

@@ -29,14 +29,14 @@ func decision(mac string) boot.Decision {
 	return boot.Decision{MAC: m, Reason: boot.Unknown, Rule: boot.RuleUnknown}
 }
 
-// fetch is a TFTP client on a socket of its own.
+// tftpGet downloads a file over TFTP from a new socket.
 func fetch(t testing.TB, b *Booter, name string, blksize, window int) ([]byte, error) {
 	t.Helper()
 	c, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		return nil, err
 	}
-	t.Cleanup(func() { c.Close() }) // the same request from the same port would count as doubled
+	t.Cleanup(func() { c.Close() }) // keep the port, so that a later identical request is not taken for a duplicate
 	req := tftp.Request{Name: name, Mode: "octet", BlkSize: blksize, Window: window, TSize: blksize > 0}
 	to := netip.AddrPortFrom(parseAddr("127.0.0.1"), uint16(b.Ports().TFTP))
 	if _, err := c.WriteToUDPAddrPort(tftp.AppendRequest(nil, req), to); err != nil {
@@ -63,12 +63,12 @@ func fetch(t testing.TB, b *Booter, name string, blksize, window int) ([]byte, e
 		}
 	}
 	if r.Size >= 0 && r.Size != int64(len(r.Data)) {
-		return nil, fmt.Errorf("told %d bytes, sent %d", r.Size, len(r.Data))
+		return nil, fmt.Errorf("tsize is %d bytes, received %d", r.Size, len(r.Data))
 	}
 	return r.Data, nil
 }
 
-// serving is a booter with two machines that may boot and one that may not.
+// startServing starts a booter with two machines that may boot and one that may not.
 func serving(t *testing.T) (*Booter, Config) {
 	t.Helper()
 	p := newPlane()
@@ -115,7 +115,7 @@ func TestTFTP(t *testing.T) {
 	}
 }
 
-// TestTFTPRaw speaks packets that no ordinary client sends.
+// TestTFTPRaw sends packets that ordinary clients do not.
 func TestTFTPRaw(t *testing.T) {
 	b, _ := serving(t)
 	say := func(raw string, patience time.Duration) string {
@@ -143,8 +143,8 @@ func TestTFTPRaw(t *testing.T) {
 	}
 }
 
-// TestSizeProbe is what EDK2 does: ask with tsize, refuse the OACK with error
-// 8, and ask again from the same port.
+// TestSizeProbe imitates EDK2, which requests tsize, rejects the OACK with error 8, and
+// requests again from the same port.
 func TestSizeProbe(t *testing.T) {
 	b, _ := serving(t)
 	c, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -167,9 +167,9 @@ func TestSizeProbe(t *testing.T) {
 		}
 		return p, src
 	}
-	probe := tftp.AppendRequest(nil, tftp.Request{Name: name, Mode: "octet", TSize: true, BlkSize: 1468, Window: 4, Timeout: 255}) // nothing is sent again
+	probe := tftp.AppendRequest(nil, tftp.Request{Name: name, Mode: "octet", TSize: true, BlkSize: 1468, Window: 4, Timeout: 255}) // a long timeout prevents retransmissions
 	c.WriteToUDPAddrPort(probe, to)
-	c.WriteToUDPAddrPort(probe, to) // firmware may repeat itself: one transfer
+	c.WriteToUDPAddrPort(probe, to) // a repeated request must not start a second transfer
 	p, src := read()
 	if p.Op != tftp.OpOACK || p.TSize != 170001 || p.BlkSize != 1468 || p.Window != 4 {
 		t.Fatalf("%+v", p)
@@ -225,10 +225,8 @@ func TestManyTransfersAtOnce(t *testing.T) {
 	}
 }
 
-// A window that the kernel cannot cut is sent packet by packet.
-// TestSilentClientsKeepNobodyOut: requests from clients that then say nothing
-// take every place, and a machine is served all the same; those who go on are
-// not the ones who make room.
+// TestIdleTransfersAreEvicted checks that a machine is served when silent clients fill
+// every slot, and that active transfers are not evicted.
 func TestSilentClientsKeepNobodyOut(t *testing.T) {
 	b, _ := serving(t)
 	ts := &transfers{b: b, max: 8, active: map[netip.AddrPort]*transfer{}}
@@ -256,14 +254,14 @@ func TestSilentClientsKeepNobodyOut(t *testing.T) {
 	going, at := ask()
 	for range 100 {
 		ask()
-		// The first has the offer by now, or the block that it leads to.
+		// The first client has received the OACK or the following block by now.
 		going.WriteToUDPAddrPort(tftp.AppendAck(nil, 0), at)
 		going.SetReadDeadline(time.Now().Add(10 * time.Second))
 		block := uint16(0)
 		for buf := make([]byte, 2048); ; {
 			n, _, err := going.ReadFromUDPAddrPort(buf)
 			if err != nil {
-				t.Fatalf("who goes on is dropped: %v", err)
+				t.Fatalf("the active client was evicted: %v", err)
 			}
 			if p, err := tftp.Parse(buf[:n]); err == nil && p.Op == tftp.OpData {
 				block = p.Block
@@ -294,7 +292,7 @@ func TestWithoutSegmentation(t *testing.T) {
 	window := bytes.Repeat([]byte{7}, 3*100+50)
 	for _, segmented := range []bool{false, true} {
 		if segmented && setSegmentSize(c, 100) != nil {
-			t.Skip("this kernel has no UDP segmentation: windows are sent packet by packet, as the other half of this test shows")
+			t.Skip("this kernel has no UDP segmentation; the unsegmented case passed")
 		}
 		quick, err := udp.NewConn(c)
 		if err != nil {
@@ -314,7 +312,7 @@ func TestWithoutSegmentation(t *testing.T) {
 	}
 }
 
-// TestTFTPClients fetches with the clients that others wrote.
+// TestTFTPClients downloads with third-party clients.
 func TestTFTPClients(t *testing.T) {
 	b, cfg := serving(t)
 	want, err := os.ReadFile(filepath.Join(cfg.IPXE, "snponly.efi"))
@@ -351,7 +349,8 @@ func TestTFTPClients(t *testing.T) {
 	}
 }
 
-// An empty or missing loader is never offered, and comes back by itself.
+// TestLoaders checks that an empty or missing loader is not offered, and is served
+// again once it is restored.
 func TestLoaders(t *testing.T) {
 	b, cfg := serving(t)
 	path := filepath.Join(cfg.IPXE, "snponly.efi")

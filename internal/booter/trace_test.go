@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// TestTracesTellABoot goes through a boot by real sockets, and finds every
-// exchange of it at the control plane, without a secret.
+// TestTracesRecordBoot runs a boot over real sockets and checks that the control plane
+// receives every exchange, without secrets.
 func TestTracesTellABoot(t *testing.T) {
 	p := newPlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
@@ -52,7 +52,7 @@ func TestTracesTellABoot(t *testing.T) {
 	}
 	var got, quiet api.BootTrace
 	underWay := func(s api.BootStep) bool { return s.Serve && s.Via != "DHCP" && s.Outcome == "" }
-	until(t, "the traces are told", func() bool {
+	until(t, "the traces are reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		got, quiet = p.traces[mac(1)], p.traces[mac(2)]
@@ -66,7 +66,7 @@ func TestTracesTellABoot(t *testing.T) {
 		}
 		for _, secret := range []string{"s3cret", "ECRET", "hidden"} {
 			if strings.Contains(fmt.Sprintf("%s %s %+v", s.Packet, s.Reply, s), secret) {
-				t.Errorf("a trace holds %s: %+v", secret, s)
+				t.Errorf("a trace contains %s: %+v", secret, s)
 			}
 		}
 	}
@@ -77,13 +77,12 @@ func TestTracesTellABoot(t *testing.T) {
 		t.Errorf("told:\n%s", strings.Join(out, "\n"))
 	}
 	if s := quiet.Steps[0]; s.Serve || s.Reason != "decommissioned" || s.Record != api.BootDecommissioned || !strings.Contains(s.Message, "muster boot reactivate") {
-		t.Errorf("the silence: %+v", s)
+		t.Errorf("ignored request = %+v", s)
 	}
 }
 
-// TestTracesAreBounded: whatever comes, no more is remembered than there is
-// place for, noise does not push out machines that are known, and a storm
-// becomes few rows.
+// TestTracesAreBounded checks that memory is bounded, unknown machines do not evict
+// known ones, and a request storm produces few reports.
 func TestTracesAreBounded(t *testing.T) {
 	p := newPlane()
 	tr := newTraces("b", p, slog.New(slog.DiscardHandler), &tally{})
@@ -101,17 +100,17 @@ func TestTracesAreBounded(t *testing.T) {
 	for n := range maxKnownTraces {
 		note(n, true, dhcp.Discover, boot.NoAddress)
 	}
-	for n := range 20_000 { // made-up MACs
+	for n := range 20_000 { // forged MACs
 		note(1<<20+n, false, dhcp.Discover, boot.Unknown)
 	}
 	if len(tr.machines) != maxKnownTraces+maxUnknownTraces || tr.known.n != maxKnownTraces || tr.unknown.n != maxUnknownTraces {
-		t.Fatalf("%d machines are remembered, %d of them known, %d strange", len(tr.machines), tr.known.n, tr.unknown.n)
+		t.Fatalf("%d traces, %d known, %d unknown", len(tr.machines), tr.known.n, tr.unknown.n)
 	}
 	note(1<<20+19_999, true, dhcp.Discover, boot.NoAddress) // one of them becomes known
 	if tr.known.n != maxKnownTraces || tr.unknown.n != maxUnknownTraces-1 || tr.machines[at(0)] != nil {
-		t.Fatalf("known %d, strange %d", tr.known.n, tr.unknown.n)
+		t.Fatalf("known %d, unknown %d", tr.known.n, tr.unknown.n)
 	}
-	for i := range 100 { // alternating, so that nothing folds
+	for i := range 100 { // alternate, so that exchanges are not merged
 		note(7, true, []dhcp.MessageType{dhcp.Discover, dhcp.Request}[i%2], boot.NoAddress)
 	}
 	m := tr.machines[at(7)]
@@ -119,10 +118,10 @@ func TestTracesAreBounded(t *testing.T) {
 		t.Fatalf("%d steps with %d bytes", len(m.steps), len(m.steps[0].packet))
 	}
 	if s := m.copyExchanges(); s[0].id >= s[len(s)-1].id {
-		t.Error("steps are not in their order")
+		t.Error("steps are out of order")
 	}
 
-	// One batch a second: a minute of the storm is at most sixty batches.
+	// At one batch per second, a one-minute storm produces at most 60 batches.
 	rows := 0
 	for range 60 {
 		batch, _ := tr.takeBatch(now)
@@ -135,7 +134,7 @@ func TestTracesAreBounded(t *testing.T) {
 	if most := 60 * api.TraceBatch; rows == 0 || rows > most {
 		t.Errorf("%d rows a minute, at most %d", rows, most)
 	}
-	// A machine that does the same again and again is told every 15 s.
+	// A machine that repeats one request is reported every 15 s.
 	quiet := newTraces("b", p, slog.New(slog.DiscardHandler), &tally{})
 	tr, rows = quiet, 0
 	for range 60 {
@@ -145,11 +144,11 @@ func TestTracesAreBounded(t *testing.T) {
 		now = now.Add(time.Second)
 	}
 	if rows != 4 {
-		t.Errorf("one silent machine is told %d times a minute, not 4", rows)
+		t.Errorf("an ignored machine was reported %d times in a minute, want 4", rows)
 	}
 }
 
-// TestTracesComeBack: what could not be told is told later, as it is then.
+// TestTracesAreRetried checks that a failed report is retried with the latest data.
 func TestTracesComeBack(t *testing.T) {
 	p := newPlane()
 	tr := newTraces("b", p, slog.New(slog.DiscardHandler), &tally{})
@@ -167,6 +166,6 @@ func TestTracesComeBack(t *testing.T) {
 		t.Errorf("%+v", batch)
 	}
 	if batch, left = tr.takeBatch(now); len(batch) != 0 || left {
-		t.Errorf("told twice: %+v", batch)
+		t.Errorf("reported twice: %+v", batch)
 	}
 }

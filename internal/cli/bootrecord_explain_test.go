@@ -267,10 +267,10 @@ func TestIncompleteCaptures(t *testing.T) {
 		want string
 	}{
 		"whole":                 {whole, ""},
-		"cut in the last frame": {whole[:len(whole)-100], "after frame 7 the file breaks off: its end is missing"},
-		"cut after a header":    {whole[:24+16], "after frame 0 the file breaks off"},
+		"cut in the last frame": {whole[:len(whole)-100], "the file is truncated after frame 7: unexpected end of file"},
+		"cut after a header":    {whole[:24+16], "the file is truncated after frame 0"},
 		"corrupt header":        {damaged, "the headers of 1 frames are damaged"},
-		"partial frame":         {short, "of 1 frames the file holds the beginning alone"},
+		"partial frame":         {short, "1 frames were only partially captured"},
 	} {
 		for _, command := range []string{"explain", "replay"} {
 			for _, format := range []string{"table", "json"} {

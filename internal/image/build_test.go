@@ -34,7 +34,7 @@ func TestCPIOIsReadableByGNUCpio(t *testing.T) {
 		}
 	}
 	if !bytes.Equal(first.Bytes(), second.Bytes()) {
-		t.Error("the same tree made different bytes")
+		t.Error("the same tree produced different bytes")
 	}
 	c := exec.Command("cpio", "-itv", "--quiet", "--numeric-uid-gid")
 	c.Env = append(os.Environ(), "LC_ALL=C", "TZ=UTC")
@@ -73,7 +73,7 @@ func TestCPIORejectsUncleanPaths(t *testing.T) {
 	}
 }
 
-// writeModule makes the smallest ELF object that has a .modinfo section.
+// writeModule writes a minimal ELF object with a .modinfo section.
 func writeModule(t *testing.T, file string, info ...string) {
 	t.Helper()
 	names := "\x00.modinfo\x00.shstrtab\x00"
@@ -135,7 +135,7 @@ func TestModuleOrder(t *testing.T) {
 	if !slices.Equal(absent, []string{"mlx5_core"}) {
 		t.Error(absent)
 	}
-	for name, want := range map[string]string{"orphan": "orphan needs gone", "a": "circle: a b a"} {
+	for name, want := range map[string]string{"orphan": "orphan needs gone", "a": "cycle: a b a"} {
 		if _, _, err := m.loadOrder([]string{name}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -159,7 +159,7 @@ func TestAddProgramIncludesLibraries(t *testing.T) {
 		}
 	}
 	if err := (tree{}).addProgram("/", prog, prog, "arm64"); err == nil {
-		t.Error("a program of another architecture was taken")
+		t.Error("accepted a program for another architecture")
 	}
 	if err := checkStatic("/"+prog, "amd64"); err == nil || !strings.Contains(err.Error(), "not a static program") {
 		t.Error(err)
@@ -180,12 +180,12 @@ func TestParseURIs(t *testing.T) {
 		t.Error(got, err)
 	}
 	if _, err := parseURIs("'http://x/' ../../etc_x_y 1 SHA256:"+sum, "/c"); err == nil {
-		t.Error("a file name that leads out was taken")
+		t.Error("accepted a file name that escapes the directory")
 	}
 }
 
-// A builder that cannot get its packages says what apt said, and leaves nothing
-// that looks like an image.
+// TestBuildReportsAptErrors checks that a failed download returns apt's error and
+// leaves no output directory.
 func TestBuildReportsAptErrors(t *testing.T) {
 	bin := t.TempDir()
 	script := "#!/bin/sh\necho 'W: noise' >&2\necho 'E: Temporary failure resolving deb.example.org' >&2\nexit 100\n"
@@ -202,7 +202,7 @@ func TestBuildReportsAptErrors(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := os.Stat(out); !os.IsNotExist(err) {
-		t.Error("something was made:", err)
+		t.Error("the output directory was created:", err)
 	}
 	if _, err := Build(t.Context(), Options{Host: host, Cache: t.TempDir(), Out: out}); err == nil || !strings.Contains(err.Error(), "install the package mmdebstrap") {
 		t.Error(err)
@@ -236,7 +236,7 @@ func TestBuildValidatesOptions(t *testing.T) {
 	}
 }
 
-// staticHost stands in for muster-host where only its shape matters.
+// staticHost builds an empty static binary as a stand-in for muster-host.
 func staticHost(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -252,7 +252,8 @@ func staticHost(t *testing.T) string {
 	return out
 }
 
-// The real thing: what anybody gets from `muster image build`, twice.
+// TestBuildForReal builds an image from real packages twice and checks that the digests
+// match.
 func TestBuildForReal(t *testing.T) {
 	if os.Getenv("MUSTER_LAB") == "" {
 		t.Skip("downloads 35 MB of packages: set MUSTER_LAB=1 to run it")
@@ -279,6 +280,6 @@ func TestBuildForReal(t *testing.T) {
 		digests = append(digests, i.Digest)
 	}
 	if digests[0] != digests[1] {
-		t.Error("the same inputs made two images:", digests)
+		t.Error("the same inputs produced different images:", digests)
 	}
 }

@@ -25,7 +25,7 @@ func sampleImage() api.Image {
 	}}
 }
 
-// The spelling is what digests of years to come depend on.
+// The canonical encoding must never change, because stored digests depend on it.
 func TestCanonicalEncoding(t *testing.T) {
 	want := `{"name":"linux-1","kind":"linux","variants":[` +
 		`{"arch":"amd64","files":[{"role":"initrd","digest":"sha256:de7d1b721a1e0632b7cf04edf5032c8ecffa9f9a08492152b926f1a5a7e765d7","size":1},` +
@@ -123,7 +123,7 @@ func TestBlobs(t *testing.T) {
 		t.Errorf("%d files after eight puts of one blob", len(left))
 	}
 	if err := b.Put(d, 1, iotest.ErrReader(io.ErrUnexpectedEOF)); err != nil || !b.Has(d) {
-		t.Error("a blob that is there was read again:", err)
+		t.Error("Put read the content of an existing blob:", err)
 	}
 	if got, err := b.List(); err != nil || len(got) != 1 || got[0] != d {
 		t.Error(got, err)
@@ -178,7 +178,7 @@ func TestImageDirectory(t *testing.T) {
 		}
 	}
 	if _, _, err := ReadDir(dir); err == nil {
-		t.Error("no manifest, no error")
+		t.Error("ReadDir succeeded without a manifest")
 	}
 	made, err := writeDir(dir, sampleImage())
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// fakeBootstrapOutput is what mmdebstrap prints, at some time of some day.
+// fakeBootstrapOutput returns a tar archive like mmdebstrap's output at the given time.
 func fakeBootstrapOutput(t *testing.T, at time.Time) *bytes.Buffer {
 	t.Helper()
 	var b bytes.Buffer
@@ -48,8 +48,8 @@ func fakeBootstrapOutput(t *testing.T, at time.Time) *bytes.Buffer {
 	return &b
 }
 
-// What is the image's own is in it, with owners, modes and capabilities; what is
-// each machine's, or each build's, is not. The same makes the same bytes.
+// TestRootIsReproducible checks that owners, modes and capabilities are preserved,
+// per-machine and per-build files are omitted, and two builds are identical.
 func TestRootIsReproducible(t *testing.T) {
 	dir := t.TempDir()
 	host := filepath.Join(dir, "host")
@@ -69,7 +69,7 @@ func TestRootIsReproducible(t *testing.T) {
 		all[n], _ = os.ReadFile(out)
 	}
 	if !bytes.Equal(all[0], all[1]) {
-		t.Error("another build made other bytes")
+		t.Error("two builds produced different bytes")
 	}
 	z, err := zstd.NewReader(bytes.NewReader(all[0]))
 	if err != nil {
@@ -112,8 +112,8 @@ func TestRootIsReproducible(t *testing.T) {
 	}
 }
 
-// The root that anybody gets, started by systemd: the host waits for its
-// credential, and an operator can get in by keys that are the machine's.
+// TestRootForReal boots the default root file system with systemd. The agent must wait
+// for its credential, and SSH must use a host key generated on the machine.
 func TestRootForReal(t *testing.T) {
 	if os.Getenv("MUSTER_LAB") == "" {
 		t.Skip("builds a root file system of Debian's packages: set MUSTER_LAB=1 to run it")

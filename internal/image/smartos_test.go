@@ -67,7 +67,8 @@ func asTar(t *testing.T, files map[string]string, pack bool) string {
 	return file
 }
 
-// A platform is the same image, whatever it travels in.
+// TestImportPlatform checks that a directory, a tar file and a gzipped tar file yield
+// the same image.
 func TestImportPlatform(t *testing.T) {
 	var digests []string
 	for _, from := range []string{asTree(t, fakePlatform()), filepath.Join(asTree(t, fakePlatform()), "platform-20190228T233723Z"), asTar(t, fakePlatform(), false), asTar(t, fakePlatform(), true)} {
@@ -88,12 +89,12 @@ func TestImportPlatform(t *testing.T) {
 		if left, _ := filepath.Glob(filepath.Join(out, blobsName, partial+"*")); len(left) > 0 {
 			t.Errorf("%v are left", left)
 		}
-		again.Name = "" // the directory alone may not know its stamp
+		again.Name = "" // the name depends on the source path
 		digests = append(digests, Digest(again))
 		if i.Name != "smartos-20190228T233723Z" {
 			t.Errorf("%s: name %s", from, i.Name)
 		}
-		if _, err := ImportPlatform(Platform{From: from, Out: out}); err == nil || !strings.Contains(err.Error(), "holds an image already") {
+		if _, err := ImportPlatform(Platform{From: from, Out: out}); err == nil || !strings.Contains(err.Error(), "already contains an image") {
 			t.Errorf("over another: %v", err)
 		}
 	}
@@ -111,8 +112,8 @@ func TestImportPlatformRejectsInvalidInput(t *testing.T) {
 		args   []string
 		want   string
 	}{
-		"no kernel":      {func(m map[string]string) { delete(m, top+"i86pc/kernel/amd64/unix") }, nil, "holds no i86pc/kernel/amd64/unix"},
-		"no archive":     {func(m map[string]string) { delete(m, top+"i86pc/amd64/boot_archive") }, nil, "holds no i86pc/amd64/boot_archive"},
+		"no kernel":      {func(m map[string]string) { delete(m, top+"i86pc/kernel/amd64/unix") }, nil, "has no i86pc/kernel/amd64/unix"},
+		"no archive":     {func(m map[string]string) { delete(m, top+"i86pc/amd64/boot_archive") }, nil, "has no i86pc/amd64/boot_archive"},
 		"damaged":        {func(m map[string]string) { m[top+"i86pc/amd64/boot_archive"] += "x" }, nil, "is damaged"},
 		"odd hash":       {func(m map[string]string) { m[top+"i86pc/amd64/boot_archive.hash"] = "none" }, nil, "not a SHA-1"},
 		"no program":     {func(m map[string]string) { m[top+"i86pc/kernel/amd64/unix"] = "#!/bin/sh" }, nil, "not a kernel"},
@@ -126,23 +127,23 @@ func TestImportPlatformRejectsInvalidInput(t *testing.T) {
 		for _, from := range []string{asTree(t, files), asTar(t, files, true)} {
 			out := t.TempDir()
 			_, err := ImportPlatform(Platform{From: from, Out: out, Args: c.args})
-			if err == nil || !strings.Contains(strings.ReplaceAll(err.Error(), "is not a kernel argument that a boot script can carry", "cannot"), c.want) {
+			if err == nil || !strings.Contains(strings.ReplaceAll(err.Error(), "is not a valid kernel argument for a boot script", "cannot"), c.want) {
 				t.Errorf("%s: %v, want %q", name, err, c.want)
 			}
 			if _, err := os.Stat(filepath.Join(out, manifestName)); err == nil {
-				t.Errorf("%s: an image is there all the same", name)
+				t.Errorf("%s: a manifest was written despite the error", name)
 			}
 		}
 	}
 	for _, from := range []string{"/no/such", asTar(t, map[string]string{}, false)} {
 		if _, err := ImportPlatform(Platform{From: from, Out: t.TempDir()}); err == nil {
-			t.Errorf("%s is no platform", from)
+			t.Errorf("%s was accepted as a platform", from)
 		}
 	}
 	link := t.TempDir()
 	os.MkdirAll(filepath.Join(link, "i86pc/kernel/amd64"), 0o755)
 	os.Symlink("/etc/passwd", filepath.Join(link, "i86pc/kernel/amd64/unix"))
-	if _, err := ImportPlatform(Platform{From: link, Out: t.TempDir()}); err == nil || !strings.Contains(err.Error(), "not a plain file") {
+	if _, err := ImportPlatform(Platform{From: link, Out: t.TempDir()}); err == nil || !strings.Contains(err.Error(), "not a regular file") {
 		t.Errorf("a link: %v", err)
 	}
 	whole, _ := os.ReadFile(asTar(t, fakePlatform(), true))

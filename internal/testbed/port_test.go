@@ -32,7 +32,7 @@ func TestPortSurvivesServerRestart(t *testing.T) {
 	}
 }
 
-// Were they only closed, some fifteen of these ports would be given out again.
+// Without the reservation, about 15 of these ports would be reassigned.
 func TestPortIsNotReassigned(t *testing.T) {
 	ours := map[string]bool{}
 	for range 400 {
@@ -46,7 +46,7 @@ func TestPortIsNotReassigned(t *testing.T) {
 	for range 300 {
 		l := listen(t, "127.0.0.1:0")
 		if l.Close(); ours[l.Addr().String()] {
-			t.Fatalf("%s was given out again", l.Addr())
+			t.Fatalf("%s was reassigned", l.Addr())
 		}
 	}
 }

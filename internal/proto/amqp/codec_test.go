@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// everyMethod has one value of each method, with something in every field.
+// everyMethod returns one value of each method, with every field set.
 func everyMethod() []Method {
 	table := Table{
 		{"S", "text"}, {"I", int32(-5)}, {"D", Decimal{2, 314}}, {"d", math.Pi}, {"f", float32(1.5)},
@@ -56,11 +56,11 @@ func TestMethodRoundTrip(t *testing.T) {
 		}
 		for cut := range f.Payload {
 			if _, err := ParseMethod(f.Payload[:cut]); err == nil {
-				t.Errorf("%T: %d of %d bytes are taken for a whole method", m, cut, len(f.Payload))
+				t.Errorf("%T: parsed successfully from %d of %d bytes", m, cut, len(f.Payload))
 			}
 		}
 		if _, err := ParseMethod(append(f.Payload[:len(f.Payload):len(f.Payload)], 0)); err == nil {
-			t.Errorf("%T: a byte too many is ignored", m)
+			t.Errorf("%T: a trailing byte was ignored", m)
 		}
 	}
 	for id := uint32(0); id < 100<<16; id++ {
@@ -103,7 +103,7 @@ func TestMethodErrors(t *testing.T) {
 	in := coder{b: c.b}
 	var got Table
 	if in.tableBody(&got, maxDepth); in.err == nil {
-		t.Error("a table twenty deep is read")
+		t.Error("a table nested 20 deep was accepted")
 	}
 }
 
@@ -224,7 +224,7 @@ func TestMatch(t *testing.T) {
 	}
 }
 
-// TestMatchAgainstDefinition compares with the definition written as recursion.
+// TestMatchAgainstDefinition compares Match with a recursive reference implementation.
 func TestMatchAgainstDefinition(t *testing.T) {
 	var slow func(p, k []string) bool
 	slow = func(p, k []string) bool {
@@ -241,7 +241,7 @@ func TestMatchAgainstDefinition(t *testing.T) {
 		k := rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b", "c", ""}), 1, 7).Draw(t, "key")
 		ps, ks := strings.Join(p, "."), strings.Join(k, ".")
 		if ps == "" || ks == "" {
-			return // no word or one empty word: tabled above
+			return // empty patterns and keys are covered by TestMatch
 		}
 		if Match(ps, ks) != slow(p, k) {
 			t.Fatalf("Match(%q, %q) = %v", ps, ks, Match(ps, ks))

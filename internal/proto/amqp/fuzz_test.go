@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// FuzzMethod holds that there is one spelling of everything: what is read is
-// written back byte for byte.
+// FuzzMethod checks that every accepted method re-encodes to the same bytes.
 func FuzzMethod(f *testing.F) {
 	for _, m := range everyMethod() {
 		b := AppendMethod(nil, 1, m)
@@ -45,9 +44,8 @@ func FuzzHeader(f *testing.F) {
 	})
 }
 
-// FuzzSession throws bytes at a server that has let the client in. Whatever
-// they are, the answer is well formed, the limits hold, and it makes no
-// difference in which pieces they come.
+// FuzzSession sends arbitrary bytes to a session. The output must be well formed, the
+// limits must hold, and the result must not depend on how the input is split.
 func FuzzSession(f *testing.F) {
 	f.Add([]byte(stockAgent("/")), uint16(7))
 	f.Add([]byte(stockAgent("/")+publish(5, "ur.sysinfo.x.1", "{}")), uint16(1))
@@ -80,12 +78,12 @@ func FuzzSession(f *testing.F) {
 		}
 		out := whole.Output()
 		if !bytes.Equal(out, cut.Output()) {
-			t.Fatal("the answer depends on the pieces")
+			t.Fatal("the output depends on how the input is split")
 		}
 		for len(out) > 0 && !bytes.HasPrefix(out, []byte("AMQP")) {
 			fr, n, err := ParseFrame(out, FrameMax-8)
 			if err != nil || n == 0 {
-				t.Fatalf("the answer is no frame: %v", err)
+				t.Fatalf("the output is not a valid frame: %v", err)
 			}
 			if fr.Type == FrameMethod {
 				if _, err := ParseMethod(fr.Payload); err != nil {

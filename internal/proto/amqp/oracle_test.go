@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/proto/amqp"
 )
 
-// oracleServer is the thinnest server around a Session: it echoes what is
-// published back to the publisher's own queues.
+// oracleServer is a minimal server around a Session. It delivers published messages
+// back to the publisher's queues.
 func oracleServer(t *testing.T, c net.Conn) *sync.WaitGroup {
 	s := amqp.NewSession(amqp.Policy{Product: "muster-booter", MaxBody: 2 << 20, MaxWaiting: 1000,
 		Login: func(u, p string) bool { return u == "guest" && p == "secret" }})
@@ -67,7 +67,7 @@ func dialOracle(t *testing.T, password string) (*amqp091.Connection, error) {
 	return conn, err
 }
 
-// TestOracle lets RabbitMQ's own client library talk to a Session.
+// TestOracle connects RabbitMQ's client library to a Session.
 func TestOracle(t *testing.T) {
 	conn, err := dialOracle(t, "secret")
 	if err != nil {
@@ -109,12 +109,12 @@ func TestOracle(t *testing.T) {
 		check(d.Ack(false))
 	}
 
-	// prefetch 1: the second message waits for the first's acknowledgement
+	// With prefetch 1, the second message waits until the first is acknowledged.
 	check(ch.Publish("amq.topic", "ur.a", false, false, amqp091.Publishing{Body: []byte("1")}))
 	check(ch.Publish("amq.topic", "ur.b", false, false, amqp091.Publishing{Body: []byte("2")}))
 	first := <-in
-	// What is asked in one breath with a message is answered before that is
-	// handed round, so it may take another look.
+	// A declare that arrives in the same read as a publish is answered before the
+	// delivery, so retry.
 	got, err := ch.QueueDeclarePassive(q.Name, false, true, true, false, nil)
 	for n := 0; n < 3 && err == nil && got.Messages == 0; n++ {
 		got, err = ch.QueueDeclarePassive(q.Name, false, true, true, false, nil)
@@ -124,18 +124,18 @@ func TestOracle(t *testing.T) {
 	}
 	check(first.Ack(false))
 	if second := <-in; string(second.Body) != "2" {
-		t.Errorf("then comes %q", second.Body)
+		t.Errorf("second message = %q", second.Body)
 	}
 
-	// a soft error costs the channel, not the connection
+	// A soft error closes only the channel.
 	_, err = ch.QueueDeclarePassive("none", false, false, false, false, nil)
 	var e *amqp091.Error
 	if !errors.As(err, &e) || e.Code != 404 {
-		t.Errorf("a passive declare of nothing: %v", err)
+		t.Errorf("passive declare of a missing queue: %v", err)
 	}
 	ch, err = conn.Channel()
 	check(err)
-	// a hard one costs both
+	// A hard error closes the connection.
 	check(ch.Publish("amq.topic", "ur.x", false, false, amqp091.Publishing{}))
 	if err := ch.Tx(); !errors.As(err, &e) || e.Code != 540 {
 		t.Errorf("tx.select: %v", err)

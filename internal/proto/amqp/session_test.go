@@ -25,14 +25,15 @@ func publish(channel int, key, body string) string {
 	return string(AppendContent(b, uint16(channel), JSON, []byte(body), FrameMax))
 }
 
-// handshake is what a stock agent sends before its channels.
+// handshake returns the bytes that a stock agent sends before opening channels.
 func handshake(vhost string) string {
 	return Header + frames(
 		0, &ConnectionStartOK{Table{{"version", "0.0.1"}, {"platform", "node-v0.8"}, {"product", "node-amqp"}}, "AMQPLAIN", Login("AMQPLAIN", "guest", "guest"), "en_US"},
 		0, &ConnectionTuneOK{0, FrameMax, 30}, 0, &ConnectionOpen{vhost, "", true})
 }
 
-// stockAgent is all of it: channels, queues, and the bindings without waiting.
+// stockAgent returns a stock agent's complete startup: handshake, channels, queues and
+// bindings.
 func stockAgent(vhost string) string {
 	q := "ur.request." + testUUID + "." + testMAC
 	return handshake(vhost) + frames(
@@ -51,7 +52,7 @@ func testPolicy() Policy {
 	return Policy{Product: "test", Login: func(u, p string) bool { return u == "guest" && p == "guest" }}
 }
 
-// describeFrames spells the frames that a session sent, one a line.
+// describeFrames returns one line for each frame that a session sent.
 func describeFrames(t *testing.T, out []byte) []string {
 	t.Helper()
 	var lines []string
@@ -61,7 +62,7 @@ func describeFrames(t *testing.T, out []byte) []string {
 		}
 		f, n, err := ParseFrame(out, FrameMax)
 		if err != nil || n == 0 {
-			t.Fatalf("%d bytes that are no frame: %v", len(out), err)
+			t.Fatalf("%d bytes are not a valid frame: %v", len(out), err)
 		}
 		out = out[n:]
 		switch f.Type {
@@ -144,10 +145,10 @@ func TestStockAgent(t *testing.T) {
 
 	expect(t, "a publication", eventNames(s.Receive([]byte(publish(1, "ur.sysinfo."+testUUID+".9", strings.Repeat("x", 300000))))),
 		"Published ur.sysinfo."+testUUID+".9 300000")
-	expect(t, "the client goes", eventNames(s.Receive([]byte(frames(0, &ConnectionClose{Code: 200})))), "Closed")
-	expect(t, "and is told so", describeFrames(t, s.Output()), "0 ConnectionCloseOK")
+	expect(t, "client closes", eventNames(s.Receive([]byte(frames(0, &ConnectionClose{Code: 200})))), "Closed")
+	expect(t, "close is confirmed", describeFrames(t, s.Output()), "0 ConnectionCloseOK")
 	if !s.Done() || s.Buffered() != 0 {
-		t.Error("something is left of a closed session")
+		t.Error("a closed session still holds state")
 	}
 }
 
@@ -160,11 +161,11 @@ func TestMessagesBeforeBindings(t *testing.T) {
 	}
 	s.Receive([]byte(frames(1, &QueueBind{Queue: "q", Exchange: "amq.topic", Key: "a.*"})))
 	if n, _ := s.Deliver(Message{Key: "a.b", Body: []byte("later")}); n != 1 || s.Routes("a.b") != 0 {
-		t.Error("a bound queue without consumers must keep the message, and say that nobody listens")
+		t.Error("a bound queue without consumers must keep the message, and Routes must return 0")
 	}
-	expect(t, "nobody listens", describeFrames(t, s.Output()), "1 QueueBindOK")
+	expect(t, "without a consumer", describeFrames(t, s.Output()), "1 QueueBindOK")
 	s.Receive([]byte(frames(1, &BasicConsume{Queue: "", Tag: "t", NoAck: true})))
-	expect(t, "somebody does", describeFrames(t, s.Output()), "1 BasicConsumeOK", "1 deliver 1 a.b", "1 body later")
+	expect(t, "with a consumer", describeFrames(t, s.Output()), "1 BasicConsumeOK", "1 deliver 1 a.b", "1 body later")
 	for i := range 40 {
 		s.Deliver(Message{Key: "a.b", Body: []byte{byte('a' + i%26)}})
 	}
@@ -266,8 +267,8 @@ func TestClosedChannelIgnoresFramesUntilCloseOK(t *testing.T) {
 	expect(t, "answer", describeFrames(t, s.Output()), "1 ChannelOpenOK")
 }
 
-// TestNothingIsDeliveredTwice holds for refusals, for a channel that closes and
-// for two consumers of one queue.
+// TestNothingIsDeliveredTwice covers rejections, a closed channel, and two consumers of
+// one queue.
 func TestNothingIsDeliveredTwice(t *testing.T) {
 	s := NewSession(testPolicy())
 	s.Receive([]byte(handshake("/") + frames(1, &ChannelOpen{}, 2, &ChannelOpen{}, 1, &QueueDeclare{Queue: "q"},
@@ -306,12 +307,12 @@ func TestOtherMethods(t *testing.T) {
 	s.Close(ConnectionForced, "taken over")
 	expect(t, "the end", describeFrames(t, s.Output()), "heartbeat", "0 close connection 320")
 	if s.Receive([]byte(publish(1, "k", "late"))) != nil || s.Output() != nil {
-		t.Error("a dead session answers")
+		t.Error("a closed session responded")
 	}
 }
 
-// TestBufferedIncludesTables: a table of empty fields takes dozens of times more
-// memory than it has bytes, and each channel could hold one.
+// TestBufferedIncludesTables checks the accounting of header tables. A table of empty
+// fields uses dozens of times its encoded size, and every channel can hold one.
 func TestBufferedIncludesTables(t *testing.T) {
 	headers := make(Table, 30000)
 	for i := range headers {
@@ -334,10 +335,10 @@ func TestBufferedIncludesTables(t *testing.T) {
 		s.Receive(AppendFrame([]byte(frames(n, &ChannelOpen{}, n, &BasicPublish{Exchange: "amq.topic", Key: "k"})), Frame{Type: FrameHeader, Channel: uint16(n), Payload: c.b}))
 	}
 	if s.Done() || len(s.channels) != channels || !s.channels[channels].asm.Busy() {
-		t.Fatal("the session did not take it")
+		t.Fatal("the session rejected the headers")
 	}
 	if grown := heap() - before; grown > int64(s.Buffered())+1<<20 {
-		t.Errorf("%d bytes are held, and %d said to be", grown, s.Buffered())
+		t.Errorf("heap grew by %d bytes, but Buffered returns %d", grown, s.Buffered())
 	}
 	runtime.KeepAlive(s)
 }

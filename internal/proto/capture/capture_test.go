@@ -22,8 +22,8 @@ func readPcap(t *testing.T, name string) []byte {
 	return b
 }
 
-// TestFormats: the same frames read the same from pcap and from pcapng, with a
-// VLAN tag too; a file that is cut off reads as far as it goes.
+// TestFormats checks that pcap and pcapng, with or without a VLAN tag, yield the same
+// frames, and that a truncated file is read up to the truncation.
 func TestFormats(t *testing.T) {
 	raw := readPcap(t, "gold-b-ovmf-pxe-snponly2025.pcap")
 	plain, err := Read(bytes.NewReader(raw))
@@ -64,7 +64,7 @@ func TestFormats(t *testing.T) {
 		}
 	}
 	cut, err := Read(bytes.NewReader(raw[:len(raw)-100]))
-	if err != nil || len(cut.Frames) != 7 || !strings.Contains(cut.Fault, "breaks off") {
+	if err != nil || len(cut.Frames) != 7 || !strings.Contains(cut.Fault, "is truncated") {
 		t.Errorf("cut off: %d frames, %v, %q", len(cut.Frames), err, cut.Fault)
 	}
 	for _, b := range [][]byte{nil, []byte("x"), []byte("this is a letter, not a capture")} {
@@ -102,8 +102,8 @@ func toPcapng(t *testing.T, raw []byte) []byte {
 	return b.Bytes()
 }
 
-// TestTruncationIsReported: a file that ends where no frame ends says so, whatever the
-// byte; one that ends between two frames cannot.
+// TestTruncationIsReported truncates a file at every byte. Fault must be set unless the
+// cut is at a frame boundary.
 func TestTruncationIsReported(t *testing.T) {
 	raw := readPcap(t, "gold-b-ovmf-pxe-snponly2025.pcap")
 	packed := toPcapng(t, raw)
@@ -111,7 +111,7 @@ func TestTruncationIsReported(t *testing.T) {
 		all := map[int]bool{at: true}
 		for at < len(b) {
 			n := int(binary.LittleEndian.Uint32(b[at+within:]))
-			if size > 0 { // what the length does not count
+			if size > 0 { // header bytes that the length excludes
 				n += size
 			}
 			at += n

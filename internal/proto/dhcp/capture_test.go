@@ -14,8 +14,8 @@ type frame struct {
 	payload          []byte
 }
 
-// captures reads the UDP datagrams of every capture in testdata: what real
-// firmware sent, and what another server answered.
+// captures returns the UDP datagrams of every capture in testdata: requests from real
+// firmware and replies from another server.
 func captures(t testing.TB) []frame {
 	t.Helper()
 	files, err := filepath.Glob("testdata/pcap/*.pcap")

@@ -16,9 +16,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite golden files")
 
-// TestCaptures reads what real firmware sent and compares with the golden
-// transcript: what the package sees in it, and that an independent library
-// sees the same.
+// TestCaptures parses requests from real firmware, and compares the result with the
+// golden file and with an independent library.
 func TestCaptures(t *testing.T) {
 	var out strings.Builder
 	var p Packet
@@ -62,7 +61,8 @@ func golden(t *testing.T, name, got string) {
 	}
 }
 
-// compareWithLibrary compares with insomniacslk/dhcp, where it accepts the message.
+// compareWithLibrary compares p with the result of insomniacslk/dhcp, if that accepts
+// the message.
 func compareWithLibrary(t testing.TB, raw []byte, p *Packet) {
 	t.Helper()
 	o, err := dhcpv4.FromBytes(raw)
@@ -81,7 +81,7 @@ func compareWithLibrary(t testing.TB, raw []byte, p *Packet) {
 			t.Fatalf("address %v against %v", pair.ours, pair.theirs)
 		}
 	}
-	// The library knows no option overload: what stands in file and sname is ours alone.
+	// The library does not support option overload.
 	if o.Options.Has(dhcpv4.GenericOptionCode(OptOverload)) {
 		return
 	}
@@ -154,8 +154,8 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// checkRoundTrip is the property that an attacker must not be able to break: what is
-// read, written and read again is the same, and is written the same.
+// checkRoundTrip checks that a parsed message survives encoding and parsing unchanged,
+// and encodes to the same bytes again.
 func checkRoundTrip(t testing.TB, raw []byte, p *Packet) {
 	t.Helper()
 	once := p.Append(nil)
@@ -196,7 +196,7 @@ func FuzzParse(f *testing.F) {
 		}
 		compareWithLibrary(t, raw, &p)
 		checkRoundTrip(t, raw, &p)
-		// The readers of single options must stand whatever is in them.
+		// The option accessors must not panic on any value.
 		p.IPXE()
 		p.Class()
 		p.MachineUUID()

@@ -72,7 +72,7 @@ func TestReplyShapes(t *testing.T) {
 	}
 }
 
-// The class never goes without the PXE options, and they never without it.
+// The PXEClient class and the PXE options must always appear together.
 func TestPXEClassImpliesVendorOptions(t *testing.T) {
 	for s := Plain; s <= IPXE; s++ {
 		p := answer(t, request(), Reply{Type: Ack, Server: netip.MustParseAddr("10.77.0.1"), Shape: s})
@@ -172,11 +172,11 @@ func TestMAC(t *testing.T) {
 	}
 	p.CHAddr[0] = 1 // multicast
 	if _, ok := p.MAC(); ok {
-		t.Error("a multicast address is no machine's")
+		t.Error("a multicast address was accepted")
 	}
 	p = request()
 	p.HType = 32 // InfiniBand
 	if _, ok := p.MAC(); ok {
-		t.Error("an InfiniBand address is not six octets")
+		t.Error("an InfiniBand address was accepted")
 	}
 }

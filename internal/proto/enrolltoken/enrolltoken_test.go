@@ -28,7 +28,7 @@ func TestRoundTrip(t *testing.T) {
 		tok := sampleToken(url)
 		s := mustEncode(t, tok)
 		if strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_") != "" || !strings.HasPrefix(s, Prefix) {
-			t.Errorf("%q is not one plain word", s)
+			t.Errorf("%q contains characters that need quoting", s)
 		}
 		for _, copied := range []string{s, " " + s + "\n", s[:40] + "\r\n" + s[40:]} {
 			if got, err := Decode(copied); err != nil || !equalTokens(got, tok) {
@@ -38,46 +38,46 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// The word is spelled out once, so that it never changes by accident.
+// TestEncodingIsStable pins the encoding against accidental changes.
 func TestEncodingIsStable(t *testing.T) {
 	const want = "musen1_-_v7-_v7-_v7-_v7-_v7-_v7-_v7-_v7-_v7-_v7-_ulpaWlpaWlpaWlpaWlpaWlpaWlpaWlpaWlpaWlpaWlpXEycXl3bmd1d3piNA4xMjcuMC4wLjE6ODQ0MxHMJwY"
 	if s := mustEncode(t, sampleToken("https://127.0.0.1:8443")); s != want {
-		t.Errorf("spelled %s", s)
+		t.Errorf("encoded as %s", s)
 	}
 }
 
-// TestDecodeRejectsDamagedTokens: no beginning of a token passes, and no token with one
-// character changed.
+// TestDecodeRejectsDamagedTokens checks every truncation of a token, and changes to
+// each character.
 func TestDecodeRejectsDamagedTokens(t *testing.T) {
 	tok := sampleToken("https://10.0.0.1:8443")
 	s := mustEncode(t, tok)
 	secret := s[len(Prefix) : len(Prefix)+20]
 	for n := range len(s) {
 		if _, err := Decode(s[:n]); err == nil {
-			t.Fatalf("a copy of %d characters passes", n)
+			t.Fatalf("a token truncated to %d characters was accepted", n)
 		} else if strings.Contains(err.Error(), secret) {
-			t.Fatalf("the error tells the secret: %v", err)
+			t.Fatalf("the error leaks the secret: %v", err)
 		}
 	}
 	for i := len(Prefix); i < len(s); i++ {
 		for _, c := range []byte("Az-_09") {
 			changed := s[:i] + string(c) + s[i+1:]
 			if _, err := Decode(changed); err == nil && changed != s {
-				t.Fatalf("%q in place %d passes", c, i)
+				t.Fatalf("a token with %q at position %d was accepted", c, i)
 			}
 		}
 	}
 	if _, err := Decode(s + "A"); err == nil {
-		t.Error("a longer word passes")
+		t.Error("a token with a trailing character was accepted")
 	}
 	if _, err := Decode(strings.ToLower(s)); err == nil {
-		t.Error("a word in lower case passes")
+		t.Error("a lowercased token was accepted")
 	}
 }
 
 func TestDecodeErrors(t *testing.T) {
 	for s, want := range map[string]string{
-		"": "no enrolment token came", " \n": "no enrolment token came", "K7P-2QX": "begins with", "mus_abcdefghijkl_x": "begins with", "musen2_AAAA": "version 2", "musen_AAAA": "begins with", "musen1_": "cut short",
+		"": "token is empty", " \n": "token is empty", "K7P-2QX": "begins with", "mus_abcdefghijkl_x": "begins with", "musen2_AAAA": "version 2", "musen_AAAA": "begins with", "musen1_": "truncated",
 	} {
 		if _, err := Decode(s); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", s, err)
@@ -104,7 +104,7 @@ func TestEncodeRejectsInvalidFields(t *testing.T) {
 	}
 }
 
-// FuzzDecode: what passes is spelled as it was read.
+// FuzzDecode checks that an accepted token re-encodes to its input.
 func FuzzDecode(f *testing.F) {
 	f.Add(mustEncode(f, sampleToken("https://127.0.0.1:8443")))
 	f.Add(mustEncode(f, sampleToken("https://[2001:db8::1]:8443")))
@@ -116,7 +116,7 @@ func FuzzDecode(f *testing.F) {
 			return
 		}
 		if again, err := tok.Encode(); err != nil || again != strings.Join(strings.Fields(s), "") {
-			t.Errorf("%q is read, and spelled %q, %v", s, again, err)
+			t.Errorf("%q re-encodes as %q, %v", s, again, err)
 		}
 	})
 }

@@ -32,7 +32,7 @@ func TestParseLine(t *testing.T) {
 	}
 }
 
-// A line that says that a step begins is what this expression says.
+// TestStepLines compares parseStepLine with an equivalent regular expression.
 func TestStepLines(t *testing.T) {
 	lines := regexp.MustCompile(`^(?:muster-host: )?setup ([0-9]{1,3})/([0-9]{1,3}) ([a-z][a-z0-9-]{0,31}): (.*)$`)
 	others := []string{"", "muster-host: ", "setup ", "1", "12", "999", "0", "+1", "1000", "/", " ", "a", "z-9", strings.Repeat("b", 31), strings.Repeat("b", 32), strings.Repeat("b", 33), "-", "A", ":", ": ", "\n", "ü", "\xff"}

@@ -59,7 +59,7 @@ func TestOrderComesBackAsItWasSent(t *testing.T) {
 
 func TestOrderRefusesWhatItDoesNotKnow(t *testing.T) {
 	other := plan()
-	other.VDevs[0].Disks[0].Serial = "z" // the digest is the old one
+	other.VDevs[0].Disks[0].Serial = "z" // without updating the digest
 	changed, _ := json.Marshal(other)
 	for _, c := range []struct{ key, value, want string }{
 		{setup.EnvServerUUID, "", "no MUSTER_SERVER_UUID"},
@@ -73,7 +73,7 @@ func TestOrderRefusesWhatItDoesNotKnow(t *testing.T) {
 		{setup.EnvHostname, "n1'; reboot", "RFC 1123"},
 		{setup.EnvHostname, "n2", "hostname"},
 		{setup.EnvPlan, "{}", "digest"},
-		{setup.EnvPlan, string(changed), "changed on the way"},
+		{setup.EnvPlan, string(changed), "modified in transit"},
 		{setup.EnvPlan, `{"colour":1}`, "colour"},
 		{setup.EnvPlan, "{}\n", "character"},
 		{setup.EnvPlan, strings.Repeat(" ", 200<<10), "at most"},
@@ -100,7 +100,7 @@ func TestBundleIsBoundToItsOrder(t *testing.T) {
 	} {
 		b := bundle()
 		if spoil(&b); order().Check(b) == nil {
-			t.Errorf("another %s passed", name)
+			t.Errorf("a bundle with a different %s was accepted", name)
 		}
 	}
 }
@@ -145,7 +145,7 @@ func TestUnusablePublicKeys(t *testing.T) {
 	zero := make([]byte, 32)
 	for _, s := range []string{"", "AAAA", "!", base64.StdEncoding.EncodeToString(zero), base64.StdEncoding.EncodeToString(append(zero, 1))} {
 		if _, err := setup.ParsePublicKey(s); err == nil {
-			t.Errorf("%q was taken for a public key", s)
+			t.Errorf("%q was accepted as a public key", s)
 		}
 	}
 }
@@ -223,7 +223,7 @@ func TestPlanDigestCoversEverything(t *testing.T) {
 		}
 	}
 	if setup.PlanDigest(api.SetupPlan{}) != setup.PlanDigest(api.SetupPlan{VDevs: []api.VDev{}}) {
-		t.Error("no groups and an empty list of groups are the same plan")
+		t.Error("nil and empty vdev lists have different digests")
 	}
 }
 
@@ -236,7 +236,7 @@ func FuzzParseOrder(f *testing.F) {
 			return
 		}
 		if _, err := o.Env(); err != nil {
-			t.Errorf("an order that was understood cannot be spelled: %v", err)
+			t.Errorf("cannot encode a parsed order: %v", err)
 		}
 	})
 }

@@ -14,7 +14,7 @@ import (
 func TestParseRequest(t *testing.T) {
 	tests := []struct {
 		in   string
-		want string // of %+v; "" means an error
+		want string // formatted with %+v; "" means an error
 	}{
 		{"\x00\x01a/b\x00octet\x00", "{Write:false Name:a/b Mode:octet BlkSize:0 Window:0 Timeout:0 TSize:false}"},
 		{"\x00\x02x\x00octet\x00", "{Write:true Name:x Mode:octet BlkSize:0 Window:0 Timeout:0 TSize:false}"},
@@ -71,16 +71,16 @@ func TestSender(t *testing.T) {
 		want Step
 	}{
 		{"start", s.Start, Step{Do: Offer}},
-		{"time is up: offer again", s.Timeout, Step{Do: Offer}},
+		{"timeout resends the OACK", s.Timeout, Step{Do: Offer}},
 		{"an ACK for what was never sent", func() Step { return s.Ack(1) }, Step{}},
 		{"the OACK is acknowledged", func() Step { return s.Ack(0) }, Step{Send, 1, 4}},
 		{"a duplicate sends nothing", func() Step { return s.Ack(0) }, Step{}},
 		{"block 3 was lost", func() Step { return s.Ack(2) }, Step{Send, 3, 4}},
-		{"told again: nothing", func() Step { return s.Ack(2) }, Step{}},
+		{"a repeated ACK sends nothing", func() Step { return s.Ack(2) }, Step{}},
 		{"an old ACK: nothing", func() Step { return s.Ack(1) }, Step{}},
 		{"an ACK from the future: nothing", func() Step { return s.Ack(7) }, Step{}},
 		{"the window arrived", func() Step { return s.Ack(6) }, Step{Send, 7, 4}},
-		{"time is up: the window again", s.Timeout, Step{Send, 7, 4}},
+		{"timeout resends the window", s.Timeout, Step{Send, 7, 4}},
 		{"all arrived", func() Step { return s.Ack(10) }, Step{Do: Finish}},
 	}
 	for _, st := range steps {
@@ -90,8 +90,8 @@ func TestSender(t *testing.T) {
 	}
 }
 
-// A client may ask for a timeout of minutes; it cannot hold a transfer that
-// long by saying nothing.
+// A client that requests a timeout of minutes must not be able to hold a transfer that
+// long.
 func TestAckTimeoutIsCapped(t *testing.T) {
 	s := NewSender(100, Negotiate(Request{Timeout: 255}))
 	s.Start()
@@ -100,7 +100,7 @@ func TestAckTimeoutIsCapped(t *testing.T) {
 		waited += s.AckTimeout()
 	}
 	if waited > 2*time.Minute {
-		t.Errorf("a silent client is waited for %v", waited)
+		t.Errorf("waited %v for a silent client", waited)
 	}
 }
 
@@ -110,7 +110,7 @@ func TestSenderGivesUp(t *testing.T) {
 	last := time.Duration(0)
 	for range MaxTries {
 		if p := s.AckTimeout(); p < last {
-			t.Errorf("patience went from %v to %v", last, p)
+			t.Errorf("the timeout shrank from %v to %v", last, p)
 		} else {
 			last = p
 		}
@@ -123,8 +123,8 @@ func TestSenderGivesUp(t *testing.T) {
 	}
 }
 
-// TestTransfer sends files of every awkward size over a network that loses,
-// doubles and reorders, and counts what was sent.
+// TestTransfer sends files of boundary sizes over a network that drops, duplicates and
+// reorders packets, and counts the packets sent.
 func TestTransfer(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		req := Request{Name: "x", Mode: "octet"}
@@ -148,8 +148,8 @@ func TestTransfer(t *testing.T) {
 	})
 }
 
-// simulateTransfer is a network in one goroutine: it returns what arrived and how many DATA
-// packets the sender sent.
+// simulateTransfer runs a transfer over a simulated network. It returns the received
+// data and the number of DATA packets sent.
 func simulateTransfer(t interface{ Fatal(...any) }, req Request, content []byte, loss float64, seed uint64) (data []byte, sent int) {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	terms := Negotiate(req)
@@ -161,7 +161,7 @@ func simulateTransfer(t interface{ Fatal(...any) }, req Request, content []byte,
 			return
 		}
 		*q = append(*q, b)
-		if loss > 0 && rng.Float64() < loss { // doubled and late
+		if loss > 0 && rng.Float64() < loss { // duplicate and reorder
 			*q = append(*q, b)
 			i := rng.IntN(len(*q))
 			(*q)[i], (*q)[len(*q)-1] = (*q)[len(*q)-1], (*q)[i]
@@ -209,10 +209,10 @@ func simulateTransfer(t interface{ Fatal(...any) }, req Request, content []byte,
 			}
 			toServer = toServer[1:]
 			over = do(s.Ack(p.Block))
-		case r.Done && loss > 0: // the last ACK is lost: the client has gone, content
+		case r.Done && loss > 0: // the final ACK was lost, and the client has finished
 			return r.Data, sent
 		default:
-			s.tries = 0 // this network comes back
+			s.tries = 0 // never give up; this network recovers
 			over = do(s.Timeout())
 		}
 	}
@@ -233,11 +233,11 @@ func TestRollover(t *testing.T) {
 func TestReceiverRejectsOversizedData(t *testing.T) {
 	r := NewReceiver(Request{}, 100)
 	if _, err := r.Receive(nil, Packet{Op: OpData, Block: 1, Data: make([]byte, 512)}); err == nil {
-		t.Error("512 bytes of at most 100 were taken")
+		t.Error("accepted 512 bytes with a limit of 100")
 	}
 	r = NewReceiver(Request{}, 10000)
 	if _, err := r.Receive(nil, Packet{Op: OpData, Block: 1, Data: make([]byte, 513)}); err == nil {
-		t.Error("a block longer than agreed was taken")
+		t.Error("accepted a block longer than the block size")
 	}
 	if _, err := r.Receive(nil, Packet{Op: OpError, Code: 1, Text: "no"}); err == nil || !strings.Contains(err.Error(), "no") {
 		t.Error(err)

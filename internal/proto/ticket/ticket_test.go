@@ -38,16 +38,16 @@ func TestVerify(t *testing.T) {
 		name, token string
 		kind        api.TicketKind
 		at          time.Time
-		want        string // part of the error; empty: good
+		want        string // substring of the error; empty for success
 	}{
 		{"good", good, api.TicketMetadata, now, ""},
 		{"good until the end", good, api.TicketMetadata, now.Add(time.Minute), ""},
 		{"expired", good, api.TicketMetadata, now.Add(2 * time.Minute), "expired at 2026-11-30T12:01:00Z"},
-		{"from the future", good, api.TicketMetadata, now.Add(-time.Hour), "still to come"},
+		{"from the future", good, api.TicketMetadata, now.Add(-time.Hour), "issued in the future"},
 		{"another kind", good, api.TicketConsole, now, "not a console ticket"},
 		{"another machine", mint(t, key, api.TicketMetadata, other), api.TicketMetadata, now, "not a metadata ticket for machine " + uuid},
-		{"another key", mint(t, bytes.Repeat([]byte{8}, 32), api.TicketMetadata, uuid), api.TicketMetadata, now, "not made with this machine's"},
-		{"no algorithm", none + "." + parts[1] + ".", api.TicketMetadata, now, "not made with this machine's"},
+		{"another key", mint(t, bytes.Repeat([]byte{8}, 32), api.TicketMetadata, uuid), api.TicketMetadata, now, "not signed with this machine's"},
+		{"no algorithm", none + "." + parts[1] + ".", api.TicketMetadata, now, "not signed with this machine's"},
 		{"cut", parts[0] + "." + parts[1], api.TicketMetadata, now, "not a ticket"},
 		{"empty", "", api.TicketMetadata, now, "not a ticket"},
 	} {
@@ -68,6 +68,6 @@ func TestShortKeysMakeNothing(t *testing.T) {
 		t.Errorf("a ticket from 31 bytes: %q", s)
 	}
 	if _, _, err := ticket.Verify(nil, api.TicketMetadata, uuid, mint(t, key, api.TicketMetadata, uuid), now); err == nil {
-		t.Error("no key verifies")
+		t.Error("Verify succeeded with a nil key")
 	}
 }

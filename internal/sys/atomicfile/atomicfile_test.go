@@ -42,12 +42,12 @@ func TestReplace(t *testing.T) {
 		t.Errorf("left behind: %v", es)
 	}
 	if err := atomicfile.SyncDir(filepath.Join(dir, "none")); err == nil {
-		t.Error("a directory that is not there was synced")
+		t.Error("SyncDir succeeded on a missing directory")
 	}
 }
 
-// What processes that are no more have left half-written goes; what one is at
-// stays, and so does whatever else is there.
+// TestSweep checks that temporary files of dead processes are removed, and that those
+// of running processes and ordinary files remain.
 func TestSweep(t *testing.T) {
 	dir := t.TempDir()
 	gone := exec.Command("true")
@@ -69,8 +69,8 @@ func TestSweep(t *testing.T) {
 	}
 }
 
-// TestErrorsAreTheSame: what goes wrong again is said in the same words, so that
-// those who say it once can tell.
+// TestErrorsAreTheSame checks that a repeated failure has the same text, so that
+// callers can deduplicate it.
 func TestErrorsAreTheSame(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.MkdirAll(filepath.Join(dir, "dir", "full"), 0o700); err != nil {

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// newHeldLock is a lock, and a way to open its file again.
+// newHeldLock returns a held lock and a function that reopens its file.
 func newHeldLock(t *testing.T) (*Lock, func() *os.File) {
 	path := filepath.Join(t.TempDir(), "lock")
 	open := func() *os.File {
@@ -32,12 +32,12 @@ func TestLockIsExclusive(t *testing.T) {
 	l, open := newHeldLock(t)
 	f := open()
 	if _, err := Take(f); !errors.Is(err, ErrHeld) || !errors.Is(f.Close(), os.ErrClosed) {
-		t.Fatalf("a second one: %v, or its file was left open", err)
+		t.Fatalf("second Take: %v, or its file was left open", err)
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := Wait(ended, open()); !errors.Is(err, ErrHeld) {
-		t.Fatalf("one that waits no longer: %v", err)
+		t.Fatalf("Wait with a canceled context: %v", err)
 	}
 	time.AfterFunc(10*time.Millisecond, func() { l.Close() })
 	next, err := Wait(t.Context(), open())
@@ -46,7 +46,7 @@ func TestLockIsExclusive(t *testing.T) {
 	}
 	next.Close()
 	if _, err := Wait(ended, open()); err != nil {
-		t.Fatalf("nobody has it: %v", err)
+		t.Fatalf("Wait on a free lock: %v", err)
 	}
 }
 

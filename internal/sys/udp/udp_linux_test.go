@@ -13,10 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestConn: it waits as long as it may and no longer, and tells what the
-// kernel says.
+// TestConn checks blocking reads, deadlines and kernel errors.
 func TestConn(t *testing.T) {
-	far, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 78)}) // where nobody takes its port once it is closed
+	far, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 78)}) // a private address, so that no other test reuses the port after it is closed
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +37,7 @@ func TestConn(t *testing.T) {
 	if err != nil || string(in[:n]) != "hello" {
 		t.Fatalf("%q, %v", in[:n], err)
 	}
-	go func() { // an answer that is not there yet when it is waited for
+	go func() { // reply after Read has started waiting
 		time.Sleep(50 * time.Millisecond)
 		far.WriteToUDPAddrPort([]byte("world"), from)
 	}()
@@ -60,7 +59,7 @@ func TestConn(t *testing.T) {
 	far.Close()
 	q.Write(note)
 	if _, err = q.Read(in); !errors.Is(err, syscall.ECONNREFUSED) {
-		t.Errorf("nobody there: %v", err)
+		t.Errorf("closed peer: %v", err)
 	}
 	c.Close()
 	if _, err = q.Read(in); !errors.Is(err, net.ErrClosed) {
@@ -68,9 +67,9 @@ func TestConn(t *testing.T) {
 	}
 }
 
-// TestMessages: as many as have come are read, each with its sender and the
-// interface that it came by; what goes out comes from the address that is named;
-// and an error is that of one datagram, whose neighbours go all the same.
+// TestMessages checks that Read returns the pending datagrams with their sender and
+// interface, that Write uses the given source address, and that an error affects only
+// one datagram.
 func TestMessages(t *testing.T) {
 	near, err := net.ListenUDP("udp4", nil)
 	if err != nil {
@@ -110,7 +109,7 @@ func TestMessages(t *testing.T) {
 			}
 		}
 	}
-	go func() { // a message that is not there yet when it is waited for
+	go func() { // send after Read has started waiting
 		time.Sleep(50 * time.Millisecond)
 		far.Write([]byte("hello"))
 	}()
@@ -129,7 +128,7 @@ func TestMessages(t *testing.T) {
 		copy(c[unix.CmsgLen(4):], []byte{127, 0, 0, a})
 		return c
 	}
-	var many []Datagram // the far end is connected: only what comes from 127.0.0.1 arrives there
+	var many []Datagram // the peer is connected, so it receives only datagrams from 127.0.0.1
 	for i := range 2*BatchSize + 1 {
 		many = append(many, Datagram{[]byte{byte(i)}, source(byte(1 + i%2)), from})
 	}
