@@ -68,7 +68,7 @@ type Booter struct {
 	secrets       secretNonces
 	denials       *denialLog
 	traces        *traces
-	counters      *tally
+	counters      *counters
 	watch         *watch
 	otherServers  *otherDHCPServers
 	env           boot.Env
@@ -87,7 +87,7 @@ type Booter struct {
 // Listen binds the sockets, which may need privileges that Run does not. It touches no
 // files, so the process can switch user before calling Run.
 func Listen(cfg Config) (*Booter, error) {
-	b := &Booter{cfg: cfg, log: cfg.Log, now: cfg.Now, dir: newDirectory(), counters: &tally{}, statusChanged: make(chan struct{}, 1)}
+	b := &Booter{cfg: cfg, log: cfg.Log, now: cfg.Now, dir: newDirectory(), counters: &counters{}, statusChanged: make(chan struct{}, 1)}
 	if b.log == nil {
 		b.log = slog.New(slog.DiscardHandler)
 	}

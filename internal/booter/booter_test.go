@@ -22,7 +22,7 @@ import (
 // TestFirstBoot follows a new machine: it is ignored, reported and admitted, and then
 // uses DHCP, TFTP and HTTP in the same order as firmware and iPXE.
 func TestFirstBoot(t *testing.T) {
-	p := newPlane()
+	p := newFakePlane()
 	ref := p.addImage("enroll-1", "the kernel", "the initrd")
 	p.do(func() {
 		p.policy.EnrollmentImage, p.policy.Networks = ref, adminNetwork()
@@ -33,25 +33,25 @@ func TestFirstBoot(t *testing.T) {
 			return r
 		}
 	})
-	b, _ := run(t, loopback(t, p))
-	staged(t, b, ref)
+	b, _ := run(t, loopbackConfig(t, p))
+	waitStaged(t, b, ref)
 	f := newFirmware(t, b, mac(1), 7)
 	ack := f.lease()
 	if string(ack.Get(dhcp.OptBootFile)) != "52-54-00-77-00-01/snponly.efi" || ack.YIAddr.String() != "10.77.0.101" ||
 		string(ack.Get(dhcp.OptVendorInfo)) != "\x06\x01\x08\xff" || string(ack.Get(dhcp.OptRelayInfo)) != "\x01\x03br1\x13\x00" {
 		t.Fatalf("%+v", ack)
 	}
-	if got, err := fetch(t, b, string(ack.File), 1468, 4); err != nil || len(got) != 170001 {
+	if got, err := tftpGet(t, b, string(ack.File), 1468, 4); err != nil || len(got) != 170001 {
 		t.Fatalf("loader: %d bytes, %v", len(got), err)
 	}
 	f.ipxe = true
 	url := string(f.lease().File)
-	start := get(t, url, 200)
+	start := httpGet(t, url, 200)
 	script := strings.Replace(url, "start.ipxe", "script.ipxe", 1)
 	if !strings.Contains(start, script+"?uuid=${uuid}&serial=${serial:uristring}") {
 		t.Fatalf("first stage:\n%s", start)
 	}
-	body := get(t, script+"?uuid=00112233-4455-6677-8899-aabbccddeea1&serial=SN%201&product=x", 200)
+	body := httpGet(t, script+"?uuid=00112233-4455-6677-8899-aabbccddeea1&serial=SN%201&product=x", 200)
 	for _, want := range []string{"muster.mac=" + mac(1), "muster.ip=10.77.0.101/16", "muster.gw=10.77.0.254", "muster.mode=enroll", "muster.bus=guest:s3cret:127.0.0.1:"} {
 		if !strings.Contains(body, want) {
 			t.Errorf("no %s in\n%s", want, body)
@@ -60,13 +60,13 @@ func TestFirstBoot(t *testing.T) {
 	var files []string
 	for _, w := range strings.Fields(body) {
 		if strings.Contains(w, "/file/") {
-			files = append(files, get(t, w, 200))
+			files = append(files, httpGet(t, w, 200))
 		}
 	}
 	if strings.Join(files, "|") != "the kernel|the initrd" {
 		t.Errorf("files %q", files)
 	}
-	until(t, "the service tag is reported", func() bool {
+	waitFor(t, "the service tag is reported", func() bool {
 		for _, s := range p.sightings() {
 			if s.ServiceTag == "SN 1" && s.UUID == "00112233-4455-6677-8899-aabbccddeea1" && s.Arch == 7 && s.CircuitID == "br1" {
 				return true
@@ -82,7 +82,7 @@ func TestFirstBoot(t *testing.T) {
 	}
 }
 
-func get(t *testing.T, url string, want int) string {
+func httpGet(t *testing.T, url string, want int) string {
 	t.Helper()
 	r, err := http.Get(url)
 	if err != nil {
@@ -99,7 +99,7 @@ func get(t *testing.T, url string, want int) string {
 // TestProbe checks that a probed machine gets the first-stage script, and is admitted
 // only after it reports an allowed service tag.
 func TestProbe(t *testing.T) {
-	p := newPlane()
+	p := newFakePlane()
 	ref := p.addImage("enroll-1", "the kernel", "the initrd")
 	p.do(func() {
 		p.policy.EnrollmentImage, p.policy.Networks = ref, adminNetwork()
@@ -116,19 +116,19 @@ func TestProbe(t *testing.T) {
 			return r
 		}
 	})
-	b, _ := run(t, loopback(t, p))
-	staged(t, b, ref)
+	b, _ := run(t, loopbackConfig(t, p))
+	waitStaged(t, b, ref)
 	for n, tag := range []string{"RIGHT", "WRONG"} {
 		f := newFirmware(t, b, mac(n), 0)
 		f.ipxe = true
 		url := string(f.lease().File)
-		get(t, url, 200)
+		httpGet(t, url, 200)
 		script := strings.Replace(url, "start", "script", 1) + "?serial=" + tag
-		if body := get(t, script, 404); !strings.Contains(body, "service tag") {
+		if body := httpGet(t, script, 404); !strings.Contains(body, "service tag") {
 			t.Errorf("response to a probed machine = %q", body)
 		}
 		if tag == "RIGHT" {
-			until(t, "the machine is admitted", func() bool {
+			waitFor(t, "the machine is admitted", func() bool {
 				r, err := http.Get(script)
 				if err != nil {
 					t.Fatal(err)
@@ -137,11 +137,11 @@ func TestProbe(t *testing.T) {
 				return r.StatusCode == 200
 			})
 		} else {
-			until(t, "the machine is rejected", func() bool {
+			waitFor(t, "the machine is rejected", func() bool {
 				r, _ := b.Directory().Record(mac(n))
 				return r.Note != ""
 			})
-			get(t, url, 404)
+			httpGet(t, url, 404)
 			if a := f.ask(f.message(dhcp.Discover), 50*time.Millisecond); a != nil {
 				t.Errorf("a rejected machine got a reply: %+v", a)
 			}
@@ -152,39 +152,39 @@ func TestProbe(t *testing.T) {
 // TestControlPlaneOutage checks that known machines boot during an outage, even after a
 // booter restart. Unknown machines are ignored, and are reported once the control plane
 // is back.
-func TestControlPlaneAway(t *testing.T) {
-	p := newPlane()
+func TestControlPlaneOutage(t *testing.T) {
+	p := newFakePlane()
 	ref := p.addImage("node-1", "the kernel", "the initrd")
 	p.do(func() { p.policy.Networks = adminNetwork() })
-	p.set(enrolled(1, ref))
-	cfg := loopback(t, p)
+	p.set(enrolledRecord(1, ref))
+	cfg := loopbackConfig(t, p)
 	b, stop := run(t, cfg)
-	staged(t, b, ref)
+	waitStaged(t, b, ref)
 	stop()
 
 	p.do(func() { p.down = true })
-	log := &lines{t: t}
+	log := &logBuffer{t: t}
 	cfg.Log = slog.New(slog.NewTextHandler(log, nil))
 	b, stop = run(t, cfg)
-	staged(t, b, ref) // loaded from disk and verified
+	waitStaged(t, b, ref) // loaded from disk and verified
 	f := newFirmware(t, b, mac(1), 7)
 	f.ipxe = true
 	url := strings.Replace(string(f.lease().File), "start", "script", 1)
-	if body := get(t, url, 200); !strings.Contains(body, "muster.mode=node") {
+	if body := httpGet(t, url, 200); !strings.Contains(body, "muster.mode=node") {
 		t.Errorf("%s", body)
 	}
-	stranger := newFirmware(t, b, mac(2), 7)
-	if a := stranger.ask(stranger.message(dhcp.Discover), 50*time.Millisecond); a != nil {
+	unknown := newFirmware(t, b, mac(2), 7)
+	if a := unknown.ask(unknown.message(dhcp.Discover), 50*time.Millisecond); a != nil {
 		t.Errorf("an unknown machine got a reply: %+v", a)
 	}
-	until(t, "the ignored request is logged", func() bool {
+	waitFor(t, "the ignored request is logged", func() bool {
 		return strings.Contains(log.String(), "mac="+mac(2)) && strings.Contains(log.String(), "reason=unknown")
 	})
 	if b.Directory().Live() || len(p.sightings()) != 0 {
 		t.Error("the control plane was reached during the outage")
 	}
 	p.do(func() { p.down = false })
-	until(t, "the unknown machine is reported after the outage", func() bool {
+	waitFor(t, "the unknown machine is reported after the outage", func() bool {
 		for _, s := range p.sightings() {
 			if s.MAC == mac(2) {
 				return true
@@ -192,7 +192,7 @@ func TestControlPlaneAway(t *testing.T) {
 		}
 		return false
 	})
-	until(t, "the directory is live again", func() bool { return b.Directory().Live() })
+	waitFor(t, "the directory is live again", func() bool { return b.Directory().Live() })
 	stop()
 	if p.blobGets != 2 {
 		t.Errorf("fetched %d blobs in both runs, want 2", p.blobGets)
@@ -201,18 +201,18 @@ func TestControlPlaneAway(t *testing.T) {
 
 // TestFeedOverridesCacheAtStartup checks that changes made while the booter was down
 // override its cache, and that requests are answered once it has caught up.
-func TestCatchUp(t *testing.T) {
-	p := newPlane()
+func TestFeedOverridesCacheAtStartup(t *testing.T) {
+	p := newFakePlane()
 	ref := p.addImage("node-1", "the kernel", "the initrd")
 	p.do(func() { p.policy.Networks = adminNetwork() })
-	p.set(enrolled(1, ref))
-	p.set(enrolled(2, ref))
-	cfg := loopback(t, p)
+	p.set(enrolledRecord(1, ref))
+	p.set(enrolledRecord(2, ref))
+	cfg := loopbackConfig(t, p)
 	b, stop := run(t, cfg)
-	staged(t, b, ref)
+	waitStaged(t, b, ref)
 	stop()
 
-	gone := enrolled(1, ref)
+	gone := enrolledRecord(1, ref)
 	gone.State = api.BootDecommissioned
 	p.set(gone)
 	hold := make(chan struct{})
@@ -236,25 +236,25 @@ func TestCatchUp(t *testing.T) {
 
 // TestDamagedCache checks that the booter starts with an unreadable cache.
 func TestDamagedCache(t *testing.T) {
-	p := newPlane()
-	cfg := loopback(t, p)
+	p := newFakePlane()
+	cfg := loopbackConfig(t, p)
 	if err := os.WriteFile(filepath.Join(cfg.Dir, "directory.json"), []byte(`{"records":[{`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	b, _ := run(t, cfg)
-	until(t, "the directory is live", func() bool { return b.Directory().Live() })
+	waitFor(t, "the directory is live", func() bool { return b.Directory().Live() })
 }
 
 // TestStaging checks that incomplete images are not served and corrupt ones are fetched
 // again.
 func TestStaging(t *testing.T) {
-	p := newPlane()
+	p := newFakePlane()
 	ref := p.addImage("node-1", "the kernel", "the initrd")
 	p.do(func() { p.policy.Networks, p.truncate = adminNetwork(), true })
-	p.set(enrolled(1, ref))
-	cfg := loopback(t, p)
+	p.set(enrolledRecord(1, ref))
+	cfg := loopbackConfig(t, p)
 	b, stop := run(t, cfg)
-	until(t, "the failure is reported", func() bool {
+	waitFor(t, "the failure is reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return len(p.status.Errors) == 1 && strings.Contains(p.status.Errors[0], "node-1")
@@ -264,8 +264,8 @@ func TestStaging(t *testing.T) {
 		t.Fatal("a machine was offered an image that is not staged")
 	}
 	p.do(func() { p.truncate = false })
-	staged(t, b, ref)
-	until(t, "the staged image is reported", func() bool {
+	waitStaged(t, b, ref)
+	waitFor(t, "the staged image is reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return len(p.status.Staged) == 1 && p.status.Staged[0] == ref.Digest && len(p.status.Errors) == 0
@@ -284,14 +284,14 @@ func TestStaging(t *testing.T) {
 	}
 	p.do(func() { p.blobGets = 0 })
 	b, _ = run(t, cfg)
-	staged(t, b, ref)
+	waitStaged(t, b, ref)
 	if raw, err := os.ReadFile(blob); err != nil || string(raw) == "damaged" || p.blobGets != 1 {
 		t.Errorf("%q, %v, %d fetched", raw, err, p.blobGets)
 	}
 }
 
-func TestListenRefuses(t *testing.T) {
-	p := newPlane()
+func TestListenValidatesConfig(t *testing.T) {
+	p := newFakePlane()
 	for name, f := range map[string]func(*Config){
 		"no name":         func(c *Config) { c.Name = "" },
 		"no control":      func(c *Config) { c.Control = nil },
@@ -299,14 +299,14 @@ func TestListenRefuses(t *testing.T) {
 		"no address":      func(c *Config) { c.Address, c.Interface = netip.Addr{}, "no-such-link" },
 		"foreign address": func(c *Config) { c.Address = parseAddr("192.0.2.1") },
 	} {
-		cfg := loopback(t, p)
+		cfg := loopbackConfig(t, p)
 		f(&cfg)
 		if b, err := Listen(cfg); err == nil {
 			b.Close()
 			t.Errorf("%s was accepted", name)
 		}
 	}
-	cfg := loopback(t, p)
+	cfg := loopbackConfig(t, p)
 	cfg.Ports = Ports{-1, -1, 0, -1, -1}
 	b, err := Listen(cfg)
 	if err != nil {
@@ -320,15 +320,15 @@ func TestListenRefuses(t *testing.T) {
 
 // TestFeedRewindReloadsDirectory checks that the booter reloads everything when the
 // feed position moves backward.
-func TestFeedGoesBack(t *testing.T) {
-	p := newPlane()
+func TestFeedRewindReloadsDirectory(t *testing.T) {
+	p := newFakePlane()
 	p.do(func() { p.seq = 100 })
-	p.set(enrolled(1, nil))
-	b, _ := run(t, loopback(t, p))
-	until(t, "the record is known", func() bool { _, ok := b.Directory().Record(mac(1)); return ok })
+	p.set(enrolledRecord(1, nil))
+	b, _ := run(t, loopbackConfig(t, p))
+	waitFor(t, "the record is known", func() bool { _, ok := b.Directory().Record(mac(1)); return ok })
 	p.do(func() { p.records, p.seq = map[string]api.BootRecord{}, 5 })
-	p.set(enrolled(2, nil))
-	until(t, "the directory follows", func() bool {
+	p.set(enrolledRecord(2, nil))
+	waitFor(t, "the directory follows", func() bool {
 		_, one := b.Directory().Record(mac(1))
 		_, two := b.Directory().Record(mac(2))
 		return !one && two
@@ -337,9 +337,9 @@ func TestFeedGoesBack(t *testing.T) {
 
 // TestUnknownSightingsAreBounded checks that forged MACs cannot grow the sightings
 // without limit.
-func TestStrangersAreBounded(t *testing.T) {
-	tl := &tally{}
-	s := newSightings("b", newPlane(), newDirectory(), slog.New(slog.DiscardHandler), tl)
+func TestUnknownSightingsAreBounded(t *testing.T) {
+	tl := &counters{}
+	s := newSightings("b", newFakePlane(), newDirectory(), slog.New(slog.DiscardHandler), tl)
 	now := time.Unix(1795000000, 0)
 	for n := range maxUnknownSightings + 1000 {
 		m, _ := dhcp.ParseMAC(mac(n))
@@ -363,9 +363,9 @@ func TestStrangersAreBounded(t *testing.T) {
 	}
 }
 
-func TestSilencesAreRateLimited(t *testing.T) {
-	log := &lines{t: t}
-	tl := &tally{}
+func TestDenialLogIsRateLimited(t *testing.T) {
+	log := &logBuffer{t: t}
+	tl := &counters{}
 	s := newDenialLog(slog.New(slog.NewTextHandler(log, nil)), tl)
 	now := time.Unix(1795000000, 0)
 	d := decision(mac(1))
@@ -390,15 +390,15 @@ func TestSilencesAreRateLimited(t *testing.T) {
 
 // TestShutdownIsReported checks that a stopping booter reports that it has stopped and
 // has no sessions.
-func TestLastWord(t *testing.T) {
-	p := newPlane()
-	r := enrolled(1, nil)
+func TestShutdownIsReported(t *testing.T) {
+	p := newFakePlane()
+	r := enrolledRecord(1, nil)
 	r.State, r.Address = api.Enrolling, "127.0.0.1"
 	p.set(r)
-	cfg := loopback(t, p)
+	cfg := loopbackConfig(t, p)
 	cfg.Enroll = newFakeControl()
 	b, stop := run(t, cfg)
-	until(t, "the record is known and the first status is reported", func() bool {
+	waitFor(t, "the record is known and the first status is reported", func() bool {
 		_, ok := b.Directory().Record(r.MAC)
 		return ok && p.lastStatus().Run != ""
 	})
@@ -410,15 +410,15 @@ func TestLastWord(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	until(t, "the machine has a session", func() bool { return len(b.status().Sessions) == 1 })
+	waitFor(t, "the machine has a session", func() bool { return len(b.status().Sessions) == 1 })
 	stop()
 	last := p.lastStatus()
 	if !last.Stopped || len(last.Sessions) != 0 || last.Run == "" || last.Run != b.bus.run || last.Booter != cfg.Name {
 		t.Errorf("final status = %+v", last)
 	}
 	// Shutdown succeeds even if the report fails.
-	b2, stop := run(t, loopback(t, p))
-	until(t, "the next run reports", func() bool { return p.lastStatus().Run == b2.bus.run })
+	b2, stop := run(t, loopbackConfig(t, p))
+	waitFor(t, "the next run reports", func() bool { return p.lastStatus().Run == b2.bus.run })
 	p.do(func() { p.down = true })
 	stop()
 	if last := p.lastStatus(); last.Stopped {
@@ -426,7 +426,7 @@ func TestLastWord(t *testing.T) {
 	}
 }
 
-func (p *plane) lastStatus() api.BooterStatus {
+func (p *fakePlane) lastStatus() api.BooterStatus {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.status

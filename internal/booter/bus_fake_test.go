@@ -42,8 +42,8 @@ func publicKey() string {
 }
 
 // controlCall is one call that fakeControl received.
-type said struct {
-	what    string // announce, survey, changed, take, complete, failed
+type controlCall struct {
+	kind    string // announce, survey, changed, take, complete, failed
 	uuid    string
 	session string
 	a       api.Announcement
@@ -59,7 +59,7 @@ type fakeControl struct {
 	api.BooterService // nil; panics on calls that the bus must not make
 
 	mu     sync.Mutex
-	heard  []said
+	calls  []controlCall
 	more   chan struct{}
 	down   bool
 	refuse map[string]error
@@ -71,54 +71,54 @@ func newFakeControl() *fakeControl {
 	return &fakeControl{more: make(chan struct{}), refuse: map[string]error{}, survey: true}
 }
 
-func (f *fakeControl) hear(s said) error {
+func (f *fakeControl) recordCall(s controlCall) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.down {
 		return errors.New("connection refused")
 	}
-	f.heard = append(f.heard, s)
+	f.calls = append(f.calls, s)
 	close(f.more)
 	f.more = make(chan struct{})
-	return f.refuse[s.what]
+	return f.refuse[s.kind]
 }
 
 func (f *fakeControl) Announce(_ context.Context, a api.Announcement) (api.Announced, error) {
-	err := f.hear(said{what: "announce", uuid: a.ServerUUID, session: a.Session, a: a})
+	err := f.recordCall(controlCall{kind: "announce", uuid: a.ServerUUID, session: a.Session, a: a})
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	wanted := f.survey
-	for _, s := range f.heard {
-		wanted = wanted && !(s.what == "survey" && s.session == a.Session)
+	for _, s := range f.calls {
+		wanted = wanted && !(s.kind == "survey" && s.session == a.Session)
 	}
 	return api.Announced{State: api.AwaitingSetup, Survey: wanted && err == nil}, err
 }
 
 func (f *fakeControl) Survey(_ context.Context, uuid string, s api.Survey) error {
-	return f.hear(said{what: "survey", uuid: uuid, session: s.Session, s: s})
+	return f.recordCall(controlCall{kind: "survey", uuid: uuid, session: s.Session, s: s})
 }
 
 func (f *fakeControl) SessionChanged(_ context.Context, uuid string, c api.SessionChange) error {
-	return f.hear(said{what: "changed", uuid: uuid, c: c})
+	return f.recordCall(controlCall{kind: "changed", uuid: uuid, c: c})
 }
 
 func (f *fakeControl) TakeBundle(_ context.Context, uuid string, r api.TakeRequest) (api.TakenBundle, error) {
-	if err := f.hear(said{what: "take", uuid: uuid, session: r.Session}); err != nil {
+	if err := f.recordCall(controlCall{kind: "take", uuid: uuid, session: r.Session}); err != nil {
 		return api.TakenBundle{}, err
 	}
 	return f.take(uuid, r)
 }
 
 func (f *fakeControl) SetupComplete(_ context.Context, uuid string, o api.SetupOutcome) error {
-	return f.hear(said{what: "complete", uuid: uuid, session: o.Session, o: o})
+	return f.recordCall(controlCall{kind: "complete", uuid: uuid, session: o.Session, o: o})
 }
 
 func (f *fakeControl) SetupFailed(_ context.Context, uuid string, o api.SetupOutcome) error {
-	return f.hear(said{what: "failed", uuid: uuid, session: o.Session, o: o})
+	return f.recordCall(controlCall{kind: "failed", uuid: uuid, session: o.Session, o: o})
 }
 
 func (f *fakeControl) SetupProgress(_ context.Context, uuid string, p api.SetupProgress) error {
-	return f.hear(said{what: "progress", uuid: uuid, session: p.Session, p: p})
+	return f.recordCall(controlCall{kind: "progress", uuid: uuid, session: p.Session, p: p})
 }
 
 func (f *fakeControl) setDown(down bool) {
@@ -131,8 +131,8 @@ func (f *fakeControl) count(what string) int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := 0
-	for _, s := range f.heard {
-		if s.what == what {
+	for _, s := range f.calls {
+		if s.kind == what {
 			n++
 		}
 	}
@@ -140,13 +140,13 @@ func (f *fakeControl) count(what string) int {
 }
 
 // await waits for the first call of the given kind that satisfies fits.
-func (f *fakeControl) await(t *testing.T, what string, fits func(said) bool) said {
+func (f *fakeControl) await(t *testing.T, what string, fits func(controlCall) bool) controlCall {
 	t.Helper()
 	limit := time.After(20 * time.Second)
 	for {
 		f.mu.Lock()
-		for _, s := range f.heard {
-			if s.what == what && (fits == nil || fits(s)) {
+		for _, s := range f.calls {
+			if s.kind == what && (fits == nil || fits(s)) {
 				f.mu.Unlock()
 				return s
 			}
@@ -165,8 +165,8 @@ func (f *fakeControl) all() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	out := ""
-	for _, s := range f.heard {
-		out += fmt.Sprintf("\n  %s %s %+v %+v", s.what, s.session, s.c, s.o)
+	for _, s := range f.calls {
+		out += fmt.Sprintf("\n  %s %s %+v %+v", s.kind, s.session, s.c, s.o)
 	}
 	return out
 }
@@ -225,7 +225,7 @@ func serveBus(t *testing.T, l net.Listener, o busOptions, control *fakeControl) 
 }
 
 // waitFor waits until a condition on the sessions holds.
-func (b *testBus) until(t *testing.T, what string, is func() bool) {
+func (b *testBus) waitFor(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	limit := time.After(20 * time.Second)
 	for {

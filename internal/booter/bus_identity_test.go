@@ -12,7 +12,7 @@ import (
 
 func TestImpostorFromAWrongAddress(t *testing.T) {
 	b := startBus(t, busOptions{}, newFakeControl())
-	b.machine(t, b.options(uuidA, macA, ipA), keyA, silent)
+	b.machine(t, b.options(uuidA, macA, ipA), keyA, emptyReply)
 	session := b.control.await(t, "survey", nil).session
 	_, err := busclient.Dial(t.Context(), b.options(uuidA, macA, ipB))
 	if err == nil || !strings.Contains(err.Error(), "403") {
@@ -69,8 +69,8 @@ func TestTakeover(t *testing.T) {
 		t.Fatal(err)
 	}
 	first := b.control.await(t, "announce", nil).session
-	b.machine(t, b.options(uuidA, macA, ipA), keyB, silent)
-	second := b.control.await(t, "announce", func(s said) bool { return s.session != first })
+	b.machine(t, b.options(uuidA, macA, ipA), keyB, emptyReply)
+	second := b.control.await(t, "announce", func(s controlCall) bool { return s.session != first })
 	if second.a.PublicKey != keyB {
 		t.Errorf("the new connection announced %+v", second.a)
 	}
@@ -95,11 +95,11 @@ func TestTakeover(t *testing.T) {
 // MAC, and that a script reaches only the named session.
 func TestTwoMachinesOneUUID(t *testing.T) {
 	b := startBus(t, busOptions{}, newFakeControl())
-	ma := b.machine(t, b.options(uuidA, macA, ipA), keyA, silent)
-	mb := b.machine(t, b.options(uuidA, macB, ipB), keyB, silent)
-	b.until(t, "two sessions", func() bool { return len(b.sessions()) == 2 })
-	sa := b.control.await(t, "survey", func(s said) bool { u, m, _, _ := b.Holder(s.session); return u == uuidA && m == macA }).session
-	sb := b.control.await(t, "survey", func(s said) bool { return s.session != sa }).session
+	ma := b.machine(t, b.options(uuidA, macA, ipA), keyA, emptyReply)
+	mb := b.machine(t, b.options(uuidA, macB, ipB), keyB, emptyReply)
+	b.waitFor(t, "two sessions", func() bool { return len(b.sessions()) == 2 })
+	sa := b.control.await(t, "survey", func(s controlCall) bool { u, m, _, _ := b.Holder(s.session); return u == uuidA && m == macA }).session
+	sb := b.control.await(t, "survey", func(s controlCall) bool { return s.session != sa }).session
 	<-ma.ran
 	<-mb.ran
 	answer, forget := b.Expect("id1", uuidA, macB, sb, keyB)

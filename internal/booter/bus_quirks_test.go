@@ -15,7 +15,7 @@ import (
 
 // TestClientQuirks checks how the bus handles the quirks of stock agents and of clients
 // that are not agents.
-func TestHabits(t *testing.T) {
+func TestClientQuirks(t *testing.T) {
 	for _, h := range []struct {
 		habit string
 		test  func(t *testing.T, b *testBus, l *pipeListener)
@@ -24,12 +24,12 @@ func TestHabits(t *testing.T) {
 			s := startStock(t, l, uuidA, macA, ipA)
 			settle()
 			tags := ""
-			for _, c := range answered[*amqp.BasicConsumeOK](s) {
+			for _, c := range responses[*amqp.BasicConsumeOK](s) {
 				tags += c.Tag + " "
 			}
-			got := fmt.Sprintf("%d channels, %d queues, %d bindings, %d qos, tags %s", len(answered[*amqp.ChannelOpenOK](s)), len(answered[*amqp.QueueDeclareOK](s)),
-				len(answered[*amqp.QueueBindOK](s)), len(answered[*amqp.BasicQosOK](s)), tags)
-			if got != "3 channels, 2 queues, 4 bindings, 2 qos, tags node-amqp-1 node-amqp-ping " || s.over() {
+			got := fmt.Sprintf("%d channels, %d queues, %d bindings, %d qos, tags %s", len(responses[*amqp.ChannelOpenOK](s)), len(responses[*amqp.QueueDeclareOK](s)),
+				len(responses[*amqp.QueueBindOK](s)), len(responses[*amqp.BasicQosOK](s)), tags)
+			if got != "3 channels, 2 queues, 4 bindings, 2 qos, tags node-amqp-1 node-amqp-ping " || s.isClosed() {
 				t.Error(got)
 			}
 		}},
@@ -40,18 +40,18 @@ func TestHabits(t *testing.T) {
 			s.send(0, &amqp.ConnectionStartOK{Mechanism: "AMQPLAIN", Response: table, Locale: "en_US"})
 			s.send(0, &amqp.ConnectionTuneOK{FrameMax: amqp.FrameMax, Heartbeat: 30}, &amqp.ConnectionOpen{VirtualHost: "/"})
 			settle()
-			if len(answered[*amqp.ConnectionOpenOK](s)) != 1 {
+			if len(responses[*amqp.ConnectionOpenOK](s)) != 1 {
 				t.Errorf("answered %v", s.answers)
 			}
 		}},
 		{"a reconnected agent is asked for sysinfo", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := startStock(t, l, uuidA, macA, ipA)
 			time.Sleep(5 * time.Second)
-			asked := s.heard("ur.broadcast.sysinfo.")
+			asked := s.received("ur.broadcast.sysinfo.")
 			if len(asked) != 1 || string(asked[0].Body) != "{}" || asked[0].ContentType != "application/json" || strings.Count(asked[0].Key, ".") != 3 {
 				t.Fatalf("asked %+v", asked)
 			}
-			s.publish("ur.execute-reply."+uuidA+"."+id(asked[0].Key), sysinfo(uuidA, ""))
+			s.publish("ur.execute-reply."+uuidA+"."+requestID(asked[0].Key), sysinfo(uuidA, ""))
 			if a := b.control.await(t, "announce", nil).a; a.ServerUUID != uuidA || a.MAC != macA || a.Source != ipA {
 				t.Errorf("announced %+v", a)
 			}
@@ -60,8 +60,8 @@ func TestHabits(t *testing.T) {
 			s := startStock(t, l, uuidA, macA, ipA)
 			s.bindings(2)
 			time.Sleep(5 * time.Second)
-			if n := len(s.heard("ur.broadcast")); n != 1 || len(answered[*amqp.QueueBindOK](s)) != 7 {
-				t.Errorf("%d copies, %d bindings answered", n, len(answered[*amqp.QueueBindOK](s)))
+			if n := len(s.received("ur.broadcast")); n != 1 || len(responses[*amqp.QueueBindOK](s)) != 7 {
+				t.Errorf("%d copies, %d bindings answered", n, len(responses[*amqp.QueueBindOK](s)))
 			}
 		}},
 		{"each reconnection opens one more ping channel", func(t *testing.T, b *testBus, l *pipeListener) {
@@ -71,8 +71,8 @@ func TestHabits(t *testing.T) {
 				s.ping(ch)
 			}
 			settle()
-			if n := len(answered[*amqp.ChannelOpenOK](s)); n != 203 || s.over() || len(b.sessions()) != 1 {
-				t.Errorf("%d channels, over %v", n, s.over())
+			if n := len(responses[*amqp.ChannelOpenOK](s)); n != 203 || s.isClosed() || len(b.sessions()) != 1 {
+				t.Errorf("%d channels, over %v", n, s.isClosed())
 			}
 		}},
 		{"frames are eight bytes larger than agreed", func(t *testing.T, b *testBus, l *pipeListener) {
@@ -87,7 +87,7 @@ func TestHabits(t *testing.T) {
 			x := amqp.AppendMethod(nil, 1, &amqp.BasicPublish{Exchange: "amq.topic", Key: "ur.startup." + uuidA})
 			s.raw(amqp.AppendContent(x, 1, amqp.JSON, bytes.Repeat([]byte("x"), amqp.FrameMax+1), amqp.FrameMax+9))
 			settle()
-			if c := answered[*amqp.ConnectionClose](s); len(c) != 1 || c[0].Code != amqp.FrameError {
+			if c := responses[*amqp.ConnectionClose](s); len(c) != 1 || c[0].Code != amqp.FrameError {
 				t.Errorf("closed with %+v", c)
 			}
 		}},
@@ -110,7 +110,7 @@ func TestHabits(t *testing.T) {
 				t.Fatal("not sent")
 			}
 			settle()
-			if n := len(s.heard("ur.execute.")); n != 2 {
+			if n := len(s.received("ur.execute.")); n != 2 {
 				t.Fatalf("%d of 2 delivered with prefetch 1", n)
 			}
 			s.publish("ur.execute-reply."+uuidA+".id2", []byte(`{"exit_status":0,"stdout":"","stderr":""}`))
@@ -147,7 +147,7 @@ func TestHabits(t *testing.T) {
 			s.publish("ur.execute."+uuidA+".77", []byte("{}"))
 			s.publish("ur.execute."+uuidB+".78", []byte(`{"type":"script","script":"#!/bin/sh\n"}`))
 			settle()
-			if len(s.heard("ur.execute."))+len(other.heard("ur.execute.")) != 0 || s.over() || b.Counters()["bus_refused_messages"] != 0 {
+			if len(s.received("ur.execute."))+len(other.received("ur.execute.")) != 0 || s.isClosed() || b.Counters()["bus_refused_messages"] != 0 {
 				t.Error("it reached a machine, or ended the connection")
 			}
 		}},
@@ -156,7 +156,7 @@ func TestHabits(t *testing.T) {
 			s.sysinfo()
 			s.publish("ur.ackcnapi-1."+uuidA, []byte(`{"req_id":"5","timestamp":"2026-11-30T00:00:00.000Z"}`))
 			settle()
-			if s.over() || b.Counters()["bus_refused_messages"] != 0 {
+			if s.isClosed() || b.Counters()["bus_refused_messages"] != 0 {
 				t.Error("it is refused")
 			}
 		}},
@@ -166,9 +166,9 @@ func TestHabits(t *testing.T) {
 			settle()
 			fresh := startStock(t, l, uuidA, macA, ipA)
 			settle()
-			c := answered[*amqp.ConnectionClose](old)
-			if len(c) != 1 || c[0].Code != amqp.ConnectionForced || fresh.over() || len(answered[*amqp.ChannelClose](fresh)) != 0 {
-				t.Errorf("the old one: %+v; the new one is over: %v", c, fresh.over())
+			c := responses[*amqp.ConnectionClose](old)
+			if len(c) != 1 || c[0].Code != amqp.ConnectionForced || fresh.isClosed() || len(responses[*amqp.ChannelClose](fresh)) != 0 {
+				t.Errorf("the old one: %+v; the new one is over: %v", c, fresh.isClosed())
 			}
 		}},
 		{"a connection.close gets no close-ok", func(t *testing.T, b *testBus, l *pipeListener) {
@@ -176,7 +176,7 @@ func TestHabits(t *testing.T) {
 			s.sysinfo()
 			b.findSession(b.control.await(t, "announce", nil).session).close(amqp.ConnectionForced, "because")
 			time.Sleep(3 * lingerTimeout)
-			if !s.over() {
+			if !s.isClosed() {
 				t.Error("the bus waits for close-ok")
 			}
 			b.mu.Lock()
@@ -196,8 +196,8 @@ func TestHabits(t *testing.T) {
 			s.mu.Lock()
 			beats := s.beats
 			s.mu.Unlock()
-			if s.over() || beats < 75 || beats > 81 {
-				t.Errorf("closed=%v after 20 minutes, %d heartbeats received", s.over(), beats)
+			if s.isClosed() || beats < 75 || beats > 81 {
+				t.Errorf("closed=%v after 20 minutes, %d heartbeats received", s.isClosed(), beats)
 			}
 		}},
 		{"a channel closed by the bus can be reopened", func(t *testing.T, b *testBus, l *pipeListener) {
@@ -205,14 +205,14 @@ func TestHabits(t *testing.T) {
 			s.sysinfo()
 			s.publish("ur.execute-reply."+uuidA+".1", bytes.Repeat([]byte("x"), 7<<20))
 			settle()
-			c := answered[*amqp.ChannelClose](s)
-			if len(c) != 1 || c[0].Code != amqp.ContentTooLarge || s.over() {
-				t.Fatalf("closed %+v, over %v", c, s.over())
+			c := responses[*amqp.ChannelClose](s)
+			if len(c) != 1 || c[0].Code != amqp.ContentTooLarge || s.isClosed() {
+				t.Fatalf("closed %+v, over %v", c, s.isClosed())
 			}
 			s.send(1, &amqp.ChannelOpen{})
 			s.sysinfo()
 			settle()
-			if s.over() || len(b.sessions()) != 1 {
+			if s.isClosed() || len(b.sessions()) != 1 {
 				t.Error("the session did not recover")
 			}
 		}},
@@ -223,23 +223,23 @@ func TestHabits(t *testing.T) {
 				s.sysinfo()
 				time.Sleep(25 * time.Second)
 			}
-			if s.over() || b.control.count("survey") != 0 || b.Counters()["bus_refused_announcements"] == 0 || len(s.heard("ur.execute.")) == 0 {
-				t.Errorf("over %v, %v", s.over(), b.Counters())
+			if s.isClosed() || b.control.count("survey") != 0 || b.Counters()["bus_refused_announcements"] == 0 || len(s.received("ur.execute.")) == 0 {
+				t.Errorf("over %v, %v", s.isClosed(), b.Counters())
 			}
 		}},
 		{"two machines with one UUID: only the named session gets the script", func(t *testing.T, b *testBus, l *pipeListener) {
 			one, two := startStock(t, l, uuidA, macA, ipA), startStock(t, l, uuidA, macB, ipB)
 			one.sysinfo()
 			two.sysinfo()
-			session := b.control.await(t, "announce", func(s said) bool { return s.a.MAC == macB }).session
+			session := b.control.await(t, "announce", func(s controlCall) bool { return s.a.MAC == macB }).session
 			settle()
 			if err := b.Send(session, "1", setup.Script, map[string]string{"A": "b"}); err != nil {
 				t.Fatal(err)
 			}
 			settle()
-			got := two.heard("ur.execute.")
-			if len(got) != 1 || got[0].Key != "ur.execute."+uuidA+"-"+macB+".1" || len(one.heard("ur.execute.")) != 0 {
-				t.Errorf("two: %+v, one: %+v", got, one.heard("ur.execute."))
+			got := two.received("ur.execute.")
+			if len(got) != 1 || got[0].Key != "ur.execute."+uuidA+"-"+macB+".1" || len(one.received("ur.execute.")) != 0 {
+				t.Errorf("two: %+v, one: %+v", got, one.received("ur.execute."))
 			}
 		}},
 		{"prefetch limits unacknowledged deliveries", func(t *testing.T, b *testBus, l *pipeListener) {
@@ -253,7 +253,7 @@ func TestHabits(t *testing.T) {
 				}
 			}
 			settle()
-			if n := len(s.heard("ur.execute.")); n != 1 {
+			if n := len(s.received("ur.execute.")); n != 1 {
 				t.Errorf("%d deliveries without an acknowledgement, prefetch 1", n)
 			}
 		}},
@@ -277,19 +277,19 @@ func TestHabits(t *testing.T) {
 			s.raw([]byte(amqp.Header))
 			start := time.Now()
 			b2 := amqp.AppendMethod(nil, 0, &amqp.ConnectionStartOK{Mechanism: "AMQPLAIN", Response: amqp.Login("AMQPLAIN", "muster", "s3cret"), Locale: "en_US"})
-			for i := 0; i < len(b2) && !s.over(); i++ {
+			for i := 0; i < len(b2) && !s.isClosed(); i++ {
 				s.raw(b2[i : i+1])
 				time.Sleep(5 * time.Second)
 			}
-			if d := time.Since(start); !s.over() || d > 70*time.Second {
-				t.Errorf("over %v after %v", s.over(), d)
+			if d := time.Since(start); !s.isClosed() || d > 70*time.Second {
+				t.Errorf("over %v after %v", s.isClosed(), d)
 			}
 		}},
 		{"a frame that claims four gigabytes", func(t *testing.T, b *testBus, l *pipeListener) {
 			s := startStock(t, l, uuidA, macA, ipA)
 			s.raw(binary.BigEndian.AppendUint32([]byte{amqp.FrameBody, 0, 1}, 0xffffffff))
 			settle()
-			if c := answered[*amqp.ConnectionClose](s); len(c) != 1 || c[0].Code != amqp.FrameError {
+			if c := responses[*amqp.ConnectionClose](s); len(c) != 1 || c[0].Code != amqp.FrameError {
 				t.Errorf("closed with %+v", c)
 			}
 		}},
@@ -322,7 +322,7 @@ func TestHabits(t *testing.T) {
 				head := binary.BigEndian.AppendUint32([]byte{0, 10, 0, 11}, uint32(len(table)))
 				s.raw(amqp.AppendFrame(nil, amqp.Frame{Type: amqp.FrameMethod, Payload: append(head, table+"\x08AMQPLAIN\x00\x00\x00\x00\x05en_US"...)}))
 				settle()
-				if c := answered[*amqp.ConnectionClose](s); len(c) != 1 || len(answered[*amqp.ConnectionTune](s)) != 0 {
+				if c := responses[*amqp.ConnectionClose](s); len(c) != 1 || len(responses[*amqp.ConnectionTune](s)) != 0 {
 					t.Errorf("answered %v", s.answers)
 				}
 			}
@@ -333,13 +333,13 @@ func TestHabits(t *testing.T) {
 			s.send(0, &amqp.ConnectionStartOK{Mechanism: "AMQPLAIN", Response: amqp.Login("AMQPLAIN", "muster", "s3cret"), Locale: "en_US"},
 				&amqp.ConnectionTuneOK{FrameMax: amqp.FrameMax, Heartbeat: 30}, &amqp.ConnectionOpen{VirtualHost: "/other"})
 			settle()
-			if c := answered[*amqp.ConnectionClose](s); len(c) != 1 || c[0].Code != amqp.NotAllowed {
+			if c := responses[*amqp.ConnectionClose](s); len(c) != 1 || c[0].Code != amqp.NotAllowed {
 				t.Errorf("closed with %+v", c)
 			}
 		}},
 	} {
 		t.Run(strings.ReplaceAll(h.habit, " ", "_"), func(t *testing.T) {
-			inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
+			withVirtualTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 				b.control.survey = false
 				h.test(t, b, l)
 				b.stop()

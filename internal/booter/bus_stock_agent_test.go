@@ -12,7 +12,7 @@ import (
 // A stockAgent imitates the SmartOS agent byte for byte, with the same method order and
 // channel numbers. It reads everything and acknowledges each delivery before processing
 // it.
-type stock struct {
+type stockAgent struct {
 	t         *testing.T
 	c         net.Conn
 	uuid, mac string
@@ -26,20 +26,20 @@ type stock struct {
 	mute     bool // sends no acknowledgments or responses
 }
 
-func connectStock(t *testing.T, l *pipeListener, uuid, mac, source string) *stock {
+func connectStock(t *testing.T, l *pipeListener, uuid, mac, source string) *stockAgent {
 	t.Helper()
 	c, err := l.from(source)(t.Context(), "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &stock{t: t, c: c, uuid: uuid, mac: mac}
+	s := &stockAgent{t: t, c: c, uuid: uuid, mac: mac}
 	go s.read()
 	return s
 }
 
 // startStock connects and sets up the agent's queues. Like a reconnecting agent, it
 // sends neither startup nor sysinfo.
-func startStock(t *testing.T, l *pipeListener, uuid, mac, source string) *stock {
+func startStock(t *testing.T, l *pipeListener, uuid, mac, source string) *stockAgent {
 	s := connectStock(t, l, uuid, mac, source)
 	s.login()
 	s.listen(2)
@@ -47,13 +47,13 @@ func startStock(t *testing.T, l *pipeListener, uuid, mac, source string) *stock 
 	return s
 }
 
-func (s *stock) raw(b []byte) {
+func (s *stockAgent) raw(b []byte) {
 	s.wmu.Lock()
 	defer s.wmu.Unlock()
 	s.c.Write(b)
 }
 
-func (s *stock) send(channel uint16, ms ...amqp.Method) {
+func (s *stockAgent) send(channel uint16, ms ...amqp.Method) {
 	var b []byte
 	for _, m := range ms {
 		b = amqp.AppendMethod(b, channel, m)
@@ -63,7 +63,7 @@ func (s *stock) send(channel uint16, ms ...amqp.Method) {
 
 // login performs the handshake: AMQPLAIN, channel-max 0 regardless of the proposal, the
 // server's frame-max, and 30-second heartbeats.
-func (s *stock) login() {
+func (s *stockAgent) login() {
 	s.raw([]byte(amqp.Header))
 	s.send(0, &amqp.ConnectionStartOK{Properties: amqp.Table{{Name: "version", Value: "0.0.1"}, {Name: "platform", Value: "node-v20"}, {Name: "product", Value: "node-amqp"}},
 		Mechanism: "AMQPLAIN", Response: amqp.Login("AMQPLAIN", "muster", "s3cret"), Locale: "en_US"})
@@ -71,21 +71,21 @@ func (s *stock) login() {
 	s.send(1, &amqp.ChannelOpen{})
 }
 
-func (s *stock) queue() string { return "ur.request." + s.uuid + "." + s.mac }
+func (s *stockAgent) queue() string { return "ur.request." + s.uuid + "." + s.mac }
 
-func (s *stock) bindings(channel uint16) {
+func (s *stockAgent) bindings(channel uint16) {
 	for _, key := range []string{"ur.execute." + s.uuid + "-" + s.mac + ".*", "ur.execute." + s.uuid + ".*", "ur.broadcast.*.*"} {
 		s.send(channel, &amqp.QueueBind{Queue: s.queue(), Exchange: "amq.topic", Key: key})
 	}
 }
 
-func (s *stock) listen(channel uint16) {
+func (s *stockAgent) listen(channel uint16) {
 	s.send(channel, &amqp.ChannelOpen{}, &amqp.QueueDeclare{Queue: s.queue(), Exclusive: true, AutoDelete: true})
 	s.bindings(channel)
 	s.send(channel, &amqp.BasicQos{PrefetchCount: 1}, &amqp.BasicConsume{Queue: s.queue(), Tag: "node-amqp-1"})
 }
 
-func (s *stock) ping(channel uint16) {
+func (s *stockAgent) ping(channel uint16) {
 	q := "ur.ping." + s.uuid
 	s.send(channel, &amqp.ChannelOpen{}, &amqp.QueueDeclare{Queue: q, AutoDelete: true}, &amqp.BasicQos{PrefetchCount: 1},
 		&amqp.BasicConsume{Queue: q, Tag: "node-amqp-ping"}, &amqp.QueueBind{Queue: q, Exchange: "amq.topic", Key: q})
@@ -93,14 +93,14 @@ func (s *stock) ping(channel uint16) {
 
 // publish fills each body payload to frame-max, so its frames are 8 bytes larger than
 // negotiated.
-func (s *stock) publish(key string, body []byte) {
+func (s *stockAgent) publish(key string, body []byte) {
 	b := amqp.AppendMethod(nil, 1, &amqp.BasicPublish{Exchange: "amq.topic", Key: key})
 	s.raw(amqp.AppendContent(b, 1, amqp.JSON, body, amqp.FrameMax+8))
 }
 
-func (s *stock) sysinfo() { s.publish("ur.sysinfo."+s.uuid+".1a2b", sysinfo(s.uuid, "")) }
+func (s *stockAgent) sysinfo() { s.publish("ur.sysinfo."+s.uuid+".1a2b", sysinfo(s.uuid, "")) }
 
-func (s *stock) read() {
+func (s *stockAgent) read() {
 	var split amqp.Splitter
 	var asm amqp.Assembly
 	var tag uint64
@@ -157,7 +157,7 @@ func (s *stock) read() {
 }
 
 // received returns the delivered messages whose key starts with prefix.
-func (s *stock) heard(prefix string) (out []amqp.Message) {
+func (s *stockAgent) received(prefix string) (out []amqp.Message) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range s.messages {
@@ -169,7 +169,7 @@ func (s *stock) heard(prefix string) (out []amqp.Message) {
 }
 
 // responses returns the received methods of type M.
-func answered[M amqp.Method](s *stock) (out []M) {
+func responses[M amqp.Method](s *stockAgent) (out []M) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range s.answers {
@@ -180,11 +180,11 @@ func answered[M amqp.Method](s *stock) (out []M) {
 	return out
 }
 
-func (s *stock) over() bool {
+func (s *stockAgent) isClosed() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.ended
 }
 
 // requestID returns the last word of a routing key.
-func id(key string) string { return key[strings.LastIndex(key, ".")+1:] }
+func requestID(key string) string { return key[strings.LastIndex(key, ".")+1:] }

@@ -17,11 +17,11 @@ import (
 	"muster.internal/internal/host/busclient"
 )
 
-func silent(busclient.Message) busclient.Reply { return busclient.Reply{} }
+func emptyReply(busclient.Message) busclient.Reply { return busclient.Reply{} }
 
 func TestAnnounceAndSurvey(t *testing.T) {
 	b := startBus(t, busOptions{}, newFakeControl())
-	b.machine(t, b.options(uuidA, macA, ipA), keyA, silent)
+	b.machine(t, b.options(uuidA, macA, ipA), keyA, emptyReply)
 	a := b.control.await(t, "announce", nil).a
 	if a.ServerUUID != uuidA || a.MAC != macA || a.Source != ipA || a.PublicKey != keyA || a.Booter != "booter-1" || len(a.Session) != 32 {
 		t.Errorf("announced %+v", a)
@@ -91,7 +91,7 @@ func TestAnswerAfterReconnect(t *testing.T) {
 	}
 }
 
-func TestFiveMebibytes(t *testing.T) {
+func TestLargeReplies(t *testing.T) {
 	b := startBus(t, busOptions{}, newFakeControl())
 	b.control.survey = false
 	out := strings.Repeat("x", 8<<20) + "end\n"
@@ -99,7 +99,7 @@ func TestFiveMebibytes(t *testing.T) {
 		return busclient.Reply{Stdout: out, Stderr: strings.Repeat("\x01", 4<<20)}
 	})
 	session := b.control.await(t, "announce", nil).session
-	b.until(t, "a session", func() bool { return len(b.sessions()) == 1 })
+	b.waitFor(t, "a session", func() bool { return len(b.sessions()) == 1 })
 	answer, forget := b.Expect("id1", uuidA, macA, session, keyA)
 	defer forget()
 	if err := b.Send(session, "id1", "#!/bin/sh\n", nil); err != nil {
@@ -129,7 +129,7 @@ func TestFiveMebibytes(t *testing.T) {
 
 // TestBufferedRepliesCountTowardLimit checks that replies buffered for an unidentified
 // machine count toward MaxBuffered.
-func TestAnswersOfNobodyAreCounted(t *testing.T) {
+func TestBufferedRepliesCountTowardLimit(t *testing.T) {
 	b := startBus(t, busOptions{MaxBuffered: 4 << 20}, newFakeControl())
 	conn, err := busclient.Dial(t.Context(), b.options(uuidA, macA, ipA))
 	if err != nil {
@@ -145,12 +145,12 @@ func TestAnswersOfNobodyAreCounted(t *testing.T) {
 	if err := conn.Sync(t.Context()); err == nil {
 		t.Error("6 MiB were buffered with a limit of 4")
 	}
-	b.until(t, "the buffers are released", func() bool { b.mu.Lock(); defer b.mu.Unlock(); return b.buffered == 0 })
+	b.waitFor(t, "the buffers are released", func() bool { b.mu.Lock(); defer b.mu.Unlock(); return b.buffered == 0 })
 }
 
 // TestRejectionsDoNotDisplaceSessionEnds checks that a flood of rejected clients with
 // forged UUIDs does not drop the report of an ended session.
-func TestRefusalsDisplaceNoNews(t *testing.T) {
+func TestRejectionsDoNotDisplaceSessionEnds(t *testing.T) {
 	s := newSessionChanges()
 	for i := range 2 * maxPending {
 		s.add(change{uuid: fmt.Sprint("made up ", i)})
@@ -180,16 +180,16 @@ func TestManyMachines(t *testing.T) {
 	b.control.survey = false
 	var ms []*machine
 	for i, r := range records {
-		ms = append(ms, b.machine(t, b.options(fmt.Sprintf("564d9f2e-6d6c-4b4a-9a53-0000000000%02x", i), r.MAC, r.Address), keyA, silent))
+		ms = append(ms, b.machine(t, b.options(fmt.Sprintf("564d9f2e-6d6c-4b4a-9a53-0000000000%02x", i), r.MAC, r.Address), keyA, emptyReply))
 	}
-	b.until(t, "all sessions", func() bool { return len(b.sessions()) == n })
+	b.waitFor(t, "all sessions", func() bool { return len(b.sessions()) == n })
 	for i := range n {
-		b.control.await(t, "announce", func(s said) bool { return s.a.MAC == records[i].MAC })
+		b.control.await(t, "announce", func(s controlCall) bool { return s.a.MAC == records[i].MAC })
 	}
 	for _, m := range ms[:n/2] {
 		m.stop()
 	}
-	b.until(t, "half of them gone", func() bool { return len(b.sessions()) == n/2 })
+	b.waitFor(t, "half of them gone", func() bool { return len(b.sessions()) == n/2 })
 	b.stop()
 	for _, m := range ms[n/2:] {
 		m.stop()
@@ -203,9 +203,9 @@ func TestManyMachines(t *testing.T) {
 	t.Errorf("%d goroutines before, %d after:\n%s", before, runtime.NumGoroutine(), buf[:runtime.Stack(buf, true)])
 }
 
-func TestLostSessionIsTold(t *testing.T) {
+func TestLostSessionIsReported(t *testing.T) {
 	b := startBus(t, busOptions{}, newFakeControl())
-	m := b.machine(t, b.options(uuidA, macA, ipA), keyA, silent)
+	m := b.machine(t, b.options(uuidA, macA, ipA), keyA, emptyReply)
 	session := b.control.await(t, "survey", nil).session
 	m.stop()
 	if c := b.control.await(t, "changed", nil).c; c.Lost != session || c.Session != "" || c.MAC != macA {

@@ -16,7 +16,7 @@ import (
 )
 
 // withVirtualTime runs a test against a bus in a synctest bubble.
-func inTime(t *testing.T, test func(t *testing.T, b *testBus, l *pipeListener)) {
+func withVirtualTime(t *testing.T, test func(t *testing.T, b *testBus, l *pipeListener)) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newPipeListener()
 		b := serveBus(t, l, busOptions{}, newFakeControl())
@@ -63,7 +63,7 @@ func rawAgent(t *testing.T, l *pipeListener, heartbeat uint16) net.Conn {
 // TestSilentMachine checks that a connection is closed after two silent heartbeat
 // intervals, and that the bus sends a heartbeat at least every 15 seconds until then.
 func TestSilentMachine(t *testing.T) {
-	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
+	withVirtualTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.survey = false
 		c := rawAgent(t, l, 30)
 		start := time.Now()
@@ -92,13 +92,13 @@ func TestSilentMachine(t *testing.T) {
 // TestHalfOpen checks that a reconnecting machine immediately regains its queue name
 // from a half-open connection.
 func TestHalfOpen(t *testing.T) {
-	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
+	withVirtualTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.survey = false
 		dead := rawAgent(t, l, 30)
 		go io.CopyN(io.Discard, dead, 600) // read the handshake responses, then stop reading
 		synctest.Wait()
 		start := time.Now()
-		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, silent)
+		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, emptyReply)
 		synctest.Wait()
 		if b.control.count("announce") != 2 || time.Since(start) != 0 {
 			t.Errorf("after %v: %s", time.Since(start), b.control.all())
@@ -119,7 +119,7 @@ func TestHalfOpen(t *testing.T) {
 // TestSlowReader checks that a client that does not read blocks no other client and is
 // disconnected.
 func TestSlowReader(t *testing.T) {
-	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
+	withVirtualTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		c, err := l.from(ipA)(t.Context(), "")
 		if err != nil {
 			t.Fatal(err)
@@ -128,7 +128,7 @@ func TestSlowReader(t *testing.T) {
 		if _, err := c.Write([]byte(amqp.Header)); err != nil {
 			t.Fatal(err)
 		}
-		m := b.machine(t, b.piped(l, uuidB, macB, ipB), keyB, silent)
+		m := b.machine(t, b.piped(l, uuidB, macB, ipB), keyB, emptyReply)
 		synctest.Wait()
 		if b.control.count("announce") != 1 {
 			t.Error("the slow reader blocked another machine")
@@ -146,16 +146,16 @@ func TestSlowReader(t *testing.T) {
 }
 
 // TestLoginTimeout checks that a silent or slow connection is closed.
-func TestNobodyLogsIn(t *testing.T) {
-	for _, dawdle := range []bool{false, true} {
-		inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
+func TestLoginTimeout(t *testing.T) {
+	for _, slow := range []bool{false, true} {
+		withVirtualTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 			c, err := l.from(ipA)(t.Context(), "")
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer c.Close()
 			start := time.Now()
-			if dawdle {
+			if slow {
 				go func() {
 					for _, ch := range amqp.Header[:7] {
 						c.Write([]byte{byte(ch)})
@@ -165,7 +165,7 @@ func TestNobodyLogsIn(t *testing.T) {
 			}
 			io.Copy(io.Discard, c)
 			if d := time.Since(start); d != time.Minute {
-				t.Errorf("slow=%v: closed after %v", dawdle, d)
+				t.Errorf("slow=%v: closed after %v", slow, d)
 			}
 			time.Sleep(5 * time.Minute)
 		})
@@ -175,7 +175,7 @@ func TestNobodyLogsIn(t *testing.T) {
 // TestNameWithoutIdentity checks that a client that declares a queue but never sends
 // sysinfo is disconnected and reported.
 func TestNameWithoutIdentity(t *testing.T) {
-	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
+	withVirtualTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		conn, err := busclient.Dial(t.Context(), b.piped(l, uuidA, macA, ipA))
 		if err != nil {
 			t.Fatal(err)
@@ -206,10 +206,10 @@ func TestNameWithoutIdentity(t *testing.T) {
 
 // TestBusDuringControlPlaneOutage checks that an announcement and an impostor's
 // rejection are retried during an outage, and that repeated events are coalesced.
-func TestBusWhileControlPlaneIsAway(t *testing.T) {
-	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
+func TestBusDuringControlPlaneOutage(t *testing.T) {
+	withVirtualTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.setDown(true)
-		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, silent)
+		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, emptyReply)
 		busclient.Dial(t.Context(), b.piped(l, uuidA, macA, ipB))
 		time.Sleep(10 * time.Minute)
 		b.control.setDown(false)
@@ -232,9 +232,9 @@ func TestBusWhileControlPlaneIsAway(t *testing.T) {
 // TestRefusedAnnouncement checks that a permanently rejected announcement is not
 // retried until the machine sends its sysinfo again.
 func TestRefusedAnnouncement(t *testing.T) {
-	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
+	withVirtualTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.refuse["announce"] = api.Problemf(api.CodeConflict, "another machine has that UUID")
-		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, silent)
+		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, emptyReply)
 		time.Sleep(50 * time.Second)
 		synctest.Wait()
 		if n := b.control.count("announce"); n < 1 || n > 3 {
@@ -249,13 +249,13 @@ func TestRefusedAnnouncement(t *testing.T) {
 
 // TestAnnounceWaitsForEnrollmentWindow checks that a machine that may not enroll yet
 // stays connected, and is announced once an enrollment window opens.
-func TestClosedDoor(t *testing.T) {
-	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
+func TestAnnounceWaitsForEnrollmentWindow(t *testing.T) {
+	withVirtualTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.mu.Lock()
 		b.control.survey = false
 		b.control.refuse["announce"] = api.Problemf(api.CodeForbidden, "no enrollment window has a free slot")
 		b.control.mu.Unlock()
-		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, silent)
+		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, emptyReply)
 		time.Sleep(5 * time.Minute)
 		synctest.Wait()
 		refused := b.control.count("announce")
@@ -269,8 +269,8 @@ func TestClosedDoor(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
 		b.control.mu.Lock()
-		for _, s := range b.control.heard {
-			if s.what == "announce" && s.session != session {
+		for _, s := range b.control.calls {
+			if s.kind == "announce" && s.session != session {
 				t.Errorf("the machine had to reconnect: %s", s.session)
 			}
 		}
@@ -284,27 +284,27 @@ func TestClosedDoor(t *testing.T) {
 
 // TestLostSessionIsReportedBeforeSuccessor checks the order of the two reports across a
 // control plane outage.
-func TestOrderOfNews(t *testing.T) {
-	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
+func TestLostSessionIsReportedBeforeSuccessor(t *testing.T) {
+	withVirtualTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.survey = false
-		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, silent)
+		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, emptyReply)
 		synctest.Wait()
 		first := b.control.await(t, "announce", nil).session
 		b.control.setDown(true)
 		m.stop()
 		time.Sleep(time.Minute)
-		m = b.machine(t, b.piped(l, uuidA, macA, ipA), keyB, silent)
+		m = b.machine(t, b.piped(l, uuidA, macA, ipA), keyB, emptyReply)
 		time.Sleep(time.Minute)
 		b.control.setDown(false)
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
 		b.control.mu.Lock()
 		var order []string
-		for _, s := range b.control.heard {
+		for _, s := range b.control.calls {
 			switch {
-			case s.what == "changed" && s.c.Lost == first:
+			case s.kind == "changed" && s.c.Lost == first:
 				order = append(order, "lost")
-			case s.what == "announce" && s.session != first:
+			case s.kind == "announce" && s.session != first:
 				order = append(order, "successor")
 			}
 		}
@@ -318,8 +318,8 @@ func TestOrderOfNews(t *testing.T) {
 
 // TestBusShutdown checks that a stopping bus closes connections cleanly and reports no
 // lost sessions, because the machines will reconnect to the next process.
-func TestGoodbye(t *testing.T) {
-	inTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
+func TestBusShutdown(t *testing.T) {
+	withVirtualTime(t, func(t *testing.T, b *testBus, l *pipeListener) {
 		b.control.survey = false
 		conn, err := busclient.Dial(context.Background(), b.piped(l, uuidA, macA, ipA))
 		if err != nil {

@@ -58,14 +58,14 @@ var countNames = [countEnd]string{"dhcp_offers", "dhcp_acks", "dhcp_renewals", "
 const maxReasons = 64
 
 // counters counts events without locking or allocating.
-type tally struct {
+type counters struct {
 	counts [countEnd]atomic.Int64
 	silent [3][maxReasons]atomic.Int64 // by protocol and reason
 }
 
-func (t *tally) add(c counterID) { t.counts[c].Add(1) }
+func (t *counters) add(c counterID) { t.counts[c].Add(1) }
 
-func (t *tally) snapshot() map[string]int64 {
+func (t *counters) snapshot() map[string]int64 {
 	out := map[string]int64{}
 	for i, name := range countNames {
 		if n := t.counts[i].Load(); n > 0 {
@@ -100,7 +100,7 @@ type denialKey struct {
 // reason.
 type denialLog struct {
 	log      *slog.Logger
-	counters *tally
+	counters *counters
 
 	mu         sync.Mutex
 	lastLogged map[denialKey]time.Time
@@ -127,7 +127,7 @@ func (p *logLimiter) allow(now time.Time) bool {
 	return true
 }
 
-func newDenialLog(log *slog.Logger, t *tally) *denialLog {
+func newDenialLog(log *slog.Logger, t *counters) *denialLog {
 	return &denialLog{log: log, counters: t, lastLogged: map[denialKey]time.Time{}, limiter: newLogLimiter()}
 }
 

@@ -12,7 +12,7 @@ import (
 // TestBusRefusalsAreRateLimited checks that a client that changes its name for each
 // rejection cannot flood the log, and that its rejections are still counted.
 func TestBusRefusalsAreRateLimited(t *testing.T) {
-	log := &lines{t: t}
+	log := &logBuffer{t: t}
 	b := newBus(busOptions{Log: slog.New(slog.NewTextHandler(log, nil))})
 	source := netip.MustParseAddr("10.77.0.66")
 	began := time.Now()
@@ -32,7 +32,7 @@ func TestBusRefusalsAreRateLimited(t *testing.T) {
 
 // TestSuppressedLogResumes checks that a repeated line is logged again after ten
 // seconds, and that the overall limit recovers.
-func TestTheSameRefusalIsNewsAgain(t *testing.T) {
+func TestSuppressedLogResumes(t *testing.T) {
 	c, now := newBusCounters(), time.Unix(1795000000, 0)
 	if c.suppressLog("a", now) || !c.suppressLog("a", now.Add(9*time.Second)) || c.suppressLog("a", now.Add(10*time.Second)) {
 		t.Error("want one line per ten seconds")

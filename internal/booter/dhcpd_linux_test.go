@@ -23,7 +23,7 @@ import (
 
 // inNamespace reruns the test in a new network namespace. It reports whether the caller
 // is that rerun.
-func inside(t *testing.T) bool {
+func inNamespace(t *testing.T) bool {
 	const mark = "MUSTER_TEST_NAMESPACE"
 	if os.Getenv(mark) == t.Name() {
 		return true
@@ -90,7 +90,7 @@ func newWire(t *testing.T) *wire {
 }
 
 // sendUDP sends a datagram from the given source address.
-func (w *wire) say(m dhcp.MAC, from, to string, payload []byte) {
+func (w *wire) sendUDP(m dhcp.MAC, from, to string, payload []byte) {
 	w.t.Helper()
 	w.put(m, dhcp.AppendDatagram(nil, netip.MustParseAddrPort(from), netip.MustParseAddrPort(to), payload))
 }
@@ -106,7 +106,7 @@ func (w *wire) put(m dhcp.MAC, datagram []byte) {
 }
 
 // A receivedFrame is a datagram from the booter.
-type heardFrame struct {
+type receivedFrame struct {
 	hardware dhcp.MAC // destination MAC
 	from, to netip.AddrPort
 	raw      []byte // starting at the IPv4 header
@@ -114,14 +114,14 @@ type heardFrame struct {
 }
 
 // receive returns the reply with the given XID, or nil on timeout.
-func (w *wire) hear(xid uint32, patience time.Duration) *heardFrame {
+func (w *wire) receive(xid uint32, timeout time.Duration) *receivedFrame {
 	buf := make([]byte, 2048)
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+	for end := time.Now().Add(timeout); time.Now().Before(end); {
 		n, err := unix.Read(w.fd, buf)
 		if err != nil || n < 42 || buf[12] != 8 || buf[13] != 0 || buf[23] != unix.IPPROTO_UDP { // a VLAN tag would be at offset 12
 			continue
 		}
-		f := &heardFrame{hardware: dhcp.MAC(buf[:6]), raw: append([]byte(nil), buf[14:n]...)}
+		f := &receivedFrame{hardware: dhcp.MAC(buf[:6]), raw: append([]byte(nil), buf[14:n]...)}
 		b := f.raw
 		f.from = netip.AddrPortFrom(netip.AddrFrom4([4]byte(b[12:16])), binary.BigEndian.Uint16(b[20:]))
 		f.to = netip.AddrPortFrom(netip.AddrFrom4([4]byte(b[16:20])), binary.BigEndian.Uint16(b[22:]))
@@ -133,7 +133,7 @@ func (w *wire) hear(xid uint32, patience time.Duration) *heardFrame {
 }
 
 // checksumsValid reports whether the IP and UDP checksums are correct.
-func (f *heardFrame) whole() bool {
+func (f *receivedFrame) checksumsValid() bool {
 	sum := func(acc uint32, b []byte) uint16 {
 		if len(b)%2 == 1 {
 			b = append(b[:len(b):len(b)], 0)
@@ -152,29 +152,29 @@ func (f *heardFrame) whole() bool {
 
 // startOnLink starts a booter on seg0 with machines 1 and 2. Only machine 1 has an
 // image.
-func onLink(t *testing.T) (*wire, *Booter, *plane, *lines) {
+func startOnLink(t *testing.T) (*wire, *Booter, *fakePlane, *logBuffer) {
 	w := newWire(t)
-	p := newPlane()
+	p := newFakePlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
 	p.policy.Networks = adminNetwork()
-	p.set(enrolled(1, ref))
-	p.set(enrolled(2, nil))
-	log := &lines{t: t}
-	cfg := loopback(t, p)
+	p.set(enrolledRecord(1, ref))
+	p.set(enrolledRecord(2, nil))
+	log := &logBuffer{t: t}
+	cfg := loopbackConfig(t, p)
 	cfg.Address, cfg.Interface, cfg.Log = netip.MustParseAddr("10.77.0.1"), "seg0", slog.New(slog.NewTextHandler(log, nil))
 	cfg.Ports = Ports{DHCP: dhcp.ServerPort, TFTP: -1, HTTP: -1, Bus: -1}
 	b, _ := run(t, cfg)
-	staged(t, b, ref)
+	waitStaged(t, b, ref)
 	return w, b, p, log
 }
 
 // TestAnswersOnALink checks reply destinations on a real interface, for every case of
 // RFC 2131 §4.1 and RFC 8357.
 func TestAnswersOnALink(t *testing.T) {
-	if !inside(t) {
+	if !inNamespace(t) {
 		return
 	}
-	w, b, _, _ := onLink(t)
+	w, b, _, _ := startOnLink(t)
 	everybody := dhcp.MAC{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 	station, err := dhcp.ParseMAC(wireMAC)
 	if err != nil {
@@ -214,8 +214,8 @@ func TestAnswersOnALink(t *testing.T) {
 			q.Delete(dhcp.OptRelayInfo)
 			tt.set(q)
 			q.XID = uint32(i + 1)
-			w.say(f.mac, tt.from, "255.255.255.255:67", q.Append(nil))
-			a := w.hear(q.XID, 5*time.Second)
+			w.sendUDP(f.mac, tt.from, "255.255.255.255:67", q.Append(nil))
+			a := w.receive(q.XID, 5*time.Second)
 			if a == nil {
 				t.Fatalf("no reply: %v", b.Counters())
 			}
@@ -226,7 +226,7 @@ func TestAnswersOnALink(t *testing.T) {
 			if a.hardware != hardware || a.to.String() != tt.to || a.from.String() != "10.77.0.1:67" {
 				t.Errorf("to %v at %v from %v, want %s at %v", a.to, a.hardware, a.from, tt.to, hardware)
 			}
-			if tt.frame && !a.whole() {
+			if tt.frame && !a.checksumsValid() {
 				t.Errorf("the datagram is damaged: %x", a.raw)
 			}
 			if a.p.YIAddr.String() != "10.77.0.102" || a.p.GIAddr != q.GIAddr || a.p.Flags != q.Flags {
@@ -234,7 +234,7 @@ func TestAnswersOnALink(t *testing.T) {
 			}
 		})
 	}
-	until(t, "both frames are counted", func() bool { return b.Counters()["dhcp_frames"] == 2 })
+	waitFor(t, "both frames are counted", func() bool { return b.Counters()["dhcp_frames"] == 2 })
 	if n := b.Counters()["dhcp_frame_errors"] + b.Counters()["dhcp_send_errors"]; n != 0 {
 		t.Errorf("%d answers could not be sent", n)
 	}
@@ -244,34 +244,34 @@ func TestAnswersOnALink(t *testing.T) {
 // machines is logged once and reported for muster booter ls, and that other traffic is
 // not mistaken for a server.
 func TestRogueServerOnALink(t *testing.T) {
-	if !inside(t) {
+	if !inNamespace(t) {
 		return
 	}
-	w, b, p, log := onLink(t)
+	w, b, p, log := startOnLink(t)
 	rogue := dhcp.MAC{2, 0, 0, 0, 0, 9}
 	f := &firmware{mac: mustMAC(t, mac(1)), arch: 7}
 	for xid := uint32(1); xid <= 3; xid++ {
 		q := f.message(dhcp.Discover)
 		q.Hops, q.GIAddr, q.XID = 0, netip.IPv4Unspecified(), xid
 		q.Delete(dhcp.OptRelayInfo)
-		w.say(f.mac, "0.0.0.0:68", "255.255.255.255:67", q.Append(nil))
-		if w.hear(xid, 5*time.Second) == nil { // the booter's reply
+		w.sendUDP(f.mac, "0.0.0.0:68", "255.255.255.255:67", q.Append(nil))
+		if w.receive(xid, 5*time.Second) == nil { // the booter's reply
 			t.Fatalf("no reply: %v", b.Counters())
 		}
 		q.Op, q.YIAddr = dhcp.BootReply, netip.MustParseAddr("192.168.0.77") // the rogue server's reply
 		q.Set(dhcp.OptMessageType, []byte{byte(dhcp.Offer)})
 		q.Set(dhcp.OptServerID, []byte{192, 168, 0, 1})
-		w.say(rogue, "192.168.0.1:67", "255.255.255.255:68", q.Append(nil))
-		w.say(rogue, "192.168.0.1:5000", "255.255.255.255:68", q.Append(nil)) // not from the DHCP server port
-		w.say(rogue, "192.168.0.1:67", "255.255.255.255:68", []byte("nonsense"))
+		w.sendUDP(rogue, "192.168.0.1:67", "255.255.255.255:68", q.Append(nil))
+		w.sendUDP(rogue, "192.168.0.1:5000", "255.255.255.255:68", q.Append(nil)) // not from the DHCP server port
+		w.sendUDP(rogue, "192.168.0.1:67", "255.255.255.255:68", []byte("nonsense"))
 	}
-	until(t, "the other server is noticed", func() bool { l := b.otherServers.list(); return len(l) == 1 && l[0].Differs == 3 })
+	waitFor(t, "the other server is noticed", func() bool { l := b.otherServers.list(); return len(l) == 1 && l[0].Differs == 3 })
 	if n := strings.Count(log.String(), "a second DHCP server answers on this segment"); n != 1 {
 		t.Errorf("warned %d times:\n%s", n, log)
 	}
 	trySignal(b.statusChanged)
 	var told []api.OtherDHCPServer
-	until(t, "it is reported", func() bool {
+	waitFor(t, "it is reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		told = p.status.OtherServers
@@ -280,14 +280,14 @@ func TestRogueServerOnALink(t *testing.T) {
 	if s := told[0]; s.Address != "192.168.0.1" || s.Offered != "192.168.0.77" || s.MAC != mac(1) || s.Same != 0 {
 		t.Errorf("%+v", s)
 	}
-	until(t, "all replies were sent as raw frames", func() bool { return b.Counters()["dhcp_frames"] == 3 })
+	waitFor(t, "all replies were sent as raw frames", func() bool { return b.Counters()["dhcp_frames"] == 3 })
 }
 
 // TestPacketFilterPassesOnlyServerReplies checks the kernel filter for other DHCP
 // servers. Each message is followed by one that passes; if that arrives first, the
 // message was dropped.
-func TestOnlyServersAreHeard(t *testing.T) {
-	if !inside(t) {
+func TestPacketFilterPassesOnlyServerReplies(t *testing.T) {
+	if !inNamespace(t) {
 		return
 	}
 	w := newWire(t)

@@ -27,14 +27,14 @@ const maxOtherServers = 64 // bounds the memory that forged server IDs can use
 // machines off their reserved addresses, and is logged once.
 type otherDHCPServers struct {
 	log      *slog.Logger
-	counters *tally
+	counters *counters
 	proxy    bool // proxy mode: another server is expected
 
 	mu   sync.Mutex
 	seen map[netip.Addr]*api.OtherDHCPServer
 }
 
-func newOtherDHCPServers(log *slog.Logger, t *tally, proxy bool) *otherDHCPServers {
+func newOtherDHCPServers(log *slog.Logger, t *counters, proxy bool) *otherDHCPServers {
 	return &otherDHCPServers{log: log, counters: t, proxy: proxy, seen: map[netip.Addr]*api.OtherDHCPServer{}}
 }
 

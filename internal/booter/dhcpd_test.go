@@ -65,14 +65,14 @@ func (f *firmware) message(typ dhcp.MessageType) *dhcp.Packet {
 }
 
 // ask sends a message and returns its reply, or nil on timeout.
-func (f *firmware) ask(p *dhcp.Packet, patience time.Duration) *dhcp.Packet {
+func (f *firmware) ask(p *dhcp.Packet, timeout time.Duration) *dhcp.Packet {
 	f.t.Helper()
 	f.xid++
 	p.XID = f.xid
 	if _, err := f.conn.Write(p.Append(nil)); err != nil {
 		f.t.Fatal(err)
 	}
-	f.conn.SetReadDeadline(time.Now().Add(patience))
+	f.conn.SetReadDeadline(time.Now().Add(timeout))
 	buf := make([]byte, 2048)
 	for {
 		n, err := f.conn.Read(buf)
@@ -93,7 +93,7 @@ func (f *firmware) ask(p *dhcp.Packet, patience time.Duration) *dhcp.Packet {
 func (f *firmware) lease() *dhcp.Packet {
 	f.t.Helper()
 	var offer *dhcp.Packet
-	until(f.t, f.mac.String()+" gets an offer", func() bool {
+	waitFor(f.t, f.mac.String()+" gets an offer", func() bool {
 		offer = f.ask(f.message(dhcp.Discover), 100*time.Millisecond)
 		return offer != nil
 	})
@@ -111,15 +111,15 @@ func (f *firmware) lease() *dhcp.Packet {
 // TestCapturedFirmware replays requests from real firmware. The golden file lists each
 // request with its reply, or the reason why it was ignored.
 func TestCapturedFirmware(t *testing.T) {
-	p := newPlane()
+	p := newFakePlane()
 	ref := p.addImage("node-1", "kernel", "initrd", "amd64", "arm64")
 	p.policy.Networks = adminNetwork()
 	for i, m := range []string{"a1", "b1", "c1", "d1", "e1", "f1"} {
-		r := enrolled(i, ref)
+		r := enrolledRecord(i, ref)
 		r.MAC = "52:54:00:77:00:" + m
 		p.set(r)
 	}
-	cfg := loopback(t, p)
+	cfg := loopbackConfig(t, p)
 	cfg.Ports = Ports{-1, -1, -1, -1, -1}
 	cfg.Address = netip.MustParseAddr("10.77.0.1") // the server address in the captures
 	b, err := Listen(cfg)
@@ -128,7 +128,7 @@ func TestCapturedFirmware(t *testing.T) {
 	}
 	b.site.HTTP = netip.MustParseAddrPort("10.77.0.1:80")
 	start(t, b)
-	staged(t, b, ref)
+	waitStaged(t, b, ref)
 	r := newResponder(b, false)
 	var out strings.Builder
 	var req, ans dhcp.Packet
@@ -145,13 +145,13 @@ func TestCapturedFirmware(t *testing.T) {
 		got, dst := r.respond(raw, f.src, 0)
 		fmt.Fprintf(&out, "%s %v arch %x ipxe %v\n", f.file, req.Type(), req.Get(dhcp.OptArch), req.IPXE())
 		if got == nil {
-			fmt.Fprintf(&out, "    silence: %s\n", grown(before, b.Counters()))
+			fmt.Fprintf(&out, "    silence: %s\n", increasedCounter(before, b.Counters()))
 			continue
 		}
 		if err := ans.Parse(got); err != nil {
 			t.Fatal(err)
 		}
-		fmt.Fprintf(&out, "    %v to %v, %d bytes, flags %04x, your %v, server %v, file %q\n", ans.Type(), way(dst), len(got), ans.Flags, ans.YIAddr, ans.SIAddr, ans.File)
+		fmt.Fprintf(&out, "    %v to %v, %d bytes, flags %04x, your %v, server %v, file %q\n", ans.Type(), describeRoute(dst), len(got), ans.Flags, ans.YIAddr, ans.SIAddr, ans.File)
 		for _, o := range ans.Options {
 			fmt.Fprintf(&out, "        %d %x %s\n", o.Code, o.Value, readable(o.Value))
 		}
@@ -159,7 +159,7 @@ func TestCapturedFirmware(t *testing.T) {
 	golden(t, "testdata/captured.golden", out.String())
 }
 
-func way(r dhcp.Route) string {
+func describeRoute(r dhcp.Route) string {
 	if r.Frame {
 		return "the hardware address, " + r.To.String()
 	}
@@ -180,7 +180,7 @@ func parse4(s string) []byte {
 	return a[:]
 }
 
-func grown(before, after map[string]int64) string {
+func increasedCounter(before, after map[string]int64) string {
 	for name, n := range after {
 		if n > before[name] && strings.HasPrefix(name, "dhcp_") {
 			return name
@@ -240,14 +240,14 @@ func capturedRequests(t testing.TB) (out []captured) {
 	return out
 }
 
-func TestPacketPathMakesNoGarbage(t *testing.T) {
-	p := newPlane()
+func TestPacketPathDoesNotAllocate(t *testing.T) {
+	p := newFakePlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
 	p.policy.Networks = adminNetwork()
-	p.set(enrolled(1, ref))
+	p.set(enrolledRecord(1, ref))
 	p.set(api.BootRecord{MAC: mac(2), State: api.BootDecommissioned})
-	b, stop := run(t, loopback(t, p))
-	staged(t, b, ref)
+	b, stop := run(t, loopbackConfig(t, p))
+	waitStaged(t, b, ref)
 	r := newResponder(b, false)
 	src := netip.MustParseAddrPort("127.0.0.1:4011")
 	machines := map[string]*firmware{"served": newFirmware(t, b, mac(1), 7), "silent": newFirmware(t, b, mac(2), 7)}
@@ -265,7 +265,7 @@ func TestPacketPathMakesNoGarbage(t *testing.T) {
 }
 
 // newOfflineBooter returns a Booter without sockets.
-func deaf(t testing.TB, p *plane) *Booter {
+func newOfflineBooter(t testing.TB, p *fakePlane) *Booter {
 	t.Helper()
 	b, err := Listen(Config{Name: "b", Control: p, Enroll: p, Dir: t.TempDir(), Address: netip.MustParseAddr("10.77.0.1"),
 		Ports: Ports{DHCP: -1, TFTP: -1, HTTP: -1, Bus: -1}, BusUser: "guest", BusPassword: "s3cret"})
@@ -276,9 +276,9 @@ func deaf(t testing.TB, p *plane) *Booter {
 }
 
 // newTestResponder returns a responder with the given number of enrolled machines.
-func knowing(t testing.TB, machines int) *responder {
-	p := newPlane()
-	bo := deaf(t, p)
+func newTestResponder(t testing.TB, machines int) *responder {
+	p := newFakePlane()
+	bo := newOfflineBooter(t, p)
 	ref := p.addImage("node-1", "kernel", "initrd")
 	i := p.images[ref.Digest]
 	bo.stage.images = map[string]*api.Image{ref.Digest: &i}
@@ -287,7 +287,7 @@ func knowing(t testing.TB, machines int) *responder {
 	pol.Networks = adminNetwork()
 	f := api.BooterFeed{Policy: &pol}
 	for n := range machines {
-		f.Records = append(f.Records, enrolled(n, ref))
+		f.Records = append(f.Records, enrolledRecord(n, ref))
 	}
 	bo.dir.Apply(0, f)
 	return newResponder(bo, false)
@@ -300,12 +300,12 @@ func knowing(t testing.TB, machines int) *responder {
 func BenchmarkAnswer(b *testing.B) {
 	src := netip.MustParseAddrPort("127.0.0.1:4011")
 	for _, records := range []int{10, 10000, 100000} {
-		r := knowing(b, records)
+		r := newTestResponder(b, records)
 		for _, asking := range slices.Compact([]int{10, records}) {
 			machines := make([]dhcp.MAC, asking)
 			addresses := make([][4]byte, asking)
 			for i := range machines {
-				known := enrolled(i*7919%asking*(records/asking), nil) // scatter consecutive requests across the table
+				known := enrolledRecord(i*7919%asking*(records/asking), nil) // scatter consecutive requests across the table
 				machines[i], _ = dhcp.ParseMAC(known.MAC)
 				addresses[i] = [4]byte(parse4(known.Address))
 			}
@@ -352,11 +352,11 @@ func FuzzAnswer(f *testing.F) {
 	fw := &firmware{mac: dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 7}, arch: 7}
 	f.Add(fw.message(dhcp.Discover).Append(nil))
 	f.Add(fw.message(dhcp.Request).Append(nil))
-	ofRival := fw.message(dhcp.Request)
-	ofRival.Set(dhcp.OptServerID, []byte{10, 77, 100, 1})
-	ofRival.Set(dhcp.OptRequestedIP, []byte{10, 77, 100, 2})
-	f.Add(ofRival.Append(nil))
-	r := knowing(f, 256) // covers any mutation of a MAC's last byte
+	otherServerRequest := fw.message(dhcp.Request)
+	otherServerRequest.Set(dhcp.OptServerID, []byte{10, 77, 100, 1})
+	otherServerRequest.Set(dhcp.OptRequestedIP, []byte{10, 77, 100, 2})
+	f.Add(otherServerRequest.Append(nil))
+	r := newTestResponder(f, 256) // covers any mutation of a MAC's last byte
 	src := netip.MustParseAddrPort("127.0.0.1:4011")
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		out, _ := r.respond(raw, src, 0)
@@ -377,9 +377,9 @@ func FuzzAnswer(f *testing.F) {
 	})
 }
 
-func TestNoise(t *testing.T) {
-	p := newPlane()
-	b, _ := run(t, loopback(t, p))
+func TestMalformedPacketsAreIgnored(t *testing.T) {
+	p := newFakePlane()
+	b, _ := run(t, loopbackConfig(t, p))
 	f := newFirmware(t, b, mac(1), 0)
 	for _, raw := range [][]byte{nil, {1}, make([]byte, 300), make([]byte, 5000)} {
 		f.conn.Write(raw)
@@ -390,7 +390,7 @@ func TestNoise(t *testing.T) {
 	infini := f.message(dhcp.Discover)
 	infini.HType = 32
 	f.conn.Write(infini.Append(nil))
-	until(t, "malformed packets are counted", func() bool {
+	waitFor(t, "malformed packets are counted", func() bool {
 		c := b.Counters()
 		return c["dhcp_malformed"] >= 4 && c["dhcp_not_ethernet"] == 1
 	})
@@ -401,7 +401,7 @@ func TestNoise(t *testing.T) {
 
 // TestSendErrorDoesNotStopBatch checks that a reply that the kernel rejects is counted,
 // and that the rest of its batch is sent.
-func TestOneBadAnswerStopsNoOther(t *testing.T) {
+func TestSendErrorDoesNotStopBatch(t *testing.T) {
 	near, err := listenUDP(netip.MustParseAddrPort("127.0.0.1:0"), "")
 	if err != nil {
 		t.Fatal(err)
@@ -417,7 +417,7 @@ func TestOneBadAnswerStopsNoOther(t *testing.T) {
 		t.Fatal(err)
 	}
 	var log bytes.Buffer
-	b := &Booter{log: slog.New(slog.NewTextHandler(&log, nil)), counters: &tally{}}
+	b := &Booter{log: slog.New(slog.NewTextHandler(&log, nil)), counters: &counters{}}
 	v := &replySender{b: b, conn: quick, bound: true}
 	way := dhcp.Route{To: far.LocalAddr().(*net.UDPAddr).AddrPort()}
 	for range 2 { // buffers are reused

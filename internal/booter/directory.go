@@ -21,16 +21,16 @@ import (
 // approved installs, kept current by the control plane's change feed. Lookups are O(1)
 // and do not allocate. Returned values are shared and must not be modified.
 type Directory struct {
-	mu       sync.RWMutex
-	seq      int64
-	machines map[dhcp.MAC]*boot.Machine
-	policy   *boot.Policy
-	installs []api.Install
-	live     bool // the feed has responded since this process started
-	proxy    bool // the site's DHCP server assigns addresses; use given instead of the records' addresses
-	given    map[dhcp.MAC]netip.Addr
-	givenTo  map[netip.Addr]dhcp.MAC
-	changed  chan struct{} // closed at the next change
+	mu           sync.RWMutex
+	seq          int64
+	machines     map[dhcp.MAC]*boot.Machine
+	policy       *boot.Policy
+	installs     []api.Install
+	live         bool // the feed has responded since this process started
+	proxy        bool // the site's DHCP server assigns addresses; use given instead of the records' addresses
+	leases       map[dhcp.MAC]netip.Addr
+	leaseHolders map[netip.Addr]dhcp.MAC
+	changed      chan struct{} // closed at the next change
 }
 
 // newDirectory returns an empty directory.
@@ -55,8 +55,8 @@ func (d *Directory) Record(mac string) (api.BootRecord, bool) {
 	if d.proxy {
 		d.mu.RLock()
 		defer d.mu.RUnlock()
-		if out.Address = ""; d.given[m].IsValid() {
-			out.Address = d.given[m].String()
+		if out.Address = ""; d.leases[m].IsValid() {
+			out.Address = d.leases[m].String()
 		}
 	}
 	return out, true
@@ -71,17 +71,17 @@ func (d *Directory) recordLease(m dhcp.MAC, a netip.Addr) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.given[m] == a || d.machines[m] == nil {
+	if d.leases[m] == a || d.machines[m] == nil {
 		return // unchanged, or an unknown machine
 	}
-	if d.given == nil {
-		d.given, d.givenTo = map[dhcp.MAC]netip.Addr{}, map[netip.Addr]dhcp.MAC{}
+	if d.leases == nil {
+		d.leases, d.leaseHolders = map[dhcp.MAC]netip.Addr{}, map[netip.Addr]dhcp.MAC{}
 	}
-	if other, ok := d.givenTo[a]; ok {
-		delete(d.given, other)
+	if other, ok := d.leaseHolders[a]; ok {
+		delete(d.leases, other)
 	}
-	delete(d.givenTo, d.given[m])
-	d.given[m], d.givenTo[a] = a, m
+	delete(d.leaseHolders, d.leases[m])
+	d.leases[m], d.leaseHolders[a] = a, m
 	d.notifyChanged()
 }
 
@@ -90,11 +90,11 @@ func (d *Directory) recordLease(m dhcp.MAC, a netip.Addr) {
 func (d *Directory) leasedAddresses() map[string]netip.Addr {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
-	if len(d.given) == 0 {
+	if len(d.leases) == 0 {
 		return nil
 	}
-	all := make(map[string]netip.Addr, len(d.given))
-	for m, a := range d.given {
+	all := make(map[string]netip.Addr, len(d.leases))
+	for m, a := range d.leases {
 		all[m.String()] = a
 	}
 	return all

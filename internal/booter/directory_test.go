@@ -62,7 +62,7 @@ func TestDirectoryFromCacheResumesNoInstall(t *testing.T) {
 	}
 }
 
-func TestLookupMakesNoGarbage(t *testing.T) {
+func TestLookupDoesNotAllocate(t *testing.T) {
 	d := newDirectory()
 	d.Apply(0, api.BooterFeed{Records: []api.BootRecord{record("52:54:00:77:00:a2", api.Enrolled, 7)}})
 	m := dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 0xa2}

@@ -22,7 +22,7 @@ import (
 
 // A fakePlane is a small control plane for tests. It stores records, policy and images,
 // serves the feed, and can simulate an outage.
-type plane struct {
+type fakePlane struct {
 	api.BooterService // nil; panics on methods that these tests do not use
 
 	mu         sync.Mutex
@@ -48,13 +48,13 @@ type plane struct {
 
 var errDown = errors.New("connection refused")
 
-func newPlane() *plane {
-	return &plane{changed: make(chan struct{}), seq: 1, records: map[string]api.BootRecord{}, policy: api.DefaultBootPolicy(),
+func newFakePlane() *fakePlane {
+	return &fakePlane{changed: make(chan struct{}), seq: 1, records: map[string]api.BootRecord{}, policy: api.DefaultBootPolicy(),
 		images: map[string]api.Image{}, blobs: map[string][]byte{},
 		traces: map[string]api.BootTrace{}}
 }
 
-func (p *plane) do(f func()) {
+func (p *fakePlane) do(f func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f()
@@ -63,12 +63,12 @@ func (p *plane) do(f func()) {
 	p.changed = make(chan struct{})
 }
 
-func (p *plane) set(r api.BootRecord) {
+func (p *fakePlane) set(r api.BootRecord) {
 	p.do(func() { r.Seq = p.seq + 1; p.records[r.MAC] = r })
 }
 
 // addImage adds a Linux image, for amd64 by default, and returns a reference to it.
-func (p *plane) addImage(name, kernel, initrd string, arches ...string) *api.ImageRef {
+func (p *fakePlane) addImage(name, kernel, initrd string, arches ...string) *api.ImageRef {
 	if arches == nil {
 		arches = []string{"amd64"}
 	}
@@ -86,7 +86,7 @@ func (p *plane) addImage(name, kernel, initrd string, arches ...string) *api.Ima
 	return &api.ImageRef{Name: name, Digest: i.Digest}
 }
 
-func (p *plane) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
+func (p *fakePlane) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
 	p.mu.Lock()
 	hold := p.hold
 	p.mu.Unlock()
@@ -124,7 +124,7 @@ func (p *plane) Feed(ctx context.Context, booter string, after int64, wait time.
 	}
 }
 
-func (p *plane) ReportSightings(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {
+func (p *fakePlane) ReportSightings(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {
 	p.mu.Lock()
 	p.inFlight++
 	p.most = max(p.most, p.inFlight)
@@ -153,7 +153,7 @@ func (p *plane) ReportSightings(ctx context.Context, booter string, s []api.Sigh
 	return out, nil
 }
 
-func (p *plane) ReportBooter(ctx context.Context, s api.BooterStatus) error {
+func (p *fakePlane) ReportBooter(ctx context.Context, s api.BooterStatus) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.down {
@@ -163,7 +163,7 @@ func (p *plane) ReportBooter(ctx context.Context, s api.BooterStatus) error {
 	return nil
 }
 
-func (p *plane) ReportTraces(ctx context.Context, booter string, ts []api.BootTrace) error {
+func (p *fakePlane) ReportTraces(ctx context.Context, booter string, ts []api.BootTrace) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.down {
@@ -176,7 +176,7 @@ func (p *plane) ReportTraces(ctx context.Context, booter string, ts []api.BootTr
 	return nil
 }
 
-func (p *plane) ImageByDigest(ctx context.Context, digest string) (api.Image, error) {
+func (p *fakePlane) ImageByDigest(ctx context.Context, digest string) (api.Image, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if i, ok := p.images[digest]; ok && !p.down {
@@ -185,7 +185,7 @@ func (p *plane) ImageByDigest(ctx context.Context, digest string) (api.Image, er
 	return api.Image{}, errDown
 }
 
-func (p *plane) Blob(ctx context.Context, digest string) (io.ReadCloser, error) {
+func (p *fakePlane) Blob(ctx context.Context, digest string) (io.ReadCloser, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	b, ok := p.blobs[digest]
@@ -199,7 +199,7 @@ func (p *plane) Blob(ctx context.Context, digest string) (io.ReadCloser, error) 
 	return io.NopCloser(bytes.NewReader(b)), nil
 }
 
-func (p *plane) sightings() []api.Sighting {
+func (p *fakePlane) sightings() []api.Sighting {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return append([]api.Sighting(nil), p.sights...)
@@ -207,7 +207,7 @@ func (p *plane) sightings() []api.Sighting {
 
 // loopbackConfig returns an unprivileged configuration in which machines connect
 // through a relay.
-func loopback(t *testing.T, p *plane) Config {
+func loopbackConfig(t *testing.T, p *fakePlane) Config {
 	t.Helper()
 	ipxe := t.TempDir()
 	for name, size := range map[string]int{"undionly.kpxe": 70000, "snponly.efi": 170001, "ipxe-arm64.efi": 170003} {
@@ -216,23 +216,23 @@ func loopback(t *testing.T, p *plane) Config {
 		}
 	}
 	return Config{Name: "booter-1", Control: p, Enroll: p, Dir: t.TempDir(), IPXE: ipxe, Address: netip.MustParseAddr("127.0.0.1"),
-		BusUser: "guest", BusPassword: "s3cret", Log: slog.New(slog.NewTextHandler(&lines{t: t}, nil))}
+		BusUser: "guest", BusPassword: "s3cret", Log: slog.New(slog.NewTextHandler(&logBuffer{t: t}, nil))}
 }
 
 // logBuffer collects log output.
-type lines struct {
+type logBuffer struct {
 	t  *testing.T
 	mu sync.Mutex
 	b  strings.Builder
 }
 
-func (l *lines) Write(b []byte) (int, error) {
+func (l *logBuffer) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.Write(b)
 }
 
-func (l *lines) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
@@ -266,7 +266,7 @@ func start(t *testing.T, b *Booter) (stop func()) {
 }
 
 // waitFor polls until f returns true.
-func until(t *testing.T, what string, f func() bool) {
+func waitFor(t *testing.T, what string, f func() bool) {
 	t.Helper()
 	end := time.After(20 * time.Second)
 	tick := time.NewTicker(5 * time.Millisecond)
@@ -280,9 +280,9 @@ func until(t *testing.T, what string, f func() bool) {
 	}
 }
 
-func staged(t *testing.T, b *Booter, refs ...*api.ImageRef) {
+func waitStaged(t *testing.T, b *Booter, refs ...*api.ImageRef) {
 	t.Helper()
-	until(t, "images staged", func() bool {
+	waitFor(t, "images staged", func() bool {
 		for _, r := range refs {
 			if b.stage.lookup(r.Digest) == nil {
 				return false
@@ -296,9 +296,9 @@ func mac(n int) string {
 	return dhcp.MAC{0x52, 0x54, byte(n >> 16), 0x77, byte(n >> 8), byte(n)}.String()
 }
 
-func enrolled(n int, pi *api.ImageRef) api.BootRecord {
+func enrolledRecord(n int, ref *api.ImageRef) api.BootRecord {
 	return api.BootRecord{MAC: mac(n), State: api.Enrolled, Mode: api.NormalMode, Network: "admin",
-		Address: fmt.Sprintf("10.%d.%d.%d", 77+n/20000, n/100%200, n%100+101), AssignedImage: pi}
+		Address: fmt.Sprintf("10.%d.%d.%d", 77+n/20000, n/100%200, n%100+101), AssignedImage: ref}
 }
 
 func adminNetwork() []api.AdminNetwork {

@@ -25,12 +25,12 @@ func TestHTTPBoot(t *testing.T) {
 		loader string
 	}{{16, "amd64", "x86_64", "snponly.efi"}, {19, "arm64", "arm64", "ipxe-arm64.efi"}} {
 		t.Run(tt.goarch, func(t *testing.T) {
-			p := newPlane()
+			p := newFakePlane()
 			ref := p.addImage("node-1", "kernel", "initrd", "amd64", "arm64")
 			p.policy.Networks = adminNetwork()
-			p.set(enrolled(1, ref)) // the record's architecture is BIOS
-			b, _ := run(t, loopback(t, p))
-			staged(t, b, ref)
+			p.set(enrolledRecord(1, ref)) // the record's architecture is BIOS
+			b, _ := run(t, loopbackConfig(t, p))
+			waitStaged(t, b, ref)
 			f := newFirmware(t, b, mac(1), tt.arch)
 			f.class = "HTTPClient:Arch:00016:UNDI:003000"
 			ack := f.lease()
@@ -47,15 +47,15 @@ func TestHTTPBoot(t *testing.T) {
 			if err != nil || head.StatusCode != 200 || head.ContentLength != int64(len(program)) || head.Header.Get("Content-Type") != "application/efi" {
 				t.Fatalf("HEAD: %v %v", head, err)
 			}
-			if got := get(t, url, 200); got != string(program) {
+			if got := httpGet(t, url, 200); got != string(program) {
 				t.Fatalf("got %d bytes, want %d", len(got), len(program))
 			}
 			dir := url[:strings.LastIndex(url, "/")]
-			if got := get(t, dir+"/autoexec.ipxe", 200); got != "" {
+			if got := httpGet(t, dir+"/autoexec.ipxe", 200); got != "" {
 				t.Errorf("autoexec.ipxe: %q", got)
 			}
-			get(t, dir+"/snponly-arm64.efi", 404) // a missing loader
-			script := get(t, dir+"/script.ipxe?uuid=&serial=&product=x&buildarch="+tt.build, 200)
+			httpGet(t, dir+"/snponly-arm64.efi", 404) // a missing loader
+			script := httpGet(t, dir+"/script.ipxe?uuid=&serial=&product=x&buildarch="+tt.build, 200)
 			if !strings.Contains(script, "kernel --name kernel "+dir+"/file/") {
 				t.Errorf("script: %s", script)
 			}
@@ -65,34 +65,34 @@ func TestHTTPBoot(t *testing.T) {
 
 // TestObservedArchOverridesRecord checks that files are chosen by the client's actual
 // architecture, even if a manually created record specifies BIOS.
-func TestArchOfTheMomentGoesBeforeTheRecord(t *testing.T) {
-	p := newPlane()
+func TestObservedArchOverridesRecord(t *testing.T) {
+	p := newFakePlane()
 	ref := p.addImage("node-1", "kernel", "initrd") // amd64 only
 	p.policy.Networks = adminNetwork()
-	p.set(enrolled(1, ref))
-	b, _ := run(t, loopback(t, p))
-	staged(t, b, ref)
+	p.set(enrolledRecord(1, ref))
+	b, _ := run(t, loopbackConfig(t, p))
+	waitStaged(t, b, ref)
 	url := b.site.URL(dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 1}) + "/script.ipxe?uuid=&serial=&product=a&b"
-	get(t, url, 200)
-	if reason := get(t, url+"&buildarch=arm64", 404); !strings.Contains(reason, "nothing for UEFI arm64") {
+	httpGet(t, url, 200)
+	if reason := httpGet(t, url+"&buildarch=arm64", 404); !strings.Contains(reason, "nothing for UEFI arm64") {
 		t.Errorf("response to arm64 iPXE = %q", reason)
 	}
-	get(t, url, 404) // the architecture is remembered
-	get(t, url+"&buildarch=i386", 200)
+	httpGet(t, url, 404) // the architecture is remembered
+	httpGet(t, url+"&buildarch=i386", 200)
 	f := newFirmware(t, b, mac(1), 11)
 	if a := f.ask(f.message(dhcp.Discover), 50*time.Millisecond); a != nil {
 		t.Errorf("an arm64 machine is offered an image for amd64: %+v", a)
 	}
-	until(t, "the ignored request is counted", func() bool { return b.Counters()["dhcp_silent_no_variant"] == 1 })
+	waitFor(t, "the ignored request is counted", func() bool { return b.Counters()["dhcp_silent_no_variant"] == 1 })
 }
 
 func TestUBoot(t *testing.T) {
-	p := newPlane()
+	p := newFakePlane()
 	ref := p.addImage("node-1", "kernel", "initrd", "arm64")
 	p.policy.Networks = adminNetwork()
-	p.set(enrolled(1, ref))
-	b, _ := run(t, loopback(t, p))
-	staged(t, b, ref)
+	p.set(enrolledRecord(1, ref))
+	b, _ := run(t, loopbackConfig(t, p))
+	waitStaged(t, b, ref)
 	f := newFirmware(t, b, mac(1), 22)
 	f.class = "U-Boot.armv8"
 	for _, typ := range []dhcp.MessageType{dhcp.Discover, 0} { // 0 is U-Boot's bootp command
@@ -117,17 +117,17 @@ func TestUBoot(t *testing.T) {
 // TestHolderKeepsItsAddress checks that any client can renew the address of a served
 // record, even if the machine has nothing to boot.
 func TestHolderKeepsItsAddress(t *testing.T) {
-	p := newPlane()
+	p := newFakePlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
 	p.policy.Networks = adminNetwork()
-	p.set(enrolled(1, ref))
-	r := enrolled(2, nil)
+	p.set(enrolledRecord(1, ref))
+	r := enrolledRecord(2, nil)
 	p.set(r) // no image at all
-	gone := enrolled(3, ref)
+	gone := enrolledRecord(3, ref)
 	gone.State = api.BootDecommissioned
 	p.set(gone)
-	b, _ := run(t, loopback(t, p))
-	staged(t, b, ref)
+	b, _ := run(t, loopbackConfig(t, p))
+	waitStaged(t, b, ref)
 	for n, want := range map[int]dhcp.MessageType{1: dhcp.Ack, 2: dhcp.Ack, 3: 0} {
 		for _, class := range []string{"SUNW.i86pc", "none", "PXEClient:Arch:00007:UNDI:003000"} {
 			for _, how := range []string{"renewing", "init-reboot", "another address", "discover"} {
@@ -137,7 +137,7 @@ func TestHolderKeepsItsAddress(t *testing.T) {
 				if class == "none" {
 					q.Delete(dhcp.OptClassID)
 				}
-				mine := netip.MustParseAddr(enrolled(n, nil).Address)
+				mine := netip.MustParseAddr(enrolledRecord(n, nil).Address)
 				expect := want
 				switch how {
 				case "renewing":
@@ -154,11 +154,11 @@ func TestHolderKeepsItsAddress(t *testing.T) {
 						expect = 0
 					}
 				}
-				patience := 5 * time.Second
+				timeout := 5 * time.Second
 				if expect == 0 {
-					patience = 20 * time.Millisecond
+					timeout = 20 * time.Millisecond
 				}
-				a := f.ask(q, patience)
+				a := f.ask(q, timeout)
 				switch {
 				case a == nil && expect != 0:
 					t.Errorf("machine %d, %s, %s: no reply %v", n, class, how, b.Counters())
@@ -173,18 +173,18 @@ func TestHolderKeepsItsAddress(t *testing.T) {
 // TestInform checks that an INFORM gets the network parameters but no lease (RFC 2131
 // §4.3.5).
 func TestInform(t *testing.T) {
-	p := newPlane()
+	p := newFakePlane()
 	p.policy.Networks = adminNetwork()
-	p.set(enrolled(1, nil))
-	log := &lines{t: t}
-	cfg := loopback(t, p)
+	p.set(enrolledRecord(1, nil))
+	log := &logBuffer{t: t}
+	cfg := loopbackConfig(t, p)
 	cfg.Log = slog.New(slog.NewTextHandler(log, nil))
 	b, _ := run(t, cfg)
-	until(t, "the record is known", func() bool { _, ok := b.dir.Record(mac(1)); return ok })
+	waitFor(t, "the record is known", func() bool { _, ok := b.dir.Record(mac(1)); return ok })
 	f := newFirmware(t, b, mac(1), 7)
 	q := f.message(dhcp.Inform)
 	q.Delete(dhcp.OptClassID)
-	q.CIAddr = netip.MustParseAddr(enrolled(1, nil).Address)
+	q.CIAddr = netip.MustParseAddr(enrolledRecord(1, nil).Address)
 	a := f.ask(q, 5*time.Second)
 	if a == nil || a.Type() != dhcp.Ack || !a.YIAddr.IsUnspecified() || a.Get(dhcp.OptLeaseTime) != nil || a.Get(dhcp.OptRouter) == nil {
 		t.Fatalf("%+v", a)
@@ -193,7 +193,7 @@ func TestInform(t *testing.T) {
 		t.Errorf("a DECLINE is answered: %+v", a)
 	}
 	f.ask(f.message(dhcp.Release), 20*time.Millisecond)
-	until(t, "DECLINE is logged and RELEASE is counted", func() bool {
+	waitFor(t, "DECLINE is logged and RELEASE is counted", func() bool {
 		return strings.Contains(log.String(), "level=WARN msg=\"not served\" mac="+mac(1)+" via=DHCP reason=declined") && b.Counters()["dhcp_silent_released"] == 1
 	})
 }
@@ -201,14 +201,14 @@ func TestInform(t *testing.T) {
 // TestProxy checks that in proxy mode the booter supplies a boot file but no address,
 // and tracks the address that the site's DHCP server assigned.
 func TestProxy(t *testing.T) {
-	p := newPlane()
+	p := newFakePlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
-	p.set(func() api.BootRecord { r := enrolled(1, ref); r.Address = ""; return r }())
-	log := &lines{t: t}
-	cfg := loopback(t, p)
+	p.set(func() api.BootRecord { r := enrolledRecord(1, ref); r.Address = ""; return r }())
+	log := &logBuffer{t: t}
+	cfg := loopbackConfig(t, p)
 	cfg.Proxy, cfg.Log = true, slog.New(slog.NewTextHandler(log, nil))
 	b, _ := run(t, cfg)
-	staged(t, b, ref)
+	waitStaged(t, b, ref)
 	f := newFirmware(t, b, mac(1), 7)
 	offer := f.ask(f.message(dhcp.Discover), 5*time.Second)
 	if offer == nil || !offer.YIAddr.IsUnspecified() || offer.Get(dhcp.OptLeaseTime) != nil || offer.Get(dhcp.OptSubnetMask) != nil ||
@@ -222,7 +222,7 @@ func TestProxy(t *testing.T) {
 	if a := f.ask(site, 20*time.Millisecond); a != nil {
 		t.Errorf("the site's lease is answered: %+v", a)
 	}
-	until(t, "the site's address is known", func() bool { r, _ := b.dir.Record(mac(1)); return r.Address == "192.0.2.77" })
+	waitFor(t, "the site's address is known", func() bool { r, _ := b.dir.Record(mac(1)); return r.Address == "192.0.2.77" })
 	// Some firmware also sends a request to the PXE boot server port.
 	at, err := net.DialUDP("udp4", nil, &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: b.Ports().PXE})
 	if err != nil {
@@ -244,7 +244,7 @@ func TestProxy(t *testing.T) {
 	if a := f.ask(f.message(dhcp.Discover), 5*time.Second); a == nil || !strings.HasSuffix(string(a.File), "/start.ipxe") || string(a.Get(dhcp.OptClassID)) != "PXEClient" {
 		t.Errorf("iPXE: %+v", a)
 	}
-	if s := get(t, b.site.URL(f.mac)+"/script.ipxe", 200); !strings.Contains(s, "muster.ip=${netX/ip}/${netX/netmask} muster.gw=${netX/gateway} ") {
+	if s := httpGet(t, b.site.URL(f.mac)+"/script.ipxe", 200); !strings.Contains(s, "muster.ip=${netX/ip}/${netX/netmask} muster.gw=${netX/gateway} ") {
 		t.Errorf("script:\n%s", s)
 	}
 	if !strings.Contains(log.String(), "msg=boots mac="+mac(1)+" ") || !strings.Contains(log.String(), " address=127.0.0.1 rule=") {
@@ -255,14 +255,14 @@ func TestProxy(t *testing.T) {
 // TestOtherServers checks that a server that agrees with the records is treated as a
 // booter, and that one that disagrees is logged once and listed.
 func TestOtherServers(t *testing.T) {
-	p := newPlane()
+	p := newFakePlane()
 	p.policy.Networks = adminNetwork()
-	p.set(enrolled(1, nil))
-	log := &lines{t: t}
-	cfg := loopback(t, p)
+	p.set(enrolledRecord(1, nil))
+	log := &logBuffer{t: t}
+	cfg := loopbackConfig(t, p)
 	cfg.Log = slog.New(slog.NewTextHandler(log, nil))
 	b, _ := run(t, cfg)
-	until(t, "the record is known", func() bool { _, ok := b.dir.Record(mac(1)); return ok })
+	waitFor(t, "the record is known", func() bool { _, ok := b.dir.Record(mac(1)); return ok })
 	f := newFirmware(t, b, mac(1), 7)
 	reply := func(server, yours byte, file string) []byte {
 		q := f.message(dhcp.Discover)
@@ -287,7 +287,7 @@ func TestOtherServers(t *testing.T) {
 	q.Set(dhcp.OptServerID, []byte{10, 77, 0, 9})
 	q.Set(dhcp.OptRequestedIP, []byte{10, 77, 0, 200})
 	f.ask(q, 20*time.Millisecond)
-	until(t, "all are listed", func() bool {
+	waitFor(t, "all are listed", func() bool {
 		l := b.otherServers.list()
 		return len(l) == 4 && l[3].Differs == 1 && l[3].Address == "10.77.0.10" && l[3].MAC == mac(1) && l[3].Offered == "" && l[0].Same == 1 && l[0].Differs == 0 && l[1].Differs == 0 && l[2].Differs == 4 && l[2].Same == 0 &&
 			l[2].Address == "10.77.0.9" && l[2].Offered == "10.77.0.200" && l[2].MAC == mac(1)

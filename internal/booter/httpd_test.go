@@ -25,7 +25,7 @@ func fileURL(b *Booter, mac string) string {
 }
 
 func TestHTTPFiles(t *testing.T) {
-	b, _ := serving(t)
+	b, _ := startServing(t)
 	url := fileURL(b, "52-54-00-77-00-01")
 	do := func(method string, header ...string) (*http.Response, []byte) {
 		t.Helper()
@@ -79,7 +79,7 @@ func TestHTTPFiles(t *testing.T) {
 // TestHTTPRefusals checks that HTTP applies the same decisions as DHCP, so a machine
 // can fetch only what it boots, and that paths are never redirected.
 func TestHTTPRefusals(t *testing.T) {
-	b, _ := serving(t)
+	b, _ := startServing(t)
 	base := fmt.Sprintf("http://127.0.0.1:%d", b.Ports().HTTP)
 	client := &http.Client{CheckRedirect: func(r *http.Request, _ []*http.Request) error { return fmt.Errorf("redirect to %s", r.URL) }}
 	for path, want := range map[string]int{
@@ -133,7 +133,7 @@ func TestServiceTag(t *testing.T) {
 }
 
 func TestKeepAlive(t *testing.T) {
-	b, _ := serving(t)
+	b, _ := startServing(t)
 	reused := 0
 	for range 3 {
 		r, _ := http.NewRequest("GET", fileURL(b, "52-54-00-77-00-01"), nil)
@@ -185,20 +185,20 @@ func (c *spyConn) ReadFrom(r io.Reader) (int64, error) {
 	return c.TCPConn.ReadFrom(r)
 }
 
-func TestFilesLeaveBySendfile(t *testing.T) {
-	p := newPlane()
+func TestFilesUseSendfile(t *testing.T) {
+	p := newFakePlane()
 	ref := p.addImage("node-1", kernel, "initrd")
 	p.do(func() { p.policy.Networks = adminNetwork() })
-	p.set(enrolled(1, ref))
-	b, err := Listen(loopback(t, p))
+	p.set(enrolledRecord(1, ref))
+	b, err := Listen(loopbackConfig(t, p))
 	if err != nil {
 		t.Fatal(err)
 	}
 	spy := &spyListener{Listener: b.http}
 	b.http = spy
 	start(t, b)
-	staged(t, b, ref)
-	if got := get(t, fileURL(b, "52-54-00-77-00-01"), 200); got != kernel {
+	waitStaged(t, b, ref)
+	if got := httpGet(t, fileURL(b, "52-54-00-77-00-01"), 200); got != kernel {
 		t.Fatalf("%d bytes", len(got))
 	}
 	// The start of the file is written with the header; the rest uses sendfile.
@@ -209,7 +209,7 @@ func TestFilesLeaveBySendfile(t *testing.T) {
 
 // TestFilesAreSentInChunks checks that a large file is sent completely with sendfile,
 // in chunks of at most fileChunk, and that a short source ends cleanly.
-func TestFilesLeaveByTurns(t *testing.T) {
+func TestFilesAreSentInChunks(t *testing.T) {
 	const size = 2*fileChunk + 12345
 	f, err := os.Create(filepath.Join(t.TempDir(), "image"))
 	if err != nil {
@@ -237,7 +237,7 @@ func TestFilesLeaveByTurns(t *testing.T) {
 	})}
 	go s.Serve(spy)
 	defer s.Close()
-	got := get(t, "http://"+inner.Addr().String(), 200)
+	got := httpGet(t, "http://"+inner.Addr().String(), 200)
 	<-served
 	if len(got) != size || !strings.HasSuffix(got, "\x00the end") {
 		t.Errorf("%d bytes of %d", len(got), size)
@@ -264,7 +264,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 		}
 		held = append(held, c)
 	}
-	until(t, "both slots are taken", func() bool { return len(l.slots) == 2 })
+	waitFor(t, "both slots are taken", func() bool { return len(l.slots) == 2 })
 	third, err := net.Dial("tcp4", inner.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -277,12 +277,12 @@ func TestConnectionsAreLimited(t *testing.T) {
 		t.Errorf("%q, %v", answer, err)
 	}
 	held[1].Close()
-	until(t, "all slots but the waiting one are free", func() bool { return len(l.slots) == 1 })
+	waitFor(t, "all slots but the waiting one are free", func() bool { return len(l.slots) == 1 })
 }
 
 // TestPerSourceConnectionLimit checks that excess connections from one address are
 // closed while other addresses are served.
-func TestOneAddressKeepsNobodyOut(t *testing.T) {
+func TestPerSourceConnectionLimit(t *testing.T) {
 	inner, err := net.Listen("tcp4", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -315,7 +315,7 @@ func TestOneAddressKeepsNobodyOut(t *testing.T) {
 		t.Errorf("another machine received %q", answer)
 	}
 	first.Close()
-	until(t, "the closed connection is released", func() bool {
+	waitFor(t, "the closed connection is released", func() bool {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		return l.sources[parseAddr("127.0.6.1")] == 1 && len(l.sources) == 1

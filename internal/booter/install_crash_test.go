@@ -16,7 +16,7 @@ import (
 
 // TestInstallFromAnnouncementToCompletion runs an install without faults.
 func TestInstallFromAnnouncementToCompletion(t *testing.T) {
-	inLife(t, -1, 0, works, func(l *lifeTest) {
+	runInstallTest(t, -1, 0, successfulScript, func(l *installTest) {
 		if state, how := l.plane.now(); state != api.Approved || l.plane.approvals != 1 || l.runs["1"] != 1 || how != `approved after ["complete"]` {
 			t.Errorf("%s, %d approvals, runs %v", how, l.plane.approvals, l.runs)
 		}
@@ -34,7 +34,7 @@ func TestInstallFromAnnouncementToCompletion(t *testing.T) {
 func TestInstallSurvivesKill(t *testing.T) {
 	for _, down := range []time.Duration{time.Second, 10 * time.Minute, 2 * time.Hour} {
 		n := 0
-		for ; inLife(t, n, down, works, func(l *lifeTest) {
+		for ; runInstallTest(t, n, down, successfulScript, func(l *installTest) {
 			if state, how := l.plane.now(); state != api.Approved || l.plane.approvals > 2 {
 				t.Errorf("killed at operation %d, restarted after %v: %s, %d approvals, runs %v", n, down, how, l.plane.approvals, l.runs)
 			}
@@ -55,12 +55,12 @@ func TestInstallSurvivesKill(t *testing.T) {
 func TestFailingInstallSurvivesKill(t *testing.T) {
 	for n := 0; ; n++ {
 		tries := 0
-		died := inLife(t, n, time.Second, func(epoch int64) busclient.Reply {
+		died := runInstallTest(t, n, time.Second, func(epoch int64) busclient.Reply {
 			if tries++; tries == 1 {
 				return busclient.Reply{ExitStatus: 1, Stdout: setup.FailureLine("a foreign pool is on /dev/vdb") + "\n"}
 			}
-			return works(epoch)
-		}, func(l *lifeTest) {
+			return successfulScript(epoch)
+		}, func(l *installTest) {
 			if state, how := l.plane.now(); state != api.Approved || l.plane.approvals > 4 {
 				t.Errorf("killed at operation %d: %s, %d approvals", n, how, l.plane.approvals)
 			}
@@ -84,9 +84,9 @@ func TestFailingInstallSurvivesKill(t *testing.T) {
 // TestFinishedInstallOverridesRecord takes the control plane down while the script
 // runs. The booter must remember the outcome, even across a restart, until the control
 // plane has recorded it.
-func TestFinishedInstallOutranksTheRecord(t *testing.T) {
+func TestFinishedInstallOverridesRecord(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &lifeTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
+		l := &installTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
 		ctx, cancel := context.WithCancel(context.Background())
 		var work sync.WaitGroup
 		l.start(-1, nil)
@@ -96,7 +96,7 @@ func TestFinishedInstallOutranksTheRecord(t *testing.T) {
 			l.plane.down = down
 		}
 		work.Go(func() {
-			l.machine(ctx, func(epoch int64) busclient.Reply { away(true); return works(epoch) })
+			l.machine(ctx, func(epoch int64) busclient.Reply { away(true); return successfulScript(epoch) })
 		})
 		is := func(when string, want bool) {
 			t.Helper()
@@ -126,9 +126,9 @@ func TestFinishedInstallOutranksTheRecord(t *testing.T) {
 
 // TestCanceledWhileScriptRuns cancels a running setup, then reconnects the machine and
 // approves it again. No script may be sent until the first one has ended.
-func TestCancelledWhileItRuns(t *testing.T) {
+func TestCanceledWhileScriptRuns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &lifeTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
+		l := &installTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
 		ctx, cancel := context.WithCancel(context.Background())
 		var work sync.WaitGroup
 		l.start(-1, nil)
@@ -137,7 +137,7 @@ func TestCancelledWhileItRuns(t *testing.T) {
 				if epoch == 1 {
 					return busclient.Reply{ExitStatus: 1, Stdout: setup.FailureLine("a disk is in use") + "\n"}
 				}
-				return works(epoch)
+				return successfulScript(epoch)
 			})
 		})
 		time.Sleep(30 * time.Second)
@@ -166,8 +166,8 @@ func TestCancelledWhileItRuns(t *testing.T) {
 		time.Sleep(time.Minute) // the first script ends
 		reconnect(10 * time.Minute)
 		synctest.Wait()
-		if state, how := l.plane.now(); state != api.Approved || l.beside != 0 || l.overtime != 0 {
-			t.Errorf("%s, runs %v, %d concurrent scripts", how, l.runs, l.beside)
+		if state, how := l.plane.now(); state != api.Approved || l.concurrent != 0 || l.afterSetup != 0 {
+			t.Errorf("%s, runs %v, %d concurrent scripts", how, l.runs, l.concurrent)
 		}
 		cancel()
 		work.Wait()
@@ -184,12 +184,12 @@ func TestCancelledWhileItRuns(t *testing.T) {
 func TestImpostorAfterApproval(t *testing.T) {
 	for _, source := range []string{ipA, ipB} {
 		synctest.Test(t, func(t *testing.T) {
-			l := &lifeTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
+			l := &installTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
 			l.plane.holdTake = true
 			ctx, cancel := context.WithCancel(context.Background())
 			var work sync.WaitGroup
 			l.start(-1, nil)
-			work.Go(func() { l.machine(ctx, works) })
+			work.Go(func() { l.machine(ctx, successfulScript) })
 			time.Sleep(10 * time.Second)
 			if state, how := l.plane.now(); state != api.SettingUp {
 				t.Fatal(how)
@@ -227,7 +227,7 @@ func TestImpostorAfterApproval(t *testing.T) {
 			}
 			time.Sleep(time.Hour)
 			synctest.Wait()
-			if state, how := l.plane.now(); state != api.Approved || l.runs["1"] != 0 || l.overtime != 0 {
+			if state, how := l.plane.now(); state != api.Approved || l.runs["1"] != 0 || l.afterSetup != 0 {
 				t.Errorf("from %s: %s, runs %v", source, how, l.runs)
 			}
 			cancel()

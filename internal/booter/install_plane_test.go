@@ -195,12 +195,12 @@ func (p *installPlane) now() (api.RegistrationState, string) {
 
 // crashInjector wraps a booter's external operations so that it can be killed before or
 // after any of them.
-type mortal struct {
+type crashInjector struct {
 	*installPlane
-	*brittleDisk
+	*faultyDisk
 }
 
-func (m mortal) mortally(f func() error) error {
+func (m crashInjector) withCrash(f func() error) error {
 	if !m.step() {
 		return errPower
 	}
@@ -211,34 +211,34 @@ func (m mortal) mortally(f func() error) error {
 	return err
 }
 
-func (m mortal) Announce(ctx context.Context, a api.Announcement) (got api.Announced, err error) {
-	err = m.mortally(func() error { got, err = m.installPlane.Announce(ctx, a); return err })
+func (m crashInjector) Announce(ctx context.Context, a api.Announcement) (got api.Announced, err error) {
+	err = m.withCrash(func() error { got, err = m.installPlane.Announce(ctx, a); return err })
 	return got, err
 }
 
-func (m mortal) Survey(ctx context.Context, uuid string, s api.Survey) error {
-	return m.mortally(func() error { return m.installPlane.Survey(ctx, uuid, s) })
+func (m crashInjector) Survey(ctx context.Context, uuid string, s api.Survey) error {
+	return m.withCrash(func() error { return m.installPlane.Survey(ctx, uuid, s) })
 }
 
-func (m mortal) SessionChanged(ctx context.Context, uuid string, c api.SessionChange) error {
-	return m.mortally(func() error { return m.installPlane.SessionChanged(ctx, uuid, c) })
+func (m crashInjector) SessionChanged(ctx context.Context, uuid string, c api.SessionChange) error {
+	return m.withCrash(func() error { return m.installPlane.SessionChanged(ctx, uuid, c) })
 }
 
-func (m mortal) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (b api.TakenBundle, err error) {
-	err = m.mortally(func() error { b, err = m.installPlane.TakeBundle(ctx, uuid, r); return err })
+func (m crashInjector) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (b api.TakenBundle, err error) {
+	err = m.withCrash(func() error { b, err = m.installPlane.TakeBundle(ctx, uuid, r); return err })
 	return b, err
 }
 
-func (m mortal) SetupComplete(ctx context.Context, uuid string, o api.SetupOutcome) error {
-	return m.mortally(func() error { return m.installPlane.SetupComplete(ctx, uuid, o) })
+func (m crashInjector) SetupComplete(ctx context.Context, uuid string, o api.SetupOutcome) error {
+	return m.withCrash(func() error { return m.installPlane.SetupComplete(ctx, uuid, o) })
 }
 
-func (m mortal) SetupFailed(ctx context.Context, uuid string, o api.SetupOutcome) error {
-	return m.mortally(func() error { return m.installPlane.SetupFailed(ctx, uuid, o) })
+func (m crashInjector) SetupFailed(ctx context.Context, uuid string, o api.SetupOutcome) error {
+	return m.withCrash(func() error { return m.installPlane.SetupFailed(ctx, uuid, o) })
 }
 
 // installTest holds a machine and a booter that can be killed and restarted.
-type lifeTest struct {
+type installTest struct {
 	t       *testing.T
 	plane   *installPlane
 	journal string
@@ -250,19 +250,19 @@ type lifeTest struct {
 	stopped  chan struct{}
 	stop     context.CancelFunc
 
-	began    time.Time
-	runs     map[string]int // setup scripts run, by epoch
-	setUp    int64          // epoch whose credential is on the machine's pool
-	overtime int            // scripts that ran after the machine was set up
-	active   int            // setup scripts running now
-	beside   int            // scripts that started while another was running
-	cut      func()         // closes the machine's connection
+	began      time.Time
+	runs       map[string]int // setup scripts run, by epoch
+	setUp      int64          // epoch whose credential is on the machine's pool
+	afterSetup int            // scripts that ran after the machine was set up
+	active     int            // setup scripts running now
+	concurrent int            // scripts that started while another was running
+	cut        func()         // closes the machine's connection
 }
 
-func (l *lifeTest) start(left int, onDeath func()) {
+func (l *installTest) start(left int, onDeath func()) {
 	pl := newPipeListener()
-	d := &brittleDisk{left: left, onDeath: onDeath}
-	m := mortal{l.plane, d}
+	d := &faultyDisk{left: left, onDeath: onDeath}
+	m := crashInjector{l.plane, d}
 	dir := l.plane.attach()
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	b := newBus(busOptions{Booter: "b", User: "muster", Password: "s3cret", Machines: dir, Control: m, Log: log})
@@ -287,7 +287,7 @@ func (l *lifeTest) start(left int, onDeath func()) {
 	}()
 }
 
-func (l *lifeTest) kill() {
+func (l *installTest) kill() {
 	if l.stop != nil {
 		l.stop()
 		<-l.stopped
@@ -295,7 +295,7 @@ func (l *lifeTest) kill() {
 	}
 }
 
-func (l *lifeTest) connect(ctx context.Context, addr string) (net.Conn, error) {
+func (l *installTest) connect(ctx context.Context, addr string) (net.Conn, error) {
 	l.mu.Lock()
 	pl := l.listener
 	l.mu.Unlock()
@@ -313,7 +313,7 @@ func (l *lifeTest) connect(ctx context.Context, addr string) (net.Conn, error) {
 
 // machine runs a machine until it has been set up and has sent its proof, or ctx is
 // canceled. It stays in the enrollment image until a script requests a reboot.
-func (l *lifeTest) machine(ctx context.Context, script func(epoch int64) busclient.Reply) {
+func (l *installTest) machine(ctx context.Context, script func(epoch int64) busclient.Reply) {
 	key := publicKey()
 	a := &busclient.Agent{
 		Options: busclient.Options{User: "muster", Password: "s3cret", UUID: uuidA, MAC: macA, Connect: l.connect},
@@ -330,10 +330,10 @@ func (l *lifeTest) machine(ctx context.Context, script func(epoch int64) busclie
 			l.mu.Lock()
 			l.runs[m.Env[setup.EnvEpoch]]++
 			if l.setUp != 0 {
-				l.overtime++
+				l.afterSetup++
 			}
 			if l.active++; l.active > 1 {
-				l.beside++
+				l.concurrent++
 			}
 			l.mu.Unlock()
 			time.Sleep(2 * time.Minute) // create the pool, in virtual time
@@ -356,15 +356,15 @@ func (l *lifeTest) machine(ctx context.Context, script func(epoch int64) busclie
 	l.plane.refresh(l.setUp)
 }
 
-func works(epoch int64) busclient.Reply {
+func successfulScript(epoch int64) busclient.Reply {
 	return busclient.Reply{ExitStatus: setup.ExitReboot, Stdout: "pool zones built\n" + setup.Sentinel(epoch, setup.Proof(proofKey, uuidA, epoch)) + "\n"}
 }
 
 // runInstallTest runs a machine and a booter in a synctest bubble. The booter is killed
 // at its n-th operation (never if n < 0) and restarted after down.
-func inLife(t *testing.T, n int, down time.Duration, script func(int64) busclient.Reply, test func(l *lifeTest)) (died bool) {
+func runInstallTest(t *testing.T, n int, down time.Duration, script func(int64) busclient.Reply, test func(l *installTest)) (died bool) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &lifeTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), began: time.Now(), runs: map[string]int{}}
+		l := &installTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), began: time.Now(), runs: map[string]int{}}
 		ctx, cancel := context.WithCancel(context.Background())
 		var work sync.WaitGroup
 		dead := make(chan struct{})
@@ -391,11 +391,11 @@ func inLife(t *testing.T, n int, down time.Duration, script func(int64) busclien
 				t.Errorf("the script of setup %s ran %d times", epoch, n)
 			}
 		}
-		if l.beside > 0 {
-			t.Errorf("%d scripts started while another was running", l.beside)
+		if l.concurrent > 0 {
+			t.Errorf("%d scripts started while another was running", l.concurrent)
 		}
-		if l.overtime > 0 {
-			t.Errorf("%d scripts ran on a machine that was set up", l.overtime)
+		if l.afterSetup > 0 {
+			t.Errorf("%d scripts ran on a machine that was set up", l.afterSetup)
 		}
 		test(l)
 		cancel()

@@ -21,8 +21,8 @@ import (
 func (f *fakeControl) progressed() (lines []string, batches int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, s := range f.heard {
-		if s.what != "progress" {
+	for _, s := range f.calls {
+		if s.kind != "progress" {
 			continue
 		}
 		batches++
@@ -35,7 +35,7 @@ func (f *fakeControl) progressed() (lines []string, batches int) {
 
 // startInstaller returns a bus with an installer, and a function that approves its
 // machine.
-func installing(t *testing.T, l *pipeListener) (b *testBus, approve func(session string)) {
+func startInstaller(t *testing.T, l *pipeListener) (b *testBus, approve func(session string)) {
 	b = serveBus(t, l, busOptions{}, newFakeControl())
 	b.control.survey = false
 	b.control.take = func(string, api.TakeRequest) (api.TakenBundle, error) {
@@ -58,10 +58,10 @@ func installing(t *testing.T, l *pipeListener) (b *testBus, approve func(session
 
 // TestProgressIsReported checks that progress is reported in batches, in order and
 // before the outcome, and is accepted only from the install's connection and epoch.
-func TestProgressIsTold(t *testing.T) {
+func TestProgressIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newPipeListener()
-		b, approve := installing(t, l)
+		b, approve := startInstaller(t, l)
 		defer func() { b.stop() }()
 		other, err := busclient.Dial(t.Context(), b.piped(l, uuidB, macB, ipB))
 		if err != nil {
@@ -92,7 +92,7 @@ func TestProgressIsTold(t *testing.T) {
 			return busclient.Reply{ExitStatus: 1, Stdout: setup.FailureLine("no luck") + "\n", Stderr: "zpool: a reason\n"}
 		})
 		a = m.agent
-		session := b.control.await(t, "announce", func(s said) bool { return s.a.MAC == macA }).session
+		session := b.control.await(t, "announce", func(s controlCall) bool { return s.a.MAC == macA }).session
 		approve(session)
 		b.control.await(t, "failed", nil)
 		lines, batches := b.control.progressed()
@@ -104,9 +104,9 @@ func TestProgressIsTold(t *testing.T) {
 			t.Errorf("%d refused: %v", n, b.Counters())
 		}
 		b.control.mu.Lock()
-		last := b.control.heard[len(b.control.heard)-1]
+		last := b.control.calls[len(b.control.calls)-1]
 		b.control.mu.Unlock()
-		if last.what != "failed" || last.o.Stderr != "zpool: a reason\n" || !strings.Contains(last.o.Stdout, "no luck") {
+		if last.kind != "failed" || last.o.Stderr != "zpool: a reason\n" || !strings.Contains(last.o.Stdout, "no luck") {
 			t.Errorf("at the end %+v", last)
 		}
 		m.stop()
@@ -118,7 +118,7 @@ func TestProgressIsTold(t *testing.T) {
 func TestSilentAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newPipeListener()
-		b, approve := installing(t, l)
+		b, approve := startInstaller(t, l)
 		defer func() { b.stop() }()
 		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, func(busclient.Message) busclient.Reply {
 			time.Sleep(20 * time.Minute)

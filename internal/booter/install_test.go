@@ -64,7 +64,7 @@ func TestDecideTable(t *testing.T) {
 
 // TestDecideInvariants checks the safety properties of decideAction in every possible
 // state.
-func TestDecidePromises(t *testing.T) {
+func TestDecideInvariants(t *testing.T) {
 	bools := []bool{false, true}
 	n := 0
 	for _, st := range []step{"", stepTaking, stepTaken, stepSent, stepOutcome, stepReported} {

@@ -19,7 +19,7 @@ import (
 
 // faultyDisk is a real disk that loses power at a chosen operation. That write is torn,
 // and all later operations fail.
-type brittleDisk struct {
+type faultyDisk struct {
 	osDisk
 	mu      sync.Mutex
 	left    int // operations until the power fails; negative means never
@@ -31,7 +31,7 @@ type brittleDisk struct {
 var errPower = errors.New("power failure")
 
 // step counts an operation. It returns false if the operation must fail or be torn.
-func (d *brittleDisk) step() bool {
+func (d *faultyDisk) step() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.dead {
@@ -53,15 +53,15 @@ func (d *brittleDisk) step() bool {
 	return false
 }
 
-func (d *brittleDisk) Append(path string, create bool) (diskFile, error) {
+func (d *faultyDisk) Append(path string, create bool) (diskFile, error) {
 	if !d.step() {
 		return nil, errPower
 	}
 	f, err := d.osDisk.Append(path, create)
-	return brittleFile{f, d}, err
+	return faultyFile{f, d}, err
 }
 
-func (d *brittleDisk) Rename(from, to string) error {
+func (d *faultyDisk) Rename(from, to string) error {
 	if !d.step() {
 		return errPower
 	}
@@ -69,14 +69,14 @@ func (d *brittleDisk) Rename(from, to string) error {
 }
 
 // quickDisk returns a disk that skips syncs and never fails.
-func quickDisk() *brittleDisk { return &brittleDisk{left: -1} }
+func quickDisk() *faultyDisk { return &faultyDisk{left: -1} }
 
-type brittleFile struct {
+type faultyFile struct {
 	diskFile
-	d *brittleDisk
+	d *faultyDisk
 }
 
-func (f brittleFile) Write(b []byte) (int, error) {
+func (f faultyFile) Write(b []byte) (int, error) {
 	if f.d.isDead() {
 		return 0, errPower
 	}
@@ -87,20 +87,20 @@ func (f brittleFile) Write(b []byte) (int, error) {
 	return f.diskFile.Write(b)
 }
 
-func (d *brittleDisk) isDead() bool {
+func (d *faultyDisk) isDead() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.dead
 }
 
-func (f brittleFile) Sync() error {
+func (f faultyFile) Sync() error {
 	if !f.d.step() {
 		return errPower
 	}
 	return nil // the writes of a killed process survive in the kernel
 }
 
-func (f brittleFile) Truncate(size int64) error {
+func (f faultyFile) Truncate(size int64) error {
 	if f.d.isDead() {
 		return errPower
 	}
@@ -109,7 +109,7 @@ func (f brittleFile) Truncate(size int64) error {
 
 // writeInstalls writes every step of several installs. It returns the durable entries
 // by machine, and the entry that was being written at the failure.
-func life(j *journal) (done map[string]entry, cut entry, err error) {
+func writeInstalls(j *journal) (done map[string]entry, cut entry, err error) {
 	done = map[string]entry{}
 	for epoch := range int64(1) {
 		for _, uuid := range []string{uuidA, uuidB} {
@@ -131,7 +131,7 @@ func life(j *journal) (done map[string]entry, cut entry, err error) {
 	return done, entry{}, nil
 }
 
-func remembered(j *journal) map[string]entry {
+func entriesByMachine(j *journal) map[string]entry {
 	m := map[string]entry{}
 	for _, e := range j.allEntries() {
 		m[e.ServerUUID] = e
@@ -144,12 +144,12 @@ func remembered(j *journal) map[string]entry {
 func TestJournalSurvivesPowerCut(t *testing.T) {
 	for n := 0; ; n++ {
 		path := filepath.Join(t.TempDir(), "journal")
-		d := &brittleDisk{left: n}
+		d := &faultyDisk{left: n}
 		j, err := openJournal(path, d)
 		done := map[string]entry{}
 		var cut entry
 		if err == nil {
-			done, cut, err = life(j)
+			done, cut, err = writeInstalls(j)
 		}
 		if err == nil {
 			if n < 12*2 {
@@ -161,7 +161,7 @@ func TestJournalSurvivesPowerCut(t *testing.T) {
 		if err != nil {
 			t.Fatalf("power cut at operation %d: %v", n, err)
 		}
-		got := remembered(again)
+		got := entriesByMachine(again)
 		want := maps.Clone(done)
 		if cut.Step == "" || cmp.Equal(got, want) { // power failed while opening the empty journal
 			if len(got) != len(want) {
@@ -185,7 +185,7 @@ func TestJournalSurvivesPowerCut(t *testing.T) {
 func TestJournalOnAFullDisk(t *testing.T) {
 	for n := range 16 { // the first four operations belong to openJournal
 		path := filepath.Join(t.TempDir(), "journal")
-		d := &brittleDisk{left: n, failed: true}
+		d := &faultyDisk{left: n, failed: true}
 		j, err := openJournal(path, d)
 		if err != nil {
 			t.Fatal(err)
@@ -214,12 +214,12 @@ func TestJournalOnAFullDisk(t *testing.T) {
 
 // lateDisk performs renames but reports failure, as when the directory sync fails.
 type lateDisk struct {
-	*brittleDisk
+	*faultyDisk
 	fail int // number of renames that report failure
 }
 
 func (d *lateDisk) Rename(from, to string) error {
-	err := d.brittleDisk.Rename(from, to)
+	err := d.faultyDisk.Rename(from, to)
 	if d.fail--; d.fail >= 0 {
 		return errors.Join(err, errPower)
 	}
@@ -228,9 +228,9 @@ func (d *lateDisk) Rename(from, to string) error {
 
 // TestJournalAfterAmbiguousRename checks that no line is appended to the replaced file
 // when a rename reports failure but took effect.
-func TestJournalIsWrittenWhereItIsRead(t *testing.T) {
+func TestJournalAfterAmbiguousRename(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "journal")
-	d := &lateDisk{brittleDisk: quickDisk(), fail: 1}
+	d := &lateDisk{faultyDisk: quickDisk(), fail: 1}
 	j, err := openJournal(path, d)
 	if err != nil {
 		t.Fatal(err)
@@ -314,7 +314,7 @@ func TestJournalRefusesDamage(t *testing.T) {
 	}
 }
 
-func TestJournalStepsFollow(t *testing.T) {
+func TestJournalRejectsStaleSteps(t *testing.T) {
 	j, err := openJournal(filepath.Join(t.TempDir(), "journal"), osDisk{})
 	if err != nil {
 		t.Fatal(err)
@@ -361,7 +361,7 @@ func TestJournalStaysSmall(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := slices.Sorted(maps.Keys(remembered(again))); len(got) != 5 {
+	if got := slices.Sorted(maps.Keys(entriesByMachine(again))); len(got) != 5 {
 		t.Errorf("entries = %v", got)
 	}
 	if e, _ := again.get("machine-4"); e.Step != "step-299" {

@@ -22,7 +22,7 @@ import (
 const someShadow = "$6$saltsalt$QQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQ"
 
 // TakeRootPassword records the request and returns a fixed hash.
-func (p *plane) TakeRootPassword(_ context.Context, mac string, q api.BootSecretRequest) (api.BootSecret, error) {
+func (p *fakePlane) TakeRootPassword(_ context.Context, mac string, q api.BootSecretRequest) (api.BootSecret, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.down {
@@ -37,18 +37,18 @@ var onceURL = regexp.MustCompile(`muster\.once=(\S+)`)
 // TestRootPasswordOnLinux checks that the script contains a nonce instead of the hash.
 // The nonce works once, only for its machine, and until the next boot replaces it.
 func TestRootPasswordOnLinux(t *testing.T) {
-	p := newPlane()
+	p := newFakePlane()
 	ref := p.addImage("node-1", strings.Repeat("kernel", 10), "initrd")
 	p.do(func() { p.policy.Networks = adminNetwork() })
-	with := enrolled(1, ref)
+	with := enrolledRecord(1, ref)
 	with.RootPassword = true
 	p.set(with)
-	p.set(enrolled(2, ref))
-	cfg := loopback(t, p)
+	p.set(enrolledRecord(2, ref))
+	cfg := loopbackConfig(t, p)
 	var log lockedLog
 	cfg.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	b, _ := run(t, cfg)
-	staged(t, b, ref)
+	waitStaged(t, b, ref)
 	get := func(path string) (int, string) {
 		t.Helper()
 		if !strings.HasPrefix(path, "http") {
@@ -103,11 +103,11 @@ func TestRootPasswordOnLinux(t *testing.T) {
 	if code, _ := get(url); code != 503 {
 		t.Errorf("without a control plane: %d", code)
 	}
-	said := log.String()
-	if !strings.Contains(said, "the machine boots without its root password") {
+	output := log.String()
+	if !strings.Contains(output, "the machine boots without its root password") {
 		t.Error("the warning was not logged")
 	}
-	if strings.Contains(said, "$6$") || strings.Contains(said, nonce) {
+	if strings.Contains(output, "$6$") || strings.Contains(output, nonce) {
 		t.Error("the log contains a secret")
 	}
 }
@@ -115,11 +115,11 @@ func TestRootPasswordOnLinux(t *testing.T) {
 // TestRootPasswordRequiresMachineAddress checks, for both image kinds, that a script
 // request from another address gets no secret and does not invalidate the machine's
 // nonce.
-func TestRootPasswordIsItsOwnMachines(t *testing.T) {
-	p := newPlane()
-	b := deaf(t, p)
+func TestRootPasswordRequiresMachineAddress(t *testing.T) {
+	p := newFakePlane()
+	b := newOfflineBooter(t, p)
 	m := dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 1}
-	rec := enrolled(1, nil)
+	rec := enrolledRecord(1, nil)
 	rec.RootPassword = true
 	for _, kind := range []api.ImageKind{api.LinuxImage, api.SmartOSImage} {
 		d := boot.Decision{Serve: true, Mode: boot.Node, Image: &api.Image{Kind: kind}, Address: netip.MustParsePrefix("10.77.0.102/16")}

@@ -29,7 +29,7 @@ type sightings struct {
 	control  api.BooterService
 	dir      *Directory
 	log      *slog.Logger
-	counters *tally
+	counters *counters
 
 	mu      sync.Mutex
 	seen    map[dhcp.MAC]*sighted
@@ -50,7 +50,7 @@ type sighted struct {
 	hasArch    bool
 }
 
-func newSightings(booter string, control api.BooterService, dir *Directory, log *slog.Logger, t *tally) *sightings {
+func newSightings(booter string, control api.BooterService, dir *Directory, log *slog.Logger, t *counters) *sightings {
 	return &sightings{booter: booter, control: control, dir: dir, log: log, counters: t,
 		seen: map[dhcp.MAC]*sighted{}, links: interfaceNames{}, more: make(chan struct{}, 1)}
 }

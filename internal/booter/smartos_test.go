@@ -16,7 +16,7 @@ import (
 // TestSmartOSFiles checks that a SmartOS machine can fetch every file in its script,
 // with hashes. Rescue boots and other machines get only image files.
 func TestSmartOSFiles(t *testing.T) {
-	p := newPlane()
+	p := newFakePlane()
 	linux := p.addImage("node-1", "kernel", "initrd")
 	files := map[string]string{"unix": "\x7fELF", "boot_archive": "archive", "hash": "sum"}
 	smart := api.Image{Name: "smartos-1", Kind: api.SmartOSImage, Variants: []api.ImageVariant{{Arch: "amd64", Args: []string{"console=ttyb"}}}}
@@ -31,14 +31,14 @@ func TestSmartOSFiles(t *testing.T) {
 		p.images[smart.Digest] = smart
 		p.policy.Networks, p.policy.NodeConfig = adminNetwork(), map[string]string{"datacenter_name": "$(reboot)"}
 	})
-	p.set(enrolled(1, ref))
-	p.set(enrolled(2, linux))
-	rescued := enrolled(3, ref)
+	p.set(enrolledRecord(1, ref))
+	p.set(enrolledRecord(2, linux))
+	rescued := enrolledRecord(3, ref)
 	until := time.Now().Add(time.Hour)
 	rescued.Mode, rescued.RescueUntil = api.RescueMode, &until
 	p.set(rescued)
-	b, _ := run(t, loopback(t, p))
-	staged(t, b, ref, linux)
+	b, _ := run(t, loopbackConfig(t, p))
+	waitStaged(t, b, ref, linux)
 	get := func(n int, path string) (int, string) {
 		t.Helper()
 		r, err := http.Get(fmt.Sprintf("http://127.0.0.1:%d/boot/%s/%s", b.Ports().HTTP, strings.ReplaceAll(mac(n), ":", "-"), path))

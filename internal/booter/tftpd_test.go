@@ -30,7 +30,7 @@ func decision(mac string) boot.Decision {
 }
 
 // tftpGet downloads a file over TFTP from a new socket.
-func fetch(t testing.TB, b *Booter, name string, blksize, window int) ([]byte, error) {
+func tftpGet(t testing.TB, b *Booter, name string, blksize, window int) ([]byte, error) {
 	t.Helper()
 	c, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
@@ -69,35 +69,35 @@ func fetch(t testing.TB, b *Booter, name string, blksize, window int) ([]byte, e
 }
 
 // startServing starts a booter with two machines that may boot and one that may not.
-func serving(t *testing.T) (*Booter, Config) {
+func startServing(t *testing.T) (*Booter, Config) {
 	t.Helper()
-	p := newPlane()
+	p := newFakePlane()
 	ref := p.addImage("node-1", strings.Repeat("kernel", 100000), "initrd")
 	p.do(func() { p.policy.Networks = adminNetwork() })
-	p.set(enrolled(1, ref))
-	p.set(enrolled(2, ref))
+	p.set(enrolledRecord(1, ref))
+	p.set(enrolledRecord(2, ref))
 	p.set(api.BootRecord{MAC: mac(3), State: api.BootDecommissioned, Mode: api.NormalMode})
-	cfg := loopback(t, p)
+	cfg := loopbackConfig(t, p)
 	b, _ := run(t, cfg)
-	staged(t, b, ref)
+	waitStaged(t, b, ref)
 	return b, cfg
 }
 
 func TestTFTP(t *testing.T) {
-	b, cfg := serving(t)
+	b, cfg := startServing(t)
 	for _, name := range []string{"snponly.efi", "undionly.kpxe"} {
 		want, err := os.ReadFile(filepath.Join(cfg.IPXE, name))
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, opt := range [][2]int{{0, 0}, {1468, 0}, {1468, 4}, {1468, 16}, {1468, 100}, {512, 7}, {65464, 2}} {
-			got, err := fetch(t, b, "52-54-00-77-00-01/"+name, opt[0], opt[1])
+			got, err := tftpGet(t, b, "52-54-00-77-00-01/"+name, opt[0], opt[1])
 			if err != nil || !bytes.Equal(got, want) {
 				t.Errorf("%s, block size %d, window %d: %d bytes, %v", name, opt[0], opt[1], len(got), err)
 			}
 		}
 	}
-	if got, err := fetch(t, b, "/52-54-00-77-00-01/autoexec.ipxe", 1468, 0); err != nil || len(got) != 0 {
+	if got, err := tftpGet(t, b, "/52-54-00-77-00-01/autoexec.ipxe", 1468, 0); err != nil || len(got) != 0 {
 		t.Errorf("autoexec.ipxe: %q, %v", got, err)
 	}
 	for name, want := range map[string]string{
@@ -109,7 +109,7 @@ func TestTFTP(t *testing.T) {
 		"52-54-00-77-00-01/../snponly.efi": "error 1: no such file",
 		"../../etc/passwd":                 "error 1: no such file",
 	} {
-		if _, err := fetch(t, b, name, 0, 0); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := tftpGet(t, b, name, 0, 0); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", name, err, want)
 		}
 	}
@@ -117,15 +117,15 @@ func TestTFTP(t *testing.T) {
 
 // TestTFTPRaw sends packets that ordinary clients do not.
 func TestTFTPRaw(t *testing.T) {
-	b, _ := serving(t)
-	say := func(raw string, patience time.Duration) string {
+	b, _ := startServing(t)
+	say := func(raw string, timeout time.Duration) string {
 		c, err := net.DialUDP("udp4", nil, &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: b.Ports().TFTP})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
 		c.Write([]byte(raw))
-		c.SetReadDeadline(time.Now().Add(patience))
+		c.SetReadDeadline(time.Now().Add(timeout))
 		buf := make([]byte, 600)
 		n, _ := c.Read(buf)
 		return string(buf[:n])
@@ -146,7 +146,7 @@ func TestTFTPRaw(t *testing.T) {
 // TestSizeProbe imitates EDK2, which requests tsize, rejects the OACK with error 8, and
 // requests again from the same port.
 func TestSizeProbe(t *testing.T) {
-	b, _ := serving(t)
+	b, _ := startServing(t)
 	c, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
@@ -174,7 +174,7 @@ func TestSizeProbe(t *testing.T) {
 	if p.Op != tftp.OpOACK || p.TSize != 170001 || p.BlkSize != 1468 || p.Window != 4 {
 		t.Fatalf("%+v", p)
 	}
-	until(t, "the repeated request is noticed", func() bool { return b.Counters()["tftp_doubled"] == 1 })
+	waitFor(t, "the repeated request is noticed", func() bool { return b.Counters()["tftp_doubled"] == 1 })
 	c.WriteToUDPAddrPort(tftp.AppendError(nil, tftp.CodeBadOption, "User aborted the transfer"), src)
 	c.WriteToUDPAddrPort(tftp.AppendRequest(nil, tftp.Request{Name: name, Mode: "octet", BlkSize: 1468, Window: 4}), to)
 	p, again := read()
@@ -197,19 +197,19 @@ func TestSizeProbe(t *testing.T) {
 	if len(r.Data) != 170001 {
 		t.Errorf("%d bytes", len(r.Data))
 	}
-	until(t, "both transfers are over", func() bool {
+	waitFor(t, "both transfers are over", func() bool {
 		n := b.Counters()
 		return n["tftp_transfers"] == 2 && n["tftp_done"] == 1 && n["tftp_aborted"]+n["tftp_lost"] == 1
 	})
 }
 
 func TestManyTransfersAtOnce(t *testing.T) {
-	b, _ := serving(t)
+	b, _ := startServing(t)
 	var wg sync.WaitGroup
 	errs := make(chan error, 100)
 	for i := range 100 {
 		wg.Go(func() {
-			got, err := fetch(t, b, fmt.Sprintf("52-54-00-77-00-%02x/snponly.efi", i%2+1), 1468, []int{0, 4, 16}[i%3])
+			got, err := tftpGet(t, b, fmt.Sprintf("52-54-00-77-00-%02x/snponly.efi", i%2+1), 1468, []int{0, 4, 16}[i%3])
 			if err == nil && len(got) != 170001 {
 				err = fmt.Errorf("%d bytes", len(got))
 			}
@@ -227,8 +227,8 @@ func TestManyTransfersAtOnce(t *testing.T) {
 
 // TestIdleTransfersAreEvicted checks that a machine is served when silent clients fill
 // every slot, and that active transfers are not evicted.
-func TestSilentClientsKeepNobodyOut(t *testing.T) {
-	b, _ := serving(t)
+func TestIdleTransfersAreEvicted(t *testing.T) {
+	b, _ := startServing(t)
 	ts := &transfers{b: b, max: 8, active: map[netip.AddrPort]*transfer{}}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer func() { cancel(); ts.work.Wait() }()
@@ -314,7 +314,7 @@ func TestWithoutSegmentation(t *testing.T) {
 
 // TestTFTPClients downloads with third-party clients.
 func TestTFTPClients(t *testing.T) {
-	b, cfg := serving(t)
+	b, cfg := startServing(t)
 	want, err := os.ReadFile(filepath.Join(cfg.IPXE, "snponly.efi"))
 	if err != nil {
 		t.Fatal(err)
@@ -338,11 +338,11 @@ func TestTFTPClients(t *testing.T) {
 			for _, v := range variants {
 				os.Remove(out)
 				ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-				said, err := exec.CommandContext(ctx, tool, v...).CombinedOutput()
+				output, err := exec.CommandContext(ctx, tool, v...).CombinedOutput()
 				cancel()
 				got, rerr := os.ReadFile(out)
 				if err := errors.Join(err, rerr); err != nil || !bytes.Equal(got, want) {
-					t.Errorf("%v: %d bytes, %v, %s", v, len(got), err, said)
+					t.Errorf("%v: %d bytes, %v, %s", v, len(got), err, output)
 				}
 			}
 		})
@@ -352,7 +352,7 @@ func TestTFTPClients(t *testing.T) {
 // TestLoaders checks that an empty or missing loader is not offered, and is served
 // again once it is restored.
 func TestLoaders(t *testing.T) {
-	b, cfg := serving(t)
+	b, cfg := startServing(t)
 	path := filepath.Join(cfg.IPXE, "snponly.efi")
 	f := newFirmware(t, b, mac(1), 7)
 	f.lease()
@@ -367,14 +367,14 @@ func TestLoaders(t *testing.T) {
 		if a := f.ask(f.message(dhcp.Discover), 50*time.Millisecond); a != nil {
 			t.Errorf("%s loader was offered", name)
 		}
-		if _, err := fetch(t, b, "52-54-00-77-00-01/snponly.efi", 0, 0); err == nil || !strings.Contains(err.Error(), "loader_missing") {
+		if _, err := tftpGet(t, b, "52-54-00-77-00-01/snponly.efi", 0, 0); err == nil || !strings.Contains(err.Error(), "loader_missing") {
 			t.Errorf("%s loader: %v", name, err)
 		}
 		if err := os.WriteFile(path, []byte("a new loader"), 0o644); err != nil {
 			t.Fatal(err)
 		}
 		b.loaders.refresh()
-		if got, err := fetch(t, b, "52-54-00-77-00-01/snponly.efi", 0, 0); err != nil || string(got) != "a new loader" {
+		if got, err := tftpGet(t, b, "52-54-00-77-00-01/snponly.efi", 0, 0); err != nil || string(got) != "a new loader" {
 			t.Errorf("%q, %v", got, err)
 		}
 	}

@@ -32,7 +32,7 @@ type traces struct {
 	booter   string
 	control  api.BooterService
 	log      *slog.Logger
-	counters *tally
+	counters *counters
 
 	mu       sync.Mutex
 	machines map[dhcp.MAC]*machineTrace
@@ -81,7 +81,7 @@ type traceHandle struct {
 	id  uint64
 }
 
-func newTraces(booter string, control api.BooterService, log *slog.Logger, t *tally) *traces {
+func newTraces(booter string, control api.BooterService, log *slog.Logger, t *counters) *traces {
 	return &traces{booter: booter, control: control, log: log, counters: t, machines: map[dhcp.MAC]*machineTrace{},
 		known: lruList{limit: maxKnownTraces}, unknown: lruList{limit: maxUnknownTraces}, more: make(chan struct{}, 1), links: interfaceNames{}}
 }

@@ -17,19 +17,19 @@ import (
 
 // TestTracesRecordBoot runs a boot over real sockets and checks that the control plane
 // receives every exchange, without secrets.
-func TestTracesTellABoot(t *testing.T) {
-	p := newPlane()
+func TestTracesRecordBoot(t *testing.T) {
+	p := newFakePlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
 	p.policy.Networks = adminNetwork()
-	p.set(enrolled(1, ref))
+	p.set(enrolledRecord(1, ref))
 	p.set(api.BootRecord{MAC: mac(2), State: api.BootDecommissioned})
-	b, _ := run(t, loopback(t, p))
-	staged(t, b, ref)
+	b, _ := run(t, loopbackConfig(t, p))
+	waitStaged(t, b, ref)
 
 	fw := newFirmware(t, b, mac(1), 7)
 	fw.lease()
 	hyphens := strings.ReplaceAll(mac(1), ":", "-")
-	if _, err := fetch(t, b, hyphens+"/snponly.efi", 1468, 4); err != nil {
+	if _, err := tftpGet(t, b, hyphens+"/snponly.efi", 1468, 4); err != nil {
 		t.Fatal(err)
 	}
 	fw.ipxe = true
@@ -52,7 +52,7 @@ func TestTracesTellABoot(t *testing.T) {
 	}
 	var got, quiet api.BootTrace
 	underWay := func(s api.BootStep) bool { return s.Serve && s.Via != "DHCP" && s.Outcome == "" }
-	until(t, "the traces are reported", func() bool {
+	waitFor(t, "the traces are reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		got, quiet = p.traces[mac(1)], p.traces[mac(2)]
@@ -84,8 +84,8 @@ func TestTracesTellABoot(t *testing.T) {
 // TestTracesAreBounded checks that memory is bounded, unknown machines do not evict
 // known ones, and a request storm produces few reports.
 func TestTracesAreBounded(t *testing.T) {
-	p := newPlane()
-	tr := newTraces("b", p, slog.New(slog.DiscardHandler), &tally{})
+	p := newFakePlane()
+	tr := newTraces("b", p, slog.New(slog.DiscardHandler), &counters{})
 	now := time.Unix(1e9, 0)
 	src := netip.MustParseAddrPort("10.0.0.1:68")
 	msg := make([]byte, 2000)
@@ -135,7 +135,7 @@ func TestTracesAreBounded(t *testing.T) {
 		t.Errorf("%d rows a minute, at most %d", rows, most)
 	}
 	// A machine that repeats one request is reported every 15 s.
-	quiet := newTraces("b", p, slog.New(slog.DiscardHandler), &tally{})
+	quiet := newTraces("b", p, slog.New(slog.DiscardHandler), &counters{})
 	tr, rows = quiet, 0
 	for range 60 {
 		note(1, true, dhcp.Discover, boot.NoAddress)
@@ -149,9 +149,9 @@ func TestTracesAreBounded(t *testing.T) {
 }
 
 // TestTracesAreRetried checks that a failed report is retried with the latest data.
-func TestTracesComeBack(t *testing.T) {
-	p := newPlane()
-	tr := newTraces("b", p, slog.New(slog.DiscardHandler), &tally{})
+func TestTracesAreRetried(t *testing.T) {
+	p := newFakePlane()
+	tr := newTraces("b", p, slog.New(slog.DiscardHandler), &counters{})
 	now := time.Unix(1e9, 0)
 	d := boot.Decision{MAC: dhcp.MAC{2, 1}, State: api.Enrolled, Reason: boot.NoImage}
 	q := boot.Request{MAC: d.MAC, Type: dhcp.Discover}

@@ -43,7 +43,7 @@ func TestTheScriptsAreConstants(t *testing.T) {
 	}
 }
 
-func TestOrderComesBackAsItWasSent(t *testing.T) {
+func TestOrderRoundTrip(t *testing.T) {
 	env, err := order().Env()
 	if err != nil {
 		t.Fatal(err)
@@ -57,7 +57,7 @@ func TestOrderComesBackAsItWasSent(t *testing.T) {
 	}
 }
 
-func TestOrderRefusesWhatItDoesNotKnow(t *testing.T) {
+func TestParseOrderRejectsInvalidValues(t *testing.T) {
 	other := plan()
 	other.VDevs[0].Disks[0].Serial = "z" // without updating the digest
 	changed, _ := json.Marshal(other)

@@ -63,7 +63,7 @@ func TestVerify(t *testing.T) {
 	}
 }
 
-func TestShortKeysMakeNothing(t *testing.T) {
+func TestShortKeysAreRejected(t *testing.T) {
 	if s, err := ticket.Mint(key[:31], api.TicketMove, uuid, "x", now, time.Minute); err == nil {
 		t.Errorf("a ticket from 31 bytes: %q", s)
 	}
