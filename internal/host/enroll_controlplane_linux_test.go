@@ -84,7 +84,7 @@ func TestEnrollErrors(t *testing.T) {
 		code     int
 		wantText string
 	}{
-		"truncated":             {good[:len(good)-7], false, 0, exitTokenDamaged, "cut short or mistyped"},
+		"truncated":             {good[:len(good)-7], false, 0, exitTokenDamaged, "truncated or mistyped"},
 		"forged":                {modifyToken(t, good, func(t *enrolltoken.Token) { t.Secret[3]++ }), false, 0, exitTokenUnknown, "is unknown"},
 		"unknown ID":            {modifyToken(t, good, func(t *enrolltoken.Token) { t.ID = strings.Repeat("a", 12) }), false, 0, exitTokenUnknown, "is unknown"},
 		"another fingerprint":   {modifyToken(t, good, func(t *enrolltoken.Token) { t.Fingerprint[3]++ }), false, 0, exitUntrusted, "nothing was sent: "},

@@ -65,9 +65,9 @@ func TestEnrollSendsNothing(t *testing.T) {
 		wantText string
 	}{
 		"another fingerprint": {"-", c.newToken(t, func(t *enrolltoken.Token) { t.Fingerprint = make([]byte, 32) }), exitUntrusted, "does not match the pinned CA"},
-		"cut":                 {"-", good[:len(good)-9], exitTokenDamaged, "cut short"},
-		"nothing":             {"-", "", exitTokenDamaged, "no enrolment token came"},
-		"not a token":         {"-", "q2qywnguwzb4\n", exitTokenDamaged, "not an enrolment token"},
+		"cut":                 {"-", good[:len(good)-9], exitTokenDamaged, "truncated"},
+		"nothing":             {"-", "", exitTokenDamaged, "the enrollment token is empty"},
+		"not a token":         {"-", "q2qywnguwzb4\n", exitTokenDamaged, "not an enrollment token"},
 		"an argument":         {good, "", exitUsage, "never the token itself"},
 		"no terminal":         {"", good, exitUsage, "--token -"},
 		"no file":             {"@/no/such", "", exitFailed, "/no/such"},

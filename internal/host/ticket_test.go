@@ -33,7 +33,7 @@ func TestTicket(t *testing.T) {
 	}{
 		{[]string{"--credential", file}, good + "\n", 0, "held by operator:ann"},
 		{[]string{"--credential", file, "--output", "json"}, good, 0, `"holder": "operator:ann"`},
-		{[]string{"--credential", file, "--kind", "move"}, good, exitFailed, "not made with this machine's move key"},
+		{[]string{"--credential", file, "--kind", "move"}, good, exitFailed, "not signed with this machine's move key"},
 		{[]string{"--credential", file, "--kind", "key"}, good, exitUsage, "must be one of"},
 		{[]string{"--credential", file}, "", exitFailed, "this is not a ticket"},
 		{[]string{"--credential", file + ".absent"}, good, exitFailed, "this machine has no credential"},
