@@ -74,7 +74,7 @@ func TestObservedArchOverridesRecord(t *testing.T) {
 	waitStaged(t, b, ref)
 	url := b.site.URL(dhcp.MAC{0x52, 0x54, 0, 0x77, 0, 1}) + "/script.ipxe?uuid=&serial=&product=a&b"
 	httpGet(t, url, 200)
-	if reason := httpGet(t, url+"&buildarch=arm64", 404); !strings.Contains(reason, "nothing for UEFI arm64") {
+	if reason := httpGet(t, url+"&buildarch=arm64", 404); !strings.Contains(reason, "no variant for UEFI arm64") {
 		t.Errorf("response to arm64 iPXE = %q", reason)
 	}
 	httpGet(t, url, 404) // the architecture is remembered

@@ -325,7 +325,7 @@ func (l *installTest) machine(ctx context.Context, script func(epoch int64) busc
 			}
 			epoch, err := strconv.ParseInt(m.Env[setup.EnvEpoch], 10, 64)
 			if m.Script != setup.Script || err != nil {
-				return busclient.Reply{ExitStatus: 127, Stderr: "what is this?"}
+				return busclient.Reply{ExitStatus: 127, Stderr: "unexpected script"}
 			}
 			l.mu.Lock()
 			l.runs[m.Env[setup.EnvEpoch]]++

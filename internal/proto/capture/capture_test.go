@@ -74,7 +74,7 @@ func TestFormats(t *testing.T) {
 	}
 }
 
-// toPcapng writes frames as pcapng.
+// toPcapng converts a pcap file to pcapng.
 func toPcapng(t *testing.T, raw []byte) []byte {
 	t.Helper()
 	r, err := pcapgo.NewReader(bytes.NewReader(raw))
