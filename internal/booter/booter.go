@@ -106,7 +106,7 @@ func Listen(cfg Config) (*Booter, error) {
 	b.env = boot.Env{Server: b.cfg.Address, Proxy: cfg.Proxy, Staged: b.stage.lookup, HasLoader: b.loaders.has, Loop: b.watch.Loop}
 	b.dir.proxy = cfg.Proxy
 	b.bus = newBus(busOptions{Booter: cfg.Name, User: cfg.BusUser, Password: cfg.BusPassword, Machines: b.dir, Control: cfg.Enroll, Log: b.log})
-	if err := b.bind(); err != nil {
+	if err := b.bindSockets(); err != nil {
 		b.Close()
 		return nil, err
 	}
@@ -132,8 +132,8 @@ func (b *Booter) validateConfig() error {
 	return b.site.Check()
 }
 
-// open loads the boot loaders and the state that the previous run left in Dir.
-func (b *Booter) open() (err error) {
+// loadState loads the boot loaders and the state that the previous run left in Dir.
+func (b *Booter) loadState() (err error) {
 	if err := os.MkdirAll(b.cfg.Dir, 0o700); err != nil {
 		return fmt.Errorf("opening the booter's directory: %w", err)
 	}
@@ -149,10 +149,10 @@ func (b *Booter) open() (err error) {
 	return err
 }
 
-// bind opens the socket of every enabled protocol. DHCP must receive broadcasts, so it
+// bindSockets opens the socket of every enabled protocol. DHCP must receive broadcasts, so it
 // listens on all addresses of the interface, except on loopback, where requests arrive
 // through a relay.
-func (b *Booter) bind() (err error) {
+func (b *Booter) bindSockets() (err error) {
 	c := &b.cfg
 	any := netip.IPv4Unspecified()
 	if c.Address.IsLoopback() {
@@ -266,7 +266,7 @@ func (b *Booter) Close() {
 
 // Run serves until ctx is canceled, and returns after all its goroutines have stopped.
 func (b *Booter) Run(ctx context.Context) error {
-	if err := b.open(); err != nil {
+	if err := b.loadState(); err != nil {
 		b.Close()
 		return err
 	}

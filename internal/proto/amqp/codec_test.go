@@ -41,7 +41,7 @@ func everyMethod() []Method {
 func TestMethodRoundTrip(t *testing.T) {
 	seen := map[uint32]bool{}
 	for _, m := range everyMethod() {
-		seen[m.id()] = true
+		seen[m.methodID()] = true
 		b := AppendMethod(nil, 7, m)
 		f, n, err := ParseFrame(b, FrameMax)
 		if err != nil || n != len(b) || f.Channel != 7 || f.Type != FrameMethod {

@@ -48,7 +48,7 @@ type ContentHeader struct {
 	Properties
 }
 
-func (h *ContentHeader) fields(c *coder) {
+func (h *ContentHeader) codeFields(c *coder) {
 	var weight uint16
 	c.short(&h.Class)
 	c.short(&weight)
@@ -85,7 +85,7 @@ func (h *ContentHeader) fields(c *coder) {
 func ParseHeader(payload []byte) (ContentHeader, error) {
 	c := coder{b: payload}
 	var h ContentHeader
-	h.fields(&c)
+	h.codeFields(&c)
 	if c.err == nil && len(c.b) > 0 {
 		c.fail("trailing bytes after the last property")
 	}
@@ -100,7 +100,7 @@ func ParseHeader(payload []byte) (ContentHeader, error) {
 func AppendContent(dst []byte, channel uint16, p Properties, body []byte, frameMax int) []byte {
 	c := coder{b: make([]byte, 0, 64), writing: true}
 	h := ContentHeader{Class: basic >> 16, Size: uint64(len(body)), Properties: p}
-	h.fields(&c)
+	h.codeFields(&c)
 	dst = AppendFrame(dst, Frame{Type: FrameHeader, Channel: channel, Payload: c.b})
 	for step := frameMax - frameOverhead; len(body) > 0; {
 		n := min(step, len(body))

@@ -37,7 +37,7 @@ func FuzzHeader(f *testing.F) {
 			return
 		}
 		c := coder{writing: true}
-		h.fields(&c)
+		h.codeFields(&c)
 		if !bytes.Equal(c.b, b) {
 			t.Fatalf("read %x, written %x", b, c.b)
 		}

@@ -3,21 +3,21 @@ package amqp
 // A Method is a protocol command; each has its own struct type. Reserved fields are
 // preserved, so that decoding and encoding round-trip.
 type Method interface {
-	id() uint32 // class in the upper half
-	fields(*coder)
+	methodID() uint32 // class in the upper half
+	codeFields(*coder)
 }
 
 // ClassMethod returns the class ID and method ID of m.
 func ClassMethod(m Method) (class, method uint16) {
-	return uint16(m.id() >> 16), uint16(m.id())
+	return uint16(m.methodID() >> 16), uint16(m.methodID())
 }
 
 // AppendMethod appends m as a frame on a channel.
 func AppendMethod(dst []byte, channel uint16, m Method) []byte {
 	c := coder{b: make([]byte, 0, 64), writing: true}
-	id := m.id()
+	id := m.methodID()
 	c.long(&id)
-	m.fields(&c)
+	m.codeFields(&c)
 	return AppendFrame(dst, Frame{Type: FrameMethod, Channel: channel, Payload: c.b})
 }
 
@@ -34,7 +34,7 @@ func ParseMethod(payload []byte) (Method, error) {
 	if m == nil {
 		return nil, &Error{Code: NotImplemented, Text: "method is not supported by the boot bus", Class: uint16(id >> 16), Method: uint16(id)}
 	}
-	m.fields(&c)
+	m.codeFields(&c)
 	if c.err == nil && len(c.b) > 0 {
 		c.fail("trailing bytes after the last field")
 	}

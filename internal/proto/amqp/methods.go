@@ -8,8 +8,8 @@ type ConnectionStart struct {
 	Locales      string
 }
 
-func (*ConnectionStart) id() uint32 { return connection | 10 }
-func (m *ConnectionStart) fields(c *coder) {
+func (*ConnectionStart) methodID() uint32 { return connection | 10 }
+func (m *ConnectionStart) codeFields(c *coder) {
 	c.octet(&m.Major)
 	c.octet(&m.Minor)
 	c.table(&m.Properties)
@@ -25,8 +25,8 @@ type ConnectionStartOK struct {
 	Locale     string
 }
 
-func (*ConnectionStartOK) id() uint32 { return connection | 11 }
-func (m *ConnectionStartOK) fields(c *coder) {
+func (*ConnectionStartOK) methodID() uint32 { return connection | 11 }
+func (m *ConnectionStartOK) codeFields(c *coder) {
 	c.table(&m.Properties)
 	c.shortstr(&m.Mechanism)
 	c.longstr(&m.Response)
@@ -40,8 +40,8 @@ type ConnectionTune struct {
 	Heartbeat  uint16
 }
 
-func (*ConnectionTune) id() uint32 { return connection | 30 }
-func (m *ConnectionTune) fields(c *coder) {
+func (*ConnectionTune) methodID() uint32 { return connection | 30 }
+func (m *ConnectionTune) codeFields(c *coder) {
 	c.short(&m.ChannelMax)
 	c.long(&m.FrameMax)
 	c.short(&m.Heartbeat)
@@ -50,8 +50,8 @@ func (m *ConnectionTune) fields(c *coder) {
 // ConnectionTuneOK carries the limits that the client accepts.
 type ConnectionTuneOK ConnectionTune
 
-func (*ConnectionTuneOK) id() uint32        { return connection | 31 }
-func (m *ConnectionTuneOK) fields(c *coder) { (*ConnectionTune)(m).fields(c) }
+func (*ConnectionTuneOK) methodID() uint32      { return connection | 31 }
+func (m *ConnectionTuneOK) codeFields(c *coder) { (*ConnectionTune)(m).codeFields(c) }
 
 // ConnectionOpen names the virtual host; only "/" exists.
 type ConnectionOpen struct {
@@ -60,8 +60,8 @@ type ConnectionOpen struct {
 	Reserved2   bool
 }
 
-func (*ConnectionOpen) id() uint32 { return connection | 40 }
-func (m *ConnectionOpen) fields(c *coder) {
+func (*ConnectionOpen) methodID() uint32 { return connection | 40 }
+func (m *ConnectionOpen) codeFields(c *coder) {
 	c.shortstr(&m.VirtualHost)
 	c.shortstr(&m.Reserved1)
 	c.bits(&m.Reserved2)
@@ -70,8 +70,8 @@ func (m *ConnectionOpen) fields(c *coder) {
 // ConnectionOpenOK ends the handshake.
 type ConnectionOpenOK struct{ Reserved string }
 
-func (*ConnectionOpenOK) id() uint32        { return connection | 41 }
-func (m *ConnectionOpenOK) fields(c *coder) { c.shortstr(&m.Reserved) }
+func (*ConnectionOpenOK) methodID() uint32      { return connection | 41 }
+func (m *ConnectionOpenOK) codeFields(c *coder) { c.shortstr(&m.Reserved) }
 
 // ConnectionClose closes the connection with a reason. Class and Method identify the
 // method that caused it.
@@ -81,8 +81,8 @@ type ConnectionClose struct {
 	Class, Method uint16
 }
 
-func (*ConnectionClose) id() uint32 { return connection | 50 }
-func (m *ConnectionClose) fields(c *coder) {
+func (*ConnectionClose) methodID() uint32 { return connection | 50 }
+func (m *ConnectionClose) codeFields(c *coder) {
 	c.short(&m.Code)
 	c.shortstr(&m.Text)
 	c.short(&m.Class)
@@ -92,44 +92,44 @@ func (m *ConnectionClose) fields(c *coder) {
 // ConnectionCloseOK confirms ConnectionClose.
 type ConnectionCloseOK struct{}
 
-func (*ConnectionCloseOK) id() uint32    { return connection | 51 }
-func (*ConnectionCloseOK) fields(*coder) {}
+func (*ConnectionCloseOK) methodID() uint32  { return connection | 51 }
+func (*ConnectionCloseOK) codeFields(*coder) {}
 
 // ChannelOpen opens a channel.
 type ChannelOpen struct{ Reserved string }
 
-func (*ChannelOpen) id() uint32        { return channel | 10 }
-func (m *ChannelOpen) fields(c *coder) { c.shortstr(&m.Reserved) }
+func (*ChannelOpen) methodID() uint32      { return channel | 10 }
+func (m *ChannelOpen) codeFields(c *coder) { c.shortstr(&m.Reserved) }
 
 // ChannelOpenOK confirms ChannelOpen.
 type ChannelOpenOK struct{ Reserved string }
 
-func (*ChannelOpenOK) id() uint32        { return channel | 11 }
-func (m *ChannelOpenOK) fields(c *coder) { c.longstr(&m.Reserved) }
+func (*ChannelOpenOK) methodID() uint32      { return channel | 11 }
+func (m *ChannelOpenOK) codeFields(c *coder) { c.longstr(&m.Reserved) }
 
 // ChannelFlow stops or resumes deliveries.
 type ChannelFlow struct{ Active bool }
 
-func (*ChannelFlow) id() uint32        { return channel | 20 }
-func (m *ChannelFlow) fields(c *coder) { c.bits(&m.Active) }
+func (*ChannelFlow) methodID() uint32      { return channel | 20 }
+func (m *ChannelFlow) codeFields(c *coder) { c.bits(&m.Active) }
 
 // ChannelFlowOK confirms ChannelFlow.
 type ChannelFlowOK struct{ Active bool }
 
-func (*ChannelFlowOK) id() uint32        { return channel | 21 }
-func (m *ChannelFlowOK) fields(c *coder) { c.bits(&m.Active) }
+func (*ChannelFlowOK) methodID() uint32      { return channel | 21 }
+func (m *ChannelFlowOK) codeFields(c *coder) { c.bits(&m.Active) }
 
 // ChannelClose closes a channel with a reason.
 type ChannelClose ConnectionClose
 
-func (*ChannelClose) id() uint32        { return channel | 40 }
-func (m *ChannelClose) fields(c *coder) { (*ConnectionClose)(m).fields(c) }
+func (*ChannelClose) methodID() uint32      { return channel | 40 }
+func (m *ChannelClose) codeFields(c *coder) { (*ConnectionClose)(m).codeFields(c) }
 
 // ChannelCloseOK confirms ChannelClose.
 type ChannelCloseOK struct{}
 
-func (*ChannelCloseOK) id() uint32    { return channel | 41 }
-func (*ChannelCloseOK) fields(*coder) {}
+func (*ChannelCloseOK) methodID() uint32  { return channel | 41 }
+func (*ChannelCloseOK) codeFields(*coder) {}
 
 // ExchangeDeclare creates an exchange or checks that it exists.
 type ExchangeDeclare struct {
@@ -139,8 +139,8 @@ type ExchangeDeclare struct {
 	Arguments                                      Table
 }
 
-func (*ExchangeDeclare) id() uint32 { return exchange | 10 }
-func (m *ExchangeDeclare) fields(c *coder) {
+func (*ExchangeDeclare) methodID() uint32 { return exchange | 10 }
+func (m *ExchangeDeclare) codeFields(c *coder) {
 	c.short(&m.Reserved)
 	c.shortstr(&m.Exchange)
 	c.shortstr(&m.Type)
@@ -151,8 +151,8 @@ func (m *ExchangeDeclare) fields(c *coder) {
 // ExchangeDeclareOK confirms ExchangeDeclare.
 type ExchangeDeclareOK struct{}
 
-func (*ExchangeDeclareOK) id() uint32    { return exchange | 11 }
-func (*ExchangeDeclareOK) fields(*coder) {}
+func (*ExchangeDeclareOK) methodID() uint32  { return exchange | 11 }
+func (*ExchangeDeclareOK) codeFields(*coder) {}
 
 // QueueDeclare creates a queue or checks that it exists. If the name is empty, the
 // server generates one.
@@ -163,8 +163,8 @@ type QueueDeclare struct {
 	Arguments                                       Table
 }
 
-func (*QueueDeclare) id() uint32 { return queue | 10 }
-func (m *QueueDeclare) fields(c *coder) {
+func (*QueueDeclare) methodID() uint32 { return queue | 10 }
+func (m *QueueDeclare) codeFields(c *coder) {
 	c.short(&m.Reserved)
 	c.shortstr(&m.Queue)
 	c.bits(&m.Passive, &m.Durable, &m.Exclusive, &m.AutoDelete, &m.NoWait)
@@ -177,8 +177,8 @@ type QueueDeclareOK struct {
 	Messages, Consumers uint32
 }
 
-func (*QueueDeclareOK) id() uint32 { return queue | 11 }
-func (m *QueueDeclareOK) fields(c *coder) {
+func (*QueueDeclareOK) methodID() uint32 { return queue | 11 }
+func (m *QueueDeclareOK) codeFields(c *coder) {
 	c.shortstr(&m.Queue)
 	c.long(&m.Messages)
 	c.long(&m.Consumers)
@@ -192,8 +192,8 @@ type QueueBind struct {
 	Arguments            Table
 }
 
-func (*QueueBind) id() uint32 { return queue | 20 }
-func (m *QueueBind) fields(c *coder) {
+func (*QueueBind) methodID() uint32 { return queue | 20 }
+func (m *QueueBind) codeFields(c *coder) {
 	c.short(&m.Reserved)
 	c.shortstr(&m.Queue)
 	c.shortstr(&m.Exchange)
@@ -205,8 +205,8 @@ func (m *QueueBind) fields(c *coder) {
 // QueueBindOK confirms QueueBind.
 type QueueBindOK struct{}
 
-func (*QueueBindOK) id() uint32    { return queue | 21 }
-func (*QueueBindOK) fields(*coder) {}
+func (*QueueBindOK) methodID() uint32  { return queue | 21 }
+func (*QueueBindOK) codeFields(*coder) {}
 
 // QueuePurge empties a queue.
 type QueuePurge struct {
@@ -215,8 +215,8 @@ type QueuePurge struct {
 	NoWait   bool
 }
 
-func (*QueuePurge) id() uint32 { return queue | 30 }
-func (m *QueuePurge) fields(c *coder) {
+func (*QueuePurge) methodID() uint32 { return queue | 30 }
+func (m *QueuePurge) codeFields(c *coder) {
 	c.short(&m.Reserved)
 	c.shortstr(&m.Queue)
 	c.bits(&m.NoWait)
@@ -225,8 +225,8 @@ func (m *QueuePurge) fields(c *coder) {
 // QueuePurgeOK returns the number of purged messages.
 type QueuePurgeOK struct{ Messages uint32 }
 
-func (*QueuePurgeOK) id() uint32        { return queue | 31 }
-func (m *QueuePurgeOK) fields(c *coder) { c.long(&m.Messages) }
+func (*QueuePurgeOK) methodID() uint32      { return queue | 31 }
+func (m *QueuePurgeOK) codeFields(c *coder) { c.long(&m.Messages) }
 
 // QueueDelete removes a queue.
 type QueueDelete struct {
@@ -235,8 +235,8 @@ type QueueDelete struct {
 	IfUnused, IfEmpty, NoWait bool
 }
 
-func (*QueueDelete) id() uint32 { return queue | 40 }
-func (m *QueueDelete) fields(c *coder) {
+func (*QueueDelete) methodID() uint32 { return queue | 40 }
+func (m *QueueDelete) codeFields(c *coder) {
 	c.short(&m.Reserved)
 	c.shortstr(&m.Queue)
 	c.bits(&m.IfUnused, &m.IfEmpty, &m.NoWait)
@@ -245,8 +245,8 @@ func (m *QueueDelete) fields(c *coder) {
 // QueueDeleteOK returns the number of deleted messages.
 type QueueDeleteOK struct{ Messages uint32 }
 
-func (*QueueDeleteOK) id() uint32        { return queue | 41 }
-func (m *QueueDeleteOK) fields(c *coder) { c.long(&m.Messages) }
+func (*QueueDeleteOK) methodID() uint32      { return queue | 41 }
+func (m *QueueDeleteOK) codeFields(c *coder) { c.long(&m.Messages) }
 
 // QueueUnbind removes a binding.
 type QueueUnbind struct {
@@ -255,8 +255,8 @@ type QueueUnbind struct {
 	Arguments            Table
 }
 
-func (*QueueUnbind) id() uint32 { return queue | 50 }
-func (m *QueueUnbind) fields(c *coder) {
+func (*QueueUnbind) methodID() uint32 { return queue | 50 }
+func (m *QueueUnbind) codeFields(c *coder) {
 	c.short(&m.Reserved)
 	c.shortstr(&m.Queue)
 	c.shortstr(&m.Exchange)
@@ -267,8 +267,8 @@ func (m *QueueUnbind) fields(c *coder) {
 // QueueUnbindOK confirms QueueUnbind.
 type QueueUnbindOK struct{}
 
-func (*QueueUnbindOK) id() uint32    { return queue | 51 }
-func (*QueueUnbindOK) fields(*coder) {}
+func (*QueueUnbindOK) methodID() uint32  { return queue | 51 }
+func (*QueueUnbindOK) codeFields(*coder) {}
 
 // BasicQos limits the number of unacknowledged deliveries.
 type BasicQos struct {
@@ -277,8 +277,8 @@ type BasicQos struct {
 	Global        bool
 }
 
-func (*BasicQos) id() uint32 { return basic | 10 }
-func (m *BasicQos) fields(c *coder) {
+func (*BasicQos) methodID() uint32 { return basic | 10 }
+func (m *BasicQos) codeFields(c *coder) {
 	c.long(&m.PrefetchSize)
 	c.short(&m.PrefetchCount)
 	c.bits(&m.Global)
@@ -287,8 +287,8 @@ func (m *BasicQos) fields(c *coder) {
 // BasicQosOK confirms BasicQos.
 type BasicQosOK struct{}
 
-func (*BasicQosOK) id() uint32    { return basic | 11 }
-func (*BasicQosOK) fields(*coder) {}
+func (*BasicQosOK) methodID() uint32  { return basic | 11 }
+func (*BasicQosOK) codeFields(*coder) {}
 
 // BasicConsume asks for deliveries from a queue.
 type BasicConsume struct {
@@ -298,8 +298,8 @@ type BasicConsume struct {
 	Arguments                         Table
 }
 
-func (*BasicConsume) id() uint32 { return basic | 20 }
-func (m *BasicConsume) fields(c *coder) {
+func (*BasicConsume) methodID() uint32 { return basic | 20 }
+func (m *BasicConsume) codeFields(c *coder) {
 	c.short(&m.Reserved)
 	c.shortstr(&m.Queue)
 	c.shortstr(&m.Tag)
@@ -310,8 +310,8 @@ func (m *BasicConsume) fields(c *coder) {
 // BasicConsumeOK returns the consumer's tag.
 type BasicConsumeOK struct{ Tag string }
 
-func (*BasicConsumeOK) id() uint32        { return basic | 21 }
-func (m *BasicConsumeOK) fields(c *coder) { c.shortstr(&m.Tag) }
+func (*BasicConsumeOK) methodID() uint32      { return basic | 21 }
+func (m *BasicConsumeOK) codeFields(c *coder) { c.shortstr(&m.Tag) }
 
 // BasicCancel ends a consumer.
 type BasicCancel struct {
@@ -319,8 +319,8 @@ type BasicCancel struct {
 	NoWait bool
 }
 
-func (*BasicCancel) id() uint32 { return basic | 30 }
-func (m *BasicCancel) fields(c *coder) {
+func (*BasicCancel) methodID() uint32 { return basic | 30 }
+func (m *BasicCancel) codeFields(c *coder) {
 	c.shortstr(&m.Tag)
 	c.bits(&m.NoWait)
 }
@@ -328,8 +328,8 @@ func (m *BasicCancel) fields(c *coder) {
 // BasicCancelOK confirms BasicCancel.
 type BasicCancelOK struct{ Tag string }
 
-func (*BasicCancelOK) id() uint32        { return basic | 31 }
-func (m *BasicCancelOK) fields(c *coder) { c.shortstr(&m.Tag) }
+func (*BasicCancelOK) methodID() uint32      { return basic | 31 }
+func (m *BasicCancelOK) codeFields(c *coder) { c.shortstr(&m.Tag) }
 
 // BasicPublish starts a message; a header and body frames follow.
 type BasicPublish struct {
@@ -338,8 +338,8 @@ type BasicPublish struct {
 	Mandatory, Immediate bool
 }
 
-func (*BasicPublish) id() uint32 { return basic | 40 }
-func (m *BasicPublish) fields(c *coder) {
+func (*BasicPublish) methodID() uint32 { return basic | 40 }
+func (m *BasicPublish) codeFields(c *coder) {
 	c.short(&m.Reserved)
 	c.shortstr(&m.Exchange)
 	c.shortstr(&m.Key)
@@ -354,8 +354,8 @@ type BasicDeliver struct {
 	Exchange, Key string
 }
 
-func (*BasicDeliver) id() uint32 { return basic | 60 }
-func (m *BasicDeliver) fields(c *coder) {
+func (*BasicDeliver) methodID() uint32 { return basic | 60 }
+func (m *BasicDeliver) codeFields(c *coder) {
 	c.shortstr(&m.Tag)
 	c.longlong(&m.DeliveryTag)
 	c.bits(&m.Redelivered)
@@ -369,8 +369,8 @@ type BasicAck struct {
 	Multiple    bool
 }
 
-func (*BasicAck) id() uint32 { return basic | 80 }
-func (m *BasicAck) fields(c *coder) {
+func (*BasicAck) methodID() uint32 { return basic | 80 }
+func (m *BasicAck) codeFields(c *coder) {
 	c.longlong(&m.DeliveryTag)
 	c.bits(&m.Multiple)
 }
@@ -381,8 +381,8 @@ type BasicReject struct {
 	Requeue     bool
 }
 
-func (*BasicReject) id() uint32 { return basic | 90 }
-func (m *BasicReject) fields(c *coder) {
+func (*BasicReject) methodID() uint32 { return basic | 90 }
+func (m *BasicReject) codeFields(c *coder) {
 	c.longlong(&m.DeliveryTag)
 	c.bits(&m.Requeue)
 }
@@ -393,8 +393,8 @@ type BasicNack struct {
 	Multiple, Requeue bool
 }
 
-func (*BasicNack) id() uint32 { return basic | 120 }
-func (m *BasicNack) fields(c *coder) {
+func (*BasicNack) methodID() uint32 { return basic | 120 }
+func (m *BasicNack) codeFields(c *coder) {
 	c.longlong(&m.DeliveryTag)
 	c.bits(&m.Multiple, &m.Requeue)
 }

@@ -320,7 +320,7 @@ func TestBufferedIncludesTables(t *testing.T) {
 	}
 	h := ContentHeader{Class: basic >> 16, Size: 1, Properties: Properties{Flags: HasHeaders, Headers: headers}}
 	c := coder{writing: true}
-	h.fields(&c)
+	h.codeFields(&c)
 	s := NewSession(testPolicy())
 	s.Receive([]byte(handshake("/")))
 	heap := func() int64 {
