@@ -262,8 +262,8 @@ concatenated into one file.`,
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) (err error) {
 			w := a.stdout
 			if out != "" && out != "-" {
-				file, err := os.OpenFile(a.abs(out), os.O_CREATE|os.O_WRONLY|os.O_EXCL, 0o600)
-				if err != nil {
+				var file *os.File
+				if file, err = os.OpenFile(a.abs(out), os.O_CREATE|os.O_WRONLY|os.O_EXCL, 0o600); err != nil {
 					return err
 				}
 				defer func() {
