@@ -109,7 +109,7 @@ func TestBooterKilled(t *testing.T) {
 			words []string
 		}{
 			"machine reconnects first": {func(m *bareMachine, r *booterRun) { m.reconnect(); r.accept(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
-			"booter reports first":     {func(m *bareMachine, r *booterRun) { r.sendStatus(); m.reconnect(); r.accept(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
+			"booter reports first":     {func(m *bareMachine, r *booterRun) { r.sendStatus(); m.reconnect(); r.accept(m) }, []string{"booter b1 was restarted", "nothing was run on the machine: approve again"}},
 			"machine also reboots":     {func(m *bareMachine, r *booterRun) { m.boot(); r.accept(m) }, []string{"booter b1 was restarted", "after a reboot", "nothing was run on it"}},
 		} {
 			m, old := there()
