@@ -93,7 +93,7 @@ func TestBooterKilled(t *testing.T) {
 		m, _ := there()
 		next := p.newBooterRun(2*n + 1)
 		next.sendStatus()
-		wantContains("away", p.registration(m.uuid).DisconnectReason, "booter b1 was restarted")
+		wantContains("disconnect reason", p.registration(m.uuid).DisconnectReason, "booter b1 was restarted")
 		_, err := m.approve()
 		wantContains("approving", p.wantProblem(err, api.CodeConflict).Detail, "disconnected", "booter b1 was restarted", "Nothing was approved", "restart it")
 		m.reconnect()
@@ -144,7 +144,7 @@ func TestBooterKilled(t *testing.T) {
 			p.Errorf("state after the booter stopped = %s", is.State)
 		} else {
 			wantContains("stopped booter", is.LastSetupError, "after the approval booter b1 was stopped", "nothing was run on the machine: approve again when it reconnects")
-			wantContains("away", is.DisconnectReason, "booter b1 was stopped")
+			wantContains("disconnect reason", is.DisconnectReason, "booter b1 was stopped")
 		}
 
 		// Killed after the bundle was taken: a machine that reconnects without

@@ -224,7 +224,7 @@ func TestSlowSubscriberIsDropped(t *testing.T) {
 	}
 	// Once another subscriber has received the last event live, the hub has dropped the
 	// slow one.
-	done, lastChange := errors.New("heard"), sync.OnceFunc(change)
+	done, lastChange := errors.New("done"), sync.OnceFunc(change)
 	if err := s.Events(t.Context(), api.EventQuery{After: must(p, s.VerifyAudit).VerifiedTo}, func(e api.FeedEvent) error {
 		if lastChange(); e.Kind != "" {
 			return done

@@ -13,7 +13,7 @@ import (
 // A reported address never overrides the control plane's evidence that another node has
 // it.
 func TestResolveAddresses(t *testing.T) {
-	type node struct{ reserved, source, says string }
+	type node struct{ reserved, source, reported string }
 	for _, c := range []struct {
 		what     string
 		nodes    []node
@@ -35,7 +35,7 @@ func TestResolveAddresses(t *testing.T) {
 		for i, n := range c.nodes {
 			id := fmt.Sprintf("n%d", i+1)
 			nodes = append(nodes, planning.FleetNode{Node: api.Node{ID: id, State: api.NodeInService}, ReservedAddress: n.reserved, SourceAddress: n.source,
-				ReportedState: planning.ReportedState{Profile: &api.Profile{Facts: map[string]string{"address": n.says}}}})
+				ReportedState: planning.ReportedState{Profile: &api.Profile{Facts: map[string]string{"address": n.reported}}}})
 			b.Nodes = append(b.Nodes, api.BlueprintNode{ID: id, Address: c.had[id]})
 		}
 		got := make([]string, len(nodes))
