@@ -66,8 +66,8 @@ func (s session) Heartbeat(_ context.Context, _ api.Heartbeat) (api.HeartbeatRep
 // nextHeartbeatSeconds returns the heartbeat interval with jitter, to spread out
 // machines that started together.
 func (c *Control) nextHeartbeatSeconds() int {
-	beat := int64(c.cfg.HeartbeatInterval / time.Second)
-	return int(beat - beat/5 + rand.Int64N(max(1, 2*beat/5)))
+	interval := int64(c.cfg.HeartbeatInterval / time.Second)
+	return int(interval - interval/5 + rand.Int64N(max(1, 2*interval/5)))
 }
 
 // Enroll enrolls a machine and limits invalid tokens per source. A valid token is

@@ -112,13 +112,13 @@ func (c *Control) Trusted(ctx context.Context, creds httpapi.Credentials, source
 		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
 			return c.signTombstone(creds, err)
 		}
-		again := time.NewTimer(max(until.Sub(now), minReauthInterval))
+		recheck := time.NewTimer(max(until.Sub(now), minReauthInterval))
 		select {
 		case <-invalidated:
-		case <-again.C:
+		case <-recheck.C:
 		case <-ctx.Done():
 		}
-		again.Stop()
+		recheck.Stop()
 	}
 }
 

@@ -51,16 +51,16 @@ func TestRevocationEndsOpenRequests(t *testing.T) {
 						k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
 							return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeAuditOnly})
 						})
-						return q.anyone.WithToken(k.Secret), func() error { return p.admin.RevokeKey(p.Context(), k.ID) }
+						return q.anonymous.WithToken(k.Secret), func() error { return p.admin.RevokeKey(p.Context(), k.ID) }
 					},
 					"an operator": func() (*client.Client, func() error) {
 						must(p, func(ctx context.Context) (api.Operator, error) {
 							return p.admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: who, Role: api.Viewer, Password: "eve's password"})
 						})
 						tok := must(q, func(ctx context.Context) (api.Token, error) {
-							return q.anyone.Login(ctx, api.Login{Name: who, Password: "eve's password"})
+							return q.anonymous.Login(ctx, api.Login{Name: who, Password: "eve's password"})
 						})
-						return q.anyone.WithToken(tok.Token), func() error { return p.admin.RemoveOperator(p.Context(), who) }
+						return q.anonymous.WithToken(tok.Token), func() error { return p.admin.RemoveOperator(p.Context(), who) }
 					},
 				} {
 					c, revoke := end()
@@ -145,7 +145,7 @@ func TestThrottledSourceAcceptsValidTokens(t *testing.T) {
 	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
 		redeem := func(id string, secret []byte) error {
-			_, err := p.anyone.Enroll(ctx, api.EnrollRequest{TokenID: id, Secret: base64.RawURLEncoding.EncodeToString(secret),
+			_, err := p.anonymous.Enroll(ctx, api.EnrollRequest{TokenID: id, Secret: base64.RawURLEncoding.EncodeToString(secret),
 				Nonce: strings.Repeat("ab", 16), ServerUUID: testUUID(1), Hostname: "box", Sysinfo: testSysinfo(1)})
 			return err
 		}
@@ -158,11 +158,11 @@ func TestThrottledSourceAcceptsValidTokens(t *testing.T) {
 			if redeem(tok.ID, make([]byte, 32)) == nil {
 				p.Fatal("a guess was accepted")
 			}
-			if _, err := p.anyone.RegisterStatus(ctx, strings.Repeat("0", 32), 0); err == nil {
+			if _, err := p.anonymous.RegisterStatus(ctx, strings.Repeat("0", 32), 0); err == nil {
 				p.Fatal("a guess was accepted")
 			}
 		}
-		_, err = p.anyone.RegisterStatus(ctx, strings.Repeat("0", 32), 0)
+		_, err = p.anonymous.RegisterStatus(ctx, strings.Repeat("0", 32), 0)
 		p.wantProblem(err, api.CodeTooMany)
 		p.wantProblem(redeem(tok.ID, make([]byte, 32)), api.CodeTooMany)
 
@@ -170,9 +170,9 @@ func TestThrottledSourceAcceptsValidTokens(t *testing.T) {
 			p.Errorf("valid enrollment token: %v", err)
 		}
 		reply := must(p, func(ctx context.Context) (api.RegisterReply, error) {
-			return p.anyone.Register(ctx, api.RegisterRequest{ServerUUID: testUUID(2), Hostname: "box", Sysinfo: testSysinfo(2)})
+			return p.anonymous.Register(ctx, api.RegisterRequest{ServerUUID: testUUID(2), Hostname: "box", Sysinfo: testSysinfo(2)})
 		})
-		if s, err := p.anyone.RegisterStatus(ctx, reply.PollToken, 0); err != nil || s.State != api.Pending {
+		if s, err := p.anonymous.RegisterStatus(ctx, reply.PollToken, 0); err != nil || s.State != api.Pending {
 			p.Errorf("valid poll token: %+v, %v", s, err)
 		}
 		for range 10 {
@@ -192,7 +192,7 @@ func TestThrottledSourceAcceptsKnownOperator(t *testing.T) {
 	forEachEngine(t, func(p *testServer) {
 		ctx := p.Context()
 		guess := func(name string) error {
-			_, err := p.anyone.Login(ctx, api.Login{Name: name, Password: "wrong password"})
+			_, err := p.anonymous.Login(ctx, api.Login{Name: name, Password: "wrong password"})
 			return err
 		}
 		for range 10 {

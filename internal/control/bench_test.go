@@ -27,7 +27,7 @@ func cpuTime() time.Duration {
 // metric covers client and server.
 func BenchmarkHeartbeat(b *testing.B) {
 	p := newTestServer(b, "")
-	reply, err := p.anyone.Register(b.Context(), api.RegisterRequest{ServerUUID: claimUUID, Hostname: "box", Sysinfo: json.RawMessage(`{"UUID":"` + claimUUID + `"}`)})
+	reply, err := p.anonymous.Register(b.Context(), api.RegisterRequest{ServerUUID: claimUUID, Hostname: "box", Sysinfo: json.RawMessage(`{"UUID":"` + claimUUID + `"}`)})
 	p.ok(err)
 	must(p, func(ctx context.Context) (api.Registration, error) {
 		return p.admin.ApproveCode(ctx, reply.ClaimCode)

@@ -26,16 +26,16 @@ func (s session) Blueprint(ctx context.Context, ref string) (api.BlueprintDetail
 }
 
 func (s session) BlueprintDiff(ctx context.Context, from, to string) (api.BlueprintDiff, error) {
-	is, err := s.store.Blueprint(ctx, to)
+	newer, err := s.store.Blueprint(ctx, to)
 	if err != nil {
 		return api.BlueprintDiff{}, err
 	}
-	was := api.BlueprintDetail{}
+	older := api.BlueprintDetail{}
 	if from == "" {
-		from = is.Parent
+		from = newer.Parent
 	}
 	if from != "" {
-		if was, err = s.store.Blueprint(ctx, from); err != nil {
+		if older, err = s.store.Blueprint(ctx, from); err != nil {
 			return api.BlueprintDiff{}, err
 		}
 	}
@@ -44,12 +44,12 @@ func (s session) BlueprintDiff(ctx context.Context, from, to string) (api.Bluepr
 	for _, n := range nodes {
 		serials[n.ID] = n.Serial
 	}
-	return blueprint.NameBySerial(blueprint.Diff(&was.Blueprint, &is.Blueprint), func(id string) string { return serials[id] }), err
+	return blueprint.NameBySerial(blueprint.Diff(&older.Blueprint, &newer.Blueprint), func(id string) string { return serials[id] }), err
 }
 
 func (s session) Target(ctx context.Context) (api.BlueprintTarget, error) {
-	is, _, err := s.store.Target(ctx)
-	return is, err
+	current, _, err := s.store.Target(ctx)
+	return current, err
 }
 
 // SetTarget restores an older blueprint as the target.
@@ -62,14 +62,14 @@ func (s session) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.Blu
 	if err != nil {
 		return none, err
 	}
-	is, target, err := s.store.Target(ctx)
+	current, target, err := s.store.Target(ctx)
 	if err != nil {
 		return none, err
 	}
-	if old.ID == is.ID {
+	if old.ID == current.ID {
 		return old.BlueprintEntry, nil
 	}
-	floors, err := s.store.Generations(ctx)
+	minGenerations, err := s.store.Generations(ctx)
 	if err != nil {
 		return none, err
 	}
@@ -77,15 +77,15 @@ func (s session) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.Blu
 	if err != nil {
 		return none, err
 	}
-	b, report := blueprint.Restore(&old.Blueprint, target, id, s.now(), n.Reason, floors)
+	b, report := blueprint.Restore(&old.Blueprint, target, id, s.now(), n.Reason, minGenerations)
 	if len(report.Done) == 0 {
 		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: it does not differ from the target in any way that can be reverted; nodes that were added, removed or taken out of service since then are left unchanged", old.Number)
-		p.State = is.ID
+		p.State = current.ID
 		return none, p
 	}
 	if found := blueprint.Lint(&b); len(found) > 0 {
 		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: %s; select its module versions with \"muster module set-desired\" and resume planning", old.Number, found[0])
-		p.State = is.ID
+		p.State = current.ID
 		return none, p
 	}
 	return s.store.SetTargetManually(ctx, s.now(), s.by, &b, report)

@@ -66,20 +66,20 @@ func TestBooterKilled(t *testing.T) {
 	forEachEngine(t, func(p *testServer) {
 		p.addBootImage()
 		n := 0
-		there := func() (*bareMachine, *booterRun) {
+		connectedMachine := func() (*bareMachine, *booterRun) {
 			n++
 			m, r := p.newBareMachine(n), p.newBooterRun(2*n)
 			m.reportSighting()
 			r.accept(m)
 			r.sendStatus()
-			if away := p.registration(m.uuid).DisconnectReason; away != "" {
-				p.Fatalf("a connected machine has disconnect reason %s", away)
+			if reason := p.registration(m.uuid).DisconnectReason; reason != "" {
+				p.Fatalf("a connected machine has disconnect reason %s", reason)
 			}
 			return m, r
 		}
-		wantContains := func(what, text string, words ...string) {
+		wantContains := func(what, text string, substrings ...string) {
 			p.Helper()
-			for _, w := range words {
+			for _, w := range substrings {
 				if !strings.Contains(text, w) {
 					p.Errorf("%s: %q does not contain %q", what, text, w)
 				}
@@ -90,7 +90,7 @@ func TestBooterKilled(t *testing.T) {
 		}
 
 		// Killed before the approval; the booter returns before the machine does.
-		m, _ := there()
+		m, _ := connectedMachine()
 		next := p.newBooterRun(2*n + 1)
 		next.sendStatus()
 		wantContains("disconnect reason", p.registration(m.uuid).DisconnectReason, "booter b1 was restarted")
@@ -104,23 +104,23 @@ func TestBooterKilled(t *testing.T) {
 		}
 
 		// Killed before the approval, but not yet detected.
-		for name, back := range map[string]struct {
-			come  func(m *bareMachine, r *booterRun)
-			words []string
+		for name, scenario := range map[string]struct {
+			come       func(m *bareMachine, r *booterRun)
+			substrings []string
 		}{
 			"machine reconnects first": {func(m *bareMachine, r *booterRun) { m.reconnect(); r.accept(m) }, []string{"booter b1 was restarted", "nothing was run on it: approve again"}},
 			"booter reports first":     {func(m *bareMachine, r *booterRun) { r.sendStatus(); m.reconnect(); r.accept(m) }, []string{"booter b1 was restarted", "nothing was run on the machine: approve again"}},
 			"machine also reboots":     {func(m *bareMachine, r *booterRun) { m.boot(); r.accept(m) }, []string{"booter b1 was restarted", "after a reboot", "nothing was run on it"}},
 		} {
-			m, old := there()
+			m, old := connectedMachine()
 			grant := must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
 			bound := old.held[0]
-			back.come(m, p.newBooterRun(2*n+1))
+			scenario.come(m, p.newBooterRun(2*n+1))
 			r := p.registration(m.uuid)
 			if r.State != api.AwaitingSetup {
 				p.Errorf("%s: %s", name, r.State)
 			}
-			wantContains(name, r.LastSetupError, back.words...)
+			wantContains(name, r.LastSetupError, scenario.substrings...)
 			// S4: neither connection gets the bundle.
 			for _, s := range []string{bound, m.session} {
 				_, err := p.booter.TakeBundle(p.Context(), m.uuid, api.TakeRequest{Epoch: grant.Epoch, Session: s})
@@ -136,20 +136,20 @@ func TestBooterKilled(t *testing.T) {
 
 		// An undeliverable approval is canceled immediately, without waiting for the
 		// machine or the deadline.
-		m, r := there()
+		m, r := connectedMachine()
 		must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
 		r.held, r.stopped = nil, true
 		r.sendStatus()
-		if is := p.registration(m.uuid); is.State != api.AwaitingSetup {
-			p.Errorf("state after the booter stopped = %s", is.State)
+		if reg := p.registration(m.uuid); reg.State != api.AwaitingSetup {
+			p.Errorf("state after the booter stopped = %s", reg.State)
 		} else {
-			wantContains("stopped booter", is.LastSetupError, "after the approval booter b1 was stopped", "nothing was run on the machine: approve again when it reconnects")
-			wantContains("disconnect reason", is.DisconnectReason, "booter b1 was stopped")
+			wantContains("stopped booter", reg.LastSetupError, "after the approval booter b1 was stopped", "nothing was run on the machine: approve again when it reconnects")
+			wantContains("disconnect reason", reg.DisconnectReason, "booter b1 was stopped")
 		}
 
 		// Killed after the bundle was taken: a machine that reconnects without
 		// rebooting continues, and the install log shows both events.
-		m, _ = there()
+		m, _ = connectedMachine()
 		grant := must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
 		b := m.openBundle(grant.Epoch)
 		next = p.newBooterRun(2*n + 1)
@@ -168,7 +168,7 @@ func TestBooterKilled(t *testing.T) {
 		p.ok(m.complete(b))
 
 		// A takeover of a live connection is reported as an intruder.
-		m, _ = there()
+		m, _ = connectedMachine()
 		must(p, func(context.Context) (api.SetupGrant, error) { return m.approve() })
 		r = p.newBooterRun(2 * n)
 		m.boot()
@@ -189,13 +189,13 @@ func TestSilentBooter(t *testing.T) {
 		r.sendStatus()
 		p.advance(store.BooterSilence - time.Second)
 		p.ok(p.c.Tick(p.Context()))
-		if away := p.registration(m.uuid).DisconnectReason; away != "" {
-			p.Errorf("disconnected too early: %s", away)
+		if reason := p.registration(m.uuid).DisconnectReason; reason != "" {
+			p.Errorf("disconnected too early: %s", reason)
 		}
 		p.advance(2 * time.Second)
 		p.ok(p.c.Tick(p.Context()))
-		if away := p.registration(m.uuid).DisconnectReason; !strings.Contains(away, "has not reported for 45s") {
-			p.Errorf("disconnect reason = %q", away)
+		if reason := p.registration(m.uuid).DisconnectReason; !strings.Contains(reason, "has not reported for 45s") {
+			p.Errorf("disconnect reason = %q", reason)
 		}
 		_, err := m.approve()
 		if d := p.wantProblem(err, api.CodeConflict).Detail; !strings.Contains(d, "has not reported") {
@@ -205,8 +205,8 @@ func TestSilentBooter(t *testing.T) {
 		m.reconnect()
 		r.accept(m)
 		p.ok(p.booter.ReportBooter(p.Context(), api.BooterStatus{Booter: "b1", Seq: 1, Staged: []string{}, Run: "run-0"}))
-		if away := p.registration(m.uuid).DisconnectReason; away != "" {
-			p.Errorf("disconnected by an old report: %s", away)
+		if reason := p.registration(m.uuid).DisconnectReason; reason != "" {
+			p.Errorf("disconnected by an old report: %s", reason)
 		}
 		bs := must(p, p.admin.Booters)
 		if len(bs) != 1 || bs[0].Sessions != nil {
@@ -218,8 +218,8 @@ func TestSilentBooter(t *testing.T) {
 		m.reconnect() // otherwise the expiry loop may end its session first
 		r.accept(m)
 		p.ok(p.admin.RemoveBooter(p.Context(), "b1"))
-		if away := p.registration(m.uuid).DisconnectReason; !strings.Contains(away, "booter b1, which held its connection, was removed") {
-			p.Errorf("disconnect reason after removing the booter = %q", away)
+		if reason := p.registration(m.uuid).DisconnectReason; !strings.Contains(reason, "booter b1, which held its connection, was removed") {
+			p.Errorf("disconnect reason after removing the booter = %q", reason)
 		}
 		r.sendStatus()
 		m.reconnect()
@@ -234,8 +234,8 @@ func TestSilentBooter(t *testing.T) {
 		p.start()
 		p.login()
 		p.ok(p.c.Tick(p.Context()))
-		if away := p.registration(m.uuid).DisconnectReason; away != "" {
-			p.Errorf("after a restart of the control plane: %s", away)
+		if reason := p.registration(m.uuid).DisconnectReason; reason != "" {
+			p.Errorf("after a restart of the control plane: %s", reason)
 		}
 		if d := p.wantProblem(p.admin.RemoveBooter(p.Context(), "b1"), api.CodeConflict).Detail; !strings.Contains(d, "needs 45s to learn") {
 			p.Errorf("removing after a restart: %s", d)

@@ -131,7 +131,7 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	if err := os.MkdirAll(c.cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	if kind, _, is := strings.Cut(c.cfg.Store, "://"); is && kind != "postgres" && kind != "postgresql" {
+	if kind, _, isURL := strings.Cut(c.cfg.Store, "://"); isURL && kind != "postgres" && kind != "postgresql" {
 		return fmt.Errorf("unknown store kind %.20q: use postgres://… or the path of a SQLite file", kind)
 	}
 	if err := c.lockAll(); err != nil {

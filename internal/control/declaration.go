@@ -82,25 +82,25 @@ func (s session) ResolveConflict(ctx context.Context, nodeID string, r api.Confl
 	if r.Resolve != resource.ResolveTake && r.Resolve != resource.ResolveKeep {
 		return api.NodeDeclaration{}, api.Invalid("resolve", "%q is neither take nor keep", r.Resolve)
 	}
-	was, err := s.store.Declaration(ctx, nodeID)
+	current, err := s.store.Declaration(ctx, nodeID)
 	if err != nil {
-		return was, err
+		return current, err
 	}
 	mirror, err := s.store.NodeOwned(ctx, nodeID)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
-		return was, err
+		return current, err
 	}
-	d := was.Declaration
+	d := current.Declaration
 	d.Resources = slices.Clone(d.Resources)
 	declared := d.Find(r.Ref)
 	if declared == nil || !isResolvable(mirror.Owned, r.Ref) {
-		return was, errNoConflict(s.nodeTitle(ctx, nodeID), nodeID, r.Ref, mirror.Owned)
+		return current, errNoConflict(s.nodeTitle(ctx, nodeID), nodeID, r.Ref, mirror.Owned)
 	}
 	if r.Resolve == resource.ResolveTake && slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Overruled }) {
-		return was, api.Problemf(api.CodeConflict, "on node %s, %s was kept locally although the declaration specifies take, so repeating take has no effect; resolve it (in its module, if it has one) with keep, then with take once the agent has applied that; or run on the machine: muster-host adopt resolve %[2]s take", s.nodeTitle(ctx, nodeID), r.Ref)
+		return current, api.Problemf(api.CodeConflict, "on node %s, %s was kept locally although the declaration specifies take, so repeating take has no effect; resolve it (in its module, if it has one) with keep, then with take once the agent has applied that; or run on the machine: muster-host adopt resolve %[2]s take", s.nodeTitle(ctx, nodeID), r.Ref)
 	}
 	if live, err := s.store.Placements(ctx, api.PlacementFilter{Node: nodeID, Limit: 1}); err != nil || len(live) > 0 {
-		return was, errResolveInModule(err, s.nodeTitle(ctx, nodeID), r)
+		return current, errResolveInModule(err, s.nodeTitle(ctx, nodeID), r)
 	}
 	declared.Resolve = r.Resolve
 	return s.Declare(ctx, nodeID, d) // fails if the generation changed since it was read

@@ -31,11 +31,11 @@ func (s session) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollment
 	if err != nil {
 		return issued, err
 	}
-	print, err := hex.DecodeString(s.Fingerprint())
+	fingerprint, err := hex.DecodeString(s.Fingerprint())
 	if err != nil {
 		return api.IssuedEnrollmentToken{}, err
 	}
-	issued.Token, err = enrolltoken.Token{URL: s.url, Fingerprint: print, ID: issued.ID, Secret: secret}.Encode()
+	issued.Token, err = enrolltoken.Token{URL: s.url, Fingerprint: fingerprint, ID: issued.ID, Secret: secret}.Encode()
 	return issued, err
 }
 

@@ -44,12 +44,12 @@ func TestWindowEnrollment(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 100 {
 			wg.Go(func() {
-				r, err := p.anyone.Register(ctx, api.RegisterRequest{ServerUUID: testUUID(i), Hostname: "box", Sysinfo: testSysinfo(i)})
+				r, err := p.anonymous.Register(ctx, api.RegisterRequest{ServerUUID: testUUID(i), Hostname: "box", Sysinfo: testSysinfo(i)})
 				switch {
 				case err != nil:
 					p.Errorf("machine %d: %v", i, err)
 				case r.State == api.Approved && r.ClaimCode == "":
-					s, err := p.anyone.RegisterStatus(ctx, r.PollToken, 0)
+					s, err := p.anonymous.RegisterStatus(ctx, r.PollToken, 0)
 					if err != nil || s.APIKey == "" {
 						p.Errorf("machine %d: %+v, %v", i, s, err)
 					}
@@ -92,20 +92,20 @@ func TestTokenEnrollment(t *testing.T) {
 			p.Fatalf("the token is for %s, %x", tok.URL, tok.Fingerprint)
 		}
 		q := api.EnrollRequest{TokenID: tok.ID, Secret: secret, Nonce: strings.Repeat("ab", 16), ServerUUID: testUUID(1), Hostname: "box", Sysinfo: testSysinfo(1)}
-		reply, err := p.anyone.Enroll(ctx, q)
+		reply, err := p.anonymous.Enroll(ctx, q)
 		p.ok(err)
 		p.addSecrets(reply.APIKey)
-		host := p.anyone.WithToken(reply.APIKey)
+		host := p.anonymous.WithToken(reply.APIKey)
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
 		p.ok(err)
 		// Repeating the request, as after a lost reply, revokes the first key
 		// immediately.
-		again, err := p.anyone.Enroll(ctx, q)
+		again, err := p.anonymous.Enroll(ctx, q)
 		p.ok(err)
 		p.addSecrets(again.APIKey)
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
 		p.wantProblem(err, api.CodeUnauthenticated)
-		_, err = p.anyone.WithToken(again.APIKey).Heartbeat(ctx, api.Heartbeat{})
+		_, err = p.anonymous.WithToken(again.APIKey).Heartbeat(ctx, api.Heartbeat{})
 		p.ok(err)
 		ts, err := p.admin.EnrollmentTokens(ctx)
 		p.ok(err)
@@ -123,12 +123,12 @@ func TestTokenGuessing(t *testing.T) {
 		q := api.EnrollRequest{TokenID: "aaaaaaaaaaaa", Secret: base64.RawURLEncoding.EncodeToString(make([]byte, 32)),
 			Nonce: strings.Repeat("ab", 16), ServerUUID: testUUID(1), Sysinfo: testSysinfo(1)}
 		for i := range 10 {
-			_, err := p.anyone.Enroll(ctx, q)
+			_, err := p.anonymous.Enroll(ctx, q)
 			if !api.IsCode(err, api.CodeUnauthenticated) {
 				p.Fatalf("guess %d: %v", i, err)
 			}
 		}
-		_, err := p.anyone.Enroll(ctx, q)
+		_, err := p.anonymous.Enroll(ctx, q)
 		wait := p.wantProblem(err, api.CodeTooMany).RetryAfter
 		if wait != 6 {
 			p.Errorf("Retry-After = %d s", wait)
@@ -136,7 +136,7 @@ func TestTokenGuessing(t *testing.T) {
 		p.mu.Lock()
 		p.now = p.now.Add(time.Duration(wait) * time.Second)
 		p.mu.Unlock()
-		_, err = p.anyone.Enroll(ctx, q)
+		_, err = p.anonymous.Enroll(ctx, q)
 		p.wantProblem(err, api.CodeUnauthenticated)
 	})
 }
@@ -152,7 +152,7 @@ func TestCodesAreNotLockedOut(t *testing.T) {
 		}
 		code := func(n int) string {
 			return must(p, func(ctx context.Context) (api.RegisterReply, error) {
-				return p.anyone.Register(ctx, api.RegisterRequest{ServerUUID: testUUID(n), Hostname: "box", Sysinfo: testSysinfo(n)})
+				return p.anonymous.Register(ctx, api.RegisterRequest{ServerUUID: testUUID(n), Hostname: "box", Sysinfo: testSysinfo(n)})
 			}).ClaimCode
 		}
 		ada := as("ada", "192.0.2.1")

@@ -61,7 +61,7 @@ func (h *eventHub) subscribe(ctx context.Context) (s *subscriber, pos int64, err
 func (h *eventHub) unsubscribe(s *subscriber) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if _, there := h.subs[s]; there {
+	if _, ok := h.subs[s]; ok {
 		h.dropLocked(s)
 	}
 }

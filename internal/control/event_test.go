@@ -41,16 +41,16 @@ func followKilled(t *testing.T, dir string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		anyone, err := client.New(first.URL, "", client.Trust{CA: []byte(first.CA)})
+		anonymous, err := client.New(first.URL, "", client.Trust{CA: []byte(first.CA)})
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer anyone.Close()
-		tok, err := anyone.Login(t.Context(), api.Login{Name: first.Operator, Password: first.Password})
+		defer anonymous.Close()
+		tok, err := anonymous.Login(t.Context(), api.Login{Name: first.Operator, Password: first.Password})
 		if err != nil {
 			t.Fatal(err)
 		}
-		admin := anyone.WithToken(tok.Token)
+		admin := anonymous.WithToken(tok.Token)
 		ctx, end := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		if round == 2 { // last round: read to the end
@@ -122,14 +122,14 @@ func TestInstallEvents(t *testing.T) {
 	o := p.replica()
 	readers := map[string]*client.Client{"admin": o.admin, "read_only": o.newKeyClient(api.ScopeReadOnly), "audit_only": o.newKeyClient(api.ScopeAuditOnly)}
 	m := p.newBareMachine(1)
-	type told struct{ kinds []string }
-	got := map[string]*told{}
+	type received struct{ kinds []string }
+	got := map[string]*received{}
 	var wg, ready sync.WaitGroup
 	var mu sync.Mutex
 	for name, c := range readers {
 		ready.Add(1)
 		var once sync.Once
-		got[name] = new(told)
+		got[name] = new(received)
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(p.Context(), time.Minute)
 			defer cancel()

@@ -237,22 +237,22 @@ func (pr *process) kill() {
 // audit chain must verify.
 func TestKill(t *testing.T) {
 	dir := t.TempDir()
-	kept := map[string]bool{}
+	acknowledged := map[string]bool{}
 	for round := range 3 {
 		pr := spawn(t, dir)
 		first, err := control.ReadFirstLogin(dir)
 		if err != nil {
 			t.Fatal(err)
 		}
-		anyone, err := client.New(first.URL, "", client.Trust{CA: []byte(first.CA)})
+		anonymous, err := client.New(first.URL, "", client.Trust{CA: []byte(first.CA)})
 		if err != nil {
 			t.Fatal(err)
 		}
-		tok, err := anyone.Login(t.Context(), api.Login{Name: first.Operator, Password: first.Password})
+		tok, err := anonymous.Login(t.Context(), api.Login{Name: first.Operator, Password: first.Password})
 		if err != nil {
 			t.Fatal(err)
 		}
-		admin := anyone.WithToken(tok.Token)
+		admin := anonymous.WithToken(tok.Token)
 		v, err := admin.VerifyAudit(t.Context())
 		if err != nil || !v.OK {
 			t.Fatalf("round %d: %+v %v", round, v, err)
@@ -261,12 +261,12 @@ func TestKill(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		there := map[string]bool{}
+		stored := map[string]bool{}
 		for _, k := range keys {
-			there[k.ID] = true
+			stored[k.ID] = true
 		}
-		for id := range kept {
-			if !there[id] {
+		for id := range acknowledged {
+			if !stored[id] {
 				t.Errorf("round %d: acknowledged key %s was lost", round, id)
 			}
 		}
@@ -280,8 +280,8 @@ func TestKill(t *testing.T) {
 						return // the server was killed
 					}
 					mu.Lock()
-					kept[k.ID] = true
-					enough := len(kept) >= 40*(round+1)
+					acknowledged[k.ID] = true
+					enough := len(acknowledged) >= 40*(round+1)
 					mu.Unlock()
 					if enough && n > 2 {
 						pr.cmd.Process.Signal(syscall.SIGKILL)
@@ -291,7 +291,7 @@ func TestKill(t *testing.T) {
 		}
 		wg.Wait()
 		pr.kill()
-		anyone.Close()
+		anonymous.Close()
 	}
-	t.Logf("%d acknowledged keys survived", len(kept))
+	t.Logf("%d acknowledged keys survived", len(acknowledged))
 }

@@ -38,8 +38,8 @@ type testServer struct {
 	// provider replaces the real grant providers if it is not nil.
 	provider func(kind api.ProviderKind, url string) (provider.Provider, error)
 
-	anyone, admin, viewer, full, booter, enroll *client.Client
-	secrets                                     []string // values that must not leak
+	anonymous, admin, viewer, full, booter, enroll *client.Client
+	secrets                                        []string // values that must not leak
 }
 
 type lockedBuffer struct {
@@ -85,9 +85,9 @@ func (p *testServer) bootstrap() {
 	first, err := control.ReadFirstLogin(p.dir)
 	p.ok(err)
 	tok := must(p, func(ctx context.Context) (api.Token, error) {
-		return p.anyone.Login(ctx, api.Login{Name: first.Operator, Password: first.Password})
+		return p.anonymous.Login(ctx, api.Login{Name: first.Operator, Password: first.Password})
 	})
-	p.admin = p.anyone.WithToken(tok.Token)
+	p.admin = p.anonymous.WithToken(tok.Token)
 	p.addSecrets(first.Password, tok.Token)
 	p.full = p.newKeyClient(api.ScopeFull)
 	p.booter = p.newKeyClient(api.ScopeBooter)
@@ -101,9 +101,9 @@ func (p *testServer) withViewer() {
 		return p.admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: "vic", Role: api.Viewer, Password: "a viewer's password"})
 	})
 	tok := must(p, func(ctx context.Context) (api.Token, error) {
-		return p.anyone.Login(ctx, api.Login{Name: "vic", Password: "a viewer's password"})
+		return p.anonymous.Login(ctx, api.Login{Name: "vic", Password: "a viewer's password"})
 	})
-	p.viewer = p.anyone.WithToken(tok.Token)
+	p.viewer = p.anonymous.WithToken(tok.Token)
 	p.addSecrets("a viewer's password", tok.Token)
 }
 
@@ -131,10 +131,10 @@ func (p *testServer) start() {
 		p.Fatal(err)
 	}
 	p.c = c
-	if p.anyone, err = client.New(c.URL(), "", client.Trust{CA: c.CA()}); err != nil {
+	if p.anonymous, err = client.New(c.URL(), "", client.Trust{CA: c.CA()}); err != nil {
 		p.Fatal(err)
 	}
-	p.Cleanup(p.anyone.Close)
+	p.Cleanup(p.anonymous.Close)
 }
 
 func (p *testServer) clock() time.Time {
@@ -157,7 +157,7 @@ func (p *testServer) newKeyClient(s api.Scope) *client.Client {
 		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: s})
 	})
 	p.addSecrets(k.Secret)
-	return p.anyone.WithToken(k.Secret)
+	return p.anonymous.WithToken(k.Secret)
 }
 
 func must[T any](p *testServer, f func(context.Context) (T, error)) T {

@@ -20,11 +20,11 @@ import (
 // Disabling the node revokes the role and ends its open connections.
 func TestGrantPostgreSQL(t *testing.T) {
 	t.Parallel()
-	there, err := url.Parse(postgresURL(t))
+	dbURL, err := url.Parse(postgresURL(t))
 	if err != nil {
 		t.Fatal(err)
 	}
-	super, err := sql.Open("pgx", there.String())
+	super, err := sql.Open("pgx", dbURL.String())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,7 +40,7 @@ func TestGrantPostgreSQL(t *testing.T) {
 	do("CREATE ROLE granter LOGIN CREATEROLE PASSWORD 'planted-granter'; GRANT app_rw TO granter WITH ADMIN OPTION; GRANT pg_signal_backend TO granter")
 	p := newTestServer(t, "")
 	p.addSecrets("planted-granter")
-	granter := *there
+	granter := *dbURL
 	granter.User = url.UserPassword("granter", "planted-granter")
 	ctx := p.Context()
 	_, err = p.full.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: granter.String()})
@@ -67,12 +67,12 @@ func TestGrantPostgreSQL(t *testing.T) {
 	text, err := a.Declaration.Resources[0].File.Text(a.Declaration.Values)
 	p.ok(err)
 	parts := strings.Fields(text)
-	if len(parts) != 4 || parts[0] != g.Name || parts[2] != there.Hostname() || "/"+parts[3] != there.Path {
+	if len(parts) != 4 || parts[0] != g.Name || parts[2] != dbURL.Hostname() || "/"+parts[3] != dbURL.Path {
 		t.Fatalf("file content = %q", text)
 	}
 	p.addSecrets(parts[1])
 	login := func(password string) (*sql.Conn, error) {
-		u := *there
+		u := *dbURL
 		u.User = url.UserPassword(g.Name, password)
 		db, err := sql.Open("pgx", u.String())
 		p.ok(err)
@@ -145,8 +145,8 @@ func (h blockingProvider) Create(ctx context.Context, r provider.Role, still fun
 // remain.
 func TestGrantRevokedDuringCreation(t *testing.T) {
 	t.Parallel()
-	there := postgresURL(t)
-	super, err := sql.Open("pgx", there)
+	dbURL := postgresURL(t)
+	super, err := sql.Open("pgx", dbURL)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,13 +155,13 @@ func TestGrantRevokedDuringCreation(t *testing.T) {
 		t.Fatal(err)
 	}
 	h := blockingProvider{started: make(chan struct{}), release: make(chan struct{}), result: make(chan error)}
-	p := &testServer{TB: t, dir: t.TempDir(), store: there, log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second)}
+	p := &testServer{TB: t, dir: t.TempDir(), store: dbURL, log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second)}
 	p.provider = func(kind api.ProviderKind, url string) (provider.Provider, error) {
 		at, err := provider.New(kind, url)
 		return blockingProvider{at, h.started, h.release, h.result}, err
 	}
 	p.bootstrap()
-	at, _ := url.Parse(there)
+	at, _ := url.Parse(dbURL)
 	at.User = url.UserPassword("muster", "any")
 	must(p, func(ctx context.Context) (api.Provider, error) {
 		return p.admin.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: at.String()})

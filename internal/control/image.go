@@ -38,7 +38,7 @@ func (s session) PutBlob(_ context.Context, digest string, size int64, r io.Read
 	if size <= 0 {
 		return api.Invalid("size", "a blob must not be empty")
 	}
-	if there, err := s.touchBlob(digest); there || err != nil {
+	if exists, err := s.touchBlob(digest); exists || err != nil {
 		return err
 	}
 	body := &uploadReader{r: r}

@@ -27,11 +27,11 @@ func (c *Control) touchBlob(digest string) (bool, error) {
 func (c *Control) missingFiles(i api.Image) ([]api.ImageFile, error) {
 	var ms []api.ImageFile
 	for _, f := range image.Files(i) {
-		there, err := c.touchBlob(f.Digest)
+		exists, err := c.touchBlob(f.Digest)
 		if err != nil {
 			return nil, err
 		}
-		if !there {
+		if !exists {
 			ms = append(ms, f)
 		}
 	}
@@ -43,28 +43,28 @@ func (c *Control) missingFiles(i api.Image) ([]api.ImageFile, error) {
 // safe because it touches its blobs before storing the manifest: either they are recent
 // here, or AddImage finds them missing.
 func (c *Control) collectBlobs(ctx context.Context) error {
-	kept, err := c.store.Manifests(ctx)
+	manifests, err := c.store.Manifests(ctx)
 	if err != nil {
 		return err
 	}
-	named := map[string]bool{}
-	for _, i := range kept {
+	referenced := map[string]bool{}
+	for _, i := range manifests {
 		for _, f := range image.Files(i) {
-			named[f.Digest] = true
+			referenced[f.Digest] = true
 		}
 	}
 	c.collecting.Lock()
 	defer c.collecting.Unlock()
 	removed := 0
 	err = c.blobs.Sweep(func(digest string) bool {
-		if named[digest] {
+		if referenced[digest] {
 			return true
 		}
-		wanted, err := c.blobs.LastUsed(digest)
+		touchedAt, err := c.blobs.LastUsed(digest)
 		if err != nil {
 			return !errors.Is(err, fs.ErrNotExist)
 		}
-		if c.now().Sub(wanted) < blobGrace {
+		if c.now().Sub(touchedAt) < blobGrace {
 			return true
 		}
 		removed++

@@ -40,7 +40,7 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	there := func(when string, want map[string]bool) {
+	wantBlobs := func(when string, want map[string]bool) {
 		t.Helper()
 		for content, want := range want { // avoid HasBlob, which would touch the blob
 			if c.blobs.Has(image.DigestOf([]byte(content))) != want {
@@ -56,14 +56,14 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 	add(made("young", kernel, put("young")))
 
 	remove("young")
-	there("within a day", map[string]bool{"kernel": true, "old": true, "newer": true, "other": true, "young": true, "orphan": true})
+	wantBlobs("within a day", map[string]bool{"kernel": true, "old": true, "newer": true, "other": true, "young": true, "orphan": true})
 
 	*now = now.Add(25 * time.Hour)
 	if ok, err := s.HasBlob(t.Context(), orphan.Digest); !ok || err != nil {
 		t.Fatal(ok, err)
 	}
 	remove("b")
-	there("a day later", map[string]bool{"kernel": true, "old": true, "newer": true, "other": false, "young": false, "orphan": true})
+	wantBlobs("a day later", map[string]bool{"kernel": true, "old": true, "newer": true, "other": false, "young": false, "orphan": true})
 
 	// After HasBlob returns true, the blob can be referenced for a day.
 	*now = now.Add(23 * time.Hour)
@@ -71,7 +71,7 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 	add(made("c", kernel, orphan))
 	*now = now.Add(25 * time.Hour)
 	remove("a")
-	there("after removing two images", map[string]bool{"kernel": true, "old": false, "newer": false, "orphan": true})
+	wantBlobs("after removing two images", map[string]bool{"kernel": true, "old": false, "newer": false, "orphan": true})
 
 	// An image whose blobs were collected needs them uploaded again.
 	_, err := s.AddImage(t.Context(), made("b", kernel, other))

@@ -16,16 +16,16 @@ func TestOperatorEvents(t *testing.T) {
 	key := must(p, func(ctx context.Context) (api.CreatedKey, error) {
 		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull})
 	}).Secret
-	const nobody, nic = "4c4c4544-0000-4000-8000-00000000dead", "52:54:00:77:de:ad"
+	const unknownUUID, nic = "4c4c4544-0000-4000-8000-00000000dead", "52:54:00:77:de:ad"
 	for _, c := range []struct {
 		on   lifecycle.Subject
 		path string
 		own  map[string][3]string // method, path and body of verbs that are not POST .../VERB
 	}{
-		{lifecycle.Registrations, "/v1/registrations/" + nobody, map[string][3]string{
+		{lifecycle.Registrations, "/v1/registrations/" + unknownUUID, map[string][3]string{
 			"approve":       {"POST", "/v1/claim-codes/approve", `{"code":"000-000"}`},
-			"approve-setup": {"POST", "/v1/registrations/" + nobody + "/approve-setup", `{"plan":"","confirm":""}`},
-			"delete":        {"DELETE", "/v1/registrations/" + nobody, ""}}},
+			"approve-setup": {"POST", "/v1/registrations/" + unknownUUID + "/approve-setup", `{"plan":"","confirm":""}`},
+			"delete":        {"DELETE", "/v1/registrations/" + unknownUUID, ""}}},
 		{lifecycle.BootRecords, "/v1/boot-records/" + nic, map[string][3]string{
 			"set": {"PATCH", "/v1/boot-records/" + nic, `{"mode":"normal"}`}}},
 	} {

@@ -115,11 +115,11 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 		kind := o.Kind
 		if kind == api.CommandReboot || kind == api.CommandRebootDrained {
 			if o.DeliveredAt != nil {
-				back, err := q.completeReboot(ctx)
+				rebooted, err := q.completeReboot(ctx)
 				if err != nil {
 					return a, false, err
 				}
-				if back {
+				if rebooted {
 					return q.Check(ctx) // check again without the completed command
 				}
 			}
@@ -130,8 +130,8 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if undelivered {
 		err = q.c.store.MarkCommandsDelivered(ctx, q.c.now(), q.by, q.request.BootID)
 	}
-	again := q.request.Missed && len(a.Commands) > 0
-	return a, undelivered || again || n.Declaration != nil, err
+	redeliver := q.request.Missed && len(a.Commands) > 0
+	return a, undelivered || redeliver || n.Declaration != nil, err
 }
 
 // completeReboot completes the reboot command if the machine has rebooted, and reports

@@ -86,9 +86,9 @@ func (f *flapTracker) takeDue(now time.Time) map[string]flapState {
 func (f *flapTracker) finishSummary(node string, n flapState, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	is := f.nodes[node]
-	if is.emitting = false; err != nil {
-		is.suppressed, is.since = is.suppressed+n.suppressed, n.since
+	state := f.nodes[node]
+	if state.emitting = false; err != nil {
+		state.suppressed, state.since = state.suppressed+n.suppressed, n.since
 	}
 }
 

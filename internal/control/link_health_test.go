@@ -30,8 +30,8 @@ func TestFlappingHealthIsRateLimited(t *testing.T) {
 	if n := count(); n["placement_healthy"]+n["placement_unhealthy"] > 62 || n["placements_flapping"] > 2 {
 		p.Errorf("%v", n)
 	}
-	if is := must(p, func(ctx context.Context) (api.NodeHealth, error) { return p.admin.NodeHealth(ctx, h.node) }); is.Placements[0].Healthy {
-		p.Errorf("health = %+v, want unhealthy", is)
+	if health := must(p, func(ctx context.Context) (api.NodeHealth, error) { return p.admin.NodeHealth(ctx, h.node) }); health.Placements[0].Healthy {
+		p.Errorf("health = %+v, want unhealthy", health)
 	}
 	p.advance(20 * time.Minute)
 	p.ok(p.c.Tick(p.Context()))

@@ -39,7 +39,7 @@ func (p *testServer) newAgent(n int) *testAgent {
 	h.private, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	p.ok(err)
 	cert := must(p, func(ctx context.Context) (api.Certificate, error) {
-		return p.anyone.WithToken(h.key).LinkCertificate(ctx, api.CertificateRequest{CSR: h.csr(p)})
+		return p.anonymous.WithToken(h.key).LinkCertificate(ctx, api.CertificateRequest{CSR: h.csr(p)})
 	})
 	h.node = cert.NodeID
 	h.useCertificate(p, cert)
@@ -116,8 +116,8 @@ func TestLink(t *testing.T) {
 		}
 		nodes := must(p, func(ctx context.Context) ([]api.Node, error) { return p.admin.Nodes(ctx) })
 		for _, n := range nodes {
-			if is := n.Link != nil && n.Link.Linked; is != (n.ID == a.node) {
-				p.Errorf("node %s is linked: %v", n.ID, is)
+			if linked := n.Link != nil && n.Link.Linked; linked != (n.ID == a.node) {
+				p.Errorf("node %s is linked: %v", n.ID, linked)
 			}
 			if n.Link != nil && (n.LastSeen == nil || n.LastSeen.Before(n.Link.LastLinked)) {
 				p.Errorf("node %s was linked at %v and seen at %v", n.ID, n.Link.LastLinked, n.LastSeen)
@@ -136,7 +136,7 @@ func TestLink(t *testing.T) {
 			}
 		}
 		// The link needs a certificate, and a certificate is valid only for the link.
-		p.wantProblem(p.anyone.WithToken(a.key).LinkReport(p.Context(), resource.Report{}), api.CodeForbidden)
+		p.wantProblem(p.anonymous.WithToken(a.key).LinkReport(p.Context(), resource.Report{}), api.CodeForbidden)
 		_, err = a.c.Nodes(p.Context())
 		p.wantProblem(err, api.CodeForbidden)
 		p.checkForgedCertificate(a)
@@ -222,7 +222,7 @@ func TestLinkCommands(t *testing.T) {
 		if n := <-got; n.Declaration == nil || len(n.Commands) != 1 {
 			p.Fatalf("with a declaration: %+v", n)
 		}
-		_, err := p.anyone.SendCommand(p.Context(), h.node, api.CommandRetire)
+		_, err := p.anonymous.SendCommand(p.Context(), h.node, api.CommandRetire)
 		p.wantProblem(err, api.CodeUnauthenticated)
 		_, err = h.c.SendCommand(p.Context(), h.node, api.CommandRetire)
 		p.wantProblem(err, api.CodeForbidden)
@@ -230,7 +230,7 @@ func TestLinkCommands(t *testing.T) {
 		k, err := h.c.LinkKey(p.Context())
 		p.ok(err)
 		p.addSecrets(k.APIKey)
-		next := p.anyone.WithToken(k.APIKey)
+		next := p.anonymous.WithToken(k.APIKey)
 		_, err = next.Heartbeat(p.Context(), api.Heartbeat{})
 		p.wantProblem(err, api.CodeForbidden)
 		_, err = h.c.LinkOwned(p.Context())
@@ -239,7 +239,7 @@ func TestLinkCommands(t *testing.T) {
 		p.ok(err)
 		_, err = h.c.LinkOwned(p.Context())
 		p.wantProblem(err, api.CodeUnauthenticated)
-		_, err = p.anyone.WithToken(h.key).LinkCertificate(p.Context(), api.CertificateRequest{CSR: h.csr(p)})
+		_, err = p.anonymous.WithToken(h.key).LinkCertificate(p.Context(), api.CertificateRequest{CSR: h.csr(p)})
 		p.wantProblem(err, api.CodeUnauthenticated)
 		h.useCertificate(p, cert)
 		_, err = h.c.LinkOwned(p.Context())

@@ -19,11 +19,11 @@ func TestExplainMachine(t *testing.T) {
 	p.addBootImage()
 	did := func(_ any, err error) { t.Helper(); p.ok(err) }
 	in := func(d time.Duration) string { return p.clock().Add(d).UTC().Format(time.RFC3339) }
-	wantContains := func(id string, words ...string) {
+	wantContains := func(id string, substrings ...string) {
 		t.Helper()
 		x, err := p.admin.Explain(ctx, api.SubjectMachine, id)
 		p.ok(err)
-		for _, w := range words {
+		for _, w := range substrings {
 			if w, not := strings.CutPrefix(w, "!"); strings.Contains(fmt.Sprint(x), w) == not {
 				t.Errorf("%q (want present: %v) in %v", w, !not, x)
 			}

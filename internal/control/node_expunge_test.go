@@ -69,7 +69,7 @@ func TestExpungedStarts(t *testing.T) {
 // wantGone checks that err is a 410 problem and returns it.
 func (f *workerFleet) wantGone(what string, err error) *api.Problem {
 	f.Helper()
-	if p, is := err.(*api.Problem); is && p.Code == api.CodeGone && p.Status == 410 {
+	if p, ok := err.(*api.Problem); ok && p.Code == api.CodeGone && p.Status == 410 {
 		return p
 	}
 	f.Errorf("%s: got %v, want 410 Gone", what, err)

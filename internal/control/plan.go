@@ -14,14 +14,14 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 	if err != nil {
 		return d, err
 	}
-	is, _, err := s.store.Target(ctx)
+	target, _, err := s.store.Target(ctx)
 	if err != nil {
 		return d, err
 	}
 	d = planner.Preview(in)
 	d.Last, d.DeliveryFailures = s.planning.lastRun(), undelivered
-	if !is.Planning {
-		d.Stopped = is.SetBy + ": " + is.Reason
+	if !target.Planning {
+		d.Stopped = target.SetBy + ": " + target.Reason
 	}
 	return d, nil
 }

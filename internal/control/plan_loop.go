@@ -99,7 +99,7 @@ func (c *Control) Plan(ctx context.Context) error {
 	}
 	p.idleVersion = 0
 	p.setSeed(state.Seed)
-	was := state.Blueprint
+	previous := state.Blueprint
 	if awaited := p.awaitedNode(&state); awaited != "" {
 		p.setReport(api.PlanReport{Waits: []api.PlanLine{{Node: awaited, Text: "planning has not started: the control plane has just started and is waiting for agents to reconnect"}}})
 		_, err := p.executeTarget(ctx, state)
@@ -108,7 +108,7 @@ func (c *Control) Plan(ctx context.Context) error {
 	if err := p.planNext(ctx, &state, began); err != nil {
 		return err
 	}
-	p.targetChanged = was != state.Blueprint
+	p.targetChanged = previous != state.Blueprint
 	busy, err := p.executeTarget(ctx, state)
 	if err == nil && !busy && !p.targetChanged {
 		p.idleVersion = state.Version
@@ -126,7 +126,7 @@ type linkState struct {
 // refreshLinks fills in the current link states and reports whether they are unchanged
 // since the last pass.
 func (p *planLoop) refreshLinks(state *planning.FleetState) (same bool) {
-	now, was := p.c.now(), p.links
+	now, previous := p.c.now(), p.links
 	p.links = make([]linkState, len(state.Nodes))
 	for i := range state.Nodes {
 		n := &state.Nodes[i].Node
@@ -136,7 +136,7 @@ func (p *planLoop) refreshLinks(state *planning.FleetState) (same bool) {
 			p.links[i] = linkState{!n.Link.Linked, n.Link.CurrentGeneration, n.Link.Capability}
 		}
 	}
-	return slices.Equal(was, p.links)
+	return slices.Equal(previous, p.links)
 }
 
 // awaitedNode returns a node with placements whose agent may still reconnect after
@@ -175,11 +175,11 @@ func (p *planLoop) planNext(ctx context.Context, state *planning.FleetState, beg
 		p.setReport(report)
 		return nil
 	}
-	if wrong := blueprint.Lint(&b); len(wrong) > 0 {
-		for _, text := range wrong {
+	if violations := blueprint.Lint(&b); len(violations) > 0 {
+		for _, text := range violations {
 			report.Refused = append(report.Refused, api.PlanLine{Text: "the plan is invalid and was discarded: " + text})
 		}
-		p.c.log.Error("discarded a plan that violates an invariant", "rule", wrong[0], "rules", len(wrong))
+		p.c.log.Error("discarded a plan that violates an invariant", "rule", violations[0], "rules", len(violations))
 		report.Blueprint, report.Done = "", nil
 		p.setReport(report)
 		return nil

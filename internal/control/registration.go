@@ -49,13 +49,13 @@ func (s session) ApproveMachine(ctx context.Context, serverUUID, code string) (a
 // approveClaimCode approves a machine by claim code. Wrong codes are limited per source
 // and in total, because a code has only 30 bits and lasts an hour. An operator who has
 // approved from the same source before is exempt from the total limit.
-func (s session) approveClaimCode(ctx context.Context, meant, code string) (api.Registration, error) {
+func (s session) approveClaimCode(ctx context.Context, serverUUID, code string) (api.Registration, error) {
 	now := s.now()
 	refund, err := s.codeLimiter.Reserve(now, s.by.Source, s.approverSources.Contains(s.by.String(), s.by.Source))
 	if err != nil {
 		return api.Registration{}, err
 	}
-	r, err := s.store.ApproveMachine(ctx, now, s.by, meant, code)
+	r, err := s.store.ApproveMachine(ctx, now, s.by, serverUUID, code)
 	if !api.IsCode(err, api.CodeNotFound) {
 		refund()
 	}

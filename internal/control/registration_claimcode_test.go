@@ -14,7 +14,7 @@ import (
 const claimUUID = "4c4c4544-0042-4a10-8054-00000000c1a1"
 
 func (p *testServer) register() (api.RegisterReply, error) {
-	return p.anyone.Register(p.Context(), api.RegisterRequest{ServerUUID: claimUUID, Hostname: "box",
+	return p.anonymous.Register(p.Context(), api.RegisterRequest{ServerUUID: claimUUID, Hostname: "box",
 		Sysinfo: json.RawMessage(`{"UUID":"` + claimUUID + `","Serial Number":"CL-1"}`)})
 }
 
@@ -32,7 +32,7 @@ func (p *testServer) mustRegister() api.RegisterReply {
 func (p *testServer) poll(token string) api.RegisterStatus {
 	p.Helper()
 	return must(p, func(ctx context.Context) (api.RegisterStatus, error) {
-		return p.anyone.RegisterStatus(ctx, token, 0)
+		return p.anonymous.RegisterStatus(ctx, token, 0)
 	})
 }
 
@@ -77,7 +77,7 @@ func TestClaimCodeEnrollment(t *testing.T) {
 		if again := p.poll(reply.PollToken); again.APIKey != "" || !again.Delivered {
 			p.Errorf("delivered twice: %+v", again)
 		}
-		host := p.anyone.WithToken(s.APIKey)
+		host := p.anonymous.WithToken(s.APIKey)
 		_, err = host.Refresh(ctx, api.RefreshRequest{Hostname: "box-2"})
 		p.ok(err)
 		if r := p.registration(claimUUID); r.Hostname != "box-2" {
@@ -97,7 +97,7 @@ func TestClaimCodeEnrollment(t *testing.T) {
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
 		p.wantProblem(err, api.CodeUnauthenticated)
 		second := p.mustRegister()
-		if _, err := p.anyone.RegisterStatus(ctx, reply.PollToken, 0); err == nil {
+		if _, err := p.anonymous.RegisterStatus(ctx, reply.PollToken, 0); err == nil {
 			p.Error("the old poll token still works")
 		}
 		must(p, func(ctx context.Context) (api.Registration, error) {
@@ -105,7 +105,7 @@ func TestClaimCodeEnrollment(t *testing.T) {
 		})
 		s = p.poll(second.PollToken)
 		p.addSecrets(s.APIKey)
-		_, err = p.anyone.WithToken(s.APIKey).Heartbeat(ctx, api.Heartbeat{})
+		_, err = p.anonymous.WithToken(s.APIKey).Heartbeat(ctx, api.Heartbeat{})
 		p.ok(err)
 		if r := p.registration(claimUUID); r.NodeID != node {
 			p.Errorf("a disabled machine returned as node %s, want %s", r.NodeID, node)
@@ -146,7 +146,7 @@ func TestUnfetchedKeyExpires(t *testing.T) {
 		})
 		p.advance(time.Hour + time.Second)
 		p.ok(p.c.Tick(p.Context()))
-		if s, err := p.anyone.RegisterStatus(p.Context(), reply.PollToken, 0); err == nil && s.APIKey != "" {
+		if s, err := p.anonymous.RegisterStatus(p.Context(), reply.PollToken, 0); err == nil && s.APIKey != "" {
 			p.Errorf("key was delivered after it expired: %+v", s.State)
 		}
 		p.mustRegister()
@@ -160,7 +160,7 @@ func TestApprovalWakesPoll(t *testing.T) {
 		var s api.RegisterStatus
 		var err error
 		var wg sync.WaitGroup
-		wg.Go(func() { s, err = p.anyone.RegisterStatus(p.Context(), reply.PollToken, time.Minute) })
+		wg.Go(func() { s, err = p.anonymous.RegisterStatus(p.Context(), reply.PollToken, time.Minute) })
 		must(p, func(ctx context.Context) (api.Registration, error) {
 			return p.admin.ApproveCode(ctx, reply.ClaimCode)
 		})
@@ -224,7 +224,7 @@ func TestConsolePinComesWithPort(t *testing.T) {
 		before := p.auditHead()
 		for _, r := range []api.RegisterRequest{{ConsolePort: 443}, {ConsolePin: strings.Repeat("a", 64)}, {ConsolePort: 70000, ConsolePin: strings.Repeat("a", 64)}, {ConsolePort: 443, ConsolePin: "a"}} {
 			r.ServerUUID, r.Hostname, r.Sysinfo = claimUUID, "box", json.RawMessage(`{"UUID":"`+claimUUID+`"}`)
-			_, err := p.anyone.Register(p.Context(), r)
+			_, err := p.anonymous.Register(p.Context(), r)
 			p.wantProblem(err, api.CodeInvalid)
 		}
 		if p.auditHead() != before {
@@ -237,8 +237,8 @@ func TestConsolePinComesWithPort(t *testing.T) {
 func (p *testServer) login() {
 	p.Helper()
 	tok := must(p, func(ctx context.Context) (api.Token, error) {
-		return p.anyone.Login(ctx, api.Login{Name: "admin", Password: p.secrets[0]})
+		return p.anonymous.Login(ctx, api.Login{Name: "admin", Password: p.secrets[0]})
 	})
 	p.addSecrets(tok.Token)
-	p.admin = p.anyone.WithToken(tok.Token)
+	p.admin = p.anonymous.WithToken(tok.Token)
 }

@@ -81,15 +81,15 @@ func (r *replicaSet) admin() *client.Client {
 	if err != nil {
 		r.Fatal(err)
 	}
-	anyone, err := client.New(r.urls()[0], "", client.Trust{CA: ca})
+	anonymous, err := client.New(r.urls()[0], "", client.Trust{CA: ca})
 	if err != nil {
 		r.Fatal(err)
 	}
-	tok, err := anyone.Login(r.Context(), api.Login{Name: first.Operator, Password: first.Password})
+	tok, err := anonymous.Login(r.Context(), api.Login{Name: first.Operator, Password: first.Password})
 	if err != nil {
 		r.Fatal(err)
 	}
-	return anyone.WithToken(tok.Token)
+	return anonymous.WithToken(tok.Token)
 }
 
 // TestControlPlanesAreKilled kills three replicas at random while nodes join and
@@ -200,7 +200,7 @@ func (f *workerFleet) converged() bool {
 	for _, m := range state.Modules {
 		newest[m.Name] = m.Version
 	}
-	there := map[string]int{}
+	placed := map[string]int{}
 	for _, n := range state.Blueprint.Nodes {
 		i := slices.IndexFunc(state.Nodes, func(s planning.FleetNode) bool { return s.ID == n.ID })
 		if i < 0 || n.State != api.NodeInService || state.Nodes[i].State != n.State || state.Nodes[i].DeclaredGeneration != n.Generation {
@@ -213,12 +213,12 @@ func (f *workerFleet) converged() bool {
 			if p.State != api.PlacementPlaced || p.Held || p.Version != newest[p.Module] {
 				return false
 			}
-			there[p.Module]++
+			placed[p.Module]++
 		}
 	}
 	want, _ := json.Marshal(map[string]int{"time": len(f.all), "db": 2, "one": 1})
-	is, _ := json.Marshal(there)
-	return string(want) == string(is) && f.ownExactlyDeclared(state.Blueprint)
+	got, _ := json.Marshal(placed)
+	return string(want) == string(got) && f.ownExactlyDeclared(state.Blueprint)
 }
 
 // ownExactlyDeclared reports whether each machine owns exactly its declared resources.

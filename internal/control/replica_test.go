@@ -61,7 +61,7 @@ func TestTwoControlPlanes(t *testing.T) {
 	p.ok(m.complete(b))
 
 	// A machine disabled at p is rejected at q within the documented bound.
-	host := q.anyone.WithToken(b.APIKey)
+	host := q.anonymous.WithToken(b.APIKey)
 	for range 2 {
 		if _, err := host.Heartbeat(ctx, api.Heartbeat{}); err != nil {
 			t.Fatal(err)

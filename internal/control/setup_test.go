@@ -71,7 +71,7 @@ func TestNetbootToNode(t *testing.T) {
 		}{
 			{"a full key", func() error { _, err := p.full.ApproveSetup(ctx, m.uuid, right); return err }, api.CodeForbidden},
 			{"a viewer", func() error { _, err := p.viewer.ApproveSetup(ctx, m.uuid, right); return err }, api.CodeForbidden},
-			{"nobody", func() error { _, err := p.anyone.ApproveSetup(ctx, m.uuid, right); return err }, api.CodeUnauthenticated},
+			{"nobody", func() error { _, err := p.anonymous.ApproveSetup(ctx, m.uuid, right); return err }, api.CodeUnauthenticated},
 			{"another plan", func() error {
 				w := right
 				w.Plan = "sha256:" + strings.Repeat("0", 64)
@@ -143,7 +143,7 @@ func TestNetbootToNode(t *testing.T) {
 		}
 
 		// Booted from its own pool: the machine refreshes and sends heartbeats.
-		host := p.anyone.WithToken(b.APIKey)
+		host := p.anonymous.WithToken(b.APIKey)
 		r, err = host.Refresh(ctx, api.RefreshRequest{Epoch: b.Epoch, Sysinfo: m.sysinfo(), Version: "1"})
 		p.ok(err)
 		if r.State != api.Approved || r.RefreshedAt == nil {
@@ -244,7 +244,7 @@ func TestFailedInstallsCanBeRetried(t *testing.T) {
 				p.Errorf("%s: %+v", c.name, r)
 			}
 			if c.taken {
-				_, err := p.anyone.WithToken(b.APIKey).Refresh(ctx, api.RefreshRequest{Epoch: grant.Epoch})
+				_, err := p.anonymous.WithToken(b.APIKey).Refresh(ctx, api.RefreshRequest{Epoch: grant.Epoch})
 				if !api.IsCode(err, api.CodeUnauthenticated) {
 					p.Errorf("%s: its key still works: %v", c.name, err)
 				}
@@ -302,7 +302,7 @@ func TestRefreshCompletesSetup(t *testing.T) {
 		m := p.newBareMachine(1)
 		grant := m.startSetup()
 		b := m.openBundle(grant.Epoch)
-		host := p.anyone.WithToken(b.APIKey)
+		host := p.anonymous.WithToken(b.APIKey)
 		_, err := host.Refresh(p.Context(), api.RefreshRequest{Epoch: grant.Epoch + 1, Sysinfo: m.sysinfo()})
 		p.wantProblem(err, api.CodeConflict)
 		r, err := host.Refresh(p.Context(), api.RefreshRequest{Epoch: grant.Epoch, Sysinfo: m.sysinfo()})

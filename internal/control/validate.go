@@ -44,9 +44,9 @@ func checkProfile(p api.Profile) error {
 	if len(p.Profile) > maxProfile {
 		return api.Invalid("profile", "is longer than %d bytes", maxProfile)
 	}
-	var is inventory.Profile
+	var profile inventory.Profile
 	var reported any
-	if err := errors.Join(json.Unmarshal(p.Profile, &is), json.Unmarshal(p.Profile, &reported)); err != nil {
+	if err := errors.Join(json.Unmarshal(p.Profile, &profile), json.Unmarshal(p.Profile, &reported)); err != nil {
 		return api.Invalid("profile", "is not a valid JSON profile: %v", err)
 	}
 	return checkReportedValue("profile", reported)

@@ -151,9 +151,9 @@ func (w *feedWatcher) run(ctx context.Context, pos int64) {
 
 // NodeToWake returns the node whose poll an audit entry should wake, if any.
 func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
-	id, of := strings.CutPrefix(e.Subject, "node/")
+	id, isNode := strings.CutPrefix(e.Subject, "node/")
 	quiesced := e.Action == string(lifecycle.Quiesced) // a drained reboot may now proceed
-	return id, of && (e.Action == store.ActionDeclare || e.Action == store.ActionCommand || quiesced)
+	return id, isNode && (e.Action == store.ActionDeclare || e.Action == store.ActionCommand || quiesced)
 }
 
 func (w *feedWatcher) wake(subject string) {

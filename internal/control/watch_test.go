@@ -32,12 +32,12 @@ func TestWaitersIgnoreUnrelatedChanges(t *testing.T) {
 		}
 		const waiting = 20
 		var machines [waiting]api.RegisterReply
-		told := make(chan string, waiting)
+		results := make(chan string, waiting)
 		for i := range machines {
 			machines[i] = register(i)
 			go func() {
 				s, err := anonymous.RegisterStatus(ctx, machines[i].PollToken, time.Minute)
-				told <- fmt.Sprintf("%d: %q, unknown %t", i, s.State, api.IsCode(err, api.CodeNotFound))
+				results <- fmt.Sprintf("%d: %q, unknown %t", i, s.State, api.IsCode(err, api.CodeNotFound))
 			}()
 			synctest.Wait()
 		}
@@ -48,10 +48,10 @@ func TestWaitersIgnoreUnrelatedChanges(t *testing.T) {
 		}
 		woken := func(err error, want string) {
 			t.Helper()
-			if synctest.Wait(); err != nil || len(told) != 1 {
-				t.Fatalf("%d waiters woke (%v), want %s", len(told), err, want)
+			if synctest.Wait(); err != nil || len(results) != 1 {
+				t.Fatalf("%d waiters woke (%v), want %s", len(results), err, want)
 			}
-			if got := <-told; got != want {
+			if got := <-results; got != want {
 				t.Errorf("woke %s, want %s", got, want)
 			}
 		}
@@ -63,7 +63,7 @@ func TestWaitersIgnoreUnrelatedChanges(t *testing.T) {
 		register(3)
 		woken(nil, `3: "", unknown true`)
 		for range waiting - 4 { // the rest time out after a minute
-			<-told
+			<-results
 		}
 	})
 }

@@ -154,10 +154,10 @@ func (w *worker) enroll() {
 	f.ok(err)
 	t, err := enrolltoken.Decode(issued.Token)
 	f.ok(err)
-	anyone, err := client.New(f.urls()[0], "", client.Trust{CA: f.ca})
+	anonymous, err := client.New(f.urls()[0], "", client.Trust{CA: f.ca})
 	f.ok(err)
-	defer anyone.Close()
-	reply, err := anyone.Enroll(f.Context(), api.EnrollRequest{
+	defer anonymous.Close()
+	reply, err := anonymous.Enroll(f.Context(), api.EnrollRequest{
 		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", time.Now().UnixNano()),
 		ServerUUID: w.uuid, Hostname: fmt.Sprintf("w%d", w.n), Sysinfo: w.facts().Sysinfo(),
 	})
