@@ -53,12 +53,21 @@ func loadFixture(t testing.TB, shared bool, url string, version int64, text stri
 		if _, err := db.Exec("BEGIN;\n" + text + "COMMIT"); err != nil {
 			t.Fatal(err)
 		}
-		rows = map[string][]row{}
-		for _, m := range regexp.MustCompile(`(?m)^INSERT INTO (\w+) `).FindAllStringSubmatch(text, -1) {
-			rows[m[1]] = rowsOf(t, db, m[1])
-		}
+		rows = fixtureRows(t, db, text)
 	}); err != nil {
 		t.Fatal(err)
+	}
+	return rows
+}
+
+// fixtureRows returns the rows of every table that a fixture inserts into.
+func fixtureRows(t testing.TB, db *sql.DB, text string) map[string][]row {
+	t.Helper()
+	rows := map[string][]row{}
+	for _, m := range regexp.MustCompile(`(?m)^INSERT INTO (\w+) `).FindAllStringSubmatch(text, -1) {
+		if rows[m[1]] == nil {
+			rows[m[1]] = rowsOf(t, db, m[1])
+		}
 	}
 	return rows
 }
@@ -234,7 +243,7 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	execSQL(t, s, "INSERT INTO hook_calls VALUES ('p9.1', 'p9', '"+node+"', 'db', 'https://example.net/gone', '{}', 1, 1, 2, 'example.net does not answer', NULL)")
 	execSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")
 	execSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+machineNo(1).uuid+"', 'vm', 'theirs', 1, NULL, '')")
-	execSQL(t, s, "INSERT INTO machines_apart VALUES ('"+machineNo(1).uuid+"', '"+machineNo(8).uuid+"')")
+	execSQL(t, s, "INSERT INTO distinct_machines VALUES ('"+machineNo(1).uuid+"', '"+machineNo(8).uuid+"')")
 }
 
 // loadMachine returns a machine's lifecycle state and the loaded machine.

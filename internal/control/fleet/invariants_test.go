@@ -12,8 +12,8 @@ import (
 )
 
 // tables lists muster's tables.
-var tables = []string{"api_keys", "audit", "audit_head", "boot_policy", "boot_records", "boot_traces", "collections", "disk_places", "firmware_minimums", "blueprint_target", "blueprints", "booters", "claims", "dead_keys", "disks", "enrolment_tokens", "evidence", "executions", "expected_evidence", "expected_machines", "foreign_workloads", "grants", "hook_calls", "images", "install_lines", "install_logs",
-	"machines", "machines_apart", "modules", "moves", "shared_identities", "declarations", "node_links", "node_mirrors", "node_orders", "node_reports",
+var tables = []string{"api_keys", "audit", "audit_head", "boot_policy", "boot_records", "boot_traces", "collections", "disk_locations", "firmware_minimums", "blueprint_target", "blueprints", "booters", "claims", "revoked_keys", "disks", "enrollment_tokens", "evidence", "delivery_failures", "expected_evidence", "expected_machines", "foreign_workloads", "grants", "hook_calls", "images", "install_lines", "install_logs",
+	"machines", "distinct_machines", "modules", "moves", "shared_identities", "declarations", "node_links", "node_mirrors", "node_commands", "node_reports",
 	"nodes", "operators", "placements", "providers", "registrations", "root_passwords", "secrets", "secret_uses", "sysinfos", "ticket_keys", "tokens", "tombstones", "windows"}
 
 // dumpDB returns the contents of the database as text.
@@ -117,7 +117,7 @@ SELECT a.subject FROM audit a JOIN registrations r ON a.subject = 'registration/
 	"a disabled machine without was_disabled": `
 SELECT server_uuid FROM registrations WHERE state = 'disabled' AND NOT was_disabled`,
 	"a window with more slots used than it had": `
-SELECT kind FROM windows WHERE slots IS NOT NULL AND taken > slots OR slots = taken AND ended = ''`,
+SELECT kind FROM windows WHERE slots IS NOT NULL AND used > slots OR slots = used AND ended = ''`,
 	"a tombstoned machine that is not disabled": `
 SELECT t.server_uuid FROM tombstones t JOIN registrations r ON r.server_uuid = t.server_uuid WHERE r.state <> 'disabled'`,
 	"a tombstoned machine's record that is not decommissioned": `
@@ -130,11 +130,11 @@ SELECT p.placement_id FROM placements p JOIN nodes n ON n.node_id = p.node_id WH
 SELECT t.blueprint_id FROM blueprint_target t LEFT JOIN blueprints b ON b.number = t.number AND b.blueprint_id = t.blueprint_id
 WHERE t.number <> 0 AND b.number IS NULL OR t.number < (SELECT max(number) FROM blueprints)`,
 	"a planned placement on a manually managed node": `
-SELECT p.placement_id FROM placements p JOIN nodes n ON n.node_id = p.node_id WHERE n.by_hand AND p.version > 0 AND p.state IN ('reserved', 'placed', 'moving')`,
+SELECT p.placement_id FROM placements p JOIN nodes n ON n.node_id = p.node_id WHERE n.manual AND p.version > 0 AND p.state IN ('reserved', 'placed', 'moving')`,
 	"a root password of a machine that awaits setup": `
 SELECT p.server_uuid FROM root_passwords p JOIN registrations r ON r.server_uuid = p.server_uuid WHERE r.state = 'awaiting_setup'`,
 	"a revoked key that is still valid": `
-SELECT d.id FROM dead_keys d JOIN api_keys k ON k.id = d.id`,
+SELECT d.id FROM revoked_keys d JOIN api_keys k ON k.id = d.id`,
 	"a registration without its machine, or with two": `
 SELECT r.server_uuid FROM registrations r LEFT JOIN machines m ON m.server_uuid = r.server_uuid WHERE m.machine_id IS NULL`,
 	"a machine row with neither a registration nor a machine it conflicts with": `

@@ -206,13 +206,13 @@ func TestCollectionsOfUnapprovedMachines(t *testing.T) {
 		if n := count("collections"); n != store.MaxUnadoptedCollections {
 			t.Errorf("%d collections of an unapproved machine", n)
 		}
-		if count("disk_places") == 0 {
+		if count("disk_locations") == 0 {
 			t.Error("no disk locations were recorded")
 		}
 		if err := s.DeleteRegistration(ctx, startTime, ada, machineNo(1).uuid); err != nil {
 			t.Fatal(err)
 		}
-		if n, m := count("collections"), count("disk_places"); n+m != 0 {
+		if n, m := count("collections"), count("disk_locations"); n+m != 0 {
 			t.Errorf("%d collections and %d disk locations of a deleted machine", n, m)
 		}
 	})

@@ -17,10 +17,10 @@ import (
 // return all of it or the table stays small. All others must use an index, including
 // everything that a heartbeat, announcement, sighting or poll runs.
 var mayScan = strings.Fields(`
-booters/followed booters/list disks/list collections/now firmware/list enrolment-tokens/list images/kept keys/list links/list nodes/list
+booters/followed booters/list disks/list collections/now firmware/list enrollment-tokens/list images/kept keys/list links/list nodes/list
 operators/count operators/list operators/other-admins root-passwords/machines shared/list tombstones/list
 claims/all images/users registrations/other-by-mac machines/unknown providers/all modules/list
-fleet/nodes fleet/addresses fleet/images fleet/registrations fleet/reports fleet/mirrors fleet/generations executions/all
+fleet/nodes fleet/addresses fleet/images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all
 expected/list secrets/all
 expiry/tokens expiry/windows expiry/windows-old traces/most
 `)

@@ -198,7 +198,7 @@ func TestDeleteRegistration(t *testing.T) {
 		_, err = s.Authenticate(ctx, startTime, k.APIKey, "")
 		wantCode(t, err, api.CodeUnauthenticated)
 		text := dumpDB(t, rawDB(t, s))
-		for _, table := range []string{"sysinfos", "ticket_keys", "root_passwords", "foreign_workloads", "dead_keys"} {
+		for _, table := range []string{"sysinfos", "ticket_keys", "root_passwords", "foreign_workloads", "revoked_keys"} {
 			if strings.Contains(text, "\n"+table+" ") {
 				t.Errorf("%s has a row left", table)
 			}

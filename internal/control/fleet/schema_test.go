@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"database/sql"
 	"encoding/hex"
@@ -148,7 +149,7 @@ func TestRewrittenSQLiteSchemaOpens(t *testing.T) {
 	for _, fixture := range []string{"testdata/sqlite-rewritten-00027.sql", fixturePath(27)} {
 		must[sql.Result](t)(raw.Exec("BEGIN;\n" + string(must[[]byte](t)(os.ReadFile(fixture))) + "COMMIT"))
 	}
-	before := map[string][]row{"audit": rowsOf(t, raw, "audit"), "evidence": rowsOf(t, raw, "evidence")}
+	before := fixtureRows(t, raw, string(must[[]byte](t)(os.ReadFile(fixturePath(27)))))
 	if err := raw.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -171,17 +172,70 @@ func TestCheckConstraintRejectsUnknownEvidenceKind(t *testing.T) {
 	})
 }
 
-// checkRowsSurvived checks that every row from before the migration still exists, comparing its
-// original columns.
+// renamedTables and renamedColumns map the names in past fixtures to the current ones.
+// Columns are keyed by the table's current name. The lists are kept apart from the
+// migrations, so that a migration that renames the wrong column fails the test.
+var (
+	renamedTables = map[string]string{
+		"dead_keys":        "revoked_keys",
+		"disk_places":      "disk_locations",
+		"enrolment_tokens": "enrollment_tokens",
+		"executions":       "delivery_failures",
+		"machines_apart":   "distinct_machines",
+		"node_orders":      "node_commands",
+	}
+	renamedColumns = map[string]string{
+		"blueprints.made_at":         "created_at",
+		"blueprints.made_by":         "created_by",
+		"blueprints.why":             "reason",
+		"boot_records.own_uuid":      "assigned_uuid",
+		"boot_records.touched":       "operator_modified",
+		"booters.followed":           "feed_seq",
+		"claims.made_at":             "created_at",
+		"claims.made_by":             "created_by",
+		"claims.why":                 "state_reason",
+		"delivery_failures.tries":    "attempts",
+		"delivery_failures.again_at": "retry_at",
+		"disks.instead_of":           "replaces",
+		"expected_machines.met_at":   "matched_at",
+		"grants.made_at":             "created_at",
+		"grants.made_by":             "created_by",
+		"grants.tries":               "attempts",
+		"grants.again_at":            "retry_at",
+		"hook_calls.made_at":         "created_at",
+		"hook_calls.tries":           "attempts",
+		"hook_calls.again_at":        "retry_at",
+		"machines.oddity":            "anomaly",
+		"master_key.mark":            "fingerprint",
+		"modules.wanted":             "desired",
+		"node_commands.verb":         "kind",
+		"node_commands.asked_at":     "requested_at",
+		"node_commands.asked_by":     "requested_by",
+		"node_commands.told_at":      "delivered_at",
+		"node_links.told":            "reported_disconnect_seconds",
+		"node_links.holds":           "current_generation",
+		"node_mirrors.said_at":       "reported_at",
+		"nodes.by_hand":              "manual",
+		"registrations.door":         "enrollment_method",
+		"registrations.session_over": "disconnect_reason",
+		"revoked_keys.died_at":       "revoked_at",
+		"windows.taken":              "used",
+	}
+)
+
+// checkRowsSurvived checks that every row from before the migration still exists with
+// the same value in each of its original columns, following renames.
 func checkRowsSurvived(t *testing.T, before map[string][]row, s *Fleet) {
 	t.Helper()
 	db := rawDB(t, s)
 	for table, rows := range before {
+		table = cmp.Or(renamedTables[table], table)
 		after := rowsOf(t, db, table)
 		for _, prev := range rows {
 			if !slices.ContainsFunc(after, func(current row) bool {
 				for c, v := range prev.values {
-					if have, there := current.values[c]; there && have != v {
+					// A missing column reads as "", which is not a SQL literal.
+					if current.values[cmp.Or(renamedColumns[table+"."+c], c)] != v {
 						return false
 					}
 				}
@@ -201,15 +255,15 @@ func checkMigratedData(t *testing.T, s *Fleet, version int64) {
 		name, text   string
 		want         int64
 	}{
-		{1, 3, "registrations whose enrollment method was stored under another name", "SELECT count(*) FROM registrations WHERE door = 'netboot'", 2},
+		{1, 3, "registrations whose enrollment method was stored under another name", "SELECT count(*) FROM registrations WHERE enrollment_method = 'netboot'", 2},
 		{1, 2, "registrations that were never disabled", "SELECT count(*) FROM registrations WHERE NOT was_disabled", 3},
 		{2, 3, "registrations that were disabled once", "SELECT count(*) FROM registrations WHERE was_disabled", 1},
 		{1, 4, "keys rotated before rotation existed", "SELECT count(*) FROM api_keys WHERE rotated_at IS NOT NULL OR old_hash IS NOT NULL", 0},
-		{1, 4, "booters with a feed position from before it was stored", "SELECT count(*) FROM booters WHERE followed <> 0", 0},
+		{1, 4, "booters with a feed position from before it was stored", "SELECT count(*) FROM booters WHERE feed_seq <> 0", 0},
 		{1, 5, "machine rows backfilled from registrations", "SELECT count(*) FROM machines WHERE state = 'known'", 3},
-		{4, 5, "boot records modified by an operator", "SELECT count(*) FROM boot_records WHERE touched = 1", 1},
+		{4, 5, "boot records modified by an operator", "SELECT count(*) FROM boot_records WHERE operator_modified = 1", 1},
 		{1, 10, "node links from before links existed", "SELECT count(*) FROM node_links", 0},
-		{1, 9, "master key fingerprints", "SELECT count(*) FROM master_key WHERE mark = '" + store.MasterKeyFingerprint(masterKey) + "'", 1},
+		{1, 9, "master key fingerprints", "SELECT count(*) FROM master_key WHERE fingerprint = '" + store.MasterKeyFingerprint(masterKey) + "'", 1},
 	} {
 		if version < c.from || version >= c.before {
 			continue

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-const SelectBlueprints = `SELECT number, blueprint_id, parent_id, made_at, made_by, why, changes`
+const SelectBlueprints = `SELECT number, blueprint_id, parent_id, created_at, created_by, reason, changes`
 
 var (
 	getTargetQuery         = db.Define("blueprints/target", `SELECT number, blueprint_id, planning, set_at, set_by, reason FROM blueprint_target WHERE id = 1`)

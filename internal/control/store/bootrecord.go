@@ -11,7 +11,7 @@ import (
 )
 
 const BootRecordColumns = `mac, seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
- kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, own_uuid, awaits_uuid, origin, touched`
+ kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified`
 
 var (
 	getRecordQuery        = db.Define("boot-records/get", `SELECT `+BootRecordColumns+` FROM boot_records WHERE mac = $1`)
@@ -21,7 +21,7 @@ var (
 INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 24)+`)`)
 	setRecordQuery = db.Define("boot-records/set", `
 UPDATE boot_records SET (seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
- kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, own_uuid, awaits_uuid, origin, touched) = (`+Placeholders(2, 24)+`)
+ kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified) = (`+Placeholders(2, 24)+`)
 WHERE mac = $1 AND state = $25 AND seq = $26`)
 	touchRecordQuery = db.Define("boot-records/seen", `
 UPDATE boot_records SET last_seen = $2, arch = $3, seen_uuid = $4 WHERE mac = $1`)

@@ -18,7 +18,7 @@ const (
 
 // UnannouncedCondition is the SQL condition for a NIC that no operator has modified, that is
 // bound to no machine, and that no machine has reported.
-const UnannouncedCondition = `touched = 0 AND server_uuid = '' AND state IN ('discovered', 'enrolling')
+const UnannouncedCondition = `operator_modified = 0 AND server_uuid = '' AND state IN ('discovered', 'enrolling')
  AND NOT EXISTS (SELECT 1 FROM evidence e WHERE e.kind = 'mac' AND e.value = boot_records.mac)`
 
 var (

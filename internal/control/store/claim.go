@@ -6,12 +6,12 @@ import (
 )
 
 const SelectClaims = `
-SELECT c.claim_id, c.node_id, c.disk_id, c.holder, c.reason, c.state, c.since, c.why, c.ended, c.made_at, c.made_by, c.lease_seconds, c.expires_at FROM claims c`
+SELECT c.claim_id, c.node_id, c.disk_id, c.holder, c.reason, c.state, c.since, c.state_reason, c.ended, c.created_at, c.created_by, c.lease_seconds, c.expires_at FROM claims c`
 
 var (
-	setClaimQuery     = db.Define("claims/set", `UPDATE claims SET state = $2, since = $3, why = $4, ended = $5 WHERE claim_id = $1 AND state = $6`)
+	setClaimQuery     = db.Define("claims/set", `UPDATE claims SET state = $2, since = $3, state_reason = $4, ended = $5 WHERE claim_id = $1 AND state = $6`)
 	LiveClaimsQuery   = db.Define("claims/live", SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
-	NodeClaimsQuery   = db.Define("claims/of", SelectClaims+` WHERE c.node_id = $1 ORDER BY c.made_at, c.claim_id`)
+	NodeClaimsQuery   = db.Define("claims/of", SelectClaims+` WHERE c.node_id = $1 ORDER BY c.created_at, c.claim_id`)
 	nodePolicyQuery   = db.Define("claims/node", `SELECT policy, state FROM nodes WHERE node_id = $1`)
 	diskPoliciesQuery = db.Define("claims/disks", `SELECT disk_id, policy, state FROM disks WHERE node_id = $1`)
 )

@@ -19,7 +19,7 @@ SELECT generation, declared_at, declared_by, digest, sealed FROM declarations WH
 SELECT generation FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
 	addDeclarationQuery = db.Define("declarations/add", `
 INSERT INTO declarations (node_id, generation, declared_at, declared_by, digest, sealed) VALUES ($1, $2, $3, $4, $5, $6)`)
-	pruneDeclarationsQuery = db.Define("declarations/forget", `DELETE FROM declarations WHERE node_id = $1 AND generation <= $2`)
+	pruneDeclarationsQuery = db.Define("declarations/prune", `DELETE FROM declarations WHERE node_id = $1 AND generation <= $2`)
 )
 
 // ActionDeclare is the audit action for declaring a node.

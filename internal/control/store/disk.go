@@ -116,7 +116,7 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 	return nil
 }
 
-const DiskColumns = `disk_id, node_id, document, policy, state, created_at, labels, member, missing_since, replaced_by, instead_of`
+const DiskColumns = `disk_id, node_id, document, policy, state, created_at, labels, member, missing_since, replaced_by, replaces`
 
 var (
 	diskByIDQuery  = db.Define("disks/get", `SELECT `+DiskColumns+` FROM disks WHERE disk_id = $1`)

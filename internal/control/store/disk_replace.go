@@ -114,7 +114,7 @@ func (t *Tx) reinstateReplacement(m *Machine, d, old api.NodeDisk) error {
 
 var (
 	SetDiskReplacedQuery = db.Define("disks/replaced", `UPDATE disks SET replaced_by = $2, seq = $3 WHERE disk_id = $1`)
-	SetPoolMemberQuery   = db.Define("disks/member", `UPDATE disks SET member = true, instead_of = $2, seq = $3 WHERE disk_id = $1`)
+	SetPoolMemberQuery   = db.Define("disks/member", `UPDATE disks SET member = true, replaces = $2, seq = $3 WHERE disk_id = $1`)
 )
 
 // Audit actions for starting, canceling and completing a disk replacement.

@@ -28,15 +28,15 @@ SELECT number, source, digest, document FROM collections WHERE server_uuid = $1 
 	dropCollectionsQuery = db.Define("collections/drop", `
 DELETE FROM collections WHERE server_uuid = $1 AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = collections.server_uuid)`)
 
-	diskLocationsQuery   = db.Define("disk-places/machine", `SELECT identity, slot, until FROM disk_places WHERE server_uuid = $1`)
-	setDiskLocationQuery = db.Define("disk-places/set", `
-INSERT INTO disk_places (identity, server_uuid, slot, since, until) VALUES ($1, $2, $3, $4, NULL)
+	diskLocationsQuery   = db.Define("disk-locations/machine", `SELECT identity, slot, until FROM disk_locations WHERE server_uuid = $1`)
+	setDiskLocationQuery = db.Define("disk-locations/set", `
+INSERT INTO disk_locations (identity, server_uuid, slot, since, until) VALUES ($1, $2, $3, $4, NULL)
 ON CONFLICT (identity, server_uuid) DO UPDATE SET slot = excluded.slot, since = excluded.since, until = NULL`)
-	endDiskLocationQuery    = db.Define("disk-places/leave", `UPDATE disk_places SET until = $3 WHERE identity = $1 AND server_uuid = $2`)
-	dropDiskLocationsQuery  = db.Define("disk-places/drop", `DELETE FROM disk_places WHERE server_uuid = $1`)
+	endDiskLocationQuery    = db.Define("disk-locations/leave", `UPDATE disk_locations SET until = $3 WHERE identity = $1 AND server_uuid = $2`)
+	dropDiskLocationsQuery  = db.Define("disk-locations/drop", `DELETE FROM disk_locations WHERE server_uuid = $1`)
 	addForeignWorkloadQuery = db.Define("foreign/add", `
 INSERT INTO foreign_workloads (server_uuid, kind, name, first_seen, acknowledged_at, acknowledged_by) VALUES ($1, $2, $3, $4, NULL, '') ON CONFLICT DO NOTHING`)
-	dropForeignWorkloadQuery = db.Define("foreign/forget", `DELETE FROM foreign_workloads WHERE server_uuid = $1 AND kind = $2 AND name = $3`)
+	dropForeignWorkloadQuery = db.Define("foreign/drop-one", `DELETE FROM foreign_workloads WHERE server_uuid = $1 AND kind = $2 AND name = $3`)
 )
 
 // EncodeHardware returns the JSON encoding of h and its SHA-256 digest.

@@ -153,6 +153,6 @@ func (s *Store) FlushLastSeen(ctx context.Context, now time.Time) error {
 	return err
 }
 
-var setBooterPositionQuery = db.Define("booters/moved", `UPDATE booters SET followed = $2, last_seen = $3 WHERE name = $1`)
+var setBooterPositionQuery = db.Define("booters/moved", `UPDATE booters SET feed_seq = $2, last_seen = $3 WHERE name = $1`)
 
 var TouchKeyQuery = db.Define("keys/used", `UPDATE api_keys SET last_used = $2 WHERE id = $1`)

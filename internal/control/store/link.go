@@ -8,9 +8,9 @@ import (
 )
 
 var (
-	agentGenerationQuery = db.Define("links/holds", `SELECT holds FROM node_links WHERE node_id = $1`)
-	getLinkQuery         = db.Define("links/get", `SELECT linked_at, told, holds, version, capability FROM node_links WHERE node_id = $1`)
-	allLinksQuery        = db.Define("links/list", `SELECT node_id, linked_at, told, holds, version, capability FROM node_links`)
+	agentGenerationQuery = db.Define("links/current-generation", `SELECT current_generation FROM node_links WHERE node_id = $1`)
+	getLinkQuery         = db.Define("links/get", `SELECT linked_at, reported_disconnect_seconds, current_generation, version, capability FROM node_links WHERE node_id = $1`)
+	allLinksQuery        = db.Define("links/list", `SELECT node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability FROM node_links`)
 )
 
 // RetryHorizon returns the latest plausible retry time, given the longest backoff. A later

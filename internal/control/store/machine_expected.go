@@ -13,8 +13,8 @@ import (
 )
 
 var (
-	matchExpectedQuery   = db.Define("expected/meet", `UPDATE expected_machines SET server_uuid = $2, met_at = $3, seq = $4 WHERE expected_id = $1`)
-	UnmatchExpectedQuery = db.Define("expected/unmeet", `UPDATE expected_machines SET server_uuid = '', met_at = NULL WHERE server_uuid = $1 AND server_uuid <> ''`)
+	matchExpectedQuery   = db.Define("expected/match", `UPDATE expected_machines SET server_uuid = $2, matched_at = $3, seq = $4 WHERE expected_id = $1`)
+	UnmatchExpectedQuery = db.Define("expected/unmatch", `UPDATE expected_machines SET server_uuid = '', matched_at = NULL WHERE server_uuid = $1 AND server_uuid <> ''`)
 )
 
 // matchImported matches a registered machine against the imported rows. A match neither approves
@@ -105,13 +105,13 @@ func (t *Tx) applyImportedLabels(uuid string) error {
 	return t.UpdateImportedLabels(uuid, nil, xs[0].Labels)
 }
 
-const ExpectedColumns = `expected_id, document, server_uuid, met_at, imported_at, imported_by`
+const ExpectedColumns = `expected_id, document, server_uuid, matched_at, imported_at, imported_by`
 
 var (
-	MatchedExpectedQuery = db.Define("expected/met", `SELECT `+ExpectedColumns+` FROM expected_machines WHERE server_uuid = $1 AND server_uuid <> ''`)
+	MatchedExpectedQuery = db.Define("expected/matched", `SELECT `+ExpectedColumns+` FROM expected_machines WHERE server_uuid = $1 AND server_uuid <> ''`)
 	// Lookups by hardware evidence: from a machine to imported rows, and the reverse.
 	expectedByEvidenceQuery = db.Define("expected/of-machine", `
-SELECT x.expected_id, x.document, x.server_uuid, x.met_at, x.imported_at, x.imported_by
+SELECT x.expected_id, x.document, x.server_uuid, x.matched_at, x.imported_at, x.imported_by
 FROM evidence e JOIN expected_evidence w ON w.kind = e.kind AND w.value = e.value JOIN expected_machines x ON x.expected_id = w.expected_id
 WHERE e.machine_id = $1`)
 )

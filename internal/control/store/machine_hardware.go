@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-const HardwareColumns = `machine_id, state, server_uuid, uuid, uuid_key, serial, macs, disks, key_id, product, oddity, reason,
+const HardwareColumns = `machine_id, state, server_uuid, uuid, uuid_key, serial, macs, disks, key_id, product, anomaly, reason,
  incumbent, boot_mac, source, first_seen, last_seen, seq`
 
 var (
@@ -21,7 +21,7 @@ var (
 	CountConflictsQuery = db.Define("machines/count", `SELECT count(*) FROM machines WHERE state = 'conflict'`)
 	setMachineQuery     = db.Define("machines/set", `
 INSERT INTO machines (`+HardwareColumns+`) VALUES (`+Placeholders(1, 18)+`)
-ON CONFLICT (machine_id) DO UPDATE SET (state, server_uuid, uuid, uuid_key, serial, macs, disks, key_id, product, oddity, reason,
+ON CONFLICT (machine_id) DO UPDATE SET (state, server_uuid, uuid, uuid_key, serial, macs, disks, key_id, product, anomaly, reason,
  incumbent, boot_mac, source, first_seen, last_seen, seq) = (`+Placeholders(2, 18)+`)`)
 	dropMachineRowQuery = db.Define("machines/drop", `DELETE FROM machines WHERE machine_id = $1`)
 	dropEvidenceQuery   = db.Define("evidence/drop", `DELETE FROM evidence WHERE machine_id = $1`)
@@ -31,9 +31,9 @@ ON CONFLICT (machine_id) DO UPDATE SET (state, server_uuid, uuid, uuid_key, seri
 	EvidenceHoldersQuery = db.Define("evidence/holders", `
 SELECT m.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine_id
 WHERE e.kind = $1 AND e.value = $2 AND m.state = 'known' ORDER BY e.machine_id LIMIT 16`)
-	SeparatedMachinesQuery = db.Define("machines/apart", `SELECT uuid_key FROM machines_apart WHERE server_uuid = $1 AND uuid_key = $2`)
-	DeleteSeparationsQuery = db.Define("machines/apart-drop", `DELETE FROM machines_apart WHERE server_uuid = $1`)
-	SetAnomalyQuery        = db.Define("machines/oddity", `UPDATE machines SET oddity = $2, reason = $3, seq = $4 WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
+	SeparatedMachinesQuery = db.Define("machines/distinct", `SELECT uuid_key FROM distinct_machines WHERE server_uuid = $1 AND uuid_key = $2`)
+	DeleteSeparationsQuery = db.Define("machines/distinct-drop", `DELETE FROM distinct_machines WHERE server_uuid = $1`)
+	SetAnomalyQuery        = db.Define("machines/anomaly", `UPDATE machines SET anomaly = $2, reason = $3, seq = $4 WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
 )
 
 func MachineSubject(id string) string { return "machine/" + id }

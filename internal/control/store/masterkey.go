@@ -12,9 +12,9 @@ import (
 )
 
 var (
-	getFingerprintQuery = db.Define("master/get", `SELECT mark FROM master_key WHERE id = 1`)
-	addFingerprintQuery = db.Define("master/add", `INSERT INTO master_key (id, mark) VALUES (1, $1) ON CONFLICT (id) DO NOTHING`)
-	setFingerprintQuery = db.Define("master/set", `UPDATE master_key SET mark = $1 WHERE id = 1`)
+	getFingerprintQuery = db.Define("master/get", `SELECT fingerprint FROM master_key WHERE id = 1`)
+	addFingerprintQuery = db.Define("master/add", `INSERT INTO master_key (id, fingerprint) VALUES (1, $1) ON CONFLICT (id) DO NOTHING`)
+	setFingerprintQuery = db.Define("master/set", `UPDATE master_key SET fingerprint = $1 WHERE id = 1`)
 )
 
 // ErrWrongMasterKey is returned for a database that was created with a different master key.

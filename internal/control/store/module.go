@@ -10,9 +10,9 @@ import (
 )
 
 // SelectModules selects module versions with their documents.
-const SelectModules = `SELECT name, version, document, true, place, wanted, added_at, added_by FROM modules `
+const SelectModules = `SELECT name, version, document, true, place, desired, added_at, added_by FROM modules `
 
-var DesiredModulesQuery = db.Define("modules/wanted", SelectModules+`WHERE wanted ORDER BY name`)
+var DesiredModulesQuery = db.Define("modules/desired", SelectModules+`WHERE desired ORDER BY name`)
 
 // FindModules returns the module versions that q selects.
 func FindModules(from db.Querier, q *db.Query, args ...any) (all []api.ModuleVersion, err error) {

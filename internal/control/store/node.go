@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-const NodeColumns = `node_id, server_uuid, hostname, policy, state, by_hand, keep_boot_records, created_at, last_seen, labels, reservoir, note,
+const NodeColumns = `node_id, server_uuid, hostname, policy, state, manual, keep_boot_records, created_at, last_seen, labels, reservoir, note,
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
  COALESCE((SELECT r.state FROM registrations r WHERE ` + heldCondition + `), '')`
 

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var anyDesiredModuleQuery = db.Define("modules/any-wanted", `SELECT 1 FROM modules WHERE wanted LIMIT 1`)
+var anyDesiredModuleQuery = db.Define("modules/any-desired", `SELECT 1 FROM modules WHERE desired LIMIT 1`)
 
 // TargetShare is the target's view of one node.
 type TargetShare struct {

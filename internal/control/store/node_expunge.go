@@ -14,13 +14,13 @@ var (
 	addTombstoneQuery  = db.Define("tombstones/add", `INSERT INTO tombstones (server_uuid, node_id, at, set_by, reason, seq) VALUES ($1, $2, $3, $4, $5, $6)`)
 	dropTombstoneQuery = db.Define("tombstones/drop", `DELETE FROM tombstones WHERE server_uuid = $1`)
 
-	recordRevokedKeyQuery = db.Define("dead-keys/add", `
-INSERT INTO dead_keys (id, secret_hash, server_uuid, died_at, expunged)
+	recordRevokedKeyQuery = db.Define("revoked-keys/add", `
+INSERT INTO revoked_keys (id, secret_hash, server_uuid, revoked_at, expunged)
 SELECT id, secret_hash, server_uuid, $2, FALSE FROM api_keys WHERE server_uuid = $1 AND server_uuid <> '' AND scope = 'agent'`)
-	markKeysExpungedQuery = db.Define("dead-keys/expunge", `UPDATE dead_keys SET expunged = TRUE WHERE server_uuid = $1`)
-	dropRevokedKeysQuery  = db.Define("dead-keys/forget", `DELETE FROM dead_keys WHERE server_uuid = $1 AND NOT expunged`)
-	getRevokedKeyQuery    = db.Define("dead-keys/get", `SELECT secret_hash, server_uuid, expunged FROM dead_keys WHERE id = $1`)
-	booterPositionsQuery  = db.Define("booters/followed", `SELECT name, followed, last_seen FROM booters ORDER BY name`)
+	markKeysExpungedQuery = db.Define("revoked-keys/expunge", `UPDATE revoked_keys SET expunged = TRUE WHERE server_uuid = $1`)
+	dropRevokedKeysQuery  = db.Define("revoked-keys/prune", `DELETE FROM revoked_keys WHERE server_uuid = $1 AND NOT expunged`)
+	getRevokedKeyQuery    = db.Define("revoked-keys/get", `SELECT secret_hash, server_uuid, expunged FROM revoked_keys WHERE id = $1`)
+	booterPositionsQuery  = db.Define("booters/followed", `SELECT name, feed_seq, last_seen FROM booters ORDER BY name`)
 )
 
 // Tombstone prevents an expunged machine from enrolling again.

@@ -5,7 +5,7 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-var getDeliveryFailureQuery = db.Define("executions/get", `SELECT node_id, generation, tries, again_at, error FROM executions WHERE node_id = $1`)
+var getDeliveryFailureQuery = db.Define("delivery-failures/get", `SELECT node_id, generation, attempts, retry_at, error FROM delivery_failures WHERE node_id = $1`)
 
 func ScanDeliveryFailure(scan func(...any) error) (e api.DeliveryFailure, err error) {
 	var retryAt int64

@@ -15,14 +15,14 @@ import (
 
 // registrationColumns lists the columns in scan and write order. $1 is the key and $2
 // the revision.
-const registrationColumns = `server_uuid, rev, state, door, hostname, manufacturer, product, serial, macs, node_id,
+const registrationColumns = `server_uuid, rev, state, enrollment_method, hostname, manufacturer, product, serial, macs, node_id,
  registered_at, last_seen, approved_at, refreshed_at,
  claim_hash, claim_expires, claim_used, poll_hash, key_id, credential,
  boot_mac, session, source, public_key,
  setup_epoch, setup_deadline, bundle, operation_id, last_setup_error, setup_session, setup_key, proof_hash,
  pi_name, pi_digest, disk_layout, surveyed_at, survey_session, disks,
  console_port, console_pin, conflicts, host_version, seq, was_disabled,
- session_booter, session_run, session_seq, session_over`
+ session_booter, session_run, session_seq, disconnect_reason`
 
 var (
 	getRegistrationQuery = db.Define("registrations/get", `SELECT `+registrationColumns+` FROM registrations WHERE server_uuid = $1`)

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-var setManualQuery = db.Define("nodes/by-hand", `UPDATE nodes SET by_hand = $2 WHERE node_id = $1`)
+var setManualQuery = db.Define("nodes/set-manual", `UPDATE nodes SET manual = $2 WHERE node_id = $1`)
 
 // ActionHandOver is the audit action for returning a node to the planner.
 const ActionHandOver = "hand_over"

@@ -26,22 +26,22 @@ var (
 	dropRevokedQuery       = db.Define("grants/drop-revoked", `DELETE FROM grants WHERE provider = $1 AND state = 'revoked'`)
 
 	addGrantQuery = db.Define("grants/add", `
-INSERT INTO grants (name, provider, node_id, member_of, state, sealed, made_at, made_by, changed_at, tries, again_at, error)
+INSERT INTO grants (name, provider, node_id, member_of, state, sealed, created_at, created_by, changed_at, attempts, retry_at, error)
 VALUES ($1, $2, $3, $4, 'wanted', $5, $6, $7, $6, 0, $6, '')`)
 	updateGrantQuery = db.Define("grants/set", `
-UPDATE grants SET state = $2, changed_at = $3, tries = $4, again_at = $5, error = $6, sealed = $7 WHERE name = $1`)
-	nodeGrantsQuery  = db.Define("grants/of", grantColumns+` WHERE g.node_id = $1 ORDER BY g.made_at, g.name`)
+UPDATE grants SET state = $2, changed_at = $3, attempts = $4, retry_at = $5, error = $6, sealed = $7 WHERE name = $1`)
+	nodeGrantsQuery  = db.Define("grants/of", grantColumns+` WHERE g.node_id = $1 ORDER BY g.created_at, g.name`)
 	grantByNameQuery = db.Define("grants/by-name", grantColumns+` WHERE g.name = $1`)
 	// Grants of nodes that have left the fleet or whose registration is not approved.
 	grantsToRevokeQuery = db.Define("grants/over", grantColumns+` WHERE g.state IN ('wanted', 'live') AND NOT EXISTS (
  SELECT 1 FROM nodes n JOIN registrations r ON r.node_id = n.node_id
  WHERE n.node_id = g.node_id AND n.state <> 'decommissioned' AND n.policy <> 'expunged' AND r.state = 'approved')`)
-	grantsDueQuery = db.Define("grants/due", grantColumns+` WHERE g.state IN ('wanted', 'revoking') AND (g.again_at <= $1 OR g.again_at > $2) ORDER BY g.again_at, g.name`)
+	grantsDueQuery = db.Define("grants/due", grantColumns+` WHERE g.state IN ('wanted', 'revoking') AND (g.retry_at <= $1 OR g.retry_at > $2) ORDER BY g.retry_at, g.name`)
 	keyOfNodeQuery = db.Define("grants/key", `SELECT key_id FROM registrations WHERE node_id = $1 AND state = 'approved'`)
 )
 
 const grantColumns = `
-SELECT g.node_id, g.provider, p.kind, g.name, g.member_of, g.state, g.made_at, g.made_by, g.changed_at, g.tries, g.error, g.again_at, g.sealed, p.sealed
+SELECT g.node_id, g.provider, p.kind, g.name, g.member_of, g.state, g.created_at, g.created_by, g.changed_at, g.attempts, g.error, g.retry_at, g.sealed, p.sealed
 FROM grants g JOIN providers p ON p.name = g.provider`
 
 // Audit actions for grants.

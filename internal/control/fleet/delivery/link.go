@@ -12,20 +12,20 @@ import (
 
 var (
 	linksByNodeQuery = db.DefineBatch("links/some", func(n int) string {
-		return `SELECT node_id, linked_at, told FROM node_links WHERE node_id IN (` + store.Placeholders(1, n) + `)`
+		return `SELECT node_id, linked_at, reported_disconnect_seconds FROM node_links WHERE node_id IN (` + store.Placeholders(1, n) + `)`
 	})
 	putLinksQuery = db.DefineBatch("links/put", func(n int) string {
 		return `
-INSERT INTO node_links (node_id, linked_at, told, holds, version, capability, boot_id) VALUES ` + db.ValuesList(n, 7) + `
-ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, told = excluded.told, holds = excluded.holds, version = excluded.version,
+INSERT INTO node_links (node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id) VALUES ` + db.ValuesList(n, 7) + `
+ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, reported_disconnect_seconds = excluded.reported_disconnect_seconds, current_generation = excluded.current_generation, version = excluded.version,
  capability = excluded.capability, boot_id = excluded.boot_id`
 	})
-	disconnectedLinksQuery = db.Define("links/away", `
+	disconnectedLinksQuery = db.Define("links/disconnected", `
 SELECT l.node_id, l.linked_at FROM node_links l JOIN nodes n ON n.node_id = l.node_id
-WHERE l.linked_at <= $1 AND l.told < $2 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY l.linked_at`)
+WHERE l.linked_at <= $1 AND l.reported_disconnect_seconds < $2 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY l.linked_at`)
 	futureLinksQuery      = db.Define("links/ahead", `SELECT 1 FROM node_links WHERE linked_at > $1 LIMIT 1`)
 	resetFutureLinksQuery = db.Define("links/set-back", `UPDATE node_links SET linked_at = $1 WHERE linked_at > $2`)
-	markLinkReportedQuery = db.Define("links/mark-reported", `UPDATE node_links SET told = $2 WHERE node_id = $1 AND told < $2 AND linked_at = $3`)
+	markLinkReportedQuery = db.Define("links/mark-reported", `UPDATE node_links SET reported_disconnect_seconds = $2 WHERE node_id = $1 AND reported_disconnect_seconds < $2 AND linked_at = $3`)
 )
 
 // NodeSeen records when a node's agent last polled its link, and the poll's contents.

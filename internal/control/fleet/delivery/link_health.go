@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-var allMirrorsQuery = db.Define("mirrors/all", `SELECT node_id, said_at, document FROM node_mirrors WHERE kind = $1 ORDER BY node_id`)
+var allMirrorsQuery = db.Define("mirrors/all", `SELECT node_id, reported_at, document FROM node_mirrors WHERE kind = $1 ORDER BY node_id`)
 
 // ActionFlapping is the audit action that summarizes a node's health changes when they
 // are too frequent to audit individually.

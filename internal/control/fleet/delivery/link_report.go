@@ -20,8 +20,8 @@ INSERT INTO node_reports (node_id, slot, generation, finished_at, reported_at, d
 ON CONFLICT (node_id, slot) DO UPDATE SET generation = excluded.generation, finished_at = excluded.finished_at, reported_at = excluded.reported_at,
  digest = excluded.digest, document = excluded.document`)
 	putMirrorQuery = db.Define("mirrors/put", `
-INSERT INTO node_mirrors (node_id, kind, said_at, digest, document) VALUES ($1, $2, $3, $4, $5)
-ON CONFLICT (node_id, kind) DO UPDATE SET said_at = excluded.said_at, digest = excluded.digest, document = excluded.document`)
+INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document) VALUES ($1, $2, $3, $4, $5)
+ON CONFLICT (node_id, kind) DO UPDATE SET reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document`)
 )
 
 // notableReportSlot is the slot of the last notable report.

@@ -15,19 +15,19 @@ import (
 // commandDueCondition is the SQL condition for a command that may be delivered. Retire waits until
 // the node has no placements or claims; a drained reboot waits until the node is
 // quiesced.
-const commandDueCondition = `(o.verb <> 'retire' OR NOT EXISTS (
+const commandDueCondition = `(o.kind <> 'retire' OR NOT EXISTS (
  SELECT 1 FROM placements p WHERE p.node_id = o.node_id AND p.kind = 'service' AND p.state <> 'removed' AND p.state IN ('reserved', 'placed', 'moving'))
- AND NOT EXISTS (SELECT 1 FROM claims c WHERE c.node_id = o.node_id AND c.state <> 'released')) AND (o.verb <> 'reboot_drained' OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
+ AND NOT EXISTS (SELECT 1 FROM claims c WHERE c.node_id = o.node_id AND c.state <> 'released')) AND (o.kind <> 'reboot_drained' OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
 
 var (
-	dueCommandsQuery = db.Define("node-orders/due", `
-SELECT verb, asked_at, asked_by, told_at FROM node_orders o WHERE node_id = $1 AND `+commandDueCondition+`
-ORDER BY verb`)
-	markCommandsDeliveredQuery = db.Define("node-orders/deliver", `
-UPDATE node_orders AS o SET told_at = $2, boot_id = $3 WHERE node_id = $1 AND told_at IS NULL AND `+commandDueCondition)
-	deliveredRebootsQuery = db.Define("node-orders/reboots", `
-SELECT verb, boot_id, policy FROM node_orders WHERE node_id = $1 AND verb IN ('reboot', 'reboot_drained') AND told_at IS NOT NULL ORDER BY verb`)
-	setPendingKeyQuery = db.Define("node-orders/key", `UPDATE node_orders SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND verb = 'rekey'`)
+	dueCommandsQuery = db.Define("node-commands/due", `
+SELECT kind, requested_at, requested_by, delivered_at FROM node_commands o WHERE node_id = $1 AND `+commandDueCondition+`
+ORDER BY kind`)
+	markCommandsDeliveredQuery = db.Define("node-commands/deliver", `
+UPDATE node_commands AS o SET delivered_at = $2, boot_id = $3 WHERE node_id = $1 AND delivered_at IS NULL AND `+commandDueCondition)
+	deliveredRebootsQuery = db.Define("node-commands/reboots", `
+SELECT kind, boot_id, policy FROM node_commands WHERE node_id = $1 AND kind IN ('reboot', 'reboot_drained') AND delivered_at IS NOT NULL ORDER BY kind`)
+	setPendingKeyQuery = db.Define("node-commands/key", `UPDATE node_commands SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND kind = 'rekey'`)
 )
 
 // SendCommand queues a command for a node's agent, to be delivered when it next polls.

@@ -20,7 +20,7 @@ INSERT INTO secrets (name, version, sealed, set_at, set_by) VALUES ($1, $2, $3, 
 ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by`)
 	dropSecretQuery  = db.Define("secrets/drop", `DELETE FROM secrets WHERE name = $1`)
 	secretUsersQuery = db.Define("secret-uses/nodes", `
-SELECT u.node_id, (SELECT count(*) FROM executions e WHERE e.node_id = u.node_id) > 0
+SELECT u.node_id, (SELECT count(*) FROM delivery_failures e WHERE e.node_id = u.node_id) > 0
  OR COALESCE((SELECT r.state FROM registrations r WHERE r.server_uuid = n.server_uuid), '') <> 'approved'
 FROM secret_uses u JOIN nodes n ON n.node_id = u.node_id
 WHERE u.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY u.node_id`)

@@ -22,7 +22,7 @@ WHERE state = 'setting_up' ORDER BY server_uuid`)
 INSERT INTO booters (name, document, last_seen) VALUES ($1, $2, $3)
 ON CONFLICT (name) DO UPDATE SET document = excluded.document, last_seen = excluded.last_seen`)
 	booterByNameQuery = db.Define("booters/get", `SELECT document FROM booters WHERE name = $1`)
-	booterStateQuery  = db.Define("booters/state", `SELECT document, followed, last_seen FROM booters WHERE name = $1`)
+	booterStateQuery  = db.Define("booters/state", `SELECT document, feed_seq, last_seen FROM booters WHERE name = $1`)
 	dropBooterQuery   = db.Define("booters/drop", `DELETE FROM booters WHERE name = $1`)
 )
 

@@ -13,12 +13,12 @@ import (
 
 var (
 	addClaimQuery = db.Define("claims/add", `
-INSERT INTO claims (claim_id, node_id, disk_id, holder, reason, state, since, why, ended, made_at, made_by, lease_seconds, expires_at)
+INSERT INTO claims (claim_id, node_id, disk_id, holder, reason, state, since, state_reason, ended, created_at, created_by, lease_seconds, expires_at)
 VALUES ($1, $2, $3, $4, $5, 'held', $6, '', '', $6, $7, $8, $9)`)
 	renewClaimQuery    = db.Define("claims/renew", `UPDATE claims SET lease_seconds = $2, expires_at = $3, reason = $4 WHERE claim_id = $1 AND state <> 'released'`)
 	dropClaimQuery     = db.Define("claims/drop", `DELETE FROM claims WHERE claim_id = $1 AND state = 'released' AND since <= $2`)
 	claimByIDQuery     = db.Define("claims/get", store.SelectClaims+` WHERE c.claim_id = $1`)
-	listClaimsQuery    = db.Define("claims/all", store.SelectClaims+` ORDER BY c.made_at, c.claim_id`)
+	listClaimsQuery    = db.Define("claims/all", store.SelectClaims+` ORDER BY c.created_at, c.claim_id`)
 	expiredClaimsQuery = db.Define("claims/due", store.SelectClaims+` WHERE c.state <> 'released' AND c.expires_at <= $1 ORDER BY c.expires_at, c.claim_id`)
 	OldClaimsQuery     = db.Define("expiry/claims-old", `SELECT claim_id FROM claims WHERE state = 'released' AND since <= $1 ORDER BY since LIMIT 5000`)
 )

@@ -19,7 +19,7 @@ var (
 SELECT n.node_id, n.hostname, c.document FROM nodes n JOIN collections c ON c.server_uuid = n.server_uuid
 WHERE n.state <> 'decommissioned' AND c.source = 'host' AND c.node_id = n.node_id AND
  c.number = (SELECT max(x.number) FROM collections x WHERE x.server_uuid = n.server_uuid) ORDER BY n.created_at, n.node_id`)
-	otherDiskLocationsQuery = db.Define("disk-places/disk", `SELECT server_uuid, slot, until FROM disk_places WHERE identity = $1 AND server_uuid <> $2 ORDER BY until IS NOT NULL, since DESC, server_uuid`)
+	otherDiskLocationsQuery = db.Define("disk-locations/disk", `SELECT server_uuid, slot, until FROM disk_locations WHERE identity = $1 AND server_uuid <> $2 ORDER BY until IS NOT NULL, since DESC, server_uuid`)
 
 	setDiskMissingQuery = db.Define("disks/missing", `UPDATE disks SET missing_since = $2 WHERE disk_id = $1`)
 )

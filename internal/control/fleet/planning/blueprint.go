@@ -15,10 +15,10 @@ import (
 
 var (
 	blueprintsPageQuery = db.Define("blueprints/list", store.SelectBlueprints+` FROM blueprints WHERE number < $1 ORDER BY number DESC LIMIT $2`)
-	recentReportsQuery  = db.Define("blueprints/reports", `SELECT number, made_at, made_by, why, report FROM blueprints WHERE number > 0 ORDER BY number DESC LIMIT $1`)
+	recentReportsQuery  = db.Define("blueprints/reports", `SELECT number, created_at, created_by, reason, report FROM blueprints WHERE number > 0 ORDER BY number DESC LIMIT $1`)
 	addBlueprintQuery   = db.Define("blueprints/add", `
-INSERT INTO blueprints (number, blueprint_id, parent_id, made_at, made_by, why, changes, document, report) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
-	pruneBlueprintsQuery = db.Define("blueprints/forget", `DELETE FROM blueprints WHERE number < $1`)
+INSERT INTO blueprints (number, blueprint_id, parent_id, created_at, created_by, reason, changes, document, report) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
+	pruneBlueprintsQuery = db.Define("blueprints/prune", `DELETE FROM blueprints WHERE number < $1`)
 	// Compare-and-swap: the parent must still be the target.
 	setTargetQuery   = db.Define("blueprints/set-target", `UPDATE blueprint_target SET number = $1, blueprint_id = $2, seq = $3 WHERE id = 1 AND number = $4 AND blueprint_id = $5`)
 	setPlanningQuery = db.Define("blueprints/planning", `UPDATE blueprint_target SET planning = $1, set_at = $2, set_by = $3, reason = $4 WHERE id = 1`)

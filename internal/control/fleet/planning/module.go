@@ -17,16 +17,16 @@ import (
 
 // Module documents can be large, so listings omit them, except for versions that were
 // stored without a place summary.
-const selectModuleSummaries = `SELECT name, version, CASE WHEN place = '' THEN document ELSE '' END, false, place, wanted, added_at, added_by FROM modules `
+const selectModuleSummaries = `SELECT name, version, CASE WHEN place = '' THEN document ELSE '' END, false, place, desired, added_at, added_by FROM modules `
 
 var (
 	listModulesQuery     = db.Define("modules/list", selectModuleSummaries+`ORDER BY name, version DESC`)
 	modulesByNameQuery   = db.Define("modules/named", selectModuleSummaries+`WHERE name = $1 ORDER BY version DESC`)
 	moduleDocumentsQuery = db.Define("modules/show", store.SelectModules+`WHERE name = $1 ORDER BY version DESC`)
 	moduleVersionQuery   = db.Define("modules/version", store.SelectModules+`WHERE name = $1 AND version = $2`)
-	addModuleQuery       = db.Define("modules/add", `INSERT INTO modules (name, version, document, place, wanted, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
-	clearDesiredQuery    = db.Define("modules/want-none", `UPDATE modules SET wanted = false WHERE name = $1 AND wanted`)
-	setDesiredQuery      = db.Define("modules/want", `UPDATE modules SET wanted = true WHERE name = $1 AND version = $2`)
+	addModuleQuery       = db.Define("modules/add", `INSERT INTO modules (name, version, document, place, desired, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	clearDesiredQuery    = db.Define("modules/clear-desired", `UPDATE modules SET desired = false WHERE name = $1 AND desired`)
+	setDesiredQuery      = db.Define("modules/set-desired", `UPDATE modules SET desired = true WHERE name = $1 AND version = $2`)
 )
 
 // Audit actions for modules.

@@ -33,7 +33,7 @@ var (
 INSERT INTO placements (placement_id, node_id, disk_id, transient_id, module, kind, name, version, state, created_at, changed_at, seq)
 SELECT given.column1, nodes.node_id, given.column3, given.column4, given.column5, given.column6, given.column7, given.column8, given.column9, given.column10, given.column10, given.column11
 FROM (VALUES ` + db.ValuesList(n, 11, "text", "text", "text", "text", "text", "text", "text", "bigint", "text", "bigint", "bigint") + `) AS given
-JOIN nodes ON nodes.node_id = given.column2 AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged' AND NOT nodes.by_hand`
+JOIN nodes ON nodes.node_id = given.column2 AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged' AND NOT nodes.manual`
 	})
 	updatePlacementsQuery = db.DefineBatch("placements/update", func(n int) string {
 		return `
@@ -43,7 +43,7 @@ FROM (VALUES ` + db.ValuesList(n, 8, "text", "text", "text", "bigint", "text", "
 WHERE placements.placement_id = given.column1 AND placements.state = given.column8`
 	})
 	nodeAcceptsPlacementsQuery = db.Define("placements/may-be", `
-SELECT 1 FROM nodes WHERE node_id = $1 AND state <> 'decommissioned' AND policy <> 'expunged' AND NOT by_hand`)
+SELECT 1 FROM nodes WHERE node_id = $1 AND state <> 'decommissioned' AND policy <> 'expunged' AND NOT manual`)
 	addMovesQuery = db.DefineBatch("moves/add", func(n int) string {
 		return `
 INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, from_machine, to_machine)

@@ -15,24 +15,24 @@ import (
 
 var (
 	addHookQuery = db.Define("hooks/add", `
-INSERT INTO hook_calls (call_id, placement_id, node_id, module, url, body, made_at, tries, again_at, error) VALUES ($1, $2, $3, $4, $5, $6, $7, 0, $7, '')
+INSERT INTO hook_calls (call_id, placement_id, node_id, module, url, body, created_at, attempts, retry_at, error) VALUES ($1, $2, $3, $4, $5, $6, $7, 0, $7, '')
 ON CONFLICT (call_id) DO NOTHING`)
 	// Limit the calls per receiver, so that an unresponsive one cannot starve the
 	// others.
 	hooksDueQuery = db.Define("hooks/due", `
-SELECT call_id, node_id, url, body, tries, again_at FROM (
- SELECT call_id, node_id, url, body, tries, again_at, ROW_NUMBER() OVER (PARTITION BY url ORDER BY again_at, call_id) AS place
- FROM hook_calls WHERE done_at IS NULL AND (again_at <= $1 OR again_at > $2)) due
-WHERE place <= 64 ORDER BY again_at, call_id`)
-	leaseHookQuery = db.Define("hooks/take", `UPDATE hook_calls SET tries = tries + 1, again_at = $2 WHERE call_id = $1 AND again_at = $3 AND done_at IS NULL`)
+SELECT call_id, node_id, url, body, attempts, retry_at FROM (
+ SELECT call_id, node_id, url, body, attempts, retry_at, ROW_NUMBER() OVER (PARTITION BY url ORDER BY retry_at, call_id) AS url_rank
+ FROM hook_calls WHERE done_at IS NULL AND (retry_at <= $1 OR retry_at > $2)) due
+WHERE url_rank <= 64 ORDER BY retry_at, call_id`)
+	leaseHookQuery = db.Define("hooks/take", `UPDATE hook_calls SET attempts = attempts + 1, retry_at = $2 WHERE call_id = $1 AND retry_at = $3 AND done_at IS NULL`)
 	// A call ID starts with its placement ID, so one placement's calls sort directly
 	// after that ID in any collation.
 	hooksPageQuery = db.Define("hooks/list", `
 SELECT call_id, placement_id, COALESCE((SELECT p.name FROM placements p WHERE p.placement_id = hook_calls.placement_id), ''),
- node_id, module, url, made_at, tries, again_at, error, done_at FROM hook_calls
-WHERE call_id > $1 AND ($2 = '' OR $2 = CASE WHEN done_at IS NOT NULL THEN 'done' WHEN again_at IS NULL THEN 'given_up' ELSE 'waiting' END)
+ node_id, module, url, created_at, attempts, retry_at, error, done_at FROM hook_calls
+WHERE call_id > $1 AND ($2 = '' OR $2 = CASE WHEN done_at IS NOT NULL THEN 'done' WHEN retry_at IS NULL THEN 'given_up' ELSE 'waiting' END)
 ORDER BY call_id LIMIT $3`)
-	setHookQuery = db.Define("hooks/set", `UPDATE hook_calls SET done_at = $2, again_at = $3, error = $4 WHERE call_id = $1 AND done_at IS NULL`)
+	setHookQuery = db.Define("hooks/set", `UPDATE hook_calls SET done_at = $2, retry_at = $3, error = $4 WHERE call_id = $1 AND done_at IS NULL`)
 )
 
 // Audit actions for webhook calls.

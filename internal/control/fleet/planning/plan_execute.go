@@ -16,11 +16,11 @@ import (
 )
 
 var (
-	listDeliveryFailuresQuery = db.Define("executions/all", `SELECT node_id, generation, tries, again_at, error FROM executions ORDER BY node_id`)
-	putDeliveryFailureQuery   = db.Define("executions/put", `
-INSERT INTO executions (node_id, generation, tries, again_at, error) VALUES ($1, $2, $3, $4, $5)
-ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, tries = excluded.tries, again_at = excluded.again_at, error = excluded.error`)
-	dropDeliveryFailureQuery = db.Define("executions/drop", `DELETE FROM executions WHERE node_id = $1`)
+	listDeliveryFailuresQuery = db.Define("delivery-failures/all", `SELECT node_id, generation, attempts, retry_at, error FROM delivery_failures ORDER BY node_id`)
+	putDeliveryFailureQuery   = db.Define("delivery-failures/put", `
+INSERT INTO delivery_failures (node_id, generation, attempts, retry_at, error) VALUES ($1, $2, $3, $4, $5)
+ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, attempts = excluded.attempts, retry_at = excluded.retry_at, error = excluded.error`)
+	dropDeliveryFailureQuery = db.Define("delivery-failures/drop", `DELETE FROM delivery_failures WHERE node_id = $1`)
 )
 
 // ActionDeclareFailed is the audit action for a failed declaration delivery.

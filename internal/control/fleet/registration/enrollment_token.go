@@ -17,17 +17,17 @@ import (
 const tokenColumns = `id, secret_hash, comment, as_node, created_at, created_by, expires_at, used_at, used_by, nonce_hash, key_id, revoked_at, revoked_by`
 
 var (
-	addTokenQuery = db.Define("enrolment-tokens/add", `
-INSERT INTO enrolment_tokens (`+tokenColumns+`) VALUES ($1, $2, $3, $4, $5, $6, $7, NULL, '', NULL, '', NULL, '')`)
-	getTokenQuery   = db.Define("enrolment-tokens/get", `SELECT `+tokenColumns+` FROM enrolment_tokens WHERE id = $1`)
-	listTokensQuery = db.Define("enrolment-tokens/list", `SELECT `+tokenColumns+` FROM enrolment_tokens ORDER BY created_at DESC, id`)
+	addTokenQuery = db.Define("enrollment-tokens/add", `
+INSERT INTO enrollment_tokens (`+tokenColumns+`) VALUES ($1, $2, $3, $4, $5, $6, $7, NULL, '', NULL, '', NULL, '')`)
+	getTokenQuery   = db.Define("enrollment-tokens/get", `SELECT `+tokenColumns+` FROM enrollment_tokens WHERE id = $1`)
+	listTokensQuery = db.Define("enrollment-tokens/list", `SELECT `+tokenColumns+` FROM enrollment_tokens ORDER BY created_at DESC, id`)
 	// The condition makes a token single-use, even with concurrent redemptions.
-	useTokenQuery = db.Define("enrolment-tokens/use", `
-UPDATE enrolment_tokens SET used_at = $2, used_by = $3, nonce_hash = $4, key_id = $5
+	useTokenQuery = db.Define("enrollment-tokens/use", `
+UPDATE enrollment_tokens SET used_at = $2, used_by = $3, nonce_hash = $4, key_id = $5
 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL AND expires_at > $2`)
-	replaceTokenKeyQuery = db.Define("enrolment-tokens/renew", `UPDATE enrolment_tokens SET key_id = $3 WHERE id = $1 AND key_id = $2`)
-	revokeTokenQuery     = db.Define("enrolment-tokens/revoke", `
-UPDATE enrolment_tokens SET revoked_at = $2, revoked_by = $3 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL`)
+	replaceTokenKeyQuery = db.Define("enrollment-tokens/renew", `UPDATE enrollment_tokens SET key_id = $3 WHERE id = $1 AND key_id = $2`)
+	revokeTokenQuery     = db.Define("enrollment-tokens/revoke", `
+UPDATE enrollment_tokens SET revoked_at = $2, revoked_by = $3 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL`)
 )
 
 func scanToken(scan func(...any) error, now time.Time) (e store.EnrollmentToken, err error) {

@@ -12,16 +12,16 @@ import (
 
 var (
 	getWindowQuery = db.Define("windows/get", `
-SELECT opened_by, opened_at, closes_at, slots, taken, ended, ended_at FROM windows WHERE kind = $1`)
+SELECT opened_by, opened_at, closes_at, slots, used, ended, ended_at FROM windows WHERE kind = $1`)
 	setWindowQuery = db.Define("windows/set", `
-INSERT INTO windows (kind, opened_by, opened_at, closes_at, slots, taken, ended, ended_at, seq)
+INSERT INTO windows (kind, opened_by, opened_at, closes_at, slots, used, ended, ended_at, seq)
 VALUES ($1, $2, $3, $4, $5, 0, '', NULL, $6)
 ON CONFLICT (kind) DO UPDATE SET opened_by = excluded.opened_by, opened_at = excluded.opened_at,
- closes_at = excluded.closes_at, slots = excluded.slots, taken = 0, ended = '', ended_at = NULL, seq = excluded.seq`)
+ closes_at = excluded.closes_at, slots = excluded.slots, used = 0, ended = '', ended_at = NULL, seq = excluded.seq`)
 	// The WHERE condition, not an earlier read, guarantees that the slot is available.
 	useWindowSlotQuery = db.Define("windows/take", `
-UPDATE windows SET taken = taken + 1, seq = $3
-WHERE kind = $1 AND ended = '' AND closes_at > $2 AND (slots IS NULL OR taken < slots)`)
+UPDATE windows SET used = used + 1, seq = $3
+WHERE kind = $1 AND ended = '' AND closes_at > $2 AND (slots IS NULL OR used < slots)`)
 	markWindowEndedQuery = db.Define("windows/end", `
 UPDATE windows SET ended = $2, ended_at = $3, seq = $4 WHERE kind = $1 AND ended = ''`)
 	ExpiredWindowsQuery = db.Define("expiry/windows", `SELECT kind FROM windows WHERE ended = '' AND closes_at <= $1 ORDER BY kind`)

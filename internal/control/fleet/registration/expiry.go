@@ -76,9 +76,9 @@ func ExpireUndeliveredKey(t *store.Tx, uuid string) (bool, error) {
 
 var (
 	OldTokensQuery = db.Define("expiry/tokens", `
-SELECT id FROM enrolment_tokens WHERE coalesce(used_at, revoked_at, expires_at) <= $1 ORDER BY id LIMIT 5000`)
-	dropTokenQuery = db.Define("enrolment-tokens/drop", `
-DELETE FROM enrolment_tokens WHERE id = $1 AND coalesce(used_at, revoked_at, expires_at) <= $2`)
+SELECT id FROM enrollment_tokens WHERE coalesce(used_at, revoked_at, expires_at) <= $1 ORDER BY id LIMIT 5000`)
+	dropTokenQuery = db.Define("enrollment-tokens/drop", `
+DELETE FROM enrollment_tokens WHERE id = $1 AND coalesce(used_at, revoked_at, expires_at) <= $2`)
 	OldWindowsQuery = db.Define("expiry/windows-old", `SELECT kind FROM windows WHERE ended <> '' AND ended_at <= $1 ORDER BY kind`)
 	dropWindowQuery = db.Define("windows/drop", `DELETE FROM windows WHERE kind = $1 AND ended <> '' AND ended_at <= $2`)
 )

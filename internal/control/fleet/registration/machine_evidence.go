@@ -217,7 +217,7 @@ var (
 	conflictByUUIDQuery              = db.Define("machines/conflict", `SELECT `+store.HardwareColumns+`, note FROM machines WHERE uuid_key = $1 AND boot_mac = $2 AND state = 'conflict'`)
 	conflictsByNICQuery              = db.Define("machines/by-nic", `SELECT `+store.HardwareColumns+`, note FROM machines WHERE boot_mac = $1 AND state = 'conflict' ORDER BY last_seen`)
 	ExpiredConflictsQuery            = db.Define("expiry/conflicts", `SELECT machine_id FROM machines WHERE state = 'conflict' AND last_seen <= $1 ORDER BY last_seen, machine_id`)
-	markSeparatedQuery               = db.Define("machines/apart-set", `INSERT INTO machines_apart (server_uuid, uuid_key) VALUES ($1, $2) ON CONFLICT DO NOTHING`)
+	markSeparatedQuery               = db.Define("machines/distinct-set", `INSERT INTO distinct_machines (server_uuid, uuid_key) VALUES ($1, $2) ON CONFLICT DO NOTHING`)
 	registrationsWithoutMachineQuery = db.Define("machines/unknown", `
 SELECT server_uuid FROM registrations r WHERE NOT EXISTS (SELECT 1 FROM machines m WHERE m.server_uuid = r.server_uuid AND m.server_uuid <> '') ORDER BY server_uuid`)
 )

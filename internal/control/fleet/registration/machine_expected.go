@@ -39,10 +39,10 @@ SELECT expected_id, state, node_id FROM (
 ) came WHERE state IS NOT NULL`)
 	expectedBootRecordsQuery = db.Define("expected/seen", `
 SELECT w.expected_id, b.mac, b.state FROM expected_evidence w JOIN boot_records b ON b.mac = w.value WHERE w.kind = 'mac' ORDER BY b.mac`)
-	expectedAnomaliesQuery = db.Define("expected/odd", `
+	expectedAnomaliesQuery = db.Define("expected/anomalous", `
 SELECT DISTINCT w.expected_id, m.machine_id, m.server_uuid, m.reason
 FROM machines m JOIN evidence e ON e.machine_id = m.machine_id JOIN expected_evidence w ON w.kind = e.kind AND w.value = e.value
-WHERE m.oddity = $1 AND m.oddity <> '' ORDER BY m.machine_id`)
+WHERE m.anomaly = $1 AND m.anomaly <> '' ORDER BY m.machine_id`)
 )
 
 // Audit actions for expected machines.

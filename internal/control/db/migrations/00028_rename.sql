@@ -1,0 +1,73 @@
+-- Rename tables, columns and indexes to match the API. No row changes.
+
+-- +goose Up
+ALTER TABLE enrolment_tokens RENAME TO enrollment_tokens;
+ALTER TABLE node_orders RENAME TO node_commands;
+ALTER TABLE dead_keys RENAME TO revoked_keys;
+ALTER TABLE machines_apart RENAME TO distinct_machines;
+ALTER TABLE disk_places RENAME TO disk_locations;
+ALTER TABLE executions RENAME TO delivery_failures;
+
+ALTER TABLE blueprints RENAME COLUMN made_at TO created_at;
+ALTER TABLE blueprints RENAME COLUMN made_by TO created_by;
+ALTER TABLE blueprints RENAME COLUMN why TO reason;
+ALTER TABLE boot_records RENAME COLUMN own_uuid TO assigned_uuid;
+ALTER TABLE boot_records RENAME COLUMN touched TO operator_modified;
+ALTER TABLE booters RENAME COLUMN followed TO feed_seq;
+ALTER TABLE claims RENAME COLUMN made_at TO created_at;
+ALTER TABLE claims RENAME COLUMN made_by TO created_by;
+ALTER TABLE claims RENAME COLUMN why TO state_reason;
+ALTER TABLE delivery_failures RENAME COLUMN tries TO attempts;
+ALTER TABLE delivery_failures RENAME COLUMN again_at TO retry_at;
+ALTER TABLE disks RENAME COLUMN instead_of TO replaces;
+ALTER TABLE expected_machines RENAME COLUMN met_at TO matched_at;
+ALTER TABLE grants RENAME COLUMN made_at TO created_at;
+ALTER TABLE grants RENAME COLUMN made_by TO created_by;
+ALTER TABLE grants RENAME COLUMN tries TO attempts;
+ALTER TABLE grants RENAME COLUMN again_at TO retry_at;
+ALTER TABLE hook_calls RENAME COLUMN made_at TO created_at;
+ALTER TABLE hook_calls RENAME COLUMN tries TO attempts;
+ALTER TABLE hook_calls RENAME COLUMN again_at TO retry_at;
+ALTER TABLE machines RENAME COLUMN oddity TO anomaly;
+ALTER TABLE master_key RENAME COLUMN mark TO fingerprint;
+ALTER TABLE modules RENAME COLUMN wanted TO desired;
+ALTER TABLE node_commands RENAME COLUMN verb TO kind;
+ALTER TABLE node_commands RENAME COLUMN asked_at TO requested_at;
+ALTER TABLE node_commands RENAME COLUMN asked_by TO requested_by;
+ALTER TABLE node_commands RENAME COLUMN told_at TO delivered_at;
+ALTER TABLE node_links RENAME COLUMN told TO reported_disconnect_seconds;
+ALTER TABLE node_links RENAME COLUMN holds TO current_generation;
+ALTER TABLE node_mirrors RENAME COLUMN said_at TO reported_at;
+ALTER TABLE nodes RENAME COLUMN by_hand TO manual;
+ALTER TABLE registrations RENAME COLUMN door TO enrollment_method;
+ALTER TABLE registrations RENAME COLUMN session_over TO disconnect_reason;
+ALTER TABLE revoked_keys RENAME COLUMN died_at TO revoked_at;
+ALTER TABLE windows RENAME COLUMN taken TO used;
+
+-- SQLite cannot rename an index, so these are recreated with the same definitions.
+DROP INDEX boot_records_noise;
+CREATE INDEX boot_records_unannounced ON boot_records (last_seen) WHERE operator_modified = 0 AND server_uuid = '';
+DROP INDEX boot_traces_of_card;
+CREATE INDEX boot_traces_by_mac ON boot_traces (mac);
+DROP INDEX dead_keys_of_machine;
+CREATE INDEX revoked_keys_of_machine ON revoked_keys (server_uuid);
+DROP INDEX disk_places_of_machine;
+CREATE INDEX disk_locations_of_machine ON disk_locations (server_uuid);
+DROP INDEX expected_machines_met;
+CREATE UNIQUE INDEX expected_machines_matched ON expected_machines (server_uuid) WHERE server_uuid <> '';
+DROP INDEX grants_may;
+CREATE INDEX grants_active ON grants (node_id) WHERE state IN ('wanted', 'live');
+DROP INDEX machines_by_card;
+CREATE INDEX machines_by_boot_mac ON machines (boot_mac) WHERE state = 'conflict';
+DROP INDEX machines_newcomers;
+CREATE UNIQUE INDEX machines_conflicting ON machines (uuid_key, boot_mac) WHERE state = 'conflict';
+DROP INDEX machines_odd;
+CREATE INDEX machines_by_anomaly ON machines (anomaly) WHERE anomaly <> '';
+DROP INDEX modules_wanted;
+CREATE UNIQUE INDEX modules_desired ON modules (name) WHERE desired;
+DROP INDEX node_links_away;
+CREATE INDEX node_links_by_time ON node_links (linked_at);
+DROP INDEX node_orders_key;
+CREATE UNIQUE INDEX node_commands_key ON node_commands (key_id) WHERE key_id <> '';
+DROP INDEX registrations_of_card;
+CREATE INDEX registrations_by_boot_mac ON registrations (boot_mac) WHERE boot_mac <> '';
