@@ -138,7 +138,7 @@ func (f *fleet) forEach(hosts []*simulatedHost, do func(h *simulatedHost) error)
 	return err
 }
 
-func (f *fleet) enroll() (err error) {
+func (f *fleet) enrollAll() (err error) {
 	if f.anonymous, err = f.m.Client("", client.Trust{CA: f.m.CA}); err != nil {
 		return err
 	}
@@ -265,10 +265,10 @@ func (f *fleet) powerLoss() error {
 	return nil
 }
 
-// verify checks with musterd that all nodes are connected and in service with one
+// verifyFleet checks with musterd that all nodes are connected and in service with one
 // placement each, and that the audit chain is intact. It retries, because musterd
 // records a connection shortly after the poll.
-func (f *fleet) verify() error {
+func (f *fleet) verifyFleet() error {
 	var summary string
 	err := f.waitForAll(func() int {
 		nodes, err := f.m.Admin.Nodes(f.ctx)

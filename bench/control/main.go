@@ -68,7 +68,7 @@ func run(ctx context.Context, s settings) error {
 		name string
 		do   func() error
 	}{
-		{"enroll", f.enroll},
+		{"enroll", f.enrollAll},
 		{"connect all", f.connectAll},
 		{"deploy module", func() error { return f.deployVersion(1) }},
 		{"idle", func() error { return f.wait(s.rest) }},
@@ -81,7 +81,7 @@ func run(ctx context.Context, s settings) error {
 			return fmt.Errorf("%s: %w", p.name, err)
 		}
 	}
-	return f.verify()
+	return f.verifyFleet()
 }
 
 // raiseFileLimit raises the open file limit of this process and musterd. Each host has

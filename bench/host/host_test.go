@@ -19,10 +19,10 @@ func TestFloorAndDeclaration(t *testing.T) {
 	if err := os.WriteFile(list, []byte(w.floorList()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	root := w.root("floor")
+	root := w.toolDir("floor")
 	for _, content := range []string{"", "drift"} {
 		if content != "" {
-			if err := os.WriteFile(w.file(root, 3), []byte(content), 0o600); err != nil {
+			if err := os.WriteFile(w.filePath(root, 3), []byte(content), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}

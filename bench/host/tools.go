@@ -25,9 +25,9 @@ type workload struct {
 	files, directories int
 }
 
-func (w workload) root(tool string) string { return filepath.Join(w.dir, strings.ToLower(tool)) }
+func (w workload) toolDir(tool string) string { return filepath.Join(w.dir, strings.ToLower(tool)) }
 
-func (w workload) file(root string, i int) string {
+func (w workload) filePath(root string, i int) string {
 	return fmt.Sprintf("%s/d%d/f%d.conf", root, i%w.directories, i)
 }
 
@@ -80,25 +80,25 @@ func (w workload) prepareTools(host string) (tools []*tool, missing []string, er
 // content for directories.
 func (w workload) floorList() string {
 	b := new(strings.Builder)
-	root := w.root("floor")
+	root := w.toolDir("floor")
 	for i := range w.directories {
 		fmt.Fprintf(b, "%s/d%d\t\n", root, i)
 	}
 	for i := range w.files {
-		fmt.Fprintf(b, "%s\t%s\n", w.file(root, i), strings.ReplaceAll(fileContent(fmt.Sprint(i)), "\n", "\x00"))
+		fmt.Fprintf(b, "%s\t%s\n", w.filePath(root, i), strings.ReplaceAll(fileContent(fmt.Sprint(i)), "\n", "\x00"))
 	}
 	return b.String()
 }
 
 func (w workload) declaration() string {
-	root := w.root("muster-host")
+	root := w.toolDir("muster-host")
 	type o = map[string]any
 	all := []o{{"directory": o{"path": root}}}
 	for i := range w.directories {
 		all = append(all, o{"directory": o{"path": fmt.Sprintf("%s/d%d", root, i)}})
 	}
 	for i := range w.files {
-		all = append(all, o{"file": o{"path": w.file(root, i), "content": fileContent(fmt.Sprint(i))}})
+		all = append(all, o{"file": o{"path": w.filePath(root, i), "content": fileContent(fmt.Sprint(i))}})
 	}
 	for _, p := range packages {
 		all = append(all, o{"package": o{"name": p}})
@@ -136,7 +136,7 @@ files:
     edit_template_string => "$(template)", template_method => "inline_mustache",
     template_data => parsejson('{"i":"$(number[$(files)])"}');
 }
-`, strings.Join(directories, ","), strings.Join(files, ","), w.dir, strings.Join(packages, " "), w.root("CFEngine"))
+`, strings.Join(directories, ","), strings.Join(files, ","), w.dir, strings.Join(packages, " "), w.toolDir("CFEngine"))
 }
 
 func (w workload) puppetManifest() string {
@@ -147,7 +147,7 @@ Integer[0, %[3]d].each |$i| {
   file { "%[1]s/d${d}/f${i}.conf": ensure => file, mode => '0644', content => epp('%[5]s/puppet.epp', { 'i' => $i }) }
 }
 package { ['%[6]s']: ensure => installed }
-`, w.root("Puppet"), w.directories-1, w.files-1, w.directories, w.dir, strings.Join(packages, "', '"))
+`, w.toolDir("Puppet"), w.directories-1, w.files-1, w.directories, w.dir, strings.Join(packages, "', '"))
 }
 
 // A phase is the state from which a tool starts.
@@ -172,7 +172,7 @@ type tool struct {
 
 // runRound measures each phase once and verifies the result.
 func (t *tool) runRound(w workload) error {
-	root := w.root(t.name)
+	root := w.toolDir(t.name)
 	for _, dir := range []string{root, filepath.Join(w.dir, "state")} {
 		// Rename instead of deleting: ext4 allocates inodes slowly just after many are
 		// freed.
@@ -184,12 +184,12 @@ func (t *tool) runRound(w workload) error {
 	for p := first; p <= repair; p++ {
 		for i := range 10 {
 			if p == repair {
-				if err := os.WriteFile(w.file(root, i*(w.files/10)), []byte("drift\n"), 0o644); err != nil {
+				if err := os.WriteFile(w.filePath(root, i*(w.files/10)), []byte("drift\n"), 0o644); err != nil {
 					return err
 				}
 			}
 		}
-		if err := t.measure(p); err != nil {
+		if err := t.measurePhase(p); err != nil {
 			return err
 		}
 		if err := w.checkFiles(root); err != nil {
@@ -202,18 +202,18 @@ func (t *tool) runRound(w workload) error {
 // checkFiles verifies the content of every file.
 func (w workload) checkFiles(root string) error {
 	for i := range w.files {
-		b, err := os.ReadFile(w.file(root, i))
+		b, err := os.ReadFile(w.filePath(root, i))
 		if err != nil {
 			return err
 		}
 		if string(bytes.TrimSpace(b)) != strings.TrimSpace(fileContent(fmt.Sprint(i))) {
-			return fmt.Errorf("%s has the wrong content", w.file(root, i))
+			return fmt.Errorf("%s has the wrong content", w.filePath(root, i))
 		}
 	}
 	return nil
 }
 
-func (t *tool) measure(p phase) error {
+func (t *tool) measurePhase(p phase) error {
 	cmd := exec.Command(t.command[0], t.command[1:]...)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out

@@ -158,7 +158,7 @@ func (b *bench) startServer(ctx context.Context, s server, ready func() bool) (*
 		}
 		select {
 		case <-t.stopped:
-			if t.processes() == "" {
+			if t.listPIDs() == "" {
 				return nil, fmt.Errorf("%s exited: %s", s.name, t.logTail())
 			}
 		default:
@@ -169,7 +169,7 @@ func (b *bench) startServer(ctx context.Context, s server, ready func() bool) (*
 	return nil, fmt.Errorf("%s is not responding: %s", s.name, t.logTail())
 }
 
-func (t *serverRun) processes() string {
+func (t *serverRun) listPIDs() string {
 	p, _ := os.ReadFile(filepath.Join(t.b.group, "cgroup.procs"))
 	return strings.TrimSpace(string(p))
 }
@@ -183,9 +183,9 @@ func (t *serverRun) logTail() string {
 // stop kills the processes in the server's control group.
 func (t *serverRun) stop() {
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
-		for wait := 0; wait < 30 && t.processes() != ""; wait++ {
+		for wait := 0; wait < 30 && t.listPIDs() != ""; wait++ {
 			if wait == 0 || sig == syscall.SIGKILL {
-				for _, p := range strings.Fields(t.processes()) {
+				for _, p := range strings.Fields(t.listPIDs()) {
 					if pid, err := strconv.Atoi(p); err == nil {
 						syscall.Kill(pid, sig)
 					}
@@ -216,7 +216,7 @@ func (t *serverRun) startProfile(what string) (func(), error) {
 		return func() {}, nil
 	}
 	file := filepath.Join(t.b.profile, strings.ReplaceAll(t.s.name+", "+what, "/", " of ")+".perf")
-	perf := exec.Command("perf", "record", "-q", "-g", "-e", "cpu-clock", "-F", "1999", "-o", file, "-p", strings.Join(strings.Fields(t.processes()), ","))
+	perf := exec.Command("perf", "record", "-q", "-g", "-e", "cpu-clock", "-F", "1999", "-o", file, "-p", strings.Join(strings.Fields(t.listPIDs()), ","))
 	perf.Stdout, perf.Stderr = t.log, t.log
 	if err := perf.Start(); err != nil {
 		return nil, fmt.Errorf("cannot start perf (Debian package linux-perf): %w", err)
@@ -230,7 +230,7 @@ func (t *serverRun) startProfile(what string) (func(), error) {
 
 // peakMemory returns the sum of the peak RSS of the server's current processes.
 func (t *serverRun) peakMemory() (sum int64) {
-	for _, pid := range strings.Fields(t.processes()) {
+	for _, pid := range strings.Fields(t.listPIDs()) {
 		text, _ := os.ReadFile("/proc/" + pid + "/status")
 		for _, l := range strings.Split(string(text), "\n") {
 			if kb, ok := strings.CutPrefix(l, "VmHWM:"); ok {

@@ -146,7 +146,7 @@ func (b *bench) fetchAll(path string, connections int) (each []int64, failed int
 		wg.Go(func() {
 			c.SetDeadline(end)
 			for {
-				n, err := fetch(c, path, &each[i])
+				n, err := fetchHTTP(c, path, &each[i])
 				if errors.Is(err, os.ErrDeadlineExceeded) {
 					return
 				}
@@ -161,9 +161,9 @@ func (b *bench) fetchAll(path string, connections int) (each []int64, failed int
 	return each, int(bad.Load()), time.Since(began), nil
 }
 
-// fetch makes one request and has the kernel discard the body, so that only the server
+// fetchHTTP makes one request and has the kernel discard the body, so that only the server
 // is measured. It adds to total as bytes arrive.
-func fetch(c net.Conn, path string, total *int64) (int64, error) {
+func fetchHTTP(c net.Conn, path string, total *int64) (int64, error) {
 	if _, err := c.Write([]byte("GET " + path + " HTTP/1.1\r\nHost: " + serverIP + "\r\n\r\n")); err != nil {
 		return 0, err
 	}

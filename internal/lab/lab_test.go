@@ -379,7 +379,7 @@ func TestLabCommand(t *testing.T) {
 	done := make(chan error, 1)
 	go func() {
 		done <- c.Wait()
-		output.end("has exited")
+		output.markEnded("has exited")
 	}()
 	where, err := output.WaitFor(ctx, 0, regexp.MustCompile(`network namespace (\S+)`))
 	if err != nil {

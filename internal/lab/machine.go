@@ -167,7 +167,7 @@ func (m *Machine) PowerOn() error {
 		m.monitor.conn.Close()
 		m.cmd, m.monitor = nil, nil
 		m.mu.Unlock()
-		m.end("is off")
+		m.markEnded("is off")
 		log.Close()
 		close(exited)
 	}()
@@ -213,7 +213,7 @@ func (m *Machine) Freeze() error { return m.monitorCommand("stop") }
 func (m *Machine) Thaw() error { return m.monitorCommand("cont") }
 
 func (m *Machine) monitorCommand(c string) error {
-	q, err := m.qmp()
+	q, err := m.activeMonitor()
 	if err != nil {
 		return err
 	}
@@ -223,7 +223,7 @@ func (m *Machine) monitorCommand(c string) error {
 // PlugDisk hot-plugs a disk and waits until the guest driver has attached it. The disk
 // remains until power-off.
 func (m *Machine) PlugDisk(ctx context.Context, file, serial string) error {
-	q, err := m.qmp()
+	q, err := m.activeMonitor()
 	if err != nil {
 		return err
 	}
@@ -246,7 +246,7 @@ func (m *Machine) PlugDisk(ctx context.Context, file, serial string) error {
 	}
 }
 
-func (m *Machine) qmp() (*qmp, error) {
+func (m *Machine) activeMonitor() (*qmp, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.cmd == nil {

@@ -59,7 +59,7 @@ func (p *Program) Start() error {
 		if err != nil {
 			reason += " (" + err.Error() + ")"
 		}
-		p.end(reason)
+		p.markEnded(reason)
 		log.Close()
 		close(exited)
 	}()

@@ -104,13 +104,13 @@ func (s *Segment) Forward(to string) (string, error) {
 			if err != nil {
 				return
 			}
-			go s.splice(out, to)
+			go s.proxyConn(out, to)
 		}
 	}()
 	return l.Addr().String(), nil
 }
 
-func (s *Segment) splice(out net.Conn, to string) {
+func (s *Segment) proxyConn(out net.Conn, to string) {
 	defer out.Close()
 	in, err := s.Dial(context.Background(), "tcp", to)
 	if err != nil {

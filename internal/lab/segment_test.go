@@ -131,7 +131,7 @@ func TestConsoleLines(t *testing.T) {
 	if err != nil || l.Text != "net0: up" {
 		t.Error(l, err)
 	}
-	m.end("is off")
+	m.markEnded("is off")
 	if _, err := m.WaitFor(t.Context(), mark, regexp.MustCompile(`never`)); err == nil || !strings.Contains(err.Error(), "m is off") {
 		t.Error(err)
 	}

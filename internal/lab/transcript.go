@@ -42,14 +42,14 @@ func (t *Transcript) begin(at time.Time, w io.Writer) {
 	t.start, t.copy, t.ended, t.partial = at, w, "", ""
 }
 
-func (t *Transcript) end(reason string) {
+func (t *Transcript) markEnded(reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.ended, t.copy = reason, nil
-	t.wake()
+	t.notifyWaiters()
 }
 
-func (t *Transcript) wake() {
+func (t *Transcript) notifyWaiters() {
 	close(t.changed)
 	t.changed = make(chan struct{})
 }
@@ -89,7 +89,7 @@ func (t *Transcript) Write(p []byte) (int, error) {
 	if len(t.partial) > 8192 {
 		t.partial = t.partial[4096:]
 	}
-	t.wake()
+	t.notifyWaiters()
 	return len(p), nil
 }
 

@@ -68,7 +68,7 @@ func (f *Firmware) Run(ctx context.Context, w Wire) (Boot, error) {
 	}
 	w.Print("iPXE: " + l.address.String() + ", " + l.file)
 	p := &ipxe{wire: w, vars: map[string]string{"uuid": f.UUID, "serial": f.Serial, "product": f.Product, "net0/mac": f.MAC.String(), "mac": f.MAC.String()}}
-	return p.chain(ctx, l.file)
+	return p.chainScript(ctx, l.file)
 }
 
 // A lease is the result of a DHCP exchange.
@@ -85,7 +85,7 @@ func (f *Firmware) acquireLease(ctx context.Context, w Wire, ipxe bool) (lease, 
 		timeouts = defaultTimeouts
 	}
 	for try, wait := range timeouts {
-		offer, err := f.exchange(ctx, w, f.newRequest(dhcp.Discover, uint32(try), ipxe), dhcp.Offer, wait)
+		offer, err := f.exchangeDHCP(ctx, w, f.newRequest(dhcp.Discover, uint32(try), ipxe), dhcp.Offer, wait)
 		if errors.Is(err, ErrNoResponse) {
 			continue
 		}
@@ -100,7 +100,7 @@ func (f *Firmware) acquireLease(ctx context.Context, w Wire, ipxe bool) (lease, 
 		your, server := offer.YIAddr.As4(), offer.Addr(dhcp.OptServerID).As4()
 		req.Set(dhcp.OptRequestedIP, your[:])
 		req.Set(dhcp.OptServerID, server[:])
-		ack, err := f.exchange(ctx, w, req, dhcp.Ack, wait)
+		ack, err := f.exchangeDHCP(ctx, w, req, dhcp.Ack, wait)
 		if errors.Is(err, ErrNoResponse) {
 			continue
 		}
@@ -114,8 +114,8 @@ func (f *Firmware) acquireLease(ctx context.Context, w Wire, ipxe bool) (lease, 
 	return lease{}, ErrNoOffer
 }
 
-// exchange sends m and returns the reply, which must have type want.
-func (f *Firmware) exchange(ctx context.Context, w Wire, m *dhcp.Packet, want dhcp.MessageType, wait time.Duration) (*dhcp.Packet, error) {
+// exchangeDHCP sends m and returns the reply, which must have type want.
+func (f *Firmware) exchangeDHCP(ctx context.Context, w Wire, m *dhcp.Packet, want dhcp.MessageType, wait time.Duration) (*dhcp.Packet, error) {
 	b, err := w.DHCP(ctx, m.Append(nil), wait)
 	if err != nil {
 		return nil, err

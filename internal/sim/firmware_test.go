@@ -167,7 +167,7 @@ func TestScripts(t *testing.T) {
 		{"unset setting is empty", "#!ipxe\nkernel http://k a=${serial}b ${unclosed\nboot\n", "a=b ${unclosed"},
 	} {
 		p := &ipxe{wire: pageWire{"http://s": c.script, "http://k": "K"}, vars: map[string]string{}}
-		b, err := p.chain(t.Context(), "http://s")
+		b, err := p.chainScript(t.Context(), "http://s")
 		got := strings.Join(b.Args, " ")
 		if err != nil {
 			got = "error: " + err.Error()
@@ -190,7 +190,7 @@ func FuzzScript(f *testing.F) {
 	f.Add("#!ipxe\n:a\nset x a${x}${x}\ngoto a")
 	f.Fuzz(func(t *testing.T, script string) {
 		p := &ipxe{wire: pageWire{"s": script}, vars: map[string]string{}}
-		_, _ = p.chain(t.Context(), "s")
+		_, _ = p.chainScript(t.Context(), "s")
 	})
 }
 

@@ -29,8 +29,8 @@ const (
 
 var errInfiniteLoop = errors.New("the boot script does not terminate")
 
-// chain loads a script and runs it.
-func (p *ipxe) chain(ctx context.Context, url string) (Boot, error) {
+// chainScript loads a script and runs it.
+func (p *ipxe) chainScript(ctx context.Context, url string) (Boot, error) {
 	b, err := p.wire.HTTP(ctx, url)
 	if err != nil {
 		return Boot{}, err
@@ -108,7 +108,7 @@ func (p *ipxe) runLine(ctx context.Context, line string) (label string, boot *Bo
 func (p *ipxe) runCommand(ctx context.Context, words []string) (label string, boot *Boot, err error) {
 	name, args := words[0], words[1:]
 	for i, a := range args {
-		args[i] = p.expand(a)
+		args[i] = p.expandSettings(a)
 	}
 	arg := func(i int) string {
 		if i < len(args) {
@@ -142,7 +142,7 @@ func (p *ipxe) runCommand(ctx context.Context, words []string) (label string, bo
 		err = errReboot
 	case "chain":
 		var b Boot
-		if b, err = p.chain(ctx, arg(len(leadingOptions(args)))); err == nil {
+		if b, err = p.chainScript(ctx, arg(len(leadingOptions(args)))); err == nil {
 			boot = &b
 		}
 	case "kernel", "initrd":
@@ -196,8 +196,8 @@ func settingName(s string) string {
 	return name
 }
 
-// expand replaces ${name} and ${name:uristring}. Unset settings expand to nothing.
-func (p *ipxe) expand(s string) string {
+// expandSettings replaces ${name} and ${name:uristring}. Unset settings expand to nothing.
+func (p *ipxe) expandSettings(s string) string {
 	var b strings.Builder
 	for {
 		head, rest, ok := strings.Cut(s, "${")

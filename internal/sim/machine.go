@@ -119,12 +119,12 @@ func (m *Machine) PublicKey() string { return setup.EncodePublicKey(m.public) }
 
 // Sysinfo returns the sysinfo that the machine announces on the boot bus.
 func (m *Machine) Sysinfo(version string) json.RawMessage {
-	f := m.facts()
+	f := m.inventoryFacts()
 	f.Version = version
 	return f.Sysinfo()
 }
 
-func (m *Machine) facts() inventory.Facts {
+func (m *Machine) inventoryFacts() inventory.Facts {
 	disks, _ := m.Survey()
 	return inventory.Facts{
 		UUID: m.EffectiveUUID(), Hostname: m.Hostname, Manufacturer: m.Manufacturer, Product: m.Product, Serial: m.Serial,
@@ -140,7 +140,7 @@ func (m *Machine) Hardware() (api.Hardware, error) {
 	if err != nil {
 		return api.Hardware{}, err
 	}
-	h := inventory.HardwareOf(m.facts())
+	h := inventory.HardwareOf(m.inventoryFacts())
 	for i, d := range disks {
 		h.Disks[i].Disk = d
 	}

@@ -20,7 +20,7 @@ func randomHex() (string, error) {
 // watchAudit emits each new audit entry as an event. If Config.Auto is set, it also
 // approves every pending setup.
 func (d *Dev) watchAudit(ctx context.Context) {
-	f := d.admin()
+	f := d.adminSession()
 	filter := api.AuditFilter{Limit: 1000}
 	for { // skip entries from earlier runs
 		es, err := f.Audit(ctx, filter)
@@ -44,7 +44,7 @@ func (d *Dev) watchAudit(ctx context.Context) {
 		}
 		for _, e := range es {
 			filter.After = e.Seq
-			d.emit(d.auditEvent(e))
+			d.emitEvent(d.auditEvent(e))
 		}
 	}
 }
@@ -130,7 +130,7 @@ func (d *Dev) approveAll(ctx context.Context, f api.Fleet, attempts map[string]i
 		}
 		if err != nil && ctx.Err() == nil {
 			attempts[r.ServerUUID]++
-			d.emit(Event{time.Now(), name, StageControl, "cannot approve setup: " + err.Error()})
+			d.emitEvent(Event{time.Now(), name, StageControl, "cannot approve setup: " + err.Error()})
 		}
 	}
 }

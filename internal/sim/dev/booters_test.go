@@ -187,7 +187,7 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 				return busclient.Reply{ExitStatus: 1}
 			}
 			surveys.Add(1)
-			return m.execute(msg, func(setup.Progress) {})
+			return m.executeScript(msg, func(setup.Progress) {})
 		},
 		RetryError: time.Second, RetryClosed: time.Second, AnnounceInterval: time.Hour,
 	}

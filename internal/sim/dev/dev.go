@@ -116,7 +116,7 @@ func (d *Dev) open(ctx context.Context) error {
 			return fmt.Errorf("machine %s: %w", fresh.Name, err)
 		}
 		name := m.hw.Name
-		m.log, m.emit, m.linked = d.cfg.Log.With("machine", name), d.emit, d.cfg.Linked
+		m.log, m.emit, m.linked = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked
 		m.wire = &wire{relay: d.hostAddr(2), circuit: name, speed: d.cfg.Speed, http: &http.Client{Timeout: time.Minute},
 			dhcp: netip.AddrPortFrom(d.hostAddr(1), uint16(p.DHCP)), tftp: netip.AddrPortFrom(d.hostAddr(1), uint16(p.TFTP)),
 			print: func(line string) { m.log.Debug("screen", "line", line) }}
@@ -140,8 +140,8 @@ func (d *Dev) hostAddr(n int) netip.Addr {
 	return netip.AddrFrom4(a)
 }
 
-// admin returns an in-process session for the first operator.
-func (d *Dev) admin() api.Fleet {
+// adminSession returns an in-process session for the first operator.
+func (d *Dev) adminSession() api.Fleet {
 	return d.control.As(api.Caller{Operator: control.FirstOperator, Role: api.Admin, Source: "muster dev"})
 }
 
@@ -245,7 +245,7 @@ func (d *Dev) newClient(token string) (*client.Client, error) {
 func (d *Dev) openBooter(ctx context.Context) error {
 	newKeyClient := func(scope api.Scope) (*client.Client, error) {
 		secret, err := loadOrCreateSecret(filepath.Join(d.cfg.Dir, "booter", string(scope)+".key"), func() (string, error) {
-			k, err := d.admin().CreateKey(ctx, api.CreateKeyRequest{Scope: scope, Comment: "muster dev"})
+			k, err := d.adminSession().CreateKey(ctx, api.CreateKeyRequest{Scope: scope, Comment: "muster dev"})
 			return k.Secret, err
 		})
 		if err != nil {
@@ -279,7 +279,7 @@ func (d *Dev) openBooter(ctx context.Context) error {
 // openPolicy fills in the enrollment image and the admin network if the boot policy has
 // none. It preserves an operator's later changes.
 func (d *Dev) openPolicy(ctx context.Context) error {
-	f := d.admin()
+	f := d.adminSession()
 	ref, err := addDevImage(ctx, f)
 	if err != nil {
 		return err
@@ -309,10 +309,10 @@ func (d *Dev) Env() string { return d.env }
 func (d *Dev) URL() string { return d.control.URL() }
 
 // Fleet returns the API, called as the first operator.
-func (d *Dev) Fleet() api.Fleet { return d.admin() }
+func (d *Dev) Fleet() api.Fleet { return d.adminSession() }
 
-// emit passes events to Config.OnEvent one at a time.
-func (d *Dev) emit(h Event) {
+// emitEvent passes events to Config.OnEvent one at a time.
+func (d *Dev) emitEvent(h Event) {
 	d.emitMu.Lock()
 	defer d.emitMu.Unlock()
 	d.cfg.OnEvent(h)

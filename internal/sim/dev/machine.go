@@ -110,7 +110,7 @@ func (m *machine) emitf(s Stage, format string, args ...any) {
 // done.
 func (m *machine) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		err := m.boot(ctx)
+		err := m.bootOnce(ctx)
 		m.mu.Lock()
 		m.hw.PowerOff()
 		serr := m.save()
@@ -132,8 +132,8 @@ func (m *machine) run(ctx context.Context) {
 	}
 }
 
-// boot runs the machine from power-on until it reboots or fails.
-func (m *machine) boot(ctx context.Context) error {
+// bootOnce runs the machine from power-on until it reboots or fails.
+func (m *machine) bootOnce(ctx context.Context) error {
 	m.mu.Lock()
 	err := m.hw.PowerOn()
 	hw := *m.hw // the identifying fields never change
@@ -183,7 +183,7 @@ func (m *machine) boot(ctx context.Context) error {
 		return ctx.Err()
 	}
 	m.emitf(StageEnroll, "announcing to the booter: %s", start.Reason)
-	return m.enroll(ctx, args)
+	return m.serveBootBus(ctx, args)
 }
 
 // isLoader reports whether content is an EFI executable, which starts with MZ, or the
@@ -193,8 +193,8 @@ func isLoader(_ string, content []byte) bool {
 	return strings.HasPrefix(s, "MZ") || s == placeholder
 }
 
-// enroll serves the boot bus until a setup requests a reboot.
-func (m *machine) enroll(ctx context.Context, args agent.Args) error {
+// serveBootBus serves the boot bus until a setup requests a reboot.
+func (m *machine) serveBootBus(ctx context.Context, args agent.Args) error {
 	ctx, cancelBoot := context.WithCancelCause(ctx)
 	defer cancelBoot(nil)
 	var agent *busclient.Agent
@@ -208,7 +208,7 @@ func (m *machine) enroll(ctx context.Context, args agent.Args) error {
 			return m.hw.Sysinfo(api.Build), nil
 		},
 		Handle: func(ctx context.Context, msg busclient.Message) busclient.Reply {
-			r := m.execute(msg, func(p setup.Progress) { agent.Progress(msg.ID, p) })
+			r := m.executeScript(msg, func(p setup.Progress) { agent.Progress(msg.ID, p) })
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			if !m.hw.On() { // power was lost during the script, so send no reply
@@ -217,7 +217,7 @@ func (m *machine) enroll(ctx context.Context, args agent.Args) error {
 			}
 			return r
 		},
-		RetryError: m.wire.scale(time.Second), RetryClosed: m.wire.scale(10 * time.Second), AnnounceInterval: m.wire.scale(time.Minute),
+		RetryError: m.wire.scaleDelay(time.Second), RetryClosed: m.wire.scaleDelay(10 * time.Second), AnnounceInterval: m.wire.scaleDelay(time.Minute),
 	}
 	err := agent.Run(ctx)
 	if cause := context.Cause(ctx); errors.Is(cause, sim.ErrPower) {
@@ -226,9 +226,9 @@ func (m *machine) enroll(ctx context.Context, args agent.Args) error {
 	return err
 }
 
-// execute runs a script received over the boot bus. It supports only the survey and
+// executeScript runs a script received over the boot bus. It supports only the survey and
 // setup scripts, using the real agent logic.
-func (m *machine) execute(msg busclient.Message, report func(setup.Progress)) busclient.Reply {
+func (m *machine) executeScript(msg busclient.Message, report func(setup.Progress)) busclient.Reply {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch msg.Script {

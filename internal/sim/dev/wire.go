@@ -51,7 +51,7 @@ func (w *wire) DHCP(ctx context.Context, message []byte, timeout time.Duration) 
 	defer c.Close()
 	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	c.SetDeadline(time.Now().Add(w.scale(timeout)))
+	c.SetDeadline(time.Now().Add(w.scaleDelay(timeout)))
 	if _, err := c.Write(p.Append(nil)); err != nil {
 		return nil, w.mapError(ctx, err)
 	}
@@ -171,13 +171,13 @@ func (w *wire) HTTP(ctx context.Context, url string) ([]byte, error) {
 }
 
 // Sleep implements sim.Wire.
-func (w *wire) Sleep(ctx context.Context, d time.Duration) error { return sleep(ctx, w.scale(d)) }
+func (w *wire) Sleep(ctx context.Context, d time.Duration) error { return sleep(ctx, w.scaleDelay(d)) }
 
 // Print implements sim.Wire.
 func (w *wire) Print(line string) { w.print(line) }
 
-// scale shortens a firmware delay by the speed factor.
-func (w *wire) scale(d time.Duration) time.Duration {
+// scaleDelay shortens a firmware delay by the speed factor.
+func (w *wire) scaleDelay(d time.Duration) time.Duration {
 	if w.speed > 1 {
 		return time.Duration(float64(d) / w.speed)
 	}

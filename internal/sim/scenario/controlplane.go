@@ -126,10 +126,10 @@ func (p *controlPlane) crash(d time.Duration) {
 	slices.SortFunc(waiting, func(a, b *parkedPoll) int { return strings.Compare(a.m.name, b.m.name) })
 	for _, q := range waiting {
 		q.m.poll = nil
-		p.w.after(p.w.latency(), func() { q.m.deliverReply(q.turn, reply{err: errReset}) })
+		p.w.scheduleAfter(p.w.randomLatency(), func() { q.m.deliverReply(q.turn, reply{err: errReset}) })
 	}
 	p.parked = nil
-	p.w.after(d, func() {
+	p.w.scheduleAfter(d, func() {
 		p.w.logf("the control plane is restarted")
 		p.w.must(p.open())
 	})
@@ -146,7 +146,7 @@ func (p *controlPlane) markBusy() {
 }
 
 func (p *controlPlane) scheduleTick(loop int) {
-	p.w.after(p.tick, func() {
+	p.w.scheduleAfter(p.tick, func() {
 		if loop != p.tickLoop || p.c == nil {
 			return
 		}
@@ -154,7 +154,7 @@ func (p *controlPlane) scheduleTick(loop int) {
 		p.w.must(p.c.SaveLinks(p.w.ctx))
 		p.auditPending = true
 		if p.w.now.Sub(p.plannedAt) >= planLate {
-			p.plan()
+			p.runPlanner()
 		}
 		if p.w.now.Sub(p.quietFrom) > 5*time.Minute {
 			p.tick = min(2*p.tick, tickSlow)
@@ -170,14 +170,14 @@ func (p *controlPlane) schedulePlan(within time.Duration) {
 		return
 	}
 	p.planAt = at
-	p.w.at(at, func() {
+	p.w.scheduleAt(at, func() {
 		if p.planAt.Equal(at) {
-			p.plan()
+			p.runPlanner()
 		}
 	})
 }
 
-func (p *controlPlane) plan() {
+func (p *controlPlane) runPlanner() {
 	p.planAt, p.plannedAt = time.Time{}, p.w.now
 	if p.c == nil {
 		return
@@ -194,10 +194,10 @@ func (p *controlPlane) as(by api.Caller) httpapi.Session {
 	return p.c.As(by)
 }
 
-// receive handles a call from an agent.
-func (p *controlPlane) receive(m *machine, turn int, a request) {
+// receiveCall handles a call from an agent.
+func (p *controlPlane) receiveCall(m *machine, turn int, a request) {
 	if p.c == nil {
-		p.w.after(p.w.latency(), func() { m.deliverReply(turn, reply{err: errRefused}) })
+		p.w.scheduleAfter(p.w.randomLatency(), func() { m.deliverReply(turn, reply{err: errRefused}) })
 		return
 	}
 	p.countCall()
@@ -211,7 +211,7 @@ func (p *controlPlane) receive(m *machine, turn int, a request) {
 		return
 	}
 	p.schedulePlan(planLate)
-	out, err := p.serve(p.as(caller), caller.NodeID, a)
+	out, err := p.serveCall(p.as(caller), caller.NodeID, a)
 	p.w.sendReply(m, turn, a, out, err)
 }
 
@@ -228,8 +228,8 @@ func (p *controlPlane) countCall() {
 	}
 }
 
-// serve dispatches a call to the matching session method.
-func (p *controlPlane) serve(s httpapi.Session, by string, a request) (out any, err error) {
+// serveCall dispatches a call to the matching session method.
+func (p *controlPlane) serveCall(s httpapi.Session, by string, a request) (out any, err error) {
 	ctx := p.w.ctx
 	switch a.call {
 	case callCertificate:
@@ -285,7 +285,7 @@ func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller
 	}
 	p.parked[q.node] = append(p.parked[q.node], q)
 	if !m.on || m.turn != turn {
-		p.w.after(p.w.randomDuration(time.Second, 55*time.Second), func() { p.dropPoll(q) }) // the agent is no longer waiting
+		p.w.scheduleAfter(p.w.randomDuration(time.Second, 55*time.Second), func() { p.dropPoll(q) }) // the agent is no longer waiting
 		return
 	}
 	m.poll = q
@@ -293,7 +293,7 @@ func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller
 	case len(answer.Commands) > 0:
 		p.scheduleExpiry(q)
 	case !m.isConverged():
-		p.w.after(p.w.randomDuration(10*time.Minute, 12*time.Minute), func() { p.timeOutPoll(q) })
+		p.w.scheduleAfter(p.w.randomDuration(10*time.Minute, 12*time.Minute), func() { p.timeOutPoll(q) })
 	}
 }
 
@@ -327,7 +327,7 @@ func (p *controlPlane) recheckPoll(q *parkedPoll, over bool) {
 // scheduleExpiry ends a poll when a real one would time out, because the agent may have
 // missed its commands.
 func (p *controlPlane) scheduleExpiry(q *parkedPoll) {
-	p.w.after(p.w.randomDuration(45*time.Second, 55*time.Second), func() { p.timeOutPoll(q) })
+	p.w.scheduleAfter(p.w.randomDuration(45*time.Second, 55*time.Second), func() { p.timeOutPoll(q) })
 }
 
 func (p *controlPlane) timeOutPoll(q *parkedPoll) { p.recheckPoll(q, true) }

@@ -16,7 +16,7 @@ func (w *simulation) checkConverged() {
 		w.fail("the control plane is still down at the end of the scenario")
 		return
 	}
-	w.plane.plan()
+	w.plane.runPlanner()
 	report, _ := w.plane.c.LastPlan()
 	refused := func(n string) bool { // a refusal, such as for lack of capacity, needs an operator
 		return slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Node == n })

@@ -61,8 +61,8 @@ func (m *machine) updateDiskFacts() {
 	}
 }
 
-// inventory returns the hardware inventory that the agent reports.
-func (m *machine) inventory() api.Hardware {
+// hardwareInventory returns the hardware inventory that the agent reports.
+func (m *machine) hardwareInventory() api.Hardware {
 	h := inventory.HardwareOf(m.node.Facts)
 	for i := range h.Disks {
 		for ref, t := range m.node.Resources.Entries {
@@ -74,8 +74,8 @@ func (m *machine) inventory() api.Hardware {
 	return h
 }
 
-// mount is the machine's sim.FakeResources.Mount hook.
-func (m *machine) mount(want *resource.DataDisk) error {
+// mountDisk is the machine's sim.FakeResources.Mount hook.
+func (m *machine) mountDisk(want *resource.DataDisk) error {
 	for _, d := range m.installedDrives() {
 		switch {
 		case d.disk.Identity() != want.Identity:

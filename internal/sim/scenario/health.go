@@ -22,8 +22,8 @@ func (m *machine) onStart(t sim.Entry) {
 	}
 }
 
-// probe returns the result of one health check.
-func (m *machine) probe(c resource.Check) agent.Probe {
+// probeHealth returns the result of one health check.
+func (m *machine) probeHealth(c resource.Check) agent.Probe {
 	of, runs := m.findPlacement(c.ID)
 	switch left := m.caughtUpAt[c.ID].Sub(m.w.now); {
 	case !runs:
@@ -79,14 +79,14 @@ func (m *machine) scheduleProbe(loop, same int) {
 	if !any || same > 3 { // more probes than it takes to mark a placement unhealthy
 		return
 	}
-	m.w.after(after, func() {
+	m.w.scheduleAfter(after, func() {
 		if !m.on || loop != m.probeLoop {
 			return
 		}
 		var found []agent.Probe
 		rest := true
 		for _, c := range m.session.Tracker.Checks() {
-			p := m.probe(c)
+			p := m.probeHealth(c)
 			found = append(found, p)
 			rest = rest && p.CaughtUp
 		}
@@ -116,7 +116,7 @@ func (m *machine) makeUnhealthy(module string, d time.Duration) error {
 	m.unhealthyUntil[module] = m.w.now.Add(d)
 	m.w.invariants.noteFault(m.w)
 	m.startProbing()
-	m.w.after(d, func() {
+	m.w.scheduleAfter(d, func() {
 		m.w.invariants.noteFault(m.w)
 		m.startProbing()
 	})

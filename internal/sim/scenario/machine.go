@@ -73,7 +73,7 @@ func (w *simulation) addMachine(name string) *machine {
 		Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0", Firmware: "uefi", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"},
 		Address: fmt.Sprintf("10.1.%d.%d", n/250, n%250+1),
 	}}
-	m.node.Hardware = m.inventory
+	m.node.Hardware = m.hardwareInventory
 	m.installDrives(n)
 	m.wipe()
 	w.machines = append(w.machines, m)
@@ -89,7 +89,7 @@ func (m *machine) wipe() {
 			m.w.fail("%s went from generation %d back to %d", m.name, was.Newest, is.Newest)
 		}
 	}
-	m.node.Resources.Mount = m.mount
+	m.node.Resources.Mount = m.mountDisk
 	m.node.Resources.Changed = func(ref resource.Ref, was, is sim.Entry) { m.w.invariants.onChange(m, was, is) }
 	for _, d := range m.installedDrives() {
 		d.filesystemID = ""
@@ -122,7 +122,7 @@ func (m *machine) powerOn() {
 		}
 		m.exitErr = agent.Run(m.session)
 	})
-	m.resume(reply{})
+	m.resumeAgent(reply{})
 }
 
 // powerOff stops the agent and cuts the power.
@@ -144,20 +144,20 @@ func (m *machine) losePower() {
 	m.w.invariants.onPower(m)
 }
 
-// resume runs the agent until it next waits or exits.
-func (m *machine) resume(r reply) {
+// resumeAgent runs the agent until it next waits or exits.
+func (m *machine) resumeAgent(r reply) {
 	m.turn++
 	m.reply, m.acting = r, true
 	a, more := m.next()
 	m.acting = false
 	switch {
 	case more:
-		m.dispatch(a)
+		m.dispatchRequest(a)
 		m.startProbing()
 	case m.lostPower:
 		m.w.logf("%s loses power during a change", m.name)
 		m.losePower()
-		m.w.after(m.w.randomDuration(time.Minute, 10*time.Minute), m.powerOn)
+		m.w.scheduleAfter(m.w.randomDuration(time.Minute, 10*time.Minute), m.powerOn)
 	default:
 		m.losePower()
 		m.gone = true
@@ -168,20 +168,20 @@ func (m *machine) resume(r reply) {
 	}
 }
 
-// dispatch sends the agent's call or schedules the end of its sleep.
-func (m *machine) dispatch(a request) {
+// dispatchRequest sends the agent's call or schedules the end of its sleep.
+func (m *machine) dispatchRequest(a request) {
 	if a.call != "" {
-		m.w.send(m, a)
+		m.w.sendCall(m, a)
 		return
 	}
 	turn := m.turn
-	m.w.after(a.sleep, func() { m.deliverReply(turn, reply{}) })
+	m.w.scheduleAfter(a.sleep, func() { m.deliverReply(turn, reply{}) })
 }
 
 // deliverReply resumes the agent if it is still waiting for this reply.
 func (m *machine) deliverReply(turn int, r reply) {
 	if m.on && m.turn == turn {
-		m.resume(r)
+		m.resumeAgent(r)
 	}
 }
 
@@ -190,14 +190,14 @@ func (m *machine) deliverReply(turn int, r reply) {
 func (m *machine) abandonPoll() {
 	if p := m.poll; p != nil {
 		m.poll = nil
-		m.w.after(m.w.randomDuration(time.Second, 55*time.Second), func() { m.w.plane.dropPoll(p) })
+		m.w.scheduleAfter(m.w.randomDuration(time.Second, 55*time.Second), func() { m.w.plane.dropPoll(p) })
 	}
 }
 
 // expirePoll ends a parked poll within a minute, as a real one would, so that the agent
 // does its pending work.
 func (m *machine) expirePoll() {
-	m.w.after(m.w.randomDuration(time.Second, 55*time.Second), func() {
+	m.w.scheduleAfter(m.w.randomDuration(time.Second, 55*time.Second), func() {
 		if p := m.poll; p != nil {
 			m.w.plane.timeOutPoll(p)
 		}

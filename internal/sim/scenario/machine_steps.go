@@ -18,14 +18,14 @@ func (m *machine) addClaim(d time.Duration) error {
 		return err
 	}
 	m.claims = append(m.claims, c.ID)
-	w.after(d, func() { m.releaseClaim(c.ID) })
+	w.scheduleAfter(d, func() { m.releaseClaim(c.ID) })
 	return nil
 }
 
 // releaseClaim releases a claim, retrying while the control plane is down.
 func (m *machine) releaseClaim(id string) {
 	if m.w.plane.c == nil {
-		m.w.after(time.Minute, func() { m.releaseClaim(id) })
+		m.w.scheduleAfter(time.Minute, func() { m.releaseClaim(id) })
 		return
 	}
 	m.claims = slices.DeleteFunc(m.claims, func(c string) bool { return c == id })
@@ -50,7 +50,7 @@ func (w *simulation) checkClaims(e api.AuditEntry) {
 func (m *machine) addLatency(maxDelay, d time.Duration) {
 	m.slow = maxDelay
 	m.w.invariants.noteFault(m.w)
-	m.w.after(d, func() {
+	m.w.scheduleAfter(d, func() {
 		m.slow = 0
 		m.w.invariants.noteFault(m.w)
 	})
@@ -66,7 +66,7 @@ func (m *machine) loseAgentState() {
 	}
 	m.node.SavedState = nil
 	m.node.Resources.LoseLedger()
-	m.w.after(time.Minute, m.powerOn)
+	m.w.scheduleAfter(time.Minute, m.powerOn)
 }
 
 // enrollDuplicateNIC enrolls another machine with this machine's MAC address. It must

@@ -29,20 +29,20 @@ var (
 	errReset   = errors.New("the control plane closed the connection")
 )
 
-// latency returns a random delay for one message. Independent delays reorder messages.
-func (w *simulation) latency() time.Duration {
+// randomLatency returns a random delay for one message. Independent delays reorder messages.
+func (w *simulation) randomLatency() time.Duration {
 	return w.randomDuration(time.Millisecond, max(baseLatency, w.network.delay))
 }
 
 func (w *simulation) machineLatency(m *machine) time.Duration {
 	if m.slow == 0 {
-		return w.latency()
+		return w.randomLatency()
 	}
-	return w.latency() + w.randomDuration(0, m.slow)
+	return w.randomLatency() + w.randomDuration(0, m.slow)
 }
 
-// send delivers a call to the control plane once, twice or not at all.
-func (w *simulation) send(m *machine, a request) {
+// sendCall delivers a call to the control plane once, twice or not at all.
+func (w *simulation) sendCall(m *machine, a request) {
 	turn, copies := m.turn, 1
 	if w.withProbability(w.network.duplicate) {
 		copies = 2
@@ -52,7 +52,7 @@ func (w *simulation) send(m *machine, a request) {
 			w.scheduleTimeout(m, turn, a)
 			continue
 		}
-		w.after(w.machineLatency(m), func() { w.plane.receive(m, turn, a) })
+		w.scheduleAfter(w.machineLatency(m), func() { w.plane.receiveCall(m, turn, a) })
 	}
 }
 
@@ -63,7 +63,7 @@ func (w *simulation) scheduleTimeout(m *machine, turn int, a request) {
 	if a.call == sim.CallNext {
 		limit = pollTimeout
 	}
-	w.after(limit, func() { m.deliverReply(turn, reply{err: errTimeout}) })
+	w.scheduleAfter(limit, func() { m.deliverReply(turn, reply{err: errTimeout}) })
 }
 
 // sendReply delivers a serialized response to an agent.
@@ -79,7 +79,7 @@ func (w *simulation) sendReply(m *machine, turn int, a request, out any, err err
 	} else {
 		r.err = roundTripError(err)
 	}
-	w.after(w.machineLatency(m), func() { m.deliverReply(turn, r) })
+	w.scheduleAfter(w.machineLatency(m), func() { m.deliverReply(turn, r) })
 }
 
 // roundTripError returns err as a client would decode it.

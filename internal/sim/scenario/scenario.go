@@ -103,7 +103,7 @@ func Parse(text io.Reader) (s Scenario, err error) {
 			if step.At, err = time.ParseDuration(words[1]); err != nil {
 				return s, lineError("invalid step time")
 			}
-			if err := step.check(); err != nil {
+			if err := step.checkSyntax(); err != nil {
 				return s, lineError(err.Error())
 			}
 			s.Steps = append(s.Steps, step)
@@ -127,7 +127,7 @@ var stepSyntax = map[string]struct {
 	"kill": {2, "time"}, "kill_on_commit": {2, "time"},
 }
 
-func (s Step) check() error {
+func (s Step) checkSyntax() error {
 	w, known := stepSyntax[s.Words[0]]
 	last := s.Words[len(s.Words)-1]
 	switch {

@@ -86,7 +86,7 @@ func Run(ctx context.Context, s Scenario) (r Result, err error) {
 	}
 	defer w.close()
 	for _, step := range s.Steps {
-		w.at(startTime.Add(step.At), func() { w.play(step) })
+		w.scheduleAt(startTime.Add(step.At), func() { w.playStep(step) })
 	}
 	w.run(startTime.Add(s.Until))
 	if len(w.failures) == 0 {
@@ -121,12 +121,12 @@ func (w *simulation) run(until time.Time) {
 	}
 }
 
-func (w *simulation) at(t time.Time, do func()) {
+func (w *simulation) scheduleAt(t time.Time, do func()) {
 	w.eventSeq++
 	heap.Push(&w.queue, event{t, w.eventSeq, do})
 }
 
-func (w *simulation) after(d time.Duration, do func()) { w.at(w.now.Add(d), do) }
+func (w *simulation) scheduleAfter(d time.Duration, do func()) { w.scheduleAt(w.now.Add(d), do) }
 
 // randomDuration returns a duration from least to most, inclusive.
 func (w *simulation) randomDuration(least, most time.Duration) time.Duration {

@@ -14,13 +14,13 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// play executes one step. Rejected operator requests are recorded in the transcript.
-func (w *simulation) play(s Step) {
+// playStep executes one step. Rejected operator requests are recorded in the transcript.
+func (w *simulation) playStep(s Step) {
 	verb, rest := s.Words[0], s.Words[1:]
 	w.logf("> %s", strings.Join(s.Words, " "))
 	w.invariants.noteActivity(w)
 	if w.plane.c == nil && slices.Contains([]string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk"}, verb) {
-		w.after(time.Minute, func() { w.play(s) }) // the operator retries
+		w.scheduleAfter(time.Minute, func() { w.playStep(s) }) // the operator retries
 		return
 	}
 	switch verb {
@@ -54,12 +54,12 @@ func (w *simulation) play(s Step) {
 		for _, m := range w.machines {
 			if rest[0] == "all" || rest[0] == m.name {
 				m.powerOff()
-				w.after(parseDuration(rest[1])+w.randomDuration(time.Minute, 3*time.Minute), m.powerOn)
+				w.scheduleAfter(parseDuration(rest[1])+w.randomDuration(time.Minute, 3*time.Minute), m.powerOn)
 			}
 		}
 	default:
 		if m := w.names[rest[0]]; m != nil && m.nodeID != "" {
-			m.play(verb, rest[1:])
+			m.playStep(verb, rest[1:])
 		}
 	}
 }
@@ -82,8 +82,8 @@ func (w *simulation) deployModule(name string, version int) error {
 	return err
 }
 
-// play executes a step that concerns one machine.
-func (m *machine) play(verb string, rest []string) {
+// playStep executes a step that concerns one machine.
+func (m *machine) playStep(verb string, rest []string) {
 	w := m.w
 	switch verb {
 	case "label":
@@ -227,7 +227,7 @@ func (m *machine) partition(d time.Duration) {
 		m.abandonPoll()
 		w.scheduleTimeout(m, turn, request{call: sim.CallNext})
 	}
-	w.after(d, func() {
+	w.scheduleAfter(d, func() {
 		m.partitioned = false
 		w.invariants.activeFaults--
 		w.invariants.noteFault(w)

@@ -79,9 +79,9 @@ func (l transport) DeleteIdentity() error {
 
 func (l transport) Reboot() error {
 	m := l.machine
-	m.w.after(time.Second, func() {
+	m.w.scheduleAfter(time.Second, func() {
 		m.powerOff()
-		m.w.after(time.Minute, m.powerOn)
+		m.w.scheduleAfter(time.Minute, m.powerOn)
 	})
 	return nil
 }
