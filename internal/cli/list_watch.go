@@ -2,8 +2,8 @@ package cli
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
+	"regexp"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -13,8 +13,8 @@ import (
 const listWatchInterval = time.Second
 
 // withWatch wraps a list command so that --watch runs it repeatedly. On a terminal
-// the table is redrawn in place. Elsewhere the list is printed again only when its
-// data has changed, not when an age such as "3s ago" has.
+// the table is redrawn in place. Elsewhere the list is printed again only when it
+// has changed.
 //
 // It polls because the event feed does not report heartbeats, and read-only keys
 // may not read it.
@@ -37,10 +37,7 @@ func (a *app) withWatch(run func(*cobra.Command, []string) error) func(*cobra.Co
 			case err != nil && !unreachable:
 				fmt.Fprintf(a.stderr, "cannot reach the control plane; retrying (%v)\n", err)
 			case err == nil:
-				data, err := json.Marshal(a.lastShown)
-				if err != nil {
-					return err
-				}
+				data := a.watchFingerprint(out)
 				if redraw || !bytes.Equal(data, previous) {
 					if _, err := a.stdout.Write(append([]byte(a.watchSeparator(redraw, previous == nil)), out...)); err != nil {
 						return err
@@ -79,4 +76,15 @@ func (a *app) captureOutput(run func() error) (stdout, stderr []byte, err error)
 	a.stdout, a.stderr, a.titles = &out, &notes, nil
 	err = run()
 	return out.Bytes(), notes.Bytes(), err
+}
+
+// relativeTimes matches the ages in a table, which change without anything happening.
+var relativeTimes = regexp.MustCompile(`\b(\d+[smhd]( ago)?|now)\b`)
+
+// watchFingerprint returns the part of a list's output whose change is worth printing.
+func (a *app) watchFingerprint(out []byte) []byte {
+	if !a.structuredOutput() {
+		out = bytes.Join(bytes.Fields(relativeTimes.ReplaceAll(out, nil)), []byte(" "))
+	}
+	return append([]byte{}, out...) // never nil, even for an empty list
 }

@@ -25,7 +25,7 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 		Example: "  muster node " + verb + " 8CX2P53",
 		Args:    exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
-			change := pendingChange{action: verb + " node " + n.Title(), warning: warning, hardware: machineIdentity(n.ServerUUID, n.Serial), whatIf: &api.WhatIf{Event: e, Node: n.ID}}
+			change := pendingChange{action: strings.Replace(verb, "graceful-", "gracefully ", 1) + " node " + n.Title(), warning: warning, hardware: machineIdentity(n.ServerUUID, n.Serial), whatIf: &api.WhatIf{Event: e, Node: n.ID}}
 			if warning != "" && n.Manual && n.State != api.NodeDecommissioned {
 				change.warning += "; first, " + explain.ManualRemoval
 			}

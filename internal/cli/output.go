@@ -50,7 +50,6 @@ func (o *errWriter) Write(b []byte) (int, error) {
 
 // printResult prints v as JSON if requested, and otherwise calls printText.
 func (a *app) printResult(v any, printText func(w io.Writer)) error {
-	a.lastShown = v
 	if a.structuredOutput() {
 		return a.writeStructured(a.stdout, v)
 	}

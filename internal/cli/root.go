@@ -16,7 +16,6 @@ type app struct {
 	urlFlag, keyFile, caFlag string
 	contextFlag              string
 	shared                   sharedFlags
-	lastShown                any    // the value that printResult printed last, for --watch
 	output                   string // one of outputFormats
 	// lastCommand is the path of the command being run, for use in hints.
 	lastCommand string
@@ -149,8 +148,8 @@ func (a *app) rootCmd() *cobra.Command {
 
 	addHelpSections(root,
 		newHelpSection("Overview", a.statusCmd(), a.machineCmd(), a.explainCmd()),
-		newHelpSection("Machines", a.registrationCmd(), a.nodeCmd(), a.diskCmd(), a.firmwareCmd(), a.claimCmd()),
-		newHelpSection("Workloads", a.moduleCmd(), a.blueprintCmd(), a.placementCmd(), a.planCmd(), a.providerCmd(), a.secretCmd()),
+		newHelpSection("Machine", a.registrationCmd(), a.nodeCmd(), a.diskCmd(), a.firmwareCmd(), a.claimCmd()),
+		newHelpSection("Workload", a.moduleCmd(), a.blueprintCmd(), a.placementCmd(), a.planCmd(), a.providerCmd(), a.secretCmd()),
 		newHelpSection("Network Boot", a.bootCmd(), a.policyCmd(), a.imageCmd(), a.booterCmd(), a.layoutCmd()),
 		newHelpSection("Access", a.loginCmd(), a.logoutCmd(), a.contextCmd(), a.operatorCmd(), a.keyCmd(), a.windowCmd(), a.tokenCmd()),
 		newHelpSection("History", a.eventsCmd(), a.auditCmd()),

@@ -98,7 +98,7 @@ func (a *app) forEachSelected(c *cobra.Command, what, selector string, find targ
 	for i, t := range ts {
 		fmt.Fprintf(a.stderr, "%d of %d: %s\n", i+1, len(ts), sanitize(t.name))
 		if err := do(t); err != nil && !errors.Is(err, errDryRun) {
-			if c.Context().Err() != nil {
+			if c.Context().Err() != nil || a.shared.wait { // A rolling change stops at its first failure.
 				return fmt.Errorf("stopped at %s, number %d of %d: %w", t.name, i+1, len(ts), err)
 			}
 			failed = append(failed, []string{sanitize(t.id), orDash(t.name), sanitize(err.Error())})

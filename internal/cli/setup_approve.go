@@ -109,7 +109,13 @@ const pollInterval = time.Second
 func (a *app) awaitSetup(ctx context.Context, f api.Fleet, g api.SetupGrant) error {
 	steps := &setupWatcher{app: a, w: a.stderr}
 	var r api.Registration
+	announced := false
 	err := a.waitUntil(ctx, func(ctx context.Context) (pending string, err error) {
+		const running = "setup to finish (Ctrl-C stops waiting; setup continues)"
+		if !announced { // Print this even if the setup ends before the first poll.
+			announced = true
+			return running, nil
+		}
 		// The log is only for display. The registration decides the outcome.
 		if a.terminal {
 			if l, err := f.InstallLog(ctx, api.InstallQuery{OperationID: g.OperationID, After: steps.last}); err == nil {
@@ -129,7 +135,7 @@ func (a *app) awaitSetup(ctx context.Context, f api.Fleet, g api.SetupGrant) err
 				hint: "muster registration log " + shortUUID(r.ServerUUID),
 			}
 		}
-		return "setup to finish (Ctrl-C stops waiting; setup continues)", nil
+		return running, nil
 	})
 	if err != nil {
 		return err

@@ -208,3 +208,11 @@ func TestWatchPrintsChangesUntilInterrupted(t *testing.T) {
 		t.Errorf("exit code %d:\n%s", code, out)
 	}
 }
+
+func TestWatchIgnoresAges(t *testing.T) {
+	fingerprint := func(table string) string { return string((&app{}).watchFingerprint([]byte(table))) }
+	before := fingerprint("web1  now  in_service\n")
+	if before != fingerprint("web1  12s ago  in_service\n") || before == fingerprint("web1  now  quiesced\n") {
+		t.Error("a table must be printed again for a new state, and not for a new age")
+	}
+}
