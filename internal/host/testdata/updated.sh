@@ -22,7 +22,8 @@ declare_version() {
 	printf '{"resources": [{"adopt": true, "package": {"name": "muster-host", "version": "%s"}}, {"file": {"path": "/etc/hello", "content": "%s"}}]}' "$1" "$1" |
 		muster node declare "$node" -
 }
-report_has() { muster node report "$node" -o json >/run/report && grep -q "$1" /run/report; }
+# "node report" exits with 1 if the apply failed, which some checks expect.
+report_has() { { muster node report "$node" -o json >/run/report || [ $? = 1 ]; } && grep -q "$1" /run/report; }
 reports() { report_has "\"version\": \"$1\"" && report_has "\"outcome\": \"$2\""; }
 runs() { [ "$(muster-host version | cut -d ' ' -f 2)" = "$1" ] && [ "$(readlink "/proc/$(systemctl show --property MainPID --value muster-host.service)/exe")" = /usr/bin/muster-host ]; }
 rolled_back() { runs "$1" && [ ! -e /var/lib/muster-host/candidate.json ] && reports "$1" failed && report_has "$2"; }
@@ -57,7 +58,7 @@ for bad in 0.0.3 0.0.4; do
 	[ "$(dpkg-query -W -f '${Version}' muster-host)" = $bad ]
 	until_true [ "$(cat /etc/hello)" = $bad ]
 	pid=$(systemctl show --property MainPID --value muster-host.service)
-	muster node report "$node" --now >/run/report
+	muster node report "$node" --now >/run/report || [ $? = 1 ]
 	grep "version $bad was rolled back" /run/report
 	runs 0.0.2
 	[ "$(systemctl show --property MainPID --value muster-host.service)" = "$pid" ]
