@@ -82,7 +82,7 @@ func TestDevEndToEnd(t *testing.T) {
 		return stdout.String() + stderr.String()
 	}
 	out.waitFor(t, `m01 .*reported 2 disks, waiting for approval`)
-	out.waitFor(t, `m01 .*its setup can be approved`)
+	out.waitFor(t, `m01 .*setup can be approved`)
 	if s := muster(0, "", "registration", "ls", "--state", "awaiting_setup"); !strings.Contains(s, "SIM00001") {
 		t.Errorf("registration ls:\n%s", s)
 	}
