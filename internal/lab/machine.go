@@ -24,6 +24,7 @@ type MachineSpec struct {
 	MAC      string
 	PoolKind api.PoolKind  // pool kind for setup; the default depends on the architecture
 	MemoryMB int           // default 512
+	CPU      string        // QEMU's -cpu option; default: that of the firmware's board
 	Disks    []int64       // sizes in bytes
 	Lifetime time.Duration // the machine is killed after this long; default 30 minutes
 }
@@ -112,6 +113,9 @@ func (m *Machine) qemuArgs() []string {
 		nic += ",romfile=" // no option ROM, so the firmware's own network boot runs
 	}
 	a = append(append(a, m.Firmware.qemuArgs()...), "-device", nic)
+	if m.CPU != "" {
+		a = append(a, "-cpu", m.CPU) // the last one counts
+	}
 	for n := range m.Disks {
 		a = append(a, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,file=%s", n, filepath.Base(m.Disk(n))),
 			"-device", fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s", n, m.DiskSerial(n)))

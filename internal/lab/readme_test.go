@@ -132,6 +132,8 @@ func newREADMERun(t *testing.T, ctx context.Context, programs string) *readmeRun
 	r.machine = must[*Machine](t)(r.site.Segment.NewMachine(ctx, dir, MachineSpec{
 		Name: "machine", Firmware: BIOS, UUID: "00112233-4455-6677-8899-aabbccdd0001", MAC: "52:54:00:77:00:01", Serial: "LAB00001",
 		MemoryMB: 1024, Disks: []int64{8 << 30, 8 << 30}, Lifetime: time.Hour,
+		// QEMU emulates ERMS copies byte by byte, which slows unpacking the root file system.
+		CPU: "max,-erms,-la57",
 	}))
 	t.Cleanup(r.machine.Cut)
 	return r
