@@ -50,7 +50,7 @@ func (s *Service) SendCommand(ctx context.Context, now time.Time, by api.Caller,
 			return err
 		}
 		if !linked {
-			p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; to remove the node, use graceful-remove", m.Node.Title())
+			p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; power-cycle the machine to restart it, or use graceful-remove to remove the node", m.Node.Title())
 			p.State = string(m.Node.State)
 			return p
 		}
