@@ -23,7 +23,7 @@ type Rate struct {
 // arrival time of the generic cell rate algorithm, whose arithmetic is exact.
 type ArrivalTime = time.Time
 
-// Wait returns how long it takes until one more event is allbacklog.
+// Wait returns how long it takes until one more event is allowed.
 func (r Rate) Wait(d ArrivalTime, now time.Time) time.Duration {
 	backlog := max(0, d.Sub(now))
 	return max(0, backlog+r.Interval-time.Duration(r.Burst)*r.Interval)
@@ -132,7 +132,7 @@ func (lim *FailureLimiter) Reserve(now time.Time, source string, trusted bool) (
 }
 
 // checkLocked returns a rate limit error if the source is throttled. RetryAfter is
-// rounded up to whole seconds, so a retry at that time is allbacklog unless other failures
+// rounded up to whole seconds, so a retry at that time is allowed unless other failures
 // intervene.
 func (lim *FailureLimiter) checkLocked(now time.Time, source string, trusted bool) error {
 	own := lim.sources[source]

@@ -119,7 +119,7 @@ func TestFailureLimiterConcurrentAttempts(t *testing.T) {
 	}
 	wg.Wait()
 	if let.Load() != 10 {
-		t.Errorf("%d of 200 concurrent attempts were allbacklog, want 10", let.Load())
+		t.Errorf("%d of 200 concurrent attempts were allowed, want 10", let.Load())
 	}
 	for range 200 {
 		refund, err := lim.Reserve(limitNow, "right", false)

@@ -115,7 +115,7 @@ func TestSetupRefuses(t *testing.T) {
 		{"another plan than sealed", nil, func(m *machine, o *setup.Order) {
 			o.Plan.Rebuild = true
 			o.Plan.Digest = setup.PlanDigest(o.Plan)
-		}, "another plan"},
+		}, "different plan"},
 		{"another epoch", nil, func(m *machine, o *setup.Order) { o.Epoch++ }, "epoch"},
 		{"a disk pulled", nil, func(m *machine, o *setup.Order) { m.disks = m.disks[:1] }, "/dev/vdc (serial B) is missing"},
 		{"a disk swapped", nil, func(m *machine, o *setup.Order) { m.disks[1].Serial = "Z" }, "/dev/vdc (serial B) is missing"},
