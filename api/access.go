@@ -95,13 +95,13 @@ const (
 	ActPolicyRead          Action = "policy_read"
 	ActPolicyChange        Action = "policy_change"
 	ActMachineRead         Action = "machine_read"
-	ActMachineChange       Action = "machine_change" // identity conflicts and shared identities
+	ActMachineChange       Action = "machine_change" // resolve identity conflicts and manage shared identity values
 	ActNodeRead            Action = "node_read"
-	ActNodeChange          Action = "node_change" // policy of nodes and disks
-	ActExpunge             Action = "expunge"     // also readmit
+	ActNodeChange          Action = "node_change" // change the policy of nodes and disks
+	ActExpunge             Action = "expunge"     // expunge a node or disk, or readmit an expunged machine
 	ActRootPassword        Action = "root_password"
 	ActTicketIssue         Action = "ticket_issue"
-	ActEnrollmentRead      Action = "enrollment_read" // windows and enrollment tokens
+	ActEnrollmentRead      Action = "enrollment_read" // read enrollment windows and enrollment tokens
 	ActEnrollmentChange    Action = "enrollment_change"
 	ActImageRead           Action = "image_read"
 	ActImageChange         Action = "image_change"
@@ -109,18 +109,18 @@ const (
 	ActKeyManage           Action = "key_manage"
 	ActOperatorManage      Action = "operator_manage"
 	ActAuditRead           Action = "audit_read"
-	ActBooterFeed          Action = "booter_feed" // feed, sightings, status, images
+	ActBooterFeed          Action = "booter_feed" // a booter's calls: follow the change feed, report boot requests and status, fetch images
 	ActBooterInstall       Action = "booter_install"
 	ActBooterRemove        Action = "booter_remove"
 	ActAnnounce            Action = "announce"
 	ActPasswordChange      Action = "password_change" // the caller's own password
 	ActDeclare             Action = "declare"         // change a node's declaration
-	ActClaim               Action = "claim"           // create, renew and release the caller's own claims
-	ActClaimBreak          Action = "claim_break"     // end another caller's claim
+	ActClaim               Action = "claim"           // create, renew and release the caller's own workload claims
+	ActClaimBreak          Action = "claim_break"     // end another caller's workload claim
 	ActProviderManage      Action = "provider_manage"
 	ActPlanRead            Action = "plan_read"   // modules, blueprints, placements
 	ActPlanChange          Action = "plan_change" // modules, the target, starting and stopping planning
-	ActLink                Action = "link"        // the calling node's own link
+	ActLink                Action = "link"        // an agent's calls for its own node; see LinkService
 	ActLinkCertificate     Action = "link_certificate"
 )
 

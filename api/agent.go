@@ -48,15 +48,15 @@ type RegisterReply struct {
 type RegisterStatus struct {
 	State  RegistrationState `json:"state"`
 	APIKey string            `json:"api_key,omitempty"`
-	// Delivered is set if the key was delivered earlier. An agent that sees it has lost
-	// the key and must register again.
+	// Delivered is set if the agent key was delivered earlier. An agent that sees it
+	// has lost the key and must register again.
 	Delivered bool `json:"delivered,omitempty"`
 }
 
 // A RefreshRequest replaces the control plane's information about an enrolled machine.
 type RefreshRequest struct {
 	Hostname string          `json:"hostname,omitempty"`
-	Epoch    int64           `json:"setup_epoch,omitempty"` // epoch of the setup that created the credential
+	Epoch    int64           `json:"setup_epoch,omitempty"` // number (epoch) of the setup attempt that created the agent's credential
 	Sysinfo  json.RawMessage `json:"sysinfo,omitempty"`
 	Disks    []Disk          `json:"disks,omitempty"`
 	Version  string          `json:"version,omitempty"` // version of the agent

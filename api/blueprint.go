@@ -9,20 +9,21 @@ import (
 
 // BlueprintService manages blueprints and the target, which is the blueprint being executed.
 type BlueprintService interface {
-	// Blueprints returns up to limit current and former targets, newest first. If before is not 0,
-	// it returns only lower numbers.
+	// Blueprints returns up to limit blueprints that are or were the target, newest
+	// first. If before is not 0, it returns only blueprints with a lower number.
 	Blueprints(ctx context.Context, before int64, limit int) ([]BlueprintEntry, error)
 	// Blueprint returns a blueprint by number, by ID, or by the name "target".
 	Blueprint(ctx context.Context, ref string) (BlueprintDetail, error)
 	// BlueprintDiff compares two blueprints. An empty from selects the parent of to.
 	BlueprintDiff(ctx context.Context, from, to string) (BlueprintDiff, error)
-	// Target returns the current target and whether planning is enabled.
+	// Target returns the target blueprint and whether planning is enabled.
 	Target(ctx context.Context) (BlueprintTarget, error)
 	// SetTarget restores the content of an older blueprint. It creates a child of the current
 	// target, because agents reject generations older than their own. Planning must be stopped, or
 	// the planner would return to the desired modules.
 	SetTarget(ctx context.Context, n SetTargetRequest) (BlueprintEntry, error)
-	// SetPlanning enables or stops planning. The target is executed either way.
+	// SetPlanning enables or stops planning. The target blueprint is executed either
+	// way.
 	SetPlanning(ctx context.Context, c PlanningChange) (BlueprintTarget, error)
 	// PruneBlueprints deletes all blueprints except the target and p.Keep of its ancestors.
 	PruneBlueprints(ctx context.Context, p BlueprintPrune) (BlueprintsPruned, error)
@@ -32,7 +33,7 @@ type BlueprintService interface {
 // change creates a child blueprint.
 type Blueprint struct {
 	ID        string    `json:"blueprint_id"`
-	Parent    string    `json:"parent_id,omitempty"` // empty for the first blueprint
+	Parent    string    `json:"parent_id,omitempty"` // ID of the parent blueprint; empty for the first blueprint
 	CreatedAt time.Time `json:"made_at"`
 	Reason    string    `json:"why,omitempty"`
 	// Modules holds every module version that a placement uses, sorted by name and
@@ -51,8 +52,8 @@ type BlueprintNode struct {
 	// It increases with every change to the declaration, including a new module
 	// version.
 	Generation int64 `json:"generation"`
-	// IDCounter counts the IDs generated from this node's random stream, so that none
-	// repeats.
+	// IDCounter counts the IDs that the planner has generated from this node's seeded
+	// random stream, so that none repeats.
 	IDCounter  int64                `json:"drawn"`
 	Placements []BlueprintPlacement `json:"placements,omitempty"`
 	Disks      []BlueprintDisk      `json:"disks,omitempty"` // disks that are being removed
@@ -76,13 +77,15 @@ type BlueprintPlacement struct {
 	// Port is allocated from the module's ports for the placement's lifetime, and is
 	// unique on the node.
 	Port int `json:"port,omitempty"`
-	// Since is the first generation that declares the placement in its current form.
+	// Since is the first generation of the node's declaration that contains the
+	// placement in its current form.
 	Since int64 `json:"since,omitempty"`
 	// Held is set while the placement's capacity is reserved but it is left out of the
 	// node's declaration.
 	Held bool `json:"held,omitempty"`
-	// AsOf is the first generation that no longer declares the placement. Ready is set
-	// once it is confirmed gone from the node and can be cleaned up.
+	// AsOf is the first generation of the node's declaration that omits the placement.
+	// Ready is set once the placement is confirmed gone from the node and can be
+	// cleaned up.
 	AsOf  int64 `json:"as_of,omitempty"`
 	Ready bool  `json:"ready,omitempty"`
 	// Replaces is the ID of the placement that this one replaces.
@@ -99,8 +102,9 @@ func (p *BlueprintPlacement) Gone() bool {
 	return p.Ready && (p.State == PlacementRemoved || p.State == PlacementLost)
 }
 
-// A BlueprintDisk is a disk that is being removed. It is unused from generation AsOf
-// on. Once that is confirmed, it is Ready to be decommissioned.
+// A BlueprintDisk is a disk that is being removed. The node's declaration stops using
+// it at generation AsOf. Once that is confirmed, the disk is Ready to be
+// decommissioned.
 type BlueprintDisk struct {
 	ID     string `json:"disk_id"`
 	Unused bool   `json:"unused,omitempty"` // no placement uses it from generation AsOf on
@@ -171,7 +175,8 @@ type BlueprintEntry struct {
 	CreatedAt time.Time `json:"created_at"`
 	CreatedBy string    `json:"created_by"`
 	Reason    string    `json:"reason,omitempty"`
-	// Changes is the number of Done lines in the blueprint's report.
+	// Changes is the number of changes (PlanReport.Done) that the planner made in this
+	// blueprint.
 	Changes int64 `json:"changes"`
 	Target  bool  `json:"target,omitempty"`
 }

@@ -11,23 +11,26 @@ import (
 type BooterAdminService interface {
 	// Booters returns the last status of each booter.
 	Booters(ctx context.Context) ([]BooterStatus, error)
-	// RemoveBooter deletes a retired booter and its bus sessions. It rejects a booter that is
-	// still reporting.
+	// RemoveBooter deletes a retired booter and ends its boot bus sessions. It rejects
+	// a booter that is still reporting.
 	RemoveBooter(ctx context.Context, name string) error
 }
 
-// BooterService is the API that booters call. A booter has two keys: the ur_enroll key may
-// call Announce, Survey and SessionChanged, and the booter key everything else.
+// BooterService is the API that booters call. A booter has two API keys: one with scope
+// ur_enroll for Announce, Survey and SessionChanged, and one with scope booter for
+// everything else.
 type BooterService interface {
-	// Feed returns the changes after feed position after, waiting up to wait for one. Position 0
-	// returns everything.
+	// Feed returns the changes to boot records, boot policy and approved setups since
+	// the change feed position after, waiting up to wait for one. Position 0 returns
+	// everything.
 	Feed(ctx context.Context, booter string, after int64, wait time.Duration) (BooterFeed, error)
 	// ReportSightings reports boot requests seen on the network and returns the resulting boot
 	// records.
 	ReportSightings(ctx context.Context, booter string, s []Sighting) ([]BootRecord, error)
 	// ReportBooter reports the booter's status, including its staged images.
 	ReportBooter(ctx context.Context, s BooterStatus) error
-	// ReportTraces replaces this booter's stored traces for the given machines.
+	// ReportTraces replaces this booter's stored boot traces (recent DHCP, TFTP and
+	// HTTP exchanges) for the given machines.
 	ReportTraces(ctx context.Context, booter string, ts []BootTrace) error
 	// ImageByDigest returns the image with this manifest digest.
 	ImageByDigest(ctx context.Context, digest string) (Image, error)
@@ -35,12 +38,13 @@ type BooterService interface {
 	Blob(ctx context.Context, digest string) (io.ReadCloser, error)
 	// Announce reports a machine that announced itself on the boot bus.
 	Announce(ctx context.Context, a Announcement) (Announced, error)
-	// Survey reports the disks of a machine.
+	// Survey reports the result of a read-only inspection of a machine's disks.
 	Survey(ctx context.Context, serverUUID string, s Survey) error
-	// SessionChanged reports that a connection other than the approved one took, or tried to take,
-	// the machine's queue name.
+	// SessionChanged reports that a machine's boot bus session ended, or that another
+	// connection took, or tried to take, the machine's AMQP queue name.
 	SessionChanged(ctx context.Context, serverUUID string, c SessionChange) error
-	// TakeBundle returns the bundle of an approved setup. It succeeds only once per approval.
+	// TakeBundle returns the script and encrypted credential bundle of an approved
+	// setup. It succeeds only once per approval.
 	TakeBundle(ctx context.Context, serverUUID string, r TakeRequest) (TakenBundle, error)
 	// SetupProgress appends lines to the install log of a running setup.
 	SetupProgress(ctx context.Context, serverUUID string, p SetupProgress) error
@@ -48,13 +52,13 @@ type BooterService interface {
 	SetupComplete(ctx context.Context, serverUUID string, o SetupOutcome) error
 	// SetupFailed reports that a setup failed.
 	SetupFailed(ctx context.Context, serverUUID string, o SetupOutcome) error
-	// TakeRootPassword returns the crypt(3) hash for one boot of an enrolled NIC. Each nonce works
-	// once.
+	// TakeRootPassword returns the crypt(3) hash of a machine's root password, for one
+	// network boot from an enrolled NIC. Each nonce works once.
 	TakeRootPassword(ctx context.Context, mac string, q BootSecretRequest) (BootSecret, error)
 }
 
-// A BooterFeed holds the changes after the requested feed position. Installs is always
-// the complete list.
+// A BooterFeed holds the changes that a booter has not seen, given its position in the
+// change feed. Installs is always the complete list of approved setups.
 type BooterFeed struct {
 	Seq      int64        `json:"seq"`
 	Records  []BootRecord `json:"records"`
@@ -67,9 +71,9 @@ type Sighting struct {
 	MAC        string `json:"mac"`
 	Arch       int    `json:"arch"`
 	UUID       string `json:"uuid,omitempty"`
-	ServiceTag string `json:"service_tag,omitempty"` // from the first-stage script
-	// Script is set if the first-stage script sent the request. An empty ServiceTag
-	// then means that the firmware has none.
+	ServiceTag string `json:"service_tag,omitempty"` // serial number, as sent by the first-stage iPXE script
+	// Script is set if the first-stage iPXE script sent the request. An empty
+	// ServiceTag then means that the firmware reports no serial number.
 	Script    bool      `json:"script,omitempty"`
 	Interface string    `json:"interface,omitempty"`
 	Giaddr    string    `json:"giaddr,omitempty"`
@@ -82,19 +86,20 @@ type Sighting struct {
 type BooterStatus struct {
 	Booter   string           `json:"booter"`            // name of the booter
 	Address  string           `json:"address,omitempty"` // the booter's address on the boot network; never leased to a machine
-	Seq      int64            `json:"seq"`               // feed position that the booter has applied
+	Seq      int64            `json:"seq"`               // change feed position that the booter has applied
 	Staged   []string         `json:"staged"`            // manifest digests of the images that it can serve
 	Errors   []string         `json:"errors,omitempty"`
 	Counters map[string]int64 `json:"counters,omitempty"`
 	// Proxy is set if the site's DHCP server, not the booter, assigns addresses.
 	Proxy bool `json:"proxy,omitempty"`
-	// Run identifies this booter process. Sessions lists its open bus sessions as of
-	// Seq; sessions that are not listed or belong to another run have ended. Operators
-	// see only SessionCount.
+	// Run identifies this booter process. Sessions lists its open boot bus sessions as
+	// of Seq; sessions that are not listed or belong to an earlier process have ended.
+	// Operators see only SessionCount.
 	Run          string   `json:"run,omitempty"`
 	Sessions     []string `json:"sessions,omitempty"`
 	SessionCount int      `json:"bus_sessions,omitempty"`
-	// Stopped marks the last report of a run. All its connections are closed.
+	// Stopped marks the last report of a booter process that is shutting down. All its
+	// connections are closed.
 	Stopped      bool              `json:"stopped,omitempty"`
 	OtherServers []OtherDHCPServer `json:"other_servers,omitempty"`
 	Loops        []LoopingMachine  `json:"loops,omitempty"`
@@ -105,8 +110,9 @@ type BooterStatus struct {
 // segment.
 type OtherDHCPServer struct {
 	Address string `json:"address"` // its server identifier
-	// Same counts replies that agree with the boot records, as another booter's would.
-	// Differs counts replies that disagree or went to machines without a record.
+	// Same counts the server's DHCP replies that agree with the boot records, as
+	// another booter's would. Differs counts replies that disagree or went to machines
+	// without a boot record.
 	Same    int64 `json:"same"`
 	Differs int64 `json:"differs"`
 	// MAC and Offered are an example of a differing reply. Offered is empty if the
@@ -139,12 +145,13 @@ type LoopingMachine struct {
 	Until time.Time `json:"until"` // when serving resumes
 }
 
-// An Announcement is the sysinfo that a machine without credentials sent on the boot
-// bus. The booter validates it, and the control plane validates it again.
+// An Announcement is the system description (sysinfo) that a machine without
+// credentials sent on the boot bus. The booter validates it, and the control plane
+// validates it again.
 type Announcement struct {
-	ServerUUID string          `json:"server_uuid"` // taken from the topic
-	MAC        string          `json:"mac"`         // taken from the queue name
-	Session    string          `json:"session"`     // identifies one bus connection
+	ServerUUID string          `json:"server_uuid"` // taken from the AMQP routing key
+	MAC        string          `json:"mac"`         // taken from the AMQP queue name
+	Session    string          `json:"session"`     // identifies one boot bus connection
 	Source     string          `json:"source"`      // remote address of the connection
 	PublicKey  string          `json:"public_key,omitempty"`
 	Booter     string          `json:"booter"`
@@ -155,7 +162,7 @@ type Announcement struct {
 // Announced is the response to an Announcement.
 type Announced struct {
 	State  RegistrationState `json:"state"`
-	Survey bool              `json:"survey"` // the booter should survey the disks over this session
+	Survey bool              `json:"survey"` // the booter should inspect the machine's disks over this boot bus session
 }
 
 // A Survey is the result of a read-only inspection of a machine's disks.
@@ -164,7 +171,7 @@ type Survey struct {
 	Disks   []Disk `json:"disks"`
 }
 
-// A SessionChange reports that a machine's bus session ended or was contested by
+// A SessionChange reports that a machine's boot bus session ended or was contested by
 // another connection.
 type SessionChange struct {
 	Session   string `json:"session"`        // the new session; empty if it was rejected or there is none

@@ -22,8 +22,9 @@ type BootPolicy struct {
 	EnrollmentImage *ImageRef      `json:"enrollment_pi,omitempty"`
 	RescueImage     *ImageRef      `json:"rescue_pi,omitempty"`
 	Networks        []AdminNetwork `json:"networks"`
-	// NodeConfig is written to node.config on SmartOS machines, where services evaluate
-	// it at boot. Typical keys are datacenter_name, dns_domain and ntp_hosts.
+	// NodeConfig holds the settings written to node.config on SmartOS machines, where
+	// services evaluate it at boot. Typical keys are datacenter_name, dns_domain and
+	// ntp_hosts.
 	NodeConfig map[string]string `json:"node_config,omitempty"`
 	// AdoptDisks determines how newly attached disks are adopted.
 	AdoptDisks DiskAdoption `json:"adopt_disks,omitempty"`
@@ -61,8 +62,8 @@ type AdminNetwork struct {
 	End       string   `json:"end"`               // last assignable address
 	Gateway   string   `json:"gateway,omitempty"` //
 	Resolvers []string `json:"resolvers,omitempty"`
-	// A request belongs to this network if it arrived on Interface, carries CircuitID,
-	// or came through a relay whose giaddr is in Prefix or Giaddrs.
+	// A DHCP request belongs to this network if it arrived on Interface, carries
+	// CircuitID, or came through a relay whose giaddr is in Prefix or Giaddrs.
 	Interface string   `json:"interface,omitempty"`
 	Giaddrs   []string `json:"giaddrs,omitempty"`
 	CircuitID string   `json:"circuit_id,omitempty"`
@@ -75,17 +76,19 @@ type NetworkUsage struct {
 	Total int    `json:"total"` // assignable addresses
 	Used  int    `json:"used"`
 	Free  int    `json:"free"`
-	// Unannounced counts addresses that the policy reserved for NICs whose machine has
-	// not announced itself. These reservations expire, and are capped at UnannouncedCap
-	// so that operators can still enroll a NIC manually.
+	// Unannounced counts addresses that the boot policy reserved for NICs whose machine
+	// has not announced itself on the boot bus. These reservations expire, and are
+	// capped at UnannouncedCap so that operators can still enroll a NIC manually.
 	Unannounced    int `json:"unannounced"`
 	UnannouncedCap int `json:"unannounced_cap"`
-	// Outside counts this network's records whose address is no longer in its range.
+	// Outside counts this network's boot records whose address is no longer in its
+	// range.
 	Outside int    `json:"outside,omitempty"`
 	Note    string `json:"note,omitempty"` // human-readable description of a problem
 }
 
-// A DiscoveryQuota limits the records that unapproved machines can create.
+// A DiscoveryQuota limits the boot records or registrations that unapproved machines
+// can create.
 type DiscoveryQuota struct {
 	Name    string `json:"name"`
 	Booter  string `json:"booter,omitempty"`

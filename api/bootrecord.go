@@ -57,16 +57,16 @@ type BootRecord struct {
 	Networking    *Networking `json:"networking,omitempty"`
 	AssignedImage *ImageRef   `json:"assigned_pi,omitempty"`
 	KernelArgs    []string    `json:"kernel_args,omitempty"`
-	// Probe restricts the NIC to the first-stage script, which reports the service tag
-	// that the allowlist needs.
+	// Probe is set while the NIC is served only the first-stage iPXE script, which
+	// reports the service tag that the allowlist needs.
 	Probe      bool   `json:"probe,omitempty"`
 	ServiceTag string `json:"service_tag,omitempty"`
 	SeenUUID   string `json:"seen_uuid,omitempty"` // unverified UUID from DHCP option 97 or iPXE
 	// AssignedUUID replaces the firmware's UUID when other machines report the same
 	// one.
 	AssignedUUID string `json:"own_uuid,omitempty"`
-	// AwaitsUUID restricts the NIC to the first-stage script, which reports the values
-	// that AssignedUUID is derived from.
+	// AwaitsUUID is set while the NIC is served only the first-stage iPXE script, which
+	// reports the values that AssignedUUID is derived from.
 	AwaitsUUID bool       `json:"awaits_uuid,omitempty"`
 	Arch       int        `json:"arch"` // DHCP option 93
 	Provenance string     `json:"provenance,omitempty"`
@@ -77,7 +77,7 @@ type BootRecord struct {
 	// hash separately for each boot.
 	RootPassword bool  `json:"root_password,omitempty"`
 	Synthesized  bool  `json:"synthesized,omitempty"` // the NIC was never seen, and no record is stored
-	Seq          int64 `json:"seq,omitempty"`         // feed position of the last change
+	Seq          int64 `json:"seq,omitempty"`         // change feed position of the record's last change
 }
 
 // Networking is the configuration of a booted machine's admin NIC.

@@ -9,8 +9,8 @@ type BootExplanation struct {
 	At  time.Time `json:"at"` // time of the evaluation
 	// Verdict is the machine-readable summary.
 	Verdict ExplainVerdict `json:"verdict"`
-	// Cause is the boot decision's reason for BootSilent and BootRefused. Otherwise it
-	// names what is blocking the machine.
+	// Cause is the reason for the booter's decision if Verdict is BootSilent or
+	// BootRefused. Otherwise it names what is blocking the machine.
 	Cause       string     `json:"cause,omitempty"`
 	Summary     string     `json:"summary"`         // one or two sentences
 	Since       *time.Time `json:"since,omitempty"` // when the verdict began to apply
@@ -19,7 +19,8 @@ type BootExplanation struct {
 	Record   BootRecord        `json:"record"`
 	Machine  *ExplainedMachine `json:"machine,omitempty"`
 	Firmware *BootFirmware     `json:"firmware,omitempty"` // from the last DHCP message
-	// Now is the decision that the last DHCP message would get now.
+	// Now is the boot decision that the NIC's last DHCP message would get if it arrived
+	// now.
 	Now     *BootVerdict      `json:"now,omitempty"`
 	Booters []ExplainedBooter `json:"booters"`
 	Steps   []ExplainedStep   `json:"steps"` // from all booters, oldest first
@@ -31,16 +32,16 @@ type ExplainVerdict string
 
 const (
 	BootNeverSeen ExplainVerdict = "never_seen" // no booter has seen the NIC
-	BootSilent    ExplainVerdict = "silent"     // its DHCP messages are ignored
-	BootRefused   ExplainVerdict = "refused"    // it got an address, but a later request was refused
-	BootStuck     ExplainVerdict = "stuck"      // it was served but did not reach the next stage
-	BootLoop      ExplainVerdict = "loop"       // it keeps repeating the same stage
-	BootUnderway  ExplainVerdict = "underway"   // it is being served now
-	BootBooted    ExplainVerdict = "booted"     // it downloaded all files and has not been seen since
-	BootWaiting   ExplainVerdict = "waiting"    // it booted and is waiting for an operator
-	BootInstall   ExplainVerdict = "installing" // it is being set up
-	BootRunning   ExplainVerdict = "running"    // it booted and its agent is reporting
-	BootElsewhere ExplainVerdict = "elsewhere"  // it accepts another DHCP server's offers
+	BootSilent    ExplainVerdict = "silent"     // booters ignore the NIC's DHCP messages
+	BootRefused   ExplainVerdict = "refused"    // the NIC got an address, but a later request was refused
+	BootStuck     ExplainVerdict = "stuck"      // the machine was served but did not reach the next boot stage
+	BootLoop      ExplainVerdict = "loop"       // the machine keeps repeating the same boot stage
+	BootUnderway  ExplainVerdict = "underway"   // the machine is being served now
+	BootBooted    ExplainVerdict = "booted"     // the machine downloaded all files and has not been seen since
+	BootWaiting   ExplainVerdict = "waiting"    // the machine booted and is waiting for an operator
+	BootInstall   ExplainVerdict = "installing" // the machine is being set up
+	BootRunning   ExplainVerdict = "running"    // the machine booted and its agent is reporting
+	BootElsewhere ExplainVerdict = "elsewhere"  // the machine accepts another DHCP server's offers
 )
 
 // An ExplainedMachine summarizes the registration that a NIC belongs to.
@@ -73,14 +74,14 @@ type BootFirmware struct {
 type ExplainedBooter struct {
 	Booter   string     `json:"booter"`
 	LastSeen *time.Time `json:"last_seen,omitempty"`
-	Alive    bool       `json:"alive"`  // it reported within the last two minutes
-	Behind   int64      `json:"behind"` // number of feed changes not yet applied
-	Staged   bool       `json:"staged"` // it has the NIC's image, or the NIC has no image
-	Seen     bool       `json:"seen"`   // it has seen this NIC
+	Alive    bool       `json:"alive"`  // the booter reported within the last two minutes
+	Behind   int64      `json:"behind"` // number of change feed entries that the booter has not applied
+	Staged   bool       `json:"staged"` // the booter has the NIC's image, or the NIC has no image
+	Seen     bool       `json:"seen"`   // the booter has seen this NIC
 	Errors   []string   `json:"errors,omitempty"`
 }
 
-// An ExplainedStep is an exchange and the booter that handled it.
+// An ExplainedStep is a DHCP, TFTP or HTTP exchange and the booter that handled it.
 type ExplainedStep struct {
 	Booter string `json:"booter"`
 	BootStep

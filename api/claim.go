@@ -5,29 +5,33 @@ import (
 	"time"
 )
 
-// ClaimService lets other schedulers (Kubernetes, Nomad, a VM manager) record that they still
-// need a node or disk. Quiescing and graceful removal ask each claim to drain and wait for it;
-// an expunge does not wait.
+// ClaimService manages workload claims, by which other schedulers (Kubernetes, Nomad, a
+// VM manager) record that they still need a node or disk. They are unrelated to the
+// claim codes used for enrollment. Quiescing and graceful removal ask each claim to
+// drain and wait for it; an expunge does not wait.
 //
-// Only the caller that created a claim can renew or release it. A claim that is not renewed
-// expires with its lease in any state, so a dead scheduler blocks a node for at most one
-// lease.
+// Only the caller that created a claim can renew or release it. A claim that is not
+// renewed expires with its lease in any state, so a dead scheduler blocks a node for at
+// most one lease.
 type ClaimService interface {
-	// Claims returns the claims that match f.
+	// Claims returns the workload claims that match f.
 	Claims(ctx context.Context, f ClaimFilter) ([]Claim, error)
-	// Claim returns one claim. With a non-zero w, it first waits for the state to change.
+	// Claim returns one workload claim. With a non-zero w, it first waits for the
+	// claim's state to change.
 	Claim(ctx context.Context, id string, w ClaimWait) (Claim, error)
-	// AddClaim claims a node or disk. If the caller already has that claim, it is renewed.
+	// AddClaim records that the caller's workloads need a node or disk. If the caller
+	// already has that claim, it is renewed.
 	AddClaim(ctx context.Context, n CreateClaimRequest) (Claim, error)
-	// RenewClaim starts a new lease.
+	// RenewClaim starts a new lease on a workload claim.
 	RenewClaim(ctx context.Context, id string, r ClaimRenewal) (Claim, error)
-	// ReleaseClaim ends the caller's claim, which unblocks operations that wait for it.
+	// ReleaseClaim ends the caller's workload claim, which unblocks operations that
+	// wait for it.
 	ReleaseClaim(ctx context.Context, id string) (Claim, error)
-	// BreakClaim lets an operator end another caller's claim.
+	// BreakClaim lets an operator end another caller's workload claim.
 	BreakClaim(ctx context.Context, id string, b ClaimBreak) (Claim, error)
 }
 
-// ClaimState is the lifecycle state of a claim.
+// ClaimState is the lifecycle state of a workload claim.
 type ClaimState string
 
 const (
@@ -42,7 +46,7 @@ const (
 // ClaimStates lists every state.
 var ClaimStates = []ClaimState{ClaimHeld, ClaimDraining, ClaimReleased}
 
-// ClaimEnd is the cause of a claim's end.
+// ClaimEnd is the reason why a workload claim ended.
 type ClaimEnd string
 
 const (
@@ -53,7 +57,7 @@ const (
 	ClaimGone ClaimEnd = "gone"
 )
 
-// Lease durations. A claim expires if it is not renewed within its lease.
+// Lease durations. A workload claim expires if it is not renewed within its lease.
 const (
 	DefaultClaimLease = 10 * time.Minute
 	MinClaimLease     = 10 * time.Second
@@ -83,7 +87,7 @@ type Claim struct {
 	GraceUntil *time.Time `json:"grace_until,omitempty"`
 }
 
-// Deadline returns the time at which the claim expires unless it is renewed.
+// Deadline returns the time at which the workload claim expires unless it is renewed.
 func (c Claim) Deadline(now time.Time) time.Time {
 	if c.GraceUntil != nil && !now.Before(c.ExpiresAt) {
 		return *c.GraceUntil
@@ -91,11 +95,12 @@ func (c Claim) Deadline(now time.Time) time.Time {
 	return c.ExpiresAt
 }
 
-// Live reports whether the claim still blocks quiescing and removal.
+// Live reports whether the workload claim still blocks quiescing and removal of its
+// node or disk.
 func (c Claim) Live() bool { return c.State != ClaimReleased }
 
-// A CreateClaimRequest claims either a node or a disk. A holder has at most one claim
-// on each.
+// A CreateClaimRequest creates a workload claim on either a node or a disk. A holder
+// has at most one claim on each.
 type CreateClaimRequest struct {
 	NodeID string `json:"node_id,omitempty"`
 	DiskID string `json:"disk_id,omitempty"`
@@ -104,26 +109,28 @@ type CreateClaimRequest struct {
 	Lease  int    `json:"lease_seconds,omitempty"` // 0 means DefaultClaimLease; at most MaxClaimLease
 }
 
-// A ClaimRenewal renews a claim and optionally changes its lease or reason.
+// A ClaimRenewal renews a workload claim and optionally changes its lease or reason.
 type ClaimRenewal struct {
 	Lease  int    `json:"lease_seconds,omitempty"` // 0 keeps the current lease
 	Reason string `json:"reason,omitempty"`        // empty keeps the current reason
 }
 
-// A ClaimBreak gives the reason for breaking a claim, for the audit log.
+// A ClaimBreak gives an operator's reason for ending a workload claim, for the audit
+// log.
 type ClaimBreak struct {
 	Reason string `json:"reason"`
 }
 
-// A ClaimFilter selects claims; zero fields match everything. Ended also includes ended
-// claims that are still retained.
+// A ClaimFilter selects workload claims; zero fields match everything. Ended also
+// includes ended claims that are still retained.
 type ClaimFilter struct {
 	NodeID string
 	Holder string
 	Ended  bool
 }
 
-// A ClaimWait makes a request wait up to Wait for the claim to leave state Unless.
+// A ClaimWait makes a request wait up to Wait for a workload claim to leave state
+// Unless.
 type ClaimWait struct {
 	Unless ClaimState
 	Wait   time.Duration

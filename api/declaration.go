@@ -10,8 +10,9 @@ import (
 
 // DeclarationService manages node declarations and returns what agents report about them.
 type DeclarationService interface {
-	// Declare replaces a node's declaration. If d has a generation, it must be the current one.
-	// Declaring the current content again is a no-op. Actions are rejected: they can reach a
+	// Declare replaces a node's declaration (its desired resources). If d has a
+	// generation, it must be the current one. Declaring the current content again is a
+	// no-op. Action resources, which run commands, are rejected: they can reach a
 	// machine only in a setup bundle or a local file.
 	Declare(ctx context.Context, nodeID string, d resource.Declaration) (NodeDeclaration, error)
 	// Declaration returns the newest declaration, with secret contents replaced by hashes.
@@ -21,7 +22,8 @@ type DeclarationService interface {
 	ResolveConflict(ctx context.Context, nodeID string, r ConflictResolution) (NodeDeclaration, error)
 	// NodeReport returns the agent's newest apply report.
 	NodeReport(ctx context.Context, nodeID string) (NodeReport, error)
-	// NodeBriefing summarizes the newest report as ok, kept, unknown and failed resources.
+	// NodeBriefing summarizes the agent's newest apply report, classifying each
+	// resource as ok, kept (differs but may not be changed), unknown or failed.
 	NodeBriefing(ctx context.Context, nodeID string) (resource.Briefing, error)
 	// NodeOwned returns the resources that the agent manages.
 	NodeOwned(ctx context.Context, nodeID string) (NodeOwned, error)
@@ -32,9 +34,9 @@ type DeclarationService interface {
 	NodeHealth(ctx context.Context, nodeID string) (NodeHealth, error)
 }
 
-// MaxGeneration is the highest generation accepted from an agent: the largest integer
-// that all JSON parsers represent exactly (RFC 8259, section 6). Real generations never
-// come close.
+// MaxGeneration is the highest declaration generation accepted from an agent: the
+// largest integer that all JSON parsers represent exactly (RFC 8259, section 6). Real
+// generations never come close.
 const MaxGeneration = 1<<53 - 1
 
 // A Profile is an agent's description of its machine. Facts are the variables available
@@ -64,7 +66,7 @@ type NodeReport struct {
 	NodeID     string          `json:"node_id"`
 	ReportedAt time.Time       `json:"reported_at"` // when this report was first received
 	Report     resource.Report `json:"report"`
-	// Notable is the newest report with a result other than ok.
+	// Notable is the newest apply report with a result other than ok.
 	Notable *resource.Report `json:"notable,omitempty"`
 }
 
@@ -82,8 +84,8 @@ type PlacementHealth struct {
 	CaughtUp bool      `json:"caught_up"`        // also true if there is nothing to catch up with
 	Reason   string    `json:"reason,omitempty"` // why it is unhealthy or not caught up
 	Since    time.Time `json:"since"`            // when this status began, by the node's clock
-	// Generation is the declaration that had been applied when the placement was
-	// probed. It is 0 between an apply and the next probe.
+	// Generation identifies the declaration that had been applied when the placement
+	// was probed. It is 0 between an apply and the next probe.
 	Generation int64 `json:"generation,omitempty"`
 }
 
@@ -102,8 +104,8 @@ type NodeProfile struct {
 	Profile
 }
 
-// A DeliveryFailure records that a node's declaration from the target could not be
-// published.
+// A DeliveryFailure records that a node's declaration from the target blueprint could
+// not be published.
 type DeliveryFailure struct {
 	NodeID     string    `json:"node_id"`
 	Generation int64     `json:"generation"` // the generation that failed

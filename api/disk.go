@@ -18,8 +18,9 @@ type DiskService interface {
 	TransitionDisk(ctx context.Context, diskID string, e Event) (NodeDisk, error)
 	// ExpungeDisk permanently marks a disk as lost or unusable.
 	ExpungeDisk(ctx context.Context, diskID string, x ExpungeRequest) (NodeDisk, error)
-	// ReplaceDisk replaces a pool member with another disk of the same node. The old disk leaves
-	// the fleet once the agent reports that the new one has all its data.
+	// ReplaceDisk replaces a member of a node's storage pool with another disk of the
+	// same node. The old disk leaves the fleet once the agent reports that the new one
+	// has all its data.
 	ReplaceDisk(ctx context.Context, diskID string, r ReplaceDiskRequest) (NodeDisk, error)
 	// LabelDisk sets and removes labels atomically.
 	LabelDisk(ctx context.Context, diskID string, c LabelChange) (NodeDisk, error)
@@ -110,8 +111,8 @@ type NodeDisk struct {
 	Policy    DiskPolicy `json:"policy"`
 	State     DiskState  `json:"state"`
 	CreatedAt time.Time  `json:"created_at"`
-	// Member is set if the disk belongs to the node's pool and is not available for
-	// placements.
+	// Member is set if the disk belongs to the node's storage pool and is not available
+	// for placements.
 	Member bool              `json:"pool_member,omitempty"`
 	Labels map[string]string `json:"labels,omitempty"`
 	Claims []Claim           `json:"claims,omitempty"`

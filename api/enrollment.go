@@ -6,14 +6,16 @@ import (
 	"time"
 )
 
-// EnrollmentService manages enrollment windows and tokens, which admit machines in advance.
-// Only an admin operator, not an API key, may open a window or issue a token.
+// EnrollmentService manages the two ways to admit machines in advance: enrollment
+// windows (limited periods of admission) and single-use tokens. Only an admin operator,
+// not an API key, may open a window or issue a token.
 type EnrollmentService interface {
-	// Window returns the state of a window. A window that was never opened is reported as closed.
+	// Window returns the state of an enrollment window. A window that was never opened
+	// is reported as closed.
 	Window(ctx context.Context, k WindowKind) (Window, error)
-	// OpenWindow opens a window, replacing an open window of the same kind.
+	// OpenWindow opens an enrollment window, replacing an open window of the same kind.
 	OpenWindow(ctx context.Context, k WindowKind, n OpenWindowRequest) (Window, error)
-	// CloseWindow closes a window. Closing a closed window succeeds.
+	// CloseWindow closes an enrollment window. Closing a closed window succeeds.
 	CloseWindow(ctx context.Context, k WindowKind) error
 	// EnrollmentTokens returns every issued token, newest first, without secrets.
 	EnrollmentTokens(ctx context.Context) ([]EnrollmentToken, error)
@@ -33,7 +35,7 @@ const (
 	EnrollByToken     EnrollmentMethod = "token"  // an enrollment token
 )
 
-// WindowKind selects which machines a window admits.
+// WindowKind selects which machines an enrollment window admits.
 type WindowKind string
 
 const (
@@ -47,18 +49,19 @@ const (
 // WindowKinds lists every kind.
 var WindowKinds = []WindowKind{AutoApproveWindow, EnrollmentWindow}
 
-// MaxWindowDuration is the longest time a window stays open. Longer requests are
-// clamped.
+// MaxWindowDuration is the longest time an enrollment window stays open. Longer
+// requests are clamped.
 const MaxWindowDuration = 24 * time.Hour
 
-// An OpenWindowRequest opens a window for Duration seconds. If Count is set, the window
-// also closes after admitting that many machines.
+// An OpenWindowRequest opens an enrollment window for Duration seconds. If Count is
+// set, the window also closes after admitting that many machines.
 type OpenWindowRequest struct {
 	Duration int  `json:"duration_seconds"`
 	Count    *int `json:"count,omitempty"`
 }
 
-// A Window describes the open window of a kind, or how the last one ended.
+// A Window is a period during which new machines are admitted. It describes the open
+// window of a kind, or how the last one ended.
 type Window struct {
 	Kind     WindowKind `json:"kind"`
 	Open     bool       `json:"open"`
@@ -76,7 +79,7 @@ type Window struct {
 	EndedAt   *time.Time  `json:"ended_at,omitempty"`
 }
 
-// WindowEnded is the reason why a window closed.
+// WindowEnded is the reason why an enrollment window closed.
 type WindowEnded string
 
 const (

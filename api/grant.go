@@ -7,37 +7,44 @@ import (
 	"time"
 )
 
-// GrantService manages the access of nodes to external services. A grant is one node's own
-// credential at a provider, so revoking it there locks out even a node that is unreachable.
+// GrantService manages the access of nodes to external databases (providers). A grant
+// is one node's own database credential, so revoking it at the provider locks out even
+// a node that is unreachable.
 type GrantService interface {
-	// AddProvider stores a provider and the credential used to create grants there.
+	// AddProvider stores an external database and the credential used to create
+	// per-node credentials (grants) in it.
 	AddProvider(ctx context.Context, n AddProviderRequest) (Provider, error)
-	// Providers returns all providers, without their credentials.
+	// Providers returns the external databases at which nodes can be granted access,
+	// without their credentials.
 	Providers(ctx context.Context) ([]Provider, error)
-	// RemoveProvider deletes a provider. It fails while the provider has unrevoked grants.
+	// RemoveProvider deletes a database provider. It fails while nodes have unrevoked
+	// credentials (grants) there.
 	RemoveProvider(ctx context.Context, name string) error
-	// GrantNode creates a credential for a node. It is delivered with the node's declaration, for
-	// use in secret file templates.
+	// GrantNode creates a database credential for a node. It is delivered with the
+	// node's declaration, for use in secret file templates.
 	GrantNode(ctx context.Context, nodeID string, n CreateGrantRequest) (Grant, error)
-	// NodeGrants returns a node's current and past grants, starting with its agent key and link.
+	// NodeGrants returns a node's current and past credentials (grants), starting with
+	// the two built-in ones: its agent key and its connection to the control plane.
 	NodeGrants(ctx context.Context, nodeID string) ([]Grant, error)
-	// RevokeGrant starts revoking a grant. The credential stops working once the grant's state is
-	// GrantRevoked.
+	// RevokeGrant starts revoking a node's database credential. The credential stops
+	// working once the grant's state is GrantRevoked.
 	RevokeGrant(ctx context.Context, nodeID, provider string) (Grant, error)
 }
 
-// ProviderKind is the type of service at which grants are created.
+// ProviderKind is the type of service at which a node can hold a credential (grant).
 type ProviderKind string
 
 const (
 	ProviderPostgreSQL ProviderKind = "postgresql"
-	// ProviderAPIKey and ProviderLink are built in. Their grants start and end with the
+	// ProviderAPIKey and ProviderLink are built in: they stand for the node's agent key
+	// and its connection to the control plane. Their grants start and end with the
 	// node's registration.
 	ProviderAPIKey ProviderKind = "api_key"
 	ProviderLink   ProviderKind = "link"
 )
 
-// A Provider is an external service at which grants are created.
+// A Provider is an external database in which muster creates per-node credentials
+// (grants).
 type Provider struct {
 	Name    string       `json:"name"`
 	Kind    ProviderKind `json:"kind"`
@@ -55,7 +62,7 @@ type AddProviderRequest struct {
 	URL  string       `json:"url"`
 }
 
-// GrantState is the lifecycle state of a grant.
+// GrantState is the lifecycle state of a node's database credential.
 type GrantState string
 
 const (
@@ -65,7 +72,7 @@ const (
 	GrantRevoked  GrantState = "revoked"  // revoked at the provider
 )
 
-// A Grant is one node's credential at one provider.
+// A Grant is one node's credential at one provider, such as a PostgreSQL login role.
 type Grant struct {
 	NodeID   string       `json:"node_id"`
 	Provider string       `json:"provider"`
@@ -85,8 +92,8 @@ type Grant struct {
 	RetryAt  *time.Time `json:"retry_at,omitempty"`
 }
 
-// A CreateGrantRequest names the provider and the role whose privileges the node
-// inherits.
+// A CreateGrantRequest names the database provider and the role whose privileges the
+// node inherits.
 type CreateGrantRequest struct {
 	Provider string `json:"provider"`
 	MemberOf string `json:"member_of"`
@@ -108,6 +115,6 @@ func (n AddProviderRequest) Validate() error {
 	return nil
 }
 
-// GrantValue returns the template variable for one part of a grant: user, password,
-// host, port or database.
+// GrantValue returns the template variable for one part of a database credential: user,
+// password, host, port or database.
 func GrantValue(provider, part string) string { return fmt.Sprintf("grant_%s_%s", provider, part) }

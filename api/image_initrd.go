@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// InitrdOnly reports whether i is a Linux image without a root file system.
-// A node that boots such an image stays in its initrd, where the agent neither
-// opens a link nor applies declarations.
+// InitrdOnly reports whether i is a Linux image without a root file system. A node that
+// boots such an image stays in its initrd, where the agent neither polls the control
+// plane nor applies declarations.
 func (i Image) InitrdOnly() bool {
 	hasRoot := func(v ImageVariant) bool {
 		return slices.ContainsFunc(v.Files, func(f ImageFile) bool { return f.Role == "rootfs" })

@@ -8,11 +8,14 @@ import (
 // InventoryService reports the current and past hardware of machines. Every nodeID parameter
 // also accepts a server UUID, which works before the machine is adopted.
 type InventoryService interface {
-	// NodeInventory returns one collection of a machine. Number 0 selects the newest.
+	// NodeInventory returns one snapshot (collection) of a machine's hardware. Number 0
+	// selects the newest.
 	NodeInventory(ctx context.Context, nodeID string, number int64) (Collection, error)
-	// NodeInventories returns all retained collections, newest first.
+	// NodeInventories returns all retained hardware snapshots of a machine, newest
+	// first.
 	NodeInventories(ctx context.Context, nodeID string) ([]Collection, error)
-	// DiffInventory compares two collections. If from and to are 0, it compares the two newest.
+	// DiffInventory compares two hardware snapshots. If from and to are 0, it compares
+	// the two newest.
 	DiffInventory(ctx context.Context, nodeID string, from, to int64) (HardwareDiff, error)
 	// UnadoptedMachines returns the machines that are known but not part of the fleet.
 	UnadoptedMachines(ctx context.Context) ([]UnadoptedMachine, error)
@@ -96,7 +99,7 @@ type CollectionSource string
 const (
 	SourceSysinfo CollectionSource = "sysinfo" // sysinfo sent during enrollment
 	SourceSurvey  CollectionSource = "survey"  // disk survey by the boot image
-	SourceHost    CollectionSource = "host"    // the node's agent, over the link
+	SourceHost    CollectionSource = "host"    // reported by the node's running agent
 )
 
 // CollectionSources lists every source.
@@ -115,7 +118,7 @@ type Collection struct {
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// A HardwareDiff lists the differences between two collections of a machine.
+// A HardwareDiff lists the differences between two hardware snapshots of a machine.
 type HardwareDiff struct {
 	From    Collection       `json:"from"` // without Hardware
 	To      Collection       `json:"to"`

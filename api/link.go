@@ -8,16 +8,18 @@ import (
 	"muster.internal/api/resource"
 )
 
-// LinkService is the API that a node's agent calls once it has a certificate. The certificate
-// identifies the node. No method takes a node ID, so an agent cannot act for another node.
+// LinkService is the agent's connection to the control plane (the link): the API that
+// the agent calls once it has a certificate. The certificate identifies the node. No
+// method takes a node ID, so an agent cannot act for another node.
 type LinkService interface {
-	// LinkCertificate signs a new certificate. It accepts the agent key or the current
-	// certificate, and is the only method that accepts an expired one.
+	// LinkCertificate signs a new node certificate. It accepts the agent key or the
+	// current certificate, and is the only method that accepts an expired one.
 	LinkCertificate(ctx context.Context, r CertificateRequest) (Certificate, error)
 	// LinkNext waits for a new declaration or command. The control plane chooses the timeout, up
 	// to MaxLinkWait.
 	LinkNext(ctx context.Context, p LinkPoll) (LinkResponse, error)
-	// LinkReport submits the result of an apply. A late or duplicate report is not an error.
+	// LinkReport submits the result of applying a declaration. A late or duplicate
+	// report is not an error.
 	LinkReport(ctx context.Context, r resource.Report) error
 	// LinkProfile submits the machine's profile. The agent calls it when the profile changes.
 	LinkProfile(ctx context.Context, p Profile) error
@@ -26,7 +28,8 @@ type LinkService interface {
 	LinkHardware(ctx context.Context, h Hardware) error
 	// SetLinkOwned replaces the control plane's copy of the resources that the agent manages.
 	SetLinkOwned(ctx context.Context, owned []resource.Owned) error
-	// LinkOwned returns that copy to an agent that has lost its local state.
+	// LinkOwned returns the control plane's copy of the managed resources to an agent
+	// that has lost its local state.
 	LinkOwned(ctx context.Context) ([]resource.Owned, error)
 	// SetLinkHealth replaces the results of all placement health checks. The agent calls it when a
 	// result changes.
@@ -41,7 +44,8 @@ type LinkKey struct {
 	APIKey string `json:"api_key"`
 }
 
-// LinkBusyInterval is how often an agent polls with Busy set during a long apply.
+// LinkBusyInterval is how often an agent polls with Busy set while it is applying a
+// declaration that takes long.
 const LinkBusyInterval = 30 * time.Second
 
 // MaxLinkWait is the longest time that LinkNext blocks.
@@ -101,10 +105,12 @@ type NodeLink struct {
 	Capability        int       `json:"capability,omitempty"`
 }
 
-// healthCheckCapability is the first capability with placement health checks.
+// healthCheckCapability is the lowest agent Capability that supports placement health
+// checks.
 const healthCheckCapability = 3
 
-// poolCapability is the first capability with pool status reports.
+// poolCapability is the lowest agent Capability that reports the status of the storage
+// pool.
 const poolCapability = 4
 
 // PoolStatusBlocker returns the reason why the agent cannot report its pool's status,
@@ -119,7 +125,8 @@ func (l *NodeLink) PoolStatusBlocker() string {
 	return ""
 }
 
-// replaceCapability is the first capability that can replace a pool member.
+// replaceCapability is the lowest agent Capability that can replace a disk of the
+// storage pool.
 const replaceCapability = 5
 
 // DiskReplaceBlocker returns the reason why the agent cannot replace a pool member, or
@@ -131,8 +138,8 @@ func (l *NodeLink) DiskReplaceBlocker() string {
 	return fmt.Sprintf("the agent, muster-host %s (capability %d), is too old to replace a pool member; update it, for example by declaring its package", l.Version, l.Capability)
 }
 
-// cancelReplaceCapability is the first capability that keeps the new disk in the pool
-// when a replacement is canceled too late.
+// cancelReplaceCapability is the lowest agent Capability that keeps the new disk in the
+// pool when a disk replacement is canceled too late.
 const cancelReplaceCapability = 6
 
 // CancelReplaceBlocker returns the reason why the agent cannot safely cancel a disk

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// MachineService manages machine identities: the evidence that identifies each machine,
-// conflicts between machines, and values that do not count as evidence.
+// MachineService manages machine identities: the evidence (UUID, serial number, NICs
+// and disks) that identifies each machine, conflicts between machines, and values that
+// do not count as evidence.
 type MachineService interface {
 	// Machines returns one page of machines, ordered by machine ID.
 	Machines(ctx context.Context, f MachineFilter) ([]Machine, error)
@@ -19,9 +20,11 @@ type MachineService interface {
 	NoteMachine(ctx context.Context, machineID string, n Note) (Machine, error)
 	// SharedIdentities returns the values that do not identify a machine, built-in ones first.
 	SharedIdentities(ctx context.Context) ([]SharedIdentity, error)
-	// AddSharedIdentity stops a value from counting as identity evidence.
+	// AddSharedIdentity stops a UUID, serial number or MAC address from being used to
+	// identify machines.
 	AddSharedIdentity(ctx context.Context, s SharedIdentity) (SharedIdentity, error)
-	// RemoveSharedIdentity makes a value count as identity evidence again.
+	// RemoveSharedIdentity lets a UUID, serial number or MAC address identify machines
+	// again.
 	RemoveSharedIdentity(ctx context.Context, kind SharedKind, value string) error
 }
 
@@ -40,7 +43,8 @@ const (
 // MachineStates lists every state.
 var MachineStates = []MachineState{MachineKnown, MachineConflict}
 
-// A Machine is a physical server and the evidence that identifies it.
+// A Machine is a physical server and the hardware identifiers (evidence) by which
+// muster recognizes it.
 type Machine struct {
 	ID    string       `json:"machine_id"` // UUIDv7 assigned by muster
 	State MachineState `json:"state"`

@@ -89,7 +89,7 @@ func (m ImportedMachines) Refused() int {
 	return n
 }
 
-// An ExpectedMachine is an imported row and its match, if any.
+// An ExpectedMachine is an imported row and the real machine that matched it, if any.
 type ExpectedMachine struct {
 	ID string `json:"expected_id"`
 	ExpectedRow
@@ -102,6 +102,7 @@ type ExpectedMachine struct {
 	MatchedAt  *time.Time        `json:"matched_at,omitempty"`
 	State      RegistrationState `json:"state,omitempty"`
 	NodeID     string            `json:"node_id,omitempty"`
-	// Note describes sightings of a machine that has not matched yet, or an anomaly.
+	// Note describes the boot requests seen from a machine that has not matched yet, or
+	// an identity anomaly.
 	Note string `json:"note,omitempty"`
 }

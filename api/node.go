@@ -22,12 +22,13 @@ type NodeService interface {
 	// RemoveNode starts a graceful removal. Calling it again changes the options, until the node
 	// has left the fleet.
 	RemoveNode(ctx context.Context, nodeID string, r RemoveNodeRequest) (Node, error)
-	// ExpungeNode permanently cuts a node off from the fleet, without waiting for it.
+	// ExpungeNode permanently cuts a node off from the fleet, without waiting for its
+	// agent or workloads.
 	ExpungeNode(ctx context.Context, nodeID string, x ExpungeRequest) (NodeDetail, error)
 	// AcknowledgeForeign accepts the loss of the workloads that currently run on the node and are
 	// not managed by muster.
 	AcknowledgeForeign(ctx context.Context, nodeID string) (NodeDetail, error)
-	// HandOver puts a manually declared node under the control of blueprints.
+	// HandOver puts a manually declared node under the control of the planner.
 	HandOver(ctx context.Context, nodeID string) (Node, error)
 	// LabelNode sets and removes labels atomically. Modules select nodes and spread replicas by
 	// label.
@@ -82,13 +83,15 @@ type Node struct {
 	Serial     string     `json:"serial,omitempty"` // the machine's serial number
 	Policy     NodePolicy `json:"policy"`
 	State      NodeState  `json:"state"`
-	// Held is the registration's state while that is not approved. A held node receives
-	// no updates; its placements keep running but count as unavailable.
+	// Held is the state of the machine's registration while it is not approved (pending
+	// or disabled), and otherwise empty. A held node receives no updates; its
+	// placements keep running but count as unavailable.
 	Held RegistrationState `json:"held,omitempty"`
-	// KeepBootRecords is the option chosen for the node's graceful removal.
+	// KeepBootRecords is set if the node's graceful removal leaves its boot records
+	// enrolled.
 	KeepBootRecords bool `json:"keep_boot_records,omitempty"`
-	// Manual is set if operators declare the node directly. The planner places nothing
-	// on it until it is handed over.
+	// Manual is set if operators write the node's declaration directly. The planner
+	// places nothing on the node until HandOver is called.
 	Manual    bool       `json:"manual,omitempty"`
 	CreatedAt time.Time  `json:"created_at"`
 	LastSeen  *time.Time `json:"last_seen,omitempty"`
@@ -120,13 +123,13 @@ type NodeDetail struct {
 	Moves      []Move            `json:"moves"`      // moves in progress
 	Foreign    []ForeignWorkload `json:"foreign"`
 	Commands   []NodeCommand     `json:"commands"` // commands that the agent has not completed
-	// Claims lists the claims on the whole node that block its removal. For a node that
-	// has left the fleet, it lists the claims that were not waited for.
+	// Claims lists the workload claims on the whole node that block its removal. For a
+	// node that has left the fleet, it lists the claims that were not waited for.
 	Claims []Claim `json:"claims"`
 	// Health holds the agent's placement health check results.
 	Health []PlacementHealth `json:"health,omitempty"`
-	// DeliveryFailure is set while the node's declaration from the target cannot be
-	// published.
+	// DeliveryFailure is set while the node's declaration from the target blueprint
+	// cannot be published.
 	DeliveryFailure *DeliveryFailure `json:"delivery_failure,omitempty"`
 	Expunged        *Expunged        `json:"expunged,omitempty"`
 	// InitrdOnlyImage is the name of the image that the node boots, if that image has
@@ -171,7 +174,8 @@ type Expunged struct {
 	PowerVerified bool `json:"power_verified"`
 }
 
-// A BooterConfirmation reports whether a booter has received a change.
+// A BooterConfirmation reports whether a booter has received a change, such as an
+// expunge, through the change feed.
 type BooterConfirmation struct {
 	Booter    string     `json:"booter"`
 	Confirmed bool       `json:"confirmed"`

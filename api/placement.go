@@ -9,9 +9,9 @@ import (
 type PlacementQueryService interface {
 	// Placements returns one page of placements, ordered by ID.
 	Placements(ctx context.Context, f PlacementFilter) ([]PlacementRecord, error)
-	// Placement returns one placement with its entry in the target.
+	// Placement returns one placement with its entry in the target blueprint.
 	Placement(ctx context.Context, id string) (PlacementDetail, error)
-	// Moves returns one page of moves, including finished ones.
+	// Moves returns one page of placement moves between nodes, including finished ones.
 	Moves(ctx context.Context, f MoveFilter) ([]MoveRecord, error)
 	// HookCalls returns one page of the webhook calls made for lost placements.
 	HookCalls(ctx context.Context, f HookFilter) ([]HookCall, error)
@@ -63,11 +63,13 @@ type PlacementRecord struct {
 	Transient string    `json:"transient_disk_id,omitempty"`
 	CreatedAt time.Time `json:"created_at"`
 	ChangedAt time.Time `json:"changed_at"` // time of the last state change
-	// NodeHeld is the node's Held field, unless the placement has ended.
+	// NodeHeld is the state of the node's registration while that is not approved (see
+	// Node.Held). It is empty once the placement has ended.
 	NodeHeld RegistrationState `json:"node_held,omitempty"`
 }
 
-// A PlacementDetail is a placement with its health and its entry in the target.
+// A PlacementDetail is a placement with its health and its entry in the target
+// blueprint.
 type PlacementDetail struct {
 	PlacementRecord
 	Hostname string `json:"hostname,omitempty"`
@@ -75,7 +77,7 @@ type PlacementDetail struct {
 	Health *PlacementHealth `json:"health,omitempty"`
 	// Hooks lists the webhook calls made after the placement was lost.
 	Hooks []HookCall `json:"hooks,omitempty"`
-	// Target is nil once the placement is no longer in the target.
+	// Target is the placement's entry in the target blueprint, or nil once it has none.
 	Target *BlueprintPlacement `json:"target,omitempty"`
 }
 

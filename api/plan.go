@@ -30,7 +30,7 @@ type PlanReport struct {
 	Notes   []PlanLine `json:"notes,omitempty"`
 }
 
-// A PlanLine is one sentence of a report, with the objects that it concerns.
+// A PlanLine is one sentence of a PlanReport, with the objects that it concerns.
 type PlanLine struct {
 	Node      string `json:"node_id,omitempty"`
 	Disk      string `json:"disk_id,omitempty"`
@@ -59,7 +59,7 @@ type WhatIf struct {
 }
 
 // A PlanPreview compares the blueprint that the planner would create next with the
-// target, and lists the steps after it.
+// target blueprint, and lists the steps after it.
 type PlanPreview struct {
 	Diff   BlueprintDiff `json:"diff"`
 	Report PlanReport    `json:"report"`
@@ -69,8 +69,8 @@ type PlanPreview struct {
 	// the preview.
 	LaterSteps []PlannedStep `json:"later_steps,omitempty"`
 	Final      *PlanReport   `json:"final,omitempty"`
-	// Stopped is set to who stopped planning and why. Nothing in the preview happens
-	// until planning resumes.
+	// Stopped names the operator who stopped planning, and the reason. Nothing in the
+	// preview happens until planning resumes.
 	Stopped string `json:"stopped,omitempty"`
 	// Last is the most recent real planner run, or nil. DeliveryFailures lists the
 	// nodes whose declarations could not be published.

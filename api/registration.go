@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// RegistrationService manages registrations. Methods that take a server UUID return
-// CodeNotFound if it is unknown, and CodeConflict if the registration's state does not allow
-// the operation.
+// RegistrationService manages registrations, the control plane's records of machines.
+// Methods that take a server UUID return CodeNotFound if it is unknown, and
+// CodeConflict if the registration's state does not allow the operation.
 type RegistrationService interface {
 	// Registrations returns one page of registrations, ordered by server UUID.
 	Registrations(ctx context.Context, f RegistrationFilter) ([]Registration, error)
@@ -70,14 +70,14 @@ type Registration struct {
 	OperationID    string     `json:"operation_id,omitempty"`
 	LastSetupError string     `json:"last_setup_error,omitempty"`
 	AssignedImage  *ImageRef  `json:"assigned_pi,omitempty"`
-	DiskLayout     *SetupPlan `json:"disk_layout,omitempty"` // the approved plan
+	DiskLayout     *SetupPlan `json:"disk_layout,omitempty"` // the approved setup plan
 
 	// DisconnectReason explains why a machine that awaits setup is not connected to the
 	// boot bus.
 	DisconnectReason string `json:"disconnect_reason,omitempty"`
 
 	Disks      []Disk     `json:"disks,omitempty"`       // result of the disk survey
-	SurveyedAt *time.Time `json:"surveyed_at,omitempty"` // nil until the survey, which setup approval requires
+	SurveyedAt *time.Time `json:"surveyed_at,omitempty"` // when the disks were inspected; setup cannot be approved while it is nil
 
 	ConsolePort int    `json:"console_listen_port,omitempty"`
 	ConsolePin  string `json:"console_tls_spki_sha256_hex,omitempty"`

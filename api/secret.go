@@ -33,7 +33,7 @@ type Secret struct {
 	Nodes   []string `json:"nodes,omitempty"`
 	Modules []string `json:"modules,omitempty"`
 	// Unreached lists the Nodes that cannot receive a new value at present, because
-	// they are held or their declaration cannot be published.
+	// their registration is not approved or their declaration cannot be published.
 	Unreached []string `json:"unreached,omitempty"`
 }
 

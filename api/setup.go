@@ -8,7 +8,8 @@ import (
 
 // SetupService plans, approves and monitors the setup of a machine's disks.
 type SetupService interface {
-	// PlanSetup returns the pool that an approval would build. It changes nothing.
+	// PlanSetup returns the storage pool that approving the setup would build. It
+	// changes nothing.
 	PlanSetup(ctx context.Context, serverUUID string, r SetupRequest) (SetupPlan, error)
 	// ApproveSetup authorizes destroying the data on the planned disks. It is the only transition
 	// into setting_up.
@@ -38,7 +39,8 @@ func DefaultPool(image ImageKind, layout string) PoolKind {
 	return Btrfs
 }
 
-// PoolName is the name of every node's pool. The pool's stamp identifies its owner.
+// PoolName is the name of every node's storage pool. A server UUID recorded on the pool
+// (its stamp) identifies the owner.
 const PoolName = "zones"
 
 // StampProperty is the ZFS user property, on zones/var, that holds the server
@@ -54,8 +56,8 @@ var Layouts = []string{"single", "mirror", "raidz1", "raidz2", "raidz3"}
 // SetupDeadline is how long an approved setup may take.
 const SetupDeadline = 45 * time.Minute
 
-// A SetupRequest holds the operator's options for a setup. With the zero value, the
-// layout rules choose.
+// A SetupRequest holds the operator's options for a machine's disk setup. With the zero
+// value, muster chooses the pool layout.
 type SetupRequest struct {
 	Pool        PoolKind `json:"pool,omitempty"`   // default: see DefaultPool
 	Layout      string   `json:"layout,omitempty"` // single, mirror, raidz1, raidz2, raidz3
@@ -65,12 +67,13 @@ type SetupRequest struct {
 	Exclude     []string `json:"exclude,omitempty"`       // disk paths or names
 	Compression string   `json:"disk_compress,omitempty"` // one of Compressions
 	Hostname    string   `json:"hostname,omitempty"`      // RFC 1123 label
-	// Rebuild allows replacing an existing pool that has this machine's stamp. A pool
-	// without that stamp is never replaced.
+	// Rebuild allows replacing an existing pool that is stamped with this machine's
+	// server UUID. Any other pool is never replaced.
 	Rebuild bool `json:"rebuild,omitempty"`
 }
 
-// A SetupPlan is the exact pool that an approval would build, disk by disk.
+// A SetupPlan is the exact storage pool that approving a setup would build, disk by
+// disk.
 type SetupPlan struct {
 	ServerUUID  string       `json:"server_uuid"`
 	Serial      string       `json:"serial,omitempty"`
@@ -126,7 +129,7 @@ type SetupApproval struct {
 	Confirm string `json:"confirm"`
 }
 
-// A SetupGrant is the response to an approval. OperationID correlates the audit
+// A SetupGrant is the response to a setup approval. OperationID correlates the audit
 // entries, events and install log.
 type SetupGrant struct {
 	Registration Registration `json:"registration"`
@@ -139,29 +142,30 @@ type SetupGrant struct {
 type Install struct {
 	ServerUUID  string    `json:"server_uuid"`
 	Epoch       int64     `json:"setup_epoch"`
-	Session     string    `json:"session"` // the bus session that the approval is bound to
+	Session     string    `json:"session"` // the boot bus session that the approval is bound to
 	Taken       bool      `json:"taken"`
 	Deadline    time.Time `json:"deadline"`
 	OperationID string    `json:"operation_id"`
 }
 
-// A TakeRequest requests the setup bundle, which is delivered only once.
+// A TakeRequest requests the credential bundle of an approved setup, which is delivered
+// only once.
 type TakeRequest struct {
 	Epoch   int64  `json:"setup_epoch"`
 	Session string `json:"session"`
 }
 
 // A TakenBundle is sent to the machine to run its setup. Script is identical for all
-// nodes, and Env holds the node-specific values. Its secrets are sealed to the key that
-// the machine announced.
+// nodes, and Env holds the node-specific values. Its secrets are encrypted to the
+// public key that the machine announced.
 type TakenBundle struct {
 	Epoch  int64             `json:"setup_epoch"`
 	Script string            `json:"script"`
 	Env    map[string]string `json:"env"`
 }
 
-// A SetupOutcome reports the end of a setup. On success, Proof is the value from the
-// script's sentinel line.
+// A SetupOutcome reports the end of a setup. On success, Proof is the HMAC from the
+// script's success line, which shows that the machine decrypted its credentials.
 type SetupOutcome struct {
 	Epoch   int64    `json:"setup_epoch"`
 	Session string   `json:"session,omitempty"`

@@ -18,7 +18,7 @@ type SetupStep struct {
 }
 
 // A SetupProgress is a batch of install log lines, oldest first. Session must be the
-// bus session that the approval is bound to.
+// boot bus session that the setup's approval is bound to.
 type SetupProgress struct {
 	Epoch   int64       `json:"setup_epoch"`
 	Session string      `json:"session"`
@@ -64,11 +64,12 @@ type InstallLog struct {
 	Stderr      string         `json:"stderr,omitempty"`
 }
 
-// An InstallQuery selects a setup by operation ID, or by machine and epoch.
+// An InstallQuery selects a setup attempt by operation ID, or by machine and attempt
+// number (epoch).
 type InstallQuery struct {
 	OperationID string
 	ServerUUID  string
-	Epoch       int64 // 0 selects the newest
+	Epoch       int64 // number of the setup attempt; 0 selects the newest
 	After       int64 // return only lines with a higher number
 	// Wait is how long to wait for a new line or the end of the setup.
 	Wait time.Duration

@@ -5,14 +5,14 @@ import (
 	"time"
 )
 
-// TicketService issues tickets.
+// TicketService issues tickets: short-lived signed tokens for access to a machine.
 type TicketService interface {
 	// IssueTicket creates a short-lived ticket for access to an approved machine.
 	IssueTicket(ctx context.Context, serverUUID string, r TicketRequest) (Ticket, error)
 }
 
-// TicketKind is the service that a ticket grants access to. A machine has one key per
-// kind.
+// TicketKind is the service on a machine that a ticket gives access to. A machine has
+// one signing key per kind.
 type TicketKind string
 
 const (

@@ -27,13 +27,13 @@ type Version struct {
 // Build is the version of these programs, set by the linker.
 var Build = "unknown"
 
-// Capability is a feature level that only ever increases. Peers compare it instead of
-// version strings.
+// Capability is a program's feature level, which only ever increases. Peers compare it
+// instead of version strings.
 //
-//	1  netboot, boot bus, setup, claim codes, refresh, heartbeat; the link with
+//	1  netboot, boot bus, setup, claim codes, refresh, heartbeat; LinkService with
 //	   six resource kinds, reports and commands
 //	2  an unknown resource fails alone, and the rest of the declaration applies
-//	3  disks; placement health checks, reported over the link
+//	3  disks; placement health checks
 //	4  pool status; removal of pool members
 //	5  replacement of pool members
 //	6  a canceled replacement keeps the new disk if it has already taken over

@@ -18,8 +18,8 @@ func (c *Client) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRe
 	return fetch[api.AdoptedDisk](ctx, c, post(a, "/v1/nodes", nodeID, "disks"))
 }
 
-// TransitionDisk applies a disk event. Its route names remove_disk "graceful-remove"
-// and keep_disk "keep".
+// TransitionDisk applies a disk event. In the URL, remove_disk is written
+// "graceful-remove" and keep_disk "keep".
 func (c *Client) TransitionDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
 	verb := map[api.Event]string{"remove_disk": "graceful-remove", "keep_disk": "keep"}[e]
 	if verb == "" {

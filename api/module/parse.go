@@ -330,7 +330,7 @@ func (m *Module) sampleValues(own, number string) Value {
 	}
 }
 
-// A Occupancy is a resource, path or port that a placement occupies on its node. Two
+// An Occupancy is a resource, path or port that a placement occupies on its node. Two
 // placements can share it only if their Want is equal and not empty.
 type Occupancy struct {
 	Name string // such as "file:/etc/motd" or "port 80/tcp"
@@ -358,8 +358,8 @@ func portOccupancy(port int, protocol, want string) Occupancy {
 	return Occupancy{fmt.Sprintf("port %d/%s", port, cmp.Or(protocol, "tcp")), want}
 }
 
-// pathOccupancy returns the occupancies that a resource at a path implies: the path has one kind,
-// and a file has nothing below it.
+// pathOccupancy returns what a resource at a path occupies implicitly: the path cannot
+// be of another kind, and a file cannot have paths below it.
 func pathOccupancy(at string, kind resource.Kind) (all []Occupancy) {
 	if at == "" {
 		return nil

@@ -2,8 +2,8 @@ package resource
 
 import "time"
 
-// An Action runs a command. It is allowed in bundles and local files, never in a
-// declaration from the control plane.
+// An Action is a resource that runs a command. It is allowed in setup bundles and local
+// files, never in a declaration from the control plane.
 type Action struct {
 	Name    string   `json:"name"`
 	Command []string `json:"command"`

@@ -6,9 +6,10 @@ import (
 	"time"
 )
 
-// A Briefing summarizes a report for a person who has just adopted a machine. Each
-// resource is ok, kept, unknown or failed. Scripts read it too, so its fields and
-// values are stable.
+// A Briefing summarizes an apply report for a person who has just put an existing
+// machine under muster's management. Each resource is ok, kept (differs but may not be
+// changed), unknown or failed. Scripts read it too, so its fields and values are
+// stable.
 type Briefing struct {
 	Generation int64           `json:"generation"`
 	Trigger    string          `json:"trigger"`
@@ -25,11 +26,12 @@ type BriefingLine struct {
 	Outcome Outcome `json:"outcome"` // ok, kept, unknown or failed
 	Action  string  `json:"did,omitempty"`
 	Reason  string  `json:"reason,omitempty"`
-	// Differences lists how a kept resource differs from its declaration.
+	// Differences lists how a resource that was left unchanged (kept) differs from its
+	// declaration.
 	Differences []Difference `json:"differences,omitempty"`
 }
 
-// Briefing summarizes r. A changed resource counts as ok.
+// Briefing summarizes the apply report r. A changed resource counts as ok.
 func (r Report) Briefing() Briefing {
 	b := Briefing{Generation: r.Generation, Trigger: r.Trigger, Finished: r.Finished, Version: r.Version, Outcome: briefingOutcome(r.Outcome), Lines: []BriefingLine{},
 		Sum: map[Outcome]int{OutcomeOK: 0, OutcomeKept: 0, OutcomeUnknown: 0, OutcomeFailed: 0}}
@@ -44,7 +46,7 @@ func (r Report) Briefing() Briefing {
 	return b
 }
 
-// Text formats the briefing for a terminal.
+// Text formats the apply summary for a terminal.
 func (b Briefing) Text() string {
 	t := new(strings.Builder)
 	for _, l := range b.Lines {
@@ -72,9 +74,9 @@ func (b Briefing) summaryLine() string {
 // maxNoteLines is the number of resources that the login note lists.
 const maxNoteLines = 10
 
-// LoginNote formats the briefing for the login banner. It lists the resources that are not
-// ok, but omits reasons and differences, which may concern files that the user cannot
-// read.
+// LoginNote formats the apply summary for the login banner. It lists the resources that
+// are not ok, but omits reasons and differences, which may concern files that the user
+// cannot read.
 func (b Briefing) LoginNote() string {
 	t, named := "This machine is managed by muster-host; "+b.summaryLine(), 0
 	for _, l := range b.Lines {

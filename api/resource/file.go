@@ -53,7 +53,7 @@ func (f *File) validateFields(values map[string]string, report reportFunc) {
 		report("secret", "the template uses a secret; set \"secret\": true")
 	}
 	if !f.Secret && usesGrant(f.Template) {
-		report("secret", "the template uses a grant; set \"secret\": true")
+		report("secret", "the template uses a database credential (grant); set \"secret\": true")
 	}
 }
 

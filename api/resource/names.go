@@ -62,8 +62,8 @@ func isHash(text string) bool {
 	return is && len(sum) == 64 && consistsOf(sum, hexDigits)
 }
 
-// isGrantValue reports whether name refers to a field of a grant, which the control
-// plane fills in on delivery.
+// isGrantValue reports whether name refers to a field of a database credential (grant),
+// which the control plane fills in on delivery.
 func isGrantValue(name string) bool {
 	rest, is := strings.CutPrefix(name, "grant_")
 	at := strings.LastIndexByte(rest, '_')

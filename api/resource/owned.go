@@ -15,8 +15,9 @@ const (
 	OriginFound Origin = "found"
 )
 
-// An Owned is the agent's ledger entry for one resource. The control plane mirrors the
-// ledger, so entries hold hashes of contents, never the contents.
+// An Owned is one entry in the agent's ledger of the resources that it manages. The
+// control plane stores a copy of the ledger, so entries hold hashes of contents, never
+// the contents.
 type Owned struct {
 	Ref    Ref    `json:"ref"`
 	Origin Origin `json:"origin"`
@@ -24,7 +25,7 @@ type Owned struct {
 	// from the control plane do not remove it.
 	Local      bool      `json:"local,omitempty"`
 	Since      time.Time `json:"since"`
-	Generation int64     `json:"generation"` // generation that last changed or confirmed the resource
+	Generation int64     `json:"generation"` // generation of the declaration that last changed or confirmed the resource
 	// Pending marks a write-ahead entry: the agent was about to change the resource and
 	// has not recorded the result.
 	Pending bool `json:"begun,omitempty"`
@@ -41,9 +42,9 @@ type Owned struct {
 	// Resolved is "keep" if an operator chose, at Generation, to keep the machine's
 	// version.
 	Resolved Resolution `json:"resolved,omitempty"`
-	// Overruled means that "keep" was chosen on the machine while the declaration had
-	// "take". The declared resolution applies again only after a declaration without
-	// it.
+	// Overruled means that a conflict was resolved with "keep" on the machine although
+	// the declaration specified "take". The declared resolution applies again only
+	// after a declaration without it.
 	Overruled bool `json:"overruled,omitempty"`
 	// Halted means that the agent stopped the resource, because a disk it depends on is
 	// missing or the machine was expunged.
@@ -70,7 +71,8 @@ const (
 	RemovalRejoin  Removal = "rejoin"  // return the disk to the pool, if its slot still exists
 )
 
-// removals gives the action by kind and origin. Missing entries mean RemovalForget.
+// removals maps a resource's kind and origin to the action taken when it is no longer
+// declared. Missing entries mean RemovalForget.
 var removals = map[Kind]map[Origin]Removal{
 	KindFile:      {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
 	KindDirectory: {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},

@@ -77,7 +77,7 @@ func ToJSON(text []byte) ([]byte, error) {
 
 // decodeJSON decodes resources one at a time, so that errors can name their position
 // and a large declaration is not in memory twice. If newer is set, it tolerates fields
-// and kinds from newer versions.
+// and kinds from newer versions of muster.
 func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 	in := json.NewDecoder(bytes.NewReader(text))
 	in.DisallowUnknownFields()

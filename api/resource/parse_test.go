@@ -107,7 +107,7 @@ func TestParseErrors(t *testing.T) {
 		{`{"resources":[],"resources":[]}`, `d: duplicate field "resources"`},
 		{`{"resource":[]}`, `d: unknown field "resource"; valid fields are generation, confirm, values, resources and checks`},
 		{`{"resources":{}}`, `d: resources: must be a list`},
-		{file(`"path":"/a","template":"{{ grant_app_password }}"`), `d: resource 1 (file:/a): file.secret: the template uses a grant; set "secret": true`},
+		{file(`"path":"/a","template":"{{ grant_app_password }}"`), `d: resource 1 (file:/a): file.secret: the template uses a database credential (grant); set "secret": true`},
 		{file(`"path":"/a","template":"{{ secret_key }}"`), `d: resource 1 (file:/a): file.secret: the template uses a secret; set "secret": true`},
 		{file(`"path":"/a","template":"{{ grant_app_salt }}","secret":true`), `d: resource 1 (file:/a): file.template: line 1: unknown variable "grant_app_salt"; available: address, arch, firmware, hostname, kernel, node_id, os, os_version, server_uuid`},
 		{`{"resources":[{}]}`, `d: resource 1: kind: must have exactly one of file, directory, package, service, container, action and disk, but has 0`},

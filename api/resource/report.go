@@ -64,13 +64,14 @@ const DeclarationRef Ref = "declaration"
 // because it cut the machine off from the control plane.
 const TriggerRevert = "revert"
 
-// Triggers of the reports that answer a command.
+// Values of Report.Trigger for the reports that answer a command from the control
+// plane.
 const (
 	TriggerRequested = "asked"
 	TriggerRetire    = "retire"
 )
 
-// A Report is the result of one apply.
+// A Report is the result of applying a declaration once.
 type Report struct {
 	Generation int64     `json:"generation"`
 	Trigger    string    `json:"trigger"` // start, declaration, timer, reconnect, local, revert
@@ -79,8 +80,9 @@ type Report struct {
 	Version    string    `json:"version"` // version of the running agent, which may differ from the installed one
 	Outcome    Outcome   `json:"outcome"`
 	Lines      []Line    `json:"lines,omitempty"`
-	// Reverted is the generation that was reverted because it was not confirmed. It
-	// stays set while the agent uses the previous declaration.
+	// Reverted is the generation of a declaration that the agent reverted because it
+	// could not reach the control plane afterwards. It stays set while the agent uses
+	// the previous declaration.
 	Reverted int64 `json:"taken_back,omitempty"`
 }
 

@@ -108,7 +108,8 @@ type Resource struct {
 	Unknown *UnknownResource `json:"-"`
 }
 
-// A Resolution is an operator's decision on a conflict.
+// A Resolution is an operator's decision on an adopted resource that differs from its
+// declaration.
 type Resolution string
 
 const (
@@ -207,7 +208,7 @@ func (d *Declaration) Find(ref Ref) *Resource {
 	return &d.Resources[i]
 }
 
-// LocalOnly returns the resources that only a bundle or a local file may contain:
+// LocalOnly returns the resources that only a setup bundle or a local file may contain:
 // actions, and files with a source.
 func (d *Declaration) LocalOnly() []Ref {
 	var all []Ref

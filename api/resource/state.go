@@ -79,8 +79,8 @@ type Difference struct {
 	Want  string `json:"want,omitempty"`
 }
 
-// Differences returns the fields of want that differ in is, sorted by name. Other
-// fields of is are ignored.
+// Differences compares the actual state (is) with the desired state (want) and returns
+// the differing fields, sorted by name. Fields that want lacks are ignored.
 func Differences(is, want State) []Difference {
 	var all []Difference
 	for _, f := range slices.Sorted(maps.Keys(want)) {

@@ -50,7 +50,7 @@ switches to that user. With ports above 1023 it needs no privileges.`,
 	f.StringVar(&s.control, "control", "", "`URL` of the control plane, https://HOST:PORT")
 	f.StringVar(&s.ca, "ca", "", "the control plane's CA: a PEM `FILE`, or its SHA-256 fingerprint")
 	f.StringVar(&s.keyFile, "key-file", "", "`FILE` containing the key with scope booter")
-	f.StringVar(&s.enrollKeyFile, "enroll-key-file", "", "`FILE` containing the key with scope ur_enroll")
+	f.StringVar(&s.enrollKeyFile, "enroll-key-file", "", "`FILE` containing the API key with scope ur_enroll, used to relay new machines' announcements")
 	f.StringVar(&s.name, "name", "", "this booter's name (default: the host name)")
 	f.StringVar(&s.iface, "interface", "", "network `INTERFACE` that machines boot on (default: any)")
 	f.StringVar(&s.address, "address", "", "the booter's `ADDRESS` as machines see it (default: the interface's first address)")

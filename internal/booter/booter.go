@@ -31,7 +31,8 @@ type Ports struct{ DHCP, TFTP, HTTP, Bus, PXE int }
 type Config struct {
 	// Name is this booter's name in the control plane.
 	Name string
-	// Control authenticates with the booter key, Enroll with the ur_enroll key.
+	// Control authenticates with the API key of scope booter. Enroll uses the key of
+	// scope ur_enroll, which relays machines' announcements from the boot bus.
 	Control, Enroll api.BooterService
 	// Dir holds the cache, staged images and the install journal.
 	Dir string
@@ -116,7 +117,7 @@ func Listen(cfg Config) (*Booter, error) {
 func (b *Booter) validateConfig() error {
 	c := &b.cfg
 	if c.Name == "" || c.Dir == "" || c.Control == nil || c.Enroll == nil {
-		return errors.New("booter configuration needs a name, a directory, and control plane clients for the booter key and the enrollment key")
+		return errors.New("booter configuration needs a name, a directory, and control plane clients for the API keys of scope booter and ur_enroll")
 	}
 	if !c.Address.IsValid() {
 		a, err := firstAddress(c.Interface)

@@ -38,7 +38,7 @@ type busOptions struct {
 // another.
 type Bus struct {
 	o      busOptions
-	run    string // identifies this process run; sessions do not outlive it
+	run    string // identifies this booter process; boot bus sessions do not outlive it
 	counts *busCounters
 
 	mu       sync.Mutex
@@ -272,8 +272,8 @@ func (b *Bus) accountBuffer(c *busConn, bytes int) bool {
 	return b.buffered <= b.o.MaxBuffered || bytes == 0
 }
 
-// Holder returns the machine behind a live session. A session is live if its connection
-// has identified itself and can receive scripts.
+// Holder returns the machine behind a live boot bus session. A session is live if its
+// connection has identified itself and can receive scripts.
 func (b *Bus) Holder(session string) (uuid, mac, publicKey string, ok bool) {
 	if c := b.findSession(session); c != nil && c.canExecute() {
 		return c.uuid, c.mac, c.currentPublicKey(), true
@@ -281,7 +281,7 @@ func (b *Bus) Holder(session string) (uuid, mac, publicKey string, ok bool) {
 	return "", "", "", false
 }
 
-// Sessions returns the ID of this run and its current sessions.
+// Sessions returns the ID of this booter process and its current boot bus sessions.
 func (b *Bus) Sessions() (run string, sessions []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

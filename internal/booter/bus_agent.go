@@ -30,23 +30,25 @@ const (
 
 const (
 	surveyTimeout = 5 * time.Minute
-	// identifyTimeout is how long a connection may hold a queue name without
-	// identifying itself.
+	// identifyTimeout is how long a boot bus connection may hold a machine's queue name
+	// without sending its sysinfo.
 	identifyTimeout = 90 * time.Second
 	maxHeld         = 4 // replies buffered until their sender has identified itself
 
 	maxReceived = 16 << 10 // size limit of a list of received requests, in bytes
 )
 
-// An execRequest is the body of a ur.execute message.
+// An execRequest is the body of a ur.execute message, which asks a machine to run a
+// script.
 type execRequest struct {
 	Type   string            `json:"type"`
 	Script string            `json:"script"`
 	Env    map[string]string `json:"env,omitempty"`
 }
 
-// A busReply is the body of a ur.execute-reply message. Stock agents put a number or an
-// error name in exit_status, and omit stderr if a signal killed the script.
+// A busReply is the body of a ur.execute-reply message, the result of a script.
+// SmartOS's stock agent puts a number or an error name in exit_status, and omits stderr
+// if a signal killed the script.
 type busReply struct {
 	id     string
 	Status string
@@ -286,8 +288,8 @@ func (c *busConn) runScript(ctx context.Context, script string) (busReply, error
 	}
 }
 
-// An expectation is a pending reply. It may also arrive on a later connection from the
-// same boot of the same machine.
+// An expectation is a pending reply to a script. It may also arrive on a later
+// connection from the same boot of the same machine.
 type expectation struct {
 	uuid, mac, session, publicKey string
 	answer                        chan busReply
@@ -328,10 +330,10 @@ func (c *busConn) handleProgress(id string, body []byte) {
 	e.progress(p)
 }
 
-// handleReceived processes the list of requests that reached the machine. muster-host
-// sends it on every reconnect within a boot; stock agents never do. A request that was
-// sent on an earlier connection of this boot and is not listed is lost, because that
-// connection is closed.
+// handleReceived processes the list of script requests that reached the machine.
+// muster-host sends it on every reconnect within a boot; SmartOS's stock agent never
+// does. A request that was sent on an earlier connection of this boot and is not listed
+// is lost, because that connection is closed.
 func (c *busConn) handleReceived(body []byte) {
 	var got struct {
 		Requests []string `json:"requests"`
@@ -389,8 +391,8 @@ func (b *Bus) deliverExpected(c *busConn, r busReply) bool {
 	return true
 }
 
-// Send sends a script and its environment to one live session. Use Expect to receive
-// the reply.
+// Send sends a script and its environment to one live boot bus session. Use Expect to
+// receive the reply.
 func (b *Bus) Send(session, id, script string, env map[string]string) error {
 	c := b.findSession(session)
 	if c == nil {

@@ -9,18 +9,18 @@ import (
 	"muster.internal/api"
 )
 
-// A change is a session event to report to the control plane. If name is set, the
-// connection that held that queue name ended and has no successor. Otherwise a client
-// was rejected.
+// A change is a boot bus session event to report to the control plane. If name is set,
+// the connection that held that queue name ended and has no successor. Otherwise a
+// client was rejected.
 type change struct {
 	uuid string
 	name string
 	api.SessionChange
 }
 
-// sessionChanges holds the newest unreported change for each machine and queue name.
-// All control plane calls about a machine are made under that machine's lock, which
-// keeps them in order.
+// sessionChanges holds the newest unreported boot bus session change for each machine
+// and queue name. All control plane calls about a machine are made under that machine's
+// lock, which keeps them in order.
 type sessionChanges struct {
 	mu      *sync.Mutex
 	pending map[string]map[string]change // by machine UUID, then by queue name
@@ -34,7 +34,8 @@ type machineLock struct {
 	users int
 }
 
-// maxPending limits the memory that an attacker can make the bus use.
+// maxPending limits the unreported session changes, and so the memory that an attacker
+// can make the boot bus use.
 const maxPending = 1024
 
 func newSessionChanges() sessionChanges {
@@ -59,15 +60,15 @@ func (s *sessionChanges) add(cs ...change) {
 	trySignal(s.more)
 }
 
-// markAnnounced records a session that the control plane may know about.
+// markAnnounced records a boot bus session that the control plane may know about.
 func (s *sessionChanges) markAnnounced(name, session string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.last[name] = session
 }
 
-// takePending removes and returns a machine's unreported changes. It omits the end of a
-// session that was never announced.
+// takePending removes and returns a machine's unreported session changes. It omits the
+// end of a session that was never announced.
 func (s *sessionChanges) takePending(uuid string) []change {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -119,8 +120,8 @@ func (s *sessionChanges) lock(uuid string) (unlock func()) {
 	}
 }
 
-// flushChanges reports a machine's pending changes, and keeps those that fail with a
-// transient error. The caller holds the machine's lock.
+// flushChanges reports a machine's pending session changes, and keeps those that fail
+// with a transient error. The caller holds the machine's lock.
 func (b *Bus) flushChanges(ctx context.Context, uuid string) error {
 	all := b.changes.takePending(uuid)
 	for i, c := range all {
@@ -134,7 +135,8 @@ func (b *Bus) flushChanges(ctx context.Context, uuid string) error {
 	return nil
 }
 
-// reportChanges reports ended sessions and rejected clients until ctx is canceled.
+// reportChanges reports ended boot bus sessions and rejected clients to the control
+// plane until ctx is canceled.
 func (b *Bus) reportChanges(ctx context.Context) {
 	for n := 0; ; {
 		select {

@@ -292,7 +292,7 @@ func (c *busConn) currentPublicKey() string {
 }
 
 // canExecute reports whether the machine has identified itself and would receive a
-// ur.execute message addressed to it alone.
+// script (a ur.execute message) addressed to it alone.
 func (c *busConn) canExecute() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,9 +1,10 @@
 // Package booter is the boot server of one network segment: DHCP, TFTP, HTTP and the
-// boot bus. It answers from memory, using the decisions of package boot, and never
+// boot bus (the AMQP connection over which new machines announce themselves and receive
+// scripts). It answers from memory, using the decisions of package boot, and never
 // calls the control plane while a machine waits for a packet.
 //
 // It must never send a DHCPNAK, serve anything that package boot has not allowed, or
-// send an install twice.
+// send a setup script twice.
 package booter
 
 import (
@@ -26,8 +27,8 @@ type Directory struct {
 	machines     map[dhcp.MAC]*boot.Machine
 	policy       *boot.Policy
 	installs     []api.Install
-	live         bool // the feed has responded since this process started
-	proxy        bool // the site's DHCP server assigns addresses; use given instead of the records' addresses
+	live         bool // the change feed has responded since this process started
+	proxy        bool // the site's DHCP server assigns addresses; use its observed leases instead of the boot records' addresses
 	leases       map[dhcp.MAC]netip.Addr
 	leaseHolders map[netip.Addr]dhcp.MAC
 	changed      chan struct{} // closed at the next change
@@ -145,9 +146,9 @@ func (d *Directory) machineAndPolicy(m dhcp.MAC) (*boot.Machine, *boot.Policy) {
 	return r, p
 }
 
-// Apply applies the feed's changes since position after. If after is 0, f is a full
-// snapshot and replaces all records. Apply skips records with an invalid MAC and
-// returns those MACs.
+// Apply applies the change feed's updates since position after. If after is 0, f is a
+// full snapshot and replaces all boot records. Apply skips records with an invalid MAC
+// and returns those MACs.
 func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -170,8 +171,8 @@ func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	return invalid
 }
 
-// Learn stores the records returned for a sighting report, which arrive ahead of the
-// feed.
+// Learn stores the boot records that the control plane returned for reported boot
+// requests. They arrive ahead of the change feed.
 func (d *Directory) Learn(records []api.BootRecord) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -181,8 +182,8 @@ func (d *Directory) Learn(records []api.BootRecord) {
 	d.notifyChanged()
 }
 
-// putRecord stores r unless a newer record is known. It returns false if r's MAC is
-// invalid.
+// putRecord stores boot record r unless a newer one is known. It returns false if r's
+// MAC is invalid.
 func (d *Directory) putRecord(r *api.BootRecord) bool {
 	m, err := dhcp.ParseMAC(r.MAC)
 	if err != nil {
@@ -199,7 +200,8 @@ func (d *Directory) notifyChanged() {
 	d.changed = make(chan struct{})
 }
 
-// snapshot returns the directory as a full feed response, for the cache file.
+// snapshot returns the booter's boot records and policy as a full change feed response,
+// for the cache file.
 func (d *Directory) snapshot() api.BooterFeed {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -213,8 +215,8 @@ func (d *Directory) snapshot() api.BooterFeed {
 }
 
 // restore loads a snapshot from the cache file. The snapshot is unconfirmed, so its
-// installs are dropped: a script may be sent only to a session that the control plane
-// currently approves.
+// approved setups are dropped: a script may be sent only to a boot bus session that the
+// control plane currently approves.
 func (d *Directory) restore(f api.BooterFeed) {
 	f.Installs = nil
 	d.Apply(0, f)

@@ -45,9 +45,10 @@ func (f *failures) record() (shouldLog bool, delay time.Duration) {
 	return shouldLog, delay
 }
 
-// followFeed keeps the directory current with the control plane's change feed. It
-// starts with a full snapshot, because the cache may predate the feed's history or come
-// from another control plane. It calls polled after each response or failure.
+// followFeed keeps the Directory of boot records current with the control plane's
+// change feed. It starts with a full snapshot, because the cache may predate the feed's
+// history or come from another control plane. It calls polled after each response or
+// failure.
 func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 	var after int64
 	var failed failures
@@ -93,8 +94,8 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 
 func (b *Booter) cacheFile() string { return filepath.Join(b.cfg.Dir, "directory.json") }
 
-// saveCacheLoop writes the directory to disk after each change, so that known machines
-// can boot during a control plane outage even if the booter restarts.
+// saveCacheLoop writes the Directory of boot records to disk after each change, so that
+// known machines can boot during a control plane outage even if the booter restarts.
 func (b *Booter) saveCacheLoop(ctx context.Context) error {
 	for {
 		changed := b.dir.Changed()
@@ -162,9 +163,9 @@ func (b *Booter) loopingMachines() []api.LoopingMachine {
 	return all[:min(len(all), maxLoops)]
 }
 
-// reportStatus reports the booter's status after staging changes and about every ten
-// seconds. The control plane treats the sessions of a booter that stops reporting as
-// lost.
+// reportStatus reports the booter's status when its downloaded images change and about
+// every ten seconds. The control plane treats the boot bus sessions of a booter that
+// stops reporting as lost.
 func (b *Booter) reportStatus(ctx context.Context) error {
 	var failed failures
 	for {
@@ -192,8 +193,9 @@ func (b *Booter) reportStatus(ctx context.Context) error {
 	}
 }
 
-// reportShutdown reports that this run and its sessions have ended. If the call fails,
-// the control plane finds out from the next run's report or from a timeout.
+// reportShutdown reports that this booter process and its boot bus sessions have ended.
+// If the call fails, the control plane finds out from the next process's report or from
+// a timeout.
 func (b *Booter) reportShutdown() {
 	call, cancel := context.WithTimeout(context.Background(), shutdownReportTimeout)
 	defer cancel()
@@ -204,8 +206,8 @@ func (b *Booter) reportShutdown() {
 	}
 }
 
-// status returns the booter's status. The feed position is read first, so the status
-// makes no claim about machines that were announced after it.
+// status returns the booter's status. The change feed position is read first, so the
+// status implies nothing about machines that were announced after that position.
 func (b *Booter) status() api.BooterStatus {
 	s := api.BooterStatus{Booter: b.cfg.Name, Address: b.cfg.Address.String(), Seq: b.dir.Seq(),
 		Counters: b.Counters(), Proxy: b.cfg.Proxy, OtherServers: b.otherServers.list(), Loops: b.loopingMachines()}

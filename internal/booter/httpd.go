@@ -148,8 +148,8 @@ func (b *Booter) serveStartScript(w http.ResponseWriter, r *http.Request, m dhcp
 	}
 }
 
-// serveScript serves the machine's boot script. The query string carries the identity
-// that the firmware reports, which is all that a probe needs.
+// serveScript serves the machine's boot script. The query string carries the UUID and
+// serial number that the firmware reports, which is all that a service tag probe needs.
 func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
 	if arch, ok := buildArch(r.URL.RawQuery); ok {
 		b.sightings.recordBuildArch(m, b.dir.lookup(m) != nil, arch, b.now())

@@ -40,7 +40,8 @@ func newImageStager(dir string, control api.BooterService, d *Directory, log *sl
 		images: map[string]*api.Image{}, errs: map[string]string{}}
 }
 
-// lookup returns a staged image, or nil. It is called for every packet.
+// lookup returns a downloaded and verified image, or nil. It is called for every
+// packet.
 func (s *imageStager) lookup(digest string) *api.Image {
 	s.mu.RLock()
 	i := s.images[digest]
@@ -58,9 +59,9 @@ func (s *imageStager) status() (staged, errs []string) {
 // stagePause is the minimum interval between checks for missing images.
 const stagePause = 100 * time.Millisecond
 
-// run loads the images that the previous run staged, then fetches missing ones as the
-// directory changes. It fetches one at a time, because booting machines share the
-// network.
+// run loads the images that the previous booter process downloaded, then fetches
+// missing ones as the boot records and policy change. It fetches one at a time, because
+// booting machines share the network.
 func (s *imageStager) run(ctx context.Context) error {
 	if err := os.MkdirAll(s.dir, 0o755); err != nil {
 		return err
@@ -86,8 +87,8 @@ func (s *imageStager) run(ctx context.Context) error {
 	}
 }
 
-// awaitChangeOrRetry waits for a directory change or, after a failure, for the backoff
-// delay.
+// awaitChangeOrRetry waits for a change to the boot records or policy or, after a
+// failure, for the backoff delay.
 func (s *imageStager) awaitChangeOrRetry(ctx context.Context, changed <-chan struct{}, failed int) {
 	var again <-chan time.Time
 	if failed > 0 {
@@ -252,8 +253,8 @@ func (s *imageStager) downloadBlob(ctx context.Context, f api.ImageFile) error {
 	return s.blobs.Put(f.Digest, f.Size, r)
 }
 
-// referencedImages returns the names of the images that the policy and the records
-// reference, by digest.
+// referencedImages returns the names of the images that the boot policy and the boot
+// records reference, by digest.
 func (d *Directory) referencedImages() map[string]string {
 	d.mu.RLock()
 	defer d.mu.RUnlock()

@@ -14,8 +14,8 @@ type action int
 
 const (
 	actWait   action = iota // do nothing for now
-	actTake                 // fetch the bundle
-	actSend                 // send the script
+	actTake                 // fetch the credential bundle from the control plane
+	actSend                 // send the setup script to the machine
 	actFail                 // record a failure with the given reason
 	actReport               // report the outcome to the control plane
 	actForget               // delete the journal entry
@@ -29,11 +29,11 @@ func (a action) String() string { return actionNames[a] }
 type installState struct {
 	entry   *entry       // the journal entry, or nil
 	install *api.Install // the install that the control plane requests, or nil
-	fresh   bool         // the directory is at least as new as the entry
-	alive   bool         // the install's session is live on this booter and belongs to the machine
-	holding bool         // the bundle of the entry's epoch is in memory
+	fresh   bool         // the Directory is at least as new as the journal entry
+	alive   bool         // the approved boot bus session is live on this booter and belongs to the machine
+	holding bool         // the credential bundle of the entry's setup attempt is in memory
 	running bool         // an earlier script is still running in this boot of the machine
-	seq     int64        // feed position of the directory
+	seq     int64        // change feed position of the Directory
 	now     time.Time
 }
 
@@ -45,27 +45,28 @@ const (
 	reasonBusy       = "the script of an earlier approval is still running on the machine, so no new script was sent; restart the machine, then approve again"
 )
 
-// reportedTTL limits how long a reported outcome is kept if the feed never catches up.
+// reportedTTL limits how long a reported install outcome stays in the journal if the
+// change feed never confirms it.
 const reportedTTL = time.Hour
 
 // decideAction returns the next action for an install, and the reason if it is actFail.
 // It holds all the logic of the installer.
 //
-// The script of an epoch is sent at most once. It is sent only from step "taken", by
-// the process that holds the bundle in memory, and only to the approved session, which
-// cannot outlive that process.
+// The script of a setup attempt (epoch) is sent at most once. It is sent only from step
+// "taken", by the process that holds the credential bundle in memory, and only to the
+// approved boot bus session, which cannot outlive that process.
 func decideAction(s installState) (action, string) {
 	e, in := s.entry, s.install
 	if e == nil {
 		switch {
 		case in == nil || in.Taken || !s.alive:
-			return actWait, "" // another booter has the bundle, or the machine is not connected here
+			return actWait, "" // another booter has the credential bundle, or the machine is not connected here
 		case s.running:
 			return actFail, reasonBusy
 		}
 		return actTake, ""
 	}
-	if in != nil && in.Epoch < e.Epoch { // the directory is stale
+	if in != nil && in.Epoch < e.Epoch { // the Directory is behind the journal
 		in, s.fresh = nil, false
 	}
 	over := in == nil && s.fresh || in != nil && in.Epoch > e.Epoch
@@ -78,7 +79,7 @@ func decideAction(s installState) (action, string) {
 	case stepOutcome:
 		return actReport, ""
 	}
-	if over { // expired, voided, or completed by the machine's own proof
+	if over { // the setup expired, was canceled, or was completed by the machine's own report
 		return actForget, ""
 	}
 	switch e.Step {
@@ -102,8 +103,8 @@ func decideAction(s installState) (action, string) {
 // maxLog is the size limit of a script's stored output, in bytes.
 const maxLog = 16 << 10
 
-// parseOutcome interprets a script's reply. Only this epoch's sentinel line means
-// success, regardless of the exit status.
+// parseOutcome interprets the reply to a setup script. Only the success line (sentinel)
+// of this setup attempt means success, regardless of the exit status.
 func parseOutcome(epoch int64, r busReply) (o api.SetupOutcome, success bool) {
 	if r.lost {
 		return api.SetupOutcome{Epoch: epoch, Reason: reasonLost}, false
@@ -119,7 +120,7 @@ func parseOutcome(epoch int64, r busReply) (o api.SetupOutcome, success bool) {
 	} else if reason, is := setup.ParseFailure(r.Stderr); is {
 		o.Reason = reason
 	} else if ok {
-		o.Reason = fmt.Sprintf("the machine reported success for setup %d, but setup %d was sent", e, epoch)
+		o.Reason = fmt.Sprintf("the machine reported success for setup attempt %d, but attempt %d was sent", e, epoch)
 	} else {
 		o.Reason = setup.CutReason(fmt.Sprintf("the script exited with status %s without reporting success: %s", r.Status, lastOutput(r)))
 	}
@@ -141,7 +142,8 @@ func lastOutput(r busReply) string {
 // maxStream is the size limit of the stored stdout and of the stored stderr, in bytes.
 const maxStream = 8 << 10
 
-// scriptLog returns the end of a script's output, with the proof removed.
+// scriptLog returns the end of a setup script's output, with the secret proof of
+// success removed.
 func scriptLog(r busReply) string {
 	log := ""
 	for _, s := range []string{r.Stdout, r.Stderr} {
@@ -152,8 +154,8 @@ func scriptLog(r busReply) string {
 	return tail(log, maxLog)
 }
 
-// withoutProof returns at most the last n bytes of s, omitting lines that contain a
-// proof.
+// withoutProof returns at most the last n bytes of s, omitting lines that contain the
+// secret proof of success.
 func withoutProof(s string, n int) string {
 	var b strings.Builder
 	for line := range strings.Lines(tail(s, 2*n)) {

@@ -10,7 +10,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// expectReply registers with the bus for the reply to e's script.
+// expectReply registers with the boot bus for the reply to the setup script of journal
+// entry e.
 func (i *installer) expectReply(e entry) {
 	answer, forget := i.o.Bus.Expect(e.Request, e.ServerUUID, e.MAC, e.Session, e.PublicKey)
 	i.mu.Lock()
@@ -61,8 +62,8 @@ func (i *installer) handleReply(e entry, r busReply) error {
 	return i.recordOutcome(e, o, success)
 }
 
-// recordOutcome writes an outcome to the journal. It returns errStale if the install
-// already has one.
+// recordOutcome writes an install's outcome to the journal. It returns errStale if the
+// install already has one.
 func (i *installer) recordOutcome(e entry, o api.SetupOutcome, success bool) error {
 	o.Session = e.Session
 	macs := append(slices.Clone(i.o.Seen(e.ServerUUID)), e.MAC)

@@ -29,7 +29,7 @@ type installPlane struct {
 	mu        sync.Mutex
 	state     api.RegistrationState
 	epoch     int64
-	session   string // the session that the approval is bound to
+	session   string // the boot bus session that the setup approval is bound to
 	key       string
 	taken     bool
 	surveyed  string // the surveyed session

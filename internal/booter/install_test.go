@@ -128,7 +128,7 @@ func TestOutcome(t *testing.T) {
 		{"success with an error name as status", busReply{Status: "ENOENT", Stdout: good + "\r\n"}, true, ""},
 		{"status 0 is not success", busReply{Status: "0", Stdout: "all went well\n"}, false, "the script exited with status 0 without reporting success: all went well"},
 		{"sentinel on stderr is ignored", busReply{Status: "0", Stderr: good}, false, "the script exited with status 0 without reporting success: " + good},
-		{"another epoch", busReply{Status: "0", Stdout: setup.Sentinel(6, proof)}, false, "the machine reported success for setup 6, but setup 7 was sent"},
+		{"another epoch", busReply{Status: "0", Stdout: setup.Sentinel(6, proof)}, false, "the machine reported success for setup attempt 6, but attempt 7 was sent"},
 		{"two sentinels", busReply{Status: "0", Stdout: good + "\n" + setup.Sentinel(7, strings.Repeat("cd", 32))}, false, ""},
 		{"failure", busReply{Status: "1", Stdout: setup.FailureLine("a foreign pool zones is on /dev/vdb"), Stderr: "zpool: no\n"}, false, "a foreign pool zones is on /dev/vdb"},
 		{"failure on stderr", busReply{Status: "1", Stderr: setup.FailureLine("no clock")}, false, "no clock"},

@@ -19,7 +19,7 @@ type installerOptions struct {
 	Journal  string // path of the journal file
 	Machines *Directory
 	Bus      *Bus
-	Control  api.BooterService // authenticated with the booter key
+	Control  api.BooterService // authenticated with the API key of scope booter
 	Log      *slog.Logger
 	// Seen returns the MACs from which a machine sent boot requests during its current
 	// boot.
@@ -30,9 +30,9 @@ type installerOptions struct {
 	disk disk // defaults to osDisk
 }
 
-// An installer runs approved setups: it fetches the bundle, sends the script once, and
-// reports the outcome. decideAction chooses each step, and the installer writes it to
-// the journal before performing it.
+// An installer runs approved setups: it fetches the credential bundle, sends the setup
+// script once, and reports the outcome. decideAction chooses each step, and the
+// installer writes it to the journal before performing it.
 type installer struct {
 	o       installerOptions
 	journal *journal
@@ -42,9 +42,9 @@ type installer struct {
 
 	mu       sync.Mutex
 	busy     map[string]bool            // machines with an action in progress
-	bundles  map[string]api.TakenBundle // fetched but not yet sent
+	bundles  map[string]api.TakenBundle // credential bundles that were fetched but not yet sent
 	running  map[string]runningScript   // unanswered scripts, by machine UUID
-	attempts map[string]int             // failed attempts to fetch the bundle
+	attempts map[string]int             // failed attempts to fetch the credential bundle
 	awaited  map[string]pendingReply    // by machine UUID
 
 	progress *progressBuffer
@@ -57,8 +57,9 @@ type pendingReply struct {
 	over   chan struct{} // closed when the reply is no longer needed
 }
 
-// newInstaller opens the journal of the previous run. Call it before serving the bus,
-// because a machine's first message may be the reply to a script from that run.
+// newInstaller opens the journal of the previous booter process. Call it before serving
+// the boot bus, because a machine's first message may be the reply to a script from
+// that process.
 func newInstaller(o installerOptions) (*installer, error) {
 	if o.disk == nil {
 		o.disk = osDisk{}
@@ -92,7 +93,7 @@ type runningScript struct {
 }
 
 // bootID identifies one boot of a machine: by its per-boot public key, which survives
-// reconnects, or else by the session.
+// reconnects, or else by the boot bus session.
 func bootID(session, publicKey string) string { return cmp.Or(publicKey, session) }
 
 // finishedMAC reports whether the machine with this MAC has finished an install that
@@ -229,7 +230,7 @@ func (i *installer) performAction(ctx context.Context, uuid string, s installSta
 	return nil
 }
 
-// writeStep durably records that e has reached step s.
+// writeStep durably records in the journal that entry e has reached step s.
 func (i *installer) writeStep(e *entry, s step) error {
 	from := e.Step
 	e.Step, e.At = s, i.o.Now().UTC()
@@ -250,14 +251,14 @@ func (i *installer) takeBundle(ctx context.Context, e entry) error {
 	}
 	b, err := i.o.Control.TakeBundle(ctx, e.ServerUUID, api.TakeRequest{Epoch: e.Epoch, Session: e.Session})
 	if err == nil && (b.Epoch != e.Epoch || b.Script == "") {
-		err = api.Problemf(api.CodeConflict, "the bundle is for setup %d", b.Epoch)
+		err = api.Problemf(api.CodeConflict, "the control plane returned a credential bundle (setup attempt %d) that is empty or for the wrong attempt", b.Epoch)
 	}
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil
 		}
 		if isFinalRejection(err) {
-			return i.recordOutcome(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "cannot fetch the bundle from the control plane: " + err.Error()}, false)
+			return i.recordOutcome(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "cannot fetch the setup's credential bundle from the control plane: " + err.Error()}, false)
 		}
 		i.o.Log.Warn("cannot fetch setup bundle; retrying", "machine", e.ServerUUID, "epoch", e.Epoch, "error", err)
 		i.mu.Lock()
@@ -273,7 +274,7 @@ func (i *installer) takeBundle(ctx context.Context, e entry) error {
 	sum := sha256.Sum256([]byte(b.Script))
 	e.Script = "sha256:" + hex.EncodeToString(sum[:])
 	if err := i.writeStep(&e, stepTaken); err != nil {
-		return err // the install will fail: an unrecorded bundle must not be used
+		return err // the install will fail: a credential bundle that is not in the journal must not be used
 	}
 	i.mu.Lock()
 	i.bundles[e.ServerUUID] = b

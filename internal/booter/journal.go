@@ -21,8 +21,8 @@ import (
 type step string
 
 const (
-	stepTaking   step = "taking"   // the bundle is being fetched
-	stepTaken    step = "taken"    // the bundle was fetched; nothing was sent
+	stepTaking   step = "taking"   // the credential bundle is being fetched
+	stepTaken    step = "taken"    // the credential bundle was fetched; nothing was sent
 	stepSent     step = "sent"     // the script may have reached the machine and must not be resent
 	stepOutcome  step = "outcome"  // the outcome is known
 	stepReported step = "reported" // the control plane has received the outcome
@@ -30,7 +30,7 @@ const (
 )
 
 // An entry is the journal's record of a machine's latest install. It contains none of
-// the bundle's secrets.
+// the machine's credentials.
 type entry struct {
 	ServerUUID string            `json:"server_uuid"`
 	Epoch      int64             `json:"setup_epoch,omitempty"`
@@ -39,8 +39,8 @@ type entry struct {
 	Session    string            `json:"session,omitempty"`
 	MAC        string            `json:"mac,omitempty"`
 	PublicKey  string            `json:"public_key,omitempty"`
-	Request    string            `json:"request,omitempty"`  // ID of the ur.execute request
-	FeedSeq    int64             `json:"feed_seq,omitempty"` // feed position at which the install appeared
+	Request    string            `json:"request,omitempty"`  // ID of the boot bus request (ur.execute) that carried the script
+	FeedSeq    int64             `json:"feed_seq,omitempty"` // change feed position at which the install appeared
 	GiveUp     time.Time         `json:"give_up,omitzero"`   // deadline for the reply
 	Script     string            `json:"script,omitempty"`   // digest of the fetched script
 	Success    bool              `json:"success,omitempty"`

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// Limits and timing of sighting reports.
+// Limits and timing for reporting boot requests (sightings) to the control plane.
 const (
 	sightUnserved       = 5 * time.Second // report interval for a machine that is not served
 	sightServed         = time.Minute     // report interval for a machine that is served
@@ -96,7 +96,7 @@ func (s *sightings) recordIdentity(m dhcp.MAC, rec *api.BootRecord, uuid, servic
 	}
 	news := serviceTag != e.ServiceTag || !e.Script || now.Sub(e.reportedAt) >= sightUnserved
 	if rec != nil && e.At.IsZero() {
-		e.Arch = rec.Arch // this run has not seen the machine's DHCP request
+		e.Arch = rec.Arch // this process has not seen the machine's DHCP request
 	}
 	e.At, e.ServiceTag, e.Script = now, serviceTag, true
 	if uuid != "" {
@@ -146,8 +146,8 @@ func (s *sightings) entryFor(m dhcp.MAC, known bool, now time.Time) *sighted {
 	return e
 }
 
-// evictUnknown removes unknown machines that were reported and have not been seen
-// since.
+// evictUnknown stops tracking machines without a boot record that were reported and
+// have not been seen since.
 func (s *sightings) evictUnknown(now time.Time) {
 	for m, e := range s.seen {
 		if e.unknown && !e.queued && !e.inFlight && now.Sub(e.reportedAt) > sightServed {
@@ -196,7 +196,7 @@ func (s *sightings) run(ctx context.Context) error {
 		s.counters.add(countSightingErrors)
 		shouldLog, delay := failed.record()
 		if shouldLog {
-			s.log.Warn("cannot report sightings; retrying", "machines", len(batch), "error", err)
+			s.log.Warn("cannot report boot requests to the control plane; retrying", "machines", len(batch), "error", err)
 		}
 		if !sleepContext(ctx, delay) {
 			return nil
@@ -234,7 +234,7 @@ func (s *sightings) finishBatch(macs []dhcp.MAC, err error) {
 	}
 }
 
-// seenMACs returns the MACs whose boot requests claimed this UUID.
+// seenMACs returns the MACs whose boot requests carried this UUID.
 func (b *Booter) seenMACs(uuid string) []string {
 	b.sightings.mu.Lock()
 	defer b.sightings.mu.Unlock()

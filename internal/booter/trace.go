@@ -24,10 +24,10 @@ const (
 	traceTimeout        = 30 * time.Second
 )
 
-// traces records each machine's latest exchanges: request, decision and response.
-// Recording is cheap and does not allocate once a slot has been used; run reports to
-// the control plane in the background. The contents of scripts and files are never
-// recorded, because they include the bus password.
+// traces records each machine's latest DHCP, TFTP and HTTP exchanges: request, decision
+// and response. Recording is cheap and does not allocate once a slot has been used; run
+// reports to the control plane in the background. The contents of scripts and files are
+// never recorded, because they include the boot bus password.
 type traces struct {
 	booter   string
 	control  api.BooterService
@@ -58,7 +58,7 @@ type machineTrace struct {
 	reportedAt time.Time
 }
 
-// An exchange is one step of a trace.
+// An exchange is one request and its response in a boot trace.
 type exchange struct {
 	id          uint64 // unique within this process
 	first, at   time.Time

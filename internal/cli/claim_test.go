@@ -23,7 +23,7 @@ func (m *fakeFleet) Claims(_ context.Context, f api.ClaimFilter) (all []api.Clai
 func (m *fakeFleet) claim(id string) (*api.Claim, error) {
 	i := slices.IndexFunc(m.claims, func(c api.Claim) bool { return c.ID == id })
 	if i < 0 {
-		return nil, api.Problemf(api.CodeNotFound, "there is no claim %q", id)
+		return nil, api.Problemf(api.CodeNotFound, "there is no workload claim %q", id)
 	}
 	return &m.claims[i], m.checkAvailable()
 }

@@ -30,9 +30,9 @@ func (s session) RegisterStatus(ctx context.Context, pollToken string, wait time
 	return status, err
 }
 
-// awaitApproval polls the status only when the change feed mentions this machine,
-// because many machines may be waiting at once. The poll that finds the machine
-// approved creates its key.
+// awaitApproval polls the registration's status only when the change feed mentions this
+// machine, because many machines may be waiting at once. The poll that finds the
+// machine approved creates its agent key.
 func (s session) awaitApproval(ctx context.Context, pollToken string, wait time.Duration) (status api.RegisterStatus, err error) {
 	subject, err := s.store.PollSubject(ctx, pollToken)
 	if err != nil {

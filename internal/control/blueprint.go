@@ -52,7 +52,7 @@ func (s session) Target(ctx context.Context) (api.BlueprintTarget, error) {
 	return current, err
 }
 
-// SetTarget restores an older blueprint as the target.
+// SetTarget makes the content of an older blueprint the target again.
 func (s session) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.BlueprintEntry, error) {
 	none := api.BlueprintEntry{}
 	if strings.TrimSpace(n.Reason) == "" {

@@ -9,8 +9,9 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// ReportSightings validates and records a booter's sightings. One invalid sighting
-// rejects the whole batch, with an error that names the field.
+// ReportSightings validates and records the network boot requests (sightings) that a
+// booter saw. One invalid sighting rejects the whole batch, with an error that names
+// the field.
 func (s session) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
 	if err := checkBooter(booter); err != nil {
 		return nil, err
@@ -36,8 +37,8 @@ func (s session) ReportSightings(ctx context.Context, booter string, seen []api.
 	return rs, s.store.MarkPasswords(ctx, rs)
 }
 
-// Feed returns the booter feed after the given position, waiting up to wait for a
-// change. It returns the current feed early if the server shuts down or the booter
+// Feed returns the changes that a booter needs after the given change feed position,
+// waiting up to wait for one. It returns early if the server shuts down or the booter
 // disconnects.
 func (s session) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
 	if err := checkBooter(booter); err != nil {
@@ -69,7 +70,7 @@ func (s session) ReportBooter(ctx context.Context, b api.BooterStatus) error {
 		return api.Invalid("staged", "a report may contain at most %d images, counters and loops, and %d errors and servers", maxReported, maxErrors)
 	}
 	if len(b.Sessions) > maxSessions {
-		return api.Invalid("sessions", "a report may contain at most %d bus sessions", maxSessions)
+		return api.Invalid("sessions", "a report may contain at most %d boot bus sessions", maxSessions)
 	}
 	return s.store.ReportBooter(ctx, s.now(), s.by, b)
 }
@@ -87,8 +88,9 @@ func (s session) Booters(ctx context.Context) ([]api.BooterStatus, error) {
 	return s.store.Booters(ctx)
 }
 
-// Announce records a machine's announcement, repeating the booter's validation. The
-// sysinfo is validated by the registration service and the other fields here.
+// Announce records a machine's announcement on the boot bus, repeating the booter's
+// validation. The sysinfo is validated by the registration service and the other fields
+// here.
 func (s session) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {
 	if err := checkSession("session", a.Session); err != nil {
 		return api.Announced{}, err

@@ -13,8 +13,8 @@ const (
 	maxTraceMessage = 1024
 )
 
-// ReportTraces validates and stores a booter's traces. One invalid trace rejects the
-// whole batch.
+// ReportTraces validates and stores a booter's boot traces. One invalid trace rejects
+// the whole batch.
 func (s session) ReportTraces(ctx context.Context, booter string, ts []api.BootTrace) error {
 	if err := checkBooter(booter); err != nil {
 		return err

@@ -24,7 +24,7 @@ func (s session) TransitionBootRecord(ctx context.Context, mac string, e api.Eve
 	return s.store.TransitionBootRecord(ctx, s.now(), s.by, mac, e)
 }
 
-// ExplainBoot collects the evidence about a NIC and explains how it boots.
+// ExplainBoot collects what is known about a NIC and explains why it boots or does not.
 func (s session) ExplainBoot(ctx context.Context, mac string) (api.BootExplanation, error) {
 	e := explain.Evidence{Now: s.now().UTC()}
 	var err error

@@ -10,7 +10,8 @@ func (s session) Claims(ctx context.Context, f api.ClaimFilter) ([]api.Claim, er
 	return s.store.Claims(ctx, f)
 }
 
-// Claim returns a claim, waiting up to w.Wait for its state to differ from w.Unless.
+// Claim returns a workload claim, waiting up to w.Wait for its state to differ from
+// w.Unless.
 func (s session) Claim(ctx context.Context, id string, w api.ClaimWait) (c api.Claim, err error) {
 	err = s.watcher.waitUntil(ctx, "claim/"+id, w.Wait, func() (bool, error) {
 		c, err = s.store.Claim(ctx, id)

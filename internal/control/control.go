@@ -47,8 +47,8 @@ type Config struct {
 	// HeartbeatInterval is how often machines should send a heartbeat. The default is
 	// 30 seconds.
 	HeartbeatInterval time.Duration
-	// Provider returns the driver that creates and revokes grants. The default is
-	// provider.New.
+	// Provider returns the driver that creates and revokes nodes' database credentials
+	// (grants). The default is provider.New.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
 }
 
@@ -63,7 +63,7 @@ type Control struct {
 	opened time.Time
 	store  *fleet.Fleet
 	blobs  *image.Blobs
-	// collecting is held while a blob is touched or deleted.
+	// collecting is held while an image blob is marked as used or deleted.
 	collecting sync.Mutex
 	ticking    sync.Mutex // keeps Tick from returning while another Tick is still running
 	authority  *pki.Authority

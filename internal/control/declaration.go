@@ -11,8 +11,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// checkDeclaration rejects a declaration that may not be sent over the link or that the
-// agent would reject. It returns the declaration with its names normalized.
+// checkDeclaration rejects a declaration that the control plane may not send to an
+// agent, or that the agent would reject. It returns the declaration with its names
+// normalized.
 func checkDeclaration(d resource.Declaration) (resource.Declaration, error) {
 	text, err := json.Marshal(d)
 	if err != nil {
@@ -76,8 +77,8 @@ func (s session) Declaration(ctx context.Context, nodeID string) (api.NodeDeclar
 	return n, err
 }
 
-// ResolveConflict republishes the node's current declaration with a resolution set on
-// one resource.
+// ResolveConflict republishes the node's current declaration with the operator's
+// decision (take or keep) set on one conflicting resource.
 func (s session) ResolveConflict(ctx context.Context, nodeID string, r api.ConflictResolution) (api.NodeDeclaration, error) {
 	if r.Resolve != resource.ResolveTake && r.Resolve != resource.ResolveKeep {
 		return api.NodeDeclaration{}, api.Invalid("resolve", "%q is neither take nor keep", r.Resolve)
@@ -116,8 +117,8 @@ func errResolveInModule(err error, title string, r api.ConflictResolution) error
 		title, r.Ref, r.Resolve, r.Ref, r.Resolve)
 }
 
-// isResolvable reports whether a resolution would affect a resource: it is in conflict,
-// or an earlier resolution kept it.
+// isResolvable reports whether a take or keep decision would affect a resource: it is
+// in conflict, or an earlier decision kept it.
 func isResolvable(owned []resource.Owned, ref resource.Ref) bool {
 	return slices.ContainsFunc(owned, func(o resource.Owned) bool { return o.Ref == ref && (o.Conflict || o.Resolved != "") })
 }

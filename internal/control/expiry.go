@@ -9,8 +9,9 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// Tick expires overdue setups, claim codes, keys, rescues, probes and windows, and ends
-// the bus sessions of silent booters.
+// Tick expires overdue setups, claim codes, keys, rescue boots, service tag probes and
+// enrollment windows. It also ends the boot bus sessions of booters that have stopped
+// reporting.
 func (c *Control) Tick(ctx context.Context) error {
 	c.ticking.Lock()
 	defer c.ticking.Unlock()
@@ -51,7 +52,7 @@ func (c *Control) runMaintenance(ctx context.Context) {
 				c.log.Warn("cannot save last-seen times; will retry", "error", err)
 			}
 			if err := c.SaveLinks(ctx); err != nil && ctx.Err() == nil {
-				c.log.Warn("cannot save link states; will retry", "error", err)
+				c.log.Warn("cannot save agents' connection states; will retry", "error", err)
 			}
 		}
 	}

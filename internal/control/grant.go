@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/control/provider"
 )
 
-// grantTimeout limits one attempt to create or revoke a grant.
+// grantTimeout limits one attempt to create or revoke a node's database credential.
 const grantTimeout = 15 * time.Second
 
 func (s session) AddProvider(ctx context.Context, n api.AddProviderRequest) (api.Provider, error) {
@@ -37,9 +37,9 @@ func (s session) RevokeGrant(ctx context.Context, nodeID, provider string) (api.
 	return s.store.RevokeGrant(ctx, s.now(), s.by, nodeID, provider)
 }
 
-// ProcessGrants creates and revokes the grants that are due. Providers are handled in
-// parallel, so an unresponsive one does not block the others. Several replicas may call
-// it at once.
+// ProcessGrants creates and revokes the database credentials (grants) that are due.
+// Providers are handled in parallel, so an unresponsive one does not block the others.
+// Several replicas may call it at once.
 func (c *Control) ProcessGrants(ctx context.Context) error {
 	due, err := c.store.GrantsDue(ctx, c.now())
 	if err != nil {
@@ -58,7 +58,7 @@ func (c *Control) ProcessGrants(ctx context.Context) error {
 					return
 				}
 				if err := c.store.RecordGrantResult(ctx, c.now(), w, failure); err != nil {
-					c.log.Warn("cannot record the result of a grant; will retry", "provider", w.Provider, "role", w.Name, "error", err)
+					c.log.Warn("cannot record the result of creating or revoking a database credential; will retry", "provider", w.Provider, "role", w.Name, "error", err)
 				}
 				if failure != nil {
 					return // this provider's remaining grants wait for the next tick

@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Timing and limits of the link.
+// Timing and limits of agents' long polls.
 const (
 	linkWait         = 45 * time.Second // long poll duration, plus up to 10 s of jitter
 	linkGrace        = 2 * time.Minute  // silence after which a node counts as disconnected
@@ -81,8 +81,9 @@ type Poll struct {
 	end     func()
 }
 
-// BeginPoll registers a poll. Most callers use LinkNext instead. A simulation with its
-// own clock calls BeginPoll, then calls Check whenever NodeToWake returns the node.
+// BeginPoll registers an agent's long poll. Most callers use LinkNext instead. A
+// simulation with its own clock calls BeginPoll, then calls Check whenever NodeToWake
+// returns the node.
 func (c *Control) BeginPoll(by api.Caller, p api.LinkPoll) (*Poll, error) {
 	for field, text := range map[string]string{"version": p.Version, "boot_id": p.BootID} {
 		if err := checkText(field, text); err != nil {

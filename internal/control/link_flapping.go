@@ -63,8 +63,8 @@ func (f *flapTracker) recordChanges(now time.Time, node string, changes int, emi
 	n.suppressed += changes
 }
 
-// takeDue returns the nodes that are due for a summary of suppressed changes, and drops
-// nodes that have been stable for a long time.
+// takeDue returns the nodes that are due for a summary of suppressed health changes,
+// and drops nodes that have been stable for a long time.
 func (f *flapTracker) takeDue(now time.Time) map[string]flapState {
 	f.mu.Lock()
 	defer f.mu.Unlock()

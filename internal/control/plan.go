@@ -27,7 +27,8 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 }
 
 // previewInput returns the planner input for the current fleet with the hypothetical
-// change w applied. It also returns the failed deliveries of the target.
+// change w applied. It also returns the target blueprint's declarations that could not
+// be published.
 func (c *Control) previewInput(ctx context.Context, w api.WhatIf) (in planner.Input, undelivered []api.DeliveryFailure, err error) {
 	p := c.planning
 	p.pass.Lock()
@@ -46,7 +47,7 @@ func (c *Control) previewInput(ctx context.Context, w api.WhatIf) (in planner.In
 		}
 	}
 	if !p.refreshLinks(&state) {
-		p.idleVersion = 0 // the next pass has not seen these link states
+		p.idleVersion = 0 // the next planning pass has not seen these connection states
 	}
 	in = p.buildInput(state)
 	err = planner.Assume(&in, w)

@@ -18,8 +18,8 @@ type nodeAddress struct{ addr, disputed string }
 // A reported address is rejected if the control plane has evidence that it belongs to
 // another node: it is reserved for that node, or that node connected from it. If
 // several nodes report an address without such evidence, the node that has it in the
-// target keeps it, and otherwise none gets it. A source address shared by several
-// nodes, as behind NAT, is assigned to none of them.
+// target blueprint keeps it, and otherwise none gets it. A source address shared by
+// several nodes, as behind NAT, is assigned to none of them.
 func resolveAddresses(nodes []planning.FleetNode, target *api.Blueprint) []nodeAddress {
 	a := addressResolver{nodes: nodes, reserved: map[string]int{}, bySource: map[string][]int{}, reported: map[string][]int{}, targetOwner: map[string]string{}}
 	for i := range nodes {
@@ -45,7 +45,7 @@ type addressResolver struct {
 	nodes              []planning.FleetNode
 	reserved           map[string]int
 	bySource, reported map[string][]int
-	targetOwner        map[string]string // address to the ID of the node that has it in the target
+	targetOwner        map[string]string // address to the ID of the node that has it in the target blueprint
 }
 
 // reportedAddress returns the address that the node's agent reported.

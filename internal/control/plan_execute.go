@@ -93,8 +93,8 @@ func (f *errorList) joined() error {
 	return err
 }
 
-// syncPools notifies nodes of disks that must leave their pools, unless they were
-// already notified.
+// syncPools notifies agents of disks that must leave their storage pools, unless they
+// were already notified.
 func (p *planLoop) syncPools(ctx context.Context, state planning.FleetState) error {
 	var nodes []string
 	for i := range state.Nodes {
@@ -107,8 +107,8 @@ func (p *planLoop) syncPools(ctx context.Context, state planning.FleetState) err
 	return p.c.store.SyncPoolMembership(ctx, p.c.now(), api.SystemCaller, nodes)
 }
 
-// needsDelivery reports whether the node's declaration from the target should be
-// published now. Decommissioned, expunged and manually managed nodes get none.
+// needsDelivery reports whether the node's declaration from the target blueprint should
+// be published now. Decommissioned, expunged and manually managed nodes get none.
 func (p *planLoop) needsDelivery(n *planning.FleetNode, share *api.BlueprintNode) bool {
 	switch {
 	case share.Generation <= n.DeclaredGeneration, share.State == api.NodeDecommissioned:
@@ -121,7 +121,7 @@ func (p *planLoop) needsDelivery(n *planning.FleetNode, share *api.BlueprintNode
 }
 
 // deliver publishes a node's declaration. A conflict is not an error: another replica
-// published it, or the target changed.
+// published it, or the target blueprint changed.
 func (p *planLoop) deliver(ctx context.Context, blueprintID string, t pendingDelivery) error {
 	d, err := t.d, t.err
 	if err == nil {

@@ -35,8 +35,8 @@ func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.
 	return explain.Fleet(k), err
 }
 
-// revertedGeneration returns the node's current generation if its agent reported
-// reverting it, and 0 otherwise.
+// revertedGeneration returns the generation of the node's current declaration if its
+// agent reported reverting it, and 0 otherwise.
 func (s session) revertedGeneration(ctx context.Context, node string) int64 {
 	reported, err := s.store.NodeReport(ctx, node)
 	if err != nil || reported.Report.Reverted == 0 {

@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// planInput builds the planner input from a database snapshot with current link states.
-// r renders the target and is nil if there is no target.
+// planInput builds the planner input from a database snapshot with current connection
+// states. r renders the target blueprint and is nil if there is none.
 func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
 	in := planner.Input{Parent: state.Blueprint, ID: state.NextBlueprintID, CreatedAt: now.UTC().Truncate(time.Microsecond), Reason: "planned", Seed: state.Seed, Modules: state.Modules,
 		Nodes: make([]planner.Node, len(state.Nodes)), Cleaned: map[string]bool{}}
@@ -38,8 +38,8 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 	if b := state.Blueprint; b != nil {
 		for i := range b.Nodes {
 			for k := range b.Nodes[i].Placements {
-				// Cleanup was committed together with the target that marks the
-				// placement as gone.
+				// The placement's cleanup was committed together with the blueprint
+				// that marks it as gone.
 				if p := &b.Nodes[i].Placements[k]; p.Gone() {
 					in.Cleaned[p.ID] = true
 				}
@@ -49,7 +49,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 	return in
 }
 
-// addClaims adds the holders of claims to the node and its disks.
+// addClaims adds the schedulers that hold workload claims to the node and its disks.
 func addClaims(n *planner.Node, claims []api.Claim) {
 	for _, c := range claims {
 		if c.DiskID == "" {

@@ -40,7 +40,7 @@ func pauseAfter(took time.Duration, moved bool) time.Duration {
 }
 
 // A planLoop runs planning on this replica. All replicas plan from the same database,
-// and the first to set the target wins.
+// and the first to set the target blueprint wins.
 type planLoop struct {
 	c *Control
 
@@ -49,10 +49,10 @@ type planLoop struct {
 	planner       planner.Planner
 	renderer      *blueprint.Renderer // renderer for rendererFor
 	rendererFor   *api.Blueprint
-	links         []linkState   // link states in the last pass
+	links         []linkState   // agents' connection states in the last pass
 	took          time.Duration // time the last pass spent reading and planning
 	targetChanged bool          // whether the last pass changed the target
-	idleVersion   int64         // state version that, with these links, needs no work; 0 if none
+	idleVersion   int64         // fleet state version that needs no work while connection states are unchanged; 0 if none
 
 	pause atomic.Int64 // pause after the last pass; read without holding pass
 
@@ -75,10 +75,10 @@ func (p *planLoop) cachedRenderer(b *api.Blueprint) *blueprint.Renderer {
 	return p.renderer
 }
 
-// Plan runs one planning pass: it reads the fleet, sets a new target if the plan
-// changes anything, and executes the target. Losing the race to another replica is not
-// an error; the next pass starts from that replica's target. A pass is skipped if the
-// last one had nothing to do and nothing has changed since.
+// Plan runs one planning pass: it reads the fleet, sets a new target blueprint if the
+// plan changes anything, and executes the target. Losing the race to another replica is
+// not an error; the next pass starts from that replica's target. A pass is skipped if
+// the last one had nothing to do and nothing has changed since.
 func (c *Control) Plan(ctx context.Context) error {
 	p := c.planning
 	p.pass.Lock()
@@ -116,15 +116,15 @@ func (c *Control) Plan(ctx context.Context) error {
 	return err
 }
 
-// A linkState holds the properties of a node's link that affect planning.
+// A linkState holds the properties of an agent's connection that affect planning.
 type linkState struct {
 	disconnected bool
 	generation   int64
 	capability   int
 }
 
-// refreshLinks fills in the current link states and reports whether they are unchanged
-// since the last pass.
+// refreshLinks fills in the agents' current connection states and reports whether they
+// are unchanged since the last planning pass.
 func (p *planLoop) refreshLinks(state *planning.FleetState) (same bool) {
 	now, previous := p.c.now(), p.links
 	p.links = make([]linkState, len(state.Nodes))

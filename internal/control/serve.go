@@ -20,8 +20,8 @@ import (
 // Timing of the server and its background loops.
 const (
 	drainTimeout       = 10 * time.Second // time for requests to finish at shutdown
-	tickInterval       = time.Second      // expires setups, claim codes, keys, rescues and probes
-	flushInterval      = 5 * time.Second  // saves last-seen times and link states
+	tickInterval       = time.Second      // interval of Tick, which expires overdue state
+	flushInterval      = 5 * time.Second  // saves last-seen times and agents' connection states
 	tracePruneInterval = time.Minute      // prunes boot traces
 )
 
@@ -70,7 +70,7 @@ func (c *Control) Start() error {
 	})
 	s.done.Go(func() { c.runMaintenance(ctx) })
 	s.done.Go(func() {
-		c.runEveryTick(ctx, c.ProcessGrants, "cannot load pending grants; will retry")
+		c.runEveryTick(ctx, c.ProcessGrants, "cannot load pending database credentials (grants); will retry")
 	})
 	s.done.Go(func() {
 		c.runEveryTick(ctx, c.ProcessHooks, "cannot load pending webhook calls; will retry")

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// A preparedSetup holds the plan and the inputs that an approval is bound to.
+// A preparedSetup holds a setup plan and the inputs that its approval is bound to.
 type preparedSetup struct {
 	registration.SetupInputs
 	plan api.SetupPlan

@@ -16,7 +16,7 @@ import (
 )
 
 // loadMasterKey loads or creates the key that encrypts recoverable secrets in the
-// database. Losing it loses the ticket keys and pending claim codes.
+// database. Losing it loses the keys that sign access tickets, and pending claim codes.
 func loadMasterKey(path string) ([]byte, error) {
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -24,7 +24,8 @@ func loadMasterKey(path string) ([]byte, error) {
 		if _, err := rand.Read(key); err != nil {
 			return nil, err
 		}
-		// If several processes create a key at once, the first link wins.
+		// If several processes create a key at once, the first to hard-link its file
+		// into place wins.
 		fresh := path + "." + rand.Text()
 		defer os.Remove(fresh)
 		if err := atomicfile.Replace(fresh, []byte(hex.EncodeToString(key)+"\n"), 0o600); err != nil {

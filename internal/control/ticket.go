@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/proto/ticket"
 )
 
-// IssueTicket signs a ticket with one of the machine's own keys, so the machine can
-// verify it offline.
+// IssueTicket signs a short-lived access ticket with one of the machine's own keys, so
+// the machine can verify it offline.
 func (s session) IssueTicket(ctx context.Context, serverUUID string, r api.TicketRequest) (api.Ticket, error) {
 	uuid, err := machineUUID(serverUUID)
 	if err != nil {

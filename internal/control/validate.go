@@ -84,8 +84,8 @@ func checkReportedValue(field string, v any) error {
 	return nil
 }
 
-// checkGeneration validates a generation reported by an agent. The node's next
-// generation must be higher and still be valid.
+// checkGeneration validates the declaration generation that an agent reports. It must
+// leave room for a higher, valid generation.
 func checkGeneration(field string, generation int64) error {
 	if generation < 0 || generation > api.MaxGeneration {
 		return api.Invalid(field, "must be a generation from 0 to %d", api.MaxGeneration)
@@ -111,7 +111,7 @@ func checkBooter(name string) error {
 
 func checkSession(field, session string) error {
 	if b, err := hex.DecodeString(session); err != nil || len(b) != 16 {
-		return api.Invalid(field, "must be a bus session ID of 32 hex digits")
+		return api.Invalid(field, "must be a boot bus session ID of 32 hex digits")
 	}
 	return nil
 }

@@ -27,8 +27,8 @@ func newFeedWatcher(c *Control) *feedWatcher {
 	return &feedWatcher{c: c, waiting: map[string]map[chan struct{}]struct{}{}}
 }
 
-// retain keeps the watcher running, and thereby the authentication cache current, until
-// release is called.
+// retain keeps the change feed watcher running until release is called, which also
+// keeps the authentication cache current.
 func (w *feedWatcher) retain(ctx context.Context) (release func(), err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -31,10 +31,10 @@ SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit
 WHERE seq > $1 AND subject = $2 ORDER BY seq LIMIT $3`)
 )
 
-// auditHead is the head of the audit chain within a batch's transaction. It is read lazily
-// with the first entry, so a transaction that writes no entry does not depend on it. It
-// also carries a counter that would otherwise need a table scan, because every change
-// reads and writes this row anyway.
+// auditHead is the head of the audit log's hash chain within a batch's transaction. It
+// is read lazily with the first entry, so a transaction that writes no entry does not
+// depend on it. The row also stores the number of unapproved machines: counting them
+// would need a table scan, and every change reads and writes this row anyway.
 type auditHead struct {
 	loaded     bool
 	initialSeq int64
@@ -43,7 +43,7 @@ type auditHead struct {
 	waiting    int // number of unapproved machines
 }
 
-// save stores the new head of the chain.
+// save stores the new head of the audit log's hash chain.
 func (h auditHead) save(ctx context.Context, c *writeConn) error {
 	if h.seq == h.initialSeq {
 		return nil
@@ -61,8 +61,8 @@ type Detail map[string]any
 
 const entryColumns = 8
 
-// Audit appends an audit entry and returns its sequence number, which is also the
-// change's position in the feed. The detail must not contain secrets.
+// Audit appends an audit entry and returns its sequence number, which is also its
+// position in the change feed. The detail must not contain secrets.
 func (t *Tx) Audit(action, subject string, d Detail) (int64, error) {
 	e, row, err := t.NextAuditEntry(action, subject, d)
 	if err == nil {
@@ -71,7 +71,8 @@ func (t *Tx) Audit(action, subject string, d Detail) (int64, error) {
 	return e.Seq, err
 }
 
-// NextAuditEntry builds the next entry of the chain and its row. The caller must insert the row.
+// NextAuditEntry builds the next entry of the audit log's hash chain and its row. The
+// caller must insert the row.
 func (t *Tx) NextAuditEntry(action, subject string, d Detail) (e api.AuditEntry, row []any, err error) {
 	if err := t.readHead(); err != nil {
 		return e, nil, err
@@ -200,7 +201,7 @@ func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 		}
 		if v.OK && (v.VerifiedTo != head.seq || v.Head != head.hash) {
 			v.OK, v.BrokenAt = false, v.VerifiedTo+1
-			v.Reason = fmt.Sprintf("the chain ends at entry %d, but %d were written", v.VerifiedTo, head.seq)
+			v.Reason = fmt.Sprintf("the audit log's hash chain ends at entry %d, but %d were written", v.VerifiedTo, head.seq)
 		}
 		return nil
 	})
@@ -210,7 +211,7 @@ func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 // Head returns the sequence number of the last committed change.
 func (d *DB) Head(ctx context.Context) (int64, error) {
 	var seq int64
-	err := d.Read(ctx, "reading the feed position", func(r *ReadTx) error {
+	err := d.Read(ctx, "reading the change feed position", func(r *ReadTx) error {
 		_, err := r.Get(HeadSeqQuery, nil, &seq)
 		return err
 	})

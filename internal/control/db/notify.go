@@ -34,8 +34,8 @@ func (r *notifier) nextChange() <-chan struct{} {
 // before reading the state to wait on, so that no change is missed.
 func (d *DB) Changed() <-chan struct{} { return d.feed.nextChange() }
 
-// Wait blocks until the feed advances past after or ctx ends, which is not an error. It
-// also detects changes by other processes on the same database.
+// Wait blocks until the change feed advances past position after or ctx ends, which is
+// not an error. It also detects changes by other processes on the same database.
 func (d *DB) Wait(ctx context.Context, after int64) error {
 	for {
 		changed := d.Changed()

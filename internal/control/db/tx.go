@@ -84,7 +84,7 @@ type Querier interface {
 	Each(q *Query, args []any, f func(scan func(...any) error) error) error
 }
 
-// Tx is one job's view of the batch's database transaction.
+// Tx is one caller's transaction within a group commit.
 type Tx struct {
 	ctx          context.Context
 	conn         *writeConn

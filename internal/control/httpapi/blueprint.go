@@ -7,7 +7,7 @@ import (
 	"muster.internal/api"
 )
 
-// registerBlueprintRoutes registers the routes for blueprints and the target.
+// registerBlueprintRoutes registers the routes of api.BlueprintService.
 func (a *API) registerBlueprintRoutes() {
 	type before struct {
 		Before int64 `query:"before" minimum:"0" doc:"Return only blueprints with a lower number"`

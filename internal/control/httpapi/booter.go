@@ -26,8 +26,9 @@ type traces struct {
 	Traces []api.BootTrace `json:"traces" maxItems:"128"`
 }
 
-// traceLimit exceeds the largest batch of traces. Each trace has up to 16 steps, each
-// with a decision and two base64-encoded packets of 640 bytes.
+// traceLimit is the body limit for a batch of boot traces, and exceeds the largest one.
+// Each trace has up to 16 steps, each with a decision and two base64-encoded packets of
+// 640 bytes.
 const traceLimit = 8 << 20
 
 // registerBooterAdminRoutes registers the routes of api.BooterAdminService.

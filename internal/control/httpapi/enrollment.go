@@ -7,7 +7,8 @@ import (
 	"muster.internal/api"
 )
 
-// registerEnrollmentRoutes registers the routes for enrollment windows and tokens.
+// registerEnrollmentRoutes registers the routes for enrollment windows and enrollment
+// tokens.
 func (a *API) registerEnrollmentRoutes() {
 	for _, k := range api.WindowKinds {
 		path, name := "/v1/"+string(k)+"-window", string(k)+"-window"

@@ -6,7 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-// registerGrantRoutes registers the routes for providers and grants.
+// registerGrantRoutes registers the routes for database providers and nodes'
+// credentials (grants) at them.
 func (a *API) registerGrantRoutes() {
 	type provider struct {
 		Name string `path:"name" maxLength:"64"`

@@ -31,7 +31,7 @@ const (
 // operators.
 const maxLongPolls = 4096
 
-// maxNodePolls limits concurrent link polls. Each node has one.
+// maxNodePolls limits the concurrent long polls of agents. Each node has one.
 const maxNodePolls = 16384
 
 // bodyTimeout limits the time to read a JSON body.

@@ -7,8 +7,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Body limits for the link, in bytes. mirrorLimit allows a few hundred bytes for each
-// resource of the largest declaration.
+// Body limits for agents' requests, in bytes. mirrorLimit, for the list of resources
+// that an agent manages, allows a few hundred bytes for each resource of the largest
+// declaration.
 const (
 	mirrorLimit  = 32 << 20
 	profileLimit = 1 << 20

@@ -1,5 +1,5 @@
-// Package provider creates and revokes per-node credentials at external services. It is
-// stateless; grants are recorded in the database.
+// Package provider creates and revokes per-node credentials (grants) in external
+// databases. It is stateless; grants are recorded in muster's own database.
 //
 // It must never put a password in a statement, error or log, because others can read a
 // service's logs.
@@ -12,7 +12,7 @@ import (
 	"muster.internal/api"
 )
 
-// A Role is one node's account at one provider.
+// A Role is one node's account in one external database.
 type Role struct {
 	Name, MemberOf, Password string
 }

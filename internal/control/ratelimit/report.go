@@ -7,8 +7,9 @@ import (
 	"muster.internal/api"
 )
 
-// reportRate limits the reports stored per node. An apply that changes something sends
-// at most three, and placement health checks send one every ten seconds.
+// reportRate limits the agent reports stored per node. Applying a declaration that
+// changes something sends at most three, and placement health checks send one every ten
+// seconds.
 var reportRate = Rate{Interval: 500 * time.Millisecond, Burst: 60}
 
 // A ReportLimiter limits how often each node's agent may report. Counts are kept in

@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// reserveAddress assigns an address to the record, along with the network's gateway and
-// resolvers.
+// reserveAddress assigns an address to the boot record, along with the network's
+// gateway and resolvers.
 func (r *BootRecord) reserveAddress(net *api.AdminNetwork, at netip.Addr) {
 	prefix := netip.MustParsePrefix(net.Prefix) // validated when the policy was set
 	r.Network, r.Address = net.Name, at.String()

@@ -34,8 +34,9 @@ func FindTarget(from db.Querier) (t api.BlueprintTarget, err error) {
 	return t, err
 }
 
-// FindTargetBlueprint returns the target and its blueprint, which is nil if there is
-// none. The blueprint is cached and must not be modified.
+// FindTargetBlueprint returns the reference to the target blueprint and the blueprint
+// itself, which is nil if there is none. The blueprint is cached and must not be
+// modified.
 func (s *Store) FindTargetBlueprint(r db.Querier) (target api.BlueprintTarget, b *api.Blueprint, err error) {
 	if target, err = FindTarget(r); err != nil || target.ID == "" {
 		return target, nil, err

@@ -44,8 +44,8 @@ func newRecord(mac string) *BootRecord {
 	return &BootRecord{BootRecord: api.BootRecord{MAC: mac, State: lifecycle.Unseen, Mode: api.NormalMode}}
 }
 
-// lifecycleState returns the record's lifecycle state relative to the machine with the given
-// UUID.
+// lifecycleState returns the boot record's lifecycle state relative to the machine with
+// the given UUID.
 func (r *BootRecord) lifecycleState(uuid string) lifecycle.Boot {
 	b := lifecycle.Boot{State: r.State, Mode: r.Mode}
 	switch {
@@ -67,7 +67,7 @@ func (r *BootRecord) lifecycleState(uuid string) lifecycle.Boot {
 	return b
 }
 
-// Public returns the record's API form. A NIC that was never reported appears as
+// Public returns the boot record's API form. A NIC that was never reported appears as
 // discovered.
 func (r *BootRecord) Public() api.BootRecord {
 	b := r.BootRecord
@@ -156,7 +156,7 @@ func FindBootRecords(from db.Querier, q *db.Query, args ...any) ([]*BootRecord, 
 	return rs, err
 }
 
-// PutBootRecord writes the record at a new feed position.
+// PutBootRecord writes the boot record at a new change feed position.
 func (t *Tx) PutBootRecord(r *BootRecord, seq int64) error {
 	prev, wasSeq := r.StoredState, r.StoredSeq
 	if prev == lifecycle.Unseen && r.FirstSeen == nil {
@@ -185,8 +185,8 @@ func boolToInt(b bool) int64 {
 	return 0
 }
 
-// ApplyState updates the record to a new lifecycle state. It allocates nothing: a new image
-// or address is supplied by the event that needs it.
+// ApplyState updates the boot record to a new lifecycle state. It assigns no image or
+// address: the event that needs one supplies it.
 func (r *BootRecord) ApplyState(next lifecycle.Boot, uuid string, pinned *api.ImageRef) {
 	r.State, r.Mode = next.State, next.Mode
 	if next.Mode == api.NormalMode {

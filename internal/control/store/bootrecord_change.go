@@ -33,7 +33,7 @@ func (c *BootRecordChange) Transition(e api.Event, f lifecycle.Facts) (lifecycle
 	return b, nil
 }
 
-// Save writes the record and an audit entry, unless nothing changed.
+// Save writes the boot record and an audit entry, unless nothing changed.
 func (c *BootRecordChange) Save(e api.Event, d db.Detail) error {
 	if !c.Touched {
 		return nil // nothing changed
@@ -48,8 +48,8 @@ func (c *BootRecordChange) Save(e api.Event, d db.Detail) error {
 	return c.Tx.PutBootRecord(c.Record, seq)
 }
 
-// Enroll moves the record to enrolling, so that it boots the enrollment image. It
-// reserves an address if the record has none.
+// Enroll moves the boot record to enrolling, so that the NIC boots the enrollment
+// image. It reserves an address if the record has none.
 func (c *BootRecordChange) Enroll() error {
 	policy, err := FindBootPolicy(c.Tx)
 	if err != nil {
@@ -87,7 +87,7 @@ func (c *BootRecordChange) Enroll() error {
 	return nil
 }
 
-// Apply validates an operator's change and applies it to the record.
+// Apply validates an operator's change and applies it to the boot record.
 func (c *BootRecordChange) Apply(b api.BootChange) error {
 	if b.Mode != nil {
 		if err := c.setMode(*b.Mode, b.RescueFor); err != nil {
@@ -184,7 +184,7 @@ func (c *BootRecordChange) checkChosenAddress(want netip.Prefix) error {
 	}
 	i := slices.IndexFunc(policy.Networks, func(n api.AdminNetwork) bool { return n.Name == c.Record.Network })
 	if i < 0 {
-		return api.Invalid("networking.address", "the record's network %q is no longer in the boot policy", c.Record.Network)
+		return api.Invalid("networking.address", "the boot record's network %q is no longer in the boot policy", c.Record.Network)
 	}
 	n := policy.Networks[i]
 	on, at := netip.MustParsePrefix(n.Prefix), want.Addr()
@@ -194,7 +194,7 @@ func (c *BootRecordChange) checkChosenAddress(want netip.Prefix) error {
 	}
 	switch {
 	case !on.Contains(at) || want.Bits() != on.Bits() || at == on.Addr() || at == BroadcastAddress(on):
-		return api.Invalid("networking.address", "%s is not a host address in %s, the record's network %s", want, on, n.Name)
+		return api.Invalid("networking.address", "%s is not a host address in %s, the boot record's network %s", want, on, n.Name)
 	case slices.Contains(slices.Concat([]string{n.Gateway}, n.Resolvers, n.Giaddrs, hosts), at.String()):
 		return api.Invalid("networking.address", "%s is used by a gateway, name server, relay or booter", at)
 	}

@@ -28,7 +28,8 @@ GROUP BY origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END`)
 	CountUnapprovedByMACQuery = db.Define("unapproved/by-mac", `SELECT count(*) FROM registrations WHERE state = 'awaiting_setup' AND boot_mac = $1`)
 )
 
-// UnannouncedCounts holds the counts of unannounced NICs.
+// UnannouncedCounts holds the counts of NICs that requested a network boot but belong
+// to no identified machine.
 type UnannouncedCounts struct {
 	Total     int
 	ByBooter  map[string]int // NICs without an address, by booter
@@ -55,7 +56,8 @@ func CountUnannounced(from db.Querier) (UnannouncedCounts, error) {
 	return n, err
 }
 
-// unannouncedCounts returns the counts of unannounced NICs, loading them once per transaction.
+// unannouncedCounts returns the counts of NICs that belong to no identified machine,
+// loading them once per transaction.
 func (a *Admission) unannouncedCounts() (*UnannouncedCounts, error) {
 	if a.unannounced == nil {
 		n, err := CountUnannounced(a.Tx)

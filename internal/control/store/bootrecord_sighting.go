@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Admission applies the boot policy within one transaction.
+// Admission applies the boot policy to newly seen NICs within one transaction.
 type Admission struct {
 	Tx          *Tx
 	Policy      api.BootPolicy
@@ -24,7 +24,8 @@ type Admission struct {
 	booterAddrs []string           // the booters' own addresses, loaded on first use
 }
 
-// RecordSighting applies one sighting, advancing its record as far as the lifecycle rules allow.
+// RecordSighting applies one network boot request seen by a booter, advancing the NIC's
+// boot record as far as the lifecycle rules allow.
 func (a *Admission) RecordSighting(v api.Sighting) (*BootRecord, error) {
 	r, err := FindBootRecord(a.Tx, v.MAC)
 	if err != nil {
@@ -77,7 +78,7 @@ func (a *Admission) RecordSighting(v api.Sighting) (*BootRecord, error) {
 	return r, a.saveRecord(r, e)
 }
 
-// saveRecord writes the record and its audit entry.
+// saveRecord writes the boot record and its audit entry.
 func (a *Admission) saveRecord(r *BootRecord, e api.Event) error {
 	seq, err := a.Tx.Audit(string(e), BootRecordSubject(r.MAC), db.Detail{
 		"state": r.State, "address": r.Address, "network": r.Network, "service_tag": r.ServiceTag, "uuid": r.SeenUUID,
@@ -88,9 +89,9 @@ func (a *Admission) saveRecord(r *BootRecord, e api.Event) error {
 	return a.Tx.PutBootRecord(r, seq)
 }
 
-// applyPolicy tries the policy's transitions on a discovered record, in order. It returns the
-// event that was applied, or "". It returns the sight event if only the reason for not
-// serving the NIC changed.
+// applyPolicy tries the boot policy's transitions on a discovered boot record, in
+// order. It returns the event that was applied, or "". If only the reason for not
+// serving the NIC changed, it returns the event for a plain sighting.
 func (a *Admission) applyPolicy(r *BootRecord, net *api.AdminNetwork) (api.Event, error) {
 	f := lifecycle.Facts{AutoEnroll: a.Policy.AutoEnroll, NetworkKnown: net != nil, AddressFree: true}
 	f.OnAllowlist, f.TagWanted = a.checkAllowlist(r)
@@ -168,8 +169,8 @@ func (a *Admission) applyTransition(r *BootRecord, e api.Event, next lifecycle.B
 	r.Probe = r.ProbeSince != nil
 }
 
-// Transition returns the state that results from applying an event to the record alone,
-// without its machine.
+// Transition returns the state that results from applying an event to the boot record
+// alone, without its machine.
 func (r *BootRecord) Transition(e api.Event, f lifecycle.Facts) (lifecycle.Boot, error) {
 	next, err := lifecycle.Apply(lifecycle.State{Boots: []lifecycle.Boot{r.lifecycleState(r.ServerUUID)}}, e, 0, f)
 	var rejection *lifecycle.Refusal
@@ -182,8 +183,8 @@ func (r *BootRecord) Transition(e api.Event, f lifecycle.Facts) (lifecycle.Boot,
 	return next.Boots[0], nil
 }
 
-// checkAllowlist reports whether the allowlist admits the record, and whether the answer
-// depends on a service tag that is not known yet.
+// checkAllowlist reports whether the allowlist admits the boot record, and whether the
+// answer depends on a service tag that is not known yet.
 func (a *Admission) checkAllowlist(r *BootRecord) (on, tagWanted bool) {
 	if len(a.Policy.Allow) == 0 {
 		return true, false

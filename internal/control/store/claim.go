@@ -16,8 +16,8 @@ var (
 	diskPoliciesQuery = db.Define("claims/disks", `SELECT disk_id, policy, state FROM disks WHERE node_id = $1`)
 )
 
-// Audit actions for claims. Renewals are not audited, because no watcher depends on
-// them.
+// Audit actions for workload claims. Renewals are not audited, because no watcher
+// depends on them.
 const (
 	ActionClaimDrain       = "drain_claim"
 	ActionClaimCancelDrain = "keep_claim" // the drain request was withdrawn
@@ -36,7 +36,7 @@ func scanClaim(scan func(...any) error) (c api.Claim, err error) {
 	return c, err
 }
 
-// FindClaims returns the claims that q selects.
+// FindClaims returns the workload claims that q selects.
 func FindClaims(from db.Querier, q *db.Query, args ...any) (all []api.Claim, err error) {
 	all = []api.Claim{}
 	err = from.Each(q, args, func(scan func(...any) error) error {
@@ -59,7 +59,7 @@ var claimEndActions = map[api.ClaimEnd]string{
 	api.ClaimReleasedByOwner: ActionClaimRelease, api.ClaimBroken: ActionClaimBreak, api.ClaimExpired: ActionClaimExpire, api.ClaimGone: ActionClaimEnd,
 }
 
-// EndClaim releases a claim and records how it ended.
+// EndClaim releases a workload claim and records how it ended.
 func (t *Tx) EndClaim(c *api.Claim, how api.ClaimEnd, reason string) error {
 	c.Ended = how
 	return t.setClaimState(c, api.ClaimReleased, reason, claimEndActions[how])
@@ -78,7 +78,8 @@ func (t *Tx) setClaimState(c *api.Claim, to api.ClaimState, reason, action strin
 	return err
 }
 
-// ClaimStates holds the policy and state of a node and its disks.
+// ClaimStates holds the policy and state of a node and its disks, which determine the
+// states of their workload claims.
 type ClaimStates struct {
 	policy api.NodePolicy
 	state  api.NodeState
@@ -90,8 +91,8 @@ type diskStatus struct {
 	state  api.DiskState
 }
 
-// DesiredClaimStates returns the states that claims on a node and its disks should
-// have.
+// DesiredClaimStates returns the states that workload claims on a node and its disks
+// should have.
 func (t *Tx) DesiredClaimStates(nodeID string) (w ClaimStates, err error) {
 	if _, err = t.Get(nodePolicyQuery, []any{nodeID}, &w.policy, &w.state); err != nil {
 		return w, err
@@ -106,8 +107,8 @@ func (t *Tx) DesiredClaimStates(nodeID string) (w ClaimStates, err error) {
 	})
 }
 
-// For returns the state that a claim on the node or one of its disks should have, and
-// the reason. A claim on a removed node or disk is released.
+// For returns the state that a workload claim on the node or one of its disks should
+// have, and the reason. A claim on a removed node or disk is released.
 func (w *ClaimStates) For(diskID string) (api.ClaimState, string) {
 	d, found := w.disks[diskID]
 	switch {
@@ -129,7 +130,7 @@ func (w *ClaimStates) For(diskID string) (api.ClaimState, string) {
 	return api.ClaimHeld, ""
 }
 
-// syncClaims updates the claims on a node and its disks to match their current
+// syncClaims updates the workload claims on a node and its disks to match their current
 // policies.
 func (t *Tx) syncClaims(nodeID string) error {
 	all, err := FindClaims(t, NodeClaimsQuery, nodeID)

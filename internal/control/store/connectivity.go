@@ -12,15 +12,15 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// BooterSilence is how long a booter may go without reporting before its bus sessions
-// count as lost. It is three report intervals.
+// BooterSilence is how long a booter may go without reporting before its boot bus
+// sessions count as lost. It is three report intervals.
 const BooterSilence = 45 * time.Second
 
-// BusSession identifies the booter that holds a machine's bus session and, once the session
-// has ended, the reason.
+// BusSession identifies the booter that holds a machine's boot bus session and, once
+// the session has ended, the reason.
 type BusSession struct {
 	Booter, Run string
-	Seq         int64 // feed position of the announcement; older booter reports do not cover it
+	Seq         int64 // change feed position of the machine's announcement; booter reports from before it cannot list this session
 	EndReason   string
 }
 
@@ -40,8 +40,8 @@ func (r *Registration) UnreachableReason() string {
 	return r.Bus.EndReason
 }
 
-// ExplainUnreachable replaces a rejected approval's message with the reason and remedy if the
-// machine is disconnected.
+// ExplainUnreachable replaces the message of a rejected setup approval with the reason
+// and remedy if the machine is disconnected.
 func (m *Machine) ExplainUnreachable(err error) error {
 	reason := m.Registration.UnreachableReason()
 	var p *api.Problem
@@ -54,9 +54,10 @@ func (m *Machine) ExplainUnreachable(err error) error {
 	return &q
 }
 
-// EndBusSession records that a machine's bus session ended. It voids an approval whose bundle
-// was not fetched, since the bundle can no longer be fetched. A setup that may be
-// running continues until the machine reconnects or the deadline passes.
+// EndBusSession records that a machine's boot bus session ended. It cancels a setup
+// approval whose credential bundle was not fetched, since the bundle can no longer be
+// fetched. A setup that may be running continues until the machine reconnects or the
+// deadline passes.
 func (t *Tx) EndBusSession(uuid, reason string) error {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
@@ -65,8 +66,8 @@ func (t *Tx) EndBusSession(uuid, reason string) error {
 	return t.RecordSessionLoss(m, reason, db.Detail{"booter": m.Registration.Bus.Booter})
 }
 
-// RecordSessionLoss ends a machine's bus session. It voids an approval whose bundle was
-// not yet fetched.
+// RecordSessionLoss ends a machine's boot bus session. It cancels a setup approval
+// whose credential bundle was not yet fetched.
 func (t *Tx) RecordSessionLoss(m *Machine, reason string, d db.Detail) error {
 	m.Registration.SessionID, m.Registration.Bus.EndReason = "", setup.CutReason(reason)
 	d["reason"] = m.Registration.Bus.EndReason
@@ -93,11 +94,12 @@ func (t *Tx) AppendSetupMessage(m *Machine, text string) error {
 	return t.AppendSetupSteps(m.UUID, []api.SetupStep{{At: t.Now, Text: text}}, 0)
 }
 
-// HeldSession is a bus session that a machine announced itself on and that is believed to be
-// open.
+// HeldSession is a boot bus session that a machine announced itself on and that is
+// believed to be open.
 type HeldSession struct{ UUID, Booter, Session, Run string }
 
-// BooterSessions returns the sessions announced through a booter up to a feed position.
+// BooterSessions returns the boot bus sessions announced through a booter up to a
+// change feed position.
 func (t *Tx) BooterSessions(booter string, upTo int64) (all []HeldSession, err error) {
 	err = t.Each(booterSessionsQuery, []any{booter, upTo}, func(scan func(...any) error) error {
 		h := HeldSession{Booter: booter}
@@ -108,8 +110,8 @@ func (t *Tx) BooterSessions(booter string, upTo int64) (all []HeldSession, err e
 	return all, err
 }
 
-// ReconcileBusSessions ends the sessions that are attributed to a booter but missing from its
-// report.
+// ReconcileBusSessions ends the boot bus sessions that are attributed to a booter but
+// missing from its status report.
 func (t *Tx) ReconcileBusSessions(b api.BooterStatus) error {
 	if b.Run == "" {
 		return nil // the report does not list sessions
@@ -151,7 +153,8 @@ func (r *Registration) PreviousSessionEndReason(a api.Announcement) string {
 	return ""
 }
 
-// AttachSession binds the registration to the announcement's bus session.
+// AttachSession binds the registration to the boot bus session that the machine
+// announced itself on.
 func (r *Registration) AttachSession(a api.Announcement) {
 	r.SessionID, r.SourceAddress = a.Session, a.Source
 	r.Bus = BusSession{Booter: a.Booter, Run: a.Run, Seq: r.Bus.Seq}

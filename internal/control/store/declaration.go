@@ -108,9 +108,9 @@ func (m *Machine) CheckNodeActive() error {
 	return p
 }
 
-// NextGeneration returns a generation above any that the agent may have received. A
-// database restored from backup may lack the most recent declarations, so the agent's
-// reports count too.
+// NextGeneration returns a declaration generation above any that the agent may have
+// received. A database restored from backup may lack the most recent declarations, so
+// the agent's reports count too.
 func (t *Tx) NextGeneration(nodeID string, last int64) (int64, error) {
 	var current, reported int64
 	if _, err := t.Get(agentGenerationQuery, []any{nodeID}, &current); err != nil {
@@ -134,10 +134,11 @@ func declarationDetail(d resource.Declaration, generation int64, sum []byte) db.
 	return detail
 }
 
-// AmendDeclaration publishes a new generation for changes that originate in the store: secrets,
-// grants and pool members. If the target has an undelivered generation for the node, it
-// does nothing and the changes arrive with that generation. Using up that number would
-// prevent the planned declaration from being delivered.
+// AmendDeclaration publishes a new generation of a node's declaration after a change to
+// its secrets, database credentials or pool members. If the target blueprint has an
+// undelivered generation for the node, it does nothing and the changes arrive with that
+// generation. Using up that number would prevent the planned declaration from being
+// delivered.
 func (t *Tx) AmendDeclaration(n api.Node, last int64, d resource.Declaration, text []byte) error {
 	shareOf, err := t.Store.TargetShares(t)
 	if err != nil {

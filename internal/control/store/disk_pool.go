@@ -75,9 +75,10 @@ func poolMembershipResources(from db.Querier, nodeID string) (all []resource.Res
 	return slices.Concat(all, members, left), nil
 }
 
-// formerMembers returns the disks that must be out of the pool, one per identity. A
-// claimed disk waits. A decommissioned disk stays out unless it was adopted again, in
-// which case the new row's policy applies.
+// formerMembers returns the disks that must be out of the storage pool, one per disk
+// identity. A disk with a workload claim is omitted until the claim ends. A
+// decommissioned disk stays out unless it was adopted again, in which case the new
+// row's policy applies.
 func formerMembers(disks []api.NodeDisk, claims []api.Claim, replacing func(api.NodeDisk) bool) (out []api.NodeDisk) {
 	counts := map[string]api.NodeDisk{} // the deciding row for each identity
 	for _, d := range disks {
@@ -112,7 +113,8 @@ func (s *Store) CompleteDeclaration(from db.Querier, nodeID string, d resource.D
 	return d, text, err
 }
 
-// RedeclarePool publishes a new generation for a node if its pool membership changed.
+// RedeclarePool publishes a new generation of a node's declaration if the members of
+// its storage pool changed.
 func (t *Tx) RedeclarePool(m *Machine) error {
 	if m.CheckNodeActive() != nil {
 		return nil

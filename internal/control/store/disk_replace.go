@@ -124,7 +124,8 @@ const (
 	ActionReplaced        = "disk_replaced"
 )
 
-// TransitionPoolMember removes or keeps a pool member when the pool is known not to lose data.
+// TransitionPoolMember removes or keeps a disk of the storage pool, in cases where that
+// is known not to lose data.
 func (t *Tx) TransitionPoolMember(m *Machine, at int, e api.Event) error {
 	old := m.State()
 	next, err := lifecycle.Apply(old, e, at, lifecycle.Facts{PoolSpares: true})

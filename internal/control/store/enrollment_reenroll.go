@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// EnrollmentOutcome predicts which node the machine would become if it enrolled now, by any
-// method. named indicates that its token names its live node.
+// EnrollmentOutcome predicts which node the machine would become if it enrolled now, by
+// any method. named is set if the machine's enrollment token names its live node.
 func (m *Machine) EnrollmentOutcome(named bool) api.EnrollmentOutcome {
 	s := m.State()
 	r := lifecycle.PredictEnrollment(s, named)

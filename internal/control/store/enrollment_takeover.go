@@ -6,9 +6,9 @@ import (
 	"muster.internal/api"
 )
 
-// ReleaseEvidence removes the NICs and disks that the replacement hardware reports from a
-// machine's evidence, so that the two do not conflict later. It returns the removed
-// NICs.
+// ReleaseEvidence removes the NICs and disks that the replacement hardware reports from
+// the old machine's identifiers, so that the two do not conflict later. It returns the
+// removed NICs.
 func (m *Machine) ReleaseEvidence(info Sysinfo) (cards []string) {
 	for _, mac := range info.Facts.MACs {
 		if i := m.BootRecordIndex(mac); slices.Contains(m.Registration.MACs, mac) || i >= 0 && m.BootRecords[i].ServerUUID == m.UUID {
@@ -21,7 +21,8 @@ func (m *Machine) ReleaseEvidence(info Sysinfo) (cards []string) {
 	return cards
 }
 
-// ExplainTakeoverRefusal explains a rejected takeover by a machine that is already a live node.
+// ExplainTakeoverRefusal explains why a machine that is already a live node cannot take
+// over another node with an enrollment token.
 func (m *Machine) ExplainTakeoverRefusal(e EnrollmentToken, old *Machine, err error) error {
 	if m.Node.ID == "" || m.Node.State == api.NodeDecommissioned {
 		return err

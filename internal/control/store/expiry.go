@@ -6,12 +6,12 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// EndedRetention is how long an ended token, window or claim is retained. Its audit entries
-// are kept.
+// EndedRetention is how long an ended enrollment token, enrollment window or workload
+// claim is retained. Its audit entries are kept.
 const EndedRetention = 30 * 24 * time.Hour
 
-// PurgeEnded deletes an ended token, window or claim. It rechecks the time, because
-// another process may have reopened the window.
+// PurgeEnded deletes an ended enrollment token, enrollment window or workload claim. It
+// rechecks the time, because another process may have reopened the window.
 func (t *Tx) PurgeEnded(drop *db.Query, key string) (bool, error) {
 	n, err := t.Exec(drop, key, db.Micros(t.Now.Add(-EndedRetention)))
 	return n > 0, err

@@ -23,8 +23,8 @@ func FindSharedIdentities(from db.Querier) ([]api.SharedIdentity, error) {
 	return rows, err
 }
 
-// SharedEvidence returns the identity values that many machines share, which do not count as
-// evidence.
+// SharedEvidence returns the UUIDs, serial numbers and MAC addresses that many machines
+// share, which are not used to identify a machine.
 func (t *Tx) SharedEvidence() (*inventory.Shared, error) {
 	rows, err := FindSharedIdentities(t)
 	return inventory.BuiltinShared().With(rows), err

@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/domain/disklayout"
 )
 
-// Inventory collections retained per machine. Unapproved machines get fewer, because
-// their reports are untrusted.
+// Hardware snapshots (collections) retained per machine. Unapproved machines get fewer,
+// because their reports are untrusted.
 const (
 	MaxCollections          = 50
 	MaxUnadoptedCollections = 5
@@ -24,7 +24,7 @@ var (
 SELECT number, source, digest, document FROM collections WHERE server_uuid = $1 ORDER BY number DESC LIMIT 1`)
 	addCollectionQuery  = db.Define("collections/add", `INSERT INTO collections (server_uuid, number, node_id, source, collected_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
 	trimCollectionQuery = db.Define("collections/trim", `DELETE FROM collections WHERE server_uuid = $1 AND number <= $2`)
-	// Keep the collections of a former node as its history.
+	// Keep the hardware snapshots of a former node as its history.
 	dropCollectionsQuery = db.Define("collections/drop", `
 DELETE FROM collections WHERE server_uuid = $1 AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = collections.server_uuid)`)
 
@@ -46,7 +46,7 @@ func EncodeHardware(h api.Hardware) (document string, digest []byte, err error) 
 	return string(b), sum[:], err
 }
 
-// Collection is a machine's most recent inventory collection.
+// Collection is a machine's most recent hardware snapshot.
 type Collection struct {
 	Number   int64 // 0 if there is none
 	Source   api.CollectionSource
@@ -61,7 +61,7 @@ func FindLatestCollection(from db.Querier, uuid string) (n Collection, err error
 	return n, err
 }
 
-// Hardware decodes the collection's document.
+// Hardware decodes the stored hardware snapshot.
 func (n Collection) Hardware() (h api.Hardware, err error) {
 	if n.Number == 0 {
 		return h, nil
@@ -70,8 +70,8 @@ func (n Collection) Hardware() (h api.Hardware, err error) {
 	return h, err
 }
 
-// SaveCollection adds an inventory collection if it differs from the previous one. Once a
-// node's agent has reported, the less detailed enrollment sources are ignored.
+// SaveCollection adds a hardware snapshot if it differs from the previous one. Once a
+// node's agent has reported, the less detailed data from enrollment is ignored.
 func (t *Tx) SaveCollection(m *Machine, from api.CollectionSource, h api.Hardware) error {
 	document, digest, err := EncodeHardware(h)
 	if err != nil {
@@ -111,7 +111,7 @@ func (t *Tx) SaveSurvey(m *Machine, disks []api.Disk) error {
 	if err != nil {
 		return fmt.Errorf("inventory of %s: %w", m.UUID, err)
 	}
-	firmware := map[[2]string]string{} // a survey does not report firmware
+	firmware := map[[2]string]string{} // a disk survey does not report firmware
 	for _, d := range h.Disks {
 		firmware[[2]string{d.Path, d.Identity()}] = d.Firmware
 	}

@@ -26,14 +26,14 @@ type LastSeenBuffer struct {
 	booters  map[string]FeedPosition
 }
 
-// FeedPosition is a booter's feed position and the time it was reported.
+// FeedPosition is a booter's position in the change feed and the time it was reported.
 type FeedPosition struct {
 	Seq   int64
 	At    time.Time
 	dirty bool // changed since the last flush
 }
 
-// RecordBooter records how far a booter has followed the feed.
+// RecordBooter records how far a booter has followed the change feed.
 func (s *LastSeenBuffer) RecordBooter(name string, seq int64, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

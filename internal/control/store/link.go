@@ -32,7 +32,7 @@ func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
 	return &l, err
 }
 
-// FindLinks returns the link of every node that has ever connected.
+// FindLinks returns the connection status of every node whose agent has ever connected.
 func FindLinks(from db.Querier) (map[string]*api.NodeLink, error) {
 	all := map[string]*api.NodeLink{}
 	err := from.Each(allLinksQuery, nil, func(scan func(...any) error) error {
@@ -44,7 +44,8 @@ func FindLinks(from db.Querier) (map[string]*api.NodeLink, error) {
 	return all, err
 }
 
-// FindLink returns a node's link, or nil if it has never connected.
+// FindLink returns the connection status of a node's agent, or nil if it has never
+// connected.
 func FindLink(from db.Querier, nodeID string) (l *api.NodeLink, err error) {
 	err = from.Each(getLinkQuery, []any{nodeID}, func(scan func(...any) error) error {
 		l, err = scanLink(scan)

@@ -17,7 +17,8 @@ SELECT generation, finished_at, reported_at, digest, document FROM node_reports 
 	MirrorQuery             = db.Define("mirrors/get", `SELECT reported_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
 )
 
-// Report slots and mirror kinds.
+// Keys of the stored apply reports (slots) and of the other documents that agents
+// report (mirrors).
 const (
 	NewestReportSlot = "newest"
 	OwnedMirror      = "owned"
@@ -25,9 +26,9 @@ const (
 	HealthMirror     = "health"
 )
 
-// Limits for detecting reordered reports. A report older than the stored one was either
-// delayed in transit or made after the machine's clock was set back. It counts as
-// delayed only if it is slightly older and arrives soon after; otherwise it is
+// Limits for detecting reordered apply reports. A report older than the stored one was
+// either delayed in transit or made after the machine's clock was set back. It counts
+// as delayed only if it is slightly older and arrives soon after; otherwise it is
 // accepted.
 const (
 	maxLateReportAge = time.Hour
@@ -44,8 +45,8 @@ type StoredReport struct {
 	Report     resource.Report
 }
 
-// FindReport returns a node's report in the given slot. Found is false if there is
-// none.
+// FindReport returns a node's stored apply report; the slot selects which one. Found is
+// false if there is none.
 func FindReport(from db.Querier, nodeID, slot string) (k StoredReport, err error) {
 	var finished, reported int64
 	var document string

@@ -139,8 +139,8 @@ func RefusalProblem(err error, subject string) error {
 	return r.Problem()
 }
 
-// SaveMachine writes the transition from the machine's current state to next, along with any
-// other changes to its registration, at feed position seq.
+// SaveMachine writes the transition from the machine's current state to next, along
+// with any other changes to its registration, at change feed position seq.
 func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	old := m.State()
 	if err := t.saveTombstone(m, next, seq); err != nil {

@@ -9,7 +9,7 @@ import (
 
 const MaxConflictingMachines = 1000 // maximum number of conflicting machines in total
 
-// evidenceText encodes a registration's identity evidence as one string, for change
+// evidenceText encodes a registration's hardware identifiers as one string, for change
 // detection.
 func (r *Registration) evidenceText() string {
 	var ids []string
@@ -29,8 +29,8 @@ func DiskIdentities(ds []api.Disk) []string {
 	return ids
 }
 
-// SaveEvidence updates the machine row of a registration if its evidence changed. Each
-// registration has exactly one machine row.
+// SaveEvidence updates the machine row of a registration if its hardware identifiers
+// changed. Each registration has exactly one machine row.
 func (t *Tx) SaveEvidence(r *Registration) error {
 	now := r.evidenceText()
 	if now == r.StoredEvidence {

@@ -109,7 +109,7 @@ const ExpectedColumns = `expected_id, document, server_uuid, matched_at, importe
 
 var (
 	MatchedExpectedQuery = db.Define("expected/matched", `SELECT `+ExpectedColumns+` FROM expected_machines WHERE server_uuid = $1 AND server_uuid <> ''`)
-	// Lookups by hardware evidence: from a machine to imported rows, and the reverse.
+	// Lookups by hardware identifier: from a machine to imported rows, and the reverse.
 	expectedByEvidenceQuery = db.Define("expected/of-machine", `
 SELECT x.expected_id, x.document, x.server_uuid, x.matched_at, x.imported_at, x.imported_by
 FROM evidence e JOIN expected_evidence w ON w.kind = e.kind AND w.value = e.value JOIN expected_machines x ON x.expected_id = w.expected_id
@@ -121,9 +121,9 @@ const ActionExpectedMatched = "expected_matched"
 
 func ExpectedSubject(id string) string { return "expected-machine/" + id }
 
-// FindExpectedByEvidence returns the expected machines that share evidence with a machine, sorted
-// by ID. Sorting in Go is cheaper than in SQL: every registration runs this query, and
-// it rarely returns rows.
+// FindExpectedByEvidence returns the expected machines that share a hardware identifier
+// with a machine, sorted by ID. Sorting in Go is cheaper than in SQL: every
+// registration runs this query, and it rarely returns rows.
 func FindExpectedByEvidence(from db.Querier, machineID string) ([]api.ExpectedMachine, error) {
 	all, err := FindExpected(from, expectedByEvidenceQuery, machineID)
 	slices.SortFunc(all, func(a, b api.ExpectedMachine) int { return strings.Compare(a.ID, b.ID) })

@@ -38,8 +38,8 @@ WHERE e.kind = $1 AND e.value = $2 AND m.state = 'known' ORDER BY e.machine_id L
 
 func MachineSubject(id string) string { return "machine/" + id }
 
-// PutHardware writes a machine row and its evidence. fresh indicates that the row does
-// not exist yet.
+// PutHardware writes a machine row and its hardware identifiers. fresh indicates that
+// the row does not exist yet.
 func (t *Tx) PutHardware(m *api.Machine, seq int64, isNew bool) error {
 	macs, err := json.Marshal(m.MACs)
 	if err != nil {

@@ -16,7 +16,7 @@ const NodeColumns = `node_id, server_uuid, hostname, policy, state, manual, keep
  COALESCE((SELECT r.state FROM registrations r WHERE ` + heldCondition + `), '')`
 
 // heldCondition is the SQL condition that joins a node to its registration r when that
-// registration prevents the node from serving.
+// registration is pending or disabled, which prevents the node from serving.
 const heldCondition = `r.server_uuid = nodes.server_uuid AND r.state IN ('pending', 'disabled') AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged'`
 
 var (
@@ -46,8 +46,9 @@ func ScanNode(scan func(...any) error) (api.Node, error) {
 	return n, nil
 }
 
-// FindNode returns the machine's live node, or else its newest. Liveness comes first
-// because a node that the machine took over may be older than its own former nodes.
+// FindNode returns the machine's live node, or else its newest. The live node is
+// preferred because a node that the machine took over may be older than its own former
+// nodes.
 func FindNode(from db.Querier, uuid string) (n api.Node, err error) {
 	live := func(n api.Node) int {
 		if n.State == api.NodeDecommissioned {
@@ -99,11 +100,12 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 	return t.applyImportedLabels(n.ServerUUID)
 }
 
-// HeldNodes maps the nodes that their registration prevents from serving to its state.
-// There are few, regardless of fleet size.
+// HeldNodes maps the ID of each node whose registration is pending or disabled to that
+// state. There are few, regardless of fleet size.
 type HeldNodes map[string]api.RegistrationState
 
-// FindHeldNodes returns the registration state of every held node.
+// FindHeldNodes returns the nodes whose registration is pending or disabled, with that
+// state.
 func FindHeldNodes(from db.Querier) (HeldNodes, error) {
 	all := HeldNodes{}
 	err := from.Each(heldNodesQuery, nil, func(scan func(...any) error) error {

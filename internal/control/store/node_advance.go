@@ -13,14 +13,14 @@ import (
 
 var anyDesiredModuleQuery = db.Define("modules/any-desired", `SELECT 1 FROM modules WHERE desired LIMIT 1`)
 
-// TargetShare is the target's view of one node.
+// TargetShare is the target blueprint's view of one node.
 type TargetShare struct {
-	Planned  bool               // a target exists or is about to be created
+	Planned  bool               // a target blueprint exists or is about to be created
 	Planning bool               // planning is enabled
-	share    *api.BlueprintNode // nil if the node is not in the target
+	share    *api.BlueprintNode // nil if the node is not in the target blueprint
 }
 
-// TargetShares returns a function that looks up the target's view of a node.
+// TargetShares returns a function that looks up the target blueprint's view of a node.
 func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) TargetShare, err error) {
 	target, b, err := s.FindTargetBlueprint(from)
 	if err != nil {
@@ -44,9 +44,10 @@ func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) Targe
 	}, nil
 }
 
-// AllowsTransition reports whether the target allows a node transition. While the target has
-// placements on a node, only it knows what runs there. Without a target, or for a
-// manually managed node, the stored state alone decides.
+// AllowsTransition reports whether the target blueprint allows a node's state
+// transition. While the blueprint has placements on a node, only it records what runs
+// there. Without a target, or for a manually managed node, the stored state alone
+// decides.
 func (s TargetShare) AllowsTransition(n api.Node, e api.Event) bool {
 	if !s.Planned || n.Manual {
 		return true
@@ -71,8 +72,8 @@ func (s TargetShare) AllowsTransition(n api.Node, e api.Event) bool {
 var AutomaticNodeEvents = []api.Event{lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode}
 
 // AdvanceNode applies the transitions that move a node toward its policy, as far as
-// their preconditions allow. If its agent has retired, the node can be decommissioned
-// regardless of the target.
+// their preconditions allow. If its agent has completed a retire command, the node can
+// be decommissioned regardless of the target blueprint.
 func (t *Tx) AdvanceNode(uuid string, retired bool) (moved bool, err error) {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
@@ -119,7 +120,7 @@ func (t *Tx) awaitAgentRetirement(m *Machine, f lifecycle.Facts) (bool, error) {
 	if _, removable, _ := m.TransitionNode(lifecycle.DecommissionNode, f); !removable {
 		return false, nil
 	}
-	if !m.Node.Manual { // it may have been handed over and still have its manual declaration
+	if !m.Node.Manual { // a node returned to the planner may still have its manual declaration
 		notPoolResource := func(r resource.Resource) bool { return !r.IsPoolMembership() }
 		if d, err := t.Store.FindDeclaration(t, id); !errors.Is(err, ErrUndecryptable) && (err != nil || !slices.ContainsFunc(d.Declaration.Resources, notPoolResource)) {
 			return false, err

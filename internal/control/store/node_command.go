@@ -9,13 +9,13 @@ import (
 
 var (
 	NodeCommandsQuery = db.Define("node-commands/of", `SELECT kind, requested_at, requested_by, delivered_at FROM node_commands WHERE node_id = $1 ORDER BY kind`)
-	// Check the mirrors too: link times are saved later than the reports that arrive
-	// over the link.
+	// Check the agent's stored reports too, because last-connected times are saved
+	// later than reports.
 	EverLinkedQuery = db.Define("node-commands/linked", `
 SELECT 1 FROM nodes n WHERE node_id = $1 AND (EXISTS (SELECT 1 FROM node_mirrors m WHERE m.node_id = n.node_id) OR EXISTS (SELECT 1 FROM node_links l WHERE l.node_id = n.node_id))`)
 	addCommandQuery    = db.Define("node-commands/add", `INSERT INTO node_commands (node_id, kind, requested_at, requested_by, policy) VALUES ($1, $2, $3, $4, $5)`)
 	DeleteCommandQuery = db.Define("node-commands/drop", `DELETE FROM node_commands WHERE node_id = $1 AND kind = $2`)
-	// The pending key is valid only while the key that it replaces is.
+	// A pending agent key is valid only as long as the key that it replaces is valid.
 	pendingKeyQuery = db.Define("node-commands/next-key", `
 SELECT o.node_id, o.key_hash, o.replaces, r.server_uuid FROM node_commands o JOIN registrations r ON r.node_id = o.node_id
 WHERE o.key_id = $1 AND o.key_id <> '' AND o.replaces <> '' AND r.key_id = o.replaces

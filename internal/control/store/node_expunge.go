@@ -126,7 +126,8 @@ func CheckExpungedKey(r db.Querier, id string, given []byte) error {
 	return p
 }
 
-// BooterConfirmations reports, for each booter, whether it has followed the feed up to seq.
+// BooterConfirmations reports, for each booter, whether it has followed the change feed
+// up to seq.
 func (s *Store) BooterConfirmations(from db.Querier, seq int64) ([]api.BooterConfirmation, error) {
 	cs := []api.BooterConfirmation{}
 	err := from.Each(booterPositionsQuery, nil, func(scan func(...any) error) error {

@@ -27,7 +27,7 @@ type RemovalBlockers struct {
 	Placements []api.Placement
 	Moves      []api.Move
 	Foreign    []api.ForeignWorkload
-	claims     []api.Claim // active claims only
+	claims     []api.Claim // active workload claims only
 }
 
 // FindRemovalBlockers loads the removal blockers of a machine. A decommissioned node
@@ -103,8 +103,8 @@ func (h *RemovalBlockers) Unacknowledged() (names []string) {
 	return names
 }
 
-// SetFacts sets the lifecycle facts that can block e. A reserved placement counts as
-// placed, except for a factory reset, whose rule checks reservations separately.
+// SetFacts sets the lifecycle facts that can block event e. A reserved placement counts
+// as placed, except for a factory reset, whose rule checks reservations separately.
 func (h *RemovalBlockers) SetFacts(e api.Event, f *lifecycle.Facts) {
 	placed := h.serviceNames(api.PlacementPlaced, api.PlacementMoving)
 	reserved := h.serviceNames(api.PlacementReserved)

@@ -69,19 +69,19 @@ type Registration struct {
 	BundleState     lifecycle.Bundle
 
 	AnnouncedMAC  string
-	SessionID     string     // the open bus session of its last announcement
-	SourceAddress string     // its network address
-	AnnouncedKey  string     // the public key that it announced
+	SessionID     string     // the open boot bus session of the machine's last announcement
+	SourceAddress string     // the machine's network address
+	AnnouncedKey  string     // the public key that the machine announced
 	Bus           BusSession // the booter that holds or held the session
 
-	SetupSession   string // the session that the approval is bound to
-	SetupKey       string // the public key that the bundle is sealed to
+	SetupSession   string // the boot bus session that the setup approval is bound to
+	SetupKey       string // the public key that the credential bundle is encrypted to
 	ProofHash      string
 	SurveySession  string
 	AgentVersion   string
 	wasDisabled    bool // disabled since an operator last approved it
 	Seq            int64
-	StoredEvidence string // last stored evidence, for change detection
+	StoredEvidence string // last stored hardware identifiers, for change detection
 }
 
 func (r *Registration) rowValues() ([]any, error) {
@@ -300,7 +300,8 @@ func (t *Tx) EndWithReason(m *Machine, e api.Event, f lifecycle.Facts, reason st
 	return t.SaveMachine(m, next, seq)
 }
 
-// TicketOwner returns the owner under which a machine's secret is sealed.
+// TicketOwner returns the owner string to which Vault.Seal binds a machine's encrypted
+// secret.
 func TicketOwner(uuid, purpose string) string { return uuid + "/" + purpose }
 
 // ValidateLines validates that each value is a single short printable line. Its arguments

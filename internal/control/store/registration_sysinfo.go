@@ -28,15 +28,16 @@ func (r *Registration) ApplySysinfo(s Sysinfo) {
 	r.AddMAC(s.Facts.AdminMAC)
 }
 
-// InConflict reports whether a rejected machine should be recorded as a conflict: either
-// only its evidence blocks it, or it uses the UUID of a live machine.
+// InConflict reports whether a rejected machine should be recorded as an identity
+// conflict: either only its hardware identifiers block it, or it uses the UUID of a
+// live machine.
 func (m *Machine) InConflict(e api.Event, f lifecycle.Facts) bool {
 	live := m.StoredState == api.Approved || m.StoredState == api.SettingUp || m.StoredState == api.AwaitingSetup
 	return live || m.BlockedOnlyByEvidence(e, f)
 }
 
-// BlockedOnlyByEvidence reports whether the event would be allowed if the machine's evidence
-// matched.
+// BlockedOnlyByEvidence reports whether the event would be allowed if the machine's
+// hardware identifiers matched the registered ones.
 func (m *Machine) BlockedOnlyByEvidence(e api.Event, f lifecycle.Facts) bool {
 	f.SameMachine = true
 	_, _, err := m.Transition(e, f)

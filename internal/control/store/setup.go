@@ -30,8 +30,8 @@ func (m *Machine) ExcludeForeignNICs(macs []string) []string {
 	return slices.DeleteFunc(slices.Clone(macs), func(mac string) bool { return slices.Contains(others, mac) })
 }
 
-// OutputTail returns at most the last n bytes of a script's output, redacted and without the
-// lines that carry the proof.
+// OutputTail returns at most the last n bytes of a setup script's output, redacted and
+// without the lines that carry the secret proof of success.
 func OutputTail(log string, n int) string {
 	var lines []string
 	for _, l := range strings.Split(strings.ToValidUTF8(log, "\ufffd"), "\n") {

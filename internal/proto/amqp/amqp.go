@@ -29,9 +29,9 @@ const (
 	frameOverhead = 8 // type, channel, size, end
 )
 
-// FrameMax is the negotiated frame size, in bytes. Stock agents fill a body payload to
-// this size, which makes the frame 8 bytes larger. Like RabbitMQ, this package accepts
-// such frames.
+// FrameMax is the negotiated frame size, in bytes. SmartOS's stock agent fills a body
+// payload to this size, which makes the frame 8 bytes larger. Like RabbitMQ, this
+// package accepts such frames.
 const FrameMax = 131072
 
 // minFrameMax is the frame size that every peer must accept (section 4.2.3).

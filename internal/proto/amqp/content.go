@@ -37,8 +37,8 @@ type Properties struct {
 	ClusterID       string
 }
 
-// JSON holds the properties of every message on the boot bus. Stock agents ignore
-// messages without this content type.
+// JSON holds the properties of every message on the boot bus. SmartOS's stock agent
+// ignores messages without this content type.
 var JSON = Properties{Flags: HasContentType, ContentType: "application/json"}
 
 // A ContentHeader precedes a message's body.

@@ -33,7 +33,7 @@ func (p Policy) withDefaults() Policy {
 		p.Heartbeat = 30
 	}
 	def(&p.MaxBody, 6<<20)
-	// A stock agent opens one more channel on every reconnect, for as long as
+	// SmartOS's stock agent opens one more channel on every reconnect, for as long as
 	// it runs: channels are cheap and must not run out soon.
 	def(&p.MaxChannels, 1024)
 	def(&p.MaxTags, 1024)
@@ -292,7 +292,7 @@ func (s *Session) connectionMethod(m Method) error {
 		return nil
 	}
 	if class, _ := ClassMethod(m); class != connection>>16 {
-		return errorf(CommandInvalid, "a channel's method on channel 0")
+		return errorf(CommandInvalid, "channel method received on channel 0")
 	}
 	return errorf(CommandInvalid, "method not expected now")
 }
@@ -343,7 +343,8 @@ func (s *Session) handleTune(m *ConnectionTuneOK) error {
 		s.frameMax = int(m.FrameMax)
 		s.split.Max = s.frameMax
 	}
-	// Stock agents always answer channel-max 0; the server's limit still applies.
+	// SmartOS's stock agent always answers channel-max 0; the server's limit still
+	// applies.
 	if n := int(m.ChannelMax); n != 0 && n < s.policy.MaxChannels {
 		s.policy.MaxChannels = n
 	}

@@ -230,7 +230,7 @@ func (s *Session) bindQueue(n uint16, c *sessionChannel, m *QueueBind) error {
 	if !s.exchanges[m.Exchange] {
 		return errorf(NotFound, "no such exchange")
 	}
-	if !slices.Contains(q.keys, m.Key) { // stock agents bind everything twice
+	if !slices.Contains(q.keys, m.Key) { // SmartOS's stock agent binds everything twice
 		if s.bindings >= s.policy.MaxBindings {
 			return errorf(NotAllowed, "limit of %d bindings exceeded", s.policy.MaxBindings)
 		}

@@ -222,7 +222,7 @@ func TestSessionErrors(t *testing.T) {
 		{"a channel's method before open", Header + frames(1, &ChannelOpen{}), "0 close connection 503"},
 		{"open twice", handshake("/") + frames(0, &ConnectionOpen{VirtualHost: "/"}), "0 close connection 503"},
 		{"a server's method", open + frames(1, &BasicDeliver{}), "0 close connection 503"},
-		{"a channel's method on channel 0", handshake("/") + frames(0, &ChannelOpen{}), "0 close connection 503"},
+		{"channel method received on channel 0", handshake("/") + frames(0, &ChannelOpen{}), "0 close connection 503"},
 		{"channel not open", handshake("/") + frames(5, &BasicQos{}), "0 close connection 504"},
 		{"channel open twice", open + frames(1, &ChannelOpen{}), "0 close connection 504"},
 		{"body out of place", open + string(body), "0 close connection 505"},

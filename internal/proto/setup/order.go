@@ -12,7 +12,8 @@ import (
 	"muster.internal/api"
 )
 
-// The environment variables of an Order. The agent runs the script with only these.
+// The environment variables that carry an Order (the setup parameters). The agent runs
+// the setup script with only these.
 const (
 	EnvServerUUID = "MUSTER_SERVER_UUID"
 	EnvEpoch      = "MUSTER_EPOCH"
@@ -33,11 +34,11 @@ type Order struct {
 	Time       time.Time // the time to set the machine's clock to, in whole seconds
 	Hostname   string    // empty if none was chosen
 	Plan       api.SetupPlan
-	Bundle     []byte // sealed
+	Bundle     []byte // the encrypted credential bundle
 }
 
-// Env encodes the order as environment variables. It applies the validation of
-// ParseOrder, so an order that the machine would reject is never sent.
+// Env encodes the setup parameters as environment variables. It applies the validation
+// of ParseOrder, so parameters that the machine would reject are never sent.
 func (o Order) Env() (map[string]string, error) {
 	plan, err := json.Marshal(o.Plan)
 	if err != nil {
@@ -57,13 +58,13 @@ func (o Order) Env() (map[string]string, error) {
 	return env, nil
 }
 
-// ParseOrder decodes and validates an order that Env encoded.
+// ParseOrder decodes and validates the setup parameters that Env encoded.
 func ParseOrder(env map[string]string) (Order, error) {
 	var o Order
 	for _, k := range []string{EnvServerUUID, EnvEpoch, EnvTime, EnvHostname, EnvPlan, EnvBundle} {
 		v := env[k]
 		if v == "" && k != EnvHostname {
-			return o, fmt.Errorf("the order has no %s", k)
+			return o, fmt.Errorf("the setup parameters have no %s", k)
 		}
 		if len(v) > maxEnv {
 			return o, fmt.Errorf("%s is %d bytes, but the limit is at most %d; exclude disks that the setup does not need", k, len(v), maxEnv)
@@ -77,7 +78,7 @@ func ParseOrder(env map[string]string) (Order, error) {
 		return Order{}, fmt.Errorf("%s is not a machine UUID in canonical format", EnvServerUUID)
 	}
 	if o.Epoch, err = parseDecimal(env[EnvEpoch]); err != nil || o.Epoch < 1 {
-		return Order{}, fmt.Errorf("%s is not a setup epoch", EnvEpoch)
+		return Order{}, fmt.Errorf("%s is not a setup attempt number (epoch)", EnvEpoch)
 	}
 	secs, err := parseDecimal(env[EnvTime])
 	if err != nil || secs < 1 || secs > 253402300799 { // the year 9999
@@ -94,10 +95,10 @@ func ParseOrder(env map[string]string) (Order, error) {
 		return Order{}, err
 	}
 	if o.Plan.ServerUUID != o.ServerUUID {
-		return Order{}, fmt.Errorf("the plan is for machine %q, but the order is for %s", o.Plan.ServerUUID, o.ServerUUID)
+		return Order{}, fmt.Errorf("the setup plan is for machine %q, but the setup parameters are for %s", o.Plan.ServerUUID, o.ServerUUID)
 	}
 	if o.Plan.Hostname != o.Hostname {
-		return Order{}, fmt.Errorf("the plan's hostname %q differs from the order's %q", o.Plan.Hostname, o.Hostname)
+		return Order{}, fmt.Errorf("the setup plan's hostname %q differs from %q in the setup parameters", o.Plan.Hostname, o.Hostname)
 	}
 	return o, nil
 }
@@ -118,18 +119,18 @@ func parsePlan(s string) (api.SetupPlan, error) {
 	return p, nil
 }
 
-// Check returns an error if the decrypted bundle is incomplete or does not belong to
-// this order.
+// Check returns an error if the decrypted credential bundle is incomplete or does not
+// belong to this setup.
 func (o Order) Check(b Bundle) error {
 	switch {
 	case b.ServerUUID != o.ServerUUID:
-		return fmt.Errorf("the bundle is for machine %s, but the order is for %s", b.ServerUUID, o.ServerUUID)
+		return fmt.Errorf("the credential bundle is for machine %s, but the setup parameters are for %s", b.ServerUUID, o.ServerUUID)
 	case b.Epoch != o.Epoch:
-		return fmt.Errorf("the bundle is for epoch %d, but the order is for %d", b.Epoch, o.Epoch)
+		return fmt.Errorf("the credential bundle is for setup attempt %d, but the setup parameters are for attempt %d", b.Epoch, o.Epoch)
 	case b.Plan != o.Plan.Digest:
-		return fmt.Errorf("the bundle was created for a different plan than the order's")
+		return fmt.Errorf("the credential bundle was created for a different plan than the one in the setup parameters")
 	case len(b.ProofKey) < 32 || b.APIKey == "" || b.URL == "":
-		return fmt.Errorf("the bundle is incomplete")
+		return fmt.Errorf("the credential bundle is incomplete")
 	}
 	return nil
 }

@@ -18,16 +18,16 @@ const (
 // MaxReason is the maximum length of a failure reason, in bytes.
 const MaxReason = 512
 
-// Proof returns the HMAC by which a machine proves that it decrypted the bundle of a
-// completed setup.
+// Proof returns the HMAC by which a machine that completed its setup proves that it
+// decrypted the credential bundle.
 func Proof(key []byte, serverUUID string, epoch int64) string {
 	m := hmac.New(sha256.New, key)
 	fmt.Fprintf(m, "muster setup complete\n%s\n%d", serverUUID, epoch)
 	return hex.EncodeToString(m.Sum(nil))
 }
 
-// HashProof returns the hash of a proof, which the control plane stores instead of the
-// proof.
+// HashProof returns the hash of a setup's Proof, which the control plane stores instead
+// of the proof.
 func HashProof(proof string) string {
 	sum := sha256.Sum256([]byte(proof))
 	return hex.EncodeToString(sum[:])
@@ -38,14 +38,14 @@ func ProofMatches(proof, hash string) bool {
 	return hmac.Equal([]byte(HashProof(proof)), []byte(hash))
 }
 
-// Sentinel returns the output line that signals success. Nothing else does, regardless
-// of the exit status.
+// Sentinel returns the output line that signals a successful setup. Nothing else does,
+// regardless of the exit status.
 func Sentinel(epoch int64, proof string) string {
 	return fmt.Sprintf("%s epoch=%d proof=%s", completeMarker, epoch, proof)
 }
 
-// ParseSentinel finds the sentinel in a script's output. It fails if there are two
-// different sentinels.
+// ParseSentinel finds the success line (see Sentinel) in a setup script's output. It
+// fails if there are two different ones.
 func ParseSentinel(output string) (epoch int64, proof string, ok bool) {
 	for line := range strings.Lines(output) {
 		e, p, is := parseSentinelLine(strings.TrimRight(line, "\r\n"))

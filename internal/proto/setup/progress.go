@@ -67,7 +67,7 @@ func stepNumber(digits string) (int, bool) {
 
 // ParseLine converts a line of setup output to a Progress. A step line determines its
 // own percentage; other lines keep percent. It returns false for blank lines and for
-// the sentinel, which contains the proof.
+// the success line, which contains the secret proof.
 func ParseLine(epoch int64, percent int, line string) (Progress, bool) {
 	line = strings.TrimSpace(line)
 	if _, _, secret := ParseSentinel(line); secret || line == "" {

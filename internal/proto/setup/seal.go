@@ -45,9 +45,8 @@ func ParsePublicKey(s string) ([]byte, error) {
 	return b, nil
 }
 
-// Seal encrypts a bundle so that only the holder of the private key that
-// belongs to public can read it (RFC 9180 base mode: X25519, HKDF-SHA256,
-// AES-256-GCM).
+// Seal encrypts a credential bundle so that only the holder of the private key that
+// belongs to public can read it (RFC 9180 base mode: X25519, HKDF-SHA256, AES-256-GCM).
 func Seal(public []byte, b Bundle) ([]byte, error) {
 	kem, kdf, aead := cipherSuite()
 	pk, err := kem.NewPublicKey(public)
@@ -65,8 +64,8 @@ func Seal(public []byte, b Bundle) ([]byte, error) {
 	return sealed, nil
 }
 
-// Open decrypts a bundle. Success proves that the bundle was sealed for this boot of
-// this machine, but does not authenticate the sender.
+// Open decrypts a credential bundle. Success proves that the bundle was encrypted for
+// this boot of this machine, but does not authenticate the sender.
 func Open(private, sealed []byte) (Bundle, error) {
 	kem, kdf, aead := cipherSuite()
 	var b Bundle

@@ -31,7 +31,7 @@ const ExitReboot = 113
 // pool's file system.
 const CredentialPath = "var/muster-host/credential"
 
-// TicketKeys are the three HS256 keys of a node, 32 bytes each.
+// TicketKeys are a node's three HS256 keys for signing access tickets, 32 bytes each.
 type TicketKeys struct {
 	Console  []byte `json:"console"`
 	Metadata []byte `json:"metadata"`
@@ -43,10 +43,11 @@ type TicketKeys struct {
 type Bundle struct {
 	ServerUUID string `json:"server_uuid"`
 	Epoch      int64  `json:"setup_epoch"`
-	// Plan is the digest of the approved plan. It binds the unencrypted order to the
-	// sealed bundle.
+	// Plan is the digest of the approved setup plan. It binds the unencrypted Order to
+	// the encrypted bundle.
 	Plan string `json:"plan"`
-	// ProofKey is the 32-byte key for the proof in the sentinel.
+	// ProofKey is the 32-byte HMAC key for the Proof that the machine prints on
+	// success.
 	ProofKey []byte     `json:"proof_key"`
 	URL      string     `json:"url"`
 	CA       string     `json:"ca"` // PEM
@@ -61,18 +62,18 @@ type Credential struct {
 	CA         string     `json:"ca"` // PEM
 	APIKey     string     `json:"api_key"`
 	ServerUUID string     `json:"server_uuid"`
-	Epoch      int64      `json:"setup_epoch,omitempty"` // 0 if enrolled without a setup
+	Epoch      int64      `json:"setup_epoch,omitempty"` // number of the setup attempt; 0 if enrolled without a setup
 	Hostname   string     `json:"hostname,omitempty"`    // chosen at approval
 	Tickets    TicketKeys `json:"ticket_keys"`
 }
 
-// Credential returns the part of the bundle that the machine stores after the setup.
+// Credential returns the part of the bundle that the machine stores after its setup.
 func (b Bundle) Credential() Credential {
 	return Credential{URL: b.URL, CA: b.CA, APIKey: b.APIKey, ServerUUID: b.ServerUUID, Epoch: b.Epoch, Tickets: b.Tickets}
 }
 
-// PlanDigest returns the digest that binds an approval to a plan. It covers every field
-// except Digest, and is unchanged by a JSON round trip.
+// PlanDigest returns the digest that binds an approval to a setup plan. It covers every
+// field except Digest, and is unchanged by a JSON round trip.
 func PlanDigest(p api.SetupPlan) string {
 	p.Digest = ""
 	vdevs := make([]api.VDev, 0, len(p.VDevs)) // nil and empty must hash the same

@@ -225,7 +225,7 @@ func (s *Service) RotateKey(ctx context.Context, now time.Time, by api.Caller, i
 	var k api.CreatedKey
 	overlap := time.Duration(q.Overlap) * time.Second
 	if q.Overlap < 0 || q.Overlap > int(api.MaxKeyOverlap/time.Second) { // compare seconds, because the Duration may overflow
-		return k, api.Invalid("overlap_seconds", "an overlap must last from 0 to %d seconds", int(api.MaxKeyOverlap/time.Second))
+		return k, api.Invalid("overlap_seconds", "the old secret's overlap must last from 0 to %d seconds", int(api.MaxKeyOverlap/time.Second))
 	}
 	err := s.Write(ctx, "rotating a key", now, by, func(t *store.Tx) error {
 		old, found, err := findKey(t, id)

@@ -14,7 +14,8 @@ import (
 
 var setManualQuery = db.Define("nodes/set-manual", `UPDATE nodes SET manual = $2 WHERE node_id = $1`)
 
-// ActionHandOver is the audit action for returning a node to the planner.
+// ActionHandOver is the audit action for returning a manually managed node to the
+// planner.
 const ActionHandOver = "hand_over"
 
 // Declare stores a manual declaration for a node. An unchanged declaration does not
@@ -69,8 +70,8 @@ func (s *Service) Declare(ctx context.Context, now time.Time, by api.Caller, nod
 	return out, err
 }
 
-// checkNoPlacements rejects a manual declaration for a node that has placements in
-// the target.
+// checkNoPlacements rejects a manual declaration for a node that has placements in the
+// target blueprint.
 func checkNoPlacements(t *store.Tx, nodeID string) error {
 	live := 0
 	if _, err := t.Get(store.LivePlacementsQuery, []any{nodeID}, &live); err != nil || live == 0 {
@@ -126,7 +127,8 @@ type PendingUpdates struct {
 	Commands    []api.NodeCommand     // commands waiting for the agent
 }
 
-// PendingUpdates returns the pending updates for a node, given its agent's current generation.
+// PendingUpdates returns the declaration and commands that a node's agent has not
+// received, given the generation of its current declaration.
 func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGeneration int64) (n PendingUpdates, err error) {
 	err = s.Read(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
 		n = PendingUpdates{}

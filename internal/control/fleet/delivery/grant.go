@@ -32,7 +32,8 @@ VALUES ($1, $2, $3, $4, 'wanted', $5, $6, $7, $6, 0, $6, '')`)
 UPDATE grants SET state = $2, changed_at = $3, attempts = $4, retry_at = $5, error = $6, sealed = $7 WHERE name = $1`)
 	nodeGrantsQuery  = db.Define("grants/of", grantColumns+` WHERE g.node_id = $1 ORDER BY g.created_at, g.name`)
 	grantByNameQuery = db.Define("grants/by-name", grantColumns+` WHERE g.name = $1`)
-	// Grants of nodes that have left the fleet or whose registration is not approved.
+	// Database credentials (grants) of nodes that have left the fleet or whose
+	// registration is not approved.
 	grantsToRevokeQuery = db.Define("grants/over", grantColumns+` WHERE g.state IN ('wanted', 'live') AND NOT EXISTS (
  SELECT 1 FROM nodes n JOIN registrations r ON r.node_id = n.node_id
  WHERE n.node_id = g.node_id AND n.state <> 'decommissioned' AND n.policy <> 'expunged' AND r.state = 'approved')`)
@@ -44,7 +45,7 @@ const grantColumns = `
 SELECT g.node_id, g.provider, p.kind, g.name, g.member_of, g.state, g.created_at, g.created_by, g.changed_at, g.attempts, g.error, g.retry_at, g.sealed, p.sealed
 FROM grants g JOIN providers p ON p.name = g.provider`
 
-// Audit actions for grants.
+// Audit actions for nodes' database credentials (grants).
 const (
 	ActionGrant        = "grant"
 	ActionGrantLive    = "grant_live"
@@ -63,7 +64,8 @@ type grantRow struct {
 func providerOwner(name string) string { return "provider " + name }
 func grantOwner(name string) string    { return "grant " + name }
 
-// AddProvider stores a provider and its encrypted credential.
+// AddProvider stores an external database and, encrypted, the credential for creating
+// roles in it.
 func (s *Service) AddProvider(ctx context.Context, now time.Time, by api.Caller, n api.AddProviderRequest) (p api.Provider, err error) {
 	if err := n.Validate(); err != nil {
 		return p, err
@@ -110,7 +112,8 @@ func findProvider(t *store.Tx, name string) (found *api.Provider, err error) {
 	return found, err
 }
 
-// Providers returns all providers, without their credentials.
+// Providers returns the external databases at which nodes can be granted access,
+// without their credentials.
 func (s *Service) Providers(ctx context.Context) (all []api.Provider, err error) {
 	err = s.Read(ctx, "listing providers", func(r *db.ReadTx) error {
 		all = []api.Provider{}
@@ -123,7 +126,8 @@ func (s *Service) Providers(ctx context.Context) (all []api.Provider, err error)
 	return all, err
 }
 
-// RemoveProvider deletes a provider and its revoked grants.
+// RemoveProvider deletes a database provider and the records of its revoked
+// credentials.
 func (s *Service) RemoveProvider(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing a provider", now, by, func(t *store.Tx) error {
 		found, err := findProvider(t, name)
@@ -151,7 +155,7 @@ func (s *Service) RemoveProvider(ctx context.Context, now time.Time, by api.Call
 	})
 }
 
-// GrantNode requests a dedicated role for a node at a provider.
+// GrantNode requests a dedicated database role for a node at a provider.
 func (s *Service) GrantNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, n api.CreateGrantRequest) (g api.Grant, err error) {
 	if n.MemberOf == "" || len(n.MemberOf) > 63 || strings.ContainsRune(n.MemberOf, 0) {
 		return g, api.Invalid("member_of", "name the provider role whose privileges the node receives, in at most 63 bytes")
@@ -226,7 +230,8 @@ func findGrants(from db.Querier, q *db.Query, args ...any) (all []grantRow, err 
 	return all, err
 }
 
-// findActiveGrant returns the node's unrevoked grant at a provider, or nil.
+// findActiveGrant returns the node's unrevoked database credential at a provider, or
+// nil.
 func findActiveGrant(from db.Querier, nodeID, provider string) (*grantRow, error) {
 	all, err := findGrants(from, nodeGrantsQuery, nodeID)
 	for i := range all {
@@ -237,8 +242,8 @@ func findActiveGrant(from db.Querier, nodeID, provider string) (*grantRow, error
 	return nil, err
 }
 
-// NodeGrants returns a node's grants, starting with the implicit ones for its API key
-// and link.
+// NodeGrants returns a node's credentials (grants), starting with the built-in ones for
+// its agent key and its connection to the control plane.
 func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Grant, err error) {
 	err = s.Snapshot(ctx, "listing grants", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
@@ -267,7 +272,7 @@ func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Gran
 	return all, err
 }
 
-// RevokeGrant starts revoking a node's grant. It is idempotent.
+// RevokeGrant starts revoking a node's database credential. It is idempotent.
 func (s *Service) RevokeGrant(ctx context.Context, now time.Time, by api.Caller, nodeID, provider string) (g api.Grant, err error) {
 	err = s.Write(ctx, "revoking a grant", now, by, func(t *store.Tx) error {
 		if _, err := store.FindNodeByID(t, nodeID); err != nil {
@@ -307,15 +312,15 @@ func setGrant(t *store.Tx, g *grantRow) error {
 	return err
 }
 
-// GrantWork is a pending role creation or revocation, with the credentials to carry it
-// out.
+// GrantWork is a pending creation or revocation of a database role, with the
+// credentials to carry it out.
 type GrantWork struct {
 	api.Grant
 	URL, Password string
 }
 
-// GrantsDue revokes the grants of nodes that have lost access, and returns the provider
-// operations that are due.
+// GrantsDue starts revoking the database credentials of nodes that have lost access,
+// and returns the role creations and revocations that are due.
 func (s *Service) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork, err error) {
 	if err := s.revokeIneligibleGrants(ctx, now); err != nil {
 		return nil, err
@@ -343,8 +348,8 @@ func (s *Service) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork
 	return due, nil
 }
 
-// CheckGrantPending returns an error if a grant that was due for creation is no longer
-// desired.
+// CheckGrantPending returns an error if a database role that was due for creation is no
+// longer desired.
 func (s *Service) CheckGrantPending(ctx context.Context, w GrantWork) error {
 	return s.Read(ctx, "reading a grant", func(r *db.ReadTx) error {
 		all, err := findGrants(r, grantByNameQuery, w.Name)
@@ -357,7 +362,7 @@ func (s *Service) CheckGrantPending(ctx context.Context, w GrantWork) error {
 
 func (s *Service) revokeIneligibleGrants(ctx context.Context, now time.Time) error {
 	found := false
-	if err := s.Read(ctx, "finding grants to revoke", func(r *db.ReadTx) error {
+	if err := s.Read(ctx, "finding database credentials to revoke", func(r *db.ReadTx) error {
 		grants, err := findGrants(r, grantsToRevokeQuery)
 		found = len(grants) > 0
 		return err
@@ -375,16 +380,17 @@ func (s *Service) revokeIneligibleGrants(ctx context.Context, now time.Time) err
 	})
 }
 
-// Backoff for provider operations.
+// Backoff for creating and revoking database roles.
 const (
 	grantRetryDelay    = time.Second
 	maxGrantRetryDelay = time.Minute
 )
 
-// RecordGrantResult records the result of a provider operation. When a grant becomes live or
-// revoked, the agent receives the change in a new generation of its declaration.
+// RecordGrantResult records the result of creating or revoking a database role. When
+// the credential becomes live or revoked, the agent receives the change in a new
+// generation of its declaration.
 func (s *Service) RecordGrantResult(ctx context.Context, now time.Time, w GrantWork, failure error) error {
-	return s.Write(ctx, "recording a grant's result", now, api.SystemCaller, func(t *store.Tx) error {
+	return s.Write(ctx, "recording the result of creating or revoking a database credential", now, api.SystemCaller, func(t *store.Tx) error {
 		all, err := findGrants(t, grantByNameQuery, w.Name)
 		if err != nil || len(all) == 0 || all[0].State != w.State {
 			return err // the grant changed in the meantime
@@ -445,7 +451,7 @@ func redeclareNode(t *store.Tx, nodeID string) error {
 	return t.AmendDeclaration(m.Node, last, d.Declaration, text)
 }
 
-// addGrants adds the credentials of a node's live grants to the values of its
+// addGrants adds a node's live database credentials to the template values of its
 // declaration.
 func (s *Service) addGrants(from db.Querier, nodeID string, d *resource.Declaration) error {
 	all, err := findGrants(from, nodeGrantsQuery, nodeID)

@@ -28,7 +28,8 @@ WHERE l.linked_at <= $1 AND l.reported_disconnect_seconds < $2 AND n.state <> 'd
 	markLinkReportedQuery = db.Define("links/mark-reported", `UPDATE node_links SET reported_disconnect_seconds = $2 WHERE node_id = $1 AND reported_disconnect_seconds < $2 AND linked_at = $3`)
 )
 
-// NodeSeen records when a node's agent last polled its link, and the poll's contents.
+// NodeSeen records when a node's agent last polled the control plane, and the poll's
+// contents.
 type NodeSeen struct {
 	NodeID string
 	At     time.Time
@@ -41,7 +42,7 @@ var DisconnectThresholds = []time.Duration{5 * time.Minute, time.Hour, 24 * time
 // SaveLinks stores when nodes were last connected. It emits a reconnection event for
 // nodes that were reported as disconnected.
 func (s *Service) SaveLinks(ctx context.Context, now time.Time, seen []NodeSeen) error {
-	return s.Write(ctx, "saving node link times", now, api.SystemCaller, func(t *store.Tx) error {
+	return s.Write(ctx, "saving nodes' last-connected times", now, api.SystemCaller, func(t *store.Tx) error {
 		t.LastSeenOnly = true
 		var keys, rows []any
 		for _, n := range seen {
@@ -91,17 +92,17 @@ func (s *Service) EmitDisconnected(ctx context.Context, now time.Time) (emitted 
 	return emitted, nil
 }
 
-// resetFutureLinkTimes resets link times that lie in the future to now. They came from a clock
-// that was ahead, so the true time is unknown.
+// resetFutureLinkTimes resets nodes' last-connected times that lie in the future to
+// now. They came from a clock that was ahead, so the true time is unknown.
 func (s *Service) resetFutureLinkTimes(ctx context.Context, now time.Time) error {
 	ahead, horizon := false, db.Micros(now.Add(store.MaxClockSkew))
-	if err := s.Read(ctx, "finding link times in the future", func(r *db.ReadTx) (err error) {
+	if err := s.Read(ctx, "finding nodes whose last-connected time is in the future", func(r *db.ReadTx) (err error) {
 		ahead, err = r.Get(futureLinksQuery, []any{horizon}, new(int))
 		return err
 	}); err != nil || !ahead {
 		return err
 	}
-	return s.Write(ctx, "resetting link times in the future", now, api.SystemCaller, func(t *store.Tx) error {
+	return s.Write(ctx, "resetting last-connected times that are in the future", now, api.SystemCaller, func(t *store.Tx) error {
 		_, err := t.Exec(resetFutureLinksQuery, db.Micros(now), horizon)
 		return err
 	})

@@ -24,7 +24,8 @@ INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document) VALUES (
 ON CONFLICT (node_id, kind) DO UPDATE SET reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document`)
 )
 
-// notableReportSlot is the slot of the last notable report.
+// notableReportSlot is the node_reports slot that holds the last apply report whose
+// outcome was not ok.
 const notableReportSlot = "notable"
 
 // reportDigest returns a report's digest, excluding its times and trigger, so that repeated
@@ -170,8 +171,9 @@ func (s *Service) NodeReport(ctx context.Context, nodeID string) (api.NodeReport
 	return out, err
 }
 
-// saveMirror stores a document reported by an agent, if it has changed. The optional
-// callback runs in the same transaction and receives the previous document.
+// saveMirror stores the control plane's copy (mirror) of a document reported by an
+// agent, if it has changed. The optional callback runs in the same transaction and
+// receives the previous document.
 func (s *Service) saveMirror(ctx context.Context, now time.Time, by api.Caller, kind string, v any, onChange func(t *store.Tx, prev string) error) error {
 	document, err := json.Marshal(v)
 	if err != nil {

@@ -12,9 +12,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// commandDueCondition is the SQL condition for a command that may be delivered. Retire waits until
-// the node has no placements or claims; a drained reboot waits until the node is
-// quiesced.
+// commandDueCondition is the SQL condition for a command that may be delivered to an
+// agent. Retire waits until the node has no placements or workload claims; a drained
+// reboot waits until the node is quiesced.
 const commandDueCondition = `(o.kind <> 'retire' OR NOT EXISTS (
  SELECT 1 FROM placements p WHERE p.node_id = o.node_id AND p.kind = 'service' AND p.state <> 'removed' AND p.state IN ('reserved', 'placed', 'moving'))
  AND NOT EXISTS (SELECT 1 FROM claims c WHERE c.node_id = o.node_id AND c.state <> 'released')) AND (o.kind <> 'reboot_drained' OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
@@ -89,7 +89,8 @@ func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by a
 	})
 }
 
-// commandAnsweredBy returns the command that a report completes, or "" if there is none.
+// commandAnsweredBy returns the agent command that an apply report completes, or "" if
+// there is none.
 func commandAnsweredBy(r resource.Report) api.CommandKind {
 	switch {
 	case r.Trigger == resource.TriggerRequested:
@@ -100,8 +101,8 @@ func commandAnsweredBy(r resource.Report) api.CommandKind {
 	return ""
 }
 
-// completeCommand deletes the command that a report completes. After a completed retire, it
-// advances the node's removal.
+// completeCommand deletes the agent command that an apply report completes. After a
+// completed retire, it advances the node's removal.
 func completeCommand(t *store.Tx, r resource.Report) error {
 	kind := commandAnsweredBy(r)
 	if kind == "" {

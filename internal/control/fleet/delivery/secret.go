@@ -154,8 +154,8 @@ func secretInUse(format string, args ...any) error {
 	return p
 }
 
-// addSecrets adds the secrets that a declaration refers to to its values. A missing
-// secret is skipped, so only the file that uses it fails on the node.
+// addSecrets adds the secrets that a declaration references to its template values. A
+// missing secret is skipped, so only the file that uses it fails on the node.
 func (s *Service) addSecrets(from db.Querier, d *resource.Declaration) error {
 	for _, name := range d.Secrets() {
 		x, sealed, err := store.FindSecret(from, name)

@@ -26,8 +26,9 @@ ON CONFLICT (name) DO UPDATE SET document = excluded.document, last_seen = exclu
 	dropBooterQuery   = db.Define("booters/drop", `DELETE FROM booters WHERE name = $1`)
 )
 
-// BooterFeed returns a consistent snapshot of the changes after a feed position. A
-// position beyond the head, as after a restore from backup, is treated as 0.
+// BooterFeed returns a consistent snapshot of the changes that a booter needs after a
+// change feed position. A position beyond the end of the feed, as after a restore from
+// backup, is treated as 0.
 func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, error) {
 	var f api.BooterFeed
 	err := s.Snapshot(ctx, "reading the booter feed", func(r *db.ReadTx) error {
@@ -73,8 +74,8 @@ func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, 
 }
 
 // ReportBooter stores a booter's latest status. The status itself is not audited and
-// does not advance the feed. A newly detected DHCP server and the end of a machine's
-// bus session are audited.
+// does not advance the change feed. A newly detected DHCP server and the end of a
+// machine's boot bus session are audited.
 func (s *Service) ReportBooter(ctx context.Context, now time.Time, by api.Caller, b api.BooterStatus) error {
 	if !api.ValidStamp(b.Booter) {
 		return api.Invalid("booter", "a booter name must be 1 to 64 letters, digits, dots, hyphens or underscores")
@@ -125,9 +126,9 @@ func auditOtherDHCPServers(t *store.Tx, b api.BooterStatus) error {
 	return nil
 }
 
-// RemoveBooter deletes a booter that has been permanently shut down. Its bus sessions
-// end, and changes no longer wait for its confirmation. If it reports again, it is
-// added again.
+// RemoveBooter deletes a booter that has been permanently shut down. Its boot bus
+// sessions end, and changes no longer wait for its confirmation. If it reports again,
+// it is added again.
 func (s *Service) RemoveBooter(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	err := s.Write(ctx, "removing a booter", now, by, func(t *store.Tx) error {
 		var document string

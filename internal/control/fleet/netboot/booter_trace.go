@@ -75,7 +75,7 @@ func (s *Service) SaveTraces(ctx context.Context, now time.Time, by api.Caller, 
 	})
 }
 
-// Traces returns each booter's latest trace for a NIC.
+// Traces returns each booter's latest boot trace for a NIC.
 func (s *Service) Traces(ctx context.Context, mac string) ([]api.BootTrace, error) {
 	mac, err := store.ParseMAC(mac)
 	if err != nil {
@@ -100,8 +100,8 @@ func (s *Service) Traces(ctx context.Context, mac string) ([]api.BootTrace, erro
 	return ts, err
 }
 
-// ExpireTraces deletes the traces that exceed the age or count limit. It writes nothing
-// if there are none.
+// ExpireTraces deletes the boot traces that exceed the age or count limit. It writes
+// nothing if there are none.
 func (s *Service) ExpireTraces(ctx context.Context, now time.Time) error {
 	return s.TrimTraces(ctx, now, maxTraces)
 }

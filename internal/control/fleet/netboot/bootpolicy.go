@@ -108,7 +108,7 @@ func checkPolicy(p *api.BootPolicy) error {
 func checkAllow(field string, a *api.AllowEntry) error {
 	a.ServiceTag = strings.TrimSpace(a.ServiceTag)
 	if (a.ServiceTag == "") == (a.MACPrefix == "") {
-		return api.Invalid(field, "an entry must have either a service_tag or a mac_prefix")
+		return api.Invalid(field, "an allowlist entry must have either a service_tag or a mac_prefix")
 	}
 	if len(a.ServiceTag) > 64 || !api.Printable(a.ServiceTag) {
 		return api.Invalid(field+".service_tag", "a service tag must be at most 64 printable characters")
@@ -177,7 +177,7 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 		}
 	}
 	if n.Lease < 0 || n.Lease != 0 && n.Lease < 60 {
-		return zero, api.Invalid(field+".lease_seconds", "a lease must last at least a minute")
+		return zero, api.Invalid(field+".lease_seconds", "a DHCP lease must last at least a minute")
 	}
 	if len(n.Interface) > 15 || len(n.CircuitID) > 255 || !api.Printable(n.Interface+n.CircuitID) {
 		return zero, api.Invalid(field+".interface", "interface or circuit_id is too long or not printable")

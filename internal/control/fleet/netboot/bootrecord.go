@@ -75,7 +75,7 @@ func (s *Service) TransitionBootRecord(ctx context.Context, now time.Time, by ap
 		if err != nil {
 			return err
 		}
-		if e == lifecycle.Reactivate && m.UUID == "" { // an expunged machine's other NICs are unbound, so find it by evidence
+		if e == lifecycle.Reactivate && m.UUID == "" { // an expunged machine's other NICs are unbound, so find it by the MACs that it reported
 			holder, err := t.MACOwner(mac)
 			if err != nil {
 				return err
@@ -133,7 +133,8 @@ func ExpireRescue(t *store.Tx, mac string) (bool, error) {
 	})
 }
 
-// ExpireProbe ends a boot record's probe if it is overdue.
+// ExpireProbe stops waiting for a NIC's first boot to report its service tag, if that
+// is overdue.
 func ExpireProbe(t *store.Tx, mac string) (bool, error) {
 	return expireRecord(t, mac, lifecycle.ExpireProbe, func(r *store.BootRecord) bool {
 		return store.Elapsed(t.Now, r.ProbeSince, lifecycle.ProbeDeadline)
@@ -167,7 +168,7 @@ func checkChange(c api.BootChange) error {
 			return api.Invalid("rescue_seconds", "requires mode rescue")
 		}
 		if *c.RescueFor < 60 || *c.RescueFor > maxSeconds {
-			return api.Invalid("rescue_seconds", "a rescue must last from 60 to %d seconds", maxSeconds)
+			return api.Invalid("rescue_seconds", "rescue mode must last from 60 to %d seconds", maxSeconds)
 		}
 	}
 	if c.AssignedUUID != nil && *c.AssignedUUID != "" {

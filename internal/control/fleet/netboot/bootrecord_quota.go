@@ -60,7 +60,8 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 	return all, err
 }
 
-// DiscoveryQuotas returns the usage of each discovery quota.
+// DiscoveryQuotas returns the usage of each quota on the records that unapproved
+// machines can create.
 func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {
 	var all []api.DiscoveryQuota
 	err := s.Snapshot(ctx, "reading discovery quotas", func(r *db.ReadTx) error {
@@ -98,7 +99,8 @@ func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, er
 // nicsPerAuditEntry is the maximum number of expired NICs per transaction and audit entry.
 const nicsPerAuditEntry = 500
 
-// ExpireUnannouncedNICs deletes expired unannounced NICs in batches, which frees their addresses.
+// ExpireUnannouncedNICs deletes the expired boot records of NICs whose machine never
+// announced itself, in batches. This frees their addresses.
 func (s *Service) ExpireUnannouncedNICs(ctx context.Context, now time.Time) (int, error) {
 	var macs []string
 	err := s.Read(ctx, "finding expired NICs", func(r *db.ReadTx) error {

@@ -23,14 +23,14 @@ VALUES ($1, $2, $3, $4, $5, 'held', $6, '', '', $6, $7, $8, $9)`)
 	OldClaimsQuery     = db.Define("expiry/claims-old", `SELECT claim_id FROM claims WHERE state = 'released' AND since <= $1 ORDER BY since LIMIT 5000`)
 )
 
-// Audit actions for claims. Renewals are not audited, because no watcher depends on
-// them.
+// Audit actions for workload claims. Renewals are not audited, because no watcher
+// depends on them.
 const ActionClaim = "claim"
 
 func findClaim(from db.Querier, id string) (api.Claim, error) {
 	all, err := store.FindClaims(from, claimByIDQuery, id)
 	if err == nil && len(all) == 0 {
-		err = api.Problemf(api.CodeNotFound, "there is no claim %.64q; ended claims are kept for %d days", id, store.EndedRetention/(24*time.Hour))
+		err = api.Problemf(api.CodeNotFound, "there is no workload claim %.64q; ended claims are kept for %d days", id, store.EndedRetention/(24*time.Hour))
 	}
 	if err != nil {
 		return api.Claim{}, err
@@ -38,8 +38,8 @@ func findClaim(from db.Querier, id string) (api.Claim, error) {
 	return all[0], nil
 }
 
-// Claims returns the active claims, ordered by node. With f.Ended it also returns ended
-// claims that are still retained.
+// Claims returns the active workload claims, ordered by node. With f.Ended it also
+// returns ended claims that are still retained.
 func (s *Service) Claims(ctx context.Context, f api.ClaimFilter) (all []api.Claim, err error) {
 	q, args := store.LiveClaimsQuery, []any{}
 	switch {
@@ -62,7 +62,7 @@ func (s *Service) Claims(ctx context.Context, f api.ClaimFilter) (all []api.Clai
 	return all, err
 }
 
-// Claim returns a claim by ID. Ended claims are retained for a limited time.
+// Claim returns a workload claim by ID. Ended claims are retained for a limited time.
 func (s *Service) Claim(ctx context.Context, id string) (c api.Claim, err error) {
 	err = s.Read(ctx, "reading a claim", func(r *db.ReadTx) error {
 		c, err = findClaim(r, id)
@@ -72,8 +72,8 @@ func (s *Service) Claim(ctx context.Context, id string) (c api.Claim, err error)
 	return c, err
 }
 
-// blockingClaims returns the claims that block the removal of a node or of one of its disks.
-// After the removal it returns the claims that the removal ended.
+// blockingClaims returns the workload claims that block the removal of a node or of one
+// of its disks. After the removal it returns the claims that the removal ended.
 func blockingClaims(all []api.Claim, diskID string, removed bool) []api.Claim {
 	found := []api.Claim{}
 	for _, c := range all {
@@ -100,14 +100,14 @@ func leaseDuration(seconds int, defaultLease time.Duration) (time.Duration, erro
 func checkClaim(n api.CreateClaimRequest) error {
 	switch {
 	case (n.NodeID == "") == (n.DiskID == ""):
-		return api.Invalid("node_id", "a claim applies to one node or one disk: set either node_id or disk_id")
+		return api.Invalid("node_id", "a workload claim applies to one node or one disk: set either node_id or disk_id")
 	case strings.TrimSpace(n.Holder) == "" || len(n.Holder) > 64 || !api.Printable(n.Holder):
 		return api.Invalid("holder", "name the scheduler, such as kubernetes/prod, in one line of at most 64 bytes")
 	}
 	return checkClaimReason(n.Reason)
 }
 
-// checkClaimReason validates the reason given for a claim.
+// checkClaimReason validates the reason given for a workload claim.
 func checkClaimReason(reason string) error {
 	if len(reason) > 512 || !api.Printable(reason) {
 		return api.Invalid("reason", "a reason must be one line of at most 512 bytes")
@@ -115,8 +115,8 @@ func checkClaimReason(reason string) error {
 	return nil
 }
 
-// AddClaim claims a node or disk for a scheduler. A node or disk that is draining
-// accepts no new claims, because the drain would never finish.
+// AddClaim records that another scheduler needs a node or disk. A node or disk that is
+// draining accepts no new workload claims, because the drain would never finish.
 func (s *Service) AddClaim(ctx context.Context, now time.Time, by api.Caller, n api.CreateClaimRequest) (c api.Claim, err error) {
 	if err := checkClaim(n); err != nil {
 		return c, err
@@ -186,7 +186,8 @@ func checkClaimable(t *store.Tx, m *store.Machine, diskID string) error {
 	return nil
 }
 
-// extendClaim renews the caller's existing claim instead of creating a duplicate.
+// extendClaim renews the caller's existing workload claim instead of creating a
+// duplicate.
 func (s *Service) extendClaim(t *store.Tx, c *api.Claim, lease time.Duration, reason string) error {
 	if err := s.checkClaimOwner(t, c); err != nil {
 		return err
@@ -198,7 +199,7 @@ func (s *Service) extendClaim(t *store.Tx, c *api.Claim, lease time.Duration, re
 	return t.UpdateOne(renewClaimQuery, c.ID, c.Lease, db.Micros(c.ExpiresAt), c.Reason)
 }
 
-// checkClaimOwner returns an error unless the caller created the claim.
+// checkClaimOwner returns an error unless the caller created the workload claim.
 func (s *Service) checkClaimOwner(t *store.Tx, c *api.Claim) error {
 	if c.CreatedBy == t.Caller.String() {
 		return nil
@@ -210,7 +211,7 @@ func (s *Service) checkClaimOwner(t *store.Tx, c *api.Claim) error {
 	return p
 }
 
-// RenewClaim starts a new lease for a claim, beginning now.
+// RenewClaim starts a new lease for a workload claim, beginning now.
 func (s *Service) RenewClaim(ctx context.Context, now time.Time, by api.Caller, id string, r api.ClaimRenewal) (c api.Claim, err error) {
 	if err := checkClaimReason(r.Reason); err != nil {
 		return c, err
@@ -220,7 +221,7 @@ func (s *Service) RenewClaim(ctx context.Context, now time.Time, by api.Caller, 
 			return err
 		}
 		if !c.Live() {
-			p := api.Problemf(api.CodeConflict, "claim %s ended (%s) at %s; create a new one", id, c.Ended, c.Since.Format(time.RFC3339))
+			p := api.Problemf(api.CodeConflict, "workload claim %s ended (%s) at %s; create a new one", id, c.Ended, c.Since.Format(time.RFC3339))
 			p.State = string(c.State)
 			return p
 		}
@@ -233,7 +234,7 @@ func (s *Service) RenewClaim(ctx context.Context, now time.Time, by api.Caller, 
 	return c, err
 }
 
-// ReleaseClaim ends a claim at its creator's request. It is idempotent.
+// ReleaseClaim ends a workload claim at its creator's request. It is idempotent.
 func (s *Service) ReleaseClaim(ctx context.Context, now time.Time, by api.Caller, id string) (c api.Claim, err error) {
 	err = s.Write(ctx, "releasing a claim", now, by, func(t *store.Tx) error {
 		if c, err = findClaim(t, id); err != nil || !c.Live() {
@@ -247,7 +248,7 @@ func (s *Service) ReleaseClaim(ctx context.Context, now time.Time, by api.Caller
 	return c, err
 }
 
-// BreakClaim ends a claim at an operator's request.
+// BreakClaim ends a workload claim at an operator's request.
 func (s *Service) BreakClaim(ctx context.Context, now time.Time, by api.Caller, id, reason string) (c api.Claim, err error) {
 	if strings.TrimSpace(reason) == "" || len(reason) > 512 || !api.Printable(reason) {
 		return c, api.Invalid("reason", "give a reason for breaking the claim, in one line of at most 512 bytes; it is shown to the holder")
@@ -261,19 +262,20 @@ func (s *Service) BreakClaim(ctx context.Context, now time.Time, by api.Caller, 
 	return c, err
 }
 
-// leaseGrace tracks how long this process has been checking claims without interruption.
-// Holders cannot renew while the control plane or its database is down, so leases get a
-// grace period after an outage.
+// leaseGrace tracks how long this process has been checking workload claims for expiry
+// without interruption. Holders cannot renew while the control plane or its database is
+// down, so leases get a grace period after an outage.
 type leaseGrace struct {
 	mu          sync.Mutex
 	since, last time.Time
 }
 
-// maxCheckGap is the longest gap between checks that does not count as an outage.
+// maxCheckGap is the longest gap between lease expiry checks that does not count as an
+// outage.
 const maxCheckGap = time.Minute
 
-// recordCheck records a successful check and returns the time since which holders have been
-// able to renew.
+// recordCheck records a successful lease expiry check and returns the time since which
+// claim holders have been able to renew.
 func (c *leaseGrace) recordCheck(now time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -285,14 +287,15 @@ func (c *leaseGrace) recordCheck(now time.Time) time.Time {
 	return c.since
 }
 
-// recordFailure records that a check could not reach the database.
+// recordFailure records that a lease expiry check could not reach the database.
 func (c *leaseGrace) recordFailure() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last = time.Time{}
 }
 
-// setGraceUntil sets the end of the grace period on a claim, if that is later than its lease.
+// setGraceUntil sets the end of a workload claim's grace period, if that is later than
+// its lease.
 func (c *leaseGrace) setGraceUntil(k *api.Claim) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -304,8 +307,8 @@ func (c *leaseGrace) setGraceUntil(k *api.Claim) {
 	}
 }
 
-// ExpireClaims ends claims whose lease has expired, provided the holder had a full
-// lease period in which to renew.
+// ExpireClaims ends workload claims whose lease has expired, provided the holder had a
+// full lease period in which to renew.
 func (s *Service) ExpireClaims(ctx context.Context, now time.Time) (ended int, err error) {
 	var due []api.Claim
 	if err := s.Read(ctx, "finding expired claims", func(r *db.ReadTx) (err error) {
@@ -336,5 +339,5 @@ func (s *Service) ExpireClaims(ctx context.Context, now time.Time) (ended int, e
 	return ended, err
 }
 
-// PurgeClaim deletes an ended claim that is past retention.
+// PurgeClaim deletes an ended workload claim that is past retention.
 func PurgeClaim(t *store.Tx, id string) (bool, error) { return t.PurgeEnded(dropClaimQuery, id) }

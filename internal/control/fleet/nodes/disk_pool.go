@@ -66,8 +66,8 @@ func removesFromPool(e api.Event) bool {
 	return e == lifecycle.RemoveDisk || e == lifecycle.ExpungeDisk
 }
 
-// SyncPoolMembership brings the pool membership in the given nodes' declarations up to date,
-// including disks whose claims have ended.
+// SyncPoolMembership updates the disks that the given nodes' declarations add to or
+// remove from their storage pools, including disks whose workload claims have ended.
 func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
 	for _, id := range nodeIDs {
 		upToDate := false
@@ -99,8 +99,8 @@ func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.
 	return nil
 }
 
-// explainPoolRejection adds to a conflict the reason why the pool needs a disk, and the
-// alternatives.
+// explainPoolRejection extends a conflict error with the reason why the storage pool
+// needs a disk, and the alternatives.
 func explainPoolRejection(err error, reason string) error {
 	p, ok := err.(*api.Problem)
 	if ok && p.Code == api.CodeConflict && reason != "" {

@@ -29,8 +29,8 @@ func findInventoryTarget(from db.Querier, id string) (inventoryTarget, error) {
 	return inventoryTarget{n.ServerUUID, "the machine of node " + n.Title()}, err
 }
 
-// NodeInventory returns one inventory collection of a node's machine. Number 0 selects
-// the newest.
+// NodeInventory returns one hardware snapshot (collection) of a node's machine. Number
+// 0 selects the newest.
 func (s *Service) NodeInventory(ctx context.Context, nodeID string, number int64) (c api.Collection, err error) {
 	err = s.Snapshot(ctx, "reading an inventory", func(r *db.ReadTx) error {
 		n, err := findInventoryTarget(r, nodeID)
@@ -84,8 +84,8 @@ func scanCollection(scan func(...any) error) (c api.Collection, err error) {
 	return c, nil
 }
 
-// NodeInventories returns the retained collections, newest first and without their
-// hardware.
+// NodeInventories returns the retained hardware snapshots, newest first and without
+// their contents.
 func (s *Service) NodeInventories(ctx context.Context, nodeID string) (cs []api.Collection, err error) {
 	err = s.Snapshot(ctx, "listing inventories", func(r *db.ReadTx) error {
 		n, err := findInventoryTarget(r, nodeID)
@@ -103,8 +103,8 @@ func (s *Service) NodeInventories(ctx context.Context, nodeID string) (cs []api.
 	return cs, err
 }
 
-// DiffInventory compares two collections of a node's machine. By default it compares
-// the newest with the previous one from the same source.
+// DiffInventory compares two hardware snapshots of a node's machine. By default it
+// compares the newest with the previous one from the same source.
 func (s *Service) DiffInventory(ctx context.Context, nodeID string, from, to int64) (d api.HardwareDiff, err error) {
 	if to == 0 || from == 0 {
 		all, err := s.NodeInventories(ctx, nodeID)

@@ -65,7 +65,7 @@ func (s *Service) TransitionNode(ctx context.Context, now time.Time, by api.Call
 	return n, err
 }
 
-// Node returns a node with its disks, placements, moves, claims and commands.
+// Node returns a node with its disks, placements, moves, workload claims and commands.
 func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {
 	var d api.NodeDetail
 	err := s.Snapshot(ctx, "reading a node", func(r *db.ReadTx) error {

@@ -18,8 +18,8 @@ UNION ALL
 SELECT `+store.NodeColumns+` FROM nodes WHERE state = 'initializing' AND policy IN ('in_service', 'no_provision') AND EXISTS (
  SELECT 1 FROM registrations r JOIN sysinfos i ON i.server_uuid = r.server_uuid WHERE r.server_uuid = nodes.server_uuid AND r.refreshed_at >= nodes.created_at)`)
 
-// AdvanceNodes advances nodes toward their policies where possible. A node that is still
-// waiting for the target costs no transaction.
+// AdvanceNodes moves each node's state toward its policy (the operator's intent) where
+// possible. A node that is still waiting for the target blueprint costs no transaction.
 func (s *Service) AdvanceNodes(ctx context.Context, now time.Time) (settled int, err error) {
 	var due []api.Node
 	if err := s.Read(ctx, "finding nodes to advance", func(r *db.ReadTx) error {

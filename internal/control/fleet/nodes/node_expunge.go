@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Tombstone returns the tombstone for a UUID in either byte order, or nil.
+// Tombstone returns the record that locks out an expunged machine, given its UUID in
+// either byte order, or nil.
 func (s *Service) Tombstone(ctx context.Context, uuid string) (*api.Expunged, error) {
 	var found *api.Expunged
 	err := s.Read(ctx, "reading a tombstone", func(r *db.ReadTx) error {
@@ -35,7 +36,7 @@ func (s *Service) Tombstone(ctx context.Context, uuid string) (*api.Expunged, er
 
 // ExpungeNode permanently removes a node. In one transaction it updates the policy,
 // registration, keys, boot records, disks and placements, and adds a tombstone that
-// only a readmit removes.
+// locks the machine out until an operator readmits it.
 func (s *Service) ExpungeNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	if err := store.ValidateReason(x.Reason); err != nil {
 		return api.NodeDetail{}, err
@@ -110,8 +111,8 @@ func expungeMachine(t *store.Tx, m *store.Machine, next lifecycle.State, reason 
 	return t.SaveMachine(m, next, seq)
 }
 
-// RecordBooterPosition records a booter's feed position in memory. A periodic flush writes it to
-// the database.
+// RecordBooterPosition records a booter's change feed position in memory. A periodic
+// flush writes it to the database.
 func (s *Service) RecordBooterPosition(now time.Time, booter string, seq int64) {
 	s.Seen.RecordBooter(booter, seq, now)
 }

@@ -18,7 +18,7 @@ var (
 	setMachineNoteQuery = db.Define("machines/note", `UPDATE machines SET note = $2, seq = $3 WHERE machine_id = $1`)
 )
 
-// Audit actions for reservoirs and notes.
+// Audit actions for notes and for capacity withheld from the planner (reservoirs).
 const (
 	ActionReservoir = "reservoir"
 	ActionNote      = "note"

@@ -19,7 +19,7 @@ var (
 	addBlueprintQuery   = db.Define("blueprints/add", `
 INSERT INTO blueprints (number, blueprint_id, parent_id, created_at, created_by, reason, changes, document, report) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
 	pruneBlueprintsQuery = db.Define("blueprints/prune", `DELETE FROM blueprints WHERE number < $1`)
-	// Compare-and-swap: the parent must still be the target.
+	// Compare-and-swap: the parent blueprint must still be the target.
 	setTargetQuery   = db.Define("blueprints/set-target", `UPDATE blueprint_target SET number = $1, blueprint_id = $2, seq = $3 WHERE id = 1 AND number = $4 AND blueprint_id = $5`)
 	setPlanningQuery = db.Define("blueprints/planning", `UPDATE blueprint_target SET planning = $1, set_at = $2, set_by = $3, reason = $4 WHERE id = 1`)
 )
@@ -112,8 +112,8 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 	return e, err
 }
 
-// checkPlanningMode checks that the planner sets the target only while planning is enabled, and
-// operators only while it is stopped.
+// checkPlanningMode checks that the planner sets the target blueprint only while
+// planning is enabled, and operators only while it is stopped.
 func checkPlanningMode(prev api.BlueprintTarget, manual bool) error {
 	if prev.Planning != manual {
 		return nil
@@ -158,8 +158,8 @@ func (s *Service) staleParentErrorFromDB(ctx context.Context, b *api.Blueprint) 
 	return staleParentError(b, target)
 }
 
-// Target returns the target and its blueprint, which is nil if there is none yet. The
-// blueprint is shared and must not be modified.
+// Target returns the reference to the target blueprint and the blueprint itself, which
+// is nil if there is none yet. The blueprint is shared and must not be modified.
 func (s *Service) Target(ctx context.Context) (target api.BlueprintTarget, b *api.Blueprint, err error) {
 	err = s.Snapshot(ctx, "reading the target", func(r *db.ReadTx) (err error) {
 		target, b, err = s.FindTargetBlueprint(r)
@@ -262,8 +262,8 @@ func (s *Service) SetPlanning(ctx context.Context, now time.Time, by api.Caller,
 	return target, err
 }
 
-// Generations returns each node's latest declared generation, whether planned or
-// manual.
+// Generations returns the generation of each node's latest declaration, whether planned
+// or manual.
 func (s *Service) Generations(ctx context.Context) (all map[string]int64, err error) {
 	err = s.Read(ctx, "reading generations", func(r *db.ReadTx) error {
 		all = map[string]int64{}

@@ -58,7 +58,8 @@ WHERE moves.move_id = given.column1 AND moves.outcome = ''`
 	})
 )
 
-// placementSync updates the placements and moves tables to match a new target, in batches.
+// placementSync updates the placements and moves tables to match a new target
+// blueprint, in batches.
 type placementSync struct {
 	*store.Tx
 	prev, next *api.Blueprint
@@ -68,15 +69,15 @@ type placementSync struct {
 	changes    []placementChange   // changes not yet written
 }
 
-// placementChange is a placement that differs from the previous target.
+// placementChange is a placement that differs from the previous target blueprint.
 type placementChange struct {
 	node string
 	prev *api.BlueprintPlacement // nil if the placement is new
 	next *api.BlueprintPlacement
 }
 
-// syncPlacements writes the placement differences between two targets. Unchanged placements
-// cost no queries.
+// syncPlacements writes the placement differences between the old and new target
+// blueprints. Unchanged placements cost no queries.
 func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target api.BlueprintTarget) error {
 	if prev == nil {
 		prev = &api.Blueprint{}
@@ -111,9 +112,9 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 	return nil
 }
 
-// checkGenerationUnused rejects a plan whose generation for a node was used during planning, for
-// example by a secret update. The planned declaration would otherwise look delivered
-// and never be sent.
+// checkGenerationUnused rejects a plan if the generation number that it gives a node's
+// declaration was taken during planning, for example by a secret update. The planned
+// declaration would otherwise look delivered and never be sent.
 func (f *placementSync) checkGenerationUnused(n *api.BlueprintNode) error {
 	var newest int64
 	if _, err := f.Get(store.LatestGenerationQuery, []any{n.ID}, &newest); err != nil || newest != n.Generation {
@@ -247,8 +248,8 @@ func (f *placementSync) bufferInsert(w *placementWrites, c placementChange) erro
 	return nil
 }
 
-// endMove ends the move that targets a placement, once the placement is placed, removed
-// or lost.
+// endMove ends the move whose destination is this placement, once the placement is
+// placed, removed or lost.
 func (f *placementSync) endMove(w *placementWrites, p *api.BlueprintPlacement) {
 	outcome := map[api.PlacementState]api.MoveOutcome{api.PlacementPlaced: api.MoveDone, api.PlacementRemoved: api.MoveCancelled, api.PlacementLost: api.MoveFailed}[p.State]
 	if outcome != "" {
@@ -306,7 +307,7 @@ func (f *placementSync) stalePlanError(format string, args ...any) error {
 	return p
 }
 
-// nodeOf returns the node of a placement in the new or the previous target.
+// nodeOf returns the node of a placement in the new or the previous target blueprint.
 func (f *placementSync) nodeOf(placement string) string {
 	if placement == "" {
 		return ""

@@ -17,8 +17,8 @@ var (
 	addHookQuery = db.Define("hooks/add", `
 INSERT INTO hook_calls (call_id, placement_id, node_id, module, url, body, created_at, attempts, retry_at, error) VALUES ($1, $2, $3, $4, $5, $6, $7, 0, $7, '')
 ON CONFLICT (call_id) DO NOTHING`)
-	// Limit the calls per receiver, so that an unresponsive one cannot starve the
-	// others.
+	// Limit the webhook calls per receiver, so that an unresponsive one cannot starve
+	// the others.
 	hooksDueQuery = db.Define("hooks/due", `
 SELECT call_id, node_id, url, body, attempts, retry_at FROM (
  SELECT call_id, node_id, url, body, attempts, retry_at, ROW_NUMBER() OVER (PARTITION BY url ORDER BY retry_at, call_id) AS url_rank
@@ -177,8 +177,8 @@ func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
 	return c, err
 }
 
-// LeaseHook leases a call to the caller, and reports false if another replica took it
-// first. If the caller dies, the lease expires.
+// LeaseHook leases a webhook call to the caller, and reports false if another replica
+// took it first. If the caller dies, the lease expires.
 func (s *Service) LeaseHook(ctx context.Context, now time.Time, c HookCall) (taken bool, err error) {
 	err = s.Write(ctx, "leasing a webhook call", now, api.SystemCaller, func(t *store.Tx) error {
 		n, err := t.Exec(leaseHookQuery, c.ID, db.Micros(t.Now.Add(HookLease)), c.retryAt)
@@ -188,7 +188,7 @@ func (s *Service) LeaseHook(ctx context.Context, now time.Time, c HookCall) (tak
 	return taken, err
 }
 
-// RecordHookResult records the result of a leased call.
+// RecordHookResult records the result of a leased webhook call.
 func (s *Service) RecordHookResult(ctx context.Context, now time.Time, c HookCall, failure error) error {
 	return s.Write(ctx, "recording a webhook's result", now, api.SystemCaller, func(t *store.Tx) error {
 		done, attempts, text := db.Micros(t.Now), c.Attempts+1, ""

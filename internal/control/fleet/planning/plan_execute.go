@@ -107,12 +107,13 @@ func declarationAuthor(d store.DeclarationRow) string {
 	return d.DeclaredBy
 }
 
-// RetryDue reports whether a failed delivery should be retried now.
+// RetryDue reports whether the failed delivery of a declaration should be retried now.
 func RetryDue(e api.DeliveryFailure, now time.Time) bool {
 	return !e.RetryAt.After(now) || e.RetryAt.After(store.RetryHorizon(now, DeliverySlowRetryInterval))
 }
 
-// RecordDeliveryFailure records a failed delivery and schedules the retry.
+// RecordDeliveryFailure records that a node's declaration could not be published, and
+// schedules the retry.
 func (s *Service) RecordDeliveryFailure(ctx context.Context, now time.Time, by api.Caller, nodeID string, generation int64, failure error) (e api.DeliveryFailure, err error) {
 	err = s.Write(ctx, "recording a delivery failure", now, by, func(t *store.Tx) error {
 		e = api.DeliveryFailure{NodeID: nodeID}

@@ -34,7 +34,7 @@ SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrat
 
 // FleetState is a consistent snapshot of the planner's inputs. The data it points to is
 // shared with later snapshots and must not be modified, except that the reader's owner
-// may update the nodes' links.
+// may update the nodes' connection status.
 type FleetState struct {
 	Planned         bool // false if there is nothing to plan
 	Target          api.BlueprintTarget
@@ -55,7 +55,7 @@ type FleetNode struct {
 	HasInventory       bool   // the machine has reported inventory since this node was created
 	Disks              []api.NodeDisk
 	Claims             []api.Claim // claims by other schedulers on the node or its disks
-	DeclaredGeneration int64       // latest published generation
+	DeclaredGeneration int64       // generation of the latest published declaration
 	DeliveryFailure    *api.DeliveryFailure
 	ReportedState
 
@@ -63,8 +63,8 @@ type FleetNode struct {
 }
 
 // FleetReader reads the fleet state incrementally. If nothing has changed, it reads
-// only the audit head. Otherwise it lists the rows and decodes only the reports that
-// changed. It is not safe for concurrent use.
+// only the audit log's last sequence number. Otherwise it lists the rows and decodes
+// only the agent reports that changed. It is not safe for concurrent use.
 type FleetReader struct {
 	s     *Service
 	cache map[string]*nodeCache // keyed by node ID
@@ -73,12 +73,13 @@ type FleetReader struct {
 
 	last    FleetState
 	at      time.Time
-	head    int64  // audit head at the last read
+	head    int64  // last audit sequence number at the previous read
 	changes uint64 // this process's commit count at the last read
 }
 
-// SharedRefreshInterval is how long a cached state is reused on a shared database while the
-// audit head is unchanged. Agent reports to other replicas do not advance the head.
+// SharedRefreshInterval is how long a cached fleet state is reused on a shared database
+// while the audit log has no new entries. Agent reports to other replicas do not add
+// entries.
 const SharedRefreshInterval = 10 * time.Second
 
 // nodeCache caches a node's decoded reports, with the revision and digests that they came
@@ -303,7 +304,8 @@ func (f *FleetReader) cacheFor(node string) *nodeCache {
 	return k
 }
 
-// loadLinks fills in each node's link, published generation, claims and delivery failure.
+// loadLinks fills in each node's connection status, published generation, workload
+// claims and delivery failure.
 func (f *FleetReader) loadLinks(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 	linked, err := store.FindLinks(r)
 	if err != nil {

@@ -17,8 +17,8 @@ SELECT server_uuid, session_booter FROM registrations r LEFT JOIN booters b ON b
 WHERE r.session <> '' AND r.session_booter <> '' AND r.state IN ('awaiting_setup', 'setting_up')
  AND r.last_seen <= $1 AND COALESCE(b.last_seen, 0) <= $1 ORDER BY server_uuid`)
 
-// EndSilentSessions ends the sessions of booters that have not reported for BooterSilence.
-// After startup, give booters time to report before calling it.
+// EndSilentSessions ends the boot bus sessions of booters that have not reported for
+// BooterSilence. After startup, give booters time to report before calling it.
 func (s *Service) EndSilentSessions(ctx context.Context, now time.Time) (lost int, err error) {
 	since := db.Micros(now.Add(-store.BooterSilence))
 	silent := func(from db.Querier) (all []store.HeldSession, err error) {
@@ -53,9 +53,9 @@ func (s *Service) EndSilentSessions(ctx context.Context, now time.Time) (lost in
 	return lost, err
 }
 
-// voidOnOtherConnection voids an approval when another connection claims the machine's name, if the
-// lifecycle rules allow it. The last argument is the reason why the approved connection
-// ended, or "" if it may still be open.
+// voidOnOtherConnection cancels a setup approval when another boot bus connection uses
+// the machine's queue name, if the lifecycle rules allow it. The last argument is the
+// reason why the approved connection ended, or "" if it may still be open.
 func voidOnOtherConnection(t *store.Tx, m *store.Machine, c api.SessionChange, endReason string) error {
 	if m.StoredState != api.SettingUp || c.Session != "" && (c.Session == m.Registration.SetupSession || c.Session == m.Registration.SessionID) {
 		return nil

@@ -290,7 +290,7 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 	return reply, nil, err
 }
 
-// redemption holds a validated token and the enrollment that it authorizes.
+// redemption holds a validated enrollment token and the enrollment that it authorizes.
 type redemption struct {
 	event    api.Event
 	token    store.EnrollmentToken
@@ -301,8 +301,8 @@ type redemption struct {
 	replaces string // UUID of the node's previous machine, for a takeover
 }
 
-// completeRedemption completes an enrollment by token. For a takeover, the node must already be
-// attached to m.
+// completeRedemption completes an enrollment by token. If new hardware takes over an
+// existing node, the node must already be attached to m.
 func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x redemption) (reply api.EnrollReply, err error) {
 	e, q, info, outcome := x.token, x.request, x.info, x.outcome
 	r := m.Registration

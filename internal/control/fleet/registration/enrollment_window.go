@@ -18,7 +18,8 @@ INSERT INTO windows (kind, opened_by, opened_at, closes_at, slots, used, ended, 
 VALUES ($1, $2, $3, $4, $5, 0, '', NULL, $6)
 ON CONFLICT (kind) DO UPDATE SET opened_by = excluded.opened_by, opened_at = excluded.opened_at,
  closes_at = excluded.closes_at, slots = excluded.slots, used = 0, ended = '', ended_at = NULL, seq = excluded.seq`)
-	// The WHERE condition, not an earlier read, guarantees that the slot is available.
+	// The WHERE condition, not an earlier read, guarantees that the enrollment window
+	// can admit another machine.
 	useWindowSlotQuery = db.Define("windows/take", `
 UPDATE windows SET used = used + 1, seq = $3
 WHERE kind = $1 AND ended = '' AND closes_at > $2 AND (slots IS NULL OR used < slots)`)
@@ -27,13 +28,13 @@ UPDATE windows SET ended = $2, ended_at = $3, seq = $4 WHERE kind = $1 AND ended
 	ExpiredWindowsQuery = db.Define("expiry/windows", `SELECT kind FROM windows WHERE ended = '' AND closes_at <= $1 ORDER BY kind`)
 )
 
-// maxWindowSeconds is the maximum window duration in seconds.
+// maxWindowSeconds is the maximum duration of an enrollment window, in seconds.
 const maxWindowSeconds = int(api.MaxWindowDuration / time.Second)
 
 func WindowSubject(k api.WindowKind) string { return "window/" + string(k) }
 
-// findWindow returns a window's state at now. A window past its closing time is closed,
-// even if the expiry loop has not processed it yet.
+// findWindow returns an enrollment window's state at now. A window past its closing
+// time is closed, even if the expiry loop has not processed it yet.
 func findWindow(from db.Querier, k api.WindowKind, now time.Time) (api.Window, error) {
 	w := api.Window{Kind: k}
 	var opened, closes int64
@@ -59,12 +60,12 @@ func findWindow(from db.Querier, k api.WindowKind, now time.Time) (api.Window, e
 
 func checkWindowKind(k api.WindowKind) error {
 	if !slices.Contains(api.WindowKinds, k) {
-		return api.Problemf(api.CodeNotFound, "there is no window %q; the windows are %s", k, api.JoinList(api.WindowKinds))
+		return api.Problemf(api.CodeNotFound, "there is no enrollment window %q; the windows are %s", k, api.JoinList(api.WindowKinds))
 	}
 	return nil
 }
 
-// Window returns a window's state at now.
+// Window returns an enrollment window's state at now.
 func (s *Service) Window(ctx context.Context, now time.Time, k api.WindowKind) (w api.Window, err error) {
 	if err := checkWindowKind(k); err != nil {
 		return w, err
@@ -76,18 +77,18 @@ func (s *Service) Window(ctx context.Context, now time.Time, k api.WindowKind) (
 	return w, err
 }
 
-// OpenWindow opens a window, replacing any open window of that kind. The duration is
-// capped at one day.
+// OpenWindow opens an enrollment window, replacing any open window of that kind. The
+// duration is capped at one day.
 func (s *Service) OpenWindow(ctx context.Context, now time.Time, by api.Caller, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
 	var w api.Window
 	if err := checkWindowKind(k); err != nil {
 		return w, err
 	}
 	if n.Duration < 1 {
-		return w, api.Invalid("duration_seconds", "a window must be open for 1 to %d seconds", maxWindowSeconds)
+		return w, api.Invalid("duration_seconds", "an enrollment window must be open for 1 to %d seconds", maxWindowSeconds)
 	}
 	if n.Count != nil && (*n.Count < 1 || *n.Count > 1_000_000) {
-		return w, api.Invalid("count", "a window must have 1 to 1000000 slots; omit count to limit it by time only")
+		return w, api.Invalid("count", "an enrollment window must admit 1 to 1000000 machines; omit count to limit it by time only")
 	}
 	seconds := min(n.Duration, maxWindowSeconds)
 	err := s.Write(ctx, "opening a window", now, by, func(t *store.Tx) error {
@@ -121,7 +122,7 @@ func (s *Service) OpenWindow(ctx context.Context, now time.Time, by api.Caller, 
 	return w, err
 }
 
-// CloseWindow closes a window. It does nothing if the window is not open.
+// CloseWindow closes an enrollment window. It does nothing if the window is not open.
 func (s *Service) CloseWindow(ctx context.Context, now time.Time, by api.Caller, k api.WindowKind) error {
 	if err := checkWindowKind(k); err != nil {
 		return err
@@ -147,8 +148,8 @@ func endWindow(t *store.Tx, w api.Window, how api.WindowEnded, action string) er
 	return t.UpdateOne(markWindowEndedQuery, string(w.Kind), string(how), db.Micros(at), seq)
 }
 
-// ExpireWindow records that a window has expired. This is only for the audit log, since
-// every use of a window checks the time.
+// ExpireWindow records that an enrollment window has expired. This is only for the
+// audit log, since every use of a window checks the time.
 func ExpireWindow(t *store.Tx, kind string) (bool, error) {
 	w, err := findWindow(t, api.WindowKind(kind), t.Now)
 	if err != nil || w.Ended != api.WindowExpired {
@@ -157,8 +158,8 @@ func ExpireWindow(t *store.Tx, kind string) (bool, error) {
 	return true, endWindow(t, w, api.WindowExpired, "expire_window")
 }
 
-// takeSlot uses one window slot for a machine, in the transaction that admits it.
-// Taking the last slot ends the window.
+// takeSlot counts a machine against an enrollment window's limit, in the transaction
+// that admits it. Reaching the limit ends the window.
 func takeSlot(t *store.Tx, w api.Window, uuid string) error {
 	w.Used++
 	d := db.Detail{"server_uuid": uuid, "opened_by": w.OpenedBy, "taken": w.Used}

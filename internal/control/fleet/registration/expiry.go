@@ -12,7 +12,8 @@ SELECT server_uuid FROM registrations r WHERE state IN ('pending', 'awaiting_set
  AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = r.server_uuid AND n.state <> 'decommissioned')
  AND NOT EXISTS (SELECT 1 FROM boot_records b WHERE b.server_uuid = r.server_uuid AND b.server_uuid <> '') ORDER BY server_uuid LIMIT 5000`)
 
-// ExpireConflict deletes a conflicting machine that has stopped announcing itself.
+// ExpireConflict deletes a machine that is blocked by an identity conflict and has
+// stopped announcing itself.
 func ExpireConflict(t *store.Tx, id string) (bool, error) {
 	n, err := store.FindHardware(t, store.HardwareByIDQuery, id)
 	if err != nil || n == nil || n.State != api.MachineConflict {
@@ -63,7 +64,8 @@ func ExpireClaimCode(t *store.Tx, uuid string) (bool, error) {
 	return at != nil, t.EndWithReason(m, lifecycle.ExpireCode, lifecycle.Facts{Overdue: at != nil && !t.Now.Before(*at)}, "the claim code was not approved in time")
 }
 
-// ExpireUndeliveredKey revokes an approval whose key the machine did not fetch in time.
+// ExpireUndeliveredKey revokes an approval whose agent key the machine did not fetch in
+// time.
 func ExpireUndeliveredKey(t *store.Tx, uuid string) (bool, error) {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
@@ -86,5 +88,5 @@ DELETE FROM enrollment_tokens WHERE id = $1 AND coalesce(used_at, revoked_at, ex
 // PurgeToken deletes an ended enrollment token that is past retention.
 func PurgeToken(t *store.Tx, id string) (bool, error) { return t.PurgeEnded(dropTokenQuery, id) }
 
-// PurgeWindow deletes an ended window that is past retention.
+// PurgeWindow deletes an ended enrollment window that is past retention.
 func PurgeWindow(t *store.Tx, kind string) (bool, error) { return t.PurgeEnded(dropWindowQuery, kind) }

@@ -17,8 +17,8 @@ var (
 
 var timeZero time.Time
 
-// SharedIdentities returns the built-in and operator-defined values that do not count
-// as identity evidence.
+// SharedIdentities returns the built-in and operator-defined UUIDs, serial numbers and
+// MAC addresses that are too common to identify a machine.
 func (s *Service) SharedIdentities(ctx context.Context) ([]api.SharedIdentity, error) {
 	all := inventory.BuiltinShared().Rows()
 	err := s.Read(ctx, "listing shared identities", func(r *db.ReadTx) error {
@@ -41,8 +41,8 @@ func canonicalSharedValue(kind api.SharedKind, value string) (string, error) {
 	return v, nil
 }
 
-// AddSharedIdentity marks a value as shared, so that it does not count as identity
-// evidence. It is idempotent.
+// AddSharedIdentity marks a UUID, serial number or MAC address as shared, so that it is
+// not used to identify machines. It is idempotent.
 func (s *Service) AddSharedIdentity(ctx context.Context, now time.Time, by api.Caller, a api.SharedIdentity) (api.SharedIdentity, error) {
 	value, err := canonicalSharedValue(a.Kind, a.Value)
 	if err != nil {
@@ -62,7 +62,7 @@ func (s *Service) AddSharedIdentity(ctx context.Context, now time.Time, by api.C
 	return a, err
 }
 
-// RemoveSharedIdentity makes a value count as evidence again. Built-in values cannot be
+// RemoveSharedIdentity lets a value identify machines again. Built-in values cannot be
 // removed.
 func (s *Service) RemoveSharedIdentity(ctx context.Context, now time.Time, by api.Caller, kind api.SharedKind, value string) error {
 	v, err := canonicalSharedValue(kind, value)

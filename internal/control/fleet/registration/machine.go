@@ -74,8 +74,8 @@ var MachineVerbs = map[api.Event]string{
 	lifecycle.MoveNIC: inventory.VerbMoveNIC, lifecycle.Forget: inventory.VerbForget,
 }
 
-// TransitionMachine applies an operator's resolution to a conflict. It returns the machine
-// as it was before, with Reason describing what happens next.
+// TransitionMachine applies an operator's decision on an identity conflict. It returns
+// the machine as it was before, with Reason describing what happens next.
 func (s *Service) TransitionMachine(ctx context.Context, now time.Time, by api.Caller, id string, e api.Event) (api.Machine, error) {
 	var found api.Machine
 	if MachineVerbs[e] == "" {
@@ -95,8 +95,8 @@ func (s *Service) TransitionMachine(ctx context.Context, now time.Time, by api.C
 	return found, err
 }
 
-// resolveConflict validates a conflict resolution against the lifecycle rules and carries it
-// out.
+// resolveConflict validates a decision on an identity conflict against the lifecycle
+// rules and carries it out.
 func resolveConflict(t *store.Tx, n *api.Machine, e api.Event) error {
 	sh, err := t.SharedEvidence()
 	if err != nil {
@@ -195,8 +195,9 @@ func resolveAnomaly(t *store.Tx, n *api.Machine, e api.Event, otherUUID string, 
 	return nil
 }
 
-// acceptMachine merges a conflicting machine's evidence into the registered machine,
-// which keeps its node and registration. The NICs are assigned the registered UUID.
+// acceptMachine merges a conflicting machine's hardware identifiers into the registered
+// machine, which keeps its node and registration. The NICs are assigned the registered
+// UUID.
 func acceptMachine(t *store.Tx, n *api.Machine, otherUUID string) error {
 	m, err := t.LoadMachine(otherUUID, n.MACs...)
 	if err != nil {

@@ -16,9 +16,9 @@ const (
 	maxEvidenceLookups = 64 // maximum NICs, and disks, per machine checked for conflicts
 )
 
-// findConflict returns the registered machine whose NICs or disks conflict with an
-// unregistered machine's evidence, or nil. Machines whose UUID is in the trailing
-// arguments are ignored.
+// findConflict returns the registered machine that already has NICs or disks reported
+// by an unregistered machine, or nil. Machines whose UUID is in the trailing arguments
+// are ignored.
 func findConflict(t *store.Tx, uuid string, sh *inventory.Shared, evidence inventory.Evidence, except ...string) (*store.Machine, inventory.Verdict, error) {
 	var holders []string
 	lookUp := func(kind, value string) error {
@@ -69,9 +69,9 @@ func findConflict(t *store.Tx, uuid string, sh *inventory.Shared, evidence inven
 	return nil, inventory.Verdict{}, nil
 }
 
-// recordConflict records a conflicting machine, which waits without a registration. If a
-// booter relayed the announcement, the conflict is also listed on the existing
-// registration, which is otherwise unchanged.
+// recordConflict records a machine whose identity conflicts with a registered one; it
+// waits without a registration. If a booter relayed the announcement, the conflict is
+// also listed on the existing registration, which is otherwise unchanged.
 func recordConflict(t *store.Tx, m *store.Machine, uuid string, info store.Sysinfo, v inventory.Verdict, mac, from string) error {
 	// Anonymous callers may not write to another machine's registration.
 	if t.Caller.KeyID != "" {

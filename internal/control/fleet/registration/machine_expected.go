@@ -161,7 +161,7 @@ func importMachines(t *store.Tx, rows []api.ExpectedRow) ([]inventory.ImportStep
 	changing := func(st *inventory.ImportStep) bool {
 		return st.Line.Outcome == api.ImportAdds || st.Line.Outcome == api.ImportChanges
 	}
-	for i := range steps { // delete old evidence first, because two rows may swap a NIC
+	for i := range steps { // delete the old identifiers first, because two rows may swap a NIC
 		if st := &steps[i]; st.Old != nil && changing(st) {
 			if _, err := t.Exec(dropExpectedEvidenceQuery, st.Old.ID); err != nil {
 				return steps, err

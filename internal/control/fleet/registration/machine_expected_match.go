@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// matchKnownMachines binds a row to a machine that registered before the import. It rejects a
-// row that partly matches another machine.
+// matchKnownMachines binds an imported row to a machine that registered before the
+// import. It rejects a row that partly matches another machine.
 func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, st *inventory.ImportStep, sh *inventory.Shared) error {
 	type known struct{ machine, uuid string }
 	var all []known
@@ -48,7 +48,7 @@ func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, st *inventory.Impor
 	return nil
 }
 
-// identifyingColumn returns the name of the column that identifies a row.
+// identifyingColumn returns the name of the column that identifies an imported row.
 func identifyingColumn(x api.ExpectedMachine) string {
 	if x.Serial != "" {
 		return "serial"

@@ -202,9 +202,10 @@ func withholdForeignNICs(t *store.Tx, m *store.Machine, sh *inventory.Shared, in
 	}
 }
 
-// recordAnomalies records identity anomalies of a machine that authenticated with its key: the key
-// is used on different hardware (the key is stronger evidence, so the machine is still
-// accepted), or the machine reports another machine's NICs.
+// recordAnomalies records identity anomalies of a machine that authenticated with its
+// agent key: the key is used on different hardware (the key outranks hardware
+// identifiers, so the machine is still accepted), or the machine reports another
+// machine's NICs.
 func recordAnomalies(t *store.Tx, m *store.Machine, info *store.Sysinfo) error {
 	if len(info.Redacted) == 0 {
 		return nil

@@ -180,7 +180,7 @@ func factoryReset(t *store.Tx, m *store.Machine) error {
 	if r.BoundKeyID != "" {
 		d["revoked_key"] = r.BoundKeyID
 	}
-	// Keep the setup epoch, so that an epoch is never reused.
+	// Keep the setup attempt counter (epoch), so that a number is never reused.
 	r.DiskLayout, r.OperationID, r.LastSetupError, r.NodeID = nil, "", "", ""
 	r.SetupSession, r.SetupKey, r.ProofHash = "", "", ""
 	r.SessionID, r.AnnouncedKey, r.SurveySession, r.SurveyedAt, r.RefreshedAt = "", "", "", nil, nil
@@ -203,7 +203,8 @@ func saveSysinfo(t *store.Tx, m *store.Machine, info store.Sysinfo) error {
 	return t.SaveCollection(m, api.SourceSysinfo, inventory.HardwareOf(info.Facts))
 }
 
-// TicketKey is a ticket key together with the UUID that its machine uses.
+// TicketKey is a key for signing access tickets, together with the UUID that its
+// machine uses.
 type TicketKey struct {
 	ServerUUID string
 	Key        []byte

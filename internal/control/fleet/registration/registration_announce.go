@@ -24,9 +24,9 @@ const (
 	conflictAuditInterval = time.Hour
 )
 
-// Announce processes a machine's announcement from the boot bus. If the hardware
-// evidence conflicts with a registered machine, the announcement is rejected and the
-// conflict is recorded on the existing registration.
+// Announce processes a machine's announcement from the boot bus. If its hardware
+// identifiers conflict with a registered machine's, the announcement is rejected and
+// the conflict is recorded on the existing registration.
 func (s *Service) Announce(ctx context.Context, now time.Time, by api.Caller, a api.Announcement) (api.Announced, error) {
 	var reply api.Announced
 	uuid, info, err := parseSysinfo(a.ServerUUID, a.Sysinfo)
@@ -40,7 +40,7 @@ func (s *Service) Announce(ctx context.Context, now time.Time, by api.Caller, a 
 		return reply, api.Invalid("mac", "%v", err)
 	}
 	if a.Session == "" {
-		return reply, api.Invalid("session", "an announcement requires a bus session")
+		return reply, api.Invalid("session", "an announcement requires a boot bus session")
 	}
 	if err := store.ValidateLines("session", a.Session, "source", a.Source, "public_key", a.PublicKey, "booter", a.Booter, "run", a.Run); err != nil {
 		return reply, err
@@ -63,9 +63,9 @@ func (s *Service) Announce(ctx context.Context, now time.Time, by api.Caller, a 
 	return reply, err
 }
 
-// applyAnnouncement applies an announcement. It returns a rejection separately from err because
-// a rejection's side effects must be committed: the conflict on the existing
-// registration, and the voiding of an approval.
+// applyAnnouncement applies a machine's boot bus announcement. It returns a rejection
+// separately from err because a rejection's side effects must be committed: the
+// conflict on the existing registration, and the cancellation of a setup approval.
 func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.Sysinfo) (reply api.Announced, rejection, err error) {
 	m, err := t.LoadMachine(uuid, a.MAC)
 	if err != nil {
@@ -122,8 +122,9 @@ func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.
 	return reply, nil, err
 }
 
-// saveAnnouncement stores an accepted announcement. In awaiting_setup it stores the full sysinfo.
-// In other states it updates last_seen, and rebinds the bus session during setup.
+// saveAnnouncement stores an accepted announcement. In awaiting_setup it stores the
+// full sysinfo. In other states it updates last_seen and, during setup, records the
+// machine's new boot bus session.
 func saveAnnouncement(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, info store.Sysinfo) (reply api.Announced, err error) {
 	reply.State = next.Registration
 	if next.Registration == api.AwaitingSetup {
@@ -140,9 +141,10 @@ func saveAnnouncement(t *store.Tx, m *store.Machine, next lifecycle.State, a api
 	return reply, nil
 }
 
-// checkAdmission reports whether a new machine may announce itself, either because the policy
-// allows it or because an enrollment window is open. In the second case it returns the
-// window, and the caller takes a slot. Admission does not approve the machine.
+// checkAdmission reports whether a new machine may announce itself, either because the
+// boot policy allows it or because an enrollment window is open. In the second case it
+// returns the window, and the caller counts the machine against its limit. Admission
+// does not approve the machine.
 func checkAdmission(t *store.Tx) (slot *api.Window, ok bool, err error) {
 	p, err := store.FindBootPolicy(t)
 	if err != nil || p.AutoEnroll {
@@ -225,9 +227,9 @@ func fixUUIDByteOrder(t *store.Tx, m *store.Machine, a api.Announcement) error {
 	return assignUUID(t, m.BootRecords[i], m.UUID, "it announced its UUID in the opposite byte order")
 }
 
-// saveAwaitingMachine stores the announcement of a machine that awaits setup. It reports whether a
-// disk survey is needed: a survey is valid only for the bus session that it was made
-// on.
+// saveAwaitingMachine stores the announcement of a machine that awaits setup. It
+// reports whether a disk survey is needed: a survey is valid only for the boot bus
+// session that it was made on.
 func saveAwaitingMachine(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, info store.Sysinfo) (survey bool, err error) {
 	r := m.Registration
 	isNew := m.StoredState == lifecycle.NoRegistration
@@ -258,7 +260,8 @@ func saveAwaitingMachine(t *store.Tx, m *store.Machine, next lifecycle.State, a 
 	return r.SurveyedAt == nil, saveSysinfo(t, m, info)
 }
 
-// rebindSession records the new bus session of a machine that reconnected during its setup.
+// rebindSession records the new boot bus session of a machine that reconnected during
+// its setup.
 func rebindSession(t *store.Tx, m *store.Machine, a api.Announcement) error {
 	m.Registration.LastSeen = t.Now
 	m.Registration.AttachSession(a)
@@ -325,13 +328,13 @@ func (s *Service) Survey(ctx context.Context, now time.Time, by api.Caller, serv
 	})
 }
 
-// SessionChanged records that a machine's bus session ended, or that another connection
-// took or tried to take the machine's name.
+// SessionChanged records that a machine's boot bus session ended, or that another
+// connection took or tried to take the machine's queue name.
 func (s *Service) SessionChanged(ctx context.Context, now time.Time, by api.Caller, serverUUID string, c api.SessionChange) error {
 	if err := store.ValidateLines("session", c.Session, "lost", c.Lost, "mac", c.MAC, "source", c.Source, "public_key", c.PublicKey, "reason", c.Reason); err != nil {
 		return err
 	}
-	return s.Write(ctx, "recording a bus session change", now, by, func(t *store.Tx) error {
+	return s.Write(ctx, "recording a boot bus session change", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachine(serverUUID)
 		if err != nil || m.StoredState == lifecycle.NoRegistration {
 			return err
@@ -348,7 +351,7 @@ func (s *Service) SessionChanged(ctx context.Context, now time.Time, by api.Call
 		if c.Lost == "" || c.Lost != m.Registration.SessionID {
 			return nil
 		}
-		// An approval requires a connected machine.
+		// A setup can be approved only while the machine is connected.
 		return t.RecordSessionLoss(m, c.Reason, db.Detail{"mac": c.MAC, "address": c.Source, "booter": m.Registration.Bus.Booter})
 	})
 }

@@ -31,7 +31,8 @@ func parseSysinfo(serverUUID string, sysinfo []byte) (string, store.Sysinfo, err
 }
 
 // Register starts enrollment by claim code. It is anonymous and creates no boot record.
-// While an auto-approve window is open, it takes a slot instead of issuing a code.
+// While an auto-approve window is open, it approves the machine instead of issuing a
+// code.
 func (s *Service) Register(ctx context.Context, now time.Time, by api.Caller, q api.RegisterRequest) (api.RegisterReply, error) {
 	var reply api.RegisterReply
 	uuid, info, err := parseSysinfo(q.ServerUUID, q.Sysinfo)
@@ -109,8 +110,8 @@ func applyRegistration(t *store.Tx, uuid string, q api.RegisterRequest, info sto
 	return reply, nil, err
 }
 
-// saveNewRegistration stores an accepted registration, either approving it with a window slot or
-// issuing a claim code.
+// saveNewRegistration stores an accepted registration, either approving it under an
+// open auto-approve window or issuing a claim code.
 func saveNewRegistration(t *store.Tx, m *store.Machine, next lifecycle.State, w api.Window, q api.RegisterRequest, info store.Sysinfo) (reply api.RegisterReply, err error) {
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, err
@@ -286,8 +287,8 @@ func approveRegistration(t *store.Tx, m *store.Machine) error {
 	return t.SaveMachine(m, next, seq)
 }
 
-// RegisterStatus answers a machine's poll. After approval, the first poll creates the
-// agent key and returns it; the key is delivered only once.
+// RegisterStatus answers a machine that is polling for approval. After approval, the
+// first poll creates the agent key and returns it; the key is delivered only once.
 func (s *Service) RegisterStatus(ctx context.Context, now time.Time, by api.Caller, pollToken string) (api.RegisterStatus, error) {
 	hash := store.HashSecret(pollToken)
 	var status api.RegisterStatus
@@ -320,8 +321,8 @@ func (s *Service) RegisterStatus(ctx context.Context, now time.Time, by api.Call
 	return status, err
 }
 
-// PollSubject returns the feed subject of the registration that a poll token belongs
-// to, or a not_found error.
+// PollSubject returns the change feed subject of the registration that a poll token
+// belongs to, or a not_found error.
 func (s *Service) PollSubject(ctx context.Context, pollToken string) (subject string, err error) {
 	err = s.Read(ctx, "polling a registration", func(r *db.ReadTx) error {
 		reg, err := findByPollToken(r, store.HashSecret(pollToken))
@@ -374,7 +375,8 @@ func deliverAgentKey(t *store.Tx, m *store.Machine) (status api.RegisterStatus, 
 	return api.RegisterStatus{State: m.Registration.State, APIKey: secret}, nil
 }
 
-// mintAgentKey generates the secret for the key ID that the approval reserved.
+// mintAgentKey generates the agent key's secret, for the key ID that was reserved at
+// approval.
 func mintAgentKey(t *store.Tx, m *store.Machine) (secret string, err error) {
 	return t.MintKey(api.APIKey{ID: m.Registration.BoundKeyID, Scope: api.ScopeAgent, ServerUUID: m.UUID, CreatedAt: t.Now, CreatedBy: t.Caller.String()})
 }

@@ -23,8 +23,8 @@ var (
 SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit WHERE subject IN ($1, $2) ORDER BY seq`)
 )
 
-// Moves returns moves sorted by ID. The machine filter matches either byte order of the
-// UUID.
+// Moves returns placement moves sorted by ID. The machine filter matches either byte
+// order of the UUID.
 func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (all []api.MoveRecord, err error) {
 	q, args := movesPageQuery, []any{f.After, db.PageLimit(f.Limit)}
 	switch {

@@ -21,12 +21,12 @@ type Secrets struct {
 	Tickets  setup.TicketKeys
 }
 
-// Sealer builds the setup bundle for r from its new secrets, encrypted to publicKey. It
-// must not retain the secrets, and may be called more than once.
+// Sealer builds the credential bundle for r's setup from its new secrets, encrypted to
+// publicKey. It must not retain the secrets, and may be called more than once.
 type Sealer func(r api.Registration, publicKey string, secrets Secrets) (api.TakenBundle, error)
 
-// TakeBundle returns the bundle of an approved setup. A bundle can be fetched only
-// once.
+// TakeBundle returns the encrypted credential bundle of an approved setup. A bundle can
+// be fetched only once.
 func (s *Service) TakeBundle(ctx context.Context, now time.Time, by api.Caller, serverUUID string, q api.TakeRequest, seal Sealer) (api.TakenBundle, error) {
 	var taken api.TakenBundle
 	err := s.Write(ctx, "fetching a setup bundle", now, by, func(t *store.Tx) error {
@@ -159,8 +159,8 @@ func parseMACs(macs []string) ([]string, error) {
 	return canonical, nil
 }
 
-// saveCompletedSetup saves the end of a successful setup. It is the only place where that updates
-// boot records, node and disks.
+// saveCompletedSetup saves the end of a successful setup. It is the only place where a
+// completed setup updates the boot records, node and disks.
 func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e api.Event, macs []string, log string) error {
 	old := m.State()
 	var enrolled []string
@@ -277,8 +277,8 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	return confirmNode(t, m, len(info.Redacted) > 0)
 }
 
-// confirmNode puts an initializing node into service once its inventory has arrived, unless
-// the target must allow that first.
+// confirmNode puts an initializing node into service once its inventory has arrived,
+// unless the target blueprint must allow that first.
 func confirmNode(t *store.Tx, m *store.Machine, arrived bool) error {
 	if m.Node.State != api.NodeInitializing {
 		return nil

@@ -21,7 +21,7 @@ type Session struct {
 // SetupInputs is a consistent snapshot of the inputs for planning one machine's setup.
 type SetupInputs struct {
 	Registration api.Registration
-	Session      Session       // the session that an approval would be bound to
+	Session      Session       // the boot bus session that an approval would be bound to
 	Image        *api.ImageRef // the image that an approval would pin
 	// Expected is the imported row for this machine, or nil.
 	Expected *api.ExpectedMachine
@@ -85,11 +85,11 @@ func (g *SetupInputs) loadImportAndWarnings(r *db.ReadTx) error {
 }
 
 // Approval is an operator's approval of a setup plan, computed and validated by the
-// caller. The store binds it to the bus session that it was computed for.
+// caller. The store binds it to the boot bus session that it was computed for.
 type Approval struct {
 	Plan           api.SetupPlan
 	ReviewedDigest string  // digest of the plan that the operator saw
-	Session        Session // session of the survey that the plan is based on
+	Session        Session // boot bus session of the disk survey that the plan is based on
 	SurveyedAt     time.Time
 	LayoutValid    bool // the layout can be built from the surveyed disks
 	Confirmed      bool // the operator confirmed the serial number
@@ -97,7 +97,8 @@ type Approval struct {
 }
 
 // ApproveSetup approves a setup. It is the only transition into setting_up. It
-// generates only IDs; secrets are generated when the bundle is fetched.
+// generates only IDs; secrets are generated when the booter fetches the credential
+// bundle.
 func (s *Service) ApproveSetup(ctx context.Context, now time.Time, by api.Caller, serverUUID string, a Approval) (api.SetupGrant, error) {
 	var grant api.SetupGrant
 	err := s.Write(ctx, "approving a setup", now, by, func(t *store.Tx) error {

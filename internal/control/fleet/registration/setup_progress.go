@@ -21,7 +21,7 @@ SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND 
 )
 
 // SetupProgress appends progress lines to a running setup's log. They are not audited
-// and do not advance the feed.
+// and do not advance the change feed.
 func (s *Service) SetupProgress(ctx context.Context, now time.Time, by api.Caller, serverUUID string, p api.SetupProgress) error {
 	return s.Write(ctx, "saving setup progress", now, by, func(t *store.Tx) error {
 		r, err := store.FindRegistrationEitherOrder(t, serverUUID)
@@ -32,7 +32,7 @@ func (s *Service) SetupProgress(ctx context.Context, now time.Time, by api.Calle
 			return store.RegistrationNotFound(serverUUID)
 		}
 		if r.State != api.SettingUp || r.SetupEpoch != p.Epoch || r.BundleState != lifecycle.BundleTaken || p.Session == "" || r.SetupSession != p.Session {
-			return api.Problemf(api.CodeConflict, "cannot append to the install log: machine %s is not running setup %d on that session", serverUUID, p.Epoch)
+			return api.Problemf(api.CodeConflict, "cannot append to the install log: machine %s is not running setup attempt %d on that boot bus session", serverUUID, p.Epoch)
 		}
 		return t.AppendSetupSteps(r.ServerUUID, p.Steps, min(max(p.Dropped, 0), 1<<20))
 	})
@@ -72,7 +72,7 @@ func logNotFound(q api.InstallQuery) error {
 	case q.OperationID != "":
 		return api.Problemf(api.CodeNotFound, "no install log has operation %s", q.OperationID)
 	case q.Epoch > 0:
-		return api.Problemf(api.CodeNotFound, "machine %s has no log for setup %d; the last %d logs of each machine are kept", q.ServerUUID, q.Epoch, store.MaxInstallLogs)
+		return api.Problemf(api.CodeNotFound, "machine %s has no log for setup attempt %d; the last %d logs of each machine are kept", q.ServerUUID, q.Epoch, store.MaxInstallLogs)
 	}
 	return api.Problemf(api.CodeNotFound, "machine %s has no install log: no setup was ever approved for it", q.ServerUUID)
 }
