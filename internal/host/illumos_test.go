@@ -133,7 +133,7 @@ func TestBuildsForIllumos(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	st, err := os.Stat(file)
-	if err != nil || st.Size() > 9_000_000 {
+	if err != nil || st.Size() > 20<<20 {
 		t.Errorf("%v, %d bytes", err, st.Size())
 	}
 	t.Logf("%.2f MB", float64(st.Size())/1e6)

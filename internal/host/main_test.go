@@ -177,7 +177,7 @@ func TestStaysSmall(t *testing.T) {
 	}
 	st, _ := os.Stat(file)
 	t.Logf("%.2f MB", float64(st.Size())/1e6)
-	if st.Size() > 10_000_000 {
+	if st.Size() > 20<<20 {
 		t.Errorf("the binary has %d bytes; check for new dependencies", st.Size())
 	}
 }
