@@ -23,14 +23,14 @@ func TestShippedModules(t *testing.T) {
 	if _, err := readShipped("nothing"); exitCode(err) != exitUsage || !strings.Contains(err.Error(), "chrony, etcd, instance") {
 		t.Errorf("%v", err)
 	}
-	page, err := os.ReadFile("../../docs/reference/modules.md")
+	page, err := os.ReadFile("../../docs/reference/shipped-modules.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	words := strings.Join(strings.Fields(string(page)), " ")
 	for _, s := range all {
 		if output := "- `" + s.Name + "`: " + s.What; !strings.Contains(words, output) {
-			t.Errorf("docs/reference/modules.md does not contain: %s", output)
+			t.Errorf("docs/reference/shipped-modules.md does not contain: %s", output)
 		}
 		m, err := readShipped(s.Name)
 		if err != nil {

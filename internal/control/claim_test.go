@@ -56,10 +56,10 @@ func TestClaimAcrossControlPlanes(t *testing.T) {
 	p.wantProblem(err, api.CodeConflict)
 }
 
-// The example requests in docs/how-to/drain-kubernetes-nodes.md succeed.
+// The example requests in docs/how-to/integrate-a-scheduler.md succeed.
 func TestClaimsPage(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/how-to/drain-kubernetes-nodes.md")
+	page, err := os.ReadFile("../../docs/how-to/integrate-a-scheduler.md")
 	if err != nil {
 		t.Fatal(err)
 	}

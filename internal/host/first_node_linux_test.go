@@ -12,25 +12,29 @@ import (
 	"time"
 )
 
-// readmeCommands returns the indented lines of a README section.
-func readmeCommands(t *testing.T, section string) string {
+// tutorialCommands returns the tutorial's commands that start the control plane and
+// enroll its machine.
+func tutorialCommands(t *testing.T) string {
 	t.Helper()
-	b, err := os.ReadFile("../../README.md")
+	const page, section = "../../docs/tutorials/first-node.md", "Start the control plane and enroll"
+	b, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, text, found := strings.Cut(string(b), "\n## "+section+"\n")
-	text, _, _ = strings.Cut(text, "\n## ")
-	var all strings.Builder
-	for line := range strings.Lines(text) {
-		if command, indented := strings.CutPrefix(line, "    "); indented {
-			all.WriteString(command)
-		}
+	_, text, _ := strings.Cut(string(b), "\n## "+section+"\n\n```sh\n")
+	commands, _, found := strings.Cut(text, "```")
+	if !found {
+		t.Fatalf("%s has no section %q that begins with commands", page, section)
 	}
-	if !found || all.Len() == 0 {
-		t.Fatalf("the README has no section %q with commands", section)
+	return commands
+}
+
+// testdata/first.sh runs the tutorial's first line separately, and relies on it being
+// the bootstrap.
+func TestFirstNodeTutorial(t *testing.T) {
+	if commands := tutorialCommands(t); !strings.HasPrefix(commands, "muster-host reconcile\n") {
+		t.Errorf("the tutorial does not begin with muster-host reconcile:\n%s", commands)
 	}
-	return all.String()
 }
 
 // ownDebian returns a private overlay of a shared Debian root.
@@ -48,7 +52,7 @@ func ownDebian(t *testing.T, from string) string {
 	return root
 }
 
-// The README's three commands turn an empty machine into a control plane and its first
+// The tutorial's three commands turn an empty machine into a control plane and its first
 // node. testdata/first.sh has the steps and checks. There is no network; the PostgreSQL
 // packages are in apt's cache.
 func TestFirstNodeForReal(t *testing.T) {
@@ -65,10 +69,10 @@ func TestFirstNodeForReal(t *testing.T) {
 }
 
 // This repeats TestFirstNodeForReal in a virtual machine with its own kernel and disk.
-// With -update, it writes the transcript to docs/tutorials/first-node.md.
+// With -update, it writes the transcript to docs/reference/first-node-transcript.md.
 func TestFirstNodeInVM(t *testing.T) {
 	dist := buildBundlePackages(t)
-	page := "# The first node\n\nThis is the output of the README's three commands in a virtual machine without a network.\n" +
+	page := "# First node transcript\n\nThis is the output of [the tutorial](../tutorials/first-node.md) in a virtual machine without a network.\n" +
 		"The PostgreSQL packages were already in apt's cache. To record it again, run\n" +
 		"`MUSTER_LAB=1 go test ./internal/host -run FirstNodeInVM -update` as root.\n"
 	for _, bundle := range bundles {
@@ -93,13 +97,13 @@ func TestFirstNodeInVM(t *testing.T) {
 		})
 	}
 	if *update && !t.Failed() {
-		if err := os.WriteFile("../../docs/tutorials/first-node.md", []byte(page), 0o644); err != nil {
+		if err := os.WriteFile("../../docs/reference/first-node-transcript.md", []byte(page), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-var update = flag.Bool("update", false, "record docs/tutorials/first-node.md and docs/how-to/recover-agent-state.md")
+var update = flag.Bool("update", false, "record docs/reference/first-node-transcript.md and docs/how-to/recover-agent-state.md")
 
 var bundles = []string{"embedded", "postgresql"}
 
@@ -117,7 +121,7 @@ func buildBundlePackages(t *testing.T) string {
 // shared directory.
 func prepareFirstNode(t *testing.T, root, shared, bundle string) {
 	t.Helper()
-	commands := readmeCommands(t, "The first node")
+	commands := tutorialCommands(t)
 	if bundle == "postgresql" {
 		commands = strings.Replace(commands, "muster-host reconcile\n", "muster-host reconcile --bundle postgresql\n", 1)
 		prefetchPackage(t, root, "postgresql")

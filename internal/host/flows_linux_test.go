@@ -157,7 +157,7 @@ func flowRemove(t *testing.T, f *realFleet) {
 
 // recordProbe writes the probe's results into the documentation when -update is set.
 func recordProbe(t *testing.T, changes string) {
-	const page, begin, end = "../../docs/reference/modules.md", "\n```text\n", "```\n"
+	const page, begin, end = "../../docs/how-to/remove-a-machine.md", "\n```text\n", "```\n"
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs on the first and second boot of a Debian with systemd, and exits at the
-# first failed check. /shared holds the packages, the README's commands and the
+# first failed check. /shared holds the packages, the tutorial's commands and the
 # name of the bundle.
 set -eux
 export HOME=/root
@@ -54,7 +54,7 @@ first() {
 	# Switching bundles would create a different control plane.
 	fails muster-host reconcile --bundle /shared/none.yaml
 
-	# Run the README's three commands. Repeating the first changes nothing.
+	# Run the tutorial's three commands. Repeating the first changes nothing.
 	shown "$(sed -n 1p /shared/commands)"
 	control_plane_is_up
 	nothing_to_do
