@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"muster.internal/api/module"
+	moduleformat "muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/testbed"
 )
@@ -94,7 +94,7 @@ func TestDocExamplesParse(t *testing.T) {
 			case strings.HasPrefix(example, "apiVersion:"):
 				continue
 			case strings.HasPrefix(example, "module:"):
-				_, err = module.ParseDraft(page.Path, []byte(example))
+				_, err = moduleformat.ParseDraft(page.Path, []byte(example))
 			default:
 				_, err = resource.Parse(page.Path, []byte(example))
 			}
