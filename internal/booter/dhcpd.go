@@ -99,17 +99,17 @@ type replySender struct {
 func (b *Booter) serveDHCP(ctx context.Context, conn *net.UDPConn, atPXE bool) error {
 	r := newResponder(b, atPXE)
 	at := conn.LocalAddr().(*net.UDPAddr)
-	quick, err := udp.NewMessages(conn)
+	fastConn, err := udp.NewMessages(conn)
 	if err != nil {
 		return err
 	}
-	v := &replySender{b: b, conn: quick, port: uint16(at.Port), bound: !at.IP.IsUnspecified()}
+	v := &replySender{b: b, conn: fastConn, port: uint16(at.Port), bound: !at.IP.IsUnspecified()}
 	in := make([]udp.Datagram, udp.BatchSize)
 	for i := range in {
 		in[i] = udp.Datagram{Payload: make([]byte, dhcp.MaxSize+1), Control: make([]byte, 128)}
 	}
 	for {
-		n, err := quick.Read(in)
+		n, err := fastConn.Read(in)
 		if err != nil {
 			if ctx.Err() != nil {
 				return nil

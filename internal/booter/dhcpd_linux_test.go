@@ -175,7 +175,7 @@ func TestAnswersOnALink(t *testing.T) {
 		return
 	}
 	w, b, _, _ := startOnLink(t)
-	everybody := dhcp.MAC{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
+	broadcast := dhcp.MAC{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 	station, err := dhcp.ParseMAC(wireMAC)
 	if err != nil {
 		t.Fatal(err)
@@ -192,7 +192,7 @@ func TestAnswersOnALink(t *testing.T) {
 	}{
 		{"no address, no flag", 1, dhcp.Discover, func(*dhcp.Packet) {}, "0.0.0.0:68", "10.77.0.102:68", dhcp.MAC{}, true},
 		{"REQUEST, no flag", 1, dhcp.Request, func(p *dhcp.Packet) { p.Set(dhcp.OptServerID, []byte{10, 77, 0, 1}) }, "0.0.0.0:68", "10.77.0.102:68", dhcp.MAC{}, true},
-		{"the flag", 1, dhcp.Discover, func(p *dhcp.Packet) { p.Flags = dhcp.BroadcastFlag }, "0.0.0.0:68", "255.255.255.255:68", everybody, false},
+		{"the flag", 1, dhcp.Discover, func(p *dhcp.Packet) { p.Flags = dhcp.BroadcastFlag }, "0.0.0.0:68", "255.255.255.255:68", broadcast, false},
 		{"renewing", 1, dhcp.Request, func(p *dhcp.Packet) { p.CIAddr = netip.MustParseAddr("10.77.0.102") }, "10.77.0.102:68", "10.77.0.102:68", station, false},
 		{"a relay", 1, dhcp.Discover, func(p *dhcp.Packet) {
 			p.GIAddr, p.Hops = netip.MustParseAddr("10.77.0.2"), 1
@@ -270,14 +270,14 @@ func TestRogueServerOnALink(t *testing.T) {
 		t.Errorf("warned %d times:\n%s", n, log)
 	}
 	trySignal(b.statusChanged)
-	var told []api.OtherDHCPServer
+	var reported []api.OtherDHCPServer
 	waitFor(t, "it is reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		told = p.status.OtherServers
-		return len(told) == 1
+		reported = p.status.OtherServers
+		return len(reported) == 1
 	})
-	if s := told[0]; s.Address != "192.168.0.1" || s.Offered != "192.168.0.77" || s.MAC != mac(1) || s.Same != 0 {
+	if s := reported[0]; s.Address != "192.168.0.1" || s.Offered != "192.168.0.77" || s.MAC != mac(1) || s.Same != 0 {
 		t.Errorf("%+v", s)
 	}
 	waitFor(t, "all replies were sent as raw frames", func() bool { return b.Counters()["dhcp_frames"] == 3 })

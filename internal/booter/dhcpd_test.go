@@ -412,13 +412,13 @@ func TestSendErrorDoesNotStopBatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer far.Close()
-	quick, err := udp.NewMessages(near)
+	fastConn, err := udp.NewMessages(near)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var log bytes.Buffer
 	b := &Booter{log: slog.New(slog.NewTextHandler(&log, nil)), counters: &counters{}}
-	v := &replySender{b: b, conn: quick, bound: true}
+	v := &replySender{b: b, conn: fastConn, bound: true}
 	way := dhcp.Route{To: far.LocalAddr().(*net.UDPAddr).AddrPort()}
 	for range 2 { // buffers are reused
 		v.enqueue([]byte("one"), way, dhcp.MAC{2, 0, 0, 0, 0, 1}, 0)

@@ -204,10 +204,10 @@ func (s *imageStager) stageImage(ctx context.Context, ref api.ImageRef) bool {
 	}
 	text := fmt.Sprintf("cannot stage image %s (%s): %v", ref.Name, ref.Digest, err)
 	s.mu.Lock()
-	news := s.errs[ref.Digest] != text
+	changed := s.errs[ref.Digest] != text
 	s.errs[ref.Digest] = text
 	s.mu.Unlock()
-	if news {
+	if changed {
 		s.log.Error("cannot stage image; retrying", "image", ref.Name, "digest", ref.Digest, "error", err)
 		s.changed()
 	}

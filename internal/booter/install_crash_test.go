@@ -67,11 +67,11 @@ func TestFailingInstallSurvivesKill(t *testing.T) {
 			if n == 0 {
 				return
 			}
-			told := false
+			reported := false
 			for _, e := range l.plane.ends {
-				told = told || e == "failed: a foreign pool is on /dev/vdb"
+				reported = reported || e == "failed: a foreign pool is on /dev/vdb"
 			}
-			if !told {
+			if !reported {
 				t.Errorf("killed at operation %d: the reason was lost: %q", n, l.plane.ends)
 			}
 		})

@@ -14,11 +14,11 @@ import (
 
 // Limits and timing for reporting boot requests (sightings) to the control plane.
 const (
-	sightUnserved       = 5 * time.Second // report interval for a machine that is not served
-	sightServed         = time.Minute     // report interval for a machine that is served
-	sightBatch          = 500
-	maxUnknownSightings = 8192 // tracked machines without a boot record
-	sightTimeout        = 30 * time.Second
+	unservedSightingInterval = 5 * time.Second // report interval for a machine that is not served
+	servedSightingInterval   = time.Minute     // report interval for a machine that is served
+	sightingBatchSize        = 500
+	maxUnknownSightings      = 8192 // tracked machines without a boot record
+	sightingTimeout          = 30 * time.Second
 )
 
 // sightings reports boot requests to the control plane in batches. Each machine is
@@ -66,9 +66,9 @@ func (s *sightings) recordPacket(p *dhcp.Packet, q *boot.Request, d *boot.Decisi
 	if q.HasArch {
 		e.arch, e.hasArch = d.Arch, true
 	}
-	every := sightUnserved
+	every := unservedSightingInterval
 	if d.Serve {
-		every = sightServed
+		every = servedSightingInterval
 	}
 	if e.queued || e.Arch == int(d.Arch) && now.Sub(e.reportedAt) < every {
 		return
@@ -94,7 +94,7 @@ func (s *sightings) recordIdentity(m dhcp.MAC, rec *api.BootRecord, uuid, servic
 	if e == nil {
 		return
 	}
-	news := serviceTag != e.ServiceTag || !e.Script || now.Sub(e.reportedAt) >= sightUnserved
+	changed := serviceTag != e.ServiceTag || !e.Script || now.Sub(e.reportedAt) >= unservedSightingInterval
 	if rec != nil && e.At.IsZero() {
 		e.Arch = rec.Arch // this process has not seen the machine's DHCP request
 	}
@@ -102,7 +102,7 @@ func (s *sightings) recordIdentity(m dhcp.MAC, rec *api.BootRecord, uuid, servic
 	if uuid != "" {
 		e.UUID = uuid
 	}
-	if news && !e.queued {
+	if changed && !e.queued {
 		s.markDue(m, e)
 	}
 }
@@ -150,7 +150,7 @@ func (s *sightings) entryFor(m dhcp.MAC, known bool, now time.Time) *sighted {
 // have not been seen since.
 func (s *sightings) evictUnknown(now time.Time) {
 	for m, e := range s.seen {
-		if e.unknown && !e.queued && !e.inFlight && now.Sub(e.reportedAt) > sightServed {
+		if e.unknown && !e.queued && !e.inFlight && now.Sub(e.reportedAt) > servedSightingInterval {
 			delete(s.seen, m)
 			s.unknown--
 		}
@@ -180,7 +180,7 @@ func (s *sightings) run(ctx context.Context) error {
 				return nil
 			}
 		}
-		call, cancel := context.WithTimeout(ctx, sightTimeout)
+		call, cancel := context.WithTimeout(ctx, sightingTimeout)
 		records, err := s.control.ReportSightings(call, s.booter, batch)
 		cancel()
 		s.finishBatch(macs, err)
@@ -207,7 +207,7 @@ func (s *sightings) run(ctx context.Context) error {
 func (s *sightings) takeBatch() (macs []dhcp.MAC, batch []api.Sighting) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n := min(len(s.queue), sightBatch)
+	n := min(len(s.queue), sightingBatchSize)
 	macs = slices.Clone(s.queue[:n])
 	s.queue = append(s.queue[:0], s.queue[n:]...)
 	for _, m := range macs {

@@ -219,11 +219,11 @@ var buffers = sync.Pool{New: func() any { b := make([]byte, 0, 1<<16); return &b
 // calls moved whenever the client makes progress.
 func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) counterID {
 	terms := tftp.Negotiate(r)
-	quick, err := udp.NewConn(conn)
+	fastConn, err := udp.NewConn(conn)
 	if err != nil {
 		return countTransfersLost
 	}
-	w := &windowWriter{conn: conn, quick: quick, size: terms.SegmentSize(), segmented: terms.Window > segmentsAbove}
+	w := &windowWriter{conn: conn, fastConn: fastConn, size: terms.SegmentSize(), segmented: terms.Window > segmentsAbove}
 	if w.segmented && setSegmentSize(conn, w.size) != nil {
 		w.segmented = false
 	}
@@ -248,7 +248,7 @@ func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) c
 			}
 			conn.SetReadDeadline(time.Now().Add(s.AckTimeout()))
 		}
-		n, err := quick.Read(in)
+		n, err := fastConn.Read(in)
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			step = s.Timeout()
@@ -274,14 +274,14 @@ func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) c
 // supports it.
 type windowWriter struct {
 	conn      *net.UDPConn
-	quick     *udp.Conn // fast wrapper of conn
+	fastConn  *udp.Conn // fast wrapper of conn
 	size      int       // size of every packet but the last
 	segmented bool
 }
 
 func (w *windowWriter) write(b []byte) error {
 	if w.segmented || len(b) <= w.size {
-		err := w.quick.Write(b)
+		err := w.fastConn.Write(b)
 		if err == nil || !w.segmented || len(b) <= w.size {
 			return err
 		}
@@ -293,7 +293,7 @@ func (w *windowWriter) write(b []byte) error {
 	}
 	for len(b) > 0 {
 		n := min(w.size, len(b))
-		if err := w.quick.Write(b[:n]); err != nil {
+		if err := w.fastConn.Write(b[:n]); err != nil {
 			return err
 		}
 		b = b[n:]

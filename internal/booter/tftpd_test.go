@@ -294,11 +294,11 @@ func TestWithoutSegmentation(t *testing.T) {
 		if segmented && setSegmentSize(c, 100) != nil {
 			t.Skip("this kernel has no UDP segmentation; the unsegmented case passed")
 		}
-		quick, err := udp.NewConn(c)
+		fastConn, err := udp.NewConn(c)
 		if err != nil {
 			t.Fatal(err)
 		}
-		w := &windowWriter{conn: c, quick: quick, size: 100, segmented: segmented}
+		w := &windowWriter{conn: c, fastConn: fastConn, size: 100, segmented: segmented}
 		if err := w.write(window); err != nil {
 			t.Fatal(err)
 		}

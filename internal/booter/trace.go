@@ -213,8 +213,8 @@ func (t *traces) nextSlot(m *machineTrace) *exchange {
 	return e
 }
 
-func (t *traces) markDue(m *machineTrace, news bool) {
-	m.changed = m.changed || news
+func (t *traces) markDue(m *machineTrace, changed bool) {
+	m.changed = m.changed || changed
 	if m.queued {
 		return
 	}
