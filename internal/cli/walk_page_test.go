@@ -10,7 +10,7 @@ import (
 var (
 	anyUUID    = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`)
 	anyTime    = regexp.MustCompile(`20\d\d-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?Z?`)
-	anyShort   = regexp.MustCompile(`\b[0-9a-f]{8}(-[0-9a-f]{4}){1,2}[ ,)\n]`)  // an ID prefix
+	anyShort   = regexp.MustCompile(`\b[0-9a-f]{8}(-[0-9a-f]{4}){1,2}[ ,;)\n]`) // an ID prefix
 	anyAgo     = regexp.MustCompile(`\b\d+s( ago)?\b|\b\d+[mhd] ago\b|\bnow\b`) // a step can take minutes under load
 	anyLeft    = regexp.MustCompile(`\bin \d+[mh]\b|\b\d+m left\b`)
 	anyMinutes = regexp.MustCompile(`\d+[mh]`)
