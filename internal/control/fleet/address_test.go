@@ -82,7 +82,7 @@ func TestRandomOperationsKeepAddressesUnique(t *testing.T) {
 		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, threeNetworkPolicy()))
 		d := rand.New(rand.NewPCG(7, 9))
 		before, full := checkReservations(t, s)
-		for step := range 400 {
+		for step := range sampleSize(150, 400) {
 			mac, op, err := randomAddressOperation(ctx, s, d)
 			if err != nil {
 				t.Fatalf("step %d, %s of %s: %v", step, op, mac, err)
@@ -101,7 +101,7 @@ func TestRandomOperationsKeepAddressesUnique(t *testing.T) {
 		for n := range 8 {
 			all.Go(func() {
 				d := rand.New(rand.NewPCG(uint64(n), 11))
-				for range 40 {
+				for range sampleSize(10, 40) {
 					if mac, op, err := randomAddressOperation(ctx, s, d); err != nil {
 						t.Errorf("%s of %s: %v", op, mac, err)
 					}
@@ -121,12 +121,12 @@ func TestRandomOperationsKeepAddressesUnique(t *testing.T) {
 }
 
 // TestTenThousandNICs checks that each of many NICs gets the lowest free address, and
-// none is assigned twice.
+// none is assigned twice. Only the slow suite uses the full number.
 func TestTenThousandNICs(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
-		nics := 10_000
+		nics := sampleSize(1_500, 10_000)
 		if s.Shared() { // the same statements, but each costs a round trip
-			nics = 2_000
+			nics = sampleSize(500, 2_000)
 		}
 		ctx := t.Context()
 		setUpSite(t, s)

@@ -167,7 +167,8 @@ func TestTargetRace(t *testing.T) {
 			other = openFleet(t, s.DataSource())
 		}
 		target := s.mustSetTarget(t, childBlueprint(nil, "first", nodes))
-		for round := range 50 {
+		rounds := sampleSize(15, 50)
+		for round := range rounds {
 			var won atomic.Pointer[api.Blueprint]
 			errs := runConcurrently(2, func(i int) error {
 				b := childBlueprint(target, fmt.Sprintf("%d-%d", round, i), nodes, []string{fmt.Sprintf("p-%d-%d reserved", round, i)})
@@ -190,8 +191,8 @@ func TestTargetRace(t *testing.T) {
 				t.Fatalf("round %d: %v %v", round, b, err)
 			}
 		}
-		if n := len(placementStates(t, s)); n != 50 {
-			t.Errorf("%d placements, want 50", n)
+		if n := len(placementStates(t, s)); n != rounds {
+			t.Errorf("%d placements, want %d", n, rounds)
 		}
 		checkStore(t, s)
 	})

@@ -327,7 +327,7 @@ func TestDisconnectAndReconnectEvents(t *testing.T) {
 			must[int](t)(s.EmitDisconnected(ctx, startTime.Add(after)))
 			events = append(events, strings.Join(nodeAuditActions(t, s, node, head), "+"))
 		}
-		if got := strings.Join(events, " "); got != " away  away away away " {
+		if got := strings.Join(events, " "); got != " disconnected  disconnected disconnected disconnected " {
 			t.Errorf("events %q", got)
 		}
 		seen(startTime.Add(71 * 24 * time.Hour))

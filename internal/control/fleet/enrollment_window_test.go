@@ -74,7 +74,7 @@ func TestWindows(t *testing.T) {
 			for _, e := range must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: registration.WindowSubject(k)})) {
 				actions = append(actions, e.Action+" "+e.Actor)
 			}
-			if got, want := strings.Join(actions, ", "), "open_window operator:ada, open_window operator:ada, expire_window clock, open_window operator:ada, close_window operator:ada"; got != want {
+			if got, want := strings.Join(actions, ", "), "open_window operator:ada, open_window operator:ada, expire_window system, open_window operator:ada, close_window operator:ada"; got != want {
 				t.Errorf("audit: %s\nwant   %s", got, want)
 			}
 		}

@@ -30,6 +30,14 @@ var (
 // behave the same on both engines run only a sample on PostgreSQL.
 var slow = os.Getenv("MUSTER_SLOW") != ""
 
+// sampleSize returns full in the slow suite and fast otherwise.
+func sampleSize(fast, full int) int {
+	if slow {
+		return full
+	}
+	return fast
+}
+
 // forEachEngine runs a test on both database engines and, in the soak test, on in-memory
 // SQLite too.
 func forEachEngine(t *testing.T, f func(t *testing.T, s *Fleet)) {

@@ -317,7 +317,7 @@ func TestDiskInAnotherNode(t *testing.T) {
 		g.reportDisks(1, diskInSlot("sdy", "X1"))
 		_, err := g.adopt(1, "X1")
 		wantCode(t, err, api.CodeConflict)
-		if !strings.Contains(err.Error(), "disk "+first.Title()+":") {
+		if !strings.Contains(err.Error(), "as disk "+first.Title()+";") {
 			t.Errorf("%v", err)
 		}
 		if got := g.unadopted(); !slices.Equal(got, []string{"X1 refused"}) {

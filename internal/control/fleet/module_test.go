@@ -115,10 +115,10 @@ func TestModuleValidation(t *testing.T) {
 	}
 	// An invalid label selector could never match.
 	for want, place := range map[string]module.Rule{
-		"place.where: \"ROLE\" cannot be":     {EachNode: true, Where: map[string]string{"ROLE": "db"}},
-		"the value of label role":             {EachNode: true, Where: map[string]string{"role": "a\x1b[31m"}},
-		"place.where_disk: \"a b\" cannot be": {EachDisk: true, WhereDisk: map[string]string{"a b": "c"}},
-		"place.spread: \"ra\\x1bck\" cannot":  {Replicas: 1, Spread: "ra\x1bck"},
+		`place.where: invalid label name "ROLE"`:      {EachNode: true, Where: map[string]string{"ROLE": "db"}},
+		"not a valid value of label role":             {EachNode: true, Where: map[string]string{"role": "a\x1b[31m"}},
+		`place.where_disk: invalid label name "a b"`:  {EachDisk: true, WhereDisk: map[string]string{"a b": "c"}},
+		`place.spread: invalid label name "ra\x1bck"`: {Replicas: 1, Spread: "ra\x1bck"},
 	} {
 		m := motdModule("x")
 		m.Place = place

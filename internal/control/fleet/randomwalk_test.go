@@ -23,9 +23,9 @@ import (
 func TestRandomWalks(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		setUpSite(t, s)
-		w, most := &randomWalk{s: s, outer: t, steps: 25, reader: s.NewFleetReader()}, 40
+		w, most := &randomWalk{s: s, outer: t, steps: 25, reader: s.NewFleetReader()}, sampleSize(20, 40)
 		if s.Shared() {
-			most = 10 // the rules are the same, and this engine is slower
+			most = sampleSize(5, 10) // the rules are the same, and this engine is slower
 		}
 		if os.Getenv("MUSTER_SOAK") != "" {
 			w.steps, most = 60, 100

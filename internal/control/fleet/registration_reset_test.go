@@ -129,7 +129,8 @@ func TestFactoryResetBlockers(t *testing.T) {
 			if !strings.Contains(err.Error(), c.message) || !strings.Contains(err.Error(), c.names) {
 				t.Errorf("%s: got\n%v", c.name, err)
 			}
-			if n := strings.Count(err.Error(), "; "); c.names != "" && n != 1 {
+			// One reason has three parts: the cause, the remedy and the blocking objects.
+			if n := strings.Count(err.Error(), "; "); c.names != "" && n != 2 {
 				t.Errorf("%s: more than one reason: %v", c.name, err)
 			}
 			if c.write == "" {

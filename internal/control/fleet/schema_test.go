@@ -105,6 +105,11 @@ func TestCheckConstraintsMatchLifecycleStates(t *testing.T) {
 // A database written by any earlier version opens, is consistent and accepts writes.
 // Every schema's fixture is kept, and a new migration needs a new one.
 func TestEveryPastSchemaOpens(t *testing.T) {
+	// The fast suite samples: the oldest schema passes through every migration, the last
+	// two have a row in every table, and 2 and 4 have data that migrations convert.
+	inFastSuite := func(version int64, shared bool) bool {
+		return version == 1 || version >= newestSchemaVersion(t)-1 || !shared && (version == 2 || version == 4)
+	}
 	for version := int64(1); version <= newestSchemaVersion(t); version++ {
 		text, err := os.ReadFile(fixturePath(version))
 		if err != nil {
@@ -113,8 +118,8 @@ func TestEveryPastSchemaOpens(t *testing.T) {
 		}
 		t.Run(fmt.Sprint(version), func(t *testing.T) {
 			unmigrated(t, func(t *testing.T, shared bool, at func(testing.TB) string) {
-				if shared && !slow && version%8 != 1 && version != newestSchemaVersion(t) {
-					t.Skip("the slow suite runs all cases on PostgreSQL")
+				if !slow && !inFastSuite(version, shared) {
+					t.Skip("the slow suite opens every schema on both engines")
 				}
 				url := at(t)
 				before := loadFixture(t, shared, url, version, string(text))
