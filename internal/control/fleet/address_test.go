@@ -82,7 +82,7 @@ func TestRandomOperationsKeepAddressesUnique(t *testing.T) {
 		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, threeNetworkPolicy()))
 		d := rand.New(rand.NewPCG(7, 9))
 		before, full := checkReservations(t, s)
-		for step := range sampleSize(150, 400) {
+		for step := range 400 {
 			mac, op, err := randomAddressOperation(ctx, s, d)
 			if err != nil {
 				t.Fatalf("step %d, %s of %s: %v", step, op, mac, err)

@@ -25,7 +25,7 @@ func TestRandomWalks(t *testing.T) {
 		setUpSite(t, s)
 		w, most := &randomWalk{s: s, outer: t, steps: 25, reader: s.NewFleetReader()}, sampleSize(20, 40)
 		if s.Shared() {
-			most = sampleSize(5, 10) // the rules are the same, and this engine is slower
+			most = 10 // the rules are the same, and this engine is slower
 		}
 		if os.Getenv("MUSTER_SOAK") != "" {
 			w.steps, most = 60, 100
