@@ -120,7 +120,8 @@ func (h *simulatedHost) Apply(d *resource.Declaration, trigger string) (resource
 	return r, nil
 }
 
-// Certify obtains a certificate once. It and the key pair survive a power loss.
+// Certify obtains a certificate once. The certificate and key pair survive a simulated
+// power loss.
 func (h *simulatedHost) Certify(_, _ bool) (err error) {
 	if h.certClient != nil {
 		return nil

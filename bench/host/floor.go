@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 )
 
-// runFloor is the baseline: it applies a list of files with the least possible work. It
-// stats each path, hashes each file, and writes those that are missing or differ. It
-// has no validation, ledger, report or fsync.
+// runFloor is the benchmark's baseline: it applies a list of files with the least
+// possible work. It stats each path, hashes each file, and writes those that are
+// missing or differ. It has no validation, ownership records, report or fsync.
 func runFloor(list string) error {
 	text, err := os.ReadFile(list)
 	if err != nil {

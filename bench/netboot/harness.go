@@ -246,8 +246,8 @@ func (t *serverRun) peakMemory() (sum int64) {
 // and the elapsed time.
 type workload func(*serverRun, *result) (done, failed int, took time.Duration, err error)
 
-// compare runs the workload against each server in turn, for all rounds. A peer that
-// fails loses that round.
+// compare runs the workload against each server in turn, for all rounds. A third-party
+// server that fails loses that round.
 func (b *bench) compare(ctx context.Context, c *comparison, servers []server, ready func(server) bool, w workload, scale float64) error {
 	for round := range b.rounds {
 		for _, s := range servers {
@@ -297,8 +297,8 @@ func (b *bench) measureServer(ctx context.Context, s server, what string, r *res
 	return nil
 }
 
-// installedPeers returns the servers that are installed, and reports the others as
-// skipped.
+// installedPeers returns the third-party servers that are installed, and reports the
+// others as skipped.
 func installedPeers(ss []server) (here []server) {
 	for _, s := range ss {
 		if _, err := exec.LookPath(s.args[0]); err != nil {

@@ -61,7 +61,7 @@ func (c *comparison) resultFor(server string) *result {
 	return r
 }
 
-// addCPUGoal limits the ratio of a server's CPU time to a peer's, if both were
+// addCPUGoal limits the ratio of a server's CPU time to another server's, if both were
 // measured.
 func (c *comparison) addCPUGoal(bound float64, server, peer string) {
 	a, b := c.Results[server], c.Results[peer]
@@ -70,7 +70,7 @@ func (c *comparison) addCPUGoal(bound float64, server, peer string) {
 	}
 }
 
-// addRateGoal sets a minimum ratio of a server's rate to a peer's, if both were
+// addRateGoal sets a minimum ratio of a server's rate to another server's, if both were
 // measured.
 func (c *comparison) addRateGoal(bound float64, server, peer string) {
 	a, b := c.Results[server], c.Results[peer]

@@ -120,8 +120,8 @@ func (a *app) printBlueprint(w io.Writer, d api.BlueprintDetail, title func(stri
 // printPlanReport prints a plan that has not been applied yet.
 func (a *app) printPlanReport(w io.Writer, r api.PlanReport) { a.printPlanLines(w, r, "planned") }
 
-// printPlanLines prints a plan report, blockers first. steps is the label for its
-// changes.
+// printPlanLines prints the planner's report, blockers first. steps is the label for
+// its changes.
 func (a *app) printPlanLines(w io.Writer, r api.PlanReport, steps string) {
 	for _, part := range []struct {
 		title string

@@ -139,8 +139,8 @@ func (a *app) loadBootConfig(ctx context.Context, f api.Fleet) (*bootConfig, err
 	return k, nil
 }
 
-// siteFor returns the decision inputs for r, as seen by a booter that has every staged
-// image.
+// siteFor returns the inputs to boot.Decide for r, as seen by a booter that has
+// downloaded every image.
 func (k *bootConfig) siteFor(r api.BootRecord) explain.Site {
 	s := explain.Site{Now: k.a.now(), Policy: k.policy, Image: func(digest string) *api.Image { return k.images[digest] }}
 	if !r.Synthesized {
@@ -154,7 +154,7 @@ func (k *bootConfig) siteFor(r api.BootRecord) explain.Site {
 	return s
 }
 
-// forBooter restricts s to the address and staged images of one booter.
+// forBooter restricts s to the address and downloaded images of one booter.
 func (k *bootConfig) forBooter(s explain.Site, name string) explain.Site {
 	for _, b := range k.booters {
 		if b.Booter != name {

@@ -85,7 +85,8 @@ func (a *app) printBootAttempt(w io.Writer, t explain.Attempt) {
 	}
 }
 
-// describeIfAdmitted describes a hypothetical response, omitting its made-up address.
+// describeIfAdmitted describes the response that a machine would get if the boot policy
+// admitted it, omitting the made-up address.
 func describeIfAdmitted(v api.BootVerdict) string {
 	v.Address = ""
 	if v.Image != nil && v.Image.Name == "any" {

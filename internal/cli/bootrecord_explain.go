@@ -102,7 +102,7 @@ func (o *explainFlags) addFlags(c *cobra.Command) {
 	c.Flags().BoolVar(&o.offline, "offline", false, "with --pcap: do not contact the control plane; treat every machine as unknown")
 }
 
-// validateArgs requires either a NIC or --pcap.
+// validateArgs requires either a NIC argument or --pcap.
 func (o *explainFlags) validateArgs(c *cobra.Command, args []string) error {
 	switch {
 	case o.pcap != "" && o.follow:
@@ -121,7 +121,8 @@ func (o *explainFlags) validateArgs(c *cobra.Command, args []string) error {
 // explainInterval is how often --follow polls.
 const explainInterval = 2 * time.Second
 
-// followBoot prints each new exchange, and the verdict whenever it changes.
+// followBoot prints each new boot request with its response, and the diagnosis whenever
+// it changes.
 func (a *app) followBoot(ctx context.Context, f api.Fleet, mac string) error {
 	lastVerdict, printed := "", map[string]int{}
 	for first := true; ; first = false {

@@ -70,7 +70,7 @@ func (a *app) printBootExplanation(w io.Writer, x api.BootExplanation) {
 	}
 }
 
-// explainFields returns the name and value pairs of an explanation.
+// explainFields returns the name and value pairs of a boot explanation.
 func (a *app) explainFields(x api.BootExplanation) []string {
 	fs := []string{}
 	add := func(name, value string) { fs = append(fs, name, value) }
@@ -191,7 +191,7 @@ func (a *app) printWrappedFields(w io.Writer, pairs ...string) {
 	}
 }
 
-// printBootSteps prints one row per exchange, wrapping long responses.
+// printBootSteps prints one row per boot request, wrapping long responses.
 func (a *app) printBootSteps(w io.Writer, steps []api.ExplainedStep) {
 	rows := make([][]string, len(steps))
 	for i, s := range steps {
@@ -220,7 +220,7 @@ func (a *app) stepCells(s api.ExplainedStep) []string {
 	return []string{s.At.UTC().Format(time.TimeOnly), sanitize(s.Booter), asked, sanitize(formatStepResult(s))}
 }
 
-// formatStepResult summarizes the response to an exchange.
+// formatStepResult summarizes the response to a boot request.
 func formatStepResult(s api.ExplainedStep) string {
 	if !s.Serve {
 		return explain.SummarizeVerdict(s.BootVerdict)

@@ -12,7 +12,7 @@ import (
 )
 
 func (a *app) claimCmd() *cobra.Command {
-	c := groupCmd("claim", "Manage other schedulers' claims on nodes and disks",
+	c := groupCmd("claim", "Manage workload claims, which other schedulers hold on nodes and disks",
 		`A claim records that another scheduler, such as Kubernetes, Nomad or a VM manager,
 still uses a node or disk. Quiescing, gracefully removing, retiring or resetting a
 node, and removing a disk, all wait for its claims to end. Those claims become
@@ -28,7 +28,7 @@ can break a claim held by someone else.`)
 		newHelpSection("Scheduler", a.claimAdd(), a.claimRenew(), a.claimRelease(), a.claimKubernetes()))
 }
 
-// describeClaimTarget names the node or disk that c claims.
+// describeClaimTarget names the node or disk that workload claim c is held on.
 func (a *app) describeClaimTarget(ctx context.Context, f fleet, c api.Claim) string {
 	if c.DiskID != "" {
 		return "disk " + c.DiskID + " of node " + a.nodeTitle(ctx, f, c.NodeID)
@@ -36,7 +36,7 @@ func (a *app) describeClaimTarget(ctx context.Context, f fleet, c api.Claim) str
 	return "node " + a.nodeTitle(ctx, f, c.NodeID)
 }
 
-// formatClaimEnd returns when a live claim expires, or how an ended claim ended.
+// formatClaimEnd returns when a live workload claim expires, or how an ended one ended.
 func (a *app) formatClaimEnd(c api.Claim) string {
 	if !c.Live() {
 		return string(c.Ended)
@@ -44,8 +44,8 @@ func (a *app) formatClaimEnd(c api.Claim) string {
 	return a.formatClaimRemaining(c, "in ")
 }
 
-// formatClaimRemaining returns the time left on a claim, prefixed by in. An overdue
-// claim is either in a grace period or about to expire.
+// formatClaimRemaining returns the time left on a workload claim's lease, prefixed by
+// in. An overdue claim is either in a grace period or about to expire.
 func (a *app) formatClaimRemaining(c api.Claim, in string) string {
 	switch more := c.Deadline(a.now()).Sub(a.now()); {
 	case more <= 0:
@@ -101,7 +101,7 @@ func (a *app) claimShow() *cobra.Command {
 	wait := false
 	c := &cobra.Command{
 		Use:   "show CLAIM",
-		Short: "Show a claim, or wait for its state to change",
+		Short: "Show a workload claim, or wait for its state to change",
 		Example: `  muster claim show 019add0c-7b00-7000-8000-0000000000c1
   muster claim show 019add0c-7b00-7000-8000-0000000000c1 --until-changed -o json`,
 		Args: exactArgs("CLAIM"),
@@ -132,7 +132,7 @@ func (a *app) claimAdd() *cobra.Command {
 	var lease durationFlag
 	c := &cobra.Command{
 		Use:   "add NODE|DISK --holder HOLDER",
-		Short: "Claim a node or disk",
+		Short: "Claim a node or disk, so that its removal waits for your workloads",
 		Long: `Claim a node or disk. If you already hold a claim on it, that claim is renewed. A
 node or disk that is being removed accepts no new claims, so that the removal can
 finish.
@@ -173,13 +173,14 @@ func findNodeOrDisk(ctx context.Context, f fleet, ref string) (nodeID, diskID st
 	return "", d.ID, e
 }
 
-// findClaim resolves a claim ID or ID prefix.
+// findClaim resolves the ID or ID prefix of a workload claim.
 func findClaim(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return findByIDPrefix("claim", "muster claim ls --ended", ref, func() ([]api.Claim, error) { return f.Claims(ctx, api.ClaimFilter{Ended: true}) },
 		func(c api.Claim) string { return c.ID })
 }
 
-// claimPrinter returns a function that prints the result of a claim API call.
+// claimPrinter returns a function that prints the result of an API call on a workload
+// claim.
 func (a *app) claimPrinter(ctx context.Context, f fleet) func(api.Claim, error) error {
 	return func(k api.Claim, err error) error {
 		if err != nil {
@@ -205,7 +206,7 @@ func (a *app) claimRenew() *cobra.Command {
 	var lease durationFlag
 	c := &cobra.Command{
 		Use:     "renew CLAIM",
-		Short:   "Renew the lease on your claim",
+		Short:   "Renew the lease on your workload claim",
 		Example: `  muster claim renew 019add0c-7b00-7000-8000-0000000000c1 --for 1h`,
 		Args:    exactArgs("CLAIM"),
 		RunE: withResolved(a, findClaim, func(c *cobra.Command, f fleet, id string) error {
@@ -234,7 +235,7 @@ func (a *app) claimBreak() *cobra.Command {
 	var b api.ClaimBreak
 	c := &cobra.Command{
 		Use:   "break CLAIM",
-		Short: "Force another holder's claim to end",
+		Short: "Force another scheduler's workload claim to end",
 		Long: `Force another holder's claim to end. Operations that were waiting for the claim
 continue, and the holder may lose its workloads on that node or disk.
 
@@ -252,7 +253,8 @@ Requires an admin login and a reason, which the holder can see.`,
 	return c
 }
 
-// printClaims prints the claims that block, or would block, a removal.
+// printClaims prints the external schedulers' workload claims that block, or would
+// block, the removal of a node or disk.
 func (a *app) printClaims(w io.Writer, cs []api.Claim) {
 	claimed := func(k api.Claim) string {
 		if k.DiskID != "" {

@@ -10,7 +10,8 @@ import (
 	"muster.internal/internal/cli/kubernetes"
 )
 
-// kubernetesInterval is how often claims and the pods of draining nodes are polled.
+// kubernetesInterval is how often muster's workload claims and the pods of draining
+// nodes are polled.
 const kubernetesInterval = 5 * time.Second
 
 func (a *app) claimKubernetes() *cobra.Command {
@@ -18,9 +19,10 @@ func (a *app) claimKubernetes() *cobra.Command {
 	lease := durationFlag(600)
 	c := &cobra.Command{
 		Use:   "kubernetes --kubeconfig FILE --holder HOLDER",
-		Short: "Hold claims for a Kubernetes cluster's nodes and drain them on request",
-		Long: `Hold claims for a Kubernetes cluster's nodes and drain them on request. The command
-runs until interrupted; run it as a service next to the cluster.
+		Short: "Make muster drain a Kubernetes cluster's nodes before it removes them",
+		Long: `Make muster drain a Kubernetes cluster's nodes before it removes them. The command
+holds a muster workload claim on each node (see "muster claim --help"). It runs until
+interrupted; run it as a service next to the cluster.
 
 Every fleet machine that is a cluster node is claimed. Nodes are matched by the
 --node-label label (a node ID, machine UUID or hostname), then by machine UUID, then
@@ -59,8 +61,8 @@ create pods/eviction. Set MUSTER_KEY to an API key with scope full.`,
 	}
 	c.Flags().StringVar(&file, "kubeconfig", "", "path to the kubeconfig file (required)")
 	c.Flags().StringVar(&context, "kube-context", "", "kubeconfig context (default: the current context)")
-	c.Flags().StringVar(&holder, "holder", "", "name of this cluster in claims, such as kubernetes/prod (required)")
+	c.Flags().StringVar(&holder, "holder", "", "name of this cluster in workload claims, such as kubernetes/prod (required)")
 	c.Flags().StringVar(&label, "node-label", "muster.internal/node", "Kubernetes node label that identifies the machine")
-	durationVar(c.Flags(), &lease, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration of each claim, at most 24h")
+	durationVar(c.Flags(), &lease, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration of each workload claim, at most 24h")
 	return c
 }

@@ -152,7 +152,7 @@ func completeUnadoptedDisks(ctx context.Context, f fleet, now completionRequest)
 	return words, err
 }
 
-// completeSurveyedDisks completes the disks of the machine whose setup is being
+// completeSurveyedDisks completes the disks of the machine whose disk setup is being
 // planned.
 func completeSurveyedDisks(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	if len(now.args) == 0 {
@@ -184,7 +184,8 @@ func completeNICs(ctx context.Context, f fleet, now completionRequest) ([]string
 	return words, err
 }
 
-// completeHardware completes the machines whose conflict the command can resolve.
+// completeHardware completes the machines whose identity conflict the command can
+// resolve.
 func completeHardware(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	ms, err := allMachines(ctx, f, "")
 	var words []string
@@ -342,8 +343,8 @@ func completeBlueprints(ctx context.Context, f fleet, _ completionRequest) ([]st
 	return words, err
 }
 
-// completeCollections completes the inventory collection numbers of the node given as
-// the first argument.
+// completeCollections completes the numbers of the hardware snapshots (inventory
+// collections) of the node given as the first argument.
 func completeCollections(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	id, err := findNodeOrMachine(ctx, f, now.args[0])
 	if err != nil {
@@ -357,8 +358,8 @@ func completeCollections(ctx context.Context, f fleet, now completionRequest) ([
 	return words, err
 }
 
-// completeOwnedResources completes the owned resources of the node given as the first
-// argument.
+// completeOwnedResources completes the resources that the agent manages on the node
+// given as the first argument.
 func completeOwnedResources(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
 	if len(now.args) == 0 { // With --selector there is no single node.
 		return nil, nil

@@ -25,8 +25,8 @@ type pendingChange struct {
 	warning string
 	// hardware is set if the user confirms by typing a serial number instead of "y".
 	hardware *hardwareIdentity
-	// verify runs with --dry-run only. It checks that the target exists, for commands
-	// that otherwise leave this to the control plane.
+	// verify runs with --dry-run only. It checks that the object to change exists, for
+	// commands that otherwise leave this to the control plane.
 	verify func() error
 	// whatIf is the change as the planner sees it. If set, --dry-run prints the plan.
 	whatIf *api.WhatIf

@@ -20,8 +20,8 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// session is the login saved in a context's file, which only its owner can read. The
-// token is only ever sent to URL.
+// session is a saved login, stored in a CLI context's file that only its owner can
+// read. The token is only ever sent to URL.
 type session struct {
 	URL       string    `json:"url"`
 	CA        string    `json:"ca,omitempty"` // PEM

@@ -83,14 +83,14 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 		}),
 	}
 	c.Flags().BoolVar(&now, "now", false, "run an apply first and wait for its report")
-	c.Flags().BoolVar(&briefing, "briefing", false, "list every resource, in the stable briefing format")
+	c.Flags().BoolVar(&briefing, "briefing", false, "list every resource with its status, in a stable format")
 	c.Flags().BoolVar(&health, "health", false, "show the results of health checks instead")
 	c.SuggestFor = []string{"briefing", "health"}
 	return c
 }
 
-// showBriefing prints the status of every resource on n. It returns an error if the
-// apply failed.
+// showBriefing prints the briefing of node n: the result of the last apply for every
+// resource. It returns an error if the apply failed.
 func (a *app) showBriefing(ctx context.Context, f fleet, n api.Node) error {
 	b, err := f.NodeBriefing(ctx, n.ID)
 	if err != nil {
@@ -106,8 +106,8 @@ func (a *app) showBriefing(ctx context.Context, f fleet, n api.Node) error {
 	return err
 }
 
-// sanitizeBriefing returns b without terminal control characters. Briefings come from
-// nodes and are untrusted.
+// sanitizeBriefing returns the per-resource apply results b without terminal control
+// characters. They come from nodes and are untrusted.
 func sanitizeBriefing(b resource.Briefing) resource.Briefing {
 	b.Lines = slices.Clone(b.Lines)
 	for i, l := range b.Lines {
@@ -243,7 +243,8 @@ func (a *app) showHealth(ctx context.Context, f fleet, n api.Node) error {
 	return err
 }
 
-// showProfile prints the pool status and the template facts of n.
+// showProfile prints the storage pool status of node n and the facts that its templates
+// can use.
 func (a *app) showProfile(ctx context.Context, f fleet, n api.Node) error {
 	p, err := f.NodeProfile(ctx, n.ID)
 	if err != nil {
@@ -278,7 +279,8 @@ func (a *app) warnHeld(n api.Node) {
 	}
 }
 
-// warnStale warns if a report for the given generation may be out of date.
+// warnStale warns if an agent's report for the given declaration generation may be out
+// of date.
 func (a *app) warnStale(ctx context.Context, f api.Fleet, n api.Node, generation int64) {
 	if n.State == api.NodeDecommissioned {
 		a.warn(a.stderr, "the node is decommissioned: this is its agent's last report")
@@ -296,8 +298,8 @@ func (a *app) warnStale(ctx context.Context, f api.Fleet, n api.Node, generation
 	a.warnHeld(n)
 }
 
-// revertedGeneration returns the generation that a node's agent reported as reverted,
-// or 0.
+// revertedGeneration returns the declaration generation that a node's agent reported as
+// reverted, or 0.
 func revertedGeneration(ctx context.Context, f api.Fleet, n api.Node) int64 {
 	r, _ := f.NodeReport(ctx, n.ID) // Only used for a warning, and most new nodes have no report.
 	return r.Report.Reverted

@@ -66,7 +66,7 @@ func (a *app) windowOpen() *cobra.Command {
 	return c
 }
 
-// formatWindow returns a one-line summary of a window.
+// formatWindow returns a one-line summary of an enrollment or auto-approve window.
 func (a *app) formatWindow(w api.Window) string {
 	b := new(strings.Builder)
 	fmt.Fprintf(b, "%s: ", w.Kind)
@@ -98,7 +98,7 @@ func (a *app) formatWindow(w api.Window) string {
 func (a *app) windowShow() *cobra.Command {
 	return &cobra.Command{
 		Use:     "show [KIND]",
-		Short:   "Show the status of windows",
+		Short:   "Show whether the auto-approve and enrollment windows are open",
 		Example: "  muster window show\n  muster window show auto-approve --output json",
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) > 1 {
@@ -138,7 +138,7 @@ func (a *app) windowShow() *cobra.Command {
 
 func (a *app) windowClose() *cobra.Command {
 	return &cobra.Command{
-		Use: "close KIND", Short: "Close a window, if it is open",
+		Use: "close KIND", Short: "Close the auto-approve or enrollment window, if it is open",
 		Example: "  muster window close auto-approve",
 		Args:    exactArgs("KIND"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {

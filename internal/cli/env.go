@@ -92,7 +92,8 @@ type connection struct {
 	url   string
 	token string // API key or operator token
 	ca    []byte // PEM; nil means the system roots
-	// first is set for a local control plane that still has its first-login file.
+	// first is set for a local control plane that still has its first-login file, which
+	// holds the initial admin password.
 	first *control.FirstLogin
 	// fingerprint identifies the CA when its certificate is not available.
 	fingerprint string

@@ -99,8 +99,8 @@ func toStrings[S ~string](of []S) []string {
 	return out
 }
 
-// maxSeq is the largest sequence number or epoch: the largest integer that JSON
-// represents exactly.
+// maxSeq is the largest audit sequence number or setup attempt number (epoch): the
+// largest integer that JSON represents exactly.
 const maxSeq = 1<<53 - 1
 
 // A durationFlag is a flag that takes a duration and stores whole seconds, as the API

@@ -21,7 +21,7 @@ Use "muster node grant" to create one.`,
 func (a *app) providerAdd() *cobra.Command {
 	return &cobra.Command{
 		Use:   "add NAME",
-		Short: "Add a PostgreSQL provider",
+		Short: "Add a PostgreSQL server that issues per-node credentials",
 		Long: `Add a PostgreSQL provider. The command prompts for the URL, because it contains a
 password:
 
@@ -74,7 +74,7 @@ func (a *app) providerLs() *cobra.Command {
 func (a *app) providerRm() *cobra.Command {
 	return &cobra.Command{
 		Use:     "rm NAME",
-		Short:   "Remove a provider that has no active grants",
+		Short:   "Remove a credential provider at which no node has a login role",
 		Example: `  muster provider rm app`,
 		Args:    exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
@@ -92,7 +92,7 @@ func (a *app) providerRm() *cobra.Command {
 func (a *app) nodeGrant() *cobra.Command {
 	return &cobra.Command{
 		Use:   "grant NODE PROVIDER ROLE",
-		Short: "Create a login role for a node at a provider",
+		Short: "Create a database login role (a grant) for a node at a credential provider",
 		Long: `Create a login role for a node at a provider, as a member of ROLE. Files marked
 "secret" in the node's declaration can use the credentials in their templates:
 
@@ -123,7 +123,7 @@ dropped. Revocation is retried until it succeeds; "muster node grants" shows err
 func (a *app) nodeRevoke() *cobra.Command {
 	return &cobra.Command{
 		Use:     "revoke NODE PROVIDER",
-		Short:   "Revoke a node's grant at a provider",
+		Short:   "Revoke a node's database login role (its grant) at a credential provider",
 		Example: `  muster node revoke 8CX2P53 app`,
 		Args:    exactArgs("NODE", "PROVIDER"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
@@ -150,9 +150,10 @@ func (a *app) nodeGrants() *cobra.Command {
 	return &cobra.Command{
 		Use:   "grants NODE",
 		Short: "List a node's current and past credentials",
-		Long: `List a node's current and past credentials: its agent key and link, which are
-revoked together with its registration, and its grants at providers. A grant that is
-"revoking" may still work, because the provider has not responded yet.`,
+		Long: `List a node's current and past credentials: its agent key and its connection to the
+control plane (link), which are revoked together with its registration, and its
+database login roles (grants) at providers. A grant that is "revoking" may still work,
+because the provider has not responded yet.`,
 		Example: `  muster node grants 8CX2P53`,
 		Args:    exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {

@@ -88,8 +88,8 @@ and the facts that file templates can use.`,
 			return a.printResult(col, func(w io.Writer) { a.printInventory(w, col) })
 		}),
 	}
-	c.Flags().BoolVar(&history, "history", false, "list the stored collections")
-	c.Flags().BoolVar(&diff, "diff", false, "show the differences between two collections")
+	c.Flags().BoolVar(&history, "history", false, "list the stored hardware snapshots (collections)")
+	c.Flags().BoolVar(&diff, "diff", false, "show the differences between two hardware snapshots (collections)")
 	c.Flags().BoolVar(&profile, "profile", false, "show the pool status and template facts instead")
 	c.SuggestFor = []string{"profile"}
 	return c

@@ -16,10 +16,11 @@ func (a *app) keyCmd() *cobra.Command {
 	return groupCmd("key", "Manage API keys",
 		`API keys are for programs; operators use "muster login". Each key has a scope:
 
-  full, read_only    automation
-  audit_only         audit log consumers
-  booter, ur_enroll  booters, which need one key of each
-  agent              machines; created only by approving a machine
+  full, read_only  automation
+  audit_only       audit log consumers
+  booter           a booter's access to boot records and images
+  ur_enroll        a booter's second key, for registering and setting up machines
+  agent            machines; created only by approving a machine
 
 API keys cannot approve a setup or manage keys. That requires an operator login.`,
 		a.keyCreate(), a.keyLs(), a.keyRotate(), a.keyRevoke())

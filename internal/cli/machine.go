@@ -19,19 +19,19 @@ func (a *app) machineCmd() *cobra.Command {
 		newHelpSection("Basic", a.machineLs(), a.machineShow(), a.machineNote()),
 		newHelpSection("Import", a.machineImport(), a.machineRmExpected()),
 		newHelpSection("Identity Conflict",
-			a.machineTransitionCmd("accept", "Resolve a conflict: this is the known machine, with changed hardware",
+			a.machineTransitionCmd("accept", "Resolve an identity conflict: this is the known machine, with changed hardware",
 				"  muster machine accept 52:54:00:77:00:66"),
-			a.machineTransitionCmd("separate", "Resolve a conflict: this is a different machine, which gets its own UUID",
+			a.machineTransitionCmd("separate", "Resolve an identity conflict: this is a different machine, which gets its own UUID",
 				"  muster machine separate 52:54:00:77:00:66"),
-			a.machineTransitionCmd("move-nic", "Resolve a conflict: the NIC has moved to this machine",
+			a.machineTransitionCmd("move-nic", "Resolve an identity conflict: the NIC has moved to this machine",
 				"  muster machine move-nic 52:54:00:77:00:66"),
 			a.machineTransitionCmd("forget", "Delete a conflicting machine's entry until it registers again",
 				"  muster machine forget 52:54:00:77:00:66"),
 			a.sharedCmd()))
 }
 
-// machineLong builds the help text from the table of conflict cases that the server
-// enforces.
+// machineLong builds the help text from the table of identity conflict cases that the
+// server enforces.
 func machineLong() string {
 	b := new(strings.Builder)
 	b.WriteString(`A machine is identified by its registration. If a new machine's evidence (UUID,
@@ -49,8 +49,8 @@ unresolved conflict is deleted once the machine has not been seen for a day.`)
 	return b.String()
 }
 
-// findMachine resolves ref to a machine. Machines in conflict take precedence over
-// known ones, because the resolution commands apply to them.
+// findMachine resolves ref to a machine. Machines in an identity conflict take
+// precedence over known ones, because the resolution commands apply to them.
 func findMachine(ctx context.Context, f api.Fleet, ref string) (api.Machine, error) {
 	ms, err := allMachines(ctx, f, "")
 	if err != nil {

@@ -177,8 +177,8 @@ func (a *app) machineTitles(ctx context.Context, f fleet) map[string]string {
 	return titles
 }
 
-// describeExpectedMatch describes the registration or sighting that matches an imported
-// machine.
+// describeExpectedMatch describes the registration, or the boot request seen by a
+// booter, that matches an imported machine.
 func (a *app) describeExpectedMatch(x api.ExpectedMachine, titles map[string]string) string {
 	var parts []string
 	if x.ServerUUID != "" {

@@ -16,7 +16,8 @@ import (
 // missing: a server that has only asked to boot has nothing but a boot record.
 type machineView struct {
 	Name string `json:"name"`
-	// Status summarizes the states of the parts in one word.
+	// Status summarizes the states of the machine's node, registration and boot record
+	// in one word.
 	Status string `json:"status"`
 	// Image is the image that the machine is assigned to boot.
 	Image string `json:"image,omitempty"`
@@ -57,8 +58,9 @@ func listMachineViews(ctx context.Context, f api.Fleet) ([]machineView, error) {
 func joinMachineViews(machines []api.Machine, registrations []api.Registration, records []api.BootRecord, nodes []api.Node, imported []api.ExpectedMachine) []machineView {
 	var views []*machineView
 	byUUID, byMAC := map[string]*machineView{}, map[string]*machineView{}
-	// viewFor returns the view found, or a new one, and gives it the MACs that are
-	// still unclaimed. Registrations come first, so a conflicting machine cannot take theirs.
+	// viewFor returns the view found, or a new one, and gives it the MAC addresses that
+	// no other view has. Registrations come first, so a conflicting machine cannot take
+	// theirs.
 	viewFor := func(found *machineView, macs ...string) *machineView {
 		if found == nil {
 			found = &machineView{}
@@ -119,8 +121,7 @@ func (v machineView) registration() api.Registration { return valueOrZero(v.Regi
 func (v machineView) node() api.Node                 { return valueOrZero(v.Node) }
 func (v machineView) expected() api.ExpectedMachine  { return valueOrZero(v.Expected) }
 
-// bootRecord returns the record that the machine boots by: the enrolled one, if it
-// has several.
+// bootRecord returns the machine's boot record: the enrolled one, if it has several.
 func (v machineView) bootRecord() api.BootRecord {
 	if len(v.BootRecords) == 0 {
 		return api.BootRecord{}
@@ -150,7 +151,8 @@ func (v machineView) lastSeen() time.Time {
 	return slices.MaxFunc([]time.Time{v.registration().LastSeen, v.evidence().LastSeen, valueOrZero(v.node().LastSeen), valueOrZero(v.bootRecord().LastSeen)}, time.Time.Compare)
 }
 
-// summarizeStatus returns the state of the part that says most about the machine.
+// summarizeStatus returns the most informative state among the machine's node,
+// registration and boot record.
 func (v machineView) summarizeStatus() string {
 	r, n := v.registration(), v.node()
 	switch {

@@ -168,7 +168,7 @@ func (a *app) formatLink(n api.Node) string {
 	switch {
 	case l == nil, n.State == api.NodeDecommissioned:
 		return "-"
-	case n.Held != "": // Its key is revoked, however recently it connected.
+	case n.Held != "": // The node's key is revoked, however recently it connected.
 		return a.colorize(yellow, "blocked")
 	case l.Linked:
 		return a.colorize(green, "connected")

@@ -87,7 +87,7 @@ func (a *app) sendNodeCommand(ctx context.Context, f fleet, n api.Node, kind api
 }
 
 const (
-	reportTimeout      = time.Minute // The report of a longer apply must be fetched later.
+	reportTimeout      = time.Minute // If the apply takes longer, its report must be fetched later.
 	reportPollInterval = 250 * time.Millisecond
 )
 

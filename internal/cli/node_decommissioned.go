@@ -52,13 +52,14 @@ func findHistoricalUUID(ctx context.Context, f api.Fleet, ref string) (string, e
 }
 
 // endedAsExpunged reports whether a decommissioned node has the policy "expunged".
-// Deletion and factory reset set that policy too, without creating a tombstone.
+// Deletion and factory reset set that policy too, without creating the tombstone that
+// bars the machine from registering.
 func endedAsExpunged(n api.Node) bool {
 	return n.State == api.NodeDecommissioned && n.Policy == api.PolicyExpunged
 }
 
-// formatNodePolicy returns a node's policy for display. It hides "expunged" if there is
-// no tombstone.
+// formatNodePolicy returns a node's policy for display. It hides "expunged" if the
+// machine has no tombstone, because the node then ended by deletion or factory reset.
 func formatNodePolicy(n api.Node, tombstone *api.Expunged) string {
 	if endedAsExpunged(n) && tombstone == nil {
 		return "-"
@@ -66,7 +67,8 @@ func formatNodePolicy(n api.Node, tombstone *api.Expunged) string {
 	return sanitize(string(n.Policy))
 }
 
-// loadTombstones returns the tombstones that formatNodePolicy needs, keyed by node ID.
+// loadTombstones returns the records of expunged machines (tombstones) that
+// formatNodePolicy needs, keyed by node ID.
 func loadTombstones(ctx context.Context, f api.Fleet, ns []api.Node) (map[string]*api.Expunged, error) {
 	all := map[string]*api.Expunged{}
 	for _, n := range ns {

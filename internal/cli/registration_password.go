@@ -32,8 +32,8 @@ or "openssl passwd -6".`,
 			if clear && fromStdin {
 				return usagef("--clear and --hash-from-stdin are mutually exclusive")
 			}
-			// Read the password before the target count prompt, which echoes a wrong
-			// answer.
+			// Read the password before --selector asks for the number of targets,
+			// because that prompt echoes a wrong answer.
 			if !clear && c.Flags().Changed("selector") {
 				p, err = a.askRootPassword(c.Context(), "all selected machines", fromStdin)
 			}

@@ -105,7 +105,7 @@ func (a *app) printSetupGrant(w io.Writer, g api.SetupGrant) {
 // pollInterval is how often --wait polls.
 const pollInterval = time.Second
 
-// awaitSetup waits until the granted setup attempt completes or fails.
+// awaitSetup waits until the approved setup attempt completes or fails.
 func (a *app) awaitSetup(ctx context.Context, f api.Fleet, g api.SetupGrant) error {
 	steps := &setupWatcher{app: a, w: a.stderr}
 	var r api.Registration
@@ -116,7 +116,8 @@ func (a *app) awaitSetup(ctx context.Context, f api.Fleet, g api.SetupGrant) err
 			announced = true
 			return running, nil
 		}
-		// The log is only for display. The registration decides the outcome.
+		// The setup log is only for display. The registration's state decides the
+		// outcome.
 		if a.terminal {
 			if l, err := f.InstallLog(ctx, api.InstallQuery{OperationID: g.OperationID, After: steps.last}); err == nil {
 				steps.printLines(l)

@@ -100,8 +100,8 @@ func (a *app) diskCells(d api.Disk, uuid string) []string {
 	return []string{orDash(d.Path), orDash(d.Vendor), orDash(d.Model), orDash(d.Serial), orDash(d.WWN), formatSize(d.Size), on}
 }
 
-// describeContents lists a disk's contents and names the machine that owns each stamped
-// pool.
+// describeContents lists a disk's contents and, for each pool that muster created,
+// names the machine that owns it.
 func describeContents(cs []api.Content, uuid string) string {
 	parts := make([]string, len(cs))
 	for i, c := range cs {

@@ -33,8 +33,8 @@ func (a *app) followSetup(ctx context.Context, f api.Fleet, ref string) error {
 	return a.watchSetup(ctx, f, r.ServerUUID, epoch)
 }
 
-// epochToWatch returns the epoch of the running or completed setup, or waits for the
-// next one to be approved.
+// epochToWatch returns the attempt number (epoch) of the running or completed setup, or
+// waits for the next one to be approved.
 func (a *app) epochToWatch(ctx context.Context, f api.Fleet, r api.Registration) (int64, error) {
 	switch r.State {
 	case api.SettingUp:

@@ -187,7 +187,7 @@ func (s *fleetStatus) checkNodes(ctx context.Context, f api.Fleet, nodes []api.N
 			s.addItem("node_disconnected", "node "+name, "receives no updates because its registration is "+string(n.Held), "explain machine "+n.ServerUUID)
 		case n.Link == nil:
 			s.addItem("node_disconnected", "node "+name, "its agent has never connected", "explain node "+name)
-		case !n.Link.Linked && n.State == api.NodeQuiesced: // expected during maintenance
+		case !n.Link.Linked && n.State == api.NodeQuiesced: // a quiesced node may be disconnected for maintenance
 		case !n.Link.Linked:
 			s.addItem("node_disconnected", "node "+name, "disconnected since "+n.Link.LastLinked.UTC().Format(time.DateTime)+" UTC", "explain node "+name)
 		default:

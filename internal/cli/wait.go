@@ -236,8 +236,8 @@ func moduleIsRemoved(f api.Fleet, name string) waitCondition {
 	}
 }
 
-// grantIsSettled waits until the provider has created or dropped the role of *g, and
-// keeps *g up to date.
+// grantIsSettled waits until the database provider has created or dropped the node's
+// login role *g, and keeps *g up to date.
 func grantIsSettled(f api.Fleet, g *api.Grant) waitCondition {
 	return func(ctx context.Context) (string, error) {
 		grants, err := f.NodeGrants(ctx, g.NodeID)

@@ -51,7 +51,7 @@ func (s session) ExplainBoot(ctx context.Context, mac string) (api.BootExplanati
 		if err != nil {
 			return api.BootExplanation{}, err
 		}
-		e.Orders = d.Commands
+		e.Commands = d.Commands
 	}
 	if e.Waiting, err = s.store.ConflictingMachines(ctx, mac); err != nil {
 		return api.BootExplanation{}, err

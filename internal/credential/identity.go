@@ -31,7 +31,8 @@ func NewIdentity() (Identity, error) {
 	return Identity{Key: key}, err
 }
 
-// LoadIdentity reads an identity. It returns fs.ErrNotExist if the file is missing.
+// LoadIdentity reads a machine's key pair and certificate. It returns fs.ErrNotExist if
+// the file is missing.
 func LoadIdentity(path string) (Identity, error) {
 	var id Identity
 	text, err := os.ReadFile(path)
@@ -57,7 +58,8 @@ func LoadIdentity(path string) (Identity, error) {
 	return id.With(block.Bytes)
 }
 
-// With returns the identity with a new DER certificate, which must match its key.
+// With returns the identity (key pair and certificate) with a new DER certificate,
+// which must match its key.
 func (id Identity) With(certificate []byte) (Identity, error) {
 	c, err := x509.ParseCertificate(certificate)
 	if err != nil {

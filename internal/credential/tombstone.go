@@ -17,9 +17,9 @@ func KeyID(key string) string {
 	return id
 }
 
-// tombstoneDigest returns the digest that a tombstone signs. The message is not DER, so
-// it cannot pass for a certificate. It has no timestamp, because revocation is
-// permanent and key IDs are never reused.
+// tombstoneDigest returns the digest that the CA signs in a tombstone, the notice that
+// a machine was expunged. The message is not DER, so it cannot pass for a certificate.
+// It has no timestamp, because revocation is permanent and key IDs are never reused.
 func tombstoneDigest(keyID string) []byte {
 	sum := sha256.Sum256([]byte("muster tombstone 1\n" + keyID))
 	return sum[:]
@@ -32,8 +32,8 @@ func SignTombstone(authority *ecdsa.PrivateKey, keyID string) (string, error) {
 	return base64.StdEncoding.EncodeToString(signature), err
 }
 
-// VerifyTombstone reports whether signed is a tombstone for this agent key from one of
-// the PEM certificates in ca.
+// VerifyTombstone reports whether signed is a statement that the machine with this
+// agent key was expunged, signed by one of the PEM certificates in ca.
 func VerifyTombstone(ca []byte, key, signed string) bool {
 	signature, err := base64.StdEncoding.DecodeString(signed)
 	if err != nil {

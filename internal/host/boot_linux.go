@@ -88,8 +88,8 @@ func runNetbooted(ctx context.Context, e *env) error {
 		if args.Root != "" {
 			return enterRootWithRetry(ctx, e, b.Pool, args, password, cred)
 		}
-		// In enroll mode, the machine announces itself again if its credential is
-		// rejected.
+		// If the control plane rejects the credential of a machine that was booted to
+		// enroll, the machine announces itself on the boot bus again.
 		err := runHeartbeat(ctx, e, cred, args.Mode == string(agent.RoleEnroll))
 		if !errors.Is(err, agent.ErrRefused) {
 			return ignoreIfCanceled(ctx, err)
@@ -195,7 +195,8 @@ func displayName(f inventory.Facts) string {
 	return f.UUID
 }
 
-// saveBootKey stores the private key where only root can read it, until the next boot.
+// saveBootKey stores the private key generated for this boot where only root can read
+// it, until the next boot.
 func saveBootKey(m *linux.Machine, private []byte) error {
 	if err := os.MkdirAll(m.Run, 0o700); err != nil {
 		return err
@@ -264,8 +265,8 @@ func (t *tailBuffer) Write(p []byte) (int, error) {
 
 func (t *tailBuffer) String() string { return t.b.String() }
 
-// A consoleWriter writes complete lines to the console, except sentinel lines, which
-// contain the secret setup proof.
+// A consoleWriter writes complete lines to the console, except a setup's final result
+// line (the sentinel), which contains the secret proof that the setup succeeded.
 type consoleWriter struct {
 	to   io.Writer
 	line []byte

@@ -15,13 +15,14 @@ import (
 )
 
 const (
-	// bundleDir holds the bundles that the package installs: declarations, and the
-	// files they refer to, for bootstrapping a control plane without a network.
+	// bundleDir holds the bootstrap bundles that the package installs: declarations,
+	// and the files they refer to, for bootstrapping a control plane without a network.
 	bundleDir = "/usr/share/muster-host/bundle"
-	// defaultBundle is used unless another bundle is named.
+	// defaultBundle is the bootstrap bundle that is used unless another is named.
 	defaultBundle = "embedded"
-	// bundleRecord names the state record that holds the path of the bundle in use.
-	// Switching bundles would turn a half-built control plane into a different one.
+	// bundleRecord names the state record that holds the path of the bootstrap bundle
+	// in use. Switching bundles would turn a half-built control plane into a different
+	// one.
 	bundleRecord = "bundle"
 )
 
@@ -54,7 +55,7 @@ func (s *store) selectBundle(name string, dryRun bool) (string, error) {
 	return file, s.dir.Save(bundleRecord, file)
 }
 
-// describeBundles lists the bundles in dir for an error message.
+// describeBundles lists the bootstrap bundles in dir for an error message.
 func describeBundles(dir string) string {
 	var names []string
 	files, _ := filepath.Glob(filepath.Join(dir, "*.yaml"))
@@ -79,8 +80,9 @@ func bundleFile(name, begun string) (string, error) {
 	return filepath.Join(bundleDir, name+".yaml"), nil
 }
 
-// bootstrap applies a bundle. This is equivalent to a local apply of the same file, so
-// the resources remain after the machine becomes a node.
+// bootstrap installs a control plane on this machine by applying a bundle, a packaged
+// declaration. This is equivalent to a local apply of the same file, so the resources
+// remain after the machine becomes a node.
 func (e *env) bootstrap(dir, file string, dryRun bool) error {
 	d, err := e.loadDeclaration(file)
 	if err != nil {

@@ -35,7 +35,7 @@ func (l *link) Certify(renew, rekey bool) error {
 		if err := l.activateNextKey(); err != nil {
 			return err
 		}
-		renew, rekey = false, false // if still needed, they are requested again
+		renew, rekey = false, false // if still needed, the control plane requests renewal or rotation again
 	}
 	if rekey && l.identity.Valid(now) {
 		return l.rotateKey()
@@ -62,8 +62,9 @@ func (l *link) credentialReplaced() bool {
 	return err == nil && c.APIKey != l.credential.APIKey
 }
 
-// Expunged reports whether tombstone is valid for this machine. It also checks the next
-// key, which an interrupted rekey may have activated.
+// Expunged reports whether tombstone, a signed notice that a machine was expunged, is
+// valid for this machine. It also checks the next key, which an interrupted key
+// rotation may have activated.
 func (l *link) Expunged(tombstone string) bool {
 	of := func(key string) bool { return credential.VerifyTombstone([]byte(l.credential.CA), key, tombstone) }
 	return !l.credentialReplaced() && (of(l.credential.APIKey) || l.next != nil && of(l.next.APIKey))
@@ -116,7 +117,8 @@ func (l *link) installCertificate(next credential.Identity, c api.Certificate) e
 	return l.connect()
 }
 
-// nextFile returns the path that holds the new credential during a rekey.
+// nextFile returns the path that holds the new credential during a key rotation (muster
+// node rekey).
 func nextFile(dir string) string { return credentialFile(dir) + ".next" }
 
 // rotateKey requests the next agent key. It stores the key before using it, because its

@@ -27,8 +27,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// runNode runs a node that has a state directory and receives declarations over the
-// link. It returns when ctx ends, or with one of the errors of agent.Run.
+// runNode runs a node that has a state directory and receives declarations from the
+// control plane. It returns when ctx ends, or with one of the errors of agent.Run.
 func runNode(ctx context.Context, e *env, dir string, c setup.Credential, supervised bool) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -85,17 +85,17 @@ func bootID() (string, error) {
 	return strings.TrimSpace(string(b)), err
 }
 
-// A link implements agent.Link with the state directory, the Linux drivers and the API
-// client.
+// A link connects the agent's main loop to the real machine and control plane. It
+// implements agent.Link with the state directory, the Linux drivers and the API client.
 type link struct {
 	ctx            context.Context
 	e              *env
 	dir            string
 	releaseRunLock func() error // releases the run lock
-	fatalErr       error        // why this process may no longer use the directory
+	fatalErr       error        // why this process may no longer use the state directory
 	stop           func()       // cancels ctx
 	credential     setup.Credential
-	next           *setup.Credential // delivered by a rekey but not yet activated
+	next           *setup.Credential // new credential from a key rotation, not yet activated
 	identity       credential.Identity
 	keyClient      *client.Client // authenticates with the agent key
 	certClient     *client.Client // authenticates with the certificate; nil until there is one
@@ -104,16 +104,16 @@ type link struct {
 	// restarts the agent.
 	program fs.FileInfo
 
-	owned           digest // ledger contents when last read
+	owned           digest // digest of the ledger of owned resources when it was last read
 	ledgerWritten   time.Time
-	ledgerWasIntact bool   // the ledger was intact after the last apply
-	mirrored        digest // ledger contents last sent to the control plane
+	ledgerWasIntact bool   // the ledger of owned resources was intact after the last apply
+	mirrored        digest // digest of the ledger copy last sent to the control plane
 	described       digest
 	hardware        digest
 	restart         func() error // reboots the machine
 	describedAt     time.Duration
-	// describedDisks is the presence of the declared disks at describedAt. A change is
-	// reported immediately.
+	// describedDisks records which declared disks were present at describedAt, when the
+	// inventory was last sent. A change is reported immediately.
 	describedDisks string
 	monitor        *monitor
 	sentHealth     digest // health last sent to the control plane
@@ -175,7 +175,8 @@ func (l *link) Log(text string) {
 	}
 }
 
-// withStore calls do with the store open, and releases it afterward.
+// withStore calls do with the state directory locked and its ledger open, and releases
+// both afterward.
 func (l *link) withStore(do func(*store) error) error {
 	return l.withLock(func(d *state.Dir) error {
 		ledger, err := d.Ledger()
@@ -221,8 +222,9 @@ func (l *link) Save(h agent.PersistedState) error {
 	return l.withStore(func(s *store) error { return s.dir.Save(stateRecord, h) })
 }
 
-// LedgerLost treats an empty ledger as lost, so a node with no resources confirms that
-// with the control plane. A retiring node is exempt.
+// LedgerLost reports whether the ledger of owned resources must be recovered from the
+// control plane. An empty ledger counts as lost, so that a node with no resources
+// checks the control plane's copy. A retiring node is exempt.
 func (l *link) LedgerLost() (lost bool, err error) {
 	err = l.withStore(func(s *store) error {
 		h, err := s.loadState()
@@ -233,7 +235,7 @@ func (l *link) LedgerLost() (lost bool, err error) {
 }
 
 func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
-	if d.Confirm != "" { // an existing connection proves nothing: a firewall may block only new ones
+	if d.Confirm != "" { // reconnect to confirm the declaration: a firewall may block only new connections
 		defer l.disconnect()
 	}
 	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)()
@@ -241,7 +243,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	defer limitMemory(d)()
 	r, err = l.applyAndMoveState(l.e.linuxMachine(), func(s *store) (resource.Report, error) {
 		lost := l.checkLedger(s)
-		if lost != nil && trigger != resource.TriggerRevert { // a revert may be the only way to reach the mirror again
+		if lost != nil && trigger != resource.TriggerRevert { // reverting may be the only way to reach the control plane and recover the ledger
 			return resource.Report{}, lost
 		}
 		r, err := s.apply(l.e, agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d), Trigger: trigger, Version: api.Build})
@@ -295,7 +297,8 @@ func (l *link) DeleteIdentity() error {
 	return l.withLock(func(d *state.Dir) error { return deleteIdentity(l.dir, d) })
 }
 
-// Recover fetches the mirror and restores the ledger entries that are still accurate.
+// Recover fetches the control plane's copy of the ledger of owned resources, and
+// restores the entries that are still accurate.
 func (l *link) Recover() error {
 	mirror, err := l.certClient.LinkOwned(l.ctx)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
@@ -315,7 +318,7 @@ func (l *link) Recover() error {
 			return err
 		}
 		if len(mirror) > 0 {
-			l.e.logf("the ledger was lost; the control plane's mirror lists %d resources, of which %d were recovered", len(mirror), taken)
+			l.e.logf("the ledger of managed resources was lost; the control plane's copy lists %d resources, of which %d were recovered", len(mirror), taken)
 		}
 		for _, x := range left {
 			l.e.logf("%s is no longer managed: %s", x.Ref, x.Reason)
@@ -325,9 +328,9 @@ func (l *link) Recover() error {
 	})
 }
 
-// checkLedger returns agent.ErrLost if the ledger was intact and is now damaged or
-// missing. An apply would then own nothing, and mirroring would overwrite the last good
-// copy.
+// checkLedger returns agent.ErrLost if the ledger of owned resources was intact and is
+// now damaged or missing. An apply would then own nothing, and sending the ledger would
+// overwrite the control plane's good copy.
 func (l *link) checkLedger(s *store) error {
 	if l.ledgerWasIntact && !s.ledgerIntact() {
 		return agent.ErrLost
@@ -336,7 +339,7 @@ func (l *link) checkLedger(s *store) error {
 }
 
 func (l *link) Mirror() error {
-	if at := state.LedgerWritten(l.dir); !at.Equal(l.ledgerWritten) { // possibly by a local command
+	if at := state.LedgerWritten(l.dir); !at.Equal(l.ledgerWritten) { // the ledger changed, possibly through a local muster-host command
 		if d, err := state.Open(l.dir, 0); err == nil { // do not wait for that command to finish
 			d.Close()
 			l.owned, l.ledgerWritten = digest{}, at
@@ -408,8 +411,8 @@ func (l *link) Health() error {
 	return err
 }
 
-// describeHardware sends the hardware inventory. Unreadable hardware, or a control
-// plane that does not accept the inventory, does not break the link.
+// describeHardware sends the hardware inventory. If the hardware is unreadable or the
+// control plane does not accept the inventory, the agent stays connected.
 func (l *link) describeHardware() error {
 	ours := map[string]bool{}
 	if err := l.withStore(func(s *store) error {
@@ -469,7 +472,7 @@ func (l *link) Next(holds int64) (api.LinkResponse, error) {
 		return api.LinkResponse{NextSeconds: 1}, nil
 	}
 	if err != nil {
-		l.sentHealth = digest{} // the next replica to respond may not have the health report
+		l.sentHealth = digest{} // the next control plane replica to respond may not have the health report
 	}
 	return a, err
 }

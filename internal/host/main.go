@@ -1,8 +1,9 @@
 // Package host implements the commands of muster-host, the agent that runs as root on
 // every machine in a fleet. In the initrd of an image it also acts as init.
 //
-// Decisions belong in package agent. This package must never execute commands received
-// over the link, and must not import control plane, SQL or HTML code.
+// Decisions belong in package agent. This package must never execute shell commands
+// received over its connection to the control plane, and must not import control plane,
+// SQL or HTML code.
 package host
 
 import (

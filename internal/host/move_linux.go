@@ -35,8 +35,9 @@ func (l *link) applyAndMoveState(m stateMover, apply func(*store) (resource.Repo
 	return r, l.withStore(func(s *store) error { return s.saveReport(l.e, r) })
 }
 
-// moveState releases the run lock during the move, because the lock keeps the disk
-// busy. The agent exits if it cannot take the lock again.
+// moveState moves the agent's state off a disk. It releases the lock of "muster-host
+// run" meanwhile, because the lock keeps the disk busy. The agent exits if it cannot
+// take the lock again.
 func (l *link) moveState(m stateMover, disk string) error {
 	l.releaseRunLock()
 	cause := m.MoveState(l.dir, disk)

@@ -32,7 +32,7 @@ func ownedCommand(_ context.Context, e *env) error {
 	all := s.ledger.All()
 	return e.print(all, func(out io.Writer) {
 		if s.ledger.Lost != "" {
-			fmt.Fprintf(out, "part of the ledger is lost: %s\n", s.ledger.Lost)
+			fmt.Fprintf(out, "part of the agent's ledger of managed resources is lost: %s\n", s.ledger.Lost)
 		}
 		t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 		fmt.Fprintln(t, "RESOURCE\tORIGIN\tSINCE\tGENERATION\tORIGINAL")
@@ -70,7 +70,7 @@ func restoreCommand(_ context.Context, e *env) error {
 		return fmt.Errorf("cannot restore %s: it was %s, not adopted, so there is no original", ref, o.Origin)
 	}
 	if h, err := s.loadState(); err != nil {
-		o.Overruled = true // the unreadable declaration might resolve it with take
+		o.Overruled = true // the saved declaration is unreadable and might resolve the conflict with "take"
 	} else if h.Declaration != nil {
 		r := h.Declaration.Find(ref)
 		o.Overruled = r != nil && r.Resolve == resource.ResolveTake

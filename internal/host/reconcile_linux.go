@@ -15,8 +15,8 @@ import (
 )
 
 // reconcileCommand applies the last declaration from the control plane now, whether or
-// not that is reachable. On a machine without a control plane it applies a bundle
-// instead, which is how the first control plane is bootstrapped.
+// not that is reachable. On a machine without a control plane it applies a packaged
+// declaration (a bundle) instead, which is how the first control plane is bootstrapped.
 func reconcileCommand(_ context.Context, e *env) error {
 	dir, name, dryRun := stateDir, "", false
 	if err := e.parseFlags("reconcile", func(f *flag.FlagSet) {
@@ -45,7 +45,7 @@ func reconcileCommand(_ context.Context, e *env) error {
 	case h.CutOff != "":
 		return fmt.Errorf("not applying: this machine was permanently cut off from the fleet: %s", h.CutOff)
 	case lost != "":
-		return fmt.Errorf("not applying: the ledger is incomplete (%s); muster-host run recovers it from the control plane", lost)
+		return fmt.Errorf("not applying: the ledger of managed resources is incomplete (%s); muster-host run recovers it from the control plane", lost)
 	case h.Declaration == nil && file == "":
 		fmt.Fprintln(e.err, "muster-host: nothing to do: this node has not received a declaration yet. Use `muster-host apply FILE` to apply a file")
 		return nil
@@ -57,7 +57,8 @@ func reconcileCommand(_ context.Context, e *env) error {
 	return e.applyAndPrint(dir, agent.Work{Declaration: h.Declaration, Trigger: "local", Version: api.Build, DryRun: dryRun})
 }
 
-// briefingCommand shows the result of the last apply for each resource.
+// briefingCommand implements "muster-host briefing". It shows the result of the last
+// apply for each resource.
 func briefingCommand(_ context.Context, e *env) error {
 	dir := stateDir
 	if err := e.parseFlags("briefing", func(f *flag.FlagSet) {

@@ -25,23 +25,24 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// Rollback files in the state directory. They are not protected by the lock, because a
-// rollback must not wait for an agent that hangs.
+// Files in the state directory for rolling back an agent update. They are not protected
+// by the state lock, because a rollback must not wait for an agent that hangs.
 const (
-	provenFile     = "proven"           // executable of the last version that connected
-	candidateFile  = "candidate.json"   // agent.Candidate, while a new version is unproven
+	provenFile     = "proven"           // executable of the last agent version that reached the control plane
+	candidateFile  = "candidate.json"   // agent.Candidate, while a new agent version has not reached the control plane
 	rolledBackFile = "rolled-back.json" // agent.RolledBack for the last rollback
 )
 
 // installedProgram is where packages install the agent.
 const installedProgram = "/usr/bin/muster-host"
 
-// connectTimeout is how long the proven version tries to reach the control plane before
-// blaming a candidate for not connecting.
+// connectTimeout is how long the last working agent version tries to reach the control
+// plane. If it succeeds, the new version is to blame for not connecting.
 const connectTimeout = 20 * time.Second
 
-// A rollback is one rollback check. The proven version runs it before each start of the
-// agent's unit, after each exit, and periodically while a new version is unproven.
+// A rollback is one check of whether to undo an agent update. The last version that
+// reached the control plane runs it before each start of the agent's unit, after each
+// exit, and periodically until the new version connects.
 type rollback struct {
 	e                 *env
 	dir, program      string
@@ -104,7 +105,7 @@ func (r *rollback) check(ctx context.Context) (err error) {
 			r.e.logf("the installed version did not connect within %v, but the previous one cannot either: %v", r.within, err)
 			verdict = agent.Probation
 		} else if now, err := digestFile(filepath.Join(r.dir, provenFile)); err != nil || now != r.proven {
-			return err // the candidate connected in the meantime
+			return err // the new version connected in the meantime
 		}
 	}
 	switch {
@@ -142,8 +143,9 @@ func (r *rollback) tryConnect(ctx context.Context) error {
 	return err
 }
 
-// restoreProven replaces the installed executable with the proven one. It records the
-// rollback first, so that repeating it after a power loss loses nothing.
+// restoreProven replaces the installed executable with the last version that reached
+// the control plane. It records the rollback first, so that repeating it after a power
+// loss loses nothing.
 func (r *rollback) restoreProven(cause string) error {
 	if r.installed != r.last.Digest {
 		b := agent.RolledBack{Digest: r.installed, Package: packageVersion(), Reason: cause, At: time.Now()}

@@ -104,7 +104,7 @@ func ignoreIfCanceled(ctx context.Context, err error) error {
 	return err
 }
 
-// runHeartbeat runs a node without a state directory. It only sends refreshes and
+// runHeartbeat runs a node without a state directory. It only sends its inventory and
 // heartbeats, until ctx ends.
 func runHeartbeat(ctx context.Context, e *env, c setup.Credential, once bool) error {
 	remote, err := client.New(c.URL, c.APIKey, client.Trust{CA: []byte(c.CA)})
@@ -148,8 +148,8 @@ func (l *heartbeatClient) Refresh() error {
 	return err
 }
 
-// Beat sends a heartbeat. It first sends a refresh if the unmanaged workloads have
-// changed, because the safety check for a reset relies on them.
+// Beat sends a heartbeat. It first resends the inventory if the unmanaged workloads
+// have changed, because the safety check before a factory reset relies on them.
 func (l *heartbeatClient) Beat() (int, error) {
 	if time.Since(l.checkedAt) >= describeInterval {
 		if now := l.e.machine.Foreign(); now != nil && (l.foreign == nil || !slices.Equal(now, l.foreign)) {

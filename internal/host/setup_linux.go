@@ -20,8 +20,9 @@ const keyFile = "key"
 // lockFile is locked while a setup runs.
 const lockFile = "setup.lock"
 
-// setupCommand runs the setup described by the environment. The last line of standard
-// output is the outcome. The exit status tells the bus agent whether to reboot.
+// setupCommand runs the disk setup described by the environment. The last line of
+// standard output is the outcome. The exit status tells the boot bus client whether to
+// reboot.
 func setupCommand(_ context.Context, e *env) error {
 	r := trySetup(e)
 	fmt.Fprintln(e.out, r.Line)
@@ -40,8 +41,8 @@ func trySetup(e *env) agent.Result {
 	if err != nil {
 		return agent.Failed(fmt.Errorf("cannot read the setup order: %w", err))
 	}
-	// The bus may deliver a second order during a setup, and the two would overwrite
-	// each other's disks.
+	// The boot bus may deliver a second setup order during a setup, and the two would
+	// overwrite each other's disks.
 	alone, err := lockSetup(filepath.Join(m.Run, lockFile))
 	if err != nil {
 		return agent.Failed(err)

@@ -42,13 +42,13 @@ var limitMemory = func(d *resource.Declaration) (end func()) {
 	}
 }
 
-// Names of the records stored next to the ledger.
+// Names of the records in the agent's state directory.
 const (
 	stateRecord  = "held"   // agent.PersistedState
 	reportRecord = "report" // resource.Report of the last apply
 )
 
-// A store is a locked state directory with its open ledger.
+// A store is a locked state directory with its ledger of owned resources open.
 type store struct {
 	path   string
 	dir    *state.Dir
@@ -73,7 +73,8 @@ func openStore(path string) (*store, error) {
 
 func (s *store) close() error { return errors.Join(s.ledger.Close(), s.dir.Close()) }
 
-// ledgerIntact reports whether the ledger is undamaged and not empty.
+// ledgerIntact reports whether the ledger of owned resources is undamaged and not
+// empty.
 func (s *store) ledgerIntact() bool { return s.ledger.Lost == "" && s.ledger.Len() > 0 }
 
 // loadState returns the state received from the control plane, or the zero value if
@@ -132,7 +133,7 @@ func writeMOTD(file string, r resource.Report) error {
 // and the saved state, which records the retirement, so that an interrupted run is
 // repeated.
 func deleteIdentity(dir string, d *state.Dir) error {
-	for _, file := range []string{candidateFile, provenFile} { // a machine that no longer connects cannot prove a version
+	for _, file := range []string{candidateFile, provenFile} { // the agent will not connect again, so it has no use for rollback files
 		if err := credential.Drop(filepath.Join(dir, file)); err != nil {
 			return err
 		}
@@ -165,7 +166,7 @@ func replaceIdentity(dir string, logf func(string), store func() error) error {
 }
 
 // deleteNodeState deletes the state that belongs to one node identity and must not
-// carry over to another. It keeps the ledger.
+// carry over to another. It keeps the ledger of owned resources.
 func deleteNodeState(dir string, d *state.Dir) error {
 	if err := credential.Drop(nextFile(dir)); err != nil {
 		return err

@@ -21,8 +21,8 @@ type system interface {
 	// Survey returns a disk list that is reliable enough to approve destroying data, or
 	// an error if this system cannot provide one.
 	Survey() ([]api.Disk, error)
-	// Foreign returns the unmanaged workloads to include in a refresh. Nil means that
-	// they are not reported.
+	// Foreign returns the workloads that muster does not manage, for the inventory sent
+	// with heartbeats. Nil means that they are not reported this way.
 	Foreign() []api.ForeignName
 	// Describe returns the sysinfo object for the facts, with secrets redacted.
 	Describe(inventory.Facts) (json.RawMessage, error)

@@ -36,8 +36,8 @@ func newMachine(log *slog.Logger) system { return linuxSystem{linux.New(log)} }
 // linuxSystem implements system for Linux.
 type linuxSystem struct{ *linux.Machine }
 
-// Devices and Disks are used to identify the machine, so they omit disk identities that
-// may be shared. Survey does not.
+// Devices and Disks are used to identify the machine, so they omit disk serial numbers
+// and WWNs that other machines may also see. Survey includes them.
 func (m linuxSystem) Devices() ([]api.Disk, error) {
 	disks, err := linux.ReadDisks(m.Sys, m.Proc, m.Dev)
 	return m.ClearSharedIdentities(disks), err
@@ -52,8 +52,8 @@ func (m linuxSystem) Survey() ([]api.Disk, error) { return m.Machine.Disks() }
 func (m linuxSystem) Identify(uuid string)        { m.UUID = uuid }
 func (m linuxSystem) Prepare() error              { return nil }
 
-// Foreign returns nil. On Linux, unmanaged workloads are reported over the link, which
-// has access to the ledger.
+// Foreign returns nil. On Linux, the agent's main loop reports unmanaged workloads
+// instead, because telling them from managed ones needs its ledger of owned resources.
 func (m linuxSystem) Foreign() []api.ForeignName { return nil }
 
 func (m linuxSystem) Await(ctx context.Context, file string) error { return linux.Await(ctx, file) }

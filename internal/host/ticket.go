@@ -19,12 +19,13 @@ import (
 	"muster.internal/internal/proto/ticket"
 )
 
-// maxTicket is an upper bound on the size of a ticket, in bytes.
+// maxTicket is the maximum size in bytes of a ticket, a token from the control plane
+// that a caller presents to a workload on this machine.
 const maxTicket = 4 << 10
 
-// checkTicket lets a workload on this machine verify that a ticket was issued by the
-// control plane. It reads the ticket from standard input to keep it out of the process
-// list.
+// checkTicket lets a workload on this machine verify that a caller's access token (a
+// ticket) was issued by the control plane. It reads the ticket from standard input to
+// keep it out of the process list.
 func checkTicket(_ context.Context, e *env) error {
 	var kind, path string
 	err := e.parseFlags("ticket", func(f *flag.FlagSet) {

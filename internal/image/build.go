@@ -96,7 +96,7 @@ func Build(ctx context.Context, o Options) (string, error) {
 	return o.Out, o.writeImage(all, logf)
 }
 
-// variantInputs holds the inputs for building one variant.
+// variantInputs holds the inputs for building an image's variant for one architecture.
 type variantInputs struct {
 	Options // with the variant's architecture and pool tools
 	host    string
@@ -106,7 +106,8 @@ type variantInputs struct {
 	rootfs  string // root file system archive; empty if there is none
 }
 
-// fetchInputs downloads or builds the inputs of one variant.
+// fetchInputs downloads or builds the inputs of an image's variant for one
+// architecture.
 func (o Options) fetchInputs(ctx context.Context, arch string, logf func(string, ...any)) (*variantInputs, error) {
 	o.arch = arch
 	setDefault(&o.ZFS, archInfo[arch].zfs)
@@ -287,7 +288,8 @@ func (o *Options) writeImage(all []*variantInputs, logf func(string, ...any)) er
 	return nil
 }
 
-// write stores a variant's files in blobs. tmp is a temporary path for the initrd.
+// write stores the files of an image's variant for one architecture in blobs. tmp is a
+// temporary path for the initrd.
 func (g *variantInputs) write(blobs *Blobs, tmp string, logf func(string, ...any)) (api.ImageVariant, error) {
 	v := api.ImageVariant{Arch: g.arch, Args: append(defaultArgs(g.arch), g.Args...)}
 	t, err := buildInitrd(g.Options, g.root, g.version, g.host, logf)

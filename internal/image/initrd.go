@@ -9,26 +9,6 @@ import (
 	"strings"
 )
 
-// kernelFlavors maps each kernel flavor to its package and the drivers to include.
-// Drivers that are built in or unavailable are skipped.
-var kernelFlavors = map[string]struct {
-	meta    string // metapackage without the architecture
-	drivers []string
-}{
-	"cloud": {"linux-image-cloud-", strings.Fields(virtualDrivers)},
-	"generic": {"linux-image-", append(strings.Fields(virtualDrivers), strings.Fields(
-		`sd_mod sr_mod ahci ata_piix megaraid_sas mpt3sas hpsa smartpqi aacraid
-		e1000 e1000e igb igc ixgbe i40e ice bnxt_en bnx2x tg3 mlx4_en mlx5_core r8169 sfc qede atlantic
-		hv_netvsc hv_storvsc xen_netfront xen_blkfront
-		xhci_pci ehci_pci uhci_hcd usbhid hid_generic usb_storage`)...)},
-}
-
-const virtualDrivers = `virtio_pci virtio_net virtio_blk virtio_scsi virtio_rng virtio_console sd_mod ahci nvme
-	vmxnet3 vmw_pvscsi`
-
-// fileSystems lists the modules that setup and a node's disks need on any hardware.
-var fileSystems = strings.Fields("fuse btrfs overlay ext4 vfat nls_ascii nls_cp437")
-
 var zfsPackages = map[string][]string{
 	"fuse":    {"zfs-fuse", "libgcc-s1"},
 	"openzfs": {"zfsutils-linux", "udev", "libgcc-s1"},
@@ -42,9 +22,6 @@ var programs = map[string][]string{
 	"openzfs": {"sbin/zpool", "sbin/zfs", "sbin/zdb", "bin/udevadm"},
 	"none":    {},
 }
-
-// openZFSModules lists the kernel modules of OpenZFS 2.1, in load order.
-var openZFSModules = strings.Fields("spl znvpair zcommon icp zavl zunicode zzstd zlua zfs")
 
 // applets lists the busybox applets to link, for debugging on a machine's console.
 var applets = strings.Fields(`sh ash awk basename blkid cat chmod chown clear cmp cp cut date dd df dirname dmesg
@@ -87,7 +64,7 @@ func buildInitrd(o Options, root, version, host string, logf func(string, ...any
 			}
 		}
 	}
-	if o.ZFS != "none" { // pthread_cancel loads it by name
+	if o.ZFS != "none" { // pthread_cancel loads libgcc_s by name, so no ELF header lists it
 		if err := t.addLibrary(root, "libgcc_s.so.1", o.arch); err != nil {
 			return nil, err
 		}

@@ -36,9 +36,9 @@ var rootZFS = map[string][]string{"fuse": {"zfs-fuse"}, "openzfs": {"zfsutils-li
 // from packages installed later.
 var excludedPaths = []string{"/usr/share/man/*", "/usr/share/info/*", "/usr/share/doc/*", "/usr/share/locale/*/LC_MESSAGES/*"}
 
-// makeRoot builds a variant's root file system as a zstd-compressed tar archive in the
-// cache, and returns its path. mmdebstrap builds the Debian base, which is cached;
-// muster's files are appended to it.
+// makeRoot builds an image's root file system for one architecture as a zstd-compressed
+// tar archive in the cache, and returns its path. mmdebstrap builds the Debian base,
+// which is cached; muster's files are appended to it.
 func (g *variantInputs) makeRoot(ctx context.Context, a *apt, logf func(string, ...any)) (string, error) {
 	kernel, err := os.Stat(filepath.Join(g.root, "boot/vmlinuz-"+g.version))
 	if err != nil {
@@ -201,7 +201,8 @@ func ownFiles() tree {
 	t := tree{}
 	t.addText("usr/lib/systemd/system/muster-host.service", packaging.HostUnit)
 	t.addSymlink("etc/systemd/system/multi-user.target.wants/muster-host.service", "/lib/systemd/system/muster-host.service")
-	// Translated package descriptions would add half to every index refresh.
+	// Translated package descriptions would make every apt index download half as large
+	// again.
 	t.addText("etc/apt/apt.conf.d/50muster", "Acquire::Languages \"none\";\n")
 	t.addText("etc/ssh/sshd_config.d/muster.conf", "HostKey /etc/ssh/keys/ssh_host_ed25519_key\n")
 	t.addText("usr/lib/systemd/system/ssh.service.d/muster.conf", `[Service]

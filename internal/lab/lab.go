@@ -28,7 +28,8 @@ type Config struct {
 	Out      io.Writer
 }
 
-// Run starts a site with virtual machines and prints its progress until ctx is done.
+// Run starts musterd, muster-booter and virtual machines, and prints their progress
+// until ctx is done.
 func Run(ctx context.Context, c Config) error {
 	kinds, err := c.prepare()
 	if err != nil {
@@ -185,7 +186,8 @@ func followAudit(ctx context.Context, s *Site, v *viewer, names map[string]strin
 	}
 }
 
-// approveAll approves every surveyed machine whose setup has not already failed.
+// approveAll approves the setup of every machine whose disks have been surveyed, unless
+// its setup has already failed.
 func approveAll(ctx context.Context, s *Site, v *viewer) {
 	rs, err := s.Operator.Registrations(ctx, api.RegistrationFilter{State: api.AwaitingSetup})
 	if err != nil {

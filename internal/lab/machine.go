@@ -29,7 +29,8 @@ type MachineSpec struct {
 	Lifetime time.Duration // the machine is killed after this long; default 30 minutes
 }
 
-// A Machine is a virtual machine on a segment. Its disks persist across power cycles.
+// A Machine is a virtual machine on the lab's network segment. Its disks persist across
+// power cycles.
 type Machine struct {
 	MachineSpec
 	Dir string

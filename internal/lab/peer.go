@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// A Peer is another host on the segment: a separate network namespace connected to the
-// bridge by a veth pair.
+// A Peer is another host on the lab's network segment: a separate network namespace
+// connected to the bridge by a veth pair.
 type Peer struct {
 	*namespace
 	Interface string

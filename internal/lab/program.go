@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// A Program is a server process on a segment. It can be killed and restarted.
+// A Program is a server process on the lab's network segment. It can be killed and
+// restarted.
 type Program struct {
 	*Transcript // its output, with times since the segment's first program started
 

@@ -167,7 +167,7 @@ func lockSegment(name string) (*flock.Lock, error) {
 		return nil, err
 	}
 	l, err := flock.Take(f)
-	if err == nil && l.Removed() { // removed by a sweep before it was locked
+	if err == nil && l.Removed() { // sweepSegments removed the file before it was locked
 		l.Close()
 		return lockSegment(name)
 	}

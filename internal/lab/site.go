@@ -22,8 +22,8 @@ import (
 	"muster.internal/internal/image"
 )
 
-// A Site is a complete installation on a segment: musterd and muster-booter processes,
-// an enrollment image, and an operator's client.
+// A Site is a complete muster installation on the lab's network segment: musterd and
+// muster-booter processes, an enrollment image, and an operator's client.
 type Site struct {
 	*Segment
 	Dir      string
@@ -250,7 +250,7 @@ func (s *Site) Serve(ctx context.Context, booter *Program) error {
 func (s *Site) keyFile(scope api.Scope) string { return filepath.Join(s.Dir, string(scope)+".key") }
 func (s *Site) busFile() string                { return filepath.Join(s.Dir, "bus.password") }
 
-// WaitStaged waits until a booter can serve the image.
+// WaitStaged waits until a booter has downloaded the image and can serve it.
 func (s *Site) WaitStaged(ctx context.Context, booter *Program) error {
 	return s.Until(ctx, booter.name+" has staged the image", func() (bool, error) {
 		bs, err := s.Operator.Booters(ctx)
@@ -311,10 +311,11 @@ func (s *Site) WaitRegistration(ctx context.Context, m *Machine, what string, wa
 	return r, err
 }
 
-// Surveyed waits until the machine's setup can be approved.
+// Surveyed waits until the machine's disks have been inspected, so that its setup can
+// be approved.
 func (s *Site) Surveyed(ctx context.Context, m *Machine) (api.Registration, error) {
 	return s.WaitRegistration(ctx, m, "is surveyed and awaiting setup", func(r api.Registration) bool {
-		return r.State == api.AwaitingSetup && r.SurveyedAt != nil && r.DisconnectReason == "" // the survey could be from an earlier boot
+		return r.State == api.AwaitingSetup && r.SurveyedAt != nil && r.DisconnectReason == "" // the disk survey could be from an earlier boot
 	})
 }
 

@@ -96,7 +96,7 @@ func (h *Driver) Destroy(p agent.Pool) error {
 	return nil
 }
 
-// Wipe implements agent.SetupDriver. Each disk is a separate effect.
+// Wipe implements agent.SetupDriver. An injected power cut can strike between disks.
 func (h *Driver) Wipe(p api.SetupPlan) error {
 	for _, d := range p.Members() {
 		if err := h.m.countEffect(); err != nil {
@@ -110,7 +110,7 @@ func (h *Driver) Wipe(p api.SetupPlan) error {
 }
 
 // Create implements agent.SetupDriver. A power cut can strike before it, or after it,
-// which leaves a stamped, empty pool.
+// which leaves an empty pool marked with the machine's UUID.
 func (h *Driver) Create(p api.SetupPlan) error {
 	if err := h.m.countEffect(); err != nil {
 		return err

@@ -36,7 +36,7 @@ type Machine struct {
 	assignedUUID    string        // UUID assigned for this boot; empty to use the SMBIOS UUID
 	clockOffset     time.Duration // error of the system clock in this boot
 	private, public []byte        // valid for this boot only
-	effects         int           // number of effects in this boot
+	effects         int           // number of changes to a disk or the clock in this boot
 	on              bool
 }
 
@@ -66,7 +66,7 @@ type Faults struct {
 	// that includes it is gone after a power cycle.
 	LossyDisk string
 	// Swapped is the path of a disk that is replaced by another of the same size just
-	// after the survey.
+	// after the disk survey.
 	Swapped string
 }
 
@@ -114,7 +114,8 @@ func (m *Machine) EffectiveUUID() string {
 	return m.UUID
 }
 
-// PublicKey returns this boot's public key, encoded as in an announcement.
+// PublicKey returns this boot's public key, encoded as the machine announces it on the
+// boot bus.
 func (m *Machine) PublicKey() string { return setup.EncodePublicKey(m.public) }
 
 // Sysinfo returns the sysinfo that the machine announces on the boot bus.

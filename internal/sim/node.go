@@ -19,7 +19,7 @@ const (
 	CallProfile  = "profile"  // api.Profile
 	CallHardware = "hardware" // api.Hardware
 	CallOwned    = "owned"    // []resource.Owned
-	CallMirror   = "mirror"   // no request; returns []resource.Owned
+	CallMirror   = "mirror"   // no request; returns the control plane's copy of the agent's ledger, as []resource.Owned
 	CallHealth   = "health"   // []api.PlacementHealth
 	CallReport   = "report"   // resource.Report
 	CallNext     = "next"     // api.LinkPoll; returns api.LinkResponse
@@ -34,7 +34,8 @@ type Transport interface {
 	Certify(anew, rekey bool) error
 	// Node returns the node ID in the certificate.
 	Node() string
-	// Expunged reports whether the node's CA signed this tombstone for the node.
+	// Expunged reports whether the node's CA signed this tombstone, the notice that the
+	// node was expunged.
 	Expunged(tombstone string) bool
 	// DeleteIdentity discards the node's credentials.
 	DeleteIdentity() error
@@ -131,7 +132,8 @@ func (l *Session) Save(h agent.PersistedState) error {
 	return err
 }
 
-// LedgerLost implements agent.Link in the same way as package linux.
+// LedgerLost implements agent.Link. As in the real agent, an empty ledger of owned
+// resources counts as lost.
 func (l *Session) LedgerLost() (bool, error) { return len(l.node.Resources.All()) == 0, nil }
 
 // Apply implements agent.Link.

@@ -12,8 +12,8 @@ import (
 )
 
 // FakeResources simulates the resources on a machine, other than its pools, and the
-// agent's ledger of them. Pass it to agent.Apply. Changes that were not synced may be
-// lost in a power cut.
+// agent's ledger of the ones it owns. Pass it to agent.Apply. Changes that were not
+// synced may be lost in a power cut.
 type FakeResources struct {
 	// Entries holds the resources that currently exist.
 	Entries map[resource.Ref]Entry
@@ -28,8 +28,8 @@ type FakeResources struct {
 	Clock func() time.Time
 
 	unsynced map[resource.Ref]Entry          // entries changed since the last sync, with their values at that sync
-	records  map[resource.Ref]resource.Owned // the ledger in memory
-	durable  map[resource.Ref]resource.Owned // the ledger on disk
+	records  map[resource.Ref]resource.Owned // the agent's ledger of owned resources, in memory
+	durable  map[resource.Ref]resource.Owned // the agent's ledger of owned resources, on disk
 	effects  int
 }
 
@@ -52,11 +52,11 @@ func (t Entry) Running() bool {
 
 // ResourceFaults are the faults that FakeResources can inject.
 type ResourceFaults struct {
-	// PowerCutAt cuts the power during the nth effect from now: 1 is the next effect,
-	// and 0 is never.
+	// PowerCutAt cuts the power during the nth change to a resource from now: 1 is the
+	// next change, and 0 is never.
 	PowerCutAt int
-	// SilentFailures is the number of upcoming effects that report success but do
-	// nothing.
+	// SilentFailures is the number of upcoming resource changes that report success but
+	// do nothing.
 	SilentFailures int
 }
 
@@ -91,7 +91,8 @@ func (g *FakeResources) PowerOff(revert func(resource.Ref) bool) {
 	g.durable = maps.Clone(g.records)
 }
 
-// LoseLedger erases the ledger, in memory and on disk. The resources remain.
+// LoseLedger erases the agent's ledger of owned resources, in memory and on disk. The
+// resources remain.
 func (g *FakeResources) LoseLedger() {
 	g.unsynced, g.records, g.durable = map[resource.Ref]Entry{}, map[resource.Ref]resource.Owned{}, map[resource.Ref]resource.Owned{}
 }

@@ -1,4 +1,5 @@
-// Package kubernetes holds claims on the machines that a Kubernetes cluster runs on. A
+// Package kubernetes holds muster workload claims on the machines that a Kubernetes
+// cluster runs on, so that muster waits for the cluster before it removes one. A
 // machine is claimed while its node is in the cluster. When the claim is draining, the
 // node is cordoned, its pods are evicted within their disruption budgets, and the claim
 // is released once none is left.
@@ -31,21 +32,21 @@ const maxConcurrentDrains = 8
 // fleetRefreshInterval is how often the fleet's node list is refreshed.
 const fleetRefreshInterval = 30 * time.Second
 
-// Fleet is the part of the control plane API that the agent uses.
+// Fleet is the part of the control plane API that Agent uses.
 type Fleet interface {
 	Nodes(ctx context.Context) ([]api.Node, error)
 	api.ClaimService
 }
 
-// An Agent holds the claims of one cluster. Running two with the same holder and key is
-// harmless.
+// An Agent holds muster workload claims on the machines of one Kubernetes cluster.
+// Running two with the same holder and key is harmless.
 type Agent struct {
 	Cluster  *Cluster
 	Fleet    Fleet
-	Holder   string        // name on the claims, such as kubernetes/prod
+	Holder   string        // holder name on the workload claims, such as kubernetes/prod
 	Label    string        // Kubernetes node label that names the machine
-	Lease    time.Duration // lease of each claim
-	Interval time.Duration // how often claims and pods are synced
+	Lease    time.Duration // lease of each workload claim
+	Interval time.Duration // how often workload claims and pods are synced
 	Log      *slog.Logger
 
 	mu             sync.Mutex
@@ -53,12 +54,12 @@ type Agent struct {
 	fleet          []api.Node
 	fleetFetchedAt time.Time            // when fleet was last fetched
 	lastLogged     map[string]string    // last message per machine, to suppress repeats
-	renewed        map[string]time.Time // last renewal, by claim ID
+	renewed        map[string]time.Time // last renewal, by workload claim ID
 	listErr        error                // error of the last list or watch
 }
 
-// Run syncs claims until ctx ends. The claims stay until their leases expire, so a
-// restarted agent can take them over.
+// Run keeps muster's workload claims in sync with the cluster until ctx ends. The
+// claims stay until their leases expire, so a restarted Agent can take them over.
 func (a *Agent) Run(ctx context.Context) error {
 	a.lastLogged, a.renewed = map[string]string{}, map[string]time.Time{}
 	var all sync.WaitGroup
@@ -67,7 +68,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer tick.Stop()
 	for {
 		if err := a.syncAll(ctx); err != nil && ctx.Err() == nil {
-			a.Log.Warn("cannot sync claims; retrying", "error", err)
+			a.Log.Warn("cannot sync muster workload claims with the cluster; retrying", "error", err)
 		}
 		select {
 		case <-tick.C:
@@ -114,16 +115,16 @@ func (a *Agent) updateNode(n corev1.Node, gone bool) {
 	a.kubeNodes[n.Name] = n
 }
 
-// A claimedMachine is one machine, its claim, and the Kubernetes nodes that run on it. It has no
-// nodes once it has left the cluster.
+// A claimedMachine is one machine, the cluster's workload claim on it, and the
+// Kubernetes nodes that run on it. It has no nodes once it has left the cluster.
 type claimedMachine struct {
 	name  string // for log messages
 	nodes []corev1.Node
 	claim api.Claim
-	keep  bool // keep the claim even without nodes, because some node's match is ambiguous
+	keep  bool // keep the workload claim even without Kubernetes nodes, because some node's match is ambiguous
 }
 
-// syncAll syncs every machine once.
+// syncAll takes, renews or drains the workload claim of every machine once.
 func (a *Agent) syncAll(ctx context.Context) error {
 	known, err := a.cachedNodes()
 	if err != nil || known == nil {
@@ -167,7 +168,7 @@ func (a *Agent) cachedNodes() ([]corev1.Node, error) {
 	return slices.Collect(maps.Values(a.kubeNodes)), nil
 }
 
-// groupByMachine groups Kubernetes nodes and claims by machine.
+// groupByMachine groups Kubernetes nodes and muster workload claims by machine.
 func (a *Agent) groupByMachine(known []corev1.Node, live []api.Claim) (work []claimedMachine) {
 	machines := map[string]*claimedMachine{}
 	keep := false
@@ -230,7 +231,7 @@ func (a *Agent) syncMachine(ctx context.Context, h claimedMachine) (err error) {
 		return a.renewClaim(ctx, h.claim, h.claim.Reason)
 	case len(h.nodes) == 0:
 		if _, err = a.Fleet.ReleaseClaim(ctx, h.claim.ID); err == nil {
-			a.logOnce(h.name, "node left the cluster; released its claim")
+			a.logOnce(h.name, "node left the cluster; released its workload claim")
 		}
 		return err
 	case h.claim.ID == "":
@@ -244,7 +245,8 @@ func (a *Agent) syncMachine(ctx context.Context, h claimedMachine) (err error) {
 	return a.holdClaim(ctx, h)
 }
 
-// holdClaim renews a claim, and removes the cordon of a canceled drain.
+// holdClaim renews the cluster's workload claim on a machine, and removes the cordon of
+// a canceled drain.
 func (a *Agent) holdClaim(ctx context.Context, h claimedMachine) error {
 	for _, n := range h.nodes {
 		if _, ours := n.Annotations[cordonAnnotation]; !ours {
@@ -258,8 +260,8 @@ func (a *Agent) holdClaim(ctx context.Context, h claimedMachine) error {
 	return a.renewClaim(ctx, h.claim, "in the cluster as "+h.name)
 }
 
-// renewClaim extends a claim once a third of its lease has passed, by the local clock, or
-// when its reason changes.
+// renewClaim extends a workload claim once a third of its lease has passed, by the
+// local clock, or when its reason changes.
 func (a *Agent) renewClaim(ctx context.Context, c api.Claim, reason string) error {
 	a.mu.Lock()
 	at, known := a.renewed[c.ID]
@@ -277,8 +279,8 @@ func (a *Agent) renewClaim(ctx context.Context, c api.Claim, reason string) erro
 	return nil
 }
 
-// drain cordons the machine's nodes and evicts their pods. It releases the claim once
-// no pod is left.
+// drain cordons the machine's Kubernetes nodes and evicts their pods. It releases the
+// workload claim once no pod is left.
 func (a *Agent) drain(ctx context.Context, h claimedMachine) error {
 	remaining, blocker := 0, ""
 	for _, n := range h.nodes {
@@ -305,7 +307,7 @@ func (a *Agent) drain(ctx context.Context, h claimedMachine) error {
 	if _, err := a.Fleet.ReleaseClaim(ctx, h.claim.ID); err != nil {
 		return err
 	}
-	a.logOnce(h.name, "node drained; released its claim", "claim", h.claim.ID)
+	a.logOnce(h.name, "node drained; released its workload claim", "claim", h.claim.ID)
 	return nil
 }
 

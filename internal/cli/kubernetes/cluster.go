@@ -96,10 +96,11 @@ func (c *Cluster) listPods(ctx context.Context, node string) (pods []corev1.Pod,
 	}
 }
 
-// cordon marks a node unschedulable on behalf of a claim, or uncordons it if claimID
-// is empty. It fails with a conflict if the node has changed since n was read.
+// cordon marks a Kubernetes node unschedulable on behalf of a muster workload claim, or
+// uncordons it if claimID is empty. It fails with a conflict if the node has changed
+// since n was read.
 func (c *Cluster) cordon(ctx context.Context, n corev1.Node, claimID string) error {
-	var annotation any // null deletes it
+	var annotation any // null deletes the annotation
 	if claimID != "" {
 		annotation = claimID
 	}

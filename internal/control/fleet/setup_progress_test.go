@@ -35,7 +35,7 @@ func TestInstallLog(t *testing.T) {
 		report := api.SetupProgress{Epoch: g.Epoch, Session: "s1", Steps: []api.SetupStep{
 			{At: startTime.Add(time.Second), Step: "build", Percent: 60, Text: "building"}, {Percent: 10, Text: "api_key=x mus_abcdefghijkl_secretsecret " + strings.Repeat("ä", 600)},
 			{Text: setup.Sentinel(1, setup.Proof([]byte("k"), "u", 1))}}, Dropped: 7}
-		wantCode(t, s.SetupProgress(ctx, startTime, booterCaller, b.uuid, report), api.CodeConflict) // the bundle has not been fetched yet
+		wantCode(t, s.SetupProgress(ctx, startTime, booterCaller, b.uuid, report), api.CodeConflict) // the setup's credential bundle has not been fetched yet
 		var k capturedSecrets
 		must[api.TakenBundle](t)(s.TakeBundle(ctx, startTime, booterCaller, b.uuid, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.seal))
 		head := must[int64](t)(s.Head(ctx))

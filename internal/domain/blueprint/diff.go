@@ -18,8 +18,8 @@ const (
 	Changed = "changed"
 )
 
-// Diff returns the differences between two blueprints. It never includes resource
-// content.
+// Diff returns the differences between two blueprints (fleet-wide placement plans). It
+// never includes resource content.
 func Diff(from, to *api.Blueprint) api.BlueprintDiff {
 	d := api.BlueprintDiff{From: from.ID, To: to.ID}
 	d.Modules = diffLists(from.Modules, to.Modules,

@@ -32,7 +32,8 @@ type key struct {
 	version int64
 }
 
-// A member is a placement as it appears in template lists.
+// A member is one placement of a module, as it appears in the lists available to
+// templates, such as db.addresses.
 type member struct {
 	id, name, address string
 	number, port      int
@@ -265,8 +266,8 @@ func (r *Renderer) HasHealthCheck(p *api.BlueprintPlacement) bool {
 // Node returns the node with the given ID, or nil.
 func (r *Renderer) Node(id string) *api.BlueprintNode { return r.nodes[id] }
 
-// currentResources returns the resources that a placement declares now. Each end of a
-// live move has its own list.
+// currentResources returns the resources that a placement declares now. The source and
+// the destination of a live move declare different lists.
 func currentResources(m *module.Module, p *api.BlueprintPlacement) []resource.Resource {
 	switch {
 	case m.Moves == module.Live && p.State == api.PlacementMoving:
@@ -332,7 +333,8 @@ func endpoint(address string, port int) string {
 	return address + ":" + strconv.Itoa(port)
 }
 
-// formatMembers formats a member list, omitting the member whose ID is exclude.
+// formatMembers formats a list of a module's placements for a template, omitting the
+// one whose ID is exclude.
 func formatMembers(what string, all []member, exclude string) string {
 	var words []string
 	for _, m := range all {

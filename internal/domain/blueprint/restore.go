@@ -53,7 +53,8 @@ func (r *restorer) reportDone(n *api.BlueprintNode, p *api.BlueprintPlacement, f
 	r.report.Done = append(r.report.Done, api.PlanLine{Node: n.ID, Module: p.Module, Placement: p.ID, Text: fmt.Sprintf(format, args...)})
 }
 
-// intendedPlacements returns a node's declared and held placements, sorted by ID.
+// intendedPlacements returns the placements that a node should have, whether they are
+// running or held stopped, sorted by ID.
 func intendedPlacements(n *api.BlueprintNode) (all []api.BlueprintPlacement) {
 	for _, p := range n.Placements {
 		if p.Declared() || p.Held {
@@ -128,7 +129,8 @@ func counterpart(n *api.BlueprintNode, p *api.BlueprintPlacement) (found *api.Bl
 	return found
 }
 
-// bumpGeneration returns the node's new generation, allocating it on first use.
+// bumpGeneration returns the generation number of the node's next declaration,
+// allocating it on first use.
 func (r *restorer) bumpGeneration(n *api.BlueprintNode) int64 {
 	if !r.bumped[n.ID] {
 		n.Generation, r.bumped[n.ID] = max(n.Generation, r.floors[n.ID])+1, true
@@ -156,7 +158,7 @@ func (r *restorer) cancelOrphanedMoves(b *api.Blueprint) {
 			if !own {
 				n.Placements, own = slices.Clone(n.Placements), true
 			}
-			n.Placements[at].State, n.Placements[at].Since = api.PlacementPlaced, r.bumpGeneration(n) // the leaving end of a live move gets a different declaration
+			n.Placements[at].State, n.Placements[at].Since = api.PlacementPlaced, r.bumpGeneration(n) // the source of a live move gets a different declaration
 			r.reportDone(n, &p, "%s stays on %s: its replacement was removed", p.Name, api.NodeTitle(n.ID, n.Hostname, ""))
 		}
 	}

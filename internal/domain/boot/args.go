@@ -17,9 +17,9 @@ const (
 	reasonOverridesImage = "it overrides what the image boots; assign another image instead"
 )
 
-// forbiddenArgs maps the kernel arguments that no record may have to the reason. Names
-// are case-insensitive, and a hyphen matches an underscore. Arguments that destroy or
-// import pools are also forbidden in images.
+// forbiddenArgs maps each kernel argument that no boot record may have to the reason.
+// Names are case-insensitive, and a hyphen matches an underscore. Arguments that
+// destroy or import pools are also forbidden in images.
 var forbiddenArgs = map[string]string{
 	"destroy_zpools":             reasonDestroysPools,
 	"factoryreset":               reasonDestroysPools,

@@ -53,7 +53,7 @@ type Mode byte
 
 const (
 	Nothing Mode = iota
-	Probe        // only to learn its service tag
+	Probe        // boot only far enough to learn the machine's service tag (serial number)
 	Enroll
 	Node
 	Rescue
@@ -69,11 +69,12 @@ type Decision struct {
 	Reason Reason // Served, or the reason for not answering
 	Rule   Rule
 	Quirks Quirks // the firmware quirks applied to the request
-	// Sight is set if the request should be reported to the control plane.
+	// Sight is set if the booter should report to the control plane that it saw this
+	// request.
 	Sight bool
 
 	MAC     dhcp.MAC
-	State   api.BootState // empty if there is no record
+	State   api.BootState // empty if the machine has no boot record
 	Stage   Stage
 	Mode    Mode
 	Arch    uint16 // after quirks; for TFTP and HTTP, the last known architecture
@@ -82,7 +83,7 @@ type Decision struct {
 	Loader  string     // loader file name, if the client is firmware
 	Image   *api.Image // nil in modes Nothing and Probe
 	Variant *api.ImageVariant
-	Named   *api.ImageRef // the image reference from the policy or record
+	Named   *api.ImageRef // the image reference from the boot policy or boot record
 	Address netip.Prefix  // the reserved address and its prefix length
 	Gateway netip.Addr
 	DNS     [3]netip.Addr
@@ -208,7 +209,8 @@ func (d *Decision) chooseShape(q *Request) {
 	}
 }
 
-// chooseMode sets the boot mode from the record's state. Rescue overrides every state.
+// chooseMode sets the boot mode from the boot record's state. Rescue overrides every
+// state.
 func (d *Decision) chooseMode(m *Machine, now time.Time) Reason {
 	switch {
 	case m == nil:
@@ -305,9 +307,9 @@ func (d *Decision) chooseImage(m *Machine, pol *Policy, env *Env) Reason {
 	return Served
 }
 
-// chooseAddress sets the address and network settings. The record's settings override
-// its network's, but the address is always the reserved one, because the boot bus
-// identifies machines by it.
+// chooseAddress sets the address and network settings. The boot record's settings
+// override its network's, but the address is always the reserved one, because the boot
+// bus identifies machines by it.
 func (d *Decision) chooseAddress(q *Request, m *Machine, pol *Policy, env *Env) Reason {
 	if env.Proxy {
 		return Served

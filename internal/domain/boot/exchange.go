@@ -26,7 +26,7 @@ type Exchange struct {
 	out, buf []byte
 }
 
-// A Judge decides a request and returns the record that it used. See Decide.
+// A Judge decides a boot request and returns the boot record that it used. See Decide.
 type Judge func(Request) (Decision, *api.BootRecord)
 
 // Answer returns the reply to a datagram. A nil reply with a nil error means not to

@@ -13,10 +13,10 @@ type Machine struct {
 	api.BootRecord
 
 	address   netip.Addr // the reserved address; invalid if there is none
-	overrides *network   // the record's overrides of its network's settings, or nil
+	overrides *network   // the boot record's overrides of its network's settings, or nil
 }
 
-// NewMachine parses a record. It returns nil if rec is nil.
+// NewMachine parses a boot record. It returns nil if rec is nil.
 func NewMachine(rec *api.BootRecord) *Machine {
 	if rec == nil {
 		return nil
@@ -56,13 +56,13 @@ func NewPolicy(p *api.BootPolicy) *Policy {
 type network struct {
 	bits    int // prefix length; negative if unset
 	gateway netip.Addr
-	ownDNS  bool // the record lists its own resolvers, even if none is usable
+	ownDNS  bool // the boot record lists its own resolvers, even if none is usable
 	dns     [3]netip.Addr
-	lease   uint32 // seconds; records cannot override it
+	lease   uint32 // DHCP lease in seconds; boot records cannot override it
 }
 
-// effectiveNetwork returns the machine's network settings with the record's overrides
-// applied.
+// effectiveNetwork returns the machine's network settings with the boot record's
+// overrides applied.
 func (m *Machine) effectiveNetwork(pol *Policy) network {
 	n, ok := pol.networks[m.Network]
 	if !ok {

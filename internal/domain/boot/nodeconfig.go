@@ -69,7 +69,8 @@ func validConfigKey(s string) bool {
 	return len(s) > 0 && len(s) <= maxConfigKey
 }
 
-// configFault returns why the platform would not read v back unchanged, or "".
+// configFault returns why SmartOS would not read the node.config value v back
+// unchanged, or "".
 func configFault(v string) string {
 	if len(v) > maxConfigValue {
 		return fmt.Sprintf("it is %d bytes; the limit is %d", len(v), maxConfigValue)

@@ -11,10 +11,10 @@ import (
 // order before any decision. Each has a sample packet in testdata/quirks.
 type Quirk struct {
 	Name string
-	// Does describes the behavior and the correction, as a phrase that follows the
-	// machine's name.
+	// Does describes the firmware's behavior and the correction, as a phrase that
+	// follows the machine's name.
 	Does string
-	// Seen cites the capture or report that shows the behavior.
+	// Seen cites the packet capture or bug report that shows the firmware's behavior.
 	Seen string
 
 	match func(f firmware) bool

@@ -25,12 +25,13 @@ type Site struct {
 // Check returns an error if the site's values cannot be used in boot scripts.
 func (s Site) Check() error {
 	for _, f := range []struct{ name, value string }{{"bus user", s.BusUser}, {"bus password", s.BusPassword}} {
-		// The stock SmartOS agent splits its boot parameter at colons and equal signs.
+		// The stock SmartOS agent splits its boot bus parameter at colons and equal
+		// signs.
 		if !api.ValidArg(f.value) || strings.ContainsAny(f.value, ":=,") {
 			return fmt.Errorf("the %s must be 1 to 256 letters, digits and . _ / @ + - %%", f.name)
 		}
 	}
-	if a := s.Bus.Addr(); a.IsValid() && !a.Is4() { // the stock agent splits at colons and does not resolve names
+	if a := s.Bus.Addr(); a.IsValid() && !a.Is4() { // the stock SmartOS agent splits the address at colons and does not resolve names
 		return fmt.Errorf("the boot bus address must be IPv4, not %q", s.Bus.Addr())
 	}
 	return nil
@@ -147,7 +148,7 @@ type input struct {
 	x    Extra
 }
 
-// kernelArgs returns the record's kernel arguments, or none in rescue mode.
+// kernelArgs returns the boot record's kernel arguments, or none in rescue mode.
 func (in *input) kernelArgs() []string {
 	if in.Mode == Rescue {
 		return nil
@@ -201,7 +202,8 @@ func (w *script) checkValue(what, value string) string {
 	return value
 }
 
-// fileURL returns the URL of the variant's file with the given role, or "".
+// fileURL returns the URL of the image file with the given role, such as kernel or
+// initrd, or "".
 func (w *script) fileURL(v *api.ImageVariant, role string) string {
 	for _, f := range v.Files {
 		if hash, ok := strings.CutPrefix(f.Digest, "sha256:"); ok && f.Role == role {

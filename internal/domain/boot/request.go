@@ -15,7 +15,7 @@ type Request struct {
 	Want Stage // the requested stage, for TFTP and HTTP
 
 	// Arch is the first supported architecture in DHCP option 93. For TFTP and HTTP it
-	// comes from other sources, and the record's is used if HasArch is false.
+	// comes from other sources, and the boot record's is used if HasArch is false.
 	Arch    uint16
 	HasArch bool
 
@@ -78,7 +78,8 @@ func (r *Request) isRenewal() bool {
 	return (r.Type == dhcp.Request || r.Type == dhcp.Inform) && !r.ServerID.IsValid() && r.Claimed.IsValid() && !r.AtPXE
 }
 
-// An Env holds the inputs to a decision other than the record and policy.
+// An Env holds the inputs to a boot decision other than the boot record and boot
+// policy.
 type Env struct {
 	Now    time.Time
 	Server netip.Addr // the booter's address as seen by the client
@@ -95,8 +96,8 @@ type Env struct {
 	Loop func(m dhcp.MAC, mode Mode, image string, now time.Time) Loop
 }
 
-// A Loop is a stage that was served repeatedly without progress. Count is 0 if there is
-// no loop.
+// A Loop is a boot stage that was served to a machine repeatedly without progress.
+// Count is 0 if there is no loop.
 type Loop struct {
 	Stage Stage
 	Count int       // times served before the pause

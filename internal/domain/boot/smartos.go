@@ -43,8 +43,8 @@ func (smartOS) fileRole(d *Decision, path string) string {
 }
 
 // render never emits destroy_zpools. It allows pool import only on a node's normal
-// boot, because the platform imports every pool it finds. In rescue mode it omits
-// everything that the record and policy add.
+// boot, because SmartOS imports every pool it finds. In rescue mode it omits everything
+// that the boot record and boot policy add.
 func (smartOS) render(w *script, in input) {
 	os := w.url + "/os/" + in.Image.Name + "/"
 	w.requireFile(w.fileURL(in.Variant, "unix"), "unix")

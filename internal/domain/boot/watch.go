@@ -14,9 +14,9 @@ var loopLimits = [...]struct {
 	stage Stage
 	limit uint16
 }{
-	{Loader, 5}, // downloaded, but iPXE never requests an address
+	{Loader, 5}, // the loader is downloaded, but iPXE never requests an address
 	{Start, 5},  // ACK sent to iPXE, but it never requests the script
-	{Script, 8}, // downloaded, but no image file follows, or repeated without a new DHCP exchange
+	{Script, 8}, // the script is downloaded, but no image file follows, or it is repeated without a new DHCP exchange
 }
 
 const (
@@ -41,7 +41,7 @@ type progress struct {
 		last  int64 // Unix nanoseconds
 		count uint16
 	}
-	xid       uint32 // of the last DHCP exchange counted
+	xid       uint32 // transaction ID of the last DHCP exchange counted
 	requested bool   // firmware has sent a DHCP request since the last loader was counted
 	file      bool   // an image file was requested since the last DHCP exchange
 }

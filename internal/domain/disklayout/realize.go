@@ -233,8 +233,8 @@ func fillPlan(p *api.SetupPlan, r Result, byPath map[string]api.Disk) {
 	p.Spares, p.Logs, p.Cache = disks(r.Spares), disks(r.Logs), disks(r.Cache)
 }
 
-// planWarnings lists the data that approving the plan destroys, and warns of a pool
-// without redundancy.
+// planWarnings lists the data that approving the setup plan destroys, and warns of a
+// pool without redundancy.
 func planWarnings(p api.SetupPlan) []string {
 	var all []string
 	for _, d := range p.Members() {

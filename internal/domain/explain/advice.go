@@ -132,7 +132,7 @@ func (c *diagnosis) adviseDecommissioned() {
 }
 
 // adviseDiscovered explains why the boot policy has not admitted the machine. It
-// matches the record's note, whose text comes from package lifecycle.
+// matches the boot record's note, whose text comes from package lifecycle.
 func (c *diagnosis) adviseDiscovered() {
 	note := c.Record.Note
 	has := func(text string) bool { return strings.Contains(note, text) }

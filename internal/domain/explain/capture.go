@@ -32,12 +32,12 @@ type Attempt struct {
 	MAC      string            `json:"mac"`
 	From     time.Time         `json:"from"`
 	To       time.Time         `json:"to"`
-	Firmware *api.BootFirmware `json:"firmware,omitempty"` // from its first message
+	Firmware *api.BootFirmware `json:"firmware,omitempty"` // from the attempt's first message
 	Lines    []Line            `json:"lines"`
-	// Verdict is muster's current decision on its last DHCP request.
+	// Verdict is muster's current decision on the attempt's last DHCP request.
 	Verdict *api.BootVerdict `json:"verdict,omitempty"`
-	// Admitted is the decision that its first message would get if the boot policy
-	// admitted the machine. It is nil if the machine is already admitted.
+	// Admitted is the decision that the attempt's first message would get if the boot
+	// policy admitted the machine. It is nil if the machine is already admitted.
 	Admitted *api.BootVerdict `json:"admitted,omitempty"`
 
 	rank  int // progress: 0 firmware, 1 iPXE, 2 operating system
@@ -67,10 +67,10 @@ type Server struct {
 	Muster  bool   `json:"muster"` // its replies look like a muster booter's
 	Answers int    `json:"answers"`
 	NAKs    int    `json:"naks,omitempty"`
-	Gives   string `json:"gives"` // its last answer
+	Gives   string `json:"gives"` // summary of the server's last answer
 }
 
-// Sites returns the decision inputs for a MAC address.
+// Sites returns the inputs to boot.Decide for a MAC address.
 type Sites func(mac string) Site
 
 // ReadWire groups the frames of a capture by machine and boot attempt.

@@ -60,7 +60,7 @@ func (c *diagnosis) diagnoseNeverSeen() {
 	case n == 0:
 		c.x.Cause = "no_booter"
 		c.x.Summary += " No booter has ever connected to the control plane."
-		c.advise("Start a booter on the machines' network segment. It needs one key with scope booter and one with scope ur_enroll.", "muster-booter --help")
+		c.advise("Start a booter on the machines' network segment. It needs two API keys: one with scope booter, and one with scope ur_enroll for registering the machines it boots.", "muster-booter --help")
 	case c.countAlive() == 0:
 		c.x.Cause = "no_booter_alive"
 		c.x.Summary += " No booter is running."
@@ -72,8 +72,9 @@ func (c *diagnosis) diagnoseNeverSeen() {
 	c.advise("Analyze the capture.", "muster boot explain --pcap boot.pcap")
 }
 
-// checkExpunged diagnoses a machine that has a tombstone, and reports whether it did.
-// If the registration was deleted, it uses the UUID that the firmware sent.
+// checkExpunged diagnoses a machine that was expunged and still has a tombstone, and
+// reports whether it did. If the registration was deleted, it uses the UUID that the
+// firmware sent.
 func (c *diagnosis) checkExpunged() bool {
 	uuid := c.Record.ServerUUID
 	switch {
@@ -193,7 +194,7 @@ func (c *diagnosis) checkRegistration() bool {
 		c.checkRestart(name)
 		at := c.last.At
 		c.x.Since = &at
-		for _, o := range c.Orders {
+		for _, o := range c.Commands {
 			target := "not delivered yet"
 			if o.DeliveredAt != nil {
 				target = fmt.Sprintf("delivered %s ago", formatAge(c.Now.Sub(*o.DeliveredAt)))

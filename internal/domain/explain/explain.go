@@ -18,17 +18,17 @@ import (
 
 // Evidence is the input for explaining the boot of one NIC.
 type Evidence struct {
-	Now     time.Time
-	Record  api.BootRecord // has Synthesized set if no record is stored
-	Policy  api.BootPolicy
-	Machine *api.Registration // nil if no machine has announced itself
-	Orders  []api.NodeCommand // outstanding commands for its agent
-	Waiting []api.Machine     // conflicting machines that use the NIC, newest last
-	Window  api.Window        // the enrollment window
-	Traces  []api.BootTrace
-	Booters []api.BooterStatus
-	Head    int64                          // latest sequence number of the change feed
-	Image   func(digest string) *api.Image // looks up an image in the control plane; returns nil if unknown
+	Now      time.Time
+	Record   api.BootRecord // has Synthesized set if no record is stored
+	Policy   api.BootPolicy
+	Machine  *api.Registration // nil if no machine has announced itself
+	Commands []api.NodeCommand // outstanding commands for the machine's agent
+	Waiting  []api.Machine     // conflicting machines that use the NIC, newest last
+	Window   api.Window        // the enrollment window, during which new machines may register
+	Traces   []api.BootTrace
+	Booters  []api.BooterStatus
+	Head     int64                          // latest sequence number of the change feed
+	Image    func(digest string) *api.Image // looks up an image in the control plane; returns nil if unknown
 	// Tombstone returns the tombstone for a server UUID, or nil.
 	Tombstone func(serverUUID string) *api.Expunged
 }
@@ -67,7 +67,8 @@ type diagnosis struct {
 	age      time.Duration      // time since the most recent step
 }
 
-// mergeTraces returns the steps of all booters in time order.
+// mergeTraces returns the boot requests that all booters recorded for the NIC, in time
+// order.
 func mergeTraces(ts []api.BootTrace) []api.ExplainedStep {
 	all := []api.ExplainedStep{}
 	for _, t := range ts {
@@ -87,8 +88,8 @@ func machineOf(r *api.Registration) *api.ExplainedMachine {
 		Surveyed: r.SurveyedAt != nil, LastError: r.LastSetupError, Conflicts: len(r.Conflicts)}
 }
 
-// inspectSteps finds the last step, the firmware that sent the last DHCP message, and
-// the answer it would get now.
+// inspectSteps finds the last recorded boot request, the firmware that sent the last
+// DHCP message, and the answer it would get now.
 func (c *diagnosis) inspectSteps() {
 	n := len(c.x.Steps)
 	if n == 0 {
@@ -136,7 +137,7 @@ func (c *diagnosis) choseOtherBooter(s *api.ExplainedStep) bool {
 	return chosen.IsValid() && slices.ContainsFunc(c.Booters, func(b api.BooterStatus) bool { return parse4(b.Address) == chosen })
 }
 
-// siteFor returns the current decision inputs of the booter that saw s.
+// siteFor returns the current inputs to boot.Decide for the booter that saw request s.
 func (c *diagnosis) siteFor(s *api.ExplainedStep) Site {
 	site := Site{Now: c.Now, Policy: c.Policy, Image: c.stagedImages(s.Booter)}
 	if !c.Record.Synthesized {
@@ -153,7 +154,8 @@ func (c *diagnosis) siteFor(s *api.ExplainedStep) Site {
 	return site
 }
 
-// stagedImages returns a lookup for the images that a booter has staged.
+// stagedImages returns a lookup for the images that a booter has downloaded and
+// verified.
 func (c *diagnosis) stagedImages(booter string) func(string) *api.Image {
 	return func(digest string) *api.Image {
 		for _, b := range c.Booters {

@@ -218,7 +218,8 @@ func (s *machineExplainer) describeApproved(r *api.Registration) {
 	s.suggestVerb("disable", "revokes its key immediately; its workloads keep running")
 }
 
-// describeEvidence adds the machine's identity anomalies and conflicts.
+// describeEvidence adds the conflicts and anomalies in the machine's hardware identity
+// (UUID, serial number, NICs, disks).
 func (s *machineExplainer) describeEvidence() {
 	m := s.Evidence
 	if m == nil {

@@ -21,7 +21,8 @@ type Change struct {
 	Verdict api.BootVerdict  `json:"verdict"`
 }
 
-// Replay decides each recorded step again with the current record and policy.
+// Replay decides each recorded boot request again with the current boot record and boot
+// policy.
 func Replay(mac string, steps []api.ExplainedStep, site func(s *api.ExplainedStep) Site) []Change {
 	m, err := dhcp.ParseMAC(mac)
 	if err != nil {
@@ -42,7 +43,7 @@ func Replay(mac string, steps []api.ExplainedStep, site func(s *api.ExplainedSte
 	return out
 }
 
-// decideAgain returns the current decision for a recorded step.
+// decideAgain returns the current decision for a recorded boot request.
 func decideAgain(m dhcp.MAC, s *api.ExplainedStep, site Site) (boot.Decision, bool) {
 	if s.Via == boot.DHCP.String() {
 		var p dhcp.Packet

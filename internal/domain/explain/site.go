@@ -11,13 +11,13 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A Site holds a booter's decision inputs at one point in time.
+// A Site holds a booter's inputs to boot.Decide at one point in time.
 type Site struct {
 	Now      time.Time
 	Record   *api.BootRecord // nil if the machine has never been seen
 	Policy   api.BootPolicy
 	Servers  []netip.Addr                   // booter addresses; the first is the default
-	Image    func(digest string) *api.Image // returns a staged image, or nil
+	Image    func(digest string) *api.Image // returns an image that the booter has downloaded, or nil
 	NoLoader map[string]bool                // loader files that are missing
 }
 

@@ -310,8 +310,9 @@ func LabelText(labels map[string]string) string {
 	return strings.Join(all, " ")
 }
 
-// MatchExpected compares a machine's evidence with an imported row. The outcome is Same
-// for a match, Conflict for a partial match, and New otherwise.
+// MatchExpected compares a machine's serial number and MAC addresses with an imported
+// row. The outcome is Same for a match, Conflict for a partial match, and New
+// otherwise.
 func MatchExpected(x api.ExpectedRow, e Evidence) Verdict {
 	serial := compareTexts(x.Serial, e.Serial)
 	macs, mac := compareSets(x.MACs, e.MACs)

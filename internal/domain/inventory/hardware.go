@@ -12,7 +12,7 @@ import (
 )
 
 // HardwareOf converts the facts that a machine reported at enrollment to the form used
-// in inventory collections.
+// in inventory collections (hardware snapshots).
 func HardwareOf(f Facts) api.Hardware {
 	h := api.Hardware{Vendor: f.Manufacturer, Product: f.Product, Serial: f.Serial, MemoryMiB: f.MemoryMiB, Foreign: f.Foreign, ForeignScanned: f.Foreign != nil}
 	if f.CPUs > 0 {
@@ -81,9 +81,9 @@ func DiffHardware(a, b api.Hardware) []api.HardwareChange {
 	return d.all
 }
 
-// DiffCollections returns the differences between two collections. If their sources
-// differ, it compares only data that both sources report, so that a part seen by the
-// boot image but not by the agent does not appear as removed.
+// DiffCollections returns the differences between two hardware snapshots of a machine.
+// If their sources differ, it compares only data that both sources report, so that a
+// part seen by the boot image but not by the agent does not appear as removed.
 func DiffCollections(from, to api.Collection) []api.HardwareChange {
 	a, b := *from.Hardware, *to.Hardware
 	if from.Source != to.Source {
@@ -190,14 +190,14 @@ func (d *differ) compareField(part, name, field, from, to string) {
 // A partKind defines how parts of one type are identified and described.
 type partKind[T any] struct {
 	part string
-	// key identifies a part across collections. If it returns "", the part is
+	// key identifies a part across hardware snapshots. If it returns "", the part is
 	// identified by its place.
 	key, place, name, serial func(T) string
 	identity                 func(T) string // disks only
 	fields                   func(T) [][2]string
 }
 
-// id returns the string that matches a part across collections.
+// id returns the string that matches a part across hardware snapshots.
 func (k partKind[T]) id(t T) string {
 	if key := k.key(t); key != "" {
 		return "known " + key

@@ -27,7 +27,8 @@ type Evidence struct {
 // Evidence returns the identifying values in f, ignoring those shared by many machines.
 func (f Facts) Evidence() Evidence { return builtin.Evidence(f) }
 
-// An Outcome is the result of comparing two machines' evidence.
+// An Outcome is the result of comparing the identifying values (Evidence) of two
+// machines.
 type Outcome string
 
 const (
@@ -46,7 +47,8 @@ type Verdict struct {
 	Reason  string
 }
 
-// A relation is the result of comparing one kind of evidence.
+// A relation is the result of comparing one kind of identifying value, such as the MAC
+// addresses of two machines.
 type relation string
 
 const (
@@ -66,6 +68,9 @@ type rule struct {
 	reason                    string
 }
 
+// rules decides whether a candidate is a known machine. The first four columns say how
+// their UUID, serial number, MAC addresses and disks compare. They are followed by the
+// outcome, the kind of identity conflict (if any) and the reason shown to operators.
 var rules = []rule{
 	// Same UUID.
 	{agrees, agrees, agrees, ignored, Same, "", "the UUID, serial number and a NIC match"},
@@ -159,8 +164,8 @@ func compareUUIDs(a, b Evidence) relation {
 	return agrees
 }
 
-// compareDisks compares the sets of disks. A pool stamped with the other machine's UUID
-// counts as a match of all disks.
+// compareDisks compares two machines' sets of disks. A pool that carries the other
+// machine's UUID counts as a match of all disks.
 func compareDisks(a, b Evidence) (relation, string) {
 	for _, p := range [][2]Evidence{{a, b}, {b, a}} {
 		for _, s := range p[1].Stamps {

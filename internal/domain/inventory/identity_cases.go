@@ -28,26 +28,72 @@ const (
 	VerbForget   = "forget"
 )
 
-// A CaseRow describes a case and lists the actions that resolve it, most likely first.
+// A CaseRow describes one kind of identity conflict and lists the actions that resolve
+// it, most likely first.
 type CaseRow struct {
 	Case        Case
-	Description string
-	Verbs       []string
+	Description string   // what was observed, and its likely cause
+	Verbs       []string // operator actions that resolve the conflict
 }
 
-// Cases describes every case. Error messages, the CLI and the documentation all use it.
+// Cases describes every kind of identity conflict between two machines. Error messages,
+// the CLI and the documentation all use it.
 var Cases = []CaseRow{
-	{OneUUID, "two machines have the same UUID", []string{VerbSeparate, VerbAccept, VerbForget}},
-	{OneChassis, "two machines have the same UUID and serial number, as blades in some chassis do", []string{VerbSeparate, VerbAccept, VerbForget}},
-	{SerialChanged, "the UUID and a NIC match but the serial number changed: a firmware update or a replaced board", []string{VerbAccept, VerbSeparate, VerbForget}},
-	{DisksMoved, "a machine's disks are in different hardware, which takes its UUID from them", []string{VerbAccept, VerbSeparate, VerbForget}},
-	{UUIDChanged, "only the UUID changed: a BMC fault or changed firmware settings", []string{VerbAccept, VerbForget}},
-	{BoardSwapped, "a known machine's disks or pool are in hardware with a different UUID", []string{VerbAccept, VerbSeparate, VerbForget}},
-	{NICMoved, "a known machine's NIC is in hardware with a different UUID, or machines share a USB adapter", []string{VerbMoveNIC, VerbAccept, VerbForget}},
-	{NICTwice, "two registered machines report the same NIC: it was moved, or a MAC address is duplicated", []string{VerbMoveNIC, VerbSeparate, VerbForget}},
-	{DefaultUUID, "the UUID is a vendor default, and nothing else identifies the machine", []string{VerbSeparate, VerbForget}},
-	{ImportDiffers, "the serial number and MAC addresses only partly match an imported machine: the table is wrong, or a board or NIC was swapped", []string{VerbAccept, VerbSeparate, VerbForget}},
-	{KeyMoved, "a node's credential is in use on different hardware than it was issued to", []string{VerbAccept}},
+	{
+		Case:        OneUUID,
+		Description: "two machines have the same UUID",
+		Verbs:       []string{VerbSeparate, VerbAccept, VerbForget},
+	},
+	{
+		Case:        OneChassis,
+		Description: "two machines have the same UUID and serial number, as blades in some chassis do",
+		Verbs:       []string{VerbSeparate, VerbAccept, VerbForget},
+	},
+	{
+		Case:        SerialChanged,
+		Description: "the UUID and a NIC match but the serial number changed: a firmware update or a replaced board",
+		Verbs:       []string{VerbAccept, VerbSeparate, VerbForget},
+	},
+	{
+		Case:        DisksMoved,
+		Description: "a machine's disks are in different hardware, which takes its UUID from them",
+		Verbs:       []string{VerbAccept, VerbSeparate, VerbForget},
+	},
+	{
+		Case:        UUIDChanged,
+		Description: "only the UUID changed: a BMC fault or changed firmware settings",
+		Verbs:       []string{VerbAccept, VerbForget},
+	},
+	{
+		Case:        BoardSwapped,
+		Description: "a known machine's disks or pool are in hardware with a different UUID",
+		Verbs:       []string{VerbAccept, VerbSeparate, VerbForget},
+	},
+	{
+		Case:        NICMoved,
+		Description: "a known machine's NIC is in hardware with a different UUID, or machines share a USB adapter",
+		Verbs:       []string{VerbMoveNIC, VerbAccept, VerbForget},
+	},
+	{
+		Case:        NICTwice,
+		Description: "two registered machines report the same NIC: it was moved, or a MAC address is duplicated",
+		Verbs:       []string{VerbMoveNIC, VerbSeparate, VerbForget},
+	},
+	{
+		Case:        DefaultUUID,
+		Description: "the UUID is a vendor default, and nothing else identifies the machine",
+		Verbs:       []string{VerbSeparate, VerbForget},
+	},
+	{
+		Case:        ImportDiffers,
+		Description: "the serial number and MAC addresses only partly match an imported machine: the table is wrong, or a board or NIC was swapped",
+		Verbs:       []string{VerbAccept, VerbSeparate, VerbForget},
+	},
+	{
+		Case:        KeyMoved,
+		Description: "a node's credential is in use on different hardware than it was issued to",
+		Verbs:       []string{VerbAccept},
+	},
 }
 
 // Row returns the entry of Cases for c, or the zero CaseRow if c is unknown.
@@ -58,5 +104,6 @@ func (c Case) Row() CaseRow {
 	return CaseRow{}
 }
 
-// Verbs returns the actions that resolve the case, most likely first.
+// Verbs returns the actions that resolve this kind of identity conflict, most likely
+// first.
 func (c Case) Verbs() []string { return c.Row().Verbs }

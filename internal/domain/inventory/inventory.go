@@ -45,8 +45,9 @@ type Facts struct {
 	Firmware  string // bios or uefi
 	// RootMiB is the size of the root file system, if that persists across reboots.
 	RootMiB int64
-	// Foreign lists the unmanaged workloads of a machine that has no link to report
-	// them over. It is nil if the machine was not scanned.
+	// Foreign lists the workloads that muster does not manage, for a machine whose
+	// agent only sends heartbeats and cannot report them otherwise. It is nil if the
+	// machine was not scanned.
 	Foreign   []api.ForeignName
 	Revisions *Revisions
 }
@@ -117,7 +118,7 @@ const MaxModules = 512
 const (
 	maxNICs  = 512
 	maxDisks = 1024
-	// per disk; GPT allows 128 partitions
+	// limit per disk; GPT allows 128 partitions
 	maxContents = 256
 	maxValueLen = 1024 // bytes
 )
@@ -227,7 +228,8 @@ func (f *Facts) readAgentFields(r, m *reader) {
 	}
 }
 
-// ParseDisks decodes and validates a JSON array of disks, as printed by a survey.
+// ParseDisks decodes and validates a JSON array of disks, as printed by "muster-host
+// survey".
 func ParseDisks(b []byte) ([]api.Disk, error) {
 	if len(b) > maxBytes {
 		return nil, fmt.Errorf("disk list exceeds %d bytes", maxBytes)
@@ -240,8 +242,9 @@ func ParseDisks(b []byte) ([]api.Disk, error) {
 }
 
 // CheckDisks validates a list of disks from any source. The values are stored,
-// displayed and compared, so they must be short and printable. Announcements, surveys
-// and refreshes all use only this check, so a list accepted by one is accepted by all.
+// displayed and compared, so they must be short and printable. Boot bus announcements,
+// disk surveys and inventory refreshes all use only this check, so a list accepted by
+// one is accepted by all.
 func CheckDisks(ds []api.Disk) error {
 	if len(ds) > maxDisks {
 		return fmt.Errorf("%d disks exceed the limit of %d per machine", len(ds), maxDisks)
@@ -263,8 +266,8 @@ func CheckDisks(ds []api.Disk) error {
 	return nil
 }
 
-// Sysinfo encodes the facts for an announcement: the keys of a stock SmartOS agent,
-// plus "Muster".
+// Sysinfo encodes the facts as a machine announces them on the boot bus: the keys of a
+// stock SmartOS agent, plus "Muster".
 func (f Facts) Sysinfo() json.RawMessage {
 	nics, disks := map[string]any{}, map[string]any{}
 	for i, mac := range f.MACs {

@@ -8,9 +8,9 @@ import (
 	"muster.internal/api"
 )
 
-// TruncateWorkloads returns at most as many workloads as CheckHardware accepts. A
-// longer list would get the whole report rejected, and then no workload would block a
-// reset.
+// TruncateWorkloads returns at most as many unmanaged workloads as CheckHardware
+// accepts. A longer list would get the whole report rejected, and then no workload
+// would block a factory reset.
 func TruncateWorkloads(all []api.ForeignName) []api.ForeignName { return all[:min(len(all), maxDisks)] }
 
 // readCollectionFields reads the agent's fields that are only used for inventory

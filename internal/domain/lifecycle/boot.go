@@ -13,8 +13,8 @@ func bootRows() []*lifecycle {
 		decom  = api.BootDecommissioned
 	)
 	type R = row[api.BootState]
-	// gone returns the rows for an event that removes a machine. It decommissions every
-	// record not bound to another machine.
+	// gone returns the transitions for an event that removes a machine. They
+	// decommission every boot record not bound to another machine.
 	gone := func(e api.Event, when ...*Fact) []R {
 		return []R{
 			{On: e, From: in(disc, enring, enred), When: append(all(not(foreign)), when...), To: decom},

@@ -24,10 +24,10 @@ var Actors = []Actor{Operator, Anonymous, Poller, Redeemer, Booter, Host, Clock,
 type Subject string
 
 const (
-	Registrations Subject = "registrations" // the member index is -1
-	BootRecords   Subject = "boot-records"  // member indexes State.Boots
-	Nodes         Subject = "nodes"         // the member index is -1
-	Disks         Subject = "disks"         // member indexes State.Disks
+	Registrations Subject = "registrations" // applies to the whole machine, so Apply's member argument is -1
+	BootRecords   Subject = "boot-records"  // Apply's member argument indexes State.Boots
+	Nodes         Subject = "nodes"         // applies to the whole machine, so Apply's member argument is -1
+	Disks         Subject = "disks"         // Apply's member argument indexes State.Disks
 )
 
 // Events, named as in the audit log and the event feed.
@@ -109,10 +109,10 @@ func allEvents() []Info {
 		{Announce, Booter, Registrations, "registration", "", "a bare machine reports its hardware over the boot bus"},
 		{Survey, Booter, Registrations, "registration", "", "report the result of a read-only inspection of the machine's disks"},
 		{ApproveSetup, Operator, Registrations, "registration", "approve-setup", "destroy the data on the planned disks and install the machine"},
-		{Take, Booter, Registrations, "registration", "", "fetch the setup bundle for the bus session that the approval is bound to"},
+		{Take, Booter, Registrations, "registration", "", "fetch the credential bundle for the boot bus session that the approval is bound to"},
 		{SetupComplete, Booter, Registrations, "registration", "", "report a successful install, with proof"},
 		{SetupFailed, Booter, Registrations, "registration", "", "report a failed install and its reason"},
-		{Void, Control, Registrations, "registration", "", "cancel an approval because another connection claims the machine's name, or its session ended before the bundle was fetched"},
+		{Void, Control, Registrations, "registration", "", "cancel a setup approval because another boot bus connection claims the machine's name, or its session ended before the credential bundle was fetched"},
 		{CancelSetup, Operator, Registrations, "registration", "cancel-setup", "cancel the running setup and revoke its key"},
 		{Expire, Clock, Registrations, "registration", "", "cancel a setup that did not report in time"},
 		{Refresh, Host, Registrations, "registration", "", "the installed machine reports in with its agent key"},

@@ -5,22 +5,22 @@ import "muster.internal/api"
 // Facts are the conditions outside State that the caller checked for an event.
 // Unchecked facts are false, so the zero value satisfies no precondition.
 type Facts struct {
-	Epoch               bool // the request has the epoch of the current or last approval
-	Session             bool // the request has the bus session that the approval or announcement is bound to
-	SessionAlive        bool // the announced bus session is still connected
-	SessionOver         bool // the bus session that the approval is bound to has ended
-	OtherSession        bool // another session holds, or tried to hold, the machine's queue name
-	OtherKey            bool // that other session announced another public key
-	Proof               bool // the proof in the setup's sentinel line is valid
-	Surveyed            bool // the disks were surveyed over the announced session
-	PlanSeen            bool // the plan's digest matches the one the operator reviewed
+	Epoch               bool // the request names the setup attempt (epoch) of the current or last approval
+	Session             bool // the request names the boot bus session that the approval or announcement is bound to
+	SessionAlive        bool // the boot bus session on which the machine announced itself is still connected
+	SessionOver         bool // the boot bus session that the setup approval is bound to has ended
+	OtherSession        bool // another boot bus session holds, or tried to hold, the machine's queue name
+	OtherKey            bool // the competing boot bus session announced another public key
+	Proof               bool // the proof of success in the setup's final output line is valid
+	Surveyed            bool // the disks were inspected during the boot bus session on which the machine announced itself
+	PlanSeen            bool // the setup plan's digest matches the one the operator reviewed
 	Layout              bool // the layout can be built from these disks
 	Confirmed           bool // the operator confirmed the machine's serial number
 	EnrollmentImage     bool // the boot policy has an enrollment image
 	Code                bool // the claim code matches the one the machine shows
-	SameMachine         bool // the evidence does not match another machine
+	SameMachine         bool // the machine's UUID, serial number, NICs and disks do not match another machine
 	Overdue             bool // the deadline has passed, or there is none
-	WindowOpen          bool // an auto-approve window is open, with a free slot
+	WindowOpen          bool // an auto-approve window (a period of automatic approval) is open, with a free slot
 	Admitted            bool // auto_enroll is on, or an enrollment window has a free slot
 	TokenValid          bool // the enrollment token exists and is not used, revoked or expired
 	MayReplace          bool // the token names the machine's node, or created the key being replaced
@@ -35,17 +35,17 @@ type Facts struct {
 	NothingPlaced       bool // the node has only base, per-node and per-disk modules
 	NoReservation       bool // no placement is reserved on the node, waiting to be placed
 	NoMove              bool // no unfinished move names the node
-	Acknowledged        bool // an operator has acknowledged every foreign workload that runs there
+	Acknowledged        bool // an operator has acknowledged every workload on the node that muster does not manage
 	Inventory           bool // the node's inventory has arrived
 	NothingRuns         bool // the agent reports that it stopped the workloads that could not move
-	Unclaimed           bool // no other scheduler holds a claim on the node or one of its disks
+	Unclaimed           bool // no external scheduler holds a workload claim on the node or one of its disks
 	HostConfirmed       bool // the agent confirmed that it no longer uses the disk, or the agent is gone
 	PoolSpares          bool // the disk is not in its node's pool, or the pool stays readable without it
 	KeepRecords         bool // the operator removing the node chose to keep its boot records
-	CaseAllows          bool // the verb is a valid resolution for this kind of conflict
-	Incumbent           bool // the other machine in the conflict is still registered
+	CaseAllows          bool // the requested action is a valid resolution for this kind of identity conflict
+	Incumbent           bool // the other machine in the identity conflict is still registered
 	UniqueUUID          bool // the machine has a unique UUID, or one can be derived
-	Unwanted            bool // no machine announced itself through the NIC, and no operator edited the record
+	Unwanted            bool // no machine announced itself through the NIC, and no operator edited its boot record
 }
 
 // A Fact is a named condition on a machine. Is describes it when true and Else when
@@ -87,7 +87,8 @@ func gateFact(name, is, otherwise string, at func(*Facts) *bool) *Fact {
 	return f
 }
 
-// stateFact returns a fact derived from the state. m is the member index.
+// stateFact returns a fact derived from the state. m is the index of the boot record or
+// disk.
 func stateFact(name, is, otherwise string, holds func(s *State, m int) bool) *Fact {
 	return &Fact{Name: name, Is: is, Else: otherwise,
 		holds: func(s *State, m int, _ *Facts) bool { return holds(s, m) }}
@@ -113,13 +114,13 @@ func not(a *Fact) *Fact {
 
 // Facts supplied by the caller.
 var (
-	epoch              = callerFact("epoch", "the setup epoch matches the approval", "the setup epoch does not match the approval", func(f *Facts) *bool { return &f.Epoch })
-	session            = callerFact("session", "the bus session matches", "the bus session does not match", func(f *Facts) *bool { return &f.Session })
+	epoch              = callerFact("epoch", "the setup attempt (epoch) matches the approval", "the setup attempt (epoch) does not match the approval", func(f *Facts) *bool { return &f.Epoch })
+	session            = callerFact("session", "the boot bus session matches", "the boot bus session does not match", func(f *Facts) *bool { return &f.Session })
 	sessionAlive       = callerFact("session alive", "the machine is connected to the boot bus", "the machine is no longer connected to the boot bus", func(f *Facts) *bool { return &f.SessionAlive })
-	sessionOver        = callerFact("session over", "the approved bus session has ended", "the approved bus session is not known to have ended", func(f *Facts) *bool { return &f.SessionOver })
+	sessionOver        = callerFact("session over", "the approved boot bus session has ended", "the approved boot bus session is not known to have ended", func(f *Facts) *bool { return &f.SessionOver })
 	otherSession       = callerFact("other session", "another connection claims the machine's name on the boot bus", "no other connection claims the machine's name on the boot bus", func(f *Facts) *bool { return &f.OtherSession })
 	otherKey           = callerFact("other key", "the other connection announced a different public key", "the other connection announced the same public key", func(f *Facts) *bool { return &f.OtherKey })
-	proof              = callerFact("proof", "the proof is valid", "the proof does not match this setup's bundle", func(f *Facts) *bool { return &f.Proof })
+	proof              = callerFact("proof", "the proof is valid", "the proof does not match this setup's credential bundle", func(f *Facts) *bool { return &f.Proof })
 	surveyed           = callerFact("surveyed", "its disks have been surveyed", "its disks have not been surveyed yet", func(f *Facts) *bool { return &f.Surveyed })
 	planSeen           = callerFact("plan seen", "the disks match the reviewed plan", "the disks have changed since the plan was reviewed; plan again", func(f *Facts) *bool { return &f.PlanSeen })
 	layout             = fieldFact("layout", "layout", "the layout can be built from its disks", "the layout cannot be built from its disks", func(f *Facts) *bool { return &f.Layout })
@@ -161,9 +162,9 @@ var (
 		func(s *State, _ int) bool { return s.Credential == Live })
 	keyUndelivered = stateFact("key undelivered", "its key has not been fetched", "its key has been fetched",
 		func(s *State, _ int) bool { return s.Credential == Undelivered })
-	bundleReady = stateFact("bundle ready", "the bundle has not been fetched", "the bundle has already been fetched",
+	bundleReady = stateFact("bundle ready", "the setup's credential bundle has not been fetched", "the setup's credential bundle has already been fetched",
 		func(s *State, _ int) bool { return s.Bundle == BundleReady })
-	bundleTaken = stateFact("bundle taken", "the bundle has already been fetched", "the bundle has not been fetched",
+	bundleTaken = stateFact("bundle taken", "the setup's credential bundle has already been fetched", "the setup's credential bundle has not been fetched",
 		func(s *State, _ int) bool { return s.Bundle == BundleTaken })
 	untombstoned = stateFact("no tombstone", "it was not expunged", "it was expunged; an operator must readmit it first",
 		func(s *State, _ int) bool { return s.Tombstone == NoTombstone })
@@ -184,8 +185,8 @@ var (
 		func(s *State, _ int) bool {
 			return s.NodePolicy == api.PolicyInService || s.NodePolicy == api.PolicyNoProvision
 		})
-	mayVoid = either("void", "the bundle has not been fetched, or the other connection announced a different public key",
-		"the bundle has been fetched and the other connection announced the same public key, so it is the same machine reconnecting", bundleReady, otherKey)
+	mayVoid = either("void", "the setup's credential bundle has not been fetched, or the other connection announced a different public key",
+		"the setup's credential bundle has been fetched and the other connection announced the same public key, so it is the same machine reconnecting", bundleReady, otherKey)
 )
 
 // Facts about one boot record.
@@ -200,7 +201,7 @@ var (
 		func(s *State, m int) bool { return s.Boots[m].State == api.Discovered })
 	foreign = stateFact("another's", "it is bound to another machine", "it is not bound to another machine",
 		func(s *State, m int) bool { return s.Boots[m].Bound == BoundOther })
-	// enrolls selects the records that a completed setup enrolls: those that are
+	// enrolls selects the boot records that a completed setup enrolls: those that are
 	// enrolling and not bound to another machine, provided an image is pinned.
 	enrolls = stateFact("to be enrolled", "the machine was being set up with a pinned image, and the record is enrolling and not bound to another machine",
 		"the machine was not being set up, no image was pinned, or the record is not enrolling or is bound to another machine",
@@ -217,15 +218,15 @@ var (
 			return s.Registration != api.SettingUp && s.Image == Assigned && (b.State == api.Discovered || b.State == api.Enrolling) &&
 				b.Address == AddressReserved && b.Bound == Unbound
 		})
-	// spared selects the records that outlive their node. An expunge keeps none, even
-	// if an earlier graceful removal asked to.
+	// spared selects the boot records that outlive their node. An expunge keeps none,
+	// even if an earlier graceful removal asked to.
 	spared = both("kept", "the record is enrolled for this machine, and the graceful removal keeps boot records", "the record is not kept",
 		stateFact("may be kept", "the record is enrolled for this machine, whose node is removed gracefully", "the record is not enrolled for this machine, or its node is not removed gracefully",
 			func(s *State, m int) bool {
 				return s.NodePolicy == api.PolicyGracefulRemove && resets.holds(s, m, nil)
 			}),
 		callerFact("keep records", "the operator chose to keep its boot records", "the operator did not choose to keep its boot records", func(f *Facts) *bool { return &f.KeepRecords }))
-	// resets selects the records that a factory reset returns to enrolling.
+	// resets selects the boot records that a factory reset returns to enrolling.
 	resets = stateFact("to be reset", "the record is enrolled and bound to this machine", "the record is not enrolled, or not bound to this machine",
 		func(s *State, m int) bool {
 			return s.Boots[m].State == api.Enrolled && s.Boots[m].Bound == BoundHere
@@ -247,7 +248,7 @@ var (
 		})
 )
 
-// all returns a pointer to every field.
+// all returns a pointer to every field of Facts.
 func (f *Facts) all() []*bool {
 	return []*bool{&f.Epoch, &f.Session, &f.SessionAlive, &f.SessionOver, &f.OtherSession, &f.OtherKey, &f.Proof, &f.Surveyed, &f.PlanSeen,
 		&f.Layout, &f.Confirmed, &f.EnrollmentImage, &f.Code, &f.SameMachine, &f.Overdue, &f.WindowOpen, &f.Admitted, &f.TokenValid, &f.MayReplace, &f.InheritsRemoval, &f.InheritsQuiesce, &f.InheritsNoProvision, &f.AutoEnroll, &f.OnAllowlist,

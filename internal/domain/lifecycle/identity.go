@@ -29,7 +29,8 @@ const (
 	ExpireRecord   api.Event = "expire_record"
 )
 
-// Machines is the subject of identity conflict events. The member index is -1.
+// Machines is the subject of identity conflict events. They apply to the whole machine,
+// so Apply's member argument is -1.
 const Machines Subject = "machines"
 
 func identityEvents() []Info {
@@ -53,8 +54,8 @@ var (
 	unwanted   = callerFact("unwanted", "no machine announced itself through it, and no operator edited it", "a machine announced itself through it, or an operator edited it", func(f *Facts) *bool { return &f.Unwanted })
 )
 
-// neverIn holds for a machine, and plain for a boot record, that can be deleted without
-// losing anything.
+// neverIn holds for a machine that can be deleted without losing anything. plain is the
+// same condition for a boot record.
 var (
 	neverIn = stateFact("never in", "it has no node, was never disabled, and no boot record is bound to it", "it has a node, was previously disabled, or has a bound boot record",
 		func(s *State, _ int) bool {

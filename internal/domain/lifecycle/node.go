@@ -49,8 +49,8 @@ func policyRows() *lifecycle {
 			R{On: e, From: in(remove), When: all(nodeLive), Stay: true},
 			R{On: e, From: in(serve, noProv, quiesce), Stay: true, Doc: "the same node"})
 	}
-	// A window never approves a machine with an active node, because such a machine
-	// must have been disabled.
+	// An auto-approve window never approves a machine with an active node, because such
+	// a machine must have been disabled.
 	rows = append(rows,
 		R{On: Register, From: in(NoPolicy, remove, gone), When: all(autoApproved), To: serve, Doc: "a new node"},
 		R{On: Register, From: in(NoPolicy, serve, noProv, quiesce, remove, gone), When: all(not(autoApproved)), Stay: true})
@@ -159,7 +159,8 @@ func diskRows() []*lifecycle {
 			S{On: e, From: in(NoDisk, decom), When: all(adopts), To: live},
 			S{On: e, From: in(NoDisk, decom), When: all(not(adopts)), Stay: true})
 	}
-	// Refresh also occurs outside setup, when disks may already be in service.
+	// The Refresh event also occurs outside setup, when disks may already be in
+	// service.
 	policy = append(policy, P{On: Refresh, From: in(serve), Stay: true})
 	state = append(state, S{On: Refresh, From: in(live), Stay: true})
 	for _, e := range []api.Event{Expunge, DecommissionNode, FactoryReset, Delete} {

@@ -17,7 +17,8 @@ const (
 const none api.RegistrationState = NoRegistration
 
 // registrationRows returns the registration lifecycle and those that depend on it:
-// claim code, credential, bundle, pinned image, tombstone and past.
+// claim code, credential, credential bundle, pinned image, tombstone, and whether the
+// machine was ever disabled.
 func registrationRows() []*lifecycle {
 	const (
 		pending  = api.Pending
@@ -113,7 +114,7 @@ func credentialRows() *lifecycle {
 		func(s *State, _ int) *Credential { return &s.Credential },
 		[]stateDef[Credential]{
 			{State: NoCredential, Doc: "no key"},
-			{State: Reserved, Doc: "has an ID; the secret is generated when the booter fetches the bundle", End: &stateExit[Credential]{
+			{State: Reserved, Doc: "has an ID; the secret is generated when the booter fetches the credential bundle", End: &stateExit[Credential]{
 				After: api.SetupDeadline, Raises: Expire, Leads: NoCredential, Out: CancelSetup}},
 			{State: Undelivered, Doc: "has an ID; the secret is generated when the machine polls for it", End: &stateExit[Credential]{
 				After: ClaimDeadline, Raises: ExpireKey, Leads: NoCredential, Out: Disable}},

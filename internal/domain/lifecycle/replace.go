@@ -21,9 +21,9 @@ func replaceEvents() []Info {
 // Facts that carry the node's policy over to the replacement hardware. If none holds,
 // the policy is in_service.
 var (
-	inheritsRemoval     = callerFact("comes to leave", "its node is marked for removal", "its node is not marked for removal", func(f *Facts) *bool { return &f.InheritsRemoval })
-	inheritsQuiesce     = callerFact("comes to rest", "its node's policy is quiesce", "its node's policy is not quiesce", func(f *Facts) *bool { return &f.InheritsQuiesce })
-	inheritsNoProvision = callerFact("comes to be given nothing", "its node's policy is no_provision", "its node's policy is not no_provision", func(f *Facts) *bool { return &f.InheritsNoProvision })
+	inheritsRemoval     = callerFact("inherits removal", "its node is marked for removal", "its node is not marked for removal", func(f *Facts) *bool { return &f.InheritsRemoval })
+	inheritsQuiesce     = callerFact("inherits quiesce", "its node's policy is quiesce", "its node's policy is not quiesce", func(f *Facts) *bool { return &f.InheritsQuiesce })
+	inheritsNoProvision = callerFact("inherits no_provision", "its node's policy is no_provision", "its node's policy is not no_provision", func(f *Facts) *bool { return &f.InheritsNoProvision })
 
 	noOwnNode = stateFact("no node of its own", "it has no active node", "it already has an active node; decommission that node first, or issue the token for it",
 		func(s *State, m int) bool { return nodeGone.holds(s, m, nil) })

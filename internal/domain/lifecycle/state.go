@@ -74,13 +74,13 @@ type Credential string
 
 const (
 	NoCredential Credential = ""
-	Reserved     Credential = "reserved"    // has an ID; the secret is generated when the bundle is fetched
-	Undelivered  Credential = "undelivered" // has an ID; the secret is generated when the machine polls
+	Reserved     Credential = "reserved"    // the key has an ID; its secret is generated when the booter fetches the setup's credential bundle
+	Undelivered  Credential = "undelivered" // the key has an ID; its secret is generated when the machine polls
 	Live         Credential = "live"        // valid for authentication
 )
 
-// Bundle is the delivery state of an approved setup's bundle, which can be fetched
-// once.
+// Bundle is the delivery state of the credential bundle of an approved setup. The
+// booter can fetch it only once.
 type Bundle string
 
 const (
@@ -115,7 +115,8 @@ const (
 	WasDisabled Past = "was disabled"
 )
 
-// Binding is the owner of a boot record, relative to the State's machine.
+// Binding tells whether a boot record belongs to the State's machine, to another
+// machine or to none.
 type Binding string
 
 const (

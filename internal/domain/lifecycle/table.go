@@ -31,7 +31,8 @@ type row[S ~string] struct {
 	// Stay keeps the state unchanged. The event's data, such as a report or a new
 	// deadline, is still saved.
 	Stay bool
-	// Already marks an idempotent repeat: the event succeeds and no lifecycle changes.
+	// Already marks an idempotent repeat of an event: it succeeds and no lifecycle
+	// changes.
 	Already bool
 	Doc     string
 }
@@ -261,8 +262,8 @@ func (i *Info) memberCount(s *State) int {
 	return -1
 }
 
-// affectedMembers yields the members of l that an event affects: all of them for a machine
-// event, otherwise only the named member.
+// affectedMembers yields the indexes of the boot records or disks of l that an event
+// affects: all of them for a machine event, otherwise only the named one.
 func (l *lifecycle) affectedMembers(s *State, i *Info, member int) func(yield func(int) bool) {
 	return func(yield func(int) bool) {
 		switch {

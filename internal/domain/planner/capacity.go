@@ -70,14 +70,15 @@ func (n *node) ineligibleReason(kind api.PlacementKind) string {
 	return ""
 }
 
-// noteManual notes that a manually managed node is skipped.
+// noteManual adds a note to the plan report that a manually managed node is skipped.
 func (p *plan) noteManual(n *node) {
 	if n.in != nil && n.in.Manual && !n.isGone() {
 		p.reportNote(subject{node: n.now.ID}, "node %s is manually managed and gets no placements; to let the scheduler manage it, run \"muster node manage %s\"", n.title(), cmp.Or(n.now.Hostname, n.now.ID))
 	}
 }
 
-// noteDisputed notes the nodes whose reported address was rejected.
+// noteDisputed adds a note to the plan report for each node whose self-reported IP
+// address was rejected.
 func (p *plan) noteDisputed() {
 	for i := range p.nodes {
 		if n := &p.nodes[i]; n.in != nil && n.in.Disputed != "" && !n.isGone() {
@@ -86,8 +87,8 @@ func (p *plan) noteDisputed() {
 	}
 }
 
-// unmetRequirement returns the first of m's requirements that the node does not meet,
-// or "".
+// unmetRequirement returns the first of module m's requirements that the node does not
+// meet, or "".
 func (p *plan) unmetRequirement(n *node, m *module.Module) string {
 	if !module.Selects(m.Place.Where, n.in.Labels) {
 		return "missing required labels"

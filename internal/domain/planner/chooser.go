@@ -13,10 +13,10 @@ import (
 )
 
 // A chooser picks the node for a module's next replica. It first picks the value of the
-// spread label with the fewest staying replicas. Among those nodes it prefers the
-// fewest staying replicas, then the fewest replicas, then the fewest placements, then
-// the lowest ID. It scans the nodes once and keeps heaps, so placing many replicas
-// costs little more than placing one.
+// module's spread label (such as a rack) with the fewest replicas that are not being
+// removed. Among those nodes it prefers the fewest such replicas, then the fewest
+// replicas, then the fewest placements, then the lowest ID. It scans the nodes once and
+// keeps heaps, so placing many replicas costs little more than placing one.
 type chooser struct {
 	p               *plan
 	k               *moduleState
@@ -25,7 +25,8 @@ type chooser struct {
 	byLabel         map[string]*group
 }
 
-// A group is the set of nodes with the same value of the spread label.
+// A group is the set of nodes with the same value of the label that a module's replicas
+// are spread over.
 type group struct {
 	label   string
 	staying int
@@ -180,9 +181,9 @@ func (h *groups) Pop() any {
 	return x
 }
 
-// blockedByDependency reports whether one of m's dependencies has never been up, and
-// adds a wait to the report. If the dependency is not a desired module, it adds a
-// refusal instead.
+// blockedByDependency reports whether one of module m's dependencies has never been up,
+// and lists m as waiting in the plan report. If the dependency is not a desired module,
+// it lists m as refused instead.
 func (p *plan) blockedByDependency(m *module.Module, at subject, what string) bool {
 	for _, name := range m.After {
 		k := p.moduleStates[name]

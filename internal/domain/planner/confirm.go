@@ -6,9 +6,9 @@ import (
 	"muster.internal/api"
 )
 
-// confirmProgress advances placements from the inventory: reserved ones become placed
-// and removed ones become gone. It never moves one backwards, because the inventory may
-// be stale.
+// confirmProgress advances placements according to what the agents report: reserved
+// ones become placed and removed ones become gone. It never moves one backwards,
+// because the reports may be stale.
 func (p *plan) confirmProgress(n *node) {
 	p.dropCleaned(n)
 	n.up = make([]bool, len(n.now.Placements))
@@ -57,7 +57,7 @@ func (p *plan) markPlaced(n *node, at int) {
 	}
 	pl := n.editPlacement(at)
 	if arrived {
-		pl.Since = n.bumpGeneration() // switch from the hand-over resources to the module's own
+		pl.Since = n.bumpGeneration() // switch from the resources used during a live move to the module's own
 	}
 	pl.State = api.PlacementPlaced
 	p.reportDone(n.subjectOf(pl), "%s on %s is up", pl.Name, n.title())
@@ -141,7 +141,7 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 	case declared:
 		pl.AsOf, n.up[at] = n.bumpGeneration(), false
 		p.moduleState(pl.Module).markChanged(n.index)
-	case pl.AsOf == 0: // never declared, so there is nothing to confirm
+	case pl.AsOf == 0: // never part of the node's declaration, so the agent has no removal to confirm
 		pl.Ready = true
 	}
 	pl.Held = false
@@ -164,8 +164,8 @@ func (p *plan) expungeDisk(n *node, d *Disk) {
 	}
 }
 
-// switchTransient restarts a placement with another transient disk. It reports whether
-// one was available.
+// switchTransient restarts a placement with another transient (scratch) disk of the
+// same node. It reports whether one was available.
 func (p *plan) switchTransient(n *node, at int, reason string) bool {
 	pl := &n.now.Placements[at]
 	m := p.defs[key{pl.Module, pl.Version}]

@@ -141,8 +141,8 @@ func (p *plan) removeDisks(i int) {
 	}
 }
 
-// isReleased reports whether d is being gracefully removed and has no claims. d may be
-// nil.
+// isReleased reports whether disk d is being gracefully removed and no external
+// scheduler has a workload claim on it. d may be nil.
 func (d *Disk) isReleased() bool {
 	return d != nil && d.Policy == api.DiskPolicyGracefulRemove && len(d.Claims) == 0
 }

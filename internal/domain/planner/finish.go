@@ -9,7 +9,8 @@ import (
 	"muster.internal/api/module"
 )
 
-// finish assigns the new generations and assembles the blueprint.
+// finish assigns each changed node its new declaration generation and assembles the
+// blueprint.
 func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	p.bumpDependents()
 	p.bumpSuperseded()
@@ -63,8 +64,8 @@ func (p *plan) usedModules() []module.Module {
 	return all
 }
 
-// bumpDependents gives a new generation to nodes whose templates refer to something
-// that changed.
+// bumpDependents gives a new declaration generation to nodes whose templates refer to
+// something that changed.
 func (p *plan) bumpDependents() {
 	lists, own := p.affectedModules()
 	if len(lists)+len(own) == 0 {
@@ -86,9 +87,9 @@ func (p *plan) bumpDependents() {
 	}
 }
 
-// bumpSuperseded gives a new generation to nodes whose agent may have a newer one than
-// the blueprint. This happens after an older blueprint is restored, or after a manual
-// declaration.
+// bumpSuperseded gives a new declaration generation to nodes whose agent may have a
+// newer one than the blueprint. This happens after an older blueprint is restored, or
+// after a manual declaration.
 func (p *plan) bumpSuperseded() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
@@ -100,8 +101,8 @@ func (p *plan) bumpSuperseded() {
 	}
 }
 
-// affectedModules returns the modules whose templates use a member list that changed,
-// and those that use their own node's address or hostname.
+// affectedModules returns the modules whose templates use a list of placements (such as
+// db.addresses) that changed, and those that use their own node's address or hostname.
 func (p *plan) affectedModules() (lists, own map[key]bool) {
 	lists, own = map[key]bool{}, map[key]bool{}
 	found := false
@@ -128,8 +129,8 @@ func (p *plan) affectedModules() (lists, own map[key]bool) {
 	return lists, own
 }
 
-// onlySelfChanged reports whether pl is the only changed member of its module, in which
-// case its peer list is unchanged.
+// onlySelfChanged reports whether pl is the only changed placement of its module, in
+// which case its list of peers is unchanged.
 func (p *plan) onlySelfChanged(i int, pl *api.BlueprintPlacement) bool {
 	m := p.defs[key{pl.Module, pl.Version}]
 	if p.moduleStates[pl.Module].moved != moved(i) {

@@ -34,13 +34,13 @@ type Node struct {
 	Serial       string // machine serial number; names a node without a hostname
 	Address      string
 	Disputed     string                // why the address reported by the agent was rejected, if it was
-	Registration api.RegistrationState // the node is frozen unless this is approved
+	Registration api.RegistrationState // the planner leaves the node unchanged unless this is approved
 	Policy       api.NodePolicy
 	State        api.NodeState
 	Labels       map[string]string
 	Reservoir    module.Capacity // reserved capacity, never allocated to placements
 	Disks        []Disk          // adopted disks
-	Claims       []string        // other schedulers that still need the node or one of its disks
+	Claims       []string        // external schedulers that hold a workload claim on the node or one of its disks
 	Disconnected bool            // the agent is not connected
 	Floor        int64           // the newest generation declared for the node from any source
 	Manual       bool            // manually managed; gets no placements
@@ -60,22 +60,23 @@ type Disk struct {
 	State    api.DiskState
 	Labels   map[string]string
 	SizeMiB  int64
-	Member   bool // in the node's pool, so not available to placements
+	Member   bool // in the node's storage pool, so not available to placements
 	// ReplacedBy is the ID of the disk that replaces this one in the pool.
 	ReplacedBy string
-	Claims     []string // other schedulers that still need the disk
+	Claims     []string // external schedulers that hold a workload claim on the disk
 }
 
-// Seen is a node's observed state. It may be stale, so every decision based on it must
-// check its generation first.
+// Seen is a node's state as its agent last reported it. It may be stale, so every
+// decision based on it must check its declaration generation first.
 type Seen struct {
-	CurrentGeneration int64 // the generation that the agent has received
-	Reconciled        int64 // the generation that the agent has applied and verified
+	CurrentGeneration int64 // the declaration generation that the agent has received
+	Reconciled        int64 // the declaration generation that the agent has applied and verified
 	Profile           inventory.Profile
 	Capacity          module.Capacity
 	Disks             []SeenDisk // attached disks
 	Placements        []SeenPlacement
-	// Pooled maps the ID of each disk that the pool may still use to the reason.
+	// Pooled maps the ID of each disk that the node's storage pool may still use to the
+	// reason.
 	Pooled map[string]string
 }
 
@@ -95,14 +96,14 @@ type SeenPlacement struct {
 	ID       string
 	Healthy  bool
 	CaughtUp bool
-	Reason   string // why it is unhealthy or not caught up
+	Reason   string // why the placement is unhealthy or has not caught up with its replicas
 	// Outdated means that Healthy and CaughtUp come from a probe made before the
 	// placement's current revision was applied.
 	Outdated bool
 }
 
-// profileLookup returns a function that reads a profile field by the name used in a
-// module's needs.
+// profileLookup returns a function that reads a field of a node's OS profile by the
+// name used in a module's "needs".
 func profileLookup(p *inventory.Profile) func(string) string {
 	return func(name string) string {
 		switch name {

@@ -33,25 +33,27 @@ func newInvalidDeclarations() *invalidDeclarations {
 	return &invalidDeclarations{nodes: map[string]fallback{}, modules: map[string]bool{}}
 }
 
-// A fallback is how much of its previous declaration a node keeps, and why.
+// A fallback is how much of its previous declaration a node keeps when the new one
+// would be invalid, and why.
 type fallback struct {
 	level   int
 	modules map[string]bool // modules that are neither placed nor updated on the node
 	reason  string
 }
 
-// Fallback levels, tried in order until the declaration is valid. At the last level the
-// fault is in what the declaration includes about other nodes; the executor then
-// withholds it and reports the failure.
+// Fallback levels for a node with an invalid declaration, tried in order until it is
+// valid. At the last level the fault is in what the declaration includes about other
+// nodes; the control plane then withholds it and reports the failure.
 const (
 	fallbackNone       = iota
 	fallbackModules    // some modules are excluded from the node
-	fallbackPlacements // its placements and address stay unchanged
+	fallbackPlacements // the node's placements and address stay unchanged
 	fallbackWithhold
 )
 
-// escalate returns the next fallback after a validation failure. It excludes the
-// offending modules if there are any, and otherwise raises the level.
+// escalate returns a node's next fallback level after its declaration failed
+// validation. It excludes the offending modules if there are any, and otherwise raises
+// the level.
 func (k fallback) escalate(offending []string, reason error) fallback {
 	if k.reason == "" {
 		k.reason = reason.Error()
@@ -129,7 +131,8 @@ func validityDigest(in *Input) (sum [sha256.Size]byte) {
 	return sum
 }
 
-// reportFallback reports a node's fallback, if it has one.
+// reportFallback adds a line to the plan report if a node keeps part of its previous
+// declaration because the new one is invalid.
 func (p *plan) reportFallback(n *node) {
 	switch n.fallback.level {
 	case fallbackModules:
@@ -139,8 +142,9 @@ func (p *plan) reportFallback(n *node) {
 	}
 }
 
-// findInvalid validates the changed declarations in b and escalates the fallback of
-// each invalid one. It reports whether it found any.
+// findInvalid validates the changed declarations in b. Each node with an invalid one
+// keeps more of its previous declaration on the next attempt. It reports whether it
+// found any.
 func (p *plan) findInvalid(b *api.Blueprint) (found bool) {
 	var r *blueprint.Renderer
 	p.invalid.attempts++

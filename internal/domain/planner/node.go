@@ -31,7 +31,8 @@ func (n *node) diskTitle(id string) string {
 	return id
 }
 
-// editPlacement returns a writable placement, copying the parent's list on first use.
+// editPlacement returns a writable placement, copying the parent blueprint's list on
+// first use.
 func (n *node) editPlacement(at int) *api.BlueprintPlacement {
 	if !n.copied {
 		n.now.Placements, n.copied = slices.Clone(n.now.Placements), true
@@ -50,7 +51,8 @@ func (n *node) bumpGeneration() int64 {
 	return n.newGeneration
 }
 
-// generationFloor returns the newest generation that the agent may have received.
+// generationFloor returns the newest declaration generation that the node's agent may
+// have received.
 func (n *node) generationFloor() int64 {
 	if n.in == nil {
 		return 0

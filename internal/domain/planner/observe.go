@@ -14,14 +14,14 @@ import (
 // Observed holds the latest data received from a node. The parts arrive separately: the
 // agent sends its report before its list of owned resources.
 type Observed struct {
-	CurrentGeneration int64            // the generation that the agent has received
+	CurrentGeneration int64            // the declaration generation that the agent has received
 	Report            *resource.Report // nil if none has arrived
 	Owned             []resource.Owned // resources that the agent manages; may be older than Report
 	Profile           inventory.Profile
 	Capacity          module.Capacity
 	Disks             []string // IDs of the attached disks
-	// Pooled maps the ID of each disk that the pool may still use to the resources that
-	// remove it from the pool.
+	// Pooled maps the ID of each disk that the node's storage pool may still use to the
+	// resources that remove it from the pool.
 	Pooled map[string][]resource.Ref
 	Health []api.PlacementHealth // health check results
 }
@@ -88,8 +88,9 @@ func (o *observer) reconciledGeneration(r *resource.Report) int64 {
 	return r.Generation
 }
 
-// mayExist reports whether a resource may still exist. It consults both the owned list
-// and the report, since either may be older. Locally created resources do not count.
+// mayExist reports whether a resource may still exist on the node. It consults both the
+// agent's list of owned resources and its last report, since either may be older.
+// Locally created resources do not count.
 func (o *observer) mayExist(ref resource.Ref) bool {
 	if own := o.owned[ref]; own != nil {
 		return !own.Local
@@ -124,7 +125,7 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 	for _, p := range ended {
 		now, besides, err := r.Refs(n, p)
 		if err != nil {
-			all = append(all, SeenPlacement{ID: p.ID, Reason: err.Error()}) // without its resources it cannot be confirmed gone
+			all = append(all, SeenPlacement{ID: p.ID, Reason: err.Error()}) // without its list of resources, the placement cannot be confirmed gone
 			continue
 		}
 		if left, found := o.findLeftover(now, besides, declared); found {

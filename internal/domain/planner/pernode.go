@@ -190,8 +190,8 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 	}
 }
 
-// startHeld declares a held placement, such as one that was stopped while its node was
-// quiesced. It reports whether it did.
+// startHeld adds a held placement (reserved but not running, such as one stopped while
+// its node was quiesced) to its node's declaration. It reports whether it did.
 func (p *plan) startHeld(k *moduleState, r ref) bool {
 	n, _ := p.at(r)
 	if n.isFrozen() || n.keepsPlacements() || n.fallback.modules[k.name] || n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove {

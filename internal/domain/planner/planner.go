@@ -22,8 +22,9 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// Plan returns the next blueprint, or the parent if nothing needs to change. If the
-// result has invalid declarations, it plans again without the changes that caused them.
+// Plan returns the next blueprint, or the current one (in.Parent) if nothing needs to
+// change. If the result has invalid declarations, it plans again without the changes
+// that caused them.
 func Plan(in Input) (api.Blueprint, api.PlanReport) { return new(Planner).Plan(in) }
 
 // planOnce runs every planning step. found reports whether it discovered new invalid
@@ -65,8 +66,8 @@ type plan struct {
 	defs         map[key]*module.Module
 	report       api.PlanReport
 
-	dropped          bool                       // a node of the parent was dropped
-	capacityComputed bool                       // each node's free and total are computed
+	dropped          bool                       // a node of the parent blueprint was dropped
+	capacityComputed bool                       // each node's free capacity and placement count are computed
 	conflicts        map[string]map[string]bool // pairs of modules that cannot share a node
 }
 
@@ -80,8 +81,8 @@ type node struct {
 	index         int
 	in            *Node // nil if the node is not in the database
 	now           api.BlueprintNode
-	copied        bool // now.Placements has been copied and may be modified
-	changed       bool // now differs from the parent
+	copied        bool // now.Placements has been copied from the parent blueprint and may be modified
+	changed       bool // the node differs from the parent blueprint
 	fallback      fallback
 	newGeneration int64  // the new generation, or 0 if the declaration is unchanged
 	up            []bool // availability of each placement
@@ -95,13 +96,13 @@ type moduleState struct {
 	desired   *module.Module // desired version, or nil if the module is no longer desired
 	all       []ref
 	available int
-	moved     moved        // where the module's membership changed
+	moved     moved        // the node on which the module's set of placements changed
 	numbers   map[int]bool // replica numbers in use
 	lowest    int          // all lower replica numbers are in use
 }
 
-// moved is the index of the one node where a module's membership changed, or nowhere or
-// several.
+// moved is the index of the one node on which a module's set of placements changed, or
+// one of the constants nowhere and several.
 type moved int
 
 const (
@@ -237,7 +238,7 @@ func (p *plan) sortModules() {
 	}
 }
 
-// loadNodes merges the parent's nodes with the input's, by ID.
+// loadNodes merges the parent blueprint's nodes with the input's, by ID.
 func (p *plan) loadNodes() {
 	in := p.in.Nodes
 	for i := 1; i < len(in); i++ { // use indexes: a Node is expensive to copy
@@ -270,8 +271,8 @@ func (p *plan) loadNodes() {
 	}
 }
 
-// loadMissingNode keeps a node that is in the parent but not in the database. Its
-// absence is not a request to remove it.
+// loadMissingNode keeps a node that is in the parent blueprint but not in the database.
+// Its absence is not a request to remove it.
 func (p *plan) loadMissingNode(was *api.BlueprintNode) {
 	if was.State == api.NodeDecommissioned && !p.needsCleanup(was) {
 		p.dropped = true
@@ -356,8 +357,8 @@ func (p *plan) moduleState(name string) *moduleState {
 	return k
 }
 
-// addressChanged reports whether the node's address or hostname differs from the
-// parent.
+// addressChanged reports whether the node's address or hostname differs from the parent
+// blueprint.
 func (p *plan) addressChanged(n *node) bool {
 	was := p.parentNode(n.now.ID)
 	return was != nil && (was.Address != n.now.Address || was.Hostname != n.now.Hostname)

@@ -31,8 +31,9 @@ type service struct {
 	draining     []drainingReplica
 	replacements map[string]ref // replacement of each draining replica, by the draining replica's ID
 	unconfirmed  int            // removed replicas not yet confirmed gone
-	// stopped names the node that holds the data while no replica is up to copy from. A
-	// new replica would start empty and be mistaken for a valid replacement.
+	// stopped names the node whose stopped replica holds the module's data while no
+	// replica is up to copy from. A new replica would start empty and be mistaken for a
+	// valid replacement.
 	stopped string
 	chooser *chooser
 }
@@ -101,8 +102,8 @@ func (s *service) findStopped() {
 	}
 }
 
-// unlinkDraining clears Replaces on replacements that must themselves leave before
-// their move finished.
+// unlinkDraining clears Replaces on each replacement replica that must itself leave its
+// node before the move has finished.
 func (s *service) unlinkDraining() {
 	for _, l := range s.draining {
 		n, pl := s.p.at(l.ref)
@@ -266,7 +267,7 @@ func (s *service) finishMoves() {
 		}
 		at, replacement := p.at(r)
 		if n.keepsPlacements() {
-			continue // already reported
+			continue // the plan report already gives the reason
 		}
 		if s.k.desired.Surges() && !at.up[r.at] {
 			s.markMoving(l.ref)
@@ -336,12 +337,12 @@ func (s *service) markMoving(r ref) {
 		s.p.reportDone(n.subjectOf(pl), "%s on %s is moving to %s, where its replacement %s already exists", pl.Name, n.title(), at.title(), replacement.Name) // addReplica reports new replacements
 	}
 	if live {
-		n.bumpGeneration() // declare the leaving side of the hand-over; the replica keeps serving
+		n.bumpGeneration() // declare the source side of the live move; the replica keeps serving
 	}
 }
 
-// startHeld starts the held replicas. Those that ran before start first because they
-// have the data, even if only to hand it over.
+// startHeld starts the replicas that are reserved but not running. Those that ran
+// before start first because they have the data, even if only to hand it over.
 func (s *service) startHeld() {
 	s.startStaying(true)
 	for _, l := range s.draining {
@@ -388,10 +389,10 @@ func (s *service) surgeUpdate(old []ref, u *rollout) {
 	for _, r := range old {
 		n, pl := p.at(r)
 		switch {
-		case n.keepsPlacements(): // already reported
+		case n.keepsPlacements(): // the plan report already gives the reason
 		case n.isFrozen():
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: its node's registration is not approved", pl.Name, n.title(), pl.Version)
-		case p.drainReason(n, pl, k.desired) != "": // already reported
+		case p.drainReason(n, pl, k.desired) != "": // the plan report already gives the reason
 		case len(s.staying) > k.desired.Place.Replicas:
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
 		case s.isActiveReplacement(pl) && !n.up[r.at]: // not serving, possibly because of its version, so update it in place

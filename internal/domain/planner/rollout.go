@@ -55,7 +55,7 @@ func (p *plan) rollOut() {
 		}
 		waits, refused := len(p.report.Waits), len(p.report.Refused)
 		for p.advanceRollout(k) {
-			p.report.Waits, p.report.Refused = p.report.Waits[:waits], p.report.Refused[:refused] // the next step reports them again
+			p.report.Waits, p.report.Refused = p.report.Waits[:waits], p.report.Refused[:refused] // the next rollout step reports these waits and refusals again
 		}
 	}
 }
@@ -90,7 +90,7 @@ func (p *plan) updateInPlace(k *moduleState, r ref, u *rollout) {
 		p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, reason)
 	}
 	if n.keepsPlacements() {
-		return // already reported
+		return // the plan report already gives the reason
 	}
 	if n.isFrozen() {
 		stays("its node's registration is not approved")

@@ -55,9 +55,9 @@ func (s *service) isArriving(r ref) bool {
 	return pl.State == api.PlacementReserved && !n.up[r.at] && s.isActiveReplacement(pl)
 }
 
-// removalOrder sorts the staying replicas, first to be removed first: the least
-// healthy, then those in the most crowded spread group, then those on the most crowded
-// node.
+// removalOrder sorts the replicas that are not already draining, first to be removed
+// first: the least healthy, then those in the most crowded group of the spread label
+// (such as a rack), then those on the most crowded node.
 func (s *service) removalOrder() []ref {
 	p := s.p
 	type rank struct {
@@ -72,7 +72,7 @@ func (s *service) removalOrder() []ref {
 			all[i] = rank{ref: r, worth: 3}
 		case n.mayServe(pl, r.at):
 			all[i] = rank{ref: r, worth: 2}
-		case pl.Since > 0 && !s.isArriving(r): // it has run and may have data
+		case pl.Since > 0 && !s.isArriving(r): // the replica has run and may have data
 			all[i] = rank{ref: r, worth: 1}
 		default:
 			all[i] = rank{ref: r}

@@ -111,8 +111,8 @@ func (in *Input) assumeDisk(id string, e api.Event) error {
 	return api.Problemf(api.CodeNotFound, "disk %.64q not found", id)
 }
 
-// poolNeeds returns the reason that the node's pool cannot lose disk d, or "" if it
-// can.
+// poolNeeds returns the reason that the node's storage pool cannot lose disk d, or ""
+// if it can.
 func (n *Node) poolNeeds(d *Disk) string {
 	switch {
 	case !d.Member || d.Policy != api.DiskPolicyInService || d.State != api.DiskInService:

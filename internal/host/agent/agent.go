@@ -19,7 +19,7 @@ type Pool struct {
 	Kind     api.PoolKind
 	Name     string
 	GUID     string
-	Stamp    string // server UUID written on the pool; empty for a foreign pool
+	Stamp    string // server UUID of the machine that created the pool, stored on the pool; empty if muster did not create it
 	Imported bool   // whether the pool is in use
 }
 
@@ -32,7 +32,7 @@ type SetupDriver interface {
 	PrivateKey() []byte
 	Now() time.Time
 	SetClock(t time.Time) error
-	// Disks surveys the disks and their contents without changing anything.
+	// Disks lists the machine's disks and their contents without changing anything.
 	Disks() ([]api.Disk, error)
 	// Pools returns the imported and importable pools that have muster's pool name.
 	Pools() ([]Pool, error)
@@ -45,9 +45,9 @@ type SetupDriver interface {
 	// Create creates the pool, marked from the start as belonging to this machine.
 	Create(p api.SetupPlan) error
 	// Stamp creates the file system for the machine's state and writes the server UUID
-	// on it.
+	// on it, to mark the pool as this machine's.
 	Stamp(p api.SetupPlan) error
-	// WriteCredential durably stores the credential on the pool.
+	// WriteCredential durably stores the node's credential on the storage pool.
 	WriteCredential(c setup.Credential) error
 	// Export flushes all writes and closes the pool.
 	Export(p api.SetupPlan) error

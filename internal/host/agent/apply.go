@@ -82,9 +82,9 @@ type Work struct {
 	Begin func(index int, ref resource.Ref)
 }
 
-// syncInterval is the number of file records written between syncs. Intents are durable
-// before the first change, so a crash between syncs only means reading those resources
-// again.
+// syncInterval is the number of ledger entries for files that are written between
+// syncs. The intent to create each file is durable before the first change, so a crash
+// between syncs only means reading those files again.
 const syncInterval = 64
 
 // An applier holds the state of one apply.
@@ -95,16 +95,16 @@ type applier struct {
 	failures  map[resource.Ref]resource.Outcome // resources whose failure blocks their dependents
 	missing   map[resource.Ref]bool             // missing disks and the resources that depend on them
 	triggered map[resource.Ref][]resource.Ref   // maps a trigger to the resources it restarts
-	intended  map[resource.Ref]bool             // resources whose intent was first recorded by this apply
+	intended  map[resource.Ref]bool             // resources that this apply first recorded in the ledger as about to be created or adopted
 	unsynced  int
 	report    resource.Report
 }
 
 // Apply makes the machine match the declaration. It first removes resources that are no
 // longer declared, then processes the list in order. Each resource is read, changed if
-// it differs, read back and recorded. A failure blocks only its dependents. A ledger
-// error aborts the apply and is returned, because a change that cannot be recorded must
-// not be made.
+// it differs, read back and recorded in the ledger of owned resources. A failure blocks
+// only its dependents. A ledger error aborts the apply and is returned, because a
+// change that cannot be recorded must not be made.
 func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 	a := &applier{Work: w, machine: m, ledger: ledger, failures: map[resource.Ref]resource.Outcome{}, missing: map[resource.Ref]bool{}, triggered: map[resource.Ref][]resource.Ref{}, intended: map[resource.Ref]bool{}}
 	a.report = resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Started: m.Now(), Version: w.Version}
@@ -152,7 +152,7 @@ func (a *applier) applyAll() error {
 		}
 		line, err := a.applyResource(r, dirs)
 		if err != nil {
-			return fmt.Errorf("cannot record %s in the ledger: %w", ref, err)
+			return fmt.Errorf("cannot record %s in the ledger of managed resources: %w", ref, err)
 		}
 		line.Ref = ref
 		if line.Outcome == resource.OutcomeFailed || line.Outcome == resource.OutcomeUnknown {
@@ -200,8 +200,9 @@ func (a *applier) failedDependency(r *resource.Resource, dirs map[string]resourc
 }
 
 // recordIntents runs before any change. It reads each resource that is not in the
-// ledger and records that the agent is about to create or adopt it. This lets the agent
-// recognize as its own a service that its package started, or a file left by a crash.
+// ledger of owned resources, and records an intent: that the agent is about to create
+// or adopt it. This lets the agent recognize as its own a service that its package
+// started, or a file left by a crash.
 func (a *applier) recordIntents() error {
 	if a.DryRun {
 		return nil
@@ -221,15 +222,16 @@ func (a *applier) recordIntents() error {
 			continue // applyResource reports the reason later
 		}
 		if err := a.record(o); err != nil {
-			return fmt.Errorf("cannot record %s in the ledger: %w", ref, err)
+			return fmt.Errorf("cannot record %s in the ledger of managed resources: %w", ref, err)
 		}
 	}
-	// Sync even if nothing was written: the intents of an earlier run may not be
-	// durable yet.
+	// Sync the ledger even if nothing was written: entries written by an earlier run
+	// may not be durable yet.
 	return a.sync()
 }
 
-// claimResource decides whether the agent may own a resource that is not in the ledger.
+// claimResource decides whether the agent may take ownership of a resource that is not
+// yet in its ledger of owned resources.
 func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, error) {
 	o := resource.Owned{Ref: r.Ref(), Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Origin: resource.OriginCreated, Pending: true}
 	want, err := r.DesiredState(a.Names)
@@ -243,7 +245,7 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 	}
 	o.Applied = want
 	if r.Kind() == resource.KindAction {
-		return o, false, nil // recorded when it runs
+		return o, false, nil // an action is recorded in the ledger when it runs
 	}
 	current, err := a.machine.Read(r.Ref())
 	switch {
@@ -266,7 +268,7 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 			o.Original, err = a.machine.Backup(r.Ref())
 		}
 		return o, err == nil, err
-	case current.Satisfies(want) && r.IsStorage(): // its ID proves that the agent owns it
+	case current.Satisfies(want) && r.IsStorage(): // the declared disk ID proves that the agent owns this storage
 		o.Pending = false
 		return o, true, nil
 	case current.Satisfies(want):
@@ -283,9 +285,9 @@ func isUnclaimed(r *resource.Resource, current resource.State) bool {
 	return current == nil || r.Kind() == resource.KindService && !isActive(current)
 }
 
-// record writes a ledger entry and syncs when needed. Files and directories can number
-// in the thousands, so their syncs are batched. Other kinds are slow to apply and are
-// synced at once, so that the work is not repeated.
+// record writes an entry to the ledger of owned resources and syncs when needed. Files
+// and directories can number in the thousands, so their syncs are batched. Other kinds
+// are slow to apply and are synced at once, so that the work is not repeated.
 func (a *applier) record(o resource.Owned) error {
 	if a.DryRun {
 		return nil
@@ -300,7 +302,8 @@ func (a *applier) record(o resource.Owned) error {
 	return nil
 }
 
-// sync makes the changes durable, then the ledger.
+// sync makes the changes to the machine durable, then the ledger entries that record
+// them.
 func (a *applier) sync() error {
 	a.unsynced = 0
 	if err := a.machine.Sync(); err != nil {
@@ -313,8 +316,9 @@ func (a *applier) sync() error {
 // need.
 var removalOrder = []resource.Kind{resource.KindContainer, resource.KindService, resource.KindFile, resource.KindDirectory, resource.KindDisk, resource.KindPoolMember, resource.KindFormerMember, resource.KindPackage, resource.KindAction}
 
-// removeUndeclared applies the removal table to each owned resource that is no longer
-// declared.
+// removeUndeclared deletes, stops, restores or leaves each owned resource that is no
+// longer declared, depending on its kind and on whether the agent created or adopted
+// it.
 func (a *applier) removeUndeclared() error {
 	declared := map[resource.Ref]bool{}
 	for i := range a.Declaration.Resources {
@@ -356,7 +360,7 @@ func (a *applier) removeUndeclared() error {
 			continue
 		}
 		if err := a.ledger.Forget(o.Ref); err != nil {
-			return fmt.Errorf("cannot record %s in the ledger: %w", o.Ref, err)
+			return fmt.Errorf("cannot record %s in the ledger of managed resources: %w", o.Ref, err)
 		}
 	}
 	return nil

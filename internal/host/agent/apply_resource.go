@@ -19,8 +19,9 @@ const (
 // agentService is the agent's own service.
 var agentService = resource.NewRef(resource.KindService, "muster-host.service")
 
-// applyResource makes one resource match its declaration. It returns only ledger
-// errors.
+// applyResource makes one resource match its declaration. A failure of the resource
+// goes into the report; an error means that the ledger of owned resources could not be
+// written.
 func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.Ref) (resource.Line, error) {
 	if r.Unknown != nil {
 		return failedLine("this version of muster-host does not support %s; update it", r.Unknown.Reason), nil
@@ -51,7 +52,7 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 		return failedLine("version %s was rolled back on %s and will not be reinstalled: %s. Declare another version", b.Package, b.At.UTC().Format(time.DateTime), b.Reason), nil
 	}
 	o, known := a.ledger.Get(ref)
-	if !known && (current == nil || a.DryRun || r.Adopt) { // recordIntents could not read or back it up, or it has since disappeared
+	if !known && (current == nil || a.DryRun || r.Adopt) { // recordIntents could not read or back up the resource, or it has since disappeared
 		claimed, may, err := a.claimResource(r)
 		if err != nil {
 			return failedLine("%v", err), nil
@@ -124,11 +125,12 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 	return line
 }
 
-// applyOwned applies a resource that is in the ledger.
+// applyOwned applies a resource that is already in the agent's ledger of owned
+// resources.
 func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
 	if o.Pending && current != nil && o.Origin == resource.OriginCreated && r.Kind() != resource.KindService && !current.Satisfies(o.Applied) && !current.Satisfies(want) {
-		// The agent recorded an intent to create it, but something else appeared there
-		// first.
+		// The agent recorded that it was about to create this resource, but something
+		// else created it first.
 		line := a.unmanagedLine(r, current, want)
 		if a.DryRun {
 			return line, nil
@@ -178,8 +180,9 @@ func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, current,
 
 const reasonKeptByOperator = "an operator chose to keep the existing state; use `muster-host adopt resolve` or `muster node resolve` to apply the declaration instead"
 
-// resolution returns the latest operator decision about a conflict. In order of
-// precedence it comes from the local command, a newer declaration, or the ledger.
+// resolution returns the operator's latest decision (take or keep) about an adopted
+// resource that differs from its declaration. In order of precedence it comes from the
+// local command, a newer declaration, or the ledger entry.
 func (a *applier) resolution(r *resource.Resource, o resource.Owned) resource.Resolution {
 	switch w := a.Resolve[o.Ref]; {
 	case w != "":
@@ -259,7 +262,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	}
 	o.Halted = false
 	o.Pending, o.Conflict, o.Local, o.Applied, o.Generation = false, false, a.Local && (o.Local || line.Action == "created" || line.Action == "mounted"), want, a.Declaration.Generation
-	o.Triggers = a.triggerDigest(r) // it was just started, so it needs no restart
+	o.Triggers = a.triggerDigest(r) // the resource was just started, so it needs no restart
 	return line, a.record(o)
 }
 
@@ -401,9 +404,9 @@ func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 	return line, a.record(o)
 }
 
-// formatDifferences formats differences on one line. The ledger stores hashes of this
-// text (Triggers and Drift), so changing the wording would restart services after an
-// agent upgrade.
+// formatDifferences formats differences on one line. The agent stores hashes of this
+// text in its ledger entries (Triggers and Drift), so changing the wording would
+// restart services after an agent upgrade.
 func formatDifferences(all []resource.Difference) string {
 	b := new(strings.Builder)
 	for i, d := range all {

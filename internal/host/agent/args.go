@@ -33,7 +33,8 @@ type Args struct {
 	// address is leased from the site's DHCP server and must be renewed there.
 	Resolvers []netip.Addr
 	Leased    bool
-	// Address and credentials of the boot bus.
+	// Address and credentials of the boot bus, the booter's AMQP service through which
+	// a machine announces itself and receives scripts.
 	BusAddr     string // address:port
 	BusUser     string
 	BusPassword string

@@ -11,7 +11,8 @@ import (
 type Role string
 
 const (
-	// RoleEnroll announces the machine on the boot bus and waits for setup.
+	// RoleEnroll reports the machine's hardware to the booter over the boot bus, and
+	// waits for an operator to approve disk setup.
 	RoleEnroll Role = "enroll"
 	// RoleNode authenticates as a member of the fleet.
 	RoleNode Role = "node"
@@ -22,11 +23,11 @@ const (
 // A Boot is the role chosen at startup and the reason for it.
 type Boot struct {
 	Role   Role
-	Pool   Pool // the machine's pool, if it is a node
+	Pool   Pool // the machine's storage pool, if the role is RoleNode
 	Reason string
 }
 
-// A PoolOpener opens pools and reads the credential stored on them.
+// A PoolOpener opens storage pools and reads the node credential stored on them.
 type PoolOpener interface {
 	Pools() ([]Pool, error)
 	Import(p Pool) error
@@ -34,9 +35,10 @@ type PoolOpener interface {
 	Release(p Pool) error
 }
 
-// Start chooses the machine's role. A machine that finds a credential on its own pool
-// is a node even if it was booted to enroll, because its setup report may have been
-// lost. Start never wipes or writes.
+// Start chooses the machine's role for this boot. A machine that finds a node
+// credential on its own storage pool is a node even if it was booted to enroll, because
+// the control plane may have missed the report that its setup succeeded. Start never
+// wipes or writes.
 func Start(mode, serverUUID string, k PoolOpener) (Boot, setup.Credential) {
 	none := setup.Credential{}
 	if mode == string(RoleRescue) {

@@ -8,8 +8,9 @@ import (
 )
 
 const (
-	// CandidateTimeout is how long a new version may run without connecting before the
-	// previous version checks whether it can connect.
+	// CandidateTimeout is how long a newly installed agent version may run without
+	// reaching the control plane. After that it is rolled back, provided that the
+	// previous version can connect.
 	CandidateTimeout     = 5 * time.Minute
 	maxCandidateFailures = 3 // abnormal exits before a rollback
 )
@@ -18,7 +19,7 @@ const (
 // plane. Versions are identified by the digest of the executable.
 type Candidate struct {
 	Digest   string `json:"digest"`
-	Since    Moment `json:"since"` // first start during the current boot
+	Since    Moment `json:"since"` // when this version first started during the current boot
 	Failures int    `json:"failures,omitempty"`
 }
 
@@ -34,16 +35,17 @@ type RolledBack struct {
 type Verdict int
 
 const (
-	Proven    Verdict = iota // it has connected before, or no version has
-	Probation                // it still has time to connect
-	Overdue                  // roll back if the previous version can connect now
+	Proven    Verdict = iota // this version has reached the control plane before, or no version ever has
+	Probation                // this version still has time to reach the control plane
+	Overdue                  // out of time; roll back if the previous version can reach the control plane now
 	Rejected                 // roll back to the previous version
 )
 
-// Judge compares the installed version with the proven one, and returns the updated
-// candidate, a verdict and the reason for a rollback. failed means that the process has
-// just exited abnormally. Crashes count against a version; failing to connect while the
-// control plane is unreachable does not.
+// Judge compares the installed agent version with the last one that reached the control
+// plane (the proven version). It returns the updated candidate, a verdict and the
+// reason for a rollback. failed means that the process has just exited abnormally.
+// Crashes count against a version; failing to connect while the control plane is
+// unreachable does not.
 func (c Candidate) Judge(installed, proven string, last RolledBack, failed bool, within time.Duration, now Moment) (Candidate, Verdict, string) {
 	switch {
 	case proven == "" || installed == proven:

@@ -20,14 +20,14 @@ const (
 type ClaimClient interface {
 	Register() (api.RegisterReply, error)
 	Status(pollToken string, wait time.Duration) (api.RegisterStatus, error)
-	// Ready returns an error if a key could not be stored. It is called before
-	// requesting the key, which is delivered only once.
+	// Ready returns an error if the agent's API key could not be stored. It is called
+	// before requesting the key, which is delivered only once.
 	Ready() error
 	Store(apiKey string) error
 	ShowCode(code string)
 	HideCode()
 	Log(text string)
-	Elapsed() time.Duration // time since the claim began
+	Elapsed() time.Duration // time since the machine asked for a claim code
 	// Pause sleeps for d. It returns an error if the program is asked to stop.
 	Pause(d time.Duration) error
 }
@@ -35,8 +35,8 @@ type ClaimClient interface {
 // ErrNotApproved means that the claim code was not approved in time.
 var ErrNotApproved = errors.New("the claim code was not approved within an hour; register again to get a new code")
 
-// Claim registers this machine and waits for an operator to approve its claim code. It
-// always hides the code before returning.
+// Claim registers this machine, displays its claim code, and waits for an operator to
+// approve that code. It always hides the code before returning.
 func Claim(d ClaimClient) error {
 	if err := d.Ready(); err != nil {
 		return fmt.Errorf("not requesting a credential because it could not be stored: %w", err)

@@ -21,7 +21,7 @@ func (n *node) handleDeclaration(d resource.Declaration) {
 		n.reportRejection(d.Generation, err)
 		return
 	}
-	if same { // the previous agent version had already understood all of it
+	if same { // same content, and the previous agent version had already understood all of it
 		return
 	}
 	n.trigger, n.accepted, n.pollAt, n.lastRejection = triggerDeclaration, true, 0, ""
@@ -39,8 +39,8 @@ func (n *node) reportRejection(generation int64, reason error) {
 	n.report = &r
 }
 
-// failedReport marks r as failed and adds a line with the reason, so that local
-// problems such as a full disk are visible on the control plane.
+// failedReport marks the apply report r as failed and adds a line with the reason, so
+// that local problems such as a full disk are visible on the control plane.
 func (n *node) failedReport(r resource.Report, reason string) resource.Report {
 	r.Finished, r.Version, r.Outcome = n.link.Moment().Wall, api.Build, resource.OutcomeFailed
 	if r.Started.IsZero() {

@@ -7,12 +7,14 @@ import (
 	"muster.internal/api/resource"
 )
 
-// TriggerCutOff marks an apply that only stops the workloads started for the control
-// plane. It creates and removes nothing, whatever is declared.
+// TriggerCutOff marks the apply that follows an expunge of this machine. That apply
+// only stops the workloads that the control plane declared. It creates and removes
+// nothing.
 const TriggerCutOff = "cut_off"
 
-// cutOff handles a verified tombstone. It saves the fact before stopping anything, so
-// that an agent that is killed midway resumes stopping and restarts nothing.
+// cutOff handles a verified tombstone, the control plane's signed notice that this
+// machine was expunged. It saves the fact before stopping anything, so that an agent
+// that is killed midway resumes stopping and restarts nothing.
 func (n *node) cutOff(reason error) {
 	known := n.state.CutOff != ""
 	n.state.CutOff, n.state.PendingConfirm = cmp.Or(n.state.CutOff, reason.Error()), nil
@@ -29,16 +31,17 @@ func (n *node) cutOff(reason error) {
 	n.trigger = TriggerCutOff
 }
 
-// stopWork replaces reconcile on an expunged machine. Its report is discarded.
+// stopWork runs in place of reconcile on a machine that was expunged from the fleet.
+// Its report is discarded.
 func (n *node) stopWork() {
 	if _, err := n.link.Apply(&resource.Declaration{Generation: n.state.Newest}, TriggerCutOff); err != nil {
 		n.link.Log(err.Error())
 	}
 }
 
-// stopAll stops the workloads that the agent started for the control plane, which has
-// moved them to other nodes. They stay in the ledger in case the machine enrolls again.
-// Ledger errors do not prevent anything from stopping.
+// stopAll stops the workloads that the control plane declared on this machine and has
+// since moved to other nodes. They stay in the ledger of owned resources in case the
+// machine enrolls again. Ledger errors do not prevent anything from stopping.
 func (a *applier) stopAll() (err error) {
 	all := a.ledger.All()
 	for _, kind := range []resource.Kind{resource.KindContainer, resource.KindService} { // containers first: their runtime may be a service

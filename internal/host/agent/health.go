@@ -23,28 +23,28 @@ const (
 type Probe struct {
 	Healthy  bool
 	CaughtUp bool
-	Reason   string // why the placement is unhealthy or behind
+	Reason   string // why the placement is unhealthy or has not caught up with its replicas
 }
 
-// A HealthTracker turns probe results into a verdict for each placement. The zero
-// value tracks nothing.
+// A HealthTracker turns probe results into a health verdict for each placement (module
+// instance) on this node. The zero value tracks nothing.
 type HealthTracker struct {
 	checks     []resource.Check
-	generation int64         // of the declaration applied last
+	generation int64         // generation of the declaration applied last
 	appliedAt  time.Duration // time since boot
 	verdicts   map[string]*verdict
 }
 
 type verdict struct {
 	Probe
-	generation int64 // applied when the placement was probed; 0 if an apply has outdated the verdict
+	generation int64 // declaration generation in effect at the probe; 0 if a later apply made the result stale
 	since      time.Time
-	misses     int // consecutive probes that disagree with the verdict
+	misses     int // consecutive probes that disagree with the current health verdict
 }
 
-// Applied records that d was applied with the result r. A new generation, or an
-// apply that may have restarted something, outdates every verdict: it describes
-// processes that may no longer run.
+// Applied records that declaration d was applied with the result r. A new generation,
+// or an apply that may have restarted something, makes every health verdict stale,
+// because the probed processes may no longer run.
 func (t *HealthTracker) Applied(d *resource.Declaration, r resource.Report, now Moment) {
 	outcomes := r.CountOutcomes()
 	outdated := d.Generation != t.generation || outcomes[resource.OutcomeChanged]+outcomes[resource.OutcomeFailed] > 0
@@ -61,7 +61,7 @@ func (t *HealthTracker) Applied(d *resource.Declaration, r resource.Report, now 
 	t.verdicts = kept
 }
 
-// Checks returns the checks of the declaration applied last.
+// Checks returns the health checks of the declaration applied last.
 func (t *HealthTracker) Checks() []resource.Check { return t.checks }
 
 // NextProbe returns the delay before the next probes, spread by jitter in [0, 1).
@@ -80,9 +80,9 @@ func (t *HealthTracker) NextProbe(now Moment, jitter float64) (delay time.Durati
 	return interval - interval/10 + time.Duration(jitter*float64(interval/5)), true
 }
 
-// Record stores one probe result per check, in the order of Checks, and reports
-// whether a verdict changed. An improvement takes effect at once, and so does the
-// first result after a verdict was outdated.
+// Record stores one probe result per health check, in the order of Checks, and reports
+// whether any placement's health changed. An improvement takes effect at once, and so
+// does the first result after an apply made the previous one stale.
 func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 	for i, c := range t.checks[:min(len(t.checks), len(results))] {
 		p, v := results[i], t.verdicts[c.ID]
@@ -105,9 +105,9 @@ func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 	return changed
 }
 
-// Health returns the verdicts, sorted by placement. complete is false until every
-// placement has been probed; an incomplete list must not be reported, because a
-// missing placement would be taken for unhealthy.
+// Health returns the health of each placement, sorted by placement. complete is false
+// until every placement has been probed; an incomplete list must not be reported,
+// because a missing placement would be taken for unhealthy.
 func (t *HealthTracker) Health() (all []api.PlacementHealth, complete bool) {
 	all = make([]api.PlacementHealth, 0, len(t.verdicts))
 	for id, v := range t.verdicts {

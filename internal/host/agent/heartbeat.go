@@ -22,11 +22,12 @@ type Transport interface {
 // ErrRefused means that the control plane rejected the credential.
 var ErrRefused = errors.New("the control plane rejected this machine's credential")
 
-// RunHeartbeat sends a refresh until one is accepted, then sends heartbeats until the
-// program is asked to stop. It waits for an unreachable control plane, and slowly
-// retries a rejected credential indefinitely. If once is set, it instead returns
-// ErrRefused when the first response rejects the credential or reports that the machine
-// was expunged, since an expunged key stays invalid even after readmission.
+// RunHeartbeat sends the machine's inventory (a refresh) until the control plane
+// accepts it, then sends heartbeats until the program is asked to stop. It waits for an
+// unreachable control plane, and slowly retries a rejected credential indefinitely. If
+// once is set, it instead returns ErrRefused when the first response rejects the
+// credential or reports that the machine was expunged, since an expunged key stays
+// invalid even after readmission.
 func RunHeartbeat(l Transport, once bool) error {
 	failures, refreshed := 0, false
 	for {
@@ -49,7 +50,7 @@ func RunHeartbeat(l Transport, once bool) error {
 		case !refreshed:
 			refreshed, failures = true, 0
 			l.Log("refreshed: this machine is a node of the fleet")
-			p.After = 0 // the first heartbeat returns the interval
+			p.After = 0 // send a heartbeat at once; its response gives the interval
 		case failures > 0:
 			failures = 0
 			l.Log("reconnected to the control plane")

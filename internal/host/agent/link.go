@@ -9,7 +9,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Apply triggers, as named in reports.
+// Reasons for starting an apply, as named in the agent's reports.
 const (
 	triggerStart       = "start"
 	triggerDeclaration = "declaration"
@@ -41,14 +41,16 @@ type Link interface {
 	// when Save returns.
 	Load() (PersistedState, error)
 	Save(h PersistedState) error
-	// LedgerLost reports whether the ledger is missing or incomplete.
+	// LedgerLost reports whether the agent's ledger of owned resources is missing or
+	// incomplete.
 	LedgerLost() (bool, error)
 	// Apply makes the machine match d.
 	Apply(d *resource.Declaration, trigger string) (resource.Report, error)
 	// Updated reports whether another agent version has been installed and a supervisor
 	// will start it when this process exits.
 	Updated() bool
-	// MarkProven records that this version can connect to the control plane.
+	// MarkProven records that this agent version reached the control plane, which makes
+	// it the version to roll back to.
 	MarkProven() error
 	// Reboot starts an orderly reboot and returns without waiting for it.
 	Reboot() error
@@ -58,19 +60,21 @@ type Link interface {
 	// Certify ensures that the node has a valid certificate. renew forces a new
 	// certificate, and rekey a new key pair as well.
 	Certify(anew, rekey bool) error
-	// Recover rebuilds the ledger from the entries of the control plane's mirror that
-	// are still accurate.
+	// Recover rebuilds the ledger of owned resources from the control plane's copy (the
+	// mirror), using only entries that are still accurate.
 	Recover() error
 	// Node returns the ID of this node. It is valid after Certify succeeds.
 	Node() string
-	// Expunged reports whether tombstone was signed by this node's CA for this node's
-	// identity.
+	// Expunged reports whether tombstone, a notice that the machine was expunged, was
+	// signed by this node's CA for this node's identity.
 	Expunged(tombstone string) bool
-	// Describe sends the machine's profile, and Mirror sends its ledger. Both do
-	// nothing if the data was already sent.
+	// Describe sends the machine's OS profile to the control plane, and Mirror sends a
+	// copy of the ledger of owned resources. Both do nothing if the data was already
+	// sent.
 	Describe() error
 	Mirror() error
-	// Health sends changes in the health of checked placements.
+	// Health sends the control plane any changes in the results of the placements'
+	// health checks.
 	Health() error
 	Report(r resource.Report) error
 	// Next long-polls for a newer declaration or for commands.
@@ -85,9 +89,9 @@ var ErrRetired = errors.New("this machine was retired: it has no managed resourc
 // agent must start over with the new credential.
 var ErrReplaced = errors.New("this machine was re-enrolled")
 
-// ErrLost is returned by Apply or Mirror if the ledger was lost while the agent was
-// running. Nothing was applied, unless the apply was a revert of an unconfirmed
-// declaration.
+// ErrLost is returned by Apply or Mirror if the ledger of owned resources was lost
+// while the agent was running. Nothing was applied, unless the apply was a revert of an
+// unconfirmed declaration.
 var ErrLost = errors.New("the ledger of managed resources is lost; nothing will be applied until it is recovered from the control plane")
 
 // ErrUpdated means that another agent version was installed and should be started in
@@ -97,9 +101,9 @@ var ErrUpdated = errors.New("another version of muster-host was installed; exiti
 // Run is the main loop of a node that applies declarations. It reconciles at startup,
 // on each new declaration, every ten minutes and after reconnecting. The saved
 // declaration stays in effect whether or not the control plane is reachable. A rejected
-// credential never changes the machine; only a signed tombstone stops its workloads.
-// Run returns when the program is asked to stop, or with ErrRetired, ErrReplaced or
-// ErrUpdated.
+// credential never changes the machine; only a signed notice that it was expunged (a
+// tombstone) stops its workloads. Run returns when the program is asked to stop, or
+// with ErrRetired, ErrReplaced or ErrUpdated.
 func Run(l Link) error {
 	n := &node{link: l}
 	n.loadState()
@@ -118,7 +122,7 @@ type node struct {
 	ledgerLost    bool
 	accepted      bool          // a new declaration is waiting for its first apply
 	trigger       string        // reason to reconcile now; if empty, wait for the timer
-	reconcileAt   time.Duration // measured as time since boot
+	reconcileAt   time.Duration // time of the next periodic reconcile, as time since boot
 	pollAt        time.Duration
 	report        *resource.Report // report awaiting delivery
 	clean         bool             // the last apply had no failed or unknown resources
@@ -133,8 +137,9 @@ type node struct {
 	proven        bool
 }
 
-// loadState reads the saved state and checks the ledger. Until that succeeds the node
-// applies and accepts nothing, since it could lose track of a pending confirmation.
+// loadState reads the saved state and checks the ledger of owned resources. Until that
+// succeeds the node applies and accepts nothing, since it could lose track of a
+// declaration that must be reverted unless confirmed.
 func (n *node) loadState() {
 	saved, err := n.link.Load()
 	lost := false
@@ -172,7 +177,7 @@ func (n *node) runOnce() error {
 	// save.
 	if t := n.state.PendingConfirm; t != nil && t.Remaining(n.link.Moment()) <= 0 && !n.accepted {
 		if t.Applied && !n.tried {
-			n.pollAt = 0 // try once before reverting: the machine may just have been off for a long time
+			n.pollAt = 0 // try the control plane once before reverting the declaration: the machine may just have been off for a long time
 		} else {
 			n.revert()
 		}
@@ -187,7 +192,7 @@ func (n *node) runOnce() error {
 		if err := n.poll(); err != nil {
 			return err
 		}
-		if n.wasUpdated() { // even though the report was not delivered
+		if n.wasUpdated() { // exit for the new agent version even though the report was not delivered
 			return ErrUpdated
 		}
 	}
@@ -198,7 +203,7 @@ func (n *node) runOnce() error {
 }
 
 // wasUpdated reports whether the agent binary was replaced. It checks once per apply,
-// and not while a confirmation is pending.
+// and not while a declaration awaits confirmation.
 func (n *node) wasUpdated() bool {
 	if !n.applied || n.state.PendingConfirm != nil {
 		return false
@@ -221,7 +226,7 @@ func (n *node) idleTime() time.Duration {
 	return wait
 }
 
-// save persists h, and adopts it only once it is durable.
+// save writes the agent's state h to disk, and starts using it only once it is durable.
 func (n *node) save(h PersistedState) error {
 	if h.Equal(n.state) {
 		return nil
@@ -233,7 +238,8 @@ func (n *node) save(h PersistedState) error {
 	return nil
 }
 
-// saveBestEffort adopts h even if it cannot be saved. Each iteration retries the save.
+// saveBestEffort starts using the state h even if it cannot be written to disk. Each
+// iteration of the main loop retries the write.
 func (n *node) saveBestEffort(h PersistedState) {
 	if err := n.save(h); err != nil {
 		n.link.Log(err.Error())
@@ -294,10 +300,11 @@ func (n *node) apply(trigger string, generation int64) {
 	h, applied := n.state, *t
 	applied.Since, applied.Applied = n.link.Moment(), true
 	h.PendingConfirm, n.tried = &applied, false
-	n.saveBestEffort(h) // if the save fails, the period on disk counts from before the apply
+	n.saveBestEffort(h) // if the save fails, the confirmation period on disk counts from before the apply
 }
 
-// markLedgerLost makes ledger recovery the next thing that the node does.
+// markLedgerLost makes the agent recover its ledger of owned resources from the control
+// plane before doing anything else.
 func (n *node) markLedgerLost() {
 	n.link.Log(ErrLost.Error())
 	n.ledgerLost, n.clean, n.pollAt = true, false, n.link.Moment().Up+commandDelay
@@ -355,8 +362,8 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 		n.ledgerLost, n.trigger = false, triggerStart
 		n.reconcile() // do not wait for the next long poll to return
 	}
-	// Health goes first: the control plane must learn that an apply has outdated the
-	// verdicts before it learns that the apply succeeded.
+	// Send health first: the control plane must learn that the earlier health results
+	// are stale before it learns that the apply succeeded.
 	if err := n.ignoreRejection(n.link.Health()); err != nil {
 		return a, err
 	}
@@ -419,8 +426,9 @@ func (n *node) ignoreRejection(err error) error {
 	return err
 }
 
-// markConnected confirms a pending declaration and lifts a cut-off that no longer
-// applies.
+// markConnected records that the control plane was reached. It confirms a declaration
+// that would otherwise be reverted, and clears an expunged status (CutOff) that no
+// longer applies.
 func (n *node) markConnected() {
 	if n.state.CutOff != "" {
 		n.trigger = triggerReconnect
@@ -451,7 +459,7 @@ func (n *node) handleFailure(err error, took time.Duration) error {
 	var problem *api.Problem
 	refused := errors.As(err, &problem) && isCredentialRejected(problem)
 	cutOff := refused && problem.Type == api.TypeExpunged && n.link.Expunged(problem.Tombstone)
-	if refused && n.state.Retiring && n.clean { // the final report can no longer be delivered
+	if refused && n.state.Retiring && n.clean { // the final report of the retirement can no longer be delivered
 		return n.finishRetirement()
 	}
 	p := ScheduleHeartbeat(0, err, n.failures, n.link.Rand())

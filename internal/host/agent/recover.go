@@ -6,11 +6,11 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Confirm decides whether an agent that has lost its ledger may restore entry o from
-// the control plane's mirror. It may only if the current state matches what the entry
-// records; otherwise the resource may belong to someone else by now. kept reports
-// whether the backup of an adopted file still exists. Without the backup the file
-// cannot be restored, so it is recorded as found.
+// Confirm decides whether an agent that has lost its ledger of owned resources may
+// restore entry o from the control plane's copy (the mirror). It may only if the
+// current state matches what the entry records; otherwise the resource may belong to
+// someone else by now. kept reports whether the backup of an adopted file still exists.
+// Without the backup the file cannot be restored, so it is recorded as found.
 func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owned, error) {
 	left := o.Applied
 	if o.Conflict { // adopted but never changed
@@ -22,7 +22,7 @@ func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owne
 	case current == nil:
 		return o, fmt.Errorf("it no longer exists")
 	case len(left) == 0:
-		return o, fmt.Errorf("the mirror does not record its applied state")
+		return o, fmt.Errorf("the control plane's copy of the ledger does not record its applied state")
 	case !current.Satisfies(left):
 		return o, fmt.Errorf("it has changed since the agent applied it: %s", formatDifferences(resource.Differences(current, left)))
 	}
@@ -33,9 +33,10 @@ func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owne
 	return o, nil
 }
 
-// Recover restores the mirror entries that are missing from the ledger and that match
-// the machine's current state. It returns the number restored, and a line with the
-// reason for each entry that was rejected.
+// Recover restores entries that are missing from the agent's ledger of owned resources,
+// using the control plane's copy (the mirror). It accepts only entries that match the
+// machine's current state. It returns the number restored, and a line with the reason
+// for each entry that was rejected.
 func Recover(mirror []resource.Owned, m Resources, ledger Ledger, kept func(original string) bool) (taken int, left []resource.Line, err error) {
 	for _, o := range mirror {
 		if _, known := ledger.Get(o.Ref); known {

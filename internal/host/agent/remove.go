@@ -7,13 +7,14 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Remove applies the removal table to an owned resource and returns the result. Unless
-// the result is a failure, the caller deletes the ledger entry and nothing checks the
-// resource again, so Remove verifies each deletion.
+// Remove deletes, stops, restores or leaves an owned resource, depending on its kind
+// and on how the agent came to own it, and returns the result. Unless the result is a
+// failure, the caller deletes the ledger entry and nothing checks the resource again,
+// so Remove verifies each deletion.
 func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeChanged}
 	how := o.Removal()
-	if o.Conflict || o.Ref == agentService { // the agent never changed it
+	if o.Conflict || o.Ref == agentService { // the agent never changed this resource
 		how = resource.RemovalForget
 	}
 	if how == resource.RemovalForget {

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// A Progress identifies the current step of a setup. Steps count from 1.
+// A Progress identifies the current step of a machine's disk setup. Steps count from 1.
 type Progress struct {
 	Step, Of int
 	Name     string // short machine-readable name
@@ -59,14 +59,15 @@ var setupSteps = []setupStep{
 	{"close", "closing the pool", func(j *setupJob) error { return j.Export(j.plan) }},
 }
 
-// Setup carries out a setup order, or rejects it. It calls progress before each step.
-// After a power loss at any point, Start and a new approval can recover the machine.
+// Setup carries out an approved order to build the machine's storage pool and store its
+// credential, or rejects the order. It calls progress before each step. After a power
+// loss at any point, Start and a new approval can recover the machine.
 func Setup(o setup.Order, h SetupDriver, progress func(Progress)) Result {
 	j := &setupJob{SetupDriver: h, order: o}
 	for i, s := range setupSteps {
 		progress(Progress{i + 1, len(setupSteps), s.name, s.text})
 		if err := s.do(j); err != nil {
-			if j.built { // close the pool so that a survey can see its contents
+			if j.built { // close the pool so that a later disk survey can read its contents
 				err = errors.Join(err, j.Export(j.plan))
 			}
 			return Failed(fmt.Errorf("%s: %w", s.text, err))
@@ -190,7 +191,7 @@ func (j *setupJob) checkPools() error {
 }
 
 // planShowsPool reports whether pool was on one of the disks, used or unused, that the
-// operator saw in the plan. A rebuild destroys no other pool.
+// operator saw in the setup plan. A rebuild destroys no other pool.
 func planShowsPool(p api.SetupPlan, pool Pool) bool {
 	seen := p.Members()
 	for _, u := range p.Unused {

@@ -31,8 +31,8 @@ type PersistedState struct {
 	// Retiring means that the agent must release all its resources and then delete its
 	// identity.
 	Retiring bool `json:"retiring,omitempty"`
-	// CutOff is set to the reason once this machine has verified its tombstone. From
-	// then on nothing is applied and the fleet's workloads stay stopped.
+	// CutOff is set to the reason once the agent has verified that this machine was
+	// expunged. From then on nothing is applied and the fleet's workloads stay stopped.
 	CutOff string `json:"cut_off,omitempty"`
 }
 
@@ -54,9 +54,10 @@ type Moment struct {
 	Up   time.Duration `json:"up"`   // time since boot, including suspend
 }
 
-// Remaining returns the time left to confirm. Within one boot it ignores the wall
-// clock, which anyone can set. Across boots only the wall clock is available, so it may
-// shorten the period but never extend it.
+// Remaining returns the time left to reach the control plane before the declaration is
+// reverted. Within one boot it ignores the wall clock, which anyone can set. Across
+// boots only the wall clock is available, so it may shorten the period but never extend
+// it.
 func (t *PendingConfirm) Remaining(now Moment) time.Duration {
 	if t.Since.Boot == now.Boot {
 		return t.Within - (now.Up - t.Since.Up)
@@ -64,9 +65,10 @@ func (t *PendingConfirm) Remaining(now Moment) time.Duration {
 	return t.Within - max(0, now.Wall.Sub(t.Since.Wall))
 }
 
-// retryDelay returns the delay to use in place of usual after a request that failed in
-// took. The agent must not sleep through a control plane that returns before the
-// deadline, and a request that would hang past the deadline must not delay the revert.
+// retryDelay shortens the usual retry delay while a declaration awaits confirmation.
+// took is how long the failed request lasted. The agent must not sleep through a
+// control plane that returns before the deadline, and a request that would hang past
+// the deadline must not delay the revert.
 func (t *PendingConfirm) retryDelay(now Moment, usual, took time.Duration) time.Duration {
 	left := t.Remaining(now)
 	if left < took+minHeartbeat {
@@ -92,10 +94,11 @@ func (h PersistedState) currentGeneration() int64 {
 	return h.Newest
 }
 
-// Accept returns the state after receiving d over the link. It rejects what a healthy
-// control plane never sends: an older generation, the same generation with different
-// content, an invalid declaration, and resources that are allowed only in a bundle or
-// local file. A resource that this version cannot decode does not cause rejection.
+// Accept returns the state after receiving declaration d from the control plane. It
+// rejects what a healthy control plane never sends: an older generation, the same
+// generation with different content, an invalid declaration, and resources that are
+// allowed only in a bootstrap bundle or local file. A resource that this version cannot
+// decode does not cause rejection.
 func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedState, error) {
 	refuse := func(format string, args ...any) (PersistedState, error) {
 		return h, fmt.Errorf("declaration %d rejected: %s", d.Generation, fmt.Sprintf(format, args...))
@@ -116,13 +119,13 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 	case d.Generation == h.Newest && h.Capability >= api.Capability:
 		return refuse("this machine has a different declaration with the same generation; if the control plane was restored from a backup, declare again")
 	case len(d.LocalOnly()) > 0:
-		return refuse("it contains %s, which is not allowed over the link", d.LocalOnly()[0])
+		return refuse("it contains %s, which is not allowed in a declaration from the control plane", d.LocalOnly()[0])
 	}
 	if err := d.Validate(); err != nil {
 		return refuse("%v", err)
 	}
 	next := PersistedState{Node: h.Node, Newest: d.Generation, Digest: digest, Capability: api.Capability, Declaration: &d}
-	if h.Retiring { // rotating a secret creates a generation, which must not bring resources back
+	if h.Retiring { // rotating a secret creates a new generation, which must not bring back a retiring node's resources
 		return next.Retired(), nil
 	}
 	if within := d.ConfirmTimeout(); within > 0 {
@@ -140,9 +143,9 @@ func (h PersistedState) Confirmed() PersistedState {
 	return h
 }
 
-// Reverted returns the state after the confirmation period expires. The previous
-// declaration is in effect again, and Newest is kept so that the reverted one is not
-// sent again.
+// Reverted returns the state after the agent failed to reach the control plane in time
+// to confirm a declaration. The previous declaration is in effect again, and Newest is
+// kept so that the reverted one is not sent again.
 func (h PersistedState) Reverted() PersistedState {
 	h.Declaration = h.PendingConfirm.Before
 	if h.Declaration == nil {

@@ -44,7 +44,8 @@ type Reply struct {
 // Zero durations default to those of the stock SmartOS agent.
 type Agent struct {
 	Options
-	// Sysinfo is called for every announcement.
+	// Sysinfo returns the machine's description. It is called each time the machine
+	// announces itself to the booter.
 	Sysinfo func(ctx context.Context) (json.RawMessage, error)
 	// Handle runs a script. As with the stock agent, calls may be concurrent.
 	Handle func(ctx context.Context, m Message) Reply
@@ -128,7 +129,7 @@ func (a *Agent) serveConn(ctx context.Context, cancel context.CancelCauseFunc, c
 	got := a.receivedRequests()
 	a.mu.Unlock()
 	again := *started
-	if !*started { // once per boot, like the stock agent
+	if !*started { // send the startup announcement once per boot, like the stock SmartOS agent
 		if err := a.announce(ctx, c, "ur.startup."+a.UUID); err != nil {
 			return err
 		}
@@ -142,7 +143,7 @@ func (a *Agent) serveConn(ctx context.Context, cancel context.CancelCauseFunc, c
 			return err
 		}
 	}
-	if again { // a request sent on the previous connection and missing from this list was lost
+	if again { // lets the booter detect requests that were lost on the previous connection
 		if err := c.Publish("ur.received."+a.UUID, got); err != nil {
 			return err
 		}
@@ -268,7 +269,7 @@ func (a *Agent) startScript(ctx context.Context, cancel context.CancelCauseFunc,
 		}
 		if reboot {
 			a.awaitDelivery(ctx, out)
-			pause(ctx, time.Second) // like the stock agent
+			pause(ctx, time.Second) // wait before rebooting, like the stock SmartOS agent
 			cancel(ErrReboot)
 		}
 	}()
@@ -290,8 +291,9 @@ func (a *Agent) retainReply(id string, r reply) *Conn {
 	return a.conn
 }
 
-// awaitDelivery waits up to ten seconds for the booter to read a reply. After that, the
-// next boot serves as proof of the setup.
+// awaitDelivery waits up to ten seconds for the booter to read a script's reply. If the
+// reply is lost, the control plane learns that the setup succeeded when the machine
+// reboots and uses its new key.
 func (a *Agent) awaitDelivery(ctx context.Context, r reply) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()

@@ -134,7 +134,7 @@ func (c *Conn) handshake(o Options) error {
 	return c.subscribe(o)
 }
 
-// Channel numbers, as used by the stock agent.
+// AMQP channel numbers, as used by the stock SmartOS agent.
 const (
 	publishing = 1
 	executing  = 2
@@ -251,7 +251,7 @@ func (c *Conn) Next(ctx context.Context) (Delivery, error) {
 	}
 }
 
-// Close closes the socket without an AMQP handshake, like the stock agent.
+// Close closes the socket without an AMQP handshake, like the stock SmartOS agent.
 func (c *Conn) Close() error {
 	c.once.Do(func() { close(c.quit) })
 	err := c.net.Close()

@@ -54,7 +54,7 @@ func (c *Conn) handleMethod(channel uint16, m amqp.Method) error {
 	case *amqp.ConnectionClose:
 		c.send(0, &amqp.ConnectionCloseOK{})
 		return fmt.Errorf("%w: %d %s", ErrClosed, m.Code, m.Text)
-	case *amqp.ChannelClose: // the stock agent would acknowledge and stop receiving; reconnect instead
+	case *amqp.ChannelClose: // the stock SmartOS agent would acknowledge and stop receiving; reconnect instead
 		return fmt.Errorf("the boot bus closed channel %d: %d %s", channel, m.Code, m.Text)
 	case *amqp.BasicDeliver:
 		if channel != executing && channel != pinging {

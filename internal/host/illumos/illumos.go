@@ -74,7 +74,7 @@ func New(log *slog.Logger) *Machine {
 func (m *Machine) Identify(uuid string) { m.UUID = uuid }
 
 // Facts runs sysinfo and returns the machine's facts. On SmartOS the UUID follows the
-// disks: the pool's stamp takes precedence over the firmware's UUID.
+// disks: the UUID stored on the pool takes precedence over the firmware's.
 func (m *Machine) Facts() (inventory.Facts, error) {
 	output, err := runTool(m.Sysinfo)
 	if err != nil {
@@ -90,7 +90,7 @@ func (m *Machine) Facts() (inventory.Facts, error) {
 		return f, m.sysinfoError(err)
 	}
 	if !api.ValidHostname(f.Hostname) {
-		f.Hostname = "" // the control plane chooses one
+		f.Hostname = "" // the control plane chooses a hostname
 	}
 	m.lastSysinfo = output
 	return f, nil

@@ -17,7 +17,7 @@ import (
 )
 
 // Facts reads the machine's firmware identity, memory and NICs. The caller adds the
-// disks, key and version.
+// disks, the public key and the agent version.
 func (m *Machine) Facts() (inventory.Facts, error) {
 	f := factsFrom(m.Sys, m.Proc, os.DirFS("/"))
 	if host, err := os.Hostname(); err == nil && host != "(none)" {
@@ -37,8 +37,8 @@ func (m *Machine) Facts() (inventory.Facts, error) {
 		f.Hostname = strings.ReplaceAll(f.MACs[0], ":", "-")
 	}
 	if m.UUID == "" && inventory.SharedUUID(f.UUID) && len(f.MACs) > 0 {
-		// This is a vendor default. The booter normally assigns a replacement, but a
-		// machine that was not netbooted must derive its own.
+		// The firmware's UUID is a vendor default. The booter normally assigns a
+		// replacement, but a machine that was not netbooted must derive its own.
 		if own, ok := inventory.BuiltinShared().DeriveUUID(f.Serial, f.MACs[0]); ok {
 			f.UUID = own
 		}

@@ -24,18 +24,20 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// A node keeps one root file system on its pool for each image that it has booted,
-// named by the hash of the archive. Roots are never removed, because they may hold
-// undeclared data.
+// A node keeps one root file system on its storage pool for each image that it has
+// booted, named by the hash of the image's archive. They are never removed, because
+// they may hold undeclared data.
 const (
 	rootsName = "roots"
-	// rootMark holds that hash, and exists only in a fully unpacked root.
+	// rootMark is the file that holds the archive's hash. It exists only in a fully
+	// unpacked root file system.
 	rootMark = "etc/muster-root"
-	// rootPart is the download in progress, in zones/var.
+	// rootPart is the file in zones/var that holds a root file system archive while it
+	// is downloaded.
 	rootPart = "root.part"
-	// fetchTimeout is the time limit for the download.
+	// fetchTimeout is the time limit for downloading a root file system.
 	fetchTimeout = 30 * time.Minute
-	// sysroot is where the root is mounted until its init is started.
+	// sysroot is where the root file system is mounted until its init is started.
 	sysroot = "/sysroot"
 )
 
@@ -135,8 +137,8 @@ func clearDir(dir string) error {
 	return err
 }
 
-// persistentDirs lists the directories of zones/var that are shared by all roots, and
-// where each is mounted.
+// persistentDirs lists the directories of zones/var that are shared by the root file
+// systems of all images, and where each is mounted.
 var persistentDirs = []struct {
 	name, at string
 	mode     os.FileMode
@@ -148,9 +150,9 @@ var persistentDirs = []struct {
 	{"srv", "srv", 0o755},
 }
 
-// EnterRoot mounts a root for SwitchRoot, together with the persistent directories and
-// this boot's configuration. password is the hash of the root password from the booter;
-// if empty, the existing one is kept.
+// EnterRoot mounts a root file system for SwitchRoot, together with the persistent
+// directories and this boot's configuration. password is the hash of the root password
+// from the booter; if empty, the existing one is kept.
 func (m *Machine) EnterRoot(dir string, args agent.Args, password string, logf func(string)) error {
 	if err := os.MkdirAll(sysroot, 0o755); err != nil {
 		return err
@@ -182,7 +184,8 @@ func (m *Machine) bindMount(from, to string, mode os.FileMode) error {
 	return unix.Mount(from, to, "", unix.MS_BIND, "")
 }
 
-// configureRoot writes the machine's identity and this boot's settings into a root.
+// configureRoot writes the machine's identity and this boot's settings into a root file
+// system.
 func (m *Machine) configureRoot(root string, args agent.Args, password string) error {
 	id, err := m.machineID()
 	if err != nil {
@@ -222,7 +225,7 @@ func writeIfChanged(name, text string, mode os.FileMode) error {
 }
 
 // machineID returns the machine-id(5) for systemd. It is generated once and shared by
-// all roots.
+// the root file systems of all images.
 func (m *Machine) machineID() (string, error) {
 	file := filepath.Join(m.varDir(), "machine-id")
 	old, err := os.ReadFile(file)

@@ -42,7 +42,7 @@ type Machine struct {
 	// Key is the private key generated for this boot.
 	Key []byte
 
-	surveyed []api.Disk // result of the last survey, used to find pools and their members
+	surveyed []api.Disk // result of the last disk scan, used to find pools and their members
 }
 
 // New returns the machine that this program runs on.
@@ -56,7 +56,8 @@ var _ agent.PoolOpener = (*Machine)(nil)
 // A poolDriver creates and opens pools of one kind. It works only on the pool named
 // api.PoolName.
 type poolDriver interface {
-	// findPools returns the pools of this kind on the disks, with their stamps.
+	// findPools returns the pools of this kind on the disks, each with the UUID of the
+	// machine that owns it (its stamp).
 	findPools(disks []api.Disk) ([]agent.Pool, error)
 	dryRun(p api.SetupPlan) error
 	destroy(p agent.Pool) error
@@ -88,7 +89,7 @@ func (m *Machine) PrivateKey() []byte { return m.Key }
 // Now returns the current time.
 func (m *Machine) Now() time.Time { return time.Now() }
 
-// Disks surveys the disks and their contents.
+// Disks lists the disks and their contents.
 func (m *Machine) Disks() ([]api.Disk, error) {
 	disks, _, err := m.survey()
 	return disks, err
@@ -100,8 +101,8 @@ func (m *Machine) Pools() ([]agent.Pool, error) {
 	return pools, err
 }
 
-// survey reads every disk, opens the pools with muster's pool name to read their
-// stamps, and adds the stamps to the disks' contents.
+// survey reads every disk and its contents. It opens the pools with muster's pool name
+// to read which machine owns each (its stamp), and adds that to the contents.
 func (m *Machine) survey() ([]api.Disk, []agent.Pool, error) {
 	disks, err := m.scanDisks()
 	if err != nil {
@@ -190,8 +191,8 @@ func (m *Machine) DryRun(p api.SetupPlan) error {
 	return k.dryRun(p)
 }
 
-// Destroy destroys a pool stamped with this machine's UUID. It reads the stamp again
-// instead of trusting the caller.
+// Destroy destroys a pool that is stamped with this machine's UUID. It reads the UUID
+// from the pool again instead of trusting the caller.
 func (m *Machine) Destroy(p agent.Pool) error {
 	now, err := m.Pools()
 	if err != nil {
@@ -229,7 +230,8 @@ func (m *Machine) Create(p api.SetupPlan) error {
 	return k.create(p)
 }
 
-// Stamp creates, stamps and mounts zones/var.
+// Stamp creates and mounts zones/var, and writes the machine's UUID on it to mark the
+// pool's owner.
 func (m *Machine) Stamp(p api.SetupPlan) error {
 	k, err := m.driverForPool(p.Pool)
 	if err != nil {

@@ -239,10 +239,11 @@ func (z *zfs) status(guid string) (*inventory.Pool, error) {
 	return &p, nil
 }
 
-// ownsStamp reports whether stamp is this machine's UUID.
+// ownsStamp reports whether stamp, the owner's UUID stored on a pool, is this machine's
+// UUID.
 func (m *Machine) ownsStamp(stamp string) bool {
 	if m.UUID == "" {
-		_, _ = m.Facts() // if this fails, the UUID stays empty and no stamp matches
+		_, _ = m.Facts() // if this fails, the UUID stays empty and no pool counts as this machine's
 	}
 	return stamp != "" && m.UUID != "" && api.SameUUID(stamp, m.UUID)
 }

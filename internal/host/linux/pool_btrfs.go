@@ -20,16 +20,16 @@ import (
 )
 
 // btrfs manages a pool that is a single btrfs file system. Its label, "zones:UUID",
-// holds both the pool name and the stamp, so neither ever exists without the other. The
-// stamp is also written to a file once zones/var exists.
+// holds both the pool name and the owning machine's UUID (the stamp), so neither ever
+// exists without the other. The UUID is also written to a file once zones/var exists.
 type btrfs struct{ m *Machine }
 
 const stampFile = "muster-host/server_uuid"
 
 func joinLabel(uuid string) string { return api.PoolName + ":" + uuid }
 
-// splitLabel splits a muster label into pool name and stamp. Other labels are returned
-// unchanged.
+// splitLabel splits a btrfs label written by muster into the pool name and the owning
+// machine's UUID. Other labels are returned unchanged.
 func splitLabel(label string) (name, stamp string) {
 	name, stamp, _ = strings.Cut(label, ":")
 	if uuid, err := api.ParseUUID(stamp); err == nil && name == api.PoolName {

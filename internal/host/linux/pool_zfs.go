@@ -16,8 +16,9 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// unfinishedMark is a property set when the pool is created, before it is stamped. It
-// distinguishes an interrupted setup from a foreign pool.
+// unfinishedMark is a ZFS property that is set when the pool is created, before the
+// machine's UUID is written on zones/var. It distinguishes an interrupted setup from a
+// pool that muster did not create.
 const unfinishedMark = "org.muster:server_uuid"
 
 // zfs manages pools with the zpool and zfs tools of OpenZFS or of zfs-fuse, which
@@ -120,8 +121,9 @@ func (z *zfs) importPool(guid string, inspect bool) error {
 	return err
 }
 
-// readStamp returns the stamp of the imported pool: the property set locally on
-// zones/var or, for an unfinished setup, unfinishedMark.
+// readStamp returns the UUID of the machine that owns the imported pool. It comes from
+// the property set locally on zones/var or, for an unfinished setup, from
+// unfinishedMark.
 func (z *zfs) readStamp() string {
 	for _, at := range [][2]string{{api.StampProperty, api.PoolName + "/var"}, {unfinishedMark, api.PoolName}} {
 		out, err := z.m.run("zfs", "get", "-H", "-o", "value,source", at[0], at[1])
@@ -248,7 +250,8 @@ func (z *zfs) stamp(p api.SetupPlan) error {
 	return err
 }
 
-// importOwnPool imports the pool if needed and verifies its stamp again.
+// importOwnPool imports the pool if needed and verifies again that it carries this
+// machine's UUID.
 func (z *zfs) importOwnPool(p agent.Pool, inspect bool) error {
 	now, err := z.importedGUID()
 	if err != nil {

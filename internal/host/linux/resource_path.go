@@ -371,11 +371,11 @@ func originalName(ref resource.Ref) string {
 	return hex.EncodeToString(sum[:12])
 }
 
-// backup copies a file before it is adopted. Its owner and mode are stored in the
-// ledger.
+// backup copies a file before the agent adopts it. The file's owner and mode are stored
+// in the ledger of owned resources.
 func (p *pathDriver) backup(ref resource.Ref) (string, error) {
 	if ref.Kind() != resource.KindFile {
-		return "", nil // the ledger entry is all that a directory needs
+		return "", nil // a directory needs no copy: its owner and mode are in the ledger entry
 	}
 	dir, name, err := openParent(ref.Key())
 	if err != nil {
@@ -420,7 +420,7 @@ func (p *pathDriver) backup(ref resource.Ref) (string, error) {
 func (p *pathDriver) restore(o resource.Owned) error {
 	mode, err := resource.ParseMode(o.Found[resource.FieldMode])
 	if err != nil {
-		return fmt.Errorf("the ledger does not record the original mode: %w", err)
+		return fmt.Errorf("the agent's ledger does not record the original mode: %w", err)
 	}
 	a := permissions{mode: mode}
 	for _, n := range []struct {
@@ -428,7 +428,7 @@ func (p *pathDriver) restore(o resource.Owned) error {
 		field string
 	}{{&a.uid, resource.FieldOwnerID}, {&a.gid, resource.FieldGroupID}} {
 		if *n.to, err = strconv.Atoi(o.Found[n.field]); err != nil {
-			return fmt.Errorf("the ledger does not record the original owner: %w", err)
+			return fmt.Errorf("the agent's ledger does not record the original owner: %w", err)
 		}
 	}
 	dir, name, err := openParent(o.Ref.Key())

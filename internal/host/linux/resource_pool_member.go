@@ -24,7 +24,8 @@ func (k poolMemberDriver) open() (poolEditor, *inventory.Pool, error) {
 	return editor, p, err
 }
 
-// read returns the state of a former member, or nil while the pool still uses the disk.
+// read returns the state of a disk that is being removed from the pool, or nil while
+// the pool still uses it.
 func (k poolMemberDriver) read(identity string) (resource.State, error) {
 	_, p, err := k.open()
 	if err != nil || p.Uses(identity) {

@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// checkPersistent returns an error if the file system tree cannot store the state
-// durably after the disk leaving is gone.
+// checkPersistent returns an error if the file system tree could not store the agent's
+// state durably once the disk named by leaving is removed.
 func checkPersistent(tree, leaving int) error {
 	var s unix.Statfs_t
 	var a, b unix.Stat_t
@@ -81,7 +81,8 @@ func syncFilesystem(dir string) error {
 	return wrapErrno("sync", dir, unix.Syncfs(int(f.Fd())))
 }
 
-// emptyDir durably removes everything in dir except move markers.
+// emptyDir durably removes everything in dir except the markers that track a move of
+// the agent's state.
 func emptyDir(dir string) error {
 	exists, err := os.ReadDir(dir)
 	if err != nil {

@@ -15,16 +15,16 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// A move of the state is tracked by a marker in the destination directory, which holds
-// a moveSource. The marker's name shows which copy of the state is authoritative, so
-// renaming it commits the move.
+// Moving the agent's state directory off a disk is tracked by a marker in the
+// destination directory, which holds a moveSource. The marker's name shows which copy
+// of the state is authoritative, so renaming it commits the move.
 const (
 	copyMark  = atomicfile.CopyMark // the original on the disk is untouched and authoritative
 	movedMark = "moved"             // the copy is authoritative; the original still has to be erased
 )
 
-// A moveSource identifies the old location of the state well enough to find it after a
-// reboot.
+// A moveSource identifies the old location of the agent's state directory well enough
+// to find it after a reboot.
 type moveSource struct {
 	Disk   resource.DataDisk `json:"disk"`
 	Within string            `json:"within"` // path of the state directory within the disk's file system
@@ -41,8 +41,8 @@ type stateMove struct {
 	lock  *flock.Lock // lock on the destination
 }
 
-// openMove opens the source and destination for moving state off the disk mounted at a
-// path.
+// openMove opens the source and destination for moving the agent's state directory off
+// the disk mounted at a path.
 func openMove(state, at string) (*stateMove, error) {
 	real, err := realPath(state)
 	if err != nil {
@@ -84,7 +84,7 @@ func (v *stateMove) close() {
 	unix.Close(v.old)
 }
 
-// destination returns the directory that the state moves to.
+// destination returns the directory that the agent's state moves to.
 func (v *stateMove) destination() string {
 	return inMount(v.below, filepath.Join(filepath.Base(v.Disk.Path), v.Within))
 }
@@ -148,8 +148,8 @@ func (v *stateMove) steps() []func() error {
 	return []func() error{v.markDestination, v.makeReadOnly, v.copyState, v.unmount, v.commit, func() error { return v.erase(v.old, v.state) }}
 }
 
-// lockMove locks dir, so that an agent that starts during a move does not treat the
-// move as interrupted.
+// lockMove locks dir, so that an agent that starts while the state directory is being
+// moved does not treat the move as interrupted.
 func lockMove(dir string) (*flock.Lock, error) {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -162,8 +162,8 @@ func lockMove(dir string) (*flock.Lock, error) {
 	return l, err
 }
 
-// markDestination claims the destination. It fails if that contains anything but an
-// earlier partial copy.
+// markDestination reserves the directory that the agent's state moves to. It fails if
+// that contains anything but an earlier partial copy.
 func (v *stateMove) markDestination() (err error) {
 	if err := os.MkdirAll(filepath.Dir(v.destination()), 0o755); err != nil {
 		return err
@@ -213,7 +213,8 @@ func (v *stateMove) copyState() error {
 
 func (v *stateMove) unmount() error { return stillUsed(v.Disk.Path, unix.Unmount(v.Disk.Path, 0)) }
 
-// commit makes the copy authoritative, provided that the state's path now leads to it.
+// commit makes the copy of the agent's state authoritative, provided that the state
+// directory's path now leads to it.
 func (v *stateMove) commit() error {
 	if !hasMark(v.state, copyMark) {
 		return byAnotherMount(v.state)
@@ -221,8 +222,8 @@ func (v *stateMove) commit() error {
 	return os.Rename(filepath.Join(v.destination(), copyMark), filepath.Join(v.destination(), movedMark))
 }
 
-// erase finishes a move by deleting the old state, so that the credential does not
-// leave with the disk.
+// erase deletes the old copy of the agent's state after a move, so that the node's
+// credential does not leave with the disk.
 func (p moveSource) erase(mount int, state string) error {
 	if err := atomicfile.SyncDir(state); err != nil { // make the commit durable first
 		return err
@@ -237,8 +238,8 @@ func (p moveSource) notErased(cause error) error {
 	return fmt.Errorf("the agent's state was moved off disk %s, but the old copy could not be erased (%w); will retry while the disk is plugged in", p.Disk.Identity, cause)
 }
 
-// undo rolls back an uncommitted move. It keeps the marker, because nothing else would
-// remount the disk after a reboot.
+// undo rolls back an uncommitted move of the agent's state. It keeps the move's marker
+// file, because nothing else would remount the disk after a reboot.
 func (v *stateMove) undo() error {
 	if v.lock == nil || !hasMark(v.destination(), copyMark) {
 		return nil

@@ -13,9 +13,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// RecoverState cleans up after an interrupted move, so that the state's path leads to
-// the authoritative copy and is writable. If it fails, the agent must not use the
-// directory.
+// RecoverState cleans up after an interrupted move of the agent's state directory, so
+// that its path leads to the authoritative copy and is writable. If it fails, the agent
+// must not use the directory.
 func (m *Machine) RecoverState(state string) error {
 	if hasMark(state, copyMark) {
 		if err := m.remountSource(state); err != nil {
@@ -37,8 +37,9 @@ func (m *Machine) RecoverState(state string) error {
 	return v.undo()
 }
 
-// hiddenMove returns the move whose marker lies beneath the mount that holds the state,
-// or nil. A location that cannot be opened cannot have been a destination.
+// hiddenMove returns a move of the agent's state whose marker file is hidden beneath
+// the mounted disk, or nil. A location that cannot be opened cannot have been a
+// destination.
 func (m *Machine) hiddenMove(state string) *stateMove {
 	at, err := realPath(state)
 	for ; err == nil && at != "/"; at = filepath.Dir(at) {
@@ -68,7 +69,8 @@ func readMark(dir, mark string) (p moveSource, err error) {
 	return p, err
 }
 
-// remountSource mounts the source disk of an unfinished copy at its original path.
+// remountSource mounts the disk that holds the original of the agent's state at its
+// former path, after a copy was interrupted.
 func (m *Machine) remountSource(state string) error {
 	lock, err := lockMove(state)
 	if err != nil {
@@ -87,9 +89,9 @@ func (m *Machine) remountSource(state string) error {
 	return attachMount(mount, p.Disk.Path)
 }
 
-// EraseOldState erases the old copy that a move left on a disk, and returns the disk's
-// former mount point. If the disk is gone, it reports that once and gives up, because
-// the disk may hold someone else's data by the time it returns.
+// EraseOldState erases the old copy of the agent's state that a move left on a disk,
+// and returns the disk's former mount point. If the disk is gone, it reports that once
+// and gives up, because the disk may hold someone else's data by the time it returns.
 func (m *Machine) EraseOldState(state string) (at string, err error) {
 	if !hasMark(state, movedMark) {
 		return "", nil

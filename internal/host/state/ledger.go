@@ -47,8 +47,9 @@ type Ledger struct {
 	Lost string
 }
 
-// Ledger opens the ledger. Each copy is valid up to its first damaged line. The copy
-// with the later last entry wins, and both are rewritten to match it.
+// Ledger opens the ledger of owned resources, which is stored in two copies. Each copy
+// is valid up to its first damaged line. The copy with the later last entry wins, and
+// both are rewritten to match it.
 func (d *Dir) Ledger() (*Ledger, error) {
 	l := &Ledger{dir: d, owned: map[resource.Ref]*resource.Owned{}}
 	var best, entries []entry
@@ -105,7 +106,8 @@ func (d *Dir) Ledger() (*Ledger, error) {
 
 const lostName = "lost"
 
-// persistLoss records a loss before the copies are repaired, or loads an earlier one.
+// persistLoss records that ledger entries were lost, before the two copies are
+// repaired, or loads such a record from an earlier run.
 func (l *Ledger) persistLoss() error {
 	if l.Lost != "" {
 		return l.dir.Save(lostName, l.Lost)
@@ -172,7 +174,8 @@ func (l *Ledger) open() (err error) {
 	return nil
 }
 
-// rewrite replaces both copies, one after the other, with the current entries.
+// rewrite replaces both copies of the ledger, one after the other, with the current
+// entries.
 func (l *Ledger) rewrite() error {
 	l.close()
 	var b bytes.Buffer
@@ -255,7 +258,7 @@ func (l *Ledger) Sync() error {
 	}
 	if l.files[0] == nil {
 		if err := l.open(); err != nil {
-			return fmt.Errorf("cannot write the ledger: %w", err)
+			return fmt.Errorf("cannot write the ledger of managed resources: %w", err)
 		}
 	}
 	for _, f := range l.files {
@@ -266,7 +269,7 @@ func (l *Ledger) Sync() error {
 			for i, f := range l.files { // remove any partial line, since nothing after it would be read
 				err = errors.Join(err, f.Truncate(l.sizes[i]))
 			}
-			return fmt.Errorf("cannot write the ledger: %w", err)
+			return fmt.Errorf("cannot write the ledger of managed resources: %w", err)
 		}
 	}
 	for i := range l.sizes {
@@ -275,7 +278,7 @@ func (l *Ledger) Sync() error {
 	l.pending = l.pending[:0]
 	for _, f := range l.files {
 		if err := unix.Fdatasync(int(f.Fd())); err != nil {
-			return fmt.Errorf("cannot sync the ledger: %w", err)
+			return fmt.Errorf("cannot sync the ledger of managed resources: %w", err)
 		}
 	}
 	l.dirty = false

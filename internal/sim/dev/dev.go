@@ -29,7 +29,7 @@ type Config struct {
 	API      string // HOST:PORT of the control plane; defaults to the previous address, or 127.0.0.1:8443
 	Dir      string // directory that holds all state
 	Auto     bool   // approve every setup automatically
-	Linked   bool   // nodes also run the link and apply their declarations
+	Linked   bool   // nodes also stay connected to the control plane and apply their declarations
 	// Net is the admin network, a loopback prefix: .1 is the booter, .2 is the relay,
 	// and machine addresses start at .16. The default is 127.77.0.0/16.
 	Net netip.Prefix
@@ -241,7 +241,7 @@ func (d *Dev) newClient(token string) (*client.Client, error) {
 }
 
 // openBooter starts listening as a booter. Like a real one, it calls the control plane
-// over TLS with its own two keys.
+// over TLS with its own two API keys.
 func (d *Dev) openBooter(ctx context.Context) error {
 	newKeyClient := func(scope api.Scope) (*client.Client, error) {
 		secret, err := loadOrCreateSecret(filepath.Join(d.cfg.Dir, "booter", string(scope)+".key"), func() (string, error) {

@@ -58,7 +58,8 @@ type machine struct {
 	mu sync.Mutex // guards hw, because scripts run concurrently with the bus client
 	hw *sim.Machine
 
-	// The remaining fields are for linked nodes and survive a reboot.
+	// The remaining fields are for nodes that apply declarations (Config.Linked), and
+	// survive a reboot.
 	linked   bool
 	node     *sim.Node
 	identity credential.Identity
@@ -226,8 +227,8 @@ func (m *machine) serveBootBus(ctx context.Context, args agent.Args) error {
 	return err
 }
 
-// executeScript runs a script received over the boot bus. It supports only the survey and
-// setup scripts, using the real agent logic.
+// executeScript runs a script received over the boot bus. It supports only the disk
+// survey and setup scripts, using the real agent logic.
 func (m *machine) executeScript(msg busclient.Message, report func(setup.Progress)) busclient.Reply {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -276,9 +277,9 @@ func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agen
 	return r
 }
 
-// runNode authenticates and then sends heartbeats indefinitely. A linked node also runs
-// the link once it is accepted. If once is set, runNode returns when the credential is
-// rejected.
+// runNode authenticates and then sends heartbeats indefinitely. With Config.Linked, an
+// accepted node also polls for declarations and applies them. If once is set, runNode
+// returns when the credential is rejected.
 func (m *machine) runNode(ctx context.Context, cred setup.Credential, once bool) error {
 	c, err := client.New(cred.URL, cred.APIKey, client.Trust{CA: []byte(cred.CA)})
 	if err != nil {

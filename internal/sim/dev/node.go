@@ -36,8 +36,9 @@ type nodeTransport struct {
 
 var _ sim.Transport = (*nodeTransport)(nil)
 
-// runLink runs the link until ctx is done. Resources exist only in memory, so a new
-// process creates them again.
+// runLink runs the agent's main loop, which polls for declarations and applies them,
+// until ctx is done. Resources exist only in memory, so a new process creates them
+// again.
 func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFunc, l *transport, cred setup.Credential) {
 	if m.node == nil {
 		m.node = &sim.Node{Resources: sim.NewFakeResources(), Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0",
@@ -91,7 +92,7 @@ func (l *linkedNode) Health() error {
 }
 
 // Call implements sim.Transport. It skips refresh requests, because the node sent one
-// before it started the link.
+// before it started the agent's main loop.
 func (n *nodeTransport) Call(what string, in, out any) (err error) {
 	switch v := in.(type) {
 	case api.RefreshRequest:

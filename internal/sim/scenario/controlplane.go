@@ -44,7 +44,8 @@ type controlPlane struct {
 	quietFrom    time.Time // time of the last activity that could require a plan
 }
 
-// A parkedPoll is a long poll that is waiting for an update.
+// A parkedPoll is an agent's long poll that the control plane holds open until there is
+// an update.
 type parkedPoll struct {
 	m       *machine
 	turn    int
@@ -266,7 +267,8 @@ func decodeAndCall[T any](a request, do func(T) (any, error)) (any, error) {
 	return do(q)
 }
 
-// handlePoll answers a poll immediately if there is an update, and parks it otherwise.
+// handlePoll answers an agent's long poll immediately if there is an update, and holds
+// it open otherwise.
 func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller) {
 	var pollRequest api.LinkPoll
 	p.w.must(json.Unmarshal(a.body, &pollRequest))
@@ -297,7 +299,7 @@ func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller
 	}
 }
 
-// answerPoll sends the response to a poll.
+// answerPoll sends the response to an agent's long poll.
 func (p *controlPlane) answerPoll(q *parkedPoll, a api.LinkResponse, err error) {
 	if err == nil && a.Declaration != nil {
 		if q.m.gone && q.node == q.m.nodeID {
@@ -309,7 +311,8 @@ func (p *controlPlane) answerPoll(q *parkedPoll, a api.LinkResponse, err error) 
 	p.w.sendReply(q.m, q.turn, q.request, a, err)
 }
 
-// recheckPoll checks a parked poll for updates when it is woken or has timed out.
+// recheckPoll checks for updates when an agent's open long poll is woken or has timed
+// out.
 func (p *controlPlane) recheckPoll(q *parkedPoll, over bool) {
 	if !slices.Contains(p.parked[q.node], q) {
 		return
@@ -324,15 +327,15 @@ func (p *controlPlane) recheckPoll(q *parkedPoll, over bool) {
 	}
 }
 
-// scheduleExpiry ends a poll when a real one would time out, because the agent may have
-// missed its commands.
+// scheduleExpiry ends an agent's long poll when a real one would time out, because the
+// agent may have missed its commands.
 func (p *controlPlane) scheduleExpiry(q *parkedPoll) {
 	p.w.scheduleAfter(p.w.randomDuration(45*time.Second, 55*time.Second), func() { p.timeOutPoll(q) })
 }
 
 func (p *controlPlane) timeOutPoll(q *parkedPoll) { p.recheckPoll(q, true) }
 
-// dropPoll removes a parked poll without answering it.
+// dropPoll removes an agent's open long poll without answering it.
 func (p *controlPlane) dropPoll(q *parkedPoll) {
 	if !slices.Contains(p.parked[q.node], q) {
 		return
@@ -347,7 +350,7 @@ func (p *controlPlane) dropPoll(q *parkedPoll) {
 	q.poll.End()
 }
 
-// resetPolls ends a node's polls, as revoking its credentials does.
+// resetPolls ends a node's long polls, as revoking its credentials does.
 func (p *controlPlane) resetPolls(node string) {
 	for _, q := range slices.Clone(p.parked[node]) {
 		p.dropPoll(q)

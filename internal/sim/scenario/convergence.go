@@ -18,7 +18,7 @@ func (w *simulation) checkConverged() {
 	}
 	w.plane.runPlanner()
 	report, _ := w.plane.c.LastPlan()
-	refused := func(n string) bool { // a refusal, such as for lack of capacity, needs an operator
+	refused := func(n string) bool { // the planner's refusal, such as for lack of capacity, needs an operator
 		return slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Node == n })
 	}
 	for _, l := range report.Waits {
@@ -50,7 +50,7 @@ func (w *simulation) checkConverged() {
 	}
 }
 
-// finalStates maps each policy to the state that it must lead to.
+// finalStates maps each node policy to the state that it must lead to.
 var finalStates = map[api.NodePolicy]api.NodeState{
 	api.PolicyInService: api.NodeInService, api.PolicyNoProvision: api.NodeInService, api.PolicyQuiesce: api.NodeQuiesced,
 	api.PolicyGracefulRemove: api.NodeDecommissioned, api.PolicyExpunged: api.NodeDecommissioned,

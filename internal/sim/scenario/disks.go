@@ -109,7 +109,7 @@ func (m *machine) playDisk(verb string, d *drive, rest []string) error {
 	default:
 		err := m.transitionDisk(w.plane.as(operator), d, rest[0])
 		if err == nil && rest[0] == "expunge" {
-			w.invariants.noteFault(w) // its data is lost
+			w.invariants.noteFault(w) // the disk's data is lost
 		}
 		return err
 	}

@@ -29,7 +29,7 @@ type machine struct {
 	skew        time.Duration
 	slow        time.Duration // maximum extra delay per message
 	nextKey     string        // the new key during a rekey
-	claims      []string      // IDs of the claims held by external schedulers
+	claims      []string      // IDs of the workload claims that external schedulers hold on the node
 
 	on             bool
 	boots          int
@@ -40,10 +40,10 @@ type machine struct {
 	wait           func(request) reply // called by the coroutine; yields until there is a reply
 	turn           int                 // counts resumptions, so that stale replies can be dropped
 	reply          reply
-	lostPower      bool  // power was lost during an effect
+	lostPower      bool  // power was lost while the agent was changing a resource
 	exitErr        error // the error with which the agent exited
-	counted        bool  // its placements are counted in the invariants
-	acting         bool  // its agent is running now
+	counted        bool  // the machine's placements are counted in the invariants
+	acting         bool  // the machine's agent is running now
 	poll           *parkedPoll
 	probeLoop      int                  // identifies the current probe loop; older loops stop
 	caughtUpAt     map[string]time.Time // by placement: when it will have caught up
@@ -194,8 +194,8 @@ func (m *machine) abandonPoll() {
 	}
 }
 
-// expirePoll ends a parked poll within a minute, as a real one would, so that the agent
-// does its pending work.
+// expirePoll ends the agent's open long poll within a minute, as a real one would, so
+// that the agent does its pending work.
 func (m *machine) expirePoll() {
 	m.w.scheduleAfter(m.w.randomDuration(time.Second, 55*time.Second), func() {
 		if p := m.poll; p != nil {
@@ -214,8 +214,8 @@ func (m *machine) isConverged() bool {
 	return m.session.LastReport.Outcome != resource.OutcomeFailed
 }
 
-// ownsRunning reports whether the ledger shows every running resource as created by the
-// agent. This may be false after the ledger is lost.
+// ownsRunning reports whether the agent's ledger of owned resources shows every running
+// resource as created by the agent. This may be false after the ledger is lost.
 func (m *machine) ownsRunning() bool {
 	for ref, t := range m.node.Resources.Entries {
 		if o, _ := m.node.Resources.Get(ref); t.Running() && o.Origin != resource.OriginCreated {

@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/credential"
 )
 
-// addClaim has an external scheduler claim the machine for d.
+// addClaim has an external scheduler hold a workload claim on the machine for d.
 func (m *machine) addClaim(d time.Duration) error {
 	w := m.w
 	c, err := w.plane.as(operator).AddClaim(w.ctx, api.CreateClaimRequest{NodeID: m.nodeID, Holder: "scheduler/one", Reason: "runs a workload here", Lease: int(min(max(2*d, api.MinClaimLease), api.MaxClaimLease) / time.Second)})
@@ -22,7 +22,8 @@ func (m *machine) addClaim(d time.Duration) error {
 	return nil
 }
 
-// releaseClaim releases a claim, retrying while the control plane is down.
+// releaseClaim releases an external scheduler's workload claim, retrying while the
+// control plane is down.
 func (m *machine) releaseClaim(id string) {
 	if m.w.plane.c == nil {
 		m.w.scheduleAfter(time.Minute, func() { m.releaseClaim(id) })
@@ -33,8 +34,8 @@ func (m *machine) releaseClaim(id string) {
 	m.w.logRejection(err)
 }
 
-// checkClaims fails if a claimed node is decommissioned, unless an operator expunged
-// it.
+// checkClaims fails if a node with a workload claim is decommissioned, unless an
+// operator expunged it.
 func (w *simulation) checkClaims(e api.AuditEntry) {
 	if e.Action != "decommission_node" {
 		return
@@ -56,8 +57,8 @@ func (m *machine) addLatency(maxDelay, d time.Duration) {
 	})
 }
 
-// loseAgentState erases the agent's saved state and ledger, then restarts the machine.
-// Its resources remain.
+// loseAgentState erases the agent's saved state and its ledger of owned resources, then
+// restarts the machine. The resources remain.
 func (m *machine) loseAgentState() {
 	m.w.invariants.noteFault(m.w)
 	if m.on {

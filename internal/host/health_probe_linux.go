@@ -26,8 +26,8 @@ const (
 	diskPollInterval    = 10 * time.Second
 )
 
-// A monitor probes placements and polls declared disks in the background. It sets
-// no timer while the declaration has neither.
+// A monitor runs the placements' health checks and polls declared disks in the
+// background. It sets no timer while the declaration has neither.
 type monitor struct {
 	boot         string
 	diskPresence func([]resource.DataDisk) string // summarizes which disks are present

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// indivisibleCounts are the disk counts that no vdev width divides.
+// indivisibleCounts are the disk counts that cannot be split evenly into ZFS vdevs of a
+// usual width.
 var indivisibleCounts = []int{17, 19, 23, 29, 31, 37, 41, 43, 47, 53, 59, 61, 67}
 
 func checkSpares(disks int, spares *int) error {

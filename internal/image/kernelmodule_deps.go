@@ -15,8 +15,8 @@ import (
 // per line, in dependency order.
 const ModulesFile = "/modules.list"
 
-// modules indexes a kernel package's loadable modules. Dependencies are read from each
-// module's .modinfo section, so depmod is not needed.
+// modules indexes the loadable kernel modules of a kernel package. Dependencies are
+// read from each module's .modinfo section, so depmod is not needed.
 type modules struct {
 	dir     string            // lib/modules/VERSION
 	path    map[string]string // by name, with underscores
@@ -60,7 +60,7 @@ func readModules(dir string) (*modules, error) {
 	return m, nil
 }
 
-// loadOrder returns the files of the wanted modules and their dependencies,
+// loadOrder returns the files of the wanted kernel modules and their dependencies,
 // dependencies first. absent lists the wanted modules that the kernel lacks.
 func (m *modules) loadOrder(wanted []string) (files, absent []string, err error) {
 	done := map[string]bool{}
@@ -102,7 +102,7 @@ func (m *modules) loadOrder(wanted []string) (files, absent []string, err error)
 	return files, absent, nil
 }
 
-// dependencies returns a module's hard dependencies and its available "pre" soft
+// dependencies returns a kernel module's hard dependencies and its available "pre" soft
 // dependencies. The latter are included because no modprobe runs to load them.
 func (m *modules) dependencies(info map[string][]string) []string {
 	var ds []string
@@ -125,7 +125,7 @@ func (m *modules) dependencies(info map[string][]string) []string {
 	return ds
 }
 
-// readModinfo reads the key=value strings of a module's .modinfo section.
+// readModinfo reads the key=value strings of a kernel module's .modinfo section.
 func readModinfo(file string) (map[string][]string, error) {
 	if !strings.HasSuffix(file, ".ko") {
 		return nil, fmt.Errorf("%s is compressed: only kernels with uncompressed modules are supported (Debian 12)", file)
