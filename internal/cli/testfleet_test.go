@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/sim/dev"
 )
 
@@ -27,6 +28,9 @@ type testFleet struct {
 func newTestFleet(t *testing.T, machines int) *testFleet {
 	t.Helper()
 	f := &testFleet{t: t, dir: t.TempDir(), dial: dial}
+	if err := dbtest.CreateFile(t.Context(), filepath.Join(f.dir, "dev", "control", "muster.db")); err != nil {
+		t.Fatal(err)
+	}
 	ctx, stop := context.WithCancel(context.Background())
 	var err error
 	f.dev, err = dev.Open(ctx, dev.Config{Machines: machines, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(f.dir, "dev"), Speed: 20})

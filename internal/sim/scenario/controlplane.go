@@ -16,6 +16,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/store"
@@ -73,7 +74,13 @@ func (p *controlPlane) create(w *simulation, seed uint64) error {
 		key[i] = byte(seed >> (i % 8 * 8))
 	}
 	p.w = w
-	p.config = control.Config{Dir: w.dir, Store: fmt.Sprintf("%sscenario-%d", db.Memory, databaseCount.Add(1)), Now: func() time.Time { return w.now }, Rand: rand.NewChaCha8(key)}
+	name := fmt.Sprintf("scenario-%d", databaseCount.Add(1))
+	release, err := dbtest.CreateMemory(w.ctx, name)
+	if err != nil {
+		return err
+	}
+	defer release()
+	p.config = control.Config{Dir: w.dir, Store: db.Memory + name, Now: func() time.Time { return w.now }, Rand: rand.NewChaCha8(key)}
 	if err := p.open(); err != nil {
 		return err
 	}
