@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/proto/amqp"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // busOptions configures a Bus. Zero limits take the defaults.
@@ -118,7 +119,7 @@ func (b *Bus) Serve(ctx context.Context, l net.Listener) error {
 			return ctx.Err()
 		}
 		b.o.Log.Error("boot bus: cannot accept a connection; retrying", "error", err)
-		sleepContext(ctx, delay) // probably out of file descriptors; wait for some to be closed
+		ctxtime.Sleep(ctx, delay) // probably out of file descriptors; wait for some to be closed
 		delay = min(2*delay, time.Second)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/proto/amqp"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // announceLoop announces this connection's machine to the control plane whenever it
@@ -170,7 +171,7 @@ func retry(ctx context.Context, call func() error, onError func(error)) error {
 			return err
 		}
 		onError(err)
-		if !sleepContext(ctx, backoff(n)) {
+		if ctxtime.Sleep(ctx, backoff(n)) != nil {
 			return ctx.Err()
 		}
 	}
@@ -184,17 +185,6 @@ func backoff(n int) time.Duration {
 		bound = min(bound, time.Second<<n)
 	}
 	return bound/10 + rand.N(bound)
-}
-
-func sleepContext(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 // isTransient reports whether a retry may succeed. Only a 4xx response from the control

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // A change is a boot bus session event to report to the control plane. If name is set,
@@ -153,12 +154,12 @@ func (b *Bus) reportChanges(ctx context.Context) {
 		if !failed {
 			n = 0
 			// A rejected machine reconnects every second, so batch the reports.
-			if !sleepContext(ctx, time.Second) {
+			if ctxtime.Sleep(ctx, time.Second) != nil {
 				return
 			}
 			continue
 		}
-		if !sleepContext(ctx, backoff(n)) {
+		if ctxtime.Sleep(ctx, backoff(n)) != nil {
 			return
 		}
 		n++

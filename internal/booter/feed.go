@@ -16,6 +16,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 const (
@@ -67,7 +68,7 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 			}
 			b.counters.add(countFeedErrors)
 			polled()
-			sleepContext(ctx, delay)
+			ctxtime.Sleep(ctx, delay)
 			continue
 		}
 		if failed > 0 {
@@ -77,7 +78,7 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 		if f.Seq < after { // the database was restored from a backup
 			b.log.Warn("change feed position moved backward; reloading all records", "from", after, "to", f.Seq)
 			after = 0
-			sleepContext(ctx, feedPause)
+			ctxtime.Sleep(ctx, feedPause)
 			continue
 		}
 		if invalid := b.dir.Apply(after, f); len(invalid) > 0 {
@@ -86,7 +87,7 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 		after = f.Seq
 		polled()
 		if time.Since(began) < feedPause {
-			sleepContext(ctx, feedPause)
+			ctxtime.Sleep(ctx, feedPause)
 		}
 	}
 	return nil
@@ -109,7 +110,7 @@ func (b *Booter) saveCacheLoop(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		}
-		if !sleepContext(ctx, cachePause) && b.dir.Live() {
+		if ctxtime.Sleep(ctx, cachePause) != nil && b.dir.Live() {
 			return saveCache(b.cacheFile(), b.dir)
 		}
 	}

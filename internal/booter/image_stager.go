@@ -18,6 +18,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/image"
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // An imageStager downloads the images that the policy and the boot records reference.
@@ -81,7 +82,7 @@ func (s *imageStager) run(ctx context.Context) error {
 			failed = 0
 		}
 		s.awaitChangeOrRetry(ctx, changed, failed)
-		if !sleepContext(ctx, stagePause) {
+		if ctxtime.Sleep(ctx, stagePause) != nil {
 			return nil
 		}
 	}

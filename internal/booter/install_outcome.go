@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // expectReply registers with the boot bus for the reply to the setup script of journal
@@ -46,7 +47,7 @@ func (i *installer) awaitReply(ctx context.Context, e entry) {
 					return
 				}
 				i.o.Log.Error("cannot write install outcome to the journal; retrying", "machine", e.ServerUUID, "error", err)
-				sleepContext(ctx, backoff(n))
+				ctxtime.Sleep(ctx, backoff(n))
 			}
 		}
 	})
@@ -124,7 +125,7 @@ func (i *installer) reportOutcome(ctx context.Context, e entry) error {
 			return i.writeStep(&e, stepReported)
 		}
 		i.o.Log.Warn("cannot report install outcome; retrying", "machine", e.ServerUUID, "epoch", e.Epoch, "error", err)
-		if !sleepContext(ctx, backoff(n)) {
+		if ctxtime.Sleep(ctx, backoff(n)) != nil {
 			return nil
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // Limits and timing of install progress reports.
@@ -168,7 +169,7 @@ func (i *installer) forwardProgress(ctx context.Context) {
 		if n++; wait == progressInterval {
 			n = 0
 		}
-		if !sleepContext(ctx, wait) {
+		if ctxtime.Sleep(ctx, wait) != nil {
 			return
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // installerOptions configures an installer.
@@ -196,7 +197,7 @@ func (i *installer) startAction(ctx context.Context, uuid string) {
 		if err != nil && !errors.Is(err, errStale) && ctx.Err() == nil { // no action may proceed without the journal
 			i.counts.add("install_journal_errors")
 			i.o.Log.Error("cannot continue install; retrying", "machine", uuid, "error", err)
-			sleepContext(ctx, 10*time.Second)
+			ctxtime.Sleep(ctx, 10*time.Second)
 		}
 		i.mu.Lock()
 		delete(i.busy, uuid)
@@ -265,7 +266,7 @@ func (i *installer) takeBundle(ctx context.Context, e entry) error {
 		i.attempts[e.ServerUUID]++
 		n := i.attempts[e.ServerUUID]
 		i.mu.Unlock()
-		sleepContext(ctx, backoff(n-1))
+		ctxtime.Sleep(ctx, backoff(n-1))
 		return nil
 	}
 	i.mu.Lock()

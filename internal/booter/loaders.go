@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 const (
@@ -52,7 +53,7 @@ func (l *loaders) get(name string) []byte {
 }
 
 func (l *loaders) run(ctx context.Context) error {
-	for sleepContext(ctx, loaderRefreshInterval) {
+	for ctxtime.Sleep(ctx, loaderRefreshInterval) == nil {
 		l.refresh()
 	}
 	return nil

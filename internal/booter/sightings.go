@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // Limits and timing for reporting boot requests (sightings) to the control plane.
@@ -198,7 +199,7 @@ func (s *sightings) run(ctx context.Context) error {
 		if shouldLog {
 			s.log.Warn("cannot report boot requests to the control plane; retrying", "machines", len(batch), "error", err)
 		}
-		if !sleepContext(ctx, delay) {
+		if ctxtime.Sleep(ctx, delay) != nil {
 			return nil
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // Limits and timing of boot traces. A boot takes about ten exchanges, and 10,000
@@ -289,7 +290,7 @@ func (t *traces) run(ctx context.Context) error {
 				t.requeue(batch)
 			}
 		}
-		if !sleepContext(ctx, wait) {
+		if ctxtime.Sleep(ctx, wait) != nil {
 			return nil
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/audit"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 func (a *app) auditCmd() *cobra.Command {
@@ -136,7 +137,7 @@ func (a *app) followAudit(ctx context.Context, f api.Fleet, filter api.AuditFilt
 		if failed++; failed == 1 {
 			fmt.Fprintf(a.stderr, "connection lost; resuming after entry %d (%v)\n", filter.After, err)
 		}
-		if a.sleep(ctx, retryDelay(failed)) != nil {
+		if ctxtime.Sleep(ctx, retryDelay(failed)) != nil {
 			return nil
 		}
 	}

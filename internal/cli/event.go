@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 func (a *app) eventsCmd() *cobra.Command {
@@ -85,7 +86,7 @@ func (a *app) streamEvents(ctx context.Context, f api.Fleet, q api.EventQuery, f
 		if n == 0 {
 			fmt.Fprintf(a.stderr, "event stream ended; resuming after %d (%v)\n", q.After, err)
 		}
-		if a.sleep(ctx, retryDelay(n)) != nil {
+		if ctxtime.Sleep(ctx, retryDelay(n)) != nil {
 			return nil
 		}
 	}

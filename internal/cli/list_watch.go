@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // listWatchInterval is the shortest pause between two runs of a watched list.
@@ -48,7 +50,7 @@ func (a *app) withWatch(run func(*cobra.Command, []string) error) func(*cobra.Co
 			}
 			unreachable = err != nil
 			// A list that is expensive to produce is polled less often.
-			if a.sleep(ctx, max(listWatchInterval, 5*time.Since(start))) != nil {
+			if ctxtime.Sleep(ctx, max(listWatchInterval, 5*time.Since(start))) != nil {
 				return nil
 			}
 		}

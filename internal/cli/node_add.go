@@ -38,6 +38,7 @@ planned disks. The command shows the plan and asks for the serial number, like
 			if code, err = api.ParseClaimCode(code); err != nil {
 				return usagef("--code: %v", err)
 			}
+			// This also rejects --dry-run, which approval by claim code does not honor.
 			c.LocalFlags().VisitAll(func(f *pflag.Flag) {
 				if f.Changed && f.Name != "code" {
 					err = usagef("--%s is a setup option and cannot be used with --code", f.Name)

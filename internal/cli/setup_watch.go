@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // Settings of "registration log --follow". A terminal polls more often, to update the
@@ -48,7 +49,7 @@ func (a *app) epochToWatch(ctx context.Context, f api.Fleet, r api.Registration)
 		before, away := r.SetupEpoch, ""
 		for r.State == api.AwaitingSetup && r.SetupEpoch == before {
 			away = a.printConnectivityChange(r.DisconnectReason, away)
-			if err := a.sleep(ctx, pollInterval); err != nil {
+			if err := ctxtime.Sleep(ctx, pollInterval); err != nil {
 				return 0, err
 			}
 			now, err := f.Registration(ctx, r.ServerUUID)
@@ -83,17 +84,6 @@ func (a *app) printConnectivityChange(now, before string) string {
 
 func isTransient(err error) bool { return isUnreachable(err) || api.IsCode(err, api.CodeUnavailable) }
 
-func (a *app) sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
 // A setupWatcher displays the progress of one installation.
 type setupWatcher struct {
 	*app
@@ -118,7 +108,7 @@ func (a *app) watchSetup(ctx context.Context, f api.Fleet, uuid string, epoch in
 				fmt.Fprintf(a.stderr, "control plane unreachable; setup continues, and watching resumes when it is back (%v)\n", err)
 			}
 			away = true
-			if err := a.sleep(ctx, pollInterval); err != nil {
+			if err := ctxtime.Sleep(ctx, pollInterval); err != nil {
 				return err
 			}
 			continue

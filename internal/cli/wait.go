@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // Polling for --wait starts quickly, because most changes take effect at once, and
@@ -62,7 +63,7 @@ func (a *app) waitUntil(ctx context.Context, done waitCondition) error {
 			fmt.Fprintf(a.stderr, "waiting for %s\n", sanitize(pending))
 		}
 		last = pending
-		_ = a.sleep(limited, interval) // the loop condition handles cancellation
+		_ = ctxtime.Sleep(limited, interval) // the loop condition handles cancellation
 	}
 	if ctx.Err() != nil {
 		return ctx.Err()

@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // Parameters of the event stream.
@@ -92,7 +93,7 @@ func (h *eventHub) run(ctx context.Context) {
 		if err := h.broadcastNew(ctx); err != nil {
 			if ctx.Err() == nil {
 				h.c.log.Warn("cannot read the change feed for the event stream; retrying", "error", err)
-				pauseFor(ctx, time.Second)
+				ctxtime.Sleep(ctx, time.Second)
 			}
 			continue
 		}
@@ -101,7 +102,7 @@ func (h *eventHub) run(ctx context.Context) {
 		case <-h.c.store.PollTimer():
 		case <-ctx.Done():
 		}
-		pauseFor(ctx, commitBatchDelay)
+		ctxtime.Sleep(ctx, commitBatchDelay)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // Timing of the planning loop. Large fleets are planned less often: reading and
@@ -252,7 +253,7 @@ func (c *Control) runPlanLoop(ctx context.Context) {
 			c.log.Warn("planning failed; will retry", "error", err)
 		}
 		pause := max(minPlanPause, time.Duration(c.planning.pause.Load())) // pause is zero before the first pass
-		pauseFor(ctx, pause+rand.N(pause/2))                               // jitter keeps replicas from planning in lockstep
+		ctxtime.Sleep(ctx, pause+rand.N(pause/2))                          // jitter keeps replicas from planning in lockstep
 		c.waitForChange(ctx, changed, head)
 	}
 }

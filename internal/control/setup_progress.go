@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 func (s session) SetupProgress(ctx context.Context, serverUUID string, p api.SetupProgress) error {
@@ -52,6 +53,6 @@ func (s session) InstallLog(ctx context.Context, q api.InstallQuery) (api.Instal
 		if ctx.Err() != nil { // the client disconnected or the server is stopping
 			return l, nil
 		}
-		pauseFor(waiting, commitBatchDelay)
+		ctxtime.Sleep(waiting, commitBatchDelay)
 	}
 }

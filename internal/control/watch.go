@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // A feedWatcher reads the change feed once for all long polls in this process and wakes
@@ -125,7 +126,7 @@ func (w *feedWatcher) run(ctx context.Context, pos int64) {
 		if err != nil {
 			if ctx.Err() == nil {
 				w.c.log.Warn("cannot read the change feed for long polls; retrying", "error", err)
-				pauseFor(ctx, time.Second)
+				ctxtime.Sleep(ctx, time.Second)
 			}
 			continue
 		}
@@ -169,12 +170,3 @@ func (w *feedWatcher) wake(subject string) {
 
 // commitBatchDelay lets closely spaced commits be read together.
 const commitBatchDelay = 20 * time.Millisecond
-
-func pauseFor(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
-}

@@ -20,6 +20,7 @@ import (
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // runInit runs as PID 1. It prepares the machine and supervises the agent. Once the
@@ -138,7 +139,7 @@ func runRescue(ctx context.Context, e *env) error {
 		sh := exec.CommandContext(ctx, "/bin/sh")
 		sh.Stdin, sh.Stdout, sh.Stderr = os.Stdin, os.Stdout, os.Stderr
 		sh.Run()
-		pause(ctx, time.Second)
+		ctxtime.Sleep(ctx, time.Second)
 	}
 	return nil
 }

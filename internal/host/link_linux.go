@@ -25,6 +25,7 @@ import (
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // runNode runs a node that has a state directory and receives declarations from the
@@ -271,7 +272,7 @@ func (l *link) sendKeepalives(every time.Duration, holds int64) (done func()) {
 	line, ended := l.certClient, make(chan struct{})
 	go func() {
 		defer close(ended)
-		for pause(ctx, every) == nil {
+		for ctxtime.Sleep(ctx, every) == nil {
 			_, _ = line.LinkNext(ctx, l.newPollRequest(holds, true)) // only a liveness signal
 		}
 	}()

@@ -20,6 +20,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // registerCommand enrolls this machine with a claim code.
@@ -166,4 +167,4 @@ func (d *enrollClient) ShowCode(code string) {
 func (d *enrollClient) HideCode()                   { os.Remove(d.codeFile()) }
 func (d *enrollClient) Log(text string)             { d.e.logf("%s", text) }
 func (d *enrollClient) Elapsed() time.Duration      { return time.Since(d.start) }
-func (d *enrollClient) Pause(t time.Duration) error { return pause(d.ctx, t) }
+func (d *enrollClient) Pause(t time.Duration) error { return ctxtime.Sleep(d.ctx, t) }

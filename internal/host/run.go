@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // stateDir is the state directory of a machine that was not booted from an image.
@@ -166,15 +167,4 @@ func (l *heartbeatClient) Beat() (int, error) {
 
 func (l *heartbeatClient) Log(text string)             { l.e.logf("%s", text) }
 func (l *heartbeatClient) Rand() float64               { return rand.Float64() }
-func (l *heartbeatClient) Pause(d time.Duration) error { return pause(l.ctx, d) }
-
-func pause(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
+func (l *heartbeatClient) Pause(d time.Duration) error { return ctxtime.Sleep(l.ctx, d) }

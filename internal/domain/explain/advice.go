@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // adviseForReason adds the advice for a reason that a request went unanswered.
@@ -150,12 +151,12 @@ func (c *diagnosis) adviseDiscovered() {
 	}
 	c.x.Summary = "The machine is discovered, but the boot policy does not admit it: " + strings.TrimSuffix(note, ".") + "."
 	switch {
-	case has("auto_enroll is off"):
+	case has(lifecycle.NoteAutoEnrollOff):
 		c.x.Cause = "auto_enroll_off"
 		c.advise("Enroll this machine.", enroll)
 		c.advise("In strict mode, an enrollment window must also be open when it announces itself.", "muster window open enrollment --for 30m")
 		c.advise("Or turn automatic enrollment back on.", "muster policy set --auto-enroll")
-	case has("allowlist"):
+	case has(lifecycle.NoteAllowlist):
 		c.x.Cause = "not_on_allowlist"
 		c.advise("Enroll this machine.", enroll)
 		if c.Record.ServiceTag != "" {
@@ -163,11 +164,11 @@ func (c *diagnosis) adviseDiscovered() {
 		} else {
 			c.advise("Or add its MAC prefix to the allowlist. --allow replaces the list, so include the existing entries.", "muster policy set --allow mac:"+c.mac[:min(8, len(c.mac))])
 		}
-	case has("of the boot policy's networks"):
+	case has(lifecycle.NoteUnknownNetwork):
 		c.x.Cause = "network_unknown"
 		c.advise("Add a network to the boot policy for the segment that the request came from"+c.ingressPath()+".", "muster policy set --network 'name=…,prefix=…,range=FIRST-LAST'")
 		c.advise("List the configured networks.", "muster policy show")
-	case has("no free address"):
+	case has(lifecycle.NoteNoFreeAddress):
 		c.x.Cause = "network_full"
 		c.advise("Widen the network's address range.", "muster policy show")
 		c.advise("Decommissioned records keep their addresses. List them.", "muster boot ls --state decommissioned")

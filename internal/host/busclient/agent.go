@@ -14,6 +14,7 @@ import (
 	"unicode/utf8"
 
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // ErrReboot is returned by Run when the machine must reboot. A script exited with
@@ -108,7 +109,7 @@ func (a *Agent) Run(ctx context.Context) error {
 			wait = late
 		}
 		a.Log.Warn("boot bus: not connected; retrying", "error", err, "in", wait)
-		pause(ctx, wait)
+		ctxtime.Sleep(ctx, wait)
 		wait = min(2*wait, late)
 	}
 	cancel(nil)
@@ -269,7 +270,7 @@ func (a *Agent) startScript(ctx context.Context, cancel context.CancelCauseFunc,
 		}
 		if reboot {
 			a.awaitDelivery(ctx, out)
-			pause(ctx, time.Second) // wait before rebooting, like the stock SmartOS agent
+			ctxtime.Sleep(ctx, time.Second) // wait before rebooting, like the stock SmartOS agent
 			cancel(ErrReboot)
 		}
 	}()
@@ -336,15 +337,6 @@ func lastBytes(s string, n int) string {
 		s = s[1:]
 	}
 	return s
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }
 
 // randomID returns random hex digits for use in routing keys.

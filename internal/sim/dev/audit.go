@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 func randomHex() (string, error) {
@@ -37,7 +38,7 @@ func (d *Dev) watchAudit(ctx context.Context) {
 		filter.Wait = 25 * time.Second
 		es, err := f.Audit(ctx, filter)
 		if err != nil {
-			if sleep(ctx, time.Second) != nil {
+			if ctxtime.Sleep(ctx, time.Second) != nil {
 				return
 			}
 			continue

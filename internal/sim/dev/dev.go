@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/booter"
 	"muster.internal/internal/control"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/sys/ctxtime"
 
 	"muster.internal/api"
 )
@@ -211,7 +212,7 @@ const renewInterval = 4 * time.Hour
 
 // renewEnv periodically rewrites dev.env with a fresh token until ctx is done.
 func (d *Dev) renewEnv(ctx context.Context) {
-	for sleep(ctx, renewInterval) == nil {
+	for ctxtime.Sleep(ctx, renewInterval) == nil {
 		if err := d.writeEnv(ctx); err != nil {
 			d.cfg.Log.Warn("cannot renew dev.env", "error", err)
 		}

@@ -22,6 +22,7 @@ import (
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/ctxtime"
 
 	"muster.internal/api"
 )
@@ -344,4 +345,4 @@ func (l *transport) Log(text string) {
 func (l *transport) Rand() float64 { return rand.Float64() }
 
 // Pause implements agent.Transport.
-func (l *transport) Pause(d time.Duration) error { return sleep(l.ctx, d) }
+func (l *transport) Pause(d time.Duration) error { return ctxtime.Sleep(l.ctx, d) }

@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/proto/tftp"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 // A wire connects one simulated firmware to a real booter over loopback. It acts as a
@@ -171,7 +172,9 @@ func (w *wire) HTTP(ctx context.Context, url string) ([]byte, error) {
 }
 
 // Sleep implements sim.Wire.
-func (w *wire) Sleep(ctx context.Context, d time.Duration) error { return sleep(ctx, w.scaleDelay(d)) }
+func (w *wire) Sleep(ctx context.Context, d time.Duration) error {
+	return ctxtime.Sleep(ctx, w.scaleDelay(d))
+}
 
 // Print implements sim.Wire.
 func (w *wire) Print(line string) { w.print(line) }
@@ -182,15 +185,4 @@ func (w *wire) scaleDelay(d time.Duration) time.Duration {
 		return time.Duration(float64(d) / w.speed)
 	}
 	return d
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
