@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/testbed"
 )
@@ -99,6 +100,28 @@ func TestLinkHealth(t *testing.T) {
 	p.mu.Unlock()
 	p.declare(b, 2, `resources: []`)
 	p.waitUntil("empty health is reported", func() bool { return strings.HasSuffix(output(), "p2=false/false;;") })
+	if code, text := r.stop(); code != 0 {
+		t.Errorf("%d %s", code, text)
+	}
+}
+
+// An agent that has just started has no probe results. It must still send current health
+// before its report, or the control plane would trust the previous process's results.
+func TestHealthPrecedesFirstReport(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newTestHost(t)
+	p.declare(b, 1, fmt.Sprintf("resources: []\nchecks: [{id: p1, port: %d}]", testbed.Port()))
+	r := b.start(p)
+	var latest []api.PlacementHealth
+	p.waitUntil("the apply is reported", func() bool {
+		if len(p.health) > 0 {
+			latest = p.health[len(p.health)-1]
+		}
+		return len(p.reports) > 0
+	})
+	if len(latest) != 1 || latest[0].Healthy || latest[0].Generation != 1 {
+		t.Errorf("health at the time of the report: got %+v, want p1 unhealthy at generation 1", latest)
+	}
 	if code, text := r.stop(); code != 0 {
 		t.Errorf("%d %s", code, text)
 	}

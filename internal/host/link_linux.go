@@ -400,9 +400,16 @@ func (l *link) Describe() error {
 
 // Health sends the latest check results if they have changed.
 func (l *link) Health() error {
-	all, looked := l.monitor.health()
+	all, complete := l.monitor.health()
+	if !complete {
+		// An incomplete list cannot be sent, so probe now. Otherwise the control plane
+		// would pair the report that follows with the results that it already has, which
+		// may predate both this process and an apply that restarted the services.
+		l.monitor.probeOnce(l.ctx)
+		all, complete = l.monitor.health()
+	}
 	d := digestOf(all)
-	if !looked || d == l.sentHealth {
+	if !complete || d == l.sentHealth {
 		return nil
 	}
 	err := l.certClient.SetLinkHealth(l.ctx, all)
