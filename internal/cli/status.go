@@ -18,6 +18,9 @@ import (
 const (
 	// booterSilentAfter is how long a running booter can go without reporting.
 	booterSilentAfter = 45 * time.Second
+	// unprobedAfter is how long a health result may lack a generation. A current agent
+	// adds it within seconds of an apply; an older one never does.
+	unprobedAfter = time.Minute
 	// maxConcurrentNodeChecks limits the requests for reports and health.
 	maxConcurrentNodeChecks = 8
 	// maxItemsPerKind limits the table, so that one outage does not hide other problems.
@@ -85,7 +88,7 @@ func (s *fleetStatus) collect(ctx context.Context, f api.Fleet, now time.Time) e
 			nodes = append(nodes, *v.Node)
 		}
 	}
-	if err := s.checkNodes(ctx, f, nodes); err != nil {
+	if err := s.checkNodes(ctx, f, nodes, now); err != nil {
 		return err
 	}
 	return s.checkPlan(ctx, f)
@@ -154,7 +157,7 @@ func commandArgument(n api.Node) string {
 
 // checkNodes checks the nodes that are not decommissioned. The API has no list of
 // reports or of health, so these take a request per connected node.
-func (s *fleetStatus) checkNodes(ctx context.Context, f api.Fleet, nodes []api.Node) error {
+func (s *fleetStatus) checkNodes(ctx context.Context, f api.Fleet, nodes []api.Node, now time.Time) error {
 	placements, err := allPlacements(ctx, f, api.PlacementFilter{})
 	if err != nil {
 		return err
@@ -192,7 +195,7 @@ func (s *fleetStatus) checkNodes(ctx context.Context, f api.Fleet, nodes []api.N
 			s.addItem("node_disconnected", "node "+name, "disconnected since "+n.Link.LastLinked.UTC().Format(time.DateTime)+" UTC", "explain node "+name)
 		default:
 			state = "connected"
-			checks.Go(func() error { return perNode[i].checkConnectedNode(ctx, f, n, placementsOn[n.ID]) })
+			checks.Go(func() error { return perNode[i].checkConnectedNode(ctx, f, n, placementsOn[n.ID], now) })
 		}
 		s.Nodes[state]++
 	}
@@ -203,7 +206,7 @@ func (s *fleetStatus) checkNodes(ctx context.Context, f api.Fleet, nodes []api.N
 	return err
 }
 
-func (s *fleetStatus) checkConnectedNode(ctx context.Context, f api.Fleet, n api.Node, placements []api.PlacementRecord) error {
+func (s *fleetStatus) checkConnectedNode(ctx context.Context, f api.Fleet, n api.Node, placements []api.PlacementRecord, now time.Time) error {
 	name := commandArgument(n)
 	switch r, err := f.NodeReport(ctx, n.ID); {
 	case api.IsCode(err, api.CodeNotFound):
@@ -224,6 +227,9 @@ func (s *fleetStatus) checkConnectedNode(ctx context.Context, f api.Fleet, n api
 	health, err := f.NodeHealth(ctx, n.ID)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return err
+	}
+	if now.Sub(health.ReportedAt) > unprobedAfter && slices.ContainsFunc(health.Placements, func(h api.PlacementHealth) bool { return h.Healthy && h.Generation == 0 }) {
+		s.addItem("agent_outdated", "node "+name, "its health reports name no generation, so its placements do not count as available; update muster-host", "node show "+name)
 	}
 	for _, p := range placements {
 		if i := slices.IndexFunc(health.Placements, func(h api.PlacementHealth) bool { return h.ID == p.ID && !h.Healthy }); i >= 0 {

@@ -95,6 +95,35 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.succeed("status", `node web1: .*registration is disabled`, `planner: stopped by .*\n +muster blueprint enable`)
 }
 
+// fixedHealthFleet reports the same health, and no apply, for every node.
+type fixedHealthFleet struct {
+	api.Fleet
+	health api.NodeHealth
+}
+
+func (fixedHealthFleet) NodeReport(context.Context, string) (api.NodeReport, error) {
+	return api.NodeReport{}, api.Problemf(api.CodeNotFound, "no report")
+}
+
+func (f fixedHealthFleet) NodeHealth(context.Context, string) (api.NodeHealth, error) {
+	return f.health, nil
+}
+
+// The planner ignores health without a generation, which blocks every rollout.
+func TestStatusListsOutdatedAgent(t *testing.T) {
+	for _, c := range []struct {
+		generation int64
+		age        time.Duration
+		items      int
+	}{{0, time.Hour, 1}, {0, time.Second, 0}, {3, time.Hour, 0}} {
+		f := fixedHealthFleet{health: api.NodeHealth{ReportedAt: noon.Add(-c.age), Placements: []api.PlacementHealth{{Healthy: true, Generation: c.generation}}}}
+		var s fleetStatus
+		if err := s.checkConnectedNode(t.Context(), f, api.Node{}, make([]api.PlacementRecord, 1), noon); err != nil || len(s.Attention) != c.items {
+			t.Errorf("%+v: got %+v, %v", c, s.Attention, err)
+		}
+	}
+}
+
 func TestConflictingMachineKeepsItsOwnView(t *testing.T) {
 	const mac = "52:54:00:77:00:01"
 	views := joinMachineViews(
