@@ -63,8 +63,10 @@ func (a *app) confirmChangeBySerial(c *cobra.Command, change pendingChange) (str
 	switch {
 	case a.shared.dryRun:
 		return "", a.printDryRun(c.Context(), change)
-	case !hasTrait(c, destructive), a.shared.yes && !hasTrait(c, serialRequired):
+	case !hasTrait(c, destructive), a.shared.yes && (!acceptsSerial(c) || change.hardware == nil):
 		return "", nil
+	case a.shared.yes && a.shared.serial == "":
+		return "", usagef("--yes requires --serial to %s: %s", sanitize(change.action), sanitize(change.warning))
 	case change.hardware != nil:
 		return a.confirmSerial(c.Context(), *change.hardware, change.warning)
 	case a.shared.selectionConfirmed:

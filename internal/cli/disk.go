@@ -29,15 +29,15 @@ func (a *app) diskRemove() *cobra.Command {
 	return a.diskTransitionCmd("graceful-remove", "Move placements off a disk, then remove it",
 		`Move placements off a disk, then remove it. A pool member is removed only if all
 data stays readable without it. If the pool would lose redundancy, the command shows
-the effect and asks for the disk's serial number. To swap in another disk instead,
-use "muster disk replace".`,
+the effect and asks for the disk's serial number; --yes then requires --serial. To
+swap in another disk instead, use "muster disk replace".`,
 		"will be removed once it is drained", func(c *cobra.Command, f fleet, d api.NodeDisk) error {
 			cost, err := poolRemovalCost(c.Context(), f, d)
 			if err != nil {
 				return err
 			}
 			change := pendingChange{action: "remove disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: cost, whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Disk: d.ID}}
-			if cost != "" {
+			if cost != "" || a.shared.serial != "" {
 				change.hardware = diskIdentity(d)
 			}
 			return a.confirmChange(c, change)

@@ -34,7 +34,8 @@ Swap a disk in the pool     disk replace                keep running    disk kee
 Remove a dead disk          disk expunge                lost            not possible
 
 If in doubt, use "node graceful-remove" for a machine that works and "node expunge"
-for one that does not. Add --dry-run to see the effect first.
+for one that does not. Add --dry-run to see the effect first. Some of these commands
+need --serial as well as --yes; see "muster help scripting".
 
 A removed machine can join again, as a new node. An expunged machine needs
 "registration readmit" first. Expunge a stolen machine before you delete its
@@ -51,9 +52,12 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     A command that destroys data or gives it up needs the serial number of the
     machine or disk even with --yes, so that a mistyped name cannot wipe the wrong
     one. These commands are registration approve-setup, node add, registration
-    factory-reset, node expunge and disk expunge. If the hardware has no serial
-    number, use the machine's UUID or the disk's ID. With --selector, they prompt
-    for each serial number and do not accept --yes.
+    factory-reset, node retire, node expunge and disk expunge. If the hardware has
+    no serial number, use the machine's UUID or the disk's ID. With --selector,
+    they prompt for each serial number and do not accept --yes.
+
+    disk graceful-remove needs the serial number only if the disk's pool would
+    lose redundancy. With --selector and --yes, it fails for such disks.
 
 --dry-run
     Look up the target, print what would be done, and change nothing. It never

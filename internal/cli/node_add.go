@@ -38,9 +38,8 @@ planned disks. The command shows the plan and asks for the serial number, like
 			if code, err = api.ParseClaimCode(code); err != nil {
 				return usagef("--code: %v", err)
 			}
-			// This also rejects --dry-run, which approval by claim code does not honor.
 			c.LocalFlags().VisitAll(func(f *pflag.Flag) {
-				if f.Changed && f.Name != "code" {
+				if f.Changed && f.Name != "code" && f.Name != "dry-run" {
 					err = usagef("--%s is a setup option and cannot be used with --code", f.Name)
 				}
 			})
@@ -59,6 +58,8 @@ planned disks. The command shows the plan and asks for the serial number, like
 				return notApprovableError(r.ServerUUID, string(r.State))
 			case code == "":
 				return usagef("machine %s is pending: specify --code with the claim code shown on its console", r.ServerUUID)
+			case a.shared.dryRun:
+				return a.printDryRun(c.Context(), pendingChange{action: "approve machine " + machineRef(r), warning: "a dry run does not check the claim code"})
 			}
 			if r, err = f.ApproveMachine(c.Context(), r.ServerUUID, code); err != nil {
 				return err

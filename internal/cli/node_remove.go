@@ -90,9 +90,12 @@ the report.
 
 The command takes effect once the node has no placements and its agent is connected;
 until then, "muster node show" lists it as pending. Resume cancels it until the agent
-receives it. If the agent will never reconnect, use "muster node expunge".`,
-		Example: `  muster node retire 8CX2P53`,
-		Args:    exactArgs("NODE"),
+receives it. If the agent will never reconnect, use "muster node expunge".
+
+Requires confirmation of the machine's serial number.`,
+		Example: `  muster node retire 8CX2P53
+  muster node retire 8CX2P53 --yes --serial 8CX2P53`,
+		Args: exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			change := pendingChange{action: "retire node " + n.Title(), warning: "the node's configuration will be undone and it will leave the fleet",
 				hardware: machineIdentity(n.ServerUUID, n.Serial), whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Node: n.ID}}

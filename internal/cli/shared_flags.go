@@ -34,6 +34,9 @@ const (
 	prompting
 	// serialRequired commands accept --serial, and need it with --yes.
 	serialRequired
+	// serialConditional commands accept --serial, and need it with --yes only for a
+	// change whose pendingChange names the hardware.
+	serialConditional
 	// asynchronous commands accept --wait and --timeout. They call printResultAndWait.
 	asynchronous
 	// watchable commands accept --watch. Every "ls" command has this trait.
@@ -54,7 +57,7 @@ var commandTraits = map[string]commandTrait{
 	"claim break":                destructive,
 	"context rm":                 destructive,
 	"disk expunge":               destroysData | asynchronous,
-	"disk graceful-remove":       destructive | asynchronous,
+	"disk graceful-remove":       destructive | serialConditional | asynchronous,
 	"disk replace":               destructive | asynchronous,
 	"firmware minimum rm":        destructive,
 	"image rm":                   destructive,
@@ -78,7 +81,7 @@ var commandTraits = map[string]commandTrait{
 	"node rekey":                 asynchronous,
 	"node resolve":               asynchronous,
 	"node resume":                asynchronous,
-	"node retire":                destructive | asynchronous,
+	"node retire":                destroysData | asynchronous,
 	"node revoke":                destructive | asynchronous,
 	"operator rm":                destructive,
 	"placement hooks":            watchable,
@@ -123,7 +126,7 @@ func (a *app) addSharedFlags(c *cobra.Command) {
 	if acceptsYes(c) {
 		f.BoolVarP(&a.shared.yes, "yes", "y", false, "skip the confirmation prompt")
 	}
-	if hasTrait(c, serialRequired) {
+	if acceptsSerial(c) {
 		f.StringVar(&a.shared.serial, "serial", "", `serial number of the target; required with --yes (see "muster help scripting")`)
 	}
 	if hasTrait(c, previewable) {
@@ -158,10 +161,17 @@ func (a *app) validateSharedFlags(c *cobra.Command) error {
 		return usagef("--serial requires --yes; without both, you are prompted for the serial number")
 	case s.yes && hasTrait(c, serialRequired) && c.Flags().Changed("selector"):
 		return usagef("--yes cannot be combined with --selector here: each match must be confirmed by its serial number")
+	case s.serial != "" && c.Flags().Changed("selector"):
+		return usagef("--serial applies to a single target and cannot be used with --selector")
 	case s.yes && hasTrait(c, serialRequired) && s.serial == "" && !s.dryRun:
 		return usagef("--yes requires --serial here, so that a typo cannot destroy data on the wrong hardware")
 	}
 	return nil
+}
+
+// acceptsSerial reports whether c has the --serial flag.
+func acceptsSerial(c *cobra.Command) bool {
+	return hasTrait(c, serialRequired) || hasTrait(c, serialConditional)
 }
 
 // acceptsYes reports whether c can prompt: for its change, or for the matches of --selector.

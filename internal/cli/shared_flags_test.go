@@ -24,7 +24,7 @@ func TestSharedFlagsAcrossTree(t *testing.T) {
 		}
 		for flag, want := range map[string]bool{
 			"yes":     acceptsYes(c),
-			"serial":  hasTrait(c, serialRequired),
+			"serial":  acceptsSerial(c),
 			"dry-run": hasTrait(c, previewable),
 			"wait":    hasTrait(c, asynchronous),
 			"watch":   hasTrait(c, watchable),
@@ -42,7 +42,7 @@ func TestSharedFlagsAcrossTree(t *testing.T) {
 		if strings.HasPrefix(c.Short, "List ") && !c.HasSubCommands() && !hasTrait(c, watchable) {
 			t.Errorf("%s is a list without --watch", c.CommandPath())
 		}
-		if hasTrait(c, serialRequired) && !strings.Contains(strings.Join(strings.Fields(scriptingHelp), " "), strings.Join(path, " ")) {
+		if acceptsSerial(c) && !strings.Contains(strings.Join(strings.Fields(scriptingHelp), " "), strings.Join(path, " ")) {
 			t.Errorf("the scripting topic does not say that %s needs --serial", c.CommandPath())
 		}
 	})
@@ -142,7 +142,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 			f.expect(exitFailed, "", name+" "+args, "nothing was changed")
 			f.expect(exitFailed, "no\n", name+" "+args, "nothing was changed")
 		}
-		if hasTrait(c, serialRequired) {
+		if acceptsSerial(c) { // SIM00001-1 is half of a mirror, so its removal needs the serial number
 			f.expect(exitFailed, "y\n", name+" "+args, "is not the serial number")
 			f.expect(exitUsage, "", name+" "+args+" --yes", "requires --serial")
 			f.expect(exitFailed, "", name+" "+args+" --yes --serial WRONG", "is not the serial number")
@@ -151,9 +151,16 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 			t.Fatalf("%s changed something", name)
 		}
 	})
+	f.expect(exitUsage, "", "node retire --selector host=web1 --yes", "each match must be confirmed")
+	f.expect(exitUsage, "", "disk graceful-remove --selector node=web1 --yes --serial SIM00001-1", "single target")
+	f.expect(exitFailed, "", "disk graceful-remove --selector node=web1 --yes", "requires --serial")
+	if operatorChanges() != before {
+		t.Fatal("--selector with --yes changed something without a serial number")
+	}
 	f.succeed("module rm motd --dry-run", "would remove module motd", "web1")
 	f.expect(exitOK, "y\n", "secret rm smtp", `Remove secret smtp\? \[y/N\]`)
 	f.succeed("operator rm maria --yes")
+	f.succeed("disk graceful-remove SIM00001-1 --yes --serial SIM00001-1", "will be removed")
 }
 
 func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {

@@ -100,7 +100,9 @@ second() {
 	# The node retires like any other. Declared resources are removed, and those
 	# from the bundle stay, even after the agent is uninstalled.
 	id=$(muster node ls --output json | sed -n 's/.*"node_id": "\(.*\)".*/\1/p')
-	muster node retire "$id" --yes
+	uuid=$(muster node show "$id" --output json | sed -n 's/.*"server_uuid": "\(.*\)".*/\1/p' | head -n 1)
+	serial=$(muster node show "$id" --output json | sed -n 's/.*"serial": "\(..*\)".*/\1/p' | head -n 1)
+	muster node retire "$id" --yes --serial "${serial:-$uuid}"
 	until_true test ! -e /etc/hello
 	until_true test ! -e /var/lib/muster-host/credential
 	shown 'muster-host owned'
