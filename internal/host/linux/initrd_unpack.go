@@ -34,7 +34,8 @@ func unpack(file, dir string) error {
 		return err
 	}
 	defer root.Close()
-	u := unpacker{root}
+	u := &unpacker{Root: root, buf: make([]byte, 1<<20)}
+	defer u.closeParent()
 	var dirs []*tar.Header
 	for r := tar.NewReader(z); ; {
 		h, err := r.Next()
@@ -60,9 +61,33 @@ func unpack(file, dir string) error {
 	return nil
 }
 
-type unpacker struct{ *os.Root }
+type unpacker struct {
+	*os.Root
+	buf []byte // for copying file contents
 
-func (u unpacker) extractEntry(h *tar.Header, body io.Reader) error {
+	parent     *os.Root // directory of the latest regular file, or nil
+	parentName string
+}
+
+// openParent returns the directory with this name, valid until the next call. It keeps
+// the directory open because os.Root opens every component of a path in each operation,
+// and an archive lists the files of a directory together.
+func (u *unpacker) openParent(name string) (_ *os.Root, err error) {
+	if u.parent == nil || u.parentName != name {
+		u.closeParent()
+		u.parent, err = u.OpenRoot(name)
+		u.parentName = name
+	}
+	return u.parent, err
+}
+
+func (u *unpacker) closeParent() {
+	if u.parent != nil {
+		u.parent.Close()
+	}
+}
+
+func (u *unpacker) extractEntry(h *tar.Header, body io.Reader) error {
 	mode := os.FileMode(h.Mode & 0o777)
 	for bit, m := range map[int64]os.FileMode{0o4000: os.ModeSetuid, 0o2000: os.ModeSetgid, 0o1000: os.ModeSticky} {
 		if h.Mode&bit != 0 {
@@ -93,17 +118,23 @@ func (u unpacker) extractEntry(h *tar.Header, body io.Reader) error {
 
 // extractFile writes one file. It sets the owner first, because chown clears setuid
 // bits and capabilities.
-func (u unpacker) extractFile(h *tar.Header, mode os.FileMode, body io.Reader) (err error) {
-	f, err := u.OpenFile(h.Name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+func (u *unpacker) extractFile(h *tar.Header, mode os.FileMode, body io.Reader) (err error) {
+	dir, err := u.openParent(path.Dir(h.Name))
+	if err != nil {
+		return err
+	}
+	base := path.Base(h.Name)
+	f, err := dir.OpenFile(base, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	defer func() {
 		if err = errors.Join(err, f.Close()); err == nil {
-			err = u.Chtimes(h.Name, h.ModTime, h.ModTime)
+			err = dir.Chtimes(base, h.ModTime, h.ModTime)
 		}
 	}()
-	if _, err := io.Copy(f, body); err != nil {
+	// The wrapper hides File.ReadFrom, which would allocate its own small buffer.
+	if _, err := io.CopyBuffer(struct{ io.Writer }{f}, body, u.buf); err != nil {
 		return err
 	}
 	if err := f.Chown(h.Uid, h.Gid); err != nil {
