@@ -118,7 +118,8 @@ func (m *Machine) qemuArgs() []string {
 		a = append(a, "-cpu", m.CPU) // the last one counts
 	}
 	for n := range m.Disks {
-		a = append(a, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,file=%s", n, filepath.Base(m.Disk(n))),
+		// cache=unsafe skips the host's fsync. The writes still survive Cut.
+		a = append(a, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=%s", n, filepath.Base(m.Disk(n))),
 			"-device", fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s", n, m.DiskSerial(n)))
 	}
 	return a

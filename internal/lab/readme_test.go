@@ -19,6 +19,13 @@ import (
 
 const readmeSection = "The first real machine"
 
+// quickKernelArgs turn off hardening and self-tests that are slow to emulate.
+const quickKernelArgs = "--arg mitigations=off --arg init_on_alloc=0 --arg cryptomgr.notests"
+
+// allowUnsigned is a resource that lets apt use the indexes of filterAptIndexes.
+const allowUnsigned = `  - file: {path: /etc/apt/apt.conf.d/90unsigned, content: "Acquire::AllowInsecureRepositories true;\nAPT::Get::AllowUnauthenticated true;\n"}
+`
+
 // TestLabREADME runs the commands of the README's first real machine, in order, and
 // checks that they take a blank QEMU machine to a node that runs chrony.
 //
@@ -32,6 +39,16 @@ const readmeSection = "The first real machine"
 //   - The gateway and resolver are a router that relays to the real Debian mirror.
 //   - The operator powers on the machine, types its serial number, and waits wherever
 //     the README says that something takes time.
+//
+// Under emulation that takes about 13 minutes of CPU time. Unless MUSTER_SLOW is set,
+// the test runs the same commands with three more stand-ins:
+//
+//   - The image has the cloud kernel in place of the generic one, whose thousands of
+//     modules take minutes to unpack.
+//   - The kernel gets quickKernelArgs, and the CPU is QEMU's basic model.
+//   - The router cuts Debian's package indexes down to chrony and its dependencies.
+//     That voids their signatures, so web.yaml gains a file that lets apt accept
+//     unsigned indexes. The node's apt sources and the packages are still the real ones.
 //
 // MUSTER_LAB_TRANSCRIPT names a file that receives the commands and their output.
 func TestLabREADME(t *testing.T) {
@@ -47,7 +64,12 @@ func TestLabREADME(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
 	defer cancel()
 	r := newREADMERun(t, ctx, programs)
-	router := startRouter(t, ctx, r.site.Segment)
+	var indexes aptIndexes
+	if r.quick {
+		indexes = filterAptIndexes(t, ctx, "chrony")
+		declaration = mustReplace(t, declaration, "resources:\n", "resources:\n"+allowUnsigned)
+	}
+	router := startRouter(t, ctx, r.site.Segment, indexes)
 	if err := os.WriteFile(filepath.Join(r.bin, "web.yaml"), []byte(declaration), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -59,6 +81,15 @@ func TestLabREADME(t *testing.T) {
 		t.Fatalf("the declaration was not applied: %+v", r.report)
 	}
 	r.waitUntil(ctx, "chronyd sends an NTP request through the gateway", func() (bool, error) { return router.sawChrony.Load(), nil })
+}
+
+// mustReplace replaces the first instance of from in a part of the README.
+func mustReplace(t *testing.T, text, from, to string) string {
+	t.Helper()
+	if !strings.Contains(text, from) {
+		t.Fatalf("cannot substitute %q: it is not in %q", from, text)
+	}
+	return strings.Replace(text, from, to, 1)
 }
 
 var fencedBlock = regexp.MustCompile("(?ms)^( *)```(\\w+)\n(.*?)^ *```$")
@@ -96,6 +127,7 @@ type readmeRun struct {
 	machine *Machine
 	out     io.Writer // receives the transcript
 	start   time.Time
+	quick   bool // use the stand-ins that save time
 
 	bin, varLib string
 	umask       string // the latest umask command, applied to later commands
@@ -108,6 +140,7 @@ func newREADMERun(t *testing.T, ctx context.Context, programs string) *readmeRun
 	t.Helper()
 	dir := t.TempDir()
 	r := &readmeRun{t: t, out: t.Output(), start: time.Now(), bin: filepath.Join(dir, "bin"), varLib: filepath.Join(dir, "var-lib")}
+	r.quick = os.Getenv("MUSTER_SLOW") == ""
 	if name := os.Getenv("MUSTER_LAB_TRANSCRIPT"); name != "" {
 		f := must[*os.File](t)(os.Create(name))
 		t.Cleanup(func() { f.Close() })
@@ -129,11 +162,14 @@ func newREADMERun(t *testing.T, ctx context.Context, programs string) *readmeRun
 			t.Error(err)
 		}
 	})
+	// QEMU emulates ERMS copies byte by byte, which slows unpacking the root file system.
+	cpu := "max,-erms,-la57"
+	if r.quick {
+		cpu = "qemu64,+rdrand" // emulated vector instructions are slower than scalar code
+	}
 	r.machine = must[*Machine](t)(r.site.Segment.NewMachine(ctx, dir, MachineSpec{
 		Name: "machine", Firmware: BIOS, UUID: "00112233-4455-6677-8899-aabbccdd0001", MAC: "52:54:00:77:00:01", Serial: "LAB00001",
-		MemoryMB: 1024, Disks: []int64{8 << 30, 8 << 30}, Lifetime: time.Hour,
-		// QEMU emulates ERMS copies byte by byte, which slows unpacking the root file system.
-		CPU: "max,-erms,-la57",
+		MemoryMB: 1024, Disks: []int64{8 << 30, 8 << 30}, Lifetime: time.Hour, CPU: cpu,
 	}))
 	t.Cleanup(r.machine.Cut)
 	return r
@@ -166,6 +202,9 @@ func (r *readmeRun) follow(ctx context.Context, command string) {
 	case is("./musterd ca"):
 		r.fingerprint = sha256Hex.FindString(r.run(ctx, command, ""))
 	case is("./muster image build "):
+		if r.quick {
+			command = mustReplace(t, command, "--kernel generic", "--kernel cloud "+quickKernelArgs)
+		}
 		if cache := labCache(); cache != "" {
 			command += " --cache " + cache
 		}

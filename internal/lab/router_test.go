@@ -26,7 +26,9 @@ type router struct {
 	sawChrony atomic.Bool // chronyd has sent an NTP request
 }
 
-func startRouter(t *testing.T, ctx context.Context, s *Segment) *router {
+// startRouter starts a router. If indexes is not nil, the router serves it in place of
+// the mirror's package indexes.
+func startRouter(t *testing.T, ctx context.Context, s *Segment, indexes aptIndexes) *router {
 	t.Helper()
 	host := must[*Peer](t)(s.NewPeer(ctx, routerIP))
 	if err := ip(ctx, "-n", host.Name, "addr", "add", internetIP+"/32", "dev", "lo"); err != nil {
@@ -47,6 +49,9 @@ func startRouter(t *testing.T, ctx context.Context, s *Segment) *router {
 	proxy := &http.Server{Handler: &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
 		r.Out.URL.Scheme, r.Out.URL.Host = "http", r.In.Host
 	}}}
+	if indexes != nil {
+		proxy.Handler = indexes.overlay(proxy.Handler)
+	}
 	t.Cleanup(func() {
 		dns.Close()
 		ntp.Close()
