@@ -116,7 +116,7 @@ func TestSetupRefuses(t *testing.T) {
 			o.Plan.Rebuild = true
 			o.Plan.Digest = setup.PlanDigest(o.Plan)
 		}, "different plan"},
-		{"another epoch", nil, func(m *machine, o *setup.Order) { o.Epoch++ }, "epoch"},
+		{"another epoch", nil, func(m *machine, o *setup.Order) { o.Epoch++ }, "setup attempt"},
 		{"a disk pulled", nil, func(m *machine, o *setup.Order) { m.disks = m.disks[:1] }, "/dev/vdc (serial B) is missing"},
 		{"a disk swapped", nil, func(m *machine, o *setup.Order) { m.disks[1].Serial = "Z" }, "/dev/vdc (serial B) is missing"},
 		{"a disk grown", nil, func(m *machine, o *setup.Order) { m.disks[1].Size++ }, "4000000001 bytes, not 4000000000"},
