@@ -20,7 +20,8 @@ import (
 const readmeSection = "The first real machine"
 
 // quickKernelArgs turn off hardening and self-tests that are slow to emulate.
-const quickKernelArgs = "--arg mitigations=off --arg init_on_alloc=0 --arg cryptomgr.notests"
+const quickKernelArgs = "--arg mitigations=off --arg init_on_alloc=0 --arg cryptomgr.notests" +
+	" --arg norandmaps --arg hardened_usercopy=off --arg randomize_kstack_offset=off --arg apparmor=0 --arg audit=0"
 
 // allowUnsigned is a resource that lets apt use the indexes of filterAptIndexes.
 const allowUnsigned = `  - file: {path: /etc/apt/apt.conf.d/90unsigned, content: "Acquire::AllowInsecureRepositories true;\nAPT::Get::AllowUnauthenticated true;\n"}
