@@ -30,6 +30,9 @@ func run(ctx context.Context, e env, args []string) int {
 	out := &errWriter{w: e.stdout}
 	a.stdout = out
 	root := a.rootCmd()
+	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) {
+		a.registerCompletions(root) // visits every flag, which other commands can skip
+	}
 	root.SetArgs(args)
 	started := false
 	root.PersistentPreRunE = func(c *cobra.Command, args []string) error {
@@ -161,7 +164,6 @@ func (a *app) rootCmd() *cobra.Command {
 	linkRemovalHelp(root)
 	a.addSharedFlags(root)
 	a.rejectUnknownHelp(root)
-	a.registerCompletions(root)
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	return root
 }

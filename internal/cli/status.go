@@ -54,8 +54,8 @@ func (a *app) statusCmd() *cobra.Command {
 		Short: "Summarize the fleet and list what needs attention",
 		Long: `Summarize the fleet and list what needs a person, each item with the command to run
 next: machines that await approval, failed setups, identity conflicts, disconnected
-nodes, failed applies, missing disks, unhealthy or unplaceable modules, stopped
-planning, and booters that are silent or report errors.
+nodes, failed applies, missing disks, degraded pools, unhealthy or unplaceable modules,
+stopped planning, and booters that are silent or report errors.
 
 The exit code is 0 whenever the status could be read. A read-only key is enough.`,
 		Example: `  muster status
@@ -156,7 +156,7 @@ func commandArgument(n api.Node) string {
 }
 
 // checkNodes checks the nodes that are not decommissioned. The API has no list of
-// reports or of health, so these take a request per connected node.
+// reports, profiles or health, so these take requests per connected node.
 func (s *fleetStatus) checkNodes(ctx context.Context, f api.Fleet, nodes []api.Node, now time.Time) error {
 	placements, err := allPlacements(ctx, f, api.PlacementFilter{})
 	if err != nil {
@@ -220,6 +220,13 @@ func (s *fleetStatus) checkConnectedNode(ctx context.Context, f api.Fleet, n api
 			message += " (" + string(r.Report.Lines[i].Ref) + ")"
 		}
 		s.addItem("apply_failed", "node "+name, message, "node report "+name)
+	}
+	profile, err := f.NodeProfile(ctx, n.ID)
+	if err != nil && !api.IsCode(err, api.CodeNotFound) {
+		return err
+	}
+	if pool := poolHealth(profile.Profile); pool != "" && pool != "healthy" {
+		s.addItem("pool_unhealthy", "node "+name, "its pool is "+pool, "node inventory --profile "+name)
 	}
 	if len(placements) == 0 || n.State == api.NodeQuiesced {
 		return nil

@@ -32,6 +32,11 @@ func (f failingFleet) NodeHealth(ctx context.Context, id string) (h api.NodeHeal
 	return h, err
 }
 
+func (f failingFleet) NodeProfile(context.Context, string) (p api.NodeProfile, _ error) {
+	p.Profile.Profile = []byte(`{"pool":{"kind":"btrfs","groups":[{"type":"mirror","bears":1,"members":[{"name":"sda","state":"online"},{"name":"sdb","state":"missing"}]}]}}`)
+	return p, nil
+}
+
 func (f failingFleet) Booters(ctx context.Context) ([]api.BooterStatus, error) {
 	all, err := f.fleet.Booters(ctx)
 	return append(all, api.BooterStatus{Booter: "rack2", LastSeen: new(time.Now().Add(-time.Hour))}), err
@@ -82,7 +87,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.succeed("machine ls -o wide", `UUID`, `approved +5ca1ab1e`)
 
 	f.wrapClient(func(real fleet) fleet { return failingFleet{real} })
-	f.succeed("status", `booter rack2: silent`, `node web1: last apply: failed \(package:chrony\)\n +muster node report web1`, `module motd: unhealthy on web1: connection refused`)
+	f.succeed("status", `booter rack2: silent`, `node web1: its pool is degraded`, `node web1: last apply: failed \(package:chrony\)\n +muster node report web1`, `module motd: unhealthy on web1: connection refused`)
 	f.expect(exitFailed, "", "node report web1", "package:chrony")
 	f.expect(exitFailed, "", "node report web1 -o json", `"outcome": "failed"`)
 	f.expect(exitFailed, "", "node report web1 --briefing")
@@ -99,6 +104,10 @@ func TestStatusAndMachineViews(t *testing.T) {
 type fixedHealthFleet struct {
 	api.Fleet
 	health api.NodeHealth
+}
+
+func (fixedHealthFleet) NodeProfile(context.Context, string) (api.NodeProfile, error) {
+	return api.NodeProfile{}, nil
 }
 
 func (fixedHealthFleet) NodeReport(context.Context, string) (api.NodeReport, error) {

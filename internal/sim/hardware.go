@@ -14,7 +14,7 @@ func Hardware(n int) *Machine {
 		Name: fmt.Sprintf("m%02d", n), Firmware: UEFI,
 		UUID:         fmt.Sprintf("5ca1ab1e-%04x-4000-8000-5254007700%02x", n, n&0xff),
 		Serial:       fmt.Sprintf("SIM%05d", n),
-		Manufacturer: "Muster Simulation", Product: "Imaginary 1U",
+		Manufacturer: "Muster Simulation", Product: "Simulated 1U",
 		MemoryMiB: 65536,
 		MACs:      []string{macAddress(0, n), macAddress(1, n)},
 	}
@@ -49,7 +49,7 @@ func (m *Machine) addDisks(count int, bytes float64, ssd bool) {
 			model = "Flash 3"
 		}
 		m.Disks = append(m.Disks, api.Disk{
-			Path: fmt.Sprintf("/dev/sd%c", 'a'+i), Vendor: "IMAGINE", Model: model,
+			Path: fmt.Sprintf("/dev/sd%c", 'a'+i), Vendor: "SIMDISK", Model: model,
 			Serial: fmt.Sprintf("%s-%d", m.Serial, i+1), WWN: fmt.Sprintf("0x5000c500%s%04x", m.UUID[9:13], i+1),
 			Size: int64(bytes), Transport: "SCSI", SSD: ssd,
 		})

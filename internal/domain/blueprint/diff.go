@@ -80,11 +80,11 @@ func placementNames(p *api.BlueprintPlacement) (string, string) { return p.ID, p
 
 func placementFields(p *api.BlueprintPlacement) []field {
 	return []field{{"module", p.Module}, {"version", formatNumber(p.Version)}, {"state", string(p.State)}, {"disk", p.Disk}, {"transient disk", p.Transient}, {"port", formatNumber(int64(p.Port))},
-		{"first", formatFlag(p.First)}, {"since", formatNumber(p.Since)}, {"held", formatFlag(p.Held)}, {"gone as of", formatNumber(p.AsOf)}, {"ready for clean-up", formatFlag(p.Ready)}, {"replaces", p.Replaces}}
+		{"first", formatFlag(p.First)}, {"since generation", formatNumber(p.Since)}, {"held", formatFlag(p.Held)}, {"removed in generation", formatNumber(p.AsOf)}, {"ready for clean-up", formatFlag(p.Ready)}, {"replaces", p.Replaces}}
 }
 
 func diskFields(d *api.BlueprintDisk) []field {
-	return []field{{"unused", formatFlag(d.Unused)}, {"as of", formatNumber(d.AsOf)}, {"ready to be decommissioned", formatFlag(d.Ready)}}
+	return []field{{"unused", formatFlag(d.Unused)}, {"since generation", formatNumber(d.AsOf)}, {"ready to be decommissioned", formatFlag(d.Ready)}}
 }
 
 func formatNumber(n int64) string {

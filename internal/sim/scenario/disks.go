@@ -24,7 +24,7 @@ type drive struct {
 // installDrives gives machine n its initial disks.
 func (m *machine) installDrives(n int) {
 	for i := range 2 {
-		d := &drive{name: fmt.Sprintf("%s.%d", m.name, i), in: m, disk: api.Disk{Path: fmt.Sprintf("/dev/sd%c", 'a'+i), Vendor: "IMAGINE", Model: "Flash 3", Serial: fmt.Sprintf("W%05d-%d", n, i),
+		d := &drive{name: fmt.Sprintf("%s.%d", m.name, i), in: m, disk: api.Disk{Path: fmt.Sprintf("/dev/sd%c", 'a'+i), Vendor: "SIMDISK", Model: "Flash 3", Serial: fmt.Sprintf("W%05d-%d", n, i),
 			WWN: fmt.Sprintf("0x5000c500%04x%04x", n, i), Size: 960e9, Transport: "SCSI", SSD: true}}
 		m.w.drives[d.name] = d
 	}

@@ -68,7 +68,7 @@ func (w *simulation) addMachine(name string) *machine {
 	n := len(w.machines) + 1
 	mac := fmt.Sprintf("52:54:00:79:%02x:%02x", n>>8, n&0xff)
 	m := &machine{w: w, name: name, caughtUpAt: map[string]time.Time{}, unhealthyUntil: map[string]time.Time{}, node: &sim.Node{
-		Facts: inventory.Facts{UUID: fmt.Sprintf("5ca1ab1e-%04x-4000-8000-525400790000", n), Hostname: name, Manufacturer: "Muster Simulation", Product: "Imaginary 1U",
+		Facts: inventory.Facts{UUID: fmt.Sprintf("5ca1ab1e-%04x-4000-8000-525400790000", n), Hostname: name, Manufacturer: "Muster Simulation", Product: "Simulated 1U",
 			Serial: fmt.Sprintf("W%05d", n), MemoryMiB: 65536, CPUs: 16, MACs: []string{mac}, AdminMAC: mac, Firmware: "uefi"},
 		Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0", Firmware: "uefi", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"},
 		Address: fmt.Sprintf("10.1.%d.%d", n/250, n%250+1),
