@@ -164,11 +164,12 @@ type rules struct {
 	lifecycles []*lifecycle
 
 	info map[api.Event]*Info
-	// handlers maps an event to the lifecycles that handle it, owner first.
+	// handlers maps an event to the lifecycles that handle it. The lifecycle of the
+	// object that the event is raised on comes first.
 	handlers map[api.Event][]handler
 }
 
-// A handler is a lifecycle together with its rows for one event.
+// A handler is a lifecycle together with its transitions for one event.
 type handler struct {
 	l     *lifecycle
 	rows  []*anyRow

@@ -94,7 +94,7 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) string {
 		return "missing required labels"
 	}
 	if n.fallback.modules[m.Name] {
-		return "excluded by an invalid declaration"
+		return "where this module renders an invalid declaration"
 	}
 	if len(m.Needs) > 0 {
 		if what := m.Needs.FirstUnmet(profileLookup(&n.in.Seen.Profile)); what != "" {

@@ -100,7 +100,7 @@ func TestInvalidDeclarationMovesReplica(t *testing.T) {
 	f.converge()
 	f.node("n2").Policy = api.PolicyGracefulRemove
 	f.plan()
-	if !strings.Contains(f.lastReport(), "share-1 must leave n2 (its node is being removed) but cannot be moved; 0/4 nodes available") || !strings.Contains(f.lastReport(), "2 excluded by an invalid declaration") {
+	if !strings.Contains(f.lastReport(), "share-1 must leave n2 (its node is being removed) but cannot be moved; 0/4 nodes available") || !strings.Contains(f.lastReport(), "2 where this module renders an invalid declaration") {
 		t.Errorf("report: %s", f.lastReport())
 	}
 }
