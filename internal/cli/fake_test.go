@@ -30,6 +30,7 @@ const (
 // fakeFleet is an in-memory fleet that applies changes and rejects invalid ones like
 // the control plane. Create one with newFakeFleet.
 type fakeFleet struct {
+	//lint:ignore U1000 It supplies any method that is added to the interface later.
 	fleet // nil; embedded so that a new API method needs no stub
 
 	regs         map[string]*api.Registration
