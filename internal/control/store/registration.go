@@ -241,7 +241,7 @@ func (s *Store) Registrations(ctx context.Context, f api.RegistrationFilter) ([]
 		}
 	}
 	rs := []api.Registration{}
-	err := s.Read(ctx, "listing registrations", func(r *db.ReadTx) error {
+	err := s.Snapshot(ctx, "listing registrations", func(r *db.ReadTx) error {
 		rs = rs[:0]
 		expunged, err := listTombstones(r)
 		if err != nil {
