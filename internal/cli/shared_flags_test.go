@@ -160,7 +160,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	f.succeed("module rm motd --dry-run", "would remove module motd", "web1")
 	f.expect(exitOK, "y\n", "secret rm smtp", `Remove secret smtp\? \[y/N\]`)
 	f.succeed("operator rm maria --yes")
-	f.succeed("disk graceful-remove SIM00001-1 --yes --serial SIM00001-1", "will be removed")
+	// The removal is rejected until the control plane has saved that the agent is connected.
+	f.eventually("disk graceful-remove SIM00001-1 --yes --serial SIM00001-1", "will be removed")
 }
 
 func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
@@ -181,7 +182,7 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 	f.succeed("node cordon web1 -o json", `"policy": "no_provision"`)
 	f.succeed("node drain web1 -o json"+wait, `"state": "quiesced"`)
 	f.succeed("node uncordon web1 -o yaml"+wait, `\nstate: in_service`)
-	f.succeed("node reboot web1 --drained" + wait)
+	f.eventually("node reboot web1 --drained"+wait, "") // rejected until the connection is saved
 	f.succeed("machine ls", `web1 +SIM00001 +in_service`)
 	f.succeed("node rekey web1" + wait)
 	f.succeed("module rm issue --yes" + wait)
