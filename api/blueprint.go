@@ -40,14 +40,33 @@ type Blueprint struct {
 	// version, so that the blueprint is self-contained.
 	Modules []module.Module `json:"modules"`
 	Nodes   []BlueprintNode `json:"nodes"` // sorted by ID
+	// Rollouts holds the latest rollout of each desired module, and the reboot rollouts.
+	// A rollout that is dropped before it has ended was superseded.
+	Rollouts []Rollout `json:"rollouts,omitempty"`
+	// Groups holds the member lists that BlueprintPlacement.Inputs refer to, by digest.
+	Groups map[string][]GroupMember `json:"groups,omitempty"`
+}
+
+// A GroupMember is a placement as it appears in template variables such as
+// peers.addresses.
+type GroupMember struct {
+	ID      string `json:"placement_id"`
+	Name    string `json:"name"`
+	Address string `json:"address,omitempty"`
+	Number  int    `json:"number,omitempty"`
+	Port    int    `json:"port,omitempty"`
 }
 
 // A BlueprintNode is one node's part of a blueprint.
 type BlueprintNode struct {
-	ID       string    `json:"node_id"`
-	Hostname string    `json:"hostname,omitempty"`
-	Address  string    `json:"address,omitempty"`
-	State    NodeState `json:"state"`
+	ID       string `json:"node_id"`
+	Hostname string `json:"hostname,omitempty"`
+	Address  string `json:"address,omitempty"`
+	// AddressAt is when Address last changed from one address to another.
+	AddressAt time.Time `json:"address_at,omitzero"`
+	// Variables holds the node's labels and values that templates use, by variable name.
+	Variables map[string]string `json:"variables,omitempty"`
+	State     NodeState         `json:"state"`
 	// Generation is the generation of the node's declaration, or 0 if it never had one.
 	// It increases with every change to the declaration, including a new module
 	// version.
@@ -90,6 +109,29 @@ type BlueprintPlacement struct {
 	Ready bool  `json:"ready,omitempty"`
 	// Replaces is the ID of the placement that this one replaces.
 	Replaces string `json:"replaces,omitempty"`
+	// Inputs and Secrets fix the template variables and secret versions whose change
+	// would restart the placement, so that they change only within the disruption
+	// budget. For a group such as peers, the value is a key of Blueprint.Groups.
+	Inputs  map[string]string `json:"inputs,omitempty"`
+	Secrets map[string]int64  `json:"secrets,omitempty"`
+	// Unverified is set from a start or restart until the placement has stayed healthy
+	// for the minimum time. It is shared between blueprints and must not be modified.
+	Unverified *Verification `json:"unverified,omitempty"`
+	// Retained is set on a placement that held data when its module was removed. If the
+	// module is desired again, the placement returns with the same identity.
+	Retained bool `json:"retained,omitempty"`
+}
+
+// A Verification tracks a placement that was started or restarted.
+type Verification struct {
+	StartedAt time.Time `json:"started_at"`
+	// Restarted is set if the placement was available before.
+	Restarted bool `json:"restarted,omitempty"`
+	// HealthyAt is when the current healthy period was first seen. HealthySince is its
+	// start by the node's clock, and serves only to detect interruptions.
+	HealthyAt     time.Time `json:"healthy_at,omitzero"`
+	HealthySince  time.Time `json:"healthy_since,omitzero"`
+	Interruptions int       `json:"interruptions,omitempty"`
 }
 
 // Declared reports whether the placement is part of its node's declaration.

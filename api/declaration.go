@@ -87,6 +87,9 @@ type PlacementHealth struct {
 	// Generation identifies the declaration that had been applied when the placement
 	// was probed. It is 0 between an apply and the next probe.
 	Generation int64 `json:"generation,omitempty"`
+	// Failing is set while the latest probe failed, but too few have failed in a row to
+	// change the verdict.
+	Failing bool `json:"failing,omitempty"`
 }
 
 // NodeHealth holds the latest placement health results of a node's agent.

@@ -28,6 +28,11 @@ type PlanReport struct {
 	Waits   []PlanLine `json:"waits,omitempty"`
 	Refused []PlanLine `json:"refused,omitempty"`
 	Notes   []PlanLine `json:"notes,omitempty"`
+
+	// Probes lists the nodes whose health the planner needs afresh. RetryAt is when the
+	// plan may change with no other input than time, or zero.
+	Probes  []string  `json:"-"`
+	RetryAt time.Time `json:"-"`
 }
 
 // A PlanLine is one sentence of a PlanReport, with the objects that it concerns.

@@ -31,6 +31,12 @@ type Module struct {
 	Moves    Movement  `json:"moves,omitempty"`
 	HandOver *HandOver `json:"hand_over,omitempty"`
 	Health   *Health   `json:"health,omitempty"`
+	Rollout  Rollout   `json:"rollout,omitzero"`
+	// Confirm is a duration such as "2m". If a node cannot reach the control plane within
+	// it after a change, the node reverts the change and the rollout halts.
+	Confirm string `json:"confirm,omitempty"`
+	// Values are the defaults of {{ values.NAME }}. A node's own values override them.
+	Values map[string]string `json:"values,omitempty"`
 	// Ports is a range from which each placement gets a port that is unique on its
 	// node.
 	Ports     *PortRange `json:"ports,omitempty"`

@@ -105,6 +105,7 @@ func (m *Module) Validate() (errs []error) {
 	}
 	m.checkPlace(report)
 	m.checkMoves(report)
+	m.checkRollout(report)
 	for name, words := range m.Needs {
 		if !slices.Contains(NeedNames, name) {
 			report("needs", "unknown profile field %q; valid fields are %s", name, strings.Join(NeedNames, ", "))

@@ -22,6 +22,9 @@ type Input struct {
 	// Modules holds the desired version of each module.
 	Modules []module.Module
 	Nodes   []Node
+	Budget  api.Budget
+	// Secrets holds the newest version of each secret.
+	Secrets map[string]int64
 	// Cleaned holds the IDs of placements that are gone and cleaned up. They are
 	// dropped from the blueprint.
 	Cleaned map[string]bool
@@ -38,13 +41,15 @@ type Node struct {
 	Policy       api.NodePolicy
 	State        api.NodeState
 	Labels       map[string]string
-	Reservoir    module.Capacity // reserved capacity, never allocated to placements
-	Disks        []Disk          // adopted disks
-	Claims       []string        // external schedulers that hold a workload claim on the node or one of its disks
-	Disconnected bool            // the agent is not connected
-	Floor        int64           // the newest generation declared for the node from any source
-	Manual       bool            // manually managed; gets no placements
-	Seen         *Seen           // nil if the agent has never reported
+	Values       map[string]string // the node's own values, which override those of modules
+	Forced       bool              // an operator exempted the node's drain or removal from the disruption budget
+	Reservoir    module.Capacity   // reserved capacity, never allocated to placements
+	Disks        []Disk            // adopted disks
+	Claims       []string          // external schedulers that hold a workload claim on the node or one of its disks
+	Disconnected bool              // the agent is not connected
+	Floor        int64             // the newest generation declared for the node from any source
+	Manual       bool              // manually managed; gets no placements
+	Seen         *Seen             // nil if the agent has never reported
 
 	// InitrdOnlyImage is the name of the node's image if that image cannot apply
 	// declarations. Nothing is placed on such a node.
@@ -71,10 +76,13 @@ type Disk struct {
 type Seen struct {
 	CurrentGeneration int64 // the declaration generation that the agent has received
 	Reconciled        int64 // the declaration generation that the agent has applied and verified
-	Profile           inventory.Profile
-	Capacity          module.Capacity
-	Disks             []SeenDisk // attached disks
-	Placements        []SeenPlacement
+	Reverted          int64 // the generation that the agent reverted after losing its connection, or 0
+	// Age is the time since the agent last confirmed the health of its placements.
+	Age        time.Duration
+	Profile    inventory.Profile
+	Capacity   module.Capacity
+	Disks      []SeenDisk // attached disks
+	Placements []SeenPlacement
 	// Pooled maps the ID of each disk that the node's storage pool may still use to the
 	// reason.
 	Pooled map[string]string
@@ -100,6 +108,9 @@ type SeenPlacement struct {
 	// Outdated means that Healthy and CaughtUp come from a probe made before the
 	// placement's current revision was applied.
 	Outdated bool
+	Failing  bool      // the latest probe failed, although the verdict is still healthy
+	Failed   bool      // one of its resources could not be applied
+	Since    time.Time // start of the current healthy period, by the node's clock
 }
 
 // profileLookup returns a function that reads a field of a node's OS profile by the

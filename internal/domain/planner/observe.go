@@ -3,6 +3,7 @@ package planner
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -24,11 +25,12 @@ type Observed struct {
 	// resources that remove it from the pool.
 	Pooled map[string][]resource.Ref
 	Health []api.PlacementHealth // health check results
+	Age    time.Duration         // see Seen.Age
 }
 
 // Observe returns the observed state of a node's part of a blueprint.
 func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
-	s := &Seen{CurrentGeneration: h.CurrentGeneration, Profile: h.Profile, Capacity: h.Capacity}
+	s := &Seen{CurrentGeneration: h.CurrentGeneration, Age: h.Age, Profile: h.Profile, Capacity: h.Capacity}
 	o := observer{owned: map[resource.Ref]*resource.Owned{}, lines: map[resource.Ref]*resource.Line{}, health: map[string]*api.PlacementHealth{}}
 	for i := range h.Health {
 		o.health[h.Health[i].ID] = &h.Health[i]
@@ -45,7 +47,7 @@ func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 			o.lines[h.Report.Lines[i].Ref] = &h.Report.Lines[i]
 		}
 		s.CurrentGeneration = max(s.CurrentGeneration, h.Report.Generation)
-		s.Reconciled = o.reconciledGeneration(h.Report)
+		s.Reconciled, s.Reverted = o.reconciledGeneration(h.Report), h.Report.Reverted
 	}
 	for _, id := range h.Disks {
 		s.Disks = append(s.Disks, SeenDisk{ID: id, InUse: slices.Contains(mounted, id)})
@@ -145,6 +147,7 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, now, besides []res
 	for _, ref := range now {
 		own, l := o.owned[ref], o.lines[ref]
 		found = found || own != nil || l != nil
+		seen.Failed = seen.Failed || l != nil && l.Outcome == resource.OutcomeFailed
 		reason := ""
 		switch {
 		case l != nil && l.Released():
@@ -179,7 +182,7 @@ func (o *observer) applyHealth(seen *SeenPlacement, since int64) {
 		return
 	}
 	seen.Healthy, seen.CaughtUp = h.Healthy, h.Healthy && h.CaughtUp
-	seen.Outdated = h.Generation < since
+	seen.Outdated, seen.Failing, seen.Since = h.Generation < since, h.Failing, h.Since
 	if !seen.CaughtUp {
 		seen.Reason = h.Reason
 	}

@@ -1,0 +1,124 @@
+package module
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// A Rollout sets the pace at which a change reaches a module's placements. Every field
+// is optional.
+type Rollout struct {
+	// Canary is the number of placements that must be verified before any other is
+	// changed. The default is 1.
+	Canary *int `json:"canary,omitempty"`
+	// Batch is how many placements may be changed and not yet verified. The default is
+	// DefaultBatch.
+	Batch Amount `json:"batch,omitempty"`
+	// MinHealthy is how long a changed placement must stay healthy to be verified, such
+	// as "30s". The default is set for the fleet.
+	MinHealthy string `json:"min_healthy,omitempty"`
+	// Deadline is how long a changed placement may take to become healthy, such as
+	// "1h". The default is DefaultDeadline.
+	Deadline string `json:"deadline,omitempty"`
+	// AutoRollback returns to the previous version when the rollout fails. The default
+	// is true, except for modules that hold data.
+	AutoRollback *bool `json:"auto_rollback,omitempty"`
+}
+
+// Defaults for the fields of Rollout.
+const (
+	DefaultBatch    Amount = "10%"
+	DefaultDeadline        = 10 * time.Minute
+)
+
+// CanarySize returns the number of placements that are changed first.
+func (r Rollout) CanarySize() int {
+	if r.Canary == nil {
+		return 1
+	}
+	return *r.Canary
+}
+
+// BatchSize returns how many of total placements may be changed at once.
+func (r Rollout) BatchSize(total int) int { return cmp.Or(r.Batch, DefaultBatch).Of(total) }
+
+// MinHealthyTime returns MinHealthy as a duration, or fallback if it is not set.
+func (r Rollout) MinHealthyTime(fallback time.Duration) time.Duration {
+	return durationOr(r.MinHealthy, fallback)
+}
+
+// DeadlineTime returns Deadline as a duration.
+func (r Rollout) DeadlineTime() time.Duration { return durationOr(r.Deadline, DefaultDeadline) }
+
+func durationOr(text string, fallback time.Duration) time.Duration {
+	if text == "" {
+		return fallback
+	}
+	d, _ := time.ParseDuration(text) // checked by Validate
+	return d
+}
+
+// RollsBack reports whether a failed rollout of m returns to the previous version. An
+// old version may be unable to read data that a new one has written, so modules that
+// hold data must opt in.
+func (m *Module) RollsBack() bool {
+	if auto := m.Rollout.AutoRollback; auto != nil {
+		return *auto
+	}
+	return !m.IsStateful()
+}
+
+func (m *Module) checkRollout(report reportFunc) {
+	r := m.Rollout
+	if r.CanarySize() < 0 {
+		report("rollout.canary", "must not be negative")
+	}
+	if err := r.Batch.Validate(); err != nil {
+		report("rollout.batch", "%v", err)
+	}
+	for _, f := range []struct {
+		field, text string
+		least       time.Duration
+	}{{"rollout.min_healthy", r.MinHealthy, 0}, {"rollout.deadline", r.Deadline, time.Second}} {
+		if d, err := time.ParseDuration(f.text); f.text != "" && (err != nil || d < f.least) {
+			report(f.field, "%q must be a duration of at least %v, such as 30s or 5m", f.text, f.least)
+		}
+	}
+}
+
+// An Amount is a count, such as "3", or a percentage, such as "25%". In JSON and YAML,
+// a count needs no quotes.
+type Amount string
+
+// UnmarshalJSON accepts a number or a string.
+func (a *Amount) UnmarshalJSON(b []byte) error {
+	if len(b) > 0 && (b[0] == '"' || b[0] == 'n') {
+		return json.Unmarshal(b, (*string)(a))
+	}
+	*a = Amount(b)
+	return nil
+}
+
+// Validate returns an error unless a is empty, a positive count, or a percentage from 1
+// to 100.
+func (a Amount) Validate() error {
+	digits, percent := strings.CutSuffix(string(a), "%")
+	if n, err := strconv.Atoi(digits); a != "" && (err != nil || n < 1 || percent && n > 100) {
+		return fmt.Errorf("%.20q must be a positive count or a percentage, such as 2 or 25%%", string(a))
+	}
+	return nil
+}
+
+// Of returns the count, or the percentage of total rounded down. It is at least 1.
+func (a Amount) Of(total int) int {
+	digits, percent := strings.CutSuffix(string(a), "%")
+	n, _ := strconv.Atoi(digits) // checked by Validate
+	if percent {
+		n = total * n / 100
+	}
+	return max(n, 1)
+}
