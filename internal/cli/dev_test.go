@@ -57,6 +57,7 @@ func (l *outputBuffer) waitFor(t *testing.T, pattern string) {
 // TestDevEndToEnd starts "muster dev", loads the environment file that it writes, and
 // uses other commands to take a machine from its first announcement to a node.
 func TestDevEndToEnd(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	out := &outputBuffer{written: make(chan struct{}, 1)}
 	ctx, stop := context.WithCancel(t.Context())

@@ -76,6 +76,7 @@ func checkUsageError(t *testing.T, args []string, want ...string) {
 // Every command has help, and reports every invalid invocation as a usage error in both
 // output formats.
 func TestUsageErrorsForEveryCommand(t *testing.T) {
+	t.Parallel()
 	forEachCommand(func(path []string, c *cobra.Command) {
 		with := func(more ...string) []string { return append(append([]string{}, path...), more...) }
 		var out bytes.Buffer

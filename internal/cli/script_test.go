@@ -31,6 +31,7 @@ var update = flag.Bool("update", false, "rewrite golden files")
 // negated), "code N" to check its exit code, "type TEXT" to queue a line for its
 // standard input, and "fleet OPTION [VALUE]" to configure the fake fleet.
 func TestScripts(t *testing.T) {
+	t.Parallel()
 	t.Run("in-process", func(t *testing.T) {
 		runScripts(t, *update, func(_ *testscript.Env, m *fakeFleet, c connection) (fleet, error) { return m.dial(c) })
 	})

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/sim/dev"
 )
 
@@ -21,6 +22,7 @@ import (
 // simulated machines, and compares the transcript with docs/reference/command-walkthrough.md. It also fails if
 // the script misses a lifecycle transition or event.
 func TestWalkDocs(t *testing.T) {
+	t.Parallel()
 	w := newWalk(t)
 	script, err := os.ReadFile("testdata/walk.txt")
 	if err != nil {
@@ -81,6 +83,9 @@ func newWalk(t *testing.T) *walk {
 	w.host = filepath.Join(w.dir, "muster-host")
 	if out, err := exec.Command("go", "build", "-o", w.host, "../../cmd/muster-host").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
+	}
+	if err := dbtest.CreateFile(t.Context(), filepath.Join(w.dir, "dev", "control", "muster.db")); err != nil {
+		t.Fatal(err)
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	var err error

@@ -11,17 +11,28 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
 
+// migratedDir returns a new state directory whose database is already migrated.
+func migratedDir(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	if err := dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
 // openControl returns a control plane that does not serve, and its adjustable clock.
 func openControl(t *testing.T) (*Control, *time.Time) {
 	t.Helper()
 	now := time.Now()
-	c, err := Open(t.Context(), Config{Dir: t.TempDir(), Now: func() time.Time { return now }})
+	c, err := Open(t.Context(), Config{Dir: migratedDir(t), Now: func() time.Time { return now }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -182,7 +193,7 @@ func TestGuessesAreLimited(t *testing.T) {
 
 // Password guessing throttles the attacker but not the operator.
 func TestPasswordGuesses(t *testing.T) {
-	dir, now := t.TempDir(), time.Unix(1_800_000_000, 0)
+	dir, now := migratedDir(t), time.Unix(1_800_000_000, 0)
 	c, err := Open(t.Context(), Config{Dir: dir, Now: func() time.Time { return now }})
 	if err != nil {
 		t.Fatal(err)

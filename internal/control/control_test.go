@@ -30,7 +30,7 @@ func TestOpenValidatesAddresses(t *testing.T) {
 		{Advertise: "https://[2001:db8::1]:8443/"}, {Advertise: "https://muster.example"}, {Listen: ":0"}, {Listen: "[::1]:0"},
 		{Names: []string{"10.77.0.1", "Muster.Example", "[::1]", "xn--bcher-kva.example"}},
 	} {
-		c.Dir = t.TempDir()
+		c.Dir = migratedDir(t)
 		got, err := Open(t.Context(), c)
 		if err != nil {
 			t.Errorf("%+v: %v", c, err)
@@ -43,7 +43,7 @@ func TestOpenValidatesAddresses(t *testing.T) {
 // Silently replacing the CA would disconnect every machine. An interrupted first start,
 // however, can be resumed.
 func TestLostCertificateIsNotReplaced(t *testing.T) {
-	dir := t.TempDir()
+	dir := migratedDir(t)
 	open := func() error {
 		c, err := Open(t.Context(), Config{Dir: dir})
 		if err == nil {

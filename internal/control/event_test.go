@@ -18,25 +18,25 @@ import (
 // A client that resumes from its last event receives every change once and in order,
 // even if musterd is killed repeatedly.
 func TestEventsSurviveKills(t *testing.T) {
+	t.Parallel()
 	for _, engine := range []string{"sqlite", "postgres"} {
 		t.Run(engine, func(t *testing.T) {
 			store := ""
 			if engine == "postgres" {
 				store = postgresURL(t)
 			}
-			t.Setenv("MUSTERD_TEST_STORE", store)
-			followKilled(t, t.TempDir())
+			followKilled(t, t.TempDir(), store)
 		})
 	}
 }
 
 const changesPerRound = 40
 
-func followKilled(t *testing.T, dir string) {
+func followKilled(t *testing.T, dir, store string) {
 	var received []int64
 	q := api.EventQuery{} // from the beginning
 	for round := range 3 {
-		pr := spawn(t, dir)
+		pr := spawn(t, dir, "MUSTERD_TEST_STORE="+store)
 		first, err := control.ReadFirstLogin(dir)
 		if err != nil {
 			t.Fatal(err)

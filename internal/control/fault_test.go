@@ -236,6 +236,7 @@ func (pr *process) kill() {
 // TestKill kills a busy musterd three times. Acknowledged writes must survive, and the
 // audit chain must verify.
 func TestKill(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	acknowledged := map[string]bool{}
 	for round := range 3 {

@@ -18,6 +18,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/fleet/auth"
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/image"
 	"muster.internal/internal/proto/setup"
@@ -353,6 +354,9 @@ func (m *bareMachine) complete(b setup.Bundle, others ...string) error {
 }
 
 func TestMain(m *testing.M) {
+	testbed.Tune()
+	testbed.UseMemoryTempDir()
+	auth.UseMinimumPasswordCost()
 	if dir := os.Getenv("MUSTERD_TEST_DIR"); dir != "" {
 		os.Exit(runChild(dir))
 	}

@@ -2,7 +2,6 @@ package control_test
 
 import (
 	"context"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -13,7 +12,7 @@ import (
 // and the plan warns about firmware below the minimum.
 func TestSetupUsesImportedDefaults(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, filepath.Join(t.TempDir(), "store.db"))
+	p := newTestServer(t, "")
 	ctx := p.Context()
 	p.addBootImage()
 	m, other := p.newBareMachine(1), p.newBareMachine(2)

@@ -2,7 +2,6 @@ package control_test
 
 import (
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -14,7 +13,7 @@ import (
 // A machine can be explained at every stage, from import to deletion.
 func TestExplainMachine(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, filepath.Join(t.TempDir(), "store.db"))
+	p := newTestServer(t, "")
 	ctx := p.Context()
 	p.addBootImage()
 	did := func(_ any, err error) { t.Helper(); p.ok(err) }
@@ -70,7 +69,7 @@ func TestExplainMachine(t *testing.T) {
 // cannot approve it.
 func TestBeforeAdoption(t *testing.T) {
 	t.Parallel()
-	p := newTestServer(t, filepath.Join(t.TempDir(), "store.db"))
+	p := newTestServer(t, "")
 	ctx := p.Context()
 	p.addBootImage()
 	m, r := p.newBareMachine(1), p.mustRegister()

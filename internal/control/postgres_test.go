@@ -27,7 +27,7 @@ func postgresURL(t testing.TB) string {
 		t.Fatal(err)
 	}
 	name := fmt.Sprintf("t%d", databases.Add(1))
-	if _, err := pg.Admin.Exec("CREATE DATABASE " + name + " TEMPLATE migrated"); err != nil {
+	if _, err := pg.Admin.Exec("CREATE DATABASE " + name + " TEMPLATE migrated STRATEGY file_copy"); err != nil {
 		t.Fatal(err)
 	}
 	return pg.URL(name)

@@ -18,7 +18,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/fleet/auth"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/testbed"
 )
 
 func TestMain(m *testing.M) {
@@ -31,7 +33,8 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(runCommand(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 	}
-	flag.Set("test.parallel", "6") // default only; these tests mostly wait
+	testbed.Tune()
+	auth.UseMinimumPasswordCost()
 	os.Exit(m.Run())
 }
 

@@ -16,6 +16,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/client"
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/db/dbtest"
 )
 
 // A realPlane is a real control plane with a logged-in administrator.
@@ -33,6 +34,9 @@ func newRealPlane(t *testing.T, now func() time.Time) *realPlane {
 func newRealPlaneAt(t *testing.T, listen string, now func() time.Time) *realPlane {
 	t.Helper()
 	dir := t.TempDir()
+	if err := dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")); err != nil {
+		t.Fatal(err)
+	}
 	c, err := control.Open(t.Context(), control.Config{Dir: dir, Listen: listen, Now: now, Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	if err != nil {
 		t.Fatal(err)

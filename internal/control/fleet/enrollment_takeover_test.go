@@ -16,6 +16,7 @@ import (
 // A new board with the old one's NIC and disk becomes the node, using a token that
 // names it.
 func TestTakeover(t *testing.T) {
+	t.Parallel()
 	for name, policy := range map[string]api.Event{"in service": "", "no provision": lifecycle.NoProvision, "quiesce": lifecycle.Quiesce, "graceful remove": lifecycle.GracefulRemove} {
 		t.Run(name, func(t *testing.T) {
 			forEachEngine(t, func(t *testing.T, s *Fleet) { testTakeover(t, s, policy) })

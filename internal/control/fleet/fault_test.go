@@ -99,6 +99,7 @@ func (w *cuttableProxy) setCut(cut bool) {
 }
 
 func TestDatabaseOutageAndRecovery(t *testing.T) {
+	t.Parallel()
 	direct := postgresURL(t)
 	u, err := url.Parse(direct)
 	if err != nil {
@@ -190,6 +191,7 @@ func TestKilledProcess(t *testing.T) {
 
 // A killed process loses no write that it had acknowledged.
 func TestAcknowledgedWritesSurviveSIGKILL(t *testing.T) {
+	t.Parallel()
 	kills := 2
 	if os.Getenv("MUSTER_SOAK") != "" {
 		kills = 40

@@ -39,8 +39,9 @@ func sampleSize(fast, full int) int {
 }
 
 // forEachEngine runs a test on both database engines and, in the soak test, on in-memory
-// SQLite too.
+// SQLite too. It marks the test as parallel.
 func forEachEngine(t *testing.T, f func(t *testing.T, s *Fleet)) {
+	t.Parallel()
 	type engine struct {
 		name string
 		url  func(testing.TB) string

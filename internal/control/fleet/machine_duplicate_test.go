@@ -39,6 +39,7 @@ func machineOfUUID(t *testing.T, s *Fleet, uuid string) api.Machine {
 // An authenticated machine that reports a live machine's NIC keeps working and is
 // flagged. It gets the NIC only when an operator decides so.
 func TestApprovedMachineReportsDuplicateNIC(t *testing.T) {
+	t.Parallel()
 	for _, verb := range []api.Event{lifecycle.MoveNIC, lifecycle.Separate, lifecycle.Forget, lifecycle.Accept} {
 		t.Run(string(verb), func(t *testing.T) {
 			forEachEngine(t, func(t *testing.T, s *Fleet) {

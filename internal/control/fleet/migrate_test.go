@@ -13,6 +13,7 @@ import (
 // TestOutOfOrderMigrationIsApplied checks that a database that ran migrations out of order
 // still opens and is consistent.
 func TestOutOfOrderMigrationIsApplied(t *testing.T) {
+	t.Parallel()
 	for _, order := range [][]int64{{6}, {7, 6}, {6, 7}} {
 		unmigrated(t, func(t *testing.T, shared bool, at func(testing.TB) string) {
 			url := at(t)

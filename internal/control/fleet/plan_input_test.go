@@ -126,6 +126,7 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 // TestFleetReaderSeesOtherReplicas checks that another process's write is seen immediately if it is
 // audited, and after a delay otherwise.
 func TestFleetReaderSeesOtherReplicas(t *testing.T) {
+	t.Parallel()
 	s := openFleet(t, postgresURL(t))
 	n := twoNodes(t, s)
 	host := api.Caller{NodeID: n[0]}

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"muster.internal/internal/control/fleet/auth"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/testbed"
 )
@@ -34,6 +35,9 @@ var (
 )
 
 func TestMain(m *testing.M) {
+	testbed.Tune()
+	testbed.UseMemoryTempDir()
+	auth.UseMinimumPasswordCost()
 	code := m.Run()
 	stopCluster()
 	os.Exit(code)

@@ -247,6 +247,7 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 // With two replicas on one database, the audit chain must not fork and no event may
 // happen twice.
 func TestTwoProcessesShareOneDatabase(t *testing.T) {
+	t.Parallel()
 	url := postgresURL(t)
 	stores := []*Fleet{openFleet(t, url), openFleet(t, url)}
 	setUpSite(t, stores[0])

@@ -105,6 +105,7 @@ func TestCheckConstraintsMatchLifecycleStates(t *testing.T) {
 // A database written by any earlier version opens, is consistent and accepts writes.
 // Every schema's fixture is kept, and a new migration needs a new one.
 func TestEveryPastSchemaOpens(t *testing.T) {
+	t.Parallel()
 	// The fast suite samples: the oldest schema passes through every migration, the last
 	// two have a row in every table, and 2 and 4 have data that migrations convert.
 	inFastSuite := func(version int64, shared bool) bool {
@@ -149,6 +150,7 @@ func TestEveryPastSchemaOpens(t *testing.T) {
 // Earlier versions rewrote the SQLite schema after migrating it. Such a database
 // must still open and accept writes.
 func TestRewrittenSQLiteSchemaOpens(t *testing.T) {
+	t.Parallel()
 	file := path.Join(t.TempDir(), "muster.db")
 	raw := must[*sql.DB](t)(sql.Open("sqlite", file))
 	for _, fixture := range []string{"testdata/sqlite-rewritten-00027.sql", fixturePath(27)} {

@@ -81,7 +81,7 @@ type API struct {
 	mux             *http.ServeMux
 	huma            huma.API
 	routes          []Route
-	spec            []byte          // the OpenAPI document
+	spec            func() []byte   // returns the OpenAPI document
 	anonymousBodies chan struct{}   // semaphore for large anonymous bodies
 	hugeBodies      chan struct{}   // semaphore for huge operator bodies
 	nodeBodies      nodeBodyLimiter // limits the requests of nodes
@@ -114,7 +114,7 @@ func New(svc Service, o Options) *API {
 	a.huma = humago.New(a.mux, cfg)
 	a.huma.UseMiddleware(a.authorize)
 	a.registerRoutes()
-	a.spec = a.renderDocument()
+	a.spec = sync.OnceValue(a.renderDocument) // slow to render, and rarely requested
 	return a
 }
 
@@ -160,7 +160,7 @@ func (a *API) Drain() { a.stop() }
 func (a *API) Routes() []Route { return append([]Route(nil), a.routes...) }
 
 // Document returns the indented OpenAPI 3.1 document.
-func (a *API) Document() []byte { return append([]byte(nil), a.spec...) }
+func (a *API) Document() []byte { return append([]byte(nil), a.spec()...) }
 
 func (a *API) renderDocument() []byte {
 	b, err := json.MarshalIndent(a.huma.OpenAPI(), "", "  ")

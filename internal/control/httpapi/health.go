@@ -37,7 +37,7 @@ func (a *API) registerHealthRoutes() {
 			return func(ctx huma.Context) {
 				ctx.SetHeader("Content-Type", "application/openapi+json")
 				ctx.SetStatus(http.StatusOK)
-				_, _ = ctx.BodyWriter().Write(a.spec)
+				_, _ = ctx.BodyWriter().Write(a.spec())
 			}, nil
 		})
 	handleJSON(a, op{method: get, path: "/v1/version", id: "version", summary: "Get the server's version, address and CA", actions: anyOf(api.ActHealth)},

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/fstest"
@@ -126,7 +127,19 @@ func makeMountsPrivate(t *testing.T) { mount(t, "", "/", unix.MS_REC|unix.MS_PRI
 // would be copied into every namespace that other tests create meanwhile, keeping its
 // disk busy.
 func ownMounts(t *testing.T) bool {
+	defer parallelExcept(t, &loopDevices)()
 	return runInNamespaces(t, syscall.CLONE_NEWNS, func() { makeMountsPrivate(t) }, func() {})
+}
+
+// Namespaces do not isolate loop devices, or the directory that zfs-fuse creates.
+var loopDevices, zfsFuse sync.Mutex
+
+// parallelExcept runs t in parallel with all tests except those that use the same
+// resource. The caller must call release when it has finished with the resource.
+func parallelExcept(t *testing.T, resource *sync.Mutex) (release func()) {
+	t.Parallel()
+	resource.Lock()
+	return resource.Unlock
 }
 
 func TestNetworkUp(t *testing.T) {

@@ -145,6 +145,7 @@ func testPoolLifecycle(t *testing.T, l *testMachine, public []byte, kind api.Poo
 // paths and must not outlive the test.
 func TestSetupOnZFS(t *testing.T) {
 	requireTools(t, "zfs-fuse", "zpool", "zfs")
+	defer parallelExcept(t, &zfsFuse)()
 	dir := t.TempDir()
 	prepare := func() {
 		makeMountsPrivate(t)

@@ -201,8 +201,8 @@ func (y *poolFixture) expectDetached(i int, want bool) {
 func (y *poolFixture) detach(i int, reason string) {
 	y.Helper()
 	err := y.members.detachDisk(&resource.FormerMember{Identity: diskIdentity(i)})
-	for n := 0; err != nil && strings.Contains(err.Error(), "will check again") && n < 60; n++ {
-		time.Sleep(time.Second)
+	for n := 0; err != nil && strings.Contains(err.Error(), "will check again") && n < 600; n++ {
+		time.Sleep(100 * time.Millisecond)
 		err = y.members.detachDisk(&resource.FormerMember{Identity: diskIdentity(i)})
 	}
 	if (err == nil) != (reason == "") || err != nil && !strings.Contains(err.Error(), reason) {
@@ -216,8 +216,8 @@ func (y *poolFixture) replace(new, old int, reason string) {
 	y.Helper()
 	want := &resource.PoolMember{Identity: diskIdentity(new), Replaces: diskIdentity(old)}
 	err := y.members.addDisk(want)
-	for n := 0; err != nil && reason == "" && n < 60 && (errors.Is(err, errCopyInProgress) || strings.Contains(err.Error(), "will retry")); n++ {
-		time.Sleep(500 * time.Millisecond)
+	for n := 0; err != nil && reason == "" && n < 300 && (errors.Is(err, errCopyInProgress) || strings.Contains(err.Error(), "will retry")); n++ {
+		time.Sleep(100 * time.Millisecond)
 		err = y.members.addDisk(want)
 	}
 	if (err == nil) != (reason == "") || err != nil && !strings.Contains(err.Error(), reason) {
@@ -231,8 +231,8 @@ func (y *poolFixture) replace(new, old int, reason string) {
 func (y *poolFixture) expectHealth(want string) {
 	y.Helper()
 	p, err := y.Pool()
-	for n := 0; err == nil && p != nil && p.Busy != "" && n < 60; n++ {
-		time.Sleep(500 * time.Millisecond)
+	for n := 0; err == nil && p != nil && p.Busy != "" && n < 300; n++ {
+		time.Sleep(100 * time.Millisecond)
 		p, err = y.Pool()
 	}
 	if err != nil || p == nil || !strings.HasPrefix(p.Health(), want) {

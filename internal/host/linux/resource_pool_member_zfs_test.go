@@ -90,6 +90,7 @@ func TestParseReplacing(t *testing.T) {
 func withZFSPools(t *testing.T, test func(newPool func(t *testing.T, vdev string, names ...string) *poolFixture)) {
 	t.Helper()
 	requireTools(t, "zfs-fuse", "zpool", "zfs")
+	defer parallelExcept(t, &zfsFuse)()
 	dir := t.TempDir()
 	prepare := func() {
 		makeMountsPrivate(t)

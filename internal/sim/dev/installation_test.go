@@ -6,12 +6,14 @@ import (
 	"log/slog"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/testbed"
 )
 
@@ -56,8 +58,13 @@ func start(t *testing.T, dir string, network int, cfg Config) *installation {
 	t.Helper()
 	in := &installation{t: t, notify: make(chan struct{}, 1)}
 	cfg.Dir, cfg.Speed = dir, 20
-	if _, again := started.LoadOrStore(dir, true); cfg.API == "" && !again {
-		cfg.API = testbed.Address()
+	if _, again := started.LoadOrStore(dir, true); !again {
+		if cfg.API == "" {
+			cfg.API = testbed.Address()
+		}
+		if err := dbtest.CreateFile(t.Context(), filepath.Join(dir, "control", "muster.db")); err != nil {
+			t.Fatal(err)
+		}
 	}
 	cfg.Net = netip.PrefixFrom(netip.AddrFrom4([4]byte{127, byte(network), 0, 0}), 16)
 	cfg.Log = slog.New(slog.NewTextHandler(&in.log, &slog.HandlerOptions{Level: slog.LevelDebug}))

@@ -38,6 +38,7 @@ func forEachScenario(t *testing.T, test func(t *testing.T, file, text string, s 
 // TestScenarios plays the saved scenarios and compares each with the transcript in its
 // file.
 func TestScenarios(t *testing.T) {
+	t.Parallel()
 	forEachScenario(t, func(t *testing.T, file, text string, s Scenario) {
 		r, err := Run(t.Context(), s)
 		if err != nil {
@@ -77,6 +78,7 @@ var (
 // TestSeeds plays generated scenarios. A failing one is minimized and printed, so that
 // it can be added to testdata.
 func TestSeeds(t *testing.T) {
+	t.Parallel()
 	list := []uint64{1}
 	if *seeds > 0 {
 		list = nil
@@ -110,6 +112,7 @@ func TestSeeds(t *testing.T) {
 
 // TestDeterministic checks that a seed always produces the same transcript.
 func TestDeterministic(t *testing.T) {
+	t.Parallel()
 	s := Generate(4)
 	s.Steps, s.Until = s.Steps[:12], s.Steps[12].At
 	var was string
@@ -133,6 +136,7 @@ var (
 // TestMonth runs a large fleet with one operation a day, including a fleet-wide power
 // outage. Agents must not overload the control plane when power returns.
 func TestMonth(t *testing.T) {
+	t.Parallel()
 	n := *nodes
 	if n == 0 {
 		n = 20

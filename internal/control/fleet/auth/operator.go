@@ -2,6 +2,7 @@ package auth
 
 import (
 	"context"
+	"flag"
 	"sync"
 	"time"
 
@@ -33,14 +34,23 @@ SELECT t.secret_hash, t.expires_at, o.name, o.role FROM tokens t JOIN operators 
 const tokenTTL = 12 * time.Hour
 
 // passwordCost is the bcrypt cost. One guess takes about 50 ms.
-const passwordCost = 10
+var passwordCost = 10
+
+// UseMinimumPasswordCost makes new password hashes fast to compute, and so to guess. It
+// is for TestMain, and panics outside a test binary.
+func UseMinimumPasswordCost() {
+	if flag.Lookup("test.run") == nil {
+		panic("auth: UseMinimumPasswordCost called outside a test")
+	}
+	passwordCost = bcrypt.MinCost
+}
 
 // dummyPasswordHash is the hash checked for unknown operators, so that the response takes
 // the same time.
 var dummyPasswordHash = sync.OnceValue(func() string {
 	h, err := bcrypt.GenerateFromPassword([]byte("nobody"), passwordCost)
 	if err != nil {
-		panic(err) // bcrypt rejects only an invalid cost, which is a constant
+		panic(err) // bcrypt rejects only an invalid cost
 	}
 	return string(h)
 })

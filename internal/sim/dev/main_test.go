@@ -1,0 +1,16 @@
+package dev
+
+import (
+	"os"
+	"testing"
+
+	"muster.internal/internal/control/fleet/auth"
+	"muster.internal/internal/testbed"
+)
+
+func TestMain(m *testing.M) {
+	testbed.Tune()
+	testbed.UseMemoryTempDir()
+	auth.UseMinimumPasswordCost()
+	os.Exit(m.Run())
+}

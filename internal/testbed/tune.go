@@ -1,0 +1,52 @@
+package testbed
+
+import (
+	"flag"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+)
+
+// Tune configures a test binary for speed. Call it from TestMain, before m.Run. The
+// -parallel flag and the GOGC variable override its choices. Benchmarks keep the default
+// garbage collector settings.
+func Tune() {
+	// Many tests wait for a server or a timer, so one test per CPU leaves CPUs idle.
+	if err := flag.Set("test.parallel", strconv.Itoa(max(8, runtime.GOMAXPROCS(0)))); err != nil {
+		panic(err)
+	}
+	// Test heaps are small, so the default collects many times a second.
+	if !benchmarking() && os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(800)
+		debug.SetMemoryLimit(1 << 30)
+	}
+}
+
+// UseMemoryTempDir puts temporary files in memory if there is room, so that tests do not
+// wait for fsync, whose effect only a power cut shows. Call it from TestMain, after Tune.
+// It does nothing in benchmarks or if TMPDIR is set.
+func UseMemoryTempDir() {
+	if !benchmarking() && os.Getenv("TMPDIR") == "" && usableTempDir(sharedMemory) {
+		os.Setenv("TMPDIR", sharedMemory)
+	}
+}
+
+func benchmarking() bool {
+	if !flag.Parsed() {
+		flag.Parse()
+	}
+	return flag.Lookup("test.bench").Value.String() != ""
+}
+
+const sharedMemory = "/dev/shm"
+
+// usableTempDir reports whether dir can hold the tests' databases and programs. In
+// containers, /dev/shm is often small or mounted noexec.
+func usableTempDir(dir string) bool {
+	var fs unix.Statfs_t
+	return unix.Access(dir, unix.W_OK) == nil && unix.Statfs(dir, &fs) == nil &&
+		fs.Flags&unix.ST_NOEXEC == 0 && fs.Bavail*uint64(fs.Bsize) >= 4<<30
+}
