@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/url"
@@ -26,6 +27,11 @@ type call struct {
 	stream         io.Reader     // raw request body, instead of in
 	noRetry        bool          // never retry, although the method is safe
 	useCertificate bool          // authenticate with the client certificate, if there is one
+}
+
+// isDryRun reports whether k is a change that the server must validate but not make.
+func (k call) isDryRun(ctx context.Context) bool {
+	return api.IsDryRun(ctx) && k.method != http.MethodGet && k.method != http.MethodHead
 }
 
 // do performs a call and decodes the response. Safe calls are retried; others are
@@ -65,6 +71,9 @@ func (c *Client) doAttempt(ctx context.Context, k call, body []byte, limit time.
 		return err
 	}
 	defer resp.Body.Close()
+	if k.isDryRun(ctx) {
+		return api.ErrDryRun
+	}
 	if k.out == nil {
 		return nil
 	}
@@ -84,8 +93,13 @@ func (c *Client) doAttempt(ctx context.Context, k call, body []byte, limit time.
 // send sends one request. It returns an error status as an *api.Problem.
 func (c *Client) send(ctx context.Context, k call, body io.Reader, size int64) (*http.Response, error) {
 	target := c.url + k.path
-	if len(k.query) > 0 {
-		target += "?" + k.query.Encode()
+	query := url.Values{}
+	maps.Copy(query, k.query)
+	if k.isDryRun(ctx) {
+		query.Set("dry_run", "true")
+	}
+	if len(query) > 0 {
+		target += "?" + query.Encode()
 	}
 	req, err := http.NewRequestWithContext(ctx, k.method, target, body)
 	if err != nil {

@@ -230,14 +230,13 @@ since or are out of service are not changed, and deleted data is not restored.`,
 			if err != nil {
 				return err
 			}
-			change := pendingChange{action: "roll the fleet back to blueprint " + ref, verify: func() error {
-				_, err := f.Blueprint(c.Context(), ref)
-				return err
-			}}
+			req := api.SetTargetRequest{Blueprint: ref, Reason: reason}
+			change := pendingChange{action: "roll the fleet back to blueprint " + ref}
+			change.request = func(ctx context.Context) error { return errorOf(f.SetTarget(ctx, req)) }
 			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
-			e, err := f.SetTarget(c.Context(), api.SetTargetRequest{Blueprint: ref, Reason: reason})
+			e, err := f.SetTarget(c.Context(), req)
 			if err != nil {
 				return err
 			}
@@ -299,7 +298,9 @@ func (a *app) blueprintPrune() *cobra.Command {
   muster blueprint prune --keep 10`,
 		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			if err := a.confirmChange(c, pendingChange{action: "delete all blueprints except the target and " + api.Count(p.Keep, "ancestor")}); err != nil {
+			change := pendingChange{action: "delete all blueprints except the target and " + api.Count(p.Keep, "ancestor")}
+			change.request = func(ctx context.Context) error { return errorOf(f.PruneBlueprints(ctx, p)) }
+			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
 			done, err := f.PruneBlueprints(c.Context(), p)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 
@@ -93,10 +94,8 @@ Exits with code 4 if the booter does not exist, or 6 if it is still reporting.`,
   muster booter rm rack1`,
 		Args: exactArgs("BOOTER"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			if err := confirmRemoval(a, c, "booter", args[0], f.Booters, func(b api.BooterStatus) string { return b.Booter }); err != nil {
-				return err
-			}
-			if err := f.RemoveBooter(c.Context(), args[0]); err != nil {
+			remove := func(ctx context.Context) error { return f.RemoveBooter(ctx, args[0]) }
+			if err := a.confirmAndRemove(c, "remove booter "+args[0], remove); err != nil {
 				return err
 			}
 			return a.printResult(map[string]string{"booter": args[0], "removed": "true"}, func(w io.Writer) {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -253,7 +254,9 @@ func (a *app) bootTransitionCmd(verb, shortHelp, done, example string) *cobra.Co
 		Example: example,
 		Args:    exactArgs("NIC"),
 		RunE: withResolved(a, findNIC, func(c *cobra.Command, f fleet, mac string) error {
-			if err := a.confirmChange(c, pendingChange{action: verb + " boot record " + mac}); err != nil {
+			change := pendingChange{action: verb + " boot record " + mac}
+			change.request = func(ctx context.Context) error { return errorOf(f.TransitionBootRecord(ctx, mac, e)) }
+			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
 			r, err := f.TransitionBootRecord(c.Context(), mac, e)

@@ -14,10 +14,10 @@ import (
 func (a *app) claimCmd() *cobra.Command {
 	c := groupCmd("claim", "Manage workload claims, which other schedulers hold on nodes and disks",
 		`A claim records that another scheduler, such as Kubernetes, Nomad or a VM manager,
-still uses a node or disk. Quiescing, gracefully removing, retiring or resetting a
-node, and removing a disk, all wait for its claims to end. Those claims become
-"draining", which tells their holders to move their workloads. Expunging does not
-wait for claims.
+still uses a node or disk. Quiescing, gracefully removing or retiring a node, and
+removing a disk, all wait for its claims to end. Those claims become "draining", which
+tells their holders to move their workloads. A factory reset is refused while the node
+has claims. Expunging does not wait for claims.
 
 A claim has a lease of 10 minutes by default and 24 hours at most. The operator or
 full-scope API key that created it must renew or release it. A claim that is not
@@ -243,7 +243,9 @@ Requires an admin login and a reason, which the holder can see.`,
 		Example: `  muster claim break 019add0c-7b00-7000-8000-0000000000c1 --reason "that cluster is gone"`,
 		Args:    exactArgs("CLAIM"),
 		RunE: withResolved(a, findClaim, func(c *cobra.Command, f fleet, id string) error {
-			if err := a.confirmChange(c, pendingChange{action: "break claim " + id, warning: "the claim's holder may lose its workloads"}); err != nil {
+			change := pendingChange{action: "break claim " + id, warning: "the claim's holder may lose its workloads"}
+			change.request = func(ctx context.Context) error { return errorOf(f.BreakClaim(ctx, id, b)) }
+			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
 			return a.claimPrinter(c.Context(), f)(f.BreakClaim(c.Context(), id, b))

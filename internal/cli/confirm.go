@@ -25,9 +25,9 @@ type pendingChange struct {
 	warning string
 	// hardware is set if the user confirms by typing a serial number instead of "y".
 	hardware *hardwareIdentity
-	// verify runs with --dry-run only. It checks that the object to change exists, for
-	// commands that otherwise leave this to the control plane.
-	verify func() error
+	// request sends the command's request and returns its error. It is called for
+	// --dry-run only, with a context in which the control plane discards the change.
+	request func(ctx context.Context) error
 	// whatIf is the change as the planner sees it. If set, --dry-run prints the plan.
 	whatIf *api.WhatIf
 }
@@ -37,16 +37,26 @@ type hardwareIdentity struct {
 	kind   string // "machine" or "disk"
 	id     string
 	serial string // empty if the hardware has none
+	title  string // how prompts name it, as in "machine web1 (UUID)"
 	// serialOnly rejects the ID as an answer if there is a serial number.
 	serialOnly bool
 }
 
-func machineIdentity(uuid, serial string) *hardwareIdentity {
-	return &hardwareIdentity{kind: "machine", id: uuid, serial: serial}
+func machineIdentity(uuid, serial, hostname string) *hardwareIdentity {
+	h := &hardwareIdentity{kind: "machine", id: uuid, serial: serial, title: "machine " + uuid}
+	if hostname != "" {
+		h.title = "machine " + sanitize(hostname) + " (" + uuid + ")"
+	}
+	return h
 }
 
-func diskIdentity(d api.NodeDisk) *hardwareIdentity {
-	return &hardwareIdentity{kind: "disk", id: d.ID, serial: d.Disk.Serial}
+func (a *app) diskIdentity(ctx context.Context, f api.Fleet, d api.NodeDisk) *hardwareIdentity {
+	return &hardwareIdentity{kind: "disk", id: d.ID, serial: d.Disk.Serial, title: "disk " + d.ID + " in node " + a.nodeTitle(ctx, f, d.NodeID)}
+}
+
+// dryRunAnswer returns the confirmation to send in a dry run, which never prompts.
+func (a *app) dryRunAnswer(h *hardwareIdentity) string {
+	return firstNonEmpty(strings.TrimSpace(a.shared.serial), h.serial, h.id)
 }
 
 // confirmChange returns nil if the command may make the change. With --dry-run it
@@ -62,6 +72,11 @@ func (a *app) confirmChange(c *cobra.Command, change pendingChange) error {
 func (a *app) confirmChangeBySerial(c *cobra.Command, change pendingChange) (string, error) {
 	switch {
 	case a.shared.dryRun:
+		if a.shared.serial != "" && change.hardware != nil { // --serial implies --yes, so this does not prompt
+			if _, err := a.confirmSerial(c.Context(), *change.hardware, ""); err != nil {
+				return "", err
+			}
+		}
 		return "", a.printDryRun(c.Context(), change)
 	case !hasTrait(c, destructive), a.shared.yes && (!acceptsSerial(c) || change.hardware == nil):
 		return "", nil
@@ -93,13 +108,13 @@ func (a *app) confirmSerial(ctx context.Context, h hardwareIdentity, warning str
 	answer := strings.TrimSpace(a.shared.serial)
 	if !a.shared.yes {
 		var err error
-		question := fmt.Sprintf("Type the %s of %s %s to continue, or anything else to cancel: ", label, h.kind, h.id)
+		question := fmt.Sprintf("Type the %s of %s to continue, or anything else to cancel: ", label, h.title)
 		if answer, err = a.promptForAnswer(ctx, warning, question); err != nil {
 			return "", fmt.Errorf("nothing was changed: the %s was not confirmed (%w)", label, err)
 		}
 	}
 	if answer != want && (answer != h.id || h.serialOnly) {
-		return "", fmt.Errorf("nothing was changed: %q is not the %s of %s %s", sanitize(answer), label, h.kind, h.id)
+		return "", fmt.Errorf("nothing was changed: %q is not the %s of %s", sanitize(answer), label, h.title)
 	}
 	return answer, nil
 }
@@ -117,10 +132,22 @@ func (a *app) promptForAnswer(ctx context.Context, warning, question string) (st
 	return strings.TrimSpace(answer), err
 }
 
+// validateRequest sends a request as a dry run. It returns the error with which the
+// control plane would refuse it, or nil.
+func validateRequest(ctx context.Context, request func(context.Context) error) error {
+	if err := request(api.WithDryRun(ctx)); !errors.Is(err, api.ErrDryRun) {
+		return err
+	}
+	return nil
+}
+
+// errorOf drops the result of an API call.
+func errorOf[T any](_ T, err error) error { return err }
+
 // printDryRun prints what change would do and returns errDryRun.
 func (a *app) printDryRun(ctx context.Context, change pendingChange) error {
-	if change.verify != nil {
-		if err := change.verify(); err != nil {
+	if change.request != nil {
+		if err := validateRequest(ctx, change.request); err != nil {
 			return err
 		}
 	}
@@ -163,16 +190,12 @@ func (a *app) printDryRun(ctx context.Context, change pendingChange) error {
 	return errDryRun
 }
 
-// confirmRemoval confirms the removal of the object called name. With --dry-run it
-// checks that listAll returns an object with that name.
-func confirmRemoval[T any](a *app, c *cobra.Command, kind, name string, listAll func(context.Context) ([]T, error), nameOf func(T) string) error {
-	return a.confirmChange(c, pendingChange{action: "remove " + kind + " " + name, verify: func() error {
-		all, err := listAll(c.Context())
-		if err == nil && !slices.ContainsFunc(all, func(t T) bool { return strings.EqualFold(nameOf(t), name) }) {
-			return api.Problemf(api.CodeNotFound, "%s %q not found", kind, name)
-		}
+// confirmAndRemove confirms a removal that has no result, then sends its request.
+func (a *app) confirmAndRemove(c *cobra.Command, action string, request func(context.Context) error) error {
+	if err := a.confirmChange(c, pendingChange{action: action, request: request}); err != nil {
 		return err
-	}})
+	}
+	return request(c.Context())
 }
 
 // requireReason adds a mandatory --reason flag, for operations that others will need to

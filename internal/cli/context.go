@@ -258,12 +258,11 @@ func (a *app) activateFirstContext(name string) error {
 	return nil
 }
 
-// deleteSavedToken logs out of the selected context. A named context keeps its address
+// deleteSavedToken logs out of a context. A named context keeps its address
 // and CA certificate for the next login.
-func (a *app) deleteSavedToken() error {
-	name, _, err := a.selectedContext()
-	if err != nil || a.configDir == "" {
-		return err
+func (a *app) deleteSavedToken(name string) error {
+	if a.configDir == "" {
+		return nil
 	}
 	if name == defaultContext {
 		if err := os.Remove(a.contextFile(name)); !errors.Is(err, fs.ErrNotExist) {

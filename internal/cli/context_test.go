@@ -71,6 +71,16 @@ func TestContextsKeepCredentialsApart(t *testing.T) {
 	f.vars["MUSTER_CONTEXT"] = "lab"
 	f.expect(exitUsage, "", "secret ls", "cannot be combined")
 
+	// MUSTER_URL selects the login to end, not the current context.
+	f.vars = map[string]string{"MUSTER_URL": prod["MUSTER_URL"]}
+	f.succeed("logout", "logged out of context default")
+	f.succeed("logout", "not logged in at")
+	f.vars = map[string]string{}
+	if !usesLab("") {
+		t.Error("logout with MUSTER_URL changed the current context")
+	}
+	f.expect(exitOK, f.adminPassword(), "login --context default"+at(prod))
+
 	// Logging out keeps the address. Deleting the current context selects no other.
 	f.vars = map[string]string{}
 	f.succeed("logout")

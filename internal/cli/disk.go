@@ -37,8 +37,9 @@ swap in another disk instead, use "muster disk replace".`,
 				return err
 			}
 			change := pendingChange{action: "remove disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: cost, whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Disk: d.ID}}
+			change.request = func(ctx context.Context) error { return errorOf(f.TransitionDisk(ctx, d.ID, lifecycle.RemoveDisk)) }
 			if cost != "" || a.shared.serial != "" {
-				change.hardware = diskIdentity(d)
+				change.hardware = a.diskIdentity(c.Context(), f, d)
 			}
 			return a.confirmChange(c, change)
 		})
@@ -81,7 +82,9 @@ disk keep" to cancel.`,
   muster disk replace S4EVNX0R --by /dev/sdc`,
 		Args: exactArgs("DISK"),
 		RunE: withResolved(a, findDisk, func(c *cobra.Command, f fleet, d api.NodeDisk) error {
-			if err := a.confirmChange(c, pendingChange{action: "replace disk " + firstNonEmpty(d.Disk.Serial, d.ID) + " with " + r.By}); err != nil {
+			change := pendingChange{action: "replace disk " + firstNonEmpty(d.Disk.Serial, d.ID) + " with " + r.By}
+			change.request = func(ctx context.Context) error { return errorOf(f.ReplaceDisk(ctx, d.ID, r)) }
+			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
 			d, err := f.ReplaceDisk(c.Context(), d.ID, r)
@@ -154,8 +157,12 @@ Requires an admin login and confirmation of the disk's serial number.`,
 			} else if cost != "" {
 				warning += "; " + sanitize(cost)
 			}
-			typed, err := a.confirmChangeBySerial(c, pendingChange{action: "expunge disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: warning,
-				hardware: diskIdentity(d), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Disk: d.ID}})
+			change := pendingChange{action: "expunge disk " + firstNonEmpty(d.Disk.Serial, d.ID), warning: warning,
+				hardware: a.diskIdentity(c.Context(), f, d), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Disk: d.ID}}
+			change.request = func(ctx context.Context) error {
+				return errorOf(f.ExpungeDisk(ctx, d.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: reason}))
+			}
+			typed, err := a.confirmChangeBySerial(c, change)
 			if err != nil {
 				return err
 			}

@@ -111,10 +111,8 @@ func (a *app) tokenRevoke() *cobra.Command {
 		Example: "  muster token revoke q2qywnguwzb4",
 		Args:    exactArgs("ID"),
 		RunE: withResolved(a, findEnrollmentToken, func(c *cobra.Command, f fleet, id string) error {
-			if err := a.confirmChange(c, pendingChange{action: "revoke enrollment token " + id}); err != nil {
-				return err
-			}
-			if err := f.RevokeEnrollmentToken(c.Context(), id); err != nil {
+			remove := func(ctx context.Context) error { return f.RevokeEnrollmentToken(ctx, id) }
+			if err := a.confirmAndRemove(c, "revoke enrollment token "+id, remove); err != nil {
 				return err
 			}
 			return a.printResult(map[string]string{"id": id, "revoked": "true"}, func(w io.Writer) {

@@ -94,7 +94,7 @@ func (a *app) printError(err error) {
 	case errors.As(err, &p):
 		printLine("error", firstNonEmpty(p.Detail, p.Title))
 		for _, f := range p.Errors {
-			printLine("error", f.Field+": "+f.Message)
+			printLine("error", a.fieldLabel(f.Field)+": "+f.Message)
 		}
 		if p.State != "" {
 			printLine("state", p.State)
@@ -111,6 +111,22 @@ func (a *app) printError(err error) {
 	if h := a.hintFor(err); h != "" {
 		printLine("hint", h)
 	}
+}
+
+// fieldFlags maps API fields to the flags that set them, where the names differ.
+var fieldFlags = map[string]string{
+	"assigned_pi": "image", "enrollment_pi": "enrollment-image", "rescue_pi": "rescue-image",
+	"disk_compress": "compression", "kernel_args": "kernel-arg", "own_uuid": "uuid", "rescue_seconds": "for",
+}
+
+// fieldLabel returns the name under which the user supplied an API field: a flag, or
+// the field itself if it came from a file.
+func (a *app) fieldLabel(field string) string {
+	name, _, _ := strings.Cut(field, "[")
+	if flag := fieldFlags[name]; flag != "" && a.flagChanged != nil && a.flagChanged(flag) {
+		return "--" + flag
+	}
+	return field
 }
 
 // printStructuredError writes err to stderr as a JSON problem object with a hint.

@@ -252,6 +252,9 @@ func (m *fakeFleet) ApproveSetup(ctx context.Context, uuid string, a api.SetupAp
 	if err != nil {
 		return api.SetupGrant{}, err
 	}
+	if api.IsDryRun(ctx) {
+		return api.SetupGrant{}, api.ErrDryRun
+	}
 	if a.Plan != p.Digest {
 		return api.SetupGrant{}, conflictError("awaiting_setup", "approve_setup", "the disks have changed since the plan")
 	}

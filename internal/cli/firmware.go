@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -76,10 +77,8 @@ func (a *app) firmwareRm() *cobra.Command {
 		Example: `  muster firmware minimum rm "Dell Inc." "PowerEdge R640"`,
 		Args:    exactArgs("VENDOR", "PART"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			if err := a.confirmChange(c, pendingChange{action: "remove the minimum firmware for " + args[0] + " " + args[1]}); err != nil {
-				return err
-			}
-			if err := f.RemoveFirmwareMinimum(c.Context(), parseVendor(args[0]), args[1]); err != nil {
+			remove := func(ctx context.Context) error { return f.RemoveFirmwareMinimum(ctx, parseVendor(args[0]), args[1]) }
+			if err := a.confirmAndRemove(c, "remove the minimum firmware for "+args[0]+" "+args[1], remove); err != nil {
 				return err
 			}
 			return a.printResult(map[string]string{"vendor": args[0], "part": args[1]}, func(w io.Writer) {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 
@@ -78,10 +79,8 @@ func (a *app) providerRm() *cobra.Command {
 		Example: `  muster provider rm app`,
 		Args:    exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			if err := confirmRemoval(a, c, "provider", args[0], f.Providers, func(p api.Provider) string { return p.Name }); err != nil {
-				return err
-			}
-			if err := f.RemoveProvider(c.Context(), args[0]); err != nil {
+			remove := func(ctx context.Context) error { return f.RemoveProvider(ctx, args[0]) }
+			if err := a.confirmAndRemove(c, "remove provider "+args[0], remove); err != nil {
 				return err
 			}
 			return a.printResult(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "provider %s removed\n", args[0]) })
@@ -131,7 +130,9 @@ func (a *app) nodeRevoke() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := a.confirmChange(c, pendingChange{action: "revoke the grant of node " + n.Title() + " at provider " + args[1]}); err != nil {
+			change := pendingChange{action: "revoke the grant of node " + n.Title() + " at provider " + args[1]}
+			change.request = func(ctx context.Context) error { return errorOf(f.RevokeGrant(ctx, n.ID, args[1])) }
+			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
 			g, err := f.RevokeGrant(c.Context(), n.ID, args[1])

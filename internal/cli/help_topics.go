@@ -60,8 +60,11 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     lose redundancy. With --selector and --yes, it fails for such disks.
 
 --dry-run
-    Look up the target, print what would be done, and change nothing. It never
-    prompts. The control plane can still refuse the real change.
+    Print what would be done, and change nothing. It never prompts. The control
+    plane checks the request, so a dry run needs the same permission and fails
+    with the same error as the real command. The exceptions are node declare, node
+    reboot, node add with a claim code, and the module commands, which the control
+    plane can still refuse.
 
 --wait, --timeout DURATION
     Without --wait, a command returns once the control plane has accepted the
@@ -71,7 +74,8 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     first failure stops the rest.
 
 --watch
-    Print a list again whenever it changes, until interrupted.
+    Print a list again whenever it changes, until interrupted. A new age or
+    last-seen time does not count as a change.
 
 --output table|wide|json|yaml
     "wide" adds columns to the lists that have more to show. "json" and "yaml"

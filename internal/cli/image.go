@@ -252,14 +252,8 @@ deleted too. Files uploaded in the last 24 hours are kept until a later removal.
 		Example: `  muster image rm debian-12-2`,
 		Args:    exactArgs("IMAGE"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			change := pendingChange{action: "remove image " + args[0], verify: func() error {
-				_, err := f.Image(c.Context(), args[0])
-				return err
-			}}
-			if err := a.confirmChange(c, change); err != nil {
-				return err
-			}
-			if err := f.RemoveImage(c.Context(), args[0]); err != nil {
+			remove := func(ctx context.Context) error { return f.RemoveImage(ctx, args[0]) }
+			if err := a.confirmAndRemove(c, "remove image "+args[0], remove); err != nil {
 				return err
 			}
 			return a.printResult(map[string]string{"name": args[0], "removed": "true"}, func(w io.Writer) {

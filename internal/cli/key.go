@@ -114,10 +114,8 @@ func (a *app) keyRevoke() *cobra.Command {
 		Example: `  muster key revoke q2qywnguwzb4`,
 		Args:    exactArgs("ID"),
 		RunE: withResolved(a, findKey, func(c *cobra.Command, f fleet, id string) error {
-			if err := a.confirmChange(c, pendingChange{action: "revoke key " + id}); err != nil {
-				return err
-			}
-			if err := f.RevokeKey(c.Context(), id); err != nil {
+			remove := func(ctx context.Context) error { return f.RevokeKey(ctx, id) }
+			if err := a.confirmAndRemove(c, "revoke key "+id, remove); err != nil {
 				return err
 			}
 			return a.printResult(map[string]string{"id": id, "revoked": "true"}, func(w io.Writer) {

@@ -83,9 +83,15 @@ func (a *app) captureOutput(run func() error) (stdout, stderr []byte, err error)
 // relativeTimes matches the ages in a table, which change without anything happening.
 var relativeTimes = regexp.MustCompile(`\b(\d+[smhd]( ago)?|now)\b`)
 
+// heartbeatFields matches the JSON and YAML fields that a heartbeat, or the watch's own
+// requests, update.
+var heartbeatFields = regexp.MustCompile(`(?m)^([ -]*"?(?:last_seen|last_linked|last_used|refreshed_at)"?): .*$`)
+
 // watchFingerprint returns the part of a list's output whose change is worth printing.
 func (a *app) watchFingerprint(out []byte) []byte {
-	if !a.structuredOutput() {
+	if a.structuredOutput() {
+		out = heartbeatFields.ReplaceAll(out, []byte("$1"))
+	} else {
 		out = bytes.Join(bytes.Fields(relativeTimes.ReplaceAll(out, nil)), []byte(" "))
 	}
 	return append([]byte{}, out...) // never nil, even for an empty list

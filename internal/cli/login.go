@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -96,16 +97,58 @@ func (a *app) logoutCmd() *cobra.Command {
 	return &cobra.Command{
 		Use:   "logout",
 		Short: "Delete the saved login token",
-		Long: `Delete the token of the current context. The token itself stays valid until it
-expires. To end all of your sessions, run "muster operator password".`,
+		Long: `Delete the token of the current context. If --url or MUSTER_URL names another control
+plane, delete the tokens saved for that address instead. A token itself stays valid
+until it expires. To end all of your sessions, run "muster operator password".`,
 		Example: `  muster logout`,
 		Args:    exactArgs(),
 		RunE: func(*cobra.Command, []string) error {
-			if err := a.deleteSavedToken(); err != nil {
+			names, url, err := a.contextsToLogOut()
+			if err != nil {
 				return err
 			}
-			fmt.Fprintln(a.stderr, "logged out")
+			if len(names) == 0 {
+				fmt.Fprintf(a.stderr, "not logged in at %s\n", sanitize(url))
+			}
+			for _, name := range names {
+				if err := a.deleteSavedToken(name); err != nil {
+					return err
+				}
+				fmt.Fprintf(a.stderr, "logged out of context %s\n", name)
+			}
 			return nil
 		},
 	}
+}
+
+// contextsToLogOut returns the contexts that logout applies to, and the address given
+// by --url or MUSTER_URL, if any.
+func (a *app) contextsToLogOut() (names []string, url string, err error) {
+	selected, explicit, err := a.selectedContext()
+	if err != nil {
+		return nil, "", err
+	}
+	if url = a.urlFlag; a.contextFlag == "" {
+		url = firstNonEmpty(url, a.getenv("MUSTER_URL"))
+	}
+	if url = strings.TrimRight(url, "/"); url == "" {
+		return []string{selected}, "", nil
+	}
+	all, err := a.contextNames()
+	if err != nil {
+		return nil, url, err
+	}
+	for _, name := range all {
+		saved, err := a.loadContext(name)
+		switch {
+		case err != nil:
+			return nil, url, err
+		case saved.URL != url || saved.Token == "":
+		case name == selected:
+			return []string{name}, url, nil
+		case !explicit:
+			names = append(names, name)
+		}
+	}
+	return names, url, nil
 }

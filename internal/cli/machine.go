@@ -193,7 +193,9 @@ func (a *app) machineTransitionCmd(verb, shortHelp, example string) *cobra.Comma
 		Example: example,
 		Args:    exactArgs("MACHINE"),
 		RunE: withResolved(a, findMachine, func(c *cobra.Command, f fleet, m api.Machine) error {
-			if err := a.confirmChange(c, pendingChange{action: verb + " machine " + firstNonEmpty(m.Serial, m.ID)}); err != nil {
+			change := pendingChange{action: verb + " machine " + firstNonEmpty(m.Serial, m.ID)}
+			change.request = func(ctx context.Context) error { return errorOf(f.TransitionMachine(ctx, m.ID, e)) }
+			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
 			m, err := f.TransitionMachine(c.Context(), m.ID, e)

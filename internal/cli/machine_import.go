@@ -119,10 +119,8 @@ registered, its registration, node and labels are not changed.`,
 		Example: `  muster machine rm-expected web1`,
 		Args:    exactArgs("NAME"),
 		RunE: withResolved(a, findExpected, func(c *cobra.Command, f fleet, x api.ExpectedMachine) error {
-			if err := a.confirmChange(c, pendingChange{action: "remove expected machine " + inventory.ExpectedName(x.ExpectedRow)}); err != nil {
-				return err
-			}
-			if err := f.RemoveExpected(c.Context(), x.ID); err != nil {
+			remove := func(ctx context.Context) error { return f.RemoveExpected(ctx, x.ID) }
+			if err := a.confirmAndRemove(c, "remove expected machine "+inventory.ExpectedName(x.ExpectedRow), remove); err != nil {
 				return err
 			}
 			return a.printResult(x, func(w io.Writer) {

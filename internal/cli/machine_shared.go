@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 
@@ -80,10 +81,8 @@ func (a *app) sharedRm() *cobra.Command {
 		Example: `  muster machine shared rm mac 00:e0:4c:36:12:ab`,
 		Args:    sharedArgs(&kind),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			if err := a.confirmChange(c, pendingChange{action: "stop treating " + args[0] + " " + args[1] + " as shared"}); err != nil {
-				return err
-			}
-			if err := f.RemoveSharedIdentity(c.Context(), kind, args[1]); err != nil {
+			remove := func(ctx context.Context) error { return f.RemoveSharedIdentity(ctx, kind, args[1]) }
+			if err := a.confirmAndRemove(c, "stop treating "+args[0]+" "+args[1]+" as shared", remove); err != nil {
 				return err
 			}
 			return a.printResult(struct{}{}, func(w io.Writer) {

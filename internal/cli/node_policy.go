@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -25,7 +26,15 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 		Example: "  muster node " + verb + " 8CX2P53",
 		Args:    exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
-			change := pendingChange{action: strings.Replace(verb, "graceful-", "gracefully ", 1) + " node " + n.Title(), warning: warning, hardware: machineIdentity(n.ServerUUID, n.Serial), whatIf: &api.WhatIf{Event: e, Node: n.ID}}
+			send := func(ctx context.Context) (api.Node, error) {
+				if c.Flags().Changed("keep-boot-records") {
+					return f.RemoveNode(ctx, n.ID, removal)
+				}
+				return f.TransitionNode(ctx, n.ID, e)
+			}
+			action := strings.NewReplacer("graceful-", "gracefully ", "no-provision", "cordon").Replace(verb)
+			change := pendingChange{action: action + " node " + n.Title(), warning: warning, hardware: machineIdentity(n.ServerUUID, n.Serial, n.Hostname), whatIf: &api.WhatIf{Event: e, Node: n.ID}}
+			change.request = func(ctx context.Context) error { return errorOf(send(ctx)) }
 			if warning != "" && n.Manual && n.State != api.NodeDecommissioned {
 				change.warning += "; first, " + explain.ManualRemoval
 			}
@@ -33,12 +42,7 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 				return err
 			}
 			was := n
-			var err error
-			if c.Flags().Changed("keep-boot-records") {
-				n, err = f.RemoveNode(c.Context(), n.ID, removal)
-			} else {
-				n, err = f.TransitionNode(c.Context(), n.ID, e)
-			}
+			n, err := send(c.Context())
 			if err != nil {
 				return err
 			}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 
@@ -34,7 +35,10 @@ again keeps the original reason.`,
 				return err
 			}
 			change := pendingChange{action: "expunge node " + n.Title(), warning: "the node will be permanently removed and all of its placements lost",
-				hardware: machineIdentity(d.ServerUUID, d.Serial), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Node: n.ID}}
+				hardware: machineIdentity(d.ServerUUID, d.Serial, d.Hostname), whatIf: &api.WhatIf{Event: lifecycle.Expunge, Node: n.ID}}
+			change.request = func(ctx context.Context) error {
+				return errorOf(f.ExpungeNode(ctx, n.ID, api.ExpungeRequest{Confirm: a.dryRunAnswer(change.hardware), Reason: x.Reason}))
+			}
 			if x.Confirm, err = a.confirmChangeBySerial(c, change); err != nil {
 				return err
 			}
@@ -98,7 +102,8 @@ Requires confirmation of the machine's serial number.`,
 		Args: exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			change := pendingChange{action: "retire node " + n.Title(), warning: "the node's configuration will be undone and it will leave the fleet",
-				hardware: machineIdentity(n.ServerUUID, n.Serial), whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Node: n.ID}}
+				hardware: machineIdentity(n.ServerUUID, n.Serial, n.Hostname), whatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Node: n.ID}}
+			change.request = func(ctx context.Context) error { return errorOf(f.SendCommand(ctx, n.ID, api.CommandRetire)) }
 			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 
@@ -136,10 +137,8 @@ removed. Exits with code 4 if the operator does not exist.`,
 		Example: `  muster operator rm maria`,
 		Args:    exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			if err := confirmRemoval(a, c, "operator", args[0], f.Operators, func(o api.Operator) string { return o.Name }); err != nil {
-				return err
-			}
-			if err := f.RemoveOperator(c.Context(), args[0]); err != nil {
+			remove := func(ctx context.Context) error { return f.RemoveOperator(ctx, args[0]) }
+			if err := a.confirmAndRemove(c, "remove operator "+args[0], remove); err != nil {
 				return err
 			}
 			return a.printResult(map[string]string{"name": args[0], "removed": "true"}, func(w io.Writer) {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -229,6 +230,7 @@ func (a *app) registrationTransitionCmd(verb, shortHelp, long, done string) *cob
 		Args:    exactArgs("MACHINE"),
 		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
 			change := pendingChange{action: "cancel the setup of machine " + machineRef(r)}
+			change.request = func(ctx context.Context) error { return errorOf(f.TransitionRegistration(ctx, r.ServerUUID, e)) }
 			if e == lifecycle.Disable {
 				change.action = "disable machine " + machineRef(r) + " and revoke its key"
 			}

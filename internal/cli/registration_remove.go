@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -26,13 +27,17 @@ The reset is refused, with instructions, if:
 
   - anything other than base modules is placed or about to be placed on the node
   - a move is in progress
+  - another scheduler holds a workload claim on the node or its disks
   - workloads not managed by muster run there and have not been acknowledged
   - the boot policy has no enrollment image`,
 		Example: `  muster registration factory-reset 8CX2P53
   muster registration factory-reset 8CX2P53 --yes --serial 8CX2P53`,
 		Args: exactArgs("MACHINE"),
 		RunE: withResolved(a, findRegistration, func(c *cobra.Command, f fleet, r api.Registration) error {
-			change := pendingChange{action: "factory-reset machine " + machineRef(r), warning: "the machine's keys will be revoked and it will leave the fleet", hardware: machineIdentity(r.ServerUUID, r.Serial)}
+			change := pendingChange{action: "factory-reset machine " + machineRef(r), warning: "the machine's keys will be revoked and it will leave the fleet", hardware: machineIdentity(r.ServerUUID, r.Serial, r.Hostname)}
+			change.request = func(ctx context.Context) error {
+				return errorOf(f.TransitionRegistration(ctx, r.ServerUUID, lifecycle.FactoryReset))
+			}
 			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
@@ -128,6 +133,7 @@ machine first ("muster node expunge"); that is not possible after deletion.`,
 				return err
 			}
 			change := pendingChange{action: "delete registration " + uuid}
+			change.request = func(ctx context.Context) error { return f.DeleteRegistration(ctx, uuid) }
 			if n != nil {
 				change.warning = "node " + n.Title() + " and its disks will be permanently decommissioned"
 			}

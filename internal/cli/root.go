@@ -19,9 +19,10 @@ type app struct {
 	output                   string // one of outputFormats
 	// lastCommand is the path of the command being run, for use in hints.
 	lastCommand string
-	titles      map[string]string // cache of node display names, by ID
-	client      fleet             // cached by connect
-	helpErr     error             // set when help was requested for an unknown command
+	flagChanged func(name string) bool // reports whether a flag was given; nil until flags are parsed
+	titles      map[string]string      // cache of node display names, by ID
+	client      fleet                  // cached by connect
+	helpErr     error                  // set when help was requested for an unknown command
 }
 
 // run executes the command line args in e and returns the exit code.
@@ -36,7 +37,7 @@ func run(ctx context.Context, e env, args []string) int {
 	root.SetArgs(args)
 	started := false
 	root.PersistentPreRunE = func(c *cobra.Command, args []string) error {
-		a.lastCommand = c.CommandPath()
+		a.lastCommand, a.flagChanged = c.CommandPath(), c.Flags().Changed
 		if err := validateNonEmpty(c, args); err != nil {
 			return err
 		}

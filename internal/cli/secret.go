@@ -118,10 +118,8 @@ func (a *app) secretRm() *cobra.Command {
 		Example: `  muster secret rm smtp_password`,
 		Args:    exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			if err := confirmRemoval(a, c, "secret", args[0], f.Secrets, func(s api.Secret) string { return s.Name }); err != nil {
-				return err
-			}
-			if err := f.RemoveSecret(c.Context(), args[0]); err != nil {
+			remove := func(ctx context.Context) error { return f.RemoveSecret(ctx, args[0]) }
+			if err := a.confirmAndRemove(c, "remove secret "+args[0], remove); err != nil {
 				return err
 			}
 			return a.printResult(map[string]string{"name": args[0]}, func(w io.Writer) { fmt.Fprintf(w, "secret %s removed\n", args[0]) })

@@ -55,11 +55,18 @@ func (a *app) approveSetup(c *cobra.Command, f fleet, r api.Registration, o *set
 	if err != nil {
 		return err
 	}
+	target := machineIdentity(p.ServerUUID, p.Serial, firstNonEmpty(p.Hostname, r.Hostname))
+	target.serialOnly = true
 	if a.shared.dryRun {
-		return a.printResult(p, func(w io.Writer) {
-			a.printSetupPlan(w, r, p)
-			fmt.Fprintln(w, "\ndry run: nothing was changed")
-		})
+		if !a.structuredOutput() { // The plan is useful even if it cannot be approved yet.
+			a.printSetupPlan(a.stdout, r, p)
+		}
+		if err := validateRequest(ctx, func(ctx context.Context) error {
+			return errorOf(f.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: req, Plan: p.Digest, Confirm: a.dryRunAnswer(target)}))
+		}); err != nil {
+			return err
+		}
+		return a.printResult(p, func(w io.Writer) { fmt.Fprintln(w, "\ndry run: nothing was changed") })
 	}
 	// With JSON or YAML output the operator must still see the plan, so it goes to stderr.
 	w := a.stdout
@@ -70,8 +77,6 @@ func (a *app) approveSetup(c *cobra.Command, f fleet, r api.Registration, o *set
 	if r.DisconnectReason != "" {
 		a.warn(a.stderr, "the machine is disconnected and cannot be approved until it reconnects: %s", sanitize(r.DisconnectReason))
 	}
-	target := machineIdentity(p.ServerUUID, p.Serial)
-	target.serialOnly = true
 	if !a.shared.yes {
 		fmt.Fprintln(a.stderr)
 	}

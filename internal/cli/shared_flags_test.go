@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -100,6 +101,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"node declare":               "web1 " + f.writeFile("web1.yaml", "resources: []\n"),
 		"node expunge":               "web1 --reason test",
 		"node graceful-remove":       "web1",
+		"node no-provision":          "web1",
+		"node resume":                "web1",
 		"node quiesce":               "--selector host=web1",
 		"node reboot":                "web1 --drained",
 		"node retire":                "web1",
@@ -116,6 +119,18 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	// "node add" shares approveSetup with approve-setup. A provider needs a database
 	// server, so "provider rm" is run on one that does not exist.
 	arguments["provider rm"] = "app"
+	// The control plane refuses these, and the dry run must do so in the same words.
+	refusals := map[string]string{
+		"blueprint set":              "does not differ",
+		"booter rm":                  "booter",
+		"disk replace":               "/dev/sdz",
+		"firmware minimum rm":        "Acme",
+		"image rm":                   "simulated-1",
+		"machine forget":             "nothing to resolve",
+		"node revoke":                "app",
+		"provider rm":                "app",
+		"registration factory-reset": "claim",
+	}
 	operatorChanges := func() int {
 		entries, err := f.dev.Fleet().Audit(t.Context(), api.AuditFilter{Limit: 1000})
 		if err != nil {
@@ -124,6 +139,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		return len(slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return !strings.HasPrefix(e.Actor, "operator:") }))
 	}
 	before := operatorChanges()
+	digits := regexp.MustCompile(`\d+`) // durations differ between two runs
 	forEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
 		if !hasTrait(c, previewable) || name == "node add" {
@@ -133,17 +149,29 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		if !ok {
 			t.Fatalf("add arguments for %s to this test", name)
 		}
-		wantCode := exitOK
-		if name == "provider rm" {
-			wantCode = exitNotFound
+		if reason, refused := refusals[name]; refused {
+			confirmed := " --yes"
+			if acceptsSerial(c) {
+				confirmed += " --serial SIM00001"
+			}
+			code, _, want := f.runCommand("", name+" "+args+confirmed)
+			dryCode, _, got := f.runCommand("", name+" "+args+" --dry-run")
+			if code == exitOK || dryCode != code || !strings.Contains(got, reason) || digits.ReplaceAllString(got, "") != digits.ReplaceAllString(want, "") {
+				t.Errorf("%s exits with %d:\n%sand its dry run with %d:\n%s", name, code, want, dryCode, got)
+			}
+		} else if code, _, stderr := f.runCommand("", name+" "+args+" --dry-run"); code != exitOK {
+			t.Errorf("the dry run of %s exits with %d:\n%s", name, code, stderr)
 		}
-		f.expect(wantCode, "", name+" "+args+" --dry-run")
 		if hasTrait(c, destructive) {
 			f.expect(exitFailed, "", name+" "+args, "nothing was changed")
 			f.expect(exitFailed, "no\n", name+" "+args, "nothing was changed")
 		}
 		if acceptsSerial(c) { // SIM00001-1 is half of a mirror, so its removal needs the serial number
 			f.expect(exitFailed, "y\n", name+" "+args, "is not the serial number")
+			if !strings.HasSuffix(name, "approve-setup") {
+				f.expect(exitFailed, "", name+" "+args, `Type the serial number of [^\n]*web1 \(`)
+				f.expect(exitFailed, "", name+" "+args+" --yes --serial WRONG --dry-run", "is not the serial number")
+			}
 			f.expect(exitUsage, "", name+" "+args+" --yes", "requires --serial")
 			f.expect(exitFailed, "", name+" "+args+" --yes --serial WRONG", "is not the serial number")
 		}
@@ -157,11 +185,12 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	if operatorChanges() != before {
 		t.Fatal("--selector with --yes changed something without a serial number")
 	}
+	f.succeed("node cordon web1 --dry-run", "would cordon node web1")
+	f.expect(exitUsage, "", "boot set web1 --image absent", "error: --image: there is no image absent")
 	f.succeed("module rm motd --dry-run", "would remove module motd", "web1")
 	f.expect(exitOK, "y\n", "secret rm smtp", `Remove secret smtp\? \[y/N\]`)
 	f.succeed("operator rm maria --yes")
-	// The removal is rejected until the control plane has saved that the agent is connected.
-	f.eventually("disk graceful-remove SIM00001-1 --yes --serial SIM00001-1", "will be removed")
+	f.succeed("disk graceful-remove SIM00001-1 --yes --serial SIM00001-1", "will be removed")
 }
 
 func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
@@ -182,7 +211,7 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 	f.succeed("node cordon web1 -o json", `"policy": "no_provision"`)
 	f.succeed("node drain web1 -o json"+wait, `"state": "quiesced"`)
 	f.succeed("node uncordon web1 -o yaml"+wait, `\nstate: in_service`)
-	f.eventually("node reboot web1 --drained"+wait, "") // rejected until the connection is saved
+	f.succeed("node reboot web1 --drained" + wait)
 	f.succeed("machine ls", `web1 +SIM00001 +in_service`)
 	f.succeed("node rekey web1" + wait)
 	f.succeed("module rm issue --yes" + wait)
@@ -192,6 +221,13 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 	f.succeed("claim add web1 --holder nomad")
 	f.expect(exitFailed, "", "node drain web1 --wait --timeout 1s", "timed out after 1s")
 	f.succeed("machine ls", `web1 +SIM00001 +quiesce `)
+	web1, err := findNode(t.Context(), f.dev.Fleet(), "web1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if pending, err := nodeReachesPolicy(f.dev.Fleet(), &web1)(t.Context()); err != nil || !strings.Contains(pending, "nomad") {
+		t.Errorf("the drain waits for %q, %v; want the claim's holder", pending, err)
+	}
 	f.expect(exitUsage, "", "node drain web1 --timeout 1s", "requires --wait")
 
 	f.succeed("node graceful-remove web2 --yes -o json"+wait, `"state": "decommissioned"`)
@@ -222,5 +258,22 @@ func TestWatchIgnoresAges(t *testing.T) {
 	before := fingerprint("web1  now  in_service\n")
 	if before != fingerprint("web1  12s ago  in_service\n") || before == fingerprint("web1  now  quiesced\n") {
 		t.Error("a table must be printed again for a new state, and not for a new age")
+	}
+}
+
+func TestWatchIgnoresHeartbeats(t *testing.T) {
+	for _, format := range []string{"json", "yaml"} {
+		a := &app{}
+		a.output = format
+		fingerprint := func(at time.Time, linked bool) string {
+			var out strings.Builder
+			if err := a.writeStructured(&out, []api.Node{{LastSeen: &at, Link: &api.NodeLink{LastLinked: at, Linked: linked}}}); err != nil {
+				t.Fatal(err)
+			}
+			return string(a.watchFingerprint([]byte(out.String())))
+		}
+		if before := fingerprint(noon, true); before != fingerprint(noon.Add(time.Minute), true) || before == fingerprint(noon, false) {
+			t.Errorf("%s must be printed again for a disconnection, and not for a heartbeat", format)
+		}
 	}
 }

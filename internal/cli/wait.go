@@ -74,6 +74,32 @@ func (a *app) waitUntil(ctx context.Context, done waitCondition) error {
 	}
 }
 
+// withBlocker appends to pending the planner's reason why a node or disk is not making
+// progress, if there is one.
+func withBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending string) (string, error) {
+	x, err := f.Explain(ctx, kind, id)
+	if err != nil {
+		return "", err
+	}
+	if len(x.Next) > 0 {
+		target, err := f.Target(ctx)
+		if err != nil {
+			return "", err
+		}
+		if !target.Planning {
+			return pending + ": planning is paused (muster blueprint enable)", nil
+		}
+	}
+	reasons := slices.Concat(x.Refused, x.Waits)
+	if len(reasons) > 0 {
+		pending += ": " + reasons[0].Text
+	}
+	if len(reasons) > 1 {
+		pending += fmt.Sprintf(" (and %d more: muster explain %s %s)", len(reasons)-1, kind, id)
+	}
+	return pending, nil
+}
+
 // nodeReachesPolicy waits until the state of *n matches the policy that it has now,
 // and keeps *n up to date.
 func nodeReachesPolicy(f api.Fleet, n *api.Node) waitCondition {
@@ -94,7 +120,7 @@ func nodeReachesPolicy(f api.Fleet, n *api.Node) waitCondition {
 			return "", fmt.Errorf("stopped waiting for node %s: its policy was changed to %s", n.Title(), n.Policy)
 		}
 		if n.State != want {
-			return fmt.Sprintf("node %s to become %s", n.Title(), want), nil
+			return withBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to become %s", n.Title(), want))
 		}
 		return "", nil
 	}
@@ -117,7 +143,7 @@ func diskIsDecommissioned(f api.Fleet, d *api.NodeDisk) waitCondition {
 		case d.Policy == api.DiskPolicyInService:
 			return "", fmt.Errorf("stopped waiting for disk %s: its removal was canceled", name)
 		}
-		return "disk " + name + " to become decommissioned", nil
+		return withBlocker(ctx, f, api.SubjectDisk, d.ID, "disk "+name+" to become decommissioned")
 	}
 }
 
@@ -136,7 +162,9 @@ func commandIsDone(f api.Fleet, n api.Node, kind api.CommandKind) waitCondition 
 			return "", fmt.Errorf("stopped waiting for node %s: it was removed", n.Title())
 		case kind == api.CommandRetire && !pending && d.Policy != api.PolicyGracefulRemove:
 			return "", fmt.Errorf("stopped waiting for node %s: its retirement was canceled", n.Title())
-		case pending || kind == api.CommandRetire:
+		case kind == api.CommandRetire:
+			return withBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to %s", n.Title(), kind.Describe()))
+		case pending:
 			return fmt.Sprintf("node %s to %s", n.Title(), kind.Describe()), nil
 		case kind == api.CommandRebootDrained && d.State == api.NodeQuiesced && d.Policy != api.PolicyQuiesce:
 			return fmt.Sprintf("node %s to return to service", n.Title()), nil

@@ -18,7 +18,9 @@ func (c *Control) Tick(ctx context.Context) error {
 	now := c.now() // read once, so a clock jump cannot reorder expirations
 	done, err := c.store.Expire(ctx, now)
 	if done != (fleet.Expired{}) {
-		c.log.Info("expired overdue state", "setups", done.Setups, "claim_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "tokens", done.Tokens, "claims", done.Claims)
+		c.log.Info("expired overdue state", "setups", done.Setups, "claim_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "claims", done.Claims,
+			"nodes", done.Nodes, "conflicts", done.Conflicts, "unapproved", done.Unapproved, "nics", done.NICs,
+			"purged_tokens", done.PurgedTokens, "purged_windows", done.PurgedWindows, "purged_claims", done.PurgedClaims)
 	}
 	if err == nil && now.Sub(c.opened) >= store.BooterSilence { // booters have had time to report
 		lost := 0

@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/fleet/delivery"
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/domain/inventory"
@@ -35,7 +36,10 @@ func nextPollSeconds() int { return 1 + rand.IntN(3) }
 // LinkNext waits until there is a newer declaration or a command for the node, or the
 // poll times out.
 func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse, error) {
-	q, err := s.BeginPoll(s.by, p)
+	q, err := s.BeginPoll(ctx, s.by, p)
+	if err != nil && ctx.Err() != nil { // shutting down: have the agent poll again soon
+		return api.LinkResponse{NextSeconds: nextPollSeconds()}, nil
+	}
 	if err != nil {
 		return api.LinkResponse{}, err
 	}
@@ -84,7 +88,7 @@ type Poll struct {
 // BeginPoll registers an agent's long poll. Most callers use LinkNext instead. A
 // simulation with its own clock calls BeginPoll, then calls Check whenever NodeToWake
 // returns the node.
-func (c *Control) BeginPoll(by api.Caller, p api.LinkPoll) (*Poll, error) {
+func (c *Control) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) (*Poll, error) {
 	for field, text := range map[string]string{"version": p.Version, "boot_id": p.BootID} {
 		if err := checkText(field, text); err != nil {
 			return nil, err
@@ -95,6 +99,11 @@ func (c *Control) BeginPoll(by api.Caller, p api.LinkPoll) (*Poll, error) {
 	}
 	stored := p
 	stored.Busy, stored.Missed = false, false // transient fields are not stored
+	if !c.presence.isTracked(by.NodeID) {
+		if err := c.store.SaveNewLink(ctx, delivery.NodeSeen{NodeID: by.NodeID, At: c.now(), Poll: stored}); err != nil {
+			return nil, err
+		}
+	}
 	leave, err := c.presence.beginPoll(c.now, by.NodeID, stored)
 	if err != nil {
 		return nil, err

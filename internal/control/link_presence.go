@@ -10,8 +10,9 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-// A presenceTracker tracks the nodes connected to this replica. Its state is saved in
-// batches; the next poll restores anything lost in a crash.
+// A presenceTracker tracks the nodes connected to this replica. A node's first
+// connection is saved before it is tracked. Later state is saved in batches; the next
+// poll restores anything lost in a crash.
 type presenceTracker struct {
 	mu    sync.Mutex
 	nodes map[string]*nodePresence
@@ -23,6 +24,13 @@ type nodePresence struct {
 	last, savedAt time.Time
 	request       api.LinkPoll
 	changed       bool
+}
+
+// isTracked reports whether the node has polled this replica recently.
+func (p *presenceTracker) isTracked(node string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.nodes[node] != nil
 }
 
 // beginPoll records the start of a poll and returns a function that records its end. It

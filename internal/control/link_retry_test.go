@@ -16,7 +16,7 @@ func TestMissedCommandIsRedelivered(t *testing.T) {
 	p := newTestServer(t, "")
 	h := p.newAgent(1)
 	hasUpdate := func(missed bool) bool {
-		q, err := p.c.BeginPoll(api.Caller{NodeID: h.node}, api.LinkPoll{Capability: api.Capability, Missed: missed})
+		q, err := p.c.BeginPoll(p.Context(), api.Caller{NodeID: h.node}, api.LinkPoll{Capability: api.Capability, Missed: missed})
 		p.ok(err)
 		defer q.End()
 		_, hasUpdate, err := q.Check(p.Context())
@@ -74,5 +74,18 @@ func TestRevertIsReportedAndRetriable(t *testing.T) {
 				p.Errorf("generation after redeclaring = %d, want 3", d.Generation)
 			}
 		}
+	})
+}
+
+// No periodic save runs in this test.
+func TestFirstConnectionIsSavedAtOnce(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		h := p.newAgent(1)
+		_, err := p.admin.SendCommand(p.Context(), h.node, api.CommandRekey)
+		p.wantProblem(err, api.CodeConflict)
+		_, err = h.c.LinkNext(p.Context(), api.LinkPoll{Capability: api.Capability, Busy: true})
+		p.ok(err)
+		_, err = p.admin.SendCommand(p.Context(), h.node, api.CommandRekey)
+		p.ok(err)
 	})
 }

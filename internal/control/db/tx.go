@@ -195,8 +195,8 @@ func (r *ReadTx) Each(q *Query, args []any, f func(scan func(...any) error) erro
 // Nothing else would end the wait.
 const readTimeout = 10 * time.Second
 
-// Read runs f without a transaction. It suits results that come from a single
-// statement.
+// Read runs f without a transaction. It is for a single statement: a commit can fall
+// between two, so use Snapshot for more.
 func (d *DB) Read(caller context.Context, name string, f func(*ReadTx) error) error {
 	ctx, cancel := context.WithTimeout(caller, readTimeout)
 	defer cancel()
@@ -218,7 +218,7 @@ func (d *DB) retryRead(ctx context.Context, f func() error) error {
 	}
 	err := f()
 	for range 3 {
-		if err == nil || d.engine.classifyError(err) != unavailable || ctx.Err() != nil {
+		if err == nil || d.engine.classifyError(err) != unavailable || ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) {
 			break
 		}
 		err = f()
@@ -261,7 +261,10 @@ func (d *DB) Snapshot(ctx context.Context, name string, f func(*ReadTx) error) e
 }
 
 func (d *DB) runSnapshot(ctx context.Context, f func(*ReadTx) error) (err error) {
-	c, err := d.readPool.Conn(ctx)
+	// Only the start is limited, since a snapshot may read the whole audit log.
+	start, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	c, err := d.readPool.Conn(start)
 	if err != nil {
 		return err
 	}
@@ -273,7 +276,7 @@ func (d *DB) runSnapshot(ctx context.Context, f func(*ReadTx) error) (err error)
 		}
 		c.Close()
 	}()
-	if _, err := c.ExecContext(ctx, d.engine.beginReadSQL()); err != nil {
+	if _, err := c.ExecContext(start, d.engine.beginReadSQL()); err != nil {
 		return err
 	}
 	if err := f(&ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {

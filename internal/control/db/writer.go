@@ -1,6 +1,7 @@
 package db
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -56,8 +57,14 @@ func (l *groupWriter) close() {
 
 // Write runs f atomically and returns once the result is durable. f may run more than
 // once, so it must assign its results rather than append to them.
+//
+// In a dry run (api.WithDryRun), a successful f is rolled back and Write returns
+// api.ErrDryRun.
 func (d *DB) Write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*Tx) error) error {
 	j := &job{ctx: ctx, name: name, now: now, by: by, run: f, done: make(chan struct{})}
+	if api.IsDryRun(ctx) {
+		j.run = func(t *Tx) error { return cmp.Or(f(t), api.ErrDryRun) }
+	}
 	select {
 	case <-d.writer.quit:
 		return errClosed()
@@ -283,7 +290,7 @@ func (l *groupWriter) discardConn() {
 // the cause.
 func (d *DB) publicError(name string, err error) error {
 	var p *api.Problem
-	if err == nil || errors.As(err, &p) || errors.Is(err, ErrInjectedCrash) {
+	if err == nil || errors.As(err, &p) || errors.Is(err, api.ErrDryRun) || errors.Is(err, ErrInjectedCrash) {
 		return err
 	}
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {

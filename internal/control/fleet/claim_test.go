@@ -105,7 +105,9 @@ func TestClaims(t *testing.T) {
 			t.Errorf("ended claims were not retained: %+v", all)
 		}
 		checkStore(t, s)
-		must[Expired](t)(s.Expire(ctx, startTime.Add(store.EndedRetention)))
+		if done := must[Expired](t)(s.Expire(ctx, startTime.Add(store.EndedRetention))); done.PurgedClaims == 0 || done.PurgedTokens != 0 {
+			t.Errorf("purging claims was counted as %+v", done)
+		}
 		_, err = s.Claim(ctx, c.ID)
 		wantCode(t, err, api.CodeNotFound) // purged after the retention period
 	})

@@ -213,13 +213,17 @@ func TestEndedTokensAndWindowsArePurged(t *testing.T) {
 		issueToken(t, s, api.IssueEnrollmentTokenRequest{ExpiresIn: 30 * 24 * 3600})
 		openWindow(t, s, api.AutoApproveWindow, nil) // two hours
 		s.mustExpire(t, startTime.Add(3*time.Hour))
+		var tokens, windows int
 		for _, c := range []struct {
 			at             time.Duration
 			tokens, window int
 		}{
 			{store.EndedRetention - time.Second, 4, 1}, {store.EndedRetention, 3, 1}, {store.EndedRetention + time.Minute, 2, 1}, {store.EndedRetention + time.Hour, 1, 1}, {store.EndedRetention + 2*time.Hour, 1, 0}, {2*store.EndedRetention - time.Second, 1, 0}, {2 * store.EndedRetention, 0, 0},
 		} {
-			s.mustExpire(t, startTime.Add(c.at))
+			done := must[Expired](t)(s.Expire(ctx, startTime.Add(c.at)))
+			if tokens, windows = tokens+done.PurgedTokens, windows+done.PurgedWindows; tokens != 4-c.tokens || windows != 1-c.window {
+				t.Errorf("after %s: counted %d purged tokens and %d purged windows", c.at, tokens, windows)
+			}
 			kept := 0
 			if must[api.Window](t)(s.Window(ctx, startTime.Add(c.at), api.AutoApproveWindow)).Ended != "" {
 				kept = 1

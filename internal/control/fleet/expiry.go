@@ -16,7 +16,9 @@ import (
 // Expired counts the items that one expiry pass ended.
 type Expired struct {
 	Setups, Codes, Keys, Rescues, Probes, Windows, Nodes int
-	Conflicts, Unapproved, NICs, Tokens, Claims          int
+	Conflicts, Unapproved, NICs, Claims                  int
+	// Ended records that were deleted after their retention period.
+	PurgedTokens, PurgedWindows, PurgedClaims int
 }
 
 var (
@@ -44,9 +46,9 @@ func (s *Fleet) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		{overdueRescuesQuery, now, &done.Rescues, netboot.ExpireRescue},
 		{registration.ExpiredWindowsQuery, now, &done.Windows, registration.ExpireWindow},
 		{overdueProbesQuery, now.Add(-lifecycle.ProbeDeadline), &done.Probes, netboot.ExpireProbe},
-		{registration.OldTokensQuery, now.Add(-store.EndedRetention), &done.Tokens, registration.PurgeToken},
-		{registration.OldWindowsQuery, now.Add(-store.EndedRetention), &done.Tokens, registration.PurgeWindow},
-		{nodes.OldClaimsQuery, now.Add(-store.EndedRetention), &done.Tokens, nodes.PurgeClaim},
+		{registration.OldTokensQuery, now.Add(-store.EndedRetention), &done.PurgedTokens, registration.PurgeToken},
+		{registration.OldWindowsQuery, now.Add(-store.EndedRetention), &done.PurgedWindows, registration.PurgeWindow},
+		{nodes.OldClaimsQuery, now.Add(-store.EndedRetention), &done.PurgedClaims, nodes.PurgeClaim},
 		{registration.ExpiredConflictsQuery, now.Add(-lifecycle.ConflictDeadline), &done.Conflicts, registration.ExpireConflict},
 		{registration.ExpiredRegistrationsQuery, now.Add(-lifecycle.UnapprovedDeadline), &done.Unapproved, registration.ExpireUnapproved},
 	} {

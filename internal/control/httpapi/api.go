@@ -112,7 +112,7 @@ func New(svc Service, o Options) *API {
 		"bearer": {Type: "http", Scheme: "bearer", Description: "An operator's token or an API key"},
 	}
 	a.huma = humago.New(a.mux, cfg)
-	a.huma.UseMiddleware(a.authorize)
+	a.huma.UseMiddleware(a.authorize, a.applyDryRun)
 	a.registerRoutes()
 	a.spec = sync.OnceValue(a.renderDocument) // slow to render, and rarely requested
 	return a
@@ -174,6 +174,7 @@ func (a *API) renderDocument() []byte {
 type requestInfo struct {
 	caller api.Caller
 	err    error
+	dryRun bool
 }
 
 type requestInfoKey struct{}
@@ -200,7 +201,11 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'")
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "no-store")
-	if p := validateURL(r); p != nil {
+	p := validateURL(r)
+	if p == nil {
+		q.dryRun, p = extractDryRun(r)
+	}
+	if p != nil {
 		writeProblem(out, p)
 		return
 	}
@@ -298,6 +303,9 @@ func (a *API) logRequest(r *http.Request, q *requestInfo, status int, took time.
 	}
 	attrs := []slog.Attr{slog.String("method", fmt.Sprintf("%.32s", r.Method)), slog.String("path", redactedPath(r)), slog.Int("status", status),
 		slog.Duration("took", took), slog.String("source", remoteHost(r.RemoteAddr)), slog.String("caller", q.caller.String())}
+	if q.dryRun {
+		attrs = append(attrs, slog.Bool("dry_run", true))
+	}
 	if q.err != nil {
 		attrs = append(attrs, slog.String("error", q.err.Error()))
 	}

@@ -33,13 +33,13 @@ func (a *API) registerBlueprintRoutes() {
 		func(ctx context.Context, s Session, in *pair) (api.BlueprintDiff, error) {
 			return s.BlueprintDiff(ctx, in.From, in.Ref)
 		})
-	handleJSON(a, op{method: post, path: "/v1/blueprints/prune", id: "prune-blueprints", summary: "Delete old blueprints; the target is always kept", actions: anyOf(api.ActPlanChange)},
+	handleJSON(a, op{method: post, path: "/v1/blueprints/prune", id: "prune-blueprints", dryRun: true, summary: "Delete old blueprints; the target is always kept", actions: anyOf(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *body[api.BlueprintPrune]) (api.BlueprintsPruned, error) {
 			return s.PruneBlueprints(ctx, in.Body)
 		})
 	handleJSON(a, op{method: get, path: "/v1/target", id: "get-target", summary: "Get the target blueprint and whether planning is enabled", actions: anyOf(api.ActPlanRead)},
 		func(ctx context.Context, s Session, _ *noInput) (api.BlueprintTarget, error) { return s.Target(ctx) })
-	handleJSON(a, op{method: put, path: "/v1/target", id: "set-target", summary: "Restore an older blueprint as the target; planning must be stopped", actions: anyOf(api.ActPlanChange)},
+	handleJSON(a, op{method: put, path: "/v1/target", id: "set-target", dryRun: true, summary: "Restore an older blueprint as the target; planning must be stopped", actions: anyOf(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *body[api.SetTargetRequest]) (api.BlueprintEntry, error) {
 			return s.SetTarget(ctx, in.Body)
 		})

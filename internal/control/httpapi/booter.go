@@ -37,7 +37,7 @@ func (a *API) registerBooterAdminRoutes() {
 		func(ctx context.Context, s Session, _ *noInput) (list[api.BooterStatus], error) {
 			return newList(s.Booters(ctx))
 		})
-	handleNoContent(a, op{method: remove, path: "/v1/booters/{name}", id: "remove-booter", summary: "Delete a retired booter", actions: anyOf(api.ActBooterRemove)},
+	handleNoContent(a, op{method: remove, path: "/v1/booters/{name}", id: "remove-booter", dryRun: true, summary: "Delete a retired booter", actions: anyOf(api.ActBooterRemove)},
 		func(ctx context.Context, s Session, in *booterName) error { return s.RemoveBooter(ctx, in.Name) })
 }
 

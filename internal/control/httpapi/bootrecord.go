@@ -58,7 +58,7 @@ func (a *API) registerBootRecordRoutes() {
 				a.rejectRequest(ctx, p)
 			}, nil
 		})
-	handleJSON(a, op{method: post, path: "/v1/boot-records/{mac}/{event}", id: "transition-boot-record", summary: "Apply an event to a boot record (enroll, decommission, reactivate)", actions: anyOf(api.ActBootChange)},
+	handleJSON(a, op{method: post, path: "/v1/boot-records/{mac}/{event}", id: "transition-boot-record", dryRun: true, summary: "Apply an event to a boot record (enroll, decommission, reactivate)", actions: anyOf(api.ActBootChange)},
 		func(ctx context.Context, s Session, in *macEvent) (api.BootRecord, error) {
 			e, err := parseEvent(lifecycle.BootRecords, "a boot record", in.Event)
 			if err != nil {

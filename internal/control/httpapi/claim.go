@@ -40,7 +40,7 @@ func (a *API) registerClaimRoutes() {
 		func(ctx context.Context, s Session, in *idInput) (api.Claim, error) {
 			return s.ReleaseClaim(ctx, in.ID)
 		})
-	handleJSON(a, op{method: post, path: "/v1/claims/{id}/break", id: "break-claim", summary: "End another caller's claim", actions: anyOf(api.ActClaimBreak)},
+	handleJSON(a, op{method: post, path: "/v1/claims/{id}/break", id: "break-claim", dryRun: true, summary: "End another caller's claim", actions: anyOf(api.ActClaimBreak)},
 		func(ctx context.Context, s Session, in *idBody[api.ClaimBreak]) (api.Claim, error) {
 			return s.BreakClaim(ctx, in.ID, in.Body)
 		})

@@ -26,7 +26,7 @@ func (a *API) registerDiskRoutes() {
 		func(ctx context.Context, s Session, in *idBody[api.AdoptDiskRequest]) (api.AdoptedDisk, error) {
 			return s.AdoptDisk(ctx, in.ID, in.Body)
 		})
-	handleJSON(a, op{method: post, path: "/v1/disks/{id}/{event}", id: "transition-disk", summary: "Change a disk's policy (graceful-remove, keep)", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: post, path: "/v1/disks/{id}/{event}", id: "transition-disk", dryRun: true, summary: "Change a disk's policy (graceful-remove, keep)", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *diskEvent) (api.NodeDisk, error) {
 			e, err := parseEvent(lifecycle.Disks, "a disk", in.Event)
 			if err != nil {
@@ -34,11 +34,11 @@ func (a *API) registerDiskRoutes() {
 			}
 			return s.TransitionDisk(ctx, in.ID, e)
 		})
-	handleJSON(a, op{method: post, path: "/v1/disks/{id}/expunge", id: "expunge-disk", summary: "Permanently mark a disk as lost or unusable", actions: anyOf(api.ActExpunge)},
+	handleJSON(a, op{method: post, path: "/v1/disks/{id}/expunge", id: "expunge-disk", dryRun: true, summary: "Permanently mark a disk as lost or unusable", actions: anyOf(api.ActExpunge)},
 		func(ctx context.Context, s Session, in *idBody[api.ExpungeRequest]) (api.NodeDisk, error) {
 			return s.ExpungeDisk(ctx, in.ID, in.Body)
 		})
-	handleJSON(a, op{method: post, path: "/v1/disks/{id}/replace", id: "replace-disk", summary: "Replace a pool member with another disk of the node", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: post, path: "/v1/disks/{id}/replace", id: "replace-disk", dryRun: true, summary: "Replace a pool member with another disk of the node", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[api.ReplaceDiskRequest]) (api.NodeDisk, error) {
 			return s.ReplaceDisk(ctx, in.ID, in.Body)
 		})

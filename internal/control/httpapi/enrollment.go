@@ -29,6 +29,6 @@ func (a *API) registerEnrollmentRoutes() {
 		func(ctx context.Context, s Session, in *body[api.IssueEnrollmentTokenRequest]) (api.IssuedEnrollmentToken, error) {
 			return s.IssueEnrollmentToken(ctx, in.Body)
 		})
-	handleNoContent(a, op{method: remove, path: "/v1/enrollment-tokens/{id}", id: "revoke-enrollment-token", summary: "Revoke an unused enrollment token", actions: anyOf(api.ActEnrollmentChange)},
+	handleNoContent(a, op{method: remove, path: "/v1/enrollment-tokens/{id}", id: "revoke-enrollment-token", dryRun: true, summary: "Revoke an unused enrollment token", actions: anyOf(api.ActEnrollmentChange)},
 		func(ctx context.Context, s Session, in *keyID) error { return s.RevokeEnrollmentToken(ctx, in.ID) })
 }

@@ -22,7 +22,7 @@ func (a *API) registerGrantRoutes() {
 		})
 	handleJSON(a, op{method: get, path: "/v1/providers", id: "list-providers", summary: "List grant providers", actions: anyOf(api.ActNodeRead)},
 		func(ctx context.Context, s Session, _ *noInput) ([]api.Provider, error) { return s.Providers(ctx) })
-	handleNoContent(a, op{method: remove, path: "/v1/providers/{name}", id: "remove-provider", summary: "Delete a provider that has no active grants", actions: anyOf(api.ActProviderManage), status: 204},
+	handleNoContent(a, op{method: remove, path: "/v1/providers/{name}", id: "remove-provider", dryRun: true, summary: "Delete a provider that has no active grants", actions: anyOf(api.ActProviderManage), status: 204},
 		func(ctx context.Context, s Session, in *provider) error { return s.RemoveProvider(ctx, in.Name) })
 	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/grants", id: "grant-node", summary: "Create a node's own credential at a provider", actions: anyOf(api.ActNodeChange), status: 201},
 		func(ctx context.Context, s Session, in *idBody[api.CreateGrantRequest]) (api.Grant, error) {
@@ -32,7 +32,7 @@ func (a *API) registerGrantRoutes() {
 		func(ctx context.Context, s Session, in *idInput) ([]api.Grant, error) {
 			return s.NodeGrants(ctx, in.ID)
 		})
-	handleJSON(a, op{method: remove, path: "/v1/nodes/{id}/grants/{provider}", id: "revoke-grant", summary: "Revoke a node's grant at a provider", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: remove, path: "/v1/nodes/{id}/grants/{provider}", id: "revoke-grant", dryRun: true, summary: "Revoke a node's grant at a provider", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *grant) (api.Grant, error) {
 			return s.RevokeGrant(ctx, in.ID, in.Provider)
 		})

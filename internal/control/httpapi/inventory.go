@@ -48,7 +48,7 @@ func (a *API) registerInventoryRoutes() {
 		func(ctx context.Context, s Session, in *body[api.FirmwareMinimum]) (api.FirmwareMinimum, error) {
 			return s.SetFirmwareMinimum(ctx, in.Body)
 		})
-	handleNoContent(a, op{method: remove, path: "/v1/firmware-minimums", id: "remove-firmware-minimum", summary: "Delete a part's minimum firmware version", actions: anyOf(api.ActPolicyChange), status: 204},
+	handleNoContent(a, op{method: remove, path: "/v1/firmware-minimums", id: "remove-firmware-minimum", dryRun: true, summary: "Delete a part's minimum firmware version", actions: anyOf(api.ActPolicyChange), status: 204},
 		func(ctx context.Context, s Session, in *firmwareQuery) error {
 			return s.RemoveFirmwareMinimum(ctx, in.Vendor, in.Part)
 		})

@@ -25,6 +25,6 @@ func (a *API) registerKeyRoutes() {
 		func(ctx context.Context, s Session, in *idBody[api.KeyRotation]) (api.CreatedKey, error) {
 			return s.RotateKey(ctx, in.ID, in.Body)
 		})
-	handleNoContent(a, op{method: remove, path: "/v1/keys/{id}", id: "revoke-key", summary: "Revoke an API key", actions: anyOf(api.ActKeyManage)},
+	handleNoContent(a, op{method: remove, path: "/v1/keys/{id}", id: "revoke-key", dryRun: true, summary: "Revoke an API key", actions: anyOf(api.ActKeyManage)},
 		func(ctx context.Context, s Session, in *keyID) error { return s.RevokeKey(ctx, in.ID) })
 }

@@ -38,7 +38,7 @@ func (a *API) registerMachineRoutes() {
 		func(ctx context.Context, s Session, in *machineID) (api.Machine, error) {
 			return s.Machine(ctx, in.ID)
 		})
-	handleJSON(a, op{method: post, path: "/v1/machines/{id}/{event}", id: "transition-machine", summary: "Resolve a conflict: accept, separate, move-nic or forget", actions: anyOf(api.ActMachineChange)},
+	handleJSON(a, op{method: post, path: "/v1/machines/{id}/{event}", id: "transition-machine", dryRun: true, summary: "Resolve a conflict: accept, separate, move-nic or forget", actions: anyOf(api.ActMachineChange)},
 		func(ctx context.Context, s Session, in *machineEvent) (api.Machine, error) {
 			e, err := parseEvent(lifecycle.Machines, "a machine", in.Event)
 			if err != nil {
@@ -58,7 +58,7 @@ func (a *API) registerMachineRoutes() {
 		func(ctx context.Context, s Session, in *body[api.SharedIdentity]) (api.SharedIdentity, error) {
 			return s.AddSharedIdentity(ctx, in.Body)
 		})
-	handleNoContent(a, op{method: remove, path: "/v1/shared-identities/{kind}/{value}", id: "remove-shared-identity", summary: "Use a value as identity evidence again", actions: anyOf(api.ActMachineChange)},
+	handleNoContent(a, op{method: remove, path: "/v1/shared-identities/{kind}/{value}", id: "remove-shared-identity", dryRun: true, summary: "Use a value as identity evidence again", actions: anyOf(api.ActMachineChange)},
 		func(ctx context.Context, s Session, in *sharedValue) error {
 			return s.RemoveSharedIdentity(ctx, api.SharedKind(in.Kind), in.Value)
 		})

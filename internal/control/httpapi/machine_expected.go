@@ -16,6 +16,6 @@ func (a *API) registerExpectedMachineRoutes() {
 		func(ctx context.Context, s Session, in *body[api.MachineImport]) (api.ImportedMachines, error) {
 			return s.ImportMachines(ctx, in.Body)
 		})
-	handleNoContent(a, op{method: remove, path: "/v1/expected-machines/{id}", id: "remove-expected-machine", summary: "Delete an expected machine; a machine that matched it is not affected", actions: anyOf(api.ActMachineChange), status: 204},
+	handleNoContent(a, op{method: remove, path: "/v1/expected-machines/{id}", id: "remove-expected-machine", dryRun: true, summary: "Delete an expected machine; a machine that matched it is not affected", actions: anyOf(api.ActMachineChange), status: 204},
 		func(ctx context.Context, s Session, in *idInput) error { return s.RemoveExpected(ctx, in.ID) })
 }

@@ -25,7 +25,7 @@ func (a *API) registerNodeRoutes() {
 		})
 	handleJSON(a, op{method: get, path: "/v1/nodes/{id}", id: "get-node", summary: "Get a node with its disks, placements and claims", actions: anyOf(api.ActNodeRead)},
 		func(ctx context.Context, s Session, in *idInput) (api.NodeDetail, error) { return s.Node(ctx, in.ID) })
-	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/{event}", id: "transition-node", summary: "Change a node's policy (no-provision, quiesce, resume, graceful-remove)", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/{event}", id: "transition-node", dryRun: true, summary: "Change a node's policy (no-provision, quiesce, resume, graceful-remove)", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *nodeEvent) (api.Node, error) {
 			e, err := parseEvent(lifecycle.Nodes, "a node", in.Event)
 			if err != nil {
@@ -33,11 +33,11 @@ func (a *API) registerNodeRoutes() {
 			}
 			return s.TransitionNode(ctx, in.ID, e)
 		})
-	handleJSON(a, op{method: put, path: "/v1/nodes/{id}/removal", id: "remove-node", summary: "Remove a node gracefully, optionally keeping its boot records", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: put, path: "/v1/nodes/{id}/removal", id: "remove-node", dryRun: true, summary: "Remove a node gracefully, optionally keeping its boot records", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[api.RemoveNodeRequest]) (api.Node, error) {
 			return s.RemoveNode(ctx, in.ID, in.Body)
 		})
-	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/expunge", id: "expunge-node", summary: "Permanently cut a node off from the fleet", actions: anyOf(api.ActExpunge)},
+	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/expunge", id: "expunge-node", dryRun: true, summary: "Permanently cut a node off from the fleet", actions: anyOf(api.ActExpunge)},
 		func(ctx context.Context, s Session, in *idBody[api.ExpungeRequest]) (api.NodeDetail, error) {
 			return s.ExpungeNode(ctx, in.ID, in.Body)
 		})
@@ -59,7 +59,7 @@ func (a *API) registerNodeRoutes() {
 		func(ctx context.Context, s Session, in *idBody[api.Note]) (api.Node, error) {
 			return s.NoteNode(ctx, in.ID, in.Body)
 		})
-	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/commands", id: "send-command", summary: "Send a command to a node's agent (report_now, rekey, retire, reboot, reboot_drained)", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/commands", id: "send-command", dryRun: true, summary: "Send a command to a node's agent (report_now, rekey, retire, reboot, reboot_drained)", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[commandRequest]) (api.NodeCommand, error) {
 			return s.SendCommand(ctx, in.ID, in.Body.Kind)
 		})

@@ -34,7 +34,7 @@ func (a *API) registerOperatorRoutes() {
 		func(ctx context.Context, s Session, in *operatorChange) (api.Operator, error) {
 			return s.ChangeOperator(ctx, in.Name, in.Body)
 		})
-	handleNoContent(a, op{method: remove, path: "/v1/operators/{name}", id: "remove-operator", summary: "Delete an operator, ending their access immediately", actions: anyOf(api.ActOperatorManage)},
+	handleNoContent(a, op{method: remove, path: "/v1/operators/{name}", id: "remove-operator", dryRun: true, summary: "Delete an operator, ending their access immediately", actions: anyOf(api.ActOperatorManage)},
 		func(ctx context.Context, s Session, in *operatorName) error { return s.RemoveOperator(ctx, in.Name) })
 	handleNoContent(a, op{method: post, path: "/v1/password", id: "change-password", summary: "Change the caller's password and invalidate their tokens", actions: anyOf(api.ActPasswordChange), limit: loginLimit},
 		func(ctx context.Context, s Session, in *body[api.PasswordChange]) error {

@@ -37,7 +37,7 @@ func (a *API) registerRegistrationRoutes() {
 		func(ctx context.Context, s Session, in *uuidInput) (list[api.Period], error) {
 			return newList(s.RegistrationHistory(ctx, in.UUID))
 		})
-	handleNoContent(a, op{method: remove, path: "/v1/registrations/{uuid}", id: "delete-registration", summary: "Delete a registration; succeeds if it does not exist", actions: anyOf(api.ActRegistrationChange)},
+	handleNoContent(a, op{method: remove, path: "/v1/registrations/{uuid}", id: "delete-registration", dryRun: true, summary: "Delete a registration; succeeds if it does not exist", actions: anyOf(api.ActRegistrationChange)},
 		func(ctx context.Context, s Session, in *uuidInput) error { return s.DeleteRegistration(ctx, in.UUID) })
 	handleJSON(a, op{method: post, path: "/v1/registrations/{uuid}/approve", id: "approve-machine", summary: "Approve a pending machine if the claim code is its own", actions: anyOf(api.ActRegistrationApprove)},
 		func(ctx context.Context, s Session, in *uuidBody[claimCode]) (api.Registration, error) {
@@ -51,7 +51,7 @@ func (a *API) registerRegistrationRoutes() {
 		func(ctx context.Context, s Session, in *uuidInput) (api.Registration, error) {
 			return s.TransitionRegistration(ctx, in.UUID, lifecycle.Readmit)
 		})
-	handleJSON(a, op{method: post, path: "/v1/registrations/{uuid}/{event}", id: "transition-registration", summary: "Apply an event to a registration (cancel-setup, disable, factory-reset)", actions: anyOf(api.ActRegistrationChange)},
+	handleJSON(a, op{method: post, path: "/v1/registrations/{uuid}/{event}", id: "transition-registration", dryRun: true, summary: "Apply an event to a registration (cancel-setup, disable, factory-reset)", actions: anyOf(api.ActRegistrationChange)},
 		func(ctx context.Context, s Session, in *uuidEvent) (api.Registration, error) {
 			e, err := parseEvent(lifecycle.Registrations, "a registration", in.Event)
 			if err != nil {

@@ -20,6 +20,9 @@ type op struct {
 	lenient      bool  // skip schema validation, so that newer agents can send unknown fields
 	status       int   // success status; 0 means 200, or 204 without a body
 	body         string
+	// dryRun accepts the dry_run parameter. The operation must make its change in one
+	// transaction and have no other effect until that has committed.
+	dryRun bool
 }
 
 func anyOf(actions ...api.Action) []api.Action { return actions }
@@ -40,13 +43,16 @@ func (o op) humaOperation() huma.Operation {
 		DefaultStatus:   o.status,
 		MaxBodyBytes:    limit + 1, // huma rejects a body of exactly this size
 		BodyReadTimeout: bodyTimeout,
-		Metadata:        map[string]any{actionsKey: o.actions, longKey: o.long},
+		Metadata:        map[string]any{actionsKey: o.actions, longKey: o.long, dryRunParam: o.dryRun},
 		Extensions:      map[string]any{actionsKey: o.actions},
 
 		SkipValidateBody: o.lenient,
 	}
 	if !mayAny(api.Caller{}, o.actions) {
 		h.Security = []map[string][]string{{"bearer": {}}}
+	}
+	if o.dryRun {
+		documentDryRun(&h)
 	}
 	if o.body != "" {
 		h.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{
@@ -73,8 +79,8 @@ func handleJSON[I, O any](a *API, o op, f func(ctx context.Context, s Session, i
 		if revoked := revocationCause(ctx); revoked != nil {
 			return nil, a.toProblem(ctx, revoked)
 		}
-		if err != nil {
-			return nil, a.toProblem(ctx, err)
+		if err := a.responseError(ctx, err); err != nil {
+			return nil, err
 		}
 		return &reply[O]{out}, nil
 	})
@@ -84,10 +90,7 @@ func handleJSON[I, O any](a *API, o op, f func(ctx context.Context, s Session, i
 func handleNoContent[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) error) {
 	a.routes = append(a.routes, Route{o.method, o.path, o.actions})
 	huma.Register(a.huma, o.humaOperation(), func(ctx context.Context, in *I) (*struct{}, error) {
-		if err := f(ctx, sessionOf(ctx), in); err != nil {
-			return nil, a.toProblem(ctx, err)
-		}
-		return nil, nil
+		return nil, a.responseError(ctx, f(ctx, sessionOf(ctx), in))
 	})
 }
 

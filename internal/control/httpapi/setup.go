@@ -24,7 +24,7 @@ func (a *API) registerSetupRoutes() {
 		func(ctx context.Context, s Session, in *uuidBody[api.SetupRequest]) (api.SetupPlan, error) {
 			return s.PlanSetup(ctx, in.UUID, in.Body)
 		})
-	handleJSON(a, op{method: post, path: "/v1/registrations/{uuid}/approve-setup", id: "approve-setup", summary: "Approve a setup, destroying the data on the planned disks", actions: anyOf(api.ActSetupApprove)},
+	handleJSON(a, op{method: post, path: "/v1/registrations/{uuid}/approve-setup", id: "approve-setup", dryRun: true, summary: "Approve a setup, destroying the data on the planned disks", actions: anyOf(api.ActSetupApprove)},
 		func(ctx context.Context, s Session, in *uuidBody[api.SetupApproval]) (api.SetupGrant, error) {
 			return s.ApproveSetup(ctx, in.UUID, in.Body)
 		})

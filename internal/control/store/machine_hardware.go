@@ -139,12 +139,12 @@ func (s *Store) Machines(ctx context.Context, f api.MachineFilter) ([]api.Machin
 		}
 	}
 	var ms []api.Machine
+	q, args := listMachinesQuery, []any{f.After, db.PageLimit(f.Limit)}
+	if f.State != "" {
+		q, args = listMachinesByStateQuery, append([]any{string(f.State)}, args...)
+	}
 	err := s.Read(ctx, "listing machines", func(r *db.ReadTx) (err error) {
-		if f.State != "" {
-			ms, err = ListHardware(r, listMachinesByStateQuery, string(f.State), f.After, db.PageLimit(f.Limit))
-		} else {
-			ms, err = ListHardware(r, listMachinesQuery, f.After, db.PageLimit(f.Limit))
-		}
+		ms, err = ListHardware(r, q, args...)
 		return err
 	})
 	return ms, err

@@ -141,13 +141,15 @@ func (b *btrfs) stamp(p api.SetupPlan) error {
 	if err := b.mount(paths); err != nil {
 		return err
 	}
-	if err := createSubvolume(b.m.varDir()); err != nil {
-		return err
-	}
+	// New files, directories and subvolumes inherit the property, so it is set on the
+	// top level while that is still empty.
 	if c := btrfsCompress[p.Compression]; c != "" {
-		if err := unix.Setxattr(b.m.varDir(), "btrfs.compression", []byte(c), 0); err != nil {
+		if err := unix.Setxattr(b.mountPoint(), "btrfs.compression", []byte(c), 0); err != nil {
 			return fmt.Errorf("enabling compression: %w", err)
 		}
+	}
+	if err := createSubvolume(b.m.varDir()); err != nil {
+		return err
 	}
 	return atomicfile.Replace(filepath.Join(b.m.varDir(), stampFile), []byte(p.ServerUUID+"\n"), 0o644)
 }

@@ -97,6 +97,9 @@ func testPoolLifecycle(t *testing.T, l *testMachine, public []byte, kind api.Poo
 		return b
 	}
 	b := start()
+	if kind == api.Btrfs {
+		checkBtrfsCompression(t, l.Machine)
+	}
 	st, err := os.Stat(l.credentialPath())
 	if err != nil || st.Mode().Perm() != 0o600 {
 		t.Errorf("the credential's file: %v, %v", st, err)
@@ -191,4 +194,22 @@ func TestSetupOnBtrfs(t *testing.T) {
 	l, public := newTestMachine(dir, "/dev", names...)
 	t.Cleanup(func() { (&btrfs{l.Machine}).close("") })
 	testPoolLifecycle(t, l, public, api.Btrfs)
+}
+
+// checkBtrfsCompression checks that a new file is compressed wherever it is in the pool.
+func checkBtrfsCompression(t *testing.T, m *Machine) {
+	b := &btrfs{m}
+	root, err := b.ensureRoot("probe")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, dir := range []string{b.mountPoint(), m.varDir(), root} {
+		file, value := filepath.Join(dir, "probe"), make([]byte, 16)
+		if err := os.WriteFile(file, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if n, err := unix.Getxattr(file, "btrfs.compression", value); err != nil || string(value[:n]) != "zstd" {
+			t.Errorf("compression of %s: %q, %v; want zstd", file, value, err)
+		}
+	}
 }

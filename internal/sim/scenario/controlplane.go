@@ -279,7 +279,7 @@ func decodeAndCall[T any](a request, do func(T) (any, error)) (any, error) {
 func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller) {
 	var pollRequest api.LinkPoll
 	p.w.must(json.Unmarshal(a.body, &pollRequest))
-	poll, err := p.c.BeginPoll(by, pollRequest)
+	poll, err := p.c.BeginPoll(p.w.ctx, by, pollRequest)
 	if err != nil {
 		p.w.sendReply(m, turn, a, nil, err)
 		return

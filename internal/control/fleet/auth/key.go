@@ -177,7 +177,7 @@ func (s *Service) NodeForKey(ctx context.Context, c api.Caller) (nodeID string, 
 // authenticateKey returns the caller for a key ID. A nil hash means that the caller was
 // already authenticated by other means.
 func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string, given []byte, source string) (c api.Caller, until *time.Time, err error) {
-	err = s.Read(ctx, "authenticating", func(r *db.ReadTx) error {
+	err = s.Snapshot(ctx, "authenticating", func(r *db.ReadTx) error {
 		k, hash, found, err := findKeyHash(r, id)
 		if err != nil {
 			return err

@@ -106,7 +106,7 @@ func (s *Service) HandOver(ctx context.Context, now time.Time, by api.Caller, no
 // Declaration returns a node's latest declaration, including sensitive values.
 func (s *Service) Declaration(ctx context.Context, nodeID string) (api.NodeDeclaration, error) {
 	var d store.DeclarationRow
-	err := s.Read(ctx, "reading a declaration", func(r *db.ReadTx) error {
+	err := s.Snapshot(ctx, "reading a declaration", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
 		if err != nil {
 			return err
@@ -130,7 +130,7 @@ type PendingUpdates struct {
 // PendingUpdates returns the declaration and commands that a node's agent has not
 // received, given the generation of its current declaration.
 func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGeneration int64) (n PendingUpdates, err error) {
-	err = s.Read(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
+	err = s.Snapshot(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
 		n = PendingUpdates{}
 		if n.Commands, err = store.FindCommands(r, dueCommandsQuery, nodeID); err != nil {
 			return err

@@ -77,6 +77,22 @@ func (s *Service) SaveLinks(ctx context.Context, now time.Time, seen []NodeSeen)
 	})
 }
 
+// SaveNewLink stores a connection at once if it is the node's first, because commands
+// are refused while a node has no stored link. Concurrent calls share a commit. Later
+// connections are left to SaveLinks, so agents that return after a restart cause no
+// write here.
+func (s *Service) SaveNewLink(ctx context.Context, seen NodeSeen) error {
+	var stored *api.NodeLink
+	err := s.Read(ctx, "reading a node's connection", func(r *db.ReadTx) (err error) {
+		stored, err = store.FindLink(r, seen.NodeID)
+		return err
+	})
+	if err != nil || stored != nil {
+		return err
+	}
+	return s.SaveLinks(ctx, seen.At, []NodeSeen{seen})
+}
+
 // EmitDisconnected emits an event for each disconnected node, once per threshold in
 // DisconnectThresholds. It returns the number of events.
 func (s *Service) EmitDisconnected(ctx context.Context, now time.Time) (emitted int, err error) {

@@ -46,7 +46,7 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 	}
 	var prev store.StoredReport
 	var command *api.NodeCommand
-	if err := s.Read(ctx, "reading a report", func(from *db.ReadTx) (err error) {
+	if err := s.Snapshot(ctx, "reading a report", func(from *db.ReadTx) (err error) {
 		if command, err = store.FindCommand(from, by.NodeID, commandAnsweredBy(r)); err == nil {
 			prev, err = store.FindReport(from, by.NodeID, store.NewestReportSlot)
 		}
@@ -204,7 +204,7 @@ func (s *Service) saveMirror(ctx context.Context, now time.Time, by api.Caller, 
 
 // readMirror decodes a document reported by a node's agent into v.
 func (s *Service) readMirror(ctx context.Context, nodeID, kind string, v any) (at time.Time, title string, found bool, err error) {
-	err = s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
+	err = s.Snapshot(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
 		if err != nil {
 			return err

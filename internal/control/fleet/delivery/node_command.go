@@ -203,7 +203,7 @@ func findReboots(from db.Querier, nodeID string) (all []deliveredReboot, err err
 func (s *Service) HasRebooted(ctx context.Context, nodeID, bootID string) (rebooted bool, err error) {
 	err = s.Read(ctx, "checking for a reboot", func(r *db.ReadTx) error {
 		reboots, err := findReboots(r, nodeID)
-		rebooted = slices.ContainsFunc(reboots, func(r deliveredReboot) bool { return r.isComplete(bootID) })
+		rebooted = slices.ContainsFunc(reboots, func(d deliveredReboot) bool { return d.isComplete(bootID) })
 		return err
 	})
 	return rebooted, err

@@ -71,7 +71,7 @@ func removesFromPool(e api.Event) bool {
 func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
 	for _, id := range nodeIDs {
 		upToDate := false
-		if err := s.Read(ctx, "checking declared pool membership", func(r *db.ReadTx) error {
+		if err := s.Snapshot(ctx, "checking declared pool membership", func(r *db.ReadTx) error {
 			prev, err := s.FindDeclaration(r, id)
 			if err != nil {
 				return err

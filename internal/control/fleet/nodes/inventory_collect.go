@@ -38,7 +38,7 @@ func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller
 		return err
 	}
 	same := false
-	if err := s.Read(ctx, "reading an inventory", func(r *db.ReadTx) error {
+	if err := s.Snapshot(ctx, "reading an inventory", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, by.NodeID)
 		if err != nil {
 			return err

@@ -16,7 +16,7 @@ var listNodesQuery = db.Define("nodes/list", `SELECT `+store.NodeColumns+` FROM 
 // Nodes returns every node, oldest first, including decommissioned ones.
 func (s *Service) Nodes(ctx context.Context) ([]api.Node, error) {
 	ns := []api.Node{}
-	err := s.Read(ctx, "listing nodes", func(r *db.ReadTx) error {
+	err := s.Snapshot(ctx, "listing nodes", func(r *db.ReadTx) error {
 		ns = ns[:0]
 		links, err := store.FindLinks(r)
 		if err != nil {

@@ -17,7 +17,7 @@ import (
 // either byte order, or nil.
 func (s *Service) Tombstone(ctx context.Context, uuid string) (*api.Expunged, error) {
 	var found *api.Expunged
-	err := s.Read(ctx, "reading a tombstone", func(r *db.ReadTx) error {
+	err := s.Snapshot(ctx, "reading a tombstone", func(r *db.ReadTx) error {
 		found = nil
 		for _, form := range []string{uuid, api.SwapUUID(uuid)} {
 			x, err := store.FindTombstone(r, form)

@@ -354,7 +354,7 @@ func (s *Service) Placements(ctx context.Context, f api.PlacementFilter) (all []
 	case f.Module != "":
 		q, args = placementsByModuleQuery, append(args, f.Module)
 	}
-	err = s.Read(ctx, "listing placements", func(r *db.ReadTx) error {
+	err = s.Snapshot(ctx, "listing placements", func(r *db.ReadTx) error {
 		all = []api.PlacementRecord{}
 		held, err := store.FindHeldNodes(r)
 		if err != nil {
@@ -371,7 +371,7 @@ func (s *Service) Placements(ctx context.Context, f api.PlacementFilter) (all []
 
 // Placement returns a placement by ID.
 func (s *Service) Placement(ctx context.Context, id string) (p api.PlacementRecord, err error) {
-	err = s.Read(ctx, "reading a placement", func(r *db.ReadTx) error {
+	err = s.Snapshot(ctx, "reading a placement", func(r *db.ReadTx) error {
 		found, err := findPlacement(r, id)
 		if err == nil && found == nil {
 			return api.Problemf(api.CodeNotFound, "there is no placement %.64q", id)

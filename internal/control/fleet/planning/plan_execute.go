@@ -59,7 +59,7 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 		return prev, all, text, prev.Generation == generation && store.ConstantTimeEqual(prev.Digest, sum[:]), err
 	}
 	published := false
-	if err := s.Read(ctx, "reading a declaration", func(r *db.ReadTx) (err error) {
+	if err := s.Snapshot(ctx, "reading a declaration", func(r *db.ReadTx) (err error) {
 		_, _, _, published, err = loadCurrent(r)
 		return err
 	}); err != nil || published {

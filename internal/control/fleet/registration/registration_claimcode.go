@@ -293,7 +293,7 @@ func (s *Service) RegisterStatus(ctx context.Context, now time.Time, by api.Call
 	hash := store.HashSecret(pollToken)
 	var status api.RegisterStatus
 	due := false
-	if err := s.Read(ctx, "polling a registration", func(r *db.ReadTx) error {
+	if err := s.Snapshot(ctx, "polling a registration", func(r *db.ReadTx) error {
 		reg, err := findByPollToken(r, hash)
 		if err == nil {
 			status, due = registerStatus(reg), reg.CredentialState == lifecycle.Undelivered
@@ -324,7 +324,7 @@ func (s *Service) RegisterStatus(ctx context.Context, now time.Time, by api.Call
 // PollSubject returns the change feed subject of the registration that a poll token
 // belongs to, or a not_found error.
 func (s *Service) PollSubject(ctx context.Context, pollToken string) (subject string, err error) {
-	err = s.Read(ctx, "polling a registration", func(r *db.ReadTx) error {
+	err = s.Snapshot(ctx, "polling a registration", func(r *db.ReadTx) error {
 		reg, err := findByPollToken(r, store.HashSecret(pollToken))
 		if err == nil {
 			subject = store.RegistrationSubject(reg.ServerUUID)
