@@ -24,7 +24,7 @@ check: ## gofmt, vet, staticcheck and the fast tests; no root needed
 	GOOS=illumos GOARCH=amd64 go vet ./cmd/muster-host ./internal/host ./internal/host/illumos
 	go tool staticcheck ./...
 	go mod verify >/dev/null
-	go test -vet=off ./...
+	go test -vet=off -p $$(($$(nproc) + 2)) ./... # some packages mostly wait
 
 race: ## the race detector on the concurrent packages; needs a C compiler
 	scripts/race

@@ -153,6 +153,7 @@ func TestProbe(t *testing.T) {
 // booter restart. Unknown machines are ignored, and are reported once the control plane
 // is back.
 func TestControlPlaneOutage(t *testing.T) {
+	t.Parallel()
 	p := newFakePlane()
 	ref := p.addImage("node-1", "the kernel", "the initrd")
 	p.do(func() { p.policy.Networks = adminNetwork() })

@@ -13,6 +13,7 @@ import (
 // remembered across a restart, because the booter does not see renewals. A reassigned
 // address belongs only to its new machine.
 func TestObservedLeasesSurviveRestart(t *testing.T) {
+	t.Parallel()
 	p := newFakePlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
 	for n := range 2 {

@@ -18,6 +18,7 @@ import (
 // TestTracesRecordBoot runs a boot over real sockets and checks that the control plane
 // receives every exchange, without secrets.
 func TestTracesRecordBoot(t *testing.T) {
+	t.Parallel()
 	p := newFakePlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
 	p.policy.Networks = adminNetwork()

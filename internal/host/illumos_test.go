@@ -120,6 +120,7 @@ func TestSmartOSLimits(t *testing.T) {
 
 // The illumos binary builds like the Linux one, and is as small.
 func TestBuildsForIllumos(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("it builds the program")
 	}

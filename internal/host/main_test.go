@@ -152,6 +152,7 @@ func (u *cancelOnOutput) Write(p []byte) (int, error) {
 // The agent runs as root on every machine, so it must stay small and link no control
 // plane code.
 func TestStaysSmall(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("it builds the program")
 	}

@@ -18,6 +18,7 @@ func Tune() {
 	if err := flag.Set("test.parallel", strconv.Itoa(max(8, runtime.GOMAXPROCS(0)))); err != nil {
 		panic(err)
 	}
+	flag.Parse()
 	// Test heaps are small, so the default collects many times a second.
 	if !benchmarking() && os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(800)
@@ -34,12 +35,7 @@ func UseMemoryTempDir() {
 	}
 }
 
-func benchmarking() bool {
-	if !flag.Parsed() {
-		flag.Parse()
-	}
-	return flag.Lookup("test.bench").Value.String() != ""
-}
+func benchmarking() bool { return flag.Lookup("test.bench").Value.String() != "" }
 
 const sharedMemory = "/dev/shm"
 

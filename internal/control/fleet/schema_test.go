@@ -118,6 +118,7 @@ func TestEveryPastSchemaOpens(t *testing.T) {
 			continue
 		}
 		t.Run(fmt.Sprint(version), func(t *testing.T) {
+			t.Parallel()
 			unmigrated(t, func(t *testing.T, shared bool, at func(testing.TB) string) {
 				if !slow && !inFastSuite(version, shared) {
 					t.Skip("the slow suite opens every schema on both engines")

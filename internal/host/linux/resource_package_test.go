@@ -172,6 +172,7 @@ func expectInstallError(t *testing.T, p *packageDriver, name, version string, wo
 }
 
 func TestApt(t *testing.T) {
+	t.Parallel()
 	p, root := newAptFixture(t)
 	offerPackages(t, root, "Package: tool\nVersion: 1.0", "Package: tool\nVersion: 2.0")
 	if current, err := p.read("tool"); current != nil || err != nil {
@@ -205,6 +206,7 @@ func TestApt(t *testing.T) {
 }
 
 func TestAptReplacesOnlyNamedPackages(t *testing.T) {
+	t.Parallel()
 	p, root := newAptFixture(t)
 	const daemon = "\nVersion: 1\nProvides: time-daemon\nConflicts: time-daemon"
 	offerPackages(t, root, "Package: timesyncd"+daemon, "Package: chrony"+daemon, "Package: addon\nVersion: 1\nDepends: timesyncd", "Package: bystander\nVersion: 1")
@@ -237,6 +239,7 @@ func TestAptReplacesOnlyNamedPackages(t *testing.T) {
 }
 
 func TestAptReportsFailedIndexRefresh(t *testing.T) {
+	t.Parallel()
 	p, root := newAptFixture(t)
 	offerPackages(t, root, "Package: tool\nVersion: 1")
 	for name, text := range map[string]string{
@@ -252,6 +255,7 @@ func TestAptReportsFailedIndexRefresh(t *testing.T) {
 }
 
 func TestAptHeldPackage(t *testing.T) {
+	t.Parallel()
 	p, root := newAptFixture(t)
 	offerPackages(t, root, "Package: tool\nVersion: 1.0", "Package: tool\nVersion: 2.0")
 	mustInstall(t, p, "tool", "1.0")
@@ -269,6 +273,7 @@ func TestAptHeldPackage(t *testing.T) {
 
 // A killed dpkg leaves pending updates behind.
 func TestAptInterrupted(t *testing.T) {
+	t.Parallel()
 	p, root := newAptFixture(t)
 	offerPackages(t, root, "Package: tool\nVersion: 1.0", "Package: other\nVersion: 1.0")
 	mustInstall(t, p, "tool", "")

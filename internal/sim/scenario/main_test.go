@@ -1,7 +1,9 @@
 package scenario
 
 import (
+	"math"
 	"os"
+	"runtime/debug"
 	"testing"
 
 	"muster.internal/internal/control/fleet/auth"
@@ -12,5 +14,9 @@ func TestMain(m *testing.M) {
 	testbed.Tune()
 	testbed.UseMemoryTempDir()
 	auth.UseMinimumPasswordCost()
+	if *nodes > 0 { // a large fleet has a large heap, and TestMonth reports its size
+		debug.SetGCPercent(100)
+		debug.SetMemoryLimit(math.MaxInt64)
+	}
 	os.Exit(m.Run())
 }
