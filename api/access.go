@@ -118,8 +118,8 @@ const (
 	ActClaim               Action = "claim"           // create, renew and release the caller's own workload claims
 	ActClaimBreak          Action = "claim_break"     // end another caller's workload claim
 	ActProviderManage      Action = "provider_manage"
-	ActPlanRead            Action = "plan_read"   // modules, blueprints, placements
-	ActPlanChange          Action = "plan_change" // modules, the target, starting and stopping planning
+	ActPlanRead            Action = "plan_read"   // modules, blueprints, placements, rollouts, the budget
+	ActPlanChange          Action = "plan_change" // modules, rollouts, the budget, the target, starting and stopping planning
 	ActLink                Action = "link"        // an agent's calls for its own node; see LinkService
 	ActLinkCertificate     Action = "link_certificate"
 )

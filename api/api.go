@@ -33,6 +33,8 @@ type Fleet interface {
 	BlueprintService
 	PlacementQueryService
 	PlanService
+	RolloutService
+	BudgetService
 	KeyService
 	AuditService
 	EventService

@@ -1,11 +1,28 @@
 package api
 
 import (
+	"context"
+	"fmt"
 	"maps"
 	"time"
-
-	"muster.internal/api/module"
 )
+
+// RolloutService follows and controls rollouts. A ref is a rollout ID, or a module name
+// for that module's latest rollout.
+type RolloutService interface {
+	// Rollouts returns current and recent rollouts, newest first.
+	Rollouts(ctx context.Context, f RolloutFilter) ([]Rollout, error)
+	// Rollout returns a rollout with its progress and what it is waiting for.
+	Rollout(ctx context.Context, ref string) (RolloutDetail, error)
+	// PauseRollout stops a rollout from starting further changes.
+	PauseRollout(ctx context.Context, ref string, r RolloutRequest) (Rollout, error)
+	// ResumeRollout continues a paused, halted or stalled rollout, and restarts its
+	// deadlines.
+	ResumeRollout(ctx context.Context, ref string, r ResumeRolloutRequest) (Rollout, error)
+	// UndoRollout abandons a rollout and makes the previous version the desired one. The
+	// planner then starts another rollout to restore it.
+	UndoRollout(ctx context.Context, ref string, r RolloutRequest) (Rollout, error)
+}
 
 // RolloutKind is what a rollout changes.
 type RolloutKind string
@@ -73,6 +90,14 @@ type Rollout struct {
 	Deferred []string `json:"deferred,omitempty"`
 }
 
+// Title names the rollout in messages.
+func (r Rollout) Title() string {
+	if r.Kind == RolloutModule {
+		return fmt.Sprintf("rollout of %s version %d", r.Module, r.To.Version)
+	}
+	return fmt.Sprintf("%s rollout %s", r.Kind, r.ID)
+}
+
 // A Revision is a version of a module, together with the versions of the secrets whose
 // change restarts it.
 type Revision struct {
@@ -85,19 +110,59 @@ func (r Revision) Equal(o Revision) bool {
 	return r.Version == o.Version && maps.Equal(r.Secrets, o.Secrets)
 }
 
-// A Budget limits voluntary disruption across the fleet. Each module also has its own
-// limits: place.minimum and rollout.batch.
-type Budget struct {
-	// MaxUnavailable is how many nodes may be drained, rebooting or being emptied for
-	// removal at once. Empty means no limit.
-	MaxUnavailable module.Amount `json:"max_unavailable"`
-	// Domain is an optional label, such as rack. All unavailable nodes must then have
-	// the same value for it.
-	Domain string `json:"domain,omitempty"`
-	// MinHealthySeconds is how long a placement must stay healthy after a start or
-	// restart before muster relies on it, unless its module sets rollout.min_healthy.
-	MinHealthySeconds int `json:"min_healthy_seconds"`
+// A RolloutFilter selects rollouts.
+type RolloutFilter struct {
+	Module string
+	Active bool // only rollouts that have not ended
+	Limit  int  // default and maximum 1000
 }
 
-// DefaultBudget is the budget of a new fleet.
-var DefaultBudget = Budget{MaxUnavailable: "10%", MinHealthySeconds: 15}
+// A RolloutRequest pauses or undoes a rollout.
+type RolloutRequest struct {
+	Reason string `json:"reason,omitempty"`
+}
+
+// A ResumeRolloutRequest resumes a rollout. Force sets Rollout.Forced and requires a
+// reason.
+type ResumeRolloutRequest struct {
+	Force  bool   `json:"force,omitempty"`
+	Reason string `json:"reason,omitempty"`
+}
+
+// A RolloutDetail is a rollout with its current progress. A rollout that has been
+// followed by another has no details.
+type RolloutDetail struct {
+	Rollout
+	Placements []RolloutPlacement `json:"placements,omitempty"`
+	// Next lists what a plan would do now, Waits the conditions that it waits for, and
+	// Refused the steps that need an operator.
+	Next    []PlanLine `json:"next,omitempty"`
+	Waits   []PlanLine `json:"waits,omitempty"`
+	Refused []PlanLine `json:"refused,omitempty"`
+	// Stopped names the operator who stopped planning, and the reason. No rollout
+	// advances until planning resumes.
+	Stopped string `json:"stopped,omitempty"`
+}
+
+// A RolloutPlacement is the progress of a rollout on one placement.
+type RolloutPlacement struct {
+	ID       string            `json:"placement_id"`
+	Name     string            `json:"name"`
+	NodeID   string            `json:"node_id"`
+	Node     string            `json:"node"` // human-readable
+	Version  int64             `json:"version"`
+	Progress PlacementProgress `json:"progress"`
+	Reason   string            `json:"reason,omitempty"`
+}
+
+// PlacementProgress is how far a rollout has come on one placement.
+type PlacementProgress string
+
+const (
+	ProgressPending   PlacementProgress = "pending"   // not changed yet
+	ProgressDeferred  PlacementProgress = "deferred"  // its node is disconnected or drained
+	ProgressStarting  PlacementProgress = "starting"  // changed, and not healthy yet
+	ProgressVerifying PlacementProgress = "verifying" // healthy, but not yet for the minimum time
+	ProgressVerified  PlacementProgress = "verified"
+	ProgressUnhealthy PlacementProgress = "unhealthy"
+)

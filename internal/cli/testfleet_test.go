@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/sim/dev"
 )
@@ -33,7 +34,7 @@ func newTestFleet(t *testing.T, machines int) *testFleet {
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	var err error
-	f.dev, err = dev.Open(ctx, dev.Config{Machines: machines, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(f.dir, "dev"), Speed: 20})
+	f.dev, err = dev.Open(ctx, dev.Config{Machines: machines, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(f.dir, "dev"), Speed: 20, Budget: &api.Budget{}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -89,7 +89,7 @@ func newWalk(t *testing.T) *walk {
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	var err error
-	w.dev, err = dev.Open(ctx, dev.Config{Machines: 4, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(w.dir, "dev"), Speed: 20, Now: w.stage.now, Hardware: w.hardware,
+	w.dev, err = dev.Open(ctx, dev.Config{Machines: 4, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(w.dir, "dev"), Speed: 20, Budget: &api.Budget{}, Now: w.stage.now, Hardware: w.hardware,
 		Intercept: func(f api.BooterService) api.BooterService { return gatedBooterAPI{f, w} }})
 	if err != nil {
 		t.Fatal(err)

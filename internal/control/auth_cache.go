@@ -118,6 +118,9 @@ var keyPreservingActions = func() map[string]bool {
 		planning.ActionAddModule: true, planning.ActionSetDesiredModule: true, planning.ActionRemoveModule: true, planning.ActionSetTarget: true, planning.ActionPlanning: true,
 		planning.ActionPruneBlueprints: true, delivery.ActionHandOver: true, planning.ActionDeclareFailed: true, planning.ActionHook: true, planning.ActionHookDone: true, planning.ActionHookFailed: true,
 		string(lifecycle.DecommissionDisk): true}
+	for _, action := range planning.RolloutActions {
+		m[action] = true
+	}
 	for _, state := range api.PlacementStates {
 		m[store.ActionPlacement(state)] = true
 	}

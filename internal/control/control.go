@@ -47,6 +47,9 @@ type Config struct {
 	// HeartbeatInterval is how often machines should send a heartbeat. The default is
 	// 30 seconds.
 	HeartbeatInterval time.Duration
+	// Budget is the disruption budget until an operator sets one. The default is
+	// api.DefaultBudget.
+	Budget *api.Budget
 	// Provider returns the driver that creates and revokes nodes' database credentials
 	// (grants). The default is provider.New.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
@@ -107,6 +110,9 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 	if cfg.Provider == nil {
 		cfg.Provider = provider.New
 	}
+	if cfg.Budget == nil {
+		cfg.Budget = &api.DefaultBudget
+	}
 	if cfg.HeartbeatInterval == 0 {
 		cfg.HeartbeatInterval = 30 * time.Second
 	}
@@ -151,7 +157,7 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	if c.blobs, err = image.OpenBlobs(filepath.Join(c.cfg.Dir, "blobs")); err != nil {
 		return err
 	}
-	if c.store, err = fleet.Open(ctx, store.Options{URL: c.cfg.storeURL(), MasterKey: master, Rand: c.cfg.Rand, Log: c.log}); err != nil {
+	if c.store, err = fleet.Open(ctx, store.Options{URL: c.cfg.storeURL(), MasterKey: master, Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget}); err != nil {
 		return err
 	}
 	c.keys, c.planning = newAuthCache(c.store), newPlanLoop(c)

@@ -186,7 +186,7 @@ func TestShutdownEndsLongPolls(t *testing.T) {
 func runChild(dir string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	err := control.Run(ctx, control.Config{Dir: dir, Store: os.Getenv("MUSTERD_TEST_STORE"), Listen: os.Getenv("MUSTERD_TEST_LISTEN"), Log: slog.New(slog.NewTextHandler(os.Stderr, nil))})
+	err := control.Run(ctx, control.Config{Dir: dir, Budget: &api.Budget{}, Store: os.Getenv("MUSTERD_TEST_STORE"), Listen: os.Getenv("MUSTERD_TEST_LISTEN"), Log: slog.New(slog.NewTextHandler(os.Stderr, nil))})
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1

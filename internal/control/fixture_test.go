@@ -112,7 +112,7 @@ func (p *testServer) withViewer() {
 func (p *testServer) start() {
 	p.Helper()
 	c, err := control.Open(p.Context(), control.Config{
-		Dir: p.dir, Store: p.store, Listen: testbed.Address(), Now: p.clock, Provider: p.provider,
+		Dir: p.dir, Store: p.store, Listen: testbed.Address(), Now: p.clock, Provider: p.provider, Budget: &api.Budget{},
 		Log: slog.New(slog.NewTextHandler(p.log, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})
 	if err != nil {

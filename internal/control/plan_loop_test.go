@@ -16,7 +16,7 @@ import (
 func TestPlanSkipsIdleFleet(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
-	c, err := Open(t.Context(), Config{Dir: migratedDir(t), Now: func() time.Time { return now }})
+	c, err := Open(t.Context(), Config{Budget: &api.Budget{}, Dir: migratedDir(t), Now: func() time.Time { return now }})
 	if err != nil {
 		t.Fatal(err)
 	}

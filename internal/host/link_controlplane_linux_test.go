@@ -37,7 +37,7 @@ func newRealPlaneAt(t *testing.T, listen string, now func() time.Time) *realPlan
 	if err := dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")); err != nil {
 		t.Fatal(err)
 	}
-	c, err := control.Open(t.Context(), control.Config{Dir: dir, Listen: listen, Now: now, Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
+	c, err := control.Open(t.Context(), control.Config{Dir: dir, Budget: &api.Budget{}, Listen: listen, Now: now, Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}

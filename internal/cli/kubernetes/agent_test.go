@@ -44,7 +44,7 @@ func newFixture(t *testing.T, base string, ca []byte, kubeconfig string) *fixtur
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(ca)
 	w := &fixture{T: t, base: base, log: new(lines), http: trusting(pool)}
-	c, err := control.Open(t.Context(), control.Config{Dir: t.TempDir(), Listen: "127.0.0.1:0"})
+	c, err := control.Open(t.Context(), control.Config{Dir: t.TempDir(), Budget: &api.Budget{}, Listen: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -238,7 +238,11 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	must[api.Claim](t)(s.AddClaim(ctx, startTime, ada, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod"}))
 	must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRekey))
 	must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule("hello"), true))
-	s.mustSetTarget(t, childBlueprint(nil, "b1", []string{node}, []string{"p2 placed"}))
+	b := childBlueprint(nil, "b1", []string{node}, []string{"p2 placed"})
+	b.Rollouts = []api.Rollout{{ID: "r1", Kind: api.RolloutModule, State: api.RolloutCompleted, Module: "web", To: api.Revision{Version: 1}, StartedAt: startTime, ProgressAt: startTime}}
+	s.mustSetTarget(t, b)
+	domain := "rack"
+	must[api.Budget](t)(s.SetBudget(ctx, startTime, ada, api.BudgetChange{Domain: &domain}))
 	must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, node, 9, errors.New("its agent is too old")))
 	execSQL(t, s, "INSERT INTO hook_calls VALUES ('p9.1', 'p9', '"+node+"', 'db', 'https://example.net/gone', '{}', 1, 1, 2, 'example.net does not answer', NULL)")
 	execSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")

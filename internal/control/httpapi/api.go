@@ -146,6 +146,8 @@ func (a *API) registerRoutes() {
 	a.registerBlueprintRoutes()
 	a.registerPlacementRoutes()
 	a.registerPlanRoutes()
+	a.registerRolloutRoutes()
+	a.registerBudgetRoutes()
 	a.registerOperatorRoutes()
 	a.registerKeyRoutes()
 	a.registerAuditRoutes()

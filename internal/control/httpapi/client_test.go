@@ -322,6 +322,16 @@ var methodCalls = []methodCall{
 	call0("Plan", "viewer", func(e allServices, c context.Context) (api.PlanPreview, error) { return e.Plan(c, api.WhatIf{}) }),
 	call1("Plan what if", "viewer", allServices.Plan),
 	call2("Explain", "viewer", allServices.Explain),
+	call1("Rollouts", "viewer", allServices.Rollouts),
+	call0("Rollouts bare", "viewer", func(e allServices, c context.Context) ([]api.Rollout, error) {
+		return e.Rollouts(c, api.RolloutFilter{})
+	}),
+	call1("Rollout", "viewer", allServices.Rollout),
+	call2("PauseRollout", "key-full", allServices.PauseRollout),
+	call2("ResumeRollout", "key-full", allServices.ResumeRollout),
+	call2("UndoRollout", "key-full", allServices.UndoRollout),
+	call0("Budget", "viewer", allServices.Budget),
+	call1("SetBudget", "key-full", allServices.SetBudget),
 	call2("LabelNode", "key-full", allServices.LabelNode),
 	call2("LabelDisk", "key-full", allServices.LabelDisk),
 	call2("SetReservoir", "key-full", allServices.SetReservoir),

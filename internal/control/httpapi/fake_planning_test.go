@@ -51,6 +51,27 @@ func (s session) HandOver(_ ctx, id string) (api.Node, error) {
 func (s session) Plan(_ ctx, w api.WhatIf) (api.PlanPreview, error) {
 	return fakeResult[api.PlanPreview](s.f, "Plan", w)
 }
+func (s session) Rollouts(_ ctx, f api.RolloutFilter) ([]api.Rollout, error) {
+	return fakeResult[[]api.Rollout](s.f, "Rollouts", f)
+}
+func (s session) Rollout(_ ctx, ref string) (api.RolloutDetail, error) {
+	return fakeResult[api.RolloutDetail](s.f, "Rollout", ref)
+}
+func (s session) PauseRollout(_ ctx, ref string, r api.RolloutRequest) (api.Rollout, error) {
+	return fakeResult[api.Rollout](s.f, "PauseRollout", ref, r)
+}
+func (s session) ResumeRollout(_ ctx, ref string, r api.ResumeRolloutRequest) (api.Rollout, error) {
+	return fakeResult[api.Rollout](s.f, "ResumeRollout", ref, r)
+}
+func (s session) UndoRollout(_ ctx, ref string, r api.RolloutRequest) (api.Rollout, error) {
+	return fakeResult[api.Rollout](s.f, "UndoRollout", ref, r)
+}
+func (s session) Budget(ctx) (api.BudgetStatus, error) {
+	return fakeResult[api.BudgetStatus](s.f, "Budget")
+}
+func (s session) SetBudget(_ ctx, c api.BudgetChange) (api.Budget, error) {
+	return fakeResult[api.Budget](s.f, "SetBudget", c)
+}
 func (s session) Explain(_ ctx, kind api.Subject, id string) (api.Explanation, error) {
 	return fakeResult[api.Explanation](s.f, "Explain", kind, id)
 }

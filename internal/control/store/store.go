@@ -40,6 +40,8 @@ type Options struct {
 	// Log receives the error causes that are hidden from callers. If nil, they are
 	// discarded.
 	Log *slog.Logger
+	// InitialBudget is the disruption budget until an operator sets one.
+	InitialBudget api.Budget
 
 	SkipMasterKeyCheck bool // skip verifying the master key
 }
@@ -48,6 +50,8 @@ type Options struct {
 type Store struct {
 	*db.DB
 	Vault Vault
+
+	InitialBudget api.Budget // see Options
 
 	rand   io.Reader
 	randMu sync.Mutex
@@ -67,7 +71,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{DB: d, Vault: v, rand: o.Rand}
+	s := &Store{DB: d, Vault: v, rand: o.Rand, InitialBudget: o.InitialBudget}
 	if s.rand == nil {
 		s.rand = rand.Reader
 	}

@@ -36,7 +36,10 @@ type Config struct {
 	Net netip.Prefix
 	// Speed divides the delays of simulated firmware. Values below 1 count as 1.
 	Speed float64
-	Log   *slog.Logger // receives the control plane's and the booter's logs
+	// Budget is the initial disruption budget. The default is api.DefaultBudget, with
+	// the minimum healthy time divided by Speed.
+	Budget *api.Budget
+	Log    *slog.Logger // receives the control plane's and the booter's logs
 	// Now is the control plane's clock. The default is time.Now.
 	Now func() time.Time
 	// OnEvent receives each event. It is called from many goroutines, but never
@@ -78,6 +81,11 @@ func Open(ctx context.Context, cfg Config) (*Dev, error) {
 	}
 	if cfg.Intercept == nil {
 		cfg.Intercept = func(f api.BooterService) api.BooterService { return f }
+	}
+	if cfg.Budget == nil {
+		b := api.DefaultBudget
+		b.MinHealthySeconds = int(float64(b.MinHealthySeconds) / max(cfg.Speed, 1))
+		cfg.Budget = &b
 	}
 	if cfg.Hardware == nil {
 		cfg.Hardware = sim.Hardware
@@ -155,7 +163,7 @@ func (d *Dev) openControl(ctx context.Context) (err error) {
 		return err
 	}
 	dir := filepath.Join(d.cfg.Dir, "control")
-	d.control, err = control.Open(ctx, control.Config{Dir: dir, Listen: remote, Log: d.cfg.Log, Now: d.cfg.Now})
+	d.control, err = control.Open(ctx, control.Config{Dir: dir, Listen: remote, Log: d.cfg.Log, Now: d.cfg.Now, Budget: d.cfg.Budget})
 	if err != nil {
 		return err
 	}

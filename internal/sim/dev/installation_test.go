@@ -57,7 +57,7 @@ const waitTimeout = 60 * time.Second
 func start(t *testing.T, dir string, network int, cfg Config) *installation {
 	t.Helper()
 	in := &installation{t: t, notify: make(chan struct{}, 1)}
-	cfg.Dir, cfg.Speed = dir, 20
+	cfg.Dir, cfg.Speed, cfg.Budget = dir, 20, &api.Budget{}
 	if _, again := started.LoadOrStore(dir, true); !again {
 		if cfg.API == "" {
 			cfg.API = testbed.Address()

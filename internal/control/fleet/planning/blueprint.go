@@ -35,13 +35,19 @@ const (
 func (s *Service) NewBlueprintID(now time.Time) (string, error) { return s.NewUUID(now.UnixMilli()) }
 
 // SetTarget makes b, a child of the current target, the new target, and updates
-// placements and moves to match in the same transaction. It returns a conflict, with
+// placements, moves and rollouts to match in the same transaction. If a rollback in b
+// is impossible, it changes that rollout in b to halted. It returns a conflict, with
 // the current target's ID as its state, if the parent is no longer the target, if
 // planning is stopped, or if a node that gains a placement has since been expunged or
 // become manually managed. The caller should then plan again. b must not be modified
 // afterwards.
 func (s *Service) SetTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
-	return s.setTarget(ctx, now, by, b, report, false)
+	for {
+		e, err = s.setTarget(ctx, now, by, b, report, false)
+		if !haltRefusedRollback(b, err) {
+			return e, err
+		}
+	}
 }
 
 // SetTargetManually is like SetTarget, but requires planning to be stopped. Operators use
@@ -51,11 +57,7 @@ func (s *Service) SetTargetManually(ctx context.Context, now time.Time, by api.C
 }
 
 func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, manual bool) (e api.BlueprintEntry, err error) {
-	document, err := encodeCompressed(b)
-	if err != nil {
-		return e, err
-	}
-	encodedReport, err := encodeCompressed(report)
+	encoded, err := encodeBlueprint(b, report)
 	if err != nil {
 		return e, err
 	}
@@ -88,28 +90,55 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 		if err := checkPlanningMode(prev, manual); err != nil {
 			return err
 		}
-		e = api.BlueprintEntry{Number: prev.Number + 1, ID: b.ID, Parent: b.Parent, CreatedAt: b.CreatedAt, CreatedBy: by.String(), Reason: b.Reason, Changes: int64(len(report.Done)), Target: true}
-		if _, err := t.Exec(addBlueprintQuery, e.Number, e.ID, e.Parent, db.Micros(e.CreatedAt), e.CreatedBy, e.Reason, e.Changes, document, encodedReport); err != nil {
-			return err
-		}
-		seq, err := t.Audit(ActionSetTarget, "blueprint/"+e.ID, db.Detail{"number": e.Number, "parent": e.Parent, "why": e.Reason, "changes": e.Changes})
-		if err != nil {
-			return err
-		}
-		if err := t.UpdateOne(setTargetQuery, e.Number, e.ID, seq, prev.Number, prev.ID); err != nil {
-			return err
-		}
-		if e.Number%100 == 0 {
-			if _, err := t.Exec(pruneBlueprintsQuery, e.Number-maxBlueprints); err != nil {
-				return err
-			}
-		}
-		return syncPlacements(t, parent, b, seq, prev)
+		e, err = replaceTarget(t, prev, parent, encoded)
+		return err
 	})
 	if err == nil {
 		s.CachedTarget.Store(b)
 	}
 	return e, err
+}
+
+// An encodedBlueprint is a blueprint and its report, ready to be stored. Encoding is
+// slow for a large fleet, so the planner does it outside the transaction.
+type encodedBlueprint struct {
+	*api.Blueprint
+	changes          int64
+	document, report []byte
+}
+
+func encodeBlueprint(b *api.Blueprint, report api.PlanReport) (e encodedBlueprint, err error) {
+	e = encodedBlueprint{Blueprint: b, changes: int64(len(report.Done))}
+	if e.document, err = encodeCompressed(b); err != nil {
+		return e, err
+	}
+	e.report, err = encodeCompressed(report)
+	return e, err
+}
+
+// replaceTarget stores b as the successor of the target prev, whose blueprint is parent
+// or nil.
+func replaceTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b encodedBlueprint) (api.BlueprintEntry, error) {
+	e := api.BlueprintEntry{Number: prev.Number + 1, ID: b.ID, Parent: b.Parent, CreatedAt: b.CreatedAt, CreatedBy: t.Caller.String(), Reason: b.Reason, Changes: b.changes, Target: true}
+	if _, err := t.Exec(addBlueprintQuery, e.Number, e.ID, e.Parent, db.Micros(e.CreatedAt), e.CreatedBy, e.Reason, e.Changes, b.document, b.report); err != nil {
+		return e, err
+	}
+	seq, err := t.Audit(ActionSetTarget, "blueprint/"+e.ID, db.Detail{"number": e.Number, "parent": e.Parent, "why": e.Reason, "changes": e.Changes})
+	if err != nil {
+		return e, err
+	}
+	if err := t.UpdateOne(setTargetQuery, e.Number, e.ID, seq, prev.Number, prev.ID); err != nil {
+		return e, err
+	}
+	if e.Number%100 == 0 {
+		if _, err := t.Exec(pruneBlueprintsQuery, e.Number-maxBlueprints); err != nil {
+			return e, err
+		}
+	}
+	if err := syncPlacements(t, parent, b.Blueprint, seq, prev); err != nil {
+		return e, err
+	}
+	return e, syncRollouts(t, parent, b.Blueprint)
 }
 
 // checkPlanningMode checks that the planner sets the target blueprint only while

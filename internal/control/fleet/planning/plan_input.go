@@ -40,10 +40,11 @@ type FleetState struct {
 	Target          api.BlueprintTarget
 	Blueprint       *api.Blueprint  // nil if there is no target yet
 	Modules         []module.Module // the desired module versions
-	Seed            uint64          // constant for the lifetime of the fleet
-	NextBlueprintID string          // ID for a blueprint planned from this state
-	Nodes           []FleetNode     // nodes in the fleet or in the blueprint, sorted by ID
-	Version         int64           // unchanged for as long as the state is unchanged
+	Budget          api.Budget
+	Seed            uint64      // constant for the lifetime of the fleet
+	NextBlueprintID string      // ID for a blueprint planned from this state
+	Nodes           []FleetNode // nodes in the fleet or in the blueprint, sorted by ID
+	Version         int64       // unchanged for as long as the state is unchanged
 }
 
 // FleetNode is a node together with its agent's latest reports.
@@ -144,6 +145,9 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 		return err
 	}
 	if state.Target, state.Blueprint, err = f.s.FindTargetBlueprint(r); err != nil {
+		return err
+	}
+	if state.Budget, err = f.s.findBudget(r); err != nil {
 		return err
 	}
 	wanted, err := store.FindModules(r, store.DesiredModulesQuery)

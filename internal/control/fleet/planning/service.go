@@ -1,5 +1,5 @@
 // Package planning stores the planner's input and output: modules, blueprints,
-// placements and hooks.
+// placements, rollouts, the disruption budget and hooks.
 package planning
 
 import "muster.internal/internal/control/store"

@@ -1,0 +1,96 @@
+package api
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api/module"
+)
+
+// BudgetService manages the fleet's disruption budget.
+type BudgetService interface {
+	// Budget returns the budget and how much of it is in use.
+	Budget(ctx context.Context) (BudgetStatus, error)
+	// SetBudget changes the settings that c names, and keeps the others.
+	SetBudget(ctx context.Context, c BudgetChange) (Budget, error)
+}
+
+// A Budget limits voluntary disruption across the fleet. Each module also has its own
+// limits: place.minimum and rollout.batch.
+type Budget struct {
+	// MaxUnavailable is how many nodes may be drained, rebooting or being emptied for
+	// removal at once. Empty means no limit.
+	MaxUnavailable module.Amount `json:"max_unavailable"`
+	// Domain is an optional label, such as rack. All unavailable nodes must then have
+	// the same value for it.
+	Domain string `json:"domain,omitempty"`
+	// MinHealthySeconds is how long a placement must stay healthy after a start or
+	// restart before muster relies on it, unless its module sets rollout.min_healthy.
+	MinHealthySeconds int `json:"min_healthy_seconds"`
+}
+
+// DefaultBudget is the budget of a new fleet.
+var DefaultBudget = Budget{MaxUnavailable: "10%", MinHealthySeconds: 15}
+
+// MaxMinHealthy is the upper limit of Budget.MinHealthySeconds.
+const MaxMinHealthy = time.Hour
+
+// Validate returns a CodeInvalid problem for the first invalid setting.
+func (b Budget) Validate() error {
+	if err := b.MaxUnavailable.Validate(); err != nil {
+		return Invalid("max_unavailable", "%v", err)
+	}
+	if b.Domain != "" && ValidateLabel(b.Domain, "any") != nil {
+		return Invalid("domain", "%.70q is not a label name; use the label that groups nodes, such as rack", b.Domain)
+	}
+	if limit := int(MaxMinHealthy.Seconds()); b.MinHealthySeconds < 0 || b.MinHealthySeconds > limit {
+		return Invalid("min_healthy_seconds", "must be from 0 to %d; a module that needs longer can set rollout.min_healthy", limit)
+	}
+	return nil
+}
+
+// A BudgetChange changes the settings that are not nil.
+type BudgetChange struct {
+	MaxUnavailable    *module.Amount `json:"max_unavailable,omitempty"`
+	Domain            *string        `json:"domain,omitempty"`
+	MinHealthySeconds *int           `json:"min_healthy_seconds,omitempty"`
+}
+
+// Apply returns b with c applied.
+func (c BudgetChange) Apply(b Budget) Budget {
+	if c.MaxUnavailable != nil {
+		b.MaxUnavailable = *c.MaxUnavailable
+	}
+	if c.Domain != nil {
+		b.Domain = *c.Domain
+	}
+	if c.MinHealthySeconds != nil {
+		b.MinHealthySeconds = *c.MinHealthySeconds
+	}
+	return b
+}
+
+// A BudgetStatus is the budget and its current use.
+type BudgetStatus struct {
+	Budget
+	// Limit is MaxUnavailable as a number of nodes, or 0 if there is no limit.
+	Limit int `json:"limit"`
+	// Unavailable lists the nodes that count against Limit.
+	Unavailable []UnavailableNode    `json:"unavailable,omitempty"`
+	Modules     []ModuleAvailability `json:"modules,omitempty"`
+}
+
+// An UnavailableNode is a node that muster has taken out of service by choice.
+type UnavailableNode struct {
+	ID     string `json:"node_id"`
+	Node   string `json:"node"`             // human-readable
+	Domain string `json:"domain,omitempty"` // the node's value of the label Budget.Domain
+	Reason string `json:"reason"`
+}
+
+// A ModuleAvailability compares a module's available placements with its minimum.
+type ModuleAvailability struct {
+	Module    string `json:"module"`
+	Available int    `json:"available"`
+	Minimum   int    `json:"minimum"`
+}

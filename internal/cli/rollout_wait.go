@@ -1,0 +1,158 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"muster.internal/api"
+)
+
+// waitForModules returns the condition that each module runs the given version and is
+// healthy. It fails if a rollout halts, stalls, or is rolled back or superseded, if the
+// planner is stopped or refuses a step, or if a module that needs no rollout is
+// unhealthy. Placements on disconnected or drained nodes cause only a warning.
+func (a *app) waitForModules(f api.Fleet, versions map[string]int64) waitCondition {
+	left := maps.Clone(versions)
+	return func(ctx context.Context) (string, error) {
+		if len(left) == 0 {
+			return "", nil
+		}
+		modules, err := f.Modules(ctx)
+		if err != nil {
+			return "", err
+		}
+		first := ""
+		for _, name := range sortedKeys(left) {
+			if !slices.ContainsFunc(modules, func(v api.ModuleVersion) bool { return v.Name == name && v.Version == left[name] && v.Desired }) {
+				return "", explainAbandonedVersion(ctx, f, name, left[name])
+			}
+			pending, err := a.checkModule(ctx, f, name, left[name])
+			if err != nil {
+				return "", err
+			}
+			if pending == "" {
+				delete(left, name)
+			}
+			first = firstNonEmpty(first, pending)
+		}
+		return first, nil
+	}
+}
+
+// explainAbandonedVersion returns the error for a version that is no longer desired.
+func explainAbandonedVersion(ctx context.Context, f api.Fleet, name string, version int64) error {
+	all, err := f.Rollouts(ctx, api.RolloutFilter{Module: name})
+	if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.To.Version == version }); i >= 0 && all[i].State == api.RolloutRolledBack {
+		return rolloutFailure(all[i])
+	}
+	return &hintError{fmt.Errorf("version %d of module %s was superseded: it is no longer desired", version, name), "muster module show " + name}
+}
+
+// checkModule returns what the desired version of a module is waiting for.
+func (a *app) checkModule(ctx context.Context, f api.Fleet, name string, version int64) (pending string, err error) {
+	d, err := f.Rollout(ctx, name)
+	if err != nil && !api.IsCode(err, api.CodeNotFound) {
+		return "", err
+	}
+	// A rollout that was abandoned belongs to an earlier attempt at this version, or has
+	// changed the desired version since the caller read it.
+	if err == nil && d.To.Version == version && d.State != api.RolloutRolledBack && d.State != api.RolloutSuperseded {
+		return a.checkRollout(d)
+	}
+	plan, err := f.Plan(ctx, api.WhatIf{})
+	if err != nil {
+		return "", err
+	}
+	if plan.Stopped != "" {
+		return "", planningStoppedError(plan.Stopped)
+	}
+	if i := slices.IndexFunc(plan.Report.Refused, func(l api.PlanLine) bool { return l.Module == name }); i >= 0 {
+		return "", &hintError{errors.New(plan.Report.Refused[i].Text), "muster plan"}
+	}
+	return fmt.Sprintf("the rollout of %s version %d to start", name, version), nil
+}
+
+// checkRollout returns what a rollout is waiting for, or "" if it has succeeded.
+func (a *app) checkRollout(d api.RolloutDetail) (pending string, err error) {
+	if err := rolloutFailure(d.Rollout); err != nil {
+		return "", err
+	}
+	switch {
+	case d.Stopped != "" && (!d.State.Ended() || len(d.Next) > 0):
+		return "", planningStoppedError(d.Stopped)
+	case len(d.Refused) > 0:
+		return "", &hintError{errors.New(d.Refused[0].Text), "muster plan"}
+	case d.State == api.RolloutPaused:
+		return fmt.Sprintf("the %s to be resumed: %s", d.Title(), d.Reason), nil
+	case !d.State.Ended():
+		return fmt.Sprintf("the %s: %s", d.Title(), formatRolloutProgress(d.Rollout)), nil
+	case len(d.Next) > 0:
+		return "the planner to update module " + d.Module, nil
+	}
+	return a.checkCompletedRollout(d)
+}
+
+// checkCompletedRollout checks that the placements of a completed rollout are healthy
+// now.
+func (a *app) checkCompletedRollout(d api.RolloutDetail) (pending string, err error) {
+	var deferred []api.RolloutPlacement
+	for _, p := range d.Placements {
+		switch p.Progress {
+		case api.ProgressVerified:
+		case api.ProgressDeferred:
+			deferred = append(deferred, p)
+		case api.ProgressUnhealthy:
+			return "", unhealthyPlacementError(d, p)
+		default:
+			pending = firstNonEmpty(pending, fmt.Sprintf("%s on %s, which is %s", p.Name, p.Node, p.Progress))
+		}
+	}
+	if pending != "" {
+		return pending, nil
+	}
+	if len(deferred) > 0 && len(deferred) == len(d.Placements) {
+		return "", unhealthyPlacementError(d, deferred[0])
+	}
+	for _, p := range deferred {
+		a.warn(a.stderr, "%s on %s was not verified: %s", sanitize(p.Name), sanitize(p.Node), sanitize(p.Reason))
+	}
+	return "", nil
+}
+
+func unhealthyPlacementError(d api.RolloutDetail, p api.RolloutPlacement) error {
+	return &hintError{fmt.Errorf("module %s is not healthy: %s on %s: %s", d.Module, p.Name, p.Node, p.Reason), "muster rollout status " + d.Module}
+}
+
+func planningStoppedError(by string) error {
+	return &hintError{fmt.Errorf("nothing is rolled out because planning was stopped by %s", by), "muster blueprint enable"}
+}
+
+// rolloutFailure returns an error if r has failed or was abandoned.
+func rolloutFailure(r api.Rollout) error {
+	text := map[api.RolloutState]string{
+		api.RolloutHalted:     "has halted",
+		api.RolloutStalled:    "has stalled",
+		api.RolloutRolledBack: "was rolled back",
+		api.RolloutSuperseded: "was superseded by a later change",
+	}[r.State]
+	if text == "" {
+		return nil
+	}
+	if r.Reason != "" && r.State != api.RolloutSuperseded {
+		text += ": " + r.Reason
+	}
+	return &hintError{fmt.Errorf("the %s %s", r.Title(), text), "muster rollout status " + rolloutRef(r)}
+}
+
+// rolloutRef returns the shortest argument that selects r while it is active.
+func rolloutRef(r api.Rollout) string { return firstNonEmpty(r.Module, r.ID) }
+
+func formatRolloutProgress(r api.Rollout) string {
+	return fmt.Sprintf("%d/%d updated, %d verified", r.Updated, r.Total, r.Verified)
+}

@@ -1,0 +1,253 @@
+package planning
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	listRolloutsQuery     = db.Define("rollouts/list", `SELECT document FROM rollouts ORDER BY seq DESC LIMIT $1`)
+	activeRolloutsQuery   = db.Define("rollouts/active", `SELECT document FROM rollouts WHERE active ORDER BY seq DESC LIMIT $1`)
+	rolloutsByModuleQuery = db.Define("rollouts/of-module", `SELECT document FROM rollouts WHERE module = $2 AND (active OR active = $3) ORDER BY seq DESC LIMIT $1`)
+	rolloutByIDQuery      = db.Define("rollouts/by-id", `SELECT document FROM rollouts WHERE rollout_id = $1`)
+	addRolloutQuery       = db.Define("rollouts/add", `
+INSERT INTO rollouts (rollout_id, active, document, module, seq) VALUES ($1, $2, $3, $4, $5)
+ON CONFLICT (rollout_id) DO UPDATE SET active = $2, document = $3, seq = $5`)
+	updateRolloutQuery = db.Define("rollouts/update", `UPDATE rollouts SET active = $2, document = $3 WHERE rollout_id = $1`)
+	pruneRolloutsQuery = db.Define("rollouts/prune", `
+DELETE FROM rollouts WHERE module = $1 AND NOT active AND seq <= (SELECT seq FROM rollouts WHERE module = $1 ORDER BY seq DESC LIMIT 1 OFFSET $2)`)
+)
+
+// MaxRolloutHistory is the number of rollouts that are kept for each module, and for
+// reboots.
+const MaxRolloutHistory = 20
+
+// Audit actions for rollouts, besides those of ActionRollout.
+const (
+	ActionRolloutStarted = "rollout_started"
+	ActionRolloutForced  = "rollout_forced"
+)
+
+// ActionRollout returns the audit action for a rollout that enters a state.
+func ActionRollout(s api.RolloutState) string { return "rollout_" + string(s) }
+
+// RolloutActions lists every audit action for rollouts.
+var RolloutActions = []string{ActionRolloutStarted, ActionRolloutForced,
+	ActionRollout(api.RolloutProgressing), ActionRollout(api.RolloutStalled), ActionRollout(api.RolloutPaused), ActionRollout(api.RolloutHalted),
+	ActionRollout(api.RolloutCompleted), ActionRollout(api.RolloutRolledBack), ActionRollout(api.RolloutSuperseded)}
+
+func indexOfRollout(all []api.Rollout, id string) int {
+	return slices.IndexFunc(all, func(r api.Rollout) bool { return r.ID == id })
+}
+
+// syncRollouts updates the rollout history to match a new target blueprint, and audits
+// the changes. prev is nil for the first blueprint. Unchanged rollouts cost no queries.
+func syncRollouts(t *store.Tx, prev, next *api.Blueprint) error {
+	var before []api.Rollout
+	if prev != nil {
+		before = prev.Rollouts
+	}
+	for _, old := range before {
+		if old.State.Ended() || indexOfRollout(next.Rollouts, old.ID) >= 0 {
+			continue
+		}
+		r := old
+		r.State, _ = lifecycle.ApplyRollout(old.State, lifecycle.SupersedeRollout) // allowed in every state that has not ended
+		r.ProgressAt = t.Now
+		if err := updateRollout(t, old, r, next); err != nil {
+			return err
+		}
+	}
+	for _, r := range next.Rollouts {
+		var err error
+		if i := indexOfRollout(before, r.ID); i < 0 {
+			err = addRollout(t, r, next)
+		} else if !reflect.DeepEqual(before[i], r) {
+			err = updateRollout(t, before[i], r, next)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addRollout records a rollout that is new in blueprint b. It may already have ended.
+func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
+	document, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	seq, err := auditRollout(t, ActionRolloutStarted, r, "")
+	if err != nil {
+		return err
+	}
+	if _, err := t.Exec(addRolloutQuery, r.ID, !r.State.Ended(), string(document), r.Module, seq); err != nil {
+		return err
+	}
+	if _, err := t.Exec(pruneRolloutsQuery, r.Module, int64(MaxRolloutHistory)); err != nil {
+		return err
+	}
+	return applyRolloutChange(t, api.Rollout{State: api.RolloutProgressing}, r, b)
+}
+
+func updateRollout(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
+	document, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	if _, err := t.Exec(updateRolloutQuery, r.ID, !r.State.Ended(), string(document)); err != nil {
+		return err
+	}
+	return applyRolloutChange(t, old, r, b)
+}
+
+// applyRolloutChange audits a change of state or an override, and carries out a
+// rollback.
+func applyRolloutChange(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
+	if r.Forced && !old.Forced {
+		if _, err := auditRollout(t, ActionRolloutForced, r, b.Reason); err != nil {
+			return err
+		}
+	}
+	if r.State == old.State {
+		return nil
+	}
+	if _, err := auditRollout(t, ActionRollout(r.State), r, r.Reason); err != nil {
+		return err
+	}
+	if r.State == api.RolloutRolledBack && r.Kind == api.RolloutModule {
+		return restoreDesiredVersion(t, r)
+	}
+	return nil
+}
+
+func auditRollout(t *store.Tx, action string, r api.Rollout, reason string) (seq int64, err error) {
+	d := db.Detail{"kind": r.Kind}
+	if r.Kind == api.RolloutModule {
+		d["module"], d["from"], d["to"] = r.Module, r.From.Version, r.To.Version
+	}
+	if reason != "" {
+		d["reason"] = reason
+	}
+	return t.Audit(action, "rollout/"+r.ID, d)
+}
+
+// desiredVersion returns the desired version of a module, or 0 if it has none.
+func desiredVersion(from db.Querier, name string) (int64, error) {
+	all, err := store.FindModules(from, modulesByNameQuery, name)
+	if i := slices.IndexFunc(all, func(v api.ModuleVersion) bool { return v.Desired }); i >= 0 {
+		return all[i].Version, err
+	}
+	return 0, err
+}
+
+// restoreDesiredVersion makes the version from before r the desired one, unless an
+// operator has chosen another since.
+func restoreDesiredVersion(t *store.Tx, r api.Rollout) error {
+	desired, err := desiredVersion(t, r.Module)
+	if err != nil || desired != r.To.Version || r.From.Version == 0 {
+		return err
+	}
+	v := api.ModuleVersion{Name: r.Module, Version: r.From.Version}
+	if err := loadModuleDocument(t, &v); err != nil {
+		return err
+	}
+	if v.Document == nil {
+		err = api.Problemf(api.CodeNotFound, "it is not stored")
+	} else {
+		err = setDesiredModule(t, &v)
+	}
+	if cause := new(api.Problem); errors.As(err, &cause) {
+		p := api.Problemf(api.CodeConflict, "cannot return module %s to version %d: %v", r.Module, r.From.Version, cause)
+		p.State = refusedRollbackPrefix + r.ID
+		return p
+	}
+	return err
+}
+
+// refusedRollbackPrefix precedes the rollout's ID in the state of a conflict that
+// restoreDesiredVersion returns.
+const refusedRollbackPrefix = "rollout/"
+
+// haltRefusedRollback reports whether err refuses a rollback in b, for example because
+// the old version's secret was deleted. It then halts that rollout instead. Otherwise
+// every later plan would be rejected for the same reason.
+func haltRefusedRollback(b *api.Blueprint, err error) bool {
+	var p *api.Problem
+	if !errors.As(err, &p) {
+		return false
+	}
+	for i, r := range b.Rollouts {
+		if p.State == refusedRollbackPrefix+r.ID && r.State == api.RolloutRolledBack {
+			r.State, r.Reason = api.RolloutHalted, fmt.Sprintf("%s; %s", r.Reason, p.Detail)
+			b.Rollouts = slices.Clone(b.Rollouts)
+			b.Rollouts[i] = r
+			return true
+		}
+	}
+	return false
+}
+
+func findRollouts(from db.Querier, q *db.Query, args ...any) (all []api.Rollout, err error) {
+	all = []api.Rollout{}
+	err = from.Each(q, args, func(scan func(...any) error) error {
+		var document string
+		if err := scan(&document); err != nil {
+			return err
+		}
+		all = append(all, api.Rollout{})
+		return json.Unmarshal([]byte(document), &all[len(all)-1])
+	})
+	return all, err
+}
+
+// findRollout returns the rollout with the ID ref, or the latest rollout of the module
+// named ref.
+func findRollout(from db.Querier, ref string) (api.Rollout, error) {
+	all, err := findRollouts(from, rolloutByIDQuery, ref)
+	if err == nil && len(all) == 0 && ref != "" {
+		all, err = findRollouts(from, rolloutsByModuleQuery, 1, ref, false)
+	}
+	if err != nil {
+		return api.Rollout{}, err
+	}
+	if len(all) == 0 {
+		return api.Rollout{}, api.Problemf(api.CodeNotFound, "no rollout has the ID or module %.64q; list them with muster rollout ls --all", ref)
+	}
+	return all[0], nil
+}
+
+// Rollouts returns the rollouts that f selects, newest first.
+func (s *Service) Rollouts(ctx context.Context, f api.RolloutFilter) (all []api.Rollout, err error) {
+	q, args := listRolloutsQuery, []any{db.PageLimit(f.Limit)}
+	switch {
+	case f.Module != "":
+		q, args = rolloutsByModuleQuery, append(args, f.Module, f.Active)
+	case f.Active:
+		q = activeRolloutsQuery
+	}
+	err = s.Read(ctx, "listing rollouts", func(r *db.ReadTx) (err error) {
+		all, err = findRollouts(r, q, args...)
+		return err
+	})
+	return all, err
+}
+
+// Rollout returns a rollout by ID, or a module's latest rollout by the module's name.
+func (s *Service) Rollout(ctx context.Context, ref string) (found api.Rollout, err error) {
+	err = s.Read(ctx, "reading a rollout", func(r *db.ReadTx) (err error) {
+		found, err = findRollout(r, ref)
+		return err
+	})
+	return found, err
+}

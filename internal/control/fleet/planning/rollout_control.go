@@ -1,0 +1,143 @@
+package planning
+
+import (
+	"context"
+	"reflect"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// ChangeRollouts makes an operator's change to the rollouts the new target blueprint,
+// whether or not planning is enabled. A plan that was computed before the change loses
+// its compare-and-swap, so the change takes effect at once.
+//
+// edit receives a child of the target, which is empty if there is no target yet. It may
+// modify the slice b.Rollouts and should set b.Reason; everything else is shared with
+// the target. It runs inside the transaction, and again after a conflict. If it changes
+// no rollout, no blueprint is created.
+func (s *Service) ChangeRollouts(ctx context.Context, now time.Time, by api.Caller, edit func(t *store.Tx, b *api.Blueprint) error) error {
+	id, err := s.NewBlueprintID(now)
+	if err != nil {
+		return err
+	}
+	return s.Write(ctx, "changing a rollout", now, by, func(t *store.Tx) error {
+		prev, parent, err := s.FindTargetBlueprint(t)
+		if err != nil {
+			return err
+		}
+		var b api.Blueprint
+		if parent != nil {
+			b = *parent
+		}
+		before := b.Rollouts
+		b.ID, b.Parent, b.CreatedAt, b.Reason, b.Rollouts = id, prev.ID, t.Now, "", slices.Clone(before)
+		if err := edit(t, &b); err != nil || reflect.DeepEqual(before, b.Rollouts) {
+			return err
+		}
+		encoded, err := encodeBlueprint(&b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
+		if err != nil {
+			return err
+		}
+		_, err = replaceTarget(t, prev, parent, encoded)
+		return err
+	})
+}
+
+// PauseRollout stops a rollout from starting further changes.
+func (s *Service) PauseRollout(ctx context.Context, now time.Time, by api.Caller, ref string, req api.RolloutRequest) (api.Rollout, error) {
+	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{event: lifecycle.PauseRollout, verb: "pause", past: "paused", reason: req.Reason})
+}
+
+// ResumeRollout continues a rollout and restarts its deadlines. An earlier override ends
+// unless req repeats it.
+func (s *Service) ResumeRollout(ctx context.Context, now time.Time, by api.Caller, ref string, req api.ResumeRolloutRequest) (api.Rollout, error) {
+	c := rolloutTransition{event: lifecycle.ResumeRollout, verb: "resume", past: "resumed", reason: req.Reason, force: req.Force}
+	if req.Force {
+		c.past = "forced"
+	}
+	return s.transitionRollout(ctx, now, by, ref, c)
+}
+
+// UndoRollout abandons a rollout. For a module, it makes the previous version the
+// desired one.
+func (s *Service) UndoRollout(ctx context.Context, now time.Time, by api.Caller, ref string, req api.RolloutRequest) (api.Rollout, error) {
+	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{event: lifecycle.UndoRollout, verb: "undo", past: "undone", reason: req.Reason})
+}
+
+// A rolloutTransition is an operator's request to change a rollout's state.
+type rolloutTransition struct {
+	event      api.Event
+	verb, past string // for messages
+	reason     string
+	force      bool
+}
+
+func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.Caller, ref string, c rolloutTransition) (r api.Rollout, err error) {
+	summary := c.past + " by " + by.String()
+	if c.force || c.reason != "" {
+		if err := store.ValidateReason(c.reason); err != nil {
+			return r, err
+		}
+		summary += ": " + c.reason
+	}
+	err = s.ChangeRollouts(ctx, now, by, func(t *store.Tx, b *api.Blueprint) (err error) {
+		if r, err = findRollout(t, ref); err != nil {
+			return err
+		}
+		i := indexOfRollout(b.Rollouts, r.ID)
+		if i >= 0 {
+			r = b.Rollouts[i]
+		}
+		next, allowed := lifecycle.ApplyRollout(r.State, c.event)
+		switch {
+		case !allowed && r.State == api.RolloutHalted:
+			return c.refuse(r, "it has already halted; continue it with muster rollout resume, or roll it back with muster rollout undo")
+		case !allowed:
+			return c.refuse(r, "it has ended in state %s; see muster rollout ls for the active ones", r.State)
+		case next == r.State && (!c.force || r.Forced):
+			return nil
+		case i < 0:
+			return c.refuse(r, "only the latest rollout of a desired module can be changed; select a version with muster module set-desired")
+		}
+		if c.event == lifecycle.UndoRollout && r.Kind == api.RolloutModule {
+			if err := c.checkUndo(t, r); err != nil {
+				return err
+			}
+		}
+		r.State, r.Reason, r.ProgressAt = next, summary, t.Now
+		if c.event == lifecycle.ResumeRollout {
+			r.Reason, r.ResumedAt, r.Forced = "", t.Now, c.force
+		}
+		b.Rollouts[i], b.Reason = r, "the "+r.Title()+" was "+summary
+		return nil
+	})
+	return r, err
+}
+
+// checkUndo returns a conflict unless a module rollout has a version to return to.
+func (c rolloutTransition) checkUndo(t *store.Tx, r api.Rollout) error {
+	desired, err := desiredVersion(t, r.Module)
+	switch {
+	case err != nil:
+		return err
+	case desired != r.To.Version:
+		return c.refuse(r, "that version is no longer desired; see muster module show %s", r.Module)
+	case r.From.Version == 0:
+		return c.refuse(r, "no earlier version was rolled out completely; add a corrected version, or remove the module with muster module rm %s", r.Module)
+	case r.From.Equal(r.To):
+		return c.refuse(r, "it already returns to the last good version; select another with muster module set-desired %s VERSION", r.Module)
+	case r.From.Version == r.To.Version:
+		return c.refuse(r, "only a secret changed; set the previous value again with muster secret set")
+	}
+	return nil
+}
+
+func (c rolloutTransition) refuse(r api.Rollout, format string, args ...any) error {
+	p := api.Problemf(api.CodeConflict, "cannot %s the %s: "+format, append([]any{c.verb, r.Title()}, args...)...)
+	p.State = string(r.State)
+	return p
+}
