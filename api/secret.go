@@ -13,8 +13,9 @@ import (
 // value is substituted only when a declaration is delivered to a node that references it, and
 // appears in no other response.
 type SecretService interface {
-	// SetSecret stores a value and delivers it to the nodes that reference it. Setting the current
-	// value again is a no-op.
+	// SetSecret stores a value and delivers it to the nodes that reference it: by a rollout where
+	// it restarts a module's placements, and otherwise at once. Setting the current value again is
+	// a no-op.
 	SetSecret(ctx context.Context, name string, v SecretValue) (Secret, error)
 	// Secrets returns all secrets, without their values.
 	Secrets(ctx context.Context) ([]Secret, error)

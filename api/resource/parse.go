@@ -107,11 +107,14 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 		case "checks":
 			err = in.Decode(&d.Checks)
 		default:
-			if newer {
+			switch {
+			case !newer:
+				return d, []error{fmt.Errorf("unknown field %q; valid fields are generation, confirm, values, resources and checks", field)}
+			case field == "secret_versions": // never valid in a file
+				err = in.Decode(&d.SecretVersions)
+			default:
 				err = in.Decode(new(json.RawMessage))
-				break
 			}
-			return d, []error{fmt.Errorf("unknown field %q; valid fields are generation, confirm, values, resources and checks", field)}
 		}
 		if err != nil {
 			return d, []error{fmt.Errorf("%s: %w", field, DescribeJSONError(err, text))}

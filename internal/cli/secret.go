@@ -26,7 +26,8 @@ func (a *app) secretSet() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Create or update a secret",
-		Long: `Create or update a secret. An update reaches all nodes that use the secret at once.
+		Long: `Create or update a secret. If the new value restarts a module's placements, a rollout
+updates them within the disruption budget. All other uses receive it at once.
 
 The value is prompted for, or read from standard input or a file. It is never passed as
 an argument, which other users could see. It must be text of at most 64 KiB. A single
@@ -55,6 +56,9 @@ contain lowercase letters, digits and underscores.`,
 			}
 			return a.printResult(s, func(w io.Writer) {
 				fmt.Fprintf(w, "secret %s set to version %d, used by %s; refer to it in templates as {{ %s%[1]s }}\n", sanitize(s.Name), s.Version, api.Count(len(s.Nodes), "node"), resource.SecretPrefix)
+				if len(s.Modules) > 0 && s.Version > 1 {
+					fmt.Fprintf(w, "placements that it restarts keep the previous value until their rollout reaches them (%s): muster rollout ls\n", sanitize(strings.Join(s.Modules, ", ")))
+				}
 				for _, node := range s.Unreached {
 					fmt.Fprintf(w, "a node still has the previous value: muster explain node %s\n", sanitize(node))
 				}

@@ -15,6 +15,8 @@ import (
 // agent, or that the agent would reject. It returns the declaration with its names
 // normalized.
 func checkDeclaration(d resource.Declaration) (resource.Declaration, error) {
+	pins := d.SecretVersions
+	d.SecretVersions = nil // agents never receive them
 	text, err := json.Marshal(d)
 	if err != nil {
 		return d, err
@@ -32,10 +34,14 @@ func checkDeclaration(d resource.Declaration) (resource.Declaration, error) {
 	if err := d.CheckNotRedacted(); err != nil {
 		return d, api.Invalid("resources", "%v", err)
 	}
+	d.SecretVersions = pins
 	return d, nil
 }
 
 func (s session) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
+	if len(d.SecretVersions) > 0 {
+		return api.NodeDeclaration{}, api.Invalid("secret_versions", "only the planner selects versions of secrets; remove the field")
+	}
 	d, err := checkDeclaration(d)
 	if err != nil {
 		return api.NodeDeclaration{}, err

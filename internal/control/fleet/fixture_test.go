@@ -241,6 +241,8 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	b := childBlueprint(nil, "b1", []string{node}, []string{"p2 placed"})
 	b.Rollouts = []api.Rollout{{ID: "r1", Kind: api.RolloutModule, State: api.RolloutCompleted, Module: "web", To: api.Revision{Version: 1}, StartedAt: startTime, ProgressAt: startTime}}
 	s.mustSetTarget(t, b)
+	execSQL(t, s, "INSERT INTO secret_pins VALUES ('"+node+"', 'key', 1)")
+	must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "a newer secret"}))
 	domain := "rack"
 	must[api.Budget](t)(s.SetBudget(ctx, startTime, ada, api.BudgetChange{Domain: &domain}))
 	must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, node, 9, errors.New("its agent is too old")))

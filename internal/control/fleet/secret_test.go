@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/control/store"
 )
 
@@ -147,5 +148,77 @@ func TestRestoredBlueprintRequiresItsSecrets(t *testing.T) {
 		wantCode(t, err, api.CodeInvalid)
 		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "back"}))
 		must[api.BlueprintEntry](t)(s.SetTargetManually(ctx, startTime, ada, b, api.PlanReport{}))
+	})
+}
+
+// A file keeps its pinned version of a secret until the planner changes the pin, and the
+// value is deleted when nothing refers to it any more.
+func TestSecretVersions(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, nodes := t.Context(), twoNodes(t, s)
+		set := func(value string) {
+			must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: value}))
+		}
+		pinning := func(parent *api.Blueprint, id string, generation, version int64) *api.Blueprint {
+			b := childBlueprint(parent, id, nodes, []string{"p1 placed"})
+			b.Nodes[0].Generation, b.Nodes[0].Placements[0].Secrets = generation, map[string]int64{"key": version}
+			return b
+		}
+		publish := func(b *api.Blueprint, more ...resource.Resource) {
+			t.Helper()
+			d := declarationWithSecret("key")
+			d.Generation, d.Resources = b.Nodes[0].Generation, append(d.Resources, more...)
+			d.SecretVersions = map[resource.Ref]map[string]int64{"file:/etc/key": b.Nodes[0].Placements[0].Secrets}
+			if err := s.PublishDeclaration(ctx, startTime, api.SystemCaller, nodes[0], b.ID, d); err != nil {
+				t.Fatal(err)
+			}
+		}
+		want := func(generation int64, files string, retained int) {
+			t.Helper()
+			d := must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, nodes[0], 0)).Declaration
+			if err := d.ValidateForDelivery(); err != nil || d.SecretVersions != nil {
+				t.Errorf("delivered versions %v: %v", d.SecretVersions, err)
+			}
+			var texts []string
+			for _, r := range d.Resources {
+				texts = append(texts, must[string](t)(r.File.Text(d.Values)))
+			}
+			if got, rows := strings.Join(texts, " "), len(rowsOf(t, rawDB(t, s), "secret_versions")); d.Generation != generation || got != files || rows != retained {
+				t.Errorf("generation %d has %q with %d earlier values; want %d, %q and %d", d.Generation, got, rows, generation, files, retained)
+			}
+		}
+
+		set("one")
+		set("two")
+		_, err := s.SetTarget(ctx, startTime, ada, pinning(nil, "stale", 1, 1), api.PlanReport{})
+		wantCode(t, err, api.CodeConflict)
+		b1 := s.mustSetTarget(t, pinning(nil, "b1", 1, 2))
+		wantCode(t, s.RemoveSecret(ctx, startTime, ada, "key"), api.CodeConflict)
+		set("three") // only the blueprint pins version 2
+		publish(b1)
+		set("four")
+		want(1, "two", 1)
+		if newest := must[planning.FleetState](t)(s.NewFleetReader().Read(ctx, startTime)).Secrets["key"]; newest != 4 {
+			t.Errorf("the planner sees version %d, want 4", newest)
+		}
+
+		b2 := s.mustSetTarget(t, pinning(b1, "b2", 2, 2))
+		publish(b2, resource.Resource{File: &resource.File{Path: "/etc/unpinned", Secret: true, Template: "{{secret_key}}"}})
+		want(2, "two four", 1)
+		set("five")
+		want(3, "two five", 1)
+
+		b3 := s.mustSetTarget(t, pinning(b2, "b3", 4, 5))
+		want(3, "two five", 1) // only the node pins version 2
+		publish(b3)
+		want(4, "five", 0)
+
+		set("six")
+		b4 := pinning(b3, "b4", 5, 6)
+		b4.Rollouts = []api.Rollout{{ID: "r1", Kind: api.RolloutModule, State: api.RolloutProgressing, Module: "web", From: api.Revision{Version: 1, Secrets: map[string]int64{"key": 5}}}}
+		publish(s.mustSetTarget(t, b4))
+		want(5, "six", 1) // only the rollout refers to version 5
+		s.mustSetTarget(t, pinning(b4, "b5", 5, 6))
+		want(5, "six", 0)
 	})
 }

@@ -84,7 +84,7 @@ func (t *Tx) PutDeclaration(nodeID string, last int64, d resource.Declaration, t
 	if _, err := t.Exec(pruneDeclarationsQuery, nodeID, next-MaxDeclarations); err != nil {
 		return out, err
 	}
-	if err := t.saveSecretUses(nodeID, d.Secrets()); err != nil {
+	if err := t.saveSecretUses(nodeID, &d); err != nil {
 		return out, err
 	}
 	_, err = t.Audit(ActionDeclare, NodeSubject(nodeID), declarationDetail(d, next, sum[:]))

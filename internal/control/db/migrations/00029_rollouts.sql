@@ -19,3 +19,19 @@ CREATE TABLE budget (
     domain_label        text NOT NULL,
     min_healthy_seconds bigint NOT NULL
 );
+
+-- Earlier values of secrets, kept while the target blueprint or a node pins them.
+CREATE TABLE secret_versions (
+    name    text NOT NULL,
+    version bigint NOT NULL,
+    sealed  bytea NOT NULL,
+    PRIMARY KEY (name, version)
+);
+-- The secret versions that each node's newest declaration pins.
+CREATE TABLE secret_pins (
+    node_id text NOT NULL REFERENCES nodes (node_id),
+    name    text NOT NULL,
+    version bigint NOT NULL,
+    PRIMARY KEY (node_id, name, version)
+);
+CREATE INDEX secret_pins_by_version ON secret_pins (name, version);

@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -18,8 +19,10 @@ var (
 	putSecretQuery  = db.Define("secrets/put", `
 INSERT INTO secrets (name, version, sealed, set_at, set_by) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by`)
-	dropSecretQuery  = db.Define("secrets/drop", `DELETE FROM secrets WHERE name = $1`)
-	secretUsersQuery = db.Define("secret-uses/nodes", `
+	retainSecretQuery       = db.Define("secret-versions/add", `INSERT INTO secret_versions (name, version, sealed) VALUES ($1, $2, $3)`)
+	dropSecretVersionsQuery = db.Define("secret-versions/drop-all", `DELETE FROM secret_versions WHERE name = $1`)
+	dropSecretQuery         = db.Define("secrets/drop", `DELETE FROM secrets WHERE name = $1`)
+	secretUsersQuery        = db.Define("secret-uses/nodes", `
 SELECT u.node_id, (SELECT count(*) FROM delivery_failures e WHERE e.node_id = u.node_id) > 0
  OR COALESCE((SELECT r.state FROM registrations r WHERE r.server_uuid = n.server_uuid), '') <> 'approved'
 FROM secret_uses u JOIN nodes n ON n.node_id = u.node_id
@@ -63,7 +66,8 @@ func findSecretUses(from db.Querier, all ...*api.Secret) error {
 }
 
 // SetSecret encrypts and stores a value, and publishes a new generation for each node
-// that refers to it.
+// that uses the newest version. Nodes that pin the previous version keep it until the
+// planner changes their pins.
 func (s *Service) SetSecret(ctx context.Context, now time.Time, by api.Caller, name string, v api.SecretValue) (x api.Secret, err error) {
 	if err := v.Validate(name); err != nil {
 		return x, err
@@ -76,8 +80,13 @@ func (s *Service) SetSecret(ctx context.Context, now time.Time, by api.Caller, n
 		if err := findSecretUses(t, &x); err != nil {
 			return err
 		}
-		if prev, err := s.Vault.Open(sealed, secretOwner(name)); err == nil && store.ConstantTimeEqual(prev, []byte(v.Value)) {
-			return nil
+		if prev, err := s.Vault.Open(sealed, secretOwner(name)); err == nil { // a value under a lost master key is of no use
+			if store.ConstantTimeEqual(prev, []byte(v.Value)) {
+				return nil
+			}
+			if _, err := t.Exec(retainSecretQuery, name, x.Version, sealed); err != nil {
+				return err
+			}
 		}
 		nonce, err := s.RandomBytes(s.Vault.NonceSize())
 		if err != nil {
@@ -91,13 +100,35 @@ func (s *Service) SetSecret(ctx context.Context, now time.Time, by api.Caller, n
 			return err
 		}
 		for _, node := range x.Nodes {
-			if err := redeclareNode(t, node); err != nil {
+			if err := s.deliverSecret(t, node, x); err != nil {
 				return err
 			}
 		}
-		return nil
+		return t.PruneSecretVersions()
 	})
 	return x, err
+}
+
+// deliverSecret redeclares a node if any of its files receives x, the newest version of a
+// secret.
+func (s *Service) deliverSecret(t *store.Tx, nodeID string, x api.Secret) error {
+	d, err := s.FindDeclaration(t, nodeID)
+	if errors.Is(err, store.ErrUndecryptable) {
+		return nil // the change arrives with the next declaration
+	} else if err != nil {
+		return err
+	}
+	for _, use := range d.Declaration.SecretUses() {
+		if use.Name != x.Name {
+			continue
+		}
+		if v, err := s.openSecret(t, use); err != nil {
+			return err
+		} else if v.Version == x.Version {
+			return redeclareNode(t, nodeID)
+		}
+	}
+	return nil
 }
 
 // Secrets returns all secrets, without their values.
@@ -123,7 +154,8 @@ func (s *Service) Secrets(ctx context.Context) (all []api.Secret, err error) {
 	return all, err
 }
 
-// RemoveSecret deletes a secret. It fails if a module or node refers to it.
+// RemoveSecret deletes a secret with all its versions. It fails if a module, node or
+// placement refers to it.
 func (s *Service) RemoveSecret(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing a secret", now, by, func(t *store.Tx) error {
 		x, _, err := store.FindSecret(t, name)
@@ -140,12 +172,35 @@ func (s *Service) RemoveSecret(ctx context.Context, now time.Time, by api.Caller
 		case len(x.Nodes) > 0:
 			return secretInUse("secret %s is used by %s, such as %s; first declare them without it, or wait until the placements that use it are removed", name, api.Count(len(x.Nodes), "node"), store.NodeTitle(t, x.Nodes[0]))
 		}
+		if err := checkSecretNotPlaced(t, name); err != nil {
+			return err
+		}
+		if _, err := t.Exec(dropSecretVersionsQuery, name); err != nil {
+			return err
+		}
 		if err := t.UpdateOne(dropSecretQuery, name); err != nil {
 			return err
 		}
 		_, err = t.Audit(ActionRemoveSecret, "secret/"+name, nil)
 		return err
 	})
+}
+
+// checkSecretNotPlaced returns an error if a placement of the target blueprint pins a
+// secret. Its node may not have received the declaration yet.
+func checkSecretNotPlaced(t *store.Tx, name string) error {
+	_, b, err := t.Store.FindTargetBlueprint(t)
+	if err != nil || b == nil {
+		return err
+	}
+	for i := range b.Nodes {
+		for k := range b.Nodes[i].Placements {
+			if p := &b.Nodes[i].Placements[k]; p.Declared() && p.Secrets[name] > 0 {
+				return secretInUse("secret %s is used by placement %s; wait until it is updated or removed", name, p.Name)
+			}
+		}
+	}
+	return nil
 }
 
 func secretInUse(format string, args ...any) error {
@@ -157,22 +212,40 @@ func secretInUse(format string, args ...any) error {
 // addSecrets adds the secrets that a declaration references to its template values. A
 // missing secret is skipped, so only the file that uses it fails on the node.
 func (s *Service) addSecrets(from db.Querier, d *resource.Declaration) error {
-	for _, name := range d.Secrets() {
-		x, sealed, err := store.FindSecret(from, name)
+	secrets := map[resource.SecretVersion]resource.SecretContent{}
+	for _, use := range d.SecretUses() {
+		v, err := s.openSecret(from, use)
 		if err != nil {
 			return err
 		}
-		if x.Version == 0 {
-			continue
+		if v.Version > 0 {
+			secrets[use] = v
 		}
-		value, err := s.Vault.Open(sealed, secretOwner(name))
-		if err != nil {
-			return fmt.Errorf("secret %s: %w (was the master key changed? Set it again)", name, err)
-		}
-		if d.Values == nil {
-			d.Values = map[string]string{}
-		}
-		d.Values[resource.SecretPrefix+name] = string(value)
 	}
+	*d = d.WithSecrets(secrets)
 	return nil
+}
+
+// openSecret decrypts a version of a secret. The newest takes the place of a version that
+// is gone, as after restoring an old blueprint or losing the master key. The result's
+// version is 0 if the secret does not exist.
+func (s *Service) openSecret(from db.Querier, use resource.SecretVersion) (none resource.SecretContent, err error) {
+	if use.Version > 0 {
+		sealed, err := store.FindSecretVersion(from, use)
+		if err != nil {
+			return none, err
+		}
+		if value, err := s.Vault.Open(sealed, secretOwner(use.Name)); err == nil {
+			return resource.SecretContent{Version: use.Version, Text: string(value)}, nil
+		}
+	}
+	x, sealed, err := store.FindSecret(from, use.Name)
+	if err != nil || x.Version == 0 {
+		return none, err
+	}
+	value, err := s.Vault.Open(sealed, secretOwner(use.Name))
+	if err != nil {
+		return none, fmt.Errorf("secret %s: %w (was the master key changed? Set it again)", use.Name, err)
+	}
+	return resource.SecretContent{Version: x.Version, Text: string(value)}, nil
 }

@@ -90,6 +90,14 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 		if err := checkPlanningMode(prev, manual); err != nil {
 			return err
 		}
+		if !manual { // a restored blueprint gets the newest value for a version that is gone
+			if err := checkSecretVersionsExist(t, parent, b); err != nil {
+				return err
+			}
+		}
+		if err := t.PruneSecretVersionsFor(b); err != nil {
+			return err
+		}
 		e, err = replaceTarget(t, prev, parent, encoded)
 		return err
 	})

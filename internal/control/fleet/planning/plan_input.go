@@ -38,8 +38,9 @@ SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrat
 type FleetState struct {
 	Planned         bool // false if there is nothing to plan
 	Target          api.BlueprintTarget
-	Blueprint       *api.Blueprint  // nil if there is no target yet
-	Modules         []module.Module // the desired module versions
+	Blueprint       *api.Blueprint   // nil if there is no target yet
+	Modules         []module.Module  // the desired module versions
+	Secrets         map[string]int64 // the newest version of each secret
 	Budget          api.Budget
 	Seed            uint64      // constant for the lifetime of the fleet
 	NextBlueprintID string      // ID for a blueprint planned from this state
@@ -162,6 +163,9 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 		state.Planned, err = r.Get(anyLeavingDiskQuery, nil, new(int))
 	}
 	if err != nil || !state.Planned && !includeNodes {
+		return err
+	}
+	if state.Secrets, err = findNewestSecrets(r); err != nil {
 		return err
 	}
 	state.Nodes, err = f.loadNodes(r, state.Blueprint)

@@ -1,0 +1,42 @@
+package planning
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var fleetSecretsQuery = db.Define("fleet/secrets", `SELECT name, version FROM secrets`)
+
+// findNewestSecrets returns the newest version of each secret.
+func findNewestSecrets(from db.Querier) (map[string]int64, error) {
+	all, err := store.FindSecretVersions(from, fleetSecretsQuery)
+	newest := make(map[string]int64, len(all))
+	for v := range all {
+		newest[v.Name] = v.Version
+	}
+	return newest, err
+}
+
+// checkSecretVersionsExist rejects a plan that starts to use a version of a secret that
+// was replaced and deleted during planning.
+func checkSecretVersionsExist(from db.Querier, parent, b *api.Blueprint) error {
+	pinned := store.PinnedSecrets(b)
+	if len(pinned) == 0 {
+		return nil
+	}
+	before := store.PinnedSecrets(parent)
+	for v := range pinned {
+		if before[v] {
+			continue
+		}
+		if sealed, err := store.FindSecretVersion(from, v); err != nil {
+			return err
+		} else if sealed == nil {
+			p := api.Problemf(api.CodeConflict, "version %d of secret %s was deleted while blueprint %s was being planned; it was discarded and nothing was changed; plan again", v.Version, v.Name, b.ID)
+			p.State = b.Parent
+			return p
+		}
+	}
+	return nil
+}
