@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"io"
+	"strings"
 	"time"
 )
 
@@ -28,6 +29,20 @@ type ImageService interface {
 type ImageRef struct {
 	Name   string `json:"name"`
 	Digest string `json:"digest,omitempty"` // manifest digest, "sha256:…"
+}
+
+// String returns the reference as NAME@DIGEST, or "" for the zero value.
+func (r ImageRef) String() string {
+	if r == (ImageRef{}) {
+		return ""
+	}
+	return r.Name + "@" + r.Digest
+}
+
+// ParseImageRef is the inverse of [ImageRef.String].
+func ParseImageRef(s string) ImageRef {
+	name, digest, _ := strings.Cut(s, "@")
+	return ImageRef{Name: name, Digest: digest}
 }
 
 // An Image is the manifest of a boot image.

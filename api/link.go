@@ -76,6 +76,9 @@ type LinkPoll struct {
 	Version           string `json:"version"`
 	Capability        int    `json:"capability"`
 	BootID            string `json:"boot_id"` // the kernel's boot ID
+	// Image is the image that the machine booted, as NAME@DIGEST. It is empty if muster
+	// did not boot the machine.
+	Image string `json:"image,omitempty"`
 	// Busy marks a keepalive sent during a long apply, so that the node is not
 	// considered disconnected. It gets an immediate, empty response.
 	Busy bool `json:"busy,omitempty"`
@@ -103,6 +106,10 @@ type NodeLink struct {
 	CurrentGeneration int64     `json:"current_generation"` // generation of the agent's declaration
 	Version           string    `json:"version,omitempty"`
 	Capability        int       `json:"capability,omitempty"`
+	BootID            string    `json:"boot_id,omitempty"` // the kernel's boot ID
+	// Image is the image that the node is running. It is zero if muster did not boot the
+	// machine, or if the agent is too old to report it.
+	Image ImageRef `json:"image,omitzero"`
 }
 
 // healthCheckCapability is the lowest agent Capability that supports placement health

@@ -54,6 +54,9 @@ type Owned struct {
 	RevertCount int        `json:"undone,omitempty"`
 	Drift       string     `json:"drift,omitempty"`
 	RevertedAt  *time.Time `json:"undone_at,omitempty"`
+	// Root identifies the root file system in which the resource was last applied. It is
+	// empty on a machine that does not boot from an image.
+	Root string `json:"root,omitempty"`
 	// Triggers is a digest of the restart_on resources when the service or container
 	// last started. Empty means that a restart is pending.
 	Triggers string `json:"triggers,omitempty"`

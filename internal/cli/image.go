@@ -34,8 +34,8 @@ The default kernel boots virtual machines. Use --kernel generic for real hardwar
 
 A node downloads the root file system once, verifies its hash and unpacks it on
 its pool. Each image gets a root of its own. When a node changes to another image,
-it keeps /home, /srv and the agent's state, and applies its declaration again.
-Everything else, including /var/lib, stays behind in the old root.
+it keeps /var/lib, /srv and /home, and applies its declaration again. Everything
+else stays behind in the old root.
 
 --initrd-only leaves out the root file system and needs neither mmdebstrap nor
 root. Such an image can set up or rescue a machine, but its nodes cannot apply

@@ -106,10 +106,10 @@ func (a *app) nodeLs() *cobra.Command {
 				rows := make([][]string, len(ns))
 				for i, n := range ns {
 					link := valueOrZero(n.Link)
-					rows[i] = []string{n.ID, orDash(n.Hostname), orDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), sanitize(string(n.State)) + a.heldSuffix(n.Held), a.formatLink(n), a.relativeTime(n.LastSeen), orDash(formatLabels(n.Labels)),
+					rows[i] = []string{n.ID, orDash(n.Hostname), orDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), sanitize(string(n.State)) + a.heldSuffix(n.Held), a.formatLink(n), orDash(link.Image.Name), a.relativeTime(n.LastSeen), orDash(formatLabels(n.Labels)),
 						orDash(link.Version), fmt.Sprint(link.CurrentGeneration), yesNo(n.Manual), orDash(n.Note)}
 				}
-				a.printWideTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "SEEN", "LABELS", "VERSION", "GENERATION", "MANUAL", "NOTE"}, 4, rows)
+				a.printWideTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "IMAGE", "SEEN", "LABELS", "VERSION", "GENERATION", "MANUAL", "NOTE"}, 4, rows)
 			})
 		}),
 	}

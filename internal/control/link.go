@@ -89,7 +89,7 @@ type Poll struct {
 // simulation with its own clock calls BeginPoll, then calls Check whenever NodeToWake
 // returns the node.
 func (c *Control) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) (*Poll, error) {
-	for field, text := range map[string]string{"version": p.Version, "boot_id": p.BootID} {
+	for field, text := range map[string]string{"version": p.Version, "boot_id": p.BootID, "image": p.Image} {
 		if err := checkText(field, text); err != nil {
 			return nil, err
 		}

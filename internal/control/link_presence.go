@@ -109,7 +109,8 @@ func (p *presenceTracker) fillLink(now time.Time, node *api.Node) {
 			at = now
 		}
 		if node.Link == nil || node.Link.LastLinked.Before(at) || node.Link.LastLinked.Sub(now) > linkGrace {
-			node.Link = &api.NodeLink{LastLinked: at, CurrentGeneration: n.request.CurrentGeneration, Version: n.request.Version, Capability: n.request.Capability}
+			node.Link = &api.NodeLink{LastLinked: at, CurrentGeneration: n.request.CurrentGeneration, Version: n.request.Version, Capability: n.request.Capability,
+				BootID: n.request.BootID, Image: api.ParseImageRef(n.request.Image)}
 		}
 	}
 	if node.Link != nil {

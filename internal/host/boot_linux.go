@@ -103,6 +103,14 @@ func runNetbooted(ctx context.Context, e *env) error {
 	return announceAndServe(ctx, e, args, f)
 }
 
+// bootedImage returns the image that the booter named on the kernel command line, or ""
+// if muster did not boot this machine.
+func bootedImage() string {
+	line, _ := os.ReadFile("/proc/cmdline")
+	args, _ := agent.ParseArgs(string(line))
+	return args.Image
+}
+
 // rootRetryInterval is how long a node runs from its initrd before retrying its root
 // file system.
 const rootRetryInterval = 2 * time.Minute

@@ -46,6 +46,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	if l.boot, err = bootID(); err != nil {
 		return err
 	}
+	l.image = bootedImage()
 	if supervised {
 		if l.program, err = ownProgram(); err != nil {
 			return err
@@ -101,6 +102,7 @@ type link struct {
 	keyClient      *client.Client // authenticates with the agent key
 	certClient     *client.Client // authenticates with the certificate; nil until there is one
 	boot           string
+	image          string // see api.LinkPoll.Image
 	// program is the executable as it was at startup. It is nil unless a supervisor
 	// restarts the agent.
 	program fs.FileInfo
@@ -486,5 +488,5 @@ func (l *link) Next(holds int64) (api.LinkResponse, error) {
 }
 
 func (l *link) newPollRequest(holds int64, busy bool) api.LinkPoll {
-	return api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: l.boot, Busy: busy}
+	return api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: l.boot, Image: l.image, Busy: busy}
 }

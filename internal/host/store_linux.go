@@ -101,6 +101,7 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 			w.StateDirs = append(w.StateDirs, target)
 		}
 	}
+	w.Root = e.linuxMachine().RootID()
 	r, err := agent.Apply(w, drivers, s.ledger)
 	s.stateDisk = drivers.StateOn()
 	if err == nil && !w.DryRun {

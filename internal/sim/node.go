@@ -55,6 +55,7 @@ type Node struct {
 	Facts     inventory.Facts   // hardware facts
 	Profile   inventory.Profile // operating system profile
 	Address   string
+	Image     string // the booted image, as in api.LinkPoll
 	Resources *FakeResources
 	// SavedState is the agent.PersistedState, as JSON.
 	SavedState []byte
@@ -260,7 +261,7 @@ func (l *Session) Report(r resource.Report) error { return l.transport.Call(Call
 
 // Next implements agent.Link.
 func (l *Session) Next(generation int64) (a api.LinkResponse, err error) {
-	poll := api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Missed: !l.answered}
+	poll := api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Image: l.node.Image, Missed: !l.answered}
 	err = l.transport.Call(CallNext, poll, &a)
 	l.answered = err == nil
 	return a, err

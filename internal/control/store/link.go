@@ -9,8 +9,8 @@ import (
 
 var (
 	agentGenerationQuery = db.Define("links/current-generation", `SELECT current_generation FROM node_links WHERE node_id = $1`)
-	getLinkQuery         = db.Define("links/get", `SELECT linked_at, reported_disconnect_seconds, current_generation, version, capability FROM node_links WHERE node_id = $1`)
-	allLinksQuery        = db.Define("links/list", `SELECT node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability FROM node_links`)
+	getLinkQuery         = db.Define("links/get", `SELECT linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image FROM node_links WHERE node_id = $1`)
+	allLinksQuery        = db.Define("links/list", `SELECT node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image FROM node_links`)
 )
 
 // RetryHorizon returns the latest plausible retry time, given the longest backoff. A later
@@ -27,8 +27,9 @@ const MaxClockSkew = 2 * time.Minute
 func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
 	var l api.NodeLink
 	var at int64
-	err := scan(append(dest, &at, new(int64), &l.CurrentGeneration, &l.Version, &l.Capability)...)
-	l.LastLinked = db.FromMicros(at)
+	var image string
+	err := scan(append(dest, &at, new(int64), &l.CurrentGeneration, &l.Version, &l.Capability, &l.BootID, &image)...)
+	l.LastLinked, l.Image = db.FromMicros(at), api.ParseImageRef(image)
 	return &l, err
 }
 

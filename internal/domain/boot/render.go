@@ -248,7 +248,7 @@ func (linux) render(w *script, in input) {
 		args = append(args, "muster.once="+w.url+"/"+OncePath+in.x.Nonce)
 	}
 	if root := w.fileURL(in.Variant, "rootfs"); root != "" && in.Mode == Node {
-		args = append(args, "muster.root="+root)
+		args = append(args, "muster.root="+root, "muster.image="+in.Named.String())
 		if list := in.resolvers(); list != "" {
 			args = append(args, "muster.dns="+list)
 		}

@@ -70,6 +70,9 @@ type Work struct {
 	Names       map[string]string // facts and values available to templates
 	Trigger     string
 	Version     string // version of the running agent
+	// Root identifies the root file system. A resource that was applied in another root
+	// has not drifted if it differs in this one.
+	Root string
 	// RolledBack is the agent version that was rolled back and must not be reinstalled.
 	RolledBack RolledBack
 	// Local marks an apply started by an operator on the machine. Undeclared resources
@@ -213,7 +216,7 @@ func (a *applier) recordIntents() error {
 		if ref == agentService || r.Unknown != nil {
 			continue
 		}
-		o, known := a.ledger.Get(ref)
+		o, known := a.ledgerEntry(ref)
 		if known && (o.Origin != resource.OriginFound || !r.Adopt || a.resolution(r, o) == resource.ResolveKeep) {
 			continue
 		}
@@ -230,10 +233,20 @@ func (a *applier) recordIntents() error {
 	return a.sync()
 }
 
+// ledgerEntry returns the ledger entry for ref. It ignores a resource that was only found
+// in another root, so that the agent creates it if this root lacks it.
+func (a *applier) ledgerEntry(ref resource.Ref) (resource.Owned, bool) {
+	o, known := a.ledger.Get(ref)
+	if o.Root != a.Root && o.Origin == resource.OriginFound && o.Resolved == "" {
+		return resource.Owned{}, false
+	}
+	return o, known
+}
+
 // claimResource decides whether the agent may take ownership of a resource that is not
 // yet in its ledger of owned resources.
 func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, error) {
-	o := resource.Owned{Ref: r.Ref(), Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Origin: resource.OriginCreated, Pending: true}
+	o := resource.Owned{Ref: r.Ref(), Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Origin: resource.OriginCreated, Pending: true, Root: a.Root}
 	want, err := r.DesiredState(a.Names)
 	if err != nil {
 		return o, false, err

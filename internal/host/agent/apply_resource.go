@@ -51,7 +51,7 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 	if b := a.RolledBack; b.blocksInstall(r, current) {
 		return failedLine("version %s was rolled back on %s and will not be reinstalled: %s. Declare another version", b.Package, b.At.UTC().Format(time.DateTime), b.Reason), nil
 	}
-	o, known := a.ledger.Get(ref)
+	o, known := a.ledgerEntry(ref)
 	if !known && (current == nil || a.DryRun || r.Adopt) { // recordIntents could not read or back up the resource, or it has since disappeared
 		claimed, may, err := a.claimResource(r)
 		if err != nil {
@@ -199,7 +199,7 @@ func (a *applier) resolution(r *resource.Resource, o resource.Owned) resource.Re
 func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, want resource.State) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	local := o.Local && a.Local
-	stale := o.Pending || o.Halted || o.Local != local || !want.Satisfies(o.Applied) || !o.Applied.Satisfies(want)
+	stale := a.moveToRoot(&o) || o.Pending || o.Halted || o.Local != local || !want.Satisfies(o.Applied) || !o.Applied.Satisfies(want)
 	if o.Pending {
 		line.Outcome, line.Action = resource.OutcomeChanged, "created"
 		if !a.intended[o.Ref] { // otherwise an earlier resource created it, such as a package that starts its service
@@ -236,7 +236,8 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	case current == nil || o.Pending:
 		line.Action = "created"
 	}
-	if line.Drift = !o.Pending && !o.Halted && !r.IsStorage() && !o.Conflict && o.Applied.Satisfies(want) && want.Satisfies(o.Applied); line.Drift {
+	newRoot := a.moveToRoot(&o)
+	if line.Drift = !newRoot && !o.Pending && !o.Halted && !r.IsStorage() && !o.Conflict && o.Applied.Satisfies(want) && want.Satisfies(o.Applied); line.Drift {
 		if left := a.recordDrift(&o, &line, current); left {
 			return line, nil
 		}
@@ -264,6 +265,16 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	o.Pending, o.Conflict, o.Local, o.Applied, o.Generation = false, false, a.Local && (o.Local || line.Action == "created" || line.Action == "mounted"), want, a.Declaration.Generation
 	o.Triggers = a.triggerDigest(r) // the resource was just started, so it needs no restart
 	return line, a.record(o)
+}
+
+// moveToRoot reports whether o was last applied in another root file system. If so, it
+// assigns o to the current root and resets its drift count.
+func (a *applier) moveToRoot(o *resource.Owned) bool {
+	if o.Root == a.Root {
+		return false
+	}
+	o.Root, o.Drift, o.RevertCount, o.RevertedAt = a.Root, "", 0, nil
+	return true
 }
 
 func (a *applier) createOrUpdate(r *resource.Resource, current resource.State) error {

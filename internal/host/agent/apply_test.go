@@ -283,6 +283,27 @@ func TestDrift(t *testing.T) {
 	}
 }
 
+// Resources that are missing from a new root have not drifted, however often the root changes.
+func TestNewRootIsNotDrift(t *testing.T) {
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	text := `{"resources":[{"file":{"path":"/etc/a","content":"ours"}},{"file":{"path":"/etc/found","content":"image"}}]}`
+	inRoot := func(id string) func(*Work) { return func(w *Work) { w.Root = id } }
+	apply(t, m, newLedger(m.powerSupply), `{"resources":[{"file":{"path":"/etc/found","content":"image"}}]}`)
+	apply(t, m, l, text, inRoot("first"))
+	for range maxDriftReverts {
+		delete(m.resources, "file:/etc/a")
+		apply(t, m, l, text, inRoot("first"))
+	}
+	for _, root := range []string{"second", "third", "fourth"} {
+		clear(m.resources)
+		expect(t, apply(t, m, l, text, inRoot(root)), "changed", "changed file:/etc/a created", "changed file:/etc/found created")
+	}
+	apply(t, m, l, text, inRoot("fifth")) // this root already has both files
+	delete(m.resources, "file:/etc/a")
+	expect(t, apply(t, m, l, text, inRoot("fifth")), "changed", "changed file:/etc/a created drift", "ok file:/etc/found")
+}
+
 // A failure blocks only its dependents.
 func TestFailureStopsDependents(t *testing.T) {
 	m := newFake()

@@ -29,6 +29,8 @@ type Args struct {
 	// Root is the URL of the node's root file system, and ends in its SHA-256, RootSum.
 	// If Root is empty, the node runs from its initrd.
 	Root, RootSum string
+	// Image is the image that Root belongs to, as NAME@DIGEST.
+	Image string
 	// Resolvers are the DNS servers for the root file system. Leased means that the
 	// address is leased from the site's DHCP server and must be renewed there.
 	Resolvers []netip.Addr
@@ -108,7 +110,7 @@ func (a *Args) parseRoot(params map[string]string) error {
 	if !http || len(server) < 2 || len(sum) != 64 || strings.Trim(sum, "0123456789abcdef") != "" {
 		return fmt.Errorf("muster.root=%q is not an http URL that ends in a SHA-256", a.Root)
 	}
-	a.RootSum, a.Leased = sum, params["muster.dhcp"] != ""
+	a.RootSum, a.Image, a.Leased = sum, params["muster.image"], params["muster.dhcp"] != ""
 	for _, s := range strings.FieldsFunc(params["muster.dns"], func(r rune) bool { return r == ',' }) {
 		addr, err := netip.ParseAddr(s)
 		if err != nil {

@@ -53,33 +53,59 @@ func (m *Machine) OpenRoot(ctx context.Context, p agent.Pool, url, sum string, l
 	if err != nil {
 		return "", err
 	}
+	previous, err := m.previousRoot(k)
+	if err != nil {
+		return "", fmt.Errorf("opening the previous root: %w", err)
+	}
 	dir, err := k.ensureRoot(sum)
 	if err != nil {
 		return "", fmt.Errorf("creating its file system on the pool: %w", err)
 	}
-	mark := filepath.Join(dir, rootMark)
-	if b, err := os.ReadFile(mark); err == nil && strings.TrimSpace(string(b)) == sum {
-		return dir, nil
+	if b, err := os.ReadFile(filepath.Join(dir, rootMark)); err != nil || strings.TrimSpace(string(b)) != sum {
+		if target, _ := os.Readlink(filepath.Join(m.varDir(), dataName)); strings.Contains(target, sum) {
+			return "", fmt.Errorf("it holds the shared /var/lib, so it cannot be unpacked again; write %s to %s", sum, filepath.Join(dir, rootMark))
+		}
+		if previous == dir { // about to be emptied
+			previous = ""
+		}
+		if err := m.installRoot(ctx, dir, previous, url, sum, logf); err != nil {
+			return "", err
+		}
 	}
+	if previous != "" && previous != dir {
+		if err := inheritAccounts(dir, previous, logf); err != nil {
+			return "", fmt.Errorf("adding the previous root's system accounts: %w", err)
+		}
+	}
+	return dir, m.prepareData(k, dir, previous, logf)
+}
+
+// installRoot downloads a root file system, unpacks it in dir and marks it complete.
+func (m *Machine) installRoot(ctx context.Context, dir, previous, url, sum string, logf func(string)) error {
 	part := filepath.Join(m.varDir(), rootPart)
 	if got, err := fileSum(part); err != nil || got != sum {
 		logf("fetching the root file system " + sum[:12])
 		if err := download(ctx, url, sum, part); err != nil {
-			return "", err
+			return err
 		}
 	}
 	logf("unpacking the root file system")
 	if err := clearDir(dir); err != nil { // remove leftovers of an interrupted attempt
-		return "", err
+		return err
 	}
 	if err := unpack(part, dir); err != nil {
-		return "", fmt.Errorf("unpacking it on the pool: %w", err)
+		return fmt.Errorf("unpacking it on the pool: %w", err)
+	}
+	if previous != "" {
+		if err := renumberAccounts(dir, previous); err != nil {
+			return fmt.Errorf("matching its account IDs to the previous root: %w", err)
+		}
 	}
 	unix.Sync()
-	if err := atomicfile.Replace(mark, []byte(sum+"\n"), 0o644); err != nil {
-		return "", err
+	if err := atomicfile.Replace(filepath.Join(dir, rootMark), []byte(sum+"\n"), 0o644); err != nil {
+		return err
 	}
-	return dir, os.Remove(part)
+	return os.Remove(part)
 }
 
 // download saves url to file and verifies its hash. It leaves no file on failure.
@@ -138,7 +164,7 @@ func clearDir(dir string) error {
 }
 
 // persistentDirs lists the directories of zones/var that are shared by the root file
-// systems of all images, and where each is mounted.
+// systems of all images, and where each is mounted. See mountData for /var/lib.
 var persistentDirs = []struct {
 	name, at string
 	mode     os.FileMode
@@ -161,6 +187,10 @@ func (m *Machine) EnterRoot(dir string, args agent.Args, password string, logf f
 	}
 	if err := unix.Mount(dir, sysroot, "", unix.MS_BIND, ""); err != nil {
 		return fmt.Errorf("mounting it: %w", err)
+	}
+	// A database that started without its data would do more harm than a node that stays down.
+	if err := m.mountData(dir, sysroot); err != nil {
+		return fmt.Errorf("mounting the shared /var/lib: %w", err)
 	}
 	for _, k := range persistentDirs {
 		from, to := filepath.Join(m.varDir(), k.name), filepath.Join(sysroot, k.at)

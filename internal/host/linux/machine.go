@@ -68,6 +68,8 @@ type poolDriver interface {
 	// ensureRoot creates the named root file system if needed, and returns its mount
 	// point.
 	ensureRoot(name string) (dir string, err error)
+	// rootNames lists the root file systems on the pool, mounted or not.
+	rootNames() ([]string, error)
 }
 
 func (m *Machine) driverForPool(k api.PoolKind) (poolDriver, error) {

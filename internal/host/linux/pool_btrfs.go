@@ -165,6 +165,19 @@ func (b *btrfs) ensureRoot(name string) (string, error) {
 	return dir, createSubvolume(dir)
 }
 
+func (b *btrfs) rootNames() (names []string, err error) {
+	entries, err := os.ReadDir(b.m.rootDir(""))
+	if os.IsNotExist(err) {
+		return nil, nil
+	}
+	for _, e := range entries {
+		if e.IsDir() {
+			names = append(names, e.Name())
+		}
+	}
+	return names, err
+}
+
 // createSubvolume creates a subvolume at path on a mounted btrfs file system.
 func createSubvolume(path string) error {
 	const create = 0x5000940e // BTRFS_IOC_SUBVOL_CREATE

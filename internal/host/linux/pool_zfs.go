@@ -319,6 +319,16 @@ func (z *zfs) ensureRoot(name string) (string, error) {
 	return dir, z.mount(fs, dir)
 }
 
+func (z *zfs) rootNames() (names []string, err error) {
+	out, err := z.m.run("zfs", "list", "-H", "-o", "name", "-r", api.PoolName)
+	for fs := range strings.FieldsSeq(out) {
+		if name, ok := strings.CutPrefix(fs, api.PoolName+"/"+rootsName+"/"); ok && !strings.ContainsAny(name, "/@") {
+			names = append(names, name)
+		}
+	}
+	return names, err
+}
+
 // mount mounts a file system at its configured mount point.
 func (z *zfs) mount(fs, dir string) error {
 	out, err := z.m.run("zfs", "get", "-H", "-o", "value", "mounted", fs)

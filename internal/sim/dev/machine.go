@@ -66,6 +66,7 @@ type machine struct {
 	identity credential.Identity
 	rekeyed  setup.Credential // the new credential, after errRekeyed
 	address  string           // valid for this boot only
+	image    string           // valid for this boot only
 	boots    int
 }
 
@@ -159,7 +160,7 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	}
 	m.emitf(StageFirmware, "kernel started with address %s in %s mode", args.Address, args.Mode)
 	m.mu.Lock()
-	m.address = args.Address.Addr().String()
+	m.address, m.image = args.Address.Addr().String(), args.Image
 	m.hw.AssignUUID(args.UUID)
 	start, cred := agent.Start(args.Mode, m.hw.EffectiveUUID(), m.hw.Driver())
 	m.mu.Unlock()

@@ -49,6 +49,7 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	}
 	m.mu.Lock()
 	m.node.Facts.UUID, m.node.Facts.Hostname, m.node.Address = m.hw.EffectiveUUID(), m.hw.Hostname, m.address
+	m.node.Image = m.image
 	m.mu.Unlock()
 	m.boots++
 	n := &nodeTransport{transport: &transport{ctx, m, l.api, l.epoch, nil}, cancel: cancelBoot, cred: cred, bootedAt: time.Now()}

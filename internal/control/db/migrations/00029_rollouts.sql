@@ -35,3 +35,6 @@ CREATE TABLE secret_pins (
     PRIMARY KEY (node_id, name, version)
 );
 CREATE INDEX secret_pins_by_version ON secret_pins (name, version);
+
+-- The image that the node is running, as NAME@DIGEST.
+ALTER TABLE node_links ADD COLUMN image text NOT NULL DEFAULT '';

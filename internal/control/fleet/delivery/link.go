@@ -16,9 +16,9 @@ var (
 	})
 	putLinksQuery = db.DefineBatch("links/put", func(n int) string {
 		return `
-INSERT INTO node_links (node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id) VALUES ` + db.ValuesList(n, 7) + `
+INSERT INTO node_links (node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image) VALUES ` + db.ValuesList(n, 8) + `
 ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, reported_disconnect_seconds = excluded.reported_disconnect_seconds, current_generation = excluded.current_generation, version = excluded.version,
- capability = excluded.capability, boot_id = excluded.boot_id`
+ capability = excluded.capability, boot_id = excluded.boot_id, image = excluded.image`
 	})
 	disconnectedLinksQuery = db.Define("links/disconnected", `
 SELECT l.node_id, l.linked_at FROM node_links l JOIN nodes n ON n.node_id = l.node_id
@@ -64,7 +64,7 @@ func (s *Service) SaveLinks(ctx context.Context, now time.Time, seen []NodeSeen)
 			if prev.at > db.Micros(n.At) && prev.at <= db.Micros(now.Add(store.MaxClockSkew)) {
 				continue // another replica has a later timestamp
 			}
-			rows = append(rows, n.NodeID, db.Micros(n.At), 0, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID)
+			rows = append(rows, n.NodeID, db.Micros(n.At), 0, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image)
 			if prev.reportedAfter == 0 {
 				continue
 			}
@@ -72,7 +72,7 @@ func (s *Service) SaveLinks(ctx context.Context, now time.Time, seen []NodeSeen)
 				return err
 			}
 		}
-		_, err := t.ExecBatch(putLinksQuery, 7, rows)
+		_, err := t.ExecBatch(putLinksQuery, 8, rows)
 		return err
 	})
 }
