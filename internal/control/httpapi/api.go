@@ -16,6 +16,7 @@ import (
 	"net/http"
 	"net/url"
 	"path"
+	"reflect"
 	"regexp"
 	"runtime/debug"
 	"strings"
@@ -27,6 +28,7 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 )
 
 // A Service is the control plane behind the API.
@@ -105,6 +107,7 @@ func New(svc Service, o Options) *API {
 	cfg.Info.Description = "Manages servers from network boot to removal. Errors are RFC 9457 problem details."
 	cfg.CreateHooks = nil // they would add $schema to every response
 	cfg.OpenAPIPath, cfg.DocsPath, cfg.SchemasPath = "", "", ""
+	cfg.Components.Schemas = huma.NewMapRegistry("#/components/schemas/", schemaName)
 	cfg.RejectUnknownQueryParameters = true
 	strict := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: unmarshalStrict}
 	cfg.Formats = map[string]huma.Format{"application/json": strict, "json": strict}
@@ -116,6 +119,15 @@ func New(svc Service, o Options) *API {
 	a.registerRoutes()
 	a.spec = sync.OnceValue(a.renderDocument) // slow to render, and rarely requested
 	return a
+}
+
+// schemaName names a type in the OpenAPI document, which has one namespace for all
+// packages.
+func schemaName(t reflect.Type, hint string) string {
+	if t == reflect.TypeFor[module.Rollout]() {
+		return "ModuleRollout"
+	}
+	return huma.DefaultSchemaNamer(t, hint)
 }
 
 // registerRoutes registers every route. The order is that of docs/reference/permissions.md.
