@@ -27,7 +27,8 @@ type Module struct {
 	Place    Rule     `json:"place"`
 	Needs    Needs    `json:"needs,omitempty"`
 	Requests Capacity `json:"asks,omitzero"`
-	// Moves is the strategy for moving a replica to another node or version.
+	// Moves is the strategy for moving a replica to another node or version. By default
+	// a replica moves as with Surge, and gets a new version in place.
 	Moves    Movement  `json:"moves,omitempty"`
 	HandOver *HandOver `json:"hand_over,omitempty"`
 	Health   *Health   `json:"health,omitempty"`
@@ -148,7 +149,11 @@ type Hook struct {
 	Event   string `json:"event,omitempty"`   // name of an event to emit
 }
 
-// Surges reports whether a new replica starts before the old one stops.
+// StartsFirst reports whether a placement that must leave its node stops only after its
+// replacement is up.
+func (m *Module) StartsFirst() bool { return m.Moves != Restart }
+
+// Surges reports whether a new version replaces replicas instead of restarting them.
 func (m *Module) Surges() bool { return m.Moves == Surge || m.Moves == Live }
 
 // IsStateful reports whether placements are stateful: they have a durable disk or a

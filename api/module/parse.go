@@ -106,6 +106,7 @@ func (m *Module) Validate() (errs []error) {
 	m.checkPlace(report)
 	m.checkMoves(report)
 	m.checkRollout(report)
+	m.checkSettings(report)
 	for name, words := range m.Needs {
 		if !slices.Contains(NeedNames, name) {
 			report("needs", "unknown profile field %q; valid fields are %s", name, strings.Join(NeedNames, ", "))
@@ -197,6 +198,20 @@ func (m *Module) checkMoves(report reportFunc) {
 	}
 }
 
+// checkSettings validates Confirm and Values by the rules of a declaration.
+func (m *Module) checkSettings(report reportFunc) {
+	if m.Confirm == "" && len(m.Values) == 0 {
+		return
+	}
+	text, _ := json.Marshal(resource.Declaration{Confirm: m.Confirm, Values: m.Values, Resources: []resource.Resource{}}) // strings only
+	if _, err := resource.Parse("module", text); err != nil {
+		for line := range strings.SplitSeq(err.Error(), "\n") {
+			field, message, _ := strings.Cut(strings.TrimPrefix(line, "module: "), ": ")
+			report(field, "%s", message)
+		}
+	}
+}
+
 func (m *Module) checkPorts(report reportFunc) {
 	if r := m.Ports; r != nil && (r.From < 1 || r.To > 65535 || r.To < r.From || r.To-r.From >= 1000) {
 		report("ports", "must be an ascending range of at most 1000 ports between 1 and 65535")
@@ -260,7 +275,7 @@ func (m *Module) checkResources(report reportFunc) {
 		}
 		filled, err := Fill(list, m.sampleValues("sample-1", "1"))
 		if err != nil {
-			report(field, "%v; available: %s", err, strings.Join(append(slices.Clone(placementNames), "and .addresses, .endpoints, .hosts and .names of peers, fleet, and module.NAME for each module in after"), ", "))
+			report(field, "%v; available: %s", err, strings.Join(append(slices.Clone(placementNames), "node.labels.KEY", "values.NAME for each name in values", "and .addresses, .endpoints, .hosts and .names of peers, fleet, and module.NAME for each module in after"), ", "))
 			continue
 		}
 		text, err := json.Marshal(resource.Declaration{Resources: filled})
@@ -302,6 +317,11 @@ func (m *Module) sampleValues(own, number string) Value {
 		of, what, isList := SplitListName(name)
 		named := strings.HasPrefix(name, "module.")
 		switch {
+		case strings.HasPrefix(name, LabelPrefix):
+			return "1", name != LabelPrefix
+		case strings.HasPrefix(name, ValuePrefix):
+			v, ok := m.Values[strings.TrimPrefix(name, ValuePrefix)]
+			return v, ok
 		case isList && named && of != m.Name && !slices.Contains(m.After, of), isList && !named && of != Peers && of != Fleet:
 			return "", false
 		case isList && what == "endpoints":

@@ -24,6 +24,39 @@ const (
 	Fleet = "fleet" // every placement of every module
 )
 
+// Prefixes of the variables that differ from node to node at the operator's choice.
+const (
+	LabelPrefix = "node.labels."
+	ValuePrefix = "values."
+)
+
+// IsNodeVariable reports whether a variable is a node label or a value. An empty label
+// or value counts as unset.
+func IsNodeVariable(name string) bool {
+	return strings.HasPrefix(name, LabelPrefix) || strings.HasPrefix(name, ValuePrefix)
+}
+
+// lookUp evaluates a variable, or an expression such as: node.labels.rack | default "a".
+func lookUp(expression string, value Value) (string, error) {
+	name, filter, filtered := strings.Cut(expression, "|")
+	name = strings.TrimSpace(name)
+	v, ok := value(name)
+	if filtered {
+		quoted, isDefault := strings.CutPrefix(strings.TrimSpace(filter), "default ")
+		fallback, err := strconv.Unquote(strings.TrimSpace(quoted))
+		if err != nil || !isDefault || !IsNodeVariable(name) {
+			return "", fmt.Errorf(`{{ %s }}: only labels and values take a default, as in {{ node.labels.rack | default "a" }}`, expression)
+		}
+		if !ok {
+			return fallback, nil
+		}
+	}
+	if !ok {
+		return "", fmt.Errorf("unknown variable %q", name)
+	}
+	return v, nil
+}
+
 // A Value looks up a template variable, and reports whether it exists.
 type Value func(name string) (string, bool)
 
@@ -105,9 +138,9 @@ func fillText(text string, value Value, template bool) (string, error) {
 			}
 			out.WriteString("{{" + inside + "}}")
 		default:
-			v, ok := value(name)
-			if !ok {
-				return "", fmt.Errorf("unknown variable %q", name)
+			v, err := lookUp(name, value)
+			if err != nil {
+				return "", err
 			}
 			if template { // escape: the agent renders it again, and values can come from an untrusted machine
 				v = strings.ReplaceAll(v, "{", `{{ "{" }}`)
@@ -227,6 +260,9 @@ func (m *Module) Names() []string {
 // SplitListName splits a group variable, such as "peers.addresses", into the group and the
 // field. is reports whether name is a group variable.
 func SplitListName(name string) (of, what string, is bool) {
+	if IsNodeVariable(name) {
+		return "", "", false
+	}
 	name = strings.TrimPrefix(name, "module.")
 	i := strings.LastIndexByte(name, '.')
 	if i < 0 || !slices.Contains(listNames, name[i+1:]) {

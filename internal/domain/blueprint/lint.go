@@ -11,7 +11,7 @@ import (
 // Lint returns the blueprint's internal inconsistencies, sorted. The planner's tests
 // run it on every plan.
 func Lint(b *api.Blueprint) []string {
-	l := &linter{b: b, r: NewRenderer(b), ids: map[string]*api.BlueprintPlacement{}, names: map[string]string{}, firsts: map[string]string{}, used: map[key]bool{}, twice: map[key]bool{}}
+	l := &linter{b: b, r: NewRenderer(b), ids: map[string]*api.BlueprintPlacement{}, names: map[string]string{}, firsts: map[string]string{}, used: usedVersions(b), twice: map[key]bool{}}
 	l.checkModules()
 	addresses := map[string]string{}
 	for i := range b.Nodes {
@@ -133,7 +133,11 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 	} else if p.First && (p.Declared() || p.Held) {
 		l.firsts[p.Module] = p.Name
 	}
-	l.used[key{p.Module, p.Version}] = true
+	for name, digest := range p.Inputs {
+		if _, found := l.b.Groups[digest]; !found && isGroupKey(name) {
+			add("its list of %s is not in the blueprint", name)
+		}
+	}
 	m := l.r.modules[key{p.Module, p.Version}]
 	if m == nil {
 		add("its module %s version %d is not in the blueprint", p.Module, p.Version)

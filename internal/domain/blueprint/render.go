@@ -21,9 +21,9 @@ import (
 type Renderer struct {
 	b       *api.Blueprint
 	modules map[key]*module.Module
-	order   []*module.Module    // base modules first, then dependency order
-	lists   map[string]string   // cached member lists, by a name such as "db.addresses"
-	members map[string][]member // by module name
+	order   []*module.Module             // base modules first, then dependency order
+	lists   map[string]string            // cached member lists, by group or digest and field
+	members map[string][]api.GroupMember // by module name
 	nodes   map[string]*api.BlueprintNode
 }
 
@@ -32,34 +32,16 @@ type key struct {
 	version int64
 }
 
-// A member is one placement of a module, as it appears in the lists available to
-// templates, such as db.addresses.
-type member struct {
-	id, name, address string
-	number, port      int
-}
-
 // NewRenderer returns a Renderer for b.
 func NewRenderer(b *api.Blueprint) *Renderer {
-	r := &Renderer{b: b, modules: map[key]*module.Module{}, lists: map[string]string{}, members: map[string][]member{}, nodes: map[string]*api.BlueprintNode{}}
+	r := &Renderer{b: b, modules: map[key]*module.Module{}, lists: map[string]string{}, members: Members(b.Nodes), nodes: map[string]*api.BlueprintNode{}}
 	for i := range b.Modules {
 		m := &b.Modules[i]
 		r.modules[key{m.Name, m.Version}] = m
 	}
 	r.order = sortModules(b.Modules)
 	for i := range b.Nodes {
-		n := &b.Nodes[i]
-		r.nodes[n.ID] = n
-		for _, p := range n.Placements {
-			if p.Declared() {
-				m := member{p.ID, p.Name, n.Address, p.Number, p.Port}
-				r.members[p.Module] = append(r.members[p.Module], m)
-				r.members[module.Fleet] = append(r.members[module.Fleet], m)
-			}
-		}
-	}
-	for _, all := range r.members {
-		slices.SortFunc(all, func(a, b member) int { return cmp.Or(cmp.Compare(a.number, b.number), strings.Compare(a.name, b.name)) })
+		r.nodes[b.Nodes[i].ID] = &b.Nodes[i]
 	}
 	return r
 }
@@ -153,6 +135,9 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 		if h := m.Health; h != nil {
 			d.Checks = append(d.Checks, resource.Check{ID: p.ID, Port: cmp.Or(h.Port, p.Port), Path: h.Path, CaughtUp: h.CaughtUp})
 		}
+		if own := (resource.Declaration{Confirm: m.Confirm}); own.ConfirmTimeout() > d.ConfirmTimeout() {
+			d.Confirm = m.Confirm
+		}
 		filled, err := module.Fill(currentResources(m, p), r.templateValues(n, p))
 		if err != nil {
 			return d, fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
@@ -162,6 +147,7 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 			if k, twice := there[ref]; !twice {
 				there[ref], owner[ref] = len(d.Resources), p.Name
 				d.Resources = append(d.Resources, filled[i])
+				pinSecrets(&d, &filled[i], p.Secrets)
 			} else if !module.SameResource(&d.Resources[k], &filled[i]) {
 				return d, fmt.Errorf("node %s: %s and %s have conflicting declarations of %s", n.ID, owner[ref], p.Name, ref)
 			}
@@ -169,6 +155,17 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 	}
 	d.Resources = directoriesFirst(d.Resources, there)
 	return d, nil
+}
+
+// pinSecrets records which versions of its secrets a file must be delivered with.
+func pinSecrets(d *resource.Declaration, file *resource.Resource, versions map[string]int64) {
+	if len(versions) == 0 || !file.IsSecret() {
+		return
+	}
+	if d.SecretVersions == nil {
+		d.SecretVersions = map[resource.Ref]map[string]int64{}
+	}
+	d.SecretVersions[file.Ref()] = versions
 }
 
 // directoriesFirst moves directories and disks, with their dependencies, ahead of the
@@ -282,15 +279,21 @@ func currentResources(m *module.Module, p *api.BlueprintPlacement) []resource.Re
 func (r *Renderer) templateValues(n *api.BlueprintNode, p *api.BlueprintPlacement) module.Value {
 	return func(name string) (string, bool) {
 		if of, what, is := module.SplitListName(name); is {
-			if of == module.Peers {
-				return formatMembers(what, r.members[p.Module], p.ID), true
+			return r.memberList(p, of, what), true
+		}
+		value, pinned := p.Inputs[name]
+		if module.IsNodeVariable(name) {
+			if !pinned {
+				value = n.Variables[name]
 			}
-			text, made := r.lists[of+"."+what]
-			if !made {
-				text = formatMembers(what, r.members[of], "")
-				r.lists[of+"."+what] = text
+			if own, isValue := strings.CutPrefix(name, module.ValuePrefix); value == "" && isValue {
+				value, found := r.modules[key{p.Module, p.Version}].Values[own]
+				return value, found
 			}
-			return text, true
+			return value, value != ""
+		}
+		if pinned {
+			return value, true
 		}
 		switch name {
 		case "placement.id":
@@ -326,6 +329,26 @@ func (r *Renderer) templateValues(n *api.BlueprintNode, p *api.BlueprintPlacemen
 	}
 }
 
+// memberList formats one field of a group's members, as placement p sees them.
+func (r *Renderer) memberList(p *api.BlueprintPlacement, group, what string) string {
+	id, members := group, r.members[group]
+	if group == module.Peers {
+		members = r.members[p.Module]
+	}
+	if digest, pinned := p.Inputs[group]; pinned {
+		id, members = "@"+digest, r.b.Groups[digest]
+	}
+	if group == module.Peers {
+		return formatMembers(what, members, p.ID)
+	}
+	text, cached := r.lists[id+"."+what]
+	if !cached {
+		text = formatMembers(what, members, "")
+		r.lists[id+"."+what] = text
+	}
+	return text
+}
+
 func endpoint(address string, port int) string {
 	if strings.Contains(address, ":") {
 		address = "[" + address + "]"
@@ -335,22 +358,22 @@ func endpoint(address string, port int) string {
 
 // formatMembers formats a list of a module's placements for a template, omitting the
 // one whose ID is exclude.
-func formatMembers(what string, all []member, exclude string) string {
+func formatMembers(what string, all []api.GroupMember, exclude string) string {
 	var words []string
 	for _, m := range all {
 		switch {
-		case m.id == exclude:
+		case m.ID == exclude:
 		case what == "names":
-			words = append(words, m.name)
-		case m.address == "": // no address yet
+			words = append(words, m.Name)
+		case m.Address == "": // no address yet
 		case what == "endpoints":
-			if m.port != 0 {
-				words = append(words, endpoint(m.address, m.port))
+			if m.Port != 0 {
+				words = append(words, endpoint(m.Address, m.Port))
 			}
 		case what == "addresses":
-			words = append(words, m.address)
+			words = append(words, m.Address)
 		default:
-			words = append(words, m.address+" "+m.name)
+			words = append(words, m.Address+" "+m.Name)
 		}
 	}
 	if what == "hosts" {

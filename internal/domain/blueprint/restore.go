@@ -1,14 +1,12 @@
 package blueprint
 
 import (
-	"cmp"
 	"fmt"
+	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 )
 
 // Restore returns a child of target that has the placements of the older blueprint old,
@@ -21,7 +19,7 @@ func Restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 	r := &restorer{floors: floors, bumped: map[string]bool{}}
 	r.report.Parent, r.report.Blueprint = target.ID, id
 	then := NewRenderer(old).nodes
-	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: reason, Nodes: slices.Clone(target.Nodes)}
+	b := api.Blueprint{ID: id, Parent: target.ID, CreatedAt: at, Reason: reason, Nodes: slices.Clone(target.Nodes), Rollouts: target.Rollouts}
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		title := api.NodeTitle(n.ID, n.Hostname, "")
@@ -35,7 +33,7 @@ func Restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 		}
 	}
 	r.cancelOrphanedMoves(&b)
-	b.Modules = modulesOf(&b, old, target)
+	b.Modules, b.Groups = UsedModules(&b, old.Modules, target.Modules), UsedGroups(b.Nodes, old.Groups, target.Groups)
 	return b, r.report
 }
 
@@ -86,6 +84,12 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 			continue
 		}
 		p.State, p.AsOf, p.Ready, p.Replaces, p.Since = api.PlacementReserved, 0, false, "", next
+		p.Unverified = &api.Verification{}  // the planner starts the clock
+		if p.Secrets != nil && now != nil { // older secret values may have been deleted
+			p.Secrets = now.Secrets
+		} else {
+			p.Secrets = nil
+		}
 		if now != nil && now.Declared() {
 			if p.Held {
 				p.Since, p.AsOf = now.Since, next
@@ -110,6 +114,11 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 			r.reportDone(n, &p, "%s on %s is canceled: it was reserved later", p.Name, title)
 		}
 		all = append(all, p)
+	}
+	if len(was.Variables) > 0 {
+		variables := maps.Clone(was.Variables)
+		maps.Copy(variables, n.Variables)
+		n.Variables = variables
 	}
 	n.Placements, n.IDCounter = all, max(n.IDCounter, was.IDCounter)
 }
@@ -162,26 +171,4 @@ func (r *restorer) cancelOrphanedMoves(b *api.Blueprint) {
 			r.reportDone(n, &p, "%s stays on %s: its replacement was removed", p.Name, api.NodeTitle(n.ID, n.Hostname, ""))
 		}
 	}
-}
-
-// modulesOf returns the module versions that have a placement in b.
-func modulesOf(b *api.Blueprint, from ...*api.Blueprint) (all []module.Module) {
-	used := map[key]bool{}
-	for i := range b.Nodes {
-		for _, p := range b.Nodes[i].Placements {
-			used[key{p.Module, p.Version}] = true
-		}
-	}
-	for _, f := range from {
-		for _, m := range f.Modules {
-			if k := (key{m.Name, m.Version}); used[k] {
-				all = append(all, m)
-				delete(used, k)
-			}
-		}
-	}
-	slices.SortFunc(all, func(a, b module.Module) int {
-		return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.Version, b.Version))
-	})
-	return all
 }

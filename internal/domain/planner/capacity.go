@@ -104,6 +104,11 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) string {
 	if m.Place.Spread != "" && n.in.Labels[m.Place.Spread] == "" {
 		return "missing label " + m.Place.Spread
 	}
+	for _, label := range p.inputsOf(m).requiredLabels {
+		if n.in.Labels[label] == "" {
+			return "missing label " + label
+		}
+	}
 	return ""
 }
 
@@ -119,10 +124,8 @@ func (p *plan) capacityShortfall(n *node, m *module.Module) string {
 	case left.DiskMiB < 0 && m.Requests.DiskMiB > 0:
 		return "short of disk space"
 	}
-	for name := range p.conflictsOf(m) {
-		if slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.Module == name && !pl.Gone() }) {
-			return "running a module with a conflicting resource or port"
-		}
+	if reason := p.conflictReason(n, m); reason != "" {
+		return reason
 	}
 	if m.Ports != nil && n.freePort(m.Ports) == 0 {
 		return "out of free ports"
@@ -196,10 +199,22 @@ func (p *plan) diskUsage(n *node, d *Disk) (free int64, count int) {
 	return free, count
 }
 
-// conflictsOf returns the modules that cannot share a node with m.
-func (p *plan) conflictsOf(m *module.Module) map[string]bool {
+// conflictReason returns what on node n uses a resource or port that m needs, or "".
+func (p *plan) conflictReason(n *node, m *module.Module) string {
+	conflicts := p.conflictsOf(m)
+	for at := 0; len(conflicts) > 0 && at < len(n.now.Placements); at++ {
+		if pl := &n.now.Placements[at]; conflicts[pl.Module] != "" && !pl.Gone() {
+			return fmt.Sprintf("running %s, which also uses %s", pl.Module, conflicts[pl.Module])
+		}
+	}
+	return ""
+}
+
+// conflictsOf returns the modules that cannot share a node with m, each with something
+// that both use.
+func (p *plan) conflictsOf(m *module.Module) map[string]string {
 	if p.conflicts == nil {
-		p.conflicts = map[string]map[string]bool{}
+		p.conflicts = map[string]map[string]string{}
 		type holder struct{ module, want string }
 		holders := map[string][]holder{}
 		keys := slices.SortedFunc(maps.Keys(p.defs), func(a, b key) int {
@@ -209,8 +224,8 @@ func (p *plan) conflictsOf(m *module.Module) map[string]bool {
 			for _, h := range p.defs[k].Occupies() {
 				for _, o := range holders[h.Name] {
 					if o.module != k.name && (h.Want == "" || h.Want != o.want) {
-						p.addConflict(o.module, k.name)
-						p.addConflict(k.name, o.module)
+						p.addConflict(o.module, k.name, h.Name)
+						p.addConflict(k.name, o.module, h.Name)
 					}
 				}
 				holders[h.Name] = append(holders[h.Name], holder{k.name, h.Want})
@@ -220,16 +235,20 @@ func (p *plan) conflictsOf(m *module.Module) map[string]bool {
 	return p.conflicts[m.Name]
 }
 
-func (p *plan) addConflict(a, b string) {
+func (p *plan) addConflict(a, b, what string) {
 	if p.conflicts[a] == nil {
-		p.conflicts[a] = map[string]bool{}
+		p.conflicts[a] = map[string]string{}
 	}
-	p.conflicts[a][b] = true
+	p.conflicts[a][b] = cmp.Or(p.conflicts[a][b], what)
 }
 
-// createPlacement adds a new placement to node i.
-func (p *plan) createPlacement(i int, k *moduleState, pl api.BlueprintPlacement) *api.BlueprintPlacement {
-	n, m := &p.nodes[i], k.desired
+// createPlacement adds a new placement of version m, which is k.desired or k.starts, to
+// node i.
+func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.BlueprintPlacement) *api.BlueprintPlacement {
+	n := &p.nodes[i]
+	if pl.Secrets = k.startRevision.Secrets; m == k.desired {
+		pl.Secrets = k.target.Secrets
+	}
 	pl.ID, pl.Module, pl.Kind, pl.State, pl.Version = n.nextID(p.in.Seed), k.name, blueprint.KindOf(m), api.PlacementReserved, m.Version
 	if m.Place.Replicas > 0 {
 		pl.Number, pl.First = k.nextNumber(p), !slices.ContainsFunc(k.all, func(r ref) bool { _, o := p.at(r); return o.Declared() || o.Held })
@@ -252,7 +271,7 @@ func (p *plan) createPlacement(i int, k *moduleState, pl api.BlueprintPlacement)
 	pl.DiskIdentity, pl.TransientIdentity = n.diskIdentity(pl.Disk), n.diskIdentity(pl.Transient)
 	n.changed = true
 	if !pl.Held {
-		pl.Since = n.bumpGeneration()
+		pl.Since, pl.Unverified = n.bumpGeneration(), p.newVerification(n, false)
 		k.markChanged(i)
 	}
 	if !n.copied {

@@ -12,14 +12,16 @@ import (
 	"muster.internal/api/module"
 )
 
-// A chooser picks the node for a module's next replica. It first picks the value of the
-// module's spread label (such as a rack) with the fewest replicas that are not being
+// A chooser picks the node for a module's next replica. It prefers connected nodes.
+// Among those it picks the value of the module's spread label (such as a rack) with the fewest replicas that are not being
 // removed. Among those nodes it prefers the fewest such replicas, then the fewest
 // replicas, then the fewest placements, then the lowest ID. It scans the nodes once and
 // keeps heaps, so placing many replicas costs little more than placing one.
 type chooser struct {
 	p               *plan
 	k               *moduleState
+	m               *module.Module // the version to place
+	connectedOnly   bool
 	allowColocation bool
 	groups          groups
 	byLabel         map[string]*group
@@ -34,15 +36,18 @@ type group struct {
 }
 
 // A candidate is a node that can take another replica.
-type candidate struct{ node, staying, count, total int }
-
-func (c candidate) compare(o candidate) int {
-	return cmp.Or(cmp.Compare(c.staying, o.staying), cmp.Compare(c.count, o.count), cmp.Compare(c.total, o.total), cmp.Compare(c.node, o.node))
+type candidate struct {
+	node, staying, count, total int
+	offline                     int // 1 if the node is disconnected
 }
 
-func (p *plan) newChooser(k *moduleState, staying []ref) *chooser {
+func (c candidate) compare(o candidate) int {
+	return cmp.Or(cmp.Compare(c.offline, o.offline), cmp.Compare(c.staying, o.staying), cmp.Compare(c.count, o.count), cmp.Compare(c.total, o.total), cmp.Compare(c.node, o.node))
+}
+
+func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, connectedOnly bool) *chooser {
 	p.computeCapacity()
-	c := &chooser{p: p, k: k, byLabel: map[string]*group{}, allowColocation: k.desired.AllowsTwoPerNode()}
+	c := &chooser{p: p, k: k, m: m, connectedOnly: connectedOnly, byLabel: map[string]*group{}, allowColocation: m.AllowsTwoPerNode() && k.desired.AllowsTwoPerNode()}
 	stay := make([]int, len(p.nodes))
 	for _, r := range staying {
 		c.groupOf(&p.nodes[r.node]).staying++
@@ -53,7 +58,10 @@ func (p *plan) newChooser(k *moduleState, staying []ref) *chooser {
 		n := &p.nodes[i]
 		if c.rejectReason(n, count[i]) == "" {
 			g := c.groupOf(n)
-			g.nodes = append(g.nodes, candidate{i, stay[i], count[i], n.total})
+			g.nodes = append(g.nodes, candidate{node: i, staying: stay[i], count: count[i], total: n.total})
+			if n.in.Disconnected {
+				g.nodes[len(g.nodes)-1].offline = 1
+			}
 		}
 	}
 	for _, g := range c.byLabel {
@@ -97,13 +105,16 @@ func (c *chooser) rejectReason(n *node, count int) string {
 	if reason := n.ineligibleReason(api.PlacementService); reason != "" {
 		return reason
 	}
-	if reason := c.p.unmetRequirement(n, c.k.desired); reason != "" {
+	if c.connectedOnly && n.in.Disconnected {
+		return "disconnected"
+	}
+	if reason := c.p.unmetRequirement(n, c.m); reason != "" {
 		return reason
 	}
 	if count > 0 && !c.allowColocation {
 		return "already hosting a replica"
 	}
-	return c.p.capacityShortfall(n, c.k.desired)
+	return c.p.capacityShortfall(n, c.m)
 }
 
 // next returns the best node, or false if there is none.
@@ -171,7 +182,7 @@ type groups []*group
 
 func (h groups) Len() int { return len(h) }
 func (h groups) Less(i, k int) bool {
-	return cmp.Or(cmp.Compare(h[i].staying, h[k].staying), h[i].nodes[0].compare(h[k].nodes[0])) < 0
+	return cmp.Or(cmp.Compare(h[i].nodes[0].offline, h[k].nodes[0].offline), cmp.Compare(h[i].staying, h[k].staying), h[i].nodes[0].compare(h[k].nodes[0])) < 0
 }
 func (h groups) Swap(i, k int) { h[i], h[k] = h[k], h[i] }
 func (h *groups) Push(x any)   { *h = append(*h, x.(*group)) }

@@ -14,7 +14,10 @@ func (p *plan) confirmProgress(n *node) {
 	n.up = make([]bool, len(n.now.Placements))
 	for at := range n.now.Placements {
 		pl := &n.now.Placements[at]
-		if n.up[at] = n.isAvailable(pl, at); n.up[at] && pl.State != api.PlacementReserved {
+		if n.up[at] = n.isAvailable(pl, at); pl.Unverified != nil && pl.Declared() && !n.isGone() {
+			p.verifyPlacement(n, at)
+		}
+		if n.up[at] && pl.State != api.PlacementReserved {
 			continue
 		}
 		switch {
@@ -33,7 +36,7 @@ func (p *plan) confirmProgress(n *node) {
 
 // dropCleaned removes placements that are gone and cleaned up.
 func (p *plan) dropCleaned(n *node) {
-	clean := func(pl api.BlueprintPlacement) bool { return pl.Gone() && p.in.Cleaned[pl.ID] }
+	clean := func(pl api.BlueprintPlacement) bool { return pl.Gone() && p.in.Cleaned[pl.ID] && !n.retains(&pl) }
 	if len(p.in.Cleaned) == 0 || !slices.ContainsFunc(n.now.Placements, clean) {
 		return
 	}
@@ -46,6 +49,16 @@ func (p *plan) dropCleaned(n *node) {
 		}
 	}
 	n.now.Placements, n.copied, n.changed = left, true, true
+}
+
+// retains reports whether the node still has the data of a removed placement that may
+// return.
+func (n *node) retains(pl *api.BlueprintPlacement) bool {
+	usable := func(id string) bool {
+		d := n.disk(id)
+		return id == "" || d != nil && d.Policy == api.DiskPolicyInService
+	}
+	return pl.Retained && !n.isGone() && (n.in == nil || n.in.Policy != api.PolicyGracefulRemove && usable(pl.Disk) && usable(pl.Transient))
 }
 
 // markPlaced marks a reserved placement as placed.
@@ -134,12 +147,13 @@ func (p *plan) markLost(n *node, at int, how string) {
 
 // endPlacement removes a placement from its node's declaration.
 func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
+	p.markDown(n, at)
 	pl := n.editPlacement(at)
 	declared := pl.Declared()
-	pl.State = state
+	pl.State, pl.Unverified = state, nil
 	switch {
 	case declared:
-		pl.AsOf, n.up[at] = n.bumpGeneration(), false
+		pl.AsOf = n.bumpGeneration()
 		p.moduleState(pl.Module).markChanged(n.index)
 	case pl.AsOf == 0: // never part of the node's declaration, so the agent has no removal to confirm
 		pl.Ready = true
@@ -179,7 +193,7 @@ func (p *plan) switchTransient(n *node, at int, reason string) bool {
 	pl = n.editPlacement(at)
 	pl.Transient, pl.TransientIdentity = other, n.diskIdentity(other)
 	if !pl.Held {
-		pl.Since, n.up[at] = n.bumpGeneration(), false
+		p.restartPlacement(n, at)
 	}
 	p.reportDone(n.subjectOf(pl), "%s on %s is restarted on disk %s: %s", pl.Name, n.title(), n.diskTitle(other), reason)
 	return true

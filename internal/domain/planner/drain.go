@@ -19,17 +19,12 @@ func (p *plan) quiesce(i int) {
 		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s still needs it", n.title(), strings.Join(n.in.Claims, ", "))
 		return
 	}
+	if !p.stopPlacements(n) {
+		return
+	}
 	still := ""
 	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
-		if pl.Kind == api.PlacementBase || pl.Gone() {
-			continue
-		}
-		if pl.Declared() && pl.State != api.PlacementMoving {
-			p.stopPlacement(i, at)
-			pl = &n.now.Placements[at]
-		}
-		if pl.Declared() || pl.AsOf > 0 && !pl.Ready {
+		if pl := &n.now.Placements[at]; pl.Kind != api.PlacementBase && (pl.Declared() || pl.AsOf > 0 && !pl.Ready) {
 			still = pl.Name
 		}
 	}
@@ -38,26 +33,36 @@ func (p *plan) quiesce(i int) {
 		return
 	}
 	n.now.State, n.changed = api.NodeQuiesced, true
+	p.markUnavailable(n)
 	p.reportDone(subject{node: n.now.ID}, "node %s is quiesced: only base modules are running", n.title())
 }
 
-// stopPlacement removes a placement from its node's declaration but keeps its capacity
-// reserved.
-func (p *plan) stopPlacement(i, at int) {
-	n := &p.nodes[i]
-	pl := &n.now.Placements[at]
-	k := p.moduleState(pl.Module)
-	if reason := p.minimumBlocks(k, ref{i, at}); reason != "" {
+// stopPlacements removes a draining node's placements from its declaration but keeps
+// their capacity reserved. It stops all of them or none, so that two drains cannot each
+// hold a part of the budget that the other needs. It reports whether the budget allowed
+// the drain.
+func (p *plan) stopPlacements(n *node) bool {
+	stopping := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
+		return pl.Kind != api.PlacementBase && pl.Declared() && pl.State != api.PlacementMoving
+	})
+	if reason := p.drainBlocker(n); reason != "" && (len(stopping) > 0 || n.in.State != api.NodeQuiesced) {
+		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s", n.title(), reason)
+		return false
+	}
+	if pl, reason := p.firstBlocker(n, stopping, p.disruptionBlocker); pl != nil {
 		p.reportWait(n.subjectOf(pl), "%s on %s cannot be stopped yet: %s", pl.Name, n.title(), reason)
-		return
+		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s is still running", n.title(), pl.Name)
+		return false
 	}
-	if n.up[at] {
-		k.available--
+	for _, at := range stopping {
+		p.markDown(n, at)
+		pl := n.editPlacement(at)
+		pl.State, pl.Held, pl.AsOf, pl.Unverified = api.PlacementReserved, true, n.bumpGeneration(), nil
+		p.moduleState(pl.Module).markChanged(n.index)
+		p.reportDone(n.subjectOf(pl), "%s on %s is stopped for the quiesce; its capacity stays reserved", pl.Name, n.title())
+		p.markUnavailable(n)
 	}
-	pl = n.editPlacement(at)
-	pl.State, pl.Held, pl.AsOf, n.up[at] = api.PlacementReserved, true, n.bumpGeneration(), false
-	k.markChanged(i)
-	p.reportDone(n.subjectOf(pl), "%s on %s is stopped for the quiesce; its capacity stays reserved", pl.Name, n.title())
+	return true
 }
 
 // removeNode advances a graceful removal. Once the node's replicas have moved, it
@@ -80,16 +85,22 @@ func (p *plan) removeNode(i int) {
 			return
 		}
 	}
+	removing := n.selectPlacements(func(pl *api.BlueprintPlacement) bool { return pl.Declared() || pl.Held })
+	if reason := p.drainBlocker(n); reason != "" && len(removing) > 0 {
+		stays("%s", reason)
+		return
+	}
+	if pl, reason := p.firstBlocker(n, removing, p.removalBlocker); pl != nil {
+		stays("%s is still needed: %s", pl.Name, reason)
+		return
+	}
+	for _, at := range removing {
+		if p.removePlacement(ref{i, at}, "its node is being removed"); n.isReachable() && !n.now.Placements[at].Ready {
+			p.markUnavailable(n)
+		}
+	}
 	left := ""
 	for at := range n.now.Placements {
-		pl := &n.now.Placements[at]
-		if pl.Declared() || pl.Held {
-			if reason := p.minimumBlocks(p.moduleState(pl.Module), ref{i, at}); reason != "" {
-				stays("%s is still needed: %s", pl.Name, reason)
-				return
-			}
-			p.removePlacement(p.moduleState(pl.Module), ref{i, at}, api.PlacementRemoved, "its node is being removed")
-		}
 		if pl := &n.now.Placements[at]; !pl.Gone() {
 			left = pl.Name
 		}
@@ -218,20 +229,20 @@ func (p *plan) evacuateDisk(i int, in *Disk) string {
 		if pl.Disk == in.ID && p.isReplica(pl) {
 			return pl.Name + " is still on it"
 		}
-		k := p.moduleState(pl.Module)
-		if reason := p.minimumBlocks(k, ref{i, at}); reason != "" {
+		blocker := p.disruptionBlocker
+		if pl.Disk == in.ID {
+			blocker = p.removalBlocker
+		}
+		if reason := blocker(p.moduleState(pl.Module), n, at); reason != "" {
 			return pl.Name + " is still needed: " + reason
 		}
 		if pl.Disk == in.ID {
-			p.removePlacement(k, ref{i, at}, api.PlacementRemoved, "its disk is being removed")
+			p.removePlacement(ref{i, at}, "its disk is being removed")
 			continue
 		}
-		up := n.up[at]
 		if !p.switchTransient(n, at, "its transient disk "+in.title()+" is being removed") {
 			p.reportRefusal(n.subjectOf(pl), "cannot move %s off transient disk %s of %s: no other disk on the node has enough space", pl.Name, in.title(), n.title())
 			return pl.Name + " is still on it"
-		} else if up {
-			k.available--
 		}
 	}
 	return ""

@@ -1,12 +1,11 @@
 package planner
 
 import (
-	"cmp"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // finish assigns each changed node its new declaration generation and assembles the
@@ -14,7 +13,7 @@ import (
 func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	p.bumpDependents()
 	p.bumpSuperseded()
-	changed := p.dropped
+	changed := p.dropped || p.rolloutsChanged
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if n.newGeneration > 0 {
@@ -31,41 +30,30 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 			return *p.in.Parent, p.report
 		}
 	}
-	b := api.Blueprint{ID: p.in.ID, Parent: p.report.Parent, CreatedAt: p.in.CreatedAt, Reason: p.in.Reason, Nodes: make([]api.BlueprintNode, len(p.nodes))}
-	for i := range p.nodes {
-		b.Nodes[i] = p.nodes[i].now
+	b := api.Blueprint{ID: p.in.ID, Parent: p.report.Parent, CreatedAt: p.in.CreatedAt, Reason: p.in.Reason, Nodes: p.blueprintNodes(), Rollouts: p.collectRollouts()}
+	known := make([]module.Module, 0, len(p.defs))
+	for _, m := range p.defs {
+		known = append(known, *m)
 	}
-	b.Modules = p.usedModules()
+	var parentGroups map[string][]api.GroupMember
+	if p.in.Parent != nil {
+		parentGroups = p.in.Parent.Groups
+	}
+	b.Modules, b.Groups = blueprint.UsedModules(&b, known), blueprint.UsedGroups(b.Nodes, parentGroups, p.groups)
 	p.report.Blueprint = b.ID
 	return b, p.report
 }
 
-// usedModules returns the module versions that have a placement.
-func (p *plan) usedModules() []module.Module {
-	used := map[key]bool{}
-	var last key
+func (p *plan) blueprintNodes() []api.BlueprintNode {
+	all := make([]api.BlueprintNode, len(p.nodes))
 	for i := range p.nodes {
-		for at := range p.nodes[i].now.Placements {
-			pl := &p.nodes[i].now.Placements[at]
-			if k := (key{pl.Module, pl.Version}); k != last {
-				used[k], last = true, k
-			}
-		}
+		all[i] = p.nodes[i].now
 	}
-	all := make([]module.Module, 0, len(used))
-	for k := range used {
-		if m := p.defs[k]; m != nil {
-			all = append(all, *m)
-		}
-	}
-	slices.SortFunc(all, func(a, b module.Module) int {
-		return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.Version, b.Version))
-	})
 	return all
 }
 
 // bumpDependents gives a new declaration generation to nodes whose templates refer to
-// something that changed.
+// something that changed and restarts nothing. refreshInputs handles the rest.
 func (p *plan) bumpDependents() {
 	lists, own := p.affectedModules()
 	if len(lists)+len(own) == 0 {
@@ -119,6 +107,7 @@ func (p *plan) affectedModules() (lists, own map[key]bool) {
 				of = k.name
 			}
 			switch {
+			case slices.Contains(p.inputsOf(m).pinned, blueprint.InputKey(name)):
 			case !is:
 				own[k] = own[k] || name == "node.address" || name == "node.hostname"
 			case of == module.Fleet || p.moduleStates[of] != nil && p.moduleStates[of].moved != nowhere:

@@ -14,6 +14,7 @@ type Input struct {
 	// Parent is the current target blueprint, or nil if there is none.
 	Parent *api.Blueprint
 	// ID, CreatedAt and Reason are copied to the new blueprint, if one is created.
+	// CreatedAt is also the current time for deadlines.
 	ID        string
 	CreatedAt time.Time
 	Reason    string
@@ -28,6 +29,8 @@ type Input struct {
 	// Cleaned holds the IDs of placements that are gone and cleaned up. They are
 	// dropped from the blueprint.
 	Cleaned map[string]bool
+
+	assumeVerified bool // a preview does not wait for the minimum healthy time
 }
 
 // A Node is a node's stored record and its latest observed state.

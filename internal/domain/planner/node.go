@@ -204,13 +204,18 @@ func reasonSuffix(reason string) string {
 	return ": " + reason
 }
 
-// nextID returns the next ID from the node's own stream: a version 8 UUID (RFC 9562,
-// section 5.8).
+// nextID returns the next ID from the node's own stream.
 func (n *node) nextID(seed uint64) string {
 	n.now.IDCounter++
+	return deriveID(seed, n.now.IDCounter, n.now.ID)
+}
+
+// deriveID returns a version 8 UUID (RFC 9562, section 5.8) that depends only on its
+// arguments.
+func deriveID(seed uint64, counter int64, name string) string {
 	b := binary.BigEndian.AppendUint64(nil, seed)
-	b = binary.BigEndian.AppendUint64(b, uint64(n.now.IDCounter))
-	sum := sha256.Sum256(append(b, n.now.ID...))
+	b = binary.BigEndian.AppendUint64(b, uint64(counter))
+	sum := sha256.Sum256(append(b, name...))
 	sum[6], sum[8] = sum[6]&0x0f|0x80, sum[8]&0x3f|0x80
 	id := make([]byte, 36)
 	for i, part := range [][2]int{{0, 4}, {4, 6}, {6, 8}, {8, 10}, {10, 16}} {

@@ -1,7 +1,7 @@
 package planner
 
 import (
-	"fmt"
+	"cmp"
 	"slices"
 
 	"muster.internal/api"
@@ -24,8 +24,34 @@ func (p *plan) removeUnwanted() {
 		}
 		for _, r := range p.moduleStates[name].all {
 			if n, pl := p.at(r); (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements {
-				p.removePlacement(p.moduleStates[name], r, api.PlacementRemoved, "its module is no longer desired")
+				m := p.defs[key{pl.Module, pl.Version}]
+				hasData := m != nil && m.IsStateful() && pl.Since > 0 && !(pl.State == api.PlacementReserved && pl.Replaces != "" && !pl.Held)
+				p.removePlacement(r, "its module is no longer desired")
+				n.editPlacement(r.at).Retained = hasData
 			}
+		}
+	}
+}
+
+// restoreRetained brings back the placements that held data when their module was
+// removed, once it is desired again. They start like placements stopped by a drain.
+func (p *plan) restoreRetained() {
+	for _, k := range p.order {
+		for i := 0; k.desired != nil && p.moduleRollouts[k.name] == nil && i < len(k.all); i++ {
+			n, pl := p.at(k.all[i])
+			if !n.retains(pl) {
+				continue
+			}
+			port := pl.Port
+			if port != 0 && slices.ContainsFunc(n.now.Placements, func(o api.BlueprintPlacement) bool { return o.Port == port && o.ID != pl.ID && !o.Gone() }) {
+				if port = n.freePort(k.desired.Ports); port == 0 {
+					p.reportRefusal(n.subjectOf(pl), "%s cannot return to its data on %s: the node is out of free ports", pl.Name, n.title())
+					continue
+				}
+			}
+			pl = n.editPlacement(k.all[i].at)
+			pl.State, pl.Held, pl.Retained, pl.Replaces, pl.Port = api.PlacementReserved, true, false, "", port
+			p.reportDone(n.subjectOf(pl), "%s returns to %s, where its data is", pl.Name, n.title())
 		}
 	}
 }
@@ -41,29 +67,13 @@ func (p *plan) neededBy(name string) string {
 }
 
 // removePlacement ends a placement deliberately and reports the reason.
-func (p *plan) removePlacement(k *moduleState, r ref, state api.PlacementState, reason string) {
+func (p *plan) removePlacement(r ref, reason string) {
 	n, pl := p.at(r)
-	if n.up[r.at] {
-		k.available--
-	}
 	p.reportDone(n.subjectOf(pl), "%s on %s is removed: %s", pl.Name, n.title(), reason)
-	p.endPlacement(n, r.at, state)
-}
-
-// minimumBlocks returns a reason if stopping the placement would take its module below
-// its minimum, and "" otherwise.
-func (p *plan) minimumBlocks(k *moduleState, r ref) string {
-	n, pl := p.at(r)
-	others := k.available
-	if n.up[r.at] {
-		others--
-	} else if !n.mayServe(pl, r.at) {
-		return ""
+	p.endPlacement(n, r.at, api.PlacementRemoved)
+	if k := p.moduleState(pl.Module); k.removing >= 0 && !n.now.Placements[r.at].Ready && n.isReachable() {
+		k.removing++
 	}
-	if k.desired == nil || others >= k.desired.Minimum() {
-		return ""
-	}
-	return fmt.Sprintf("%[2]s has %[1]d available and needs at least %[3]d", k.available, k.name, k.desired.Minimum())
 }
 
 // placeEverywhere plans the modules of the given kind that run on each node or each
@@ -169,14 +179,15 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 		case pl.State == api.PlacementRemoved || pl.State == api.PlacementLost:
 			going = true
 		case !selected:
-			if reason := p.minimumBlocks(k, r); reason != "" {
+			if reason := p.unselectWait(k, n, r.at); reason != "" {
+				k.unremoved++
 				p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			} else {
-				p.removePlacement(k, r, api.PlacementRemoved, "the labels no longer match")
+				p.removePlacement(r, "the labels no longer match")
 			}
 			return
-		case pl.Held && n.disk(pl.Disk).isReleased(): // no point in restarting it just to remove it
-			p.removePlacement(k, r, api.PlacementRemoved, "its disk is being removed")
+		case pl.Held && n.disk(pl.Disk).isReleased() && p.dataBlocker(k, n, r.at) == "": // no point in restarting it just to remove it
+			p.removePlacement(r, "its disk is being removed")
 			return
 		default:
 			if pl.Held {
@@ -197,8 +208,13 @@ func (p *plan) startHeld(k *moduleState, r ref) bool {
 	if n.isFrozen() || n.keepsPlacements() || n.fallback.modules[k.name] || n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove {
 		return false
 	}
-	pl := n.editPlacement(r.at)
-	pl.Held, pl.AsOf, pl.Ready, pl.Version, pl.Since = false, 0, false, k.desired.Version, n.bumpGeneration()
+	hasRun := n.now.Placements[r.at].Since > 0
+	pl := p.restartPlacement(n, r.at)
+	pl.Held, pl.AsOf, pl.Ready = false, 0, false
+	// While the desired revision is unproven, a placement that has run keeps its own.
+	if !hasRun || k.starts == k.desired && k.holdReason() == "" {
+		pl.Version, pl.Secrets = k.startRevision.Version, k.startRevision.Secrets
+	}
 	k.markChanged(r.node)
 	p.reportDone(n.subjectOf(pl), "%s is starting on %s", pl.Name, n.title())
 	return true
@@ -206,7 +222,7 @@ func (p *plan) startHeld(k *moduleState, r ref) bool {
 
 // placeNew places a module on a node or disk for the first time.
 func (p *plan) placeNew(k *moduleState, i int, disk string) {
-	n, m := &p.nodes[i], k.desired
+	n, m := &p.nodes[i], k.starts
 	d := n.disk(disk)
 	if p.invalid.modules[k.name] || n.ineligibleReason(kindOf(m)) != "" || p.unmetRequirement(n, m) != "" || d != nil && !n.diskUsable(d) {
 		return
@@ -219,6 +235,7 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		}
 	}
 	if p.blockedByDependency(m, at, k.name+" on "+n.title()) {
+		k.unplaced++
 		return
 	}
 	p.computeCapacity()
@@ -232,7 +249,19 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		p.reportRefusal(at, "cannot place %s on %s: node is %s", k.name, n.title(), reason)
 		return
 	}
-	pl := p.createPlacement(i, k, api.BlueprintPlacement{Disk: disk})
+	if reason := p.firstPlacementWait(k, n); reason != "" {
+		if n.isReachable() {
+			k.unplaced++
+		} else {
+			k.deferred = append(k.deferred, n.now.ID)
+		}
+		p.reportWait(at, "%s is pending on %s: %s", k.name, n.title(), reason)
+		return
+	}
+	pl := p.createPlacement(i, k, m, api.BlueprintPlacement{Disk: disk})
+	if k.progress.total++; m == k.desired && n.isReachable() {
+		k.countChange()
+	}
 	where := n.title()
 	if disk != "" {
 		where += ", disk " + n.diskTitle(disk)
@@ -318,14 +347,29 @@ func (p *plan) placePinned() {
 		for _, r := range slices.Clone(k.all) {
 			n, pl := p.at(r)
 			if (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements && !slices.Contains(k.desired.Place.Pinned, n.now.ID) {
-				if reason := p.minimumBlocks(k, r); reason != "" {
+				if reason := cmp.Or(p.repinWait(k, r), p.unselectWait(k, n, r.at)); reason != "" {
+					k.unremoved++
 					p.reportWait(n.subjectOf(pl), "%s is no longer pinned to %s, but cannot be removed yet: %s", pl.Name, n.title(), reason)
 					continue
 				}
-				p.removePlacement(k, r, api.PlacementRemoved, "it is no longer pinned there")
+				p.removePlacement(r, "it is no longer pinned there")
 			}
 		}
 	}
+}
+
+// repinWait returns which pinned node does not run the module yet, so that placement r
+// must stay although it is no longer pinned, or "".
+func (p *plan) repinWait(k *moduleState, old ref) string {
+	if !k.desired.StartsFirst() || !p.nodes[old.node].isServing(old.at) || k.isForced() {
+		return ""
+	}
+	for _, id := range k.desired.Place.Pinned {
+		if !slices.ContainsFunc(k.all, func(r ref) bool { return p.nodes[r.node].now.ID == id && p.nodes[r.node].isVerified(r.at) }) {
+			return "it is not up on pinned node " + id + " yet"
+		}
+	}
+	return ""
 }
 
 func (p *plan) placePinnedOnNode(k *moduleState, i int, there []ref) {

@@ -30,9 +30,12 @@ func Plan(in Input) (api.Blueprint, api.PlanReport) { return new(Planner).Plan(i
 // planOnce runs every planning step. found reports whether it discovered new invalid
 // declarations.
 func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report api.PlanReport, found bool) {
-	p := &plan{in: in, invalid: invalid, moduleStates: map[string]*moduleState{}, defs: map[key]*module.Module{}}
+	p := &plan{in: in, invalid: invalid, moduleStates: map[string]*moduleState{}, defs: map[key]*module.Module{},
+		inputs: map[*module.Module]*moduleInputs{}, workloads: map[[2]*module.Module]bool{}}
+	p.loadRollouts()
 	p.loadModules()
 	p.loadNodes()
+	p.updateAddresses()
 	for i := range p.nodes {
 		p.noteManual(&p.nodes[i])
 		p.confirmProgress(&p.nodes[i])
@@ -40,19 +43,28 @@ func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report 
 	}
 	p.indexPlacements()
 	p.noteDisputed()
+	p.noteBelowMinimum()
+	p.markRebooting()
+	p.countUnavailable()
 	p.removeUnwanted()
+	p.restoreRetained()
+	p.beginRollouts()
 	p.placeEverywhere(api.PlacementBase)
 	p.activateNodes()
 	p.placeEverywhere(api.PlacementPerDisk)
 	p.placeEverywhere(api.PlacementPerNode)
 	p.placePinned()
 	p.placeReplicas()
+	p.advanceReboots()
 	for i := range p.nodes {
 		p.quiesce(i)
 		p.removeNode(i)
 		p.removeDisks(i)
 	}
-	p.rollOut()
+	p.updatePlacements()
+	p.updateVariables()
+	p.refreshInputs()
+	p.finishRollouts()
 	b, report = p.finish()
 	return b, report, p.findInvalid(&b)
 }
@@ -66,9 +78,24 @@ type plan struct {
 	defs         map[key]*module.Module
 	report       api.PlanReport
 
-	dropped          bool                       // a node of the parent blueprint was dropped
-	capacityComputed bool                       // each node's free capacity and placement count are computed
-	conflicts        map[string]map[string]bool // pairs of modules that cannot share a node
+	dropped          bool                         // a node of the parent blueprint was dropped
+	capacityComputed bool                         // each node's free capacity and placement count are computed
+	conflicts        map[string]map[string]string // for two modules that cannot share a node, what both use
+	indexed          bool                         // placements are grouped by module
+
+	moduleRollouts  map[string]*api.Rollout // the latest rollout of each module
+	rollouts        []api.Rollout           // the other rollouts
+	rolloutsChanged bool
+	fleetSize       int     // nodes that have not left the fleet
+	unavailable     []*node // nodes that use the fleet's disruption budget
+
+	// Caches.
+	inputs     map[*module.Module]*moduleInputs
+	workloads  map[[2]*module.Module]bool   // results of sameWorkload
+	members    map[string][]api.GroupMember // by group name
+	digests    map[string]string            // by group name
+	groups     map[string][]api.GroupMember // by digest
+	firstStart *api.Verification            // shared by all placements created in this plan
 }
 
 type key struct {
@@ -87,7 +114,11 @@ type node struct {
 	newGeneration int64  // the new generation, or 0 if the declaration is unchanged
 	up            []bool // availability of each placement
 	free          module.Capacity
-	total         int // number of placements that use capacity
+	total         int  // number of placements that use capacity
+	added         bool // the node is not in the parent blueprint
+	probed        bool // fresh health has been requested
+	rebooting     bool // a reboot rollout has reserved the budget for the node
+	unavailable   bool // the node uses the fleet's disruption budget
 }
 
 // A moduleState is a module and all its placements during planning.
@@ -99,6 +130,18 @@ type moduleState struct {
 	moved     moved        // the node on which the module's set of placements changed
 	numbers   map[int]bool // replica numbers in use
 	lowest    int          // all lower replica numbers are in use
+	evidence  *evidence    // nil until needed
+
+	rollout       *api.Rollout   // the latest rollout, or nil
+	target        api.Revision   // the desired version with the newest secrets
+	starts        *module.Module // what new placements run: the desired or the stable version
+	startRevision api.Revision   // the revision of starts
+	progress      progress
+	unplaced      int      // placements that are waiting to be created
+	unremoved     int      // placements that are waiting to be removed
+	removing      int      // placements that are being removed, or -1 until counted
+	deferred      []string // disconnected nodes that get the module later
+	probes        int      // nodes that were asked to confirm that they are alive
 }
 
 // moved is the index of the one node on which a module's set of placements changed, or
@@ -140,7 +183,7 @@ func (p *plan) loadModules() {
 		if reason := p.validateModule(m); reason != "" {
 			p.reportRefusal(subject{module: m.Name}, "module %s version %d: %s", m.Name, m.Version, reason)
 			if p.moduleStates[m.Name] == nil {
-				p.moduleState(m.Name).desired = p.newestVersion(m.Name)
+				p.moduleState(m.Name).desired = p.currentVersion(m.Name)
 			}
 			continue
 		}
@@ -156,8 +199,18 @@ func (p *plan) loadModules() {
 	p.sortModules()
 }
 
-// newestVersion returns the newest known version of a module, which stays in use if the
-// desired one is rejected.
+// currentVersion returns the version of a module that stays in use if the desired one is
+// rejected.
+func (p *plan) currentVersion(name string) *module.Module {
+	if r := p.moduleRollouts[name]; r != nil && r.State == api.RolloutRolledBack {
+		return cmp.Or(p.defs[key{name, r.From.Version}], p.newestVersion(name))
+	} else if r != nil {
+		return cmp.Or(p.defs[key{name, r.To.Version}], p.newestVersion(name))
+	}
+	return p.newestVersion(name)
+}
+
+// newestVersion returns the newest known version of a module.
 func (p *plan) newestVersion(name string) (m *module.Module) {
 	for k, d := range p.defs {
 		if k.name == name && (m == nil || d.Version > m.Version) {
@@ -292,7 +345,7 @@ func (p *plan) loadNewNode(in *Node) {
 	if in.State == api.NodeDecommissioned {
 		return
 	}
-	n := node{index: len(p.nodes), in: in, changed: true, fallback: p.invalid.nodes[in.ID], now: api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, Address: in.Address, State: in.State}}
+	n := node{index: len(p.nodes), in: in, changed: true, added: true, fallback: p.invalid.nodes[in.ID], now: api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, State: in.State}}
 	p.nodes = append(p.nodes, n)
 	p.reportDone(subject{node: in.ID}, "node %s is added (%s)", n.title(), in.State.Describe())
 	p.reportFallback(&n)
@@ -307,10 +360,6 @@ func (p *plan) loadKnownNode(was *api.BlueprintNode, in *Node) {
 	p.nodes = append(p.nodes, node{index: len(p.nodes), in: in, now: *was, fallback: p.invalid.nodes[in.ID]})
 	n := &p.nodes[len(p.nodes)-1]
 	p.reportFallback(n)
-	if !n.keepsPlacements() && (was.Hostname != in.Hostname || was.Address != in.Address) {
-		n.now.Hostname, n.now.Address, n.changed = in.Hostname, in.Address, true
-		p.reportDone(subject{node: in.ID}, "node %s now has address %s", n.title(), cmp.Or(in.Address, "(none)"))
-	}
 	leaves := in.Policy == api.PolicyGracefulRemove || in.Policy == api.PolicyExpunged
 	if was.State == api.NodeDecommissioned && in.State != api.NodeDecommissioned && !leaves {
 		n.now.State, n.changed = in.State, true
@@ -345,13 +394,14 @@ func (p *plan) indexPlacements() {
 			}
 		}
 	}
+	p.indexed = true
 }
 
 // moduleState returns the state of the named module, creating it if needed.
 func (p *plan) moduleState(name string) *moduleState {
 	k := p.moduleStates[name]
 	if k == nil {
-		k = &moduleState{name: name, moved: nowhere}
+		k = &moduleState{name: name, moved: nowhere, removing: -1}
 		p.moduleStates[name] = k
 	}
 	return k

@@ -54,7 +54,7 @@ func (in *Input) namedDiff(was, is *api.Blueprint) api.BlueprintDiff {
 
 // afterApplying returns the input as it would be once b is applied.
 func (in Input) afterApplying(b *api.Blueprint) Input {
-	in.Parent, in.Nodes = b, slices.Clone(in.Nodes)
+	in.Parent, in.Nodes, in.assumeVerified = b, slices.Clone(in.Nodes), true
 	in.Cleaned = maps.Clone(in.Cleaned)
 	if in.Cleaned == nil {
 		in.Cleaned = map[string]bool{}
@@ -94,7 +94,7 @@ func (n *Node) simulateApply(share *api.BlueprintNode) {
 	}
 	n.Floor = max(n.Floor, share.Generation)
 	seen := *n.Seen
-	seen.CurrentGeneration, seen.Reconciled, seen.Placements = share.Generation, share.Generation, nil
+	seen.CurrentGeneration, seen.Reconciled, seen.Placements, seen.Age = share.Generation, share.Generation, nil, 0
 	used := map[string]bool{}
 	for i := range share.Placements {
 		if p := &share.Placements[i]; p.Declared() {

@@ -34,8 +34,9 @@ type service struct {
 	// stopped names the node whose stopped replica holds the module's data while no
 	// replica is up to copy from. A new replica would start empty and be mistaken for a
 	// valid replacement.
-	stopped string
-	chooser *chooser
+	stopped  string
+	chooser  *chooser
+	updating bool // new replicas carry the desired version to connected nodes
 }
 
 // A drainingReplica is a replica that must move or be replaced.
@@ -77,7 +78,7 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 	for _, r := range perhaps {
 		n, pl := p.at(r)
 		_, has := s.replacements[pl.ID]
-		if has && pl.Version != k.desired.Version && k.desired.Surges() {
+		if has && k.updatesBySurge(pl) {
 			s.draining = append(s.draining, drainingReplica{r, oldVersion})
 			continue
 		}
@@ -130,10 +131,8 @@ func (s *service) cancelMove(r ref) {
 	pl.State = api.PlacementPlaced
 	s.p.reportDone(n.subjectOf(pl), "%s stays on %s: its move is canceled", pl.Name, n.title())
 	if live {
-		if n.up[r.at] {
-			s.k.available--
-		}
-		pl.Since, n.up[r.at] = n.bumpGeneration(), false
+		s.p.markDown(n, r.at)
+		pl.Since = n.bumpGeneration()
 	}
 }
 
@@ -206,8 +205,10 @@ func (s *service) addMissing() {
 // node fits.
 func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.BlueprintPlacement {
 	p, k := s.p, s.k
-	if s.chooser == nil {
-		s.chooser = p.newChooser(k, s.staying)
+	if s.chooser == nil && s.updating {
+		s.chooser = p.newChooser(k, k.desired, s.staying, true)
+	} else if s.chooser == nil {
+		s.chooser = p.newChooser(k, k.starts, s.staying, false)
 	}
 	i, ok := s.chooser.next()
 	if !ok {
@@ -217,7 +218,7 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 	if old != nil {
 		pl.Replaces = old.ID
 	}
-	made := p.createPlacement(i, k, pl)
+	made := p.createPlacement(i, k, s.chooser.m, pl)
 	s.chooser.commitChoice()
 	r := k.all[len(k.all)-1]
 	s.staying = append(s.staying, r)
@@ -240,7 +241,7 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 // may start. A module that moves by restarting must never exceed its replica count,
 // including replicas that may still be running.
 func (s *service) mayRun(id string) bool {
-	if s.k.desired.Surges() {
+	if s.k.desired.StartsFirst() {
 		return true
 	}
 	there := s.unconfirmed
@@ -269,9 +270,9 @@ func (s *service) finishMoves() {
 		if n.keepsPlacements() {
 			continue // the plan report already gives the reason
 		}
-		if s.k.desired.Surges() && !at.up[r.at] {
+		if reason := s.replacementWait(l, r); reason != "" {
 			s.markMoving(l.ref)
-			p.reportWait(n.subjectOf(pl), "%s stays on %s until %s is up on %s: %s", pl.Name, n.title(), replacement.Name, at.title(), at.unavailableReason(replacement, r.at))
+			p.reportWait(n.subjectOf(pl), "%s stays on %s until %s is up on %s: %s", pl.Name, n.title(), replacement.Name, at.title(), reason)
 			continue
 		}
 		if reason := s.neededReason(l.ref); reason != "" {
@@ -279,31 +280,33 @@ func (s *service) finishMoves() {
 			p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
 			continue
 		}
-		p.removePlacement(s.k, l.ref, api.PlacementRemoved, l.reason+", and "+replacement.Name+" on "+at.title()+" replaces it")
+		p.removePlacement(l.ref, l.reason+", and "+replacement.Name+" on "+at.title()+" replaces it")
 		if _, pl := p.at(l.ref); !pl.Ready {
 			s.unconfirmed++
 		}
 	}
 }
 
-// neededReason returns why a replica cannot be removed yet, or "". Regardless of the
-// minimum, a replica with data stays until another one is known to have the data.
-func (s *service) neededReason(r ref) string {
-	if reason := s.p.minimumBlocks(s.k, r); reason != "" {
-		return reason
-	}
+// replacementWait returns why replacement r cannot take over from a draining replica
+// yet, or "".
+func (s *service) replacementWait(l drainingReplica, r ref) string {
 	n, pl := s.p.at(r)
-	others := s.k.available
-	if n.up[r.at] {
-		others--
-	}
 	switch {
-	case others > 0 || !s.k.desired.IsStateful() || pl.Since == 0:
+	case !s.k.desired.StartsFirst():
 		return ""
-	case s.k.desired.Surges():
-		return "it holds data and no other replica is up"
+	case !n.up[r.at]:
+		return n.unavailableReason(pl, r.at)
+	case !n.isVerified(r.at):
+		return "it is not verified yet"
+	case l.reason == oldVersion:
+		return s.k.holdReason()
 	}
-	return "it holds data and no other replica is up; set the module's moves to surge, or expunge to discard the data"
+	return ""
+}
+
+// neededReason returns why a replica cannot be removed yet, or "".
+func (s *service) neededReason(r ref) string {
+	return s.p.removalBlocker(s.k, &s.p.nodes[r.node], r.at)
 }
 
 // removeUnreplaced removes a draining replica that needs no replacement because enough
@@ -317,7 +320,7 @@ func (s *service) removeUnreplaced(l drainingReplica) {
 		s.p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
 		return
 	}
-	s.p.removePlacement(s.k, l.ref, api.PlacementRemoved, l.reason+", and enough replicas remain")
+	s.p.removePlacement(l.ref, l.reason+", and enough replicas remain")
 	if _, pl := s.p.at(l.ref); !pl.Ready {
 		s.unconfirmed++
 	}
@@ -383,8 +386,9 @@ func (s *service) isActiveReplacement(pl *api.BlueprintPlacement) bool {
 
 // surgeUpdate creates new-version replacements for the old replicas. They go to the
 // nodes with the fewest replicas that are not being replaced.
-func (s *service) surgeUpdate(old []ref, u *rollout) {
+func (s *service) surgeUpdate(old []ref) {
 	p, k := s.p, s.k
+	s.updating = true
 	replaced := map[ref]bool{}
 	for _, r := range old {
 		n, pl := p.at(r)
@@ -395,14 +399,14 @@ func (s *service) surgeUpdate(old []ref, u *rollout) {
 		case p.drainReason(n, pl, k.desired) != "": // the plan report already gives the reason
 		case len(s.staying) > k.desired.Place.Replicas:
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
-		case s.isActiveReplacement(pl) && !n.up[r.at]: // not serving, possibly because of its version, so update it in place
-			p.updateInPlace(k, r, u)
+		case pl.Unverified != nil && (s.isActiveReplacement(pl) || !n.isServing(r.at)): // its version may be at fault, and it may hold the only spare node
+			p.updateInPlace(k, r)
 		case s.isActiveReplacement(pl):
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until the replica it replaces is removed", pl.Name, n.title(), pl.Version)
-		case u.blockReason() != "":
-			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, u.blockReason())
+		case k.room() <= 0:
+			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, k.paceReason())
 		default:
-			u.inFlight++
+			k.countChange()
 			replaced[r] = true
 		}
 	}

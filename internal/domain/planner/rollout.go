@@ -1,164 +1,383 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
+	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/lifecycle"
 )
 
-// A rollout limits how many placements get a new version at once. A placement is in
-// flight while it has the new version and is not up. One on an unreachable node does
-// not count, since one dead node should not stop the rollout. Many unreachable nodes do
-// stop it, because the new version is the likely cause.
-type rollout struct {
-	inFlight, unreachable, maxInFlight int
+// This file runs the lifecycle of module rollouts. update.go changes the placements.
+
+// loadRollouts copies the parent blueprint's rollouts.
+func (p *plan) loadRollouts() {
+	p.moduleRollouts = map[string]*api.Rollout{}
+	if p.in.Parent == nil {
+		return
+	}
+	for _, r := range p.in.Parent.Rollouts {
+		if r.Kind == api.RolloutModule {
+			p.moduleRollouts[r.Module] = &r
+		} else {
+			p.rollouts = append(p.rollouts, r)
+		}
+	}
 }
 
-// blockReason returns why no further placement can be updated now, or "".
-func (u *rollout) blockReason() string {
-	switch {
-	case u.unreachable > u.maxInFlight:
-		return fmt.Sprintf("rollout paused because the new version is on %s", api.Count(u.unreachable, "unreachable node"))
-	case u.inFlight >= u.maxInFlight:
-		return "waiting for updated placements to come up"
+// collectRollouts returns the new blueprint's rollouts: those of modules by name, then
+// the others.
+func (p *plan) collectRollouts() (all []api.Rollout) {
+	for _, r := range p.moduleRollouts {
+		all = append(all, *r)
+	}
+	slices.SortFunc(all, func(a, b api.Rollout) int { return strings.Compare(a.Module, b.Module) })
+	return append(all, p.rollouts...)
+}
+
+// transition applies an event to a rollout and reports the change. It ignores an event
+// that the rollout's state does not allow.
+func (p *plan) transition(r *api.Rollout, e api.Event, reason string) {
+	next, _ := lifecycle.ApplyRollout(r.State, e)
+	if next == r.State {
+		return
+	}
+	r.State, r.Reason, r.ProgressAt, p.rolloutsChanged = next, reason, p.in.CreatedAt, true
+	p.reportDone(subject{module: r.Module}, "%s is %s%s", describeRollout(r), strings.ReplaceAll(string(next), "_", " "), reasonSuffix(reason))
+}
+
+func describeRollout(r *api.Rollout) string {
+	if r.Kind != api.RolloutModule {
+		return fmt.Sprintf("%s rollout %s", r.Kind, api.ShortID(r.ID))
+	}
+	return fmt.Sprintf("the rollout of %s version %d", r.Module, r.To.Version)
+}
+
+func revisionOf(pl *api.BlueprintPlacement) api.Revision {
+	return api.Revision{Version: pl.Version, Secrets: pl.Secrets}
+}
+
+// isUpdated reports whether a placement has its module's desired revision.
+func (k *moduleState) isUpdated(pl *api.BlueprintPlacement) bool {
+	return pl.Version == k.target.Version && (len(pl.Secrets)+len(k.target.Secrets) == 0 || revisionOf(pl).Equal(k.target))
+}
+
+// isRollingOut reports whether the module has a rollout that has not ended.
+func (k *moduleState) isRollingOut() bool { return k.rollout != nil && !k.rollout.State.Ended() }
+
+func (k *moduleState) isForced() bool { return k.isRollingOut() && k.rollout.Forced }
+
+// holdReason returns why the module's rollout may change nothing now, or "".
+func (k *moduleState) holdReason() string {
+	if r := k.rollout; r != nil && !r.State.Running() && r.State != api.RolloutCompleted {
+		return "its rollout is " + strings.ReplaceAll(string(r.State), "_", " ")
 	}
 	return ""
 }
 
-func (p *plan) newRollout(k *moduleState) *rollout {
-	u := &rollout{}
-	living := 0
-	for _, r := range k.all {
-		n, pl := p.at(r)
-		if !pl.Declared() {
-			continue
-		}
-		living++
-		switch {
-		case pl.Version != k.desired.Version || n.up[r.at]:
-		case n.isFrozen() || n.in.Disconnected:
-			u.unreachable++
-		default:
-			u.inFlight++
+// beginRollouts starts a rollout for each module whose desired revision changed, halts
+// those that failed, and chooses the revision for new placements.
+func (p *plan) beginRollouts() {
+	for _, name := range sortedKeys(p.moduleRollouts) {
+		if k := p.moduleStates[name]; k == nil || k.desired == nil {
+			delete(p.moduleRollouts, name)
+			p.rolloutsChanged = true
+			p.reportDone(subject{module: name}, "module %s is no longer desired", name)
 		}
 	}
-	u.maxInFlight = max(1, living/10)
-	return u
-}
-
-// rollOut updates the remaining placements to their desired versions. It runs last, so
-// that it accounts for the availability the other steps used.
-func (p *plan) rollOut() {
 	for _, k := range p.order {
-		if k.desired == nil || p.invalid.modules[k.name] {
+		if k.desired == nil {
 			continue
 		}
-		waits, refused := len(p.report.Waits), len(p.report.Refused)
-		for p.advanceRollout(k) {
-			p.report.Waits, p.report.Refused = p.report.Waits[:waits], p.report.Refused[:refused] // the next rollout step reports these waits and refusals again
+		k.rollout, k.target = p.moduleRollouts[k.name], p.desiredRevision(k.desired)
+		if p.needsRollout(k) {
+			p.startRollout(k)
 		}
+		if k.holdReason() == "" && !p.invalid.modules[k.name] {
+			p.adoptVersion(k)
+		}
+		if k.isRollingOut() {
+			p.detectFailures(k)
+		}
+		k.progress = p.measureProgress(k)
+		p.chooseStartRevision(k)
+		p.restoreReverted(k)
 	}
 }
 
-// advanceRollout advances a module's rollout by one step. It returns true if a
-// replacement went to an unreachable node, which frees its slot for another step.
-func (p *plan) advanceRollout(k *moduleState) (again bool) {
-	var old []ref
+// desiredRevision returns version m with the newest secrets.
+func (p *plan) desiredRevision(m *module.Module) api.Revision {
+	r := api.Revision{Version: m.Version}
+	for _, name := range p.inputsOf(m).secrets {
+		if version := p.in.Secrets[name]; version > 0 {
+			if r.Secrets == nil {
+				r.Secrets = map[string]int64{}
+			}
+			r.Secrets[name] = version
+		}
+	}
+	return r
+}
+
+func (p *plan) needsRollout(k *moduleState) bool {
+	if last := k.rollout; last != nil {
+		return !last.To.Equal(k.target) || last.State == api.RolloutRolledBack
+	}
+	// A blueprint from before rollouts existed needs one only for an unfinished update.
+	live := false
 	for _, r := range k.all {
-		if _, pl := p.at(r); pl.Version != k.desired.Version && pl.Declared() && pl.State != api.PlacementMoving {
-			old = append(old, r)
-		}
-	}
-	if len(old) == 0 {
-		return false
-	}
-	u := p.newRollout(k)
-	if k.desired.Surges() {
-		p.classifyReplicas(k).surgeUpdate(old, u)
-		return p.newRollout(k).unreachable > u.unreachable
-	}
-	for _, r := range old {
-		p.updateInPlace(k, r, u)
-	}
-	return false
-}
-
-// updateInPlace updates a placement to the desired version on its current node.
-func (p *plan) updateInPlace(k *moduleState, r ref, u *rollout) {
-	n, pl := p.at(r)
-	stays := func(reason string) {
-		p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, reason)
-	}
-	if n.keepsPlacements() {
-		return // the plan report already gives the reason
-	}
-	if n.isFrozen() {
-		stays("its node's registration is not approved")
-		return
-	}
-	if n.in.Policy == api.PolicyQuiesce && pl.Kind != api.PlacementBase || n.in.Policy == api.PolicyGracefulRemove {
-		stays("its node is " + describePolicy(n.in.Policy))
-		return
-	}
-	if n.in.Disconnected {
-		stays("its node is disconnected")
-		return
-	}
-	if reason := u.blockReason(); reason != "" {
-		stays(reason)
-		return
-	}
-	if reason := p.minimumBlocks(k, r); reason != "" {
-		stays(reason)
-		return
-	}
-	if reason := p.updateBlocker(k, n, pl); reason != "" {
-		p.reportRefusal(n.subjectOf(pl), "cannot update %s on %s to version %d: node is %s", pl.Name, n.title(), k.desired.Version, reason)
-		return
-	}
-	if n.up[r.at] {
-		k.available--
-	}
-	from := pl.Version
-	pl = n.editPlacement(r.at)
-	pl.Version, pl.Since, n.up[r.at] = k.desired.Version, n.bumpGeneration(), false
-	u.inFlight++
-	p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d)", pl.Name, n.title(), k.desired.Version, from)
-}
-
-// updateBlocker returns why a placement cannot be updated in place, or "". The capacity
-// that it already has counts as free.
-func (p *plan) updateBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement) string {
-	if n.in.Seen == nil {
-		return "missing an inventory"
-	}
-	if reason := p.unmetRequirement(n, k.desired); reason != "" {
-		return reason
-	}
-	old, m := p.defs[key{pl.Module, pl.Version}], k.desired
-	if old == nil {
-		return ""
-	}
-	if m.Requests.DurableMiB != old.Requests.DurableMiB || m.Requests.TransientMiB != old.Requests.TransientMiB {
-		return "unable to change the placement's disks; a new version must keep its disk requests"
-	}
-	p.computeCapacity()
-	free := n.free.Plus(old.Requests).Minus(m.Requests)
-	switch {
-	case free.CPUMillis < 0 && m.Requests.CPUMillis > old.Requests.CPUMillis:
-		return "short of CPU"
-	case free.MemoryMiB < 0 && m.Requests.MemoryMiB > old.Requests.MemoryMiB:
-		return "short of memory"
-	case free.DiskMiB < 0 && m.Requests.DiskMiB > old.Requests.DiskMiB:
-		return "short of disk space"
-	}
-	for name := range p.conflictsOf(m) {
-		for _, other := range n.now.Placements {
-			if other.Module == name && !other.Gone() {
-				return "running a module with a conflicting resource or port"
+		if _, pl := p.at(r); pl.Declared() || pl.Held {
+			if live = true; pl.Version != k.target.Version {
+				return true
 			}
 		}
 	}
-	n.free = free
+	return !live
+}
+
+func (p *plan) startRollout(k *moduleState) {
+	now, last := p.in.CreatedAt, k.rollout
+	r := &api.Rollout{ID: deriveID(p.in.Seed, 0, p.in.ID+"/"+k.name), Kind: api.RolloutModule, State: api.RolloutProgressing, Module: k.name,
+		From: p.stableRevision(k), To: k.target, StartedAt: now, ProgressAt: now}
+	if last != nil && last.State == api.RolloutRolledBack && last.From.Version == r.To.Version {
+		r.RollbackOf, r.From = last.ID, r.To
+	}
+	k.rollout, p.moduleRollouts[k.name], p.rolloutsChanged = r, r, true
+	switch {
+	case r.RollbackOf != "":
+		p.reportDone(subject{module: k.name}, "%s is rolling back to version %d", k.name, r.To.Version)
+	case last != nil && last.To.Version == r.To.Version && !last.To.Equal(r.To):
+		p.reportDone(subject{module: k.name}, "%s has started: a secret changed", describeRollout(r))
+	default:
+		p.reportDone(subject{module: k.name}, "%s has started", describeRollout(r))
+	}
+}
+
+// stableRevision returns the last revision of a module that is known to work, or the
+// zero revision if there is none.
+func (p *plan) stableRevision(k *moduleState) (stable api.Revision) {
+	switch last := k.rollout; {
+	case last == nil:
+		for _, r := range k.all {
+			if _, pl := p.at(r); pl.Declared() && (stable.Version == 0 || pl.Version < stable.Version) {
+				stable = revisionOf(pl)
+			}
+		}
+	case last.State == api.RolloutCompleted, last.From.Version == 0 && last.State != api.RolloutHalted && k.available > 0:
+		stable = last.To
+	default:
+		stable = last.From
+	}
+	if p.defs[key{k.name, stable.Version}] == nil {
+		return api.Revision{}
+	}
+	return stable
+}
+
+// changesWorkload reports whether a rollout introduces something that has not run
+// before, and so can be the cause of a failure.
+func (p *plan) changesWorkload(k *moduleState) bool {
+	from := k.rollout.From
+	old := p.defs[key{k.name, from.Version}]
+	return old == nil || !p.sameWorkload(old, k.desired) || !sameSecrets(from, k.target)
+}
+
+func sameSecrets(a, b api.Revision) bool {
+	a.Version = b.Version
+	return a.Equal(b)
+}
+
+// detectFailures halts or rolls back a rollout if a placement that it changed has
+// failed. After a resume, it first gives the failed placements another attempt.
+func (p *plan) detectFailures(k *moduleState) {
+	r, failure := k.rollout, ""
+	watchVerified := r.State == api.RolloutProgressing && !r.Forced && p.changesWorkload(k)
+	for _, at := range k.all {
+		n, pl := p.at(at)
+		if !pl.Declared() || !k.isUpdated(pl) || n.keepsPlacements() {
+			continue
+		}
+		reason := ""
+		switch v := pl.Unverified; {
+		case v == nil && watchVerified && n.isUnhealthy(at.at):
+			reason = "it became unhealthy" + reasonSuffix(n.currentState(at.at).Reason)
+			n.editPlacement(at.at).Unverified = p.newVerification(n, true)
+		case v == nil:
+		case !v.StartedAt.IsZero() && v.StartedAt.Before(r.ResumedAt) && (!n.up[at.at] || v.Interruptions > 0):
+			pl = p.restartPlacement(n, at.at)
+			if n.isReachable() && p.in.CreatedAt.Before(r.ResumedAt) { // another replica's clock is ahead
+				pl.Unverified = &api.Verification{StartedAt: r.ResumedAt, Restarted: v.Restarted}
+			}
+			p.reportDone(n.subjectOf(pl), "%s on %s is applied again: its rollout was resumed", pl.Name, n.title())
+		case p.wasReverted(n, pl):
+			reason = "its node lost the connection to the control plane and reverted the change"
+		default:
+			reason = p.verificationFailure(k.desired, n, at.at)
+		}
+		if reason != "" && failure == "" {
+			failure = fmt.Sprintf("%s on %s failed: %s", pl.Name, n.title(), reason)
+		}
+	}
+	switch {
+	case failure == "" || r.Forced:
+	case r.State == api.RolloutProgressing && k.desired.RollsBack() && r.From.Version != 0 && r.From.Version != r.To.Version && p.changesWorkload(k):
+		p.transition(r, lifecycle.UndoRollout, failure)
+	default:
+		p.transition(r, lifecycle.HaltRollout, failure)
+	}
+}
+
+// wasReverted reports whether the agent reverted the declaration that started an
+// unverified placement, because of its module's confirm timeout.
+func (p *plan) wasReverted(n *node, pl *api.BlueprintPlacement) bool {
+	if s := n.seen(); s == nil || s.Reverted < pl.Since || pl.Unverified == nil {
+		return false
+	}
+	m := p.defs[key{pl.Module, pl.Version}]
+	return m != nil && m.Confirm != ""
+}
+
+// restoreReverted takes a change that an agent reverted out of its node's declaration.
+// Otherwise the node would receive it again with the next unrelated change.
+func (p *plan) restoreReverted(k *moduleState) {
+	for i := 0; k.isRollingOut() && k.holdReason() != "" && i < len(k.all); i++ {
+		r := k.all[i]
+		n, pl := p.at(r)
+		switch from := k.rollout.From; {
+		case !pl.Declared() || !k.isUpdated(pl) || !p.wasReverted(n, pl) || n.keepsPlacements():
+		case from.Version != 0 && !from.Equal(k.target):
+			pl = p.restartPlacement(n, r.at)
+			pl.Version, pl.Secrets = from.Version, from.Secrets
+			p.reportDone(n.subjectOf(pl), "%s on %s returns to version %d: its node reverted the change", pl.Name, n.title(), pl.Version)
+		case k.desired.Place.Replicas == 0:
+			p.removePlacement(r, "its node reverted the change")
+		}
+	}
+}
+
+// progress counts a module's placements by how far its desired revision has come.
+type progress struct {
+	total    int      // placements that run or should run
+	outdated int      // have another revision, and can be reached
+	updated  int      // have the desired revision, on a node that was reachable
+	verified int      // updated and verified
+	inFlight int      // updated and not verified
+	lost     int      // in flight on a node that has disconnected since
+	deferred []string // nodes whose placements cannot be updated now
+}
+
+func (p *plan) measureProgress(k *moduleState) (c progress) {
+	rollingOut := k.isRollingOut()
+	for _, r := range k.all {
+		n, pl := p.at(r)
+		if !pl.Declared() && !pl.Held {
+			continue
+		}
+		if pl.State != api.PlacementMoving {
+			c.total++
+		}
+		switch v, updated := pl.Unverified, k.isUpdated(pl); {
+		case updated && v == nil && !pl.Held:
+			c.updated, c.verified = c.updated+1, c.verified+1
+		case updated && !pl.Held && !v.StartedAt.IsZero() && !n.isFrozen():
+			c.updated++
+			// After the rollout, only a placement that muster took down holds up the rest.
+			if rollingOut || v.Restarted && n.isReachable() {
+				c.inFlight++
+			}
+			if rollingOut && n.in.Disconnected {
+				c.lost++
+			}
+		case updated && pl.Held && n.deferReason(pl) == "":
+			c.outdated++
+		case updated || n.deferReason(pl) != "":
+			c.deferred = append(c.deferred, n.now.ID)
+		default:
+			c.outdated++
+		}
+	}
+	return c
+}
+
+// deferReason returns why a placement is left out of rollouts for now, or "".
+func (n *node) deferReason(pl *api.BlueprintPlacement) string {
+	switch {
+	case n.keepsPlacements():
+		return "its node's declaration cannot be changed"
+	case n.isFrozen():
+		return "its node's registration is not approved"
+	case n.in.Policy == api.PolicyQuiesce && pl.Kind != api.PlacementBase || n.in.Policy == api.PolicyGracefulRemove:
+		return "its node is " + describePolicy(n.in.Policy)
+	case n.in.Disconnected:
+		return "its node is disconnected"
+	}
 	return ""
+}
+
+// canaryPassed reports whether the desired revision may go beyond the canary.
+func (k *moduleState) canaryPassed() bool {
+	c, size := &k.progress, k.desired.Rollout.CanarySize()
+	return !k.isRollingOut() || k.rollout.RollbackOf != "" || k.rollout.Forced || c.verified >= size || c.verified > 0 && c.outdated+c.inFlight == 0 && k.rollout.From.Version != 0
+}
+
+// chooseStartRevision chooses what new placements run. Until the canary has passed, and
+// while the rollout is held, that is the stable revision, so that a failed version does
+// not spread through new nodes or replacements.
+func (p *plan) chooseStartRevision(k *moduleState) {
+	k.starts, k.startRevision = k.desired, k.target
+	if k.rollout == nil || k.holdReason() == "" && (k.canaryPassed() || k.progress.total == 0) {
+		return
+	}
+	if old := p.defs[key{k.name, k.rollout.From.Version}]; old != nil && p.changesWorkload(k) {
+		stable := *old
+		stable.Place, stable.After = k.desired.Place, k.desired.After
+		k.starts, k.startRevision = &stable, k.rollout.From
+	}
+}
+
+// finishRollouts records each rollout's progress, and completes or stalls it.
+func (p *plan) finishRollouts() {
+	for _, k := range p.order {
+		if k.desired == nil || !k.isRollingOut() {
+			continue
+		}
+		r, c := k.rollout, p.measureProgress(k)
+		missing := max(k.desired.Place.Replicas-c.total, 0) + k.unplaced
+		deferred := slices.Compact(slices.Sorted(slices.Values(append(c.deferred, k.deferred...))))
+		advanced := c.updated > r.Updated || c.verified > r.Verified
+		if total := c.total + missing; total != r.Total || c.updated != r.Updated || c.verified != r.Verified || !slices.Equal(deferred, r.Deferred) {
+			r.Total, r.Updated, r.Verified, r.Deferred, p.rolloutsChanged = total, c.updated, c.verified, deferred, true
+			if len(p.report.Done) == 0 {
+				p.reportDone(subject{module: k.name}, "%s has updated %d of %d placements", describeRollout(r), r.Updated, r.Total)
+			}
+		}
+		timeout := k.desired.Rollout.DeadlineTime() + p.minHealthy(k.desired)
+		switch untested := c.verified == 0 && len(deferred) > 0; {
+		case c.outdated+c.inFlight+missing+k.unremoved == 0 && !untested && !p.invalid.modules[k.name]:
+			p.transition(r, lifecycle.CompleteRollout, "")
+		case advanced && r.State.Running():
+			r.ProgressAt = p.in.CreatedAt
+			p.transition(r, lifecycle.AdvanceRollout, "")
+			p.retryAt(r.ProgressAt.Add(timeout))
+		case r.State == api.RolloutProgressing && p.hasPassed(r.ProgressAt.Add(timeout)):
+			p.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", timeout, p.firstObstacle(k)))
+		}
+		if r.State == api.RolloutHalted {
+			p.reportRefusal(subject{module: k.name}, "%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster rollout undo %[3]s\"", describeRollout(r), r.Reason, k.name)
+		}
+	}
+}
+
+// firstObstacle returns the first refusal or wait that concerns a module.
+func (p *plan) firstObstacle(k *moduleState) string {
+	text := ""
+	for _, lines := range [][]api.PlanLine{p.report.Refused, p.report.Waits} {
+		if i := slices.IndexFunc(lines, func(l api.PlanLine) bool { return l.Module == k.name }); i >= 0 {
+			text = cmp.Or(text, lines[i].Text)
+		}
+	}
+	return cmp.Or(text, "no placement can be updated")
 }

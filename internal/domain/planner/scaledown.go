@@ -22,10 +22,11 @@ func (s *service) removeSurplus() {
 			continue
 		}
 		if reason := s.neededReason(r); reason != "" && !s.isArriving(r) {
+			s.k.unremoved++
 			p.reportWait(n.subjectOf(pl), "%s on %s is surplus but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			continue
 		}
-		p.removePlacement(s.k, r, api.PlacementRemoved, "scaling down to "+api.Count(s.k.desired.Place.Replicas, "replica"))
+		p.removePlacement(r, "scaling down to "+api.Count(s.k.desired.Place.Replicas, "replica"))
 		s.staying = slices.DeleteFunc(s.staying, func(o ref) bool { return o == r })
 		if s.replacements[pl.Replaces] == r && s.dropReplacement(pl.Replaces) {
 			s.removeSurplus()
@@ -68,9 +69,9 @@ func (s *service) removalOrder() []ref {
 	for i, r := range s.staying {
 		n, pl := p.at(r)
 		switch {
-		case n.up[r.at]:
+		case n.isVerified(r.at):
 			all[i] = rank{ref: r, worth: 3}
-		case n.mayServe(pl, r.at):
+		case n.isServing(r.at):
 			all[i] = rank{ref: r, worth: 2}
 		case pl.Since > 0 && !s.isArriving(r): // the replica has run and may have data
 			all[i] = rank{ref: r, worth: 1}

@@ -11,6 +11,12 @@ import (
 // Assume applies a hypothetical change to in, so that planning shows its effect. It
 // returns an *api.Problem if the change is invalid or its subject does not exist.
 func Assume(in *Input, w api.WhatIf) error {
+	for i := 0; w != (api.WhatIf{}) && i < len(in.Nodes); i++ {
+		if s := in.Nodes[i].Seen; s != nil { // the planner would ask for fresh health
+			fresh := *s
+			fresh.Age, in.Nodes[i].Seen = 0, &fresh
+		}
+	}
 	switch {
 	case w.AddModule != nil:
 		return in.assumeModule(*w.AddModule)

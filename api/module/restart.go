@@ -1,0 +1,58 @@
+package module
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"muster.internal/api/resource"
+)
+
+// RestartInputs returns the template variables and the secrets whose change restarts a
+// placement of m: those used by a service, a container, a disk or a resource named in
+// restart_on. Variables that are fixed for a placement, such as placement.name, are
+// omitted. Both lists are sorted.
+func (m *Module) RestartInputs() (variables, secrets []string) {
+	sample := m.sampleValues("sample-1", "1")
+	var restarting []resource.Resource
+	for _, list := range m.ResourceLists() {
+		filled, _ := Fill(list, sample) // checked by Validate
+		var triggers []resource.Ref
+		for i := range filled {
+			triggers = append(triggers, filled[i].RestartOn()...)
+		}
+		for i := range filled {
+			if r := &filled[i]; r.Service != nil || r.Container != nil || r.Disk != nil || slices.Contains(triggers, r.Ref()) {
+				restarting = append(restarting, list[i])
+			}
+		}
+	}
+	part := Module{Resources: restarting}
+	return slices.DeleteFunc(part.Names(), func(name string) bool {
+		_, _, isList := SplitListName(name)
+		return !isList && !IsNodeVariable(name) && name != "node.address" && name != "node.hostname"
+	}), part.Secrets()
+}
+
+// RequiredLabels returns the node labels that m's templates use without a default.
+func (m *Module) RequiredLabels() (keys []string) {
+	for _, name := range m.Names() {
+		key, isLabel := strings.CutPrefix(name, LabelPrefix)
+		if !isLabel {
+			continue
+		}
+		if _, err := Fill(slices.Concat(m.ResourceLists()...), func(other string) (string, bool) { return "x", other != name }); err != nil {
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
+
+// SameWorkload reports whether m and o run the same thing, and differ at most in where
+// it is placed and how it is changed. Switching between them restarts nothing.
+func (m *Module) SameWorkload(o *Module) bool {
+	workload := func(m *Module) *Module {
+		return &Module{Requests: m.Requests, HandOver: m.HandOver, Health: m.Health, Ports: m.Ports, Resources: m.Resources}
+	}
+	return workload(m).Equal(workload(o)) && maps.Equal(m.Values, o.Values) && !slices.Contains(m.Names(), "placement.version")
+}

@@ -1,0 +1,292 @@
+package planner
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+)
+
+// This file is the disruption budget. Every step that stops or restarts a placement by
+// choice asks disruptionBlocker, and every step that takes a whole node out of service
+// asks drainBlocker.
+
+// MaxEvidenceAge is how recently an agent must have confirmed a placement's health for
+// the planner to stop another placement on the strength of it.
+const MaxEvidenceAge = 5 * time.Second
+
+// evidence summarizes which placements of a module the planner can rely on.
+type evidence struct {
+	reliable  int          // up, verified and staying
+	confirmed int          // reliable, with fresh health
+	disrupted map[int]bool // nodes on which muster has taken a placement down for now
+	probed    bool         // fresh health has been requested
+}
+
+// isFresh reports whether the agent has just confirmed the health of its placements.
+func (n *node) isFresh() bool { return n.in.Seen != nil && n.in.Seen.Age <= MaxEvidenceAge }
+
+// isReliable reports whether a placement can count toward its module's minimum.
+func (n *node) isReliable(at int) bool {
+	return n.isVerified(at) && !n.rebooting && !n.in.Seen.findPlacement(n.now.Placements[at].ID, at).Failing
+}
+
+// isServing reports whether stopping a placement could reduce its module's
+// availability.
+func (n *node) isServing(at int) bool { return n.up[at] || n.mayServe(&n.now.Placements[at], at) }
+
+// isForced reports whether an operator exempted the node from the budget.
+func (n *node) isForced() bool { return n.in != nil && n.in.Forced }
+
+// evidenceOf returns the evidence about a module, collecting it on first use.
+func (p *plan) evidenceOf(k *moduleState) *evidence {
+	if k.evidence != nil {
+		return k.evidence
+	}
+	e := &evidence{disrupted: map[int]bool{}}
+	for _, r := range k.all {
+		n, pl := p.at(r)
+		switch v := pl.Unverified; {
+		case n.isReliable(r.at):
+			if e.reliable++; n.isFresh() {
+				e.confirmed++
+			}
+		case n.rebooting && !pl.Gone():
+			e.disrupted[r.node] = true
+		case !n.isReachable() || k.desired.Place.Replicas > 0:
+		case pl.Held && pl.AsOf > 0 && n.now.State != api.NodeQuiesced,
+			pl.Declared() && v != nil && v.Restarted && !p.hasPassed(v.StartedAt.Add(k.desired.Rollout.DeadlineTime())):
+			e.disrupted[r.node] = true
+		}
+	}
+	k.evidence = e
+	return e
+}
+
+// markDown records that a placement stops being available in this plan.
+func (p *plan) markDown(n *node, at int) {
+	if k := p.moduleStates[n.now.Placements[at].Module]; p.indexed {
+		if n.up[at] {
+			k.available--
+		}
+		if e := k.evidence; e != nil {
+			if n.isServing(at) {
+				e.disrupted[n.index] = true
+			}
+			if n.isReliable(at) {
+				if e.reliable--; n.isFresh() {
+					e.confirmed--
+				}
+			}
+		}
+	}
+	n.up[at] = false
+}
+
+// disruptionBlocker returns why the given placements of a module, all on node n, may
+// not be stopped or restarted now, or "" if they may.
+func (p *plan) disruptionBlocker(k *moduleState, n *node, at ...int) string {
+	if k.desired == nil || n.isForced() || !slices.ContainsFunc(at, n.isServing) {
+		return ""
+	}
+	if least := k.desired.Minimum(); least > 0 {
+		switch have, reason := p.countOthers(k, n, at, least); {
+		case reason != "":
+			return reason
+		case have < least:
+			return fmt.Sprintf("%s has %d available and needs at least %d", k.name, k.available, least)
+		}
+	}
+	if k.desired.Place.Minimum != nil || k.desired.Place.Replicas > 0 || p.in.Budget.MaxUnavailable == "" {
+		return ""
+	}
+	// Without a minimum, failures do not count, so that one bad node blocks nothing.
+	limit := max(k.desired.Rollout.BatchSize(len(k.all)), p.maxUnavailable())
+	if e := p.evidenceOf(k); !e.disrupted[n.index] && len(e.disrupted) >= limit {
+		return fmt.Sprintf("%s is already restarting on %s", k.name, api.Count(len(e.disrupted), "node"))
+	}
+	return ""
+}
+
+// countOthers returns how many placements of a module are up besides the given ones.
+// If at least need are, but not enough of them can be relied on yet, it also returns the
+// reason, and requests any missing evidence.
+func (p *plan) countOthers(k *moduleState, n *node, at []int, need int) (up int, reason string) {
+	e := p.evidenceOf(k)
+	up, reliable, confirmed := k.available, e.reliable, e.confirmed
+	for _, i := range at {
+		if n.up[i] {
+			up--
+		}
+		if n.isReliable(i) {
+			if reliable--; n.isFresh() {
+				confirmed--
+			}
+		}
+	}
+	switch {
+	case confirmed >= need || up < need:
+		return up, ""
+	case reliable < need:
+		return up, fmt.Sprintf("%s needs %d other verified placements and has %d", k.name, need, reliable)
+	}
+	for i := 0; !e.probed && i < len(k.all); i++ {
+		// Ask the fresh nodes too, so that all the answers are fresh together.
+		if other, _ := p.at(k.all[i]); other.isReliable(k.all[i].at) {
+			p.requestProbe(other)
+		}
+	}
+	e.probed = true
+	return up, fmt.Sprintf("waiting for the other placements of %s to confirm their health", k.name)
+}
+
+// dataBlocker returns why removing the given placements of a module, all on node n,
+// could abandon the only copy of its data, or "". No override skips this check.
+func (p *plan) dataBlocker(k *moduleState, n *node, at ...int) string {
+	if k.desired == nil || !k.desired.IsStateful() || !slices.ContainsFunc(at, func(i int) bool { return n.now.Placements[i].Since > 0 }) {
+		return ""
+	}
+	if slices.Contains(k.desired.Place.Pinned, n.now.ID) {
+		return "it holds data and is pinned to this node; pin " + k.name + " elsewhere, remove the module, or expunge to discard the data"
+	}
+	switch others, reason := p.countOthers(k, n, at, 1); {
+	case others > 0:
+		return reason
+	case k.desired.Place.Replicas == 0:
+		return "it holds data and no other placement is up; remove the module, or expunge to discard the data"
+	case k.desired.StartsFirst():
+		return "it holds data and no other replica is up"
+	}
+	return "it holds data and no other replica is up; set the module's moves to surge, or expunge to discard the data"
+}
+
+// removalBlocker returns why the given placements of a module, all on node n, may not
+// be removed now, or "".
+func (p *plan) removalBlocker(k *moduleState, n *node, at ...int) string {
+	if reason := p.disruptionBlocker(k, n, at...); reason != "" {
+		return reason
+	}
+	return p.dataBlocker(k, n, at...)
+}
+
+// firstBlocker groups the selected placements of a node by module, and returns the
+// first placement that check blocks, with the reason.
+func (p *plan) firstBlocker(n *node, selected []int, check func(*moduleState, *node, ...int) string) (*api.BlueprintPlacement, string) {
+	byModule := map[string][]int{}
+	for _, at := range selected {
+		name := n.now.Placements[at].Module
+		byModule[name] = append(byModule[name], at)
+	}
+	var blocked *api.BlueprintPlacement
+	first := ""
+	for _, at := range selected { // check all modules, so that all evidence is requested at once
+		pl := &n.now.Placements[at]
+		if group := byModule[pl.Module]; group[0] == at {
+			if reason := check(p.moduleState(pl.Module), n, group...); first == "" && reason != "" {
+				blocked, first = pl, reason
+			}
+		}
+	}
+	return blocked, first
+}
+
+// selectPlacements returns the indexes of the node's placements that match.
+func (n *node) selectPlacements(match func(*api.BlueprintPlacement) bool) (all []int) {
+	for at := range n.now.Placements {
+		if match(&n.now.Placements[at]) {
+			all = append(all, at)
+		}
+	}
+	return all
+}
+
+// countUnavailable finds the nodes that use the fleet's budget: those that muster has
+// drained, is rebooting or is emptying for removal. A node that is merely disconnected
+// does not use it, although its placements count as unavailable for their modules.
+func (p *plan) countUnavailable() {
+	for i := range p.nodes {
+		n := &p.nodes[i]
+		if n.in == nil || n.isGone() || n.now.State == api.NodeDecommissioned {
+			continue
+		}
+		p.fleetSize++
+		unavailable := n.rebooting
+		switch n.in.Policy {
+		case api.PolicyQuiesce:
+			unavailable = unavailable || n.now.State == api.NodeQuiesced || slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.Held && pl.Since > 0 })
+		case api.PolicyGracefulRemove:
+			unavailable = n.now.State == api.NodeQuiesced || n.isReachable() && slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
+				return pl.State == api.PlacementRemoved && !pl.Ready && !p.isReplica(&pl)
+			})
+		}
+		if unavailable {
+			p.markUnavailable(n)
+		}
+	}
+}
+
+func (p *plan) markUnavailable(n *node) {
+	if !n.unavailable {
+		n.unavailable, p.unavailable = true, append(p.unavailable, n)
+	}
+}
+
+func (p *plan) maxUnavailable() int { return p.in.Budget.MaxUnavailable.Of(p.fleetSize) }
+
+// drainBlocker returns why the fleet's budget does not allow node n to become
+// unavailable now, or "".
+func (p *plan) drainBlocker(n *node) string {
+	budget := p.in.Budget
+	if n.unavailable || n.isForced() || n.in.Disconnected || len(p.unavailable) == 0 {
+		return ""
+	}
+	if limit := p.maxUnavailable(); budget.MaxUnavailable != "" && len(p.unavailable) >= limit {
+		others := ""
+		if len(p.unavailable) > 1 {
+			others = fmt.Sprintf(" and %d more", len(p.unavailable)-1)
+		}
+		return fmt.Sprintf("the disruption budget allows %s, and is in use by %s%s", api.Count(limit, "unavailable node"), p.unavailable[0].title(), others)
+	}
+	for i := 0; budget.Domain != "" && i < len(p.unavailable); i++ {
+		// A node without the label could be anywhere, so it is a domain of its own.
+		if other, own := p.unavailable[i], n.in.Labels[budget.Domain]; own == "" || own != other.in.Labels[budget.Domain] {
+			return fmt.Sprintf("the disruption budget allows one %s at a time, and %s is unavailable in another", budget.Domain, other.title())
+		}
+	}
+	return ""
+}
+
+// nodeBlocker returns why node i may not be rebooted now, or "". Replicas that move off
+// the node first are checked when they move.
+func (p *plan) nodeBlocker(i int) string {
+	n := &p.nodes[i]
+	if reason := p.drainBlocker(n); reason != "" {
+		return reason
+	}
+	_, reason := p.firstBlocker(n, n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
+		m := p.moduleState(pl.Module).desired
+		return pl.Declared() && m != nil && !(m.Movable() && m.Minimum() == m.Place.Replicas)
+	}), p.disruptionBlocker)
+	return reason
+}
+
+// takeNode reserves the budget for rebooting node i. Its placements no longer count
+// toward their modules' minimums.
+func (p *plan) takeNode(i int) {
+	n := &p.nodes[i]
+	n.rebooting = true
+	p.markUnavailable(n)
+	for at := range n.now.Placements {
+		p.moduleState(n.now.Placements[at].Module).evidence = nil
+	}
+}
+
+// noteBelowMinimum reports each module that has been up and is now below its minimum.
+func (p *plan) noteBelowMinimum() {
+	for _, k := range p.order {
+		if k.desired != nil && k.available < k.desired.Minimum() && slices.ContainsFunc(k.all, func(r ref) bool { _, pl := p.at(r); return pl.State == api.PlacementPlaced }) {
+			p.reportNote(subject{module: k.name}, "%s is below its minimum: %d available, %d required", k.name, k.available, k.desired.Minimum())
+		}
+	}
+}

@@ -1,0 +1,166 @@
+package planner
+
+import (
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// maxInterruptions is how often a placement may lose its health during verification
+// before it counts as failed.
+const maxInterruptions = 3
+
+// disconnectTimeout is how long after a change its node may be disconnected before the
+// change counts as failed. Restarting the network or the agent disconnects it briefly.
+const disconnectTimeout = 2 * time.Minute
+
+// minHealthy returns how long a placement of m must stay healthy to be verified.
+func (p *plan) minHealthy(m *module.Module) time.Duration {
+	return m.Rollout.MinHealthyTime(time.Duration(p.in.Budget.MinHealthySeconds) * time.Second)
+}
+
+// isVerified reports whether a placement is up and has stayed healthy for the minimum
+// time since it was last started.
+func (n *node) isVerified(at int) bool { return n.up[at] && n.now.Placements[at].Unverified == nil }
+
+// isReachable reports whether the node can receive a declaration now.
+func (n *node) isReachable() bool { return !n.isFrozen() && !n.in.Disconnected }
+
+// newVerification returns the verification of a placement that starts now. Its clock
+// does not run until the node is reachable.
+func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
+	switch {
+	case !n.isReachable():
+		return &api.Verification{Restarted: restarted}
+	case restarted:
+		return &api.Verification{StartedAt: p.in.CreatedAt, Restarted: true}
+	case p.firstStart == nil:
+		p.firstStart = &api.Verification{StartedAt: p.in.CreatedAt}
+	}
+	return p.firstStart
+}
+
+// restartPlacement returns a writable placement that the node's next declaration
+// starts or restarts. Callers ask the disruption budget first.
+func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
+	pl := &n.now.Placements[at]
+	restarted := n.up[at] || n.mayServe(pl, at) || pl.Held && pl.Since > 0 || pl.Unverified != nil && pl.Unverified.Restarted
+	p.markDown(n, at)
+	pl = n.editPlacement(at)
+	pl.Since, pl.Unverified = n.bumpGeneration(), p.newVerification(n, restarted)
+	return pl
+}
+
+// verifyPlacement advances the verification of a declared placement.
+func (p *plan) verifyPlacement(n *node, at int) {
+	pl := &n.now.Placements[at]
+	m := p.defs[key{pl.Module, pl.Version}]
+	if m == nil || !n.isReachable() {
+		return
+	}
+	v, now, period := *pl.Unverified, p.in.CreatedAt, p.minHealthy(m)
+	if v.StartedAt.IsZero() && (!n.up[at] || period > 0) {
+		v.StartedAt = now
+		n.editPlacement(at).Unverified = new(v)
+		p.reportDone(n.subjectOf(pl), "%s on %s is starting: its node is reachable again", pl.Name, n.title())
+	}
+	if !n.up[at] {
+		return
+	}
+	seen := n.in.Seen.findPlacement(pl.ID, at)
+	due := v.HealthyAt.Add(period)
+	switch {
+	case period == 0 || p.in.assumeVerified:
+		if n.editPlacement(at).Unverified = nil; pl.State != api.PlacementReserved { // markPlaced reports the others
+			p.reportDone(n.subjectOf(pl), "%s on %s is up", pl.Name, n.title())
+		} else if n.keepsPlacements() {
+			p.reportDone(n.subjectOf(pl), "%s on %s is verified", pl.Name, n.title())
+		}
+		return
+	case v.HealthyAt.IsZero() || !v.HealthySince.Equal(seen.Since):
+		if !v.HealthyAt.IsZero() {
+			v.Interruptions++
+		}
+		v.HealthyAt, v.HealthySince, due = now, seen.Since, now.Add(period)
+		n.editPlacement(at).Unverified = new(v)
+		p.reportDone(n.subjectOf(pl), "%s on %s is healthy; verifying it for %v", pl.Name, n.title(), period)
+	case !seen.Failing && !now.Add(-n.in.Seen.Age).Before(due):
+		n.editPlacement(at).Unverified = nil
+		p.reportDone(n.subjectOf(pl), "%s on %s is verified: it stayed healthy for %v", pl.Name, n.title(), period)
+		return
+	}
+	if now.Before(due) {
+		p.retryAt(due)
+	} else {
+		p.requestProbe(n)
+	}
+	p.reportWait(n.subjectOf(pl), "%s on %s is not verified yet: it must stay healthy for %v", pl.Name, n.title(), period)
+}
+
+// currentState returns what the agent reports about a placement's current revision, or
+// nil if that is unknown.
+func (n *node) currentState(at int) *SeenPlacement {
+	pl, s := &n.now.Placements[at], n.seen()
+	if s == nil || !n.isReachable() || s.Reconciled < pl.Since {
+		return nil
+	}
+	if seen := s.findPlacement(pl.ID, at); seen != nil && !seen.Outdated {
+		return seen
+	}
+	return nil
+}
+
+// isUnhealthy reports whether a placement's current revision is known to be unhealthy.
+func (n *node) isUnhealthy(at int) bool {
+	seen := n.currentState(at)
+	return seen != nil && !seen.Healthy
+}
+
+// verificationFailure returns why an unverified placement of m has failed, or "" if it
+// may still succeed.
+func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
+	pl := &n.now.Placements[at]
+	v, seen, deadline := pl.Unverified, n.currentState(at), m.Rollout.DeadlineTime()
+	switch {
+	case v.StartedAt.IsZero() || n.isFrozen():
+		return ""
+	case n.in.Disconnected:
+		if p.hasPassed(v.StartedAt.Add(min(deadline, disconnectTimeout))) {
+			return "its node disconnected after the change"
+		}
+	case seen != nil && seen.Failed:
+		return "it could not be applied" + reasonSuffix(seen.Reason)
+	case seen != nil && !seen.Healthy && !v.HealthyAt.IsZero():
+		return "it became unhealthy" + reasonSuffix(seen.Reason)
+	case v.Interruptions >= maxInterruptions:
+		return fmt.Sprintf("it restarted or failed its check %d times", v.Interruptions)
+	case !n.up[at] && (seen != nil || v.HealthyAt.IsZero()) && p.hasPassed(v.StartedAt.Add(deadline)):
+		return fmt.Sprintf("it was not up within %v: %s", deadline, n.unavailableReason(pl, at))
+	}
+	return ""
+}
+
+// hasPassed reports whether t has passed. If not, it asks for another plan at t.
+func (p *plan) hasPassed(t time.Time) bool {
+	if p.in.CreatedAt.Before(t) {
+		p.retryAt(t)
+		return false
+	}
+	return true
+}
+
+// retryAt asks for another plan at t.
+func (p *plan) retryAt(t time.Time) {
+	if p.report.RetryAt.IsZero() || t.Before(p.report.RetryAt) {
+		p.report.RetryAt = t
+	}
+}
+
+// requestProbe asks the node's agent for fresh health.
+func (p *plan) requestProbe(n *node) {
+	if !n.probed {
+		n.probed, p.report.Probes = true, append(p.report.Probes, n.now.ID)
+	}
+}
