@@ -227,9 +227,9 @@ func TestRolloutSkipsDeadNodes(t *testing.T) {
 	}{
 		"nobody":                    {nil, nil, 5, ""},
 		"one was dead":              {[]string{"n1"}, nil, 4, "motd-%s on n1 stays at version 1: its node is disconnected"},
-		"the first dies":            {nil, []string{"n1"}, 5, ""},
-		"one was dead and one dies": {[]string{"n1"}, []string{"n2"}, 4, "motd-%s on n1 stays at version 1: its node is disconnected"},
-		"two die":                   {nil, []string{"n1", "n2"}, 2, "motd-%s on n3 stays at version 1: rollout paused because the new version is on 2 unreachable nodes"},
+		"the first dies":            {nil, []string{"n1"}, 1, "motd-%s on n2 stays at version 1: 1 node disconnected after the update"},
+		"one was dead and one dies": {[]string{"n1"}, []string{"n2"}, 1, "motd-%s on n3 stays at version 1: 1 node disconnected after the update"},
+		"the third dies":            {nil, []string{"n3"}, 3, "motd-%s on n4 stays at version 1: 1 node disconnected after the update"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := threeNodeFleet(t)

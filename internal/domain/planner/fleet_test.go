@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -27,6 +28,11 @@ type fleet struct {
 	cleaned map[string]bool
 	report  api.PlanReport
 	made    int
+
+	versions []module.Module // every version that has been desired
+	budget   api.Budget
+	secrets  map[string]int64
+	now      time.Time // advanced by wait, and by converge if there is a minimum healthy time
 }
 
 // tester is the common subset of *testing.T and *rapid.T.
@@ -50,7 +56,7 @@ type host struct {
 }
 
 func newFleet(t tester) *fleet {
-	return &fleet{t: t, hosts: map[string]*host{}, cleaned: map[string]bool{}}
+	return &fleet{t: t, hosts: map[string]*host{}, cleaned: map[string]bool{}, now: time.Unix(1e9, 0).UTC()}
 }
 
 var plenty = module.Capacity{CPUMillis: 16_000, MemoryMiB: 65_536, DiskMiB: 1 << 20}
@@ -111,7 +117,7 @@ func (f *fleet) want(text string) {
 		f.t.Fatalf("%v", err)
 	}
 	f.unwant(m.Name)
-	f.modules = append(f.modules, m)
+	f.modules, f.versions = append(f.modules, m), append(f.versions, m)
 }
 
 func (f *fleet) unwant(name string) {
@@ -120,7 +126,7 @@ func (f *fleet) unwant(name string) {
 
 // input returns the current planner input.
 func (f *fleet) input() planner.Input {
-	in := planner.Input{Parent: f.target, ID: fmt.Sprintf("b%d", f.made+1), CreatedAt: time.Unix(int64(f.made), 0).UTC(), Reason: "test", Seed: 7, Modules: slices.Clone(f.modules),
+	in := planner.Input{Parent: f.target, ID: fmt.Sprintf("b%d", f.made+1), CreatedAt: f.now, Budget: f.budget, Secrets: f.secrets, Reason: "test", Seed: 7, Modules: slices.Clone(f.modules),
 		Nodes: slices.Clone(f.nodes), Cleaned: map[string]bool{}}
 	for id := range f.cleaned {
 		in.Cleaned[id] = true
@@ -143,8 +149,23 @@ func (f *fleet) planOn(in planner.Input) bool {
 	if changed {
 		f.made++
 		f.target = &b
+		f.modules = afterRollbacks(f.modules, &b, f.versions)
 	}
 	return changed
+}
+
+// afterRollbacks returns the desired modules once the store has saved b.
+func afterRollbacks(desired []module.Module, b *api.Blueprint, versions []module.Module) []module.Module {
+	desired = slices.Clone(desired)
+	for _, r := range b.Rollouts {
+		m := module.Find(desired, r.Module)
+		for _, old := range versions {
+			if r.State == api.RolloutRolledBack && m != nil && m.Version == r.To.Version && old.Name == r.Module && old.Version == r.From.Version {
+				*m = old
+			}
+		}
+	}
+	return desired
 }
 
 // collectInventory refreshes a node's inventory.
@@ -282,7 +303,8 @@ func (f *fleet) execute() {
 func (f *fleet) converge() int {
 	f.t.Helper()
 	still := 0
-	for round := range 80 {
+	for round := range 400 {
+		f.now = f.now.Add(time.Duration(f.budget.MinHealthySeconds) * time.Second)
 		if f.plan() {
 			still = 0
 		} else if still++; still == 2 { // the first unchanged plan may predate the executor's last write
@@ -352,8 +374,9 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 		t.Errorf("lint: %s", l)
 	}
 	next := in
-	next.Parent, next.ID = &b, in.ID+"again"
-	if twice, r := planner.Plan(next); r.Blueprint != "" && unblocksNode(report, r) && strings.Count(in.ID, "again") < len(in.Nodes) {
+	next.Parent, next.ID, next.Modules = &b, in.ID+"again", afterRollbacks(in.Modules, &b, b.Modules)
+	rolledBack := slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.State == api.RolloutRolledBack })
+	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || unblocksNode(report, r) && strings.Count(in.ID, "again") < len(in.Nodes)) {
 		verify(t, next, twice, r)
 	} else if r.Blueprint != "" {
 		t.Fatalf("a second plan changed something:\n%s%s", reportText(r), blueprint.Text(blueprint.Diff(&b, &twice)))
@@ -411,7 +434,7 @@ func verifyGenerations(t tester, in planner.Input, parent, b *api.Blueprint) {
 func declared(n *api.BlueprintNode) (s string) {
 	for _, p := range n.Placements {
 		if p.Declared() {
-			s += fmt.Sprintln(p.ID, p.Version, p.Disk, p.Transient)
+			s += fmt.Sprintln(p.ID, p.Version, p.Disk, p.Transient, p.Since)
 		}
 	}
 	return s
@@ -552,7 +575,9 @@ func verifyMinimum(t tester, in planner.Input, parent, b *api.Blueprint) {
 					continue
 				}
 				before++
-				if now := findPlacement(b, p.ID); now != nil && now.Declared() && now.Version == p.Version && now.Transient == p.Transient {
+				if in.Nodes[k].Forced {
+					after++
+				} else if now := findPlacement(b, p.ID); now != nil && now.Declared() && !restarts(parent, b, &p, now) {
 					after++
 				}
 			}
@@ -561,6 +586,13 @@ func verifyMinimum(t tester, in planner.Input, parent, b *api.Blueprint) {
 			t.Errorf("module %s: availability dropped from %d to %d, minimum %d", m.Name, before, after, m.Minimum())
 		}
 	}
+}
+
+// restarts reports whether going from one state of a placement to another restarts it.
+func restarts(parent, b *api.Blueprint, was, is *api.BlueprintPlacement) bool {
+	x, y := findModule(parent, was.Module, was.Version), findModule(b, is.Module, is.Version)
+	return was.Transient != is.Transient || !maps.Equal(was.Inputs, is.Inputs) || !maps.Equal(was.Secrets, is.Secrets) ||
+		!sameDeclaration(resource.Declaration{Resources: x.Resources}, resource.Declaration{Resources: y.Resources})
 }
 
 func onExpungedDisk(x *planner.Node, p *api.BlueprintPlacement) bool {

@@ -64,11 +64,15 @@ func newLoop(t *testing.T, seed uint64) *loop {
 		do func()
 	}{
 		{600, func() { l.f.node("n1").Policy = api.PolicyGracefulRemove }},
-		{1200, func() { l.f.want(strings.Replace(dbModule, `"version":1`, `"version":2`, 1)) }},
+		{1200, func() {
+			l.f.want(strings.NewReplacer(`"version":1`, `"version":2`, "/srv/db", "/srv/db2").Replace(dbModule))
+		}},
 		{1800, func() { l.f.node("n2").Policy = api.PolicyQuiesce }},
 		{2400, func() { l.f.node("n2").Policy = api.PolicyInService }},
 		{2600, func() { l.f.disk("n3d1").Policy = api.DiskPolicyGracefulRemove }},
-		{3000, func() { l.f.want(strings.Replace(oneModule, `"version":1`, `"version":2`, 1)) }},
+		{3000, func() {
+			l.f.want(strings.NewReplacer(`"version":1`, `"version":2`, `"name":"one"`, `"name":"two"`).Replace(oneModule))
+		}},
 		{3300, func() { l.f.node("n4").Policy = api.PolicyGracefulRemove }},
 	} {
 		l.after(o.at, o.do)

@@ -90,12 +90,11 @@ func TestReplacementUpdatesInPlace(t *testing.T) {
 	f.converge()
 }
 
-// The fleet runs each plan twice, and the second must change nothing.
-func TestRolloutSkipsDisconnectedNode(t *testing.T) {
+func TestSurgeAvoidsDisconnectedNodes(t *testing.T) {
 	f := surgeFleet(t, "2")
-	f.node("n3").Disconnected, f.node("n4").Disconnected = true, true
+	f.node("n3").Disconnected = true
 	f.want(moduleText("share", "2", "2"))
-	if f.plan(); strings.Count(f.lastReport(), "which has an old version") != 2 {
+	if f.plan(); !strings.Contains(f.lastReport(), "share-3 is scheduled on n4") {
 		t.Error(f.lastReport())
 	}
 }

@@ -181,7 +181,7 @@ func TestObserveHealth(t *testing.T) {
 		{"probed before the apply", "ok", []api.PlacementHealth{{ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Healthy: true, CaughtUp: true, Outdated: true}},
 		{"it is behind", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, Reason: "503"}}, planner.SeenPlacement{ID: "1", Healthy: true, Reason: "503"}},
 		{"it is down", "ok", []api.PlacementHealth{{ID: "1", Generation: 1, CaughtUp: true, Reason: "refused"}}, planner.SeenPlacement{ID: "1", Reason: "refused"}},
-		{"it is not as declared", "failed", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed"}},
+		{"it is not as declared", "failed", []api.PlacementHealth{{ID: "1", Generation: 1, Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true}},
 	} {
 		s := planner.Observe(r, "n", planner.Observed{Report: parseReport(t, "1 timer: "+c.line+" file:/etc/web"), Health: c.health})
 		if len(s.Placements) != 1 || s.Placements[0] != c.want {

@@ -34,7 +34,7 @@ func TestPathsOfTwoModules(t *testing.T) {
 		if got := len(f.where("a")) + len(f.where("b")); (got == 1) != c.apart || got == 0 {
 			t.Errorf("%s: %d of the two modules were placed: %s", c.what, got, f.lastReport())
 		}
-		if c.apart && !strings.Contains(f.lastReport(), "running a module with a conflicting resource or port") {
+		if c.apart && !strings.Contains(f.lastReport(), "running a, which also uses ") {
 			t.Errorf("%s: the report gives no reason: %s", c.what, f.lastReport())
 		}
 		d, err := blueprint.NewRenderer(f.target).Declaration("n1")

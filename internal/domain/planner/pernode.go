@@ -246,6 +246,7 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		}
 	}
 	if reason != "" {
+		k.refused = true
 		p.reportRefusal(at, "cannot place %s on %s: node is %s", k.name, n.title(), reason)
 		return
 	}

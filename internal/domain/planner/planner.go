@@ -138,6 +138,7 @@ type moduleState struct {
 	startRevision api.Revision   // the revision of starts
 	progress      progress
 	unplaced      int      // placements that are waiting to be created
+	refused       bool     // a node that the module selects cannot take it
 	unremoved     int      // placements that are waiting to be removed
 	removing      int      // placements that are being removed, or -1 until counted
 	deferred      []string // disconnected nodes that get the module later

@@ -131,7 +131,7 @@ func TestPortAllocation(t *testing.T) {
 	}
 	f.want(fixed)
 	f.plan()
-	if !strings.Contains(f.lastReport(), "cannot place proxy on n1: node is running a module with a conflicting resource or port") {
+	if !strings.Contains(f.lastReport(), "cannot place proxy on n1: node is running web, which also uses port 80/tcp") {
 		t.Errorf("%s", f.lastReport())
 	}
 	f.unwant("proxy")

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -23,6 +24,30 @@ func TestRandomHistories(t *testing.T) {
 		defer f.Value.Set(f.DefValue)
 	}
 	rapid.Check(t, runRandomHistory)
+}
+
+// TestRandomHistoriesWithBudget adds time, the default budget and a module that restarts
+// when its peers change.
+func TestRandomHistoriesWithBudget(t *testing.T) {
+	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue && os.Getenv("MUSTER_SOAK") == "" {
+		f.Value.Set("15")
+		defer f.Value.Set(f.DefValue)
+	}
+	rapid.Check(t, func(rt *rapid.T) {
+		w := newRandomFleet(rt)
+		w.f.budget = api.DefaultBudget
+		w.want("quorum")
+		w.f.converge()
+		for range rapid.IntRange(5, 60).Draw(rt, "steps") {
+			w.f.now = w.f.now.Add(rapid.SampledFrom([]time.Duration{0, 20 * time.Second, 11 * time.Minute}).Draw(rt, "wait"))
+			w.step()
+		}
+		w.clearFaults()
+		for w.f.converge(); w.fixAddresses() || w.f.resumeHalted() || w.f.waitOutAddresses(); {
+			w.f.converge()
+		}
+		w.checkConverged()
+	})
 }
 
 // TestRegressionSeeds replays seeds that once failed. Changing the random draws changes
@@ -44,7 +69,7 @@ func runRandomHistory(rt *rapid.T) {
 		w.step()
 	}
 	w.clearFaults()
-	for w.f.converge(); w.fixAddresses(); {
+	for w.f.converge(); w.fixAddresses() || w.f.resumeHalted(); {
 		w.f.converge()
 	}
 	w.checkConverged()
@@ -68,6 +93,7 @@ var templates = map[string]string{
 	"db":     `{"module":"db","version":VERSION,"place":{"replicas":COUNT,"spread":"rack"},"moves":"live","asks":{"durable_mib":400000},"hand_over":{"leaving":[{"file":{"path":"/srv/db/peers","content":"leaving"}}],"arriving":[{"file":{"path":"/srv/db/peers","content":"arriving"}}]},"resources":[{"file":{"path":"/srv/db/peers","template":"{{ peers.addresses }}"}}]}`,
 	"one":    `{"module":"one","version":VERSION,"place":{"replicas":COUNT},"moves":"restart","needs":{"container_runtime":["podman","docker"]},"resources":[{"service":{"name":"one"}}]}`,
 	"share":  `{"module":"share","version":VERSION,"place":{"replicas":COUNT},"moves":"surge","resources":[{"file":{"path":"/srv/{{ node.address }}/share","content":"VERSION"}}]}`,
+	"quorum": `{"module":"quorum","version":VERSION,"place":{"replicas":COUNT},"resources":[{"file":{"path":"/etc/quorum","template":"VERSION {{ peers.addresses }}"}},{"service":{"name":"quorum","restart_on":["file:/etc/quorum"]}}]}`,
 	"front":  `{"module":"front","version":VERSION,"place":{"replicas":COUNT,"where":{"role":"front"}},"after":["db"],"moves":"surge","resources":[{"file":{"path":"/srv/front","template":"{{ module.db.names }}"}}]}`,
 }
 
@@ -263,6 +289,8 @@ func (w *randomFleet) checkConverged() {
 		resumes = resumes || slices.ContainsFunc(f.nodes, func(n planner.Node) bool { // the wait may name another node
 			return (n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyGracefulRemove) && strings.HasSuffix(l.Text, n.ID+": resume that node first")
 		})
+		// A drained node leaves no budget for restarts.
+		resumes = resumes || strings.Contains(l.Text, "available and needs at least") && slices.ContainsFunc(f.nodes, func(n planner.Node) bool { return n.State == api.NodeQuiesced })
 		if len(f.report.Refused) == 0 && !resumes {
 			w.Errorf("waiting without any refusal: %s", l.Text)
 		}

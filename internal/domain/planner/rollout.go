@@ -355,7 +355,7 @@ func (p *plan) finishRollouts() {
 			}
 		}
 		timeout := k.desired.Rollout.DeadlineTime() + p.minHealthy(k.desired)
-		switch untested := c.verified == 0 && len(deferred) > 0; {
+		switch untested := c.verified == 0 && (len(deferred) > 0 || k.refused); {
 		case c.outdated+c.inFlight+missing+k.unremoved == 0 && !untested && !p.invalid.modules[k.name]:
 			p.transition(r, lifecycle.CompleteRollout, "")
 		case advanced && r.State.Running():

@@ -1,0 +1,176 @@
+package planner_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+func TestStopNeedsFreshEvidence(t *testing.T) {
+	f := appFleet(t, 3, "a", threeReplicas+holdsData)
+	f.node("n1").Seen.Age = time.Minute
+	f.node("n2").Policy = api.PolicyQuiesce
+	f.plan()
+	if f.expectVersions("111"); !slices.Contains(f.report.Probes, "n1") {
+		t.Errorf("probes = %v, want n1 among them", f.report.Probes)
+	}
+	f.deploy()
+	f.node("n1").Seen.Placements[0].Failing = true
+	f.plan()
+	f.expectVersions("111")
+	f.advance(0)
+	f.expectVersions("1-1")
+}
+
+func TestFleetBudget(t *testing.T) {
+	for name, c := range map[string]struct {
+		budget api.Budget
+		forced bool
+		want   string
+	}{
+		"default":            {api.DefaultBudget, false, "-11111"},
+		"count":              {api.Budget{MaxUnavailable: "3"}, false, "---111"},
+		"one rack at a time": {api.Budget{MaxUnavailable: "100%", Domain: "rack"}, false, "--1111"},
+		"forced":             {api.DefaultBudget, true, "------"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := appFleet(t, 6, "a", eachNode)
+			f.budget = c.budget
+			for i := range f.nodes {
+				f.nodes[i].Policy, f.nodes[i].Forced = api.PolicyQuiesce, c.forced
+			}
+			f.converge()
+			f.expectVersions(c.want)
+		})
+	}
+}
+
+func TestDrainWaitsForUpdate(t *testing.T) {
+	for _, place := range []string{eachNode, threeReplicas + holdsData} {
+		f := appFleet(t, 3, "a", place)
+		f.want(appModule(2, "b", place))
+		f.plan()
+		f.node("n3").Policy = api.PolicyQuiesce
+		f.advance(time.Second)
+		f.expectVersions("211")
+		f.advance(15 * time.Second)
+		f.expectVersions("21-")
+	}
+}
+
+func TestPeersRestartOneAtATime(t *testing.T) {
+	f := appFleet(t, 4, "{{ peers.addresses }}", threeReplicas+holdsData)
+	f.node("n1").Policy = api.PolicyGracefulRemove
+	f.plan() // verify fails any plan that restarts too many
+	if a, b := f.fileOn("n1"), f.fileOn("n2"); !strings.Contains(a, "10.0.0.4") || b != "10.0.0.1,10.0.0.3" {
+		t.Errorf("peers are %q and %q, want the new replica in the first only", a, b)
+	}
+	f.converge()
+	if got := f.fileOn("n2"); got != "10.0.0.3,10.0.0.4" || len(f.target.Groups) != 1 {
+		t.Errorf("peers are %q, with %d lists in the blueprint", got, len(f.target.Groups))
+	}
+}
+
+func TestRemovalStartsReplacementFirst(t *testing.T) {
+	f := appFleet(t, 4, "a", `"place":{"replicas":3}`+holdsData)
+	f.node("n1").Policy = api.PolicyGracefulRemove
+	f.plan()
+	f.advance(time.Second)
+	f.expectVersions("1111")
+	f.advance(15 * time.Second)
+	f.expectVersions("-111")
+}
+
+func TestOnlyCopyStays(t *testing.T) {
+	for place, change := range map[string]func(f *fleet){
+		`"place":{"pinned":["n1"]}`: func(f *fleet) { f.node("n1").Policy, f.node("n1").Forced = api.PolicyGracefulRemove, true },
+		eachNode:                    func(f *fleet) { f.node("n1").Policy = api.PolicyGracefulRemove },
+		`"place":{"each_node":true,"where":{"role":"app"}}`: func(f *fleet) { f.node("n1").Labels = nil },
+	} {
+		f := appFleet(t, 1, "a", place+holdsData)
+		change(f)
+		f.converge()
+		f.expectVersions("1")
+		f.expectReport("it holds data")
+	}
+}
+
+func TestUnselectedPlacementsGoInBatches(t *testing.T) {
+	f := appFleet(t, 3, "a", eachNode)
+	f.want(appModule(2, "a", `"place":{"each_node":true,"where":{"role":"typo"}}`))
+	f.plan()
+	f.expectVersions("-22")
+	f.advance(time.Second)
+	f.expectVersions("--2")
+}
+
+func TestRemovedModuleReturnsToItsData(t *testing.T) {
+	f := appFleet(t, 4, "a", threeReplicas+holdsData)
+	f.node("n1").Policy = api.PolicyGracefulRemove
+	f.converge()
+	identities := func() (all []string) {
+		for _, id := range f.where("app") {
+			all = append(all, id+" "+f.on("app", id).Name+" "+f.on("app", id).ID)
+		}
+		return all
+	}
+	before := identities()
+	f.add("n0", 0, "")
+	f.unwant("app")
+	f.converge()
+	f.expectVersions("----")
+	f.want(appModule(1, "a", threeReplicas+holdsData))
+	f.converge()
+	if after := identities(); !slices.Equal(before, after) {
+		t.Errorf("placements are %v, want %v", after, before)
+	}
+}
+
+func TestLabelsAndValuesInTemplates(t *testing.T) {
+	f := appFleet(t, 3, `{{ node.labels.rack }} {{ node.labels.zone | default "z0" }} {{ values.hosts }}`, eachNode+`,"values":{"hosts":"4"}`)
+	if got := f.fileOn("n3"); got != "r1 z0 4" {
+		t.Errorf("n3 has %q", got)
+	}
+	f.node("n1").Labels = labelsOf("zone=z1")
+	f.node("n2").Values = map[string]string{"hosts": "8"}
+	if f.plan(); f.fileOn("n1") != "r0 z1 4" || f.fileOn("n2") != "r0 z0 4" {
+		t.Errorf("n1 has %q and n2 has %q, want only n1 changed", f.fileOn("n1"), f.fileOn("n2"))
+	}
+	f.add("n4", 0, "")
+	if f.converge(); f.fileOn("n2") != "r0 z0 8" {
+		t.Errorf("n2 has %q", f.fileOn("n2"))
+	}
+	f.expectVersions("111-")
+}
+
+func TestAddressChangesAreDamped(t *testing.T) {
+	f := appFleet(t, 3, "a", eachNode)
+	for _, address := range []string{"10.1.0.1", "10.1.0.2"} {
+		f.node("n1").Address = address
+		f.advance(time.Second)
+	}
+	f.node("n2").Address = "10.1.0.1"
+	f.advance(time.Second)
+	f.expectReport("node n2 does not get address 10.1.0.1 yet: n1 still has it")
+	f.advance(time.Minute)
+	if a, b := f.targetNode("n1").Address, f.targetNode("n2").Address; a != "10.1.0.2" || b != "10.1.0.1" {
+		t.Errorf("addresses are %s and %s", a, b)
+	}
+}
+
+// A node that must keep its old address must not make the whole plan invalid.
+func TestReusedAddressBlocksOnlyItsNodes(t *testing.T) {
+	f := newFleet(t)
+	for _, id := range []string{"n1", "n2", "n3"} {
+		f.add(id, 0, "")
+	}
+	f.want(`{"module":"share","version":1,"place":{"pinned":["n1"]},"resources":[{"file":{"path":"/srv/{{ node.address }}/x","content":"x"}}]}`)
+	f.converge()
+	f.node("n2").Address, f.node("n1").Address = f.node("n1").Address, ""
+	f.want(appModule(1, "a", eachNode))
+	f.converge()
+	f.expectVersions("-11")
+}

@@ -1,0 +1,351 @@
+package planner_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// appModule returns a module whose service restarts when config changes. fields are
+// further JSON members, at least "place".
+func appModule(version int, config, fields string) string {
+	return fmt.Sprintf(`{"module":"app","version":%d,%s,"resources":[{"file":{"path":"/etc/app","secret":%v,"template":%q}},{"service":{"name":"app","restart_on":["file:/etc/app"]}}]}`,
+		version, fields, strings.Contains(config, "secret_"), config)
+}
+
+const (
+	threeReplicas = `"place":{"replicas":3,"minimum":2}`
+	eachNode      = `"place":{"each_node":true}`
+	holdsData     = `,"health":{"port":80,"caught_up":"/sync"}`
+)
+
+// appFleet returns a converged fleet with the default budget that runs version 1 of
+// appModule.
+func appFleet(t *testing.T, nodes int, config, fields string) *fleet {
+	f := newFleet(t)
+	f.budget = api.DefaultBudget
+	for i := range nodes {
+		f.add(fmt.Sprint("n", i+1), 0, fmt.Sprintf("rack=r%d,role=app", i/2))
+	}
+	f.converge()
+	f.want(appModule(1, config, fields))
+	f.converge()
+	f.expectRollout(api.RolloutCompleted)
+	return f
+}
+
+// advance lets time pass, then deploys and plans.
+func (f *fleet) advance(d time.Duration) {
+	f.t.Helper()
+	f.now = f.now.Add(d)
+	f.deploy()
+	f.plan()
+}
+
+func (f *fleet) appRollout() *api.Rollout {
+	return &f.target.Rollouts[slices.IndexFunc(f.target.Rollouts, func(r api.Rollout) bool { return r.Module == "app" })]
+}
+
+func (f *fleet) expectRollout(state api.RolloutState) {
+	f.t.Helper()
+	if r := f.appRollout(); r.State != state {
+		f.t.Fatalf("rollout is %s (%s), want %s:\n%s", r.State, r.Reason, state, f.lastReport())
+	}
+}
+
+// expectVersions compares the app's declared version on each node, with - for none.
+func (f *fleet) expectVersions(want string) {
+	f.t.Helper()
+	got := ""
+	for _, n := range f.target.Nodes {
+		if p := f.on("app", n.ID); p != nil && p.Declared() {
+			got += fmt.Sprint(p.Version)
+		} else {
+			got += "-"
+		}
+	}
+	if got != want {
+		f.t.Fatalf("versions are %s, want %s:\n%s", got, want, f.lastReport())
+	}
+}
+
+func (f *fleet) expectReport(text string) {
+	f.t.Helper()
+	if !strings.Contains(f.lastReport(), text) {
+		f.t.Fatalf("the report lacks %q:\n%s", text, f.lastReport())
+	}
+}
+
+// breakApp makes the app unhealthy on a node.
+func (f *fleet) breakApp(id string) { f.hosts[id].unhealthy[f.on("app", id).ID] = "it crashed" }
+
+// operate applies an operator's event to the rollouts that match.
+func (f *fleet) operate(e api.Event, match func(api.Rollout) bool) (found bool) {
+	b := *f.target
+	b.Rollouts, f.now = slices.Clone(b.Rollouts), f.now.Add(time.Second)
+	for i := range b.Rollouts {
+		if r := &b.Rollouts[i]; match(*r) {
+			if r.State, found = lifecycle.ApplyRollout(r.State, e); e == lifecycle.ResumeRollout {
+				r.ResumedAt, r.ProgressAt, r.Reason = f.now, f.now, ""
+			}
+		}
+	}
+	f.target = &b
+	return found
+}
+
+func (f *fleet) resumeHalted() bool {
+	return f.operate(lifecycle.ResumeRollout, func(r api.Rollout) bool { return r.State == api.RolloutHalted })
+}
+
+// waitOutAddresses lets time pass if an address change is being damped.
+func (f *fleet) waitOutAddresses() bool {
+	f.now = f.now.Add(time.Minute)
+	return strings.Contains(f.lastReport(), "it last changed less than")
+}
+
+// fileOn returns the template of /etc/app in a node's declaration.
+func (f *fleet) fileOn(id string) string {
+	d, err := blueprint.NewRenderer(f.target).Declaration(id)
+	if err != nil {
+		f.t.Fatalf("%v", err)
+	}
+	return d.Resources[0].File.Template
+}
+
+func TestRolloutVerifiesCanaryThenBatches(t *testing.T) {
+	f := appFleet(t, 6, "a", eachNode)
+	f.want(appModule(2, "b", eachNode+`,"rollout":{"batch":"50%","min_healthy":"1m"}`))
+	f.plan()
+	f.advance(time.Second)
+	if want := f.now.Add(time.Minute); !f.report.RetryAt.Equal(want) {
+		t.Errorf("RetryAt = %v, want %v", f.report.RetryAt, want)
+	}
+	f.advance(59 * time.Second)
+	f.expectVersions("211111")
+	f.advance(time.Second)
+	f.expectVersions("222211")
+	for range 4 {
+		f.advance(time.Minute)
+	}
+	if r := f.appRollout(); r.State != api.RolloutCompleted || r.Total != 6 || r.Verified != 6 || r.From.Version != 1 {
+		t.Errorf("%+v", r)
+	}
+}
+
+func TestFirstVersionGoesToCanaryFirst(t *testing.T) {
+	f := newFleet(t)
+	f.budget = api.DefaultBudget
+	for _, id := range []string{"n1", "n2", "n3"} {
+		f.add(id, 0, "")
+	}
+	f.converge()
+	f.want(appModule(1, "a", eachNode))
+	f.plan()
+	f.advance(time.Second)
+	f.expectVersions("1--")
+	f.advance(15 * time.Second)
+	f.expectVersions("111")
+}
+
+func TestFailedCanary(t *testing.T) {
+	for name, fail := range map[string]func(f *fleet){
+		"never healthy": func(f *fleet) { f.breakApp("n1"); f.advance(time.Minute); f.advance(9 * time.Minute) },
+		"dies early":    func(f *fleet) { f.advance(time.Second); f.breakApp("n1"); f.advance(5 * time.Second) },
+		"node vanishes": func(f *fleet) { f.node("n1").Disconnected = true; f.advance(2 * time.Minute) },
+		"apply fails": func(f *fleet) {
+			f.breakApp("n1")
+			f.deploy()
+			f.node("n1").Seen.Placements[0].Failed = true
+			f.plan()
+		},
+		"keeps restarting": func(f *fleet) {
+			for range 4 {
+				f.now = f.now.Add(20 * time.Second)
+				f.deploy()
+				f.node("n1").Seen.Placements[0].Since = f.now
+				f.plan()
+			}
+		},
+	} {
+		t.Run(name+"/rolls back", func(t *testing.T) {
+			f := appFleet(t, 3, "a", threeReplicas)
+			f.want(appModule(2, "b", threeReplicas))
+			f.plan()
+			fail(f)
+			f.expectVersions("211")
+			f.expectRollout(api.RolloutRolledBack)
+			failed := f.appRollout().ID
+			if f.plan(); f.appRollout().RollbackOf != failed {
+				t.Errorf("%+v does not undo %s", f.appRollout(), failed)
+			}
+			f.expectVersions("111")
+		})
+		t.Run(name+"/holds data", func(t *testing.T) {
+			f := appFleet(t, 3, "a", threeReplicas+holdsData)
+			f.want(appModule(2, "b", threeReplicas+holdsData))
+			f.plan()
+			fail(f)
+			f.converge()
+			f.expectVersions("211")
+			f.expectRollout(api.RolloutHalted)
+		})
+	}
+}
+
+func TestLateCrashHaltsRollout(t *testing.T) {
+	const fields = eachNode + `,"rollout":{"auto_rollback":false}`
+	f := appFleet(t, 4, "a", fields)
+	f.want(appModule(2, "b", fields))
+	f.plan()
+	f.advance(time.Second)
+	f.advance(15 * time.Second)
+	f.expectVersions("2211")
+	f.breakApp("n1")
+	f.converge()
+	f.expectVersions("2211")
+	f.expectRollout(api.RolloutHalted)
+	clear(f.hosts["n1"].unhealthy)
+	f.resumeHalted()
+	f.converge()
+	f.expectVersions("2222")
+}
+
+// New nodes, replacements and resumed nodes all get the stable version.
+func TestFailedVersionDoesNotSpread(t *testing.T) {
+	for place, want := range map[string]string{eachNode: "2111", threeReplicas: "211-"} {
+		f := appFleet(t, 3, "a", place+holdsData)
+		f.budget.MaxUnavailable = ""
+		f.want(appModule(2, "b", place+holdsData))
+		f.plan()
+		f.breakApp("n1")
+		f.advance(11 * time.Minute)
+		f.expectRollout(api.RolloutHalted)
+		f.add("n4", 0, "")
+		f.add("n5", 0, "")
+		f.node("n3").Policy = api.PolicyExpunged
+		f.node("n2").Policy, f.node("n2").Forced = api.PolicyQuiesce, true
+		f.converge()
+		f.node("n2").Policy, f.node("n2").Forced = api.PolicyInService, false
+		f.converge()
+		f.expectVersions(want)
+	}
+}
+
+func TestCorrectedVersionReplacesBrokenSurge(t *testing.T) {
+	const fields = threeReplicas + holdsData + `,"moves":"surge"`
+	f := appFleet(t, 4, "a", fields)
+	f.want(appModule(2, "b", fields))
+	f.plan()
+	f.breakApp("n4")
+	f.advance(time.Second)
+	f.expectVersions("1112")
+	f.want(appModule(3, "c", fields))
+	f.plan()
+	f.expectVersions("1113")
+	clear(f.hosts["n4"].unhealthy)
+	f.converge()
+	f.expectRollout(api.RolloutCompleted)
+}
+
+func TestDisconnectedNodeIsDeferred(t *testing.T) {
+	f := appFleet(t, 5, "a", eachNode)
+	f.node("n1").Disconnected = true
+	f.want(appModule(2, "b", eachNode))
+	f.converge()
+	f.expectVersions("12222")
+	if r := f.appRollout(); r.State != api.RolloutCompleted || !slices.Equal(r.Deferred, []string{"n1"}) {
+		t.Errorf("%+v", r)
+	}
+	f.want(appModule(3, "c", eachNode))
+	f.converge()
+	f.node("n1").Disconnected = false
+	f.plan()
+	f.expectVersions("33333")
+}
+
+func TestSilentNodeIsNotTheCanary(t *testing.T) {
+	f := appFleet(t, 3, "a", eachNode)
+	f.node("n1").Seen.Age = time.Minute
+	f.want(appModule(2, "b", eachNode))
+	f.plan()
+	f.expectVersions("121")
+}
+
+func TestPauseAndStall(t *testing.T) {
+	f := appFleet(t, 3, "a", threeReplicas)
+	f.want(appModule(2, "b", threeReplicas))
+	f.plan()
+	f.operate(lifecycle.PauseRollout, func(api.Rollout) bool { return true })
+	f.converge()
+	f.expectVersions("211")
+	f.node("n3").Disconnected = true
+	f.operate(lifecycle.ResumeRollout, func(api.Rollout) bool { return true })
+	f.plan()
+	f.advance(11 * time.Minute)
+	f.expectRollout(api.RolloutStalled)
+	f.node("n3").Disconnected = false
+	f.converge()
+	f.expectVersions("222")
+}
+
+func TestScalingRestartsNothing(t *testing.T) {
+	f := appFleet(t, 4, "a", threeReplicas+`,"moves":"surge"`)
+	since := f.on("app", "n1").Since
+	f.want(appModule(2, "a", `"place":{"replicas":4},"moves":"surge"`))
+	f.plan()
+	if f.expectVersions("2222"); f.on("app", "n1").Since != since {
+		t.Error("an existing replica was restarted")
+	}
+}
+
+func TestRevertHaltsRollout(t *testing.T) {
+	const fields = eachNode + `,"confirm":"2m","rollout":{"auto_rollback":false}`
+	f := appFleet(t, 3, "a", fields)
+	f.want(appModule(2, "b", fields))
+	f.plan()
+	if d, _ := blueprint.NewRenderer(f.target).Declaration("n1"); d.Confirm != "2m" {
+		t.Errorf("confirm = %q, want 2m", d.Confirm)
+	}
+	f.node("n1").Seen.Reverted = f.targetNode("n1").Generation
+	f.plan()
+	f.expectRollout(api.RolloutHalted)
+	f.converge()
+	f.expectVersions("111")
+	f.expectRollout(api.RolloutHalted)
+}
+
+func TestSecretRotationIsRolledOut(t *testing.T) {
+	f := newFleet(t)
+	f.budget, f.secrets = api.DefaultBudget, map[string]int64{"key": 1}
+	for _, id := range []string{"n1", "n2", "n3"} {
+		f.add(id, 0, "")
+	}
+	f.want(appModule(1, "{{ secret_key }}", threeReplicas))
+	f.converge()
+	expect := func(want ...int64) {
+		t.Helper()
+		for i, version := range want {
+			if d, _ := blueprint.NewRenderer(f.target).Declaration(fmt.Sprint("n", i+1)); d.SecretVersions["file:/etc/app"]["key"] != version {
+				t.Fatalf("n%d has %v, want version %d", i+1, d.SecretVersions, version)
+			}
+		}
+	}
+	f.secrets = map[string]int64{"key": 2}
+	f.plan()
+	f.breakApp("n1")
+	f.advance(11 * time.Minute)
+	f.expectRollout(api.RolloutHalted)
+	expect(2, 1, 1)
+	f.secrets = map[string]int64{"key": 3}
+	f.plan()
+	clear(f.hosts["n1"].unhealthy)
+	f.converge()
+	expect(3, 3, 3)
+}
