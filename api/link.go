@@ -85,6 +85,9 @@ type LinkPoll struct {
 	// Missed is set if the agent may have lost a response, because it just started or
 	// its last poll was interrupted. Pending commands are then redelivered immediately.
 	Missed bool `json:"missed,omitempty"`
+	// Probed is set if the agent has just probed its placements, as LinkResponse.Probe
+	// asked, and the control plane has accepted the results.
+	Probed bool `json:"probed,omitempty"`
 }
 
 // A LinkResponse carries pending updates, if there are any.
@@ -94,6 +97,9 @@ type LinkResponse struct {
 	Declaration *resource.Declaration `json:"declaration,omitempty"`
 	// Commands keeps the wire name "verbs" for compatibility with deployed agents.
 	Commands []CommandKind `json:"verbs,omitempty"`
+	// Probe asks the agent to probe its placements now, report any change, and poll again
+	// with LinkPoll.Probed. Agents below ProbeCapability ignore it.
+	Probe bool `json:"probe,omitempty"`
 	// NextSeconds is the delay before the next poll. After a non-empty response, the
 	// agent polls again as soon as it has processed it.
 	NextSeconds int `json:"next_seconds"`
@@ -110,7 +116,18 @@ type NodeLink struct {
 	// Image is the image that the node is running. It is zero if muster did not boot the
 	// machine, or if the agent is too old to report it.
 	Image ImageRef `json:"image,omitzero"`
+
+	// The remaining fields are known only inside the control plane. PolledAt is when the
+	// agent's latest poll began, and Broken is set if its connection was closed before
+	// the response. ProbedAt is when the agent last confirmed the health of its
+	// placements, or zero.
+	PolledAt time.Time `json:"-"`
+	Broken   bool      `json:"-"`
+	ProbedAt time.Time `json:"-"`
 }
+
+// ProbeCapability is the lowest agent Capability that answers LinkResponse.Probe.
+const ProbeCapability = 8
 
 // healthCheckCapability is the lowest agent Capability that supports placement health
 // checks.

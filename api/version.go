@@ -38,4 +38,5 @@ var Build = "unknown"
 //	5  replacement of pool members
 //	6  a canceled replacement keeps the new disk if it has already taken over
 //	7  packages that replace conflicting packages
-const Capability = 7
+//	8  probes on request; health of services and containers
+const Capability = 8

@@ -35,6 +35,9 @@ func (d *Declaration) checkSize(limit int) error {
 		escaped = 6 // worst-case JSON bytes per input byte
 	)
 	most := check * len(d.Checks)
+	for _, w := range d.Workloads {
+		most += around * (1 + len(w.Resources))
+	}
 	for i := range d.Resources {
 		most += around + escaped*d.Resources[i].variableLength()
 	}

@@ -15,6 +15,20 @@ type Check struct {
 	CaughtUp string `json:"caught_up,omitempty"`
 }
 
+// A Workload lists the services and containers that one placement keeps running. If the
+// placement has no Check, their state is its health. It is separate from Check because
+// older agents reject a check with unknown fields or without a port.
+type Workload struct {
+	ID        string `json:"id"` // placement ID
+	Resources []Ref  `json:"resources"`
+}
+
+// KeepsRunning reports whether r is a container, or a service that is not declared as
+// stopped.
+func (r *Resource) KeepsRunning() bool {
+	return r.Container != nil || r.Service != nil && orTrue(r.Service.Running)
+}
+
 // MaxChecks is the maximum number of health checks in a declaration.
 const MaxChecks = 1000
 
@@ -35,6 +49,20 @@ func (d *Declaration) checkHealthChecks(report reportFunc) {
 		}
 		seen[c.ID] = true
 		ValidateProbe(c.Port, c.Path, c.CaughtUp, in)
+	}
+	d.checkWorkloads(report)
+}
+
+func (d *Declaration) checkWorkloads(report reportFunc) {
+	if len(d.Workloads) > MaxChecks {
+		report("workloads", "more than %d entries", MaxChecks)
+	}
+	seen := map[string]bool{}
+	for i, w := range d.Workloads {
+		if w.ID == "" || len(w.ID) > 64 || seen[w.ID] {
+			report(fmt.Sprintf("workload %d (%.64s): id", i+1, w.ID), "must be a unique placement ID of at most 64 bytes")
+		}
+		seen[w.ID] = true
 	}
 }
 

@@ -106,6 +106,8 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 			errs, err = decodeResources(in, text, &d, newer)
 		case "checks":
 			err = in.Decode(&d.Checks)
+		case "workloads":
+			err = in.Decode(&d.Workloads)
 		default:
 			switch {
 			case !newer:

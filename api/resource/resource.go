@@ -79,6 +79,9 @@ type Declaration struct {
 	// Checks are the health checks of the node's placements. Agents below capability 3
 	// ignore them and report no health.
 	Checks []Check `json:"checks,omitempty"`
+	// Workloads lists the services and containers of each placement that runs any. Agents
+	// below capability 8 ignore them.
+	Workloads []Workload `json:"workloads,omitempty"`
 	// SecretVersions selects, for each secret file, the versions of the secrets that its
 	// template uses; the default is the newest. Only the control plane sets and reads it.
 	SecretVersions map[Ref]map[string]int64 `json:"secret_versions,omitempty"`

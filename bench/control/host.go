@@ -197,6 +197,7 @@ func (h *simulatedHost) Expunged(string) bool { return false }
 
 // Health reports nothing, because the benchmark module has no health checks.
 func (h *simulatedHost) Health() error       { return nil }
+func (h *simulatedHost) Probe()              {}
 func (h *simulatedHost) TakeTrigger() string { return "" }
 
 func (h *simulatedHost) Report(r resource.Report) error {
@@ -207,13 +208,13 @@ func (h *simulatedHost) Report(r resource.Report) error {
 	return err
 }
 
-func (h *simulatedHost) Next(holds int64) (api.LinkResponse, error) {
+func (h *simulatedHost) Next(holds int64, probed bool) (api.LinkResponse, error) {
 	ctx := httptrace.WithClientTrace(h.power, &httptrace.ClientTrace{WroteRequest: func(w httptrace.WroteRequestInfo) {
 		if w.Err == nil {
 			h.lastPoll.Store(time.Now().UnixNano())
 		}
 	}})
-	a, err := h.certClient.LinkNext(ctx, api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: h.Moment().Boot})
+	a, err := h.certClient.LinkNext(ctx, api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: h.Moment().Boot, Probed: probed})
 	if err != nil {
 		h.f.failedPolls.Add(1)
 	}

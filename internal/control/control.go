@@ -21,6 +21,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
@@ -75,6 +76,7 @@ type Control struct {
 	hub        *eventHub        // fans events out to subscribers
 	watcher    *feedWatcher     // wakes long polls
 	presence   *presenceTracker // tracks connected nodes
+	stopping   atomic.Bool      // the server is ending its connections
 	flaps      *flapTracker     // limits health events per node
 	planning   *planLoop
 	url        string
@@ -217,6 +219,7 @@ func checkServerNames(names []string) error {
 // Close stops serving, flushes buffered writes and closes the database.
 func (c *Control) Close() error {
 	c.closing.Do(func() {
+		c.stopping.Store(true)
 		if c.server != nil {
 			c.server.stop()
 		}

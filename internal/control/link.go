@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"math/rand/v2"
 	"time"
 
@@ -18,9 +19,15 @@ import (
 
 // Timing and limits of agents' long polls.
 const (
-	linkWait         = 45 * time.Second // long poll duration, plus up to 10 s of jitter
-	linkGrace        = 2 * time.Minute  // silence after which a node counts as disconnected
-	linkSaveInterval = time.Minute      // resolution of the stored last-connected time
+	linkWait  = 45 * time.Second // long poll duration, plus up to 10 s of jitter
+	linkGrace = 2 * time.Minute  // silence after which a node counts as disconnected
+	// brokenLinkGrace replaces linkGrace after a poll's connection was closed. It leaves
+	// time for the agent to poll another replica, and for that one to save its state.
+	brokenLinkGrace  = 15 * time.Second
+	linkSaveInterval = time.Minute // resolution of the stored last-connected time
+
+	probeRequestInterval = 2 * time.Second  // per node; stays within pollRate
+	evidenceLifetime     = 30 * time.Second // well beyond the age at which the planner ignores a probe
 
 	maxConcurrentPolls = 8                // per node: one live poll plus some broken ones
 	pollRetryDelay     = 10 * time.Second // retry delay for polls beyond that limit
@@ -48,6 +55,11 @@ func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse
 		return api.LinkResponse{NextSeconds: int(api.LinkBusyInterval / time.Second)}, nil
 	}
 	a, err := q.awaitUpdate(ctx)
+	if errors.Is(context.Cause(ctx), context.Canceled) && !s.stopping.Load() { // the agent closed the connection
+		if err := q.MarkBroken(context.WithoutCancel(ctx)); err != nil {
+			s.log.Warn("cannot save an agent's connection state; will retry", "node", s.by.NodeID, "error", err)
+		}
+	}
 	if err != nil && ctx.Err() != nil { // shutting down: have the agent poll again soon
 		return api.LinkResponse{NextSeconds: nextPollSeconds()}, nil
 	}
@@ -82,12 +94,12 @@ type Poll struct {
 	c       *Control
 	by      api.Caller
 	request api.LinkPoll
-	end     func()
+	handle  *pollHandle
 }
 
 // BeginPoll registers an agent's long poll. Most callers use LinkNext instead. A
 // simulation with its own clock calls BeginPoll, then calls Check whenever NodeToWake
-// returns the node.
+// returns the node or the last plan lists it in Probes.
 func (c *Control) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) (*Poll, error) {
 	for field, text := range map[string]string{"version": p.Version, "boot_id": p.BootID, "image": p.Image} {
 		if err := checkText(field, text); err != nil {
@@ -97,24 +109,28 @@ func (c *Control) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 	if err := checkGeneration("holds", p.CurrentGeneration); err != nil {
 		return nil, err
 	}
-	stored := p
-	stored.Busy, stored.Missed = false, false // transient fields are not stored
 	if !c.presence.isTracked(by.NodeID) {
-		if err := c.store.SaveNewLink(ctx, delivery.NodeSeen{NodeID: by.NodeID, At: c.now(), Poll: stored}); err != nil {
+		if err := c.store.SaveNewLink(ctx, delivery.NodeSeen{NodeID: by.NodeID, At: c.now(), Poll: p}); err != nil {
 			return nil, err
 		}
 	}
-	leave, err := c.presence.beginPoll(c.now, by.NodeID, stored)
+	handle, err := c.presence.beginPoll(c.now, by.NodeID, p)
 	if err != nil {
 		return nil, err
 	}
-	return &Poll{c, by, p, leave}, nil
+	return &Poll{c, by, p, handle}, nil
 }
 
 // Check returns the current response and reports whether it contains anything new; if
 // not, the poll may keep waiting. The response repeats commands that were already
 // delivered, in case the agent missed them.
 func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, err error) {
+	if q.handle.evidence {
+		q.handle.evidence = false
+		if err := q.saveEvidence(ctx); err != nil {
+			return a, false, err
+		}
+	}
 	n, err := q.c.store.PendingUpdates(ctx, q.by.NodeID, q.request.CurrentGeneration)
 	if err != nil {
 		return a, false, err
@@ -141,7 +157,25 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 		err = q.c.store.MarkCommandsDelivered(ctx, q.c.now(), q.by, q.request.BootID)
 	}
 	redeliver := q.request.Missed && len(a.Commands) > 0
-	return a, undelivered || redeliver || n.Declaration != nil, err
+	if a.Probe = q.handle.takeProbeRequest(); a.Probe {
+		a.NextSeconds = 1 // for agents that ignore the request
+	}
+	return a, undelivered || redeliver || n.Declaration != nil || a.Probe, err
+}
+
+// saveEvidence saves the node's connection state now rather than with the next batch,
+// because the planner on any replica may be waiting for it.
+func (q *Poll) saveEvidence(ctx context.Context) error {
+	return q.c.store.SaveEvidence(ctx, q.c.now(), q.handle.seen(q.by.NodeID))
+}
+
+// MarkBroken records that the agent closed the poll's connection. The agent has either
+// died or has news, so its last probe no longer counts.
+func (q *Poll) MarkBroken(ctx context.Context) error {
+	if !q.handle.markBroken() {
+		return nil
+	}
+	return q.saveEvidence(ctx)
 }
 
 // completeReboot completes the reboot command if the machine has rebooted, and reports
@@ -154,7 +188,7 @@ func (q *Poll) completeReboot(ctx context.Context) (rebooted bool, err error) {
 }
 
 // End ends the poll.
-func (q *Poll) End() { q.end() }
+func (q *Poll) End() { q.handle.end() }
 
 // limitReports counts a report from the node's agent, or returns an error if the node
 // exceeded its rate limit.

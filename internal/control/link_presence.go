@@ -24,6 +24,14 @@ type nodePresence struct {
 	last, savedAt time.Time
 	request       api.LinkPoll
 	changed       bool
+
+	latest   int       // number of the latest poll
+	polledAt time.Time // when it began
+	broken   bool      // its connection was closed before the response
+
+	probedAt     time.Time // when the agent last confirmed its placements' health; zero if that no longer holds
+	probeAskedAt time.Time
+	probeState   probeState
 }
 
 // isTracked reports whether the node has polled this replica recently.
@@ -33,10 +41,28 @@ func (p *presenceTracker) isTracked(node string) bool {
 	return p.nodes[node] != nil
 }
 
-// beginPoll records the start of a poll and returns a function that records its end. It
-// rejects a node that polls faster than one agent would, which indicates a faulty agent
-// or a certificate copied with a disk image.
-func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported api.LinkPoll) (leave func(), err error) {
+// A probeState is the progress of the planner's request for a probe.
+type probeState int
+
+const (
+	probeNone probeState = iota
+	probeWanted
+	probeSent
+)
+
+// A pollHandle identifies a poll to the presenceTracker.
+type pollHandle struct {
+	p      *presenceTracker
+	n      *nodePresence
+	now    func() time.Time
+	number int
+	// evidence is set if the poll answers a request for a probe, and must be saved at once.
+	evidence bool
+}
+
+// beginPoll records the start of a poll. It rejects a node that polls faster than one
+// agent would, which indicates a faulty agent or a certificate copied with a disk image.
+func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported api.LinkPoll) (*pollHandle, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := p.nodes[node]
@@ -55,14 +81,88 @@ func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported 
 	}
 	n.arrival = pollRate.Add(n.arrival, now())
 	n.polls++
-	n.changed = n.changed || n.request != reported
-	n.last, n.request = now(), reported
-	return func() {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		n.polls--
-		n.last = now()
-	}, nil
+	stored := reported
+	stored.Busy, stored.Missed, stored.Probed = false, false, false // transient fields
+	// After a missed response, any replica may have recorded the previous poll as broken.
+	n.changed = n.changed || n.request != stored || n.broken || reported.Missed
+	n.last, n.request = now(), stored
+	n.latest, n.polledAt, n.broken = n.latest+1, n.last, false
+	return &pollHandle{p: p, n: n, now: now, number: n.latest, evidence: n.recordEvidence(reported)}, nil
+}
+
+// recordEvidence notes what a poll that has just begun says about the health of the
+// node's placements, and reports whether it answers a request for a probe.
+func (n *nodePresence) recordEvidence(p api.LinkPoll) (answers bool) {
+	// An older agent cannot probe on request, but it sends changes before each poll.
+	if p.Probed || p.Capability < api.ProbeCapability && !p.Busy {
+		answers = p.Probed || n.probeState != probeNone
+		n.probedAt, n.probeState = n.polledAt, probeNone
+	} else if p.Missed {
+		n.probedAt = time.Time{}
+	}
+	return answers
+}
+
+// end records the end of the poll.
+func (h *pollHandle) end() {
+	h.p.mu.Lock()
+	defer h.p.mu.Unlock()
+	if h.n.polls--; !h.n.broken {
+		h.n.last = h.now()
+	}
+}
+
+// markBroken records that the poll's connection was closed, unless the agent has polled
+// again. It reports whether that invalidates evidence that the planner could still use.
+func (h *pollHandle) markBroken() (invalidated bool) {
+	h.p.mu.Lock()
+	defer h.p.mu.Unlock()
+	n := h.n
+	if n.latest != h.number {
+		return false
+	}
+	n.last = h.now()
+	invalidated = n.last.Sub(n.probedAt) < evidenceLifetime
+	n.broken, n.changed, n.probedAt = true, true, time.Time{}
+	return invalidated
+}
+
+// takeProbeRequest reports whether the poll's response must ask for a probe.
+func (h *pollHandle) takeProbeRequest() bool {
+	h.p.mu.Lock()
+	defer h.p.mu.Unlock()
+	if h.n.probeState != probeWanted {
+		return false
+	}
+	h.n.probeState = probeSent
+	return true
+}
+
+// seen returns the node's connection state for saving.
+func (h *pollHandle) seen(node string) delivery.NodeSeen {
+	h.p.mu.Lock()
+	defer h.p.mu.Unlock()
+	return h.n.seen(node)
+}
+
+func (n *nodePresence) seen(node string) delivery.NodeSeen {
+	return delivery.NodeSeen{NodeID: node, At: n.last, Poll: n.request, PolledAt: n.polledAt, ProbedAt: n.probedAt, Broken: n.broken}
+}
+
+// isPolling reports whether the agent is waiting for a response from this replica.
+func (n *nodePresence) isPolling() bool { return n.polls > 0 && !n.broken }
+
+// requestProbe has the node's current or next poll ask for a probe. It returns false if
+// the node does not poll this replica or was asked recently.
+func (p *presenceTracker) requestProbe(now time.Time, node string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	n := p.nodes[node]
+	if n == nil || now.Sub(n.probeAskedAt).Abs() < probeRequestInterval {
+		return false
+	}
+	n.probeAskedAt, n.probeState = now, probeWanted
+	return true
 }
 
 // unsavedNodes returns the nodes whose connection state needs saving.
@@ -70,11 +170,11 @@ func (p *presenceTracker) unsavedNodes(now time.Time) (seen []delivery.NodeSeen)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for id, n := range p.nodes {
-		if n.polls > 0 {
+		if n.isPolling() {
 			n.last = now
 		}
 		if n.changed || n.last.Sub(n.savedAt) >= linkSaveInterval {
-			seen = append(seen, delivery.NodeSeen{NodeID: id, At: n.last, Poll: n.request})
+			seen = append(seen, n.seen(id))
 		}
 	}
 	return seen
@@ -89,7 +189,7 @@ func (p *presenceTracker) markSaved(now time.Time, seen []delivery.NodeSeen) {
 		if n == nil {
 			continue // disconnected, and dropped with an earlier batch
 		}
-		n.savedAt, n.changed = s.At, n.request != s.Poll
+		n.savedAt, n.changed = s.At, n.request != s.Poll || n.broken != s.Broken || n.changed && !n.polledAt.Equal(s.PolledAt)
 	}
 	for id, n := range p.nodes {
 		if n.polls == 0 && !n.changed && now.Sub(n.last) > linkGrace {
@@ -104,23 +204,50 @@ func (p *presenceTracker) fillLink(now time.Time, node *api.Node) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if n := p.nodes[node.ID]; n != nil {
-		at := n.last
-		if n.polls > 0 {
-			at = now
-		}
-		if node.Link == nil || node.Link.LastLinked.Before(at) || node.Link.LastLinked.Sub(now) > linkGrace {
-			node.Link = &api.NodeLink{LastLinked: at, CurrentGeneration: n.request.CurrentGeneration, Version: n.request.Version, Capability: n.request.Capability,
-				BootID: n.request.BootID, Image: api.ParseImageRef(n.request.Image)}
-		}
+		node.Link = n.mergeLink(now, node.Link)
 	}
 	if node.Link != nil {
 		// A timestamp far in the future came from a clock that was ahead and proves
 		// nothing.
-		node.Link.Linked = now.Sub(node.Link.LastLinked).Abs() < linkGrace && node.State != api.NodeDecommissioned && node.Policy != api.PolicyExpunged
+		silence := now.Sub(node.Link.LastLinked)
+		node.Link.Linked = silence > -linkGrace && silence < allowedSilence(node.Link) && node.State != api.NodeDecommissioned && node.Policy != api.PolicyExpunged
 		if at := node.Link.LastLinked; node.LastSeen == nil || node.LastSeen.Before(at) {
 			node.LastSeen = &at
 		}
 	}
+}
+
+// mergeLink returns the newer of this replica's view of a connection and the stored one,
+// which may be nil.
+func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeLink {
+	l := &api.NodeLink{LastLinked: n.last, CurrentGeneration: n.request.CurrentGeneration, Version: n.request.Version, Capability: n.request.Capability,
+ BootID: n.request.BootID, Image: api.ParseImageRef(n.request.Image), PolledAt: n.polledAt, Broken: n.broken}
+	if n.isPolling() {
+		l.LastLinked = now
+	}
+	switch {
+	case stored == nil, stored.LastLinked.Sub(now) > linkGrace:
+		return l
+	case stored.PolledAt.After(n.polledAt) && !n.isPolling():
+		return stored
+	}
+	// Evidence must come from the same database snapshot as the health that it confirms,
+	// so this replica's view can only withdraw it.
+	if !n.probedAt.IsZero() || stored.PolledAt.After(n.polledAt) {
+		l.ProbedAt = stored.ProbedAt
+	}
+	return l
+}
+
+// allowedSilence returns how long after its last poll a node counts as connected.
+func allowedSilence(l *api.NodeLink) time.Duration {
+	switch {
+	case !l.Broken:
+		return linkGrace
+	case l.Capability < api.ProbeCapability:
+		return brokenLinkGrace + api.LinkBusyInterval // older agents send their first keepalive late
+	}
+	return brokenLinkGrace
 }
 
 // linkBatchSize is the number of nodes saved per transaction.

@@ -15,12 +15,12 @@ func TestPresenceSavesInBatches(t *testing.T) {
 	p := &presenceTracker{nodes: map[string]*nodePresence{}}
 	reported := api.LinkPoll{}
 	for _, node := range []string{"here", "gone"} {
-		leave, err := p.beginPoll(func() time.Time { return now }, node, reported)
+		poll, err := p.beginPoll(func() time.Time { return now }, node, reported)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if node == "gone" {
-			leave()
+			poll.end()
 		}
 	}
 	now = now.Add(linkGrace + time.Minute)

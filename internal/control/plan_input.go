@@ -32,7 +32,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		n.Disks = plannedDisks(from)
 		addClaims(n, from.Claims)
 		if from.HasInventory {
-			n.Seen = planner.Observe(r, from.ID, observedState(from))
+			n.Seen = planner.Observe(r, from.ID, observedState(from, now))
 		}
 	}
 	if b := state.Blueprint; b != nil {
@@ -76,8 +76,8 @@ func plannedDisks(from *planning.FleetNode) []planner.Disk {
 }
 
 // observedState returns the state that the node's agent reported.
-func observedState(from *planning.FleetNode) planner.Observed {
-	h := planner.Observed{Report: from.Report, Owned: from.Owned, Profile: from.System, Health: from.Health}
+func observedState(from *planning.FleetNode, now time.Time) planner.Observed {
+	h := planner.Observed{Report: from.Report, Owned: from.Owned, Profile: from.System, Health: from.Health, Age: evidenceAge(from.Link, now)}
 	if from.Link != nil {
 		h.CurrentGeneration = from.Link.CurrentGeneration
 	}
@@ -96,6 +96,19 @@ func observedState(from *planning.FleetNode) planner.Observed {
 		}
 	}
 	return h
+}
+
+// noEvidence is the age of health that was never confirmed.
+const noEvidence = 100 * 365 * 24 * time.Hour
+
+// evidenceAge returns the time since an agent last confirmed the health of its
+// placements. l may be nil. A time in the future came from a clock that was ahead and
+// proves nothing.
+func evidenceAge(l *api.NodeLink, now time.Time) time.Duration {
+	if l == nil || l.ProbedAt.IsZero() || l.ProbedAt.After(now) {
+		return noEvidence
+	}
+	return now.Sub(l.ProbedAt)
 }
 
 // pendingPoolChanges returns the resources that remove disk d from the node's pool. It

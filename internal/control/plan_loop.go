@@ -22,9 +22,10 @@ import (
 // changing, so that rollouts keep moving. Time spent saving and delivering a plan does
 // not lengthen the pause.
 const (
-	minPlanPause = 400 * time.Millisecond // minimum pause, which batches related changes
-	planInterval = 10 * time.Second       // replan this often even without a change
-	maxPlanPause = 30 * time.Second       // upper bound on the pause
+	minPlanPause     = 400 * time.Millisecond // minimum pause, which batches related changes
+	planInterval     = 10 * time.Second       // replan this often even without a change
+	maxPlanPause     = 30 * time.Second       // upper bound on the pause
+	evidenceInterval = time.Second            // replan this often while waiting for probes
 
 	idlePauseFactor   = 10
 	activePauseFactor = 3
@@ -53,6 +54,7 @@ type planLoop struct {
 	links         []linkState   // agents' connection states in the last pass
 	took          time.Duration // time the last pass spent reading and planning
 	targetChanged bool          // whether the last pass changed the target
+	readVersion   int64         // fleet state version that the last pass read
 	idleVersion   int64         // fleet state version that needs no work while connection states are unchanged; 0 if none
 
 	pause atomic.Int64 // pause after the last pass; read without holding pass
@@ -85,16 +87,20 @@ func (c *Control) Plan(ctx context.Context) error {
 	p.pass.Lock()
 	defer p.pass.Unlock()
 	began := time.Now()
+	probing := false
 	defer func() {
 		p.took = cmp.Or(p.took, time.Since(began)) // for early returns
 		p.pause.Store(int64(pauseAfter(p.took, p.targetChanged)))
+		if probing { // the answers expire within seconds
+			p.pause.Store(int64(minPlanPause))
+		}
 	}()
 	p.took, p.targetChanged = 0, false
-	state, err := p.reader.Read(ctx, c.now())
+	state, sameLinks, err := p.readFleet(ctx)
 	if err != nil || !state.Planned {
 		return err
 	}
-	if same := p.refreshLinks(&state); same && state.Version == p.idleVersion {
+	if sameLinks && state.Version == p.idleVersion {
 		p.touchReport()
 		return nil
 	}
@@ -111,10 +117,62 @@ func (c *Control) Plan(ctx context.Context) error {
 	}
 	p.targetChanged = previous != state.Blueprint
 	busy, err := p.executeTarget(ctx, state)
-	if err == nil && !busy && !p.targetChanged {
+	probing = c.requestProbes()
+	if _, due := c.NextPlan(); err == nil && !busy && !p.targetChanged && !due {
 		p.idleVersion = state.Version
 	}
 	return err
+}
+
+// readFleet returns the fleet state with current connection states, and reports whether
+// those are unchanged since the last pass.
+func (p *planLoop) readFleet(ctx context.Context) (state planning.FleetState, sameLinks bool, err error) {
+	if _, due := p.c.NextPlan(); due {
+		p.reader.Refresh()
+	}
+	if state, err = p.reader.Read(ctx, p.c.now()); err != nil || !state.Planned {
+		return state, false, err
+	}
+	cached := state.Version == p.readVersion
+	if p.readVersion = state.Version; p.refreshLinks(&state) {
+		return state, true, nil
+	}
+	// A node that seems to have disconnected may have moved to another replica since
+	// the state was cached.
+	if cached {
+		p.reader.Refresh()
+		if state, err = p.reader.Read(ctx, p.c.now()); err == nil {
+			p.readVersion = state.Version
+			p.refreshLinks(&state)
+		}
+	}
+	return state, false, err
+}
+
+// requestProbes asks this replica's agents for the probes that the last plan needs, and
+// reports whether it asked any. Every replica plans, so each asks its own agents.
+func (c *Control) requestProbes() (asked bool) {
+	report, _ := c.LastPlan()
+	for _, node := range report.Probes {
+		if c.presence.requestProbe(c.now(), node) {
+			c.watcher.wake(node)
+			asked = true
+		}
+	}
+	return asked
+}
+
+// NextPlan returns how soon the fleet must be planned again even if nothing changes. due
+// is false if the last plan waits neither for probes nor for time to pass.
+func (c *Control) NextPlan() (wait time.Duration, due bool) {
+	report, _ := c.LastPlan()
+	if due = !report.RetryAt.IsZero(); due {
+		wait = max(0, report.RetryAt.Sub(c.now()))
+	}
+	if len(report.Probes) > 0 && (!due || wait > evidenceInterval) {
+		return evidenceInterval, true
+	}
+	return wait, due
 }
 
 // A linkState holds the properties of an agent's connection that affect planning.
@@ -142,7 +200,8 @@ func (p *planLoop) refreshLinks(state *planning.FleetState) (same bool) {
 
 // awaitedNode returns a node with placements whose agent may still reconnect after
 // startup, or "" if there is none. Planning must wait for it: assuming it is down would
-// remove its placements, and assuming it is up could remove others.
+// remove its placements, and assuming it is up could remove others. A node whose
+// own connection broke is known to be down.
 func (p *planLoop) awaitedNode(state *planning.FleetState) string {
 	if state.Blueprint == nil || p.c.now().Sub(p.c.opened) >= linkGrace {
 		return ""
@@ -154,7 +213,7 @@ func (p *planLoop) awaitedNode(state *planning.FleetState) string {
 	}
 	for i := range state.Nodes {
 		n := &state.Nodes[i].Node
-		if placed[n.ID] && n.Link != nil && !n.Link.Linked && n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged {
+		if placed[n.ID] && n.Link != nil && !n.Link.Linked && !n.Link.Broken && n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged {
 			return n.ID
 		}
 	}
@@ -258,10 +317,14 @@ func (c *Control) runPlanLoop(ctx context.Context) {
 	}
 }
 
-// waitForChange waits for a local commit, a change feed entry from another replica, or
-// planInterval.
+// waitForChange waits for a local commit, a change feed entry from another replica, the
+// time at which the plan is due, or planInterval.
 func (c *Control) waitForChange(ctx context.Context, changed <-chan struct{}, head int64) {
-	late := time.NewTimer(planInterval)
+	limit := planInterval
+	if wait, due := c.NextPlan(); due {
+		limit = min(limit, wait)
+	}
+	late := time.NewTimer(limit)
 	defer late.Stop()
 	for {
 		select {

@@ -56,11 +56,11 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 	}{
 		{"a module is added", func() { want("db") }},
 		{"a node connects", func() {
-			leave, err := c.presence.beginPoll(c.now, node, api.LinkPoll{CurrentGeneration: 1})
+			poll, err := c.presence.beginPoll(c.now, node, api.LinkPoll{CurrentGeneration: 1})
 			if err != nil {
 				t.Fatal(err)
 			}
-			leave()
+			poll.end()
 		}},
 		{"a node disconnects", func() { now = now.Add(2 * linkGrace) }},
 	} {

@@ -195,13 +195,14 @@ func (w *worker) Mirror() error {
 	return w.failOver(err)
 }
 
+func (w *worker) Probe()              {}
 func (w *worker) Health() error       { return nil }
 func (w *worker) TakeTrigger() string { return "" }
 
 func (w *worker) Report(r resource.Report) error { return w.failOver(w.link.LinkReport(w.ctx, r)) }
 
-func (w *worker) Next(generation int64) (api.LinkResponse, error) {
-	a, err := w.link.LinkNext(w.ctx, api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: "b"})
+func (w *worker) Next(generation int64, probed bool) (api.LinkResponse, error) {
+	a, err := w.link.LinkNext(w.ctx, api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: "b", Probed: probed})
 	if err == nil && (a.Declaration != nil || len(a.Commands) > 0) {
 		w.updates.Add(1)
 	}

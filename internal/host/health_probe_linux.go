@@ -34,6 +34,8 @@ type monitor struct {
 	updates      chan struct{}                    // signals new health to report, or a reason to reconcile
 	reconfigured chan struct{}                    // signals a new declaration
 
+	round sync.Mutex // serializes probes, so that results are recorded in order
+
 	mu       sync.Mutex
 	tracker  agent.HealthTracker
 	disks    []resource.DataDisk
@@ -126,6 +128,8 @@ func notify(c chan struct{}) {
 }
 
 func (m *monitor) probeOnce(ctx context.Context) {
+	m.round.Lock()
+	defer m.round.Unlock()
 	m.mu.Lock()
 	checks, disks, applies := m.tracker.Checks(), m.disks, m.applies
 	m.mu.Unlock()
@@ -155,25 +159,41 @@ func (m *monitor) takeTrigger() (trigger string) {
 	return trigger
 }
 
+// health returns the current verdicts for reporting. It clears the signal for them,
+// which would otherwise interrupt the next poll.
 func (m *monitor) health() ([]api.PlacementHealth, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if m.trigger == "" {
+		select {
+		case <-m.updates:
+		default:
+		}
+	}
 	return m.tracker.Health()
 }
 
-// probeAll runs every check once.
-func probeAll(ctx context.Context, checks []resource.Check) []agent.Probe {
+// probeAll probes every target once.
+func probeAll(ctx context.Context, checks []agent.Target) []agent.Probe {
 	results := make([]agent.Probe, len(checks))
 	slots := make(chan struct{}, maxConcurrentProbes)
 	var all sync.WaitGroup
+	var running []resource.Ref
 	for i, c := range checks {
+		if running = append(running, c.Running...); c.Port == 0 {
+			continue
+		}
 		slots <- struct{}{}
 		all.Go(func() {
-			results[i] = probeOne(ctx, c)
+			results[i] = probeOne(ctx, c.Check)
 			<-slots
 		})
 	}
 	all.Wait()
+	states := linux.RunStates(ctx, running)
+	for i, c := range checks {
+		results[i] = c.Judge(results[i], states)
+	}
 	return results
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
 	"muster.internal/internal/testbed"
 )
 
@@ -38,7 +39,7 @@ func TestProbe(t *testing.T) {
 	mute := listen(t, "127.0.0.1:0") // accepts connections and never responds
 	defer mute.Close()
 	up, silent, none := portOf(t, s.Listener), portOf(t, mute), testbed.Port()
-	var checks []resource.Check
+	var checks []agent.Target
 	var want []string
 	for _, c := range []struct {
 		check resource.Check
@@ -53,7 +54,7 @@ func TestProbe(t *testing.T) {
 		{resource.Check{Port: up, Path: "/away"}, fmt.Sprintf("false false GET /away on port %d returned 302", up)},
 		{resource.Check{Port: silent, Path: "/up"}, fmt.Sprintf("false false port %d timed out after 2s", silent)},
 	} {
-		checks, want = append(checks, c.check), append(want, c.want)
+		checks, want = append(checks, agent.Target{Check: c.check}), append(want, c.want)
 	}
 	for i, p := range probeAll(t.Context(), checks) {
 		if got := fmt.Sprint(p.Healthy, p.CaughtUp, " "+p.Reason); strings.Replace(got, "  ", " ", 1) != want[i] {
@@ -83,6 +84,9 @@ func TestLinkHealth(t *testing.T) {
 		for _, all := range p.health {
 			for _, h := range all {
 				text += fmt.Sprintf(" %s=%v/%v", h.ID, h.Healthy, h.CaughtUp)
+				if h.Failing {
+					text += "/failing"
+				}
 			}
 			text += ";"
 		}
@@ -91,10 +95,10 @@ func TestLinkHealth(t *testing.T) {
 	p.waitUntil("health is reported", func() bool { return output() == "; p1=true/true p2=false/false;" })
 	down.Store(true)
 	p.waitUntil("the change is reported", func() bool {
-		return output() == "; p1=true/true p2=false/false; p1=false/false p2=false/false;"
+		return output() == "; p1=true/true p2=false/false; p1=true/true/failing p2=false/false; p1=false/false p2=false/false;"
 	})
 	p.mu.Lock()
-	if got, want := p.health[2][0].Reason, fmt.Sprintf("GET /up on port %d returned 500", up); got != want {
+	if got, want := p.health[3][0].Reason, fmt.Sprintf("GET /up on port %d returned 500", up); got != want {
 		t.Errorf("%q, not %q", got, want)
 	}
 	p.mu.Unlock()

@@ -263,6 +263,10 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	return r, err
 }
 
+// firstKeepalive comes early because the agent may have interrupted its poll for this
+// apply, and the control plane soon takes a broken poll for a disconnection.
+const firstKeepalive = 4 * time.Second
+
 // sendKeepalives periodically reports that the agent is busy, until done is called.
 // This keeps a slow apply, such as a package installation, from looking like a
 // disconnection.
@@ -274,7 +278,7 @@ func (l *link) sendKeepalives(every time.Duration, holds int64) (done func()) {
 	line, ended := l.certClient, make(chan struct{})
 	go func() {
 		defer close(ended)
-		for ctxtime.Sleep(ctx, every) == nil {
+		for wait := min(every, firstKeepalive); ctxtime.Sleep(ctx, wait) == nil; wait = every {
 			_, _ = line.LinkNext(ctx, l.newPollRequest(holds, true)) // only a liveness signal
 		}
 	}()
@@ -400,6 +404,8 @@ func (l *link) Describe() error {
 	return nil
 }
 
+func (l *link) Probe() { l.monitor.probeOnce(l.ctx) }
+
 // Health sends the latest check results if they have changed.
 func (l *link) Health() error {
 	all, complete := l.monitor.health()
@@ -455,7 +461,7 @@ func (l *link) Report(r resource.Report) error { return l.certClient.LinkReport(
 
 // Next long-polls the control plane, and returns early on a local event. It checks for
 // a new credential only after the response, so that an idle agent stays asleep.
-func (l *link) Next(holds int64) (api.LinkResponse, error) {
+func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
 	interrupted := false
@@ -470,7 +476,7 @@ func (l *link) Next(holds int64) (api.LinkResponse, error) {
 		}
 	}()
 	q := l.newPollRequest(holds, false)
-	q.Missed = !l.answered
+	q.Missed, q.Probed = !l.answered, probed
 	a, err := l.certClient.LinkNext(ctx, q)
 	l.answered = err == nil
 	cancel()

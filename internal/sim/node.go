@@ -63,6 +63,8 @@ type Node struct {
 	Hardware func() api.Hardware
 	// OnSave, if set, is called with the old and new state before each save.
 	OnSave func(was, is agent.PersistedState)
+	// Probe, if set, probes one placement. By default every probe succeeds.
+	Probe func(agent.Target) agent.Probe
 }
 
 // A Session is one boot of a Node, from power-on to power-off. It implements
@@ -103,11 +105,24 @@ func (l *Session) Pause(d time.Duration) error { return l.transport.Sleep(d) }
 // TakeTrigger implements agent.Link.
 func (l *Session) TakeTrigger() string { return "" }
 
-// Health implements agent.Link.
+// Probe implements agent.Link.
+func (l *Session) Probe() {
+	found := make([]agent.Probe, len(l.Tracker.Checks()))
+	for i, t := range l.Tracker.Checks() {
+		if found[i] = (agent.Probe{Healthy: true, CaughtUp: true}); l.node.Probe != nil {
+			found[i] = l.node.Probe(t)
+		}
+	}
+	l.Tracker.Record(found, l.Moment().Wall)
+}
+
+// Health implements agent.Link. Like the real agent, it first probes if a placement has
+// no verdict yet.
 func (l *Session) Health() error {
-	all, probed := l.Tracker.Health()
-	if !probed {
-		return nil
+	all, complete := l.Tracker.Health()
+	if !complete {
+		l.Probe()
+		all, _ = l.Tracker.Health()
 	}
 	return l.sendIfChanged(CallHealth, all)
 }
@@ -260,8 +275,8 @@ func (l *Session) Mirror() error { return l.sendIfChanged(CallOwned, l.node.Reso
 func (l *Session) Report(r resource.Report) error { return l.transport.Call(CallReport, r, nil) }
 
 // Next implements agent.Link.
-func (l *Session) Next(generation int64) (a api.LinkResponse, err error) {
-	poll := api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Image: l.node.Image, Missed: !l.answered}
+func (l *Session) Next(generation int64, probed bool) (a api.LinkResponse, err error) {
+	poll := api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Image: l.node.Image, Missed: !l.answered, Probed: probed}
 	err = l.transport.Call(CallNext, poll, &a)
 	l.answered = err == nil
 	return a, err

@@ -9,8 +9,8 @@ import (
 
 var (
 	agentGenerationQuery = db.Define("links/current-generation", `SELECT current_generation FROM node_links WHERE node_id = $1`)
-	getLinkQuery         = db.Define("links/get", `SELECT linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image FROM node_links WHERE node_id = $1`)
-	allLinksQuery        = db.Define("links/list", `SELECT node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image FROM node_links`)
+	getLinkQuery         = db.Define("links/get", `SELECT linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at FROM node_links WHERE node_id = $1`)
+	allLinksQuery        = db.Define("links/list", `SELECT node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at FROM node_links`)
 )
 
 // RetryHorizon returns the latest plausible retry time, given the longest backoff. A later
@@ -26,10 +26,16 @@ const MaxClockSkew = 2 * time.Minute
 
 func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
 	var l api.NodeLink
-	var at int64
+	var at, polled, broken, probed int64
 	var image string
-	err := scan(append(dest, &at, new(int64), &l.CurrentGeneration, &l.Version, &l.Capability, &l.BootID, &image)...)
-	l.LastLinked, l.Image = db.FromMicros(at), api.ParseImageRef(image)
+	err := scan(append(dest, &at, new(int64), &l.CurrentGeneration, &l.Version, &l.Capability, &l.BootID, &image, &polled, &broken, &probed)...)
+	l.LastLinked, l.Image, l.Broken = db.FromMicros(at), api.ParseImageRef(image), broken == at
+	if polled != 0 {
+		l.PolledAt = db.FromMicros(polled)
+	}
+	if probed != 0 {
+		l.ProbedAt = db.FromMicros(probed)
+	}
 	return &l, err
 }
 

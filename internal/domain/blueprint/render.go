@@ -142,6 +142,9 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 		if err != nil {
 			return d, fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
 		}
+		if running := runningRefs(filled); len(running) > 0 {
+			d.Workloads = append(d.Workloads, resource.Workload{ID: p.ID, Resources: running})
+		}
 		for i := range filled {
 			ref := filled[i].Ref()
 			if k, twice := there[ref]; !twice {
@@ -166,6 +169,16 @@ func pinSecrets(d *resource.Declaration, file *resource.Resource, versions map[s
 		d.SecretVersions = map[resource.Ref]map[string]int64{}
 	}
 	d.SecretVersions[file.Ref()] = versions
+}
+
+// runningRefs returns the services and containers that must keep running.
+func runningRefs(all []resource.Resource) (refs []resource.Ref) {
+	for i := range all {
+		if all[i].KeepsRunning() {
+			refs = append(refs, all[i].Ref())
+		}
+	}
+	return refs
 }
 
 // directoriesFirst moves directories and disks, with their dependencies, ahead of the

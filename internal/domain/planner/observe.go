@@ -115,7 +115,9 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 				declared[ref] = true
 			}
 			if seen, found := o.observeDeclared(p, now, besides); found {
-				if r.HasHealthCheck(p) {
+				// Without a check, only newer agents report health: the state of the
+				// placement's services and containers.
+				if r.HasHealthCheck(p) || o.health[p.ID] != nil {
 					o.applyHealth(&seen, p.Since)
 				}
 				all = append(all, seen)

@@ -1,7 +1,11 @@
 package agent
 
 import (
+	"cmp"
+	"fmt"
+	"slices"
 	"sort"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -12,7 +16,10 @@ const (
 	// failureThreshold is the number of consecutive failed probes that make a healthy
 	// placement unhealthy. A single lost response is not an outage.
 	failureThreshold = 3
-	probeInterval    = 10 * time.Second
+	// minMissInterval keeps probes that the control plane requests from reaching
+	// failureThreshold sooner than scheduled ones could.
+	minMissInterval = time.Second
+	probeInterval   = 10 * time.Second
 	// For startupPeriod after an apply, placements that are not yet known to be
 	// healthy are probed every startupProbeInterval.
 	startupProbeInterval = time.Second
@@ -24,12 +31,72 @@ type Probe struct {
 	Healthy  bool
 	CaughtUp bool
 	Reason   string // why the placement is unhealthy or has not caught up with its replicas
+	// Instance identifies the current run of the placement's services and containers, and
+	// changes when one restarts. It is empty if unknown.
+	Instance string
+}
+
+// A Target is what the agent probes for one placement. Port is 0 if the placement has no
+// health check.
+type Target struct {
+	resource.Check
+	Running []resource.Ref // services and containers that must be running
+}
+
+// A RunState is the observed state of a service or container.
+type RunState struct {
+	Problem  string // why it is not running; empty if it is
+	Instance string // changes with every start; empty if unknown
+}
+
+// Judge returns the target's probe result, given the state of the node's services and
+// containers and the result of the target's health check, if it has one. A check takes
+// precedence over that state.
+func (t Target) Judge(checked Probe, states map[resource.Ref]RunState) Probe {
+	problem := ""
+	var instances []string
+	for _, ref := range t.Running {
+		problem, instances = cmp.Or(problem, states[ref].Problem), append(instances, states[ref].Instance)
+	}
+	p := checked
+	switch {
+	case t.Port == 0:
+		p = Probe{Healthy: problem == "", CaughtUp: problem == "", Reason: problem}
+	case !p.Healthy && problem != "":
+		p.Reason += "; " + problem
+	}
+	p.Reason = fmt.Sprintf("%.200s", p.Reason) // the control plane rejects long texts
+	if !slices.Contains(instances, "") {
+		p.Instance = strings.Join(instances, " ")
+	}
+	return p
+}
+
+// probeTargets returns one target for each placement with a health check or a workload.
+func probeTargets(d *resource.Declaration) (all []Target) {
+	for _, c := range d.Checks {
+		all = append(all, Target{Check: c})
+	}
+	declared := map[resource.Ref]bool{}
+	for i := range d.Resources {
+		if r := &d.Resources[i]; r.KeepsRunning() {
+			declared[r.Ref()] = true
+		}
+	}
+	for _, w := range d.Workloads {
+		i := slices.IndexFunc(all, func(t Target) bool { return t.ID == w.ID })
+		if i < 0 {
+			i, all = len(all), append(all, Target{Check: resource.Check{ID: w.ID}})
+		}
+		all[i].Running = slices.DeleteFunc(slices.Clone(w.Resources), func(ref resource.Ref) bool { return !declared[ref] })
+	}
+	return all
 }
 
 // A HealthTracker turns probe results into a health verdict for each placement (module
 // instance) on this node. The zero value tracks nothing.
 type HealthTracker struct {
-	checks     []resource.Check
+	checks     []Target
 	generation int64         // generation of the declaration applied last
 	appliedAt  time.Duration // time since boot
 	verdicts   map[string]*verdict
@@ -39,7 +106,9 @@ type verdict struct {
 	Probe
 	generation int64 // declaration generation in effect at the probe; 0 if a later apply made the result stale
 	since      time.Time
-	misses     int // consecutive probes that disagree with the current health verdict
+	misses     int       // consecutive probes that disagree with the current health verdict
+	missedAt   time.Time // when misses last increased
+	failing    bool      // the latest probe was worse than the healthy verdict
 }
 
 // Applied records that declaration d was applied with the result r. A new generation,
@@ -48,9 +117,9 @@ type verdict struct {
 func (t *HealthTracker) Applied(d *resource.Declaration, r resource.Report, now Moment) {
 	outcomes := r.CountOutcomes()
 	outdated := d.Generation != t.generation || outcomes[resource.OutcomeChanged]+outcomes[resource.OutcomeFailed] > 0
-	t.checks, t.generation, t.appliedAt = d.Checks, d.Generation, now.Up
+	t.checks, t.generation, t.appliedAt = probeTargets(d), d.Generation, now.Up
 	kept := map[string]*verdict{}
-	for _, c := range d.Checks {
+	for _, c := range t.checks {
 		if v := t.verdicts[c.ID]; v != nil {
 			if outdated {
 				v.generation = 0
@@ -61,8 +130,8 @@ func (t *HealthTracker) Applied(d *resource.Declaration, r resource.Report, now 
 	t.verdicts = kept
 }
 
-// Checks returns the health checks of the declaration applied last.
-func (t *HealthTracker) Checks() []resource.Check { return t.checks }
+// Checks returns what to probe for the declaration applied last.
+func (t *HealthTracker) Checks() []Target { return t.checks }
 
 // NextProbe returns the delay before the next probes, spread by jitter in [0, 1).
 // ok is false if there is nothing to probe.
@@ -90,19 +159,33 @@ func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 			v = &verdict{Probe: p, since: now}
 			t.verdicts[c.ID] = v
 		}
-		outdated := v.generation == 0
-		improved := p.Healthy && (!v.Healthy || p.CaughtUp && !v.CaughtUp)
-		switch {
-		case v.Probe == p:
-			v.misses = 0
-		case outdated || improved || v.misses+1 == failureThreshold:
-			v.Probe, v.since, v.misses, changed = p, now, 0, true
-		default:
-			v.misses++
-		}
-		v.generation, changed = t.generation, changed || outdated
+		changed = v.record(p, now) || changed
+		v.generation = t.generation
 	}
 	return changed
+}
+
+// record updates the verdict with one probe and reports whether it changed. since
+// restarts after every interruption, even one too short to change the verdict.
+func (v *verdict) record(p Probe, now time.Time) (changed bool) {
+	restarted := v.Instance != "" && p.Instance != "" && v.Instance != p.Instance
+	p.Instance = cmp.Or(p.Instance, v.Instance)
+	v.Instance = p.Instance
+	outdated, wasFailing := v.generation == 0, v.failing
+	improved := p.Healthy && (!v.Healthy || p.CaughtUp && !v.CaughtUp)
+	if v.Probe == p {
+		v.misses = 0
+	} else if v.misses == 0 || now.Sub(v.missedAt).Abs() >= minMissInterval {
+		v.misses, v.missedAt = v.misses+1, now
+	}
+	if v.misses > 0 && (outdated || improved || v.misses == failureThreshold) {
+		v.Probe, v.since, v.misses, changed = p, now, 0, true
+	}
+	v.failing = v.Healthy && !p.Healthy || v.CaughtUp && !p.CaughtUp
+	if v.Healthy && (restarted || wasFailing && !v.failing) {
+		v.since, changed = now, true
+	}
+	return changed || outdated || v.failing != wasFailing
 }
 
 // Health returns the health of each placement, sorted by placement. complete is false
@@ -111,7 +194,7 @@ func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 func (t *HealthTracker) Health() (all []api.PlacementHealth, complete bool) {
 	all = make([]api.PlacementHealth, 0, len(t.verdicts))
 	for id, v := range t.verdicts {
-		all = append(all, api.PlacementHealth{ID: id, Generation: v.generation, Healthy: v.Healthy, CaughtUp: v.CaughtUp, Reason: v.Reason, Since: v.since.UTC()})
+		all = append(all, api.PlacementHealth{ID: id, Generation: v.generation, Healthy: v.Healthy, CaughtUp: v.CaughtUp, Reason: v.Reason, Since: v.since.UTC(), Failing: v.failing})
 	}
 	sort.Slice(all, func(i, k int) bool { return all[i].ID < all[k].ID })
 	return all, len(all) == len(t.checks)

@@ -1,29 +1,32 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 )
 
 // Each character is one probe, or the verdict reported after it: "+" is healthy, "^" is
-// healthy and caught up, a digit is a failure reason, and "." is no report.
+// healthy and caught up, a digit is a failure reason, "!" is a healthy verdict that is
+// failing, and "." is no report.
 func TestHealthVerdicts(t *testing.T) {
 	for _, c := range []struct{ found, output string }{
 		{"^", "^"},
 		{"^^^^^", "^...."},
-		{"111^1^11^11^", "1..^........"}, // two consecutive failures are not an outage
-		{"^111", "^..1"},
-		{"^121111", "^..1..."}, // the third failure gives the reason
-		{"^122221", "^..2..."}, // the reason then stays
+		{"111^1^11^11^", "1..^!^!.^!.^"}, // two consecutive failures are not an outage
+		{"^111", "^!.1"},
+		{"^121111", "^!.1..."}, // the third failure gives the reason
+		{"^122221", "^!.2..."}, // the reason then stays
 		{"1222", "1..2"},       // a new reason also needs three probes
 		{"1212121", "1......"}, // that stays
-		{"1+^+++^", "1+^..+^"}, // falling behind takes three probes, catching up one
-		{"^+1+1+1", "^..+..."}, // different failures add up
-		{"^11^11^111", "^........1"},
+		{"1+^+++^", "1+^!.+^"}, // falling behind takes three probes, catching up one
+		{"^+1+1+1", "^!.+!+!"}, // different failures add up
+		{"^11^11^111", "^!.^!.^!.1"},
 	} {
 		w := &HealthTracker{}
 		w.Applied(withChecks(1, "p"), resource.Report{}, Moment{})
@@ -36,6 +39,8 @@ func TestHealthVerdicts(t *testing.T) {
 				all, _ := w.Health()
 				h := all[0]
 				switch {
+				case h.Failing:
+					resolution = "!"
 				case h.CaughtUp:
 					resolution = "^"
 				case h.Healthy:
@@ -43,7 +48,7 @@ func TestHealthVerdicts(t *testing.T) {
 				default:
 					resolution = h.Reason
 				}
-				if h.Since.Unix() != int64(i) {
+				if !h.Failing && h.Since.Unix() != int64(i) {
 					t.Errorf("%s: at probe %d, Since is %d", c.found, i, h.Since.Unix())
 				}
 			}
@@ -64,11 +69,11 @@ func TestHealthAcrossDeclarations(t *testing.T) {
 	up := Probe{Healthy: true, CaughtUp: true}
 	w.Applied(withChecks(1, "b", "a"), resource.Report{}, Moment{})
 	w.Record([]Probe{up, {Reason: "x"}}, time.Unix(1, 0))
-	if got := fmt.Sprint(w.Health()); got != "[{a false false x 1970-01-01 00:00:01 +0000 UTC 1} {b true true  1970-01-01 00:00:01 +0000 UTC 1}] true" {
+	if got := fmt.Sprint(w.Health()); got != "[{a false false x 1970-01-01 00:00:01 +0000 UTC 1 false} {b true true  1970-01-01 00:00:01 +0000 UTC 1 false}] true" {
 		t.Error(got)
 	}
 	w.Applied(withChecks(1, "c", "b"), resource.Report{}, Moment{})
-	if got := fmt.Sprint(w.Health()); got != "[{b true true  1970-01-01 00:00:01 +0000 UTC 1}] false" {
+	if got := fmt.Sprint(w.Health()); got != "[{b true true  1970-01-01 00:00:01 +0000 UTC 1 false}] false" {
 		t.Error(got)
 	}
 	if !w.Record([]Probe{up}, time.Unix(2, 0)) {
@@ -149,5 +154,102 @@ func TestApplyOutdatesHealth(t *testing.T) {
 			tracker.Record([]Probe{{Reason: "refused"}}, time.Unix(2, 0))
 			expect(!c.outdated, c.generation)
 		})
+	}
+}
+
+func TestHealthySinceRestartsOnlyAfterAnInterruption(t *testing.T) {
+	var tracker HealthTracker
+	for i, step := range []struct {
+		name, instance string
+		generation     int64
+		wantSince      int64
+	}{
+		{"first probe", "a", 1, 0},
+		{"same run", "a", 1, 0},
+		{"another placement was applied", "a", 2, 0},
+		{"restart between probes", "b", 2, 3},
+		{"state unreadable", "", 2, 3},
+		{"readable again", "b", 2, 3},
+		{"restart by an apply", "c", 3, 6},
+	} {
+		tracker.Applied(withChecks(step.generation, "p"), resource.Report{}, Moment{})
+		changed := tracker.Record([]Probe{{Healthy: true, CaughtUp: true, Instance: step.instance}}, time.Unix(int64(i), 0))
+		all, _ := tracker.Health()
+		if got := all[0].Since.Unix(); got != step.wantSince || got == int64(i) && !changed {
+			t.Errorf("%s: since = %d, changed = %v; want since %d", step.name, got, changed, step.wantSince)
+		}
+	}
+}
+
+func TestRapidProbesCountOncePerSecond(t *testing.T) {
+	var tracker HealthTracker
+	tracker.Applied(withChecks(1, "p"), resource.Report{}, Moment{})
+	tracker.Record([]Probe{{Healthy: true, CaughtUp: true}}, time.Unix(0, 0))
+	for elapsed := time.Duration(0); elapsed <= 2*time.Second; elapsed += 100 * time.Millisecond {
+		tracker.Record([]Probe{{Reason: "refused"}}, time.Unix(1, 0).Add(elapsed))
+		all, _ := tracker.Health()
+		if want := elapsed < 2*time.Second; all[0].Healthy != want || all[0].Failing != want {
+			t.Fatalf("after failing for %v: %+v", elapsed, all[0])
+		}
+	}
+}
+
+func TestWorkloadHealth(t *testing.T) {
+	stopped := false
+	d := &resource.Declaration{
+		Resources: []resource.Resource{{Service: &resource.Service{Name: "app"}}, {Service: &resource.Service{Name: "job", Running: &stopped}}},
+		Checks:    []resource.Check{{ID: "checked", Port: 80}},
+	}
+	app, job := d.Resources[0].Ref(), d.Resources[1].Ref()
+	d.Workloads = []resource.Workload{{ID: "checked", Resources: []resource.Ref{app}}, {ID: "plain", Resources: []resource.Ref{job, app}}}
+	targets := probeTargets(d)
+	if len(targets) != 2 {
+		t.Fatalf("targets = %+v, want one per placement", targets)
+	}
+	up, down := RunState{Instance: "1"}, RunState{Problem: "app.service failed (exit 3)", Instance: "1"}
+	passed := Probe{Healthy: true, CaughtUp: true}
+	for _, c := range []struct {
+		target  int
+		checked Probe
+		app     RunState
+		want    Probe
+	}{
+		{1, Probe{}, up, Probe{true, true, "", "1"}},
+		{1, Probe{}, down, Probe{false, false, down.Problem, "1"}},
+		{0, passed, down, Probe{true, true, "", "1"}},
+		{0, passed, RunState{Problem: "unreadable"}, passed},
+		{0, Probe{Reason: "refused"}, down, Probe{false, false, "refused; " + down.Problem, "1"}},
+	} {
+		if got := targets[c.target].Judge(c.checked, map[resource.Ref]RunState{app: c.app, job: {Problem: "stopped"}}); got != c.want {
+			t.Errorf("%s with check %+v and service %+v: got %+v, want %+v", targets[c.target].ID, c.checked, c.app, got, c.want)
+		}
+	}
+}
+
+func TestAgentAnswersProbeRequest(t *testing.T) {
+	for _, c := range []struct {
+		name      string
+		healthErr error
+		want      string
+	}{
+		{"accepted", nil, "0s probe, 0s probed"},
+		{"rejected", api.Invalid("health", "bad"), "0s probe"},
+	} {
+		asked := false
+		l := newFakeLink(func(_ *fakeLink, call string, _ int64) (a api.LinkResponse, err error) {
+			if call == "health" {
+				return a, c.healthErr
+			}
+			if a.NextSeconds = 100; call == "next" && !asked {
+				a.Probe, asked = true, true
+			}
+			return a, nil
+		})
+		if err := Run(l); !errors.Is(err, errStopped) {
+			t.Fatal(err)
+		}
+		if got := strings.Join(l.log, ", "); got != c.want {
+			t.Errorf("health %s: got %q, want %q", c.name, got, c.want)
+		}
 	}
 }

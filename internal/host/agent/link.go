@@ -76,9 +76,12 @@ type Link interface {
 	// Health sends the control plane any changes in the results of the placements'
 	// health checks.
 	Health() error
+	// Probe probes every placement once, so that the next Health is current.
+	Probe()
 	Report(r resource.Report) error
-	// Next long-polls for a newer declaration or for commands.
-	Next(holds int64) (api.LinkResponse, error)
+	// Next long-polls for a newer declaration or for commands. probed tells the control
+	// plane that the health it has was confirmed just now.
+	Next(holds int64, probed bool) (api.LinkResponse, error)
 }
 
 // ErrRetired means that the node has released all its resources and deleted its
@@ -135,6 +138,7 @@ type node struct {
 	loadError     string // why the saved state cannot be read
 	applied       bool   // an apply has run since the last check for an agent update
 	proven        bool
+	probeWanted   bool // the control plane asked for a probe
 }
 
 // loadState reads the saved state and checks the ledger of owned resources. Until that
@@ -340,6 +344,9 @@ func (n *node) poll() error {
 		n.pollAt = n.link.Moment().Up + maxBackoff
 		return nil
 	}
+	if a.Probe {
+		n.probeWanted, n.pollAt = true, n.link.Moment().Up
+	}
 	if d := a.Declaration; d != nil {
 		n.handleDeclaration(*d)
 	}
@@ -388,11 +395,28 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 	if n.wasUpdated() { // everything is reported, and the long poll could take a minute
 		return a, ErrUpdated
 	}
-	if a, err = n.link.Next(n.state.currentGeneration()); err != nil {
+	probed, err := n.answerProbe()
+	if err != nil {
+		return a, err
+	}
+	if a, err = n.link.Next(n.state.currentGeneration(), probed); err != nil {
 		return a, err
 	}
 	n.markConnected()
 	return a, nil
+}
+
+// answerProbe probes the placements if the control plane asked for it, and reports
+// whether it has accepted the results. It must come directly before the poll, whose
+// arrival dates the results.
+func (n *node) answerProbe() (probed bool, err error) {
+	if !n.probeWanted {
+		return false, nil
+	}
+	n.probeWanted = false
+	n.link.Probe()
+	err = n.link.Health()
+	return err == nil, n.ignoreRejection(err)
 }
 
 // dropForeignState discards state that was sent to another node. This happens when the

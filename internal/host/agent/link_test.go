@@ -165,7 +165,11 @@ func (l *fakeLink) Report(r resource.Report) error {
 	}
 	return err
 }
-func (l *fakeLink) Next(generation int64) (api.LinkResponse, error) {
+func (l *fakeLink) Probe() { l.logEvent("probe") }
+func (l *fakeLink) Next(generation int64, probed bool) (api.LinkResponse, error) {
+	if probed {
+		l.logEvent("probed")
+	}
 	l.calls = append(l.calls, l.now.Up)
 	return l.plane(l, "next", generation)
 }

@@ -75,7 +75,11 @@ func hasStatus(err error, status int) bool {
 // call sends a request to the runtime and decodes the response into answer, unless that
 // is nil.
 func (e *engine) call(method, path string, query url.Values, body, answer any) error {
-	ctx, cancel := context.WithTimeout(context.Background(), engineTimeout)
+	return e.callContext(context.Background(), method, path, query, body, answer)
+}
+
+func (e *engine) callContext(ctx context.Context, method, path string, query url.Values, body, answer any) error {
+	ctx, cancel := context.WithTimeout(ctx, engineTimeout)
 	defer cancel()
 	res, err := e.send(ctx, method, path, query, body)
 	if err != nil {
@@ -122,8 +126,12 @@ func (e *engine) send(ctx context.Context, method, path string, query url.Values
 // inspect returns the container with this name, or nil. It ignores the runtime's
 // matches on ID prefixes.
 func (e *engine) inspect(name string) (*containerInfo, error) {
+	return e.inspectContext(context.Background(), name)
+}
+
+func (e *engine) inspectContext(ctx context.Context, name string) (*containerInfo, error) {
 	i := &containerInfo{}
-	err := e.call("GET", "/containers/"+name+"/json", nil, nil, i)
+	err := e.callContext(ctx, "GET", "/containers/"+name+"/json", nil, nil, i)
 	if hasStatus(err, http.StatusNotFound) || err == nil && strings.TrimPrefix(i.Name, "/") != name {
 		return nil, nil
 	}

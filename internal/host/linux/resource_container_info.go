@@ -31,6 +31,7 @@ type containerInfo struct {
 	State           struct {
 		Running, Paused, Restarting bool
 		ExitCode                    int
+		StartedAt                   string
 	}
 	RestartCount int
 }

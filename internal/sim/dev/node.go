@@ -84,11 +84,7 @@ func (l *linkedNode) Describe() error {
 
 // Health implements agent.Link. Every check passes.
 func (l *linkedNode) Health() error {
-	found := make([]agent.Probe, len(l.Tracker.Checks()))
-	for i := range found {
-		found[i] = agent.Probe{Healthy: true, CaughtUp: true}
-	}
-	l.Tracker.Record(found, l.Moment().Wall)
+	l.Probe()
 	return l.Session.Health()
 }
 

@@ -193,6 +193,15 @@ func (p *controlPlane) runPlanner() {
 	p.w.load.Plans++
 	p.auditPending = true
 	p.w.must(p.c.Plan(p.w.ctx))
+	report, _ := p.c.LastPlan()
+	for _, id := range report.Probes {
+		for _, q := range slices.Clone(p.parked[id]) {
+			p.recheckPoll(q, false)
+		}
+	}
+	if wait, due := p.c.NextPlan(); due {
+		p.schedulePlan(max(wait, planSoon))
+	}
 }
 
 // as returns an API session for the caller.
@@ -283,6 +292,9 @@ func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller
 	if err != nil {
 		p.w.sendReply(m, turn, a, nil, err)
 		return
+	}
+	if pollRequest.Probed {
+		p.schedulePlan(planSoon)
 	}
 	q := &parkedPoll{m, turn, a, by.NodeID, poll}
 	answer, hasUpdate, err := poll.Check(p.w.ctx)

@@ -23,7 +23,16 @@ func (m *machine) onStart(t sim.Entry) {
 }
 
 // probeHealth returns the result of one health check.
-func (m *machine) probeHealth(c resource.Check) agent.Probe {
+func (m *machine) probeHealth(c agent.Target) agent.Probe {
+	if c.Port == 0 {
+		states := map[resource.Ref]agent.RunState{}
+		for _, ref := range c.Running {
+			if m.node.Resources.Entries[ref].State[resource.FieldRunning] != resource.Yes {
+				states[ref] = agent.RunState{Problem: string(ref) + " is not running"}
+			}
+		}
+		return c.Judge(agent.Probe{}, states)
+	}
 	of, runs := m.findPlacement(c.ID)
 	switch left := m.caughtUpAt[c.ID].Sub(m.w.now); {
 	case !runs:
@@ -103,6 +112,7 @@ func (m *machine) scheduleProbe(loop, same int) {
 // interruptPoll ends the agent's long poll so that it reports a health change.
 func (m *machine) interruptPoll() {
 	if p := m.poll; p != nil {
+		m.w.must(p.poll.MarkBroken(m.w.ctx))
 		m.w.plane.dropPoll(p)
 		m.deliverReply(p.turn, reply{body: []byte(`{"next_seconds":1}`)})
 	}

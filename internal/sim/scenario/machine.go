@@ -104,6 +104,7 @@ func (m *machine) powerOn() {
 	m.boots++
 	m.on, m.lostPower, m.exitErr, m.since = true, false, nil, m.w.now
 	m.w.invariants.onPower(m)
+	m.node.Probe = m.probeHealth
 	m.session = m.node.PowerOn(transport{m})
 	m.next, m.stop = iter.Pull(func(yield func(request) bool) {
 		defer func() {

@@ -61,11 +61,7 @@ func (l *lockedSession) Apply(d *resource.Declaration, trigger string) (resource
 	l.e.mu.Lock()
 	defer l.e.mu.Unlock()
 	r, err := l.Session.Apply(d, trigger)
-	found := make([]agent.Probe, len(d.Checks))
-	for i := range found {
-		found[i] = agent.Probe{Healthy: true, CaughtUp: true}
-	}
-	l.Tracker.Record(found, time.Now())
+	l.Probe()
 	return r, err
 }
 

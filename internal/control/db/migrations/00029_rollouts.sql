@@ -38,3 +38,9 @@ CREATE INDEX secret_pins_by_version ON secret_pins (name, version);
 
 -- The image that the node is running, as NAME@DIGEST.
 ALTER TABLE node_links ADD COLUMN image text NOT NULL DEFAULT '';
+
+-- When the agent's latest poll began, when that poll's connection broke, and when the
+-- agent last confirmed the health of its placements. 0 means never.
+ALTER TABLE node_links ADD COLUMN polled_at bigint NOT NULL DEFAULT 0;
+ALTER TABLE node_links ADD COLUMN broken_at bigint NOT NULL DEFAULT 0;
+ALTER TABLE node_links ADD COLUMN probed_at bigint NOT NULL DEFAULT 0;

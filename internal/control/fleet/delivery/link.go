@@ -12,13 +12,13 @@ import (
 
 var (
 	linksByNodeQuery = db.DefineBatch("links/some", func(n int) string {
-		return `SELECT node_id, linked_at, reported_disconnect_seconds FROM node_links WHERE node_id IN (` + store.Placeholders(1, n) + `)`
+		return `SELECT node_id, linked_at, polled_at, reported_disconnect_seconds FROM node_links WHERE node_id IN (` + store.Placeholders(1, n) + `)`
 	})
 	putLinksQuery = db.DefineBatch("links/put", func(n int) string {
 		return `
-INSERT INTO node_links (node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image) VALUES ` + db.ValuesList(n, 8) + `
+INSERT INTO node_links (node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at) VALUES ` + db.ValuesList(n, 11) + `
 ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, reported_disconnect_seconds = excluded.reported_disconnect_seconds, current_generation = excluded.current_generation, version = excluded.version,
- capability = excluded.capability, boot_id = excluded.boot_id, image = excluded.image`
+ capability = excluded.capability, boot_id = excluded.boot_id, image = excluded.image, polled_at = excluded.polled_at, broken_at = excluded.broken_at, probed_at = excluded.probed_at`
 	})
 	disconnectedLinksQuery = db.Define("links/disconnected", `
 SELECT l.node_id, l.linked_at FROM node_links l JOIN nodes n ON n.node_id = l.node_id
@@ -34,6 +34,9 @@ type NodeSeen struct {
 	NodeID string
 	At     time.Time
 	Poll   api.LinkPoll
+	// PolledAt, ProbedAt and Broken are as in api.NodeLink.
+	PolledAt, ProbedAt time.Time
+	Broken             bool
 }
 
 // DisconnectThresholds lists the durations of disconnection after which an event is emitted.
@@ -42,18 +45,36 @@ var DisconnectThresholds = []time.Duration{5 * time.Minute, time.Hour, 24 * time
 // SaveLinks stores when nodes were last connected. It emits a reconnection event for
 // nodes that were reported as disconnected.
 func (s *Service) SaveLinks(ctx context.Context, now time.Time, seen []NodeSeen) error {
+	return s.saveLinks(ctx, now, seen, true)
+}
+
+// SaveEvidence is like SaveLinks for one node whose ProbedAt has changed. Unlike
+// SaveLinks, it wakes the planner.
+func (s *Service) SaveEvidence(ctx context.Context, now time.Time, seen NodeSeen) error {
+	return s.saveLinks(ctx, now, []NodeSeen{seen}, false)
+}
+
+// microsOrZero returns t as it is stored in columns where 0 means never.
+func microsOrZero(t time.Time) int64 {
+	if t.IsZero() {
+		return 0
+	}
+	return db.Micros(t)
+}
+
+func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []NodeSeen, lastSeenOnly bool) error {
 	return s.Write(ctx, "saving nodes' last-connected times", now, api.SystemCaller, func(t *store.Tx) error {
-		t.LastSeenOnly = true
+		t.LastSeenOnly = lastSeenOnly
 		var keys, rows []any
 		for _, n := range seen {
 			keys = append(keys, n.NodeID)
 		}
-		type link struct{ at, reportedAfter int64 }
+		type link struct{ at, polledAt, reportedAfter int64 }
 		stored := map[string]link{}
 		if err := t.EachBatch(linksByNodeQuery, keys, func(scan func(...any) error) error {
 			var id string
 			var l link
-			err := scan(&id, &l.at, &l.reportedAfter)
+			err := scan(&id, &l.at, &l.polledAt, &l.reportedAfter)
 			stored[id] = l
 			return err
 		}); err != nil {
@@ -61,10 +82,17 @@ func (s *Service) SaveLinks(ctx context.Context, now time.Time, seen []NodeSeen)
 		}
 		for _, n := range seen {
 			prev := stored[n.NodeID]
-			if prev.at > db.Micros(n.At) && prev.at <= db.Micros(now.Add(store.MaxClockSkew)) {
-				continue // another replica has a later timestamp
+			// The latest poll decides, because a replica may notice that an abandoned poll
+			// has broken long after the agent moved to another.
+			at, polledAt, brokenAt := db.Micros(n.At), microsOrZero(n.PolledAt), int64(0)
+			superseded := prev.polledAt > polledAt || prev.polledAt == polledAt && prev.at > at
+			if superseded && max(prev.at, prev.polledAt) <= db.Micros(now.Add(store.MaxClockSkew)) {
+				continue
 			}
-			rows = append(rows, n.NodeID, db.Micros(n.At), 0, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image)
+			if n.Broken {
+				brokenAt = at
+			}
+			rows = append(rows, n.NodeID, at, 0, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image, polledAt, brokenAt, microsOrZero(n.ProbedAt))
 			if prev.reportedAfter == 0 {
 				continue
 			}
@@ -72,7 +100,7 @@ func (s *Service) SaveLinks(ctx context.Context, now time.Time, seen []NodeSeen)
 				return err
 			}
 		}
-		_, err := t.ExecBatch(putLinksQuery, 8, rows)
+		_, err := t.ExecBatch(putLinksQuery, 11, rows)
 		return err
 	})
 }

@@ -103,6 +103,10 @@ func (f *FleetReader) resetCache() {
 	f.cache, f.disks, f.last = map[string]*nodeCache{}, map[string]api.NodeDisk{}, FleetState{Version: f.last.Version}
 }
 
+// Refresh makes the next read see everything that other replicas have written, instead
+// of waiting for SharedRefreshInterval.
+func (f *FleetReader) Refresh() { f.at = time.Time{} }
+
 // Read returns the current fleet state. If there has never been anything to plan, it
 // omits the nodes.
 func (f *FleetReader) Read(ctx context.Context, now time.Time) (state FleetState, err error) {

@@ -1,0 +1,164 @@
+package control
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+// An evidenceFixture is one node and two replicas that share a database and a clock.
+type evidenceFixture struct {
+	*testing.T
+	now  time.Time
+	a, b *Control
+	node api.Caller
+}
+
+func newEvidenceFixture(t *testing.T) *evidenceFixture {
+	t.Parallel()
+	f := &evidenceFixture{T: t, now: time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)}
+	a, err := Open(t.Context(), Config{Dir: t.TempDir(), Store: "memory:" + t.Name(), Now: func() time.Time { return f.now }})
+	f.ok(err)
+	t.Cleanup(func() { a.Close() })
+	f.a, f.b = a, &Control{cfg: a.cfg, now: a.now, store: a.store, opened: a.opened, presence: &presenceTracker{nodes: map[string]*nodePresence{}}}
+	f.node = api.Caller{NodeID: enrollNode(t, a)}
+	return f
+}
+
+func (f *evidenceFixture) ok(err error) {
+	f.Helper()
+	if err != nil {
+		f.Fatal(err)
+	}
+}
+
+// poll begins a poll a second after the previous step.
+func (f *evidenceFixture) poll(c *Control, p api.LinkPoll) *Poll {
+	f.Helper()
+	f.now = f.now.Add(time.Second)
+	q, err := c.BeginPoll(f.Context(), f.node, p)
+	f.ok(err)
+	f.asksForProbe(q)
+	return q
+}
+
+func (f *evidenceFixture) asksForProbe(q *Poll) bool {
+	f.Helper()
+	a, hasUpdate, err := q.Check(f.Context())
+	f.ok(err)
+	return a.Probe && hasUpdate
+}
+
+// expect checks what both replicas know about the node.
+func (f *evidenceFixture) expect(when string, linked bool, age time.Duration) {
+	f.Helper()
+	for i, c := range []*Control{f.a, f.b} {
+		n, err := c.store.Node(f.Context(), f.node.NodeID)
+		f.ok(err)
+		c.presence.fillLink(f.now, &n.Node)
+		if got := evidenceAge(n.Link, f.now); n.Link.Linked != linked || got != age {
+			f.Errorf("%s, replica %d: linked %v, age %v; want %v, %v", when, i, n.Link.Linked, got, linked, age)
+		}
+	}
+}
+
+func (f *evidenceFixture) wantProbe() bool {
+	f.a.planning.setReport(api.PlanReport{Probes: []string{f.node.NodeID}})
+	return f.a.requestProbes()
+}
+
+func TestProbeGivesEvidence(t *testing.T) {
+	f := newEvidenceFixture(t)
+	q := f.poll(f.a, api.LinkPoll{Capability: api.Capability})
+	f.ok(f.a.SaveLinks(t.Context()))
+	f.expect("before a probe", true, noEvidence)
+	q.End()
+
+	if !f.wantProbe() || f.wantProbe() {
+		t.Error("want exactly one request per interval")
+	}
+	q, err := f.a.BeginPoll(f.Context(), f.node, api.LinkPoll{Capability: api.Capability})
+	f.ok(err)
+	if !f.asksForProbe(q) || f.asksForProbe(q) {
+		t.Error("want the request made between polls to be delivered once")
+	}
+	q.End()
+
+	changed := f.a.store.Changed()
+	f.poll(f.a, api.LinkPoll{Capability: api.Capability, Probed: true})
+	<-changed // wakes the planner
+	f.now = f.now.Add(3 * time.Second)
+	f.expect("after a probe", true, 3*time.Second)
+	f.now = f.now.Add(-time.Minute)
+	f.expect("after the clock was set back", true, noEvidence)
+}
+
+func TestPollOfOlderAgentIsEvidence(t *testing.T) {
+	f := newEvidenceFixture(t)
+	old := api.LinkPoll{Capability: api.ProbeCapability - 1}
+	q := f.poll(f.a, old)
+	if !f.wantProbe() || !f.asksForProbe(q) {
+		t.Fatal("the poll was not ended")
+	}
+	q.End()
+	f.poll(f.a, old).End()
+	f.expect("after the next poll", true, 0)
+	old.Busy = true
+	f.poll(f.a, old).End()
+	f.ok(f.a.SaveLinks(t.Context()))
+	f.expect("after a keepalive", true, time.Second)
+}
+
+func TestBrokenPollDisconnects(t *testing.T) {
+	f := newEvidenceFixture(t)
+	f.poll(f.a, api.LinkPoll{Capability: api.Capability, Probed: true}).End()
+	closed, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, err := f.a.As(f.node).LinkNext(closed, api.LinkPoll{Capability: api.Capability})
+	f.ok(err)
+	f.expect("after the poll broke", true, noEvidence)
+	f.now = f.now.Add(brokenLinkGrace)
+	f.expect("without another poll", false, noEvidence)
+
+	f.poll(f.b, api.LinkPoll{Capability: api.Capability, Busy: true}).End()
+	f.ok(f.b.SaveLinks(t.Context()))
+	f.now = f.now.Add(api.LinkBusyInterval)
+	f.expect("during a long apply", true, noEvidence)
+}
+
+// A replica may notice late that a poll broke, when the agent is already polling another.
+func TestAbandonedPollDoesNotDisconnect(t *testing.T) {
+	f := newEvidenceFixture(t)
+	abandoned := f.poll(f.a, api.LinkPoll{Capability: api.Capability})
+	f.poll(f.b, api.LinkPoll{Capability: api.Capability, Missed: true})
+	f.now = f.now.Add(time.Second)
+	f.ok(abandoned.MarkBroken(t.Context()))
+	abandoned.End()
+	f.ok(f.a.SaveLinks(t.Context()))
+	f.now = f.now.Add(time.Second)
+	f.ok(f.b.SaveLinks(t.Context()))
+	f.now = f.now.Add(2 * brokenLinkGrace)
+	f.expect("while polling the other replica", true, noEvidence)
+}
+
+func TestNextPlan(t *testing.T) {
+	f := newEvidenceFixture(t)
+	for _, c := range []struct {
+		report api.PlanReport
+		wait   time.Duration
+		due    bool
+	}{
+		{api.PlanReport{}, 0, false},
+		{api.PlanReport{RetryAt: f.now.Add(7 * time.Second)}, 7 * time.Second, true},
+		{api.PlanReport{RetryAt: f.now.Add(-time.Second), Probes: []string{"n"}}, 0, true},
+		{api.PlanReport{RetryAt: f.now.Add(time.Hour), Probes: []string{"n"}}, evidenceInterval, true},
+		{api.PlanReport{Probes: []string{"n"}}, evidenceInterval, true},
+	} {
+		f.a.planning.setReport(c.report)
+		if wait, due := f.a.NextPlan(); wait != c.wait || due != c.due {
+			t.Errorf("%+v: got %v, %v; want %v, %v", c.report, wait, due, c.wait, c.due)
+		}
+	}
+}
