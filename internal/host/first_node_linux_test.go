@@ -73,8 +73,10 @@ func TestFirstNodeForReal(t *testing.T) {
 func TestFirstNodeInVM(t *testing.T) {
 	dist := buildBundlePackages(t)
 	page := "# First node transcript\n\nThis is the output of [the tutorial](../tutorials/first-node.md) in a virtual machine without a network.\n" +
-		"The PostgreSQL packages were already in apt's cache. To record it again, run\n" +
-		"`MUSTER_LAB=1 go test ./internal/host -run FirstNodeInVM -update` as root.\n"
+		"The PostgreSQL packages were already in apt's cache. Two steps are not shown: the test declares\n" +
+		"`/etc/hello` before `muster node report`, and retires the node before `muster-host owned`.\n\n" +
+		"To record it again, run\n" +
+		"`MUSTER_LAB=1 go test ./internal/host -timeout 1h -run FirstNodeInVM -update` as root.\n"
 	for _, bundle := range bundles {
 		t.Run(bundle, func(t *testing.T) {
 			root := ownDebian(t, debianVM(t))
