@@ -216,14 +216,25 @@ func (p *plan) countUnavailable() {
 		case api.PolicyQuiesce:
 			unavailable = unavailable || n.now.State == api.NodeQuiesced || slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.Held && pl.Since > 0 })
 		case api.PolicyGracefulRemove:
-			unavailable = n.now.State == api.NodeQuiesced || n.isReachable() && slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-				return pl.State == api.PlacementRemoved && !pl.Ready && !p.isReplica(&pl)
-			})
+			unavailable = n.now.State == api.NodeQuiesced || n.isReachable() && p.isBeingEmptied(n)
 		}
 		if unavailable {
 			p.markUnavailable(n)
 		}
 	}
+}
+
+// isBeingEmptied reports whether a node's removal is in its last stage: it has lost all
+// its placements, and the agent is still removing some that have no replacement.
+func (p *plan) isBeingEmptied(n *node) (emptying bool) {
+	for at := range n.now.Placements {
+		pl := &n.now.Placements[at]
+		if pl.Declared() || pl.Held {
+			return false
+		}
+		emptying = emptying || !pl.Ready && !p.isReplica(pl)
+	}
+	return emptying
 }
 
 func (p *plan) markUnavailable(n *node) {
