@@ -43,6 +43,8 @@ var completers = map[string]completer{
 	"PLACEMENT":           completePlacements,
 	"PROVIDER":            completeProviders,
 	"RESOURCE":            completeOwnedResources,
+	"MODULE": completeModules,
+	"ROLLOUT": completeRollouts,
 	"SHIPPED":             completeShipped,
 	"take|keep":           completeFixed([]string{"take", "keep"}),
 	"UUID":                completeMachines,
@@ -290,6 +292,20 @@ func completeModules(ctx context.Context, f fleet, now completionRequest) ([]str
 	for _, v := range vs {
 		if leaves := now.command.Name() == "rm" || now.command.Name() == "plan"; v.Desired || !leaves {
 			words = append(words, v.Name+"\t"+sanitize(v.Place))
+		}
+	}
+	return words, err
+}
+
+// completeRollouts completes the modules and IDs of the latest rollouts.
+func completeRollouts(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	all, err := f.Rollouts(ctx, api.RolloutFilter{})
+	var words []string
+	seen := map[string]bool{}
+	for _, r := range all {
+		if ref := rolloutRef(r); !seen[ref] {
+			seen[ref] = true
+			words = append(words, ref+"\t"+sanitize(formatRolloutChange(r)+", "+string(r.State)))
 		}
 	}
 	return words, err

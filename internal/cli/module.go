@@ -53,13 +53,16 @@ A module cannot contain actions or literal secrets. Grant the node a credential 
 With --shipped, FILE is the name of a built-in module ("muster module ls --shipped").
 To customize one, add an edited copy.
 
---dry-run shows the placements that would change. --wait waits until every node that
-runs the module has applied it.`,
+--dry-run shows the placements that would change. --wait follows the rollout until
+every placement is verified, and fails if the rollout does or the module is unhealthy.`,
 		Example: `  muster module add web.yaml
   muster module add --store-only web.yaml   # store it without deploying
   muster module add --shipped chrony`,
 		Args: exactArgs("FILE"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			if storeOnly && a.shared.wait {
+				return usagef("--wait cannot be used with --store-only, which starts no rollout")
+			}
 			read := a.readModule
 			if builtin {
 				read = readShipped
@@ -86,13 +89,13 @@ runs the module has applied it.`,
 			same := slices.ContainsFunc(had, func(h api.ModuleVersion) bool {
 				return h.Name == v.Name && h.Version == v.Version && h.Desired == v.Desired
 			})
-			return a.printResultAndWait(c.Context(), v, moduleIsRolledOut(f, v.Name), func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), v, a.waitForModules(f, map[string]int64{v.Name: v.Version}), func(w io.Writer) {
 				if same {
 					fmt.Fprintf(w, "no changes: identical to version %d\n", v.Version)
 				}
 				a.printModuleResult(w, v)
 				if v.Desired {
-					fmt.Fprintf(a.stderr, "follow progress: muster plan, muster placement ls --module %s\n", v.Name)
+					a.printRolloutHint(v.Name)
 				}
 			})
 		}),
@@ -225,7 +228,7 @@ version or to restore a module after "muster module rm".`,
 			if err != nil {
 				return err
 			}
-			return a.printResultAndWait(c.Context(), v, moduleIsRolledOut(f, v.Name), func(w io.Writer) { a.printModuleResult(w, v) })
+			return a.printResultAndWait(c.Context(), v, a.waitForModules(f, map[string]int64{v.Name: v.Version}), func(w io.Writer) { a.printModuleResult(w, v) })
 		}),
 	}
 }

@@ -42,6 +42,19 @@ func (a *app) waitForModules(f api.Fleet, versions map[string]int64) waitConditi
 	}
 }
 
+// waitForRollout returns the condition that the rollout *r has succeeded, and keeps *r
+// up to date.
+func (a *app) waitForRollout(f api.Fleet, r *api.Rollout) waitCondition {
+	return func(ctx context.Context) (string, error) {
+		d, err := f.Rollout(ctx, r.ID)
+		if err != nil {
+			return "", err
+		}
+		*r = d.Rollout
+		return a.checkRollout(d)
+	}
+}
+
 // explainAbandonedVersion returns the error for a version that is no longer desired.
 func explainAbandonedVersion(ctx context.Context, f api.Fleet, name string, version int64) error {
 	all, err := f.Rollouts(ctx, api.RolloutFilter{Module: name})
@@ -147,7 +160,17 @@ func rolloutFailure(r api.Rollout) error {
 	if r.Reason != "" && r.State != api.RolloutSuperseded {
 		text += ": " + r.Reason
 	}
-	return &hintError{fmt.Errorf("the %s %s", r.Title(), text), "muster rollout status " + rolloutRef(r)}
+	ref := rolloutRef(r)
+	hint := "muster rollout status " + ref + " shows what it is waiting for"
+	switch {
+	case r.State.Ended():
+		hint = "muster rollout ls " + firstNonEmpty(r.Module, "--all")
+	case r.State == api.RolloutHalted && r.Kind == api.RolloutModule:
+		hint = "add a corrected version, retry with muster rollout resume " + ref + ", or roll back with muster rollout undo " + ref
+	case r.State == api.RolloutHalted:
+		hint = "fix the cause, then run muster rollout resume " + ref
+	}
+	return &hintError{fmt.Errorf("the %s %s", r.Title(), text), hint}
 }
 
 // rolloutRef returns the shortest argument that selects r while it is active.

@@ -113,6 +113,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"registration disable":       "web1",
 		"registration factory-reset": "web1",
 		"registration rm":            "SIM00002",
+		"rollout undo": "motd",
 		"secret rm":                  "smtp",
 		"token revoke":               idOf("token issue", "id"),
 	}
@@ -130,6 +131,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"node revoke":                "app",
 		"provider rm":                "app",
 		"registration factory-reset": "claim",
+		"rollout undo": "no earlier version",
 	}
 	operatorChanges := func() int {
 		entries, err := f.dev.Fleet().Audit(t.Context(), api.AuditFilter{Limit: 1000})
@@ -150,7 +152,10 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 			t.Fatalf("add arguments for %s to this test", name)
 		}
 		if reason, refused := refusals[name]; refused {
-			confirmed := " --yes"
+			confirmed := ""
+			if acceptsYes(c) {
+				confirmed = " --yes"
+			}
 			if acceptsSerial(c) {
 				confirmed += " --serial SIM00001"
 			}

@@ -55,7 +55,8 @@ func (a *app) statusCmd() *cobra.Command {
 		Long: `Summarize the fleet and list what needs a person, each item with the command to run
 next: machines that await approval, failed setups, identity conflicts, disconnected
 nodes, failed applies, missing disks, degraded pools, unhealthy or unplaceable modules,
-stopped planning, and booters that are silent or report errors.
+halted, stalled or paused rollouts, stopped planning, and booters that are silent or
+report errors.
 
 The exit code is 0 whenever the status could be read. A read-only key is enough.`,
 		Example: `  muster status
@@ -91,7 +92,20 @@ func (s *fleetStatus) collect(ctx context.Context, f api.Fleet, now time.Time) e
 	if err := s.checkNodes(ctx, f, nodes, now); err != nil {
 		return err
 	}
+	if err := s.checkRollouts(ctx, f); err != nil {
+		return err
+	}
 	return s.checkPlan(ctx, f)
+}
+
+func (s *fleetStatus) checkRollouts(ctx context.Context, f api.Fleet) error {
+	active, err := f.Rollouts(ctx, api.RolloutFilter{Active: true})
+	for _, r := range active {
+		if r.State != api.RolloutProgressing {
+			s.addItem("rollout_"+string(r.State), r.Title(), string(r.State)+": "+r.Reason, "rollout status "+rolloutRef(r))
+		}
+	}
+	return err
 }
 
 func (s *fleetStatus) checkBooters(ctx context.Context, f api.Fleet, now time.Time) error {

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -200,58 +199,6 @@ func applyFailure(node string, outcome resource.Outcome) error {
 		return nil
 	}
 	return fmt.Errorf("node %s does not match its declaration: the outcome of the last apply is %q", node, outcome)
-}
-
-// moduleIsRolledOut waits until the planner has nothing left to do for a module and
-// every node that runs it has applied the target blueprint.
-func moduleIsRolledOut(f api.Fleet, name string) waitCondition {
-	aboutModule := func(l api.PlanLine) bool { return l.Module == name }
-	return func(ctx context.Context) (string, error) {
-		plan, err := f.Plan(ctx, api.WhatIf{})
-		if err != nil {
-			return "", err
-		}
-		if i := slices.IndexFunc(plan.Report.Refused, aboutModule); i >= 0 {
-			return "", &hintError{errors.New(plan.Report.Refused[i].Text), "muster plan"}
-		}
-		if slices.ContainsFunc(plan.Report.Done, aboutModule) {
-			if plan.Stopped != "" {
-				return "planning to be enabled", nil
-			}
-			return "the planner to update module " + name, nil
-		}
-		pending, err := pendingModuleNode(ctx, f, name)
-		if i := slices.IndexFunc(plan.Report.Waits, aboutModule); i >= 0 && pending == "" && err == nil {
-			pending = "module " + name + ": " + plan.Report.Waits[i].Text
-		}
-		return pending, err
-	}
-}
-
-// pendingModuleNode describes the first node on which a module's placement is not
-// ready. It returns "" if there is none.
-func pendingModuleNode(ctx context.Context, f api.Fleet, name string) (string, error) {
-	target, err := f.Blueprint(ctx, "target")
-	if api.IsCode(err, api.CodeNotFound) {
-		return "", nil
-	} else if err != nil {
-		return "", err
-	}
-	for _, n := range target.Blueprint.Nodes {
-		for _, p := range n.Placements {
-			if p.Module != name || p.State == api.PlacementRemoved || p.State == api.PlacementLost {
-				continue
-			}
-			pending, err := generationIsApplied(f, n.ID, firstNonEmpty(n.Hostname, n.ID), n.Generation)(ctx)
-			if pending != "" || err != nil {
-				return pending, err
-			}
-			if p.State != api.PlacementPlaced {
-				return fmt.Sprintf("placement %s, which is %s", p.Name, p.State), nil
-			}
-		}
-	}
-	return "", nil
 }
 
 // moduleIsRemoved waits until a module has no placements left.

@@ -37,7 +37,7 @@ func (a *API) registerRolloutRoutes() {
 		func(ctx context.Context, s Session, in *rolloutBody[api.ResumeRolloutRequest]) (api.Rollout, error) {
 			return s.ResumeRollout(ctx, in.Ref, in.Body)
 		})
-	handleJSON(a, op{method: post, path: "/v1/rollouts/{ref}/undo", id: "undo-rollout", summary: "Abandon a rollout and return to the previous version", actions: anyOf(api.ActPlanChange)},
+	handleJSON(a, op{method: post, path: "/v1/rollouts/{ref}/undo", id: "undo-rollout", dryRun: true, summary: "Abandon a rollout and return to the previous version", actions: anyOf(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *rolloutBody[api.RolloutRequest]) (api.Rollout, error) {
 			return s.UndoRollout(ctx, in.Ref, in.Body)
 		})

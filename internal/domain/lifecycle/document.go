@@ -58,6 +58,9 @@ func Document() string {
 	for _, l := range table.lifecycles {
 		d.writeLifecycle(l)
 	}
+	d.writeLifecycle(rolloutLifecycle)
+	d.writeLine("\nOperators raise `%s`, `%s` and `%s` with `POST /v1/rollouts/<rollout>/<verb>`, where the verb is `pause`, `resume` or `undo`. "+
+		"The planner raises the other events, and `%[3]s` for an automatic rollback. See [Rollouts](../concepts/rollouts.md).", PauseRollout, ResumeRollout, UndoRollout)
 	return d.String()
 }
 
@@ -159,7 +162,7 @@ func (d *document) writeTransactions() {
 
 func (d *document) writeLifecycle(l *lifecycle) {
 	d.writeHeading(2, "%s", capitalize(l.name))
-	d.writeLine("%s (one %s).\n", capitalize(l.doc), [...]string{"per machine", "per NIC", "per disk"}[l.scope])
+	d.writeLine("%s (one %s).\n", capitalize(l.doc), [...]string{"per machine", "per NIC", "per disk", "per change"}[l.scope])
 	d.writeLine("```mermaid\n%s```\n", l.mermaid())
 	d.writeTableHeader("state", "meaning")
 	for _, p := range l.states {

@@ -33,7 +33,7 @@ func rolloutRows() *lifecycle {
 		superseded  = api.RolloutSuperseded
 	)
 	type R = row[api.RolloutState]
-	return define("rollout", "the progress of one change through the fleet", perMachine, nil,
+	return define("rollout", "the progress of one change through the fleet", perChange, nil,
 		[]stateDef[api.RolloutState]{
 			{State: progressing, Doc: "changing the canary, then one batch at a time"},
 			{State: stalled, Doc: "blocked for longer than its deadline; continues when it can"},

@@ -8,13 +8,15 @@ import (
 	"muster.internal/api"
 )
 
-// scope is whether a lifecycle exists per machine, per boot record or per disk.
+// scope is whether a lifecycle exists per machine, per boot record, per disk or per
+// rolled-out change.
 type scope int
 
 const (
 	perMachine scope = iota
 	perRecord
 	perDisk
+	perChange
 )
 
 // A row is one transition of one lifecycle. States are typed, so using another

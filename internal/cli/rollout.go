@@ -1,0 +1,325 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+// maxRolloutRows limits the placements that "rollout status" prints without -o wide.
+const maxRolloutRows = 20
+
+func (a *app) rolloutCmd() *cobra.Command {
+	return groupCmd("rollout", "Follow, pause and undo changes as they spread through the fleet",
+		`A rollout takes one change through the fleet: first to a canary, then in batches, each
+verified before the next. A new module version starts one, and so does a changed secret
+that restarts a module. A rollout that fails halts, and rolls back unless the module
+holds data. Adding a corrected version always replaces an unfinished rollout.
+
+ROLLOUT is a rollout's ID, or a module's name for its latest rollout.`,
+		a.rolloutLs(), a.rolloutStatus(), a.rolloutPause(), a.rolloutResume(), a.rolloutUndo())
+}
+
+func (a *app) rolloutLs() *cobra.Command {
+	var all bool
+	c := &cobra.Command{
+		Use:   "ls [MODULE]",
+		Short: "List rollouts",
+		Long: `List the rollouts that have not ended, newest first. With --all or a module's name,
+list the recent ones too.`,
+		Example: `  muster rollout ls
+  muster rollout ls web   # the history of one module`,
+		Args: optionalArgs("MODULE"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			filter := api.RolloutFilter{Active: !all}
+			if len(args) > 0 {
+				filter = api.RolloutFilter{Module: args[0]}
+			}
+			rollouts, err := f.Rollouts(c.Context(), filter)
+			if err == nil && len(rollouts) == 0 && filter.Module != "" {
+				_, err = f.Module(c.Context(), filter.Module) // report a mistyped name
+			}
+			if err != nil {
+				return err
+			}
+			return a.printResult(nonNil(rollouts), func(w io.Writer) {
+				switch {
+				case len(rollouts) > 0:
+					a.printRollouts(w, rollouts)
+				case filter.Active:
+					fmt.Fprintln(a.stderr, "no active rollouts; use --all to list recent ones")
+				default:
+					fmt.Fprintln(a.stderr, "no rollouts found; adding a module version starts one")
+				}
+			})
+		}),
+	}
+	c.Flags().BoolVar(&all, "all", false, "include rollouts that have ended")
+	return c
+}
+
+func (a *app) printRollouts(w io.Writer, all []api.Rollout) {
+	rows := make([][]string, len(all))
+	for i, r := range all {
+		rows[i] = []string{sanitize(r.ID), orDash(r.Module), sanitize(formatRolloutChange(r)), a.formatRolloutState(r),
+			fmt.Sprintf("%d/%d", r.Updated, r.Total), fmt.Sprint(r.Verified), a.relativeTime(&r.StartedAt), sanitize(r.Reason)}
+	}
+	printTable(w, []string{"ID", "MODULE", "CHANGE", "STATE", "UPDATED", "VERIFIED", "STARTED", "REASON"}, rows)
+}
+
+// formatRolloutChange describes what a rollout changes, such as "version 1 to 2".
+func formatRolloutChange(r api.Rollout) string {
+	switch {
+	case r.Kind != api.RolloutModule:
+		return string(r.Kind)
+	case r.RollbackOf != "" || r.From.Equal(r.To):
+		return fmt.Sprintf("back to version %d", r.To.Version)
+	case r.From.Version == 0:
+		return fmt.Sprintf("version %d", r.To.Version)
+	case r.From.Version == r.To.Version:
+		return fmt.Sprintf("secrets of version %d", r.To.Version)
+	}
+	return fmt.Sprintf("version %d to %d", r.From.Version, r.To.Version)
+}
+
+func (a *app) formatRolloutState(r api.Rollout) string {
+	text := sanitize(string(r.State))
+	if r.Forced {
+		text += " (forced)"
+	}
+	switch r.State {
+	case api.RolloutCompleted:
+		return a.colorize(green, text)
+	case api.RolloutProgressing:
+		return a.colorize(cyan, text)
+	case api.RolloutPaused, api.RolloutStalled:
+		return a.colorize(yellow, text)
+	case api.RolloutHalted, api.RolloutRolledBack:
+		return a.colorize(red, text)
+	}
+	return text
+}
+
+func (a *app) rolloutStatus() *cobra.Command {
+	return &cobra.Command{
+		Use:   "status ROLLOUT",
+		Short: "Show a rollout's progress and what it is waiting for",
+		Long: `Show a rollout's state, its progress on each placement, and what it is waiting for.
+The exit code is 1 if the rollout has halted or stalled, or was rolled back or superseded.
+
+After a rollback, a module's latest rollout is the one that restores the old version. To
+detect a failed change in a script, use "muster module add --wait".`,
+		Example: `  muster rollout status web
+  muster rollout status web --wait --timeout 30m`,
+		Args: exactArgs("ROLLOUT"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			ctx, ref := c.Context(), args[0]
+			var failure error
+			if a.shared.wait {
+				done, err := a.waitForRef(ctx, f, ref)
+				if err != nil {
+					return err
+				}
+				if failure = a.waitUntil(ctx, done); ctx.Err() != nil {
+					return failure
+				}
+			}
+			d, err := f.Rollout(ctx, ref)
+			if err != nil {
+				return cmp.Or(failure, err)
+			}
+			if err := a.printResult(d, func(w io.Writer) { a.printRolloutDetail(ctx, w, f, d) }); err != nil {
+				return err
+			}
+			return cmp.Or(failure, rolloutFailure(d.Rollout))
+		}),
+	}
+}
+
+// waitForRef returns the condition that the rollout named by ref has succeeded. For a
+// module, that is the rollout of its desired version, which may not have started yet.
+func (a *app) waitForRef(ctx context.Context, f api.Fleet, ref string) (waitCondition, error) {
+	modules, err := f.Modules(ctx)
+	if i := slices.IndexFunc(modules, func(v api.ModuleVersion) bool { return v.Name == ref && v.Desired }); i >= 0 {
+		return a.waitForModules(f, map[string]int64{ref: modules[i].Version}), err
+	}
+	return a.waitForRollout(f, &api.Rollout{ID: ref}), err
+}
+
+func (a *app) printRolloutDetail(ctx context.Context, w io.Writer, f fleet, d api.RolloutDetail) {
+	undoes := d.RollbackOf
+	if undoes != "" {
+		if failed, err := f.Rollout(ctx, undoes); err == nil { // it may have been pruned
+			undoes = fmt.Sprintf("%s (%s): %s", undoes, formatRolloutChange(failed.Rollout), failed.Reason)
+		}
+	}
+	deferred := ""
+	if len(d.Deferred) > 0 {
+		deferred = api.Count(len(d.Deferred), "node") + ", disconnected or drained"
+	}
+	a.printFields(w, "rollout", sanitize(d.ID), "module", sanitize(d.Module), "change", sanitize(formatRolloutChange(d.Rollout)), "rolls back", sanitize(undoes),
+		"state", a.formatRolloutState(d.Rollout), "reason", sanitize(d.Reason), "progress", formatRolloutProgress(d.Rollout), "deferred", deferred,
+		"started", a.relativeTime(&d.StartedAt), "last change", a.relativeTime(&d.ProgressAt))
+	if len(d.Placements) > 0 {
+		fmt.Fprintln(w)
+		a.printRolloutPlacements(w, d.Placements)
+	}
+	report, hidden := api.PlanReport{Done: d.Next, Waits: d.Waits, Refused: d.Refused}, 0
+	if a.output != "wide" && len(report.Waits) > maxRolloutRows {
+		report.Waits, hidden = report.Waits[:maxRolloutRows], len(report.Waits)-maxRolloutRows
+	}
+	if len(d.Next)+len(d.Waits)+len(d.Refused) > 0 {
+		fmt.Fprintln(w)
+		a.printPlanReport(w, report)
+	}
+	if hidden > 0 {
+		fmt.Fprintf(w, "and %d more waiting; use -o wide to list them all\n", hidden)
+	}
+	if d.Stopped != "" && !d.State.Ended() {
+		a.warn(w, "the rollout cannot advance because planning was stopped by %s", sanitize(d.Stopped))
+	}
+}
+
+// printRolloutPlacements prints the placements that need attention first.
+func (a *app) printRolloutPlacements(w io.Writer, all []api.RolloutPlacement) {
+	order := []api.PlacementProgress{api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressPending, api.ProgressVerified}
+	var rows [][]string
+	for _, p := range slices.SortedStableFunc(slices.Values(all), func(x, y api.RolloutPlacement) int {
+		return slices.Index(order, x.Progress) - slices.Index(order, y.Progress)
+	}) {
+		if len(rows) < maxRolloutRows || a.output == "wide" {
+			rows = append(rows, []string{sanitize(p.Name), sanitize(p.Node), fmt.Sprint(p.Version), sanitize(string(p.Progress)), sanitize(p.Reason)})
+		}
+	}
+	printTable(w, []string{"PLACEMENT", "NODE", "VERSION", "PROGRESS", "REASON"}, rows)
+	if hidden := len(all) - len(rows); hidden > 0 {
+		fmt.Fprintf(w, "and %d more; use -o wide to list them all\n", hidden)
+	}
+}
+
+const optionalReasonUsage = "one-line reason, recorded in the audit log"
+
+func (a *app) rolloutPause() *cobra.Command {
+	var req api.RolloutRequest
+	c := &cobra.Command{
+		Use:   "pause ROLLOUT",
+		Short: "Stop a rollout from starting further changes",
+		Long: `Stop a rollout from starting further changes. Changes that have started continue, and
+are still verified. A new version of the module replaces the paused rollout, and is not
+paused.`,
+		Example: `  muster rollout pause web --reason "checking the error rate"`,
+		Args:    exactArgs("ROLLOUT"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			r, err := f.PauseRollout(c.Context(), args[0], req)
+			if err != nil {
+				return err
+			}
+			return a.printResult(r, func(w io.Writer) {
+				a.printRolloutResult(w, r)
+				fmt.Fprintf(a.stderr, "to continue: muster rollout resume %s\n", sanitize(rolloutRef(r)))
+			})
+		}),
+	}
+	c.Flags().StringVar(&req.Reason, "reason", "", optionalReasonUsage)
+	return c
+}
+
+func (a *app) printRolloutResult(w io.Writer, r api.Rollout) {
+	fmt.Fprintf(w, "the %s is %s: %s\n", sanitize(r.Title()), a.formatRolloutState(r), formatRolloutProgress(r))
+}
+
+func (a *app) rolloutResume() *cobra.Command {
+	var req api.ResumeRolloutRequest
+	c := &cobra.Command{
+		Use:   "resume ROLLOUT",
+		Short: "Continue a paused, halted or stalled rollout",
+		Long: `Continue a paused, halted or stalled rollout, and restart its deadlines. It halts
+again if the failure persists.
+
+--force is for emergencies. The rollout then ignores the disruption budget, its batch
+size and failures, so it can take the whole module down. It needs --reason. To end the
+override, pause the rollout and resume it without --force.`,
+		Example: `  muster rollout resume web --wait
+  muster rollout resume web --force --reason "every replica is already down"`,
+		Args: exactArgs("ROLLOUT"),
+		PreRunE: func(*cobra.Command, []string) error {
+			if req.Force && req.Reason == "" {
+				return usagef("--force requires --reason; it is recorded in the audit log")
+			}
+			return nil
+		},
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			r, err := f.ResumeRollout(c.Context(), args[0], req)
+			if err != nil {
+				return err
+			}
+			return a.printResultAndWait(c.Context(), &r, a.waitForRollout(f, &r), func(w io.Writer) { a.printRolloutResult(w, r) })
+		}),
+	}
+	c.Flags().BoolVar(&req.Force, "force", false, "ignore the disruption budget, the batch size and failures")
+	c.Flags().StringVar(&req.Reason, "reason", "", optionalReasonUsage+" (required with --force)")
+	return c
+}
+
+func (a *app) rolloutUndo() *cobra.Command {
+	var req api.RolloutRequest
+	c := &cobra.Command{
+		Use:   "undo ROLLOUT",
+		Short: "Abandon a rollout and return to the previous version",
+		Long: `Abandon a module's latest rollout, even a completed one, and make the previous version
+the desired one. Another rollout then restores that version, within the disruption
+budget. Data is not restored, so check that the old version can read what the new one
+wrote.
+
+To return to any other version, use "muster module set-desired". To undo a changed
+secret, set its previous value again.`,
+		Example: `  muster rollout undo web --dry-run
+  muster rollout undo web --wait`,
+		Args: exactArgs("ROLLOUT"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			d, err := f.Rollout(c.Context(), args[0])
+			if err != nil {
+				return err
+			}
+			action := "undo the " + d.Title()
+			if d.Kind == api.RolloutModule {
+				action += fmt.Sprintf(" and return to version %d", d.From.Version)
+			}
+			dryRun := func(ctx context.Context) error { return errorOf(f.UndoRollout(ctx, d.ID, req)) }
+			if err := a.confirmChange(c, pendingChange{action: action, request: dryRun}); err != nil {
+				return err
+			}
+			r, err := f.UndoRollout(c.Context(), d.ID, req)
+			if err != nil {
+				return err
+			}
+			restored := map[string]int64{}
+			if r.Kind == api.RolloutModule {
+				restored[r.Module] = r.From.Version
+			}
+			return a.printResultAndWait(c.Context(), r, a.waitForModules(f, restored), func(w io.Writer) {
+				fmt.Fprintf(w, "the %s is undone\n", sanitize(r.Title()))
+				if r.Kind == api.RolloutModule {
+					fmt.Fprintf(w, "%s returns to version %d\n", sanitize(r.Module), r.From.Version)
+					a.printRolloutHint(r.Module)
+				}
+			})
+		}),
+	}
+	c.Flags().StringVar(&req.Reason, "reason", "", optionalReasonUsage)
+	return c
+}
+
+// printRolloutHint prints the command that follows a module's rollout, unless this
+// command waits for it.
+func (a *app) printRolloutHint(module string) {
+	if !a.shared.wait {
+		fmt.Fprintf(a.stderr, "follow progress: muster rollout status %s\n", sanitize(module))
+	}
+}

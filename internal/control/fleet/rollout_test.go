@@ -1,0 +1,276 @@
+package fleet
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/store"
+)
+
+func motdRollout(id string, from, to int64, state api.RolloutState) api.Rollout {
+	return api.Rollout{ID: id, Kind: api.RolloutModule, State: state, Module: "motd",
+		From: api.Revision{Version: from}, To: api.Revision{Version: to}, StartedAt: startTime, ProgressAt: startTime, Total: 3}
+}
+
+// addMotdVersions adds n versions of the module motd. The last is the desired one.
+func addMotdVersions(t testing.TB, s *Fleet, n int) {
+	t.Helper()
+	for i := range n {
+		must[api.ModuleVersion](t)(s.AddModule(t.Context(), startTime, ada, motdModule(fmt.Sprint("text ", i)), true))
+	}
+}
+
+// blueprintWithRollouts returns a child of the target that has only the given rollouts.
+func blueprintWithRollouts(t testing.TB, s *Fleet, all ...api.Rollout) *api.Blueprint {
+	t.Helper()
+	target, parent, err := s.Target(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := childBlueprint(parent, fmt.Sprint("b", target.Number+1), nil)
+	b.Rollouts = all
+	return b
+}
+
+func planRollouts(t testing.TB, s *Fleet, all ...api.Rollout) {
+	t.Helper()
+	s.mustSetTarget(t, blueprintWithRollouts(t, s, all...))
+}
+
+func wantRollouts(t testing.TB, s *Fleet, f api.RolloutFilter, want ...string) {
+	t.Helper()
+	var got []string
+	for _, r := range must[[]api.Rollout](t)(s.Rollouts(t.Context(), f)) {
+		got = append(got, r.ID+" "+string(r.State))
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("rollouts %+v: %q, want %q", f, got, want)
+	}
+}
+
+// wantRolloutAudit compares a rollout's audit entries, as "ACTION" or "ACTION: REASON".
+func wantRolloutAudit(t testing.TB, s *Fleet, id string, want ...string) {
+	t.Helper()
+	var got []string
+	for _, e := range must[[]api.AuditEntry](t)(s.Audit(t.Context(), api.AuditFilter{Subject: "rollout/" + id})) {
+		var d struct{ Reason string }
+		if err := json.Unmarshal(e.Detail, &d); err != nil {
+			t.Fatal(err)
+		}
+		got = append(got, strings.TrimSuffix(e.Action+": "+d.Reason, ": "))
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("audit entries of rollout %s (-want +got):\n%s", id, diff)
+	}
+}
+
+func wantDesiredMotd(t testing.TB, s *Fleet, want int64) {
+	t.Helper()
+	if v := must[[]api.ModuleVersion](t)(s.Modules(t.Context()))[0]; !v.Desired || v.Version != want {
+		t.Errorf("module: %+v, want version %d to be desired", v, want)
+	}
+}
+
+func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		addMotdVersions(t, s, 3)
+		reboot := api.Rollout{ID: "reboot", Kind: api.RolloutReboot, State: api.RolloutProgressing}
+		planRollouts(t, s, motdRollout("r1", 0, 1, api.RolloutCompleted))
+		r2 := motdRollout("r2", 1, 2, api.RolloutProgressing)
+		planRollouts(t, s, r2, reboot)
+		r2.Updated = 1
+		planRollouts(t, s, r2, reboot)
+		if diff := cmp.Diff(r2, must[api.Rollout](t)(s.Rollout(t.Context(), "motd"))); diff != "" {
+			t.Errorf("latest rollout (-want +got):\n%s", diff)
+		}
+		r2.State, r2.Reason = api.RolloutHalted, "it crashed"
+		planRollouts(t, s, r2, reboot)
+		planRollouts(t, s, motdRollout("r3", 1, 3, api.RolloutProgressing), reboot)
+
+		wantRollouts(t, s, api.RolloutFilter{}, "r3 progressing", "reboot progressing", "r2 superseded", "r1 completed")
+		wantRollouts(t, s, api.RolloutFilter{Active: true}, "r3 progressing", "reboot progressing")
+		wantRollouts(t, s, api.RolloutFilter{Module: "motd", Limit: 2}, "r3 progressing", "r2 superseded")
+		wantRollouts(t, s, api.RolloutFilter{Module: "motd", Active: true}, "r3 progressing")
+		wantRolloutAudit(t, s, "r1", "rollout_started", "rollout_completed")
+		wantRolloutAudit(t, s, "r2", "rollout_started", "rollout_halted: it crashed", "rollout_superseded: it crashed")
+		for _, ref := range []string{"web", ""} {
+			_, err := s.Rollout(t.Context(), ref)
+			wantCode(t, err, api.CodeNotFound)
+		}
+
+		for i := range planning.MaxRolloutHistory {
+			planRollouts(t, s, motdRollout(fmt.Sprint("later", i), 1, 3, api.RolloutCompleted), reboot)
+		}
+		kept := must[[]api.Rollout](t)(s.Rollouts(t.Context(), api.RolloutFilter{}))
+		if n := planning.MaxRolloutHistory; len(kept) != n+1 || kept[n-1].ID != "later0" || kept[n].ID != "reboot" {
+			t.Errorf("kept %+v, want the newest %d of motd and the reboot", kept, n)
+		}
+		checkStore(t, s)
+	})
+}
+
+func TestPauseAndResumeRollout(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, later := t.Context(), startTime.Add(time.Hour)
+		addMotdVersions(t, s, 2)
+		r := motdRollout("r2", 1, 2, api.RolloutProgressing)
+		planRollouts(t, s, r)
+		stale := blueprintWithRollouts(t, s, r)
+		for range 2 {
+			if got := must[api.Rollout](t)(s.PauseRollout(ctx, startTime, ada, "motd", api.RolloutRequest{Reason: "lunch"})); got.State != api.RolloutPaused {
+				t.Fatalf("%+v", got)
+			}
+		}
+		if target, b, err := s.Target(ctx); err != nil || target.Number != 2 || b.Rollouts[0].State != api.RolloutPaused || len(b.Modules) != 1 {
+			t.Fatalf("after two pauses: %+v %+v %v", target, b, err)
+		}
+		_, err := s.SetTarget(ctx, startTime, api.SystemCaller, stale, api.PlanReport{})
+		wantCode(t, err, api.CodeConflict) // a plan from before the pause must not undo it
+
+		must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, false, "an incident"))
+		r.ProgressAt, r.ResumedAt = later, later
+		if diff := cmp.Diff(r, must[api.Rollout](t)(s.ResumeRollout(ctx, later, ada, "r2", api.ResumeRolloutRequest{}))); diff != "" {
+			t.Errorf("resumed (-want +got):\n%s", diff)
+		}
+		_, err = s.ResumeRollout(ctx, later, ada, "r2", api.ResumeRolloutRequest{Force: true})
+		wantCode(t, err, api.CodeInvalid)
+		if got := must[api.Rollout](t)(s.ResumeRollout(ctx, later, ada, "r2", api.ResumeRolloutRequest{Force: true, Reason: "outage"})); !got.Forced {
+			t.Errorf("not forced: %+v", got)
+		}
+		must[api.Rollout](t)(s.PauseRollout(ctx, later, ada, "r2", api.RolloutRequest{}))
+		if got := must[api.Rollout](t)(s.ResumeRollout(ctx, later, ada, "r2", api.ResumeRolloutRequest{})); got.Forced {
+			t.Errorf("an ordinary resume kept the override: %+v", got)
+		}
+		wantRolloutAudit(t, s, "r2", "rollout_started", "rollout_paused: paused by operator:ada: lunch", "rollout_progressing",
+			"rollout_forced: the rollout of motd version 2 was forced by operator:ada: outage", "rollout_paused: paused by operator:ada", "rollout_progressing")
+		checkStore(t, s)
+	})
+}
+
+func TestUndoRollout(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		addMotdVersions(t, s, 2)
+		refused := func(ref, want string) {
+			t.Helper()
+			head := must[int64](t)(s.Head(ctx))
+			if _, err := s.UndoRollout(ctx, startTime, ada, ref, api.RolloutRequest{}); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), want) {
+				t.Errorf("undo %s: %v, want a conflict that mentions %q", ref, err, want)
+			}
+			if must[int64](t)(s.Head(ctx)) != head {
+				t.Errorf("the refused undo of %s changed something", ref)
+			}
+		}
+		planRollouts(t, s, motdRollout("first", 0, 2, api.RolloutHalted))
+		refused("motd", "muster module rm motd")
+		secret := motdRollout("secret", 2, 2, api.RolloutCompleted)
+		secret.To.Secrets = map[string]int64{"key": 2}
+		planRollouts(t, s, secret)
+		refused("motd", "muster secret set")
+		refused("first", "ended in state superseded")
+		planRollouts(t, s, motdRollout("back", 2, 2, api.RolloutProgressing))
+		refused("motd", "already returns to the last good version")
+		refused("secret", "only the latest rollout")
+		planRollouts(t, s, motdRollout("outdated", 2, 1, api.RolloutProgressing))
+		refused("motd", "no longer desired")
+
+		planRollouts(t, s, motdRollout("r2", 1, 2, api.RolloutCompleted))
+		must[api.Rollout](t)(s.UndoRollout(ctx, startTime, ada, "motd", api.RolloutRequest{Reason: "too slow"}))
+		wantDesiredMotd(t, s, 1)
+		// A repeated request must not revert a later choice.
+		must[api.ModuleVersion](t)(s.SetDesiredVersion(ctx, startTime, ada, "motd", 2))
+		must[api.Rollout](t)(s.UndoRollout(ctx, startTime, ada, "r2", api.RolloutRequest{}))
+		wantDesiredMotd(t, s, 2)
+		wantRolloutAudit(t, s, "r2", "rollout_started", "rollout_completed", "rollout_rolled_back: undone by operator:ada: too slow")
+		checkStore(t, s)
+	})
+}
+
+func TestAutomaticRollback(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		addMotdVersions(t, s, 3)
+		planRollouts(t, s, motdRollout("r2", 1, 2, api.RolloutProgressing))
+		planRollouts(t, s, motdRollout("r2", 1, 2, api.RolloutRolledBack))
+		wantDesiredMotd(t, s, 3) // the operator's correction wins
+		planRollouts(t, s, motdRollout("r3", 1, 3, api.RolloutProgressing))
+		planRollouts(t, s, motdRollout("r3", 1, 3, api.RolloutRolledBack))
+		wantDesiredMotd(t, s, 1)
+
+		// Version 4 can no longer be selected, because its dependency now depends on it.
+		m := motdModule("after other")
+		m.After = []string{"other"}
+		must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, m, true))
+		must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule("alone"), true))
+		m.Name, m.After = "other", []string{"motd"}
+		must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, m, true))
+		r := motdRollout("r5", 4, 5, api.RolloutProgressing)
+		planRollouts(t, s, r)
+		r.State, r.Reason = api.RolloutRolledBack, "it crashed"
+		planRollouts(t, s, r)
+		wantDesiredMotd(t, s, 5)
+		got := must[api.Rollout](t)(s.Rollout(ctx, "motd"))
+		if got.State != api.RolloutHalted || !strings.HasPrefix(got.Reason, "it crashed; cannot return module motd to version 4") || !strings.Contains(got.Reason, "dependency cycle") {
+			t.Errorf("an impossible rollback: %+v", got)
+		}
+		_, err := s.UndoRollout(ctx, startTime, ada, "motd", api.RolloutRequest{})
+		wantCode(t, err, api.CodeConflict)
+		checkStore(t, s)
+	})
+}
+
+// secondProcess returns another process on the database of s, if the engine allows one.
+func secondProcess(t testing.TB, s *Fleet) *Fleet {
+	if s.Shared() {
+		return openFleet(t, s.DataSource())
+	}
+	return s
+}
+
+// Concurrent operators must not lose each other's changes, even before the first plan.
+func TestConcurrentRolloutChanges(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, both := t.Context(), []*Fleet{s, secondProcess(t, s)}
+		const n = 6
+		run := func(f func(s *Fleet, id string) error) {
+			t.Helper()
+			for _, err := range runConcurrently(n, func(i int) error { return f(both[i%2], fmt.Sprint("reboot", i)) }) {
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		run(func(s *Fleet, id string) error {
+			return s.ChangeRollouts(ctx, startTime, ada, func(_ *store.Tx, b *api.Blueprint) error {
+				b.Rollouts = append(b.Rollouts, api.Rollout{ID: id, Kind: api.RolloutReboot, State: api.RolloutProgressing})
+				return nil
+			})
+		})
+		run(func(s *Fleet, id string) error {
+			_, err := s.PauseRollout(ctx, startTime, ada, id, api.RolloutRequest{})
+			return err
+		})
+		target, b, err := s.Target(ctx)
+		if err != nil || target.Number != 2*n || len(b.Rollouts) != n || slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.State != api.RolloutPaused }) {
+			t.Fatalf("%+v %+v %v", target, b, err)
+		}
+
+		addMotdVersions(t, s, 2)
+		planRollouts(t, s, motdRollout("r2", 1, 2, api.RolloutHalted))
+		run(func(s *Fleet, _ string) error {
+			_, err := s.UndoRollout(ctx, startTime, ada, "r2", api.RolloutRequest{})
+			return err
+		})
+		wantDesiredMotd(t, s, 1)
+		wantRolloutAudit(t, s, "r2", "rollout_started", "rollout_halted", "rollout_rolled_back: undone by operator:ada")
+		checkStore(t, s)
+	})
+}
