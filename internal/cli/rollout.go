@@ -22,7 +22,7 @@ verified before the next. A new module version starts one, and so does a changed
 that restarts a module. A rollout that fails halts, and rolls back unless the module
 holds data. Adding a corrected version always replaces an unfinished rollout.
 
-ROLLOUT is a rollout's ID, or a module's name for its latest rollout.`,
+ROLLOUT is a rollout's ID or a prefix of it, or a module's name for its latest rollout.`,
 		a.rolloutLs(), a.rolloutStatus(), a.rolloutPause(), a.rolloutResume(), a.rolloutUndo())
 }
 
@@ -67,7 +67,7 @@ list the recent ones too.`,
 func (a *app) printRollouts(w io.Writer, all []api.Rollout) {
 	rows := make([][]string, len(all))
 	for i, r := range all {
-		rows[i] = []string{sanitize(r.ID), orDash(r.Module), sanitize(formatRolloutChange(r)), a.formatRolloutState(r),
+		rows[i] = []string{sanitize(api.ShortID(r.ID)), orDash(r.Module), sanitize(formatRolloutChange(r)), a.formatRolloutState(r),
 			fmt.Sprintf("%d/%d", r.Updated, r.Total), fmt.Sprint(r.Verified), a.relativeTime(&r.StartedAt), sanitize(r.Reason)}
 	}
 	printTable(w, []string{"ID", "MODULE", "CHANGE", "STATE", "UPDATED", "VERIFIED", "STARTED", "REASON"}, rows)
@@ -156,7 +156,7 @@ func (a *app) printRolloutDetail(ctx context.Context, w io.Writer, f fleet, d ap
 	undoes := d.RollbackOf
 	if undoes != "" {
 		if failed, err := f.Rollout(ctx, undoes); err == nil { // it may have been pruned
-			undoes = fmt.Sprintf("%s (%s): %s", undoes, formatRolloutChange(failed.Rollout), failed.Reason)
+			undoes = fmt.Sprintf("%s (%s): %s", api.ShortID(undoes), formatRolloutChange(failed.Rollout), failed.Reason)
 		}
 	}
 	deferred := ""

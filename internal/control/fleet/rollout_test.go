@@ -113,6 +113,13 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 		if n := planning.MaxRolloutHistory; len(kept) != n+1 || kept[n-1].ID != "later0" || kept[n].ID != "reboot" {
 			t.Errorf("kept %+v, want the newest %d of motd and the reboot", kept, n)
 		}
+		planRollouts(t, s, motdRollout("0123456789-a", 1, 3, api.RolloutCompleted))
+		planRollouts(t, s, motdRollout("0123456780-b", 1, 3, api.RolloutCompleted))
+		if r := must[api.Rollout](t)(s.Rollout(t.Context(), "0123456789")); r.ID != "0123456789-a" {
+			t.Errorf("by prefix: %+v", r)
+		}
+		_, err := s.Rollout(t.Context(), "012345678")
+		wantCode(t, err, api.CodeInvalid)
 		checkStore(t, s)
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -62,7 +63,7 @@ func syncRollouts(t *store.Tx, prev, next *api.Blueprint) error {
 		}
 		r := old
 		r.State, _ = lifecycle.ApplyRollout(old.State, lifecycle.SupersedeRollout) // allowed in every state that has not ended
-		r.ProgressAt = t.Now
+		r.ProgressAt = t.Now // the reason stays, as the record of why it was not finished
 		if err := updateRollout(t, old, r, next); err != nil {
 			return err
 		}
@@ -211,17 +212,26 @@ func findRollouts(from db.Querier, q *db.Query, args ...any) (all []api.Rollout,
 	return all, err
 }
 
-// findRollout returns the rollout with the ID ref, or the latest rollout of the module
-// named ref.
+// minRolloutPrefix is the length of the shortest ID prefix that selects a rollout.
+const minRolloutPrefix = 8
+
+// findRollout returns the rollout with the ID ref, or else the latest rollout of the
+// module named ref, or else the only rollout whose ID starts with ref.
 func findRollout(from db.Querier, ref string) (api.Rollout, error) {
 	all, err := findRollouts(from, rolloutByIDQuery, ref)
 	if err == nil && len(all) == 0 && ref != "" {
 		all, err = findRollouts(from, rolloutsByModuleQuery, 1, ref, false)
 	}
-	if err != nil {
-		return api.Rollout{}, err
+	if err == nil && len(all) == 0 && len(ref) >= minRolloutPrefix {
+		all, err = findRollouts(from, listRolloutsQuery, db.PageLimit(0))
+		all = slices.DeleteFunc(all, func(r api.Rollout) bool { return !strings.HasPrefix(r.ID, ref) })
 	}
-	if len(all) == 0 {
+	switch {
+	case err != nil:
+		return api.Rollout{}, err
+	case len(all) > 1:
+		return api.Rollout{}, api.Invalid("ref", "the IDs of %d rollouts start with %s; use more of the ID", len(all), ref)
+	case len(all) == 0:
 		return api.Rollout{}, api.Problemf(api.CodeNotFound, "no rollout has the ID or module %.64q; list them with muster rollout ls --all", ref)
 	}
 	return all[0], nil
