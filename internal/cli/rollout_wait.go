@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 )
@@ -123,7 +124,7 @@ func (a *app) checkCompletedRollout(d api.RolloutDetail) (pending string, err er
 		case api.ProgressUnhealthy:
 			return "", unhealthyPlacementError(d, p)
 		default:
-			pending = firstNonEmpty(pending, fmt.Sprintf("%s on %s, which is %s", p.Name, p.Node, p.Progress))
+			pending = firstNonEmpty(pending, strings.TrimSuffix(fmt.Sprintf("%s on %s, which is %s: %s", p.Name, p.Node, p.Progress, p.Reason), ": "))
 		}
 	}
 	if pending != "" {

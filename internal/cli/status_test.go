@@ -94,7 +94,6 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.expect(exitFailed, "", "node report web1 --health", "connection refused")
 
 	f.vars["MUSTER_KEY"] = admin
-	f.expect(exitFailed, "", "module set-desired motd 1 --wait --timeout 2m", "does not match its declaration")
 	f.succeed("registration disable web1 --yes")
 	f.succeed("blueprint disable --reason maintenance")
 	f.succeed("status", `node web1: .*registration is disabled`, `planner: stopped by .*\n +muster blueprint enable`)

@@ -26,15 +26,19 @@ type testFleet struct {
 }
 
 // newTestFleet starts a fleet whose machines, SIM00001 and up, will await setup.
-func newTestFleet(t *testing.T, machines int) *testFleet {
+func newTestFleet(t *testing.T, machines int, options ...func(*dev.Config)) *testFleet {
 	t.Helper()
 	f := &testFleet{t: t, dir: t.TempDir(), dial: dial}
 	if err := dbtest.CreateFile(t.Context(), filepath.Join(f.dir, "dev", "control", "muster.db")); err != nil {
 		t.Fatal(err)
 	}
 	ctx, stop := context.WithCancel(context.Background())
+	cfg := dev.Config{Machines: machines, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(f.dir, "dev"), Speed: 20, Budget: &api.Budget{}}
+	for _, option := range options {
+		option(&cfg)
+	}
 	var err error
-	f.dev, err = dev.Open(ctx, dev.Config{Machines: machines, Linked: true, API: "127.0.0.1:0", Dir: filepath.Join(f.dir, "dev"), Speed: 20, Budget: &api.Budget{}})
+	f.dev, err = dev.Open(ctx, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -57,12 +61,16 @@ func (f *testFleet) newEnv(stdin string) env {
 		readSecret: func(string) (string, error) { return readLine(in) }}
 }
 
-// runCommand runs a command line, which is split at spaces.
+// runCommand runs a command line, which is split at spaces outside double quotes.
 func (f *testFleet) runCommand(stdin, command string) (code int, stdout, stderr string) {
 	var out, errs bytes.Buffer
 	e := f.newEnv(stdin)
 	e.stdout, e.stderr = &out, &errs
-	code = run(f.t.Context(), e, strings.Fields(command))
+	args := regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(command, -1)
+	for i := range args {
+		args[i] = strings.Trim(args[i], `"`)
+	}
+	code = run(f.t.Context(), e, args)
 	return code, out.String(), errs.String()
 }
 

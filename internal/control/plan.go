@@ -30,12 +30,21 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 // change w applied. It also returns the target blueprint's declarations that could not
 // be published.
 func (c *Control) previewInput(ctx context.Context, w api.WhatIf) (in planner.Input, undelivered []api.DeliveryFailure, err error) {
+	if in, undelivered, err = c.readInput(ctx, w != (api.WhatIf{})); err == nil {
+		err = planner.Assume(&in, w)
+	}
+	return in, undelivered, err
+}
+
+// readInput returns the planner input for the current fleet. If planning has never been
+// used, it has nodes only if allNodes is set.
+func (c *Control) readInput(ctx context.Context, allNodes bool) (in planner.Input, undelivered []api.DeliveryFailure, err error) {
 	p := c.planning
 	p.pass.Lock()
 	defer p.pass.Unlock()
-	read := p.reader.ReadAll
-	if w == (api.WhatIf{}) {
-		read = p.reader.Read // skips the nodes if planning has never been used
+	read := p.reader.Read
+	if allNodes {
+		read = p.reader.ReadAll
 	}
 	state, err := read(ctx, c.now())
 	if err != nil {
@@ -49,7 +58,5 @@ func (c *Control) previewInput(ctx context.Context, w api.WhatIf) (in planner.In
 	if !p.refreshLinks(&state) {
 		p.idleVersion = 0 // the next planning pass has not seen these connection states
 	}
-	in = p.buildInput(state)
-	err = planner.Assume(&in, w)
-	return in, undelivered, err
+	return p.buildInput(state), undelivered, nil
 }

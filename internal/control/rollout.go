@@ -11,16 +11,22 @@ func (s session) Rollouts(ctx context.Context, f api.RolloutFilter) ([]api.Rollo
 	return s.store.Rollouts(ctx, f)
 }
 
-func (s session) Rollout(ctx context.Context, ref string) (api.RolloutDetail, error) {
-	r, err := s.store.Rollout(ctx, ref)
-	if err != nil {
-		return api.RolloutDetail{}, err
+func (s session) Rollout(ctx context.Context, ref string) (d api.RolloutDetail, err error) {
+	r, missing := s.store.Rollout(ctx, ref)
+	if missing != nil && !api.IsCode(missing, api.CodeNotFound) {
+		return d, missing
 	}
 	in, _, err := s.previewInput(ctx, api.WhatIf{})
 	if err != nil {
-		return api.RolloutDetail{}, err
+		return d, err
 	}
-	d := planner.DescribeRollout(in, r)
+	if missing == nil {
+		d = planner.DescribeRollout(in, r)
+	} else if unrecorded, found := planner.DescribeUnrecorded(in, ref); found {
+		d = unrecorded
+	} else {
+		return d, missing
+	}
 	target, _, err := s.store.Target(ctx)
 	if !target.Planning {
 		d.Stopped = target.SetBy + ": " + target.Reason

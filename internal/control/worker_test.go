@@ -1,6 +1,7 @@
 package control_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/hex"
@@ -78,7 +79,7 @@ type worker struct {
 // newWorkers returns an empty fleet that uses the server's database.
 func (p *testServer) newWorkers() *workerFleet {
 	p.Helper()
-	f := newWorkers(p.TB, p.dir, p.store)
+	f := newWorkers(p.TB, p.dir, cmp.Or(p.store, filepath.Join(p.dir, "muster.db")))
 	f.admin = func() *client.Client { return p.admin }
 	f.urls = func() []string { return []string{p.c.URL()} }
 	f.plan = func() api.PlanReport { r, _ := p.c.LastPlan(); return r }

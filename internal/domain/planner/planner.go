@@ -27,9 +27,8 @@ import (
 // that caused them.
 func Plan(in Input) (api.Blueprint, api.PlanReport) { return new(Planner).Plan(in) }
 
-// planOnce runs every planning step. found reports whether it discovered new invalid
-// declarations.
-func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report api.PlanReport, found bool) {
+// loadPlan runs the steps that establish the fleet's current state.
+func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p := &plan{in: in, invalid: invalid, moduleStates: map[string]*moduleState{}, defs: map[key]*module.Module{},
 		inputs: map[*module.Module]*moduleInputs{}, workloads: map[[2]*module.Module]bool{}}
 	p.loadRollouts()
@@ -46,6 +45,13 @@ func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report 
 	p.noteBelowMinimum()
 	p.markRebooting()
 	p.countUnavailable()
+	return p
+}
+
+// planOnce runs every planning step. found reports whether it discovered new invalid
+// declarations.
+func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report api.PlanReport, found bool) {
+	p := loadPlan(in, invalid)
 	p.removeUnwanted()
 	p.restoreRetained()
 	p.beginRollouts()

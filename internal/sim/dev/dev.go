@@ -18,6 +18,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/booter"
 	"muster.internal/internal/control"
+	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sys/ctxtime"
 
@@ -50,6 +51,8 @@ type Config struct {
 	Intercept func(api.BooterService) api.BooterService
 	// Hardware creates machine n, counting from 1. The default is sim.Hardware.
 	Hardware func(n int) *sim.Machine
+	// Probe, if set, replaces the health probes of all nodes, which otherwise succeed.
+	Probe func(agent.Target) agent.Probe
 }
 
 // A Dev runs a control plane, a booter and simulated machines in one unprivileged
@@ -125,7 +128,7 @@ func (d *Dev) open(ctx context.Context) error {
 			return fmt.Errorf("machine %s: %w", fresh.Name, err)
 		}
 		name := m.hw.Name
-		m.log, m.emit, m.linked = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked
+		m.log, m.emit, m.linked, m.probe = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked, d.cfg.Probe
 		m.wire = &wire{relay: d.hostAddr(2), circuit: name, speed: d.cfg.Speed, http: &http.Client{Timeout: time.Minute},
 			dhcp: netip.AddrPortFrom(d.hostAddr(1), uint16(p.DHCP)), tftp: netip.AddrPortFrom(d.hostAddr(1), uint16(p.TFTP)),
 			print: func(line string) { m.log.Debug("screen", "line", line) }}

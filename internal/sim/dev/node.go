@@ -41,7 +41,7 @@ var _ sim.Transport = (*nodeTransport)(nil)
 // again.
 func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFunc, l *transport, cred setup.Credential) {
 	if m.node == nil {
-		m.node = &sim.Node{Resources: sim.NewFakeResources(), Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0",
+		m.node = &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0",
 			Firmware: "bios", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"}}
 		if m.hw.Firmware == sim.UEFI {
 			m.node.Profile.Firmware = "uefi"
@@ -82,7 +82,7 @@ func (l *linkedNode) Describe() error {
 	return l.Session.Describe()
 }
 
-// Health implements agent.Link. Every check passes.
+// Health implements agent.Link.
 func (l *linkedNode) Health() error {
 	l.Probe()
 	return l.Session.Health()

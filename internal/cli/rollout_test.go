@@ -1,0 +1,179 @@
+package cli
+
+import (
+	"context"
+	"os"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
+)
+
+// newWebFleet returns a fleet of three nodes. A health check fails if its path is
+// /missing, and every check fails while down is set.
+func newWebFleet(t *testing.T) (f *testFleet, down *atomic.Bool) {
+	down = new(atomic.Bool)
+	f = newTestFleet(t, 3, func(cfg *dev.Config) {
+		cfg.Probe = func(target agent.Target) agent.Probe {
+			if target.Path == "/missing" || down.Load() {
+				return agent.Probe{Reason: "status 404"}
+			}
+			return agent.Probe{Healthy: true, CaughtUp: true}
+		}
+	})
+	for _, n := range []string{"1", "2", "3"} {
+		f.addNode("SIM0000"+n, "web"+n)
+	}
+	return f, down
+}
+
+// TestRollOutHowTo runs the console blocks of the guide. Each line of output that they
+// show must be printed, where "..." matches anything.
+func TestRollOutHowTo(t *testing.T) {
+	t.Parallel()
+	text, err := os.ReadFile("../../docs/how-to/roll-out-a-change.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	page := testbed.Page{Text: string(text)}
+	f, _ := newWebFleet(t)
+	// The edits that the prose asks for before each "module add", with shorter times.
+	edits := [][]string{{"30s", "0s"}, {"30s", "2s", "1.26", "1.27"}, {"30s", "0s", "5m", "2s", "path: /}", "path: /missing}"}}
+	spaces := regexp.MustCompile(` +`)
+	for _, step := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
+		command, output, _ := strings.Cut(step, "\n")
+		if strings.HasPrefix(command, "module add") {
+			file := f.writeFile("web.yaml", strings.NewReplacer(edits[0]...).Replace(page.Blocks("yaml")[0]))
+			command, edits = strings.Replace(command, "web.yaml", file, 1), edits[1:]
+		}
+		code, patterns := exitOK, []string{}
+		if strings.HasPrefix(output, "error:") {
+			code = exitFailed
+		}
+		for _, line := range strings.Split(strings.TrimSpace(output), "\n") {
+			patterns = append(patterns, "(?m)^"+spaces.ReplaceAllString(strings.ReplaceAll(regexp.QuoteMeta(line), `\.\.\.`, ".*"), " +")+" *$")
+		}
+		if command == "rollout ls" {
+			f.eventually(command, "version 1 to 2") // a reader is slower than the planner
+		}
+		f.expect(code, "", command, patterns...)
+	}
+	if len(edits) > 0 {
+		t.Errorf("the guide no longer adds the versions %q", edits)
+	}
+}
+
+func TestWaitFailsWhenRolloutDoes(t *testing.T) {
+	t.Parallel()
+	f, down := newWebFleet(t)
+	const wait = " --wait --timeout 2m"
+	add := func(fields string) string {
+		return "module add " + f.writeFile("db.yaml", "module: db\n"+fields+"\nresources:\n- file: {path: /etc/db, content: x}\n")
+	}
+	const three = "place: {replicas: 3}\n"
+	good := three + "health: {port: 80}"
+	f.succeed("rollout ls", "no active rollouts")
+	f.expect(exitNotFound, "", "rollout ls db")
+	f.expect(exitNotFound, "", "rollout status db")
+	f.succeed(add(good) + wait)
+	f.succeed(add(good)+wait, "no changes", "done")
+
+	f.expect(exitFailed, "", add(three+"health: {port: 80, path: /missing}\nrollout: {deadline: 1s, auto_rollback: false}")+wait, "version 2 (has|is) halted: .*status 404")
+	f.eventually("rollout ls", `db +version 1 to 2 +halted +1/3`)
+	f.expect(exitFailed, "", "rollout status db", `db-\d +web\d.* 2 +unhealthy`, `db-\d +web\d.* 1 +pending`, "muster rollout undo db")
+	f.expect(exitFailed, "", "rollout status db -o json", `"state": "halted"`)
+	f.expect(exitConflict, "", "rollout pause db", "already halted")
+	if status := f.succeed("status", `rollout of db version 2: halted: .*\n +muster rollout status db\n`); strings.Count(status, "halted") != 1 {
+		t.Errorf("the halted rollout is not listed exactly once:\n%s", status)
+	}
+	f.expect(exitFailed, "", "rollout resume db"+wait, "halted")
+	f.succeed("rollout undo db --dry-run", "would undo the rollout of db version 2 and return to version 1")
+
+	// A corrected version supersedes the halted one.
+	f.succeed(add(three+"health: {port: 81}") + wait)
+	history := f.succeed("rollout ls --all", `version 1 to 3 +completed +3/3`)
+	f.expect(exitFailed, "", "rollout status "+regexp.MustCompile(`(\S+) +db +version 1 to 2`).FindStringSubmatch(history)[1], "was superseded")
+
+	// No replica may stop, so the rollout stalls until it is forced.
+	f.expect(exitFailed, "", add("place: {replicas: 3, minimum: 3}\nmoves: restart\nhealth: {port: 82}\nrollout: {deadline: 1s}")+wait, "version 4 has stalled: .*needs at least 3")
+	f.succeed("status", "rollout of db version 4: stalled")
+	f.succeed("rollout resume db --force --reason test"+wait, `progressing \(forced\)`, "done")
+	f.succeed("audit ls", "rollout_forced")
+
+	f.expect(exitFailed, "", add("place: {each_node: true}")+wait, "use a different module name")
+	f.succeed("blueprint disable --reason maintenance")
+	f.expect(exitFailed, "", "module set-desired db 3"+wait, "planning was stopped by .*maintenance")
+	f.succeed("blueprint enable")
+	f.succeed("rollout status db"+wait, `version 4 to 3`, `completed`)
+
+	down.Store(true)
+	f.eventually("rollout status db", "unhealthy")
+	f.expect(exitFailed, "", "module set-desired db 3"+wait, "module db is not healthy: .*status 404")
+}
+
+// rolloutFleet has one module, web, whose latest rollout is d.
+type rolloutFleet struct {
+	api.Fleet
+	desired int64
+	d       api.RolloutDetail
+}
+
+func (f rolloutFleet) Modules(context.Context) ([]api.ModuleVersion, error) {
+	return []api.ModuleVersion{{Name: "web", Version: f.desired, Desired: true}}, nil
+}
+
+func (f rolloutFleet) Rollouts(context.Context, api.RolloutFilter) ([]api.Rollout, error) {
+	return []api.Rollout{f.d.Rollout}, nil
+}
+
+func (f rolloutFleet) Rollout(context.Context, string) (api.RolloutDetail, error) { return f.d, nil }
+
+func (f rolloutFleet) Plan(context.Context, api.WhatIf) (api.PlanPreview, error) {
+	return api.PlanPreview{}, nil
+}
+
+// TestWaitForModules covers the states that a real fleet passes through too quickly.
+func TestWaitForModules(t *testing.T) {
+	rollout := func(version int64, state api.RolloutState, progress ...api.PlacementProgress) api.RolloutDetail {
+		d := api.RolloutDetail{Rollout: api.Rollout{Kind: api.RolloutModule, Module: "web", State: state, To: api.Revision{Version: version}}}
+		for _, p := range progress {
+			d.Placements = append(d.Placements, api.RolloutPlacement{Name: "web-1", Node: "n1", Progress: p, Reason: "a reason"})
+		}
+		return d
+	}
+	newSecret := rollout(2, api.RolloutCompleted, api.ProgressVerified)
+	newSecret.Next = []api.PlanLine{{Text: "a secret changed"}}
+	for _, c := range []struct {
+		desired int64
+		d       api.RolloutDetail
+		want    string
+	}{
+		{2, rollout(1, api.RolloutCompleted), "waiting for the rollout of web version 2 to start"},
+		{2, rollout(2, api.RolloutRolledBack), "waiting for the rollout of web version 2 to start"},
+		{2, newSecret, "waiting for the planner"},
+		{2, rollout(2, api.RolloutPaused), "waiting for the rollout of web version 2 to be resumed"},
+		{2, rollout(2, api.RolloutCompleted, api.ProgressStarting), "waiting for web-1 on n1"},
+		{2, rollout(2, api.RolloutCompleted, api.ProgressVerified, api.ProgressDeferred), "done; warning: web-1 on n1 was not verified"},
+		{2, rollout(2, api.RolloutCompleted, api.ProgressDeferred), "error: module web is not healthy"},
+		{1, rollout(2, api.RolloutRolledBack), "error: the rollout of web version 2 was rolled back"},
+		{3, rollout(2, api.RolloutProgressing), "error: version 2 of module web was superseded"},
+	} {
+		var stderr strings.Builder
+		a := &app{env: env{stderr: &stderr}}
+		pending, err := a.waitForModules(rolloutFleet{desired: c.desired, d: c.d}, map[string]int64{"web": 2})(t.Context())
+		got := "done; " + stderr.String()
+		if err != nil {
+			got = "error: " + err.Error()
+		} else if pending != "" {
+			got = "waiting for " + pending
+		}
+		if !strings.HasPrefix(got, c.want) {
+			t.Errorf("got %q, want %q", got, c.want)
+		}
+	}
+}

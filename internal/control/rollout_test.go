@@ -1,0 +1,165 @@
+package control_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/client"
+)
+
+// addApp adds version n of a module whose file is named after the version, so that
+// namesRunning("app/N") finds the nodes that run it. It uses the API, because a control
+// plane on SQLite does not expect another writer.
+func (f *workerFleet) addApp(n int) {
+	f.Helper()
+	m, err := module.Parse("app", fmt.Appendf(nil, `{"module": "app", "version": %d, "place": {"replicas": 3, "minimum": 2}, "resources": [{"file": {"path": "/app/%[1]d/conf", "content": "x"}}]}`, n))
+	f.ok(err)
+	_, err = f.admin().AddModule(f.Context(), api.AddModuleRequest{Module: m})
+	f.ok(err)
+}
+
+// newAppFleet returns three workers that have completed the rollout of version 1.
+func (p *testServer) newAppFleet() (f *workerFleet, setURL func()) {
+	f = p.newWorkers()
+	var url atomic.Pointer[string]
+	setURL = func() { url.Store(new(p.c.URL())) }
+	setURL()
+	f.urls = func() []string { return []string{*url.Load()} }
+	for range 3 {
+		f.add(nil)
+	}
+	f.addApp(1)
+	f.waitForRollout(1, api.RolloutCompleted)
+	return f, setURL
+}
+
+// waitForRollout waits until the app's latest rollout is of the given version and in the
+// given state.
+func (f *workerFleet) waitForRollout(version int64, state api.RolloutState) (d api.RolloutDetail) {
+	f.Helper()
+	f.waitFor(fmt.Sprintf("the rollout of version %d is %s", version, state), func() bool {
+		var err error
+		if d, err = f.admin().Rollout(f.Context(), "app"); !api.IsCode(err, api.CodeNotFound) {
+			f.ok(err)
+		}
+		return d.To.Version == version && d.State == state
+	})
+	return d
+}
+
+// holdApplies blocks every worker's next apply until release is called.
+func (f *workerFleet) holdApplies() (release func()) {
+	gate := make(chan struct{})
+	for _, w := range f.all {
+		w.slow.Store(&gate)
+	}
+	return func() { close(gate) }
+}
+
+func TestRolloutSurvivesRestart(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		f, setURL := p.newAppFleet()
+		restart := func() {
+			p.ok(p.c.Close())
+			p.start()
+			p.login()
+			setURL()
+		}
+		release := f.holdApplies()
+		f.addApp(2)
+		f.waitFor("the canary is updated", func() bool { return f.waitForRollout(2, api.RolloutProgressing).Updated == 1 })
+		restart()
+		paused := must(p, func(ctx context.Context) (api.Rollout, error) {
+			return p.admin.PauseRollout(ctx, "app", api.RolloutRequest{})
+		})
+		restart()
+		release()
+		f.waitFor("the canary is verified", func() bool { return f.waitForRollout(2, api.RolloutPaused).Verified == 1 })
+		p.ok(p.c.Plan(p.Context()))
+		if d := f.waitForRollout(2, api.RolloutPaused); d.Updated != 1 || len(d.Next) > 0 || len(d.Waits) != 2 || !strings.Contains(d.Waits[0].Text, "paused") {
+			p.Errorf("a paused rollout: %+v", d)
+		}
+		must(p, func(ctx context.Context) (api.Rollout, error) {
+			return p.admin.ResumeRollout(ctx, "app", api.ResumeRolloutRequest{})
+		})
+		if d := f.waitForRollout(2, api.RolloutCompleted); d.ID != paused.ID || d.Verified != 3 || f.namesRunning("app/2") != "w1 w2 w3" {
+			p.Errorf("after the restarts: %+v, running on %q; want rollout %s on all nodes", d, f.namesRunning("app/2"), paused.ID)
+		}
+	})
+}
+
+func TestFailedVersionIsRolledBack(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		f, _ := p.newAppFleet()
+		fewest := 3
+		f.mu.Lock()
+		for _, w := range f.all {
+			w.wrong[resource.NewRef(resource.KindFile, "/app/2/conf")] = "disk full"
+		}
+		f.check = func() { fewest = min(fewest, len(f.workersRunning("app"))) }
+		f.mu.Unlock()
+		f.addApp(2)
+		var back api.RolloutDetail
+		f.waitFor("version 1 is restored", func() bool {
+			back = f.waitForRollout(1, api.RolloutCompleted)
+			return back.RollbackOf != ""
+		})
+		failed := must(p, func(ctx context.Context) (api.RolloutDetail, error) { return p.admin.Rollout(ctx, back.RollbackOf) })
+		if failed.State != api.RolloutRolledBack || failed.Updated != 1 || !strings.Contains(failed.Reason, "disk full") {
+			p.Errorf("the failed rollout: %+v", failed)
+		}
+		if v := must(p, p.admin.Modules)[0]; !v.Desired || v.Version != 1 || f.namesRunning("app/1") != "w1 w2 w3" {
+			p.Errorf("after the rollback: %+v, running on %q", v, f.namesRunning("app/1"))
+		}
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if fewest != 2 {
+			p.Errorf("as few as %d replicas ran, want 2", fewest)
+		}
+	})
+}
+
+// Two operators pause and undo a rollout at once while the planner advances it. In
+// either order, the undo takes effect exactly once.
+func TestTwoOperatorsControlOneRollout(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		f, _ := p.newAppFleet()
+		operators := []*client.Client{p.admin, p.full}
+		if p.store != "" {
+			operators[1] = p.replica().admin
+		}
+		release := f.holdApplies()
+		f.addApp(2)
+		id := f.waitForRollout(2, api.RolloutProgressing).ID
+		release()
+		var all sync.WaitGroup
+		for _, c := range operators {
+			all.Go(func() {
+				if _, err := c.PauseRollout(p.Context(), id, api.RolloutRequest{}); err != nil && !api.IsCode(err, api.CodeConflict) {
+					p.Error(err)
+				}
+				if _, err := c.UndoRollout(p.Context(), id, api.RolloutRequest{}); err != nil {
+					p.Error(err)
+				}
+			})
+		}
+		all.Wait()
+		if d := f.waitForRollout(1, api.RolloutCompleted); d.RollbackOf != id || f.namesRunning("app/1") != "w1 w2 w3" {
+			p.Errorf("%+v, running on %q", d, f.namesRunning("app/1"))
+		}
+		entries := must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
+			return p.admin.Audit(ctx, api.AuditFilter{Subject: "rollout/" + id})
+		})
+		if undone := slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return e.Action != "rollout_rolled_back" }); len(undone) != 1 {
+			p.Errorf("the rollout was undone %d times", len(undone))
+		}
+	})
+}

@@ -1,0 +1,109 @@
+package planner
+
+import (
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// This file shows operators the rollouts and the budget as the planner sees them.
+
+// DescribeRollout returns the progress of rollout r in the target blueprint, and what
+// the next plan says about it. If the blueprint no longer has r, there are no details.
+func DescribeRollout(in Input, r api.Rollout) api.RolloutDetail {
+	if in.Parent != nil {
+		if i := slices.IndexFunc(in.Parent.Rollouts, func(o api.Rollout) bool { return o.ID == r.ID }); i >= 0 {
+			return describeCurrent(in, in.Parent.Rollouts[i])
+		}
+	}
+	return api.RolloutDetail{Rollout: r}
+}
+
+// DescribeUnrecorded describes a desired module that was deployed before rollouts
+// existed, as a completed rollout without an ID. It reports whether name is one.
+func DescribeUnrecorded(in Input, name string) (d api.RolloutDetail, found bool) {
+	p := loadPlan(&in, newInvalidDeclarations())
+	k := p.moduleStates[name]
+	if k == nil || k.desired == nil || p.moduleRollouts[name] != nil {
+		return d, false
+	}
+	if k.target = p.desiredRevision(k.desired); p.needsRollout(k) {
+		return d, false
+	}
+	d = describeCurrent(in, api.Rollout{Kind: api.RolloutModule, State: api.RolloutCompleted, Module: name, To: k.target})
+	d.Total, d.Updated, d.Verified = len(d.Placements), len(d.Placements), len(d.Placements)
+	return d, true
+}
+
+func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
+	d := api.RolloutDetail{Rollout: r}
+	if r.Kind != api.RolloutModule {
+		return d
+	}
+	_, report := Plan(in)
+	about := func(lines []api.PlanLine) []api.PlanLine {
+		return slices.DeleteFunc(lines, func(l api.PlanLine) bool { return l.Module != r.Module })
+	}
+	d.Next, d.Waits, d.Refused = about(report.Done), about(report.Waits), about(report.Refused)
+	p := loadPlan(&in, newInvalidDeclarations())
+	k := p.moduleState(r.Module)
+	k.target = r.To
+	for _, at := range k.all {
+		if n, pl := p.at(at); pl.Declared() || pl.Held {
+			progress, reason := p.placementProgress(k, at)
+			d.Placements = append(d.Placements, api.RolloutPlacement{ID: pl.ID, Name: pl.Name, NodeID: n.now.ID, Node: n.title(), Version: pl.Version, Progress: progress, Reason: reason})
+		}
+	}
+	slices.SortFunc(d.Placements, func(a, b api.RolloutPlacement) int { return strings.Compare(a.Name, b.Name) })
+	return d
+}
+
+// placementProgress returns how far revision k.target has come on one placement.
+func (p *plan) placementProgress(k *moduleState, r ref) (progress api.PlacementProgress, reason string) {
+	n, pl := p.at(r)
+	m, updated, up := p.defs[key{pl.Module, pl.Version}], k.isUpdated(pl), n.up[r.at]
+	if !up {
+		reason = n.unavailableReason(pl, r.at)
+	}
+	if deferred := n.deferReason(pl); deferred != "" && (!updated || !up) {
+		return api.ProgressDeferred, deferred
+	}
+	switch {
+	case !updated || pl.Held || m == nil:
+		return api.ProgressPending, reason
+	case pl.Unverified != nil:
+		if failure := p.verificationFailure(m, n, r.at); failure != "" {
+			return api.ProgressUnhealthy, failure
+		} else if up {
+			return api.ProgressVerifying, ""
+		}
+	case up:
+		return api.ProgressVerified, ""
+	case n.currentState(r.at) != nil:
+		return api.ProgressUnhealthy, reason
+	}
+	return api.ProgressStarting, reason
+}
+
+// DescribeBudget returns the disruption budget and its current use.
+func DescribeBudget(in Input) api.BudgetStatus {
+	p := loadPlan(&in, newInvalidDeclarations())
+	s := api.BudgetStatus{Budget: in.Budget}
+	if in.Budget.MaxUnavailable != "" {
+		s.Limit = p.maxUnavailable()
+	}
+	for _, n := range p.unavailable {
+		reason := describePolicy(n.in.Policy)
+		if n.rebooting {
+			reason = "rebooting"
+		}
+		s.Unavailable = append(s.Unavailable, api.UnavailableNode{ID: n.now.ID, Node: n.title(), Domain: n.in.Labels[in.Budget.Domain], Reason: reason})
+	}
+	for _, name := range sortedKeys(p.moduleStates) {
+		if k := p.moduleStates[name]; k.desired != nil {
+			s.Modules = append(s.Modules, api.ModuleAvailability{Module: name, Available: k.available, Minimum: k.desired.Minimum()})
+		}
+	}
+	return s
+}
