@@ -52,7 +52,7 @@ func TestRollOutHowTo(t *testing.T) {
 			command, edits = strings.Replace(command, "web.yaml", file, 1), edits[1:]
 		}
 		code, patterns := exitOK, []string{}
-		if strings.HasPrefix(output, "error:") {
+		if strings.HasPrefix(output, "muster: error:") {
 			code = exitFailed
 		}
 		for _, line := range strings.Split(strings.TrimSpace(output), "\n") {
@@ -99,21 +99,25 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	history := f.succeed("rollout ls --all", `version 1 to 3 +completed +3/3`)
 	f.expect(exitFailed, "", "rollout status "+regexp.MustCompile(`(\S+) +db +version 1 to 2`).FindStringSubmatch(history)[1], "was superseded")
 
-	// No replica may stop, so the rollout stalls until it is forced.
-	f.expect(exitFailed, "", add("place: {replicas: 3, minimum: 3}\nmoves: restart\nhealth: {port: 82}\nrollout: {deadline: 1s}")+wait, "version 4 has stalled: .*needs at least 3")
-	f.succeed("status", "rollout of db version 4: stalled")
-	f.succeed("rollout resume db --force --reason test"+wait, `progressing \(forced\)`, "done")
+	// No placement may stop, so the rollout stalls until it is forced.
+	dns := func(fields string) string {
+		return "module add " + f.writeFile("dns.yaml", "module: dns\nplace: {each_node: true, minimum: 3}\n"+fields+"\nresources:\n- file: {path: /etc/dns, content: x}\n")
+	}
+	f.succeed(dns("health: {port: 53}") + wait)
+	f.expect(exitFailed, "", dns("health: {port: 54}\nrollout: {deadline: 1s}")+wait, "version 2 has stalled: .*needs at least 3")
+	f.succeed("status", "rollout of dns version 2: stalled")
+	f.succeed("rollout resume dns --force --reason test"+wait, `progressing \(forced\)`, "done")
 	f.succeed("audit ls", "rollout_forced")
 
 	f.expect(exitFailed, "", add("place: {each_node: true}")+wait, "use a different module name")
 	f.succeed("blueprint disable --reason maintenance")
-	f.expect(exitFailed, "", "module set-desired db 3"+wait, "planning was stopped by .*maintenance")
+	f.expect(exitFailed, "", "module set-desired db 1"+wait, "planning was stopped by .*maintenance")
 	f.succeed("blueprint enable")
-	f.succeed("rollout status db"+wait, `version 4 to 3`, `completed`)
+	f.succeed("rollout status db"+wait, `version 3 to 1`, `completed`)
 
 	down.Store(true)
 	f.eventually("rollout status db", "unhealthy")
-	f.expect(exitFailed, "", "module set-desired db 3"+wait, "module db is not healthy: .*status 404")
+	f.expect(exitFailed, "", "module set-desired db 1"+wait, "module db is not healthy: .*status 404")
 }
 
 // rolloutFleet has one module, web, whose latest rollout is d.
