@@ -3,35 +3,83 @@ package scenario
 import (
 	"fmt"
 	"strings"
+	"time"
 
 	"muster.internal/api/module"
 )
 
-// catalog lists the modules that scenarios can deploy. Each runs one container that
-// identifies its placement, and each version uses a different image.
-var catalog = map[string]string{
-	"time":   `"base":true,"place":{"each_node":true}`,
-	"agent":  `"place":{"each_node":true},"after":["time"]`,
-	"db":     `"place":{"replicas":3,"spread":"rack","minimum":2},"moves":"surge","ports":{"from":5432,"to":5495},"health":{"path":"/up","caught_up":"/caught-up"}`,
-	"web":    `"place":{"replicas":2,"minimum":1}`,
-	"cache":  `"place":{"replicas":3,"minimum":2},"health":{"port":6379,"path":"/up","caught_up":"/caught-up"}`,
-	"one":    `"place":{"replicas":1,"minimum":0}`,
-	"volume": `"place":{"each_disk":true}`,
-	"vault":  `"place":{"replicas":2,"spread":"rack","minimum":1},"moves":"surge","asks":{"durable_mib":1024},"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`,
+// secretName is the secret that catalog modules use.
+const secretName = "token"
+
+// Templates of a module's configuration file.
+const (
+	peerList    = "{{ peers.names }}"
+	secretValue = "{{ secret_" + secretName + " }}"
+)
+
+// A catalogEntry describes a module that runs one container with one configuration file.
+type catalogEntry struct {
+	fields   string // JSON members of the module
+	config   string
+	restarts bool // the container restarts when the file changes
 }
 
-// catalogModule returns a version of a catalog module. Only replicated modules list
-// their peers; otherwise each new node would change every other node.
-func catalogModule(name string, version int) (*module.Module, error) {
-	peers, disk := "", ""
-	if strings.Contains(catalog[name], "replicas") {
-		peers = "{{ peers.names }}"
+// catalog lists the modules that scenarios can deploy. Each version uses a different
+// image. Only replicated modules list their peers; otherwise each new node would change
+// every other node.
+var catalog = map[string]catalogEntry{
+	"time":   {fields: `"base":true,"place":{"each_node":true}`},
+	"agent":  {fields: `"place":{"each_node":true},"after":["time"]`},
+	"proxy":  {`"place":{"each_node":true,"minimum":2}`, secretValue, true},
+	"db":     {fields: `"place":{"replicas":3,"spread":"rack","minimum":2},"moves":"surge","ports":{"from":5432,"to":5495},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
+	"web":    {fields: `"place":{"replicas":2,"minimum":1}`, config: peerList},
+	"cache":  {`"place":{"replicas":3,"minimum":2},"ports":{"from":6379,"to":6442},"health":{"path":"/up","caught_up":"/caught-up"}`, peerList, true},
+	"queue":  {`"place":{"replicas":3,"minimum":2},"moves":"restart"`, peerList + " " + secretValue, true},
+	"one":    {fields: `"place":{"replicas":1,"minimum":0},"moves":"restart"`, config: peerList},
+	"volume": {fields: `"place":{"each_disk":true}`},
+	"vault":  {fields: `"place":{"replicas":2,"spread":"rack","minimum":1},"moves":"surge","asks":{"durable_mib":1024},"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
+}
+
+func (e catalogEntry) usesSecret() bool { return strings.Contains(e.config, secretValue) }
+
+// checkModule returns an error unless the catalog has the module.
+func checkModule(name string) error {
+	if _, known := catalog[name]; !known {
+		return fmt.Errorf("unknown module %q", name)
 	}
-	if strings.Contains(catalog[name], "disk") || strings.Contains(catalog[name], "durable") {
+	return nil
+}
+
+// A defect is what is wrong with a version of a module: "broken" never starts serving,
+// "crash=D" dies D after each start, and "" works.
+type defect string
+
+// lifetime returns how long a defective version runs.
+func (d defect) lifetime() (time.Duration, error) {
+	if after, crashes := strings.CutPrefix(string(d), "crash="); crashes {
+		return time.ParseDuration(after)
+	}
+	if d != "broken" {
+		return 0, fmt.Errorf(`unknown defect %q; use "broken" or "crash=D"`, d)
+	}
+	return 0, nil
+}
+
+// catalogModule returns a version of a catalog module. The container's environment tells
+// the simulated machine how it behaves.
+func catalogModule(name string, version int, d defect) (*module.Module, error) {
+	e := catalog[name]
+	disk, diskID, restartOn := "", "", ""
+	if strings.Contains(e.fields, "disk") || strings.Contains(e.fields, "durable") {
 		disk = `{"disk":{"id":"{{ disk.id }}","identity":"{{ disk.identity }}","path":"/srv/{{ disk.id }}","filesystem":"ext4"}},`
+		diskID = "{{ disk.id }}"
 	}
-	m, err := module.Parse("catalogue", fmt.Appendf(nil, `{"module":%q,"version":%d,%s,"resources":[%[5]s
- {"file":{"path":"/etc/{{ placement.name }}.peers","template":"%[4]s"}},
- {"container":{"name":"{{ placement.name }}","image":"%[1]s:%[2]d","environment":{"MODULE":%[1]q,"PLACEMENT":"{{ placement.id }}"}}}]}`, name, version, catalog[name], peers, disk))
+	if e.restarts {
+		restartOn = `,"restart_on":["file:/etc/{{ placement.name }}.conf"]`
+	}
+	m, err := module.Parse("catalog", fmt.Appendf(nil, `{"module":%q,"version":%d,%s,"resources":[%s
+ {"file":{"path":"/etc/{{ placement.name }}.conf","template":%q,"secret":%t}},
+ {"container":{"name":"{{ placement.name }}","image":"%[1]s:%[2]d","environment":{"MODULE":%[1]q,"PLACEMENT":"{{ placement.id }}","DISK":%[7]q,"DEFECT":%[8]q}%[9]s}}]}`,
+		name, version, e.fields, disk, e.config, e.usesSecret(), diskID, d, restartOn))
 	return &m, err
 }

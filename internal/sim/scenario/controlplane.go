@@ -42,7 +42,7 @@ type controlPlane struct {
 	tickLoop     int           // identifies the current tick loop; older loops stop
 	planAt       time.Time     // time of the next plan; zero if none is due
 	plannedAt    time.Time
-	quietFrom    time.Time // time of the last activity that could require a plan
+	watchUntil   time.Time // until then, silence alone may change the plan
 }
 
 // A parkedPoll is an agent's long poll that the control plane holds open until there is
@@ -62,6 +62,8 @@ const (
 	tickSlow = 10 * time.Minute
 	planSoon = 600 * time.Millisecond // after a new audit entry
 	planLate = 10 * time.Second       // after a call from an agent
+
+	silenceTime = 2*time.Minute + planLate
 )
 
 // databaseCount numbers the in-memory databases, whose names are global to the process.
@@ -104,8 +106,16 @@ func (p *controlPlane) open() (err error) {
 	p.parked = map[string][]*parkedPoll{}
 	p.tick = 0
 	p.markBusy()
+	p.watchSilence()
 	p.schedulePlan(planSoon)
 	return nil
+}
+
+// watchSilence plans at the real interval for as long as it takes a silent node to count
+// as disconnected.
+func (p *controlPlane) watchSilence() {
+	p.watchUntil = p.w.now.Add(silenceTime)
+	p.schedulePlan(planLate)
 }
 
 func (p *controlPlane) close() {
@@ -145,7 +155,6 @@ func (p *controlPlane) crash(d time.Duration) {
 
 // markBusy returns the background loops to their normal interval.
 func (p *controlPlane) markBusy() {
-	p.quietFrom = p.w.now
 	if p.tick != tickFast {
 		p.tick = tickFast
 		p.tickLoop++
@@ -164,9 +173,7 @@ func (p *controlPlane) scheduleTick(loop int) {
 		if p.w.now.Sub(p.plannedAt) >= planLate {
 			p.runPlanner()
 		}
-		if p.w.now.Sub(p.quietFrom) > 5*time.Minute {
-			p.tick = min(2*p.tick, tickSlow)
-		}
+		p.tick = min(4*p.tick, tickSlow)
 		p.scheduleTick(loop)
 	})
 }
@@ -201,6 +208,9 @@ func (p *controlPlane) runPlanner() {
 	}
 	if wait, due := p.c.NextPlan(); due {
 		p.schedulePlan(max(wait, planSoon))
+	}
+	if p.w.now.Before(p.watchUntil) {
+		p.schedulePlan(planLate)
 	}
 }
 
@@ -306,10 +316,11 @@ func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller
 	}
 	p.parked[q.node] = append(p.parked[q.node], q)
 	if !m.on || m.turn != turn {
-		p.w.scheduleAfter(p.w.randomDuration(time.Second, 55*time.Second), func() { p.dropPoll(q) }) // the agent is no longer waiting
+		p.w.scheduleAfter(p.w.randomDuration(time.Second, 55*time.Second), func() { p.dropAbandonedPoll(q) })
 		return
 	}
 	m.poll = q
+	defer m.onPollParked()
 	switch {
 	case len(answer.Commands) > 0:
 		p.scheduleExpiry(q)
@@ -364,9 +375,15 @@ func (p *controlPlane) dropPoll(q *parkedPoll) {
 		delete(p.parked, q.node)
 	}
 	if q.m.poll == q {
-		q.m.poll = nil
+		q.m.poll, q.m.polledAt = nil, p.w.now
 	}
 	q.poll.End()
+}
+
+// dropAbandonedPoll times out a long poll for which the agent is no longer waiting.
+func (p *controlPlane) dropAbandonedPoll(q *parkedPoll) {
+	p.dropPoll(q)
+	p.watchSilence()
 }
 
 // resetPolls ends a node's long polls, as revoking its credentials does.

@@ -42,6 +42,7 @@ func (w *simulation) checkConverged() {
 	if target == nil {
 		return
 	}
+	w.checkRolloutsConverged(target, report)
 	for name, m := range w.invariants.desired {
 		refused := slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Module == name })
 		if n := len(w.invariants.runs[name]); m.Place.Replicas > 0 && n != m.Place.Replicas && !refused {

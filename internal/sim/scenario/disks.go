@@ -107,11 +107,10 @@ func (m *machine) playDisk(verb string, d *drive, rest []string) error {
 		}
 		d.filesystemID = ""
 	default:
-		err := m.transitionDisk(w.plane.as(operator), d, rest[0])
-		if err == nil && rest[0] == "expunge" {
-			w.invariants.noteFault(w) // the disk's data is lost
+		if err := m.transitionDisk(w.plane.as(operator), d, rest[0]); err != nil || rest[0] != "expunge" {
+			return err
 		}
-		return err
+		m.injectFault(w.plane.processAudit) // the disk's data is lost
 	}
 	w.invariants.noteActivity(w)
 	return nil
@@ -119,9 +118,14 @@ func (m *machine) playDisk(verb string, d *drive, rest []string) error {
 
 // moveTo moves the disk to another machine, or removes it if to is nil.
 func (d *drive) moveTo(to *machine) {
-	for _, m := range []*machine{d.in, to} {
-		if d.in = to; m != nil {
-			m.w.invariants.noteFault(m.w)
+	from := d.in
+	if from != nil {
+		from.injectFault(func() { d.in = nil })
+	}
+	d.in = to
+	for _, m := range []*machine{from, to} {
+		if m != nil {
+			m.startProbing()
 			m.updateDiskFacts()
 			m.expirePoll()
 		}

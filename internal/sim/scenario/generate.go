@@ -2,6 +2,7 @@ package scenario
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -30,9 +31,12 @@ const minMachines = 4
 // small fleet, followed by a quiet period.
 func Generate(seed uint64) Scenario {
 	g := &generator{rng: rand.New(rand.NewPCG(seed, 1)), s: Scenario{Seed: seed}, racks: map[string]string{}, versions: map[string]int{}}
-	for _, m := range []string{"time", "db", "web", "one", "agent", "volume", "vault"} {
-		if g.rng.IntN(5) > 0 {
-			g.deployNextVersion(m)
+	if g.rng.IntN(3) == 0 {
+		g.addStep("budget %d", 2+g.rng.IntN(2))
+	}
+	for _, m := range moduleNames() {
+		if g.rng.IntN(2) == 0 || m == "time" && g.rng.IntN(2) == 0 {
+			g.deployNextVersion(m, "")
 		}
 	}
 	for n := range 5 + g.rng.IntN(4) {
@@ -52,11 +56,15 @@ func Generate(seed uint64) Scenario {
 		}
 	}
 	for range 10 + g.rng.IntN(16) {
-		g.now += g.upTo(5 * time.Hour)
-		if g.rng.IntN(2) == 0 {
+		// Half of the steps come while the previous one is still in progress.
+		g.now += g.upTo([]time.Duration{30 * time.Second, 3 * time.Minute, 5 * time.Hour, 5 * time.Hour}[g.rng.IntN(4)])
+		switch g.rng.IntN(3) {
+		case 0:
 			g.addFault()
-		} else {
+		case 1:
 			g.addOperatorAction()
+		default:
+			g.addDisruption()
 		}
 	}
 	g.now += g.upTo(time.Hour)
@@ -84,9 +92,43 @@ func (g *generator) faultDuration(most time.Duration) time.Duration {
 	return d
 }
 
-func (g *generator) deployNextVersion(module string) {
+func (g *generator) deployNextVersion(module string, d defect) {
 	g.versions[module]++
-	g.addStep("deploy %s %d", module, g.versions[module])
+	g.addStep("deploy %s %d %s", module, g.versions[module], d)
+}
+
+// pickModule returns a random module, usually one that has been deployed.
+func (g *generator) pickModule() string {
+	if len(g.versions) == 0 || g.rng.IntN(8) == 0 {
+		return g.pickOne(moduleNames())
+	}
+	return g.pickOne(slices.Sorted(maps.Keys(g.versions)))
+}
+
+// addDisruption adds a random change that must pass the disruption budget.
+func (g *generator) addDisruption() {
+	switch m := g.pickModule(); g.rng.IntN(10) {
+	case 0, 1:
+		g.deployNextVersion(m, "")
+	case 2, 3, 4:
+		g.deployNextVersion(m, defect(g.pickOne([]string{"broken", "broken", "crash=12s", "crash=40s", "crash=5m"})))
+		if g.rng.IntN(2) == 0 {
+			g.now += g.upTo(20 * time.Minute)
+			g.deployNextVersion(m, "")
+		}
+	case 5:
+		g.addStep("secret s%d", len(g.s.Steps))
+	case 6, 7:
+		g.deployNextVersion(m, "")
+		g.now += g.upTo(time.Minute)
+		g.addStep("rollout %s %s", m, g.pickOne([]string{"pause", "pause", "undo", "force"}))
+		g.addLater(3*time.Hour, "rollout %s %s", m, g.pickOne([]string{"resume", "resume", "undo"}))
+	default:
+		for _, i := range g.rng.Perm(len(g.active))[:2+g.rng.IntN(2)] {
+			g.addStep("node %s quiesce", g.active[i])
+			g.addLater(2*time.Hour, "node %s resume", g.active[i])
+		}
+	}
 }
 
 // addOperatorAction adds a random operator action.
@@ -94,9 +136,9 @@ func (g *generator) addOperatorAction() {
 	name := g.pickOne(g.active)
 	switch n := g.rng.IntN(20); {
 	case n < 3:
-		g.deployNextVersion(g.pickOne([]string{"time", "db", "web", "one", "agent", "volume", "vault"}))
+		g.deployNextVersion(g.pickModule(), "")
 	case n == 3:
-		if m := g.pickOne([]string{"web", "one", "agent", "volume", "vault"}); g.versions[m] > 0 {
+		if m := g.pickModule(); g.versions[m] > 0 && m != "time" {
 			g.addStep("undeploy %s", m)
 		}
 	case n == 4:
@@ -165,7 +207,7 @@ func (g *generator) addFault() {
 	case 8:
 		g.addStep("%s %s", g.pickOne([]string{"kill", "kill_on_commit"}), formatDuration(g.faultDuration(20*time.Minute)))
 	case 9:
-		g.addStep("unhealthy %s db %s", name, formatDuration(g.faultDuration(2*time.Hour)))
+		g.addStep("unhealthy %s %s %s", name, g.pickModule(), formatDuration(g.faultDuration(2*time.Hour)))
 	case 10:
 		g.addStep("off all %s", formatDuration(g.faultDuration(2*time.Hour)))
 	case 11:

@@ -1,7 +1,8 @@
 package scenario
 
 import (
-	"fmt"
+	"slices"
+	"strconv"
 	"time"
 
 	"muster.internal/api/resource"
@@ -9,83 +10,72 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// Startup times of a placement.
-const (
-	startupTime    = 10 * time.Second // until it is healthy
-	maxCatchUpTime = 4 * time.Minute  // until it has caught up with the other replicas, at most
-)
-
-// onStart records that a placement has started on the machine.
-func (m *machine) onStart(t sim.Entry) {
-	if p := t.From.Container.Environment["PLACEMENT"]; p != "" {
-		m.caughtUpAt[p] = m.w.now.Add(m.w.randomDuration(startupTime, maxCatchUpTime))
-	}
+// A monitoredSession is a session whose placements are probed in the background, as the
+// real agent's are.
+type monitoredSession struct {
+	*sim.Session
+	m *machine
 }
 
-// probeHealth returns the result of one health check.
-func (m *machine) probeHealth(c agent.Target) agent.Probe {
-	if c.Port == 0 {
-		states := map[resource.Ref]agent.RunState{}
-		for _, ref := range c.Running {
-			if m.node.Resources.Entries[ref].State[resource.FieldRunning] != resource.Yes {
-				states[ref] = agent.RunState{Problem: string(ref) + " is not running"}
-			}
-		}
-		return c.Judge(agent.Probe{}, states)
-	}
-	of, runs := m.findPlacement(c.ID)
-	switch left := m.caughtUpAt[c.ID].Sub(m.w.now); {
-	case !runs:
-		return agent.Probe{Reason: "no response"}
-	case m.unhealthyUntil[of].After(m.w.now):
-		return agent.Probe{Reason: "injected failure"}
-	case left > maxCatchUpTime-startupTime:
-		return agent.Probe{Reason: "starting"}
-	case left > 0 && c.CaughtUp != "":
-		return agent.Probe{Healthy: true, Reason: "catching up"}
-	}
-	return agent.Probe{Healthy: true, CaughtUp: true}
+func (s monitoredSession) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+	r, err := s.Session.Apply(d, trigger)
+	s.m.onApplied(d.Generation)
+	s.m.probing = false // an apply restarts the probe timer
+	s.m.startProbing()
+	return r, err
 }
 
-// findPlacement returns a placement's module and whether it is running on the machine.
-func (m *machine) findPlacement(id string) (module string, runs bool) {
-	for _, t := range m.node.Resources.Entries {
-		if of, _, runs := runningPlacement(t); runs && t.From.Container.Environment["PLACEMENT"] == id {
-			return of, true
-		}
-	}
-	return "", false
+func (s monitoredSession) Health() error {
+	s.m.healthChanged = false
+	return s.Session.Health()
 }
 
-// countServing returns the number of a module's replicas that are healthy and caught
-// up.
-func (w *simulation) countServing(module string) (n int) {
-	for _, m := range w.machines {
-		if !m.on || m.gone || m.unhealthyUntil[module].After(w.now) {
-			continue
+// probeHealth probes one placement. Without a health check, the agent sees only whether
+// the process exists, and not whether it serves.
+func (m *machine) probeHealth(t agent.Target) agent.Probe {
+	state, checked := agent.RunState{Problem: "its container is not running"}, agent.Probe{Reason: "connection refused"}
+	p := m.processes[t.ID]
+	if p != nil && !p.crashed {
+		state = agent.RunState{Instance: strconv.Itoa(p.number)}
+		if m.unhealthyUntil[p.module].After(m.w.now) {
+			state.Problem = "injected failure"
 		}
-		for _, t := range m.node.Resources.Entries {
-			if of, _, runs := runningPlacement(t); runs && of == module && !m.caughtUpAt[t.From.Container.Environment["PLACEMENT"]].After(w.now) {
-				n++
-			}
+		switch problem := p.problem(); {
+		case problem != "":
+			checked.Reason = problem
+		case m.w.now.Before(p.caughtUpAt):
+			checked = agent.Probe{Healthy: true, Reason: "catching up"}
+		default:
+			checked = agent.Probe{Healthy: true, CaughtUp: true}
 		}
 	}
-	return n
+	states := map[resource.Ref]agent.RunState{}
+	for _, ref := range t.Running {
+		states[ref] = state
+	}
+	result := t.Judge(checked, states)
+	if p != nil {
+		p.probedUp = result.CaughtUp
+		p.reported = p.reported && p.probedUp
+	}
+	return result
 }
 
-// startProbing runs the agent's health checks until their results are stable. Stable
-// placements are not probed, because the results would not change.
+// stableProbes is more probes than it takes to change a verdict.
+const stableProbes = 4
+
+// startProbing runs the agent's probes until their results are stable. Further probes
+// are skipped, because the results would not change.
 func (m *machine) startProbing() {
-	if !m.on || len(m.session.Tracker.Checks()) == 0 {
-		return
+	if m.probesLeft = stableProbes; m.on && !m.probing {
+		m.probeLoop++
+		m.scheduleProbe(m.probeLoop)
 	}
-	m.probeLoop++
-	m.scheduleProbe(m.probeLoop, 0)
 }
 
-func (m *machine) scheduleProbe(loop, same int) {
+func (m *machine) scheduleProbe(loop int) {
 	after, any := m.session.Tracker.NextProbe(m.session.Moment(), m.w.rng.Float64())
-	if !any || same > 3 { // more probes than it takes to mark a placement unhealthy
+	if m.probing = any && m.probesLeft > 0; !m.probing {
 		return
 	}
 	m.w.scheduleAfter(after, func() {
@@ -93,20 +83,30 @@ func (m *machine) scheduleProbe(loop, same int) {
 			return
 		}
 		var found []agent.Probe
-		rest := true
-		for _, c := range m.session.Tracker.Checks() {
-			p := m.probeHealth(c)
-			found = append(found, p)
-			rest = rest && p.CaughtUp
+		for _, t := range m.session.Tracker.Checks() {
+			found = append(found, m.probeHealth(t))
 		}
 		if m.session.Tracker.Record(found, m.session.Moment().Wall) {
+			m.healthChanged = true
 			m.interruptPoll()
 		}
-		if same++; !rest {
-			same = 0
+		if m.probesLeft--; slices.ContainsFunc(m.sortedProcesses(), func(p *process) bool { return m.w.now.Before(p.caughtUpAt) }) {
+			m.probesLeft = stableProbes
 		}
-		m.scheduleProbe(loop, same)
+		m.scheduleProbe(loop)
 	})
+}
+
+// onPollParked runs when the agent's poll starts to wait, by which time the control plane
+// has all the health that the agent sent.
+func (m *machine) onPollParked() {
+	if m.healthChanged { // since the agent sent it
+		m.interruptPoll()
+		return
+	}
+	for _, p := range m.processes {
+		p.reported = p.probedUp
+	}
 }
 
 // interruptPoll ends the agent's long poll so that it reports a health change.
@@ -118,16 +118,14 @@ func (m *machine) interruptPoll() {
 	}
 }
 
-// makeUnhealthy fails the module's health checks on this machine for d.
+// makeUnhealthy keeps the module's processes on this machine from serving for d.
 func (m *machine) makeUnhealthy(module string, d time.Duration) error {
-	if catalog[module] == "" {
-		return fmt.Errorf("unknown module %q", module)
+	if err := checkModule(module); err != nil {
+		return err
 	}
-	m.unhealthyUntil[module] = m.w.now.Add(d)
-	m.w.invariants.noteFault(m.w)
-	m.startProbing()
+	m.injectFault(func() { m.unhealthyUntil[module] = m.w.now.Add(d) })
 	m.w.scheduleAfter(d, func() {
-		m.w.invariants.noteFault(m.w)
+		m.w.invariants.noteActivity(m.w)
 		m.startProbing()
 	})
 	return nil

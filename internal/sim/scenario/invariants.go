@@ -19,28 +19,25 @@ import (
 // invariants tracks what actually runs where and checks it against the modules'
 // guarantees.
 type invariants struct {
-	desired        map[string]*module.Module
-	runs           map[string]map[string]int // by module and placement name: the number of machines running it
-	reachedMinimum map[string]bool           // by module: whether it has ever reached its minimum replica count
-	lastFault      time.Time                 // time of the last fault
-	lastActivity   time.Time                 // time of the last change that could justify a new plan
-	activeFaults   int                       // number of ongoing faults
-	names          map[string]string         // by placement ID: its name and node, for the transcript
-	disks          diskInvariants
+	desired      map[string]*module.Module
+	stable       map[string]bool // by module: whether a version has been rolled out completely
+	budget       api.Budget
+	runs         map[string]map[string]int // by module and placement name: the number of machines running it
+	faults       map[string]fault          // by placement ID: its latest fault
+	lastActivity time.Time                 // time of the last change that could justify a new plan
+	names        map[string]string         // by placement or rollout ID, for the transcript
+	disks        diskInvariants
 }
 
-// The time allowed for the planner to notice a fault, and for the fleet to converge.
-const (
-	faultDetectionTime = 45 * time.Minute
-	convergenceTime    = 3 * time.Hour
-)
+// convergenceTime is the time allowed for the fleet to converge.
+const convergenceTime = 3 * time.Hour
 
 func newInvariants() invariants {
-	return invariants{desired: map[string]*module.Module{}, runs: map[string]map[string]int{}, reachedMinimum: map[string]bool{}, names: map[string]string{}, disks: newDiskInvariants(), lastFault: startTime, lastActivity: startTime}
+	return invariants{desired: map[string]*module.Module{}, stable: map[string]bool{}, budget: api.DefaultBudget, runs: map[string]map[string]int{}, faults: map[string]fault{},
+		names: map[string]string{}, disks: newDiskInvariants(), lastActivity: startTime}
 }
 
-// noteFault records that a fault began or ended. noteActivity records any change.
-func (b *invariants) noteFault(w *simulation)    { b.lastFault = w.now; b.noteActivity(w) }
+// noteActivity records a change, or the start or end of a fault.
 func (b *invariants) noteActivity(w *simulation) { b.lastActivity = w.now }
 
 // runningPlacement returns the module and name of the placement that t runs, if any.
@@ -51,26 +48,28 @@ func runningPlacement(t sim.Entry) (of, name string, runs bool) {
 	return t.From.Container.Environment["MODULE"], t.From.Container.Name, true
 }
 
-// onChange checks each resource change that an agent makes.
+// onChange checks each resource change that an agent makes. Any change to a running
+// container restarts its process.
 func (b *invariants) onChange(m *machine, was, is sim.Entry) {
 	if !m.on || m.gone {
 		return
 	}
 	b.noteActivity(m.w)
-	before, name, ran := runningPlacement(was)
-	of, now, runs := runningPlacement(is)
-	if ran && runs && name == now && was.From.Container.Image == is.From.Container.Image {
-		return // not restarted
+	disruptive := false
+	if of, name, ran := runningPlacement(was); ran {
+		b.addRunning(m.w, of, name, -1)
+		disruptive = b.checkStop(m.processes[was.From.Container.Environment["PLACEMENT"]])
 	}
-	if runs {
-		m.onStart(is) // first, so that a restarting replica does not count as serving
-	}
-	if ran {
-		b.addRunning(m.w, before, name, -1)
-		b.checkAvailability(m, before, name)
-	}
-	if runs {
-		b.addRunning(m.w, of, now, 1)
+	if of, name, runs := runningPlacement(is); runs {
+		b.addRunning(m.w, of, name, 1)
+		p := m.startProcess(is.From.Container)
+		if was.Running() {
+			m.w.logf("%s restarts on %s as %s", name, m.name, p.image)
+		}
+		if p.restarted = disruptive; disruptive {
+			b.checkRestarts(p)
+		}
+		b.checkCanary(p)
 	}
 }
 
@@ -84,12 +83,12 @@ func (b *invariants) onPower(m *machine) {
 		return
 	}
 	m.counted = by == 1
-	b.noteFault(m.w)
+	b.noteActivity(m.w)
 	for _, ref := range slices.Sorted(maps.Keys(m.node.Resources.Entries)) {
 		t := m.node.Resources.Entries[ref]
 		if of, name, runs := runningPlacement(t); runs {
-			if m.on {
-				m.onStart(t)
+			if m.counted {
+				m.startProcess(t.From.Container)
 			}
 			b.addRunning(m.w, of, name, by)
 		}
@@ -109,10 +108,7 @@ func (b *invariants) addRunning(w *simulation, of, name string, by int) {
 	if m == nil || by < 0 {
 		return
 	}
-	if len(b.runs[of]) >= m.Minimum() {
-		b.reachedMinimum[of] = true
-	}
-	if m.Surges() || m.Place.Replicas == 0 {
+	if m.StartsFirst() || m.Place.Replicas == 0 {
 		return
 	}
 	if n := b.runs[of][name]; n > 1 {
@@ -120,23 +116,6 @@ func (b *invariants) addRunning(w *simulation, of, name string, by int) {
 	}
 	if n := len(b.runs[of]); n > m.Place.Replicas {
 		w.fail("%d replicas of %s are running, want at most %d", n, of, m.Place.Replicas)
-	}
-}
-
-// checkAvailability fails if an agent stops a replica and leaves fewer than the
-// minimum. It is skipped after a recent fault, which the planner may not have noticed
-// yet.
-func (b *invariants) checkAvailability(m *machine, of, name string) {
-	want := b.desired[of]
-	if want == nil || !m.acting || !b.reachedMinimum[of] || b.activeFaults > 0 || m.w.now.Sub(b.lastFault) < faultDetectionTime {
-		return
-	}
-	n := len(b.runs[of])
-	if want.Health != nil {
-		n = m.w.countServing(of)
-	}
-	if n < want.Minimum() {
-		m.w.fail("%s was stopped on %s, leaving %d replicas of %s, want at least %d", name, m.name, n, of, want.Minimum())
 	}
 }
 
@@ -149,13 +128,17 @@ func (b *invariants) onAuditEntry(w *simulation, e api.AuditEntry) {
 		w.fail("%s was expunged by %s, which is not an operator", e.Subject, e.Actor)
 	}
 	w.checkClaims(e)
+	b.trackDrains(w, e)
 	b.disks.onAuditEntry(w, e)
 	about := w.replaceIDs(e.Subject)
 	if e.Action == planning.ActionSetTarget {
 		b.checkTarget(w)
-		about = fmt.Sprint(w.load.Blueprints)
+		return
 	}
 	if id, of := strings.CutPrefix(about, "placement/"); of {
+		about = cmp.Or(b.names[id], id)
+	}
+	if id, of := strings.CutPrefix(about, "rollout/"); of {
 		about = cmp.Or(b.names[id], id)
 	}
 	if slices.Contains(omittedActions, e.Action) {
@@ -178,7 +161,9 @@ func (b *invariants) checkTarget(w *simulation) {
 	if target == nil {
 		return
 	}
+	b.trackRollouts(w, target)
 	for i := range target.Nodes {
+		b.recordDecisions(w, target, &target.Nodes[i])
 		for _, p := range target.Nodes[i].Placements {
 			b.disks.checkPlacement(w, target.Nodes[i].ID, &p)
 			b.names[p.ID] = p.Name + " on " + target.Nodes[i].Hostname

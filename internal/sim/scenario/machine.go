@@ -31,23 +31,31 @@ type machine struct {
 	nextKey     string        // the new key during a rekey
 	claims      []string      // IDs of the workload claims that external schedulers hold on the node
 
-	on             bool
-	boots          int
-	since          time.Time // time of power-on
-	session        *sim.Session
-	next           func() (request, bool)
-	stop           func()
-	wait           func(request) reply // called by the coroutine; yields until there is a reply
-	turn           int                 // counts resumptions, so that stale replies can be dropped
-	reply          reply
-	lostPower      bool  // power was lost while the agent was changing a resource
-	exitErr        error // the error with which the agent exited
-	counted        bool  // the machine's placements are counted in the invariants
-	acting         bool  // the machine's agent is running now
-	poll           *parkedPoll
-	probeLoop      int                  // identifies the current probe loop; older loops stop
-	caughtUpAt     map[string]time.Time // by placement: when it will have caught up
+	on        bool
+	boots     int
+	since     time.Time // time of power-on
+	session   *sim.Session
+	next      func() (request, bool)
+	stop      func()
+	wait      func(request) reply // called by the coroutine; yields until there is a reply
+	turn      int                 // counts resumptions, so that stale replies can be dropped
+	reply     reply
+	lostPower bool  // power was lost while the agent was changing a resource
+	exitErr   error // the error with which the agent exited
+	counted   bool  // the machine's placements are counted in the invariants
+	poll      *parkedPoll
+	polledAt  time.Time // when the control plane last held a poll from the agent
+
+	processes      map[string]*process  // by placement ID
 	unhealthyUntil map[string]time.Time // by module: when the injected health failure ends
+	probeLoop      int                  // identifies the current probe loop; older loops stop
+	probing        bool                 // a probe is scheduled
+	probesLeft     int
+	healthChanged  bool // a verdict has changed since the agent last sent its health
+
+	generation int64               // the node's generation in the target
+	decisions  map[string]decision // by placement ID
+	drain      *drain              // nil unless the node's policy is quiesce
 }
 
 // A request is a sleep or a call for which an agent is waiting.
@@ -67,7 +75,7 @@ type reply struct {
 func (w *simulation) addMachine(name string) *machine {
 	n := len(w.machines) + 1
 	mac := fmt.Sprintf("52:54:00:79:%02x:%02x", n>>8, n&0xff)
-	m := &machine{w: w, name: name, caughtUpAt: map[string]time.Time{}, unhealthyUntil: map[string]time.Time{}, node: &sim.Node{
+	m := &machine{w: w, name: name, unhealthyUntil: map[string]time.Time{}, node: &sim.Node{
 		Facts: inventory.Facts{UUID: fmt.Sprintf("5ca1ab1e-%04x-4000-8000-525400790000", n), Hostname: name, Manufacturer: "Muster Simulation", Product: "Simulated 1U",
 			Serial: fmt.Sprintf("W%05d", n), MemoryMiB: 65536, CPUs: 16, MACs: []string{mac}, AdminMAC: mac, Firmware: "uefi"},
 		Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0", Firmware: "uefi", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"},
@@ -84,6 +92,7 @@ func (w *simulation) addMachine(name string) *machine {
 // wipe resets the machine to blank disks with no agent state.
 func (m *machine) wipe() {
 	m.node.SavedState, m.node.Resources = nil, sim.NewFakeResources()
+	m.processes, m.decisions, m.generation, m.drain = map[string]*process{}, map[string]decision{}, 0, nil
 	m.node.OnSave = func(was, is agent.PersistedState) {
 		if is.Newest < was.Newest {
 			m.w.fail("%s went from generation %d back to %d", m.name, was.Newest, is.Newest)
@@ -121,7 +130,7 @@ func (m *machine) powerOn() {
 			}
 			return m.reply
 		}
-		m.exitErr = agent.Run(m.session)
+		m.exitErr = agent.Run(monitoredSession{m.session, m})
 	})
 	m.resumeAgent(reply{})
 }
@@ -137,7 +146,10 @@ func (m *machine) powerOff() {
 
 // losePower applies the effects of a power cut.
 func (m *machine) losePower() {
-	m.on = false
+	m.injectFault(func() { m.on = false })
+	clear(m.processes)
+	m.probing = false
+	m.probeLoop++
 	m.turn++
 	m.abandonPoll()
 	m.node.Resources.Faults = sim.ResourceFaults{}
@@ -148,13 +160,11 @@ func (m *machine) losePower() {
 // resumeAgent runs the agent until it next waits or exits.
 func (m *machine) resumeAgent(r reply) {
 	m.turn++
-	m.reply, m.acting = r, true
+	m.reply = r
 	a, more := m.next()
-	m.acting = false
 	switch {
 	case more:
 		m.dispatchRequest(a)
-		m.startProbing()
 	case m.lostPower:
 		m.w.logf("%s loses power during a change", m.name)
 		m.losePower()
@@ -191,7 +201,7 @@ func (m *machine) deliverReply(turn int, r reply) {
 func (m *machine) abandonPoll() {
 	if p := m.poll; p != nil {
 		m.poll = nil
-		m.w.scheduleAfter(m.w.randomDuration(time.Second, 55*time.Second), func() { m.w.plane.dropPoll(p) })
+		m.w.scheduleAfter(m.w.randomDuration(time.Second, 55*time.Second), func() { m.w.plane.dropAbandonedPoll(p) })
 	}
 }
 

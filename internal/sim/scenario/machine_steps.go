@@ -50,17 +50,17 @@ func (w *simulation) checkClaims(e api.AuditEntry) {
 // addLatency delays each message to and from the machine by up to maxDelay, for d.
 func (m *machine) addLatency(maxDelay, d time.Duration) {
 	m.slow = maxDelay
-	m.w.invariants.noteFault(m.w)
+	m.w.invariants.noteActivity(m.w)
 	m.w.scheduleAfter(d, func() {
 		m.slow = 0
-		m.w.invariants.noteFault(m.w)
+		m.w.invariants.noteActivity(m.w)
 	})
 }
 
 // loseAgentState erases the agent's saved state and its ledger of owned resources, then
 // restarts the machine. The resources remain.
 func (m *machine) loseAgentState() {
-	m.w.invariants.noteFault(m.w)
+	m.w.invariants.noteActivity(m.w)
 	if m.on {
 		m.stop()
 		m.losePower()

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	process "muster.internal/bench/plane"
+	"muster.internal/bench/plane"
 	"muster.internal/client"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -43,7 +43,7 @@ func TestReal(t *testing.T) {
 		if err != nil || len(want.Failures) > 0 {
 			t.Fatal(want.Failures, err)
 		}
-		m, err := process.Start(t.Context(), program)
+		m, err := plane.Start(t.Context(), program)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -68,7 +68,7 @@ func TestReal(t *testing.T) {
 // A liveFleet is a musterd process and machines that run in real time.
 type liveFleet struct {
 	*testing.T
-	m         *process.Musterd
+	m         *plane.Musterd
 	dead      bool
 	simulated *simulation // supplies the hardware
 	machines  map[string]*liveMachine
@@ -138,10 +138,22 @@ func (r *liveFleet) pause(name string) (resume func()) {
 func (r *liveFleet) play(verb string, rest []string) error {
 	switch verb {
 	case "deploy":
-		m, err := catalogModule(rest[0], parseInt(rest[1]))
+		if len(rest) > 2 {
+			r.Skip("defective versions are supported only in the simulation")
+		}
+		if catalog[rest[0]].usesSecret() {
+			r.must(r.play("secret", []string{cmp.Or(r.simulated.secret, "initial")}))
+		}
+		m, err := catalogModule(rest[0], parseInt(rest[1]), "")
 		r.must(err)
 		_, err = r.m.Admin.AddModule(r.Context(), api.AddModuleRequest{Module: *m})
 		return err
+	case "secret":
+		r.simulated.secret = rest[0]
+		_, err := r.m.Admin.SetSecret(r.Context(), secretName, api.SecretValue{Value: rest[0]})
+		return err
+	case "budget", "rollout", "unhealthy":
+		r.Skipf("step %s is supported only in the simulation", verb)
 	case "undeploy":
 		return r.m.Admin.RemoveModule(r.Context(), rest[0])
 	case "adopt":

@@ -2,6 +2,7 @@ package scenario
 
 import (
 	"bufio"
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -58,7 +59,10 @@ func (s Scenario) String() string {
 //
 //	adopt MACHINE [LABEL=VALUE]...         enroll a new machine with a token
 //	label MACHINE LABEL=VALUE...           set labels
-//	deploy MODULE VERSION                  set the desired version of a catalog module
+//	deploy MODULE VERSION [DEFECT]         add a version of a catalog module; DEFECT is broken or crash=D
+//	rollout MODULE ACTION                  pause, resume, force or undo
+//	secret VALUE                           rotate the secret that the catalog's modules use
+//	budget AMOUNT                          set how many nodes may be unavailable at once
 //	undeploy MODULE                        remove a module
 //	node MACHINE EVENT                     quiesce, resume, no_provision, graceful_remove or expunge
 //	readd MACHINE [LABEL=VALUE]...         wipe the machine and enroll it again
@@ -74,7 +78,7 @@ func (s Scenario) String() string {
 //	fail_silently MACHINE N                the next N effects report success but do nothing
 //	shift_clock MACHINE D                  move its clock by D
 //	lose_state MACHINE                     erase the agent's saved state and ledger
-//	unhealthy MACHINE MODULE D             fail the module's health checks on the machine
+//	unhealthy MACHINE MODULE D             keep the module from serving on the machine
 //	pull MACHINE DISK                      remove a disk: 0, 1, or n2.1 for one that came with n2
 //	plug MACHINE DISK                      insert a disk, wherever it was
 //	blank MACHINE DISK                     erase a disk
@@ -120,11 +124,11 @@ var stepSyntax = map[string]struct {
 	least int
 	last  string
 }{
-	"adopt": {2, ""}, "label": {3, ""}, "deploy": {3, "number"}, "undeploy": {2, ""}, "node": {3, ""}, "readd": {2, ""}, "duplicate_uuid": {2, ""}, "net": {1, ""},
+	"adopt": {2, ""}, "label": {3, ""}, "deploy": {3, ""}, "undeploy": {2, ""}, "node": {3, ""}, "readd": {2, ""}, "duplicate_uuid": {2, ""}, "net": {1, ""},
 	"partition": {3, "time"}, "off": {3, "time"}, "power_cut": {3, "number"}, "fail_silently": {3, "number"}, "shift_clock": {3, "time"}, "unhealthy": {4, "time"}, "pull": {3, ""}, "plug": {3, ""},
 	"blank": {3, ""}, "disk": {4, ""},
 	"duplicate_nic": {2, ""}, "command": {3, ""}, "claim": {3, "time"}, "slow": {4, "time"}, "lose_state": {2, ""},
-	"kill": {2, "time"}, "kill_on_commit": {2, "time"},
+	"kill": {2, "time"}, "kill_on_commit": {2, "time"}, "rollout": {3, ""}, "secret": {2, ""}, "budget": {2, ""},
 }
 
 func (s Step) checkSyntax() error {
@@ -144,8 +148,12 @@ func (s Step) checkSyntax() error {
 	case s.Words[0] == "net":
 		_, err := parseNetwork(s.Words[1:])
 		return err
-	case s.Words[0] == "deploy" && catalog[s.Words[1]] == "":
-		return fmt.Errorf("unknown module %q", s.Words[1])
+	case s.Words[0] == "deploy":
+		_, err := strconv.Atoi(s.Words[2])
+		if err == nil && len(s.Words) > 3 {
+			_, err = defect(strings.Join(s.Words[3:], " ")).lifetime()
+		}
+		return cmp.Or(checkModule(s.Words[1]), err)
 	}
 	return nil
 }

@@ -45,6 +45,8 @@ type simulation struct {
 	names       map[string]*machine
 	nodes       map[string]*machine // by node ID; a machine that rejoined has several
 	drives      map[string]*drive   // by name
+	versions    map[string]*version // by image
+	secret      string              // current value of secretName
 	invariants  invariants
 	load        Load
 	transcript  []string
@@ -56,6 +58,7 @@ type simulation struct {
 // Load counts the work done during a run.
 type Load struct {
 	Events, Calls, Plans, Blueprints int
+	Starts, Disruptions              int // processes started, and stopped within the disruption budget
 	PeakCalls                        int // peak calls per second
 	RecoveryPeakCalls                int // peak calls per second in the 30 minutes after a fleet-wide power outage
 	second                           int64
@@ -80,7 +83,7 @@ func Run(ctx context.Context, s Scenario) (r Result, err error) {
 		return r, err
 	}
 	defer os.RemoveAll(dir)
-	w := &simulation{ctx: ctx, dir: dir, now: startTime, rng: rand.New(rand.NewPCG(s.Seed, 7)), names: map[string]*machine{}, nodes: map[string]*machine{}, drives: map[string]*drive{}, invariants: newInvariants()}
+	w := &simulation{ctx: ctx, dir: dir, now: startTime, rng: rand.New(rand.NewPCG(s.Seed, 7)), names: map[string]*machine{}, nodes: map[string]*machine{}, drives: map[string]*drive{}, versions: map[string]*version{}, invariants: newInvariants()}
 	if err := w.plane.create(w, s.Seed); err != nil {
 		return r, err
 	}
@@ -89,6 +92,7 @@ func Run(ctx context.Context, s Scenario) (r Result, err error) {
 		w.scheduleAt(startTime.Add(step.At), func() { w.playStep(step) })
 	}
 	w.run(startTime.Add(s.Until))
+	w.repairRollouts()
 	if len(w.failures) == 0 {
 		w.checkConverged()
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/sim"
@@ -19,7 +20,7 @@ func (w *simulation) playStep(s Step) {
 	verb, rest := s.Words[0], s.Words[1:]
 	w.logf("> %s", strings.Join(s.Words, " "))
 	w.invariants.noteActivity(w)
-	if w.plane.c == nil && slices.Contains([]string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk"}, verb) {
+	if w.plane.c == nil && slices.Contains([]string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk", "secret", "budget", "rollout"}, verb) {
 		w.scheduleAfter(time.Minute, func() { w.playStep(s) }) // the operator retries
 		return
 	}
@@ -31,21 +32,22 @@ func (w *simulation) playStep(s Step) {
 		}
 		w.logRejection(m.adopt(parseLabels(rest[1:])))
 	case "deploy":
-		w.logRejection(w.deployModule(rest[0], parseInt(rest[1])))
+		w.logRejection(w.deployModule(rest[0], parseInt(rest[1]), defect(strings.Join(rest[2:], " "))))
 	case "undeploy":
-		delete(w.invariants.desired, rest[0])
-		delete(w.invariants.reachedMinimum, rest[0])
-		w.logRejection(w.plane.as(operator).RemoveModule(w.ctx, rest[0]))
+		w.logRejection(w.removeModule(rest[0]))
+	case "secret":
+		w.logRejection(w.setSecret(rest[0]))
+	case "budget":
+		w.logRejection(w.setBudget(module.Amount(rest[0])))
+	case "rollout":
+		w.logRejection(w.controlRollout(rest[0], rest[1]))
 	case "net":
 		n, err := parseNetwork(rest)
 		w.must(err)
 		w.network = n
-		w.invariants.noteFault(w)
 	case "kill":
-		w.invariants.noteFault(w)
 		w.plane.crash(parseDuration(rest[0]))
 	case "kill_on_commit":
-		w.invariants.noteFault(w)
 		w.plane.killOnCommit = parseDuration(rest[0])
 	case "off":
 		if rest[0] == "all" {
@@ -72,15 +74,6 @@ func (w *simulation) logRejection(err error) {
 
 func parseInt(text string) int                { n, _ := strconv.Atoi(text); return n }
 func parseDuration(text string) time.Duration { d, _ := time.ParseDuration(text); return d }
-
-func (w *simulation) deployModule(name string, version int) error {
-	m, err := catalogModule(name, version)
-	w.must(err)
-	if _, err = w.plane.as(operator).AddModule(w.ctx, api.AddModuleRequest{Module: *m}); err == nil {
-		w.invariants.desired[name] = m
-	}
-	return err
-}
 
 // playStep executes a step that concerns one machine.
 func (m *machine) playStep(verb string, rest []string) {
@@ -111,7 +104,6 @@ func (m *machine) playStep(verb string, rest []string) {
 	case "power_cut":
 		m.node.Resources.Faults.PowerCutAt = parseInt(rest[0])
 	case "fail_silently":
-		w.invariants.noteFault(w)
 		m.node.Resources.Faults.SilentFailures = parseInt(rest[0])
 	case "shift_clock":
 		m.skew += parseDuration(rest[0])
@@ -178,7 +170,7 @@ func (m *machine) setPolicy(event string) error {
 
 // markGone stops counting the machine's replicas after an operator has expunged it.
 func (m *machine) markGone() {
-	m.gone = true
+	m.injectFault(func() { m.gone = true })
 	m.w.invariants.onPower(m)
 }
 
@@ -220,8 +212,7 @@ func (m *machine) partition(d time.Duration) {
 	if m.partitioned {
 		return
 	}
-	m.partitioned = true
-	w.invariants.activeFaults++
+	m.injectFault(func() { m.partitioned = true })
 	turn := m.turn
 	if m.poll != nil {
 		m.abandonPoll()
@@ -229,7 +220,6 @@ func (m *machine) partition(d time.Duration) {
 	}
 	w.scheduleAfter(d, func() {
 		m.partitioned = false
-		w.invariants.activeFaults--
-		w.invariants.noteFault(w)
+		w.invariants.noteActivity(w)
 	})
 }

@@ -1,0 +1,235 @@
+package scenario
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// This file checks the disruption budget against the processes that actually serve. It
+// reads the target blueprint only to learn when muster chose to stop something.
+
+// detectionTime is how long muster may act in ignorance of a fault, on a fast network.
+const detectionTime = 5 * time.Second
+
+// A decision is a change to a placement in the target that its agent has not applied yet.
+type decision struct {
+	at         time.Time
+	generation int64
+	// disruptive is set if muster knew that the placement was serving, and no operator
+	// had forced the change or removed the module.
+	disruptive bool
+}
+
+// A drain is an operator's request to quiesce a node.
+type drain struct {
+	requestedAt time.Time
+	decided     bool // the target has stopped the node's placements
+	exempt      bool // the drain was forced, or the node was disconnected at that time
+	done        bool // the node has stopped them
+}
+
+// injectFault makes a change that muster did not choose, and records which placements it
+// stops from serving.
+func (m *machine) injectFault(change func()) {
+	w := m.w
+	serving := slices.DeleteFunc(m.sortedProcesses(), func(p *process) bool { return !p.isServing() })
+	change()
+	for _, p := range serving {
+		if !p.isServing() {
+			m.recordFault(p)
+		}
+	}
+	w.invariants.noteActivity(w)
+	m.startProbing()
+}
+
+// A fault is an interruption of a placement that muster did not choose.
+type fault struct {
+	module  string
+	knownBy time.Time // from then on, muster must not rely on the placement
+}
+
+func (m *machine) recordFault(p *process) {
+	// The control plane dates a probe by the third message after it.
+	transit := 3 * (max(baseLatency, m.w.network.delay) + m.slow)
+	m.w.invariants.faults[p.placement] = fault{p.module, m.w.now.Add(detectionTime + transit)}
+	p.reported = false
+}
+
+// isConnected reports whether the control plane has no reason to doubt the agent.
+func (m *machine) isConnected() bool {
+	return m.on && !m.partitioned && (m.poll != nil || m.w.now.Sub(m.polledAt) < detectionTime)
+}
+
+// recordDecisions notes what a new target changes on a node.
+func (b *invariants) recordDecisions(w *simulation, target *api.Blueprint, n *api.BlueprintNode) {
+	m := w.nodes[n.ID]
+	if m == nil || m.nodeID != n.ID {
+		return
+	}
+	stopped := n.State == api.NodeQuiesced
+	for i := range n.Placements {
+		pl := &n.Placements[i]
+		stopped = stopped || pl.Held && pl.Since > 0
+		generation := max(pl.Since, pl.AsOf)
+		if _, pending := m.decisions[pl.ID]; !pending && generation > m.generation {
+			d := m.decide(pl.ID, generation)
+			d.disruptive = d.disruptive && !slices.ContainsFunc(target.Rollouts, func(r api.Rollout) bool { return r.Module == pl.Module && isForced(r) })
+			m.decisions[pl.ID] = d
+		}
+	}
+	m.generation = n.Generation
+	if d := m.drain; d != nil && stopped && !d.decided {
+		d.decided, d.exempt = true, d.exempt || !m.isConnected()
+	}
+}
+
+func isForced(r api.Rollout) bool { return r.Forced && !r.State.Ended() }
+
+// decide returns a decision, made now, to stop or restart a placement.
+func (m *machine) decide(placement string, generation int64) decision {
+	p := m.processes[placement]
+	known := p != nil && p.isServing() && p.reported && m.isConnected()
+	return decision{m.w.now, generation, known && m.w.invariants.desired[p.module] != nil}
+}
+
+// onApplied drops the decisions that the agent has carried out.
+func (m *machine) onApplied(generation int64) {
+	for id, d := range m.decisions {
+		if d.generation <= generation && m.isConverged() {
+			delete(m.decisions, id)
+		}
+	}
+}
+
+// checkStop checks the agent's stop or restart of a process, which no longer counts as
+// serving afterwards. It reports whether the stop used the budget.
+func (b *invariants) checkStop(p *process) (disruptive bool) {
+	m, w := p.m, p.m.w
+	d, planned := m.decisions[p.placement]
+	if !planned { // the declaration changed although the placement did not
+		d = m.decide(p.placement, 0)
+	}
+	delete(m.decisions, p.placement)
+	serving := p.isServing()
+	delete(m.processes, p.placement)
+	if m.drain != nil && !d.at.Before(m.drain.requestedAt) && m.drain.decided {
+		b.markDrained(m)
+	}
+	if !serving || !d.disruptive {
+		return false
+	}
+	w.load.Disruptions++
+	b.checkMinimum(p, d.at)
+	return true
+}
+
+// checkMinimum fails if too few placements serve without p. It excuses those that failed
+// too late for muster to know of it when it decided to stop p.
+func (b *invariants) checkMinimum(p *process, decidedAt time.Time) {
+	w := p.m.w
+	counted := map[string]bool{}
+	for _, other := range w.processesOf(p.module) {
+		if other.isServing() {
+			counted[other.placement] = true
+		}
+	}
+	serving := len(counted)
+	for id, f := range b.faults {
+		if f.module == p.module && id != p.placement && !f.knownBy.Before(decidedAt) {
+			counted[id] = true
+		}
+	}
+	if least := w.versions[p.image].module.Minimum(); len(counted) < least {
+		w.fail("%s was stopped on %s, leaving %d of %s serving, want at least %d", p.name, p.m.name, serving, p.module, least)
+	}
+}
+
+// checkRestarts fails if muster has restarted a module that has no minimum on too many
+// nodes at once.
+func (b *invariants) checkRestarts(p *process) {
+	w := p.m.w
+	def := w.versions[p.image].module
+	if def.Place.Replicas > 0 || def.Place.Minimum != nil {
+		return
+	}
+	all, restarting := w.processesOf(p.module), map[*machine]bool{}
+	for _, other := range all {
+		if other.restarted && w.now.Before(other.listensAt) {
+			restarting[other.m] = true
+		}
+	}
+	if limit := max(def.Rollout.BatchSize(len(all)), b.maxUnavailable(w)); len(restarting) > limit {
+		w.fail("%s is restarting on %d nodes at once, want at most %d", p.module, len(restarting), limit)
+	}
+}
+
+// checkCanary fails if a version that cannot pass verification runs on more placements
+// than its canary.
+func (b *invariants) checkCanary(p *process) {
+	w := p.m.w
+	v := w.versions[p.image]
+	if !v.confined {
+		return
+	}
+	var nodes []string
+	for _, other := range w.processesOf(p.module) {
+		if other.image == p.image {
+			nodes = append(nodes, other.m.name)
+		}
+	}
+	if limit := v.module.Rollout.CanarySize(); len(nodes) > limit {
+		w.fail("defective version %s has reached %s, want at most %s", p.image, strings.Join(nodes, ", "), api.Count(limit, "placement"))
+	}
+}
+
+// trackDrains follows the policy and state of nodes in the audit log.
+func (b *invariants) trackDrains(w *simulation, e api.AuditEntry) {
+	m := w.nodes[strings.TrimPrefix(e.Subject, "node/")]
+	if m == nil {
+		return
+	}
+	switch api.Event(e.Action) {
+	case lifecycle.Quiesce:
+		if m.drain == nil {
+			m.drain = &drain{requestedAt: w.now}
+		}
+	case lifecycle.Quiesced:
+		if m.drain != nil {
+			b.markDrained(m)
+		}
+	case lifecycle.Resume, lifecycle.NoProvision, lifecycle.GracefulRemove, lifecycle.Expunge:
+		m.drain = nil
+	}
+}
+
+// markDrained records that a node has gone out of service, and checks the fleet's budget.
+func (b *invariants) markDrained(m *machine) {
+	if m.drain.done {
+		return
+	}
+	m.drain.done = true
+	b.checkUnavailable(m.w)
+}
+
+// checkUnavailable fails if muster has taken more nodes out of service than the fleet's
+// budget allows.
+func (b *invariants) checkUnavailable(w *simulation) {
+	var nodes []string
+	for _, m := range w.machines {
+		if d := m.drain; d != nil && d.done && !d.exempt {
+			nodes = append(nodes, m.name)
+		}
+	}
+	if limit := b.maxUnavailable(w); len(nodes) > limit {
+		w.fail("%s are out of service at once, want at most %s", strings.Join(nodes, ", "), api.Count(limit, "node"))
+	}
+}
+
+func (b *invariants) maxUnavailable(w *simulation) int {
+	return b.budget.MaxUnavailable.Of(len(w.machines))
+}

@@ -1,0 +1,167 @@
+package scenario
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+)
+
+// A version is a deployed version of a catalog module.
+type version struct {
+	module *module.Module
+	defect defect
+	// confined is set if the version must reach no more than its canary.
+	confined bool
+}
+
+func imageOf(name string, version int64) string { return fmt.Sprintf("%s:%d", name, version) }
+
+func (w *simulation) deployModule(name string, number int, d defect) error {
+	m, err := catalogModule(name, number, d)
+	if err != nil {
+		return err
+	}
+	if catalog[name].usesSecret() && w.secret == "" {
+		w.must(w.setSecret("initial"))
+	}
+	if _, err = w.plane.as(operator).AddModule(w.ctx, api.AddModuleRequest{Module: *m}); err != nil {
+		return err
+	}
+	// The first replicas of a module start together, because they may need each other.
+	hasCanary := m.Place.Replicas == 0 || w.invariants.stable[name]
+	lifetime, _ := d.lifetime() // checked by Parse
+	failsEarly := d != "" && lifetime < time.Duration(w.invariants.budget.MinHealthySeconds)*time.Second
+	w.versions[imageOf(name, m.Version)] = &version{m, d, failsEarly && hasCanary}
+	w.invariants.desired[name] = m
+	return nil
+}
+
+func (w *simulation) removeModule(name string) error {
+	err := w.plane.as(operator).RemoveModule(w.ctx, name)
+	if err == nil {
+		delete(w.invariants.desired, name)
+		delete(w.invariants.stable, name)
+	}
+	return err
+}
+
+func (w *simulation) setSecret(value string) error {
+	_, err := w.plane.as(operator).SetSecret(w.ctx, secretName, api.SecretValue{Value: value})
+	if err == nil {
+		w.secret = value
+	}
+	return err
+}
+
+func (w *simulation) setBudget(maxUnavailable module.Amount) error {
+	b, err := w.plane.as(operator).SetBudget(w.ctx, api.BudgetChange{MaxUnavailable: &maxUnavailable})
+	if err == nil {
+		w.invariants.budget = b
+	}
+	return err
+}
+
+// controlRollout pauses, resumes, forces or undoes a rollout.
+func (w *simulation) controlRollout(ref, action string) (err error) {
+	switch s := w.plane.as(operator); action {
+	case "pause":
+		_, err = s.PauseRollout(w.ctx, ref, api.RolloutRequest{})
+	case "undo":
+		_, err = s.UndoRollout(w.ctx, ref, api.RolloutRequest{})
+	case "resume", "force":
+		_, err = s.ResumeRollout(w.ctx, ref, api.ResumeRolloutRequest{Force: action == "force", Reason: "scenario step"})
+	default:
+		err = fmt.Errorf("unknown rollout action %q", action)
+	}
+	return err
+}
+
+// trackRollouts notes which modules have a version to fall back on, and which versions an
+// operator has forced.
+func (b *invariants) trackRollouts(w *simulation, target *api.Blueprint) {
+	for _, r := range target.Rollouts {
+		b.names[r.ID] = imageOf(r.Module, r.To.Version)
+		v := w.versions[b.names[r.ID]]
+		if v == nil {
+			continue
+		}
+		if r.State == api.RolloutCompleted && b.desired[r.Module] != nil {
+			b.stable[r.Module] = true
+		}
+		v.confined = v.confined && !r.Forced
+	}
+}
+
+// Limits of repairRollouts.
+const (
+	maxRepairs = 3
+	repairTime = 2 * time.Hour
+)
+
+// repairRollouts does what an operator must before the fleet can converge: it corrects
+// the defective versions that are still desired, and resumes paused and halted rollouts.
+func (w *simulation) repairRollouts() {
+	for i := 0; i < maxRepairs && len(w.failures) == 0 && w.plane.c != nil; i++ {
+		_, target, err := w.plane.anchor.Target(w.ctx)
+		if w.must(err); target == nil {
+			return
+		}
+		var steps []string
+		for _, r := range target.Rollouts {
+			switch v := w.versions[imageOf(r.Module, r.To.Version)]; {
+			case v != nil && v.defect != "":
+				steps = append(steps, fmt.Sprintf("deploy %s %d", r.Module, w.newestVersion(r.Module)+1))
+			case r.State == api.RolloutPaused || r.State == api.RolloutHalted:
+				steps = append(steps, "rollout "+r.Module+" resume")
+			}
+		}
+		if len(steps) == 0 {
+			return
+		}
+		for _, step := range steps {
+			w.scheduleAfter(0, func() { w.playStep(Step{Words: strings.Fields(step)}) })
+		}
+		w.run(w.now.Add(repairTime))
+	}
+}
+
+func (w *simulation) newestVersion(name string) (newest int64) {
+	for _, v := range w.versions {
+		if v.module.Name == name {
+			newest = max(newest, v.module.Version)
+		}
+	}
+	return newest
+}
+
+// checkRolloutsConverged fails unless every rollout has completed, and every process runs
+// the desired version with the current secret.
+func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.PlanReport) {
+	for _, r := range target.Rollouts {
+		refused := slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Module == r.Module })
+		if r.State == api.RolloutHalted || r.State != api.RolloutCompleted && !refused && len(r.Deferred) == 0 {
+			w.fail("the %s is %s: %s", r.Title(), r.State, r.Reason)
+		}
+		if refused {
+			continue
+		}
+		for _, p := range w.processesOf(r.Module) {
+			if want := imageOf(r.Module, r.To.Version); p.image != want && p.m.drain == nil {
+				w.fail("%s on %s runs %s, want %s", p.name, p.m.name, p.image, want)
+			}
+			config := p.m.node.Resources.Entries[resource.NewRef(resource.KindFile, "/etc/"+p.name+".conf")].From
+			if catalog[p.module].usesSecret() && (config == nil || !strings.HasSuffix(config.File.Content, w.secret)) {
+				w.fail("%s on %s does not have the current secret", p.name, p.m.name)
+			}
+		}
+	}
+}
+
+// moduleNames returns the sorted names of the catalog's modules.
+func moduleNames() []string { return slices.Sorted(maps.Keys(catalog)) }
