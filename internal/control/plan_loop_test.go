@@ -40,13 +40,24 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 		}
 		return c.planning.report.Parent != "not replanned"
 	}
+	// A plan's own writes trigger another pass, and so does a rollout's deadline.
+	settle := func() {
+		t.Helper()
+		for range 20 {
+			if !replanned() {
+				return
+			}
+			wait, _ := c.NextPlan()
+			now = now.Add(wait)
+		}
+		t.Fatalf("planning never becomes idle: %+v", c.planning.report)
+	}
 	want("web")
 	node := enrollNode(t, c)
 	if !replanned() {
 		t.Fatal("a new fleet was not planned")
 	}
-	for replanned() { // a plan's own writes trigger another pass
-	}
+	settle()
 	if _, at := c.LastPlan(); !at.Equal(now) {
 		t.Errorf("last plan time = %v", at)
 	}
@@ -68,8 +79,7 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 		if !replanned() {
 			t.Errorf("%s, but the fleet was not replanned", step.name)
 		}
-		for replanned() {
-		}
+		settle()
 	}
 }
 
