@@ -8,8 +8,10 @@ import (
 	"strings"
 	"testing"
 
+	"muster.internal/api"
 	moduleformat "muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/internal/cli/manifest"
 	"muster.internal/internal/testbed"
 )
 
@@ -84,7 +86,7 @@ func TestDocIndexListsEveryPage(t *testing.T) {
 	}
 }
 
-// Every YAML example is a valid module or declaration, unless it is a Kubernetes object.
+// Every YAML example is a valid module, declaration or file for apply, unless it is a Kubernetes object.
 func TestDocExamplesParse(t *testing.T) {
 	count := 0
 	for _, page := range testbed.Pages(t, ".") {
@@ -93,6 +95,11 @@ func TestDocExamplesParse(t *testing.T) {
 			switch {
 			case strings.HasPrefix(example, "apiVersion:"):
 				continue
+			case strings.HasPrefix(example, "# fleet/"):
+				var set manifest.Set
+				if set.Add(page.Path, []byte(example)); len(set.Errors) > 0 {
+					err = &api.Problem{Errors: set.Errors}
+				}
 			case strings.HasPrefix(example, "module:"):
 				_, err = moduleformat.ParseDraft(page.Path, []byte(example))
 			default:

@@ -35,6 +35,7 @@ require (
 	github.com/insomniacslk/dhcp v0.0.0-20260901064844-234b97448fae // reference DHCP implementation
 	github.com/rabbitmq/amqp091-go v1.16.0 // reference AMQP client
 	github.com/rogpeppe/go-internal v1.16.0 // script tests of the CLI
+	github.com/santhosh-tekuri/jsonschema/v6 v6.0.3 // reference JSON Schema validator
 	pgregory.net/rapid v1.3.0 // property tests
 )
 

@@ -30,6 +30,7 @@ type Fleet interface {
 	SecretService
 	GrantService
 	ModuleService
+	ApplyService
 	BlueprintService
 	PlacementQueryService
 	PlanService

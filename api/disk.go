@@ -24,6 +24,8 @@ type DiskService interface {
 	ReplaceDisk(ctx context.Context, diskID string, r ReplaceDiskRequest) (NodeDisk, error)
 	// LabelDisk sets and removes labels atomically.
 	LabelDisk(ctx context.Context, diskID string, c LabelChange) (NodeDisk, error)
+	// LabelDisks labels all the disks or none, and judges the Impact of the whole change.
+	LabelDisks(ctx context.Context, c BulkLabelChange) ([]NodeDisk, error)
 }
 
 // DiskPolicy is an operator's intent for a disk, and DiskState is its actual state.

@@ -47,6 +47,9 @@ type ExpectedRow struct {
 type MachineImport struct {
 	Rows   []ExpectedRow `json:"rows"`
 	DryRun bool          `json:"dry_run,omitempty"`
+	// Confirm names the modules whose Impact is accepted. An import changes the labels
+	// of the nodes that its rows have matched.
+	Confirm []string `json:"confirm,omitempty"`
 }
 
 // An ImportOutcome is the result of importing one row.

@@ -7,7 +7,8 @@ import (
 	"muster.internal/api/module"
 )
 
-// ModuleService manages modules and their versions.
+// ModuleService manages modules and their versions. A change that has an Impact is refused
+// unless confirm names the module.
 type ModuleService interface {
 	// AddModule stores a module version and, unless n.StoreOnly is set, makes it the desired
 	// version.
@@ -17,17 +18,18 @@ type ModuleService interface {
 	// Module returns all versions of a module with their documents, newest first.
 	Module(ctx context.Context, name string) ([]ModuleVersion, error)
 	// SetDesiredVersion selects the stored version that the planner deploys.
-	SetDesiredVersion(ctx context.Context, name string, version int64) (ModuleVersion, error)
+	SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (ModuleVersion, error)
 	// RemoveModule clears the desired version, so the planner removes the module's placements. The
 	// versions stay stored.
-	RemoveModule(ctx context.Context, name string) error
+	RemoveModule(ctx context.Context, name string, confirm ...string) error
 }
 
 // An AddModuleRequest adds a module version. If the module has no version number, it
 // gets the next one, unless it equals the newest version.
 type AddModuleRequest struct {
 	Module    module.Module
-	StoreOnly bool // do not make it the desired version
+	StoreOnly bool     // do not make it the desired version
+	Confirm   []string // modules whose Impact is accepted
 }
 
 // A ModuleVersion is one immutable version of a module.
@@ -38,6 +40,9 @@ type ModuleVersion struct {
 	Place   string    `json:"place"`             // human-readable placement rule
 	AddedAt time.Time `json:"added_at"`
 	AddedBy string    `json:"added_by"`
+	// Notes tells the caller who made the version desired what to expect, such as whether
+	// a removed module returns to its data.
+	Notes []string `json:"notes,omitempty"`
 	// Document is the full module. Lists omit it.
 	Document *module.Module `json:"document,omitempty"`
 }

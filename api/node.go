@@ -33,6 +33,8 @@ type NodeService interface {
 	// LabelNode sets and removes labels atomically. Modules select nodes and spread replicas by
 	// label.
 	LabelNode(ctx context.Context, nodeID string, c LabelChange) (Node, error)
+	// LabelNodes labels all the nodes or none, and judges the Impact of the whole change.
+	LabelNodes(ctx context.Context, c BulkLabelChange) ([]Node, error)
 	// SetReservoir withholds part of a node's capacity from all placements. The zero value
 	// releases it.
 	SetReservoir(ctx context.Context, nodeID string, r module.Capacity) (Node, error)

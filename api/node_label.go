@@ -9,6 +9,14 @@ import (
 type LabelChange struct {
 	Set    map[string]string `json:"set,omitempty"`
 	Remove []string          `json:"remove,omitempty"`
+	// Confirm names the modules whose Impact is accepted.
+	Confirm []string `json:"confirm,omitempty"`
+}
+
+// A BulkLabelChange changes the labels of several nodes, or several disks, at once.
+type BulkLabelChange struct {
+	IDs []string `json:"ids"`
+	LabelChange
 }
 
 // A Note is free text for operators. It has no effect on behavior.

@@ -20,6 +20,8 @@ type Problem struct {
 	Allowed []string `json:"allowed,omitempty"`
 	// Errors lists the invalid fields.
 	Errors []FieldError `json:"errors,omitempty"`
+	// Impacts accompanies TypeUnconfirmed.
+	Impacts []Impact `json:"impacts,omitempty"`
 	// RetryAfter is a delay in seconds. It accompanies CodeTooMany and CodeUnavailable.
 	RetryAfter int `json:"retry_after,omitempty"`
 	// Tombstone accompanies TypeExpunged. It is the CA's base64 signature attesting

@@ -39,3 +39,7 @@ func (c *Client) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDi
 func (c *Client) LabelDisk(ctx context.Context, diskID string, l api.LabelChange) (api.NodeDisk, error) {
 	return fetch[api.NodeDisk](ctx, c, patch(l, "/v1/disks", diskID, "labels"))
 }
+
+func (c *Client) LabelDisks(ctx context.Context, l api.BulkLabelChange) ([]api.NodeDisk, error) {
+	return fetchList[api.NodeDisk](ctx, c, patch(l, "/v1/disk-labels"))
+}

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"strings"
 
 	"muster.internal/api"
 )
@@ -11,7 +12,7 @@ func (c *Client) AddModule(ctx context.Context, n api.AddModuleRequest) (api.Mod
 	if n.StoreOnly {
 		storeOnly = "true"
 	}
-	return fetch[api.ModuleVersion](ctx, c, post(n.Module, "/v1/modules").withQuery(map[string]string{"store_only": storeOnly}))
+	return fetch[api.ModuleVersion](ctx, c, post(n.Module, "/v1/modules").withQuery(map[string]string{"store_only": storeOnly, "confirm": strings.Join(n.Confirm, ",")}))
 }
 
 func (c *Client) Modules(ctx context.Context) ([]api.ModuleVersion, error) {
@@ -22,10 +23,14 @@ func (c *Client) Module(ctx context.Context, name string) ([]api.ModuleVersion, 
 	return fetchList[api.ModuleVersion](ctx, c, get("/v1/modules", name))
 }
 
-func (c *Client) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
-	return fetch[api.ModuleVersion](ctx, c, put(map[string]int64{"version": version}, "/v1/modules", name, "desired"))
+func (c *Client) SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (api.ModuleVersion, error) {
+	return fetch[api.ModuleVersion](ctx, c, put(map[string]int64{"version": version}, "/v1/modules", name, "desired").withConfirm(confirm))
 }
 
-func (c *Client) RemoveModule(ctx context.Context, name string) error {
-	return c.do(ctx, remove("/v1/modules", name))
+func (c *Client) RemoveModule(ctx context.Context, name string, confirm ...string) error {
+	return c.do(ctx, remove("/v1/modules", name).withConfirm(confirm))
+}
+
+func (k call) withConfirm(modules []string) call {
+	return k.withQuery(map[string]string{"confirm": strings.Join(modules, ",")})
 }

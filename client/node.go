@@ -50,3 +50,7 @@ func (c *Client) NoteNode(ctx context.Context, nodeID string, n api.Note) (api.N
 func (c *Client) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
 	return fetch[api.NodeCommand](ctx, c, post(map[string]api.CommandKind{"kind": kind}, "/v1/nodes", nodeID, "commands"))
 }
+
+func (c *Client) LabelNodes(ctx context.Context, l api.BulkLabelChange) ([]api.Node, error) {
+	return fetchList[api.Node](ctx, c, patch(l, "/v1/node-labels"))
+}

@@ -53,9 +53,18 @@ func decode(text []byte) (Declaration, []error) {
 
 // ToJSON converts a JSON or YAML object to JSON.
 func ToJSON(text []byte) ([]byte, error) {
-	if t := bytes.TrimSpace(text); len(t) > 0 && t[0] == '{' {
-		return text, nil
+	if !bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
+		return yamlToJSON(text)
 	}
+	if !json.Valid(text) { // YAML in flow style also starts with a brace
+		if converted, err := yamlToJSON(text); err == nil {
+			return converted, nil
+		}
+	}
+	return text, nil // the JSON decoder reports any syntax error
+}
+
+func yamlToJSON(text []byte) ([]byte, error) {
 	var doc, another any
 	d := yaml.NewDecoder(bytes.NewReader(text))
 	if err := d.Decode(&doc); err != nil && err != io.EOF {

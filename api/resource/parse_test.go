@@ -101,7 +101,7 @@ func TestParseErrors(t *testing.T) {
 		{``, `d: input is empty; to declare no resources, use {"resources":[]}`},
 		{`[]`, `d: input must be an object with "resources"`},
 		{`{}`, `d: missing "resources"; to declare none, use "resources":[]`},
-		{"{\"resources\":[\n{\"file\":{\"path\":\"/a\",}}]}", `d: resources: line 2: invalid character '}' looking for beginning of object key string`},
+		{"{\"resources\":[\n{\"file\":{\"path\":\"/a\",,}}]}", `d: resources: line 2: invalid character ',' looking for beginning of object key string`},
 		{"{\"resources\":[\n", `d: resources: line 2: unexpected end of input`},
 		{`{"resources":[]} x`, `d: unexpected data after the closing brace`},
 		{`{"resources":[],"resources":[]}`, `d: duplicate field "resources"`},

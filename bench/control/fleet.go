@@ -218,7 +218,7 @@ func (f *fleet) deployVersion(version int64) error {
 		m.Resources = append(m.Resources, resource.Resource{File: &resource.File{
 			Path: fmt.Sprintf("/etc/service/%d.conf", i), Template: fmt.Sprintf("# of {{ node.hostname }}\nversion = %d\n%0200d\n", version, i)}})
 	}
-	if _, err := f.m.Admin.AddModule(f.ctx, api.AddModuleRequest{Module: m}); err != nil {
+	if _, err := f.m.Admin.AddModule(f.ctx, api.AddModuleRequest{Module: m, Confirm: []string{m.Name}}); err != nil {
 		return err
 	}
 	return f.waitForAll(func() int { return f.countHosts(func(h *simulatedHost) bool { return h.reported.Load() < version }) })

@@ -174,6 +174,7 @@ func (a *app) printDryRun(ctx context.Context, change pendingChange) error {
 			a.warn(w, "%s", sanitize(change.warning))
 		}
 		if plan := result.Plan; plan != nil {
+			a.printImpacts(w, plan.Impacts)
 			a.printPlanReport(w, plan.Report)
 			for _, step := range plan.LaterSteps {
 				a.printPlanReport(w, api.PlanReport{Done: step.Report.Done})

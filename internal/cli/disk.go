@@ -19,7 +19,7 @@ func (a *app) diskCmd() *cobra.Command {
 		`The disks in a node's pool are adopted with the node. Adopt other disks with
 "muster disk adopt". DISK is an ID, an ID prefix or a serial number.`)
 	return addHelpSections(c,
-		newHelpSection("Basic", a.diskLs(), a.withSelector(a.diskAdopt(), "NODE DISK", unadoptedDiskTargets), selectable(a.diskLabel())),
+		newHelpSection("Basic", a.diskLs(), a.withSelector(a.diskAdopt(), "NODE DISK", unadoptedDiskTargets), a.diskLabel()),
 		newHelpSection("Removal", selectable(a.diskRemove()), a.diskReplace(),
 			selectable(a.diskTransitionCmd("keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
 			selectable(a.diskExpunge())))

@@ -148,6 +148,9 @@ func (a *app) printStructuredError(err error) {
 			out.Code, out.Title = "failed", "failed"
 		}
 	}
+	if u := new(unconfirmedError); errors.As(err, &u) {
+		out.Type, out.Impacts = api.TypeUnconfirmed, u.impacts
+	}
 	out.Hint = a.hintFor(err)
 	_ = a.writeStructured(a.stderr, out) // A failure to write to stderr cannot be reported.
 }

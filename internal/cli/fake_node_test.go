@@ -275,3 +275,19 @@ func (f httpBackend) Trusted(ctx context.Context, _ httpapi.Credentials, _ strin
 	<-ctx.Done()
 	return nil
 }
+
+func (m *fakeFleet) LabelNodes(ctx context.Context, c api.BulkLabelChange) (all []api.Node, err error) {
+	for _, id := range c.IDs {
+		n, err := m.LabelNode(ctx, id, c.LabelChange)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, n)
+	}
+	return all, nil
+}
+
+func (m *fakeFleet) LabelDisks(ctx context.Context, c api.BulkLabelChange) ([]api.NodeDisk, error) {
+	d, err := m.LabelDisk(ctx, c.IDs[0], c.LabelChange) // the fake has one disk
+	return []api.NodeDisk{d}, err
+}

@@ -74,7 +74,10 @@ func (m *fakeFleet) setTargetBlueprint(b api.Blueprint, report api.PlanReport, b
 	return e
 }
 
-func (m *fakeFleet) AddModule(_ context.Context, n api.AddModuleRequest) (api.ModuleVersion, error) {
+func (m *fakeFleet) AddModule(ctx context.Context, n api.AddModuleRequest) (api.ModuleVersion, error) {
+	if api.IsDryRun(ctx) {
+		return api.ModuleVersion{}, api.ErrDryRun
+	}
 	p := &m.plan
 	doc := n.Module
 	newest := int64(0)
@@ -135,7 +138,7 @@ func (m *fakeFleet) Module(_ context.Context, name string) (all []api.ModuleVers
 	return all, m.checkAvailable()
 }
 
-func (m *fakeFleet) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
+func (m *fakeFleet) SetDesiredVersion(ctx context.Context, name string, version int64, _ ...string) (api.ModuleVersion, error) {
 	if _, err := m.Module(ctx, name); err != nil {
 		return api.ModuleVersion{}, err
 	}
@@ -147,9 +150,12 @@ func (m *fakeFleet) SetDesiredVersion(ctx context.Context, name string, version 
 	return api.ModuleVersion{}, api.Problemf(api.CodeNotFound, "module %s has no version %d", name, version)
 }
 
-func (m *fakeFleet) RemoveModule(ctx context.Context, name string) error {
+func (m *fakeFleet) RemoveModule(ctx context.Context, name string, _ ...string) error {
 	if _, err := m.Module(ctx, name); err != nil {
 		return err
+	}
+	if api.IsDryRun(ctx) {
+		return api.ErrDryRun
 	}
 	for i := range m.plan.versions {
 		if m.plan.versions[i].Name == name {

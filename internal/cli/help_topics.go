@@ -59,6 +59,12 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     disk graceful-remove needs the serial number only if the disk's pool would
     lose redundancy. With --selector and --yes, it fails for such disks.
 
+--abandon-data MODULE
+    A change to modules or labels asks first if it would leave a module matching no
+    node, end most of its placements, or abandon data. --yes accepts the first two.
+    To end placements that hold data without replacing them, also name the module
+    with this flag.
+
 --dry-run
     Print what would be done, and change nothing. It never prompts. The control
     plane checks the request, so a dry run needs the same permission and fails

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -69,8 +70,68 @@ func labelArgs(what string) cobra.PositionalArgs {
 	}
 }
 
+// A labeler labels one kind of object.
+type labeler[T any] struct {
+	what     string // name of the argument
+	targets  targetLister
+	findID   func(ctx context.Context, f fleet, ref string) (string, error)
+	label    func(f fleet, ctx context.Context, c api.BulkLabelChange) ([]T, error)
+	describe func(T) string
+}
+
+// complete makes c a label command. The matches of --selector are labeled in one
+// request, so that the control plane judges the impact of the whole change.
+func (l labeler[T]) complete(a *app, c *cobra.Command) *cobra.Command {
+	c.Args = labelArgs(l.what)
+	a.withSelector(c, l.what, l.targets)
+	c.RunE = a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+		change, err := l.parseChange(a, c, f, args)
+		if err != nil {
+			return err
+		}
+		all, err := withImpactConfirmed(c.Context(), a, func(confirm []string) ([]T, error) {
+			change.Confirm = confirm
+			return l.label(f, c.Context(), change)
+		})
+		for i := 0; i < len(all) && err == nil; i++ {
+			err = a.printResult(all[i], func(w io.Writer) { fmt.Fprintln(w, l.describe(all[i])) })
+		}
+		return err
+	})
+	return c
+}
+
+func (l labeler[T]) parseChange(a *app, c *cobra.Command, f fleet, args []string) (change api.BulkLabelChange, err error) {
+	if selector := c.Flag("selector").Value.String(); selector != "" {
+		ts, err := a.selectTargets(c, l.what, selector, l.targets)
+		if err != nil {
+			return change, err
+		}
+		for _, t := range ts {
+			change.IDs = append(change.IDs, t.id)
+		}
+	} else {
+		id, err := l.findID(c.Context(), f, args[0])
+		if err != nil {
+			return change, err
+		}
+		change.IDs, args = []string{id}, args[1:]
+	}
+	change.LabelChange, err = parseLabelChanges(args)
+	return change, err
+}
+
 func (a *app) nodeLabel() *cobra.Command {
-	return &cobra.Command{
+	return labeler[api.Node]{
+		what: "NODE", targets: nodeTargets, label: fleet.LabelNodes,
+		findID: func(ctx context.Context, f fleet, ref string) (string, error) {
+			n, err := findNode(ctx, f, ref)
+			return n.ID, err
+		},
+		describe: func(n api.Node) string {
+			return fmt.Sprintf("%s (%s) labeled: %s", n.ID, nodeName(n), orDash(formatLabels(n.Labels)))
+		},
+	}.complete(a, &cobra.Command{
 		Use:   "label NODE KEY=VALUE [KEY-]...",
 		Short: "Set or remove a node's labels",
 		Long: `Set or remove a node's labels. KEY=VALUE sets a label and KEY- removes one. All
@@ -78,54 +139,30 @@ changes are applied atomically.
 
 Use labels for facts that cannot be detected, such as rack, row, power feed or owner.
 Modules select nodes by label and spread replicas across a label's values. Existing
-placements move only when the planner next runs.`,
+placements move only when the planner next runs. The command asks first if a module
+would match no node, lose most of its placements, or abandon data.`,
 		Example: `  muster node label 8CX2P53 rack=r1 power=a
   muster node label 8CX2P53 rack=r2 power-
   muster node ls --label rack=r2`,
-		Args: labelArgs("NODE"),
-		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			n, err := findNode(c.Context(), f, args[0])
-			if err != nil {
-				return err
-			}
-			change, err := parseLabelChanges(args[1:])
-			if err != nil {
-				return err
-			}
-			if n, err = f.LabelNode(c.Context(), n.ID, change); err != nil {
-				return err
-			}
-			return a.printResult(n, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) labeled: %s\n", n.ID, nodeName(n), orDash(formatLabels(n.Labels)))
-			})
-		}),
-	}
+	})
 }
 
 func (a *app) diskLabel() *cobra.Command {
-	return &cobra.Command{
+	return labeler[api.NodeDisk]{
+		what: "DISK", targets: diskTargets, label: fleet.LabelDisks,
+		findID: func(ctx context.Context, f fleet, ref string) (string, error) {
+			d, err := findDisk(ctx, f, ref)
+			return d.ID, err
+		},
+		describe: func(d api.NodeDisk) string {
+			return fmt.Sprintf("disk %s (%s) labeled: %s", d.ID, orDash(d.Disk.Serial), orDash(formatLabels(d.Labels)))
+		},
+	}.complete(a, &cobra.Command{
 		Use:   "label DISK KEY=VALUE [KEY-]...",
 		Short: "Set or remove a disk's labels",
 		Long: `Set or remove a disk's labels. KEY=VALUE sets a label and KEY- removes one. All
 changes are applied atomically. Per-disk modules select disks by label.`,
 		Example: `  muster disk label S4EVNX0R class=fast
   muster disk label S4EVNX0R class-`,
-		Args: labelArgs("DISK"),
-		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			d, err := findDisk(c.Context(), f, args[0])
-			if err != nil {
-				return err
-			}
-			change, err := parseLabelChanges(args[1:])
-			if err != nil {
-				return err
-			}
-			if d, err = f.LabelDisk(c.Context(), d.ID, change); err != nil {
-				return err
-			}
-			return a.printResult(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s (%s) labeled: %s\n", d.ID, orDash(d.Disk.Serial), orDash(formatLabels(d.Labels)))
-			})
-		}),
-	}
+	})
 }

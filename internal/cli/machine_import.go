@@ -50,7 +50,9 @@ are updated. Use --dry-run to preview the result of each row.`,
 			if len(bad) > 0 {
 				return a.importParseError(name, bad)
 			}
-			m, err := f.ImportMachines(c.Context(), api.MachineImport{Rows: rows, DryRun: a.shared.dryRun})
+			m, err := withImpactConfirmed(c.Context(), a, func(confirm []string) (api.ImportedMachines, error) {
+				return f.ImportMachines(c.Context(), api.MachineImport{Rows: rows, DryRun: a.shared.dryRun, Confirm: confirm})
+			})
 			if err != nil {
 				return err
 			}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 )
 
 func (a *app) moduleCmd() *cobra.Command {
@@ -53,6 +55,9 @@ A module cannot contain actions or literal secrets. Grant the node a credential 
 With --shipped, FILE is the name of a built-in module ("muster module ls --shipped").
 To customize one, add an edited copy.
 
+The command asks first if the version would match no node, end most of the module's
+placements, or abandon data. To add several modules at once, use "muster apply".
+
 --dry-run shows the placements that would change. --wait follows the rollout until
 every placement is verified, and fails if the rollout does or the module is unhealthy.`,
 		Example: `  muster module add web.yaml
@@ -71,7 +76,9 @@ every placement is verified, and fails if the rollout does or the module is unhe
 			if err != nil {
 				return err
 			}
-			change := pendingChange{action: "add a version of module " + m.Name}
+			change := pendingChange{action: "add a version of module " + m.Name, request: func(ctx context.Context) error {
+				return errorOf(f.AddModule(ctx, api.AddModuleRequest{Module: m, StoreOnly: storeOnly, Confirm: []string{m.Name}}))
+			}}
 			if !storeOnly {
 				change.whatIf = &api.WhatIf{AddModule: &m}
 			}
@@ -82,9 +89,14 @@ every placement is verified, and fails if the rollout does or the module is unhe
 			if err != nil {
 				return err
 			}
-			v, err := f.AddModule(c.Context(), api.AddModuleRequest{Module: m, StoreOnly: storeOnly})
+			v, err := withImpactConfirmed(c.Context(), a, func(confirm []string) (api.ModuleVersion, error) {
+				return f.AddModule(c.Context(), api.AddModuleRequest{Module: m, StoreOnly: storeOnly, Confirm: confirm})
+			})
 			if err != nil {
 				return err
+			}
+			if !storeOnly {
+				a.warnIfPlanningStopped(c.Context(), f)
 			}
 			same := slices.ContainsFunc(had, func(h api.ModuleVersion) bool {
 				return h.Name == v.Name && h.Version == v.Version && h.Desired == v.Desired
@@ -111,10 +123,14 @@ func (a *app) printModuleResult(w io.Writer, v api.ModuleVersion) {
 		is = "is desired: " + sanitize(v.Place)
 	}
 	fmt.Fprintf(w, "%s version %d %s\n", sanitize(v.Name), v.Version, is)
+	a.printNotes(v.Notes)
 }
 
 // readModule reads and validates a module without contacting the server.
 func (a *app) readModule(file string) (module.Module, error) {
+	if file != "-" && a.isDir(file) {
+		return module.Module{}, &hintError{usagef("%s is a directory", file), "to add every module in it: muster apply -f " + file}
+	}
 	name, text, err := a.readInput(file, module.MaxBytes)
 	if slices.Contains(shippedNames(), file) && errors.As(err, new(*usageError)) {
 		return module.Module{}, &hintError{err, "to add the built-in module with this name: muster module add --shipped " + file}
@@ -122,11 +138,24 @@ func (a *app) readModule(file string) (module.Module, error) {
 	if err != nil {
 		return module.Module{}, err
 	}
-	m, err := module.ParseDraft(name, text)
+	m, err := module.ParseDraft(name, unwrapModuleVersion(text))
 	if err != nil {
 		return m, usagef("%v", err)
 	}
 	return m, nil
+}
+
+// unwrapModuleVersion returns the definition inside the output of "module show -o json"
+// or "-o yaml". It returns any other text unchanged.
+func unwrapModuleVersion(text []byte) []byte {
+	var shown struct {
+		Document json.RawMessage `json:"document"`
+		AddedAt  string          `json:"added_at"`
+	}
+	if converted, err := resource.ToJSON(text); err == nil && json.Unmarshal(converted, &shown) == nil && shown.Document != nil && shown.AddedAt != "" {
+		return shown.Document
+	}
+	return text
 }
 
 func (a *app) moduleLs() *cobra.Command {
@@ -178,10 +207,10 @@ func (a *app) moduleShow() *cobra.Command {
 		Use:   "show NAME",
 		Short: "Show a module's versions and definition",
 		Long: `Show a module's versions and the definition of one of them: the version given by
---version, otherwise the desired version, otherwise the newest. The definition can be
-passed to "muster module add".`,
+--version, otherwise the desired version, otherwise the newest. With -o json or
+-o yaml, the output can be passed to "muster module add".`,
 		Example: `  muster module show web
-  muster module show web --version 3 -o json | jq .document > web-3.json`,
+  muster module show web --version 3 -o json > web-3.json`,
 		Args: exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			vs, err := f.Module(c.Context(), args[0])
@@ -216,7 +245,8 @@ func (a *app) moduleSetDesired() *cobra.Command {
 		Use:   "set-desired NAME VERSION",
 		Short: "Set a module's desired version",
 		Long: `Make a stored version of a module the desired version. Use this to roll back a bad
-version or to restore a module after "muster module rm".`,
+version or to restore a module after "muster module rm". When it restores a module, it
+says whether the placements return to their data or start empty.`,
 		Example: `  muster module set-desired web 3`,
 		Args:    exactArgs("NAME", "VERSION"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
@@ -224,10 +254,13 @@ version or to restore a module after "muster module rm".`,
 			if err := (intFlag[int64]{&version, 1, maxSeq}).Set(args[1]); err != nil {
 				return usagef("VERSION: %v", err)
 			}
-			v, err := f.SetDesiredVersion(c.Context(), args[0], version)
+			v, err := withImpactConfirmed(c.Context(), a, func(confirm []string) (api.ModuleVersion, error) {
+				return f.SetDesiredVersion(c.Context(), args[0], version, confirm...)
+			})
 			if err != nil {
 				return err
 			}
+			a.warnIfPlanningStopped(c.Context(), f)
 			return a.printResultAndWait(c.Context(), v, a.waitForModules(f, map[string]int64{v.Name: v.Version}), func(w io.Writer) { a.printModuleResult(w, v) })
 		}),
 	}
@@ -238,20 +271,40 @@ func (a *app) moduleRm() *cobra.Command {
 		Use:   "rm NAME",
 		Short: "Remove a module's placements",
 		Long: `Remove all of a module's placements and the resources that agents created for them.
-Its versions stay stored, and "muster module set-desired" restores it.`,
-		Example: `  muster module rm web`,
-		Args:    exactArgs("NAME"),
+Its versions stay stored, and "muster module set-desired" restores it.
+
+If the module holds data, you must type its name, or pass it with --abandon-data. The
+data is not erased. A module cannot be removed while another depends on it.`,
+		Example: `  muster module rm web --dry-run
+  muster module rm db --yes --abandon-data db`,
+		Args: exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			if err := a.confirmChange(c, pendingChange{action: "remove module " + args[0] + " from all nodes", whatIf: &api.WhatIf{RemoveModule: args[0]}}); err != nil {
+			confirm, err := a.confirmModuleRemoval(c, f, args[0])
+			if err != nil {
 				return err
 			}
-			if err := f.RemoveModule(c.Context(), args[0]); err != nil {
+			if err := f.RemoveModule(c.Context(), args[0], confirm...); err != nil {
 				return err
 			}
+			a.warnIfPlanningStopped(c.Context(), f)
 			return a.printResultAndWait(c.Context(), map[string]string{"module": args[0]}, moduleIsRemoved(f, args[0]), func(w io.Writer) {
 				fmt.Fprintf(w, "module %s is no longer desired; its placements will be removed\n", args[0])
 				fmt.Fprintf(a.stderr, "follow progress: muster placement ls --module %s\n", args[0])
 			})
 		}),
 	}
+}
+
+// confirmModuleRemoval asks once: about the removal's impact if it has one, and otherwise
+// about the removal itself. It returns the modules whose impact the user accepted.
+func (a *app) confirmModuleRemoval(c *cobra.Command, f fleet, name string) ([]string, error) {
+	err := validateRequest(c.Context(), func(ctx context.Context) error { return f.RemoveModule(ctx, name) })
+	impacts := api.ImpactsOf(err)
+	switch {
+	case err != nil && len(impacts) == 0:
+		return nil, err
+	case len(impacts) > 0 && !a.shared.dryRun:
+		return a.confirmImpacts(c.Context(), impacts)
+	}
+	return nil, a.confirmChange(c, pendingChange{action: "remove module " + name + " from all nodes", whatIf: &api.WhatIf{RemoveModule: name}})
 }

@@ -66,31 +66,32 @@ func parseSelector(selector string) (map[string]string, error) {
 	return want, nil
 }
 
-// forEachSelected asks for confirmation and then calls do for every match. A failure
-// does not stop the remaining calls.
-func (a *app) forEachSelected(c *cobra.Command, what, selector string, find targetLister, do func(target) error) error {
+// selectTargets returns the matches of selector once the user has confirmed them.
+func (a *app) selectTargets(c *cobra.Command, what, selector string, find targetLister) ([]target, error) {
 	want, err := parseSelector(selector)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	f, err := a.connect(c.Context())
 	if err != nil {
-		return err
+		return nil, err
 	}
 	all, err := find(c.Context(), f)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	var ts []target
-	for _, t := range all {
-		if module.Selects(want, t.properties) {
-			ts = append(ts, t)
-		}
-	}
+	ts := slices.DeleteFunc(all, func(t target) bool { return !module.Selects(want, t.properties) })
 	if len(ts) == 0 {
-		return api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what), strings.Join(strings.Split(selector, ","), " and "))
+		return nil, api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what), strings.Join(strings.Split(selector, ","), " and "))
 	}
-	if err := a.confirmTargets(c, ts); err != nil {
+	return ts, a.confirmTargets(c, ts)
+}
+
+// forEachSelected asks for confirmation and then calls do for every match. A failure
+// does not stop the remaining calls.
+func (a *app) forEachSelected(c *cobra.Command, what, selector string, find targetLister, do func(target) error) error {
+	ts, err := a.selectTargets(c, what, selector, find)
+	if err != nil {
 		return err
 	}
 	a.shared.selectionConfirmed = true

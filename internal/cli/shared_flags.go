@@ -19,6 +19,8 @@ type sharedFlags struct {
 	timeout durationFlag
 	watch   bool
 
+	abandonData []string // modules whose data the user agrees to abandon
+
 	// selectionConfirmed is set once the user has confirmed the matches of
 	// --selector, so that they are not asked again for each one.
 	selectionConfirmed bool
@@ -41,6 +43,9 @@ const (
 	asynchronous
 	// watchable commands accept --watch. Every "ls" command has this trait.
 	watchable
+	// impactChecked commands ask for confirmation if their change has an api.Impact. They
+	// accept --yes and --abandon-data, and call confirmImpacts.
+	impactChecked
 
 	// destructive commands call confirmChange before they change anything.
 	destructive  = previewable | prompting
@@ -49,6 +54,7 @@ const (
 
 // commandTraits lists the traits of each command, by its path below "muster".
 var commandTraits = map[string]commandTrait{
+	"apply":                      previewable | asynchronous | impactChecked,
 	"blueprint prune":            destructive,
 	"blueprint set":              destructive,
 	"boot decommission":          destructive,
@@ -58,23 +64,25 @@ var commandTraits = map[string]commandTrait{
 	"context rm":                 destructive,
 	"disk expunge":               destroysData | asynchronous,
 	"disk graceful-remove":       destructive | serialConditional | asynchronous,
+	"disk label":                 impactChecked,
 	"disk replace":               destructive | asynchronous,
 	"firmware minimum rm":        destructive,
 	"image rm":                   destructive,
 	"key revoke":                 destructive,
 	"machine forget":             destructive,
-	"machine import":             previewable,
+	"machine import":             previewable | impactChecked,
 	"machine rm-expected":        destructive,
 	"machine shared rm":          destructive,
-	"module add":                 previewable | asynchronous,
-	"module rm":                  destructive | asynchronous,
-	"module set-desired":         asynchronous,
+	"module add":                 previewable | asynchronous | impactChecked,
+	"module rm":                  destructive | asynchronous | impactChecked,
+	"module set-desired":         asynchronous | impactChecked,
 	"node add":                   destroysData | asynchronous,
 	"node declare":               previewable | asynchronous,
 	"node expunge":               destroysData | asynchronous,
 	"node graceful-remove":       destructive | asynchronous,
 	"node grant":                 asynchronous,
 	"node grants":                watchable,
+	"node label":                 impactChecked,
 	"node no-provision":          previewable,
 	"node owned":                 watchable,
 	"node quiesce":               previewable | asynchronous,
@@ -133,6 +141,9 @@ func (a *app) addSharedFlags(c *cobra.Command) {
 	if acceptsSerial(c) {
 		f.StringVar(&a.shared.serial, "serial", "", `serial number of the target; required with --yes (see "muster help scripting")`)
 	}
+	if hasTrait(c, impactChecked) {
+		f.StringArrayVar(&a.shared.abandonData, "abandon-data", nil, "module whose data may be abandoned; required with --yes to do so (repeatable)")
+	}
 	if hasTrait(c, previewable) {
 		f.BoolVar(&a.shared.dryRun, "dry-run", false, "print what would be done and change nothing")
 		run := c.RunE
@@ -161,6 +172,8 @@ func (a *app) validateSharedFlags(c *cobra.Command) error {
 	switch {
 	case s.timeout != 0 && !s.wait:
 		return usagef("--timeout requires --wait")
+	case len(s.abandonData) > 0 && !s.yes:
+		return usagef("--abandon-data requires --yes; without both, you are prompted for the module's name")
 	case s.serial != "" && !s.yes:
 		return usagef("--serial requires --yes; without both, you are prompted for the serial number")
 	case s.yes && hasTrait(c, serialRequired) && c.Flags().Changed("selector"):
@@ -180,5 +193,5 @@ func acceptsSerial(c *cobra.Command) bool {
 
 // acceptsYes reports whether c can prompt: for its change, or for the matches of --selector.
 func acceptsYes(c *cobra.Command) bool {
-	return hasTrait(c, prompting) || c.Flags().Lookup("selector") != nil && !hasTrait(c, watchable)
+	return hasTrait(c, prompting) || hasTrait(c, impactChecked) || c.Flags().Lookup("selector") != nil && !hasTrait(c, watchable)
 }

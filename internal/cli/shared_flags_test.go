@@ -80,6 +80,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		return firstNonEmpty(id, "no-"+field)
 	}
 	arguments := map[string]string{
+		"apply":                      "-f " + f.moduleFile("issue", "each_node: true"),
 		"blueprint prune":            "",
 		"blueprint set":              "1 --reason test",
 		"boot decommission":          "web1",
@@ -210,7 +211,7 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 	f.succeed("node manage web2")
 	f.succeed("module add " + f.moduleFile("issue", "each_node: true") + wait)
 	f.succeed("placement ls", `(?s)placed.*placed`)
-	f.expect(exitFailed, "", "module add "+f.moduleFile("big", "replicas: 1, where: {rack: none}")+wait, "big")
+	f.expect(exitFailed, "", "module add "+f.moduleFile("big", "replicas: 1, where: {rack: none}")+" --yes"+wait, "big")
 	f.succeed("module rm big --yes" + wait)
 
 	f.succeed("node cordon web1 -o json", `"policy": "no_provision"`)

@@ -32,3 +32,7 @@ func (s session) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDi
 func (s session) LabelDisk(ctx context.Context, diskID string, c api.LabelChange) (api.NodeDisk, error) {
 	return s.store.LabelDisk(ctx, s.now(), s.by, diskID, c)
 }
+
+func (s session) LabelDisks(ctx context.Context, c api.BulkLabelChange) ([]api.NodeDisk, error) {
+	return s.store.LabelDisks(ctx, s.now(), s.by, c)
+}

@@ -7,7 +7,7 @@ import (
 )
 
 func (s session) AddModule(ctx context.Context, n api.AddModuleRequest) (api.ModuleVersion, error) {
-	return s.store.AddModule(ctx, s.now(), s.by, n.Module, !n.StoreOnly)
+	return s.store.AddModule(ctx, s.now(), s.by, n.Module, !n.StoreOnly, n.Confirm...)
 }
 
 func (s session) Modules(ctx context.Context) ([]api.ModuleVersion, error) {
@@ -25,10 +25,10 @@ func (s session) Module(ctx context.Context, name string) ([]api.ModuleVersion, 
 	return all, err
 }
 
-func (s session) SetDesiredVersion(ctx context.Context, name string, version int64) (api.ModuleVersion, error) {
-	return s.store.SetDesiredVersion(ctx, s.now(), s.by, name, version)
+func (s session) SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (api.ModuleVersion, error) {
+	return s.store.SetDesiredVersion(ctx, s.now(), s.by, name, version, confirm...)
 }
 
-func (s session) RemoveModule(ctx context.Context, name string) error {
-	return s.store.RemoveModule(ctx, s.now(), s.by, name)
+func (s session) RemoveModule(ctx context.Context, name string, confirm ...string) error {
+	return s.store.RemoveModule(ctx, s.now(), s.by, name, confirm...)
 }

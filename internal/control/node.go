@@ -50,6 +50,10 @@ func (s session) LabelNode(ctx context.Context, nodeID string, c api.LabelChange
 	return s.store.LabelNode(ctx, s.now(), s.by, nodeID, c)
 }
 
+func (s session) LabelNodes(ctx context.Context, c api.BulkLabelChange) ([]api.Node, error) {
+	return s.store.LabelNodes(ctx, s.now(), s.by, c)
+}
+
 func (s session) SetReservoir(ctx context.Context, nodeID string, r module.Capacity) (api.Node, error) {
 	return s.store.SetReservoir(ctx, s.now(), s.by, nodeID, r)
 }

@@ -19,6 +19,13 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 		return d, err
 	}
 	d = planner.Preview(in)
+	if w.AddModule != nil || w.RemoveModule != "" {
+		before, _, err := s.previewInput(ctx, api.WhatIf{})
+		if err != nil {
+			return d, err
+		}
+		d.Impacts = planner.Impacts(&before, &in)
+	}
 	d.Last, d.DeliveryFailures = s.planning.lastRun(), undelivered
 	if !target.Planning {
 		d.Stopped = target.SetBy + ": " + target.Reason

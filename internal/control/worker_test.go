@@ -123,7 +123,7 @@ func (f *workerFleet) addModules(texts ...string) {
 		m, err := module.Parse("test", []byte(text))
 		f.ok(err)
 		m.Version = 0
-		_, err = f.s.AddModule(f.Context(), time.Now(), ada, m, true)
+		_, err = f.s.AddModule(f.Context(), time.Now(), ada, m, true, m.Name)
 		f.ok(err)
 	}
 }

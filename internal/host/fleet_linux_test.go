@@ -252,7 +252,7 @@ func (f *realFleet) addModule(text string) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.mustSucceed(f.admin.AddModule(f.Context(), api.AddModuleRequest{Module: m}))
+	f.mustSucceed(f.admin.AddModule(f.Context(), api.AddModuleRequest{Module: m, Confirm: []string{m.Name}}))
 }
 
 // waitUntil waits for a condition, checking the invariants as it does.

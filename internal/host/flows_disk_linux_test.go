@@ -133,7 +133,7 @@ func flowDiskGone(t *testing.T, f *realFleet) {
 	if all := f.placements("second"); len(all) > 0 {
 		t.Errorf("placed on a missing disk: %v", all)
 	}
-	f.mustSucceed(nil, f.admin.RemoveModule(t.Context(), "second"))
+	f.mustSucceed(nil, f.admin.RemoveModule(t.Context(), "second", "second"))
 	m.plug(0)
 }
 
@@ -201,7 +201,7 @@ func flowDiskExpunged(t *testing.T, f *realFleet) {
 	if s := m.disk(second).State; s != api.DiskInService {
 		t.Errorf("the disk is %s while its agent is disconnected", s)
 	}
-	f.mustSucceed(nil, f.admin.RemoveModule(t.Context(), "second"))
+	f.mustSucceed(nil, f.admin.RemoveModule(t.Context(), "second", "second"))
 	m.setCable(true)
 	f.waitUntil("it is decommissioned", func() bool { return m.disk(second).State == api.DiskDecommissioned })
 	over()

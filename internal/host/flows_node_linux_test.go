@@ -104,7 +104,7 @@ func flowQuiesce(t *testing.T, f *realFleet) {
 	if m.hasFile("/etc/cache", "one") {
 		t.Error("the moved replica returned for no reason")
 	}
-	if err := f.admin.RemoveModule(t.Context(), "cache"); err != nil {
+	if err := f.admin.RemoveModule(t.Context(), "cache", "cache"); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -78,6 +78,6 @@ func TestPlacedInstance(t *testing.T) {
 	if fewest, _ := probe.finish(t); fewest < 1 {
 		t.Error("at some point no instance responded")
 	}
-	f.mustSucceed(nil, f.admin.RemoveModule(t.Context(), "instance"))
+	f.mustSucceed(nil, f.admin.RemoveModule(t.Context(), "instance", "instance"))
 	f.waitUntil("nothing is left on "+second.name, func() bool { return nothingLeft(second) })
 }

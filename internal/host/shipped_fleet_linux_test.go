@@ -88,7 +88,7 @@ func TestPlacedObjects(t *testing.T) {
 			t.Errorf("disk %d has %q", n, got)
 		}
 	}
-	if err := f.admin.RemoveModule(t.Context(), "objects"); err != nil {
+	if err := f.admin.RemoveModule(t.Context(), "objects", "objects"); err != nil {
 		t.Fatal(err)
 	}
 	f.waitUntil("nothing is left of them", func() bool {

@@ -157,7 +157,7 @@ func TestModuleDependencyCycle(t *testing.T) {
 		if all := must[[]api.ModuleVersion](t)(s.Module(ctx, "c")); len(all) != 1 || all[0].Desired {
 			t.Errorf("the rejected version was stored: %+v", all)
 		}
-		if err := s.RemoveModule(ctx, startTime, ada, "b"); err != nil {
+		if err := add("b", true); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := s.SetDesiredVersion(ctx, startTime, ada, "c", 1); err != nil {

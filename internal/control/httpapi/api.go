@@ -155,6 +155,7 @@ func (a *API) registerRoutes() {
 	a.registerSecretRoutes()
 	a.registerGrantRoutes()
 	a.registerModuleRoutes()
+	a.registerApplyRoutes()
 	a.registerBlueprintRoutes()
 	a.registerPlacementRoutes()
 	a.registerPlanRoutes()

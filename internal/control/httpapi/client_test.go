@@ -270,15 +270,19 @@ var methodCalls = []methodCall{
 	call1("RemoveOperator", "admin", noResult(allServices.RemoveOperator)),
 	call0("AddModule", "key-full", func(e allServices, c context.Context) (api.ModuleVersion, error) {
 		m := filled[module.Module]()
-		return e.AddModule(c, api.AddModuleRequest{Module: m, StoreOnly: true})
+		return e.AddModule(c, api.AddModuleRequest{Module: m, StoreOnly: true, Confirm: []string{"a", "b"}})
 	}),
 	call0("AddModule small", "admin", func(e allServices, c context.Context) (api.ModuleVersion, error) {
 		return e.AddModule(c, api.AddModuleRequest{Module: module.Module{Name: "m", Place: module.Rule{EachNode: true}, Resources: []resource.Resource{}}})
 	}),
 	call0("Modules", "viewer", allServices.Modules),
 	call1("Module", "viewer", allServices.Module),
-	call2("SetDesiredVersion", "admin", allServices.SetDesiredVersion),
-	call1("RemoveModule", "admin", noResult(allServices.RemoveModule)),
+	call0("SetDesiredVersion", "admin", func(e allServices, c context.Context) (api.ModuleVersion, error) {
+		return e.SetDesiredVersion(c, "m", 3, "m")
+	}),
+	call0("RemoveModule", "admin", func(e allServices, c context.Context) (any, error) { return nil, e.RemoveModule(c, "m", "m", "n") }),
+	call1("Apply", "key-full", allServices.Apply),
+	call0("Export", "viewer", allServices.Export),
 	call0("Blueprints", "viewer", func(e allServices, c context.Context) ([]api.BlueprintEntry, error) { return e.Blueprints(c, 7, 5) }),
 	call0("Blueprints bare", "viewer", func(e allServices, c context.Context) ([]api.BlueprintEntry, error) { return e.Blueprints(c, 0, 0) }),
 	call1("Blueprint", "viewer", allServices.Blueprint),
@@ -334,6 +338,8 @@ var methodCalls = []methodCall{
 	call1("SetBudget", "key-full", allServices.SetBudget),
 	call2("LabelNode", "key-full", allServices.LabelNode),
 	call2("LabelDisk", "key-full", allServices.LabelDisk),
+	call1("LabelNodes", "key-full", allServices.LabelNodes),
+	call1("LabelDisks", "key-full", allServices.LabelDisks),
 	call2("SetReservoir", "key-full", allServices.SetReservoir),
 	call2("NoteNode", "key-full", allServices.NoteNode),
 	call2("NoteMachine", "key-full", allServices.NoteMachine),

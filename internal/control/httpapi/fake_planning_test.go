@@ -11,10 +11,18 @@ func (s session) Modules(ctx) ([]api.ModuleVersion, error) {
 func (s session) Module(_ ctx, name string) ([]api.ModuleVersion, error) {
 	return fakeResult[[]api.ModuleVersion](s.f, "Module", name)
 }
-func (s session) SetDesiredVersion(_ ctx, name string, version int64) (api.ModuleVersion, error) {
-	return fakeResult[api.ModuleVersion](s.f, "SetDesiredVersion", name, version)
+func (s session) SetDesiredVersion(_ ctx, name string, version int64, confirm ...string) (api.ModuleVersion, error) {
+	return fakeResult[api.ModuleVersion](s.f, "SetDesiredVersion", name, version, confirm)
 }
-func (s session) RemoveModule(_ ctx, name string) error { return s.f.recordCall("RemoveModule", name) }
+func (s session) RemoveModule(_ ctx, name string, confirm ...string) error {
+	return s.f.recordCall("RemoveModule", name, confirm)
+}
+func (s session) Apply(_ ctx, r api.ApplyRequest) (api.ApplyResult, error) {
+	return fakeResult[api.ApplyResult](s.f, "Apply", r)
+}
+func (s session) Export(ctx) (api.Configuration, error) {
+	return fakeResult[api.Configuration](s.f, "Export")
+}
 func (s session) Blueprints(_ ctx, before int64, limit int) ([]api.BlueprintEntry, error) {
 	return fakeResult[[]api.BlueprintEntry](s.f, "Blueprints", before, limit)
 }
@@ -83,4 +91,10 @@ func (s session) RegistrationHistory(_ ctx, uuid string) ([]api.Period, error) {
 }
 func (s session) RemoveNode(_ ctx, id string, r api.RemoveNodeRequest) (api.Node, error) {
 	return fakeResult[api.Node](s.f, "RemoveNode", id, r)
+}
+func (s session) LabelNodes(_ ctx, c api.BulkLabelChange) ([]api.Node, error) {
+	return fakeResult[[]api.Node](s.f, "LabelNodes", c)
+}
+func (s session) LabelDisks(_ ctx, c api.BulkLabelChange) ([]api.NodeDisk, error) {
+	return fakeResult[[]api.NodeDisk](s.f, "LabelDisks", c)
 }

@@ -51,6 +51,10 @@ func (a *API) registerNodeRoutes() {
 		func(ctx context.Context, s Session, in *idBody[api.LabelChange]) (api.Node, error) {
 			return s.LabelNode(ctx, in.ID, in.Body)
 		})
+	handleJSON(a, op{method: patch, path: "/v1/node-labels", id: "label-nodes", summary: "Set and remove labels of several nodes atomically", actions: anyOf(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *body[api.BulkLabelChange]) (list[api.Node], error) {
+			return newList(s.LabelNodes(ctx, in.Body))
+		})
 	handleJSON(a, op{method: put, path: "/v1/nodes/{id}/reservoir", id: "set-reservoir", summary: "Withhold capacity of a node from all placements; an empty value releases it", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[module.Capacity]) (api.Node, error) {
 			return s.SetReservoir(ctx, in.ID, in.Body)

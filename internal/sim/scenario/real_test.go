@@ -146,7 +146,7 @@ func (r *liveFleet) play(verb string, rest []string) error {
 		}
 		m, err := catalogModule(rest[0], parseInt(rest[1]), "")
 		r.must(err)
-		_, err = r.m.Admin.AddModule(r.Context(), api.AddModuleRequest{Module: *m})
+		_, err = r.m.Admin.AddModule(r.Context(), api.AddModuleRequest{Module: *m, Confirm: []string{m.Name}})
 		return err
 	case "secret":
 		r.simulated.secret = rest[0]
@@ -155,7 +155,7 @@ func (r *liveFleet) play(verb string, rest []string) error {
 	case "budget", "rollout", "unhealthy":
 		r.Skipf("step %s is supported only in the simulation", verb)
 	case "undeploy":
-		return r.m.Admin.RemoveModule(r.Context(), rest[0])
+		return r.m.Admin.RemoveModule(r.Context(), rest[0], rest[0])
 	case "adopt":
 		r.adopt(r.simulated.addMachine(rest[0]), parseLabels(rest[1:]))
 	case "off", "partition":

@@ -30,7 +30,7 @@ func (w *simulation) deployModule(name string, number int, d defect) error {
 	if catalog[name].usesSecret() && w.secret == "" {
 		w.must(w.setSecret("initial"))
 	}
-	if _, err = w.plane.as(operator).AddModule(w.ctx, api.AddModuleRequest{Module: *m}); err != nil {
+	if _, err = w.plane.as(operator).AddModule(w.ctx, api.AddModuleRequest{Module: *m, Confirm: []string{m.Name}}); err != nil {
 		return err
 	}
 	// The first replicas of a module start together, because they may need each other.
@@ -43,7 +43,7 @@ func (w *simulation) deployModule(name string, number int, d defect) error {
 }
 
 func (w *simulation) removeModule(name string) error {
-	err := w.plane.as(operator).RemoveModule(w.ctx, name)
+	err := w.plane.as(operator).RemoveModule(w.ctx, name, name)
 	if err == nil {
 		delete(w.invariants.desired, name)
 		delete(w.invariants.stable, name)

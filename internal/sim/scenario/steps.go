@@ -3,6 +3,7 @@ package scenario
 import (
 	"encoding/base64"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -80,7 +81,7 @@ func (m *machine) playStep(verb string, rest []string) {
 	w := m.w
 	switch verb {
 	case "label":
-		_, err := w.plane.as(operator).LabelNode(w.ctx, m.nodeID, api.LabelChange{Set: parseLabels(rest)})
+		_, err := w.plane.as(operator).LabelNode(w.ctx, m.nodeID, api.LabelChange{Set: parseLabels(rest), Confirm: slices.Collect(maps.Keys(w.invariants.desired))})
 		w.logRejection(err)
 	case "node":
 		w.logRejection(m.setPolicy(rest[0]))

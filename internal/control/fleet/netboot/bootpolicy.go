@@ -1,6 +1,7 @@
 package netboot
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/fielddiff"
 )
 
 var setPolicyQuery = db.Define("policy/set", `
@@ -35,32 +37,58 @@ func (s *Service) SetBootPolicy(ctx context.Context, now time.Time, by api.Calle
 		return api.BootPolicy{}, err
 	}
 	var set api.BootPolicy
-	err := s.Write(ctx, "setting the boot policy", now, by, func(t *store.Tx) error {
-		set = p
-		var err error
-		if set.EnrollmentImage, err = store.ResolveImage(t, "enrollment_pi", p.EnrollmentImage); err != nil {
+	err := s.Write(ctx, "setting the boot policy", now, by, func(t *store.Tx) (err error) {
+		if set, err = resolvePolicyImages(t, p); err != nil {
 			return err
 		}
-		if set.RescueImage, err = store.ResolveImage(t, "rescue_pi", p.RescueImage); err != nil {
-			return err
-		}
-		old, err := store.FindBootPolicy(t)
-		if err != nil {
-			return err
-		}
-		seq, err := t.Audit("set_policy", "boot-policy", db.Detail{"policy": set, "was": old})
-		if err != nil {
-			return err
-		}
-		set.Seq = seq
-		document, err := json.Marshal(set)
-		if err != nil {
-			return err
-		}
-		_, err = t.Exec(setPolicyQuery, string(document), seq)
-		return err
+		return savePolicy(t, &set)
 	})
 	return set, err
+}
+
+// ApplyBootPolicy replaces the boot policy within t, unless it is already equal to p.
+func ApplyBootPolicy(t *store.Tx, p api.BootPolicy) error {
+	if err := checkPolicy(&p); err != nil {
+		return err
+	}
+	p, err := resolvePolicyImages(t, p)
+	if err != nil {
+		return err
+	}
+	old, err := store.FindBootPolicy(t)
+	if err != nil {
+		return err
+	}
+	p.Seq, old.AdoptDisks = old.Seq, cmp.Or(old.AdoptDisks, api.AdoptExplicit)
+	if len(fielddiff.Compare(old, p)) == 0 {
+		return nil
+	}
+	return savePolicy(t, &p)
+}
+
+func resolvePolicyImages(t *store.Tx, p api.BootPolicy) (_ api.BootPolicy, err error) {
+	if p.EnrollmentImage, err = store.ResolveImage(t, "enrollment_pi", p.EnrollmentImage); err != nil {
+		return p, err
+	}
+	p.RescueImage, err = store.ResolveImage(t, "rescue_pi", p.RescueImage)
+	return p, err
+}
+
+// savePolicy stores p and sets its sequence number.
+func savePolicy(t *store.Tx, p *api.BootPolicy) error {
+	old, err := store.FindBootPolicy(t)
+	if err != nil {
+		return err
+	}
+	if p.Seq, err = t.Audit("set_policy", "boot-policy", db.Detail{"policy": *p, "was": old}); err != nil {
+		return err
+	}
+	document, err := json.Marshal(p)
+	if err != nil {
+		return err
+	}
+	_, err = t.Exec(setPolicyQuery, string(document), p.Seq)
+	return err
 }
 
 // checkPolicy normalizes a policy and runs the validations that need no database.

@@ -26,14 +26,58 @@ const (
 
 // LabelNode sets and removes labels on a node. It is idempotent.
 func (s *Service) LabelNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, c api.LabelChange) (api.Node, error) {
-	return s.updateNode(ctx, now, by, nodeID, func(t *store.Tx, n *api.Node) error {
-		next, changed, err := c.Apply(n.Labels)
-		if err != nil || !changed {
-			return err
+	all, err := s.LabelNodes(ctx, now, by, api.BulkLabelChange{IDs: []string{nodeID}, LabelChange: c})
+	if err != nil {
+		return api.Node{}, err
+	}
+	return all[0], nil
+}
+
+// LabelNodes sets and removes labels on all the given nodes, or on none.
+func (s *Service) LabelNodes(ctx context.Context, now time.Time, by api.Caller, c api.BulkLabelChange) (all []api.Node, err error) {
+	err = s.Write(ctx, "labeling nodes", now, by, func(t *store.Tx) error {
+		all = make([]api.Node, len(c.IDs))
+		takesAway := false
+		for i, id := range c.IDs {
+			if all[i], err = findLiveNode(t, id); err != nil {
+				return err
+			}
+			takesAway = takesAway || takesLabelAway(c.LabelChange, all[i].Labels)
 		}
-		n.Labels = next
-		return t.SetAuditedField(store.ActionLabel, store.NodeSubject(n.ID), store.LabelDetail(c), store.SetNodeLabelsQuery, n.ID, next)
+		return guardLabels(t, takesAway, c.Confirm, func() error {
+			for i := range all {
+				if err := labelNode(t, &all[i], c.LabelChange); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
 	})
+	return all, err
+}
+
+func labelNode(t *store.Tx, n *api.Node, c api.LabelChange) error {
+	next, changed, err := c.Apply(n.Labels)
+	if err != nil || !changed {
+		return err
+	}
+	n.Labels = next
+	return t.SetAuditedField(store.ActionLabel, store.NodeSubject(n.ID), store.LabelDetail(c), store.SetNodeLabelsQuery, n.ID, next)
+}
+
+// takesLabelAway reports whether c removes or overwrites one of labels.
+func takesLabelAway(c api.LabelChange, labels map[string]string) bool {
+	next, _, _ := c.Apply(labels) // an invalid change fails when it is made
+	return !module.Selects(labels, next)
+}
+
+// guardLabels makes a change to labels. A change that only adds labels cannot have an
+// impact, so it skips the review, which reads the whole fleet.
+func guardLabels(t *store.Tx, takesAway bool, confirm []string, change func() error) error {
+	if !takesAway {
+		return change()
+	}
+	return t.GuardChange(confirm, change)
 }
 
 // SetReservoir sets the node capacity that is withheld from the planner.
@@ -73,39 +117,72 @@ func (s *Service) NoteNode(ctx context.Context, now time.Time, by api.Caller, no
 // updateNode runs f on a node in a write transaction. It rejects decommissioned nodes.
 func (s *Service) updateNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, f func(*store.Tx, *api.Node) error) (n api.Node, err error) {
 	err = s.Write(ctx, "updating a node", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachineByNode(nodeID)
-		if err != nil {
+		if n, err = findLiveNode(t, nodeID); err != nil {
 			return err
-		}
-		if n = m.Node; n.State == api.NodeDecommissioned {
-			p := api.Problemf(api.CodeConflict, "cannot update node %s: it is decommissioned", n.Title())
-			p.State = string(n.State)
-			return p
 		}
 		return f(t, &n)
 	})
 	return n, err
 }
 
+// findLiveNode returns a node, or a conflict if it is decommissioned.
+func findLiveNode(t *store.Tx, nodeID string) (api.Node, error) {
+	m, err := t.LoadMachineByNode(nodeID)
+	if err != nil {
+		return api.Node{}, err
+	}
+	if m.Node.State == api.NodeDecommissioned {
+		p := api.Problemf(api.CodeConflict, "cannot update node %s: it is decommissioned", m.Node.Title())
+		p.State = string(m.Node.State)
+		return m.Node, p
+	}
+	return m.Node, nil
+}
+
 // LabelDisk sets and removes labels on a disk.
-func (s *Service) LabelDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, c api.LabelChange) (d api.NodeDisk, err error) {
-	err = s.Write(ctx, "labeling a disk", now, by, func(t *store.Tx) error {
-		if d, err = store.FindDiskByID(t, diskID); err != nil {
-			return err
+func (s *Service) LabelDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, c api.LabelChange) (api.NodeDisk, error) {
+	all, err := s.LabelDisks(ctx, now, by, api.BulkLabelChange{IDs: []string{diskID}, LabelChange: c})
+	if err != nil {
+		return api.NodeDisk{}, err
+	}
+	return all[0], nil
+}
+
+// LabelDisks sets and removes labels on all the given disks, or on none.
+func (s *Service) LabelDisks(ctx context.Context, now time.Time, by api.Caller, c api.BulkLabelChange) (all []api.NodeDisk, err error) {
+	err = s.Write(ctx, "labeling disks", now, by, func(t *store.Tx) error {
+		all = make([]api.NodeDisk, len(c.IDs))
+		takesAway := false
+		for i, id := range c.IDs {
+			if all[i], err = store.FindDiskByID(t, id); err != nil {
+				return err
+			}
+			if d := all[i]; d.State == api.DiskDecommissioned {
+				p := api.Problemf(api.CodeConflict, "cannot update disk %s: it is decommissioned", d.Title())
+				p.State = string(d.State)
+				return p
+			}
+			takesAway = takesAway || takesLabelAway(c.LabelChange, all[i].Labels)
 		}
-		if d.State == api.DiskDecommissioned {
-			p := api.Problemf(api.CodeConflict, "cannot update disk %s: it is decommissioned", d.Title())
-			p.State = string(d.State)
-			return p
-		}
-		next, changed, err := c.Apply(d.Labels)
-		if err != nil || !changed {
-			return err
-		}
-		d.Labels = next
-		return t.SetAuditedField(store.ActionLabel, "disk/"+d.ID, store.LabelDetail(c), setDiskLabelsQuery, d.ID, next)
+		return guardLabels(t, takesAway, c.Confirm, func() error {
+			for i := range all {
+				if err := labelDisk(t, &all[i], c.LabelChange); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
 	})
-	return d, err
+	return all, err
+}
+
+func labelDisk(t *store.Tx, d *api.NodeDisk, c api.LabelChange) error {
+	next, changed, err := c.Apply(d.Labels)
+	if err != nil || !changed {
+		return err
+	}
+	d.Labels = next
+	return t.SetAuditedField(store.ActionLabel, "disk/"+d.ID, store.LabelDetail(c), setDiskLabelsQuery, d.ID, next)
 }
 
 // NoteMachine sets the note on a machine.

@@ -13,6 +13,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/planner"
 )
 
 // Module documents can be large, so listings omit them, except for versions that were
@@ -48,32 +49,74 @@ func loadModuleDocument(from db.Querier, v *api.ModuleVersion) error {
 // AddModule stores a module version and optionally makes it the desired one. A module
 // without a version number gets the next number, or reuses the newest version if the
 // content is identical.
-func (s *Service) AddModule(ctx context.Context, now time.Time, by api.Caller, m module.Module, want bool) (v api.ModuleVersion, err error) {
+func (s *Service) AddModule(ctx context.Context, now time.Time, by api.Caller, m module.Module, want bool, confirm ...string) (v api.ModuleVersion, err error) {
 	err = s.Write(ctx, "adding a module", now, by, func(t *store.Tx) error {
-		all, err := store.FindModules(t, modulesByNameQuery, m.Name)
-		if err != nil {
+		var wasRemoved bool
+		if v, wasRemoved, err = storeModule(t, m); err != nil || !want {
 			return err
 		}
-		if i := duplicateCandidate(m, all); i >= 0 {
-			if err := loadModuleDocument(t, &all[i]); err != nil {
-				return err
-			}
-		}
-		numbered, found, err := nextVersion(m, all)
-		if err != nil {
-			return err
-		}
-		if found != nil {
-			v = *found
-		} else if v, err = putModule(t, numbered); err != nil {
-			return err
-		}
-		if want {
-			return setDesiredModule(t, &v)
-		}
-		return nil
+		return deployModule(t, &v, wasRemoved, confirm)
 	})
 	return v, err
+}
+
+// storeModule returns the stored version that equals m, adding it if necessary.
+// wasRemoved reports whether the module already existed with no desired version.
+func storeModule(t *store.Tx, m module.Module) (v api.ModuleVersion, wasRemoved bool, err error) {
+	all, err := store.FindModules(t, modulesByNameQuery, m.Name)
+	if err != nil {
+		return v, false, err
+	}
+	if i := duplicateCandidate(m, all); i >= 0 {
+		if err := loadModuleDocument(t, &all[i]); err != nil {
+			return v, false, err
+		}
+	}
+	numbered, found, err := nextVersion(m, all)
+	switch {
+	case err != nil:
+	case found != nil:
+		v = *found
+	default:
+		v, err = putModule(t, numbered)
+	}
+	return v, isRemoved(all), err
+}
+
+// isRemoved reports whether a module has versions, but no desired one.
+func isRemoved(versions []api.ModuleVersion) bool {
+	return len(versions) > 0 && !slices.ContainsFunc(versions, func(v api.ModuleVersion) bool { return v.Desired })
+}
+
+// deployModule makes v the desired version at an operator's request, and sets its notes.
+func deployModule(t *store.Tx, v *api.ModuleVersion, wasRemoved bool, confirm []string) (err error) {
+	if err := t.GuardChange(confirm, func() error { return setDesiredModule(t, v) }); err != nil {
+		return err
+	}
+	v.Notes, err = deploymentNotes(t, v.Document, wasRemoved)
+	return err
+}
+
+// deploymentNotes returns what an operator should know about a module that has just
+// become desired.
+func deploymentNotes(t *store.Tx, m *module.Module, wasRemoved bool) (notes []string, err error) {
+	if wasRemoved {
+		_, target, err := t.Store.FindTargetBlueprint(t)
+		if err != nil {
+			return nil, err
+		}
+		notes = append(notes, planner.DescribeReturn(target, m.Name))
+	}
+	for _, name := range m.After {
+		all, err := store.FindModules(t, modulesByNameQuery, name)
+		if err != nil {
+			return nil, err
+		}
+		if len(all) == 0 || isRemoved(all) {
+			notes = append(notes, fmt.Sprintf("module %s gets no new placements until you add module %s, which it depends on", m.Name, name))
+		}
+	}
+	return notes, nil
 }
 
 // duplicateCandidate returns the index of the version that m could duplicate: the one it names, or
@@ -181,9 +224,6 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	if v.Desired = true; from == v.Version {
 		return nil
 	}
-	if err := checkNoDependencyCycle(t, v.Document); err != nil {
-		return err
-	}
 	if err := store.CheckSecretsExist(t, v.Document.Secrets()); err != nil {
 		return err
 	}
@@ -199,27 +239,8 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	return err
 }
 
-// checkNoDependencyCycle rejects a module that would create a dependency cycle.
-func checkNoDependencyCycle(t *store.Tx, m *module.Module) error {
-	if m == nil || len(m.After) == 0 {
-		return nil
-	}
-	all, err := store.FindModules(t, store.DesiredModulesQuery)
-	if err != nil {
-		return err
-	}
-	var wanted []module.Module
-	for _, v := range all {
-		wanted = append(wanted, *v.Document)
-	}
-	if cycle := module.FindCycle(m, wanted); cycle != nil {
-		return api.Invalid("after", "dependency cycle: %s; none of these modules could start, so remove one of the dependencies", strings.Join(cycle, " after "))
-	}
-	return nil
-}
-
 // SetDesiredVersion makes an existing version the desired version of its module.
-func (s *Service) SetDesiredVersion(ctx context.Context, now time.Time, by api.Caller, name string, version int64) (v api.ModuleVersion, err error) {
+func (s *Service) SetDesiredVersion(ctx context.Context, now time.Time, by api.Caller, name string, version int64, confirm ...string) (v api.ModuleVersion, err error) {
 	err = s.Write(ctx, "selecting a module version", now, by, func(t *store.Tx) error {
 		all, err := store.FindModules(t, modulesByNameQuery, name)
 		if err != nil {
@@ -236,7 +257,7 @@ func (s *Service) SetDesiredVersion(ctx context.Context, now time.Time, by api.C
 		if err := loadModuleDocument(t, &v); err != nil {
 			return err
 		}
-		return setDesiredModule(t, &v)
+		return deployModule(t, &v, isRemoved(all), confirm)
 	})
 	return v, err
 }
@@ -247,25 +268,29 @@ func moduleNotFound(name string) error {
 
 // RemoveModule leaves a module with no desired version, so the planner removes its
 // placements. The versions are retained.
-func (s *Service) RemoveModule(ctx context.Context, now time.Time, by api.Caller, name string) error {
+func (s *Service) RemoveModule(ctx context.Context, now time.Time, by api.Caller, name string, confirm ...string) error {
 	return s.Write(ctx, "removing a module", now, by, func(t *store.Tx) error {
-		all, err := store.FindModules(t, modulesByNameQuery, name)
-		if err != nil {
-			return err
-		}
-		if len(all) == 0 {
-			return moduleNotFound(name)
-		}
-		i := slices.IndexFunc(all, func(v api.ModuleVersion) bool { return v.Desired })
-		if i < 0 {
-			return nil
-		}
-		if err := t.UpdateOne(clearDesiredQuery, name); err != nil {
-			return err
-		}
-		_, err = t.Audit(ActionRemoveModule, "module/"+name, db.Detail{"from": all[i].Version})
-		return err
+		return t.GuardChange(confirm, func() error { return removeModule(t, name) })
 	})
+}
+
+func removeModule(t *store.Tx, name string) error {
+	all, err := store.FindModules(t, modulesByNameQuery, name)
+	if err != nil {
+		return err
+	}
+	if len(all) == 0 {
+		return moduleNotFound(name)
+	}
+	i := slices.IndexFunc(all, func(v api.ModuleVersion) bool { return v.Desired })
+	if i < 0 {
+		return nil
+	}
+	if err := t.UpdateOne(clearDesiredQuery, name); err != nil {
+		return err
+	}
+	_, err = t.Audit(ActionRemoveModule, "module/"+name, db.Detail{"from": all[i].Version})
+	return err
 }
 
 // Modules returns each module's desired version, or its newest if none is desired,

@@ -109,9 +109,16 @@ func (s *Service) ImportMachines(ctx context.Context, now time.Time, by api.Call
 	}
 	err = s.Write(ctx, "importing machines", now, by, func(t *store.Tx) error {
 		out = api.ImportedMachines{DryRun: i.DryRun}
-		steps, err := importMachines(t, i.Rows)
+		var steps []inventory.ImportStep
+		review, err := t.ReviewChange(func() (err error) {
+			steps, err = importMachines(t, i.Rows)
+			return err
+		})
 		for k := range steps {
 			out.Lines = append(out.Lines, steps[k].Line)
+		}
+		if err == nil && out.Refused() == 0 {
+			err = review.Check(i.Confirm)
 		}
 		if err == nil && (i.DryRun || out.Refused() > 0) {
 			err = errRollBackImport
@@ -262,16 +269,16 @@ func (s *Service) RemoveExpected(ctx context.Context, now time.Time, by api.Call
 		if err != nil || len(xs) == 0 {
 			return err
 		}
-		if _, err := t.Exec(dropExpectedEvidenceQuery, id); err != nil {
-			return err
-		}
-		if _, err := t.Exec(store.DeleteSeparationsQuery, id); err != nil {
-			return err
-		}
-		if _, err := t.Exec(dropExpectedQuery, id); err != nil {
-			return err
-		}
-		_, err = t.Audit(ActionRemoveExpected, store.ExpectedSubject(id), db.Detail{"machine": xs[0].ExpectedRow, "server_uuid": xs[0].ServerUUID})
-		return err
+		return removeExpected(t, xs[0])
 	})
+}
+
+func removeExpected(t *store.Tx, x api.ExpectedMachine) error {
+	for _, q := range []*db.Query{dropExpectedEvidenceQuery, store.DeleteSeparationsQuery, dropExpectedQuery} {
+		if _, err := t.Exec(q, x.ID); err != nil {
+			return err
+		}
+	}
+	_, err := t.Audit(ActionRemoveExpected, store.ExpectedSubject(x.ID), db.Detail{"machine": x.ExpectedRow, "server_uuid": x.ServerUUID})
+	return err
 }

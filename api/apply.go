@@ -1,0 +1,85 @@
+package api
+
+import (
+	"context"
+
+	"muster.internal/api/module"
+)
+
+// ApplyService reads and changes the fleet's configuration as a whole.
+type ApplyService interface {
+	// Apply makes the fleet match a configuration, in one transaction. If any part is
+	// invalid, nothing changes, and the problem names each field by its path in the
+	// request, such as "modules[2].place.pinned".
+	Apply(ctx context.Context, r ApplyRequest) (ApplyResult, error)
+	// Export returns the current configuration. Applying it changes nothing.
+	Export(ctx context.Context) (Configuration, error)
+}
+
+// MaxApplyBytes is the maximum size of an ApplyRequest.
+const MaxApplyBytes = 16 << 20
+
+// A Configuration holds the objects that can be managed as files.
+type Configuration struct {
+	Modules          []module.Module `json:"modules,omitempty"` // desired versions
+	BootPolicy       *BootPolicy     `json:"boot_policy,omitempty"`
+	Nodes            []NodeLabels    `json:"nodes,omitempty"`
+	ExpectedMachines []ExpectedRow   `json:"expected_machines,omitempty"`
+}
+
+// NodeLabels is the complete set of labels of one node.
+type NodeLabels struct {
+	Node   string            `json:"node"` // hostname, serial number or node ID
+	Labels map[string]string `json:"labels"`
+}
+
+// An ApplyRequest is a configuration and the options for applying it.
+type ApplyRequest struct {
+	Configuration
+	// Prune removes the objects that the configuration omits, but only of the kinds that
+	// it contains.
+	Prune bool `json:"prune,omitempty"`
+	// DryRun returns the result, including any impacts, and changes nothing.
+	DryRun bool `json:"dry_run,omitempty"`
+	// Confirm names the modules whose Impact is accepted.
+	Confirm []string `json:"confirm,omitempty"`
+}
+
+// An ApplyResult lists what an apply changed, or would change.
+type ApplyResult struct {
+	DryRun  bool           `json:"dry_run,omitempty"`
+	Changes []ObjectChange `json:"changes"`
+	// Versions holds the desired version of each module in the request.
+	Versions map[string]int64 `json:"versions,omitempty"`
+	Impacts  []Impact         `json:"impacts,omitempty"`
+	Notes    []string         `json:"notes,omitempty"` // as in ModuleVersion
+}
+
+// An ObjectKind is a kind of object in a Configuration. In a file, it is the key that
+// identifies a document.
+type ObjectKind string
+
+const (
+	ObjectModule          ObjectKind = "module"
+	ObjectBootPolicy      ObjectKind = "boot_policy"
+	ObjectNode            ObjectKind = "node"
+	ObjectExpectedMachine ObjectKind = "expected_machine"
+)
+
+// ObjectKinds lists every kind.
+var ObjectKinds = []ObjectKind{ObjectModule, ObjectBootPolicy, ObjectNode, ObjectExpectedMachine}
+
+// Values of ObjectChange.Change.
+const (
+	ObjectAdded   = "added"
+	ObjectChanged = "changed"
+	ObjectRemoved = "removed"
+)
+
+// An ObjectChange is one object that an apply added, changed or removed.
+type ObjectChange struct {
+	Change string        `json:"change"`
+	Kind   ObjectKind    `json:"kind"`
+	Name   string        `json:"name,omitempty"`
+	Fields []FieldChange `json:"fields,omitempty"` // empty for a removed object
+}

@@ -1,0 +1,72 @@
+package api
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// An Impact is the harm that a change would do to one module. A change has an impact if
+// it leaves the module matching no node, ends most of its placements, or abandons data.
+// Such a change is refused unless the request confirms it by naming the module.
+type Impact struct {
+	Module string `json:"module"`
+	// MatchesNoNode is set if no node has the labels that the module requires.
+	MatchesNoNode bool `json:"matches_no_node,omitempty"`
+	// Ended of the module's Total placements would end without a replacement.
+	Ended int `json:"ended"`
+	Total int `json:"total"`
+	// Nodes names the nodes that would lose a placement. It is empty for a scale-down,
+	// where the planner chooses them later.
+	Nodes []string `json:"nodes,omitempty"`
+	// AbandonsData is set if the ended placements hold data. The data is not erased,
+	// but nothing uses it any more.
+	AbandonsData bool `json:"abandons_data,omitempty"`
+}
+
+// String describes the impact in one sentence.
+func (i Impact) String() string {
+	const maxNames = 5
+	var effects []string
+	if i.MatchesNoNode {
+		effects = append(effects, "match no node")
+	}
+	if i.Ended > 0 {
+		loss := fmt.Sprintf("lose %d of %s", i.Ended, Count(i.Total, "placement"))
+		if n := len(i.Nodes); n > maxNames {
+			loss += fmt.Sprintf(" (on %s and %d more)", strings.Join(i.Nodes[:maxNames], ", "), n-maxNames)
+		} else if n > 0 {
+			loss += " (on " + strings.Join(i.Nodes, ", ") + ")"
+		}
+		effects = append(effects, loss)
+	}
+	if i.AbandonsData {
+		effects = append(effects, "abandon the data there")
+	}
+	return "module " + i.Module + " would " + strings.Join(effects, " and ")
+}
+
+// TypeUnconfirmed is the problem type of a change that was refused because of its
+// impact.
+const TypeUnconfirmed = "urn:muster:problem:unconfirmed"
+
+// Unconfirmed returns the CodeConflict problem that refuses a change with the given
+// impacts.
+func Unconfirmed(impacts []Impact) *Problem {
+	sentences := make([]string, len(impacts))
+	for k, i := range impacts {
+		sentences[k] = i.String()
+	}
+	p := Problemf(CodeConflict, `nothing was changed: %s; to proceed, repeat the request with each module's name in "confirm"`, strings.Join(sentences, "; "))
+	p.Type, p.Impacts = TypeUnconfirmed, impacts
+	return p
+}
+
+// ImpactsOf returns the impacts for which a change was refused, or nil for any other
+// error.
+func ImpactsOf(err error) []Impact {
+	if p := new(Problem); errors.As(err, &p) {
+		return p.Impacts
+	}
+	return nil
+}

@@ -1,0 +1,263 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/manifest"
+)
+
+func (a *app) applyCmd() *cobra.Command {
+	var paths []string
+	var prune bool
+	c := &cobra.Command{
+		Use:   "apply -f PATH",
+		Short: "Make the fleet match a set of files",
+		Long: `Make the fleet match the documents in files or directories, and print what changed.
+Everything is validated first and applied in one transaction, so an error changes
+nothing. Applying the same files again changes nothing.
+
+Directories are searched recursively for .yaml, .yml and .json files, skipping names
+that start with a dot. A file can hold several documents. One key gives each its kind:
+
+  module: NAME             a module, as for "muster module add"
+  node: NAME               all labels of a node, by hostname, serial number or ID
+  boot_policy: {...}       the whole boot policy, as in "muster policy show -o yaml"
+  expected_machine: {...}  a machine, with the columns of "muster machine import"
+
+--prune also removes the modules, node labels and expected machines that the files
+omit, but only of the kinds that the files contain.
+
+The command asks first if it would remove an object, leave a module matching no node,
+end most of a module's placements, or abandon data. --wait waits until every module in
+the files is rolled out. To write the current state as files, use "muster export".`,
+		Example: `  muster apply -f fleet/ --dry-run
+  muster apply -f fleet/ --prune --yes --wait
+  muster apply -f web.yaml -f db.yaml`,
+		Args: exactArgs(),
+		RunE: func(c *cobra.Command, args []string) error {
+			set, err := a.readManifests(paths)
+			if err != nil {
+				return err
+			}
+			return a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+				return a.apply(c.Context(), f, set, prune)
+			})(c, args)
+		},
+	}
+	c.Flags().StringArrayVarP(&paths, "file", "f", nil, "file or directory to apply, or - for standard input (repeatable)")
+	c.Flags().BoolVar(&prune, "prune", false, "remove objects that the files omit, of the kinds that they contain")
+	return c
+}
+
+// readManifests reads and validates documents without contacting the server.
+func (a *app) readManifests(paths []string) (*manifest.Set, error) {
+	if len(paths) == 0 {
+		return nil, usagef("nothing to apply: give a file or directory with -f")
+	}
+	set := new(manifest.Set)
+	for _, path := range paths {
+		files, err := a.manifestFiles(path)
+		if err != nil {
+			return nil, err
+		}
+		documents := 0
+		for _, file := range files {
+			name, text, err := a.readInput(file, api.MaxApplyBytes)
+			if err != nil {
+				return nil, err
+			}
+			if len(text) > api.MaxApplyBytes {
+				return nil, usagef("cannot apply %s: it is larger than %d MiB", name, api.MaxApplyBytes>>20)
+			}
+			documents += set.Add(name, text)
+		}
+		if documents == 0 && len(set.Errors) == 0 {
+			return nil, usagef("cannot apply %s: it contains no YAML or JSON documents", path)
+		}
+	}
+	if len(set.Errors) > 0 {
+		p := api.Problemf(api.CodeInvalid, "nothing was changed: the configuration has %s", api.Count(len(set.Errors), "error"))
+		p.Errors = set.Errors
+		return nil, p
+	}
+	return set, nil
+}
+
+// manifestFiles returns the YAML and JSON files below path, or path itself if it is not
+// a directory.
+func (a *app) manifestFiles(path string) (files []string, err error) {
+	if path == "-" || !a.isDir(path) {
+		return []string{path}, nil
+	}
+	err = fs.WalkDir(os.DirFS(a.abs(path)), ".", func(name string, d fs.DirEntry, err error) error {
+		file := filepath.Join(path, name)
+		switch {
+		case err != nil || name == ".":
+			return err
+		case strings.HasPrefix(d.Name(), ".") && d.IsDir():
+			return fs.SkipDir
+		case strings.HasPrefix(d.Name(), ".") || d.IsDir():
+		case d.Type()&fs.ModeSymlink != 0 && a.isDir(file): // if it were skipped, --prune would remove what it holds
+			return usagef("%s is a link to a directory; pass its target with -f instead", file)
+		case slices.Contains([]string{".yaml", ".yml", ".json"}, strings.ToLower(filepath.Ext(name))):
+			files = append(files, file)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("cannot read directory %s: %w", path, err)
+	}
+	return files, nil
+}
+
+func (a *app) isDir(path string) bool {
+	info, err := os.Stat(a.abs(path))
+	return err == nil && info.IsDir()
+}
+
+// apply previews the changes, asks for confirmation if necessary, and makes them.
+func (a *app) apply(ctx context.Context, f fleet, set *manifest.Set, prune bool) error {
+	request := api.ApplyRequest{Configuration: set.Configuration, Prune: prune, DryRun: true}
+	result, err := f.Apply(ctx, request)
+	if err != nil {
+		return locateErrors(set, err)
+	}
+	if !a.structuredOutput() {
+		a.printObjectChanges(a.stdout, result.Changes)
+	}
+	if a.shared.dryRun {
+		return a.printResult(result, func(w io.Writer) {
+			a.printImpacts(w, result.Impacts)
+			a.printNotes(result.Notes)
+			fmt.Fprintf(w, "dry run: %s; nothing was changed\n", summarizeChanges(result.Changes, "to add", "to change", "to remove"))
+		})
+	}
+	if request.Confirm, err = a.confirmApply(ctx, result); err != nil {
+		return err
+	}
+	if result.DryRun, request.DryRun = false, false; len(result.Changes) > 0 {
+		if result, err = f.Apply(ctx, request); err != nil {
+			return locateErrors(set, err)
+		}
+		a.warnIfPlanningStopped(ctx, f)
+	}
+	return a.printResultAndWait(ctx, result, a.applyIsRolledOut(f, result), func(w io.Writer) {
+		a.printNotes(result.Notes)
+		fmt.Fprintln(w, summarizeChanges(result.Changes, "added", "changed", "removed"))
+	})
+}
+
+// confirmApply asks about a preview's impacts and removals, and returns the modules
+// whose impact the user accepted.
+func (a *app) confirmApply(ctx context.Context, preview api.ApplyResult) ([]string, error) {
+	removes := slices.ContainsFunc(preview.Changes, func(c api.ObjectChange) bool { return c.Change == api.ObjectRemoved })
+	if !removes && len(preview.Impacts) == 0 {
+		return nil, nil
+	}
+	return a.confirmImpacts(ctx, preview.Impacts)
+}
+
+// applyIsRolledOut waits for every applied module, and for the removal of pruned ones.
+func (a *app) applyIsRolledOut(f fleet, result api.ApplyResult) waitCondition {
+	conditions := []waitCondition{a.waitForModules(f, result.Versions)}
+	for _, change := range result.Changes {
+		if change.Kind == api.ObjectModule && change.Change == api.ObjectRemoved {
+			conditions = append(conditions, moduleIsRemoved(f, change.Name))
+		}
+	}
+	return func(ctx context.Context) (string, error) {
+		for ; len(conditions) > 0; conditions = conditions[1:] {
+			if pending, err := conditions[0](ctx); pending != "" || err != nil {
+				return pending, err
+			}
+		}
+		return "", nil
+	}
+}
+
+// locateErrors adds the file and line to each field error from the control plane.
+func locateErrors(set *manifest.Set, err error) error {
+	if p := new(api.Problem); errors.As(err, &p) {
+		for i, e := range p.Errors {
+			p.Errors[i] = set.Locate(e)
+		}
+	}
+	return err
+}
+
+// summarizeChanges counts changes, using the given words for each kind of change.
+func summarizeChanges(changes []api.ObjectChange, added, changed, removed string) string {
+	if len(changes) == 0 {
+		return "no changes"
+	}
+	count := map[string]int{}
+	for _, c := range changes {
+		count[c.Change]++
+	}
+	return fmt.Sprintf("%d %s, %d %s, %d %s", count[api.ObjectAdded], added, count[api.ObjectChanged], changed, count[api.ObjectRemoved], removed)
+}
+
+func (a *app) printObjectChanges(w io.Writer, changes []api.ObjectChange) {
+	line := func(color style, format string, args ...any) {
+		fmt.Fprintln(w, a.colorize(color, sanitize(fmt.Sprintf(format, args...))))
+	}
+	for _, c := range changes {
+		title := strings.TrimSpace(string(c.Kind) + " " + c.Name)
+		switch c.Change {
+		case api.ObjectAdded:
+			line(green, "+ %s", title)
+		case api.ObjectRemoved:
+			line(red, "- %s", title)
+		default:
+			line(yellow, "~ %s", title)
+		}
+		for _, f := range c.Fields {
+			switch {
+			case strings.Contains(f.From+f.To, "\n"):
+				line(yellow, "    ~ %s:", f.Field)
+				removed, added := changedLines(f.From, f.To)
+				for _, text := range removed {
+					line(red, "        - %s", text)
+				}
+				for _, text := range added {
+					line(green, "        + %s", text)
+				}
+			case f.From == "":
+				line(green, "    + %s: %s", f.Field, f.To)
+			case f.To == "":
+				line(red, "    - %s: %s", f.Field, f.From)
+			default:
+				line(yellow, "    ~ %s: %s → %s", f.Field, f.From, f.To)
+			}
+		}
+	}
+}
+
+// changedLines returns the lines of from and to without those that both start or end
+// with.
+func changedLines(from, to string) (removed, added []string) {
+	removed, added = slices.Collect(strings.Lines(from)), slices.Collect(strings.Lines(to))
+	for len(removed) > 0 && len(added) > 0 && removed[0] == added[0] {
+		removed, added = removed[1:], added[1:]
+	}
+	for len(removed) > 0 && len(added) > 0 && removed[len(removed)-1] == added[len(added)-1] {
+		removed, added = removed[:len(removed)-1], added[:len(added)-1]
+	}
+	for _, lines := range [][]string{removed, added} {
+		for i := range lines {
+			lines[i] = strings.ReplaceAll(strings.TrimSuffix(lines[i], "\n"), "\t", "    ")
+		}
+	}
+	return removed, added
+}

@@ -1,0 +1,69 @@
+package manifest
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+)
+
+const motd = `module: motd
+place: {each_node: true}
+resources:
+- directory: {path: /srv}
+- file:
+    path: /etc/motd
+    content: hello
+`
+
+func TestErrorsGiveFileLineAndField(t *testing.T) {
+	edit := func(old, new string) string { return strings.Replace(motd, old, new, 1) }
+	for _, c := range []struct{ text, want string }{
+		{edit("content", "contnet"), "f:7: resources[1].file.contnet: unknown field"},
+		{edit("hello", "12"), "f:7: resources[1].file.content: must be a string"},
+		{edit("/etc/motd", "etc/motd"), "f:6: resources[1].file.path: "},
+		{edit("each_node: true", "replicas: -1"), "f:2: place.replicas: "},
+		{edit("each_node: true", "replicas: two"), "f:2: place.replicas: must be an integer"},
+		{motd + "---\n" + motd, "f:9: module motd is already defined at f:1"},
+		{motd + "---\nmodules: x\n", "f:9: unknown kind of document"},
+		{motd + "module: again\n", `f:8: mapping key "module" already defined`},
+		{motd + "after: b: c\n", "f:8: mapping values are not allowed"},
+		{"node: a\n", "f:1: labels: is required"},
+		{"node: a\nlabels:\n  a: b\n  example.com/x: \"-\"\n", "f:4: labels.example.com/x: "},
+		{"\nboot_policy:\n  auto_enroll: true\n", "f:2: boot_policy.answer_only_pxe: is required"},
+		{"{\"node\": \"a\", \"labels\": {}}\n{\n\t\"expected_machine\": {\n\t\t\"macs\": \"x\"\n}}", "f:4: expected_machine.macs: must be a list"},
+	} {
+		var s Set
+		if s.Add("f", []byte(c.text)); len(s.Errors) != 1 || !strings.HasPrefix(s.Errors[0].Field+": "+s.Errors[0].Message, c.want) {
+			t.Errorf("%s\ngot %q, want %q", c.text, s.Errors, c.want)
+		}
+	}
+}
+
+func TestSyntaxes(t *testing.T) {
+	var s Set
+	n := s.Add("flow", []byte("{node: a, labels: {x: y}}\n---\n# nothing\n---\n"))
+	n += s.Add("json", []byte(`{"module": "m", "place": {"replicas": 2}, "resources": [{"file": {"path": "\/a", "content": "\ud83d\ude00"}}]}`))
+	n += s.Add("anchors", []byte("expected_machine: {serial: &s A, labels: {<<: {serial: *s}}}"))
+	if n != 3 || len(s.Errors) > 0 {
+		t.Fatalf("%d documents, errors %q", n, s.Errors)
+	}
+	if s.Nodes[0].Labels["x"] != "y" || s.Modules[0].Resources[0].File.Content != "\U0001F600" || s.ExpectedMachines[0].Labels["serial"] != "A" {
+		t.Errorf("%+v", s.Configuration)
+	}
+}
+
+func TestLocate(t *testing.T) {
+	var s Set
+	s.Add("a", []byte(motd))
+	s.Add("b", []byte("expected_machine: {serial: A}\n---\nexpected_machine:\n  serial: B\n  hostname: b\n"))
+	for field, want := range map[string]string{
+		"modules[0].place.pinned":       "a:2: place.pinned",
+		"expected_machines[1].hostname": "b:5: expected_machine.hostname",
+		"prune":                         "prune",
+	} {
+		if got := s.Locate(api.FieldError{Field: field}).Field; got != want {
+			t.Errorf("%s is at %q, want %q", field, got, want)
+		}
+	}
+}

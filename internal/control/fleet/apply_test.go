@@ -1,0 +1,105 @@
+package fleet
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+func moduleAfter(name string, after ...string) module.Module {
+	m := motdModule(name)
+	m.Name, m.After = name, after
+	return m
+}
+
+func TestApplyIsAtomicAndIdempotent(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, n := t.Context(), twoNodes(t, s)
+		policy := must[api.BootPolicy](t)(s.BootPolicy(ctx))
+		policy.AutoEnroll = !policy.AutoEnroll
+		good := api.Configuration{
+			Modules:          []module.Module{moduleAfter("a", "b"), moduleAfter("b")},
+			BootPolicy:       &policy,
+			Nodes:            []api.NodeLabels{{Node: n[0], Labels: map[string]string{"rack": "r1"}}},
+			ExpectedMachines: []api.ExpectedRow{{Serial: "LATER", Rack: "r2"}},
+		}
+		// apply returns the number of changes and whether anything was audited.
+		apply := func(r api.ApplyRequest) (int, bool, error) {
+			before := len(must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Limit: 1000})))
+			result, err := s.Apply(ctx, startTime, ada, r)
+			return len(result.Changes), len(must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Limit: 1000}))) > before, err
+		}
+		expect := func(what string, r api.ApplyRequest, want int) {
+			t.Helper()
+			if got, audited, err := apply(r); err != nil || got != want || audited != (want > 0 && !r.DryRun) {
+				t.Fatalf("%s: %d changes, want %d; audited: %v; %v", what, got, want, audited, err)
+			}
+		}
+
+		bad := good
+		bad.Modules = append(slices.Clone(good.Modules), moduleAfter("pin"))
+		bad.Modules[2].Place = module.Rule{Pinned: []string{"nowhere"}}
+		bad.Nodes = append(slices.Clone(good.Nodes), api.NodeLabels{Node: "nobody"})
+		bad.ExpectedMachines = []api.ExpectedRow{{Serial: "LATER", Hostname: "not valid"}}
+		_, audited, err := apply(api.ApplyRequest{Configuration: bad})
+		var fields []string
+		if p := new(api.Problem); errors.As(err, &p) {
+			for _, e := range p.Errors {
+				fields = append(fields, e.Field)
+			}
+		}
+		if diff := cmp.Diff([]string{"expected_machines[0].hostname", "nodes[1].node", "modules[2].place.pinned"}, fields); diff != "" || audited {
+			t.Fatalf("audited: %v; %v\n%s", audited, err, diff)
+		}
+
+		expect("dry run", api.ApplyRequest{Configuration: good, DryRun: true}, 5)
+		expect("first apply", api.ApplyRequest{Configuration: good}, 5)
+		expect("second apply", api.ApplyRequest{Configuration: good, Prune: true}, 0)
+		reversed := api.Configuration{Modules: []module.Module{moduleAfter("b", "a"), moduleAfter("a")}}
+		expect("reversed dependency", api.ApplyRequest{Configuration: reversed, Prune: true}, 2)
+		_, _, err = apply(api.ApplyRequest{Configuration: api.Configuration{Modules: reversed.Modules[:1]}, Prune: true})
+		wantCode(t, err, api.CodeInvalid) // b depends on a
+		must[api.ModuleVersion](t)(s.SetDesiredVersion(ctx, startTime, ada, "b", 1))
+		expect("export", api.ApplyRequest{Configuration: must[api.Configuration](t)(s.Export(ctx)), Prune: true}, 0)
+		checkStore(t, s)
+	})
+}
+
+// Every route to a node's labels is refused until the request names the module.
+func TestLabelChangesNeedConfirmation(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, n := t.Context(), twoNodes(t, s)
+		row := func(role string) []api.ExpectedRow {
+			return []api.ExpectedRow{{Serial: serialOf(t, s, n[0]), Labels: map[string]string{"role": role}}}
+		}
+		must[api.ImportedMachines](t)(s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: row("web")}))
+		m := moduleAfter("web")
+		m.Place.Where = map[string]string{"role": "web"}
+		must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, m, true))
+
+		onlySecond := api.Configuration{Nodes: []api.NodeLabels{{Node: n[1], Labels: map[string]string{"a": "b"}}}}
+		must[api.ApplyResult](t)(s.Apply(ctx, startTime, ada, api.ApplyRequest{Configuration: onlySecond, Prune: true})) // keeps imported labels
+		unlabel := api.LabelChange{Remove: []string{"role"}, Confirm: []string{"other"}}
+		for route, err := range map[string]error{
+			"label":  errorOf(s.LabelNode(ctx, startTime, ada, n[0], unlabel)),
+			"bulk":   errorOf(s.LabelNodes(ctx, startTime, ada, api.BulkLabelChange{IDs: n, LabelChange: unlabel})),
+			"import": errorOf(s.ImportMachines(ctx, startTime, ada, api.MachineImport{Rows: row("wbe")})),
+			"apply":  errorOf(s.Apply(ctx, startTime, ada, api.ApplyRequest{Configuration: api.Configuration{Nodes: []api.NodeLabels{{Node: n[0]}}}})),
+		} {
+			if diff := cmp.Diff([]api.Impact{{Module: "web", MatchesNoNode: true}}, api.ImpactsOf(err)); diff != "" {
+				t.Errorf("%s: %v\n%s", route, err, diff)
+			}
+		}
+		if got := must[api.NodeDetail](t)(s.Node(ctx, n[0])).Labels; !maps.Equal(got, m.Place.Where) {
+			t.Errorf("the labels became %v", got)
+		}
+		unlabel.Confirm = []string{"web"}
+		must[api.Node](t)(s.LabelNode(ctx, startTime, ada, n[0], unlabel))
+	})
+}

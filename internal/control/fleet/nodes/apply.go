@@ -1,0 +1,94 @@
+package nodes
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/store"
+)
+
+// ApplyLabels gives each listed node exactly its listed labels within t. With prune, the
+// other nodes lose all labels but those imported with their expected machine. It adds
+// the errors in the list to invalid. The caller must review the change; see
+// store.Tx.ReviewChange.
+func ApplyLabels(t *store.Tx, list []api.NodeLabels, prune bool, invalid *store.FieldErrors) error {
+	all, err := store.FindLiveNodes(t)
+	if err != nil {
+		return err
+	}
+	index, listed := NewIndex(all), map[string]bool{}
+	for i, want := range list {
+		path := fmt.Sprintf("nodes[%d]", i)
+		switch found := index[strings.ToLower(want.Node)]; {
+		case len(found) == 0:
+			invalid.Addf(path+".node", "no node has the hostname, serial number or ID %.64q; to label a machine before it joins, use an expected_machine document", want.Node)
+		case len(found) > 1:
+			invalid.Addf(path+".node", "%d nodes are named %s; use the node ID", len(found), want.Node)
+		case listed[found[0].ID]:
+			invalid.Addf(path+".node", "node %s is defined more than once", found[0].Title())
+		default:
+			listed[found[0].ID] = true
+			if err := invalid.Collect(path, replaceLabels(t, found[0], want.Labels)); err != nil {
+				return err
+			}
+		}
+	}
+	for i := range all {
+		if n := &all[i]; prune && !listed[n.ID] && len(n.Labels) > 0 {
+			if err := pruneLabels(t, n); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func pruneLabels(t *store.Tx, n *api.Node) error {
+	expected, err := store.FindExpected(t, store.MatchedExpectedQuery, n.ServerUUID)
+	if err != nil {
+		return err
+	}
+	keep := maps.Clone(n.Labels)
+	maps.DeleteFunc(keep, func(key, value string) bool { return len(expected) == 0 || expected[0].Labels[key] != value })
+	return replaceLabels(t, n, keep)
+}
+
+func replaceLabels(t *store.Tx, n *api.Node, labels map[string]string) error {
+	c := api.LabelChange{Set: labels}
+	for _, key := range slices.Sorted(maps.Keys(n.Labels)) {
+		if _, kept := labels[key]; !kept {
+			c.Remove = append(c.Remove, key)
+		}
+	}
+	return labelNode(t, n, c)
+}
+
+// An Index finds nodes by lowercase hostname, serial number or ID.
+type Index map[string][]*api.Node
+
+// NewIndex returns an index of pointers into all.
+func NewIndex(all []api.Node) Index {
+	x := Index{}
+	for i := range all {
+		n := &all[i]
+		for _, name := range []string{n.Hostname, n.Serial, n.ID} {
+			if key := strings.ToLower(name); key != "" && !slices.Contains(x[key], n) {
+				x[key] = append(x[key], n)
+			}
+		}
+	}
+	return x
+}
+
+// Name returns the most readable name that identifies only n.
+func (x Index) Name(n api.Node) string {
+	for _, name := range []string{n.Hostname, n.Serial} {
+		if len(x[strings.ToLower(name)]) == 1 {
+			return name
+		}
+	}
+	return n.ID
+}

@@ -1,0 +1,142 @@
+package httpapi_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/santhosh-tekuri/jsonschema/v6"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/httpapi"
+)
+
+const schemaDir = "../../../docs/reference/schemas"
+
+type schema = map[string]any
+
+var definitionRef = regexp.MustCompile(`#/\$defs/(\w+)`)
+
+// editorSchemas returns the JSON Schemas of the documents that "muster apply" reads, by
+// file name. They are cut from the OpenAPI document.
+func editorSchemas(t *testing.T) map[string]schema {
+	text := httpapi.New(new(fake), httpapi.Options{Version: "1"}).Document()
+	var openAPI struct {
+		Components struct{ Schemas map[string]schema }
+	}
+	if err := json.Unmarshal(bytes.ReplaceAll(text, []byte("#/components/schemas/"), []byte("#/$defs/")), &openAPI); err != nil {
+		t.Fatal(err)
+	}
+	types := openAPI.Components.Schemas
+	// The CLI fills in these fields.
+	types["BootPolicy"]["required"] = []string{"auto_enroll", "answer_only_pxe"}
+	types["Port"]["required"] = []string{"container"}
+	delete(types["ExpectedRow"]["properties"].(schema), "line")
+
+	ref := func(name string) schema { return schema{"$ref": "#/$defs/" + name} }
+	nested := func(kind api.ObjectKind, name string) schema {
+		return schema{"type": "object", "properties": schema{string(kind): ref(name)}, "required": []any{kind}, "additionalProperties": false}
+	}
+	roots := map[api.ObjectKind]schema{
+		api.ObjectModule:          ref("Module"),
+		api.ObjectNode:            ref("NodeLabels"),
+		api.ObjectBootPolicy:      nested(api.ObjectBootPolicy, "BootPolicy"),
+		api.ObjectExpectedMachine: nested(api.ObjectExpectedMachine, "ExpectedRow"),
+	}
+	files := map[string]schema{}
+	var anyKind, byKind []schema
+	for _, kind := range api.ObjectKinds {
+		name, definitions := strings.ReplaceAll(string(kind), "_", "-")+".json", schema{}
+		addDefinitions(t, definitions, roots[kind], types)
+		files[name], roots[kind]["$defs"] = roots[kind], definitions
+		// With if and then, unlike oneOf, an editor reports only the errors of the right kind.
+		hasKey := schema{"required": []any{kind}}
+		anyKind, byKind = append(anyKind, hasKey), append(byKind, schema{"if": hasKey, "then": schema{"$ref": name}})
+	}
+	files["document.json"] = schema{"type": "object", "anyOf": anyKind, "allOf": byKind}
+	for name, s := range files {
+		s["$schema"], s["title"] = "https://json-schema.org/draft/2020-12/schema", "muster "+strings.ReplaceAll(strings.TrimSuffix(name, ".json"), "-", " ")
+	}
+	return files
+}
+
+// addDefinitions copies the types that s refers to, directly or not, into definitions.
+func addDefinitions(t *testing.T, definitions, s schema, types map[string]schema) {
+	for _, m := range definitionRef.FindAllStringSubmatch(string(encodeSchema(t, s)), -1) {
+		if name := m[1]; definitions[name] == nil {
+			definitions[name] = types[name]
+			addDefinitions(t, definitions, types[name], types)
+		}
+	}
+}
+
+func encodeSchema(t *testing.T, s schema) []byte {
+	text, err := json.MarshalIndent(s, "", "  ")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return append(text, '\n')
+}
+
+func TestEditorSchemasAreNotStale(t *testing.T) {
+	for name, s := range editorSchemas(t) {
+		path, want := filepath.Join(schemaDir, name), encodeSchema(t, s)
+		if *update {
+			if err := os.WriteFile(path, want, 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got, err := os.ReadFile(path); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("%s is stale; regenerate it with: go test ./internal/control/httpapi -run TestEditorSchemas -update", name)
+		}
+	}
+}
+
+// The published files are checked with a validator that is independent of their generator.
+func TestEditorSchemasJudgeDocuments(t *testing.T) {
+	compiled, err := jsonschema.NewCompiler().Compile(filepath.Join(schemaDir, "document.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	validate := func(text string) error {
+		converted, err := resource.ToJSON([]byte(text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		document, err := jsonschema.UnmarshalJSON(bytes.NewReader(converted))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return compiled.Validate(document)
+	}
+	valid := map[string]string{ // document to a key in it
+		"{node: web1, labels: {rack: r1}}":                         "labels",
+		"boot_policy: {auto_enroll: false, answer_only_pxe: true}": "boot_policy",
+		"expected_machine: {serial: A, rack: r1}":                  "serial",
+		"{module: m, place: {replicas: 2}, rollout: {batch: 2}, needs: {zfs: true}, resources: [{file: {path: /a, content: b}}]}": "content",
+	}
+	shipped, _ := filepath.Glob("../../cli/modules/*.yaml")
+	if len(shipped) == 0 {
+		t.Fatal("found no shipped modules")
+	}
+	for _, path := range shipped {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		valid[string(text)] = "place"
+	}
+	for text, key := range valid {
+		if err := validate(text); err != nil {
+			t.Errorf("%s\n%v", text, err)
+		}
+		if validate(strings.ReplaceAll(text, key+":", key+"e:")) == nil {
+			t.Errorf("a typo in %q was accepted in\n%s", key, text)
+		}
+	}
+}

@@ -1,0 +1,34 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// FieldErrors collects the errors in the objects of an api.Configuration, so that all
+// of them can be reported at once.
+type FieldErrors []api.FieldError
+
+// Addf records an error in the field at path.
+func (e *FieldErrors) Addf(path, format string, args ...any) {
+	*e = append(*e, api.FieldError{Field: path, Message: fmt.Sprintf(format, args...)})
+}
+
+// Collect records err against the object at path if the object caused it, and otherwise
+// returns it.
+func (e *FieldErrors) Collect(path string, err error) error {
+	var p *api.Problem
+	if !errors.As(err, &p) || p.Code != api.CodeInvalid && p.Code != api.CodeConflict && p.Code != api.CodeNotFound {
+		return err
+	}
+	if len(p.Errors) == 0 {
+		e.Addf(path, "%s", p.Detail)
+	}
+	for _, f := range p.Errors {
+		e.Addf(strings.TrimSuffix(path+"."+f.Field, "."), "%s", f.Message)
+	}
+	return nil
+}

@@ -1,0 +1,110 @@
+package store
+
+import (
+	"encoding/json"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/planner"
+)
+
+var (
+	liveNodesQuery  = db.Define("impact/nodes", `SELECT `+NodeColumns+` FROM nodes WHERE state <> 'decommissioned' ORDER BY node_id`)
+	diskLabelsQuery = db.Define("impact/disks", `SELECT disk_id, node_id, labels FROM disks WHERE state <> 'decommissioned'`)
+)
+
+// A Review is the planner's judgment of a change to modules or labels.
+type Review struct {
+	Obstacles []planner.Obstacle
+	Impacts   []api.Impact
+}
+
+// ReviewChange runs change and judges its effect on placements. Every operator's change
+// to the desired modules, or to labels that they may select, must go through it. The
+// caller must fail the transaction if the review is not acceptable; see Review.Check.
+func (t *Tx) ReviewChange(change func() error) (Review, error) {
+	before, err := t.loadPlacementRules()
+	if err != nil {
+		return Review{}, err
+	}
+	if err := change(); err != nil {
+		return Review{}, err
+	}
+	after, err := t.loadPlacementRules()
+	if err != nil {
+		return Review{}, err
+	}
+	return Review{planner.Obstacles(before, after), planner.Impacts(before, after)}, nil
+}
+
+// GuardChange runs change, and returns an error if it cannot take effect or has an
+// impact on a module that is not in confirm.
+func (t *Tx) GuardChange(confirm []string, change func() error) error {
+	r, err := t.ReviewChange(change)
+	if err != nil {
+		return err
+	}
+	return r.Check(confirm)
+}
+
+// Check returns a problem for the first obstacle, or else for the impacts unless confirm
+// names all their modules.
+func (r Review) Check(confirm []string) error {
+	if len(r.Obstacles) > 0 {
+		o := r.Obstacles[0]
+		if o.Field == "" {
+			return api.Problemf(api.CodeConflict, "cannot remove module %s: %s", o.Module, o.Reason)
+		}
+		p := api.Invalid(o.Field, "%s", o.Reason)
+		p.Detail = "module " + o.Module + " cannot be deployed"
+		return p
+	}
+	if slices.ContainsFunc(r.Impacts, func(i api.Impact) bool { return !slices.Contains(confirm, i.Module) }) {
+		return api.Unconfirmed(r.Impacts)
+	}
+	return nil
+}
+
+// FindLiveNodes returns the nodes that are not decommissioned, sorted by ID.
+func FindLiveNodes(from db.Querier) (all []api.Node, err error) {
+	err = from.Each(liveNodesQuery, nil, func(scan func(...any) error) error {
+		n, err := ScanNode(scan)
+		all = append(all, n)
+		return err
+	})
+	return all, err
+}
+
+// loadPlacementRules returns the part of the planner's input that a Review depends on.
+func (t *Tx) loadPlacementRules() (in *planner.Input, err error) {
+	in = new(planner.Input)
+	if _, in.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
+		return nil, err
+	}
+	desired, err := FindModules(t, DesiredModulesQuery)
+	if err != nil {
+		return nil, err
+	}
+	for _, v := range desired {
+		in.Modules = append(in.Modules, *v.Document)
+	}
+	disks := map[string][]planner.Disk{}
+	if err := t.Each(diskLabelsQuery, nil, func(scan func(...any) error) error {
+		var d planner.Disk
+		var node, labels string
+		if err := scan(&d.ID, &node, &labels); err != nil {
+			return err
+		}
+		err := json.Unmarshal([]byte(labels), &d.Labels)
+		disks[node] = append(disks[node], d)
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	nodes, err := FindLiveNodes(t)
+	for _, n := range nodes {
+		in.Nodes = append(in.Nodes, planner.Node{ID: n.ID, Hostname: n.Hostname, Serial: n.Serial, Policy: n.Policy, State: n.State, Labels: n.Labels, Disks: disks[n.ID]})
+	}
+	return in, err
+}

@@ -1,0 +1,218 @@
+package planner
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// The functions in this file judge a change before it is stored. They compare the input
+// before and after it, and use only the target blueprint, the modules, and the names
+// and labels of nodes and disks. They evaluate the placement rules directly, because
+// the planner may take any number of steps to carry out a change.
+
+// Impacts returns the harm that changing the input from before to after would do,
+// sorted by module. Harm that an earlier change already caused is not reported again,
+// but counts toward the placements that end.
+func Impacts(before, after *Input) []api.Impact {
+	was, now := newFleetRules(before), newFleetRules(after)
+	placements := livePlacements(before.Parent, now.nodes)
+	names := slices.Concat(slices.Collect(maps.Keys(was.modules)), slices.Collect(maps.Keys(now.modules)))
+	slices.Sort(names)
+	var impacts []api.Impact
+	for _, name := range slices.Compact(names) {
+		old, next := was.modules[name], now.modules[name]
+		impact := api.Impact{Module: name, Total: len(placements[name])}
+		impact.MatchesNoNode = now.matchesNoNode(next)
+		newlyUnmatched := impact.MatchesNoNode && (!was.matchesNoNode(old) || old.Place.String() != next.Place.String())
+
+		newlyEnded := false
+		if next != nil && next.Place.Replicas > 0 {
+			impact.Ended = max(0, impact.Total-next.Place.Replicas)
+			newlyEnded = impact.Ended > 0 && (old == nil || next.Place.Replicas < old.Place.Replicas)
+		} else {
+			for _, pl := range placements[name] {
+				if !now.selects(next, pl) {
+					n := now.nodes[pl.node]
+					impact.Ended++
+					impact.Nodes = append(impact.Nodes, cmp.Or(n.Hostname, n.Serial, n.ID))
+					newlyEnded = newlyEnded || old == nil || was.selects(old, pl)
+				}
+			}
+			slices.Sort(impact.Nodes)
+			impact.Nodes = slices.Compact(impact.Nodes)
+		}
+		impact.AbandonsData = newlyEnded && mayHoldData(before.Parent, cmp.Or(old, next))
+		if newlyUnmatched || impact.AbandonsData || newlyEnded && 2*impact.Ended > impact.Total {
+			impacts = append(impacts, impact)
+		}
+	}
+	return impacts
+}
+
+// mayHoldData reports whether m, or a version of it that is still placed, is stateful.
+func mayHoldData(b *api.Blueprint, m *module.Module) bool {
+	return m.IsStateful() || slices.ContainsFunc(b.Modules, func(o module.Module) bool { return o.Name == m.Name && o.IsStateful() })
+}
+
+// fleetRules indexes the desired modules and the nodes that are in the fleet.
+type fleetRules struct {
+	modules map[string]*module.Module
+	nodes   map[string]*Node
+}
+
+func newFleetRules(in *Input) fleetRules {
+	f := fleetRules{map[string]*module.Module{}, make(map[string]*Node, len(in.Nodes))}
+	for i := range in.Modules {
+		f.modules[in.Modules[i].Name] = &in.Modules[i]
+	}
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged {
+			f.nodes[n.ID] = n
+		}
+	}
+	return f
+}
+
+// A placementSite is the node and the durable disk of a placement.
+type placementSite struct{ node, disk string }
+
+// livePlacements returns, by module, the placements on the given nodes that have not
+// ended. A replica and its replacement count as one.
+func livePlacements(b *api.Blueprint, nodes map[string]*Node) map[string][]placementSite {
+	if b == nil {
+		return nil
+	}
+	each := func(visit func(node string, pl *api.BlueprintPlacement)) {
+		for i := range b.Nodes {
+			n := &b.Nodes[i]
+			for at := range n.Placements {
+				if pl := &n.Placements[at]; nodes[n.ID] != nil && !pl.Retained && pl.State != api.PlacementRemoved && pl.State != api.PlacementLost {
+					visit(n.ID, pl)
+				}
+			}
+		}
+	}
+	replaced := map[string]bool{}
+	each(func(_ string, pl *api.BlueprintPlacement) {
+		if pl.Replaces != "" {
+			replaced[pl.Replaces] = true
+		}
+	})
+	all := map[string][]placementSite{}
+	each(func(node string, pl *api.BlueprintPlacement) {
+		if !replaced[pl.ID] {
+			all[pl.Module] = append(all[pl.Module], placementSite{node, pl.Disk})
+		}
+	})
+	return all
+}
+
+// selects reports whether m, which is nil if it is not desired, keeps a placement.
+// Replicas are kept wherever they are, because they leave a node only when replaced.
+func (f fleetRules) selects(m *module.Module, at placementSite) bool {
+	n := f.nodes[at.node]
+	switch {
+	case m == nil || n == nil:
+		return false
+	case m.Place.Replicas > 0:
+		return true
+	}
+	return selectsNode(m, n) && !slices.ContainsFunc(n.Disks, func(d Disk) bool {
+		return m.Place.EachDisk && d.ID == at.disk && !module.Selects(m.Place.WhereDisk, d.Labels)
+	})
+}
+
+func selectsNode(m *module.Module, n *Node) bool {
+	return module.Selects(m.Place.Where, n.Labels) && (len(m.Place.Pinned) == 0 || slices.Contains(m.Place.Pinned, n.ID))
+}
+
+// matchesNoNode reports whether m is desired and the fleet has nodes, but none with the
+// labels that m requires.
+func (f fleetRules) matchesNoNode(m *module.Module) bool {
+	if m == nil || len(f.nodes) == 0 {
+		return false
+	}
+	diskMatches := func(d Disk) bool { return module.Selects(m.Place.WhereDisk, d.Labels) }
+	for _, n := range f.nodes {
+		if selectsNode(m, n) && (m.Place.Spread == "" || n.Labels[m.Place.Spread] != "") &&
+			(len(m.Place.WhereDisk) == 0 || slices.ContainsFunc(n.Disks, diskMatches)) {
+			return false
+		}
+	}
+	return true
+}
+
+// An Obstacle is the reason why a change to a module could never take effect.
+type Obstacle struct {
+	Module string
+	Field  string // the module's field at fault, or "" if the module cannot be removed
+	Reason string
+}
+
+// Obstacles returns the changes from before to after that the planner would refuse.
+func Obstacles(before, after *Input) (all []Obstacle) {
+	was, now := newFleetRules(before), newFleetRules(after)
+	p := &plan{defs: map[key]*module.Module{}}
+	if b := before.Parent; b != nil {
+		for i := range b.Modules {
+			p.defs[key{b.Modules[i].Name, b.Modules[i].Version}] = &b.Modules[i]
+		}
+	}
+	for i := range after.Modules {
+		m := &after.Modules[i]
+		old := was.modules[m.Name]
+		for _, name := range m.After {
+			if was.modules[name] != nil && now.modules[name] == nil {
+				all = append(all, Obstacle{Module: name, Reason: m.Name + " depends on it; remove that module first"})
+			}
+		}
+		if old != nil && old.Version == m.Version {
+			continue
+		}
+		if reason := p.validateModule(m); reason != "" {
+			field := "place"
+			if placed := p.newestVersion(m.Name); placed != nil && describePlacement(placed) == describePlacement(m) && placed.Ports.String() != m.Ports.String() {
+				field = "ports"
+			}
+			all = append(all, Obstacle{m.Name, field, reason})
+		}
+		if cycle := module.FindCycle(m, after.Modules); cycle != nil {
+			all = append(all, Obstacle{m.Name, "after", "dependency cycle: " + strings.Join(cycle, " after ") + "; none of these modules could start, so remove one of the dependencies"})
+		}
+		for _, id := range m.Place.Pinned {
+			// An old pin to a node that has since left must not block every update.
+			if now.nodes[id] == nil && (old == nil || !slices.Contains(old.Place.Pinned, id)) {
+				all = append(all, Obstacle{m.Name, "place.pinned", "no node in the fleet has the ID " + id + "; list the IDs with muster node ls"})
+			}
+		}
+	}
+	return all
+}
+
+// DescribeReturn says whether a removed module finds its data when it is desired again.
+// b is the target blueprint, or nil.
+func DescribeReturn(b *api.Blueprint, name string) string {
+	var kept []string // retained, or not removed yet
+	for i := 0; b != nil && i < len(b.Nodes); i++ {
+		n := &b.Nodes[i]
+		for at := range n.Placements {
+			if pl := &n.Placements[at]; pl.Module == name && pl.State != api.PlacementLost && (pl.Retained || pl.State != api.PlacementRemoved) {
+				kept = append(kept, pl.Name+" on "+cmp.Or(n.Hostname, n.ID))
+			}
+		}
+	}
+	if len(kept) == 0 {
+		return "module " + name + " starts empty: it has no earlier placements to return to"
+	}
+	const maxNames = 5
+	slices.Sort(kept)
+	if n := len(kept); n > maxNames {
+		kept = append(kept[:maxNames], "and "+api.Count(n-maxNames, "other placement"))
+	}
+	return "module " + name + " returns to its data: " + strings.Join(kept, ", ")
+}
