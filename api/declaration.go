@@ -10,10 +10,12 @@ import (
 
 // DeclarationService manages node declarations and returns what agents report about them.
 type DeclarationService interface {
-	// Declare replaces a node's declaration (its desired resources). If d has a
-	// generation, it must be the current one. Declaring the current content again is a
-	// no-op. Action resources, which run commands, are rejected: they can reach a
-	// machine only in a setup bundle or a local file.
+	// Declare replaces a node's own declaration: the resources and values that it has in
+	// addition to its modules. It fails if a resource conflicts with a module on the node.
+	// If d has a generation, the own declaration must be unchanged since then. Hashes from
+	// Declaration stand for the current secrets. Declaring the current content again is a
+	// no-op. Action resources, which run commands, are rejected: they can reach a machine
+	// only in a setup bundle or a local file. The result's generation contains d.
 	Declare(ctx context.Context, nodeID string, d resource.Declaration) (NodeDeclaration, error)
 	// Declaration returns the newest declaration, with secret contents replaced by hashes.
 	Declaration(ctx context.Context, nodeID string) (NodeDeclaration, error)
@@ -46,12 +48,33 @@ type Profile struct {
 	Facts   map[string]string `json:"facts,omitempty"`
 }
 
-// A NodeDeclaration is a node's declaration as shown to operators.
+// A NodeDeclaration is a node's declaration as shown to operators. Declaration is what
+// the agent receives: the resources of the node's modules, then its own.
 type NodeDeclaration struct {
 	NodeID      string               `json:"node_id"`
 	Generation  int64                `json:"generation"`
 	DeclaredAt  time.Time            `json:"declared_at"`
 	DeclaredBy  string               `json:"declared_by"`
+	Declaration resource.Declaration `json:"declaration"`
+	Own         *OwnDeclaration      `json:"own,omitempty"` // nil if no operator has declared the node
+}
+
+// OwnResources returns the node's own resources.
+func (d NodeDeclaration) OwnResources() []resource.Resource {
+	if d.Own == nil {
+		return nil
+	}
+	return d.Own.Declaration.Resources
+}
+
+// An OwnDeclaration is what an operator last declared for one node.
+type OwnDeclaration struct {
+	Generation int64     `json:"generation"` // the first generation that contains it
+	DeclaredAt time.Time `json:"declared_at"`
+	DeclaredBy string    `json:"declared_by"`
+	// Reverted is set if the agent could not confirm it. The previous one stays in effect
+	// until an operator declares again.
+	Reverted    bool                 `json:"reverted,omitempty"`
 	Declaration resource.Declaration `json:"declaration"`
 }
 

@@ -28,8 +28,6 @@ type NodeService interface {
 	// AcknowledgeForeign accepts the loss of the workloads that currently run on the node and are
 	// not managed by muster.
 	AcknowledgeForeign(ctx context.Context, nodeID string) (NodeDetail, error)
-	// HandOver puts a manually declared node under the control of the planner.
-	HandOver(ctx context.Context, nodeID string) (Node, error)
 	// LabelNode sets and removes labels atomically. Modules select nodes and spread replicas by
 	// label.
 	LabelNode(ctx context.Context, nodeID string, c LabelChange) (Node, error)
@@ -91,13 +89,10 @@ type Node struct {
 	Held RegistrationState `json:"held,omitempty"`
 	// KeepBootRecords is set if the node's graceful removal leaves its boot records
 	// enrolled.
-	KeepBootRecords bool `json:"keep_boot_records,omitempty"`
-	// Manual is set if operators write the node's declaration directly. The planner
-	// places nothing on the node until HandOver is called.
-	Manual    bool       `json:"manual,omitempty"`
-	CreatedAt time.Time  `json:"created_at"`
-	LastSeen  *time.Time `json:"last_seen,omitempty"`
-	Link      *NodeLink  `json:"link,omitempty"` // nil if the agent has never connected
+	KeepBootRecords bool       `json:"keep_boot_records,omitempty"`
+	CreatedAt       time.Time  `json:"created_at"`
+	LastSeen        *time.Time `json:"last_seen,omitempty"`
+	Link            *NodeLink  `json:"link,omitempty"` // nil if the agent has never connected
 	// Labels, Reservoir and Note are set by operators.
 	Labels    map[string]string `json:"labels,omitempty"`
 	Reservoir module.Capacity   `json:"reservoir,omitzero"`

@@ -31,10 +31,6 @@ func (c *Client) AcknowledgeForeign(ctx context.Context, nodeID string) (api.Nod
 	return fetch[api.NodeDetail](ctx, c, post(nil, "/v1/nodes", nodeID, "acknowledge-foreign"))
 }
 
-func (c *Client) HandOver(ctx context.Context, nodeID string) (api.Node, error) {
-	return fetch[api.Node](ctx, c, post(nil, "/v1/nodes", nodeID, "hand-over"))
-}
-
 func (c *Client) LabelNode(ctx context.Context, nodeID string, l api.LabelChange) (api.Node, error) {
 	return fetch[api.Node](ctx, c, patch(l, "/v1/nodes", nodeID, "labels"))
 }

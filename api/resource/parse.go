@@ -137,7 +137,11 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 	if _, err := in.Token(); err != io.EOF {
 		return d, []error{errors.New("unexpected data after the closing brace")}
 	}
-	if !seen["resources"] {
+	switch {
+	case seen["resources"]:
+	case seen["values"]:
+		d.Resources = []Resource{}
+	default:
 		errs = append(errs, errors.New(`missing "resources"; to declare none, use "resources":[]`))
 	}
 	return d, errs

@@ -41,6 +41,42 @@ func (d Declaration) Redacted() Declaration {
 	return d
 }
 
+// Unredacted returns a copy of d in which the hashes from original.Redacted are replaced
+// by the text that they stand for. A hash is replaced only in the field that it came from.
+func (d Declaration) Unredacted(original *Declaration) Declaration {
+	restore := func(text, was string) string {
+		if isHash(text) && text == Hash(was) {
+			return was
+		}
+		return text
+	}
+	d.Resources, d.Values = slices.Clone(d.Resources), maps.Clone(d.Values)
+	for i := range d.Resources {
+		r := &d.Resources[i]
+		if !r.IsSecret() && r.Container == nil {
+			continue
+		}
+		switch was := original.Find(r.Ref()); {
+		case was == nil:
+		case r.IsSecret() && was.IsSecret():
+			f := *r.File
+			f.Content, f.Template = restore(f.Content, was.File.Content), restore(f.Template, was.File.Template)
+			r.File = &f
+		case r.Container != nil && was.Container != nil:
+			c := *r.Container
+			c.Environment = maps.Clone(c.Environment)
+			for name, text := range c.Environment {
+				c.Environment[name] = restore(text, was.Container.Environment[name])
+			}
+			r.Container = &c
+		}
+	}
+	for _, name := range d.secretValues() { // any other value would be shown from then on
+		d.Values[name] = restore(d.Values[name], original.Values[name])
+	}
+	return d
+}
+
 // secretValues returns the names of the values that secret templates use.
 func (d *Declaration) secretValues() []string {
 	names := map[string]bool{}

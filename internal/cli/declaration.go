@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,17 +15,19 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/explain"
 )
 
 func (a *app) nodeDeclare() *cobra.Command {
 	var d resource.Declaration
 	return &cobra.Command{
 		Use:   "declare NODE FILE",
-		Short: "Set a node's configuration from a file",
-		Long: `Set a node's configuration from a JSON or YAML file ("-" for standard input). The
-file is an ordered list of files, directories, packages, services and containers.
-The agent applies the newest declaration whenever it connects, however long it was
-offline.
+		Short: "Set a node's own resources and values from a file",
+		Long: `Set a node's own declaration from a JSON or YAML file ("-" for standard input). The
+file is an ordered list of files, directories, packages, services and containers,
+which the node gets in addition to its modules. Its "values" override those of the
+modules. The agent applies the newest declaration whenever it connects, however long
+it was offline.
 
 Resources that the agent created are removed when they are no longer declared.
 Resources that already existed are not changed unless they are marked "adopt":
@@ -38,10 +41,8 @@ there. Secrets are compared and shown as hashes. An identical declaration change
 nothing, unless the agent reverted it because it was not confirmed, in which case it
 is retried.
 
-A node configured this way is manually managed: the planner ignores it until you run
-"muster node manage". A node that has placements is managed by the planner and
-rejects this command. Actions and files with a source are also rejected; deliver
-those in a bundle or with "muster-host apply".`,
+A resource that conflicts with a module on the node is rejected. So are actions and
+files with a source; deliver those in a bundle or with "muster-host apply".`,
 		Example: `  muster node declare 8CX2P53 web.yaml --dry-run
   muster node declare 8CX2P53 web.yaml --wait`,
 		Args: exactArgs("NODE", "FILE"),
@@ -59,24 +60,30 @@ those in a bundle or with "muster-host apply".`,
 			if err != nil {
 				return err
 			}
-			was, err := f.Declaration(c.Context(), n.ID)
-			if err != nil && !api.IsCode(err, api.CodeNotFound) {
+			current, err := f.Declaration(c.Context(), n.ID)
+			if api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeInvalid) { // sealed with a lost master key
+				a.warn(a.stderr, "cannot compare with the current declaration: %s", sanitize(err.Error()))
+			} else if err != nil && !api.IsCode(err, api.CodeNotFound) {
 				return err
 			}
+			was := valueOrZero(current.Own)
 			changes := declarationChanges(was.Declaration.Redacted(), d.Redacted())
-			if g := revertedGeneration(c.Context(), f, n); g > 0 && g == was.Generation {
-				a.warn(a.stderr, "comparing with generation %d, which the agent reverted because it was not confirmed; its remaining changes will be retried", g)
+			if was.Reverted {
+				a.warn(a.stderr, "comparing with generation %d, which the agent reverted because it was not confirmed; its remaining changes will be retried", was.Generation)
 			}
 			if a.shared.dryRun {
-				return a.printResult(map[string]any{"node_id": n.ID, "generation": was.Generation, "changes": nonNil(changes)}, func(w io.Writer) { a.printDeclarationDiff(w, changes) })
+				if err := validateRequest(c.Context(), func(ctx context.Context) error { return errorOf(f.Declare(ctx, n.ID, d)) }); err != nil {
+					return err
+				}
+				return a.printResult(map[string]any{"node_id": n.ID, "generation": current.Generation, "changes": nonNil(changes)}, func(w io.Writer) { a.printDeclarationDiff(w, changes) })
 			}
 			now, err := f.Declare(c.Context(), n.ID, d)
 			if err != nil {
 				return err
 			}
-			return a.printResultAndWait(c.Context(), now, generationIsApplied(f, n.ID, n.Title(), now.Generation), func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), now, ownDeclarationIsApplied(f, n, now.Generation), func(w io.Writer) {
 				defer a.warnHeld(n)
-				if now.Generation == was.Generation {
+				if len(changes) == 0 && valueOrZero(now.Own).Generation == was.Generation {
 					fmt.Fprintf(w, "%s (%s) unchanged, generation %d\n", n.ID, nodeName(n), now.Generation)
 					return
 				}
@@ -109,9 +116,9 @@ func (a *app) readDeclaration(file string) (resource.Declaration, error) {
 	if err != nil {
 		return resource.Declaration{}, err
 	}
-	d, err := resource.Parse(name, text)
+	d, err := resource.Parse(name, unwrapOwnDeclaration(text))
 	if err == nil {
-		if err = errors.Join(d.CheckNotRedacted(), d.CheckRemote()); err != nil {
+		if err = d.CheckRemote(); err != nil {
 			err = fmt.Errorf("%s: %w", name, err)
 		}
 	}
@@ -119,6 +126,41 @@ func (a *app) readDeclaration(file string) (resource.Declaration, error) {
 		return d, usagef("%v", err)
 	}
 	return d, nil
+}
+
+// unwrapOwnDeclaration returns the own declaration if text is the structured output of
+// "muster node declaration", and otherwise text itself.
+func unwrapOwnDeclaration(text []byte) []byte {
+	var shown struct {
+		NodeID string `json:"node_id"`
+		Own    struct {
+			Declaration json.RawMessage `json:"declaration"`
+		} `json:"own"`
+	}
+	asJSON, err := resource.ToJSON(text)
+	switch {
+	case err != nil || json.Unmarshal(asJSON, &shown) != nil || shown.NodeID == "":
+		return text
+	case shown.Own.Declaration == nil:
+		return []byte(`{"resources": []}`)
+	}
+	return shown.Own.Declaration
+}
+
+// ownDeclarationIsApplied is like generationIsApplied, but also fails if a later
+// generation has replaced a reverted one.
+func ownDeclarationIsApplied(f api.Fleet, n api.Node, generation int64) waitCondition {
+	applied := generationIsApplied(f, n.ID, n.Title(), generation)
+	return func(ctx context.Context) (string, error) {
+		if pending, err := applied(ctx); pending != "" || err != nil {
+			return pending, err
+		}
+		d, err := f.Declaration(ctx, n.ID)
+		if err == nil && d.Own != nil && d.Own.Reverted {
+			err = fmt.Errorf("node %s reverted generation %d because it was not confirmed", n.Title(), d.Own.Generation)
+		}
+		return "", err
+	}
 }
 
 // A declarationChange describes a change to one resource or, if Ref is empty, to the
@@ -259,17 +301,25 @@ func (a *app) printDiffField(w io.Writer, c style, sign, field, text string) {
 }
 
 func (a *app) nodeDeclaration() *cobra.Command {
-	return &cobra.Command{
+	var all bool
+	c := &cobra.Command{
 		Use:   "declaration NODE",
-		Short: "Show a node's current declaration",
-		Long: `Show a node's current declaration, when it was set and by whom. Secrets are
-replaced by their hashes, so output that contains them cannot be declared again.`,
-		Example: `  muster node declaration 8CX2P53 -o json`,
-		Args:    exactArgs("NODE"),
+		Short: "Show a node's own declaration",
+		Long: `Show a node's own declaration, when it was set and by whom. The output, in any format,
+is valid input for "muster node declare". Secrets are replaced by their hashes; when you
+declare the same node again, a hash keeps its secret unchanged.
+
+With --all, show everything that the agent receives, including the modules' resources.`,
+		Example: `  muster node declaration 8CX2P53 > web.yaml
+  muster node declaration 8CX2P53 --all`,
+		Args: exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			d, err := f.Declaration(c.Context(), n.ID)
 			if err != nil {
 				return err
+			}
+			if !all && !a.structuredOutput() {
+				return a.printOwnDeclaration(n, d)
 			}
 			return a.printResult(d, func(w io.Writer) {
 				a.printFields(w, "node", d.NodeID, "generation", fmt.Sprint(d.Generation), "declared", a.relativeTime(&d.DeclaredAt), "by", sanitize(d.DeclaredBy), "confirm", sanitize(d.Declaration.Confirm))
@@ -278,25 +328,24 @@ replaced by their hashes, so output that contains them cannot be declared again.
 			})
 		}),
 	}
+	c.Flags().BoolVar(&all, "all", false, "include the resources of the node's modules")
+	return c
 }
 
-func (a *app) nodeManage() *cobra.Command {
-	return &cobra.Command{
-		Use:   "manage NODE",
-		Short: "Let the planner manage a manually configured node",
-		Long: `Let the planner manage a node that was configured with "muster node declare". The node
-then receives the desired modules, and its agent removes manually declared resources
-that no module contains. To give one node its own configuration, pin a module to it.`,
-		Example: `  muster node manage 8CX2P53`,
-		Args:    exactArgs("NODE"),
-		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
-			n, err := f.HandOver(c.Context(), n.ID)
-			if err != nil {
-				return err
-			}
-			return a.printResult(n, func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) is now managed by the planner\n", n.ID, nodeName(n))
-			})
-		}),
+// printOwnDeclaration prints a node's own declaration as YAML, with the rest in comments.
+func (a *app) printOwnDeclaration(n api.Node, d api.NodeDeclaration) error {
+	own := resource.Declaration{Resources: []resource.Resource{}}
+	if d.Own == nil {
+		fmt.Fprintf(a.stdout, "# node %s has no declaration of its own\n", sanitize(n.Title()))
+	} else {
+		own = d.Own.Declaration
+		fmt.Fprintf(a.stdout, "# node %s, generation %d, declared %s by %s\n", sanitize(n.Title()), d.Own.Generation, a.relativeTime(&d.Own.DeclaredAt), sanitize(d.Own.DeclaredBy))
+		if d.Own.Reverted {
+			fmt.Fprintf(a.stdout, "# %s\n", explain.Reverted(d.Own.Generation))
+		}
 	}
+	if slices.ContainsFunc(d.Declaration.Resources, func(r resource.Resource) bool { return own.Find(r.Ref()) == nil }) {
+		fmt.Fprintf(a.stdout, "# the node has other resources too: muster node declaration %s --all\n", api.ShortID(n.ID))
+	}
+	return writeYAML(a.stdout, own)
 }

@@ -153,7 +153,7 @@ use that command or set "resolve: take" in the module.`,
 			if err != nil {
 				return err
 			}
-			return a.printResultAndWait(c.Context(), d, generationIsApplied(f, n.ID, n.Title(), d.Generation), func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), d, ownDeclarationIsApplied(f, n, d.Generation), func(w io.Writer) {
 				fmt.Fprintf(w, "%s (%s) will %s %s, generation %d\n", n.ID, nodeName(n), r.Resolve, sanitize(string(r.Ref)), d.Generation)
 				fmt.Fprintf(a.stderr, "see the result: muster node report %s\n", n.ID)
 			})
@@ -290,6 +290,8 @@ func (a *app) warnStale(ctx context.Context, f api.Fleet, n api.Node, generation
 	case api.IsCode(err, api.CodeNotFound):
 	case err != nil:
 		a.warn(a.stderr, "cannot check whether this is the newest generation: %s", sanitize(err.Error()))
+	case d.Own != nil && d.Own.Reverted:
+		a.warn(a.stderr, "%s", explain.Reverted(d.Own.Generation))
 	case d.Generation == revertedGeneration(ctx, f, n):
 		a.warn(a.stderr, "%s", explain.Reverted(d.Generation))
 	case d.Generation > generation:

@@ -9,15 +9,13 @@ import (
 	"muster.internal/api/resource"
 )
 
-func (m *fakeFleet) Declare(_ context.Context, id string, d resource.Declaration) (api.NodeDeclaration, error) {
-	node, err := m.node(id)
-	if err != nil {
+func (m *fakeFleet) Declare(ctx context.Context, id string, d resource.Declaration) (api.NodeDeclaration, error) {
+	if _, err := m.node(id); err != nil {
 		return api.NodeDeclaration{}, err
 	}
-	if ps, _ := m.Placements(context.Background(), api.PlacementFilter{Node: id}); len(ps) > 0 {
-		return api.NodeDeclaration{}, api.Problemf(api.CodeConflict, "node %s has %d placements: pin a module to it", id, len(ps))
+	if api.IsDryRun(ctx) {
+		return api.NodeDeclaration{}, api.ErrDryRun
 	}
-	node.Manual = true
 	if err := d.CheckRemote(); err != nil {
 		return api.NodeDeclaration{}, api.Invalid("resources", "%v", err)
 	}
@@ -31,6 +29,8 @@ func (m *fakeFleet) Declare(_ context.Context, id string, d resource.Declaration
 	}
 	d.Generation++
 	n := api.NodeDeclaration{NodeID: id, Generation: d.Generation, DeclaredAt: noon, DeclaredBy: "operator:admin", Declaration: d}
+	d.Generation = 0
+	n.Own = &api.OwnDeclaration{Generation: n.Generation, DeclaredAt: noon, DeclaredBy: n.DeclaredBy, Declaration: d}
 	m.declarations[id] = n
 	m.appendAudit("declare", "node/"+id)
 	return n, nil

@@ -35,7 +35,7 @@ func (m *fakeFleet) plannerInput() planner.Input {
 		in.Parent = &p.blueprints[n-1].Blueprint
 	}
 	for _, n := range m.nodes {
-		pn := planner.Node{ID: n.ID, Hostname: n.Hostname, Address: "10.77.0.101", Registration: api.Approved, Policy: n.Policy, State: n.State, Labels: n.Labels, Manual: n.Manual,
+		pn := planner.Node{ID: n.ID, Hostname: n.Hostname, Address: "10.77.0.101", Registration: api.Approved, Policy: n.Policy, State: n.State, Labels: n.Labels,
 			Seen: &planner.Seen{Capacity: module.Capacity{CPUMillis: 8000, MemoryMiB: 1 << 16, DiskMiB: 1 << 20}}}
 		if in.Parent != nil {
 			for _, bn := range in.Parent.Nodes {
@@ -280,17 +280,6 @@ func (m *fakeFleet) HookCalls(_ context.Context, f api.HookFilter) (all []api.Ho
 		}
 	}
 	return all, m.checkAvailable()
-}
-
-func (m *fakeFleet) HandOver(_ context.Context, id string) (api.Node, error) {
-	n, err := m.node(id)
-	if err != nil {
-		return api.Node{}, err
-	}
-	n.Manual = false
-	m.appendAudit("hand_over", "node/"+id)
-	m.replan()
-	return *n, m.checkAvailable()
 }
 
 func (m *fakeFleet) Plan(_ context.Context, w api.WhatIf) (api.PlanPreview, error) {

@@ -28,7 +28,7 @@ except with --wait.`)
 	return addHelpSections(c,
 		newHelpSection("Inspection", a.nodeLs(), a.nodeShow(), a.nodeInventory()),
 		newHelpSection("Label and Capacity", a.nodeLabel(), selectable(a.nodeNote()), selectable(a.nodeReservoir())),
-		newHelpSection("Configuration", selectable(a.nodeDeclare()), a.nodeDeclaration(), selectable(a.nodeReport()), a.nodeOwned(), selectable(a.nodeResolve()), selectable(a.nodeManage())),
+		newHelpSection("Configuration", selectable(a.nodeDeclare()), a.nodeDeclaration(), selectable(a.nodeReport()), a.nodeOwned(), selectable(a.nodeResolve())),
 		newHelpSection("Maintenance",
 			selectable(withKubectlAlias("cordon", a.nodeTransitionCmd("no-provision", "Stop placing new work on a node", "Stop placing new work on a node. Existing placements keep running. Undo with resume.", "will receive no new placements", ""))),
 			selectable(withKubectlAlias("drain", a.nodeTransitionCmd("quiesce", "Drain a node for maintenance", "Drain a node for maintenance: move the placements that can move and stop the rest.\nUndo with resume.", "is draining", ""))),
@@ -42,8 +42,9 @@ are decommissioned, its key is revoked and its boot records are no longer served
 node with no placements or claims is removed immediately. Until then, resume cancels
 the removal.
 
-On a manually managed node, the agent first removes its resources, as with "muster node
-retire". The removal cannot be canceled once the agent has received that command.
+If the node has its own declaration, the agent first removes those resources, as with
+"muster node retire". The removal cannot be canceled once the agent has received that
+command.
 
 With --keep-boot-records, the machine still boots its image at its address, without a
 root password. It is not a fleet member, and its disks are not touched until a factory
@@ -107,9 +108,9 @@ func (a *app) nodeLs() *cobra.Command {
 				for i, n := range ns {
 					link := valueOrZero(n.Link)
 					rows[i] = []string{n.ID, orDash(n.Hostname), orDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), sanitize(string(n.State)) + a.heldSuffix(n.Held), a.formatLink(n), orDash(link.Image.Name), a.relativeTime(n.LastSeen), orDash(formatLabels(n.Labels)),
-						orDash(link.Version), fmt.Sprint(link.CurrentGeneration), yesNo(n.Manual), orDash(n.Note)}
+						orDash(link.Version), fmt.Sprint(link.CurrentGeneration), orDash(n.Note)}
 				}
-				a.printWideTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "IMAGE", "SEEN", "LABELS", "VERSION", "GENERATION", "MANUAL", "NOTE"}, 4, rows)
+				a.printWideTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "IMAGE", "SEEN", "LABELS", "VERSION", "GENERATION", "NOTE"}, 4, rows)
 			})
 		}),
 	}

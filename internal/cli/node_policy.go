@@ -35,8 +35,11 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 			action := strings.NewReplacer("graceful-", "gracefully ", "no-provision", "cordon").Replace(verb)
 			change := pendingChange{action: action + " node " + n.Title(), warning: warning, hardware: machineIdentity(n.ServerUUID, n.Serial, n.Hostname), whatIf: &api.WhatIf{Event: e, Node: n.ID}}
 			change.request = func(ctx context.Context) error { return errorOf(send(ctx)) }
-			if warning != "" && n.Manual && n.State != api.NodeDecommissioned {
-				change.warning += "; first, " + explain.ManualRemoval
+			if warning != "" && n.State != api.NodeDecommissioned {
+				// Only used for the warning, and many nodes have no declaration.
+				if d, _ := f.Declaration(c.Context(), n.ID); len(d.OwnResources()) > 0 {
+					change.warning += "; first, " + explain.OwnRemoval
+				}
 			}
 			if err := a.confirmChange(c, change); err != nil {
 				return err

@@ -29,15 +29,12 @@ func (a *app) nodeShow() *cobra.Command {
 }
 
 func (a *app) printNode(w io.Writer, d api.NodeDetail) {
-	generation, version, status := "", "", ""
-	if d.Manual && d.State != api.NodeDecommissioned {
-		status = `manually; the planner ignores it until "muster node manage"`
-	}
+	generation, version := "", ""
 	if d.Link != nil {
 		generation, version = fmt.Sprint(d.Link.CurrentGeneration), sanitize(d.Link.Version)
 	}
 	a.printFields(w, "node", d.ID, "machine", d.ServerUUID, "hostname", sanitize(d.Hostname), "serial", sanitize(d.Serial),
-		"policy", formatNodePolicy(d.Node, d.Expunged), "state", sanitize(string(d.State))+a.heldSuffix(d.Held), "created", a.relativeTime(&d.CreatedAt), "seen", a.relativeTime(d.LastSeen), "agent", a.formatLink(d.Node), "generation", generation, "version", version, "image", sanitize(valueOrZero(d.Link).Image.Name), "managed", status,
+		"policy", formatNodePolicy(d.Node, d.Expunged), "state", sanitize(string(d.State))+a.heldSuffix(d.Held), "created", a.relativeTime(&d.CreatedAt), "seen", a.relativeTime(d.LastSeen), "agent", a.formatLink(d.Node), "generation", generation, "version", version, "image", sanitize(valueOrZero(d.Link).Image.Name),
 		"labels", sanitize(formatLabels(d.Labels)), "reserved", formatCapacity(d.Reservoir), "note", sanitize(d.Note))
 	if d.Held != "" {
 		a.warn(w, "the node is %s", sanitize(explain.Held(d.Held)))

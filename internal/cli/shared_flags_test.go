@@ -208,7 +208,6 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 
 	f.succeed("node declare web2 "+f.writeFile("web2.yaml", "resources:\n- file: {path: /etc/motd, content: hi}\n")+wait, "done")
 	f.succeed("node report web2", `generation +[1-9]`)
-	f.succeed("node manage web2")
 	f.succeed("module add " + f.moduleFile("issue", "each_node: true") + wait)
 	f.succeed("placement ls", `(?s)placed.*placed`)
 	f.expect(exitFailed, "", "module add "+f.moduleFile("big", "replicas: 1, where: {rack: none}")+" --yes"+wait, "big")

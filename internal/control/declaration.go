@@ -42,6 +42,12 @@ func (s session) Declare(ctx context.Context, nodeID string, d resource.Declarat
 	if len(d.SecretVersions) > 0 {
 		return api.NodeDeclaration{}, api.Invalid("secret_versions", "only the planner selects versions of secrets; remove the field")
 	}
+	if d.CheckNotRedacted() != nil {
+		// If this fails, the hashes remain and are reported below.
+		if current, err := s.store.Declaration(ctx, nodeID); err == nil && current.Own != nil {
+			d = d.Unredacted(&current.Own.Declaration)
+		}
+	}
 	d, err := checkDeclaration(d)
 	if err != nil {
 		return api.NodeDeclaration{}, err
@@ -57,8 +63,17 @@ func (s session) Declare(ctx context.Context, nodeID string, d resource.Declarat
 		return api.NodeDeclaration{}, err
 	}
 	n, err := s.store.Declare(ctx, s.now(), s.by, nodeID, d)
+	return redactDeclaration(n), err
+}
+
+func redactDeclaration(n api.NodeDeclaration) api.NodeDeclaration {
 	n.Declaration = n.Declaration.Redacted()
-	return n, err
+	if n.Own != nil {
+		own := *n.Own
+		own.Declaration = own.Declaration.Redacted()
+		n.Own = &own
+	}
+	return n
 }
 
 // checkAgentSupports rejects a declaration that uses features the node's agent lacks.
@@ -79,11 +94,10 @@ func checkAgentSupports(n api.Node, d resource.Declaration) error {
 
 func (s session) Declaration(ctx context.Context, nodeID string) (api.NodeDeclaration, error) {
 	n, err := s.store.Declaration(ctx, nodeID)
-	n.Declaration = n.Declaration.Redacted()
-	return n, err
+	return redactDeclaration(n), err
 }
 
-// ResolveConflict republishes the node's current declaration with the operator's
+// ResolveConflict republishes the node's own declaration with the operator's
 // decision (take or keep) set on one conflicting resource.
 func (s session) ResolveConflict(ctx context.Context, nodeID string, r api.ConflictResolution) (api.NodeDeclaration, error) {
 	if r.Resolve != resource.ResolveTake && r.Resolve != resource.ResolveKeep {
@@ -91,35 +105,34 @@ func (s session) ResolveConflict(ctx context.Context, nodeID string, r api.Confl
 	}
 	current, err := s.store.Declaration(ctx, nodeID)
 	if err != nil {
-		return current, err
+		return api.NodeDeclaration{}, err
 	}
 	mirror, err := s.store.NodeOwned(ctx, nodeID)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
-		return current, err
+		return api.NodeDeclaration{}, err
 	}
-	d := current.Declaration
-	d.Resources = slices.Clone(d.Resources)
-	declared := d.Find(r.Ref)
-	if declared == nil || !isResolvable(mirror.Owned, r.Ref) {
-		return current, errNoConflict(s.nodeTitle(ctx, nodeID), nodeID, r.Ref, mirror.Owned)
+	if current.Declaration.Find(r.Ref) == nil || !isResolvable(mirror.Owned, r.Ref) {
+		return api.NodeDeclaration{}, errNoConflict(s.nodeTitle(ctx, nodeID), nodeID, r.Ref, mirror.Owned)
 	}
 	if r.Resolve == resource.ResolveTake && slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Overruled }) {
-		return current, api.Problemf(api.CodeConflict, "on node %s, %s was kept locally although the declaration specifies take, so repeating take has no effect; resolve it (in its module, if it has one) with keep, then with take once the agent has applied that; or run on the machine: muster-host adopt resolve %[2]s take", s.nodeTitle(ctx, nodeID), r.Ref)
+		return api.NodeDeclaration{}, api.Problemf(api.CodeConflict, "on node %s, %s was kept locally although the declaration specifies take, so repeating take has no effect; resolve it (in its module, if it has one) with keep, then with take once the agent has applied that; or run on the machine: muster-host adopt resolve %[2]s take", s.nodeTitle(ctx, nodeID), r.Ref)
 	}
-	if live, err := s.store.Placements(ctx, api.PlacementFilter{Node: nodeID, Limit: 1}); err != nil || len(live) > 0 {
-		return current, errResolveInModule(err, s.nodeTitle(ctx, nodeID), r)
+	var d resource.Declaration
+	if own := current.Own; own != nil {
+		d = own.Declaration
+		d.Generation, d.Resources = own.Generation, slices.Clone(d.Resources)
+	}
+	declared := d.Find(r.Ref)
+	if declared == nil {
+		return api.NodeDeclaration{}, errResolveInModule(s.nodeTitle(ctx, nodeID), r)
 	}
 	declared.Resolve = r.Resolve
 	return s.Declare(ctx, nodeID, d) // fails if the generation changed since it was read
 }
 
-// errResolveInModule returns err if it is not nil. Otherwise it returns an error that
-// explains how to resolve a conflict on a node that modules manage.
-func errResolveInModule(err error, title string, r api.ConflictResolution) error {
-	if err != nil {
-		return err
-	}
-	return api.Problemf(api.CodeConflict, "node %s is managed by modules, including %s; to resolve the conflict on every node, add resolve: %s next to adopt: true in the module that declares it and add that as a new version (muster module add); for this node only, run on the machine: muster-host adopt resolve %s %s",
+// errResolveInModule explains how to resolve a conflict in a module's resource.
+func errResolveInModule(title string, r api.ConflictResolution) error {
+	return api.Problemf(api.CodeConflict, "on node %s, %s belongs to a module; to resolve the conflict on every node, add resolve: %s next to adopt: true in the module that declares it and add that as a new version (muster module add); for this node only, run on the machine: muster-host adopt resolve %s %s",
 		title, r.Ref, r.Resolve, r.Ref, r.Resolve)
 }
 

@@ -221,7 +221,7 @@ func (p *presenceTracker) fillLink(now time.Time, node *api.Node) {
 // which may be nil.
 func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeLink {
 	l := &api.NodeLink{LastLinked: n.last, CurrentGeneration: n.request.CurrentGeneration, Version: n.request.Version, Capability: n.request.Capability,
- BootID: n.request.BootID, Image: api.ParseImageRef(n.request.Image), PolledAt: n.polledAt, Broken: n.broken}
+		BootID: n.request.BootID, Image: api.ParseImageRef(n.request.Image), PolledAt: n.polledAt, Broken: n.broken}
 	if n.isPolling() {
 		l.LastLinked = now
 	}

@@ -42,10 +42,6 @@ func (s session) AcknowledgeForeign(ctx context.Context, nodeID string) (api.Nod
 	return s.store.AcknowledgeForeign(ctx, s.now(), s.by, nodeID)
 }
 
-func (s session) HandOver(ctx context.Context, nodeID string) (api.Node, error) {
-	return s.store.HandOver(ctx, s.now(), s.by, nodeID)
-}
-
 func (s session) LabelNode(ctx context.Context, nodeID string, c api.LabelChange) (api.Node, error) {
 	return s.store.LabelNode(ctx, s.now(), s.by, nodeID, c)
 }

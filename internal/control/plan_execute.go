@@ -108,12 +108,12 @@ func (p *planLoop) syncPools(ctx context.Context, state planning.FleetState) err
 }
 
 // needsDelivery reports whether the node's declaration from the target blueprint should
-// be published now. Decommissioned, expunged and manually managed nodes get none.
+// be published now. Decommissioned and expunged nodes get none.
 func (p *planLoop) needsDelivery(n *planning.FleetNode, share *api.BlueprintNode) bool {
 	switch {
 	case share.Generation <= n.DeclaredGeneration, share.State == api.NodeDecommissioned:
 		return false
-	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged, n.Manual:
+	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged:
 		return false
 	}
 	e := n.DeliveryFailure

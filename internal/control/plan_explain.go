@@ -30,22 +30,23 @@ func (s session) Explain(ctx context.Context, kind api.Subject, id string) (api.
 	if k.Target, _, err = s.store.Target(ctx); err != nil {
 		return api.Explanation{}, err
 	}
-	k.RevertedGeneration = s.revertedGeneration(ctx, k.Node.ID)
+	if d, err := s.store.Declaration(ctx, k.Node.ID); err == nil { // many nodes have none
+		k.RevertedGeneration, k.OwnResources = s.revertedGeneration(ctx, d), len(d.OwnResources())
+	}
 	k.LastChange, err = s.store.LastChange(ctx, kind, id)
 	return explain.Fleet(k), err
 }
 
-// revertedGeneration returns the generation of the node's current declaration if its
-// agent reported reverting it, and 0 otherwise.
-func (s session) revertedGeneration(ctx context.Context, node string) int64 {
-	reported, err := s.store.NodeReport(ctx, node)
-	if err != nil || reported.Report.Reverted == 0 {
-		return 0
+// revertedGeneration returns the generation of a node's own or current declaration if its
+// agent reverted it, and 0 otherwise.
+func (s session) revertedGeneration(ctx context.Context, d api.NodeDeclaration) int64 {
+	if d.Own != nil && d.Own.Reverted {
+		return d.Own.Generation
 	}
-	if d, err := s.store.Declaration(ctx, node); err != nil || d.Generation != reported.Report.Reverted {
-		return 0
+	if reported, err := s.store.NodeReport(ctx, d.NodeID); err == nil && reported.Report.Reverted == d.Generation {
+		return d.Generation
 	}
-	return reported.Report.Reverted
+	return 0
 }
 
 // loadFleetInput loads the facts needed to explain a node, disk or placement.

@@ -25,7 +25,8 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		from := &state.Nodes[i]
 		n := &in.Nodes[i]
 		*n = planner.Node{ID: from.ID, Hostname: from.Hostname, Serial: from.Serial, Address: addresses[i].addr, Disputed: addresses[i].disputed, Registration: from.Registration, Policy: from.Policy, State: from.State,
-			Labels: from.Labels, Reservoir: from.Reservoir, Disconnected: from.Link == nil || !from.Link.Linked, Floor: from.DeclaredGeneration, Manual: from.Manual}
+			Labels: from.Labels, Reservoir: from.Reservoir, Disconnected: from.Link == nil || !from.Link.Linked, Floor: from.DeclaredGeneration, Planned: from.PlannedGeneration,
+			Values: from.Own.Values, Own: from.Own.Resources}
 		if n.Disconnected {
 			n.InitrdOnlyImage = from.InitrdOnlyImage
 		}
@@ -33,6 +34,9 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		addClaims(n, from.Claims)
 		if from.HasInventory {
 			n.Seen = planner.Observe(r, from.ID, observedState(from, now))
+			if planned, lagging := from.Lagging[n.Seen.Reconciled]; lagging {
+				n.Seen.Reconciled = planned // the agent does not have the blueprint's later changes
+			}
 		}
 	}
 	if b := state.Blueprint; b != nil {
@@ -77,7 +81,7 @@ func plannedDisks(from *planning.FleetNode) []planner.Disk {
 
 // observedState returns the state that the node's agent reported.
 func observedState(from *planning.FleetNode, now time.Time) planner.Observed {
-	h := planner.Observed{Report: from.Report, Owned: from.Owned, Profile: from.System, Health: from.Health, Age: evidenceAge(from.Link, now)}
+	h := planner.Observed{Report: from.Report, Owned: from.Owned, Own: from.Own.Resources, Profile: from.System, Health: from.Health, Age: evidenceAge(from.Link, now)}
 	if from.Link != nil {
 		h.CurrentGeneration = from.Link.CurrentGeneration
 	}

@@ -13,8 +13,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
-	"muster.internal/internal/control/fleet/delivery"
-	"muster.internal/internal/control/store"
 )
 
 // twoNodes enrolls two nodes and returns their sorted IDs.
@@ -270,45 +268,6 @@ func TestMoveEndsWithPlacement(t *testing.T) {
 			}
 		})
 	}
-}
-
-// TestManualAndPlannedManagementAreExclusive checks that a node is managed either
-// manually or by blueprints, never both.
-func TestManualAndPlannedManagementAreExclusive(t *testing.T) {
-	forEachEngine(t, func(t *testing.T, s *Fleet) {
-		ctx := t.Context()
-		nodes := twoNodes(t, s)
-		a := s.mustSetTarget(t, childBlueprint(nil, "a", nodes, []string{"p1 placed"}))
-		_, err := s.Declare(ctx, startTime, ada, nodes[0], testDeclaration(t, "x"))
-		wantCode(t, err, api.CodeConflict)
-		if err == nil || !strings.Contains(err.Error(), "pinned") {
-			t.Errorf("the error names no remedy: %v", err)
-		}
-		must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, nodes[1], testDeclaration(t, "x")))
-		if n := must[api.NodeDetail](t)(s.Node(ctx, nodes[1])); !n.Manual {
-			t.Errorf("%+v", n.Node)
-		}
-		b := childBlueprint(a, "b", nodes, []string{"p1 placed"}, []string{"p2 reserved"})
-		_, err = s.SetTarget(ctx, startTime, ada, b, api.PlanReport{})
-		wantCode(t, err, api.CodeConflict)
-		for range 2 {
-			if n := must[api.Node](t)(s.HandOver(ctx, startTime, ada, nodes[1])); n.Manual {
-				t.Errorf("%+v", n)
-			}
-		}
-		if n := countAuditEntries(t, s, store.NodeSubject(nodes[1]), delivery.ActionHandOver); n != 1 {
-			t.Errorf("handed over %d times", n)
-		}
-		// Until something is placed on the node, it can be made manual again.
-		if d := must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, nodes[1], testDeclaration(t, "x"))); d.Generation != 2 {
-			t.Errorf("%+v", d)
-		}
-		must[api.Node](t)(s.HandOver(ctx, startTime, ada, nodes[1]))
-		s.mustSetTarget(t, b)
-		_, err = s.HandOver(ctx, startTime, ada, "nobody")
-		wantCode(t, err, api.CodeNotFound)
-		checkStore(t, s)
-	})
 }
 
 // TestUnchangedPlacementsCostNoStatements checks that unchanged placements cost no statements.

@@ -231,7 +231,6 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	must[api.Node](t)(s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Set: map[string]string{"rack": "r1"}}))
 	must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "a secret"}))
 	must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, declarationWithSecret("key")))
-	must[api.Node](t)(s.HandOver(ctx, startTime, ada, node))
 	insertPlacement(t, s, node, "p1", "service", "placed")
 	must[api.Provider](t)(s.AddProvider(ctx, startTime, ada, appProvider))
 	must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))

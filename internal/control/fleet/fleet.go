@@ -58,7 +58,7 @@ func Open(ctx context.Context, o store.Options) (*Fleet, error) {
 		deliveryService:     &delivery.Service{Store: s},
 		planningService:     &planning.Service{Store: s},
 	}
-	if err := f.BackfillMachines(ctx); err != nil {
+	if err := errors.Join(f.BackfillMachines(ctx), s.BackfillOwnDeclarations(ctx)); err != nil {
 		return nil, errors.Join(fmt.Errorf("cannot open the store: %w", err), s.Close())
 	}
 	return f, nil

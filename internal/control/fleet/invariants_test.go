@@ -14,7 +14,7 @@ import (
 // tables lists muster's tables.
 var tables = []string{"api_keys", "audit", "audit_head", "boot_policy", "boot_records", "boot_traces", "collections", "disk_locations", "firmware_minimums", "blueprint_target", "blueprints", "booters", "claims", "revoked_keys", "disks", "enrollment_tokens", "evidence", "delivery_failures", "expected_evidence", "expected_machines", "foreign_workloads", "grants", "hook_calls", "images", "install_lines", "install_logs",
 	"machines", "distinct_machines", "modules", "moves", "shared_identities", "declarations", "node_links", "node_mirrors", "node_commands", "node_reports",
-	"nodes", "operators", "placements", "providers", "registrations", "rollouts", "budget", "root_passwords", "secrets", "secret_pins", "secret_uses", "secret_versions", "sysinfos", "ticket_keys", "tokens", "tombstones", "windows"}
+	"nodes", "operators", "own_declarations", "placements", "providers", "registrations", "rollouts", "budget", "root_passwords", "secrets", "secret_pins", "secret_uses", "secret_versions", "sysinfos", "ticket_keys", "tokens", "tombstones", "windows"}
 
 // dumpDB returns the contents of the database as text.
 func dumpDB(t testing.TB, db *sql.DB) string {
@@ -129,8 +129,6 @@ SELECT p.placement_id FROM placements p JOIN nodes n ON n.node_id = p.node_id WH
 	"a target that is not the newest blueprint": `
 SELECT t.blueprint_id FROM blueprint_target t LEFT JOIN blueprints b ON b.number = t.number AND b.blueprint_id = t.blueprint_id
 WHERE t.number <> 0 AND b.number IS NULL OR t.number < (SELECT max(number) FROM blueprints)`,
-	"a planned placement on a manually managed node": `
-SELECT p.placement_id FROM placements p JOIN nodes n ON n.node_id = p.node_id WHERE n.manual AND p.version > 0 AND p.state IN ('reserved', 'placed', 'moving')`,
 	"a root password of a machine that awaits setup": `
 SELECT p.server_uuid FROM root_passwords p JOIN registrations r ON r.server_uuid = p.server_uuid WHERE r.state = 'awaiting_setup'`,
 	"a revoked key that is still valid": `

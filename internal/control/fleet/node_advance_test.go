@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -51,16 +50,4 @@ func TestAdvanceNodesInBatches(t *testing.T) {
 	execSQL(t, s, "UPDATE registrations SET disk_layout = 'broken' WHERE node_id = '"+ids[0]+"'")
 	ids = ids[1:]
 	all(lifecycle.Resume, api.NodeInService)
-}
-
-// TestManualNodeAdvancesWithoutTarget checks that a manually managed node enters service once its
-// inventory arrives, although it is not in the target.
-func TestManualNodeAdvancesWithoutTarget(t *testing.T) {
-	n := api.Node{ID: "n", State: api.NodeInitializing}
-	for _, manual := range []bool{false, true} {
-		n.Manual = manual
-		if got := (store.TargetShare{Planned: true, Planning: true}).AllowsTransition(n, lifecycle.Confirm); got != manual {
-			t.Errorf("manual=%v: transition allowed=%v", manual, got)
-		}
-	}
 }

@@ -49,24 +49,24 @@ func reportRetired(t testing.TB, s *Fleet, node string) {
 	}
 }
 
-// A manually managed node keeps its key until its agent has retired.
-func TestRemovalRetiresManualNode(t *testing.T) {
+// A node with its own declaration keeps its key until its agent has retired.
+func TestRemovalRetiresNodeWithOwnResources(t *testing.T) {
 	s, ctx := openFleet(t, sqliteURL(t)), t.Context()
 	setUpSite(t, s)
-	for i, handedOver := range []bool{false, true} {
+	for i, emptied := range []bool{false, true} {
 		b := machineNo(i + 1)
 		k := setUpNode(t, s, b, startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
 		exerciseLink(t, s, node)
-		if handedOver {
-			must[api.Node](t)(s.HandOver(ctx, startTime, ada, node))
+		if emptied { // the agent may still have the earlier resources
+			must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, resource.Declaration{}))
 		}
 		for _, e := range []api.Event{lifecycle.GracefulRemove, lifecycle.Resume, lifecycle.GracefulRemove} {
 			must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, e))
 			s.mustExpire(t, startTime)
 			s.mustExpire(t, startTime)
 			if got := pendingCommands(t, s, node); (got == "retire") != (e == lifecycle.GracefulRemove) {
-				t.Fatalf("handed over %v: after %s the pending commands are %q", handedOver, e, got)
+				t.Fatalf("emptied %v: after %s the pending commands are %q", emptied, e, got)
 			}
 			must[api.Caller](t)(s.Authenticate(ctx, startTime, k.APIKey, ""))
 		}

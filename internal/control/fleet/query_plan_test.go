@@ -21,7 +21,7 @@ booters/followed booters/list disks/list collections/now firmware/list enrollmen
 operators/count operators/list operators/other-admins root-passwords/machines shared/list tombstones/list
 claims/all images/users registrations/other-by-mac machines/unknown providers/all modules/list
 fleet/nodes fleet/addresses fleet/images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all
-expected/list secrets/all fleet/secrets secret-versions/unpinned rollouts/list impact/nodes
+expected/list secrets/all fleet/secrets fleet/published fleet/own-declarations own-declarations/unconverted secret-versions/unpinned rollouts/list impact/nodes
 expiry/tokens expiry/windows expiry/windows-old traces/most
 `)
 

@@ -305,7 +305,6 @@ var methodCalls = []methodCall{
 	call1("RegistrationHistory", "viewer", allServices.RegistrationHistory),
 	call2("RemoveNode", "key-full", allServices.RemoveNode),
 	call2("ApproveMachine", "admin", allServices.ApproveMachine),
-	call1("HandOver", "admin", allServices.HandOver),
 	call1("LinkHardware", "node", noResult(allServices.LinkHardware)),
 	call0("NodeInventory", "viewer", func(e allServices, c context.Context) (api.Collection, error) { return e.NodeInventory(c, "n", 4) }),
 	call1("NodeInventories", "viewer", allServices.NodeInventories),

@@ -9,7 +9,7 @@ import (
 
 // registerDeclarationRoutes registers the routes of api.DeclarationService.
 func (a *API) registerDeclarationRoutes() {
-	handleJSON(a, op{method: put, path: "/v1/nodes/{id}/declaration", id: "declare", summary: "Replace a node's declaration", actions: anyOf(api.ActDeclare), limit: resource.MaxBytes},
+	handleJSON(a, op{method: put, path: "/v1/nodes/{id}/declaration", id: "declare", dryRun: true, summary: "Replace a node's own declaration", actions: anyOf(api.ActDeclare), limit: resource.MaxBytes},
 		func(ctx context.Context, s Session, in *idBody[resource.Declaration]) (api.NodeDeclaration, error) {
 			return s.Declare(ctx, in.ID, in.Body)
 		})

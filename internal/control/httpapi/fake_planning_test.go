@@ -53,9 +53,6 @@ func (s session) Placement(_ ctx, id string) (api.PlacementDetail, error) {
 func (s session) HookCalls(_ ctx, f api.HookFilter) ([]api.HookCall, error) {
 	return fakeResult[[]api.HookCall](s.f, "HookCalls", f)
 }
-func (s session) HandOver(_ ctx, id string) (api.Node, error) {
-	return fakeResult[api.Node](s.f, "HandOver", id)
-}
 func (s session) Plan(_ ctx, w api.WhatIf) (api.PlanPreview, error) {
 	return fakeResult[api.PlanPreview](s.f, "Plan", w)
 }

@@ -45,8 +45,6 @@ func (a *API) registerNodeRoutes() {
 		func(ctx context.Context, s Session, in *idInput) (api.NodeDetail, error) {
 			return s.AcknowledgeForeign(ctx, in.ID)
 		})
-	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/hand-over", id: "hand-over", summary: "Put a manually declared node under the control of blueprints", actions: anyOf(api.ActDeclare)},
-		func(ctx context.Context, s Session, in *idInput) (api.Node, error) { return s.HandOver(ctx, in.ID) })
 	handleJSON(a, op{method: patch, path: "/v1/nodes/{id}/labels", id: "label-node", summary: "Set and remove labels of a node", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[api.LabelChange]) (api.Node, error) {
 			return s.LabelNode(ctx, in.ID, in.Body)

@@ -10,15 +10,16 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/blueprint"
 )
 
 var (
 	newestDeclarationQuery = db.Define("declarations/newest", `
-SELECT generation, declared_at, declared_by, digest, sealed FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
+SELECT generation, declared_at, declared_by, digest, sealed, share, planned, lagging FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
 	LatestGenerationQuery = db.Define("declarations/generation", `
 SELECT generation FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
 	addDeclarationQuery = db.Define("declarations/add", `
-INSERT INTO declarations (node_id, generation, declared_at, declared_by, digest, sealed) VALUES ($1, $2, $3, $4, $5, $6)`)
+INSERT INTO declarations (node_id, generation, declared_at, declared_by, digest, sealed, share, planned, lagging) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
 	pruneDeclarationsQuery = db.Define("declarations/prune", `DELETE FROM declarations WHERE node_id = $1 AND generation <= $2`)
 )
 
@@ -33,6 +34,61 @@ const MaxDeclarations = 10
 type DeclarationRow struct {
 	api.NodeDeclaration
 	Digest []byte
+	Origin
+	sealedShare []byte // nil if the declaration has only the modules' resources
+}
+
+// An Origin tells which share of the blueprint a declaration contains.
+type Origin struct {
+	// Planned is the node's generation in that blueprint, or 0. The declaration's own
+	// generation is higher if it has been amended since.
+	Planned int64
+	// Lagging is set if the target had a newer share that could not be published.
+	Lagging bool
+}
+
+// A ComposedDeclaration is a node's complete declaration, ready to be stored.
+type ComposedDeclaration struct {
+	resource.Declaration
+	Text  []byte                // its JSON encoding, without a generation
+	share *resource.Declaration // nil if the node has no own declaration
+}
+
+func shareOwner(nodeID string, generation int64) string {
+	return fmt.Sprintf("share %s %d", nodeID, generation)
+}
+
+// sealJSON encrypts the JSON encoding of v.
+func (s *Store) sealJSON(v any, owner string) ([]byte, error) {
+	text, err := json.Marshal(v)
+	if err != nil {
+		return nil, err
+	}
+	nonce, err := s.RandomBytes(s.Vault.NonceSize())
+	if err != nil {
+		return nil, err
+	}
+	return s.Vault.Seal(nonce, text, owner), nil
+}
+
+// ComposeDeclaration returns what a node's agent should receive: share, which comes from
+// its modules, then its own declaration and the changes to its pool.
+func (s *Store) ComposeDeclaration(from db.Querier, nodeID string, share resource.Declaration) (c ComposedDeclaration, err error) {
+	own, err := FindOwnDeclaration(from, nodeID)
+	if err != nil {
+		return c, err
+	}
+	share.Generation, share.Resources = 0, withoutPoolMembership(share.Resources)
+	merged := share
+	if own.Found {
+		d, err := s.OpenOwnInEffect(own)
+		if err != nil {
+			return c, err
+		}
+		c.share, merged = &share, blueprint.Merge(share, d)
+	}
+	c.Declaration, c.Text, err = s.CompleteDeclaration(from, nodeID, merged)
+	return c, err
 }
 
 func declarationOwner(nodeID string, generation int64) string {
@@ -49,7 +105,7 @@ func (s *Store) FindDeclaration(from db.Querier, nodeID string) (d DeclarationRo
 	var at int64
 	var sealed []byte
 	d.NodeID = nodeID
-	found, err := from.Get(newestDeclarationQuery, []any{nodeID}, &d.Generation, &at, &d.DeclaredBy, &d.Digest, &sealed)
+	found, err := from.Get(newestDeclarationQuery, []any{nodeID}, &d.Generation, &at, &d.DeclaredBy, &d.Digest, &sealed, &d.sealedShare, &d.Planned, &d.Lagging)
 	if err != nil || !found {
 		return d, err
 	}
@@ -64,9 +120,9 @@ func (s *Store) FindDeclaration(from db.Querier, nodeID string) (d DeclarationRo
 	return d, err
 }
 
-// PutDeclaration stores d as the generation after last. text is d's JSON encoding
-// without a generation.
-func (t *Tx) PutDeclaration(nodeID string, last int64, d resource.Declaration, text []byte) (out api.NodeDeclaration, err error) {
+// PutDeclaration stores c as the generation after last.
+func (t *Tx) PutDeclaration(nodeID string, last int64, c ComposedDeclaration, o Origin) (out api.NodeDeclaration, err error) {
+	d, text := c.Declaration, c.Text
 	next, err := t.NextGeneration(nodeID, last)
 	if err != nil {
 		return out, err
@@ -75,10 +131,16 @@ func (t *Tx) PutDeclaration(nodeID string, last int64, d resource.Declaration, t
 	if err != nil {
 		return out, err
 	}
+	var share any
+	if c.share != nil {
+		if share, err = t.Store.sealJSON(c.share, shareOwner(nodeID, next)); err != nil {
+			return out, err
+		}
+	}
 	sum := sha256.Sum256(text)
 	out = api.NodeDeclaration{NodeID: nodeID, Generation: next, DeclaredAt: t.Now, DeclaredBy: t.Caller.String(), Declaration: d}
 	out.Declaration.Generation = next
-	if _, err := t.Exec(addDeclarationQuery, nodeID, next, db.Micros(t.Now), out.DeclaredBy, sum[:], t.Store.Vault.Seal(nonce, text, declarationOwner(nodeID, next))); err != nil {
+	if _, err := t.Exec(addDeclarationQuery, nodeID, next, db.Micros(t.Now), out.DeclaredBy, sum[:], t.Store.Vault.Seal(nonce, text, declarationOwner(nodeID, next)), share, o.Planned, o.Lagging); err != nil {
 		return out, err
 	}
 	if _, err := t.Exec(pruneDeclarationsQuery, nodeID, next-MaxDeclarations); err != nil {
@@ -135,18 +197,66 @@ func declarationDetail(d resource.Declaration, generation int64, sum []byte) db.
 }
 
 // AmendDeclaration publishes a new generation of a node's declaration after a change to
-// its secrets, database credentials or pool members. If the target blueprint has an
-// undelivered generation for the node, it does nothing and the changes arrive with that
-// generation. Using up that number would prevent the planned declaration from being
-// delivered.
-func (t *Tx) AmendDeclaration(n api.Node, last int64, d resource.Declaration, text []byte) error {
-	shareOf, err := t.Store.TargetShares(t)
+// its own declaration, secrets, database credentials or pool members. The modules' part
+// stays the same. It returns the generation that carries the change.
+//
+// If the target blueprint has an undelivered generation for the node, nothing is
+// published and the change arrives with that generation: using up its number would
+// prevent it from being delivered. Only if that delivery has failed does the change go
+// ahead, under a higher number, and the planner then assigns a new one.
+func (t *Tx) AmendDeclaration(nodeID string) (generation int64, err error) {
+	prev, err := t.Store.FindDeclaration(t, nodeID)
+	lost := errors.Is(err, ErrUndecryptable)
+	if err != nil && !lost {
+		return 0, err
+	}
+	_, b, err := t.Store.FindTargetBlueprint(t)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	if share := shareOf(n.ID).share; share != nil && !n.Manual && share.Generation > last {
-		return nil
+	last, origin, planned := prev.Generation, prev.Origin, int64(0)
+	if n := findBlueprintNode(b, nodeID); n != nil && n.State != api.NodeDecommissioned {
+		planned = n.Generation
 	}
-	_, err = t.PutDeclaration(n.ID, last, d, text)
-	return err
+	if planned > last {
+		failure, err := FindDeliveryFailure(t, nodeID)
+		if err != nil || failure == nil || failure.Generation != planned {
+			return planned, err
+		}
+		last, origin.Lagging = planned, true
+	}
+	own, err := FindOwnDeclaration(t, nodeID)
+	if err != nil {
+		return 0, err
+	}
+	var share resource.Declaration
+	switch {
+	case planned == 0 && own.Found: // the node has no modules
+	case !lost:
+		share, err = t.Store.openShare(prev)
+	case planned > 0:
+		share, err = blueprint.NewRenderer(b).Declaration(nodeID)
+		origin = Origin{Planned: planned}
+	}
+	if err != nil {
+		return 0, err
+	}
+	c, err := t.Store.ComposeDeclaration(t, nodeID, share)
+	if err != nil {
+		return 0, err
+	}
+	out, err := t.PutDeclaration(nodeID, last, c, origin)
+	return out.Generation, err
+}
+
+// openShare returns the modules' part of a declaration.
+func (s *Store) openShare(d DeclarationRow) (share resource.Declaration, err error) {
+	if d.sealedShare == nil {
+		return d.Declaration, nil
+	}
+	text, err := s.Vault.Open(d.sealedShare, shareOwner(d.NodeID, d.Generation))
+	if err == nil {
+		err = json.Unmarshal(text, &share)
+	}
+	return share, err
 }

@@ -105,12 +105,15 @@ func (s *Store) CompleteDeclaration(from db.Querier, nodeID string, d resource.D
 		return d, nil, err
 	}
 	d.Generation = 0
-	declared := slices.DeleteFunc(slices.Clone(d.Resources), func(r resource.Resource) bool { return r.IsPoolMembership() })
-	if d.Resources = append(declared, pool...); d.Resources == nil {
-		d.Resources = []resource.Resource{}
-	}
+	d.Resources = append(withoutPoolMembership(d.Resources), pool...)
 	text, err := json.Marshal(d)
 	return d, text, err
+}
+
+// withoutPoolMembership returns a copy of all, never nil, without the resources that only
+// the control plane declares.
+func withoutPoolMembership(all []resource.Resource) []resource.Resource {
+	return slices.DeleteFunc(append([]resource.Resource{}, all...), func(r resource.Resource) bool { return r.IsPoolMembership() })
 }
 
 // RedeclarePool publishes a new generation of a node's declaration if the members of
@@ -130,5 +133,6 @@ func (t *Tx) RedeclarePool(m *Machine) error {
 	if sum := sha256.Sum256(text); ConstantTimeEqual(prev.Digest, sum[:]) || prev.Generation == 0 && len(d.Resources) == 0 {
 		return nil
 	}
-	return t.AmendDeclaration(m.Node, prev.Generation, d, text)
+	_, err = t.AmendDeclaration(m.Node.ID)
+	return err
 }

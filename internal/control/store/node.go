@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-const NodeColumns = `node_id, server_uuid, hostname, policy, state, manual, keep_boot_records, created_at, last_seen, labels, reservoir, note,
+const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_records, created_at, last_seen, labels, reservoir, note,
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
  COALESCE((SELECT r.state FROM registrations r WHERE ` + heldCondition + `), '')`
 
@@ -34,7 +34,7 @@ func ScanNode(scan func(...any) error) (api.Node, error) {
 	var created int64
 	var seen *int64
 	var labels, reservoir string
-	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.Manual, &n.KeepBootRecords, &created, &seen, &labels, &reservoir, &n.Note, &n.Serial, &n.Held); err != nil {
+	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &created, &seen, &labels, &reservoir, &n.Note, &n.Serial, &n.Held); err != nil {
 		return n, err
 	}
 	n.KeepBootRecords = n.KeepBootRecords && n.Policy == api.PolicyGracefulRemove

@@ -33,23 +33,27 @@ func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) Targe
 		}
 	}
 	return func(nodeID string) TargetShare {
-		s := TargetShare{Planned: planned, Planning: target.Planning}
-		if b == nil {
-			return s
-		}
-		if i, found := slices.BinarySearchFunc(b.Nodes, nodeID, func(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) }); found {
-			s.share = &b.Nodes[i]
-		}
-		return s
+		return TargetShare{Planned: planned, Planning: target.Planning, share: findBlueprintNode(b, nodeID)}
 	}, nil
+}
+
+// findBlueprintNode returns a node's part of b, or nil. b may be nil.
+func findBlueprintNode(b *api.Blueprint, nodeID string) *api.BlueprintNode {
+	if b == nil {
+		return nil
+	}
+	i, found := slices.BinarySearchFunc(b.Nodes, nodeID, func(n api.BlueprintNode, id string) int { return strings.Compare(n.ID, id) })
+	if !found {
+		return nil
+	}
+	return &b.Nodes[i]
 }
 
 // AllowsTransition reports whether the target blueprint allows a node's state
 // transition. While the blueprint has placements on a node, only it records what runs
-// there. Without a target, or for a manually managed node, the stored state alone
-// decides.
+// there. Without a target, the stored state alone decides.
 func (s TargetShare) AllowsTransition(n api.Node, e api.Event) bool {
-	if !s.Planned || n.Manual {
+	if !s.Planned {
 		return true
 	}
 	state := api.NodeState("")
@@ -109,7 +113,7 @@ func (t *Tx) AdvanceNode(uuid string, retired bool) (moved bool, err error) {
 }
 
 // awaitAgentRetirement reports whether a node's removal must wait for its agent to retire, and
-// queues the retire command. No blueprint removes manually declared resources, and an
+// queues the retire command. No blueprint removes a node's own resources, and an
 // agent without a key would enforce them forever. A delivered retire cannot be
 // canceled, so it is queued only when nothing else blocks the removal.
 func (t *Tx) awaitAgentRetirement(m *Machine, f lifecycle.Facts) (bool, error) {
@@ -120,7 +124,9 @@ func (t *Tx) awaitAgentRetirement(m *Machine, f lifecycle.Facts) (bool, error) {
 	if _, removable, _ := m.TransitionNode(lifecycle.DecommissionNode, f); !removable {
 		return false, nil
 	}
-	if !m.Node.Manual { // a node returned to the planner may still have its manual declaration
+	if own, err := FindOwnDeclaration(t, id); err != nil {
+		return false, err
+	} else if !own.Found { // an earlier version may have left an operator's resources in its declaration
 		notPoolResource := func(r resource.Resource) bool { return !r.IsPoolMembership() }
 		if d, err := t.Store.FindDeclaration(t, id); !errors.Is(err, ErrUndecryptable) && (err != nil || !slices.ContainsFunc(d.Declaration.Resources, notPoolResource)) {
 			return false, err

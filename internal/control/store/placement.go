@@ -1,12 +1,6 @@
 package store
 
-import (
-	"muster.internal/api"
-	"muster.internal/internal/control/db"
-)
-
-var LivePlacementsQuery = db.Define("placements/live", `
-SELECT count(*) FROM placements WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving')`)
+import "muster.internal/api"
 
 // PlacementEnded reports whether s is a final state.
 func PlacementEnded(s api.PlacementState) bool {

@@ -17,7 +17,8 @@ type FleetInput struct {
 	OnDisk             []api.PlacementRecord // active placements on the disk's node
 	Placed             *api.PlacementDetail  // set when explaining a placement
 	DesiredVersion     int64                 // desired version of the placement's module, or 0
-	RevertedGeneration int64                 // the current generation, if the agent has reverted it
+	RevertedGeneration int64                 // the generation of the current or own declaration, if the agent has reverted it
+	OwnResources       int                   // the number of resources in the node's own declaration
 	Target             api.BlueprintTarget
 	Preview            api.PlanReport       // report of a plan preview made now
 	Last               *api.PlanRun         // the last real planning run, or nil
@@ -174,8 +175,8 @@ func Held(s api.RegistrationState) string {
 	return fmt.Sprintf("held because its registration is %s: it gets no declarations, and its workloads keep running but count as unavailable", s)
 }
 
-// ManualRemoval describes what a graceful removal does to a manually managed node.
-const ManualRemoval = "the manually declared resources are removed from the machine: what the agent created is deleted, services are stopped, adopted files are restored, and packages stay installed"
+// OwnRemoval describes what a graceful removal does to a node's own resources.
+const OwnRemoval = "its own resources are removed from the machine: what the agent created is deleted, services are stopped, adopted files are restored, and packages stay installed"
 
 // nodeStatus describes a node's state and policy.
 func nodeStatus(n *api.NodeDetail) string {
@@ -236,13 +237,13 @@ func (k *FleetInput) describeNode() (is []string) {
 		}
 	}
 	switch {
-	case !n.Manual:
+	case k.OwnResources == 0:
 	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged:
-		is = append(is, "it was manually managed, and some resources may remain on the machine; for the agent's last report, see muster node report "+n.ID)
+		is = append(is, "it had its own resources, and some may remain on the machine; for the agent's last report, see muster node report "+n.ID)
 	case n.Policy == api.PolicyGracefulRemove:
-		is = append(is, "before it is decommissioned, "+ManualRemoval)
+		is = append(is, "before it is decommissioned, "+OwnRemoval)
 	default:
-		is = append(is, fmt.Sprintf("it is manually managed and gets no placements; to let the scheduler manage it, run muster node manage %s", n.ID))
+		is = append(is, fmt.Sprintf("its own declaration has %s (muster node declaration %s)", api.Count(k.OwnResources, "resource"), n.ID))
 	}
 	counts := map[api.PlacementState]int{}
 	for _, p := range n.Placements {

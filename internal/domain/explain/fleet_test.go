@@ -31,7 +31,7 @@ func TestFleet(t *testing.T) {
 	away.Link = &api.NodeLink{LastLinked: at, CurrentGeneration: 4}
 	gone.Policy, gone.State, gone.Link = api.PolicyExpunged, api.NodeDecommissioned, nil
 	gone.Expunged = &api.Expunged{At: at, By: "ada", Reason: "it burnt"}
-	removing.Policy, removing.Manual, removing.Link = api.PolicyGracefulRemove, true, nil
+	removing.Policy, removing.Link = api.PolicyGracefulRemove, nil
 	removing.Placements = []api.Placement{{ID: "p1", State: api.PlacementPlaced}, {ID: "p2", State: api.PlacementMoving}, {ID: "p3", State: api.PlacementPlaced}, {ID: "p4", State: api.PlacementRemoved}}
 	held := target(0, 0, api.PlacementReserved)
 	held.Held = true
@@ -74,8 +74,8 @@ func TestFleet(t *testing.T) {
 		{"a disk", explain.FleetInput{Node: serving(), Disk: disk, Target: goes, OnDisk: []api.PlacementRecord{{Name: "db-1", Disk: "d1"}, {Name: "db-2", Disk: "d2"}, {Name: "db-3", Disk: "d2", Transient: "d1"}}}, []string{
 			"disk S1 (d1) of node web1 (n1) is in service (policy graceful_remove)", "it is a member of its node's pool and gets no placements of its own", "placements: db-1, db-3",
 			"the agent on node web1 (n1) is connected and has generation 4"}},
-		{"a node", explain.FleetInput{Node: removing, Target: goes}, []string{"node web1 (n1) is in service (policy graceful_remove)", "the agent on node web1 (n1) has never connected",
-			"before it is decommissioned, " + explain.ManualRemoval, "placements: 2 placed, 1 moving"}},
+		{"a node", explain.FleetInput{Node: removing, OwnResources: 1, Target: goes}, []string{"node web1 (n1) is in service (policy graceful_remove)", "the agent on node web1 (n1) has never connected",
+			"before it is decommissioned, " + explain.OwnRemoval, "placements: 2 placed, 1 moving"}},
 		{"delivery failure", explain.FleetInput{Node: untold, Target: goes, Last: &api.PlanRun{At: at}}, []string{"node web1 (n1) is in service (policy in_service)", "the agent on node web1 (n1) is connected and has generation 4",
 			"node web1 (n1): cannot deliver generation 5 (tried 3 times): the agent is too old; next attempt at 2026-05-04T10:00:00Z", "it has no placements",
 			"last plan at 2026-05-04T10:00:00Z: no changes"}},
@@ -141,7 +141,7 @@ func TestNeverConnected(t *testing.T) {
 
 // Decommissioned objects are described without a policy or advice.
 func TestDecommissionedObjects(t *testing.T) {
-	left := api.NodeDetail{Node: api.Node{ID: "n1", Policy: api.PolicyGracefulRemove, State: api.NodeDecommissioned, Manual: true}, Disks: []api.NodeDisk{{ID: "d2", Member: true}}}
+	left := api.NodeDetail{Node: api.Node{ID: "n1", Policy: api.PolicyGracefulRemove, State: api.NodeDecommissioned}, Disks: []api.NodeDisk{{ID: "d2", Member: true}}}
 	deleted, serving := left, left
 	deleted.Policy = api.PolicyExpunged
 	serving.Policy, serving.State = api.PolicyInService, api.NodeInService
@@ -153,8 +153,8 @@ func TestDecommissionedObjects(t *testing.T) {
 		x           api.Explanation
 		says, never string
 	}{
-		{explain.Fleet(explain.FleetInput{Node: serving}), "node manage", "was manually managed"},
-		{explain.Fleet(explain.FleetInput{Node: left}), "removed gracefully", "node manage"},
+		{explain.Fleet(explain.FleetInput{Node: serving, OwnResources: 2}), "own declaration has 2 resources", "may remain"},
+		{explain.Fleet(explain.FleetInput{Node: left, OwnResources: 2}), "removed gracefully", "own declaration has"},
 		{explain.Fleet(explain.FleetInput{Node: deleted}), "no tombstone", "expunged"},
 		{explain.Fleet(explain.FleetInput{Node: left, Disk: disk}), "was a member of its node's pool", "expunged"},
 		{explain.Fleet(explain.FleetInput{Node: left, Disk: disk}), "replaced it", "will replace"},

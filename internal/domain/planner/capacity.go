@@ -50,8 +50,6 @@ func (n *node) ineligibleReason(kind api.PlacementKind) string {
 		return "not approved (" + string(n.in.Registration) + ")"
 	case n.isGone() || n.now.State == api.NodeDecommissioned:
 		return "removed"
-	case n.in.Manual:
-		return "manually managed"
 	case n.in.InitrdOnlyImage != "":
 		return "running image " + n.in.InitrdOnlyImage + ", which cannot apply declarations"
 	case n.keepsPlacements():
@@ -68,13 +66,6 @@ func (n *node) ineligibleReason(kind api.PlacementKind) string {
 		return "missing an inventory"
 	}
 	return ""
-}
-
-// noteManual adds a note to the plan report that a manually managed node is skipped.
-func (p *plan) noteManual(n *node) {
-	if n.in != nil && n.in.Manual && !n.isGone() {
-		p.reportNote(subject{node: n.now.ID}, "node %s is manually managed and gets no placements; to let the scheduler manage it, run \"muster node manage %s\"", n.title(), cmp.Or(n.now.Hostname, n.now.ID))
-	}
 }
 
 // noteDisputed adds a note to the plan report for each node whose self-reported IP
@@ -205,6 +196,16 @@ func (p *plan) conflictReason(n *node, m *module.Module) string {
 	for at := 0; len(conflicts) > 0 && at < len(n.now.Placements); at++ {
 		if pl := &n.now.Placements[at]; conflicts[pl.Module] != "" && !pl.Gone() {
 			return fmt.Sprintf("running %s, which also uses %s", pl.Module, conflicts[pl.Module])
+		}
+	}
+	if len(n.in.Own) == 0 {
+		return ""
+	}
+	// Names that depend on the placement match nothing here; findInvalid checks those.
+	for _, list := range m.ResourceLists() {
+		filled, _ := module.Fill(list, func(string) (string, bool) { return "?", true }) // validated by Parse
+		if c := blueprint.FindConflict(n.in.Own, m.Name, filled); c != nil {
+			return fmt.Sprintf("using %s in its own declaration", c.Own)
 		}
 	}
 	return ""

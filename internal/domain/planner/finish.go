@@ -77,11 +77,14 @@ func (p *plan) bumpDependents() {
 
 // bumpSuperseded gives a new declaration generation to nodes whose agent may have a
 // newer one than the blueprint. This happens after an older blueprint is restored, or
-// after a manual declaration.
+// after a declaration that lacks its share. One that only amends the share needs none.
 func (p *plan) bumpSuperseded() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.newGeneration > 0 || n.in == nil || n.isGone() || n.in.Manual || n.now.Generation == 0 || n.generationFloor() <= n.now.Generation {
+		if n.newGeneration > 0 || n.in == nil || n.isGone() || n.now.Generation == 0 || n.generationFloor() <= n.now.Generation {
+			continue
+		}
+		if n.in.Planned == n.now.Generation && n.generationFloor() == n.in.Floor {
 			continue
 		}
 		p.reportDone(subject{node: n.now.ID}, "node %s gets its declaration again: generation %d has superseded the blueprint's generation %d", n.title(), n.generationFloor(), n.now.Generation)

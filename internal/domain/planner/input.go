@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -44,15 +45,16 @@ type Node struct {
 	Policy       api.NodePolicy
 	State        api.NodeState
 	Labels       map[string]string
-	Values       map[string]string // the node's own values, which override those of modules
-	Forced       bool              // an operator exempted the node's drain or removal from the disruption budget
-	Reservoir    module.Capacity   // reserved capacity, never allocated to placements
-	Disks        []Disk            // adopted disks
-	Claims       []string          // external schedulers that hold a workload claim on the node or one of its disks
-	Disconnected bool              // the agent is not connected
-	Floor        int64             // the newest generation declared for the node from any source
-	Manual       bool              // manually managed; gets no placements
-	Seen         *Seen             // nil if the agent has never reported
+	Values       map[string]string   // the node's own values, which override those of modules
+	Forced       bool                // an operator exempted the node's drain or removal from the disruption budget
+	Reservoir    module.Capacity     // reserved capacity, never allocated to placements
+	Disks        []Disk              // adopted disks
+	Claims       []string            // external schedulers that hold a workload claim on the node or one of its disks
+	Disconnected bool                // the agent is not connected
+	Floor        int64               // the newest generation declared for the node from any source
+	Planned      int64               // the blueprint generation that declaration Floor contains
+	Own          []resource.Resource // the node's own resources, which no module may conflict with
+	Seen         *Seen               // nil if the agent has never reported
 
 	// InitrdOnlyImage is the name of the node's image if that image cannot apply
 	// declarations. Nothing is placed on such a node.

@@ -124,7 +124,7 @@ func validityDigest(in *Input) (sum [sha256.Size]byte) {
 		if s := n.Seen; s != nil {
 			is.Profile, is.Room, is.Disks = s.Profile, s.Capacity, s.Disks
 		}
-		is.Node.Seen, is.Node.Disconnected, is.Node.Floor = nil, false, 0
+		is.Node.Seen, is.Node.Disconnected, is.Node.Floor, is.Node.Planned = nil, false, 0, 0
 		_ = to.Encode(is)
 	}
 	h.Sum(sum[:0])
@@ -157,17 +157,34 @@ func (p *plan) findInvalid(b *api.Blueprint) (found bool) {
 		if r == nil {
 			r = blueprint.NewRenderer(b)
 		}
+		var offending []string
 		reason := r.Validate(n.now.ID, nil)
-		if reason == nil {
+		if reason != nil {
+			offending = p.offendingModules(r, n)
+		} else if c := p.ownConflict(r, n); c != nil && !k.modules[c.Module] {
+			reason, offending = c, []string{c.Module}
+		} else {
 			continue
 		}
-		offending := p.offendingModules(r, n)
 		p.invalid.nodes[n.now.ID], found = k.escalate(offending, reason), true
 		for _, name := range offending {
 			p.invalid.modules[name] = p.invalid.modules[name] || p.invalid.attempts >= excludeModuleAfter
 		}
 	}
 	return found
+}
+
+// ownConflict returns a conflict between the node's own resources and one of its new or
+// updated placements, or nil.
+func (p *plan) ownConflict(r *blueprint.Renderer, n *node) *blueprint.Conflict {
+	if n.in == nil || len(n.in.Own) == 0 {
+		return nil
+	}
+	var begun []api.BlueprintPlacement
+	for _, pl := range p.newPlacements(n) {
+		begun = append(begun, *pl)
+	}
+	return r.OwnConflict(n.now.ID, n.in.Own, begun)
 }
 
 // offendingModules returns the new or updated modules that make a node's declaration

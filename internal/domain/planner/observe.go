@@ -15,9 +15,10 @@ import (
 // Observed holds the latest data received from a node. The parts arrive separately: the
 // agent sends its report before its list of owned resources.
 type Observed struct {
-	CurrentGeneration int64            // the declaration generation that the agent has received
-	Report            *resource.Report // nil if none has arrived
-	Owned             []resource.Owned // resources that the agent manages; may be older than Report
+	CurrentGeneration int64               // the declaration generation that the agent has received
+	Report            *resource.Report    // nil if none has arrived
+	Owned             []resource.Owned    // resources that the agent manages; may be older than Report
+	Own               []resource.Resource // the node's own resources, which outlast any placement
 	Profile           inventory.Profile
 	Capacity          module.Capacity
 	Disks             []string // IDs of the attached disks
@@ -59,7 +60,7 @@ func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 		s.Pooled[id] = o.poolReason(refs)
 	}
 	if n := r.Node(nodeID); n != nil {
-		s.Placements = o.observePlacements(r, n)
+		s.Placements = o.observePlacements(r, n, h.Own)
 	}
 	return s
 }
@@ -101,8 +102,11 @@ func (o *observer) mayExist(ref resource.Ref) bool {
 	return l != nil && !l.Released()
 }
 
-func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode) (all []SeenPlacement) {
+func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode, own []resource.Resource) (all []SeenPlacement) {
 	declared := map[resource.Ref]bool{}
+	for i := range own {
+		declared[own[i].Ref()] = true
+	}
 	var ended []*api.BlueprintPlacement
 	for i := range n.Placements {
 		switch p := &n.Placements[i]; {
@@ -191,7 +195,7 @@ func (o *observer) applyHealth(seen *SeenPlacement, since int64) {
 }
 
 // findLeftover returns a remaining resource of a removed placement, if any. It ignores
-// resources that another placement declares.
+// resources that another placement or the node itself declares.
 func (o *observer) findLeftover(now, besides []resource.Ref, declared map[resource.Ref]bool) (what string, found bool) {
 	for _, refs := range [][]resource.Ref{now, besides} {
 		for _, ref := range refs {

@@ -289,11 +289,7 @@ func (p *plan) activateNodes() {
 				continue
 			}
 			n.now.State, n.changed = api.NodeInService, true
-			reason := "all base modules are up"
-			if n.in.Manual {
-				reason = "its inventory has arrived and it is manually managed"
-			}
-			p.reportDone(subject{node: n.now.ID}, "node %s is in service: %s", n.title(), reason)
+			p.reportDone(subject{node: n.now.ID}, "node %s is in service: all base modules are up", n.title())
 		}
 	}
 }
@@ -307,9 +303,6 @@ func (p *plan) notInitialized(n *node) string {
 		return "its registration is " + string(n.in.Registration)
 	case n.in.Seen == nil:
 		return "its agent has not reported yet"
-	}
-	if n.in.Manual {
-		return "" // base modules do not apply to manually managed nodes
 	}
 	for _, k := range p.order {
 		if k.desired == nil || !k.desired.Base || p.unmetRequirement(n, k.desired) != "" && !n.fallback.modules[k.name] {

@@ -36,7 +36,6 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p.loadNodes()
 	p.updateAddresses()
 	for i := range p.nodes {
-		p.noteManual(&p.nodes[i])
 		p.confirmProgress(&p.nodes[i])
 		p.handleExpunged(&p.nodes[i])
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -25,7 +26,7 @@ var update = flag.Bool("update", false, "rewrite golden files")
 //	node NODE POLICY                set a node's policy
 //	disk DISK POLICY                set a disk's policy
 //	disable NODE, enable NODE       change the registration
-//	hand NODE, hand-over NODE       switch to manual or scheduled management
+//	own NODE FILE...                set the files in a node's own declaration
 //	pull DISK, plug DISK, dead NODE inject or clear a hardware fault
 //	sick, behind, stuck MODULE NODE inject a placement fault
 //	well MODULE NODE                clear placement faults
@@ -106,8 +107,12 @@ func (s *scenario) run(fields []string) []string {
 		f.node(arg(1)).Registration = api.Disabled
 	case "enable":
 		f.node(arg(1)).Registration = api.Approved
-	case "hand", "hand-over":
-		f.node(arg(1)).Manual = fields[0] == "hand"
+	case "own":
+		n := f.node(arg(1))
+		n.Own = nil
+		for _, path := range fields[2:] {
+			n.Own = append(n.Own, resource.Resource{File: &resource.File{Path: path, Content: "own"}})
+		}
 	case "claim":
 		f.node(arg(1)).Claims = fields[2:]
 	case "claim-disk":

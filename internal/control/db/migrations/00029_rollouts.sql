@@ -44,3 +44,24 @@ ALTER TABLE node_links ADD COLUMN image text NOT NULL DEFAULT '';
 ALTER TABLE node_links ADD COLUMN polled_at bigint NOT NULL DEFAULT 0;
 ALTER TABLE node_links ADD COLUMN broken_at bigint NOT NULL DEFAULT 0;
 ALTER TABLE node_links ADD COLUMN probed_at bigint NOT NULL DEFAULT 0;
+
+-- What operators declare for one node. It is delivered together with the node's share of
+-- the blueprint. nodes.manual now only marks the nodes whose declaration predates this table.
+CREATE TABLE own_declarations (
+    node_id     text PRIMARY KEY REFERENCES nodes (node_id),
+    generation  bigint NOT NULL, -- the first that contains it
+    state       text NOT NULL CHECK (state IN ('pending', 'applied', 'reverted')),
+    declared_at bigint NOT NULL,
+    declared_by text NOT NULL,
+    digest      bytea NOT NULL,
+    sealed      bytea NOT NULL,
+    fallback    bytea            -- the last applied one, sealed; in effect after a revert
+);
+-- The modules' part, sealed. NULL if there is no other part.
+ALTER TABLE declarations ADD COLUMN share bytea;
+-- The node's generation in the blueprint that the modules' part came from, or 0.
+ALTER TABLE declarations ADD COLUMN planned bigint NOT NULL DEFAULT 0;
+-- Published although a newer share of the blueprint was not.
+ALTER TABLE declarations ADD COLUMN lagging boolean NOT NULL DEFAULT false;
+UPDATE declarations SET planned = generation WHERE node_id IN (SELECT node_id FROM nodes WHERE NOT manual);
+CREATE INDEX declarations_lagging ON declarations (node_id) WHERE lagging;

@@ -1,8 +1,8 @@
 package delivery
 
 import (
+	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"time"
 
@@ -10,21 +10,14 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
 )
 
-var setManualQuery = db.Define("nodes/set-manual", `UPDATE nodes SET manual = $2 WHERE node_id = $1`)
-
-// ActionHandOver is the audit action for returning a manually managed node to the
-// planner.
-const ActionHandOver = "hand_over"
-
-// Declare stores a manual declaration for a node. An unchanged declaration does not
-// create a generation, unless the agent has reverted it. If d has a generation, it must
-// equal the current one.
-func (s *Service) Declare(ctx context.Context, now time.Time, by api.Caller, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
-	seen := d.Generation
-	var out api.NodeDeclaration
-	err := s.Write(ctx, "declaring a node", now, by, func(t *store.Tx) error {
+// Declare replaces a node's own declaration. An unchanged one does not create a
+// generation, unless the agent has reverted it. If d has a generation, the own
+// declaration must not have changed since then.
+func (s *Service) Declare(ctx context.Context, now time.Time, by api.Caller, nodeID string, d resource.Declaration) (out api.NodeDeclaration, err error) {
+	err = s.Write(ctx, "declaring a node", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
 			return err
@@ -35,89 +28,96 @@ func (s *Service) Declare(ctx context.Context, now time.Time, by api.Caller, nod
 		if err := checkNotRetiring(t, m.Node); err != nil {
 			return err
 		}
-		if err := checkNoPlacements(t, nodeID); err != nil {
+		prev, err := store.FindOwnDeclaration(t, nodeID)
+		if err != nil {
 			return err
 		}
-		prev, err := s.FindDeclaration(t, nodeID)
-		if err != nil && !errors.Is(err, store.ErrUndecryptable) {
+		if err := checkBaseGeneration(t, m.Node, prev, d.Generation); err != nil {
 			return err
-		}
-		if seen != 0 && seen != prev.Generation {
-			return api.Problemf(api.CodeConflict, "node %s is at generation %d, but this declaration is based on %d; review the newer one (muster node declaration %s), then declare again", m.Node.Title(), prev.Generation, seen, api.ShortID(nodeID))
 		}
 		if err := store.CheckSecretsExist(t, d.Secrets()); err != nil {
 			return err
 		}
-		d, text, err := s.CompleteDeclaration(t, nodeID, d)
-		if err != nil {
+		if err := checkNoConflict(t, m.Node, d); err != nil {
 			return err
 		}
-		latest, err := store.FindReport(t, nodeID, store.NewestReportSlot)
-		if err != nil {
+		if err := t.PutOwnDeclaration(prev, d); err != nil {
 			return err
 		}
-		sum := sha256.Sum256(text)
-		if prev.Generation > 0 && store.ConstantTimeEqual(prev.Digest, sum[:]) && m.Node.Manual && latest.Report.Reverted != prev.Generation {
-			out = prev.NodeDeclaration
-			return nil
+		if out, err = s.findNodeDeclaration(t, nodeID); out.Own != nil && errors.Is(err, store.ErrUndecryptable) {
+			err = nil // the planner is about to replace the undecryptable generation
 		}
-		if _, err := t.Exec(setManualQuery, nodeID, true); err != nil {
-			return err
+		if err == nil {
+			out.Generation = max(out.Generation, out.Own.Generation)
 		}
-		out, err = t.PutDeclaration(nodeID, prev.Generation, d, text)
 		return err
 	})
 	return out, err
 }
 
-// checkNoPlacements rejects a manual declaration for a node that has placements in the
-// target blueprint.
-func checkNoPlacements(t *store.Tx, nodeID string) error {
-	live := 0
-	if _, err := t.Get(store.LivePlacementsQuery, []any{nodeID}, &live); err != nil || live == 0 {
+// checkBaseGeneration returns a conflict unless own was the node's own declaration in
+// generation base. Generation 0 always passes.
+func checkBaseGeneration(t *store.Tx, n api.Node, own store.OwnDeclarationRow, base int64) error {
+	var newest int64
+	if _, err := t.Get(store.LatestGenerationQuery, []any{n.ID}, &newest); err != nil {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "node %s has %s (muster placement ls --node %s) and is managed by the blueprint; to configure this node alone, pin a module to it (place: {pinned: [%s]}; muster module add --help)", store.NodeTitle(t, nodeID), api.Count(live, "placement"), api.ShortID(nodeID), nodeID)
+	if newest = max(newest, own.Generation); base == 0 || own.Generation <= base && base <= newest {
+		return nil
+	}
+	return api.Problemf(api.CodeConflict, "node %s is at generation %d, but this declaration is based on %d; review the newer one (muster node declaration %s), then declare again", n.Title(), newest, base, api.ShortID(n.ID))
 }
 
-// HandOver returns a manually managed node to the planner.
-func (s *Service) HandOver(ctx context.Context, now time.Time, by api.Caller, nodeID string) (n api.Node, err error) {
-	err = s.Write(ctx, "handing a node over to the planner", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachineByNode(nodeID)
-		if err != nil {
-			return err
-		}
-		if err := m.CheckNodeActive(); err != nil {
-			return err
-		}
-		if n = m.Node; !n.Manual {
-			return nil
-		}
-		n.Manual = false
-		if err := t.UpdateOne(setManualQuery, nodeID, false); err != nil {
-			return err
-		}
-		_, err = t.Audit(ActionHandOver, store.NodeSubject(nodeID), nil)
+// checkNoConflict rejects own resources that conflict with the node's placements in the
+// target blueprint.
+func checkNoConflict(t *store.Tx, n api.Node, d resource.Declaration) error {
+	_, b, err := t.Store.FindTargetBlueprint(t)
+	if err != nil || b == nil || len(d.Resources) == 0 {
 		return err
-	})
-	return n, err
+	}
+	r := blueprint.NewRenderer(b)
+	share := r.Node(n.ID)
+	if share == nil {
+		return nil
+	}
+	if c := r.OwnConflict(n.ID, d.Resources, share.Placements); c != nil {
+		return api.Problemf(api.CodeConflict, "cannot declare node %s: %v; remove the resource from the declaration, or use {{ values.NAME }} in the module and declare the node's value under values", n.Title(), c)
+	}
+	return nil
+}
+
+// findNodeDeclaration returns a node's latest declaration and its own declaration.
+func (s *Service) findNodeDeclaration(from db.Querier, nodeID string) (api.NodeDeclaration, error) {
+	d, lost := s.FindDeclaration(from, nodeID)
+	if lost != nil && !errors.Is(lost, store.ErrUndecryptable) {
+		return d.NodeDeclaration, lost
+	}
+	own, err := store.FindOwnDeclaration(from, nodeID)
+	if err == nil && own.Found {
+		if own.Declaration, err = s.OpenOwn(own); err == nil {
+			d.Own = &own.OwnDeclaration
+		}
+	}
+	if d.Declaration.Resources == nil {
+		d.Declaration.Resources = []resource.Resource{}
+	}
+	return d.NodeDeclaration, cmp.Or(lost, err)
 }
 
 // Declaration returns a node's latest declaration, including sensitive values.
-func (s *Service) Declaration(ctx context.Context, nodeID string) (api.NodeDeclaration, error) {
-	var d store.DeclarationRow
-	err := s.Snapshot(ctx, "reading a declaration", func(r *db.ReadTx) error {
+func (s *Service) Declaration(ctx context.Context, nodeID string) (d api.NodeDeclaration, err error) {
+	err = s.Snapshot(ctx, "reading a declaration", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
 		if err != nil {
 			return err
 		}
-		d, err = s.FindDeclaration(r, nodeID)
-		if err == nil && d.Generation == 0 {
+		d, err = s.findNodeDeclaration(r, nodeID)
+		if err == nil && d.Generation == 0 && d.Own == nil {
 			err = api.Problemf(api.CodeNotFound, "node %s has no declaration yet", n.Title())
 		}
 		return err
 	})
-	return d.NodeDeclaration, err
+	return d, err
 }
 
 // PendingUpdates holds the updates that a node's agent has not received yet.

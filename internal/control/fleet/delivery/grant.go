@@ -3,7 +3,6 @@ package delivery
 import (
 	"context"
 	"encoding/base32"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -442,13 +441,10 @@ func redeclareNode(t *store.Tx, nodeID string) error {
 	if err != nil || d.Generation == 0 {
 		return err
 	}
-	last := d.Generation
-	d.Declaration.Generation = 0
-	text, err := json.Marshal(d.Declaration)
-	if err != nil {
+	if _, err := t.AmendDeclaration(nodeID); !errors.Is(err, store.ErrUndecryptable) {
 		return err
 	}
-	return t.AmendDeclaration(m.Node, last, d.Declaration, text)
+	return nil
 }
 
 // addGrants adds a node's live database credentials to the template values of its

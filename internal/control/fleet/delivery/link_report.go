@@ -78,6 +78,9 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 		if err := emitReportEvents(t, prev.Report, r); err != nil {
 			return err
 		}
+		if err := t.SettleOwnDeclaration(by.NodeID, r); err != nil {
+			return err
+		}
 		return completeCommand(t, r)
 	})
 }

@@ -39,7 +39,7 @@ func (s *Service) NewBlueprintID(now time.Time) (string, error) { return s.NewUU
 // is impossible, it changes that rollout in b to halted. It returns a conflict, with
 // the current target's ID as its state, if the parent is no longer the target, if
 // planning is stopped, or if a node that gains a placement has since been expunged or
-// become manually managed. The caller should then plan again. b must not be modified
+// decommissioned. The caller should then plan again. b must not be modified
 // afterwards.
 func (s *Service) SetTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
 	for {
@@ -299,8 +299,7 @@ func (s *Service) SetPlanning(ctx context.Context, now time.Time, by api.Caller,
 	return target, err
 }
 
-// Generations returns the generation of each node's latest declaration, whether planned
-// or manual.
+// Generations returns the generation of each node's latest declaration.
 func (s *Service) Generations(ctx context.Context) (all map[string]int64, err error) {
 	err = s.Read(ctx, "reading generations", func(r *db.ReadTx) error {
 		all = map[string]int64{}

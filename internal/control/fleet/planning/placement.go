@@ -26,14 +26,14 @@ var (
 	placementsByIDQuery     = db.DefineBatch("placements/some", func(n int) string {
 		return placementColumns + `WHERE placement_id IN (` + store.Placeholders(1, n) + `)`
 	})
-	// The join skips nodes that were expunged, decommissioned or made manual since the
+	// The join skips nodes that were expunged or decommissioned since the
 	// plan was computed.
 	addPlacementsQuery = db.DefineBatch("placements/add", func(n int) string {
 		return `
 INSERT INTO placements (placement_id, node_id, disk_id, transient_id, module, kind, name, version, state, created_at, changed_at, seq)
 SELECT given.column1, nodes.node_id, given.column3, given.column4, given.column5, given.column6, given.column7, given.column8, given.column9, given.column10, given.column10, given.column11
 FROM (VALUES ` + db.ValuesList(n, 11, "text", "text", "text", "text", "text", "text", "text", "bigint", "text", "bigint", "bigint") + `) AS given
-JOIN nodes ON nodes.node_id = given.column2 AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged' AND NOT nodes.manual`
+JOIN nodes ON nodes.node_id = given.column2 AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged'`
 	})
 	updatePlacementsQuery = db.DefineBatch("placements/update", func(n int) string {
 		return `
@@ -43,7 +43,7 @@ FROM (VALUES ` + db.ValuesList(n, 8, "text", "text", "text", "bigint", "text", "
 WHERE placements.placement_id = given.column1 AND placements.state = given.column8`
 	})
 	nodeAcceptsPlacementsQuery = db.Define("placements/may-be", `
-SELECT 1 FROM nodes WHERE node_id = $1 AND state <> 'decommissioned' AND policy <> 'expunged' AND NOT manual`)
+SELECT 1 FROM nodes WHERE node_id = $1 AND state <> 'decommissioned' AND policy <> 'expunged'`)
 	addMovesQuery = db.DefineBatch("moves/add", func(n int) string {
 		return `
 INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, from_machine, to_machine)
@@ -117,7 +117,7 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 // declaration would otherwise look delivered and never be sent.
 func (f *placementSync) checkGenerationUnused(n *api.BlueprintNode) error {
 	var newest int64
-	if _, err := f.Get(store.LatestGenerationQuery, []any{n.ID}, &newest); err != nil || newest != n.Generation {
+	if _, err := f.Get(store.LatestGenerationQuery, []any{n.ID}, &newest); err != nil || newest < n.Generation {
 		return err
 	}
 	p := api.Problemf(api.CodeConflict, "node %s received generation %d while blueprint %s was being planned; it was discarded and nothing was changed; plan again", store.NodeTitle(f.Tx, n.ID), newest, f.next.ID)
@@ -297,7 +297,7 @@ func (f *placementSync) explainRejectedInsert(all []placementChange) error {
 }
 
 func (f *placementSync) nodeUnavailableError(node string, p *api.BlueprintPlacement) error {
-	return f.stalePlanError("node %s cannot receive %s: it was expunged, decommissioned or became manually managed during planning", node, p.Name)
+	return f.stalePlanError("node %s cannot receive %s: it was expunged or decommissioned during planning", node, p.Name)
 }
 
 // stalePlanError returns the conflict for a plan that is based on outdated state.

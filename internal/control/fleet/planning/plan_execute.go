@@ -44,23 +44,24 @@ func findDeliveryFailures(from db.Querier) (all []api.DeliveryFailure, err error
 	return all, err
 }
 
-// PublishDeclaration publishes a blueprint's declaration for a node, with exactly d's generation.
+// PublishDeclaration publishes a blueprint's declaration for a node, merged with the
+// node's own declaration, with exactly d's generation.
 // It returns a conflict if the blueprint is no longer the target, if the node cannot
 // receive planned declarations, or if the node already has a newer generation or the
 // same generation with different content. It is idempotent.
 func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.Caller, nodeID, blueprintID string, d resource.Declaration) error {
 	generation := d.Generation
-	loadCurrent := func(from db.Querier) (prev store.DeclarationRow, all resource.Declaration, text []byte, same bool, err error) {
+	loadCurrent := func(from db.Querier) (prev store.DeclarationRow, all store.ComposedDeclaration, same bool, err error) {
 		if prev, err = s.FindDeclaration(from, nodeID); err != nil && !errors.Is(err, store.ErrUndecryptable) {
-			return prev, all, nil, false, err
+			return prev, all, false, err
 		}
-		all, text, err = s.CompleteDeclaration(from, nodeID, d)
-		sum := sha256.Sum256(text)
-		return prev, all, text, prev.Generation == generation && store.ConstantTimeEqual(prev.Digest, sum[:]), err
+		all, err = s.ComposeDeclaration(from, nodeID, d)
+		sum := sha256.Sum256(all.Text)
+		return prev, all, prev.Generation == generation && store.ConstantTimeEqual(prev.Digest, sum[:]), err
 	}
 	published := false
 	if err := s.Snapshot(ctx, "reading a declaration", func(r *db.ReadTx) (err error) {
-		_, _, _, published, err = loadCurrent(r)
+		_, _, published, err = loadCurrent(r)
 		return err
 	}); err != nil || published {
 		return err
@@ -78,10 +79,7 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 		if err := m.CheckNodeActive(); err != nil {
 			return err
 		}
-		if m.Node.Manual {
-			return api.Problemf(api.CodeConflict, "node %s is manually managed; it receives nothing from blueprint %s until it is handed over", m.Node.Title(), blueprintID)
-		}
-		prev, all, text, published, err := loadCurrent(t)
+		prev, all, published, err := loadCurrent(t)
 		if err != nil || published {
 			return err
 		}
@@ -95,7 +93,7 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 		if _, err := t.Exec(dropDeliveryFailureQuery, nodeID); err != nil {
 			return err
 		}
-		_, err = t.PutDeclaration(nodeID, generation-1, all, text)
+		_, err = t.PutDeclaration(nodeID, generation-1, all, store.Origin{Planned: generation})
 		return err
 	})
 }
@@ -133,7 +131,10 @@ func (s *Service) RecordDeliveryFailure(ctx context.Context, now time.Time, by a
 			pause = DeliverySlowRetryInterval
 		}
 		e.RetryAt = t.Now.Add(pause)
-		if _, err := t.Exec(putDeliveryFailureQuery, nodeID, generation, e.Attempts, db.Micros(e.RetryAt), e.Error); err != nil || e.Attempts != 1 && e.Attempts != DeliveryRetryBudget {
+		if _, err := t.Exec(putDeliveryFailureQuery, nodeID, generation, e.Attempts, db.Micros(e.RetryAt), e.Error); err != nil {
+			return err
+		}
+		if err := t.PublishWaitingOwnDeclaration(nodeID); err != nil || e.Attempts != 1 && e.Attempts != DeliveryRetryBudget {
 			return err
 		}
 		_, err := t.Audit(ActionDeclareFailed, store.NodeSubject(nodeID), db.Detail{"generation": generation, "tries": e.Attempts, "error": e.Error})

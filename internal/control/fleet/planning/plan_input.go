@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
@@ -58,7 +59,12 @@ type FleetNode struct {
 	Disks              []api.NodeDisk
 	Claims             []api.Claim // claims by other schedulers on the node or its disks
 	DeclaredGeneration int64       // generation of the latest published declaration
-	DeliveryFailure    *api.DeliveryFailure
+	PlannedGeneration  int64       // the node's generation in the blueprint that this declaration came from
+	// Lagging holds the generations that were published although a newer share of the
+	// blueprint was not, each with its PlannedGeneration.
+	Lagging         map[int64]int64
+	Own             resource.Declaration // the node's own declaration that is in effect
+	DeliveryFailure *api.DeliveryFailure
 	ReportedState
 
 	InitrdOnlyImage string // as in api.NodeDetail
@@ -90,6 +96,9 @@ type nodeCache struct {
 	registrationRev                int64
 	report, owned, profile, health []byte // digests
 	reported                       ReportedState
+
+	ownRevision string // identifies own
+	own         resource.Declaration
 }
 
 // NewFleetReader returns a reader with an empty cache.
@@ -217,7 +226,7 @@ func (f *FleetReader) loadNodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, er
 	if err := f.loadRegistrations(r, all); err != nil {
 		return nil, err
 	}
-	for _, read := range []func(*db.ReadTx, []FleetNode, map[string]int) error{f.loadLinks, f.loadReports} {
+	for _, read := range []func(*db.ReadTx, []FleetNode, map[string]int) error{f.loadLinks, f.loadDeclarations, f.loadReports} {
 		if err := read(r, all, at); err != nil {
 			return nil, err
 		}
@@ -316,8 +325,8 @@ func (f *FleetReader) cacheFor(node string) *nodeCache {
 	return k
 }
 
-// loadLinks fills in each node's connection status, published generation, workload
-// claims and delivery failure.
+// loadLinks fills in each node's connection status, workload claims and delivery
+// failure.
 func (f *FleetReader) loadLinks(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 	linked, err := store.FindLinks(r)
 	if err != nil {
@@ -325,17 +334,6 @@ func (f *FleetReader) loadLinks(r *db.ReadTx, all []FleetNode, at map[string]int
 	}
 	for id, i := range at {
 		all[i].Link = linked[id]
-	}
-	if err := r.Each(fleetGenerationsQuery, nil, func(scan func(...any) error) error {
-		var id string
-		var generation int64
-		err := scan(&id, &generation)
-		if i, exists := at[id]; exists {
-			all[i].DeclaredGeneration = generation
-		}
-		return err
-	}); err != nil {
-		return err
 	}
 	claims, err := store.FindClaims(r, store.LiveClaimsQuery)
 	if err != nil {

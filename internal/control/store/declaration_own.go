@@ -1,0 +1,275 @@
+package store
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+)
+
+var (
+	getOwnDeclarationQuery = db.Define("own-declarations/get", `
+SELECT generation, state, declared_at, declared_by, digest, sealed, fallback FROM own_declarations WHERE node_id = $1`)
+	putOwnDeclarationQuery = db.Define("own-declarations/put", `
+INSERT INTO own_declarations (node_id, generation, state, declared_at, declared_by, digest, sealed, fallback) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
+ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, state = excluded.state, declared_at = excluded.declared_at,
+ declared_by = excluded.declared_by, digest = excluded.digest, sealed = excluded.sealed, fallback = excluded.fallback`)
+	setOwnGenerationQuery = db.Define("own-declarations/set-generation", `UPDATE own_declarations SET generation = $2 WHERE node_id = $1`)
+	settleOwnQuery        = db.Define("own-declarations/settle", `UPDATE own_declarations SET state = $3 WHERE node_id = $1 AND state = 'pending' AND generation <= $2`)
+
+	unconvertedNodesQuery = db.Define("own-declarations/unconverted", `
+SELECT node_id FROM nodes n WHERE manual AND NOT EXISTS (SELECT 1 FROM own_declarations o WHERE o.node_id = n.node_id) ORDER BY node_id`)
+	declarationBeforeQuery = db.Define("declarations/before", `
+SELECT generation, sealed FROM declarations WHERE node_id = $1 AND generation < $2 ORDER BY generation DESC LIMIT 1`)
+	setShareQuery = db.Define("declarations/set-share", `UPDATE declarations SET share = $3 WHERE node_id = $1 AND generation = $2`)
+)
+
+// States of a node's own declaration.
+const (
+	ownPending  = "pending"  // the agent has not reported on it
+	ownApplied  = "applied"  // the agent has reported on it, which also confirms it
+	ownReverted = "reverted" // the agent could not confirm it; the fallback is in effect
+)
+
+// OwnDeclarationRow is a row of the own_declarations table. Its declaration is not
+// decrypted.
+type OwnDeclarationRow struct {
+	api.OwnDeclaration
+	Found  bool
+	Digest []byte
+
+	nodeID, state    string
+	sealed, fallback []byte
+}
+
+func ownDeclarationOwner(nodeID string) string { return "own declaration " + nodeID }
+
+// FindOwnDeclaration returns the row of a node's own declaration.
+func FindOwnDeclaration(from db.Querier, nodeID string) (o OwnDeclarationRow, err error) {
+	var at int64
+	o.Found, err = from.Get(getOwnDeclarationQuery, []any{nodeID}, &o.Generation, &o.state, &at, &o.DeclaredBy, &o.Digest, &o.sealed, &o.fallback)
+	o.nodeID, o.DeclaredAt, o.Reverted = nodeID, db.FromMicros(at), o.state == ownReverted
+	return o, err
+}
+
+// OpenOwn decrypts what an operator last declared for a node.
+func (s *Store) OpenOwn(o OwnDeclarationRow) (resource.Declaration, error) {
+	return s.openOwn(o.nodeID, o.sealed)
+}
+
+// OpenOwnInEffect decrypts the own declaration that a node should have: the last one
+// that its agent has not reverted.
+func (s *Store) OpenOwnInEffect(o OwnDeclarationRow) (resource.Declaration, error) {
+	if o.Reverted {
+		return s.openOwn(o.nodeID, o.fallback)
+	}
+	return s.OpenOwn(o)
+}
+
+func (s *Store) openOwn(nodeID string, sealed []byte) (d resource.Declaration, err error) {
+	if sealed == nil {
+		return d, nil
+	}
+	text, err := s.Vault.Open(sealed, ownDeclarationOwner(nodeID))
+	if err != nil { // going on without it would remove its resources from the machine
+		return d, errors.Join(ErrUndecryptable, api.Problemf(api.CodeInvalid, "the own declaration of node %s was sealed with another master key, and the agent keeps its current declaration; declare the node again (muster node declare)", api.ShortID(nodeID)))
+	}
+	err = json.Unmarshal(text, &d)
+	return d, err
+}
+
+// normalizeOwn returns d as it is stored as a node's own declaration, and its digest.
+func normalizeOwn(d resource.Declaration) (resource.Declaration, []byte, error) {
+	d.Generation, d.Resources = 0, withoutPoolMembership(d.Resources)
+	text, err := json.Marshal(d)
+	sum := sha256.Sum256(text)
+	return d, sum[:], err
+}
+
+// PutOwnDeclaration replaces prev, a node's own declaration, with d and delivers it. It
+// does nothing if d is already in effect.
+func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) error {
+	id := prev.nodeID
+	d, digest, err := normalizeOwn(d)
+	if err != nil {
+		return err
+	}
+	_, err = t.Store.OpenOwn(prev)
+	if err == nil && !prev.Reverted && ConstantTimeEqual(prev.Digest, digest) {
+		return nil
+	}
+	var fallback any
+	if prev.state == ownApplied {
+		fallback = prev.sealed
+	} else if prev.fallback != nil {
+		fallback = prev.fallback
+	}
+	sealed, err := t.Store.sealJSON(d, ownDeclarationOwner(id))
+	if err != nil {
+		return err
+	}
+	if _, err := t.Exec(putOwnDeclarationQuery, id, 0, ownPending, db.Micros(t.Now), t.Caller.String(), digest, sealed, fallback); err != nil {
+		return err
+	}
+	generation, err := t.AmendDeclaration(id)
+	if err != nil {
+		return err
+	}
+	if err := t.UpdateOne(setOwnGenerationQuery, id, generation); err != nil {
+		return err
+	}
+	var published int64
+	if _, err := t.Get(LatestGenerationQuery, []any{id}, &published); err != nil || published >= generation {
+		return err
+	}
+	// Publishing is audited, but the planner will do that under its own name.
+	_, err = t.Audit(ActionDeclare, NodeSubject(id), declarationDetail(d, generation, digest))
+	return err
+}
+
+// PublishWaitingOwnDeclaration publishes a node's own declaration if it was left to a
+// planned generation whose delivery has failed.
+func (t *Tx) PublishWaitingOwnDeclaration(nodeID string) error {
+	own, err := FindOwnDeclaration(t, nodeID)
+	if err != nil || !own.Found {
+		return err
+	}
+	var published int64
+	if _, err := t.Get(LatestGenerationQuery, []any{nodeID}, &published); err != nil || published >= own.Generation {
+		return err
+	}
+	if _, err = t.AmendDeclaration(nodeID); errors.Is(err, ErrUndecryptable) {
+		return nil // the delivery failure already says so
+	}
+	return err
+}
+
+// SettleOwnDeclaration records what an apply report shows about the node's own
+// declaration. A reverted one is withdrawn, also from newer generations that were
+// published while the agent was cut off.
+func (t *Tx) SettleOwnDeclaration(nodeID string, r resource.Report) error {
+	if r.Trigger != resource.TriggerRevert && !isRejection(r) { // otherwise r.Generation is not in effect
+		if _, err := t.Exec(settleOwnQuery, nodeID, r.Generation, ownApplied); err != nil {
+			return err
+		}
+	}
+	if r.Reverted == 0 {
+		return nil
+	}
+	if n, err := t.Exec(settleOwnQuery, nodeID, r.Reverted, ownReverted); err != nil || n == 0 {
+		return err
+	}
+	var published int64
+	if _, err := t.Get(LatestGenerationQuery, []any{nodeID}, &published); err != nil || published <= r.Reverted {
+		return err
+	}
+	if _, err := t.AmendDeclaration(nodeID); !errors.Is(err, ErrUndecryptable) {
+		return err
+	}
+	return nil
+}
+
+// isRejection reports whether r says that the agent could not apply its declaration at all.
+func isRejection(r resource.Report) bool {
+	return slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
+		return l.Ref == resource.DeclarationRef && l.Outcome == resource.OutcomeFailed
+	})
+}
+
+// BackfillOwnDeclarations makes the newest declaration of each node that an earlier
+// version marked as manual its own declaration. SQL cannot, because it is encrypted.
+func (s *Store) BackfillOwnDeclarations(ctx context.Context) error {
+	var ids []string
+	if err := s.Read(ctx, "finding nodes without an own declaration", func(r *db.ReadTx) error {
+		ids = ids[:0]
+		return r.Each(unconvertedNodesQuery, nil, func(scan func(...any) error) error {
+			ids = append(ids, "")
+			return scan(&ids[len(ids)-1])
+		})
+	}); err != nil {
+		return err
+	}
+	for some := range slices.Chunk(ids, 100) {
+		if err := s.Write(ctx, "backfilling own declarations", time.Time{}, api.SystemCaller, func(t *Tx) error {
+			for _, id := range some {
+				if err := t.backfillOwnDeclaration(id); err != nil {
+					return err
+				}
+			}
+			return nil
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (t *Tx) backfillOwnDeclaration(id string) error {
+	if own, err := FindOwnDeclaration(t, id); err != nil || own.Found { // another replica was first
+		return err
+	}
+	newest, err := t.Store.FindDeclaration(t, id)
+	lost := errors.Is(err, ErrUndecryptable)
+	if err != nil && !lost || newest.Generation == 0 {
+		return err
+	}
+	d, digest, err := normalizeOwn(newest.Declaration)
+	if err != nil {
+		return err
+	}
+	sealed, err := t.Store.sealJSON(d, ownDeclarationOwner(id))
+	if err != nil {
+		return err
+	}
+	if lost {
+		sealed = []byte{0} // stays undecryptable
+	}
+	latest, err := FindReport(t, id, NewestReportSlot)
+	if err != nil {
+		return err
+	}
+	state, before := ownPending, newest.Generation
+	switch r := latest.Report; {
+	case r.Reverted == newest.Generation:
+		state = ownReverted
+	case r.Generation >= newest.Generation:
+		state = ownApplied
+	}
+	if r := latest.Report; r.Trigger != resource.TriggerRevert {
+		before = min(before, r.Generation+1)
+	}
+	fallback, err := t.resealAsOwn(id, before)
+	if err != nil {
+		return err
+	}
+	if _, err := t.Exec(putOwnDeclarationQuery, id, newest.Generation, state, db.Micros(newest.DeclaredAt), newest.DeclaredBy, digest, sealed, fallback); err != nil {
+		return err
+	}
+	share, err := t.Store.sealJSON(resource.Declaration{Resources: []resource.Resource{}}, shareOwner(id, newest.Generation))
+	if err != nil {
+		return err
+	}
+	return t.UpdateOne(setShareQuery, id, newest.Generation, share)
+}
+
+// resealAsOwn returns a node's last declaration below a generation, sealed as its own
+// declaration, or nil if there is none that can be decrypted.
+func (t *Tx) resealAsOwn(id string, before int64) (any, error) {
+	var generation int64
+	var sealed []byte
+	if found, err := t.Get(declarationBeforeQuery, []any{id, before}, &generation, &sealed); err != nil || !found {
+		return nil, err
+	}
+	var d resource.Declaration
+	if text, err := t.Store.Vault.Open(sealed, declarationOwner(id, generation)); err != nil || json.Unmarshal(text, &d) != nil {
+		return nil, nil
+	}
+	d.Resources = withoutPoolMembership(d.Resources)
+	return t.Store.sealJSON(d, ownDeclarationOwner(id))
+}

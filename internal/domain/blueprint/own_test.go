@@ -1,0 +1,55 @@
+package blueprint_test
+
+import (
+	"fmt"
+	"testing"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
+)
+
+func TestMergeOwnDeclaration(t *testing.T) {
+	parse := func(text string) resource.Declaration {
+		d, err := resource.Parse("test", []byte(text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return d
+	}
+	share := parse(`
+confirm: 2m
+resources:
+  - package: {name: nginx}
+  - file: {path: /srv/web/conf, content: x}
+  - container: {name: web, image: "web:1", ports: [{host: 80, container: 80}]}`)
+	const modules = "package:nginx file:/srv/web/conf container:web"
+	for _, c := range []struct {
+		own      string
+		conflict resource.Ref
+		want     string
+	}{
+		{`values: {a: b}`, "", "2m " + modules},
+		{"confirm: 90s\nresources: [{file: {path: /a}}]", "", "2m " + modules + " file:/a"},
+		{"confirm: 5m\nresources: [{package: {name: nginx}}]", "", "5m " + modules},
+		{`resources: [{directory: {path: /srv}}]`, "", "2m package:nginx directory:/srv file:/srv/web/conf container:web"},
+		{`resources: [{file: {path: /srv/web/conf, content: y}}, {file: {path: /a}}]`, "file:/srv/web/conf", "2m " + modules + " file:/a"},
+		{`resources: [{directory: {path: /srv/web/conf}}]`, "file:/srv/web/conf", "2m " + modules},
+		{`resources: [{file: {path: /srv/web/conf/x}}]`, "file:/srv/web/conf", "2m " + modules},
+		{`resources: [{file: {path: /srv}}, {service: {name: s, restart_on: ["file:/srv"]}}]`, "file:/srv/web/conf", "2m " + modules},
+		{`resources: [{container: {name: mine, image: "a:1", ports: [{host: 80, container: 8080}]}}]`, "container:web", "2m " + modules},
+	} {
+		own := parse(c.own)
+		var conflict resource.Ref
+		if found := blueprint.FindConflict(own.Resources, "web", share.Resources); found != nil {
+			conflict = found.Theirs
+		}
+		d := blueprint.Merge(share, own)
+		got := d.Confirm
+		for _, r := range d.Resources {
+			got += fmt.Sprint(" ", r.Ref())
+		}
+		if err := d.ValidateForDelivery(); err != nil || got != c.want || conflict != c.conflict {
+			t.Errorf("%s:\nmerged %q (%v) with conflict %q\nwant %q with conflict %q", c.own, got, err, conflict, c.want, c.conflict)
+		}
+	}
+}
