@@ -238,6 +238,7 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRekey))
 	must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule("hello"), true))
 	b := childBlueprint(nil, "b1", []string{node}, []string{"p2 placed"})
+	b.Nodes[0].Generation = 3 // after the declarations above
 	b.Rollouts = []api.Rollout{{ID: "r1", Kind: api.RolloutModule, State: api.RolloutCompleted, Module: "web", To: api.Revision{Version: 1}, StartedAt: startTime, ProgressAt: startTime}}
 	s.mustSetTarget(t, b)
 	execSQL(t, s, "INSERT INTO secret_pins VALUES ('"+node+"', 'key', 1)")

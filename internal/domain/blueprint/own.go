@@ -77,6 +77,7 @@ func Merge(share, own resource.Declaration) resource.Declaration {
 			d.Checks = append(d.Checks, c)
 		}
 	}
+	d.Workloads = slices.Concat(share.Workloads, own.Workloads)
 	if len(own.Resources) == 0 {
 		return d
 	}

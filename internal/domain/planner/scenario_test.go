@@ -27,6 +27,7 @@ var update = flag.Bool("update", false, "rewrite golden files")
 //	disk DISK POLICY                set a disk's policy
 //	disable NODE, enable NODE       change the registration
 //	own NODE FILE...                set the files in a node's own declaration
+//	amend NODE [lagging]            publish a generation that the planner did not assign
 //	pull DISK, plug DISK, dead NODE inject or clear a hardware fault
 //	sick, behind, stuck MODULE NODE inject a placement fault
 //	well MODULE NODE                clear placement faults
@@ -107,6 +108,11 @@ func (s *scenario) run(fields []string) []string {
 		f.node(arg(1)).Registration = api.Disabled
 	case "enable":
 		f.node(arg(1)).Registration = api.Approved
+	case "amend":
+		n, planned := f.node(arg(1)), f.node(arg(1)).Seen.CurrentGeneration
+		if n.Floor, n.Planned = planned+1, planned; arg(2) == "lagging" {
+			n.Planned--
+		}
 	case "own":
 		n := f.node(arg(1))
 		n.Own = nil
