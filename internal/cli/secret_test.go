@@ -35,3 +35,23 @@ func TestSecretValue(t *testing.T) {
 		t.Errorf("on a terminal: %q, %v", got, err)
 	}
 }
+
+// A new value reaches a service that it restarts only through the planner.
+func TestRotatedSecretWaitsForRollout(t *testing.T) {
+	t.Parallel()
+	f := newTestFleet(t, 1)
+	f.addNode("SIM00001", "web1")
+	f.expect(exitOK, "one", "secret set password")
+	f.succeed("module add --wait --timeout 2m " + f.writeFile("mailer.yaml", `
+module: mailer
+place: {each_node: true}
+resources:
+  - file: {path: /etc/password, template: "{{ secret_password }}", secret: true}
+  - service: {name: mailer, restart_on: ["file:/etc/password"]}
+`))
+	f.succeed("blueprint disable --reason test")
+	f.expect(exitOK, "two", "secret set password", "keep the previous value until their rollout")
+	f.succeed("node declaration web1 -o json", `"generation": 1,`, `"password": 1`)
+	f.succeed("blueprint enable")
+	f.eventually("node declaration web1 -o json", `"password": 2`)
+}

@@ -109,10 +109,13 @@ func (s *scenario) run(fields []string) []string {
 	case "enable":
 		f.node(arg(1)).Registration = api.Approved
 	case "amend":
-		n, planned := f.node(arg(1)), f.node(arg(1)).Seen.CurrentGeneration
-		if n.Floor, n.Planned = planned+1, planned; arg(2) == "lagging" {
+		n := f.node(arg(1))
+		seen := *n.Seen
+		if n.Planned = seen.CurrentGeneration; arg(2) == "lagging" {
 			n.Planned--
 		}
+		seen.CurrentGeneration++
+		n.Floor, n.Seen = seen.CurrentGeneration, &seen
 	case "own":
 		n := f.node(arg(1))
 		n.Own = nil
