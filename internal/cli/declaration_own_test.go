@@ -20,11 +20,11 @@ module: motd
 place: {each_node: true}
 values: {greeting: welcome}
 resources:
-  - file: {path: /etc/motd, content: "{{ values.greeting }}"}
+  - file: {path: /etc/motd, template: "{{ values.greeting }}"}
 `) + wait)
 	f.succeed(declare("web2", "values: {greeting: staging}") + wait)
-	f.eventually("node declaration web2 --all", `file.content: staging`)
-	f.succeed("node declaration web1 --all", `file.content: welcome`)
+	f.eventually("node declaration web2 --all", `file.\w+: staging`)
+	f.succeed("node declaration web1 --all", `file.\w+: welcome`)
 
 	const own = `
 values: {token: hunter2}

@@ -110,7 +110,7 @@ func (a *app) nodeLs() *cobra.Command {
 					rows[i] = []string{n.ID, orDash(n.Hostname), orDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), sanitize(string(n.State)) + a.heldSuffix(n.Held), a.formatLink(n), orDash(link.Image.Name), a.relativeTime(n.LastSeen), orDash(formatLabels(n.Labels)),
 						orDash(link.Version), fmt.Sprint(link.CurrentGeneration), orDash(n.Note)}
 				}
-				a.printWideTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "IMAGE", "SEEN", "LABELS", "VERSION", "GENERATION", "NOTE"}, 4, rows)
+				a.printWideTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "IMAGE", "SEEN", "LABELS", "VERSION", "GENERATION", "NOTE"}, 3, rows)
 			})
 		}),
 	}
