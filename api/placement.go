@@ -11,6 +11,9 @@ type PlacementQueryService interface {
 	Placements(ctx context.Context, f PlacementFilter) ([]PlacementRecord, error)
 	// Placement returns one placement with its entry in the target blueprint.
 	Placement(ctx context.Context, id string) (PlacementDetail, error)
+	// FleetHealth returns the health of every placement, with totals for each module and
+	// node.
+	FleetHealth(ctx context.Context) (FleetHealth, error)
 	// Moves returns one page of placement moves between nodes, including finished ones.
 	Moves(ctx context.Context, f MoveFilter) ([]MoveRecord, error)
 	// HookCalls returns one page of the webhook calls made for lost placements.

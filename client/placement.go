@@ -15,6 +15,10 @@ func (c *Client) Placement(ctx context.Context, id string) (api.PlacementDetail,
 	return fetch[api.PlacementDetail](ctx, c, get("/v1/placements", id))
 }
 
+func (c *Client) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
+	return fetch[api.FleetHealth](ctx, c, get("/v1/fleet/health"))
+}
+
 func (c *Client) Moves(ctx context.Context, f api.MoveFilter) ([]api.MoveRecord, error) {
 	return fetchList[api.MoveRecord](ctx, c, get("/v1/moves").withQuery(map[string]string{
 		"node": f.Node, "server_uuid": f.ServerUUID, "after": f.After, "limit": formatInt(f.Limit)}))

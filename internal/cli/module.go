@@ -164,7 +164,11 @@ func (a *app) moduleLs() *cobra.Command {
 		Use:   "ls",
 		Short: "List modules",
 		Long: `List modules with their desired version, or their newest version if none is desired.
-A module with no desired version has its placements removed.`,
+A module with no desired version has its placements removed.
+
+DESIRED is the number of placements that the module's rule asks for, UPDATED the number
+that have the desired version, and HEALTHY the number that are available, at any
+version. ROLLOUT is the state of the module's latest rollout.`,
 		Example: `  muster module ls
   muster module ls --shipped   # built-in modules`,
 		Args: exactArgs(),
@@ -176,12 +180,20 @@ A module with no desired version has its placements removed.`,
 			if err != nil {
 				return err
 			}
-			return a.printResult(nonNil(vs), func(w io.Writer) {
+			health, err := loadHealth(c.Context(), f)
+			if err != nil {
+				return err
+			}
+			entries := make([]moduleEntry, len(vs))
+			for i, v := range vs {
+				entries[i] = moduleEntry{v, statusOf(health.Modules, v.Name)}
+			}
+			return a.printResult(entries, func(w io.Writer) {
 				if len(vs) == 0 {
 					fmt.Fprintln(a.stderr, "no modules found; see muster module add --help")
 					return
 				}
-				a.printModules(w, vs)
+				a.printModuleList(w, entries)
 			})
 		}),
 	}

@@ -60,6 +60,8 @@ func (a *app) nodeLs() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List nodes",
+		Long: `List nodes. HEALTH shows how many of a node's placements are healthy, followed by any
+failed resources, reverted declaration or unhealthy pool.`,
 		Example: `  muster node ls
   muster node ls --all
   muster node ls --label rack=r1
@@ -89,7 +91,15 @@ func (a *app) nodeLs() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.printResult(nonNil(ns), func(w io.Writer) {
+			health, err := loadHealth(c.Context(), f)
+			if err != nil {
+				return err
+			}
+			entries := make([]nodeEntry, len(ns))
+			for i, n := range ns {
+				entries[i] = nodeEntry{n, statusOf(health.Nodes, n.ID)}
+			}
+			return a.printResult(entries, func(w io.Writer) {
 				defer a.printHiddenCount(hidden, "node")
 				if len(ns) == 0 {
 					none := "no nodes found"
@@ -107,10 +117,10 @@ func (a *app) nodeLs() *cobra.Command {
 				rows := make([][]string, len(ns))
 				for i, n := range ns {
 					link := valueOrZero(n.Link)
-					rows[i] = []string{n.ID, orDash(n.Hostname), orDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), sanitize(string(n.State)) + a.heldSuffix(n.Held), a.formatLink(n), orDash(link.Image.Name), a.relativeTime(n.LastSeen), orDash(formatLabels(n.Labels)),
+					rows[i] = []string{n.ID, orDash(n.Hostname), orDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), sanitize(string(n.State)) + a.heldSuffix(n.Held), a.formatLink(n), a.formatNodeHealth(entries[i]), orDash(link.Image.Name), a.relativeTime(n.LastSeen), orDash(formatLabels(n.Labels)),
 						orDash(link.Version), fmt.Sprint(link.CurrentGeneration), orDash(n.Note)}
 				}
-				a.printWideTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "IMAGE", "SEEN", "LABELS", "VERSION", "GENERATION", "NOTE"}, 3, rows)
+				a.printWideTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "HEALTH", "IMAGE", "SEEN", "LABELS", "VERSION", "GENERATION", "NOTE"}, 3, rows)
 			})
 		}),
 	}

@@ -32,6 +32,14 @@ func (a *app) placementLs() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List placements (by default, only active ones)",
+		Long: `List placements with their health:
+
+  healthy    available
+  starting   started or changed recently, and not yet available
+  unhealthy  its probe fails, or its resources could not be applied
+  unknown    its node is disconnected, or it has not been probed since the last apply
+
+Use -o wide for the full reason.`,
 		Example: `  muster placement ls
   muster placement ls --module web
   muster placement ls --node 8CX2P53 --state any`,
@@ -48,17 +56,25 @@ func (a *app) placementLs() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.printResult(nonNil(ps), func(w io.Writer) {
+			health, err := loadHealth(c.Context(), f)
+			if err != nil {
+				return err
+			}
+			entries := make([]placementEntry, len(ps))
+			for i, p := range ps {
+				entries[i] = placementEntry{p, health.Placements[p.ID]}
+			}
+			return a.printResult(entries, func(w io.Writer) {
 				if len(ps) == 0 {
 					fmt.Fprintln(a.stderr, "no placements found; use --state any to include ended ones")
 					return
 				}
 				rows := make([][]string, len(ps))
-				for i, p := range ps {
-					rows[i] = []string{p.ID, orDash(p.Name), sanitize(p.Module), fmt.Sprint(p.Version), a.formatPlacementState(p.State) + a.heldSuffix(p.NodeHeld), a.relativeTime(&p.ChangedAt), a.nodeTitle(c.Context(), f, p.NodeID),
+				for i, p := range entries {
+					rows[i] = []string{p.ID, orDash(p.Name), sanitize(p.Module), fmt.Sprint(p.Version), a.formatPlacementState(p.State) + a.heldSuffix(p.NodeHeld), a.relativeTime(&p.ChangedAt), a.nodeTitle(c.Context(), f, p.NodeID), a.formatPlacementHealth(p.PlacementStatus),
 						orDash(string(p.Kind)), orDash(p.Disk), a.relativeTime(&p.CreatedAt)}
 				}
-				a.printWideTable(w, []string{"PLACEMENT", "NAME", "MODULE", "VERSION", "STATE", "SINCE", "NODE", "KIND", "DISK", "CREATED"}, 3, rows)
+				a.printWideTable(w, []string{"PLACEMENT", "NAME", "MODULE", "VERSION", "STATE", "SINCE", "NODE", "HEALTH", "KIND", "DISK", "CREATED"}, 3, rows)
 			})
 		}),
 	}

@@ -9,20 +9,13 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sync/errgroup"
 
 	"muster.internal/api"
-	"muster.internal/api/resource"
 )
 
 const (
 	// booterSilentAfter is how long a running booter can go without reporting.
 	booterSilentAfter = 45 * time.Second
-	// unprobedAfter is how long a health result may lack a generation. A current agent
-	// adds it within seconds of an apply; an older one never does.
-	unprobedAfter = time.Minute
-	// maxConcurrentNodeChecks limits the requests for reports and health.
-	maxConcurrentNodeChecks = 8
 	// maxItemsPerKind limits the table, so that one outage does not hide other problems.
 	maxItemsPerKind = 10
 )
@@ -54,9 +47,9 @@ func (a *app) statusCmd() *cobra.Command {
 		Short: "Summarize the fleet and list what needs attention",
 		Long: `Summarize the fleet and list what needs a person, each item with the command to run
 next: machines that await approval, failed setups, identity conflicts, disconnected
-nodes, failed applies, missing disks, degraded pools, unhealthy or unplaceable modules,
-halted, stalled or paused rollouts, stopped planning, and booters that are silent or
-report errors.
+nodes, failed applies, missing disks, degraded pools, modules that are unhealthy, below
+their minimum or unplaceable, halted, stalled or paused rollouts, stopped planning, and
+booters that are silent or report errors.
 
 The exit code is 0 whenever the status could be read. A read-only key is enough.`,
 		Example: `  muster status
@@ -89,7 +82,12 @@ func (s *fleetStatus) collect(ctx context.Context, f api.Fleet, now time.Time) e
 			nodes = append(nodes, *v.Node)
 		}
 	}
-	if err := s.checkNodes(ctx, f, nodes, now); err != nil {
+	health, err := f.FleetHealth(ctx)
+	if err != nil {
+		return err
+	}
+	s.checkModules(health)
+	if err := s.checkNodes(ctx, f, nodes, health); err != nil {
 		return err
 	}
 	if err := s.checkRollouts(ctx, f); err != nil {
@@ -169,9 +167,16 @@ func commandArgument(n api.Node) string {
 	return n.ID
 }
 
-// checkNodes checks the nodes that are not decommissioned. The API has no list of
-// reports, profiles or health, so these take requests per connected node.
-func (s *fleetStatus) checkNodes(ctx context.Context, f api.Fleet, nodes []api.Node, now time.Time) error {
+func (s *fleetStatus) checkModules(health api.FleetHealth) {
+	for _, name := range sortedKeys(health.Modules) {
+		if m := health.Modules[name]; m.Healthy < m.Minimum {
+			s.addItem("below_minimum", "module "+name, fmt.Sprintf("below its minimum of %d: %d of %d placements healthy", m.Minimum, m.Healthy, m.Desired), "placement ls --module "+name)
+		}
+	}
+}
+
+// checkNodes checks the nodes that are not decommissioned.
+func (s *fleetStatus) checkNodes(ctx context.Context, f api.Fleet, nodes []api.Node, health api.FleetHealth) error {
 	placements, err := allPlacements(ctx, f, api.PlacementFilter{})
 	if err != nil {
 		return err
@@ -191,10 +196,7 @@ func (s *fleetStatus) checkNodes(ctx context.Context, f api.Fleet, nodes []api.N
 		}
 	}
 
-	perNode := make([]fleetStatus, len(nodes))
-	checks, ctx := errgroup.WithContext(ctx)
-	checks.SetLimit(maxConcurrentNodeChecks)
-	for i, n := range nodes {
+	for _, n := range nodes {
 		name := commandArgument(n)
 		state := "disconnected"
 		switch {
@@ -209,55 +211,39 @@ func (s *fleetStatus) checkNodes(ctx context.Context, f api.Fleet, nodes []api.N
 			s.addItem("node_disconnected", "node "+name, "disconnected since "+n.Link.LastLinked.UTC().Format(time.DateTime)+" UTC", "explain node "+name)
 		default:
 			state = "connected"
-			checks.Go(func() error { return perNode[i].checkConnectedNode(ctx, f, n, placementsOn[n.ID], now) })
+			s.checkConnectedNode(n, placementsOn[n.ID], health)
 		}
 		s.Nodes[state]++
 	}
-	err = checks.Wait()
-	for _, found := range perNode {
-		s.Attention = append(s.Attention, found.Attention...)
-	}
-	return err
+	return nil
 }
 
-func (s *fleetStatus) checkConnectedNode(ctx context.Context, f api.Fleet, n api.Node, placements []api.PlacementRecord, now time.Time) error {
-	name := commandArgument(n)
-	switch r, err := f.NodeReport(ctx, n.ID); {
-	case api.IsCode(err, api.CodeNotFound):
-	case err != nil:
-		return err
-	case r.Report.Reverted != 0:
-		s.addItem("apply_failed", "node "+name, fmt.Sprintf("reverted generation %d because it was not confirmed", r.Report.Reverted), "node report "+name)
-	case applyFailure(name, r.Report.Outcome) != nil:
-		message := "last apply: " + string(r.Report.Outcome)
-		if i := slices.IndexFunc(r.Report.Lines, func(l resource.Line) bool { return l.Outcome == r.Report.Outcome }); i >= 0 {
-			message += " (" + string(r.Report.Lines[i].Ref) + ")"
+func (s *fleetStatus) checkConnectedNode(n api.Node, placements []api.PlacementRecord, health api.FleetHealth) {
+	name, status := commandArgument(n), health.Nodes[n.ID]
+	switch {
+	case status.RevertedGeneration != 0:
+		s.addItem("apply_failed", "node "+name, fmt.Sprintf("reverted generation %d because it was not confirmed", status.RevertedGeneration), "node report "+name)
+	case status.Outcome != "" && applyFailure(name, status.Outcome) != nil:
+		message := "last apply: " + string(status.Outcome)
+		if status.Cause != "" {
+			message += " (" + string(status.Cause) + ")"
 		}
 		s.addItem("apply_failed", "node "+name, message, "node report "+name)
 	}
-	profile, err := f.NodeProfile(ctx, n.ID)
-	if err != nil && !api.IsCode(err, api.CodeNotFound) {
-		return err
+	if status.Pool != "" && status.Pool != "healthy" {
+		s.addItem("pool_unhealthy", "node "+name, "its pool is "+status.Pool, "node inventory --profile "+name)
 	}
-	if pool := poolHealth(profile.Profile); pool != "" && pool != "healthy" {
-		s.addItem("pool_unhealthy", "node "+name, "its pool is "+pool, "node inventory --profile "+name)
+	if n.State == api.NodeQuiesced {
+		return
 	}
-	if len(placements) == 0 || n.State == api.NodeQuiesced {
-		return nil
-	}
-	health, err := f.NodeHealth(ctx, n.ID)
-	if err != nil && !api.IsCode(err, api.CodeNotFound) {
-		return err
-	}
-	if now.Sub(health.ReportedAt) > unprobedAfter && slices.ContainsFunc(health.Placements, func(h api.PlacementHealth) bool { return h.Healthy && h.Generation == 0 }) {
+	if status.AgentOutdated {
 		s.addItem("agent_outdated", "node "+name, "its health reports name no generation, so its placements do not count as available; update muster-host", "node show "+name)
 	}
 	for _, p := range placements {
-		if i := slices.IndexFunc(health.Placements, func(h api.PlacementHealth) bool { return h.ID == p.ID && !h.Healthy }); i >= 0 {
-			s.addItem("placement_unhealthy", "module "+p.Module, fmt.Sprintf("unhealthy on %s: %s", name, firstNonEmpty(health.Placements[i].Reason, "no response")), "explain placement "+firstNonEmpty(p.Name, p.ID))
+		if h := health.Placements[p.ID]; h.Health == api.Unhealthy {
+			s.addItem("placement_unhealthy", "module "+p.Module, fmt.Sprintf("unhealthy on %s: %s", name, firstNonEmpty(h.Reason, "no response")), "explain placement "+firstNonEmpty(p.Name, p.ID))
 		}
 	}
-	return nil
 }
 
 func (s *fleetStatus) checkPlan(ctx context.Context, f api.Fleet) error {

@@ -32,9 +32,16 @@ func (f failingFleet) NodeHealth(ctx context.Context, id string) (h api.NodeHeal
 	return h, err
 }
 
-func (f failingFleet) NodeProfile(context.Context, string) (p api.NodeProfile, _ error) {
-	p.Profile.Profile = []byte(`{"pool":{"kind":"btrfs","groups":[{"type":"mirror","bears":1,"members":[{"name":"sda","state":"online"},{"name":"sdb","state":"missing"}]}]}}`)
-	return p, nil
+func (f failingFleet) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
+	h, err := f.fleet.FleetHealth(ctx)
+	for id, n := range h.Nodes {
+		h.Nodes[id] = api.NodeStatus{Placements: n.Placements, Outcome: resource.OutcomeFailed, Cause: "package:chrony", FailedResources: 1, Pool: "degraded", AgentOutdated: true}
+	}
+	for id := range h.Placements {
+		h.Placements[id] = api.PlacementStatus{Health: api.Unhealthy, Reason: "connection refused"}
+	}
+	h.Modules["motd"] = api.ModuleStatus{Desired: 3, Updated: 2, Healthy: 1, Minimum: 2, Rollout: api.RolloutHalted}
+	return h, err
 }
 
 func (f failingFleet) Booters(ctx context.Context) ([]api.BooterStatus, error) {
@@ -50,6 +57,11 @@ type listOnlyFleet struct {
 
 func (f listOnlyFleet) Node(context.Context, string) (_ api.NodeDetail, _ error) {
 	f.t.Error("a list requested a single node")
+	return
+}
+
+func (f listOnlyFleet) NodeReport(context.Context, string) (_ api.NodeReport, _ error) {
+	f.t.Error("a list requested a single report")
 	return
 }
 
@@ -85,9 +97,18 @@ func TestStatusAndMachineViews(t *testing.T) {
 		t.Errorf("want a row for each of 4 machines, without wide columns:\n%s", table)
 	}
 	f.succeed("machine ls -o wide", `UUID`, `approved +5ca1ab1e`)
+	f.succeed("status")
+	f.succeed("module ls", `motd +1 +1 +1 +1 `, `big +1 +1 +0 +0 `)
+	f.succeed("module ls -o json", `"updated": 1`)
+	f.succeed("node ls", `connected +1/1 `)
+	f.succeed("placement ls -o json", `"health": "healthy"`)
 
 	f.wrapClient(func(real fleet) fleet { return failingFleet{real} })
-	f.succeed("status", `booter rack2: silent`, `node web1: its pool is degraded`, `node web1: last apply: failed \(package:chrony\)\n +muster node report web1`, `module motd: unhealthy on web1: connection refused`)
+	f.succeed("status", `booter rack2: silent`, `node web1: its pool is degraded`, `node web1: last apply: failed \(package:chrony\)\n +muster node report web1`, `module motd: unhealthy on web1: connection refused`,
+		`module motd: below its minimum of 2: 1 of 3 placements healthy`, `node web1: .*update muster-host`)
+	f.succeed("module ls", `motd +1 +3 +2 +1 \(minimum 2\) +halted`)
+	f.succeed("node ls", `connected +0/1, 1 resource failed`)
+	f.succeed("placement ls", `unhealthy: connection refused`)
 	f.expect(exitFailed, "", "node report web1", "package:chrony")
 	f.expect(exitFailed, "", "node report web1 -o json", `"outcome": "failed"`)
 	f.expect(exitFailed, "", "node report web1 --briefing")
@@ -97,39 +118,6 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.succeed("registration disable web1 --yes")
 	f.succeed("blueprint disable --reason maintenance")
 	f.succeed("status", `node web1: .*registration is disabled`, `planner: stopped by .*\n +muster blueprint enable`)
-}
-
-// fixedHealthFleet reports the same health, and no apply, for every node.
-type fixedHealthFleet struct {
-	api.Fleet
-	health api.NodeHealth
-}
-
-func (fixedHealthFleet) NodeProfile(context.Context, string) (api.NodeProfile, error) {
-	return api.NodeProfile{}, nil
-}
-
-func (fixedHealthFleet) NodeReport(context.Context, string) (api.NodeReport, error) {
-	return api.NodeReport{}, api.Problemf(api.CodeNotFound, "no report")
-}
-
-func (f fixedHealthFleet) NodeHealth(context.Context, string) (api.NodeHealth, error) {
-	return f.health, nil
-}
-
-// The planner ignores health without a generation, which blocks every rollout.
-func TestStatusListsOutdatedAgent(t *testing.T) {
-	for _, c := range []struct {
-		generation int64
-		age        time.Duration
-		items      int
-	}{{0, time.Hour, 1}, {0, time.Second, 0}, {3, time.Hour, 0}} {
-		f := fixedHealthFleet{health: api.NodeHealth{ReportedAt: noon.Add(-c.age), Placements: []api.PlacementHealth{{Healthy: true, Generation: c.generation}}}}
-		var s fleetStatus
-		if err := s.checkConnectedNode(t.Context(), f, api.Node{}, make([]api.PlacementRecord, 1), noon); err != nil || len(s.Attention) != c.items {
-			t.Errorf("%+v: got %+v, %v", c, s.Attention, err)
-		}
-	}
 }
 
 func TestConflictingMachineKeepsItsOwnView(t *testing.T) {

@@ -301,6 +301,7 @@ var methodCalls = []methodCall{
 	call0("HookCalls", "viewer", func(e allServices, c context.Context) ([]api.HookCall, error) {
 		return e.HookCalls(c, api.HookFilter{State: api.HookGivenUp, After: "a", Limit: 9})
 	}),
+	call0("FleetHealth", "viewer", allServices.FleetHealth),
 	call1("Moves", "viewer", allServices.Moves),
 	call1("RegistrationHistory", "viewer", allServices.RegistrationHistory),
 	call2("RemoveNode", "key-full", allServices.RemoveNode),

@@ -80,6 +80,9 @@ func (s session) SetBudget(_ ctx, c api.BudgetChange) (api.Budget, error) {
 func (s session) Explain(_ ctx, kind api.Subject, id string) (api.Explanation, error) {
 	return fakeResult[api.Explanation](s.f, "Explain", kind, id)
 }
+func (s session) FleetHealth(ctx) (api.FleetHealth, error) {
+	return fakeResult[api.FleetHealth](s.f, "FleetHealth")
+}
 func (s session) Moves(_ ctx, f api.MoveFilter) ([]api.MoveRecord, error) {
 	return fakeResult[[]api.MoveRecord](s.f, "Moves", f)
 }

@@ -20,6 +20,8 @@ func (a *API) registerPlacementRoutes() {
 			ps, err := s.Placements(ctx, api.PlacementFilter{Node: in.Node, Module: in.Module, State: api.PlacementState(in.State), After: in.After, Limit: in.Limit})
 			return newPage(ps, in.Limit, func(p api.PlacementRecord) string { return p.ID }, err)
 		})
+	handleJSON(a, op{method: get, path: "/v1/fleet/health", id: "get-fleet-health", summary: "Get the health of every placement, module and node", actions: anyOf(api.ActPlanRead)},
+		func(ctx context.Context, s Session, _ *noInput) (api.FleetHealth, error) { return s.FleetHealth(ctx) })
 	handleJSON(a, op{method: get, path: "/v1/placements/{id}", id: "get-placement", summary: "Get a placement and its entry in the target", actions: anyOf(api.ActPlanRead)},
 		func(ctx context.Context, s Session, in *idInput) (api.PlacementDetail, error) {
 			return s.Placement(ctx, in.ID)

@@ -1,0 +1,52 @@
+package api
+
+import "muster.internal/api/resource"
+
+// HealthStatus summarizes the health of a placement.
+type HealthStatus string
+
+const (
+	Healthy        HealthStatus = "healthy"  // available
+	HealthStarting HealthStatus = "starting" // started or changed recently, and not yet available
+	Unhealthy      HealthStatus = "unhealthy"
+	HealthUnknown  HealthStatus = "unknown" // its node is disconnected, or its verdict is outdated
+)
+
+// FleetHealth is the health of the fleet at one moment, as the planner sees it.
+type FleetHealth struct {
+	Modules    map[string]ModuleStatus    `json:"modules"`    // desired modules, by name
+	Nodes      map[string]NodeStatus      `json:"nodes"`      // by node ID; excludes decommissioned nodes
+	Placements map[string]PlacementStatus `json:"placements"` // by placement ID; excludes ended placements
+}
+
+// A PlacementStatus is the health of a placement in the target blueprint.
+type PlacementStatus struct {
+	Health HealthStatus `json:"health,omitempty"`
+	Reason string       `json:"health_reason,omitempty"` // why it is not healthy
+}
+
+// A ModuleStatus counts the placements of a module.
+type ModuleStatus struct {
+	Desired int `json:"desired"` // placements that its rule asks for
+	Updated int `json:"updated"` // placements whose agents have applied the desired version
+	Healthy int `json:"healthy"` // healthy placements of any version
+	Minimum int `json:"minimum"`
+	// Rollout is the state of the module's latest rollout, if it has one.
+	Rollout RolloutState `json:"rollout,omitempty"`
+}
+
+// A NodeStatus summarizes the latest reports of a node's agent.
+type NodeStatus struct {
+	Placements int `json:"placements"`
+	Healthy    int `json:"healthy"` // how many of the placements are healthy
+	// Outcome is the outcome of the last apply, or empty if there was none. If it did not
+	// succeed, Cause is the first resource with that outcome.
+	Outcome         resource.Outcome `json:"outcome,omitempty"`
+	Cause           resource.Ref     `json:"cause,omitempty"`
+	FailedResources int              `json:"failed_resources,omitempty"`
+	// RevertedGeneration is the declaration that the agent reverted, or 0.
+	RevertedGeneration int64  `json:"reverted_generation,omitempty"`
+	Pool               string `json:"pool,omitempty"` // health of the storage pool, if there is one
+	// AgentOutdated is set if the agent is too old for its health reports to count.
+	AgentOutdated bool `json:"agent_outdated,omitempty"`
+}

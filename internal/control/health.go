@@ -1,0 +1,60 @@
+package control
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/domain/planner"
+)
+
+// unprobedAfter is how long after an apply a health result may lack a generation. A
+// current agent adds it within seconds; an older one never does.
+const unprobedAfter = time.Minute
+
+// FleetHealth evaluates the planner's input, so that lists and plans never disagree.
+func (s session) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
+	p := s.planning
+	p.pass.Lock()
+	defer p.pass.Unlock()
+	state, err := p.reader.ReadAll(ctx, s.now())
+	if err != nil {
+		return api.FleetHealth{}, err
+	}
+	if !p.refreshLinks(&state) {
+		p.idleVersion = 0 // the next planning pass has not seen these connection states
+	}
+	h := planner.Health(p.buildInput(state))
+	for i := range state.Nodes {
+		if n := &state.Nodes[i]; n.State != api.NodeDecommissioned {
+			h.Nodes[n.ID] = addReports(h.Nodes[n.ID], n, s.now())
+		}
+	}
+	return h, nil
+}
+
+// addReports returns s with a summary of the node's last apply and storage pool.
+func addReports(s api.NodeStatus, n *planning.FleetNode, now time.Time) api.NodeStatus {
+	if pool := n.System.Pool; pool != nil {
+		s.Pool = pool.Health()
+	}
+	r := n.Report
+	if r == nil {
+		return s
+	}
+	s.Outcome, s.RevertedGeneration = r.Outcome, r.Reverted
+	for _, l := range r.Lines {
+		if l.Outcome == resource.OutcomeFailed {
+			s.FailedResources++
+		}
+		if s.Cause == "" && l.Outcome == r.Outcome && l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged {
+			s.Cause = l.Ref
+		}
+	}
+	s.AgentOutdated = n.Link != nil && n.Link.Capability < api.ProbeCapability && now.Sub(r.Finished) > unprobedAfter &&
+		slices.ContainsFunc(n.Health, func(h api.PlacementHealth) bool { return h.Healthy && h.Generation == 0 })
+	return s
+}

@@ -1,0 +1,112 @@
+package planner
+
+import (
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// startupGrace is how long after its start an unhealthy placement is shown as starting.
+// It affects no decision.
+const startupGrace = time.Minute
+
+// Health returns the health of the placements in the current blueprint (in.Parent), by
+// the rules that Plan uses. For nodes, it fills in only the counts of placements.
+func Health(in Input) api.FleetHealth {
+	h := api.FleetHealth{Modules: map[string]api.ModuleStatus{}, Nodes: map[string]api.NodeStatus{}, Placements: map[string]api.PlacementStatus{}}
+	b := in.Parent
+	if b == nil {
+		b = new(api.Blueprint)
+	}
+	nodes := map[string]*Node{}
+	for i := range in.Nodes {
+		nodes[in.Nodes[i].ID] = &in.Nodes[i]
+	}
+	desired := map[string]*module.Module{}
+	for i := range in.Modules {
+		m := &in.Modules[i]
+		desired[m.Name], h.Modules[m.Name] = m, api.ModuleStatus{Minimum: m.Minimum()}
+	}
+	for i := range b.Nodes {
+		n := &node{in: nodes[b.Nodes[i].ID], now: b.Nodes[i]}
+		for at := range n.now.Placements {
+			pl := &n.now.Placements[at]
+			if pl.State == api.PlacementRemoved || pl.State == api.PlacementLost {
+				continue
+			}
+			status := n.placementStatus(pl, at, in.CreatedAt)
+			h.Placements[pl.ID] = status
+			n.countHealth(&h, pl, desired[pl.Module], status.Health == api.Healthy)
+		}
+	}
+	for name, m := range desired {
+		s := h.Modules[name]
+		if fixed := m.Place.Replicas + len(m.Place.Pinned); fixed > 0 {
+			s.Desired = fixed
+		}
+		for _, r := range b.Rollouts {
+			if r.Module == name {
+				s.Rollout = r.State
+			}
+		}
+		h.Modules[name] = s
+	}
+	return h
+}
+
+// countHealth adds a placement to the totals of its node and of its module m, which is
+// nil if it is no longer desired.
+func (n *node) countHealth(h *api.FleetHealth, pl *api.BlueprintPlacement, m *module.Module, healthy bool) {
+	onNode, ofModule := h.Nodes[n.now.ID], h.Modules[pl.Module]
+	onNode.Placements++
+	if healthy {
+		onNode.Healthy++
+		ofModule.Healthy++
+	}
+	h.Nodes[n.now.ID] = onNode
+	if m == nil {
+		return
+	}
+	if pl.State != api.PlacementMoving { // its replacement is counted instead
+		ofModule.Desired++
+		if s := n.seen(); pl.Version == m.Version && pl.Declared() && s != nil && s.Reconciled >= pl.Since {
+			ofModule.Updated++
+		}
+	}
+	h.Modules[pl.Module] = ofModule
+}
+
+// placementStatus returns the health of a placement that has not ended.
+func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time) api.PlacementStatus {
+	if n.isAvailable(pl, at) {
+		return api.PlacementStatus{Health: api.Healthy}
+	}
+	status := api.PlacementStatus{Health: api.Unhealthy, Reason: n.unavailableReason(pl, at)}
+	s := n.seen()
+	if n.isFrozen() || n.in.Disconnected || s == nil {
+		status.Health = api.HealthUnknown
+		return status
+	}
+	o := s.findPlacement(pl.ID, at)
+	recent := pl.Unverified != nil && now.Sub(pl.Unverified.StartedAt) < startupGrace
+	switch {
+	case pl.Held:
+		status.Health = api.HealthStarting
+	case s.Reverted != 0 && s.Reconciled < pl.Since:
+	case s.Reconciled < pl.Since:
+		status.Health = api.HealthStarting
+	case o == nil:
+	case o.Failed:
+		status.Reason = o.Reason
+	case o.Outdated:
+		status.Health = api.HealthUnknown
+	case !o.Healthy:
+		if status.Reason = o.Reason; recent {
+			status.Health = api.HealthStarting
+		}
+	case !o.CaughtUp && (pl.Unverified != nil || pl.State == api.PlacementReserved):
+		status.Health = api.HealthStarting
+	}
+	return status
+}

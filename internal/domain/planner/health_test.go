@@ -1,0 +1,65 @@
+package planner_test
+
+import (
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/planner"
+)
+
+func TestHealthOfPlacements(t *testing.T) {
+	now := time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
+	type (
+		N = planner.Node
+		P = api.BlueprintPlacement
+	)
+	crash := func(n *N) {
+		n.Seen.Placements[0] = planner.SeenPlacement{ID: "p", Reason: "app.service failed (exit 3)"}
+	}
+	for _, c := range []struct {
+		name    string
+		change  func(*N, *P)
+		want    api.HealthStatus
+		updated int
+	}{
+		{"up", func(*N, *P) {}, api.Healthy, 1},
+		{"old version", func(_ *N, p *P) { p.Version = 1 }, api.Healthy, 0},
+		{"disconnected", func(n *N, _ *P) { n.Disconnected = true }, api.HealthUnknown, 1},
+		{"outdated verdict", func(n *N, _ *P) { n.Seen.Placements[0].Outdated = true }, api.HealthUnknown, 1},
+		{"not applied", func(_ *N, p *P) { p.Since = 4 }, api.HealthStarting, 0},
+		{"reverted", func(n *N, _ *P) { n.Seen.Reconciled, n.Seen.Reverted = 0, 3 }, api.Unhealthy, 0},
+		{"crashed", func(n *N, _ *P) { crash(n) }, api.Unhealthy, 1},
+		{"just started", func(n *N, p *P) { crash(n); p.Unverified = &api.Verification{StartedAt: now} }, api.HealthStarting, 1},
+		{"never came up", func(n *N, p *P) { crash(n); p.Unverified = &api.Verification{StartedAt: now.Add(-time.Hour)} }, api.Unhealthy, 1},
+		{"apply failed", func(n *N, p *P) {
+			crash(n)
+			n.Seen.Placements[0].Failed, p.Unverified = true, &api.Verification{StartedAt: now}
+		}, api.Unhealthy, 1},
+	} {
+		n := N{ID: "n", Registration: api.Approved, Seen: &planner.Seen{Reconciled: 3, Placements: []planner.SeenPlacement{{ID: "p", Healthy: true, CaughtUp: true}}}}
+		p := P{Placement: api.Placement{ID: "p", Module: "web", State: api.PlacementPlaced}, Version: 2, Since: 3}
+		c.change(&n, &p)
+		m := module.Module{Name: "web", Version: 2}
+		m.Place.Replicas = 3
+		ended := P{Placement: api.Placement{ID: "q", Module: "web", State: api.PlacementRemoved}}
+		h := planner.Health(planner.Input{CreatedAt: now, Nodes: []N{n}, Modules: []module.Module{m}, Parent: &api.Blueprint{
+			Nodes:    []api.BlueprintNode{{ID: "n", Placements: []P{p, ended}}},
+			Rollouts: []api.Rollout{{Module: "web", State: api.RolloutHalted}, {Module: "db", State: api.RolloutCompleted}},
+		}})
+		want := api.ModuleStatus{Desired: 3, Updated: c.updated, Minimum: m.Minimum(), Rollout: api.RolloutHalted}
+		if c.want == api.Healthy {
+			want.Healthy = 1
+		}
+		if got := h.Placements["p"]; got.Health != c.want || (got.Reason == "") != (c.want == api.Healthy) {
+			t.Errorf("%s: placement is %+v, want %s", c.name, got, c.want)
+		}
+		if got := h.Modules["web"]; got != want {
+			t.Errorf("%s: module is %+v, want %+v", c.name, got, want)
+		}
+		if got := h.Nodes["n"]; got != (api.NodeStatus{Placements: 1, Healthy: want.Healthy}) {
+			t.Errorf("%s: node is %+v", c.name, got)
+		}
+	}
+}
