@@ -19,6 +19,12 @@ type NodeService interface {
 	Node(ctx context.Context, nodeID string) (NodeDetail, error)
 	// TransitionNode applies the event no_provision, quiesce, resume or graceful_remove.
 	TransitionNode(ctx context.Context, nodeID string, e Event) (Node, error)
+	// DrainNode is like the event quiesce, with an optional override.
+	DrainNode(ctx context.Context, nodeID string, o Override) (Node, error)
+	// RebootNodes starts a rolling reboot or image upgrade.
+	RebootNodes(ctx context.Context, r RebootRequest) (Rollout, error)
+	// ForceReboot reboots nodes at once. It is an audited emergency override.
+	ForceReboot(ctx context.Context, r ForceRebootRequest) (RebootImpact, error)
 	// RemoveNode starts a graceful removal. Calling it again changes the options, until the node
 	// has left the fleet.
 	RemoveNode(ctx context.Context, nodeID string, r RemoveNodeRequest) (Node, error)
@@ -38,7 +44,8 @@ type NodeService interface {
 	SetReservoir(ctx context.Context, nodeID string, r module.Capacity) (Node, error)
 	// NoteNode sets a node's note. An empty note removes it.
 	NoteNode(ctx context.Context, nodeID string, n Note) (Node, error)
-	// SendCommand queues a command for the node's agent.
+	// SendCommand queues a command for the node's agent. CommandRebootDrained is short for
+	// RebootNodes, and CommandReboot for ForceReboot.
 	SendCommand(ctx context.Context, nodeID string, kind CommandKind) (NodeCommand, error)
 }
 
@@ -89,10 +96,13 @@ type Node struct {
 	Held RegistrationState `json:"held,omitempty"`
 	// KeepBootRecords is set if the node's graceful removal leaves its boot records
 	// enrolled.
-	KeepBootRecords bool       `json:"keep_boot_records,omitempty"`
-	CreatedAt       time.Time  `json:"created_at"`
-	LastSeen        *time.Time `json:"last_seen,omitempty"`
-	Link            *NodeLink  `json:"link,omitempty"` // nil if the agent has never connected
+	KeepBootRecords bool `json:"keep_boot_records,omitempty"`
+	// ForceReason is set while an Override exempts the node's drain or removal from the
+	// disruption budget.
+	ForceReason string     `json:"force_reason,omitempty"`
+	CreatedAt   time.Time  `json:"created_at"`
+	LastSeen    *time.Time `json:"last_seen,omitempty"`
+	Link        *NodeLink  `json:"link,omitempty"` // nil if the agent has never connected
 	// Labels, Reservoir and Note are set by operators.
 	Labels    map[string]string `json:"labels,omitempty"`
 	Reservoir module.Capacity   `json:"reservoir,omitzero"`
@@ -148,6 +158,7 @@ type RemoveNodeRequest struct {
 	// KeepBootRecords leaves the machine's boot records enrolled, so that it can still
 	// boot its image.
 	KeepBootRecords bool `json:"keep_boot_records"`
+	Override
 }
 
 // An ExpungeRequest confirms an expunge. For a node, Confirm must be the machine's

@@ -68,6 +68,10 @@ type Rollout struct {
 	Module string   `json:"module,omitempty"`
 	From   Revision `json:"from,omitzero"`
 	To     Revision `json:"to,omitzero"`
+	// Image, DeadlineSeconds and Nodes describe a reboot rollout; see RebootRequest.
+	Image ImageRef `json:"image,omitzero"`
+	DeadlineSeconds int `json:"deadline_seconds,omitempty"`
+	Nodes []RolloutNode `json:"nodes,omitempty"`
 	// RollbackOf is the ID of the rollout that this one undoes.
 	RollbackOf string `json:"rollback_of,omitempty"`
 
@@ -94,6 +98,9 @@ type Rollout struct {
 func (r Rollout) Title() string {
 	if r.Kind == RolloutModule {
 		return fmt.Sprintf("rollout of %s version %d", r.Module, r.To.Version)
+	}
+	if r.Image.Name != "" {
+		return "rollout of image " + r.Image.Name
 	}
 	return fmt.Sprintf("%s rollout %s", r.Kind, r.ID)
 }

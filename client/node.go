@@ -19,6 +19,18 @@ func (c *Client) TransitionNode(ctx context.Context, nodeID string, e api.Event)
 	return fetch[api.Node](ctx, c, post(nil, "/v1/nodes", nodeID, eventSegment(e)))
 }
 
+func (c *Client) DrainNode(ctx context.Context, nodeID string, o api.Override) (api.Node, error) {
+	return fetch[api.Node](ctx, c, put(o, "/v1/nodes", nodeID, "drain"))
+}
+
+func (c *Client) RebootNodes(ctx context.Context, r api.RebootRequest) (api.Rollout, error) {
+	return fetch[api.Rollout](ctx, c, post(r, "/v1/reboots"))
+}
+
+func (c *Client) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (api.RebootImpact, error) {
+	return fetch[api.RebootImpact](ctx, c, post(r, "/v1/forced-reboots"))
+}
+
 func (c *Client) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (api.Node, error) {
 	return fetch[api.Node](ctx, c, put(r, "/v1/nodes", nodeID, "removal"))
 }

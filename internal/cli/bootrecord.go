@@ -176,6 +176,9 @@ expires after 4 hours by default and after 24 hours at most.`,
 			if err != nil {
 				return err
 			}
+			if o.image != "" && r.State == api.Enrolled && !a.structuredOutput() {
+				fmt.Fprintf(a.stderr, "the image takes effect at the next boot; to drain, upgrade and verify a node, use: muster node reboot NODE --image %s\n", sanitize(o.image))
+			}
 			return a.printResult(r, func(w io.Writer) { a.printBootRecord(w, r) })
 		}),
 	}

@@ -33,7 +33,7 @@ except with --wait.`)
 			selectable(withKubectlAlias("cordon", a.nodeTransitionCmd("no-provision", "Stop placing new work on a node", "Stop placing new work on a node. Existing placements keep running. Undo with resume.", "will receive no new placements", ""))),
 			selectable(withKubectlAlias("drain", a.nodeTransitionCmd("quiesce", "Drain a node for maintenance", "Drain a node for maintenance: move the placements that can move and stop the rest.\nUndo with resume.", "is draining", ""))),
 			selectable(withKubectlAlias("uncordon", a.nodeTransitionCmd("resume", "Return a node to service", "Return a node to service. Cancels no-provision, quiesce or an unfinished graceful\nremoval.", "resumed", ""))),
-			selectable(a.nodeReboot())),
+			a.nodeReboot()),
 		newHelpSection("Credential", selectable(a.nodeGrant()), a.nodeGrants(), selectable(a.nodeRevoke()), selectable(a.nodeRekey()), a.nodeTicket()),
 		newHelpSection("Join and Removal", a.nodeAdd(),
 			selectable(a.nodeTransitionCmd("graceful-remove", "Drain a node, then remove it from the fleet",

@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 func (a *app) nodeRekey() *cobra.Command {
@@ -28,49 +27,6 @@ does this when it reconnects; "muster node show" lists the pending command.`,
 	}
 }
 
-func (a *app) nodeReboot() *cobra.Command {
-	var drained, now bool
-	c := &cobra.Command{
-		Use:   "reboot NODE",
-		Short: "Reboot a node",
-		Long: `Reboot a node through its agent. Specify one of:
-
-  --drained  drain the node, reboot it when it is empty, then return it to service;
-             resume cancels this until the agent receives the command
-  --now      reboot immediately, stopping everything that runs on the node
-
-The reboot is complete when the agent reconnects from a new boot. Until then, "muster
-node show" lists the pending command, and "muster audit ls" records each step. A
-disconnected agent reboots when it reconnects. muster does not verify a power cycle.`,
-		Example: `  muster node reboot 8CX2P53 --drained
-  muster node reboot --selector rack=r1 --now
-  muster node reboot --selector rack=r1 --drained --wait   # one at a time`,
-		Args: exactArgs("NODE"),
-		PreRunE: func(*cobra.Command, []string) error {
-			if drained == now {
-				return usagef("specify either --drained (move or stop workloads first) or --now (reboot immediately)")
-			}
-			return nil
-		},
-		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
-			change := pendingChange{action: "reboot node " + n.Title()}
-			if drained {
-				change.action, change.whatIf = "drain and "+change.action, &api.WhatIf{Event: lifecycle.Quiesce, Node: n.ID}
-			}
-			if err := a.confirmChange(c, change); err != nil {
-				return err
-			}
-			if drained {
-				return a.sendNodeCommand(c.Context(), f, n, api.CommandRebootDrained, "will reboot the machine once it is drained")
-			}
-			return a.sendNodeCommand(c.Context(), f, n, api.CommandReboot, "will reboot the machine")
-		}),
-	}
-	c.Flags().BoolVar(&drained, "drained", false, "drain the node first and resume it afterwards")
-	c.Flags().BoolVar(&now, "now", false, "reboot immediately")
-	return c
-}
-
 // sendNodeCommand queues a command for a node's agent and prints what the agent will
 // do.
 func (a *app) sendNodeCommand(ctx context.Context, f fleet, n api.Node, kind api.CommandKind, result string) error {
@@ -79,11 +35,15 @@ func (a *app) sendNodeCommand(ctx context.Context, f fleet, n api.Node, kind api
 		return err
 	}
 	return a.printResultAndWait(ctx, o, commandIsDone(f, n, kind), func(w io.Writer) {
+		printQueuedCommand(w, n, result)
+	})
+}
+
+func printQueuedCommand(w io.Writer, n api.Node, result string) {
 		if n.Link != nil && !n.Link.Linked {
 			result += " when it reconnects; disconnected since " + n.Link.LastLinked.UTC().Format(time.DateTime) + " UTC"
 		}
 		fmt.Fprintf(w, "the agent on %s (%s) %s\n", n.ID, nodeName(n), result)
-	})
 }
 
 const (

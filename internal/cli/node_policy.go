@@ -27,13 +27,18 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 		Args:    exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
 			send := func(ctx context.Context) (api.Node, error) {
-				if c.Flags().Changed("keep-boot-records") {
+				switch keep := c.Flags().Changed("keep-boot-records"); {
+				case keep:
 					return f.RemoveNode(ctx, n.ID, removal)
+				case removal.Force && e == lifecycle.GracefulRemove:
+					return f.RemoveNode(ctx, n.ID, api.RemoveNodeRequest{KeepBootRecords: n.KeepBootRecords, Override: removal.Override})
+				case removal.Force:
+					return f.DrainNode(ctx, n.ID, removal.Override)
 				}
 				return f.TransitionNode(ctx, n.ID, e)
 			}
 			action := strings.NewReplacer("graceful-", "gracefully ", "no-provision", "cordon").Replace(verb)
-			change := pendingChange{action: action + " node " + n.Title(), warning: warning, hardware: machineIdentity(n.ServerUUID, n.Serial, n.Hostname), whatIf: &api.WhatIf{Event: e, Node: n.ID}}
+			change := pendingChange{action: action + " node " + n.Title(), warning: warning, hardware: machineIdentity(n.ServerUUID, n.Serial, n.Hostname), whatIf: &api.WhatIf{Event: e, Node: n.ID, Force: removal.Force}}
 			change.request = func(ctx context.Context) error { return errorOf(send(ctx)) }
 			if warning != "" && n.State != api.NodeDecommissioned {
 				// Only used for the warning, and many nodes have no declaration.
@@ -60,6 +65,7 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 				}
 				fmt.Fprintf(w, "%s (%s) %s\n", n.ID, nodeName(n), result)
 				printKeptBootRecords(w, n)
+				a.warnForced(w, n)
 				if n.State != api.NodeDecommissioned {
 					a.warnHeld(was)
 				}
@@ -70,10 +76,26 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 			})
 		}),
 	}
+	if e == lifecycle.Quiesce || e == lifecycle.GracefulRemove {
+		c.Flags().BoolVar(&removal.Force, "force", false, "emergency override: ignore the disruption budget and module minimums; requires --reason")
+		c.Flags().StringVar(&removal.Reason, "reason", "", "with --force, a one-line reason for the audit log")
+		c.PreRunE = func(*cobra.Command, []string) error {
+			if removal.Force != (removal.Reason != "") {
+				return usagef("--force and --reason must be used together; the reason is recorded in the audit log")
+			}
+			return nil
+		}
+	}
 	if e == lifecycle.GracefulRemove {
 		c.Flags().BoolVar(&removal.KeepBootRecords, "keep-boot-records", false, "keep serving the machine's image from its enrolled boot records")
 	}
 	return c
+}
+
+func (a *app) warnForced(w io.Writer, n api.Node) {
+	if n.ForceReason != "" && n.State != api.NodeDecommissioned {
+		a.warn(w, "the node ignores the disruption budget until its policy changes: %s", sanitize(n.ForceReason))
+	}
 }
 
 func printKeptBootRecords(w io.Writer, n api.Node) {

@@ -43,6 +43,7 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 		a.warn(w, "%s", sanitize(reason))
 	}
 	printKeptBootRecords(w, d.Node)
+	a.warnForced(w, d.Node)
 	for _, o := range d.Commands {
 		status := "not delivered yet"
 		if o.DeliveredAt != nil {

@@ -76,6 +76,10 @@ func (a *app) printRollouts(w io.Writer, all []api.Rollout) {
 // formatRolloutChange describes what a rollout changes, such as "version 1 to 2".
 func formatRolloutChange(r api.Rollout) string {
 	switch {
+	case r.Image.Name != "":
+		return "image " + r.Image.Name
+	case r.Kind == api.RolloutReboot && r.RollbackOf != "":
+		return "back to the previous images"
 	case r.Kind != api.RolloutModule:
 		return string(r.Kind)
 	case r.RollbackOf != "" || r.From.Equal(r.To):
@@ -170,6 +174,7 @@ func (a *app) printRolloutDetail(ctx context.Context, w io.Writer, f fleet, d ap
 		fmt.Fprintln(w)
 		a.printRolloutPlacements(w, d.Placements)
 	}
+	a.printRebootNodes(w, d.Nodes)
 	report, hidden := api.PlanReport{Done: d.Next, Waits: d.Waits, Refused: d.Refused}, 0
 	if a.output != "wide" && len(report.Waits) > maxRolloutRows {
 		report.Waits, hidden = report.Waits[:maxRolloutRows], len(report.Waits)-maxRolloutRows
@@ -278,7 +283,10 @@ budget. Data is not restored, so check that the old version can read what the ne
 wrote.
 
 To return to any other version, use "muster module set-desired". To undo a changed
-secret, set its previous value again.`,
+secret, set its previous value again.
+
+Undoing an image upgrade reboots the upgraded nodes into their previous images. Undoing
+a plain reboot cancels the reboots that have not begun.`,
 		Example: `  muster rollout undo web --dry-run
   muster rollout undo web --wait`,
 		Args: exactArgs("ROLLOUT"),
@@ -299,11 +307,11 @@ secret, set its previous value again.`,
 			if err != nil {
 				return err
 			}
-			restored := map[string]int64{}
+			restored := a.waitForRebootRollback(f, r)
 			if r.Kind == api.RolloutModule {
-				restored[r.Module] = r.From.Version
+				restored = a.waitForModules(f, map[string]int64{r.Module: r.From.Version})
 			}
-			return a.printResultAndWait(c.Context(), r, a.waitForModules(f, restored), func(w io.Writer) {
+			return a.printResultAndWait(c.Context(), r, restored, func(w io.Writer) {
 				fmt.Fprintf(w, "the %s is undone\n", sanitize(r.Title()))
 				if r.Kind == api.RolloutModule {
 					fmt.Fprintf(w, "%s returns to version %d\n", sanitize(r.Module), r.From.Version)

@@ -106,6 +106,8 @@ func (a *app) checkRollout(d api.RolloutDetail) (pending string, err error) {
 		return fmt.Sprintf("the %s to be resumed: %s", d.Title(), d.Reason), nil
 	case !d.State.Ended():
 		return fmt.Sprintf("the %s: %s", d.Title(), formatRolloutProgress(d.Rollout)), nil
+	case d.Kind == api.RolloutReboot:
+		return "", a.checkCompletedReboot(d.Rollout)
 	case len(d.Next) > 0:
 		return "the planner to update module " + d.Module, nil
 	}

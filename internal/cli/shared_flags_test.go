@@ -105,7 +105,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"node no-provision":          "web1",
 		"node resume":                "web1",
 		"node quiesce":               "--selector host=web1",
-		"node reboot":                "web1 --drained",
+		"node reboot":                "web1",
 		"node retire":                "web1",
 		"node revoke":                "web1 app",
 		"operator rm":                "maria",
@@ -216,7 +216,7 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 	f.succeed("node cordon web1 -o json", `"policy": "no_provision"`)
 	f.succeed("node drain web1 -o json"+wait, `"state": "quiesced"`)
 	f.succeed("node uncordon web1 -o yaml"+wait, `\nstate: in_service`)
-	f.succeed("node reboot web1 --drained" + wait)
+	f.succeed("node reboot web1" + wait)
 	f.succeed("machine ls", `web1 +SIM00001 +in_service`)
 	f.succeed("node rekey web1" + wait)
 	f.succeed("module rm issue --yes" + wait)

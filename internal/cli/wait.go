@@ -165,8 +165,6 @@ func commandIsDone(f api.Fleet, n api.Node, kind api.CommandKind) waitCondition 
 			return withBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to %s", n.Title(), kind.Describe()))
 		case pending:
 			return fmt.Sprintf("node %s to %s", n.Title(), kind.Describe()), nil
-		case kind == api.CommandRebootDrained && d.State == api.NodeQuiesced && d.Policy != api.PolicyQuiesce:
-			return fmt.Sprintf("node %s to return to service", n.Title()), nil
 		}
 		return "", nil
 	}

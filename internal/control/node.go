@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/planner"
 )
 
 func (s session) Nodes(ctx context.Context) ([]api.Node, error) {
@@ -21,6 +22,11 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 		return d, err
 	}
 	s.presence.fillLink(s.now(), &d.Node)
+	if o, err := s.store.PendingReboot(ctx, nodeID); err != nil {
+		return d, err
+	} else if o != nil && findCommand(d, o.Kind) == nil {
+		d.Commands = append(d.Commands, *o)
+	}
 	h, err := s.store.NodeHealth(ctx, nodeID)
 	d.Health = h.Placements
 	return d, err
@@ -28,6 +34,67 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 
 func (s session) TransitionNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {
 	return s.store.TransitionNode(ctx, s.now(), s.by, nodeID, e)
+}
+
+func (s session) DrainNode(ctx context.Context, nodeID string, o api.Override) (api.Node, error) {
+	return s.store.DrainNode(ctx, s.now(), s.by, nodeID, o)
+}
+
+func (s session) RebootNodes(ctx context.Context, r api.RebootRequest) (api.Rollout, error) {
+	if err := s.checkRebootImages(ctx, r.NodeIDs, r.Image); err != nil {
+		return api.Rollout{}, err
+	}
+	return s.store.RebootNodes(ctx, s.now(), s.by, r)
+}
+
+// checkRebootImages returns a conflict if one of the nodes has no agent because of its
+// image, or would have none after booting its assigned image. image may be empty.
+func (s session) checkRebootImages(ctx context.Context, nodeIDs []string, image string) error {
+	for _, id := range nodeIDs {
+		n, err := s.Node(ctx, id)
+		if err != nil {
+			return err
+		}
+		if image == "" {
+			n.Link = nil // being connected proves nothing about the next boot
+		}
+		if err := checkNodeImage(n, "reboot"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s session) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (impact api.RebootImpact, err error) {
+	if len(r.NodeIDs) == 0 {
+		return impact, api.Invalid("node_ids", "name at least one node")
+	}
+	for _, id := range r.NodeIDs {
+		n, err := s.Node(ctx, id)
+		if err != nil {
+			return impact, err
+		}
+		if err := checkNodeImage(n, "send a command to"); err != nil {
+			return impact, err
+		}
+	}
+	in, _, err := s.previewInput(ctx, api.WhatIf{})
+	if err != nil {
+		return impact, err
+	}
+	if impact.BrokenMinimums = planner.BrokenMinimums(in, r.NodeIDs); r.Preview {
+		return impact, nil
+	}
+	return impact, s.store.ForceReboot(ctx, s.now(), s.by, r, impact)
+}
+
+func findCommand(n api.NodeDetail, kind api.CommandKind) *api.NodeCommand {
+	for i := range n.Commands {
+		if n.Commands[i].Kind == kind {
+			return &n.Commands[i]
+		}
+	}
+	return nil
 }
 
 func (s session) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (api.Node, error) {
@@ -66,7 +133,18 @@ func (s session) SendCommand(ctx context.Context, nodeID string, kind api.Comman
 	if err := checkNodeImage(node, "send a command to"); err != nil {
 		return api.NodeCommand{}, err
 	}
-	return s.store.SendCommand(ctx, s.now(), s.by, nodeID, kind)
+	if kind != api.CommandReboot && kind != api.CommandRebootDrained {
+		return s.store.SendCommand(ctx, s.now(), s.by, nodeID, kind)
+	}
+	if o := findCommand(node, kind); o != nil {
+		return *o, nil
+	}
+	if kind == api.CommandReboot {
+		_, err = s.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{nodeID}})
+	} else {
+		_, err = s.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{nodeID}})
+	}
+	return api.NodeCommand{Kind: kind, RequestedAt: s.now(), RequestedBy: s.by.String()}, err
 }
 
 // checkNodeImage returns a conflict if the node's image has no agent that could

@@ -30,6 +30,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		if n.Disconnected {
 			n.InitrdOnlyImage = from.InitrdOnlyImage
 		}
+		n.Forced, n.Boot = from.ForceReason != "", plannedBoot(from)
 		n.Disks = plannedDisks(from)
 		addClaims(n, from.Claims)
 		if from.HasInventory {
@@ -66,6 +67,16 @@ func addClaims(n *planner.Node, claims []api.Claim) {
 			}
 		}
 	}
+}
+
+func plannedBoot(from *planning.FleetNode) planner.Boot {
+	r := &from.Reboot
+	b := planner.Boot{Assigned: r.Assigned, Queued: r.Queued, Delivered: r.Delivered, Completed: r.Completed,
+		ApplyFailed: from.Report != nil && from.Report.Outcome == resource.OutcomeFailed}
+	if l := from.Link; l != nil {
+		b.ID, b.Running, b.AnswersProbes = l.BootID, l.Image, l.Capability >= api.ProbeCapability
+	}
+	return b
 }
 
 func plannedDisks(from *planning.FleetNode) []planner.Disk {

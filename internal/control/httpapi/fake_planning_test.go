@@ -89,6 +89,18 @@ func (s session) Moves(_ ctx, f api.MoveFilter) ([]api.MoveRecord, error) {
 func (s session) RegistrationHistory(_ ctx, uuid string) ([]api.Period, error) {
 	return fakeResult[[]api.Period](s.f, "RegistrationHistory", uuid)
 }
+func (s session) DrainNode(_ ctx, id string, o api.Override) (api.Node, error) {
+	return fakeResult[api.Node](s.f, "DrainNode", id, o)
+}
+
+func (s session) RebootNodes(_ ctx, r api.RebootRequest) (api.Rollout, error) {
+	return fakeResult[api.Rollout](s.f, "RebootNodes", r)
+}
+
+func (s session) ForceReboot(_ ctx, r api.ForceRebootRequest) (api.RebootImpact, error) {
+	return fakeResult[api.RebootImpact](s.f, "ForceReboot", r)
+}
+
 func (s session) RemoveNode(_ ctx, id string, r api.RemoveNodeRequest) (api.Node, error) {
 	return fakeResult[api.Node](s.f, "RemoveNode", id, r)
 }

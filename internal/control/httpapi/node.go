@@ -33,6 +33,18 @@ func (a *API) registerNodeRoutes() {
 			}
 			return s.TransitionNode(ctx, in.ID, e)
 		})
+	handleJSON(a, op{method: put, path: "/v1/nodes/{id}/drain", id: "drain-node", dryRun: true, summary: "Drain a node, optionally overriding the disruption budget", actions: anyOf(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *idBody[api.Override]) (api.Node, error) {
+			return s.DrainNode(ctx, in.ID, in.Body)
+		})
+	handleJSON(a, op{method: post, path: "/v1/reboots", id: "reboot-nodes", dryRun: true, summary: "Start a rolling reboot or image upgrade", actions: anyOf(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *body[api.RebootRequest]) (api.Rollout, error) {
+			return s.RebootNodes(ctx, in.Body)
+		})
+	handleJSON(a, op{method: post, path: "/v1/forced-reboots", id: "force-reboot", dryRun: true, summary: "Reboot nodes at once, overriding the disruption budget", actions: anyOf(api.ActNodeChange)},
+		func(ctx context.Context, s Session, in *body[api.ForceRebootRequest]) (api.RebootImpact, error) {
+			return s.ForceReboot(ctx, in.Body)
+		})
 	handleJSON(a, op{method: put, path: "/v1/nodes/{id}/removal", id: "remove-node", dryRun: true, summary: "Remove a node gracefully, optionally keeping its boot records", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *idBody[api.RemoveNodeRequest]) (api.Node, error) {
 			return s.RemoveNode(ctx, in.ID, in.Body)

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_records, created_at, last_seen, labels, reservoir, note,
+const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_records, force_reason, created_at, last_seen, labels, reservoir, note,
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
  COALESCE((SELECT r.state FROM registrations r WHERE ` + heldCondition + `), '')`
 
@@ -25,7 +25,7 @@ var (
 	addNodeQuery        = db.Define("nodes/add", `
 INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, last_seen, seq) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
 	setNodeQuery = db.Define("nodes/set", `
-UPDATE nodes SET policy = $2, state = $3, hostname = $4, seq = $5 WHERE node_id = $1 AND policy = $6 AND state = $7`)
+UPDATE nodes SET policy = $2, state = $3, hostname = $4, seq = $5, force_reason = $8 WHERE node_id = $1 AND policy = $6 AND state = $7`)
 )
 
 // ScanNode reads a row of NodeColumns.
@@ -34,7 +34,7 @@ func ScanNode(scan func(...any) error) (api.Node, error) {
 	var created int64
 	var seen *int64
 	var labels, reservoir string
-	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &created, &seen, &labels, &reservoir, &n.Note, &n.Serial, &n.Held); err != nil {
+	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason, &created, &seen, &labels, &reservoir, &n.Note, &n.Serial, &n.Held); err != nil {
 		return n, err
 	}
 	n.KeepBootRecords = n.KeepBootRecords && n.Policy == api.PolicyGracefulRemove
@@ -76,10 +76,13 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 	if !isNew {
 		prev := *n
 		n.Policy, n.State = next.NodePolicy, next.NodeState
+		if n.Policy != prev.Policy {
+			n.ForceReason = ""
+		}
 		if m.Registration.Hostname != "" && n.State != api.NodeDecommissioned {
 			n.Hostname = m.Registration.Hostname
 		}
-		if err := t.UpdateOne(setNodeQuery, n.ID, string(n.Policy), string(n.State), n.Hostname, seq, string(prev.Policy), string(prev.State)); err != nil {
+		if err := t.UpdateOne(setNodeQuery, n.ID, string(n.Policy), string(n.State), n.Hostname, seq, string(prev.Policy), string(prev.State), n.ForceReason); err != nil {
 			return err
 		}
 		if err := t.cancelObsoleteCommands(n); err != nil {

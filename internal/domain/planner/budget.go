@@ -37,7 +37,7 @@ func (n *node) isReliable(at int) bool {
 func (n *node) isServing(at int) bool { return n.up[at] || n.mayServe(&n.now.Placements[at], at) }
 
 // isForced reports whether an operator exempted the node from the budget.
-func (n *node) isForced() bool { return n.in != nil && n.in.Forced }
+func (n *node) isForced() bool { return n.in != nil && n.in.Forced || n.forcedReboot }
 
 // evidenceOf returns the evidence about a module, collecting it on first use.
 func (p *plan) evidenceOf(k *moduleState) *evidence {

@@ -38,7 +38,8 @@ func DescribeUnrecorded(in Input, name string) (d api.RolloutDetail, found bool)
 
 func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 	d := api.RolloutDetail{Rollout: r}
-	if r.Kind != api.RolloutModule {
+	if r.Kind == api.RolloutReboot {
+		d.Waits = rebootWaits(in, r)
 		return d
 	}
 	_, report := Plan(in)

@@ -56,6 +56,7 @@ type Node struct {
 	Own          []resource.Resource // the node's own resources, which no module may conflict with
 	Seen         *Seen               // nil if the agent has never reported
 
+	Boot Boot
 	// InitrdOnlyImage is the name of the node's image if that image cannot apply
 	// declarations. Nothing is placed on such a node.
 	InitrdOnlyImage string

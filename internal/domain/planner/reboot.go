@@ -1,7 +1,435 @@
 package planner
 
-// markRebooting marks the nodes that hold a share of the budget for a reboot.
-func (p *plan) markRebooting() {}
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
 
-// advanceReboots advances the reboot rollouts.
-func (p *plan) advanceReboots() {}
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// This file runs reboot rollouts. The planner only changes each node's step. The control
+// plane assigns boot images and queues or cancels drained reboots to match, in the
+// transaction that stores the blueprint.
+
+// maxRebootProbes limits how many waiting nodes a rollout probes in one plan.
+const maxRebootProbes = 8
+
+// A Boot is a node's input to reboot rollouts.
+type Boot struct {
+	ID                string       // the kernel's boot ID
+	Running           api.ImageRef // zero if the agent does not report it
+	Assigned          api.ImageRef // zero if the machine boots an installed system
+	Queued, Delivered bool         // the state of its drained reboot command
+	Completed         int64        // number of drained reboots that it has completed
+	ApplyFailed       bool         // the agent's last apply failed
+	AnswersProbes     bool         // false for older agents, whose Seen.Age means nothing
+}
+
+// findNode returns the node with this ID, or nil if it is not in the database.
+func (p *plan) findNode(id string) *node {
+	i, found := slices.BinarySearchFunc(p.nodes, id, func(n node, id string) int { return strings.Compare(n.now.ID, id) })
+	if !found || p.nodes[i].in == nil {
+		return nil
+	}
+	return &p.nodes[i]
+}
+
+// markRebooting follows the nodes whose turn has begun, and marks those that still hold a
+// share of the budget.
+func (p *plan) markRebooting() {
+	for _, r := range p.rollouts {
+		if r.State == api.RolloutRolledBack {
+			p.startRebootRollback(r)
+		}
+	}
+	for i := range p.rollouts {
+		r := &p.rollouts[i]
+		if r.State.Ended() {
+			continue
+		}
+		if !p.in.assumeVerified { // a preview does not simulate reboots
+			r.Nodes = slices.Clone(r.Nodes)
+			b := &reboot{plan: p, r: r}
+			b.followNodes()
+			p.reboots = append(p.reboots, b)
+		}
+		for k := range r.Nodes {
+			if entry := &r.Nodes[k]; entry.Step.InFlight() {
+				if n := p.findNode(entry.ID); n != nil {
+					n.rebooting, n.forcedReboot = true, r.Forced
+				}
+			}
+		}
+	}
+}
+
+// advanceReboots gives waiting nodes their turn, and completes or stalls the rollouts.
+func (p *plan) advanceReboots() {
+	for _, b := range p.reboots {
+		b.startNodes()
+		b.recordProgress()
+	}
+}
+
+// startRebootRollback starts the rollout that returns the nodes of an undone upgrade to
+// their previous images, unless it exists.
+func (p *plan) startRebootRollback(undone api.Rollout) {
+	if !undone.ChangedImages() || slices.ContainsFunc(p.rollouts, func(r api.Rollout) bool { return r.RollbackOf == undone.ID }) {
+		return
+	}
+	r := api.Rollout{ID: deriveID(p.in.Seed, 0, p.in.ID+"/"+undone.ID), Kind: api.RolloutReboot, State: api.RolloutProgressing, RollbackOf: undone.ID,
+		StartedAt: p.in.CreatedAt, ProgressAt: p.in.CreatedAt, DeadlineSeconds: undone.DeadlineSeconds}
+	for _, entry := range undone.Nodes {
+		if entry.ChangedImage() {
+			r.Nodes = append(r.Nodes, api.RolloutNode{ID: entry.ID, Title: entry.Title, Step: api.RebootPending, Image: entry.Previous})
+		}
+	}
+	r.Total = len(r.Nodes)
+	p.rollouts, p.rolloutsChanged = append(p.rollouts, r), true
+	p.reportDone(subject{}, "%s has started: it returns %s to the previous image", describeRollout(&r), api.Count(r.Total, "node"))
+}
+
+// A reboot advances one reboot rollout during one plan.
+type reboot struct {
+	*plan
+	r        *api.Rollout
+	obstacle string // the first thing that the rollout waits for
+	probes   int    // waiting nodes that were asked to confirm that they are alive
+}
+
+func (b *reboot) followNodes() {
+	// A failure halts the rollout, so a running one has been resumed since.
+	retry := b.r.State.Running() && !b.r.Forced
+	for i := range b.r.Nodes {
+		entry := &b.r.Nodes[i]
+		if retry && entry.Step == api.RebootFailed {
+			b.setStep(entry, api.RebootPending, "")
+		}
+		if !entry.Step.Finished() {
+			b.followNode(entry, b.findNode(entry.ID))
+		}
+	}
+	if !b.r.State.Running() {
+		b.withdrawDrains()
+	}
+}
+
+func (b *reboot) setStep(entry *api.RolloutNode, step api.RebootStep, reason string) {
+	entry.Step, entry.StepAt, entry.Reason, entry.HealthyAt = step, b.in.CreatedAt, reason, time.Time{}
+	b.r.ProgressAt, b.rolloutsChanged = b.in.CreatedAt, true
+	b.reportDone(subject{node: entry.ID}, "node %s is %s in %s%s", entry.Title, step, describeRollout(b.r), reasonSuffix(reason))
+	b.transition(b.r, lifecycle.AdvanceRollout, "")
+}
+
+func (b *reboot) wait(entry *api.RolloutNode, format string, args ...any) {
+	text := "node " + entry.Title + " " + fmt.Sprintf(format, args...)
+	b.obstacle = cmp.Or(b.obstacle, text)
+	b.reportWait(subject{node: entry.ID}, "%s", text)
+}
+
+func (b *reboot) fail(entry *api.RolloutNode, format string, args ...any) {
+	b.setStep(entry, api.RebootFailed, fmt.Sprintf(format, args...))
+	if b.r.Forced {
+		return
+	}
+	reason := "node " + entry.Title + " failed: " + entry.Reason
+	if entry.ChangedImage() {
+		reason += "; its next boot uses " + entry.Previous.Name + " again"
+	}
+	b.transition(b.r, lifecycle.HaltRollout, reason)
+}
+
+// isOverdue reports whether a node has been at its step for longer than the deadline.
+func (b *reboot) isOverdue(entry *api.RolloutNode) bool {
+	return b.hasPassed(entry.StepAt.Add(b.r.Deadline())) && b.hasPassed(b.r.ResumedAt.Add(b.r.Deadline()))
+}
+
+// followNode moves a node whose turn has begun through its steps. n may be nil.
+func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
+	if n == nil || n.isGone() || n.in.Policy == api.PolicyGracefulRemove && !n.in.Boot.Delivered {
+		b.setStep(entry, api.RebootSkipped, "it is leaving the fleet")
+		return
+	}
+	boot := &n.in.Boot
+	if entry.Step == api.RebootDraining {
+		switch {
+		case boot.Delivered || boot.Completed > entry.Reboots:
+			b.setStep(entry, api.RebootRebooting, "")
+		case !boot.Queued && b.hasPassed(entry.StepAt.Add(time.Microsecond)): // the command is queued with the plan that begins the turn
+			b.setStep(entry, api.RebootSkipped, "its drain was canceled")
+		case !n.isReachable():
+			b.setStep(entry, api.RebootPending, "it disconnected while draining")
+		default:
+			b.wait(entry, "is draining before its reboot; see muster explain node %s", api.ShortID(entry.ID))
+		}
+	}
+	if entry.Step == api.RebootRebooting {
+		b.awaitReturn(entry, n)
+	}
+	if entry.Step == api.RebootVerifying {
+		b.verifyNode(entry, n)
+	}
+}
+
+// awaitReturn waits for a node to connect from a new boot, and checks its image.
+func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
+	boot, want := &n.in.Boot, entry.Image
+	switch returned := boot.Completed > entry.Reboots && boot.ID != entry.BootID; {
+	case !returned && b.isOverdue(entry):
+		b.fail(entry, "it did not return within %v; check its console and power-cycle it", b.r.Deadline())
+	case !returned:
+		b.wait(entry, "has not returned from its reboot yet")
+	case want.Digest == "" || boot.Running.Digest == want.Digest, boot.Running.Digest == "" && b.r.RollbackOf != "": // the previous image may have an older agent
+		b.setStep(entry, api.RebootVerifying, "")
+	case boot.Running.Digest == "":
+		b.fail(entry, "it returned without reporting its image, so %s is not confirmed; update muster-booter and the image's muster-host", want.Name)
+	default:
+		b.fail(entry, "it returned with image %s (%.19s) instead of %s (%.19s); see muster boot explain", boot.Running.Name, boot.Running.Digest, want.Name, want.Digest)
+	}
+}
+
+// verifyNode finishes a node's turn once it has stayed healthy for the minimum time. Its
+// placements have their own verification, but base modules and its own resources do not.
+func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
+	problem, unverified := n.rebootProblem(entry)
+	if healthy := problem == ""; healthy == entry.HealthyAt.IsZero() {
+		if entry.HealthyAt, b.rolloutsChanged = (time.Time{}), true; healthy {
+			entry.HealthyAt = b.in.CreatedAt
+		}
+		b.reportDone(subject{node: entry.ID}, "node %s after its reboot: %s", entry.Title, cmp.Or(problem, "healthy"))
+	}
+	due := entry.HealthyAt.Add(time.Duration(b.in.Budget.MinHealthySeconds) * time.Second)
+	switch {
+	case problem != "" && b.isOverdue(entry):
+		b.fail(entry, "it was not healthy within %v of returning: %s", b.r.Deadline(), problem)
+	case problem != "":
+		b.wait(entry, "is not healthy after its reboot yet: %s", problem)
+	case unverified != nil:
+		if m := b.defs[key{unverified.Module, unverified.Version}]; m != nil && unverified.Unverified.Interruptions >= maxInterruptions {
+			b.fail(entry, "%s keeps restarting or failing its check", unverified.Name)
+			return
+		}
+		b.wait(entry, "is waiting for %s to be verified", unverified.Name)
+	case !b.hasPassed(due):
+		b.wait(entry, "must stay healthy for %v after its reboot", due.Sub(entry.HealthyAt))
+	case n.in.Boot.AnswersProbes && b.in.Budget.MinHealthySeconds > 0 && b.in.CreatedAt.Add(-n.in.Seen.Age).Before(due):
+		b.requestProbe(n)
+		b.wait(entry, "has to confirm its health")
+	default:
+		b.setStep(entry, api.RebootDone, "")
+	}
+}
+
+// rebootProblem returns what is wrong with a node that was not wrong before its reboot.
+// If nothing is, it returns a placement that is not verified yet, or nil.
+func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified *api.BlueprintPlacement) {
+	drained := n.in.Policy == api.PolicyQuiesce
+	switch {
+	case !n.isReachable() || n.in.Seen == nil:
+		return "it is disconnected", nil
+	case !drained && n.in.State == api.NodeQuiesced:
+		return "it has not returned to service", nil
+	}
+	for at := range n.now.Placements {
+		switch pl := &n.now.Placements[at]; {
+		case !pl.Declared() && (!pl.Held || drained), slices.Contains(entry.AlreadyDown, pl.ID):
+		case !n.up[at]:
+			return pl.Name + " is not up: " + n.unavailableReason(pl, at), nil
+		case !n.isVerified(at):
+			unverified = pl
+		}
+	}
+	if n.in.Boot.ApplyFailed && !entry.ApplyFailed {
+		return "its declaration could not be applied; see muster node report", nil
+	}
+	return "", unverified
+}
+
+// withdrawDrains cancels the reboots that no agent has received, so that a paused or
+// halted rollout spreads no further.
+func (b *reboot) withdrawDrains() {
+	for i := range b.r.Nodes {
+		if entry := &b.r.Nodes[i]; entry.Step == api.RebootDraining {
+			b.setStep(entry, api.RebootPending, "")
+		}
+	}
+}
+
+func (b *reboot) count(match func(api.RebootStep) bool) (n int) {
+	for i := range b.r.Nodes {
+		if match(b.r.Nodes[i].Step) {
+			n++
+		}
+	}
+	return n
+}
+
+// startNodes begins the turn of each pending node that the canary and the budget allow.
+func (b *reboot) startNodes() {
+	r := b.r
+	canaryPassed := r.Forced || b.count(func(s api.RebootStep) bool { return s == api.RebootDone }) > 0
+	busy, blocked := b.count(api.RebootStep.InFlight) > 0, false
+	for i := 0; r.State.Running() && i < len(r.Nodes); i++ {
+		entry := &r.Nodes[i]
+		if entry.Step != api.RebootPending {
+			continue
+		}
+		n := b.findNode(entry.ID)
+		if reason := b.deferReason(n); reason != entry.Reason {
+			entry.Reason, b.rolloutsChanged = reason, true
+			b.reportDone(subject{node: entry.ID}, "node %s in %s: %s", entry.Title, describeRollout(r), cmp.Or(reason, "it is reachable again"))
+		}
+		switch boot := &n.in.Boot; {
+		case entry.Reason != "":
+		case n.rebooting || boot.Queued:
+			b.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
+		case entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == "":
+			b.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
+		case busy && !canaryPassed:
+		default:
+			if reason := b.rebootBlocker(n); reason == "" {
+				b.startNode(entry, n)
+				busy = true
+			} else if !blocked { // one line is enough for a large fleet
+				b.wait(entry, "cannot reboot yet: %s", reason)
+				blocked = true
+			}
+		}
+	}
+}
+
+// deferReason returns why a node is left out of the rollout for now, or "".
+func (b *reboot) deferReason(n *node) string {
+	switch {
+	case n.in.Boot.Delivered && b.r.RollbackOf != "" && !b.hasPassed(b.r.StartedAt.Add(b.r.Deadline())):
+		return "" // it may still return with the image that is being rolled back
+	case n.isFrozen():
+		return "its registration is not approved"
+	case n.in.Disconnected:
+		return "it is disconnected"
+	case n.in.State == api.NodeInitializing || n.in.Seen == nil:
+		return "it is not in service yet"
+	}
+	return ""
+}
+
+// rebootBlocker returns why a reachable node may not begin its turn now, or "".
+func (b *reboot) rebootBlocker(n *node) string {
+	if b.r.Forced {
+		return ""
+	}
+	if reason := b.nodeBlocker(n.index); reason != "" {
+		return reason
+	}
+	if !n.in.Boot.AnswersProbes || n.isFresh() {
+		return ""
+	}
+	// A node that died a moment ago still counts as connected.
+	if b.probes++; b.probes <= maxRebootProbes {
+		b.requestProbe(n)
+	}
+	return "waiting for its agent to confirm that it is alive"
+}
+
+func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
+	boot := &n.in.Boot
+	if entry.Image.Digest == "" && boot.Running.Digest != "" && boot.Assigned.Digest != boot.Running.Digest {
+		entry.Image = boot.Assigned // assigned with "muster boot set"; it needs the same protection
+	}
+	if entry.Image.Digest != "" && b.r.RollbackOf == "" {
+		entry.Previous = cmp.Or(entry.Previous, boot.Running, boot.Assigned)
+	}
+	// A retry must not excuse what the failed attempt broke.
+	if entry.BootID == "" {
+		entry.ApplyFailed = boot.ApplyFailed
+		for at, pl := range n.now.Placements {
+			if !pl.Gone() && !n.isServing(at) && pl.Unverified == nil && (!pl.Held || n.in.Policy != api.PolicyQuiesce) {
+				entry.AlreadyDown = append(entry.AlreadyDown, pl.ID)
+			}
+		}
+	}
+	entry.BootID, entry.Reboots, n.forcedReboot = boot.ID, boot.Completed, b.r.Forced
+	b.takeNode(n.index)
+	b.setStep(entry, api.RebootDraining, "")
+}
+
+// recordProgress records the rollout's progress, and completes or stalls it.
+func (b *reboot) recordProgress() {
+	r, left := b.r, 0
+	r.Updated, r.Verified, r.Deferred = 0, 0, nil
+	for i := range r.Nodes {
+		switch entry := &r.Nodes[i]; {
+		case entry.Step == api.RebootDone || entry.Step == api.RebootUnchanged:
+			r.Updated, r.Verified = r.Updated+1, r.Verified+1
+		case entry.Step == api.RebootPending && entry.Reason != "":
+			r.Deferred = append(r.Deferred, entry.ID)
+			b.obstacle = cmp.Or(b.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
+		case entry.Step == api.RebootPending || entry.Step == api.RebootDraining:
+			left++
+		case entry.Step != api.RebootSkipped:
+			if r.Updated++; entry.Step != api.RebootFailed || !r.Forced {
+				left++
+			}
+		}
+	}
+	// A rollback has already restored the boot images of the nodes that it cannot reach.
+	untried := r.Verified == 0 && len(r.Deferred) > 0 && r.RollbackOf == ""
+	hasDeadline := b.count(func(s api.RebootStep) bool { return s == api.RebootRebooting || s == api.RebootVerifying }) > 0
+	switch {
+	case left == 0 && !untried:
+		b.transition(r, lifecycle.CompleteRollout, "")
+	case r.State == api.RolloutProgressing && !hasDeadline && b.hasPassed(r.ProgressAt.Add(r.Deadline())):
+		b.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", r.Deadline(), b.obstacle))
+	case r.State == api.RolloutHalted:
+		b.reportRefusal(subject{}, "%s is halted: %s; reboot into a corrected image, or run \"muster rollout resume %s\" or \"muster rollout undo %[3]s\"", describeRollout(r), r.Reason, r.ID)
+	}
+}
+
+// rebootWaits returns what the next plan waits for on the unfinished nodes of a rollout.
+func rebootWaits(in Input, r api.Rollout) []api.PlanLine {
+	if r.State.Ended() {
+		return nil
+	}
+	unfinished := map[string]bool{}
+	for _, entry := range r.Nodes {
+		unfinished[entry.ID] = !entry.Step.Finished()
+	}
+	_, report := Plan(in)
+	return slices.DeleteFunc(report.Waits, func(l api.PlanLine) bool { return !unfinished[l.Node] })
+}
+
+// BrokenMinimums describes each module that would fall below its minimum if the given
+// nodes rebooted at once.
+func BrokenMinimums(in Input, nodeIDs []string) []string {
+	p := &plan{in: &in, invalid: &invalidDeclarations{}}
+	p.loadNodes()
+	for _, id := range nodeIDs {
+		if n := p.findNode(id); n != nil {
+			n.rebooting = true
+		}
+	}
+	lost, left := map[string]int{}, map[string]int{}
+	for i := range p.nodes {
+		n := &p.nodes[i]
+		for at := range n.now.Placements {
+			switch pl := &n.now.Placements[at]; {
+			case n.rebooting && n.mayServe(pl, at):
+				lost[pl.Module]++
+			case !n.rebooting && n.isAvailable(pl, at):
+				left[pl.Module]++
+			}
+		}
+	}
+	all := []string{}
+	for _, m := range in.Modules {
+		if lost[m.Name] > 0 && left[m.Name] < m.Minimum() {
+			all = append(all, fmt.Sprintf("%s falls below its minimum: %d available, %d required", m.Name, left[m.Name], m.Minimum()))
+		}
+	}
+	slices.Sort(all)
+	return all
+}

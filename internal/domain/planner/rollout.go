@@ -51,7 +51,7 @@ func (p *plan) transition(r *api.Rollout, e api.Event, reason string) {
 
 func describeRollout(r *api.Rollout) string {
 	if r.Kind != api.RolloutModule {
-		return fmt.Sprintf("%s rollout %s", r.Kind, api.ShortID(r.ID))
+		return "the " + r.Title()
 	}
 	return fmt.Sprintf("the rollout of %s version %d", r.Module, r.To.Version)
 }

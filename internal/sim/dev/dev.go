@@ -292,7 +292,7 @@ func (d *Dev) openBooter(ctx context.Context) error {
 // none. It preserves an operator's later changes.
 func (d *Dev) openPolicy(ctx context.Context) error {
 	f := d.adminSession()
-	ref, err := addDevImage(ctx, f)
+	ref, err := addDevImages(ctx, f)
 	if err != nil {
 		return err
 	}

@@ -25,26 +25,41 @@ const placeholder = "muster: a placeholder for iPXE, for simulated firmware only
 // debianIPXE is the directory of Debian's ipxe package.
 const debianIPXE = "/usr/lib/ipxe"
 
-// addDevImage uploads the image unless it exists, and returns its reference.
-func addDevImage(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
-	if i, err := f.Image(ctx, devImage); err == nil {
+// panicArg is the kernel argument that makes a simulated kernel panic.
+const panicArg = "simulate_panic"
+
+// addDevImages uploads the image for simulated machines and returns its reference. It
+// adds two more for trying upgrades: one that works and one that does not boot.
+func addDevImages(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
+	if _, err := addSimulatedImage(ctx, f, "simulated-2"); err != nil {
+		return nil, err
+	}
+	if _, err := addSimulatedImage(ctx, f, "simulated-broken", panicArg); err != nil {
+		return nil, err
+	}
+	return addSimulatedImage(ctx, f, devImage)
+}
+
+// addSimulatedImage uploads an image unless it exists, and returns its reference.
+func addSimulatedImage(ctx context.Context, f api.Fleet, name string, args ...string) (*api.ImageRef, error) {
+	if i, err := f.Image(ctx, name); err == nil {
 		return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil
 	} else if !api.IsCode(err, api.CodeNotFound) {
 		return nil, err
 	}
-	i := api.Image{Name: devImage, Kind: api.LinuxImage, Comment: "for simulated machines only; not bootable",
-		Variants: []api.ImageVariant{{Arch: "amd64", Args: []string{"quiet"}}}}
+	i := api.Image{Name: name, Kind: api.LinuxImage, Comment: "for simulated machines only; not bootable",
+		Variants: []api.ImageVariant{{Arch: "amd64", Args: append([]string{"quiet"}, args...)}}}
 	for _, role := range []string{"kernel", "initrd", "rootfs"} {
 		content := bytes.Repeat([]byte("this "+role+" is for simulated machines\n"), 4096)
 		file := api.ImageFile{Role: role, Digest: image.DigestOf(content), Size: int64(len(content))}
 		if err := f.PutBlob(ctx, file.Digest, file.Size, bytes.NewReader(content)); err != nil {
-			return nil, fmt.Errorf("cannot upload the %s of image %s: %w", role, devImage, err)
+			return nil, fmt.Errorf("cannot upload the %s of image %s: %w", role, name, err)
 		}
 		i.Variants[0].Files = append(i.Variants[0].Files, file)
 	}
 	i, err := f.AddImage(ctx, i)
 	if err != nil {
-		return nil, fmt.Errorf("cannot add image %s: %w", devImage, err)
+		return nil, fmt.Errorf("cannot add image %s: %w", name, err)
 	}
 	return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil
 }

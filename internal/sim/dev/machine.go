@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -154,6 +155,9 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	loaded, err := f.Run(ctx, m.wire)
 	if err != nil {
 		return err
+	}
+	if slices.Contains(loaded.Args, panicArg) {
+		return errors.New("kernel panic")
 	}
 	args, err := agent.ParseArgs(strings.Join(loaded.Args, " "))
 	if err != nil {

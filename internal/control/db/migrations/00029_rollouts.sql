@@ -65,3 +65,8 @@ ALTER TABLE declarations ADD COLUMN planned bigint NOT NULL DEFAULT 0;
 ALTER TABLE declarations ADD COLUMN lagging boolean NOT NULL DEFAULT false;
 UPDATE declarations SET planned = generation WHERE node_id IN (SELECT node_id FROM nodes WHERE NOT manual);
 CREATE INDEX declarations_lagging ON declarations (node_id) WHERE lagging;
+
+-- The number of drained reboots that the node has completed, and the reason for an
+-- override of the disruption budget.
+ALTER TABLE nodes ADD COLUMN reboots bigint NOT NULL DEFAULT 0;
+ALTER TABLE nodes ADD COLUMN force_reason text NOT NULL DEFAULT '';

@@ -27,6 +27,7 @@ ORDER BY kind`)
 UPDATE node_commands AS o SET delivered_at = $2, boot_id = $3 WHERE node_id = $1 AND delivered_at IS NULL AND `+commandDueCondition)
 	deliveredRebootsQuery = db.Define("node-commands/reboots", `
 SELECT kind, boot_id, policy FROM node_commands WHERE node_id = $1 AND kind IN ('reboot', 'reboot_drained') AND delivered_at IS NOT NULL ORDER BY kind`)
+	countRebootQuery = db.Define("nodes/count-reboot", `UPDATE nodes SET reboots = reboots + 1 WHERE node_id = $1`)
 	setPendingKeyQuery = db.Define("node-commands/key", `UPDATE node_commands SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND kind = 'rekey'`)
 )
 
@@ -42,42 +43,56 @@ func (s *Service) SendCommand(ctx context.Context, now time.Time, by api.Caller,
 		if err != nil {
 			return err
 		}
-		if err := m.CheckNodeActive(); err != nil {
-			return err
-		}
-		linked, err := t.Get(store.EverLinkedQuery, []any{nodeID}, new(int))
-		if err != nil {
-			return err
-		}
-		if !linked {
-			p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; power-cycle the machine to restart it, or use graceful-remove to remove the node", m.Node.Title())
-			p.State = string(m.Node.State)
-			return p
-		}
-		all, err := store.FindCommands(t, store.NodeCommandsQuery, nodeID)
-		if err != nil {
-			return err
-		}
-		for _, o = range all {
-			if o.Kind == kind {
-				return nil
-			}
-		}
-		if kind == api.CommandRetire {
-			if err := t.ApplyNodeEvent(m, lifecycle.GracefulRemove, lifecycle.Facts{}); err != nil {
-				return err
-			}
-		}
-		wanted := m.Node.Policy
-		if kind == api.CommandRebootDrained {
-			if err := t.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
-				return err
-			}
-		}
-		o = api.NodeCommand{Kind: kind, RequestedAt: t.Now, RequestedBy: by.String()}
-		return t.QueueCommand(nodeID, kind, wanted)
+		o, err = queueCommand(t, m, kind)
+		return err
 	})
 	return o, err
+}
+
+func queueCommand(t *store.Tx, m *store.Machine, kind api.CommandKind) (o api.NodeCommand, err error) {
+	if err := t.CheckCommandable(m); err != nil {
+		return o, err
+	}
+	if pending, err := store.FindCommand(t, m.Node.ID, kind); err != nil {
+		return o, err
+	} else if pending != nil {
+		return *pending, nil
+	}
+	o = api.NodeCommand{Kind: kind, RequestedAt: t.Now, RequestedBy: t.Caller.String()}
+	switch kind {
+	case api.CommandRebootDrained:
+		return o, t.QueueDrainedReboot(m)
+	case api.CommandRetire:
+		if err := t.ApplyNodeEvent(m, lifecycle.GracefulRemove, lifecycle.Facts{}); err != nil {
+			return o, err
+		}
+	}
+	return o, t.QueueCommand(m.Node.ID, kind, m.Node.Policy)
+}
+
+// ForceReboot queues an immediate reboot for all the nodes or for none, and audits the
+// override with its impact.
+func (s *Service) ForceReboot(ctx context.Context, now time.Time, by api.Caller, r api.ForceRebootRequest, impact api.RebootImpact) error {
+	if r.Reason != "" {
+		if err := store.ValidateReason(r.Reason); err != nil {
+			return err
+		}
+	}
+	return s.Write(ctx, "forcing a reboot", now, by, func(t *store.Tx) error {
+		for _, id := range r.NodeIDs {
+			m, err := t.LoadMachineByNode(id)
+			if err != nil {
+				return err
+			}
+			if _, err := queueCommand(t, m, api.CommandReboot); err != nil {
+				return err
+			}
+			if _, err := t.Audit(store.ActionOverride, store.NodeSubject(id), db.Detail{"operation": api.CommandReboot, "reason": r.Reason, "broken_minimums": impact.BrokenMinimums}); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // MarkCommandsDelivered marks the due commands of the caller's node as delivered during the given
@@ -160,16 +175,14 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 			if _, err := t.Audit("rebooted", store.NodeSubject(by.NodeID), db.Detail{"verb": r.kind}); err != nil {
 				return err
 			}
-			if r.kind != api.CommandRebootDrained || r.policy == api.PolicyQuiesce || m.Node.Policy != api.PolicyQuiesce {
+			if r.kind != api.CommandRebootDrained {
 				continue
 			}
-			if err := t.ApplyNodeEvent(m, lifecycle.Resume, lifecycle.Facts{}); err != nil {
+			if err := t.UpdateOne(countRebootQuery, by.NodeID); err != nil {
 				return err
 			}
-			if r.policy == api.PolicyNoProvision {
-				if err := t.ApplyNodeEvent(m, lifecycle.NoProvision, lifecycle.Facts{}); err != nil {
-					return err
-				}
+			if err := t.EndRebootDrain(m, r.policy); err != nil {
+				return err
 			}
 		}
 		return nil

@@ -3,6 +3,7 @@ package netboot
 import (
 	"context"
 	"encoding/json"
+	"slices"
 	"strings"
 	"time"
 
@@ -155,6 +156,16 @@ func findImageUsers(t *store.Tx, digest string) ([]string, error) {
 	var users []string
 	if store.ImageRefOrZero(p.EnrollmentImage).Digest == digest || store.ImageRefOrZero(p.RescueImage).Digest == digest {
 		users = append(users, "the boot policy")
+	}
+	_, target, err := t.Store.FindTargetBlueprint(t)
+	if err != nil {
+		return nil, err
+	}
+	for i := 0; target != nil && i < len(target.Rollouts); i++ {
+		r := target.Rollouts[i]
+		if !r.State.Ended() && slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Image.Digest == digest || n.Previous.Digest == digest }) {
+			users = append(users, "the "+r.Title())
+		}
 	}
 	err = t.Each(imageUsersQuery, []any{digest}, func(scan func(...any) error) error {
 		var user string

@@ -43,6 +43,9 @@ func (s *Service) TransitionNode(ctx context.Context, now time.Time, by api.Call
 	if !slices.Contains(OperatorEvents, e) {
 		return n, api.Problemf(api.CodeNotFound, "a node has no event %s without parameters", e)
 	}
+	if e == lifecycle.Quiesce {
+		return s.DrainNode(ctx, now, by, nodeID, api.Override{})
+	}
 	err := s.Write(ctx, string(e), now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {

@@ -23,11 +23,56 @@ func (s *Service) RemoveNode(ctx context.Context, now time.Time, by api.Caller, 
 		if err := t.ApplyNodeEvent(m, lifecycle.GracefulRemove, lifecycle.Facts{}); err != nil {
 			return err
 		}
+		if err := applyOverride(t, m, r.Override); err != nil {
+			return err
+		}
 		err = setKeepBootRecords(t, m, r.KeepBootRecords)
 		n = m.Node
 		return err
 	})
 	return n, err
+}
+
+// DrainNode starts a drain and stores its override in the same transaction.
+func (s *Service) DrainNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, o api.Override) (n api.Node, err error) {
+	err = s.Write(ctx, "draining a node", now, by, func(t *store.Tx) error {
+		m, err := t.LoadMachineByNode(nodeID)
+		if err != nil {
+			return err
+		}
+		if err := t.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
+			return err
+		}
+		if err := t.KeepDrained(nodeID); err != nil {
+			return err
+		}
+		err = applyOverride(t, m, o)
+		n = m.Node
+		return err
+	})
+	return n, err
+}
+
+var setForceReasonQuery = db.Define("nodes/force", `UPDATE nodes SET force_reason = $2 WHERE node_id = $1`)
+
+// applyOverride stores and audits an override of the node's current policy. Without
+// o.Force, an earlier override stays.
+func applyOverride(t *store.Tx, m *store.Machine, o api.Override) error {
+	if !o.Force {
+		if o.Reason != "" {
+			return api.Invalid("reason", "applies only with force")
+		}
+		return nil
+	}
+	if err := store.ValidateReason(o.Reason); err != nil || o.Reason == m.Node.ForceReason {
+		return err
+	}
+	m.Node.ForceReason = o.Reason
+	if err := t.UpdateOne(setForceReasonQuery, m.Node.ID, o.Reason); err != nil {
+		return err
+	}
+	_, err := t.Audit(store.ActionOverride, store.NodeSubject(m.Node.ID), db.Detail{"operation": m.Node.Policy, "reason": o.Reason})
+	return err
 }
 
 func setKeepBootRecords(t *store.Tx, m *store.Machine, keep bool) error {

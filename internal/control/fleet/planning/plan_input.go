@@ -67,6 +67,7 @@ type FleetNode struct {
 	DeliveryFailure *api.DeliveryFailure
 	ReportedState
 
+	Reboot RebootState
 	InitrdOnlyImage string // as in api.NodeDetail
 }
 
@@ -230,6 +231,9 @@ func (f *FleetReader) loadNodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, er
 		if err := read(r, all, at); err != nil {
 			return nil, err
 		}
+	}
+	if err := loadReboots(r, all, at, b); err != nil {
+		return nil, err
 	}
 	if err := f.loadDisks(r, all, at, b); err != nil {
 		return nil, err

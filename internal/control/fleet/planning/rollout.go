@@ -115,6 +115,9 @@ func updateRollout(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
 // applyRolloutChange audits a change of state or an override, and carries out a
 // rollback.
 func applyRolloutChange(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
+	if err := applyRebootSteps(t, old, r); err != nil {
+		return err
+	}
 	if r.Forced && !old.Forced {
 		if _, err := auditRollout(t, ActionRolloutForced, r, b.Reason); err != nil {
 			return err
@@ -136,6 +139,9 @@ func auditRollout(t *store.Tx, action string, r api.Rollout, reason string) (seq
 	d := db.Detail{"kind": r.Kind}
 	if r.Kind == api.RolloutModule {
 		d["module"], d["from"], d["to"] = r.Module, r.From.Version, r.To.Version
+	}
+	if r.Kind == api.RolloutReboot {
+		d["nodes"], d["image"] = r.Total, r.Image.Name
 	}
 	if reason != "" {
 		d["reason"] = reason

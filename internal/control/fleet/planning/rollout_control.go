@@ -100,6 +100,8 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 			return c.refuse(r, "it has ended in state %s; see muster rollout ls for the active ones", r.State)
 		case next == r.State && (!c.force || r.Forced):
 			return nil
+		case i < 0 && r.Kind == api.RolloutReboot:
+			return c.refuse(r, "a later reboot has started since; select an image with muster node reboot --image")
 		case i < 0:
 			return c.refuse(r, "only the latest rollout of a desired module can be changed; select a version with muster module set-desired")
 		}

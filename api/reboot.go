@@ -1,0 +1,108 @@
+package api
+
+import (
+"slices"
+"time"
+)
+
+// DefaultRebootDeadline is how long a node may take to return from a reboot, and then
+// again to become healthy.
+const DefaultRebootDeadline = 20 * time.Minute
+
+// A RebootRequest starts a rollout that drains, reboots and verifies nodes within the
+// disruption budget.
+type RebootRequest struct {
+	NodeIDs []string `json:"node_ids"`
+	// Image is the name of the image to boot. Nodes that already run it are not rebooted.
+	// If it is empty, each node boots its assigned image.
+	Image string `json:"image,omitempty"`
+	// DeadlineSeconds replaces DefaultRebootDeadline.
+	DeadlineSeconds int `json:"deadline_seconds,omitempty"`
+}
+
+// A ForceRebootRequest reboots nodes at once, without draining them and regardless of the
+// disruption budget.
+type ForceRebootRequest struct {
+	NodeIDs []string `json:"node_ids"`
+	Reason  string   `json:"reason,omitempty"`
+	// Preview returns the impact without rebooting anything.
+	Preview bool `json:"preview,omitempty"`
+}
+
+// A RebootImpact is the effect of rebooting nodes at once.
+type RebootImpact struct {
+	// BrokenMinimums has a sentence for each module that falls below its minimum.
+	BrokenMinimums []string `json:"broken_minimums"`
+}
+
+// RebootStep is how far a reboot rollout has come on one node.
+type RebootStep string
+
+const (
+	RebootPending   RebootStep = "pending"
+	RebootDraining  RebootStep = "draining"
+	RebootRebooting RebootStep = "rebooting" // the agent has received the command
+	RebootVerifying RebootStep = "verifying" // the node has returned with the expected image
+	RebootDone      RebootStep = "done"
+	RebootUnchanged RebootStep = "unchanged" // the node already ran the image
+	RebootSkipped   RebootStep = "skipped"   // an operator removed the node or canceled its drain
+	RebootFailed    RebootStep = "failed"
+)
+
+// InFlight reports whether a node at this step uses the disruption budget.
+func (s RebootStep) InFlight() bool {
+	return s == RebootDraining || s == RebootRebooting || s == RebootVerifying
+}
+
+// Finished reports whether the rollout has nothing more to do on a node at this step.
+func (s RebootStep) Finished() bool {
+	return s == RebootDone || s == RebootUnchanged || s == RebootSkipped
+}
+
+// A RolloutNode is one node's part of a reboot rollout.
+type RolloutNode struct {
+	ID     string     `json:"node_id"`
+	Title  string     `json:"node"` // human-readable
+	Step   RebootStep `json:"step"`
+	StepAt time.Time  `json:"step_at,omitzero"`
+	// Reason is why the node failed, was skipped or is deferred.
+	Reason string `json:"reason,omitempty"`
+	// Image is the image to boot, or zero if it does not change. Previous is assigned
+	// again if the node fails or the rollout is undone. It is zero in a rollback.
+	Image    ImageRef `json:"image,omitzero"`
+	Previous ImageRef `json:"previous_image,omitzero"`
+
+	// The node's state when its turn began: the kernel's boot ID, the number of drained
+	// reboots it had completed, the placements that were already down, and whether its
+	// last apply had failed.
+	BootID      string   `json:"boot_id,omitempty"`
+	Reboots     int64    `json:"reboots,omitempty"`
+	AlreadyDown []string `json:"already_down,omitempty"`
+	ApplyFailed bool     `json:"apply_failed,omitempty"`
+	// HealthyAt is when the node's current healthy period was first seen.
+	HealthyAt time.Time `json:"healthy_at,omitzero"`
+}
+
+// ChangedImage reports whether the node's turn has begun, with another image than the
+// previous one.
+func (n RolloutNode) ChangedImage() bool {
+	return n.BootID != "" && n.Previous.Digest != "" && n.Previous.Digest != n.Image.Digest
+}
+
+// ChangedImages reports whether undoing a reboot rollout has anything to roll back.
+func (r Rollout) ChangedImages() bool { return slices.ContainsFunc(r.Nodes, RolloutNode.ChangedImage) }
+
+// Deadline returns the deadline of each step of a reboot rollout.
+func (r Rollout) Deadline() time.Duration {
+	if r.DeadlineSeconds == 0 {
+		return DefaultRebootDeadline
+	}
+	return time.Duration(r.DeadlineSeconds) * time.Second
+}
+
+// An Override exempts a drain or removal from the disruption budget, in an emergency. It
+// is audited, and lasts until the node's policy changes. Force requires a reason.
+type Override struct {
+	Force  bool   `json:"force,omitempty"`
+	Reason string `json:"reason,omitempty"`
+}

@@ -1,0 +1,123 @@
+package cli
+
+import (
+	"encoding/json"
+	"os"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/testbed"
+)
+
+// newRebootFleet returns a fleet with the nodes web1 and web2.
+func newRebootFleet(t *testing.T) *testFleet {
+	t.Parallel()
+	f := newTestFleet(t, 2)
+	f.addNode("SIM00001", "web1")
+	f.addNode("SIM00002", "web2")
+	return f
+}
+
+func (f *testFleet) latestRollout() api.Rollout {
+	f.t.Helper()
+	var all []api.Rollout
+	if err := json.Unmarshal([]byte(f.succeed("rollout ls --all -o json")), &all); err != nil || len(all) == 0 {
+		f.t.Fatalf("rollouts: %v, %v", all, err)
+	}
+	return all[0]
+}
+
+// TestUpgradeImagesHowTo runs the page's commands, with a shorter deadline.
+func TestUpgradeImagesHowTo(t *testing.T) {
+	f := newRebootFleet(t)
+	f.succeed("module add " + f.moduleFile("app", "each_node: true, minimum: 1") + " --wait --timeout 2m")
+	text, err := os.ReadFile("../../docs/how-to/upgrade-node-images.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, block := range (testbed.Page{Text: string(text)}).Blocks("sh") {
+		for line := range strings.Lines(block) {
+			command, fails := strings.CutSuffix(strings.TrimSpace(strings.TrimPrefix(line, "muster ")), "# fails")
+			command, _, _ = strings.Cut(command, `"`)
+			if strings.HasSuffix(command, "--reason ") { // commands are split at spaces
+				command += "emergency --wait"
+			}
+			command = strings.NewReplacer("--wait", "--wait --timeout 2m", "10s", "2s", "$ID", f.latestRollout().ID).Replace(command)
+			switch {
+			case fails:
+				f.expect(exitFailed, "", command, `has halted: node web\d .* did not return within 2s.*its next boot uses simulated-2 again`)
+				if r := f.latestRollout(); r.Updated != 1 {
+					t.Errorf("the broken image reached %d nodes, want 1", r.Updated)
+				}
+			case command == "node ls":
+				f.succeed(command, `web1 .* simulated-2`, `web2 .* simulated-2`)
+			default:
+				f.succeed(command)
+			}
+		}
+	}
+	f.succeed("node ls", `web1 .* in_service +in_service .* simulated-2`, `web2 .* in_service +in_service .* simulated-2`)
+	f.succeed("audit ls", `(?s)override_budget.*override_budget`)
+}
+
+func TestUndoImageUpgrade(t *testing.T) {
+	f := newRebootFleet(t)
+	const wait = " --wait --timeout 2m"
+	f.expect(exitUsage, "", "node reboot web1 --image missing", "there is no image missing")
+	f.succeed("node cordon web1")
+	f.succeed("node drain web2" + wait)
+
+	// A rollout keeps its nodes until a corrected image supersedes it.
+	f.succeed("blueprint disable --reason test")
+	f.succeed("node reboot web1 web2 --image simulated-broken")
+	f.succeed("node show web2", "pending command.*once it is drained")
+	f.expect(exitConflict, "", "node reboot web2 --image simulated-2", "it is part of the rollout of image simulated-broken")
+	f.expect(exitConflict, "", "image rm simulated-broken --yes", "is used by the rollout of image simulated-broken")
+	broken := f.latestRollout().ID
+	f.succeed("rollout pause " + broken)
+	f.succeed("blueprint enable")
+	f.succeed("node reboot web1 web2 --image simulated-2" + wait)
+	f.expect(exitFailed, "", "rollout status "+broken, "superseded")
+	f.succeed("node ls", `web1 .* no_provision +in_service .* simulated-2`, `web2 .* quiesce +quiesced .* simulated-2`)
+
+	upgrade := f.latestRollout().ID
+	f.succeed("rollout status "+upgrade, `web1 \S+ +done +simulated-2 +simulated-1`)
+	f.succeed("rollout undo " + upgrade + wait)
+	f.succeed("node ls", `web1 .* no_provision +in_service .* simulated-1`, `web2 .* quiesce +quiesced .* simulated-1`)
+}
+
+func TestEmergencyOverrides(t *testing.T) {
+	f := newRebootFleet(t)
+	const wait = " --wait --timeout 2m"
+	f.succeed("module add " + f.moduleFile("app", "each_node: true, minimum: 2") + wait)
+	f.succeed("node reboot web1 --now --dry-run", "app falls below its minimum: 1 available, 2 required")
+
+	// The plain command waits for the budget too.
+	client, err := (&app{env: f.newEnv("")}).connect(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	web2, err := findNode(t.Context(), client, "web2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := client.SendCommand(t.Context(), web2.ID, api.CommandRebootDrained); err != nil {
+		t.Fatal(err)
+	}
+	reboot := f.latestRollout().ID
+	f.eventually("rollout status "+reboot, "cannot reboot yet: app has 2 available and needs at least 2")
+	f.succeed("rollout undo " + reboot + wait)
+
+	f.succeed("node drain web1")
+	f.eventually("plan", "cannot be stopped yet")
+	f.succeed("node drain web1 --force --reason fire" + wait)
+	f.succeed("node show web1", "ignores the disruption budget until its policy changes: fire")
+	f.succeed("node uncordon web1" + wait)
+	if out := f.succeed("node show web1 -o json"); strings.Contains(out, "force_reason") {
+		t.Errorf("the override outlived the drain:\n%s", out)
+	}
+	f.succeed("node reboot web1 web2 --now --reason flood"+wait, "app falls below its minimum: 0 available, 2 required")
+	f.succeed("node graceful-remove web1 --force --reason theft --yes" + wait)
+	f.succeed("audit ls -o json", "fire", "flood", "theft", "falls below its minimum")
+}

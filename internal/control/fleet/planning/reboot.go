@@ -1,0 +1,271 @@
+package planning
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	fleetRebootsQuery = db.Define("fleet/reboots", `
+SELECT n.node_id, n.reboots, o.requested_at, o.delivered_at FROM nodes n LEFT JOIN node_commands o ON o.node_id = n.node_id AND o.kind = 'reboot_drained'
+WHERE n.state <> 'decommissioned'`)
+	fleetAssignedImagesQuery = db.Define("fleet/assigned-images", `
+SELECT r.node_id, b.pi_name, b.pi_digest FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
+WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND r.pi_digest <> '' ORDER BY b.mac`)
+	setupImagesOfMachineQuery = db.Define("images/set-up-with", store.SelectSetupImages+` AND b.server_uuid = $1`)
+)
+
+// RebootState is a node's input to reboot rollouts. It is read only while there is one.
+type RebootState struct {
+	Assigned          api.ImageRef // zero if the machine boots an installed system
+	Queued, Delivered bool         // the state of its drained reboot command
+	Completed         int64        // number of drained reboots that it has completed
+}
+
+// loadReboots fills in each node's RebootState.
+func loadReboots(r *db.ReadTx, all []FleetNode, at map[string]int, b *api.Blueprint) error {
+	if b == nil || !slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.Kind == api.RolloutReboot && r.State != api.RolloutCompleted }) {
+		return nil
+	}
+	if err := r.Each(fleetRebootsQuery, nil, func(scan func(...any) error) error {
+		var id string
+		var completed int64
+		var requested, delivered *int64
+		err := scan(&id, &completed, &requested, &delivered)
+		if i, exists := at[id]; exists {
+			all[i].Reboot = RebootState{Queued: requested != nil, Delivered: delivered != nil, Completed: completed}
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	return r.Each(fleetAssignedImagesQuery, nil, func(scan func(...any) error) error {
+		var id string
+		var image api.ImageRef
+		err := scan(&id, &image.Name, &image.Digest)
+		if i, exists := at[id]; exists && all[i].Reboot.Assigned.Digest == "" {
+			all[i].Reboot.Assigned = image
+		}
+		return err
+	})
+}
+
+// maxRebootDeadline bounds api.RebootRequest.DeadlineSeconds.
+const maxRebootDeadline = 24 * time.Hour
+
+// RebootNodes starts a reboot rollout. It returns a conflict if another rollout has yet
+// to finish with one of the nodes, unless req names an image and that rollout is stuck or
+// a rollback; then it supersedes that rollout.
+func (s *Service) RebootNodes(ctx context.Context, now time.Time, by api.Caller, req api.RebootRequest) (r api.Rollout, err error) {
+	if len(req.NodeIDs) == 0 {
+		return r, api.Invalid("node_ids", "name at least one node")
+	}
+	if req.DeadlineSeconds < 0 || req.DeadlineSeconds > int(maxRebootDeadline/time.Second) {
+		return r, api.Invalid("deadline_seconds", "must be between 1 second and %v", maxRebootDeadline)
+	}
+	id, err := s.NewUUID(now.UnixMilli())
+	if err != nil {
+		return r, err
+	}
+	err = s.ChangeRollouts(ctx, now, by, func(t *store.Tx, b *api.Blueprint) (err error) {
+		r = api.Rollout{ID: id, Kind: api.RolloutReboot, State: api.RolloutProgressing, StartedAt: t.Now, ProgressAt: t.Now, DeadlineSeconds: req.DeadlineSeconds}
+		var image api.Image
+		if req.Image != "" {
+			if image, err = findBootableImage(t, req.Image); err != nil {
+				return err
+			}
+			r.Image = api.ImageRef{Name: image.Name, Digest: image.Digest}
+		}
+		var drained []api.RolloutNode // last, because a node that runs nothing is a poor canary
+		listed := map[string]bool{}
+		for _, nodeID := range req.NodeIDs {
+			if listed[nodeID] {
+				continue
+			}
+			listed[nodeID] = true
+			n, err := checkRebootable(t, nodeID, image)
+			if err != nil {
+				return err
+			}
+			entry := api.RolloutNode{ID: n.ID, Title: n.Title(), Step: api.RebootPending, Image: r.Image}
+			if n.Policy == api.PolicyQuiesce {
+				drained = append(drained, entry)
+			} else {
+				r.Nodes = append(r.Nodes, entry)
+			}
+		}
+		r.Nodes, r.Total = append(r.Nodes, drained...), len(listed)
+		if b.Rollouts, err = makeRoomForReboot(b.Rollouts, &r); err != nil {
+			return err
+		}
+		b.Rollouts, b.Reason = append(b.Rollouts, r), "the "+r.Title()+" was started by "+by.String()
+		return nil
+	})
+	return r, err
+}
+
+// findBootableImage returns the named image, if a node can run its agent on it.
+func findBootableImage(from db.Querier, name string) (api.Image, error) {
+	image, found, err := store.FindImageByReference(from, name)
+	switch {
+	case err != nil:
+		return image, err
+	case !found:
+		return image, api.Invalid("image", "there is no image %.80s; list images with muster image ls", name)
+	case image.Kind != api.LinuxImage || image.InitrdOnly():
+		return image, api.Invalid("image", "%s has no Linux root file system, so its nodes could not apply declarations; build an image without --initrd-only", image.Name)
+	}
+	return image, nil
+}
+
+// checkRebootable returns the node, if it can be drained and rebooted into image. The
+// image is zero if it does not change.
+func checkRebootable(t *store.Tx, nodeID string, image api.Image) (n api.Node, err error) {
+	m, err := t.LoadMachineByNode(nodeID)
+	if err != nil {
+		return n, err
+	}
+	if err := t.CheckCommandable(m); err != nil {
+		return n, err
+	}
+	if _, _, err := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); err != nil || image.Digest == "" {
+		return m.Node, err
+	}
+	if netbooted, err := t.Get(setupImagesOfMachineQuery, []any{m.UUID}, new(string), new(string)); err != nil {
+		return n, err
+	} else if !netbooted {
+		return n, api.Problemf(api.CodeConflict, "cannot change the image of node %s: it boots an installed system, not an image; leave it out", m.Node.Title())
+	}
+	document := ""
+	if _, err := t.Get(store.MirrorQuery, []any{nodeID, store.ProfileMirror}, new(int64), new([]byte), &document); err != nil {
+		return n, err
+	}
+	var reported struct{ Profile inventory.Profile }
+	if json.Unmarshal([]byte(document), &reported) == nil && reported.Profile.Arch != "" &&
+		!slices.ContainsFunc(image.Variants, func(v api.ImageVariant) bool { return v.Arch == reported.Profile.Arch }) {
+		return n, api.Invalid("image", "%s was not built for %s, the architecture of node %s", image.Name, reported.Profile.Arch, m.Node.Title())
+	}
+	return m.Node, nil
+}
+
+// makeRoomForReboot returns the rollouts that stay in the blueprint when r starts.
+func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, err error) {
+	at := map[string]int{}
+	for i, n := range r.Nodes {
+		at[n.ID] = i
+	}
+	for _, old := range all {
+		shared := slices.IndexFunc(old.Nodes, func(n api.RolloutNode) bool { _, ok := at[n.ID]; return ok && !n.Step.Finished() })
+		switch {
+		case old.Kind != api.RolloutReboot:
+		case old.State == api.RolloutRolledBack:
+			if !old.ChangedImages() || slices.ContainsFunc(all, func(o api.Rollout) bool { return o.RollbackOf == old.ID }) {
+				continue
+			}
+		case old.State.Ended(): // an upgrade can be undone until the next one starts
+			if !old.ChangedImages() || r.Image.Digest != "" {
+				continue
+			}
+		case shared < 0:
+		case r.Image.Digest != "" && (old.State != api.RolloutProgressing || old.RollbackOf != ""):
+			for _, n := range old.Nodes { // a failed node may be running the bad image
+				if i, ok := at[n.ID]; ok && !n.Step.Finished() {
+					r.Nodes[i].Previous = n.Previous
+				}
+			}
+			continue
+		default:
+			p := api.Problemf(api.CodeConflict, "cannot reboot node %s: it is part of the %s, which is %s; wait for it, or see muster rollout status %s", old.Nodes[shared].Title, old.Title(), old.State, old.ID)
+			p.State = string(old.State)
+			return nil, p
+		}
+		kept = append(kept, old)
+	}
+	return kept, nil
+}
+
+// PendingReboot returns the drained reboot for which a node is waiting its turn, or nil.
+func (s *Service) PendingReboot(ctx context.Context, nodeID string) (*api.NodeCommand, error) {
+	_, b, err := s.Target(ctx)
+	if err != nil || b == nil {
+		return nil, err
+	}
+	for _, r := range b.Rollouts {
+		if !r.State.Ended() && slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.ID == nodeID && n.Step == api.RebootPending }) {
+			return &api.NodeCommand{Kind: api.CommandRebootDrained, RequestedAt: r.StartedAt, RequestedBy: "rollout:" + r.ID}, nil
+		}
+	}
+	return nil, nil
+}
+
+// assignsImage reports whether rollout r wants node n's boot records to have n.Image.
+func assignsImage(r api.Rollout, n api.RolloutNode) bool {
+	switch {
+	case n.Image.Digest == "" || r.State == api.RolloutRolledBack:
+		return false
+	case n.Step.InFlight():
+		return !r.State.Ended()
+	}
+	return n.Step == api.RebootDone || n.Step == api.RebootUnchanged
+}
+
+// applyRebootSteps changes boot images and reboot commands to match a change of a reboot
+// rollout. old has no nodes if r is new.
+func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
+	for i, n := range r.Nodes {
+		var was api.RolloutNode
+		if i < len(old.Nodes) {
+			was = old.Nodes[i]
+		}
+		assigned, assign := assignsImage(old, was), assignsImage(r, n)
+		drained, drain := was.Step == api.RebootDraining && !old.State.Ended(), n.Step == api.RebootDraining && !r.State.Ended()
+		if assigned == assign && drained == drain {
+			continue
+		}
+		// A node that has left since the plan is skipped by the next one. Refusing the
+		// blueprint instead could stop planning for all nodes.
+		m, err := t.LoadMachineByNode(n.ID)
+		if err == nil {
+			err = m.CheckNodeActive()
+		}
+		if api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeNotFound) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		if assign && !assigned {
+			err = assignExistingImage(t, m, n.Image, api.ImageRef{})
+		} else if assigned && !assign {
+			err = assignExistingImage(t, m, n.Previous, n.Image)
+		}
+		if err != nil {
+			return err
+		}
+		if _, _, refused := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); drain && !drained && refused == nil {
+			err = t.QueueDrainedReboot(m)
+		} else if drained && !drain {
+			err = t.CancelDrainedReboot(m)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// assignExistingImage is like store.Tx.AssignImage, but does nothing if image is zero or
+// was deleted.
+func assignExistingImage(t *store.Tx, m *store.Machine, image, replaces api.ImageRef) error {
+	if exists, err := store.ImageExists(t, image.Digest); err != nil || !exists {
+		return err
+	}
+	return t.AssignImage(m, image, replaces)
+}

@@ -1,0 +1,95 @@
+package store
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	undeliveredRebootQuery = db.Define("node-commands/undelivered-reboot", `SELECT policy FROM node_commands WHERE node_id = $1 AND kind = 'reboot_drained' AND delivered_at IS NULL`)
+	keepDrainedQuery       = db.Define("node-commands/keep-drained", `UPDATE node_commands SET policy = 'quiesce' WHERE node_id = $1 AND kind = 'reboot_drained'`)
+)
+
+// ActionOverride is the audit action for an emergency override of the disruption budget.
+const ActionOverride = "override_budget"
+
+// QueueDrainedReboot drains a node and has its agent reboot it afterwards. It does not
+// check the disruption budget; a reboot rollout does that.
+func (t *Tx) QueueDrainedReboot(m *Machine) error {
+	if o, err := FindCommand(t, m.Node.ID, api.CommandRebootDrained); err != nil || o != nil {
+		return err
+	}
+	before := m.Node.Policy
+	if err := t.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
+		return err
+	}
+	return t.QueueCommand(m.Node.ID, api.CommandRebootDrained, before)
+}
+
+// CancelDrainedReboot cancels a node's drained reboot, unless its agent has received it.
+func (t *Tx) CancelDrainedReboot(m *Machine) error {
+	var before api.NodePolicy
+	if found, err := t.Get(undeliveredRebootQuery, []any{m.Node.ID}, &before); err != nil || !found {
+		return err
+	}
+	if _, err := t.Exec(DeleteCommandQuery, m.Node.ID, string(api.CommandRebootDrained)); err != nil {
+		return err
+	}
+	if _, err := t.Audit(ActionCommandCanceled, NodeSubject(m.Node.ID), db.Detail{"verb": api.CommandRebootDrained, "told": false, "policy": m.Node.Policy}); err != nil {
+		return err
+	}
+	return t.EndRebootDrain(m, before)
+}
+
+// EndRebootDrain returns a node that was drained for a reboot to the policy that it had
+// before, unless an operator has chosen another since.
+func (t *Tx) EndRebootDrain(m *Machine, before api.NodePolicy) error {
+	if before == api.PolicyQuiesce || m.Node.Policy != api.PolicyQuiesce {
+		return nil
+	}
+	if err := t.ApplyNodeEvent(m, lifecycle.Resume, lifecycle.Facts{}); err != nil || before != api.PolicyNoProvision {
+		return err
+	}
+	return t.ApplyNodeEvent(m, lifecycle.NoProvision, lifecycle.Facts{})
+}
+
+// KeepDrained makes a node stay drained after its pending reboot, if it has one.
+func (t *Tx) KeepDrained(nodeID string) error {
+	_, err := t.Exec(keepDrainedQuery, nodeID)
+	return err
+}
+
+// AssignImage assigns an image to the machine's enrolled boot records. If replaces is not
+// zero, it changes only the records that have that image.
+func (t *Tx) AssignImage(m *Machine, image, replaces api.ImageRef) error {
+	for i, r := range m.BootRecords {
+		assigned := ImageRefOrZero(r.AssignedImage)
+		if r.ServerUUID != m.UUID || r.State != api.Enrolled || assigned == image || replaces.Digest != "" && assigned.Digest != replaces.Digest {
+			continue
+		}
+		c := &BootRecordChange{Tx: t, Machine: m, Index: i, Record: r}
+		if _, err := c.Transition(lifecycle.Pin, lifecycle.Facts{}); err != nil {
+			return err
+		}
+		r.AssignedImage, c.Touched = &image, true
+		if err := c.Save(lifecycle.SetRecord, db.Detail{"assigned_pi": image}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CheckCommandable returns a conflict unless the machine's node is active and its agent
+// has connected before.
+func (t *Tx) CheckCommandable(m *Machine) error {
+	if err := m.CheckNodeActive(); err != nil {
+		return err
+	}
+	if linked, err := t.Get(EverLinkedQuery, []any{m.Node.ID}, new(int)); err != nil || linked {
+		return err
+	}
+	p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; power-cycle the machine to restart it, or use graceful-remove to remove the node", m.Node.Title())
+	p.State = string(m.Node.State)
+	return p
+}

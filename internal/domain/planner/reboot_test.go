@@ -1,0 +1,169 @@
+package planner_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
+)
+
+var (
+	oldImage = api.ImageRef{Name: "old", Digest: "sha256:1"}
+	newImage = api.ImageRef{Name: "new", Digest: "sha256:2"}
+)
+
+// An upgrade is a fleet with a rollout from oldImage to newImage. It stands in for the
+// store, which queues and cancels the drained reboots.
+type upgrade struct{ *fleet }
+
+func newUpgrade(t *testing.T, nodes int, fields string) upgrade {
+	f := appFleet(t, nodes, "one", fields)
+	r := api.Rollout{ID: "upgrade", Kind: api.RolloutReboot, State: api.RolloutProgressing, Image: newImage, StartedAt: f.now, ProgressAt: f.now, Total: nodes}
+	for i := range f.nodes {
+		n := &f.nodes[i]
+		n.Boot = planner.Boot{ID: "boot", Running: oldImage, Assigned: oldImage, AnswersProbes: true}
+		r.Nodes = append(r.Nodes, api.RolloutNode{ID: n.ID, Title: n.ID, Step: api.RebootPending, Image: newImage})
+	}
+	f.target.Rollouts = append(slices.Clone(f.target.Rollouts), r)
+	return upgrade{f}
+}
+
+func (u upgrade) rollout() api.Rollout { return u.target.Rollouts[len(u.target.Rollouts)-1] }
+
+// settle plans and deploys for d, without completing any reboot.
+func (u upgrade) settle(d time.Duration) {
+	u.t.Helper()
+	for range 8 {
+		u.advance(d / 8)
+		for _, entry := range u.rollout().Nodes {
+			switch n := u.node(entry.ID); {
+			case entry.Step == api.RebootDraining:
+				n.Policy, n.Boot.Queued, n.Boot.Delivered = api.PolicyQuiesce, true, n.State == api.NodeQuiesced && len(n.Claims) == 0
+			case n.Boot.Queued && !n.Boot.Delivered:
+				n.Policy, n.Boot.Queued = api.PolicyInService, false
+			}
+		}
+	}
+}
+
+// boot returns a node from its reboot.
+func (u upgrade) boot(id string, image api.ImageRef) {
+	n := u.node(id)
+	n.Policy, n.Boot = api.PolicyInService, planner.Boot{ID: n.Boot.ID + "+", Running: image, Completed: n.Boot.Completed + 1, AnswersProbes: true}
+}
+
+func (u upgrade) expect(state api.RolloutState, steps string) {
+	u.t.Helper()
+	u.settle(2 * time.Minute)
+	var got []string
+	for _, entry := range u.rollout().Nodes {
+		got = append(got, string(entry.Step))
+	}
+	if r := u.rollout(); r.State != state || strings.Join(got, " ") != steps {
+		u.t.Fatalf("rollout is %s (%s) with %v, want %s with [%s]:\n%s", r.State, r.Reason, got, state, steps, u.lastReport())
+	}
+}
+
+func (u upgrade) raise(e api.Event) {
+	id := u.rollout().ID
+	u.operate(e, func(r api.Rollout) bool { return r.ID == id })
+}
+
+func TestRebootCanaryThenBudget(t *testing.T) {
+	u := newUpgrade(t, 4, eachNode)
+	u.budget.MaxUnavailable = "2"
+	u.expect(api.RolloutProgressing, "rebooting pending pending pending")
+	u.boot("n1", newImage)
+	u.advance(time.Second)
+	u.advance(time.Second)
+	if r := u.rollout(); r.Nodes[0].Step != api.RebootVerifying || r.Nodes[1].Step != api.RebootPending {
+		t.Fatalf("the canary was not verified for the minimum time: %+v", r.Nodes)
+	}
+	u.expect(api.RolloutProgressing, "done rebooting rebooting pending")
+	u.boot("n2", newImage)
+	u.boot("n3", newImage)
+	u.expect(api.RolloutProgressing, "done done done rebooting")
+	u.boot("n4", newImage)
+	u.expect(api.RolloutCompleted, "done done done done")
+}
+
+func TestRebootKeepsModuleMinimum(t *testing.T) {
+	u := newUpgrade(t, 3, `"place":{"each_node":true,"minimum":2}`)
+	u.budget.MaxUnavailable = "3"
+	u.expect(api.RolloutProgressing, "rebooting pending pending")
+	u.boot("n1", newImage)
+	u.expect(api.RolloutProgressing, "done rebooting pending")
+}
+
+func TestRebootFailureHalts(t *testing.T) {
+	for want, fault := range map[string]func(upgrade){
+		"did not return within 20m0s": func(upgrade) {},
+		"returned with image old":     func(u upgrade) { u.boot("n1", oldImage) },
+		"without reporting its image": func(u upgrade) { u.boot("n1", api.ImageRef{}) },
+		"it is unhealthy: it crashed": func(u upgrade) { u.boot("n1", newImage); u.breakApp("n1") },
+		"could not be applied":        func(u upgrade) { u.boot("n1", newImage); u.node("n1").Boot.ApplyFailed = true },
+	} {
+		t.Run(want, func(t *testing.T) {
+			u := newUpgrade(t, 2, eachNode)
+			u.expect(api.RolloutProgressing, "rebooting pending")
+			fault(u)
+			u.settle(30 * time.Minute)
+			u.expect(api.RolloutHalted, "failed pending")
+			u.expectReport(want)
+			u.expectReport("its next boot uses old again")
+		})
+	}
+}
+
+func TestRebootResumeAndUndo(t *testing.T) {
+	u := newUpgrade(t, 4, eachNode)
+	u.budget.MaxUnavailable = "2"
+	u.node("n3").Claims = []string{"kubernetes"}
+	u.expect(api.RolloutProgressing, "rebooting pending pending pending")
+	u.boot("n1", newImage)
+	u.expect(api.RolloutProgressing, "done rebooting draining pending")
+	u.boot("n2", oldImage)
+	u.expect(api.RolloutHalted, "done failed pending pending") // n3's drain is withdrawn
+	u.raise(lifecycle.ResumeRollout)
+	u.expect(api.RolloutProgressing, "done rebooting draining pending")
+	u.raise(lifecycle.PauseRollout)
+	u.boot("n2", newImage)
+	u.expect(api.RolloutPaused, "done done pending pending")
+
+	u.raise(lifecycle.UndoRollout)
+	u.expect(api.RolloutProgressing, "rebooting pending unchanged")
+	u.boot("n1", oldImage)
+	u.expect(api.RolloutProgressing, "done rebooting unchanged")
+	u.boot("n2", oldImage)
+	u.expect(api.RolloutCompleted, "done done unchanged")
+}
+
+func TestRebootDefersDisconnectedNode(t *testing.T) {
+	u := newUpgrade(t, 3, eachNode)
+	u.node("n1").Disconnected = true
+	u.hosts["n2"].dead, u.node("n2").Seen.Age = true, time.Minute // still counts as connected
+	u.breakApp("n3")                                              // not the reboot's fault
+	u.expect(api.RolloutProgressing, "pending pending rebooting")
+	u.node("n2").Disconnected = true
+	u.boot("n3", newImage)
+	u.expect(api.RolloutCompleted, "pending pending done")
+	if got := u.rollout().Deferred; !slices.Equal(got, []string{"n1", "n2"}) {
+		t.Errorf("deferred = %v", got)
+	}
+}
+
+func TestBlockedRebootStalls(t *testing.T) {
+	u := newUpgrade(t, 2, `"place":{"each_node":true,"minimum":2}`)
+	u.settle(30 * time.Minute)
+	u.expect(api.RolloutStalled, "pending pending")
+	if want := "node n1 cannot reboot yet: app has 2 available and needs at least 2"; !strings.Contains(u.rollout().Reason, want) {
+		t.Errorf("reason = %q, want %q", u.rollout().Reason, want)
+	}
+	if got := planner.BrokenMinimums(u.input(), []string{"n2"}); !slices.Equal(got, []string{"app falls below its minimum: 1 available, 2 required"}) {
+		t.Errorf("broken minimums = %q", got)
+	}
+}
