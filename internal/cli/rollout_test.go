@@ -109,7 +109,7 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	f.succeed("rollout resume dns --force --reason test"+wait, `progressing \(forced\)`, "done")
 	f.succeed("audit ls", "rollout_forced")
 
-	f.expect(exitFailed, "", add("place: {each_node: true}")+wait, "use a different module name")
+	f.expect(exitUsage, "", add("place: {each_node: true}")+wait, "use a different module name")
 	f.succeed("blueprint disable --reason maintenance")
 	f.expect(exitFailed, "", "module set-desired db 1"+wait, "planning was stopped by .*maintenance")
 	f.succeed("blueprint enable")
