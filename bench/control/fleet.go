@@ -213,6 +213,10 @@ func (f *fleet) connectAll() error {
 // deployVersion has the planner place a module version on every node, and waits until
 // all nodes report it.
 func (f *fleet) deployVersion(version int64) error {
+	// Measure the control plane, not the time that it waits for placements to stay healthy.
+	if _, err := f.m.Admin.SetBudget(f.ctx, api.BudgetChange{MinHealthySeconds: new(0)}); err != nil {
+		return err
+	}
 	m := module.Module{Name: "service", Version: version, Base: true, Place: module.Rule{EachNode: true}}
 	for i := range 10 {
 		m.Resources = append(m.Resources, resource.Resource{File: &resource.File{
