@@ -110,12 +110,14 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	f.succeed("audit ls", "rollout_forced")
 
 	f.expect(exitUsage, "", add("place: {each_node: true}")+wait, "use a different module name")
+	f.expect(exitFailed, "", add(good+"\nasks: {memory_mib: 9000000}")+wait, "cannot update .* short of memory")
 	f.succeed("blueprint disable --reason maintenance")
 	f.expect(exitFailed, "", "module set-desired db 1"+wait, "planning was stopped by .*maintenance")
 	f.succeed("blueprint enable")
 	f.succeed("rollout status db"+wait, `version 3 to 1`, `completed`)
 
 	down.Store(true)
+	f.succeed("module add " + f.moduleFile("motd", "each_node: true")) // simulated nodes probe after an apply
 	f.eventually("rollout status db", "unhealthy")
 	f.expect(exitFailed, "", "module set-desired db 1"+wait, "module db is not healthy: .*status 404")
 }

@@ -179,7 +179,7 @@ func TestUndoRollout(t *testing.T) {
 		planRollouts(t, s, motdRollout("first", 0, 2, api.RolloutHalted))
 		refused("motd", "muster module rm motd")
 		secret := motdRollout("secret", 2, 2, api.RolloutCompleted)
-		secret.To.Secrets = map[string]int64{"key": 2}
+		secret.To.Secrets = map[string]int64{"key": must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "a secret"})).Version}
 		planRollouts(t, s, secret)
 		refused("motd", "muster secret set")
 		refused("first", "ended in state superseded")
