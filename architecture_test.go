@@ -77,6 +77,7 @@ var extraImports = map[string][]string{
 	"api/resource":              {"crypto/sha256", "go.yaml.in/yaml/v3"},                                                                                 // redacts contents as hashes; parses YAML declarations
 	"internal/sim":              {"math/rand/v2"},                                                                                                        // seeded randomness
 	"internal/domain/planner":   {"crypto/sha256"},                                                                                                       // derives IDs from seeds
+	"internal/domain/blueprint": {"crypto/sha256"},                                                                                                       // names member lists by digest
 	"internal/proto/ticket":     {"github.com/golang-jwt/jwt/v5"},                                                                                        // the time is passed in
 	"internal/proto/capture":    {"bufio", "github.com/gopacket/gopacket", "github.com/gopacket/gopacket/layers", "github.com/gopacket/gopacket/pcapgo"}, // parses a reader that is passed in
 }
