@@ -76,7 +76,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.addNode("SIM00001", "web1")
 	f.eventually("registration approve-setup --dry-run SIM00002", "dry run")
 	f.succeed("module add --wait --timeout 2m " + f.moduleFile("motd", "each_node: true"))
-	f.succeed("module add " + f.moduleFile("big", "replicas: 1, where: {rack: none}"))
+	f.succeed("module add --yes " + f.moduleFile("big", "replicas: 1, where: {rack: none}"))
 	f.succeed("machine import " + f.writeFile("machines.csv", "serial,hostname\nLATER01,later\n"))
 	f.succeed("boot enroll 02:00:00:00:00:77")
 
