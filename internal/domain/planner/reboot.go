@@ -385,7 +385,11 @@ func (b *reboot) recordProgress() {
 	case r.State == api.RolloutProgressing && !hasDeadline && b.hasPassed(r.ProgressAt.Add(r.Deadline())):
 		b.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", r.Deadline(), b.obstacle))
 	case r.State == api.RolloutHalted:
-		b.reportRefusal(subject{}, "%s is halted: %s; reboot into a corrected image, or run \"muster rollout resume %s\" or \"muster rollout undo %[3]s\"", describeRollout(r), r.Reason, r.ID)
+		var about subject
+		if i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed }); i >= 0 {
+			about.node = r.Nodes[i].ID
+		}
+		b.reportRefusal(about, "%s is halted: %s; reboot into a corrected image, or run \"muster rollout resume %s\" or \"muster rollout undo %[3]s\"", describeRollout(r), r.Reason, r.ID)
 	}
 }
 
