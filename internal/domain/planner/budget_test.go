@@ -129,6 +129,31 @@ func TestRemovedModuleReturnsToItsData(t *testing.T) {
 	}
 }
 
+// Removing and adding the module is the way out for a cluster that lost its first member
+// before another had joined.
+func TestRemovedModuleWithoutDataStartsOver(t *testing.T) {
+	f := newFleet(t)
+	for _, id := range []string{"n1", "n2", "n3", "n4"} {
+		f.add(id, 0, "")
+	}
+	f.converge()
+	hasFirst := func() bool {
+		return slices.ContainsFunc(f.where("app"), func(id string) bool { return f.on("app", id).First })
+	}
+	f.want(appModule(1, "a", threeReplicas+holdsData))
+	f.plan()
+	f.node("n1").Policy = api.PolicyExpunged
+	if f.plan(); hasFirst() {
+		t.Fatal("the first replica was not lost")
+	}
+	f.unwant("app")
+	f.converge()
+	f.want(appModule(1, "a", threeReplicas+holdsData))
+	if f.converge(); !hasFirst() {
+		t.Error("no replica may start empty")
+	}
+}
+
 func TestLabelsAndValuesInTemplates(t *testing.T) {
 	f := appFleet(t, 3, `{{ node.labels.rack }} {{ node.labels.zone | default "z0" }} {{ values.hosts }}`, eachNode+`,"values":{"hosts":"4"}`)
 	if got := f.fileOn("n3"); got != "r1 z0 4" {

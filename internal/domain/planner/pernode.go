@@ -22,15 +22,27 @@ func (p *plan) removeUnwanted() {
 			p.reportRefusal(subject{module: name}, "cannot remove module %s: %s depends on it; remove that module first", name, by)
 			continue
 		}
-		for _, r := range p.moduleStates[name].all {
+		all := p.moduleStates[name].all
+		// Replicas whose first member was lost before any joined have nothing to return to.
+		// Retaining them would keep the module from ever starting again.
+		started := slices.ContainsFunc(all, func(r ref) bool { _, pl := p.at(r); return p.mayHoldData(pl) })
+		for _, r := range all {
 			if n, pl := p.at(r); (pl.Declared() || pl.Held) && n.fallback.level < fallbackPlacements {
 				m := p.defs[key{pl.Module, pl.Version}]
-				hasData := m != nil && m.IsStateful() && pl.Since > 0 && !(pl.State == api.PlacementReserved && pl.Replaces != "" && !pl.Held)
+				hasData := started && m != nil && m.IsStateful() && pl.Since > 0 && !(pl.State == api.PlacementReserved && pl.Replaces != "" && !pl.Held)
 				p.removePlacement(r, "its module is no longer desired")
 				n.editPlacement(r.at).Retained = hasData
 			}
 		}
 	}
+}
+
+// mayHoldData reports whether a placement has been up, or was allowed to start empty.
+func (p *plan) mayHoldData(pl *api.BlueprintPlacement) bool {
+	if !pl.Declared() {
+		return pl.Held && pl.Since > 0 || pl.Retained
+	}
+	return pl.First || !p.isReplica(pl) || pl.State != api.PlacementReserved || pl.Unverified == nil || pl.Unverified.Restarted
 }
 
 // restoreRetained brings back the placements that held data when their module was
