@@ -105,6 +105,27 @@ func (g *diskFixture) decommission(id string) {
 	execSQL(g.t, g.s, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+id+"'")
 }
 
+// A machine that returns as a new node with unchanged hardware has its disks listed again.
+func TestInventoryOfReenrolledMachine(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		g, b := &diskFixture{t: t, s: s, now: startTime}, machineNo(1)
+		for range 2 {
+			if err := tryEnroll(t, s, "token", b); err != nil {
+				t.Fatal(err)
+			}
+			g.nodes[0] = must[api.Registration](t)(s.Registration(t.Context(), b.uuid)).NodeID
+			g.reportDisks(0, diskInSlot("sdx", "X1"))
+			if got := g.unadopted(); !slices.Contains(got, "X1") {
+				t.Errorf("unadopted: %q, want X1 among them", got)
+			}
+			must[api.Registration](t)(s.TransitionRegistration(t.Context(), g.now, ada, b.uuid, lifecycle.Disable))
+			if err := s.DeleteRegistration(t.Context(), g.now, ada, b.uuid); err != nil { // this decommissions its node
+				t.Fatal(err)
+			}
+		}
+	})
+}
+
 func TestCollections(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		ctx := t.Context()

@@ -21,7 +21,7 @@ const (
 
 var (
 	newestCollectionQuery = db.Define("collections/newest", `
-SELECT number, source, digest, document FROM collections WHERE server_uuid = $1 ORDER BY number DESC LIMIT 1`)
+SELECT number, node_id, source, digest, document FROM collections WHERE server_uuid = $1 ORDER BY number DESC LIMIT 1`)
 	addCollectionQuery  = db.Define("collections/add", `INSERT INTO collections (server_uuid, number, node_id, source, collected_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
 	trimCollectionQuery = db.Define("collections/trim", `DELETE FROM collections WHERE server_uuid = $1 AND number <= $2`)
 	// Keep the hardware snapshots of a former node as its history.
@@ -49,6 +49,7 @@ func EncodeHardware(h api.Hardware) (document string, digest []byte, err error) 
 // Collection is a machine's most recent hardware snapshot.
 type Collection struct {
 	Number   int64 // 0 if there is none
+	NodeID   string // empty if the machine was not a node
 	Source   api.CollectionSource
 	Digest   []byte
 	document string
@@ -57,8 +58,14 @@ type Collection struct {
 // FindLatestCollection returns a machine's newest inventory. Its Number is 0 if there
 // is none.
 func FindLatestCollection(from db.Querier, uuid string) (n Collection, err error) {
-	_, err = from.Get(newestCollectionQuery, []any{uuid}, &n.Number, &n.Source, &n.Digest, &n.document)
+	_, err = from.Get(newestCollectionQuery, []any{uuid}, &n.Number, &n.NodeID, &n.Source, &n.Digest, &n.document)
 	return n, err
+}
+
+// Repeats reports whether a snapshot with this origin and digest would add nothing to n.
+// An agent's report belongs to its node, so a machine's next node needs its own.
+func (n Collection) Repeats(nodeID string, from api.CollectionSource, digest []byte) bool {
+	return n.Source == from && ConstantTimeEqual(n.Digest, digest) && (from != api.SourceHost || n.NodeID == nodeID)
 }
 
 // Hardware decodes the stored hardware snapshot.
@@ -88,7 +95,7 @@ func (t *Tx) SaveCollection(m *Machine, from api.CollectionSource, h api.Hardwar
 	if node == "" {
 		limit = MaxUnadoptedCollections
 	}
-	if ConstantTimeEqual(last.Digest, digest) && last.Source == from || node != "" && last.Source == api.SourceHost && from != api.SourceHost {
+	if last.Repeats(node, from, digest) || node != "" && last.Source == api.SourceHost && from != api.SourceHost {
 		return nil
 	}
 	if _, err := t.Exec(addCollectionQuery, m.UUID, last.Number+1, node, string(from), db.Micros(t.Now), digest, document); err != nil {

@@ -44,7 +44,7 @@ func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		last, err := store.FindLatestCollection(r, n.ServerUUID)
-		same = last.Source == api.SourceHost && store.ConstantTimeEqual(last.Digest, digest)
+		same = last.Repeats(by.NodeID, api.SourceHost, digest)
 		return err
 	}); err != nil || same {
 		return err
