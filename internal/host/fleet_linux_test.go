@@ -3,7 +3,9 @@ package host
 import (
 	"bytes"
 	"errors"
+	"flag"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -44,6 +46,7 @@ type realMachine struct {
 	root                string
 	disks               []realDisk
 	system              *exec.Cmd // nil while powered off
+	exitCode            chan int  // receives the exit code of system
 	leader              string    // PID of its systemd
 }
 
@@ -57,6 +60,12 @@ const diskSize = 400 << 20
 // segment is the address prefix of the test network.
 const segment = "10.99.0."
 
+// exitRebooted is the exit code of systemd-nspawn when its container reboots.
+const exitRebooted = 133
+
+// minHealthy replaces the default budget's minimum healthy time, to keep tests short.
+const minHealthy = 3 * time.Second
+
 // inNamespace reruns the test in new network and mount namespaces, and reports whether
 // this process is that rerun.
 func inNamespace(t *testing.T) bool {
@@ -64,7 +73,11 @@ func inNamespace(t *testing.T) bool {
 	if os.Getenv(mark) != "" {
 		return true
 	}
-	args := []string{"-test.run", "^" + t.Name() + "$", "-test.v"}
+	pattern := "^" + t.Name() + "$"
+	if _, subtests, found := strings.Cut(flag.Lookup("test.run").Value.String(), "/"); found {
+		pattern += "/" + subtests
+	}
+	args := []string{"-test.run", pattern, "-test.v"}
 	for _, arg := range os.Args[1:] {
 		if strings.HasPrefix(arg, "-test.artifacts") || strings.HasPrefix(arg, "-test.outputdir") || arg == "-update" {
 			args = append(args, arg)
@@ -73,8 +86,10 @@ func inNamespace(t *testing.T) bool {
 	again := exec.Command(os.Args[0], args...)
 	again.Env = append(os.Environ(), mark+"=1")
 	again.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
-	out, err := again.CombinedOutput()
-	if t.Logf("%s", out); err != nil || !bytes.Contains(out, []byte("--- PASS: "+t.Name())) {
+	var out bytes.Buffer
+	again.Stdout = io.MultiWriter(&out, t.Output())
+	again.Stderr = again.Stdout
+	if err := again.Run(); err != nil || !strings.Contains(out.String(), "--- PASS: "+t.Name()) {
 		t.Error(err)
 	}
 	return false
@@ -90,7 +105,9 @@ func newRealFleet(t *testing.T) *realFleet {
 	}
 	f := &realFleet{whole: t, shared: t.TempDir(), debian: debianRoot(t), timeout: 2 * time.Minute, invariants: map[string]func() string{}}
 	must(t, exec.Command("go", "build", "-o", f.shared+"/", "../../cmd/muster-host", "./testdata/replica"), "CGO_ENABLED=0")
-	f.realPlane = newRealPlaneAt(t, segment+"1:8443", nil)
+	budget := api.DefaultBudget
+	budget.MinHealthySeconds = int(minHealthy.Seconds())
+	f.realPlane = newRealPlaneAt(t, segment+"1:8443", nil, budget)
 	return f
 }
 
@@ -134,7 +151,13 @@ func (m *realMachine) powerOn() {
 	if err := m.system.Start(); err != nil {
 		m.Fatal(err)
 	}
-	pid := m.system.Process.Pid
+	system, exitCode := m.system, make(chan int, 1)
+	m.exitCode = exitCode
+	go func() {
+		system.Wait()
+		exitCode <- system.ProcessState.ExitCode()
+	}()
+	pid := system.Process.Pid
 	m.waitUntil(m.name+" has a NIC", func() bool {
 		child, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
 		m.leader = strings.TrimSpace(string(child))
@@ -144,8 +167,8 @@ func (m *realMachine) powerOn() {
 		m.Fatal(err)
 	}
 	m.waitUntil("systemd has started "+m.name, func() bool {
-		_, err := m.exec("systemctl", "is-system-running")
-		return err == nil
+		state, _ := m.exec("systemctl", "is-system-running")
+		return state == "running" || state == "degraded"
 	})
 	if _, err := os.Lstat(filepath.Join(m.root, stateDir, "credential")); err == nil {
 		m.mustExec("systemctl", "start", "muster-host")
@@ -158,8 +181,21 @@ func (m *realMachine) powerOff() {
 		return
 	}
 	exec.Command("kill", "-9", m.leader).Run()
-	m.system.Wait()
+	<-m.exitCode
 	m.system = nil
+}
+
+// finishReboot boots the machine again if it has shut down for a reboot.
+func (m *realMachine) finishReboot() {
+	m.Helper()
+	select {
+	case code := <-m.exitCode:
+		if m.system = nil; code != exitRebooted {
+			m.Fatalf("%s stopped with exit code %d", m.name, code)
+		}
+		m.powerOn()
+	default:
+	}
 }
 
 // runInNamespace runs a program of the test system in one of the machine's namespaces.
@@ -245,21 +281,27 @@ func (m *realMachine) setCable(in bool) {
 	must(m.T, exec.Command("ip", "link", "set", "vb-"+m.name, map[bool]string{true: "up", false: "down"}[in]))
 }
 
-// addModule adds a module.
-func (f *realFleet) addModule(text string) {
+// addModule adds a version of a module and returns its number.
+func (f *realFleet) addModule(text string) int64 {
 	f.Helper()
 	m, err := module.ParseDraft("test", []byte(text))
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.mustSucceed(f.admin.AddModule(f.Context(), api.AddModuleRequest{Module: m, Confirm: []string{m.Name}}))
+	added, err := f.admin.AddModule(f.Context(), api.AddModuleRequest{Module: m, Confirm: []string{m.Name}})
+	f.mustSucceed(nil, err)
+	return added.Version
 }
 
-// waitUntil waits for a condition, checking the invariants as it does.
+// waitUntil waits for a condition. Meanwhile it checks the invariants and restarts the
+// machines that reboot.
 func (f *realFleet) waitUntil(what string, cond func() bool) {
 	f.Helper()
 	began, slow := time.Now(), false
 	for ; ; time.Sleep(50 * time.Millisecond) {
+		for _, m := range f.machines {
+			m.finishReboot()
+		}
 		done := cond()
 		for _, holds := range f.invariants {
 			if wrong := holds(); wrong != "" {
@@ -269,7 +311,7 @@ func (f *realFleet) waitUntil(what string, cond func() bool) {
 		if done {
 			return
 		}
-		if took := time.Since(began); took > 20*time.Second && !slow {
+		if took := time.Since(began); took > f.timeout/2 && !slow {
 			f.Logf("still waiting until %s", what)
 			f.logDiagnostics()
 			slow = true
@@ -288,7 +330,7 @@ func (f *realFleet) logDiagnostics() {
 	}
 	for _, m := range f.machines {
 		if m.system != nil && m.node != "" {
-			log, _ := m.exec("journalctl", "-q", "-o", "cat", "-n", "60", "-u", "muster-host", "-u", "etcd", "-u", "patroni")
+			log, _ := m.exec("journalctl", "-q", "-o", "cat", "-n", "60", "-u", "muster-host", "-u", "web", "-u", "etcd", "-u", "patroni")
 			f.Logf("%s (%s): %s\n%s", m.name, m.node, f.placementsOn(m), log)
 		}
 	}

@@ -48,7 +48,7 @@ type availabilityProbe struct {
 	stop      chan struct{}
 	done      sync.WaitGroup
 	began     time.Time
-	polls     []poll
+	polls     []*poll
 }
 
 // A poll records which replicas responded at one time.
@@ -64,7 +64,10 @@ func startProbe(addresses []string, minimum int) *availabilityProbe {
 		tick := time.NewTicker(pollInterval)
 		defer tick.Stop()
 		for {
-			o.polls = append(o.polls, o.poll())
+			// Polls overlap, so that a silent address does not hide what the others do.
+			p := &poll{at: time.Since(o.began)}
+			o.polls = append(o.polls, p)
+			o.done.Go(func() { o.poll(p) })
 			select {
 			case <-tick.C:
 			case <-o.stop:
@@ -75,8 +78,7 @@ func startProbe(addresses []string, minimum int) *availabilityProbe {
 	return o
 }
 
-func (o *availabilityProbe) poll() poll {
-	p := poll{at: time.Since(o.began)}
+func (o *availabilityProbe) poll(p *poll) {
 	who := make([]string, len(o.addresses))
 	var all sync.WaitGroup
 	for i, address := range o.addresses {
@@ -89,7 +91,6 @@ func (o *availabilityProbe) poll() poll {
 			p.who = append(p.who, name+" at "+host)
 		}
 	}
-	return p
 }
 
 // finish stops the probe. It returns the lowest number of replicas that responded, and
@@ -98,7 +99,7 @@ func (o *availabilityProbe) finish(t *testing.T) (fewest int, changes string) {
 	t.Helper()
 	close(o.stop)
 	o.done.Wait()
-	line := func(p poll) string {
+	line := func(p *poll) string {
 		return fmt.Sprintf("%8.3f s  %d responding, minimum %d: %s", p.at.Seconds(), len(p.who), o.minimum, strings.Join(p.who, ", "))
 	}
 	log, shown := new(strings.Builder), new(strings.Builder)

@@ -53,12 +53,19 @@ func (m *realMachine) unadoptedDisk(n int) (refused string, found bool) {
 // adoptDisk adopts a plugged-in disk and waits until it is in use.
 func (m *realMachine) adoptDisk(n int) (id string) {
 	m.Helper()
+	id = m.adoptEmptyDisk(n)
+	m.waitUntil("the disk is served from", func() bool { return m.volumeState(id) == "placed" && m.mounted(id) && m.runningVolumes() == 1 })
+	return id
+}
+
+// adoptEmptyDisk adopts a plugged-in disk once the agent has reported it as empty.
+func (m *realMachine) adoptEmptyDisk(n int) (id string) {
+	m.Helper()
 	m.waitUntil("the disk is seen, and empty", func() bool { refused, found := m.unadoptedDisk(n); return found && refused == "" })
 	d, err := m.admin.AdoptDisk(m.Context(), m.node, api.AdoptDiskRequest{Disk: m.disks[n].wwn})
 	if err != nil {
 		m.Fatal(err)
 	}
-	m.waitUntil("the disk is served from", func() bool { return m.volumeState(d.ID) == "placed" && m.mounted(d.ID) && m.runningVolumes() == 1 })
 	return d.ID
 }
 
@@ -193,7 +200,7 @@ func flowDiskExpunged(t *testing.T, f *realFleet) {
 	m.setCable(false)
 	over = m.requireReleaseFirst(second)
 	m.expungeDisk(second)
-	f.addModule(strings.ReplaceAll(motdModule, "motd", "second"))
+	f.addModule(strings.ReplaceAll(motdModule, "motd", "second") + "\nrollout: {canary: 0}") // the canary could be m
 	f.waitUntil("other nodes receive a later declaration", func() bool {
 		_, err := f.machines[idle].exec("cat", "/etc/second.fleet")
 		return err == nil

@@ -50,7 +50,7 @@ func flowNoProvision(t *testing.T, f *realFleet) {
 		return ""
 	})
 	f.addModule(extraModule)
-	f.addModule(strings.Replace(baseModule, "one", "two", 1))
+	version := f.addModule(strings.Replace(baseModule, "one", "two", 1))
 	f.waitUntil("the plan explains why the module is not placed", func() bool {
 		report, _ := f.LastPlan()
 		for _, l := range report.Refused {
@@ -60,6 +60,7 @@ func flowNoProvision(t *testing.T, f *realFleet) {
 		}
 		return false
 	})
+	f.awaitRollout("base", version, api.RolloutCompleted)
 	f.waitUntil("the base module is there", func() bool { return m.mustExec("cat", "/etc/base") == "two" })
 	if m.mustExec("cat", "/etc/motd.fleet") != "one" {
 		t.Error("an existing placement was removed")

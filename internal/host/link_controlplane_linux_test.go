@@ -23,29 +23,25 @@ import (
 type realPlane struct {
 	*control.Control
 	*testing.T
-	admin *client.Client
+	admin  *client.Client
+	config control.Config
 }
 
 func newRealPlane(t *testing.T, now func() time.Time) *realPlane {
 	t.Helper()
-	return newRealPlaneAt(t, "127.0.0.1:0", now)
+	return newRealPlaneAt(t, "127.0.0.1:0", now, api.Budget{})
 }
 
-func newRealPlaneAt(t *testing.T, listen string, now func() time.Time) *realPlane {
+func newRealPlaneAt(t *testing.T, listen string, now func() time.Time, budget api.Budget) *realPlane {
 	t.Helper()
 	dir := t.TempDir()
 	if err := dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")); err != nil {
 		t.Fatal(err)
 	}
-	c, err := control.Open(t.Context(), control.Config{Dir: dir, Budget: &api.Budget{}, Listen: listen, Now: now, Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { c.Close() })
-	if err := c.Start(); err != nil {
-		t.Fatal(err)
-	}
-	anyone, err := client.New(c.URL(), "", client.Trust{Fingerprint: c.Fingerprint(), AnyTime: true})
+	p := &realPlane{T: t, config: control.Config{Dir: dir, Budget: &budget, Listen: listen, Now: now, Log: slog.New(slog.NewTextHandler(io.Discard, nil))}}
+	p.start()
+	t.Cleanup(func() { p.Close() })
+	anyone, err := client.New(p.URL(), "", client.Trust{Fingerprint: p.Fingerprint(), AnyTime: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -57,7 +53,22 @@ func newRealPlaneAt(t *testing.T, listen string, now func() time.Time) *realPlan
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &realPlane{c, t, anyone.WithToken(tok.Token)}
+	p.admin = anyone.WithToken(tok.Token)
+	return p
+}
+
+// start starts the control plane, for the first time or after Close.
+func (p *realPlane) start() {
+	p.Helper()
+	c, err := control.Open(p.Context(), p.config)
+	if err != nil {
+		p.Fatal(err)
+	}
+	if err := c.Start(); err != nil {
+		c.Close()
+		p.Fatal(err)
+	}
+	p.Control = c
 }
 
 // issueToken issues an enrollment token, for a specific node if as is set.

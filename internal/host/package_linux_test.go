@@ -71,16 +71,22 @@ func TestUpdatedByPackage(t *testing.T) {
 		buildPackages(t, shared, version, "./testdata/broken", "main.how="+how)
 	}
 	must(t, exec.Command("go", "build", "-o", shared+"/bin/", "../../cmd/musterd", "../../cmd/muster"), "CGO_ENABLED=0")
+	indexPackages(t, shared)
+	inDebian(t, shared, "testdata/updated.sh")
+}
+
+// indexPackages turns a directory of packages into an apt repository.
+func indexPackages(t *testing.T, dir string) {
+	t.Helper()
 	scan := exec.Command("dpkg-scanpackages", "--multiversion", ".")
-	scan.Dir = shared
+	scan.Dir = dir
 	list, err := scan.Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(shared, "Packages"), list, 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "Packages"), list, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	inDebian(t, shared, "testdata/updated.sh")
 }
 
 // inDebian runs a script in a Debian booted with systemd, with a directory mounted at

@@ -18,13 +18,13 @@ import (
 
 // addShippedModule adds a module that ships with muster, after replacing pairs of
 // strings in it.
-func (f *realFleet) addShippedModule(name string, change ...string) {
+func (f *realFleet) addShippedModule(name string, change ...string) int64 {
 	f.Helper()
 	text, err := os.ReadFile("../cli/modules/" + name + ".yaml")
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.addModule(strings.NewReplacer(change...).Replace(string(text)))
+	return f.addModule(strings.NewReplacer(change...).Replace(string(text)))
 }
 
 // countPlaced returns how many placements of a module version the blueprint shows as

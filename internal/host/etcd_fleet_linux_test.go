@@ -1,0 +1,222 @@
+package host
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// The shipped etcd module goes through every routine change while a client writes. No
+// acknowledged write is lost. It takes minutes; run it by name: scripts/slow PlacedEtcd.
+func TestPlacedEtcd(t *testing.T) {
+	needReal(t)
+	root := modulesDebian(t) // while the network is still available
+	if !inNamespace(t) {
+		return
+	}
+	f := &etcdFleet{realFleet: newRealFleet(t)}
+	f.debian, f.timeout = root, 10*time.Minute // each machine installs packages
+	for range 4 {
+		f.addMachine(0).enroll(nil)
+	}
+	f.version = f.addShippedModule("etcd")
+	f.awaitCluster()
+	for _, c := range []struct {
+		name    string
+		minimum int
+		run     func()
+	}{
+		{"drain", 2, f.testDrain},
+		{"reboot", 2, func() { f.startReboot()() }},
+		{"module removal", 0, f.testModuleRemoval},
+		{"version", 2, f.testVersion},
+		{"node removal", 2, f.testNodeRemoval},
+		{"removal of a drained node", 2, f.testDrainedNodeRemoval},
+	} {
+		passed := t.Run(c.name, func(t *testing.T) {
+			f.forSubtest(t)
+			defer f.requireMinimum("2379/version", c.minimum)()
+			stop := f.startWriter()
+			defer stop()
+			f.awaitWrite()
+			c.run()
+			f.awaitCluster()
+			f.awaitWrite()
+			stop()
+			f.checkWrites()
+		})
+		if !passed {
+			return
+		}
+	}
+}
+
+// An etcdFleet is four machines that run the etcd module, and the keys written to it.
+type etcdFleet struct {
+	*realFleet
+	version  int64
+	attempts int
+	acked    []string     // owned by the writer while it runs
+	writes   atomic.Int64 // length of acked
+}
+
+// awaitCluster waits until the current version has three verified placements, and they
+// are the cluster's only members. It returns their machines.
+func (f *etcdFleet) awaitCluster() (members []*realMachine) {
+	f.Helper()
+	f.waitUntil("the cluster consists of three verified placements", func() bool {
+		placements := f.verifiedPlacements("etcd")
+		if len(placements) != 3 || f.rollout("etcd").State != api.RolloutCompleted {
+			return false
+		}
+		members = slices.SortedFunc(maps.Keys(placements), func(a, b *realMachine) int { return strings.Compare(a.name, b.name) })
+		var list struct{ Members []struct{ Name string } }
+		if callEtcd(members[0], "cluster/member/list", struct{}{}, &list) != nil || len(list.Members) != len(placements) {
+			return false
+		}
+		for _, p := range placements {
+			if p.Version != f.version || !slices.Contains(list.Members, struct{ Name string }{p.Name + "-" + p.ID}) {
+				return false
+			}
+		}
+		return true
+	})
+	return members
+}
+
+// callEtcd calls etcd's JSON API on one machine.
+func callEtcd(m *realMachine, method string, request, response any) error {
+	body, err := json.Marshal(request)
+	if err != nil {
+		return err
+	}
+	client := http.Client{Timeout: pollTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	r, err := client.Post("http://"+m.address+":2379/v3/"+method, "application/json", bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	defer r.Body.Close()
+	if r.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s on %s: %s", method, m.name, r.Status)
+	}
+	return json.NewDecoder(r.Body).Decode(response)
+}
+
+// startWriter writes new keys through each machine in turn, until stop is first called.
+func (f *etcdFleet) startWriter() (stop func()) {
+	var stopped atomic.Bool
+	var writer sync.WaitGroup
+	var gap time.Duration
+	before := len(f.acked)
+	writer.Go(func() {
+		for last := time.Now(); !stopped.Load(); time.Sleep(pollInterval) {
+			f.attempts++
+			key := fmt.Sprint("written/", f.attempts)
+			if callEtcd(f.machines[f.attempts%len(f.machines)], "kv/put", map[string][]byte{"key": []byte(key)}, &struct{}{}) == nil {
+				f.acked, gap, last = append(f.acked, key), max(gap, time.Since(last)), time.Now()
+				f.writes.Add(1)
+			}
+		}
+	})
+	return sync.OnceFunc(func() {
+		stopped.Store(true)
+		writer.Wait()
+		f.Logf("%d writes acknowledged; longest time without one: %v", len(f.acked)-before, gap.Round(100*time.Millisecond))
+	})
+}
+
+func (f *etcdFleet) awaitWrite() {
+	f.Helper()
+	before := f.writes.Load()
+	f.waitUntil("more writes are acknowledged", func() bool { return f.writes.Load() >= before+10 })
+}
+
+// checkWrites checks that each member has every key that was ever acknowledged.
+func (f *etcdFleet) checkWrites() {
+	f.Helper()
+	for _, m := range f.awaitCluster() {
+		var stored struct{ KVs []struct{ Key []byte } }
+		f.waitUntil(m.name+" lists its keys", func() bool {
+			return callEtcd(m, "kv/range", map[string][]byte{"key": []byte("written/"), "range_end": []byte("written0")}, &stored) == nil
+		})
+		found := map[string]bool{}
+		for _, kv := range stored.KVs {
+			found[string(kv.Key)] = true
+		}
+		if lost := slices.DeleteFunc(slices.Clone(f.acked), func(key string) bool { return found[key] }); len(lost) > 0 {
+			f.Errorf("%s lacks %d of %d acknowledged keys, such as %s", m.name, len(lost), len(f.acked), lost[0])
+		}
+	}
+}
+
+func (f *etcdFleet) awaitStopped(m *realMachine) {
+	f.Helper()
+	f.waitUntil("etcd has stopped on "+m.name, func() bool {
+		state, _ := m.exec("systemctl", "is-active", "etcd")
+		return state == "inactive" || state == "failed"
+	})
+}
+
+func (f *etcdFleet) testDrain() {
+	for _, m := range f.awaitCluster() { // one of them is the leader
+		m.drain()
+		f.awaitStopped(m)
+		f.awaitWrite()
+		m.transition(lifecycle.Resume)
+	}
+}
+
+func (f *etcdFleet) testVersion() {
+	const flag = "--heartbeat-interval=400"
+	f.version = f.addShippedModule("etcd", "--heartbeat-interval=500", flag)
+	f.awaitRollout("etcd", f.version, api.RolloutCompleted)
+	for _, m := range f.awaitCluster() {
+		pid := m.mustExec("systemctl", "show", "--value", "-p", "MainPID", "etcd")
+		if command, _ := os.ReadFile("/proc/" + m.leader + "/root/proc/" + pid + "/cmdline"); !bytes.Contains(command, []byte(flag)) {
+			f.Errorf("%s runs %q, want %s", m.name, command, flag)
+		}
+	}
+}
+
+func (f *etcdFleet) testNodeRemoval() { f.replaceNode(f.awaitCluster()[0]) }
+
+func (f *etcdFleet) testDrainedNodeRemoval() {
+	m := f.awaitCluster()[0]
+	m.drain()
+	f.replaceNode(m)
+}
+
+// replaceNode removes a member's node, and enrolls its machine again as the spare.
+func (f *etcdFleet) replaceNode(m *realMachine) {
+	m.transition(lifecycle.GracefulRemove)
+	m.awaitState(api.NodeDecommissioned)
+	f.awaitStopped(m)
+	m.enroll(nil)
+	m.awaitState(api.NodeInService)
+}
+
+// A module that was removed by mistake returns with the same placements and their data.
+func (f *etcdFleet) testModuleRemoval() {
+	before := f.verifiedPlacements("etcd")
+	f.removeModule("etcd")
+	for m := range before {
+		f.awaitStopped(m)
+	}
+	f.mustSucceed(f.admin.SetDesiredVersion(f.Context(), "etcd", f.version))
+	f.awaitCluster()
+	if after := f.verifiedPlacements("etcd"); !maps.EqualFunc(before, after, func(a, b api.BlueprintPlacement) bool { return a.ID == b.ID }) {
+		f.Errorf("the placements were %v and are %v", slices.Collect(maps.Values(before)), slices.Collect(maps.Values(after)))
+	}
+}
