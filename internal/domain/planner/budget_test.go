@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/planner"
 )
 
 func TestStopNeedsFreshEvidence(t *testing.T) {
@@ -198,4 +199,14 @@ func TestReusedAddressBlocksOnlyItsNodes(t *testing.T) {
 	f.want(appModule(1, "a", eachNode))
 	f.converge()
 	f.expectVersions("-11")
+}
+
+func TestPreviewDoesNotAssumeRecovery(t *testing.T) {
+	f := appFleet(t, 3, "a", threeReplicas+holdsData)
+	f.breakApp("n1")
+	f.deploy()
+	f.node("n2").Policy = api.PolicyQuiesce
+	if final := planner.Preview(f.input()).Final; final == nil || !strings.Contains(reportText(*final), "app-2 on n2 cannot be stopped yet") {
+		t.Errorf("the preview ends with %+v, want the drain to wait", final)
+	}
 }

@@ -99,7 +99,12 @@ func (n *Node) simulateApply(share *api.BlueprintNode) {
 	for i := range share.Placements {
 		if p := &share.Placements[i]; p.Declared() {
 			used[p.Disk], used[p.Transient] = true, true
-			seen.Placements = append(seen.Placements, SeenPlacement{ID: p.ID, Healthy: true, CaughtUp: true})
+			next := SeenPlacement{ID: p.ID, Healthy: true, CaughtUp: true}
+			// A placement that has failed does not recover unless it is restarted.
+			if was := n.Seen.findPlacement(p.ID, i); was != nil && !was.Healthy && !was.Outdated && n.Seen.Reconciled >= p.Since && (p.Unverified == nil || was.Failed) {
+				next = *was
+			}
+			seen.Placements = append(seen.Placements, next)
 		}
 	}
 	seen.Disks = slices.Clone(seen.Disks)
