@@ -211,6 +211,7 @@ func (p *plan) detectFailures(k *moduleState) {
 			if n.isReachable() && p.in.CreatedAt.Before(r.ResumedAt) { // another replica's clock is ahead
 				pl.Unverified = &api.Verification{StartedAt: r.ResumedAt, Restarted: v.Restarted}
 			}
+			r.ProgressAt, p.rolloutsChanged = p.in.CreatedAt, true // so that it cannot stall before this attempt's deadline
 			p.reportDone(n.subjectOf(pl), "%s on %s is applied again: its rollout was resumed", pl.Name, n.title())
 		case p.wasReverted(n, pl):
 			reason = "its node lost the connection to the control plane and reverted the change"

@@ -349,3 +349,19 @@ func TestSecretRotationIsRolledOut(t *testing.T) {
 	f.converge()
 	expect(3, 3, 3)
 }
+
+func TestResumedRolloutDoesNotStallBeforeItsDeadline(t *testing.T) {
+	const fields = threeReplicas + `,"rollout":{"min_healthy":"0s","deadline":"1m","auto_rollback":false}`
+	f := appFleet(t, 3, "a", fields)
+	f.want(appModule(2, "b", fields))
+	f.plan()
+	f.breakApp("n1")
+	f.advance(time.Minute)
+	f.expectRollout(api.RolloutHalted)
+	f.resumeHalted()
+	f.advance(5 * time.Second)
+	f.advance(57 * time.Second)
+	f.expectRollout(api.RolloutProgressing)
+	f.advance(3 * time.Second)
+	f.expectRollout(api.RolloutHalted)
+}
