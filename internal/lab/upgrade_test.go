@@ -20,26 +20,25 @@ import (
 const dataModule = `module: keeper
 place: {each_node: true}
 resources:
-- action:
-    name: account
-    command: [/usr/sbin/useradd, --system, keeper]
-    unless: [/usr/bin/id, keeper]
-- action:
-    name: data
-    command: [/usr/bin/install, -d, -m, "700", -o, keeper, /var/lib/keeper]
-  after: ["action:account"]
+- file:
+    path: /etc/keeper.sh
+    content: |
+      set -eu
+      id keeper || useradd --system keeper
+      [ -d /var/lib/keeper ] || install -d -m 700 -o keeper /var/lib/keeper
+      runuser -u keeper -- tee -a /var/lib/keeper/roots </etc/muster-root
+      echo "keeper has run in $(uniq /var/lib/keeper/roots | wc -l) roots"
+      exec sleep infinity
 - file:
     path: /etc/systemd/system/keeper.service
     content: |
       [Service]
-      User=keeper
       StandardOutput=journal+console
-      ExecStartPre=/bin/sh -c 'cat /etc/muster-root >>/var/lib/keeper/roots && echo keeper has run in $$(uniq /var/lib/keeper/roots | wc -l) roots'
-      ExecStart=/bin/sleep infinity
+      ExecStart=/bin/sh /etc/keeper.sh
       [Install]
       WantedBy=multi-user.target
 - service: {name: keeper}
-  after: ["action:data", "file:/etc/systemd/system/keeper.service"]
+  after: ["file:/etc/keeper.sh", "file:/etc/systemd/system/keeper.service"]
 `
 
 // TestImageUpgradeInVM upgrades two virtual machines to a good image, then to one that
