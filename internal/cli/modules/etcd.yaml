@@ -1,15 +1,13 @@
 # A three-member etcd cluster with a quorum of two. The first member starts alone. The
 # others join as learners, and are promoted and reported up once they have caught up.
-# A member that has been replaced leaves the cluster. One that is drained or lost is
-# evicted after a minute without a response, and joins again if it returns. If the
-# module is removed and restored, the cluster returns with its data. Moving or updating
-# a member requires one spare node. If the first member is lost before another has
-# joined, the cluster does not start: remove the module and add it again. If all
-# members are lost at once, the cluster restarts empty. There is no authentication or
-# TLS, so keep ports 2379 and 2380 on a private network.
+# A member that is removed leaves the cluster; one that is no longer placed is evicted
+# after a minute without a response. Moving or updating a member requires one spare
+# node. If the first member is lost before another has joined, the cluster does not
+# start: remove the module and add it again. If all members are lost at once, the
+# cluster restarts empty. There is no authentication or TLS, so keep ports 2379 and
+# 2380 on a private network.
 module: etcd
 place: {replicas: 3, minimum: 2}
-values: {etcd_members: "3"} # keep equal to replicas
 moves: surge
 needs: {service_manager: systemd, package_manager: apt}
 ports: {from: 2379, to: 2379}
@@ -98,17 +96,14 @@ resources:
     path: /etc/etcd/leave
     template: |
       #!/bin/sh
-      # Leaves the cluster when the service is stopped and the cluster is complete without
-      # this member, so that it no longer counts toward the quorum. Otherwise it stays a
-      # member: leaving would not lower the quorum, and would make its data useless.
+      # Leaves the cluster when the service is stopped, except during a reboot, so that
+      # this member no longer counts toward the quorum.
       [ "$(systemctl is-system-running)" != stopping ] || exit 0
-      export ETCDCTL_API=3
-      url=http://{{ node.address }}:2380
-      all=$(etcdctl member list) || exit 0
-      [ "$(echo "$all" | grep -vF "$url," | grep -c 'false$')" -ge {{ values.etcd_members }} ] || exit 0 # not learners
       touch /run/etcd-left-{{ placement.id }}
-      id=$(echo "$all" | grep -F "$url," | cut -d , -f 1)
-      [ -z "$id" ] || etcdctl --command-timeout=20s --endpoints="$(cat /etc/etcd/peers)" member remove "$id"
+      export ETCDCTL_API=3
+      ctl="etcdctl --command-timeout=20s --endpoints=$(cat /etc/etcd/peers)"
+      id=$($ctl member list | grep -F "http://{{ node.address }}:2380," | cut -d , -f 1)
+      [ -z "$id" ] || $ctl member remove "$id"
 - directory: {path: /etc/systemd/system/etcd.service.d}
 - file:
     path: /etc/systemd/system/etcd.service.d/muster.conf

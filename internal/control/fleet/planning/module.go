@@ -335,3 +335,20 @@ func (s *Service) DesiredModules(ctx context.Context) (all []module.Module, err 
 	})
 	return all, err
 }
+
+// restoreDesiredModule makes an older version desired again, unless the dependencies of
+// other modules have since changed so that it would form a cycle.
+func restoreDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
+	all, err := store.FindModules(t, store.DesiredModulesQuery)
+	if err != nil {
+		return err
+	}
+	var desired []module.Module
+	for _, other := range all {
+		desired = append(desired, *other.Document)
+	}
+	if cycle := module.FindCycle(v.Document, desired); cycle != nil {
+		return api.Invalid("after", "dependency cycle: %s; remove one of the dependencies", strings.Join(cycle, " after "))
+	}
+	return setDesiredModule(t, v)
+}

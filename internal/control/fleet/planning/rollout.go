@@ -63,7 +63,7 @@ func syncRollouts(t *store.Tx, prev, next *api.Blueprint) error {
 		}
 		r := old
 		r.State, _ = lifecycle.ApplyRollout(old.State, lifecycle.SupersedeRollout) // allowed in every state that has not ended
-		r.ProgressAt = t.Now // the reason stays, as the record of why it was not finished
+		r.ProgressAt = t.Now                                                       // the reason stays, as the record of why it was not finished
 		if err := updateRollout(t, old, r, next); err != nil {
 			return err
 		}
@@ -172,7 +172,7 @@ func restoreDesiredVersion(t *store.Tx, r api.Rollout) error {
 	if v.Document == nil {
 		err = api.Problemf(api.CodeNotFound, "it is not stored")
 	} else {
-		err = setDesiredModule(t, &v)
+		err = restoreDesiredModule(t, &v)
 	}
 	if cause := new(api.Problem); errors.As(err, &cause) {
 		p := api.Problemf(api.CodeConflict, "cannot return module %s to version %d: %v", r.Module, r.From.Version, cause)
