@@ -61,7 +61,7 @@ type WhatIf struct {
 	Disk         string         `json:"disk_id,omitempty"`
 	AddModule    *module.Module `json:"add_module,omitempty"`
 	RemoveModule string         `json:"remove_module,omitempty"`
-	Force bool `json:"force,omitempty"` // exempts the node's drain or removal from the disruption budget
+	Force        bool           `json:"force,omitempty"` // exempts the node's drain or removal from the disruption budget
 }
 
 // A PlanPreview compares the blueprint that the planner would create next with the

@@ -1,8 +1,8 @@
 package api
 
 import (
-"slices"
-"time"
+	"slices"
+	"time"
 )
 
 // DefaultRebootDeadline is how long a node may take to return from a reboot, and then

@@ -69,9 +69,9 @@ type Rollout struct {
 	From   Revision `json:"from,omitzero"`
 	To     Revision `json:"to,omitzero"`
 	// Image, DeadlineSeconds and Nodes describe a reboot rollout; see RebootRequest.
-	Image ImageRef `json:"image,omitzero"`
-	DeadlineSeconds int `json:"deadline_seconds,omitempty"`
-	Nodes []RolloutNode `json:"nodes,omitempty"`
+	Image           ImageRef      `json:"image,omitzero"`
+	DeadlineSeconds int           `json:"deadline_seconds,omitempty"`
+	Nodes           []RolloutNode `json:"nodes,omitempty"`
 	// RollbackOf is the ID of the rollout that this one undoes.
 	RollbackOf string `json:"rollback_of,omitempty"`
 

@@ -40,10 +40,10 @@ func (a *app) sendNodeCommand(ctx context.Context, f fleet, n api.Node, kind api
 }
 
 func printQueuedCommand(w io.Writer, n api.Node, result string) {
-		if n.Link != nil && !n.Link.Linked {
-			result += " when it reconnects; disconnected since " + n.Link.LastLinked.UTC().Format(time.DateTime) + " UTC"
-		}
-		fmt.Fprintf(w, "the agent on %s (%s) %s\n", n.ID, nodeName(n), result)
+	if n.Link != nil && !n.Link.Linked {
+		result += " when it reconnects; disconnected since " + n.Link.LastLinked.UTC().Format(time.DateTime) + " UTC"
+	}
+	fmt.Fprintf(w, "the agent on %s (%s) %s\n", n.ID, nodeName(n), result)
 }
 
 const (

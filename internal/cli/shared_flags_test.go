@@ -114,7 +114,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"registration disable":       "web1",
 		"registration factory-reset": "web1",
 		"registration rm":            "SIM00002",
-		"rollout undo": "motd",
+		"rollout undo":               "motd",
 		"secret rm":                  "smtp",
 		"token revoke":               idOf("token issue", "id"),
 	}
@@ -132,7 +132,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"node revoke":                "app",
 		"provider rm":                "app",
 		"registration factory-reset": "claim",
-		"rollout undo": "no earlier version",
+		"rollout undo":               "no earlier version",
 	}
 	operatorChanges := func() int {
 		entries, err := f.dev.Fleet().Audit(t.Context(), api.AuditFilter{Limit: 1000})

@@ -255,7 +255,9 @@ func (s *fleetStatus) checkPlan(ctx context.Context, f api.Fleet) error {
 		s.addItem("planning_stopped", "planner", "stopped by "+plan.Stopped, "blueprint enable")
 	}
 	for _, l := range plan.Report.Refused {
-		if slices.ContainsFunc(s.Attention, func(i attentionItem) bool { return i.Kind == "rollout_halted" && strings.Contains(l.Text, i.Subject+" is halted") }) {
+		if slices.ContainsFunc(s.Attention, func(i attentionItem) bool {
+			return i.Kind == "rollout_halted" && strings.Contains(l.Text, i.Subject+" is halted")
+		}) {
 			continue
 		}
 		subject := "planner"

@@ -251,7 +251,9 @@ func (f *webFleet) testConfirm() {
 	if !strings.Contains(r.Reason, "reverted") {
 		f.Errorf("the rollout halted because %s, want a revert", r.Reason)
 	}
-	f.waitUntil("every node has the first version", func() bool { return len(f.verifiedPlacements("firewall")) == len(f.machines) && f.countPlaced("firewall", 1) == len(f.machines) })
+	f.waitUntil("every node has the first version", func() bool {
+		return len(f.verifiedPlacements("firewall")) == len(f.machines) && f.countPlaced("firewall", 1) == len(f.machines)
+	})
 	if n := len(f.machinesThatLogged("firewall", "the link is down")); n != 1 {
 		f.Errorf("%d machines were cut off, want 1", n)
 	}

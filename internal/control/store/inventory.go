@@ -48,7 +48,7 @@ func EncodeHardware(h api.Hardware) (document string, digest []byte, err error) 
 
 // Collection is a machine's most recent hardware snapshot.
 type Collection struct {
-	Number   int64 // 0 if there is none
+	Number   int64  // 0 if there is none
 	NodeID   string // empty if the machine was not a node
 	Source   api.CollectionSource
 	Digest   []byte

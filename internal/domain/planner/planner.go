@@ -90,7 +90,7 @@ type plan struct {
 
 	moduleRollouts  map[string]*api.Rollout // the latest rollout of each module
 	rollouts        []api.Rollout           // the other rollouts
-	reboots []*reboot // those of them that have not ended
+	reboots         []*reboot               // those of them that have not ended
 	rolloutsChanged bool
 	fleetSize       int     // nodes that have not left the fleet
 	unavailable     []*node // nodes that use the fleet's disruption budget
@@ -124,7 +124,7 @@ type node struct {
 	added         bool // the node is not in the parent blueprint
 	probed        bool // fresh health has been requested
 	rebooting     bool // a reboot rollout has reserved the budget for the node
-	forcedReboot bool // that rollout is exempt from the budget
+	forcedReboot  bool // that rollout is exempt from the budget
 	unavailable   bool // the node uses the fleet's disruption budget
 }
 

@@ -63,7 +63,7 @@ type machine struct {
 	// The remaining fields are for nodes that apply declarations (Config.Linked), and
 	// survive a reboot.
 	linked   bool
-	probe func(agent.Target) agent.Probe // see Config.Probe
+	probe    func(agent.Target) agent.Probe // see Config.Probe
 	node     *sim.Node
 	identity credential.Identity
 	rekeyed  setup.Credential // the new credential, after errRekeyed

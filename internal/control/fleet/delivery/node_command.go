@@ -27,7 +27,7 @@ ORDER BY kind`)
 UPDATE node_commands AS o SET delivered_at = $2, boot_id = $3 WHERE node_id = $1 AND delivered_at IS NULL AND `+commandDueCondition)
 	deliveredRebootsQuery = db.Define("node-commands/reboots", `
 SELECT kind, boot_id, policy FROM node_commands WHERE node_id = $1 AND kind IN ('reboot', 'reboot_drained') AND delivered_at IS NOT NULL ORDER BY kind`)
-	countRebootQuery = db.Define("nodes/count-reboot", `UPDATE nodes SET reboots = reboots + 1 WHERE node_id = $1`)
+	countRebootQuery   = db.Define("nodes/count-reboot", `UPDATE nodes SET reboots = reboots + 1 WHERE node_id = $1`)
 	setPendingKeyQuery = db.Define("node-commands/key", `UPDATE node_commands SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND kind = 'rekey'`)
 )
 

@@ -67,7 +67,7 @@ type FleetNode struct {
 	DeliveryFailure *api.DeliveryFailure
 	ReportedState
 
-	Reboot RebootState
+	Reboot          RebootState
 	InitrdOnlyImage string // as in api.NodeDetail
 }
 
