@@ -133,11 +133,11 @@ func (f *workerFleet) add(labels map[string]string) *worker {
 	f.Helper()
 	f.mu.Lock()
 	w := &worker{f: f, n: len(f.all) + 1}
-	f.all = append(f.all, w)
-	f.mu.Unlock()
 	w.uuid = fmt.Sprintf("6d757374-6572-4000-8000-%012x", w.n)
 	w.disks = []api.Disk{{Path: "/dev/sda", Serial: fmt.Sprintf("S%d", w.n), Model: "m", Size: 1 << 40}}
 	w.owned, w.stuck, w.wrong = map[resource.Ref]resource.Owned{}, map[resource.Ref]string{}, map[resource.Ref]string{}
+	f.all = append(f.all, w)
+	f.mu.Unlock()
 	w.enroll()
 	if labels != nil {
 		_, err := f.s.LabelNode(f.Context(), time.Now(), ada, w.node, api.LabelChange{Set: labels})
