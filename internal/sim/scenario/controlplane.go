@@ -37,10 +37,11 @@ type controlPlane struct {
 	parked       map[string][]*parkedPoll
 	auditPending bool // whether the audit log may have new entries
 
-	killOnCommit time.Duration // if nonzero, crash for this long after the next commit that would wake a node
-	tick         time.Duration // interval of the background loops; longer when idle
-	tickLoop     int           // identifies the current tick loop; older loops stop
-	planAt       time.Time     // time of the next plan; zero if none is due
+	killOnCommit time.Duration  // if nonzero, crash for this long after the next commit that would wake a node
+	tick         time.Duration  // interval of the background loops; longer when idle
+	tickLoop     int            // identifies the current tick loop; older loops stop
+	planAt       time.Time      // time of the next plan; zero if none is due
+	logged       []api.PlanLine // the previous plan, if plans are logged
 	plannedAt    time.Time
 	watchUntil   time.Time // until then, silence alone may change the plan
 }
@@ -58,10 +59,11 @@ type parkedPoll struct {
 // Intervals of the background loops. They slow down when the fleet is idle, because
 // they would find nothing new.
 const (
-	tickFast = 2 * time.Second
-	tickSlow = 10 * time.Minute
-	planSoon = 600 * time.Millisecond // after a new audit entry
-	planLate = 10 * time.Second       // after a call from an agent
+	tickFast    = 2 * time.Second
+	tickSlow    = time.Hour
+	planSoon    = 600 * time.Millisecond // after a new audit entry
+	planProbing = 4 * time.Second        // while probes are unanswered
+	planLate    = 10 * time.Second       // after a call from an agent
 
 	silenceTime = 2*time.Minute + planLate
 )
@@ -201,17 +203,34 @@ func (p *controlPlane) runPlanner() {
 	p.auditPending = true
 	p.w.must(p.c.Plan(p.w.ctx))
 	report, _ := p.c.LastPlan()
+	if p.w.explain {
+		p.logPlan(report)
+	}
 	for _, id := range report.Probes {
 		for _, q := range slices.Clone(p.parked[id]) {
 			p.recheckPoll(q, false)
 		}
 	}
-	if wait, due := p.c.NextPlan(); due {
-		p.schedulePlan(max(wait, planSoon))
+	if !report.RetryAt.IsZero() {
+		p.schedulePlan(max(report.RetryAt.Sub(p.w.now), planSoon))
+	}
+	if len(report.Probes) > 0 {
+		p.schedulePlan(planProbing)
 	}
 	if p.w.now.Before(p.watchUntil) {
 		p.schedulePlan(planLate)
 	}
+}
+
+// logPlan adds the lines that the previous plan did not have to the transcript.
+func (p *controlPlane) logPlan(r api.PlanReport) {
+	lines := slices.Concat(r.Done, r.Waits, r.Refused)
+	for _, l := range lines {
+		if !slices.Contains(p.logged, l) {
+			p.w.logf("plan: %s", p.w.replaceIDs(l.Text))
+		}
+	}
+	p.logged = lines
 }
 
 // as returns an API session for the caller.

@@ -191,9 +191,12 @@ func (g *generator) addFault() {
 	name := g.pickOne(g.active)
 	switch g.rng.IntN(15) {
 	case 0, 1:
-		g.addStep("net loss=0.%d duplicate=0.%d delay=%ds", g.rng.IntN(4), g.rng.IntN(4), 1+g.rng.IntN(40))
+		g.addStep("net loss=0.%d duplicate=0.%d delay=%ds", g.rng.IntN(4), g.rng.IntN(4), 1+g.rng.IntN([]int{2, 40}[g.rng.IntN(2)]))
+		g.addLater(time.Hour, "net")
 	case 2:
-		g.addStep("net")
+		g.addStep("off %s 1m", name)
+		g.now += g.upTo(4 * time.Minute)
+		g.addDisruption() // before muster notices, or while the node recovers
 	case 3:
 		g.addStep("off %s %s", name, formatDuration(g.faultDuration(5*time.Hour)))
 	case 4:
@@ -213,7 +216,7 @@ func (g *generator) addFault() {
 	case 11:
 		g.pullDisk()
 	case 12:
-		g.addStep("slow %s %ds %s", name, 5+g.rng.IntN(60), formatDuration(g.faultDuration(10*time.Hour)))
+		g.addStep("slow %s %ds %s", name, 5+g.rng.IntN(60), formatDuration(g.faultDuration(time.Hour)))
 	case 13:
 		g.addStep("lose_state %s", name)
 	case 14:

@@ -19,7 +19,7 @@ type monitoredSession struct {
 
 func (s monitoredSession) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	r, err := s.Session.Apply(d, trigger)
-	s.m.onApplied(d.Generation)
+	s.m.onApplied(r)
 	s.m.probing = false // an apply restarts the probe timer
 	s.m.startProbing()
 	return r, err

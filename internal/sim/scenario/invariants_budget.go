@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -98,9 +99,13 @@ func (m *machine) decide(placement string, generation int64) decision {
 }
 
 // onApplied drops the decisions that the agent has carried out.
-func (m *machine) onApplied(generation int64) {
+func (m *machine) onApplied(r resource.Report) {
 	for id, d := range m.decisions {
-		if d.generation <= generation && m.isConverged() {
+		p := m.processes[id]
+		failed := p != nil && slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
+			return l.Ref.Key() == p.name && (l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown)
+		})
+		if d.generation <= r.Generation && !failed {
 			delete(m.decisions, id)
 		}
 	}

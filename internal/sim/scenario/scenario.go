@@ -17,6 +17,8 @@ type Scenario struct {
 	Seed    uint64
 	Until   time.Duration // time by which the fleet must have converged
 	Steps   []Step        // sorted by time
+	// Explain adds the planner's actions, waits and refusals to the transcript.
+	Explain bool
 }
 
 // A Step is one operator action or fault.

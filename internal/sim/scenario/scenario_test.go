@@ -11,7 +11,10 @@ import (
 	"time"
 )
 
-var update = flag.Bool("update", false, "rewrite the transcripts")
+var (
+	update  = flag.Bool("update", false, "rewrite the transcripts")
+	explain = flag.Bool("explain", false, "print the transcripts with the planner's reasons")
+)
 
 // forEachScenario runs test as a subtest for each scenario in testdata.
 func forEachScenario(t *testing.T, test func(t *testing.T, file, text string, s Scenario)) {
@@ -40,6 +43,7 @@ func forEachScenario(t *testing.T, test func(t *testing.T, file, text string, s 
 func TestScenarios(t *testing.T) {
 	t.Parallel()
 	forEachScenario(t, func(t *testing.T, file, text string, s Scenario) {
+		s.Explain = *explain
 		r, err := Run(t.Context(), s)
 		if err != nil {
 			t.Fatal(err)
@@ -49,7 +53,9 @@ func TestScenarios(t *testing.T) {
 		}
 		t.Logf("%+v", r.Load)
 		got := s.String() + r.String()
-		if *update {
+		if *explain {
+			t.Log(got)
+		} else if *update {
 			if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
 				t.Fatal(err)
 			}
@@ -71,8 +77,9 @@ func firstDifference(want, got string) string {
 }
 
 var (
-	seeds = flag.Int("seeds", 0, "number of seeds to run; 0 runs a short default list")
-	from  = flag.Uint64("from", 1, "first seed")
+	seeds  = flag.Int("seeds", 0, "number of seeds to run; 0 runs a short default list")
+	from   = flag.Uint64("from", 1, "first seed")
+	shrink = flag.Int("shrink", 200, "with -seeds, the number of runs to spend on minimizing each failure")
 )
 
 // TestSeeds plays generated scenarios. A failing one is minimized and printed, so that
@@ -90,20 +97,22 @@ func TestSeeds(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			s := Generate(seed)
+			s.Explain = *explain
 			r, err := Run(t.Context(), s)
 			if err != nil {
 				t.Fatal(err)
 			}
 			t.Logf("%d steps in %v: %+v", len(s.Steps), s.Until, r.Load)
 			if len(r.Failures) == 0 {
+				if *explain {
+					t.Log(r)
+				}
 				return
 			}
-			maxRuns := 0
-			if *seeds > 0 {
-				maxRuns = 200
-			}
-			if s, r, err = Shrink(t.Context(), s, maxRuns); err != nil {
-				t.Fatal(err)
+			if *seeds > 0 && *shrink > 0 {
+				if s, r, err = Shrink(t.Context(), s, *shrink); err != nil {
+					t.Fatal(err)
+				}
 			}
 			t.Errorf("seed %d: %s\nTo keep it, save this as internal/sim/scenario/testdata/NAME.txt:\n%s%s", seed, strings.Join(r.Failures, "\n"), s, r)
 		})

@@ -49,6 +49,7 @@ type simulation struct {
 	secret      string              // current value of secretName
 	invariants  invariants
 	load        Load
+	explain     bool
 	transcript  []string
 	failures    []string
 	failureKind string // format string of the first failure
@@ -83,7 +84,7 @@ func Run(ctx context.Context, s Scenario) (r Result, err error) {
 		return r, err
 	}
 	defer os.RemoveAll(dir)
-	w := &simulation{ctx: ctx, dir: dir, now: startTime, rng: rand.New(rand.NewPCG(s.Seed, 7)), names: map[string]*machine{}, nodes: map[string]*machine{}, drives: map[string]*drive{}, versions: map[string]*version{}, invariants: newInvariants()}
+	w := &simulation{ctx: ctx, dir: dir, explain: s.Explain, now: startTime, rng: rand.New(rand.NewPCG(s.Seed, 7)), names: map[string]*machine{}, nodes: map[string]*machine{}, drives: map[string]*drive{}, versions: map[string]*version{}, invariants: newInvariants()}
 	if err := w.plane.create(w, s.Seed); err != nil {
 		return r, err
 	}
