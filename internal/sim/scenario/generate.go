@@ -107,7 +107,7 @@ func (g *generator) pickModule() string {
 
 // addDisruption adds a random change that must pass the disruption budget.
 func (g *generator) addDisruption() {
-	switch m := g.pickModule(); g.rng.IntN(10) {
+	switch m := g.pickModule(); g.rng.IntN(12) {
 	case 0, 1:
 		g.deployNextVersion(m, "")
 	case 2, 3, 4:
@@ -123,6 +123,11 @@ func (g *generator) addDisruption() {
 		g.now += g.upTo(time.Minute)
 		g.addStep("rollout %s %s", m, g.pickOne([]string{"pause", "pause", "undo", "force"}))
 		g.addLater(3*time.Hour, "rollout %s %s", m, g.pickOne([]string{"resume", "resume", "undo"}))
+	case 8, 9:
+		g.addStep("reboot %s", strings.Join(g.active[g.rng.IntN(len(g.active)):], " "))
+		if g.rng.IntN(3) == 0 {
+			g.addLater(5*time.Minute, "rollout reboot %s", g.pickOne([]string{"pause", "undo"}))
+		}
 	default:
 		for _, i := range g.rng.Perm(len(g.active))[:2+g.rng.IntN(2)] {
 			g.addStep("node %s quiesce", g.active[i])
@@ -149,9 +154,9 @@ func (g *generator) addOperatorAction() {
 		g.addStep("node %s no_provision", name)
 		g.addLater(20*time.Hour, "node %s resume", name)
 	case n == 7 && len(g.active) > minMachines:
-		g.addStep("node %s quiesce", name)
+		g.addStep("node %s %s", name, g.pickOne([]string{"quiesce", "force_quiesce"}))
 		g.active = slices.DeleteFunc(g.active, func(o string) bool { return o == name })
-		g.addLater(20*time.Hour, "node %s resume", name)
+		g.addLater(2*time.Hour, "node %s resume", name)
 	case n < 10 && len(g.active) > minMachines:
 		g.removeNode(name, g.pickOne([]string{"graceful_remove", "expunge"}))
 	case n == 12:

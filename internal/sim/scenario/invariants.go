@@ -139,7 +139,7 @@ func (b *invariants) onAuditEntry(w *simulation, e api.AuditEntry) {
 		about = cmp.Or(b.names[id], id)
 	}
 	if id, of := strings.CutPrefix(about, "rollout/"); of {
-		about = cmp.Or(b.names[id], id)
+		about = cmp.Or(b.names[id], string(api.RolloutReboot))
 	}
 	if slices.Contains(omittedActions, e.Action) {
 		return

@@ -29,7 +29,8 @@ type decision struct {
 type drain struct {
 	requestedAt time.Time
 	decided     bool // the target has stopped the node's placements
-	exempt      bool // the drain was forced, or the node was disconnected at that time
+	forced      bool
+	exempt      bool // the node was disconnected at that time
 	done        bool // the node has stopped them
 }
 
@@ -85,7 +86,7 @@ func (b *invariants) recordDecisions(w *simulation, target *api.Blueprint, n *ap
 	}
 	m.generation = n.Generation
 	if d := m.drain; d != nil && stopped && !d.decided {
-		d.decided, d.exempt = true, d.exempt || !m.isConnected()
+		d.decided, d.exempt = true, !m.isConnected()
 	}
 }
 
@@ -95,7 +96,8 @@ func isForced(r api.Rollout) bool { return r.Forced && !r.State.Ended() }
 func (m *machine) decide(placement string, generation int64) decision {
 	p := m.processes[placement]
 	known := p != nil && p.isServing() && p.reported && m.isConnected()
-	return decision{m.w.now, generation, known && m.w.invariants.desired[p.module] != nil}
+	forced := m.drain != nil && m.drain.forced
+	return decision{m.w.now, generation, known && !forced && m.w.invariants.desired[p.module] != nil}
 }
 
 // onApplied drops the decisions that the agent has carried out.
@@ -125,12 +127,24 @@ func (b *invariants) checkStop(p *process) (disruptive bool) {
 	if m.drain != nil && !d.at.Before(m.drain.requestedAt) && m.drain.decided {
 		b.markDrained(m)
 	}
+	if serving && !d.disruptive { // earlier decisions could not foresee this one
+		b.faults[p.placement] = fault{p.module, d.at.Add(-1)}
+	}
 	if !serving || !d.disruptive {
 		return false
 	}
 	w.load.Disruptions++
 	b.checkMinimum(p, d.at)
 	return true
+}
+
+// checkReboot checks a reboot that muster chose, which stops everything on the machine.
+func (b *invariants) checkReboot(m *machine) {
+	for _, p := range m.sortedProcesses() {
+		b.checkStop(p)
+	}
+	m.rebooting = true
+	b.checkUnavailable(m.w)
 }
 
 // checkMinimum fails if too few placements serve without p. It excuses those that failed
@@ -226,7 +240,7 @@ func (b *invariants) markDrained(m *machine) {
 func (b *invariants) checkUnavailable(w *simulation) {
 	var nodes []string
 	for _, m := range w.machines {
-		if d := m.drain; d != nil && d.done && !d.exempt {
+		if d := m.drain; d == nil && m.rebooting || d != nil && d.done && !d.exempt && !d.forced {
 			nodes = append(nodes, m.name)
 		}
 	}

@@ -53,9 +53,11 @@ type machine struct {
 	probesLeft     int
 	healthChanged  bool // a verdict has changed since the agent last sent its health
 
-	generation int64               // the node's generation in the target
-	decisions  map[string]decision // by placement ID
-	drain      *drain              // nil unless the node's policy is quiesce
+	generation   int64               // the node's generation in the target
+	decisions    map[string]decision // by placement ID
+	drain        *drain              // nil unless the node's policy is quiesce
+	rebooting    bool                // muster chose the reboot that is in progress
+	forcedReboot bool                // an operator has forced the next reboot
 }
 
 // A request is a sleep or a call for which an agent is waiting.
@@ -111,6 +113,7 @@ func (m *machine) powerOn() {
 		return
 	}
 	m.boots++
+	m.rebooting = false
 	m.on, m.lostPower, m.exitErr, m.since = true, false, nil, m.w.now
 	m.w.invariants.onPower(m)
 	m.node.Probe = m.probeHealth

@@ -152,7 +152,7 @@ func (r *liveFleet) play(verb string, rest []string) error {
 		r.simulated.secret = rest[0]
 		_, err := r.m.Admin.SetSecret(r.Context(), secretName, api.SecretValue{Value: rest[0]})
 		return err
-	case "budget", "rollout", "unhealthy":
+	case "budget", "rollout", "reboot", "unhealthy":
 		r.Skipf("step %s is supported only in the simulation", verb)
 	case "undeploy":
 		return r.m.Admin.RemoveModule(r.Context(), rest[0], rest[0])

@@ -1,6 +1,7 @@
 package scenario
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -67,6 +68,34 @@ func (w *simulation) setBudget(maxUnavailable module.Amount) error {
 	return err
 }
 
+func (w *simulation) rebootNodes(names []string) error {
+	var r api.RebootRequest
+	for _, name := range names {
+		if m := w.names[name]; m != nil && m.nodeID != "" {
+			r.NodeIDs = append(r.NodeIDs, m.nodeID)
+		}
+	}
+	_, err := w.plane.as(operator).RebootNodes(w.ctx, r)
+	return err
+}
+
+// rolloutName returns the word by which steps refer to a rollout.
+func rolloutName(r api.Rollout) string { return cmp.Or(r.Module, string(r.Kind)) }
+
+// controlRollouts applies an action to the rollout of a module, or to all active reboots.
+func (w *simulation) controlRollouts(name, action string) error {
+	if name != string(api.RolloutReboot) {
+		return w.controlRollout(name, action)
+	}
+	all, err := w.plane.as(operator).Rollouts(w.ctx, api.RolloutFilter{Active: true})
+	for _, r := range all {
+		if r.Kind == api.RolloutReboot {
+			err = cmp.Or(err, w.controlRollout(r.ID, action))
+		}
+	}
+	return err
+}
+
 // controlRollout pauses, resumes, forces or undoes a rollout.
 func (w *simulation) controlRollout(ref, action string) (err error) {
 	switch s := w.plane.as(operator); action {
@@ -86,6 +115,9 @@ func (w *simulation) controlRollout(ref, action string) (err error) {
 // operator has forced.
 func (b *invariants) trackRollouts(w *simulation, target *api.Blueprint) {
 	for _, r := range target.Rollouts {
+		if r.Kind != api.RolloutModule {
+			continue
+		}
 		b.names[r.ID] = imageOf(r.Module, r.To.Version)
 		v := w.versions[b.names[r.ID]]
 		if v == nil {
@@ -118,7 +150,7 @@ func (w *simulation) repairRollouts() {
 			case v != nil && v.defect != "":
 				steps = append(steps, fmt.Sprintf("deploy %s %d", r.Module, w.newestVersion(r.Module)+1))
 			case r.State == api.RolloutPaused || r.State == api.RolloutHalted:
-				steps = append(steps, "rollout "+r.Module+" resume")
+				steps = append(steps, "rollout "+rolloutName(r)+" resume")
 			}
 		}
 		if len(steps) == 0 {
@@ -145,7 +177,7 @@ func (w *simulation) newestVersion(name string) (newest int64) {
 func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.PlanReport) {
 	for _, r := range target.Rollouts {
 		refused := slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Module == r.Module })
-		if r.State == api.RolloutHalted || r.State != api.RolloutCompleted && !refused && len(r.Deferred) == 0 {
+		if r.State == api.RolloutHalted || !r.State.Ended() && !refused && len(r.Deferred) == 0 {
 			w.fail("the %s is %s: %s", r.Title(), r.State, r.Reason)
 		}
 		if refused {

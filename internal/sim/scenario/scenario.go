@@ -62,11 +62,12 @@ func (s Scenario) String() string {
 //	adopt MACHINE [LABEL=VALUE]...         enroll a new machine with a token
 //	label MACHINE LABEL=VALUE...           set labels
 //	deploy MODULE VERSION [DEFECT]         add a version of a catalog module; DEFECT is broken or crash=D
-//	rollout MODULE ACTION                  pause, resume, force or undo
+//	reboot MACHINE...                      start a rolling reboot
+//	rollout MODULE|reboot ACTION           pause, resume, force or undo
 //	secret VALUE                           rotate the secret that the catalog's modules use
 //	budget AMOUNT                          set how many nodes may be unavailable at once
 //	undeploy MODULE                        remove a module
-//	node MACHINE EVENT                     quiesce, resume, no_provision, graceful_remove or expunge
+//	node MACHINE EVENT                     quiesce, force_quiesce, resume, no_provision, graceful_remove or expunge
 //	readd MACHINE [LABEL=VALUE]...         wipe the machine and enroll it again
 //	duplicate_uuid MACHINE                 enroll another machine with the same UUID
 //	duplicate_nic MACHINE                  enroll another machine with the same MAC address
@@ -130,7 +131,7 @@ var stepSyntax = map[string]struct {
 	"partition": {3, "time"}, "off": {3, "time"}, "power_cut": {3, "number"}, "fail_silently": {3, "number"}, "shift_clock": {3, "time"}, "unhealthy": {4, "time"}, "pull": {3, ""}, "plug": {3, ""},
 	"blank": {3, ""}, "disk": {4, ""},
 	"duplicate_nic": {2, ""}, "command": {3, ""}, "claim": {3, "time"}, "slow": {4, "time"}, "lose_state": {2, ""},
-	"kill": {2, "time"}, "kill_on_commit": {2, "time"}, "rollout": {3, ""}, "secret": {2, ""}, "budget": {2, ""},
+	"kill": {2, "time"}, "kill_on_commit": {2, "time"}, "rollout": {3, ""}, "secret": {2, ""}, "budget": {2, ""}, "reboot": {2, ""},
 }
 
 func (s Step) checkSyntax() error {

@@ -21,7 +21,7 @@ func (w *simulation) playStep(s Step) {
 	verb, rest := s.Words[0], s.Words[1:]
 	w.logf("> %s", strings.Join(s.Words, " "))
 	w.invariants.noteActivity(w)
-	if w.plane.c == nil && slices.Contains([]string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk", "secret", "budget", "rollout"}, verb) {
+	if w.plane.c == nil && slices.Contains([]string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk", "secret", "budget", "rollout", "reboot"}, verb) {
 		w.scheduleAfter(time.Minute, func() { w.playStep(s) }) // the operator retries
 		return
 	}
@@ -41,7 +41,9 @@ func (w *simulation) playStep(s Step) {
 	case "budget":
 		w.logRejection(w.setBudget(module.Amount(rest[0])))
 	case "rollout":
-		w.logRejection(w.controlRollout(rest[0], rest[1]))
+		w.logRejection(w.controlRollouts(rest[0], rest[1]))
+	case "reboot":
+		w.logRejection(w.rebootNodes(rest))
 	case "net":
 		n, err := parseNetwork(rest)
 		w.must(err)
@@ -93,6 +95,7 @@ func (m *machine) playStep(verb string, rest []string) {
 		m.enrollDuplicateNIC()
 	case "command":
 		_, err := w.plane.as(operator).SendCommand(w.ctx, m.nodeID, api.CommandKind(rest[0]))
+		m.forcedReboot = m.forcedReboot || err == nil && api.CommandKind(rest[0]) == api.CommandReboot
 		w.logRejection(err)
 	case "claim":
 		w.logRejection(m.addClaim(parseDuration(rest[0])))
@@ -158,6 +161,13 @@ func (m *machine) enroll(uuid, serial string, macs []string) (r api.EnrollReply,
 
 func (m *machine) setPolicy(event string) error {
 	s := m.w.plane.as(operator)
+	if event == "force_quiesce" {
+		_, err := s.DrainNode(m.w.ctx, m.nodeID, api.Override{Force: true, Reason: "scenario step"})
+		if m.w.plane.processAudit(); err == nil && m.drain != nil {
+			m.drain.forced = true
+		}
+		return err
+	}
 	if event != "expunge" {
 		_, err := s.TransitionNode(m.w.ctx, m.nodeID, api.Event(event))
 		return err

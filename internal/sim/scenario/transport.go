@@ -80,6 +80,10 @@ func (l transport) DeleteIdentity() error {
 func (l transport) Reboot() error {
 	m := l.machine
 	m.w.scheduleAfter(time.Second, func() {
+		if !m.forcedReboot && m.on {
+			m.w.invariants.checkReboot(m)
+		}
+		m.forcedReboot = false
 		m.powerOff()
 		m.w.scheduleAfter(time.Minute, m.powerOn)
 	})
