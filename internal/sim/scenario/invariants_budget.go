@@ -30,7 +30,7 @@ type drain struct {
 	requestedAt time.Time
 	decided     bool // the target has stopped the node's placements
 	forced      bool
-	exempt      bool // the node was disconnected at that time
+	exempt      bool // the node was disconnected at that time, or was quiesced because it ran nothing
 	done        bool // the node has stopped them
 }
 
@@ -218,7 +218,8 @@ func (b *invariants) trackDrains(w *simulation, e api.AuditEntry) {
 			m.drain = &drain{requestedAt: w.now}
 		}
 	case lifecycle.Quiesced:
-		if m.drain != nil {
+		if d := m.drain; d != nil {
+			d.exempt = d.exempt || !d.decided && len(m.processes) == 0
 			b.markDrained(m)
 		}
 	case lifecycle.Resume, lifecycle.NoProvision, lifecycle.GracefulRemove, lifecycle.Expunge:

@@ -137,7 +137,8 @@ const (
 )
 
 // repairRollouts does what an operator must before the fleet can converge: it corrects
-// the defective versions that are still desired, and resumes paused and halted rollouts.
+// the defective versions that are still desired, resumes paused and halted rollouts, and
+// abandons reboots that the budget can never allow.
 func (w *simulation) repairRollouts() {
 	for i := 0; i < maxRepairs && len(w.failures) == 0 && w.plane.c != nil; i++ {
 		_, target, err := w.plane.anchor.Target(w.ctx)
@@ -149,6 +150,8 @@ func (w *simulation) repairRollouts() {
 			switch v := w.versions[imageOf(r.Module, r.To.Version)]; {
 			case v != nil && v.defect != "":
 				steps = append(steps, fmt.Sprintf("deploy %s %d", r.Module, w.newestVersion(r.Module)+1))
+			case r.State == api.RolloutStalled && slices.ContainsFunc(r.Nodes, w.isIndispensable):
+				steps = append(steps, "rollout reboot undo")
 			case r.State == api.RolloutPaused || r.State == api.RolloutHalted:
 				steps = append(steps, "rollout "+rolloutName(r)+" resume")
 			}
@@ -161,6 +164,16 @@ func (w *simulation) repairRollouts() {
 		}
 		w.run(w.now.Add(repairTime))
 	}
+}
+
+// isIndispensable reports whether a node that has yet to reboot has so many of a module's
+// placements that the others are fewer than its minimum.
+func (w *simulation) isIndispensable(n api.RolloutNode) bool {
+	m := w.nodes[n.ID]
+	return !n.Step.Finished() && slices.ContainsFunc(m.sortedProcesses(), func(p *process) bool {
+		others := slices.DeleteFunc(w.processesOf(p.module), func(o *process) bool { return o.m == m })
+		return len(others) < w.versions[p.image].module.Minimum()
+	})
 }
 
 func (w *simulation) newestVersion(name string) (newest int64) {
