@@ -92,7 +92,7 @@ func plannedDisks(from *planning.FleetNode) []planner.Disk {
 
 // observedState returns the state that the node's agent reported.
 func observedState(from *planning.FleetNode, now time.Time) planner.Observed {
-	h := planner.Observed{Report: from.Report, Owned: from.Owned, Own: from.Own.Resources, Profile: from.System, Health: from.Health, Age: evidenceAge(from.Link, now)}
+	h := planner.Observed{Report: from.Report, Owned: from.Owned, Own: from.Own.Resources, Profile: from.System, Health: from.Health, HealthAt: from.HealthAt, Age: evidenceAge(from.Link, now)}
 	if from.Link != nil {
 		h.CurrentGeneration = from.Link.CurrentGeneration
 	}

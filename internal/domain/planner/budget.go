@@ -27,9 +27,15 @@ type evidence struct {
 // isFresh reports whether the agent has just confirmed the health of its placements.
 func (n *node) isFresh() bool { return n.in.Seen != nil && n.in.Seen.Age <= MaxEvidenceAge }
 
-// isReliable reports whether a placement can count toward its module's minimum.
-func (n *node) isReliable(at int) bool {
-	return n.isVerified(at) && !n.rebooting && !n.in.Seen.findPlacement(n.now.Placements[at].ID, at).Failing
+// isReliable reports whether a placement of a desired module can count toward its
+// minimum. After an interruption that muster did not cause, such as a power cut, it must
+// stay healthy for the minimum time again: a running process may not be serving yet.
+func (p *plan) isReliable(k *moduleState, n *node, at int) bool {
+	if !n.isVerified(at) || n.rebooting {
+		return false
+	}
+	seen, period := n.in.Seen.findPlacement(n.now.Placements[at].ID, at), p.minHealthy(k.desired)
+	return !seen.Failing && (seen.Since.IsZero() || seen.HealthyFor >= period || p.in.assumeVerified || p.hasPassed(n.in.Seen.HealthAt.Add(period)))
 }
 
 // isServing reports whether stopping a placement could reduce its module's
@@ -48,7 +54,7 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 	for _, r := range k.all {
 		n, pl := p.at(r)
 		switch v := pl.Unverified; {
-		case n.isReliable(r.at):
+		case p.isReliable(k, n, r.at):
 			if e.reliable++; n.isFresh() {
 				e.confirmed++
 			}
@@ -74,7 +80,7 @@ func (p *plan) markDown(n *node, at int) {
 			if n.isServing(at) {
 				e.disrupted[n.index] = true
 			}
-			if n.isReliable(at) {
+			if p.isReliable(k, n, at) {
 				if e.reliable--; n.isFresh() {
 					e.confirmed--
 				}
@@ -119,7 +125,7 @@ func (p *plan) countOthers(k *moduleState, n *node, at []int, need int) (up int,
 		if n.up[i] {
 			up--
 		}
-		if n.isReliable(i) {
+		if p.isReliable(k, n, i) {
 			if reliable--; n.isFresh() {
 				confirmed--
 			}
@@ -133,7 +139,7 @@ func (p *plan) countOthers(k *moduleState, n *node, at []int, need int) (up int,
 	}
 	for i := 0; !e.probed && i < len(k.all); i++ {
 		// Ask the fresh nodes too, so that all the answers are fresh together.
-		if other, _ := p.at(k.all[i]); other.isReliable(k.all[i].at) {
+		if other, _ := p.at(k.all[i]); p.isReliable(k, other, k.all[i].at) {
 			p.requestProbe(other)
 		}
 	}

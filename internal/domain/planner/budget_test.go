@@ -210,3 +210,17 @@ func TestPreviewDoesNotAssumeRecovery(t *testing.T) {
 		t.Errorf("the preview ends with %+v, want the drain to wait", final)
 	}
 }
+
+func TestRecoveredPlacementMustStayHealthy(t *testing.T) {
+	f := appFleet(t, 3, "a", threeReplicas+holdsData)
+	seen := f.node("n1").Seen
+	seen.HealthAt, seen.Placements[0].Since = f.now, f.now.Add(-time.Hour) // its clock is behind
+	f.node("n2").Policy = api.PolicyQuiesce
+	f.plan()
+	if f.expectVersions("111"); !f.report.RetryAt.Equal(f.now.Add(15 * time.Second)) {
+		t.Errorf("RetryAt = %v, want 15s after %v", f.report.RetryAt, f.now)
+	}
+	f.now = f.report.RetryAt
+	f.plan()
+	f.expectVersions("1-1")
+}

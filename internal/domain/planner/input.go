@@ -84,7 +84,9 @@ type Seen struct {
 	Reconciled        int64 // the declaration generation that the agent has applied and verified
 	Reverted          int64 // the generation that the agent reverted after losing its connection, or 0
 	// Age is the time since the agent last confirmed the health of its placements.
-	Age        time.Duration
+	Age time.Duration
+	// HealthAt is when the control plane received the latest change to that health.
+	HealthAt   time.Time
 	Profile    inventory.Profile
 	Capacity   module.Capacity
 	Disks      []SeenDisk // attached disks
@@ -117,6 +119,8 @@ type SeenPlacement struct {
 	Failing  bool      // the latest probe failed, although the verdict is still healthy
 	Failed   bool      // one of its resources could not be applied
 	Since    time.Time // start of the current healthy period, by the node's clock
+	// HealthyFor is a lower bound on the length of that period, from the node's reports.
+	HealthyFor time.Duration
 }
 
 // profileLookup returns a function that reads a field of a node's OS profile by the

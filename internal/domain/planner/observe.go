@@ -24,17 +24,19 @@ type Observed struct {
 	Disks             []string // IDs of the attached disks
 	// Pooled maps the ID of each disk that the node's storage pool may still use to the
 	// resources that remove it from the pool.
-	Pooled map[string][]resource.Ref
-	Health []api.PlacementHealth // health check results
-	Age    time.Duration         // see Seen.Age
+	Pooled   map[string][]resource.Ref
+	Health   []api.PlacementHealth // health check results
+	Age      time.Duration         // see Seen.Age
+	HealthAt time.Time             // see Seen.HealthAt
 }
 
 // Observe returns the observed state of a node's part of a blueprint.
 func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
-	s := &Seen{CurrentGeneration: h.CurrentGeneration, Age: h.Age, Profile: h.Profile, Capacity: h.Capacity}
+	s := &Seen{CurrentGeneration: h.CurrentGeneration, Age: h.Age, HealthAt: h.HealthAt, Profile: h.Profile, Capacity: h.Capacity}
 	o := observer{owned: map[resource.Ref]*resource.Owned{}, lines: map[resource.Ref]*resource.Line{}, health: map[string]*api.PlacementHealth{}}
 	for i := range h.Health {
 		o.health[h.Health[i].ID] = &h.Health[i]
+		o.noteClock(h.Health[i].Since)
 	}
 	var mounted []string // disk IDs; a Ref has only the path
 	for i := range h.Owned {
@@ -44,6 +46,7 @@ func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 		}
 	}
 	if h.Report != nil {
+		o.noteClock(h.Report.Finished)
 		for i := range h.Report.Lines {
 			o.lines[h.Report.Lines[i].Ref] = &h.Report.Lines[i]
 		}
@@ -80,6 +83,13 @@ type observer struct {
 	owned  map[resource.Ref]*resource.Owned
 	lines  map[resource.Ref]*resource.Line
 	health map[string]*api.PlacementHealth
+	clock  time.Time // the latest time that the node has reported
+}
+
+func (o *observer) noteClock(t time.Time) {
+	if t.After(o.clock) {
+		o.clock = t
+	}
 }
 
 // reconciledGeneration returns the generation that a report shows as fully applied and
@@ -189,6 +199,7 @@ func (o *observer) applyHealth(seen *SeenPlacement, since int64) {
 	}
 	seen.Healthy, seen.CaughtUp = h.Healthy, h.Healthy && h.CaughtUp
 	seen.Outdated, seen.Failing, seen.Since = h.Generation < since, h.Failing, h.Since
+	seen.HealthyFor = o.clock.Sub(h.Since)
 	if !seen.CaughtUp {
 		seen.Reason = h.Reason
 	}

@@ -18,6 +18,7 @@ func (p *plan) placeReplicas() {
 		s := p.classifyReplicas(k)
 		s.addMissing()
 		s.removeSurplus() // before finishing moves, because it may remove a replacement
+		s.unlinkCanceled()
 		s.finishMoves()
 		s.startHeld()
 	}
@@ -107,16 +108,42 @@ func (s *service) findStopped() {
 // node before the move has finished.
 func (s *service) unlinkDraining() {
 	for _, l := range s.draining {
-		n, pl := s.p.at(l.ref)
-		if !s.isActiveReplacement(pl) {
-			continue
+		if _, pl := s.p.at(l.ref); s.isActiveReplacement(pl) {
+			s.unlink(l.ref, l.reason)
 		}
-		pl = n.editPlacement(l.at)
-		pl.Replaces = ""
-		s.p.reportDone(n.subjectOf(pl), "%s on %s is no longer a replacement: %s", pl.Name, n.title(), l.reason)
-		if s.hasHandOver(pl) && pl.State == api.PlacementReserved && !pl.Held {
-			pl.Since = n.bumpGeneration()
+	}
+}
+
+// unlinkCanceled clears Replaces on each replica that stays together with the one it was
+// to replace, because a third replica was removed instead.
+func (s *service) unlinkCanceled() {
+	if len(s.staying) > s.k.desired.Place.Replicas {
+		return
+	}
+	var replacements map[string]ref
+	for _, r := range s.staying {
+		if n, pl := s.p.at(r); pl.Replaces != "" && !n.keepsPlacements() {
+			if replacements == nil {
+				replacements = map[string]ref{}
+			}
+			replacements[pl.Replaces] = r
 		}
+	}
+	for _, r := range s.staying {
+		_, pl := s.p.at(r)
+		if replacement, has := replacements[pl.ID]; has {
+			s.unlink(replacement, pl.Name+" stays")
+		}
+	}
+}
+
+func (s *service) unlink(r ref, reason string) {
+	n := &s.p.nodes[r.node]
+	pl := n.editPlacement(r.at)
+	pl.Replaces = ""
+	s.p.reportDone(n.subjectOf(pl), "%s on %s is no longer a replacement: %s", pl.Name, n.title(), reason)
+	if s.hasHandOver(pl) && pl.State == api.PlacementReserved && !pl.Held {
+		pl.Since = n.bumpGeneration()
 	}
 }
 

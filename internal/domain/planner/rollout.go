@@ -263,6 +263,7 @@ func (p *plan) restoreReverted(k *moduleState) {
 type progress struct {
 	total    int      // placements that run or should run
 	outdated int      // have another revision, and can be reached
+	failed   int      // outdated, and not serving since their last change
 	updated  int      // have the desired revision, on a node that was reachable
 	verified int      // updated and verified
 	inFlight int      // updated and not verified
@@ -297,7 +298,9 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		case updated || n.deferReason(pl) != "":
 			c.deferred = append(c.deferred, n.now.ID)
 		default:
-			c.outdated++
+			if c.outdated++; v != nil && !n.isServing(r.at) {
+				c.failed++
+			}
 		}
 	}
 	return c

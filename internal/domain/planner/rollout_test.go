@@ -365,3 +365,52 @@ func TestResumedRolloutDoesNotStallBeforeItsDeadline(t *testing.T) {
 	f.advance(3 * time.Second)
 	f.expectRollout(api.RolloutHalted)
 }
+
+func TestFailedFirstCanaryStaysTheCanary(t *testing.T) {
+	f := newFleet(t)
+	f.budget = api.DefaultBudget
+	f.add("n1", 0, "")
+	f.add("n2", 0, "")
+	f.converge()
+	f.want(appModule(1, "a", eachNode))
+	f.plan()
+	f.breakApp("n1")
+	f.advance(time.Hour)
+	f.expectRollout(api.RolloutHalted)
+	f.want(appModule(2, "b", eachNode))
+	f.plan()
+	f.expectVersions("2-")
+}
+
+const surges = `"place":{"replicas":2,"minimum":1},"moves":"surge"`
+
+// pausedSurge returns a fleet in which the first replacement for version 2 is verified,
+// and the replica that it replaces is still there.
+func pausedSurge(t *testing.T) *fleet {
+	f := appFleet(t, 3, "a", surges)
+	f.want(appModule(2, "b", surges))
+	f.plan()
+	f.operate(lifecycle.PauseRollout, func(api.Rollout) bool { return true })
+	f.advance(time.Second)
+	f.advance(15 * time.Second)
+	f.expectVersions("112")
+	return f
+}
+
+func TestUndoneSurgeRemovesTheReplacement(t *testing.T) {
+	f := pausedSurge(t)
+	f.operate(lifecycle.UndoRollout, func(api.Rollout) bool { return true })
+	f.want(appModule(1, "a", surges))
+	f.plan()
+	f.expectVersions("11-")
+}
+
+func TestReplacementOfCanceledMoveIsUpdated(t *testing.T) {
+	f := pausedSurge(t)
+	f.operate(lifecycle.UndoRollout, func(api.Rollout) bool { return true })
+	f.want(appModule(1, "a", surges))
+	f.breakApp("n2") // so that it is the surplus replica
+	f.advance(time.Second)
+	f.converge()
+	f.expectRollout(api.RolloutCompleted)
+}

@@ -56,6 +56,15 @@ func (s *service) isArriving(r ref) bool {
 	return pl.State == api.PlacementReserved && !n.up[r.at] && s.isActiveReplacement(pl)
 }
 
+// replacesUpdated reports whether pl replaces a replica that has the desired revision and
+// stays.
+func (s *service) replacesUpdated(pl *api.BlueprintPlacement) bool {
+	return pl.Replaces != "" && slices.ContainsFunc(s.staying, func(r ref) bool {
+		_, old := s.p.at(r)
+		return old.ID == pl.Replaces && s.k.isUpdated(old)
+	})
+}
+
 // removalOrder sorts the replicas that are not already draining, first to be removed
 // first: the least healthy, then those in the most crowded group of the spread label
 // (such as a rack), then those on the most crowded node.
@@ -69,6 +78,8 @@ func (s *service) removalOrder() []ref {
 	for i, r := range s.staying {
 		n, pl := p.at(r)
 		switch {
+		case n.isServing(r.at) && !s.k.isUpdated(pl) && s.replacesUpdated(pl): // its update was undone
+			all[i] = rank{ref: r, worth: 2}
 		case n.isVerified(r.at):
 			all[i] = rank{ref: r, worth: 3}
 		case n.isServing(r.at):

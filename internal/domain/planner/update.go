@@ -206,6 +206,8 @@ func (p *plan) firstPlacementWait(k *moduleState, n *node) string {
 		return "its node is disconnected"
 	case k.room() <= 0:
 		return k.paceReason()
+	case k.progress.failed > 0 && !k.canaryPassed():
+		return "the placement that failed before is the canary"
 	case !p.confirmAlive(k, n):
 		return "waiting for its agent to respond"
 	}

@@ -3,6 +3,7 @@ package planning
 import (
 	"bytes"
 	"encoding/json"
+"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -18,6 +19,7 @@ type ReportedState struct {
 	Profile  *api.Profile      // nil if the agent has never connected
 	System   inventory.Profile // decoded from Profile
 	Health   []api.PlacementHealth
+	HealthAt time.Time // when Health was received
 	Capacity *Capacity // nil if the sysinfo is missing or unreadable
 }
 
@@ -93,8 +95,8 @@ func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
 		reported.Report = &stored.Report
 		return err
 	}
-	document := ""
-	if _, err := r.Get(store.MirrorQuery, []any{node, kind}, new(int64), new([]byte), &document); err != nil {
+	document, reportedAt := "", int64(0)
+	if _, err := r.Get(store.MirrorQuery, []any{node, kind}, &reportedAt, new([]byte), &document); err != nil {
 		return err
 	}
 	switch kind {
@@ -102,7 +104,7 @@ func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
 		reported.Owned = nil
 		return json.Unmarshal([]byte(document), &reported.Owned)
 	case store.HealthMirror:
-		reported.Health = nil
+		reported.Health, reported.HealthAt = nil, db.FromMicros(reportedAt)
 		return json.Unmarshal([]byte(document), &reported.Health)
 	}
 	p := new(api.Profile)
