@@ -76,7 +76,7 @@ func UsedGroups(nodes []api.BlueprintNode, sources ...map[string][]api.GroupMemb
 }
 
 // UsedModules returns the module versions, taken from sources, that b needs: those of
-// its placements, and the stable version of each unfinished rollout.
+// its placements, and both versions of each unfinished rollout.
 func UsedModules(b *api.Blueprint, sources ...[]module.Module) []module.Module {
 	used := usedVersions(b)
 	all := make([]module.Module, 0, len(used))
@@ -105,7 +105,7 @@ func usedVersions(b *api.Blueprint) map[key]bool {
 	}
 	for _, r := range b.Rollouts {
 		if r.Kind == api.RolloutModule && r.State != api.RolloutCompleted {
-			used[key{r.Module, r.From.Version}] = true
+			used[key{r.Module, r.From.Version}], used[key{r.Module, r.To.Version}] = true, true
 		}
 	}
 	return used

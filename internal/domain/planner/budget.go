@@ -24,6 +24,15 @@ type evidence struct {
 	probed    bool         // fresh health has been requested
 }
 
+// discount takes a placement of module k out of the evidence e.
+func (p *plan) discount(e *evidence, k *moduleState, n *node, at int) {
+	if p.isReliable(k, n, at) {
+		if e.reliable--; n.isFresh() {
+			e.confirmed--
+		}
+	}
+}
+
 // isFresh reports whether the agent has just confirmed the health of its placements.
 func (n *node) isFresh() bool { return n.in.Seen != nil && n.in.Seen.Age <= MaxEvidenceAge }
 
@@ -80,11 +89,7 @@ func (p *plan) markDown(n *node, at int) {
 			if n.isServing(at) {
 				e.disrupted[n.index] = true
 			}
-			if p.isReliable(k, n, at) {
-				if e.reliable--; n.isFresh() {
-					e.confirmed--
-				}
-			}
+			p.discount(e, k, n, at)
 		}
 	}
 	n.up[at] = false
@@ -120,22 +125,18 @@ func (p *plan) disruptionBlocker(k *moduleState, n *node, at ...int) string {
 // reason, and requests any missing evidence.
 func (p *plan) countOthers(k *moduleState, n *node, at []int, need int) (up int, reason string) {
 	e := p.evidenceOf(k)
-	up, reliable, confirmed := k.available, e.reliable, e.confirmed
+	up, others := k.available, *e
 	for _, i := range at {
 		if n.up[i] {
 			up--
 		}
-		if p.isReliable(k, n, i) {
-			if reliable--; n.isFresh() {
-				confirmed--
-			}
-		}
+		p.discount(&others, k, n, i)
 	}
 	switch {
-	case confirmed >= need || up < need:
+	case others.confirmed >= need || up < need:
 		return up, ""
-	case reliable < need:
-		return up, fmt.Sprintf("%s needs %d other verified placements and has %d", k.name, need, reliable)
+	case others.reliable < need:
+		return up, fmt.Sprintf("%s needs %d other verified placements and has %d", k.name, need, others.reliable)
 	}
 	for i := 0; !e.probed && i < len(k.all); i++ {
 		// Ask the fresh nodes too, so that all the answers are fresh together.
@@ -292,11 +293,15 @@ func (p *plan) nodeBlocker(i int) string {
 // toward their modules' minimums.
 func (p *plan) takeNode(i int) {
 	n := &p.nodes[i]
+	for at := range n.now.Placements {
+		pl := &n.now.Placements[at]
+		if k := p.moduleState(pl.Module); k.evidence != nil && !pl.Gone() {
+			k.evidence.disrupted[i] = true
+			p.discount(k.evidence, k, n, at)
+		}
+	}
 	n.rebooting = true
 	p.markUnavailable(n)
-	for at := range n.now.Placements {
-		p.moduleState(n.now.Placements[at].Module).evidence = nil
-	}
 }
 
 // noteBelowMinimum reports each module that has been up and is now below its minimum.

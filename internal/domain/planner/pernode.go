@@ -190,6 +190,10 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 		case pl.Gone():
 		case pl.State == api.PlacementRemoved || pl.State == api.PlacementLost:
 			going = true
+		case !selected && pl.Declared() && n.in.Disconnected: // it may be serving, and the budget cannot tell
+			p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: its node is disconnected", pl.Name, n.title())
+			k.deferred = append(k.deferred, n.now.ID)
+			return
 		case !selected:
 			if reason := p.unselectWait(k, n, r.at); reason != "" {
 				k.unremoved++
@@ -224,8 +228,9 @@ func (p *plan) startHeld(k *moduleState, r ref) bool {
 	pl := p.restartPlacement(n, r.at)
 	pl.Held, pl.AsOf, pl.Ready = false, 0, false
 	// While the desired revision is unproven, a placement that has run keeps its own.
-	if !hasRun || k.starts == k.desired && k.holdReason() == "" {
-		pl.Version, pl.Secrets = k.startRevision.Version, k.startRevision.Secrets
+	proven := k.starts == k.desired && k.holdReason() == "" && (n.isReachable() || !k.isRollingOut())
+	if (!hasRun || proven) && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == "") {
+		p.setRevision(n, pl, k.startRevision)
 	}
 	k.markChanged(r.node)
 	p.reportDone(n.subjectOf(pl), "%s is starting on %s", pl.Name, n.title())
@@ -262,7 +267,7 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		p.reportRefusal(at, "cannot place %s on %s: node is %s", k.name, n.title(), reason)
 		return
 	}
-	if reason := p.firstPlacementWait(k, n); reason != "" {
+	if reason := p.newPlacementWait(k, n); reason != "" {
 		if n.isReachable() {
 			k.unplaced++
 		} else {
@@ -345,6 +350,7 @@ func (p *plan) placePinned() {
 		for _, id := range k.desired.Place.Pinned {
 			i, found := slices.BinarySearchFunc(p.nodes, id, func(n node, id string) int { return compareID(n.now.ID, id) })
 			if !found || p.nodes[i].in == nil || p.nodes[i].isGone() {
+				k.refused = true
 				p.reportRefusal(subject{node: id, module: k.name}, "%s is pinned to node %s, which is not in the fleet", k.name, id)
 				continue
 			}
@@ -381,10 +387,8 @@ func (p *plan) repinWait(k *moduleState, old ref) string {
 func (p *plan) placePinnedOnNode(k *moduleState, i int, there []ref) {
 	n := &p.nodes[i]
 	if !slices.ContainsFunc(there, func(r ref) bool { _, pl := p.at(r); return !pl.Gone() }) {
-		if reason := n.ineligibleReason(api.PlacementService); reason != "" {
-			p.reportRefusal(subject{node: n.now.ID, module: k.name}, "cannot place %s on its pinned node %s: node is %s", k.name, n.title(), reason)
-			return
-		} else if reason := p.unmetRequirement(n, k.desired); reason != "" {
+		if reason := p.misfitReason(n, k.desired); reason != "" {
+			k.refused = true
 			p.reportRefusal(subject{node: n.now.ID, module: k.name}, "cannot place %s on its pinned node %s: node is %s", k.name, n.title(), reason)
 			return
 		}

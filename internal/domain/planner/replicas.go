@@ -15,12 +15,28 @@ func (p *plan) placeReplicas() {
 		if k.desired == nil || k.desired.Place.Replicas == 0 {
 			continue
 		}
+		p.cancelAbandoned(k)
 		s := p.classifyReplicas(k)
 		s.addMissing()
 		s.removeSurplus() // before finishing moves, because it may remove a replacement
 		s.unlinkCanceled()
 		s.finishMoves()
 		s.startHeld()
+	}
+}
+
+// cancelAbandoned removes each replacement that never came up with an abandoned revision
+// and cannot be updated in place. It would otherwise hold its node forever.
+func (p *plan) cancelAbandoned(k *moduleState) {
+	s := &service{p: p, k: k}
+	for _, r := range k.all {
+		n, pl := p.at(r)
+		if !pl.Declared() || k.isUpdated(pl) || k.isStable(pl) || n.keepsPlacements() || !s.isArriving(r) {
+			continue
+		}
+		if reason := p.updateBlocker(n, pl, k.desired); reason != "" {
+			p.removePlacement(r, fmt.Sprintf("it never came up, and cannot be updated to version %d: node is %s", k.desired.Version, reason))
+		}
 	}
 }
 
@@ -31,6 +47,7 @@ type service struct {
 	staying      []ref
 	draining     []drainingReplica
 	replacements map[string]ref // replacement of each draining replica, by the draining replica's ID
+	byID         map[string]ref // built on first use
 	unconfirmed  int            // removed replicas not yet confirmed gone
 	// stopped names the node whose stopped replica holds the module's data while no
 	// replica is up to copy from. A new replica would start empty and be mistaken for a
@@ -405,10 +422,22 @@ func (s *service) startStaying(hasRun bool) {
 // isActiveReplacement reports whether pl replaces a replica that still exists.
 // Replacing pl too would leave that replica without a replacement.
 func (s *service) isActiveReplacement(pl *api.BlueprintPlacement) bool {
-	return pl.Replaces != "" && slices.ContainsFunc(s.k.all, func(r ref) bool {
-		_, old := s.p.at(r)
-		return old.ID == pl.Replaces && (old.Declared() || old.Held)
-	})
+	if pl.Replaces == "" {
+		return false
+	}
+	if s.byID == nil {
+		s.byID = make(map[string]ref, len(s.k.all))
+		for _, r := range s.k.all {
+			_, other := s.p.at(r)
+			s.byID[other.ID] = r
+		}
+	}
+	r, found := s.byID[pl.Replaces]
+	if !found {
+		return false
+	}
+	_, old := s.p.at(r)
+	return old.Declared() || old.Held
 }
 
 // surgeUpdate creates new-version replacements for the old replicas. They go to the

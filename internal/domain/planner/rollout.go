@@ -65,6 +65,12 @@ func (k *moduleState) isUpdated(pl *api.BlueprintPlacement) bool {
 	return pl.Version == k.target.Version && (len(pl.Secrets)+len(k.target.Secrets) == 0 || revisionOf(pl).Equal(k.target))
 }
 
+// isStable reports whether a placement has the revision that its module's latest
+// rollout started from.
+func (k *moduleState) isStable(pl *api.BlueprintPlacement) bool {
+	return k.rollout != nil && revisionOf(pl).Equal(k.rollout.From)
+}
+
 // isRollingOut reports whether the module has a rollout that has not ended.
 func (k *moduleState) isRollingOut() bool { return k.rollout != nil && !k.rollout.State.Ended() }
 
@@ -99,10 +105,10 @@ func (p *plan) beginRollouts() {
 		if k.holdReason() == "" && !p.invalid.modules[k.name] {
 			p.adoptVersion(k)
 		}
-		if k.isRollingOut() {
+		if k.progress = p.measureProgress(k); k.isRollingOut() {
 			p.detectFailures(k)
+			k.progress = p.measureProgress(k)
 		}
-		k.progress = p.measureProgress(k)
 		p.chooseStartRevision(k)
 		p.restoreReverted(k)
 	}
@@ -143,17 +149,42 @@ func (p *plan) startRollout(k *moduleState) {
 	r := &api.Rollout{ID: deriveID(p.in.Seed, 0, p.in.ID+"/"+k.name), Kind: api.RolloutModule, State: api.RolloutProgressing, Module: k.name,
 		From: p.stableRevision(k), To: k.target, StartedAt: now, ProgressAt: now}
 	if last != nil && last.State == api.RolloutRolledBack && last.From.Version == r.To.Version {
-		r.RollbackOf, r.From = last.ID, r.To
+		if r.RollbackOf = last.ID; r.From.Version == 0 { // no placement has that version any more
+			r.From = r.To
+		}
+	}
+	if p.keepsHold(k) {
+		r.State, r.Reason = last.State, last.Reason
 	}
 	k.rollout, p.moduleRollouts[k.name], p.rolloutsChanged = r, r, true
 	switch {
 	case r.RollbackOf != "":
 		p.reportDone(subject{module: k.name}, "%s is rolling back to version %d", k.name, r.To.Version)
+	case !r.State.Running():
+		p.reportDone(subject{module: k.name}, "%s is %s, like the rollout that it supersedes", describeRollout(r), r.State)
 	case last != nil && last.To.Version == r.To.Version && !last.To.Equal(r.To):
 		p.reportDone(subject{module: k.name}, "%s has started: a secret changed", describeRollout(r))
 	default:
 		p.reportDone(subject{module: k.name}, "%s has started", describeRollout(r))
 	}
+}
+
+// keepsHold reports whether a module's next rollout stays paused or halted like its last
+// one. Scaling corrects nothing. A new secret may correct a failure, but does not
+// overrule an operator who paused a new version.
+func (p *plan) keepsHold(k *moduleState) bool {
+	last := k.rollout
+	if !k.isRollingOut() || last.State.Running() || last.From.Version == 0 {
+		return false
+	}
+	held := p.defs[key{k.name, last.To.Version}]
+	if held == nil || last.From.Version == k.target.Version {
+		return false
+	}
+	scaled := *held
+	scaled.Version, scaled.Place.Replicas, scaled.Place.Minimum = k.desired.Version, k.desired.Place.Replicas, k.desired.Place.Minimum
+	return scaled.Equal(k.desired) && p.changesWorkload(k) &&
+		(sameSecrets(last.To, k.target) || last.State == api.RolloutPaused && last.From.Version != last.To.Version)
 }
 
 // stableRevision returns the last revision of a module that is known to work, or the
@@ -166,7 +197,7 @@ func (p *plan) stableRevision(k *moduleState) (stable api.Revision) {
 				stable = revisionOf(pl)
 			}
 		}
-	case last.State == api.RolloutCompleted, last.From.Version == 0 && last.State != api.RolloutHalted && k.available > 0:
+	case last.State == api.RolloutCompleted, (last.From.Version == 0 || last.State == api.RolloutStalled) && p.isMostlyVerified(k, last.To):
 		stable = last.To
 	default:
 		stable = last.From
@@ -175,6 +206,20 @@ func (p *plan) stableRevision(k *moduleState) (stable api.Revision) {
 		return api.Revision{}
 	}
 	return stable
+}
+
+// isMostlyVerified reports whether most placements of a module are verified with the
+// given revision. A few bad nodes can keep its rollout from ever completing.
+func (p *plan) isMostlyVerified(k *moduleState, revision api.Revision) bool {
+	verified, total := 0, 0
+	for _, r := range k.all {
+		if n, pl := p.at(r); pl.Declared() {
+			if total++; n.isVerified(r.at) && revisionOf(pl).Equal(revision) {
+				verified++
+			}
+		}
+	}
+	return 2*verified > total
 }
 
 // changesWorkload reports whether a rollout introduces something that has not run
@@ -194,10 +239,11 @@ func sameSecrets(a, b api.Revision) bool {
 // failed. After a resume, it first gives the failed placements another attempt.
 func (p *plan) detectFailures(k *moduleState) {
 	r, failure := k.rollout, ""
-	watchVerified := r.State == api.RolloutProgressing && !r.Forced && p.changesWorkload(k)
+	canSpread := r.State == api.RolloutProgressing || r.State == api.RolloutStalled && k.progress.outdated > 0
+	watchVerified := canSpread && !r.Forced && p.changesWorkload(k)
 	for _, at := range k.all {
 		n, pl := p.at(at)
-		if !pl.Declared() || !k.isUpdated(pl) || n.keepsPlacements() {
+		if !pl.Declared() || !k.isUpdated(pl) || n.keepsPlacements() || n.rebooting { // a reboot has its own verification
 			continue
 		}
 		reason := ""
@@ -218,7 +264,11 @@ func (p *plan) detectFailures(k *moduleState) {
 		default:
 			reason = p.verificationFailure(k.desired, n, at.at)
 		}
-		if reason != "" && failure == "" {
+		switch {
+		case reason == "":
+		case k.wasNotWorking(n, pl) && k.canaryPassed() && !p.wasReverted(n, pl):
+			p.reportRefusal(n.subjectOf(pl), "%s on %s failed, but was not working before the rollout either: %s", pl.Name, n.title(), reason)
+		case failure == "":
 			failure = fmt.Sprintf("%s on %s failed: %s", pl.Name, n.title(), reason)
 		}
 	}
@@ -229,6 +279,15 @@ func (p *plan) detectFailures(k *moduleState) {
 	default:
 		p.transition(r, lifecycle.HaltRollout, failure)
 	}
+}
+
+// wasNotWorking reports whether an unverified placement was down or absent before it got
+// its revision, and has not been up since. Its node is then a likelier cause than a
+// revision that works elsewhere, so it does not slow or fail the rollout. It only keeps
+// the rollout from completing.
+func (k *moduleState) wasNotWorking(n *node, pl *api.BlueprintPlacement) bool {
+	v, replaces := pl.Unverified, pl.Replaces != "" && pl.State == api.PlacementReserved
+	return k.rollout != nil && k.rollout.From.Version != 0 && v != nil && !v.Restarted && v.HealthyAt.IsZero() && !replaces && n.isReachable()
 }
 
 // wasReverted reports whether the agent reverted the declaration that started an
@@ -267,6 +326,7 @@ type progress struct {
 	updated  int      // have the desired revision, on a node that was reachable
 	verified int      // updated and verified
 	inFlight int      // updated and not verified
+	down     int      // in flight, and not working before either
 	lost     int      // in flight on a node that has disconnected since
 	deferred []string // nodes whose placements cannot be updated now
 }
@@ -288,7 +348,9 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 			c.updated++
 			// After the rollout, only a placement that muster took down holds up the rest.
 			if rollingOut || v.Restarted && n.isReachable() {
-				c.inFlight++
+				if c.inFlight++; k.wasNotWorking(n, pl) {
+					c.down++
+				}
 			}
 			if rollingOut && n.in.Disconnected {
 				c.lost++
@@ -324,7 +386,8 @@ func (n *node) deferReason(pl *api.BlueprintPlacement) string {
 // canaryPassed reports whether the desired revision may go beyond the canary.
 func (k *moduleState) canaryPassed() bool {
 	c, size := &k.progress, k.desired.Rollout.CanarySize()
-	return !k.isRollingOut() || k.rollout.RollbackOf != "" || k.rollout.Forced || c.verified >= size || c.verified > 0 && c.outdated+c.inFlight == 0 && k.rollout.From.Version != 0
+	return !k.isRollingOut() || k.rollout.From.Equal(k.target) && k.rollout.RollbackOf != "" || k.rollout.Forced ||
+		c.verified >= size || c.verified > 0 && c.outdated+c.inFlight == 0 && k.rollout.From.Version != 0
 }
 
 // chooseStartRevision chooses what new placements run. Until the canary has passed, and
@@ -359,7 +422,7 @@ func (p *plan) finishRollouts() {
 			}
 		}
 		timeout := k.desired.Rollout.DeadlineTime() + p.minHealthy(k.desired)
-		switch untested := c.verified == 0 && (len(deferred) > 0 || k.refused); {
+		switch untested := c.verified == 0 && (len(deferred) > 0 || k.refused || r.State == api.RolloutHalted); {
 		case c.outdated+c.inFlight+missing+k.unremoved == 0 && !untested && !p.invalid.modules[k.name]:
 			p.transition(r, lifecycle.CompleteRollout, "")
 		case advanced && r.State.Running():

@@ -55,7 +55,7 @@ func (k *moduleState) room() int {
 	case !k.canaryPassed():
 		return k.desired.Rollout.CanarySize() - c.updated
 	}
-	return k.desired.Rollout.BatchSize(c.total) - c.inFlight
+	return k.desired.Rollout.BatchSize(c.total) - (c.inFlight - c.down)
 }
 
 // paceReason explains why a module has no room for another change.
@@ -105,7 +105,7 @@ func (p *plan) updatePlacements() {
 			continue
 		}
 		k.progress = p.measureProgress(k)
-		slices.SortStableFunc(old, func(a, b ref) int { return cmp.Compare(p.updateRank(a), p.updateRank(b)) })
+		slices.SortStableFunc(old, func(a, b ref) int { return cmp.Compare(p.updateRank(k, a), p.updateRank(k, b)) })
 		var replace []ref
 		for _, r := range old {
 			if _, pl := p.at(r); k.updatesBySurge(pl) {
@@ -120,16 +120,21 @@ func (p *plan) updatePlacements() {
 	}
 }
 
-// updateRank orders placements for updating. Those left over from a failed change come
-// first. Those that are down for other reasons come last, as they make poor canaries.
-func (p *plan) updateRank(r ref) int {
+// The order in which placements are updated.
+const (
+	rankAbandoned = iota // unverified, with a revision that was abandoned
+	rankServing
+	rankDown // down for another reason, and so a poor canary
+)
+
+func (p *plan) updateRank(k *moduleState, r ref) int {
 	switch n, pl := p.at(r); {
-	case pl.Unverified != nil:
-		return 0
-	case n.up[r.at]:
-		return 1
+	case pl.Unverified != nil && !k.isStable(pl):
+		return rankAbandoned
+	case n.isServing(r.at):
+		return rankServing
 	}
-	return 2
+	return rankDown
 }
 
 // updatesBySurge reports whether an outdated placement is replaced rather than
@@ -149,7 +154,7 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 		p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, reason)
 		return
 	}
-	if reason := p.updateBlocker(k, n, pl); reason != "" {
+	if reason := p.updateBlocker(n, pl, k.desired); reason != "" {
 		p.reportRefusal(n.subjectOf(pl), "cannot update %s on %s to version %d: node is %s", pl.Name, n.title(), k.desired.Version, reason)
 		return
 	}
@@ -158,17 +163,39 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 	} else {
 		p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d)", pl.Name, n.title(), k.desired.Version, pl.Version)
 	}
-	pl = p.restartPlacement(n, r.at)
-	if pl.Version, pl.Secrets = k.target.Version, k.target.Secrets; n.isReachable() {
-		k.countChange()
+	hadFailed := k.isStable(pl) && pl.Unverified != nil && !n.isServing(r.at) && p.verificationFailure(k.desired, n, r.at) != ""
+	if pl = p.restartPlacement(n, r.at); hadFailed {
+		pl.Unverified = p.newVerification(n, false)
 	}
+	if p.setRevision(n, pl, k.target); n.isReachable() {
+		if k.countChange(); k.wasNotWorking(n, pl) {
+			k.progress.down++
+		}
+	}
+}
+
+// setRevision gives a writable placement another revision, and accounts for the change
+// in its requests.
+func (p *plan) setRevision(n *node, pl *api.BlueprintPlacement, to api.Revision) {
+	if old := p.defs[key{pl.Module, pl.Version}]; old != nil && p.capacityComputed {
+		n.free = n.free.Plus(old.Requests).Minus(p.defs[key{pl.Module, to.Version}].Requests)
+	}
+	pl.Version, pl.Secrets = to.Version, to.Secrets
+}
+
+// mayNeedPeers reports whether the placements of m may need each other to become
+// healthy, as the members of a cluster do.
+func (p *plan) mayNeedPeers(m *module.Module) bool {
+	return len(m.Place.Pinned) > 0 || m.Place.Replicas > 0 && m.IsStateful() || p.inputsOf(m).usesPeers
 }
 
 // updateWait returns why a placement must wait for its update, or "".
 func (p *plan) updateWait(k *moduleState, n *node, at int) string {
 	pl := &n.now.Placements[at]
-	// Once a revision has proven itself, it need not be paced where nothing is running.
-	repairs := pl.Unverified != nil && !n.isServing(at) && k.canaryPassed() && k.holdReason() == ""
+	// What an abandoned revision left broken is repaired without pacing once the canary has
+	// passed, or at once if a canary could not pass alone.
+	repairs := pl.Unverified != nil && !k.isStable(pl) && !n.isServing(at) && k.holdReason() == "" &&
+		(k.canaryPassed() || p.mayNeedPeers(k.desired) && n.isReachable())
 	switch reason := n.deferReason(pl); {
 	case repairs && !n.isFrozen() && n.in.Disconnected:
 		return "" // so that the node does not return to a failed version
@@ -178,6 +205,8 @@ func (p *plan) updateWait(k *moduleState, n *node, at int) string {
 		return ""
 	case k.room() <= 0:
 		return k.paceReason()
+	case k.probes > 0 && !k.canaryPassed() && p.updateRank(k, ref{n.index, at}) == rankDown:
+		return "waiting for a healthy placement to become the canary"
 	}
 	alive := p.confirmAlive(k, n)
 	if reason := p.disruptionBlocker(k, n, at); reason != "" || alive {
@@ -186,25 +215,29 @@ func (p *plan) updateWait(k *moduleState, n *node, at int) string {
 	return "waiting for its agent to respond"
 }
 
-// firstPlacementWait returns why node n must wait for a module that has no stable
-// revision yet, or "". Such a module goes to a canary first, and then to all the rest
+// newPlacementWait returns why node n must wait for its first placement of a module, or
+// "". A module with no stable revision goes to a canary first, and then to all the rest
 // unless it asks for batches.
-func (p *plan) firstPlacementWait(k *moduleState, n *node) string {
+func (p *plan) newPlacementWait(k *moduleState, n *node) string {
 	m := k.desired
-	if !k.isRollingOut() || k.starts != m || k.rollout.From.Version != 0 || k.isForced() {
+	switch {
+	case !k.isRollingOut() || k.starts != m || k.isForced():
+		return ""
+	case k.rollout.From.Version == 0:
+	case !n.isReachable() && p.changesWorkload(k): // the revision may have failed by the time the node returns
+		return "its node is disconnected"
+	default:
 		return ""
 	}
 	batched := m.Rollout.Batch != "" || m.Confirm != ""
-	// Members of a cluster may need each other to become healthy.
-	together := len(m.Place.Pinned) > 0 || p.inputsOf(m).usesPeers
-	switch paced := batched || m.Rollout.Canary != nil || p.minHealthy(m) > 0 && !together; {
+	switch paced := batched || m.Rollout.Canary != nil || p.minHealthy(m) > 0 && !p.mayNeedPeers(m); {
 	case k.holdReason() != "" && (k.rollout.State == api.RolloutPaused || batched || !k.canaryPassed()):
 		return k.holdReason()
 	case !paced || k.canaryPassed() && !batched && n.isReachable():
 		return ""
 	case !n.isReachable():
 		return "its node is disconnected"
-	case k.room() <= 0:
+	case k.room() <= 0, !k.canaryPassed() && k.progress.outdated > 0: // a correction is tried where its predecessor ran
 		return k.paceReason()
 	case k.progress.failed > 0 && !k.canaryPassed():
 		return "the placement that failed before is the canary"
@@ -229,7 +262,7 @@ func (p *plan) unselectWait(k *moduleState, n *node, at int) string {
 		}
 	}
 	switch {
-	case k.holdReason() != "" && k.rollout.From.Version != 0:
+	case k.holdReason() != "" && k.rollout.From.Version != 0 && !n.isUnhealthy(at):
 		return k.holdReason()
 	case n.isServing(at) && k.removing >= k.desired.Rollout.BatchSize(k.progress.total):
 		return "waiting for other placements to be removed"
@@ -237,16 +270,16 @@ func (p *plan) unselectWait(k *moduleState, n *node, at int) string {
 	return p.removalBlocker(k, n, at)
 }
 
-// updateBlocker returns why a placement cannot be updated in place, or "". The capacity
-// that it already has counts as free.
-func (p *plan) updateBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement) string {
+// updateBlocker returns why a placement cannot be changed to version m in place, or "".
+// The capacity that it already has counts as free.
+func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Module) string {
 	if n.in.Seen == nil {
 		return "missing an inventory"
 	}
-	if reason := p.unmetRequirement(n, k.desired); reason != "" {
+	if reason := p.unmetRequirement(n, m); reason != "" {
 		return reason
 	}
-	old, m := p.defs[key{pl.Module, pl.Version}], k.desired
+	old := p.defs[key{pl.Module, pl.Version}]
 	if old == nil {
 		return ""
 	}
@@ -263,9 +296,9 @@ func (p *plan) updateBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement
 	case free.DiskMiB < 0 && m.Requests.DiskMiB > old.Requests.DiskMiB:
 		return "short of disk space"
 	}
-	if reason := p.conflictReason(n, m); reason != "" {
-		return reason
+	sibling := func(o api.BlueprintPlacement) bool { return o.Module == pl.Module && o.ID != pl.ID && !o.Gone() }
+	if m.Place.Replicas > 0 && slices.ContainsFunc(n.now.Placements, sibling) && !m.AllowsTwoPerNode() {
+		return "hosting another replica, which this version does not allow"
 	}
-	n.free = free
-	return ""
+	return p.conflictReason(n, m)
 }

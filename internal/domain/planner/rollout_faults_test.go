@@ -1,0 +1,301 @@
+package planner_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const noRollback = `,"rollout":{"auto_rollback":false}`
+
+func (f *fleet) pauseRollouts() {
+	f.operate(lifecycle.PauseRollout, func(api.Rollout) bool { return true })
+}
+
+// passCanary makes a version desired, and plans until its canary is verified.
+func (f *fleet) passCanary(text string) {
+	f.t.Helper()
+	f.want(text)
+	f.plan()
+	f.advance(time.Second)
+	f.advance(15 * time.Second)
+}
+
+func TestBadNodeDoesNotFailHealthyRollout(t *testing.T) {
+	for name, setUp := range map[string]func(t *testing.T) *fleet{
+		"failed after it was verified": func(t *testing.T) *fleet {
+			f := appFleet(t, 4, "a", eachNode)
+			f.breakApp("n1")
+			return f
+		},
+		"never worked": func(t *testing.T) *fleet {
+			f := appFleet(t, 3, "a", eachNode)
+			f.add("n0", 0, "")
+			f.plan()
+			f.execute()
+			f.plan()
+			f.breakApp("n0")
+			return f
+		},
+		"failed its restart": func(t *testing.T) *fleet {
+			f := appFleet(t, 4, "{{ node.labels.rack }}", eachNode)
+			f.node("n1").Labels = labelsOf("rack=r9")
+			f.plan()
+			f.breakApp("n1")
+			return f
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := setUp(t)
+			f.advance(time.Hour)
+			for i, versions := range []string{"2222", "3333"} {
+				f.want(appModule(i+2, versions, eachNode))
+				f.converge()
+				f.advance(11 * time.Minute)
+				f.expectVersions(versions)
+				f.expectRollout(api.RolloutStalled)
+				if r := f.appRollout(); r.From.Version != int64(i+1) || !strings.Contains(r.Reason, "it crashed") {
+					t.Errorf("%+v", r)
+				}
+			}
+		})
+	}
+}
+
+func TestBadNodeIsNotTheCanary(t *testing.T) {
+	f := appFleet(t, 2, "a", eachNode)
+	f.breakApp("n1")
+	f.deploy()
+	f.node("n2").Seen.Age = time.Minute
+	f.want(appModule(2, "b", eachNode))
+	f.plan()
+	f.expectVersions("11")
+	f.advance(time.Second)
+	f.expectVersions("12")
+}
+
+func TestScalingKeepsRolloutHalted(t *testing.T) {
+	f := appFleet(t, 6, "a", `"place":{"replicas":4}`+noRollback)
+	f.passCanary(appModule(2, "b", `"place":{"replicas":4}`+noRollback))
+	f.breakApp("n2")
+	f.advance(11 * time.Minute)
+	f.expectRollout(api.RolloutHalted)
+	f.want(appModule(3, "b", `"place":{"replicas":5}`+noRollback))
+	f.converge()
+	f.want(appModule(4, "b", `"place":{"replicas":6}`+noRollback))
+	f.converge()
+	f.expectVersions("221111")
+	f.expectRollout(api.RolloutHalted)
+	clear(f.hosts["n2"].unhealthy)
+	f.resumeHalted()
+	f.converge()
+	f.expectVersions("444444")
+}
+
+// secretFleet returns a fleet whose app restarts when the secret "key" changes.
+func secretFleet(t *testing.T) *fleet {
+	f := appFleet(t, 3, "{{ secret_key }}", eachNode)
+	f.secrets = map[string]int64{"key": 1}
+	f.converge()
+	return f
+}
+
+func TestNewSecretKeepsRolloutPaused(t *testing.T) {
+	f := secretFleet(t)
+	f.want(appModule(2, "b {{ secret_key }}", eachNode))
+	f.plan()
+	f.pauseRollouts()
+	f.secrets = map[string]int64{"key": 2}
+	f.converge()
+	f.expectVersions("211")
+	f.expectRollout(api.RolloutPaused)
+}
+
+func TestRollbackDoesNotVouchForNewSecret(t *testing.T) {
+	f := secretFleet(t)
+	f.want(appModule(2, "b {{ secret_key }}", eachNode))
+	f.plan()
+	f.breakApp("n1")
+	f.advance(11 * time.Minute)
+	f.expectRollout(api.RolloutRolledBack)
+	f.secrets = map[string]int64{"key": 2}
+	f.add("n4", 0, "").State = api.NodeInService
+	f.plan()
+	if got := f.on("app", "n4").Secrets["key"]; got != 1 {
+		t.Errorf("the new node has version %d of the secret, want 1", got)
+	}
+}
+
+func TestUnverifiedFirstVersionIsNotStable(t *testing.T) {
+	f := newFleet(t)
+	f.budget = api.DefaultBudget
+	for _, id := range []string{"n1", "n2", "n3"} {
+		f.add(id, 0, "")
+	}
+	f.converge()
+	f.want(appModule(1, "a", eachNode))
+	f.plan()
+	f.advance(time.Second)
+	f.want(appModule(2, "b", eachNode))
+	f.plan()
+	f.expectVersions("2--")
+}
+
+func TestLateCrashHaltsStalledRollout(t *testing.T) {
+	f := appFleet(t, 3, "a", threeReplicas)
+	f.want(appModule(2, "b", threeReplicas))
+	f.plan()
+	f.node("n3").Disconnected = true
+	f.converge()
+	f.advance(11 * time.Minute)
+	f.expectRollout(api.RolloutStalled)
+	f.breakApp("n1")
+	f.advance(time.Second)
+	f.expectRollout(api.RolloutHalted)
+}
+
+func TestDisconnectedNodesDoNotReturnToFailedVersion(t *testing.T) {
+	f := appFleet(t, 3, "a", eachNode+noRollback)
+	f.add("n4", 0, "").State = api.NodeInService
+	f.plan()
+	f.node("n4").Disconnected = true
+	f.passCanary(appModule(2, "b", eachNode+noRollback))
+	n5 := f.add("n5", 0, "")
+	n5.State, n5.Disconnected = api.NodeInService, true
+	f.plan()
+	f.breakApp("n1")
+	f.advance(time.Second)
+	f.expectRollout(api.RolloutHalted)
+	f.node("n4").Disconnected, f.node("n5").Disconnected = false, false
+	f.converge()
+	f.expectVersions("22111")
+}
+
+// Disconnected nodes may well be serving, and would all stop when they reconnect.
+func TestUnselectedPlacementsWaitForTheirNodes(t *testing.T) {
+	f := appFleet(t, 3, "a", eachNode)
+	for i := range f.nodes {
+		f.nodes[i].Disconnected = true
+	}
+	f.want(appModule(2, "a", `"place":{"each_node":true,"where":{"role":"typo"}}`))
+	f.plan()
+	for i := range f.nodes {
+		f.nodes[i].Disconnected = false
+	}
+	f.plan()
+	f.expectVersions("-22")
+}
+
+func TestFailedCanaryCanBeUnselected(t *testing.T) {
+	const fields = `"place":{"each_node":true,"where":{"role":"app"}}` + noRollback
+	f := appFleet(t, 3, "a", fields)
+	f.want(appModule(2, "b", fields))
+	f.plan()
+	f.breakApp("n1")
+	f.advance(11 * time.Minute)
+	f.node("n1").Labels = nil
+	f.converge()
+	f.expectVersions("-11")
+	f.expectRollout(api.RolloutHalted)
+}
+
+func TestResumedNodeKeepsVersionItCannotLeave(t *testing.T) {
+	f := newFleet(t)
+	f.add("n1", 1, "")
+	f.want(appModule(1, "a", eachNode))
+	f.converge()
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.converge()
+	f.add("n2", 1, "")
+	f.want(appModule(2, "a", eachNode+`,"asks":{"durable_mib":10},"rollout":{"canary":0}`))
+	f.converge()
+	f.node("n1").Policy = api.PolicyInService
+	f.converge()
+	f.expectVersions("12")
+}
+
+func TestRolloutThatRanNowhereIsNotCompleted(t *testing.T) {
+	const pinned = `"place":{"pinned":["n1"]},"confirm":"2m"`
+	t.Run("reverted", func(t *testing.T) {
+		f := newFleet(t)
+		f.add("n1", 0, "")
+		f.converge()
+		f.want(appModule(1, "a", pinned))
+		f.plan()
+		f.node("n1").Seen.Reverted = f.targetNode("n1").Generation
+		f.converge()
+		f.expectVersions("-")
+		f.expectRollout(api.RolloutHalted)
+	})
+	t.Run("pinned node is cordoned", func(t *testing.T) {
+		f := newFleet(t)
+		f.add("n1", 0, "").Policy = api.PolicyNoProvision
+		f.want(appModule(1, "a", pinned))
+		f.converge()
+		f.expectRollout(api.RolloutProgressing)
+	})
+}
+
+// A member of a cluster cannot become healthy alone, so it cannot be a canary.
+func TestCorrectedVersionRepairsWholeCluster(t *testing.T) {
+	f := newFleet(t)
+	f.budget = api.DefaultBudget
+	for _, id := range []string{"n1", "n2", "n3"} {
+		f.add(id, 0, "")
+	}
+	f.converge()
+	f.want(appModule(1, "a", threeReplicas+holdsData))
+	f.plan()
+	for _, id := range f.where("app") {
+		f.breakApp(id)
+	}
+	f.advance(11 * time.Minute)
+	f.want(appModule(2, "b", threeReplicas+holdsData))
+	f.plan()
+	f.expectVersions("222")
+}
+
+func TestCorrectedVersionCancelsReplacementItCannotUpdate(t *testing.T) {
+	fields := func(mib string) string {
+		return threeReplicas + `,"moves":"surge","asks":{"durable_mib":` + mib + `}`
+	}
+	f := newFleet(t)
+	for _, id := range []string{"n1", "n2", "n3", "n4"} {
+		f.add(id, 1, "")
+	}
+	f.want(appModule(1, "a", fields("10")))
+	f.converge()
+	f.want(appModule(2, "a", fields("1")))
+	f.plan()
+	f.breakApp("n4")
+	f.advance(11 * time.Minute)
+	f.want(appModule(3, "a", fields("20")))
+	f.converge()
+	f.expectRollout(api.RolloutCompleted)
+}
+
+func TestRebootIsNotBlamedOnModuleRollout(t *testing.T) {
+	const base = `"base":true,"place":{"each_node":true}`
+	u := newUpgrade(t, 3, base)
+	u.expect(api.RolloutProgressing, "rebooting pending pending")
+	u.want(appModule(2, "b", base))
+	u.plan()
+	u.node("n1").Disconnected = true
+	u.advance(3 * time.Minute)
+	u.expectRollout(api.RolloutProgressing)
+}
+
+// A plan with two such placements on a node would be discarded for the whole fleet.
+func TestUpdateKeepsColocatedReplicasValid(t *testing.T) {
+	const fields = `"module":"app","place":{"replicas":2}`
+	f := newFleet(t)
+	f.add("n1", 0, "")
+	f.want(`{"version":1,` + fields + `,"resources":[{"file":{"path":"/etc/{{ placement.name }}","content":"a"}}]}`)
+	f.converge()
+	f.want(`{"version":2,` + fields + `,"resources":[{"file":{"path":"/etc/app","content":"a"}}]}`)
+	f.converge()
+	f.expectReport("hosting another replica")
+}
