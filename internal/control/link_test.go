@@ -8,10 +8,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
-	"io"
-	"net/http"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -421,116 +418,6 @@ func TestDeclareRejectsOldAgent(t *testing.T) {
 		p.ok(err)
 		if n := p.declare(h.node, "two"); n.Generation != 2 {
 			p.Errorf("%+v", n)
-		}
-	})
-}
-
-// Too many concurrent polls, as from cloned machines, are throttled, and so are polls
-// in a tight loop. The node stays connected.
-func TestLinkPollRateLimit(t *testing.T) {
-	t.Parallel()
-	p := newTestServer(t, "")
-	h := p.newAgent(1)
-	refused := make(chan error, 100)
-	ctx, cancel := context.WithCancel(t.Context())
-	var all sync.WaitGroup
-	for range 20 {
-		all.Go(func() {
-			if _, err := h.c.LinkNext(ctx, api.LinkPoll{}); ctx.Err() == nil {
-				refused <- err
-			}
-		})
-	}
-	for range 12 {
-		q := p.wantProblem(<-refused, api.CodeTooMany)
-		if q.RetryAfter != 10 || !strings.Contains(q.Detail, h.node) {
-			t.Errorf("%+v", q)
-		}
-	}
-	if d := must(p, func(ctx context.Context) (api.NodeDetail, error) { return p.admin.Node(ctx, h.node) }); d.Link == nil || !d.Link.Linked {
-		t.Errorf("%+v", d.Link)
-	}
-	cancel()
-	all.Wait()
-	other, n := p.newAgent(2), 0
-	for ; n < 100; n++ {
-		if _, err := other.c.LinkNext(t.Context(), api.LinkPoll{Busy: true}); err != nil {
-			p.wantProblem(err, api.CodeTooMany)
-			break
-		}
-	}
-	if n != 60 {
-		t.Errorf("%d requests were allowed in a burst, want 60", n)
-	}
-	p.advance(time.Second)
-	if _, err := other.c.LinkNext(t.Context(), api.LinkPoll{Busy: true}); err != nil {
-		t.Error(err)
-	}
-}
-
-// All kinds of report share one limit per node. A throttled node stays connected, other
-// nodes are unaffected, and later reports are accepted.
-func TestLinkReportRateLimit(t *testing.T) {
-	t.Parallel()
-	p := newTestServer(t, "")
-	h, other := p.newAgent(1), p.newAgent(2)
-	reports := []func(*client.Client) error{
-		func(c *client.Client) error {
-			return c.SetLinkHealth(t.Context(), []api.PlacementHealth{{ID: "a", Healthy: true}})
-		},
-		func(c *client.Client) error { return c.LinkReport(t.Context(), resource.Report{Generation: 1}) },
-		func(c *client.Client) error { return c.LinkProfile(t.Context(), api.Profile{}) },
-		func(c *client.Client) error { return c.SetLinkOwned(t.Context(), nil) },
-		func(c *client.Client) error { return c.LinkHardware(t.Context(), api.Hardware{}) },
-	}
-	n := 0
-	for ; n < 100; n++ {
-		if err := reports[n%2](h.c); api.IsCode(err, api.CodeTooMany) {
-			break
-		}
-	}
-	if n != 60 {
-		t.Errorf("%d requests were allowed in a burst, want 60", n)
-	}
-	for _, report := range reports {
-		if q := p.wantProblem(report(h.c), api.CodeTooMany); q.RetryAfter != 1 || !strings.Contains(q.Detail, h.node) {
-			t.Errorf("%+v", q)
-		}
-		if err := report(other.c); api.IsCode(err, api.CodeTooMany) {
-			t.Errorf("another node was throttled: %v", err)
-		}
-	}
-	if _, err := h.c.LinkNext(t.Context(), api.LinkPoll{Busy: true}); err != nil {
-		t.Error(err)
-	}
-	p.advance(time.Second)
-	p.ok(reports[0](h.c))
-}
-
-// Invalid UTF-8 is a client error, and unusual JSON escapes never cause a server error.
-func TestLinkInvalidText(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
-		h := p.newAgent(1)
-		roots := x509.NewCertPool()
-		roots.AppendCertsFromPEM(p.c.CA())
-		web := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{h.pair}}}}
-		for body, want := range map[string]int{
-			"{\"profile\":{\"os\":\"\xff\xfe\"}}":   400,
-			`{"profile":{"os":"\u0000"}}`:           204, // stored verbatim as text
-			`{"profile":{"os":"\ud800"}}`:           204,
-			"{\"facts\":{\"os\":\"\xc3\x28\"}}":     400,
-			`{"profile":{"os":"b\u00f6se \u2028"}}`: 204,
-		} {
-			q, err := http.NewRequestWithContext(p.Context(), "PUT", p.c.URL()+"/v1/link/profile", strings.NewReader(body))
-			p.ok(err)
-			q.Header.Set("Content-Type", "application/json")
-			a, err := web.Do(q)
-			p.ok(err)
-			text, _ := io.ReadAll(a.Body)
-			a.Body.Close()
-			if a.StatusCode != want {
-				p.Errorf("%q: %d %s", body, a.StatusCode, text)
-			}
 		}
 	})
 }

@@ -13,10 +13,11 @@ import (
 )
 
 // A chooser picks the node for a module's next replica. It prefers connected nodes.
-// Among those it picks the value of the module's spread label (such as a rack) with the fewest replicas that are not being
-// removed. Among those nodes it prefers the fewest such replicas, then the fewest
-// replicas, then the fewest placements, then the lowest ID. It scans the nodes once and
-// keeps heaps, so placing many replicas costs little more than placing one.
+// Among those it picks the value of the module's spread label (such as a rack) with the
+// fewest replicas that are not being removed. Among those nodes it prefers the fewest
+// such replicas, then the fewest replicas, then the fewest placements, then the lowest
+// ID. It scans the nodes once and keeps heaps, so placing many replicas costs little more
+// than placing one.
 type chooser struct {
 	p               *plan
 	k               *moduleState

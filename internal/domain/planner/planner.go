@@ -9,6 +9,9 @@
 //
 // planOnce lists the steps in order. The inventory may be stale, so each step compares
 // its generation with the blueprint's before trusting it.
+//
+// budget.go decides whether something may be stopped, and verify.go when it counts as
+// serving again. rollout.go and reboot.go run the rollouts.
 package planner
 
 import (

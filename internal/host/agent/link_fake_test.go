@@ -1,0 +1,218 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+var (
+	errUnreachable = errors.New("no route")
+	errStopped     = errors.New("asked to stop")
+	errRevoked     = api.Problemf(api.CodeUnauthenticated, "this key was disabled")
+	errExpunged    = &api.Problem{Code: api.CodeGone, Type: api.TypeExpunged, Detail: "expunged: stolen", Tombstone: "its own"}
+)
+
+// newDeclaration returns a declaration of one file whose content is the generation.
+func newDeclaration(generation int64, confirm string) *resource.Declaration {
+	return &resource.Declaration{Generation: generation, Confirm: confirm, Resources: []resource.Resource{{File: &resource.File{Path: "/a", Content: fmt.Sprint(generation)}}}}
+}
+
+// declarationName returns the name of d in the test log.
+func declarationName(d *resource.Declaration) string {
+	if d == nil || len(d.Resources) == 0 {
+		return "nothing"
+	}
+	return d.Resources[0].File.Content
+}
+
+// A fakeLink simulates a node in virtual time. The function plane acts as its control
+// plane.
+type fakeLink struct {
+	powerSupply // fails at a durable side effect
+	nodeID      string
+	unread      error // returned by Load until readAt
+	readAt      time.Duration
+	now         Moment
+	ends        time.Duration
+	saved       PersistedState
+	lost        bool
+	gone        bool   // the identity was deleted
+	state       string // name of the applied declaration
+	worst       resource.Outcome
+	full        error            // if set, Apply fails with it
+	lastReport  *resource.Report // last delivered report
+	// updated names the declaration that installs another agent version. proven counts
+	// calls to MarkProven.
+	updated string
+	trigger string // pending reconcile trigger
+	proven  int
+	plane   func(l *fakeLink, call string, holds int64) (api.LinkResponse, error)
+	log     []string
+	calls   []time.Duration // times at which Next was called
+}
+
+func newFakeLink(plane func(l *fakeLink, call string, generation int64) (api.LinkResponse, error)) *fakeLink {
+	return &fakeLink{powerSupply: powerSupply{1 << 30}, now: Moment{time.Date(2026, 11, 30, 8, 0, 0, 0, time.UTC), "b1", time.Hour}, ends: 2 * time.Hour, plane: plane, worst: resource.OutcomeChanged}
+}
+
+func (l *fakeLink) logEvent(format string, args ...any) {
+	l.log = append(l.log, fmt.Sprintf("%s ", (l.now.Up-time.Hour).Round(time.Second))+fmt.Sprintf(format, args...))
+}
+
+func (l *fakeLink) advance(d time.Duration) { l.now.Up += d; l.now.Wall = l.now.Wall.Add(d) }
+
+func (l *fakeLink) Moment() Moment { return l.now }
+func (l *fakeLink) Rand() float64  { return 0.5 }
+func (l *fakeLink) Log(s string)   {}
+func (l *fakeLink) Pause(d time.Duration) error {
+	if l.trigger != "" {
+		return nil
+	}
+	if l.advance(d); l.now.Up > l.ends {
+		return errStopped
+	}
+	return nil
+}
+func (l *fakeLink) Load() (PersistedState, error) {
+	if l.unread != nil && l.now.Up < l.readAt {
+		return PersistedState{}, l.unread
+	}
+	return l.saved, nil
+}
+func (l *fakeLink) Save(h PersistedState) error {
+	if l.consume() {
+		panic(errPowerLost)
+	}
+	l.saved = h
+	return nil
+}
+func (l *fakeLink) LedgerLost() (bool, error) { return l.lost, nil }
+func (l *fakeLink) Node() string              { return l.nodeID }
+func (l *fakeLink) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+	if l.consume() {
+		panic(errPowerLost)
+	}
+	l.state = declarationName(d)
+	l.logEvent("apply %s %s", l.state, trigger)
+	if l.full != nil {
+		return resource.Report{}, l.full
+	}
+	return resource.Report{Generation: d.Generation, Trigger: trigger, Outcome: l.worst}, nil
+}
+func (l *fakeLink) Expunged(tombstone string) bool { return tombstone == errExpunged.Tombstone }
+
+func (l *fakeLink) Updated() bool     { return l.updated != "" && l.updated == l.state }
+func (l *fakeLink) MarkProven() error { l.proven++; return nil }
+func (l *fakeLink) Reboot() error {
+	l.logEvent("reboot")
+	return nil
+}
+
+func (l *fakeLink) DeleteIdentity() error {
+	if l.consume() {
+		panic(errPowerLost)
+	}
+	l.gone = true
+	l.logEvent("forget")
+	return nil
+}
+func (l *fakeLink) call(what string) error {
+	if l.consume() {
+		panic(errPowerLost)
+	}
+	_, err := l.plane(l, what, 0)
+	return err
+}
+func (l *fakeLink) Certify(renew, rekey bool) error {
+	what := "certify"
+	if renew || rekey {
+		what += fmt.Sprintf(" anew=%v rekey=%v", renew, rekey)
+		l.logEvent("%s", what)
+	}
+	return l.call(what)
+}
+func (l *fakeLink) Recover() error {
+	l.logEvent("recover")
+	err := l.call("recover")
+	if err == nil {
+		l.lost = false
+	}
+	return err
+}
+func (l *fakeLink) Describe() error { return l.call("describe") }
+func (l *fakeLink) Mirror() error   { return l.call("mirror") }
+func (l *fakeLink) Health() error   { return l.call("health") }
+func (l *fakeLink) TakeTrigger() string {
+	defer func() { l.trigger = "" }()
+	return l.trigger
+}
+func (l *fakeLink) Report(r resource.Report) error {
+	err := l.call("report")
+	if err == nil {
+		l.lastReport = &r
+		l.logEvent("report %d %s %s", r.Generation, r.Trigger, r.Outcome)
+	}
+	return err
+}
+func (l *fakeLink) Probe() { l.logEvent("probe") }
+func (l *fakeLink) Next(generation int64, probed bool) (api.LinkResponse, error) {
+	if probed {
+		l.logEvent("probed")
+	}
+	l.calls = append(l.calls, l.now.Up)
+	return l.plane(l, "next", generation)
+}
+
+// serving returns a control plane that serves d and sends the commands once.
+func serving(d *resource.Declaration, orders ...api.CommandKind) func(*fakeLink, string, int64) (api.LinkResponse, error) {
+	return func(l *fakeLink, call string, generation int64) (a api.LinkResponse, err error) {
+		a.NextSeconds = 100
+		if call != "next" {
+			return a, nil
+		}
+		if a.Commands, orders = orders, nil; a.Commands == nil && (d == nil || d.Generation == generation) {
+			l.advance(20 * time.Second) // the long poll times out
+		}
+		if d != nil && d.Generation > generation {
+			a.Generation, a.Declaration = d.Generation, d
+		}
+		return a, nil
+	}
+}
+
+// switchAt returns a control plane that acts as before until end, and as after from
+// then on.
+func switchAt(end time.Duration, before, after func(*fakeLink, string, int64) (api.LinkResponse, error)) func(*fakeLink, string, int64) (api.LinkResponse, error) {
+	return func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
+		if l.now.Up-time.Hour < end {
+			return before(l, call, generation)
+		}
+		return after(l, call, generation)
+	}
+}
+
+func failingWith(err error) func(*fakeLink, string, int64) (api.LinkResponse, error) {
+	return func(*fakeLink, string, int64) (api.LinkResponse, error) { return api.LinkResponse{}, err }
+}
+
+// rejecting returns a control plane that rejects one kind of call.
+func rejecting(what string, then func(*fakeLink, string, int64) (api.LinkResponse, error)) func(*fakeLink, string, int64) (api.LinkResponse, error) {
+	return func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
+		if call == what {
+			return api.LinkResponse{}, api.Problemf(api.CodeTooLarge, "too much")
+		}
+		return then(l, call, generation)
+	}
+}
+
+func stateWith(d *resource.Declaration) PersistedState {
+	h, err := PersistedState{}.Accept(*d, Moment{})
+	if err != nil {
+		panic(err)
+	}
+	return h
+}
