@@ -76,8 +76,10 @@ func measureProblem(nodes, count, rounds int) (result, error) {
 			return r, errors.New("the same input produced different blueprints")
 		}
 		in = afterApply(in, &b)
+		healthy, _ := planner.Plan(in)
+		in.Parent, in.ID, in.CreatedAt = &healthy, "verified", in.CreatedAt.Add(time.Minute)
 		up, _ := planner.Plan(in)
-		in.Parent = &up
+		in.Parent, in.ID = &up, "last"
 		none = append(none, measureCPU(func() { same, report = planner.Plan(in) }))
 		if report.Blueprint != "" || len(report.Waits) > 0 || same.ID != up.ID {
 			return r, fmt.Errorf("replanning unchanged input produced %d changes and %d waits", len(report.Done), len(report.Waits))

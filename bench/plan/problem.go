@@ -21,7 +21,7 @@ const racks = 50
 // newProblem returns identical nodes in 50 racks and one module with count replicas.
 func newProblem(nodes, count int) planner.Input {
 	minimum := count - 1
-	in := planner.Input{ID: "first", CreatedAt: time.Unix(0, 0).UTC(), Seed: 1, Modules: []module.Module{{
+	in := planner.Input{ID: "first", CreatedAt: time.Unix(0, 0).UTC(), Seed: 1, Budget: api.DefaultBudget, Modules: []module.Module{{
 		Name: "job", Version: 1, Place: module.Rule{Replicas: count, Spread: "rack", Minimum: &minimum}, Moves: module.Surge,
 		Needs:     module.Needs{"arch": {"amd64"}},
 		Requests:  module.Capacity{CPUMillis: 100, MemoryMiB: 64, DiskMiB: 10},

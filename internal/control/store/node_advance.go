@@ -66,7 +66,7 @@ func (s TargetShare) AllowsTransition(n api.Node, e api.Event) bool {
 	case lifecycle.Confirm:
 		return state == api.NodeInService || !s.Planning && !placed
 	case lifecycle.Quiesced:
-		return state == api.NodeQuiesced || !placed
+		return state == api.NodeQuiesced || !s.Planning && !placed // an empty node also uses the disruption budget
 	case lifecycle.DecommissionNode:
 		return n.Policy == api.PolicyExpunged || state == api.NodeDecommissioned || !placed
 	}

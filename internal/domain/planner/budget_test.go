@@ -224,3 +224,30 @@ func TestRecoveredPlacementMustStayHealthy(t *testing.T) {
 	f.plan()
 	f.expectVersions("1-1")
 }
+
+func TestDependencyOutlivesOldVersion(t *testing.T) {
+	f := appFleet(t, 3, "a", threeReplicas+holdsData)
+	f.want(`{"module":"client","version":1,"after":["app"],` + eachNode + `,"resources":[{"service":{"name":"client"}}]}`)
+	f.converge()
+	f.want(`{"module":"client","version":2,` + eachNode + `,"resources":[{"service":{"name":"standalone"}}]}`)
+	f.unwant("app")
+	f.plan()
+	f.expectVersions("111")
+	f.expectReport("module app is not removed yet: version 1 of client depends on it and is not fully replaced")
+	f.converge()
+	f.expectVersions("---")
+}
+
+func TestRefusedRemovalKeepsMinimum(t *testing.T) {
+	f := appFleet(t, 3, "a", threeReplicas+holdsData)
+	f.budget.MaxUnavailable = "100%"
+	f.want(`{"module":"client","version":1,"after":["app"],` + eachNode + `,"resources":[{"service":{"name":"client"}}]}`)
+	f.converge()
+	f.unwant("app")
+	for i := range f.nodes {
+		f.nodes[i].Policy = api.PolicyQuiesce
+	}
+	f.converge()
+	f.expectVersions("-11")
+	f.expectReport("cannot remove module app: client depends on it")
+}

@@ -193,30 +193,3 @@ func (h *groups) Pop() any {
 	return x
 }
 
-// blockedByDependency reports whether one of module m's dependencies has never been up,
-// and lists m as waiting in the plan report. If the dependency is not a desired module,
-// it lists m as refused instead.
-func (p *plan) blockedByDependency(m *module.Module, at subject, what string) bool {
-	for _, name := range m.After {
-		k := p.moduleStates[name]
-		if k == nil || k.desired == nil && len(k.all) == 0 {
-			p.reportRefusal(at, "cannot place %s: it depends on %s, which is not a desired module", what, name)
-			return true
-		}
-		if !slices.ContainsFunc(k.all, func(r ref) bool {
-			n, pl := p.at(r)
-			return pl.State == api.PlacementPlaced || n.up[r.at] // a moving placement may never have been up
-		}) {
-			for _, r := range k.all {
-				if n, pl := p.at(r); pl.Held && n.in != nil && (n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove) { // this wait needs an operator
-					at.node = cmp.Or(at.node, n.now.ID)
-					p.reportWait(at, "%s is pending: it depends on %s, and %s is stopped until %s is resumed", what, name, pl.Name, n.title())
-					return true
-				}
-			}
-			p.reportWait(at, "%s is pending: it depends on %s, which is not up yet", what, name)
-			return true
-		}
-	}
-	return false
-}

@@ -32,7 +32,8 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	next := in
 	next.Parent, next.ID, next.Modules = &b, in.ID+"again", afterRollbacks(in.Modules, &b, b.Modules)
 	rolledBack := slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.State == api.RolloutRolledBack })
-	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || unblocksNode(report, r) && strings.Count(in.ID, "again") < len(in.Nodes)) {
+	keptDependency := strings.Contains(reportText(report), "is not fully replaced")
+	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || (keptDependency || unblocksNode(report, r)) && strings.Count(in.ID, "again") < len(in.Nodes)) {
 		verify(t, next, twice, r)
 	} else if r.Blueprint != "" {
 		t.Fatalf("a second plan changed something:\n%s%s", reportText(r), blueprint.Text(blueprint.Diff(&b, &twice)))

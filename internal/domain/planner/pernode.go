@@ -18,10 +18,6 @@ func (p *plan) removeUnwanted() {
 	}
 	slices.Sort(names)
 	for _, name := range names {
-		if by := p.neededBy(name); by != "" {
-			p.reportRefusal(subject{module: name}, "cannot remove module %s: %s depends on it; remove that module first", name, by)
-			continue
-		}
 		all := p.moduleStates[name].all
 		// Replicas whose first member was lost before any joined have nothing to return to.
 		// Retaining them would keep the module from ever starting again.
@@ -66,16 +62,6 @@ func (p *plan) restoreRetained() {
 			p.reportDone(n.subjectOf(pl), "%s returns to %s, where its data is", pl.Name, n.title())
 		}
 	}
-}
-
-// neededBy returns a desired module that depends on the named one, or "".
-func (p *plan) neededBy(name string) string {
-	for _, k := range p.order {
-		if k.desired != nil && slices.Contains(k.desired.After, name) {
-			return k.name
-		}
-	}
-	return ""
 }
 
 // removePlacement ends a placement deliberately and reports the reason.

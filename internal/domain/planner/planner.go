@@ -3,9 +3,9 @@
 // that explains every change, wait and refusal.
 //
 // Planning is pure: it uses no I/O, clock or randomness, and the same input yields the
-// same bytes. Planning again on the result changes nothing, unless the result made a
-// previously invalid declaration valid. Planning never fails: a problem with one node
-// or module goes in the report and does not affect the rest.
+// same bytes. Planning again on the result changes nothing, unless the result rolled a
+// module back, released a dependency or made an invalid declaration valid. Planning never
+// fails: a problem with one node or module goes in the report and does not affect the rest.
 //
 // planOnce lists the steps in order. The inventory may be stale, so each step compares
 // its generation with the blueprint's before trusting it.
@@ -141,6 +141,7 @@ type moduleState struct {
 	numbers   map[int]bool // replica numbers in use
 	lowest    int          // all lower replica numbers are in use
 	evidence  *evidence    // nil until needed
+	readiness *readiness   // nil until a dependent module needs it
 
 	rollout       *api.Rollout   // the latest rollout, or nil
 	target        api.Revision   // the desired version with the newest secrets
@@ -207,6 +208,7 @@ func (p *plan) loadModules() {
 			p.reportRefusal(subject{module: m.Name}, "module %s version %d produced an invalid declaration on every node tried; it is not placed or rolled out", m.Name, m.Version)
 		}
 	}
+	p.keepDependencies()
 	p.sortModules()
 }
 
@@ -264,42 +266,6 @@ func describePlacement(m *module.Module) string {
 		return "on its pinned nodes"
 	}
 	return "as replicas"
-}
-
-// sortModules orders the modules so that dependencies come first, and reports cycles.
-func (p *plan) sortModules() {
-	const visiting, done = 1, 2
-	state := map[string]int{}
-	var visit func(k *moduleState) bool
-	visit = func(k *moduleState) bool {
-		if state[k.name] != 0 {
-			return state[k.name] == done
-		}
-		state[k.name] = visiting
-		round := false
-		if k.desired != nil {
-			for _, before := range k.desired.After {
-				if o := p.moduleStates[before]; o != nil && !visit(o) {
-					round = true
-				}
-			}
-		}
-		if round {
-			p.reportRefusal(subject{module: k.name}, "module %s is left unchanged: it has a dependency cycle through %s", k.name, strings.Join(k.desired.After, ", "))
-		} else {
-			p.order = append(p.order, k)
-		}
-		state[k.name] = done
-		return true
-	}
-	names := make([]string, 0, len(p.moduleStates))
-	for name := range p.moduleStates {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	for _, name := range names {
-		visit(p.moduleStates[name])
-	}
 }
 
 // loadNodes merges the parent blueprint's nodes with the input's, by ID.

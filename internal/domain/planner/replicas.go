@@ -285,7 +285,7 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 // may start. A module that moves by restarting must never exceed its replica count,
 // including replicas that may still be running.
 func (s *service) mayRun(id string) bool {
-	if s.k.desired.StartsFirst() {
+	if s.k.desired.StartsFirst() || len(s.k.all) < s.k.desired.Place.Replicas {
 		return true
 	}
 	there := s.unconfirmed
