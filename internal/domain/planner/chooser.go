@@ -192,4 +192,3 @@ func (h *groups) Pop() any {
 	*h = (*h)[:len(*h)-1]
 	return x
 }
-
