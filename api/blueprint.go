@@ -159,7 +159,9 @@ type BlueprintDiff struct {
 	From    string                `json:"from"`
 	To      string                `json:"to"`
 	Modules []BlueprintDifference `json:"modules,omitempty"`
-	Nodes   []BlueprintNodeDiff   `json:"nodes,omitempty"`
+	// Rollouts is empty in a preview, whose report describes them.
+	Rollouts []BlueprintDifference `json:"rollouts,omitempty"`
+	Nodes    []BlueprintNodeDiff   `json:"nodes,omitempty"`
 }
 
 // A BlueprintNodeDiff lists the differences in one node.
@@ -186,10 +188,13 @@ type FieldChange struct {
 	To    string `json:"to,omitempty"`
 }
 
-// A SetTargetRequest names the blueprint to restore.
+// A SetTargetRequest names the blueprint to restore. Restoring overrides the disruption
+// budget, so it has an Impact on each module whose placements it restarts or removes.
 type SetTargetRequest struct {
 	Blueprint string `json:"blueprint"` // number or ID
 	Reason    string `json:"reason"`
+	// Confirm names the modules whose Impact is accepted.
+	Confirm []string `json:"confirm,omitempty"`
 }
 
 // A PlanningChange enables or stops planning. Stopping requires a reason.

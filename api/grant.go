@@ -27,8 +27,9 @@ type GrantService interface {
 	// the two built-in ones: its agent key and its connection to the control plane.
 	NodeGrants(ctx context.Context, nodeID string) ([]Grant, error)
 	// RevokeGrant starts revoking a node's database credential. The credential stops
-	// working once the grant's state is GrantRevoked.
-	RevokeGrant(ctx context.Context, nodeID, provider string) (Grant, error)
+	// working once the grant's state is GrantRevoked. It does not wait for the disruption
+	// budget, so confirm must name each module that uses the credential on the node.
+	RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (Grant, error)
 }
 
 // ProviderKind is the type of service at which a node can hold a credential (grant).

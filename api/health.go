@@ -8,6 +8,7 @@ type HealthStatus string
 const (
 	Healthy        HealthStatus = "healthy"  // available
 	HealthStarting HealthStatus = "starting" // started or changed recently, and not yet available
+	HealthStopped  HealthStatus = "stopped"  // kept stopped on purpose, as on a drained node
 	Unhealthy      HealthStatus = "unhealthy"
 	HealthUnknown  HealthStatus = "unknown" // its node is disconnected, or its verdict is outdated
 )

@@ -7,8 +7,9 @@ import (
 )
 
 // An Impact is the harm that a change would do to one module. A change has an impact if
-// it leaves the module matching no node, ends most of its placements, or abandons data.
-// Such a change is refused unless the request confirms it by naming the module.
+// it leaves the module matching no node, ends most of its placements, abandons data, or
+// interrupts placements outside the disruption budget. Such a change is refused unless
+// the request confirms it by naming the module.
 type Impact struct {
 	Module string `json:"module"`
 	// MatchesNoNode is set if no node has the labels that the module requires.
@@ -22,6 +23,15 @@ type Impact struct {
 	// AbandonsData is set if the ended placements hold data. The data is not erased,
 	// but nothing uses it any more.
 	AbandonsData bool `json:"abandons_data,omitempty"`
+	// Outage is set if the change does not wait for the disruption budget.
+	Outage *Outage `json:"outage,omitempty"`
+}
+
+// An Outage is the immediate effect of overriding the disruption budget on one module.
+type Outage struct {
+	Interrupted int `json:"interrupted"` // placements that restart, stop or lose a credential
+	Available   int `json:"available"`   // healthy placements that are not interrupted
+	Minimum     int `json:"minimum"`
 }
 
 // String describes the impact in one sentence.
@@ -30,6 +40,10 @@ func (i Impact) String() string {
 	var effects []string
 	if i.MatchesNoNode {
 		effects = append(effects, "match no node")
+	}
+	if o := i.Outage; o != nil {
+		effects = append(effects, fmt.Sprintf("have %d of %s interrupted at once, outside the disruption budget (%d left available, minimum %d)",
+			o.Interrupted, Count(i.Total, "placement"), o.Available, o.Minimum))
 	}
 	if i.Ended > 0 {
 		loss := fmt.Sprintf("lose %d of %s", i.Ended, Count(i.Total, "placement"))

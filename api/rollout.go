@@ -8,7 +8,9 @@ import (
 )
 
 // RolloutService follows and controls rollouts. A ref is a rollout ID, or a module name
-// for that module's latest rollout.
+// for that module's latest rollout. After a change to the module, that is the rollout of
+// the change, even if the planner has not run yet. If it cannot start, as while planning
+// is stopped, it has no ID and cannot be paused, resumed or undone.
 type RolloutService interface {
 	// Rollouts returns current and recent rollouts, newest first.
 	Rollouts(ctx context.Context, f RolloutFilter) ([]Rollout, error)

@@ -26,6 +26,6 @@ func (c *Client) NodeGrants(ctx context.Context, nodeID string) ([]api.Grant, er
 	return fetch[[]api.Grant](ctx, c, get("/v1/nodes", nodeID, "grants"))
 }
 
-func (c *Client) RevokeGrant(ctx context.Context, nodeID, provider string) (api.Grant, error) {
-	return fetch[api.Grant](ctx, c, remove("/v1/nodes", nodeID, "grants", provider))
+func (c *Client) RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (api.Grant, error) {
+	return fetch[api.Grant](ctx, c, remove("/v1/nodes", nodeID, "grants", provider).withConfirm(confirm))
 }

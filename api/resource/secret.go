@@ -111,6 +111,34 @@ func (d Declaration) WithSecrets(secrets map[SecretVersion]SecretContent) Declar
 	return out
 }
 
+// WithoutShadowing returns d with each value that has the name of one of the given secrets
+// renamed to NAME.own, also in its templates. d can then be merged with a declaration
+// that uses those secrets, and each keeps its own value.
+func (d Declaration) WithoutShadowing(secrets []string) Declaration {
+	renamed := map[string]string{}
+	for _, name := range secrets {
+		if _, shadows := d.Values[SecretPrefix+name]; shadows {
+			renamed[SecretPrefix+name] = SecretPrefix + name + ".own"
+		}
+	}
+	if len(renamed) == 0 {
+		return d
+	}
+	d.Resources, d.Values = slices.Clone(d.Resources), maps.Clone(d.Values)
+	for from, to := range renamed {
+		d.Values[to] = d.Values[from]
+		delete(d.Values, from)
+	}
+	for i := range d.Resources {
+		if r := &d.Resources[i]; r.File != nil {
+			f := *r.File
+			f.Template = renameVariables(f.Template, renamed)
+			r.File = &f
+		}
+	}
+	return d
+}
+
 // renameVariables returns a valid template with the variables in renamed replaced. All
 // other text, including literals, is unchanged.
 func renameVariables(template string, renamed map[string]string) string {

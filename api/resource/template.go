@@ -47,6 +47,16 @@ func checkTemplate(template string, values map[string]string) error {
 	})
 }
 
+// UsesGrant reports whether f's template refers to the node's database credential at a
+// provider.
+func (f *File) UsesGrant(provider string) (uses bool) {
+	_ = eachTag(f.Template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
+		uses = uses || isGrantValue(name) && name[:strings.LastIndexByte(name, '_')] == "grant_"+provider
+		return nil
+	})
+	return uses
+}
+
 func usesGrant(template string) (uses bool) {
 	_ = eachTag(template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
 		uses = uses || isGrantValue(name)

@@ -27,6 +27,9 @@ func (a *app) applyCmd() *cobra.Command {
 Everything is validated first and applied in one transaction, so an error changes
 nothing. Applying the same files again changes nothing.
 
+A module whose definition was rolled back is an error. To try it again, use "muster
+module set-desired".
+
 Directories are searched recursively for .yaml, .yml and .json files, skipping names
 that start with a dot. A file can hold several documents. One key gives each its kind:
 

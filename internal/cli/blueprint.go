@@ -138,9 +138,9 @@ func (a *app) blueprintDiff() *cobra.Command {
 	return &cobra.Command{
 		Use:   "diff [FROM] [TO]",
 		Short: "Show the differences between two blueprints",
-		Long: `Show the differences between two blueprints, node by node: added (+), removed (-)
-and changed (~). With one argument, compares that blueprint with its parent. With no
-arguments, compares the target with its parent.`,
+		Long: `Show the differences between the modules, rollouts and nodes of two blueprints:
+added (+), removed (-) and changed (~). With one argument, compares that blueprint with
+its parent. With no arguments, compares the target with its parent.`,
 		Example: `  muster blueprint diff
   muster blueprint diff 41
   muster blueprint diff 38 target`,
@@ -214,9 +214,12 @@ func (a *app) blueprintSet() *cobra.Command {
 		Long: `Roll the fleet back to an earlier blueprint. Placements added since then are
 removed. Removed placements return to their previous nodes and versions.
 
+This is for emergencies: all placements change at once, outside the disruption budget.
+The command shows the impact on each module and asks first, and the override is audited.
+
 Disable planning first, or the next plan would undo the rollback. To roll back one
-module permanently, use "muster module set-desired" instead, which works while planning
-is enabled.
+module within the budget, use "muster rollout undo" or "muster module set-desired"
+instead, which work while planning is enabled.
 
 Agents reject generations older than their current one, so the rollback creates a
 new blueprint with the old content and higher generations. Nodes that were added
@@ -233,7 +236,7 @@ since or are out of service are not changed, and deleted data is not restored.`,
 			req := api.SetTargetRequest{Blueprint: ref, Reason: reason}
 			change := pendingChange{action: "roll the fleet back to blueprint " + ref}
 			change.request = func(ctx context.Context) error { return errorOf(f.SetTarget(ctx, req)) }
-			if err := a.confirmChange(c, change); err != nil {
+			if req.Confirm, err = a.confirmOverride(c, change); err != nil {
 				return err
 			}
 			e, err := f.SetTarget(c.Context(), req)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"time"
@@ -117,6 +118,9 @@ nodes must have the same value of that label, so muster works on one rack at a t
 			if err != nil {
 				return err
 			}
+			if domain != "" {
+				a.warnAboutUnlabeledNodes(c.Context(), f, domain)
+			}
 			return a.printResult(b, func(w io.Writer) { a.printFields(w, budgetFields(b)...) })
 		}),
 	}
@@ -125,4 +129,28 @@ nodes must have the same value of that label, so muster works on one rack at a t
 	c.Flags().StringVar(&minHealthy, "min-healthy", "", "how long a placement must stay healthy after a start before muster relies on it")
 	allowEmpty(c, "domain")
 	return c
+}
+
+// warnAboutUnlabeledNodes warns if nodes lack the budget's domain label. The budget has
+// been set, so a failure to check is not the command's failure.
+func (a *app) warnAboutUnlabeledNodes(ctx context.Context, f api.Fleet, label string) {
+	nodes, err := f.Nodes(ctx)
+	if err != nil {
+		return
+	}
+	total, unlabeled := 0, 0
+	for _, n := range nodes {
+		if n.State != api.NodeDecommissioned {
+			if total++; n.Labels[label] == "" {
+				unlabeled++
+			}
+		}
+	}
+	const effect = "a node without it is drained or rebooted only while no other is; set it with muster node label"
+	switch {
+	case unlabeled == total:
+		a.warn(a.stderr, "no node has the label %s; %s", sanitize(label), effect)
+	case unlabeled > 0:
+		a.warn(a.stderr, "the label %s is missing on %d of %d nodes; %s", sanitize(label), unlabeled, total, effect)
+	}
 }

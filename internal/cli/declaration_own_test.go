@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -51,4 +52,13 @@ resources:
 	f.succeed("plan", `web1.*file:/etc/issue`)
 	f.succeed(declare("web1", "resources: []") + wait)
 	f.eventually("node declaration web1 --all", `file.content: hello`)
+
+	// Restoring a blueprint can bring back a module that conflicts with an own resource.
+	old := regexp.MustCompile(`target +(\d+)`).FindStringSubmatch(f.succeed("blueprint target"))[1]
+	f.succeed("module rm issue --yes" + wait)
+	f.succeed(declare("web1", own) + wait)
+	f.succeed("blueprint disable --reason test")
+	f.succeed("blueprint set " + old + " --reason test --yes")
+	f.succeed("plan", `refused +node web1.* does not get its own file:/etc/issue.* module issue`)
+	f.eventually("audit ls -o json", `"omitted": "file:/etc/issue"`)
 }

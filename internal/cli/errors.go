@@ -133,13 +133,14 @@ func (a *app) fieldLabel(field string) string {
 func (a *app) printStructuredError(err error) {
 	var out struct {
 		api.Problem
-		Hint string `json:"hint,omitempty"`
+		Status int    `json:"status,omitempty"` // a local error has no HTTP status
+		Hint   string `json:"hint,omitempty"`
 	}
 	if p := new(api.Problem); errors.As(err, &p) {
-		out.Problem = *p
+		out.Problem, out.Status = *p, p.Status
 	} else {
 		out.Problem = *api.Problemf(api.CodeInternal, "%s", err)
-		switch out.Status = 0; exitCode(err) { // The error is local, so it has no HTTP status.
+		switch exitCode(err) {
 		case exitUsage:
 			out.Code, out.Title = api.CodeInvalid, "invalid usage"
 		case exitUnreachable:

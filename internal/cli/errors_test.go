@@ -111,6 +111,17 @@ func TestFormatRemaining(t *testing.T) {
 	}
 }
 
+func TestOnlyServerErrorsHaveHTTPStatus(t *testing.T) {
+	for want, err := range map[any]error{nil: applyFailure("web1", "failed"), 404.0: api.Problemf(api.CodeNotFound, "no such node")} {
+		var out strings.Builder
+		(&app{env: env{stderr: &out}, output: "json"}).printError(err)
+		var got map[string]any
+		if bad := json.Unmarshal([]byte(out.String()), &got); bad != nil || got["status"] != want {
+			t.Errorf("got %s, want status %v", &out, want)
+		}
+	}
+}
+
 // With --output json, every error is one JSON object.
 func TestErrorsAsJSON(t *testing.T) {
 	for _, c := range []struct {

@@ -118,9 +118,12 @@ func (m *fakeFleet) NodeGrants(_ context.Context, id string) ([]api.Grant, error
 	return append([]api.Grant{own}, m.grants...), nil
 }
 
-func (m *fakeFleet) RevokeGrant(_ context.Context, id, provider string) (api.Grant, error) {
+func (m *fakeFleet) RevokeGrant(ctx context.Context, id, provider string, _ ...string) (api.Grant, error) {
 	if len(m.grants) == 0 {
 		return api.Grant{}, api.Problemf(api.CodeNotFound, "node %s has no active grant at %q", id, provider)
+	}
+	if api.IsDryRun(ctx) {
+		return api.Grant{}, api.ErrDryRun
 	}
 	g := &m.grants[0]
 	g.State, g.Attempts, g.Error = api.GrantRevoking, 3, "no route to host"

@@ -213,6 +213,9 @@ func (m *fakeFleet) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.
 	if m.plan.target.Planning {
 		return api.BlueprintEntry{}, conflictError(m.plan.target.ID, "", "planning is enabled: pause it first")
 	}
+	if api.IsDryRun(ctx) {
+		return api.BlueprintEntry{}, api.ErrDryRun
+	}
 	now, _ := m.Blueprint(ctx, "target")
 	b, report := blueprint.Restore(&old.Blueprint, &now.Blueprint, m.plannerInput().ID, noon, n.Reason, nil)
 	return m.setTargetBlueprint(b, report, "operator:admin"), nil

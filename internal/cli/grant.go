@@ -121,8 +121,14 @@ dropped. Revocation is retried until it succeeds; "muster node grants" shows err
 
 func (a *app) nodeRevoke() *cobra.Command {
 	return &cobra.Command{
-		Use:     "revoke NODE PROVIDER",
-		Short:   "Revoke a node's database login role (its grant) at a credential provider",
+		Use:   "revoke NODE PROVIDER",
+		Short: "Revoke a node's database login role (its grant) at a credential provider",
+		Long: `Revoke a node's login role at a provider. Its connections are closed at once, outside
+the disruption budget. If placements on the node use the role, the command shows the
+impact on their modules and asks first, and the override is audited.
+
+To replace a role within the budget, drain the node, revoke the role, grant a new one,
+and uncordon the node. Placements of base modules keep running during a drain.`,
 		Example: `  muster node revoke 8CX2P53 app`,
 		Args:    exactArgs("NODE", "PROVIDER"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
@@ -132,10 +138,11 @@ func (a *app) nodeRevoke() *cobra.Command {
 			}
 			change := pendingChange{action: "revoke the grant of node " + n.Title() + " at provider " + args[1]}
 			change.request = func(ctx context.Context) error { return errorOf(f.RevokeGrant(ctx, n.ID, args[1])) }
-			if err := a.confirmChange(c, change); err != nil {
+			confirm, err := a.confirmOverride(c, change)
+			if err != nil {
 				return err
 			}
-			g, err := f.RevokeGrant(c.Context(), n.ID, args[1])
+			g, err := f.RevokeGrant(c.Context(), n.ID, args[1], confirm...)
 			if err != nil {
 				return err
 			}
@@ -144,6 +151,20 @@ func (a *app) nodeRevoke() *cobra.Command {
 				fmt.Fprintf(a.stderr, "check its status: muster node grants %s\n", n.ID)
 			})
 		}),
+	}
+}
+
+// warnAboutRevokedGrants prints the impact of revoking all grants of a machine's node.
+// It must not delay locking a machine out, so it ignores errors.
+func (a *app) warnAboutRevokedGrants(ctx context.Context, f fleet, nodeID string) {
+	grants, _ := f.NodeGrants(ctx, nodeID)
+	for _, g := range grants {
+		if g.MemberOf == "" || g.State != api.GrantLive { // built-in grants have no role
+			continue
+		}
+		for _, i := range api.ImpactsOf(errorOf(f.RevokeGrant(api.WithDryRun(ctx), nodeID, g.Provider))) {
+			a.warn(a.stderr, "the node's grant at %s is revoked too: %s", sanitize(g.Provider), sanitize(i.String()))
+		}
 	}
 }
 

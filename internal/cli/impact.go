@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"muster.internal/api"
 )
 
@@ -24,6 +26,26 @@ func withImpactConfirmed[T any](ctx context.Context, a *app, send func(confirm [
 		return result, err
 	}
 	return send(confirm)
+}
+
+// confirmOverride is like confirmChange, for a change that does not wait for the
+// disruption budget. If the change has impacts, it asks about them instead, and returns
+// the modules whose impact the user accepted. change.request must confirm none.
+func (a *app) confirmOverride(c *cobra.Command, change pendingChange) ([]string, error) {
+	err := validateRequest(c.Context(), change.request)
+	impacts := api.ImpactsOf(err)
+	switch {
+	case err != nil && len(impacts) == 0:
+		return nil, err
+	case len(impacts) > 0 && !a.shared.dryRun:
+		return a.confirmImpacts(c.Context(), impacts)
+	}
+	var sentences []string
+	for _, i := range impacts {
+		sentences = append(sentences, i.String())
+	}
+	change.request, change.warning = nil, strings.Join(sentences, "; ")
+	return nil, a.confirmChange(c, change)
 }
 
 // confirmImpacts prints impacts and returns their modules once the user has accepted

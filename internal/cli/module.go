@@ -37,7 +37,8 @@ func (a *app) moduleAdd() *cobra.Command {
 		Short: "Add a module version and deploy it",
 		Long: `Add a module version from a JSON or YAML file ("-" for standard input) and make it
 the desired version. If the file sets no version, the next number is used. If it is
-identical to the newest version, nothing changes.
+identical to the newest version, nothing changes. If that version was rolled back, the
+command fails; to try it again, use "muster module set-desired".
 
   module: motd
   place: {each_node: true}

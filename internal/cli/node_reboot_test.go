@@ -109,9 +109,16 @@ func TestEmergencyOverrides(t *testing.T) {
 	f.eventually("rollout status "+reboot, "cannot reboot yet: app has 2 available and needs at least 2")
 	f.succeed("rollout undo " + reboot + wait)
 
+	f.succeed("node reboot web1 web2")
+	reboot = f.latestRollout().ID
+	f.eventually("rollout status "+reboot, "cannot reboot yet")
+	f.succeed("rollout resume "+reboot+" --force --reason storm"+wait, `progressing \(forced\)`, "done")
+	f.succeed("rollout status "+reboot, `web1 \S+ +done`, `web2 \S+ +done`)
+
 	f.succeed("node drain web1")
 	f.eventually("plan", "cannot be stopped yet")
 	f.succeed("node drain web1 --force --reason fire" + wait)
+	f.succeed("placement ls", `web1 .*stopped`)
 	f.succeed("node show web1", "ignores the disruption budget until its policy changes: fire")
 	f.succeed("node uncordon web1" + wait)
 	if out := f.succeed("node show web1 -o json"); strings.Contains(out, "force_reason") {
@@ -119,5 +126,5 @@ func TestEmergencyOverrides(t *testing.T) {
 	}
 	f.succeed("node reboot web1 web2 --now --reason flood"+wait, "app falls below its minimum: 0 available, 2 required")
 	f.succeed("node graceful-remove web1 --force --reason theft --yes" + wait)
-	f.succeed("audit ls -o json", "fire", "flood", "theft", "falls below its minimum")
+	f.succeed("audit ls -o json", "storm", "fire", "flood", "theft", "falls below its minimum")
 }

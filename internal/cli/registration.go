@@ -39,8 +39,9 @@ approve it again.`,
 			selectable(a.registrationRootPassword())),
 		newHelpSection("Removal",
 			selectable(a.registrationTransitionCmd("disable", "Disable a machine and revoke its key",
-				`Disable a machine and revoke its key immediately. Its workloads keep running. To
-return, the machine must register again with a new claim code or setup.`,
+				`Disable a machine and revoke its key immediately. Its workloads keep running, but
+lose their database grants. To return, the machine must register again with a new claim
+code or setup.`,
 				"disabled")),
 			selectable(a.registrationFactoryReset()), a.withSelector(a.registrationReadmit(), "UUID", registrationTargets), selectable(a.registrationRm())))
 	c.Aliases = []string{"reg"}
@@ -233,6 +234,9 @@ func (a *app) registrationTransitionCmd(verb, shortHelp, long, done string) *cob
 			change.request = func(ctx context.Context) error { return errorOf(f.TransitionRegistration(ctx, r.ServerUUID, e)) }
 			if e == lifecycle.Disable {
 				change.action = "disable machine " + machineRef(r) + " and revoke its key"
+				if r.NodeID != "" {
+					a.warnAboutRevokedGrants(c.Context(), f, r.NodeID)
+				}
 			}
 			if err := a.confirmChange(c, change); err != nil {
 				return err

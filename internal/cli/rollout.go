@@ -117,8 +117,9 @@ func (a *app) rolloutStatus() *cobra.Command {
 		Long: `Show a rollout's state, its progress on each placement, and what it is waiting for.
 The exit code is 1 if the rollout has halted or stalled, or was rolled back or superseded.
 
-After a rollback, a module's latest rollout is the one that restores the old version. To
-detect a failed change in a script, use "muster module add --wait".`,
+After a rollback, a module's name selects the rollout that restores the old version, and
+the exit code is 1 until the module is changed again. To check only the restoring rollout,
+use its ID.`,
 		Example: `  muster rollout status web
   muster rollout status web --wait --timeout 30m`,
 		Args: exactArgs("ROLLOUT"),
@@ -141,19 +142,37 @@ detect a failed change in a script, use "muster module add --wait".`,
 			if err := a.printResult(d, func(w io.Writer) { a.printRolloutDetail(ctx, w, f, d) }); err != nil {
 				return err
 			}
-			return cmp.Or(failure, rolloutFailure(d.Rollout))
+			return cmp.Or(failure, rolloutFailure(d.Rollout), checkNotRolledBack(ctx, f, ref, d.Rollout))
 		}),
 	}
+}
+
+// checkNotRolledBack returns an error if ref names a module, and r, its latest rollout,
+// takes back the module's last change.
+func checkNotRolledBack(ctx context.Context, f api.Fleet, ref string, r api.Rollout) error {
+	if ref != r.Module || r.RollbackOf == "" {
+		return nil
+	}
+	undone, err := f.Rollout(ctx, r.RollbackOf)
+	return cmp.Or(err, rolloutFailure(undone.Rollout))
 }
 
 // waitForRef returns the condition that the rollout named by ref has succeeded. For a
 // module, that is the rollout of its desired version, which may not have started yet.
 func (a *app) waitForRef(ctx context.Context, f api.Fleet, ref string) (waitCondition, error) {
 	modules, err := f.Modules(ctx)
-	if i := slices.IndexFunc(modules, func(v api.ModuleVersion) bool { return v.Name == ref && v.Desired }); i >= 0 {
-		return a.waitForModules(f, map[string]int64{ref: modules[i].Version}), err
+	i := slices.IndexFunc(modules, func(v api.ModuleVersion) bool { return v.Name == ref && v.Desired })
+	if i < 0 {
+		return a.waitForRollout(f, &api.Rollout{ID: ref}), err
 	}
-	return a.waitForRollout(f, &api.Rollout{ID: ref}), err
+	rolledOut := a.waitForModules(f, map[string]int64{ref: modules[i].Version})
+	return func(ctx context.Context) (string, error) {
+		if pending, err := rolledOut(ctx); pending != "" || err != nil {
+			return pending, err
+		}
+		d, err := f.Rollout(ctx, ref)
+		return "", cmp.Or(err, checkNotRolledBack(ctx, f, ref, d.Rollout))
+	}, err
 }
 
 func (a *app) printRolloutDetail(ctx context.Context, w io.Writer, f fleet, d api.RolloutDetail) {
@@ -295,15 +314,16 @@ a plain reboot cancels the reboots that have not begun.`,
 			if err != nil {
 				return err
 			}
+			ref := firstNonEmpty(d.ID, args[0]) // one that has not started has no ID
 			action := "undo the " + d.Title()
 			if d.Kind == api.RolloutModule {
 				action += fmt.Sprintf(" and return to version %d", d.From.Version)
 			}
-			dryRun := func(ctx context.Context) error { return errorOf(f.UndoRollout(ctx, d.ID, req)) }
+			dryRun := func(ctx context.Context) error { return errorOf(f.UndoRollout(ctx, ref, req)) }
 			if err := a.confirmChange(c, pendingChange{action: action, request: dryRun}); err != nil {
 				return err
 			}
-			r, err := f.UndoRollout(c.Context(), d.ID, req)
+			r, err := f.UndoRollout(c.Context(), ref, req)
 			if err != nil {
 				return err
 			}

@@ -52,7 +52,7 @@ func TestRollOutHowTo(t *testing.T) {
 			command, edits = strings.Replace(command, "web.yaml", file, 1), edits[1:]
 		}
 		code, patterns := exitOK, []string{}
-		if strings.HasPrefix(output, "muster: error:") {
+		if strings.Contains(output, "muster: error:") {
 			code = exitFailed
 		}
 		for _, line := range strings.Split(strings.TrimSpace(output), "\n") {
@@ -122,6 +122,81 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	f.expect(exitFailed, "", "module set-desired db 1"+wait, "module db is not healthy: .*status 404")
 }
 
+func TestRolledBackVersionFailsPipelines(t *testing.T) {
+	t.Parallel()
+	f, _ := newWebFleet(t)
+	const wait = " --wait --timeout 2m"
+	file := func(path string) string {
+		return f.writeFile("web.yaml", "module: web\nplace: {replicas: 3}\nrollout: {deadline: 1s}\nhealth: {port: 80, path: "+path+"}\nresources:\n- file: {path: /etc/web, content: x}\n")
+	}
+	f.succeed("module add " + f.writeFile("web.yaml", "{module: web, place: {replicas: 3}, resources: [{file: {path: /etc/web, content: x}}]}") + wait)
+	broken := file("/missing")
+	f.succeed("apply -f " + broken)
+	const rolledBack = "the rollout of web version 2 was rolled back: web-. on .* failed"
+	f.expect(exitFailed, "", "rollout status web"+wait, rolledBack)
+	f.expect(exitFailed, "", "rollout status web"+wait, rolledBack, "back to version 1", "state +completed")
+	f.expect(exitFailed, "", "rollout status web", rolledBack)
+	rollback := f.latestRollout().ID
+	f.succeed("rollout status " + rollback)
+
+	const refused = "this definition is version 2 of module web, which was rolled back: web-. on .* failed.*muster module set-desired web 2"
+	f.expect(exitUsage, "", "apply -f "+broken, `web.yaml:1.*`+refused)
+	f.expect(exitUsage, "", "apply --dry-run -f "+broken, refused)
+	f.expect(exitConflict, "", "module add "+broken, refused)
+	if r := f.latestRollout(); r.ID != rollback {
+		t.Fatalf("the version was tried again: %+v", r)
+	}
+	f.expect(exitFailed, "", "module set-desired web 2"+wait, rolledBack)
+	f.succeed("module add " + f.moduleFile("web", "replicas: 3") + wait)
+	f.succeed("rollout status web")
+}
+
+func TestRestoringBlueprintIsAnOverride(t *testing.T) {
+	t.Parallel()
+	f, _ := newWebFleet(t)
+	const wait = " --wait --timeout 2m"
+	add := func(name, fields string) {
+		f.succeed("module add " + f.writeFile("m.yaml", "{module: "+name+", "+fields+", resources: [{file: {path: /etc/"+name+", content: x}}]}") + wait)
+	}
+	add("web", "place: {replicas: 3}, health: {port: 80}")
+	old := regexp.MustCompile(`target +(\d+)`).FindStringSubmatch(f.succeed("blueprint target"))[1]
+	add("web", "place: {replicas: 3}, health: {port: 81}")
+	add("db", "place: {replicas: 1}, health: {port: 82, caught_up: /}")
+	f.succeed("blueprint diff "+old+" target", `(?m)^- rollout of web version 1$`, `(?m)^\+ rollout of web version 2: state completed, total 3, updated 3, verified 3$`)
+	f.succeed("blueprint disable --reason test")
+
+	restore := "blueprint set " + old + " --reason emergency"
+	const impact = `module web would have 3 of 3 placements interrupted at once, outside the disruption budget \(0 left available, minimum 2\)`
+	f.succeed(restore+" --dry-run", impact, "module db would .* lose 1 of 1 placement .* abandon the data")
+	f.expect(exitFailed, "", restore+" --yes", impact, "use --yes --abandon-data db")
+	f.succeed(restore+" --yes --abandon-data db", impact, "is now the target")
+	f.succeed("audit ls -o json", "override_budget", impact)
+}
+
+func TestBudgetDomainWarnsAboutMissingLabels(t *testing.T) {
+	f := newRebootFleet(t)
+	f.succeed("budget set --domain rack", "warning: no node has the label rack")
+	f.succeed("node label web1 rack=r1")
+	f.succeed("budget set --domain rack", "warning: the label rack is missing on 1 of 2 nodes")
+	f.succeed("node label web2 rack=r2")
+	if code, _, stderr := f.runCommand("", "budget set --domain rack"); code != exitOK || stderr != "" {
+		t.Errorf("exit code %d: %s", code, stderr)
+	}
+}
+
+// A version can be replaced between the completion of its rollout and the next poll.
+func TestWaitAcceptsVersionThatCompletedFirst(t *testing.T) {
+	f := &rolloutFleet{desired: 2, d: api.RolloutDetail{Rollout: api.Rollout{ID: "r", Kind: api.RolloutModule, Module: "web", State: api.RolloutProgressing, To: api.Revision{Version: 2}}}}
+	done := new(app).waitForModules(f, map[string]int64{"web": 2})
+	if pending, err := done(t.Context()); pending == "" || err != nil {
+		t.Fatalf("while progressing: %q, %v", pending, err)
+	}
+	f.desired, f.d.State = 3, api.RolloutCompleted
+	if pending, err := done(t.Context()); pending != "" || err != nil {
+		t.Errorf("after completion: %q, %v", pending, err)
+	}
+}
+
 // rolloutFleet has one module, web, whose latest rollout is d.
 type rolloutFleet struct {
 	api.Fleet
@@ -167,6 +242,7 @@ func TestWaitForModules(t *testing.T) {
 		{2, rollout(2, api.RolloutCompleted, api.ProgressVerified, api.ProgressDeferred), "done; warning: web-1 on n1 was not verified"},
 		{2, rollout(2, api.RolloutCompleted, api.ProgressDeferred), "error: module web is not healthy"},
 		{1, rollout(2, api.RolloutRolledBack), "error: the rollout of web version 2 was rolled back"},
+		{3, rollout(2, api.RolloutCompleted), "error: version 2 of module web was superseded"}, // an earlier rollout of it
 		{3, rollout(2, api.RolloutProgressing), "error: version 2 of module web was superseded"},
 	} {
 		var stderr strings.Builder

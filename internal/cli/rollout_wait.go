@@ -16,7 +16,7 @@ import (
 // planner is stopped or refuses a step, or if a module that needs no rollout is
 // unhealthy. Placements on disconnected or drained nodes cause only a warning.
 func (a *app) waitForModules(f api.Fleet, versions map[string]int64) waitCondition {
-	left := maps.Clone(versions)
+	left, started := maps.Clone(versions), map[string]bool{}
 	return func(ctx context.Context) (string, error) {
 		if len(left) == 0 {
 			return "", nil
@@ -28,9 +28,13 @@ func (a *app) waitForModules(f api.Fleet, versions map[string]int64) waitConditi
 		first := ""
 		for _, name := range sortedKeys(left) {
 			if !slices.ContainsFunc(modules, func(v api.ModuleVersion) bool { return v.Name == name && v.Version == left[name] && v.Desired }) {
-				return "", explainAbandonedVersion(ctx, f, name, left[name])
+				if err := checkReplacedVersion(ctx, f, name, left[name], started[name]); err != nil {
+					return "", err
+				}
+				delete(left, name)
+				continue
 			}
-			pending, err := a.checkModule(ctx, f, name, left[name])
+			pending, err := a.checkModule(ctx, f, name, left[name], started)
 			if err != nil {
 				return "", err
 			}
@@ -56,20 +60,27 @@ func (a *app) waitForRollout(f api.Fleet, r *api.Rollout) waitCondition {
 	}
 }
 
-// explainAbandonedVersion returns the error for a version that is no longer desired.
-func explainAbandonedVersion(ctx context.Context, f api.Fleet, name string, version int64) error {
+// checkReplacedVersion returns the error for a version that is no longer desired, or nil
+// if its rollout completed first. Unless that rollout was seen to start, a completed one
+// may be from an earlier time that the version was desired.
+func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version int64, started bool) error {
 	all, err := f.Rollouts(ctx, api.RolloutFilter{Module: name})
 	if err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.To.Version == version }); i >= 0 && all[i].State == api.RolloutRolledBack {
+	switch i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.To.Version == version }); {
+	case i < 0:
+	case all[i].State == api.RolloutRolledBack:
 		return rolloutFailure(all[i])
+	case all[i].State == api.RolloutCompleted && started:
+		return nil
 	}
 	return &hintError{fmt.Errorf("version %d of module %s was superseded: it is no longer desired", version, name), "muster module show " + name}
 }
 
-// checkModule returns what the desired version of a module is waiting for.
-func (a *app) checkModule(ctx context.Context, f api.Fleet, name string, version int64) (pending string, err error) {
+// checkModule returns what the desired version of a module is waiting for. It adds the
+// module to started once that version has a rollout.
+func (a *app) checkModule(ctx context.Context, f api.Fleet, name string, version int64, started map[string]bool) (pending string, err error) {
 	d, err := f.Rollout(ctx, name)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return "", err
@@ -77,6 +88,7 @@ func (a *app) checkModule(ctx context.Context, f api.Fleet, name string, version
 	// A rollout that was abandoned belongs to an earlier attempt at this version, or has
 	// changed the desired version since the caller read it.
 	if err == nil && d.To.Version == version && d.State != api.RolloutRolledBack && d.State != api.RolloutSuperseded {
+		started[name] = started[name] || d.ID != ""
 		return a.checkRollout(d)
 	}
 	plan, err := f.Plan(ctx, api.WhatIf{})

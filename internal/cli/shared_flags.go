@@ -56,7 +56,7 @@ const (
 var commandTraits = map[string]commandTrait{
 	"apply":                      previewable | asynchronous | impactChecked,
 	"blueprint prune":            destructive,
-	"blueprint set":              destructive,
+	"blueprint set":              destructive | impactChecked,
 	"boot decommission":          destructive,
 	"boot networks":              watchable,
 	"booter rm":                  destructive,

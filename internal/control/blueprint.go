@@ -6,7 +6,9 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
 )
 
 func (s session) Blueprints(ctx context.Context, before int64, limit int) ([]api.BlueprintEntry, error) {
@@ -44,7 +46,9 @@ func (s session) BlueprintDiff(ctx context.Context, from, to string) (api.Bluepr
 	for _, n := range nodes {
 		serials[n.ID] = n.Serial
 	}
-	return blueprint.NameBySerial(blueprint.Diff(&older.Blueprint, &newer.Blueprint), func(id string) string { return serials[id] }), err
+	d := blueprint.Diff(&older.Blueprint, &newer.Blueprint)
+	d.Rollouts = blueprint.DiffRollouts(&older.Blueprint, &newer.Blueprint)
+	return blueprint.NameBySerial(d, func(id string) string { return serials[id] }), err
 }
 
 func (s session) Target(ctx context.Context) (api.BlueprintTarget, error) {
@@ -88,7 +92,11 @@ func (s session) SetTarget(ctx context.Context, n api.SetTargetRequest) (api.Blu
 		p.State = current.ID
 		return none, p
 	}
-	return s.store.SetTargetManually(ctx, s.now(), s.by, &b, report)
+	in, _, err := s.readInput(ctx, false)
+	if err != nil {
+		return none, err
+	}
+	return s.store.SetTargetManually(ctx, s.now(), s.by, &b, report, store.Override{Impacts: planner.RestoreImpacts(in, &b), Confirm: n.Confirm})
 }
 
 func (s session) SetPlanning(ctx context.Context, c api.PlanningChange) (api.BlueprintTarget, error) {

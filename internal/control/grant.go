@@ -8,6 +8,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/fleet/delivery"
 	"muster.internal/internal/control/provider"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/planner"
 )
 
 // grantTimeout limits one attempt to create or revoke a node's database credential.
@@ -33,8 +35,12 @@ func (s session) NodeGrants(ctx context.Context, nodeID string) ([]api.Grant, er
 	return s.store.NodeGrants(ctx, nodeID)
 }
 
-func (s session) RevokeGrant(ctx context.Context, nodeID, provider string) (api.Grant, error) {
-	return s.store.RevokeGrant(ctx, s.now(), s.by, nodeID, provider)
+func (s session) RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (api.Grant, error) {
+	in, _, err := s.readInput(ctx, false)
+	if err != nil {
+		return api.Grant{}, err
+	}
+	return s.store.RevokeGrant(ctx, s.now(), s.by, nodeID, provider, store.Override{Impacts: planner.RevocationImpacts(in, nodeID, provider), Confirm: confirm})
 }
 
 // ProcessGrants creates and revokes the database credentials (grants) that are due.

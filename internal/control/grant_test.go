@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/provider"
 )
@@ -212,5 +213,52 @@ func requirePasswords(t *testing.T, super *sql.DB) {
 	}
 	if _, err := super.Exec("SELECT pg_reload_conf()"); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// An idleProvider accepts every request.
+type idleProvider struct{ provider.Provider }
+
+func (idleProvider) Create(context.Context, provider.Role, func(context.Context) error) error {
+	return nil
+}
+func (idleProvider) Revoke(context.Context, provider.Role) error { return nil }
+
+func TestRevokingUsedGrantIsAnOverride(t *testing.T) {
+	t.Parallel()
+	p := &testServer{TB: t, dir: t.TempDir(), log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second)}
+	p.provider = func(api.ProviderKind, string) (provider.Provider, error) { return idleProvider{}, nil }
+	p.bootstrap()
+	f, _ := p.newAppFleet()
+	ctx, node := p.Context(), f.all[0].node
+	for _, name := range []string{"db", "db_user"} {
+		_, err := p.admin.AddProvider(ctx, api.AddProviderRequest{Name: name, Kind: api.ProviderPostgreSQL, URL: "postgres://u:p@host/db"})
+		p.ok(err)
+		_, err = p.admin.GrantNode(ctx, node, api.CreateGrantRequest{Provider: name, MemberOf: "rw"})
+		p.ok(err)
+		p.waitForGrant(node, api.GrantLive)
+		p.advance(time.Second) // grants are listed by age
+	}
+	m, err := module.Parse("app", []byte(`{"module": "app", "version": 2, "place": {"replicas": 3, "minimum": 2}, "resources": [{"file": {"path": "/app/conf", "secret": true, "template": "{{ grant_db_user_password }}"}}]}`))
+	p.ok(err)
+	_, err = p.admin.AddModule(ctx, api.AddModuleRequest{Module: m})
+	p.ok(err)
+	f.waitForRollout(2, api.RolloutCompleted)
+
+	_, err = p.admin.RevokeGrant(ctx, node, "db") // no module uses it
+	p.ok(err)
+	_, err = p.admin.RevokeGrant(ctx, node, "db_user")
+	const impact = "module app would have 1 of 3 placements interrupted at once, outside the disruption budget (2 left available, minimum 2)"
+	if got := api.ImpactsOf(err); len(got) != 1 || got[0].String() != impact {
+		t.Fatalf("revoking without confirmation: %v", err)
+	}
+	p.waitForGrant(node, api.GrantLive)
+	_, err = p.admin.RevokeGrant(ctx, node, "db_user", "app")
+	p.ok(err)
+	entries, err := p.admin.Audit(ctx, api.AuditFilter{Subject: "node/" + node})
+	p.ok(err)
+	entries = slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return e.Action != "override_budget" })
+	if len(entries) != 1 || !strings.Contains(string(entries[0].Detail), impact) {
+		t.Errorf("audited overrides: %+v", entries)
 	}
 }

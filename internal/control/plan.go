@@ -19,6 +19,7 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 		return d, err
 	}
 	d = planner.Preview(in)
+	d.Report.Refused = append(d.Report.Refused, planner.DescribeOwnConflicts(in)...)
 	if w.AddModule != nil || w.RemoveModule != "" {
 		before, _, err := s.previewInput(ctx, api.WhatIf{})
 		if err != nil {

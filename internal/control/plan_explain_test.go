@@ -106,6 +106,10 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 	}
 	_, err = p.admin.SetPlanning(ctx, api.PlanningChange{Reason: "version 2 is broken"})
 	f.ok(err)
+	if _, err = p.admin.SetTarget(ctx, old); len(api.ImpactsOf(err)) != 1 {
+		t.Fatalf("restoring without confirmation: %v", err)
+	}
+	old.Confirm = []string{"one"}
 	set, err := p.admin.SetTarget(ctx, old)
 	f.ok(err)
 	f.waitFor("agent has version 1 again", func() bool {

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 
 	"muster.internal/api"
@@ -11,21 +12,57 @@ func (s session) Rollouts(ctx context.Context, f api.RolloutFilter) ([]api.Rollo
 	return s.store.Rollouts(ctx, f)
 }
 
-func (s session) Rollout(ctx context.Context, ref string) (d api.RolloutDetail, err error) {
-	r, missing := s.store.Rollout(ctx, ref)
-	if missing != nil && !api.IsCode(missing, api.CodeNotFound) {
-		return d, missing
+// maxStartAttempts limits how often a request plans to start a rollout. A plan is lost
+// only if the target changes meanwhile.
+const maxStartAttempts = 3
+
+// startNextRollout makes sure that, if ref names a module, the module's latest rollout is
+// that of its desired revision. It plans if the planning loop has not yet reacted to a
+// change. It returns the planner's input, and the rollout if it still has not started.
+func (c *Control) startNextRollout(ctx context.Context, ref string) (in planner.Input, unstarted *api.Rollout, err error) {
+	// The plan is the control plane's own work, so it must not be part of a dry run.
+	planCtx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	defer context.AfterFunc(ctx, cancel)()
+	var planErr error
+	for attempt := 0; ; attempt++ {
+		if in, _, err = c.readInput(ctx, false); err != nil {
+			return in, nil, err
+		}
+		next, found := planner.NextRollout(in, ref)
+		switch {
+		case !found:
+			return in, nil, nil
+		case planErr != nil || attempt == maxStartAttempts:
+			return in, &next, planErr
+		}
+		if target, _, err := c.store.Target(ctx); err != nil || !target.Planning {
+			return in, &next, err
+		}
+		planErr = c.Plan(planCtx)
 	}
-	in, _, err := s.previewInput(ctx, api.WhatIf{})
+}
+
+// requireStarted returns a conflict if ref names a module whose next rollout cannot start
+// yet. The verb would otherwise apply to the previous one.
+func (s session) requireStarted(ctx context.Context, verb, ref string) error {
+	_, unstarted, err := s.startNextRollout(ctx, ref)
+	if err != nil || unstarted == nil {
+		return err
+	}
+	return api.Problemf(api.CodeConflict, "cannot %s the %s: it has not started; muster plan shows why, and muster module set-desired selects another version", verb, unstarted.Title())
+}
+
+func (s session) Rollout(ctx context.Context, ref string) (d api.RolloutDetail, err error) {
+	in, unstarted, err := s.startNextRollout(ctx, ref)
 	if err != nil {
 		return d, err
 	}
-	if missing == nil {
-		d = planner.DescribeRollout(in, r)
-	} else if unrecorded, found := planner.DescribeUnrecorded(in, ref); found {
-		d = unrecorded
-	} else {
-		return d, missing
+	if unstarted != nil {
+		d = planner.DescribeRollout(in, *unstarted)
+		d.Reason, d.Total = cmp.Or(d.Reason, "it has not started"), len(d.Placements)
+	} else if d, err = s.describeStarted(ctx, ref); err != nil {
+		return d, err
 	}
 	target, _, err := s.store.Target(ctx)
 	if !target.Planning {
@@ -34,14 +71,41 @@ func (s session) Rollout(ctx context.Context, ref string) (d api.RolloutDetail, 
 	return d, err
 }
 
+func (s session) describeStarted(ctx context.Context, ref string) (d api.RolloutDetail, err error) {
+	r, missing := s.store.Rollout(ctx, ref)
+	if missing != nil && !api.IsCode(missing, api.CodeNotFound) {
+		return d, missing
+	}
+	in, _, err := s.readInput(ctx, false) // read after r, so that it is at least as new
+	if err != nil {
+		return d, err
+	}
+	if missing == nil {
+		return planner.DescribeRollout(in, r), nil
+	}
+	if d, found := planner.DescribeUnrecorded(in, ref); found {
+		return d, nil
+	}
+	return d, missing
+}
+
 func (s session) PauseRollout(ctx context.Context, ref string, r api.RolloutRequest) (api.Rollout, error) {
+	if err := s.requireStarted(ctx, "pause", ref); err != nil {
+		return api.Rollout{}, err
+	}
 	return s.store.PauseRollout(ctx, s.now(), s.by, ref, r)
 }
 
 func (s session) ResumeRollout(ctx context.Context, ref string, r api.ResumeRolloutRequest) (api.Rollout, error) {
+	if err := s.requireStarted(ctx, "resume", ref); err != nil {
+		return api.Rollout{}, err
+	}
 	return s.store.ResumeRollout(ctx, s.now(), s.by, ref, r)
 }
 
 func (s session) UndoRollout(ctx context.Context, ref string, r api.RolloutRequest) (api.Rollout, error) {
+	if err := s.requireStarted(ctx, "undo", ref); err != nil {
+		return api.Rollout{}, err
+	}
 	return s.store.UndoRollout(ctx, s.now(), s.by, ref, r)
 }

@@ -2,6 +2,7 @@ package control_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -160,6 +161,46 @@ func TestTwoOperatorsControlOneRollout(t *testing.T) {
 		})
 		if undone := slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return e.Action != "rollout_rolled_back" }); len(undone) != 1 {
 			p.Errorf("the rollout was undone %d times", len(undone))
+		}
+	})
+}
+
+// The planning loop pauses between plans, so most of these requests arrive before it has
+// seen the change.
+func TestModuleNameSelectsNewestChange(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		f, _ := p.newAppFleet()
+		defer f.holdApplies()()
+		ctx, version := p.Context(), 1
+		for range 2 {
+			for verb, request := range map[string]func() (api.Rollout, error){
+				"status": func() (api.Rollout, error) { d, err := p.admin.Rollout(ctx, "app"); return d.Rollout, err },
+				"pause":  func() (api.Rollout, error) { return p.admin.PauseRollout(ctx, "app", api.RolloutRequest{}) },
+				"resume": func() (api.Rollout, error) { return p.admin.ResumeRollout(ctx, "app", api.ResumeRolloutRequest{}) },
+				"undo": func() (api.Rollout, error) {
+					if _, err := p.admin.UndoRollout(api.WithDryRun(ctx), "app", api.RolloutRequest{}); !errors.Is(err, api.ErrDryRun) {
+						return api.Rollout{}, fmt.Errorf("dry run: %v", err)
+					}
+					return p.admin.UndoRollout(ctx, "app", api.RolloutRequest{})
+				},
+			} {
+				version++
+				f.addApp(version)
+				if r, err := request(); err != nil || r.ID == "" || r.To.Version != int64(version) {
+					p.Fatalf("%s after adding version %d: %+v, %v", verb, version, r, err)
+				}
+			}
+		}
+
+		_, err := p.admin.SetPlanning(ctx, api.PlanningChange{Reason: "maintenance"})
+		p.ok(err)
+		f.addApp(99)
+		if d, err := p.admin.Rollout(ctx, "app"); err != nil || d.ID != "" || d.To.Version != 99 || d.Stopped == "" {
+			p.Errorf("while planning is stopped: %+v, %v", d, err)
+		}
+		_, err = p.admin.PauseRollout(ctx, "app", api.RolloutRequest{})
+		if c := p.wantProblem(err, api.CodeConflict); !strings.Contains(c.Detail, "version 99: it has not started") {
+			p.Errorf("unexpected error: %v", c)
 		}
 	})
 }

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/fleet/delivery"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -94,7 +95,7 @@ func TestGrants(t *testing.T) {
 		}
 		_, err = s.GrantNode(ctx, now, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
 		wantCode(t, err, api.CodeConflict) // a disabled node gets no grant
-		_, err = s.RevokeGrant(ctx, now, ada, node, "app")
+		_, err = s.RevokeGrant(ctx, now, ada, node, "app", store.Override{})
 		wantCode(t, err, api.CodeNotFound)
 		if err := s.RemoveProvider(ctx, now, ada, "app"); err != nil {
 			t.Error(err)

@@ -144,10 +144,10 @@ func TestRestoredBlueprintRequiresItsSecrets(t *testing.T) {
 		ctx, b := t.Context(), childBlueprint(nil, "b1", twoNodes(t, s))
 		b.Modules[0].Resources = declarationWithSecret("key").Resources
 		must[api.BlueprintTarget](t)(s.SetPlanning(ctx, startTime, ada, false, "manual change"))
-		_, err := s.SetTargetManually(ctx, startTime, ada, b, api.PlanReport{})
+		_, err := s.SetTargetManually(ctx, startTime, ada, b, api.PlanReport{}, store.Override{})
 		wantCode(t, err, api.CodeInvalid)
 		must[api.Secret](t)(s.SetSecret(ctx, startTime, ada, "key", api.SecretValue{Value: "back"}))
-		must[api.BlueprintEntry](t)(s.SetTargetManually(ctx, startTime, ada, b, api.PlanReport{}))
+		must[api.BlueprintEntry](t)(s.SetTargetManually(ctx, startTime, ada, b, api.PlanReport{}, store.Override{}))
 	})
 }
 

@@ -436,7 +436,7 @@ func (s session) BreakClaim(_ ctx, id string, b api.ClaimBreak) (api.Claim, erro
 func (s session) NodeGrants(_ ctx, id string) ([]api.Grant, error) {
 	return fakeResult[[]api.Grant](s.f, "NodeGrants", id)
 }
-func (s session) RevokeGrant(_ ctx, id, provider string) (api.Grant, error) {
+func (s session) RevokeGrant(_ ctx, id, provider string, _ ...string) (api.Grant, error) {
 	return fakeResult[api.Grant](s.f, "RevokeGrant", id, provider)
 }
 func (s session) NodeReport(_ ctx, id string) (api.NodeReport, error) {

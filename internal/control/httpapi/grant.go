@@ -13,8 +13,9 @@ func (a *API) registerGrantRoutes() {
 		Name string `path:"name" maxLength:"64"`
 	}
 	type grant struct {
-		ID       string `path:"id" maxLength:"64"`
-		Provider string `path:"provider" maxLength:"64"`
+		ID       string   `path:"id" maxLength:"64"`
+		Provider string   `path:"provider" maxLength:"64"`
+		Confirm  []string `query:"confirm" doc:"Modules whose impact is accepted"`
 	}
 	handleJSON(a, op{method: post, path: "/v1/providers", id: "add-provider", summary: "Add a grant provider and the credential used to create grants", actions: anyOf(api.ActProviderManage), status: 201},
 		func(ctx context.Context, s Session, in *body[api.AddProviderRequest]) (api.Provider, error) {
@@ -34,6 +35,6 @@ func (a *API) registerGrantRoutes() {
 		})
 	handleJSON(a, op{method: remove, path: "/v1/nodes/{id}/grants/{provider}", id: "revoke-grant", dryRun: true, summary: "Revoke a node's grant at a provider", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *grant) (api.Grant, error) {
-			return s.RevokeGrant(ctx, in.ID, in.Provider)
+			return s.RevokeGrant(ctx, in.ID, in.Provider, in.Confirm...)
 		})
 }

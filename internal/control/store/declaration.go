@@ -50,8 +50,9 @@ type Origin struct {
 // A ComposedDeclaration is a node's complete declaration, ready to be stored.
 type ComposedDeclaration struct {
 	resource.Declaration
-	Text  []byte                // its JSON encoding, without a generation
-	share *resource.Declaration // nil if the node has no own declaration
+	Text     []byte                // its JSON encoding, without a generation
+	share    *resource.Declaration // nil if the node has no own declaration
+	conflict *blueprint.Conflict   // set if an own resource was left out
 }
 
 func shareOwner(nodeID string, generation int64) string {
@@ -86,6 +87,7 @@ func (s *Store) ComposeDeclaration(from db.Querier, nodeID string, share resourc
 			return c, err
 		}
 		c.share, merged = &share, blueprint.Merge(share, d)
+		c.conflict = blueprint.FindConflict(d.Resources, "", share.Resources)
 	}
 	c.Declaration, c.Text, err = s.CompleteDeclaration(from, nodeID, merged)
 	return c, err
@@ -149,7 +151,11 @@ func (t *Tx) PutDeclaration(nodeID string, last int64, c ComposedDeclaration, o 
 	if err := t.saveSecretUses(nodeID, &d); err != nil {
 		return out, err
 	}
-	_, err = t.Audit(ActionDeclare, NodeSubject(nodeID), declarationDetail(d, next, sum[:]))
+	detail := declarationDetail(d, next, sum[:])
+	if c.conflict != nil {
+		detail["omitted"] = c.conflict.Own
+	}
+	_, err = t.Audit(ActionDeclare, NodeSubject(nodeID), detail)
 	return out, err
 }
 

@@ -66,6 +66,27 @@ func (r Review) Check(confirm []string) error {
 	return nil
 }
 
+// An Override is a change that does not wait for the disruption budget.
+type Override struct {
+	Impacts []api.Impact
+	Confirm []string // modules whose impact the operator has accepted
+}
+
+// RecordOverride audits an override that has impacts, and refuses it unless they are all
+// confirmed.
+func (t *Tx) RecordOverride(o Override, subject string, d db.Detail) error {
+	if err := (Review{Impacts: o.Impacts}).Check(o.Confirm); err != nil || len(o.Impacts) == 0 {
+		return err
+	}
+	var impacts []string
+	for _, i := range o.Impacts {
+		impacts = append(impacts, i.String())
+	}
+	d["impacts"] = impacts
+	_, err := t.Audit(ActionOverride, subject, d)
+	return err
+}
+
 // FindLiveNodes returns the nodes that are not decommissioned, sorted by ID.
 func FindLiveNodes(from db.Querier) (all []api.Node, err error) {
 	err = from.Each(liveNodesQuery, nil, func(scan func(...any) error) error {

@@ -48,6 +48,27 @@ func Diff(from, to *api.Blueprint) api.BlueprintDiff {
 	return d
 }
 
+// DiffRollouts returns the differences between the rollouts of two blueprints.
+func DiffRollouts(from, to *api.Blueprint) []api.BlueprintDifference {
+	order := func(a, b *api.Rollout) int {
+		return cmp.Or(strings.Compare(a.Module, b.Module), a.StartedAt.Compare(b.StartedAt), strings.Compare(a.ID, b.ID))
+	}
+	sorted := func(b *api.Blueprint) []api.Rollout {
+		return slices.SortedFunc(slices.Values(b.Rollouts), func(a, b api.Rollout) int { return order(&a, &b) })
+	}
+	return diffLists(sorted(from), sorted(to), order, func(r *api.Rollout) (string, string) { return r.ID, r.Title() }, rolloutFields)
+}
+
+func rolloutFields(r *api.Rollout) []field {
+	count := func(n int) string { return formatNumber(int64(n)) }
+	all := []field{{"state", string(r.State)}, {"reason", r.Reason}, {"forced", formatFlag(r.Forced)},
+		{"total", count(r.Total)}, {"updated", count(r.Updated)}, {"verified", count(r.Verified)}, {"deferred", count(len(r.Deferred))}}
+	for _, n := range r.Nodes { // a rollout's nodes never change
+		all = append(all, field{"node " + n.Title, string(n.Step)})
+	}
+	return all
+}
+
 // NameBySerial names the nodes in d that have no hostname by their serial numbers,
 // which blueprints do not store.
 func NameBySerial(d api.BlueprintDiff, serial func(nodeID string) string) api.BlueprintDiff {
@@ -167,6 +188,9 @@ func Text(d api.BlueprintDiff) string {
 	t := new(strings.Builder)
 	for _, m := range d.Modules {
 		writeLine(t, "", "module ", m)
+	}
+	for _, r := range d.Rollouts {
+		writeLine(t, "", "", r)
 	}
 	for _, n := range d.Nodes {
 		n.Name = api.NodeTitle(n.ID, n.Name, "")

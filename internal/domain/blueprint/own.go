@@ -62,10 +62,12 @@ func (r *Renderer) OwnConflict(nodeID string, own []resource.Resource, placement
 // Merge returns the declaration of a node that has share from its modules and own from
 // an operator. Its own resources come last, except for directories that a module's
 // resources are in. Conflicts are refused earlier; if one arises all the same, the own
-// resource and its dependents are left out, so that the modules are still delivered.
+// resource and its dependents are left out, so that the modules are still delivered. The
+// audit entry and plan previews then report it.
 func Merge(share, own resource.Declaration) resource.Declaration {
 	d := share
 	if len(own.Values) > 0 {
+		own = own.WithoutShadowing(share.Secrets())
 		d.Values = own.Values // modules are rendered with their values, so a share has none
 	}
 	if own.ConfirmTimeout() > share.ConfirmTimeout() {

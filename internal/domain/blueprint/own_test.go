@@ -53,3 +53,23 @@ resources:
 		}
 	}
 }
+
+func TestOwnValueDoesNotShadowSecret(t *testing.T) {
+	declare := func(path string) resource.Declaration {
+		return resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: path, Secret: true, Template: "{{ secret_key }}"}}}}
+	}
+	own := declare("/own")
+	own.Values = map[string]string{"secret_key": "the node's"}
+	d := blueprint.Merge(declare("/module"), own).WithSecrets(map[resource.SecretVersion]resource.SecretContent{{Name: "key"}: {Version: 1, Text: "the fleet's"}})
+	if err := d.ValidateForDelivery(); err != nil {
+		t.Fatal(err)
+	}
+	for i, want := range []string{"the fleet's", "the node's"} {
+		if got, err := d.Resources[i].File.Text(d.Values); err != nil || got != want {
+			t.Errorf("%s contains %q (%v), want %q", d.Resources[i].Ref(), got, err, want)
+		}
+	}
+	if own.Resources[0].File.Template != "{{ secret_key }}" || len(own.Values) != 1 {
+		t.Errorf("the own declaration was modified: %+v", own)
+	}
+}

@@ -1,17 +1,24 @@
 package planner
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
 )
 
 // This file shows operators the rollouts and the budget as the planner sees them.
 
 // DescribeRollout returns the progress of rollout r in the target blueprint, and what
 // the next plan says about it. If the blueprint no longer has r, there are no details.
+// r may also be the result of NextRollout.
 func DescribeRollout(in Input, r api.Rollout) api.RolloutDetail {
+	if r.ID == "" {
+		return describeCurrent(in, r)
+	}
 	if in.Parent != nil {
 		if i := slices.IndexFunc(in.Parent.Rollouts, func(o api.Rollout) bool { return o.ID == r.ID }); i >= 0 {
 			return describeCurrent(in, in.Parent.Rollouts[i])
@@ -34,6 +41,25 @@ func DescribeUnrecorded(in Input, name string) (d api.RolloutDetail, found bool)
 	d = describeCurrent(in, api.Rollout{Kind: api.RolloutModule, State: api.RolloutCompleted, Module: name, To: k.target})
 	d.Total, d.Updated, d.Verified = len(d.Placements), len(d.Placements), len(d.Placements)
 	return d, true
+}
+
+// NextRollout returns the rollout that the next plan starts for a module, without an ID,
+// and reports whether there is one.
+func NextRollout(in Input, name string) (r api.Rollout, found bool) {
+	if !slices.ContainsFunc(in.Modules, func(m module.Module) bool { return m.Name == name }) {
+		return r, false
+	}
+	p := loadPlan(&in, newInvalidDeclarations())
+	k := p.moduleState(name)
+	if k.desired == nil {
+		return r, false
+	}
+	if k.rollout, k.target = p.moduleRollouts[name], p.desiredRevision(k.desired); !p.needsRollout(k) {
+		return r, false
+	}
+	p.startRollout(k)
+	k.rollout.ID = ""
+	return *k.rollout, true
 }
 
 func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
@@ -107,4 +133,27 @@ func DescribeBudget(in Input) api.BudgetStatus {
 		}
 	}
 	return s
+}
+
+// DescribeOwnConflicts returns a refusal for each node whose declaration omits one of its
+// own resources because a placement conflicts with it. A conflict is normally prevented,
+// but can arise from a declaration made during a plan, or from a restored blueprint.
+// Finding it renders the node's placements, which is too slow for every plan.
+func DescribeOwnConflicts(in Input) (all []api.PlanLine) {
+	if in.Parent == nil {
+		return nil
+	}
+	r := blueprint.NewRenderer(in.Parent)
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		share := r.Node(n.ID)
+		if share == nil || n.State == api.NodeDecommissioned {
+			continue
+		}
+		if c := r.OwnConflict(n.ID, n.Own, share.Placements); c != nil {
+			all = append(all, api.PlanLine{Node: n.ID, Text: fmt.Sprintf("node %s does not get its own %s or what depends on it: %v; declare the node without it, or change the module",
+				api.NodeTitle(n.ID, n.Hostname, n.Serial), c.Own, c)})
+		}
+	}
+	return all
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/planner"
 )
 
@@ -73,5 +74,27 @@ func TestDescribeBudget(t *testing.T) {
 	if len(s.Unavailable) != 1 || s.Unavailable[0].ID != "n1" || s.Unavailable[0].Domain != "r0" || s.Limit != 2 ||
 		!reflect.DeepEqual(s.Modules, []api.ModuleAvailability{{Module: "app", Available: 3, Minimum: 2}}) {
 		t.Errorf("%+v", s)
+	}
+}
+
+func TestCompletedRolloutCountsDeferredPlacements(t *testing.T) {
+	f := appFleet(t, 3, "a", eachNode)
+	f.node("n3").Disconnected = true
+	f.want(appModule(2, "b", eachNode))
+	f.converge()
+	f.expectRollout(api.RolloutCompleted)
+	f.node("n3").Disconnected = false
+	f.converge()
+	if r := f.appRollout(); r.State != api.RolloutCompleted || r.Total != 3 || r.Updated != 3 || r.Verified != 3 || len(r.Deferred) > 0 {
+		t.Errorf("after the node returned: %+v", r)
+	}
+}
+
+func TestDescribeOwnConflicts(t *testing.T) {
+	f := appFleet(t, 2, "a", eachNode)
+	f.node("n1").Own = []resource.Resource{{File: &resource.File{Path: "/etc/other"}}}
+	f.node("n2").Own = []resource.Resource{{File: &resource.File{Path: "/etc/app", Content: "mine"}}}
+	if got := planner.DescribeOwnConflicts(f.input()); len(got) != 1 || got[0].Node != "n2" || !strings.Contains(got[0].Text, "does not get its own file:/etc/app") {
+		t.Errorf("got %+v", got)
 	}
 }

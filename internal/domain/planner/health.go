@@ -92,7 +92,7 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time
 	recent := pl.Unverified != nil && now.Sub(pl.Unverified.StartedAt) < startupGrace
 	switch {
 	case pl.Held:
-		status.Health = api.HealthStarting
+		status.Health = api.HealthStopped
 	case s.Reverted != 0 && s.Reconciled < pl.Since:
 	case s.Reconciled < pl.Since:
 		status.Health = api.HealthStarting

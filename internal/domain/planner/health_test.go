@@ -29,6 +29,7 @@ func TestHealthOfPlacements(t *testing.T) {
 		{"disconnected", func(n *N, _ *P) { n.Disconnected = true }, api.HealthUnknown, 1},
 		{"outdated verdict", func(n *N, _ *P) { n.Seen.Placements[0].Outdated = true }, api.HealthUnknown, 1},
 		{"not applied", func(_ *N, p *P) { p.Since = 4 }, api.HealthStarting, 0},
+		{"drained", func(_ *N, p *P) { p.State, p.Held = api.PlacementReserved, true }, api.HealthStopped, 0},
 		{"reverted", func(n *N, _ *P) { n.Seen.Reconciled, n.Seen.Reverted = 0, 3 }, api.Unhealthy, 0},
 		{"crashed", func(n *N, _ *P) { crash(n) }, api.Unhealthy, 1},
 		{"just started", func(n *N, p *P) { crash(n); p.Unverified = &api.Verification{StartedAt: now} }, api.HealthStarting, 1},

@@ -232,7 +232,7 @@ func verifyMinimum(t tester, in planner.Input, parent, b *api.Blueprint) {
 					continue
 				}
 				before++
-				if in.Nodes[k].Forced {
+				if in.Nodes[k].Forced || isInForcedReboot(b, n.ID) {
 					after++
 				} else if now := findPlacement(b, p.ID); now != nil && now.Declared() && !restarts(parent, b, &p, now) {
 					after++
@@ -243,6 +243,13 @@ func verifyMinimum(t tester, in planner.Input, parent, b *api.Blueprint) {
 			t.Errorf("module %s: availability dropped from %d to %d, minimum %d", m.Name, before, after, m.Minimum())
 		}
 	}
+}
+
+// isInForcedReboot reports whether a forced rollout is rebooting the node.
+func isInForcedReboot(b *api.Blueprint, nodeID string) bool {
+	return slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool {
+		return r.Forced && slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.ID == nodeID && n.Step.InFlight() })
+	})
 }
 
 // restarts reports whether going from one state of a placement to another restarts it.

@@ -167,3 +167,18 @@ func TestBlockedRebootStalls(t *testing.T) {
 		t.Errorf("broken minimums = %q", got)
 	}
 }
+
+func TestForcedRebootIgnoresBudgetAndFailures(t *testing.T) {
+	u := newUpgrade(t, 4, `"place":{"each_node":true,"minimum":3}`)
+	u.expect(api.RolloutProgressing, "rebooting pending pending pending")
+	u.boot("n1", oldImage)
+	u.expect(api.RolloutHalted, "failed pending pending pending")
+	u.raise(lifecycle.ResumeRollout)
+	u.target.Rollouts[len(u.target.Rollouts)-1].Forced = true
+	u.expect(api.RolloutProgressing, "failed rebooting rebooting rebooting")
+	u.boot("n2", oldImage)
+	u.boot("n3", newImage)
+	u.expect(api.RolloutProgressing, "failed failed done rebooting")
+	u.boot("n4", newImage)
+	u.expect(api.RolloutCompleted, "failed failed done done")
+}

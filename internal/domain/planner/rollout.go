@@ -74,6 +74,13 @@ func (k *moduleState) isStable(pl *api.BlueprintPlacement) bool {
 // isRollingOut reports whether the module has a rollout that has not ended.
 func (k *moduleState) isRollingOut() bool { return k.rollout != nil && !k.rollout.State.Ended() }
 
+// isCatchingUp reports whether the module's rollout completed without some placements,
+// which it counts when they follow.
+func (k *moduleState) isCatchingUp() bool {
+	r := k.rollout
+	return r != nil && r.State == api.RolloutCompleted && (len(r.Deferred) > 0 || r.Verified < r.Total)
+}
+
 func (k *moduleState) isForced() bool { return k.isRollingOut() && k.rollout.Forced }
 
 // holdReason returns why the module's rollout may change nothing now, or "".
@@ -408,7 +415,7 @@ func (p *plan) chooseStartRevision(k *moduleState) {
 // finishRollouts records each rollout's progress, and completes or stalls it.
 func (p *plan) finishRollouts() {
 	for _, k := range p.order {
-		if k.desired == nil || !k.isRollingOut() {
+		if k.desired == nil || !k.isRollingOut() && !k.isCatchingUp() {
 			continue
 		}
 		r, c := k.rollout, p.measureProgress(k)

@@ -271,8 +271,9 @@ func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Gran
 	return all, err
 }
 
-// RevokeGrant starts revoking a node's database credential. It is idempotent.
-func (s *Service) RevokeGrant(ctx context.Context, now time.Time, by api.Caller, nodeID, provider string) (g api.Grant, err error) {
+// RevokeGrant starts revoking a node's database credential. It is idempotent. o
+// applies only to a live credential, because no placement works with any other.
+func (s *Service) RevokeGrant(ctx context.Context, now time.Time, by api.Caller, nodeID, provider string, o store.Override) (g api.Grant, err error) {
 	err = s.Write(ctx, "revoking a grant", now, by, func(t *store.Tx) error {
 		if _, err := store.FindNodeByID(t, nodeID); err != nil {
 			return err
@@ -283,6 +284,11 @@ func (s *Service) RevokeGrant(ctx context.Context, now time.Time, by api.Caller,
 		}
 		if active == nil {
 			return api.Problemf(api.CodeNotFound, "node %s has no active grant at %.40q", store.NodeTitle(t, nodeID), provider)
+		}
+		if active.State == api.GrantLive {
+			if err := t.RecordOverride(o, store.NodeSubject(nodeID), db.Detail{"operation": ActionGrantRevoke, "provider": provider}); err != nil {
+				return err
+			}
 		}
 		g, err = startRevocation(t, active)
 		return err

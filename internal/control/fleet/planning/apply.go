@@ -30,6 +30,9 @@ func ApplyModules(t *store.Tx, modules []module.Module, prune bool, invalid *sto
 		}
 		var v api.ModuleVersion
 		if v, wasRemoved[m.Name], err = storeModule(t, m); err == nil {
+			err = checkNotRolledBack(t, v, wasRemoved[m.Name])
+		}
+		if err == nil {
 			changed = append(changed, v.Document)
 			err = setDesiredModule(t, &v)
 		}

@@ -43,7 +43,7 @@ func (s *Service) NewBlueprintID(now time.Time) (string, error) { return s.NewUU
 // afterwards.
 func (s *Service) SetTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
 	for {
-		e, err = s.setTarget(ctx, now, by, b, report, false)
+		e, err = s.setTarget(ctx, now, by, b, report, nil)
 		if !haltRefusedRollback(b, err) {
 			return e, err
 		}
@@ -52,11 +52,13 @@ func (s *Service) SetTarget(ctx context.Context, now time.Time, by api.Caller, b
 
 // SetTargetManually is like SetTarget, but requires planning to be stopped. Operators use
 // it to restore an older blueprint.
-func (s *Service) SetTargetManually(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
-	return s.setTarget(ctx, now, by, b, report, true)
+func (s *Service) SetTargetManually(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, o store.Override) (e api.BlueprintEntry, err error) {
+	return s.setTarget(ctx, now, by, b, report, &o)
 }
 
-func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, manual bool) (e api.BlueprintEntry, err error) {
+// setTarget stores a planned blueprint if override is nil, and otherwise an operator's.
+func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, override *store.Override) (e api.BlueprintEntry, err error) {
+	manual := override != nil
 	encoded, err := encodeBlueprint(b, report)
 	if err != nil {
 		return e, err
@@ -90,10 +92,13 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 		if err := checkPlanningMode(prev, manual); err != nil {
 			return err
 		}
-		if !manual { // a restored blueprint gets the newest value for a version that is gone
-			if err := checkSecretVersionsExist(t, parent, b); err != nil {
-				return err
-			}
+		if manual {
+			err = t.RecordOverride(*override, "blueprint/"+b.ID, db.Detail{"operation": ActionSetTarget, "reason": b.Reason})
+		} else { // a restored blueprint gets the newest value for a version that is gone
+			err = checkSecretVersionsExist(t, parent, b)
+		}
+		if err != nil {
+			return err
 		}
 		if err := t.PruneSecretVersionsFor(b); err != nil {
 			return err

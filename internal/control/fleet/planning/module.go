@@ -55,9 +55,27 @@ func (s *Service) AddModule(ctx context.Context, now time.Time, by api.Caller, m
 		if v, wasRemoved, err = storeModule(t, m); err != nil || !want {
 			return err
 		}
+		if err := checkNotRolledBack(t, v, wasRemoved); err != nil {
+			return err
+		}
 		return deployModule(t, &v, wasRemoved, confirm)
 	})
 	return v, err
+}
+
+// checkNotRolledBack returns a conflict if a stored definition would become desired again
+// after its last rollout was rolled back. Otherwise a job that submits the same files on
+// every run would break a canary each time. SetDesiredVersion is the explicit retry.
+func checkNotRolledBack(t *store.Tx, v api.ModuleVersion, wasRemoved bool) error {
+	if v.Desired || wasRemoved {
+		return nil
+	}
+	all, err := findRollouts(t, rolloutsByModuleQuery, db.PageLimit(0), v.Name, false)
+	i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.To.Version == v.Version })
+	if err != nil || i < 0 || all[i].State != api.RolloutRolledBack {
+		return err
+	}
+	return api.Problemf(api.CodeConflict, "this definition is version %d of module %s, which was rolled back: %s; correct or revert it, or try it again with muster module set-desired %[2]s %[1]d", v.Version, v.Name, all[i].Reason)
 }
 
 // storeModule returns the stored version that equals m, adding it if necessary.

@@ -1,0 +1,86 @@
+package planner
+
+import (
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// This file computes the impact of the changes that take effect without a plan, and so
+// without the disruption budget.
+
+// RestoreImpacts returns the impact of making b the target in place of in.Parent.
+func RestoreImpacts(in Input, b *api.Blueprint) []api.Impact {
+	restored := map[string]*api.BlueprintPlacement{}
+	for i := range b.Nodes {
+		for at := range b.Nodes[i].Placements {
+			pl := &b.Nodes[i].Placements[at]
+			restored[pl.ID] = pl
+		}
+	}
+	return overrideImpacts(in, func(_ string, pl *api.BlueprintPlacement, _ *module.Module) (interrupted, ended bool) {
+		next := restored[pl.ID]
+		if next == nil || !next.Declared() && !next.Held {
+			return pl.Declared(), pl.Since > 0
+		}
+		return pl.Declared() && (!next.Declared() || next.Since != pl.Since), false
+	})
+}
+
+// RevocationImpacts returns the impact of revoking a node's grant at a provider.
+func RevocationImpacts(in Input, nodeID, provider string) []api.Impact {
+	return overrideImpacts(in, func(node string, pl *api.BlueprintPlacement, m *module.Module) (interrupted, ended bool) {
+		return node == nodeID && pl.Declared() && usesGrant(m, provider), false
+	})
+}
+
+// usesGrant reports whether a file of m refers to the grant at a provider.
+func usesGrant(m *module.Module, provider string) bool {
+	for _, r := range slices.Concat(m.ResourceLists()...) {
+		if r.File != nil && r.File.UsesGrant(provider) {
+			return true
+		}
+	}
+	return false
+}
+
+// An overrideEffect reports what a change does to one placement of module m. A stopped
+// placement can end without being interrupted.
+type overrideEffect func(nodeID string, pl *api.BlueprintPlacement, m *module.Module) (interrupted, ended bool)
+
+// overrideImpacts returns an impact for each module whose placements are affected, sorted
+// by name.
+func overrideImpacts(in Input, effect overrideEffect) (all []api.Impact) {
+	p, health := loadPlan(&in, newInvalidDeclarations()), Health(in)
+	for _, name := range sortedKeys(p.moduleStates) {
+		k := p.moduleStates[name]
+		i, o := api.Impact{Module: name}, api.Outage{Minimum: health.Modules[name].Minimum}
+		for _, r := range k.all {
+			n, pl := p.at(r)
+			m := p.defs[key{pl.Module, pl.Version}]
+			if m == nil || !pl.Declared() && !pl.Held {
+				continue
+			}
+			i.Total++
+			interrupted, ended := effect(n.now.ID, pl, m)
+			if interrupted {
+				o.Interrupted++
+			} else if health.Placements[pl.ID].Health == api.Healthy {
+				o.Available++
+			}
+			if ended {
+				i.Ended, i.Nodes, i.AbandonsData = i.Ended+1, append(i.Nodes, n.title()), i.AbandonsData || m.IsStateful()
+			}
+		}
+		if o.Interrupted > 0 {
+			i.Outage = &o
+		}
+		if o.Interrupted+i.Ended > 0 {
+			slices.Sort(i.Nodes)
+			i.Nodes = slices.Compact(i.Nodes)
+			all = append(all, i)
+		}
+	}
+	return all
+}
