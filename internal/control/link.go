@@ -125,8 +125,8 @@ func (c *Control) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 // not, the poll may keep waiting. The response repeats commands that were already
 // delivered, in case the agent missed them.
 func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, err error) {
-	if q.handle.evidence {
-		q.handle.evidence = false
+	if q.handle.answersProbe {
+		q.handle.answersProbe = false
 		if err := q.saveEvidence(ctx); err != nil {
 			return a, false, err
 		}
@@ -170,7 +170,7 @@ func (q *Poll) saveEvidence(ctx context.Context) error {
 }
 
 // MarkBroken records that the agent closed the poll's connection. The agent has either
-// died or has news, so its last probe no longer counts.
+// died or has a change to report, so its last probe no longer counts.
 func (q *Poll) MarkBroken(ctx context.Context) error {
 	if !q.handle.markBroken() {
 		return nil

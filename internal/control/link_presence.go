@@ -56,8 +56,8 @@ type pollHandle struct {
 	n      *nodePresence
 	now    func() time.Time
 	number int
-	// evidence is set if the poll answers a request for a probe, and must be saved at once.
-	evidence bool
+	// answersProbe is set if the poll answers a request for a probe, and must be saved at once.
+	answersProbe bool
 }
 
 // beginPoll records the start of a poll. It rejects a node that polls faster than one
@@ -87,11 +87,11 @@ func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported 
 	n.changed = n.changed || n.request != stored || n.broken || reported.Missed
 	n.last, n.request = now(), stored
 	n.latest, n.polledAt, n.broken = n.latest+1, n.last, false
-	return &pollHandle{p: p, n: n, now: now, number: n.latest, evidence: n.recordEvidence(reported)}, nil
+	return &pollHandle{p: p, n: n, now: now, number: n.latest, answersProbe: n.recordEvidence(reported)}, nil
 }
 
-// recordEvidence notes what a poll that has just begun says about the health of the
-// node's placements, and reports whether it answers a request for a probe.
+// recordEvidence updates probedAt for a poll that has just begun, and reports whether
+// the poll answers a request for a probe.
 func (n *nodePresence) recordEvidence(p api.LinkPoll) (answers bool) {
 	// An older agent cannot probe on request, but it sends changes before each poll.
 	if p.Probed || p.Capability < api.ProbeCapability && !p.Busy {

@@ -96,7 +96,7 @@ func TestPoolMemberRemovalRequiresRedundancy(t *testing.T) {
 		must[api.NodeDisk](t)(s.TransitionDisk(ctx, startTime, ada, disks[0].ID, lifecycle.KeepDisk, nil))
 		wantDeclared("[]")
 
-		// Pool resources in a manual declaration are ignored.
+		// Pool resources in a node's own declaration are ignored.
 		file := resource.Resource{File: &resource.File{Path: "/etc/motd"}}
 		other := resource.Resource{FormerMember: &resource.FormerMember{Identity: "wwn 1"}}
 		must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, resource.Declaration{Resources: []resource.Resource{other, file}}))

@@ -57,7 +57,8 @@ func (a *API) registerModuleRoutes() {
 }
 
 // patchModuleSchema lets each value of a module's needs be a scalar or a list, and its
-// rollout.batch a number, as the JSON decoder does. The schema is used for both documentation and validation.
+// rollout.batch a number, as the JSON decoder does. The schema is used for both
+// documentation and validation.
 func (a *API) patchModuleSchema() {
 	all := a.huma.OpenAPI().Components.Schemas
 	s := all.SchemaFromRef(all.Schema(reflect.TypeFor[module.Module](), true, "").Ref)

@@ -16,7 +16,7 @@ import (
 var (
 	newestDeclarationQuery = db.Define("declarations/newest", `
 SELECT generation, declared_at, declared_by, digest, sealed, share, planned, lagging FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
-	LatestGenerationQuery = db.Define("declarations/generation", `
+	latestGenerationQuery = db.Define("declarations/generation", `
 SELECT generation FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
 	addDeclarationQuery = db.Define("declarations/add", `
 INSERT INTO declarations (node_id, generation, declared_at, declared_by, digest, sealed, share, planned, lagging) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
@@ -38,7 +38,13 @@ type DeclarationRow struct {
 	sealedShare []byte // nil if the declaration has only the modules' resources
 }
 
-// An Origin tells which share of the blueprint a declaration contains.
+// FindLatestGeneration returns the generation of a node's latest declaration, or 0.
+func FindLatestGeneration(from db.Querier, nodeID string) (generation int64, err error) {
+	_, err = from.Get(latestGenerationQuery, []any{nodeID}, &generation)
+	return generation, err
+}
+
+// An Origin identifies the share of the blueprint that a declaration contains.
 type Origin struct {
 	// Planned is the node's generation in that blueprint, or 0. The declaration's own
 	// generation is higher if it has been amended since.

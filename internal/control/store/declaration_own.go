@@ -58,7 +58,7 @@ func FindOwnDeclaration(from db.Querier, nodeID string) (o OwnDeclarationRow, er
 	return o, err
 }
 
-// OpenOwn decrypts what an operator last declared for a node.
+// OpenOwn decrypts a node's newest own declaration, even if it was reverted.
 func (s *Store) OpenOwn(o OwnDeclarationRow) (resource.Declaration, error) {
 	return s.openOwn(o.nodeID, o.sealed)
 }
@@ -124,8 +124,7 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 	if err := t.UpdateOne(setOwnGenerationQuery, id, generation); err != nil {
 		return err
 	}
-	var published int64
-	if _, err := t.Get(LatestGenerationQuery, []any{id}, &published); err != nil || published >= generation {
+	if published, err := FindLatestGeneration(t, id); err != nil || published >= generation {
 		return err
 	}
 	// Publishing is audited, but the planner will do that under its own name.
@@ -140,18 +139,17 @@ func (t *Tx) PublishWaitingOwnDeclaration(nodeID string) error {
 	if err != nil || !own.Found {
 		return err
 	}
-	var published int64
-	if _, err := t.Get(LatestGenerationQuery, []any{nodeID}, &published); err != nil || published >= own.Generation {
+	if published, err := FindLatestGeneration(t, nodeID); err != nil || published >= own.Generation {
 		return err
 	}
 	if _, err = t.AmendDeclaration(nodeID); errors.Is(err, ErrUndecryptable) {
-		return nil // the delivery failure already says so
+		return nil // already recorded as the delivery failure
 	}
 	return err
 }
 
-// SettleOwnDeclaration records what an apply report shows about the node's own
-// declaration. A reverted one is withdrawn, also from newer generations that were
+// SettleOwnDeclaration marks a node's own declaration as applied or reverted, according
+// to an apply report. A reverted one is withdrawn, also from newer generations that were
 // published while the agent was cut off.
 func (t *Tx) SettleOwnDeclaration(nodeID string, r resource.Report) error {
 	if r.Trigger != resource.TriggerRevert && !isRejection(r) { // otherwise r.Generation is not in effect
@@ -165,8 +163,7 @@ func (t *Tx) SettleOwnDeclaration(nodeID string, r resource.Report) error {
 	if n, err := t.Exec(settleOwnQuery, nodeID, r.Reverted, ownReverted); err != nil || n == 0 {
 		return err
 	}
-	var published int64
-	if _, err := t.Get(LatestGenerationQuery, []any{nodeID}, &published); err != nil || published <= r.Reverted {
+	if published, err := FindLatestGeneration(t, nodeID); err != nil || published <= r.Reverted {
 		return err
 	}
 	if _, err := t.AmendDeclaration(nodeID); !errors.Is(err, ErrUndecryptable) {
@@ -175,7 +172,7 @@ func (t *Tx) SettleOwnDeclaration(nodeID string, r resource.Report) error {
 	return nil
 }
 
-// isRejection reports whether r says that the agent could not apply its declaration at all.
+// isRejection reports whether the agent rejected the whole declaration.
 func isRejection(r resource.Report) bool {
 	return slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
 		return l.Ref == resource.DeclarationRef && l.Outcome == resource.OutcomeFailed

@@ -81,7 +81,7 @@ type Link interface {
 	Report(r resource.Report) error
 	// Next long-polls for a newer declaration or for commands. probed tells the control
 	// plane that the health it has was confirmed just now.
-	Next(holds int64, probed bool) (api.LinkResponse, error)
+	Next(generation int64, probed bool) (api.LinkResponse, error)
 }
 
 // ErrRetired means that the node has released all its resources and deleted its

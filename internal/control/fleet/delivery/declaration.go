@@ -58,8 +58,8 @@ func (s *Service) Declare(ctx context.Context, now time.Time, by api.Caller, nod
 // checkBaseGeneration returns a conflict unless own was the node's own declaration in
 // generation base. Generation 0 always passes.
 func checkBaseGeneration(t *store.Tx, n api.Node, own store.OwnDeclarationRow, base int64) error {
-	var newest int64
-	if _, err := t.Get(store.LatestGenerationQuery, []any{n.ID}, &newest); err != nil {
+	newest, err := store.FindLatestGeneration(t, n.ID)
+	if err != nil {
 		return err
 	}
 	if newest = max(newest, own.Generation); base == 0 || own.Generation <= base && base <= newest {
@@ -135,7 +135,7 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 		if n.Commands, err = store.FindCommands(r, dueCommandsQuery, nodeID); err != nil {
 			return err
 		}
-		if _, err := r.Get(store.LatestGenerationQuery, []any{nodeID}, &n.Generation); err != nil || n.Generation <= agentGeneration {
+		if n.Generation, err = store.FindLatestGeneration(r, nodeID); err != nil || n.Generation <= agentGeneration {
 			return err
 		}
 		d, err := s.FindDeclaration(r, nodeID)

@@ -46,13 +46,13 @@ func loadModuleDocument(from db.Querier, v *api.ModuleVersion) error {
 	return err
 }
 
-// AddModule stores a module version and optionally makes it the desired one. A module
-// without a version number gets the next number, or reuses the newest version if the
-// content is identical.
-func (s *Service) AddModule(ctx context.Context, now time.Time, by api.Caller, m module.Module, want bool, confirm ...string) (v api.ModuleVersion, err error) {
+// AddModule stores a module version and, if deploy is set, makes it the desired one. A
+// module without a version number gets the next number, or reuses the newest version if
+// the content is identical.
+func (s *Service) AddModule(ctx context.Context, now time.Time, by api.Caller, m module.Module, deploy bool, confirm ...string) (v api.ModuleVersion, err error) {
 	err = s.Write(ctx, "adding a module", now, by, func(t *store.Tx) error {
 		var wasRemoved bool
-		if v, wasRemoved, err = storeModule(t, m); err != nil || !want {
+		if v, wasRemoved, err = storeModule(t, m); err != nil || !deploy {
 			return err
 		}
 		if err := checkNotRolledBack(t, v, wasRemoved); err != nil {

@@ -116,8 +116,8 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 // declaration was taken during planning, for example by a secret update. The planned
 // declaration would otherwise look delivered and never be sent.
 func (f *placementSync) checkGenerationUnused(n *api.BlueprintNode) error {
-	var newest int64
-	if _, err := f.Get(store.LatestGenerationQuery, []any{n.ID}, &newest); err != nil || newest < n.Generation {
+	newest, err := store.FindLatestGeneration(f.Tx, n.ID)
+	if err != nil || newest < n.Generation {
 		return err
 	}
 	p := api.Problemf(api.CodeConflict, "node %s received generation %d while blueprint %s was being planned; it was discarded and nothing was changed; plan again", store.NodeTitle(f.Tx, n.ID), newest, f.next.ID)
