@@ -179,14 +179,7 @@ func (a *app) applyIsRolledOut(f fleet, result api.ApplyResult) waitCondition {
 			conditions = append(conditions, moduleIsRemoved(f, change.Name))
 		}
 	}
-	return func(ctx context.Context) (string, error) {
-		for ; len(conditions) > 0; conditions = conditions[1:] {
-			if pending, err := conditions[0](ctx); pending != "" || err != nil {
-				return pending, err
-			}
-		}
-		return "", nil
-	}
+	return waitForAll(conditions)
 }
 
 // locateErrors adds the file and line to each field error from the control plane.

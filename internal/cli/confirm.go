@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -92,10 +91,14 @@ func (a *app) confirmChangeBySerial(c *cobra.Command, change pendingChange) (str
 	if err != nil {
 		return "", &hintError{fmt.Errorf("nothing was changed: not confirmed (%w)", err), "use --yes to skip the prompt"}
 	}
-	if !slices.Contains([]string{"y", "yes"}, strings.ToLower(answer)) {
+	if !isYes(answer) {
 		return "", errors.New("nothing was changed: not confirmed")
 	}
 	return "", nil
+}
+
+func isYes(answer string) bool {
+	return strings.EqualFold(answer, "y") || strings.EqualFold(answer, "yes")
 }
 
 // confirmSerial returns the serial number or ID of h, as given by --serial or at a

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"context"
 	"fmt"
 	"io"
 
@@ -26,16 +25,6 @@ type (
 		api.PlacementStatus
 	}
 )
-
-// loadHealth returns the fleet's health for a list. It is empty if the control plane is
-// too old to report it.
-func loadHealth(ctx context.Context, f api.Fleet) (api.FleetHealth, error) {
-	h, err := f.FleetHealth(ctx)
-	if api.IsCode(err, api.CodeNotFound) {
-		return api.FleetHealth{}, nil
-	}
-	return h, err
-}
 
 // statusOf returns the status with the given key, or nil.
 func statusOf[T any](all map[string]T, key string) *T {

@@ -68,9 +68,8 @@ const scriptingHelp = `These flags mean the same on every command that has them.
 --dry-run
     Print what would be done, and change nothing. It never prompts. The control
     plane checks the request, so a dry run needs the same permission and fails
-    with the same error as the real command. The exceptions are node declare, node
-    reboot, node add with a claim code, and the module commands, which the control
-    plane can still refuse.
+    with the same error as the real command. Only the claim code of node add is
+    not checked.
 
 --wait, --timeout DURATION
     Without --wait, a command returns once the control plane has accepted the

@@ -107,7 +107,7 @@ func (a *app) promptToContinue(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("not confirmed (%w)", err)
 	}
-	if !slices.Contains([]string{"y", "yes"}, strings.ToLower(answer)) {
+	if !isYes(answer) {
 		return errors.New("not confirmed")
 	}
 	return nil

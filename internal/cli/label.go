@@ -72,18 +72,18 @@ func labelArgs(what string) cobra.PositionalArgs {
 
 // A labeler labels one kind of object.
 type labeler[T any] struct {
-	what     string // name of the argument
+	argument string // as in the usage line, such as NODE
 	targets  targetLister
 	findID   func(ctx context.Context, f fleet, ref string) (string, error)
 	label    func(f fleet, ctx context.Context, c api.BulkLabelChange) ([]T, error)
 	describe func(T) string
 }
 
-// complete makes c a label command. The matches of --selector are labeled in one
+// newCommand makes c a label command. The matches of --selector are labeled in one
 // request, so that the control plane judges the impact of the whole change.
-func (l labeler[T]) complete(a *app, c *cobra.Command) *cobra.Command {
-	c.Args = labelArgs(l.what)
-	a.withSelector(c, l.what, l.targets)
+func (l labeler[T]) newCommand(a *app, c *cobra.Command) *cobra.Command {
+	c.Args = labelArgs(l.argument)
+	a.withSelector(c, l.argument, l.targets)
 	c.RunE = a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 		change, err := l.parseChange(a, c, f, args)
 		if err != nil {
@@ -103,7 +103,7 @@ func (l labeler[T]) complete(a *app, c *cobra.Command) *cobra.Command {
 
 func (l labeler[T]) parseChange(a *app, c *cobra.Command, f fleet, args []string) (change api.BulkLabelChange, err error) {
 	if selector := c.Flag("selector").Value.String(); selector != "" {
-		ts, err := a.selectTargets(c, l.what, selector, l.targets)
+		ts, err := a.selectTargets(c, l.argument, selector, l.targets)
 		if err != nil {
 			return change, err
 		}
@@ -123,7 +123,7 @@ func (l labeler[T]) parseChange(a *app, c *cobra.Command, f fleet, args []string
 
 func (a *app) nodeLabel() *cobra.Command {
 	return labeler[api.Node]{
-		what: "NODE", targets: nodeTargets, label: fleet.LabelNodes,
+		argument: "NODE", targets: nodeTargets, label: fleet.LabelNodes,
 		findID: func(ctx context.Context, f fleet, ref string) (string, error) {
 			n, err := findNode(ctx, f, ref)
 			return n.ID, err
@@ -131,7 +131,7 @@ func (a *app) nodeLabel() *cobra.Command {
 		describe: func(n api.Node) string {
 			return fmt.Sprintf("%s (%s) labeled: %s", n.ID, nodeName(n), orDash(formatLabels(n.Labels)))
 		},
-	}.complete(a, &cobra.Command{
+	}.newCommand(a, &cobra.Command{
 		Use:   "label NODE KEY=VALUE [KEY-]...",
 		Short: "Set or remove a node's labels",
 		Long: `Set or remove a node's labels. KEY=VALUE sets a label and KEY- removes one. All
@@ -149,7 +149,7 @@ would match no node, lose most of its placements, or abandon data.`,
 
 func (a *app) diskLabel() *cobra.Command {
 	return labeler[api.NodeDisk]{
-		what: "DISK", targets: diskTargets, label: fleet.LabelDisks,
+		argument: "DISK", targets: diskTargets, label: fleet.LabelDisks,
 		findID: func(ctx context.Context, f fleet, ref string) (string, error) {
 			d, err := findDisk(ctx, f, ref)
 			return d.ID, err
@@ -157,7 +157,7 @@ func (a *app) diskLabel() *cobra.Command {
 		describe: func(d api.NodeDisk) string {
 			return fmt.Sprintf("disk %s (%s) labeled: %s", d.ID, orDash(d.Disk.Serial), orDash(formatLabels(d.Labels)))
 		},
-	}.complete(a, &cobra.Command{
+	}.newCommand(a, &cobra.Command{
 		Use:   "label DISK KEY=VALUE [KEY-]...",
 		Short: "Set or remove a disk's labels",
 		Long: `Set or remove a disk's labels. KEY=VALUE sets a label and KEY- removes one. All

@@ -181,7 +181,7 @@ version. ROLLOUT is the state of the module's latest rollout.`,
 			if err != nil {
 				return err
 			}
-			health, err := loadHealth(c.Context(), f)
+			health, err := f.FleetHealth(c.Context())
 			if err != nil {
 				return err
 			}

@@ -91,7 +91,7 @@ failed resources, reverted declaration or unhealthy pool.`,
 			if err != nil {
 				return err
 			}
-			health, err := loadHealth(c.Context(), f)
+			health, err := f.FleetHealth(c.Context())
 			if err != nil {
 				return err
 			}

@@ -51,17 +51,17 @@ disconnected agent reboots when it reconnects.`,
 			if err != nil {
 				return err
 			}
-			ids, what := make([]string, len(nodes)), api.Count(len(nodes), "node")
+			ids, subject := make([]string, len(nodes)), api.Count(len(nodes), "node")
 			for i, n := range nodes {
 				ids[i] = n.ID
 			}
 			if len(nodes) == 1 {
-				what = "node " + nodes[0].Title()
+				subject = "node " + nodes[0].Title()
 			}
 			if now {
-				return a.forceReboot(c, f, nodes, what, api.ForceRebootRequest{NodeIDs: ids, Reason: reason})
+				return a.forceReboot(c, f, nodes, subject, api.ForceRebootRequest{NodeIDs: ids, Reason: reason})
 			}
-			return a.startReboot(c, f, what, api.RebootRequest{NodeIDs: ids, Image: image, DeadlineSeconds: int(deadline)})
+			return a.startReboot(c, f, subject, api.RebootRequest{NodeIDs: ids, Image: image, DeadlineSeconds: int(deadline)})
 		}),
 	}
 	f := c.Flags()
@@ -99,8 +99,8 @@ func (a *app) findRebootNodes(c *cobra.Command, f fleet, names []string, selecto
 	return nodes, nil
 }
 
-func (a *app) startReboot(c *cobra.Command, f fleet, what string, req api.RebootRequest) error {
-	action := "drain and reboot " + what
+func (a *app) startReboot(c *cobra.Command, f fleet, subject string, req api.RebootRequest) error {
+	action := "drain and reboot " + subject
 	if req.Image != "" {
 		action += " into image " + req.Image
 	}
@@ -113,9 +113,7 @@ func (a *app) startReboot(c *cobra.Command, f fleet, what string, req api.Reboot
 	}
 	return a.printResultAndWait(c.Context(), &r, a.waitForRollout(f, &r), func(w io.Writer) {
 		fmt.Fprintf(w, "rollout %s will %s\n", r.ID, sanitize(action))
-		if !a.shared.wait {
-			fmt.Fprintf(a.stderr, "follow it with: muster rollout status %s\n", r.ID)
-		}
+		a.printRolloutHint(r.ID)
 	})
 }
 
@@ -157,9 +155,6 @@ func (a *app) waitForRebootRollback(f api.Fleet, undone api.Rollout) waitConditi
 
 // printRebootNodes prints the nodes of a reboot rollout, those that need attention first.
 func (a *app) printRebootNodes(w io.Writer, all []api.RolloutNode) {
-	if len(all) == 0 {
-		return
-	}
 	order := []api.RebootStep{api.RebootFailed, api.RebootVerifying, api.RebootRebooting, api.RebootDraining, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged}
 	var rows [][]string
 	for _, n := range slices.SortedStableFunc(slices.Values(all), func(x, y api.RolloutNode) int {
@@ -168,19 +163,13 @@ func (a *app) printRebootNodes(w io.Writer, all []api.RolloutNode) {
 		if n.Step == api.RebootPending && n.Reason != "" {
 			n.Step = "deferred"
 		}
-		if len(rows) < maxRolloutRows || a.output == "wide" {
-			rows = append(rows, []string{sanitize(n.Title), sanitize(string(n.Step)), orDash(n.Image.Name), orDash(n.Previous.Name), sanitize(n.Reason)})
-		}
+		rows = append(rows, []string{sanitize(n.Title), sanitize(string(n.Step)), orDash(n.Image.Name), orDash(n.Previous.Name), sanitize(n.Reason)})
 	}
-	fmt.Fprintln(w)
-	printTable(w, []string{"NODE", "STEP", "IMAGE", "PREVIOUS", "REASON"}, rows)
-	if hidden := len(all) - len(rows); hidden > 0 {
-		fmt.Fprintf(w, "and %d more; use -o wide to list them all\n", hidden)
-	}
+	a.printRolloutTable(w, []string{"NODE", "STEP", "IMAGE", "PREVIOUS", "REASON"}, rows)
 }
 
-func (a *app) forceReboot(c *cobra.Command, f fleet, nodes []api.Node, what string, req api.ForceRebootRequest) error {
-	change := pendingChange{action: "reboot " + what + " at once", request: func(ctx context.Context) error { return errorOf(f.ForceReboot(ctx, req)) }}
+func (a *app) forceReboot(c *cobra.Command, f fleet, nodes []api.Node, subject string, req api.ForceRebootRequest) error {
+	change := pendingChange{action: "reboot " + subject + " at once", request: func(ctx context.Context) error { return errorOf(f.ForceReboot(ctx, req)) }}
 	if a.shared.dryRun {
 		impact, err := f.ForceReboot(c.Context(), api.ForceRebootRequest{NodeIDs: req.NodeIDs, Preview: true})
 		if err != nil {
@@ -195,16 +184,11 @@ func (a *app) forceReboot(c *cobra.Command, f fleet, nodes []api.Node, what stri
 	if err != nil {
 		return err
 	}
-	left := nodes
-	done := func(ctx context.Context) (string, error) {
-		for ; len(left) > 0; left = left[1:] {
-			if pending, err := commandIsDone(f, left[0], api.CommandReboot)(ctx); pending != "" || err != nil {
-				return pending, err
-			}
-		}
-		return "", nil
+	rebooted := make([]waitCondition, len(nodes))
+	for i, n := range nodes {
+		rebooted[i] = commandIsDone(f, n, api.CommandReboot)
 	}
-	return a.printResultAndWait(c.Context(), impact, done, func(w io.Writer) {
+	return a.printResultAndWait(c.Context(), impact, waitForAll(rebooted), func(w io.Writer) {
 		for _, n := range nodes {
 			printQueuedCommand(w, n, "will reboot the machine")
 		}

@@ -56,7 +56,7 @@ Use -o wide for the full reason.`,
 			if err != nil {
 				return err
 			}
-			health, err := loadHealth(c.Context(), f)
+			health, err := f.FleetHealth(c.Context())
 			if err != nil {
 				return err
 			}

@@ -12,15 +12,16 @@ import (
 	"muster.internal/api"
 )
 
-// maxRolloutRows limits the placements that "rollout status" prints without -o wide.
+// maxRolloutRows limits the rows that "rollout status" prints without -o wide.
 const maxRolloutRows = 20
 
 func (a *app) rolloutCmd() *cobra.Command {
 	return groupCmd("rollout", "Follow, pause and undo changes as they spread through the fleet",
 		`A rollout takes one change through the fleet: first to a canary, then in batches, each
 verified before the next. A new module version starts one, and so does a changed secret
-that restarts a module. A rollout that fails halts, and rolls back unless the module
-holds data. Adding a corrected version always replaces an unfinished rollout.
+that restarts a module, or "muster node reboot". A failed version is rolled back, unless
+the module holds data. Any other rollout that fails halts. Adding a corrected version
+always replaces an unfinished rollout.
 
 ROLLOUT is a rollout's ID or a prefix of it, or a module's name for its latest rollout.`,
 		a.rolloutLs(), a.rolloutStatus(), a.rolloutPause(), a.rolloutResume(), a.rolloutUndo())
@@ -189,10 +190,7 @@ func (a *app) printRolloutDetail(ctx context.Context, w io.Writer, f fleet, d ap
 	a.printFields(w, "rollout", sanitize(d.ID), "module", sanitize(d.Module), "change", sanitize(formatRolloutChange(d.Rollout)), "rolls back", sanitize(undoes),
 		"state", a.formatRolloutState(d.Rollout), "reason", sanitize(d.Reason), "progress", formatRolloutProgress(d.Rollout), "deferred", deferred,
 		"started", a.relativeTime(&d.StartedAt), "last change", a.relativeTime(&d.ProgressAt))
-	if len(d.Placements) > 0 {
-		fmt.Fprintln(w)
-		a.printRolloutPlacements(w, d.Placements)
-	}
+	a.printRolloutPlacements(w, d.Placements)
 	a.printRebootNodes(w, d.Nodes)
 	report, hidden := api.PlanReport{Done: d.Next, Waits: d.Waits, Refused: d.Refused}, 0
 	if a.output != "wide" && len(report.Waits) > maxRolloutRows {
@@ -206,7 +204,7 @@ func (a *app) printRolloutDetail(ctx context.Context, w io.Writer, f fleet, d ap
 		fmt.Fprintf(w, "and %d more waiting; use -o wide to list them all\n", hidden)
 	}
 	if d.Stopped != "" && !d.State.Ended() {
-		a.warn(w, "the rollout cannot advance because planning was stopped by %s", sanitize(d.Stopped))
+		a.warn(w, "the rollout cannot advance because planning was paused by %s", sanitize(d.Stopped))
 	}
 }
 
@@ -217,12 +215,24 @@ func (a *app) printRolloutPlacements(w io.Writer, all []api.RolloutPlacement) {
 	for _, p := range slices.SortedStableFunc(slices.Values(all), func(x, y api.RolloutPlacement) int {
 		return slices.Index(order, x.Progress) - slices.Index(order, y.Progress)
 	}) {
-		if len(rows) < maxRolloutRows || a.output == "wide" {
-			rows = append(rows, []string{sanitize(p.Name), sanitize(p.Node), fmt.Sprint(p.Version), sanitize(string(p.Progress)), sanitize(p.Reason)})
-		}
+		rows = append(rows, []string{sanitize(p.Name), sanitize(p.Node), fmt.Sprint(p.Version), sanitize(string(p.Progress)), sanitize(p.Reason)})
 	}
-	printTable(w, []string{"PLACEMENT", "NODE", "VERSION", "PROGRESS", "REASON"}, rows)
-	if hidden := len(all) - len(rows); hidden > 0 {
+	a.printRolloutTable(w, []string{"PLACEMENT", "NODE", "VERSION", "PROGRESS", "REASON"}, rows)
+}
+
+// printRolloutTable prints the first rows, or all of them with -o wide, after a blank
+// line. It prints nothing if there are no rows.
+func (a *app) printRolloutTable(w io.Writer, header []string, rows [][]string) {
+	if len(rows) == 0 {
+		return
+	}
+	shown := len(rows)
+	if a.output != "wide" {
+		shown = min(shown, maxRolloutRows)
+	}
+	fmt.Fprintln(w)
+	printTable(w, header, rows[:shown])
+	if hidden := len(rows) - shown; hidden > 0 {
 		fmt.Fprintf(w, "and %d more; use -o wide to list them all\n", hidden)
 	}
 }
@@ -344,10 +354,10 @@ a plain reboot cancels the reboots that have not begun.`,
 	return c
 }
 
-// printRolloutHint prints the command that follows a module's rollout, unless this
-// command waits for it.
-func (a *app) printRolloutHint(module string) {
+// printRolloutHint prints the command that follows a rollout, unless this command waits
+// for it. ref is the rollout's ID or module.
+func (a *app) printRolloutHint(ref string) {
 	if !a.shared.wait {
-		fmt.Fprintf(a.stderr, "follow progress: muster rollout status %s\n", sanitize(module))
+		fmt.Fprintf(a.stderr, "follow progress: muster rollout status %s\n", sanitize(ref))
 	}
 }

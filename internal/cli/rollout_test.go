@@ -112,7 +112,7 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	f.expect(exitUsage, "", add("place: {each_node: true}")+wait, "use a different module name")
 	f.expect(exitFailed, "", add(good+"\nasks: {memory_mib: 9000000}")+wait, "cannot update .* short of memory")
 	f.succeed("blueprint disable --reason maintenance")
-	f.expect(exitFailed, "", "module set-desired db 1"+wait, "planning was stopped by .*maintenance")
+	f.expect(exitFailed, "", "module set-desired db 1"+wait, "planning was paused by .*maintenance")
 	f.succeed("blueprint enable")
 	f.succeed("rollout status db"+wait, `version 3 to 1`, `completed`)
 

@@ -13,7 +13,7 @@ import (
 
 // waitForModules returns the condition that each module runs the given version and is
 // healthy. It fails if a rollout halts, stalls, or is rolled back or superseded, if the
-// planner is stopped or refuses a step, or if a module that needs no rollout is
+// planner is paused or refuses a step, or if a module that needs no rollout is
 // unhealthy. Placements on disconnected or drained nodes cause only a warning.
 func (a *app) waitForModules(f api.Fleet, versions map[string]int64) waitCondition {
 	left, started := maps.Clone(versions), map[string]bool{}
@@ -158,7 +158,7 @@ func unhealthyPlacementError(d api.RolloutDetail, p api.RolloutPlacement) error 
 }
 
 func planningStoppedError(by string) error {
-	return &hintError{fmt.Errorf("nothing is rolled out because planning was stopped by %s", by), "muster blueprint enable"}
+	return &hintError{fmt.Errorf("nothing is rolled out because planning was paused by %s", by), "muster blueprint enable"}
 }
 
 // rolloutFailure returns an error if r has failed or was abandoned.

@@ -48,7 +48,7 @@ func (a *app) statusCmd() *cobra.Command {
 		Long: `Summarize the fleet and list what needs a person, each item with the command to run
 next: machines that await approval, failed setups, identity conflicts, disconnected
 nodes, failed applies, missing disks, degraded pools, modules that are unhealthy, below
-their minimum or unplaceable, halted, stalled or paused rollouts, stopped planning, and
+their minimum or unplaceable, halted, stalled or paused rollouts, paused planning, and
 booters that are silent or report errors.
 
 The exit code is 0 whenever the status could be read. A read-only key is enough.`,

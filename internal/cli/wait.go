@@ -23,6 +23,18 @@ const (
 // taken effect. It returns an error if the change failed.
 type waitCondition func(ctx context.Context) (pending string, err error)
 
+// waitForAll waits for each condition in turn. One that has been met is not checked again.
+func waitForAll(conditions []waitCondition) waitCondition {
+	return func(ctx context.Context) (string, error) {
+		for ; len(conditions) > 0; conditions = conditions[1:] {
+			if pending, err := conditions[0](ctx); pending != "" || err != nil {
+				return pending, err
+			}
+		}
+		return "", nil
+	}
+}
+
 // printResultAndWait prints the result of an asynchronous change and, with --wait, waits for
 // done. JSON and YAML are printed after the wait, so done may update *result.
 func (a *app) printResultAndWait(ctx context.Context, result any, done waitCondition, printText func(io.Writer)) error {
