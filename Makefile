@@ -4,6 +4,8 @@
 export CGO_ENABLED ?= 0
 # Builds and tests use the same flags, so that they share the build cache.
 export GOFLAGS += -trimpath
+# Every target also tests on PostgreSQL and with the larger bounds; see CONTRIBUTING.md.
+export MUSTER_THOROUGH := 1
 VERSION ?= $(shell scripts/version)
 FLAGS   := -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 DIR     ?= muster-dev
@@ -18,7 +20,7 @@ run: build ## start a control plane, a booter and N simulated machines; no root 
 build: ## build the four static programs into bin/
 	go build $(FLAGS) -o bin/ ./cmd/...
 
-check: ## gofmt, vet, staticcheck and the fast tests; no root needed
+check: ## gofmt, vet, staticcheck and the tests on both databases; no root needed
 	@bad=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$bad" || { echo "not gofmt-clean: $$bad"; exit 1; }
 	go vet ./...
 	GOOS=illumos GOARCH=amd64 go vet ./cmd/muster-host ./internal/host ./internal/host/illumos

@@ -20,7 +20,7 @@ func TestMain(m *testing.M) {
 // A small fleet completes all phases and passes the final verification.
 func TestSmallFleet(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "musterd")
-	if out, err := exec.Command("go", "build", "-o", program, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", program, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	if err := run(t.Context(), settings{hosts: 5, program: program}); err != nil {

@@ -58,13 +58,23 @@ func (a *app) registerCompletions(c *cobra.Command) {
 		}
 	}
 	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
-		if _, has := c.GetFlagCompletionFunc(f.Name); has || f.Value.Type() == "bool" {
-			return
+		if f.Value.Type() != "bool" {
+			must(c.RegisterFlagCompletionFunc(f.Name, a.flagCompletion(f)))
 		}
-		must(c.RegisterFlagCompletionFunc(f.Name, func(c *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
-			return a.completeWord("--"+f.Name, completionRequest{c, args}, prefix)
-		}))
 	})
+}
+
+// flagCompletion returns the function that completes the value of f.
+func (a *app) flagCompletion(f *pflag.Flag) cobra.CompletionFunc {
+	if v, ok := f.Value.(interface{ choices() []string }); ok {
+		return cobra.FixedCompletions(v.choices(), cobra.ShellCompDirectiveNoFileComp)
+	}
+	if f.Name == "context" {
+		return a.completeContextNames
+	}
+	return func(c *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
+		return a.completeWord("--"+f.Name, completionRequest{c, args}, prefix)
+	}
 }
 
 // argPlaceholders returns the argument placeholders in a command's usage line.

@@ -51,6 +51,7 @@ func TestContextsKeepCredentialsApart(t *testing.T) {
 	if usesLab("") || !usesLab(" --context lab") {
 		t.Error("--context does not select the control plane")
 	}
+	f.succeed("__complete secret ls --context l", `(?m)^lab$`)
 	f.succeed("context use lab")
 	if !usesLab("") || usesLab(" --context default") {
 		t.Error("context use does not select the control plane")

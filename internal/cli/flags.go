@@ -50,7 +50,6 @@ type choiceFlag[S ~string] struct {
 func choiceVar[S ~string](c *cobra.Command, to *S, name string, value S, usage string, of ...S) {
 	*to = value
 	c.Flags().Var(choiceFlag[S]{to, of}, name, usage+": "+joinOr(of))
-	must(c.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(toStrings(of), cobra.ShellCompDirectiveNoFileComp)))
 }
 
 func (o choiceFlag[S]) Set(s string) (err error) {
@@ -58,8 +57,9 @@ func (o choiceFlag[S]) Set(s string) (err error) {
 	return err
 }
 
-func (o choiceFlag[S]) String() string { return string(*o.to) }
-func (o choiceFlag[S]) Type() string   { return "string" }
+func (o choiceFlag[S]) String() string    { return string(*o.to) }
+func (o choiceFlag[S]) Type() string      { return "string" }
+func (o choiceFlag[S]) choices() []string { return toStrings(o.allowed) }
 
 // parseChoice returns s if it is one of the allowed values.
 func parseChoice[S ~string](s string, of []S) (S, error) {

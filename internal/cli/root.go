@@ -32,7 +32,7 @@ func run(ctx context.Context, e env, args []string) int {
 	a.stdout = out
 	root := a.rootCmd()
 	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) {
-		a.registerCompletions(root) // visits every flag, which other commands can skip
+		a.registerCompletions(root) // visits every flag, and Cobra never frees what is registered
 	}
 	root.SetArgs(args)
 	started := false
@@ -145,10 +145,8 @@ func (a *app) rootCmd() *cobra.Command {
 	pf.StringVar(&a.keyFile, "key-file", "", "file containing an API key or operator token, or - for standard input (MUSTER_KEY holds the key itself)")
 	pf.StringVar(&a.caFlag, "ca", "", "PEM file of the control plane's certificate authority (MUSTER_CA)")
 	pf.StringVar(&a.contextFlag, "context", "", "saved context to use instead of the current one (MUSTER_CONTEXT)")
-	must(root.RegisterFlagCompletionFunc("context", a.completeContextNames))
 	a.output = "table"
 	pf.VarP(choiceFlag[string]{&a.output, outputFormats}, "output", "o", "output format: "+joinOr(outputFormats))
-	must(root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(outputFormats, cobra.ShellCompDirectiveNoFileComp)))
 
 	addHelpSections(root,
 		newHelpSection("Overview", a.statusCmd(), a.machineCmd(), a.explainCmd()),

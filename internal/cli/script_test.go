@@ -37,12 +37,6 @@ func TestScripts(t *testing.T) {
 	})
 	t.Run("http", func(t *testing.T) {
 		runScripts(t, false, func(e *testscript.Env, m *fakeFleet, c connection) (fleet, error) {
-			srv, _ := e.Values["server"].(*httptest.Server)
-			if srv == nil {
-				srv = httptest.NewTLSServer(httpapi.New(httpBackend{m}, httpapi.Options{}))
-				e.Values["server"] = srv
-				e.Defer(srv.Close)
-			}
 			if c.url != testURL { // Nothing listens at any other URL.
 				unreachableClient, err := client.New("https://127.0.0.1:1", c.token, client.Trust{})
 				if err == nil {
@@ -50,8 +44,17 @@ func TestScripts(t *testing.T) {
 				}
 				return unreachableClient, err
 			}
-			ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: srv.Certificate().Raw})
-			return client.New(srv.URL, c.token, client.Trust{CA: ca})
+			if e.Values["client"] == nil {
+				srv := httptest.NewTLSServer(httpapi.New(httpBackend{m}, httpapi.Options{}))
+				e.Defer(srv.Close)
+				ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: srv.Certificate().Raw})
+				anonymous, err := client.New(srv.URL, "", client.Trust{CA: ca})
+				if err != nil {
+					return nil, err
+				}
+				e.Values["client"] = anonymous
+			}
+			return e.Values["client"].(*client.Client).WithToken(c.token), nil
 		})
 	})
 }

@@ -110,14 +110,20 @@ var commandTraits = map[string]commandTrait{
 	"token revoke":               destructive,
 }
 
-// hasTrait reports whether c has every trait in want.
-func hasTrait(c *cobra.Command, want commandTrait) bool {
+// traitsOf returns the traits of c.
+func traitsOf(c *cobra.Command) commandTrait {
 	traits := commandTraits[strings.TrimPrefix(c.CommandPath(), "muster ")]
 	if c.Name() == "ls" {
 		traits |= watchable
 	}
-	return traits&want == want
+	return traits
 }
+
+// has reports whether t includes every trait in want.
+func (t commandTrait) has(want commandTrait) bool { return t&want == want }
+
+// hasTrait reports whether c has every trait in want.
+func hasTrait(c *cobra.Command, want commandTrait) bool { return traitsOf(c).has(want) }
 
 // commandAt returns the command at a path such as "node expunge". It panics if
 // there is none.
@@ -134,17 +140,20 @@ func (a *app) addSharedFlags(c *cobra.Command) {
 	for _, sub := range c.Commands() {
 		a.addSharedFlags(sub)
 	}
-	f := c.Flags()
+	f, traits := c.Flags(), traitsOf(c)
+	if traits == 0 && f.Lookup("selector") == nil {
+		return
+	}
 	if acceptsYes(c) {
 		f.BoolVarP(&a.shared.yes, "yes", "y", false, "skip the confirmation prompt")
 	}
 	if acceptsSerial(c) {
 		f.StringVar(&a.shared.serial, "serial", "", `serial number of the target; required with --yes (see "muster help scripting")`)
 	}
-	if hasTrait(c, impactChecked) {
+	if traits.has(impactChecked) {
 		f.StringArrayVar(&a.shared.abandonData, "abandon-data", nil, "module whose data may be abandoned; required with --yes to do so (repeatable)")
 	}
-	if hasTrait(c, previewable) {
+	if traits.has(previewable) {
 		f.BoolVar(&a.shared.dryRun, "dry-run", false, "print what would be done and change nothing")
 		run := c.RunE
 		c.RunE = func(c *cobra.Command, args []string) error {
@@ -154,11 +163,11 @@ func (a *app) addSharedFlags(c *cobra.Command) {
 			return nil
 		}
 	}
-	if hasTrait(c, asynchronous) {
+	if traits.has(asynchronous) {
 		f.BoolVar(&a.shared.wait, "wait", false, "wait until the change has taken effect; exit with 1 if it fails")
 		durationVar(f, &a.shared.timeout, "timeout", time.Second, 30*24*time.Hour, "with --wait, give up after this long (default: no limit)")
 	}
-	if hasTrait(c, watchable) {
+	if traits.has(watchable) {
 		f.BoolVarP(&a.shared.watch, "watch", "w", false, "print the list again whenever it changes, until interrupted")
 		if f.Lookup("follow") == nil { // a command that can stream its entries does that instead
 			c.RunE = a.withWatch(c.RunE)
@@ -188,10 +197,11 @@ func (a *app) validateSharedFlags(c *cobra.Command) error {
 
 // acceptsSerial reports whether c has the --serial flag.
 func acceptsSerial(c *cobra.Command) bool {
-	return hasTrait(c, serialRequired) || hasTrait(c, serialConditional)
+	return traitsOf(c)&(serialRequired|serialConditional) != 0
 }
 
 // acceptsYes reports whether c can prompt: for its change, or for the matches of --selector.
 func acceptsYes(c *cobra.Command) bool {
-	return hasTrait(c, prompting) || hasTrait(c, impactChecked) || c.Flags().Lookup("selector") != nil && !hasTrait(c, watchable)
+	traits := traitsOf(c)
+	return traits.has(prompting) || traits.has(impactChecked) || c.Flags().Lookup("selector") != nil && !traits.has(watchable)
 }

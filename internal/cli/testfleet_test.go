@@ -7,10 +7,12 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/client"
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/sim/dev"
 )
@@ -28,7 +30,7 @@ type testFleet struct {
 // newTestFleet starts a fleet whose machines, SIM00001 and up, will await setup.
 func newTestFleet(t *testing.T, machines int, options ...func(*dev.Config)) *testFleet {
 	t.Helper()
-	f := &testFleet{t: t, dir: t.TempDir(), dial: dial}
+	f := &testFleet{t: t, dir: t.TempDir(), dial: reuseClients(t)}
 	if err := dbtest.CreateFile(t.Context(), filepath.Join(f.dir, "dev", "control", "muster.db")); err != nil {
 		t.Fatal(err)
 	}
@@ -135,11 +137,33 @@ func (f *testFleet) moduleFile(name, place string) string {
 
 // wrapClient passes every client through wrap, to observe or alter its calls.
 func (f *testFleet) wrapClient(wrap func(fleet) fleet) {
+	connect := reuseClients(f.t)
 	f.dial = func(c connection) (fleet, error) {
-		client, err := dial(c)
+		client, err := connect(c)
 		if err != nil {
 			return nil, err
 		}
 		return wrap(client), nil
+	}
+}
+
+// reuseClients returns a dial function that makes one client for each address, credential
+// and CA, because a TLS handshake costs more than most commands.
+func reuseClients(t *testing.T) func(connection) (fleet, error) {
+	var mu sync.Mutex
+	clients := map[[4]string]fleet{}
+	return func(c connection) (fleet, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		key := [4]string{c.url, c.token, string(c.ca), c.fingerprint}
+		if clients[key] == nil {
+			f, err := dial(c)
+			if err != nil {
+				return nil, err
+			}
+			t.Cleanup(f.(*client.Client).Close)
+			clients[key] = f
+		}
+		return clients[key], nil
 	}
 }

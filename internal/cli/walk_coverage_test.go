@@ -133,8 +133,9 @@ func eventOwners() map[api.Event]string {
 
 // recordEvents records the events in new audit entries and, for operator events, the
 // state that they started from.
-func (w *walk) recordEvents(was stateSnapshot) {
-	is, owner := w.snapshot(), eventOwners()
+func (w *walk) recordEvents() {
+	was, is, owner := w.states, w.snapshot(), eventOwners()
+	w.states = is
 	entries, err := w.dev.Fleet().Audit(w.t.Context(), api.AuditFilter{After: w.seq})
 	w.ok(err)
 	for _, e := range entries {

@@ -102,7 +102,6 @@ func (w *walk) hardware(n int) *sim.Machine {
 
 // runDirective performs an "@" line of the script.
 func (w *walk) runDirective(what string) {
-	was := w.snapshot()
 	words := strings.Fields(what)
 	number := func(i int) int {
 		n, err := strconv.Atoi(words[i])
@@ -149,7 +148,7 @@ func (w *walk) runDirective(what string) {
 	default:
 		w.t.Fatalf("unknown directive %q", what)
 	}
-	w.recordEvents(was)
+	w.recordEvents()
 }
 
 // waitForGeneration waits until the first node has applied a generation and reported

@@ -59,6 +59,7 @@ type walk struct {
 	t        *testing.T
 	dev      *dev.Dev
 	vars     map[string]string // environment variables
+	dial     func(connection) (fleet, error)
 	dir      string
 	host     string // path of the muster-host binary
 	page     strings.Builder
@@ -69,7 +70,8 @@ type walk struct {
 	ended    chan error        // receives the exit status of the running muster-host
 	walked   map[string]bool   // operator transitions made, as "EVENT on 'STATE'"
 	happened map[api.Event]bool
-	seq      int64 // last audit sequence number read
+	seq      int64         // last audit sequence number read
+	states   stateSnapshot // after the previous step
 }
 
 func newWalk(t *testing.T) *walk {
@@ -77,11 +79,11 @@ func newWalk(t *testing.T) *walk {
 	if _, err := exec.LookPath("go"); err != nil {
 		t.Skip("the go command is required to build muster-host")
 	}
-	w := &walk{t: t, dir: t.TempDir(), names: map[string]string{}, ids: map[string]string{}, walked: map[string]bool{}, happened: map[api.Event]bool{}}
+	w := &walk{t: t, dial: reuseClients(t), dir: t.TempDir(), names: map[string]string{}, ids: map[string]string{}, walked: map[string]bool{}, happened: map[api.Event]bool{}}
 	w.stage.hold = make(chan struct{})
 	close(w.stage.hold)
 	w.host = filepath.Join(w.dir, "muster-host")
-	if out, err := exec.Command("go", "build", "-o", w.host, "../../cmd/muster-host").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", w.host, "../../cmd/muster-host").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	if err := dbtest.CreateFile(t.Context(), filepath.Join(w.dir, "dev", "control", "muster.db")); err != nil {
@@ -106,7 +108,7 @@ func newWalk(t *testing.T) *walk {
 		w.names["("+name+")"] = "(db1)"
 		w.names[claimant[:8]+"  "+name+" "] = claimant[:8] + "  db1 "
 	}
-	w.vars = readEnvFile(t, w.dev.Env())
+	w.vars, w.states = readEnvFile(t, w.dev.Env()), w.snapshot()
 	return w
 }
 
@@ -157,8 +159,7 @@ func (w *walk) runScript(text string) {
 }
 
 func (w *walk) runStep(s step) {
-	was := w.snapshot()
-	limit, tick := time.After(3*time.Minute), time.NewTicker(20*time.Millisecond)
+	limit, tick := time.After(3*time.Minute), time.NewTicker(50*time.Millisecond)
 	defer tick.Stop()
 	for {
 		code, out := w.muster(s)
@@ -166,7 +167,7 @@ func (w *walk) runStep(s step) {
 			w.t.Fatalf("%s: exit code %d, want %d\n%s", s.command, code, s.code, out)
 		}
 		if s.until == nil || code == s.code && s.until.MatchString(out) {
-			w.recordEvents(was)
+			w.recordEvents()
 			w.writeStep(s, out)
 			return
 		}
@@ -196,7 +197,7 @@ func (w *walk) muster(s step) (int, string) {
 	var out bytes.Buffer
 	in := strings.NewReader(w.expandPlaceholders(s.typed))
 	code := run(w.t.Context(), env{stdin: in, stdout: &out, stderr: &out, getenv: func(k string) string { return w.vars[k] }, now: w.stage.now,
-		dial: dial, abs: func(p string) string { return p }, configDir: filepath.Join(w.dir, "config"),
+		dial: w.dial, abs: func(p string) string { return p }, configDir: filepath.Join(w.dir, "config"),
 		readSecret: func(string) (string, error) { return readLine(in) }}, strings.Fields(w.expandPlaceholders(s.command))[1:])
 	return code, out.String()
 }

@@ -19,7 +19,7 @@ type evidenceFixture struct {
 func newEvidenceFixture(t *testing.T) *evidenceFixture {
 	t.Parallel()
 	f := &evidenceFixture{T: t, now: time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)}
-	a, err := Open(t.Context(), Config{Dir: t.TempDir(), Store: "memory:" + t.Name(), Now: func() time.Time { return f.now }})
+	a, err := Open(t.Context(), Config{Dir: migratedDir(t), Now: func() time.Time { return f.now }})
 	f.ok(err)
 	t.Cleanup(func() { a.Close() })
 	f.a, f.b = a, &Control{cfg: a.cfg, now: a.now, store: a.store, opened: a.opened, presence: &presenceTracker{nodes: map[string]*nodePresence{}}}

@@ -13,15 +13,15 @@ import (
 
 	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/store"
-	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/pgtest"
 )
 
 // postgresURL creates an empty, migrated database in a private cluster. It skips the
-// test if PostgreSQL is not installed.
+// test if PostgreSQL is not installed or not selected.
 func postgresURL(t testing.TB) string {
 	t.Helper()
 	pg, err := cluster()
-	if errors.Is(err, testbed.ErrNoPostgres) {
+	if errors.Is(err, pgtest.ErrNoPostgres) {
 		t.Skip(err)
 	} else if err != nil {
 		t.Fatal(err)
@@ -70,8 +70,8 @@ var (
 	stopCluster = func() {}
 )
 
-var cluster = sync.OnceValues(func() (*testbed.Postgres, error) {
-	pg, err := testbed.StartPostgres()
+var cluster = sync.OnceValues(func() (*pgtest.Server, error) {
+	pg, err := pgtest.Start()
 	if err != nil {
 		return nil, err
 	}

@@ -14,7 +14,7 @@ import (
 // A second control plane on the same directory or SQLite file fails with an error that
 // names the first, and can start once the first has stopped.
 func TestStateDirectoryIsLocked(t *testing.T) {
-	dir, db := t.TempDir(), filepath.Join(t.TempDir(), "m.db")
+	dir, db := t.TempDir(), filepath.Join(migratedDir(t), "muster.db")
 	open := func(dir, store string) (*Control, error) {
 		return Open(t.Context(), Config{Dir: dir, Store: store, Listen: "127.0.0.1:0"})
 	}

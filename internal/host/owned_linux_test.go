@@ -85,6 +85,10 @@ func TestLedgerLostWhileRunning(t *testing.T) {
 			p.declare(b, id, oneFile)
 			r := b.start(nil)
 			p.awaitGeneration(r, id, 1)
+			r.waitUntil(t, "the ledger is mirrored", func() bool { // this follows the report
+				mirror, err := p.admin.NodeOwned(t.Context(), id)
+				return err == nil && len(mirror.Owned) > 0
+			})
 			os.Remove(filepath.Join(b.state, "owned.a"))
 			os.Remove(filepath.Join(b.state, "owned.b"))
 			if idle { // a command that ends the poll without an apply

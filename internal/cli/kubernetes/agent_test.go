@@ -21,6 +21,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/kubernetes"
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/proto/enrolltoken"
 )
@@ -44,7 +45,11 @@ func newFixture(t *testing.T, base string, ca []byte, kubeconfig string) *fixtur
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(ca)
 	w := &fixture{T: t, base: base, log: new(lines), http: trusting(pool)}
-	c, err := control.Open(t.Context(), control.Config{Dir: t.TempDir(), Budget: &api.Budget{}, Listen: "127.0.0.1:0"})
+	dir := t.TempDir()
+	if err := dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")); err != nil {
+		t.Fatal(err)
+	}
+	c, err := control.Open(t.Context(), control.Config{Dir: dir, Budget: &api.Budget{}, Listen: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
 	}

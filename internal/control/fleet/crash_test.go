@@ -16,6 +16,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 // crashStep is an operation that must be atomic across a crash. It is rerun after each
@@ -215,6 +216,8 @@ func crashStride(s *Fleet) int {
 		return 1
 	case s.Shared():
 		return 24 // about one per event: the statements are the same, and reconnecting is slow
+	case !testbed.Thorough():
+		return 33
 	case !slow:
 		return 11
 	}

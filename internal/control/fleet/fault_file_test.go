@@ -3,7 +3,6 @@ package fleet
 import (
 	"database/sql"
 	"os"
-	"path/filepath"
 	"testing"
 
 	"muster.internal/api"
@@ -14,7 +13,7 @@ import (
 // removed or replaced, since writes would be lost, and that the store recovers when it
 // is restored.
 func TestDatabaseFileRemoved(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "m.db")
+	path := sqliteURL(t)
 	s := openFleet(t, path)
 	setUpSite(t, s)
 	refused := func(when string) {
@@ -37,11 +36,7 @@ func TestDatabaseFileRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	refused("removed")
-	other := openFleet(t, path+".other")
-	if err := other.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Rename(path+".other", path); err != nil {
+	if err := os.Rename(sqliteURL(t), path); err != nil {
 		t.Fatal(err)
 	}
 	refused("replaced")
@@ -58,7 +53,7 @@ func TestDatabaseFileRemoved(t *testing.T) {
 // TestPingFailsAfterFailedWrite checks that, after a failed write, a successful read
 // does not make the store ready.
 func TestPingFailsAfterFailedWrite(t *testing.T) {
-	s := openFleet(t, filepath.Join(t.TempDir(), "m.db"))
+	s := openFleet(t, sqliteURL(t))
 	setUpSite(t, s)
 	broken := true
 	s.InjectFault(func(_ *sql.Conn, point string) error {

@@ -2,7 +2,6 @@ package fleet
 
 import (
 	"math"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -121,7 +120,7 @@ func TestKeyLifetimes(t *testing.T) {
 // TestRevokeKeyRequiresID checks that revoking a whole key instead of its ID is an error,
 // not a silent success.
 func TestRevokeKeyRequiresID(t *testing.T) {
-	s := openFleet(t, filepath.Join(t.TempDir(), "m.db"))
+	s := openFleet(t, sqliteURL(t))
 	k := must[api.CreatedKey](t)(s.CreateKey(t.Context(), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
 	for _, id := range []string{k.Secret, "", "mus_" + k.ID, k.ID + " "} {
 		wantCode(t, s.RevokeKey(t.Context(), startTime, ada, id), api.CodeInvalid)

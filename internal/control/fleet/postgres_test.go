@@ -14,13 +14,14 @@ import (
 	"muster.internal/internal/control/fleet/auth"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/pgtest"
 )
 
 // cluster is a private PostgreSQL server shared by the test binary. Each test gets its
 // own database. Databases are emptied and reused, which is ten times faster than
 // creating them.
 type cluster struct {
-	*testbed.Postgres
+	*pgtest.Server
 	err error // set if the server could not start
 
 	mu   sync.Mutex
@@ -46,7 +47,7 @@ func TestMain(m *testing.M) {
 func clusterOrSkip(t testing.TB) *cluster {
 	t.Helper()
 	c := startCluster()
-	if errors.Is(c.err, testbed.ErrNoPostgres) {
+	if errors.Is(c.err, pgtest.ErrNoPostgres) {
 		t.Skip(c.err)
 	} else if c.err != nil {
 		t.Fatal(c.err)
@@ -131,7 +132,7 @@ func (c *cluster) mustExec(t testing.TB, text string) {
 
 func newCluster() *cluster {
 	c := &cluster{open: map[string]*sql.DB{}}
-	if c.Postgres, c.err = testbed.StartPostgres(); c.err == nil {
+	if c.Server, c.err = pgtest.Start(); c.err == nil {
 		stopCluster, c.err = c.Stop, c.createTemplate(context.Background())
 	}
 	return c

@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 // TestRandomWalks applies random events to a few machines that share NICs. Every call
@@ -24,8 +25,8 @@ func TestRandomWalks(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		setUpSite(t, s)
 		w, most := &randomWalk{s: s, outer: t, steps: 25, reader: s.NewFleetReader()}, sampleSize(20, 40)
-		if s.Shared() {
-			most = 10 // the rules are the same, and this engine is slower
+		if s.Shared() || !testbed.Thorough() {
+			most = 10 // on PostgreSQL the rules are the same, and each walk is slower
 		}
 		if os.Getenv("MUSTER_SOAK") != "" {
 			w.steps, most = 60, 100

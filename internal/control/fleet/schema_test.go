@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/control/fleet/registration"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 // A released migration must never change, so its digest is recorded. To add a new
@@ -107,8 +108,12 @@ func TestCheckConstraintsMatchLifecycleStates(t *testing.T) {
 func TestEveryPastSchemaOpens(t *testing.T) {
 	t.Parallel()
 	// The fast suite samples: the oldest schema passes through every migration, the last
-	// two have a row in every table, and 2 and 4 have data that migrations convert.
+	// two have a row in every table, and 2 and 4 have data that migrations convert. A plain
+	// "go test" opens only the oldest and the newest.
 	inFastSuite := func(version int64, shared bool) bool {
+		if !testbed.Thorough() {
+			return version == 1 || version == newestSchemaVersion(t)
+		}
 		return version == 1 || version >= newestSchemaVersion(t)-1 || !shared && (version == 2 || version == 4)
 	}
 	for version := int64(1); version <= newestSchemaVersion(t); version++ {

@@ -51,6 +51,8 @@ func problemOf(t *testing.T, w *httptest.ResponseRecorder) api.Problem {
 func TestBadInput(t *testing.T) {
 	const u = "/v1/registrations/u"
 	mib := strings.Repeat("x", 1<<20)
+	f := new(fake)
+	a := httpapi.New(f, httpapi.Options{})
 	for _, c := range []struct {
 		name, method, target, token, body string
 		status                            int
@@ -108,8 +110,7 @@ func TestBadInput(t *testing.T) {
 		{"delete a boot record", "DELETE", "/v1/boot-records/m", "admin", "", 405, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			f := new(fake)
-			w := send(httpapi.New(f, httpapi.Options{}), c.method, c.target, c.token, c.body)
+			w := send(a, c.method, c.target, c.token, c.body)
 			p := problemOf(t, w)
 			var fields []string
 			for _, e := range p.Errors {

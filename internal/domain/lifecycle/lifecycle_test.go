@@ -5,24 +5,29 @@ import (
 	"maps"
 	"os"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"sync"
 	"testing"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 func TestMain(m *testing.M) {
-	debug.SetGCPercent(800) // the checker allocates many short-lived states
+	testbed.Tune()
 	os.Exit(m.Run())
 }
 
 // TestInvariants checks the invariants in every reachable state. Each violation is
-// reported with its shortest trace.
+// reported with its shortest trace. A plain "go test" stops at one boot record or disk.
 func TestInvariants(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
-	c := check(table, allModels(), false)
+	models := oneMemberModels()
+	if testbed.Thorough() {
+		models = allModels()
+	}
+	c := check(table, models, false)
 	n := 0
 	promise := func(name string) {
 		n++
@@ -60,8 +65,13 @@ func TestInvariants(t *testing.T) {
 // the table.
 func TestInvariantsCatchMutants(t *testing.T) {
 	t.Parallel()
-	for _, sc := range []scope{perMachine, perRecord, perDisk} {
-		if c := check(table, smallModels(sc), false); len(c.violations) > 0 {
+	checked := map[string]bool{} // the scopes share models
+	for _, w := range slices.Concat(smallModels(perMachine), smallModels(perRecord), smallModels(perDisk)) {
+		if checked[w.name] {
+			continue
+		}
+		checked[w.name] = true
+		if c := check(table, []model{w}, false); len(c.violations) > 0 {
 			t.Fatal("the unmodified table fails in a small model:", c.violations)
 		}
 	}
@@ -95,9 +105,11 @@ func TestInvariantsCatchMutants(t *testing.T) {
 			}
 		})
 	}
-	every, n := 8, 0 // sample every 8th mutant, except in the slow suite
+	every, n := 32, 0 // only the slow suite tries every mutant
 	if os.Getenv("MUSTER_SLOW") != "" {
 		every = 1
+	} else if testbed.Thorough() {
+		every = 8
 	}
 	mutants(func(m mutant) {
 		if n++; n%every == 0 {

@@ -48,16 +48,19 @@ var (
 	oneRecord = model{"one record", records(), nil, []scope{perRecord}}
 )
 
+// oneMemberModels returns the models that together exercise every row.
+func oneMemberModels() []model { return []model{alone, oneDisk, oneRecord} }
+
 // allModels returns models with zero, one and two records and disks. The two-member
 // models skip the events that involve at most one member, which the smaller models
 // cover.
 func allModels() []model {
 	planned, other := Disk{Planned: true}, Disk{}
-	return []model{alone, oneDisk, oneRecord,
+	return append(oneMemberModels(), []model{
 		{"two disks", []State{disks(planned, other), disks(planned, planned)}, slices.Concat(ownNode, ownMachine), nil},
 		{"two records", records(Boot{}), slices.Concat(ownRecord, ownNode, ownMachine), nil},
 		{"two records and two disks", []State{{Boots: []Boot{{}, {}}, Disks: []Disk{planned, other}}}, slices.Concat(ownRecord, ownNode, ownMachine, ownDisk), nil},
-	}
+	}...)
 }
 
 // smallModels returns quick models that catch nearly every mutant of a row in scope sc.

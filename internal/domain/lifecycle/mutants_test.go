@@ -20,25 +20,31 @@ type mutant struct {
 // condition; changing a target; adding a source state; changing an event's actor; and
 // dropping or changing a state's exit.
 func mutants(yield func(mutant)) {
-	for i := range allEvents() {
+	original, events := allLifecycles(), allEvents()
+	for i := range events {
 		for _, by := range Actors {
-			es := allEvents()
+			es := slices.Clone(events)
 			if was := es[i].By; by != was {
 				es[i].By = by
-				yield(mutant{"event actor", fmt.Sprintf("%s raised by %s instead of %s", es[i].Event, by, was), perMachine, es, allLifecycles()})
+				yield(mutant{"event actor", fmt.Sprintf("%s raised by %s instead of %s", es[i].Event, by, was), perMachine, es, original})
 			}
 		}
 	}
-	for i, l := range allLifecycles() {
+	for i, l := range original {
+		add := func(what string, changed lifecycle) {
+			ls := slices.Clone(original)
+			ls[i] = &changed
+			yield(mutant{l.name, l.name + ": " + what, l.scope, events, ls})
+		}
 		mutateRows(l, func(what string, rows []anyRow) {
-			ls := allLifecycles()
-			ls[i].rows = rows
-			yield(mutant{l.name, l.name + ": " + what, l.scope, allEvents(), ls})
+			changed := *l
+			changed.rows = rows
+			add(what, changed)
 		})
 		mutateEnds(l, func(what string, places []anyStateDef) {
-			ls := allLifecycles()
-			ls[i].states = places
-			yield(mutant{l.name, l.name + ": " + what, l.scope, allEvents(), ls})
+			changed := *l
+			changed.states = places
+			add(what, changed)
 		})
 	}
 }

@@ -26,10 +26,45 @@ func CreateFile(ctx context.Context, path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	if err := copyTemplate(ctx, db.SQLiteURI(path)+"?vfs=unix"); err != nil {
+	content, err := templateFile(ctx)
+	if err != nil {
 		return err
 	}
-	return os.Chmod(path, 0o600)
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(content)
+	return errors.Join(err, f.Close())
+}
+
+// cachedFile holds the result of templateFile.
+var cachedFile struct {
+	sync.Mutex
+	content []byte
+}
+
+// templateFile returns the template as the contents of a database file.
+func templateFile(ctx context.Context) ([]byte, error) {
+	cachedFile.Lock()
+	defer cachedFile.Unlock()
+	if cachedFile.content != nil {
+		return cachedFile.content, nil
+	}
+	dir, err := os.MkdirTemp("", "muster-dbtest")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	path := filepath.Join(dir, "muster.db")
+	if err := copyTemplate(ctx, db.SQLiteURI(path)+"?vfs=unix"); err != nil {
+		return nil, err
+	}
+	content, err := os.ReadFile(path)
+	if err == nil {
+		cachedFile.content = content
+	}
+	return content, err
 }
 
 // CreateMemory creates the empty, migrated database db.Memory+name. The database exists

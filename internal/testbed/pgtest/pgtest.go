@@ -1,4 +1,6 @@
-package testbed
+// Package pgtest starts private PostgreSQL servers for tests. It is separate from testbed
+// so that other test binaries do not link the driver.
+package pgtest
 
 import (
 	"bytes"
@@ -14,14 +16,17 @@ import (
 	"time"
 
 	_ "github.com/jackc/pgx/v5/stdlib" // registers the "pgx" driver
+
+	"muster.internal/internal/testbed"
 )
 
-// ErrNoPostgres is returned if PostgreSQL is not installed. It is the only error that
-// justifies skipping a test; a server that fails to start must fail the test.
-var ErrNoPostgres = errors.New("PostgreSQL is not installed (package postgresql); skipping the PostgreSQL tests")
+// ErrNoPostgres is returned if PostgreSQL is not installed or not selected (see
+// testbed.Thorough). It is the only error that justifies skipping a test; a server that
+// fails to start must fail the test.
+var ErrNoPostgres = errors.New("skipping the PostgreSQL tests")
 
-// A Postgres is a private server on loopback, without authentication or crash safety.
-type Postgres struct {
+// A Server is a private PostgreSQL server on loopback, without authentication or crash safety.
+type Server struct {
 	Admin *sql.DB // for creating databases
 
 	port   int
@@ -30,18 +35,21 @@ type Postgres struct {
 	ended  chan struct{}
 }
 
-// StartPostgres starts a server and waits until it responds. The server runs until Stop
+// Start starts a server and waits until it responds. The server runs until Stop
 // is called or this process exits.
-func StartPostgres() (*Postgres, error) {
+func Start() (*Server, error) {
+	if !testbed.Thorough() {
+		return nil, fmt.Errorf("%w: set MUSTER_THOROUGH=1 to run them", ErrNoPostgres)
+	}
 	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(installed) == 0 {
-		return nil, ErrNoPostgres
+		return nil, fmt.Errorf("%w: the package postgresql is not installed", ErrNoPostgres)
 	}
 	dir, err := os.MkdirTemp("", "muster-pg")
 	if err != nil {
 		return nil, err
 	}
-	p := &Postgres{port: Port(), dir: dir, ended: make(chan struct{})}
+	p := &Server{port: testbed.Port(), dir: dir, ended: make(chan struct{})}
 	if err := p.start(filepath.Dir(installed[len(installed)-1])); err != nil {
 		p.Stop()
 		return nil, fmt.Errorf("starting PostgreSQL: %w", err)
@@ -50,12 +58,12 @@ func StartPostgres() (*Postgres, error) {
 }
 
 // URL returns the connection URL of a database.
-func (p *Postgres) URL(database string) string {
+func (p *Server) URL(database string) string {
 	return fmt.Sprintf("postgres://muster@127.0.0.1:%d/%s?sslmode=disable", p.port, database)
 }
 
 // Stop stops the server and removes its files.
-func (p *Postgres) Stop() {
+func (p *Server) Stop() {
 	if p.server != nil {
 		_ = p.server.Signal(syscall.SIGQUIT) // it may have exited already
 		<-p.ended
@@ -63,7 +71,7 @@ func (p *Postgres) Stop() {
 	os.RemoveAll(p.dir)
 }
 
-func (p *Postgres) start(bin string) error {
+func (p *Server) start(bin string) error {
 	as, err := serverCredential(p.dir)
 	if err != nil {
 		return err
