@@ -28,7 +28,7 @@ func Impacts(before, after *Input) []api.Impact {
 		old, next := was.modules[name], now.modules[name]
 		impact := api.Impact{Module: name, Total: len(placements[name])}
 		impact.MatchesNoNode = now.matchesNoNode(next)
-		newlyUnmatched := impact.MatchesNoNode && (!was.matchesNoNode(old) || old.Place.String() != next.Place.String())
+		newlyUnmatched := impact.MatchesNoNode && (!was.matchesNoNode(old) || old.Place.String() != next.Place.String() || !slices.Equal(old.RequiredLabels(), next.RequiredLabels()))
 
 		newlyEnded := false
 		if next != nil && next.Place.Replicas > 0 {
@@ -138,8 +138,12 @@ func (f fleetRules) matchesNoNode(m *module.Module) bool {
 		return false
 	}
 	diskMatches := func(d Disk) bool { return module.Selects(m.Place.WhereDisk, d.Labels) }
+	required := m.RequiredLabels()
+	if m.Place.Spread != "" {
+		required = append(required, m.Place.Spread)
+	}
 	for _, n := range f.nodes {
-		if selectsNode(m, n) && (m.Place.Spread == "" || n.Labels[m.Place.Spread] != "") &&
+		if selectsNode(m, n) && !slices.ContainsFunc(required, func(label string) bool { return n.Labels[label] == "" }) &&
 			(len(m.Place.WhereDisk) == 0 || slices.ContainsFunc(n.Disks, diskMatches)) {
 			return false
 		}

@@ -51,6 +51,9 @@ func TestImpacts(t *testing.T) {
 		{"selector typo", web, nil, update("place: {each_node: true, where: {role: wbe}}"), "match no node and lose 3 of 3 placements (on a, b, c)"},
 		{"other nodes", web, nil, update("place: {each_node: true, where: {role: db}}"), "lose 3 of 3 placements (on a, b, c)"},
 		{"first version with a typo", "", nil, update("place: {replicas: 1, spread: rakc}"), "match no node"},
+		{"template typo", web, nil, func(f *fleet) {
+			f.want(strings.Replace(impactModule(2, web), "placement.name", "node.labels.rloe", 1))
+		}, "match no node"},
 		{"removal", web, nil, func(f *fleet) { f.unwant("m") }, "lose 3 of 3 placements (on a, b, c)"},
 		{"one label", web, nil, unlabel("a"), ""},
 		{"one label with data", web + data, nil, unlabel("a"), "lose 1 of 3 placements (on a) and abandon the data there"},

@@ -49,12 +49,7 @@ func (p *plan) transition(r *api.Rollout, e api.Event, reason string) {
 	p.reportDone(subject{module: r.Module}, "%s is %s%s", describeRollout(r), strings.ReplaceAll(string(next), "_", " "), reasonSuffix(reason))
 }
 
-func describeRollout(r *api.Rollout) string {
-	if r.Kind != api.RolloutModule {
-		return "the " + r.Title()
-	}
-	return fmt.Sprintf("the rollout of %s version %d", r.Module, r.To.Version)
-}
+func describeRollout(r *api.Rollout) string { return "the " + r.Title() }
 
 func revisionOf(pl *api.BlueprintPlacement) api.Revision {
 	return api.Revision{Version: pl.Version, Secrets: pl.Secrets}
