@@ -64,6 +64,9 @@ type BooterFeed struct {
 	Records  []BootRecord `json:"records"`
 	Policy   *BootPolicy  `json:"policy,omitempty"`
 	Installs []Install    `json:"installs"`
+	// Prefetch is the complete list of images that unfinished rollouts will assign. A
+	// rollout waits until the booters have staged its image.
+	Prefetch []ImageRef `json:"prefetch,omitempty"`
 }
 
 // A Sighting is a network boot request seen by a booter.

@@ -27,6 +27,7 @@ type Directory struct {
 	machines     map[dhcp.MAC]*boot.Machine
 	policy       *boot.Policy
 	installs     []api.Install
+	prefetch     []api.ImageRef
 	live         bool // the change feed has responded since this process started
 	proxy        bool // the site's DHCP server assigns addresses; use its observed leases instead of the boot records' addresses
 	leases       map[dhcp.MAC]netip.Addr
@@ -152,7 +153,7 @@ func (d *Directory) machineAndPolicy(m dhcp.MAC) (*boot.Machine, *boot.Policy) {
 func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	changed := after == 0 || len(f.Records) > 0 || f.Policy != nil || !d.live || !slices.Equal(d.installs, f.Installs)
+	changed := after == 0 || len(f.Records) > 0 || f.Policy != nil || !d.live || !slices.Equal(d.installs, f.Installs) || !slices.Equal(d.prefetch, f.Prefetch)
 	if after == 0 {
 		d.machines = make(map[dhcp.MAC]*boot.Machine, len(f.Records))
 	}
@@ -164,7 +165,7 @@ func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	if f.Policy != nil {
 		d.policy = boot.NewPolicy(f.Policy)
 	}
-	d.seq, d.installs, d.live = f.Seq, slices.Clone(f.Installs), true
+	d.seq, d.installs, d.prefetch, d.live = f.Seq, slices.Clone(f.Installs), slices.Clone(f.Prefetch), true
 	if changed {
 		d.notifyChanged()
 	}

@@ -21,7 +21,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// An imageStager downloads the images that the policy and the boot records reference.
+// An imageStager downloads the images that the policy, boot records and rollouts reference.
 // An image is served only after it is complete and its digests are verified.
 type imageStager struct {
 	dir     string       // manifest directory; files are named by digest
@@ -254,8 +254,8 @@ func (s *imageStager) downloadBlob(ctx context.Context, f api.ImageFile) error {
 	return s.blobs.Put(f.Digest, f.Size, r)
 }
 
-// referencedImages returns the names of the images that the boot policy and the boot
-// records reference, by digest.
+// referencedImages returns the names of the images that the boot policy, the boot records
+// and rollouts reference, by digest.
 func (d *Directory) referencedImages() map[string]string {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -269,6 +269,9 @@ func (d *Directory) referencedImages() map[string]string {
 	add(d.policy.RescueImage)
 	for _, r := range d.machines {
 		add(r.AssignedImage)
+	}
+	for _, r := range d.prefetch {
+		add(&r)
 	}
 	return w
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/client"
 	"muster.internal/internal/testbed"
 )
 
@@ -85,6 +86,33 @@ func TestUndoImageUpgrade(t *testing.T) {
 	f.succeed("rollout status "+upgrade, `web1 \S+ +done +simulated-2 +simulated-1`)
 	f.succeed("rollout undo " + upgrade + wait)
 	f.succeed("node ls", `web1 .* no_provision +in_service .* simulated-1`, `web2 .* quiesce +quiesced .* simulated-1`)
+}
+
+func TestUpgradeWaitsForBooters(t *testing.T) {
+	f := newRebootFleet(t)
+	admin, err := (&app{env: f.newEnv("")}).connect(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	key, err := admin.CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeBooter, Comment: "slow booter"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	booter := admin.(*client.Client).WithToken(key.Secret)
+	report := func(staged ...string) {
+		t.Helper()
+		if err := booter.ReportBooter(t.Context(), api.BooterStatus{Booter: "slow", Staged: staged}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	report()
+	f.succeed("node reboot web1 --image simulated-2")
+	r := f.latestRollout()
+	f.succeed("plan", "web1.* cannot reboot yet: booter .* has not staged image simulated-2")
+	f.succeed("node ls", `web1 .* in_service +in_service .* simulated-1`)
+	report(r.Image.Digest)
+	f.succeed("rollout status " + r.ID + " --wait --timeout 2m")
+	f.succeed("node ls", `web1 .* simulated-2`)
 }
 
 func TestEmergencyOverrides(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 )
@@ -19,6 +20,9 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		Nodes: make([]planner.Node, len(state.Nodes)), Secrets: state.Secrets, Cleaned: map[string]bool{}}
 	if r == nil {
 		r = blueprint.NewRenderer(&api.Blueprint{})
+	}
+	for _, b := range state.Booters {
+		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Running: !b.Stopped && now.Sub(*b.LastSeen) < store.BooterSilence, Staged: b.Staged, Errors: b.Errors})
 	}
 	addresses := resolveAddresses(state.Nodes, state.Blueprint)
 	for i := range state.Nodes {

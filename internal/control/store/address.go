@@ -151,7 +151,7 @@ func rangeSize(from, to netip.Addr) int {
 // machines.
 func BooterAddresses(from db.Querier) ([]string, error) {
 	var all []string
-	err := from.Each(AllBootersQuery, nil, func(scan func(...any) error) error {
+	err := from.Each(allBootersQuery, nil, func(scan func(...any) error) error {
 		var document string
 		var seen int64
 		if err := scan(&document, &seen); err != nil {

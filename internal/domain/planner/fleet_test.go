@@ -29,6 +29,7 @@ type fleet struct {
 
 	versions []module.Module // every version that has been desired
 	budget   api.Budget
+	booters  []planner.Booter
 	secrets  map[string]int64
 	now      time.Time // advanced by wait, and by converge if there is a minimum healthy time
 }
@@ -125,7 +126,7 @@ func (f *fleet) unwant(name string) {
 // input returns the current planner input.
 func (f *fleet) input() planner.Input {
 	in := planner.Input{Parent: f.target, ID: fmt.Sprintf("b%d", f.made+1), CreatedAt: f.now, Budget: f.budget, Secrets: f.secrets, Reason: "test", Seed: 7, Modules: slices.Clone(f.modules),
-		Nodes: slices.Clone(f.nodes), Cleaned: map[string]bool{}}
+		Nodes: slices.Clone(f.nodes), Booters: f.booters, Cleaned: map[string]bool{}}
 	for id := range f.cleaned {
 		in.Cleaned[id] = true
 	}

@@ -24,6 +24,7 @@ type Input struct {
 	// Modules holds the desired version of each module.
 	Modules []module.Module
 	Nodes   []Node
+	Booters []Booter
 	Budget  api.Budget
 	// Secrets holds the newest version of each secret.
 	Secrets map[string]int64

@@ -18,6 +18,18 @@ import (
 // maxRebootProbes limits how many waiting nodes a rollout probes in one plan.
 const maxRebootProbes = 8
 
+// booterRecheck is how soon a rollout that waits for a booter is planned again. Booters
+// may report to another replica of the control plane.
+const booterRecheck = 5 * time.Second
+
+// A Booter is a booter's input to reboot rollouts.
+type Booter struct {
+	Name    string
+	Running bool
+	Staged  []string // digests of the images that it can serve
+	Errors  []string // staging errors; each contains its image's digest
+}
+
 // A Boot is a node's input to reboot rollouts.
 type Boot struct {
 	ID                string       // the kernel's boot ID
@@ -291,7 +303,7 @@ func (b *reboot) startNodes() {
 			b.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
 		case busy && !canaryPassed:
 		default:
-			if reason := b.rebootBlocker(n); reason == "" {
+			if reason := b.rebootBlocker(entry, n); reason == "" {
 				b.startNode(entry, n)
 				busy = true
 			} else if !blocked { // one line is enough for a large fleet
@@ -318,7 +330,12 @@ func (b *reboot) deferReason(n *node) string {
 }
 
 // rebootBlocker returns why a reachable node may not begin its turn now, or "".
-func (b *reboot) rebootBlocker(n *node) string {
+func (b *reboot) rebootBlocker(entry *api.RolloutNode, n *node) string {
+	// Even a forced rollout waits for the booters: the node would not come back.
+	if reason := b.booterBlocker(cmp.Or(entry.Image, n.in.Boot.Assigned)); reason != "" {
+		b.retryAt(b.in.CreatedAt.Add(booterRecheck))
+		return reason
+	}
 	if b.r.Forced {
 		return ""
 	}
@@ -333,6 +350,28 @@ func (b *reboot) rebootBlocker(n *node) string {
 		b.requestProbe(n)
 	}
 	return "waiting for its agent to confirm that it is alive"
+}
+
+// booterBlocker returns why a node might not get image from the network now, or "". Any
+// running booter may be the one that serves the node, so all of them need the image.
+func (b *reboot) booterBlocker(image api.ImageRef) string {
+	if image.Digest == "" || len(b.in.Booters) == 0 {
+		return ""
+	}
+	reason := "no booter is running; see muster booter ls"
+	for _, booter := range b.in.Booters {
+		if !booter.Running {
+			continue
+		}
+		if reason = ""; slices.Contains(booter.Staged, image.Digest) {
+			continue
+		}
+		if i := slices.IndexFunc(booter.Errors, func(e string) bool { return strings.Contains(e, image.Digest) }); i >= 0 {
+			return "booter " + booter.Name + ": " + booter.Errors[i]
+		}
+		return "booter " + booter.Name + " has not staged image " + image.Name + " yet"
+	}
+	return reason
 }
 
 func (b *reboot) startNode(entry *api.RolloutNode, n *node) {

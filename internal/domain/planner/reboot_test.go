@@ -156,6 +156,27 @@ func TestRebootDefersDisconnectedNode(t *testing.T) {
 	}
 }
 
+func TestRebootWaitsForBooters(t *testing.T) {
+	u := newUpgrade(t, 2, eachNode)
+	both := []string{oldImage.Digest, newImage.Digest}
+	u.booters = []planner.Booter{{Name: "b1", Running: true, Staged: both}, {Name: "b2", Running: true, Staged: both[:1]}, {Name: "stopped"}}
+	u.expect(api.RolloutProgressing, "pending pending")
+	u.expectReport("booter b2 has not staged image new yet")
+	u.booters[1].Errors = []string{"cannot stage image new (sha256:2): disk full"}
+	u.settle(30 * time.Minute)
+	u.expect(api.RolloutStalled, "pending pending")
+	u.expectReport("booter b2: cannot stage image new (sha256:2): disk full")
+	u.booters[1].Staged = both
+	u.expect(api.RolloutProgressing, "rebooting pending")
+
+	u.booters[0].Running, u.booters[1].Running = false, false
+	u.boot("n1", newImage)
+	u.expect(api.RolloutProgressing, "done pending")
+	u.expectReport("no booter is running")
+	u.booters[0].Running = true
+	u.expect(api.RolloutProgressing, "done rebooting")
+}
+
 func TestBlockedRebootStalls(t *testing.T) {
 	u := newUpgrade(t, 2, `"place":{"each_node":true,"minimum":2}`)
 	u.settle(30 * time.Minute)

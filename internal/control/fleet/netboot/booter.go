@@ -17,6 +17,7 @@ var (
 	runningInstallsQuery = db.Define("feed/installs", `
 SELECT server_uuid, setup_epoch, setup_session, bundle, setup_deadline, operation_id FROM registrations
 WHERE state = 'setting_up' ORDER BY server_uuid`)
+	activeRebootsQuery = db.Define("feed/reboots", `SELECT document FROM rollouts WHERE active AND module = '' ORDER BY seq`)
 
 	setBooterQuery = db.Define("booters/set", `
 INSERT INTO booters (name, document, last_seen) VALUES ($1, $2, $3)
@@ -55,6 +56,9 @@ func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, 
 		if from == 0 || p.Seq > from {
 			f.Policy = &p
 		}
+		if f.Prefetch, err = findRolloutImages(r); err != nil {
+			return err
+		}
 		return r.Each(runningInstallsQuery, nil, func(scan func(...any) error) error {
 			var i api.Install
 			var bundle string
@@ -71,6 +75,23 @@ func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, 
 		})
 	})
 	return f, err
+}
+
+// findRolloutImages returns the images of the unfinished reboot rollouts.
+func findRolloutImages(from db.Querier) (all []api.ImageRef, err error) {
+	err = from.Each(activeRebootsQuery, nil, func(scan func(...any) error) error {
+		var document string
+		if err := scan(&document); err != nil {
+			return err
+		}
+		var r struct{ Image api.ImageRef } // an api.Rollout without its long list of nodes
+		err := json.Unmarshal([]byte(document), &r)
+		if r.Image.Digest != "" {
+			all = append(all, r.Image)
+		}
+		return err
+	})
+	return all, err
 }
 
 // ReportBooter stores a booter's latest status. The status itself is not audited and
@@ -175,25 +196,10 @@ func (s *Service) RemoveBooter(ctx context.Context, now time.Time, by api.Caller
 }
 
 // Booters returns every booter that has reported and has not been removed.
-func (s *Service) Booters(ctx context.Context) ([]api.BooterStatus, error) {
-	bs := []api.BooterStatus{}
-	err := s.Read(ctx, "listing booters", func(r *db.ReadTx) error {
-		bs = bs[:0]
-		return r.Each(store.AllBootersQuery, nil, func(scan func(...any) error) error {
-			var document string
-			var seen int64
-			var b api.BooterStatus
-			if err := scan(&document, &seen); err != nil {
-				return err
-			}
-			if err := json.Unmarshal([]byte(document), &b); err != nil {
-				return fmt.Errorf("decoding booter status: %w", err)
-			}
-			at := db.FromMicros(seen)
-			b.LastSeen = &at
-			bs = append(bs, b)
-			return nil
-		})
+func (s *Service) Booters(ctx context.Context) (all []api.BooterStatus, err error) {
+	err = s.Read(ctx, "listing booters", func(r *db.ReadTx) (err error) {
+		all, err = store.FindBooters(r)
+		return err
 	})
-	return bs, err
+	return all, err
 }

@@ -43,6 +43,7 @@ type FleetState struct {
 	Modules         []module.Module  // the desired module versions
 	Secrets         map[string]int64 // the newest version of each secret
 	Budget          api.Budget
+	Booters         []api.BooterStatus // read only while there is a reboot rollout
 	Seed            uint64      // constant for the lifetime of the fleet
 	NextBlueprintID string      // ID for a blueprint planned from this state
 	Nodes           []FleetNode // nodes in the fleet or in the blueprint, sorted by ID
@@ -181,6 +182,11 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 	}
 	if state.Secrets, err = findNewestSecrets(r); err != nil {
 		return err
+	}
+	if hasReboots(state.Blueprint) {
+		if state.Booters, err = store.FindBooters(r); err != nil {
+			return err
+		}
 	}
 	state.Nodes, err = f.loadNodes(r, state.Blueprint)
 	return err

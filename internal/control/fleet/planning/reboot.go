@@ -30,9 +30,14 @@ type RebootState struct {
 	Completed         int64        // number of drained reboots that it has completed
 }
 
+// hasReboots reports whether planning from b may reboot nodes. b may be nil.
+func hasReboots(b *api.Blueprint) bool {
+	return b != nil && slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.Kind == api.RolloutReboot && r.State != api.RolloutCompleted })
+}
+
 // loadReboots fills in each node's RebootState.
 func loadReboots(r *db.ReadTx, all []FleetNode, at map[string]int, b *api.Blueprint) error {
-	if b == nil || !slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.Kind == api.RolloutReboot && r.State != api.RolloutCompleted }) {
+	if !hasReboots(b) {
 		return nil
 	}
 	if err := r.Each(fleetRebootsQuery, nil, func(scan func(...any) error) error {
