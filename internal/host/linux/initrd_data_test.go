@@ -2,6 +2,7 @@ package linux
 
 import (
 	"archive/tar"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -23,13 +24,19 @@ import (
 // /var/lib, and returns its directory.
 func openImage(t *testing.T, m *Machine, entries ...tar.Header) string {
 	t.Helper()
+	return openImageOn(t, m, api.Btrfs, entries...)
+}
+
+// openImageOn is like openImage, for a pool of the given kind.
+func openImageOn(t *testing.T, m *Machine, kind api.PoolKind, entries ...tar.Header) string {
+	t.Helper()
 	content, sum := packRoot(t, append([]tar.Header{dirEntry("etc"), dirEntry("var"), dirEntry("var/lib")}, entries...)...)
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write(content) }))
 	defer s.Close()
 	if err := os.MkdirAll(m.rootDir(sum), 0o755); err != nil { // in place of a subvolume
 		t.Fatal(err)
 	}
-	dir, err := m.OpenRoot(t.Context(), agent.Pool{Kind: api.Btrfs}, s.URL, sum, func(s string) { t.Log(s) })
+	dir, err := m.OpenRoot(t.Context(), agent.Pool{Kind: kind}, s.URL, sum, func(s string) { t.Log(s) })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,6 +96,38 @@ func TestDataSurvivesImageChange(t *testing.T) {
 	}
 	wantText(t, root, "var/lib/db/data", "rows")
 	wantText(t, root, "var/lib/dpkg/status", "two")
+}
+
+// checkDataOnPool changes the image on a real pool, which is closed and opened again in
+// between, as by a reboot.
+func checkDataOnPool(t *testing.T, m *Machine, kind api.PoolKind, reboot func()) {
+	boot := func(version string, use func(root string)) (dir string) {
+		t.Helper()
+		reboot()
+		dir, root := openImageOn(t, m, kind, dirEntry("var/lib/dpkg"), fileEntry("var/lib/dpkg/status", version, 0o644)), t.TempDir()
+		if err := unix.Mount(dir, root, "", unix.MS_BIND, ""); err != nil {
+			t.Fatal(err)
+		}
+		defer unix.Unmount(root, unix.MNT_DETACH)
+		if err := m.mountData(dir, root); err != nil {
+			t.Fatal(err)
+		}
+		wantText(t, root, "var/lib/dpkg/status", version)
+		use(root)
+		return dir
+	}
+	boot("one", func(root string) { putText(t, root, "var/lib/db/data", "rows") })
+	second := boot("two", func(root string) { wantText(t, root, "var/lib/db/data", "rows") })
+
+	// An older agent left the data inside the root.
+	putText(t, second, "var/lib/db/data", "older rows")
+	putText(t, second, "var/lib/systemd/random-seed", "seed")
+	if err := errors.Join(os.RemoveAll(filepath.Join(m.varDir(), dataName)), os.Remove(filepath.Join(m.varDir(), lastRootName))); err != nil {
+		t.Fatal(err)
+	}
+	for _, version := range []string{"three", "one"} {
+		boot(version, func(root string) { wantText(t, root, "var/lib/db/data", "older rows") })
+	}
 }
 
 // An older agent kept the data in each root. The root that booted last has the current data.

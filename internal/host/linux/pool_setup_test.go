@@ -77,8 +77,8 @@ func approve(t testing.TB, l *testMachine, public []byte, q api.SetupRequest) (s
 	return setup.Order{ServerUUID: l.UUID, Epoch: 1, Time: time.Unix(1700000000, 0), Plan: p, Bundle: sealed}, nil
 }
 
-// testPoolLifecycle tests real pools of one kind through setup, reboot, a rejected
-// second setup, a rebuild, and a move to another machine.
+// testPoolLifecycle tests real pools of one kind through setup, reboot, image changes,
+// a rejected second setup, a rebuild, and a move to another machine.
 func testPoolLifecycle(t *testing.T, l *testMachine, public []byte, kind api.PoolKind) {
 	q := api.SetupRequest{Pool: kind}
 	quiet := func(agent.Progress) {}
@@ -104,6 +104,12 @@ func testPoolLifecycle(t *testing.T, l *testMachine, public []byte, kind api.Poo
 	if err != nil || st.Mode().Perm() != 0o600 {
 		t.Errorf("the credential's file: %v, %v", st, err)
 	}
+	checkDataOnPool(t, l.Machine, kind, func() {
+		if err := l.Release(b.Pool); err != nil {
+			t.Fatal(err)
+		}
+		start()
+	})
 	// Restarting the agent while the pool is open finds it unchanged.
 	start()
 	if err := l.Release(b.Pool); err != nil {

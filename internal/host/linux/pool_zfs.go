@@ -241,12 +241,21 @@ func (z *zfs) stamp(p api.SetupPlan) error {
 	if err := os.MkdirAll(z.m.varDir(), 0o755); err != nil {
 		return err
 	}
-	_, err := z.m.run("zfs", "create", "-o", "mountpoint="+z.m.varDir(), "-o", "canmount=noauto",
-		"-o", api.StampProperty+"="+p.ServerUUID, api.PoolName+"/var")
-	if err != nil {
+	if err := z.createDataset(api.PoolName+"/var", z.m.varDir(), "-o", api.StampProperty+"="+p.ServerUUID); err != nil {
 		return err
 	}
-	_, err = z.m.run("zfs", "mount", api.PoolName+"/var")
+	_, err := z.m.run("zfs", "mount", api.PoolName+"/var")
+	return err
+}
+
+// createDataset creates an unmounted file system. On OpenZFS it enables POSIX ACLs, which
+// journald and container images use.
+func (z *zfs) createDataset(fs, dir string, options ...string) error {
+	args := append([]string{"create", "-o", "canmount=noauto", "-o", "mountpoint=" + dir}, options...)
+	if !z.fuse {
+		args = append(args, "-o", "acltype=posixacl", "-o", "xattr=sa")
+	}
+	_, err := z.m.run("zfs", append(args, fs)...)
 	return err
 }
 
@@ -308,11 +317,7 @@ func (z *zfs) close(string) error {
 func (z *zfs) ensureRoot(name string) (string, error) {
 	dir, fs := z.m.rootDir(name), api.PoolName+"/"+rootsName+"/"+name
 	if _, err := z.m.run("zfs", "list", "-H", "-o", "name", fs); err != nil {
-		options := []string{"create", "-p", "-o", "canmount=noauto", "-o", "mountpoint=" + dir}
-		if !z.fuse { // journald uses ACLs to grant read access
-			options = append(options, "-o", "acltype=posixacl", "-o", "xattr=sa")
-		}
-		if _, err := z.m.run("zfs", append(options, fs)...); err != nil {
+		if err := z.createDataset(fs, dir, "-p"); err != nil {
 			return "", err
 		}
 	}

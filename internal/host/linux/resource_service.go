@@ -17,6 +17,9 @@ import (
 const (
 	// callTimeout is the time limit for one call to systemd.
 	callTimeout = 30 * time.Second
+	// reloadTimeout is the time limit for reloading systemd, the same as systemctl's. Its
+	// generators alone may take 90 seconds.
+	reloadTimeout = 3 * time.Minute
 	// jobTimeout is the time limit for starting or stopping a unit. Most units have a
 	// shorter timeout of their own, which systemd reports.
 	jobTimeout = 10 * time.Minute
@@ -213,7 +216,7 @@ func (s *serviceDriver) reload() error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), reloadTimeout)
 	defer cancel()
 	if err := bus.ReloadContext(ctx); err != nil {
 		return fmt.Errorf("cannot reload systemd's unit files: %w", err)
