@@ -72,11 +72,6 @@ func TestFirstNodeForReal(t *testing.T) {
 // With -update, it writes the transcript to docs/reference/first-node-transcript.md.
 func TestFirstNodeInVM(t *testing.T) {
 	dist := buildBundlePackages(t)
-	page := "# First node transcript\n\nThis is the output of [the tutorial](../tutorials/first-node.md) in a virtual machine without a network.\n" +
-		"The PostgreSQL packages were already in apt's cache. Two steps are not shown: the test declares\n" +
-		"`/etc/hello` before `muster node report`, and retires the node before `muster-host owned`.\n\n" +
-		"To record it again, run\n" +
-		"`MUSTER_LAB=1 go test ./internal/host -timeout 1h -run FirstNodeInVM -update` as root.\n"
 	for _, bundle := range bundles {
 		t.Run(bundle, func(t *testing.T) {
 			root := ownDebian(t, debianVM(t))
@@ -95,13 +90,30 @@ func TestFirstNodeInVM(t *testing.T) {
 			for _, start := range []string{"FIRST", "SECOND"} {
 				bootVM(t, root, disk, start+" BOOT PASSED")
 			}
-			page += "\n## " + bundle + "\n\n```text\n" + readFromDisk(t, disk, "/shared/transcript") + "```\n"
+			if *update {
+				recordTranscript(t, bundle, readFromDisk(t, disk, "/shared/transcript"))
+			}
 		})
 	}
-	if *update && !t.Failed() {
-		if err := os.WriteFile("../../docs/reference/first-node-transcript.md", []byte(page), 0o644); err != nil {
-			t.Fatal(err)
-		}
+}
+
+// recordTranscript replaces one bundle's part of the transcript page, so that the bundles
+// can be recorded separately.
+func recordTranscript(t *testing.T, bundle, transcript string) {
+	t.Helper()
+	const file = "../../docs/reference/first-node-transcript.md"
+	page, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	heading := "\n## " + bundle + "\n\n```text\n"
+	before, rest, _ := strings.Cut(string(page), heading)
+	_, after, found := strings.Cut(rest, "```\n")
+	if !found {
+		t.Fatalf("%s has no section %q that begins with a text block", file, bundle)
+	}
+	if err := os.WriteFile(file, []byte(before+heading+transcript+"```\n"+after), 0o644); err != nil {
+		t.Fatal(err)
 	}
 }
 

@@ -101,10 +101,7 @@ func newLabWith(t *testing.T, limit time.Duration, f Firmware, image func() (str
 	if missing := Missing(f); len(missing) > 0 {
 		t.Skip("needs ", strings.Join(missing, ", "))
 	}
-	b, err := builtArtifacts()
-	if err != nil {
-		t.Fatal(err)
-	}
+	programs := must[string](t)(builtPrograms())
 	imageDir, err := image()
 	if err != nil {
 		t.Fatal(err)
@@ -128,7 +125,7 @@ func newLabWith(t *testing.T, limit time.Duration, f Firmware, image func() (str
 			t.Fatal(err)
 		}
 	}
-	s, err := NewSite(ctx, SiteConfig{Dir: dir, Programs: b.programs, ImageDir: imageDir, Loaders: loaders, Progress: t.Output()})
+	s, err := NewSite(ctx, SiteConfig{Dir: dir, Programs: programs, ImageDir: imageDir, Loaders: loaders, Progress: t.Output()})
 	if err != nil {
 		t.Fatal(err)
 	}

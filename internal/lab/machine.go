@@ -22,11 +22,13 @@ type MachineSpec struct {
 	UUID     string
 	Serial   string
 	MAC      string
-	PoolKind api.PoolKind  // pool kind for setup; the default depends on the architecture
-	MemoryMB int           // default 512
-	CPU      string        // QEMU's -cpu option; default: that of the firmware's board
-	Disks    []int64       // sizes in bytes
-	Lifetime time.Duration // the machine is killed after this long; default 30 minutes
+	PoolKind api.PoolKind // pool kind for setup; the default depends on the architecture
+	// Compression is the pool's compression. Under emulation, "off" saves minutes.
+	Compression string
+	MemoryMB    int           // default 512
+	CPU         string        // QEMU's -cpu option; default: that of the firmware's board
+	Disks       []int64       // sizes in bytes
+	Lifetime    time.Duration // the machine is killed after this long; default 30 minutes
 }
 
 // A Machine is a virtual machine on the lab's network segment. Its disks persist across

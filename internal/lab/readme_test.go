@@ -19,9 +19,14 @@ import (
 
 const readmeSection = "The first real machine"
 
-// quickKernelArgs turn off hardening and self-tests that are slow to emulate.
-const quickKernelArgs = "--arg mitigations=off --arg init_on_alloc=0 --arg cryptomgr.notests" +
-	" --arg norandmaps --arg hardened_usercopy=off --arg randomize_kstack_offset=off --arg apparmor=0 --arg audit=0"
+// quickKernelArgs turn off hardening and self-tests that are slow to emulate. On a busy
+// host, the kernel would also give up the TSC for a much slower clock.
+var quickKernelArgs = strings.Fields(`mitigations=off init_on_alloc=0 cryptomgr.notests
+	norandmaps hardened_usercopy=off randomize_kstack_offset=off apparmor=0 audit=0 tsc=reliable`)
+
+// quickCPU is QEMU's basic model. Emulated vector and string instructions are slower than
+// scalar code, above all when a root file system is unpacked.
+const quickCPU = "qemu64,+rdrand"
 
 // allowUnsigned is a resource that lets apt use the indexes of filterAptIndexes.
 const allowUnsigned = `  - file: {path: /etc/apt/apt.conf.d/90unsigned, content: "Acquire::AllowInsecureRepositories true;\nAPT::Get::AllowUnauthenticated true;\n"}
@@ -166,7 +171,7 @@ func newREADMERun(t *testing.T, ctx context.Context, programs string) *readmeRun
 	// QEMU emulates ERMS copies byte by byte, which slows unpacking the root file system.
 	cpu := "max,-erms,-la57"
 	if r.quick {
-		cpu = "qemu64,+rdrand" // emulated vector instructions are slower than scalar code
+		cpu = quickCPU
 	}
 	r.machine = must[*Machine](t)(r.site.Segment.NewMachine(ctx, dir, MachineSpec{
 		Name: "machine", Firmware: BIOS, UUID: "00112233-4455-6677-8899-aabbccdd0001", MAC: "52:54:00:77:00:01", Serial: "LAB00001",
@@ -204,7 +209,7 @@ func (r *readmeRun) follow(ctx context.Context, command string) {
 		r.fingerprint = sha256Hex.FindString(r.run(ctx, command, ""))
 	case is("./muster image build "):
 		if r.quick {
-			command = mustReplace(t, command, "--kernel generic", "--kernel cloud "+quickKernelArgs)
+			command = mustReplace(t, command, "--kernel generic", "--kernel cloud --arg "+strings.Join(quickKernelArgs, " --arg "))
 		}
 		if cache := labCache(); cache != "" {
 			command += " --cache " + cache

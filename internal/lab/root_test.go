@@ -19,12 +19,12 @@ import (
 // rootImage returns an image with a root file system, built once. Its Debian base is
 // cached across runs.
 var rootImage = sync.OnceValues(func() (string, error) {
-	b, err := builtArtifacts()
+	programs, err := builtPrograms()
 	if err != nil {
 		return "", err
 	}
 	return image.Build(context.Background(), image.Options{Name: "lab-root", Out: filepath.Join(builtDir, "image-root"), Cache: labCache(),
-		Host: filepath.Join(b.programs, "muster-host"), Progress: os.Stderr})
+		Host: filepath.Join(programs, "muster-host"), Args: quickKernelArgs, Progress: os.Stderr})
 })
 
 const (
@@ -49,7 +49,7 @@ func TestNodeRootInVM(t *testing.T) {
 	t.Parallel()
 	ctx, s := newLabWith(t, 10*time.Minute, BIOS, rootImage)
 	m := s.addMachine(t, ctx, 1, BIOS)
-	m.PoolKind = api.Btrfs
+	m.PoolKind, m.CPU = api.Btrfs, quickCPU
 	var st Stages
 	provisionMachine(t, ctx, s, m, &st)
 	must[Line](t)(m.WaitFor(ctx, 0, initTakesOver))

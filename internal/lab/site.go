@@ -321,7 +321,7 @@ func (s *Site) Surveyed(ctx context.Context, m *Machine) (api.Registration, erro
 
 // Approve fetches the setup plan and approves exactly that plan, as an operator does.
 func (s *Site) Approve(ctx context.Context, m *Machine, r api.SetupRequest) (api.SetupPlan, api.SetupGrant, error) {
-	r.Pool = cmp.Or(r.Pool, m.Pool())
+	r.Pool, r.Compression = cmp.Or(r.Pool, m.Pool()), cmp.Or(r.Compression, m.Compression)
 	plan, err := s.Operator.PlanSetup(ctx, m.UUID, r)
 	if err != nil {
 		return plan, api.SetupGrant{}, err

@@ -5,8 +5,9 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
-	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -41,18 +42,37 @@ resources:
   after: ["file:/etc/keeper.sh", "file:/etc/systemd/system/keeper.service"]
 `
 
+var (
+	kernelRestarts = regexp.MustCompile(`reboot: Restarting system`)
+	kernelPanics   = regexp.MustCompile(`Kernel panic .* Unable to mount root`)
+	keptData       = regexp.MustCompile(`keeper has run in 2 roots`)
+)
+
 // TestImageUpgradeInVM upgrades two virtual machines to a good image, then to one that
 // does not boot. It takes many minutes; run it with scripts/slow ImageUpgradeInVM.
 func TestImageUpgradeInVM(t *testing.T) {
-	ctx, s := newLabWith(t, 40*time.Minute, BIOS, rootImage)
+	ctx, s := newLabWith(t, time.Hour, BIOS, rootImage)
 	good := addSecondImage(t, ctx, s)
-	var machines []*Machine
-	var ids []string
-	for n := range 2 {
-		m := s.addMachine(t, ctx, n+1, BIOS)
-		m.PoolKind, m.Lifetime = api.Btrfs, time.Hour
-		provisionMachine(t, ctx, s, m, new(Stages))
-		machines, ids = append(machines, m), append(ids, s.linked(t, ctx, m, time.Time{}))
+	machines, ids := make([]*Machine, 2), make([]string, 2)
+	var setups sync.WaitGroup
+	for i := range machines {
+		m := s.addMachine(t, ctx, i+1, BIOS)
+		m.PoolKind, m.Compression, m.CPU, m.MemoryMB, m.Lifetime = api.Btrfs, "off", quickCPU, 1024, time.Hour
+		for n := range m.Disks { // room for two uncompressed roots
+			if err := os.Truncate(m.Disk(n), 4<<30); err != nil {
+				t.Fatal(err)
+			}
+		}
+		machines[i] = m
+		setups.Go(func() {
+			t.Run("set up "+m.Name, func(t *testing.T) {
+				provisionMachine(t, ctx, s, m, new(Stages))
+				ids[i] = s.linked(t, ctx, m, time.Time{})
+			})
+		})
+	}
+	if setups.Wait(); t.Failed() {
+		return
 	}
 	file := filepath.Join(s.Dir, "keeper.yaml")
 	if err := os.WriteFile(file, []byte(dataModule), 0o600); err != nil {
@@ -61,18 +81,23 @@ func TestImageUpgradeInVM(t *testing.T) {
 	must[string](t)(s.CLI(ctx, "module", "add", file, "--wait"))
 	link := func(i int) *api.NodeLink { return must[api.NodeDetail](t)(s.Operator.Node(ctx, ids[i])).Link }
 
-	must[string](t)(s.CLI(ctx, "node", "reboot", ids[0], ids[1], "--image", good.Name, "--wait"))
+	marks := []int{machines[0].Mark(), machines[1].Mark()}
+	t.Log(must[string](t)(s.CLI(ctx, "node", "reboot", ids[0], ids[1], "--image", good.Name, "--wait")))
+	var down, up [2]time.Time
 	for i, m := range machines {
 		if got := link(i).Image.Name; got != good.Name {
 			t.Errorf("%s runs image %q, want %s", m.Name, got, good.Name)
 		}
-		if !slices.ContainsFunc(m.Lines(0), func(l Line) bool { return strings.Contains(l.Text, "keeper has run in 2 roots") }) {
-			t.Errorf("%s lost the data in /var/lib%s", m.Name, m.Tail())
-		}
+		down[i], up[i] = printedAt(t, m, marks[i], kernelRestarts), printedAt(t, m, marks[i], keptData)
+		printedAt(t, m, marks[i], regexp.MustCompile("boots "+good.Name+","))
+		t.Logf("%s restarted at %s and had its data back at %s", m.Name, down[i].Format(time.TimeOnly), up[i].Format(time.TimeOnly))
 		report := must[api.NodeReport](t)(s.Operator.NodeReport(ctx, ids[i]))
 		if report.Notable == nil || slices.ContainsFunc(slices.Concat(report.Report.Lines, report.Notable.Lines), func(l resource.Line) bool { return l.Drift }) {
 			t.Errorf("%s must configure its new root without drift: %+v", m.Name, report)
 		}
+	}
+	if down[0].Before(up[1]) && down[1].Before(up[0]) {
+		t.Error("both machines were down at once")
 	}
 
 	broken := good
@@ -86,9 +111,12 @@ func TestImageUpgradeInVM(t *testing.T) {
 	}
 	must[api.Image](t)(s.Operator.AddImage(ctx, broken))
 	boots := []string{link(0).BootID, link(1).BootID}
-	if out, err := s.CLI(ctx, "node", "reboot", ids[0], ids[1], "--image", broken.Name, "--deadline", "2m", "--wait"); err == nil {
+	marks = []int{machines[0].Mark(), machines[1].Mark()}
+	out, err := s.CLI(ctx, "node", "reboot", ids[0], ids[1], "--image", broken.Name, "--deadline", "3m", "--wait")
+	if err == nil {
 		t.Fatalf("the upgrade to an unbootable image succeeded:\n%s", out)
 	}
+	t.Log(out, err)
 	r := must[[]api.Rollout](t)(s.Operator.Rollouts(ctx, api.RolloutFilter{Active: true}))[0]
 	canary := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed })
 	if r.State != api.RolloutHalted || canary < 0 {
@@ -99,19 +127,34 @@ func TestImageUpgradeInVM(t *testing.T) {
 			t.Errorf("%s is assigned image %s, want %s", m.Name, got, good.Name)
 		}
 	}
-	machines[canary].Cut()
-	if err := machines[canary].PowerOn(); err != nil {
-		t.Fatal(err)
-	}
+	// The kernel restarts after a panic, so the canary recovers without a power cycle.
+	must[Line](t)(machines[canary].WaitFor(ctx, marks[canary], kernelPanics))
 	if err := s.Until(ctx, "the canary is back in service with its previous image", func() (bool, error) {
 		n, err := s.Operator.Node(ctx, ids[canary])
 		return err == nil && n.State == api.NodeInService && n.Link.BootID != boots[canary] && n.Link.Image.Name == good.Name, err
 	}); err != nil {
 		t.Fatalf("%v%s", err, machines[canary].Tail())
 	}
-	if other := 1 - canary; link(other).BootID != boots[other] || r.Nodes[other].Step != api.RebootPending {
-		t.Errorf("%s was touched: %+v", machines[other].Name, r.Nodes[other])
+	must[Line](t)(machines[canary].WaitFor(ctx, marks[canary], keptData))
+	other := 1 - canary
+	r = must[api.RolloutDetail](t)(s.Operator.Rollout(ctx, r.ID)).Rollout
+	if r.State != api.RolloutHalted || r.Nodes[other].Step != api.RebootPending || link(other).BootID != boots[other] ||
+		slices.ContainsFunc(machines[other].Lines(marks[other]), func(l Line) bool { return kernelRestarts.MatchString(l.Text) }) {
+		t.Errorf("%s was touched: %+v", machines[other].Name, r)
 	}
+}
+
+// printedAt returns when a machine first printed a matching line after the mark. It fails
+// the test if there is none yet.
+func printedAt(t *testing.T, m *Machine, mark int, re *regexp.Regexp) time.Time {
+	t.Helper()
+	for _, l := range m.Lines(mark) {
+		if re.MatchString(l.Text) {
+			return time.Now().Add(l.At - m.Since())
+		}
+	}
+	t.Fatalf("%s has not printed %q%s", m.Name, re, m.Tail())
+	return time.Time{}
 }
 
 // addSecondImage adds a copy of rootImage whose root has another hash, so that nodes

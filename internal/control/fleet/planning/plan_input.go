@@ -44,10 +44,10 @@ type FleetState struct {
 	Secrets         map[string]int64 // the newest version of each secret
 	Budget          api.Budget
 	Booters         []api.BooterStatus // read only while there is a reboot rollout
-	Seed            uint64      // constant for the lifetime of the fleet
-	NextBlueprintID string      // ID for a blueprint planned from this state
-	Nodes           []FleetNode // nodes in the fleet or in the blueprint, sorted by ID
-	Version         int64       // unchanged for as long as the state is unchanged
+	Seed            uint64             // constant for the lifetime of the fleet
+	NextBlueprintID string             // ID for a blueprint planned from this state
+	Nodes           []FleetNode        // nodes in the fleet or in the blueprint, sorted by ID
+	Version         int64              // unchanged for as long as the state is unchanged
 }
 
 // FleetNode is a node together with its agent's latest reports.
