@@ -26,8 +26,8 @@ func TestPlacedEtcd(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	f := &etcdFleet{realFleet: newRealFleet(t)}
-	f.debian, f.timeout = root, 10*time.Minute // each machine installs packages
+	f := &etcdFleet{realFleet: newRealFleet(t), replicas: 3}
+	f.debian, f.timeout = root, 4*time.Minute // each machine installs packages
 	for range 4 {
 		f.addMachine(0).enroll(nil)
 	}
@@ -38,12 +38,13 @@ func TestPlacedEtcd(t *testing.T) {
 		minimum int
 		run     func()
 	}{
-		{"drain", 2, f.testDrain},
-		{"reboot", 2, func() { f.startReboot()() }},
 		{"module removal", 0, f.testModuleRemoval},
+		{"scale down and up", 1, f.testScale}, // soon after all members have announced a stop
 		{"version", 2, f.testVersion},
 		{"node removal", 2, f.testNodeRemoval},
 		{"removal of a drained node", 2, f.testDrainedNodeRemoval},
+		{"drain", 2, f.testDrain},
+		{"reboot", 2, func() { f.startReboot()() }},
 	} {
 		passed := t.Run(c.name, func(t *testing.T) {
 			f.forSubtest(t)
@@ -67,33 +68,46 @@ func TestPlacedEtcd(t *testing.T) {
 type etcdFleet struct {
 	*realFleet
 	version  int64
+	replicas int
 	attempts int
 	acked    []string     // owned by the writer while it runs
 	writes   atomic.Int64 // length of acked
 }
 
-// awaitCluster waits until the current version has three verified placements, and they
+// awaitCluster waits until the current version has all its placements verified, and they
 // are the cluster's only members. It returns their machines.
 func (f *etcdFleet) awaitCluster() (members []*realMachine) {
 	f.Helper()
-	f.waitUntil("the cluster consists of three verified placements", func() bool {
+	f.waitUntil("the cluster consists of the verified placements", func() bool {
 		placements := f.verifiedPlacements("etcd")
-		if len(placements) != 3 || f.rollout("etcd").State != api.RolloutCompleted {
+		if len(placements) != f.replicas || f.rollout("etcd").State != api.RolloutCompleted {
 			return false
 		}
 		members = slices.SortedFunc(maps.Keys(placements), func(a, b *realMachine) int { return strings.Compare(a.name, b.name) })
-		var list struct{ Members []struct{ Name string } }
-		if callEtcd(members[0], "cluster/member/list", struct{}{}, &list) != nil || len(list.Members) != len(placements) {
+		names := listEtcdMembers(members[0])
+		if len(names) != len(placements) {
 			return false
 		}
 		for _, p := range placements {
-			if p.Version != f.version || !slices.Contains(list.Members, struct{ Name string }{p.Name + "-" + p.ID}) {
+			if p.Version != f.version || !slices.Contains(names, p.Name+"-"+p.ID) {
 				return false
 			}
 		}
 		return true
 	})
 	return members
+}
+
+// listEtcdMembers returns the names of the members that m knows, or nil if it does not respond.
+func listEtcdMembers(m *realMachine) (names []string) {
+	var list struct{ Members []struct{ Name string } }
+	if callEtcd(m, "cluster/member/list", struct{}{}, &list) != nil {
+		return nil
+	}
+	for _, member := range list.Members {
+		names = append(names, member.Name)
+	}
+	return names
 }
 
 // callEtcd calls etcd's JSON API on one machine.
@@ -190,7 +204,23 @@ func (f *etcdFleet) testVersion() {
 	}
 }
 
-func (f *etcdFleet) testNodeRemoval() { f.replaceNode(f.awaitCluster()[0]) }
+// One member cannot form a quorum of three, so the others must leave before they stop.
+func (f *etcdFleet) testScale() {
+	f.replicas, f.version = 1, f.addShippedModule("etcd", "replicas: 3, minimum: 2", "replicas: 1, minimum: 1")
+	f.awaitCluster()
+	f.awaitWrite()
+	f.replicas, f.version = 3, f.addShippedModule("etcd")
+}
+
+// The member must leave by itself. Until the leader evicted it, one more failure would cost
+// the quorum.
+func (f *etcdFleet) testNodeRemoval() {
+	members := f.awaitCluster()
+	f.replaceNode(members[0])
+	if names := listEtcdMembers(members[1]); len(names) != f.replicas {
+		f.Errorf("after the removal, the members are %v, want %d", names, f.replicas)
+	}
+}
 
 func (f *etcdFleet) testDrainedNodeRemoval() {
 	m := f.awaitCluster()[0]
@@ -210,12 +240,27 @@ func (f *etcdFleet) replaceNode(m *realMachine) {
 // A module that was removed by mistake returns with the same placements and their data.
 func (f *etcdFleet) testModuleRemoval() {
 	before := f.verifiedPlacements("etcd")
+	memberIDs := func() (ids []string) {
+		for _, m := range f.awaitCluster() {
+			var status struct {
+				Header struct {
+					ID string `json:"member_id"`
+				}
+			}
+			f.mustSucceed(nil, callEtcd(m, "maintenance/status", struct{}{}, &status))
+			ids = append(ids, status.Header.ID)
+		}
+		return ids
+	}
+	ids := memberIDs()
 	f.removeModule("etcd")
 	for m := range before {
 		f.awaitStopped(m)
 	}
 	f.mustSucceed(f.admin.SetDesiredVersion(f.Context(), "etcd", f.version))
-	f.awaitCluster()
+	if after := memberIDs(); !slices.Equal(ids, after) {
+		f.Errorf("the member IDs were %v and are %v; want no member to have left", ids, after)
+	}
 	if after := f.verifiedPlacements("etcd"); !maps.EqualFunc(before, after, func(a, b api.BlueprintPlacement) bool { return a.ID == b.ID }) {
 		f.Errorf("the placements were %v and are %v", slices.Collect(maps.Values(before)), slices.Collect(maps.Values(after)))
 	}

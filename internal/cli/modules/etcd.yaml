@@ -1,11 +1,12 @@
 # A three-member etcd cluster with a quorum of two. The first member starts alone. The
-# others join as learners, and are promoted and reported up once they have caught up.
-# A member that is removed leaves the cluster; one that is no longer placed is evicted
-# after a minute without a response. Moving or updating a member requires one spare
-# node. If the first member is lost before another has joined, the cluster does not
-# start: remove the module and add it again. If all members are lost at once, the
-# cluster restarts empty. There is no authentication or TLS, so keep ports 2379 and
-# 2380 on a private network.
+# others join as learners, and are promoted and reported up once they have caught up. A
+# member that is moved, drained or scaled away leaves the cluster before it stops. One
+# that is lost and no longer placed is evicted after a minute without a response. If the
+# module is removed and restored, the cluster returns with its data. Moving or updating
+# a member requires one spare node. If the first member is lost before another has
+# joined, the cluster does not start: remove the module and add it again. If all members
+# are lost at once, the cluster restarts empty. The module writes keys under /muster/.
+# There is no authentication or TLS, so keep ports 2379 and 2380 on a private network.
 module: etcd
 place: {replicas: 3, minimum: 2}
 moves: surge
@@ -23,7 +24,6 @@ resources:
       set -eu
       name={{ placement.name }}-{{ placement.id }} url=http://{{ node.address }}:2380
       data=/var/lib/etcd/{{ placement.id }}
-      while [ -e /run/etcd-left-{{ placement.id }} ]; do sleep 1; done # the member has left; wait until etcd-keep restarts
 
       # members sets $all to the member list of a peer that has quorum.
       members() {
@@ -37,11 +37,12 @@ resources:
       export ETCDCTL_API=3
       cluster=$name=$url state=new
       if [ -d "$data/member" ] && members && ! echo "$all" | grep -qF "$url,"; then
-        rm -rf "$data" # this member was evicted
+        touch "$data.left" # a cluster exists, so never start another
+        rm -rf "$data"
       fi
       if [ ! -d "$data/member" ]; then
         until members; do
-          if [ {{ placement.first }} = yes ]; then break; fi
+          if [ {{ placement.first }} = yes ] && [ ! -e "$data.left" ]; then break; fi
           sleep 1
         done
         if [ -n "${all:-}" ]; then
@@ -72,7 +73,8 @@ resources:
       # no longer placed and have been unreachable for a minute.
       export ETCDCTL_API=3
       ctl="etcdctl --command-timeout=5s"
-      rm -f /run/etcd-left-{{ placement.id }}
+      # The announcement of the last stop does not expire while the whole cluster is down.
+      until $ctl del /muster/stopping/{{ placement.id }} >/dev/null 2>&1; do sleep 1; done
       mkdir -p /run/etcd-silent
       while sleep 1; do
         status=$($ctl endpoint status --write-out=fields 2>/dev/null) || continue
@@ -96,14 +98,30 @@ resources:
     path: /etc/etcd/leave
     template: |
       #!/bin/sh
-      # Leaves the cluster when the service is stopped, except during a reboot, so that
-      # this member no longer counts toward the quorum.
+      # Leaves the cluster, so that this member no longer counts toward the quorum. It runs
+      # while etcd still does, because the removal may need this member's vote. The member
+      # stays during a restart or a reboot, and if all members stop together.
       [ "$(systemctl is-system-running)" != stopping ] || exit 0
-      touch /run/etcd-left-{{ placement.id }}
+      systemctl list-jobs --no-legend etcd.service | grep -qw stop || exit 0
       export ETCDCTL_API=3
-      ctl="etcdctl --command-timeout=20s --endpoints=$(cat /etc/etcd/peers)"
-      id=$($ctl member list | grep -F "http://{{ node.address }}:2380," | cut -d , -f 1)
-      [ -z "$id" ] || $ctl member remove "$id"
+      ctl="etcdctl --command-timeout=5s"
+      me=$($ctl member list | grep -F "http://{{ node.address }}:2380," | cut -d , -f 1)
+      [ -n "$me" ] || exit 0
+
+      # Announce the stop, and give the others time to announce theirs.
+      lease=$($ctl lease grant 20 | cut -d ' ' -f 2)
+      $ctl put --lease="$lease" /muster/stopping/{{ placement.id }} "$me" || exit 0
+      sleep 5
+
+      # etcd refuses a removal for some seconds after a member has connected.
+      for attempt in 1 2 3 4 5; do
+        stopping=$($ctl get --consistency=s --prefix --print-value-only /muster/stopping/) || exit 0
+        staying=$($ctl member list | grep 'false$' | cut -d , -f 1 | grep -vxF -e "$me" -e "$stopping" | head -n 1) # not a learner
+        [ -n "$staying" ] || exit 0
+        $ctl move-leader "$staying" 2>/dev/null # avoids an election; fails unless this is the leader
+        $ctl member remove "$me" && exit 0
+        sleep 2
+      done
 - directory: {path: /etc/systemd/system/etcd.service.d}
 - file:
     path: /etc/systemd/system/etcd.service.d/muster.conf
@@ -114,6 +132,7 @@ resources:
       Type=exec
       ExecStart=
       ExecStart=/bin/sh /etc/etcd/start
+      ExecStop=+/bin/sh /etc/etcd/leave
       Restart=always
       RestartSec=1
 - file:
@@ -125,7 +144,6 @@ resources:
       StartLimitIntervalSec=0
       [Service]
       ExecStart=/bin/sh /etc/etcd/keep
-      ExecStop=/bin/sh /etc/etcd/leave
       Restart=always
       RestartSec=1
       [Install]
