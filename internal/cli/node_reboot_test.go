@@ -51,6 +51,9 @@ func TestUpgradeImagesHowTo(t *testing.T) {
 				if r := f.latestRollout(); r.Updated != 1 {
 					t.Errorf("the broken image reached %d nodes, want 1", r.Updated)
 				}
+			case strings.HasPrefix(command, "rollout undo"): // the rollback inherits the short deadline, so wait for the node first
+				f.eventually("node ls", `(?s)(in_service +in_service [^\n]* simulated-2.*){2}`)
+				f.succeed(command)
 			case command == "node ls":
 				f.succeed(command, `web1 .* simulated-2`, `web2 .* simulated-2`)
 			default:

@@ -249,7 +249,9 @@ func TestImpostorGetsNothing(t *testing.T) {
 		return r.State == api.AwaitingSetup && r.LastSetupError != ""
 	})
 	close(release)
-	if r := in.registration(uuid); !strings.Contains(r.LastSetupError, rec.Address) || r.BoundKeyID != "" {
+	// The booter's status report can arrive before the impostor's announcement.
+	r := in.registration(uuid)
+	if !strings.Contains(r.LastSetupError, rec.Address) && !strings.Contains(r.LastSetupError, "no longer holds its connection") || r.BoundKeyID != "" {
 		t.Errorf("reason = %q, key = %q; want the impostor's address and no key", r.LastSetupError, r.BoundKeyID)
 	}
 	in.stop()
