@@ -30,7 +30,6 @@ type engine interface {
 	// rewritePlaceholders converts $1 placeholders to the engine's syntax.
 	rewritePlaceholders(text string) string
 	beginWriteSQL() string // statement that starts a write transaction
-	beginReadSQL() string  // statement that starts a snapshot read
 	classifyError(err error) errorClass
 	// checkPresent returns an error if the open database was removed or replaced.
 	checkPresent() error
@@ -172,7 +171,6 @@ func (e *sqlite) close() error {
 
 func (*sqlite) dialect() goose.Dialect { return goose.DialectSQLite3 }
 func (*sqlite) beginWriteSQL() string  { return "BEGIN IMMEDIATE" }
-func (*sqlite) beginReadSQL() string   { return "BEGIN DEFERRED" }
 func (*sqlite) isShared() bool         { return false }
 
 // rewritePlaceholders converts $n to ?n, which binds by number like PostgreSQL's $n. SQLite's own
@@ -253,7 +251,6 @@ func (*postgres) checkPresent() error                    { return nil }
 func (*postgres) dialect() goose.Dialect                 { return goose.DialectPostgres }
 func (*postgres) rewritePlaceholders(text string) string { return text }
 func (*postgres) beginWriteSQL() string                  { return "BEGIN ISOLATION LEVEL SERIALIZABLE" }
-func (*postgres) beginReadSQL() string                   { return "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY" }
 func (*postgres) isShared() bool                         { return true }
 
 func (*postgres) classifyError(err error) errorClass {

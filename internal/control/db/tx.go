@@ -260,30 +260,37 @@ func (d *DB) Snapshot(ctx context.Context, name string, f func(*ReadTx) error) e
 	return d.publicReadError(ctx, name, d.retryRead(ctx, func() error { return d.runSnapshot(ctx, f) }))
 }
 
-func (d *DB) runSnapshot(ctx context.Context, f func(*ReadTx) error) (err error) {
-	// Only the start is limited, since a snapshot may read the whole audit log.
-	start, cancel := context.WithTimeout(ctx, readTimeout)
+func (d *DB) runSnapshot(caller context.Context, f func(*ReadTx) error) error {
+	ctx, cancel := context.WithCancel(caller)
 	defer cancel()
-	c, err := d.readPool.Conn(start)
+	// Only the start is limited, since a snapshot may read the whole audit log.
+	limit := time.AfterFunc(readTimeout, cancel)
+	tx, err := d.readPool.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelRepeatableRead, ReadOnly: true})
+	if !limit.Stop() {
+		return context.DeadlineExceeded
+	}
 	if err != nil {
 		return err
 	}
-	defer func() {
-		if err != nil {
-			if _, rollbackErr := c.ExecContext(context.WithoutCancel(ctx), "ROLLBACK"); rollbackErr != nil {
-				c.Raw(func(any) error { return driver.ErrBadConn })
-			}
+	defer tx.Rollback()
+	var unprepared []*Query
+	if err := f(&ReadTx{ctx: caller, rows: func(q *Query, args []any) (*sql.Rows, error) {
+		if st, ok := d.readStmts.Load(q); ok {
+			return tx.StmtContext(caller, st.(*sql.Stmt)).QueryContext(caller, args...)
 		}
-		c.Close()
-	}()
-	if _, err := c.ExecContext(start, d.engine.beginReadSQL()); err != nil {
-		return err
-	}
-	if err := f(&ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {
-		return c.QueryContext(ctx, d.engine.rewritePlaceholders(q.Text), args...)
+		unprepared = append(unprepared, q)
+		return tx.QueryContext(caller, d.engine.rewritePlaceholders(q.Text), args...)
 	}}); err != nil {
 		return err
 	}
-	_, err = c.ExecContext(ctx, "COMMIT")
-	return err
+	if err := tx.Commit(); err != nil {
+		return err
+	}
+	// Preparing takes a connection from the pool, so it could deadlock during the snapshot.
+	limit.Reset(readTimeout)
+	defer limit.Stop()
+	for _, q := range unprepared {
+		d.preparedRead(ctx, q) // after an error, the next snapshot tries again
+	}
+	return nil
 }

@@ -33,7 +33,8 @@ var startTime = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 
 // A simulation is the state of one scenario run.
 type simulation struct {
-	ctx         context.Context
+	ctx         context.Context // never canceled, because watching it would cost a goroutine per query
+	interrupted func() error    // returns why the run must end early, or nil
 	rng         *rand.Rand
 	now         time.Time
 	queue       eventQueue
@@ -84,7 +85,7 @@ func Run(ctx context.Context, s Scenario) (r Result, err error) {
 		return r, err
 	}
 	defer os.RemoveAll(dir)
-	w := &simulation{ctx: ctx, dir: dir, explain: s.Explain, now: startTime, rng: rand.New(rand.NewPCG(s.Seed, 7)), names: map[string]*machine{}, nodes: map[string]*machine{}, drives: map[string]*drive{}, versions: map[string]*version{}, invariants: newInvariants()}
+	w := &simulation{ctx: context.WithoutCancel(ctx), interrupted: ctx.Err, dir: dir, explain: s.Explain, now: startTime, rng: rand.New(rand.NewPCG(s.Seed, 7)), names: map[string]*machine{}, nodes: map[string]*machine{}, drives: map[string]*drive{}, versions: map[string]*version{}, invariants: newInvariants()}
 	if err := w.plane.create(w, s.Seed); err != nil {
 		return r, err
 	}
@@ -112,14 +113,14 @@ func (w *simulation) close() {
 
 // run processes events until the given time or the first failure.
 func (w *simulation) run(until time.Time) {
-	for len(w.failures) == 0 && w.ctx.Err() == nil && len(w.queue) > 0 && !w.queue[0].at.After(until) {
+	for len(w.failures) == 0 && w.interrupted() == nil && len(w.queue) > 0 && !w.queue[0].at.After(until) {
 		e := heap.Pop(&w.queue).(event)
 		w.now = e.at
 		w.load.Events++
 		e.do()
 		w.plane.processAudit()
 	}
-	if err := w.ctx.Err(); err != nil {
+	if err := w.interrupted(); err != nil {
 		w.fail("the simulation timed out: %v", err)
 	} else if len(w.failures) == 0 {
 		w.now = until
