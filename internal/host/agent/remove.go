@@ -66,6 +66,11 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 		if current, err = m.Read(o.Ref); err == nil && current != nil {
 			err = errors.New("still exists after removal; will retry")
 		}
+	case err == nil && how == resource.RemovalUnmount:
+		id := current[resource.FieldID]
+		if current, err = m.Read(o.Ref); err == nil && current != nil && current[resource.FieldID] == id {
+			err = errors.New("still mounted after unmounting; will retry")
+		}
 	}
 	if err != nil && line.Outcome == resource.OutcomeChanged {
 		line.Outcome, line.Action, line.Reason = resource.OutcomeFailed, "", err.Error()
