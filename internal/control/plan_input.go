@@ -32,7 +32,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 			Labels: from.Labels, Reservoir: from.Reservoir, Disconnected: from.Link == nil || !from.Link.Linked, Floor: from.DeclaredGeneration, Planned: from.PlannedGeneration,
 			Values: from.Own.Values, Own: from.Own.Resources}
 		if n.Disconnected {
-			n.InitrdOnlyImage = from.InitrdOnlyImage
+			n.InitrdOnlyImage, n.LastContact = from.InitrdOnlyImage, lastContact(from, now)
 		}
 		n.Forced, n.Boot = from.ForceReason != "", plannedBoot(from)
 		n.Disks = plannedDisks(from)
@@ -56,6 +56,18 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		}
 	}
 	return in
+}
+
+// lastContact returns when the node's agent last polled or reported. It ignores a time in
+// the future, which came from a clock that was ahead.
+func lastContact(from *planning.FleetNode, now time.Time) (last time.Time) {
+	if !from.ReceivedAt.After(now) {
+		last = from.ReceivedAt
+	}
+	if l := from.Link; l != nil && l.LastLinked.After(last) && !l.LastLinked.After(now) {
+		last = l.LastLinked
+	}
+	return last
 }
 
 // addClaims adds the schedulers that hold workload claims to the node and its disks.

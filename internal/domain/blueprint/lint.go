@@ -43,7 +43,7 @@ type linter struct {
 	names  map[string]string
 	firsts map[string]string // name of each module's first replica
 	used   map[key]bool
-	twice  map[key]bool // modules that may have several replicas on one node
+	twice  map[key]bool // caches allowsTwoPerNode
 	found  []string
 }
 
@@ -59,11 +59,20 @@ func (l *linter) checkModules() {
 				l.addFinding("module %s version %d is out of order or duplicated", m.Name, m.Version)
 			}
 		}
-		l.twice[key{m.Name, m.Version}] = m.Place.Replicas > 0 && m.AllowsTwoPerNode()
 		for _, err := range m.Validate() {
 			l.addFinding("%v", err)
 		}
 	}
+}
+
+// allowsTwoPerNode reports whether a node may have several replicas of m. Finding out
+// renders the module twice, so it is done only when needed.
+func (l *linter) allowsTwoPerNode(m *module.Module) bool {
+	k := key{m.Name, m.Version}
+	if _, known := l.twice[k]; !known {
+		l.twice[k] = m.Place.Replicas > 0 && m.AllowsTwoPerNode()
+	}
+	return l.twice[k]
 }
 
 func (l *linter) checkNode(n *api.BlueprintNode) {
@@ -85,14 +94,14 @@ func (l *linter) checkNode(n *api.BlueprintNode) {
 			ports[p.Port] = p.Name
 		}
 		m := l.r.modules[key{p.Module, p.Version}]
-		if m == nil || p.Gone() || l.twice[key{p.Module, p.Version}] {
+		if m == nil || p.Gone() {
 			continue
 		}
 		place := p.Module
 		if m.Place.EachDisk {
 			place += " on disk " + p.Disk
 		}
-		if other, twice := places[place]; twice {
+		if other, twice := places[place]; twice && !l.allowsTwoPerNode(m) {
 			on("%s and %s are both placements of %s", other, p.Name, place)
 		}
 		places[place] = p.Name

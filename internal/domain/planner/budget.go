@@ -22,6 +22,7 @@ type evidence struct {
 	confirmed int          // reliable, with fresh health
 	disrupted map[int]bool // nodes on which muster has taken a placement down for now
 	probed    bool         // fresh health has been requested
+	stale     []*node      // once probed: the nodes with reliable placements but no fresh health
 }
 
 // discount takes a placement of module k out of the evidence e.
@@ -142,10 +143,29 @@ func (p *plan) countOthers(k *moduleState, n *node, at []int, need int) (up int,
 		// Ask the fresh nodes too, so that all the answers are fresh together.
 		if other, _ := p.at(k.all[i]); p.isReliable(k, other, k.all[i].at) {
 			p.requestProbe(other)
+			if last := len(e.stale) - 1; !other.isFresh() && (last < 0 || e.stale[last] != other) {
+				e.stale = append(e.stale, other)
+			}
 		}
 	}
 	e.probed = true
-	return up, fmt.Sprintf("waiting for the other placements of %s to confirm their health", k.name)
+	return up, fmt.Sprintf("waiting for %s to confirm the health of %s", e.describeStale(n), k.name)
+}
+
+// describeStale names the first nodes without fresh health. It prefers those other than n.
+func (e *evidence) describeStale(n *node) string {
+	const maxNames = 3
+	var names []string
+	for _, other := range e.stale {
+		switch {
+		case other == n && len(e.stale) > 1:
+		case len(names) == maxNames:
+			return api.JoinList(names) + " and others"
+		default:
+			names = append(names, other.title())
+		}
+	}
+	return api.JoinList(names)
 }
 
 // dataBlocker returns why removing the given placements of a module, all on node n,

@@ -26,6 +26,37 @@ func TestStopNeedsFreshEvidence(t *testing.T) {
 	f.expectVersions("1-1")
 }
 
+func TestRolloutWaitsForSlowNode(t *testing.T) {
+	f := appFleet(t, 3, "a", threeReplicas)
+	f.want(appModule(2, "b", threeReplicas))
+	for _, state := range []api.RolloutState{api.RolloutProgressing, api.RolloutStalled, api.RolloutStalled} {
+		f.node("n3").Seen.Age = time.Minute
+		f.plan()
+		f.expectVersions("111")
+		f.expectRollout(state)
+		f.expectReport("waiting for n3 to confirm the health of app")
+		f.now = f.now.Add(time.Hour)
+	}
+	if reason := f.appRollout().Reason; !strings.Contains(reason, "waiting for n3") {
+		t.Errorf("the rollout is stalled with %q, which does not name n3", reason)
+	}
+	f.advance(0)
+	f.converge()
+	f.expectVersions("222")
+	f.expectRollout(api.RolloutCompleted)
+}
+
+func TestDisconnectionCountsFromLastContact(t *testing.T) {
+	f := appFleet(t, 3, "a", eachNode+noRollback)
+	f.want(appModule(2, "b", eachNode+noRollback))
+	f.plan()
+	f.node("n1").Disconnected, f.node("n1").LastContact = true, f.now.Add(90*time.Second)
+	f.advance(3 * time.Minute)
+	f.expectRollout(api.RolloutProgressing)
+	f.advance(30 * time.Second)
+	f.expectRollout(api.RolloutHalted)
+}
+
 func TestFleetBudget(t *testing.T) {
 	for name, c := range map[string]struct {
 		budget api.Budget

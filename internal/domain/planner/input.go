@@ -57,6 +57,10 @@ type Node struct {
 	Own          []resource.Resource // the node's own resources, which no module may conflict with
 	Seen         *Seen               // nil if the agent has never reported
 
+	// LastContact is when a disconnected agent last polled or reported. On a slow network,
+	// reports still arrive while the agent counts as disconnected between two polls.
+	LastContact time.Time
+
 	Boot Boot
 	// InitrdOnlyImage is the name of the node's image if that image cannot apply
 	// declarations. Nothing is placed on such a node.

@@ -12,8 +12,8 @@ import (
 // before it counts as failed.
 const maxInterruptions = 3
 
-// disconnectTimeout is how long after a change its node may be disconnected before the
-// change counts as failed. Restarting the network or the agent disconnects it briefly.
+// disconnectTimeout is how long a node may be silent after a change before the change
+// counts as failed. Restarting the network or the agent disconnects it briefly.
 const disconnectTimeout = 2 * time.Minute
 
 // minHealthy returns how long a placement of m must stay healthy to be verified.
@@ -127,7 +127,7 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	case v.StartedAt.IsZero() || n.isFrozen():
 		return ""
 	case n.in.Disconnected:
-		if p.hasPassed(v.StartedAt.Add(min(deadline, disconnectTimeout))) {
+		if limit := min(deadline, disconnectTimeout); p.hasPassed(v.StartedAt.Add(limit)) && p.hasPassed(n.in.LastContact.Add(limit)) {
 			return "its node disconnected after the change"
 		}
 	case seen != nil && seen.Failed:

@@ -206,6 +206,11 @@ func (p *controlPlane) runPlanner() {
 	if p.w.explain {
 		p.logPlan(report)
 	}
+	for _, l := range report.Refused {
+		if strings.HasPrefix(l.Text, "the plan is invalid") {
+			p.w.fail("%s", l.Text)
+		}
+	}
 	for _, id := range report.Probes {
 		for _, q := range slices.Clone(p.parked[id]) {
 			p.recheckPoll(q, false)

@@ -129,9 +129,17 @@ func (g *generator) addDisruption() {
 			g.addLater(5*time.Minute, "rollout reboot %s", g.pickOne([]string{"pause", "undo"}))
 		}
 	default:
+		var names []string
 		for _, i := range g.rng.Perm(len(g.active))[:2+g.rng.IntN(2)] {
-			g.addStep("node %s quiesce", g.active[i])
-			g.addLater(2*time.Hour, "node %s resume", g.active[i])
+			names = append(names, g.active[i])
+		}
+		for _, name := range names {
+			if len(g.active) > minMachines && g.rng.IntN(4) == 0 {
+				g.removeNode(name, "graceful_remove")
+				continue
+			}
+			g.addStep("node %s quiesce", name)
+			g.addLater(2*time.Hour, "node %s resume", name)
 		}
 	}
 }

@@ -32,6 +32,16 @@ type drain struct {
 	forced      bool
 	exempt      bool // the node was disconnected at that time, or was quiesced because it ran nothing
 	done        bool // the node has stopped them
+	quiesced    bool // and the control plane has recorded that
+}
+
+// A removal is an operator's request to remove a node gracefully. Replicas move off the
+// node under their modules' budgets. Stopping anything else takes the node out of service
+// until it is decommissioned.
+type removal struct {
+	decided bool // the target has no placement left on the node
+	exempt  bool // the node has been disconnected since, or was quiesced outside the budget
+	stopped bool // the node is out of service
 }
 
 // injectFault makes a change that muster did not choose, and records which placements it
@@ -88,6 +98,13 @@ func (b *invariants) recordDecisions(w *simulation, target *api.Blueprint, n *ap
 	if d := m.drain; d != nil && stopped && !d.decided {
 		d.decided, d.exempt = true, !m.isConnected()
 	}
+	if n.State == api.NodeDecommissioned {
+		m.removal = nil
+	}
+	if r := m.removal; r != nil && n.State != api.NodeQuiesced {
+		r.decided = !slices.ContainsFunc(n.Placements, func(pl api.BlueprintPlacement) bool { return pl.Declared() || pl.Held })
+		r.exempt = r.exempt || r.decided && !m.isConnected()
+	}
 }
 
 func isForced(r api.Rollout) bool { return r.Forced && !r.State.Ended() }
@@ -126,6 +143,10 @@ func (b *invariants) checkStop(p *process) (disruptive bool) {
 	delete(m.processes, p.placement)
 	if m.drain != nil && !d.at.Before(m.drain.requestedAt) && m.drain.decided {
 		b.markDrained(m)
+	}
+	if r := m.removal; r != nil && r.decided && b.desired[p.module] != nil && b.desired[p.module].Place.Replicas == 0 {
+		r.stopped = true
+		b.checkUnavailable(w)
 	}
 	if serving && !d.disruptive { // earlier decisions could not foresee this one
 		b.faults[p.placement] = fault{p.module, d.at.Add(-1)}
@@ -215,15 +236,24 @@ func (b *invariants) trackDrains(w *simulation, e api.AuditEntry) {
 	switch api.Event(e.Action) {
 	case lifecycle.Quiesce:
 		if m.drain == nil {
-			m.drain = &drain{requestedAt: w.now}
+			m.drain, m.removal = &drain{requestedAt: w.now}, nil
 		}
 	case lifecycle.Quiesced:
 		if d := m.drain; d != nil {
 			d.exempt = d.exempt || !d.decided && len(m.processes) == 0
+			d.quiesced = true
 			b.markDrained(m)
 		}
-	case lifecycle.Resume, lifecycle.NoProvision, lifecycle.GracefulRemove, lifecycle.Expunge:
+	case lifecycle.GracefulRemove:
+		if m.removal == nil {
+			m.removal = new(removal)
+		}
+		if d := m.drain; d != nil && d.quiesced { // it stays out of service
+			m.removal.stopped, m.removal.exempt = true, d.exempt || d.forced
+		}
 		m.drain = nil
+	case lifecycle.Resume, lifecycle.NoProvision, lifecycle.Expunge, lifecycle.DecommissionNode:
+		m.drain, m.removal = nil, nil
 	}
 }
 
@@ -241,13 +271,21 @@ func (b *invariants) markDrained(m *machine) {
 func (b *invariants) checkUnavailable(w *simulation) {
 	var nodes []string
 	for _, m := range w.machines {
-		if d := m.drain; d == nil && m.rebooting || d != nil && d.done && !d.exempt && !d.forced {
+		if m.usesFleetBudget() {
 			nodes = append(nodes, m.name)
 		}
 	}
 	if limit := b.maxUnavailable(w); len(nodes) > limit {
 		w.fail("%s are out of service at once, want at most %s", strings.Join(nodes, ", "), api.Count(limit, "node"))
 	}
+}
+
+// usesFleetBudget reports whether muster has taken the node out of service by choice.
+func (m *machine) usesFleetBudget() bool {
+	if d := m.drain; d != nil {
+		return d.done && !d.exempt && !d.forced
+	}
+	return m.rebooting || m.removal != nil && m.removal.stopped && !m.removal.exempt
 }
 
 func (b *invariants) maxUnavailable(w *simulation) int {

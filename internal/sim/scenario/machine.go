@@ -56,6 +56,7 @@ type machine struct {
 	generation   int64               // the node's generation in the target
 	decisions    map[string]decision // by placement ID
 	drain        *drain              // nil unless the node's policy is quiesce
+	removal      *removal            // nil unless the node's policy is graceful_remove
 	rebooting    bool                // muster chose the reboot that is in progress
 	forcedReboot bool                // an operator has forced the next reboot
 }
@@ -94,7 +95,7 @@ func (w *simulation) addMachine(name string) *machine {
 // wipe resets the machine to blank disks with no agent state.
 func (m *machine) wipe() {
 	m.node.SavedState, m.node.Resources = nil, sim.NewFakeResources()
-	m.processes, m.decisions, m.generation, m.drain = map[string]*process{}, map[string]decision{}, 0, nil
+	m.processes, m.decisions, m.generation, m.drain, m.removal = map[string]*process{}, map[string]decision{}, 0, nil, nil
 	m.node.OnSave = func(was, is agent.PersistedState) {
 		if is.Newest < was.Newest {
 			m.w.fail("%s went from generation %d back to %d", m.name, was.Newest, is.Newest)

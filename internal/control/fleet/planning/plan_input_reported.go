@@ -3,7 +3,7 @@ package planning
 import (
 	"bytes"
 	"encoding/json"
-"time"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -21,6 +21,14 @@ type ReportedState struct {
 	Health   []api.PlacementHealth
 	HealthAt time.Time // when Health was received
 	Capacity *Capacity // nil if the sysinfo is missing or unreadable
+
+	ReceivedAt time.Time // when any of the agent's reports last changed
+}
+
+func (s *ReportedState) noteReceived(t time.Time) {
+	if t.After(s.ReceivedAt) {
+		s.ReceivedAt = t
+	}
 }
 
 // Capacity is a machine's capacity as the planner sees it.
@@ -93,12 +101,14 @@ func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
 	if kind == store.NewestReportSlot {
 		stored, err := store.FindReport(r, node, store.NewestReportSlot)
 		reported.Report = &stored.Report
+		reported.noteReceived(stored.ReportedAt)
 		return err
 	}
 	document, reportedAt := "", int64(0)
 	if _, err := r.Get(store.MirrorQuery, []any{node, kind}, &reportedAt, new([]byte), &document); err != nil {
 		return err
 	}
+	reported.noteReceived(db.FromMicros(reportedAt))
 	switch kind {
 	case store.OwnedMirror:
 		reported.Owned = nil
