@@ -30,7 +30,7 @@ type drain struct {
 	requestedAt time.Time
 	decided     bool // the target has stopped the node's placements
 	forced      bool
-	exempt      bool // the node was disconnected at that time, or was quiesced because it ran nothing
+	exempt      bool // the node was disconnected at that time
 	done        bool // the node has stopped them
 	quiesced    bool // and the control plane has recorded that
 }
@@ -240,7 +240,6 @@ func (b *invariants) trackDrains(w *simulation, e api.AuditEntry) {
 		}
 	case lifecycle.Quiesced:
 		if d := m.drain; d != nil {
-			d.exempt = d.exempt || !d.decided && len(m.processes) == 0
 			d.quiesced = true
 			b.markDrained(m)
 		}
