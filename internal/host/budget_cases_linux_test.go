@@ -3,6 +3,7 @@ package host
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -158,16 +159,25 @@ func (f *webFleet) testSecretAndReboot() {
 	wait()
 }
 
-// Two operators drain two nodes at the same moment. One drain must wait until the other
-// node is back.
-func (f *webFleet) testTwoDrains() {
-	both, errs := f.servingMachines()[:2], make([]error, 2)
+// startDrains requests several drains at the same moment, spread over the control planes.
+func (f *realFleet) startDrains(machines []*realMachine) {
+	f.Helper()
+	errs := make([]error, len(machines))
 	var requests sync.WaitGroup
-	for i, m := range both {
-		requests.Go(func() { _, errs[i] = f.admin.TransitionNode(f.Context(), m.node, lifecycle.Quiesce) })
+	for i, m := range machines {
+		requests.Go(func() {
+			_, errs[i] = f.planes[i%len(f.planes)].admin.TransitionNode(f.Context(), m.node, lifecycle.Quiesce)
+		})
 	}
 	requests.Wait()
 	f.mustSucceed(nil, errors.Join(errs...))
+}
+
+// Two operators drain two nodes at the same moment. One drain must wait until the other
+// node is back.
+func (f *webFleet) testTwoDrains() {
+	both := f.servingMachines()[:2]
+	f.startDrains(both)
 	f.waitUntil("one node is drained", func() bool {
 		slices.Reverse(both)
 		return both[0].state() == api.NodeQuiesced
@@ -185,6 +195,56 @@ func (f *webFleet) testTwoDrainsWithoutFleetLimit() {
 	f.mustSucceed(f.admin.SetBudget(f.Context(), api.BudgetChange{MaxUnavailable: new(module.Amount("100%"))}))
 	f.testTwoDrains()
 	f.mustSucceed(f.admin.SetBudget(f.Context(), api.BudgetChange{MaxUnavailable: &api.DefaultBudget.MaxUnavailable}))
+}
+
+// All nodes are asked to drain at once. Those of one rack drain together, and the other
+// racks wait. Two racks have a node without a replica, which only the domain holds back.
+func (f *webFleet) testRacks() {
+	serving := f.servingMachines()
+	idle := slices.DeleteFunc(slices.Clone(f.machines), func(m *realMachine) bool { return slices.Contains(serving, m) })
+	racks := [][]*realMachine{{serving[0], idle[0]}, {serving[1], idle[1]}, {serving[2]}}
+	rackOf := map[string]string{}
+	for i, rack := range racks {
+		for _, m := range rack {
+			rackOf[m.node] = fmt.Sprint("r", i)
+			f.mustSucceed(f.admin.LabelNode(f.Context(), m.node, api.LabelChange{Set: map[string]string{"rack": rackOf[m.node]}}))
+		}
+	}
+	f.mustSucceed(f.admin.SetBudget(f.Context(), api.BudgetChange{MaxUnavailable: new(module.Amount("100%")), Domain: new("rack")}))
+	defer f.addInvariant("one rack is drained at a time", func() string {
+		nodes, err := f.admin.Nodes(f.Context())
+		f.mustSucceed(nil, err)
+		drained := map[string]bool{}
+		for _, n := range nodes {
+			if n.State == api.NodeQuiesced {
+				drained[rackOf[n.ID]] = true
+			}
+		}
+		if len(drained) > 1 {
+			return fmt.Sprint("nodes are drained in racks ", slices.Sorted(maps.Keys(drained)))
+		}
+		return ""
+	})()
+	f.startDrains(f.machines)
+	for len(racks) > 0 {
+		var i int
+		f.waitUntil("a whole rack is drained", func() bool {
+			i = slices.IndexFunc(racks, func(rack []*realMachine) bool {
+				return !slices.ContainsFunc(rack, func(m *realMachine) bool { return m.state() != api.NodeQuiesced })
+			})
+			return i >= 0
+		})
+		if len(racks) > 1 {
+			f.waitUntil("the other racks wait", func() bool { return f.isWaiting("one rack at a time") })
+			f.observeFor(minHealthy)
+		}
+		for _, m := range racks[i] {
+			f.requireStopped(m)
+			m.transition(lifecycle.Resume)
+		}
+		racks = slices.Delete(racks, i, i+1)
+	}
+	f.mustSucceed(f.admin.SetBudget(f.Context(), api.BudgetChange{MaxUnavailable: &api.DefaultBudget.MaxUnavailable, Domain: new("")}))
 }
 
 // A node loses its network without closing its connection, so it still counts as connected

@@ -20,13 +20,7 @@ func TestBudgetForReal(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	f := newWebFleet(t)
-	const quick, slow = true, false
-	for _, c := range []struct {
-		name  string
-		quick bool
-		run   func(*webFleet)
-	}{
+	newWebFleet(t, 1).runCases([]budgetCase{
 		{"version", slow, (*webFleet).testVersion},
 		{"label", slow, (*webFleet).testLabel},
 		{"peers", slow, (*webFleet).testPeers},
@@ -41,6 +35,7 @@ func TestBudgetForReal(t *testing.T) {
 		{"secret and reboot", slow, (*webFleet).testSecretAndReboot},
 		{"two drains", slow, (*webFleet).testTwoDrains},
 		{"two drains without a fleet limit", slow, (*webFleet).testTwoDrainsWithoutFleetLimit},
+		{"one rack at a time", slow, (*webFleet).testRacks},
 		{"drain after a silent failure", slow, (*webFleet).testDrainAfterSilentFailure},
 		{"control plane restart", slow, (*webFleet).testControlPlaneRestart},
 		{"broken version", quick, func(f *webFleet) { f.testBadVersion("-crash-after 1ms", "") }},
@@ -49,8 +44,48 @@ func TestBudgetForReal(t *testing.T) {
 		{"confirm", slow, (*webFleet).testConfirm},
 		{"crash without a health check", slow, (*webFleet).testCrashWithoutCheck},
 		{"agent update", slow, (*webFleet).testAgentUpdate},
-	} {
-		passed := t.Run(c.name, func(t *testing.T) {
+	})
+}
+
+// The budget also holds with two control planes on one PostgreSQL database. Each has some
+// of the agents, and operators use both.
+func TestBudgetForRealWithTwoControlPlanes(t *testing.T) {
+	needReal(t)
+	if os.Getenv("MUSTER_SLOW") == "" {
+		t.Skip("set MUSTER_SLOW=1 to run it")
+	}
+	debianRoot(t) // while the network is still available
+	if !inNamespace(t) {
+		return
+	}
+	f := newWebFleet(t, 2)
+	f.requireSplit()
+	f.runCases([]budgetCase{
+		{"version", slow, (*webFleet).testPromptVersion},
+		{"drain through the other control plane", slow, (*webFleet).testRemoteDrains},
+		{"two drains", slow, (*webFleet).testTwoDrains},
+		{"two drains without a fleet limit", slow, (*webFleet).testTwoDrainsWithoutFleetLimit},
+		{"version, secret and drain", slow, (*webFleet).testConcurrentOperators},
+		{"one rack at a time", slow, (*webFleet).testRacks},
+		{"drain after a silent failure", slow, (*webFleet).testDrainAfterSilentFailure},
+		{"secret and reboot", slow, (*webFleet).testSecretAndReboot},
+		{"broken version", slow, func(f *webFleet) { f.testBadVersion("-crash-after 1ms", "") }},
+	})
+}
+
+// A budgetCase is one kind of change to a webFleet.
+type budgetCase struct {
+	name  string
+	quick bool
+	run   func(*webFleet)
+}
+
+const quick, slow = true, false
+
+// runCases runs each case under a probe, and stops at the first that fails.
+func (f *webFleet) runCases(cases []budgetCase) {
+	for _, c := range cases {
+		passed := f.whole.Run(c.name, func(t *testing.T) {
 			if !c.quick && os.Getenv("MUSTER_SLOW") == "" {
 				t.Skip("set MUSTER_SLOW=1 to run it")
 			}
@@ -120,10 +155,10 @@ type webFleet struct {
 	releases       int // number of releases so far, including bad ones
 }
 
-func newWebFleet(t *testing.T) *webFleet {
+func newWebFleet(t *testing.T, planes int) *webFleet {
 	// Stopping a replica before its replacement starts leaves only the budget to keep
 	// the minimum.
-	f := &webFleet{realFleet: newRealFleet(t), spec: webSpec{replicas: 3, moves: "restart", deadline: "10m"}}
+	f := &webFleet{realFleet: newRealFleetWith(t, planes), spec: webSpec{replicas: 3, moves: "restart", deadline: "10m"}}
 	for range 5 {
 		f.addMachine(1).plug(0)
 	}

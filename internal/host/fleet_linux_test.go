@@ -20,14 +20,17 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/control"
+	"muster.internal/internal/testbed/pgtest"
 )
 
 // A realFleet is a real control plane and a network of Debian containers that run
 // systemd and muster-host. Tests operate it only through the API.
 type realFleet struct {
 	*realPlane
-	whole      *testing.T // the test that owns the machines
-	shared     string     // mounted at /shared on every machine
+	planes     []*realPlane // the embedded one, and any others
+	whole      *testing.T   // the test that owns the machines
+	shared     string       // mounted at /shared on every machine
 	debian     string
 	timeout    time.Duration // timeout for each step
 	syncs      bool          // allow sync calls, which runc requires
@@ -40,6 +43,7 @@ type realFleet struct {
 // power cycle.
 type realMachine struct {
 	*realFleet
+	plane               *realPlane // the control plane that its agent connects to
 	name, address, uuid string
 	node                string // current node ID
 	dir                 string // this machine's subdirectory of shared
@@ -59,6 +63,9 @@ const diskSize = 400 << 20
 
 // segment is the address prefix of the test network.
 const segment = "10.99.0."
+
+// firstPlanePort is the port of the first control plane. Others use the following ports.
+const firstPlanePort = 8443
 
 // exitRebooted is the exit code of systemd-nspawn when its container reboots.
 const exitRebooted = 133
@@ -97,6 +104,13 @@ func inNamespace(t *testing.T) bool {
 
 func newRealFleet(t *testing.T) *realFleet {
 	t.Helper()
+	return newRealFleetWith(t, 1)
+}
+
+// newRealFleetWith returns a fleet with several control planes, which share a PostgreSQL
+// database. A single one uses SQLite.
+func newRealFleetWith(t *testing.T, planes int) *realFleet {
+	t.Helper()
 	if err := unix.Mount("none", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +121,20 @@ func newRealFleet(t *testing.T) *realFleet {
 	must(t, exec.Command("go", "build", "-o", f.shared+"/", "../../cmd/muster-host", "./testdata/replica"), "CGO_ENABLED=0")
 	budget := api.DefaultBudget
 	budget.MinHealthySeconds = int(minHealthy.Seconds())
-	f.realPlane = newRealPlaneAt(t, segment+"1:8443", nil, budget)
+	config := control.Config{Listen: fmt.Sprint(segment, "1:", firstPlanePort), Budget: &budget}
+	if planes > 1 {
+		pg, err := pgtest.Start()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(pg.Stop)
+		config.Store = pg.URL("postgres")
+	}
+	f.realPlane = newRealPlaneWith(t, config)
+	f.planes = []*realPlane{f.realPlane}
+	for i := 1; i < planes; i++ {
+		f.planes = append(f.planes, f.startReplica(fmt.Sprint(segment, "1:", firstPlanePort+i)))
+	}
 	return f
 }
 
@@ -116,6 +143,7 @@ func (f *realFleet) addMachine(disks int) *realMachine {
 	f.Helper()
 	n := len(f.machines) + 1
 	m := &realMachine{realFleet: f, name: fmt.Sprintf("n%d", n), address: fmt.Sprint(segment, 10+n), uuid: fmt.Sprintf("5ca1ab1e-0000-4000-8000-0000000000%02d", n)}
+	m.plane = f.planes[len(f.machines)%len(f.planes)]
 	m.dir, m.root = filepath.Join(f.shared, m.name), ownDebian(f.whole, f.debian)
 	unit := "[Service]\nExecStartPre=/bin/mount --bind " + "/shared/" + m.name + "/block /sys/block\nExecStart=/shared/muster-host run\n"
 	if err := errors.Join(os.MkdirAll(filepath.Join(m.dir, "block"), 0o755), os.WriteFile(filepath.Join(m.root, "etc/hostname"), []byte(m.name+"\n"), 0o644),
@@ -226,7 +254,7 @@ func (m *realMachine) mustExec(args ...string) string {
 func (m *realMachine) enroll(labels map[string]string) {
 	m.Helper()
 	token := filepath.Join(m.dir, "token")
-	if err := os.WriteFile(token, []byte(m.issueToken("")), 0o600); err != nil {
+	if err := os.WriteFile(token, []byte(m.plane.issueToken("")), 0o600); err != nil {
 		m.Fatal(err)
 	}
 	m.mustExec("/shared/muster-host", "enrol", "--again", "--token", "@/shared/"+m.name+"/token", "--uuid", m.uuid)

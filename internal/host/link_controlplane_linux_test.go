@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -24,21 +25,26 @@ type realPlane struct {
 	*control.Control
 	*testing.T
 	admin  *client.Client
+	token  string // admin's
 	config control.Config
 }
 
 func newRealPlane(t *testing.T, now func() time.Time) *realPlane {
 	t.Helper()
-	return newRealPlaneAt(t, "127.0.0.1:0", now, api.Budget{})
+	return newRealPlaneWith(t, control.Config{Listen: "127.0.0.1:0", Now: now, Budget: &api.Budget{}})
 }
 
-func newRealPlaneAt(t *testing.T, listen string, now func() time.Time, budget api.Budget) *realPlane {
+// newRealPlaneWith starts a control plane in a new directory.
+func newRealPlaneWith(t *testing.T, config control.Config) *realPlane {
 	t.Helper()
 	dir := t.TempDir()
-	if err := dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")); err != nil {
-		t.Fatal(err)
+	if config.Store == "" {
+		if err := dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")); err != nil {
+			t.Fatal(err)
+		}
 	}
-	p := &realPlane{T: t, config: control.Config{Dir: dir, Budget: &budget, Listen: listen, Now: now, Log: slog.New(slog.NewTextHandler(io.Discard, nil))}}
+	config.Dir, config.Log = dir, slog.New(slog.NewTextHandler(io.Discard, nil))
+	p := &realPlane{T: t, config: config}
 	p.start()
 	t.Cleanup(func() { p.Close() })
 	anyone, err := client.New(p.URL(), "", client.Trust{Fingerprint: p.Fingerprint(), AnyTime: true})
@@ -53,8 +59,23 @@ func newRealPlaneAt(t *testing.T, listen string, now func() time.Time, budget ap
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.admin = anyone.WithToken(tok.Token)
+	p.admin, p.token = anyone.WithToken(tok.Token), tok.Token
 	return p
+}
+
+// startReplica starts another control plane on the same PostgreSQL database.
+func (p *realPlane) startReplica(listen string) *realPlane {
+	p.Helper()
+	q := &realPlane{T: p.T, config: p.config, token: p.token}
+	q.config.Dir, q.config.Listen = p.TempDir(), listen
+	must(p.T, exec.Command("cp", "-a", filepath.Join(p.config.Dir, "master.key"), filepath.Join(p.config.Dir, "tls"), q.config.Dir))
+	q.start()
+	p.Cleanup(func() { q.Close() })
+	var err error
+	if q.admin, err = client.New(q.URL(), q.token, client.Trust{Fingerprint: p.Fingerprint()}); err != nil {
+		p.Fatal(err)
+	}
+	return q
 }
 
 // start starts the control plane, for the first time or after Close.
