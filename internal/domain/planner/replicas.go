@@ -457,6 +457,8 @@ func (s *service) surgeUpdate(old []ref) {
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
 		case pl.Unverified != nil && (s.isActiveReplacement(pl) || !n.isServing(r.at)): // its version may be at fault, and it may hold the only spare node
 			p.updateInPlace(k, r)
+		case s.isActiveReplacement(pl) && !n.isServing(r.at): // it failed after verification, so its move cannot finish
+			p.updateInPlace(k, r)
 		case s.isActiveReplacement(pl):
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until the replica it replaces is removed", pl.Name, n.title(), pl.Version)
 		case k.room() <= 0:

@@ -144,6 +144,26 @@ func TestUnverifiedFirstVersionIsNotStable(t *testing.T) {
 	f.expectVersions("2--")
 }
 
+func TestCorrectionRepairsCrashedReplacement(t *testing.T) {
+	const fields = threeReplicas + `,"moves":"surge"`
+	f := appFleet(t, 4, "a", fields)
+	f.want(appModule(2, "b", fields))
+	f.plan()
+	f.operate(lifecycle.PauseRollout, func(r api.Rollout) bool { return r.Module == "app" })
+	f.converge()
+	if f.expectVersions("1112"); f.on("app", "n4").Unverified != nil {
+		t.Fatal("the replacement is not verified")
+	}
+	f.breakApp("n4")
+	f.advance(time.Second)
+	f.want(appModule(3, "c", fields))
+	f.plan()
+	f.expectVersions("1113")
+	clear(f.hosts["n4"].unhealthy)
+	f.converge()
+	f.expectRollout(api.RolloutCompleted)
+}
+
 func TestLateCrashHaltsStalledRollout(t *testing.T) {
 	f := appFleet(t, 3, "a", threeReplicas)
 	f.want(appModule(2, "b", threeReplicas))

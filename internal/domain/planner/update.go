@@ -122,14 +122,14 @@ func (p *plan) updatePlacements() {
 
 // The order in which placements are updated.
 const (
-	rankAbandoned = iota // unverified, with a revision that was abandoned
+	rankAbandoned = iota // unverified, or a failed replacement, with a revision that was abandoned
 	rankServing
 	rankDown // down for another reason, and so a poor canary
 )
 
 func (p *plan) updateRank(k *moduleState, r ref) int {
 	switch n, pl := p.at(r); {
-	case pl.Unverified != nil && !k.isStable(pl):
+	case !k.isStable(pl) && (pl.Unverified != nil || pl.Replaces != "" && !n.isServing(r.at)):
 		return rankAbandoned
 	case n.isServing(r.at):
 		return rankServing

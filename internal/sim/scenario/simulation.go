@@ -55,6 +55,8 @@ type simulation struct {
 	failures    []string
 	failureKind string // format string of the first failure
 	finalCounts map[string]int
+
+	pendingSteps []Step // operator steps that wait for the control plane
 }
 
 // Load counts the work done during a run.

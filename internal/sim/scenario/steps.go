@@ -16,15 +16,37 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// playStep executes one step. Rejected operator requests are recorded in the transcript.
+// operatorSteps are the steps that need the control plane.
+var operatorSteps = []string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk", "secret", "budget", "rollout", "reboot"}
+
+// playStep executes a step. An operator's step waits for the control plane and for the
+// operator's earlier steps, so that a resume cannot overtake its quiesce.
 func (w *simulation) playStep(s Step) {
+	if !slices.Contains(operatorSteps, s.Words[0]) {
+		w.executeStep(s)
+	} else if w.pendingSteps = append(w.pendingSteps, s); len(w.pendingSteps) == 1 {
+		w.playPendingSteps()
+	}
+}
+
+// playPendingSteps executes the operator's steps, and retries while the control plane is
+// down.
+func (w *simulation) playPendingSteps() {
+	if w.plane.c == nil {
+		w.scheduleAfter(time.Minute, w.playPendingSteps)
+		return
+	}
+	w.executeStep(w.pendingSteps[0])
+	if w.pendingSteps = w.pendingSteps[1:]; len(w.pendingSteps) > 0 {
+		w.scheduleAfter(0, w.playPendingSteps)
+	}
+}
+
+// executeStep executes one step. Rejected operator requests are recorded in the transcript.
+func (w *simulation) executeStep(s Step) {
 	verb, rest := s.Words[0], s.Words[1:]
 	w.logf("> %s", strings.Join(s.Words, " "))
 	w.invariants.noteActivity(w)
-	if w.plane.c == nil && slices.Contains([]string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk", "secret", "budget", "rollout", "reboot"}, verb) {
-		w.scheduleAfter(time.Minute, func() { w.playStep(s) }) // the operator retries
-		return
-	}
 	switch verb {
 	case "adopt":
 		m := w.names[rest[0]]
