@@ -126,6 +126,12 @@ func (c *chooser) next() (int, bool) {
 	return c.groups[0].nodes[0].node, true
 }
 
+// crowdsGroup reports whether the best node is in a group with more replicas than that of
+// node n.
+func (c *chooser) crowdsGroup(n *node) bool {
+	return len(c.groups) > 0 && c.groups[0].staying > c.groupOf(n).staying
+}
+
 // commitChoice records that the node returned by next received a replica.
 func (c *chooser) commitChoice() {
 	g := c.groups[0]

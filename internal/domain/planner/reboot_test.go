@@ -203,3 +203,18 @@ func TestForcedRebootIgnoresBudgetAndFailures(t *testing.T) {
 	u.boot("n4", newImage)
 	u.expect(api.RolloutCompleted, "failed failed done done")
 }
+
+func TestRebootKeepsSpread(t *testing.T) {
+	u := newUpgrade(t, 5, `"place":{"replicas":3,"spread":"rack"}`) // n5 is alone in its rack
+	u.expectVersions("1-1-1")
+	for _, id := range []string{"n1", "n2", "n3", "n4", "n5"} {
+		if u.settle(2 * time.Minute); id == "n5" {
+			u.expectVersions("1-1--")
+			u.expectReport("during its reboot: a move would weaken its spread over rack")
+		}
+		u.settle(2 * time.Minute)
+		u.boot(id, newImage)
+	}
+	u.expect(api.RolloutCompleted, "done done done done done")
+	u.expectVersions("1-1-1")
+}

@@ -63,7 +63,10 @@ type drainingReplica struct {
 	reason string
 }
 
-const oldVersion = "it has an old version"
+const (
+	oldVersion   = "it has an old version"
+	nodeQuiesced = "its node is quiesced"
+)
 
 func (p *plan) classifyReplicas(k *moduleState) *service {
 	s := &service{p: p, k: k, staying: make([]ref, 0, len(k.all)), replacements: map[string]ref{}}
@@ -194,7 +197,7 @@ func (p *plan) drainReason(n *node, pl *api.BlueprintPlacement, m *module.Module
 	case n.in.Policy == api.PolicyGracefulRemove:
 		return "its node is being removed"
 	case n.in.Policy == api.PolicyQuiesce && m.Movable():
-		return "its node is quiesced"
+		return nodeQuiesced
 	case !module.Selects(m.Place.Where, n.in.Labels):
 		return "its node no longer has the required labels"
 	}
@@ -225,13 +228,14 @@ func (s *service) addMissing() {
 		if _, has := s.replacements[pl.ID]; has || missing == 0 {
 			continue
 		}
-		if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.reason) == nil {
+		if s.waitsOutReboot(l) {
+			p.reportNote(n.subjectOf(pl), "%s stays on %s during its reboot: a move would weaken its spread over %s", pl.Name, n.title(), k.desired.Place.Spread)
+			s.cancelMove(l.ref)
+		} else if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.reason) == nil {
 			p.reportRefusal(n.subjectOf(pl), "%s must leave %s (%s) but cannot be moved; %s", pl.Name, n.title(), l.reason, s.chooser.explainShortage())
 			s.cancelMove(l.ref)
-			missing-- // the old replica still counts
-			continue
 		}
-		missing--
+		missing-- // without a replacement, the old replica still counts
 	}
 	for ; missing > 0; missing-- {
 		if s.addReplica(nil, "") == nil {
@@ -245,16 +249,28 @@ func (s *service) addMissing() {
 	}
 }
 
+// waitsOutReboot reports whether a replica on a rebooting node is better stopped in place
+// than moved. Replicas are never rebalanced, so a move to a more crowded rack would last.
+func (s *service) waitsOutReboot(l *drainingReplica) bool {
+	n, m := &s.p.nodes[l.node], s.k.desired
+	return n.rebooting && l.reason == nodeQuiesced && m.Minimum() < m.Place.Replicas && s.nodeChooser().crowdsGroup(n)
+}
+
+// nodeChooser returns the chooser for new replicas, creating it on first use.
+func (s *service) nodeChooser() *chooser {
+	if s.chooser == nil && s.updating {
+		s.chooser = s.p.newChooser(s.k, s.k.desired, s.staying, true)
+	} else if s.chooser == nil {
+		s.chooser = s.p.newChooser(s.k, s.k.starts, s.staying, false)
+	}
+	return s.chooser
+}
+
 // addReplica creates a replica, replacing old if it is not nil. It returns nil if no
 // node fits.
 func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.BlueprintPlacement {
 	p, k := s.p, s.k
-	if s.chooser == nil && s.updating {
-		s.chooser = p.newChooser(k, k.desired, s.staying, true)
-	} else if s.chooser == nil {
-		s.chooser = p.newChooser(k, k.starts, s.staying, false)
-	}
-	i, ok := s.chooser.next()
+	i, ok := s.nodeChooser().next()
 	if !ok {
 		return nil
 	}
