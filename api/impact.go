@@ -23,6 +23,9 @@ type Impact struct {
 	// AbandonsData is set if the ended placements hold data. The data is not erased,
 	// but nothing uses it any more.
 	AbandonsData bool `json:"abandons_data,omitempty"`
+	// BecomesStateless is set, with AbandonsData, if the new version no longer declares
+	// the data that the placements hold. They can then be moved or replaced without it.
+	BecomesStateless bool `json:"becomes_stateless,omitempty"`
 	// Outage is set if the change does not wait for the disruption budget.
 	Outage *Outage `json:"outage,omitempty"`
 }
@@ -54,7 +57,9 @@ func (i Impact) String() string {
 		}
 		effects = append(effects, loss)
 	}
-	if i.AbandonsData {
+	if i.BecomesStateless {
+		effects = append(effects, "no longer declare its data (asks.durable_mib or health.caught_up), so a move or an update can abandon it")
+	} else if i.AbandonsData {
 		effects = append(effects, "abandon the data there")
 	}
 	return "module " + i.Module + " would " + strings.Join(effects, " and ")

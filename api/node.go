@@ -45,7 +45,7 @@ type NodeService interface {
 	// NoteNode sets a node's note. An empty note removes it.
 	NoteNode(ctx context.Context, nodeID string, n Note) (Node, error)
 	// SendCommand queues a command for the node's agent. CommandRebootDrained is short for
-	// RebootNodes, and CommandReboot for ForceReboot.
+	// RebootNodes, and CommandReboot for a ForceReboot that confirms no impact.
 	SendCommand(ctx context.Context, nodeID string, kind CommandKind) (NodeCommand, error)
 }
 

@@ -25,14 +25,14 @@ type RebootRequest struct {
 type ForceRebootRequest struct {
 	NodeIDs []string `json:"node_ids"`
 	Reason  string   `json:"reason,omitempty"`
-	// Preview returns the impact without rebooting anything.
-	Preview bool `json:"preview,omitempty"`
+	// Confirm names the modules whose Impact is accepted.
+	Confirm []string `json:"confirm,omitempty"`
 }
 
 // A RebootImpact is the effect of rebooting nodes at once.
 type RebootImpact struct {
-	// BrokenMinimums has a sentence for each module that falls below its minimum.
-	BrokenMinimums []string `json:"broken_minimums"`
+	// Impacts has an entry for each module that runs on the nodes.
+	Impacts []Impact `json:"impacts,omitempty"`
 }
 
 // RebootStep is how far a reboot rollout has come on one node.

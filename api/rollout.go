@@ -129,6 +129,8 @@ type RolloutFilter struct {
 // A RolloutRequest pauses or undoes a rollout.
 type RolloutRequest struct {
 	Reason string `json:"reason,omitempty"`
+	// Confirm names the modules whose Impact is accepted. Only an undo has an impact.
+	Confirm []string `json:"confirm,omitempty"`
 }
 
 // A ResumeRolloutRequest resumes a rollout. Force sets Rollout.Forced and requires a
@@ -136,6 +138,8 @@ type RolloutRequest struct {
 type ResumeRolloutRequest struct {
 	Force  bool   `json:"force,omitempty"`
 	Reason string `json:"reason,omitempty"`
+	// Confirm names the modules whose Impact is accepted. Only Force has an impact.
+	Confirm []string `json:"confirm,omitempty"`
 }
 
 // A RolloutDetail is a rollout with its current progress. A rollout that has been

@@ -138,7 +138,7 @@ and uncordon the node. Placements of base modules keep running during a drain.`,
 			}
 			change := pendingChange{action: "revoke the grant of node " + n.Title() + " at provider " + args[1]}
 			change.request = func(ctx context.Context) error { return errorOf(f.RevokeGrant(ctx, n.ID, args[1])) }
-			confirm, err := a.confirmOverride(c, change)
+			confirm, err := a.confirmWithImpacts(c, change)
 			if err != nil {
 				return err
 			}

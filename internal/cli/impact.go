@@ -28,10 +28,10 @@ func withImpactConfirmed[T any](ctx context.Context, a *app, send func(confirm [
 	return send(confirm)
 }
 
-// confirmOverride is like confirmChange, for a change that does not wait for the
-// disruption budget. If the change has impacts, it asks about them instead, and returns
-// the modules whose impact the user accepted. change.request must confirm none.
-func (a *app) confirmOverride(c *cobra.Command, change pendingChange) ([]string, error) {
+// confirmWithImpacts is like confirmChange, for a change that the control plane may refuse
+// because of its impact. If the change has impacts, it asks about them instead, and
+// returns the modules whose impact the user accepted. change.request must confirm none.
+func (a *app) confirmWithImpacts(c *cobra.Command, change pendingChange) ([]string, error) {
 	err := validateRequest(c.Context(), change.request)
 	impacts := api.ImpactsOf(err)
 	switch {

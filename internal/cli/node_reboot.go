@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -30,8 +29,8 @@ unhealthy, the rollout halts and the node is assigned its previous image again. 
 "muster rollout" to follow, pause, resume or undo the rollout.
 
 --now is the emergency override. It reboots all the nodes at once without draining
-them, prints the module minimums that this breaks, and is recorded in the audit log. A
-disconnected agent reboots when it reconnects.`,
+them, and is recorded in the audit log. If this interrupts placements, it shows the
+impact and asks first. A disconnected agent reboots when it reconnects.`,
 		Example: `  muster node reboot 8CX2P53 --wait
   muster node reboot --selector rack=r1 --image debian-12-3 --wait
   muster node reboot 8CX2P53 --now --reason "kernel is stuck"`,
@@ -170,16 +169,11 @@ func (a *app) printRebootNodes(w io.Writer, all []api.RolloutNode) {
 
 func (a *app) forceReboot(c *cobra.Command, f fleet, nodes []api.Node, subject string, req api.ForceRebootRequest) error {
 	change := pendingChange{action: "reboot " + subject + " at once", request: func(ctx context.Context) error { return errorOf(f.ForceReboot(ctx, req)) }}
-	if a.shared.dryRun {
-		impact, err := f.ForceReboot(c.Context(), api.ForceRebootRequest{NodeIDs: req.NodeIDs, Preview: true})
-		if err != nil {
-			return err
-		}
-		change.warning = strings.Join(impact.BrokenMinimums, "; ")
-	}
-	if err := a.confirmChange(c, change); err != nil {
+	confirm, err := a.confirmWithImpacts(c, change)
+	if err != nil {
 		return err
 	}
+	req.Confirm = confirm
 	impact, err := f.ForceReboot(c.Context(), req)
 	if err != nil {
 		return err
@@ -191,9 +185,6 @@ func (a *app) forceReboot(c *cobra.Command, f fleet, nodes []api.Node, subject s
 	return a.printResultAndWait(c.Context(), impact, waitForAll(rebooted), func(w io.Writer) {
 		for _, n := range nodes {
 			printQueuedCommand(w, n, "will reboot the machine")
-		}
-		for _, text := range impact.BrokenMinimums {
-			a.warn(w, "%s", sanitize(text))
 		}
 	})
 }

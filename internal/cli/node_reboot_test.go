@@ -122,7 +122,10 @@ func TestEmergencyOverrides(t *testing.T) {
 	f := newRebootFleet(t)
 	const wait = " --wait --timeout 2m"
 	f.succeed("module add " + f.moduleFile("app", "each_node: true, minimum: 2") + wait)
-	f.succeed("node reboot web1 --now --dry-run", "app falls below its minimum: 1 available, 2 required")
+	const oneDown = `app would have 1 of 2 placements interrupted at once, .*\(1 left available, minimum 2\)`
+	const bothDown = `app would have 2 of 2 placements interrupted at once, .*\(0 left available, minimum 2\)`
+	f.succeed("node reboot web1 --now --dry-run", oneDown)
+	f.expect(exitFailed, "n\n", "node reboot web1 --now", oneDown, "nothing was changed", "use --yes")
 
 	// The plain command waits for the budget too.
 	client, err := (&app{env: f.newEnv("")}).connect(t.Context())
@@ -132,6 +135,9 @@ func TestEmergencyOverrides(t *testing.T) {
 	web2, err := findNode(t.Context(), client, "web2")
 	if err != nil {
 		t.Fatal(err)
+	}
+	if _, err := client.SendCommand(t.Context(), web2.ID, api.CommandReboot); !api.IsCode(err, api.CodeConflict) {
+		t.Fatalf("unconfirmed reboot command: %v, want a conflict", err)
 	}
 	if _, err := client.SendCommand(t.Context(), web2.ID, api.CommandRebootDrained); err != nil {
 		t.Fatal(err)
@@ -143,7 +149,11 @@ func TestEmergencyOverrides(t *testing.T) {
 	f.succeed("node reboot web1 web2")
 	reboot = f.latestRollout().ID
 	f.eventually("rollout status "+reboot, "cannot reboot yet")
-	f.succeed("rollout resume "+reboot+" --force --reason storm"+wait, `progressing \(forced\)`, "done")
+	f.expect(exitFailed, "n\n", "rollout resume "+reboot+" --force --reason storm", bothDown, "nothing was changed")
+	if out := f.succeed("audit ls"); strings.Contains(out, "override_budget") || f.latestRollout().Forced {
+		t.Errorf("an override took effect without confirmation:\n%s", out)
+	}
+	f.expect(0, "y\n", "rollout resume "+reboot+" --force --reason storm"+wait, bothDown, `progressing \(forced\)`, "done")
 	f.succeed("rollout status "+reboot, `web1 \S+ +done`, `web2 \S+ +done`)
 
 	f.succeed("node drain web1")
@@ -155,7 +165,7 @@ func TestEmergencyOverrides(t *testing.T) {
 	if out := f.succeed("node show web1 -o json"); strings.Contains(out, "force_reason") {
 		t.Errorf("the override outlived the drain:\n%s", out)
 	}
-	f.succeed("node reboot web1 web2 --now --reason flood"+wait, "app falls below its minimum: 0 available, 2 required")
+	f.succeed("node reboot web1 web2 --now --reason flood --yes"+wait, bothDown)
 	f.succeed("node graceful-remove web1 --force --reason theft --yes" + wait)
-	f.succeed("audit ls -o json", "storm", "fire", "flood", "theft", "falls below its minimum")
+	f.succeed("audit ls -o json", "storm", "fire", "flood", "theft", bothDown)
 }

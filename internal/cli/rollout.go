@@ -277,8 +277,9 @@ func (a *app) rolloutResume() *cobra.Command {
 again if the failure persists.
 
 --force is for emergencies. The rollout then ignores the disruption budget, its batch
-size and failures, so it can take the whole module down. It needs --reason. To end the
-override, pause the rollout and resume it without --force.`,
+size and failures, so it can take the whole module down. It needs --reason, shows its
+impact and asks first. To end the override, pause the rollout and resume it without
+--force.`,
 		Example: `  muster rollout resume web --wait
   muster rollout resume web --force --reason "every replica is already down"`,
 		Args: exactArgs("ROLLOUT"),
@@ -289,7 +290,23 @@ override, pause the rollout and resume it without --force.`,
 			return nil
 		},
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			r, err := f.ResumeRollout(c.Context(), args[0], req)
+			ref := args[0]
+			if req.Force || a.shared.dryRun {
+				d, err := f.Rollout(c.Context(), ref)
+				if err != nil {
+					return err
+				}
+				ref = firstNonEmpty(d.ID, ref) // the answer must not apply to a later rollout
+				change := pendingChange{action: "resume the " + d.Title()}
+				if req.Force {
+					change.action = "force the " + d.Title()
+				}
+				change.request = func(ctx context.Context) error { return errorOf(f.ResumeRollout(ctx, ref, req)) }
+				if req.Confirm, err = a.confirmWithImpacts(c, change); err != nil {
+					return err
+				}
+			}
+			r, err := f.ResumeRollout(c.Context(), ref, req)
 			if err != nil {
 				return err
 			}
@@ -309,7 +326,8 @@ func (a *app) rolloutUndo() *cobra.Command {
 		Long: `Abandon a module's latest rollout, even a completed one, and make the previous version
 the desired one. Another rollout then restores that version, within the disruption
 budget. Data is not restored, so check that the old version can read what the new one
-wrote.
+wrote. The command asks first if the old version would end most placements or abandon
+data, for example because it has fewer replicas.
 
 To return to any other version, use "muster module set-desired". To undo a changed
 secret, set its previous value again.
@@ -330,7 +348,7 @@ a plain reboot cancels the reboots that have not begun.`,
 				action += fmt.Sprintf(" and return to version %d", d.From.Version)
 			}
 			dryRun := func(ctx context.Context) error { return errorOf(f.UndoRollout(ctx, ref, req)) }
-			if err := a.confirmChange(c, pendingChange{action: action, request: dryRun}); err != nil {
+			if req.Confirm, err = a.confirmWithImpacts(c, pendingChange{action: action, request: dryRun}); err != nil {
 				return err
 			}
 			r, err := f.UndoRollout(c.Context(), ref, req)

@@ -106,8 +106,11 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	f.succeed(dns("health: {port: 53}") + wait)
 	f.expect(exitFailed, "", dns("health: {port: 54}\nrollout: {deadline: 1s}")+wait, "version 2 has stalled: .*needs at least 3")
 	f.succeed("status", "rollout of dns version 2: stalled")
-	f.succeed("rollout resume dns --force --reason test"+wait, `progressing \(forced\)`, "done")
-	f.succeed("audit ls", "rollout_forced")
+	const impact = `dns would have 3 of 3 placements interrupted at once, .*\(0 left available, minimum 3\)`
+	f.succeed("rollout resume dns --force --reason test --dry-run", "would force the rollout of dns version 2", impact)
+	f.expect(exitFailed, "", "rollout resume dns --force --reason test", impact, "nothing was changed", "use --yes")
+	f.succeed("rollout resume dns --force --reason test --yes"+wait, impact, `progressing \(forced\)`, "done")
+	f.succeed("audit ls -o json", "rollout_forced", "override_budget", impact)
 
 	f.expect(exitUsage, "", add("place: {each_node: true}")+wait, "use a different module name")
 	f.expect(exitFailed, "", add(good+"\nasks: {memory_mib: 9000000}")+wait, "cannot update .* short of memory")
@@ -120,6 +123,28 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	f.succeed("module add " + f.moduleFile("motd", "each_node: true")) // simulated nodes probe after an apply
 	f.eventually("rollout status db", "unhealthy")
 	f.expect(exitFailed, "", "module set-desired db 1"+wait, "module db is not healthy: .*status 404")
+}
+
+func TestIndirectDataLossNeedsConfirmation(t *testing.T) {
+	t.Parallel()
+	f, _ := newWebFleet(t)
+	const wait = " --wait --timeout 2m"
+	add := func(fields string) string {
+		return "module add " + f.writeFile("db.yaml", "module: db\n"+fields+"\nresources:\n- file: {path: /etc/db, content: x}\n")
+	}
+	const stateful = "\nhealth: {port: 80, path: /up, caught_up: /caught-up}"
+	f.succeed("module add " + f.moduleFile("motd", "each_node: true") + wait) // every node has reported
+	f.succeed(add("place: {replicas: 2}"+stateful) + wait)
+	f.succeed(add("place: {replicas: 3}"+stateful) + wait)
+
+	const impact = "module db would lose 1 of 3 placements and abandon the data there"
+	f.succeed("rollout undo db --dry-run", impact)
+	f.expect(exitFailed, "", "rollout undo db --yes", impact, "--abandon-data db")
+	f.succeed("rollout status db", "version 1 to 2", "completed")
+	f.succeed("rollout undo db --yes --abandon-data db"+wait, "db returns to version 1")
+
+	f.expect(exitFailed, "", add("place: {replicas: 2}")+" --yes", "module db would no longer declare its data", "--abandon-data db")
+	f.succeed(add("place: {replicas: 2}") + " --yes --abandon-data db" + wait)
 }
 
 func TestRolledBackVersionFailsPipelines(t *testing.T) {

@@ -114,6 +114,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"registration disable":       "web1",
 		"registration factory-reset": "web1",
 		"registration rm":            "SIM00002",
+		"rollout resume":             "motd --force --reason test",
 		"rollout undo":               "motd",
 		"secret rm":                  "smtp",
 		"token revoke":               idOf("token issue", "id"),
@@ -132,8 +133,11 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"node revoke":                "app",
 		"provider rm":                "app",
 		"registration factory-reset": "claim",
+		"rollout resume":             "has ended",
 		"rollout undo":               "no earlier version",
 	}
+	// These ask for their impact before they prompt, so the refusal comes first.
+	checksImpactFirst := []string{"blueprint set", "node revoke", "rollout resume"}
 	operatorChanges := func() int {
 		entries, err := f.dev.Fleet().Audit(t.Context(), api.AuditFilter{Limit: 1000})
 		if err != nil {
@@ -168,7 +172,11 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		} else if code, _, stderr := f.runCommand("", name+" "+args+" --dry-run"); code != exitOK {
 			t.Errorf("the dry run of %s exits with %d:\n%s", name, code, stderr)
 		}
-		if hasTrait(c, destructive) {
+		if slices.Contains(checksImpactFirst, name) {
+			if code, _, stderr := f.runCommand("", name+" "+args); code == exitOK || !strings.Contains(stderr, refusals[name]) || strings.Contains(stderr, "[y/N]") {
+				t.Errorf("%s exits with %d, want a refusal without a prompt:\n%s", name, code, stderr)
+			}
+		} else if hasTrait(c, destructive) {
 			f.expect(exitFailed, "", name+" "+args, "nothing was changed")
 			f.expect(exitFailed, "no\n", name+" "+args, "nothing was changed")
 		}

@@ -82,9 +82,7 @@ func (s session) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (imp
 	if err != nil {
 		return impact, err
 	}
-	if impact.BrokenMinimums = planner.BrokenMinimums(in, r.NodeIDs); r.Preview {
-		return impact, nil
-	}
+	impact.Impacts = planner.RebootImpacts(in, r.NodeIDs)
 	return impact, s.store.ForceReboot(ctx, s.now(), s.by, r, impact)
 }
 
@@ -141,6 +139,9 @@ func (s session) SendCommand(ctx context.Context, nodeID string, kind api.Comman
 	}
 	if kind == api.CommandReboot {
 		_, err = s.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{nodeID}})
+		if impacts := api.ImpactsOf(err); len(impacts) > 0 { // a command has no field to confirm them
+			err = api.Problemf(api.CodeConflict, "cannot reboot node %s at once: %s; send the command %s, or confirm the impact in POST /v1/forced-reboots", node.Title(), impacts[0], api.CommandRebootDrained)
+		}
 	} else {
 		_, err = s.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{nodeID}})
 	}

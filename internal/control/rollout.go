@@ -100,7 +100,18 @@ func (s session) ResumeRollout(ctx context.Context, ref string, r api.ResumeRoll
 	if err := s.requireStarted(ctx, "resume", ref); err != nil {
 		return api.Rollout{}, err
 	}
-	return s.store.ResumeRollout(ctx, s.now(), s.by, ref, r)
+	if !r.Force {
+		return s.store.ResumeRollout(ctx, s.now(), s.by, ref, r)
+	}
+	rollout, err := s.store.Rollout(ctx, ref)
+	if err != nil {
+		return api.Rollout{}, err
+	}
+	in, _, err := s.readInput(ctx, false)
+	if err != nil {
+		return api.Rollout{}, err
+	}
+	return s.store.ResumeRollout(ctx, s.now(), s.by, rollout.ID, r, planner.ForcedRolloutImpacts(in, rollout)...)
 }
 
 func (s session) UndoRollout(ctx context.Context, ref string, r api.RolloutRequest) (api.Rollout, error) {

@@ -33,7 +33,7 @@ func (a *API) registerRolloutRoutes() {
 		func(ctx context.Context, s Session, in *rolloutBody[api.RolloutRequest]) (api.Rollout, error) {
 			return s.PauseRollout(ctx, in.Ref, in.Body)
 		})
-	handleJSON(a, op{method: post, path: "/v1/rollouts/{ref}/resume", id: "resume-rollout", summary: "Continue a rollout; with force, it ignores the disruption budget and failures", actions: anyOf(api.ActPlanChange)},
+	handleJSON(a, op{method: post, path: "/v1/rollouts/{ref}/resume", id: "resume-rollout", dryRun: true, summary: "Continue a rollout; with force, it ignores the disruption budget and failures", actions: anyOf(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *rolloutBody[api.ResumeRolloutRequest]) (api.Rollout, error) {
 			return s.ResumeRollout(ctx, in.Ref, in.Body)
 		})

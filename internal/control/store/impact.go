@@ -28,6 +28,11 @@ func (t *Tx) ReviewChange(change func() error) (Review, error) {
 	if err != nil {
 		return Review{}, err
 	}
+	// The target is not read again, because change may replace it, and an uncommitted
+	// blueprint must not be cached.
+	if _, before.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
+		return Review{}, err
+	}
 	if err := change(); err != nil {
 		return Review{}, err
 	}
@@ -72,17 +77,25 @@ type Override struct {
 	Confirm []string // modules whose impact the operator has accepted
 }
 
+// Check returns a problem unless all the impacts are confirmed.
+func (o Override) Check() error { return Review{Impacts: o.Impacts}.Check(o.Confirm) }
+
+// Describe returns one sentence for each impact.
+func (o Override) Describe() []string {
+	sentences := make([]string, len(o.Impacts))
+	for k, i := range o.Impacts {
+		sentences[k] = i.String()
+	}
+	return sentences
+}
+
 // RecordOverride audits an override that has impacts, and refuses it unless they are all
 // confirmed.
 func (t *Tx) RecordOverride(o Override, subject string, d db.Detail) error {
-	if err := (Review{Impacts: o.Impacts}).Check(o.Confirm); err != nil || len(o.Impacts) == 0 {
+	if err := o.Check(); err != nil || len(o.Impacts) == 0 {
 		return err
 	}
-	var impacts []string
-	for _, i := range o.Impacts {
-		impacts = append(impacts, i.String())
-	}
-	d["impacts"] = impacts
+	d["impacts"] = o.Describe()
 	_, err := t.Audit(ActionOverride, subject, d)
 	return err
 }
@@ -97,12 +110,9 @@ func FindLiveNodes(from db.Querier) (all []api.Node, err error) {
 	return all, err
 }
 
-// loadPlacementRules returns the part of the planner's input that a Review depends on.
+// loadPlacementRules returns the desired modules, and the nodes with their labels.
 func (t *Tx) loadPlacementRules() (in *planner.Input, err error) {
 	in = new(planner.Input)
-	if _, in.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
-		return nil, err
-	}
 	desired, err := FindModules(t, DesiredModulesQuery)
 	if err != nil {
 		return nil, err

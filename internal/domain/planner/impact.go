@@ -46,7 +46,8 @@ func Impacts(before, after *Input) []api.Impact {
 			slices.Sort(impact.Nodes)
 			impact.Nodes = slices.Compact(impact.Nodes)
 		}
-		impact.AbandonsData = newlyEnded && mayHoldData(before.Parent, cmp.Or(old, next))
+		impact.BecomesStateless = impact.Total > 0 && old != nil && next != nil && old.IsStateful() && !next.IsStateful()
+		impact.AbandonsData = impact.BecomesStateless || newlyEnded && mayHoldData(before.Parent, cmp.Or(old, next))
 		if newlyUnmatched || impact.AbandonsData || newlyEnded && 2*impact.Ended > impact.Total {
 			impacts = append(impacts, impact)
 		}

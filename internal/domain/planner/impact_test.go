@@ -33,6 +33,8 @@ func TestImpacts(t *testing.T) {
 	const (
 		web  = "place: {each_node: true, where: {role: web}}"
 		data = ", health: {port: 80, caught_up: /}"
+
+		stateless = "no longer declare its data (asks.durable_mib or health.caught_up), so a move or an update can abandon it"
 	)
 	update := func(fields string) func(*fleet) { return func(f *fleet) { f.want(impactModule(2, fields)) } }
 	unlabel := func(ids ...string) func(*fleet) {
@@ -63,7 +65,9 @@ func TestImpacts(t *testing.T) {
 		{"replicas cannot move", "place: {replicas: 2, where: {role: web}}", nil, unlabel("a", "b", "c"), "match no node"},
 		{"scale to half", "place: {replicas: 4}", nil, update("place: {replicas: 2}"), ""},
 		{"scale to one", "place: {replicas: 4}", nil, update("place: {replicas: 1}"), "lose 3 of 4 placements"},
-		{"scale down data", "place: {replicas: 4}" + data, nil, update("place: {replicas: 3}"), "lose 1 of 4 placements and abandon the data there"},
+		{"scale down data", "place: {replicas: 4}" + data, nil, update("place: {replicas: 3}" + data), "lose 1 of 4 placements and abandon the data there"},
+		{"data no longer declared", "place: {replicas: 4}" + data, nil, update("place: {replicas: 4}"), stateless},
+		{"scale down undeclared data", "place: {replicas: 4}" + data, nil, update("place: {replicas: 3}"), "lose 1 of 4 placements and " + stateless},
 		{"pin moves data", "place: {pinned: [a]}" + data, nil, update("place: {pinned: [b]}" + data), "lose 1 of 1 placement (on a) and abandon the data there"},
 		{"disk label", "place: {each_disk: true, where_disk: {class: fast}}, asks: {durable_mib: 1}", nil, func(f *fleet) {
 			f.node("a").Disks = slices.Clone(f.node("a").Disks)

@@ -35,6 +35,38 @@ func RevocationImpacts(in Input, nodeID, provider string) []api.Impact {
 	})
 }
 
+// RebootImpacts returns the impact of rebooting the given nodes at once.
+func RebootImpacts(in Input, nodeIDs []string) []api.Impact {
+	rebooted := map[string]bool{}
+	for _, id := range nodeIDs {
+		rebooted[id] = true
+	}
+	return overrideImpacts(in, func(node string, pl *api.BlueprintPlacement, _ *module.Module) (interrupted, ended bool) {
+		return rebooted[node] && pl.Declared(), false
+	})
+}
+
+// ForcedRolloutImpacts returns the impact of forcing r, which then makes all its remaining
+// changes at once.
+func ForcedRolloutImpacts(in Input, r api.Rollout) []api.Impact {
+	if r.Kind == api.RolloutReboot {
+		var remaining []string
+		for _, n := range r.Nodes {
+			if n.Step == api.RebootPending || n.Step == api.RebootDraining {
+				remaining = append(remaining, n.ID)
+			}
+		}
+		return RebootImpacts(in, remaining)
+	}
+	pending := map[string]bool{}
+	for _, pl := range DescribeRollout(in, r).Placements {
+		pending[pl.ID] = pl.Progress == api.ProgressPending
+	}
+	return overrideImpacts(in, func(_ string, pl *api.BlueprintPlacement, _ *module.Module) (interrupted, ended bool) {
+		return pending[pl.ID], false
+	})
+}
+
 // usesGrant reports whether a file of m refers to the grant at a provider.
 func usesGrant(m *module.Module, provider string) bool {
 	for _, r := range slices.Concat(m.ResourceLists()...) {

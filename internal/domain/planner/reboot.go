@@ -444,35 +444,3 @@ func rebootWaits(in Input, r api.Rollout) []api.PlanLine {
 	_, report := Plan(in)
 	return slices.DeleteFunc(report.Waits, func(l api.PlanLine) bool { return !unfinished[l.Node] })
 }
-
-// BrokenMinimums describes each module that would fall below its minimum if the given
-// nodes rebooted at once.
-func BrokenMinimums(in Input, nodeIDs []string) []string {
-	p := &plan{in: &in, invalid: &invalidDeclarations{}}
-	p.loadNodes()
-	for _, id := range nodeIDs {
-		if n := p.findNode(id); n != nil {
-			n.rebooting = true
-		}
-	}
-	lost, left := map[string]int{}, map[string]int{}
-	for i := range p.nodes {
-		n := &p.nodes[i]
-		for at := range n.now.Placements {
-			switch pl := &n.now.Placements[at]; {
-			case n.rebooting && n.mayServe(pl, at):
-				lost[pl.Module]++
-			case !n.rebooting && n.isAvailable(pl, at):
-				left[pl.Module]++
-			}
-		}
-	}
-	all := []string{}
-	for _, m := range in.Modules {
-		if lost[m.Name] > 0 && left[m.Name] < m.Minimum() {
-			all = append(all, fmt.Sprintf("%s falls below its minimum: %d available, %d required", m.Name, left[m.Name], m.Minimum()))
-		}
-	}
-	slices.Sort(all)
-	return all
-}

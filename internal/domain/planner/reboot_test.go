@@ -1,6 +1,7 @@
 package planner_test
 
 import (
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -184,8 +185,13 @@ func TestBlockedRebootStalls(t *testing.T) {
 	if want := "node n1 cannot reboot yet: app has 2 available and needs at least 2"; !strings.Contains(u.rollout().Reason, want) {
 		t.Errorf("reason = %q, want %q", u.rollout().Reason, want)
 	}
-	if got := planner.BrokenMinimums(u.input(), []string{"n2"}); !slices.Equal(got, []string{"app falls below its minimum: 1 available, 2 required"}) {
-		t.Errorf("broken minimums = %q", got)
+	want := []api.Impact{{Module: "app", Total: 2, Outage: &api.Outage{Interrupted: 1, Available: 1, Minimum: 2}}}
+	if got := planner.RebootImpacts(u.input(), []string{"n2"}); !reflect.DeepEqual(got, want) {
+		t.Errorf("impacts of rebooting one node = %v, want %v", got, want)
+	}
+	want[0].Outage = &api.Outage{Interrupted: 2, Minimum: 2}
+	if got := planner.ForcedRolloutImpacts(u.input(), u.rollout()); !reflect.DeepEqual(got, want) {
+		t.Errorf("impacts of forcing the rollout = %v, want %v", got, want)
 	}
 }
 

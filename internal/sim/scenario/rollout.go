@@ -102,12 +102,46 @@ func (w *simulation) controlRollout(ref, action string) (err error) {
 	case "pause":
 		_, err = s.PauseRollout(w.ctx, ref, api.RolloutRequest{})
 	case "undo":
-		_, err = s.UndoRollout(w.ctx, ref, api.RolloutRequest{})
+		err = acceptImpacts(func(confirm []string) error {
+			_, err := s.UndoRollout(w.ctx, ref, api.RolloutRequest{Confirm: confirm})
+			return err
+		})
 	case "resume", "force":
-		_, err = s.ResumeRollout(w.ctx, ref, api.ResumeRolloutRequest{Force: action == "force", Reason: "scenario step"})
+		err = acceptImpacts(func(confirm []string) error {
+			_, err := s.ResumeRollout(w.ctx, ref, api.ResumeRolloutRequest{Force: action == "force", Reason: "scenario step", Confirm: confirm})
+			return err
+		})
 	default:
 		err = fmt.Errorf("unknown rollout action %q", action)
 	}
+	return err
+}
+
+// acceptImpacts sends a request, and repeats it with a confirmation if it has impacts.
+func acceptImpacts(send func(confirm []string) error) error {
+	err := send(nil)
+	var confirm []string
+	for _, i := range api.ImpactsOf(err) {
+		confirm = append(confirm, i.Module)
+	}
+	if confirm == nil {
+		return err
+	}
+	return send(confirm)
+}
+
+// sendCommand sends a command to the machine's agent, whatever its impact.
+func (w *simulation) sendCommand(m *machine, kind api.CommandKind) error {
+	s := w.plane.as(operator)
+	if kind != api.CommandReboot {
+		_, err := s.SendCommand(w.ctx, m.nodeID, kind)
+		return err
+	}
+	err := acceptImpacts(func(confirm []string) error {
+		_, err := s.ForceReboot(w.ctx, api.ForceRebootRequest{NodeIDs: []string{m.nodeID}, Confirm: confirm})
+		return err
+	})
+	m.forcedReboot = m.forcedReboot || err == nil
 	return err
 }
 

@@ -116,9 +116,7 @@ func (m *machine) playStep(verb string, rest []string) {
 	case "duplicate_nic":
 		m.enrollDuplicateNIC()
 	case "command":
-		_, err := w.plane.as(operator).SendCommand(w.ctx, m.nodeID, api.CommandKind(rest[0]))
-		m.forcedReboot = m.forcedReboot || err == nil && api.CommandKind(rest[0]) == api.CommandReboot
-		w.logRejection(err)
+		w.logRejection(w.sendCommand(m, api.CommandKind(rest[0])))
 	case "claim":
 		w.logRejection(m.addClaim(parseDuration(rest[0])))
 	case "slow":

@@ -71,13 +71,14 @@ func queueCommand(t *store.Tx, m *store.Machine, kind api.CommandKind) (o api.No
 }
 
 // ForceReboot queues an immediate reboot for all the nodes or for none, and audits the
-// override with its impact.
+// override with its impact, which r must confirm.
 func (s *Service) ForceReboot(ctx context.Context, now time.Time, by api.Caller, r api.ForceRebootRequest, impact api.RebootImpact) error {
 	if r.Reason != "" {
 		if err := store.ValidateReason(r.Reason); err != nil {
 			return err
 		}
 	}
+	override := store.Override{Impacts: impact.Impacts, Confirm: r.Confirm}
 	return s.Write(ctx, "forcing a reboot", now, by, func(t *store.Tx) error {
 		for _, id := range r.NodeIDs {
 			m, err := t.LoadMachineByNode(id)
@@ -87,11 +88,11 @@ func (s *Service) ForceReboot(ctx context.Context, now time.Time, by api.Caller,
 			if _, err := queueCommand(t, m, api.CommandReboot); err != nil {
 				return err
 			}
-			if _, err := t.Audit(store.ActionOverride, store.NodeSubject(id), db.Detail{"operation": api.CommandReboot, "reason": r.Reason, "broken_minimums": impact.BrokenMinimums}); err != nil {
+			if _, err := t.Audit(store.ActionOverride, store.NodeSubject(id), db.Detail{"operation": api.CommandReboot, "reason": r.Reason, "impacts": override.Describe()}); err != nil {
 				return err
 			}
 		}
-		return nil
+		return override.Check()
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -20,6 +21,12 @@ import (
 // the target. It runs inside the transaction, and again after a conflict. If it changes
 // no rollout, no blueprint is created.
 func (s *Service) ChangeRollouts(ctx context.Context, now time.Time, by api.Caller, edit func(t *store.Tx, b *api.Blueprint) error) error {
+	return s.changeRollouts(ctx, now, by, nil, edit)
+}
+
+// changeRollouts implements ChangeRollouts. A rollback changes a module's desired version,
+// so it is refused if that has an impact on a module that is not in confirm.
+func (s *Service) changeRollouts(ctx context.Context, now time.Time, by api.Caller, confirm []string, edit func(t *store.Tx, b *api.Blueprint) error) error {
 	id, err := s.NewBlueprintID(now)
 	if err != nil {
 		return err
@@ -42,8 +49,10 @@ func (s *Service) ChangeRollouts(ctx context.Context, now time.Time, by api.Call
 		if err != nil {
 			return err
 		}
-		_, err = replaceTarget(t, prev, parent, encoded)
-		return err
+		return t.GuardChange(confirm, func() error {
+			_, err := replaceTarget(t, prev, parent, encoded)
+			return err
+		})
 	})
 }
 
@@ -53,11 +62,11 @@ func (s *Service) PauseRollout(ctx context.Context, now time.Time, by api.Caller
 }
 
 // ResumeRollout continues a rollout and restarts its deadlines. An earlier override ends
-// unless req repeats it.
-func (s *Service) ResumeRollout(ctx context.Context, now time.Time, by api.Caller, ref string, req api.ResumeRolloutRequest) (api.Rollout, error) {
+// unless req repeats it. impacts are those of the override, which req must confirm.
+func (s *Service) ResumeRollout(ctx context.Context, now time.Time, by api.Caller, ref string, req api.ResumeRolloutRequest, impacts ...api.Impact) (api.Rollout, error) {
 	c := rolloutTransition{event: lifecycle.ResumeRollout, verb: "resume", past: "resumed", reason: req.Reason, force: req.Force}
 	if req.Force {
-		c.past = "forced"
+		c.past, c.override = "forced", store.Override{Impacts: impacts, Confirm: req.Confirm}
 	}
 	return s.transitionRollout(ctx, now, by, ref, c)
 }
@@ -65,7 +74,7 @@ func (s *Service) ResumeRollout(ctx context.Context, now time.Time, by api.Calle
 // UndoRollout abandons a rollout. For a module, it makes the previous version the
 // desired one.
 func (s *Service) UndoRollout(ctx context.Context, now time.Time, by api.Caller, ref string, req api.RolloutRequest) (api.Rollout, error) {
-	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{event: lifecycle.UndoRollout, verb: "undo", past: "undone", reason: req.Reason})
+	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{event: lifecycle.UndoRollout, verb: "undo", past: "undone", reason: req.Reason, confirm: req.Confirm})
 }
 
 // A rolloutTransition is an operator's request to change a rollout's state.
@@ -73,7 +82,9 @@ type rolloutTransition struct {
 	event      api.Event
 	verb, past string // for messages
 	reason     string
+	confirm    []string // modules whose impact from an undo is accepted
 	force      bool
+	override   store.Override // the impact of force
 }
 
 func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.Caller, ref string, c rolloutTransition) (r api.Rollout, err error) {
@@ -84,7 +95,7 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		}
 		summary += ": " + c.reason
 	}
-	err = s.ChangeRollouts(ctx, now, by, func(t *store.Tx, b *api.Blueprint) (err error) {
+	err = s.changeRollouts(ctx, now, by, c.confirm, func(t *store.Tx, b *api.Blueprint) (err error) {
 		if r, err = findRollout(t, ref); err != nil {
 			return err
 		}
@@ -115,7 +126,7 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 			r.Reason, r.ResumedAt, r.Forced = "", t.Now, c.force
 		}
 		b.Rollouts[i], b.Reason = r, "the "+r.Title()+" was "+summary
-		return nil
+		return t.RecordOverride(c.override, "rollout/"+r.ID, db.Detail{"operation": c.event, "reason": c.reason})
 	})
 	return r, err
 }
