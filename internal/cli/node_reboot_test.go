@@ -157,7 +157,7 @@ func TestEmergencyOverrides(t *testing.T) {
 	f.succeed("rollout status "+reboot, `web1 \S+ +done`, `web2 \S+ +done`)
 
 	f.succeed("node drain web1")
-	f.eventually("plan", "cannot be stopped yet")
+	f.eventually("status", `node web1: .* cannot be stopped yet: app has 2 available and needs at least 2`)
 	f.succeed("node drain web1 --force --reason fire" + wait)
 	f.succeed("placement ls", `web1 .*stopped`)
 	f.succeed("node show web1", "ignores the disruption budget until its policy changes: fire")

@@ -93,7 +93,7 @@ func (s *fleetStatus) collect(ctx context.Context, f api.Fleet, now time.Time) e
 	if err := s.checkRollouts(ctx, f); err != nil {
 		return err
 	}
-	return s.checkPlan(ctx, f)
+	return s.checkPlan(ctx, f, nodes)
 }
 
 func (s *fleetStatus) checkRollouts(ctx context.Context, f api.Fleet) error {
@@ -246,7 +246,7 @@ func (s *fleetStatus) checkConnectedNode(n api.Node, placements []api.PlacementR
 	}
 }
 
-func (s *fleetStatus) checkPlan(ctx context.Context, f api.Fleet) error {
+func (s *fleetStatus) checkPlan(ctx context.Context, f api.Fleet, nodes []api.Node) error {
 	plan, err := f.Plan(ctx, api.WhatIf{})
 	if err != nil {
 		return err
@@ -265,6 +265,16 @@ func (s *fleetStatus) checkPlan(ctx context.Context, f api.Fleet) error {
 			subject = "module " + l.Module
 		}
 		s.addItem("plan_refused", subject, l.Text, "plan")
+	}
+	waits := map[string]string{}
+	for _, l := range plan.Report.Waits {
+		waits[l.Node] = firstNonEmpty(waits[l.Node], l.Text)
+	}
+	for _, n := range nodes {
+		draining := n.Policy == api.PolicyQuiesce && n.State != api.NodeQuiesced || n.Policy == api.PolicyGracefulRemove
+		if name := commandArgument(n); draining && waits[n.ID] != "" {
+			s.addItem("drain_waiting", "node "+name, waits[n.ID], "explain node "+name)
+		}
 	}
 	for _, d := range plan.DeliveryFailures {
 		s.addItem("delivery_failed", "node "+d.NodeID, "cannot deliver its declaration: "+d.Error, "explain node "+d.NodeID)
