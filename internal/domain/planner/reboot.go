@@ -418,11 +418,11 @@ func (b *reboot) recordProgress() {
 	// A rollback has already restored the boot images of the nodes that it cannot reach.
 	untried := r.Verified == 0 && len(r.Deferred) > 0 && r.RollbackOf == ""
 	hasDeadline := b.count(func(s api.RebootStep) bool { return s == api.RebootRebooting || s == api.RebootVerifying }) > 0
-	switch {
+	switch timeout := max(r.Deadline(), minStallTime); {
 	case left == 0 && !untried:
 		b.transition(r, lifecycle.CompleteRollout, "")
-	case r.State == api.RolloutProgressing && !hasDeadline && b.hasPassed(r.ProgressAt.Add(r.Deadline())):
-		b.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", r.Deadline(), b.obstacle))
+	case r.State == api.RolloutProgressing && !hasDeadline && b.hasPassed(r.ProgressAt.Add(timeout)):
+		b.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", timeout, b.obstacle))
 	case r.State == api.RolloutHalted:
 		var about subject
 		if i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed }); i >= 0 {

@@ -13,6 +13,10 @@ import (
 
 // This file runs the lifecycle of module rollouts. update.go changes the placements.
 
+// minStallTime keeps a rollout with a very short deadline from counting as stalled while
+// it only waits for agents to answer.
+const minStallTime = 3 * MaxEvidenceAge
+
 // loadRollouts copies the parent blueprint's rollouts.
 func (p *plan) loadRollouts() {
 	p.moduleRollouts = map[string]*api.Rollout{}
@@ -423,7 +427,7 @@ func (p *plan) finishRollouts() {
 				p.reportDone(subject{module: k.name}, "%s has updated %d of %d placements", describeRollout(r), r.Updated, r.Total)
 			}
 		}
-		timeout := k.desired.Rollout.DeadlineTime() + p.minHealthy(k.desired)
+		timeout := max(k.desired.Rollout.DeadlineTime()+p.minHealthy(k.desired), minStallTime)
 		switch untested := c.verified == 0 && (len(deferred) > 0 || k.refused || r.State == api.RolloutHalted); {
 		case c.outdated+c.inFlight+missing+k.unremoved == 0 && !untested && !p.invalid.modules[k.name]:
 			p.transition(r, lifecycle.CompleteRollout, "")
