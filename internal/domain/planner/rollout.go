@@ -334,6 +334,7 @@ type progress struct {
 	inFlight int      // updated and not verified
 	down     int      // in flight, and not working before either
 	lost     int      // in flight on a node that has disconnected since
+	stopping int      // updated, and being stopped for a drain
 	deferred []string // nodes whose placements cannot be updated now
 }
 
@@ -364,7 +365,9 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		case updated && pl.Held && n.deferReason(pl) == "":
 			c.outdated++
 		case updated || n.deferReason(pl) != "":
-			c.deferred = append(c.deferred, n.now.ID)
+			if c.deferred = append(c.deferred, n.now.ID); updated && pl.Held && pl.AsOf > 0 && !pl.Ready && n.isReachable() {
+				c.stopping++
+			}
 		default:
 			if c.outdated++; v != nil && !n.isServing(r.at) {
 				c.failed++

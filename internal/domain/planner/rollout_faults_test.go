@@ -319,3 +319,16 @@ func TestUpdateKeepsColocatedReplicasValid(t *testing.T) {
 	f.converge()
 	f.expectReport("hosting another replica")
 }
+
+func TestDrainedCanaryStopsBeforeTheNext(t *testing.T) {
+	const surge = `"place":{"replicas":2,"minimum":2},"moves":"surge"` + holdsData
+	f := appFleet(t, 4, "a", surge)
+	f.want(appModule(2, "b", surge))
+	f.plan()
+	f.expectVersions("112-")
+	f.node("n3").Policy = api.PolicyQuiesce
+	f.plan()
+	f.expectVersions("11--")
+	f.advance(time.Second)
+	f.expectVersions("11-2")
+}

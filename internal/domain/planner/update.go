@@ -53,7 +53,7 @@ func (k *moduleState) room() int {
 	case k.holdReason() != "" || c.lost > 0:
 		return 0
 	case !k.canaryPassed():
-		return k.desired.Rollout.CanarySize() - c.updated
+		return k.desired.Rollout.CanarySize() - c.updated - c.stopping
 	}
 	return k.desired.Rollout.BatchSize(c.total) - (c.inFlight - c.down)
 }
