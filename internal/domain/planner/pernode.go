@@ -215,12 +215,19 @@ func (p *plan) startHeld(k *moduleState, r ref) bool {
 	pl.Held, pl.AsOf, pl.Ready = false, 0, false
 	// While the desired revision is unproven, a placement that has run keeps its own.
 	proven := k.starts == k.desired && k.holdReason() == "" && (n.isReachable() || !k.isRollingOut())
-	if (!hasRun || proven) && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == "") {
+	if (!hasRun || proven || p.isSurplusCanary(k, pl)) && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == "") {
 		p.setRevision(n, pl, k.startRevision)
 	}
 	k.markChanged(r.node)
 	p.reportDone(n.subjectOf(pl), "%s is starting on %s", pl.Name, n.title())
 	return true
+}
+
+// isSurplusCanary reports whether pl was drained while it was the canary, has been
+// succeeded by another, and has no data that the stable revision could not read.
+func (p *plan) isSurplusCanary(k *moduleState, pl *api.BlueprintPlacement) bool {
+	return k.isUpdated(pl) && !k.canaryPassed() && k.progress.updated >= k.desired.Rollout.CanarySize() &&
+		(k.desired.RollsBack() || (&service{p: p, k: k}).isActiveReplacement(pl))
 }
 
 // placeNew places a module on a node or disk for the first time.

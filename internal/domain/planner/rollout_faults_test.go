@@ -320,7 +320,7 @@ func TestUpdateKeepsColocatedReplicasValid(t *testing.T) {
 	f.expectReport("hosting another replica")
 }
 
-func TestDrainedCanaryStopsBeforeTheNext(t *testing.T) {
+func TestDrainedCanaryDoesNotDoubleTheCanary(t *testing.T) {
 	const surge = `"place":{"replicas":2,"minimum":2},"moves":"surge"` + holdsData
 	f := appFleet(t, 4, "a", surge)
 	f.want(appModule(2, "b", surge))
@@ -331,4 +331,8 @@ func TestDrainedCanaryStopsBeforeTheNext(t *testing.T) {
 	f.expectVersions("11--")
 	f.advance(time.Second)
 	f.expectVersions("11-2")
+	f.breakApp("n4")
+	f.node("n3").Policy = api.PolicyInService
+	f.advance(time.Second)
+	f.expectVersions("1112")
 }
