@@ -327,6 +327,7 @@ func (p *plan) restoreReverted(k *moduleState) {
 // progress counts a module's placements by how far its desired revision has come.
 type progress struct {
 	total    int      // placements that run or should run
+	serving  int      // of any revision
 	outdated int      // have another revision, and can be reached
 	failed   int      // outdated, and not serving since their last change
 	updated  int      // have the desired revision, on a node that was reachable
@@ -347,6 +348,9 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		}
 		if pl.State != api.PlacementMoving {
 			c.total++
+		}
+		if n.isServing(r.at) {
+			c.serving++
 		}
 		switch v, updated := pl.Unverified, k.isUpdated(pl); {
 		case updated && v == nil && !pl.Held:

@@ -336,3 +336,16 @@ func TestDrainedCanaryDoesNotDoubleTheCanary(t *testing.T) {
 	f.advance(time.Second)
 	f.expectVersions("1112")
 }
+
+func TestCorrectionHasCanaryWhileMemberIsUp(t *testing.T) {
+	const cluster = `"place":{"replicas":3,"minimum":1},"rollout":{"batch":"100%"}` + holdsData
+	f := appFleet(t, 3, "a", cluster)
+	f.passCanary(appModule(2, "b", cluster))
+	f.expectVersions("222")
+	f.breakApp("n2")
+	f.breakApp("n3")
+	f.advance(time.Second)
+	f.want(appModule(3, "c", cluster))
+	f.advance(time.Second)
+	f.expectVersions("232")
+}

@@ -193,9 +193,9 @@ func (p *plan) mayNeedPeers(m *module.Module) bool {
 func (p *plan) updateWait(k *moduleState, n *node, at int) string {
 	pl := &n.now.Placements[at]
 	// What an abandoned revision left broken is repaired without pacing once the canary has
-	// passed, or at once if a canary could not pass alone.
+	// passed, or at once if no member is serving and a canary could not pass alone.
 	repairs := pl.Unverified != nil && !k.isStable(pl) && !n.isServing(at) && k.holdReason() == "" &&
-		(k.canaryPassed() || p.mayNeedPeers(k.desired) && n.isReachable())
+		(k.canaryPassed() || p.mayNeedPeers(k.desired) && k.progress.serving == 0 && n.isReachable())
 	switch reason := n.deferReason(pl); {
 	case repairs && !n.isFrozen() && n.in.Disconnected:
 		return "" // so that the node does not return to a failed version

@@ -251,8 +251,10 @@ func (b *invariants) trackDrains(w *simulation, e api.AuditEntry) {
 			m.removal.stopped, m.removal.exempt = true, d.exempt || d.forced
 		}
 		m.drain = nil
-	case lifecycle.Resume, lifecycle.NoProvision, lifecycle.Expunge, lifecycle.DecommissionNode:
+	case lifecycle.Resume, lifecycle.NoProvision:
 		m.drain, m.removal = nil, nil
+	case lifecycle.Expunge, lifecycle.DecommissionNode: // even in the middle of a reboot, it has left the fleet
+		m.drain, m.removal, m.rebooting = nil, nil, false
 	}
 }
 
