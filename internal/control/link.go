@@ -135,20 +135,18 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if err != nil {
 		return a, false, err
 	}
+	if n.Rebooting {
+		if rebooted, err := q.completeReboot(ctx); err != nil {
+			return a, false, err
+		} else if rebooted {
+			return q.Check(ctx) // check again without the completed command
+		}
+	}
 	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Declaration, NextSeconds: nextPollSeconds()}
 	undelivered := false
 	for _, o := range n.Commands {
 		kind := o.Kind
-		if kind == api.CommandReboot || kind == api.CommandRebootDrained {
-			if o.DeliveredAt != nil {
-				rebooted, err := q.completeReboot(ctx)
-				if err != nil {
-					return a, false, err
-				}
-				if rebooted {
-					return q.Check(ctx) // check again without the completed command
-				}
-			}
+		if kind == api.CommandRebootDrained {
 			kind = api.CommandReboot
 		}
 		a.Commands, undelivered = append(a.Commands, kind), undelivered || o.DeliveredAt == nil

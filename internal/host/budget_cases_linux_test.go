@@ -255,7 +255,7 @@ func (f *webFleet) testDrainAfterSilentFailure() {
 	f.observeFor(planner.MaxEvidenceAge + time.Second) // the previous case's probes expire
 	silent.setCable(false)
 	drained.transition(lifecycle.Quiesce)
-	f.waitUntil("the drain waits for evidence", func() bool { return f.isWaiting("confirm their health") })
+	f.waitUntil("the drain waits for evidence", func() bool { return f.isWaiting("to confirm the health of web") })
 	f.observeFor(2 * planner.MaxEvidenceAge)
 	if !silent.detail().Link.Linked || drained.servingReplica() == "" {
 		f.Errorf("the silent node's link is %+v, and the draining node responds with %q; want both up", silent.detail().Link, drained.servingReplica())

@@ -25,6 +25,7 @@ func (m *machine) addClaim(d time.Duration) error {
 // releaseClaim releases an external scheduler's workload claim, retrying while the
 // control plane is down.
 func (m *machine) releaseClaim(id string) {
+	m.w.invariants.noteActivity(m.w)
 	if m.w.plane.c == nil {
 		m.w.scheduleAfter(time.Minute, func() { m.releaseClaim(id) })
 		return

@@ -125,6 +125,9 @@ type PendingUpdates struct {
 	Generation  int64                 // generation of the latest declaration, or 0
 	Declaration *resource.Declaration // set if newer than the agent's current generation
 	Commands    []api.NodeCommand     // commands waiting for the agent
+	// Rebooting is set if a reboot has been delivered, even one that is no longer in
+	// Commands because an operator has ended the node's drain.
+	Rebooting bool
 }
 
 // PendingUpdates returns the declaration and commands that a node's agent has not
@@ -133,6 +136,10 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 	err = s.Snapshot(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
 		n = PendingUpdates{}
 		if n.Commands, err = store.FindCommands(r, dueCommandsQuery, nodeID); err != nil {
+			return err
+		}
+		reboots, err := findReboots(r, nodeID)
+		if n.Rebooting = len(reboots) > 0; err != nil {
 			return err
 		}
 		if n.Generation, err = store.FindLatestGeneration(r, nodeID); err != nil || n.Generation <= agentGeneration {
