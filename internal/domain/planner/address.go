@@ -18,8 +18,10 @@ func (p *plan) updateAddresses() {
 	holders := map[string]*node{} // nodes that keep an address that is no longer theirs
 	for i := range p.nodes {
 		n := &p.nodes[i]
+		if n.in != nil && n.in.Address == n.now.Address && n.in.Hostname == n.now.Hostname {
+			continue
+		}
 		switch due := n.now.AddressAt.Add(interval); {
-		case n.in != nil && n.in.Address == n.now.Address && n.in.Hostname == n.now.Hostname:
 		case n.keepsPlacements() && !n.added:
 			holders[n.now.Address] = n
 		case !n.isGone() && !n.now.AddressAt.IsZero() && due.Sub(p.in.CreatedAt) <= interval && !p.hasPassed(due):

@@ -150,8 +150,11 @@ func (p *plan) findInvalid(b *api.Blueprint) (found bool) {
 	p.invalid.attempts++
 	for i := range p.nodes {
 		n := &p.nodes[i]
+		if n.newGeneration == 0 || n.now.State == api.NodeDecommissioned {
+			continue
+		}
 		k := p.invalid.nodes[n.now.ID]
-		if n.newGeneration == 0 || n.now.State == api.NodeDecommissioned || k.level == fallbackWithhold {
+		if k.level == fallbackWithhold {
 			continue
 		}
 		if r == nil {

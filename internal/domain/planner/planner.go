@@ -39,10 +39,12 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p.loadNodes()
 	p.updateAddresses()
 	for i := range p.nodes {
-		p.confirmProgress(&p.nodes[i])
-		p.handleExpunged(&p.nodes[i])
+		n := &p.nodes[i]
+		p.confirmProgress(n)
+		p.handleExpunged(n)
+		p.indexPlacements(n)
 	}
-	p.indexPlacements()
+	p.indexed = true
 	p.noteDisputed()
 	p.noteBelowMinimum()
 	p.markRebooting()
@@ -117,13 +119,13 @@ type node struct {
 	index         int
 	in            *Node // nil if the node is not in the database
 	now           api.BlueprintNode
-	copied        bool // now.Placements has been copied from the parent blueprint and may be modified
-	changed       bool // the node differs from the parent blueprint
 	fallback      fallback
 	newGeneration int64  // the new generation, or 0 if the declaration is unchanged
 	up            []bool // availability of each placement
 	free          module.Capacity
 	total         int  // number of placements that use capacity
+	copied        bool // now.Placements has been copied from the parent blueprint and may be modified
+	changed       bool // the node differs from the parent blueprint
 	added         bool // the node is not in the parent blueprint
 	probed        bool // fresh health has been requested
 	rebooting     bool // a reboot rollout has reserved the budget for the node
@@ -148,6 +150,7 @@ type moduleState struct {
 	starts        *module.Module // what new placements run: the desired or the stable version
 	startRevision api.Revision   // the revision of starts
 	progress      progress
+	settled       bool     // every placement has the desired revision, and keeps it throughout this plan
 	unplaced      int      // placements that are waiting to be created
 	refused       bool     // a node that the module selects cannot take it
 	unremoved     int      // placements that are waiting to be removed
@@ -318,14 +321,24 @@ func (p *plan) needsCleanup(was *api.BlueprintNode) bool {
 	return slices.ContainsFunc(was.Placements, func(pl api.BlueprintPlacement) bool { return !pl.Gone() || !p.in.Cleaned[pl.ID] })
 }
 
+// addNode adds a node that is in the database. It fills the node in place, because a
+// node is expensive to copy.
+func (p *plan) addNode(in *Node) *node {
+	i := len(p.nodes)
+	p.nodes = slices.Grow(p.nodes, 1)[:i+1]
+	n := &p.nodes[i]
+	n.index, n.in, n.fallback = i, in, p.invalid.nodes[in.ID]
+	return n
+}
+
 func (p *plan) loadNewNode(in *Node) {
 	if in.State == api.NodeDecommissioned {
 		return
 	}
-	n := node{index: len(p.nodes), in: in, changed: true, added: true, fallback: p.invalid.nodes[in.ID], now: api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, State: in.State}}
-	p.nodes = append(p.nodes, n)
+	n := p.addNode(in)
+	n.now, n.changed, n.added = api.BlueprintNode{ID: in.ID, Hostname: in.Hostname, State: in.State}, true, true
 	p.reportDone(subject{node: in.ID}, "node %s is added (%s)", n.title(), in.State.Describe())
-	p.reportFallback(&n)
+	p.reportFallback(n)
 }
 
 func (p *plan) loadKnownNode(was *api.BlueprintNode, in *Node) {
@@ -334,8 +347,8 @@ func (p *plan) loadKnownNode(was *api.BlueprintNode, in *Node) {
 		p.reportDone(subject{node: in.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(in.ID, in.Hostname, in.Serial))
 		return
 	}
-	p.nodes = append(p.nodes, node{index: len(p.nodes), in: in, now: *was, fallback: p.invalid.nodes[in.ID]})
-	n := &p.nodes[len(p.nodes)-1]
+	n := p.addNode(in)
+	n.now = *was
 	p.reportFallback(n)
 	leaves := in.Policy == api.PolicyGracefulRemove || in.Policy == api.PolicyExpunged
 	if was.State == api.NodeDecommissioned && in.State != api.NodeDecommissioned && !leaves {
@@ -348,30 +361,22 @@ func (p *plan) loadKnownNode(was *api.BlueprintNode, in *Node) {
 	}
 }
 
-// indexPlacements groups the placements by module.
-func (p *plan) indexPlacements() {
-	var last *moduleState
-	for i := range p.nodes {
-		n := &p.nodes[i]
-		elsewhere := n.changed && p.addressChanged(n)
-		for at := range n.now.Placements {
-			pl := &n.now.Placements[at]
-			if last == nil || last.name != pl.Module {
-				last = p.moduleState(pl.Module)
-			}
-			if len(last.all) == cap(last.all) { // grow faster than append, which would copy a long list many times
-				last.all = slices.Grow(last.all, 3*len(last.all))
-			}
-			last.all = append(last.all, ref{i, at})
-			if n.up[at] {
-				last.available++
-			}
-			if elsewhere {
-				last.markChanged(i)
-			}
+// indexPlacements adds a node's placements to those of their modules.
+func (p *plan) indexPlacements(n *node) {
+	elsewhere := n.changed && p.addressChanged(n)
+	for at := range n.now.Placements {
+		k := p.moduleState(n.now.Placements[at].Module)
+		if len(k.all) == cap(k.all) { // grow faster than append, which would copy a long list many times
+			k.all = slices.Grow(k.all, 3*len(k.all))
+		}
+		k.all = append(k.all, ref{n.index, at})
+		if n.up[at] {
+			k.available++
+		}
+		if elsewhere {
+			k.markChanged(n.index)
 		}
 	}
-	p.indexed = true
 }
 
 // moduleState returns the state of the named module, creating it if needed.

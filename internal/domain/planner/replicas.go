@@ -15,7 +15,9 @@ func (p *plan) placeReplicas() {
 		if k.desired == nil || k.desired.Place.Replicas == 0 {
 			continue
 		}
-		p.cancelAbandoned(k)
+		if !k.settled {
+			p.cancelAbandoned(k)
+		}
 		s := p.classifyReplicas(k)
 		s.addMissing()
 		s.removeSurplus() // before finishing moves, because it may remove a replacement
@@ -148,6 +150,9 @@ func (s *service) unlinkCanceled() {
 			}
 			replacements[pl.Replaces] = r
 		}
+	}
+	if replacements == nil {
+		return
 	}
 	for _, r := range s.staying {
 		_, pl := s.p.at(r)
@@ -407,7 +412,13 @@ func (s *service) markMoving(r ref) {
 // startHeld starts the replicas that are reserved but not running. Those that ran
 // before start first because they have the data, even if only to hand it over.
 func (s *service) startHeld() {
-	s.startStaying(true)
+	var held []ref
+	for _, r := range s.staying {
+		if _, pl := s.p.at(r); pl.Held {
+			held = append(held, r)
+		}
+	}
+	s.startStaying(held, true)
 	for _, l := range s.draining {
 		_, pl := s.p.at(l.ref)
 		if s.stopped != "" && pl.Held && pl.Since > 0 && s.mayRun(pl.ID) && s.p.startHeld(s.k, l.ref) {
@@ -417,11 +428,11 @@ func (s *service) startHeld() {
 		}
 	}
 	s.findStopped()
-	s.startStaying(false)
+	s.startStaying(held, false)
 }
 
-func (s *service) startStaying(hasRun bool) {
-	for _, r := range s.staying {
+func (s *service) startStaying(held []ref, hasRun bool) {
+	for _, r := range held {
 		n, pl := s.p.at(r)
 		switch {
 		case !pl.Held || (pl.Since > 0) != hasRun:

@@ -108,15 +108,17 @@ func (p *plan) beginRollouts() {
 		if p.needsRollout(k) {
 			p.startRollout(k)
 		}
-		if k.holdReason() == "" && !p.invalid.modules[k.name] {
-			p.adoptVersion(k)
+		k.progress = p.measureProgress(k)
+		if k.progress.mixed && k.holdReason() == "" && !p.invalid.modules[k.name] && p.adoptVersion(k) {
+			k.progress = p.measureProgress(k)
 		}
-		if k.progress = p.measureProgress(k); k.isRollingOut() {
+		if k.isRollingOut() {
 			p.detectFailures(k)
 			k.progress = p.measureProgress(k)
 		}
 		p.chooseStartRevision(k)
 		p.restoreReverted(k)
+		k.settled = !k.progress.mixed && !k.isRollingOut() && k.starts == k.desired
 	}
 }
 
@@ -337,6 +339,7 @@ type progress struct {
 	lost     int      // in flight on a node that has disconnected since
 	stopping int      // updated, and being stopped for a drain
 	deferred []string // nodes whose placements cannot be updated now
+	mixed    bool     // some placement has another revision, reachable or not
 }
 
 func (p *plan) measureProgress(k *moduleState) (c progress) {
@@ -352,7 +355,9 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		if n.isServing(r.at) {
 			c.serving++
 		}
-		switch v, updated := pl.Unverified, k.isUpdated(pl); {
+		updated := k.isUpdated(pl)
+		c.mixed = c.mixed || !updated
+		switch v := pl.Unverified; {
 		case updated && v == nil && !pl.Held:
 			c.updated, c.verified = c.updated+1, c.verified+1
 		case updated && !pl.Held && !v.StartedAt.IsZero() && !n.isFrozen():

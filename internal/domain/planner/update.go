@@ -25,8 +25,8 @@ func (p *plan) sameWorkload(old, m *module.Module) bool {
 }
 
 // adoptVersion gives the desired version to the placements for which it changes
-// nothing, as when only the number of replicas differs.
-func (p *plan) adoptVersion(k *moduleState) {
+// nothing, as when only the number of replicas differs. It reports whether there were any.
+func (p *plan) adoptVersion(k *moduleState) (adopted bool) {
 	for _, r := range k.all {
 		n, pl := p.at(r)
 		if pl.Version == k.target.Version || !pl.Declared() || n.keepsPlacements() || n.fallback.modules[k.name] {
@@ -41,7 +41,9 @@ func (p *plan) adoptVersion(k *moduleState) {
 		}
 		n.editPlacement(r.at).Version = k.target.Version
 		n.bumpGeneration()
+		adopted = true
 	}
+	return adopted
 }
 
 // room returns how many more placements may get the desired revision now.
@@ -92,7 +94,7 @@ func (p *plan) confirmAlive(k *moduleState, n *node) bool {
 // after the steps that drain nodes, so that it accounts for the availability they used.
 func (p *plan) updatePlacements() {
 	for _, k := range p.order {
-		if k.desired == nil || p.invalid.modules[k.name] {
+		if k.desired == nil || k.settled || p.invalid.modules[k.name] {
 			continue
 		}
 		var old []ref
