@@ -11,6 +11,7 @@ package api
 // it, so callers such as the CLI work with either. Errors meant for users are *Problem values.
 // Functions should accept the narrowest service they need.
 type Fleet interface {
+	StatusService
 	RegistrationService
 	SetupService
 	EnrollmentService

@@ -12,7 +12,7 @@ type PlacementQueryService interface {
 	// Placement returns one placement with its entry in the target blueprint.
 	Placement(ctx context.Context, id string) (PlacementDetail, error)
 	// FleetHealth returns the health of every placement, with totals for each module and
-	// node.
+	// node. It is as recent as the results of StatusService.
 	FleetHealth(ctx context.Context) (FleetHealth, error)
 	// Moves returns one page of placement moves between nodes, including finished ones.
 	Moves(ctx context.Context, f MoveFilter) ([]MoveRecord, error)

@@ -49,6 +49,8 @@ unresolved conflict is deleted once the machine has not been seen for a day.`)
 	return b.String()
 }
 
+const listMachinesHint = "list known and conflicting machines: muster machine ls"
+
 // findMachine resolves ref to a machine. Machines in an identity conflict take
 // precedence over known ones, because the resolution commands apply to them.
 func findMachine(ctx context.Context, f api.Fleet, ref string) (api.Machine, error) {
@@ -75,7 +77,7 @@ func findMachine(ctx context.Context, f api.Fleet, ref string) (api.Machine, err
 	case 0:
 		return api.Machine{}, &hintError{
 			err:  api.Problemf(api.CodeNotFound, "no machine has the ID, UUID, serial number or MAC address %q", ref),
-			hint: "list known and conflicting machines: muster machine ls",
+			hint: listMachinesHint,
 		}
 	}
 	var ids []string
@@ -88,6 +90,7 @@ func findMachine(ctx context.Context, f api.Fleet, ref string) (api.Machine, err
 func (a *app) machineLs() *cobra.Command {
 	var state api.MachineState
 	var unadopted bool
+	var filter api.MachineViewFilter
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List all servers with their status, image and connection",
@@ -100,6 +103,9 @@ assigned to boot.
 --state expected lists all imported machines, including those that have registered.`,
 		Example: `  muster machine ls
   muster machine ls -o wide --watch
+  muster machine ls --status awaiting_setup
+  muster machine ls --selector rack=r1 --needs-attention
+  muster machine ls --search 52:54:00
   muster machine ls --state conflict
   muster machine ls --state expected
   muster machine ls --unadopted`,
@@ -107,6 +113,9 @@ assigned to boot.
 		PreRunE: func(*cobra.Command, []string) error {
 			if unadopted && state != "" {
 				return usagef("--unadopted and --state are mutually exclusive")
+			}
+			if (unadopted || state != "") && filter != (api.MachineViewFilter{}) {
+				return usagef("--search, --status, --selector and --needs-attention cannot be used with --state or --unadopted")
 			}
 			return nil
 		},
@@ -126,7 +135,7 @@ assigned to boot.
 				return a.printResult(nonNil(xs), func(w io.Writer) { a.printExpected(w, xs, a.machineTitles(c.Context(), f)) })
 			}
 			if state == "" {
-				views, err := listMachineViews(c.Context(), f)
+				views, err := listMachineViews(c.Context(), f, filter)
 				if err != nil {
 					return err
 				}
@@ -140,6 +149,10 @@ assigned to boot.
 		}),
 	}
 	choiceVar(c, &state, "state", "", "list the identity records in this state", append(slices.Clone(api.MachineStates), stateExpected)...)
+	c.Flags().StringVar(&filter.Search, "search", "", "list the servers that have this text in their name, serial number, UUID, MAC address or address")
+	choiceVar(c, &filter.Status, "status", "", "list the servers with this status", api.MachineStatuses...)
+	c.Flags().StringVar(&filter.Selector, "selector", "", "list the servers with these labels or properties, KEY=VALUE[,KEY=VALUE]...")
+	c.Flags().BoolVar(&filter.NeedsAttention, "needs-attention", false, "list the servers that muster status reports")
 	c.Flags().BoolVar(&unadopted, "unadopted", false, "list known machines that are not in the fleet, with vendor, part and serial number")
 	return c
 }
@@ -179,7 +192,7 @@ imported data.`,
   muster machine show 52:54:00:77:00:66
   muster machine show 019add0c`,
 		Args: exactArgs("MACHINE"),
-		RunE: withResolved(a, findMachineView, func(_ *cobra.Command, _ fleet, v machineView) error {
+		RunE: withResolved(a, findMachineView, func(_ *cobra.Command, _ fleet, v api.MachineDetail) error {
 			return a.printResult(v, func(w io.Writer) { a.printMachineView(w, v) })
 		}),
 	}

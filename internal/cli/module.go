@@ -181,13 +181,13 @@ version. ROLLOUT is the state of the module's latest rollout.`,
 			if err != nil {
 				return err
 			}
-			health, err := f.FleetHealth(c.Context())
+			status, err := f.FleetStatus(c.Context(), api.StatusFilter{})
 			if err != nil {
 				return err
 			}
 			entries := make([]moduleEntry, len(vs))
 			for i, v := range vs {
-				entries[i] = moduleEntry{v, statusOf(health.Modules, v.Name)}
+				entries[i] = moduleEntry{v, statusOf(status.Modules, v.Name)}
 			}
 			return a.printResult(entries, func(w io.Writer) {
 				if len(vs) == 0 {

@@ -2,9 +2,9 @@ package cli
 
 import (
 	"context"
+	"maps"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -34,19 +34,24 @@ func (f failingFleet) NodeHealth(ctx context.Context, id string) (h api.NodeHeal
 
 func (f failingFleet) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
 	h, err := f.fleet.FleetHealth(ctx)
+	h.Nodes, h.Placements = maps.Clone(h.Nodes), maps.Clone(h.Placements)
 	for id, n := range h.Nodes {
-		h.Nodes[id] = api.NodeStatus{Placements: n.Placements, Outcome: resource.OutcomeFailed, Cause: "package:chrony", FailedResources: 1, Pool: "degraded", AgentOutdated: true}
+		h.Nodes[id] = api.NodeStatus{Placements: n.Placements, Outcome: resource.OutcomeFailed, Cause: "package:chrony", FailedResources: 1}
 	}
 	for id := range h.Placements {
 		h.Placements[id] = api.PlacementStatus{Health: api.Unhealthy, Reason: "connection refused"}
 	}
-	h.Modules["motd"] = api.ModuleStatus{Desired: 3, Updated: 2, Healthy: 1, Minimum: 2, Rollout: api.RolloutHalted}
 	return h, err
 }
 
-func (f failingFleet) Booters(ctx context.Context) ([]api.BooterStatus, error) {
-	all, err := f.fleet.Booters(ctx)
-	return append(all, api.BooterStatus{Booter: "rack2", LastSeen: new(time.Now().Add(-time.Hour))}), err
+func (f failingFleet) FleetStatus(ctx context.Context, filter api.StatusFilter) (api.FleetStatus, error) {
+	s, err := f.fleet.FleetStatus(ctx, filter)
+	s.Modules = map[string]api.ModuleStatus{"motd": {Desired: 3, Updated: 2, Healthy: 1, Minimum: 2, Rollout: api.RolloutHalted}}
+	s.Installs, s.InstallTotal = []api.InstallStatus{{Name: "web9", Percent: 40, Step: "pool"}}, 1
+	if !filter.All {
+		s.AttentionTotals = map[string]int{"node_disconnected": len(s.Attention) + 5}
+	}
+	return s, err
 }
 
 // listOnlyFleet fails the test on a request for a single machine.
@@ -82,6 +87,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 
 	admin := f.vars["MUSTER_KEY"]
 	f.vars["MUSTER_KEY"] = strings.TrimSpace(f.succeed("key create --scope read_only"))
+	f.eventually("status", `module big: `) // once the planner has run
 	f.succeed("status",
 		`machines +4 \(1 awaiting_setup, 1 enrolling, 1 expected, 1 in_service\)`, `nodes +1 \(1 connected\)`, `Needs attention \(2\)`,
 		`machine SIM00002: .*\n +muster registration approve-setup SIM00002\n`, `module big: .*\n +muster plan\n`)
@@ -96,6 +102,11 @@ func TestStatusAndMachineViews(t *testing.T) {
 	if strings.Count(table, "\n") != 5 || strings.Contains(table, "UUID") {
 		t.Errorf("want a row for each of 4 machines, without wide columns:\n%s", table)
 	}
+	for flags, want := range map[string]string{"--search sim00001": "web1", "--status expected": "later", "--selector state=in_service": "web1", "--needs-attention": "SIM00002"} {
+		if rows := f.succeed("machine ls "+flags, `\n`+want+` `); strings.Count(rows, "\n") != 2 {
+			t.Errorf("machine ls %s: want only %s:\n%s", flags, want, rows)
+		}
+	}
 	f.succeed("machine ls -o wide", `UUID`, `approved +5ca1ab1e`)
 	f.succeed("status")
 	f.succeed("module ls", `motd +1 +1 +1 +1 `, `big +1 +1 +0 +0 `)
@@ -104,8 +115,10 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.succeed("placement ls -o json", `"health": "healthy"`)
 
 	f.wrapClient(func(real fleet) fleet { return failingFleet{real} })
-	f.succeed("status", `booter rack2: silent`, `node web1: its pool is degraded`, `node web1: last apply: failed \(package:chrony\)\n +muster node report web1`, `module motd: unhealthy on web1: connection refused`,
-		`module motd: below its minimum of 2: 1 of 3 placements healthy`, `node web1: .*update muster-host`)
+	f.succeed("status", `In progress \(\d\):\n  setup of web9: 40% pool\n`, `and 5 more; use -o wide`)
+	if all := f.succeed("status -o wide"); strings.Contains(all, "more;") {
+		t.Errorf("-o wide omits items:\n%s", all)
+	}
 	f.succeed("module ls", `motd +1 +3 +2 +1 \(minimum 2\) +halted`)
 	f.succeed("node ls", `connected +0/1, 1 resource failed`)
 	f.succeed("placement ls", `unhealthy: connection refused`)
@@ -118,22 +131,4 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.succeed("registration disable web1 --yes")
 	f.succeed("blueprint disable --reason maintenance")
 	f.succeed("status", `node web1: .*registration is disabled`, `planner: stopped by .*\n +muster blueprint enable`)
-}
-
-func TestConflictingMachineKeepsItsOwnView(t *testing.T) {
-	const mac = "52:54:00:77:00:01"
-	views := joinMachineViews(
-		[]api.Machine{{ID: "new", State: api.MachineConflict, Serial: "B", MACs: []string{mac}}, {ID: "old", State: api.MachineKnown, ServerUUID: "u"}},
-		[]api.Registration{{ServerUUID: "u", Serial: "A", State: api.AwaitingSetup, LastSetupError: "no disk", MACs: []string{mac}}},
-		[]api.BootRecord{{MAC: mac, State: api.Enrolling}, {MAC: "02:00:00:00:00:01", State: api.BootDecommissioned}}, nil, nil)
-	if len(views) != 2 || len(views[0].BootRecords) != 1 || len(views[1].BootRecords) != 0 {
-		t.Fatalf("got %+v, want the boot record with the registered machine", views)
-	}
-	s := fleetStatus{Machines: map[string]int{}}
-	for _, v := range views {
-		s.checkMachine(v)
-	}
-	if len(s.Attention) != 2 || s.Attention[0].Command != "muster registration log A" || s.Attention[1].Command != "muster machine show new" {
-		t.Errorf("got %+v, want a failed setup and a conflict", s.Attention)
-	}
 }

@@ -79,6 +79,7 @@ type Control struct {
 	stopping   atomic.Bool      // the server is ending its connections
 	flaps      *flapTracker     // limits health events per node
 	planning   *planLoop
+	status     *statusCache
 	url        string
 
 	server *server // nil until Start
@@ -163,6 +164,7 @@ func (c *Control) openState(ctx context.Context) (err error) {
 		return err
 	}
 	c.keys, c.planning = newAuthCache(c.store), newPlanLoop(c)
+	c.status = newStatusCache(c)
 	return c.createFirstOperator(ctx)
 }
 
@@ -225,6 +227,7 @@ func (c *Control) Close() error {
 		}
 		c.hub.close()
 		c.watcher.close()
+		c.status.close()
 		if c.store != nil {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			defer cancel()
@@ -243,6 +246,7 @@ func (c *Control) Kill() error {
 	c.closing.Do(func() {
 		c.hub.close()
 		c.watcher.close()
+		c.status.close()
 		c.closed = c.store.Close()
 		for _, l := range c.locks {
 			c.closed = errors.Join(c.closed, l.Close())

@@ -8,32 +8,18 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/fleet/planning"
-	"muster.internal/internal/domain/planner"
 )
 
 // unprobedAfter is how long after an apply a health result may lack a generation. A
 // current agent adds it within seconds; an older one never does.
 const unprobedAfter = time.Minute
 
-// FleetHealth evaluates the planner's input, so that lists and plans never disagree.
 func (s session) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
-	p := s.planning
-	p.pass.Lock()
-	defer p.pass.Unlock()
-	state, err := p.reader.ReadAll(ctx, s.now())
+	snapshot, err := s.status.get(ctx)
 	if err != nil {
 		return api.FleetHealth{}, err
 	}
-	if !p.refreshLinks(&state) {
-		p.idleVersion = 0 // the next planning pass has not seen these connection states
-	}
-	h := planner.Health(p.buildInput(state))
-	for i := range state.Nodes {
-		if n := &state.Nodes[i]; n.State != api.NodeDecommissioned {
-			h.Nodes[n.ID] = addReports(h.Nodes[n.ID], n, s.now())
-		}
-	}
-	return h, nil
+	return snapshot.Health(), nil
 }
 
 // addReports returns s with a summary of the node's last apply and storage pool.

@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
@@ -16,6 +17,8 @@ import (
 type presenceTracker struct {
 	mu    sync.Mutex
 	nodes map[string]*nodePresence
+
+	changes atomic.Uint64 // increases when a node connects or its connection state changes
 }
 
 type nodePresence struct {
@@ -85,6 +88,9 @@ func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported 
 	stored.Busy, stored.Missed, stored.Probed = false, false, false // transient fields
 	// After a missed response, any replica may have recorded the previous poll as broken.
 	n.changed = n.changed || n.request != stored || n.broken || reported.Missed
+	if n.changed || n.polls == 1 && now().Sub(n.last) >= linkGrace {
+		p.changes.Add(1)
+	}
 	n.last, n.request = now(), stored
 	n.latest, n.polledAt, n.broken = n.latest+1, n.last, false
 	return &pollHandle{p: p, n: n, now: now, number: n.latest, answersProbe: n.recordEvidence(reported)}, nil
@@ -124,6 +130,7 @@ func (h *pollHandle) markBroken() (invalidated bool) {
 	n.last = h.now()
 	invalidated = n.last.Sub(n.probedAt) < evidenceLifetime
 	n.broken, n.changed, n.probedAt = true, true, time.Time{}
+	h.p.changes.Add(1)
 	return invalidated
 }
 

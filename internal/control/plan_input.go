@@ -112,9 +112,7 @@ func observedState(from *planning.FleetNode, now time.Time) planner.Observed {
 	if from.Link != nil {
 		h.CurrentGeneration = from.Link.CurrentGeneration
 	}
-	if m := from.Capacity; m != nil {
-		h.Capacity = module.Capacity{CPUMillis: m.CPUs * 1000, MemoryMiB: m.MemoryMiB, DiskMiB: m.PoolMiB}
-	}
+	h.Capacity = nodeCapacity(from)
 	for _, d := range from.Disks {
 		if d.MissingSince == nil {
 			h.Disks = append(h.Disks, d.ID)
@@ -127,6 +125,15 @@ func observedState(from *planning.FleetNode, now time.Time) planner.Observed {
 		}
 	}
 	return h
+}
+
+// nodeCapacity returns a node's total capacity, or zero if it is unknown.
+func nodeCapacity(from *planning.FleetNode) module.Capacity {
+	m := from.Capacity
+	if m == nil {
+		return module.Capacity{}
+	}
+	return module.Capacity{CPUMillis: m.CPUs * 1000, MemoryMiB: m.MemoryMiB, DiskMiB: m.PoolMiB}
 }
 
 // noEvidence is the age of health that was never confirmed.

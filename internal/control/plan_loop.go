@@ -59,6 +59,8 @@ type planLoop struct {
 
 	pause atomic.Int64 // pause after the last pass; read without holding pass
 
+	reports atomic.Uint64 // number of reports so far
+
 	mu     sync.Mutex
 	report api.PlanReport
 	at     time.Time
@@ -220,6 +222,9 @@ func (p *planLoop) awaitedNode(state *planning.FleetState) string {
 	return ""
 }
 
+// planningStopped begins the only line of a report while planning is stopped.
+const planningStopped = "planning is stopped: "
+
 // planNext plans the next blueprint and, if there is one, makes it the target. It
 // records the time spent since began.
 func (p *planLoop) planNext(ctx context.Context, state *planning.FleetState, began time.Time) error {
@@ -227,7 +232,7 @@ func (p *planLoop) planNext(ctx context.Context, state *planning.FleetState, beg
 	b, report := p.planner.Plan(in)
 	p.took = time.Since(began)
 	if !state.Target.Planning {
-		report = api.PlanReport{Parent: report.Parent, Refused: []api.PlanLine{{Text: "planning is stopped: " + state.Target.SetBy + " stopped it: " + state.Target.Reason}}}
+		report = api.PlanReport{Parent: report.Parent, Refused: []api.PlanLine{{Text: planningStopped + state.Target.SetBy + " stopped it: " + state.Target.Reason}}}
 		p.setReport(report)
 		return nil
 	}
@@ -265,6 +270,7 @@ func (p *planLoop) setReport(r api.PlanReport) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.report, p.at = r, p.c.now()
+	p.reports.Add(1)
 }
 
 func (p *planLoop) setSeed(seed uint64) {

@@ -133,6 +133,7 @@ func schemaName(t reflect.Type, hint string) string {
 // registerRoutes registers every route. The order is that of docs/reference/permissions.md.
 func (a *API) registerRoutes() {
 	a.registerHealthRoutes()
+	a.registerStatusRoutes()
 	a.registerRegistrationRoutes()
 	a.registerSetupRoutes()
 	a.registerEnrollmentRoutes()

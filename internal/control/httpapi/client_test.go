@@ -304,6 +304,11 @@ var methodCalls = []methodCall{
 	call0("FleetHealth", "viewer", allServices.FleetHealth),
 	call1("Moves", "viewer", allServices.Moves),
 	call1("RegistrationHistory", "viewer", allServices.RegistrationHistory),
+	call1("FleetStatus", "viewer", allServices.FleetStatus),
+	call0("MachineViews", "viewer", func(e allServices, c context.Context) (api.MachineViewPage, error) {
+		return e.MachineViews(c, api.MachineViewFilter{Search: "0", Status: "s", Selector: "a=b,c=d", NeedsAttention: true, Sort: api.SortByRack, Descending: true, After: "a", Limit: 9})
+	}),
+	call1("MachineView", "viewer", allServices.MachineView),
 	call2("DrainNode", "key-full", allServices.DrainNode),
 	call1("RebootNodes", "key-full", allServices.RebootNodes),
 	call1("ForceReboot", "key-full", allServices.ForceReboot),

@@ -39,16 +39,21 @@ func (s *Service) Machine(ctx context.Context, id string) (api.Machine, error) {
 			return store.MachineNotFound(id)
 		}
 		found = *m
-		if m.ServerUUID == "" {
-			return nil
-		}
-		waiting, err := store.ListHardware(r, store.ConflictsWithQuery, m.ServerUUID)
-		for _, n := range waiting {
-			found.ConflictingMachines = append(found.ConflictingMachines, n.ID)
-		}
-		return err
+		return addConflicting(r, &found)
 	})
 	return found, err
+}
+
+// addConflicting fills in m.ConflictingMachines.
+func addConflicting(from db.Querier, m *api.Machine) error {
+	if m.ServerUUID == "" {
+		return nil
+	}
+	waiting, err := store.ListHardware(from, store.ConflictsWithQuery, m.ServerUUID)
+	for _, n := range waiting {
+		m.ConflictingMachines = append(m.ConflictingMachines, n.ID)
+	}
+	return err
 }
 
 // MachineState returns a machine's lifecycle state and, if it is registered, its machine

@@ -1,0 +1,156 @@
+package api
+
+import "time"
+
+// MachineStatus summarizes a server in one word: the state or policy of its node or, if it is
+// not in the fleet, the state of its registration or boot record.
+type MachineStatus string
+
+// These statuses are not the state of any record.
+const (
+	MachineExpected    MachineStatus = "expected" // imported, and not seen yet
+	MachineSetupFailed MachineStatus = "setup_failed"
+)
+
+// MachineStatuses lists every status, in the order of a machine's life.
+var MachineStatuses = []MachineStatus{
+	MachineExpected, MachineStatus(Discovered), MachineStatus(Enrolling), MachineStatus(Enrolled), MachineStatus(MachineConflict),
+	MachineStatus(Pending), MachineStatus(AwaitingSetup), MachineStatus(SettingUp), MachineSetupFailed, MachineStatus(Approved),
+	MachineStatus(NodeInitializing), MachineStatus(NodeInService), MachineStatus(PolicyNoProvision), MachineStatus(PolicyQuiesce),
+	MachineStatus(NodeQuiesced), MachineStatus(PolicyGracefulRemove), MachineStatus(Disabled), MachineStatus(NodeDecommissioned),
+	MachineStatus(PolicyExpunged),
+}
+
+// A MachineView summarizes one server, joined from its identity, registration, boot records,
+// node and imported row. Any of these may be missing: a server that has only asked to boot has
+// nothing but a boot record. Most of its strings were reported by the machine and are untrusted.
+type MachineView struct {
+	// ID is the first that the server has of MachineID, ServerUUID, ExpectedID and MAC.
+	ID string `json:"id"`
+	// Name is the hostname, or else the serial number or another identifier.
+	Name   string        `json:"name"`
+	Status MachineStatus `json:"status"`
+	// Attention is the most urgent of the server's AttentionCount items.
+	Attention      *AttentionItem `json:"attention,omitempty"`
+	AttentionCount int            `json:"attention_count,omitempty"`
+
+	Serial  string `json:"serial,omitempty"`
+	UUID    string `json:"uuid,omitempty"` // ServerUUID, or the UUID that a machine in conflict claims
+	Vendor  string `json:"vendor,omitempty"`
+	Product string `json:"product,omitempty"`
+	HardwareSummary
+	// Labels are the node's, or else the imported ones. Rack is the value of RackLabel.
+	Rack   string            `json:"rack,omitempty"`
+	Labels map[string]string `json:"labels,omitempty"`
+
+	// MAC belongs to the NIC that the server boots from, or else to its first.
+	MAC     string   `json:"mac,omitempty"`
+	MACs    []string `json:"macs,omitempty"`
+	Address string   `json:"address,omitempty"` // reserved in its boot record, or else the source of its requests
+	// Image is the image that the server is assigned to boot, and RunningImage the one that its
+	// agent reported.
+	Image        string    `json:"image,omitempty"`
+	RunningImage string    `json:"running_image,omitempty"`
+	LastSeen     time.Time `json:"last_seen,omitzero"`
+
+	// Connected reports whether the agent is connected and receives updates. LastLinked is when
+	// it last was, or zero if the node is decommissioned or its agent has never connected.
+	Connected         bool      `json:"connected"`
+	LastLinked        time.Time `json:"last_linked,omitzero"`
+	Placements        int       `json:"placements"`
+	HealthyPlacements int       `json:"healthy_placements"`
+
+	// The remaining fields are the IDs and states of the server's records, for looking up its
+	// transitions. They are empty if there is no such record.
+	MachineID       string            `json:"machine_id,omitempty"`
+	MachineState    MachineState      `json:"machine_state,omitempty"`
+	ConflictActions []string          `json:"conflict_actions,omitempty"` // see Machine.Actions
+	ServerUUID      string            `json:"server_uuid,omitempty"`
+	Registration    RegistrationState `json:"registration_state,omitempty"`
+	Expunged        bool              `json:"expunged,omitempty"` // the registration has a tombstone
+	NodeID          string            `json:"node_id,omitempty"`
+	NodePolicy      NodePolicy        `json:"node_policy,omitempty"`
+	NodeState       NodeState         `json:"node_state,omitempty"`
+	NodeHeld        RegistrationState `json:"node_held,omitempty"` // see Node.Held
+	ExpectedID      string            `json:"expected_id,omitempty"`
+	Boots           []BootSummary     `json:"boots,omitempty"` // the enrolled one first
+}
+
+// A HardwareSummary holds the totals of a machine's newest inventory.
+type HardwareSummary struct {
+	CPUs      int64 `json:"cpus,omitempty"` // hardware threads
+	MemoryMiB int64 `json:"memory_mib,omitempty"`
+	DiskCount int   `json:"disk_count,omitempty"`
+	DiskBytes int64 `json:"disk_bytes,omitempty"`
+}
+
+// A BootSummary is the state of a boot record.
+type BootSummary struct {
+	MAC         string     `json:"mac"`
+	State       BootState  `json:"state"`
+	Mode        BootMode   `json:"mode"`
+	RescueUntil *time.Time `json:"rescue_until,omitempty"`
+	ServerUUID  string     `json:"server_uuid,omitempty"` // the machine that the record is bound to
+}
+
+// A MachineDetail is a server with all its records.
+type MachineDetail struct {
+	MachineView
+	MachineRecords
+	AttentionItems []AttentionItem `json:"attention_items,omitempty"` // most urgent first
+	// AsOf is when the hardware totals, the health and the planner's findings were read. The
+	// records are current.
+	AsOf time.Time `json:"as_of"`
+}
+
+// MachineRecords holds the records of one server. Any of them may be missing.
+type MachineRecords struct {
+	Identity *Machine `json:"identity,omitempty"`
+	// RegistrationRecord omits the sysinfo, the root password and the enrollment outcome.
+	RegistrationRecord *Registration    `json:"registration,omitempty"`
+	BootRecords        []BootRecord     `json:"boot_records,omitempty"` // the enrolled one first
+	Node               *Node            `json:"node,omitempty"`         // the live node, or else the newest
+	Expected           *ExpectedMachine `json:"expected,omitempty"`
+}
+
+// MachineSort is the column by which machine views are ordered. Ties are ordered by name.
+type MachineSort string
+
+const (
+	SortByName     MachineSort = "name"
+	SortByStatus   MachineSort = "status" // in the order of MachineStatuses
+	SortByRack     MachineSort = "rack"
+	SortBySerial   MachineSort = "serial"
+	SortByCPUs     MachineSort = "cpus"
+	SortByMemory   MachineSort = "memory"
+	SortByLastSeen MachineSort = "last_seen"
+)
+
+// MachineSorts lists every sort order.
+var MachineSorts = []MachineSort{SortByName, SortByStatus, SortByRack, SortBySerial, SortByCPUs, SortByMemory, SortByLastSeen}
+
+// A MachineViewFilter selects and orders servers; zero fields match everything.
+type MachineViewFilter struct {
+	// Search holds words that must each occur in the name, serial number, UUID, an ID, a MAC
+	// address or the address. Case is ignored.
+	Search string
+	Status MachineStatus
+	// Selector has the form KEY=VALUE[,KEY=VALUE]... A key is a label or one of the properties
+	// policy, state, registration, host, vendor, model and serial.
+	Selector       string
+	NeedsAttention bool
+	Sort           MachineSort // default SortByName
+	Descending     bool
+	After          string // Next of the previous page, which must have the same order
+	Limit          int    // default 100, at most 1000
+}
+
+// A MachineViewPage is one page of servers.
+type MachineViewPage struct {
+	Items []MachineView `json:"items" nullable:"false"`
+	Next  string        `json:"next,omitempty"` // empty on the last page
+	Total int           `json:"total"`          // servers that match the filter, on all pages
+	// Counts holds, for each status, the Total that filtering by it would give.
+	Counts map[string]int `json:"counts"`
+	AsOf   time.Time      `json:"as_of"` // see FleetStatus.AsOf
+}

@@ -1,0 +1,180 @@
+package api
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api/module"
+)
+
+// StatusService summarizes the fleet for people. Its results come from a read cache and say
+// how recent they are, so do not base a change on them.
+//
+// In a fleet of up to 1,000 machines, a result reflects every completed request. In a larger
+// one it reflects operators' changes to individual machines that it already lists, and may
+// lag other changes by up to a minute.
+type StatusService interface {
+	// FleetStatus returns the fleet's counts, its capacity and what needs attention.
+	FleetStatus(ctx context.Context, f StatusFilter) (FleetStatus, error)
+	// MachineViews returns one page of servers.
+	MachineViews(ctx context.Context, f MachineViewFilter) (MachineViewPage, error)
+	// MachineView returns one server with all its records. ref is a MachineView.ID, a prefix of
+	// a machine ID or UUID, a UUID, a node ID, a name, a serial number, a MAC address or an IP
+	// address. Unless ref is an ID, a machine in conflict wins over the one whose identity it
+	// claims. The error is CodeInvalid if ref still matches several servers.
+	MachineView(ctx context.Context, ref string) (MachineDetail, error)
+}
+
+// MaxStatusItems limits each kind of attention item, the installs and the rollouts of a
+// FleetStatus, so that one outage does not hide other problems.
+const MaxStatusItems = 10
+
+// A StatusFilter selects the contents of a FleetStatus.
+type StatusFilter struct {
+	All bool // lift the limit of MaxStatusItems
+}
+
+// A FleetStatus is a summary of the fleet. Its maps omit counts of zero.
+type FleetStatus struct {
+	// AsOf is when the data was read. Every earlier change is included.
+	AsOf time.Time `json:"as_of"`
+	// PlannedAt is when the answering replica last ran the planner, whose refusals and waits
+	// are among the attention items. It is zero if the planner has not run.
+	PlannedAt time.Time `json:"planned_at,omitzero"`
+
+	Machines map[string]int `json:"machines"` // by MachineStatus
+	// Nodes counts the connected and the disconnected nodes, except for decommissioned and
+	// expunged ones.
+	Nodes map[string]int `json:"nodes"`
+	// Disks counts the adopted disks that are in_service, missing, in graceful_remove or
+	// expunged, except for decommissioned ones.
+	Disks map[string]int `json:"disks"`
+	// Placements counts the placements that have not ended by PlacementState, and
+	// PlacementHealth counts them by HealthStatus.
+	Placements      map[string]int          `json:"placements"`
+	PlacementHealth map[string]int          `json:"placement_health"`
+	Booters         map[string]int          `json:"booters"` // running, silent or stopped
+	Modules         map[string]ModuleStatus `json:"modules"` // desired modules, by name
+	Capacity        FleetCapacity           `json:"capacity"`
+
+	// Attention lists what needs a person, most urgent first. AttentionTotals counts the items
+	// by AttentionKind, including those that were left out.
+	Attention       []AttentionItem `json:"attention"`
+	AttentionTotals map[string]int  `json:"attention_totals"`
+
+	Installs     []InstallStatus `json:"installs"` // running setups, oldest first
+	InstallTotal int             `json:"install_total"`
+	// Rollouts lists the rollouts that have not ended, newest first, without their lists of
+	// nodes. RolloutTotals counts them by RolloutState.
+	Rollouts      []Rollout      `json:"rollouts"`
+	RolloutTotals map[string]int `json:"rollout_totals"`
+}
+
+// FleetCapacity is the CPU, memory and pool space of the nodes that FleetStatus.Nodes counts.
+type FleetCapacity struct {
+	Total     module.Capacity `json:"total"`
+	Reserved  module.Capacity `json:"reserved"`  // withheld by reservoirs
+	Allocated module.Capacity `json:"allocated"` // requested by placements
+}
+
+// An InstallStatus is the progress of a running setup.
+type InstallStatus struct {
+	Machine     string    `json:"machine"` // MachineView.ID
+	Name        string    `json:"name"`
+	ServerUUID  string    `json:"server_uuid"`
+	OperationID string    `json:"operation_id"`
+	StartedAt   time.Time `json:"started_at"`
+	Step        string    `json:"step,omitempty"`
+	StepText    string    `json:"step_text,omitempty"`
+	Percent     int       `json:"percent"`
+}
+
+// An AttentionItem is a problem or a decision that needs a person.
+type AttentionItem struct {
+	Kind     AttentionKind `json:"kind"`
+	Severity Severity      `json:"severity"`
+	Subject  string        `json:"subject"` // for display, such as "node web1"
+	Object   ObjectRef     `json:"object"`
+	// Machine is the ID of the MachineView that the item concerns, if there is one.
+	Machine string `json:"machine,omitempty"`
+	Message string `json:"message"`
+	Command string `json:"command"` // what to run next
+}
+
+// An ObjectRef identifies the subject of an attention item.
+type ObjectRef struct {
+	Kind RefKind `json:"kind"`
+	ID   string  `json:"id,omitempty"`
+}
+
+// RefKind is the type of object that an ObjectRef identifies.
+type RefKind string
+
+const (
+	RefMachine    RefKind = "machine" // by MachineView.ID
+	RefNode       RefKind = "node"
+	RefDisk       RefKind = "disk"
+	RefPlacement  RefKind = "placement"
+	RefModule     RefKind = "module" // by name
+	RefRollout    RefKind = "rollout"
+	RefBooter     RefKind = "booter"      // by name
+	RefBootRecord RefKind = "boot_record" // by MAC address
+	RefBootPolicy RefKind = "boot_policy" // has no ID
+	RefPlanner    RefKind = "planner"     // has no ID
+)
+
+// Severity is the urgency of an attention item.
+type Severity string
+
+const (
+	SeverityCritical Severity = "critical" // a service is impaired or data is at risk
+	SeverityWarning  Severity = "warning"  // something failed or cannot proceed
+	SeverityInfo     Severity = "info"     // a decision is pending
+)
+
+// AttentionKind is the cause of an attention item.
+type AttentionKind string
+
+const (
+	AttentionBelowMinimum       AttentionKind = "below_minimum"
+	AttentionPoolUnhealthy      AttentionKind = "pool_unhealthy"
+	AttentionDiskMissing        AttentionKind = "disk_missing"
+	AttentionRolloutHalted      AttentionKind = "rollout_halted"
+	AttentionBooterDown         AttentionKind = "booter_down"
+	AttentionNodeDisconnected   AttentionKind = "node_disconnected"
+	AttentionPlacementUnhealthy AttentionKind = "placement_unhealthy"
+	AttentionApplyFailed        AttentionKind = "apply_failed"
+	AttentionDeliveryFailed     AttentionKind = "delivery_failed"
+	AttentionSetupFailed        AttentionKind = "setup_failed"
+	AttentionConflict           AttentionKind = "conflict"
+	AttentionBooterError        AttentionKind = "booter_error"
+	AttentionBootLoop           AttentionKind = "boot_loop"
+	AttentionNoEnrollmentImage  AttentionKind = "no_enrollment_image"
+	AttentionRolloutStalled     AttentionKind = "rollout_stalled"
+	AttentionPlanningStopped    AttentionKind = "planning_stopped"
+	AttentionPlanRefused        AttentionKind = "plan_refused"
+	AttentionAgentOutdated      AttentionKind = "agent_outdated"
+	AttentionAwaitingApproval   AttentionKind = "awaiting_approval"
+	AttentionRolloutPaused      AttentionKind = "rollout_paused"
+	AttentionDrainWaiting       AttentionKind = "drain_waiting"
+)
+
+// AttentionKinds lists every kind, most urgent first.
+var AttentionKinds = []AttentionKind{
+	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown,
+	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
+	AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled,
+	AttentionPlanningStopped, AttentionPlanRefused, AttentionAgentOutdated,
+	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting,
+}
+
+// Severity returns the severity of the items of this kind.
+func (k AttentionKind) Severity() Severity {
+	switch k {
+	case AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown:
+		return SeverityCritical
+	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting:
+		return SeverityInfo
+	}
+	return SeverityWarning
+}

@@ -1,0 +1,213 @@
+package registration
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/status"
+)
+
+var (
+	allMachinesQuery    = db.Define("views/machines", `SELECT `+store.HardwareColumns+`, note FROM machines ORDER BY machine_id`)
+	allBootRecordsQuery = db.Define("views/boot-records", `SELECT `+store.BootRecordColumns+` FROM boot_records ORDER BY mac`)
+	allNodesQuery       = db.Define("views/nodes", `SELECT `+store.NodeColumns+` FROM nodes ORDER BY created_at, node_id`)
+	allExpectedQuery    = db.Define("views/expected", `SELECT `+store.ExpectedColumns+` FROM expected_machines ORDER BY imported_at, expected_id`)
+	allCollectionsQuery = db.Define("views/collections", `SELECT server_uuid, max(number), max(collected_at) FROM collections GROUP BY server_uuid`)
+
+	operatorChangesQuery = db.Define("views/operator-changes", `
+SELECT subject FROM audit WHERE seq > $1 AND seq <= $2 AND (actor LIKE 'operator:%' OR actor LIKE 'key:%') ORDER BY seq DESC LIMIT $3`)
+)
+
+// A ViewReader reads the records from which machine views are joined. It decodes only the
+// inventories that have changed since its previous read. It is not safe for concurrent use.
+type ViewReader struct {
+	s           *Service
+	inventories map[string]inventorySummary // by server UUID
+}
+
+type inventorySummary struct {
+	number, collectedAt int64
+	api.HardwareSummary
+}
+
+// NewViewReader returns a reader with an empty cache.
+func (s *Service) NewViewReader() *ViewReader { return &ViewReader{s: s} }
+
+// Read returns the records of all servers. It fills in the hardware, the installs, the booters
+// and the boot policy of f.
+func (v *ViewReader) Read(ctx context.Context, f *status.Fleet) (all status.Records, err error) {
+	err = v.s.Snapshot(ctx, "reading all machines", func(r *db.ReadTx) (err error) {
+		if all, err = v.s.findAllRecords(r); err != nil {
+			return err
+		}
+		if f.Hardware, err = v.readHardware(r); err != nil {
+			return err
+		}
+		if f.Booters, err = store.FindBooters(r); err != nil {
+			return err
+		}
+		if f.Policy, err = store.FindBootPolicy(r); err != nil {
+			return err
+		}
+		f.Installs = nil
+		return r.Each(runningLogsQuery, nil, func(scan func(...any) error) error {
+			l, err := store.ScanInstallLog(scan)
+			f.Installs = append(f.Installs, l)
+			return err
+		})
+	})
+	return all, err
+}
+
+func (s *Service) findAllRecords(r *db.ReadTx) (all status.Records, err error) {
+	if all.Registrations, err = s.FindAllRegistrations(r); err != nil {
+		return all, err
+	}
+	if all.Machines, err = store.ListHardware(r, allMachinesQuery); err != nil {
+		return all, err
+	}
+	if all.Expected, err = store.FindExpected(r, allExpectedQuery); err != nil {
+		return all, err
+	}
+	byID := map[string]*api.ExpectedMachine{}
+	for i := range all.Expected {
+		byID[all.Expected[i].ID] = &all.Expected[i]
+	}
+	if err := addExpectedProgress(r, byID); err != nil {
+		return all, err
+	}
+	boots, err := store.FindBootRecords(r, allBootRecordsQuery)
+	if err != nil {
+		return all, err
+	}
+	for _, b := range boots {
+		all.BootRecords = append(all.BootRecords, b.BootRecord)
+	}
+	links, err := store.FindLinks(r)
+	if err != nil {
+		return all, err
+	}
+	err = r.Each(allNodesQuery, nil, func(scan func(...any) error) error {
+		n, err := store.ScanNode(scan)
+		n.Link = links[n.ID]
+		all.Nodes = append(all.Nodes, n)
+		return err
+	})
+	return all, err
+}
+
+func (v *ViewReader) readHardware(r *db.ReadTx) (map[string]api.HardwareSummary, error) {
+	newest := make(map[string]inventorySummary, len(v.inventories))
+	if err := r.Each(allCollectionsQuery, nil, func(scan func(...any) error) error {
+		var uuid string
+		var k inventorySummary
+		err := scan(&uuid, &k.number, &k.collectedAt)
+		newest[uuid] = k
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	summaries := make(map[string]api.HardwareSummary, len(newest))
+	for uuid, k := range newest {
+		if cached := v.inventories[uuid]; cached.number == k.number && cached.collectedAt == k.collectedAt {
+			k = cached
+		} else {
+			c, err := store.FindLatestCollection(r, uuid)
+			if err != nil {
+				return nil, err
+			}
+			h, err := c.Hardware()
+			if err != nil {
+				return nil, fmt.Errorf("inventory of %s: %w", uuid, err)
+			}
+			k.HardwareSummary = status.SummarizeHardware(h)
+		}
+		newest[uuid], summaries[uuid] = k, k.HardwareSummary
+	}
+	v.inventories = newest
+	return summaries, nil
+}
+
+// MachineRecords returns those records of one server that still exist.
+func (s *Service) MachineRecords(ctx context.Context, k status.Keys) (found status.Records, err error) {
+	err = s.Snapshot(ctx, "reading a machine's records", func(r *db.ReadTx) (err error) {
+		found = status.Records{}
+		if err := s.findRegistered(r, k.ServerUUID, &found); err != nil {
+			return err
+		}
+		if found.Machines, err = store.ListHardware(r, store.HardwareByIDQuery, k.MachineID); err != nil {
+			return err
+		}
+		for i := range found.Machines {
+			if err := addConflicting(r, &found.Machines[i]); err != nil {
+				return err
+			}
+		}
+		for _, mac := range k.MACs {
+			b, err := store.FindBootRecord(r, mac)
+			if err != nil {
+				return err
+			}
+			if public := b.Public(); !public.Synthesized {
+				found.BootRecords = append(found.BootRecords, public)
+			}
+		}
+		found.Expected, err = store.FindExpected(r, expectedByIDQuery, k.ExpectedID)
+		for i := range found.Expected {
+			x := &found.Expected[i]
+			if x.Note = k.ExpectedNote; len(found.Registrations) > 0 {
+				x.State, x.NodeID = found.Registrations[0].State, found.Registrations[0].NodeID
+			}
+		}
+		return err
+	})
+	return found, err
+}
+
+// findRegistered adds a machine's registration and node to found, if it has them.
+func (s *Service) findRegistered(r *db.ReadTx, uuid string, found *status.Records) error {
+	stored, err := store.FindRegistration(r, uuid)
+	if err != nil || stored == nil {
+		return err
+	}
+	x, err := store.FindTombstone(r, uuid)
+	if err != nil {
+		return err
+	}
+	if x != nil {
+		stored.Tombstone = &x.Expunged
+	}
+	found.Registrations = []api.Registration{s.PublicRegistration(stored)}
+	n, err := store.FindNode(r, uuid)
+	if err != nil || n.ID == "" {
+		return err
+	}
+	n.Link, err = store.FindLink(r, n.ID)
+	found.Nodes = []api.Node{n}
+	return err
+}
+
+// ChangedByOperators returns the IDs and MAC addresses of the machine records that operators
+// and API keys changed between two change feed positions. It considers their latest limit
+// changes, and may repeat an ID.
+func (s *Service) ChangedByOperators(ctx context.Context, after, upTo int64, limit int) (ids []string, err error) {
+	prefixes := []string{store.NodeSubject(""), store.RegistrationSubject(""), store.MachineSubject(""), store.BootRecordSubject(""), store.ExpectedSubject("")}
+	err = s.Read(ctx, "reading recent changes", func(r *db.ReadTx) error {
+		ids = nil
+		return r.Each(operatorChangesQuery, []any{after, upTo, limit}, func(scan func(...any) error) error {
+			var subject string
+			err := scan(&subject)
+			for _, prefix := range prefixes {
+				if id, found := strings.CutPrefix(subject, prefix); found {
+					ids = append(ids, id)
+				}
+			}
+			return err
+		})
+	})
+	return ids, err
+}

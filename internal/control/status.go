@@ -1,0 +1,116 @@
+package control
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/domain/status"
+)
+
+func (s session) FleetStatus(ctx context.Context, f api.StatusFilter) (api.FleetStatus, error) {
+	snapshot, err := s.status.get(ctx)
+	if err != nil {
+		return api.FleetStatus{}, err
+	}
+	return snapshot.Status(f), nil
+}
+
+func (s session) MachineViews(ctx context.Context, f api.MachineViewFilter) (api.MachineViewPage, error) {
+	snapshot, err := s.status.get(ctx)
+	if err != nil {
+		return api.MachineViewPage{}, err
+	}
+	return snapshot.List(f)
+}
+
+func (s session) MachineView(ctx context.Context, ref string) (d api.MachineDetail, err error) {
+	snapshot, err := s.status.get(ctx)
+	if err != nil {
+		return d, err
+	}
+	keys, err := snapshot.Find(ref)
+	if api.IsCode(err, api.CodeNotFound) { // the machine may be newer than the snapshot
+		if snapshot, err = s.status.getCurrent(ctx); err == nil {
+			keys, err = snapshot.Find(ref)
+		}
+	}
+	if err != nil {
+		return d, err
+	}
+	records, err := s.machineRecords(ctx, keys)
+	if err != nil {
+		return d, err
+	}
+	return snapshot.Detail(keys.ID, records)
+}
+
+// machineRecords returns the current records of one server, with its connection state.
+func (c *Control) machineRecords(ctx context.Context, k status.Keys) (status.Records, error) {
+	records, err := c.store.MachineRecords(ctx, k)
+	for i := range records.Nodes {
+		c.presence.fillLink(c.now(), &records.Nodes[i])
+	}
+	return records, err
+}
+
+// readSnapshot reads the whole fleet. The caller must hold s.building.
+func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error) {
+	c := s.c
+	f := status.Fleet{AsOf: c.now().UTC(), BooterSilence: store.BooterSilence}
+	if err := s.readPlannerState(ctx, &f); err != nil {
+		return nil, err
+	}
+	records, err := s.views.Read(ctx, &f)
+	if err != nil {
+		return nil, err
+	}
+	for i := range records.Nodes {
+		c.presence.fillLink(c.now(), &records.Nodes[i])
+	}
+	if f.Rollouts, err = c.store.Rollouts(ctx, api.RolloutFilter{Active: true}); err != nil {
+		return nil, err
+	}
+	return status.New(f, records), nil
+}
+
+// readPlannerState fills in the parts of f that come from the planner's input and its last
+// report. Evaluating the same input keeps lists and plans from disagreeing about health.
+func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) error {
+	c := s.c
+	s.fleet.Refresh()
+	state, err := s.fleet.ReadAll(ctx, c.now())
+	if err != nil {
+		return err
+	}
+	now := c.now()
+	for i := range state.Nodes {
+		c.presence.fillLink(now, &state.Nodes[i].Node)
+	}
+	var renderer *blueprint.Renderer
+	if state.Blueprint != nil {
+		renderer = blueprint.NewRenderer(state.Blueprint)
+	}
+	in := planInput(state, renderer, now)
+	f.Target, f.Health, f.Nodes = state.Blueprint, planner.Health(in), make(map[string]status.NodeFacts, len(state.Nodes))
+	for i := range state.Nodes {
+		if n := &state.Nodes[i]; n.State != api.NodeDecommissioned {
+			f.Health.Nodes[n.ID] = addReports(f.Health.Nodes[n.ID], n, now)
+			f.Nodes[n.ID] = status.NodeFacts{Capacity: nodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure}
+		}
+	}
+	if !state.Target.Planning {
+		f.Stopped = state.Target.SetBy + ": " + state.Target.Reason
+	}
+	report, at := c.LastPlan()
+	f.PlannedAt, f.Waits = at.UTC(), report.Waits
+	// The target is a more recent source than the report for whether planning is stopped.
+	f.Refused = slices.DeleteFunc(slices.Concat(report.Refused, planner.DescribeOwnConflicts(in)), func(l api.PlanLine) bool {
+		return strings.HasPrefix(l.Text, planningStopped)
+	})
+	return nil
+}

@@ -1,0 +1,223 @@
+package control
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/domain/status"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+const (
+	// smallFleet is the number of machines up to which a request waits for a current snapshot.
+	smallFleet = 1000
+	// currentFor is how long a snapshot is current if no change is noticed. Connections time
+	// out, and agents report to other replicas, without an entry in the change feed.
+	currentFor = time.Second
+
+	// A large fleet's snapshot is rebuilt in the background for statusKeepWarm after the last
+	// request, in about a tenth of the time. A request waits only if the snapshot is older than
+	// maxStatusAge.
+	statusKeepWarm = 5 * time.Minute
+	maxStatusAge   = time.Minute
+	minStatusPause = 2 * time.Second
+	maxStatusPause = 30 * time.Second
+
+	// maxStatusPatches limits the changes that one request applies to a large fleet's snapshot.
+	maxStatusPatches = 200
+)
+
+// A statusCache holds this replica's snapshot of the fleet, for people to read. It is built on
+// demand, shares nothing with the planning loop, and must never be used for a decision.
+type statusCache struct {
+	c          *Control
+	smallFleet int
+
+	ctx  context.Context // ends when the control plane closes
+	stop context.CancelFunc
+	work sync.WaitGroup
+
+	building chan struct{} // a lock on the readers that a caller can stop waiting for
+	fleet    *planning.FleetReader
+	views    *registration.ViewReader
+
+	latest atomic.Pointer[cachedSnapshot] // nil until the first request
+
+	patching sync.Mutex // keeps concurrent requests from reading the same changes
+
+	mu         sync.Mutex
+	usedAt     time.Time
+	refreshing bool
+}
+
+// A cachedSnapshot is immutable.
+type cachedSnapshot struct {
+	*status.Snapshot
+	version   statusVersion // as of just before the snapshot was read
+	patchedTo int64         // change feed position up to which operators' changes are applied
+	took      time.Duration
+}
+
+// A statusVersion holds counters of which at least one increases with every change that this
+// replica can notice cheaply.
+type statusVersion struct {
+	at                    time.Time
+	head                  int64
+	commits, links, plans uint64
+}
+
+// covers reports whether a snapshot read at version v is current for a request made at version o.
+func (v statusVersion) covers(o statusVersion) bool {
+	return v.head >= o.head && v.commits >= o.commits && v.links >= o.links && v.plans >= o.plans && o.at.Sub(v.at) < currentFor
+}
+
+func newStatusCache(c *Control) *statusCache {
+	s := &statusCache{c: c, smallFleet: smallFleet, building: make(chan struct{}, 1), fleet: c.store.NewFleetReader(), views: c.store.NewViewReader()}
+	s.ctx, s.stop = context.WithCancel(context.Background())
+	return s
+}
+
+// close stops the background refresh and waits for it. s may be nil.
+func (s *statusCache) close() {
+	if s == nil {
+		return
+	}
+	s.mu.Lock()
+	s.stop()
+	s.mu.Unlock()
+	s.work.Wait()
+}
+
+func (s *statusCache) readVersion(ctx context.Context) (v statusVersion, err error) {
+	c := s.c
+	v = statusVersion{at: c.now(), commits: c.store.ChangeCount(), links: c.presence.changes.Load(), plans: c.planning.reports.Load()}
+	v.head, err = c.store.Head(ctx)
+	return v, err
+}
+
+// get returns a snapshot that is as recent as api.StatusService promises.
+func (s *statusCache) get(ctx context.Context) (*status.Snapshot, error) {
+	cached := s.latest.Load()
+	if cached == nil || cached.Len() <= s.smallFleet || s.c.now().Sub(cached.AsOf()).Abs() > maxStatusAge {
+		return s.getCurrent(ctx)
+	}
+	s.keepWarm()
+	head, err := s.c.store.Head(ctx)
+	if err != nil || head <= cached.patchedTo {
+		return cached.Snapshot, err
+	}
+	return s.patch(ctx, head)
+}
+
+// getCurrent returns a snapshot that includes every change made before the call. Concurrent
+// callers share one build.
+func (s *statusCache) getCurrent(ctx context.Context) (*status.Snapshot, error) {
+	cached, err := s.refresh(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if cached.Len() > s.smallFleet {
+		s.keepWarm()
+	}
+	return cached.Snapshot, nil
+}
+
+// refresh rebuilds the snapshot unless it is current.
+func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
+	want, err := s.readVersion(ctx)
+	if err != nil {
+		return nil, err
+	}
+	current := func() *cachedSnapshot {
+		// A snapshot from the future was read before the clock was set back.
+		if k := s.latest.Load(); k != nil && k.version.covers(want) && !k.version.at.After(s.c.now()) {
+			return k
+		}
+		return nil
+	}
+	if cached := current(); cached != nil {
+		return cached, nil
+	}
+	select {
+	case s.building <- struct{}{}:
+		defer func() { <-s.building }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	if cached := current(); cached != nil {
+		return cached, nil
+	}
+	// The build outlives a caller that gives up, or a slow first build might never finish.
+	began, next := time.Now(), new(cachedSnapshot)
+	if next.version, err = s.readVersion(s.ctx); err != nil {
+		return nil, err
+	}
+	if next.Snapshot, err = s.readSnapshot(s.ctx); err != nil {
+		return nil, err
+	}
+	next.patchedTo, next.took = next.version.head, time.Since(began)
+	s.latest.Store(next)
+	return next, nil
+}
+
+// patch returns the latest snapshot after reading again the machines that operators have changed
+// up to a change feed position, so that they see their own changes without waiting for a build.
+func (s *statusCache) patch(ctx context.Context, head int64) (*status.Snapshot, error) {
+	s.patching.Lock()
+	defer s.patching.Unlock()
+	cached := s.latest.Load()
+	if head <= cached.patchedTo {
+		return cached.Snapshot, nil
+	}
+	ids, err := s.c.store.ChangedByOperators(ctx, cached.patchedTo, head, maxStatusPatches)
+	if err != nil {
+		return nil, err
+	}
+	next, done := *cached, map[string]bool{}
+	for _, id := range ids {
+		keys, found := next.Owner(id)
+		if !found || done[keys.ID] {
+			continue
+		}
+		records, err := s.c.machineRecords(ctx, keys)
+		if err != nil {
+			return nil, err
+		}
+		next.Snapshot, done[keys.ID] = next.Replace(keys.ID, records), true
+	}
+	next.patchedTo = head
+	s.latest.CompareAndSwap(cached, &next) // a build that has finished meanwhile is patched by the next request
+	return next.Snapshot, nil
+}
+
+// keepWarm records a request and makes sure that the background refresh is running.
+func (s *statusCache) keepWarm() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.usedAt = time.Now()
+	if !s.refreshing && s.ctx.Err() == nil {
+		s.refreshing = true
+		s.work.Go(s.refreshWhileUsed)
+	}
+}
+
+func (s *statusCache) refreshWhileUsed() {
+	for s.stillUsed() {
+		ctxtime.Sleep(s.ctx, min(max(minStatusPause, idlePauseFactor*s.latest.Load().took), maxStatusPause))
+		if _, err := s.refresh(s.ctx); err != nil && s.ctx.Err() == nil {
+			s.c.log.Warn("cannot refresh the fleet status; will retry", "error", err)
+		}
+	}
+}
+
+// stillUsed reports whether the background refresh must continue, and records it if not.
+func (s *statusCache) stillUsed() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refreshing = s.ctx.Err() == nil && time.Since(s.usedAt) < statusKeepWarm
+	return s.refreshing
+}

@@ -1,0 +1,234 @@
+package status
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// A subject is what attention items are about.
+type subject struct {
+	text   string
+	object api.ObjectRef
+}
+
+func newSubject(text string, kind api.RefKind, id string) subject {
+	return subject{text, api.ObjectRef{Kind: kind, ID: id}}
+}
+
+var plannerSubject = newSubject("planner", api.RefPlanner, "")
+
+func moduleSubject(name string) subject { return newSubject("module "+name, api.RefModule, name) }
+
+type itemList []api.AttentionItem
+
+func (l *itemList) add(kind api.AttentionKind, s subject, message, command string) {
+	*l = append(*l, api.AttentionItem{Kind: kind, Severity: kind.Severity(), Subject: s.text, Object: s.object, Message: message, Command: "muster " + command})
+}
+
+// checkServer returns the attention items of one server, most urgent first.
+func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionItem {
+	var l itemList
+	l.checkEnrollment(s, v)
+	for _, b := range s.boots {
+		if f.loops[b.MAC] {
+			l.addBootLoop(b.MAC)
+		}
+	}
+	if inFleet(v) {
+		f.checkNode(&l, &s.node, v.Connected)
+	}
+	for i := range l {
+		l[i].Machine = v.ID
+	}
+	slices.SortStableFunc(l, func(a, b api.AttentionItem) int {
+		return slices.Index(api.AttentionKinds, a.Kind) - slices.Index(api.AttentionKinds, b.Kind)
+	})
+	return l
+}
+
+// inFleet reports whether the server has a node that is neither decommissioned nor expunged.
+func inFleet(v *api.MachineView) bool {
+	return v.NodeID != "" && v.NodeState != api.NodeDecommissioned && v.NodePolicy != api.PolicyExpunged
+}
+
+func (l *itemList) addBootLoop(mac string) {
+	l.add(api.AttentionBootLoop, newSubject("machine "+mac, api.RefBootRecord, mac), "stuck in a boot loop", "boot explain "+mac)
+}
+
+func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
+	machine, m, r := newSubject("machine "+v.Name, api.RefMachine, v.ID), &s.identity, &s.registration
+	ref := commandArgument(r.Serial, r.ServerUUID)
+	switch {
+	case m.State == api.MachineConflict:
+		l.add(api.AttentionConflict, machine, "identity conflict: "+cmp.Or(m.Reason, m.Case), "machine show "+m.ID)
+	case r.State == api.Pending:
+		l.add(api.AttentionAwaitingApproval, machine, "awaiting approval with the claim code on its console", "registration approve CODE")
+	case r.State != api.AwaitingSetup:
+	case r.LastSetupError != "":
+		l.add(api.AttentionSetupFailed, machine, "setup failed: "+r.LastSetupError, "registration log "+ref)
+	case r.DisconnectReason != "":
+		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but disconnected: "+r.DisconnectReason, "explain machine "+ref)
+	default:
+		l.add(api.AttentionAwaitingApproval, machine, "awaiting approval of its setup", "registration approve-setup "+ref)
+	}
+}
+
+// commandArgument returns a name that a machine reported if it is safe to paste into a shell,
+// and otherwise id.
+func commandArgument(name, id string) string {
+	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._"
+	if name == "" || name[0] == '-' || strings.Trim(name, safe) != "" {
+		return id
+	}
+	return name
+}
+
+func (f *fleetFacts) checkNode(l *itemList, n *api.Node, connected bool) {
+	name := commandArgument(n.Hostname, n.ID)
+	node, explain := newSubject("node "+name, api.RefNode, n.ID), "explain node "+name
+	switch {
+	case connected:
+		f.checkReports(l, n, node, name)
+	case n.Held != "":
+		l.add(api.AttentionNodeDisconnected, node, "receives no updates because its registration is "+string(n.Held), "explain machine "+n.ServerUUID)
+	case n.Link == nil:
+		l.add(api.AttentionNodeDisconnected, node, "its agent has never connected", explain)
+	case n.State != api.NodeQuiesced: // a quiesced node may be disconnected for maintenance
+		l.add(api.AttentionNodeDisconnected, node, "disconnected since "+n.Link.LastLinked.UTC().Format(time.DateTime)+" UTC", explain)
+	}
+	facts := f.Nodes[n.ID]
+	for _, d := range facts.Disks {
+		if diskStatus(d) == diskMissing {
+			l.add(api.AttentionDiskMissing, newSubject("disk "+cmp.Or(d.Disk.Serial, d.ID), api.RefDisk, d.ID), "no longer visible to its node", "explain disk "+d.ID)
+		}
+	}
+	draining := n.Policy == api.PolicyQuiesce && n.State != api.NodeQuiesced || n.Policy == api.PolicyGracefulRemove
+	if wait := f.waits[n.ID]; draining && wait != "" {
+		l.add(api.AttentionDrainWaiting, node, wait, explain)
+	}
+	if d := facts.DeliveryFailure; d != nil {
+		l.add(api.AttentionDeliveryFailed, node, "cannot deliver its declaration: "+d.Error, explain)
+	}
+}
+
+// checkReports checks what the agent of a connected node has reported.
+func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name string) {
+	status := f.Health.Nodes[n.ID]
+	switch {
+	case status.RevertedGeneration != 0:
+		l.add(api.AttentionApplyFailed, node, fmt.Sprintf("reverted generation %d because it was not confirmed", status.RevertedGeneration), "node report "+name)
+	case status.Outcome != "" && status.Outcome != resource.OutcomeOK && status.Outcome != resource.OutcomeChanged:
+		message := "last apply: " + string(status.Outcome)
+		if status.Cause != "" {
+			message += " (" + string(status.Cause) + ")"
+		}
+		l.add(api.AttentionApplyFailed, node, message, "node report "+name)
+	}
+	if status.Pool != "" && status.Pool != "healthy" {
+		l.add(api.AttentionPoolUnhealthy, node, "its pool is "+status.Pool, "node inventory --profile "+name)
+	}
+	if n.State == api.NodeQuiesced {
+		return
+	}
+	if status.AgentOutdated {
+		l.add(api.AttentionAgentOutdated, node, "its health reports name no generation, so its placements do not count as available; update muster-host", "node show "+name)
+	}
+	placements := f.placements[n.ID]
+	for i := range placements {
+		p := &placements[i]
+		if h := f.Health.Placements[p.ID]; h.Health == api.Unhealthy {
+			l.add(api.AttentionPlacementUnhealthy, newSubject("module "+p.Module, api.RefPlacement, p.ID),
+				fmt.Sprintf("unhealthy on %s: %s", name, cmp.Or(h.Reason, "no response")), "explain placement "+cmp.Or(p.Name, p.ID))
+		}
+	}
+}
+
+const diskMissing = "missing"
+
+// diskStatus returns the key of api.FleetStatus.Disks for a disk, or "" if it is decommissioned.
+func diskStatus(d api.NodeDisk) string {
+	switch {
+	case d.State == api.DiskDecommissioned:
+		return ""
+	case d.Policy == api.DiskPolicyInService && d.MissingSince != nil:
+		return diskMissing
+	}
+	return string(d.Policy)
+}
+
+// booterStatus returns the key of api.FleetStatus.Booters for a booter.
+func (f *Fleet) booterStatus(b *api.BooterStatus) string {
+	switch {
+	case b.Stopped:
+		return "stopped"
+	case f.AsOf.Sub(valueOrZero(b.LastSeen)) > f.BooterSilence:
+		return "silent"
+	}
+	return booterRunning
+}
+
+const booterRunning = "running"
+
+// checkFleet returns the attention items that belong to no server.
+func (f *Fleet) checkFleet() []api.AttentionItem {
+	var l itemList
+	f.checkBooters(&l)
+	for _, name := range slices.Sorted(maps.Keys(f.Health.Modules)) {
+		if m := f.Health.Modules[name]; m.Healthy < m.Minimum {
+			l.add(api.AttentionBelowMinimum, moduleSubject(name), fmt.Sprintf("below its minimum of %d: %d of %d placements healthy", m.Minimum, m.Healthy, m.Desired), "placement ls --module "+name)
+		}
+	}
+	kinds := map[api.RolloutState]api.AttentionKind{api.RolloutHalted: api.AttentionRolloutHalted, api.RolloutStalled: api.AttentionRolloutStalled, api.RolloutPaused: api.AttentionRolloutPaused}
+	for _, r := range f.Rollouts {
+		if kind := kinds[r.State]; kind != "" {
+			l.add(kind, newSubject(r.Title(), api.RefRollout, r.ID), string(r.State)+": "+r.Reason, "rollout status "+cmp.Or(r.Module, r.ID))
+		}
+	}
+	f.checkPlan(&l)
+	return l
+}
+
+func (f *Fleet) checkBooters(l *itemList) {
+	for i := range f.Booters {
+		b := &f.Booters[i]
+		booter := newSubject("booter "+b.Booter, api.RefBooter, b.Booter)
+		if state := f.booterStatus(b); state != booterRunning {
+			l.add(api.AttentionBooterDown, booter, state+"; machines that depend on it cannot boot", "booter ls")
+			continue
+		}
+		for _, e := range b.Errors {
+			l.add(api.AttentionBooterError, booter, e, "booter ls")
+		}
+		for _, other := range b.ConflictingServers() {
+			l.add(api.AttentionBooterError, booter, "another DHCP server, "+other.Address+", answers on its network", "booter ls")
+		}
+	}
+	if len(f.Booters) > 0 && f.Policy.EnrollmentImage == nil {
+		l.add(api.AttentionNoEnrollmentImage, newSubject("boot policy", api.RefBootPolicy, ""), "no enrollment image is set, so new machines cannot boot", "policy set --enrollment-image IMAGE")
+	}
+}
+
+func (f *Fleet) checkPlan(l *itemList) {
+	if f.Stopped != "" {
+		l.add(api.AttentionPlanningStopped, plannerSubject, "stopped by "+f.Stopped, "blueprint enable")
+	}
+	for _, line := range f.Refused {
+		if slices.ContainsFunc(f.Rollouts, func(r api.Rollout) bool {
+			return r.State == api.RolloutHalted && strings.Contains(line.Text, r.Title()+" is halted")
+		}) {
+			continue // the rollout has its own item
+		}
+		s := plannerSubject
+		if line.Module != "" {
+			s = moduleSubject(line.Module)
+		}
+		l.add(api.AttentionPlanRefused, s, line.Text, "plan")
+	}
+}

@@ -1,0 +1,100 @@
+package status
+
+import (
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// minPrefixLen is the length of the shortest prefix that selects an ID or UUID.
+const minPrefixLen = 4
+
+// Keys identifies the records of one server, so that they can be read again.
+type Keys struct {
+	ID                                string // of the view
+	MachineID, ServerUUID, ExpectedID string // empty if there is no such record
+	MACs                              []string
+	// ExpectedNote is the note of the imported row, which takes a scan of all rows to derive.
+	ExpectedNote string
+}
+
+func (e *entry) keys() Keys {
+	k := Keys{ID: e.ID, MachineID: e.MachineID, ServerUUID: e.ServerUUID, ExpectedID: e.ExpectedID, ExpectedNote: e.expectedNote}
+	for _, b := range e.Boots {
+		k.MACs = append(k.MACs, b.MAC)
+	}
+	return k
+}
+
+// Find returns the keys of the server that ref names. See api.StatusService.
+func (s *Snapshot) Find(ref string) (Keys, error) {
+	low := strings.ToLower(strings.TrimSpace(ref))
+	mac, _ := api.ParseMAC(ref)
+	uuid, _ := api.ParseUUID(ref)
+	is := func(name string) bool { return name != "" && strings.EqualFold(name, low) }
+	// A machine chooses its own serial number and may choose its hostname, so these cannot
+	// shadow an ID.
+	for _, matches := range []func(e *entry) bool{
+		func(e *entry) bool { return e.ID == low || low != "" && e.NodeID == low },
+		func(e *entry) bool {
+			return is(e.Serial) || uuid != "" && e.UUID != "" && api.SameUUID(e.UUID, uuid) || slices.Contains(e.MACs, mac)
+		},
+		func(e *entry) bool { return is(e.Name) || is(e.ExpectedID) || is(e.expectedHostname) || is(e.Address) },
+		func(e *entry) bool {
+			return len(low) >= minPrefixLen && (strings.HasPrefix(e.MachineID, low) || strings.HasPrefix(e.UUID, low))
+		},
+	} {
+		found := s.filter(matches)
+		for _, state := range []api.MachineState{api.MachineConflict, api.MachineKnown} {
+			if preferred := slices.DeleteFunc(slices.Clone(found), func(e *entry) bool { return e.MachineState != state }); len(preferred) > 0 {
+				found = preferred
+				break
+			}
+		}
+		if len(found) == 1 {
+			return found[0].keys(), nil
+		}
+		if len(found) > 1 {
+			return Keys{}, api.Problemf(api.CodeInvalid, "%.70q matches %d machines, such as %s and %s; use a machine ID, a UUID or a MAC address", ref, len(found), found[0].ID, found[1].ID)
+		}
+	}
+	return Keys{}, notFound(ref)
+}
+
+func notFound(ref string) error {
+	return api.Problemf(api.CodeNotFound, "no machine has the ID, UUID, serial number or MAC address %.70q", ref)
+}
+
+func (s *Snapshot) filter(matches func(e *entry) bool) (found []*entry) {
+	for _, e := range s.entries() {
+		if matches(e) {
+			found = append(found, e)
+		}
+	}
+	return found
+}
+
+// Owner returns the keys of the server that has a record with this ID or MAC address.
+func (s *Snapshot) Owner(id string) (k Keys, found bool) {
+	if id == "" {
+		return k, false
+	}
+	for _, e := range s.entries() {
+		if e.NodeID == id || e.ServerUUID == id || e.MachineID == id || e.ExpectedID == id ||
+			slices.ContainsFunc(e.Boots, func(b api.BootSummary) bool { return b.MAC == id }) {
+			return e.keys(), true
+		}
+	}
+	return k, false
+}
+
+// Detail returns the server with the given ID from r, which was read with its Keys.
+func (s *Snapshot) Detail(id string, r Records) (api.MachineDetail, error) {
+	for _, records := range join(&r) {
+		if e := s.facts.newEntry(records); e.ID == id {
+			return api.MachineDetail{MachineView: e.MachineView, MachineRecords: *records, AttentionItems: e.items, AsOf: s.AsOf()}, nil
+		}
+	}
+	return api.MachineDetail{}, notFound(id)
+}

@@ -1,0 +1,211 @@
+package status
+
+import (
+	"cmp"
+	"encoding/base64"
+	"encoding/json"
+	"slices"
+	"sort"
+	"strings"
+
+	"muster.internal/api"
+)
+
+const (
+	defaultPageSize = 100
+	maxPageSize     = 1000
+)
+
+// A position is a server's place in one sort order. A cursor encodes a position rather than an
+// offset, so that a change between two pages neither repeats nor skips other servers.
+type position struct {
+	Sort   api.MachineSort `json:"s"`
+	Number int64           `json:"n,omitempty"`
+	Text   string          `json:"t,omitempty"`
+	Name   string          `json:"a"`
+	ID     string          `json:"i"`
+}
+
+func (e *entry) position(by api.MachineSort) position {
+	p := position{Sort: by, Name: e.Name, ID: e.ID}
+	switch by {
+	case api.SortByStatus:
+		p.Number = int64(slices.Index(api.MachineStatuses, e.Status))
+	case api.SortByRack:
+		if p.Text = e.Rack; e.Rack == "" {
+			p.Number = 1 // after all racks
+		}
+	case api.SortBySerial:
+		p.Text = e.Serial
+	case api.SortByCPUs:
+		p.Number = e.CPUs
+	case api.SortByMemory:
+		p.Number = e.MemoryMiB
+	case api.SortByLastSeen:
+		p.Number = e.LastSeen.Unix()
+	}
+	return p
+}
+
+func (p position) compare(o position) int {
+	return cmp.Or(cmp.Compare(p.Number, o.Number), strings.Compare(p.Text, o.Text), strings.Compare(p.Name, o.Name), strings.Compare(p.ID, o.ID))
+}
+
+func compareBy(by api.MachineSort) func(a, b *entry) int {
+	return func(a, b *entry) int { return a.position(by).compare(b.position(by)) }
+}
+
+func (p position) encode() string {
+	text, _ := json.Marshal(p) // strings and numbers always encode
+	return base64.RawURLEncoding.EncodeToString(text)
+}
+
+func parseCursor(cursor string, by api.MachineSort) (p position, err error) {
+	text, err := base64.RawURLEncoding.DecodeString(cursor)
+	if err != nil || json.Unmarshal(text, &p) != nil || p.Sort != by {
+		return p, api.Invalid("after", "is not a cursor of a list sorted by %s; start again from the first page", by)
+	}
+	return p, nil
+}
+
+// A matcher applies every part of a filter but the status.
+type matcher struct {
+	words          []string
+	selector       [][2]string
+	needsAttention bool
+}
+
+func newMatcher(f api.MachineViewFilter) (m matcher, err error) {
+	m.needsAttention = f.NeedsAttention
+	for _, word := range strings.Fields(strings.ToLower(f.Search)) {
+		if mac, err := api.ParseMAC(word); err == nil && strings.ContainsAny(word, ":-.") {
+			word = mac
+		}
+		m.words = append(m.words, word)
+	}
+	if f.Selector == "" {
+		return m, nil
+	}
+	for pair := range strings.SplitSeq(f.Selector, ",") {
+		key, value, _ := strings.Cut(strings.TrimSpace(pair), "=")
+		if key == "" || value == "" {
+			return m, api.Invalid("selector", "%.70q is not KEY=VALUE; separate several with commas", pair)
+		}
+		m.selector = append(m.selector, [2]string{key, value})
+	}
+	return m, nil
+}
+
+func (m *matcher) matchesAll() bool {
+	return len(m.words) == 0 && len(m.selector) == 0 && !m.needsAttention
+}
+
+func (m *matcher) matches(e *entry) bool {
+	if m.needsAttention && e.Attention == nil {
+		return false
+	}
+	for _, word := range m.words {
+		if !strings.Contains(e.searchText, word) {
+			return false
+		}
+	}
+	for _, pair := range m.selector {
+		if e.property(pair[0]) != pair[1] {
+			return false
+		}
+	}
+	return true
+}
+
+// property returns the value that a selector's key has for the server. Labels take precedence.
+func (e *entry) property(key string) string {
+	if value, isLabel := e.Labels[key]; isLabel {
+		return value
+	}
+	switch key {
+	case api.RackLabel:
+		return e.Rack
+	case "policy":
+		return string(e.NodePolicy)
+	case "state":
+		return string(e.NodeState)
+	case "registration":
+		return string(e.Registration)
+	case "host":
+		return e.Name
+	case "vendor":
+		return e.Vendor
+	case "model":
+		return e.Product
+	case "serial":
+		return e.Serial
+	}
+	return ""
+}
+
+// List returns one page of servers.
+func (s *Snapshot) List(f api.MachineViewFilter) (page api.MachineViewPage, err error) {
+	f.Sort = cmp.Or(f.Sort, api.SortByName)
+	if f.Limit <= 0 {
+		f.Limit = defaultPageSize
+	}
+	m, err := newMatcher(f)
+	if err = cmp.Or(err, api.OneOf("sort", f.Sort, api.MachineSorts)); err == nil && f.Status != "" {
+		err = api.OneOf("status", f.Status, api.MachineStatuses)
+	}
+	if err != nil {
+		return page, err
+	}
+	rest, err := s.remaining(f)
+	if err != nil {
+		return page, err
+	}
+	page = api.MachineViewPage{Items: []api.MachineView{}, Counts: s.countMatches(&m), AsOf: s.AsOf()}
+	for status, n := range page.Counts {
+		if f.Status == "" || string(f.Status) == status {
+			page.Total += n
+		}
+	}
+	walk := slices.All(rest)
+	if f.Descending {
+		walk = slices.Backward(rest)
+	}
+	var last *entry
+	for _, e := range walk {
+		if f.Status != "" && e.Status != f.Status || !m.matches(e) {
+			continue
+		}
+		if len(page.Items) == min(f.Limit, maxPageSize) {
+			page.Next = last.position(f.Sort).encode()
+			break
+		}
+		page.Items, last = append(page.Items, e.MachineView), e
+	}
+	return page, nil
+}
+
+// remaining returns the servers beyond the filter's cursor, in ascending order.
+func (s *Snapshot) remaining(f api.MachineViewFilter) ([]*entry, error) {
+	all := s.sorted[f.Sort]
+	if f.After == "" {
+		return all, nil
+	}
+	cursor, err := parseCursor(f.After, f.Sort)
+	if f.Descending {
+		return all[:sort.Search(len(all), func(i int) bool { return all[i].position(f.Sort).compare(cursor) >= 0 })], err
+	}
+	return all[sort.Search(len(all), func(i int) bool { return all[i].position(f.Sort).compare(cursor) > 0 }):], err
+}
+
+func (s *Snapshot) countMatches(m *matcher) map[string]int {
+	if m.matchesAll() {
+		return s.totals.machines
+	}
+	matching := map[string]int{}
+	for _, e := range s.entries() {
+		if m.matches(e) {
+			matching[string(e.Status)]++
+		}
+	}
+	return matching
+}

@@ -1,0 +1,309 @@
+package status
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+// Fleet holds everything that a Snapshot needs besides the servers' Records.
+type Fleet struct {
+	AsOf     time.Time
+	Hardware map[string]api.HardwareSummary // by server UUID
+	Nodes    map[string]NodeFacts           // by node ID
+	Health   api.FleetHealth
+	Target   *api.Blueprint // nil if there is none
+
+	Booters       []api.BooterStatus
+	BooterSilence time.Duration // how long a running booter can go without reporting
+	Policy        api.BootPolicy
+	Installs      []api.InstallLog // the running ones
+	Rollouts      []api.Rollout    // those that have not ended, newest first
+
+	// Stopped names the operator who stopped planning, and the reason. Refused and Waits are
+	// from the plan made at PlannedAt.
+	Stopped        string
+	PlannedAt      time.Time
+	Refused, Waits []api.PlanLine
+}
+
+// NodeFacts holds what the planner knows about a node and its record does not.
+type NodeFacts struct {
+	Capacity        module.Capacity
+	Disks           []api.NodeDisk
+	DeliveryFailure *api.DeliveryFailure
+}
+
+// fleetFacts is a Fleet with indexes.
+type fleetFacts struct {
+	Fleet
+	placements map[string][]api.BlueprintPlacement // by node ID
+	waits      map[string]string                   // the first wait of each node
+	loops      map[string]bool                     // MAC addresses that are in a boot loop
+	items      []api.AttentionItem                 // those that belong to no server
+}
+
+func newFleetFacts(in Fleet) *fleetFacts {
+	f := &fleetFacts{Fleet: in, placements: map[string][]api.BlueprintPlacement{}, waits: map[string]string{}, loops: map[string]bool{}, items: in.checkFleet()}
+	if in.Target != nil {
+		for i := range in.Target.Nodes {
+			f.placements[in.Target.Nodes[i].ID] = in.Target.Nodes[i].Placements
+		}
+	}
+	for _, l := range in.Waits {
+		f.waits[l.Node] = cmp.Or(f.waits[l.Node], l.Text)
+	}
+	for i := range in.Booters {
+		if b := &in.Booters[i]; in.booterStatus(b) == booterRunning {
+			for _, loop := range b.Loops {
+				f.loops[loop.MAC] = true
+			}
+		}
+	}
+	return f
+}
+
+// An entry is what a Snapshot keeps of a server. It is immutable.
+type entry struct {
+	api.MachineView
+	items     []api.AttentionItem
+	reservoir module.Capacity
+	// expectedHostname and expectedNote come from the server's imported row.
+	expectedHostname, expectedNote string
+	searchText                     string
+}
+
+func (f *fleetFacts) newEntry(r *api.MachineRecords) *entry {
+	s := newServer(r)
+	e := &entry{MachineView: s.view(), reservoir: s.node.Reservoir, expectedHostname: s.expected.Hostname, expectedNote: s.expected.Note}
+	e.HardwareSummary = f.Hardware[e.ServerUUID]
+	if inFleet(&e.MachineView) {
+		h := f.Health.Nodes[e.NodeID]
+		e.Placements, e.HealthyPlacements = h.Placements, h.Healthy
+	}
+	if e.items = f.checkServer(s, &e.MachineView); len(e.items) > 0 {
+		e.Attention, e.AttentionCount = &e.items[0], len(e.items)
+	}
+	e.searchText = strings.ToLower(strings.Join(append([]string{e.Name, e.Serial, e.UUID, e.ID, e.NodeID, e.Address}, e.MACs...), " "))
+	return e
+}
+
+// A Snapshot is the fleet at one moment. It is immutable, and the results of its methods share
+// memory with it and must not be modified.
+type Snapshot struct {
+	facts   *fleetFacts
+	sorted  map[api.MachineSort][]*entry
+	totals  totals
+	summary api.FleetStatus // with at most api.MaxStatusItems of each kind
+}
+
+// New returns a snapshot of the servers in r.
+func New(f Fleet, r Records) *Snapshot {
+	s := &Snapshot{facts: newFleetFacts(f), sorted: map[api.MachineSort][]*entry{}, totals: newTotals()}
+	var all []*entry
+	for _, records := range join(&r) {
+		e := s.facts.newEntry(records)
+		all = append(all, e)
+		s.totals.add(s.facts, e, 1)
+	}
+	slices.SortFunc(all, compareBy(api.SortByName))
+	for _, by := range api.MachineSorts {
+		s.sorted[by] = slices.SortedFunc(slices.Values(all), compareBy(by))
+	}
+	s.summary = s.summarize(api.MaxStatusItems)
+	return s
+}
+
+// Replace returns a copy of s in which the server with the given ID is replaced by the servers
+// in r, which was read with its Keys. It costs far less than New.
+func (s *Snapshot) Replace(id string, r Records) *Snapshot {
+	i := slices.IndexFunc(s.entries(), func(e *entry) bool { return e.ID == id })
+	if i < 0 {
+		return s
+	}
+	old := s.entries()[i]
+	next := &Snapshot{facts: s.facts, sorted: map[api.MachineSort][]*entry{}, totals: s.totals.clone()}
+	next.totals.add(s.facts, old, -1)
+	var added []*entry
+	for _, records := range join(&r) {
+		e := s.facts.newEntry(records)
+		added = append(added, e)
+		next.totals.add(s.facts, e, 1)
+	}
+	for by, order := range s.sorted {
+		at, _ := slices.BinarySearchFunc(order, old, compareBy(by))
+		order = slices.Concat(order[:at], order[at+1:])
+		for _, e := range added {
+			at, _ = slices.BinarySearchFunc(order, e, compareBy(by))
+			order = slices.Insert(order, at, e)
+		}
+		next.sorted[by] = order
+	}
+	next.summary = next.summarize(api.MaxStatusItems)
+	return next
+}
+
+// entries returns every server, sorted by name.
+func (s *Snapshot) entries() []*entry { return s.sorted[api.SortByName] }
+
+// Len returns the number of servers.
+func (s *Snapshot) Len() int { return len(s.entries()) }
+
+// AsOf returns when the snapshot's data was read.
+func (s *Snapshot) AsOf() time.Time { return s.facts.AsOf }
+
+// Health returns the health of every placement, node and module.
+func (s *Snapshot) Health() api.FleetHealth { return s.facts.Health }
+
+// Status returns the summary of the fleet.
+func (s *Snapshot) Status(f api.StatusFilter) api.FleetStatus {
+	if f.All {
+		return s.summarize(1 << 30)
+	}
+	return s.summary
+}
+
+// summarize returns the status with at most limit items of each kind.
+func (s *Snapshot) summarize(limit int) api.FleetStatus {
+	f, t := s.facts, &s.totals
+	out := api.FleetStatus{AsOf: f.AsOf, PlannedAt: f.PlannedAt,
+		Machines: t.machines, Nodes: t.nodes, Disks: t.disks, Placements: t.placements, PlacementHealth: t.placementHealth, Capacity: t.capacity,
+		Booters: map[string]int{}, Modules: f.Health.Modules, InstallTotal: len(f.Installs), Rollouts: []api.Rollout{}, RolloutTotals: map[string]int{}}
+	for i := range f.Booters {
+		out.Booters[f.booterStatus(&f.Booters[i])]++
+	}
+	for _, r := range f.Rollouts {
+		out.RolloutTotals[string(r.State)]++
+		if len(out.Rollouts) < limit {
+			r.Nodes, r.Deferred = nil, nil // they grow with the fleet
+			out.Rollouts = append(out.Rollouts, r)
+		}
+	}
+	out.Attention, out.AttentionTotals = s.listAttention(limit)
+	out.Installs = s.listInstalls(limit)
+	return out
+}
+
+func (s *Snapshot) listAttention(limit int) (items []api.AttentionItem, totals map[string]int) {
+	byKind, totals := map[api.AttentionKind][]api.AttentionItem{}, map[string]int{}
+	unlisted := maps.Clone(s.facts.loops)
+	add := func(items []api.AttentionItem) {
+		for i := range items {
+			item := &items[i]
+			if totals[string(item.Kind)]++; len(byKind[item.Kind]) < limit {
+				byKind[item.Kind] = append(byKind[item.Kind], *item)
+			}
+			if item.Kind == api.AttentionBootLoop {
+				delete(unlisted, item.Object.ID)
+			}
+		}
+	}
+	add(s.facts.items)
+	for _, e := range s.entries() {
+		add(e.items)
+	}
+	var loops itemList // of NICs that belong to no server
+	for _, mac := range slices.Sorted(maps.Keys(unlisted)) {
+		loops.addBootLoop(mac)
+	}
+	add(loops)
+	items = []api.AttentionItem{}
+	for _, kind := range api.AttentionKinds {
+		items = append(items, byKind[kind]...)
+	}
+	return items, totals
+}
+
+func (s *Snapshot) listInstalls(limit int) []api.InstallStatus {
+	installs := []api.InstallStatus{}
+	if len(s.facts.Installs) == 0 {
+		return installs
+	}
+	servers := map[string]*entry{}
+	for _, e := range s.entries() {
+		if e.Registration == api.SettingUp {
+			servers[e.ServerUUID] = e
+		}
+	}
+	for _, l := range s.facts.Installs {
+		if e := servers[l.ServerUUID]; e != nil {
+			installs = append(installs, api.InstallStatus{Machine: e.ID, Name: e.Name, ServerUUID: l.ServerUUID, OperationID: l.OperationID,
+				StartedAt: l.StartedAt, Step: l.Step, StepText: l.StepText, Percent: l.Percent})
+		}
+	}
+	slices.SortStableFunc(installs, func(a, b api.InstallStatus) int { return a.StartedAt.Compare(b.StartedAt) })
+	return installs[:min(limit, len(installs))]
+}
+
+// totals holds the sums over a snapshot's servers.
+type totals struct {
+	machines, nodes, disks, placements, placementHealth counts
+	capacity                                            api.FleetCapacity
+}
+
+// counts has no zero values.
+type counts map[string]int
+
+func (c counts) add(key string, n int) {
+	if c[key] += n; c[key] == 0 {
+		delete(c, key)
+	}
+}
+
+func newTotals() totals {
+	return totals{machines: counts{}, nodes: counts{}, disks: counts{}, placements: counts{}, placementHealth: counts{}}
+}
+
+func (t totals) clone() totals {
+	return totals{maps.Clone(t.machines), maps.Clone(t.nodes), maps.Clone(t.disks), maps.Clone(t.placements), maps.Clone(t.placementHealth), t.capacity}
+}
+
+// add adds a server to the totals if sign is 1, and subtracts it if sign is -1.
+func (t *totals) add(f *fleetFacts, e *entry, sign int) {
+	t.machines.add(string(e.Status), sign)
+	if !inFleet(&e.MachineView) {
+		return
+	}
+	if e.Connected {
+		t.nodes.add("connected", sign)
+	} else {
+		t.nodes.add("disconnected", sign)
+	}
+	for _, d := range f.Nodes[e.NodeID].Disks {
+		if status := diskStatus(d); status != "" {
+			t.disks.add(status, sign)
+		}
+	}
+	var allocated module.Capacity
+	placements := f.placements[e.NodeID]
+	for i := range placements {
+		p := &placements[i]
+		if !p.Gone() {
+			allocated = allocated.Plus(f.requests(p))
+		}
+		if h, active := f.Health.Placements[p.ID]; active {
+			t.placements.add(string(p.State), sign)
+			t.placementHealth.add(string(h.Health), sign)
+		}
+	}
+	apply, c := module.Capacity.Plus, &t.capacity
+	if sign < 0 {
+		apply = module.Capacity.Minus
+	}
+	c.Total, c.Reserved, c.Allocated = apply(c.Total, f.Nodes[e.NodeID].Capacity), apply(c.Reserved, e.reservoir), apply(c.Allocated, allocated)
+}
+
+// requests returns the capacity that a placement of the target blueprint occupies.
+func (f *fleetFacts) requests(p *api.BlueprintPlacement) module.Capacity {
+	for i := range f.Target.Modules {
+		if m := &f.Target.Modules[i]; m.Name == p.Module && m.Version == p.Version {
+			return m.Requests
+		}
+	}
+	return module.Capacity{}
+}
