@@ -51,6 +51,8 @@ var rules = []rule{
 	{from: []string{control + "/db/..."}, deny: []string{control + "/..."}, except: []string{control + "/db/..."}},
 	// The CA and the rate limiters are independent of the rest of the control plane.
 	{from: []string{control + "/pki", control + "/ratelimit"}, deny: []string{control + "/..."}},
+	// The console is an API client.
+	{from: []string{control + "/console"}, deny: []string{control + "/..."}},
 	// The HTTP layer sees only the interfaces in api.
 	{from: []string{control + "/httpapi"}, deny: []string{control, fleet + "/...", control + "/store/...", control + "/db/..."}},
 }

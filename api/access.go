@@ -40,6 +40,7 @@ var Scopes = []Scope{ScopeFull, ScopeReadOnly, ScopeAuditOnly, ScopeAgent, Scope
 type Caller struct {
 	Operator string
 	Role     Role
+	TokenID  string // the operator's token
 	KeyID    string
 	Scope    Scope
 	// ServerUUID is the machine that an agent key is bound to.
@@ -114,6 +115,7 @@ const (
 	ActBooterRemove        Action = "booter_remove"
 	ActAnnounce            Action = "announce"
 	ActPasswordChange      Action = "password_change" // the caller's own password
+	ActSession             Action = "session"         // read the caller's own account, and log out
 	ActDeclare             Action = "declare"         // change a node's declaration
 	ActClaim               Action = "claim"           // create, renew and release the caller's own workload claims
 	ActClaimBreak          Action = "claim_break"     // end another caller's workload claim
@@ -167,6 +169,7 @@ var accessTable = map[Action]struct {
 	ActBooterRemove:        {roles: []Role{Admin}},
 	ActAnnounce:            {scopes: []Scope{ScopeURenroll}},
 	ActPasswordChange:      {roles: []Role{Admin, Viewer}},
+	ActSession:             {roles: []Role{Admin, Viewer}},
 	ActDeclare:             {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActClaim:               {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActClaimBreak:          {roles: []Role{Admin}},

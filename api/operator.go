@@ -5,11 +5,15 @@ import (
 	"time"
 )
 
-// OperatorService manages operator accounts. Login needs no credentials and ChangePassword is
-// open to every operator. The other methods require an admin operator, not an API key.
+// OperatorService manages operator accounts. Login needs no credentials. CurrentOperator,
+// Logout and ChangePassword are open to every operator. The other methods require an admin operator, not an API key.
 type OperatorService interface {
 	// Login exchanges a name and password for a token.
 	Login(ctx context.Context, l Login) (Token, error)
+	// CurrentOperator returns the caller's account.
+	CurrentOperator(ctx context.Context) (Operator, error)
+	// Logout revokes the caller's token.
+	Logout(ctx context.Context) error
 	// Operators returns all operators.
 	Operators(ctx context.Context) ([]Operator, error)
 	// CreateOperator creates an operator.

@@ -73,14 +73,22 @@ func New(rawURL, token string, t Trust) (*Client, error) {
 		// connection costs the control plane half the memory of HTTP/2.
 		ForceAttemptHTTP2: t.Pair == nil,
 	}
+	c := NewWithTransport(rawURL, token, transport)
+	c.hasCertificate = t.Pair != nil
+	return c, nil
+}
+
+// NewWithTransport is like New, but sends requests through transport, which is responsible
+// for verifying the server.
+func NewWithTransport(rawURL, token string, transport http.RoundTripper) *Client {
 	return &Client{
-		url: strings.TrimSuffix(rawURL, "/"), token: token, hasCertificate: t.Pair != nil, Pause: sleepContext,
+		url: strings.TrimSuffix(rawURL, "/"), token: token, Pause: sleepContext,
 		http: &http.Client{
 			Transport: transport,
 			// Never follow redirects, which could leak the token.
 			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		},
-	}, nil
+	}
 }
 
 // WithToken returns a copy of c that authenticates with token.

@@ -11,6 +11,12 @@ func (c *Client) Login(ctx context.Context, l api.Login) (api.Token, error) {
 	return fetch[api.Token](ctx, c, post(l, "/v1/login"))
 }
 
+func (c *Client) CurrentOperator(ctx context.Context) (api.Operator, error) {
+	return fetch[api.Operator](ctx, c, get("/v1/session"))
+}
+
+func (c *Client) Logout(ctx context.Context) error { return c.do(ctx, remove("/v1/session")) }
+
 func (c *Client) Operators(ctx context.Context) ([]api.Operator, error) {
 	return fetchList[api.Operator](ctx, c, get("/v1/operators"))
 }

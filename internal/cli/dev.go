@@ -77,12 +77,18 @@ func (a *app) runDev(c *cobra.Command, cfg dev.Config, verbose bool) error {
 	case err != nil:
 		return &hintError{err: err, hint: "see the log: " + logFile.Name()}
 	}
+	signInURL, err := d.OpenConsole(c.Context())
+	if err != nil {
+		return errors.Join(err, d.Close())
+	}
 	printLine := func(format string, args ...any) {
 		screen.Print(dev.Event{At: a.now(), Stage: dev.StageControl, Text: fmt.Sprintf(format, args...)})
 	}
 	printLine("control plane at %s, logging to %s", d.URL(), logFile.Name())
+	printLine("web console: %s", signInURL)
+	printLine("that link signs you in once; later, sign in as admin with the password in %s", filepath.Join(cfg.Dir, "admin.password"))
 	printLine("in another shell: . %s && muster registration ls", d.Env())
-	screen.Footer = fmt.Sprintf("in another shell: . %s, then muster registration approve-setup SERIAL; Ctrl-C stops", filepath.Join(cfg.Dir, "dev.env"))
+	screen.Footer = fmt.Sprintf("console: %s\nin another shell: . %s, then muster status; Ctrl-C stops", signInURL, filepath.Join(cfg.Dir, "dev.env"))
 	err = d.Run(c.Context())
 	if err == nil && c.Context().Err() != nil {
 		fmt.Fprintf(a.stderr, "stopped; state is saved in %s; to resume: muster dev --dir %s\n", cfg.Dir, cfg.Dir)

@@ -264,6 +264,8 @@ func (m *fakeFleet) RemoveOperator(_ context.Context, name string) error {
 	return err
 }
 
+func (m *fakeFleet) Logout(context.Context) error { return nil }
+
 func (m *fakeFleet) ChangePassword(_ context.Context, c api.PasswordChange) error {
 	if c.Old != goodPass {
 		return fmt.Errorf("%w", api.Problemf(api.CodeForbidden, "the old password is wrong; nothing was changed"))

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -96,13 +97,14 @@ it automatically.`,
 func (a *app) logoutCmd() *cobra.Command {
 	return &cobra.Command{
 		Use:   "logout",
-		Short: "Delete the saved login token",
-		Long: `Delete the token of the current context. If --url or MUSTER_URL names another control
-plane, delete the tokens saved for that address instead. A token itself stays valid
-until it expires. To end all of your sessions, run "muster operator password".`,
+		Short: "Revoke and delete the saved login token",
+		Long: `Revoke and delete the token of the current context. If --url or MUSTER_URL names another
+control plane, use the tokens saved for that address instead. If the control plane cannot
+be reached, the token is still deleted, but stays valid until it expires. To end all of
+your sessions, run "muster operator password".`,
 		Example: `  muster logout`,
 		Args:    exactArgs(),
-		RunE: func(*cobra.Command, []string) error {
+		RunE: func(c *cobra.Command, _ []string) error {
 			names, url, err := a.contextsToLogOut()
 			if err != nil {
 				return err
@@ -111,6 +113,9 @@ until it expires. To end all of your sessions, run "muster operator password".`,
 				fmt.Fprintf(a.stderr, "not logged in at %s\n", sanitize(url))
 			}
 			for _, name := range names {
+				if err := a.revokeSavedToken(c.Context(), name); err != nil {
+					fmt.Fprintf(a.stderr, "warning: cannot revoke the token of context %s, so it stays valid until it expires: %s\n", name, sanitize(err.Error()))
+				}
 				if err := a.deleteSavedToken(name); err != nil {
 					return err
 				}
@@ -119,6 +124,26 @@ until it expires. To end all of your sessions, run "muster operator password".`,
 			return nil
 		},
 	}
+}
+
+// revokeSavedToken revokes a context's token, if it has a valid one.
+func (a *app) revokeSavedToken(ctx context.Context, name string) error {
+	s, err := a.loadContext(name)
+	if err != nil || s.Token == "" {
+		return err
+	}
+	conn := connection{context: name, url: s.URL, token: s.Token}
+	if s.CA != "" {
+		conn.ca = []byte(s.CA)
+	}
+	f, err := a.dial(conn)
+	if err == nil {
+		err = f.Logout(ctx)
+	}
+	if api.IsCode(err, api.CodeUnauthenticated) {
+		return nil
+	}
+	return err
 }
 
 // contextsToLogOut returns the contexts that logout applies to, and the address given

@@ -53,6 +53,12 @@ func (s session) Login(ctx context.Context, l api.Login) (api.Token, error) {
 	return t, err
 }
 
+func (s session) CurrentOperator(ctx context.Context) (api.Operator, error) {
+	return s.store.Operator(ctx, s.by.Operator)
+}
+
+func (s session) Logout(ctx context.Context) error { return s.store.Logout(ctx, s.now(), s.by) }
+
 func (s session) Operators(ctx context.Context) ([]api.Operator, error) {
 	return s.store.Operators(ctx)
 }

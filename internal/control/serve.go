@@ -13,6 +13,7 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/console"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/ratelimit"
 )
@@ -28,7 +29,9 @@ const (
 // A server holds the HTTPS listener and background loops of a started control plane.
 type server struct {
 	api      *httpapi.API
+	console *console.Console
 	http     *http.Server
+	localConsole *http.Server // nil unless ServeLocalConsole was called
 	listener net.Listener
 	quit     context.CancelFunc
 	done     sync.WaitGroup
@@ -50,9 +53,9 @@ func (c *Control) Start() error {
 		c.log.Warn("cannot update the URL in the first-login file", "error", err)
 	}
 	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log})
-	s := &server{api: a, listener: l, failed: make(chan error, 1)}
+	s := &server{api: a, console: console.New(a, console.Options{Log: c.log, Now: c.now}), listener: l, failed: make(chan error, 1)}
 	s.http = &http.Server{
-		Handler:           a,
+		Handler:           s.console,
 		TLSConfig:         c.authority.Config(),
 		ReadHeaderTimeout: 10 * time.Second,
 		IdleTimeout:       2 * time.Minute,
@@ -101,6 +104,9 @@ func (c *Control) Addr() net.Addr {
 func (s *server) stop() {
 	s.once.Do(func() {
 		s.api.Drain()
+		if s.localConsole != nil {
+			s.localConsole.Close()
+		}
 		ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 		defer cancel()
 		if s.http.Shutdown(ctx) != nil {

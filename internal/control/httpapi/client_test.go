@@ -352,6 +352,8 @@ var methodCalls = []methodCall{
 	call2("NoteNode", "key-full", allServices.NoteNode),
 	call2("NoteMachine", "key-full", allServices.NoteMachine),
 	call0("Disks", "viewer", allServices.Disks),
+	call0("CurrentOperator", "viewer", allServices.CurrentOperator),
+	call0("Logout", "viewer", func(s allServices, c context.Context) (any, error) { return nil, s.Logout(c) }),
 	call1("ChangePassword", "viewer", noResult(allServices.ChangePassword)),
 }
 

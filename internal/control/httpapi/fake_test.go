@@ -370,6 +370,10 @@ func (s session) ChangeOperator(_ ctx, n string, c api.OperatorChange) (api.Oper
 	return fakeResult[api.Operator](s.f, "ChangeOperator", n, c)
 }
 func (s session) RemoveOperator(_ ctx, n string) error { return s.f.recordCall("RemoveOperator", n) }
+func (s session) CurrentOperator(ctx) (api.Operator, error) {
+	return fakeResult[api.Operator](s.f, "CurrentOperator")
+}
+func (s session) Logout(ctx) error { return s.f.recordCall("Logout") }
 func (s session) ChangePassword(_ ctx, c api.PasswordChange) error {
 	return s.f.recordCall("ChangePassword", c)
 }

@@ -22,6 +22,10 @@ func (a *API) registerOperatorRoutes() {
 		func(ctx context.Context, s Session, in *body[api.Login]) (api.Token, error) {
 			return s.Login(ctx, in.Body)
 		})
+	handleJSON(a, op{method: get, path: "/v1/session", id: "get-session", summary: "Get the calling operator", actions: anyOf(api.ActSession)},
+		func(ctx context.Context, s Session, _ *noInput) (api.Operator, error) { return s.CurrentOperator(ctx) })
+	handleNoContent(a, op{method: remove, path: "/v1/session", id: "logout", summary: "Revoke the caller's token", actions: anyOf(api.ActSession)},
+		func(ctx context.Context, s Session, _ *noInput) error { return s.Logout(ctx) })
 	handleJSON(a, op{method: get, path: "/v1/operators", id: "list-operators", summary: "List operators", actions: anyOf(api.ActOperatorManage)},
 		func(ctx context.Context, s Session, _ *noInput) (list[api.Operator], error) {
 			return newList(s.Operators(ctx))

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"muster.internal/api"
 )
 
 // mermaid returns the lifecycle as a Mermaid diagram, omitting rows that do not change
@@ -18,18 +20,8 @@ func (l *lifecycle) mermaid() string {
 			fmt.Fprintf(b, "    state %q as %s\n", stateName(p.State), id(p.State))
 		}
 	}
-	for _, from := range l.states {
-		for _, to := range l.states {
-			var es []string
-			for _, r := range l.rows {
-				if !r.Stay && !r.Already && r.To == to.State && from.State != to.State && slices.Contains(r.From, from.State) && !slices.Contains(es, string(r.On)) {
-					es = append(es, string(r.On))
-				}
-			}
-			if len(es) > 0 {
-				fmt.Fprintf(b, "    %s --> %s : %s\n", id(from.State), id(to.State), strings.Join(es, ", "))
-			}
-		}
+	for _, e := range l.diagram().Edges {
+		fmt.Fprintf(b, "    %s --> %s : %s\n", id(e.From), id(e.To), api.JoinList(e.Events))
 	}
 	return b.String()
 }

@@ -195,14 +195,19 @@ func (d *Dev) openControl(ctx context.Context) (err error) {
 
 func (d *Dev) caFile() string { return filepath.Join(d.cfg.Dir, "ca.pem") }
 
-// writeEnv logs the first operator in and writes dev.env.
-func (d *Dev) writeEnv(ctx context.Context) error {
+// login returns a new token of the first operator.
+func (d *Dev) login(ctx context.Context) (api.Token, error) {
 	anonymous, err := d.newClient("")
 	if err != nil {
-		return err
+		return api.Token{}, err
 	}
 	defer anonymous.Close()
-	t, err := anonymous.Login(ctx, api.Login{Name: control.FirstOperator, Password: d.password})
+	return anonymous.Login(ctx, api.Login{Name: control.FirstOperator, Password: d.password})
+}
+
+// writeEnv logs the first operator in and writes dev.env.
+func (d *Dev) writeEnv(ctx context.Context) error {
+	t, err := d.login(ctx)
 	if err != nil {
 		return err
 	}

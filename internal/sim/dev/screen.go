@@ -15,7 +15,7 @@ type Screen struct {
 	Color    bool
 	Rows     int    // maximum machine rows; with more machines only the totals are shown
 	Columns  int    // terminal width; 0 means 80
-	Footer   string // hint shown on the last line
+	Footer   string // hints shown on the last lines
 
 	state        map[string]Event
 	order        []string
@@ -80,7 +80,10 @@ func (s *Screen) drawStatus(b *strings.Builder) {
 		}
 	}
 	if s.Footer != "" {
-		rows = append(rows, "", truncate(s.Footer, width+19))
+		rows = append(rows, "")
+		for line := range strings.SplitSeq(s.Footer, "\n") {
+			rows = append(rows, truncate(line, width+19))
+		}
 	}
 	for _, r := range rows {
 		b.WriteString(r + "\n")

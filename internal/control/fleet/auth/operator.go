@@ -27,6 +27,7 @@ SELECT name, role, password_hash, created_at, last_login FROM operators ORDER BY
 INSERT INTO tokens (id, operator, secret_hash, created_at, expires_at) VALUES ($1, $2, $3, $4, $5)`)
 	tokenByIDQuery = db.Define("tokens/get", `
 SELECT t.secret_hash, t.expires_at, o.name, o.role FROM tokens t JOIN operators o ON o.name = t.operator WHERE t.id = $1`)
+	dropTokenQuery = db.Define("tokens/drop", `DELETE FROM tokens WHERE id = $1`)
 	dropOldTokensQuery = db.Define("tokens/drop-old", `DELETE FROM tokens WHERE expires_at <= $1`)
 )
 
@@ -129,6 +130,15 @@ func (s *Service) Operators(ctx context.Context) ([]api.Operator, error) {
 	return os, err
 }
 
+// Operator returns one operator, or CodeNotFound.
+func (s *Service) Operator(ctx context.Context, name string) (o api.Operator, err error) {
+	err = s.Read(ctx, "reading an operator", func(r *db.ReadTx) error {
+		o, _, err = requireOperator(r, name)
+		return err
+	})
+	return o, err
+}
+
 func scanOperator(scan func(...any) error) (o api.Operator, hash string, err error) {
 	var created int64
 	var login *int64
@@ -192,11 +202,22 @@ func (s *Service) Login(ctx context.Context, now time.Time, source string, l api
 	return tok, err
 }
 
+// Logout revokes the token that authenticated the caller.
+func (s *Service) Logout(ctx context.Context, now time.Time, by api.Caller) error {
+	return s.Write(ctx, "logging out", now, by, func(t *store.Tx) error {
+		if _, err := t.Exec(dropTokenQuery, by.TokenID); err != nil {
+			return err
+		}
+		_, err := t.Audit("logout", "operator/"+by.Operator, db.Detail{"token": by.TokenID})
+		return err
+	})
+}
+
 func (s *Service) authenticateToken(ctx context.Context, now time.Time, id, secret, source string) (c api.Caller, until *time.Time, err error) {
 	err = s.Read(ctx, "authenticating", func(r *db.ReadTx) error {
 		var hash []byte
 		var expires int64
-		caller := api.Caller{Source: source}
+		caller := api.Caller{TokenID: id, Source: source}
 		found, err := r.Get(tokenByIDQuery, []any{id}, &hash, &expires, &caller.Operator, &caller.Role)
 		if err != nil {
 			return err
@@ -245,8 +266,8 @@ var (
 	otherAdminsQuery  = db.Define("operators/other-admins", `SELECT count(*) FROM operators WHERE role = 'admin' AND name <> $1`)
 )
 
-func requireOperator(t *store.Tx, name string) (api.Operator, string, error) {
-	o, hash, found, err := findOperator(t, name)
+func requireOperator(r db.Querier, name string) (api.Operator, string, error) {
+	o, hash, found, err := findOperator(r, name)
 	if err == nil && !found {
 		err = api.Problemf(api.CodeNotFound, "there is no operator %.64q", name)
 	}

@@ -1,0 +1,237 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// An action is something that an operator can do. The browser shows it as a dialog.
+type action struct {
+	ID         string // last segment of its URL
+	Label      string // text of its button
+	Permission api.Action
+	// Destructive actions are shown in red, and run only if what the dialog displayed is
+	// still true.
+	Destructive bool
+	// DryRun is set if the API operation supports a dry run. The dialog then shows a
+	// refusal or an impact before the operator submits it.
+	DryRun bool
+	// Build describes the dialog. It is called when the dialog opens, whenever a field
+	// changes and on submission, and must not change anything itself.
+	Build func(r *request, d *dialog) error
+}
+
+// A dialog is one state of an action's form.
+type dialog struct {
+	Title   string // default: the action's label
+	Subject string // name of the object
+	Text    string // what the action does
+	// Details shows the affected objects. For a destructive action, it must not contain
+	// values that change by themselves, such as the time of the last heartbeat.
+	Details []component
+	Fields  []*field // added by the methods in form.go
+	Command string   // the equivalent command line; see command
+	Submit  string   // text of the submit button; default: the action's label
+	Blocked string   // why the action cannot be submitted
+	Wide    bool
+	// Run makes the change. It must pass ctx to the API, because it may be a dry run.
+	Run func(ctx context.Context) error
+
+	// Done is the message after Run has succeeded. Build or Run sets it, and optionally one
+	// of Location, a page to go to, and Result, which keeps the dialog open.
+	Done     string
+	Location string
+	Result   []component
+
+	// The framework sets the remaining fields.
+	Action, CSRF   string
+	IdempotencyKey string
+	Destructive    bool
+	Revision       string
+	Impacts        []api.Impact
+	Error          string
+
+	request *request
+}
+
+// Names of the form fields that every dialog has.
+const (
+	revisionField = "revision"
+	previewField  = "preview"
+	impactField   = "accept-impact"
+	keyField      = "idempotency-key"
+)
+
+// params returns all values of a parameter of the action's URL, such as the selected IDs.
+func (r *request) params(name string) []string { return r.URL.Query()[name] }
+
+// confirmedModules returns the modules whose impact the operator accepted, for the Confirm
+// field of a request. In a dry run it returns none, so that the API lists all impacts.
+func (d *dialog) confirmedModules(ctx context.Context) []string {
+	if api.IsDryRun(ctx) {
+		return nil
+	}
+	return d.request.PostForm[impactField]
+}
+
+func (r *request) deniedReason(a *action) string {
+	if r.may(a.Permission) {
+		return ""
+	}
+	return "Requires the admin role. You are signed in as a " + string(r.operator.Role) + "."
+}
+
+// serveAction opens a dialog (GET), updates it after a field has changed (POST with
+// "preview"), or submits it (POST).
+func serveAction(r *request) {
+	a := r.console.actions[r.PathValue("action")]
+	if a == nil {
+		http.NotFound(r.w, r.Request)
+		return
+	}
+	d := &dialog{Title: a.Label, Submit: a.Label, Action: r.URL.RequestURI(), CSRF: r.csrf, Destructive: a.Destructive, request: r}
+	if d.IdempotencyKey = r.PostForm.Get(keyField); d.IdempotencyKey == "" {
+		d.IdempotencyKey = rand.Text()
+	}
+	submitted := r.Method == http.MethodPost && !r.PostForm.Has(previewField)
+	err := a.Build(r, d)
+	if err != nil {
+		d.Run = nil
+	} else {
+		d.check(a)
+	}
+	if err == nil && submitted {
+		if err = d.submit(); err == nil {
+			r.console.writeHTML(r.w, http.StatusOK, "dialog-done", d)
+			return
+		}
+	}
+	status := http.StatusOK
+	if err != nil {
+		problem := r.console.toProblem(err)
+		d.showProblem(problem)
+		if submitted {
+			status = problem.Status
+		}
+	}
+	if reason := r.deniedReason(a); reason != "" {
+		d.Blocked = reason
+	}
+	r.console.writeHTML(r.w, status, "dialog", d)
+}
+
+// check makes a dry run, if the action has one, and computes the dialog's revision.
+func (d *dialog) check(a *action) {
+	if a.DryRun && d.Blocked == "" && d.Run != nil {
+		err := d.Run(api.WithDryRun(d.request.ctx))
+		d.Impacts = api.ImpactsOf(err)
+		// Invalid input is not reported before the operator has finished typing.
+		if d.Impacts == nil && (api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeNotFound)) {
+			d.Blocked = sentence(d.request.console.toProblem(err).Detail)
+		}
+	}
+	if d.Destructive || d.Revision != "" {
+		displayed, _ := json.Marshal([]any{d.Revision, d.Subject, d.Details, d.Impacts}) // plain data
+		d.Revision = shortDigest(string(displayed))
+	}
+}
+
+// submit runs the action if its input is valid and the operator has seen its current
+// revision.
+func (d *dialog) submit() error {
+	invalid := api.Problemf(api.CodeInvalid, "the request is not valid")
+	for _, f := range d.Fields {
+		if f.invalid != "" {
+			invalid.Errors = append(invalid.Errors, api.FieldError{Field: f.Name, Message: f.invalid})
+		}
+	}
+	switch {
+	case len(invalid.Errors) > 0:
+		return invalid
+	case d.Blocked != "" || d.Run == nil:
+		return errBlocked
+	case d.Revision != d.request.PostForm.Get(revisionField):
+		return api.Problemf(api.CodeConflict, "nothing was changed, because the details are no longer those that you saw; review them and submit again")
+	}
+	return d.Run(d.request.ctx)
+}
+
+// errBlocked needs no message, because the dialog shows the reason.
+var errBlocked = api.Problemf(api.CodeConflict, "")
+
+// showProblem marks invalid fields, and shows the rest of a problem above the buttons.
+func (d *dialog) showProblem(p *api.Problem) {
+	if len(p.Impacts) > 0 {
+		d.Impacts, d.Error = p.Impacts, "Nothing was changed. Accept each impact to continue."
+		return
+	}
+	var messages []string
+	if len(p.Errors) == 0 && !errors.Is(p, errBlocked) {
+		messages = append(messages, sentence(p.Detail))
+	}
+	for _, e := range p.Errors {
+		// The API names fields as in "body.networks[0].prefix".
+		name, _, _ := strings.Cut(strings.TrimPrefix(e.Field, "body."), "[")
+		if i := slices.IndexFunc(d.Fields, func(f *field) bool { return f.Name == name }); i >= 0 {
+			d.Fields[i].Error = sentence(e.Message)
+		} else {
+			messages = append(messages, sentence(e.Field+": "+e.Message))
+		}
+	}
+	d.Error = strings.Join(messages, " ")
+}
+
+// CanSubmit reports whether the submit button is enabled.
+func (d *dialog) CanSubmit() bool { return d.Blocked == "" && d.Run != nil }
+
+// command returns a muster command line that is safe to paste into a shell. It omits empty
+// arguments, so that the results of option and toggle can be passed directly.
+func command(args ...string) string {
+	words := []string{"muster"}
+	for _, arg := range args {
+		if flag, v, ok := strings.Cut(arg, "="); ok && strings.HasPrefix(flag, "--") && flag == shellQuote(flag) {
+			words = append(words, flag+"="+shellQuote(v))
+		} else if arg != "" {
+			words = append(words, shellQuote(arg))
+		}
+	}
+	return strings.Join(words, " ")
+}
+
+// option returns the argument --name=v, or "" if v is empty.
+func option[S ~string](name string, v S) string {
+	if v == "" {
+		return ""
+	}
+	return "--" + name + "=" + string(v)
+}
+
+// toggle returns the argument --name, or "" if it is off.
+func toggle(name string, on bool) string {
+	if on {
+		return "--" + name
+	}
+	return ""
+}
+
+func shellQuote(s string) string {
+	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-.,:/@+="
+	if s != "" && strings.Trim(s, safe) == "" {
+		return s
+	}
+	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+}
+
+// orPlaceholder returns arg, or a placeholder such as NAME while its field is empty.
+func orPlaceholder(arg, placeholder string) string { return cmp.Or(arg, placeholder) }
+
+// errorOf discards the result of an API call.
+func errorOf[T any](_ T, err error) error { return err }

@@ -1,0 +1,199 @@
+package console
+
+import (
+	"slices"
+	"strings"
+)
+
+// A component is a part of a page or dialog. It names its template in components.html.
+type component interface{ template() string }
+
+// A card is a titled box. Tables and properties always go into one.
+type card struct {
+	Title   string
+	Note    string // next to the title
+	Buttons []button
+	More    value // link to the complete list
+	Body    []component
+}
+
+func (card) template() string { return "card" }
+
+func newCard(title string, body ...component) card { return card{Title: title, Body: body} }
+
+func (c card) withButtons(buttons ...button) card {
+	c.Buttons = buttons
+	return c
+}
+
+// columns shows components side by side, if the window is wide enough.
+type columns []component
+
+func (columns) template() string { return "columns" }
+
+// A stack shows components one below the other, for example within columns.
+type stack []component
+
+func (stack) template() string { return "stack" }
+
+// properties is a list of named values.
+type properties []property
+
+type property struct {
+	Name  string
+	Value value
+}
+
+func (properties) template() string { return "properties" }
+
+// withoutEmpty omits the properties that have no value.
+func (ps properties) withoutEmpty() properties {
+	return slices.DeleteFunc(ps, func(p property) bool { return p.Value.IsEmpty() })
+}
+
+// A paragraph is explanatory text.
+type paragraph string
+
+func (paragraph) template() string { return "paragraph" }
+
+// A notice is a colored message, with an optional next step.
+type notice struct {
+	Tone    tone
+	Title   string
+	Text    string
+	Items   []string
+	Command string
+	Buttons []button
+}
+
+func (notice) template() string { return "notice" }
+
+// empty explains why there is nothing to show, and how to add something.
+type empty struct {
+	Title   string
+	Text    string
+	Command string
+	Buttons []button
+}
+
+func (empty) template() string { return "empty" }
+
+// code is preformatted text, with a button that copies it.
+type code struct{ Label, Text string }
+
+func (code) template() string { return "code" }
+
+// A diff is a list of lines that are colored by their first character: +, - or ~.
+type diff []string
+
+func (diff) template() string { return "diff" }
+
+// Kind returns the CSS class of a line.
+func (diff) Kind(line string) string {
+	line = strings.TrimLeft(line, " ")
+	return map[string]string{"+": "added", "-": "removed", "~": "changed"}[line[:min(1, len(line))]]
+}
+
+// steps is a sequence of events or stages, joined by a line.
+type steps []step
+
+type step struct {
+	Tone   tone
+	Title  value
+	Detail string
+	Aside  value // usually the time
+}
+
+func (steps) template() string { return "steps" }
+
+// tiles is a row of key figures.
+type tiles []tile
+
+type tile struct {
+	Label, Figure, Detail, Href string
+	Tone                        tone // colors Detail
+}
+
+func (tiles) template() string { return "tiles" }
+
+// An itemList is a list of things that each need a sentence and, perhaps, an action.
+type itemList []item
+
+type item struct {
+	Tone    tone
+	Title   value
+	Text    string
+	Command string
+	Buttons []button
+}
+
+func (itemList) template() string { return "items" }
+
+// filters is a form whose fields are parameters of the page's URL.
+type filters struct {
+	Fields []field
+	Views  []tab // alternative presentations of the same list
+}
+
+func (filters) template() string { return "filters" }
+
+// filters returns a form with the fields' current values. A field with options is a
+// drop-down list whose first entry, named by Placeholder, selects everything.
+func (r *request) filters(fields ...field) filters {
+	for i := range fields {
+		fields[i].Value = r.query(fields[i].Name)
+	}
+	return filters{Fields: fields}
+}
+
+// A button opens the dialog of an action, or links to a page.
+type button struct {
+	Label  string
+	Dialog string // URL of the action
+	Href   string
+	Style  string // primary, danger or empty
+	Reason string // why it is disabled; empty if it is enabled
+}
+
+// button returns the button for an action. params are pairs of a name and a value that
+// tell the action its object. It is disabled if the operator lacks the permission.
+func (r *request) button(actionID string, params ...string) button {
+	a := r.console.actions[actionID]
+	b := button{Label: a.Label, Dialog: withQuery("/actions/"+a.ID, params...), Reason: r.deniedReason(a)}
+	if a.Destructive {
+		b.Style = "danger"
+	}
+	return b
+}
+
+func linkButton(label, href string) button { return button{Label: label, Href: href} }
+
+func (b button) primary() button {
+	b.Style = "primary"
+	return b
+}
+
+func (b button) labeled(label string) button {
+	b.Label = label
+	return b
+}
+
+// disabledFor disables the button if reason is not empty. An earlier reason is kept.
+func (b button) disabledFor(reason string) button { return b.disabledIf(reason != "", reason) }
+
+func (b button) disabledIf(disabled bool, reason string) button {
+	if disabled && b.Reason == "" {
+		b.Reason = reason
+	}
+	return b
+}
+
+// A menu is a pop-up list of buttons.
+type menu struct {
+	ID, Label string
+	Buttons   []button
+}
+
+func newMenu(label string, buttons []button) menu {
+	return menu{"menu-" + shortDigest(label+buttons[0].Dialog+buttons[0].Href), label, buttons}
+}

@@ -1,0 +1,184 @@
+package console
+
+import (
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+)
+
+// A field is one input of a dialog or filter form.
+type field struct {
+	// Name should be the API's name for the field, so that the API's errors are shown at it.
+	Name        string
+	Label       string
+	Help        string
+	Placeholder string
+	Value       string // the initial value
+	Required    bool
+	Options     []choice
+
+	Kind     string // selects the markup; set by the dialog's methods
+	Selected []string
+	Error    string
+	invalid  string // becomes Error on submission
+}
+
+// A choice is one option of a field.
+type choice struct{ Value, Label string }
+
+// choicesOf returns a choice for each state or other constant.
+func choicesOf[S ~string](values ...S) []choice {
+	var cs []choice
+	for _, v := range values {
+		cs = append(cs, choice{string(v), stateLabel(v)})
+	}
+	return cs
+}
+
+// literalChoices returns a choice for each name.
+func literalChoices[S ~string](names ...S) []choice {
+	var cs []choice
+	for _, n := range names {
+		cs = append(cs, choice{string(n), string(n)})
+	}
+	return cs
+}
+
+// IsSelected reports whether the checkbox of an option is ticked.
+func (f *field) IsSelected(v string) bool { return slices.Contains(f.Selected, v) }
+
+// Each of the following methods adds a field to the dialog and returns its value: the
+// initial one when the dialog opens, and afterwards the operator's input. Invalid input
+// yields the zero value and prevents submission.
+
+func (d *dialog) addField(kind string, f field) *field {
+	if f.Kind = kind; d.request.Method == http.MethodPost {
+		f.Value, f.Selected = d.request.PostForm.Get(f.Name), d.request.PostForm[f.Name]
+	}
+	if f.Required && strings.TrimSpace(f.Value) == "" {
+		f.invalid = "this field is required"
+	}
+	d.Fields = append(d.Fields, &f)
+	return &f
+}
+
+// reject marks the field that was added last as invalid.
+func (d *dialog) reject(message string) { d.Fields[len(d.Fields)-1].invalid = message }
+
+func (d *dialog) text(f field) string { return strings.TrimSpace(d.addField("text", f).Value) }
+
+// words adds a field for a list that is separated by spaces or commas.
+func (d *dialog) words(f field) []string {
+	return strings.Fields(strings.ReplaceAll(d.text(f), ",", " "))
+}
+
+// textarea adds a field for a document. The operator can also load it from a file.
+func (d *dialog) textarea(f field) string {
+	return strings.ReplaceAll(d.addField("textarea", f).Value, "\r\n", "\n")
+}
+
+// password adds a masked field, whose value is never sent back to the browser.
+func (d *dialog) password(f field) string { return d.addField("password", f).Value }
+
+// secretText is like textarea, but the value is never sent back to the browser.
+func (d *dialog) secretText(f field) string {
+	return strings.ReplaceAll(d.addField("secret-textarea", f).Value, "\r\n", "\n")
+}
+
+// choose adds a drop-down list. The first option is the default.
+func (d *dialog) choose(f field) string {
+	if f.Value == "" && len(f.Options) > 0 {
+		f.Value = f.Options[0].Value
+	}
+	return d.addField("select", f).Value
+}
+
+// checkbox adds a checkbox, which is ticked at first if on is true.
+func (d *dialog) checkbox(f field, on bool) bool {
+	if on {
+		f.Value = "on"
+	}
+	return d.addField("checkbox", f).Value != ""
+}
+
+// checkboxes adds one checkbox per option, and returns the ticked values.
+func (d *dialog) checkboxes(f field) []string { return d.addField("checkboxes", f).Selected }
+
+// optionalNumber adds a field for a whole number, and returns nil if it is left empty.
+func (d *dialog) optionalNumber(f field) *int {
+	s := strings.TrimSpace(d.addField("number", f).Value)
+	if s == "" {
+		return nil
+	}
+	n, err := strconv.ParseUint(s, 10, 31)
+	if err != nil {
+		d.reject("enter a whole number, such as 2")
+		return nil
+	}
+	return new(int(n))
+}
+
+func (d *dialog) number(f field) int { return orZero(d.optionalNumber(f)) }
+
+// duration adds a field for a time span such as 90s or 12h, and returns it in seconds.
+func (d *dialog) duration(f field) (seconds int) {
+	s := d.text(f)
+	if s == "" {
+		return 0
+	}
+	v, err := time.ParseDuration(s)
+	if err != nil || v < 0 || v%time.Second != 0 {
+		d.reject("enter a duration, such as 90s, 30m or 12h")
+		return 0
+	}
+	return int(v / time.Second)
+}
+
+// formatSeconds returns a duration as it is typed into a field or command, or "" for zero.
+func formatSeconds(seconds int) string {
+	switch {
+	case seconds == 0:
+		return ""
+	case seconds%3600 == 0:
+		return strconv.Itoa(seconds/3600) + "h"
+	case seconds%60 == 0:
+		return strconv.Itoa(seconds/60) + "m"
+	}
+	return strconv.Itoa(seconds) + "s"
+}
+
+// confirmation adds a field into which the operator must type want, and returns what was
+// typed. what names it, as in "serial number".
+func (d *dialog) confirmation(what, want string) string {
+	typed := strings.TrimSpace(d.addField("confirmation", field{Name: "confirm", Label: "Type the " + what + " to confirm", Placeholder: want}).Value)
+	if typed != want {
+		d.reject("this is not the " + what)
+	}
+	return typed
+}
+
+// labelChange adds the fields that set and remove labels, and returns the change and its
+// command-line arguments.
+func (d *dialog) labelChange() (c api.LabelChange, args []string) {
+	c.Set = map[string]string{}
+	args = d.words(field{Name: "labels", Label: "Set labels", Placeholder: "rack=r1 role=web"})
+	for _, pair := range args {
+		key, v, ok := strings.Cut(pair, "=")
+		if !ok {
+			d.reject("write each label as KEY=VALUE")
+		}
+		c.Set[key] = v
+	}
+	c.Remove = d.words(field{Name: "remove", Label: "Remove labels", Placeholder: "role"})
+	for _, key := range c.Remove {
+		args = append(args, key+"-")
+	}
+	if len(args) == 0 {
+		d.Fields[len(d.Fields)-2].invalid = "enter a label to set or remove"
+	}
+	return c, args
+}

@@ -1,0 +1,74 @@
+package console
+
+import (
+	"context"
+
+	"muster.internal/api"
+)
+
+func accessPage(r *request, buttons ...button) *page {
+	return &page{Title: "Access", Buttons: buttons, Tabs: r.tabs("API keys", "/access/keys", "Operators", "/access/operators", "Secrets", "/access/secrets", "Database providers", "/access/providers")}
+}
+
+func operatorsPage(r *request) (*page, error) {
+	p := accessPage(r, r.button("operator-create").primary())
+	operators, err := r.api.Operators(r.ctx)
+	if err != nil {
+		return p, err
+	}
+	t := newTable(empty{}, "Operator", "Role", "Created", "Last sign-in")
+	for _, o := range operators {
+		t.add(o.Name, text(o.Name), badge(o.Role), at(o.CreatedAt), at(orZero(o.LastLogin))).withMenu(
+			r.button("operator-set", "name", o.Name, "role", string(o.Role)),
+			r.button("operator-rm", "name", o.Name))
+	}
+	return p.add(newCard("", t)), nil
+}
+
+const passwordHelp = "12 to 72 characters."
+
+var operatorActions = []*action{{
+	ID: "operator-create", Label: "Create operator", Permission: api.ActOperatorManage,
+	Build: func(r *request, d *dialog) error {
+		n := api.CreateOperatorRequest{
+			Name:     d.text(field{Name: "name", Label: "Name", Required: true}),
+			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Options: choicesOf(api.Viewer, api.Admin), Help: "A viewer changes nothing. An admin can erase disks and run anything on any node."})),
+			Password: d.password(field{Name: "password", Label: "Password", Required: true, Help: passwordHelp}),
+		}
+		d.Command, d.Done = command("operator", "create", orPlaceholder(n.Name, "NAME"), option("role", n.Role)), "Created operator "+n.Name
+		d.Run = func(ctx context.Context) error { return errorOf(r.api.CreateOperator(ctx, n)) }
+		return nil
+	},
+}, {
+	ID: "operator-set", Label: "Change role or password", Permission: api.ActOperatorManage,
+	Build: func(r *request, d *dialog) error {
+		d.Subject, d.Submit = r.query("name"), "Save"
+		c := api.OperatorChange{
+			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Value: r.query("role"), Options: choicesOf(api.Roles...)})),
+			Password: d.password(field{Name: "password", Label: "New password", Help: "Leave it empty to keep the password. A new one ends the operator's sessions."}),
+		}
+		d.Command, d.Done = command("operator", "set", d.Subject, option("role", c.Role), toggle("password", c.Password != "")), "Changed operator "+d.Subject
+		d.Run = func(ctx context.Context) error { return errorOf(r.api.ChangeOperator(ctx, d.Subject, c)) }
+		return nil
+	},
+}, {
+	ID: "operator-rm", Label: "Delete operator", Permission: api.ActOperatorManage, Destructive: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		d.Subject, d.Text = r.query("name"), "The operator's sessions end at once. API keys that they created stay valid."
+		d.Command, d.Done = command("operator", "rm", d.Subject), "Deleted operator "+d.Subject
+		d.Run = func(ctx context.Context) error { return r.api.RemoveOperator(ctx, d.Subject) }
+		return nil
+	},
+}, {
+	ID: "operator-password", Label: "Change password", Permission: api.ActPasswordChange,
+	Build: func(r *request, d *dialog) error {
+		d.Subject, d.Text = r.operator.Name, "All of your sessions end, including this one."
+		c := api.PasswordChange{
+			Old: d.password(field{Name: "old", Label: "Current password", Required: true}),
+			New: d.password(field{Name: "new", Label: "New password", Required: true, Help: passwordHelp}),
+		}
+		d.Command, d.Done, d.Location = command("operator", "password"), "Changed your password", "/signin"
+		d.Run = func(ctx context.Context) error { return r.api.ChangePassword(ctx, c) }
+		return nil
+	},
+}}

@@ -1,0 +1,165 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/client"
+)
+
+// A request is a browser's request on behalf of a signed-in operator.
+type request struct {
+	*http.Request
+	ctx      context.Context
+	api      *client.Client
+	operator api.Operator
+	now      time.Time
+
+	w       http.ResponseWriter
+	console *Console
+	csrf    string
+}
+
+// query returns a parameter of the page's URL.
+func (r *request) query(name string) string { return strings.TrimSpace(r.URL.Query().Get(name)) }
+
+// may reports whether the operator has a permission. It only selects what to show; the
+// API decides.
+func (r *request) may(a api.Action) bool {
+	return api.Caller{Operator: r.operator.Name, Role: r.operator.Role}.May(a)
+}
+
+// changeQuery returns the page's URL with the given parameters set, or removed if their
+// value is empty. It starts at the first page of a list unless "after" is among them.
+func (r *request) changeQuery(pairs ...string) string {
+	q := r.URL.Query()
+	q.Del(cursorParam)
+	for i := 0; i < len(pairs); i += 2 {
+		if q.Del(pairs[i]); pairs[i+1] != "" {
+			q.Set(pairs[i], pairs[i+1])
+		}
+	}
+	return (&url.URL{Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: q.Encode()}).String()
+}
+
+// isPartial reports whether the console's script sent r, to update a part of the page.
+func isPartial(r *http.Request) bool { return r.Header.Get("HX-Request") == "true" }
+
+// A page is the content of one URL.
+type page struct {
+	Parent   value // link to the list that the page's object belongs to
+	Title    string
+	Status   []value // badges next to the title
+	Subtitle string
+	Buttons  []button // the most common actions
+	Menu     []button // the other actions
+	Tabs     []tab
+	Body     []component
+}
+
+// add appends components to the page's body.
+func (p *page) add(cs ...component) *page {
+	p.Body = append(p.Body, cs...)
+	return p
+}
+
+// A tab links to a sibling page.
+type tab struct {
+	Label, Href string
+	Current     bool
+}
+
+// tabs returns tabs for pairs of a label and a path.
+func (r *request) tabs(pairs ...string) []tab {
+	var tabs []tab
+	for i := 0; i < len(pairs); i += 2 {
+		tabs = append(tabs, tab{pairs[i], pairs[i+1], pairs[i+1] == r.URL.EscapedPath()})
+	}
+	return tabs
+}
+
+// A pageFunc builds a page. If it returns both a page and an error, the page is shown with
+// the error, so that a mistyped filter can be corrected.
+type pageFunc func(r *request) (*page, error)
+
+func servePage(build pageFunc) func(*request) {
+	return func(r *request) {
+		p, err := build(r)
+		switch {
+		case err == nil:
+			r.writePage(http.StatusOK, p)
+		case p == nil:
+			r.writeError(err)
+		default:
+			problem := r.console.toProblem(err)
+			r.writePage(problem.Status, p.add(errorState(problem)))
+		}
+	}
+}
+
+func (r *request) writeError(err error) {
+	p := r.console.toProblem(err)
+	r.writePage(p.Status, &page{Title: sentenceCase(p.Title), Body: []component{errorState(p)}})
+}
+
+func errorState(p *api.Problem) component {
+	hint := map[api.Code]string{api.CodeNotFound: "Nothing is here", api.CodeForbidden: "Your role cannot see this", api.CodeInvalid: "Check your input"}[p.Code]
+	if hint == "" {
+		hint = "This page could not be loaded"
+	}
+	return card{Body: []component{empty{Title: hint, Text: sentence(p.Error())}}}
+}
+
+// toProblem returns err as a problem. It logs other errors and hides their text.
+func (c *Console) toProblem(err error) *api.Problem {
+	if p := new(api.Problem); errors.As(err, &p) {
+		return p
+	}
+	if !errors.Is(err, context.Canceled) {
+		c.log.Error("console request failed", "error", err)
+	}
+	return api.Problemf(api.CodeInternal, "internal error; see the musterd log")
+}
+
+// layout is the data of the page template.
+type layout struct {
+	*page
+	Operator   api.Operator
+	CSRF       string
+	Navigation []navigationGroup
+}
+
+func (r *request) writePage(status int, p *page) {
+	template := "layout"
+	if isPartial(r.Request) {
+		template = "content"
+	}
+	r.console.writeHTML(r.w, status, template, layout{p, r.operator, r.csrf, navigationFor(r.URL.Path)})
+}
+
+// href returns base followed by escaped path segments.
+func href(base string, segments ...string) string {
+	for _, s := range segments {
+		base += "/" + url.PathEscape(s)
+	}
+	return base
+}
+
+// withQuery returns path with a query made of name and value pairs. It omits empty values.
+func withQuery(path string, pairs ...string) string {
+	q := url.Values{}
+	for i := 0; i < len(pairs); i += 2 {
+		if pairs[i+1] != "" {
+			q.Add(pairs[i], pairs[i+1])
+		}
+	}
+	if len(q) == 0 {
+		return path
+	}
+	return path + "?" + q.Encode()
+}

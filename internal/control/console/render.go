@@ -1,0 +1,95 @@
+package console
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"embed"
+	"encoding/hex"
+	"html/template"
+	"io/fs"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+
+	"muster.internal/api"
+)
+
+//go:embed templates static
+var files embed.FS
+
+// parseTemplates returns the templates, which show times relative to now.
+func parseTemplates(now func() time.Time) *template.Template {
+	t := template.New("")
+	t.Funcs(template.FuncMap{
+		"render": func(c component) (template.HTML, error) {
+			if c == nil {
+				return "", nil
+			}
+			b := new(strings.Builder)
+			err := t.ExecuteTemplate(b, c.template(), c)
+			return template.HTML(b.String()), err // escaped by the component's template
+		},
+		"clean":    clean,
+		"relative": func(at time.Time) string { return relativeTime(at, now()) },
+		"asset":    func(name string) string { return "/static/" + name + "?v=" + assetVersion() },
+		"menu":     newMenu,
+"digest": shortDigest,
+		"version":  func() string { return api.Build },
+	})
+	return template.Must(t.ParseFS(files, "templates/*.html"))
+}
+
+// clean replaces the characters with which a reported string could hide or reorder the
+// text around it. Templates apply it to all text, apart from the values of inputs.
+func clean(s string) string {
+	return strings.Map(func(r rune) rune {
+		if r != '\n' && r != '\t' && api.IsControlOrFormat(r) {
+			return unicode.ReplacementChar
+		}
+		return r
+	}, s)
+}
+
+func (c *Console) writeHTML(w http.ResponseWriter, status int, name string, data any) {
+	b := new(bytes.Buffer)
+	if err := c.templates().ExecuteTemplate(b, name, data); err != nil {
+		c.log.Error("cannot render a console page", "error", err)
+		http.Error(w, "internal error; see the musterd log", http.StatusInternalServerError)
+		return
+	}
+	w.Header().Set("Content-Type", "text/html; charset=utf-8")
+	w.WriteHeader(status)
+	w.Write(b.Bytes())
+}
+
+// assetVersion returns a digest of the static files, so that browsers can cache them.
+var assetVersion = sync.OnceValue(func() string {
+	h := sha256.New()
+	fs.WalkDir(files, "static", func(name string, _ fs.DirEntry, _ error) error {
+		b, _ := files.ReadFile(name) // fails only for directories
+		h.Write(b)
+		return nil
+	})
+	return hex.EncodeToString(h.Sum(nil)[:6])
+})
+
+func serveAsset(w http.ResponseWriter, r *http.Request) {
+	name := strings.TrimPrefix(r.URL.Path, "/")
+	b, err := files.ReadFile(name)
+	if err != nil {
+		http.NotFound(w, r)
+		return
+	}
+	if r.URL.Query().Get("v") == assetVersion() {
+		w.Header().Set("Cache-Control", "max-age=31536000, immutable")
+	}
+	http.ServeContent(w, r, name, time.Time{}, bytes.NewReader(b))
+}
+
+// shortDigest returns a digest of s that can be used in an element ID.
+func shortDigest(s string) string {
+	sum := sha256.Sum256([]byte(s))
+	return hex.EncodeToString(sum[:10])
+}

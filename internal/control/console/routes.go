@@ -1,0 +1,52 @@
+package console
+
+import (
+	"slices"
+	"strings"
+)
+
+// allPages returns the pages by URL pattern.
+func allPages() map[string]pageFunc {
+	return map[string]pageFunc{
+		"/{$}": operatorsPage,
+
+		"/access/operators": operatorsPage,
+	}
+}
+
+// allActions returns the actions of all resources.
+func allActions() []*action {
+	return slices.Concat(
+		operatorActions,
+	)
+}
+
+type navigationGroup struct {
+	Title string
+	Items []navigationItem
+}
+
+// A navigationItem links to the first page of a section. All pages of a section have the
+// same first path segment.
+type navigationItem struct {
+	Label, Href, Icon string
+	Current           bool
+}
+
+// navigationFor returns the main navigation, with the section of path marked.
+func navigationFor(path string) []navigationGroup {
+	section := func(path string) string {
+		first, _, _ := strings.Cut(strings.TrimPrefix(path, "/"), "/")
+		return first
+	}
+	entry := func(label, href, icon string) navigationItem {
+		return navigationItem{label, href, icon, section(href) == section(path)}
+	}
+	return []navigationGroup{
+		{"", []navigationItem{entry("Overview", "/", "overview")}},
+		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Disks", "/disks", "disk"), entry("Enrollment", "/enrollment", "enroll")}},
+		{"Workloads", []navigationItem{entry("Modules", "/modules", "module"), entry("Placements", "/placements", "placement"), entry("Rollouts", "/rollouts", "rollout"), entry("Plans", "/plans", "plan")}},
+		{"Boot", []navigationItem{entry("Images", "/images", "image"), entry("Network boot", "/boot/records", "network")}},
+		{"Administration", []navigationItem{entry("Access", "/access/keys", "key"), entry("Audit log", "/audit", "audit")}},
+	}
+}

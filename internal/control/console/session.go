@@ -1,0 +1,189 @@
+package console
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"encoding/hex"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+)
+
+// A session is an operator token in a cookie that scripts cannot read. The console stores
+// nothing itself, so any replica can serve any request.
+
+const (
+	maxFormBytes   = 4 << 20
+	maxSignInBytes = 8 << 10
+	formTimeout    = 30 * time.Second // for reading a form
+	signInLinkTTL  = time.Hour
+)
+
+func (c *Console) registerSessionRoutes() {
+	c.mux.HandleFunc("GET /signin", func(w http.ResponseWriter, r *http.Request) {
+		c.showSignIn(w, r, http.StatusOK, signInPage{Next: r.URL.Query().Get("next")})
+	})
+	c.mux.HandleFunc("POST /signin", c.signInWithPassword)
+	c.mux.HandleFunc("GET /signin/link", c.signInWithLink)
+	c.mux.Handle("POST /signout", c.withSession(signOut))
+}
+
+// newCookie returns a cookie without a value. Over HTTPS, the name's prefix stops other
+// hosts in the same domain from setting it.
+func newCookie(r *http.Request, name string) *http.Cookie {
+	cookie := &http.Cookie{Name: name, Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode}
+	if r.TLS != nil {
+		cookie.Name, cookie.Secure = "__Host-"+name, true
+	}
+	return cookie
+}
+
+const sessionCookie = "muster_session"
+
+// csrfToken returns the value that a session's forms must send. It does not reveal the
+// session's token.
+func csrfToken(token string) string {
+	sum := sha256.Sum256([]byte("muster console CSRF\x00" + token))
+	return hex.EncodeToString(sum[:])
+}
+
+// withSession calls serve for a signed-in operator, and sends anyone else to the sign-in
+// page. It reads the form of a POST request and checks its CSRF token.
+func (c *Console) withSession(serve func(*request)) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, hr *http.Request) {
+		cookie, err := hr.Cookie(newCookie(hr, sessionCookie).Name)
+		if err != nil {
+			requireSignIn(w, hr)
+			return
+		}
+		r := &request{Request: hr, w: w, console: c, ctx: hr.Context(), now: c.now(), api: c.newClient(hr, cookie.Value), csrf: csrfToken(cookie.Value)}
+		r.operator, err = r.api.CurrentOperator(r.ctx)
+		switch {
+		case api.IsCode(err, api.CodeUnauthenticated), api.IsCode(err, api.CodeForbidden):
+			endSession(w, hr)
+			requireSignIn(w, hr)
+		case err != nil:
+			r.writeError(err)
+		case hr.Method != http.MethodPost:
+			serve(r)
+		case !readForm(w, hr, maxFormBytes):
+		case subtle.ConstantTimeCompare([]byte(hr.PostForm.Get("csrf")), []byte(r.csrf)) != 1:
+			http.Error(w, "this form belongs to another session; reload the page and try again", http.StatusForbidden)
+		default:
+			serve(r)
+		}
+	})
+}
+
+// readForm parses the form in r's body. If it cannot, it responds and returns false.
+func readForm(w http.ResponseWriter, r *http.Request, maxBytes int64) bool {
+	ctl := http.NewResponseController(w)
+	ctl.SetReadDeadline(time.Now().Add(formTimeout))
+	r.Body = http.MaxBytesReader(w, r.Body, maxBytes)
+	if err := r.ParseForm(); err != nil {
+		http.Error(w, "the form is malformed or too large; nothing was changed", http.StatusBadRequest)
+		return false
+	}
+	ctl.SetReadDeadline(time.Time{})
+	return true
+}
+
+func requireSignIn(w http.ResponseWriter, r *http.Request) {
+	if r.Method != http.MethodGet || isPartial(r) { // the script keeps the page, and what was typed
+		http.Error(w, "your session has ended; sign in again", http.StatusUnauthorized)
+		return
+	}
+	http.Redirect(w, r, withQuery("/signin", "next", r.URL.RequestURI()), http.StatusSeeOther)
+}
+
+// startSession stores the token in the browser and redirects to next.
+func (c *Console) startSession(w http.ResponseWriter, r *http.Request, t api.Token, next string) {
+	cookie := newCookie(r, sessionCookie)
+	cookie.Value, cookie.MaxAge = t.Token, int(t.ExpiresAt.Sub(c.now()).Seconds())
+	http.SetCookie(w, cookie)
+	http.Redirect(w, r, localPath(next), http.StatusSeeOther)
+}
+
+func endSession(w http.ResponseWriter, r *http.Request) {
+	cookie := newCookie(r, sessionCookie)
+	cookie.MaxAge = -1
+	http.SetCookie(w, cookie)
+}
+
+// localPath returns target if it is a path on this site, and otherwise "/".
+func localPath(target string) string {
+	// Browsers read a backslash as a slash. url.Parse rejects control characters.
+	if _, err := url.Parse(target); err != nil || !strings.HasPrefix(target, "/") || strings.HasPrefix(target, "//") || strings.Contains(target, `\`) {
+		return "/"
+	}
+	return target
+}
+
+// A signInPage is the data of the sign-in template.
+type signInPage struct {
+	Name  string
+	Next  string // where to go afterwards
+	Error string
+}
+
+func (c *Console) showSignIn(w http.ResponseWriter, _ *http.Request, status int, p signInPage) {
+	c.writeHTML(w, status, "signin", p)
+}
+
+func (c *Console) signInWithPassword(w http.ResponseWriter, r *http.Request) {
+	if !readForm(w, r, maxSignInBytes) {
+		return
+	}
+	p := signInPage{Name: r.PostForm.Get("name"), Next: r.PostForm.Get("next")}
+	t, err := c.newClient(r, "").Login(r.Context(), api.Login{Name: p.Name, Password: r.PostForm.Get("password")})
+	if err != nil {
+		problem := c.toProblem(err)
+		p.Error = sentence(problem.Error())
+		c.showSignIn(w, r, problem.Status, p)
+		return
+	}
+	c.startSession(w, r, t, p.Next)
+}
+
+func signOut(r *request) {
+	if err := r.api.Logout(r.ctx); err != nil {
+		r.writeError(err)
+		return
+	}
+	endSession(r.w, r.Request)
+	http.Redirect(r.w, r.Request, "/signin", http.StatusSeeOther)
+}
+
+// signInLinks holds the tokens of unused sign-in links, by the digest of their code.
+type signInLinks struct{ sync.Map }
+
+type signInLink struct {
+	token   api.Token
+	expires time.Time
+}
+
+// NewSignInLink returns a path that starts a session with token t. It works once, within
+// an hour, and only with this process.
+func (c *Console) NewSignInLink(t api.Token) string {
+	code := rand.Text()
+	c.links.Store(sha256.Sum256([]byte(code)), signInLink{t, c.now().Add(signInLinkTTL)})
+	return withQuery("/signin/link", "code", code)
+}
+
+func (c *Console) signInWithLink(w http.ResponseWriter, r *http.Request) {
+	found, _ := c.links.LoadAndDelete(sha256.Sum256([]byte(r.URL.Query().Get("code"))))
+	if link, ok := found.(signInLink); ok && c.now().Before(link.expires) {
+		c.startSession(w, r, link.token, "/")
+		return
+	}
+	if _, err := r.Cookie(newCookie(r, sessionCookie).Name); err == nil { // opened again in the same browser
+		http.Redirect(w, r, "/", http.StatusSeeOther)
+		return
+	}
+	c.showSignIn(w, r, http.StatusUnauthorized, signInPage{Error: "This sign-in link has been used or has expired. Sign in with a password."})
+}

@@ -1,0 +1,312 @@
+// Behavior of the console. The server renders all HTML; this script requests it through
+// htmx and merges it into the document, so that focus, selection and input survive.
+"use strict";
+
+const REFRESH_INTERVAL_MS = 2000;
+const INPUT_DELAY_MS = 250;
+const TOAST_MS = 6000;
+
+const content = document.getElementById("content");
+const dialog = document.getElementById("dialog");
+
+function debounce(f) {
+  let timer;
+  const call = () => {
+    clearTimeout(timer);
+    timer = setTimeout(f, INPUT_DELAY_MS);
+  };
+  call.cancel = () => clearTimeout(timer);
+  return call;
+}
+
+// Merging
+
+// What the operator typed, ticked or chose belongs to the browser, and so do the position
+// of an open menu and the content of an element with data-keep.
+Object.assign(Idiomorph.defaults.callbacks, {
+  beforeAttributeUpdated(name, element) {
+    if (name === "style") return false;
+    const isInput = element.matches("input:not([type=hidden]), textarea, select");
+    if (name === "value") return !isInput;
+    return name !== "checked" && name !== "selected";
+  },
+  beforeNodeMorphed(old, fresh) {
+    return !(old.dataset?.keep && old.dataset.keep === fresh.dataset?.keep);
+  },
+});
+
+// Error pages and rejected forms are HTML too. A page is kept while the server is in
+// trouble, and is marked as stale instead.
+document.body.addEventListener("htmx:beforeSwap", ({ detail }) => {
+  const isHTML = detail.xhr.getResponseHeader("Content-Type")?.startsWith("text/html");
+  const fromConsole = detail.xhr.getResponseHeader("Content-Security-Policy"); // not a proxy's error page
+  detail.shouldSwap = Boolean(isHTML && fromConsole) && (detail.target === dialog || detail.xhr.status < 500);
+  detail.isError = false;
+  detail.xhr.merged = detail.shouldSwap;
+});
+
+// load requests HTML for target, and cancels an earlier request for it. It resolves to
+// "merged", "canceled", "signed-out" or "offline".
+function load(method, url, target, values) {
+  htmx.trigger(target, "htmx:abort");
+  let xhr;
+  let canceled = false;
+  target.addEventListener("htmx:beforeSend", ({ detail }) => {
+    xhr = detail.xhr;
+    xhr.timeout = target === content ? 15000 : 60000;
+    xhr.addEventListener("abort", () => (canceled = true));
+  }, { once: true });
+  const outcome = () => {
+    if (canceled) return "canceled";
+    if (xhr?.merged) return "merged";
+    return xhr?.status === 401 ? "signed-out" : "offline";
+  };
+  return htmx.ajax(method, url, { source: target, target, values, swap: "morph:innerHTML" }).then(outcome, outcome);
+}
+
+// Live updates
+
+let refreshTimer;
+let lastUpdate = new Date();
+
+async function refresh() {
+  clearTimeout(refreshTimer);
+  if (document.hidden) return;
+  const outcome = await load("GET", location.pathname + location.search, content);
+  if (outcome === "canceled") return;
+  if (outcome === "merged") lastUpdate = new Date();
+  content.removeAttribute("aria-busy");
+  showConnection(outcome);
+  updateSelection();
+  followLog();
+  clearTimeout(refreshTimer);
+  refreshTimer = setTimeout(refresh, REFRESH_INTERVAL_MS);
+}
+
+function showConnection(state) {
+  document.querySelector("#connection time").textContent = lastUpdate.toLocaleTimeString();
+  for (const message of document.querySelectorAll("#connection p")) {
+    message.hidden = message.dataset.state !== state;
+  }
+}
+
+document.addEventListener("visibilitychange", refresh);
+refreshTimer = setTimeout(refresh, REFRESH_INTERVAL_MS);
+
+// Filters and selection
+
+const applyFilters = debounce(() => {
+  const url = new URL(location);
+  url.searchParams.delete("after");
+  for (const [name, value] of new FormData(document.getElementById("filters"))) {
+    if (value) url.searchParams.set(name, value);
+    else url.searchParams.delete(name);
+  }
+  history.replaceState(null, "", url);
+  selectAll(false); // rows that a filter hides must not stay selected
+  content.setAttribute("aria-busy", "true");
+  refresh();
+});
+
+const rowCheckboxes = () => [...content.querySelectorAll("[data-select]")];
+const selectedIDs = () => rowCheckboxes().filter((box) => box.checked).map((box) => box.dataset.select);
+
+function selectAll(checked) {
+  for (const box of rowCheckboxes()) box.checked = checked;
+  updateSelection();
+}
+
+function updateSelection() {
+  const all = document.getElementById("select-all");
+  if (!all) return;
+  const count = selectedIDs().length;
+  all.checked = count > 0 && count === rowCheckboxes().length;
+  all.indeterminate = count > 0 && !all.checked;
+  document.querySelector("#bulk strong").textContent = `${count} selected`;
+}
+
+// Dialogs
+
+async function openDialog(url) {
+  dialog.replaceChildren(document.getElementById("dialog-loading").content.cloneNode(true));
+  dialog.showModal();
+  const outcome = await load("GET", url, dialog);
+  if (outcome === "merged") {
+    dialog.querySelector(".fields :is(input, select, textarea), footer [data-close]").focus({ preventScroll: true });
+  } else if (outcome !== "canceled") {
+    dialog.close();
+    showConnection(outcome);
+    showToast("The dialog could not be loaded.");
+  }
+}
+
+function sendDialog(extra) {
+  const form = document.getElementById("dialog-form");
+  const values = new FormData(form);
+  if (extra) values.set(extra, "true");
+  return load("POST", form.getAttribute("action"), dialog, values);
+}
+
+const isSubmitting = () => dialog.hasAttribute("aria-busy");
+
+const previewDialog = debounce(() => {
+  if (dialog.open && !isSubmitting() && document.getElementById("dialog-form")) sendDialog("preview");
+});
+
+async function submitDialog() {
+  if (isSubmitting()) return;
+  previewDialog.cancel();
+  dialog.setAttribute("aria-busy", "true");
+  const outcome = await sendDialog();
+  dialog.removeAttribute("aria-busy");
+  const done = document.getElementById("dialog-done");
+  if (outcome !== "merged") {
+    const message = Object.assign(document.createElement("p"), { className: "notice danger" });
+    message.textContent = outcome === "signed-out"
+      ? "Your session has ended, and nothing was changed. Sign in again in another tab, then reload this page."
+      : "The control plane did not confirm the change. It may or may not have been made; check before you retry.";
+    document.getElementById("dialog-error").replaceChildren(message);
+  } else if (!done) {
+    dialog.querySelector("[aria-invalid], #dialog-impacts input")?.focus();
+  } else if (done.dataset.location) {
+    sessionStorage.setItem("toast", done.dataset.message);
+    location.assign(done.dataset.location);
+  } else {
+    if (done.children.length) done.querySelector("footer button").focus();
+    else dialog.close();
+    showToast(done.dataset.message);
+    selectAll(false);
+    refresh();
+  }
+}
+
+dialog.addEventListener("cancel", (event) => isSubmitting() && event.preventDefault());
+dialog.addEventListener("close", () => {
+  if (dialog.open) return; // already reopened
+  htmx.trigger(dialog, "htmx:abort");
+  dialog.replaceChildren(); // it may show a secret
+});
+
+function showToast(message) {
+  if (!message) return;
+  const toast = Object.assign(document.createElement("p"), { textContent: message });
+  document.getElementById("toasts").append(toast);
+  setTimeout(() => toast.remove(), TOAST_MS);
+}
+
+showToast(sessionStorage.getItem("toast"));
+sessionStorage.removeItem("toast");
+
+// Logs
+
+const MAX_LOG_LINES = 5000;
+let logSource;
+
+// followLog streams the log that the page shows, if any.
+function followLog() {
+  const view = content.querySelector("[data-stream]");
+  if (view && logSource?.view === view && logSource.path === view.dataset.stream) return;
+  logSource?.close();
+  if (!view) return;
+  view.replaceChildren();
+  const source = Object.assign(new EventSource(view.dataset.stream), { view, path: view.dataset.stream });
+  const append = (text, className) => {
+    const atEnd = view.scrollHeight - view.scrollTop - view.clientHeight < 24;
+    view.append(Object.assign(document.createElement("span"), { textContent: text + "\n", className }));
+    if (view.children.length > MAX_LOG_LINES) view.firstChild.remove();
+    if (atEnd) view.scrollTop = view.scrollHeight;
+  };
+  const end = (text) => {
+    source.close(); // reconnecting would repeat lines
+    append(text, "ended");
+  };
+  source.onmessage = ({ data }) => {
+    const line = JSON.parse(data);
+    if (line.end) end(line.text);
+    else append(line.text, line.tone);
+  };
+  source.onerror = () => end("The connection was lost. Reload the page to continue.");
+  logSource = source;
+}
+
+followLog();
+
+// Events
+
+function copyText(button) {
+  const code = button.parentElement.querySelector("code");
+  getSelection().selectAllChildren(code);
+  navigator.clipboard?.writeText(code.textContent).then(() => {
+    button.classList.add("copied");
+    setTimeout(() => button.classList.remove("copied"), 1500);
+  }, () => {}); // the text is selected, so the operator can still copy it
+}
+
+document.addEventListener("click", ({ target }) => {
+  const button = target.closest("button");
+  if (!button) return;
+  if (button.dataset.dialog) {
+    button.closest("[popover]")?.hidePopover();
+    const url = new URL(button.dataset.dialog, location);
+    if (button.closest("#bulk")) selectedIDs().forEach((id) => url.searchParams.append("id", id));
+    openDialog(url.pathname + url.search);
+  } else if ("close" in button.dataset) {
+    if (!isSubmitting()) dialog.close();
+  } else if (button.matches(".copy")) {
+    copyText(button);
+  } else if (button.matches(".navigation-toggle")) {
+    button.ariaExpanded = button.ariaExpanded !== "true";
+  }
+});
+
+document.addEventListener("input", async ({ target }) => {
+  if (target.id === "select-all") selectAll(target.checked);
+  else if (target.dataset.select) updateSelection();
+  else if (target.closest("#filters")) applyFilters();
+  else if (target.dataset.fills && target.files.length) {
+    const field = document.getElementById(target.dataset.fills);
+    field.value = await target.files[0].text();
+    field.dispatchEvent(new Event("input", { bubbles: true }));
+  } else if (dialog.contains(target) && !("noPreview" in target.dataset)) previewDialog();
+});
+
+document.addEventListener("submit", (event) => {
+  const submit = { "filters": applyFilters, "dialog-form": submitDialog }[event.target.getAttribute("id")];
+  if (submit) {
+    event.preventDefault();
+    submit();
+  }
+});
+
+// Place a menu next to its button, inside the window.
+document.addEventListener("beforetoggle", ({ target: menu, newState }) => {
+  if (newState !== "open" || !menu.matches(".menu")) return;
+  const anchor = menu.previousElementSibling.getBoundingClientRect();
+  const { clientWidth, clientHeight } = document.documentElement;
+  const below = anchor.bottom < clientHeight / 2;
+  const leftAligned = anchor.left < clientWidth / 2;
+  Object.assign(menu.style, {
+    top: below ? `${anchor.bottom + 4}px` : "auto",
+    bottom: below ? "auto" : `${clientHeight - anchor.top + 4}px`,
+    left: leftAligned ? `${anchor.left}px` : "auto",
+    right: leftAligned ? "auto" : `${clientWidth - anchor.right}px`,
+    maxHeight: `${(below ? clientHeight - anchor.bottom : anchor.top) - 16}px`,
+  });
+}, true);
+
+// A menu does not move with the page, and must not appear to belong to another row.
+document.addEventListener("scroll", () => content.querySelector(":popover-open")?.hidePopover());
+
+document.addEventListener("keydown", (event) => {
+  const menu = document.querySelector(".menu:popover-open");
+  const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
+  if (menu && step) {
+    event.preventDefault();
+    const entries = [...menu.querySelectorAll("a, button")];
+    const index = entries.indexOf(document.activeElement);
+    entries.at(index < 0 && step < 0 ? -1 : (index + step) % entries.length).focus();
+  } else if (event.key === "/" && !dialog.open && !event.target.matches("input:not([type=checkbox]), textarea, select")) {
+    event.preventDefault();
+    (content.querySelector("#filters input") ?? document.getElementById("fleet-search")).focus();
+  }
+});

@@ -1,0 +1,100 @@
+package console
+
+import "slices"
+
+const (
+	pageSize    = 50
+	cursorParam = "after"
+)
+
+// A table lists objects. On a narrow screen, each row becomes a block.
+type table struct {
+	Columns []column
+	Rows    []*row
+	Empty   empty // shown instead of a table without rows
+	// Bulk holds the actions on selected rows. They receive the rows' IDs as "id".
+	Bulk []button
+
+	Summary               string // such as "50 of 120 machines"
+	FirstPage, NextPage string
+}
+
+func (*table) template() string { return "table" }
+
+type column struct {
+	Title     string
+	SortHref  string
+	SortOrder string // ascending or descending, for the current sort column
+}
+
+type row struct {
+	ID    string
+	Cells []value
+	Menu  []button
+}
+
+// newTable returns a table with the given column titles.
+func newTable(ifEmpty empty, titles ...string) *table {
+	t := &table{Empty: ifEmpty}
+	for _, title := range titles {
+		t.Columns = append(t.Columns, column{Title: title})
+	}
+	return t
+}
+
+// add appends a row. id must identify the object, so that selection and focus stay with it
+// when the table changes. It may be empty if rows have no links or actions.
+func (t *table) add(id string, cells ...value) *row {
+	t.Rows = append(t.Rows, &row{ID: id, Cells: cells})
+	return t.Rows[len(t.Rows)-1]
+}
+
+func (r *row) withMenu(buttons ...button) { r.Menu = buttons }
+
+// ElementID returns an HTML ID that is unique to the row's object and table.
+func (t *table) ElementID(r *row) string { return shortDigest(t.Columns[0].Title + "\x00" + r.ID) }
+
+// HasMenus reports whether any row has actions.
+func (t *table) HasMenus() bool {
+	return slices.ContainsFunc(t.Rows, func(r *row) bool { return len(r.Menu) > 0 })
+}
+
+// paginate adds links to the first page and, unless next is empty, to the page after that
+// cursor. The page function reads the cursor with r.query(cursorParam).
+func (t *table) paginate(r *request, next string) *table {
+	if r.query(cursorParam) != "" {
+		t.FirstPage = r.changeQuery()
+	}
+	if next != "" {
+		t.NextPage = r.changeQuery(cursorParam, next)
+	}
+	return t
+}
+
+// sortable turns column titles into links that set the parameter "sort" to the column's
+// key, or to "-key" for descending order.
+func (t *table) sortable(r *request, current string, keys map[string]string) {
+	for i := range t.Columns {
+		c := &t.Columns[i]
+		key, ok := keys[c.Title]
+		if !ok {
+			continue
+		}
+		switch current {
+		case key:
+			c.SortOrder, key = "ascending", "-"+key
+		case "-" + key:
+			c.SortOrder = "descending"
+		}
+		c.SortHref = r.changeQuery("sort", key)
+	}
+}
+
+// emptyUnlessFiltered returns e, or a different message if any of the URL's filter
+// parameters is set.
+func (r *request) emptyUnlessFiltered(e empty, params ...string) empty {
+	if slices.ContainsFunc(params, func(p string) bool { return r.query(p) != "" }) {
+		return empty{Title: "Nothing matches these filters", Buttons: []button{linkButton("Clear filters", r.URL.EscapedPath())}}
+	}
+	return e
+}

@@ -1,0 +1,86 @@
+package console
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"strconv"
+	"sync"
+
+	"muster.internal/client"
+)
+
+// newClient returns an API client that acts for the sender of r.
+func (c *Console) newClient(r *http.Request, token string) *client.Client {
+	return client.NewWithTransport("https://"+inProcessHost, token, handlerTransport{c.api, r.RemoteAddr})
+}
+
+const inProcessHost = "localhost"
+
+// A handlerTransport delivers requests to a handler in this process. The handler sees the
+// browser's address, so that rate limits and the audit log apply to it.
+type handlerTransport struct {
+	handler    http.Handler
+	remoteAddr string
+}
+
+// RoundTrip returns once the handler has written its header. The body is streamed.
+func (t handlerTransport) RoundTrip(out *http.Request) (*http.Response, error) {
+	ctx, cancel := context.WithCancel(out.Context())
+	in := out.Clone(ctx)
+	in.RemoteAddr = t.remoteAddr
+	if in.Body == nil {
+		in.Body = http.NoBody
+	}
+	body, pipe := io.Pipe()
+	context.AfterFunc(ctx, func() { pipe.CloseWithError(ctx.Err()) })
+	w := &pipeResponse{header: http.Header{}, pipe: pipe, response: make(chan *http.Response, 1)}
+	go func() {
+		defer func() {
+			// The API recovers from panics, except for the one that aborts a response.
+			if recover() != nil {
+				pipe.CloseWithError(io.ErrUnexpectedEOF)
+			}
+			w.WriteHeader(http.StatusOK)
+			pipe.Close()
+			in.Body.Close()
+		}()
+		t.handler.ServeHTTP(w, in)
+	}()
+	resp := <-w.response
+	resp.Request, resp.Body = out, cancelOnClose{body, cancel}
+	return resp, nil
+}
+
+type cancelOnClose struct {
+	io.Reader
+	cancel context.CancelFunc
+}
+
+func (c cancelOnClose) Close() error {
+	c.cancel()
+	return nil
+}
+
+// A pipeResponse is the http.ResponseWriter of a handlerTransport.
+type pipeResponse struct {
+	header   http.Header
+	pipe     *io.PipeWriter
+	response chan *http.Response
+	once     sync.Once
+}
+
+func (w *pipeResponse) Header() http.Header { return w.header }
+
+func (w *pipeResponse) Flush() { w.WriteHeader(http.StatusOK) }
+
+func (w *pipeResponse) WriteHeader(code int) {
+	w.once.Do(func() {
+		w.response <- &http.Response{StatusCode: code, Status: strconv.Itoa(code) + " " + http.StatusText(code), Header: w.header.Clone(), ContentLength: -1}
+	})
+}
+
+func (w *pipeResponse) Write(b []byte) (int, error) {
+	w.WriteHeader(http.StatusOK)
+	return w.pipe.Write(b)
+}

@@ -1,0 +1,197 @@
+package console
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+)
+
+// A tone is the meaning of a color.
+type tone string
+
+const (
+	neutral tone = "neutral"
+	good    tone = "good"
+	busy    tone = "busy" // in progress, without need for a person
+	warning tone = "warning"
+	danger  tone = "danger"
+)
+
+// stateTones gives every lifecycle state, verdict and outcome one color on all pages.
+// States that are not listed are neutral.
+var stateTones = func() map[string]tone {
+	m := map[string]tone{}
+	for t, states := range map[tone]string{
+		good:    "in_service approved enrolled healthy running connected ok complete completed done booted active open live staged delivered converged",
+		busy:    "initializing setting_up installing progressing underway quiesce graceful_remove draining rebooting verifying starting enrolling reserved moving",
+		warning: "pending awaiting_setup waiting paused stalled no_provision rescue degraded rolled_back reverted drifted expired partial",
+		danger:  "conflict setup_failed failed unhealthy halted disconnected silent refused stuck loop elsewhere missing expunged error",
+	} {
+		for s := range strings.FieldsSeq(states) {
+			m[s] = t
+		}
+	}
+	return m
+}()
+
+func toneOf[S ~string](state S) tone {
+	if t, ok := stateTones[string(state)]; ok {
+		return t
+	}
+	return neutral
+}
+
+// A value is a short piece of content: a table cell, a property or a badge. The zero
+// value is shown as a dash.
+type value struct {
+	Text   string
+	Href   string
+	Detail string // a second, quieter line
+	Badge  tone   // show Text as a badge
+	Mono   bool
+	Time   time.Time
+	Chips  []string
+	Bar    *bar
+}
+
+func (value) template() string { return "value" }
+
+// A bar shows how much of a total is used or done.
+type bar struct {
+	Value, Max int64
+	Tone       tone
+}
+
+func text[S ~string](s S) value { return value{Text: string(s)} }
+
+func textf(format string, args ...any) value { return value{Text: fmt.Sprintf(format, args...)} }
+
+// mono returns an identifier, such as a serial number or an address.
+func mono[S ~string](s S) value { return value{Text: string(s), Mono: true} }
+
+func link(label, href string) value { return value{Text: label, Href: href} }
+
+func badge[S ~string](state S) value { return value{Text: stateLabel(state), Badge: toneOf(state)} }
+
+func number[N ~int | ~int64](n N) value { return text(strconv.FormatInt(int64(n), 10)) }
+
+// at returns a time that is shown relative to now, with the exact time as a tooltip.
+func at(t time.Time) value { return value{Time: t} }
+
+// progress returns a bar with a label.
+func progress[N ~int | ~int64](done, total N, t tone, label string) value {
+	return value{Text: label, Bar: &bar{int64(done), max(int64(total), 1), t}}
+}
+
+func chips(items ...string) value { return value{Chips: items} }
+
+func labelChips(labels map[string]string) value { return chips(formatLabels(labels)...) }
+
+func (v value) withDetail(detail string) value {
+	v.Detail = detail
+	return v
+}
+
+func (v value) linkedTo(href string) value {
+	v.Href = href
+	return v
+}
+
+// IsEmpty reports whether the first line has no content.
+func (v value) IsEmpty() bool {
+	return v.Text == "" && v.Time.IsZero() && len(v.Chips) == 0 && v.Bar == nil
+}
+
+// orZero returns *p, or the zero value if p is nil.
+func orZero[T any](p *T) (v T) {
+	if p != nil {
+		v = *p
+	}
+	return v
+}
+
+func sortedKeys[K ~string, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }
+
+// formatLabels returns sorted KEY=VALUE pairs.
+func formatLabels(labels map[string]string) []string {
+	var pairs []string
+	for _, key := range sortedKeys(labels) {
+		pairs = append(pairs, key+"="+labels[key])
+	}
+	return pairs
+}
+
+// stateLabel turns awaiting_setup into "Awaiting setup".
+func stateLabel[S ~string](state S) string {
+	if state == "ok" {
+		return "OK"
+	}
+	return sentenceCase(strings.ReplaceAll(string(state), "_", " "))
+}
+
+func sentenceCase(s string) string {
+	if s == "" {
+		return ""
+	}
+	r, size := utf8.DecodeRuneInString(s)
+	return string(unicode.ToUpper(r)) + s[size:]
+}
+
+// sentence turns a message from the API into a sentence.
+func sentence(s string) string {
+	if s == "" || strings.HasSuffix(s, ".") {
+		return sentenceCase(s)
+	}
+	return sentenceCase(s) + "."
+}
+
+// joinNonEmpty joins the parts of a subtitle or detail line.
+func joinNonEmpty(parts ...string) string {
+	return strings.Join(slices.DeleteFunc(parts, func(s string) bool { return strings.TrimSpace(s) == "" }), " · ")
+}
+
+// formatDiskSize formats bytes in the decimal units that are printed on disks.
+func formatDiskSize(bytes int64) string { return formatScaled(bytes, 1000, "B", "kB", "MB", "GB", "TB", "PB") }
+
+// formatBytes formats bytes in binary units, for memory and files.
+func formatBytes(bytes int64) string { return formatScaled(bytes, 1024, "B", "KiB", "MiB", "GiB", "TiB", "PiB") }
+
+func formatScaled(n int64, base float64, units ...string) string {
+	v := float64(n)
+	for ; v >= base-0.5 && len(units) > 1; units = units[1:] {
+		v /= base
+	}
+	if v >= 99.5 {
+		return fmt.Sprintf("%.0f %s", v, units[0])
+	}
+	return fmt.Sprintf("%.3g %s", v, units[0])
+}
+
+// formatDuration returns d in its largest sensible unit.
+func formatDuration(d time.Duration) string {
+	switch {
+	case d < time.Minute:
+		return fmt.Sprintf("%d s", d/time.Second)
+	case d < 2*time.Hour:
+		return fmt.Sprintf("%d min", d/time.Minute)
+	case d < 48*time.Hour:
+		return fmt.Sprintf("%d h", d/time.Hour)
+	}
+	return fmt.Sprintf("%d days", d/(24*time.Hour))
+}
+
+func relativeTime(t, now time.Time) string {
+	switch d := now.Sub(t); {
+	case d < -time.Second:
+		return "in " + formatDuration(-d)
+	case d < time.Minute: // seconds would make the page flicker
+		return "just now"
+	default:
+		return formatDuration(d) + " ago"
+	}
+}
