@@ -28,15 +28,15 @@ const (
 
 // A server holds the HTTPS listener and background loops of a started control plane.
 type server struct {
-	api      *httpapi.API
-	console *console.Console
-	http     *http.Server
+	api          *httpapi.API
+	console      *console.Console
+	http         *http.Server
 	localConsole *http.Server // nil unless ServeLocalConsole was called
-	listener net.Listener
-	quit     context.CancelFunc
-	done     sync.WaitGroup
-	failed   chan error
-	once     sync.Once
+	listener     net.Listener
+	quit         context.CancelFunc
+	done         sync.WaitGroup
+	failed       chan error
+	once         sync.Once
 }
 
 // Start starts the HTTPS server and the background loops. If Config.Listen has port 0,

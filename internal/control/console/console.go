@@ -13,12 +13,12 @@ package console
 
 import (
 	"html/template"
-	"sync"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/netip"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -34,13 +34,13 @@ type Options struct {
 
 // A Console is the HTTP handler of the web console. Create it with New.
 type Console struct {
-	api     http.Handler
-	log     *slog.Logger
-	now     func() time.Time
-	mux     *http.ServeMux
-	origins *http.CrossOriginProtection
-	actions map[string]*action
-	links   signInLinks
+	api       http.Handler
+	log       *slog.Logger
+	now       func() time.Time
+	mux       *http.ServeMux
+	origins   *http.CrossOriginProtection
+	actions   map[string]*action
+	links     signInLinks
 	templates func() *template.Template // parsed on first use
 }
 

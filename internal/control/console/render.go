@@ -35,7 +35,7 @@ func parseTemplates(now func() time.Time) *template.Template {
 		"relative": func(at time.Time) string { return relativeTime(at, now()) },
 		"asset":    func(name string) string { return "/static/" + name + "?v=" + assetVersion() },
 		"menu":     newMenu,
-"digest": shortDigest,
+		"digest":   shortDigest,
 		"version":  func() string { return api.Build },
 	})
 	return template.Must(t.ParseFS(files, "templates/*.html"))

@@ -15,7 +15,7 @@ type table struct {
 	// Bulk holds the actions on selected rows. They receive the rows' IDs as "id".
 	Bulk []button
 
-	Summary               string // such as "50 of 120 machines"
+	Summary             string // such as "50 of 120 machines"
 	FirstPage, NextPage string
 }
 

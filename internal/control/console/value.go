@@ -156,10 +156,14 @@ func joinNonEmpty(parts ...string) string {
 }
 
 // formatDiskSize formats bytes in the decimal units that are printed on disks.
-func formatDiskSize(bytes int64) string { return formatScaled(bytes, 1000, "B", "kB", "MB", "GB", "TB", "PB") }
+func formatDiskSize(bytes int64) string {
+	return formatScaled(bytes, 1000, "B", "kB", "MB", "GB", "TB", "PB")
+}
 
 // formatBytes formats bytes in binary units, for memory and files.
-func formatBytes(bytes int64) string { return formatScaled(bytes, 1024, "B", "KiB", "MiB", "GiB", "TiB", "PiB") }
+func formatBytes(bytes int64) string {
+	return formatScaled(bytes, 1024, "B", "KiB", "MiB", "GiB", "TiB", "PiB")
+}
 
 func formatScaled(n int64, base float64, units ...string) string {
 	v := float64(n)

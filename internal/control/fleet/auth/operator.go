@@ -27,7 +27,7 @@ SELECT name, role, password_hash, created_at, last_login FROM operators ORDER BY
 INSERT INTO tokens (id, operator, secret_hash, created_at, expires_at) VALUES ($1, $2, $3, $4, $5)`)
 	tokenByIDQuery = db.Define("tokens/get", `
 SELECT t.secret_hash, t.expires_at, o.name, o.role FROM tokens t JOIN operators o ON o.name = t.operator WHERE t.id = $1`)
-	dropTokenQuery = db.Define("tokens/drop", `DELETE FROM tokens WHERE id = $1`)
+	dropTokenQuery     = db.Define("tokens/drop", `DELETE FROM tokens WHERE id = $1`)
 	dropOldTokensQuery = db.Define("tokens/drop-old", `DELETE FROM tokens WHERE expires_at <= $1`)
 )
 
