@@ -17,7 +17,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// A small fleet completes all phases and passes the final verification.
+// A small fleet completes all phases and passes the final verification, and every
+// list of another can be measured.
 func TestSmallFleet(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "musterd")
 	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", program, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {
@@ -25,5 +26,8 @@ func TestSmallFleet(t *testing.T) {
 	}
 	if err := run(t.Context(), settings{hosts: 5, program: program}); err != nil {
 		t.Fatal(err)
+	}
+	if costs, err := measureFleet(t.Context(), settings{program: program, samples: 1}, 2); err != nil || costs.byPath["/v1/nodes"].afterWrite == 0 {
+		t.Fatalf("reads: %+v, %v", costs, err)
 	}
 }

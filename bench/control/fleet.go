@@ -77,6 +77,20 @@ func storeMax(to *atomic.Int64, d time.Duration) {
 	}
 }
 
+type phase struct {
+	name string
+	do   func() error
+}
+
+func (f *fleet) runPhases(all []phase) error {
+	for _, p := range all {
+		if err := f.runPhase(p.name, p.do); err != nil {
+			return fmt.Errorf("%s: %w", p.name, err)
+		}
+	}
+	return nil
+}
+
 // runPhase runs one phase and prints its cost.
 func (f *fleet) runPhase(name string, do func() error) error {
 	f.slowest.Store(0)

@@ -8,6 +8,9 @@
 // It measures the time to enroll and connect all hosts, to deploy a module on every
 // node and to update it; the cost of an idle fleet; and recovery from a musterd crash
 // and from a fleet-wide power loss.
+//
+// With -reads, it compares the latency of the status, the lists and the console with that in
+// a fleet of 100 hosts instead.
 package main
 
 import (
@@ -27,19 +30,24 @@ type settings struct {
 	hosts   int
 	rest    time.Duration
 	program string
+	samples int // requests per measurement of a read
 }
 
 func main() {
 	if os.Getenv(operatorEnv) != "" {
 		exitWith(runOperator())
 	}
-	var s settings
+	s := settings{samples: 21}
+	reads := flag.Bool("reads", false, "compare the latency of the status and the lists with that in a fleet of 100 hosts")
 	flag.IntVar(&s.hosts, "hosts", 5000, "number of simulated hosts")
 	flag.DurationVar(&s.rest, "rest", time.Minute, "duration of each idle phase")
 	flag.StringVar(&s.program, "musterd", "bin/musterd", "`path` of musterd")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	if *reads {
+		exitWith(compareReads(ctx, s))
+	}
 	exitWith(run(ctx, s))
 }
 
@@ -64,10 +72,7 @@ func run(ctx context.Context, s settings) error {
 	f := newFleet(ctx, m, s.hosts)
 	defer f.close()
 	fmt.Printf("%d hosts on one musterd, embedded store\n", s.hosts)
-	for _, p := range []struct {
-		name string
-		do   func() error
-	}{
+	if err := f.runPhases([]phase{
 		{"enroll", f.enrollAll},
 		{"connect all", f.connectAll},
 		{"deploy module", func() error { return f.deployVersion(1) }},
@@ -76,10 +81,8 @@ func run(ctx context.Context, s settings) error {
 		{"recover from kill -9", func() error { return f.crashAndRestart(func() error { return nil }) }},
 		{"idle again", func() error { return f.wait(s.rest) }},
 		{"recover from outage", func() error { return f.crashAndRestart(f.powerLoss) }},
-	} {
-		if err := f.runPhase(p.name, p.do); err != nil {
-			return fmt.Errorf("%s: %w", p.name, err)
-		}
+	}); err != nil {
+		return err
 	}
 	return f.verifyFleet()
 }

@@ -1,0 +1,347 @@
+package status
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+)
+
+var now = time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
+
+func uuidOf(n int) string { return fmt.Sprintf("4c4c4544-0042-4a10-8054-%012x", n) }
+func macOf(n int) string  { return fmt.Sprintf("52:54:00:00:00:%02x", n) }
+
+// addNode adds the records of the connected node webN.
+func (r *Records) addNode(n int) {
+	uuid, serial, name := uuidOf(n), fmt.Sprint("SN", 99-n), fmt.Sprintf("web%02d", n)
+	r.Machines = append(r.Machines, api.Machine{ID: fmt.Sprintf("m%03d-id", n), State: api.MachineKnown, ServerUUID: uuid, UUID: uuid, Serial: serial})
+	r.Registrations = append(r.Registrations, api.Registration{ServerUUID: uuid, State: api.Approved, Hostname: name, Serial: serial, Manufacturer: "ACME",
+		MACs: []string{macOf(n)}, LastSeen: now.Add(-time.Duration(n) * time.Minute)})
+	r.BootRecords = append(r.BootRecords, api.BootRecord{MAC: macOf(n), State: api.Enrolled, ServerUUID: uuid, Address: fmt.Sprint("10.0.0.", 100+n)})
+	r.Nodes = append(r.Nodes, api.Node{ID: fmt.Sprint("n", n), ServerUUID: uuid, Hostname: name, Policy: api.PolicyInService, State: api.NodeInService,
+		Link: &api.NodeLink{Linked: true, LastLinked: now}, Labels: map[string]string{"rack": fmt.Sprint("r", n%2)}})
+}
+
+// healthyFleet returns n nodes, each with a disk and a healthy placement of the module app.
+func healthyFleet(n int) (f Fleet, r Records) {
+	f = Fleet{AsOf: now, BooterSilence: time.Minute, Hardware: map[string]api.HardwareSummary{}, Nodes: map[string]NodeFacts{},
+		Health:  api.FleetHealth{Modules: map[string]api.ModuleStatus{}, Nodes: map[string]api.NodeStatus{}, Placements: map[string]api.PlacementStatus{}},
+		Target:  &api.Blueprint{Modules: []module.Module{{Name: "app", Version: 1, Requests: module.Capacity{CPUMillis: 500, MemoryMiB: 100}}}},
+		Booters: []api.BooterStatus{{Booter: "b1", LastSeen: &now}}, Policy: api.BootPolicy{EnrollmentImage: &api.ImageRef{Name: "image"}}}
+	for i := 1; i <= n; i++ {
+		r.addNode(i)
+		node, placement := fmt.Sprint("n", i), fmt.Sprint("p", i)
+		f.Hardware[uuidOf(i)] = api.HardwareSummary{CPUs: int64(4 + i%3), MemoryMiB: int64(1000 - i)}
+		f.Nodes[node] = NodeFacts{Capacity: module.Capacity{CPUMillis: 4000, MemoryMiB: 1000, DiskMiB: 50},
+			Disks: []api.NodeDisk{{ID: fmt.Sprint("d", i), Policy: api.DiskPolicyInService, State: api.DiskInService}}}
+		f.Target.Nodes = append(f.Target.Nodes, api.BlueprintNode{ID: node, Placements: []api.BlueprintPlacement{
+			{Placement: api.Placement{ID: placement, Module: "app", State: api.PlacementPlaced}, Name: fmt.Sprint("app-", i), Version: 1}}})
+		f.Health.Nodes[node] = api.NodeStatus{Placements: 1, Healthy: 1, Outcome: resource.OutcomeChanged, Pool: "healthy"}
+		f.Health.Placements[placement] = api.PlacementStatus{Health: api.Healthy}
+	}
+	return f, r
+}
+
+func TestAttention(t *testing.T) {
+	rollout := func(state api.RolloutState) []api.Rollout {
+		return []api.Rollout{{ID: "ro", Kind: api.RolloutModule, Module: "app", To: api.Revision{Version: 2}, State: state, Reason: "reason"}}
+	}
+	awaitSetup := func(r *Records) *api.Registration {
+		r.Nodes, r.Registrations[0].State = nil, api.AwaitingSetup
+		return &r.Registrations[0]
+	}
+	covered := map[api.AttentionKind]bool{}
+	for _, c := range []struct {
+		change func(f *Fleet, r *Records)
+		want   string // kind|object|machine|subject: message|command
+	}{
+		{func(*Fleet, *Records) {}, ""},
+		{func(f *Fleet, _ *Records) {
+			f.Health.Modules["app"] = api.ModuleStatus{Desired: 3, Healthy: 1, Minimum: 2}
+		},
+			"below_minimum|module app||module app: below its minimum of 2: 1 of 3 placements healthy|muster placement ls --module app"},
+		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Pool: "degraded"} },
+			"pool_unhealthy|node n1|m001-id|node web01: its pool is degraded|muster node inventory --profile web01"},
+		{func(f *Fleet, _ *Records) { f.Nodes["n1"].Disks[0].MissingSince = &now },
+			"disk_missing|disk d1|m001-id|disk d1: no longer visible to its node|muster explain disk d1"},
+		{func(f *Fleet, _ *Records) {
+			f.Rollouts, f.Refused = rollout(api.RolloutHalted), []api.PlanLine{{Text: "the rollout of app version 2 is halted"}}
+		}, "rollout_halted|rollout ro||rollout of app version 2: halted: reason|muster rollout status app"},
+		{func(f *Fleet, _ *Records) { f.Rollouts = rollout(api.RolloutStalled) }, "rollout_stalled|rollout ro||rollout of app version 2: stalled: reason|muster rollout status app"},
+		{func(f *Fleet, _ *Records) { f.Rollouts = rollout(api.RolloutPaused) }, "rollout_paused|rollout ro||rollout of app version 2: paused: reason|muster rollout status app"},
+		{func(f *Fleet, _ *Records) { f.Rollouts = rollout(api.RolloutProgressing) }, ""},
+		{func(f *Fleet, _ *Records) {
+			f.Booters[0].LastSeen, f.Booters[0].Errors = new(now.Add(-time.Hour)), []string{"old"}
+		},
+			"booter_down|booter b1||booter b1: silent; machines that depend on it cannot boot|muster booter ls"},
+		{func(f *Fleet, _ *Records) { f.Booters[0].Errors = []string{"disk full"} }, "booter_error|booter b1||booter b1: disk full|muster booter ls"},
+		{func(f *Fleet, _ *Records) { f.Booters[0].Loops = []api.LoopingMachine{{MAC: macOf(1)}} },
+			"boot_loop|boot_record 52:54:00:00:00:01|m001-id|machine 52:54:00:00:00:01: stuck in a boot loop|muster boot explain 52:54:00:00:00:01"},
+		{func(f *Fleet, _ *Records) { f.Booters[0].Loops = []api.LoopingMachine{{MAC: macOf(9)}} },
+			"boot_loop|boot_record 52:54:00:00:00:09||machine 52:54:00:00:00:09: stuck in a boot loop|muster boot explain 52:54:00:00:00:09"},
+		{func(f *Fleet, _ *Records) { f.Policy.EnrollmentImage = nil },
+			"no_enrollment_image|boot_policy ||boot policy: no enrollment image is set, so new machines cannot boot|muster policy set --enrollment-image IMAGE"},
+		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked = false },
+			"node_disconnected|node n1|m001-id|node web01: disconnected since 2026-05-04 10:00:00 UTC|muster explain node web01"},
+		{func(_ *Fleet, r *Records) { r.Nodes[0].Link, r.Nodes[0].Hostname = nil, "$(reboot)" },
+			"node_disconnected|node n1|m001-id|node n1: its agent has never connected|muster explain node n1"},
+		{func(_ *Fleet, r *Records) { r.Nodes[0].Held = api.Disabled },
+			"node_disconnected|node n1|m001-id|node web01: receives no updates because its registration is disabled|muster explain machine " + uuidOf(1)},
+		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked, r.Nodes[0].State = false, api.NodeQuiesced }, ""},
+		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked, r.Nodes[0].Policy = false, api.PolicyExpunged }, ""},
+		{func(f *Fleet, _ *Records) {
+			f.Health.Placements["p1"] = api.PlacementStatus{Health: api.Unhealthy, Reason: "connection refused"}
+		},
+			"placement_unhealthy|placement p1|m001-id|module app: unhealthy on web01: connection refused|muster explain placement app-1"},
+		{func(f *Fleet, _ *Records) {
+			f.Health.Nodes["n1"] = api.NodeStatus{Outcome: resource.OutcomeFailed, Cause: "package:chrony"}
+		},
+			"apply_failed|node n1|m001-id|node web01: last apply: failed (package:chrony)|muster node report web01"},
+		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{RevertedGeneration: 7} },
+			"apply_failed|node n1|m001-id|node web01: reverted generation 7 because it was not confirmed|muster node report web01"},
+		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{AgentOutdated: true} },
+			"agent_outdated|node n1|m001-id|node web01: its health reports name no generation, so its placements do not count as available; update muster-host|muster node show web01"},
+		{func(f *Fleet, _ *Records) {
+			f.Nodes["n1"] = NodeFacts{DeliveryFailure: &api.DeliveryFailure{Error: "no secret"}}
+		},
+			"delivery_failed|node n1|m001-id|node web01: cannot deliver its declaration: no secret|muster explain node web01"},
+		{func(f *Fleet, r *Records) {
+			f.Waits, r.Nodes[0].Policy = []api.PlanLine{{Node: "n1", Text: "waits"}}, api.PolicyQuiesce
+		},
+			"drain_waiting|node n1|m001-id|node web01: waits|muster explain node web01"},
+		{func(f *Fleet, _ *Records) { f.Waits = []api.PlanLine{{Node: "n1", Text: "waits"}} }, ""},
+		{func(f *Fleet, _ *Records) { f.Stopped = "ada: maintenance" }, "planning_stopped|planner ||planner: stopped by ada: maintenance|muster blueprint enable"},
+		{func(f *Fleet, _ *Records) { f.Refused = []api.PlanLine{{Module: "app", Text: "no room"}} }, "plan_refused|module app||module app: no room|muster plan"},
+		{func(_ *Fleet, r *Records) { awaitSetup(r) },
+			"awaiting_approval|machine m001-id|m001-id|machine web01: awaiting approval of its setup|muster registration approve-setup SN98"},
+		{func(_ *Fleet, r *Records) { awaitSetup(r).Serial = "--yes" },
+			"awaiting_approval|machine m001-id|m001-id|machine web01: awaiting approval of its setup|muster registration approve-setup " + uuidOf(1)},
+		{func(_ *Fleet, r *Records) { awaitSetup(r).LastSetupError = "no disk" },
+			"setup_failed|machine m001-id|m001-id|machine web01: setup failed: no disk|muster registration log SN98"},
+		{func(_ *Fleet, r *Records) {
+			r.Machines = append(r.Machines, api.Machine{ID: "new", State: api.MachineConflict, Serial: "B", Reason: "same UUID"})
+		}, "conflict|machine new|new|machine B: identity conflict: same UUID|muster machine show new"},
+	} {
+		f, r := healthyFleet(1)
+		c.change(&f, &r)
+		var got []string
+		for _, i := range New(f, r).Status(api.StatusFilter{}).Attention {
+			got = append(got, fmt.Sprintf("%s|%s %s|%s|%s: %s|%s", i.Kind, i.Object.Kind, i.Object.ID, i.Machine, i.Subject, i.Message, i.Command))
+			covered[i.Kind] = true
+		}
+		if strings.Join(got, "\n") != c.want {
+			t.Errorf("got  %q\nwant %q", got, c.want)
+		}
+	}
+	if len(covered) != len(api.AttentionKinds) {
+		t.Errorf("only these kinds are tested: %v", covered)
+	}
+}
+
+func TestAttentionIsOrderedAndBounded(t *testing.T) {
+	severities := []api.Severity{api.SeverityCritical, api.SeverityWarning, api.SeverityInfo}
+	if !slices.IsSortedFunc(api.AttentionKinds, func(a, b api.AttentionKind) int {
+		return slices.Index(severities, a.Severity()) - slices.Index(severities, b.Severity())
+	}) {
+		t.Error("api.AttentionKinds is not ordered by severity")
+	}
+	f, r := healthyFleet(25)
+	for _, n := range r.Nodes {
+		n.Link.Linked = false
+	}
+	f.Nodes["n25"].Disks[0].MissingSince, f.Stopped = &now, "ada"
+	s := New(f, r)
+	got := s.Status(api.StatusFilter{})
+	if items := got.Attention; len(items) != 12 || items[0].Kind != api.AttentionDiskMissing || items[1].Subject != "node web01" || items[11].Kind != api.AttentionPlanningStopped {
+		t.Errorf("got %+v, want the disk, ten nodes and the planner", items)
+	}
+	if diff := cmp.Diff(map[string]int{"disk_missing": 1, "node_disconnected": 25, "planning_stopped": 1}, got.AttentionTotals); diff != "" {
+		t.Error(diff)
+	}
+	if n := len(s.Status(api.StatusFilter{All: true}).Attention); n != 27 {
+		t.Errorf("got %d items in all, want 27", n)
+	}
+	page, _ := s.List(api.MachineViewFilter{Search: "web25"})
+	if v := page.Items[0]; v.AttentionCount != 2 || v.Attention.Kind != api.AttentionDiskMissing {
+		t.Errorf("got %+v, want the missing disk as the first of two items", v)
+	}
+}
+
+func TestTotals(t *testing.T) {
+	f, r := healthyFleet(4)
+	r.Nodes[0].Reservoir = module.Capacity{MemoryMiB: 300}
+	r.Nodes[1].Link.Linked, f.Health.Placements["p2"], f.Nodes["n2"].Disks[0].MissingSince = false, api.PlacementStatus{Health: api.HealthUnknown}, &now
+	r.Nodes[2].Policy, r.Registrations[2].Tombstone = api.PolicyExpunged, &api.Expunged{}
+	r.Nodes, r.Registrations[3].State = r.Nodes[:3], api.SettingUp
+	f.Installs = []api.InstallLog{{ServerUUID: uuidOf(4), OperationID: "op", Step: "pool", Percent: 40}}
+	f.Rollouts = []api.Rollout{{ID: "ro", State: api.RolloutProgressing, Deferred: []string{"n2"}}}
+	got := New(f, r).Status(api.StatusFilter{})
+	got.Attention, got.AttentionTotals = nil, nil
+	want := api.FleetStatus{AsOf: now,
+		Machines: map[string]int{"in_service": 2, "expunged": 1, "setting_up": 1}, Nodes: map[string]int{"connected": 1, "disconnected": 1},
+		Disks: map[string]int{"in_service": 1, "missing": 1}, Placements: map[string]int{"placed": 2}, PlacementHealth: map[string]int{"healthy": 1, "unknown": 1},
+		Booters: map[string]int{"running": 1}, Modules: map[string]api.ModuleStatus{},
+		Capacity: api.FleetCapacity{Total: module.Capacity{CPUMillis: 8000, MemoryMiB: 2000, DiskMiB: 100},
+			Reserved: module.Capacity{MemoryMiB: 300}, Allocated: module.Capacity{CPUMillis: 1000, MemoryMiB: 200}},
+		Installs: []api.InstallStatus{{Machine: "m004-id", Name: "web04", ServerUUID: uuidOf(4), OperationID: "op", Step: "pool", Percent: 40}}, InstallTotal: 1,
+		Rollouts: []api.Rollout{{ID: "ro", State: api.RolloutProgressing}}, RolloutTotals: map[string]int{"progressing": 1},
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Error(diff)
+	}
+}
+
+// listNames follows the cursors and returns the names on all pages.
+func listNames(t *testing.T, s *Snapshot, f api.MachineViewFilter) (names []string) {
+	t.Helper()
+	for {
+		page, err := s.List(f)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if f.After != "" && len(page.Items) == 0 {
+			t.Errorf("%+v: the cursor leads to an empty page", f)
+		}
+		for _, v := range page.Items {
+			names = append(names, strings.TrimPrefix(v.Name, "web0"))
+		}
+		if f.After = page.Next; f.After == "" {
+			return names
+		}
+	}
+}
+
+// mixedFleet returns four nodes, of which web02 is disconnected and web03 cordoned, and the
+// imported machine x.
+func mixedFleet() (Fleet, Records) {
+	f, r := healthyFleet(4)
+	r.Nodes[1].Link.Linked, r.Nodes[2].Policy = false, api.PolicyNoProvision
+	r.Expected = []api.ExpectedMachine{{ID: "x-id", ExpectedRow: api.ExpectedRow{Hostname: "x"}}}
+	return f, r
+}
+
+func TestList(t *testing.T) {
+	s := New(mixedFleet())
+	for f, want := range map[api.MachineViewFilter]string{
+		{}:                         "1 2 3 4 x",
+		{Sort: api.SortByStatus}:   "x 1 2 4 3",
+		{Sort: api.SortByRack}:     "2 4 1 3 x",
+		{Sort: api.SortBySerial}:   "x 4 3 2 1",
+		{Sort: api.SortByCPUs}:     "x 3 1 4 2",
+		{Sort: api.SortByMemory}:   "x 4 3 2 1",
+		{Sort: api.SortByLastSeen}: "x 4 3 2 1",
+		{Search: "WEB"}:            "1 2 3 4",
+		{Search: "web sn97"}:       "2",
+		{Search: "52-54-0-0-0-3"}:  "3",
+		{Search: "10.0.0.104"}:     "4",
+		{Search: uuidOf(1)}:        "1",
+		{Status: "in_service"}:     "1 2 4",
+		{Selector: "rack=r1"}:      "1 3",
+		{Selector: "rack=r9"}:      "",
+		{NeedsAttention: true}:     "2",
+		{Selector: "rack=r1,vendor=ACME,policy=in_service"}: "1",
+	} {
+		for _, f.Limit = range []int{0, 1, 2} {
+			got := listNames(t, s, f)
+			f.Descending = true
+			reversed := listNames(t, s, f)
+			f.Descending = false
+			if slices.Reverse(reversed); strings.Join(got, " ") != want || !slices.Equal(got, reversed) {
+				t.Errorf("%+v: got %q, and %q from the end; want %q", f, got, reversed, want)
+			}
+		}
+	}
+
+	page, _ := s.List(api.MachineViewFilter{Search: "web", Status: "in_service", Limit: 1})
+	if want := map[string]int{"in_service": 3, "no_provision": 1}; page.Total != 3 || !cmp.Equal(page.Counts, want) {
+		t.Errorf("total %d, counts %v; want 3, %v", page.Total, page.Counts, want)
+	}
+	for _, f := range []api.MachineViewFilter{{Sort: "age"}, {Status: "fine"}, {Selector: "rack"}, {After: "web01"}, {After: page.Next, Sort: api.SortByRack}} {
+		if _, err := s.List(f); !api.IsCode(err, api.CodeInvalid) {
+			t.Errorf("%+v: got %v, want an invalid argument", f, err)
+		}
+	}
+	if got := listNames(t, s.Replace("m001-id", Records{}), api.MachineViewFilter{After: page.Next}); strings.Join(got, " ") != "2 3 4 x" {
+		t.Errorf("after the deletion of the cursor's machine: got %q", got)
+	}
+}
+
+func TestFind(t *testing.T) {
+	f, r := mixedFleet()
+	r.Machines = append(r.Machines, api.Machine{ID: "new", State: api.MachineConflict, UUID: uuidOf(4), Serial: "m001-id"})
+	r.BootRecords = append(r.BootRecords, api.BootRecord{MAC: macOf(9), State: api.Discovered, ServiceTag: "SN98"})
+	s := New(f, r)
+	for ref, want := range map[string]string{
+		"m001-id": "m001-id", "n1": "m001-id", "WEB01": "m001-id", "sn98": "m001-id", "52-54-0-0-0-1": "m001-id", "10.0.0.101": "m001-id", "m001": "m001-id",
+		uuidOf(1): "m001-id", api.SwapUUID(uuidOf(1)): "m001-id", uuidOf(4): "new", "m004-id": "m004-id", "x": "x-id", macOf(9): macOf(9),
+	} {
+		if k, err := s.Find(ref); err != nil || k.ID != want {
+			t.Errorf("%s: got %q, %v; want %s", ref, k.ID, err, want)
+		}
+	}
+	for ref, want := range map[string]api.Code{"": api.CodeNotFound, "m00": api.CodeNotFound, "web": api.CodeNotFound} {
+		if _, err := s.Find(ref); !api.IsCode(err, want) {
+			t.Errorf("%q: got %v, want %s", ref, err, want)
+		}
+	}
+	if _, err := New(mixedFleet()).Find("4c4c"); !api.IsCode(err, api.CodeInvalid) {
+		t.Errorf("an ambiguous prefix: got %v", err)
+	}
+}
+
+func TestConflictingMachineKeepsItsOwnView(t *testing.T) {
+	mac := macOf(1)
+	page, _ := New(Fleet{}, Records{
+		Machines:      []api.Machine{{ID: "new", State: api.MachineConflict, Serial: "B", MACs: []string{mac}}, {ID: "old", State: api.MachineKnown, ServerUUID: "u"}},
+		Registrations: []api.Registration{{ServerUUID: "u", Serial: "A", State: api.AwaitingSetup, MACs: []string{mac}}},
+		BootRecords:   []api.BootRecord{{MAC: mac, State: api.Enrolling}, {MAC: macOf(2), State: api.BootDecommissioned}},
+	}).List(api.MachineViewFilter{})
+	if v := page.Items; len(v) != 2 || len(v[0].Boots) != 1 || len(v[1].Boots) != 0 {
+		t.Errorf("got %+v, want the boot record with the registered machine", v)
+	}
+}
+
+func TestLiveNodeWinsOverNewerOne(t *testing.T) {
+	f, r := healthyFleet(1)
+	r.Nodes = append(r.Nodes, api.Node{ID: "former", ServerUUID: uuidOf(1), State: api.NodeDecommissioned})
+	if page, _ := New(f, r).List(api.MachineViewFilter{}); page.Items[0].NodeID != "n1" {
+		t.Errorf("got %+v, want node n1", page.Items[0])
+	}
+}
+
+func TestReplaceEqualsRebuild(t *testing.T) {
+	everything := func(s *Snapshot) []any {
+		all := []any{s.Status(api.StatusFilter{})}
+		for _, by := range api.MachineSorts {
+			page, _ := s.List(api.MachineViewFilter{Sort: by})
+			all = append(all, page)
+		}
+		return all
+	}
+	for name, change := range map[string]func(r *Records){
+		"rename":     func(r *Records) { r.Registrations[0].Hostname, r.Nodes[0].Labels = "zz", nil },
+		"disconnect": func(r *Records) { r.Nodes[0].Link, r.Nodes[0].Reservoir = nil, module.Capacity{CPUMillis: 1} },
+		"expunge":    func(r *Records) { r.Nodes[0].Policy = api.PolicyExpunged },
+		"delete":     func(r *Records) { r.Registrations, r.Machines = r.Registrations[1:], r.Machines[1:] },
+	} {
+		f, all := mixedFleet()
+		before := New(mixedFleet())
+		_, one := healthyFleet(1)
+		change(&all)
+		change(&one)
+		if diff := cmp.Diff(everything(New(f, all)), everything(before.Replace("m001-id", one))); diff != "" {
+			t.Errorf("%s (-rebuilt +replaced):\n%s", name, diff)
+		}
+		if diff := cmp.Diff(everything(New(mixedFleet())), everything(before)); diff != "" {
+			t.Errorf("%s changed the original snapshot:\n%s", name, diff)
+		}
+	}
+}
