@@ -4,6 +4,7 @@ go 1.26.0
 
 // Dependencies of the programs.
 require (
+	github.com/coreos/go-oidc/v3 v3.22.0 // single sign-on: discovery and ID tokens
 	github.com/coreos/go-systemd/v22 v22.7.0 // services, over D-Bus
 	github.com/danielgtaylor/huma/v2 v2.37.2 // OpenAPI 3.1 and validation from the Go types
 	github.com/go-crypt/x v0.4.17 // SHA-512 crypt(3), for root passwords
@@ -18,8 +19,9 @@ require (
 	github.com/spf13/pflag v1.0.10 // typed flags
 	github.com/u-root/u-root v0.16.0 // SMBIOS tables
 	go.yaml.in/yaml/v3 v3.0.6 // YAML input and output
-	golang.org/x/crypto v0.59.0 // bcrypt
+	golang.org/x/crypto v0.59.0 // bcrypt, XChaCha20-Poly1305
 	golang.org/x/net v0.62.0 // router advertisements and DNS in the lab
+	golang.org/x/oauth2 v0.36.0 // single sign-on: the code and device flows
 	golang.org/x/sync v0.25.0 // errgroup
 	golang.org/x/sys v0.50.0 // mounts, modules, segmented sends, capabilities
 	golang.org/x/term v0.48.0 // password prompts, terminal width
@@ -45,6 +47,7 @@ require (
 	github.com/davecgh/go-spew v1.1.2-0.20180830191138-d8f796af33cc // indirect
 	github.com/dustin/go-humanize v1.1.0 // indirect
 	github.com/fxamacker/cbor/v2 v2.9.0 // indirect
+	github.com/go-jose/go-jose/v4 v4.1.8 // indirect
 	github.com/go-logr/logr v1.4.4 // indirect
 	github.com/godbus/dbus/v5 v5.1.0 // indirect
 	github.com/inconshreveable/mousetrap v1.1.0 // indirect
@@ -68,7 +71,6 @@ require (
 	go.yaml.in/yaml/v2 v2.4.3 // indirect
 	golang.org/x/exp/typeparams v0.0.0-20231108232855-2478ac86f678 // indirect
 	golang.org/x/mod v0.43.0 // indirect
-	golang.org/x/oauth2 v0.34.0 // indirect
 	golang.org/x/text v0.44.0 // indirect
 	golang.org/x/time v0.14.0 // indirect
 	golang.org/x/tools v0.52.1-0.20261106145633-d407941a339a // indirect

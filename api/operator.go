@@ -42,7 +42,7 @@ type Token struct {
 	ExpiresAt time.Time `json:"expires_at"`
 }
 
-// An Operator is a person's account.
+// An Operator is a person's account. It has a password unless IsSSOOperator(Name).
 type Operator struct {
 	Name      string     `json:"name"`
 	Role      Role       `json:"role"`

@@ -1,6 +1,6 @@
 // Package client is the Go client of muster's HTTPS API. A [Client] implements
-// [api.Fleet], [api.OperatorService], [api.BooterService], [api.AgentService] and
-// [api.LinkService]; its methods are documented on those interfaces.
+// [api.Fleet], [api.OperatorService], [api.SSOService], [api.BooterService],
+// [api.AgentService] and [api.LinkService]; its methods are documented on those interfaces.
 //
 // An error response is returned as an [*api.Problem], and a call that got no response
 // as an [*Unreachable]. Calls time out after 30 seconds plus any long-poll wait, and

@@ -18,6 +18,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/sso"
 )
 
 // Exit codes.
@@ -94,6 +95,17 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	own.StringVar(&cfg.Advertise, "advertise", "", "URL (https://HOST:PORT) at which machines reach the control plane (default: derived from --listen and --name)")
 	own.StringArrayVar(&cfg.Names, "name", nil, "host name or address to include in the server certificate; may be repeated")
 	own.StringArrayVar(&ips, "ip", nil, "IP address to include in the server certificate; same as --name")
+	own.StringVar(&cfg.Site.CertFile, "tls-cert", "", "PEM file with the site's certificate chain for browsers, served on --tls-listen and reloaded when it changes")
+	own.StringVar(&cfg.Site.KeyFile, "tls-key", "", "PEM file with the key of --tls-cert")
+	own.StringVar(&cfg.Site.Listen, "tls-listen", "", "address to serve --tls-cert on (default: port 443 on the host of --listen)")
+	own.StringVar(&cfg.Site.URL, "console-url", "", "URL (https://HOST[:PORT]) at which browsers reach the console (default: derived from --tls-cert, or else the advertised URL)")
+	own.StringVar(&cfg.SSO.Issuer, "oidc-issuer", "", "issuer URL of the OpenID Connect provider for single sign-on")
+	own.StringVar(&cfg.SSO.ClientID, "oidc-client-id", "", "client ID registered with the provider")
+	own.StringVar(&cfg.SSO.ClientSecretFile, "oidc-client-secret-file", "", "file that contains the client secret (omit for a public client)")
+	own.StringArrayVar(&cfg.SSO.AdminGroups, "oidc-admin-group", nil, "group whose members get the role admin; may be repeated")
+	own.StringArrayVar(&cfg.SSO.ViewerGroups, "oidc-viewer-group", nil, "group whose members get the role viewer; may be repeated")
+	own.StringVar(&cfg.SSO.GroupsClaim, "oidc-groups-claim", sso.DefaultGroupsClaim, "claim that lists a person's groups")
+	own.StringVar(&cfg.SSO.CAFile, "oidc-ca", "", "PEM file with the CA of the provider's certificate (default: the system roots)")
 	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
 	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg))
 	return cmd

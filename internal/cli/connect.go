@@ -138,7 +138,7 @@ func (a *app) resolveConnectionFor(login bool) (connection, error) {
 			}
 			return c, &hintError{
 				err:  api.Problemf(api.CodeUnauthenticated, "the session of %s at %s has expired", saved.Operator, saved.URL),
-				hint: "log in again: muster login --name " + saved.Operator + contextArgument(name, explicit),
+				hint: "log in again: muster login " + loginArguments(saved.Operator) + contextArgument(name, explicit),
 			}
 		}
 	}

@@ -82,6 +82,7 @@ func (a *app) promptSecret(ctx context.Context, prompt string) (string, error) {
 type fleet interface {
 	api.Fleet
 	api.OperatorService
+	api.SSOService
 }
 
 // connection holds the control plane's address and the credentials for it.

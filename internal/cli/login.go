@@ -14,7 +14,7 @@ import (
 
 func (a *app) loginCmd() *cobra.Command {
 	var name, fingerprint string
-	var print bool
+	var print, sso bool
 	c := &cobra.Command{
 		Use:   "login",
 		Short: "Log in to a control plane",
@@ -22,6 +22,9 @@ func (a *app) loginCmd() *cobra.Command {
 that is not a terminal. The token is saved with the server's URL and CA certificate as
 a context in ~/.config/muster, which only you can read. Use --context NAME to keep logins
 to several control planes, or --print to print the token instead of saving it.
+
+With --sso, log in through your site's identity provider instead: the command prints a
+URL and a code, and waits until you approve the login in a browser on any device.
 
 Specify the CA as a file (--ca or MUSTER_CA), or pass the fingerprint that "musterd
 ca" prints to download and save the certificate.
@@ -32,10 +35,14 @@ musterd's directory. If musterd uses its default directory, other commands log i
 it automatically.`,
 		Example: `  MUSTER_CA=ca.pem muster login --url https://10.77.0.2:8443 --name admin
   muster login --url https://10.77.0.2:8443 --fingerprint 3f1c…
+  muster login --sso --url https://muster.example.com
   muster login --context staging --url https://10.88.0.2:8443 --ca staging.pem
   export MUSTER_KEY=$(muster login --name admin --print < password-file)`,
 		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
+			if sso && c.Flags().Changed("name") {
+				return usagef("--name cannot be combined with --sso: the identity provider determines the name")
+			}
 			conn, err := a.resolveConnectionFor(true)
 			if err != nil {
 				return err
@@ -59,13 +66,11 @@ it automatically.`,
 			if err != nil {
 				return err
 			}
-			password, err := a.promptSecret(c.Context(), fmt.Sprintf("Password for %s at %s: ", name, conn.url))
-			if err != nil {
-				return fmt.Errorf("cannot read password: %w", err)
-			}
-			t, err := f.Login(c.Context(), api.Login{Name: name, Password: password})
-			if api.IsCode(err, api.CodeUnauthenticated) {
-				return &hintError{err: err, hint: fmt.Sprintf("to reset a lost password, run on the control plane host: musterd reset-password %s", name)}
+			var t api.Token
+			if sso {
+				t, err = a.loginWithSSO(c.Context(), f)
+			} else {
+				t, err = a.loginWithPassword(c.Context(), f, name, conn.url)
 			}
 			if err != nil {
 				return err
@@ -90,8 +95,21 @@ it automatically.`,
 	}
 	c.Flags().StringVar(&name, "name", "admin", "operator name")
 	c.Flags().StringVar(&fingerprint, "fingerprint", "", "SHA-256 fingerprint of the control plane's CA, as 64 hex digits")
+	c.Flags().BoolVar(&sso, "sso", false, "log in through the identity provider (single sign-on)")
 	c.Flags().BoolVar(&print, "print", false, "print the token instead of saving it")
 	return c
+}
+
+func (a *app) loginWithPassword(ctx context.Context, f api.OperatorService, name, url string) (api.Token, error) {
+	password, err := a.promptSecret(ctx, fmt.Sprintf("Password for %s at %s: ", name, url))
+	if err != nil {
+		return api.Token{}, fmt.Errorf("cannot read password: %w", err)
+	}
+	t, err := f.Login(ctx, api.Login{Name: name, Password: password})
+	if api.IsCode(err, api.CodeUnauthenticated) {
+		err = &hintError{err: err, hint: fmt.Sprintf("to reset a lost password, run on the control plane host: musterd reset-password %s", name)}
+	}
+	return t, err
 }
 
 func (a *app) logoutCmd() *cobra.Command {

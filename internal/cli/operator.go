@@ -13,7 +13,8 @@ import (
 func (a *app) operatorCmd() *cobra.Command {
 	return groupCmd("operator", "Manage operator accounts",
 		`An operator is a user account with the role admin or viewer. Managing operators
-requires an admin login.`, a.operatorCreate(), a.operatorLs(), a.operatorSet(), a.operatorPassword(), a.operatorRm())
+requires an admin login. An operator whose name starts with "sso:" was created by single
+sign-on; it has no password, and gets its role from the identity provider at each login.`, a.operatorCreate(), a.operatorLs(), a.operatorSet(), a.operatorPassword(), a.operatorRm())
 }
 
 func (a *app) operatorCreate() *cobra.Command {

@@ -29,6 +29,7 @@ import (
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/provider"
+	"muster.internal/internal/control/sso"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/image"
 	"muster.internal/internal/sys/flock"
@@ -43,6 +44,10 @@ type Config struct {
 	Names     []string // names and addresses for the server certificate, in addition to loopback
 	Log       *slog.Logger
 	Now       func() time.Time // default time.Now
+	// Site configures the certificate and address for browsers.
+	Site SiteConfig
+	// SSO configures single sign-on. The zero value disables it.
+	SSO sso.Config
 	// Rand is the source of IDs and secrets. The default is crypto/rand.
 	Rand io.Reader
 	// HeartbeatInterval is how often machines should send a heartbeat. The default is
@@ -71,6 +76,8 @@ type Control struct {
 	collecting sync.Mutex
 	ticking    sync.Mutex // keeps Tick from returning while another Tick is still running
 	authority  *pki.Authority
+	siteCert   *pki.SiteCertificate // nil unless configured
+	sso        *sso.Client          // nil unless configured
 	keys       *authCache
 	locks      []*flock.Lock
 	hub        *eventHub        // fans events out to subscribers
@@ -150,11 +157,17 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := c.openSite(); err != nil {
+		return err
+	}
 	if c.authority, err = pki.OpenAuthority(filepath.Join(c.cfg.Dir, "tls"), names, c.now); err != nil {
 		return err
 	}
 	master, err := loadMasterKey(filepath.Join(c.cfg.Dir, "master.key"))
 	if err != nil {
+		return err
+	}
+	if err := c.openSSO(master); err != nil {
 		return err
 	}
 	if c.blobs, err = image.OpenBlobs(filepath.Join(c.cfg.Dir, "blobs")); err != nil {
@@ -190,14 +203,20 @@ func (c *Control) resolveURL() ([]string, error) {
 		c.url = "https://" + net.JoinHostPort(strings.Trim(best, "[]"), port)
 		return names, checkServerNames(names)
 	}
-	u, err := url.Parse(c.cfg.Advertise)
-	if err != nil || u.Scheme != "https" || u.Hostname() == "" || u.Path != "" && u.Path != "/" ||
-		u.User != nil || u.RawQuery != "" || u.ForceQuery || u.Fragment != "" || !validPort(u.Port()) {
+	u, ok := parseOrigin(c.cfg.Advertise)
+	if !ok {
 		return nil, errors.New("the advertised address must have exactly the form https://HOST:PORT, because machines receive it verbatim")
 	}
 	c.url = u.Scheme + "://" + u.Host
 	names = append(names, u.Hostname())
 	return names, checkServerNames(names)
+}
+
+// parseOrigin parses a URL of the form https://HOST[:PORT].
+func parseOrigin(rawURL string) (u *url.URL, ok bool) {
+	u, err := url.Parse(rawURL)
+	return u, err == nil && u.Scheme == "https" && u.Hostname() != "" && (u.Path == "" || u.Path == "/") &&
+		u.User == nil && u.RawQuery == "" && !u.ForceQuery && u.Fragment == "" && validPort(u.Port())
 }
 
 func validPort(port string) bool {

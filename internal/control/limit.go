@@ -19,6 +19,8 @@ type limits struct {
 	pollTokenLimiter *ratelimit.FailureLimiter // limits unknown poll tokens
 	enrollLimiter    *ratelimit.FailureLimiter // limits invalid enrollment tokens
 	registerLimiter  *ratelimit.FailureLimiter // limits registrations, which are unauthenticated
+	ssoStartLimiter  *ratelimit.FailureLimiter // limits new single sign-on logins
+	ssoFinishLimiter *ratelimit.FailureLimiter // limits attempts to finish them, including polls
 	hashing          chan struct{}             // semaphore for password hashing
 	reportLimiter    *ratelimit.ReportLimiter  // limits reports per node
 }
@@ -42,6 +44,8 @@ func newLimits() limits {
 		pollTokenLimiter: ratelimit.NewFailureLimiter("unknown poll tokens", rate(6*time.Second, 20), rate(time.Second/20, 200)),
 		enrollLimiter:    ratelimit.NewFailureLimiter("invalid enrollment tokens", rate(6*time.Second, 10), rate(time.Second/20, 200)),
 		registerLimiter:  ratelimit.NewFailureLimiter("registrations", rate(time.Second/2, 200), rate(time.Second/50, 2000)),
+		ssoStartLimiter:  ratelimit.NewFailureLimiter("single sign-on logins", rate(2*time.Second, 30), rate(time.Second/10, 200)),
+		ssoFinishLimiter: ratelimit.NewFailureLimiter("single sign-on requests", rate(time.Second/2, 60), rate(time.Second/20, 400)),
 		hashing:          make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)),
 		reportLimiter:    ratelimit.NewReportLimiter(),
 	}

@@ -31,6 +31,7 @@ type server struct {
 	api          *httpapi.API
 	console      *console.Console
 	http         *http.Server
+	site         *http.Server // serves the site certificate; may be nil
 	localConsole *http.Server // nil unless ServeLocalConsole was called
 	listener     net.Listener
 	quit         context.CancelFunc
@@ -46,6 +47,10 @@ func (c *Control) Start() error {
 	if err != nil {
 		return fmt.Errorf("cannot listen on %s: %w", c.cfg.Listen, err)
 	}
+	siteListener, err := c.listenForSite()
+	if err != nil {
+		return errors.Join(err, l.Close())
+	}
 	if c.cfg.Advertise == "" {
 		c.setChosenPort(l.Addr())
 	}
@@ -53,7 +58,7 @@ func (c *Control) Start() error {
 		c.log.Warn("cannot update the URL in the first-login file", "error", err)
 	}
 	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log})
-	s := &server{api: a, console: console.New(a, console.Options{Log: c.log, Now: c.now}), listener: l, failed: make(chan error, 1)}
+	s := &server{api: a, console: console.New(a, console.Options{Log: c.log, Now: c.now}), listener: l, failed: make(chan error, 3)}
 	s.http = &http.Server{
 		Handler:           s.console,
 		TLSConfig:         c.authority.Config(),
@@ -71,6 +76,10 @@ func (c *Control) Start() error {
 			s.failed <- err
 		}
 	})
+	if siteListener != nil {
+		c.serveSite(ctx, s, siteListener, handshakes)
+	}
+	s.done.Go(func() { c.checkSSO(ctx) })
 	s.done.Go(func() { c.runMaintenance(ctx) })
 	s.done.Go(func() {
 		c.runEveryTick(ctx, c.ProcessGrants, "cannot load pending database credentials (grants); will retry")
@@ -109,12 +118,19 @@ func (s *server) stop() {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 		defer cancel()
-		if s.http.Shutdown(ctx) != nil {
-			s.http.Close() // the drain timed out
+		if s.site != nil {
+			s.done.Go(func() { shutDown(ctx, s.site) })
 		}
+		shutDown(ctx, s.http)
 		s.quit()
 		s.done.Wait()
 	})
+}
+
+func shutDown(ctx context.Context, s *http.Server) {
+	if s.Shutdown(ctx) != nil {
+		s.Close() // the drain timed out
+	}
 }
 
 // Run opens and serves a control plane until ctx ends, then closes it.

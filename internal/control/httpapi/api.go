@@ -53,6 +53,7 @@ type Session interface {
 	api.AgentService
 	api.LinkService
 	api.OperatorService
+	api.SSOService
 }
 
 // Credentials are the unverified credentials of a request: a token or API key, or the
@@ -162,6 +163,7 @@ func (a *API) registerRoutes() {
 	a.registerPlanRoutes()
 	a.registerRolloutRoutes()
 	a.registerBudgetRoutes()
+	a.registerSSORoutes()
 	a.registerOperatorRoutes()
 	a.registerKeyRoutes()
 	a.registerAuditRoutes()

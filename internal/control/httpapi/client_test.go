@@ -49,6 +49,7 @@ type allServices interface {
 	api.AgentService
 	api.LinkService
 	api.OperatorService
+	api.SSOService
 }
 
 // A methodCall invokes one method with fully populated arguments, using a token that is
@@ -342,6 +343,9 @@ var methodCalls = []methodCall{
 	call2("PauseRollout", "key-full", allServices.PauseRollout),
 	call2("ResumeRollout", "key-full", allServices.ResumeRollout),
 	call2("UndoRollout", "key-full", allServices.UndoRollout),
+	call0("LoginMethods", "", allServices.LoginMethods),
+	call1("StartSSOLogin", "", allServices.StartSSOLogin),
+	call1("FinishSSOLogin", "", allServices.FinishSSOLogin),
 	call0("Budget", "viewer", allServices.Budget),
 	call1("SetBudget", "key-full", allServices.SetBudget),
 	call2("LabelNode", "key-full", allServices.LabelNode),

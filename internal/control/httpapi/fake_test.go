@@ -363,6 +363,15 @@ func (s session) ClearRootPassword(_ ctx, u string) error {
 func (s session) TakeRootPassword(_ ctx, m string, q api.BootSecretRequest) (api.BootSecret, error) {
 	return fakeResult[api.BootSecret](s.f, "TakeRootPassword", m, q)
 }
+func (s session) LoginMethods(ctx) (api.LoginMethods, error) {
+	return fakeResult[api.LoginMethods](s.f, "LoginMethods")
+}
+func (s session) StartSSOLogin(_ ctx, r api.StartSSORequest) (api.SSOLogin, error) {
+	return fakeResult[api.SSOLogin](s.f, "StartSSOLogin", r)
+}
+func (s session) FinishSSOLogin(_ ctx, r api.FinishSSORequest) (api.SSOResult, error) {
+	return fakeResult[api.SSOResult](s.f, "FinishSSOLogin", r)
+}
 func (s session) RotateKey(_ ctx, id string, r api.KeyRotation) (api.CreatedKey, error) {
 	return fakeResult[api.CreatedKey](s.f, "RotateKey", id, r)
 }

@@ -163,7 +163,7 @@ func (s *Service) Login(ctx context.Context, now time.Time, source string, l api
 	hash := dummyPasswordHash()
 	err := s.Read(ctx, "logging in", func(r *db.ReadTx) error {
 		found, h, ok, err := findOperator(r, l.Name)
-		if ok {
+		if ok && !api.IsSSOOperator(found.Name) {
 			o, hash = found, h
 		}
 		return err
@@ -178,27 +178,33 @@ func (s *Service) Login(ctx context.Context, now time.Time, source string, l api
 	by := api.Caller{Operator: o.Name, Role: o.Role, Source: source}
 	var tok api.Token
 	err = s.Write(ctx, "logging in", now, by, func(t *store.Tx) error {
-		id, err := s.NewID()
-		if err != nil {
-			return err
-		}
-		secret, hash, err := s.NewSecret(store.TokenPrefix, id)
-		if err != nil {
-			return err
-		}
-		tok = api.Token{Token: secret, Operator: o.Name, Role: o.Role, ExpiresAt: t.Now.Add(tokenTTL)}
-		if _, err := t.Exec(dropOldTokensQuery, db.Micros(t.Now)); err != nil {
-			return err
-		}
-		if _, err := t.Exec(addTokenQuery, id, o.Name, hash, db.Micros(t.Now), db.Micros(tok.ExpiresAt)); err != nil {
-			return err
-		}
-		if _, err := t.Exec(operatorLoginQuery, o.Name, db.Micros(t.Now)); err != nil {
-			return err
-		}
-		_, err = t.Audit("login", "operator/"+o.Name, db.Detail{"token": id, "expires_at": tok.ExpiresAt})
+		tok, err = s.issueToken(t, o.Name, o.Role)
 		return err
 	})
+	return tok, err
+}
+
+// issueToken creates a token for an authenticated operator and records the login.
+func (s *Service) issueToken(t *store.Tx, name string, role api.Role) (api.Token, error) {
+	id, err := s.NewID()
+	if err != nil {
+		return api.Token{}, err
+	}
+	secret, hash, err := s.NewSecret(store.TokenPrefix, id)
+	if err != nil {
+		return api.Token{}, err
+	}
+	tok := api.Token{Token: secret, Operator: name, Role: role, ExpiresAt: t.Now.Add(tokenTTL)}
+	if _, err := t.Exec(dropOldTokensQuery, db.Micros(t.Now)); err != nil {
+		return api.Token{}, err
+	}
+	if _, err := t.Exec(addTokenQuery, id, name, hash, db.Micros(t.Now), db.Micros(tok.ExpiresAt)); err != nil {
+		return api.Token{}, err
+	}
+	if _, err := t.Exec(operatorLoginQuery, name, db.Micros(t.Now)); err != nil {
+		return api.Token{}, err
+	}
+	_, err = t.Audit("login", "operator/"+name, db.Detail{"token": id, "expires_at": tok.ExpiresAt})
 	return tok, err
 }
 
@@ -239,6 +245,9 @@ var (
 
 // ResetPassword sets an operator's password and revokes their tokens.
 func (s *Service) ResetPassword(ctx context.Context, now time.Time, by api.Caller, name, password string) error {
+	if err := checkNotSSO(name); err != nil {
+		return err
+	}
 	hash, err := checkOperator(api.CreateOperatorRequest{Name: name, Role: api.Viewer, Password: password})
 	if err != nil {
 		return err
@@ -263,7 +272,7 @@ func (s *Service) ResetPassword(ctx context.Context, now time.Time, by api.Calle
 var (
 	setOperatorQuery  = db.Define("operators/set", `UPDATE operators SET role = $2, password_hash = $3 WHERE name = $1 AND role = $4 AND password_hash = $5`)
 	dropOperatorQuery = db.Define("operators/drop", `DELETE FROM operators WHERE name = $1`)
-	otherAdminsQuery  = db.Define("operators/other-admins", `SELECT count(*) FROM operators WHERE role = 'admin' AND name <> $1`)
+	otherAdminsQuery  = db.Define("operators/other-admins", `SELECT count(*) FROM operators WHERE role = 'admin' AND issuer = '' AND name <> $1`)
 )
 
 func requireOperator(r db.Querier, name string) (api.Operator, string, error) {
@@ -274,22 +283,26 @@ func requireOperator(r db.Querier, name string) (api.Operator, string, error) {
 	return o, hash, err
 }
 
-// checkNotLastAdmin rejects a change that would leave no admin.
+// checkNotLastAdmin rejects a change that would leave no admin with a password,
+// who is needed while the identity provider is down.
 func checkNotLastAdmin(t *store.Tx, o api.Operator, action string) error {
 	var others int64
-	if o.Role != api.Admin {
+	if o.Role != api.Admin || api.IsSSOOperator(o.Name) {
 		return nil
 	}
 	if _, err := t.Get(otherAdminsQuery, []any{o.Name}, &others); err != nil || others > 0 {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "operator %s cannot be %s: there is no other admin; create another admin first", o.Name, action)
+	return api.Problemf(api.CodeConflict, "operator %s cannot be %s: there is no other admin with a password; create another admin first", o.Name, action)
 }
 
 // ChangeOperator changes an operator's role or password. A password change revokes
 // their tokens; a role change applies to existing tokens.
 func (s *Service) ChangeOperator(ctx context.Context, now time.Time, by api.Caller, name string, c api.OperatorChange) (api.Operator, error) {
 	var o api.Operator
+	if err := checkNotSSO(name); err != nil {
+		return o, err
+	}
 	if c.Role == "" && c.Password == "" {
 		return o, api.Invalid("role", "nothing to change: give a role or a password")
 	}
@@ -353,20 +366,27 @@ func (s *Service) RemoveOperator(ctx context.Context, now time.Time, by api.Call
 		if err := checkNotLastAdmin(t, o, "removed"); err != nil {
 			return err
 		}
-		if _, err := t.Exec(dropOperatorTokensQuery, name); err != nil {
-			return err
-		}
-		if err := t.UpdateOne(dropOperatorQuery, name); err != nil {
-			return err
-		}
-		_, err = t.Audit("remove_operator", "operator/"+name, db.Detail{"role": o.Role})
-		return err
+		return deleteOperator(t, name, db.Detail{"role": o.Role})
 	})
+}
+
+func deleteOperator(t *store.Tx, name string, detail db.Detail) error {
+	if _, err := t.Exec(dropOperatorTokensQuery, name); err != nil {
+		return err
+	}
+	if err := t.UpdateOne(dropOperatorQuery, name); err != nil {
+		return err
+	}
+	_, err := t.Audit("remove_operator", "operator/"+name, detail)
+	return err
 }
 
 // ChangePassword changes the caller's own password, given the old one, and revokes all
 // their tokens.
 func (s *Service) ChangePassword(ctx context.Context, now time.Time, by api.Caller, c api.PasswordChange) error {
+	if err := checkNotSSO(by.Operator); err != nil {
+		return err
+	}
 	newHash, err := checkOperator(api.CreateOperatorRequest{Name: by.Operator, Role: api.Viewer, Password: c.New})
 	if api.IsCode(err, api.CodeInvalid) {
 		return api.Invalid("new", "a password must be 12 to 72 bytes long")

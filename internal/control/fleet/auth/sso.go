@@ -1,0 +1,126 @@
+package auth
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"regexp"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	operatorBySubjectQuery = db.Define("operators/get-by-subject", `
+SELECT name, role FROM operators WHERE issuer = $1 AND subject = $2 AND issuer <> ''`)
+	insertSSOOperatorQuery = db.Define("operators/add-sso", `
+INSERT INTO operators (name, role, password_hash, created_at, issuer, subject) VALUES ($1, $2, '', $3, $4, $5)`)
+)
+
+// An SSOUser is a person whom the identity provider has authenticated.
+type SSOUser struct {
+	Issuer, Subject string // together they identify the person
+	// Username is only for display. The person may be able to choose it.
+	Username string
+	// Role is empty if none of the person's groups has a role.
+	Role api.Role
+}
+
+// LoginSSO issues a token to a user of the identity provider. It creates the operator at
+// the first login and updates the role at every later one, which also applies to existing
+// tokens. A user without a role is refused, and their operator is removed.
+func (s *Service) LoginSSO(ctx context.Context, now time.Time, source string, u SSOUser) (api.Token, error) {
+	// The audit log names the caller, so the name is needed before the transaction starts.
+	var name string
+	var exists bool
+	err := s.Read(ctx, "logging in", func(r *db.ReadTx) (err error) {
+		var o api.Operator
+		o, exists, err = resolveSSOOperator(r, u)
+		name = o.Name
+		return err
+	})
+	if err != nil {
+		return api.Token{}, err
+	}
+	refusal := api.Problemf(api.CodeForbidden, "cannot log in as %s: the account is in no group that has a role in muster; ask an administrator to add it to one at the identity provider", ssoUsername(u))
+	if u.Role == "" && !exists {
+		return api.Token{}, refusal
+	}
+	var tok api.Token
+	err = s.Write(ctx, "logging in", now, api.Caller{Operator: name, Role: u.Role, Source: source}, func(t *store.Tx) error {
+		o, exists, err := resolveSSOOperator(t, u)
+		switch {
+		case err != nil:
+		case o.Name != name:
+			err = api.Problemf(api.CodeConflict, "operator %s was changed in the meantime; log in again", name)
+		case u.Role == "" && !exists:
+			err = refusal
+		case u.Role == "":
+			return deleteOperator(t, name, db.Detail{"role": o.Role, "reason": "in no group that has a role"})
+		case !exists:
+			err = addSSOOperator(t, name, u)
+		case o.Role != u.Role:
+			err = setSSORole(t, o, u.Role)
+		}
+		if err == nil {
+			tok, err = s.issueToken(t, name, u.Role)
+		}
+		return err
+	})
+	if err == nil && u.Role == "" {
+		err = refusal
+	}
+	return tok, err
+}
+
+// resolveSSOOperator returns the name and role of u's operator or, if there is none, an
+// unused name for it. An operator keeps its first name, so that the audit log stays
+// searchable.
+func resolveSSOOperator(r db.Querier, u SSOUser) (o api.Operator, exists bool, err error) {
+	if exists, err = r.Get(operatorBySubjectQuery, []any{u.Issuer, u.Subject}, &o.Name, &o.Role); err != nil || exists {
+		return o, exists, err
+	}
+	o.Name = api.SSOOperatorPrefix + ssoUsername(u)
+	_, _, taken, err := findOperator(r, o.Name)
+	if taken {
+		// No username contains a tilde, so nobody can occupy this name in advance.
+		sum := sha256.Sum256([]byte(u.Issuer + " " + u.Subject))
+		o.Name += fmt.Sprintf("~%x", sum[:5])
+	}
+	return o, false, err
+}
+
+var notInUsername = regexp.MustCompile(`[^A-Za-z0-9._@-]+`)
+
+// ssoUsername returns u's name without characters that could imitate another name. With
+// the prefix and suffix of resolveSSOOperator, it fits the 64 bytes of an operator name.
+func ssoUsername(u SSOUser) string {
+	return fmt.Sprintf("%.49s", notInUsername.ReplaceAllString(u.Username, "_"))
+}
+
+func addSSOOperator(t *store.Tx, name string, u SSOUser) error {
+	if _, err := t.Exec(insertSSOOperatorQuery, name, string(u.Role), db.Micros(t.Now), u.Issuer, u.Subject); err != nil {
+		return err
+	}
+	_, err := t.Audit("create_operator", "operator/"+name, db.Detail{"role": u.Role, "issuer": u.Issuer, "subject": u.Subject})
+	return err
+}
+
+// setSSORole changes a role. Its audit entry makes every replica drop the cached role.
+func setSSORole(t *store.Tx, o api.Operator, role api.Role) error {
+	if err := t.UpdateOne(setOperatorQuery, o.Name, string(role), "", string(o.Role), ""); err != nil {
+		return err
+	}
+	_, err := t.Audit("change_operator", "operator/"+o.Name, db.Detail{"password": false, "from": o.Role, "to": role})
+	return err
+}
+
+// checkNotSSO rejects a change to an operator whom the identity provider manages.
+func checkNotSSO(name string) error {
+	if !api.IsSSOOperator(name) {
+		return nil
+	}
+	return api.Problemf(api.CodeConflict, "cannot change operator %.64s: it logs in with single sign-on; change its password or groups at the identity provider", name)
+}

@@ -1,0 +1,95 @@
+package sso
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+	"golang.org/x/oauth2"
+
+	"muster.internal/api"
+)
+
+// An Identity is a person whom the provider has authenticated.
+type Identity struct {
+	Issuer, Subject string
+	Username        string // not unique, and possibly chosen by the person
+	Groups          []string
+	Role            api.Role // empty if none of the groups has a role
+}
+
+// maxSubjectBytes is the limit in OpenID Connect Core, section 2.
+const maxSubjectBytes = 255
+
+// identify verifies the ID token and combines its claims with those from the UserInfo
+// endpoint, because providers differ in where they put groups. nonce is empty in the
+// device flow.
+func (c *Client) identify(ctx context.Context, p *provider, token *oauth2.Token, nonce string) (Identity, error) {
+	raw, _ := token.Extra("id_token").(string)
+	idToken, err := p.Verifier(&oidc.Config{ClientID: c.cfg.ClientID, Now: c.now}).Verify(ctx, raw)
+	if err != nil {
+		return Identity{}, providerError("ID token", err)
+	}
+	if nonce != "" && idToken.Nonce != nonce {
+		return Identity{}, loginFailed("the ID token belongs to another login")
+	}
+	if s := idToken.Subject; s == "" || len(s) > maxSubjectBytes || !api.Printable(s) {
+		return Identity{}, providerError("ID token", errors.New("the subject is missing or malformed"))
+	}
+	var fromToken, fromUserInfo claims
+	if err := idToken.Claims(&fromToken); err != nil {
+		return Identity{}, providerError("ID token", err)
+	}
+	// A failure here fails the login: incomplete groups could cost the person their role.
+	if fromUserInfo, err = p.userInfo(ctx, token, idToken.Subject); err != nil {
+		return Identity{}, providerError("UserInfo", err)
+	}
+	text := func(name string) string { return cmp.Or(fromToken.text(name), fromUserInfo.text(name)) }
+	groups := slices.Concat(fromToken.list(c.cfg.GroupsClaim), fromUserInfo.list(c.cfg.GroupsClaim))
+	slices.Sort(groups)
+	return Identity{
+		Issuer: c.cfg.Issuer, Subject: idToken.Subject,
+		Username: cmp.Or(text("preferred_username"), text("email"), idToken.Subject),
+		Groups:   slices.Compact(groups), Role: c.cfg.roleOf(groups),
+	}, nil
+}
+
+// userInfo returns the claims from the UserInfo endpoint, or nil if there is none.
+func (p *provider) userInfo(ctx context.Context, token *oauth2.Token, subject string) (all claims, err error) {
+	if p.UserInfoEndpoint() == "" {
+		return nil, nil
+	}
+	info, err := p.UserInfo(ctx, oauth2.StaticTokenSource(token))
+	if err != nil {
+		return nil, err
+	}
+	if info.Subject != subject {
+		return nil, errors.New("the subject differs from that of the ID token")
+	}
+	err = info.Claims(&all)
+	return all, err
+}
+
+type claims map[string]any
+
+func (c claims) text(name string) string {
+	s, _ := c[name].(string)
+	return s
+}
+
+// list returns the strings in a claim. Some providers send a single value without an
+// array.
+func (c claims) list(name string) (list []string) {
+	values, ok := c[name].([]any)
+	if !ok {
+		values = []any{c[name]}
+	}
+	for _, v := range values {
+		if s, ok := v.(string); ok {
+			list = append(list, s)
+		}
+	}
+	return list
+}

@@ -1,0 +1,128 @@
+package sso
+
+import (
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+// These tests cover what the real provider in cmd/musterd cannot be made to do.
+
+// newScriptedClient returns a client whose provider has the given discovery fields, in
+// addition to its endpoints, and answers all other requests with handle.
+func newScriptedClient(t *testing.T, discovery map[string]any, handle http.HandlerFunc) *Client {
+	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		if !strings.HasPrefix(r.URL.Path, "/.well-known/") {
+			handle(w, r)
+			return
+		}
+		base := "https://" + r.Host
+		document := map[string]any{"issuer": base, "authorization_endpoint": base + "/auth", "token_endpoint": base + "/token", "device_authorization_endpoint": base + "/device"}
+		for name, value := range discovery {
+			document[name] = value
+		}
+		json.NewEncoder(w).Encode(document)
+	}))
+	t.Cleanup(server.Close)
+	dir := t.TempDir()
+	cfg := Config{Issuer: server.URL, ClientID: "muster", AdminGroups: []string{"ops"}, CAFile: filepath.Join(dir, "ca.pem"), ClientSecretFile: filepath.Join(dir, "secret")}
+	err := errors.Join(os.WriteFile(cfg.ClientSecretFile, []byte("s3cret"), 0o600),
+		os.WriteFile(cfg.CAFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
+	c, newErr := New(cfg, make([]byte, 32), time.Now)
+	if err = errors.Join(err, newErr); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+const deviceResponse = `{"device_code":"d","user_code":"u","verification_uri":"https://id.example/device"}`
+
+func TestTokenEndpointResponses(t *testing.T) {
+	for _, test := range []struct {
+		status     int
+		body, want string
+	}{
+		{400, `{"error":"slow_down"}`, ErrSlowDown.Error()},
+		{400, `{"error":"access_denied"}`, "was denied"},
+		{400, `{"error":"expired_token"}`, "has expired"},
+		{401, `{"error":"invalid_client"}`, `token request: oauth2: "invalid_client"`},
+		{200, `{"access_token":"a"}`, "ID token"},
+		{200, `{"access_token":"a","id_token":"eyJhbGciOiJub25lIn0.eyJzdWIiOiJ4In0."}`, "ID token"}, // unsigned
+		{307, ``, "307 Temporary Redirect"},
+	} {
+		c := newScriptedClient(t, map[string]any{"token_endpoint_auth_methods_supported": []string{"client_secret_post"}}, func(w http.ResponseWriter, r *http.Request) {
+			if r.PostFormValue("client_secret") != "s3cret" || r.URL.Path == "/elsewhere" {
+				t.Errorf("unexpected request for %s: %v", r.URL, r.PostForm)
+			}
+			if r.URL.Path == "/device" {
+				fmt.Fprint(w, deviceResponse)
+				return
+			}
+			w.Header().Set("Location", "/elsewhere")
+			w.WriteHeader(test.status)
+			fmt.Fprint(w, test.body)
+		})
+		login, err := c.Start(t.Context(), api.SSODeviceFlow, "")
+		if err != nil || login.Interval != 5 {
+			t.Fatalf("%+v, %v", login, err)
+		}
+		if _, err := c.Finish(t.Context(), api.FinishSSORequest{Handle: login.Handle}); err == nil || !strings.Contains(err.Error(), test.want) {
+			t.Errorf("%d %s: got %v, want %q", test.status, test.body, err, test.want)
+		}
+	}
+}
+
+func TestUnusableDiscoveryDocuments(t *testing.T) {
+	for want, discovery := range map[string]map[string]any{
+		"did not match the issuer":       {"issuer": "https://other.example"},
+		"not an https:// URL":            {"authorization_endpoint": "javascript:alert(1)"},
+		"must use HTTPS":                 {"device_authorization_endpoint": "http://127.0.0.1:1/device"},
+		"does not offer the device flow": {"device_authorization_endpoint": ""},
+		"too large":                      {"padding": strings.Repeat("x", maxResponseBytes)},
+	} {
+		_, err := newScriptedClient(t, discovery, http.NotFound).Start(t.Context(), api.SSODeviceFlow, "")
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
+func TestHandleIsBoundToTimeKeyAndProvider(t *testing.T) {
+	c := newScriptedClient(t, nil, http.NotFound)
+	login, err := c.Start(t.Context(), api.SSOCodeFlow, "https://muster.example/callback")
+	if err != nil {
+		t.Fatal(err)
+	}
+	otherIssuer := c.cfg
+	otherIssuer.Issuer = "https://other.example"
+	for name, test := range map[string]struct {
+		cfg  Config
+		key  byte
+		now  time.Time
+		want error
+	}{
+		"another replica":    {c.cfg, 0, login.ExpiresAt.Add(-time.Second), nil},
+		"expired":            {c.cfg, 0, login.ExpiresAt, errExpired},
+		"another master key": {c.cfg, 1, time.Now(), errUnknownLogin},
+		"another provider":   {otherIssuer, 0, time.Now(), errUnknownLogin},
+	} {
+		other, err := New(test.cfg, append(make([]byte, 31), test.key), func() time.Time { return test.now })
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := other.openHandle(login.Handle); err != test.want {
+			t.Errorf("%s: got %v, want %v", name, err, test.want)
+		}
+	}
+}
