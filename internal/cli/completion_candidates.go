@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -305,7 +306,7 @@ func completeRollouts(ctx context.Context, f fleet, _ completionRequest) ([]stri
 	for _, r := range all {
 		if ref := rolloutRef(r); !seen[ref] {
 			seen[ref] = true
-			words = append(words, ref+"\t"+sanitize(formatRolloutChange(r)+", "+string(r.State)))
+			words = append(words, ref+"\t"+sanitize(explain.RolloutChange(r)+", "+string(r.State)))
 		}
 	}
 	return words, err

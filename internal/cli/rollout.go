@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
 )
 
 // maxRolloutRows limits the rows that "rollout status" prints without -o wide.
@@ -68,29 +69,10 @@ list the recent ones too.`,
 func (a *app) printRollouts(w io.Writer, all []api.Rollout) {
 	rows := make([][]string, len(all))
 	for i, r := range all {
-		rows[i] = []string{sanitize(api.ShortID(r.ID)), orDash(r.Module), sanitize(formatRolloutChange(r)), a.formatRolloutState(r),
+		rows[i] = []string{sanitize(api.ShortID(r.ID)), orDash(r.Module), sanitize(explain.RolloutChange(r)), a.formatRolloutState(r),
 			fmt.Sprintf("%d/%d", r.Updated, r.Total), fmt.Sprint(r.Verified), a.relativeTime(&r.StartedAt), sanitize(r.Reason)}
 	}
 	printTable(w, []string{"ID", "MODULE", "CHANGE", "STATE", "UPDATED", "VERIFIED", "STARTED", "REASON"}, rows)
-}
-
-// formatRolloutChange describes what a rollout changes, such as "version 1 to 2".
-func formatRolloutChange(r api.Rollout) string {
-	switch {
-	case r.Image.Name != "":
-		return "image " + r.Image.Name
-	case r.Kind == api.RolloutReboot && r.RollbackOf != "":
-		return "back to the previous images"
-	case r.Kind != api.RolloutModule:
-		return string(r.Kind)
-	case r.RollbackOf != "" || r.From.Equal(r.To):
-		return fmt.Sprintf("back to version %d", r.To.Version)
-	case r.From.Version == 0:
-		return fmt.Sprintf("version %d", r.To.Version)
-	case r.From.Version == r.To.Version:
-		return fmt.Sprintf("secrets of version %d", r.To.Version)
-	}
-	return fmt.Sprintf("version %d to %d", r.From.Version, r.To.Version)
 }
 
 func (a *app) formatRolloutState(r api.Rollout) string {
@@ -180,14 +162,14 @@ func (a *app) printRolloutDetail(ctx context.Context, w io.Writer, f fleet, d ap
 	undoes := d.RollbackOf
 	if undoes != "" {
 		if failed, err := f.Rollout(ctx, undoes); err == nil { // it may have been pruned
-			undoes = fmt.Sprintf("%s (%s): %s", api.ShortID(undoes), formatRolloutChange(failed.Rollout), failed.Reason)
+			undoes = fmt.Sprintf("%s (%s): %s", api.ShortID(undoes), explain.RolloutChange(failed.Rollout), failed.Reason)
 		}
 	}
 	deferred := ""
 	if len(d.Deferred) > 0 {
 		deferred = api.Count(len(d.Deferred), "node") + ", disconnected or drained"
 	}
-	a.printFields(w, "rollout", sanitize(d.ID), "module", sanitize(d.Module), "change", sanitize(formatRolloutChange(d.Rollout)), "rolls back", sanitize(undoes),
+	a.printFields(w, "rollout", sanitize(d.ID), "module", sanitize(d.Module), "change", sanitize(explain.RolloutChange(d.Rollout)), "rolls back", sanitize(undoes),
 		"state", a.formatRolloutState(d.Rollout), "reason", sanitize(d.Reason), "progress", formatRolloutProgress(d.Rollout), "deferred", deferred,
 		"started", a.relativeTime(&d.StartedAt), "last change", a.relativeTime(&d.ProgressAt))
 	a.printRolloutPlacements(w, d.Placements)

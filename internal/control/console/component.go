@@ -123,6 +123,7 @@ type item struct {
 	Tone    tone
 	Title   value
 	Text    string
+	Lines   []string // shown as a list
 	Command string
 	Buttons []button
 }

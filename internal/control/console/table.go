@@ -98,3 +98,12 @@ func (r *request) emptyUnlessFiltered(e empty, params ...string) empty {
 	}
 	return e
 }
+
+// removeColumn removes the column with the given title, after the rows have been added.
+func (t *table) removeColumn(title string) {
+	i := slices.IndexFunc(t.Columns, func(c column) bool { return c.Title == title })
+	t.Columns = slices.Delete(t.Columns, i, i+1)
+	for _, r := range t.Rows {
+		r.Cells = slices.Delete(r.Cells, i, i+1)
+	}
+}
