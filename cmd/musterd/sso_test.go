@@ -1,6 +1,8 @@
 package main
 
 import (
+	"html"
+	"net/http"
 	"net/url"
 	"regexp"
 	"strings"
@@ -86,6 +88,8 @@ func TestSSO(t *testing.T) {
 	d.waitForLog(t, "redirect_uri="+s.provider.RedirectURI)
 	result, err := d.anonymous.FinishSSOLogin(t.Context(), finish)
 	check(t, err)
+
+	t.Run("console", s.testConsole)
 
 	// An outage of the provider affects only new logins through it.
 	interrupted := s.approve(t, s.startLogin(t, api.SSOCodeFlow), "u-maria")
@@ -196,6 +200,58 @@ func (s ssoSite) testDeviceFlow(t *testing.T) {
 	} {
 		if out, err := s.muster(t, home, strings.Fields(c[0])...).CombinedOutput(); !regexp.MustCompile(c[1]).Match(out) {
 			t.Errorf("muster %s: %v, and no match for %q in\n%s", c[0], err, c[1], out)
+		}
+	}
+}
+
+var ssoButton = regexp.MustCompile(`href="([^"]+)">Sign in with SSO<`)
+
+func (s ssoSite) testConsole(t *testing.T) {
+	console := "https://" + s.siteListen
+	// signIn opens a page, clicks the button and returns the provider's redirect.
+	signIn := func(b browser, path, subject string) string {
+		t.Helper()
+		p := b.open(console + path)
+		link := ssoButton.FindStringSubmatch(p.text)
+		if link == nil {
+			t.Fatalf("no button in %s", p.text)
+		}
+		return b.approve(html.UnescapeString(link[1]), subject).String()
+	}
+	wantRefused := func(b browser, callback string, status int, text string) {
+		t.Helper()
+		if p := b.open(callback); p.StatusCode != status || !strings.Contains(p.text, text) || !ssoButton.MatchString(p.text) {
+			t.Errorf("got %s, want status %d and %q:\n%s", p.Status, status, text, p.text)
+		}
+		if p := b.open(console + "/access/operators"); p.Request.URL.Path != "/signin" {
+			t.Errorf("signed in after %q", text)
+		}
+	}
+
+	maria, other := newBrowser(t, s.daemon), newBrowser(t, s.daemon)
+	callback := signIn(maria, "/access/operators", "u-maria")
+	wantRefused(other, callback, http.StatusUnauthorized, "not started here")
+	guestCallback := signIn(other, "/signin", "u-guest")
+	wantRefused(other, callback, http.StatusUnauthorized, "belongs to another login")
+	wantRefused(other, guestCallback, http.StatusForbidden, "in no group that has a role")
+	wantRefused(maria, strings.Replace(callback, "state=", "state=x", 1), http.StatusUnauthorized, "belongs to another login")
+	p := maria.open(callback)
+	if p.StatusCode != http.StatusOK || p.Request.URL.Path != "/access/operators" || !strings.Contains(p.text, "sso:maria") {
+		t.Errorf("after signing in: %s at %s\n%s", p.Status, p.Request.URL, p.text)
+	}
+	if strings.Contains(p.text, "/actions/operator-password") {
+		t.Error("the console offers to change a password that does not exist")
+	}
+	if p := maria.open(callback); p.StatusCode != http.StatusUnauthorized {
+		t.Errorf("replayed redirect: %s", p.Status)
+	}
+
+	for _, next := range []string{"https://evil.example/", "//evil.example", `/\evil.example`, "/" + strings.Repeat("x", 5000)} {
+		b := newBrowser(t, s.daemon)
+		callback := signIn(b, "/signin?next="+url.QueryEscape(next), "u-maria")
+		b.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+		if got := b.open(callback).Header.Get("Location"); got != "/" {
+			t.Errorf("next=%.40q redirects to %.40q, want /", next, got)
 		}
 	}
 }

@@ -19,7 +19,7 @@ func operatorsPage(r *request) (*page, error) {
 	t := newTable(empty{}, "Operator", "Role", "Created", "Last sign-in")
 	for _, o := range operators {
 		t.add(o.Name, text(o.Name), badge(o.Role), at(o.CreatedAt), at(orZero(o.LastLogin))).withMenu(
-			r.button("operator-set", "name", o.Name, "role", string(o.Role)),
+			r.button("operator-set", "name", o.Name, "role", string(o.Role)).disabledIf(api.IsSSOOperator(o.Name), "The identity provider manages this operator's role and password."),
 			r.button("operator-rm", "name", o.Name))
 	}
 	return p.add(newCard("", t)), nil

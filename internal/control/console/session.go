@@ -30,6 +30,8 @@ func (c *Console) registerSessionRoutes() {
 	})
 	c.mux.HandleFunc("POST /signin", c.signInWithPassword)
 	c.mux.HandleFunc("GET /signin/link", c.signInWithLink)
+	c.mux.HandleFunc("GET "+ssoStartPath, c.startSSO)
+	c.mux.HandleFunc("GET "+api.SSOCallbackPath, c.finishSSO)
 	c.mux.Handle("POST /signout", c.withSession(signOut))
 }
 
@@ -109,8 +111,10 @@ func (c *Console) startSession(w http.ResponseWriter, r *http.Request, t api.Tok
 	http.Redirect(w, r, localPath(next), http.StatusSeeOther)
 }
 
-func endSession(w http.ResponseWriter, r *http.Request) {
-	cookie := newCookie(r, sessionCookie)
+func endSession(w http.ResponseWriter, r *http.Request) { deleteCookie(w, r, sessionCookie) }
+
+func deleteCookie(w http.ResponseWriter, r *http.Request, name string) {
+	cookie := newCookie(r, name)
 	cookie.MaxAge = -1
 	http.SetCookie(w, cookie)
 }
@@ -126,13 +130,21 @@ func localPath(target string) string {
 
 // A signInPage is the data of the sign-in template.
 type signInPage struct {
-	Name  string
-	Next  string // where to go afterwards
-	Error string
+	Name    string
+	Next    string // where to go afterwards
+	Error   string
+	SSOLink string // empty unless single sign-on is configured
 }
 
-func (c *Console) showSignIn(w http.ResponseWriter, _ *http.Request, status int, p signInPage) {
+func (c *Console) showSignIn(w http.ResponseWriter, r *http.Request, status int, p signInPage) {
+	p.SSOLink = c.ssoLink(r, p.Next)
 	c.writeHTML(w, status, "signin", p)
+}
+
+func (c *Console) showSignInError(w http.ResponseWriter, r *http.Request, p signInPage, err error) {
+	problem := c.toProblem(err)
+	p.Error = sentence(problem.Error())
+	c.showSignIn(w, r, problem.Status, p)
 }
 
 func (c *Console) signInWithPassword(w http.ResponseWriter, r *http.Request) {
@@ -142,9 +154,7 @@ func (c *Console) signInWithPassword(w http.ResponseWriter, r *http.Request) {
 	p := signInPage{Name: r.PostForm.Get("name"), Next: r.PostForm.Get("next")}
 	t, err := c.newClient(r, "").Login(r.Context(), api.Login{Name: p.Name, Password: r.PostForm.Get("password")})
 	if err != nil {
-		problem := c.toProblem(err)
-		p.Error = sentence(problem.Error())
-		c.showSignIn(w, r, problem.Status, p)
+		c.showSignInError(w, r, p, err)
 		return
 	}
 	c.startSession(w, r, t, p.Next)

@@ -1,0 +1,69 @@
+package console
+
+import (
+	"net/http"
+	"net/url"
+
+	"muster.internal/api"
+)
+
+const (
+	ssoStartPath = "/signin/sso"
+	// ssoCookie holds a login's handle, which binds the provider's response to the browser
+	// that started the login, and the page to open afterwards.
+	ssoCookie = "muster_sso"
+	// maxSSOCookieBytes is below the size at which browsers drop a cookie.
+	maxSSOCookieBytes = 3800
+)
+
+// ssoLink returns the URL that starts single sign-on, or "" if that is not configured. It
+// is on the host to which the provider redirects, because the cookie must be set there.
+// It is a link because the Content Security Policy stops a form from redirecting to the
+// provider.
+func (c *Console) ssoLink(r *http.Request, next string) string {
+	methods, err := c.newClient(r, "").LoginMethods(r.Context())
+	if err != nil || methods.SSO == nil {
+		return ""
+	}
+	return withQuery(methods.SSO.ConsoleURL+ssoStartPath, "next", next)
+}
+
+func (c *Console) startSSO(w http.ResponseWriter, r *http.Request) {
+	next := r.URL.Query().Get("next")
+	login, err := c.newClient(r, "").StartSSOLogin(r.Context(), api.StartSSORequest{Flow: api.SSOCodeFlow})
+	if err != nil {
+		c.showSignInError(w, r, signInPage{Next: next}, err)
+		return
+	}
+	cookie := newCookie(r, ssoCookie)
+	cookie.MaxAge = int(login.ExpiresAt.Sub(c.now()).Seconds())
+	cookie.Value = url.Values{"handle": {login.Handle}, "next": {next}}.Encode()
+	if len(cookie.Value) > maxSSOCookieBytes {
+		cookie.Value = url.Values{"handle": {login.Handle}}.Encode()
+	}
+	http.SetCookie(w, cookie)
+	http.Redirect(w, r, login.URL, http.StatusSeeOther)
+}
+
+// finishSSO handles the provider's redirect. It keeps the cookie after a failure, so that
+// a forged or stale redirect cannot cancel a login in progress.
+func (c *Console) finishSSO(w http.ResponseWriter, r *http.Request) {
+	var saved url.Values
+	if cookie, err := r.Cookie(newCookie(r, ssoCookie).Name); err == nil {
+		saved, _ = url.ParseQuery(cookie.Value) // the API rejects a missing handle
+	}
+	q := r.URL.Query()
+	result, err := c.newClient(r, "").FinishSSOLogin(r.Context(), api.FinishSSORequest{Handle: saved.Get("handle"), State: q.Get("state"), Code: q.Get("code"), Error: q.Get("error")})
+	if err == nil && result.Token == nil { // the cookie held the handle of a device login
+		err = api.Problemf(api.CodeUnauthenticated, "single sign-on failed: the login has not been approved; log in again")
+	}
+	if err != nil {
+		c.showSignInError(w, r, signInPage{Next: saved.Get("next")}, err)
+		return
+	}
+	deleteCookie(w, r, ssoCookie)
+	c.startSession(w, r, *result.Token, saved.Get("next"))
+}
+
+// HasPassword reports whether the signed-in operator has a password to change.
+func (l layout) HasPassword() bool { return !api.IsSSOOperator(l.Operator.Name) }
