@@ -3,13 +3,14 @@ package api
 import (
 	"context"
 	"encoding/json"
+	"strconv"
 	"time"
 )
 
 // AuditService reads the audit log.
 type AuditService interface {
-	// Audit returns the entries with a sequence number above f.After, oldest first.
-	Audit(ctx context.Context, f AuditFilter) ([]AuditEntry, error)
+	// Audit returns one page of audit entries, oldest first unless f.NewestFirst is set.
+	Audit(ctx context.Context, f AuditFilter) (Page[AuditEntry], error)
 	// VerifyAudit verifies the hash chain of the audit log.
 	VerifyAudit(ctx context.Context) (AuditVerdict, error)
 }
@@ -36,11 +37,16 @@ type AuditVerdict struct {
 	Head       string `json:"head,omitempty"` // hash of entry VerifiedTo
 }
 
-// An AuditFilter selects audit entries. If none match, the call waits up to Wait for
-// one.
+// An AuditFilter selects audit entries. The cursor is a sequence number; see AfterSeq.
 type AuditFilter struct {
-	After   int64
-	Subject string
-	Limit   int
-	Wait    time.Duration
+	Paging
+	Subject     string `query:"subject" maxLength:"256" doc:"Subject, such as registration/UUID"`
+	Kind        string `query:"kind" maxLength:"256" doc:"Type of subject, such as node, optionally with an action, such as node.quiesce"`
+	Actor       string `query:"actor" maxLength:"256" doc:"Actor, such as operator:NAME or system"`
+	NewestFirst bool   `query:"newest_first" doc:"Start with the newest entry; after then selects older entries"`
+	// Wait is how long the call waits for an entry if none match.
+	Wait time.Duration
 }
+
+// AfterSeq selects the audit entries that follow the one with this sequence number.
+func AfterSeq(seq int64) Paging { return Paging{After: strconv.FormatInt(seq, 10)} }

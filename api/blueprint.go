@@ -9,9 +9,9 @@ import (
 
 // BlueprintService manages blueprints and the target, which is the blueprint being executed.
 type BlueprintService interface {
-	// Blueprints returns up to limit blueprints that are or were the target, newest
-	// first. If before is not 0, it returns only blueprints with a lower number.
-	Blueprints(ctx context.Context, before int64, limit int) ([]BlueprintEntry, error)
+	// Blueprints returns one page of the blueprints that are or were the target, newest
+	// first. The cursor is a blueprint number.
+	Blueprints(ctx context.Context, f BlueprintFilter) (Page[BlueprintEntry], error)
 	// Blueprint returns a blueprint by number, by ID, or by the name "target".
 	Blueprint(ctx context.Context, ref string) (BlueprintDetail, error)
 	// BlueprintDiff compares two blueprints. An empty from selects the parent of to.
@@ -245,4 +245,9 @@ type BlueprintTarget struct {
 	SetAt    *time.Time `json:"set_at,omitempty"` // when planning was last enabled or stopped
 	SetBy    string     `json:"set_by,omitempty"`
 	Reason   string     `json:"reason,omitempty"`
+}
+
+// A BlueprintFilter selects blueprints.
+type BlueprintFilter struct {
+	Paging
 }

@@ -8,7 +8,7 @@ import (
 // BootRecordService manages boot records, which are keyed by MAC address.
 type BootRecordService interface {
 	// BootRecords returns one page of boot records, ordered by MAC address.
-	BootRecords(ctx context.Context, f BootFilter) ([]BootRecord, error)
+	BootRecords(ctx context.Context, f BootFilter) (Page[BootRecord], error)
 	// BootRecord returns one boot record. For an unknown NIC it returns a synthesized record in
 	// state discovered.
 	BootRecord(ctx context.Context, mac string) (BootRecord, error)
@@ -88,12 +88,13 @@ type Networking struct {
 	Hostname  string   `json:"hostname,omitempty"`
 }
 
-// A BootFilter selects boot records; zero fields match everything. Results are ordered
-// by MAC address, and After is the last address of the previous page.
+// A BootFilter selects boot records.
 type BootFilter struct {
-	State BootState
-	After string
-	Limit int
+	Paging
+	State   BootState `query:"state" enum:"discovered,enrolling,enrolled,decommissioned" doc:"State"`
+	Machine string    `query:"machine" maxLength:"256" doc:"Server UUID of a machine that the record is bound to or that has the NIC"`
+	Address string    `query:"address" maxLength:"256" doc:"Reserved IP address"`
+	Search  string    `query:"search" maxLength:"256" doc:"Text in the MAC address, IP address or service tag, ignoring case"`
 }
 
 // A BootChange updates a boot record. Nil fields are left unchanged.

@@ -14,8 +14,8 @@ import (
 // renewed expires with its lease in any state, so a dead scheduler blocks a node for at
 // most one lease.
 type ClaimService interface {
-	// Claims returns the workload claims that match f.
-	Claims(ctx context.Context, f ClaimFilter) ([]Claim, error)
+	// Claims returns one page of workload claims, oldest first.
+	Claims(ctx context.Context, f ClaimFilter) (Page[Claim], error)
 	// Claim returns one workload claim. With a non-zero w, it first waits for the
 	// claim's state to change.
 	Claim(ctx context.Context, id string, w ClaimWait) (Claim, error)
@@ -85,6 +85,8 @@ type Claim struct {
 	// holder could not renew during the outage, so it gets one full lease from the end
 	// of it.
 	GraceUntil *time.Time `json:"grace_until,omitempty"`
+	// NodeName is the hostname or else the serial number of the node. Only lists set it.
+	NodeName string `json:"node_name,omitempty"`
 }
 
 // Deadline returns the time at which the workload claim expires unless it is renewed.
@@ -121,12 +123,13 @@ type ClaimBreak struct {
 	Reason string `json:"reason"`
 }
 
-// A ClaimFilter selects workload claims; zero fields match everything. Ended also
-// includes ended claims that are still retained.
+// A ClaimFilter selects workload claims.
 type ClaimFilter struct {
-	NodeID string
-	Holder string
-	Ended  bool
+	Paging
+	NodeID string `query:"node" maxLength:"256" doc:"ID of a node; includes the claims on its disks"`
+	Holder string `query:"holder" maxLength:"256" doc:"Holder"`
+	Ended  bool   `query:"ended" doc:"Include claims that ended in the last 30 days"`
+	Search string `query:"search" maxLength:"256" doc:"Text in the ID, holder or reason, ignoring case"`
 }
 
 // A ClaimWait makes a request wait up to Wait for a workload claim to leave state

@@ -8,10 +8,11 @@ import (
 
 // DiskService manages the disks of nodes.
 type DiskService interface {
-	// Disks returns all adopted disks, including decommissioned ones, ordered by node.
-	Disks(ctx context.Context) ([]NodeDisk, error)
-	// UnadoptedDisks returns the disks that are attached to nodes but not adopted.
-	UnadoptedDisks(ctx context.Context) ([]UnadoptedDisk, error)
+	// Disks returns one page of adopted disks, ordered by node.
+	Disks(ctx context.Context, f DiskFilter) (Page[NodeDisk], error)
+	// UnadoptedDisks returns one page of the disks that are attached to nodes but not
+	// adopted. A page covers at most f.Limit nodes, so it may be empty although more follow.
+	UnadoptedDisks(ctx context.Context, f UnadoptedDiskFilter) (Page[UnadoptedDisk], error)
 	// AdoptDisk adds a disk from a node's inventory to the fleet.
 	AdoptDisk(ctx context.Context, nodeID string, a AdoptDiskRequest) (AdoptedDisk, error)
 	// TransitionDisk applies the event remove_disk, keep_disk or expunge_disk.
@@ -128,6 +129,8 @@ type NodeDisk struct {
 	// agent reports completion. On a disk that is being removed, it means that the
 	// replacement was canceled.
 	Replaces string `json:"replaces,omitempty"`
+	// NodeName is the hostname or else the serial number of the node. Only lists set it.
+	NodeName string `json:"node_name,omitempty"`
 }
 
 // Title returns the disk's display name. See DiskTitle.
@@ -176,4 +179,20 @@ type AdoptDiskRequest struct {
 type AdoptedDisk struct {
 	NodeDisk
 	Warnings []string `json:"warnings,omitempty"`
+}
+
+// A DiskFilter selects adopted disks.
+type DiskFilter struct {
+	Paging
+	NodeID   string     `query:"node" maxLength:"256" doc:"ID of a node"`
+	State    DiskState  `query:"state" enum:"in_service,decommissioned" doc:"State"`
+	Policy   DiskPolicy `query:"policy" enum:"in_service,graceful_remove,expunged" doc:"Policy"`
+	Selector string     `query:"selector" maxLength:"2048" doc:"Labels, as KEY=VALUE[,KEY=VALUE]..."`
+	Search   string     `query:"search" maxLength:"256" doc:"Text in the ID, serial number, WWN, vendor, model or path, or the node's name, ignoring case"`
+}
+
+// An UnadoptedDiskFilter selects unadopted disks.
+type UnadoptedDiskFilter struct {
+	Paging
+	NodeID string `query:"node" maxLength:"256" doc:"ID of a node"`
 }

@@ -17,8 +17,8 @@ type EnrollmentService interface {
 	OpenWindow(ctx context.Context, k WindowKind, n OpenWindowRequest) (Window, error)
 	// CloseWindow closes an enrollment window. Closing a closed window succeeds.
 	CloseWindow(ctx context.Context, k WindowKind) error
-	// EnrollmentTokens returns every issued token, newest first, without secrets.
-	EnrollmentTokens(ctx context.Context) ([]EnrollmentToken, error)
+	// EnrollmentTokens returns one page of issued tokens, newest first, without secrets.
+	EnrollmentTokens(ctx context.Context, f EnrollmentTokenFilter) (Page[EnrollmentToken], error)
 	// IssueEnrollmentToken creates a single-use token. Only this response contains the secret.
 	IssueEnrollmentToken(ctx context.Context, n IssueEnrollmentTokenRequest) (IssuedEnrollmentToken, error)
 	// RevokeEnrollmentToken revokes an unused token.
@@ -171,4 +171,11 @@ type EnrollReply struct {
 	NodeID            string            `json:"node_id"`
 	APIKey            string            `json:"api_key"`
 	EnrollmentOutcome EnrollmentOutcome `json:"comes_as"`
+}
+
+// An EnrollmentTokenFilter selects enrollment tokens.
+type EnrollmentTokenFilter struct {
+	Paging
+	State  TokenState `query:"state" enum:"unused,used,expired,revoked" doc:"State"`
+	Search string     `query:"search" maxLength:"256" doc:"Text in the ID or comment, ignoring case"`
 }

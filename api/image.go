@@ -10,8 +10,8 @@ import (
 // ImageService manages boot images and the blobs that they consist of. Digests have the form
 // "sha256:" followed by 64 hex digits.
 type ImageService interface {
-	// Images returns all images.
-	Images(ctx context.Context) ([]Image, error)
+	// Images returns one page of images, ordered by name.
+	Images(ctx context.Context, f ImageFilter) (Page[Image], error)
 	// Image returns the image with this name or manifest digest.
 	Image(ctx context.Context, ref string) (Image, error)
 	// HasBlob reports whether a blob is already stored.
@@ -77,4 +77,10 @@ type ImageFile struct {
 	Role   string `json:"role"`
 	Digest string `json:"digest"` // "sha256:" and 64 hex digits
 	Size   int64  `json:"size"`
+}
+
+// An ImageFilter selects images.
+type ImageFilter struct {
+	Paging
+	Search string `query:"search" maxLength:"256" doc:"Text in the name, ignoring case"`
 }

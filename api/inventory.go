@@ -17,8 +17,9 @@ type InventoryService interface {
 	// DiffInventory compares two hardware snapshots. If from and to are 0, it compares
 	// the two newest.
 	DiffInventory(ctx context.Context, nodeID string, from, to int64) (HardwareDiff, error)
-	// UnadoptedMachines returns the machines that are known but not part of the fleet.
-	UnadoptedMachines(ctx context.Context) ([]UnadoptedMachine, error)
+	// UnadoptedMachines returns one page of the machines that are known but not part of the
+	// fleet.
+	UnadoptedMachines(ctx context.Context, f UnadoptedMachineFilter) (Page[UnadoptedMachine], error)
 	// FirmwareMinimums returns the minimum firmware versions.
 	FirmwareMinimums(ctx context.Context) ([]FirmwareMinimum, error)
 	// SetFirmwareMinimum sets the version below which a part's firmware causes a warning.
@@ -168,4 +169,10 @@ type FirmwareMinimum struct {
 	Version string    `json:"version"`
 	SetAt   time.Time `json:"set_at,omitzero"` // SetAt and SetBy are set by the server
 	SetBy   string    `json:"set_by,omitempty"`
+}
+
+// An UnadoptedMachineFilter selects unadopted machines.
+type UnadoptedMachineFilter struct {
+	Paging
+	Search string `query:"search" maxLength:"256" doc:"Text in the UUID, hostname, serial number or product, ignoring case"`
 }

@@ -7,8 +7,8 @@ import (
 
 // KeyService manages API keys.
 type KeyService interface {
-	// Keys returns the API keys, without their secrets.
-	Keys(ctx context.Context) ([]APIKey, error)
+	// Keys returns one page of API keys, oldest first, without their secrets.
+	Keys(ctx context.Context, f KeyFilter) (Page[APIKey], error)
 	// CreateKey creates a key. Only this response contains the secret.
 	CreateKey(ctx context.Context, n CreateKeyRequest) (CreatedKey, error)
 	// RotateKey gives a key a new secret. Only this response contains it.
@@ -51,4 +51,12 @@ const MaxKeyOverlap = 7 * 24 * time.Hour
 // A KeyRotation sets how long the old secret stays valid alongside the new one.
 type KeyRotation struct {
 	Overlap int `json:"overlap_seconds,omitempty"` // 0 revokes it immediately; at most MaxKeyOverlap
+}
+
+// A KeyFilter selects API keys.
+type KeyFilter struct {
+	Paging
+	Scope         Scope  `query:"scope" enum:"full,read_only,audit_only,agent,booter,ur_enroll" doc:"Scope"`
+	ExcludeAgents bool   `query:"exclude_agents" doc:"Omit the keys of nodes' agents"`
+	Search        string `query:"search" maxLength:"256" doc:"Text in the ID, comment or server UUID, ignoring case"`
 }

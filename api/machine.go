@@ -10,7 +10,7 @@ import (
 // do not count as evidence.
 type MachineService interface {
 	// Machines returns one page of machines, ordered by machine ID.
-	Machines(ctx context.Context, f MachineFilter) ([]Machine, error)
+	Machines(ctx context.Context, f MachineFilter) (Page[Machine], error)
 	// Machine returns one machine.
 	Machine(ctx context.Context, id string) (Machine, error)
 	// TransitionMachine resolves an identity conflict with the event accept, separate, move_nic or
@@ -18,8 +18,9 @@ type MachineService interface {
 	TransitionMachine(ctx context.Context, id string, e Event) (Machine, error)
 	// NoteMachine sets a machine's note. An empty note removes it.
 	NoteMachine(ctx context.Context, machineID string, n Note) (Machine, error)
-	// SharedIdentities returns the values that do not identify a machine, built-in ones first.
-	SharedIdentities(ctx context.Context) ([]SharedIdentity, error)
+	// SharedIdentities returns one page of the values that do not identify a machine,
+	// built-in ones first.
+	SharedIdentities(ctx context.Context, f SharedIdentityFilter) (Page[SharedIdentity], error)
 	// AddSharedIdentity stops a UUID, serial number or MAC address from being used to
 	// identify machines.
 	AddSharedIdentity(ctx context.Context, s SharedIdentity) (SharedIdentity, error)
@@ -78,12 +79,11 @@ type Machine struct {
 	Note      string    `json:"note,omitempty"` // set by operators
 }
 
-// A MachineFilter selects machines; zero fields match everything. Results are ordered
-// by machine ID, and After is the last ID of the previous page.
+// A MachineFilter selects machines.
 type MachineFilter struct {
-	State MachineState
-	After string
-	Limit int // 0 means 1000
+	Paging
+	State  MachineState `query:"state" enum:"known,conflict" doc:"State"`
+	Search string       `query:"search" maxLength:"256" doc:"Text in the ID, UUID, serial number, product or a MAC address, ignoring case"`
 }
 
 // SharedKind is a kind of identity evidence that many machines may share.
@@ -108,4 +108,10 @@ type SharedIdentity struct {
 	Builtin bool       `json:"builtin,omitempty"`
 	AddedBy string     `json:"added_by,omitempty"`
 	AddedAt *time.Time `json:"added_at,omitempty"`
+}
+
+// A SharedIdentityFilter selects shared identities.
+type SharedIdentityFilter struct {
+	Paging
+	Kind SharedKind `query:"kind" enum:"uuid,serial,mac" doc:"Kind"`
 }

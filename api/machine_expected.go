@@ -8,9 +8,9 @@ import (
 // ExpectedMachineService manages machines that were imported before they appeared on the
 // network. Being expected grants no trust: the machine still enrolls like any other.
 type ExpectedMachineService interface {
-	// ExpectedMachines returns the imported machines in import order, each with the machine it
-	// matched, if any.
-	ExpectedMachines(ctx context.Context) ([]ExpectedMachine, error)
+	// ExpectedMachines returns one page of imported machines in import order, each with
+	// the machine it matched, if any.
+	ExpectedMachines(ctx context.Context, f ExpectedMachineFilter) (Page[ExpectedMachine], error)
 	// ImportMachines imports all rows or none. It updates an existing row as long as no machine
 	// has matched it.
 	ImportMachines(ctx context.Context, i MachineImport) (ImportedMachines, error)
@@ -108,4 +108,11 @@ type ExpectedMachine struct {
 	// Note describes the boot requests seen from a machine that has not matched yet, or
 	// an identity anomaly.
 	Note string `json:"note,omitempty"`
+}
+
+// An ExpectedMachineFilter selects expected machines.
+type ExpectedMachineFilter struct {
+	Paging
+	Unmatched bool   `query:"unmatched" doc:"Only those that no machine has matched"`
+	Search    string `query:"search" maxLength:"256" doc:"Text in the ID, hostname, serial number or a MAC address, ignoring case"`
 }

@@ -13,10 +13,12 @@ type ModuleService interface {
 	// AddModule stores a module version and, unless n.StoreOnly is set, makes it the desired
 	// version.
 	AddModule(ctx context.Context, n AddModuleRequest) (ModuleVersion, error)
-	// Modules returns the desired version of each module, or the newest if none is desired.
-	Modules(ctx context.Context) ([]ModuleVersion, error)
-	// Module returns all versions of a module with their documents, newest first.
-	Module(ctx context.Context, name string) ([]ModuleVersion, error)
+	// Modules returns one page of modules, ordered by name: the desired version of each,
+	// or the newest if none is desired.
+	Modules(ctx context.Context, f ModuleFilter) (Page[ModuleVersion], error)
+	// ModuleVersions returns one page of a module's versions with their documents, newest
+	// first. It returns CodeNotFound if the module has none.
+	ModuleVersions(ctx context.Context, f ModuleVersionFilter) (Page[ModuleVersion], error)
 	// SetDesiredVersion selects the stored version that the planner deploys.
 	SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (ModuleVersion, error)
 	// RemoveModule clears the desired version, so the planner removes the module's placements. The
@@ -45,4 +47,16 @@ type ModuleVersion struct {
 	Notes []string `json:"notes,omitempty"`
 	// Document is the full module. Lists omit it.
 	Document *module.Module `json:"document,omitempty"`
+}
+
+// A ModuleFilter selects modules.
+type ModuleFilter struct {
+	Paging
+	Search string `query:"search" maxLength:"256" doc:"Text in the name, ignoring case"`
+}
+
+// A ModuleVersionFilter selects a module's versions.
+type ModuleVersionFilter struct {
+	Paging
+	Module string `path:"name" maxLength:"64"`
 }

@@ -12,8 +12,8 @@ import (
 // NodeService manages nodes. Methods that take a node ID return CodeNotFound if it is unknown,
 // and CodeConflict if the node's policy or state does not allow the operation.
 type NodeService interface {
-	// Nodes returns all nodes.
-	Nodes(ctx context.Context) ([]Node, error)
+	// Nodes returns one page of nodes, oldest first.
+	Nodes(ctx context.Context, f NodeFilter) (Page[Node], error)
 	// Node returns a node with its disks, placements and claims. It also returns decommissioned
 	// nodes.
 	Node(ctx context.Context, nodeID string) (NodeDetail, error)
@@ -60,6 +60,9 @@ const (
 	PolicyExpunged       NodePolicy = "expunged"
 )
 
+// NodePolicies lists every policy.
+var NodePolicies = []NodePolicy{PolicyInService, PolicyNoProvision, PolicyQuiesce, PolicyGracefulRemove, PolicyExpunged}
+
 // Describe returns a predicate for messages, as in "node web1 has policy quiesce".
 func (p NodePolicy) Describe() string {
 	if p == PolicyExpunged {
@@ -77,6 +80,9 @@ const (
 	NodeQuiesced       NodeState = "quiesced"
 	NodeDecommissioned NodeState = "decommissioned"
 )
+
+// NodeStates lists every state.
+var NodeStates = []NodeState{NodeInitializing, NodeInService, NodeQuiesced, NodeDecommissioned}
 
 // Describe returns the state with spaces, as in "in service".
 func (s NodeState) Describe() string { return strings.ReplaceAll(string(s), "_", " ") }
@@ -107,6 +113,8 @@ type Node struct {
 	Labels    map[string]string `json:"labels,omitempty"`
 	Reservoir module.Capacity   `json:"reservoir,omitzero"`
 	Note      string            `json:"note,omitempty"`
+	// Status is set only in lists, by NodeFilter.WithStatus, unless the node is decommissioned.
+	Status *NodeStatus `json:"status,omitempty"`
 }
 
 // Title returns the node's display name. See NodeTitle.
@@ -188,4 +196,16 @@ type BooterConfirmation struct {
 	Booter    string     `json:"booter"`
 	Confirmed bool       `json:"confirmed"`
 	LastSeen  *time.Time `json:"last_seen,omitempty"`
+}
+
+// A NodeFilter selects nodes.
+type NodeFilter struct {
+	Paging
+	State      NodeState  `query:"state" enum:"initializing,in_service,quiesced,decommissioned" doc:"State"`
+	Live       bool       `query:"live" doc:"Omit decommissioned nodes"`
+	Policy     NodePolicy `query:"policy" enum:"in_service,no_provision,quiesce,graceful_remove,expunged" doc:"Policy"`
+	Selector   string     `query:"selector" maxLength:"2048" doc:"KEY=VALUE[,KEY=VALUE]... A key is a label or else one of policy, state, registration, host, vendor, model and serial"`
+	Name       string     `query:"name" maxLength:"256" doc:"Hostname, serial number, or prefix of the ID or server UUID"`
+	Search     string     `query:"search" maxLength:"256" doc:"Text in the ID, server UUID, hostname or serial number, ignoring case"`
+	WithStatus bool       `query:"with_status" doc:"Include each node's health"`
 }

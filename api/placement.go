@@ -8,16 +8,17 @@ import (
 // PlacementQueryService reports placements, their moves and their webhook calls.
 type PlacementQueryService interface {
 	// Placements returns one page of placements, ordered by ID.
-	Placements(ctx context.Context, f PlacementFilter) ([]PlacementRecord, error)
+	Placements(ctx context.Context, f PlacementFilter) (Page[PlacementRecord], error)
 	// Placement returns one placement with its entry in the target blueprint.
 	Placement(ctx context.Context, id string) (PlacementDetail, error)
 	// FleetHealth returns the health of every placement, with totals for each module and
 	// node. It is as recent as the results of StatusService.
 	FleetHealth(ctx context.Context) (FleetHealth, error)
-	// Moves returns one page of placement moves between nodes, including finished ones.
-	Moves(ctx context.Context, f MoveFilter) ([]MoveRecord, error)
-	// HookCalls returns one page of the webhook calls made for lost placements.
-	HookCalls(ctx context.Context, f HookFilter) ([]HookCall, error)
+	// Moves returns one page of placement moves, ordered by ID, including finished ones.
+	Moves(ctx context.Context, f MoveFilter) (Page[MoveRecord], error)
+	// HookCalls returns one page of the webhook calls made for lost placements, ordered by
+	// ID, which starts with the placement's ID.
+	HookCalls(ctx context.Context, f HookFilter) (Page[HookCall], error)
 }
 
 // PlacementKind is the rule by which a placement was created: with the node itself,
@@ -69,6 +70,10 @@ type PlacementRecord struct {
 	// NodeHeld is the state of the node's registration while that is not approved (see
 	// Node.Held). It is empty once the placement has ended.
 	NodeHeld RegistrationState `json:"node_held,omitempty"`
+	// NodeName is the hostname or else the serial number of the node. Only lists set it.
+	NodeName string `json:"node_name,omitempty"`
+	// Status is set only in lists, by PlacementFilter.WithStatus, unless the placement has ended.
+	Status *PlacementStatus `json:"status,omitempty"`
 }
 
 // A PlacementDetail is a placement with its health and its entry in the target
@@ -84,14 +89,15 @@ type PlacementDetail struct {
 	Target *BlueprintPlacement `json:"target,omitempty"`
 }
 
-// A PlacementFilter selects placements; zero fields match everything, except that an
-// empty State excludes ended placements. Results are ordered by ID.
+// A PlacementFilter selects placements.
 type PlacementFilter struct {
-	Node   string
-	Module string
-	State  PlacementState // or PlacementAny
-	After  string
-	Limit  int // 0 means 1000
+	Paging
+	Node       string         `query:"node" maxLength:"256" doc:"ID of a node"`
+	Module     string         `query:"module" maxLength:"256" doc:"Name of a module"`
+	State      PlacementState `query:"state" enum:"reserved,placed,moving,removed,lost,any" doc:"State; by default, all that have not ended"`
+	Name       string         `query:"name" maxLength:"256" doc:"Name, or prefix of the ID"`
+	Search     string         `query:"search" maxLength:"256" doc:"Text in the ID, name or module, ignoring case"`
+	WithStatus bool           `query:"with_status" doc:"Include each placement's health"`
 }
 
 // A Move relocates a placement from one node to another.
@@ -123,15 +129,16 @@ type MoveRecord struct {
 	ToMachine   string      `json:"to_server_uuid"`
 	Outcome     MoveOutcome `json:"outcome,omitempty"` // empty while in progress
 	EndedAt     *time.Time  `json:"ended_at,omitempty"`
+	// FromName and ToName are the hostnames or else the serial numbers of the two nodes.
+	FromName string `json:"from_name,omitempty"`
+	ToName   string `json:"to_name,omitempty"`
 }
 
-// A MoveFilter selects moves; zero fields match everything. Node and ServerUUID match
-// either end of a move. Results are ordered by ID.
+// A MoveFilter selects moves.
 type MoveFilter struct {
-	Node       string
-	ServerUUID string
-	After      string
-	Limit      int // 0 means 1000
+	Paging
+	Node       string `query:"node" maxLength:"256" doc:"ID of the node at either end"`
+	ServerUUID string `query:"server_uuid" maxLength:"256" doc:"Server UUID of the machine at either end"`
 }
 
 // A HookCall is a call of a module's webhook, made because a placement was lost.
@@ -150,6 +157,8 @@ type HookCall struct {
 	RetryAt   *time.Time `json:"retry_at,omitempty"` // nil if there will be no retry
 	DoneAt    *time.Time `json:"done_at,omitempty"`
 	Error     string     `json:"error,omitempty"` // error of the last attempt
+	// NodeName is the hostname or else the serial number of the node.
+	NodeName string `json:"node_name,omitempty"`
 }
 
 // HookState is the state of a webhook call.
@@ -164,10 +173,9 @@ const (
 // HookStates lists every state.
 var HookStates = []HookState{HookWaiting, HookDone, HookGivenUp}
 
-// A HookFilter selects webhook calls; zero fields match everything. Results are ordered
-// by ID, which starts with the placement's ID.
+// A HookFilter selects webhook calls.
 type HookFilter struct {
-	State HookState
-	After string
-	Limit int // 0 means 1000
+	Paging
+	State     HookState `query:"state" enum:"waiting,done,given_up" doc:"State"`
+	Placement string    `query:"placement" maxLength:"256" doc:"ID of a placement"`
 }

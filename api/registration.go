@@ -11,7 +11,7 @@ import (
 // CodeConflict if the registration's state does not allow the operation.
 type RegistrationService interface {
 	// Registrations returns one page of registrations, ordered by server UUID.
-	Registrations(ctx context.Context, f RegistrationFilter) ([]Registration, error)
+	Registrations(ctx context.Context, f RegistrationFilter) (Page[Registration], error)
 	// Registration returns one registration.
 	Registration(ctx context.Context, serverUUID string) (Registration, error)
 	// RegistrationHistory returns the states a machine has been in, oldest first. The history
@@ -103,12 +103,12 @@ type Conflict struct {
 	At     time.Time `json:"at"`
 }
 
-// A RegistrationFilter selects registrations; zero fields match everything. Results are
-// ordered by server UUID, and After is the last UUID of the previous page.
+// A RegistrationFilter selects registrations.
 type RegistrationFilter struct {
-	State RegistrationState
-	After string
-	Limit int // 0 means 1000
+	Paging
+	State  RegistrationState `query:"state" enum:"pending,approved,disabled,awaiting_setup,setting_up" doc:"State"`
+	Name   string            `query:"name" maxLength:"256" doc:"Hostname, serial number, MAC address, or prefix of the server UUID"`
+	Search string            `query:"search" maxLength:"256" doc:"Text in the server UUID, hostname, serial number, product or a MAC address, ignoring case"`
 }
 
 // A Period is the time that a registration spent in one state.

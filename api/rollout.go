@@ -12,8 +12,8 @@ import (
 // the change, even if the planner has not run yet. If it cannot start, as while planning
 // is stopped, it has no ID and cannot be paused, resumed or undone.
 type RolloutService interface {
-	// Rollouts returns current and recent rollouts, newest first.
-	Rollouts(ctx context.Context, f RolloutFilter) ([]Rollout, error)
+	// Rollouts returns one page of current and recent rollouts, newest first.
+	Rollouts(ctx context.Context, f RolloutFilter) (Page[Rollout], error)
 	// Rollout returns a rollout with its progress and what it is waiting for.
 	Rollout(ctx context.Context, ref string) (RolloutDetail, error)
 	// PauseRollout stops a rollout from starting further changes.
@@ -121,9 +121,9 @@ func (r Revision) Equal(o Revision) bool {
 
 // A RolloutFilter selects rollouts.
 type RolloutFilter struct {
-	Module string
-	Active bool // only rollouts that have not ended
-	Limit  int  // default and maximum 1000
+	Paging
+	Module string `query:"module" maxLength:"256" doc:"Name of a module"`
+	Active bool   `query:"active" doc:"Only rollouts that have not ended"`
 }
 
 // A RolloutRequest pauses or undoes a rollout.

@@ -17,8 +17,8 @@ type SecretService interface {
 	// it restarts a module's placements, and otherwise at once. Setting the current value again is
 	// a no-op.
 	SetSecret(ctx context.Context, name string, v SecretValue) (Secret, error)
-	// Secrets returns all secrets, without their values.
-	Secrets(ctx context.Context) ([]Secret, error)
+	// Secrets returns one page of secrets, ordered by name, without their values.
+	Secrets(ctx context.Context, f SecretFilter) (Page[Secret], error)
 	// RemoveSecret deletes a secret. It fails while a node or a desired module references it.
 	RemoveSecret(ctx context.Context, name string) error
 }
@@ -36,7 +36,12 @@ type Secret struct {
 	// Unreached lists the Nodes that cannot receive a new value at present, because
 	// their registration is not approved or their declaration cannot be published.
 	Unreached []string `json:"unreached,omitempty"`
+	// MoreNodes is set in lists if Nodes and Unreached cover only the first MaxListedNodes.
+	MoreNodes bool `json:"more_nodes,omitempty"`
 }
+
+// MaxListedNodes is the most nodes that a secret names in a list. See SecretFilter.Name.
+const MaxListedNodes = 100
 
 // A SecretValue is text of at most MaxSecret bytes.
 type SecretValue struct {
@@ -59,4 +64,11 @@ func (v SecretValue) Validate(name string) error {
 		return Invalid("value", "a secret must be UTF-8 text; encode binary data as base64 or PEM")
 	}
 	return nil
+}
+
+// A SecretFilter selects secrets.
+type SecretFilter struct {
+	Paging
+	Name   string `query:"name" maxLength:"256" doc:"Name of one secret, which is then returned with all its nodes"`
+	Search string `query:"search" maxLength:"256" doc:"Text in the name, ignoring case"`
 }

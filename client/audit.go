@@ -6,9 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
-	return fetchList[api.AuditEntry](ctx, c, get("/v1/audit").withQuery(map[string]string{
-		"after": formatInt(f.After), "subject": f.Subject, "limit": formatInt(f.Limit)}).withWait(f.Wait))
+func (c *Client) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEntry], error) {
+	return fetch[api.Page[api.AuditEntry]](ctx, c, get("/v1/audit").withFilter(f).withWait(f.Wait))
 }
 
 func (c *Client) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {

@@ -6,8 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) Blueprints(ctx context.Context, before int64, limit int) ([]api.BlueprintEntry, error) {
-	return fetchList[api.BlueprintEntry](ctx, c, get("/v1/blueprints").withQuery(map[string]string{"before": formatInt(before), "limit": formatInt(limit)}))
+func (c *Client) Blueprints(ctx context.Context, f api.BlueprintFilter) (api.Page[api.BlueprintEntry], error) {
+	return fetch[api.Page[api.BlueprintEntry]](ctx, c, get("/v1/blueprints").withFilter(f))
 }
 
 func (c *Client) Blueprint(ctx context.Context, ref string) (api.BlueprintDetail, error) {

@@ -6,9 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) BootRecords(ctx context.Context, f api.BootFilter) ([]api.BootRecord, error) {
-	return fetchList[api.BootRecord](ctx, c, get("/v1/boot-records").withQuery(map[string]string{
-		"state": string(f.State), "after": f.After, "limit": formatInt(f.Limit)}))
+func (c *Client) BootRecords(ctx context.Context, f api.BootFilter) (api.Page[api.BootRecord], error) {
+	return fetch[api.Page[api.BootRecord]](ctx, c, get("/v1/boot-records").withFilter(f))
 }
 
 func (c *Client) BootRecord(ctx context.Context, mac string) (api.BootRecord, error) {

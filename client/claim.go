@@ -6,12 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) Claims(ctx context.Context, f api.ClaimFilter) ([]api.Claim, error) {
-	q := map[string]string{"node": f.NodeID, "holder": f.Holder}
-	if f.Ended {
-		q["ended"] = "true"
-	}
-	return fetchList[api.Claim](ctx, c, get("/v1/claims").withQuery(q))
+func (c *Client) Claims(ctx context.Context, f api.ClaimFilter) (api.Page[api.Claim], error) {
+	return fetch[api.Page[api.Claim]](ctx, c, get("/v1/claims").withFilter(f))
 }
 
 func (c *Client) Claim(ctx context.Context, id string, w api.ClaimWait) (api.Claim, error) {

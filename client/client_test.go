@@ -53,7 +53,7 @@ func TestRetries(t *testing.T) {
 	})
 	var pauses []time.Duration
 	c.Pause = func(_ context.Context, d time.Duration) { pauses = append(pauses, d) }
-	nodes, err := c.Nodes(t.Context())
+	nodes, err := api.All(t.Context(), c.Nodes, api.NodeFilter{})
 	if err != nil || len(nodes) != 1 || n.Load() != 3 {
 		t.Fatalf("%v %v after %d requests", nodes, err, n.Load())
 	}
@@ -74,7 +74,7 @@ func TestRetries(t *testing.T) {
 	}
 
 	c, n = newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) { writeProblem(w, 503, unavailableBody) })
-	if _, err := c.Nodes(t.Context()); !api.IsCode(err, api.CodeUnavailable) || n.Load() != maxAttempts {
+	if _, err := api.All(t.Context(), c.Nodes, api.NodeFilter{}); !api.IsCode(err, api.CodeUnavailable) || n.Load() != maxAttempts {
 		t.Errorf("%v after %d requests, want %d", err, n.Load(), maxAttempts)
 	}
 	c, n = newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) { writeProblem(w, 404, `{"code":"not_found"}`) })
@@ -93,19 +93,19 @@ func TestNonMusterResponses(t *testing.T) {
 	c, _ := newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "<html>go away", http.StatusForbidden)
 	})
-	_, err := c.Keys(t.Context())
+	_, err := api.All(t.Context(), c.Keys, api.KeyFilter{})
 	var p *api.Problem
 	if !errors.As(err, &p) || p.Status != 403 || p.Code != api.CodeForbidden || strings.Contains(err.Error(), "html") {
 		t.Errorf("%v", err)
 	}
 	c, _ = newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) { _, _ = w.Write([]byte("<html>")) })
-	if _, err = c.Keys(t.Context()); err == nil || !strings.Contains(err.Error(), "is https://") {
+	if _, err = api.All(t.Context(), c.Keys, api.KeyFilter{}); err == nil || !strings.Contains(err.Error(), "is https://") {
 		t.Errorf("%v", err)
 	}
 	c, n := newTestClient(t, func(n int, w http.ResponseWriter, r *http.Request) {
 		http.Redirect(w, r, "https://192.0.2.1/", http.StatusTemporaryRedirect)
 	})
-	if _, err = c.Keys(t.Context()); err == nil || n.Load() != 1 {
+	if _, err = api.All(t.Context(), c.Keys, api.KeyFilter{}); err == nil || n.Load() != 1 {
 		t.Errorf("a redirect was followed: %v after %d requests", err, n.Load())
 	}
 }
@@ -176,7 +176,7 @@ func TestCallEndsWithContext(t *testing.T) {
 		cancel()
 		<-r.Context().Done()
 	})
-	if _, err := c.Nodes(ctx); !errors.Is(err, context.Canceled) {
+	if _, err := api.All(ctx, c.Nodes, api.NodeFilter{}); !errors.Is(err, context.Canceled) {
 		t.Errorf("%v", err)
 	}
 }

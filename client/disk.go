@@ -6,12 +6,12 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) Disks(ctx context.Context) ([]api.NodeDisk, error) {
-	return fetchList[api.NodeDisk](ctx, c, get("/v1/disks"))
+func (c *Client) Disks(ctx context.Context, f api.DiskFilter) (api.Page[api.NodeDisk], error) {
+	return fetch[api.Page[api.NodeDisk]](ctx, c, get("/v1/disks").withFilter(f))
 }
 
-func (c *Client) UnadoptedDisks(ctx context.Context) ([]api.UnadoptedDisk, error) {
-	return fetchList[api.UnadoptedDisk](ctx, c, get("/v1/inventory/disks"))
+func (c *Client) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter) (api.Page[api.UnadoptedDisk], error) {
+	return fetch[api.Page[api.UnadoptedDisk]](ctx, c, get("/v1/inventory/disks").withFilter(f))
 }
 
 func (c *Client) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRequest) (api.AdoptedDisk, error) {

@@ -20,8 +20,8 @@ func (c *Client) CloseWindow(ctx context.Context, k api.WindowKind) error {
 	return c.do(ctx, remove("/v1", windowPath(k)))
 }
 
-func (c *Client) EnrollmentTokens(ctx context.Context) ([]api.EnrollmentToken, error) {
-	return fetchList[api.EnrollmentToken](ctx, c, get("/v1/enrollment-tokens"))
+func (c *Client) EnrollmentTokens(ctx context.Context, f api.EnrollmentTokenFilter) (api.Page[api.EnrollmentToken], error) {
+	return fetch[api.Page[api.EnrollmentToken]](ctx, c, get("/v1/enrollment-tokens").withFilter(f))
 }
 
 func (c *Client) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {

@@ -8,8 +8,8 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) Images(ctx context.Context) ([]api.Image, error) {
-	return fetchList[api.Image](ctx, c, get("/v1/images"))
+func (c *Client) Images(ctx context.Context, f api.ImageFilter) (api.Page[api.Image], error) {
+	return fetch[api.Page[api.Image]](ctx, c, get("/v1/images").withFilter(f))
 }
 
 func (c *Client) Image(ctx context.Context, ref string) (api.Image, error) {

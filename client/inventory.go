@@ -18,8 +18,8 @@ func (c *Client) DiffInventory(ctx context.Context, nodeID string, from, to int6
 	return fetch[api.HardwareDiff](ctx, c, get("/v1/nodes", nodeID, "inventory-diff").withQuery(map[string]string{"from": formatInt(from), "to": formatInt(to)}))
 }
 
-func (c *Client) UnadoptedMachines(ctx context.Context) ([]api.UnadoptedMachine, error) {
-	return fetchList[api.UnadoptedMachine](ctx, c, get("/v1/inventory/machines"))
+func (c *Client) UnadoptedMachines(ctx context.Context, f api.UnadoptedMachineFilter) (api.Page[api.UnadoptedMachine], error) {
+	return fetch[api.Page[api.UnadoptedMachine]](ctx, c, get("/v1/inventory/machines").withFilter(f))
 }
 
 func (c *Client) FirmwareMinimums(ctx context.Context) ([]api.FirmwareMinimum, error) {

@@ -6,8 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) Keys(ctx context.Context) ([]api.APIKey, error) {
-	return fetchList[api.APIKey](ctx, c, get("/v1/keys"))
+func (c *Client) Keys(ctx context.Context, f api.KeyFilter) (api.Page[api.APIKey], error) {
+	return fetch[api.Page[api.APIKey]](ctx, c, get("/v1/keys").withFilter(f))
 }
 
 func (c *Client) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {

@@ -6,9 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) Machines(ctx context.Context, f api.MachineFilter) ([]api.Machine, error) {
-	return fetchList[api.Machine](ctx, c, get("/v1/machines").withQuery(map[string]string{
-		"state": string(f.State), "after": f.After, "limit": formatInt(f.Limit)}))
+func (c *Client) Machines(ctx context.Context, f api.MachineFilter) (api.Page[api.Machine], error) {
+	return fetch[api.Page[api.Machine]](ctx, c, get("/v1/machines").withFilter(f))
 }
 
 func (c *Client) Machine(ctx context.Context, id string) (api.Machine, error) {
@@ -19,8 +18,8 @@ func (c *Client) TransitionMachine(ctx context.Context, id string, e api.Event) 
 	return fetch[api.Machine](ctx, c, post(nil, "/v1/machines", id, eventSegment(e)))
 }
 
-func (c *Client) SharedIdentities(ctx context.Context) ([]api.SharedIdentity, error) {
-	return fetchList[api.SharedIdentity](ctx, c, get("/v1/shared-identities"))
+func (c *Client) SharedIdentities(ctx context.Context, f api.SharedIdentityFilter) (api.Page[api.SharedIdentity], error) {
+	return fetch[api.Page[api.SharedIdentity]](ctx, c, get("/v1/shared-identities").withFilter(f))
 }
 
 func (c *Client) AddSharedIdentity(ctx context.Context, s api.SharedIdentity) (api.SharedIdentity, error) {

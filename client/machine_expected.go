@@ -6,8 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) ExpectedMachines(ctx context.Context) ([]api.ExpectedMachine, error) {
-	return fetchList[api.ExpectedMachine](ctx, c, get("/v1/expected-machines"))
+func (c *Client) ExpectedMachines(ctx context.Context, f api.ExpectedMachineFilter) (api.Page[api.ExpectedMachine], error) {
+	return fetch[api.Page[api.ExpectedMachine]](ctx, c, get("/v1/expected-machines").withFilter(f))
 }
 
 func (c *Client) ImportMachines(ctx context.Context, i api.MachineImport) (api.ImportedMachines, error) {

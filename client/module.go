@@ -15,12 +15,12 @@ func (c *Client) AddModule(ctx context.Context, n api.AddModuleRequest) (api.Mod
 	return fetch[api.ModuleVersion](ctx, c, post(n.Module, "/v1/modules").withQuery(map[string]string{"store_only": storeOnly, "confirm": strings.Join(n.Confirm, ",")}))
 }
 
-func (c *Client) Modules(ctx context.Context) ([]api.ModuleVersion, error) {
-	return fetchList[api.ModuleVersion](ctx, c, get("/v1/modules"))
+func (c *Client) Modules(ctx context.Context, f api.ModuleFilter) (api.Page[api.ModuleVersion], error) {
+	return fetch[api.Page[api.ModuleVersion]](ctx, c, get("/v1/modules").withFilter(f))
 }
 
-func (c *Client) Module(ctx context.Context, name string) ([]api.ModuleVersion, error) {
-	return fetchList[api.ModuleVersion](ctx, c, get("/v1/modules", name))
+func (c *Client) ModuleVersions(ctx context.Context, f api.ModuleVersionFilter) (api.Page[api.ModuleVersion], error) {
+	return fetch[api.Page[api.ModuleVersion]](ctx, c, get("/v1/modules", f.Module).withFilter(f))
 }
 
 func (c *Client) SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (api.ModuleVersion, error) {

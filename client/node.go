@@ -7,8 +7,8 @@ import (
 	"muster.internal/api/module"
 )
 
-func (c *Client) Nodes(ctx context.Context) ([]api.Node, error) {
-	return fetchList[api.Node](ctx, c, get("/v1/nodes"))
+func (c *Client) Nodes(ctx context.Context, f api.NodeFilter) (api.Page[api.Node], error) {
+	return fetch[api.Page[api.Node]](ctx, c, get("/v1/nodes").withFilter(f))
 }
 
 func (c *Client) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {

@@ -6,9 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) Registrations(ctx context.Context, f api.RegistrationFilter) ([]api.Registration, error) {
-	return fetchList[api.Registration](ctx, c, get("/v1/registrations").withQuery(map[string]string{
-		"state": string(f.State), "after": f.After, "limit": formatInt(f.Limit)}))
+func (c *Client) Registrations(ctx context.Context, f api.RegistrationFilter) (api.Page[api.Registration], error) {
+	return fetch[api.Page[api.Registration]](ctx, c, get("/v1/registrations").withFilter(f))
 }
 
 func (c *Client) Registration(ctx context.Context, serverUUID string) (api.Registration, error) {

@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"reflect"
 	"strconv"
 	"strings"
 	"time"
@@ -200,6 +201,18 @@ func (k call) withQuery(q map[string]string) call {
 	for name, v := range q {
 		if v != "" && v != "0" {
 			k.query.Set(name, v)
+		}
+	}
+	return k
+}
+
+// withFilter sets a query parameter for each non-zero field of filter that has a query tag.
+func (k call) withFilter(filter any) call {
+	k.query = url.Values{}
+	v := reflect.ValueOf(filter)
+	for _, field := range reflect.VisibleFields(v.Type()) {
+		if name, value := field.Tag.Get("query"), v.FieldByIndex(field.Index); name != "" && !value.IsZero() {
+			k.query.Set(name, fmt.Sprint(value))
 		}
 	}
 	return k

@@ -6,12 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-func (c *Client) Rollouts(ctx context.Context, f api.RolloutFilter) ([]api.Rollout, error) {
-	active := ""
-	if f.Active {
-		active = "true"
-	}
-	return fetchList[api.Rollout](ctx, c, get("/v1/rollouts").withQuery(map[string]string{"module": f.Module, "active": active, "limit": formatInt(f.Limit)}))
+func (c *Client) Rollouts(ctx context.Context, f api.RolloutFilter) (api.Page[api.Rollout], error) {
+	return fetch[api.Page[api.Rollout]](ctx, c, get("/v1/rollouts").withFilter(f))
 }
 
 func (c *Client) Rollout(ctx context.Context, ref string) (api.RolloutDetail, error) {

@@ -289,7 +289,7 @@ func (f *fleet) powerLoss() error {
 func (f *fleet) verifyFleet() error {
 	var summary string
 	err := f.waitForAll(func() int {
-		nodes, err := f.m.Admin.Nodes(f.ctx)
+		nodes, err := api.All(f.ctx, f.m.Admin.Nodes, api.NodeFilter{})
 		linked, serving := 0, 0
 		for _, n := range nodes {
 			if n.Link != nil && n.Link.Linked {
@@ -310,20 +310,13 @@ func (f *fleet) verifyFleet() error {
 		return err
 	}
 	placed := 0
-	for after := ""; ; {
-		page, err := f.m.Admin.Placements(f.ctx, api.PlacementFilter{After: after, State: api.PlacementPlaced})
+	for p, err := range api.Each(f.ctx, f.m.Admin.Placements, api.PlacementFilter{State: api.PlacementPlaced}) {
 		if err != nil {
 			return err
 		}
-		if len(page) == 0 {
-			break
+		if p.Version == 2 {
+			placed++
 		}
-		for _, p := range page {
-			if p.Version == 2 {
-				placed++
-			}
-		}
-		after = page[len(page)-1].ID
 	}
 	target, err := f.m.Admin.Target(f.ctx)
 	if err != nil {

@@ -100,7 +100,7 @@ func measureIdle(s settings, dir, program string) (i idleUsage, err error) {
 
 // declareOne declares one file on the only node and waits for its report.
 func declareOne(ctx context.Context, m *plane.Musterd, path, content string) error {
-	nodes, err := m.Admin.Nodes(ctx)
+	nodes, err := api.All(ctx, m.Admin.Nodes, api.NodeFilter{})
 	if err != nil {
 		return err
 	}

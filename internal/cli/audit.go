@@ -1,12 +1,14 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -26,6 +28,7 @@ the hash of the previous one, so modified or removed entries can be detected.`,
 
 func (a *app) auditLs() *cobra.Command {
 	var filter api.AuditFilter
+	var after int64
 	var follow bool
 	c := &cobra.Command{
 		Use:   "ls",
@@ -34,12 +37,20 @@ func (a *app) auditLs() *cobra.Command {
 up to --limit. Use --follow to stream new entries.`,
 		Example: `  muster audit ls
   muster audit ls --subject registration/4c4c4544-0043-5810-8032-b8c04f503533
+  muster audit ls --kind node.quiesce --actor operator:ada
   muster audit ls --follow`,
 		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			es, err := lastEntries(c, f, filter)
+			if filter.NewestFirst = !c.Flags().Changed("after"); !filter.NewestFirst {
+				filter.After = api.AfterSeq(after).After
+			}
+			page, err := f.Audit(c.Context(), filter)
 			if err != nil {
 				return err
+			}
+			es := page.Items
+			if filter.NewestFirst {
+				slices.Reverse(es)
 			}
 			if follow || a.shared.watch {
 				return a.followAudit(c.Context(), f, filter, es)
@@ -54,47 +65,13 @@ up to --limit. Use --follow to stream new entries.`,
 		}),
 	}
 	f := c.Flags()
-	numberVar(f, &filter.After, "after", 0, 0, maxSeq, "start after this sequence number instead of showing the most recent entries")
+	numberVar(f, &after, "after", 0, 0, maxSeq, "start after this sequence number instead of showing the most recent entries")
 	f.StringVar(&filter.Subject, "subject", "", "filter by subject: registration/UUID, node/ID, boot-record/MAC, …")
-	numberVar(f, &filter.Limit, "limit", 100, 1, 1000, "maximum number of entries; use muster audit export for all of them")
+	f.StringVar(&filter.Kind, "kind", "", "filter by type of subject, optionally with an action: node, node.quiesce, …")
+	f.StringVar(&filter.Actor, "actor", "", "filter by actor: operator:NAME, key:ID, node:ID, system, …")
+	numberVar(f, &filter.Limit, "limit", api.DefaultPageSize, 1, api.MaxPageSize, "maximum number of entries; use muster audit export for all of them")
 	f.BoolVarP(&follow, "follow", "f", false, "stream new entries until interrupted")
 	return c
-}
-
-// lastEntries returns the entries that follow --after if it is set, and otherwise the
-// most recent ones.
-func lastEntries(c *cobra.Command, f api.Fleet, filter api.AuditFilter) ([]api.AuditEntry, error) {
-	if c.Flags().Changed("after") {
-		return f.Audit(c.Context(), filter)
-	}
-	var tail []api.AuditEntry
-	err := walkAudit(c.Context(), f, api.AuditFilter{Subject: filter.Subject}, func(e api.AuditEntry) error {
-		if tail = append(tail, e); len(tail) > filter.Limit {
-			tail = tail[1:]
-		}
-		return nil
-	})
-	return tail, err
-}
-
-// walkAudit calls do for every entry, fetching one page at a time.
-func walkAudit(ctx context.Context, f api.Fleet, filter api.AuditFilter, do func(api.AuditEntry) error) error {
-	filter.Limit = pageSize
-	for {
-		es, err := f.Audit(ctx, filter)
-		if err != nil {
-			return err
-		}
-		for _, e := range es {
-			if err := do(e); err != nil {
-				return err
-			}
-			filter.After = e.Seq
-		}
-		if len(es) < pageSize {
-			return nil
-		}
-	}
 }
 
 // formatAuditDetail returns an entry's detail, truncated to 80 characters.
@@ -115,16 +92,17 @@ const followWait = 25 * time.Second
 // followAudit prints es and then streams later entries. It retries while the control
 // plane restarts, without skipping or repeating an entry.
 func (a *app) followAudit(ctx context.Context, f api.Fleet, filter api.AuditFilter, es []api.AuditEntry) error {
-	filter.Limit, filter.Wait = pageSize, followWait
+	filter.NewestFirst, filter.Wait = false, followWait
 	for failed := 0; ; {
 		for _, e := range es {
 			if err := a.printAuditEntry(ctx, f, e); err != nil {
 				return err
 			}
-			filter.After = e.Seq
+			filter.Paging = api.AfterSeq(e.Seq)
 		}
-		var err error
-		es, err = f.Audit(ctx, filter)
+		filter.Limit = api.MaxPageSize
+		page, err := f.Audit(ctx, filter)
+		es = page.Items
 		switch {
 		case ctx.Err() != nil:
 			return nil // An interrupt is the normal way to stop following.
@@ -135,7 +113,7 @@ func (a *app) followAudit(ctx context.Context, f api.Fleet, filter api.AuditFilt
 			return err
 		}
 		if failed++; failed == 1 {
-			fmt.Fprintf(a.stderr, "connection lost; resuming after entry %d (%v)\n", filter.After, err)
+			fmt.Fprintf(a.stderr, "connection lost; resuming after entry %s (%v)\n", cmp.Or(filter.After, "0"), err)
 		}
 		if ctxtime.Sleep(ctx, retryDelay(failed)) != nil {
 			return nil
@@ -250,6 +228,7 @@ func (a *app) printAuditVerdict(whole any, v api.AuditVerdict, good string) erro
 
 func (a *app) auditExport() *cobra.Command {
 	var filter api.AuditFilter
+	var after int64
 	var out string
 	c := &cobra.Command{
 		Use:   "export",
@@ -274,16 +253,8 @@ concatenated into one file.`,
 				}()
 				w = file
 			}
-			n, head := 0, ""
-			err = walkAudit(c.Context(), f, filter, func(e api.AuditEntry) error {
-				line, err := audit.Line(e)
-				if err != nil {
-					return err
-				}
-				n, head = n+1, e.Hash
-				_, err = w.Write(line)
-				return err
-			})
+			filter.Paging = api.AfterSeq(after)
+			n, head, err := exportAudit(c.Context(), f, filter, w)
 			switch {
 			case err != nil:
 			case n == 0 || filter.Subject != "":
@@ -295,8 +266,27 @@ concatenated into one file.`,
 		}),
 	}
 	f := c.Flags()
-	numberVar(f, &filter.After, "after", 0, 0, maxSeq, "export only entries after this sequence number")
+	numberVar(f, &after, "after", 0, 0, maxSeq, "export only entries after this sequence number")
 	f.StringVar(&filter.Subject, "subject", "", "filter by subject: registration/UUID, node/ID, boot-record/MAC, …")
 	f.StringVar(&out, "file", "", "write to this file, which must not exist")
 	return c
+}
+
+// exportAudit writes every matching entry to w. It returns their number and the hash of
+// the last one.
+func exportAudit(ctx context.Context, f api.AuditService, filter api.AuditFilter, w io.Writer) (n int, head string, err error) {
+	for e, err := range api.Each(ctx, f.Audit, filter) {
+		var line []byte
+		if err == nil {
+			line, err = audit.Line(e)
+		}
+		if err == nil {
+			_, err = w.Write(line)
+		}
+		if err != nil {
+			return n, head, err
+		}
+		n, head = n+1, e.Hash
+	}
+	return n, head, nil
 }

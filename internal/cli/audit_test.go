@@ -19,10 +19,10 @@ type flakyFleet struct {
 	calls int
 }
 
-func (r *flakyFleet) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
+func (r *flakyFleet) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEntry], error) {
 	if r.calls++; f.Wait > 0 && r.calls%2 == 0 {
 		r.appendAudit("disable", fmt.Sprintf("registration/%d", r.calls))
-		return nil, api.Problemf(api.CodeUnavailable, "the control plane is starting")
+		return api.Page[api.AuditEntry]{}, api.Problemf(api.CodeUnavailable, "the control plane is starting")
 	}
 	if r.calls > 8 {
 		r.idle()

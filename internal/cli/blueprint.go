@@ -39,10 +39,15 @@ func (a *app) blueprintLs() *cobra.Command {
   muster blueprint ls --before 41   # blueprints older than number 41`,
 		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			bs, err := f.Blueprints(c.Context(), before, limit)
+			filter := api.BlueprintFilter{Paging: api.Paging{Limit: limit}}
+			if before != 0 {
+				filter.After = strconv.FormatInt(before, 10)
+			}
+			page, err := f.Blueprints(c.Context(), filter)
 			if err != nil {
 				return err
 			}
+			bs := page.Items
 			return a.printResult(nonNil(bs), func(w io.Writer) {
 				if len(bs) == 0 {
 					fmt.Fprintln(a.stderr, "no blueprints found; the first is created when you add a module")
@@ -57,7 +62,7 @@ func (a *app) blueprintLs() *cobra.Command {
 		}),
 	}
 	numberVar(c.Flags(), &before, "before", 0, 1, maxSeq, "list only blueprints older than this number")
-	numberVar(c.Flags(), &limit, "limit", limit, 1, 1000, "maximum number of blueprints to list")
+	numberVar(c.Flags(), &limit, "limit", limit, 1, api.MaxPageSize, "maximum number of blueprints to list")
 	return c
 }
 
@@ -89,16 +94,13 @@ func (a *app) blueprintShow() *cobra.Command {
 	}
 }
 
-// maxBlueprintSearch is how many recent blueprints are searched for an ID prefix.
-const maxBlueprintSearch = 1000
-
 // findBlueprint expands an ID prefix. Numbers, "target" and the empty string are
 // returned unchanged for the server to resolve.
 func findBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if _, err := strconv.ParseInt(ref, 10, 64); err == nil || ref == "" || ref == "target" {
 		return ref, nil
 	}
-	return findByIDPrefix("blueprint", "muster blueprint ls", ref, func() ([]api.BlueprintEntry, error) { return f.Blueprints(ctx, 0, maxBlueprintSearch) },
+	return findByIDPrefix("blueprint", "muster blueprint ls", ref, func() ([]api.BlueprintEntry, error) { return api.All(ctx, f.Blueprints, api.BlueprintFilter{}) },
 		func(b api.BlueprintEntry) string { return b.ID })
 }
 

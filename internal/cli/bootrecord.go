@@ -50,7 +50,7 @@ func (a *app) bootLs() *cobra.Command {
   muster boot ls --state discovered`,
 		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			rs, err := allBootRecords(c.Context(), f, state)
+			rs, err := api.All(c.Context(), f.BootRecords, api.BootFilter{State: state})
 			if err != nil {
 				return err
 			}

@@ -134,7 +134,7 @@ nodes must have the same value of that label, so muster works on one rack at a t
 // warnAboutUnlabeledNodes warns if nodes lack the budget's domain label. The budget has
 // been set, so a failure to check is not the command's failure.
 func (a *app) warnAboutUnlabeledNodes(ctx context.Context, f api.Fleet, label string) {
-	nodes, err := f.Nodes(ctx)
+	nodes, err := api.All(ctx, f.Nodes, api.NodeFilter{})
 	if err != nil {
 		return
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -74,7 +75,7 @@ func (a *app) claimLs() *cobra.Command {
 				}
 				f.NodeID = n.ID
 			}
-			cs, err := fl.Claims(c.Context(), f)
+			cs, err := api.All(c.Context(), fl.Claims, f)
 			if err != nil {
 				return err
 			}
@@ -175,7 +176,9 @@ func findNodeOrDisk(ctx context.Context, f fleet, ref string) (nodeID, diskID st
 
 // findClaim resolves the ID or ID prefix of a workload claim.
 func findClaim(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return findByIDPrefix("claim", "muster claim ls --ended", ref, func() ([]api.Claim, error) { return f.Claims(ctx, api.ClaimFilter{Ended: true}) },
+	return findByIDPrefix("claim", "muster claim ls --ended", ref, func() ([]api.Claim, error) {
+		return api.All(ctx, f.Claims, api.ClaimFilter{Ended: true, Search: strings.TrimSpace(ref)})
+	},
 		func(c api.Claim) string { return c.ID })
 }
 

@@ -11,13 +11,14 @@ import (
 
 const claimWeb1 = "019add0c-7b00-7000-8000-0000000000c1"
 
-func (m *fakeFleet) Claims(_ context.Context, f api.ClaimFilter) (all []api.Claim, _ error) {
+func (m *fakeFleet) Claims(_ context.Context, f api.ClaimFilter) (api.Page[api.Claim], error) {
+	var all []api.Claim
 	for _, c := range m.claims {
 		if (f.Ended || c.Live()) && (f.Holder == "" || f.Holder == c.Holder) {
 			all = append(all, c)
 		}
 	}
-	return all, m.checkAvailable()
+	return api.Page[api.Claim]{Items: all}, m.checkAvailable()
 }
 
 func (m *fakeFleet) claim(id string) (*api.Claim, error) {

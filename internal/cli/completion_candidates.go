@@ -70,7 +70,7 @@ func completeFixed[S ~string](all []S) completer {
 // completeMachines completes the UUIDs, hostnames and serial numbers of the machines
 // that the command accepts.
 func completeMachines(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
-	rs, err := allRegistrations(ctx, f, "")
+	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
 	accepted := now.allowedStates(lifecycle.Registrations)
 	var words []string
 	for _, r := range rs {
@@ -97,7 +97,7 @@ func aliasCandidates(what string, names ...string) (words []string) {
 // completeNodes completes the nodes that the command accepts. Hostnames and serial
 // numbers refer to a machine's newest node.
 func completeNodes(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
-	ns, err := f.Nodes(ctx)
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{})
 	accepted := now.allowedStates(lifecycle.Nodes)
 	var words []string
 	for _, n := range ns {
@@ -113,7 +113,7 @@ func completeNodes(ctx context.Context, f fleet, now completionRequest) ([]strin
 }
 
 func completeDisks(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
-	ds, err := f.Disks(ctx)
+	ds, err := api.All(ctx, f.Disks, api.DiskFilter{})
 	accepted := now.allowedStates(lifecycle.Disks)
 	var words []string
 	for _, d := range ds {
@@ -145,7 +145,7 @@ func completeUnadoptedDisks(ctx context.Context, f fleet, now completionRequest)
 	if err != nil {
 		return nil, err
 	}
-	ds, err := f.UnadoptedDisks(ctx)
+	ds, err := api.All(ctx, f.UnadoptedDisks, api.UnadoptedDiskFilter{})
 	var words []string
 	for _, d := range ds {
 		if d.NodeID == n.ID && d.Refused == "" {
@@ -173,7 +173,7 @@ func completeSurveyedDisks(ctx context.Context, f fleet, now completionRequest) 
 }
 
 func completeNICs(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
-	rs, err := allBootRecords(ctx, f, "")
+	rs, err := api.All(ctx, f.BootRecords, api.BootFilter{})
 	accepted := now.allowedStates(lifecycle.BootRecords)
 	if now.command.Name() == "set" { // "set" accepts records in any state.
 		accepted = nil
@@ -190,7 +190,7 @@ func completeNICs(ctx context.Context, f fleet, now completionRequest) ([]string
 // completeHardware completes the machines whose identity conflict the command can
 // resolve.
 func completeHardware(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
-	ms, err := allMachines(ctx, f, "")
+	ms, err := api.All(ctx, f.Machines, api.MachineFilter{})
 	var words []string
 	for _, m := range ms {
 		if now.allowedStates(lifecycle.Machines) != nil && !slices.Contains(m.Actions, now.command.Name()) {
@@ -203,7 +203,7 @@ func completeHardware(ctx context.Context, f fleet, now completionRequest) ([]st
 }
 
 func completeExpected(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
-	xs, err := f.ExpectedMachines(ctx)
+	xs, err := api.All(ctx, f.ExpectedMachines, api.ExpectedMachineFilter{})
 	var words []string
 	for _, x := range xs {
 		words = append(words, sanitize(inventory.ExpectedName(x.ExpectedRow))+"\t"+sanitize(inventory.ExpectedEvidence(x.ExpectedRow)))
@@ -212,7 +212,7 @@ func completeExpected(ctx context.Context, f fleet, _ completionRequest) ([]stri
 }
 
 func completeImages(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
-	is, err := f.Images(ctx)
+	is, err := api.All(ctx, f.Images, api.ImageFilter{})
 	var words []string
 	for _, i := range is {
 		words = append(words, i.Name+"\t"+i.Comment)
@@ -230,7 +230,7 @@ func completeBooters(ctx context.Context, f fleet, _ completionRequest) ([]strin
 }
 
 func completeKeys(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
-	ks, err := f.Keys(ctx)
+	ks, err := api.All(ctx, f.Keys, api.KeyFilter{})
 	var words []string
 	for _, k := range ks {
 		if now.command.Name() != "rotate" || k.Scope != api.ScopeAgent { // Agent keys cannot be rotated by an operator.
@@ -241,7 +241,7 @@ func completeKeys(ctx context.Context, f fleet, now completionRequest) ([]string
 }
 
 func completeTokens(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
-	ts, err := f.EnrollmentTokens(ctx)
+	ts, err := api.All(ctx, f.EnrollmentTokens, api.EnrollmentTokenFilter{})
 	var words []string
 	for _, t := range ts {
 		if t.State == api.TokenUnused {
@@ -270,7 +270,7 @@ func completeProviders(ctx context.Context, f fleet, _ completionRequest) ([]str
 }
 
 func completeClaims(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
-	cs, err := f.Claims(ctx, api.ClaimFilter{Ended: now.isReadOnly()})
+	cs, err := api.All(ctx, f.Claims, api.ClaimFilter{Ended: now.isReadOnly()})
 	var words []string
 	for _, c := range cs {
 		words = append(words, c.ID+"\t"+sanitize(c.Holder)+" on "+api.ShortID(firstNonEmpty(c.DiskID, c.NodeID)))
@@ -279,7 +279,7 @@ func completeClaims(ctx context.Context, f fleet, now completionRequest) ([]stri
 }
 
 func completeHolders(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
-	cs, err := f.Claims(ctx, api.ClaimFilter{Ended: true})
+	cs, err := api.All(ctx, f.Claims, api.ClaimFilter{Ended: true})
 	seen := map[string]bool{}
 	for _, c := range cs {
 		seen[sanitize(c.Holder)] = true
@@ -288,7 +288,7 @@ func completeHolders(ctx context.Context, f fleet, _ completionRequest) ([]strin
 }
 
 func completeModules(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
-	vs, err := f.Modules(ctx)
+	vs, err := api.All(ctx, f.Modules, api.ModuleFilter{})
 	var words []string
 	for _, v := range vs {
 		if leaves := now.command.Name() == "rm" || now.command.Name() == "plan"; v.Desired || !leaves {
@@ -300,7 +300,7 @@ func completeModules(ctx context.Context, f fleet, now completionRequest) ([]str
 
 // completeRollouts completes the modules and IDs of the latest rollouts.
 func completeRollouts(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
-	all, err := f.Rollouts(ctx, api.RolloutFilter{})
+	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{})
 	var words []string
 	seen := map[string]bool{}
 	for _, r := range all {
@@ -317,7 +317,7 @@ func completeVersions(ctx context.Context, f fleet, now completionRequest) ([]st
 	if len(now.args) == 0 {
 		return nil, nil
 	}
-	vs, err := f.Module(ctx, now.args[0])
+	vs, err := api.All(ctx, f.ModuleVersions, api.ModuleVersionFilter{Module: now.args[0]})
 	var words []string
 	for _, v := range vs {
 		is := "added by " + sanitize(v.AddedBy)
@@ -340,7 +340,7 @@ func completeShipped(context.Context, fleet, completionRequest) ([]string, error
 }
 
 func completePlacements(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
-	ps, err := allPlacements(ctx, f, api.PlacementFilter{})
+	ps, err := api.All(ctx, f.Placements, api.PlacementFilter{})
 	var words []string
 	for _, p := range ps {
 		if p.Name != "" {
@@ -352,9 +352,9 @@ func completePlacements(ctx context.Context, f fleet, _ completionRequest) ([]st
 }
 
 func completeBlueprints(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
-	bs, err := f.Blueprints(ctx, 0, 50)
+	recent, err := f.Blueprints(ctx, api.BlueprintFilter{Paging: api.Paging{Limit: 50}})
 	words := []string{"target\tthe blueprint being applied"}
-	for _, b := range bs {
+	for _, b := range recent.Items {
 		words = append(words, strconv.FormatInt(b.Number, 10)+"\t"+sanitize(b.Reason))
 	}
 	return words, err
@@ -402,13 +402,13 @@ func completeLabels(ctx context.Context, f fleet, now completionRequest) ([]stri
 		}
 	}
 	if now.command.Parent().Name() == "disk" && now.command.Name() != "adopt" {
-		ds, err := f.Disks(ctx)
+		ds, err := api.All(ctx, f.Disks, api.DiskFilter{})
 		for _, d := range ds {
 			note(d.Labels)
 		}
 		return slices.Sorted(maps.Keys(seen)), err
 	}
-	ns, err := f.Nodes(ctx)
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{})
 	for _, n := range ns {
 		note(n.Labels)
 	}
@@ -436,7 +436,7 @@ func completeSubjects(ctx context.Context, f fleet, now completionRequest) ([]st
 }
 
 func completeSharedValues(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
-	ss, err := f.SharedIdentities(ctx)
+	ss, err := api.All(ctx, f.SharedIdentities, api.SharedIdentityFilter{})
 	var words []string
 	for _, s := range ss {
 		if string(s.Kind) == now.args[0] && s.AddedBy != "" {

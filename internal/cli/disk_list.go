@@ -11,13 +11,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 )
 
 // findDisk resolves a disk ID, ID prefix or serial number. If several disks match, it
 // prefers those in service.
 func findDisk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
-	ds, err := f.Disks(ctx)
+	ds, err := api.All(ctx, f.Disks, api.DiskFilter{Search: strings.TrimSpace(ref)})
 	if err != nil {
 		return api.NodeDisk{}, err
 	}
@@ -27,7 +26,7 @@ func findDisk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error
 		if d.ID == low {
 			return d, nil
 		}
-		if low != "" && strings.ToLower(d.Disk.Serial) == low || len(low) >= minPrefixLen && strings.HasPrefix(d.ID, low) {
+		if low != "" && strings.ToLower(d.Disk.Serial) == low || len(low) >= api.MinIDPrefix && strings.HasPrefix(d.ID, low) {
 			found = append(found, d)
 		}
 	}
@@ -49,6 +48,7 @@ func findDisk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error
 
 func (a *app) diskLs() *cobra.Command {
 	var labels []string
+	var node, search string
 	var all, unadopted bool
 	c := &cobra.Command{
 		Use:   "ls",
@@ -58,38 +58,50 @@ func (a *app) diskLs() *cobra.Command {
   muster disk ls --unadopted`,
 		Args: exactArgs(),
 		PreRunE: func(*cobra.Command, []string) error {
-			if unadopted && (all || len(labels) > 0) {
-				return usagef("--unadopted cannot be used with --all or --label")
+			if unadopted && (all || len(labels) > 0 || search != "") {
+				return usagef("--unadopted cannot be used with --all, --label or --search")
 			}
 			return nil
 		},
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			if unadopted {
-				ds, err := f.UnadoptedDisks(c.Context())
+			filter := api.DiskFilter{Selector: strings.Join(labels, ","), Search: search}
+			if _, err := parseLabelFilter(labels); err != nil {
+				return err
+			}
+			if node != "" {
+				n, err := findNode(c.Context(), f, node)
 				if err != nil {
 					return err
 				}
-				return a.printResult(nonNil(ds), func(w io.Writer) { a.printUnadoptedDisks(w, ds) })
+				filter.NodeID = n.ID
 			}
-			want, err := parseLabelFilter(labels)
+			if unadopted {
+				ds, err := api.All(c.Context(), f.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: filter.NodeID})
+				if err != nil {
+					return err
+				}
+				return a.printResult(ds, func(w io.Writer) { a.printUnadoptedDisks(w, ds) })
+			}
+			if !all {
+				filter.State = api.DiskInService
+			}
+			ds, err := api.All(c.Context(), f.Disks, filter)
 			if err != nil {
 				return err
 			}
-			ds, err := f.Disks(c.Context())
-			if err != nil {
-				return err
-			}
-			ds = slices.DeleteFunc(ds, func(d api.NodeDisk) bool { return !module.Selects(want, d.Labels) })
-			hidden := len(ds)
-			ds = slices.DeleteFunc(ds, func(d api.NodeDisk) bool { return !all && d.State == api.DiskDecommissioned })
-			hidden -= len(ds)
-			return a.printResult(nonNil(ds), func(w io.Writer) {
-				a.printFleetDisks(w, ds, a.nodeTitler(c.Context(), f))
-				a.printHiddenCount(hidden, "disk")
+			return a.printResult(ds, func(w io.Writer) {
+				a.printFleetDisks(w, ds)
+				if !all {
+					filter.State = api.DiskDecommissioned
+					hidden, _ := api.All(c.Context(), f.Disks, filter)
+					a.printHiddenCount(len(hidden), "disk")
+				}
 			})
 		}),
 	}
 	c.Flags().StringArrayVar(&labels, "label", nil, "filter by label, as key=value (repeatable)")
+	c.Flags().StringVar(&node, "node", "", "filter by node")
+	c.Flags().StringVar(&search, "search", "", "filter by text in the ID, serial number, model, path or node name")
 	c.Flags().BoolVar(&all, "all", false, "include decommissioned ones")
 	c.Flags().BoolVar(&unadopted, "unadopted", false, "list disks that nodes report but that have not been adopted")
 	return c
@@ -110,18 +122,19 @@ func formatPoolMembership(d api.NodeDisk) string {
 	return "-"
 }
 
-func (a *app) printFleetDisks(w io.Writer, ds []api.NodeDisk, title func(string) string) {
+func (a *app) printFleetDisks(w io.Writer, ds []api.NodeDisk) {
 	if len(ds) == 0 {
 		fmt.Fprintln(a.stderr, "no disks found")
 		return
 	}
+	title := func(d api.NodeDisk) string { return listedNodeTitle(d.NodeID, d.NodeName) }
 	ds = slices.Clone(ds)
 	slices.SortStableFunc(ds, func(x, y api.NodeDisk) int { // Sort in physical order: by node, then by path.
-		return cmp.Or(strings.Compare(title(x.NodeID), title(y.NodeID)), strings.Compare(x.Disk.Path, y.Disk.Path), strings.Compare(x.Disk.Serial, y.Disk.Serial))
+		return cmp.Or(strings.Compare(title(x), title(y)), strings.Compare(x.Disk.Path, y.Disk.Path), strings.Compare(x.Disk.Serial, y.Disk.Serial))
 	})
 	rows := make([][]string, len(ds))
 	for i, d := range ds {
-		rows[i] = []string{d.ID, title(d.NodeID), orDash(d.Disk.Path), orDash(d.Disk.Serial), formatSize(d.Disk.Size), formatPoolMembership(d), formatDiskPolicy(d), a.formatDiskState(d), orDash(formatLabels(d.Labels)),
+		rows[i] = []string{d.ID, title(d), orDash(d.Disk.Path), orDash(d.Disk.Serial), formatSize(d.Disk.Size), formatPoolMembership(d), formatDiskPolicy(d), a.formatDiskState(d), orDash(formatLabels(d.Labels)),
 			orDash(d.Disk.Vendor), orDash(d.Disk.Model), orDash(d.Disk.WWN)}
 	}
 	a.printWideTable(w, []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS", "VENDOR", "MODEL", "WWN"}, 3, rows)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -76,7 +77,7 @@ func (a *app) tokenLs() *cobra.Command {
 		Example: "  muster token ls",
 		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			ts, err := f.EnrollmentTokens(c.Context())
+			ts, err := api.All(c.Context(), f.EnrollmentTokens, api.EnrollmentTokenFilter{})
 			if err != nil {
 				return err
 			}
@@ -101,7 +102,9 @@ func (a *app) tokenLs() *cobra.Command {
 
 // findEnrollmentToken resolves a token ID or ID prefix.
 func findEnrollmentToken(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return findByIDPrefix("enrollment token", "muster token ls", ref, func() ([]api.EnrollmentToken, error) { return f.EnrollmentTokens(ctx) },
+	return findByIDPrefix("enrollment token", "muster token ls", ref, func() ([]api.EnrollmentToken, error) {
+		return api.All(ctx, f.EnrollmentTokens, api.EnrollmentTokenFilter{Search: strings.TrimSpace(ref)})
+	},
 		func(t api.EnrollmentToken) string { return t.ID })
 }
 

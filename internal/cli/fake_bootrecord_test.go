@@ -7,14 +7,14 @@ import (
 	"muster.internal/api"
 )
 
-func (m *fakeFleet) BootRecords(_ context.Context, f api.BootFilter) ([]api.BootRecord, error) {
+func (m *fakeFleet) BootRecords(_ context.Context, f api.BootFilter) (api.Page[api.BootRecord], error) {
 	var out []api.BootRecord
 	for _, mac := range sortedKeys(m.recs) {
-		if r := m.recs[mac]; mac > f.After && (f.State == "" || r.State == f.State) {
+		if r := m.recs[mac]; f.State == "" || r.State == f.State {
 			out = append(out, *r)
 		}
 	}
-	return out, m.checkAvailable()
+	return api.Page[api.BootRecord]{Items: out}, m.checkAvailable()
 }
 
 func (m *fakeFleet) findBootRecord(mac string) *api.BootRecord {

@@ -140,10 +140,6 @@ func (m *fakeFleet) NodeOwned(_ context.Context, id string) (api.NodeOwned, erro
 	}}, nil
 }
 
-func (m *fakeFleet) FleetHealth(context.Context) (api.FleetHealth, error) {
-	return api.FleetHealth{}, m.checkAvailable()
-}
-
 func (m *fakeFleet) NodeHealth(_ context.Context, id string) (api.NodeHealth, error) {
 	if _, err := m.node(id); err != nil {
 		return api.NodeHealth{}, err

@@ -35,8 +35,8 @@ func (m *fakeFleet) CloseWindow(_ context.Context, k api.WindowKind) error {
 	return m.checkAvailable()
 }
 
-func (m *fakeFleet) EnrollmentTokens(context.Context) ([]api.EnrollmentToken, error) {
-	return m.tokens, m.checkAvailable()
+func (m *fakeFleet) EnrollmentTokens(context.Context, api.EnrollmentTokenFilter) (api.Page[api.EnrollmentToken], error) {
+	return api.Page[api.EnrollmentToken]{Items: m.tokens}, m.checkAvailable()
 }
 
 func (m *fakeFleet) IssueEnrollmentToken(_ context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {

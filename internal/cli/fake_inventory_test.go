@@ -52,17 +52,17 @@ func (m *fakeFleet) DiffInventory(ctx context.Context, id string, from, to int64
 		{Part: "bios", Change: "changed", Name: "the firmware", Field: "version", From: "2.7", To: "2.8.1"}}}, nil
 }
 
-func (m *fakeFleet) UnadoptedMachines(context.Context) ([]api.UnadoptedMachine, error) {
+func (m *fakeFleet) UnadoptedMachines(context.Context, api.UnadoptedMachineFilter) (api.Page[api.UnadoptedMachine], error) {
 	r := m.regs[uuidBare]
-	return []api.UnadoptedMachine{{ServerUUID: r.ServerUUID, Vendor: r.Manufacturer, Part: r.Product, Serial: r.Serial, State: string(r.State), LastSeen: r.LastSeen, Next: "muster registration approve-setup"}}, m.checkAvailable()
+	return api.Page[api.UnadoptedMachine]{Items: []api.UnadoptedMachine{{ServerUUID: r.ServerUUID, Vendor: r.Manufacturer, Part: r.Product, Serial: r.Serial, State: string(r.State), LastSeen: r.LastSeen, Next: "muster registration approve-setup"}}}, m.checkAvailable()
 }
 
-func (m *fakeFleet) UnadoptedDisks(context.Context) ([]api.UnadoptedDisk, error) {
+func (m *fakeFleet) UnadoptedDisks(context.Context, api.UnadoptedDiskFilter) (api.Page[api.UnadoptedDisk], error) {
 	all := []api.UnadoptedDisk{{NodeID: m.nodes[0].ID, Hostname: "web1", Disk: m.hardware().Disks[1], Refused: "it holds ext4 data"}}
 	if m.spare {
 		all = append(all, api.UnadoptedDisk{NodeID: m.nodes[0].ID, Disk: api.HardwareDisk{Disk: api.Disk{Path: "/dev/sdy", Serial: "PHLJ9 B"}}})
 	}
-	return all, m.checkAvailable()
+	return api.Page[api.UnadoptedDisk]{Items: all}, m.checkAvailable()
 }
 
 func (m *fakeFleet) AdoptDisk(_ context.Context, id string, a api.AdoptDiskRequest) (d api.AdoptedDisk, err error) {

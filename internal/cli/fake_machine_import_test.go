@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-func (m *fakeFleet) ExpectedMachines(context.Context) ([]api.ExpectedMachine, error) {
-	return m.expected, m.checkAvailable()
+func (m *fakeFleet) ExpectedMachines(context.Context, api.ExpectedMachineFilter) (api.Page[api.ExpectedMachine], error) {
+	return api.Page[api.ExpectedMachine]{Items: m.expected}, m.checkAvailable()
 }
 
 func (m *fakeFleet) ImportMachines(_ context.Context, i api.MachineImport) (out api.ImportedMachines, err error) {

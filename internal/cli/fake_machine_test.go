@@ -26,11 +26,11 @@ func (m *fakeFleet) machines() []api.Machine {
 		Reason: "the UUID is the same, but the serial number differs", LastSeen: noon}}
 }
 
-func (m *fakeFleet) Machines(_ context.Context, f api.MachineFilter) ([]api.Machine, error) {
+func (m *fakeFleet) Machines(_ context.Context, f api.MachineFilter) (api.Page[api.Machine], error) {
 	ms := slices.DeleteFunc(m.machines(), func(n api.Machine) bool {
-		return f.State != "" && n.State != f.State || n.ID <= f.After
+		return f.State != "" && n.State != f.State
 	})
-	return ms, m.checkAvailable()
+	return api.Page[api.Machine]{Items: ms}, m.checkAvailable()
 }
 
 func (m *fakeFleet) Machine(_ context.Context, id string) (api.Machine, error) {
@@ -55,8 +55,8 @@ func (m *fakeFleet) TransitionMachine(ctx context.Context, id string, e api.Even
 	return n, nil
 }
 
-func (m *fakeFleet) SharedIdentities(context.Context) ([]api.SharedIdentity, error) {
-	return append([]api.SharedIdentity{{Kind: api.SharedUUID, Value: "00020003-0004-0005-0006-000700080009", Vendor: "AMI", Comment: "in captures", Builtin: true}}, m.shared...), m.checkAvailable()
+func (m *fakeFleet) SharedIdentities(context.Context, api.SharedIdentityFilter) (api.Page[api.SharedIdentity], error) {
+	return api.Page[api.SharedIdentity]{Items: append([]api.SharedIdentity{{Kind: api.SharedUUID, Value: "00020003-0004-0005-0006-000700080009", Vendor: "AMI", Comment: "in captures", Builtin: true}}, m.shared...)}, m.checkAvailable()
 }
 
 func (m *fakeFleet) AddSharedIdentity(_ context.Context, s api.SharedIdentity) (api.SharedIdentity, error) {

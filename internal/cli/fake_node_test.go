@@ -111,9 +111,17 @@ func (m *fakeFleet) disk(id string) (api.NodeDisk, error) {
 	return api.NodeDisk{ID: id, NodeID: m.nodes[0].ID, Disk: bareDisks()[0], Member: true, Policy: api.DiskPolicyInService, State: api.DiskInService, Labels: m.diskLabels}, m.checkAvailable()
 }
 
-func (m *fakeFleet) Disks(context.Context) ([]api.NodeDisk, error) {
+func (m *fakeFleet) Disks(_ context.Context, f api.DiskFilter) (api.Page[api.NodeDisk], error) {
 	d, err := m.disk(diskWeb1)
-	return []api.NodeDisk{d}, err
+	d.NodeName = m.nodes[0].Hostname
+	return filterDisks([]api.NodeDisk{d}, f), err
+}
+
+func filterDisks(all []api.NodeDisk, f api.DiskFilter) api.Page[api.NodeDisk] {
+	want, _ := api.ParseSelector(f.Selector)
+	return pageOf(slices.DeleteFunc(slices.Clone(all), func(d api.NodeDisk) bool {
+		return !module.Selects(want, d.Labels) || f.State != "" && d.State != f.State
+	}), f.Paging)
 }
 
 func (m *fakeFleet) LabelDisk(_ context.Context, id string, c api.LabelChange) (api.NodeDisk, error) {

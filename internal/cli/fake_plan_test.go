@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"muster.internal/api"
@@ -113,7 +114,8 @@ func (m *fakeFleet) setDesired(at int, want bool) api.ModuleVersion {
 	return m.plan.versions[at]
 }
 
-func (m *fakeFleet) Modules(context.Context) (all []api.ModuleVersion, err error) {
+func (m *fakeFleet) Modules(context.Context, api.ModuleFilter) (api.Page[api.ModuleVersion], error) {
+	var all []api.ModuleVersion
 	for _, v := range m.plan.versions {
 		v.Document = nil
 		i := slices.IndexFunc(all, func(o api.ModuleVersion) bool { return o.Name == v.Name })
@@ -123,23 +125,24 @@ func (m *fakeFleet) Modules(context.Context) (all []api.ModuleVersion, err error
 			all[i] = v
 		}
 	}
-	return all, m.checkAvailable()
+	return api.Page[api.ModuleVersion]{Items: all}, m.checkAvailable()
 }
 
-func (m *fakeFleet) Module(_ context.Context, name string) (all []api.ModuleVersion, err error) {
+func (m *fakeFleet) ModuleVersions(_ context.Context, f api.ModuleVersionFilter) (api.Page[api.ModuleVersion], error) {
+	var all []api.ModuleVersion
 	for _, v := range m.plan.versions {
-		if v.Name == name {
+		if v.Name == f.Module {
 			all = append(all, v)
 		}
 	}
 	if len(all) == 0 {
-		return nil, api.Problemf(api.CodeNotFound, "there is no module %q", name)
+		return api.Page[api.ModuleVersion]{}, api.Problemf(api.CodeNotFound, "there is no module %q", f.Module)
 	}
-	return all, m.checkAvailable()
+	return api.Page[api.ModuleVersion]{Items: all}, m.checkAvailable()
 }
 
 func (m *fakeFleet) SetDesiredVersion(ctx context.Context, name string, version int64, _ ...string) (api.ModuleVersion, error) {
-	if _, err := m.Module(ctx, name); err != nil {
+	if _, err := api.All(ctx, m.ModuleVersions, api.ModuleVersionFilter{Module: name}); err != nil {
 		return api.ModuleVersion{}, err
 	}
 	for i, v := range m.plan.versions {
@@ -151,7 +154,7 @@ func (m *fakeFleet) SetDesiredVersion(ctx context.Context, name string, version 
 }
 
 func (m *fakeFleet) RemoveModule(ctx context.Context, name string, _ ...string) error {
-	if _, err := m.Module(ctx, name); err != nil {
+	if _, err := api.All(ctx, m.ModuleVersions, api.ModuleVersionFilter{Module: name}); err != nil {
 		return err
 	}
 	if api.IsDryRun(ctx) {
@@ -166,13 +169,15 @@ func (m *fakeFleet) RemoveModule(ctx context.Context, name string, _ ...string) 
 	return m.checkAvailable()
 }
 
-func (m *fakeFleet) Blueprints(_ context.Context, before int64, limit int) (all []api.BlueprintEntry, err error) {
+func (m *fakeFleet) Blueprints(_ context.Context, f api.BlueprintFilter) (api.Page[api.BlueprintEntry], error) {
+	before, _ := strconv.ParseInt(f.After, 10, 64)
+	var all []api.BlueprintEntry
 	for i := len(m.plan.blueprints) - 1; i >= 0; i-- {
-		if b := m.plan.blueprints[i].BlueprintEntry; (before == 0 || b.Number < before) && len(all) < limit {
+		if b := m.plan.blueprints[i].BlueprintEntry; (before == 0 || b.Number < before) && len(all) < f.Limit {
 			all = append(all, b)
 		}
 	}
-	return all, m.checkAvailable()
+	return api.Page[api.BlueprintEntry]{Items: all}, m.checkAvailable()
 }
 
 func (m *fakeFleet) Blueprint(_ context.Context, ref string) (api.BlueprintDetail, error) {
@@ -235,29 +240,30 @@ func (m *fakeFleet) PruneBlueprints(_ context.Context, p api.BlueprintPrune) (ap
 	return api.BlueprintsPruned{Deleted: int64(n)}, m.checkAvailable()
 }
 
-func (m *fakeFleet) Placements(_ context.Context, f api.PlacementFilter) (all []api.PlacementRecord, err error) {
+func (m *fakeFleet) Placements(_ context.Context, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
+	var all []api.PlacementRecord
 	if f.State != "" && f.State != api.PlacementAny && !slices.Contains(api.PlacementStates, f.State) {
-		return nil, api.Invalid("state", "%q is none of %s and any", f.State, strings.Join(toStrings(api.PlacementStates), ", "))
+		return api.Page[api.PlacementRecord]{}, api.Invalid("state", "%q is none of %s and any", f.State, strings.Join(toStrings(api.PlacementStates), ", "))
 	}
 	b, err := m.Blueprint(context.Background(), "target")
 	if err != nil {
-		return nil, m.checkAvailable()
+		return api.Page[api.PlacementRecord]{}, m.checkAvailable()
 	}
 	for _, n := range b.Blueprint.Nodes {
 		for _, p := range n.Placements {
-			r := api.PlacementRecord{Placement: p.Placement, NodeID: n.ID, Name: p.Name, Version: p.Version, Disk: p.Disk, CreatedAt: noon, ChangedAt: noon, NodeHeld: m.nodes[0].Held}
-			if p.ID > f.After && (f.Node == "" || f.Node == n.ID) && (f.Module == "" || f.Module == p.Module) &&
+			r := api.PlacementRecord{Placement: p.Placement, NodeID: n.ID, Name: p.Name, Version: p.Version, Disk: p.Disk, CreatedAt: noon, ChangedAt: noon, NodeHeld: m.nodes[0].Held, NodeName: m.nodes[0].Hostname}
+			if (f.Node == "" || f.Node == n.ID) && (f.Module == "" || f.Module == p.Module) &&
 				(f.State == p.State || f.State == api.PlacementAny || f.State == "" && p.Declared()) {
 				all = append(all, r)
 			}
 		}
 	}
 	slices.SortFunc(all, func(a, b api.PlacementRecord) int { return strings.Compare(a.ID, b.ID) })
-	return all, m.checkAvailable()
+	return api.Page[api.PlacementRecord]{Items: all}, m.checkAvailable()
 }
 
 func (m *fakeFleet) Placement(ctx context.Context, id string) (api.PlacementDetail, error) {
-	all, _ := m.Placements(ctx, api.PlacementFilter{State: api.PlacementAny})
+	all, _ := api.All(ctx, m.Placements, api.PlacementFilter{State: api.PlacementAny})
 	for _, r := range all {
 		if r.ID != id {
 			continue
@@ -276,13 +282,14 @@ func (m *fakeFleet) Placement(ctx context.Context, id string) (api.PlacementDeta
 	return api.PlacementDetail{}, api.Problemf(api.CodeNotFound, "there is no placement %q", id)
 }
 
-func (m *fakeFleet) HookCalls(_ context.Context, f api.HookFilter) (all []api.HookCall, err error) {
+func (m *fakeFleet) HookCalls(_ context.Context, f api.HookFilter) (api.Page[api.HookCall], error) {
+	var all []api.HookCall
 	for _, c := range m.plan.hooks {
-		if c.ID > f.After && (f.State == "" || f.State == c.State) {
+		if f.State == "" || f.State == c.State {
 			all = append(all, c)
 		}
 	}
-	return all, m.checkAvailable()
+	return api.Page[api.HookCall]{Items: all}, m.checkAvailable()
 }
 
 func (m *fakeFleet) Plan(_ context.Context, w api.WhatIf) (api.PlanPreview, error) {
@@ -317,7 +324,7 @@ func (m *fakeFleet) Explain(ctx context.Context, kind api.Subject, id string) (a
 		k.Placed, node, k.DesiredVersion = &p, p.NodeID, p.Version
 		k.LastChange = &api.ExplainedChange{Number: 2, At: noon, By: "system", Reason: "planned", Lines: []api.PlanLine{{Text: p.Name + " on web1 is up"}}}
 	case api.SubjectDisk:
-		ds, err := m.Disks(ctx)
+		ds, err := api.All(ctx, m.Disks, api.DiskFilter{})
 		if err != nil {
 			return api.Explanation{}, err
 		}

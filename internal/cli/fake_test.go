@@ -7,11 +7,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -167,18 +170,18 @@ func (m *fakeFleet) CreateOperator(_ context.Context, n api.CreateOperatorReques
 	return o, nil
 }
 
-func (m *fakeFleet) Registrations(_ context.Context, f api.RegistrationFilter) ([]api.Registration, error) {
+func (m *fakeFleet) Registrations(_ context.Context, f api.RegistrationFilter) (api.Page[api.Registration], error) {
 	if f.State != "" && !slices.Contains(api.RegistrationStates, f.State) {
-		return nil, api.Invalid("state", "%q is not one of %s", f.State, strings.Join(toStrings(api.RegistrationStates), ", "))
+		return api.Page[api.Registration]{}, api.Invalid("state", "%q is not one of %s", f.State, strings.Join(toStrings(api.RegistrationStates), ", "))
 	}
 	var out []api.Registration
 	for _, uuid := range sortedKeys(m.regs) {
 		r := m.regs[uuid]
-		if uuid > f.After && (f.State == "" || r.State == f.State) && (f.Limit == 0 || len(out) < f.Limit) {
+		if f.State == "" || r.State == f.State {
 			out = append(out, *r)
 		}
 	}
-	return out, m.checkAvailable()
+	return pageOf(out, f.Paging), m.checkAvailable()
 }
 
 func (m *fakeFleet) Registration(_ context.Context, uuid string) (api.Registration, error) {
@@ -304,9 +307,18 @@ func (m *fakeFleet) DeleteRegistration(_ context.Context, uuid string) error {
 	return m.checkAvailable()
 }
 
-func (m *fakeFleet) Nodes(context.Context) ([]api.Node, error) { return m.nodes, m.checkAvailable() }
+func (m *fakeFleet) Nodes(_ context.Context, f api.NodeFilter) (api.Page[api.Node], error) {
+	want, _ := api.ParseSelector(f.Selector)
+	return pageOf(slices.DeleteFunc(slices.Clone(m.nodes), func(n api.Node) bool {
+		is := map[string]string{"policy": string(n.Policy), "state": string(n.State), "host": n.Hostname, "model": valueOrZero(m.regs[n.ServerUUID]).Product}
+		maps.Copy(is, n.Labels)
+		return !module.Selects(want, is) || f.State != "" && n.State != f.State || f.Live && n.State == api.NodeDecommissioned
+	}), f.Paging), m.checkAvailable()
+}
 
-func (m *fakeFleet) Images(context.Context) ([]api.Image, error) { return m.images, m.checkAvailable() }
+func (m *fakeFleet) Images(context.Context, api.ImageFilter) (api.Page[api.Image], error) {
+	return api.Page[api.Image]{Items: m.images}, m.checkAvailable()
+}
 
 func (m *fakeFleet) Image(_ context.Context, ref string) (api.Image, error) {
 	for _, i := range m.images {
@@ -343,7 +355,9 @@ func (m *fakeFleet) RemoveImage(ctx context.Context, name string) error {
 	return nil
 }
 
-func (m *fakeFleet) Keys(context.Context) ([]api.APIKey, error) { return m.keys, m.checkAvailable() }
+func (m *fakeFleet) Keys(context.Context, api.KeyFilter) (api.Page[api.APIKey], error) {
+	return api.Page[api.APIKey]{Items: m.keys}, m.checkAvailable()
+}
 
 func (m *fakeFleet) CreateKey(_ context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	if n.Scope == api.ScopeAgent {
@@ -368,19 +382,26 @@ func (m *fakeFleet) RevokeKey(_ context.Context, id string) error {
 	return nil
 }
 
-func (m *fakeFleet) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
+func (m *fakeFleet) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEntry], error) {
 	var out []api.AuditEntry
+	after, _ := strconv.ParseInt(f.After, 10, 64)
 	for _, e := range m.audit {
-		if e.Seq > f.After && (f.Subject == "" || e.Subject == f.Subject) && (f.Limit == 0 || len(out) < f.Limit) {
+		if e.Seq > after && (f.Subject == "" || e.Subject == f.Subject) {
 			out = append(out, e)
 		}
+	}
+	if f.NewestFirst {
+		slices.Reverse(out)
+	}
+	if len(out) > f.Limit {
+		return api.Page[api.AuditEntry]{Items: out[:f.Limit], Next: fmt.Sprint(out[f.Limit-1].Seq)}, m.checkAvailable()
 	}
 	if len(out) == 0 && f.Wait > 0 {
 		m.idle()
 		<-ctx.Done()
-		return nil, ctx.Err()
+		return api.Page[api.AuditEntry]{}, ctx.Err()
 	}
-	return out, m.checkAvailable()
+	return api.Page[api.AuditEntry]{Items: out}, m.checkAvailable()
 }
 
 func (m *fakeFleet) VerifyAudit(context.Context) (api.AuditVerdict, error) {
@@ -414,4 +435,13 @@ func (m *fakeFleet) RemoveBooter(_ context.Context, name string) error {
 
 func (m *fakeFleet) Version(context.Context) (api.Version, error) {
 	return api.Version{Version: "1.2.3", Capability: api.Capability, URL: "https://muster.test:8443"}, m.checkAvailable()
+}
+
+// pageOf returns one page of all. Its cursors are offsets.
+func pageOf[T any](all []T, p api.Paging) api.Page[T] {
+	start, _ := strconv.Atoi(p.After)
+	if end := start + p.Limit; p.Limit > 0 && end < len(all) {
+		return api.Page[T]{Items: all[start:end], Next: strconv.Itoa(end)}
+	}
+	return api.Page[T]{Items: all[start:]}
 }

@@ -16,10 +16,6 @@ type (
 		api.ModuleVersion
 		Status *api.ModuleStatus `json:"status,omitempty"`
 	}
-	nodeEntry struct {
-		api.Node
-		Status *api.NodeStatus `json:"status,omitempty"`
-	}
 	placementEntry struct {
 		api.PlacementRecord
 		api.PlacementStatus
@@ -57,7 +53,7 @@ func (a *app) formatPlacementHealth(s api.PlacementStatus) string {
 }
 
 // formatNodeHealth returns text such as "3/3" or "2/3, 1 resource failed".
-func (a *app) formatNodeHealth(n nodeEntry) string {
+func (a *app) formatNodeHealth(n api.Node) string {
 	s := valueOrZero(n.Status)
 	text := fmt.Sprintf("%d/%d", s.Healthy, s.Placements)
 	switch {

@@ -176,7 +176,7 @@ func (a *app) imageLs() *cobra.Command {
 		Example: `  muster image ls`,
 		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			is, err := f.Images(c.Context())
+			is, err := api.All(c.Context(), f.Images, api.ImageFilter{})
 			if err != nil {
 				return err
 			}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -82,7 +83,7 @@ func (a *app) keyLs() *cobra.Command {
 		Example: `  muster key ls`,
 		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			ks, err := f.Keys(c.Context())
+			ks, err := api.All(c.Context(), f.Keys, api.KeyFilter{})
 			if err != nil {
 				return err
 			}
@@ -104,7 +105,9 @@ func (a *app) keyLs() *cobra.Command {
 // findKey resolves a key ID or ID prefix. The API treats revoking an unknown key as
 // success, which would mislead an operator who mistyped the ID.
 func findKey(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return findByIDPrefix("key", "see muster key ls; the key may already be revoked", ref, func() ([]api.APIKey, error) { return f.Keys(ctx) }, func(k api.APIKey) string { return k.ID })
+	return findByIDPrefix("key", "see muster key ls; the key may already be revoked", ref, func() ([]api.APIKey, error) {
+		return api.All(ctx, f.Keys, api.KeyFilter{Search: strings.TrimSpace(ref)})
+	}, func(k api.APIKey) string { return k.ID })
 }
 
 func (a *app) keyRevoke() *cobra.Command {

@@ -54,7 +54,7 @@ const listMachinesHint = "list known and conflicting machines: muster machine ls
 // findMachine resolves ref to a machine. Machines in an identity conflict take
 // precedence over known ones, because the resolution commands apply to them.
 func findMachine(ctx context.Context, f api.Fleet, ref string) (api.Machine, error) {
-	ms, err := allMachines(ctx, f, "")
+	ms, err := api.All(ctx, f.Machines, api.MachineFilter{})
 	if err != nil {
 		return api.Machine{}, err
 	}
@@ -63,7 +63,7 @@ func findMachine(ctx context.Context, f api.Fleet, ref string) (api.Machine, err
 	uuid, _ := api.ParseUUID(ref)
 	var found []api.Machine
 	for _, m := range ms {
-		if m.ID == low || len(low) >= minPrefixLen && strings.HasPrefix(m.ID, low) || uuid != "" && api.SameUUID(m.UUID, uuid) || len(low) >= minPrefixLen && strings.HasPrefix(m.UUID, low) ||
+		if m.ID == low || len(low) >= api.MinIDPrefix && strings.HasPrefix(m.ID, low) || uuid != "" && api.SameUUID(m.UUID, uuid) || len(low) >= api.MinIDPrefix && strings.HasPrefix(m.UUID, low) ||
 			low != "" && strings.ToLower(m.Serial) == low || mac != "" && (m.BootMAC == mac || slices.Contains(m.MACs, mac)) {
 			found = append(found, m)
 		}
@@ -121,14 +121,14 @@ assigned to boot.
 		},
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
 			if unadopted {
-				ms, err := f.UnadoptedMachines(c.Context())
+				ms, err := api.All(c.Context(), f.UnadoptedMachines, api.UnadoptedMachineFilter{})
 				if err != nil {
 					return err
 				}
 				return a.printResult(nonNil(ms), func(w io.Writer) { a.printUnadoptedMachines(w, ms) })
 			}
 			if state == stateExpected {
-				xs, err := f.ExpectedMachines(c.Context())
+				xs, err := api.All(c.Context(), f.ExpectedMachines, api.ExpectedMachineFilter{})
 				if err != nil {
 					return err
 				}
@@ -141,7 +141,7 @@ assigned to boot.
 				}
 				return a.printResult(views, func(w io.Writer) { a.printMachineViews(w, views) })
 			}
-			ms, err := allMachines(c.Context(), f, state)
+			ms, err := api.All(c.Context(), f.Machines, api.MachineFilter{State: state})
 			if err != nil {
 				return err
 			}

@@ -135,7 +135,7 @@ registered, its registration, node and labels are not changed.`,
 // findExpected returns the imported machine with the given ID, hostname, serial number
 // or MAC address.
 func findExpected(ctx context.Context, f api.Fleet, ref string) (api.ExpectedMachine, error) {
-	xs, err := f.ExpectedMachines(ctx)
+	xs, err := api.All(ctx, f.ExpectedMachines, api.ExpectedMachineFilter{})
 	if err != nil {
 		return api.ExpectedMachine{}, err
 	}
@@ -167,7 +167,7 @@ func (a *app) printExpected(w io.Writer, xs []api.ExpectedMachine, titles map[st
 
 // machineTitles maps machine UUIDs to display names.
 func (a *app) machineTitles(ctx context.Context, f fleet) map[string]string {
-	rs, err := allRegistrations(ctx, f, "")
+	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
 	titles := map[string]string{}
 	for _, r := range rs {
 		if name := firstNonEmpty(r.Hostname, r.Serial); err == nil && name != "" {

@@ -26,7 +26,7 @@ func (a *app) sharedLs() *cobra.Command {
 		Example: `  muster machine shared ls`,
 		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			ss, err := f.SharedIdentities(c.Context())
+			ss, err := api.All(c.Context(), f.SharedIdentities, api.SharedIdentityFilter{})
 			if err != nil {
 				return err
 			}

@@ -12,7 +12,7 @@ import (
 // listMachineViews returns every server that matches filter.
 func listMachineViews(ctx context.Context, f api.StatusService, filter api.MachineViewFilter) ([]api.MachineView, error) {
 	views := []api.MachineView{}
-	for filter.Limit = pageSize; ; {
+	for filter.Limit = api.MaxPageSize; ; {
 		page, err := f.MachineViews(ctx, filter)
 		if err != nil {
 			return nil, err

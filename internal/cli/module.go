@@ -86,7 +86,7 @@ every placement is verified, and fails if the rollout does or the module is unhe
 			if err := a.confirmChange(c, change); err != nil {
 				return err
 			}
-			had, err := f.Modules(c.Context())
+			had, err := api.All(c.Context(), f.Modules, api.ModuleFilter{})
 			if err != nil {
 				return err
 			}
@@ -177,7 +177,7 @@ version. ROLLOUT is the state of the module's latest rollout.`,
 			if builtin {
 				return a.showShipped()
 			}
-			vs, err := f.Modules(c.Context())
+			vs, err := api.All(c.Context(), f.Modules, api.ModuleFilter{})
 			if err != nil {
 				return err
 			}
@@ -226,7 +226,7 @@ func (a *app) moduleShow() *cobra.Command {
   muster module show web --version 3 -o json > web-3.json`,
 		Args: exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
-			vs, err := f.Module(c.Context(), args[0])
+			vs, err := api.All(c.Context(), f.ModuleVersions, api.ModuleVersionFilter{Module: args[0]})
 			if err != nil {
 				return err
 			}

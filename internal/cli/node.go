@@ -4,13 +4,13 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 )
 
 func (a *app) nodeCmd() *cobra.Command {
@@ -56,7 +56,7 @@ reset and a new approval.`,
 func (a *app) nodeLs() *cobra.Command {
 	var labels []string
 	var all bool
-	var selector string
+	var selector, search string
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List nodes",
@@ -68,39 +68,33 @@ failed resources, reverted declaration or unhealthy pool.`,
   muster node ls --selector rack=r1,policy=quiesce`,
 		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			want, err := parseLabelFilter(labels)
-			if err != nil {
+			if _, err := parseLabelFilter(labels); err != nil {
 				return err
 			}
-			ns, err := f.Nodes(c.Context())
-			if err != nil {
-				return err
-			}
-			ns = slices.DeleteFunc(slices.Clone(ns), func(n api.Node) bool { return !module.Selects(want, n.Labels) })
 			filters := slices.Clone(labels)
 			if selector != "" {
-				if ns, err = selectNodes(c.Context(), f, ns, selector); err != nil {
+				if err := checkSelector(selector); err != nil {
 					return err
 				}
 				filters = append(filters, strings.Split(selector, ",")...)
 			}
-			hidden := len(ns)
-			ns = slices.DeleteFunc(ns, func(n api.Node) bool { return !all && n.State == api.NodeDecommissioned })
-			hidden -= len(ns)
+			filter := api.NodeFilter{Live: !all, Selector: strings.Join(filters, ","), Search: search, WithStatus: true}
+			ns, err := api.All(c.Context(), f.Nodes, filter)
+			if err != nil {
+				return err
+			}
+			if search != "" {
+				filters = append(filters, strconv.Quote(search))
+			}
 			tombstones, err := loadTombstones(c.Context(), f, ns)
 			if err != nil {
 				return err
 			}
-			health, err := f.FleetHealth(c.Context())
-			if err != nil {
-				return err
-			}
-			entries := make([]nodeEntry, len(ns))
-			for i, n := range ns {
-				entries[i] = nodeEntry{n, statusOf(health.Nodes, n.ID)}
-			}
-			return a.printResult(entries, func(w io.Writer) {
-				defer a.printHiddenCount(hidden, "node")
+			return a.printResult(ns, func(w io.Writer) {
+				if !all {
+					hidden, _ := api.All(c.Context(), f.Nodes, api.NodeFilter{State: api.NodeDecommissioned, Selector: filter.Selector, Search: search})
+					defer a.printHiddenCount(len(hidden), "node")
+				}
 				if len(ns) == 0 {
 					none := "no nodes found"
 					if len(filters) > 0 {
@@ -117,7 +111,7 @@ failed resources, reverted declaration or unhealthy pool.`,
 				rows := make([][]string, len(ns))
 				for i, n := range ns {
 					link := valueOrZero(n.Link)
-					rows[i] = []string{n.ID, orDash(n.Hostname), orDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), sanitize(string(n.State)) + a.heldSuffix(n.Held), a.formatLink(n), a.formatNodeHealth(entries[i]), orDash(link.Image.Name), a.relativeTime(n.LastSeen), orDash(formatLabels(n.Labels)),
+					rows[i] = []string{n.ID, orDash(n.Hostname), orDash(n.Serial), short(n.ServerUUID), formatNodePolicy(n, tombstones[n.ID]), sanitize(string(n.State)) + a.heldSuffix(n.Held), a.formatLink(n), a.formatNodeHealth(n), orDash(link.Image.Name), a.relativeTime(n.LastSeen), orDash(formatLabels(n.Labels)),
 						orDash(link.Version), fmt.Sprint(link.CurrentGeneration), orDash(n.Note)}
 				}
 				a.printWideTable(w, []string{"NODE", "HOSTNAME", "SERIAL", "UUID", "POLICY", "STATE", "AGENT", "HEALTH", "IMAGE", "SEEN", "LABELS", "VERSION", "GENERATION", "NOTE"}, 3, rows)
@@ -125,6 +119,7 @@ failed resources, reverted declaration or unhealthy pool.`,
 		}),
 	}
 	c.Flags().StringVar(&selector, "selector", "", "filter by labels or properties, KEY=VALUE[,KEY=VALUE]...")
+	c.Flags().StringVar(&search, "search", "", "filter by text in the ID, UUID, hostname or serial number")
 	c.Flags().BoolVar(&all, "all", false, "include decommissioned ones")
 	c.Flags().StringArrayVar(&labels, "label", nil, "filter by label, as key=value (repeatable)")
 	return c

@@ -85,7 +85,7 @@ func findByPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Re
 	is := func(p, s string) bool {
 		return strings.EqualFold(firstNonEmpty(p, "-"), part) && strings.EqualFold(firstNonEmpty(s, "-"), serial)
 	}
-	ms, err := allMachines(ctx, f, api.MachineConflict)
+	ms, err := api.All(ctx, f.Machines, api.MachineFilter{State: api.MachineConflict})
 	if err != nil {
 		return r, err
 	}
@@ -94,7 +94,11 @@ func findByPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Re
 			return r, notApprovableError(m.ID, string(m.State))
 		}
 	}
-	rs, err := allRegistrations(ctx, f, "")
+	var filter api.RegistrationFilter
+	if serial != "-" {
+		filter.Name = serial
+	}
+	rs, err := api.All(ctx, f.Registrations, filter)
 	if err != nil {
 		return r, err
 	}
@@ -110,7 +114,7 @@ func findByPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Re
 // completeParts completes the parts of unadopted machines or, once a part is given,
 // their serial numbers.
 func completeParts(ctx context.Context, f fleet, now completionRequest) ([]string, error) {
-	ms, err := f.UnadoptedMachines(ctx)
+	ms, err := api.All(ctx, f.UnadoptedMachines, api.UnadoptedMachineFilter{})
 	var words []string
 	for _, m := range ms {
 		if len(now.args) == 0 {

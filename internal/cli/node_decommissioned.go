@@ -40,7 +40,7 @@ func findHistoricalUUID(ctx context.Context, f api.Fleet, ref string) (string, e
 	if !api.IsCode(unknown, api.CodeNotFound) {
 		return uuid, unknown
 	}
-	ns, err := f.Nodes(ctx)
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: ref, State: api.NodeDecommissioned})
 	if err != nil {
 		return "", err
 	}
@@ -95,7 +95,7 @@ func formatDiskPolicy(d api.NodeDisk) string {
 // findLiveNode returns the node that would be decommissioned with a machine's
 // registration, or nil.
 func findLiveNode(ctx context.Context, f api.Fleet, uuid string) (*api.Node, error) {
-	ns, err := f.Nodes(ctx)
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: uuid, Live: true})
 	for _, n := range ns {
 		if n.State != api.NodeDecommissioned && (n.ServerUUID == uuid || n.ServerUUID == api.SwapUUID(uuid)) {
 			return &n, err

@@ -54,7 +54,7 @@ func (a *app) nodeTransitionCmd(verb, shortHelp, long, done, warning string) *co
 			if err != nil {
 				return err
 			}
-			cs, err := f.Claims(c.Context(), api.ClaimFilter{NodeID: n.ID})
+			cs, err := api.All(c.Context(), f.Claims, api.ClaimFilter{NodeID: n.ID})
 			if err != nil {
 				return err
 			}

@@ -83,7 +83,7 @@ func (a *app) findRebootNodes(c *cobra.Command, f fleet, names []string, selecto
 		for _, t := range matches {
 			selected[t.id] = true
 		}
-		nodes, err = f.Nodes(c.Context())
+		nodes, err = api.All(c.Context(), f.Nodes, api.NodeFilter{Live: true, Selector: selector})
 		return slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return !selected[n.ID] }), err
 	}
 	for _, name := range names {
@@ -137,7 +137,7 @@ func (a *app) waitForRebootRollback(f api.Fleet, undone api.Rollout) waitConditi
 		if !undone.ChangedImages() {
 			return "", nil
 		}
-		all, err := f.Rollouts(ctx, api.RolloutFilter{})
+		all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{})
 		if err != nil {
 			return "", err
 		}

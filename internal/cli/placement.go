@@ -52,17 +52,15 @@ Use -o wide for the full reason.`,
 				}
 				q.Node = n.ID
 			}
-			ps, err := allPlacements(c.Context(), f, q)
-			if err != nil {
-				return err
-			}
-			health, err := f.FleetHealth(c.Context())
+			q.WithStatus = true
+			ps, err := api.All(c.Context(), f.Placements, q)
 			if err != nil {
 				return err
 			}
 			entries := make([]placementEntry, len(ps))
 			for i, p := range ps {
-				entries[i] = placementEntry{p, health.Placements[p.ID]}
+				entries[i] = placementEntry{p, valueOrZero(p.Status)}
+				entries[i].Status = nil // its fields are at the top level
 			}
 			return a.printResult(entries, func(w io.Writer) {
 				if len(ps) == 0 {
@@ -71,7 +69,7 @@ Use -o wide for the full reason.`,
 				}
 				rows := make([][]string, len(ps))
 				for i, p := range entries {
-					rows[i] = []string{p.ID, orDash(p.Name), sanitize(p.Module), fmt.Sprint(p.Version), a.formatPlacementState(p.State) + a.heldSuffix(p.NodeHeld), a.relativeTime(&p.ChangedAt), a.nodeTitle(c.Context(), f, p.NodeID), a.formatPlacementHealth(p.PlacementStatus),
+					rows[i] = []string{p.ID, orDash(p.Name), sanitize(p.Module), fmt.Sprint(p.Version), a.formatPlacementState(p.State) + a.heldSuffix(p.NodeHeld), a.relativeTime(&p.ChangedAt), listedNodeTitle(p.NodeID, p.NodeName), a.formatPlacementHealth(p.PlacementStatus),
 						orDash(string(p.Kind)), orDash(p.Disk), a.relativeTime(&p.CreatedAt)}
 				}
 				a.printWideTable(w, []string{"PLACEMENT", "NAME", "MODULE", "VERSION", "STATE", "SINCE", "NODE", "HEALTH", "KIND", "DISK", "CREATED"}, 3, rows)
@@ -84,13 +82,6 @@ Use -o wide for the full reason.`,
 	return c
 }
 
-func allPlacements(ctx context.Context, f api.Fleet, q api.PlacementFilter) ([]api.PlacementRecord, error) {
-	return listAllPages(func(after string) ([]api.PlacementRecord, error) {
-		q.After, q.Limit = after, pageSize
-		return f.Placements(ctx, q)
-	}, func(p api.PlacementRecord) string { return p.ID })
-}
-
 // findPlacement resolves a placement ID, name or ID prefix. Names are reused, so ended
 // placements are searched only if no active one matches.
 func findPlacement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetail, error) {
@@ -99,7 +90,7 @@ func findPlacement(ctx context.Context, f api.Fleet, ref string) (api.PlacementD
 		return d, err
 	}
 	for _, state := range []api.PlacementState{"", api.PlacementAny} {
-		ps, err := allPlacements(ctx, f, api.PlacementFilter{State: state})
+		ps, err := api.All(ctx, f.Placements, api.PlacementFilter{Name: ref, State: state})
 		if err != nil {
 			return d, err
 		}
@@ -118,7 +109,7 @@ func findPlacement(ctx context.Context, f api.Fleet, ref string) (api.PlacementD
 // ID starts with ref.
 func matchPlacements(ps []api.PlacementRecord, ref string) []api.PlacementRecord {
 	named := slices.DeleteFunc(slices.Clone(ps), func(p api.PlacementRecord) bool { return p.Name != ref })
-	if len(named) > 0 || len(ref) < minPrefixLen {
+	if len(named) > 0 || len(ref) < api.MinIDPrefix {
 		return named
 	}
 	return slices.DeleteFunc(ps, func(p api.PlacementRecord) bool { return !strings.HasPrefix(p.ID, strings.ToLower(ref)) })
@@ -167,10 +158,7 @@ is shown, because the rest may contain a token.`,
   muster placement hooks --state given_up -o json`,
 		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			cs, err := listAllPages(func(after string) ([]api.HookCall, error) {
-				q.After, q.Limit = after, pageSize
-				return f.HookCalls(c.Context(), q)
-			}, func(c api.HookCall) string { return c.ID })
+			cs, err := api.All(c.Context(), f.HookCalls, q)
 			if err != nil {
 				return err
 			}

@@ -38,10 +38,7 @@ UUID or, if it was a node, by the hostname or UUID prefix in "muster node ls --a
 					return err
 				}
 			}
-			vs, err := listAllPages(func(after string) ([]api.MoveRecord, error) {
-				q.After, q.Limit = after, pageSize
-				return f.Moves(ctx, q)
-			}, func(v api.MoveRecord) string { return v.ID })
+			vs, err := api.All(ctx, f.Moves, q)
 			if err != nil {
 				return err
 			}

@@ -58,7 +58,7 @@ func (a *app) registrationLs() *cobra.Command {
   muster registration ls --output json | jq -r '.[].server_uuid'`,
 		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			rs, err := allRegistrations(c.Context(), f, state)
+			rs, err := api.All(c.Context(), f.Registrations, api.RegistrationFilter{State: state})
 			if err != nil {
 				return err
 			}

@@ -9,43 +9,6 @@ import (
 	"muster.internal/api"
 )
 
-// pageSize is the number of rows that each list request fetches.
-const pageSize = 500
-
-// listAllPages fetches every page of a list. key returns a row's pagination cursor.
-func listAllPages[T any](next func(after string) ([]T, error), key func(T) string) ([]T, error) {
-	var all []T
-	for after := ""; ; {
-		ts, err := next(after)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, ts...)
-		if len(ts) < pageSize {
-			return all, nil
-		}
-		after = key(ts[len(ts)-1])
-	}
-}
-
-func allRegistrations(ctx context.Context, f api.Fleet, state api.RegistrationState) ([]api.Registration, error) {
-	return listAllPages(func(after string) ([]api.Registration, error) {
-		return f.Registrations(ctx, api.RegistrationFilter{State: state, After: after, Limit: pageSize})
-	}, func(r api.Registration) string { return r.ServerUUID })
-}
-
-func allBootRecords(ctx context.Context, f api.Fleet, state api.BootState) ([]api.BootRecord, error) {
-	return listAllPages(func(after string) ([]api.BootRecord, error) {
-		return f.BootRecords(ctx, api.BootFilter{State: state, After: after, Limit: pageSize})
-	}, func(r api.BootRecord) string { return r.MAC })
-}
-
-func allMachines(ctx context.Context, f api.Fleet, state api.MachineState) ([]api.Machine, error) {
-	return listAllPages(func(after string) ([]api.Machine, error) {
-		return f.Machines(ctx, api.MachineFilter{State: state, After: after, Limit: pageSize})
-	}, func(m api.Machine) string { return m.ID })
-}
-
 // findRegistration resolves a full UUID, serial number, hostname, MAC address or UUID
 // prefix of at least four characters. Exact matches take precedence over prefixes.
 // Several matches are an error.
@@ -53,7 +16,7 @@ func findRegistration(ctx context.Context, f api.Fleet, ref string) (api.Registr
 	if uuid, err := api.ParseUUID(ref); err == nil {
 		return f.Registration(ctx, uuid)
 	}
-	rs, err := allRegistrations(ctx, f, "")
+	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{Name: ref})
 	if err != nil {
 		return api.Registration{}, err
 	}
@@ -95,7 +58,7 @@ func matchRegistrations(rs []api.Registration, ref string) (exact, prefixed []ap
 		case low != "" && (strings.ToLower(r.Serial) == low || strings.ToLower(r.Hostname) == low),
 			macErr == nil && slices.Contains(r.MACs, mac):
 			exact = append(exact, r)
-		case len(low) >= 4 && (strings.HasPrefix(r.ServerUUID, low) || strings.HasPrefix(api.SwapUUID(r.ServerUUID), low)):
+		case len(low) >= api.MinIDPrefix && (strings.HasPrefix(r.ServerUUID, low) || strings.HasPrefix(api.SwapUUID(r.ServerUUID), low)):
 			prefixed = append(prefixed, r)
 		}
 	}
@@ -123,7 +86,7 @@ func findNIC(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if mac, err := api.ParseMAC(ref); err == nil {
 		return mac, nil
 	}
-	recs, err := allBootRecords(ctx, f, "")
+	recs, err := api.All(ctx, f.BootRecords, api.BootFilter{Address: ref})
 	if err != nil {
 		return "", err
 	}
@@ -142,6 +105,9 @@ func findNIC(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if recs, err = api.All(ctx, f.BootRecords, api.BootFilter{Machine: m.ServerUUID}); err != nil {
+		return "", err
+	}
 	var macs []string
 	for _, r := range recs {
 		if r.ServerUUID == m.ServerUUID || slices.Contains(m.MACs, r.MAC) {
@@ -156,9 +122,6 @@ func findNIC(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	}
 	return "", usagef("machine %s has %d admin NICs: specify one of %s", m.ServerUUID, len(macs), strings.Join(macs, ", "))
 }
-
-// minPrefixLen is the minimum length of an ID prefix.
-const minPrefixLen = 4
 
 // findByIDPrefix expands a unique ID prefix. A full UUID is not looked up, because its
 // object may have been deleted. noun and list (the command that lists such objects)
@@ -177,7 +140,7 @@ func findByIDPrefix[T any](noun, list, ref string, all func() ([]T, error), id f
 		switch is := id(t); {
 		case is == low || is == ref:
 			return is, nil
-		case len(low) >= minPrefixLen && strings.HasPrefix(is, low):
+		case len(low) >= api.MinIDPrefix && strings.HasPrefix(is, low):
 			found = append(found, is)
 		}
 	}
@@ -198,19 +161,31 @@ func (a *app) nodeTitler(ctx context.Context, f api.Fleet) func(id string) strin
 	return func(id string) string { return a.nodeTitle(ctx, f, id) }
 }
 
+// maxTitleLookups is how many nodes nodeTitle fetches one by one before it fetches all.
+const maxTitleLookups = 10
+
 // nodeTitle returns the display name of the node with the given ID, or the ID if the
 // node is unknown.
 func (a *app) nodeTitle(ctx context.Context, f api.Fleet, id string) string {
 	if _, known := a.titles[id]; !known && id != "" {
-		a.titles = map[string]string{id: id}
-		if ns, err := f.Nodes(ctx); err == nil {
-			for _, n := range ns {
-				a.titles[n.ID] = n.Title()
-			}
+		if a.titles == nil {
+			a.titles = map[string]string{}
+		}
+		filter := api.NodeFilter{Name: id}
+		if len(a.titles) == maxTitleLookups {
+			filter.Name = ""
+		}
+		a.titles[id] = id
+		ns, _ := api.All(ctx, f.Nodes, filter)
+		for _, n := range ns {
+			a.titles[n.ID] = n.Title()
 		}
 	}
 	return sanitize(a.titles[id])
 }
+
+// listedNodeTitle returns the display name of a node from the ID and name in a list item.
+func listedNodeTitle(id, name string) string { return sanitize(api.NodeTitle(id, name, "")) }
 
 // formatSubject returns an audit subject, adding the name if it is a node.
 func (a *app) formatSubject(ctx context.Context, f api.Fleet, s string) string {
@@ -246,7 +221,7 @@ func machineRef(r api.Registration) string {
 // findNode resolves a node ID or unique ID prefix. If ref identifies a machine instead,
 // it returns that machine's newest node.
 func findNode(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
-	ns, err := f.Nodes(ctx)
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: ref})
 	if err != nil {
 		return api.Node{}, err
 	}
@@ -256,7 +231,7 @@ func findNode(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
 		if n.ID == low {
 			return n, nil
 		}
-		if len(low) >= minPrefixLen && strings.HasPrefix(n.ID, low) {
+		if len(low) >= api.MinIDPrefix && strings.HasPrefix(n.ID, low) {
 			prefixed = append(prefixed, n)
 		}
 	}
@@ -271,6 +246,9 @@ func findNode(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
 		return findDecommissionedNode(ns, ref)
 	}
 	if err != nil {
+		return api.Node{}, err
+	}
+	if ns, err = api.All(ctx, f.Nodes, api.NodeFilter{Name: m.ServerUUID}); err != nil {
 		return api.Node{}, err
 	}
 	for i := len(ns) - 1; i >= 0; i-- {

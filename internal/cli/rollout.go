@@ -43,9 +43,9 @@ list the recent ones too.`,
 			if len(args) > 0 {
 				filter = api.RolloutFilter{Module: args[0]}
 			}
-			rollouts, err := f.Rollouts(c.Context(), filter)
+			rollouts, err := api.All(c.Context(), f.Rollouts, filter)
 			if err == nil && len(rollouts) == 0 && filter.Module != "" {
-				_, err = f.Module(c.Context(), filter.Module) // report a mistyped name
+				_, err = f.ModuleVersions(c.Context(), api.ModuleVersionFilter{Module: filter.Module, Paging: api.Paging{Limit: 1}}) // report a mistyped name
 			}
 			if err != nil {
 				return err
@@ -143,7 +143,7 @@ func checkNotRolledBack(ctx context.Context, f api.Fleet, ref string, r api.Roll
 // waitForRef returns the condition that the rollout named by ref has succeeded. For a
 // module, that is the rollout of its desired version, which may not have started yet.
 func (a *app) waitForRef(ctx context.Context, f api.Fleet, ref string) (waitCondition, error) {
-	modules, err := f.Modules(ctx)
+	modules, err := api.All(ctx, f.Modules, api.ModuleFilter{})
 	i := slices.IndexFunc(modules, func(v api.ModuleVersion) bool { return v.Name == ref && v.Desired })
 	if i < 0 {
 		return a.waitForRollout(f, &api.Rollout{ID: ref}), err

@@ -229,12 +229,12 @@ type rolloutFleet struct {
 	d       api.RolloutDetail
 }
 
-func (f rolloutFleet) Modules(context.Context) ([]api.ModuleVersion, error) {
-	return []api.ModuleVersion{{Name: "web", Version: f.desired, Desired: true}}, nil
+func (f rolloutFleet) Modules(context.Context, api.ModuleFilter) (api.Page[api.ModuleVersion], error) {
+	return api.Page[api.ModuleVersion]{Items: []api.ModuleVersion{{Name: "web", Version: f.desired, Desired: true}}}, nil
 }
 
-func (f rolloutFleet) Rollouts(context.Context, api.RolloutFilter) ([]api.Rollout, error) {
-	return []api.Rollout{f.d.Rollout}, nil
+func (f rolloutFleet) Rollouts(context.Context, api.RolloutFilter) (api.Page[api.Rollout], error) {
+	return api.Page[api.Rollout]{Items: []api.Rollout{f.d.Rollout}}, nil
 }
 
 func (f rolloutFleet) Rollout(context.Context, string) (api.RolloutDetail, error) { return f.d, nil }

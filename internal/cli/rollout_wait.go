@@ -21,7 +21,7 @@ func (a *app) waitForModules(f api.Fleet, versions map[string]int64) waitConditi
 		if len(left) == 0 {
 			return "", nil
 		}
-		modules, err := f.Modules(ctx)
+		modules, err := api.All(ctx, f.Modules, api.ModuleFilter{})
 		if err != nil {
 			return "", err
 		}
@@ -64,7 +64,7 @@ func (a *app) waitForRollout(f api.Fleet, r *api.Rollout) waitCondition {
 // if its rollout completed first. Unless that rollout was seen to start, a completed one
 // may be from an earlier time that the version was desired.
 func checkReplacedVersion(ctx context.Context, f api.Fleet, name string, version int64, started bool) error {
-	all, err := f.Rollouts(ctx, api.RolloutFilter{Module: name})
+	all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{Module: name})
 	if err != nil {
 		return err
 	}

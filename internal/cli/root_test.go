@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -127,8 +126,8 @@ type fleetWithDisks struct {
 	all []api.NodeDisk
 }
 
-func (h fleetWithDisks) Disks(context.Context) ([]api.NodeDisk, error) {
-	return slices.Clone(h.all), nil
+func (h fleetWithDisks) Disks(_ context.Context, f api.DiskFilter) (api.Page[api.NodeDisk], error) {
+	return filterDisks(h.all, f), nil
 }
 
 // Lists hide decommissioned nodes and disks unless --all is given, and report how many
@@ -138,7 +137,7 @@ func TestListsHideDecommissioned(t *testing.T) {
 	gone := f.nodes[0]
 	gone.ID, gone.Hostname, gone.State = "019add0c-7b00-7000-8000-00000000dead", "old1", api.NodeDecommissioned
 	f.nodes = append(f.nodes, gone)
-	ds, err := f.Disks(t.Context())
+	ds, err := api.All(t.Context(), f.Disks, api.DiskFilter{})
 	if err != nil {
 		t.Fatal(err)
 	}

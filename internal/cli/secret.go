@@ -100,7 +100,7 @@ func (a *app) secretLs() *cobra.Command {
 		Example: `  muster secret ls`,
 		Args:    exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			all, err := f.Secrets(c.Context())
+			all, err := allSecrets(c.Context(), f)
 			if err != nil {
 				return err
 			}
@@ -113,6 +113,24 @@ func (a *app) secretLs() *cobra.Command {
 			})
 		}),
 	}
+}
+
+// allSecrets returns every secret with all the nodes that reference it.
+func allSecrets(ctx context.Context, f api.SecretService) ([]api.Secret, error) {
+	all, err := api.All(ctx, f.Secrets, api.SecretFilter{})
+	for i, s := range all {
+		if !s.MoreNodes {
+			continue
+		}
+		page, err := f.Secrets(ctx, api.SecretFilter{Name: s.Name})
+		if err != nil {
+			return nil, err
+		}
+		if len(page.Items) > 0 {
+			all[i] = page.Items[0]
+		}
+	}
+	return all, err
 }
 
 func (a *app) secretRm() *cobra.Command {
@@ -132,7 +150,7 @@ func (a *app) secretRm() *cobra.Command {
 }
 
 func completeSecrets(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
-	all, err := f.Secrets(ctx)
+	all, err := allSecrets(ctx, f)
 	var words []string
 	for _, s := range all {
 		words = append(words, sanitize(s.Name)+"\tfor "+api.Count(len(s.Nodes), "node"))

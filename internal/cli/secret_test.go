@@ -13,8 +13,8 @@ func (m *fakeFleet) SetSecret(_ context.Context, name string, v api.SecretValue)
 	return m.secrets[0], v.Validate(name)
 }
 
-func (m *fakeFleet) Secrets(_ context.Context) ([]api.Secret, error) {
-	return m.secrets, nil
+func (m *fakeFleet) Secrets(context.Context, api.SecretFilter) (api.Page[api.Secret], error) {
+	return api.Page[api.Secret]{Items: m.secrets}, nil
 }
 
 func (m *fakeFleet) RemoveSecret(_ context.Context, name string) error {

@@ -22,8 +22,15 @@ type target struct {
 	properties map[string]string // properties and labels that a selector can match
 }
 
-// A targetLister lists the objects that a command can act on.
-type targetLister func(ctx context.Context, f fleet) ([]target, error)
+// A targetLister lists the objects that a command can act on and that match selector.
+type targetLister func(ctx context.Context, f fleet, selector string) ([]target, error)
+
+// matchTargets returns the targets whose properties match selector, for the selectors that
+// the control plane cannot evaluate.
+func matchTargets(ts []target, selector string) []target {
+	want, _ := api.ParseSelector(selector) // selectTargets has checked it
+	return slices.DeleteFunc(ts, func(t target) bool { return !module.Selects(want, t.properties) })
+}
 
 // withSelector adds --selector to a command that acts on one object, so that it runs
 // once for each match. A command that asks for a serial number still asks for each
@@ -58,29 +65,26 @@ func (a *app) withSelector(c *cobra.Command, what string, find targetLister, own
 	return c
 }
 
-func parseSelector(selector string) (map[string]string, error) {
-	want, err := parseLabelFilter(strings.Split(selector, ","))
-	if err != nil {
-		return nil, usagef("invalid --selector %s: expected KEY=VALUE[,KEY=VALUE]...", selector)
+func checkSelector(selector string) error {
+	if _, err := api.ParseSelector(selector); err != nil {
+		return usagef("invalid --selector %s: expected KEY=VALUE[,KEY=VALUE]... with at most %d different keys", selector, api.MaxSelectorTerms)
 	}
-	return want, nil
+	return nil
 }
 
 // selectTargets returns the matches of selector once the user has confirmed them.
 func (a *app) selectTargets(c *cobra.Command, what, selector string, find targetLister) ([]target, error) {
-	want, err := parseSelector(selector)
-	if err != nil {
+	if err := checkSelector(selector); err != nil {
 		return nil, err
 	}
 	f, err := a.connect(c.Context())
 	if err != nil {
 		return nil, err
 	}
-	all, err := find(c.Context(), f)
+	ts, err := find(c.Context(), f, selector)
 	if err != nil {
 		return nil, err
 	}
-	ts := slices.DeleteFunc(all, func(t target) bool { return !module.Selects(want, t.properties) })
 	if len(ts) == 0 {
 		return nil, api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what), strings.Join(strings.Split(selector, ","), " and "))
 	}
@@ -137,82 +141,37 @@ func (a *app) confirmTargets(c *cobra.Command, ts []target) error {
 
 // nodeTargets lists the nodes that are not decommissioned. Selectors match their
 // labels, policy, state, registration, host, vendor, model and serial.
-func nodeTargets(ctx context.Context, f fleet) ([]target, error) {
-	ns, err := f.Nodes(ctx)
-	if err != nil {
-		return nil, err
-	}
-	of, err := registrationsByUUID(ctx, f)
-	if err != nil {
-		return nil, err
-	}
+func nodeTargets(ctx context.Context, f fleet, selector string) ([]target, error) {
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Live: true, Selector: selector})
 	var ts []target
 	for _, n := range ns {
-		if n.State == api.NodeDecommissioned {
-			continue
-		}
-		ts = append(ts, target{n.ID, strings.TrimSpace(n.Hostname + " " + cmp.Or(n.Serial, n.ServerUUID)), nodeProperties(n, of[n.ServerUUID])})
-	}
-	return ts, nil
-}
-
-func registrationsByUUID(ctx context.Context, f fleet) (map[string]api.Registration, error) {
-	rs, err := allRegistrations(ctx, f, "")
-	of := map[string]api.Registration{}
-	for _, r := range rs {
-		of[r.ServerUUID] = r
-	}
-	return of, err
-}
-
-// selectNodes returns the nodes in ns that match selector.
-func selectNodes(ctx context.Context, f fleet, ns []api.Node, selector string) ([]api.Node, error) {
-	want, err := parseSelector(selector)
-	if err != nil {
-		return nil, err
-	}
-	of, err := registrationsByUUID(ctx, f)
-	return slices.DeleteFunc(ns, func(n api.Node) bool { return !module.Selects(want, nodeProperties(n, of[n.ServerUUID])) }), err
-}
-
-func nodeProperties(n api.Node, r api.Registration) map[string]string {
-	is := map[string]string{"policy": string(n.Policy), "state": string(n.State), "registration": string(r.State), "host": n.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
-	maps.Copy(is, n.Labels)
-	return is
-}
-
-// diskTargets lists the disks that are not decommissioned. Selectors match their
-// labels, node (hostname or ID), policy, vendor, model and pool ("member").
-func diskTargets(ctx context.Context, f fleet) ([]target, error) {
-	ns, err := f.Nodes(ctx)
-	if err != nil {
-		return nil, err
-	}
-	hosts := map[string]string{}
-	for _, n := range ns {
-		hosts[n.ID] = cmp.Or(n.Hostname, n.Serial, n.ID)
-	}
-	ds, err := f.Disks(ctx)
-	var ts []target
-	for _, d := range ds {
-		if d.State == api.DiskDecommissioned {
-			continue
-		}
-		is := map[string]string{"node": hosts[d.NodeID], "policy": string(d.Policy), "vendor": d.Disk.Vendor, "model": d.Disk.Model, "pool": formatPoolMembership(d)}
-		maps.Copy(is, d.Labels)
-		ts = append(ts, target{d.ID, hosts[d.NodeID] + " " + d.Disk.Describe(), is})
+		ts = append(ts, target{id: n.ID, name: strings.TrimSpace(n.Hostname + " " + cmp.Or(n.Serial, n.ServerUUID))})
 	}
 	return ts, err
 }
 
+// diskTargets lists the disks that are not decommissioned. Selectors match their
+// labels, node (hostname or ID), policy, vendor, model and pool ("member").
+func diskTargets(ctx context.Context, f fleet, selector string) ([]target, error) {
+	ds, err := api.All(ctx, f.Disks, api.DiskFilter{State: api.DiskInService})
+	var ts []target
+	for _, d := range ds {
+		host := cmp.Or(d.NodeName, d.NodeID)
+		is := map[string]string{"node": host, "policy": string(d.Policy), "vendor": d.Disk.Vendor, "model": d.Disk.Model, "pool": formatPoolMembership(d)}
+		maps.Copy(is, d.Labels)
+		ts = append(ts, target{d.ID, host + " " + d.Disk.Describe(), is})
+	}
+	return matchTargets(ts, selector), err
+}
+
 // registrationTargets lists registered machines. Selectors match their state,
 // enrollment method, expunged, host, vendor, model and serial, and their nodes' labels.
-func registrationTargets(ctx context.Context, f fleet) ([]target, error) {
-	rs, err := allRegistrations(ctx, f, "")
+func registrationTargets(ctx context.Context, f fleet, selector string) ([]target, error) {
+	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
 	if err != nil {
 		return nil, err
 	}
-	ns, err := f.Nodes(ctx)
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{})
 	labels := map[string]map[string]string{}
 	for _, n := range ns {
 		labels[n.ID] = n.Labels
@@ -223,14 +182,14 @@ func registrationTargets(ctx context.Context, f fleet) ([]target, error) {
 		maps.Copy(is, labels[r.NodeID])
 		ts = append(ts, target{r.ServerUUID, machineRef(r), is})
 	}
-	return ts, err
+	return matchTargets(ts, selector), err
 }
 
 // unadoptedDiskTargets lists the disks that can be adopted. Selectors match their node,
 // vendor and model, and their nodes' labels. Disks are never identified by path, which
 // may refer to another disk by the time the command runs.
-func unadoptedDiskTargets(ctx context.Context, f fleet) ([]target, error) {
-	ns, err := f.Nodes(ctx)
+func unadoptedDiskTargets(ctx context.Context, f fleet, selector string) ([]target, error) {
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{})
 	if err != nil {
 		return nil, err
 	}
@@ -238,7 +197,7 @@ func unadoptedDiskTargets(ctx context.Context, f fleet) ([]target, error) {
 	for _, n := range ns {
 		nodes[n.ID] = n
 	}
-	ds, err := f.UnadoptedDisks(ctx)
+	ds, err := api.All(ctx, f.UnadoptedDisks, api.UnadoptedDiskFilter{})
 	var ts []target
 	for _, d := range ds {
 		if d.Refused != "" {
@@ -251,14 +210,14 @@ func unadoptedDiskTargets(ctx context.Context, f fleet) ([]target, error) {
 		is["node"], is["vendor"], is["model"] = host, d.Disk.Vendor, d.Disk.Model
 		ts = append(ts, target{d.NodeID + " " + cmp.Or(d.Disk.WWN, d.Disk.Serial), host + " " + d.Disk.Describe(), is})
 	}
-	return ts, err
+	return matchTargets(ts, selector), err
 }
 
 // bootRecordTargets lists boot records. Selectors match their state, mode, network and
 // image, and the properties of the machine they are bound to. The UUID that a NIC
 // merely reports is ignored.
-func bootRecordTargets(ctx context.Context, f fleet) ([]target, error) {
-	ms, err := registrationTargets(ctx, f)
+func bootRecordTargets(ctx context.Context, f fleet, selector string) ([]target, error) {
+	ms, err := registrationTargets(ctx, f, "")
 	if err != nil {
 		return nil, err
 	}
@@ -266,7 +225,7 @@ func bootRecordTargets(ctx context.Context, f fleet) ([]target, error) {
 	for _, m := range ms {
 		machines[m.id] = m
 	}
-	rs, err := allBootRecords(ctx, f, "")
+	rs, err := api.All(ctx, f.BootRecords, api.BootFilter{})
 	var ts []target
 	for _, r := range rs {
 		m, is := machines[r.ServerUUID], map[string]string{}
@@ -277,5 +236,5 @@ func bootRecordTargets(ctx context.Context, f fleet) ([]target, error) {
 		}
 		ts = append(ts, target{r.MAC, cmp.Or(m.name, r.Address, r.MAC), is})
 	}
-	return ts, err
+	return matchTargets(ts, selector), err
 }

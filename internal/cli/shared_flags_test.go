@@ -139,7 +139,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	// These ask for their impact before they prompt, so the refusal comes first.
 	checksImpactFirst := []string{"blueprint set", "node revoke", "rollout resume"}
 	operatorChanges := func() int {
-		entries, err := f.dev.Fleet().Audit(t.Context(), api.AuditFilter{Limit: 1000})
+		entries, err := api.All(t.Context(), f.dev.Fleet().Audit, api.AuditFilter{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"maps"
 	"strings"
 	"testing"
 
@@ -25,23 +24,31 @@ func (f failingFleet) NodeBriefing(context.Context, string) (resource.Briefing, 
 }
 
 func (f failingFleet) NodeHealth(ctx context.Context, id string) (h api.NodeHealth, err error) {
-	placements, err := f.Placements(ctx, api.PlacementFilter{Node: id})
+	placements, err := api.All(ctx, f.Placements, api.PlacementFilter{Node: id})
 	for _, p := range placements {
 		h.Placements = append(h.Placements, api.PlacementHealth{ID: p.ID, Reason: "connection refused"})
 	}
 	return h, err
 }
 
-func (f failingFleet) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
-	h, err := f.fleet.FleetHealth(ctx)
-	h.Nodes, h.Placements = maps.Clone(h.Nodes), maps.Clone(h.Placements)
-	for id, n := range h.Nodes {
-		h.Nodes[id] = api.NodeStatus{Placements: n.Placements, Outcome: resource.OutcomeFailed, Cause: "package:chrony", FailedResources: 1}
+func (f failingFleet) Nodes(ctx context.Context, filter api.NodeFilter) (api.Page[api.Node], error) {
+	page, err := f.fleet.Nodes(ctx, filter)
+	for i, n := range page.Items {
+		if n.Status != nil {
+			page.Items[i].Status = &api.NodeStatus{Placements: n.Status.Placements, Outcome: resource.OutcomeFailed, Cause: "package:chrony", FailedResources: 1}
+		}
 	}
-	for id := range h.Placements {
-		h.Placements[id] = api.PlacementStatus{Health: api.Unhealthy, Reason: "connection refused"}
+	return page, err
+}
+
+func (f failingFleet) Placements(ctx context.Context, filter api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
+	page, err := f.fleet.Placements(ctx, filter)
+	for i, p := range page.Items {
+		if p.Status != nil {
+			page.Items[i].Status = &api.PlacementStatus{Health: api.Unhealthy, Reason: "connection refused"}
+		}
 	}
-	return h, err
+	return page, err
 }
 
 func (f failingFleet) FleetStatus(ctx context.Context, filter api.StatusFilter) (api.FleetStatus, error) {

@@ -214,7 +214,7 @@ func applyFailure(node string, outcome resource.Outcome) error {
 // moduleIsRemoved waits until a module has no placements left.
 func moduleIsRemoved(f api.Fleet, name string) waitCondition {
 	return func(ctx context.Context) (string, error) {
-		left, err := allPlacements(ctx, f, api.PlacementFilter{Module: name})
+		left, err := api.All(ctx, f.Placements, api.PlacementFilter{Module: name})
 		if err != nil || len(left) == 0 {
 			return "", err
 		}

@@ -63,7 +63,7 @@ func (w *walk) snapshot() stateSnapshot {
 	f, all := w.dev.Fleet(), stateSnapshot{}
 	ctx := w.t.Context()
 	w.snapshotRegistrations(ctx, f, all)
-	recs, err := f.BootRecords(ctx, api.BootFilter{})
+	recs, err := api.All(ctx, f.BootRecords, api.BootFilter{})
 	w.ok(err)
 	for _, r := range recs {
 		of := "boot-record/" + r.MAC
@@ -78,7 +78,7 @@ func (w *walk) snapshot() stateSnapshot {
 			w.names[r.Address+"/16"], w.names[", address "+r.Address+"\n"] = fixed+"/16", ", address "+fixed+"\n"
 		}
 	}
-	nodes, err := f.Nodes(ctx)
+	nodes, err := api.All(ctx, f.Nodes, api.NodeFilter{})
 	w.ok(err)
 	for _, n := range nodes {
 		all[[2]string{"node policy", "node/" + n.ID}] = string(n.Policy)
@@ -90,7 +90,7 @@ func (w *walk) snapshot() stateSnapshot {
 			w.ids["DISK("+k.Disk.Serial+")"] = k.ID
 		}
 	}
-	ms, err := f.Machines(ctx, api.MachineFilter{})
+	ms, err := api.All(ctx, f.Machines, api.MachineFilter{})
 	w.ok(err)
 	for _, m := range ms {
 		all[[2]string{"machine", "machine/" + m.ID}] = string(m.State)
@@ -99,7 +99,7 @@ func (w *walk) snapshot() stateSnapshot {
 }
 
 func (w *walk) snapshotRegistrations(ctx context.Context, f api.Fleet, all stateSnapshot) {
-	regs, err := f.Registrations(ctx, api.RegistrationFilter{})
+	regs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
 	w.ok(err)
 	for _, r := range regs {
 		of := "registration/" + r.ServerUUID
@@ -136,7 +136,7 @@ func eventOwners() map[api.Event]string {
 func (w *walk) recordEvents() {
 	was, is, owner := w.states, w.snapshot(), eventOwners()
 	w.states = is
-	entries, err := w.dev.Fleet().Audit(w.t.Context(), api.AuditFilter{After: w.seq})
+	entries, err := api.All(w.t.Context(), w.dev.Fleet().Audit, api.AuditFilter{Paging: api.AfterSeq(w.seq)})
 	w.ok(err)
 	for _, e := range entries {
 		w.seq = max(w.seq, e.Seq)

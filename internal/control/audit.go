@@ -7,12 +7,12 @@ import (
 )
 
 // Audit returns the matching audit entries, waiting up to f.Wait for at least one.
-func (s session) Audit(ctx context.Context, f api.AuditFilter) (es []api.AuditEntry, err error) {
+func (s session) Audit(ctx context.Context, f api.AuditFilter) (page api.Page[api.AuditEntry], err error) {
 	err = s.watcher.waitUntil(ctx, f.Subject, f.Wait, func() (bool, error) {
-		es, err = s.store.Audit(ctx, f)
-		return len(es) > 0, err
+		page, err = s.store.Audit(ctx, f)
+		return len(page.Items) > 0, err
 	})
-	return es, err
+	return page, err
 }
 
 func (s session) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {

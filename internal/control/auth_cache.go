@@ -185,7 +185,7 @@ func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
 		a.seq = head
 	}
 	for {
-		es, err := a.store.Audit(ctx, api.AuditFilter{After: a.seq, Limit: eventPage})
+		es, err := a.store.AuditAfter(ctx, a.seq, "", eventPage)
 		if err != nil {
 			return false
 		}

@@ -32,7 +32,7 @@ func TestRevocationEndsOpenRequests(t *testing.T) {
 			for what, hold := range map[string]func(ctx context.Context, c *client.Client, open func()) error{
 				"a long poll": func(ctx context.Context, c *client.Client, open func()) error {
 					ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { open() }})
-					es, err := c.Audit(ctx, api.AuditFilter{After: 1 << 40, Wait: time.Minute})
+					es, err := api.All(ctx, c.Audit, api.AuditFilter{Paging: api.AfterSeq(1 << 40), Wait: time.Minute})
 					if err == nil && len(es) == 0 {
 						err = fmt.Errorf("the poll ran until its timeout")
 					}

@@ -264,7 +264,7 @@ func TestOfflineCommands(t *testing.T) {
 	if err := login(second); err != nil {
 		t.Error(err)
 	}
-	es, err := c.As(root).Audit(t.Context(), api.AuditFilter{Subject: "operator/" + FirstOperator})
+	es, err := api.All(t.Context(), c.As(root).Audit, api.AuditFilter{Subject: "operator/" + FirstOperator})
 	if err != nil || len(es) < 2 || es[1].Action != "reset_password" || es[1].Actor != "operator:local:owner" {
 		t.Errorf("%+v %v", es, err)
 	}

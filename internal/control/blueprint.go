@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-func (s session) Blueprints(ctx context.Context, before int64, limit int) ([]api.BlueprintEntry, error) {
-	return s.store.Blueprints(ctx, before, limit)
+func (s session) Blueprints(ctx context.Context, f api.BlueprintFilter) (api.Page[api.BlueprintEntry], error) {
+	return s.store.Blueprints(ctx, f)
 }
 
 func (s session) Blueprint(ctx context.Context, ref string) (api.BlueprintDetail, error) {
@@ -41,7 +41,7 @@ func (s session) BlueprintDiff(ctx context.Context, from, to string) (api.Bluepr
 			return api.BlueprintDiff{}, err
 		}
 	}
-	nodes, err := s.store.Nodes(ctx)
+	nodes, err := api.All(ctx, s.store.Nodes, api.NodeFilter{})
 	serials := map[string]string{}
 	for _, n := range nodes {
 		serials[n.ID] = n.Serial

@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-func (s session) BootRecords(ctx context.Context, f api.BootFilter) ([]api.BootRecord, error) {
+func (s session) BootRecords(ctx context.Context, f api.BootFilter) (api.Page[api.BootRecord], error) {
 	return s.store.BootRecords(ctx, f)
 }
 

@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-func (s session) Claims(ctx context.Context, f api.ClaimFilter) ([]api.Claim, error) {
+func (s session) Claims(ctx context.Context, f api.ClaimFilter) (api.Page[api.Claim], error) {
 	return s.store.Claims(ctx, f)
 }
 

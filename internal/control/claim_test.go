@@ -23,7 +23,7 @@ func TestClaimAcrossControlPlanes(t *testing.T) {
 	p.ok(m.complete(m.openBundle(m.startSetup().Epoch)))
 	q := p.replica()
 	ctx := p.Context()
-	node := must(p, p.admin.Nodes)[0].ID
+	node := mustList(p, p.admin.Nodes)[0].ID
 	c := must(p, func(ctx context.Context) (api.Claim, error) {
 		return p.full.AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod", Lease: 60})
 	})
@@ -71,7 +71,7 @@ func TestClaimsPage(t *testing.T) {
 	k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
 		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull})
 	})
-	node, claim := must(p, p.admin.Nodes)[0].ID, "none yet"
+	node, claim := mustList(p, p.admin.Nodes)[0].ID, "none yet"
 	examples := regexp.MustCompile("(?s)```http\n(\\S+) (\\S+)\n(.*?)```").FindAllStringSubmatch(string(page), -1)
 	if len(examples) != 5 {
 		t.Errorf("%d examples", len(examples))
@@ -81,7 +81,7 @@ func TestClaimsPage(t *testing.T) {
 		if code, problem := p.rawRequest(e[1], in.Replace(e[2]), k.Secret, in.Replace(e[3])); code >= 300 {
 			t.Errorf("%s %s: %d %+v", e[1], e[2], code, problem)
 		}
-		for _, c := range must(p, func(ctx context.Context) ([]api.Claim, error) { return p.admin.Claims(ctx, api.ClaimFilter{}) }) {
+		for _, c := range must(p, func(ctx context.Context) ([]api.Claim, error) { return api.All(ctx, p.admin.Claims, api.ClaimFilter{}) }) {
 			claim = c.ID
 		}
 	}

@@ -7,10 +7,12 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func (s session) Disks(ctx context.Context) ([]api.NodeDisk, error) { return s.store.Disks(ctx) }
+func (s session) Disks(ctx context.Context, f api.DiskFilter) (api.Page[api.NodeDisk], error) {
+	return s.store.Disks(ctx, f)
+}
 
-func (s session) UnadoptedDisks(ctx context.Context) ([]api.UnadoptedDisk, error) {
-	return s.store.UnadoptedDisks(ctx)
+func (s session) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter) (api.Page[api.UnadoptedDisk], error) {
+	return s.store.UnadoptedDisks(ctx, f)
 }
 
 func (s session) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRequest) (api.AdoptedDisk, error) {

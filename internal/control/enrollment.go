@@ -20,8 +20,8 @@ func (s session) CloseWindow(ctx context.Context, k api.WindowKind) error {
 	return s.store.CloseWindow(ctx, s.now(), s.by, k)
 }
 
-func (s session) EnrollmentTokens(ctx context.Context) ([]api.EnrollmentToken, error) {
-	return s.store.EnrollmentTokens(ctx, s.now())
+func (s session) EnrollmentTokens(ctx context.Context, f api.EnrollmentTokenFilter) (api.Page[api.EnrollmentToken], error) {
+	return s.store.EnrollmentTokens(ctx, s.now(), f)
 }
 
 // IssueEnrollmentToken creates and encodes an enrollment token. The database stores

@@ -107,7 +107,7 @@ func TestTokenEnrollment(t *testing.T) {
 		p.wantProblem(err, api.CodeUnauthenticated)
 		_, err = p.anonymous.WithToken(again.APIKey).Heartbeat(ctx, api.Heartbeat{})
 		p.ok(err)
-		ts, err := p.admin.EnrollmentTokens(ctx)
+		ts, err := api.All(ctx, p.admin.EnrollmentTokens, api.EnrollmentTokenFilter{})
 		p.ok(err)
 		if len(ts) != 1 || ts[0].State != api.TokenUsed || ts[0].UsedBy != testUUID(1) {
 			p.Errorf("%+v", ts)

@@ -114,7 +114,7 @@ func (h *eventHub) broadcastNew(ctx context.Context) error {
 		h.mu.Lock()
 		pos, seen := h.pos, maps.Clone(h.seen)
 		h.mu.Unlock()
-		entries, err := h.c.store.Audit(ctx, api.AuditFilter{After: pos, Limit: eventPage})
+		entries, err := h.c.store.AuditAfter(ctx, pos, "", eventPage)
 		if err != nil {
 			return err
 		}
@@ -238,7 +238,7 @@ func (r *eventReader) replay(ctx context.Context, to int64) error {
 			r.pos = to
 			break
 		}
-		entries, err := r.store.Audit(ctx, api.AuditFilter{After: r.pos, Subject: r.q.Subject, Limit: eventPage})
+		entries, err := r.store.AuditAfter(ctx, r.pos, r.q.Subject, eventPage)
 		if err != nil {
 			return err
 		}

@@ -258,7 +258,7 @@ func TestKill(t *testing.T) {
 		if err != nil || !v.OK {
 			t.Fatalf("round %d: %+v %v", round, v, err)
 		}
-		keys, err := admin.Keys(t.Context())
+		keys, err := api.All(t.Context(), admin.Keys, api.KeyFilter{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -170,6 +170,12 @@ func must[T any](p *testServer, f func(context.Context) (T, error)) T {
 	return v
 }
 
+// mustList returns the first page of an unfiltered list.
+func mustList[F, T any](p *testServer, list func(context.Context, F) (api.Page[T], error)) []T {
+	p.Helper()
+	return must(p, func(ctx context.Context) (api.Page[T], error) { return list(ctx, *new(F)) }).Items
+}
+
 // wantProblem fails the test unless err is a problem with the given code.
 func (p *testServer) wantProblem(err error, code api.Code) *api.Problem {
 	p.Helper()

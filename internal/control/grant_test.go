@@ -111,7 +111,7 @@ func TestGrantPostgreSQL(t *testing.T) {
 	}
 	p.checkNoSecrets("the grants", fmt.Sprintf("%+v", all))
 	es := must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
-		return p.admin.Audit(ctx, api.AuditFilter{})
+		return api.All(ctx, p.admin.Audit, api.AuditFilter{})
 	})
 	var happened []string
 	for _, e := range es {
@@ -255,7 +255,7 @@ func TestRevokingUsedGrantIsAnOverride(t *testing.T) {
 	p.waitForGrant(node, api.GrantLive)
 	_, err = p.admin.RevokeGrant(ctx, node, "db_user", "app")
 	p.ok(err)
-	entries, err := p.admin.Audit(ctx, api.AuditFilter{Subject: "node/" + node})
+	entries, err := api.All(ctx, p.admin.Audit, api.AuditFilter{Subject: "node/" + node})
 	p.ok(err)
 	entries = slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return e.Action != "override_budget" })
 	if len(entries) != 1 || !strings.Contains(string(entries[0].Detail), impact) {

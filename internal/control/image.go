@@ -11,7 +11,9 @@ import (
 	"muster.internal/internal/image"
 )
 
-func (s session) Images(ctx context.Context) ([]api.Image, error) { return s.store.Images(ctx) }
+func (s session) Images(ctx context.Context, f api.ImageFilter) (api.Page[api.Image], error) {
+	return s.store.Images(ctx, f)
+}
 
 func (s session) Image(ctx context.Context, ref string) (api.Image, error) {
 	return s.store.Image(ctx, ref)

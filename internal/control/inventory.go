@@ -18,8 +18,8 @@ func (s session) DiffInventory(ctx context.Context, nodeID string, from, to int6
 	return s.store.DiffInventory(ctx, nodeID, from, to)
 }
 
-func (s session) UnadoptedMachines(ctx context.Context) ([]api.UnadoptedMachine, error) {
-	return s.store.UnadoptedMachines(ctx)
+func (s session) UnadoptedMachines(ctx context.Context, f api.UnadoptedMachineFilter) (api.Page[api.UnadoptedMachine], error) {
+	return s.store.UnadoptedMachines(ctx, f)
 }
 
 func (s session) FirmwareMinimums(ctx context.Context) ([]api.FirmwareMinimum, error) {

@@ -6,7 +6,9 @@ import (
 	"muster.internal/api"
 )
 
-func (s session) Keys(ctx context.Context) ([]api.APIKey, error) { return s.store.Keys(ctx) }
+func (s session) Keys(ctx context.Context, f api.KeyFilter) (api.Page[api.APIKey], error) {
+	return s.store.Keys(ctx, f)
+}
 
 func (s session) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	return s.store.CreateKey(ctx, s.now(), s.by, n)

@@ -21,7 +21,7 @@ func TestFlappingHealthIsRateLimited(t *testing.T) {
 	count := func() map[string]int {
 		all := map[string]int{}
 		for _, e := range must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
-			return p.admin.Audit(ctx, api.AuditFilter{Subject: "node/" + h.node, Limit: 500})
+			return api.All(ctx, p.admin.Audit, api.AuditFilter{Subject: "node/" + h.node})
 		}) {
 			all[e.Action]++
 		}

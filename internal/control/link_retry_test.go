@@ -64,7 +64,7 @@ func TestRevertIsReportedAndRetriable(t *testing.T) {
 		if err != nil || !strings.Contains(strings.Join(x.Status, "\n"), "generation 2 was reverted") {
 			p.Errorf("%q, %v", x.Status, err)
 		}
-		all, err := p.admin.Audit(p.Context(), api.AuditFilter{Subject: "node/" + h.node})
+		all, err := api.All(p.Context(), p.admin.Audit, api.AuditFilter{Subject: "node/" + h.node})
 		p.ok(err)
 		if all = slices.DeleteFunc(all, func(e api.AuditEntry) bool { return e.Action != "reverted" }); len(all) != 1 {
 			p.Errorf("want one reverted entry, got %+v", all)

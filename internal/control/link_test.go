@@ -111,7 +111,7 @@ func TestLink(t *testing.T) {
 		if n := <-got; n.Generation != 4 || n.Declaration == nil || n.Declaration.Resources[0].File.Content != "d" {
 			p.Fatalf("waiting poll returned %+v", n)
 		}
-		nodes := must(p, func(ctx context.Context) ([]api.Node, error) { return p.admin.Nodes(ctx) })
+		nodes := must(p, func(ctx context.Context) ([]api.Node, error) { return api.All(ctx, p.admin.Nodes, api.NodeFilter{}) })
 		for _, n := range nodes {
 			if linked := n.Link != nil && n.Link.Linked; linked != (n.ID == a.node) {
 				p.Errorf("node %s is linked: %v", n.ID, linked)
@@ -134,7 +134,7 @@ func TestLink(t *testing.T) {
 		}
 		// The link needs a certificate, and a certificate is valid only for the link.
 		p.wantProblem(p.anonymous.WithToken(a.key).LinkReport(p.Context(), resource.Report{}), api.CodeForbidden)
-		_, err = a.c.Nodes(p.Context())
+		_, err = api.All(p.Context(), a.c.Nodes, api.NodeFilter{})
 		p.wantProblem(err, api.CodeForbidden)
 		p.checkForgedCertificate(a)
 		// A revocation ends a waiting poll.
@@ -153,7 +153,7 @@ func TestLink(t *testing.T) {
 		_, err = b.pollLink(p, 0)
 		p.wantProblem(err, api.CodeGone)
 		es := must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
-			return p.admin.Audit(ctx, api.AuditFilter{})
+			return api.All(ctx, p.admin.Audit, api.AuditFilter{})
 		})
 		for _, e := range es {
 			p.checkNoSecrets("the audit log", string(e.Detail))
@@ -252,7 +252,7 @@ func (p *testServer) linkEvents(node string) string {
 	p.Helper()
 	var all []string
 	for _, e := range must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
-		return p.admin.Audit(ctx, api.AuditFilter{Subject: "node/" + node})
+		return api.All(ctx, p.admin.Audit, api.AuditFilter{Subject: "node/" + node})
 	}) {
 		if e.Action == "disconnected" || e.Action == "reconnected" {
 			all = append(all, e.Action)

@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-func (s session) Machines(ctx context.Context, f api.MachineFilter) ([]api.Machine, error) {
+func (s session) Machines(ctx context.Context, f api.MachineFilter) (api.Page[api.Machine], error) {
 	return s.store.Machines(ctx, f)
 }
 
@@ -18,8 +18,8 @@ func (s session) TransitionMachine(ctx context.Context, id string, e api.Event) 
 	return s.store.TransitionMachine(ctx, s.now(), s.by, id, e)
 }
 
-func (s session) SharedIdentities(ctx context.Context) ([]api.SharedIdentity, error) {
-	return s.store.SharedIdentities(ctx)
+func (s session) SharedIdentities(ctx context.Context, f api.SharedIdentityFilter) (api.Page[api.SharedIdentity], error) {
+	return s.store.SharedIdentities(ctx, f)
 }
 
 func (s session) AddSharedIdentity(ctx context.Context, a api.SharedIdentity) (api.SharedIdentity, error) {

@@ -6,8 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-func (s session) ExpectedMachines(ctx context.Context) ([]api.ExpectedMachine, error) {
-	return s.store.ExpectedMachines(ctx)
+func (s session) ExpectedMachines(ctx context.Context, f api.ExpectedMachineFilter) (api.Page[api.ExpectedMachine], error) {
+	return s.store.ExpectedMachines(ctx, f)
 }
 
 func (s session) ImportMachines(ctx context.Context, i api.MachineImport) (api.ImportedMachines, error) {

@@ -49,7 +49,7 @@ func TestSetupUsesImportedDefaults(t *testing.T) {
 
 	_, err = p.admin.ApproveSetup(ctx, m.uuid, api.SetupApproval{Plan: plan.Digest, Confirm: m.serial})
 	p.ok(err)
-	xs, err := p.admin.ExpectedMachines(ctx)
+	xs, err := api.All(ctx, p.admin.ExpectedMachines, api.ExpectedMachineFilter{})
 	p.ok(err)
 	if len(xs) != 1 || xs[0].State != api.SettingUp || xs[0].ServerUUID != m.uuid {
 		t.Errorf("%+v", xs)

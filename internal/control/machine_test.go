@@ -32,7 +32,7 @@ func TestExplainMachine(t *testing.T) {
 	_, err := p.admin.Explain(ctx, api.SubjectMachine, m.uuid)
 	p.wantProblem(err, api.CodeNotFound)
 	did(p.admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{{Serial: m.serial}}}))
-	imported := must(p, p.admin.ExpectedMachines)[0].ID
+	imported := mustList(p, p.admin.ExpectedMachines)[0].ID
 	wantContains(imported, "is expected", "machine rm-expected")
 	m.readyForApproval()
 	wantContains(imported, "is awaiting setup since", "deleted at "+in(lifecycle.UnapprovedDeadline), "approve-setup "+m.uuid)
@@ -47,7 +47,7 @@ func TestExplainMachine(t *testing.T) {
 	twin.reportSighting()
 	_, err = twin.announce()
 	p.wantProblem(err, api.CodeConflict)
-	waiting, err := p.admin.Machines(ctx, api.MachineFilter{State: api.MachineConflict})
+	waiting, err := api.All(ctx, p.admin.Machines, api.MachineFilter{State: api.MachineConflict})
 	p.ok(err)
 	wantContains(waiting[0].ID, "in conflict with machine "+m.uuid, in(lifecycle.ConflictDeadline), "machine separate")
 	wantContains(m.uuid, "is approved", "explain machine "+waiting[0].ID, "!fetched")

@@ -10,19 +10,19 @@ func (s session) AddModule(ctx context.Context, n api.AddModuleRequest) (api.Mod
 	return s.store.AddModule(ctx, s.now(), s.by, n.Module, !n.StoreOnly, n.Confirm...)
 }
 
-func (s session) Modules(ctx context.Context) ([]api.ModuleVersion, error) {
-	return s.store.Modules(ctx)
+func (s session) Modules(ctx context.Context, f api.ModuleFilter) (api.Page[api.ModuleVersion], error) {
+	return s.store.Modules(ctx, f)
 }
 
-func (s session) Module(ctx context.Context, name string) ([]api.ModuleVersion, error) {
-	all, err := s.store.Module(ctx, name)
+func (s session) ModuleVersions(ctx context.Context, f api.ModuleVersionFilter) (api.Page[api.ModuleVersion], error) {
+	page, err := s.store.ModuleVersions(ctx, f)
 	if err == nil && !s.by.May(api.ActPlanChange) {
-		for i := range all {
-			m := all[i].Document.Redacted()
-			all[i].Document = &m
+		for i, v := range page.Items {
+			m := v.Document.Redacted()
+			page.Items[i].Document = &m
 		}
 	}
-	return all, err
+	return page, err
 }
 
 func (s session) SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (api.ModuleVersion, error) {

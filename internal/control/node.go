@@ -8,12 +8,21 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-func (s session) Nodes(ctx context.Context) ([]api.Node, error) {
-	ns, err := s.store.Nodes(ctx)
-	for i := range ns {
-		s.presence.fillLink(s.now(), &ns[i])
+func (s session) Nodes(ctx context.Context, f api.NodeFilter) (api.Page[api.Node], error) {
+	page, err := s.store.Nodes(ctx, f)
+	for i := range page.Items {
+		s.presence.fillLink(s.now(), &page.Items[i])
 	}
-	return ns, err
+	if err != nil || !f.WithStatus {
+		return page, err
+	}
+	health, err := s.FleetHealth(ctx)
+	for i, n := range page.Items {
+		if status, ok := health.Nodes[n.ID]; ok {
+			page.Items[i].Status = &status
+		}
+	}
+	return page, err
 }
 
 func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {

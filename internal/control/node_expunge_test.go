@@ -57,7 +57,7 @@ func TestExpungedStarts(t *testing.T) {
 	if now, err := f.s.Declaration(t.Context(), w.node); err != nil || now.Generation != declared.Generation || w.updates.Load() != received {
 		t.Errorf("generation %d was delivered after %d, %v", now.Generation, declared.Generation, err)
 	}
-	entries, err := f.s.Audit(t.Context(), api.AuditFilter{After: head})
+	entries, err := api.All(t.Context(), f.s.Audit, api.AuditFilter{Paging: api.AfterSeq(head)})
 	f.ok(err)
 	for _, e := range entries {
 		if e.Subject == "node/"+w.node || strings.HasSuffix(e.Subject, w.uuid) {

@@ -7,8 +7,18 @@ import (
 	"muster.internal/api"
 )
 
-func (s session) Placements(ctx context.Context, f api.PlacementFilter) ([]api.PlacementRecord, error) {
-	return s.store.Placements(ctx, f)
+func (s session) Placements(ctx context.Context, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
+	page, err := s.store.Placements(ctx, f)
+	if err != nil || !f.WithStatus {
+		return page, err
+	}
+	health, err := s.FleetHealth(ctx)
+	for i, p := range page.Items {
+		if status, ok := health.Placements[p.ID]; ok {
+			page.Items[i].Status = &status
+		}
+	}
+	return page, err
 }
 
 func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail, error) {
@@ -46,15 +56,15 @@ func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail,
 	return d, nil
 }
 
-func (s session) Moves(ctx context.Context, f api.MoveFilter) (_ []api.MoveRecord, err error) {
+func (s session) Moves(ctx context.Context, f api.MoveFilter) (page api.Page[api.MoveRecord], err error) {
 	if f.ServerUUID != "" {
 		if f.ServerUUID, err = machineUUID(f.ServerUUID); err != nil {
-			return nil, err
+			return page, err
 		}
 	}
 	return s.store.Moves(ctx, f)
 }
 
-func (s session) HookCalls(ctx context.Context, f api.HookFilter) ([]api.HookCall, error) {
+func (s session) HookCalls(ctx context.Context, f api.HookFilter) (api.Page[api.HookCall], error) {
 	return s.store.HookCalls(ctx, f)
 }

@@ -55,7 +55,7 @@ func (s session) loadFleetInput(ctx context.Context, kind api.Subject, id string
 	switch kind {
 	case api.SubjectNode:
 	case api.SubjectDisk:
-		all, err := s.store.Disks(ctx)
+		all, err := api.All(ctx, s.store.Disks, api.DiskFilter{Search: id})
 		if err != nil {
 			return k, err
 		}
@@ -67,7 +67,7 @@ func (s session) loadFleetInput(ctx context.Context, kind api.Subject, id string
 		if k.Disk == nil {
 			return k, api.Problemf(api.CodeNotFound, "disk %.64q not found", id)
 		}
-		if k.OnDisk, err = s.store.Placements(ctx, api.PlacementFilter{Node: node}); err != nil {
+		if k.OnDisk, err = api.All(ctx, s.store.Placements, api.PlacementFilter{Node: node}); err != nil {
 			return k, err
 		}
 	case api.SubjectPlacement:
@@ -102,7 +102,7 @@ func (s session) loadMachineInput(ctx context.Context, id string) (k explain.Mac
 	case !api.IsCode(err, api.CodeNotFound):
 		return k, err
 	}
-	all, err := s.store.ExpectedMachines(ctx)
+	all, err := api.All(ctx, s.store.ExpectedMachines, api.ExpectedMachineFilter{Search: id})
 	if err != nil {
 		return k, err
 	}

@@ -54,7 +54,7 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 		t.Errorf("a preview changed the target: got %+v, want %+v", now, before)
 	}
 
-	placed, err := p.admin.Placements(ctx, api.PlacementFilter{Module: "one"})
+	placed, err := api.All(ctx, p.admin.Placements, api.PlacementFilter{Module: "one"})
 	f.ok(err)
 	x, err := p.admin.Explain(ctx, api.SubjectPlacement, placed[0].ID)
 	f.ok(err)
@@ -94,7 +94,7 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 	f.addModules(strings.Replace(oneModule, `"content": "x"`, `"content": "y"`, 1))
 	version := func(want int64) func() bool {
 		return func() bool {
-			ps, err := p.admin.Placements(ctx, api.PlacementFilter{Module: "one", State: api.PlacementPlaced})
+			ps, err := api.All(ctx, p.admin.Placements, api.PlacementFilter{Module: "one", State: api.PlacementPlaced})
 			f.ok(err)
 			return len(ps) == 1 && ps[0].Version == want
 		}

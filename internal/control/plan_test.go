@@ -91,7 +91,9 @@ func TestLostPlacementCallsWebhook(t *testing.T) {
 	f.waitFor("module is placed", func() bool { return f.namesRunning("one") != "" })
 	readOnly := p.newKeyClient(api.ScopeReadOnly)
 	for who, c := range map[string]*client.Client{"admin": p.admin, "read_only": readOnly} {
-		m := must(p, func(ctx context.Context) ([]api.ModuleVersion, error) { return c.Module(ctx, "one") })
+		m := must(p, func(ctx context.Context) ([]api.ModuleVersion, error) {
+			return api.All(ctx, c.ModuleVersions, api.ModuleVersionFilter{Module: "one"})
+		})
 		b := must(p, func(ctx context.Context) (api.BlueprintDetail, error) { return c.Blueprint(ctx, "target") })
 		shown := []string{m[0].Document.OnExpunge[0].Webhook, b.Blueprint.Modules[0].OnExpunge[0].Webhook}
 		if want := hook.URL + map[string]string{"admin": "/a-token"}[who]; shown[0] != want || shown[1] != want {

@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-func (s session) Registrations(ctx context.Context, f api.RegistrationFilter) ([]api.Registration, error) {
+func (s session) Registrations(ctx context.Context, f api.RegistrationFilter) (api.Page[api.Registration], error) {
 	return s.store.Registrations(ctx, f)
 }
 

@@ -111,7 +111,7 @@ func TestClaimCodeEnrollment(t *testing.T) {
 			p.Errorf("a disabled machine returned as node %s, want %s", r.NodeID, node)
 		}
 		if rs := must(p, func(ctx context.Context) ([]api.BootRecord, error) {
-			return p.admin.BootRecords(ctx, api.BootFilter{})
+			return api.All(ctx, p.admin.BootRecords, api.BootFilter{})
 		}); len(rs) != 0 {
 			p.Errorf("claim code enrollment created boot records: %+v", rs)
 		}

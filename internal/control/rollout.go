@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-func (s session) Rollouts(ctx context.Context, f api.RolloutFilter) ([]api.Rollout, error) {
+func (s session) Rollouts(ctx context.Context, f api.RolloutFilter) (api.Page[api.Rollout], error) {
 	return s.store.Rollouts(ctx, f)
 }
 

@@ -117,7 +117,7 @@ func TestFailedVersionIsRolledBack(t *testing.T) {
 		if failed.State != api.RolloutRolledBack || failed.Updated != 1 || !strings.Contains(failed.Reason, "disk full") {
 			p.Errorf("the failed rollout: %+v", failed)
 		}
-		if v := must(p, p.admin.Modules)[0]; !v.Desired || v.Version != 1 || f.namesRunning("app/1") != "w1 w2 w3" {
+		if v := mustList(p, p.admin.Modules)[0]; !v.Desired || v.Version != 1 || f.namesRunning("app/1") != "w1 w2 w3" {
 			p.Errorf("after the rollback: %+v, running on %q", v, f.namesRunning("app/1"))
 		}
 		f.mu.Lock()
@@ -157,7 +157,7 @@ func TestTwoOperatorsControlOneRollout(t *testing.T) {
 			p.Errorf("%+v, running on %q", d, f.namesRunning("app/1"))
 		}
 		entries := must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
-			return p.admin.Audit(ctx, api.AuditFilter{Subject: "rollout/" + id})
+			return api.All(ctx, p.admin.Audit, api.AuditFilter{Subject: "rollout/" + id})
 		})
 		if undone := slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return e.Action != "rollout_rolled_back" }); len(undone) != 1 {
 			p.Errorf("the rollout was undone %d times", len(undone))

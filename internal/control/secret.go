@@ -10,8 +10,8 @@ func (s session) SetSecret(ctx context.Context, name string, v api.SecretValue) 
 	return s.store.SetSecret(ctx, s.now(), s.by, name, v)
 }
 
-func (s session) Secrets(ctx context.Context) ([]api.Secret, error) {
-	return s.store.Secrets(ctx)
+func (s session) Secrets(ctx context.Context, f api.SecretFilter) (api.Page[api.Secret], error) {
+	return s.store.Secrets(ctx, f)
 }
 
 func (s session) RemoveSecret(ctx context.Context, name string) error {

@@ -137,7 +137,7 @@ func TestNetbootToNode(t *testing.T) {
 		if rec.State != api.Enrolled || rec.ServerUUID != m.uuid || rec.AssignedImage == nil || rec.AssignedImage.Digest != img.Digest {
 			p.Errorf("record: %+v", rec)
 		}
-		nodes := must(p, p.viewer.Nodes)
+		nodes := mustList(p, p.viewer.Nodes)
 		if len(nodes) != 1 || nodes[0].ServerUUID != m.uuid || nodes[0].ID != r.NodeID {
 			p.Errorf("nodes: %+v", nodes)
 		}
@@ -156,7 +156,7 @@ func TestNetbootToNode(t *testing.T) {
 		}
 		found := false
 		for _, e := range must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
-			return p.admin.Audit(ctx, api.AuditFilter{Subject: "registration/" + m.uuid})
+			return api.All(ctx, p.admin.Audit, api.AuditFilter{Subject: "registration/" + m.uuid})
 		}) {
 			found = found || strings.Contains(string(e.Detail), grant.OperationID)
 		}
@@ -180,13 +180,13 @@ func (p *testServer) checkNoLeaks() {
 	p.Helper()
 	p.addSecrets(bootPassword)
 	audit, err := json.Marshal(must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
-		return p.admin.Audit(ctx, api.AuditFilter{})
+		return api.All(ctx, p.admin.Audit, api.AuditFilter{})
 	}))
 	p.ok(err)
 	p.checkNoSecrets("the audit log", string(audit))
 	p.checkNoSecrets("the log", p.log.String())
 	regs, err := json.Marshal(must(p, func(ctx context.Context) ([]api.Registration, error) {
-		return p.admin.Registrations(ctx, api.RegistrationFilter{})
+		return api.All(ctx, p.admin.Registrations, api.RegistrationFilter{})
 	}))
 	p.ok(err)
 	p.checkNoSecrets("the list of registrations", string(regs))

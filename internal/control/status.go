@@ -72,7 +72,7 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	for i := range records.Nodes {
 		c.presence.fillLink(c.now(), &records.Nodes[i])
 	}
-	if f.Rollouts, err = c.store.Rollouts(ctx, api.RolloutFilter{Active: true}); err != nil {
+	if f.Rollouts, err = api.All(ctx, c.store.Rollouts, api.RolloutFilter{Active: true}); err != nil {
 		return nil, err
 	}
 	return status.New(f, records), nil

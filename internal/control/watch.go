@@ -122,7 +122,7 @@ func (w *feedWatcher) close() {
 func (w *feedWatcher) run(ctx context.Context, pos int64) {
 	for ctx.Err() == nil {
 		changed := w.c.store.Changed()
-		entries, err := w.c.store.Audit(ctx, api.AuditFilter{After: pos, Limit: eventPage})
+		entries, err := w.c.store.AuditAfter(ctx, pos, "", eventPage)
 		if err != nil {
 			if ctx.Err() == nil {
 				w.c.log.Warn("cannot read the change feed for long polls; retrying", "error", err)

@@ -212,7 +212,7 @@ func (f *webFleet) testRacks() {
 	}
 	f.mustSucceed(f.admin.SetBudget(f.Context(), api.BudgetChange{MaxUnavailable: new(module.Amount("100%")), Domain: new("rack")}))
 	defer f.addInvariant("one rack is drained at a time", func() string {
-		nodes, err := f.admin.Nodes(f.Context())
+		nodes, err := api.All(f.Context(), f.admin.Nodes, api.NodeFilter{})
 		f.mustSucceed(nil, err)
 		drained := map[string]bool{}
 		for _, n := range nodes {

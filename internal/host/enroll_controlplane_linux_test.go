@@ -116,7 +116,7 @@ func TestEnrollErrors(t *testing.T) {
 			}
 		})
 	}
-	if nodes, err := other.admin.Nodes(t.Context()); err != nil || len(nodes) != 0 {
+	if nodes, err := api.All(t.Context(), other.admin.Nodes, api.NodeFilter{}); err != nil || len(nodes) != 0 {
 		t.Errorf("the other control plane has %v, %v", nodes, err)
 	}
 }

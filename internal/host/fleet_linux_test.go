@@ -258,7 +258,7 @@ func (m *realMachine) enroll(labels map[string]string) {
 		m.Fatal(err)
 	}
 	m.mustExec("/shared/muster-host", "enrol", "--again", "--token", "@/shared/"+m.name+"/token", "--uuid", m.uuid)
-	nodes, err := m.admin.Nodes(m.Context())
+	nodes, err := api.All(m.Context(), m.admin.Nodes, api.NodeFilter{})
 	if err != nil {
 		m.Fatal(err)
 	}

@@ -24,7 +24,7 @@ func (f *realFleet) rollout(ref string) api.Rollout {
 func (f *realFleet) awaitRollout(module string, version int64, want api.RolloutState) (found api.Rollout) {
 	f.Helper()
 	f.waitUntil("the rollout of "+module+" has stopped", func() bool {
-		all, err := f.admin.Rollouts(f.Context(), api.RolloutFilter{Module: module})
+		all, err := api.All(f.Context(), f.admin.Rollouts, api.RolloutFilter{Module: module})
 		f.mustSucceed(nil, err)
 		i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.To.Version == version && r.RollbackOf == "" })
 		if i >= 0 {

@@ -38,7 +38,7 @@ func (m *realMachine) requestReport() {
 // lists it.
 func (m *realMachine) unadoptedDisk(n int) (refused string, found bool) {
 	m.Helper()
-	all, err := m.admin.UnadoptedDisks(m.Context())
+	all, err := api.All(m.Context(), m.admin.UnadoptedDisks, api.UnadoptedDiskFilter{})
 	if err != nil {
 		m.Fatal(err)
 	}
@@ -83,7 +83,7 @@ func (m *realMachine) disk(id string) api.NodeDisk {
 // volumeState returns the state of the placement on a disk.
 func (m *realMachine) volumeState(disk string) string {
 	m.Helper()
-	all, err := m.admin.Placements(m.Context(), api.PlacementFilter{Node: m.node, Module: "volume"})
+	all, err := api.All(m.Context(), m.admin.Placements, api.PlacementFilter{Node: m.node, Module: "volume"})
 	if err != nil {
 		m.Fatal(err)
 	}

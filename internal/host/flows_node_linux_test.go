@@ -22,7 +22,7 @@ resources: [{file: {path: /etc/extra, content: "one\n"}}]`
 // placements returns the name and machine of each current placement of a module.
 func (f *realFleet) placements(module string) (all []string) {
 	f.Helper()
-	ps, err := f.admin.Placements(f.Context(), api.PlacementFilter{Module: module})
+	ps, err := api.All(f.Context(), f.admin.Placements, api.PlacementFilter{Module: module})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -234,7 +234,7 @@ func (f *realFleet) expungeAndCheck(m *realMachine) {
 
 func (f *realFleet) audited(after int64) []api.AuditEntry {
 	f.Helper()
-	all, err := f.admin.Audit(f.Context(), api.AuditFilter{After: after})
+	all, err := api.All(f.Context(), f.admin.Audit, api.AuditFilter{Paging: api.AfterSeq(after)})
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -121,7 +121,7 @@ func (p *realPlane) enrollNode(b *testHost) string {
 // activeNode returns the only node that is not decommissioned, or "".
 func (p *realPlane) activeNode() (id string) {
 	p.Helper()
-	nodes, err := p.admin.Nodes(p.Context())
+	nodes, err := api.All(p.Context(), p.admin.Nodes, api.NodeFilter{})
 	if err != nil {
 		p.Fatal(err)
 	}

@@ -39,7 +39,7 @@ resources: [{file: {path: DIR/motd, template: "{{ secret_word }}", secret: true,
 	show(p.admin.NodeReport(ctx, id))
 	show(p.admin.NodeOwned(ctx, id))
 	show(p.admin.Blueprint(ctx, "target"))
-	show(p.admin.Audit(ctx, api.AuditFilter{}))
+	show(api.All(ctx, p.admin.Audit, api.AuditFilter{}))
 	if _, output := r.stop(); strings.Contains(shown+output, "planted") {
 		t.Errorf("the secret leaked in %s\n%s", shown, output)
 	}

@@ -68,7 +68,7 @@ func TestPlacedObjects(t *testing.T) {
 		return err == nil
 	})
 	f.waitUntil("both disks can be adopted", func() bool {
-		all, err := f.admin.UnadoptedDisks(t.Context())
+		all, err := api.All(t.Context(), f.admin.UnadoptedDisks, api.UnadoptedDiskFilter{})
 		return err == nil && len(all) == 2
 	})
 	for _, d := range m.disks {

@@ -39,7 +39,7 @@ func checkNoKeys(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 	if r.BoundKeyID != "" || r.BundleTaken || r.SetupDeadline != nil || r.AssignedImage != nil {
 		t.Errorf("the failed setup left key %q, taken %t, deadline %v, image %v", r.BoundKeyID, r.BundleTaken, r.SetupDeadline, r.AssignedImage)
 	}
-	for _, k := range must[[]api.APIKey](t)(s.Operator.Keys(ctx)) {
+	for _, k := range must[[]api.APIKey](t)(api.All(ctx, s.Operator.Keys, api.KeyFilter{})) {
 		if k.Scope == api.ScopeAgent && k.ServerUUID == m.UUID {
 			t.Errorf("key %s of %s was not revoked", k.ID, m.UUID)
 		}
@@ -230,7 +230,7 @@ func waitForAudit(t *testing.T, ctx context.Context, s *Site, m *Machine, words 
 	t.Helper()
 	var found api.AuditEntry
 	err := s.Until(ctx, "an audit entry mentions "+strings.Join(words, ", "), func() (bool, error) {
-		es, err := s.Operator.Audit(ctx, api.AuditFilter{Subject: "registration/" + m.UUID})
+		es, err := api.All(ctx, s.Operator.Audit, api.AuditFilter{Subject: "registration/" + m.UUID})
 		for _, e := range es {
 			all := e.Action + " " + string(e.Detail)
 			missing := false

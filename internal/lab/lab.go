@@ -164,7 +164,7 @@ func (v *viewer) printConsoleLine(source string, l Line) {
 func followAudit(ctx context.Context, s *Site, v *viewer, names map[string]string, auto bool) {
 	after := int64(0)
 	for ctx.Err() == nil {
-		es, err := s.Operator.Audit(ctx, api.AuditFilter{After: after, Wait: 2 * time.Second})
+		es, err := api.All(ctx, s.Operator.Audit, api.AuditFilter{Paging: api.AfterSeq(after), Wait: 2 * time.Second})
 		if err != nil {
 			if ctx.Err() == nil {
 				v.printf("cannot reach the control plane: %v", err)
@@ -189,7 +189,7 @@ func followAudit(ctx context.Context, s *Site, v *viewer, names map[string]strin
 // approveAll approves the setup of every machine whose disks have been surveyed, unless
 // its setup has already failed.
 func approveAll(ctx context.Context, s *Site, v *viewer) {
-	rs, err := s.Operator.Registrations(ctx, api.RegistrationFilter{State: api.AwaitingSetup})
+	rs, err := api.All(ctx, s.Operator.Registrations, api.RegistrationFilter{State: api.AwaitingSetup})
 	if err != nil {
 		return
 	}

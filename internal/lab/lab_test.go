@@ -277,7 +277,7 @@ func checkNode(t *testing.T, ctx context.Context, s *Site, m *Machine) {
 		t.Errorf("the machine reports %d disks", len(r.Disks))
 	}
 	var mine []api.Node
-	for _, n := range must[[]api.Node](t)(s.Operator.Nodes(ctx)) {
+	for _, n := range must[[]api.Node](t)(api.All(ctx, s.Operator.Nodes, api.NodeFilter{})) {
 		if n.ServerUUID == m.UUID {
 			mine = append(mine, n)
 		}

@@ -117,7 +117,7 @@ func TestImageUpgradeInVM(t *testing.T) {
 		t.Fatalf("the upgrade to an unbootable image succeeded:\n%s", out)
 	}
 	t.Log(out, err)
-	r := must[[]api.Rollout](t)(s.Operator.Rollouts(ctx, api.RolloutFilter{Active: true}))[0]
+	r := must[[]api.Rollout](t)(api.All(ctx, s.Operator.Rollouts, api.RolloutFilter{Active: true}))[0]
 	canary := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed })
 	if r.State != api.RolloutHalted || canary < 0 {
 		t.Fatalf("the rollout did not halt at its canary: %+v", r)

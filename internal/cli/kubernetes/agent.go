@@ -34,7 +34,7 @@ const fleetRefreshInterval = 30 * time.Second
 
 // Fleet is the part of the control plane API that Agent uses.
 type Fleet interface {
-	Nodes(ctx context.Context) ([]api.Node, error)
+	Nodes(ctx context.Context, f api.NodeFilter) (api.Page[api.Node], error)
 	api.ClaimService
 }
 
@@ -131,13 +131,13 @@ func (a *Agent) syncAll(ctx context.Context) error {
 		return err
 	}
 	if time.Since(a.fleetFetchedAt) >= fleetRefreshInterval {
-		fleet, err := a.Fleet.Nodes(ctx)
+		fleet, err := api.All(ctx, a.Fleet.Nodes, api.NodeFilter{})
 		if err != nil {
 			return fmt.Errorf("cannot list the fleet's nodes: %w", err)
 		}
 		a.fleet, a.fleetFetchedAt = fleet, time.Now()
 	}
-	live, err := a.Fleet.Claims(ctx, api.ClaimFilter{Holder: a.Holder})
+	live, err := api.All(ctx, a.Fleet.Claims, api.ClaimFilter{Holder: a.Holder})
 	if err != nil {
 		return fmt.Errorf("cannot list the claims of %s: %w", a.Holder, err)
 	}

@@ -209,7 +209,7 @@ func (w *fixture) until(what string, is func() bool) {
 // claim is the newest claim on a node, if there is one.
 func (w *fixture) claim(node int) (c api.Claim) {
 	w.Helper()
-	all, err := w.fleet.Claims(w.Context(), api.ClaimFilter{NodeID: w.nodes[node], Ended: true})
+	all, err := api.All(w.Context(), w.fleet.Claims, api.ClaimFilter{NodeID: w.nodes[node], Ended: true})
 	if err != nil {
 		w.Fatal(err)
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/audit"
@@ -136,15 +137,37 @@ func (t *Tx) readHead() error {
 	return nil
 }
 
-// Audit returns the entries after f.After, oldest first. The default limit is 1000.
-func (d *DB) Audit(ctx context.Context, f api.AuditFilter) ([]api.AuditEntry, error) {
-	es := []api.AuditEntry{}
-	err := d.Read(ctx, "listing the audit log", func(r *ReadTx) error {
-		es = es[:0]
-		q, args := auditAfterQuery, []any{f.After, PageLimit(f.Limit)}
-		if f.Subject != "" {
-			q, args = auditBySubjectQuery, []any{f.After, f.Subject, PageLimit(f.Limit)}
-		}
+const selectAudit = `SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit`
+
+var (
+	auditList       = DefineList(&List{Name: "audit/list", Select: selectAudit, Key: []Key{IntKey("seq")}})
+	newestAuditList = DefineList(&List{Name: "audit/newest", Select: selectAudit, Key: []Key{IntKey("seq")}, Descending: true})
+)
+
+// Audit returns one page of audit entries.
+func (d *DB) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEntry], error) {
+	list := auditList
+	if f.NewestFirst {
+		list = newestAuditList
+	}
+	subjectType, action, _ := strings.Cut(f.Kind, ".")
+	q := list.Page(f.Paging)
+	q.Equal("subject", f.Subject)
+	q.Equal("actor", f.Actor)
+	q.Equal("action", action)
+	q.WhereIf(subjectType != "", "substr(subject || '/', 1, length($1)) = $1", subjectType+"/")
+	return QueryPage(ctx, d, "listing the audit log", q, ScanAuditEntry)
+}
+
+// AuditAfter reads the change feed: up to limit entries that follow seq, oldest first. An
+// empty subject matches all.
+func (d *DB) AuditAfter(ctx context.Context, seq int64, subject string, limit int) (es []api.AuditEntry, err error) {
+	q, args := auditAfterQuery, []any{seq, limit}
+	if subject != "" {
+		q, args = auditBySubjectQuery, []any{seq, subject, limit}
+	}
+	err = d.Read(ctx, "reading the audit log", func(r *ReadTx) error {
+		es = nil
 		return r.Each(q, args, func(scan func(...any) error) error {
 			e, err := ScanAuditEntry(scan)
 			es = append(es, e)
@@ -162,14 +185,6 @@ func ScanAuditEntry(scan func(...any) error) (api.AuditEntry, error) {
 	err := scan(&e.Seq, &at, &e.Actor, &e.Action, &e.Subject, &text, &e.PrevHash, &e.Hash)
 	e.At, e.Detail = FromMicros(at), json.RawMessage(text)
 	return e, err
-}
-
-// PageLimit returns n, or the maximum of 1000 if n is unset or larger.
-func PageLimit(n int) int {
-	if n <= 0 || n > 1000 {
-		return 1000
-	}
-	return n
 }
 
 // VerifyAudit checks the whole hash chain and reports the first entry that was altered.

@@ -73,3 +73,14 @@ func (t *Tx) ExecBatch(m *BatchQuery, columns int, args []any) (changed int64, e
 func (t *Tx) EachBatch(m *BatchQuery, keys []any, f func(scan func(...any) error) error) error {
 	return m.forEachBatch(1, keys, func(q *Query, part []any) error { return t.Each(q, part, f) })
 }
+
+// EachBatch runs a batch query for keys and calls f for each result row.
+func (r *ReadTx) EachBatch(m *BatchQuery, keys []any, f func(scan func(...any) error) error) error {
+	return m.forEachBatch(1, keys, func(q *Query, part []any) error { return r.Each(q, part, f) })
+}
+
+// DefineLookup defines a batch query for a set of keys. text has one %s, which stands for
+// their parenthesized list.
+func DefineLookup(name, text string) *BatchQuery {
+	return DefineBatch(name, func(n int) string { return strings.Replace(text, "%s", ValuesList(1, n), 1) })
+}

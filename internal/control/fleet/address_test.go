@@ -52,7 +52,7 @@ func randomAddressOperation(ctx context.Context, s *Fleet, d *rand.Rand) (mac, o
 func checkReservations(t *testing.T, s *Fleet) (by map[string]api.BootRecord, full int) {
 	t.Helper()
 	holders, by := map[string]string{}, map[string]api.BootRecord{}
-	for _, r := range must[[]api.BootRecord](t)(s.BootRecords(t.Context(), api.BootFilter{Limit: 1000})) {
+	for _, r := range must[[]api.BootRecord](t)(api.All(t.Context(), s.BootRecords, api.BootFilter{})) {
 		by[r.MAC] = r
 		if strings.Contains(r.Note, "no free address left") || strings.Contains(r.Note, "the rest are reserved for operators") {
 			full++

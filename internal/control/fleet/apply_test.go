@@ -31,9 +31,9 @@ func TestApplyIsAtomicAndIdempotent(t *testing.T) {
 		}
 		// apply returns the number of changes and whether anything was audited.
 		apply := func(r api.ApplyRequest) (int, bool, error) {
-			before := len(must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Limit: 1000})))
+			before := len(must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{})))
 			result, err := s.Apply(ctx, startTime, ada, r)
-			return len(result.Changes), len(must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Limit: 1000}))) > before, err
+			return len(result.Changes), len(must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{}))) > before, err
 		}
 		expect := func(what string, r api.ApplyRequest, want int) {
 			t.Helper()

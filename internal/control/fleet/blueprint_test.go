@@ -58,7 +58,7 @@ func (s *Fleet) mustSetTarget(t testing.TB, b *api.Blueprint) *api.Blueprint {
 func placementStates(t testing.TB, s *Fleet) map[string]string {
 	t.Helper()
 	all := map[string]string{}
-	for _, p := range must[[]api.PlacementRecord](t)(s.Placements(t.Context(), api.PlacementFilter{State: api.PlacementAny})) {
+	for _, p := range must[[]api.PlacementRecord](t)(api.All(t.Context(), s.Placements, api.PlacementFilter{State: api.PlacementAny})) {
 		all[p.ID] = string(p.State)
 	}
 	return all
@@ -99,7 +99,7 @@ func TestSetTarget(t *testing.T) {
 		}
 		var got []string
 		for _, id := range []string{"p1", "p2", "p3"} {
-			for _, x := range must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "placement/" + id})) {
+			for _, x := range must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "placement/" + id})) {
 				got = append(got, id+" "+x.Action)
 			}
 		}
@@ -123,16 +123,10 @@ func TestSetTarget(t *testing.T) {
 		_, err = s.Blueprint(ctx, "77")
 		wantCode(t, err, api.CodeNotFound)
 		var numbers []int64
-		for before := int64(0); ; before = numbers[len(numbers)-1] {
-			page := must[[]api.BlueprintEntry](t)(s.Blueprints(ctx, before, 4))
-			if len(page) == 0 {
-				break
-			}
-			for _, e := range page {
-				numbers = append(numbers, e.Number)
-				if e.Target != (e.ID == "f") || e.Changes != 1 {
-					t.Errorf("%+v", e)
-				}
+		for _, e := range must[[]api.BlueprintEntry](t)(api.All(ctx, s.Blueprints, api.BlueprintFilter{Paging: api.Paging{Limit: 4}})) {
+			numbers = append(numbers, e.Number)
+			if e.Target != (e.ID == "f") || e.Changes != 1 {
+				t.Errorf("%+v", e)
 			}
 		}
 		if !slices.Equal(numbers, []int64{6, 5, 4, 3, 2, 1}) {
@@ -336,14 +330,7 @@ func TestPlacementChangesAreBatched(t *testing.T) {
 // allPlacements returns all placements, including ended ones.
 func allPlacements(t testing.TB, s *Fleet) (all []api.PlacementRecord) {
 	t.Helper()
-	f := api.PlacementFilter{State: api.PlacementAny}
-	for {
-		page := must[[]api.PlacementRecord](t)(s.Placements(t.Context(), f))
-		if len(page) == 0 {
-			return all
-		}
-		all, f.After = append(all, page...), page[len(page)-1].ID
-	}
+	return must[[]api.PlacementRecord](t)(api.All(t.Context(), s.Placements, api.PlacementFilter{State: api.PlacementAny}))
 }
 
 // TestOldBlueprintsArePruned checks that the oldest blueprints are pruned automatically.
@@ -355,7 +342,7 @@ func TestOldBlueprintsArePruned(t *testing.T) {
 	execSQL(t, s, "UPDATE blueprint_target SET number = 1999")
 	s.mustSetTarget(t, childBlueprint(b, "c", nodes))
 	var left []string
-	for _, e := range must[[]api.BlueprintEntry](t)(s.Blueprints(t.Context(), 0, 0)) {
+	for _, e := range must[[]api.BlueprintEntry](t)(api.All(t.Context(), s.Blueprints, api.BlueprintFilter{})) {
 		left = append(left, e.ID)
 	}
 	if !slices.Equal(left, []string{"c", "b"}) {

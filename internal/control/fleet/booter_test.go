@@ -96,7 +96,7 @@ func TestRemoveBooter(t *testing.T) {
 			t.Errorf("confirmed after the removal: %s", got)
 		}
 		wantCode(t, s.RemoveBooter(ctx, now, ada, "b1"), api.CodeNotFound)
-		es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "booter/b1"}))
+		es := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "booter/b1"}))
 		if len(es) != 1 || es[0].Action != "remove_booter" || es[0].Actor != "operator:ada" || !strings.Contains(string(es[0].Detail), `"sessions_lost":3`) {
 			t.Errorf("audit: %+v", es)
 		}

@@ -277,7 +277,7 @@ func TestHeartbeatsWriteNothing(t *testing.T) {
 	if err := s.FlushLastSeen(t.Context(), later); err != nil {
 		t.Fatal(err)
 	}
-	if ns := must[[]api.Node](t)(s.Nodes(t.Context())); !ns[0].LastSeen.Equal(later) {
+	if ns := must[[]api.Node](t)(api.All(t.Context(), s.Nodes, api.NodeFilter{})); !ns[0].LastSeen.Equal(later) {
 		t.Errorf("%+v", ns[0])
 	}
 	if now := must[int64](t)(s.Head(t.Context())); now != head {
@@ -314,7 +314,7 @@ func TestOtherDHCPServersAreAudited(t *testing.T) {
 				t.Errorf("%s: %d events, want %d", step.name, n, step.events)
 			}
 		}
-		es := must[[]api.AuditEntry](t)(s.Audit(t.Context(), api.AuditFilter{Subject: "booter/b1"}))
+		es := must[[]api.AuditEntry](t)(api.All(t.Context(), s.Audit, api.AuditFilter{Subject: "booter/b1"}))
 		var d struct{ Server, Offered, MAC string }
 		if err := json.Unmarshal(es[0].Detail, &d); err != nil || d.Server != foreign.Address || d.Offered != foreign.Offered || d.MAC != foreign.MAC {
 			t.Errorf("%s %v", es[0].Detail, err)

@@ -49,7 +49,7 @@ func TestClaims(t *testing.T) {
 			}
 		}
 		must[api.Claim](t)(s.AddClaim(ctx, startTime, ada, api.CreateClaimRequest{NodeID: node, Holder: "nomad"})) // a second holder
-		if all := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{Holder: "kubernetes/prod"})); len(all) != 1 || all[0].ID != c.ID {
+		if all := must[[]api.Claim](t)(api.All(ctx, s.Claims, api.ClaimFilter{Holder: "kubernetes/prod"})); len(all) != 1 || all[0].ID != c.ID {
 			t.Errorf("%+v", all)
 		}
 
@@ -88,7 +88,7 @@ func TestClaims(t *testing.T) {
 		}
 		must[api.Claim](t)(s.ReleaseClaim(ctx, startTime, scheduler, c.ID))
 		check(api.NodeInService) // the second claim remains
-		nomad := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{}))[0]
+		nomad := must[[]api.Claim](t)(api.All(ctx, s.Claims, api.ClaimFilter{}))[0]
 		_, err = s.BreakClaim(ctx, startTime, ada, nomad.ID, " ")
 		wantCode(t, err, api.CodeInvalid)
 		broken := must[api.Claim](t)(s.BreakClaim(ctx, startTime, ada, nomad.ID, "its cluster is gone"))
@@ -101,7 +101,7 @@ func TestClaims(t *testing.T) {
 		if again := must[api.Claim](t)(s.ReleaseClaim(ctx, startTime, ada, c.ID)); again.Ended != api.ClaimReleasedByOwner {
 			t.Errorf("%+v", again) // anyone may release an ended claim
 		}
-		if all := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{NodeID: node, Ended: true})); len(all) != 2 {
+		if all := must[[]api.Claim](t)(api.All(ctx, s.Claims, api.ClaimFilter{NodeID: node, Ended: true})); len(all) != 2 {
 			t.Errorf("ended claims were not retained: %+v", all)
 		}
 		checkStore(t, s)
@@ -124,7 +124,7 @@ func TestDiskClaims(t *testing.T) {
 		if c.NodeID != node || c.DiskID != disk {
 			t.Errorf("%+v", c)
 		}
-		if all := must[[]api.NodeDisk](t)(s.Disks(ctx)); len(all) == 0 || all[0].ID != disk || len(all[0].Claims) != 1 || all[0].Claims[0].ID != c.ID {
+		if all := must[[]api.NodeDisk](t)(api.All(ctx, s.Disks, api.DiskFilter{})); len(all) == 0 || all[0].ID != disk || len(all[0].Claims) != 1 || all[0].Claims[0].ID != c.ID {
 			t.Errorf("%+v", all)
 		}
 		reportPool(t, s, node, 1, must[api.NodeDetail](t)(s.Node(ctx, node)).Disks...)
@@ -186,7 +186,7 @@ func TestClaimsExpire(t *testing.T) {
 			if expire(at) != 0 {
 				t.Fatalf("the claim expired %s after a restart, within its ten-minute lease", at-time.Hour)
 			}
-			all := must[[]api.Claim](t)(s.Claims(ctx, api.ClaimFilter{}))
+			all := must[[]api.Claim](t)(api.All(ctx, s.Claims, api.ClaimFilter{}))
 			if c := must[api.Claim](t)(s.Claim(ctx, c.ID)); !c.Deadline(startTime.Add(at)).Equal(startTime.Add(70*time.Minute)) || !all[0].Deadline(startTime.Add(at)).Equal(startTime.Add(70*time.Minute)) || !c.Deadline(startTime).Equal(startTime.Add(10*time.Minute)) {
 				t.Fatalf("the grace period until %s is not reported: %+v", startTime.Add(70*time.Minute), c)
 			}
@@ -200,7 +200,7 @@ func TestClaimsExpire(t *testing.T) {
 		if c = must[api.Claim](t)(s.Claim(ctx, c.ID)); c.State != api.ClaimReleased || c.Ended != api.ClaimExpired || c.GraceUntil != nil {
 			t.Errorf("%+v", c)
 		}
-		es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "claim/" + c.ID}))
+		es := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "claim/" + c.ID}))
 		if last := es[len(es)-1]; len(es) != 2 || last.Action != store.ActionClaimExpire || last.Actor != "system" {
 			t.Errorf("%+v", es)
 		}

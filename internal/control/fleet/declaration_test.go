@@ -55,7 +55,7 @@ func exerciseLink(t testing.TB, s *Fleet, node string) {
 // nodeAuditActions returns a node's audit actions after a feed position.
 func nodeAuditActions(t testing.TB, s *Fleet, node string, after int64) (actions []string) {
 	t.Helper()
-	for _, e := range must[[]api.AuditEntry](t)(s.Audit(t.Context(), api.AuditFilter{After: after, Subject: store.NodeSubject(node)})) {
+	for _, e := range must[[]api.AuditEntry](t)(api.All(t.Context(), s.Audit, api.AuditFilter{Paging: api.AfterSeq(after), Subject: store.NodeSubject(node)})) {
 		actions = append(actions, e.Action)
 	}
 	return actions
@@ -257,7 +257,7 @@ func TestReports(t *testing.T) {
 		if r := must[api.NodeReport](t)(s.NodeReport(ctx, node)); r.Report.Outcome != resource.OutcomeOK {
 			t.Errorf("a report after the clock was set back was not stored: %+v", r.Report)
 		}
-		for _, e := range must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: store.NodeSubject(node)})) {
+		for _, e := range must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: store.NodeSubject(node)})) {
 			if strings.Contains(string(e.Detail), "disk is full") {
 				t.Errorf("an event quotes text from the agent: %s", e.Detail)
 			}
@@ -311,12 +311,12 @@ func TestDisconnectAndReconnectEvents(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if n := must[[]api.Node](t)(s.Nodes(ctx)); n[0].Link != nil {
+		if n := must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{})); n[0].Link != nil {
 			t.Fatalf("before connecting: %+v", n[0].Link)
 		}
 		seen(startTime.Add(24 * time.Hour)) // from a clock that was ahead; must not override the next time
 		seen(startTime)
-		for _, n := range []api.Node{must[[]api.Node](t)(s.Nodes(ctx))[0], must[api.NodeDetail](t)(s.Node(ctx, node)).Node} {
+		for _, n := range []api.Node{must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{}))[0], must[api.NodeDetail](t)(s.Node(ctx, node)).Node} {
 			if l := n.Link; l == nil || !l.LastLinked.Equal(startTime) || l.CurrentGeneration != 3 || l.Version != "1.2" || l.Capability != 4 {
 				t.Fatalf("link: %+v", l)
 			}

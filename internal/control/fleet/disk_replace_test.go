@@ -212,7 +212,7 @@ func TestAgentReportDecidesReplacement(t *testing.T) {
 }
 
 func findDisk(ctx context.Context, s *Fleet, id string) (d api.NodeDisk, err error) {
-	ds, err := s.Disks(ctx)
+	ds, err := api.All(ctx, s.Disks, api.DiskFilter{})
 	for _, k := range ds {
 		if k.ID == id {
 			d = k

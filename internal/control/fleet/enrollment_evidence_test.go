@@ -71,7 +71,7 @@ func testEnrollmentConflicts(t *testing.T, s *Fleet, method string) {
 			t.Errorf("%s: %v", name, err)
 		}
 		found := false
-		for _, m := range must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict})) {
+		for _, m := range must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict})) {
 			found = found || m.BootMAC == c.b.mac && m.Incumbent == c.of && m.ServerUUID == ""
 		}
 		if !found {
@@ -102,7 +102,7 @@ func testEnrollmentConflicts(t *testing.T, s *Fleet, method string) {
 	}
 	checkStore(t, s)
 	// Resolving the conflict admits the machine.
-	for _, m := range must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict})) {
+	for _, m := range must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict})) {
 		if m.BootMAC == nic.mac && m.Incumbent == in.uuid && m.Serial == nic.serial {
 			must[api.Machine](t)(s.TransitionMachine(ctx, startTime, ada, m.ID, lifecycle.MoveNIC))
 			if err := tryEnroll(t, s, method, nic); err != nil {
@@ -189,7 +189,7 @@ func TestListPredictsEnrollmentOutcome(t *testing.T) {
 		must[api.RegisterReply](t)(s.Register(ctx, startTime, anonymous, machineNo(4).registerRequest()))
 		announceAndSurvey(t, s, machineNo(5), startTime)
 		want := map[string]string{back.uuid: "same_node", expunged.uuid: "refused_expunged", machineNo(3).uuid: "", machineNo(4).uuid: "new_node", machineNo(5).uuid: "new_node"}
-		for _, r := range must[[]api.Registration](t)(s.Registrations(ctx, api.RegistrationFilter{})) {
+		for _, r := range must[[]api.Registration](t)(api.All(ctx, s.Registrations, api.RegistrationFilter{})) {
 			one := must[api.Registration](t)(s.Registration(ctx, r.ServerUUID)).EnrollmentOutcome
 			if diff := cmp.Diff(one, r.EnrollmentOutcome); diff != "" {
 				t.Errorf("%s (-shown +listed):\n%s", r.ServerUUID, diff)
@@ -228,7 +228,7 @@ func TestEndedTokensAndWindowsArePurged(t *testing.T) {
 			if must[api.Window](t)(s.Window(ctx, startTime.Add(c.at), api.AutoApproveWindow)).Ended != "" {
 				kept = 1
 			}
-			if n := len(must[[]api.EnrollmentToken](t)(s.EnrollmentTokens(ctx, startTime.Add(c.at)))); n != c.tokens || kept != c.window {
+			if n := len(listTokens(t, s, startTime.Add(c.at))); n != c.tokens || kept != c.window {
 				t.Errorf("after %s: %d tokens, %d windows, want %d and %d", c.at, n, kept, c.tokens, c.window)
 			}
 		}

@@ -163,7 +163,7 @@ func TestTakeoverDetectsConflicts(t *testing.T) {
 		tok, secret := issueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
 		_, err := s.Enroll(ctx, startTime, anonymous, b.enrollRequest(tok, secret, 1))
 		wantCode(t, err, api.CodeConflict)
-		ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict}))
+		ms := must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict}))
 		if len(ms) != 1 || ms[0].Incumbent != third.uuid || !strings.Contains(err.Error(), "move-nic") {
 			t.Fatalf("%+v, %v", ms, err)
 		}
@@ -211,7 +211,7 @@ func TestConcurrentTakeovers(t *testing.T) {
 			}
 		}
 		t.Logf("%d of %d took the node over, one after the other; %d key is live", won.Load(), n, live)
-		if ns := must[[]api.Node](t)(s.Nodes(ctx)); live != 1 || len(ns) != 1 {
+		if ns := must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{})); live != 1 || len(ns) != 1 {
 			t.Errorf("%d live keys, %d nodes", live, len(ns))
 		}
 		checkStore(t, s)

@@ -29,7 +29,7 @@ func issueToken(t testing.TB, s *Fleet, n api.IssueEnrollmentTokenRequest) (api.
 
 func tokenState(t testing.TB, s *Fleet, id string, at time.Duration) api.TokenState {
 	t.Helper()
-	for _, e := range must[[]api.EnrollmentToken](t)(s.EnrollmentTokens(t.Context(), startTime.Add(at))) {
+	for _, e := range listTokens(t, s, startTime.Add(at)) {
 		if e.ID == id {
 			return e.State
 		}
@@ -70,10 +70,10 @@ func TestTokenEnrollment(t *testing.T) {
 			t.Fatalf("%+v as %+v", r, c)
 		}
 		must[api.Registration](t)(s.Refresh(ctx, startTime, c, api.RefreshRequest{Sysinfo: b.sysinfo()}))
-		if rs := must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{})); len(rs) != 0 {
+		if rs := must[[]api.BootRecord](t)(api.All(ctx, s.BootRecords, api.BootFilter{})); len(rs) != 0 {
 			t.Errorf("token enrollment created boot records: %+v", rs)
 		}
-		if ts := must[[]api.EnrollmentToken](t)(s.EnrollmentTokens(ctx, startTime)); len(ts) != 1 || ts[0].State != api.TokenUsed || ts[0].UsedBy != b.uuid || ts[0].Comment != "rack 7" {
+		if ts := listTokens(t, s, startTime); len(ts) != 1 || ts[0].State != api.TokenUsed || ts[0].UsedBy != b.uuid || ts[0].Comment != "rack 7" {
 			t.Errorf("%+v", ts)
 		}
 		// A used token is rejected, for other machines and for the same one.
@@ -167,7 +167,7 @@ func TestTokenExpiryAndRevocation(t *testing.T) {
 		if n := countAuditEntries(t, s, registration.TokenSubject(back.ID), "revoke_token"); n != 1 {
 			t.Errorf("revoked %d times", n)
 		}
-		if rs := must[[]api.Registration](t)(s.Registrations(ctx, api.RegistrationFilter{})); len(rs) != 0 {
+		if rs := must[[]api.Registration](t)(api.All(ctx, s.Registrations, api.RegistrationFilter{})); len(rs) != 0 {
 			t.Errorf("%+v", rs)
 		}
 		checkStore(t, s)
@@ -190,7 +190,7 @@ func redeemRace(t *testing.T, stores ...*Fleet) {
 			t.Fatal(err)
 		}
 	}
-	rs := must[[]api.Registration](t)(stores[0].Registrations(t.Context(), api.RegistrationFilter{}))
+	rs := must[[]api.Registration](t)(api.All(t.Context(), stores[0].Registrations, api.RegistrationFilter{}))
 	t.Logf("50 machines redeem one token: %d enrolled, %d registrations", won.Load(), len(rs))
 	if won.Load() != 1 || len(rs) != 1 {
 		t.Errorf("%d machines enrolled, want 1", won.Load())
@@ -283,4 +283,9 @@ func TestReenrollment(t *testing.T) {
 		wantCode(t, err, api.CodeConflict)
 		checkStore(t, s)
 	})
+}
+
+func listTokens(t testing.TB, s *Fleet, now time.Time) []api.EnrollmentToken {
+	t.Helper()
+	return must[api.Page[api.EnrollmentToken]](t)(s.EnrollmentTokens(t.Context(), now, api.EnrollmentTokenFilter{})).Items
 }

@@ -71,7 +71,7 @@ func TestWindows(t *testing.T) {
 				}
 			}
 			var actions []string
-			for _, e := range must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: registration.WindowSubject(k)})) {
+			for _, e := range must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: registration.WindowSubject(k)})) {
 				actions = append(actions, e.Action+" "+e.Actor)
 			}
 			if got, want := strings.Join(actions, ", "), "open_window operator:ada, open_window operator:ada, expire_window system, open_window operator:ada, close_window operator:ada"; got != want {
@@ -119,8 +119,8 @@ func registerRace(t *testing.T, stores ...*Fleet) {
 		}
 		return r.State == api.Approved, err
 	})
-	approved := must[[]api.Registration](t)(s.Registrations(ctx, api.RegistrationFilter{State: api.Approved}))
-	pending := must[[]api.Registration](t)(s.Registrations(ctx, api.RegistrationFilter{State: api.Pending}))
+	approved := must[[]api.Registration](t)(api.All(ctx, s.Registrations, api.RegistrationFilter{State: api.Approved}))
+	pending := must[[]api.Registration](t)(api.All(ctx, s.Registrations, api.RegistrationFilter{State: api.Pending}))
 	w := must[api.Window](t)(s.Window(ctx, startTime, api.AutoApproveWindow))
 	taken := countAuditEntries(t, s, registration.WindowSubject(api.AutoApproveWindow), "take_slot")
 	t.Logf("100 machines, 10 slots: %d approved, %d pending with a code, %d slots in the audit", len(approved), len(pending), taken)
@@ -155,7 +155,7 @@ func announceRace(t *testing.T, stores ...*Fleet) {
 		}
 		return err == nil, err
 	})
-	all := must[[]api.Registration](t)(s.Registrations(ctx, api.RegistrationFilter{}))
+	all := must[[]api.Registration](t)(api.All(ctx, s.Registrations, api.RegistrationFilter{}))
 	w := must[api.Window](t)(s.Window(ctx, startTime, api.EnrollmentWindow))
 	t.Logf("100 machines, 10 slots: %d announced, %d rejected", n, 100-n)
 	if n != 10 || len(all) != 10 || w.Open || w.Used != 10 {

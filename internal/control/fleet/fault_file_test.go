@@ -21,7 +21,7 @@ func TestDatabaseFileRemoved(t *testing.T) {
 		if _, err := s.Register(t.Context(), startTime, anonymous, machineNo(1).registerRequest()); !api.IsCode(err, api.CodeUnavailable) {
 			t.Errorf("%s, a write: %v", when, err)
 		}
-		if _, err := s.Keys(t.Context()); !api.IsCode(err, api.CodeUnavailable) {
+		if _, err := api.All(t.Context(), s.Keys, api.KeyFilter{}); !api.IsCode(err, api.CodeUnavailable) {
 			t.Errorf("%s, a read: %v", when, err)
 		}
 		if _, err := s.VerifyAudit(t.Context()); !api.IsCode(err, api.CodeUnavailable) {

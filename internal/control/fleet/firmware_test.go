@@ -59,7 +59,7 @@ func TestEveryEnrollmentMethodWarnsOfFirmware(t *testing.T) {
 
 		for i, want := range []int{2, 2, 2, 2, 0} {
 			node := must[api.Registration](t)(s.Registration(ctx, machineNo(i+1).uuid)).NodeID
-			audit, _ := json.Marshal(must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: store.NodeSubject(node)})))
+			audit, _ := json.Marshal(must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: store.NodeSubject(node)})))
 			if strings.Count(string(audit), below) != want || strings.Count(string(audit), store.ActionFirmwareWarning) != want/2 {
 				t.Errorf("audit entries of machine %d: %s", i+1, audit)
 			}

@@ -50,11 +50,11 @@ func TestBothByteOrdersAreOneMachine(t *testing.T) {
 		if err := s.DeleteRegistration(ctx, startTime, ada, swapped(asks).uuid); err != nil {
 			t.Error(err)
 		}
-		rs := must[[]api.Registration](t)(s.Registrations(ctx, api.RegistrationFilter{}))
+		rs := must[[]api.Registration](t)(api.All(ctx, s.Registrations, api.RegistrationFilter{}))
 		if len(rs) != 1 || rs[0].ServerUUID != b.uuid {
 			t.Errorf("%+v", rs)
 		}
-		for _, e := range must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{})) {
+		for _, e := range must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{})) {
 			if strings.HasSuffix(e.Subject, swapped(b).uuid) || strings.HasSuffix(e.Subject, swapped(asks).uuid) {
 				t.Errorf("entry %d is about %s", e.Seq, e.Subject)
 			}

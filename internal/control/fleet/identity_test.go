@@ -29,7 +29,7 @@ func TestDuplicateUUIDIsSeparated(t *testing.T) {
 		if now.State != prev.State || now.Serial != prev.Serial || len(now.MACs) != len(prev.MACs) || len(now.Conflicts) != 1 {
 			t.Errorf("the registered machine changed to %+v", now)
 		}
-		ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict}))
+		ms := must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict}))
 		if len(ms) != 1 || ms[0].Incumbent != a.uuid || ms[0].ServerUUID != "" {
 			t.Fatalf("%+v", ms)
 		}

@@ -77,7 +77,7 @@ func (g *diskFixture) diskBySerial(i int, serial string) (d api.NodeDisk) {
 
 func (g *diskFixture) unadopted() (words []string) {
 	g.t.Helper()
-	for _, u := range must[[]api.UnadoptedDisk](g.t)(g.s.UnadoptedDisks(g.t.Context())) {
+	for _, u := range must[[]api.UnadoptedDisk](g.t)(api.All(g.t.Context(), g.s.UnadoptedDisks, api.UnadoptedDiskFilter{})) {
 		word := u.Disk.Serial
 		if u.PreviousDiskID != "" {
 			word += " again"
@@ -92,7 +92,7 @@ func (g *diskFixture) unadopted() (words []string) {
 
 func (g *diskFixture) events(id string) (actions []string) {
 	g.t.Helper()
-	for _, e := range must[[]api.AuditEntry](g.t)(g.s.Audit(g.t.Context(), api.AuditFilter{Subject: "disk/" + id})) {
+	for _, e := range must[[]api.AuditEntry](g.t)(api.All(g.t.Context(), g.s.Audit, api.AuditFilter{Subject: "disk/" + id})) {
 		actions = append(actions, e.Action)
 	}
 	return actions
@@ -131,14 +131,14 @@ func TestCollections(t *testing.T) {
 		ctx := t.Context()
 		setUpSite(t, s)
 		announceAndSurvey(t, s, machineNo(1), startTime)
-		before := must[[]api.UnadoptedMachine](t)(s.UnadoptedMachines(ctx))
+		before := must[[]api.UnadoptedMachine](t)(api.All(ctx, s.UnadoptedMachines, api.UnadoptedMachineFilter{}))
 		if len(before) != 1 || before[0].Serial != machineNo(1).serial || before[0].Part != "Standard PC" || before[0].State != "awaiting_setup" {
 			t.Errorf("unadopted: %+v", before)
 		}
 		b := machineNo(2)
 		setUpNode(t, s, b, startTime)
 		node := must[api.Registration](t)(s.Registration(ctx, b.uuid)).NodeID
-		if all := must[[]api.UnadoptedMachine](t)(s.UnadoptedMachines(ctx)); len(all) != 1 {
+		if all := must[[]api.UnadoptedMachine](t)(api.All(ctx, s.UnadoptedMachines, api.UnadoptedMachineFilter{})); len(all) != 1 {
 			t.Errorf("unadopted: %+v", all)
 		}
 		// Collections from before the adoption stay in the history.
@@ -383,7 +383,7 @@ func TestAdoptByPolicy(t *testing.T) {
 		if x.State != api.DiskInService || x.Member {
 			t.Errorf("by policy: %+v", x)
 		}
-		if got := g.unadopted(); !slices.Equal(got, []string{"Y1 refused", "U1"}) {
+		if got := g.unadopted(); !slices.Equal(got, []string{"U1", "Y1 refused"}) {
 			t.Errorf("unadopted: %q", got)
 		}
 		g.reportDisks(1, diskInSlot("sdq", "X1"))
@@ -417,7 +417,7 @@ func TestFirmwareMinimums(t *testing.T) {
 				t.Errorf("%+v", m)
 			}
 		}
-		if es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "firmware"})); len(es) != 1 {
+		if es := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "firmware"})); len(es) != 1 {
 			t.Errorf("%+v", es)
 		}
 		old := diskInSlot("sdx", "X1")

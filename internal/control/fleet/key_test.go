@@ -71,7 +71,7 @@ func TestKeys(t *testing.T) {
 		if err := s.FlushLastSeen(ctx, startTime); err != nil {
 			t.Fatal(err)
 		}
-		ks := must[[]api.APIKey](t)(s.Keys(ctx))
+		ks := must[[]api.APIKey](t)(api.All(ctx, s.Keys, api.KeyFilter{}))
 		if len(ks) != 1 || ks[0].LastUsed == nil || !ks[0].LastUsed.Equal(startTime) {
 			t.Fatalf("keys: %+v", ks)
 		}
@@ -85,7 +85,7 @@ func TestKeys(t *testing.T) {
 		_, err = s.CreateKey(ctx, startTime, ada, api.CreateKeyRequest{Scope: api.ScopeAgent})
 		wantCode(t, err, api.CodeInvalid)
 
-		es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{}))
+		es := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{}))
 		if len(es) != 2 || es[0].Action != "create_key" || es[1].Action != "revoke_key" || es[1].Actor != "operator:ada" {
 			t.Fatalf("audit: %+v", es)
 		}

@@ -148,7 +148,7 @@ func TestMachineLifecycle(t *testing.T) {
 		if rec.State != api.Enrolled || rec.ServerUUID != b.uuid || rec.AssignedImage == nil || rec.AssignedImage.Digest != digestNo(1) || rec.Address != "10.77.0.100" {
 			t.Fatalf("boot record: %+v", rec)
 		}
-		ns := must[[]api.Node](t)(s.Nodes(ctx))
+		ns := must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{}))
 		if len(ns) != 1 || ns[0].ID != r.NodeID || ns[0].State != api.NodeInitializing || ns[0].Policy != api.PolicyInService {
 			t.Fatalf("nodes: %+v", ns)
 		}
@@ -163,7 +163,7 @@ func TestMachineLifecycle(t *testing.T) {
 		}
 		// After the second boot the agent reports, and the node enters service.
 		must[api.Registration](t)(s.Refresh(ctx, startTime.Add(2*time.Minute), c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
-		if ns := must[[]api.Node](t)(s.Nodes(ctx)); ns[0].State != api.NodeInService {
+		if ns := must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{})); ns[0].State != api.NodeInService {
 			t.Fatalf("nodes: %+v", ns)
 		}
 		// Disabling revokes the key, and deleting decommissions the node.
@@ -180,7 +180,7 @@ func TestMachineLifecycle(t *testing.T) {
 		if rec := must[api.BootRecord](t)(s.BootRecord(ctx, b.mac)); rec.State != api.BootDecommissioned || rec.Address == "" {
 			t.Fatalf("boot record: %+v", rec)
 		}
-		if ns := must[[]api.Node](t)(s.Nodes(ctx)); ns[0].State != api.NodeDecommissioned {
+		if ns := must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{})); ns[0].State != api.NodeDecommissioned {
 			t.Fatalf("nodes: %+v", ns)
 		}
 		checkStore(t, s)
@@ -193,16 +193,16 @@ func TestReadUnknownBootRecord(t *testing.T) {
 		if rec.MAC != "52:54:00:00:00:09" || rec.State != api.Discovered || !rec.Synthesized {
 			t.Fatalf("%+v", rec)
 		}
-		if rs := must[[]api.BootRecord](t)(s.BootRecords(t.Context(), api.BootFilter{})); len(rs) != 0 {
+		if rs := must[[]api.BootRecord](t)(api.All(t.Context(), s.BootRecords, api.BootFilter{})); len(rs) != 0 {
 			t.Fatalf("a read created %+v", rs)
 		}
-		_, err := s.Registrations(t.Context(), api.RegistrationFilter{State: "wild"})
+		_, err := api.All(t.Context(), s.Registrations, api.RegistrationFilter{State: "wild"})
 		wantCode(t, err, api.CodeInvalid)
 		for _, st := range api.RegistrationStates {
 			if !strings.Contains(err.Error(), string(st)) {
 				t.Errorf("%v does not name %s", err, st)
 			}
-			must[[]api.Registration](t)(s.Registrations(t.Context(), api.RegistrationFilter{State: st}))
+			must[[]api.Registration](t)(api.All(t.Context(), s.Registrations, api.RegistrationFilter{State: st}))
 		}
 	})
 }

@@ -46,7 +46,7 @@ func TestHealth(t *testing.T) {
 				t.Fatal(err)
 			}
 			events := []string{}
-			for _, e := range must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{After: last, Subject: store.NodeSubject(node)})) {
+			for _, e := range must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Paging: api.AfterSeq(last), Subject: store.NodeSubject(node)})) {
 				var d struct{ Placements, Reasons []string }
 				if err := json.Unmarshal(e.Detail, &d); err != nil {
 					t.Fatal(err)
@@ -100,7 +100,7 @@ func TestFlapping(t *testing.T) {
 		if err := s.EmitFlapping(ctx, startTime.Add(time.Hour), node, 5, startTime); err != nil {
 			t.Fatal(err)
 		}
-		all := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{After: last, Subject: store.NodeSubject(node)}))
+		all := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Paging: api.AfterSeq(last), Subject: store.NodeSubject(node)}))
 		if len(all) != 1 || all[0].Action != delivery.ActionFlapping || string(all[0].Detail) != `{"changes":5,"healthy":1,"since":"2026-05-04T10:00:00Z","unhealthy":1,"unhealthy_placements":["b"]}` {
 			t.Errorf("%+v %s", all, all[0].Detail)
 		}

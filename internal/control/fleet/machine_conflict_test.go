@@ -110,7 +110,7 @@ func TestConflictResolutions(t *testing.T) {
 						t.Fatal(err)
 					}
 					checkStore(t, s)
-					if ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict})); slices.ContainsFunc(ms, func(m api.Machine) bool { return m.ID == w.ID }) {
+					if ms := must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict})); slices.ContainsFunc(ms, func(m api.Machine) bool { return m.ID == w.ID }) {
 						t.Error("the conflict is still listed")
 					}
 					now = must[api.Registration](t)(s.Registration(ctx, known.uuid))
@@ -165,7 +165,7 @@ func TestConflictResolutions(t *testing.T) {
 // conflictWith returns the only machine that conflicts with the given one.
 func conflictWith(t *testing.T, s *Fleet, uuid string) api.Machine {
 	t.Helper()
-	ms := must[[]api.Machine](t)(s.Machines(t.Context(), api.MachineFilter{State: api.MachineConflict}))
+	ms := must[[]api.Machine](t)(api.All(t.Context(), s.Machines, api.MachineFilter{State: api.MachineConflict}))
 	var found []api.Machine
 	for _, m := range ms {
 		if m.Incumbent == uuid {

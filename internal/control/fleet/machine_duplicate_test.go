@@ -27,7 +27,7 @@ func (b testMachine) sysinfoWithNIC(mac string) json.RawMessage {
 
 func machineOfUUID(t *testing.T, s *Fleet, uuid string) api.Machine {
 	t.Helper()
-	for _, m := range must[[]api.Machine](t)(s.Machines(t.Context(), api.MachineFilter{State: api.MachineKnown})) {
+	for _, m := range must[[]api.Machine](t)(api.All(t.Context(), s.Machines, api.MachineFilter{State: api.MachineKnown})) {
 		if m.ServerUUID == uuid {
 			return must[api.Machine](t)(s.Machine(t.Context(), m.ID))
 		}
@@ -153,7 +153,7 @@ func TestUnapprovedMachineReportsDuplicateNIC(t *testing.T) {
 			t.Errorf("the NIC's owner: %+v, %v", got, err)
 		}
 		n := 0
-		for _, m := range must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{State: api.MachineConflict})) {
+		for _, m := range must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{State: api.MachineConflict})) {
 			if m.Case != string(inventory.NICTwice) || m.Incumbent != in.uuid {
 				t.Errorf("%+v", m)
 			}

@@ -18,7 +18,7 @@ func mustImport(t testing.TB, s *Fleet, rows ...api.ExpectedRow) api.ImportedMac
 // expectedByHostname returns the imported machine with a hostname.
 func expectedByHostname(t testing.TB, s *Fleet, hostname string) api.ExpectedMachine {
 	t.Helper()
-	for _, x := range must[[]api.ExpectedMachine](t)(s.ExpectedMachines(t.Context())) {
+	for _, x := range must[[]api.ExpectedMachine](t)(api.All(t.Context(), s.ExpectedMachines, api.ExpectedMachineFilter{})) {
 		if x.Hostname == hostname {
 			return x
 		}
@@ -212,7 +212,7 @@ func TestImportPartialMatch(t *testing.T) {
 				mustImport(t, s, api.ExpectedRow{Serial: b.serial, MACs: []string{"52:54:00:aa:00:01"}, Hostname: "web1", Rack: "r1"},
 					api.ExpectedRow{Serial: "OTHER7", MACs: []string{b.mac}, Hostname: "web2", Rack: "r2"})
 				announceAndSurvey(t, s, b, startTime)
-				ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{}))
+				ms := must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{}))
 				if len(ms) != 1 || ms[0].Case != "import_differs" || ms[0].ServerUUID != b.uuid || len(ms[0].Actions) != 3 {
 					t.Fatalf("no anomaly: %+v", ms)
 				}

@@ -58,7 +58,7 @@ func TestConflictsPerNICAreBounded(t *testing.T) {
 			_, err := s.Announce(ctx, startTime, booterCaller, liar.announcement("s2"))
 			wantCode(t, err, api.CodeConflict)
 		}
-		ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{}))
+		ms := must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{}))
 		if len(ms) != 1+registration.MaxConflictsPerMAC {
 			t.Errorf("%d machines", len(ms))
 		}
@@ -69,7 +69,7 @@ func TestConflictsPerNICAreBounded(t *testing.T) {
 		if _, err := s.Expire(ctx, startTime.Add(lifecycle.ConflictDeadline)); err != nil {
 			t.Fatal(err)
 		}
-		if ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{})); len(ms) != 1 {
+		if ms := must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{})); len(ms) != 1 {
 			t.Errorf("%d machines remain after the deadline", len(ms))
 		}
 		checkStore(t, s)

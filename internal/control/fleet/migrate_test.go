@@ -33,7 +33,7 @@ func TestOutOfOrderMigrationIsApplied(t *testing.T) {
 			s := openFleet(t, url)
 			setUpSite(t, s)
 			announceAndSurvey(t, s, machineNo(1), startTime)
-			if ms := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{})); len(ms) != 1 {
+			if ms := must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{})); len(ms) != 1 {
 				t.Errorf("%d machines", len(ms))
 			}
 			checkStore(t, s)

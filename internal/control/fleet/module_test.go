@@ -24,14 +24,14 @@ func TestModules(t *testing.T) {
 		add := func(m module.Module, want bool) (api.ModuleVersion, error) {
 			return s.AddModule(ctx, startTime, ada, m, want)
 		}
-		before := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "module/motd"}))
+		before := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "module/motd"}))
 		if v := must[api.ModuleVersion](t)(add(motdModule("one"), true)); v.Version != 1 || !v.Desired || v.Place != "each node" || !v.AddedAt.Equal(startTime) {
 			t.Errorf("%+v", v)
 		}
 		if v := must[api.ModuleVersion](t)(s.AddModule(ctx, startTime.Add(time.Hour), ada, motdModule("one"), true)); v.Version != 1 || !v.AddedAt.Equal(startTime) {
 			t.Errorf("adding the same content again: %+v", v)
 		}
-		if n := len(must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "module/motd"}))) - len(before); n != 2 {
+		if n := len(must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "module/motd"}))) - len(before); n != 2 {
 			t.Errorf("%d audit entries for adding and selecting a version, want 2", n)
 		}
 		if v := must[api.ModuleVersion](t)(add(motdModule("two"), false)); v.Version != 2 || v.Desired {
@@ -41,7 +41,7 @@ func TestModules(t *testing.T) {
 		if len(wanted) != 1 || wanted[0].Version != 1 || wanted[0].Resources[0].File.Content != "one" {
 			t.Errorf("%+v", wanted)
 		}
-		if all := must[[]api.ModuleVersion](t)(s.Modules(ctx)); len(all) != 1 || all[0].Version != 1 || !all[0].Desired || all[0].Document != nil {
+		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.Modules, api.ModuleFilter{})); len(all) != 1 || all[0].Version != 1 || !all[0].Desired || all[0].Document != nil {
 			t.Errorf("%+v", all)
 		}
 
@@ -80,14 +80,14 @@ func TestModules(t *testing.T) {
 			}
 		}
 		wantCode(t, s.RemoveModule(ctx, startTime, ada, "nothing"), api.CodeNotFound)
-		all := must[[]api.ModuleVersion](t)(s.Module(ctx, "motd"))
+		all := must[[]api.ModuleVersion](t)(api.All(ctx, s.ModuleVersions, api.ModuleVersionFilter{Module: "motd"}))
 		if len(all) != 3 || all[0].Version != 7 || all[0].Desired || all[2].Document.Resources[0].File.Content != "one" {
 			t.Errorf("%+v", all)
 		}
 		if wanted := must[[]module.Module](t)(s.DesiredModules(ctx)); len(wanted) != 0 {
 			t.Errorf("%+v", wanted)
 		}
-		_, err = s.Module(ctx, "nothing")
+		_, err = api.All(ctx, s.ModuleVersions, api.ModuleVersionFilter{Module: "nothing"})
 		wantCode(t, err, api.CodeNotFound)
 		if n := countAuditEntries(t, s, "module/motd", planning.ActionRemoveModule); n != 1 {
 			t.Errorf("%d audit entries for one removal", n)
@@ -154,7 +154,7 @@ func TestModuleDependencyCycle(t *testing.T) {
 				t.Errorf("%v", err)
 			}
 		}
-		if all := must[[]api.ModuleVersion](t)(s.Module(ctx, "c")); len(all) != 1 || all[0].Desired {
+		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.ModuleVersions, api.ModuleVersionFilter{Module: "c"})); len(all) != 1 || all[0].Desired {
 			t.Errorf("the rejected version was stored: %+v", all)
 		}
 		if err := add("b", true); err != nil {
@@ -180,7 +180,7 @@ func TestModulesAreListedFromColumns(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if all := must[[]api.ModuleVersion](t)(s.Modules(ctx)); len(all) != 1 || all[0].Place != "each node" || all[0].Document != nil {
+		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.Modules, api.ModuleFilter{})); len(all) != 1 || all[0].Place != "each node" || all[0].Document != nil {
 			t.Errorf("%+v", all)
 		}
 		if v := must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, motdModule("four"), true)); v.Version != 4 || v.Document == nil {
@@ -189,7 +189,7 @@ func TestModulesAreListedFromColumns(t *testing.T) {
 		if v := must[api.ModuleVersion](t)(s.SetDesiredVersion(ctx, startTime, ada, "motd", 3)); v.Document == nil || v.Document.Resources[0].File.Content != "three" {
 			t.Errorf("%+v", v)
 		}
-		if all := must[[]api.ModuleVersion](t)(s.Modules(ctx)); len(all) != 1 || all[0].Version != 3 {
+		if all := must[[]api.ModuleVersion](t)(api.All(ctx, s.Modules, api.ModuleFilter{})); len(all) != 1 || all[0].Version != 3 {
 			t.Errorf("%+v", all)
 		}
 	})

@@ -37,7 +37,7 @@ func TestExpunge(t *testing.T) {
 		if d.Policy != api.PolicyExpunged || d.Expunged == nil || d.Expunged.Reason != "stolen" || d.Placements[0].State != api.PlacementLost {
 			t.Errorf("expunged: %+v", d)
 		}
-		if es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "placement/p1"})); len(es) != 1 || es[0].Action != "lost_placement" {
+		if es := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "placement/p1"})); len(es) != 1 || es[0].Action != "lost_placement" {
 			t.Errorf("the lost placement's events: %+v", es)
 		}
 

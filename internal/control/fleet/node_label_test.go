@@ -33,11 +33,11 @@ func TestLabels(t *testing.T) {
 				t.Errorf("%s: %d entries in the audit, want 1", name, n)
 			}
 		}
-		disks := must[[]api.NodeDisk](t)(s.Disks(ctx))
+		disks := must[[]api.NodeDisk](t)(api.All(ctx, s.Disks, api.DiskFilter{}))
 		if len(disks) == 0 || !disks[0].Member || disks[0].NodeID != node {
 			t.Fatalf("disks: %+v", disks)
 		}
-		machines := must[[]api.Machine](t)(s.Machines(ctx, api.MachineFilter{}))
+		machines := must[[]api.Machine](t)(api.All(ctx, s.Machines, api.MachineFilter{}))
 		twice("labels", func() error {
 			_, err := s.LabelNode(ctx, startTime, ada, node, api.LabelChange{Set: map[string]string{"rack": "r1", "row": "2"}, Remove: []string{"power"}})
 			return err
@@ -65,7 +65,7 @@ func TestLabels(t *testing.T) {
 			t.Errorf("%+v", n)
 		}
 		must[api.Node](t)(s.TransitionNode(ctx, startTime, ada, node, "no_provision"))
-		if all := must[[]api.Node](t)(s.Nodes(ctx)); all[0].Labels["rack"] != "r1" || all[0].Reservoir != held {
+		if all := must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{})); all[0].Labels["rack"] != "r1" || all[0].Reservoir != held {
 			t.Errorf("%+v", all)
 		}
 		if m := must[api.Machine](t)(s.Machine(ctx, machines[0].ID)); m.Note != "lent" {

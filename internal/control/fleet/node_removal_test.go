@@ -20,9 +20,9 @@ func TestNodeIsHeldWhileUnapproved(t *testing.T) {
 	check := func(want api.RegistrationState) {
 		t.Helper()
 		for where, got := range map[string]api.RegistrationState{
-			"nodes":      must[[]api.Node](t)(s.Nodes(ctx))[0].Held,
+			"nodes":      must[[]api.Node](t)(api.All(ctx, s.Nodes, api.NodeFilter{}))[0].Held,
 			"node":       must[api.NodeDetail](t)(s.Node(ctx, node)).Held,
-			"placements": must[[]api.PlacementRecord](t)(s.Placements(ctx, api.PlacementFilter{State: api.PlacementAny}))[0].NodeHeld,
+			"placements": must[[]api.PlacementRecord](t)(api.All(ctx, s.Placements, api.PlacementFilter{State: api.PlacementAny}))[0].NodeHeld,
 			"placement":  must[api.PlacementRecord](t)(s.Placement(ctx, "p1")).NodeHeld,
 		} {
 			if got != want {

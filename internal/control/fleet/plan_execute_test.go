@@ -170,10 +170,10 @@ func TestHooks(t *testing.T) {
 		if len(shown) != 1 || shown[0].State != api.HookGivenUp || shown[0].Attempts != planning.HookRetryBudget || shown[0].RetryAt != nil || shown[0].Error != "example.net answers 500" || shown[0].Receiver != "https://example.net" {
 			t.Errorf("%+v", shown)
 		}
-		if waiting := must[[]api.HookCall](t)(s.HookCalls(ctx, api.HookFilter{State: api.HookWaiting})); len(waiting) != 0 {
+		if waiting := must[[]api.HookCall](t)(api.All(ctx, s.HookCalls, api.HookFilter{State: api.HookWaiting})); len(waiting) != 0 {
 			t.Errorf("%+v", waiting)
 		}
-		_, err := s.HookCalls(ctx, api.HookFilter{State: "lost"})
+		_, err := api.All(ctx, s.HookCalls, api.HookFilter{State: "lost"})
 		wantCode(t, err, api.CodeInvalid)
 		if got := countAuditEntries(t, s, "node/"+n, planning.ActionHookFailed); got != 2 {
 			t.Errorf("%d failure events, want 2", got)

@@ -17,12 +17,12 @@ import (
 // return all of it or the table stays small. All others must use an index, including
 // everything that a heartbeat, announcement, sighting or poll runs.
 var mayScan = strings.Fields(`
-booters/followed booters/list disks/list collections/now firmware/list enrollment-tokens/list images/kept keys/list links/list nodes/list
+booters/followed booters/list firmware/list images/kept links/list
 operators/count operators/list operators/other-admins root-passwords/machines shared/list tombstones/list
-claims/all images/users registrations/other-by-mac machines/unknown providers/all modules/list
+images/users registrations/other-by-mac machines/unknown providers/all
 views/registrations views/machines views/boot-records views/nodes views/expected views/collections
 fleet/nodes fleet/addresses fleet/images fleet/assigned-images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all
-expected/list secrets/all fleet/secrets fleet/published fleet/own-declarations own-declarations/unconverted secret-versions/unpinned rollouts/list impact/nodes
+expected/list fleet/secrets fleet/published fleet/own-declarations own-declarations/unconverted secret-versions/unpinned rollouts/list impact/nodes
 expiry/tokens expiry/windows expiry/windows-old traces/most
 `)
 

@@ -35,7 +35,7 @@ func runConcurrently(n int, f func(i int) error) []error {
 func countAuditEntries(t testing.TB, s *Fleet, subject string, action api.Event) int {
 	t.Helper()
 	n := 0
-	for _, e := range must[[]api.AuditEntry](t)(s.Audit(t.Context(), api.AuditFilter{Subject: subject})) {
+	for _, e := range must[[]api.AuditEntry](t)(api.All(t.Context(), s.Audit, api.AuditFilter{Subject: subject})) {
 		if e.Action == string(action) {
 			n++
 		}

@@ -198,7 +198,7 @@ var externalFacts = func() []lifecycle.Facts {
 }()
 
 func (w *randomWalk) nodeOf(uuid string) string {
-	ns, err := w.s.Nodes(w.outer.Context())
+	ns, err := api.All(w.outer.Context(), w.s.Nodes, api.NodeFilter{})
 	if err != nil {
 		w.outer.Fatal(err)
 	}

@@ -23,7 +23,7 @@ func TestClaimCodeEnrollment(t *testing.T) {
 		if first.State != api.Pending || len(first.ClaimCode) != 7 || len(first.PollToken) != 32 || !first.ClaimCodeExpires.Equal(startTime.Add(time.Hour)) {
 			t.Fatalf("%+v", first)
 		}
-		if rs := must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{})); len(rs) != 0 {
+		if rs := must[[]api.BootRecord](t)(api.All(ctx, s.BootRecords, api.BootFilter{})); len(rs) != 0 {
 			t.Fatalf("claim code enrollment must create no boot record, got %+v", rs)
 		}
 		// Registering again invalidates the earlier code and poll token.
@@ -101,9 +101,9 @@ func TestInvalidRegistrationNamesField(t *testing.T) {
 				t.Errorf("%s: %v does not name %s", name, err, c.field)
 			}
 		}
-		_, err := s.Registrations(t.Context(), api.RegistrationFilter{After: "\x00"})
+		_, err := api.All(t.Context(), s.Registrations, api.RegistrationFilter{Search: "\x00"})
 		wantCode(t, err, api.CodeInvalid)
-		_, err = s.Registrations(t.Context(), api.RegistrationFilter{After: "\xff'\""})
+		_, err = api.All(t.Context(), s.Registrations, api.RegistrationFilter{Search: "\xff'\""})
 		wantCode(t, err, api.CodeInvalid)
 		if now := must[int64](t)(s.Head(t.Context())); now != head {
 			t.Error("a bad request changed something")

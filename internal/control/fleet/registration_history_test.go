@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -29,14 +30,14 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 		}{
 			{api.MoveFilter{}, first + second},
 			{api.MoveFilter{Node: nodes[0]}, first + second},
-			{api.MoveFilter{Node: nodes[1], After: "p2"}, second},
-			{api.MoveFilter{ServerUUID: n.ServerUUID, Limit: 1}, first},
+			{api.MoveFilter{Node: nodes[1], Paging: api.Paging{After: db.EncodeCursor("moves/list", "p2")}}, second},
+			{api.MoveFilter{ServerUUID: n.ServerUUID, Paging: api.Paging{Limit: 1}}, first},
 			{api.MoveFilter{ServerUUID: api.SwapUUID(n.ServerUUID), Node: nodes[1]}, first + second},
 			{api.MoveFilter{ServerUUID: n.ServerUUID, Node: "another"}, ""},
 			{api.MoveFilter{ServerUUID: machineNo(9).uuid}, ""},
 		} {
 			got := ""
-			for _, v := range must[[]api.MoveRecord](t)(s.Moves(ctx, c.f)) {
+			for _, v := range must[api.Page[api.MoveRecord]](t)(s.Moves(ctx, c.f)).Items {
 				got += fmt.Sprintf("%s %s;", v.Name, v.Outcome)
 			}
 			if got != c.want {

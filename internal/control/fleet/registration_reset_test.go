@@ -30,7 +30,7 @@ func TestFactoryReset(t *testing.T) {
 		before, m := loadMachine(t, s, b.uuid)
 		insertPlacement(t, s, m.Node.ID, "p-base", "base", "placed")
 		insertPlacement(t, s, m.Node.ID, "p-disk", "per_disk", "placed")
-		records := must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{}))
+		records := must[[]api.BootRecord](t)(api.All(ctx, s.BootRecords, api.BootFilter{}))
 		_, otherBefore := loadMachine(t, s, other.uuid)
 
 		r := must[api.Registration](t)(s.TransitionRegistration(ctx, startTime, ada, b.uuid, lifecycle.FactoryReset))
@@ -47,7 +47,7 @@ func TestFactoryReset(t *testing.T) {
 		_, err = s.TicketKey(ctx, startTime, ada, b.uuid, api.TicketConsole)
 		wantCode(t, err, api.CodeConflict)
 
-		for i, now := range must[[]api.BootRecord](t)(s.BootRecords(ctx, api.BootFilter{})) {
+		for i, now := range must[[]api.BootRecord](t)(api.All(ctx, s.BootRecords, api.BootFilter{})) {
 			want := records[i]
 			if want.MAC == b.mac {
 				want.State, want.AssignedImage, want.Seq = api.Enrolling, nil, now.Seq
@@ -208,7 +208,7 @@ func TestDeleteRegistration(t *testing.T) {
 			t.Error("the move or placement history was deleted")
 		}
 		// The audit history is still found by the deleted UUID.
-		es := must[[]api.AuditEntry](t)(s.Audit(ctx, api.AuditFilter{Subject: "registration/" + b.uuid}))
+		es := must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "registration/" + b.uuid}))
 		if n := len(es); n == 0 || es[n-1].Action != "delete" {
 			t.Errorf("audit entries of the deleted machine: %+v", es)
 		}

@@ -48,7 +48,7 @@ func planRollouts(t testing.TB, s *Fleet, all ...api.Rollout) {
 func wantRollouts(t testing.TB, s *Fleet, f api.RolloutFilter, want ...string) {
 	t.Helper()
 	var got []string
-	for _, r := range must[[]api.Rollout](t)(s.Rollouts(t.Context(), f)) {
+	for _, r := range must[api.Page[api.Rollout]](t)(s.Rollouts(t.Context(), f)).Items {
 		got = append(got, r.ID+" "+string(r.State))
 	}
 	if !slices.Equal(got, want) {
@@ -60,7 +60,7 @@ func wantRollouts(t testing.TB, s *Fleet, f api.RolloutFilter, want ...string) {
 func wantRolloutAudit(t testing.TB, s *Fleet, id string, want ...string) {
 	t.Helper()
 	var got []string
-	for _, e := range must[[]api.AuditEntry](t)(s.Audit(t.Context(), api.AuditFilter{Subject: "rollout/" + id})) {
+	for _, e := range must[[]api.AuditEntry](t)(api.All(t.Context(), s.Audit, api.AuditFilter{Subject: "rollout/" + id})) {
 		var d struct{ Reason string }
 		if err := json.Unmarshal(e.Detail, &d); err != nil {
 			t.Fatal(err)
@@ -74,7 +74,7 @@ func wantRolloutAudit(t testing.TB, s *Fleet, id string, want ...string) {
 
 func wantDesiredMotd(t testing.TB, s *Fleet, want int64) {
 	t.Helper()
-	if v := must[[]api.ModuleVersion](t)(s.Modules(t.Context()))[0]; !v.Desired || v.Version != want {
+	if v := must[[]api.ModuleVersion](t)(api.All(t.Context(), s.Modules, api.ModuleFilter{}))[0]; !v.Desired || v.Version != want {
 		t.Errorf("module: %+v, want version %d to be desired", v, want)
 	}
 }
@@ -97,7 +97,7 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 
 		wantRollouts(t, s, api.RolloutFilter{}, "r3 progressing", "reboot progressing", "r2 superseded", "r1 completed")
 		wantRollouts(t, s, api.RolloutFilter{Active: true}, "r3 progressing", "reboot progressing")
-		wantRollouts(t, s, api.RolloutFilter{Module: "motd", Limit: 2}, "r3 progressing", "r2 superseded")
+		wantRollouts(t, s, api.RolloutFilter{Module: "motd", Paging: api.Paging{Limit: 2}}, "r3 progressing", "r2 superseded")
 		wantRollouts(t, s, api.RolloutFilter{Module: "motd", Active: true}, "r3 progressing")
 		wantRolloutAudit(t, s, "r1", "rollout_started", "rollout_completed")
 		wantRolloutAudit(t, s, "r2", "rollout_started", "rollout_halted: it crashed", "rollout_superseded: it crashed")
@@ -109,7 +109,7 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 		for i := range planning.MaxRolloutHistory {
 			planRollouts(t, s, motdRollout(fmt.Sprint("later", i), 1, 3, api.RolloutCompleted), reboot)
 		}
-		kept := must[[]api.Rollout](t)(s.Rollouts(t.Context(), api.RolloutFilter{}))
+		kept := must[[]api.Rollout](t)(api.All(t.Context(), s.Rollouts, api.RolloutFilter{}))
 		if n := planning.MaxRolloutHistory; len(kept) != n+1 || kept[n-1].ID != "later0" || kept[n].ID != "reboot" {
 			t.Errorf("kept %+v, want the newest %d of motd and the reboot", kept, n)
 		}

@@ -54,7 +54,7 @@ func TestSecrets(t *testing.T) {
 		set("key", "planted2")
 		wantDelivered("2 map[secret_key:planted2]")
 		must[api.ModuleVersion](t)(s.AddModule(ctx, startTime, ada, m, true))
-		all := must[[]api.Secret](t)(s.Secrets(ctx))
+		all := must[[]api.Secret](t)(api.All(ctx, s.Secrets, api.SecretFilter{}))
 		if len(all) != 2 || all[0].Version != 2 || len(all[0].Nodes) != 1 || len(all[1].Modules) != 1 {
 			t.Errorf("%+v", all)
 		}
@@ -75,7 +75,7 @@ func TestSecrets(t *testing.T) {
 		}
 		wantCode(t, s.RemoveSecret(ctx, startTime, ada, "key"), api.CodeNotFound)
 		must[api.NodeDetail](t)(s.ExpungeNode(ctx, startTime, ada, node, api.ExpungeRequest{Confirm: machineNo(1).uuid, Reason: "stolen"}))
-		if all := must[[]api.Secret](t)(s.Secrets(ctx)); len(all[0].Nodes) > 0 {
+		if all := must[[]api.Secret](t)(api.All(ctx, s.Secrets, api.SecretFilter{})); len(all[0].Nodes) > 0 {
 			t.Errorf("an expunged node is still listed as a user: %+v", all)
 		}
 		checkStore(t, s)
@@ -113,7 +113,9 @@ func TestSecretUpdateDuringPendingPlan(t *testing.T) {
 		if n := must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, nodes[0], 2)); n.Declaration.Values["secret_key"] != "two" {
 			t.Errorf("%+v", n.Declaration)
 		}
-		unreached := func() int { return len(must[[]api.Secret](t)(s.Secrets(ctx))[0].Unreached) }
+		unreached := func() int {
+			return len(must[[]api.Secret](t)(api.All(ctx, s.Secrets, api.SecretFilter{}))[0].Unreached)
+		}
 		before := unreached()
 		must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, nodes[0], 4, errors.New("delivery failed")))
 		if after := unreached(); before != 0 || after != 1 {

@@ -71,7 +71,7 @@ func TestFailedJobDoesNotAffectBatch(t *testing.T) {
 				t.Errorf("job %d: %v", i, err)
 			}
 		}
-		entries, err := s.Audit(ctx, api.AuditFilter{After: before})
+		entries, err := api.All(ctx, s.Audit, api.AuditFilter{Paging: api.AfterSeq(before)})
 		if err != nil {
 			t.Fatal(err)
 		}

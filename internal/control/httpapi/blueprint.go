@@ -2,17 +2,12 @@ package httpapi
 
 import (
 	"context"
-	"strconv"
 
 	"muster.internal/api"
 )
 
 // registerBlueprintRoutes registers the routes of api.BlueprintService.
 func (a *API) registerBlueprintRoutes() {
-	type before struct {
-		Before int64 `query:"before" minimum:"0" doc:"Return only blueprints with a lower number"`
-		Limit  int   `query:"limit" minimum:"0" maximum:"1000"`
-	}
 	type ref struct {
 		Ref string `path:"ref" maxLength:"64" doc:"Blueprint number, ID, or target"`
 	}
@@ -20,11 +15,7 @@ func (a *API) registerBlueprintRoutes() {
 		Ref  string `path:"ref" maxLength:"64" doc:"Blueprint number, ID, or target"`
 		From string `query:"from" maxLength:"64" doc:"Blueprint number, ID, or target; by default, the parent"`
 	}
-	handleJSON(a, op{method: get, path: "/v1/blueprints", id: "list-blueprints", summary: "List current and former target blueprints, newest first", actions: anyOf(api.ActPlanRead)},
-		func(ctx context.Context, s Session, in *before) (list[api.BlueprintEntry], error) {
-			bs, err := s.Blueprints(ctx, in.Before, in.Limit)
-			return newPage(bs, in.Limit, func(b api.BlueprintEntry) string { return strconv.FormatInt(b.Number, 10) }, err)
-		})
+	handleList(a, op{method: get, path: "/v1/blueprints", id: "list-blueprints", summary: "List current and former target blueprints, newest first", actions: anyOf(api.ActPlanRead)}, Session.Blueprints)
 	handleJSON(a, op{method: get, path: "/v1/blueprints/{ref}", id: "get-blueprint", summary: "Get a blueprint and its plan report", actions: anyOf(api.ActPlanRead)},
 		func(ctx context.Context, s Session, in *ref) (api.BlueprintDetail, error) {
 			return s.Blueprint(ctx, in.Ref)

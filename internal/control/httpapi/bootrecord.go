@@ -9,12 +9,6 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-type bootQuery struct {
-	State string `query:"state" enum:"discovered,enrolling,enrolled,decommissioned" doc:"Filter by state"`
-	After string `query:"after" maxLength:"64" doc:"Cursor: the last MAC address of the previous page"`
-	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 1000 by default"`
-}
-
 type macInput struct {
 	MAC string `path:"mac" maxLength:"64"`
 }
@@ -31,11 +25,7 @@ type macEvent struct {
 
 // registerBootRecordRoutes registers the routes of api.BootRecordService.
 func (a *API) registerBootRecordRoutes() {
-	handleJSON(a, op{method: get, path: "/v1/boot-records", id: "list-boot-records", summary: "List boot records", actions: anyOf(api.ActBootRead)},
-		func(ctx context.Context, s Session, in *bootQuery) (list[api.BootRecord], error) {
-			rs, err := s.BootRecords(ctx, api.BootFilter{State: api.BootState(in.State), After: in.After, Limit: in.Limit})
-			return newPage(rs, in.Limit, func(r api.BootRecord) string { return r.MAC }, err)
-		})
+	handleList(a, op{method: get, path: "/v1/boot-records", id: "list-boot-records", summary: "List boot records", actions: anyOf(api.ActBootRead)}, Session.BootRecords)
 	handleJSON(a, op{method: get, path: "/v1/boot-records/{mac}", id: "get-boot-record", summary: "Get a boot record; an unknown NIC is reported as discovered", actions: anyOf(api.ActBootRead)},
 		func(ctx context.Context, s Session, in *macInput) (api.BootRecord, error) {
 			return s.BootRecord(ctx, in.MAC)

@@ -6,12 +6,6 @@ import (
 	"muster.internal/api"
 )
 
-type claimsQuery struct {
-	Node   string `query:"node" maxLength:"64" doc:"Return only claims on this node and its disks"`
-	Holder string `query:"holder" maxLength:"64" doc:"Filter by holder"`
-	Ended  bool   `query:"ended" doc:"Include claims that ended in the last 30 days"`
-}
-
 type claimQuery struct {
 	ID     string `path:"id" maxLength:"64"`
 	Unless string `query:"unless" enum:"held,draining,released" doc:"With wait: respond once the claim is not in this state"`
@@ -20,10 +14,7 @@ type claimQuery struct {
 
 // registerClaimRoutes registers the routes of api.ClaimService.
 func (a *API) registerClaimRoutes() {
-	handleJSON(a, op{method: get, path: "/v1/claims", id: "list-claims", summary: "List the claims of other schedulers", actions: anyOf(api.ActNodeRead)},
-		func(ctx context.Context, s Session, in *claimsQuery) (list[api.Claim], error) {
-			return newList(s.Claims(ctx, api.ClaimFilter{NodeID: in.Node, Holder: in.Holder, Ended: in.Ended}))
-		})
+	handleList(a, op{method: get, path: "/v1/claims", id: "list-claims", summary: "List the claims of other schedulers", actions: anyOf(api.ActNodeRead)}, Session.Claims)
 	handleJSON(a, op{method: get, path: "/v1/claims/{id}", id: "get-claim", summary: "Get a claim, optionally waiting for its state to change", actions: anyOf(api.ActNodeRead), long: true},
 		func(ctx context.Context, s Session, in *claimQuery) (api.Claim, error) {
 			return s.Claim(ctx, in.ID, api.ClaimWait{Unless: api.ClaimState(in.Unless), Wait: secondsToDuration(in.Wait)})

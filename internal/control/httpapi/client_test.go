@@ -71,6 +71,20 @@ func call2[A, B, T any](name, token string, f func(e allServices, c context.Cont
 	return call0(name, token, func(e allServices, c context.Context) (T, error) { return f(e, c, filled[A](), filled[B]()) })
 }
 
+// callList lists with every field of the filter set to a value that the API accepts.
+func callList[F, T any](name, token string, list func(allServices, context.Context, F) (api.Page[T], error)) methodCall {
+	filter := filled[F]()
+	v := reflect.ValueOf(&filter).Elem()
+	for _, field := range reflect.VisibleFields(v.Type()) {
+		if first, _, isEnum := strings.Cut(field.Tag.Get("enum"), ","); isEnum {
+			v.FieldByIndex(field.Index).SetString(first)
+		} else if field.Name == "Wait" {
+			v.FieldByIndex(field.Index).SetInt(int64(2 * time.Second))
+		}
+	}
+	return call0(name, token, func(e allServices, c context.Context) (api.Page[T], error) { return list(e, c, filter) })
+}
+
 func noResult[A any](f func(e allServices, c context.Context, a A) error) func(e allServices, c context.Context, a A) (any, error) {
 	return func(e allServices, c context.Context, a A) (any, error) { return nil, f(e, c, a) }
 }
@@ -82,10 +96,8 @@ func noResult2[A, B any](f func(e allServices, c context.Context, a A, b B) erro
 const someDigest = "sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
 
 var methodCalls = []methodCall{
-	call0("Registrations", "viewer", func(e allServices, c context.Context) ([]api.Registration, error) {
-		return e.Registrations(c, api.RegistrationFilter{State: api.SettingUp, After: "u", Limit: 5})
-	}),
-	call0("Registrations bare", "viewer", func(e allServices, c context.Context) ([]api.Registration, error) {
+	callList("Registrations", "viewer", allServices.Registrations),
+	call0("Registrations bare", "viewer", func(e allServices, c context.Context) (api.Page[api.Registration], error) {
 		return e.Registrations(c, api.RegistrationFilter{})
 	}),
 	call1("Registration", "viewer", allServices.Registration),
@@ -100,9 +112,7 @@ var methodCalls = []methodCall{
 		return e.TransitionRegistration(c, "u", "cancel_setup")
 	}),
 	call1("DeleteRegistration", "admin", noResult(allServices.DeleteRegistration)),
-	call0("BootRecords", "viewer", func(e allServices, c context.Context) ([]api.BootRecord, error) {
-		return e.BootRecords(c, api.BootFilter{State: api.Enrolled, After: "m", Limit: 7})
-	}),
+	callList("BootRecords", "viewer", allServices.BootRecords),
 	call0("BootRecord", "viewer", func(e allServices, c context.Context) (api.BootRecord, error) {
 		return e.BootRecord(c, "52:54:00:00:00:01")
 	}),
@@ -117,8 +127,8 @@ var methodCalls = []methodCall{
 	call0("SetBootPolicy empty", "admin", func(e allServices, c context.Context) (api.BootPolicy, error) {
 		return e.SetBootPolicy(c, api.BootPolicy{})
 	}),
-	call0("Nodes", "viewer", allServices.Nodes),
-	call0("Images", "viewer", allServices.Images),
+	callList("Nodes", "viewer", allServices.Nodes),
+	callList("Images", "viewer", allServices.Images),
 	call1("Image", "viewer", allServices.Image),
 	call0("ImageByDigest", "key-booter", func(e allServices, c context.Context) (api.Image, error) {
 		return e.ImageByDigest(c, someDigest)
@@ -138,23 +148,19 @@ var methodCalls = []methodCall{
 	}),
 	call1("AddImage", "admin", allServices.AddImage),
 	call1("RemoveImage", "admin", noResult(allServices.RemoveImage)),
-	call0("Keys", "viewer", allServices.Keys),
+	callList("Keys", "viewer", allServices.Keys),
 	call1("CreateKey", "admin", allServices.CreateKey),
 	call1("RevokeKey", "admin", noResult(allServices.RevokeKey)),
-	call0("Audit", "key-audit_only", func(e allServices, c context.Context) ([]api.AuditEntry, error) {
-		return e.Audit(c, api.AuditFilter{After: 3, Subject: "registration/u", Limit: 9, Wait: 2 * time.Second})
-	}),
+	callList("Audit", "key-audit_only", allServices.Audit),
 	call0("VerifyAudit", "key-audit_only", allServices.VerifyAudit),
 	call0("Booters", "viewer", allServices.Booters),
 	call1("RemoveBooter", "admin", noResult(allServices.RemoveBooter)),
-	call0("Machines", "viewer", func(e allServices, c context.Context) ([]api.Machine, error) {
-		return e.Machines(c, api.MachineFilter{State: api.MachineConflict, After: "a", Limit: 9})
-	}),
+	callList("Machines", "viewer", allServices.Machines),
 	call1("Machine", "viewer", allServices.Machine),
 	call1("TransitionMachine", "admin", func(e allServices, c context.Context, id string) (api.Machine, error) {
 		return e.TransitionMachine(c, id, "move_nic")
 	}),
-	call0("SharedIdentities", "viewer", allServices.SharedIdentities),
+	callList("SharedIdentities", "viewer", allServices.SharedIdentities),
 	call1("AddSharedIdentity", "admin", allServices.AddSharedIdentity),
 	call0("RemoveSharedIdentity", "admin", func(e allServices, c context.Context) (any, error) {
 		return nil, e.RemoveSharedIdentity(c, api.SharedMAC, "00:50:b6")
@@ -201,7 +207,7 @@ var methodCalls = []methodCall{
 	call0("CloseWindow enrollment", "admin", func(e allServices, c context.Context) (any, error) {
 		return nil, e.CloseWindow(c, api.EnrollmentWindow)
 	}),
-	call0("EnrollmentTokens", "viewer", allServices.EnrollmentTokens),
+	callList("EnrollmentTokens", "viewer", allServices.EnrollmentTokens),
 	call1("IssueEnrollmentToken", "admin", allServices.IssueEnrollmentToken),
 	call1("RevokeEnrollmentToken", "admin", noResult(allServices.RevokeEnrollmentToken)),
 	call1("Enroll", "", allServices.Enroll),
@@ -219,10 +225,10 @@ var methodCalls = []methodCall{
 	call0("Providers", "viewer", allServices.Providers),
 	call1("RemoveProvider", "admin", noResult(allServices.RemoveProvider)),
 	call2("SetSecret", "key-full", allServices.SetSecret),
-	call0("Secrets", "viewer", allServices.Secrets),
+	callList("Secrets", "viewer", allServices.Secrets),
 	call1("RemoveSecret", "key-full", noResult(allServices.RemoveSecret)),
 	call2("GrantNode", "key-full", allServices.GrantNode),
-	call1("Claims", "viewer", allServices.Claims),
+	callList("Claims", "viewer", allServices.Claims),
 	call0("Claim", "viewer", func(e allServices, c context.Context) (api.Claim, error) {
 		return e.Claim(c, "c", api.ClaimWait{Unless: api.ClaimHeld, Wait: 7e9})
 	}),
@@ -276,16 +282,15 @@ var methodCalls = []methodCall{
 	call0("AddModule small", "admin", func(e allServices, c context.Context) (api.ModuleVersion, error) {
 		return e.AddModule(c, api.AddModuleRequest{Module: module.Module{Name: "m", Place: module.Rule{EachNode: true}, Resources: []resource.Resource{}}})
 	}),
-	call0("Modules", "viewer", allServices.Modules),
-	call1("Module", "viewer", allServices.Module),
+	callList("Modules", "viewer", allServices.Modules),
+	callList("ModuleVersions", "viewer", allServices.ModuleVersions),
 	call0("SetDesiredVersion", "admin", func(e allServices, c context.Context) (api.ModuleVersion, error) {
 		return e.SetDesiredVersion(c, "m", 3, "m")
 	}),
 	call0("RemoveModule", "admin", func(e allServices, c context.Context) (any, error) { return nil, e.RemoveModule(c, "m", "m", "n") }),
 	call1("Apply", "key-full", allServices.Apply),
 	call0("Export", "viewer", allServices.Export),
-	call0("Blueprints", "viewer", func(e allServices, c context.Context) ([]api.BlueprintEntry, error) { return e.Blueprints(c, 7, 5) }),
-	call0("Blueprints bare", "viewer", func(e allServices, c context.Context) ([]api.BlueprintEntry, error) { return e.Blueprints(c, 0, 0) }),
+	callList("Blueprints", "viewer", allServices.Blueprints),
 	call1("Blueprint", "viewer", allServices.Blueprint),
 	call2("BlueprintDiff", "viewer", allServices.BlueprintDiff),
 	call0("BlueprintDiff bare", "viewer", func(e allServices, c context.Context) (api.BlueprintDiff, error) {
@@ -295,15 +300,11 @@ var methodCalls = []methodCall{
 	call1("SetTarget", "admin", allServices.SetTarget),
 	call1("SetPlanning", "admin", allServices.SetPlanning),
 	call1("PruneBlueprints", "admin", allServices.PruneBlueprints),
-	call0("Placements", "viewer", func(e allServices, c context.Context) ([]api.PlacementRecord, error) {
-		return e.Placements(c, api.PlacementFilter{Node: "n", Module: "m", State: api.PlacementAny, After: "a", Limit: 9})
-	}),
+	callList("Placements", "viewer", allServices.Placements),
 	call1("Placement", "viewer", allServices.Placement),
-	call0("HookCalls", "viewer", func(e allServices, c context.Context) ([]api.HookCall, error) {
-		return e.HookCalls(c, api.HookFilter{State: api.HookGivenUp, After: "a", Limit: 9})
-	}),
+	callList("HookCalls", "viewer", allServices.HookCalls),
 	call0("FleetHealth", "viewer", allServices.FleetHealth),
-	call1("Moves", "viewer", allServices.Moves),
+	callList("Moves", "viewer", allServices.Moves),
 	call1("RegistrationHistory", "viewer", allServices.RegistrationHistory),
 	call1("FleetStatus", "viewer", allServices.FleetStatus),
 	call0("MachineViews", "viewer", func(e allServices, c context.Context) (api.MachineViewPage, error) {
@@ -321,24 +322,21 @@ var methodCalls = []methodCall{
 	call0("DiffInventory", "viewer", func(e allServices, c context.Context) (api.HardwareDiff, error) {
 		return e.DiffInventory(c, "n", 3, 4)
 	}),
-	call0("UnadoptedMachines", "viewer", allServices.UnadoptedMachines),
-	call0("UnadoptedDisks", "viewer", allServices.UnadoptedDisks),
+	callList("UnadoptedMachines", "viewer", allServices.UnadoptedMachines),
+	callList("UnadoptedDisks", "viewer", allServices.UnadoptedDisks),
 	call2("AdoptDisk", "key-full", allServices.AdoptDisk),
 	call0("FirmwareMinimums", "viewer", allServices.FirmwareMinimums),
 	call1("SetFirmwareMinimum", "key-full", allServices.SetFirmwareMinimum),
 	call0("RemoveFirmwareMinimum", "key-full", func(e allServices, c context.Context) (any, error) {
 		return nil, e.RemoveFirmwareMinimum(c, "a vendor", "a/part")
 	}),
-	call0("ExpectedMachines", "viewer", allServices.ExpectedMachines),
+	callList("ExpectedMachines", "viewer", allServices.ExpectedMachines),
 	call1("ImportMachines", "key-full", allServices.ImportMachines),
 	call1("RemoveExpected", "key-full", noResult(allServices.RemoveExpected)),
 	call0("Plan", "viewer", func(e allServices, c context.Context) (api.PlanPreview, error) { return e.Plan(c, api.WhatIf{}) }),
 	call1("Plan what if", "viewer", allServices.Plan),
 	call2("Explain", "viewer", allServices.Explain),
-	call1("Rollouts", "viewer", allServices.Rollouts),
-	call0("Rollouts bare", "viewer", func(e allServices, c context.Context) ([]api.Rollout, error) {
-		return e.Rollouts(c, api.RolloutFilter{})
-	}),
+	callList("Rollouts", "viewer", allServices.Rollouts),
 	call1("Rollout", "viewer", allServices.Rollout),
 	call2("PauseRollout", "key-full", allServices.PauseRollout),
 	call2("ResumeRollout", "key-full", allServices.ResumeRollout),
@@ -355,9 +353,9 @@ var methodCalls = []methodCall{
 	call2("SetReservoir", "key-full", allServices.SetReservoir),
 	call2("NoteNode", "key-full", allServices.NoteNode),
 	call2("NoteMachine", "key-full", allServices.NoteMachine),
-	call0("Disks", "viewer", allServices.Disks),
 	call0("CurrentOperator", "viewer", allServices.CurrentOperator),
 	call0("Logout", "viewer", func(s allServices, c context.Context) (any, error) { return nil, s.Logout(c) }),
+	callList("Disks", "viewer", allServices.Disks),
 	call1("ChangePassword", "viewer", noResult(allServices.ChangePassword)),
 }
 

@@ -14,14 +14,8 @@ type diskEvent struct {
 
 // registerDiskRoutes registers the routes of api.DiskService.
 func (a *API) registerDiskRoutes() {
-	handleJSON(a, op{method: get, path: "/v1/disks", id: "list-disks", summary: "List adopted disks by node, including decommissioned ones", actions: anyOf(api.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *noInput) (list[api.NodeDisk], error) {
-			return newList(s.Disks(ctx))
-		})
-	handleJSON(a, op{method: get, path: "/v1/inventory/disks", id: "list-unadopted-disks", summary: "List disks that are attached to nodes but not adopted", actions: anyOf(api.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *noInput) (list[api.UnadoptedDisk], error) {
-			return newList(s.UnadoptedDisks(ctx))
-		})
+	handleList(a, op{method: get, path: "/v1/disks", id: "list-disks", summary: "List adopted disks by node, including decommissioned ones", actions: anyOf(api.ActNodeRead)}, Session.Disks)
+	handleList(a, op{method: get, path: "/v1/inventory/disks", id: "list-unadopted-disks", summary: "List disks that are attached to nodes but not adopted", actions: anyOf(api.ActNodeRead)}, Session.UnadoptedDisks)
 	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/disks", id: "adopt-disk", summary: "Adopt a disk from a node's inventory", actions: anyOf(api.ActNodeChange), status: 201},
 		func(ctx context.Context, s Session, in *idBody[api.AdoptDiskRequest]) (api.AdoptedDisk, error) {
 			return s.AdoptDisk(ctx, in.ID, in.Body)

@@ -21,10 +21,7 @@ func (a *API) registerEnrollmentRoutes() {
 		handleNoContent(a, op{method: remove, path: path, id: "close-" + name, summary: "Close the window; succeeds if it is already closed", actions: anyOf(api.ActEnrollmentChange)},
 			func(ctx context.Context, s Session, _ *noInput) error { return s.CloseWindow(ctx, k) })
 	}
-	handleJSON(a, op{method: get, path: "/v1/enrollment-tokens", id: "list-enrollment-tokens", summary: "List enrollment tokens, without their secrets", actions: anyOf(api.ActEnrollmentRead)},
-		func(ctx context.Context, s Session, _ *noInput) (list[api.EnrollmentToken], error) {
-			return newList(s.EnrollmentTokens(ctx))
-		})
+	handleList(a, op{method: get, path: "/v1/enrollment-tokens", id: "list-enrollment-tokens", summary: "List enrollment tokens, without their secrets", actions: anyOf(api.ActEnrollmentRead)}, Session.EnrollmentTokens)
 	handleJSON(a, op{method: post, path: "/v1/enrollment-tokens", id: "issue-enrollment-token", summary: "Issue an enrollment token; it is returned only once", actions: anyOf(api.ActEnrollmentChange), status: http.StatusCreated},
 		func(ctx context.Context, s Session, in *body[api.IssueEnrollmentTokenRequest]) (api.IssuedEnrollmentToken, error) {
 			return s.IssueEnrollmentToken(ctx, in.Body)

@@ -257,11 +257,11 @@ func (r blockingSession) Events(c ctx, _ api.EventQuery, _ func(api.FeedEvent) e
 	return r.wait(c)
 }
 
-func (r blockingSession) Audit(c ctx, q api.AuditFilter) ([]api.AuditEntry, error) {
+func (r blockingSession) Audit(c ctx, q api.AuditFilter) (api.Page[api.AuditEntry], error) {
 	if q.Subject == "never" && q.Wait > 0 {
-		return nil, r.wait(c)
+		return api.Page[api.AuditEntry]{}, r.wait(c)
 	}
-	return nil, nil
+	return api.Page[api.AuditEntry]{}, nil
 }
 
 func (r blockingSession) RegisterStatus(c ctx, token string, _ time.Duration) (api.RegisterStatus, error) {

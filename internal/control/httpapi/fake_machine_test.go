@@ -2,8 +2,8 @@ package httpapi_test
 
 import "muster.internal/api"
 
-func (s session) Machines(_ ctx, f api.MachineFilter) ([]api.Machine, error) {
-	return fakeResult[[]api.Machine](s.f, "Machines", f)
+func (s session) Machines(_ ctx, f api.MachineFilter) (api.Page[api.Machine], error) {
+	return fakeResult[api.Page[api.Machine]](s.f, "Machines", f)
 }
 
 func (s session) Machine(_ ctx, id string) (api.Machine, error) {
@@ -14,8 +14,8 @@ func (s session) TransitionMachine(_ ctx, id string, e api.Event) (api.Machine, 
 	return fakeResult[api.Machine](s.f, "TransitionMachine", id, e)
 }
 
-func (s session) SharedIdentities(ctx) ([]api.SharedIdentity, error) {
-	return fakeResult[[]api.SharedIdentity](s.f, "SharedIdentities")
+func (s session) SharedIdentities(_ ctx, f api.SharedIdentityFilter) (api.Page[api.SharedIdentity], error) {
+	return fakeResult[api.Page[api.SharedIdentity]](s.f, "SharedIdentities", f)
 }
 
 func (s session) AddSharedIdentity(_ ctx, a api.SharedIdentity) (api.SharedIdentity, error) {
@@ -34,8 +34,8 @@ func (s session) DiscoveryQuotas(ctx) ([]api.DiscoveryQuota, error) {
 	return fakeResult[[]api.DiscoveryQuota](s.f, "DiscoveryQuotas")
 }
 
-func (s session) ExpectedMachines(ctx) ([]api.ExpectedMachine, error) {
-	return fakeResult[[]api.ExpectedMachine](s.f, "ExpectedMachines")
+func (s session) ExpectedMachines(_ ctx, f api.ExpectedMachineFilter) (api.Page[api.ExpectedMachine], error) {
+	return fakeResult[api.Page[api.ExpectedMachine]](s.f, "ExpectedMachines", f)
 }
 
 func (s session) ImportMachines(_ ctx, i api.MachineImport) (api.ImportedMachines, error) {

@@ -5,11 +5,11 @@ import "muster.internal/api"
 func (s session) AddModule(_ ctx, n api.AddModuleRequest) (api.ModuleVersion, error) {
 	return fakeResult[api.ModuleVersion](s.f, "AddModule", n)
 }
-func (s session) Modules(ctx) ([]api.ModuleVersion, error) {
-	return fakeResult[[]api.ModuleVersion](s.f, "Modules")
+func (s session) Modules(_ ctx, f api.ModuleFilter) (api.Page[api.ModuleVersion], error) {
+	return fakeResult[api.Page[api.ModuleVersion]](s.f, "Modules", f)
 }
-func (s session) Module(_ ctx, name string) ([]api.ModuleVersion, error) {
-	return fakeResult[[]api.ModuleVersion](s.f, "Module", name)
+func (s session) ModuleVersions(_ ctx, f api.ModuleVersionFilter) (api.Page[api.ModuleVersion], error) {
+	return fakeResult[api.Page[api.ModuleVersion]](s.f, "ModuleVersions", f)
 }
 func (s session) SetDesiredVersion(_ ctx, name string, version int64, confirm ...string) (api.ModuleVersion, error) {
 	return fakeResult[api.ModuleVersion](s.f, "SetDesiredVersion", name, version, confirm)
@@ -23,8 +23,8 @@ func (s session) Apply(_ ctx, r api.ApplyRequest) (api.ApplyResult, error) {
 func (s session) Export(ctx) (api.Configuration, error) {
 	return fakeResult[api.Configuration](s.f, "Export")
 }
-func (s session) Blueprints(_ ctx, before int64, limit int) ([]api.BlueprintEntry, error) {
-	return fakeResult[[]api.BlueprintEntry](s.f, "Blueprints", before, limit)
+func (s session) Blueprints(_ ctx, f api.BlueprintFilter) (api.Page[api.BlueprintEntry], error) {
+	return fakeResult[api.Page[api.BlueprintEntry]](s.f, "Blueprints", f)
 }
 func (s session) Blueprint(_ ctx, ref string) (api.BlueprintDetail, error) {
 	return fakeResult[api.BlueprintDetail](s.f, "Blueprint", ref)
@@ -44,20 +44,20 @@ func (s session) SetPlanning(_ ctx, c api.PlanningChange) (api.BlueprintTarget, 
 func (s session) PruneBlueprints(_ ctx, p api.BlueprintPrune) (api.BlueprintsPruned, error) {
 	return fakeResult[api.BlueprintsPruned](s.f, "PruneBlueprints", p)
 }
-func (s session) Placements(_ ctx, f api.PlacementFilter) ([]api.PlacementRecord, error) {
-	return fakeResult[[]api.PlacementRecord](s.f, "Placements", f)
+func (s session) Placements(_ ctx, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
+	return fakeResult[api.Page[api.PlacementRecord]](s.f, "Placements", f)
 }
 func (s session) Placement(_ ctx, id string) (api.PlacementDetail, error) {
 	return fakeResult[api.PlacementDetail](s.f, "Placement", id)
 }
-func (s session) HookCalls(_ ctx, f api.HookFilter) ([]api.HookCall, error) {
-	return fakeResult[[]api.HookCall](s.f, "HookCalls", f)
+func (s session) HookCalls(_ ctx, f api.HookFilter) (api.Page[api.HookCall], error) {
+	return fakeResult[api.Page[api.HookCall]](s.f, "HookCalls", f)
 }
 func (s session) Plan(_ ctx, w api.WhatIf) (api.PlanPreview, error) {
 	return fakeResult[api.PlanPreview](s.f, "Plan", w)
 }
-func (s session) Rollouts(_ ctx, f api.RolloutFilter) ([]api.Rollout, error) {
-	return fakeResult[[]api.Rollout](s.f, "Rollouts", f)
+func (s session) Rollouts(_ ctx, f api.RolloutFilter) (api.Page[api.Rollout], error) {
+	return fakeResult[api.Page[api.Rollout]](s.f, "Rollouts", f)
 }
 func (s session) Rollout(_ ctx, ref string) (api.RolloutDetail, error) {
 	return fakeResult[api.RolloutDetail](s.f, "Rollout", ref)
@@ -83,8 +83,8 @@ func (s session) Explain(_ ctx, kind api.Subject, id string) (api.Explanation, e
 func (s session) FleetHealth(ctx) (api.FleetHealth, error) {
 	return fakeResult[api.FleetHealth](s.f, "FleetHealth")
 }
-func (s session) Moves(_ ctx, f api.MoveFilter) ([]api.MoveRecord, error) {
-	return fakeResult[[]api.MoveRecord](s.f, "Moves", f)
+func (s session) Moves(_ ctx, f api.MoveFilter) (api.Page[api.MoveRecord], error) {
+	return fakeResult[api.Page[api.MoveRecord]](s.f, "Moves", f)
 }
 func (s session) RegistrationHistory(_ ctx, uuid string) ([]api.Period, error) {
 	return fakeResult[[]api.Period](s.f, "RegistrationHistory", uuid)

@@ -157,8 +157,8 @@ type (
 	img = api.Image
 )
 
-func (s session) Registrations(_ ctx, f api.RegistrationFilter) ([]reg, error) {
-	return fakeResult[[]reg](s.f, "Registrations", f)
+func (s session) Registrations(_ ctx, f api.RegistrationFilter) (api.Page[api.Registration], error) {
+	return fakeResult[api.Page[api.Registration]](s.f, "Registrations", f)
 }
 func (s session) Registration(_ ctx, u string) (reg, error) {
 	return fakeResult[reg](s.f, "Registration", u)
@@ -184,8 +184,8 @@ func (s session) TransitionRegistration(_ ctx, u string, e api.Event) (reg, erro
 func (s session) DeleteRegistration(_ ctx, u string) error {
 	return s.f.recordCall("DeleteRegistration", u)
 }
-func (s session) BootRecords(_ ctx, f api.BootFilter) ([]rec, error) {
-	return fakeResult[[]rec](s.f, "BootRecords", f)
+func (s session) BootRecords(_ ctx, f api.BootFilter) (api.Page[api.BootRecord], error) {
+	return fakeResult[api.Page[api.BootRecord]](s.f, "BootRecords", f)
 }
 func (s session) BootRecord(_ ctx, m string) (rec, error) {
 	return fakeResult[rec](s.f, "BootRecord", m)
@@ -208,8 +208,12 @@ func (s session) BootPolicy(ctx) (api.BootPolicy, error) {
 func (s session) SetBootPolicy(_ ctx, p api.BootPolicy) (api.BootPolicy, error) {
 	return fakeResult[api.BootPolicy](s.f, "SetBootPolicy", p)
 }
-func (s session) Nodes(ctx) ([]api.Node, error)      { return fakeResult[[]api.Node](s.f, "Nodes") }
-func (s session) Images(ctx) ([]img, error)          { return fakeResult[[]img](s.f, "Images") }
+func (s session) Nodes(_ ctx, f api.NodeFilter) (api.Page[api.Node], error) {
+	return fakeResult[api.Page[api.Node]](s.f, "Nodes", f)
+}
+func (s session) Images(_ ctx, f api.ImageFilter) (api.Page[api.Image], error) {
+	return fakeResult[api.Page[api.Image]](s.f, "Images", f)
+}
 func (s session) Image(_ ctx, r string) (img, error) { return fakeResult[img](s.f, "Image", r) }
 func (s session) HasBlob(_ ctx, d string) (bool, error) {
 	if err := s.f.recordCall("HasBlob", d); err != nil {
@@ -229,17 +233,19 @@ func (s session) PutBlob(_ ctx, d string, size int64, r io.Reader) error {
 }
 func (s session) AddImage(_ ctx, i img) (img, error) { return fakeResult[img](s.f, "AddImage", i) }
 func (s session) RemoveImage(_ ctx, n string) error  { return s.f.recordCall("RemoveImage", n) }
-func (s session) Keys(ctx) ([]api.APIKey, error)     { return fakeResult[[]api.APIKey](s.f, "Keys") }
+func (s session) Keys(_ ctx, f api.KeyFilter) (api.Page[api.APIKey], error) {
+	return fakeResult[api.Page[api.APIKey]](s.f, "Keys", f)
+}
 func (s session) CreateKey(_ ctx, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	return fakeResult[api.CreatedKey](s.f, "CreateKey", n)
 }
 func (s session) RevokeKey(_ ctx, id string) error { return s.f.recordCall("RevokeKey", id) }
-func (s session) Audit(c ctx, f api.AuditFilter) ([]api.AuditEntry, error) {
+func (s session) Audit(c ctx, f api.AuditFilter) (api.Page[api.AuditEntry], error) {
 	if f.Subject == "never" { // block until the context ends
 		<-c.Done()
-		return nil, c.Err()
+		return api.Page[api.AuditEntry]{}, c.Err()
 	}
-	return fakeResult[[]api.AuditEntry](s.f, "Audit", f)
+	return fakeResult[api.Page[api.AuditEntry]](s.f, "Audit", f)
 }
 func (s session) VerifyAudit(ctx) (api.AuditVerdict, error) {
 	return fakeResult[api.AuditVerdict](s.f, "VerifyAudit")
@@ -312,8 +318,8 @@ func (s session) OpenWindow(_ ctx, k api.WindowKind, n api.OpenWindowRequest) (a
 	return fakeResult[api.Window](s.f, "OpenWindow", k, n)
 }
 func (s session) CloseWindow(_ ctx, k api.WindowKind) error { return s.f.recordCall("CloseWindow", k) }
-func (s session) EnrollmentTokens(ctx) ([]api.EnrollmentToken, error) {
-	return fakeResult[[]api.EnrollmentToken](s.f, "EnrollmentTokens")
+func (s session) EnrollmentTokens(_ ctx, f api.EnrollmentTokenFilter) (api.Page[api.EnrollmentToken], error) {
+	return fakeResult[api.Page[api.EnrollmentToken]](s.f, "EnrollmentTokens", f)
 }
 func (s session) IssueEnrollmentToken(_ ctx, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
 	return fakeResult[api.IssuedEnrollmentToken](s.f, "IssueEnrollmentToken", n)
@@ -418,8 +424,8 @@ func (s session) SetSecret(_ ctx, name string, v api.SecretValue) (api.Secret, e
 	return fakeResult[api.Secret](s.f, "SetSecret", name, v)
 }
 
-func (s session) Secrets(_ ctx) ([]api.Secret, error) {
-	return fakeResult[[]api.Secret](s.f, "Secrets")
+func (s session) Secrets(_ ctx, f api.SecretFilter) (api.Page[api.Secret], error) {
+	return fakeResult[api.Page[api.Secret]](s.f, "Secrets", f)
 }
 
 func (s session) RemoveSecret(_ ctx, name string) error {
@@ -428,8 +434,8 @@ func (s session) RemoveSecret(_ ctx, name string) error {
 func (s session) GrantNode(_ ctx, id string, n api.CreateGrantRequest) (api.Grant, error) {
 	return fakeResult[api.Grant](s.f, "GrantNode", id, n)
 }
-func (s session) Claims(_ ctx, f api.ClaimFilter) ([]api.Claim, error) {
-	return fakeResult[[]api.Claim](s.f, "Claims", f)
+func (s session) Claims(_ ctx, f api.ClaimFilter) (api.Page[api.Claim], error) {
+	return fakeResult[api.Page[api.Claim]](s.f, "Claims", f)
 }
 func (s session) Claim(_ ctx, id string, w api.ClaimWait) (api.Claim, error) {
 	return fakeResult[api.Claim](s.f, "Claim", id, w)
@@ -496,8 +502,8 @@ func (s session) NoteNode(_ ctx, id string, n api.Note) (api.Node, error) {
 func (s session) NoteMachine(_ ctx, id string, n api.Note) (api.Machine, error) {
 	return fakeResult[api.Machine](s.f, "NoteMachine", id, n)
 }
-func (s session) Disks(ctx) ([]api.NodeDisk, error) {
-	return fakeResult[[]api.NodeDisk](s.f, "Disks")
+func (s session) Disks(_ ctx, f api.DiskFilter) (api.Page[api.NodeDisk], error) {
+	return fakeResult[api.Page[api.NodeDisk]](s.f, "Disks", f)
 }
 func (s session) LinkHardware(_ ctx, h api.Hardware) error { return s.f.recordCall("LinkHardware", h) }
 func (s session) NodeInventory(_ ctx, id string, n int64) (api.Collection, error) {
@@ -509,11 +515,11 @@ func (s session) NodeInventories(_ ctx, id string) ([]api.Collection, error) {
 func (s session) DiffInventory(_ ctx, id string, from, to int64) (api.HardwareDiff, error) {
 	return fakeResult[api.HardwareDiff](s.f, "DiffInventory", id, from, to)
 }
-func (s session) UnadoptedMachines(ctx) ([]api.UnadoptedMachine, error) {
-	return fakeResult[[]api.UnadoptedMachine](s.f, "UnadoptedMachines")
+func (s session) UnadoptedMachines(_ ctx, f api.UnadoptedMachineFilter) (api.Page[api.UnadoptedMachine], error) {
+	return fakeResult[api.Page[api.UnadoptedMachine]](s.f, "UnadoptedMachines", f)
 }
-func (s session) UnadoptedDisks(ctx) ([]api.UnadoptedDisk, error) {
-	return fakeResult[[]api.UnadoptedDisk](s.f, "UnadoptedDisks")
+func (s session) UnadoptedDisks(_ ctx, f api.UnadoptedDiskFilter) (api.Page[api.UnadoptedDisk], error) {
+	return fakeResult[api.Page[api.UnadoptedDisk]](s.f, "UnadoptedDisks", f)
 }
 func (s session) AdoptDisk(_ ctx, id string, a api.AdoptDiskRequest) (api.AdoptedDisk, error) {
 	return fakeResult[api.AdoptedDisk](s.f, "AdoptDisk", id, a)

@@ -40,10 +40,7 @@ func (u *uploadInput) Resolve(ctx huma.Context) []error {
 
 // registerImageRoutes registers the routes for images and their blobs.
 func (a *API) registerImageRoutes() {
-	handleJSON(a, op{method: get, path: "/v1/images", id: "list-images", summary: "List images", actions: anyOf(api.ActImageRead)},
-		func(ctx context.Context, s Session, _ *noInput) (list[api.Image], error) {
-			return newList(s.Images(ctx))
-		})
+	handleList(a, op{method: get, path: "/v1/images", id: "list-images", summary: "List images", actions: anyOf(api.ActImageRead)}, Session.Images)
 	handleJSON(a, op{method: post, path: "/v1/images", id: "add-image", summary: "Add an image manifest; its blobs must be uploaded first", actions: anyOf(api.ActImageChange), status: http.StatusCreated},
 		func(ctx context.Context, s Session, in *body[api.Image]) (api.Image, error) {
 			return s.AddImage(ctx, in.Body)

@@ -36,10 +36,7 @@ func (a *API) registerInventoryRoutes() {
 		func(ctx context.Context, s Session, in *diffQuery) (api.HardwareDiff, error) {
 			return s.DiffInventory(ctx, in.ID, in.From, in.To)
 		})
-	handleJSON(a, op{method: get, path: "/v1/inventory/machines", id: "list-unadopted-machines", summary: "List known machines that are not part of the fleet", actions: anyOf(api.ActMachineRead)},
-		func(ctx context.Context, s Session, _ *noInput) (list[api.UnadoptedMachine], error) {
-			return newList(s.UnadoptedMachines(ctx))
-		})
+	handleList(a, op{method: get, path: "/v1/inventory/machines", id: "list-unadopted-machines", summary: "List known machines that are not part of the fleet", actions: anyOf(api.ActMachineRead)}, Session.UnadoptedMachines)
 	handleJSON(a, op{method: get, path: "/v1/firmware-minimums", id: "list-firmware-minimums", summary: "List minimum firmware versions", actions: anyOf(api.ActNodeRead)},
 		func(ctx context.Context, s Session, _ *noInput) (list[api.FirmwareMinimum], error) {
 			return newList(s.FirmwareMinimums(ctx))

@@ -13,10 +13,7 @@ type keyID struct {
 
 // registerKeyRoutes registers the routes of api.KeyService.
 func (a *API) registerKeyRoutes() {
-	handleJSON(a, op{method: get, path: "/v1/keys", id: "list-keys", summary: "List API keys, without their secrets", actions: anyOf(api.ActKeyRead)},
-		func(ctx context.Context, s Session, _ *noInput) (list[api.APIKey], error) {
-			return newList(s.Keys(ctx))
-		})
+	handleList(a, op{method: get, path: "/v1/keys", id: "list-keys", summary: "List API keys, without their secrets", actions: anyOf(api.ActKeyRead)}, Session.Keys)
 	handleJSON(a, op{method: post, path: "/v1/keys", id: "create-key", summary: "Create an API key; the secret is returned only once", actions: anyOf(api.ActKeyManage), status: http.StatusCreated},
 		func(ctx context.Context, s Session, in *body[api.CreateKeyRequest]) (api.CreatedKey, error) {
 			return s.CreateKey(ctx, in.Body)

@@ -7,12 +7,6 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-type machineQuery struct {
-	State string `query:"state" enum:"known,conflict" doc:"Filter by state"`
-	After string `query:"after" maxLength:"64" doc:"Cursor: the last machine ID of the previous page"`
-	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 1000 by default"`
-}
-
 type machineID struct {
 	ID string `path:"id" maxLength:"64"`
 }
@@ -29,11 +23,7 @@ type sharedValue struct {
 
 // registerMachineRoutes registers the routes of api.MachineService.
 func (a *API) registerMachineRoutes() {
-	handleJSON(a, op{method: get, path: "/v1/machines", id: "list-machines", summary: "List machines, both registered and blocked by a conflict", actions: anyOf(api.ActMachineRead)},
-		func(ctx context.Context, s Session, in *machineQuery) (list[api.Machine], error) {
-			ms, err := s.Machines(ctx, api.MachineFilter{State: api.MachineState(in.State), After: in.After, Limit: in.Limit})
-			return newPage(ms, in.Limit, func(m api.Machine) string { return m.ID }, err)
-		})
+	handleList(a, op{method: get, path: "/v1/machines", id: "list-machines", summary: "List machines, both registered and blocked by a conflict", actions: anyOf(api.ActMachineRead)}, Session.Machines)
 	handleJSON(a, op{method: get, path: "/v1/machines/{id}", id: "get-machine", summary: "Get a machine with its identity evidence and conflicts", actions: anyOf(api.ActMachineRead)},
 		func(ctx context.Context, s Session, in *machineID) (api.Machine, error) {
 			return s.Machine(ctx, in.ID)
@@ -50,10 +40,7 @@ func (a *API) registerMachineRoutes() {
 		func(ctx context.Context, s Session, in *idBody[api.Note]) (api.Machine, error) {
 			return s.NoteMachine(ctx, in.ID, in.Body)
 		})
-	handleJSON(a, op{method: get, path: "/v1/shared-identities", id: "list-shared-identities", summary: "List UUIDs, serial numbers and MAC addresses that many machines share", actions: anyOf(api.ActMachineRead)},
-		func(ctx context.Context, s Session, _ *noInput) (list[api.SharedIdentity], error) {
-			return newList(s.SharedIdentities(ctx))
-		})
+	handleList(a, op{method: get, path: "/v1/shared-identities", id: "list-shared-identities", summary: "List UUIDs, serial numbers and MAC addresses that many machines share", actions: anyOf(api.ActMachineRead)}, Session.SharedIdentities)
 	handleJSON(a, op{method: post, path: "/v1/shared-identities", id: "add-shared-identity", summary: "Stop using a UUID, serial number or MAC address as identity evidence", actions: anyOf(api.ActMachineChange)},
 		func(ctx context.Context, s Session, in *body[api.SharedIdentity]) (api.SharedIdentity, error) {
 			return s.AddSharedIdentity(ctx, in.Body)

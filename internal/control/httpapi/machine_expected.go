@@ -8,10 +8,7 @@ import (
 
 // registerExpectedMachineRoutes registers the routes for imported machines.
 func (a *API) registerExpectedMachineRoutes() {
-	handleJSON(a, op{method: get, path: "/v1/expected-machines", id: "list-expected-machines", summary: "List imported machines and their matches", actions: anyOf(api.ActMachineRead)},
-		func(ctx context.Context, s Session, _ *noInput) (list[api.ExpectedMachine], error) {
-			return newList(s.ExpectedMachines(ctx))
-		})
+	handleList(a, op{method: get, path: "/v1/expected-machines", id: "list-expected-machines", summary: "List imported machines and their matches", actions: anyOf(api.ActMachineRead)}, Session.ExpectedMachines)
 	handleJSON(a, op{method: post, path: "/v1/expected-machines", id: "import-machines", summary: "Import a table of expected machines atomically; a dry run reports the result of each row", actions: anyOf(api.ActMachineChange), limit: api.MaxImportBytes},
 		func(ctx context.Context, s Session, in *body[api.MachineImport]) (api.ImportedMachines, error) {
 			return s.ImportMachines(ctx, in.Body)

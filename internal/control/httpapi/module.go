@@ -38,14 +38,8 @@ func (a *API) registerModuleRoutes() {
 		func(ctx context.Context, s Session, in *added) (api.ModuleVersion, error) {
 			return s.AddModule(ctx, api.AddModuleRequest{Module: in.Body, StoreOnly: in.StoreOnly, Confirm: in.Confirm})
 		})
-	handleJSON(a, op{method: get, path: "/v1/modules", id: "list-modules", summary: "List modules, each with its desired version or else its newest", actions: anyOf(api.ActPlanRead)},
-		func(ctx context.Context, s Session, _ *noInput) (list[api.ModuleVersion], error) {
-			return newList(s.Modules(ctx))
-		})
-	handleJSON(a, op{method: get, path: "/v1/modules/{name}", id: "get-module", summary: "List all versions of a module, newest first", actions: anyOf(api.ActPlanRead)},
-		func(ctx context.Context, s Session, in *named) (list[api.ModuleVersion], error) {
-			return newList(s.Module(ctx, in.Name))
-		})
+	handleList(a, op{method: get, path: "/v1/modules", id: "list-modules", summary: "List modules, each with its desired version or else its newest", actions: anyOf(api.ActPlanRead)}, Session.Modules)
+	handleList(a, op{method: get, path: "/v1/modules/{name}", id: "get-module", summary: "List all versions of a module, newest first", actions: anyOf(api.ActPlanRead)}, Session.ModuleVersions)
 	handleJSON(a, op{method: put, path: "/v1/modules/{name}/desired", id: "set-desired-version", summary: "Select a stored version of a module for deployment", actions: anyOf(api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *wanted) (api.ModuleVersion, error) {
 			return s.SetDesiredVersion(ctx, in.Name, in.Body.Version, in.Confirm...)

@@ -19,10 +19,7 @@ type commandRequest struct {
 
 // registerNodeRoutes registers the routes of api.NodeService.
 func (a *API) registerNodeRoutes() {
-	handleJSON(a, op{method: get, path: "/v1/nodes", id: "list-nodes", summary: "List nodes", actions: anyOf(api.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *noInput) (list[api.Node], error) {
-			return newList(s.Nodes(ctx))
-		})
+	handleList(a, op{method: get, path: "/v1/nodes", id: "list-nodes", summary: "List nodes", actions: anyOf(api.ActNodeRead)}, Session.Nodes)
 	handleJSON(a, op{method: get, path: "/v1/nodes/{id}", id: "get-node", summary: "Get a node with its disks, placements and claims", actions: anyOf(api.ActNodeRead)},
 		func(ctx context.Context, s Session, in *idInput) (api.NodeDetail, error) { return s.Node(ctx, in.ID) })
 	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/{event}", id: "transition-node", dryRun: true, summary: "Change a node's policy (no-provision, quiesce, resume, graceful-remove)", actions: anyOf(api.ActNodeChange)},

@@ -43,11 +43,10 @@ func parseEvent(on lifecycle.Subject, what, verb string) (api.Event, error) {
 	return i.Event, nil
 }
 
-// A list is the response of a list operation. It is an object so that fields can be
-// added. Next is the value of after for the next page.
+// A list is the response of an operation that returns all its items at once. Lists that
+// grow with the fleet or with time return an api.Page instead.
 type list[T any] struct {
-	Items []T    `json:"items" nullable:"false"`
-	Next  string `json:"next,omitempty"`
+	Items []T `json:"items" nullable:"false"`
 }
 
 func newList[T any](items []T, err error) (list[T], error) {
@@ -55,18 +54,6 @@ func newList[T any](items []T, err error) (list[T], error) {
 		items = []T{}
 	}
 	return list[T]{Items: items}, err
-}
-
-// newPage returns a list that has a cursor if the page is full.
-func newPage[T any](items []T, limit int, key func(T) string, err error) (list[T], error) {
-	l, err := newList(items, err)
-	if limit == 0 {
-		limit = 1000
-	}
-	if n := len(items); n > 0 && n >= limit {
-		l.Next = key(items[n-1])
-	}
-	return l, err
 }
 
 func secondsToDuration(n int) time.Duration { return time.Duration(n) * time.Second }

@@ -7,12 +7,6 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-type registrationQuery struct {
-	State string `query:"state" enum:"pending,approved,disabled,awaiting_setup,setting_up" doc:"Filter by state"`
-	After string `query:"after" maxLength:"64" doc:"Cursor: the last server UUID of the previous page"`
-	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 1000 by default"`
-}
-
 type uuidEvent struct {
 	UUID  string `path:"uuid" maxLength:"64"`
 	Event string `path:"event" maxLength:"64" doc:"cancel-setup, disable or factory-reset"`
@@ -24,11 +18,7 @@ type claimCode struct {
 
 // registerRegistrationRoutes registers the routes of api.RegistrationService.
 func (a *API) registerRegistrationRoutes() {
-	handleJSON(a, op{method: get, path: "/v1/registrations", id: "list-registrations", summary: "List registrations", actions: anyOf(api.ActRegistrationRead)},
-		func(ctx context.Context, s Session, in *registrationQuery) (list[api.Registration], error) {
-			rs, err := s.Registrations(ctx, api.RegistrationFilter{State: api.RegistrationState(in.State), After: in.After, Limit: in.Limit})
-			return newPage(rs, in.Limit, func(r api.Registration) string { return r.ServerUUID }, err)
-		})
+	handleList(a, op{method: get, path: "/v1/registrations", id: "list-registrations", summary: "List registrations", actions: anyOf(api.ActRegistrationRead)}, Session.Registrations)
 	handleJSON(a, op{method: get, path: "/v1/registrations/{uuid}", id: "get-registration", summary: "Get a registration", actions: anyOf(api.ActRegistrationRead)},
 		func(ctx context.Context, s Session, in *uuidInput) (api.Registration, error) {
 			return s.Registration(ctx, in.UUID)

@@ -13,18 +13,10 @@ type rolloutBody[T any] struct {
 
 // registerRolloutRoutes registers the routes of api.RolloutService.
 func (a *API) registerRolloutRoutes() {
-	type filter struct {
-		Module string `query:"module" maxLength:"64"`
-		Active bool   `query:"active" doc:"Return only rollouts that have not ended"`
-		Limit  int    `query:"limit" minimum:"0" maximum:"1000"`
-	}
 	type ref struct {
 		Ref string `path:"ref" maxLength:"128" doc:"Rollout ID, or a module name for its latest rollout"`
 	}
-	handleJSON(a, op{method: get, path: "/v1/rollouts", id: "list-rollouts", summary: "List current and recent rollouts, newest first", actions: anyOf(api.ActPlanRead)},
-		func(ctx context.Context, s Session, in *filter) (list[api.Rollout], error) {
-			return newList(s.Rollouts(ctx, api.RolloutFilter(*in)))
-		})
+	handleList(a, op{method: get, path: "/v1/rollouts", id: "list-rollouts", summary: "List current and recent rollouts, newest first", actions: anyOf(api.ActPlanRead)}, Session.Rollouts)
 	handleJSON(a, op{method: get, path: "/v1/rollouts/{ref}", id: "get-rollout", summary: "Get a rollout, its progress and what it is waiting for", actions: anyOf(api.ActPlanRead)},
 		func(ctx context.Context, s Session, in *ref) (api.RolloutDetail, error) {
 			return s.Rollout(ctx, in.Ref)

@@ -86,6 +86,18 @@ func handleJSON[I, O any](a *API, o op, f func(ctx context.Context, s Session, i
 	})
 }
 
+// handleList registers an operation that returns one page of a list. The tags of the filter
+// F declare its parameters.
+func handleList[F, T any](a *API, o op, list func(Session, context.Context, F) (api.Page[T], error)) {
+	handleJSON(a, o, func(ctx context.Context, s Session, filter *F) (api.Page[T], error) {
+		page, err := list(s, ctx, *filter)
+		if page.Items == nil {
+			page.Items = []T{}
+		}
+		return page, err
+	})
+}
+
 // handleNoContent registers an operation whose response has no body.
 func handleNoContent[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) error) {
 	a.routes = append(a.routes, Route{o.method, o.path, o.actions})

@@ -21,8 +21,7 @@ func (a *API) registerSecretRoutes() {
 		func(ctx context.Context, s Session, in *value) (api.Secret, error) {
 			return s.SetSecret(ctx, in.Name, in.Body)
 		})
-	handleJSON(a, op{method: get, path: "/v1/secrets", id: "list-secrets", summary: "List secrets and their references, without values", actions: anyOf(api.ActNodeRead)},
-		func(ctx context.Context, s Session, _ *noInput) ([]api.Secret, error) { return s.Secrets(ctx) })
+	handleList(a, op{method: get, path: "/v1/secrets", id: "list-secrets", summary: "List secrets and their references, without values", actions: anyOf(api.ActNodeRead)}, Session.Secrets)
 	handleNoContent(a, op{method: remove, path: "/v1/secrets/{name}", id: "remove-secret", dryRun: true, summary: "Delete an unreferenced secret", actions: anyOf(api.ActDeclare), status: 204},
 		func(ctx context.Context, s Session, in *secret) error { return s.RemoveSecret(ctx, in.Name) })
 }

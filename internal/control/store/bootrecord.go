@@ -102,7 +102,8 @@ func (r *BootRecord) rowValues() ([]any, error) {
 	}, nil
 }
 
-func scanRecord(scan func(...any) error) (*BootRecord, error) {
+// ScanBootRecord reads a row of BootRecordColumns.
+func ScanBootRecord(scan func(...any) error) (*BootRecord, error) {
 	r := new(BootRecord)
 	var rescue, probe, first, last *int64
 	var networking *string
@@ -139,7 +140,7 @@ func scanRecord(scan func(...any) error) (*BootRecord, error) {
 func FindBootRecord(from db.Querier, mac string) (*BootRecord, error) {
 	r := newRecord(mac)
 	err := from.Each(getRecordQuery, []any{mac}, func(scan func(...any) error) (err error) {
-		r, err = scanRecord(scan)
+		r, err = ScanBootRecord(scan)
 		return err
 	})
 	return r, err
@@ -149,7 +150,7 @@ func FindBootRecord(from db.Querier, mac string) (*BootRecord, error) {
 func FindBootRecords(from db.Querier, q *db.Query, args ...any) ([]*BootRecord, error) {
 	var rs []*BootRecord
 	err := from.Each(q, args, func(scan func(...any) error) error {
-		r, err := scanRecord(scan)
+		r, err := ScanBootRecord(scan)
 		rs = append(rs, r)
 		return err
 	})

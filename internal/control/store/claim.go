@@ -5,8 +5,11 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-const SelectClaims = `
-SELECT c.claim_id, c.node_id, c.disk_id, c.holder, c.reason, c.state, c.since, c.state_reason, c.ended, c.created_at, c.created_by, c.lease_seconds, c.expires_at FROM claims c`
+// ClaimColumns are the columns of the table claims c that ScanClaim reads.
+const ClaimColumns = `c.claim_id, c.node_id, c.disk_id, c.holder, c.reason, c.state, c.since, c.state_reason, c.ended, c.created_at, c.created_by, c.lease_seconds, c.expires_at`
+
+// SelectClaims selects workload claims.
+const SelectClaims = `SELECT ` + ClaimColumns + ` FROM claims c`
 
 var (
 	setClaimQuery     = db.Define("claims/set", `UPDATE claims SET state = $2, since = $3, state_reason = $4, ended = $5 WHERE claim_id = $1 AND state = $6`)
@@ -29,7 +32,8 @@ const (
 
 func ClaimSubject(id string) string { return "claim/" + id }
 
-func scanClaim(scan func(...any) error) (c api.Claim, err error) {
+// ScanClaim reads a row of SelectClaims.
+func ScanClaim(scan func(...any) error) (c api.Claim, err error) {
 	var since, created, expires int64
 	err = scan(&c.ID, &c.NodeID, &c.DiskID, &c.Holder, &c.Reason, &c.State, &since, &c.StateReason, &c.Ended, &created, &c.CreatedBy, &c.Lease, &expires)
 	c.Since, c.CreatedAt, c.ExpiresAt = db.FromMicros(since), db.FromMicros(created), db.FromMicros(expires)
@@ -40,7 +44,7 @@ func scanClaim(scan func(...any) error) (c api.Claim, err error) {
 func FindClaims(from db.Querier, q *db.Query, args ...any) (all []api.Claim, err error) {
 	all = []api.Claim{}
 	err = from.Each(q, args, func(scan func(...any) error) error {
-		c, err := scanClaim(scan)
+		c, err := ScanClaim(scan)
 		all = append(all, c)
 		return err
 	})

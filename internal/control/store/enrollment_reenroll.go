@@ -53,13 +53,13 @@ func (m *Machine) CanEnroll() bool {
 
 // unapprovedLiveNodesQuery selects the live nodes of pending and disabled machines. There are few,
 // regardless of fleet size.
-var unapprovedLiveNodesQuery = db.Define("nodes/of-out", `
+var unapprovedLiveNodesQuery = db.DefineLookup("nodes/of-out", `
 SELECT n.server_uuid, n.node_id, n.state FROM registrations r JOIN nodes n ON n.server_uuid = r.server_uuid AND n.state <> 'decommissioned'
-WHERE r.state IN ('pending', 'disabled')`)
+WHERE r.state IN ('pending', 'disabled') AND r.server_uuid IN %s`)
 
-func findUnapprovedLiveNodes(from db.Querier) (map[string]api.Node, error) {
+func findUnapprovedLiveNodes(from *db.ReadTx, uuids []any) (map[string]api.Node, error) {
 	all := map[string]api.Node{}
-	err := from.Each(unapprovedLiveNodesQuery, nil, func(scan func(...any) error) error {
+	err := from.EachBatch(unapprovedLiveNodesQuery, uuids, func(scan func(...any) error) error {
 		var n api.Node
 		err := scan(&n.ServerUUID, &n.ID, &n.State)
 		all[n.ServerUUID] = n

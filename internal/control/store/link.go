@@ -7,10 +7,13 @@ import (
 	"muster.internal/internal/control/db"
 )
 
+const selectLinks = `SELECT node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at FROM node_links`
+
 var (
 	agentGenerationQuery = db.Define("links/current-generation", `SELECT current_generation FROM node_links WHERE node_id = $1`)
 	getLinkQuery         = db.Define("links/get", `SELECT linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at FROM node_links WHERE node_id = $1`)
-	allLinksQuery        = db.Define("links/list", `SELECT node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at FROM node_links`)
+	allLinksQuery        = db.Define("links/list", selectLinks)
+	linksQuery           = db.DefineLookup("links/of-nodes", selectLinks+` WHERE node_id IN %s`)
 )
 
 // RetryHorizon returns the latest plausible retry time, given the longest backoff. A later
@@ -41,14 +44,23 @@ func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
 
 // FindLinks returns the connection status of every node whose agent has ever connected.
 func FindLinks(from db.Querier) (map[string]*api.NodeLink, error) {
-	all := map[string]*api.NodeLink{}
-	err := from.Each(allLinksQuery, nil, func(scan func(...any) error) error {
-		var id string
-		l, err := scanLink(scan, &id)
-		all[id] = l
-		return err
-	})
-	return all, err
+	all := linksByNode{}
+	return all, from.Each(allLinksQuery, nil, all.add)
+}
+
+// FindLinksOf is like FindLinks for the nodes with these IDs.
+func FindLinksOf(from *db.ReadTx, nodeIDs []any) (map[string]*api.NodeLink, error) {
+	all := linksByNode{}
+	return all, from.EachBatch(linksQuery, nodeIDs, all.add)
+}
+
+type linksByNode map[string]*api.NodeLink
+
+func (all linksByNode) add(scan func(...any) error) error {
+	var id string
+	l, err := scanLink(scan, &id)
+	all[id] = l
+	return err
 }
 
 // FindLink returns the connection status of a node's agent, or nil if it has never

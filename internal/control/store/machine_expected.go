@@ -133,21 +133,26 @@ func FindExpectedByEvidence(from db.Querier, machineID string) ([]api.ExpectedMa
 // FindExpected returns the expected machines that q selects.
 func FindExpected(from db.Querier, q *db.Query, args ...any) (all []api.ExpectedMachine, err error) {
 	err = from.Each(q, args, func(scan func(...any) error) error {
-		var x api.ExpectedMachine
-		var document string
-		var matched *int64
-		var at int64
-		if err := scan(&x.ID, &document, &x.ServerUUID, &matched, &at, &x.ImportedBy); err != nil {
-			return err
-		}
-		x.MatchedAt, x.ImportedAt = db.FromNullableMicros(matched), db.FromMicros(at)
-		if err := json.Unmarshal([]byte(document), &x.ExpectedRow); err != nil {
-			return fmt.Errorf("expected machine %s: %w", x.ID, err)
-		}
+		x, err := ScanExpected(scan)
 		all = append(all, x)
-		return nil
+		return err
 	})
 	return all, err
+}
+
+// ScanExpected reads a row of ExpectedColumns.
+func ScanExpected(scan func(...any) error) (x api.ExpectedMachine, err error) {
+	var document string
+	var matched *int64
+	var at int64
+	if err := scan(&x.ID, &document, &x.ServerUUID, &matched, &at, &x.ImportedBy); err != nil {
+		return x, err
+	}
+	x.MatchedAt, x.ImportedAt = db.FromNullableMicros(matched), db.FromMicros(at)
+	if err := json.Unmarshal([]byte(document), &x.ExpectedRow); err != nil {
+		return x, fmt.Errorf("expected machine %s: %w", x.ID, err)
+	}
+	return x, nil
 }
 
 // UpdateImportedLabels applies a change in imported labels to the node. Labels that an operator has

@@ -127,27 +127,23 @@ func FindHardware(from db.Querier, q *db.Query, args ...any) (*api.Machine, erro
 }
 
 var (
-	listMachinesQuery        = db.Define("machines/list", `SELECT `+HardwareColumns+`, note FROM machines WHERE machine_id > $1 ORDER BY machine_id LIMIT $2`)
-	listMachinesByStateQuery = db.Define("machines/list-state", `SELECT `+HardwareColumns+`, note FROM machines WHERE state = $1 AND machine_id > $2 ORDER BY machine_id LIMIT $3`)
+	machineList = db.DefineList(&db.List{Name: "machines/list", Key: []db.Key{db.TextKey("machine_id")},
+		Select: `SELECT ` + HardwareColumns + `, note FROM machines`})
 )
 
-// Machines returns registered and conflicting machines, sorted by ID.
-func (s *Store) Machines(ctx context.Context, f api.MachineFilter) ([]api.Machine, error) {
-	if f.State != "" {
-		if err := api.OneOf("state", f.State, api.MachineStates); err != nil {
-			return nil, err
-		}
+// Machines returns one page of registered and conflicting machines.
+func (s *Store) Machines(ctx context.Context, f api.MachineFilter) (api.Page[api.Machine], error) {
+	q := machineList.Page(f.Paging)
+	if f.State == api.MachineConflict {
+		q.Where("state = 'conflict'") // a literal, for the partial index
+	} else {
+		db.EqualOneOf(q, "state", "state", f.State, api.MachineStates)
 	}
-	var ms []api.Machine
-	q, args := listMachinesQuery, []any{f.After, db.PageLimit(f.Limit)}
-	if f.State != "" {
-		q, args = listMachinesByStateQuery, append([]any{string(f.State)}, args...)
-	}
-	err := s.Read(ctx, "listing machines", func(r *db.ReadTx) (err error) {
-		ms, err = ListHardware(r, q, args...)
-		return err
+	q.Search(f.Search, "machine_id", "server_uuid", "uuid", "serial", "product", "macs")
+	return db.QueryPage(ctx, s.DB, "listing machines", q, func(scan func(...any) error) (api.Machine, error) {
+		m, _, err := ScanHardware(scan)
+		return m, err
 	})
-	return ms, err
 }
 
 func MachineNotFound(id string) error {

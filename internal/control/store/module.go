@@ -18,25 +18,30 @@ var DesiredModulesQuery = db.Define("modules/desired", SelectModules+`WHERE desi
 func FindModules(from db.Querier, q *db.Query, args ...any) (all []api.ModuleVersion, err error) {
 	all = []api.ModuleVersion{}
 	err = from.Each(q, args, func(scan func(...any) error) error {
-		var v api.ModuleVersion
-		var document string
-		var withDocument bool
-		var at int64
-		if err := scan(&v.Name, &v.Version, &document, &withDocument, &v.Place, &v.Desired, &at, &v.AddedBy); err != nil {
-			return err
-		}
-		v.AddedAt = db.FromMicros(at)
-		if document != "" {
-			m := &module.Module{}
-			if err := json.Unmarshal([]byte(document), m); err != nil {
-				return fmt.Errorf("module %s version %d: %w", v.Name, v.Version, err)
-			}
-			if v.Place = m.Place.String(); withDocument {
-				v.Document = m
-			}
-		}
+		v, err := ScanModule(scan)
 		all = append(all, v)
-		return nil
+		return err
 	})
 	return all, err
+}
+
+// ScanModule reads a row of SelectModules.
+func ScanModule(scan func(...any) error) (v api.ModuleVersion, err error) {
+	var document string
+	var withDocument bool
+	var at int64
+	if err := scan(&v.Name, &v.Version, &document, &withDocument, &v.Place, &v.Desired, &at, &v.AddedBy); err != nil {
+		return v, err
+	}
+	v.AddedAt = db.FromMicros(at)
+	if document != "" {
+		m := &module.Module{}
+		if err := json.Unmarshal([]byte(document), m); err != nil {
+			return v, fmt.Errorf("module %s version %d: %w", v.Name, v.Version, err)
+		}
+		if v.Place = m.Place.String(); withDocument {
+			v.Document = m
+		}
+	}
+	return v, nil
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -207,3 +208,29 @@ func (t *Tx) ApplyNodeEvent(m *Machine, e api.Event, f lifecycle.Facts) error {
 }
 
 var NodeByIDQuery = db.Define("nodes/get", `SELECT `+NodeColumns+` FROM nodes WHERE node_id = $1`)
+
+// NodeNameOf returns SQL for the hostname, or else the serial number, of the node whose ID
+// is in column. It is empty if there is neither.
+func NodeNameOf(column string) string {
+	return `COALESCE((SELECT COALESCE(NULLIF(n.hostname, ''), (SELECT r.serial FROM registrations r WHERE r.server_uuid = n.server_uuid))
+ FROM nodes n WHERE n.node_id = ` + column + `), '')`
+}
+
+// NodeHeldOf returns SQL for api.Node.Held of the node whose ID is in column.
+func NodeHeldOf(column string) string {
+	return `COALESCE((SELECT r.state FROM nodes JOIN registrations r ON ` + heldCondition + ` WHERE nodes.node_id = ` + column + `), '')`
+}
+
+// SwappedUUID returns SQL for api.SwapUUID of a column.
+func SwappedUUID(column string) string {
+	var parts []string
+	for _, p := range [][2]int{{7, 2}, {5, 2}, {3, 2}, {1, 2}, {9, 1}, {12, 2}, {10, 2}, {14, 1}, {17, 2}, {15, 2}, {19, 18}} {
+		parts = append(parts, fmt.Sprintf("substr(%s, %d, %d)", column, p[0], p[1]))
+	}
+	return strings.Join(parts, " || ")
+}
+
+// WithColumns returns a scan function that also reads the columns in front of a row into dest.
+func WithColumns(scan func(...any) error, dest ...any) func(...any) error {
+	return func(rest ...any) error { return scan(append(dest, rest...)...) }
+}

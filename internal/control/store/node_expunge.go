@@ -8,9 +8,12 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
+const selectTombstones = `SELECT server_uuid, at, set_by, reason, seq FROM tombstones`
+
 var (
 	getTombstoneQuery  = db.Define("tombstones/get", `SELECT node_id, at, set_by, reason, seq FROM tombstones WHERE server_uuid = $1`)
-	allTombstonesQuery = db.Define("tombstones/list", `SELECT server_uuid, at, set_by, reason, seq FROM tombstones`)
+	allTombstonesQuery = db.Define("tombstones/list", selectTombstones)
+	tombstonesQuery    = db.DefineLookup("tombstones/some", selectTombstones+` WHERE server_uuid IN %s`)
 	addTombstoneQuery  = db.Define("tombstones/add", `INSERT INTO tombstones (server_uuid, node_id, at, set_by, reason, seq) VALUES ($1, $2, $3, $4, $5, $6)`)
 	dropTombstoneQuery = db.Define("tombstones/drop", `DELETE FROM tombstones WHERE server_uuid = $1`)
 
@@ -41,18 +44,17 @@ func FindTombstone(from db.Querier, uuid string) (*Tombstone, error) {
 	return &x, nil
 }
 
-// listTombstones returns all tombstones, keyed by machine UUID. There are few.
-func listTombstones(from db.Querier) (map[string]*api.Expunged, error) {
-	all := map[string]*api.Expunged{}
-	err := from.Each(allTombstonesQuery, nil, func(scan func(...any) error) error {
-		var uuid string
-		var at int64
-		x := new(api.Expunged)
-		err := scan(&uuid, &at, &x.By, &x.Reason, &x.Seq)
-		x.At, all[uuid] = db.FromMicros(at), x
-		return err
-	})
-	return all, err
+// tombstones holds tombstones by machine UUID.
+type tombstones map[string]*api.Expunged
+
+// add reads a row of selectTombstones.
+func (all tombstones) add(scan func(...any) error) error {
+	var uuid string
+	var at int64
+	x := new(api.Expunged)
+	err := scan(&uuid, &at, &x.By, &x.Reason, &x.Seq)
+	x.At, all[uuid] = db.FromMicros(at), x
+	return err
 }
 
 // ValidateReason requires one printable line of at most 512 bytes.

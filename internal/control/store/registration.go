@@ -27,10 +27,8 @@ const registrationColumns = `server_uuid, rev, state, enrollment_method, hostnam
 var (
 	getRegistrationQuery = db.Define("registrations/get", `SELECT `+registrationColumns+` FROM registrations WHERE server_uuid = $1`)
 
-	listRegistrationsQuery = db.Define("registrations/list", `
-SELECT `+registrationColumns+` FROM registrations WHERE server_uuid > $1 ORDER BY server_uuid LIMIT $2`)
-	listRegistrationsByStateQuery = db.Define("registrations/list-state", `
-SELECT `+registrationColumns+` FROM registrations WHERE state = $1 AND server_uuid > $2 ORDER BY server_uuid LIMIT $3`)
+	registrationList = db.DefineList(&db.List{Name: "registrations/list", Key: []db.Key{db.TextKey("server_uuid")},
+		Select: `SELECT ` + registrationColumns + ` FROM registrations`})
 
 	addRegistrationQuery = db.Define("registrations/add", `
 INSERT INTO registrations (`+registrationColumns+`)
@@ -233,40 +231,37 @@ func Elapsed(now time.Time, at *time.Time, within time.Duration) bool {
 	return at == nil || !now.Before(at.Add(within))
 }
 
-// Registrations returns registrations sorted by server UUID, without sysinfo.
-func (s *Store) Registrations(ctx context.Context, f api.RegistrationFilter) ([]api.Registration, error) {
-	if f.State != "" {
-		if err := api.OneOf("state", f.State, api.RegistrationStates); err != nil {
-			return nil, err
-		}
+// Registrations returns one page of registrations, without sysinfo.
+func (s *Store) Registrations(ctx context.Context, f api.RegistrationFilter) (page api.Page[api.Registration], err error) {
+	q := registrationList.Page(f.Paging)
+	db.EqualOneOf(q, "state", "state", f.State, api.RegistrationStates)
+	if mac, err := api.ParseMAC(f.Name); err == nil { // a serial number can look like a MAC address
+		q.Where("macs LIKE $1 OR lower($2) IN (lower(hostname), lower(serial))", "%"+mac+"%", strings.TrimSpace(f.Name))
+	} else {
+		q.Named(f.Name, []string{"hostname", "serial"}, "server_uuid", SwappedUUID("server_uuid"))
 	}
-	rs := []api.Registration{}
-	err := s.Snapshot(ctx, "listing registrations", func(r *db.ReadTx) error {
-		rs = rs[:0]
-		expunged, err := listTombstones(r)
+	q.Search(f.Search, "server_uuid", "hostname", "serial", "product", "macs")
+	err = s.Snapshot(ctx, "listing registrations", func(r *db.ReadTx) error {
+		rows, err := db.ReadPage(r, q, scanRegistration)
 		if err != nil {
 			return err
 		}
-		live, err := findUnapprovedLiveNodes(r)
-		if err != nil {
+		uuids := db.ColumnOf(rows.Items, func(reg *Registration) string { return reg.ServerUUID })
+		expunged := tombstones{}
+		if err := r.EachBatch(tombstonesQuery, uuids, expunged.add); err != nil {
 			return err
 		}
-		q, args := listRegistrationsQuery, []any{f.After, db.PageLimit(f.Limit)}
-		if f.State != "" {
-			q, args = listRegistrationsByStateQuery, []any{string(f.State), f.After, db.PageLimit(f.Limit)}
+		live, err := findUnapprovedLiveNodes(r, uuids)
+		page = api.Page[api.Registration]{Items: make([]api.Registration, len(rows.Items)), Next: rows.Next}
+		for i, reg := range rows.Items {
+			p := s.PublicRegistration(reg)
+			p.Tombstone = expunged[p.ServerUUID]
+			p.EnrollmentOutcome = listedOutcome(reg, live[p.ServerUUID], p.Tombstone)
+			page.Items[i] = p
 		}
-		return r.Each(q, args, func(scan func(...any) error) error {
-			reg, err := scanRegistration(scan)
-			if err == nil {
-				p := s.PublicRegistration(reg)
-				p.Tombstone = expunged[p.ServerUUID]
-				p.EnrollmentOutcome = listedOutcome(reg, live[p.ServerUUID], p.Tombstone)
-				rs = append(rs, p)
-			}
-			return err
-		})
+		return err
 	})
-	return rs, err
+	return page, err
 }
 
 func RegistrationNotFound(uuid string) error {

@@ -9,8 +9,8 @@ var allRegistrationsQuery = db.Define("views/registrations", `SELECT `+registrat
 
 // FindAllRegistrations returns every registration with its tombstone.
 func (s *Store) FindAllRegistrations(from db.Querier) (all []api.Registration, err error) {
-	expunged, err := listTombstones(from)
-	if err != nil {
+	expunged := tombstones{}
+	if err := from.Each(allTombstonesQuery, nil, expunged.add); err != nil {
 		return nil, err
 	}
 	err = from.Each(allRegistrationsQuery, nil, func(scan func(...any) error) error {

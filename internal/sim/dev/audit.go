@@ -22,13 +22,10 @@ func randomHex() (string, error) {
 // approves every pending setup.
 func (d *Dev) watchAudit(ctx context.Context) {
 	f := d.adminSession()
-	filter := api.AuditFilter{Limit: 1000}
-	for { // skip entries from earlier runs
-		es, err := f.Audit(ctx, filter)
-		if err != nil || len(es) == 0 {
-			break
-		}
-		filter.After = es[len(es)-1].Seq
+	var filter api.AuditFilter
+	newest, _ := f.Audit(ctx, api.AuditFilter{NewestFirst: true, Paging: api.Paging{Limit: 1}})
+	for _, e := range newest.Items { // skip entries from earlier runs
+		filter.Paging = api.AfterSeq(e.Seq)
 	}
 	attempts := map[string]int{}
 	for ctx.Err() == nil {
@@ -36,7 +33,7 @@ func (d *Dev) watchAudit(ctx context.Context) {
 			d.approveAll(ctx, f, attempts)
 		}
 		filter.Wait = 25 * time.Second
-		es, err := f.Audit(ctx, filter)
+		es, err := api.All(ctx, f.Audit, filter)
 		if err != nil {
 			if ctxtime.Sleep(ctx, time.Second) != nil {
 				return
@@ -44,7 +41,7 @@ func (d *Dev) watchAudit(ctx context.Context) {
 			continue
 		}
 		for _, e := range es {
-			filter.After = e.Seq
+			filter.Paging = api.AfterSeq(e.Seq)
 			d.emitEvent(d.auditEvent(e))
 		}
 	}
@@ -110,7 +107,7 @@ const maxApprovals = 3
 // approveAll approves each pending setup as an operator would: it fetches the plan and
 // confirms the serial number.
 func (d *Dev) approveAll(ctx context.Context, f api.Fleet, attempts map[string]int) {
-	rs, err := f.Registrations(ctx, api.RegistrationFilter{State: api.AwaitingSetup})
+	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{State: api.AwaitingSetup})
 	if err != nil {
 		return
 	}

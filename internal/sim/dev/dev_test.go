@@ -132,7 +132,7 @@ func TestDuplicateUUIDsAreNeverMerged(t *testing.T) {
 	first := in.registration(uuid)
 	in.approve(uuid, api.SetupRequest{})
 	in.waitFor("one node", func() bool { return in.countEvents("", joinedMessage) > 0 })
-	recs, err := in.d.Fleet().BootRecords(t.Context(), api.BootFilter{State: api.Enrolled})
+	recs, err := api.All(t.Context(), in.d.Fleet().BootRecords, api.BootFilter{State: api.Enrolled})
 	if err != nil || len(recs) != 1 || !slices.Contains(first.MACs, recs[0].MAC) {
 		t.Errorf("enrolled records = %+v (%v), want one of the registered MACs %v", recs, err, first.MACs)
 	}
@@ -174,7 +174,7 @@ func TestTwoBoardsWithDefaultUUID(t *testing.T) {
 			}
 		}
 		in.checkEnrolled(2)
-		ms, err := in.d.Fleet().Machines(t.Context(), api.MachineFilter{})
+		ms, err := api.All(t.Context(), in.d.Fleet().Machines, api.MachineFilter{})
 		if err != nil || len(ms) != 2 || slices.ContainsFunc(ms, func(m api.Machine) bool { return m.State != api.MachineKnown || m.Case != "" }) {
 			t.Errorf("%+v, %v", ms, err)
 		}
@@ -402,10 +402,10 @@ func TestNodesApplyDeclarations(t *testing.T) {
 			}
 		}
 		in.waitFor("a placement on every node", func() bool {
-			all, err := c.Placements(t.Context(), api.PlacementFilter{Module: "web", State: api.PlacementPlaced})
+			all, err := api.All(t.Context(), c.Placements, api.PlacementFilter{Module: "web", State: api.PlacementPlaced})
 			return err == nil && len(all) == machines
 		})
-		nodes, err := c.Nodes(t.Context())
+		nodes, err := api.All(t.Context(), c.Nodes, api.NodeFilter{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -143,7 +143,7 @@ func (in *installation) waitFor(what string, cond func() bool) {
 }
 
 func (in *installation) registrations() []api.Registration {
-	rs, err := in.d.Fleet().Registrations(in.t.Context(), api.RegistrationFilter{})
+	rs, err := api.All(in.t.Context(), in.d.Fleet().Registrations, api.RegistrationFilter{})
 	if err != nil {
 		in.t.Fatal(err)
 	}
@@ -191,11 +191,11 @@ func (in *installation) checkEnrolled(n int) {
 	if len(rs) != n {
 		in.t.Errorf("%d registrations, want %d", len(rs), n)
 	}
-	nodes, err := in.d.Fleet().Nodes(in.t.Context())
+	nodes, err := api.All(in.t.Context(), in.d.Fleet().Nodes, api.NodeFilter{})
 	if err != nil || len(nodes) != n {
 		in.t.Errorf("%d nodes, want %d (%v)", len(nodes), n, err)
 	}
-	recs, err := in.d.Fleet().BootRecords(in.t.Context(), api.BootFilter{})
+	recs, err := api.All(in.t.Context(), in.d.Fleet().BootRecords, api.BootFilter{})
 	if err != nil {
 		in.t.Fatal(err)
 	}

@@ -422,7 +422,7 @@ func (p *controlPlane) resetPolls(node string) {
 func (p *controlPlane) processAudit() {
 	for p.c != nil && p.auditPending {
 		p.auditPending = false
-		entries, err := p.anchor.Audit(p.w.ctx, api.AuditFilter{After: p.feed})
+		entries, err := api.All(p.w.ctx, p.anchor.Audit, api.AuditFilter{Paging: api.AfterSeq(p.feed)})
 		p.w.must(err)
 		var woken []string
 		for _, e := range entries {

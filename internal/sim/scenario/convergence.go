@@ -29,7 +29,7 @@ func (w *simulation) checkConverged() {
 	for _, l := range report.Refused {
 		w.logf("rejected: %s", w.replaceIDs(l.Text))
 	}
-	nodes, err := w.plane.as(operator).Nodes(w.ctx)
+	nodes, err := api.All(w.ctx, w.plane.as(operator).Nodes, api.NodeFilter{})
 	w.must(err)
 	_, target, err := w.plane.anchor.Target(w.ctx)
 	w.must(err)

@@ -149,7 +149,7 @@ func (m *machine) transitionDisk(s api.Fleet, d *drive, event string) error {
 		_, err := s.AdoptDisk(w.ctx, m.nodeID, api.AdoptDiskRequest{Disk: d.disk.Serial})
 		return err
 	}
-	all, err := s.Disks(w.ctx)
+	all, err := api.All(w.ctx, s.Disks, api.DiskFilter{})
 	if err != nil {
 		return err
 	}

@@ -276,7 +276,7 @@ func (r *liveFleet) waitIdle() {
 	var was string
 	for same, end := 0, time.Now().Add(5*time.Minute); same < 8 && !r.dead; {
 		time.Sleep(500 * time.Millisecond)
-		nodes, err := r.m.Admin.Nodes(r.Context())
+		nodes, err := api.All(r.Context(), r.m.Admin.Nodes, api.NodeFilter{})
 		r.must(err)
 		target, err := r.m.Admin.Target(r.Context())
 		r.must(err)
@@ -298,7 +298,7 @@ func (r *liveFleet) waitIdle() {
 // finalCounts summarizes the fleet in the same way as the simulation.
 func (r *liveFleet) finalCounts() map[string]int {
 	all := map[string]int{}
-	nodes, err := r.m.Admin.Nodes(r.Context())
+	nodes, err := api.All(r.Context(), r.m.Admin.Nodes, api.NodeFilter{})
 	r.must(err)
 	for _, n := range nodes {
 		all["nodes "+string(n.State)]++

@@ -87,7 +87,7 @@ func (w *simulation) controlRollouts(name, action string) error {
 	if name != string(api.RolloutReboot) {
 		return w.controlRollout(name, action)
 	}
-	all, err := w.plane.as(operator).Rollouts(w.ctx, api.RolloutFilter{Active: true})
+	all, err := api.All(w.ctx, w.plane.as(operator).Rollouts, api.RolloutFilter{Active: true})
 	for _, r := range all {
 		if r.Kind == api.RolloutReboot {
 			err = cmp.Or(err, w.controlRollout(r.ID, action))

@@ -14,9 +14,8 @@ var (
 SELECT id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until, secret_hash
 FROM api_keys WHERE id = $1`)
 
-	listKeysQuery = db.Define("keys/list", `
-SELECT id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until, secret_hash
-FROM api_keys ORDER BY created_at, id`)
+	keyList = db.DefineList(&db.List{Name: "keys/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("id")},
+		Select: `SELECT id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until, secret_hash FROM api_keys`})
 
 	dropKeyQuery   = db.Define("keys/drop", `DELETE FROM api_keys WHERE id = $1`)
 	nodeOfKeyQuery = db.Define("keys/node", `SELECT node_id FROM registrations WHERE server_uuid = $1 AND key_id = $2`)
@@ -64,18 +63,16 @@ func (s *Service) CreateKey(ctx context.Context, now time.Time, by api.Caller, n
 	return k, err
 }
 
-// Keys returns every key, oldest first, without secrets.
-func (s *Service) Keys(ctx context.Context) ([]api.APIKey, error) {
-	ks := []api.APIKey{}
-	err := s.Read(ctx, "listing keys", func(r *db.ReadTx) error {
-		ks = ks[:0]
-		return r.Each(listKeysQuery, nil, func(scan func(...any) error) error {
-			k, _, err := scanKey(scan)
-			ks = append(ks, k)
-			return err
-		})
+// Keys returns one page of keys, without secrets.
+func (s *Service) Keys(ctx context.Context, f api.KeyFilter) (api.Page[api.APIKey], error) {
+	q := keyList.Page(f.Paging)
+	db.EqualOneOf(q, "scope", "scope", f.Scope, api.Scopes)
+	q.WhereIf(f.ExcludeAgents || f.Scope != "" && f.Scope != api.ScopeAgent, "scope <> 'agent'") // selects the partial index
+	q.Search(f.Search, "id", "comment", "server_uuid")
+	return db.QueryPage(ctx, s.DB, "listing keys", q, func(scan func(...any) error) (api.APIKey, error) {
+		k, _, err := scanKey(scan)
+		return k, err
 	})
-	return ks, err
 }
 
 func scanKey(scan func(...any) error) (k api.APIKey, hash []byte, err error) {

@@ -15,8 +15,9 @@ import (
 )
 
 var (
-	allSecretsQuery = db.Define("secrets/all", `SELECT name, version, set_at, set_by FROM secrets ORDER BY name`)
-	putSecretQuery  = db.Define("secrets/put", `
+	secretList = db.DefineList(&db.List{Name: "secrets/list", Key: []db.Key{db.TextKey("name")},
+		Select: `SELECT name, version, set_at, set_by FROM secrets`})
+	putSecretQuery = db.Define("secrets/put", `
 INSERT INTO secrets (name, version, sealed, set_at, set_by) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by`)
 	retainSecretQuery       = db.Define("secret-versions/add", `INSERT INTO secret_versions (name, version, sealed) VALUES ($1, $2, $3)`)
@@ -26,7 +27,7 @@ ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.s
 SELECT u.node_id, (SELECT count(*) FROM delivery_failures e WHERE e.node_id = u.node_id) > 0
  OR COALESCE((SELECT r.state FROM registrations r WHERE r.server_uuid = n.server_uuid), '') <> 'approved'
 FROM secret_uses u JOIN nodes n ON n.node_id = u.node_id
-WHERE u.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY u.node_id`)
+WHERE u.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY u.node_id LIMIT $2`)
 )
 
 // Audit actions for secrets. The entries do not even hold a hash of the value, which
@@ -38,8 +39,12 @@ const (
 
 func secretOwner(name string) string { return "secret " + name }
 
-// findSecretUses fills in the modules and nodes that refer to each secret.
-func findSecretUses(from db.Querier, all ...*api.Secret) error {
+// allNodes is a limit that no fleet reaches.
+const allNodes = 1 << 30
+
+// findSecretUses fills in the modules and nodes that refer to each secret, with at most
+// maxNodes nodes.
+func findSecretUses(from db.Querier, maxNodes int, all ...*api.Secret) error {
 	wanted, err := store.FindModules(from, store.DesiredModulesQuery)
 	if err != nil {
 		return err
@@ -50,7 +55,10 @@ func findSecretUses(from db.Querier, all ...*api.Secret) error {
 				x.Modules = append(x.Modules, v.Name)
 			}
 		}
-		if err := from.Each(secretUsersQuery, []any{x.Name}, func(scan func(...any) error) error {
+		if err := from.Each(secretUsersQuery, []any{x.Name, maxNodes + 1}, func(scan func(...any) error) error {
+			if x.MoreNodes = len(x.Nodes) == maxNodes; x.MoreNodes {
+				return nil
+			}
 			var node string
 			var unreached bool
 			err := scan(&node, &unreached)
@@ -77,7 +85,7 @@ func (s *Service) SetSecret(ctx context.Context, now time.Time, by api.Caller, n
 		if x, sealed, err = store.FindSecret(t, name); err != nil {
 			return err
 		}
-		if err := findSecretUses(t, &x); err != nil {
+		if err := findSecretUses(t, allNodes, &x); err != nil {
 			return err
 		}
 		if prev, err := s.Vault.Open(sealed, secretOwner(name)); err == nil { // a value under a lost master key is of no use
@@ -131,27 +139,31 @@ func (s *Service) deliverSecret(t *store.Tx, nodeID string, x api.Secret) error 
 	return nil
 }
 
-// Secrets returns all secrets, without their values.
-func (s *Service) Secrets(ctx context.Context) (all []api.Secret, err error) {
+// Secrets returns one page of secrets, without their values.
+func (s *Service) Secrets(ctx context.Context, f api.SecretFilter) (page api.Page[api.Secret], err error) {
+	q, maxNodes := secretList.Page(f.Paging), api.MaxListedNodes
+	q.Search(f.Search, "name")
+	if q.Equal("name", f.Name); f.Name != "" {
+		maxNodes = allNodes
+	}
 	err = s.Snapshot(ctx, "listing secrets", func(r *db.ReadTx) error {
-		var found []*api.Secret
-		if err := r.Each(allSecretsQuery, nil, func(scan func(...any) error) error {
-			var at int64
-			x := new(api.Secret)
-			err := scan(&x.Name, &x.Version, &at, &x.SetBy)
-			x.SetAt, found = db.FromMicros(at), append(found, x)
-			return err
-		}); err != nil {
+		if page, err = db.ReadPage(r, q, scanSecret); err != nil {
 			return err
 		}
-		err := findSecretUses(r, found...)
-		all = make([]api.Secret, len(found))
-		for i, x := range found {
-			all[i] = *x
+		found := make([]*api.Secret, len(page.Items))
+		for i := range found {
+			found[i] = &page.Items[i]
 		}
-		return err
+		return findSecretUses(r, maxNodes, found...)
 	})
-	return all, err
+	return page, err
+}
+
+func scanSecret(scan func(...any) error) (x api.Secret, err error) {
+	var at int64
+	err = scan(&x.Name, &x.Version, &at, &x.SetBy)
+	x.SetAt = db.FromMicros(at)
+	return x, err
 }
 
 // RemoveSecret deletes a secret with all its versions. It fails if a module, node or
@@ -160,7 +172,7 @@ func (s *Service) RemoveSecret(ctx context.Context, now time.Time, by api.Caller
 	return s.Write(ctx, "removing a secret", now, by, func(t *store.Tx) error {
 		x, _, err := store.FindSecret(t, name)
 		if err == nil {
-			err = findSecretUses(t, &x)
+			err = findSecretUses(t, allNodes, &x)
 		}
 		switch {
 		case err != nil:

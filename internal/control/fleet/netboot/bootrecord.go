@@ -14,24 +14,20 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// BootRecords returns the stored boot records, sorted by MAC address.
-func (s *Service) BootRecords(ctx context.Context, f api.BootFilter) ([]api.BootRecord, error) {
-	if f.State != "" {
-		if err := api.OneOf("state", f.State, api.BootStates); err != nil {
-			return nil, err
+// BootRecords returns one page of the stored boot records.
+func (s *Service) BootRecords(ctx context.Context, f api.BootFilter) (api.Page[api.BootRecord], error) {
+	q := recordList.Page(f.Paging)
+	db.EqualOneOf(q, "state", "state", f.State, api.BootStates)
+	q.WhereIf(f.Address != "", "address = $1 AND address <> ''", f.Address)
+	q.WhereIf(f.Machine != "", `server_uuid = $1 OR (SELECT r.macs FROM registrations r WHERE r.server_uuid = $1) LIKE '%' || mac || '%'`, f.Machine)
+	q.Search(f.Search, "mac", "address", "service_tag")
+	return db.QueryPage(ctx, s.DB, "listing boot records", q, func(scan func(...any) error) (api.BootRecord, error) {
+		r, err := store.ScanBootRecord(scan)
+		if err != nil {
+			return api.BootRecord{}, err
 		}
-	}
-	var rs []api.BootRecord
-	err := s.Read(ctx, "listing boot records", func(r *db.ReadTx) error {
-		q, args := listRecordsQuery, []any{f.After, db.PageLimit(f.Limit)}
-		if f.State != "" {
-			q, args = listRecordsByStateQuery, []any{string(f.State), f.After, db.PageLimit(f.Limit)}
-		}
-		found, err := store.FindBootRecords(r, q, args...)
-		rs = apiRecords(found)
-		return err
+		return r.BootRecord, nil
 	})
-	return rs, err
 }
 
 func apiRecords(found []*store.BootRecord) []api.BootRecord {
@@ -225,8 +221,6 @@ func checkNetworking(n *api.Networking) error {
 var (
 	recordsAfterQuery = db.Define("boot-records/feed", `SELECT `+store.BootRecordColumns+` FROM boot_records WHERE seq > $1 ORDER BY seq`)
 
-	listRecordsQuery = db.Define("boot-records/list", `
-SELECT `+store.BootRecordColumns+` FROM boot_records WHERE mac > $1 ORDER BY mac LIMIT $2`)
-	listRecordsByStateQuery = db.Define("boot-records/list-state", `
-SELECT `+store.BootRecordColumns+` FROM boot_records WHERE state = $1 AND mac > $2 ORDER BY mac LIMIT $3`)
+	recordList = db.DefineList(&db.List{Name: "boot-records/list", Key: []db.Key{db.TextKey("mac")},
+		Select: `SELECT ` + store.BootRecordColumns + ` FROM boot_records`})
 )

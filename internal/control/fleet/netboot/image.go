@@ -13,7 +13,8 @@ import (
 )
 
 var (
-	listImagesQuery   = db.Define("images/list", `SELECT manifest, digest, added_at FROM images WHERE current ORDER BY name`)
+	imageList = db.DefineList(&db.List{Name: "images/list", Key: []db.Key{db.TextKey("name")},
+		Select: `SELECT manifest, digest, added_at FROM (SELECT * FROM images WHERE current) images`})
 	imagesByNameQuery = db.Define("images/named", `SELECT manifest, digest, added_at FROM images WHERE name = $1 ORDER BY digest`)
 
 	retireImageQuery = db.Define("images/retire", `UPDATE images SET current = false WHERE name = $1 AND current`)
@@ -28,18 +29,11 @@ UNION ALL SELECT 'machine ' || server_uuid FROM registrations WHERE pi_digest = 
 ORDER BY 1 LIMIT 4`)
 )
 
-// Images returns the newest image of each name.
-func (s *Service) Images(ctx context.Context) ([]api.Image, error) {
-	images := []api.Image{}
-	err := s.Read(ctx, "listing images", func(r *db.ReadTx) error {
-		images = images[:0]
-		return r.Each(listImagesQuery, nil, func(scan func(...any) error) error {
-			i, err := store.ScanImage(scan)
-			images = append(images, i)
-			return err
-		})
-	})
-	return images, err
+// Images returns one page of images: the newest of each name.
+func (s *Service) Images(ctx context.Context, f api.ImageFilter) (api.Page[api.Image], error) {
+	q := imageList.Page(f.Paging)
+	q.Search(f.Search, "name")
+	return db.QueryPage(ctx, s.DB, "listing images", q, store.ScanImage)
 }
 
 // Manifests returns every image, including those superseded by a newer image of the

@@ -15,10 +15,11 @@ var (
 	addClaimQuery = db.Define("claims/add", `
 INSERT INTO claims (claim_id, node_id, disk_id, holder, reason, state, since, state_reason, ended, created_at, created_by, lease_seconds, expires_at)
 VALUES ($1, $2, $3, $4, $5, 'held', $6, '', '', $6, $7, $8, $9)`)
-	renewClaimQuery    = db.Define("claims/renew", `UPDATE claims SET lease_seconds = $2, expires_at = $3, reason = $4 WHERE claim_id = $1 AND state <> 'released'`)
-	dropClaimQuery     = db.Define("claims/drop", `DELETE FROM claims WHERE claim_id = $1 AND state = 'released' AND since <= $2`)
-	claimByIDQuery     = db.Define("claims/get", store.SelectClaims+` WHERE c.claim_id = $1`)
-	listClaimsQuery    = db.Define("claims/all", store.SelectClaims+` ORDER BY c.created_at, c.claim_id`)
+	renewClaimQuery = db.Define("claims/renew", `UPDATE claims SET lease_seconds = $2, expires_at = $3, reason = $4 WHERE claim_id = $1 AND state <> 'released'`)
+	dropClaimQuery  = db.Define("claims/drop", `DELETE FROM claims WHERE claim_id = $1 AND state = 'released' AND since <= $2`)
+	claimByIDQuery  = db.Define("claims/get", store.SelectClaims+` WHERE c.claim_id = $1`)
+	claimList       = db.DefineList(&db.List{Name: "claims/list", Key: []db.Key{db.IntKey("c.created_at"), db.TextKey("c.claim_id")},
+		Select: `SELECT ` + store.NodeNameOf("c.node_id") + `, ` + store.ClaimColumns + ` FROM claims c`})
 	expiredClaimsQuery = db.Define("claims/due", store.SelectClaims+` WHERE c.state <> 'released' AND c.expires_at <= $1 ORDER BY c.expires_at, c.claim_id`)
 	OldClaimsQuery     = db.Define("expiry/claims-old", `SELECT claim_id FROM claims WHERE state = 'released' AND since <= $1 ORDER BY since LIMIT 5000`)
 )
@@ -38,28 +39,21 @@ func findClaim(from db.Querier, id string) (api.Claim, error) {
 	return all[0], nil
 }
 
-// Claims returns the active workload claims, ordered by node. With f.Ended it also
-// returns ended claims that are still retained.
-func (s *Service) Claims(ctx context.Context, f api.ClaimFilter) (all []api.Claim, err error) {
-	q, args := store.LiveClaimsQuery, []any{}
-	switch {
-	case f.NodeID != "":
-		q, args = store.NodeClaimsQuery, []any{f.NodeID}
-	case f.Ended:
-		q = listClaimsQuery
-	}
-	err = s.Read(ctx, "listing claims", func(r *db.ReadTx) error {
-		found, err := store.FindClaims(r, q, args...)
-		all = []api.Claim{}
-		for _, c := range found {
-			s.grace.setGraceUntil(&c)
-			if (f.Ended || c.Live()) && (f.Holder == "" || f.Holder == c.Holder) {
-				all = append(all, c)
-			}
-		}
-		return err
+// Claims returns one page of active workload claims. With f.Ended it also returns ended
+// claims that are still retained.
+func (s *Service) Claims(ctx context.Context, f api.ClaimFilter) (api.Page[api.Claim], error) {
+	q := claimList.Page(f.Paging)
+	q.WhereIf(!f.Ended, "c.state <> 'released'")
+	q.Equal("c.node_id", f.NodeID)
+	q.Equal("c.holder", f.Holder)
+	q.Search(f.Search, "c.claim_id", "c.holder", "c.reason")
+	return db.QueryPage(ctx, s.DB, "listing claims", q, func(scan func(...any) error) (api.Claim, error) {
+		var node string
+		c, err := store.ScanClaim(store.WithColumns(scan, &node))
+		c.NodeName = node
+		s.grace.setGraceUntil(&c)
+		return c, err
 	})
-	return all, err
 }
 
 // Claim returns a workload claim by ID. Ended claims are retained for a limited time.

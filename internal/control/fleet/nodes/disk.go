@@ -11,7 +11,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var listDisksQuery = db.Define("disks/list", `SELECT `+store.DiskColumns+` FROM disks ORDER BY node_id, created_at, disk_id`)
+var diskList = db.DefineList(&db.List{Name: "disks/list", Key: []db.Key{db.TextKey("node_id"), db.IntKey("created_at"), db.TextKey("disk_id")},
+	Select: `SELECT ` + store.NodeNameOf("disks.node_id") + `, ` + store.DiskColumns + ` FROM disks`})
 
 // diskTitle returns a disk's display name for error messages, or its ID if the disk
 // cannot be read.
@@ -99,24 +100,39 @@ func applyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.Expung
 	return d, err
 }
 
-// Disks returns all current and former disks of the fleet, ordered by node.
-func (s *Service) Disks(ctx context.Context) (ds []api.NodeDisk, err error) {
+var diskClaimsQuery = db.DefineLookup("claims/of-disks", store.SelectClaims+`
+WHERE c.state <> 'released' AND c.disk_id <> '' AND c.node_id IN %s ORDER BY c.node_id, c.disk_id, c.holder`)
+
+// Disks returns one page of the fleet's current and former disks.
+func (s *Service) Disks(ctx context.Context, f api.DiskFilter) (page api.Page[api.NodeDisk], err error) {
+	q := diskList.Page(f.Paging)
+	q.Equal("node_id", f.NodeID)
+	db.EqualOneOf(q, "state", "state", f.State, []api.DiskState{api.DiskInService, api.DiskDecommissioned})
+	db.EqualOneOf(q, "policy", "policy", f.Policy, []api.DiskPolicy{api.DiskPolicyInService, api.DiskPolicyGracefulRemove, api.DiskPolicyExpunged})
+	q.Selector(f.Selector, "labels", nil)
+	// The identity has the serial number even if JSON escapes it in the document.
+	q.Search(f.Search, "disk_id", "identity", "document", store.NodeNameOf("disks.node_id"))
 	err = s.Snapshot(ctx, "listing disks", func(r *db.ReadTx) error {
-		ds = []api.NodeDisk{}
-		live, err := store.FindClaims(r, store.LiveClaimsQuery)
-		if err != nil {
+		if page, err = db.ReadPage(r, q, scanListedDisk); err != nil {
 			return err
 		}
 		on := map[string][]api.Claim{}
-		for _, c := range live {
+		err := r.EachBatch(diskClaimsQuery, db.ColumnOf(page.Items, func(d api.NodeDisk) string { return d.NodeID }), func(scan func(...any) error) error {
+			c, err := store.ScanClaim(scan)
 			on[c.DiskID] = append(on[c.DiskID], c)
-		}
-		return r.Each(listDisksQuery, nil, func(scan func(...any) error) error {
-			d, err := store.ScanNodeDisk(scan)
-			d.Claims = on[d.ID]
-			ds = append(ds, d)
 			return err
 		})
+		for i, d := range page.Items {
+			page.Items[i].Claims = on[d.ID]
+		}
+		return err
 	})
-	return ds, err
+	return page, err
+}
+
+func scanListedDisk(scan func(...any) error) (api.NodeDisk, error) {
+	var node string
+	d, err := store.ScanNodeDisk(store.WithColumns(scan, &node))
+	d.NodeName = node
+	return d, err
 }

@@ -2,8 +2,6 @@ package nodes
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -154,98 +152,6 @@ func adoptByPolicy(t *store.Tx, m *store.Machine, h api.Hardware) error {
 		}
 	}
 	return nil
-}
-
-// UnadoptedDisks returns the disks that are attached to nodes but are not part of the
-// fleet.
-func (s *Service) UnadoptedDisks(ctx context.Context) (all []api.UnadoptedDisk, err error) {
-	err = s.Snapshot(ctx, "listing unadopted disks", func(r *db.ReadTx) error {
-		all = []api.UnadoptedDisk{}
-		return r.Each(latestCollectionsQuery, nil, func(scan func(...any) error) error {
-			var node, hostname, document string
-			if err := scan(&node, &hostname, &document); err != nil {
-				return err
-			}
-			var h api.Hardware
-			if err := json.Unmarshal([]byte(document), &h); err != nil {
-				return fmt.Errorf("inventory of node %s: %w", node, err)
-			}
-			for _, d := range h.Disks {
-				all = append(all, api.UnadoptedDisk{NodeID: node, Hostname: hostname, Disk: d, Refused: inventory.AdoptionBlocker(d.Disk)})
-			}
-			return nil
-		})
-	})
-	if err != nil {
-		return nil, err
-	}
-	adopted, err := s.Disks(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return filterUnadopted(all, adopted), nil
-}
-
-// filterUnadopted filters out in-service disks, and annotates disks that were adopted before
-// or are in service elsewhere.
-func filterUnadopted(seen []api.UnadoptedDisk, adopted []api.NodeDisk) []api.UnadoptedDisk {
-	type key struct{ node, identity string }
-	live, before, elsewhere := map[key]bool{}, map[key]string{}, map[string]api.NodeDisk{}
-	for _, d := range adopted {
-		k := key{d.NodeID, d.Disk.Identity()}
-		if before[k] = d.ID; d.State == api.DiskInService {
-			live[k], elsewhere[k.identity] = true, d
-		}
-	}
-	all := []api.UnadoptedDisk{}
-	for _, u := range seen {
-		identity := u.Disk.Identity()
-		k := key{u.NodeID, identity}
-		if identity != "" && live[k] {
-			continue
-		}
-		u.PreviousDiskID = before[k]
-		if d, ok := elsewhere[identity]; ok && identity != "" && u.Refused == "" {
-			u.Refused = fmt.Sprintf("it is still in service on node %s, as disk %s", d.NodeID, d.ID)
-		}
-		all = append(all, u)
-	}
-	return all
-}
-
-// UnadoptedMachines returns the machines that are known but are not part of the fleet.
-func (s *Service) UnadoptedMachines(ctx context.Context) ([]api.UnadoptedMachine, error) {
-	all := []api.UnadoptedMachine{}
-	for after := ""; ; {
-		rs, err := s.Registrations(ctx, api.RegistrationFilter{After: after})
-		if err != nil {
-			return nil, err
-		}
-		for _, r := range rs {
-			if after = r.ServerUUID; r.State == api.Approved || r.State == api.Disabled {
-				continue
-			}
-			all = append(all, api.UnadoptedMachine{ServerUUID: r.ServerUUID, Vendor: r.Manufacturer, Part: r.Product, Serial: r.Serial, Hostname: r.Hostname,
-				State: string(r.State), LastSeen: r.LastSeen, Next: nextEnrollmentStep[r.State]})
-		}
-		if len(rs) < db.PageLimit(0) {
-			break
-		}
-	}
-	waiting, err := s.Machines(ctx, api.MachineFilter{State: api.MachineConflict})
-	for _, m := range waiting {
-		all = append(all, api.UnadoptedMachine{ServerUUID: m.UUID, Part: m.Product, Serial: m.Serial, State: string(m.State), LastSeen: m.LastSeen,
-			Next: "muster machine show " + m.ID})
-	}
-	return all, err
-}
-
-// nextEnrollmentStep maps a registration state to the next step that brings the machine into the
-// fleet.
-var nextEnrollmentStep = map[api.RegistrationState]string{
-	api.Pending:       "muster registration approve CODE, with the code the machine displays",
-	api.AwaitingSetup: "muster registration approve-setup",
-	api.SettingUp:     "wait for its setup to finish",
 }
 
 func collapseSpaces(s string) string { return strings.Join(strings.Fields(s), " ") }

@@ -15,10 +15,6 @@ const collectionColumns = `server_uuid, number, node_id, source, collected_at, d
 var (
 	collectionByNumberQuery = db.Define("collections/get", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 AND number = $2`)
 	machineCollectionsQuery = db.Define("collections/of", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 ORDER BY number DESC`)
-	latestCollectionsQuery  = db.Define("collections/now", `
-SELECT n.node_id, n.hostname, c.document FROM nodes n JOIN collections c ON c.server_uuid = n.server_uuid
-WHERE n.state <> 'decommissioned' AND c.source = 'host' AND c.node_id = n.node_id AND
- c.number = (SELECT max(x.number) FROM collections x WHERE x.server_uuid = n.server_uuid) ORDER BY n.created_at, n.node_id`)
 	otherDiskLocationsQuery = db.Define("disk-locations/disk", `SELECT server_uuid, slot, until FROM disk_locations WHERE identity = $1 AND server_uuid <> $2 ORDER BY until IS NOT NULL, since DESC, server_uuid`)
 
 	setDiskMissingQuery = db.Define("disks/missing", `UPDATE disks SET missing_since = $2 WHERE disk_id = $1`)

@@ -11,28 +11,42 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var listNodesQuery = db.Define("nodes/list", `SELECT `+store.NodeColumns+` FROM nodes ORDER BY created_at, node_id`)
+var nodeList = db.DefineList(&db.List{Name: "nodes/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("node_id")},
+	Select: `SELECT ` + store.NodeColumns + ` FROM nodes`})
 
-// Nodes returns every node, oldest first, including decommissioned ones.
-func (s *Service) Nodes(ctx context.Context) ([]api.Node, error) {
-	ns := []api.Node{}
-	err := s.Snapshot(ctx, "listing nodes", func(r *db.ReadTx) error {
-		ns = ns[:0]
-		links, err := store.FindLinks(r)
-		if err != nil {
+// registered returns SQL for a column of a node's registration.
+func registered(column string) string {
+	return "(SELECT r." + column + " FROM registrations r WHERE r.server_uuid = nodes.server_uuid)"
+}
+
+// nodeProperties are the keys that a selector matches besides labels.
+var nodeProperties = map[string]string{"policy": "policy", "state": "state", "host": "hostname",
+	"registration": registered("state"), "vendor": registered("manufacturer"), "model": registered("product"), "serial": registered("serial")}
+
+// Nodes returns one page of nodes, without their status.
+func (s *Service) Nodes(ctx context.Context, f api.NodeFilter) (page api.Page[api.Node], err error) {
+	q := nodeList.Page(f.Paging)
+	db.EqualOneOf(q, "state", "state", f.State, api.NodeStates)
+	q.WhereIf(f.Live, "state <> 'decommissioned'")
+	db.EqualOneOf(q, "policy", "policy", f.Policy, api.NodePolicies)
+	q.Selector(f.Selector, "labels", nodeProperties)
+	q.Named(f.Name, []string{"hostname", registered("serial")}, "node_id", "server_uuid", store.SwappedUUID("server_uuid"))
+	q.Search(f.Search, "node_id", "server_uuid", "hostname", registered("serial"))
+	err = s.Snapshot(ctx, "listing nodes", func(r *db.ReadTx) error {
+		if page, err = db.ReadPage(r, q, store.ScanNode); err != nil {
 			return err
 		}
-		return r.Each(listNodesQuery, nil, func(scan func(...any) error) error {
-			n, err := store.ScanNode(scan)
+		links, err := store.FindLinksOf(r, db.ColumnOf(page.Items, func(n api.Node) string { return n.ID }))
+		for i := range page.Items {
+			n := &page.Items[i]
 			if at, ok := s.LastHeartbeat(n.ServerUUID); ok && n.State != api.NodeDecommissioned {
 				n.LastSeen = &at
 			}
 			n.Link = links[n.ID]
-			ns = append(ns, n)
-			return err
-		})
+		}
+		return err
 	})
-	return ns, err
+	return page, err
 }
 
 var OperatorEvents = []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume, lifecycle.GracefulRemove}

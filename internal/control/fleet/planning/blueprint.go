@@ -15,9 +15,10 @@ import (
 )
 
 var (
-	blueprintsPageQuery = db.Define("blueprints/list", store.SelectBlueprints+` FROM blueprints WHERE number < $1 ORDER BY number DESC LIMIT $2`)
-	recentReportsQuery  = db.Define("blueprints/reports", `SELECT number, created_at, created_by, reason, report FROM blueprints WHERE number > 0 ORDER BY number DESC LIMIT $1`)
-	addBlueprintQuery   = db.Define("blueprints/add", `
+	blueprintList = db.DefineList(&db.List{Name: "blueprints/list", Key: []db.Key{db.IntKey("number")}, Descending: true,
+		Select: store.SelectBlueprints + ` FROM blueprints`})
+	recentReportsQuery = db.Define("blueprints/reports", `SELECT number, created_at, created_by, reason, report FROM blueprints WHERE number > 0 ORDER BY number DESC LIMIT $1`)
+	addBlueprintQuery  = db.Define("blueprints/add", `
 INSERT INTO blueprints (number, blueprint_id, parent_id, created_at, created_by, reason, changes, document, report) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
 	pruneBlueprintsQuery = db.Define("blueprints/prune", `DELETE FROM blueprints WHERE number < $1`)
 	// Compare-and-swap: the parent blueprint must still be the target.
@@ -262,26 +263,21 @@ func (s *Service) LastChange(ctx context.Context, kind api.Subject, id string) (
 	return found, err
 }
 
-// Blueprints returns the blueprints numbered below before, newest first. If before is
-// 0, it starts at the newest.
-func (s *Service) Blueprints(ctx context.Context, before int64, limit int) (all []api.BlueprintEntry, err error) {
-	if before <= 0 {
-		before = 1<<63 - 1
-	}
+// Blueprints returns one page of blueprints.
+func (s *Service) Blueprints(ctx context.Context, f api.BlueprintFilter) (page api.Page[api.BlueprintEntry], err error) {
 	err = s.Snapshot(ctx, "listing blueprints", func(r *db.ReadTx) error {
 		target, err := store.FindTarget(r)
 		if err != nil {
 			return err
 		}
-		all = []api.BlueprintEntry{}
-		return r.Each(blueprintsPageQuery, []any{before, db.PageLimit(limit)}, func(scan func(...any) error) error {
+		page, err = db.ReadPage(r, blueprintList.Page(f.Paging), func(scan func(...any) error) (api.BlueprintEntry, error) {
 			e, err := store.ScanBlueprint(scan)
 			e.Target = e.Number == target.Number
-			all = append(all, e)
-			return err
+			return e, err
 		})
+		return err
 	})
-	return all, err
+	return page, err
 }
 
 // SetPlanning enables or stops planning. Stopping requires a reason.

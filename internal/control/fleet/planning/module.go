@@ -21,13 +21,15 @@ import (
 const selectModuleSummaries = `SELECT name, version, CASE WHEN place = '' THEN document ELSE '' END, false, place, desired, added_at, added_by FROM modules `
 
 var (
-	listModulesQuery     = db.Define("modules/list", selectModuleSummaries+`ORDER BY name, version DESC`)
-	modulesByNameQuery   = db.Define("modules/named", selectModuleSummaries+`WHERE name = $1 ORDER BY version DESC`)
-	moduleDocumentsQuery = db.Define("modules/show", store.SelectModules+`WHERE name = $1 ORDER BY version DESC`)
-	moduleVersionQuery   = db.Define("modules/version", store.SelectModules+`WHERE name = $1 AND version = $2`)
-	addModuleQuery       = db.Define("modules/add", `INSERT INTO modules (name, version, document, place, desired, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
-	clearDesiredQuery    = db.Define("modules/clear-desired", `UPDATE modules SET desired = false WHERE name = $1 AND desired`)
-	setDesiredQuery      = db.Define("modules/set-desired", `UPDATE modules SET desired = true WHERE name = $1 AND version = $2`)
+	moduleList = db.DefineList(&db.List{Name: "modules/list", Key: []db.Key{db.TextKey("name")},
+		Select: selectModuleSummaries})
+	modulesByNameQuery = db.Define("modules/named", selectModuleSummaries+`WHERE name = $1 ORDER BY version DESC`)
+	moduleVersionList  = db.DefineList(&db.List{Name: "modules/versions", Key: []db.Key{db.TextKey("name"), db.IntKey("version")}, Descending: true,
+		Select: store.SelectModules})
+	moduleVersionQuery = db.Define("modules/version", store.SelectModules+`WHERE name = $1 AND version = $2`)
+	addModuleQuery     = db.Define("modules/add", `INSERT INTO modules (name, version, document, place, desired, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	clearDesiredQuery  = db.Define("modules/clear-desired", `UPDATE modules SET desired = false WHERE name = $1 AND desired`)
+	setDesiredQuery    = db.Define("modules/set-desired", `UPDATE modules SET desired = true WHERE name = $1 AND version = $2`)
 )
 
 // Audit actions for modules.
@@ -70,7 +72,7 @@ func checkNotRolledBack(t *store.Tx, v api.ModuleVersion, wasRemoved bool) error
 	if v.Desired || wasRemoved {
 		return nil
 	}
-	all, err := findRollouts(t, rolloutsByModuleQuery, db.PageLimit(0), v.Name, false)
+	all, err := findRollouts(t, rolloutsByModuleQuery, api.MaxPageSize, v.Name, false)
 	i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.To.Version == v.Version })
 	if err != nil || i < 0 || all[i].State != api.RolloutRolledBack {
 		return err
@@ -311,34 +313,25 @@ func removeModule(t *store.Tx, name string) error {
 	return err
 }
 
-// Modules returns each module's desired version, or its newest if none is desired,
-// without documents.
-func (s *Service) Modules(ctx context.Context) (all []api.ModuleVersion, err error) {
-	err = s.Read(ctx, "listing modules", func(r *db.ReadTx) error {
-		found, err := store.FindModules(r, listModulesQuery)
-		all = []api.ModuleVersion{}
-		for _, v := range found {
-			switch last := len(all) - 1; {
-			case last < 0 || all[last].Name != v.Name:
-				all = append(all, v)
-			case v.Desired:
-				all[last] = v
-			}
-		}
-		return err
-	})
-	return all, err
+// Modules returns one page of modules: the desired version of each, or its newest if none
+// is desired, without documents.
+func (s *Service) Modules(ctx context.Context, f api.ModuleFilter) (api.Page[api.ModuleVersion], error) {
+	q := moduleList.Page(f.Paging)
+	q.Where(`version = COALESCE((SELECT m.version FROM modules m WHERE m.name = modules.name AND m.desired),
+ (SELECT max(m.version) FROM modules m WHERE m.name = modules.name))`)
+	q.Search(f.Search, "name")
+	return db.QueryPage(ctx, s.DB, "listing modules", q, store.ScanModule)
 }
 
-// Module returns every version of a module, newest first.
-func (s *Service) Module(ctx context.Context, name string) (all []api.ModuleVersion, err error) {
-	err = s.Read(ctx, "reading a module", func(r *db.ReadTx) (err error) {
-		if all, err = store.FindModules(r, moduleDocumentsQuery, name); err == nil && len(all) == 0 {
-			err = moduleNotFound(name)
-		}
-		return err
-	})
-	return all, err
+// ModuleVersions returns one page of a module's versions.
+func (s *Service) ModuleVersions(ctx context.Context, f api.ModuleVersionFilter) (api.Page[api.ModuleVersion], error) {
+	q := moduleVersionList.Page(f.Paging)
+	q.Where("name = $1", f.Module)
+	page, err := db.QueryPage(ctx, s.DB, "reading a module", q, store.ScanModule)
+	if err == nil && len(page.Items) == 0 && f.After == "" {
+		err = moduleNotFound(f.Module)
+	}
+	return page, err
 }
 
 // DesiredModules returns the desired module versions, sorted by name.

@@ -11,20 +11,17 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-const placementColumns = `
-SELECT placement_id, module, kind, state, node_id, name, version, disk_id, transient_id, created_at, changed_at FROM placements `
-
-// placementStateFilter is the SQL condition for paging ($1) and the state filter ($2): one state,
-// "any", or "" for active placements.
-const placementStateFilter = ` AND placement_id > $1 AND ($2 = 'any' OR state = $2 OR $2 = '' AND state IN ('reserved', 'placed', 'moving')) `
+const (
+	placementColumns = `placement_id, module, kind, state, node_id, name, version, disk_id, transient_id, created_at, changed_at`
+	selectPlacements = `SELECT ` + placementColumns + ` FROM placements `
+)
 
 var (
-	placementsPageQuery     = db.Define("placements/list", placementColumns+`WHERE placement_id <> ''`+placementStateFilter+`ORDER BY placement_id LIMIT $3`)
-	placementsByNodeQuery   = db.Define("placements/list-node", placementColumns+`WHERE node_id = $4`+placementStateFilter+`AND ($5 = '' OR module = $5) ORDER BY placement_id LIMIT $3`)
-	placementsByModuleQuery = db.Define("placements/list-module", placementColumns+`WHERE module = $4`+placementStateFilter+`ORDER BY placement_id LIMIT $3`)
-	placementByIDQuery      = db.Define("placements/by-id", placementColumns+`WHERE placement_id = $1`)
-	placementsByIDQuery     = db.DefineBatch("placements/some", func(n int) string {
-		return placementColumns + `WHERE placement_id IN (` + store.Placeholders(1, n) + `)`
+	placementList = db.DefineList(&db.List{Name: "placements/list", Key: []db.Key{db.TextKey("placement_id")},
+		Select: `SELECT ` + store.NodeNameOf("placements.node_id") + `, ` + store.NodeHeldOf("placements.node_id") + `, ` + placementColumns + ` FROM placements`})
+	placementByIDQuery  = db.Define("placements/by-id", selectPlacements+`WHERE placement_id = $1`)
+	placementsByIDQuery = db.DefineBatch("placements/some", func(n int) string {
+		return selectPlacements + `WHERE placement_id IN (` + store.Placeholders(1, n) + `)`
 	})
 	// The join skips nodes that were expunged or decommissioned since the
 	// plan was computed.
@@ -341,32 +338,27 @@ func scanPlacement(scan func(...any) error) (p api.PlacementRecord, err error) {
 	return p, err
 }
 
-// Placements returns placements sorted by ID. Ended ones are omitted unless the filter
-// selects them.
-func (s *Service) Placements(ctx context.Context, f api.PlacementFilter) (all []api.PlacementRecord, err error) {
-	if f.State != "" && f.State != api.PlacementAny && !slices.Contains(api.PlacementStates, f.State) {
-		return nil, api.OneOf("state", f.State, append(slices.Clone(api.PlacementStates), api.PlacementAny))
+// Placements returns one page of placements, without their status. Ended ones are omitted
+// unless the filter selects them.
+func (s *Service) Placements(ctx context.Context, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
+	q := placementList.Page(f.Paging)
+	if f.State != api.PlacementAny {
+		db.EqualOneOf(q, "state", "state", f.State, append(slices.Clone(api.PlacementStates), api.PlacementAny))
+		q.WhereIf(!store.PlacementEnded(f.State), "state IN ('reserved', 'placed', 'moving')")
 	}
-	q, args := placementsPageQuery, []any{f.After, string(f.State), db.PageLimit(f.Limit)}
-	switch {
-	case f.Node != "":
-		q, args = placementsByNodeQuery, append(args, f.Node, f.Module)
-	case f.Module != "":
-		q, args = placementsByModuleQuery, append(args, f.Module)
-	}
-	err = s.Snapshot(ctx, "listing placements", func(r *db.ReadTx) error {
-		all = []api.PlacementRecord{}
-		held, err := store.FindHeldNodes(r)
-		if err != nil {
-			return err
+	q.Equal("node_id", f.Node)
+	q.Equal("module", f.Module)
+	q.Named(f.Name, []string{"name"}, "placement_id")
+	q.Search(f.Search, "placement_id", "name", "module")
+	return db.QueryPage(ctx, s.DB, "listing placements", q, func(scan func(...any) error) (api.PlacementRecord, error) {
+		var node string
+		var held api.RegistrationState
+		p, err := scanPlacement(store.WithColumns(scan, &node, &held))
+		if p.NodeName = node; !store.PlacementEnded(p.State) {
+			p.NodeHeld = held
 		}
-		return r.Each(q, args, func(scan func(...any) error) error {
-			p, err := scanPlacement(scan)
-			all = append(all, held.Mark(p))
-			return err
-		})
+		return p, err
 	})
-	return all, err
 }
 
 // Placement returns a placement by ID.

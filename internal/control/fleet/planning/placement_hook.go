@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -25,13 +24,9 @@ SELECT call_id, node_id, url, body, attempts, retry_at FROM (
  FROM hook_calls WHERE done_at IS NULL AND (retry_at <= $1 OR retry_at > $2)) due
 WHERE url_rank <= 64 ORDER BY retry_at, call_id`)
 	leaseHookQuery = db.Define("hooks/take", `UPDATE hook_calls SET attempts = attempts + 1, retry_at = $2 WHERE call_id = $1 AND retry_at = $3 AND done_at IS NULL`)
-	// A call ID starts with its placement ID, so one placement's calls sort directly
-	// after that ID in any collation.
-	hooksPageQuery = db.Define("hooks/list", `
-SELECT call_id, placement_id, COALESCE((SELECT p.name FROM placements p WHERE p.placement_id = hook_calls.placement_id), ''),
- node_id, module, url, created_at, attempts, retry_at, error, done_at FROM hook_calls
-WHERE call_id > $1 AND ($2 = '' OR $2 = CASE WHEN done_at IS NOT NULL THEN 'done' WHEN retry_at IS NULL THEN 'given_up' ELSE 'waiting' END)
-ORDER BY call_id LIMIT $3`)
+	hookCallList   = db.DefineList(&db.List{Name: "hooks/list", Key: []db.Key{db.TextKey("call_id")},
+		Select: `SELECT call_id, placement_id, COALESCE((SELECT p.name FROM placements p WHERE p.placement_id = hook_calls.placement_id), ''),
+ node_id, ` + store.NodeNameOf("hook_calls.node_id") + `, module, url, created_at, attempts, retry_at, error, done_at FROM hook_calls`})
 	setHookQuery = db.Define("hooks/set", `UPDATE hook_calls SET done_at = $2, retry_at = $3, error = $4 WHERE call_id = $1 AND done_at IS NULL`)
 )
 
@@ -132,39 +127,24 @@ func (s *Service) HooksDue(ctx context.Context, now time.Time) (due []HookCall, 
 	return due, err
 }
 
-// HookCalls returns webhook calls sorted by ID.
-func (s *Service) HookCalls(ctx context.Context, f api.HookFilter) (all []api.HookCall, err error) {
-	if f.State != "" {
-		if err := api.OneOf("state", f.State, api.HookStates); err != nil {
-			return nil, err
-		}
-	}
-	err = s.Read(ctx, "listing webhook calls", func(r *db.ReadTx) error {
-		all = []api.HookCall{}
-		return r.Each(hooksPageQuery, []any{f.After, string(f.State), db.PageLimit(f.Limit)}, func(scan func(...any) error) error {
-			c, err := scanHookCall(scan)
-			all = append(all, c)
-			return err
-		})
-	})
-	return all, err
+// HookCalls returns one page of webhook calls.
+func (s *Service) HookCalls(ctx context.Context, f api.HookFilter) (api.Page[api.HookCall], error) {
+	q := hookCallList.Page(f.Paging)
+	db.EqualOneOf(q, "state", "CASE WHEN done_at IS NOT NULL THEN 'done' WHEN retry_at IS NULL THEN 'given_up' ELSE 'waiting' END", f.State, api.HookStates)
+	q.Equal("placement_id", f.Placement)
+	return db.QueryPage(ctx, s.DB, "listing webhook calls", q, scanHookCall)
 }
 
 // PlacementHooks returns the webhook calls for one placement.
 func (s *Service) PlacementHooks(ctx context.Context, placementID string) ([]api.HookCall, error) {
-	all, err := s.HookCalls(ctx, api.HookFilter{After: placementID})
-	i := slices.IndexFunc(all, func(c api.HookCall) bool { return c.Placement != placementID })
-	if i >= 0 {
-		all = all[:i]
-	}
-	return all, err
+	return api.All(ctx, s.HookCalls, api.HookFilter{Placement: placementID})
 }
 
 func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
 	var address string
 	var created int64
 	var retryAt, done *int64
-	err = scan(&c.ID, &c.Placement, &c.Name, &c.Node, &c.Module, &address, &created, &c.Attempts, &retryAt, &c.Error, &done)
+	err = scan(&c.ID, &c.Placement, &c.Name, &c.Node, &c.NodeName, &c.Module, &address, &created, &c.Attempts, &retryAt, &c.Error, &done)
 	c.Receiver, c.CreatedAt, c.RetryAt, c.DoneAt = module.WebhookOrigin(address), db.FromMicros(created), db.FromNullableMicros(retryAt), db.FromNullableMicros(done)
 	switch {
 	case done != nil:

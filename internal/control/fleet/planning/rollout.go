@@ -16,8 +16,9 @@ import (
 )
 
 var (
-	listRolloutsQuery     = db.Define("rollouts/list", `SELECT document FROM rollouts ORDER BY seq DESC LIMIT $1`)
-	activeRolloutsQuery   = db.Define("rollouts/active", `SELECT document FROM rollouts WHERE active ORDER BY seq DESC LIMIT $1`)
+	listRolloutsQuery = db.Define("rollouts/list", `SELECT document FROM rollouts ORDER BY seq DESC LIMIT $1`)
+	rolloutList       = db.DefineList(&db.List{Name: "rollouts/page", Key: []db.Key{db.IntKey("seq")}, Descending: true,
+		Select: `SELECT document FROM rollouts`})
 	rolloutsByModuleQuery = db.Define("rollouts/of-module", `SELECT document FROM rollouts WHERE module = $2 AND (active OR active = $3) ORDER BY seq DESC LIMIT $1`)
 	rolloutByIDQuery      = db.Define("rollouts/by-id", `SELECT document FROM rollouts WHERE rollout_id = $1`)
 	addRolloutQuery       = db.Define("rollouts/add", `
@@ -208,14 +209,19 @@ func haltRefusedRollback(b *api.Blueprint, err error) bool {
 func findRollouts(from db.Querier, q *db.Query, args ...any) (all []api.Rollout, err error) {
 	all = []api.Rollout{}
 	err = from.Each(q, args, func(scan func(...any) error) error {
-		var document string
-		if err := scan(&document); err != nil {
-			return err
-		}
-		all = append(all, api.Rollout{})
-		return json.Unmarshal([]byte(document), &all[len(all)-1])
+		r, err := scanRollout(scan)
+		all = append(all, r)
+		return err
 	})
 	return all, err
+}
+
+func scanRollout(scan func(...any) error) (r api.Rollout, err error) {
+	var document string
+	if err = scan(&document); err == nil {
+		err = json.Unmarshal([]byte(document), &r)
+	}
+	return r, err
 }
 
 // minRolloutPrefix is the length of the shortest ID prefix that selects a rollout.
@@ -229,7 +235,7 @@ func findRollout(from db.Querier, ref string) (api.Rollout, error) {
 		all, err = findRollouts(from, rolloutsByModuleQuery, 1, ref, false)
 	}
 	if err == nil && len(all) == 0 && len(ref) >= minRolloutPrefix {
-		all, err = findRollouts(from, listRolloutsQuery, db.PageLimit(0))
+		all, err = findRollouts(from, listRolloutsQuery, api.MaxPageSize)
 		all = slices.DeleteFunc(all, func(r api.Rollout) bool { return !strings.HasPrefix(r.ID, ref) })
 	}
 	switch {
@@ -243,20 +249,12 @@ func findRollout(from db.Querier, ref string) (api.Rollout, error) {
 	return all[0], nil
 }
 
-// Rollouts returns the rollouts that f selects, newest first.
-func (s *Service) Rollouts(ctx context.Context, f api.RolloutFilter) (all []api.Rollout, err error) {
-	q, args := listRolloutsQuery, []any{db.PageLimit(f.Limit)}
-	switch {
-	case f.Module != "":
-		q, args = rolloutsByModuleQuery, append(args, f.Module, f.Active)
-	case f.Active:
-		q = activeRolloutsQuery
-	}
-	err = s.Read(ctx, "listing rollouts", func(r *db.ReadTx) (err error) {
-		all, err = findRollouts(r, q, args...)
-		return err
-	})
-	return all, err
+// Rollouts returns one page of rollouts.
+func (s *Service) Rollouts(ctx context.Context, f api.RolloutFilter) (api.Page[api.Rollout], error) {
+	q := rolloutList.Page(f.Paging)
+	q.Equal("module", f.Module)
+	q.WhereIf(f.Active, "active")
+	return db.QueryPage(ctx, s.DB, "listing rollouts", q, scanRollout)
 }
 
 // Rollout returns a rollout by ID, or a module's latest rollout by the module's name.

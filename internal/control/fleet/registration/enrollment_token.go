@@ -19,8 +19,9 @@ const tokenColumns = `id, secret_hash, comment, as_node, created_at, created_by,
 var (
 	addTokenQuery = db.Define("enrollment-tokens/add", `
 INSERT INTO enrollment_tokens (`+tokenColumns+`) VALUES ($1, $2, $3, $4, $5, $6, $7, NULL, '', NULL, '', NULL, '')`)
-	getTokenQuery   = db.Define("enrollment-tokens/get", `SELECT `+tokenColumns+` FROM enrollment_tokens WHERE id = $1`)
-	listTokensQuery = db.Define("enrollment-tokens/list", `SELECT `+tokenColumns+` FROM enrollment_tokens ORDER BY created_at DESC, id`)
+	getTokenQuery = db.Define("enrollment-tokens/get", `SELECT `+tokenColumns+` FROM enrollment_tokens WHERE id = $1`)
+	tokenList     = db.DefineList(&db.List{Name: "enrollment-tokens/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("id")}, Descending: true,
+		Select: `SELECT ` + tokenColumns + ` FROM enrollment_tokens`})
 	// The condition makes a token single-use, even with concurrent redemptions.
 	useTokenQuery = db.Define("enrollment-tokens/use", `
 UPDATE enrollment_tokens SET used_at = $2, used_by = $3, nonce_hash = $4, key_id = $5
@@ -59,18 +60,21 @@ func findToken(from db.Querier, id string, now time.Time) (e store.EnrollmentTok
 
 func TokenSubject(id string) string { return "enrollment-token/" + id }
 
-// EnrollmentTokens returns every enrollment token, newest first, without secrets.
-func (s *Service) EnrollmentTokens(ctx context.Context, now time.Time) ([]api.EnrollmentToken, error) {
-	ts := []api.EnrollmentToken{}
-	err := s.Read(ctx, "listing enrollment tokens", func(r *db.ReadTx) error {
-		ts = ts[:0]
-		return r.Each(listTokensQuery, nil, func(scan func(...any) error) error {
-			e, err := scanToken(scan, now)
-			ts = append(ts, e.EnrollmentToken)
-			return err
-		})
+// EnrollmentTokens returns one page of enrollment tokens, without secrets.
+func (s *Service) EnrollmentTokens(ctx context.Context, now time.Time, f api.EnrollmentTokenFilter) (page api.Page[api.EnrollmentToken], err error) {
+	q := tokenList.Page(f.Paging)
+	if f.State != "" {
+		if err := api.OneOf("state", f.State, []api.TokenState{api.TokenUnused, api.TokenUsed, api.TokenExpired, api.TokenRevoked}); err != nil {
+			return page, err
+		}
+		q.Where(`$1 = CASE WHEN used_at IS NOT NULL THEN 'used' WHEN revoked_at IS NOT NULL THEN 'revoked' WHEN expires_at <= $2 THEN 'expired' ELSE 'unused' END`,
+			string(f.State), now.UnixMicro())
+	}
+	q.Search(f.Search, "id", "comment")
+	return db.QueryPage(ctx, s.DB, "listing enrollment tokens", q, func(scan func(...any) error) (api.EnrollmentToken, error) {
+		e, err := scanToken(scan, now)
+		return e.EnrollmentToken, err
 	})
-	return ts, err
 }
 
 // IssueEnrollmentToken creates an enrollment token and returns its secret, which is not

@@ -2,6 +2,9 @@ package registration
 
 import (
 	"context"
+	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -17,16 +20,45 @@ var (
 
 var timeZero time.Time
 
-// SharedIdentities returns the built-in and operator-defined UUIDs, serial numbers and
-// MAC addresses that are too common to identify a machine.
-func (s *Service) SharedIdentities(ctx context.Context) ([]api.SharedIdentity, error) {
-	all := inventory.BuiltinShared().Rows()
-	err := s.Read(ctx, "listing shared identities", func(r *db.ReadTx) error {
-		rows, err := store.FindSharedIdentities(r)
-		all = append(inventory.BuiltinShared().Rows(), rows...)
+const sharedIdentityCursor = "shared/list"
+
+// SharedIdentities returns one page of the built-in and operator-defined UUIDs, serial
+// numbers and MAC addresses that are too common to identify a machine. It pages in memory,
+// because the built-in ones are not stored and identifying any machine reads all the others.
+func (s *Service) SharedIdentities(ctx context.Context, f api.SharedIdentityFilter) (page api.Page[api.SharedIdentity], err error) {
+	limit, err := db.PageSize(f.Paging)
+	if err == nil && f.Kind != "" {
+		err = api.OneOf("kind", f.Kind, api.SharedKinds)
+	}
+	after := []any{""}
+	if err == nil && f.After != "" {
+		after, err = db.DecodeCursor(sharedIdentityCursor, []db.Key{db.TextKey("position")}, f.After)
+	}
+	if err != nil {
+		return page, err
+	}
+	byPosition := map[string]api.SharedIdentity{}
+	for i, x := range inventory.BuiltinShared().Rows() {
+		byPosition[fmt.Sprintf("builtin %06d", i)] = x
+	}
+	err = s.Read(ctx, "listing shared identities", func(r *db.ReadTx) error {
+		stored, err := store.FindSharedIdentities(r)
+		for _, x := range stored {
+			byPosition["stored "+string(x.Kind)+" "+x.Value] = x
+		}
 		return err
 	})
-	return all, err
+	maps.DeleteFunc(byPosition, func(position string, x api.SharedIdentity) bool {
+		return position <= after[0].(string) || f.Kind != "" && x.Kind != f.Kind
+	})
+	positions := slices.Sorted(maps.Keys(byPosition))
+	if len(positions) > limit {
+		positions, page.Next = positions[:limit], db.EncodeCursor(sharedIdentityCursor, positions[limit-1])
+	}
+	for _, position := range positions {
+		page.Items = append(page.Items, byPosition[position])
+	}
+	return page, err
 }
 
 // canonicalSharedValue validates a shared identity value and returns its canonical form.

@@ -29,20 +29,18 @@ ON CONFLICT (expected_id) DO UPDATE SET document = excluded.document, hostname =
 	dropExpectedEvidenceQuery = db.Define("expected/evidence-drop", `DELETE FROM expected_evidence WHERE expected_id = $1`)
 	liveHostnamesQuery        = db.Define("expected/hostnames", `SELECT node_id, server_uuid, hostname FROM nodes WHERE state <> 'decommissioned' AND hostname <> ''`)
 
-	// Progress of expected machines. These use subqueries because with a join
-	// PostgreSQL may scan all registrations to find a few.
-	expectedRegisteredQuery = db.Define("expected/registered", `
-SELECT expected_id, state, node_id FROM (
-	SELECT x.expected_id, (SELECT r.state FROM registrations r WHERE r.server_uuid = x.server_uuid) AS state,
-		(SELECT r.node_id FROM registrations r WHERE r.server_uuid = x.server_uuid) AS node_id
-	FROM expected_machines x WHERE x.server_uuid <> ''
-) came WHERE state IS NOT NULL`)
-	expectedBootRecordsQuery = db.Define("expected/seen", `
-SELECT w.expected_id, b.mac, b.state FROM expected_evidence w JOIN boot_records b ON b.mac = w.value WHERE w.kind = 'mac' ORDER BY b.mac`)
-	expectedAnomaliesQuery = db.Define("expected/anomalous", `
+	expectedList = db.DefineList(&db.List{Name: "expected/page", Key: []db.Key{db.IntKey("imported_at"), db.TextKey("expected_id")},
+		Select: `SELECT ` + store.ExpectedColumns + ` FROM expected_machines`})
+	expectedRegisteredQuery = db.DefineLookup("expected/registered", `
+SELECT x.expected_id, r.state, r.node_id FROM expected_machines x JOIN registrations r ON r.server_uuid = x.server_uuid WHERE x.expected_id IN %s`)
+	// The concatenation keeps SQLite from reading every MAC address through the primary key.
+	expectedBootRecordsQuery = db.DefineLookup("expected/seen", `
+SELECT w.expected_id, b.mac, b.state FROM expected_evidence w JOIN boot_records b ON b.mac = w.value
+WHERE w.kind || '' = 'mac' AND w.expected_id IN %s ORDER BY b.mac`)
+	expectedAnomaliesQuery = db.DefineLookup("expected/anomalous", `
 SELECT DISTINCT w.expected_id, m.machine_id, m.server_uuid, m.reason
 FROM machines m JOIN evidence e ON e.machine_id = m.machine_id JOIN expected_evidence w ON w.kind = e.kind AND w.value = e.value
-WHERE m.anomaly = $1 AND m.anomaly <> '' ORDER BY m.machine_id`)
+WHERE w.expected_id IN %s AND m.anomaly = '`+string(inventory.ImportDiffers)+`' AND m.anomaly <> '' ORDER BY m.machine_id`)
 )
 
 // Audit actions for expected machines.
@@ -52,35 +50,35 @@ const (
 	ActionRemoveExpected = "remove_expected"
 )
 
-// ExpectedMachines returns the imported machines and what has been observed of each
-// since.
-func (s *Service) ExpectedMachines(ctx context.Context) (all []api.ExpectedMachine, err error) {
+// ExpectedMachines returns one page of imported machines and what has been observed of
+// each since.
+func (s *Service) ExpectedMachines(ctx context.Context, f api.ExpectedMachineFilter) (page api.Page[api.ExpectedMachine], err error) {
+	q := expectedList.Page(f.Paging)
+	q.WhereIf(f.Unmatched, "server_uuid = ''")
+	q.Search(f.Search, "expected_id", "document")
 	err = s.Snapshot(ctx, "listing expected machines", func(r *db.ReadTx) error {
-		if all, err = store.FindExpected(r, listExpectedQuery); err != nil {
+		if page, err = db.ReadPage(r, q, store.ScanExpected); err != nil {
 			return err
 		}
-		at := map[string]*api.ExpectedMachine{}
-		for i := range all {
-			at[all[i].ID] = &all[i]
-		}
-		return addExpectedProgress(r, at)
+		return addExpectedProgress(r, page.Items)
 	})
-	if all == nil {
-		all = []api.ExpectedMachine{}
-	}
-	return all, err
+	return page, err
 }
 
-func addExpectedProgress(from db.Querier, at map[string]*api.ExpectedMachine) error {
+func addExpectedProgress(from *db.ReadTx, all []api.ExpectedMachine) error {
+	ids, at := make([]any, len(all)), map[string]*api.ExpectedMachine{}
+	for i, x := range all {
+		ids[i], at[x.ID] = x.ID, &all[i]
+	}
 	var id, a, b, c string
-	if err := from.Each(expectedRegisteredQuery, nil, func(scan func(...any) error) error {
+	if err := from.EachBatch(expectedRegisteredQuery, ids, func(scan func(...any) error) error {
 		err := scan(&id, &a, &b)
 		at[id].State, at[id].NodeID = api.RegistrationState(a), b
 		return err
 	}); err != nil {
 		return err
 	}
-	if err := from.Each(expectedBootRecordsQuery, nil, func(scan func(...any) error) error {
+	if err := from.EachBatch(expectedBootRecordsQuery, ids, func(scan func(...any) error) error {
 		err := scan(&id, &a, &b)
 		if x := at[id]; x.ServerUUID == "" {
 			x.Note = fmt.Sprintf("NIC %s requested a network boot and is %s", a, b)
@@ -89,7 +87,7 @@ func addExpectedProgress(from db.Querier, at map[string]*api.ExpectedMachine) er
 	}); err != nil {
 		return err
 	}
-	return from.Each(expectedAnomaliesQuery, []any{string(inventory.ImportDiffers)}, func(scan func(...any) error) error {
+	return from.EachBatch(expectedAnomaliesQuery, ids, func(scan func(...any) error) error {
 		err := scan(&id, &a, &b, &c)
 		if x := at[id]; x.ServerUUID != b {
 			x.Note = fmt.Sprintf("machine %s has appeared: %s (muster machine show %s)", b, c, a)

@@ -73,11 +73,7 @@ func (s *Service) findAllRecords(r *db.ReadTx) (all status.Records, err error) {
 	if all.Expected, err = store.FindExpected(r, allExpectedQuery); err != nil {
 		return all, err
 	}
-	byID := map[string]*api.ExpectedMachine{}
-	for i := range all.Expected {
-		byID[all.Expected[i].ID] = &all.Expected[i]
-	}
-	if err := addExpectedProgress(r, byID); err != nil {
+	if err := addExpectedProgress(r, all.Expected); err != nil {
 		return all, err
 	}
 	boots, err := store.FindBootRecords(r, allBootRecordsQuery)

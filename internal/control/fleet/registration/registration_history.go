@@ -9,43 +9,29 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-const selectMovesAfter = `
-SELECT v.move_id, v.placement_id, v.from_node, v.to_node, v.from_machine, v.to_machine, v.outcome, v.started_at, v.ended_at, COALESCE(p.module, ''), COALESCE(p.name, '')
-FROM moves v LEFT JOIN placements p ON p.placement_id = v.placement_id WHERE v.move_id > $1 `
-
 var (
-	movesPageQuery   = db.Define("moves/list", selectMovesAfter+`ORDER BY v.move_id LIMIT $2`)
-	movesOfNodeQuery = db.Define("moves/list-node", selectMovesAfter+`
- AND v.move_id IN (SELECT move_id FROM moves WHERE from_node = $3 UNION SELECT move_id FROM moves WHERE to_node = $3) ORDER BY v.move_id LIMIT $2`)
-	movesOfMachineQuery = db.Define("moves/list-machine", selectMovesAfter+`AND $3 IN ('', v.from_node, v.to_node)
- AND v.move_id IN (SELECT move_id FROM moves WHERE from_machine IN ($4, $5) UNION SELECT move_id FROM moves WHERE to_machine IN ($4, $5)) ORDER BY v.move_id LIMIT $2`)
+	moveList = db.DefineList(&db.List{Name: "moves/list", Key: []db.Key{db.TextKey("v.move_id")},
+		Select: `SELECT v.move_id, v.placement_id, v.from_node, v.to_node, v.from_machine, v.to_machine, v.outcome, v.started_at, v.ended_at,
+ COALESCE(p.module, ''), COALESCE(p.name, ''), ` + store.NodeNameOf("v.from_node") + `, ` + store.NodeNameOf("v.to_node") + `
+FROM moves v LEFT JOIN placements p ON p.placement_id = v.placement_id`})
 	machineAuditQuery = db.Define("audit/machine", `
 SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit WHERE subject IN ($1, $2) ORDER BY seq`)
 )
 
-// Moves returns placement moves sorted by ID. The machine filter matches either byte
-// order of the UUID.
-func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (all []api.MoveRecord, err error) {
-	q, args := movesPageQuery, []any{f.After, db.PageLimit(f.Limit)}
-	switch {
-	case f.ServerUUID != "":
-		q, args = movesOfMachineQuery, append(args, f.Node, f.ServerUUID, api.SwapUUID(f.ServerUUID))
-	case f.Node != "":
-		q, args = movesOfNodeQuery, append(args, f.Node)
-	}
-	err = s.Read(ctx, "listing moves", func(r *db.ReadTx) error {
-		all = []api.MoveRecord{}
-		return r.Each(q, args, func(scan func(...any) error) error {
-			var v api.MoveRecord
-			var started int64
-			var ended *int64
-			err := scan(&v.ID, &v.Placement, &v.From, &v.To, &v.FromMachine, &v.ToMachine, &v.Outcome, &started, &ended, &v.Module, &v.Name)
-			v.StartedAt, v.EndedAt = db.FromMicros(started), db.FromNullableMicros(ended)
-			all = append(all, v)
-			return err
-		})
+// Moves returns one page of placement moves. The machine filter matches either byte order
+// of the UUID.
+func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (api.Page[api.MoveRecord], error) {
+	q := moveList.Page(f.Paging)
+	q.WhereIf(f.Node != "", "v.move_id IN (SELECT move_id FROM moves WHERE from_node = $1 UNION SELECT move_id FROM moves WHERE to_node = $1)", f.Node)
+	q.WhereIf(f.ServerUUID != "", "v.move_id IN (SELECT move_id FROM moves WHERE from_machine IN ($1, $2) UNION SELECT move_id FROM moves WHERE to_machine IN ($1, $2))",
+		f.ServerUUID, api.SwapUUID(f.ServerUUID))
+	return db.QueryPage(ctx, s.DB, "listing moves", q, func(scan func(...any) error) (v api.MoveRecord, err error) {
+		var started int64
+		var ended *int64
+		err = scan(&v.ID, &v.Placement, &v.From, &v.To, &v.FromMachine, &v.ToMachine, &v.Outcome, &started, &ended, &v.Module, &v.Name, &v.FromName, &v.ToName)
+		v.StartedAt, v.EndedAt = db.FromMicros(started), db.FromNullableMicros(ended)
+		return v, err
 	})
-	return all, err
 }
 
 // RegistrationHistory reconstructs a registration's history from the audit log, which

@@ -1,0 +1,108 @@
+package api
+
+import (
+	"context"
+	"iter"
+	"strings"
+)
+
+// Page sizes of every list.
+const (
+	DefaultPageSize = 100
+	MaxPageSize     = 1000
+)
+
+// Paging selects one page of a list. Every list's filter embeds it. The other fields of
+// a filter match everything if they are zero, and their tags name the query parameters.
+type Paging struct {
+	After string `query:"after" maxLength:"1024" doc:"The next field of the previous page"`
+	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 100 by default"`
+}
+
+func (p *Paging) paging() *Paging { return p }
+
+// A Page is one page of a list. It may have fewer items than the limit, or none, although
+// more follow: only an empty Next marks the end.
+type Page[T any] struct {
+	Items []T    `json:"items" nullable:"false"`
+	Next  string `json:"next,omitempty" doc:"The after parameter for the next page; absent on the last page"`
+}
+
+// pagedFilter is a pointer to a filter that embeds Paging.
+type pagedFilter[F any] interface {
+	*F
+	paging() *Paging
+}
+
+// Each iterates over every item of a list that matches filter, fetching pages as needed.
+// It ends after yielding an error. filter.Limit sets the page size, MaxPageSize by default.
+//
+// An item that exists throughout is yielded exactly once. One that is added or removed
+// meanwhile is yielded at most once.
+func Each[T, F any, P pagedFilter[F]](ctx context.Context, list func(context.Context, F) (Page[T], error), filter F) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		f := filter
+		p := P(&f).paging()
+		if p.Limit == 0 {
+			p.Limit = MaxPageSize
+		}
+		for {
+			page, err := list(ctx, f)
+			if err != nil {
+				yield(*new(T), err)
+				return
+			}
+			for _, item := range page.Items {
+				if !yield(item, nil) {
+					return
+				}
+			}
+			if p.After = page.Next; p.After == "" {
+				return
+			}
+		}
+	}
+}
+
+// All returns the items that Each yields, or an error and none of them:
+//
+//	nodes, err := api.All(ctx, fleet.Nodes, api.NodeFilter{Selector: "rack=r1"})
+func All[T, F any, P pagedFilter[F]](ctx context.Context, list func(context.Context, F) (Page[T], error), filter F) ([]T, error) {
+	all := []T{}
+	for item, err := range Each[T, F, P](ctx, list, filter) {
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, item)
+	}
+	return all, nil
+}
+
+// MinIDPrefix is the shortest ID prefix that the Name field of a filter matches.
+const MinIDPrefix = 4
+
+// MaxSelectorTerms is the maximum number of terms in a selector.
+const MaxSelectorTerms = 16
+
+// ParseSelector parses KEY=VALUE[,KEY=VALUE]..., all of which must match. An empty
+// selector has no terms.
+func ParseSelector(selector string) (map[string]string, error) {
+	terms := map[string]string{}
+	if selector == "" {
+		return terms, nil
+	}
+	for term := range strings.SplitSeq(selector, ",") {
+		key, value, _ := strings.Cut(term, "=")
+		if key == "" || value == "" {
+			return nil, Invalid("selector", "%.70q is not of the form KEY=VALUE", term)
+		}
+		if had, ok := terms[key]; ok && had != value {
+			return nil, Invalid("selector", "%.70q has conflicting values", key)
+		}
+		terms[key] = value
+	}
+	if len(terms) > MaxSelectorTerms {
+		return nil, Invalid("selector", "has %d terms; the maximum is %d", len(terms), MaxSelectorTerms)
+	}
+	return terms, nil
+}

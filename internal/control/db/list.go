@@ -1,0 +1,289 @@
+package db
+
+import (
+	"cmp"
+	"context"
+	"encoding/base64"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"muster.internal/api"
+)
+
+// A List is a statement that is read in pages, by keyset: a cursor holds the sort key of
+// the last row, so a page costs the same wherever it starts, and is not shifted by rows
+// that are added or removed.
+type List struct {
+	Name       string
+	Select     string // SELECT and FROM, without WHERE
+	Key        []Key  // unique, immutable and indexed
+	Descending bool
+
+	statements sync.Map // *Query by text: one for each combination of filters in use
+}
+
+// A Key is one column of a list's sort key.
+type Key struct {
+	column  string
+	integer bool
+}
+
+// TextKey returns a key column of type text.
+func TextKey(column string) Key { return Key{column: column} }
+
+// IntKey returns a key column of type bigint.
+func IntKey(column string) Key { return Key{column, true} }
+
+// DefineList registers a list's unfiltered statement, as Define does.
+func DefineList(l *List) *List {
+	q := l.Page(api.Paging{})
+	q.seek(make([]any, len(l.Key)))
+	Define(l.Name, q.text())
+	return l
+}
+
+// A PageQuery selects one page of a list. Its methods add conditions. Their SQL must be
+// constant, with placeholders that start at $1. ReadPage reports invalid input.
+type PageQuery struct {
+	list       *List
+	limit      int
+	conditions []string
+	args       []any
+	err        error
+}
+
+// Page starts a query for the page that p selects.
+func (l *List) Page(p api.Paging) *PageQuery {
+	q := &PageQuery{list: l}
+	if q.limit, q.err = PageSize(p); q.err == nil && p.After != "" {
+		var key []any
+		if key, q.err = DecodeCursor(l.Name, l.Key, p.After); q.err == nil {
+			q.seek(key)
+		}
+	}
+	return q
+}
+
+// PageSize returns the number of items on a full page.
+func PageSize(p api.Paging) (int, error) {
+	if p.Limit < 0 || p.Limit > api.MaxPageSize {
+		return 0, api.Invalid("limit", "is %d; it must be between 1 and %d", p.Limit, api.MaxPageSize)
+	}
+	return cmp.Or(p.Limit, api.DefaultPageSize), nil
+}
+
+func (l *List) keyColumns() string {
+	columns := make([]string, len(l.Key))
+	for i, k := range l.Key {
+		columns[i] = k.column
+	}
+	return strings.Join(columns, ", ")
+}
+
+func (q *PageQuery) seek(key []any) {
+	operator := ">"
+	if q.list.Descending {
+		operator = "<"
+	}
+	q.Where("("+q.list.keyColumns()+") "+operator+" "+ValuesList(1, len(key)), key...)
+}
+
+func (q *PageQuery) text() string {
+	text := "SELECT " + q.list.keyColumns() + "," + strings.TrimPrefix(strings.TrimSpace(q.list.Select), "SELECT")
+	if len(q.conditions) > 0 {
+		text += " WHERE " + strings.Join(q.conditions, " AND ")
+	}
+	direction := ""
+	if q.list.Descending {
+		direction = " DESC"
+	}
+	positions := make([]string, len(q.list.Key)) // a name would be ambiguous if Select has it too
+	for i := range positions {
+		positions[i] = strconv.Itoa(i+1) + direction
+	}
+	return fmt.Sprintf("%s ORDER BY %s LIMIT $%d", text, strings.Join(positions, ", "), len(q.args)+1)
+}
+
+var placeholderPattern = regexp.MustCompile(`\$\d+`)
+
+// Where adds a condition.
+func (q *PageQuery) Where(condition string, args ...any) {
+	q.conditions = append(q.conditions, "("+placeholderPattern.ReplaceAllStringFunc(condition, func(p string) string {
+		n, _ := strconv.Atoi(p[1:])
+		return "$" + strconv.Itoa(len(q.args)+n)
+	})+")")
+	q.args = append(q.args, args...)
+}
+
+// WhereIf adds a condition if enabled is set.
+func (q *PageQuery) WhereIf(enabled bool, condition string, args ...any) {
+	if enabled {
+		q.Where(condition, args...)
+	}
+}
+
+// Equal requires column to equal value, unless value is empty.
+func (q *PageQuery) Equal(column, value string) { q.WhereIf(value != "", column+" = $1", value) }
+
+// EqualOneOf is like Equal for the filter field with this name, which must be one of allowed.
+func EqualOneOf[S ~string](q *PageQuery, field, column string, value S, allowed []S) {
+	if value != "" && q.err == nil {
+		q.err = api.OneOf(field, value, allowed)
+	}
+	q.Equal(column, string(value))
+}
+
+var likeEscaper = strings.NewReplacer(`\`, `\\`, `%`, `\%`, `_`, `\_`)
+
+// Search requires one of the columns to contain text, ignoring the case of ASCII letters.
+func (q *PageQuery) Search(text string, columns ...string) {
+	matches := make([]string, len(columns))
+	for i, c := range columns {
+		matches[i] = "lower(" + c + `) LIKE lower($1) ESCAPE '\'`
+	}
+	q.WhereIf(text != "", strings.Join(matches, " OR "), "%"+likeEscaper.Replace(text)+"%")
+}
+
+// Named requires name to equal one of the columns in names or to be a prefix of one of
+// those in ids, ignoring case. It does nothing if name is empty.
+func (q *PageQuery) Named(name string, names []string, ids ...string) {
+	if name == "" {
+		return
+	}
+	name = strings.TrimSpace(name)
+	var matches []string
+	for _, c := range names {
+		matches = append(matches, c+" <> '' AND lower("+c+") = lower($1)")
+	}
+	if len(name) >= api.MinIDPrefix {
+		for _, c := range ids {
+			matches = append(matches, "substr("+c+", 1, length($1)) = lower($1)")
+		}
+	}
+	q.Where(strings.Join(matches, " OR "), name)
+}
+
+// contains returns SQL that tests whether text contains part. Unlike LIKE, it is
+// case-sensitive on both engines.
+func contains(text, part string) string { return "replace(" + text + ", " + part + ", '') <> " + text }
+
+// Selector requires every term of selector to match a label or, if the row has no label
+// with that key, a property. labels is a column that holds a JSON object, and properties
+// maps keys to SQL expressions.
+//
+// The engines share no JSON syntax, so this compares text. That is exact because no
+// character of a valid label needs escaping.
+func (q *PageQuery) Selector(selector, labels string, properties map[string]string) {
+	terms, err := api.ParseSelector(selector)
+	if q.err = cmp.Or(q.err, err); len(terms) == 0 {
+		return
+	}
+	condition := contains(labels, "$1")
+	if len(properties) > 0 {
+		condition += " OR NOT " + contains(labels, "$2") + " AND $3 = CASE CAST($4 AS text)"
+		for _, key := range slices.Sorted(maps.Keys(properties)) {
+			condition += " WHEN '" + key + "' THEN " + properties[key]
+		}
+		condition += " END"
+	}
+	for _, key := range slices.Sorted(maps.Keys(terms)) {
+		member := strconv.Quote(key) + ":"
+		args := []any{member + strconv.Quote(terms[key])}
+		if len(properties) > 0 {
+			args = append(args, member, terms[key], key)
+		}
+		q.Where(condition, args...)
+	}
+}
+
+// ReadPage runs q. scanRow reads the columns of the list's Select.
+func ReadPage[T any](from Querier, q *PageQuery, scanRow func(scan func(...any) error) (T, error)) (api.Page[T], error) {
+	if q.err != nil {
+		return api.Page[T]{}, q.err
+	}
+	l, text := q.list, q.text()
+	statement, _ := l.statements.LoadOrStore(text, &Query{l.Name, text})
+	key, dest := make([]any, len(l.Key)), make([]any, len(l.Key))
+	for i := range key {
+		dest[i] = &key[i]
+	}
+	page := api.Page[T]{Items: []T{}}
+	// One extra row tells whether another page follows.
+	err := from.Each(statement.(*Query), append(slices.Clip(q.args), q.limit+1), func(scan func(...any) error) error {
+		if len(page.Items) == q.limit {
+			page.Next = EncodeCursor(l.Name, key...)
+			return nil
+		}
+		item, err := scanRow(func(columns ...any) error { return scan(append(slices.Clip(dest), columns...)...) })
+		page.Items = append(page.Items, item)
+		return err
+	})
+	return page, err
+}
+
+// QueryPage is ReadPage for a list that needs no other statement. name describes the
+// operation, as for Read.
+func QueryPage[T any](ctx context.Context, d *DB, name string, q *PageQuery, scanRow func(scan func(...any) error) (T, error)) (page api.Page[T], err error) {
+	err = d.Read(ctx, name, func(r *ReadTx) error {
+		page, err = ReadPage(r, q, scanRow)
+		return err
+	})
+	return page, err
+}
+
+// ColumnOf returns one value of each item, as the keys of a batch query.
+func ColumnOf[T any](items []T, value func(T) string) []any {
+	keys, seen := make([]any, 0, len(items)), make(map[string]bool, len(items))
+	for _, item := range items {
+		if v := value(item); !seen[v] {
+			keys, seen[v] = append(keys, v), true
+		}
+	}
+	return keys
+}
+
+// EncodeCursor returns the cursor of a key, which consists of strings and int64s. A single
+// integer is its own cursor, so that callers can start at a sequence number. Other cursors
+// are opaque and name their list.
+func EncodeCursor(list string, key ...any) string {
+	if n, ok := key[0].(int64); ok && len(key) == 1 {
+		return strconv.FormatInt(n, 10)
+	}
+	text := []byte(list)
+	for _, k := range key {
+		text = fmt.Appendf(text, "\x00%v", k)
+	}
+	return base64.RawURLEncoding.EncodeToString(text)
+}
+
+// DecodeCursor is the inverse of EncodeCursor. It returns a CodeInvalid problem if cursor
+// does not belong to the list.
+func DecodeCursor(list string, columns []Key, cursor string) ([]any, error) {
+	invalid := api.Invalid("after", "%.40q is not a cursor of this list; use the next field of the previous page", cursor)
+	parts := []string{cursor}
+	if len(columns) > 1 || !columns[0].integer {
+		text, err := base64.RawURLEncoding.DecodeString(cursor)
+		rest, ok := strings.CutPrefix(string(text), list+"\x00")
+		if parts = strings.Split(rest, "\x00"); err != nil || !ok || len(parts) != len(columns) {
+			return nil, invalid
+		}
+	}
+	key := make([]any, len(parts))
+	for i, part := range parts {
+		n, err := strconv.ParseUint(part, 10, 63)
+		switch {
+		case columns[i].integer && err == nil:
+			key[i] = int64(n)
+		case !columns[i].integer && isStorableText(part):
+			key[i] = part
+		default:
+			return nil, invalid
+		}
+	}
+	return key, nil
+}

@@ -1,0 +1,171 @@
+package nodes
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+)
+
+var (
+	// inventoryList has the newest hardware inventory of each node, or NULL if the node's
+	// agent did not report that one.
+	inventoryList = db.DefineList(&db.List{Name: "collections/now", Key: []db.Key{db.IntKey("created_at"), db.TextKey("node_id")},
+		Select: `SELECT created_at, node_id, hostname, (
+SELECT CASE WHEN c.source = 'host' AND c.node_id = nodes.node_id THEN c.document END FROM collections c
+WHERE c.server_uuid = nodes.server_uuid ORDER BY c.number DESC LIMIT 1) FROM nodes`})
+	disksOfNodesQuery   = db.DefineLookup("disks/of-nodes", `SELECT `+store.DiskColumns+` FROM disks WHERE node_id IN %s ORDER BY node_id, created_at, disk_id`)
+	disksInServiceQuery = db.DefineLookup("disks/in-service", `SELECT `+store.DiskColumns+` FROM disks WHERE identity IN %s AND state = 'in_service' ORDER BY node_id`)
+
+	unadoptedMachineList = db.DefineList(&db.List{Name: "machines/unadopted", Key: []db.Key{db.TextKey("id")},
+		Select: `SELECT id, uuid, vendor, product, serial, hostname, state, last_seen FROM (
+SELECT server_uuid AS id, server_uuid AS uuid, manufacturer AS vendor, product, serial, hostname, state, last_seen FROM registrations WHERE state NOT IN ('approved', 'disabled')
+UNION ALL SELECT machine_id, uuid, '', product, serial, '', state, last_seen FROM machines WHERE state = 'conflict') unadopted`})
+)
+
+// A cursor of the unadopted disks is the position of the next page's first disk: the key of
+// its node, and its path.
+const unadoptedDiskCursor = "disks/unadopted"
+
+var unadoptedDiskKey = []db.Key{db.IntKey("created_at"), db.TextKey("node_id"), db.TextKey("path")}
+
+// nodeInventory is a row of inventoryList.
+type nodeInventory struct {
+	createdAt    int64
+	id, hostname string
+	disks        []api.HardwareDisk // sorted by path
+}
+
+func scanNodeInventory(scan func(...any) error) (n nodeInventory, err error) {
+	var document *string
+	if err := scan(&n.createdAt, &n.id, &n.hostname, &document); err != nil || document == nil {
+		return n, err
+	}
+	var h struct{ Disks []api.HardwareDisk }
+	if err := json.Unmarshal([]byte(*document), &h); err != nil {
+		return n, fmt.Errorf("inventory of node %s: %w", n.id, err)
+	}
+	slices.SortStableFunc(h.Disks, func(a, b api.HardwareDisk) int { return strings.Compare(a.Path, b.Path) })
+	n.disks = h.Disks
+	return n, nil
+}
+
+// UnadoptedDisks returns one page of the disks that are attached to nodes but are not part
+// of the fleet. They exist only inside inventories, so to bound its cost a page reads at most
+// f.Limit nodes.
+func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter) (page api.Page[api.UnadoptedDisk], err error) {
+	limit, err := db.PageSize(f.Paging)
+	if err != nil {
+		return page, err
+	}
+	q := inventoryList.Page(api.Paging{Limit: limit})
+	q.Where("state <> 'decommissioned'")
+	q.Equal("node_id", f.NodeID)
+	var firstNode, firstPath string
+	if f.After != "" {
+		key, err := db.DecodeCursor(unadoptedDiskCursor, unadoptedDiskKey, f.After)
+		if err != nil {
+			return page, err
+		}
+		firstNode, firstPath = key[1].(string), key[2].(string)
+		q.Where("(created_at, node_id) >= ($1, $2)", key[0], firstNode)
+	}
+	err = s.Snapshot(ctx, "listing unadopted disks", func(r *db.ReadTx) error {
+		nodes, err := db.ReadPage(r, q, scanNodeInventory)
+		if err != nil {
+			return err
+		}
+		disks, err := findUnadoptedDisks(r, nodes.Items)
+		disks = slices.DeleteFunc(disks, func(u api.UnadoptedDisk) bool { return u.NodeID == firstNode && u.Disk.Path < firstPath })
+		page = cutUnadoptedDisks(disks, nodes, limit)
+		return err
+	})
+	return page, err
+}
+
+// cutUnadoptedDisks returns the first page of the disks that were found on nodes.
+func cutUnadoptedDisks(disks []api.UnadoptedDisk, nodes api.Page[nodeInventory], limit int) api.Page[api.UnadoptedDisk] {
+	for i := limit; i < len(disks); i++ {
+		next, last := disks[i], disks[i-1]
+		if next.NodeID == last.NodeID && next.Disk.Path == last.Disk.Path {
+			continue // a faulty agent reported a path twice, and a cursor cannot point between the two
+		}
+		n := nodes.Items[slices.IndexFunc(nodes.Items, func(n nodeInventory) bool { return n.id == next.NodeID })]
+		return api.Page[api.UnadoptedDisk]{Items: disks[:i], Next: db.EncodeCursor(unadoptedDiskCursor, n.createdAt, n.id, next.Disk.Path)}
+	}
+	page := api.Page[api.UnadoptedDisk]{Items: disks}
+	if nodes.Next != "" {
+		n := nodes.Items[len(nodes.Items)-1]
+		page.Next = db.EncodeCursor(unadoptedDiskCursor, n.createdAt, n.id+"0", "") // sorts just after the node
+	}
+	return page
+}
+
+// findUnadoptedDisks returns the disks in the inventories that are not in service on their
+// node. It notes those that were adopted there before or are in service elsewhere.
+func findUnadoptedDisks(r *db.ReadTx, nodes []nodeInventory) ([]api.UnadoptedDisk, error) {
+	type key struct{ node, identity string }
+	adopted := map[key]api.NodeDisk{} // the one in service, or else the newest
+	if err := r.EachBatch(disksOfNodesQuery, db.ColumnOf(nodes, func(n nodeInventory) string { return n.id }), func(scan func(...any) error) error {
+		d, err := store.ScanNodeDisk(scan)
+		if k := (key{d.NodeID, d.Disk.Identity()}); adopted[k].State != api.DiskInService {
+			adopted[k] = d
+		}
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	all := []api.UnadoptedDisk{}
+	for _, n := range nodes {
+		for _, d := range n.disks {
+			if was := adopted[key{n.id, d.Identity()}]; d.Identity() == "" || was.State != api.DiskInService {
+				all = append(all, api.UnadoptedDisk{NodeID: n.id, Hostname: n.hostname, Disk: d, PreviousDiskID: was.ID, Refused: inventory.AdoptionBlocker(d.Disk)})
+			}
+		}
+	}
+	elsewhere := map[string]api.NodeDisk{}
+	err := r.EachBatch(disksInServiceQuery, db.ColumnOf(all, func(u api.UnadoptedDisk) string { return u.Disk.Identity() }), func(scan func(...any) error) error {
+		d, err := store.ScanNodeDisk(scan)
+		elsewhere[d.Disk.Identity()] = d
+		return err
+	})
+	for i, u := range all {
+		if d, ok := elsewhere[u.Disk.Identity()]; ok && u.Disk.Identity() != "" && u.Refused == "" {
+			all[i].Refused = fmt.Sprintf("it is still in service on node %s, as disk %s", d.NodeID, d.ID)
+		}
+	}
+	return all, err
+}
+
+// nextEnrollmentStep maps a registration state to the next step that brings the machine into the
+// fleet.
+var nextEnrollmentStep = map[api.RegistrationState]string{
+	api.Pending:       "muster registration approve CODE, with the code the machine displays",
+	api.AwaitingSetup: "muster registration approve-setup",
+	api.SettingUp:     "wait for its setup to finish",
+}
+
+// UnadoptedMachines returns one page of the machines that are known but are not part of the
+// fleet.
+func (s *Service) UnadoptedMachines(ctx context.Context, f api.UnadoptedMachineFilter) (api.Page[api.UnadoptedMachine], error) {
+	q := unadoptedMachineList.Page(f.Paging)
+	q.Search(f.Search, "uuid", "hostname", "serial", "product")
+	return db.QueryPage(ctx, s.DB, "listing unadopted machines", q, func(scan func(...any) error) (m api.UnadoptedMachine, err error) {
+		var id string
+		var seen int64
+		err = scan(&id, &m.ServerUUID, &m.Vendor, &m.Part, &m.Serial, &m.Hostname, &m.State, &seen)
+		m.LastSeen, m.Next = db.FromMicros(seen), nextEnrollmentStep[api.RegistrationState(m.State)]
+		if m.State == string(api.MachineConflict) {
+			m.Next = "muster machine show " + id
+		} else if at, ok := s.LastHeartbeat(id); ok && at.After(m.LastSeen) {
+			m.LastSeen = at
+		}
+		return m, err
+	})
+}

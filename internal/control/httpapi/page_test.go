@@ -1,0 +1,81 @@
+package httpapi_test
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/httpapi"
+)
+
+// unpagedLists gives the reason why each of these lists needs no cursor.
+var unpagedLists = map[string]string{
+	"/v1/booters":                      "one for each boot network",
+	"/v1/boot-networks":                "one for each boot network",
+	"/v1/discovery-quotas":             "one for each boot network",
+	"/v1/firmware-minimums":            "written by hand, one for each hardware model",
+	"/v1/operators":                    "one for each person",
+	"/v1/providers":                    "one for each external database",
+	"/v1/nodes/{id}/grants":            "the credentials of one node",
+	"/v1/nodes/{id}/inventories":       "only the newest 50 are kept",
+	"/v1/registrations/{uuid}/history": "the states of one machine, each computed from those before it",
+}
+
+// TestListsHaveCursors checks every GET operation that responds with an array or with items.
+func TestListsHaveCursors(t *testing.T) {
+	type schema struct {
+		Ref        string `json:"$ref"`
+		Type       any
+		Maximum    int
+		Properties map[string]json.RawMessage
+	}
+	type parameter struct {
+		Name   string
+		Schema schema
+	}
+	var d struct {
+		Components struct{ Schemas map[string]json.RawMessage }
+		Paths      map[string]struct {
+			Get struct {
+				Parameters []parameter
+				Responses  map[string]struct {
+					Content map[string]struct{ Schema schema }
+				}
+			}
+		}
+	}
+	if err := json.Unmarshal(httpapi.New(new(fake), httpapi.Options{}).Document(), &d); err != nil {
+		t.Fatal(err)
+	}
+	isList := map[string]bool{}
+	for path, operations := range d.Paths {
+		response := operations.Get.Responses["200"].Content["application/json"].Schema
+		if name, ok := strings.CutPrefix(response.Ref, "#/components/schemas/"); ok {
+			if err := json.Unmarshal(d.Components.Schemas[name], &response); err != nil {
+				t.Fatal(err)
+			}
+		}
+		types, _ := response.Type.([]any) // ["array", "null"]
+		if isList[path] = response.Type == "array" || slices.Contains(types, "array") || response.Properties["items"] != nil; !isList[path] {
+			continue
+		}
+		parameters := map[string]schema{}
+		for _, p := range operations.Get.Parameters {
+			parameters[p.Name] = p.Schema
+		}
+		paged := response.Properties["next"] != nil && parameters["after"].Type == "string" && parameters["limit"].Maximum == api.MaxPageSize
+		switch _, excused := unpagedLists[path]; {
+		case paged && excused:
+			t.Errorf("%s has a cursor; remove it from unpagedLists", path)
+		case !paged && !excused:
+			t.Errorf("%s needs after, limit and next: embed api.Paging in its filter and use handleList, or justify it in unpagedLists", path)
+		}
+	}
+	for path := range unpagedLists {
+		if !isList[path] {
+			t.Errorf("%s is in unpagedLists but is not a list", path)
+		}
+	}
+}
