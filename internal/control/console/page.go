@@ -60,6 +60,8 @@ type page struct {
 	Menu     []button // the other actions
 	Tabs     []tab
 	Body     []component
+	// Static pages are too expensive to reload every few seconds. They have a Refresh button.
+	Static bool
 }
 
 // add appends components to the page's body.

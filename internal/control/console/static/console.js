@@ -79,8 +79,12 @@ async function refresh() {
   showConnection(outcome);
   updateSelection();
   followLog();
+  scheduleRefresh();
+}
+
+function scheduleRefresh() {
   clearTimeout(refreshTimer);
-  refreshTimer = setTimeout(refresh, REFRESH_INTERVAL_MS);
+  if (!content.querySelector("[data-static]")) refreshTimer = setTimeout(refresh, REFRESH_INTERVAL_MS);
 }
 
 function showConnection(state) {
@@ -91,7 +95,7 @@ function showConnection(state) {
 }
 
 document.addEventListener("visibilitychange", refresh);
-refreshTimer = setTimeout(refresh, REFRESH_INTERVAL_MS);
+scheduleRefresh();
 
 // Filters and selection
 
@@ -252,6 +256,9 @@ document.addEventListener("click", ({ target }) => {
     openDialog(url.pathname + url.search);
   } else if ("close" in button.dataset) {
     if (!isSubmitting()) dialog.close();
+  } else if (button.id === "refresh") {
+    content.setAttribute("aria-busy", "true");
+    refresh();
   } else if (button.matches(".copy")) {
     copyText(button);
   } else if (button.matches(".navigation-toggle")) {
