@@ -60,7 +60,7 @@ var rules = []rule{
 // pure lists the packages that have no I/O, clock, randomness or goroutines.
 var pure = []string{
 	"api/...", "internal/domain/...", "internal/host/agent", "internal/sim",
-	"internal/proto/dhcp", "internal/proto/tftp", "internal/proto/amqp", "internal/proto/capture", "internal/proto/setup", "internal/proto/ticket",
+	"internal/proto/dhcp", "internal/proto/tftp", "internal/proto/amqp", "internal/proto/capture", "internal/proto/setup", "internal/proto/ticket", "internal/proto/yamlfmt",
 }
 
 // pureImports lists the external packages that a pure package may import. A name that
@@ -80,6 +80,7 @@ var extraImports = map[string][]string{
 	"internal/sim":              {"math/rand/v2"},                                                                                                        // seeded randomness
 	"internal/domain/planner":   {"crypto/sha256"},                                                                                                       // derives IDs from seeds
 	"internal/domain/blueprint": {"crypto/sha256"},                                                                                                       // names member lists by digest
+	"internal/proto/yamlfmt":    {"go.yaml.in/yaml/v3"},                                                                                                  // encodes to a writer that is passed in
 	"internal/proto/ticket":     {"github.com/golang-jwt/jwt/v5"},                                                                                        // the time is passed in
 	"internal/proto/capture":    {"bufio", "github.com/gopacket/gopacket", "github.com/gopacket/gopacket/layers", "github.com/gopacket/gopacket/pcapgo"}, // parses a reader that is passed in
 }

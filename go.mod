@@ -15,6 +15,7 @@ require (
 	github.com/jedib0t/go-pretty/v6 v6.8.3 // terminal tables
 	github.com/klauspost/compress v1.20.4 // zstd, for initrds
 	github.com/pressly/goose/v3 v3.30.0 // migrations, the same for both databases
+	github.com/rogpeppe/go-internal v1.16.0 // text diffs; script tests of the CLI
 	github.com/spf13/cobra v1.10.2 // commands, help, completion
 	github.com/spf13/pflag v1.0.10 // typed flags
 	github.com/u-root/u-root v0.16.0 // SMBIOS tables
@@ -36,7 +37,6 @@ require (
 	github.com/google/go-cmp v0.7.0 // readable diffs
 	github.com/insomniacslk/dhcp v0.0.0-20260901064844-234b97448fae // reference DHCP implementation
 	github.com/rabbitmq/amqp091-go v1.16.0 // reference AMQP client
-	github.com/rogpeppe/go-internal v1.16.0 // script tests of the CLI
 	github.com/santhosh-tekuri/jsonschema/v6 v6.0.3 // reference JSON Schema validator
 	pgregory.net/rapid v1.3.0 // property tests
 )

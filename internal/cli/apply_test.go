@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/shipped"
 )
 
 // TestGitHowTo writes the page's files and runs its commands, in order. In the output
@@ -103,7 +104,7 @@ func TestHarmfulChangesNeedConfirmation(t *testing.T) {
 func TestExportAppliesWithoutChanges(t *testing.T) {
 	t.Parallel()
 	f := newTestFleet(t, 0)
-	for _, name := range shippedNames() {
+	for _, name := range shipped.Names() {
 		m, err := readShipped(name)
 		if err != nil {
 			t.Fatal(err)

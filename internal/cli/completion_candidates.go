@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/shipped"
 )
 
 // completers maps placeholders to their completers. Placeholders that are not listed
@@ -330,13 +331,12 @@ func completeVersions(ctx context.Context, f fleet, now completionRequest) ([]st
 }
 
 func completeShipped(context.Context, fleet, completionRequest) ([]string, error) {
-	all, err := shippedModules()
 	var words []string
-	for _, m := range all {
+	for _, m := range shipped.All() {
 		what, _, _ := strings.Cut(m.What, ".")
 		words = append(words, m.Name+"\t"+what)
 	}
-	return words, err
+	return words, nil
 }
 
 func completePlacements(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {

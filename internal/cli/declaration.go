@@ -16,6 +16,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/proto/yamlfmt"
 )
 
 func (a *app) nodeDeclare() *cobra.Command {
@@ -347,5 +348,5 @@ func (a *app) printOwnDeclaration(n api.Node, d api.NodeDeclaration) error {
 	if slices.ContainsFunc(d.Declaration.Resources, func(r resource.Resource) bool { return own.Find(r.Ref()) == nil }) {
 		fmt.Fprintf(a.stdout, "# the node has other resources too: muster node declaration %s --all\n", api.ShortID(n.ID))
 	}
-	return writeYAML(a.stdout, own)
+	return yamlfmt.Write(a.stdout, own)
 }

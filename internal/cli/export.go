@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/manifest"
+	"muster.internal/internal/proto/yamlfmt"
 )
 
 func (a *app) exportCmd() *cobra.Command {
@@ -66,7 +67,7 @@ func exportFiles(c api.Configuration) map[string][]any {
 }
 
 func writeDocuments(w io.Writer, documents []any, asJSON bool) error {
-	write := writeYAML
+	write := yamlfmt.Write
 	if asJSON {
 		write = writeJSON
 	}

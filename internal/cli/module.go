@@ -14,6 +14,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/shipped"
 )
 
 func (a *app) moduleCmd() *cobra.Command {
@@ -133,7 +134,7 @@ func (a *app) readModule(file string) (module.Module, error) {
 		return module.Module{}, &hintError{usagef("%s is a directory", file), "to add every module in it: muster apply -f " + file}
 	}
 	name, text, err := a.readInput(file, module.MaxBytes)
-	if slices.Contains(shippedNames(), file) && errors.As(err, new(*usageError)) {
+	if slices.Contains(shipped.Names(), file) && errors.As(err, new(*usageError)) {
 		return module.Module{}, &hintError{err, "to add the built-in module with this name: muster module add --shipped " + file}
 	}
 	if err != nil {

@@ -11,14 +11,15 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/shipped"
 )
 
 // Every built-in module is documented, is valid, and renders a declaration that an
 // agent accepts, including with two placements on one node where that is allowed.
 func TestShippedModules(t *testing.T) {
-	all, err := shippedModules()
-	if err != nil || len(all) < 6 {
-		t.Fatalf("%v %v", all, err)
+	all := shipped.All()
+	if len(all) < 6 {
+		t.Fatalf("too few modules: %v", shipped.Names())
 	}
 	if _, err := readShipped("nothing"); exitCode(err) != exitUsage || !strings.Contains(err.Error(), "chrony, etcd, instance") {
 		t.Errorf("%v", err)

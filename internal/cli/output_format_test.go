@@ -7,12 +7,14 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"go.yaml.in/yaml/v3"
+
+	"muster.internal/internal/proto/yamlfmt"
 )
 
 func TestYAMLMatchesJSON(t *testing.T) {
 	const input = `{"z":["yes","true","null","","1e3","52:54:00:17:00:01"," a\n b\n","a\nb","\u001b[2J","2026-01-01T00:00:00Z"],"n":9007199254740991,"a":{},"b":[],"c":null,"d":false}`
 	var out strings.Builder
-	if err := writeYAML(&out, json.RawMessage(input)); err != nil {
+	if err := yamlfmt.Write(&out, json.RawMessage(input)); err != nil {
 		t.Fatal(err)
 	}
 	var got, want any

@@ -20,7 +20,7 @@ import (
 // strings in it.
 func (f *realFleet) addShippedModule(name string, change ...string) int64 {
 	f.Helper()
-	text, err := os.ReadFile("../cli/modules/" + name + ".yaml")
+	text, err := os.ReadFile("../domain/shipped/" + name + ".yaml")
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -43,7 +43,7 @@ func TestShippedModulesForReal(t *testing.T) {
 		b.Nodes[node].Placements = append(b.Nodes[node].Placements, api.BlueprintPlacement{Placement: api.Placement{ID: name, Module: of, State: api.PlacementPlaced}, Name: name, Version: 1})
 	}
 	for _, name := range []string{"chrony", "names"} {
-		text, err := os.ReadFile("../cli/modules/" + name + ".yaml")
+		text, err := os.ReadFile("../domain/shipped/" + name + ".yaml")
 		if err != nil {
 			t.Fatal(err)
 		}

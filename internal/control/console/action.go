@@ -38,9 +38,12 @@ type dialog struct {
 	// values that change by themselves, such as the time of the last heartbeat.
 	Details []component
 	Fields  []*field // added by the methods in form.go
-	Command string   // the equivalent command line; see command
-	Submit  string   // text of the submit button; default: the action's label
-	Blocked string   // why the action cannot be submitted
+	// Preview shows the expected result of the input, below the fields. Unlike Details, it
+	// may change by itself.
+	Preview []component
+	Command string // the equivalent command line; see command
+	Submit  string // text of the submit button; default: the action's label
+	Blocked string // why the action cannot be submitted
 	Wide    bool
 	// Run makes the change. It must pass ctx to the API, because it may be a dry run.
 	Run func(ctx context.Context) error
@@ -138,7 +141,12 @@ func (d *dialog) check(a *action) {
 			d.Blocked = sentence(d.request.console.toProblem(err).Detail)
 		}
 	}
-	if d.Destructive || d.Revision != "" {
+	for _, i := range d.Impacts {
+		if i.AbandonsData {
+			d.namedConfirmation("abandon-"+i.Module, "name of the module whose data you abandon", i.Module)
+		}
+	}
+	if d.Destructive || d.Revision != "" || len(d.Impacts) > 0 {
 		displayed, _ := json.Marshal([]any{d.Revision, d.Subject, d.Details, d.Impacts}) // plain data
 		d.Revision = shortDigest(string(displayed))
 	}

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"context"
 	"net/http"
 	"slices"
 	"strconv"
@@ -154,11 +155,47 @@ func formatSeconds(seconds int) string {
 // confirmation adds a field into which the operator must type want, and returns what was
 // typed. what names it, as in "serial number".
 func (d *dialog) confirmation(what, want string) string {
-	typed := strings.TrimSpace(d.addField("confirmation", field{Name: "confirm", Label: "Type the " + what + " to confirm", Placeholder: want}).Value)
+	return d.namedConfirmation("confirm", what, want)
+}
+
+func (d *dialog) namedConfirmation(name, what, want string) string {
+	typed := strings.TrimSpace(d.addField("confirmation", field{Name: name, Label: "Type the " + what + " to confirm", Placeholder: want}).Value)
 	if typed != want {
 		d.reject("this is not the " + what)
 	}
 	return typed
+}
+
+// A reasonInput is an operator's reason for a change.
+type reasonInput struct {
+	text     string
+	required bool
+}
+
+// auditReason adds the field for the reason that the audit log records.
+func (d *dialog) auditReason(required bool) reasonInput {
+	f := field{Name: "reason", Label: "Reason (optional)", Required: required, Help: "It is recorded in the audit log."}
+	if required {
+		f.Label = "Reason"
+	}
+	return reasonInput{d.text(f), required}
+}
+
+// value returns the reason for a request. A dry run gets a placeholder, so that the dialog
+// shows refusals and impacts before the operator has typed one.
+func (in reasonInput) value(ctx context.Context) string {
+	if api.IsDryRun(ctx) {
+		return "dry run"
+	}
+	return in.text
+}
+
+// option returns the command's --reason argument.
+func (in reasonInput) option() string {
+	if in.required {
+		return option("reason", orPlaceholder(in.text, "REASON"))
+	}
+	return option("reason", in.text)
 }
 
 // labelChange adds the fields that set and remove labels, and returns the change and its

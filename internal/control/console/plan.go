@@ -1,10 +1,13 @@
 package console
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // maxPlanLines limits each kind of line in a plan, which can have one for every node.
@@ -79,4 +82,170 @@ func explanationItems(e api.Explanation) itemList {
 	return items
 }
 
-func blueprintHref(number int64) string { return fmt.Sprint("/plans/blueprints/", number) }
+// addPlanningNotice warns on p if planning is paused.
+func addPlanningNotice(r *request, p *page) error {
+	t, err := r.api.Target(r.ctx)
+	if err == nil && !t.Planning {
+		p.add(notice{Tone: warning, Title: "Planning is paused: " + t.Reason, Buttons: []button{r.button("planning-resume")},
+			Text: fmt.Sprintf("Paused by %s, %s. Rollouts do not advance, and failed placements are not replaced.", t.SetBy, relativeTime(orZero(t.SetAt), r.now))})
+	}
+	return err
+}
+
+// plansSection returns the heading of the pages about plans, and the current target.
+func plansSection(r *request) (*page, api.BlueprintTarget, error) {
+	p := &page{Title: "Plans", Buttons: []button{r.button("plan-what-if")}, Tabs: r.tabs("Next changes", "/plans", "Blueprints", "/plans/blueprints")}
+	t, err := r.api.Target(r.ctx)
+	if err != nil {
+		return p, t, err
+	}
+	if t.Planning {
+		p.Buttons = append(p.Buttons, r.button("planning-pause"))
+	}
+	return p, t, addPlanningNotice(r, p)
+}
+
+func planPage(r *request) (*page, error) {
+	p, target, err := plansSection(r)
+	if p.Static = true; err != nil {
+		return p, err
+	}
+	plan, err := r.api.Plan(r.ctx, api.WhatIf{})
+	if err != nil {
+		return p, err
+	}
+	status := properties{{"Planning", value{Text: "Enabled", Badge: good}}, {"Target", text("None yet")}}
+	if !target.Planning {
+		status[0].Value = badge("paused")
+	}
+	if target.Number > 0 {
+		status[1].Value = blueprintLink(target.Number)
+	}
+	if last := plan.Last; last != nil {
+		status = append(status, property{"Last run", at(last.At).withDetail(api.Count(len(last.Report.Done), "change"))})
+		// The preview cannot see every cause, such as a blueprint that could not be stored.
+		plan.Report.Refused = append(plan.Report.Refused, explain.LinesExcept(last.Report.Refused, plan.Report.Refused)...)
+	}
+	if len(plan.DeliveryFailures) > 0 {
+		t := newTable(empty{}, "Node", "Generation", "Error", "Attempts", "Next attempt")
+		for _, f := range pageOf(r, t, plan.DeliveryFailures) {
+			m, _ := r.api.MachineView(r.ctx, f.NodeID) // without a name, the link shows the ID
+			t.add(f.NodeID, nodeLink(f.NodeID, m.Name), number(f.Generation), text(f.Error), number(f.Attempts), at(f.RetryAt))
+		}
+		p.add(newCard("Declarations that could not be delivered", t))
+	}
+	return p.add(planSteps(plan)...).add(newCard("Planner", status)), nil
+}
+
+// planSteps shows each step of a plan in full.
+func planSteps(p api.PlanPreview) (cards []component) {
+	items := reportItems(p.Report, "Changes")
+	if len(items) == 0 && isEmptyDiff(p.Diff) {
+		return []component{newCard("", empty{Title: "Nothing to change", Text: "The planner has no work to do and is waiting for nothing."})}
+	}
+	stepCard := func(title, note string, items itemList, d api.BlueprintDiff) card {
+		c := card{Title: title, Note: note, Body: []component{items}}
+		if !isEmptyDiff(d) {
+			c.Body = append(c.Body, blueprintDiff(d))
+		}
+		return c
+	}
+	cards = append(cards, stepCard("Next step", "", items, p.Diff))
+	for i, s := range p.LaterSteps {
+		cards = append(cards, stepCard(fmt.Sprint("Step ", i+2), "After agents have applied the previous step", reportItems(api.PlanReport{Done: s.Report.Done, Refused: s.Report.Refused}, "Changes"), s.Diff))
+	}
+	if p.Final == nil {
+		return append(cards, paragraph("More steps follow."))
+	}
+	if items := reportItems(api.PlanReport{Refused: p.Final.Refused, Waits: p.Final.Waits, Notes: p.Final.Notes}, ""); len(items) > 0 && len(p.LaterSteps) > 0 {
+		cards = append(cards, newCard("Afterwards", items))
+	}
+	return cards
+}
+
+// A whatIfKind is a hypothetical change. Its verb is the value of "muster plan --what-if".
+type whatIfKind struct {
+	verb, label string
+	event       api.Event
+	// ask adds the field that names the object. It returns the command's argument, and a
+	// function that looks the object up.
+	ask func(d *dialog) (arg string, resolve func() (api.WhatIf, error))
+}
+
+var whatIfKinds = []whatIfKind{
+	{"quiesce", "Drain a node for maintenance", lifecycle.Quiesce, askForNode},
+	{"no-provision", "Stop placing new work on a node", lifecycle.NoProvision, askForNode},
+	{"resume", "Return a node to service", lifecycle.Resume, askForNode},
+	{"remove", "Drain and remove a node", lifecycle.GracefulRemove, askForNode},
+	{"expunge", "Expunge a node and lose its placements", lifecycle.Expunge, askForNode},
+	{"remove-disk", "Drain and remove a disk", lifecycle.GracefulRemove, askForDisk},
+	{"expunge-disk", "Expunge a disk and lose its data", lifecycle.Expunge, askForDisk},
+	{"add-module", "Add a module version", "", func(d *dialog) (string, func() (api.WhatIf, error)) {
+		m := d.moduleField("")
+		return "FILE", func() (api.WhatIf, error) { return api.WhatIf{AddModule: m}, nil }
+	}},
+	{"remove-module", "Remove a module", "", func(d *dialog) (string, func() (api.WhatIf, error)) {
+		name := d.text(field{Name: "module", Label: "Module", Required: true})
+		return orPlaceholder(name, "NAME"), func() (api.WhatIf, error) { return api.WhatIf{RemoveModule: name}, nil }
+	}},
+}
+
+func askForNode(d *dialog) (string, func() (api.WhatIf, error)) {
+	ref := d.text(field{Name: "node", Label: "Node", Required: true, Placeholder: "Name, serial number or ID"})
+	return orPlaceholder(ref, "NODE"), func() (api.WhatIf, error) {
+		id, err := findNodeID(d.request, ref)
+		return api.WhatIf{Node: id}, err
+	}
+}
+
+func askForDisk(d *dialog) (string, func() (api.WhatIf, error)) {
+	ref := d.text(field{Name: "disk", Label: "Disk", Required: true, Placeholder: "Serial number, WWN or ID"})
+	return orPlaceholder(ref, "DISK"), func() (api.WhatIf, error) {
+		disks, err := api.All(d.request.ctx, d.request.api.Disks, api.DiskFilter{Search: ref, State: api.DiskInService})
+		disks = slices.DeleteFunc(disks, func(k api.NodeDisk) bool { return k.ID != ref && k.Disk.Serial != ref && k.Disk.WWN != ref })
+		switch {
+		case err != nil:
+			return api.WhatIf{}, err
+		case len(disks) == 0:
+			return api.WhatIf{}, api.Invalid("disk", "no disk in service has this serial number, WWN or ID")
+		case len(disks) > 1:
+			return api.WhatIf{}, api.Invalid("disk", "this matches %d disks; enter an ID", len(disks))
+		}
+		return api.WhatIf{Disk: disks[0].ID}, nil
+	}
+}
+
+var planActions = []*action{{
+	ID: "plan-what-if", Label: "What if…", Permission: api.ActPlanRead,
+	Build: func(r *request, d *dialog) error {
+		d.Title, d.Submit, d.Wide, d.Text = "What if", "Show plan", true, "Preview how the planner would react to a change. Nothing is changed."
+		f := field{Name: "change", Label: "Change"}
+		for _, k := range whatIfKinds {
+			f.Options = append(f.Options, choice{k.verb, k.label})
+		}
+		verb := d.choose(f)
+		kind := whatIfKinds[max(0, slices.IndexFunc(whatIfKinds, func(k whatIfKind) bool { return k.verb == verb }))]
+		arg, resolve := kind.ask(d)
+		d.Command = command("plan", option("what-if", kind.verb), arg)
+		d.Run = func(ctx context.Context) error {
+			w, err := resolve()
+			if w.Event = kind.event; err != nil {
+				return err
+			}
+			plan, err := r.api.Plan(ctx, w)
+			if err != nil {
+				return err
+			}
+			if w.AddModule != nil {
+				arg = w.AddModule.Name
+			}
+			d.Title, d.Subject = "What if: "+kind.label, arg
+			for _, i := range plan.Impacts {
+				d.Result = append(d.Result, notice{Tone: danger, Text: sentence(i.String())})
+			}
+			d.Result = append(d.Result, planSteps(plan)...)
+			return nil
+		}
+		return nil
+	},
+}}

@@ -1,10 +1,14 @@
 package console
 
 import (
+	"context"
 	"fmt"
+	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // rolloutTable lists rollouts with their progress.
@@ -41,3 +45,247 @@ func rolloutProgress(o api.Rollout) value {
 	}
 	return v
 }
+
+// addRolloutMenus adds the actions to the table that rolloutTable returned for rollouts.
+func addRolloutMenus(r *request, t *table, rollouts []api.Rollout) *table {
+	for i, o := range rollouts {
+		if !o.State.Ended() {
+			t.Rows[i].withMenu(rolloutButton(r, o, lifecycle.PauseRollout), rolloutButton(r, o, lifecycle.ResumeRollout), rolloutButton(r, o, lifecycle.UndoRollout))
+		}
+	}
+	return t
+}
+
+func rolloutButton(r *request, o api.Rollout, e api.Event) button {
+	id := map[api.Event]string{lifecycle.PauseRollout: "rollout-pause", lifecycle.ResumeRollout: "rollout-resume", lifecycle.UndoRollout: "rollout-undo"}[e]
+	return r.button(id, "id", o.ID).disabledFor(rolloutRefusal(o, e))
+}
+
+// rolloutRefusal returns why e cannot change o, or "" if it may.
+func rolloutRefusal(o api.Rollout, e api.Event) string {
+	next, allowed := lifecycle.ApplyRollout(o.State, e)
+	switch {
+	case o.ID == "":
+		return "The rollout has not started."
+	case !allowed || next == o.State:
+		return sentence("the rollout is " + strings.ReplaceAll(string(o.State), "_", " "))
+	case e == lifecycle.UndoRollout && o.Kind == api.RolloutModule && (o.From.Version == 0 || o.From.Version == o.To.Version):
+		return "There is no earlier version to return to."
+	}
+	return ""
+}
+
+func rolloutsSection(r *request) *page {
+	return &page{Title: "Rollouts", Tabs: r.tabs("Rollouts", "/rollouts", "Disruption budget", "/rollouts/budget")}
+}
+
+func rolloutsPage(r *request) (*page, error) {
+	p := rolloutsSection(r)
+	if err := addPlanningNotice(r, p); err != nil {
+		return p, err
+	}
+	p.add(r.filters(field{Name: "active", Label: "State", Placeholder: "Active and recent", Options: []choice{{"true", "Active only"}}}))
+	rollouts, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Paging: r.paging(), Active: r.query("active") != ""})
+	if err != nil {
+		return p, err
+	}
+	t := rolloutTable(rollouts.Items, r.emptyUnlessFiltered(empty{Title: "No rollouts yet", Buttons: []button{linkButton("Go to modules", "/modules")},
+		Text: "A new module version, a changed secret or a reboot starts a rollout. It changes a canary first, and then one batch at a time."}, "active"))
+	return p.add(newCard("", addRolloutMenus(r, t, rollouts.Items).paginate(r, rollouts.Next))), nil
+}
+
+// maxLiveRolloutNodes is the largest fleet in which a rollout's page reloads itself. The
+// control plane reads the whole fleet and previews a plan to describe a rollout.
+const maxLiveRolloutNodes = 1000
+
+// rolloutPage shows a rollout by its ID, or a module's latest rollout by the module's name.
+func rolloutPage(r *request) (*page, error) {
+	d, err := r.api.Rollout(r.ctx, r.PathValue("id"))
+	if err != nil {
+		return nil, err
+	}
+	fleet, err := r.api.FleetStatus(r.ctx, api.StatusFilter{})
+	if err != nil {
+		return nil, err
+	}
+	o := d.Rollout
+	p := &page{Parent: link("Rollouts", "/rollouts"), Title: rolloutName(o), Status: []value{rolloutState(o)},
+		Static: o.State == api.RolloutCompleted || fleet.Nodes["connected"]+fleet.Nodes["disconnected"] > maxLiveRolloutNodes}
+	if !o.State.Ended() {
+		p.Buttons = []button{rolloutButton(r, o, lifecycle.PauseRollout), rolloutButton(r, o, lifecycle.ResumeRollout)}
+		if !o.State.Running() {
+			p.Buttons[1] = p.Buttons[1].primary()
+		}
+		p.Menu = []button{r.button("rollout-force", "id", o.ID).disabledIf(o.ID == "", "The rollout has not started.")}
+		if err := addPlanningNotice(r, p); err != nil {
+			return p, err
+		}
+	}
+	p.Buttons = append(p.Buttons, rolloutButton(r, o, lifecycle.UndoRollout))
+	related, err := relatedRollouts(r, o)
+	if err != nil {
+		return p, err
+	}
+	p.add(rolloutNotices(o)...)
+	var image, deferred value
+	if o.Image.Name != "" {
+		image = link(o.Image.Name, href("/images", o.Image.Name))
+	}
+	if len(o.Deferred) > 0 {
+		deferred = text(api.Count(len(o.Deferred), "node")).withDetail("Disconnected or drained")
+	}
+	summary := columns{newCard("Summary", slices.Concat(
+		properties{{"Progress", rolloutProgress(o)}, {"Deferred", deferred}, {"Module", moduleLink(o.Module)}, {"Image", image}}, related,
+		properties{{"Started", at(o.StartedAt)}, {"Last change", at(o.ProgressAt)}, {"ID", mono(o.ID)}}).withoutEmpty())}
+	if items := reportItems(api.PlanReport{Refused: d.Refused, Waits: d.Waits, Done: d.Next}, "Next"); len(items) > 0 {
+		summary = append(summary, newCard("What happens next", items))
+	}
+	if p.add(summary); o.Kind == api.RolloutReboot {
+		return p.add(newCard("Nodes", rebootTable(r, o.Nodes))), nil
+	}
+	return p.add(newCard("Placements", rolloutPlacementTable(r, d))), nil
+}
+
+// relatedRollouts links to the rollout that o rolls back, and to the one that rolls o back.
+func relatedRollouts(r *request, o api.Rollout) (links properties, err error) {
+	if o.RollbackOf == "" && o.State != api.RolloutRolledBack {
+		return nil, nil
+	}
+	recent, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Module: o.Module})
+	for _, other := range recent.Items {
+		if other.ID == o.RollbackOf {
+			links = append(links, property{"Rolls back", rolloutLink(other).withDetail(other.Reason)})
+		} else if o.ID != "" && other.RollbackOf == o.ID {
+			links = append(links, property{"Rolled back by", rolloutLink(other).withDetail(stateLabel(other.State))})
+		}
+	}
+	return links, err
+}
+
+// rolloutNotices explains why a rollout does not proceed as usual.
+func rolloutNotices(o api.Rollout) (notices []component) {
+	advice := map[api.RolloutState]string{
+		api.RolloutHalted:  "The change spreads no further. Fix the cause and resume, or undo it.",
+		api.RolloutStalled: "The rollout has waited longer than its deadline. It continues when it can.",
+		api.RolloutPaused:  "Changes that have started continue. No others start until you resume.",
+	}[o.State]
+	if o.Reason != "" {
+		notices = append(notices, notice{Tone: toneOf(o.State), Title: sentenceCase(o.Reason), Text: advice})
+	}
+	if o.Forced && !o.State.Ended() {
+		notices = append(notices, notice{Tone: danger, Title: "This rollout is forced", Text: "It ignores the disruption budget, its batch size and failures. To end that, pause and resume it."})
+	}
+	return notices
+}
+
+// sortedByStage returns a copy of items in the order of their stages in order.
+func sortedByStage[T any, S comparable](items []T, stage func(T) S, order ...S) []T {
+	return slices.SortedStableFunc(slices.Values(items), func(a, b T) int { return slices.Index(order, stage(a)) - slices.Index(order, stage(b)) })
+}
+
+// stageBadge shows the stage of a placement or node. Being pending needs no attention here.
+func stageBadge[S ~string](stage S, reason string) value {
+	v := badge(stage).withDetail(reason)
+	if t, ok := map[S]tone{"pending": neutral, "deferred": warning, "verified": good}[stage]; ok {
+		v.Badge = t
+	}
+	return v
+}
+
+func rolloutPlacementTable(r *request, d api.RolloutDetail) *table {
+	t := newTable(empty{Title: "No placements", Text: "Only a module's latest rollout lists its placements."}, "Placement", "Progress", "Version", "Node")
+	if !d.State.Ended() {
+		t.Empty.Text = "The planner has not created any yet."
+	}
+	for _, p := range pageOf(r, t, sortedByStage(d.Placements, func(p api.RolloutPlacement) api.PlacementProgress { return p.Progress },
+		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressPending, api.ProgressVerified)) {
+		t.add(p.ID, placementLink(p.ID, p.Name), stageBadge(p.Progress, p.Reason), versionLink(d.Module, p.Version), nodeLink(p.NodeID, p.Node))
+	}
+	return t
+}
+
+func rebootTable(r *request, nodes []api.RolloutNode) *table {
+	t := newTable(empty{Title: "No nodes"}, "Node", "Step", "Since", "Image", "Previous image")
+	for _, n := range pageOf(r, t, sortedByStage(nodes, func(n api.RolloutNode) api.RebootStep { return n.Step },
+		api.RebootFailed, api.RebootVerifying, api.RebootRebooting, api.RebootDraining, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged)) {
+		if n.Step == api.RebootPending && n.Reason != "" {
+			n.Step = "deferred"
+		}
+		t.add(n.ID, nodeLink(n.ID, n.Title), stageBadge(n.Step, n.Reason), at(n.StepAt),
+			link(n.Image.Name, href("/images", n.Image.Name)), link(n.Previous.Name, href("/images", n.Previous.Name)))
+	}
+	return t
+}
+
+// rolloutSubject loads the rollout of a dialog, and blocks the dialog unless e can change it.
+func (d *dialog) rolloutSubject(e api.Event) (api.Rollout, error) {
+	o, err := d.request.api.Rollout(d.request.ctx, d.request.query("id"))
+	if err == nil {
+		d.Subject, d.Blocked = rolloutName(o.Rollout), rolloutRefusal(o.Rollout, e)
+	}
+	return o.Rollout, err
+}
+
+// buildResume builds the dialog that resumes a rollout, optionally with an override.
+func buildResume(r *request, d *dialog, force bool) error {
+	o, err := d.rolloutSubject(lifecycle.ResumeRollout)
+	if err != nil {
+		return err
+	}
+	d.Text, d.Done = "The rollout continues, and its deadlines restart. It halts again if a failure persists.", "Resumed the "+o.Title()
+	if force {
+		d.Text, d.Done = "For emergencies. The rollout ignores the disruption budget, its batch size and failures, so it can take everything down that it changes.", "Forced the "+o.Title()
+		if o.State == api.RolloutProgressing && !o.Forced {
+			d.Blocked = ""
+		}
+	}
+	reason := d.auditReason(force)
+	d.Command = command("rollout", "resume", o.ID, toggle("force", force), reason.option())
+	d.Run = func(ctx context.Context) error {
+		return errorOf(r.api.ResumeRollout(ctx, o.ID, api.ResumeRolloutRequest{Force: force, Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)}))
+	}
+	return nil
+}
+
+var rolloutActions = []*action{{
+	ID: "rollout-pause", Label: "Pause", Permission: api.ActPlanChange,
+	Build: func(r *request, d *dialog) error {
+		o, err := d.rolloutSubject(lifecycle.PauseRollout)
+		if err != nil {
+			return err
+		}
+		d.Text = "No further changes start. Those that have started continue, and are still verified."
+		reason := d.auditReason(false)
+		d.Command, d.Done = command("rollout", "pause", o.ID, reason.option()), "Paused the "+o.Title()
+		d.Run = func(ctx context.Context) error {
+			return errorOf(r.api.PauseRollout(ctx, o.ID, api.RolloutRequest{Reason: reason.value(ctx)}))
+		}
+		return nil
+	},
+}, {
+	ID: "rollout-resume", Label: "Resume", Permission: api.ActPlanChange, DryRun: true,
+	Build: func(r *request, d *dialog) error { return buildResume(r, d, false) },
+}, {
+	ID: "rollout-force", Label: "Force", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
+	Build: func(r *request, d *dialog) error { return buildResume(r, d, true) },
+}, {
+	ID: "rollout-undo", Label: "Undo", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		o, err := d.rolloutSubject(lifecycle.UndoRollout)
+		if err != nil {
+			return err
+		}
+		switch d.Text = "Reboots that have not begun are canceled."; {
+		case o.Kind == api.RolloutModule:
+			d.Text = fmt.Sprintf("Version %d becomes the desired one, and another rollout restores it within the disruption budget. Data is not restored, so check that it can read what version %d wrote.", o.From.Version, o.To.Version)
+		case o.Image.Name != "":
+			d.Text += " Nodes that were upgraded reboot into their previous images."
+		}
+		reason := d.auditReason(false)
+		d.Command, d.Done = command("rollout", "undo", o.ID, reason.option()), "Undid the "+o.Title()
+		d.Run = func(ctx context.Context) error {
+			return errorOf(r.api.UndoRollout(ctx, o.ID, api.RolloutRequest{Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)}))
+		}
+		return nil
+	},
+}}

@@ -10,6 +10,29 @@ func allPages() map[string]pageFunc {
 	return map[string]pageFunc{
 		"/{$}": operatorsPage,
 
+		"/modules":                           modulesPage,
+		"/modules/{name}":                    moduleTab(modulePlacementsTab),
+		"/modules/{name}/definition":         moduleTab(moduleDefinitionTab),
+		"/modules/{name}/versions":           moduleTab(moduleVersionsTab),
+		"/modules/{name}/versions/{version}": moduleTab(moduleDefinitionTab),
+		"/modules/{name}/rollouts":           moduleTab(moduleRolloutsTab),
+
+		"/placements":                  placementsPage,
+		"/placements/moves":            movesPage,
+		"/placements/hooks":            hookCallsPage,
+		"/placements/claims":           claimsPage,
+		"/placements/{id}":             placementTab(placementOverviewTab),
+		"/placements/{id}/explanation": placementTab(placementExplanationTab),
+
+		"/rollouts":        rolloutsPage,
+		"/rollouts/budget": budgetPage,
+		"/rollouts/{id}":   rolloutPage,
+
+		"/plans":                        planPage,
+		"/plans/blueprints":             blueprintsPage,
+		"/plans/blueprints/{ref}":       blueprintTab(blueprintChangesTab),
+		"/plans/blueprints/{ref}/nodes": blueprintTab(blueprintNodesTab),
+
 		"/access/operators": operatorsPage,
 	}
 }
@@ -17,6 +40,7 @@ func allPages() map[string]pageFunc {
 // allActions returns the actions of all resources.
 func allActions() []*action {
 	return slices.Concat(
+		moduleActions, claimActions, rolloutActions, budgetActions, planActions, blueprintActions,
 		operatorActions,
 	)
 }

@@ -1,6 +1,12 @@
 package console
 
-import "slices"
+import (
+	"fmt"
+	"slices"
+	"strconv"
+
+	"muster.internal/api"
+)
 
 const (
 	pageSize    = 50
@@ -69,6 +75,27 @@ func (t *table) paginate(r *request, next string) *table {
 		t.NextPage = r.changeQuery(cursorParam, next)
 	}
 	return t
+}
+
+// paging selects the page of an API list that the URL's cursor names.
+func (r *request) paging() api.Paging {
+	return api.Paging{After: r.query(cursorParam), Limit: pageSize}
+}
+
+// pageOf paginates t over a list that the API returns whole, and returns the items to add.
+func pageOf[T any](r *request, t *table, all []T) []T {
+	start, _ := strconv.Atoi(r.query(cursorParam))
+	if start < 0 || start >= len(all) {
+		start = 0
+	}
+	end, next := min(start+pageSize, len(all)), ""
+	if end < len(all) {
+		next = strconv.Itoa(end)
+	}
+	if t.paginate(r, next); len(all) > pageSize {
+		t.Summary = fmt.Sprintf("%d to %d of %d", start+1, end, len(all))
+	}
+	return all[start:end]
 }
 
 // sortable turns column titles into links that set the parameter "sort" to the column's

@@ -120,7 +120,7 @@ func TestEditorSchemasJudgeDocuments(t *testing.T) {
 		"expected_machine: {serial: A, rack: r1}":                  "serial",
 		"{module: m, place: {replicas: 2}, rollout: {batch: 2}, needs: {zfs: true}, resources: [{file: {path: /a, content: b}}]}": "content",
 	}
-	shipped, _ := filepath.Glob("../../cli/modules/*.yaml")
+	shipped, _ := filepath.Glob("../../domain/shipped/*.yaml")
 	if len(shipped) == 0 {
 		t.Fatal("found no shipped modules")
 	}

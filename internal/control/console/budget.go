@@ -1,0 +1,92 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+func budgetPage(r *request) (*page, error) {
+	p := rolloutsSection(r)
+	p.Static, p.Buttons = true, []button{r.button("budget-set").primary()} // the call reads the whole fleet
+	b, err := r.api.Budget(r.ctx)
+	if err != nil {
+		return p, err
+	}
+	use := tile{Label: "Nodes out of service", Figure: fmt.Sprint(len(b.Unavailable)), Detail: "There is no limit"}
+	if b.Limit > 0 {
+		use.Figure, use.Detail = fmt.Sprintf("%d of %d", len(b.Unavailable), b.Limit), "Drained, rebooting or being removed"
+		if len(b.Unavailable) >= b.Limit {
+			use.Tone, use.Detail = warning, "Further drains and reboots wait"
+		}
+	}
+	domain := tile{Label: "Failure domain", Figure: "None", Detail: "Any nodes may be out together"}
+	if b.Domain != "" {
+		domain.Figure, domain.Detail = b.Domain, "One value of this label at a time"
+	}
+	nodes := newTable(empty{Title: "No node counts against the budget"}, "Node", "Reason", "Domain")
+	for _, n := range pageOf(r, nodes, b.Unavailable) {
+		nodes.add(n.ID, nodeLink(n.ID, n.Node), text(sentenceCase(n.Reason)), text(n.Domain))
+	}
+	if b.Domain == "" {
+		nodes.removeColumn("Domain")
+	}
+	modules := newTable(empty{Title: "No module has a minimum"}, "Module", "Available", "Minimum", "Can be stopped")
+	for _, m := range b.Modules {
+		spare := number(m.Available - m.Minimum)
+		if m.Available < m.Minimum {
+			spare = value{Text: "Below minimum", Badge: danger}
+		}
+		modules.add(m.Module, moduleLink(m.Module), number(m.Available), number(m.Minimum), spare)
+	}
+	return p.add(tiles{use,
+		{Label: "Maximum unavailable", Figure: cmp.Or(string(b.MaxUnavailable), "No limit"), Detail: "Nodes that muster takes out at once"}, domain,
+		{Label: "Minimum healthy time", Figure: cmp.Or(formatSeconds(b.MinHealthySeconds), "0s"), Detail: "Before a placement counts as available"},
+	}, columns{newCard("Nodes out of service", nodes), newCard("Module availability", modules)}), nil
+}
+
+// warnOfUnlabeledNodes warns if nodes lack the label that is the budget's domain.
+func (d *dialog) warnOfUnlabeledNodes(label string) error {
+	unlabeled := 0
+	for n, err := range api.Each(d.request.ctx, d.request.api.Nodes, api.NodeFilter{}) {
+		if err != nil {
+			return err
+		}
+		if n.State != api.NodeDecommissioned && n.Labels[label] == "" {
+			unlabeled++
+		}
+	}
+	if unlabeled > 0 {
+		d.Preview = []component{notice{Tone: warning, Title: fmt.Sprintf("The label %s is missing on %s", label, api.Count(unlabeled, "node")),
+			Text: "A node without it is drained or rebooted only while no other is."}}
+	}
+	return nil
+}
+
+var budgetActions = []*action{{
+	ID: "budget-set", Label: "Change budget", Permission: api.ActPlanChange,
+	Build: func(r *request, d *dialog) error {
+		b, err := r.api.Budget(r.ctx)
+		if err != nil {
+			return err
+		}
+		d.Text, d.Submit, d.Revision = "A lower budget does not interrupt changes that have started.", "Save", fmt.Sprint(b.Budget)
+		limit := module.Amount(d.text(field{Name: "max_unavailable", Label: "Maximum unavailable", Value: string(b.MaxUnavailable), Required: b.MaxUnavailable != "",
+			Help: "A number of nodes, or a percentage such as 10%. A percentage is rounded down, but always allows one node."}))
+		domain := d.text(field{Name: "domain", Label: "Failure domain", Value: b.Domain, Help: "A label, such as rack. All unavailable nodes must have the same value of it."})
+		seconds := d.duration(field{Name: "min_healthy_seconds", Label: "Minimum healthy time", Value: cmp.Or(formatSeconds(b.MinHealthySeconds), "0s"), Required: true,
+			Help: "How long a placement must stay healthy after a start before muster relies on it."})
+		d.Command = command("budget", "set", option("max-unavailable", limit), "--domain="+domain, option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")))
+		d.Done = "Changed the disruption budget"
+		d.Run = func(ctx context.Context) error {
+			return errorOf(r.api.SetBudget(ctx, api.BudgetChange{MaxUnavailable: &limit, Domain: &domain, MinHealthySeconds: &seconds}))
+		}
+		if domain == "" {
+			return nil
+		}
+		return d.warnOfUnlabeledNodes(domain)
+	},
+}}

@@ -1,0 +1,68 @@
+package console
+
+import (
+	"context"
+
+	"muster.internal/api"
+)
+
+func claimsPage(r *request) (*page, error) {
+	p := placementsSection(r).add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by holder or workload"}, machineFilter,
+		field{Name: "ended", Label: "State", Placeholder: "Not ended", Options: []choice{{"true", "Include ended claims"}}}))
+	node, err := findNodeID(r, r.query("machine"))
+	if err != nil {
+		return p, err
+	}
+	claims, err := r.api.Claims(r.ctx, api.ClaimFilter{Paging: r.paging(), NodeID: node, Search: r.query("search"), Ended: r.query("ended") != ""})
+	if err != nil {
+		return p, err
+	}
+	t := claimTable(r, claims.Items, r.emptyUnlessFiltered(empty{Title: "No workload claims",
+		Text: "Another scheduler, such as Kubernetes, claims the nodes and disks that it needs. A drain or removal then waits until it releases them."}, "search", "machine"))
+	return p.add(newCard("", t.paginate(r, claims.Next))), nil
+}
+
+func claimTable(r *request, claims []api.Claim, ifEmpty empty) *table {
+	t := newTable(ifEmpty, "Holder", "State", "Node", "Since", "Lease expires")
+	for _, c := range claims {
+		state, expires := badge(c.State), at(c.Deadline(r.now))
+		if !c.Live() {
+			state, expires = value{Text: stateLabel(c.Ended), Badge: neutral}, value{}
+		}
+		t.add(c.ID, text(c.Holder).withDetail(c.Reason), state.withDetail(c.StateReason), claimedObject(c), at(c.Since), expires).
+			withMenu(r.button("claim-break", "id", c.ID).disabledIf(!c.Live(), "The claim has ended."))
+	}
+	return t
+}
+
+func claimedObject(c api.Claim) value {
+	v := nodeLink(c.NodeID, c.NodeName)
+	if c.DiskID != "" {
+		v.Href, v.Detail = v.Href+"/disks", "Only disk "+c.DiskID
+	}
+	return v
+}
+
+var claimActions = []*action{{
+	ID: "claim-break", Label: "Break claim", Permission: api.ActClaimBreak, Destructive: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		c, err := r.api.Claim(r.ctx, r.query("id"), api.ClaimWait{})
+		if err != nil {
+			return err
+		}
+		if m, err := r.api.MachineView(r.ctx, c.NodeID); err == nil { // the machine may have been deleted
+			c.NodeName = m.Name
+		}
+		if !c.Live() {
+			d.Blocked = "The claim has ended."
+		}
+		d.Subject, d.Text = c.Holder, "Drains and removals stop waiting for this claim, so its holder may lose these workloads. The holder can see your reason."
+		d.Details = []component{properties{{"Node", claimedObject(c)}, {"Workloads", text(c.Reason)}, {"State", badge(c.State)}}}
+		reason := d.auditReason(true)
+		d.Command, d.Done = command("claim", "break", c.ID, reason.option()), "Broke the claim of "+c.Holder
+		d.Run = func(ctx context.Context) error {
+			return errorOf(r.api.BreakClaim(ctx, c.ID, api.ClaimBreak{Reason: reason.value(ctx)}))
+		}
+		return nil
+	},
+}}

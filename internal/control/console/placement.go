@@ -1,0 +1,243 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
+)
+
+// placementTable returns the page of placements that the URL's cursor selects. It omits
+// the module or the node if f selects a single one.
+func placementTable(r *request, f api.PlacementFilter) (*table, error) {
+	f.Paging, f.WithStatus = r.paging(), true
+	placements, err := r.api.Placements(r.ctx, f)
+	if err != nil {
+		return nil, err
+	}
+	t := newTable(empty{Title: "No placements", Text: "The planner creates placements on the nodes that match a module's rule."},
+		"Placement", "Health", "Module", "Version", "Node", "State", "Since")
+	for _, p := range placements.Items {
+		t.add(p.ID, placementLink(p.ID, p.Name), placementHealth(orZero(p.Status)), moduleLink(p.Module), versionLink(p.Module, p.Version),
+			nodeLink(p.NodeID, p.NodeName), placementState(p), at(p.ChangedAt))
+	}
+	if f.Module != "" {
+		t.removeColumn("Module")
+	}
+	if f.Node != "" {
+		t.removeColumn("Node")
+	}
+	return t.paginate(r, placements.Next), nil
+}
+
+func placementLink(id, name string) value {
+	return link(cmp.Or(name, api.ShortID(id)), href("/placements", id))
+}
+
+// nodeLink links to a node's machine. name may be empty, or a title from api.NodeTitle.
+func nodeLink(id, name string) value {
+	name = strings.TrimSuffix(name, " ("+api.ShortID(id)+")")
+	return link(cmp.Or(name, api.ShortID(id)), href("/machines", id))
+}
+
+func placementHealth(s api.PlacementStatus) value { return badge(s.Health).withDetail(s.Reason) }
+
+// placementState returns a badge only for the states that need a second look.
+func placementState(p api.PlacementRecord) value {
+	v := badge(p.State)
+	switch p.State {
+	case api.PlacementPlaced:
+		v.Badge = ""
+	case api.PlacementLost:
+		v.Badge = danger
+	}
+	if p.NodeHeld != "" {
+		v.Detail = "Node held: " + stateLabel(p.NodeHeld)
+	}
+	return v
+}
+
+func placementsSection(r *request) *page {
+	return &page{Title: "Placements", Tabs: r.tabs("Placements", "/placements", "Moves", "/placements/moves", "Hook calls", "/placements/hooks", "Workload claims", "/placements/claims")}
+}
+
+var machineFilter = field{Name: "machine", Label: "Machine", Placeholder: "Machine name or serial number"}
+
+// findNodeID returns the ID of the node of the machine that ref names, or "" if ref is empty.
+func findNodeID(r *request, ref string) (string, error) {
+	if ref == "" {
+		return "", nil
+	}
+	m, err := r.api.MachineView(r.ctx, ref)
+	if err == nil && m.NodeID == "" {
+		err = api.Problemf(api.CodeNotFound, "machine %s is not a node yet", m.Name)
+	}
+	return m.NodeID, err
+}
+
+func placementsPage(r *request) (*page, error) {
+	p := placementsSection(r)
+	modules, err := r.api.Modules(r.ctx, api.ModuleFilter{Paging: api.Paging{Limit: api.MaxPageSize}})
+	if err != nil {
+		return p, err
+	}
+	var names []choice
+	for _, v := range modules.Items {
+		names = append(names, choice{v.Name, v.Name})
+	}
+	p.add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by name or ID"}, machineFilter,
+		field{Name: "module", Label: "Module", Placeholder: "All modules", Options: names},
+		field{Name: "state", Label: "State", Placeholder: "Not ended", Options: append(choicesOf(api.PlacementStates...), choice{string(api.PlacementAny), "Any state"})}))
+	f := api.PlacementFilter{Search: r.query("search"), Module: r.query("module"), State: api.PlacementState(r.query("state"))}
+	if f.Node, err = findNodeID(r, r.query("machine")); err != nil {
+		return p, err
+	}
+	t, err := placementTable(r, f)
+	if err != nil {
+		return p, err
+	}
+	t.Empty.Buttons = []button{linkButton("Go to modules", "/modules")}
+	t.Empty = r.emptyUnlessFiltered(t.Empty, "search", "machine", "module", "state")
+	return p.add(newCard("", t)), nil
+}
+
+// placementTab returns the function for one tab of a placement's page.
+func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) pageFunc {
+	return func(r *request) (*page, error) {
+		d, err := r.api.Placement(r.ctx, r.PathValue("id"))
+		if err != nil {
+			return nil, err
+		}
+		// Only the list has the placement's health and its node's name.
+		listed, err := r.api.Placements(r.ctx, api.PlacementFilter{Node: d.NodeID, Name: d.ID, State: api.PlacementAny, WithStatus: true})
+		if err != nil {
+			return nil, err
+		}
+		if len(listed.Items) == 1 {
+			d.PlacementRecord = listed.Items[0]
+		}
+		self := placementLink(d.ID, d.Name)
+		p := &page{
+			Parent: link("Placements", "/placements"), Title: self.Text, Status: []value{placementState(d.PlacementRecord).withDetail("")},
+			Subtitle: fmt.Sprintf("Version %d of %s on %s", d.Version, d.Module, nodeLink(d.NodeID, d.NodeName).Text),
+			Tabs:     r.tabs("Overview", self.Href, "Explanation", self.Href+"/explanation"),
+		}
+		if health := orZero(d.Status).Health; health != "" {
+			p.Status = []value{badge(health)}
+		}
+		return p, build(r, p, d)
+	}
+}
+
+func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
+	status, target := orZero(d.Status), orZero(d.Target)
+	if status.Reason != "" {
+		p.add(notice{Tone: toneOf(status.Health), Title: "This placement is not available", Text: sentence(status.Reason),
+			Buttons: []button{linkButton("Explain", href("/placements", d.ID, "explanation"))}})
+	}
+	if d.NodeHeld != "" {
+		p.add(notice{Tone: warning, Text: "The node is " + explain.Held(d.NodeHeld) + "."})
+	}
+	var port, replaces, verification value
+	if target.Port != 0 {
+		port = number(target.Port)
+	}
+	if target.Replaces != "" {
+		replaces = placementLink(target.Replaces, "")
+		if old, err := r.api.Placement(r.ctx, target.Replaces); err == nil { // it may have been purged
+			replaces = placementLink(old.ID, old.Name)
+		}
+	}
+	if target.Unverified != nil && target.Declared() {
+		verification = text("It has not yet stayed healthy for the minimum time.")
+	}
+	disks := href("/machines", d.NodeID, "disks")
+	p.add(columns{
+		newCard("Status", properties{
+			{"Health", badge(status.Health)}, {"Health check", healthCheck(d.Health)}, {"Verification", verification},
+			{"State", placementState(d.PlacementRecord)}, {"Since", at(d.ChangedAt)}, {"Declaration", text(sentence(explain.Target(d.Target)))},
+		}.withoutEmpty()),
+		newCard("Details", properties{
+			{"Module", moduleLink(d.Module)}, {"Version", versionLink(d.Module, d.Version)}, {"Node", nodeLink(d.NodeID, d.NodeName)},
+			{"Kind", text(stateLabel(d.Kind))}, {"Port", port},
+			{"Durable disk", mono(cmp.Or(target.DiskIdentity, d.Disk)).linkedTo(disks)},
+			{"Transient disk", mono(cmp.Or(target.TransientIdentity, d.Transient)).linkedTo(disks)},
+			{"Replaces", replaces}, {"Created", at(d.CreatedAt)}, {"ID", mono(d.ID)},
+		}.withoutEmpty()),
+	})
+	if len(d.Hooks) > 0 {
+		t := hookCallTable(d.Hooks, empty{})
+		t.removeColumn("Placement")
+		t.removeColumn("Node")
+		p.add(newCard("Hook calls", t))
+	}
+	return nil
+}
+
+// healthCheck describes the agent's last verdict. It omits h.Since, which is by the node's clock.
+func healthCheck(h *api.PlacementHealth) value {
+	switch {
+	case h == nil:
+		return value{}
+	case !h.Healthy:
+		return text("Failing").withDetail(h.Reason)
+	case !h.CaughtUp:
+		return text("Passing, but not caught up").withDetail(h.Reason)
+	case h.Failing:
+		return text("Passing, but the latest probe failed")
+	}
+	return text("Passing")
+}
+
+func placementExplanationTab(r *request, p *page, d api.PlacementDetail) error {
+	p.Static = true
+	e, err := r.api.Explain(r.ctx, api.SubjectPlacement, d.ID)
+	if err == nil {
+		p.add(newCard("", explanationItems(e)))
+	}
+	return err
+}
+
+func movesPage(r *request) (*page, error) {
+	p := placementsSection(r).add(r.filters(machineFilter))
+	node, err := findNodeID(r, r.query("machine"))
+	if err != nil {
+		return p, err
+	}
+	moves, err := r.api.Moves(r.ctx, api.MoveFilter{Paging: r.paging(), Node: node})
+	if err != nil {
+		return p, err
+	}
+	t := newTable(r.emptyUnlessFiltered(empty{Title: "No moves", Text: "The planner moves a replica to another node when its own is drained or removed."}, "machine"),
+		"Placement", "Outcome", "Module", "From", "To", "Started", "Duration")
+	for _, m := range moves.Items {
+		end := cmp.Or(m.EndedAt, &r.now)
+		t.add(m.ID, placementLink(m.Placement, m.Name), badge(cmp.Or(m.Outcome, "moving")), moduleLink(m.Module),
+			nodeLink(m.From, m.FromName), nodeLink(m.To, m.ToName), at(m.StartedAt), text(formatDuration(max(0, end.Sub(m.StartedAt)))))
+	}
+	return p.add(newCard("", t.paginate(r, moves.Next))), nil
+}
+
+func hookCallsPage(r *request) (*page, error) {
+	p := placementsSection(r).add(r.filters(field{Name: "state", Label: "State", Placeholder: "All states", Options: choicesOf(api.HookStates...)}))
+	calls, err := r.api.HookCalls(r.ctx, api.HookFilter{Paging: r.paging(), State: api.HookState(r.query("state"))})
+	if err != nil {
+		return p, err
+	}
+	t := hookCallTable(calls.Items, r.emptyUnlessFiltered(empty{Title: "No hook calls", Text: "muster calls a module's on_expunge webhook when a placement is lost with its node or disk."}, "state"))
+	return p.add(newCard("", t.paginate(r, calls.Next))), nil
+}
+
+func hookCallTable(calls []api.HookCall, ifEmpty empty) *table {
+	t := newTable(ifEmpty, "Placement", "Receiver", "State", "Node", "Attempts", "Next attempt", "Created")
+	for _, c := range calls {
+		state := badge(c.State).withDetail(c.Error)
+		if c.State == api.HookGivenUp {
+			state.Badge, state.Detail = danger, joinNonEmpty("Notify the receiver manually", c.Error)
+		}
+		t.add(c.ID, placementLink(c.Placement, c.Name), mono(c.Receiver), state, nodeLink(c.Node, c.NodeName), number(c.Attempts), at(orZero(c.RetryAt)), at(c.CreatedAt))
+	}
+	return t
+}

@@ -1,0 +1,53 @@
+// Package shipped holds the built-in modules. They are added like any other module and
+// also serve as examples.
+package shipped
+
+import (
+	"embed"
+	"strings"
+)
+
+//go:embed *.yaml
+var files embed.FS
+
+// A Module is the source of a built-in module.
+type Module struct {
+	Name string `json:"module"`
+	What string `json:"what"` // the description from its leading comment
+	Text []byte `json:"-"`
+}
+
+// All returns the built-in modules, sorted by name.
+func All() (all []Module) {
+	entries, _ := files.ReadDir(".") // Reading embedded files cannot fail.
+	for _, e := range entries {
+		m, _ := Find(strings.TrimSuffix(e.Name(), ".yaml"))
+		all = append(all, m)
+	}
+	return all
+}
+
+// Names returns the sorted names of the built-in modules.
+func Names() (names []string) {
+	for _, m := range All() {
+		names = append(names, m.Name)
+	}
+	return names
+}
+
+// Find returns the built-in module with the given name, and whether there is one.
+func Find(name string) (m Module, found bool) {
+	text, err := files.ReadFile(name + ".yaml")
+	if err != nil {
+		return m, false
+	}
+	var what []string
+	for line := range strings.Lines(string(text)) {
+		words, isComment := strings.CutPrefix(line, "# ")
+		if !isComment {
+			break
+		}
+		what = append(what, strings.TrimSpace(words))
+	}
+	return Module{name, strings.Join(what, " "), text}, true
+}
