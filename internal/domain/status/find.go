@@ -7,9 +7,6 @@ import (
 	"muster.internal/api"
 )
 
-// minPrefixLen is the length of the shortest prefix that selects an ID or UUID.
-const minPrefixLen = 4
-
 // Keys identifies the records of one server, so that they can be read again.
 type Keys struct {
 	ID                                string // of the view
@@ -42,7 +39,7 @@ func (s *Snapshot) Find(ref string) (Keys, error) {
 		},
 		func(e *entry) bool { return is(e.Name) || is(e.ExpectedID) || is(e.expectedHostname) || is(e.Address) },
 		func(e *entry) bool {
-			return len(low) >= minPrefixLen && (strings.HasPrefix(e.MachineID, low) || strings.HasPrefix(e.UUID, low))
+			return len(low) >= api.MinIDPrefix && (strings.HasPrefix(e.MachineID, low) || strings.HasPrefix(e.UUID, low))
 		},
 	} {
 		found := s.filter(matches)

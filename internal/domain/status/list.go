@@ -11,11 +11,6 @@ import (
 	"muster.internal/api"
 )
 
-const (
-	defaultPageSize = 100
-	maxPageSize     = 1000
-)
-
 // A position is a server's place in one sort order. A cursor encodes a position rather than an
 // offset, so that a change between two pages neither repeats nor skips other servers.
 type position struct {
@@ -71,7 +66,7 @@ func parseCursor(cursor string, by api.MachineSort) (p position, err error) {
 // A matcher applies every part of a filter but the status.
 type matcher struct {
 	words          []string
-	selector       [][2]string
+	selector       map[string]string
 	needsAttention bool
 }
 
@@ -83,17 +78,8 @@ func newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 		}
 		m.words = append(m.words, word)
 	}
-	if f.Selector == "" {
-		return m, nil
-	}
-	for pair := range strings.SplitSeq(f.Selector, ",") {
-		key, value, _ := strings.Cut(strings.TrimSpace(pair), "=")
-		if key == "" || value == "" {
-			return m, api.Invalid("selector", "%.70q is not KEY=VALUE; separate several with commas", pair)
-		}
-		m.selector = append(m.selector, [2]string{key, value})
-	}
-	return m, nil
+	m.selector, err = api.ParseSelector(f.Selector)
+	return m, err
 }
 
 func (m *matcher) matchesAll() bool {
@@ -109,8 +95,8 @@ func (m *matcher) matches(e *entry) bool {
 			return false
 		}
 	}
-	for _, pair := range m.selector {
-		if e.property(pair[0]) != pair[1] {
+	for key, value := range m.selector {
+		if e.property(key) != value {
 			return false
 		}
 	}
@@ -147,7 +133,7 @@ func (e *entry) property(key string) string {
 func (s *Snapshot) List(f api.MachineViewFilter) (page api.MachineViewPage, err error) {
 	f.Sort = cmp.Or(f.Sort, api.SortByName)
 	if f.Limit <= 0 {
-		f.Limit = defaultPageSize
+		f.Limit = api.DefaultPageSize
 	}
 	m, err := newMatcher(f)
 	if err = cmp.Or(err, api.OneOf("sort", f.Sort, api.MachineSorts)); err == nil && f.Status != "" {
@@ -175,7 +161,7 @@ func (s *Snapshot) List(f api.MachineViewFilter) (page api.MachineViewPage, err 
 		if f.Status != "" && e.Status != f.Status || !m.matches(e) {
 			continue
 		}
-		if len(page.Items) == min(f.Limit, maxPageSize) {
+		if len(page.Items) == min(f.Limit, api.MaxPageSize) {
 			page.Next = last.position(f.Sort).encode()
 			break
 		}
