@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
 )
 
 // Ctrl-C must end a prompt that is blocked reading the terminal, without approving
@@ -76,7 +77,7 @@ func TestDescribeContentsNamesPoolOwner(t *testing.T) {
 	for stamp, want := range map[string]string{
 		me: "zpool zones of this machine", other: "zpool zones of machine " + other, "": "zpool zones (17, no stamp)",
 	} {
-		if got := describeContents(pool(stamp), me); got != want {
+		if got := explain.DiskContents(pool(stamp), me); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}

@@ -68,7 +68,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 				return err
 			}
 			was := valueOrZero(current.Own)
-			changes := declarationChanges(was.Declaration.Redacted(), d.Redacted())
+			changes := explain.DeclarationChanges(was.Declaration.Redacted(), d.Redacted())
 			if was.Reverted {
 				a.warn(a.stderr, "comparing with generation %d, which the agent reverted because it was not confirmed; its remaining changes will be retried", was.Generation)
 			}
@@ -164,106 +164,9 @@ func ownDeclarationIsApplied(f api.Fleet, n api.Node, generation int64) waitCond
 	}
 }
 
-// A declarationChange describes a change to one resource or, if Ref is empty, to the
-// declaration's top-level settings.
-type declarationChange struct {
-	Ref    resource.Ref          `json:"ref,omitempty"`
-	Change string                `json:"change"` // added, removed, changed
-	Fields []resource.Difference `json:"fields,omitempty"`
-}
-
-// declarationChanges compares two declarations. It lists added and changed resources in
-// their new order, then removed ones.
-func declarationChanges(was, is resource.Declaration) (all []declarationChange) {
-	if whole := diffFields(topLevelFields(was), topLevelFields(is)); len(whole) > 0 {
-		all = append(all, declarationChange{Change: "changed", Fields: whole})
-	}
-	for i := range is.Resources {
-		r := &is.Resources[i]
-		old := was.Find(r.Ref())
-		if old == nil {
-			all = append(all, declarationChange{Ref: r.Ref(), Change: "added", Fields: diffFields(nil, resourceFields(r))})
-		} else if d := diffFields(resourceFields(old), resourceFields(r)); len(d) > 0 {
-			all = append(all, declarationChange{Ref: r.Ref(), Change: "changed", Fields: d})
-		}
-	}
-	for i := range was.Resources {
-		if r := was.Resources[i].Ref(); is.Find(r) == nil {
-			all = append(all, declarationChange{Ref: r, Change: "removed"})
-		}
-	}
-	if len(all) == 0 && !slices.Equal(resourceRefs(was), resourceRefs(is)) {
-		all = append(all, declarationChange{Change: "changed", Fields: []resource.Difference{{Field: "order", Is: strings.Join(resourceRefs(was), "\n"), Want: strings.Join(resourceRefs(is), "\n")}}})
-	}
-	return all
-}
-
-func resourceRefs(d resource.Declaration) []string {
-	all := make([]string, len(d.Resources))
-	for i := range d.Resources {
-		all[i] = string(d.Resources[i].Ref())
-	}
-	return all
-}
-
-// topLevelFields returns a declaration's settings other than its resources.
-func topLevelFields(d resource.Declaration) map[string]string {
-	m := map[string]string{}
-	if d.Confirm != "" {
-		m["confirm"] = d.Confirm
-	}
-	for name, v := range d.Values {
-		m["values."+name] = v
-	}
-	return m
-}
-
-// resourceFields returns a resource's fields, keyed by their dotted JSON paths.
-func resourceFields(r *resource.Resource) map[string]string {
-	text, err := json.Marshal(r)
-	var tree map[string]any
-	if err != nil || json.Unmarshal(text, &tree) != nil {
-		return nil // Unreachable: a resource holds only strings, numbers and lists.
-	}
-	m := map[string]string{}
-	flattenJSON("", tree, m)
-	return m
-}
-
-func flattenJSON(at string, v any, m map[string]string) {
-	switch v := v.(type) {
-	case map[string]any:
-		for name, x := range v {
-			flattenJSON(strings.TrimPrefix(at+"."+name, "."), x, m)
-		}
-	case string:
-		m[at] = v
-	default:
-		text, _ := json.Marshal(v) // v was decoded from JSON, so it encodes.
-		m[at] = string(text)
-	}
-}
-
-// diffFields returns the fields that differ, sorted by name.
-func diffFields(was, is map[string]string) (all []resource.Difference) {
-	names := sortedKeys(was)
-	for _, name := range sortedKeys(is) {
-		if _, there := was[name]; !there {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	for _, name := range names {
-		if was[name] != is[name] {
-			all = append(all, resource.Difference{Field: name, Is: was[name], Want: is[name]})
-		}
-	}
-	return all
-}
-
 // printDeclarationDiff prints changes in diff style, with "-" for removed lines and "+"
 // for added ones.
-func (a *app) printDeclarationDiff(w io.Writer, changes []declarationChange) {
+func (a *app) printDeclarationDiff(w io.Writer, changes []explain.DeclarationChange) {
 	if len(changes) == 0 {
 		fmt.Fprintln(w, "no changes")
 		return
@@ -325,7 +228,7 @@ With --all, show everything that the agent receives, including the modules' reso
 			return a.printResult(d, func(w io.Writer) {
 				a.printFields(w, "node", d.NodeID, "generation", fmt.Sprint(d.Generation), "declared", a.relativeTime(&d.DeclaredAt), "by", sanitize(d.DeclaredBy), "confirm", sanitize(d.Declaration.Confirm))
 				fmt.Fprintln(w)
-				a.printDeclarationDiff(w, declarationChanges(resource.Declaration{}, d.Declaration))
+				a.printDeclarationDiff(w, explain.DeclarationChanges(resource.Declaration{}, d.Declaration))
 			})
 		}),
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
 )
 
 // setupFlags holds the operator's setup options. The layout rules decide any that are
@@ -95,31 +96,9 @@ func (a *app) printSetupPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 func (a *app) diskCells(d api.Disk, uuid string) []string {
 	on := "empty"
 	if len(d.Contents) > 0 {
-		on = a.colorize(red, describeContents(d.Contents, uuid))
+		on = a.colorize(red, sanitize(explain.DiskContents(d.Contents, uuid)))
 	}
 	return []string{orDash(d.Path), orDash(d.Vendor), orDash(d.Model), orDash(d.Serial), orDash(d.WWN), formatSize(d.Size), on}
-}
-
-// describeContents lists a disk's contents and, for each pool that muster created,
-// names the machine that owns it.
-func describeContents(cs []api.Content, uuid string) string {
-	parts := make([]string, len(cs))
-	for i, c := range cs {
-		s := sanitize(c.Kind)
-		if c.Name != "" {
-			s += " " + sanitize(c.Name)
-		}
-		switch {
-		case c.Stamp != "" && c.Stamp == uuid:
-			s += " of this machine"
-		case c.Stamp != "":
-			s += " of machine " + sanitize(c.Stamp)
-		case c.GUID != "" && c.Kind == "zpool":
-			s += " (" + sanitize(c.GUID) + ", no stamp)"
-		}
-		parts[i] = s
-	}
-	return strings.Join(parts, ", ")
 }
 
 func (a *app) printDisks(w io.Writer, ds []api.Disk, uuid string) {

@@ -27,6 +27,8 @@ type action struct {
 	// Build describes the dialog. It is called when the dialog opens, whenever a field
 	// changes and on submission, and must not change anything itself.
 	Build func(r *request, d *dialog) error
+
+	machineBlocker func(api.MachineView) string // see machineAction
 }
 
 // A dialog is one state of an action's form.
@@ -40,11 +42,12 @@ type dialog struct {
 	Fields  []*field // added by the methods in form.go
 	// Preview shows the expected result of the input, below the fields. Unlike Details, it
 	// may change by itself.
-	Preview []component
-	Command string // the equivalent command line; see command
-	Submit  string // text of the submit button; default: the action's label
-	Blocked string // why the action cannot be submitted
-	Wide    bool
+	Preview  []component
+	Command  string // the equivalent command line; see command
+	Submit   string // text of the submit button; default: the action's label
+	Blocked  string // why the action cannot be submitted
+	Wide     bool
+	ReadOnly bool // there is nothing to submit
 	// Run makes the change. It must pass ctx to the API, because it may be a dry run.
 	Run func(ctx context.Context) error
 
@@ -146,10 +149,11 @@ func (d *dialog) check(a *action) {
 			d.namedConfirmation("abandon-"+i.Module, "name of the module whose data you abandon", i.Module)
 		}
 	}
-	if d.Destructive || d.Revision != "" || len(d.Impacts) > 0 {
-		displayed, _ := json.Marshal([]any{d.Revision, d.Subject, d.Details, d.Impacts}) // plain data
-		d.Revision = shortDigest(string(displayed))
+	if d.Destructive || len(d.Impacts) > 0 {
+		displayed, _ := json.Marshal([]any{d.Subject, d.Details, d.Impacts}) // plain data
+		d.Revision += string(displayed)
 	}
+	d.Revision = shortDigest(d.Revision)
 }
 
 // submit runs the action if its input is valid and the operator has seen its current
@@ -195,6 +199,22 @@ func (d *dialog) showProblem(p *api.Problem) {
 		}
 	}
 	d.Error = strings.Join(messages, " ")
+}
+
+// FieldsOf returns the fields of one section of the dialog: basic, advanced or confirmation.
+func (d *dialog) FieldsOf(section string) (fields []*field) {
+	for _, f := range d.Fields {
+		in := "basic"
+		if f.Kind == "confirmation" {
+			in = f.Kind
+		} else if f.Advanced {
+			in = "advanced"
+		}
+		if in == section {
+			fields = append(fields, f)
+		}
+	}
+	return fields
 }
 
 // CanSubmit reports whether the submit button is enabled.

@@ -51,6 +51,11 @@ func (ps properties) withoutEmpty() properties {
 	return slices.DeleteFunc(ps, func(p property) bool { return p.Value.IsEmpty() })
 }
 
+// facts shows a few short properties side by side.
+type facts properties
+
+func (facts) template() string { return "facts" }
+
 // A paragraph is explanatory text.
 type paragraph string
 
@@ -198,3 +203,10 @@ type menu struct {
 func newMenu(label string, buttons []button) menu {
 	return menu{"menu-" + shortDigest(label+buttons[0].Dialog+buttons[0].Href), label, buttons}
 }
+
+// meters is a list of named bars that line up.
+type meters []meter
+
+type meter struct{ Name, Bar value }
+
+func (meters) template() string { return "meters" }

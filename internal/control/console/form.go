@@ -20,6 +20,7 @@ type field struct {
 	Placeholder string
 	Value       string // the initial value
 	Required    bool
+	Advanced    bool // shown under "More options"
 	Options     []choice
 
 	Kind     string // selects the markup; set by the dialog's methods

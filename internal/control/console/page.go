@@ -165,3 +165,14 @@ func withQuery(path string, pairs ...string) string {
 	}
 	return path + "?" + q.Encode()
 }
+
+// stalenessNote says how old cached data is, unless it is current.
+func (r *request) stalenessNote(asOf time.Time) string {
+	if age := r.now.Sub(asOf); age > 10*time.Second {
+		return "As of " + formatDuration(age) + " ago"
+	}
+	return ""
+}
+
+// isAbsent reports whether err means that an optional record does not exist.
+func isAbsent(err error) bool { return api.IsCode(err, api.CodeNotFound) }

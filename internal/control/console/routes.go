@@ -8,7 +8,15 @@ import (
 // allPages returns the pages by URL pattern.
 func allPages() map[string]pageFunc {
 	return map[string]pageFunc{
-		"/{$}": operatorsPage,
+		"/{$}": overviewPage,
+
+		"/machines":                     machinesPage,
+		"/machines/{ref}":               machineTab(machineSummary),
+		"/machines/{ref}/hardware":      machineTab(machineHardware),
+		"/machines/{ref}/setup":         machineTab(machineSetup),
+		"/machines/{ref}/configuration": machineTab(machineConfiguration),
+		"/machines/{ref}/lifecycles":    machineTab(machineLifecycles),
+		"/machines/{ref}/timeline":      machineTab(machineTimeline),
 
 		"/modules":                           modulesPage,
 		"/modules/{name}":                    moduleTab(modulePlacementsTab),
@@ -41,6 +49,7 @@ func allPages() map[string]pageFunc {
 func allActions() []*action {
 	return slices.Concat(
 		moduleActions, claimActions, rolloutActions, budgetActions, planActions, blueprintActions,
+		allMachineActions(),
 		operatorActions,
 	)
 }

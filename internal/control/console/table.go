@@ -134,3 +134,8 @@ func (t *table) removeColumn(title string) {
 		r.Cells = slices.Delete(r.Cells, i, i+1)
 	}
 }
+
+// A pager shows only a table's page links, for a list that is drawn in another way.
+type pager struct{ *table }
+
+func (pager) template() string { return "pager" }

@@ -49,14 +49,15 @@ func toneOf[S ~string](state S) tone {
 // A value is a short piece of content: a table cell, a property or a badge. The zero
 // value is shown as a dash.
 type value struct {
-	Text   string
-	Href   string
-	Detail string // a second, quieter line
-	Badge  tone   // show Text as a badge
-	Mono   bool
-	Time   time.Time
-	Chips  []string
-	Bar    *bar
+	Text    string
+	Href    string
+	Detail  string // a second, quieter line
+	Warning string // a second line that stands out
+	Badge   tone   // show Text as a badge
+	Mono    bool
+	Time    time.Time
+	Chips   []string
+	Bar     *bar
 }
 
 func (value) template() string { return "value" }

@@ -40,7 +40,7 @@ func (a *API) registerDiskRoutes() {
 		func(ctx context.Context, s Session, in *idBody[api.LabelChange]) (api.NodeDisk, error) {
 			return s.LabelDisk(ctx, in.ID, in.Body)
 		})
-	handleJSON(a, op{method: patch, path: "/v1/disk-labels", id: "label-disks", summary: "Set and remove labels of several disks atomically", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: patch, path: "/v1/disk-labels", id: "label-disks", dryRun: true, summary: "Set and remove labels of several disks atomically", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *body[api.BulkLabelChange]) (list[api.NodeDisk], error) {
 			return newList(s.LabelDisks(ctx, in.Body))
 		})

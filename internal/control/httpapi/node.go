@@ -58,7 +58,7 @@ func (a *API) registerNodeRoutes() {
 		func(ctx context.Context, s Session, in *idBody[api.LabelChange]) (api.Node, error) {
 			return s.LabelNode(ctx, in.ID, in.Body)
 		})
-	handleJSON(a, op{method: patch, path: "/v1/node-labels", id: "label-nodes", summary: "Set and remove labels of several nodes atomically", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: patch, path: "/v1/node-labels", id: "label-nodes", dryRun: true, summary: "Set and remove labels of several nodes atomically", actions: anyOf(api.ActNodeChange)},
 		func(ctx context.Context, s Session, in *body[api.BulkLabelChange]) (list[api.Node], error) {
 			return newList(s.LabelNodes(ctx, in.Body))
 		})

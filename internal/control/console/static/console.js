@@ -25,7 +25,7 @@ function debounce(f) {
 // of an open menu and the content of an element with data-keep.
 Object.assign(Idiomorph.defaults.callbacks, {
   beforeAttributeUpdated(name, element) {
-    if (name === "style") return false;
+    if (name === "style" || name === "open") return false;
     const isInput = element.matches("input:not([type=hidden]), textarea, select");
     if (name === "value") return !isInput;
     return name !== "checked" && name !== "selected";
@@ -136,7 +136,7 @@ async function openDialog(url) {
   dialog.showModal();
   const outcome = await load("GET", url, dialog);
   if (outcome === "merged") {
-    dialog.querySelector(".fields :is(input, select, textarea), footer [data-close]").focus({ preventScroll: true });
+    dialog.querySelector("#dialog-fields :is(input, select, textarea), footer :is(input, [data-close])").focus({ preventScroll: true });
   } else if (outcome !== "canceled") {
     dialog.close();
     showConnection(outcome);
@@ -171,7 +171,9 @@ async function submitDialog() {
       : "The control plane did not confirm the change. It may or may not have been made; check before you retry.";
     document.getElementById("dialog-error").replaceChildren(message);
   } else if (!done) {
-    dialog.querySelector("[aria-invalid], #dialog-impacts input")?.focus();
+    const invalid = dialog.querySelector("[aria-invalid], #dialog-impacts input");
+    invalid?.closest("details")?.setAttribute("open", "");
+    invalid?.focus();
   } else if (done.dataset.location) {
     sessionStorage.setItem("toast", done.dataset.message);
     location.assign(done.dataset.location);

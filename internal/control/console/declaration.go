@@ -1,0 +1,170 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/explain"
+)
+
+// machineConfiguration shows the agent's briefing, drift, the declaration and the grants.
+func machineConfiguration(r *request, m api.MachineDetail, p *page) error {
+	declared, err := r.api.Declaration(r.ctx, m.NodeID)
+	if err != nil && !isAbsent(err) {
+		p.add(notice{Tone: danger, Title: "The declaration cannot be read", Text: sentence(r.console.toProblem(err).Error())})
+	}
+	report, err := r.api.NodeReport(r.ctx, m.NodeID)
+	if err != nil && !isAbsent(err) {
+		return err
+	}
+	last := report.Report
+	switch {
+	case last.Reverted != 0:
+		p.add(notice{Tone: danger, Text: sentence(explain.Reverted(last.Reverted))})
+	case last.Generation < declared.Generation:
+		p.add(notice{Tone: busy, Text: fmt.Sprintf("The agent has not applied generation %d yet.", declared.Generation)})
+	}
+	briefing := card{Title: "Briefing", Buttons: []button{machineButton(r, "node-apply", m.MachineView)}, Body: []component{briefingTable(r, m, declared.Declaration, last)}}
+	if !last.Finished.IsZero() {
+		briefing.Note = fmt.Sprintf("generation %d, applied %s", last.Generation, relativeTime(last.Finished, r.now))
+	}
+	p.add(briefing)
+	own := card{Title: "Own declaration", Note: "in addition to its modules", Buttons: []button{machineButton(r, "node-declare", m.MachineView)},
+		Body: []component{paragraph("Everything on this node comes from modules.")}}
+	if o := declared.Own; o != nil {
+		own.Note, own.Body = "declared "+relativeTime(o.DeclaredAt, r.now)+" by "+o.DeclaredBy, []component{code{Text: formatDeclaration(o.Declaration)}}
+	}
+	grants, err := grantsCard(r, m)
+	p.add(columns{own, driftCard(r, cmp.Or(report.Notable, &last))}, grants)
+	if len(declared.Declaration.Resources) > 0 {
+		p.add(card{Title: "Complete declaration", Note: fmt.Sprintf("generation %d, with secrets shown as hashes", declared.Generation), Body: []component{code{Text: formatDeclaration(declared.Declaration)}}})
+	}
+	return err
+}
+
+// briefingTable lists the resources of an apply report, those with a problem first.
+func briefingTable(r *request, m api.MachineDetail, declared resource.Declaration, report resource.Report) *table {
+	const maxOK = 100
+	t := newTable(empty{Title: "The agent has reported no resources"}, "Resource", "Result", "Detail")
+	lines := report.Briefing().Lines
+	for _, l := range lines {
+		if l.Outcome == resource.OutcomeOK {
+			continue
+		}
+		result := badge(l.Outcome)
+		if l.Outcome != resource.OutcomeFailed {
+			result.Badge = warning
+		}
+		row := t.add(string(l.Ref), mono(l.Ref), result, text(l.Reason).withDetail(formatDifferences(l.Differences)))
+		if l.Outcome == resource.OutcomeKept && declared.Find(l.Ref) != nil {
+			row.withMenu(machineButton(r, "node-resolve", m.MachineView, "ref", string(l.Ref)))
+		}
+	}
+	problems := len(t.Rows)
+	for _, l := range lines {
+		if l.Outcome == resource.OutcomeOK && len(t.Rows) < problems+maxOK {
+			t.add(string(l.Ref), mono(l.Ref), badge(l.Outcome), text(sentenceCase(l.Action)))
+		}
+	}
+	if hidden := len(lines) - len(t.Rows); hidden > 0 {
+		t.Summary = fmt.Sprintf("%d more are OK", hidden)
+	}
+	return t
+}
+
+func formatDifferences(differences []resource.Difference) string {
+	var parts []string
+	for _, d := range differences {
+		parts = append(parts, d.Field+" is "+cmp.Or(d.Is, "unset")+", declared "+cmp.Or(d.Want, "unset"))
+	}
+	return joinNonEmpty(parts...)
+}
+
+func driftCard(r *request, report *resource.Report) card {
+	var drift itemList
+	for _, l := range report.Lines {
+		if l.Drift || l.RecurringDrift {
+			i := item{Tone: warning, Title: mono(l.Ref), Text: joinNonEmpty(formatDifferences(l.Differences), l.Action, l.Reason)}
+			if l.RecurringDrift {
+				i.Tone, i.Title.Detail = danger, "Something on the machine keeps changing it"
+			}
+			drift = append(drift, i)
+		}
+	}
+	if len(drift) == 0 {
+		return newCard("Drift", paragraph("The agent's latest reports show no change made outside muster."))
+	}
+	return card{Title: "Drift", Note: "changed outside muster, found " + relativeTime(report.Finished, r.now), Body: []component{drift}}
+}
+
+// formatDeclaration returns d in the format that "muster node declare" reads.
+func formatDeclaration(d resource.Declaration) string {
+	if d.Generation = 0; d.Resources == nil {
+		d.Resources = []resource.Resource{}
+	}
+	b := new(strings.Builder)
+	e := json.NewEncoder(b)
+	e.SetEscapeHTML(false)
+	e.SetIndent("", "  ")
+	e.Encode(d) // plain data
+	return b.String()
+}
+
+var declarationActions = []machineAction{{
+	action:  action{ID: "node-declare", Label: "Edit declaration", Permission: api.ActDeclare, DryRun: true},
+	Blocker: requireLiveNode,
+	One: func(r *request, d *dialog, m api.MachineDetail) error {
+		current, err := r.api.Declaration(r.ctx, m.NodeID)
+		if err != nil && !isAbsent(err) {
+			return err
+		}
+		was := orZero(current.Own)
+		d.Wide, d.Submit, d.Revision = true, "Save", d.Revision+strconv.FormatInt(was.Generation, 10)
+		d.Text = "Resources that the agent created are removed when they are no longer declared. A hash keeps its secret unchanged."
+		d.Command, d.Done = command("node", "declare", machineArgument(m.MachineView), "FILE"), "Declared "+m.Name
+		next, err := resource.Parse("the declaration", []byte(d.textarea(field{Name: "resources", Label: "Own declaration, in YAML or JSON", Value: formatDeclaration(was.Declaration), Required: true})))
+		if err == nil {
+			err = next.CheckRemote()
+		}
+		if err != nil {
+			d.reject(err.Error())
+		} else if changes := declarationDiff(was.Declaration, next); len(changes) > 0 {
+			d.Preview = []component{changes}
+		}
+		next.Generation = current.Generation
+		d.Run = func(ctx context.Context) error { return errorOf(r.api.Declare(ctx, m.NodeID, next)) }
+		return nil
+	},
+}, {
+	action:  action{ID: "node-resolve", Label: "Resolve conflict", Permission: api.ActDeclare},
+	Blocker: requireLiveNode,
+	One: func(r *request, d *dialog, m api.MachineDetail) error {
+		c := api.ConflictResolution{Ref: resource.Ref(r.query("ref"))}
+		d.Text = string(c.Ref) + " existed before muster managed it, and differs from its declaration."
+		c.Resolve = resource.Resolution(d.choose(field{Name: "resolve", Label: "Resolution", Options: []choice{{"keep", "Keep the machine's version"}, {"take", "Overwrite it with the declared version"}}}))
+		d.Command, d.Done = command("node", "resolve", machineArgument(m.MachineView), orPlaceholder(string(c.Ref), "RESOURCE"), string(c.Resolve)), "Sent the decision to "+m.Name
+		d.Run = func(ctx context.Context) error { return errorOf(r.api.ResolveConflict(ctx, m.NodeID, c)) }
+		return nil
+	},
+}}
+
+func declarationDiff(was, is resource.Declaration) (lines diff) {
+	for _, c := range explain.DeclarationChanges(was.Redacted(), is.Redacted()) {
+		lines = append(lines, cmp.Or(map[string]string{"added": "+", "removed": "-"}[c.Change], "~")+" "+cmp.Or(string(c.Ref), "(declaration)"))
+		for _, f := range c.Fields {
+			for line := range strings.Lines(f.Is) {
+				lines = append(lines, "-   "+f.Field+": "+strings.TrimSuffix(line, "\n"))
+			}
+			for line := range strings.Lines(f.Want) {
+				lines = append(lines, "+   "+f.Field+": "+strings.TrimSuffix(line, "\n"))
+			}
+		}
+	}
+	return lines
+}

@@ -1,0 +1,123 @@
+package console
+
+import (
+	"cmp"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
+)
+
+func machineHardware(r *request, m api.MachineDetail, p *page) error {
+	if m.ServerUUID == "" {
+		p.add(noInventory())
+		return nil
+	}
+	snapshot, _ := strconv.ParseInt(r.query("snapshot"), 10, 64) // 0 selects the newest
+	c, err := r.api.NodeInventory(r.ctx, m.ServerUUID, snapshot)
+	if isAbsent(err) {
+		p.add(noInventory())
+		return nil
+	} else if err != nil {
+		return err
+	}
+	if len(c.Warnings) > 0 {
+		p.add(notice{Tone: warning, Title: "Firmware is older than the minimum", Items: c.Warnings})
+	}
+	h := orZero(c.Hardware)
+	system := properties{
+		{"Model", text(strings.TrimSpace(h.Vendor + " " + h.Product))},
+		{"Serial number", mono(h.Serial)},
+		{"Firmware", text(joinNonEmpty(h.BIOS.Vendor, h.BIOS.Version, h.BIOS.Date))},
+		{"Memory", text(formatMebibytes(h.MemoryMiB))},
+	}
+	for _, cpu := range h.CPUs {
+		system = append(system, property{cmp.Or(cpu.Socket, "Processors"), text(cmp.Or(cpu.Model, "Unknown model")).withDetail(api.Count(cpu.Cores, "core") + ", " + api.Count(cpu.Threads, "thread"))})
+	}
+	history, err := inventoryHistory(r, m, c)
+	if err != nil {
+		return err
+	}
+	nics := newTable(empty{Title: "No adapters were reported"}, "Interface", "MAC address", "Model", "Driver", "Firmware")
+	for _, n := range h.NICs {
+		nics.add("", text(n.Name), mono(n.MAC), text(joinNonEmpty(n.Vendor, n.Part)), text(n.Driver), text(n.Firmware))
+	}
+	disks := newTable(empty{Title: "No disks were reported"}, "Disk", "Model", "Size", "Slot", "Firmware", "Contents")
+	for _, d := range h.Disks {
+		disks.add("", mono(diskName(d.Disk)).withDetail(d.Path), diskModel(d.Disk), text(formatDiskSize(d.Size)), text(d.Slot), text(d.Firmware), text(diskContents(d.Disk, m.ServerUUID)))
+	}
+	p.add(columns{card{Title: "System", Note: "collected " + relativeTime(c.CollectedAt, r.now), Body: []component{system.withoutEmpty()}}, history},
+		newCard("Network adapters", nics), newCard("Disks", disks))
+	if len(h.DIMMs) > 0 {
+		dimms := newTable(empty{}, "Slot", "Size", "Part", "Serial number")
+		for _, d := range h.DIMMs {
+			dimms.add("", text(d.Slot), text(formatMebibytes(d.SizeMiB)), text(joinNonEmpty(d.Vendor, d.Part)), mono(d.Serial))
+		}
+		p.add(newCard("Memory modules", dimms))
+	}
+	return nil
+}
+
+func noInventory() card {
+	return newCard("", empty{Title: "No inventory yet", Text: "A machine reports its hardware once it has booted the enrollment image or runs the agent."})
+}
+
+// inventoryHistory lists the snapshots, and how the shown one differs from the one before.
+func inventoryHistory(r *request, m api.MachineDetail, shown api.Collection) (card, error) {
+	all, err := r.api.NodeInventories(r.ctx, m.ServerUUID)
+	if err != nil {
+		return card{}, err
+	}
+	var list steps
+	var changes diff
+	for i, c := range all {
+		number := strconv.FormatInt(c.Number, 10)
+		s := step{Title: link("Snapshot "+number, r.changeQuery("snapshot", number)).withDetail("source: " + string(c.Source)), Aside: at(c.CollectedAt)}
+		if c.Number == shown.Number {
+			s.Tone, s.Title.Href = busy, ""
+		}
+		list = append(list, s)
+		if c.Number != shown.Number || i+1 == len(all) {
+			continue
+		}
+		d, err := r.api.DiffInventory(r.ctx, m.ServerUUID, all[i+1].Number, c.Number)
+		if err != nil {
+			return card{}, err
+		}
+		for _, x := range d.Changes {
+			line := cmp.Or(map[string]string{"added": "+", "removed": "-"}[x.Change], "~") + " " + x.Part + " " + x.Name
+			if x.From != "" || x.To != "" {
+				line += ": " + strings.TrimSpace(x.Field+" "+cmp.Or(x.From, "(none)")) + " → " + cmp.Or(x.To, "(none)")
+			}
+			changes = append(changes, line)
+		}
+	}
+	c := newCard("History", list)
+	if len(changes) > 0 {
+		c.Body = append(c.Body, changes)
+	}
+	return c, nil
+}
+
+// diskName returns what is printed on a disk's label.
+func diskName(d api.Disk) string { return cmp.Or(strings.TrimSpace(d.Serial), d.WWN, d.Path) }
+
+func diskModel(d api.Disk) value {
+	return text(strings.TrimSpace(d.Vendor + " " + d.Model)).withDetail(diskKind(d))
+}
+
+func diskKind(d api.Disk) string {
+	switch {
+	case d.SSD:
+		return strings.TrimSpace(d.Transport + " SSD")
+	case d.Transport == "virtio": // a virtual disk does not reveal its backing storage
+		return d.Transport
+	}
+	return strings.TrimSpace(d.Transport + " HDD")
+}
+
+// diskContents describes the data on a disk of the given machine, or returns "".
+func diskContents(d api.Disk, serverUUID string) string {
+	return explain.DiskContents(d.Contents, serverUUID)
+}

@@ -1,0 +1,225 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+)
+
+// machineTab returns the page for one tab of a machine. body adds the tab's content.
+func machineTab(body func(r *request, m api.MachineDetail, p *page) error) pageFunc {
+	return func(r *request) (*page, error) {
+		m, err := r.api.MachineView(r.ctx, r.PathValue("ref"))
+		if err != nil {
+			return nil, err
+		}
+		p := &page{Parent: link("Machines", "/machines"), Title: m.Name, Status: []value{machineStatus(m.MachineView)},
+			Subtitle: joinNonEmpty(machineModel(m.MachineView), prefixed("serial ", m.Serial), prefixed("rack ", m.Rack))}
+		if isLiveNode(m.MachineView) && !m.Connected {
+			p.Status = append(p.Status, badge("disconnected"))
+		}
+		p.Buttons, p.Menu = machineButtons(r, m.MachineView)
+		base := href("/machines", r.PathValue("ref"))
+		tabs := []string{"Summary", base, "Hardware", base + "/hardware", "Disks", base + "/disks", "Network boot", base + "/network"}
+		if orZero(m.RegistrationRecord).SetupEpoch > 0 {
+			tabs = append(tabs, "Setup", base+"/setup")
+		}
+		if m.NodeID != "" {
+			tabs = append(tabs, "Configuration", base+"/configuration", "Logs", base+"/logs")
+		}
+		p.Tabs = r.tabs(append(tabs, "Lifecycles", base+"/lifecycles", "Timeline", base+"/timeline")...)
+		return p, body(r, m, p)
+	}
+}
+
+func machineModel(m api.MachineView) string { return strings.TrimSpace(m.Vendor + " " + m.Product) }
+
+// prefixed returns prefix+s, or "" if s is empty.
+func prefixed(prefix, s string) string {
+	if s == "" {
+		return ""
+	}
+	return prefix + s
+}
+
+func isLiveNode(m api.MachineView) bool {
+	return m.NodeID != "" && m.NodeState != api.NodeDecommissioned
+}
+
+func machineSummary(r *request, m api.MachineDetail, p *page) error {
+	var node api.NodeDetail
+	if m.NodeID != "" {
+		var err error
+		if node, err = r.api.Node(r.ctx, m.NodeID); err != nil {
+			return err
+		}
+	}
+	p.add(machineNotices(r, m, node)...)
+	identity := card{Title: "Identity", Body: []component{identityProperties(m)}, Buttons: []button{machineButton(r, "machine-note", m.MachineView)}}
+	if !isLiveNode(m.MachineView) {
+		p.add(columns{identity, newCard("Lifecycle", registrationDiagram(m.MachineView))})
+		return nil
+	}
+	identity.Buttons = append(identity.Buttons, machineButton(r, "node-label", m.MachineView))
+	placements, err := placementTable(r, api.PlacementFilter{Node: m.NodeID})
+	if err != nil {
+		return err
+	}
+	p.add(columns{identity, stack{newCard("Agent", agentProperties(m, node))}}, newCard("Placements", placements))
+	if len(node.Claims) > 0 {
+		t := newTable(empty{}, "Holder", "Reason")
+		for _, c := range node.Claims {
+			t.add(c.ID, text(c.Holder), text(c.Reason))
+		}
+		p.add(card{Title: "Workload claims", Note: "other schedulers' work, which a drain waits for", More: link("All claims", withQuery("/placements/claims", "node", m.NodeID)), Body: []component{t}})
+	}
+	if len(node.Foreign) > 0 {
+		p.add(newCard("Workloads that muster does not manage", foreignTable(node)).withButtons(machineButton(r, "node-acknowledge-foreign", m.MachineView)))
+	}
+	return nil
+}
+
+func foreignTable(node api.NodeDetail) *table {
+	t := newTable(empty{Title: "The agent reports no such workloads"}, "Name", "Kind", "Loss acknowledged by")
+	for _, f := range node.Foreign {
+		t.add("", text(f.Name), text(f.Kind), text(f.AcknowledgedBy))
+	}
+	return t
+}
+
+// machineNotices returns what an operator should read first.
+func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notices []component) {
+	for _, a := range m.AttentionItems {
+		i := attentionItem(r, a)
+		n := notice{Tone: i.Tone, Text: i.Text, Buttons: i.Buttons}
+		if a.Object.Kind != api.RefMachine && a.Object.Kind != api.RefNode {
+			n.Title = i.Title.Text
+		}
+		if a.Kind == api.AttentionAwaitingApproval {
+			n.Buttons = nil // the page's main button
+		}
+		notices = append(notices, n)
+	}
+	if m.Registration == api.SettingUp {
+		notices = append(notices, notice{Tone: busy, Text: "Setup is running.", Buttons: []button{linkButton("View progress", href("/machines", m.ID, "setup"))}})
+	}
+	if x := cmp.Or(node.Expunged, orZero(m.RegistrationRecord).Tombstone); x != nil {
+		n := notice{Tone: danger, Title: "Expunged " + relativeTime(x.At, r.now) + " by " + x.By, Text: sentence(x.Reason)}
+		if !x.PowerVerified {
+			n.Items = append(n.Items, "Power-off was not verified, so its workloads may still be running.")
+		}
+		for _, b := range x.Booters {
+			if !b.Confirmed {
+				n.Items = append(n.Items, "Booter "+b.Booter+" has not received the change.")
+			}
+		}
+		notices = append(notices, n)
+	}
+	if node.ForceReason != "" && node.State != api.NodeDecommissioned {
+		notices = append(notices, notice{Tone: warning, Title: "This node ignores the disruption budget until its policy changes", Text: node.ForceReason})
+	}
+	if problem := node.ImageProblem(); problem != "" {
+		notices = append(notices, notice{Tone: warning, Text: sentence(problem)})
+	}
+	for _, c := range node.Commands {
+		notices = append(notices, notice{Tone: busy, Text: fmt.Sprintf("%s asked the agent to %s %s. It has not finished.", c.RequestedBy, c.Kind.Describe(), relativeTime(c.RequestedAt, r.now))})
+	}
+	if note := cmp.Or(node.Note, orZero(m.Identity).Note); note != "" {
+		notices = append(notices, notice{Tone: neutral, Title: "Note", Text: note})
+	}
+	return notices
+}
+
+func identityProperties(m api.MachineDetail) properties {
+	var hardware []string
+	if m.CPUs > 0 {
+		hardware = append(hardware, api.Count(m.CPUs, "CPU"), formatMebibytes(m.MemoryMiB))
+	}
+	if m.DiskCount > 0 {
+		hardware = append(hardware, formatDiskSize(m.DiskBytes)+" on "+api.Count(m.DiskCount, "disk"))
+	}
+	registration := orZero(m.RegistrationRecord)
+	incumbent := orZero(m.Identity).Incumbent
+	return properties{
+		{"Model", text(machineModel(m.MachineView))},
+		{"Serial number", mono(m.Serial)},
+		{"UUID", mono(m.UUID)},
+		{"Conflicts with", mono(incumbent).linkedTo(href("/machines", incumbent))},
+		{"Node ID", mono(m.NodeID)},
+		{"Hardware", text(joinNonEmpty(hardware...))},
+		{"Address", mono(m.Address)},
+		{"MAC addresses", mono(strings.Join(m.MACs, "\n"))},
+		{"Assigned image", link(m.Image, href("/images", m.Image))},
+		{"Labels", labelChips(m.Labels)},
+		{"Enrolled by", text(stateLabel(registration.EnrollmentMethod))},
+		{"First seen", at(registration.RegisteredAt)},
+		{"Last seen", at(m.LastSeen)},
+	}.withoutEmpty()
+}
+
+func agentProperties(m api.MachineDetail, node api.NodeDetail) properties {
+	connection := badge("connected")
+	switch {
+	case node.Link == nil:
+		return properties{{"Connection", text("Never connected")}}
+	case !m.Connected:
+		connection = badge("disconnected").withDetail("since " + node.Link.LastLinked.UTC().Format(time.DateTime) + " UTC")
+	}
+	var reserved []string
+	if c := node.Reservoir; c.CPUMillis > 0 || c.MemoryMiB > 0 || c.DiskMiB > 0 {
+		reserved = []string{formatCPUMillis(c.CPUMillis) + " CPUs", formatMebibytes(c.MemoryMiB) + " of memory", formatMebibytes(c.DiskMiB) + " of pool space"}
+	}
+	return properties{
+		{"Connection", connection},
+		{"Version", text(node.Link.Version)},
+		{"Running image", link(m.RunningImage, href("/images", m.RunningImage))},
+		{"Declaration", link("Generation "+strconv.FormatInt(node.Link.CurrentGeneration, 10), href("/machines", m.ID, "configuration"))},
+		{"Reserved capacity", text(joinNonEmpty(reserved...))},
+	}.withoutEmpty()
+}
+
+// machineTimeline merges the audit entries of the machine's records, newest first.
+func machineTimeline(r *request, m api.MachineDetail, p *page) error {
+	subjects := []string{prefixed("registration/", m.ServerUUID), prefixed("node/", m.NodeID), prefixed("machine/", m.MachineID)}
+	for _, b := range m.Boots {
+		subjects = append(subjects, "boot-record/"+b.MAC)
+	}
+	var entries []api.AuditEntry
+	more := false
+	for _, subject := range slices.DeleteFunc(subjects, func(s string) bool { return s == "" }) {
+		found, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: r.paging(), Subject: subject, NewestFirst: true})
+		if err != nil {
+			return err
+		}
+		entries, more = append(entries, found.Items...), more || found.Next != ""
+	}
+	slices.SortFunc(entries, func(a, b api.AuditEntry) int { return cmp.Compare(b.Seq, a.Seq) })
+	next := ""
+	if more = more || len(entries) > pageSize; more && len(entries) > 0 {
+		entries = entries[:min(len(entries), pageSize)]
+		next = strconv.FormatInt(entries[len(entries)-1].Seq, 10)
+	}
+	if len(entries) == 0 {
+		p.add(newCard("", empty{Title: "Nothing has happened to this machine yet"}))
+		return nil
+	}
+	var timeline steps
+	for _, e := range entries {
+		timeline = append(timeline, step{Tone: auditTone(e), Title: text(stateLabel(e.Action)).withDetail(auditSummary(e)), Aside: at(e.At).withDetail(auditActor(e, m.NodeID))})
+	}
+	p.add(newCard("", timeline, pager{new(table).paginate(r, next)}))
+	return nil
+}
+
+// auditActor names who made a change, without repeating the ID of the node that is shown.
+func auditActor(e api.AuditEntry, nodeID string) string {
+	if e.Actor == "node:"+nodeID {
+		return "its agent"
+	}
+	return strings.TrimPrefix(e.Actor, "operator:")
+}

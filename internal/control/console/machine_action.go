@@ -1,0 +1,295 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// A machineAction is an action on the machines that the parameter "id" names. It has either
+// One or, if it can be applied to a selection, Many.
+type machineAction struct {
+	action
+	// Blocker returns why a machine cannot take the action, or "".
+	Blocker func(m api.MachineView) string
+	One     func(r *request, d *dialog, m api.MachineDetail) error
+	Many    func(r *request, d *dialog, machines []api.MachineDetail) error
+}
+
+func allMachineActions() []*action {
+	var actions []*action
+	for _, m := range slices.Concat([]machineAction{approveSetupAction}, identityActions, registrationActions, nodeActions, declarationActions, grantActions) {
+		a := m.action
+		a.Build, a.machineBlocker = m.build, m.Blocker
+		actions = append(actions, &a)
+	}
+	return actions
+}
+
+// build loads the machines, and says which of them cannot take the action.
+func (a machineAction) build(r *request, d *dialog) error {
+	ids := slices.Compact(slices.Sorted(slices.Values(r.params("id"))))
+	if len(ids) == 0 || len(ids) > pageSize || len(ids) > 1 && a.Many == nil {
+		return api.Problemf(api.CodeInvalid, "this action cannot be applied to %s", api.Count(len(ids), "machine"))
+	}
+	var machines []api.MachineDetail
+	var names, skipped []string
+	for _, id := range ids {
+		m, err := r.api.MachineView(r.ctx, id)
+		if err != nil {
+			return err
+		}
+		if reason := a.Blocker(m.MachineView); reason == "" {
+			machines, names = append(machines, m), append(names, m.Name)
+		} else if len(ids) > 1 {
+			skipped = append(skipped, m.Name+": "+reason)
+		} else {
+			d.Subject, d.Blocked = m.Name, reason
+			return nil
+		}
+	}
+	slices.SortFunc(machines, func(a, b api.MachineDetail) int { return cmp.Compare(a.Name, b.Name) })
+	// The action must apply to exactly the records that the dialog showed.
+	for _, m := range machines {
+		d.Revision += m.ServerUUID + " " + m.NodeID + " " + m.MachineID + "\n"
+	}
+	if len(ids) > 1 {
+		d.Subject = api.Count(len(machines), "machine")
+		if len(machines) > 0 {
+			d.Details = append(d.Details, chips(slices.Sorted(slices.Values(names))...))
+		}
+	} else if d.Subject = names[0]; a.Destructive {
+		d.Details = append(d.Details, machineFacts(machines[0].MachineView))
+	}
+	if slices.Sort(skipped); len(skipped) > 0 {
+		d.Details = append(d.Details, notice{Tone: warning, Title: fmt.Sprintf("%d of the %d selected machines will be skipped", len(skipped), len(ids)), Items: skipped})
+	}
+	switch {
+	case len(machines) == 0:
+		d.Blocked = "None of the selected machines can take this action."
+		return nil
+	case a.Many != nil:
+		return a.Many(r, d, machines)
+	}
+	return a.One(r, d, machines[0])
+}
+
+// machineFacts shows what an operator can check against the machine's label and position.
+func machineFacts(m api.MachineView) facts {
+	return facts(properties{{"Model", text(machineModel(m))}, {"Serial number", mono(m.Serial)}, {"Rack", text(m.Rack)}, {"MAC address", mono(m.MAC)}}.withoutEmpty())
+}
+
+// confirmMachine makes the operator type the machine's serial number, or its UUID if it has
+// none.
+func confirmMachine(d *dialog, m api.MachineView) string {
+	if m.Serial == "" {
+		return d.confirmation("UUID", m.UUID)
+	}
+	return d.confirmation("serial number", m.Serial)
+}
+
+// machineArgument returns a name for m on a command line. A machine chooses its own name,
+// so one that could be mistaken for a flag is replaced by the UUID.
+func machineArgument(m api.MachineView) string {
+	if api.ValidStamp(m.Name) && m.Name[0] != '-' {
+		return m.Name
+	}
+	return cmp.Or(m.ServerUUID, m.ID)
+}
+
+// runForEach sets d.Run to call request for each machine. With several machines, a failure
+// does not stop the others, and the dialog lists the failures afterwards. done is a verb
+// in the past tense.
+func runForEach(d *dialog, machines []api.MachineDetail, done string, request func(context.Context, api.MachineDetail) error) {
+	d.Done = done + " " + d.Subject
+	d.Run = func(ctx context.Context) error {
+		if len(machines) == 1 {
+			return request(ctx, machines[0])
+		}
+		if api.IsDryRun(ctx) {
+			return api.ErrDryRun
+		}
+		var failures []string
+		for _, m := range machines {
+			if err := request(ctx, m); err != nil {
+				failures = append(failures, m.Name+": "+d.request.console.toProblem(err).Error())
+			}
+		}
+		if len(failures) > 0 {
+			d.Done = fmt.Sprintf("%s %d of %d machines", done, len(machines)-len(failures), len(machines))
+			d.Result = []component{notice{Tone: danger, Title: d.Done + ". These failed:", Items: failures}}
+		}
+		return nil
+	}
+}
+
+// commandForEach returns one command line per machine, with the machine after verb.
+func commandForEach(machines []api.MachineDetail, verb string, args ...string) string {
+	var lines []string
+	for _, m := range machines {
+		lines = append(lines, command(slices.Concat(strings.Fields(verb), []string{machineArgument(m.MachineView)}, args)...))
+	}
+	return strings.Join(lines, "\n")
+}
+
+// machineButton returns the button of a machineAction, disabled if m cannot take it.
+func machineButton(r *request, actionID string, m api.MachineView, params ...string) button {
+	return r.button(actionID, append(params, "id", m.ID)...).disabledFor(r.console.actions[actionID].machineBlocker(m))
+}
+
+func machineButtonsFor(r *request, m api.MachineView, actionIDs ...string) (buttons []button) {
+	for _, id := range actionIDs {
+		buttons = append(buttons, machineButton(r, id, m))
+	}
+	return buttons
+}
+
+// nextMachineActions returns the actions that an operator most likely wants.
+func nextMachineActions(m api.MachineView) []string {
+	switch {
+	case m.MachineState == api.MachineConflict:
+		return []string{"machine-accept", "machine-separate", "machine-move-nic", "machine-forget"}
+	case m.Expunged:
+		return []string{"readmit"}
+	case m.Registration == api.Pending:
+		return []string{"approve-machine"}
+	case m.Registration == api.AwaitingSetup:
+		return []string{"approve-setup"}
+	case m.Registration == api.SettingUp:
+		return []string{"cancel-setup"}
+	case !isLiveNode(m):
+		return nil
+	case m.NodePolicy == api.PolicyInService:
+		return []string{"node-drain", "node-reboot"}
+	case m.NodePolicy == api.PolicyNoProvision:
+		return []string{"node-resume", "node-drain", "node-reboot"}
+	}
+	return []string{"node-resume", "node-reboot"}
+}
+
+// machineButtons returns the buttons and the menu of a machine's page.
+func machineButtons(r *request, m api.MachineView) (buttons, menu []button) {
+	next := nextMachineActions(m)
+	buttons = machineButtonsFor(r, m, next...)
+	if len(next) == 1 && strings.HasPrefix(next[0], "approve-") {
+		buttons[0] = buttons[0].primary()
+	}
+	var others []string
+	if isLiveNode(m) {
+		others = []string{"node-cordon", "node-reservoir", "node-rekey", "root-password", "node-force-reboot", "node-remove", "node-retire", "node-expunge"}
+	}
+	if m.ServerUUID != "" {
+		others = append(others, "registration-disable", "factory-reset", "registration-delete")
+	}
+	return buttons, append([]button{machineButton(r, "machine-explain", m)}, machineButtonsFor(r, m, others...)...)
+}
+
+func machineRowMenu(r *request, m api.MachineView) []button {
+	actions := nextMachineActions(m)
+	if isLiveNode(m) {
+		actions = append(actions, "node-label")
+	}
+	return machineButtonsFor(r, m, append(actions, "machine-explain")...)
+}
+
+// registrationAccepts returns a Blocker that asks the transition table.
+func registrationAccepts(e api.Event) func(api.MachineView) string {
+	return func(m api.MachineView) string {
+		switch {
+		case m.ServerUUID == "":
+			return "The machine has not registered."
+		case !lifecycle.Accepts(e, m.Registration):
+			return "Not possible while its registration is " + strings.ToLower(stateLabel(m.Registration)) + "."
+		}
+		return ""
+	}
+}
+
+// nodeAccepts is like registrationAccepts, for an event that changes a node's policy.
+func nodeAccepts(e api.Event) func(api.MachineView) string {
+	return func(m api.MachineView) string {
+		reason := requireLiveNode(m)
+		if reason == "" && !lifecycle.Accepts(e, m.NodePolicy) {
+			return "The node is " + strings.ToLower(machineStatusLabel(m.Status)) + "."
+		}
+		return reason
+	}
+}
+
+func requireLiveNode(m api.MachineView) string {
+	if !isLiveNode(m) {
+		return "The machine is not in the fleet."
+	}
+	return ""
+}
+
+var identityActions = []machineAction{
+	conflictAction("machine-accept", "Accept as the same machine", lifecycle.Accept, "This is the known machine, with changed hardware. It takes over the registration."),
+	conflictAction("machine-separate", "Treat as a different machine", lifecycle.Separate, "This is a different machine. It gets its own UUID."),
+	conflictAction("machine-move-nic", "Move the NIC here", lifecycle.MoveNIC, "The network adapter has moved from the other machine to this one."),
+	conflictAction("machine-forget", "Forget", lifecycle.Forget, "The entry is deleted until the machine registers again."),
+	{
+		action: action{ID: "machine-note", Label: "Edit note", Permission: api.ActMachineChange},
+		Blocker: func(m api.MachineView) string {
+			if m.MachineID == "" && !isLiveNode(m) {
+				return "The machine has not registered."
+			}
+			return ""
+		},
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			note := api.Note{Note: strings.TrimSpace(d.textarea(field{Name: "note", Label: "Note", Value: cmp.Or(orZero(m.Node).Note, orZero(m.Identity).Note), Help: "For other operators. It has no effect on the machine."}))}
+			noun := "machine"
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.NoteMachine(ctx, m.MachineID, note)) }
+			if isLiveNode(m.MachineView) {
+				noun = "node"
+				d.Run = func(ctx context.Context) error { return errorOf(r.api.NoteNode(ctx, m.NodeID, note)) }
+			}
+			d.Submit, d.Done, d.Command = "Save", "Saved the note", command(noun, "note", machineArgument(m.MachineView), "--clear")
+			if note.Note != "" {
+				d.Command = command(noun, "note", machineArgument(m.MachineView), "--", note.Note)
+			}
+			return nil
+		},
+	}, {
+		action: action{ID: "machine-explain", Label: "Explain", Permission: api.ActMachineRead},
+		Blocker: func(m api.MachineView) string {
+			if m.ServerUUID == "" && m.MachineID == "" && m.ExpectedID == "" {
+				return "The machine has only asked to boot. See its Network boot tab."
+			}
+			return ""
+		},
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			kind, id := api.SubjectMachine, cmp.Or(m.ServerUUID, m.MachineID, m.ExpectedID)
+			if isLiveNode(m.MachineView) {
+				kind, id = api.SubjectNode, m.NodeID
+			}
+			e, err := r.api.Explain(r.ctx, kind, id)
+			d.ReadOnly, d.Wide, d.Details, d.Command = true, true, []component{explanationItems(e)}, command("explain", string(kind), id)
+			return err
+		},
+	},
+}
+
+func conflictAction(id, label string, e api.Event, effect string) machineAction {
+	return machineAction{
+		action: action{ID: id, Label: label, Permission: api.ActMachineChange, DryRun: true, Destructive: e == lifecycle.Forget},
+		Blocker: func(m api.MachineView) string {
+			if !slices.ContainsFunc(m.ConflictActions, func(a string) bool { return strings.ReplaceAll(a, "-", "_") == string(e) }) {
+				return "This does not resolve this kind of conflict."
+			}
+			return ""
+		},
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Text, d.Done, d.Location = effect, "Resolved the conflict", "/machines"
+			d.Details = []component{machineFacts(m.MachineView), notice{Tone: warning, Text: sentence(orZero(m.Identity).Reason)}}
+			d.Command = command("machine", strings.TrimPrefix(id, "machine-"), m.MachineID)
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionMachine(ctx, m.MachineID, e)) }
+			return nil
+		},
+	}
+}

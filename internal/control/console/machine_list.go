@@ -1,0 +1,140 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// rackPageSize keeps the rack view below 100 kB.
+const rackPageSize = 480
+
+func machinesPage(r *request) (*page, error) {
+	racks := r.query("view") == "racks"
+	sort := cmp.Or(r.query("sort"), string(api.SortByName))
+	f := api.MachineViewFilter{
+		Search: r.query("search"), Status: api.MachineStatus(r.query("status")), Selector: r.query("selector"), NeedsAttention: r.query("attention") != "",
+		Sort: api.MachineSort(strings.TrimPrefix(sort, "-")), Descending: strings.HasPrefix(sort, "-"),
+	}
+	f.After, f.Limit = r.query(cursorParam), pageSize
+	if racks {
+		f.Sort, f.Descending, f.Limit = api.SortByRack, false, rackPageSize
+	}
+	found, err := r.api.MachineViews(r.ctx, f)
+	p := &page{Title: "Machines", Buttons: []button{linkButton("Add machines", "/enrollment")}}
+	p.add(machineFilters(r, found.Counts, racks))
+	if err != nil {
+		return p, err
+	}
+	t := newTable(r.emptyUnlessFiltered(noMachines(), "search", "status", "selector", "attention"),
+		"Machine", "Status", "Rack", "Address", "CPUs", "Memory", "Disks", "Placements", "Last seen").paginate(r, found.Next)
+	if found.Total > 0 {
+		t.Summary = joinNonEmpty(fmt.Sprintf("%d of %s", len(found.Items), api.Count(found.Total, "machine")), r.stalenessNote(found.AsOf))
+	}
+	if racks && len(found.Items) > 0 {
+		return p.add(newRackView(found.Items, t)), nil
+	}
+	t.sortable(r, sort, map[string]string{"Machine": "name", "Status": "status", "Rack": "rack", "CPUs": "cpus", "Memory": "memory", "Last seen": "last_seen"})
+	t.Bulk = []button{r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"), r.button("node-reboot"), r.button("node-label")}
+	for _, m := range found.Items {
+		name := link(m.Name, href("/machines", m.ID)).withDetail(m.Product)
+		if m.Serial != m.Name {
+			name.Detail = cmp.Or(m.Serial, m.Product)
+		}
+		status := machineStatus(m)
+		if m.Attention != nil && m.Attention.Kind != api.AttentionAwaitingApproval && m.Attention.Kind != api.AttentionSetupFailed {
+			status.Warning = stateLabel(m.Attention.Kind)
+		}
+		var cpus, memory, disks, placements value
+		if m.CPUs > 0 {
+			cpus, memory = number(m.CPUs), text(formatMebibytes(m.MemoryMiB))
+		}
+		if m.DiskCount > 0 {
+			disks = text(formatDiskSize(m.DiskBytes)).withDetail(api.Count(m.DiskCount, "disk"))
+		}
+		if m.Placements > 0 {
+			placements = textf("%d of %d healthy", m.HealthyPlacements, m.Placements)
+		}
+		t.add(m.ID, name, status, text(m.Rack), mono(m.Address), cpus, memory, disks, placements, at(m.LastSeen)).withMenu(machineRowMenu(r, m)...)
+	}
+	return p.add(newCard("", t)), nil
+}
+
+func noMachines() empty {
+	return empty{Title: "No machines yet", Text: "A machine appears here when it boots from the network or its agent enrolls.", Buttons: []button{linkButton("Add machines", "/enrollment").primary()}}
+}
+
+func machineFilters(r *request, counts map[string]int, racks bool) filters {
+	var statuses []choice
+	for _, s := range api.MachineStatuses {
+		if n := counts[string(s)]; n > 0 || r.query("status") == string(s) {
+			statuses = append(statuses, choice{string(s), fmt.Sprintf("%s (%d)", machineStatusLabel(s), n)})
+		}
+	}
+	f := r.filters(
+		field{Name: "search", Label: "Search", Placeholder: "Name, serial, UUID or address"},
+		field{Name: "selector", Label: "Labels", Placeholder: "Labels, such as rack=r1"},
+		field{Name: "status", Label: "Status", Placeholder: "Any status", Options: statuses, Kind: "select"},
+		field{Name: "attention", Label: "Attention", Placeholder: "Any condition", Options: []choice{{"true", "Needs attention"}}},
+	)
+	f.Views = []tab{{"List", r.changeQuery("view", ""), !racks}, {"Racks", r.changeQuery("view", "racks"), racks}}
+	return f
+}
+
+// machineStatusLabel names a status. Policies are named by the activity that they cause.
+func machineStatusLabel[S ~string](s S) string {
+	switch string(s) {
+	case string(api.PolicyNoProvision):
+		return "Cordoned"
+	case string(api.PolicyQuiesce):
+		return "Draining"
+	case string(api.NodeQuiesced):
+		return "Drained"
+	case string(api.PolicyGracefulRemove):
+		return "Removing"
+	case string(api.Pending):
+		return "Awaiting approval"
+	}
+	return stateLabel(s)
+}
+
+func machineStatus(m api.MachineView) value {
+	return value{Text: machineStatusLabel(m.Status), Badge: toneOf(m.Status)}
+}
+
+// A rackView shows machines in one column per rack, colored by status.
+type rackView struct {
+	Racks []rack
+	Pager *table
+}
+
+func (rackView) template() string { return "racks" }
+
+type rack struct {
+	Name  string
+	Units []rackUnit
+}
+
+type rackUnit struct {
+	ID, Name, Status string
+	Tone             tone
+}
+
+// newRackView groups machines, which must be sorted by rack.
+func newRackView(machines []api.MachineView, pager *table) rackView {
+	v := rackView{Pager: pager}
+	for i, m := range machines {
+		if i == 0 || m.Rack != machines[i-1].Rack {
+			v.Racks = append(v.Racks, rack{Name: m.Rack})
+		}
+		u := rackUnit{m.ID, m.Name, machineStatusLabel(m.Status), toneOf(m.Status)}
+		if a := m.Attention; a != nil && a.Severity != api.SeverityInfo {
+			u.Status, u.Tone = stateLabel(a.Kind), danger
+		}
+		last := &v.Racks[len(v.Racks)-1]
+		last.Units = append(last.Units, u)
+	}
+	return v
+}

@@ -1,0 +1,224 @@
+package console
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var nodeActions = []machineAction{
+	nodeTransition("node-cordon", "Cordon", "cordon", lifecycle.NoProvision, "Cordoned", "No new work is placed there. Existing placements keep running."),
+	nodeTransition("node-resume", "Return to service", "uncordon", lifecycle.Resume, "Returned to service:", "This cancels a cordon, a drain or an unfinished removal."),
+	{
+		action:  action{ID: "node-drain", Label: "Drain", Permission: api.ActNodeChange, DryRun: true},
+		Blocker: nodeAccepts(lifecycle.Quiesce),
+		Many: func(r *request, d *dialog, machines []api.MachineDetail) error {
+			d.Text = "Placements that can move are moved, and the rest are stopped, as fast as the disruption budget allows."
+			o := overrideFields(d)
+			d.Command = commandForEach(machines, "node drain", toggle("force", o.Force), option("reason", o.Reason))
+			runForEach(d, machines, "Started to drain", func(ctx context.Context, m api.MachineDetail) error {
+				return errorOf(r.api.DrainNode(ctx, m.NodeID, o))
+			})
+			if len(machines) > 1 {
+				return nil
+			}
+			return showWhatIf(r, d, api.WhatIf{Event: lifecycle.Quiesce, Node: machines[0].NodeID, Force: o.Force})
+		},
+	}, {
+		action:  action{ID: "node-reboot", Label: "Reboot", Permission: api.ActNodeChange, DryRun: true},
+		Blocker: requireLiveNode,
+		Many:    buildReboot,
+	}, {
+		action:  action{ID: "node-force-reboot", Label: "Reboot without draining", Permission: api.ActNodeChange, Destructive: true, DryRun: true},
+		Blocker: requireLiveNode,
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Text, d.Submit = "The node reboots at once, regardless of the disruption budget. The override is recorded in the audit log.", "Reboot now"
+			reason := d.text(field{Name: "reason", Label: "Reason"})
+			d.Command, d.Done = command("node", "reboot", machineArgument(m.MachineView), "--now", option("reason", reason)), "Asked "+m.Name+" to reboot"
+			d.Run = func(ctx context.Context) error {
+				return errorOf(r.api.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{m.NodeID}, Reason: reason, Confirm: d.confirmedModules(ctx)}))
+			}
+			return nil
+		},
+	}, {
+		action:  action{ID: "node-label", Label: "Edit labels", Permission: api.ActNodeChange, DryRun: true},
+		Blocker: requireLiveNode,
+		Many: func(r *request, d *dialog, machines []api.MachineDetail) error {
+			d.Text, d.Submit, d.Done = "Modules select nodes and spread replicas by label, so a change can move or end placements.", "Save", "Changed the labels of "+d.Subject
+			if labels := machines[0].Labels; len(machines) == 1 && len(labels) > 0 {
+				d.Details = append(d.Details, labelChips(labels))
+			}
+			change, args := d.labelChange()
+			if len(args) == 0 {
+				args = []string{"KEY=VALUE"}
+			}
+			d.Command = commandForEach(machines, "node label", args...)
+			d.Run = func(ctx context.Context) error {
+				change.Confirm = d.confirmedModules(ctx)
+				return errorOf(r.api.LabelNodes(ctx, api.BulkLabelChange{IDs: nodeIDs(machines), LabelChange: change}))
+			}
+			return nil
+		},
+	}, {
+		action:  action{ID: "node-reservoir", Label: "Reserve capacity", Permission: api.ActNodeChange},
+		Blocker: requireLiveNode,
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Text, d.Submit, d.Done = "The planner does not allocate reserved capacity. Existing placements stay.", "Save", "Changed the reserved capacity of "+m.Name
+			args := []string{"node", "reservoir", machineArgument(m.MachineView)}
+			amount := func(name, label string, current int64) int64 {
+				n := d.number(field{Name: name, Label: label, Value: strconv.FormatInt(current, 10)})
+				if n > 0 {
+					args = append(args, option(strings.ReplaceAll(name, "_", "-"), strconv.Itoa(n)))
+				}
+				return int64(n)
+			}
+			was := orZero(m.Node).Reservoir
+			c := module.Capacity{CPUMillis: amount("cpu_millis", "CPU, in thousandths of a processor", was.CPUMillis), MemoryMiB: amount("memory_mib", "Memory, in MiB", was.MemoryMiB), DiskMiB: amount("disk_mib", "Pool space, in MiB", was.DiskMiB)}
+			d.Command = command(append(args, toggle("clear", c == module.Capacity{}))...)
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.SetReservoir(ctx, m.NodeID, c)) }
+			return nil
+		},
+	},
+	agentCommand("node-rekey", "Replace credentials", api.CommandRekey, "node rekey", "The agent generates a new key pair and obtains a new certificate. The old credentials stay valid until the new ones are first used."),
+	agentCommand("node-apply", "Apply now", api.CommandReportNow, "node report --now", "The agent applies its declaration again and reports the result."),
+	{
+		action:  action{ID: "node-acknowledge-foreign", Label: "Acknowledge their loss", Permission: api.ActNodeChange, Destructive: true},
+		Blocker: requireLiveNode,
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			node, err := r.api.Node(r.ctx, m.NodeID)
+			d.Title, d.Text = "Acknowledge workloads on", "A factory reset is refused until you accept that these workloads may be lost. Nothing is stopped now."
+			d.Details, d.Submit, d.Done = append(d.Details, foreignTable(node)), "Acknowledge", "Acknowledged the workloads on "+m.Name
+			d.Command = command("node", "acknowledge-foreign", machineArgument(m.MachineView))
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.AcknowledgeForeign(ctx, m.NodeID)) }
+			return err
+		},
+	}, {
+		action:  action{ID: "node-remove", Label: "Remove from the fleet", Permission: api.ActNodeChange, Destructive: true, DryRun: true},
+		Blocker: nodeAccepts(lifecycle.GracefulRemove),
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Title, d.Text = "Remove", "The node is drained. Once it is empty, it and its disks are decommissioned and its key is revoked. Until then, you can return it to service. No data is erased."
+			// Only needed for the warning, and many nodes have no declaration.
+			if own, _ := r.api.Declaration(r.ctx, m.NodeID); len(own.OwnResources()) > 0 {
+				d.Details = append(d.Details, notice{Tone: warning, Text: "First, " + explain.OwnRemoval + "."})
+			}
+			removal := api.RemoveNodeRequest{KeepBootRecords: d.checkbox(field{Name: "keep_boot_records", Label: "Let it keep booting its image", Advanced: true}, false), Override: overrideFields(d)}
+			confirmMachine(d, m.MachineView)
+			d.Command = command("node", "graceful-remove", machineArgument(m.MachineView), toggle("keep-boot-records", removal.KeepBootRecords), toggle("force", removal.Force), option("reason", removal.Reason))
+			d.Done, d.Run = "Started to remove "+m.Name, func(ctx context.Context) error { return errorOf(r.api.RemoveNode(ctx, m.NodeID, removal)) }
+			return showWhatIf(r, d, api.WhatIf{Event: lifecycle.GracefulRemove, Node: m.NodeID, Force: removal.Force})
+		},
+	}, {
+		action:  action{ID: "node-retire", Label: "Undo configuration and remove", Permission: api.ActNodeChange, Destructive: true, DryRun: true},
+		Blocker: requireLiveNode,
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Title, d.Submit = "Retire", "Retire"
+			d.Text = "Once the node has no placements, its agent removes what it created, restores what it adopted and deletes its identity. The node is then decommissioned."
+			confirmMachine(d, m.MachineView)
+			d.Command, d.Done = command("node", "retire", machineArgument(m.MachineView)), "Started to retire "+m.Name
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.SendCommand(ctx, m.NodeID, api.CommandRetire)) }
+			return showWhatIf(r, d, api.WhatIf{Event: lifecycle.GracefulRemove, Node: m.NodeID})
+		},
+	}, {
+		action:  action{ID: "node-expunge", Label: "Expunge", Permission: api.ActExpunge, Destructive: true},
+		Blocker: nodeAccepts(lifecycle.Expunge),
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Text = "For a failed, lost or stolen machine. Its key is revoked at once, its disks are expunged and its placements are lost. This cannot be undone."
+			if m.Connected {
+				d.Details = append(d.Details, notice{Tone: danger, Title: "This node is connected", Text: "To keep its data and avoid an outage, remove it from the fleet instead."})
+			}
+			x := api.ExpungeRequest{Reason: d.text(field{Name: "reason", Label: "Reason", Required: true, Help: "Recorded in the audit log."}), Confirm: confirmMachine(d, m.MachineView)}
+			d.Command, d.Done = command("node", "expunge", machineArgument(m.MachineView), option("reason", orPlaceholder(x.Reason, "REASON"))), "Expunged "+m.Name
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x)) }
+			return showWhatIf(r, d, api.WhatIf{Event: lifecycle.Expunge, Node: m.NodeID})
+		},
+	},
+}
+
+func nodeTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
+	return machineAction{
+		action:  action{ID: id, Label: label, Permission: api.ActNodeChange, DryRun: true},
+		Blocker: nodeAccepts(e),
+		Many: func(r *request, d *dialog, machines []api.MachineDetail) error {
+			d.Text, d.Command = effect, commandForEach(machines, "node "+verb)
+			runForEach(d, machines, done, func(ctx context.Context, m api.MachineDetail) error {
+				return errorOf(r.api.TransitionNode(ctx, m.NodeID, e))
+			})
+			return nil
+		},
+	}
+}
+
+func agentCommand(id, label string, kind api.CommandKind, verb, effect string) machineAction {
+	return machineAction{
+		action:  action{ID: id, Label: label, Permission: api.ActNodeChange, DryRun: true},
+		Blocker: requireLiveNode,
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Text, d.Command, d.Done = effect, commandForEach([]api.MachineDetail{m}, verb), "Asked "+m.Name+" to "+kind.Describe()
+			if !m.Connected {
+				d.Details = append(d.Details, notice{Tone: warning, Text: "The agent is disconnected. It gets the request when it reconnects."})
+			}
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.SendCommand(ctx, m.NodeID, kind)) }
+			return nil
+		},
+	}
+}
+
+func buildReboot(r *request, d *dialog, machines []api.MachineDetail) error {
+	d.Text, d.Submit = "A rollout drains each node, reboots it and checks its image and health, within the disruption budget. It halts if a node does not return.", "Start reboot"
+	images, err := api.All(r.ctx, r.api.Images, api.ImageFilter{})
+	if err != nil {
+		return err
+	}
+	options := []choice{{"", "Keep the assigned image"}}
+	for _, i := range images {
+		options = append(options, choice{i.Name, i.Name})
+	}
+	request := api.RebootRequest{
+		NodeIDs:         nodeIDs(machines),
+		Image:           d.choose(field{Name: "image", Label: "Image", Options: options}),
+		DeadlineSeconds: d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take to return, and then to become healthy.", Advanced: true}),
+	}
+	var names []string
+	for _, m := range machines {
+		names = append(names, machineArgument(m.MachineView))
+	}
+	d.Command = command(slices.Concat([]string{"node", "reboot"}, names, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
+	d.Run = func(ctx context.Context) error {
+		rollout, err := r.api.RebootNodes(ctx, request)
+		d.Done, d.Location = "Started to reboot "+d.Subject, href("/rollouts", rollout.ID)
+		return err
+	}
+	return nil
+}
+
+// overrideFields adds the emergency override of the disruption budget. With it, the dialog
+// is destructive.
+func overrideFields(d *dialog) (o api.Override) {
+	if o.Force = d.checkbox(field{Name: "force", Label: "Emergency: ignore the disruption budget and module minimums", Advanced: true}, false); o.Force {
+		o.Reason, d.Destructive = d.text(field{Name: "reason", Label: "Reason", Required: true, Help: "Recorded in the audit log.", Advanced: true}), true
+	}
+	return o
+}
+
+// showWhatIf adds what the planner would do after the action.
+func showWhatIf(r *request, d *dialog, w api.WhatIf) error {
+	preview, err := r.api.Plan(r.ctx, w)
+	if api.IsCode(err, api.CodeConflict) {
+		return nil // the dry run or the request reports the reason
+	}
+	d.Details = append(d.Details, planSummary(preview)...)
+	return err
+}
+
+func nodeIDs(machines []api.MachineDetail) (ids []string) {
+	for _, m := range machines {
+		ids = append(ids, m.NodeID)
+	}
+	return ids
+}

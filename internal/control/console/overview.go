@@ -1,0 +1,209 @@
+package console
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+)
+
+func overviewPage(r *request) (*page, error) {
+	s, err := r.api.FleetStatus(r.ctx, api.StatusFilter{})
+	if err != nil {
+		return nil, err
+	}
+	p := &page{Title: "Overview", Subtitle: r.stalenessNote(s.AsOf)}
+	if sum(s.Machines) == 0 {
+		p.add(newCard("", noMachines()))
+	}
+	return p.add(
+		attentionCard(r, s),
+		healthTiles(s),
+		columns{
+			stack{machineStatusCard(s), capacityCard(s.Capacity)},
+			stack{inProgressCard(s), moduleHealthCard(s.Modules)},
+		},
+	), nil
+}
+
+func sum(counts map[string]int) (total int) {
+	for _, n := range counts {
+		total += n
+	}
+	return total
+}
+
+func attentionCard(r *request, s api.FleetStatus) card {
+	c := card{Title: "Needs attention"}
+	total := sum(s.AttentionTotals)
+	if total == 0 {
+		c.Body = []component{itemList{{Tone: good, Text: "Nothing needs attention."}}}
+		return c
+	}
+	// One outage must not push other problems off the screen.
+	const maxPerKind = 3
+	var list itemList
+	shown := map[api.AttentionKind]int{}
+	for _, a := range s.Attention {
+		switch shown[a.Kind]++; {
+		case shown[a.Kind] <= maxPerKind || r.query("attention") == "more":
+			list = append(list, attentionItem(r, a))
+		case shown[a.Kind] == maxPerKind+1:
+			more := link(fmt.Sprintf("%d more: %s", s.AttentionTotals[string(a.Kind)]-maxPerKind, strings.ToLower(stateLabel(a.Kind))), "/?attention=more")
+			if a.Machine != "" {
+				more.Href = "/machines?attention=true"
+			}
+			list = append(list, item{Tone: severityTones[a.Severity], Title: more})
+		}
+	}
+	c.Note, c.Body = api.Count(total, "item"), []component{list}
+	return c
+}
+
+var severityTones = map[api.Severity]tone{api.SeverityCritical: danger, api.SeverityWarning: warning, api.SeverityInfo: neutral}
+
+func attentionItem(r *request, a api.AttentionItem) item {
+	i := item{Tone: severityTones[a.Severity], Title: link(sentenceCase(a.Subject), objectHref(a.Object)), Text: sentence(a.Message)}
+	switch {
+	case strings.HasPrefix(a.Command, "muster registration approve-setup "):
+		i.Buttons = []button{r.button("approve-setup", "id", a.Machine).labeled("Review setup")}
+	case strings.HasPrefix(a.Command, "muster registration approve "):
+		i.Buttons = []button{r.button("approve-machine", "id", a.Machine)}
+	case a.Kind == api.AttentionSetupFailed:
+		i.Buttons = []button{linkButton("View log", href("/machines", a.Machine, "setup"))}
+	case a.Kind == api.AttentionApplyFailed:
+		i.Buttons = []button{linkButton("View report", href("/machines", a.Machine, "configuration"))}
+	case a.Machine == "" || a.Object.Kind == api.RefPlacement || a.Object.Kind == api.RefBootRecord:
+		i.Buttons = []button{linkButton("Diagnose", i.Title.Href)}
+	}
+	return i
+}
+
+func objectHref(o api.ObjectRef) string {
+	switch o.Kind {
+	case api.RefMachine, api.RefNode:
+		return href("/machines", o.ID)
+	case api.RefDisk:
+		return href("/disks", o.ID)
+	case api.RefPlacement:
+		return href("/placements", o.ID)
+	case api.RefModule:
+		return href("/modules", o.ID)
+	case api.RefRollout:
+		return href("/rollouts", o.ID)
+	case api.RefBooter:
+		return "/boot/booters"
+	case api.RefBootRecord:
+		return href("/boot/records", o.ID)
+	case api.RefBootPolicy:
+		return "/boot/policy"
+	case api.RefPlanner:
+		return "/plans"
+	}
+	return ""
+}
+
+func healthTiles(s api.FleetStatus) tiles {
+	// ratio shows how many of the objects are well, and names the trouble of the others.
+	ratio := func(label, href string, counts map[string]int, well, trouble string) tile {
+		total := sum(counts)
+		t := tile{Label: label, Href: href, Figure: strconv.Itoa(total), Detail: "All " + strings.ReplaceAll(well, "_", " "), Tone: good}
+		switch others := total - counts[well]; {
+		case total == 0:
+			t.Detail, t.Tone = "None yet", neutral
+		case others > 0:
+			t.Detail, t.Tone = fmt.Sprintf("%d %s", others, trouble), warning
+		}
+		return t
+	}
+	return tiles{
+		ratio("Nodes", "/machines", s.Nodes, "connected", "disconnected"),
+		ratio("Placements", "/placements", s.PlacementHealth, string(api.Healthy), "not healthy"),
+		ratio("Disks", "/disks", s.Disks, string(api.DiskInService), "missing or leaving"),
+		ratio("Booters", "/boot/booters", s.Booters, "running", "not running"),
+	}
+}
+
+func machineStatusCard(s api.FleetStatus) card {
+	total := sum(s.Machines)
+	var bars meters
+	for _, status := range api.MachineStatuses {
+		if n := s.Machines[string(status)]; n > 0 {
+			bars = append(bars, meter{link(machineStatusLabel(status), withQuery("/machines", "status", string(status))), progress(n, total, toneOf(status), strconv.Itoa(n))})
+		}
+	}
+	c := card{Title: "Machines", Note: strconv.Itoa(total), More: link("Rack view", "/machines?view=racks"), Body: []component{bars}}
+	if total == 0 {
+		c.Body = []component{paragraph("No machine has been seen.")}
+	}
+	return c
+}
+
+func capacityCard(c api.FleetCapacity) card {
+	used := func(name string, allocated, reserved, total int64, format func(int64) string) meter {
+		return meter{text(name), usageBar(allocated+reserved, total, format(allocated+reserved)+" of "+format(total))}
+	}
+	return card{Title: "Capacity", Note: "allocated or reserved", Body: []component{meters{
+		used("CPUs", c.Allocated.CPUMillis, c.Reserved.CPUMillis, c.Total.CPUMillis, formatCPUMillis),
+		used("Memory", c.Allocated.MemoryMiB, c.Reserved.MemoryMiB, c.Total.MemoryMiB, formatMebibytes),
+		used("Pool space", c.Allocated.DiskMiB, c.Reserved.DiskMiB, c.Total.DiskMiB, formatMebibytes),
+	}}}
+}
+
+// usageBar returns a bar that turns to a warning when it is nearly full.
+func usageBar(used, total int64, label string) value {
+	if total > 0 && used >= total-total/10 {
+		return progress(used, total, warning, label)
+	}
+	return progress(used, total, busy, label)
+}
+
+func formatCPUMillis(n int64) string { return strconv.FormatFloat(float64(n)/1000, 'f', -1, 64) }
+
+func formatMebibytes(n int64) string { return formatBytes(n << 20) }
+
+func inProgressCard(s api.FleetStatus) card {
+	c := card{Title: "In progress", More: link("All rollouts", "/rollouts")}
+	if len(s.Installs) > 0 {
+		t := newTable(empty{}, "Install", "Progress", "Started")
+		for _, i := range s.Installs {
+			t.add(i.Machine, link(i.Name, href("/machines", i.Machine, "setup")), progress(i.Percent, 100, busy, strconv.Itoa(i.Percent)+"%").withDetail(i.StepText), at(i.StartedAt))
+		}
+		if s.InstallTotal > len(s.Installs) {
+			t.Summary = fmt.Sprintf("%d of %d installs", len(s.Installs), s.InstallTotal)
+		}
+		c.Body = append(c.Body, t)
+	}
+	if len(s.Rollouts) > 0 {
+		c.Body = append(c.Body, rolloutTable(s.Rollouts, empty{}))
+	}
+	if len(c.Body) == 0 {
+		c.Body = []component{paragraph("No installs or rollouts are running.")}
+	}
+	return c
+}
+
+func moduleHealthCard(modules map[string]api.ModuleStatus) card {
+	const maxModules = 12
+	var unwell, well meters
+	for _, name := range sortedKeys(modules) {
+		m := modules[name]
+		bar := func(t tone) meter {
+			return meter{link(name, href("/modules", name)), progress(m.Healthy, m.Desired, t, fmt.Sprintf("%d of %d healthy", m.Healthy, m.Desired))}
+		}
+		switch {
+		case m.Healthy < m.Minimum:
+			unwell = append(unwell, bar(danger))
+		case m.Healthy < m.Desired:
+			unwell = append(unwell, bar(warning))
+		default:
+			well = append(well, bar(good))
+		}
+	}
+	c := card{Title: "Modules", More: link("All modules", "/modules"), Body: []component{paragraph("No modules are deployed.")}}
+	if all := append(unwell, well...); len(all) > 0 {
+		c.Body = []component{all[:min(len(all), maxModules)]}
+	}
+	return c
+}

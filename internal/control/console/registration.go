@@ -1,0 +1,92 @@
+package console
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var registrationActions = []machineAction{
+	{
+		action:  action{ID: "approve-machine", Label: "Enter claim code", Permission: api.ActRegistrationApprove},
+		Blocker: registrationAccepts(lifecycle.Approve),
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Title, d.Submit, d.Details = "Approve", "Approve", []component{machineFacts(m.MachineView)}
+			code := d.text(field{Name: "code", Label: "Claim code", Placeholder: "XXX-XXX", Required: true, Help: "Read it from the machine's own screen, because any machine can report any serial number."})
+			d.Command, d.Done = command("registration", "approve", orPlaceholder(code, "CODE")), "Approved "+m.Name
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.ApproveMachine(ctx, m.ServerUUID, code)) }
+			return nil
+		},
+	},
+	registrationTransition("cancel-setup", "Cancel setup", "cancel-setup", lifecycle.CancelSetup, "Canceled the setup of",
+		"The machine's key is revoked, and it needs a new approval. A setup script that has already started is not stopped and may still write to the disks, so reboot the machine before you approve it again."),
+	registrationTransition("registration-disable", "Disable", "disable", lifecycle.Disable, "Disabled",
+		"The machine's key is revoked at once. Its workloads keep running, but get no updates and lose their database grants. To return, the machine must register again."),
+	registrationTransition("factory-reset", "Factory reset", "factory-reset", lifecycle.FactoryReset, "Reset",
+		"The machine's keys are revoked, and its node and disks are decommissioned. It enrolls again at its next boot. No data is destroyed until you approve its setup again."),
+	{
+		action: action{ID: "readmit", Label: "Readmit", Permission: api.ActExpunge},
+		Blocker: func(m api.MachineView) string {
+			if !m.Expunged {
+				return "The machine is not expunged."
+			}
+			return ""
+		},
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Text = "The machine may register again as a new node. Its old key stays revoked, and its boot records stay decommissioned until you reactivate them."
+			d.Details, d.Command, d.Done = []component{machineFacts(m.MachineView)}, command("registration", "readmit", m.ServerUUID), "Readmitted "+m.Name
+			d.Run = func(ctx context.Context) error {
+				return errorOf(r.api.TransitionRegistration(ctx, m.ServerUUID, lifecycle.Readmit))
+			}
+			return nil
+		},
+	}, {
+		action:  action{ID: "registration-delete", Label: "Delete registration", Permission: api.ActRegistrationChange, Destructive: true, DryRun: true},
+		Blocker: registrationAccepts(lifecycle.Delete),
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Text = "The machine's keys are deleted, and it cannot boot from the network until you reactivate its boot record. No data is erased."
+			if isLiveNode(m.MachineView) {
+				d.Details = append(d.Details, notice{Tone: danger, Title: "Its node and disks are permanently decommissioned", Text: "If the machine was stolen, expunge it first. That is not possible afterwards."})
+			}
+			d.Command, d.Done, d.Location = command("registration", "rm", m.ServerUUID), "Deleted the registration of "+m.Name, "/machines"
+			d.Run = func(ctx context.Context) error { return r.api.DeleteRegistration(ctx, m.ServerUUID) }
+			return nil
+		},
+	}, {
+		action: action{ID: "root-password", Label: "Set root password", Permission: api.ActRootPassword},
+		Blocker: func(m api.MachineView) string {
+			if m.Registration != api.Approved {
+				return "The machine is not approved."
+			}
+			return ""
+		},
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Text, d.Submit = "Only a hash is stored. The machine receives it at its next boot.", "Save"
+			remove := d.checkbox(field{Name: "clear", Label: "Delete the stored password instead"}, false)
+			d.Command = command("registration", "root-password", machineArgument(m.MachineView), toggle("clear", remove))
+			if remove {
+				d.Done, d.Run = "Deleted the root password", func(ctx context.Context) error { return r.api.ClearRootPassword(ctx, m.ServerUUID) }
+				return nil
+			}
+			p := api.RootPassword{Password: d.password(field{Name: "password", Label: "Password", Required: true})}
+			d.Done, d.Run = "Saved the root password", func(ctx context.Context) error { return errorOf(r.api.SetRootPassword(ctx, m.ServerUUID, p)) }
+			return nil
+		},
+	},
+}
+
+func registrationTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
+	return machineAction{
+		action:  action{ID: id, Label: label, Permission: api.ActRegistrationChange, Destructive: true, DryRun: true},
+		Blocker: registrationAccepts(e),
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			if e == lifecycle.FactoryReset {
+				confirmMachine(d, m.MachineView)
+			}
+			d.Text, d.Command, d.Done = effect, command("registration", verb, machineArgument(m.MachineView)), done+" "+m.Name
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionRegistration(ctx, m.ServerUUID, e)) }
+			return nil
+		},
+	}
+}

@@ -1,0 +1,29 @@
+package explain
+
+import (
+	"strings"
+
+	"muster.internal/api"
+)
+
+// DiskContents lists a disk's contents and, for each pool that muster created,
+// names the machine that owns it.
+func DiskContents(cs []api.Content, serverUUID string) string {
+	parts := make([]string, len(cs))
+	for i, c := range cs {
+		s := c.Kind
+		if c.Name != "" {
+			s += " " + c.Name
+		}
+		switch {
+		case c.Stamp != "" && c.Stamp == serverUUID:
+			s += " of this machine"
+		case c.Stamp != "":
+			s += " of machine " + c.Stamp
+		case c.GUID != "" && c.Kind == "zpool":
+			s += " (" + c.GUID + ", no stamp)"
+		}
+		parts[i] = s
+	}
+	return strings.Join(parts, ", ")
+}
