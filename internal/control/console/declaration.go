@@ -3,7 +3,6 @@ package console
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"strconv"
 	"strings"
@@ -11,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/proto/yamlfmt"
 )
 
 // machineConfiguration shows the agent's briefing, drift, the declaration and the grants.
@@ -109,10 +109,7 @@ func formatDeclaration(d resource.Declaration) string {
 		d.Resources = []resource.Resource{}
 	}
 	b := new(strings.Builder)
-	e := json.NewEncoder(b)
-	e.SetEscapeHTML(false)
-	e.SetIndent("", "  ")
-	e.Encode(d) // plain data
+	yamlfmt.Write(b, d) // plain data
 	return b.String()
 }
 

@@ -33,7 +33,11 @@ func machineHardware(r *request, m api.MachineDetail, p *page) error {
 		{"Memory", text(formatMebibytes(h.MemoryMiB))},
 	}
 	for _, cpu := range h.CPUs {
-		system = append(system, property{cmp.Or(cpu.Socket, "Processors"), text(cmp.Or(cpu.Model, "Unknown model")).withDetail(api.Count(cpu.Cores, "core") + ", " + api.Count(cpu.Threads, "thread"))})
+		size := api.Count(cpu.Threads, "thread")
+		if cpu.Cores > 0 {
+			size = api.Count(cpu.Cores, "core") + ", " + size
+		}
+		system = append(system, property{cmp.Or(cpu.Socket, "Processors"), text(joinNonEmpty(cpu.Model, size))})
 	}
 	history, err := inventoryHistory(r, m, c)
 	if err != nil {

@@ -84,7 +84,25 @@ func newStateDiagram[S ~string](name string, current S) stateDiagram {
 			continue
 		}
 		d.Arcs = append(d.Arcs, arc)
-		d.States[to].Class, d.States[to].Events = "next", events
+		d.States[to].Class, d.States[to].Events = "next", summarizeEvents(e.Events)
 	}
 	return d
+}
+
+// summarizeEvents names a few events, preferring those that an operator can raise.
+func summarizeEvents(events []api.Event) string {
+	const maxEvents = 2
+	shown := slices.DeleteFunc(slices.Clone(events), func(e api.Event) bool {
+		info, _ := lifecycle.Lookup(e)
+		return info.By != lifecycle.Operator
+	})
+	if len(shown) == 0 {
+		shown = events
+	}
+	shown = shown[:min(len(shown), maxEvents)]
+	summary := strings.ReplaceAll(api.JoinList(shown), "_", " ")
+	if len(shown) < len(events) {
+		summary += ", …"
+	}
+	return summary
 }

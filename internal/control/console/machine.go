@@ -221,5 +221,5 @@ func auditActor(e api.AuditEntry, nodeID string) string {
 	if e.Actor == "node:"+nodeID {
 		return "its agent"
 	}
-	return strings.TrimPrefix(e.Actor, "operator:")
+	return strings.Replace(strings.TrimPrefix(e.Actor, "operator:"), ":", " ", 1)
 }

@@ -67,7 +67,9 @@ func attentionItem(r *request, a api.AttentionItem) item {
 	i := item{Tone: severityTones[a.Severity], Title: link(sentenceCase(a.Subject), objectHref(a.Object)), Text: sentence(a.Message)}
 	switch {
 	case strings.HasPrefix(a.Command, "muster registration approve-setup "):
-		i.Buttons = []button{r.button("approve-setup", "id", a.Machine).labeled("Review setup")}
+		review := r.button("approve-setup", "id", a.Machine).labeled("Review setup")
+		review.Style = ""
+		i.Buttons = []button{review}
 	case strings.HasPrefix(a.Command, "muster registration approve "):
 		i.Buttons = []button{r.button("approve-machine", "id", a.Machine)}
 	case a.Kind == api.AttentionSetupFailed:

@@ -84,6 +84,9 @@ func registrationTransition(id, label, verb string, e api.Event, done, effect st
 			if e == lifecycle.FactoryReset {
 				confirmMachine(d, m.MachineView)
 			}
+			if e == lifecycle.CancelSetup {
+				d.Title = "Cancel the setup of"
+			}
 			d.Text, d.Command, d.Done = effect, command("registration", verb, machineArgument(m.MachineView)), done+" "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionRegistration(ctx, m.ServerUUID, e)) }
 			return nil

@@ -17,7 +17,7 @@ var approveSetupAction = machineAction{
 	action:  action{ID: "approve-setup", Label: "Approve setup", Permission: api.ActSetupApprove, Destructive: true},
 	Blocker: registrationAccepts(lifecycle.ApproveSetup),
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
-		d.Wide, d.Submit = true, "Erase disks and install"
+		d.Title, d.Wide, d.Submit = "Approve the setup of", true, "Erase disks and install"
 		request, args := setupFields(d, m)
 		confirm := confirmMachine(d, m.MachineView)
 		d.Command = command(slices.Concat([]string{"registration", "approve-setup", machineArgument(m.MachineView)}, args)...)
@@ -142,7 +142,7 @@ func (p *poolDiagram) addGroup(role string, erased bool, disks []api.Disk, serve
 }
 
 func newPoolDisk(d api.Disk, serverUUID string) poolDisk {
-	return poolDisk{Path: d.Path, Name: diskName(d), Model: joinNonEmpty(strings.TrimSpace(d.Vendor+" "+d.Model), diskKind(d)), Size: formatDiskSize(d.Size), Contents: diskContents(d, serverUUID)}
+	return poolDisk{Path: d.Path, Name: diskName(d), Model: joinNonEmpty(cmp.Or(d.Model, d.Vendor), diskKind(d)), Size: formatDiskSize(d.Size), Contents: diskContents(d, serverUUID)}
 }
 
 // machineSetup shows the progress and log of the newest setup, or of an earlier attempt.
@@ -163,7 +163,11 @@ func machineSetup(r *request, m api.MachineDetail, p *page) error {
 	case api.InstallFailed:
 		p.add(notice{Tone: danger, Title: "Setup failed", Text: sentence(log.Reason)})
 	case api.InstallComplete:
-		p.add(notice{Tone: good, Title: "Setup is complete", Text: "The pool is built and the machine has its credential. It joins the fleet when it has rebooted.", Buttons: []button{linkButton("View machine", href("/machines", m.ID))}})
+		next := "The pool is built and the machine has its credential."
+		if m.NodeState == api.NodeInitializing {
+			next += " It joins the fleet when it has rebooted."
+		}
+		p.add(notice{Tone: good, Title: "Setup is complete", Text: next})
 	default:
 		status.Buttons = []button{machineButton(r, "cancel-setup", m.MachineView)}
 	}
