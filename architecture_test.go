@@ -81,7 +81,7 @@ var extraImports = map[string][]string{
 	"internal/domain/planner":   {"crypto/sha256"},                                                                                                       // derives IDs from seeds
 	"internal/domain/blueprint": {"crypto/sha256"},                                                                                                       // names member lists by digest
 	"internal/proto/yamlfmt":    {"go.yaml.in/yaml/v3"},                                                                                                  // encodes to a writer that is passed in
-	"internal/proto/ticket":     {"github.com/golang-jwt/jwt/v5"},                                                                                        // the time is passed in
+	"internal/proto/ticket":     {"crypto/hmac", "crypto/sha256", "github.com/golang-jwt/jwt/v5"},                                                        // derives keys; the time is passed in
 	"internal/proto/capture":    {"bufio", "github.com/gopacket/gopacket", "github.com/gopacket/gopacket/layers", "github.com/gopacket/gopacket/pcapgo"}, // parses a reader that is passed in
 }
 

@@ -99,6 +99,7 @@ const (
 	ActMachineChange       Action = "machine_change" // resolve identity conflicts and manage shared identity values
 	ActNodeRead            Action = "node_read"
 	ActNodeChange          Action = "node_change" // change the policy of nodes and disks
+	ActLogRead             Action = "log_read"    // read logs, which may contain secrets
 	ActExpunge             Action = "expunge"     // expunge a node or disk, or readmit an expunged machine
 	ActRootPassword        Action = "root_password"
 	ActTicketIssue         Action = "ticket_issue"
@@ -153,6 +154,7 @@ var accessTable = map[Action]struct {
 	ActMachineChange:       {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActNodeRead:            {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
 	ActNodeChange:          {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
+	ActLogRead:             {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActExpunge:             {roles: []Role{Admin}},
 	ActRootPassword:        {roles: []Role{Admin}},
 	ActTicketIssue:         {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},

@@ -24,6 +24,7 @@ type Fleet interface {
 	BooterAdminService
 	ImageService
 	NodeService
+	LogService
 	DiskService
 	InventoryService
 	ClaimService

@@ -37,6 +37,8 @@ type LinkService interface {
 	// LinkKey returns the next agent key to an agent that was asked to rekey. The key is valid
 	// only for LinkCertificate, which makes it replace the current key.
 	LinkKey(ctx context.Context) (LinkKey, error)
+	// LinkLogs submits a batch of log lines. It returns CodeGone once the reader has left.
+	LinkLogs(ctx context.Context, u LogUpload) (LogReceipt, error)
 }
 
 // A LinkKey is a node's next agent key.
@@ -80,7 +82,7 @@ type LinkPoll struct {
 	// did not boot the machine.
 	Image string `json:"image,omitempty"`
 	// Busy marks a keepalive sent during a long apply, so that the node is not
-	// considered disconnected. It gets an immediate, empty response.
+	// considered disconnected. It gets an immediate response that has only Logs.
 	Busy bool `json:"busy,omitempty"`
 	// Missed is set if the agent may have lost a response, because it just started or
 	// its last poll was interrupted. Pending commands are then redelivered immediately.
@@ -88,6 +90,8 @@ type LinkPoll struct {
 	// Probed is set if the agent has just probed its placements, as LinkResponse.Probe
 	// asked, and the control plane has accepted the results.
 	Probed bool `json:"probed,omitempty"`
+	// Load is nil if the agent could not measure it.
+	Load *Load `json:"load,omitempty"`
 }
 
 // A LinkResponse carries pending updates, if there are any.
@@ -100,6 +104,8 @@ type LinkResponse struct {
 	// Probe asks the agent to probe its placements now, report any change, and poll again
 	// with LinkPoll.Probed. Agents below ProbeCapability ignore it.
 	Probe bool `json:"probe,omitempty"`
+	// Logs lists the log requests that the agent has not answered yet.
+	Logs []LogRequest `json:"logs,omitempty"`
 	// NextSeconds is the delay before the next poll. After a non-empty response, the
 	// agent polls again as soon as it has processed it.
 	NextSeconds int `json:"next_seconds"`

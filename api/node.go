@@ -143,6 +143,9 @@ type NodeDetail struct {
 	Claims []Claim `json:"claims"`
 	// Health holds the agent's placement health check results.
 	Health []PlacementHealth `json:"health,omitempty"`
+	// Load is the agent's latest load summary, or nil. It is kept while the node is
+	// disconnected, so check its age.
+	Load *Load `json:"load,omitempty"`
 	// DeliveryFailure is set while the node's declaration from the target blueprint
 	// cannot be published.
 	DeliveryFailure *DeliveryFailure `json:"delivery_failure,omitempty"`

@@ -39,4 +39,5 @@ var Build = "unknown"
 //	6  a canceled replacement keeps the new disk if it has already taken over
 //	7  packages that replace conflicting packages
 //	8  probes on request; health of services and containers
-const Capability = 8
+//	9  logs; load summaries
+const Capability = 9

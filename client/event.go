@@ -26,16 +26,25 @@ const (
 // interrupted. An interruption is returned as an *Unreachable or a CodeUnavailable
 // problem; to resume, call Events again with the last ID received.
 func (c *Client) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEvent) error) error {
-	streaming, cancel := context.WithCancel(ctx)
-	defer cancel()
-	idleTimer := time.AfterFunc(streamIdleTimeout, cancel)
-	defer idleTimer.Stop()
 	k := get("/v1/events").withQuery(map[string]string{"subject": q.Subject, "kind": q.Kind})
 	if q.After != api.FromNow {
 		k.query.Set("after", formatInt(q.After))
 	} else if q.Last > 0 {
 		k.query.Set("last", formatInt(q.Last))
 	}
+	return c.stream(ctx, k, func(_, id string, data []byte) error { return dispatchEvent(id, data, f) })
+}
+
+// An sseHandler receives one server-sent event.
+type sseHandler func(kind, id string, data []byte) error
+
+// stream performs a call whose response is a stream of server-sent events. It returns the
+// first error of f, or the problem that ended the stream.
+func (c *Client) stream(ctx context.Context, k call, f sseHandler) error {
+	streaming, cancel := context.WithCancel(ctx)
+	defer cancel()
+	idleTimer := time.AfterFunc(streamIdleTimeout, cancel)
+	defer idleTimer.Stop()
 	resp, err := c.send(streaming, k, nil, 0)
 	if err != nil {
 		if ctx.Err() != nil {
@@ -63,7 +72,7 @@ var errStreamInterrupted = errors.New("the event stream was interrupted")
 
 // readEvents parses server-sent events (WHATWG HTML, section 9.2). It discards an
 // incomplete event at the end.
-func readEvents(r io.Reader, alive func(), f func(api.FeedEvent) error) error {
+func readEvents(r io.Reader, alive func(), f sseHandler) error {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(make([]byte, 16<<10), maxEventLine)
 	var kind, id string
@@ -71,8 +80,15 @@ func readEvents(r io.Reader, alive func(), f func(api.FeedEvent) error) error {
 	for lines.Scan() {
 		alive()
 		line := lines.Bytes()
+		if len(line) == 0 && kind == "end" {
+			p := new(api.Problem)
+			if json.Unmarshal(data, p) != nil || p.Code == "" {
+				return errStreamInterrupted
+			}
+			return p
+		}
 		if len(line) == 0 {
-			if err := dispatchEvent(kind, id, data, f); err != nil {
+			if err := f(kind, id, data); err != nil {
 				return err
 			}
 			kind, id, data = "", "", nil
@@ -98,14 +114,8 @@ func readEvents(r io.Reader, alive func(), f func(api.FeedEvent) error) error {
 	return errStreamInterrupted
 }
 
-func dispatchEvent(kind, id string, data []byte, f func(api.FeedEvent) error) error {
+func dispatchEvent(id string, data []byte, f func(api.FeedEvent) error) error {
 	switch {
-	case kind == "end":
-		p := new(api.Problem)
-		if json.Unmarshal(data, p) != nil || p.Code == "" {
-			return errStreamInterrupted
-		}
-		return p
 	case len(data) == 0 && id == "":
 		return nil
 	case len(data) == 0:

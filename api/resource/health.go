@@ -23,6 +23,16 @@ type Workload struct {
 	Resources []Ref  `json:"resources"`
 }
 
+// WorkloadOf returns the services and containers that a placement keeps running.
+func (d *Declaration) WorkloadOf(placementID string) []Ref {
+	for _, w := range d.Workloads {
+		if w.ID == placementID {
+			return w.Resources
+		}
+	}
+	return nil
+}
+
 // KeepsRunning reports whether r is a container, or a service that is not declared as
 // stopped.
 func (r *Resource) KeepsRunning() bool {

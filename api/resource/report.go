@@ -49,6 +49,9 @@ type Line struct {
 	Drift bool `json:"drift,omitempty"`
 	// RecurringDrift means that the same drift came back after the agent reverted it.
 	RecurringDrift bool `json:"fought,omitempty"`
+	// Log holds the last log lines of a failed service or container. The control plane
+	// returns it only with a node's newest report, and only to callers that may read logs.
+	Log []string `json:"log,omitempty"`
 }
 
 // Released reports whether the line records that the agent no longer owns the resource.

@@ -184,7 +184,7 @@ func (c completionRequest) allowedStates(on lifecycle.Subject) map[string]bool {
 // objects that have ended.
 func (c completionRequest) isReadOnly() bool {
 	for p := c.command; p != nil; p = p.Parent() {
-		if slices.Contains([]string{"show", "explain", "inventory", "report", "declaration", "owned", "grants", "log", "ls", "moves", "export", "events"}, p.Name()) {
+		if slices.Contains([]string{"show", "explain", "inventory", "report", "declaration", "owned", "grants", "log", "logs", "ls", "moves", "export", "events"}, p.Name()) {
 			return true
 		}
 	}

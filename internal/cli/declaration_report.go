@@ -28,6 +28,8 @@ are ok are only counted. The others are listed with one of these outcomes:
   unknown  the agent could not determine the resource's state
   failed   the agent could not apply the resource
 
+Admins and full keys also see the last log lines of a failed service or container.
+
 With --now, the agent applies the declaration again and the command waits for the
 new report.
 
@@ -181,6 +183,9 @@ func (a *app) printReport(w io.Writer, r resource.Report) {
 		fmt.Fprintln(w)
 		printTable(w, []string{"RESOURCE", "OUTCOME", "ACTION", "REASON"}, rows)
 	}
+	for _, l := range r.Lines {
+		printLogExcerpt(w, string(l.Ref), l.Log)
+	}
 }
 
 func (a *app) nodeOwned() *cobra.Command {
@@ -236,6 +241,9 @@ func (a *app) showHealth(ctx context.Context, f fleet, n api.Node) error {
 			rows[i] = []string{sanitize(p.ID), yesNo(p.Healthy), yesNo(p.CaughtUp), a.relativeTime(&p.Since), orDash(sanitize(p.Reason))}
 		}
 		printTable(w, []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"}, rows)
+		for _, p := range h.Placements {
+			printLogExcerpt(w, p.ID, p.Log)
+		}
 	})
 	if err == nil && slices.ContainsFunc(h.Placements, func(p api.PlacementHealth) bool { return !p.Healthy }) {
 		return fmt.Errorf("node %s has unhealthy placements", n.Title())

@@ -109,11 +109,13 @@ func TestEveryCommandHasExampleAndScript(t *testing.T) {
 		t.Fatal(err)
 	}
 	text.Write(walkthrough)
-	guide, err := os.ReadFile("../../docs/how-to/manage-a-fleet-from-git.md") // a test runs its commands
-	if err != nil {
-		t.Fatal(err)
+	for _, page := range []string{"manage-a-fleet-from-git.md", "read-logs.md"} { // tests run their commands
+		guide, err := os.ReadFile("../../docs/how-to/" + page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text.Write(guide)
 	}
-	text.Write(guide)
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {
 		for _, s := range c.Commands() {

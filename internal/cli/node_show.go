@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -15,7 +16,7 @@ import (
 func (a *app) nodeShow() *cobra.Command {
 	return &cobra.Command{
 		Use:     "show NODE",
-		Short:   "Show a node's details, disks and placements",
+		Short:   "Show a node's details, load, disks and placements",
 		Example: `  muster node show 8CX2P53`,
 		Args:    exactArgs("NODE"),
 		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
@@ -56,6 +57,7 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 	}
 	a.printNodeClaims(w, d)
 	a.printTombstone(w, d.Expunged)
+	a.printLoad(w, d.Load)
 	if len(d.Disks) > 0 {
 		slices.SortStableFunc(d.Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.Disk.Path, b.Disk.Path) })
 		rows := make([][]string, len(d.Disks))
@@ -103,4 +105,22 @@ func (a *app) healthCells(all []api.PlacementHealth, id string) []string {
 		}
 	}
 	return []string{"-", "-"}
+}
+
+// printLoad prints a node's load summary, which may be nil.
+func (a *app) printLoad(w io.Writer, l *api.Load) {
+	if l == nil {
+		return
+	}
+	usage := func(u api.Usage) string {
+		return fmt.Sprintf("%d%% of %s", u.Percent(), formatSize(u.TotalBytes))
+	}
+	var filesystems []string
+	for _, f := range l.Filesystems {
+		filesystems = append(filesystems, sanitize(f.Mount)+" "+usage(f.Usage))
+	}
+	fmt.Fprintln(w)
+	a.printFields(w, "load", fmt.Sprintf("%.2f, %.2f, %.2f (measured %s)", l.Load1, l.Load5, l.Load15, a.relativeTime(&l.ObservedAt)),
+		"cpu", fmt.Sprintf("%d%% of %s", l.CPUPercent, api.Count(l.CPUs, "CPU")), "memory", usage(l.Memory),
+		"filesystems", strings.Join(filesystems, ", "), "uptime", formatDuration(time.Duration(l.UptimeSeconds)*time.Second))
 }

@@ -24,7 +24,7 @@ func (a *app) placementCmd() *cobra.Command {
   removed, lost  ended
 
 PLACEMENT is an ID, an ID prefix or a name.`,
-		a.placementLs(), a.placementShow(), a.placementMoves(), a.placementHooks())
+		a.placementLs(), a.placementShow(), a.placementLogs(), a.placementMoves(), a.placementHooks())
 }
 
 func (a *app) placementLs() *cobra.Command {
@@ -211,6 +211,9 @@ func (a *app) printPlacement(w io.Writer, d api.PlacementDetail) {
 	fmt.Fprintln(w, explain.Target(d.Target))
 	if t := d.Target; t != nil && t.Replaces != "" {
 		fmt.Fprintf(w, "replaces placement %s\n", sanitize(t.Replaces))
+	}
+	if d.Health != nil {
+		printLogExcerpt(w, firstNonEmpty(d.Name, d.ID), d.Health.Log)
 	}
 }
 

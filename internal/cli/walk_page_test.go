@@ -17,6 +17,7 @@ var (
 	anyHash    = regexp.MustCompile(`[0-9a-f]{64}`)
 	anyCount   = regexp.MustCompile(`\b\d+ (entries)|(entry|to) \d+\b`)
 	booters    = regexp.MustCompile(`confirmed by \d of \d booters?.*`)
+	anyLoad    = regexp.MustCompile(`\nload  .*\ncpu .*\nmemory .*\nfilesystems .*\nuptime .*\n`) // absent until the agent's first poll
 	cellBreak  = regexp.MustCompile(` {2,}`)
 )
 
@@ -46,6 +47,7 @@ func (w *walk) normalize(out string) string {
 		}
 		return fixedIDPrefix[:len(id)-1] + id[len(id)-1:]
 	})
+	out = anyLoad.ReplaceAllString(out, "")
 	out = anyTime.ReplaceAllString(out, "2026-03-01T12:00:00Z")
 	out = anyAgo.ReplaceAllString(out, "now")
 	out = anyLeft.ReplaceAllStringFunc(out, func(left string) string { return anyMinutes.ReplaceAllString(left, "a while") })

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/fleet/delivery"
 )
 
 // checkDeclaration rejects a declaration that the control plane may not send to an
@@ -165,7 +166,10 @@ func (s session) NodeReport(ctx context.Context, nodeID string) (api.NodeReport,
 			return r, api.Problemf(api.CodeNotFound, "node %s has no report: %s", n.Title(), n.ImageProblem())
 		}
 	}
-	return r, err
+	if err != nil {
+		return r, err
+	}
+	return r, attachExcerpts(ctx, s, nodeID, delivery.ReportExcerpts, r.Report.Lines, reportExcerpt)
 }
 
 func (s session) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {
@@ -179,6 +183,9 @@ func (s session) NodeProfile(ctx context.Context, nodeID string) (api.NodeProfil
 func (s session) NodeHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
 	h, err := s.store.NodeHealth(ctx, nodeID)
 	if err != nil {
+		return h, err
+	}
+	if err := attachExcerpts(ctx, s, nodeID, delivery.HealthExcerpts, h.Placements, healthExcerpt); err != nil {
 		return h, err
 	}
 	node, err := s.Node(ctx, nodeID)

@@ -52,7 +52,8 @@ func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse
 	}
 	defer q.End()
 	if p.Busy {
-		return api.LinkResponse{NextSeconds: int(api.LinkBusyInterval / time.Second)}, nil
+		logs, err := q.logRequests(ctx)
+		return api.LinkResponse{Logs: logs, NextSeconds: int(api.LinkBusyInterval / time.Second)}, err
 	}
 	a, err := q.awaitUpdate(ctx)
 	if errors.Is(context.Cause(ctx), context.Canceled) && !s.stopping.Load() { // the agent closed the connection
@@ -109,8 +110,12 @@ func (c *Control) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 	if err := checkGeneration("holds", p.CurrentGeneration); err != nil {
 		return nil, err
 	}
+	if p.Load != nil {
+		load := p.Load.Sanitized()
+		load.ObservedAt, p.Load = c.now().UTC(), &load
+	}
 	if !c.presence.isTracked(by.NodeID) {
-		if err := c.store.SaveNewLink(ctx, delivery.NodeSeen{NodeID: by.NodeID, At: c.now(), Poll: p}); err != nil {
+		if err := c.store.SaveNewLink(ctx, delivery.NodeSeen{NodeID: by.NodeID, At: c.now(), Poll: p, Load: p.Load}); err != nil {
 			return nil, err
 		}
 	}
@@ -143,6 +148,9 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 		}
 	}
 	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Declaration, NextSeconds: nextPollSeconds()}
+	if a.Logs, err = q.logRequests(ctx); err != nil {
+		return a, false, err
+	}
 	undelivered := false
 	for _, o := range n.Commands {
 		kind := o.Kind
@@ -155,10 +163,10 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 		err = q.c.store.MarkCommandsDelivered(ctx, q.c.now(), q.by, q.request.BootID)
 	}
 	redeliver := q.request.Missed && len(a.Commands) > 0
-	if a.Probe = q.handle.takeProbeRequest(); a.Probe {
-		a.NextSeconds = 1 // for agents that ignore the request
+	if a.Probe = q.handle.takeProbeRequest(); a.Probe || len(a.Logs) > 0 {
+		a.NextSeconds = 1 // neither request may delay the next update
 	}
-	return a, undelivered || redeliver || n.Declaration != nil || a.Probe, err
+	return a, undelivered || redeliver || n.Declaration != nil || a.Probe || len(a.Logs) > 0, err
 }
 
 // saveEvidence saves the node's connection state now rather than with the next batch,
@@ -203,6 +211,10 @@ func (s session) LinkReport(ctx context.Context, r resource.Report) error {
 		return api.Invalid("lines", "a report may contain at most %d lines", 2*resource.MaxResources)
 	}
 	if err := checkText("version", r.Version); err != nil {
+		return err
+	}
+	var err error
+	if r.Lines, err = detachExcerpts(ctx, s, delivery.ReportExcerpts, r.Lines, reportExcerpt); err != nil {
 		return err
 	}
 	return s.store.SaveReport(ctx, s.now(), s.by, r)
@@ -256,6 +268,10 @@ func (s session) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) e
 				return err
 			}
 		}
+	}
+	all, err := detachExcerpts(ctx, s, delivery.HealthExcerpts, all, healthExcerpt)
+	if err != nil {
+		return err
 	}
 	now, node := s.now(), s.by.NodeID
 	hasUpdate := s.flaps.mayEmit(now, node)

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -27,6 +28,7 @@ type nodePresence struct {
 	last, savedAt time.Time
 	request       api.LinkPoll
 	changed       bool
+	load          *api.Load // saved only along with other state, so it causes no writes
 
 	latest   int       // number of the latest poll
 	polledAt time.Time // when it began
@@ -86,6 +88,7 @@ func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported 
 	n.polls++
 	stored := reported
 	stored.Busy, stored.Missed, stored.Probed = false, false, false // transient fields
+	stored.Load, n.load = nil, cmp.Or(reported.Load, n.load)
 	// After a missed response, any replica may have recorded the previous poll as broken.
 	n.changed = n.changed || n.request != stored || n.broken || reported.Missed
 	if n.changed || n.polls == 1 && now().Sub(n.last) >= linkGrace {
@@ -153,7 +156,7 @@ func (h *pollHandle) seen(node string) delivery.NodeSeen {
 }
 
 func (n *nodePresence) seen(node string) delivery.NodeSeen {
-	return delivery.NodeSeen{NodeID: node, At: n.last, Poll: n.request, PolledAt: n.polledAt, ProbedAt: n.probedAt, Broken: n.broken}
+	return delivery.NodeSeen{NodeID: node, At: n.last, Poll: n.request, Load: n.load, PolledAt: n.polledAt, ProbedAt: n.probedAt, Broken: n.broken}
 }
 
 // isPolling reports whether the agent is waiting for a response from this replica.
@@ -222,6 +225,17 @@ func (p *presenceTracker) fillLink(now time.Time, node *api.Node) {
 			node.LastSeen = &at
 		}
 	}
+}
+
+// newerLoad returns the newer of this replica's load summary of a node and the stored one.
+// Either may be nil.
+func (p *presenceTracker) newerLoad(node string, stored *api.Load) *api.Load {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if n := p.nodes[node]; n != nil && n.load != nil && (stored == nil || !stored.ObservedAt.After(n.load.ObservedAt)) {
+		return n.load
+	}
+	return stored
 }
 
 // mergeLink returns the newer of this replica's view of a connection and the stored one,

@@ -36,6 +36,10 @@ func (s session) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 	} else if o != nil && findCommand(d, o.Kind) == nil {
 		d.Commands = append(d.Commands, *o)
 	}
+	if d.Load, err = s.store.NodeLoad(ctx, nodeID); err != nil {
+		return d, err
+	}
+	d.Load = s.presence.newerLoad(nodeID, d.Load)
 	h, err := s.store.NodeHealth(ctx, nodeID)
 	d.Health = h.Placements
 	return d, err

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/fleet/delivery"
 )
 
 func (s session) Placements(ctx context.Context, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
@@ -36,6 +37,9 @@ func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail,
 	}
 	if i := slices.IndexFunc(h.Placements, func(h api.PlacementHealth) bool { return h.ID == id }); i >= 0 {
 		d.Health = &h.Placements[i]
+		if err := attachExcerpts(ctx, s, p.NodeID, delivery.HealthExcerpts, h.Placements[i:i+1], healthExcerpt); err != nil {
+			return d, err
+		}
 	}
 	_, target, err := s.store.Target(ctx)
 	if err != nil || target == nil {

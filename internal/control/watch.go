@@ -154,7 +154,7 @@ func (w *feedWatcher) run(ctx context.Context, pos int64) {
 func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
 	id, isNode := strings.CutPrefix(e.Subject, "node/")
 	quiesced := e.Action == string(lifecycle.Quiesced) // a drained reboot may now proceed
-	return id, isNode && (e.Action == store.ActionDeclare || e.Action == store.ActionCommand || quiesced)
+	return id, isNode && (e.Action == store.ActionDeclare || e.Action == store.ActionCommand || e.Action == store.ActionReadLogs || quiesced)
 }
 
 func (w *feedWatcher) wake(subject string) {

@@ -23,6 +23,7 @@ import (
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
@@ -58,6 +59,8 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	l.monitor = newMonitor(l.boot, e.linuxMachine().DiskPresence)
 	defer l.monitor.run(ctx)()
 	defer func() { l.disconnect(); l.keyClient.Close() }()
+	l.logs, l.meter.Proc = logstream.NewServer(ctx, linux.LogSources), os.DirFS("/proc")
+	defer l.logs.Close()
 	if next, err := credential.Load(nextFile(dir)); err == nil {
 		l.next = &next
 	} else if !errors.Is(err, fs.ErrNotExist) {
@@ -119,6 +122,8 @@ type link struct {
 	// inventory was last sent. A change is reported immediately.
 	describedDisks string
 	monitor        *monitor
+	logs           *logstream.Server
+	meter          linux.LoadMeter
 	sentHealth     digest // health last sent to the control plane
 	answered       bool   // the last poll succeeded
 	renewalOverdue bool   // certificate renewal is overdue
@@ -241,6 +246,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	if d.Confirm != "" { // reconnect to confirm the declaration: a firewall may block only new connections
 		defer l.disconnect()
 	}
+	l.logs.SetDeclaration(d)
 	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)()
 	defer debug.FreeOSMemory() // the next apply is minutes away
 	defer limitMemory(d)()
@@ -275,11 +281,12 @@ func (l *link) sendKeepalives(every time.Duration, holds int64) (done func()) {
 		return func() {}
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
-	line, ended := l.certClient, make(chan struct{})
+	line, cred, ended := l.certClient, l.credential, make(chan struct{})
 	go func() {
 		defer close(ended)
 		for wait := min(every, firstKeepalive); ctxtime.Sleep(ctx, wait) == nil; wait = every {
-			_, _ = line.LinkNext(ctx, l.newPollRequest(holds, true)) // only a liveness signal
+			a, _ := line.LinkNext(ctx, l.newPollRequest(holds, true)) // the next keepalive retries
+			l.logs.Start(a.Logs, cred, line)
 		}
 	}()
 	return func() { cancel(); <-ended }
@@ -420,7 +427,7 @@ func (l *link) Health() error {
 	if !complete || d == l.sentHealth {
 		return nil
 	}
-	err := l.certClient.SetLinkHealth(l.ctx, all)
+	err := l.certClient.SetLinkHealth(l.ctx, l.logs.AnnotateHealth(all))
 	if err == nil || api.IsCode(err, api.CodeNotFound) { // an older control plane lacks this endpoint
 		l.sentHealth, err = d, nil
 	}
@@ -457,7 +464,9 @@ func (l *link) describeHardware() error {
 	return nil
 }
 
-func (l *link) Report(r resource.Report) error { return l.certClient.LinkReport(l.ctx, r) }
+func (l *link) Report(r resource.Report) error {
+	return l.certClient.LinkReport(l.ctx, l.logs.AnnotateReport(r))
+}
 
 // Next long-polls the control plane, and returns early on a local event. It checks for
 // a new credential only after the response, so that an idle agent stays asleep.
@@ -484,6 +493,7 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 	if l.credentialReplaced() {
 		return api.LinkResponse{}, agent.ErrReplaced
 	}
+	l.logs.Start(a.Logs, l.credential, l.certClient)
 	if err != nil && interrupted && l.ctx.Err() == nil {
 		return api.LinkResponse{NextSeconds: 1}, nil
 	}
@@ -494,5 +504,5 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 }
 
 func (l *link) newPollRequest(holds int64, busy bool) api.LinkPoll {
-	return api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: l.boot, Image: l.image, Busy: busy}
+	return api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: l.boot, Image: l.image, Busy: busy, Load: l.meter.Measure()}
 }

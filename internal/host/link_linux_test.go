@@ -15,6 +15,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
+	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -331,6 +332,7 @@ func TestLinkBusy(t *testing.T) {
 		t.Fatal(err)
 	}
 	l := &link{ctx: t.Context(), identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}}
+	l.logs, l.meter.Proc = logstream.NewServer(t.Context(), nil), os.DirFS("/proc")
 	l.sendKeepalives(time.Millisecond, 7)() // not connected yet
 	if err := l.connect(); err != nil {
 		t.Fatal(err)

@@ -18,6 +18,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/fleet/delivery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -248,6 +249,10 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, node, 9, errors.New("its agent is too old")))
 	execSQL(t, s, "INSERT INTO hook_calls VALUES ('p9.1', 'p9', '"+node+"', 'db', 'https://example.net/gone', '{}', 1, 1, 2, 'example.net does not answer', NULL)")
 	execSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")
+	must[string](t)(s.OpenLogStream(ctx, startTime, ada, must[api.NodeDetail](t)(s.Node(ctx, node)).Node, "", api.LogRequest{Tail: 10}))
+	if err := s.SaveLogExcerpts(ctx, startTime, node, delivery.HealthExcerpts, delivery.LogExcerpts{"p1": {"db: out of memory"}}); err != nil {
+		t.Fatal(err)
+	}
 	execSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+machineNo(1).uuid+"', 'vm', 'theirs', 1, NULL, '')")
 	execSQL(t, s, "INSERT INTO distinct_machines VALUES ('"+machineNo(1).uuid+"', '"+machineNo(8).uuid+"')")
 }

@@ -23,7 +23,7 @@ images/users registrations/other-by-mac machines/unknown providers/all
 views/registrations views/machines views/boot-records views/nodes views/expected views/collections
 fleet/nodes fleet/addresses fleet/images fleet/assigned-images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all
 expected/list fleet/secrets fleet/published fleet/own-declarations own-declarations/unconverted secret-versions/unpinned rollouts/list impact/nodes
-expiry/tokens expiry/windows expiry/windows-old traces/most
+log-streams/count log-streams/expire expiry/tokens expiry/windows expiry/windows-old traces/most
 `)
 
 // TestQueriesUseIndexes checks each statement's query plan on both engines.

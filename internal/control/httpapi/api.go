@@ -149,6 +149,7 @@ func (a *API) registerRoutes() {
 	a.registerAgentRoutes()
 	a.registerImageRoutes()
 	a.registerNodeRoutes()
+	a.registerLogRoutes()
 	a.registerDiskRoutes()
 	a.registerInventoryRoutes()
 	a.registerClaimRoutes()

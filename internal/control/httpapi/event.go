@@ -59,6 +59,7 @@ type sseWriter struct {
 	w       http.ResponseWriter
 	ctl     *http.ResponseController
 	started bool
+	failed  bool // a write failed
 }
 
 func (o *sseWriter) write(format string, args ...any) error {
@@ -70,10 +71,12 @@ func (o *sseWriter) write(format string, args ...any) error {
 		o.w.WriteHeader(http.StatusOK)
 	}
 	o.ctl.SetWriteDeadline(time.Now().Add(streamWriteTimeout))
-	if _, err := fmt.Fprintf(o.w, format, args...); err != nil {
-		return err
+	_, err := fmt.Fprintf(o.w, format, args...)
+	if err == nil {
+		err = o.ctl.Flush()
 	}
-	return o.ctl.Flush()
+	o.failed = err != nil
+	return err
 }
 
 func (o *sseWriter) writeEvent(e api.FeedEvent) error {
@@ -88,20 +91,29 @@ func (o *sseWriter) writeEvent(e api.FeedEvent) error {
 }
 
 func (a *API) streamEvents(hc huma.Context, s Session, q api.EventQuery) {
+	a.serveSSE(hc, "reconnect and resume after the last event", func(ctx context.Context, o *sseWriter) error {
+		return s.Events(ctx, q, func(e api.FeedEvent) error {
+			if e.Kind != "" {
+				return o.writeEvent(e)
+			}
+			// An ID without data advances the client's position without dispatching an
+			// event.
+			return o.write(": checkpoint\nid: %d\n\n", e.ID)
+		})
+	})
+}
+
+// serveSSE calls produce, and stops it at shutdown or when the caller's credentials are
+// revoked. An error is sent as the event "end". retry tells the client what to do after a
+// shutdown.
+func (a *API) serveSSE(hc huma.Context, retry string, produce func(context.Context, *sseWriter) error) {
 	r, w := humago.Unwrap(hc)
 	ctx, end := a.untilDrained(hc.Context())
 	defer end()
 	ctx, end = a.whileTrusted(ctx)
 	defer end()
 	o := &sseWriter{w: w, ctl: http.NewResponseController(w)}
-	err := s.Events(ctx, q, func(e api.FeedEvent) error {
-		if e.Kind != "" {
-			return o.writeEvent(e)
-		}
-		// An ID without data advances the client's position without dispatching an
-		// event.
-		return o.write(": checkpoint\nid: %d\n\n", e.ID)
-	})
+	err := produce(ctx, o)
 	if revoked := revocationCause(ctx); revoked != nil {
 		err = revoked
 	}
@@ -109,8 +121,12 @@ func (a *API) streamEvents(hc huma.Context, s Session, q api.EventQuery) {
 	switch {
 	case r.Context().Err() != nil:
 		return // the client disconnected
+	case o.failed:
+		return // the client stopped reading
 	case a.drain.Err() != nil:
-		p = api.Problemf(api.CodeUnavailable, "the control plane is shutting down; reconnect and resume after the last event")
+		p = api.Problemf(api.CodeUnavailable, "the control plane is shutting down; %s", retry)
+	case err == nil:
+		return
 	case !errors.As(err, &p):
 		p = (*api.Problem)(a.toProblem(r.Context(), err))
 	}

@@ -55,6 +55,11 @@ func (a *API) registerLinkRoutes() {
 		func(ctx context.Context, s Session, in *body[healthList]) error {
 			return s.SetLinkHealth(ctx, in.Body.Health)
 		})
+	// The limit is at most largeBody, so logs never take the slots that reports need.
+	handleJSON(a, op{method: post, path: "/v1/link/logs", id: "link-logs", summary: "Send log lines that a reader requested", actions: anyOf(api.ActLink), lenient: true, limit: api.MaxLogUpload},
+		func(ctx context.Context, s Session, in *body[api.LogUpload]) (api.LogReceipt, error) {
+			return s.LinkLogs(ctx, in.Body)
+		})
 	handleJSON(a, op{method: get, path: "/v1/link/owned", id: "link-owned", summary: "Get the stored list of managed resources, to recover lost agent state", actions: anyOf(api.ActLink)},
 		func(ctx context.Context, s Session, _ *noInput) (ownedList, error) {
 			owned, err := s.LinkOwned(ctx)

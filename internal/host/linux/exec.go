@@ -22,11 +22,7 @@ func runBounded(command []string, timeout time.Duration, environment []string) (
 func runTo(out *tailBuffer, command []string, timeout time.Duration, environment []string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
-	cmd.Env = append([]string{"PATH=/usr/local/sbin:/usr/local/bin:" + Path, "LC_ALL=C.UTF-8", "HOME=/root"}, environment...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = 5 * time.Second // in case a child process keeps the output pipe open
+	cmd := newCommand(ctx, command, environment)
 	cmd.Stdout, cmd.Stderr = out, out
 	err := cmd.Run()
 	if errors.Is(err, exec.ErrWaitDelay) { // the command succeeded but left a child running, such as a daemon
@@ -36,6 +32,16 @@ func runTo(out *tailBuffer, command []string, timeout time.Duration, environment
 		err = fmt.Errorf("%s did not finish within %v and was killed", command[0], timeout)
 	}
 	return err
+}
+
+// newCommand returns a command whose whole process group is killed when ctx ends.
+func newCommand(ctx context.Context, command, environment []string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
+	cmd.Env = append([]string{"PATH=/usr/local/sbin:/usr/local/bin:" + Path, "LC_ALL=C.UTF-8", "HOME=/root"}, environment...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.WaitDelay = 5 * time.Second // in case a child process keeps the output pipe open
+	return cmd
 }
 
 // withOutput appends the end of a command's output to its error.

@@ -20,6 +20,7 @@ type containerInfo struct {
 		Image    string
 		Cmd, Env []string
 		Labels   map[string]string
+		Tty      bool
 	}
 	HostConfig struct {
 		NetworkMode   string

@@ -6,6 +6,8 @@
 package ticket
 
 import (
+	"crypto/hmac"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -21,6 +23,16 @@ var MaxTTL = map[api.TicketKind]time.Duration{
 	api.TicketConsole:  time.Minute,
 	api.TicketMetadata: 6 * time.Hour,
 	api.TicketMove:     10 * time.Minute,
+}
+
+// DeriveKey returns the console key of a machine that was enrolled without a setup, and
+// so received no ticket keys. agentKeyHash is the SHA-256 hash of its agent key, which is
+// all that the control plane stores. Because that hash is not encrypted, the result is
+// good only for requests that also arrive over the agent's link.
+func DeriveKey(agentKeyHash []byte) []byte {
+	m := hmac.New(sha256.New, agentKeyHash)
+	m.Write([]byte("muster console tickets"))
+	return m.Sum(nil)
 }
 
 // Mint creates a ticket for one machine. The key must be 32 bytes.

@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/busclient"
+	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sim"
 
@@ -32,6 +33,8 @@ type nodeTransport struct {
 	cred       setup.Credential
 	certClient *client.Client // authenticates with the node certificate
 	bootedAt   time.Time
+	journal    *journal
+	logs       *logstream.Server
 }
 
 var _ sim.Transport = (*nodeTransport)(nil)
@@ -53,7 +56,10 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	m.mu.Unlock()
 	m.boots++
 	n := &nodeTransport{transport: &transport{ctx, m, l.api, l.epoch, nil}, cancel: cancelBoot, cred: cred, bootedAt: time.Now()}
+	n.journal = newJournal(m.node.Facts.Hostname)
+	n.logs = logstream.NewServer(ctx, n.journal.sources)
 	err := agent.Run(&linkedNode{m.node.PowerOn(n), n})
+	n.logs.Close()
 	if n.certClient != nil {
 		n.certClient.Close()
 	}
@@ -64,7 +70,9 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 
 // Apply implements agent.Link and logs the outcome.
 func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+	l.transport.logs.SetDeclaration(d)
 	r, err := l.Session.Apply(d, trigger)
+	l.transport.journal.recordApply(d, r)
 	if err == nil && r.Summary() != "" {
 		l.transport.Log(fmt.Sprintf("applied declaration generation %d: %s, %s", d.Generation, pluralize(len(d.Resources), "resource"), r.Outcome))
 	}
@@ -100,17 +108,27 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 	case []resource.Owned:
 		err = n.certClient.SetLinkOwned(n.ctx, v)
 	case []api.PlacementHealth:
-		err = n.certClient.SetLinkHealth(n.ctx, v)
+		n.journal.recordHealth(v)
+		err = n.certClient.SetLinkHealth(n.ctx, n.logs.AnnotateHealth(v))
 	case resource.Report:
-		err = n.certClient.LinkReport(n.ctx, v)
+		err = n.certClient.LinkReport(n.ctx, n.logs.AnnotateReport(v))
 	case api.LinkPoll:
-		*out.(*api.LinkResponse), err = n.certClient.LinkNext(n.ctx, v)
+		a := out.(*api.LinkResponse)
+		v.Load = n.simulateLoad()
+		*a, err = n.certClient.LinkNext(n.ctx, v)
+		n.logs.Start(a.Logs, n.cred, n.certClient)
 	case nil:
 		*out.(*[]resource.Owned), err = n.certClient.LinkOwned(n.ctx)
 	default:
 		err = fmt.Errorf("simulated node does not support call %q", what)
 	}
 	return err
+}
+
+// Log implements sim.Transport.
+func (n *nodeTransport) Log(text string) {
+	n.journal.logAgent(text)
+	n.transport.Log(text)
 }
 
 // reportHardware sends the hardware inventory, so that a disk outside the pool can be

@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"context"
+	"encoding/json"
 	"slices"
 	"time"
 
@@ -16,13 +17,15 @@ var (
 	})
 	putLinksQuery = db.DefineBatch("links/put", func(n int) string {
 		return `
-INSERT INTO node_links (node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at) VALUES ` + db.ValuesList(n, 11) + `
+INSERT INTO node_links (node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, load_summary) VALUES ` + db.ValuesList(n, 12) + `
 ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, reported_disconnect_seconds = excluded.reported_disconnect_seconds, current_generation = excluded.current_generation, version = excluded.version,
- capability = excluded.capability, boot_id = excluded.boot_id, image = excluded.image, polled_at = excluded.polled_at, broken_at = excluded.broken_at, probed_at = excluded.probed_at`
+ capability = excluded.capability, boot_id = excluded.boot_id, image = excluded.image, polled_at = excluded.polled_at, broken_at = excluded.broken_at, probed_at = excluded.probed_at,
+ load_summary = excluded.load_summary`
 	})
 	disconnectedLinksQuery = db.Define("links/disconnected", `
 SELECT l.node_id, l.linked_at FROM node_links l JOIN nodes n ON n.node_id = l.node_id
 WHERE l.linked_at <= $1 AND l.reported_disconnect_seconds < $2 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY l.linked_at`)
+	getLoadQuery          = db.Define("links/load", `SELECT load_summary FROM node_links WHERE node_id = $1`)
 	futureLinksQuery      = db.Define("links/ahead", `SELECT 1 FROM node_links WHERE linked_at > $1 LIMIT 1`)
 	resetFutureLinksQuery = db.Define("links/set-back", `UPDATE node_links SET linked_at = $1 WHERE linked_at > $2`)
 	markLinkReportedQuery = db.Define("links/mark-reported", `UPDATE node_links SET reported_disconnect_seconds = $2 WHERE node_id = $1 AND reported_disconnect_seconds < $2 AND linked_at = $3`)
@@ -34,6 +37,7 @@ type NodeSeen struct {
 	NodeID string
 	At     time.Time
 	Poll   api.LinkPoll
+	Load   *api.Load // may be nil
 	// PolledAt, ProbedAt and Broken are as in api.NodeLink.
 	PolledAt, ProbedAt time.Time
 	Broken             bool
@@ -92,7 +96,11 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []NodeSeen,
 			if n.Broken {
 				brokenAt = at
 			}
-			rows = append(rows, n.NodeID, at, 0, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image, polledAt, brokenAt, microsOrZero(n.ProbedAt))
+			var load []byte
+			if n.Load != nil {
+				load, _ = json.Marshal(n.Load) // it was decoded from JSON
+			}
+			rows = append(rows, n.NodeID, at, 0, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image, polledAt, brokenAt, microsOrZero(n.ProbedAt), string(load))
 			if prev.reportedAfter == 0 {
 				continue
 			}
@@ -100,7 +108,7 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []NodeSeen,
 				return err
 			}
 		}
-		_, err := t.ExecBatch(putLinksQuery, 11, rows)
+		_, err := t.ExecBatch(putLinksQuery, 12, rows)
 		return err
 	})
 }
@@ -119,6 +127,18 @@ func (s *Service) SaveNewLink(ctx context.Context, seen NodeSeen) error {
 		return err
 	}
 	return s.SaveLinks(ctx, seen.At, []NodeSeen{seen})
+}
+
+// NodeLoad returns a node's stored load summary, or nil if it has none.
+func (s *Service) NodeLoad(ctx context.Context, nodeID string) (load *api.Load, err error) {
+	err = s.Read(ctx, "reading a node's load", func(r *db.ReadTx) error {
+		var text string
+		if _, err := r.Get(getLoadQuery, []any{nodeID}, &text); err != nil || text == "" {
+			return err
+		}
+		return json.Unmarshal([]byte(text), &load)
+	})
+	return load, err
 }
 
 // EmitDisconnected emits an event for each disconnected node, once per threshold in

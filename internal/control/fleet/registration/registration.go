@@ -3,7 +3,6 @@ package registration
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"time"
 
 	"muster.internal/api"
@@ -24,7 +23,6 @@ INSERT INTO sysinfos (server_uuid, document) VALUES ($1, $2)
 ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document`)
 
 	setTicketQuery = db.Define("tickets/add", `INSERT INTO ticket_keys (server_uuid, purpose, sealed) VALUES ($1, $2, $3)`)
-	getTicketQuery = db.Define("tickets/get", `SELECT sealed FROM ticket_keys WHERE server_uuid = $1 AND purpose = $2`)
 )
 
 // Registration returns one registration, including its sysinfo.
@@ -222,16 +220,11 @@ func (s *Service) TicketKey(ctx context.Context, now time.Time, by api.Caller, s
 		if reg != nil {
 			k.ServerUUID = reg.ServerUUID
 		}
-		var sealed []byte
-		found, err := t.Get(getTicketQuery, []any{k.ServerUUID, string(kind)}, &sealed)
-		if err != nil {
+		if k.Key, err = s.FindTicketKey(t, k.ServerUUID, kind); err != nil {
 			return err
 		}
-		if !found {
+		if k.Key == nil {
 			return api.Problemf(api.CodeConflict, "machine %s has no %s key: it was not set up by muster, or was taken out of service", serverUUID, kind)
-		}
-		if k.Key, err = s.Vault.Open(sealed, store.TicketOwner(k.ServerUUID, string(kind))); err != nil {
-			return fmt.Errorf("ticket key of %s: %w (was the master key changed?)", k.ServerUUID, err)
 		}
 		_, err = t.Audit("issue_ticket", store.RegistrationSubject(k.ServerUUID), db.Detail{"kind": kind})
 		return err

@@ -1,0 +1,61 @@
+package api
+
+import "time"
+
+// A Load summarizes how busy a node is. The agent sends one with every poll, about once
+// a minute.
+type Load struct {
+	// ObservedAt is when the control plane received it.
+	ObservedAt    time.Time `json:"observed_at,omitzero"`
+	UptimeSeconds int64     `json:"uptime_seconds"`
+	// Load1, Load5 and Load15 are the load averages over as many minutes.
+	Load1  float64 `json:"load1"`
+	Load5  float64 `json:"load5"`
+	Load15 float64 `json:"load15"`
+	CPUs   int     `json:"cpus"`
+	// CPUPercent is the use of all CPUs since the previous summary, from 0 to 100.
+	CPUPercent int `json:"cpu_percent"`
+	// Memory counts as used whatever is not available to new programs.
+	Memory      Usage             `json:"memory"`
+	Filesystems []FilesystemUsage `json:"filesystems,omitempty"` // local ones, fullest first
+}
+
+// MaxLoadFilesystems is the maximum number of file systems in a Load.
+const MaxLoadFilesystems = 8
+
+// A Usage is the used part of a capacity.
+type Usage struct {
+	UsedBytes  int64 `json:"used_bytes"`
+	TotalBytes int64 `json:"total_bytes"`
+}
+
+// Percent returns the used share, from 0 to 100.
+func (u Usage) Percent() int {
+	if u.TotalBytes <= 0 {
+		return 0
+	}
+	return int(100*float64(min(max(u.UsedBytes, 0), u.TotalBytes))/float64(u.TotalBytes) + 0.5)
+}
+
+// A FilesystemUsage is the use of one mounted file system.
+type FilesystemUsage struct {
+	Mount string `json:"mount"`
+	Usage
+}
+
+// Sanitized returns l with printable text and values in range. A load summary is never
+// rejected, because it travels with the poll that keeps the node connected.
+func (l Load) Sanitized() Load {
+	const maxUptime = 100 * 365 * 24 * 3600
+	l.UptimeSeconds, l.CPUs, l.CPUPercent = min(max(l.UptimeSeconds, 0), maxUptime), max(l.CPUs, 0), min(max(l.CPUPercent, 0), 100)
+	for _, average := range []*float64{&l.Load1, &l.Load5, &l.Load15} {
+		*average = min(max(*average, 0), 1e6)
+	}
+	all := l.Filesystems
+	l.Filesystems = nil
+	for _, f := range all[:min(len(all), MaxLoadFilesystems)] {
+		f.Mount, _ = truncateText(OneLine(f.Mount), 128)
+		l.Filesystems = append(l.Filesystems, f)
+	}
+	return l
+}

@@ -1,0 +1,31 @@
+package resource
+
+import (
+	"maps"
+	"slices"
+	"strings"
+)
+
+// HasLog reports whether r is a service or container with a valid name. Such a name is
+// neither a pattern nor a path.
+func (r Ref) HasLog() bool {
+	return r.Kind() == KindService && unitName.matches(r.Key()) || r.Kind() == KindContainer && containerName.matches(r.Key())
+}
+
+// SecretTexts returns the texts in a delivered declaration that must not be shown: the
+// contents of secret files, and the values that they use. Of a database credential, only
+// the password is secret.
+func (d *Declaration) SecretTexts() (texts []string) {
+	secret := d.secretValues()
+	for _, name := range slices.Sorted(maps.Keys(d.Values)) {
+		if isGrantValue(name) && strings.HasSuffix(name, "_password") || !isGrantValue(name) && slices.Contains(secret, name) {
+			texts = append(texts, d.Values[name])
+		}
+	}
+	for i := range d.Resources {
+		if r := &d.Resources[i]; r.IsSecret() && r.File.Content != "" {
+			texts = append(texts, r.File.Content)
+		}
+	}
+	return texts
+}

@@ -1,0 +1,179 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+const logHelp = `The node's agent sends the lines over its own connection, so the node must be
+connected. Reading logs needs the admin role or a full key, and is audited. Terminal
+escapes are removed, and the node's secrets are shown as [secret]. Times are in UTC, by
+the node's clock.
+
+A line is cut at 4096 bytes. If a node logs faster than --follow can deliver, the number
+of dropped lines is reported. --follow ends after an hour or 64 MiB.
+
+With --output json, each line is one object with time, source, priority and message.`
+
+func (a *app) nodeLogs() *cobra.Command {
+	var o logOptions
+	c := &cobra.Command{
+		Use:   "logs NODE",
+		Short: "Show or follow a node's logs",
+		Long:  "Show a node's systemd journal, or the log of one unit or container.\n\n" + logHelp,
+		Example: `  muster node logs 8CX2P53
+  muster node logs 8CX2P53 --unit muster-host --since 1h
+  muster node logs 8CX2P53 --container cache --follow`,
+		Args: exactArgs("NODE"),
+		PreRunE: func(*cobra.Command, []string) error {
+			if o.query.Unit != "" && o.query.Container != "" {
+				return usagef("--unit and --container are mutually exclusive")
+			}
+			return nil
+		},
+		RunE: withResolved(a, findNode, func(c *cobra.Command, f fleet, n api.Node) error {
+			return a.streamLogs(c, f.NodeLogs, n.ID, o)
+		}),
+	}
+	c.Flags().StringVarP(&o.query.Unit, "unit", "u", "", "show only this systemd unit")
+	c.Flags().StringVar(&o.query.Container, "container", "", "show this container's log instead of the journal")
+	addLogFlags(c, &o)
+	return c
+}
+
+func (a *app) placementLogs() *cobra.Command {
+	var o logOptions
+	c := &cobra.Command{
+		Use:   "logs PLACEMENT",
+		Short: "Show or follow the logs of a placement's services and containers",
+		Long:  "Show the logs of the services and containers that a placement keeps running, merged\nby time.\n\n" + logHelp,
+		Example: `  muster placement logs db-2
+  muster placement logs db-2 --tail 0 --follow`,
+		Args: exactArgs("PLACEMENT"),
+		RunE: withResolved(a, findPlacement, func(c *cobra.Command, f fleet, p api.PlacementDetail) error {
+			return a.streamLogs(c, f.PlacementLogs, p.ID, o)
+		}),
+	}
+	addLogFlags(c, &o)
+	return c
+}
+
+// logOptions holds the flags of the logs commands.
+type logOptions struct {
+	query api.LogQuery
+	since sinceFlag
+}
+
+func addLogFlags(c *cobra.Command, o *logOptions) {
+	f := c.Flags()
+	f.Var(&o.since, "since", "omit lines older than a duration (30m, 2d) or an RFC 3339 time")
+	numberVar(f, &o.query.Tail, "tail", api.DefaultLogTail, 0, api.MaxLogTail, "number of past lines, at most 10000, which is the default with --since")
+	f.BoolVarP(&o.query.Follow, "follow", "f", false, "stream new lines until interrupted")
+}
+
+// A sinceFlag is a flag that takes a time or an age.
+type sinceFlag struct {
+	text string
+	at   time.Time
+	age  time.Duration
+}
+
+func (f *sinceFlag) Set(s string) (err error) {
+	*f = sinceFlag{text: s}
+	if f.at, err = time.Parse(time.RFC3339, s); err == nil {
+		return nil
+	}
+	if f.age, err = parseDays(s); err != nil {
+		return fmt.Errorf("%q is neither a duration such as 30m or 2d, nor a time such as 2026-03-01T12:00:00Z", s)
+	}
+	return nil
+}
+
+func (f *sinceFlag) String() string { return f.text }
+func (f *sinceFlag) Type() string   { return "time" }
+
+// streamLogs prints the lines that read returns. Notices go to standard error.
+func (a *app) streamLogs(c *cobra.Command, read func(context.Context, string, api.LogQuery, func(api.LogBatch) error) error, id string, o logOptions) error {
+	q := o.query
+	if q.Since = o.since.at; o.since.age > 0 {
+		q.Since = a.now().Add(-o.since.age)
+	}
+	wantsAll := !q.Since.IsZero() && !c.Flags().Changed("tail")
+	if wantsAll {
+		q.Tail = api.MaxLogTail
+	} else if q.Tail == 0 {
+		q.Tail = api.NoLogTail
+	}
+	count, older := 0, false
+	err := read(c.Context(), id, q, func(b api.LogBatch) error {
+		older = older || b.Older
+		if b.Older && wantsAll && q.Follow {
+			a.warn(a.stderr, "older lines were omitted, because the log exceeds the size limit")
+		}
+		if b.Dropped > 0 {
+			a.warn(a.stderr, "dropped %s: the node logs faster than they can be delivered", api.Count(b.Dropped, "line"))
+		}
+		count += len(b.Lines)
+		return a.printLogLines(b.Lines)
+	})
+	switch {
+	case q.Follow && c.Context().Err() != nil:
+		return nil // An interrupt is the normal way to stop following.
+	case err != nil:
+		return err
+	case older && (wantsAll || count < q.Tail):
+		a.warn(a.stderr, "showing only the last %s, because the log exceeds the size limit", api.Count(count, "line"))
+	case count == 0 && !older:
+		fmt.Fprintln(a.stderr, "no log lines found")
+	}
+	return nil
+}
+
+func (a *app) printLogLines(lines []api.LogLine) (err error) {
+	for _, l := range lines {
+		if l = l.Sanitized(); a.structuredOutput() {
+			err = a.writeStreamItem(a.stdout, l)
+		} else {
+			_, err = fmt.Fprintln(a.stdout, a.formatLogEntry(l))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// formatLogEntry formats a sanitized line. Continuation lines are indented, so that a
+// message cannot imitate another entry.
+func (a *app) formatLogEntry(l api.LogLine) string {
+	message := strings.ReplaceAll(l.Message, "\n", "\n    ")
+	switch l.Priority {
+	case "emerg", "alert", "crit", "err":
+		message = a.colorize(red, message)
+	case "warning":
+		message = a.colorize(yellow, message)
+	}
+	if l.Truncated {
+		message += a.colorize(dim, " [truncated]")
+	}
+	return a.colorize(dim, l.Time.UTC().Format(time.DateTime)) + "  " + l.Source + ": " + message
+}
+
+// printLogExcerpt prints the last log lines of a failed resource or an unhealthy
+// placement, if there are any.
+func printLogExcerpt(w io.Writer, of string, lines []string) {
+	if len(lines) == 0 {
+		return
+	}
+	fmt.Fprintf(w, "\nlast log lines of %s:\n", sanitize(of))
+	for _, line := range lines {
+		fmt.Fprintf(w, "  %s\n", sanitize(line))
+	}
+}

@@ -1,0 +1,201 @@
+package delivery
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/proto/ticket"
+)
+
+var (
+	addLogStreamQuery     = db.Define("log-streams/add", `INSERT INTO log_streams (stream_id, node_id, expires_at, request, seq) VALUES ($1, $2, $3, $4, 0)`)
+	countLogStreamsQuery  = db.Define("log-streams/count", `SELECT count(*), count(CASE WHEN node_id = $1 THEN 1 END) FROM log_streams`)
+	newLogStreamsQuery    = db.Define("log-streams/new", `SELECT stream_id, request FROM log_streams WHERE node_id = $1 AND seq = 0 AND expires_at > $2`)
+	getLogStreamQuery     = db.Define("log-streams/get", `SELECT seq, batch IS NOT NULL FROM log_streams WHERE stream_id = $1 AND node_id = $2 AND expires_at > $3`)
+	getLogBatchQuery      = db.Define("log-streams/get-batch", `SELECT batch FROM log_streams WHERE stream_id = $1 AND batch IS NOT NULL`)
+	putLogBatchQuery      = db.Define("log-streams/put-batch", `UPDATE log_streams SET seq = $2, batch = $3 WHERE stream_id = $1 AND seq < $2 AND batch IS NULL`)
+	clearLogBatchQuery    = db.Define("log-streams/clear-batch", `UPDATE log_streams SET batch = NULL, expires_at = $2 WHERE stream_id = $1`)
+	dropLogStreamQuery    = db.Define("log-streams/drop", `DELETE FROM log_streams WHERE stream_id = $1`)
+	expireLogStreamsQuery = db.Define("log-streams/expire", `DELETE FROM log_streams WHERE expires_at <= $1 OR expires_at > $2`)
+)
+
+// Limits on open log streams, over all replicas. Each stream makes up to ten writes a
+// second.
+const (
+	MaxLogStreams        = 32
+	MaxLogStreamsPerNode = 4
+)
+
+// LogStreamLease is how long a stream outlives a replica that crashed while serving its
+// reader.
+const LogStreamLease = time.Minute
+
+func logRequestOwner(id string) string { return "log request " + id }
+func logBatchOwner(id string) string   { return "log batch " + id }
+
+// OpenLogStream audits a request for a node's logs, issues its console ticket and queues
+// it for the agent. placementID may be empty. The caller must call CloseLogStream.
+func (s *Service) OpenLogStream(ctx context.Context, now time.Time, by api.Caller, n api.Node, placementID string, r api.LogRequest) (id string, err error) {
+	if r.ID, err = s.RandomHex(16); err != nil {
+		return "", err
+	}
+	return r.ID, s.Write(ctx, "opening a log stream", now, by, func(t *store.Tx) error {
+		if err := checkLogStreamLimits(t, n); err != nil {
+			return err
+		}
+		key, err := s.FindConsoleKey(t, n.ServerUUID)
+		if err != nil {
+			return err
+		}
+		if r.Ticket, err = ticket.Mint(key, api.TicketConsole, n.ServerUUID, by.String(), t.Now, ticket.MaxTTL[api.TicketConsole]); err != nil {
+			return err
+		}
+		sealed, err := s.sealJSON(r, logRequestOwner(r.ID))
+		if err != nil {
+			return err
+		}
+		if _, err := t.Exec(addLogStreamQuery, r.ID, n.ID, db.Micros(t.Now.Add(LogStreamLease)), sealed); err != nil {
+			return err
+		}
+		d := db.Detail{"tail": r.Tail, "follow": r.Follow}
+		if placementID != "" {
+			d["placement"] = placementID
+		}
+		if len(r.Sources) > 0 {
+			d["sources"] = r.Sources
+		}
+		if !r.Since.IsZero() {
+			d["since"] = r.Since
+		}
+		_, err = t.Audit(store.ActionReadLogs, store.NodeSubject(n.ID), d)
+		return err
+	})
+}
+
+// checkLogStreamLimits deletes abandoned streams, and returns a problem if there is no
+// room for another one to node n.
+func checkLogStreamLimits(t *store.Tx, n api.Node) error {
+	if _, err := t.Exec(expireLogStreamsQuery, db.Micros(t.Now), db.Micros(store.RetryHorizon(t.Now, LogStreamLease))); err != nil {
+		return err
+	}
+	var all, ofNode int
+	if _, err := t.Get(countLogStreamsQuery, []any{n.ID}, &all, &ofNode); err != nil {
+		return err
+	}
+	if ofNode < MaxLogStreamsPerNode && all < MaxLogStreams {
+		return nil
+	}
+	p := api.Problemf(api.CodeTooMany, "cannot read the logs of node %s: too many log streams are open (%d of %d for the node, %d of %d in total); close one and retry", n.Title(), ofNode, MaxLogStreamsPerNode, all, MaxLogStreams)
+	p.RetryAfter = 5
+	return p
+}
+
+// PendingLogRequests returns the log requests that a node's agent has not answered.
+func (s *Service) PendingLogRequests(ctx context.Context, now time.Time, nodeID string) (all []api.LogRequest, err error) {
+	err = s.Read(ctx, "reading a node's log requests", func(r *db.ReadTx) error {
+		all = nil
+		return r.Each(newLogStreamsQuery, []any{nodeID, db.Micros(now)}, func(scan func(...any) error) error {
+			var id string
+			var sealed []byte
+			if err := scan(&id, &sealed); err != nil {
+				return err
+			}
+			var q api.LogRequest
+			if s.openJSON(sealed, logRequestOwner(id), &q) == nil { // a row from before a change of master key must not fail the poll
+				all = append(all, q)
+			}
+			return nil
+		})
+	})
+	return all, err
+}
+
+// PutLogBatch stores a batch from the caller's agent, unless the reader has not taken
+// the previous one. It returns CodeGone if the node has no such stream.
+func (s *Service) PutLogBatch(ctx context.Context, now time.Time, by api.Caller, u api.LogUpload) (accepted bool, err error) {
+	var seq int64
+	var found, full bool
+	err = s.Read(ctx, "reading a log stream", func(r *db.ReadTx) (err error) {
+		found, err = r.Get(getLogStreamQuery, []any{u.ID, by.NodeID, db.Micros(now)}, &seq, &full)
+		return err
+	})
+	switch {
+	case err != nil:
+		return false, err
+	case !found:
+		return false, api.Problemf(api.CodeGone, "the log stream has ended")
+	case u.Seq <= seq || full:
+		return u.Seq <= seq, nil
+	}
+	sealed, err := s.sealJSON(u, logBatchOwner(u.ID))
+	if err != nil {
+		return false, err
+	}
+	err = s.writeUnnoticed(ctx, "saving log lines", now, func(t *store.Tx) error {
+		n, err := t.Exec(putLogBatchQuery, u.ID, u.Seq, sealed)
+		accepted = n > 0
+		return err
+	})
+	return accepted, err
+}
+
+// TakeLogBatch removes and returns a stream's batch and renews its lease. It returns nil
+// if no batch is waiting.
+func (s *Service) TakeLogBatch(ctx context.Context, now time.Time, id string) (*api.LogUpload, error) {
+	var sealed []byte
+	if err := s.Read(ctx, "reading log lines", func(r *db.ReadTx) error {
+		_, err := r.Get(getLogBatchQuery, []any{id}, &sealed)
+		return err
+	}); err != nil || sealed == nil {
+		return nil, err
+	}
+	u := new(api.LogUpload)
+	if err := s.openJSON(sealed, logBatchOwner(id), u); err != nil {
+		return nil, fmt.Errorf("log stream %s: %w (do all replicas have the same master key?)", id, err)
+	}
+	return u, s.writeUnnoticed(ctx, "taking log lines", now, func(t *store.Tx) error {
+		_, err := t.Exec(clearLogBatchQuery, id, db.Micros(t.Now.Add(LogStreamLease)))
+		return err
+	})
+}
+
+// CloseLogStream deletes a stream. The agent stops at its next upload.
+func (s *Service) CloseLogStream(ctx context.Context, now time.Time, id string) error {
+	return s.writeUnnoticed(ctx, "closing a log stream", now, func(t *store.Tx) error {
+		_, err := t.Exec(dropLogStreamQuery, id)
+		return err
+	})
+}
+
+// writeUnnoticed runs a transaction that does not wake the planner.
+func (s *Service) writeUnnoticed(ctx context.Context, name string, now time.Time, f func(*store.Tx) error) error {
+	return s.Write(ctx, name, now, api.SystemCaller, func(t *store.Tx) error {
+		t.LastSeenOnly = true
+		return f(t)
+	})
+}
+
+func (s *Service) sealJSON(v any, owner string) ([]byte, error) {
+	text, err := json.Marshal(v)
+	if err != nil {
+		return nil, err
+	}
+	nonce, err := s.RandomBytes(s.Vault.NonceSize())
+	if err != nil {
+		return nil, err
+	}
+	return s.Vault.Seal(nonce, text, owner), nil
+}
+
+func (s *Service) openJSON(sealed []byte, owner string, v any) error {
+	text, err := s.Vault.Open(sealed, owner)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, v)
+}

@@ -1,0 +1,58 @@
+package httpapi
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"muster.internal/api"
+)
+
+// LogRange holds the parameters that both log routes have. huma ignores embedded types
+// that are not exported.
+type LogRange struct {
+	ID     string    `path:"id" maxLength:"64"`
+	Since  time.Time `query:"since" doc:"Omit lines from before this time, by the node's clock"`
+	Tail   int       `query:"tail" minimum:"-1" maximum:"10000" doc:"Number of past lines; 100 by default, and -1 for none"`
+	Follow bool      `query:"follow" doc:"Continue with new lines"`
+}
+
+type nodeLogQuery struct {
+	LogRange
+	Unit      string `query:"unit" maxLength:"255" doc:"Return only the lines of this systemd unit"`
+	Container string `query:"container" maxLength:"128" doc:"Return this container's log instead of the journal"`
+}
+
+// registerLogRoutes registers the routes of api.LogService.
+func (a *API) registerLogRoutes() {
+	const format = ` as server-sent events: "lines", then "complete", or "end" with a problem`
+	handleStream(a, op{method: get, path: "/v1/nodes/{id}/logs", id: "node-logs", summary: "Stream a node's logs" + format, actions: anyOf(api.ActLogRead)},
+		func(_ context.Context, s Session, in *nodeLogQuery) (func(huma.Context), error) {
+			return a.streamLogs(s.NodeLogs, in.ID, api.LogQuery{Unit: in.Unit, Container: in.Container, Since: in.Since, Tail: in.Tail, Follow: in.Follow}), nil
+		})
+	handleStream(a, op{method: get, path: "/v1/placements/{id}/logs", id: "placement-logs", summary: "Stream the logs of a placement's services and containers" + format, actions: anyOf(api.ActLogRead)},
+		func(_ context.Context, s Session, in *LogRange) (func(huma.Context), error) {
+			return a.streamLogs(s.PlacementLogs, in.ID, api.LogQuery{Since: in.Since, Tail: in.Tail, Follow: in.Follow}), nil
+		})
+}
+
+// streamLogs returns a handler that writes the batches that read produces.
+func (a *API) streamLogs(read func(context.Context, string, api.LogQuery, func(api.LogBatch) error) error, id string, q api.LogQuery) func(huma.Context) {
+	return func(hc huma.Context) {
+		a.serveSSE(hc, "request the log again", func(ctx context.Context, o *sseWriter) error {
+			err := read(ctx, id, q, func(b api.LogBatch) error {
+				data, err := json.Marshal(b)
+				if err != nil {
+					return err
+				}
+				return o.write("event: lines\ndata: %s\n\n", data)
+			})
+			if err != nil {
+				return err
+			}
+			return o.write("event: complete\ndata: {}\n\n")
+		})
+	}
+}

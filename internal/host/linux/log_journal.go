@@ -1,0 +1,161 @@
+package linux
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os/exec"
+	"strconv"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/logstream"
+)
+
+// LogSources returns the logs of the given services and containers, or the whole journal
+// if there are none.
+func LogSources(refs []resource.Ref) (all []logstream.Source) {
+	var units []string
+	for _, ref := range refs {
+		if ref.Kind() == resource.KindContainer {
+			all = append(all, &containerLog{sockets: engineSockets, name: ref.Key()})
+		} else {
+			units = append(units, ref.Key())
+		}
+	}
+	if len(units) > 0 || len(refs) == 0 {
+		all = append(all, &journal{units: units})
+	}
+	return all
+}
+
+// A journal reads the systemd journal with journalctl, because libsystemd needs cgo.
+type journal struct {
+	units  []string  // empty for all
+	began  time.Time // when Tail was called
+	cursor string    // of the last entry read
+}
+
+func (j *journal) Tail(ctx context.Context, n int, emit func(api.LogLine)) error {
+	j.began = time.Now()
+	return j.run(ctx, emit, "--lines="+strconv.Itoa(n))
+}
+
+func (j *journal) Follow(ctx context.Context, emit func(api.LogLine)) error {
+	from := "--after-cursor=" + j.cursor
+	if j.cursor == "" {
+		from = fmt.Sprintf("--since=@%d", j.began.Unix())
+	}
+	return cmp.Or(j.run(ctx, emit, "--follow", "--no-tail", from), errors.New("journalctl stopped following the journal"))
+}
+
+// command returns the journalctl command line. Each unit is joined to its option, so that
+// no name can be taken for an option or a match.
+func (j *journal) command(options ...string) []string {
+	command := append([]string{"journalctl", "--no-pager", "--quiet", "--all", "--output=export", "--output-fields=MESSAGE,PRIORITY,SYSLOG_IDENTIFIER,_COMM"}, options...)
+	for _, unit := range j.units {
+		command = append(command, "--unit="+unit)
+	}
+	return command
+}
+
+func (j *journal) run(ctx context.Context, emit func(api.LogLine), options ...string) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	cmd, stderr := newCommand(ctx, j.command(options...), nil), &tailBuffer{limit: 1024}
+	cmd.Stderr = stderr
+	out, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if errors.Is(err, exec.ErrNotFound) {
+		return errors.New("it has no journalctl; only the systemd journal and containers' logs can be read")
+	} else if err != nil {
+		return fmt.Errorf("cannot run journalctl: %w", err)
+	}
+	readErr := readJournalExport(out, func(fields map[string]string) {
+		j.cursor = fields["__CURSOR"]
+		emit(journalLine(fields))
+	})
+	if readErr != nil {
+		cancel()
+	}
+	if err := cmp.Or(readErr, cmd.Wait()); err != nil {
+		return withOutput(fmt.Errorf("journalctl failed: %w", err), stderr.String())
+	}
+	return nil
+}
+
+func journalLine(fields map[string]string) api.LogLine {
+	micros, _ := strconv.ParseInt(fields["__REALTIME_TIMESTAMP"], 10, 64)
+	l := api.LogLine{Time: time.UnixMicro(micros).UTC(), Source: cmp.Or(fields["SYSLOG_IDENTIFIER"], fields["_COMM"], "unknown"), Message: fields["MESSAGE"]}
+	l.Truncated = len(l.Message) >= logstream.MaxRawMessage
+	if n, err := strconv.ParseUint(fields["PRIORITY"], 10, 3); err == nil {
+		l.Priority = api.LogPriorities[n]
+	}
+	return l
+}
+
+// readJournalExport calls f for each entry in systemd's Journal Export Format. Unlike
+// JSON, the format lets a huge value be cut while it is read.
+func readJournalExport(r io.Reader, f func(fields map[string]string)) error {
+	in, fields := bufio.NewReader(r), map[string]string{}
+	for {
+		line, err := readLogLine(in, logstream.MaxRawMessage+len("MESSAGE="))
+		if err == io.EOF {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		if len(line) == 0 {
+			if len(fields) > 0 {
+				f(fields)
+			}
+			clear(fields)
+			continue
+		}
+		name, value, isText := bytes.Cut(line, []byte("="))
+		if !isText {
+			var size uint64
+			if err := binary.Read(in, binary.LittleEndian, &size); err != nil {
+				return err
+			}
+			if value, err = readLogRecord(in, int64(min(size, math.MaxInt64))); err != nil {
+				return err
+			}
+			if _, err := in.Discard(1); err != nil { // the newline
+				return err
+			}
+		}
+		fields[string(name)] = string(value)
+	}
+}
+
+// readLogLine reads a line and returns its first limit bytes, without the newline.
+func readLogLine(in *bufio.Reader, limit int) (line []byte, err error) {
+	for {
+		part, err := in.ReadSlice('\n')
+		part = bytes.TrimSuffix(part, []byte("\n"))
+		line = append(line, part[:min(len(part), limit-len(line))]...)
+		if err != bufio.ErrBufferFull {
+			return line, err
+		}
+	}
+}
+
+// readLogRecord reads size bytes and returns at most logstream.MaxRawMessage of them.
+func readLogRecord(in io.Reader, size int64) ([]byte, error) {
+	record := make([]byte, min(size, logstream.MaxRawMessage))
+	if _, err := io.ReadFull(in, record); err != nil {
+		return nil, err
+	}
+	_, err := io.CopyN(io.Discard, in, size-int64(len(record)))
+	return record, err
+}

@@ -1,0 +1,77 @@
+package logstream
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// excerptTimeout limits how long the excerpts of one report may delay it.
+const excerptTimeout = 2 * time.Second
+
+// An excerptKey identifies one failure of a placement.
+type excerptKey struct {
+	id, reason        string
+	generation, since int64
+}
+
+// AnnotateReport returns r with the last log lines of its failed services and containers.
+func (s *Server) AnnotateReport(r resource.Report) resource.Report {
+	ctx, cancel := context.WithTimeout(s.ctx, excerptTimeout)
+	defer cancel()
+	r.Lines = slices.Clone(r.Lines)
+	count := 0
+	for i, l := range r.Lines {
+		if l.Outcome == resource.OutcomeFailed && l.Ref.HasLog() && count < api.MaxLogExcerpts {
+			r.Lines[i].Log = s.readExcerpt(ctx, []resource.Ref{l.Ref})
+			count++
+		}
+	}
+	return r
+}
+
+// AnnotateHealth returns all with the last log lines of the unhealthy placements. It reads
+// them once per verdict, so that a service that keeps logging causes no further reports.
+func (s *Server) AnnotateHealth(all []api.PlacementHealth) []api.PlacementHealth {
+	ctx, cancel := context.WithTimeout(s.ctx, excerptTimeout)
+	defer cancel()
+	s.mu.Lock()
+	declared, known := s.declared, s.excerpts
+	s.mu.Unlock()
+	all, current := slices.Clone(all), map[excerptKey][]string{}
+	for i, h := range all {
+		refs := declared.WorkloadOf(h.ID)
+		if h.Healthy || len(refs) == 0 || len(current) == api.MaxLogExcerpts {
+			continue
+		}
+		key := excerptKey{h.ID, h.Reason, h.Generation, h.Since.UnixNano()}
+		lines, found := known[key]
+		if !found {
+			lines = s.readExcerpt(ctx, refs)
+		}
+		all[i].Log, current[key] = lines, lines
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.excerpts = current
+	return all
+}
+
+// readExcerpt returns the last lines of the logs of refs, or nil if they cannot be read.
+func (s *Server) readExcerpt(ctx context.Context, refs []resource.Ref) (lines []string) {
+	sources, err := s.openSources(refs)
+	if err != nil {
+		return nil
+	}
+	past, err := s.readTail(ctx, sources, api.MaxLogExcerptLines, time.Time{})
+	if err != nil {
+		return nil
+	}
+	for _, l := range past.lines {
+		lines = append(lines, l.Source+": "+l.Message)
+	}
+	return api.SanitizeLogExcerpt(lines)
+}

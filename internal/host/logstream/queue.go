@@ -1,0 +1,161 @@
+package logstream
+
+import (
+	"context"
+	"encoding/json"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+)
+
+// Limits on a stream's memory, in bytes.
+const (
+	maxBacklogBytes = 2 << 20   // past lines
+	maxQueueBytes   = 512 << 10 // new lines; about two seconds of uploads
+	lineOverhead    = 96
+)
+
+// maxBatchBytes leaves room in an upload for its other fields.
+const maxBatchBytes = api.MaxLogUpload - 4<<10
+
+// A lineBuffer holds lines, oldest first, and their size in memory.
+type lineBuffer struct {
+	lines []api.LogLine
+	bytes int
+}
+
+func lineSize(l api.LogLine) int { return len(l.Source) + len(l.Message) + lineOverhead }
+
+func (b *lineBuffer) append(l api.LogLine) {
+	b.lines, b.bytes = append(b.lines, l), b.bytes+lineSize(l)
+}
+
+func (b *lineBuffer) removeOldest() api.LogLine {
+	l := b.lines[0]
+	b.lines[0] = api.LogLine{}
+	b.lines, b.bytes = b.lines[1:], b.bytes-lineSize(l)
+	return l
+}
+
+// A backlog keeps the newest past lines that fit its limits.
+type backlog struct {
+	lineBuffer
+	limit int  // lines
+	older bool // lines were removed
+}
+
+func (b *backlog) add(l api.LogLine) {
+	b.append(l)
+	for len(b.lines) > b.limit || b.bytes > maxBacklogBytes {
+		b.removeOldest()
+		b.older = true
+	}
+}
+
+// merge interleaves the lines of other by time. Each log keeps its own order, even if the
+// clock was set back.
+func (b *backlog) merge(other *backlog) {
+	own := b.lineBuffer
+	b.lineBuffer, b.older = lineBuffer{}, b.older || other.older
+	for len(own.lines)+len(other.lines) > 0 {
+		if len(own.lines) == 0 || len(other.lines) > 0 && other.lines[0].Time.Before(own.lines[0].Time) {
+			b.add(other.removeOldest())
+		} else {
+			b.add(own.removeOldest())
+		}
+	}
+}
+
+// A queue passes lines from a stream's sources to its uploader. It never blocks a source.
+type queue struct {
+	changed chan struct{} // signals that there is something to take
+	emptied chan struct{}
+
+	mu      sync.Mutex
+	buffer  lineBuffer
+	older   bool
+	dropped int // lines removed from the front since the last take
+	closed  bool
+	err     error
+}
+
+func newQueue() *queue {
+	return &queue{changed: make(chan struct{}, 1), emptied: make(chan struct{}, 1)}
+}
+
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// update changes the queue and wakes the uploader.
+func (q *queue) update(change func()) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	change()
+	signal(q.changed)
+}
+
+// fill moves the past lines into an empty queue.
+func (q *queue) fill(past *backlog) {
+	q.update(func() { q.buffer, q.older, past.lineBuffer = past.lineBuffer, past.older, lineBuffer{} })
+}
+
+// push adds a new line, dropping the oldest if the queue is full.
+func (q *queue) push(l api.LogLine) {
+	q.update(func() {
+		for q.buffer.append(l); q.buffer.bytes > maxQueueBytes; q.dropped++ {
+			q.buffer.removeOldest()
+		}
+	})
+}
+
+// close ends the stream after the queued lines. err may be nil.
+func (q *queue) close(err error) { q.update(func() { q.closed, q.err = true, err }) }
+
+// awaitEmpty waits until every line has been taken. It returns false if ctx ends first.
+func (q *queue) awaitEmpty(ctx context.Context) bool {
+	for {
+		q.mu.Lock()
+		empty := len(q.buffer.lines) == 0
+		q.mu.Unlock()
+		if empty {
+			return true
+		}
+		select {
+		case <-q.emptied:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// take returns the next batch, which is empty if nothing arrives within wait.
+func (q *queue) take(ctx context.Context, wait time.Duration) (u api.LogUpload) {
+	timeout := time.NewTimer(wait)
+	defer timeout.Stop()
+	select {
+	case <-q.changed:
+	case <-timeout.C:
+	case <-ctx.Done():
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	u.Older, u.Dropped, q.older, q.dropped = q.older, q.dropped, false, 0
+	for size := 0; len(q.buffer.lines) > 0; {
+		text, _ := json.Marshal(q.buffer.lines[0]) // sanitized lines always marshal
+		if size += len(text) + 1; size > maxBatchBytes {
+			signal(q.changed)
+			return u
+		}
+		u.Lines = append(u.Lines, q.buffer.removeOldest())
+	}
+	signal(q.emptied)
+	if u.End = q.closed; q.err != nil {
+		u.Error = api.SanitizeLogExcerpt([]string{q.err.Error()})[0]
+	}
+	return u
+}

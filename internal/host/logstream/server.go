@@ -1,0 +1,243 @@
+// Package logstream answers the control plane's log requests on a node. It verifies a
+// request's ticket, masks secrets, bounds memory and rate, and uploads the lines. Real
+// and simulated nodes differ only in their Sources.
+package logstream
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/proto/ticket"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// A Source reads one log. It passes lines to emit oldest first, and cuts messages that
+// exceed MaxRawMessage.
+type Source interface {
+	// Tail reads the last n lines.
+	Tail(ctx context.Context, n int, emit func(api.LogLine)) error
+	// Follow reads the lines after those of Tail, until ctx ends.
+	Follow(ctx context.Context, emit func(api.LogLine)) error
+}
+
+// MaxRawMessage is the size at which a Source cuts a message. It leaves room to recognize
+// a secret that spans the cut at api.MaxLogMessage.
+const MaxRawMessage = api.MaxLogMessage + api.MaxSecret
+
+// An Uploader sends batches to the control plane.
+type Uploader interface {
+	LinkLogs(ctx context.Context, u api.LogUpload) (api.LogReceipt, error)
+}
+
+const (
+	// maxStreams is twice what the control plane allows, because a stream learns only at
+	// its next upload that its reader has left.
+	maxStreams     = 8
+	uploadInterval = 200 * time.Millisecond
+	// answerDelay is the longest wait for a first line. The control plane repeats a
+	// request until it is answered.
+	answerDelay = 500 * time.Millisecond
+	// farewellTimeout limits how long a stopping agent tries to tell its readers.
+	farewellTimeout = time.Second
+)
+
+// A Server runs a node's log streams in the background. It is safe for concurrent use.
+type Server struct {
+	open   func(refs []resource.Ref) []Source
+	ctx    context.Context
+	cancel context.CancelFunc
+	work   sync.WaitGroup
+	masker masker
+
+	mu       sync.Mutex
+	streams  map[string]bool // IDs of the running streams
+	declared resource.Declaration
+	excerpts map[excerptKey][]string // of the unhealthy placements
+}
+
+// NewServer returns a server that reads the logs of services and containers from the
+// sources that open returns. No refs means the whole journal. The caller must call Close.
+func NewServer(ctx context.Context, open func(refs []resource.Ref) []Source) *Server {
+	s := &Server{open: open, streams: map[string]bool{}}
+	s.ctx, s.cancel = context.WithCancel(ctx)
+	return s
+}
+
+// Close ends all streams and waits for them.
+func (s *Server) Close() {
+	s.cancel()
+	s.work.Wait()
+}
+
+// SetDeclaration records the secrets and workloads of d. Call it before applying d, so
+// that a new secret is masked before any program can log it.
+func (s *Server) SetDeclaration(d *resource.Declaration) {
+	s.masker.add(d.SecretTexts())
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.declared = resource.Declaration{Workloads: d.Workloads}
+}
+
+// Start starts a stream for each request that has none, and returns at once.
+func (s *Server) Start(requests []api.LogRequest, c setup.Credential, to Uploader) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, r := range requests {
+		// The control plane repeats a request that finds no room.
+		if s.streams[r.ID] || len(s.streams) >= maxStreams {
+			continue
+		}
+		s.streams[r.ID] = true
+		ctx, cancel := context.WithCancel(s.ctx)
+		t := &stream{request: r, to: to, queue: newQueue()}
+		s.work.Go(func() { t.queue.close(s.read(ctx, t, c)) })
+		s.work.Go(func() {
+			t.upload(ctx)
+			cancel()
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			delete(s.streams, r.ID)
+		})
+	}
+}
+
+// read verifies a stream's request and fills its queue.
+func (s *Server) read(ctx context.Context, t *stream, c setup.Credential) error {
+	r := t.request
+	if _, _, err := ticket.Verify(consoleKey(c), api.TicketConsole, c.ServerUUID, r.Ticket, time.Now()); err != nil {
+		return fmt.Errorf("its agent rejected the console ticket at %s by the node's clock: %w", time.Now().UTC().Format(time.RFC3339), err)
+	}
+	sources, err := s.openSources(r.Sources)
+	if err != nil {
+		return err
+	}
+	past, err := s.readTail(ctx, sources, min(max(r.Tail, 0), api.MaxLogTail), r.Since)
+	if err != nil {
+		return err
+	}
+	// New lines displace the oldest in a full queue, so send the past ones first.
+	if t.queue.fill(past); !r.Follow || !t.queue.awaitEmpty(ctx) {
+		return nil
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var all sync.WaitGroup
+	for _, source := range sources {
+		all.Go(func() {
+			cancel(source.Follow(ctx, func(l api.LogLine) {
+				if !l.Time.Before(r.Since) {
+					t.queue.push(s.masker.sanitize(l))
+				}
+			}))
+		})
+	}
+	all.Wait()
+	return context.Cause(ctx)
+}
+
+func (s *Server) openSources(refs []resource.Ref) ([]Source, error) {
+	if len(refs) > api.MaxLogSources || slices.ContainsFunc(refs, func(r resource.Ref) bool { return !r.HasLog() }) {
+		return nil, errors.New("the request names an invalid service or container, or too many")
+	}
+	return s.open(refs), nil
+}
+
+// consoleKey returns the key that signs log requests for the machine. Only a setup
+// delivers ticket keys.
+func consoleKey(c setup.Credential) []byte {
+	if len(c.Tickets.Console) > 0 {
+		return c.Tickets.Console
+	}
+	hash := sha256.Sum256([]byte(c.APIKey))
+	return ticket.DeriveKey(hash[:])
+}
+
+// readTail merges the last n lines of the sources. If only some sources fail, their
+// errors become lines, so that a missing container does not hide a service's log.
+func (s *Server) readTail(ctx context.Context, sources []Source, n int, since time.Time) (*backlog, error) {
+	merged := &backlog{limit: n}
+	var failures []error
+	for _, source := range sources {
+		own := &backlog{limit: n}
+		// One more line shows whether there are older ones.
+		if err := source.Tail(ctx, n+1, func(l api.LogLine) {
+			if !l.Time.Before(since) {
+				own.add(s.masker.sanitize(l))
+			}
+		}); err != nil {
+			failures = append(failures, err)
+		}
+		merged.merge(own)
+	}
+	if len(failures) > 0 && len(failures) == len(sources) {
+		return nil, failures[0]
+	}
+	for _, err := range failures {
+		merged.limit++
+		merged.add(s.masker.sanitize(api.LogLine{Time: time.Now().UTC(), Source: "muster-host", Priority: "warning", Message: err.Error()}))
+	}
+	return merged, nil
+}
+
+// A stream is the answer to one request.
+type stream struct {
+	request api.LogRequest
+	to      Uploader
+	queue   *queue
+}
+
+// upload sends the queue's lines until the queue is closed or the reader has left.
+func (t *stream) upload(ctx context.Context) {
+	for seq, wait := int64(1), answerDelay; ; seq, wait = seq+1, api.LogKeepalive {
+		u := t.queue.take(ctx, wait)
+		u.ID, u.Seq = t.request.ID, seq
+		delivered := ctx.Err() == nil && t.deliver(ctx, u)
+		if !delivered && ctx.Err() != nil {
+			t.reportStop(ctx, seq+1) // the control plane may have accepted seq
+		}
+		if !delivered || u.End {
+			return
+		}
+		ctxtime.Sleep(ctx, uploadInterval)
+	}
+}
+
+// deliver repeats an upload until it is accepted. It gives up if the stream has ended or
+// the control plane stays unreachable.
+func (t *stream) deliver(ctx context.Context, u api.LogUpload) bool {
+	for {
+		receipt, err := t.send(ctx, u)
+		if err != nil || receipt.Accepted || ctxtime.Sleep(ctx, uploadInterval) != nil {
+			return receipt.Accepted
+		}
+	}
+}
+
+// send retries an upload until the control plane answers or api.LogSilence has passed.
+func (t *stream) send(ctx context.Context, u api.LogUpload) (api.LogReceipt, error) {
+	ctx, cancel := context.WithTimeout(ctx, api.LogSilence)
+	defer cancel()
+	for {
+		receipt, err := t.to.LinkLogs(ctx, u)
+		var p *api.Problem
+		if err == nil || errors.As(err, &p) && p.Status < 500 || ctxtime.Sleep(ctx, time.Second) != nil {
+			return receipt, err
+		}
+	}
+}
+
+// reportStop tells the reader that the agent is stopping, so that it need not wait for a
+// timeout.
+func (t *stream) reportStop(ctx context.Context, seq int64) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), farewellTimeout)
+	defer cancel()
+	t.deliver(ctx, api.LogUpload{ID: t.request.ID, Seq: seq, End: true, Error: "its agent is stopping; retry when it has reconnected"})
+}

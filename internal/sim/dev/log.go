@@ -1,0 +1,201 @@
+package dev
+
+import (
+	"context"
+	"fmt"
+	"hash/crc32"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/logstream"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+const (
+	journalSize = 1000 // entries
+	// activityInterval is how often a simulated workload logs a line.
+	activityInterval = 2 * time.Second
+	// maxActivity limits how many of those lines are created at once.
+	maxActivity = 30
+)
+
+var agentUnit = resource.NewRef(resource.KindService, "muster-host.service")
+
+// A journal holds the logs of one boot of a simulated node. Workloads' lines are created
+// when they are needed, so an idle fleet costs nothing.
+type journal struct {
+	mu        sync.Mutex
+	entries   []journalEntry
+	seq       int
+	declared  resource.Declaration
+	running   []resource.Ref
+	problems  map[resource.Ref]string // why a workload is unhealthy
+	createdTo time.Time               // workloads' lines exist up to this time
+}
+
+type journalEntry struct {
+	api.LogLine
+	seq int
+	ref resource.Ref
+}
+
+func newJournal(hostname string) *journal {
+	j := &journal{createdTo: time.Now()}
+	j.add(j.createdTo, "", "kernel", "notice", "Linux version 6.1.0 (simulated)")
+	j.add(j.createdTo, "", "systemd", "info", "Hostname set to <"+hostname+">.")
+	j.add(j.createdTo, agentUnit, "systemd", "info", "Started muster-host.service.")
+	return j
+}
+
+func (j *journal) add(at time.Time, ref resource.Ref, source, priority, message string) {
+	if ref.Kind() == resource.KindContainer {
+		priority = ""
+	}
+	j.seq++
+	j.entries = append(j.entries[max(0, len(j.entries)-journalSize+1):], journalEntry{api.LogLine{Time: at.UTC(), Source: source, Priority: priority, Message: message}, j.seq, ref})
+}
+
+func programOf(ref resource.Ref) string { return strings.TrimSuffix(ref.Key(), ".service") }
+
+// update creates the workloads' lines up to now, then calls f with the journal locked.
+func (j *journal) update(f func(now time.Time)) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	now := time.Now()
+	due := int(now.Sub(j.createdTo) / activityInterval)
+	j.createdTo = j.createdTo.Add(time.Duration(max(0, due-maxActivity)) * activityInterval)
+	for range min(due, maxActivity) {
+		j.createdTo = j.createdTo.Add(activityInterval)
+		for _, ref := range j.running {
+			j.addActivity(j.createdTo, ref)
+		}
+	}
+	f(now)
+}
+
+func (j *journal) addActivity(at time.Time, ref resource.Ref) {
+	if problem := j.problems[ref]; problem != "" {
+		j.add(at, ref, programOf(ref), "err", fmt.Sprintf("level=error msg=\"not ready\" error=%q", problem))
+		return
+	}
+	n := crc32.ChecksumIEEE(fmt.Append(nil, ref, at.UnixNano()))
+	j.add(at, ref, programOf(ref), "info", fmt.Sprintf(`level=info msg="served requests" count=%d p99=%dms`, 20+n%180, 2+n>>8%40))
+}
+
+// logAgent records a message of the agent.
+func (j *journal) logAgent(text string) {
+	j.update(func(now time.Time) { j.add(now, agentUnit, "muster-host", "info", text) })
+}
+
+// recordApply logs the starts and stops of services and containers.
+func (j *journal) recordApply(d *resource.Declaration, r resource.Report) {
+	j.update(func(now time.Time) {
+		var running []resource.Ref
+		for i := range d.Resources {
+			if d.Resources[i].KeepsRunning() {
+				running = append(running, d.Resources[i].Ref())
+			}
+		}
+		for _, ref := range j.running {
+			if !slices.Contains(running, ref) {
+				j.add(now, ref, programOf(ref), "info", `level=info msg="shutting down" signal=SIGTERM`)
+			}
+		}
+		for _, ref := range running {
+			changed := slices.ContainsFunc(r.Lines, func(l resource.Line) bool { return l.Ref == ref && l.Outcome == resource.OutcomeChanged })
+			if !changed && slices.Contains(j.running, ref) {
+				continue
+			}
+			if ref.Kind() == resource.KindService {
+				j.add(now, ref, "systemd", "info", "Started "+ref.Key()+".")
+			}
+			j.add(now, ref, programOf(ref), "info", `level=info msg="starting"`)
+		}
+		j.running, j.declared = running, resource.Declaration{Workloads: d.Workloads}
+	})
+}
+
+// recordHealth makes the workloads of unhealthy placements log the reason.
+func (j *journal) recordHealth(all []api.PlacementHealth) {
+	j.update(func(now time.Time) {
+		before := j.problems
+		j.problems = map[resource.Ref]string{}
+		for _, h := range all {
+			for _, ref := range j.declared.WorkloadOf(h.ID) {
+				if h.Healthy {
+					continue
+				}
+				if j.problems[ref] = h.Reason; before[ref] != h.Reason {
+					j.addActivity(now, ref)
+				}
+			}
+		}
+	})
+}
+
+func (j *journal) sources(refs []resource.Ref) []logstream.Source {
+	return []logstream.Source{&journalReader{journal: j, refs: refs}}
+}
+
+// A journalReader implements logstream.Source.
+type journalReader struct {
+	journal *journal
+	refs    []resource.Ref
+	after   int
+}
+
+// readNew returns the lines that were added since the last call.
+func (r *journalReader) readNew() (lines []api.LogLine) {
+	r.journal.update(func(time.Time) {
+		for _, e := range r.journal.entries {
+			if e.seq > r.after && (slices.Contains(r.refs, e.ref) || len(r.refs) == 0 && e.ref.Kind() != resource.KindContainer) {
+				lines = append(lines, e.LogLine)
+			}
+		}
+		r.after = r.journal.seq
+	})
+	return lines
+}
+
+func (r *journalReader) Tail(_ context.Context, n int, emit func(api.LogLine)) error {
+	lines := r.readNew()
+	for _, l := range lines[max(0, len(lines)-n):] {
+		emit(l)
+	}
+	return nil
+}
+
+func (r *journalReader) Follow(ctx context.Context, emit func(api.LogLine)) error {
+	for ctxtime.Sleep(ctx, activityInterval/10) == nil {
+		for _, l := range r.readNew() {
+			emit(l)
+		}
+	}
+	return ctx.Err()
+}
+
+// simulateLoad returns a load that grows with the node's workloads, differs between nodes
+// and drifts over time.
+func (n *nodeTransport) simulateLoad() *api.Load {
+	const cpus, gigabyte = 8, 1e9
+	n.m.mu.Lock()
+	memory, seed := n.m.hw.MemoryMiB<<20, float64(crc32.ChecksumIEEE([]byte(n.m.hw.EffectiveUUID()))%1000)/1000
+	n.m.mu.Unlock()
+	n.journal.mu.Lock()
+	base := min(0.03+0.1*seed+0.08*float64(len(n.journal.running)), 0.7)
+	n.journal.mu.Unlock()
+	uptime := time.Since(n.bootedAt)
+	busy := func(swing float64) float64 { return base * (1 + swing*math.Sin(uptime.Minutes()+2*math.Pi*seed)) }
+	average := func(swing float64) float64 { return math.Round(100*cpus*busy(swing)) / 100 }
+	usage := func(share, total float64) api.Usage {
+		return api.Usage{UsedBytes: int64(share * total), TotalBytes: int64(total)}
+	}
+	return &api.Load{UptimeSeconds: int64(uptime.Seconds()), Load1: average(0.3), Load5: average(0.15), Load15: average(0.05), CPUs: cpus, CPUPercent: int(100 * busy(0.3)),
+		Memory: usage(0.08+base, float64(memory)), Filesystems: []api.FilesystemUsage{
+			{Mount: "/" + api.PoolName, Usage: usage(0.25+0.4*seed, 960*gigabyte)}, {Mount: "/", Usage: usage(0.2, 4*gigabyte)}}}
+}
