@@ -145,10 +145,10 @@ func TestLogStream(t *testing.T) {
 		}
 		h.awaitGone(p, r)
 
-		entries := must(p, func(ctx context.Context) ([]api.AuditEntry, error) {
+		page := must(p, func(ctx context.Context) (api.Page[api.AuditEntry], error) {
 			return p.admin.Audit(ctx, api.AuditFilter{Subject: "node/" + h.node})
 		})
-		entries = slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return e.Action != "read_logs" })
+		entries := slices.DeleteFunc(page.Items, func(e api.AuditEntry) bool { return e.Action != "read_logs" })
 		if len(entries) != 1 || entries[0].Actor != "operator:admin" || string(entries[0].Detail) != `{"follow":true,"sources":["service:web.service"],"tail":100}` {
 			p.Errorf("audit entries = %s", toJSON(p, entries))
 		}
@@ -254,7 +254,9 @@ func TestLogExcerptsNeedPermission(t *testing.T) {
 		}
 		r, health := read(p.viewer)
 		node := must(p, func(ctx context.Context) (api.NodeDetail, error) { return p.viewer.Node(ctx, h.node) })
-		events := must(p, func(ctx context.Context) ([]api.AuditEntry, error) { return p.viewer.Audit(ctx, api.AuditFilter{}) })
+		events := must(p, func(ctx context.Context) (api.Page[api.AuditEntry], error) {
+			return p.viewer.Audit(ctx, api.AuditFilter{})
+		})
 		p.checkNoSecrets("a viewer's response", toJSON(p, []any{r, health, node, events}))
 		p.walkStateFiles(p.checkNoSecrets)
 
