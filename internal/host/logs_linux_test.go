@@ -72,7 +72,7 @@ func (p *cliProcess) expectExit(fails bool, patterns ...string) {
 	p.Helper()
 	<-p.exited
 	text := p.text()
-	p.Logf("$ muster %s\n%.1500s", strings.Join(p.cmd.Args[1:], " "), text)
+	p.Logf("$ muster %s\n%.600s", strings.Join(p.cmd.Args[1:], " "), text)
 	if p.cmd.ProcessState.Success() == fails || strings.Contains(text, "planted") || strings.Contains(text, "\x1b") {
 		p.Errorf("%v: %v, or the output has a secret or an escape", p.cmd.Args[1:], p.cmd.ProcessState)
 	}
@@ -131,12 +131,13 @@ func TestLogsForReal(t *testing.T) {
 	f.startCLI("node report n1").expectExit(true, `exit status 3`, `last log lines of service:broken.service:\n(.*\n)*  broken: token is \[secret\]\n  broken: cannot open /data: permission denied`)
 	say("crash")
 	follower.await("status=7")
+	follower.await("disk full")
 	f.waitUntil("the crash is reported", func() bool {
 		return strings.Contains(fmt.Sprint(m.detail().Health), "web.service failed (exit 7)")
 	})
 	f.startCLI("placement show web-1").expectExit(false, `exit 7`, `last log lines of web-1:\n(.*\n)*  web: fatal: disk full`)
 	follower.cmd.Process.Signal(os.Interrupt)
-	follower.expectExit(false, `^.*\[truncated\]\n.*web: first\n.*web: crash\n.*web: fatal: disk full\n`)
+	follower.expectExit(false, `^.*\[truncated\]\n.*web: first\n(.*systemd: .*\n)*.*web: crash\n`)
 	f.waitUntil("journalctl has exited", func() bool {
 		children := m.mustExec("sh", "-c", "cat /proc/[0-9]*/comm 2>/dev/null; true")
 		return !strings.Contains(children, "journalctl")

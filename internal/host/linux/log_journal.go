@@ -12,6 +12,7 @@ import (
 	"math"
 	"os/exec"
 	"strconv"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -97,6 +98,7 @@ func journalLine(fields map[string]string) api.LogLine {
 	micros, _ := strconv.ParseInt(fields["__REALTIME_TIMESTAMP"], 10, 64)
 	l := api.LogLine{Time: time.UnixMicro(micros).UTC(), Source: cmp.Or(fields["SYSLOG_IDENTIFIER"], fields["_COMM"], "unknown"), Message: fields["MESSAGE"]}
 	l.Truncated = len(l.Message) >= logstream.MaxRawMessage
+	l.Message = strings.TrimPrefix(l.Message, l.Source+": ") // many programs, including the agent, repeat their name
 	if n, err := strconv.ParseUint(fields["PRIORITY"], 10, 3); err == nil {
 		l.Priority = api.LogPriorities[n]
 	}
