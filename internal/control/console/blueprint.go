@@ -23,9 +23,9 @@ func isEmptyDiff(d api.BlueprintDiff) bool { return len(d.Modules)+len(d.Rollout
 
 func blueprintDiff(d api.BlueprintDiff) component {
 	if isEmptyDiff(d) {
-		return paragraph("There are no differences.")
+		return paragraph("The modules, rollouts, placements and node states are the same.")
 	}
-	lines := diff(strings.Split(strings.TrimSuffix(blueprint.Text(d), "\n"), "\n"))
+	lines := diff(strings.Split(strings.TrimSuffix(withoutShortIDs(blueprint.Text(d)), "\n"), "\n"))
 	if n := len(lines) - maxDiffLines; n > 0 {
 		lines = append(lines[:maxDiffLines], "… and "+api.Count(n, "more line"))
 	}
@@ -51,7 +51,7 @@ func blueprintsPage(r *request) (*page, error) {
 		if b.Target {
 			name.Detail = "Target"
 		}
-		t.add(b.ID, name, text(b.Reason), number(b.Changes), at(b.CreatedAt), text(b.CreatedBy)).withMenu(
+		t.add(b.ID, name, text(sentenceCase(b.Reason)), number(b.Changes), at(b.CreatedAt), text(actorName(b.CreatedBy))).withMenu(
 			linkButton("Compare with target", withQuery(blueprintHref(target.Number), "from", fmt.Sprint(b.Number))), restoreButton(r, b, target))
 	}
 	return p.add(newCard("", t.paginate(r, blueprints.Next))), nil
@@ -85,7 +85,7 @@ func blueprintTab(build func(r *request, p *page, b api.BlueprintDetail) error) 
 		}
 		base := href("/plans/blueprints", r.PathValue("ref"))
 		p := &page{Parent: link("Blueprints", "/plans/blueprints"), Title: blueprintLink(b.Number).Text, Static: true,
-			Subtitle: joinNonEmpty("Created "+relativeTime(b.CreatedAt, r.now)+" by "+b.CreatedBy, b.Reason),
+			Subtitle: joinNonEmpty("Created "+relativeTime(b.CreatedAt, r.now)+" by "+actorName(b.CreatedBy), b.Reason),
 			Buttons:  []button{restoreButton(r, b.BlueprintEntry, target)}, Tabs: r.tabs("Changes", base, "Nodes", base+"/nodes")}
 		if b.Target {
 			p.Status = []value{targetBadge}

@@ -16,9 +16,9 @@ func budgetPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	use := tile{Label: "Nodes out of service", Figure: fmt.Sprint(len(b.Unavailable)), Detail: "There is no limit"}
+	use := tile{Label: "Budget in use", Figure: fmt.Sprint(len(b.Unavailable)), Detail: "There is no limit"}
 	if b.Limit > 0 {
-		use.Figure, use.Detail = fmt.Sprintf("%d of %d", len(b.Unavailable), b.Limit), "Drained, rebooting or being removed"
+		use.Figure, use.Detail = fmt.Sprintf("%d of %s", len(b.Unavailable), api.Count(b.Limit, "node")), "Drained, rebooting or being removed"
 		if len(b.Unavailable) >= b.Limit {
 			use.Tone, use.Detail = warning, "Further drains and reboots wait"
 		}

@@ -43,7 +43,7 @@ func modulesPage(r *request) (*page, error) {
 			}
 			updated, rollout = textf("%d of %d", s.Updated, s.Desired), badge(s.Rollout).linkedTo(href("/rollouts", v.Name))
 		}
-		t.add(v.Name, moduleLink(v.Name).withDetail(sentenceCase(v.Place)), version, healthy, updated, rollout, at(v.AddedAt).withDetail(v.AddedBy)).
+		t.add(v.Name, moduleLink(v.Name).withDetail(sentenceCase(v.Place)), version, healthy, updated, rollout, at(v.AddedAt).withDetail(actorName(v.AddedBy))).
 			withMenu(r.button("module-edit", "name", v.Name), removeOrRestoreButton(r, v))
 	}
 	return p.add(newCard("", t.paginate(r, modules.Next))), nil
@@ -83,18 +83,25 @@ func findModule(r *request, name string) (api.ModuleVersion, error) {
 	return api.ModuleVersion{}, api.Problemf(api.CodeNotFound, "there is no module %.64q", name)
 }
 
-// findVersion returns a version of a module with its definition.
-func findVersion(r *request, name, version string) (api.ModuleVersion, error) {
-	if n, err := strconv.ParseUint(version, 10, 62); err == nil {
-		found, err := r.api.ModuleVersions(r.ctx, api.ModuleVersionFilter{Module: name, Paging: api.Paging{After: fmt.Sprint(n + 1), Limit: 1}})
-		if err != nil {
-			return api.ModuleVersion{}, err
-		}
-		if len(found.Items) == 1 && found.Items[0].Version == int64(n) {
-			return found.Items[0], nil
+// newestVersionUpTo returns the newest version of a module whose number is at most limit,
+// with its definition. It returns the zero value if there is none.
+func newestVersionUpTo(r *request, name string, limit int64) (api.ModuleVersion, error) {
+	for v, err := range api.Each(r.ctx, r.api.ModuleVersions, api.ModuleVersionFilter{Module: name, Paging: api.Paging{Limit: versionsPerPage}}) {
+		if err != nil || v.Version <= limit {
+			return v, err
 		}
 	}
-	return api.ModuleVersion{}, api.Problemf(api.CodeNotFound, "module %.64q has no version %.20q", name, version)
+	return api.ModuleVersion{}, nil
+}
+
+// findVersion returns a version of a module with its definition.
+func findVersion(r *request, name, version string) (api.ModuleVersion, error) {
+	n, _ := strconv.ParseInt(version, 10, 64) // no version is 0
+	v, err := newestVersionUpTo(r, name, n)
+	if err == nil && (v.Document == nil || v.Version != n) {
+		err = api.Problemf(api.CodeNotFound, "module %.64q has no version %.20q", name, version)
+	}
+	return v, err
 }
 
 // findDefinition is like findModule, but includes the definition.
@@ -190,7 +197,7 @@ func moduleVersionsTab(r *request, p *page, current api.ModuleVersion) error {
 		if v.Desired {
 			status = value{Text: "Desired", Badge: good}
 		}
-		t.add(version.Text, link("Version "+version.Text, version.Href), status, text(sentenceCase(v.Place)), number(len(v.Document.Resources)), at(v.AddedAt), text(v.AddedBy)).
+		t.add(version.Text, link("Version "+version.Text, version.Href), status, text(sentenceCase(v.Place)), number(len(v.Document.Resources)), at(v.AddedAt), text(actorName(v.AddedBy))).
 			withMenu(makeDesiredButton(r, v))
 	}
 	p.add(newCard("", t.paginate(r, versions.Next)))
@@ -212,21 +219,20 @@ func moduleDefinitionTab(r *request, p *page, current api.ModuleVersion) error {
 	if err != nil {
 		return err
 	}
-	definition := card{Title: "Version " + number, Note: "Added by " + v.AddedBy, Body: []component{code{Text: definitionText(v.Document)}}}
+	definition := card{Title: "Version " + number, Note: "Added by " + actorName(v.AddedBy), Body: []component{code{Text: definitionText(v.Document)}}}
 	if !v.Desired {
 		definition.Buttons = []button{makeDesiredButton(r, v)}
 	}
 	// Compare the current version with its predecessor, and any other with the current one.
-	filter := api.ModuleVersionFilter{Module: v.Name, Paging: api.Paging{After: fmt.Sprint(current.Version + 1), Limit: 1}}
+	limit := current.Version
 	if v.Version == current.Version {
-		filter.After = number
+		limit--
 	}
-	others, err := r.api.ModuleVersions(r.ctx, filter)
-	if err != nil || len(others.Items) == 0 {
+	other, err := newestVersionUpTo(r, v.Name, limit)
+	if err != nil || other.Document == nil {
 		p.add(definition)
 		return err
 	}
-	other := others.Items[0]
 	p.add(columns{definition, newCard(fmt.Sprint("Changes from version ", other.Version), definitionDiff(other.Document, v.Document))})
 	return nil
 }
@@ -343,7 +349,7 @@ func buildSetDesired(r *request, d *dialog) error {
 	}
 	f, listed := field{Name: "version", Label: "Version", Value: r.query("version")}, r.query("version") == ""
 	for _, v := range versions.Items {
-		c := choice{fmt.Sprint(v.Version), joinNonEmpty(fmt.Sprint("Version ", v.Version), "added "+relativeTime(v.AddedAt, r.now)+" by "+v.AddedBy)}
+		c := choice{fmt.Sprint(v.Version), joinNonEmpty(fmt.Sprint("Version ", v.Version), "added "+relativeTime(v.AddedAt, r.now)+" by "+actorName(v.AddedBy))}
 		if v.Desired {
 			c.Label += " (desired)"
 		} else if f.Value == "" {

@@ -3,7 +3,7 @@ package console
 import (
 	"cmp"
 	"fmt"
-	"strings"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/explain"
@@ -18,10 +18,17 @@ func placementTable(r *request, f api.PlacementFilter) (*table, error) {
 		return nil, err
 	}
 	t := newTable(empty{Title: "No placements", Text: "The planner creates placements on the nodes that match a module's rule."},
-		"Placement", "Health", "Module", "Version", "Node", "State", "Since")
+		"Placement", "Module", "Version", "Node", "State", "Since", "Health")
+	// The API orders by ID, which means nothing to a reader.
+	slices.SortFunc(placements.Items, func(a, b api.PlacementRecord) int {
+		urgency := func(p api.PlacementRecord) int {
+			return slices.Index([]api.HealthStatus{api.HealthStarting, api.HealthUnknown, api.Unhealthy}, orZero(p.Status).Health)
+		}
+		return cmp.Or(urgency(b)-urgency(a), cmp.Compare(a.Module, b.Module), len(a.Name)-len(b.Name), cmp.Compare(a.Name, b.Name), b.CreatedAt.Compare(a.CreatedAt))
+	})
 	for _, p := range placements.Items {
-		t.add(p.ID, placementLink(p.ID, p.Name), placementHealth(orZero(p.Status)), moduleLink(p.Module), versionLink(p.Module, p.Version),
-			nodeLink(p.NodeID, p.NodeName), placementState(p), at(p.ChangedAt))
+		t.add(p.ID, placementLink(p.ID, p.Name), moduleLink(p.Module), versionLink(p.Module, p.Version),
+			nodeLink(p.NodeID, p.NodeName), placementState(p), at(p.ChangedAt), placementHealth(orZero(p.Status)))
 	}
 	if f.Module != "" {
 		t.removeColumn("Module")
@@ -38,8 +45,7 @@ func placementLink(id, name string) value {
 
 // nodeLink links to a node's machine. name may be empty, or a title from api.NodeTitle.
 func nodeLink(id, name string) value {
-	name = strings.TrimSuffix(name, " ("+api.ShortID(id)+")")
-	return link(cmp.Or(name, api.ShortID(id)), href("/machines", id))
+	return link(cmp.Or(withoutShortIDs(name), api.ShortID(id)), href("/machines", id))
 }
 
 func placementHealth(s api.PlacementStatus) value { return badge(s.Health).withDetail(s.Reason) }
@@ -134,7 +140,7 @@ func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) 
 func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	status, target := orZero(d.Status), orZero(d.Target)
 	if status.Reason != "" {
-		p.add(notice{Tone: toneOf(status.Health), Title: "This placement is not available", Text: sentence(status.Reason),
+		p.add(notice{Tone: toneOf(status.Health), Title: "This placement is not available", Text: status.Reason,
 			Buttons: []button{linkButton("Explain", href("/placements", d.ID, "explanation"))}})
 	}
 	if d.NodeHeld != "" {

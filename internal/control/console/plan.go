@@ -3,6 +3,7 @@ package console
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 
 	"muster.internal/api"
@@ -19,7 +20,7 @@ const maxPlanLines = 20
 func planSummary(p api.PlanPreview) []component {
 	var summary []component
 	if p.Stopped != "" {
-		summary = append(summary, notice{Tone: warning, Title: "Planning is paused", Text: "No placement changes until it is resumed. It was paused by " + p.Stopped + "."})
+		summary = append(summary, notice{Tone: warning, Title: "Planning is paused", Text: "No placement changes until it is resumed. It was paused by " + actorName(p.Stopped) + "."})
 	}
 	final, changes := p.Report, slices.Clone(p.Report.Done)
 	for _, s := range p.LaterSteps {
@@ -31,6 +32,9 @@ func planSummary(p api.PlanPreview) []component {
 	if len(final.Refused) > 0 {
 		summary = append(summary, notice{Tone: danger, Title: "The planner would refuse these steps", Items: planSentences(final.Refused)})
 	}
+	if len(final.Waits) > 0 {
+		summary = append(summary, notice{Tone: warning, Title: "These steps would have to wait", Items: planSentences(final.Waits)})
+	}
 	if len(changes) == 0 {
 		return append(summary, notice{Tone: neutral, Text: "The planner would change no placements now."})
 	}
@@ -41,13 +45,18 @@ func planSummary(p api.PlanPreview) []component {
 	return append(summary, notice{Tone: neutral, Title: "What the planner would do", Items: items})
 }
 
+// shortIDSuffix matches the ID that api.NodeTitle appends for use on the command line.
+var shortIDSuffix = regexp.MustCompile(` \([0-9a-f]{8}-[0-9a-f]{4}\)`)
+
+func withoutShortIDs(s string) string { return shortIDSuffix.ReplaceAllString(s, "") }
+
 // planSentences returns the text of the first lines, and the number of the others.
 func planSentences(lines []api.PlanLine) (sentences []string) {
 	for i, l := range lines {
 		if i == maxPlanLines {
 			return append(sentences, fmt.Sprintf("… and %d more", len(lines)-i))
 		}
-		sentences = append(sentences, l.Text)
+		sentences = append(sentences, withoutShortIDs(l.Text))
 	}
 	return sentences
 }
@@ -71,10 +80,14 @@ func reportItems(report api.PlanReport, done string) (items itemList) {
 // state, and what an operator can do.
 func explanationItems(e api.Explanation) itemList {
 	items := reportItems(api.PlanReport{Refused: e.Refused, Waits: e.Waits, Done: e.Next, Notes: e.Notes}, "Next")
-	items = append(items, item{Title: text("Status"), Lines: e.Status})
+	status := item{Title: text("Status")}
+	for _, line := range e.Status {
+		status.Lines = append(status.Lines, withoutShortIDs(line))
+	}
+	items = append(items, status)
 	if c := e.LastChange; c != nil {
 		title := link(fmt.Sprintf("Last changed in blueprint %d", c.Number), blueprintHref(c.Number))
-		items = append(items, item{Title: title.withDetail(joinNonEmpty("By "+c.By, c.Reason)), Lines: planSentences(c.Lines)})
+		items = append(items, item{Title: title.withDetail(joinNonEmpty("By "+actorName(c.By), c.Reason)), Lines: planSentences(c.Lines)})
 	}
 	for _, a := range e.SuggestedActions {
 		items = append(items, item{Text: sentence(a.Effect), Command: a.Command})
@@ -87,7 +100,7 @@ func addPlanningNotice(r *request, p *page) error {
 	t, err := r.api.Target(r.ctx)
 	if err == nil && !t.Planning {
 		p.add(notice{Tone: warning, Title: "Planning is paused: " + t.Reason, Buttons: []button{r.button("planning-resume")},
-			Text: fmt.Sprintf("Paused by %s, %s. Rollouts do not advance, and failed placements are not replaced.", t.SetBy, relativeTime(orZero(t.SetAt), r.now))})
+			Text: fmt.Sprintf("Paused by %s, %s. Rollouts do not advance, and failed placements are not replaced.", actorName(t.SetBy), relativeTime(orZero(t.SetAt), r.now))})
 	}
 	return err
 }
@@ -140,8 +153,8 @@ func planPage(r *request) (*page, error) {
 // planSteps shows each step of a plan in full.
 func planSteps(p api.PlanPreview) (cards []component) {
 	items := reportItems(p.Report, "Changes")
-	if len(items) == 0 && isEmptyDiff(p.Diff) {
-		return []component{newCard("", empty{Title: "Nothing to change", Text: "The planner has no work to do and is waiting for nothing."})}
+	if len(p.Report.Done)+len(p.Report.Waits)+len(p.Report.Refused) == 0 && isEmptyDiff(p.Diff) {
+		return []component{newCard("", append(itemList{{Tone: good, Title: text("Nothing to change"), Text: "The planner has no work to do and is waiting for nothing."}}, items...))}
 	}
 	stepCard := func(title, note string, items itemList, d api.BlueprintDiff) card {
 		c := card{Title: title, Note: note, Body: []component{items}}

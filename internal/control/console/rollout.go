@@ -15,7 +15,7 @@ import (
 func rolloutTable(rollouts []api.Rollout, ifEmpty empty) *table {
 	t := newTable(ifEmpty, "Rollout", "State", "Progress", "Started")
 	for _, o := range rollouts {
-		t.add(o.ID, rolloutLink(o), rolloutState(o).withDetail(o.Reason), rolloutProgress(o), at(o.StartedAt))
+		t.add(o.ID, rolloutLink(o), rolloutState(o).withDetail(withoutShortIDs(o.Reason)), rolloutProgress(o), at(o.StartedAt))
 	}
 	return t
 }
@@ -154,7 +154,7 @@ func relatedRollouts(r *request, o api.Rollout) (links properties, err error) {
 	recent, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Module: o.Module})
 	for _, other := range recent.Items {
 		if other.ID == o.RollbackOf {
-			links = append(links, property{"Rolls back", rolloutLink(other).withDetail(other.Reason)})
+			links = append(links, property{"Rolls back", rolloutLink(other).withDetail(withoutShortIDs(other.Reason))})
 		} else if o.ID != "" && other.RollbackOf == o.ID {
 			links = append(links, property{"Rolled back by", rolloutLink(other).withDetail(stateLabel(other.State))})
 		}
@@ -170,7 +170,7 @@ func rolloutNotices(o api.Rollout) (notices []component) {
 		api.RolloutPaused:  "Changes that have started continue. No others start until you resume.",
 	}[o.State]
 	if o.Reason != "" {
-		notices = append(notices, notice{Tone: toneOf(o.State), Title: sentenceCase(o.Reason), Text: advice})
+		notices = append(notices, notice{Tone: toneOf(o.State), Title: withoutShortIDs(o.Reason), Text: advice})
 	}
 	if o.Forced && !o.State.Ended() {
 		notices = append(notices, notice{Tone: danger, Title: "This rollout is forced", Text: "It ignores the disruption budget, its batch size and failures. To end that, pause and resume it."})

@@ -200,3 +200,6 @@ func relativeTime(t, now time.Time) string {
 		return formatDuration(d) + " ago"
 	}
 }
+
+// actorName shortens a caller such as operator:alice to the operator's name.
+func actorName(caller string) string { return strings.TrimPrefix(caller, "operator:") }
