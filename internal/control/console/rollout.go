@@ -41,7 +41,7 @@ func rolloutState(o api.Rollout) value {
 func rolloutProgress(o api.Rollout) value {
 	v := progress(o.Verified, o.Total, toneOf(o.State), fmt.Sprintf("%d of %d verified", o.Verified, o.Total))
 	if n := o.Updated - o.Verified; n > 0 && !o.State.Ended() {
-		v.Detail = fmt.Sprintf("%d more updated", n)
+		v.Detail = fmt.Sprintf("%d in progress", n)
 	}
 	return v
 }
@@ -121,11 +121,12 @@ func rolloutPage(r *request) (*page, error) {
 			return p, err
 		}
 	}
-	p.Buttons = append(p.Buttons, rolloutButton(r, o, lifecycle.UndoRollout))
-	related, err := relatedRollouts(r, o)
+	recent, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Module: o.Module})
 	if err != nil {
 		return p, err
 	}
+	isLatest := len(recent.Items) > 0 && recent.Items[0].ID == o.ID
+	p.Buttons = append(p.Buttons, rolloutButton(r, o, lifecycle.UndoRollout).disabledIf(o.Kind == api.RolloutModule && !isLatest, "Only a module's latest rollout can be undone."))
 	p.add(rolloutNotices(o)...)
 	var image, deferred value
 	if o.Image.Name != "" {
@@ -135,7 +136,7 @@ func rolloutPage(r *request) (*page, error) {
 		deferred = text(api.Count(len(o.Deferred), "node")).withDetail("Disconnected or drained")
 	}
 	summary := columns{newCard("Summary", slices.Concat(
-		properties{{"Progress", rolloutProgress(o)}, {"Deferred", deferred}, {"Module", moduleLink(o.Module)}, {"Image", image}}, related,
+		properties{{"Progress", rolloutProgress(o)}, {"Deferred", deferred}, {"Module", moduleLink(o.Module)}, {"Image", image}}, relatedRollouts(o, recent.Items),
 		properties{{"Started", at(o.StartedAt)}, {"Last change", at(o.ProgressAt)}, {"ID", mono(o.ID)}}).withoutEmpty())}
 	if items := reportItems(api.PlanReport{Refused: d.Refused, Waits: d.Waits, Done: d.Next}, "Next"); len(items) > 0 {
 		summary = append(summary, newCard("What happens next", items))
@@ -147,19 +148,15 @@ func rolloutPage(r *request) (*page, error) {
 }
 
 // relatedRollouts links to the rollout that o rolls back, and to the one that rolls o back.
-func relatedRollouts(r *request, o api.Rollout) (links properties, err error) {
-	if o.RollbackOf == "" && o.State != api.RolloutRolledBack {
-		return nil, nil
-	}
-	recent, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Module: o.Module})
-	for _, other := range recent.Items {
+func relatedRollouts(o api.Rollout, recent []api.Rollout) (links properties) {
+	for _, other := range recent {
 		if other.ID == o.RollbackOf {
 			links = append(links, property{"Rolls back", rolloutLink(other).withDetail(withoutShortIDs(other.Reason))})
 		} else if o.ID != "" && other.RollbackOf == o.ID {
 			links = append(links, property{"Rolled back by", rolloutLink(other).withDetail(stateLabel(other.State))})
 		}
 	}
-	return links, err
+	return links
 }
 
 // rolloutNotices explains why a rollout does not proceed as usual.
@@ -170,7 +167,7 @@ func rolloutNotices(o api.Rollout) (notices []component) {
 		api.RolloutPaused:  "Changes that have started continue. No others start until you resume.",
 	}[o.State]
 	if o.Reason != "" {
-		notices = append(notices, notice{Tone: toneOf(o.State), Title: withoutShortIDs(o.Reason), Text: advice})
+		notices = append(notices, notice{Tone: toneOf(o.State), Title: stateLabel(o.State), Text: advice, Items: []string{withoutShortIDs(o.Reason)}})
 	}
 	if o.Forced && !o.State.Ended() {
 		notices = append(notices, notice{Tone: danger, Title: "This rollout is forced", Text: "It ignores the disruption budget, its batch size and failures. To end that, pause and resume it."})
@@ -234,7 +231,7 @@ func buildResume(r *request, d *dialog, force bool) error {
 	}
 	d.Text, d.Done = "The rollout continues, and its deadlines restart. It halts again if a failure persists.", "Resumed the "+o.Title()
 	if force {
-		d.Text, d.Done = "For emergencies. The rollout ignores the disruption budget, its batch size and failures, so it can take everything down that it changes.", "Forced the "+o.Title()
+		d.Text, d.Done = "For emergencies. The rollout ignores the disruption budget, its batch size and failures, so it can cause an outage.", "Forced the "+o.Title()
 		if o.State == api.RolloutProgressing && !o.Forced {
 			d.Blocked = ""
 		}
