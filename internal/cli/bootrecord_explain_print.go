@@ -82,7 +82,7 @@ func (a *app) explainFields(x api.BootExplanation) []string {
 		add("since", since)
 	}
 	if f := x.Firmware; f != nil {
-		add("request", formatBootRequest(f))
+		add("request", explain.DescribeRequest(f))
 		add("uuid", f.UUID)
 		by := ""
 		if f.Giaddr != "" {
@@ -111,20 +111,6 @@ func (a *app) explainFields(x api.BootExplanation) []string {
 		add("booter", a.formatBooterSummary(b))
 	}
 	return fs
-}
-
-func formatBootRequest(f *api.BootFirmware) string {
-	s := f.Message + " from " + f.Stage + ", " + f.Name
-	if f.Class != "" {
-		s += ", class " + f.Class
-	}
-	if f.Server != "" {
-		s += ", to server " + f.Server
-	}
-	if f.RequestedAddress != "" {
-		s += ", for " + f.RequestedAddress
-	}
-	return s
 }
 
 func formatRecordSummary(r api.BootRecord) string {
@@ -217,34 +203,7 @@ func (a *app) stepCells(s api.ExplainedStep) []string {
 	if s.Count > 1 {
 		asked += fmt.Sprintf(" ×%d", s.Count)
 	}
-	return []string{s.At.UTC().Format(time.TimeOnly), sanitize(s.Booter), asked, sanitize(formatStepResult(s))}
-}
-
-// formatStepResult summarizes the response to a boot request.
-func formatStepResult(s api.ExplainedStep) string {
-	if !s.Serve {
-		return explain.SummarizeVerdict(s.BootVerdict)
-	}
-	switch {
-	case s.Via == "DHCP" && s.Loader != "":
-		return s.Address + ", load " + s.Loader
-	case s.Via == "DHCP":
-		return strings.TrimSuffix(s.Address+", "+map[string]string{"start": "load start.ipxe"}[s.Stage], ", ")
-	case s.Outcome == "":
-		return "in progress"
-	case s.Outcome == "done" && s.Size > 0:
-		return fmt.Sprintf("done, %s in %s", formatSize(s.Size), formatMillis(s.Millis))
-	case s.Outcome == "cut":
-		return fmt.Sprintf("interrupted after %s of %s", formatSize(s.Sent), formatSize(s.Size))
-	}
-	return s.Outcome
-}
-
-func formatMillis(ms int64) string {
-	if ms < 1000 {
-		return fmt.Sprintf("%d ms", ms)
-	}
-	return fmt.Sprintf("%.1f s", float64(ms)/1000)
+	return []string{s.At.UTC().Format(time.TimeOnly), sanitize(s.Booter), asked, sanitize(explain.StepResult(s, formatSize))}
 }
 
 func (a *app) printReplayChanges(w io.Writer, cs []explain.Change) {

@@ -242,6 +242,14 @@ func option[S ~string](name string, v S) string {
 	return "--" + name + "=" + string(v)
 }
 
+// repeatedOption returns the argument --name=v for each of values.
+func repeatedOption(name string, values []string) (args []string) {
+	for _, v := range values {
+		args = append(args, option(name, v))
+	}
+	return args
+}
+
 // toggle returns the argument --name, or "" if it is off.
 func toggle(name string, on bool) string {
 	if on {

@@ -1,8 +1,14 @@
 package console
 
 import (
+	"cmp"
+	"context"
 	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 )
@@ -35,3 +41,161 @@ func auditSummary(e api.AuditEntry) string {
 	}
 	return joinNonEmpty(parts...)
 }
+
+func auditPage(r *request) (*page, error) {
+	// Naming the subjects takes a request each, and rows should not move while they are read.
+	p := &page{Title: "Audit log", Static: true, Buttons: []button{r.button("audit-verify")}}
+	p.add(r.filters(
+		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node or node.quiesce"},
+		field{Name: "actor", Label: "Actor", Placeholder: "Actor, such as admin or system"},
+		field{Name: "subject", Label: "Subject", Placeholder: "Subject, such as module/web"}))
+	actor := r.query("actor")
+	if !strings.Contains(actor, ":") && !slices.Contains([]string{"", "system", "anonymous"}, actor) {
+		actor = "operator:" + actor
+	}
+	entries, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: r.paging(), NewestFirst: true, Kind: r.query("kind"), Actor: actor, Subject: r.query("subject")})
+	if err != nil {
+		return p, err
+	}
+	t := newTable(r.emptyUnlessFiltered(empty{Title: "The audit log is empty"}, "kind", "actor", "subject"), "Time (UTC)", "Action", "Subject", "Actor")
+	names := auditNames{r, map[string]value{}}
+	for _, e := range entries.Items {
+		seq := strconv.FormatInt(e.Seq, 10)
+		t.add(seq, text(e.At.UTC().Format(time.DateTime)), text(stateLabel(e.Action)).withDetail(auditSummary(e)), names.subject(e), names.actor(e)).withMenu(
+			r.button("audit-entry", "seq", seq),
+			linkButton("Show only this subject", r.changeQuery("subject", e.Subject)),
+			linkButton("Show only this actor", r.changeQuery("actor", e.Actor)))
+	}
+	return p.add(newCard("", t.paginate(r, entries.Next))), nil
+}
+
+// historyCard shows the newest audit entries of a subject that belongs to a node.
+func historyCard(r *request, subject, nodeID string) (card, error) {
+	const maxEntries = 8
+	entries, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: api.Paging{Limit: maxEntries}, Subject: subject, NewestFirst: true})
+	var list steps
+	for _, e := range entries.Items {
+		list = append(list, step{Tone: auditTone(e), Title: text(stateLabel(e.Action)), Aside: at(e.At).withDetail(auditActor(e, nodeID))})
+	}
+	c := card{Title: "History", More: link("Audit log", withQuery("/audit", "subject", subject)), Body: []component{list}}
+	if len(list) == 0 {
+		c.Body = []component{paragraph("Nothing has been recorded.")}
+	}
+	return c, err
+}
+
+func changedBy(t time.Time, actor string) value {
+	return at(t).withDetail(prefixed("by ", actorName(actor)))
+}
+
+// auditNames turns the IDs in audit entries into names and links.
+type auditNames struct {
+	r     *request
+	found map[string]value
+}
+
+func (n auditNames) actor(e api.AuditEntry) value {
+	switch kind, id, _ := strings.Cut(e.Actor, ":"); kind {
+	case "node":
+		return n.lookUp(kind, id).withDetail("Agent")
+	case "key":
+		return mono(id).linkedTo(withQuery("/access/keys", "search", id)).withDetail("API key")
+	}
+	return text(actorName(e.Actor))
+}
+
+// auditSubjectPages maps a type of subject to the page that lists such objects.
+var auditSubjectPages = map[string]string{
+	"boot-policy": "/boot/policy", "booter": "/boot/booters", "budget": "/rollouts/budget", "claim": "/placements/claims", "firmware": "/disks/firmware",
+	"enrollment-token": "/enrollment/tokens", "window": "/enrollment", "shared-identity": "/enrollment/shared", "blueprint": "/plans/blueprints",
+	"key": "/access/keys", "operator": "/access/operators", "provider": "/access/providers", "secret": "/access/secrets",
+}
+
+func (n auditNames) subject(e api.AuditEntry) value {
+	kind, id, _ := strings.Cut(e.Subject, "/")
+	label := sentenceCase(strings.ReplaceAll(strings.TrimSuffix(kind, "-of"), "-", " "))
+	if id == "" {
+		return link(label, auditSubjectPages[kind])
+	}
+	var detail struct {
+		Name   string
+		Number int64
+	}
+	json.Unmarshal(e.Detail, &detail) // both fields are optional
+	v := link(id, auditSubjectPages[kind])
+	switch kind {
+	case "node", "registration", "machine", "machine-of", "expected-machine", "disk":
+		v = n.lookUp(kind, id)
+	case "boot-record":
+		v = bootRecordLink(id)
+	case "module", "image":
+		v.Href = href("/"+kind+"s", id)
+	case "placement":
+		v = placementLink(id, detail.Name)
+	case "rollout":
+		v = link(api.ShortID(id), href("/rollouts", id))
+	case "blueprint":
+		if detail.Number > 0 {
+			v = blueprintLink(detail.Number)
+		}
+	}
+	return v.withDetail(label)
+}
+
+// lookUp links to a disk or machine. For one that no longer exists, it returns the ID.
+func (n auditNames) lookUp(kind, id string) value {
+	if v, ok := n.found[id]; ok {
+		return v
+	}
+	v := mono(id)
+	if kind == "disk" {
+		if k, err := findDisk(n.r, id); err == nil {
+			v = diskLink(k)
+		}
+	} else if m, err := n.r.api.MachineView(n.r.ctx, id); err == nil {
+		v = link(m.Name, href("/machines", m.ID))
+	}
+	n.found[id] = v
+	return v
+}
+
+var auditActions = []*action{{
+	ID: "audit-entry", Label: "View details", Permission: api.ActAuditRead,
+	Build: func(r *request, d *dialog) error {
+		d.Title, d.Subject, d.ReadOnly, d.Wide = "Audit entry", r.query("seq"), true, true
+		seq, _ := strconv.ParseInt(d.Subject, 10, 64) // no entry has the number 0
+		before := strconv.FormatInt(max(seq, 1)-1, 10)
+		found, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: api.Paging{After: before, Limit: 1}})
+		if len(found.Items) == 0 || found.Items[0].Seq != seq {
+			return cmp.Or[error](err, api.Problemf(api.CodeNotFound, "the audit log has no such entry"))
+		}
+		e := found.Items[0]
+		detail, _ := json.MarshalIndent(e.Detail, "", "  ") // it was decoded from JSON
+		d.Details = []component{
+			newCard("", properties{{"Time", text(e.At.UTC().Format("2006-01-02 15:04:05.000 UTC"))}, {"Action", mono(e.Action)}, {"Subject", mono(e.Subject)}, {"Actor", mono(e.Actor)},
+				{"Hash", mono(e.Hash)}, {"Previous hash", mono(e.PrevHash)}}),
+			code{"Detail", string(detail)},
+		}
+		d.Command = command("audit", "ls", option("after", before), "--limit=1", "--output=json")
+		return nil
+	},
+}, {
+	ID: "audit-verify", Label: "Verify the chain", Permission: api.ActAuditRead,
+	Build: func(r *request, d *dialog) error {
+		d.Submit, d.Command = "Verify", command("audit", "verify")
+		d.Text = "Each entry contains the hash of the one before it. Verification reads the whole log, and detects entries that were changed, moved, added or removed."
+		d.Run = func(ctx context.Context) error {
+			v, err := r.api.VerifyAudit(ctx)
+			if !v.OK {
+				d.Result = []component{notice{Tone: danger, Title: fmt.Sprint("The chain is broken at entry ", v.BrokenAt), Text: sentence(v.Reason)}}
+				return err
+			}
+			d.Result = []component{
+				notice{Tone: good, Title: "Verified " + api.Count(v.VerifiedTo, "entry", "entries"), Text: "Someone with write access to the database could rewrite the whole chain. To detect that later, store this hash somewhere else."},
+				code{"Hash of the newest entry", v.Head},
+			}
+			return err
+		}
+		return nil
+	},
+}}

@@ -133,8 +133,13 @@ func (d *dialog) duration(f field) (seconds int) {
 		return 0
 	}
 	v, err := time.ParseDuration(s)
+	if days, ok := strings.CutSuffix(s, "d"); ok {
+		var n uint64
+		n, err = strconv.ParseUint(days, 10, 16)
+		v = time.Duration(n) * 24 * time.Hour
+	}
 	if err != nil || v < 0 || v%time.Second != 0 {
-		d.reject("enter a duration, such as 90s, 30m or 12h")
+		d.reject("enter a duration, such as 90s, 30m, 12h or 7d")
 		return 0
 	}
 	return int(v / time.Second)

@@ -102,30 +102,10 @@ func machineArgument(m api.MachineView) string {
 	return cmp.Or(m.ServerUUID, m.ID)
 }
 
-// runForEach sets d.Run to call request for each machine. With several machines, a failure
-// does not stop the others, and the dialog lists the failures afterwards. done is a verb
-// in the past tense.
+// runForEach sets d.Run to call request for each machine. See selection.setRun.
 func runForEach(d *dialog, machines []api.MachineDetail, done string, request func(context.Context, api.MachineDetail) error) {
-	d.Done = done + " " + d.Subject
-	d.Run = func(ctx context.Context) error {
-		if len(machines) == 1 {
-			return request(ctx, machines[0])
-		}
-		if api.IsDryRun(ctx) {
-			return api.ErrDryRun
-		}
-		var failures []string
-		for _, m := range machines {
-			if err := request(ctx, m); err != nil {
-				failures = append(failures, m.Name+": "+d.request.console.toProblem(err).Error())
-			}
-		}
-		if len(failures) > 0 {
-			d.Done = fmt.Sprintf("%s %d of %d machines", done, len(machines)-len(failures), len(machines))
-			d.Result = []component{notice{Tone: danger, Title: d.Done + ". These failed:", Items: failures}}
-		}
-		return nil
-	}
+	name := func(m api.MachineDetail) string { return m.Name }
+	selection[api.MachineDetail]{dialog: d, noun: "machine", name: name, items: machines}.setRun(done, request)
 }
 
 // commandForEach returns one command line per machine, with the machine after verb.

@@ -13,10 +13,22 @@ func allPages() map[string]pageFunc {
 		"/machines":                     machinesPage,
 		"/machines/{ref}":               machineTab(machineSummary),
 		"/machines/{ref}/hardware":      machineTab(machineHardware),
+		"/machines/{ref}/disks":         machineTab(machineDisks),
+		"/machines/{ref}/network":       machineTab(machineNetwork),
 		"/machines/{ref}/setup":         machineTab(machineSetup),
 		"/machines/{ref}/configuration": machineTab(machineConfiguration),
 		"/machines/{ref}/lifecycles":    machineTab(machineLifecycles),
 		"/machines/{ref}/timeline":      machineTab(machineTimeline),
+
+		"/disks":           disksPage,
+		"/disks/unadopted": unadoptedDisksPage,
+		"/disks/firmware":  firmwarePage,
+		"/disks/{id}":      diskPage,
+
+		"/enrollment":          enrollmentPage,
+		"/enrollment/tokens":   tokensPage,
+		"/enrollment/expected": expectedMachinesPage,
+		"/enrollment/shared":   sharedIdentitiesPage,
 
 		"/modules":                           modulesPage,
 		"/modules/{name}":                    moduleTab(modulePlacementsTab),
@@ -41,7 +53,20 @@ func allPages() map[string]pageFunc {
 		"/plans/blueprints/{ref}":       blueprintTab(blueprintChangesTab),
 		"/plans/blueprints/{ref}/nodes": blueprintTab(blueprintNodesTab),
 
+		"/images":        imagesPage,
+		"/images/{name}": imagePage,
+
+		"/boot/records":       bootRecordsPage,
+		"/boot/records/{mac}": bootRecordPage,
+		"/boot/policy":        bootPolicyPage,
+		"/boot/booters":       bootersPage,
+
+		"/access/keys":      keysPage,
 		"/access/operators": operatorsPage,
+		"/access/secrets":   secretsPage,
+		"/access/providers": providersPage,
+
+		"/audit": auditPage,
 	}
 }
 
@@ -50,7 +75,9 @@ func allActions() []*action {
 	return slices.Concat(
 		moduleActions, claimActions, rolloutActions, budgetActions, planActions, blueprintActions,
 		allMachineActions(),
-		operatorActions,
+		diskActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
+		imageActions, bootRecordActions, bootPolicyActions, booterActions,
+		keyActions, operatorActions, secretActions, providerActions, auditActions,
 	)
 }
 

@@ -104,7 +104,12 @@ type poolGroup struct {
 	Disks  []poolDisk
 }
 
-type poolDisk struct{ Path, Name, Model, Size, Contents, Note string }
+type poolDisk struct {
+	Path, Name, Model, Size, Contents, Note string
+	// A disk of an existing pool has a page, and shows its status instead of its contents.
+	Href   string
+	Status value
+}
 
 func newPoolDiagram(plan api.SetupPlan) poolDiagram {
 	p := poolDiagram{Title: formatDiskSize(plan.Capacity) + " usable",

@@ -89,6 +89,13 @@ func progress[N ~int | ~int64](done, total N, t tone, label string) value {
 	return value{Text: label, Bar: &bar{int64(done), max(int64(total), 1), t}}
 }
 
+func yesOrNo(b bool) value {
+	if b {
+		return text("Yes")
+	}
+	return text("No")
+}
+
 func chips(items ...string) value { return value{Chips: items} }
 
 func labelChips(labels map[string]string) value { return chips(formatLabels(labels)...) }

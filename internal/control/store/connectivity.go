@@ -4,17 +4,17 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/status"
 	"muster.internal/internal/proto/setup"
 )
 
 // BooterSilence is how long a booter may go without reporting before its boot bus
 // sessions count as lost. It is three report intervals.
-const BooterSilence = 45 * time.Second
+const BooterSilence = status.BooterSilence
 
 // BusSession identifies the booter that holds a machine's boot bus session and, once
 // the session has ended, the reason.

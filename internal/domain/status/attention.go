@@ -163,12 +163,18 @@ func diskStatus(d api.NodeDisk) string {
 	return string(d.Policy)
 }
 
-// booterStatus returns the key of api.FleetStatus.Booters for a booter.
-func (f *Fleet) booterStatus(b *api.BooterStatus) string {
+// BooterSilence is how long a running booter can go without reporting.
+const BooterSilence = 45 * time.Second
+
+func (f *Fleet) booterStatus(b *api.BooterStatus) string { return OfBooter(b, f.AsOf, f.BooterSilence) }
+
+// OfBooter returns the key of api.FleetStatus.Booters for a booter that may report as
+// rarely as every silence.
+func OfBooter(b *api.BooterStatus, now time.Time, silence time.Duration) string {
 	switch {
 	case b.Stopped:
 		return "stopped"
-	case f.AsOf.Sub(valueOrZero(b.LastSeen)) > f.BooterSilence:
+	case now.Sub(valueOrZero(b.LastSeen)) > silence:
 		return "silent"
 	}
 	return booterRunning

@@ -1,0 +1,321 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/fielddiff"
+)
+
+func bootPolicyPage(r *request) (*page, error) {
+	p := bootSection(r)
+	policy, err := r.api.BootPolicy(r.ctx)
+	if err != nil {
+		return p, err
+	}
+	if policy.EnrollmentImage == nil {
+		p.add(notice{Tone: warning, Text: "No enrollment image is set, so new machines cannot boot.", Buttons: []button{linkButton("Go to images", "/images")}})
+	}
+	networks, err := networkTable(r, policy.Networks)
+	if err != nil {
+		return p, err
+	}
+	quotas, err := quotaTable(r)
+	if err != nil {
+		return p, err
+	}
+	adoption := "Adopted by an operator"
+	if policy.AdoptDisks == api.AdoptAuto {
+		adoption = "Adopted automatically if empty"
+	}
+	tags, prefixes := splitAllowlist(policy.Allow)
+	settings := properties{
+		{"Admits", text(describeAdmission(policy))},
+		{"Allowlist", chips(append(tags, prefixes...)...)},
+		{"Answers only PXE clients", yesOrNo(policy.AnswerOnlyPXE)},
+		{"Enrollment image", imageLink(policy.EnrollmentImage)},
+		{"Rescue image", imageLink(policy.RescueImage)},
+		{"New disks", text(adoption)},
+		{"SmartOS node.config", labelChips(policy.NodeConfig)},
+	}
+	return p.add(
+		newCard("Settings", settings).withButtons(r.button("policy-set")),
+		newCard("Networks", networks).withButtons(r.button("policy-network")),
+		card{Title: "Discovery quotas", Note: "limits on what unapproved machines can create", Body: []component{quotas}},
+	), nil
+}
+
+func describeAdmission(p api.BootPolicy) string {
+	switch {
+	case !p.AutoEnroll:
+		return "No machine automatically"
+	case len(p.Allow) > 0:
+		return "Machines on the allowlist"
+	}
+	return "Every machine on its networks"
+}
+
+func splitAllowlist(entries []api.AllowEntry) (tags, prefixes []string) {
+	for _, e := range entries {
+		if e.ServiceTag != "" {
+			tags = append(tags, e.ServiceTag)
+		} else {
+			prefixes = append(prefixes, e.MACPrefix)
+		}
+	}
+	return tags, prefixes
+}
+
+func networkTable(r *request, networks []api.AdminNetwork) (*table, error) {
+	usage, err := r.api.NetworkUsage(r.ctx)
+	byName := map[string]api.NetworkUsage{}
+	for _, u := range usage {
+		byName[u.Name] = u
+	}
+	t := newTable(empty{Title: "No networks", Text: "Booters cannot assign addresses until you add the network that your machines boot on."},
+		"Network", "Range", "Addresses used", "Gateway", "Requests arrive by")
+	for _, n := range networks {
+		u := byName[n.Name]
+		used := usageBar(int64(u.Used), int64(u.Total), fmt.Sprintf("%d of %d", u.Used, u.Total))
+		if used.Warning = sentenceCase(u.Note); u.Unannounced > 0 {
+			used.Detail = fmt.Sprintf("%d unannounced, of at most %d", u.Unannounced, u.UnannouncedCap)
+		}
+		via := joinNonEmpty(prefixed("interface ", n.Interface), prefixed("relay ", strings.Join(n.Giaddrs, " ")), prefixed("circuit ", n.CircuitID))
+		t.add(n.Name, text(n.Name).withDetail(n.Prefix), mono(n.Start+" – "+n.End), used, mono(n.Gateway).withDetail(prefixed("DNS ", strings.Join(n.Resolvers, " "))), text(via)).
+			withMenu(r.button("policy-network", "name", n.Name).labeled("Edit network"), r.button("policy-network-rm", "name", n.Name))
+	}
+	return t, err
+}
+
+func quotaTable(r *request) (*table, error) {
+	quotas, err := r.api.DiscoveryQuotas(r.ctx)
+	t := newTable(empty{Title: "No quotas"}, "Quota", "Booter", "Used", "Unused records expire after")
+	for _, q := range quotas {
+		used := usageBar(int64(q.Used), int64(q.Cap), fmt.Sprintf("%d of %d", q.Used, q.Cap))
+		used.Warning = sentenceCase(q.Note)
+		t.add("", text(stateLabel(q.Name)), link(q.Booter, "/boot/booters"), used, text(formatDuration(time.Duration(q.Expires)*time.Second)))
+	}
+	return t, err
+}
+
+// policyAction returns an action that edits the boot policy and shows the difference. edit
+// must replace the policy's slices and maps instead of changing them. It returns the flags
+// of "muster policy set".
+func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) (flags []string)) *action {
+	a.Permission = api.ActPolicyChange
+	a.Build = func(r *request, d *dialog) error {
+		was, err := r.api.BootPolicy(r.ctx)
+		if err != nil {
+			return err
+		}
+		// The API replaces the whole policy, which must not undo a change made meanwhile.
+		d.Revision, d.Done = strconv.FormatInt(was.Seq, 10), "Changed the boot policy"
+		p := was
+		if flags := edit(r, d, &p); strings.Join(flags, "") != "" {
+			d.Command = command(append([]string{"policy", "set"}, flags...)...)
+		}
+		changes := policyDiff(was, p)
+		if len(changes) > 0 {
+			d.Preview = append(d.Preview, changes)
+		}
+		d.Run = func(ctx context.Context) error {
+			if len(changes) == 0 {
+				d.Done = "Nothing was changed"
+				return nil
+			}
+			return trimFieldPaths(errorOf(r.api.SetBootPolicy(ctx, p)))
+		}
+		return nil
+	}
+	return &a
+}
+
+// policyDiff lists the settings that differ. It compares networks by name and the allowlist
+// as a set, so that removing an entry does not appear to change those after it.
+func policyDiff(was, is api.BootPolicy) (lines diff) {
+	describe := func(p api.BootPolicy) map[string]any {
+		tags, prefixes := splitAllowlist(p.Allow)
+		m := map[string]any{
+			"auto_enroll": strconv.FormatBool(p.AutoEnroll), "answer_only_pxe": strconv.FormatBool(p.AnswerOnlyPXE), "adopt_disks": cmp.Or(p.AdoptDisks, api.AdoptExplicit),
+			"enrollment image": describeImageRef(p.EnrollmentImage), "rescue image": describeImageRef(p.RescueImage), "node_config": p.NodeConfig,
+			"allowed serial numbers": strings.Join(tags, ", "), "allowed MAC prefixes": strings.Join(prefixes, ", "),
+		}
+		for _, n := range p.Networks {
+			m["network "+n.Name] = n
+		}
+		return m
+	}
+	for _, c := range fielddiff.Compare(describe(was), describe(is)) {
+		switch {
+		case c.From == "":
+			lines = append(lines, "+ "+c.Field+": "+c.To)
+		case c.To == "":
+			lines = append(lines, "- "+c.Field+": "+c.From)
+		default:
+			lines = append(lines, "~ "+c.Field+": "+c.From+" → "+c.To)
+		}
+	}
+	return lines
+}
+
+// trimFieldPaths renames the invalid fields of a policy to those of its dialogs, as in
+// "prefix" for "networks[2].prefix".
+func trimFieldPaths(err error) error {
+	if p := new(api.Problem); errors.As(err, &p) {
+		for i, e := range p.Errors {
+			if _, name, ok := strings.Cut(e.Field, "]."); ok {
+				p.Errors[i].Field = name
+			}
+		}
+	}
+	return err
+}
+
+var bootPolicyActions = []*action{
+	policyAction(action{ID: "policy-set", Label: "Edit settings"}, editPolicySettings),
+	policyAction(action{ID: "policy-network", Label: "Add network"}, editNetwork),
+	policyAction(action{ID: "policy-network-rm", Label: "Remove network", Destructive: true}, func(r *request, d *dialog, p *api.BootPolicy) []string {
+		d.Subject, d.Text = r.query("name"), "Machines on this network can no longer boot from it. Their boot records are kept."
+		if !removeNetwork(p, d.Subject) {
+			d.Blocked = "The policy has no such network."
+		}
+		return []string{option("rm-network", d.Subject)}
+	}),
+	policyImageAction("enrollment", "New machines boot this image, and keep it as their assigned image after setup. Enrolled machines are not affected.", func(p *api.BootPolicy) **api.ImageRef { return &p.EnrollmentImage }),
+	policyImageAction("rescue", "Machines in rescue mode boot this image.", func(p *api.BootPolicy) **api.ImageRef { return &p.RescueImage }),
+}
+
+func policyImageAction(purpose, effect string, setting func(*api.BootPolicy) **api.ImageRef) *action {
+	return policyAction(action{ID: "policy-" + purpose + "-image", Label: "Use for " + purpose}, func(r *request, d *dialog, p *api.BootPolicy) []string {
+		d.Title, d.Subject, d.Text = "Set the "+purpose+" image to", r.query("name"), effect
+		*setting(p) = &api.ImageRef{Name: d.Subject, Digest: r.query("digest")}
+		if newest, _ := r.api.Image(r.ctx, d.Subject); newest.Digest != r.query("digest") {
+			return nil // the command takes only a name, which selects the newest image
+		}
+		return []string{option(purpose+"-image", d.Subject)}
+	})
+}
+
+func editPolicySettings(_ *request, d *dialog, p *api.BootPolicy) (flags []string) {
+	d.Title, d.Submit = "Edit the boot policy", "Save"
+	setBool := func(flag string, to *bool, f field) {
+		if on := d.checkbox(f, *to); on != *to {
+			*to, flags = on, append(flags, option(flag, strconv.FormatBool(on)))
+		}
+	}
+	setImage := func(flag string, to **api.ImageRef, f field) {
+		name := d.chooseImage(f, *to)
+		if name == orZero(*to).Name {
+			return
+		}
+		if *to, flags = nil, append(flags, "--"+flag+"="+name); name != "" {
+			*to = &api.ImageRef{Name: name}
+		}
+	}
+	setBool("auto-enroll", &p.AutoEnroll, field{Name: "auto_enroll", Label: "Enroll unknown machines automatically", Help: "They boot the enrollment image. Their disks are not changed until you approve their setup."})
+	flags = append(flags, editAllowlist(d, p)...)
+	setImage("enrollment-image", &p.EnrollmentImage, field{Name: "enrollment_pi", Label: "Enrollment image"})
+	setImage("rescue-image", &p.RescueImage, field{Name: "rescue_pi", Label: "Rescue image"})
+	setBool("answer-only-pxe", &p.AnswerOnlyPXE, field{Name: "answer_only_pxe", Label: "Ignore DHCP clients that are not booting from the network"})
+	wasAuto := p.AdoptDisks == api.AdoptAuto
+	if auto := d.checkbox(field{Name: "adopt_disks", Label: "Automatically adopt empty disks that are new to a node"}, wasAuto); auto != wasAuto {
+		if p.AdoptDisks = api.AdoptExplicit; auto {
+			p.AdoptDisks = api.AdoptAuto
+		}
+		flags = append(flags, option("adopt-disks", p.AdoptDisks))
+	}
+	return append(flags, editNodeConfig(d, p)...)
+}
+
+func editAllowlist(d *dialog, p *api.BootPolicy) (flags []string) {
+	wasTags, wasPrefixes := splitAllowlist(p.Allow)
+	var tags []string // they may contain spaces
+	for tag := range strings.SplitSeq(d.text(field{Name: "service_tag", Label: "Allowed serial numbers", Value: strings.Join(wasTags, ", "), Help: "Separate them with commas."}), ",") {
+		if tag = strings.TrimSpace(tag); tag != "" {
+			tags = append(tags, tag)
+		}
+	}
+	prefixes := d.words(field{Name: "mac_prefix", Label: "Allowed MAC address prefixes", Value: strings.Join(wasPrefixes, ", "), Help: "Such as 52:54:00. If both lists are empty, every machine is allowed."})
+	if strings.Join(tags, ", ") == strings.Join(wasTags, ", ") && slices.Equal(prefixes, wasPrefixes) {
+		return nil
+	}
+	p.Allow = []api.AllowEntry{}
+	for _, tag := range tags {
+		p.Allow, flags = append(p.Allow, api.AllowEntry{ServiceTag: tag}), append(flags, option("allow", "tag:"+tag))
+	}
+	for _, prefix := range prefixes {
+		p.Allow, flags = append(p.Allow, api.AllowEntry{MACPrefix: prefix}), append(flags, option("allow", "mac:"+prefix))
+	}
+	return append(flags, toggle("allow-all", len(p.Allow) == 0))
+}
+
+func editNodeConfig(d *dialog, p *api.BootPolicy) (flags []string) {
+	config := map[string]string{}
+	f := field{Name: "node_config", Label: "SmartOS node.config", Value: strings.Join(formatLabels(p.NodeConfig), "\n"), Placeholder: "datacenter_name=east-1", Help: "One KEY=VALUE per line.", Advanced: true}
+	for line := range strings.Lines(d.textarea(f)) {
+		if key, v, ok := strings.Cut(strings.TrimSpace(line), "="); !ok && key != "" {
+			d.reject("write each line as KEY=VALUE")
+		} else if v != "" {
+			config[key] = v
+		}
+	}
+	for _, c := range fielddiff.Compare(p.NodeConfig, config) {
+		flags = append(flags, option("node-config", c.Field+"="+config[c.Field]))
+	}
+	p.NodeConfig = config
+	return flags
+}
+
+func removeNetwork(p *api.BootPolicy, name string) (found bool) {
+	count := len(p.Networks)
+	p.Networks = slices.DeleteFunc(slices.Clone(p.Networks), func(n api.AdminNetwork) bool { return n.Name == name })
+	return len(p.Networks) < count
+}
+
+// editNetwork changes the network that the parameter "name" names, or else adds one.
+func editNetwork(r *request, d *dialog, p *api.BootPolicy) []string {
+	indexOf := func(name string) int {
+		return slices.IndexFunc(p.Networks, func(n api.AdminNetwork) bool { return n.Name == name })
+	}
+	var n api.AdminNetwork
+	i := indexOf(r.query("name"))
+	if i >= 0 {
+		n = p.Networks[i]
+		d.Title, d.Subject, d.Submit = "Edit network", n.Name, "Save"
+	} else if n.Name = d.text(field{Name: "name", Label: "Name", Placeholder: "rack1", Required: true}); indexOf(n.Name) >= 0 {
+		d.reject("the policy already has a network with this name")
+	}
+	n.Prefix = d.text(field{Name: "prefix", Label: "Prefix", Value: n.Prefix, Placeholder: "10.77.0.0/24", Required: true})
+	n.Start = d.text(field{Name: "start", Label: "First address to assign", Value: n.Start, Placeholder: "10.77.0.100", Required: true})
+	n.End = d.text(field{Name: "end", Label: "Last address to assign", Value: n.End, Placeholder: "10.77.0.199", Required: true})
+	n.Gateway = d.text(field{Name: "gateway", Label: "Gateway", Value: n.Gateway})
+	n.Resolvers = d.words(field{Name: "resolvers", Label: "DNS servers", Value: strings.Join(n.Resolvers, " ")})
+	n.Interface = d.text(field{Name: "interface", Label: "Booter's interface", Value: n.Interface, Help: "Where this network's requests arrive, unless they come through a DHCP relay."})
+	n.Giaddrs = d.words(field{Name: "giaddrs", Label: "DHCP relays outside the prefix", Value: strings.Join(n.Giaddrs, " "), Advanced: true})
+	n.CircuitID = d.text(field{Name: "circuit_id", Label: "Circuit ID", Value: n.CircuitID, Advanced: true})
+	n.Lease = d.duration(field{Name: "lease_seconds", Label: "Lease time", Value: formatSeconds(n.Lease), Placeholder: "1h", Advanced: true})
+	if p.Networks = slices.Clone(p.Networks); i >= 0 {
+		p.Networks[i] = n
+	} else if n.Name != "" {
+		p.Networks = append(p.Networks, n)
+	}
+	return []string{option("network", formatNetworkFlag(n))}
+}
+
+// formatNetworkFlag returns n as the value of the flag --network.
+func formatNetworkFlag(n api.AdminNetwork) string {
+	s := "name=" + orPlaceholder(n.Name, "NAME") + ",prefix=" + orPlaceholder(n.Prefix, "CIDR") + ",range=" + orPlaceholder(n.Start, "FIRST") + "-" + orPlaceholder(n.End, "LAST") +
+		prefixed(",gateway=", n.Gateway) + prefixed(",resolver=", strings.Join(n.Resolvers, ",resolver=")) + prefixed(",interface=", n.Interface) +
+		prefixed(",giaddr=", strings.Join(n.Giaddrs, ",giaddr=")) + prefixed(",circuit=", n.CircuitID)
+	if n.Lease > 0 {
+		s += ",lease=" + strconv.Itoa(n.Lease)
+	}
+	return s
+}

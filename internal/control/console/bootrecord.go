@@ -1,0 +1,203 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func bootSection(r *request, buttons ...button) *page {
+	return &page{Title: "Network boot", Buttons: buttons, Tabs: r.tabs("Boot records", "/boot/records", "Policy", "/boot/policy", "Booters", "/boot/booters")}
+}
+
+func bootRecordsPage(r *request) (*page, error) {
+	p := bootSection(r, r.button("boot-explain")).add(r.filters(
+		field{Name: "search", Label: "Search", Placeholder: "MAC, IP address or serial number"},
+		field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.BootStates...)}))
+	records, err := r.api.BootRecords(r.ctx, api.BootFilter{Paging: r.paging(), Search: r.query("search"), State: api.BootState(r.query("state"))})
+	if err != nil {
+		return p, err
+	}
+	t := bootRecordTable(r, records.Items).paginate(r, records.Next)
+	t.Bulk = []button{r.button("boot-enroll"), r.button("boot-reactivate"), r.button("boot-image"), r.button("boot-kernel-args"), r.button("boot-rescue"), r.button("boot-rescue-end")}
+	t.Empty = r.emptyUnlessFiltered(empty{Title: "No machine has asked to boot", Text: "A network adapter gets a boot record when a booter sees its first request.",
+		Buttons: []button{linkButton("Add machines", "/enrollment")}}, "search", "state")
+	if mac, err := api.ParseMAC(r.query("search")); err == nil {
+		t.Empty.Buttons = append(t.Empty.Buttons, linkButton("Explain this MAC address", bootRecordLink(mac).Href).primary())
+	}
+	return p.add(newCard("", t)), nil
+}
+
+func bootRecordTable(r *request, records []api.BootRecord) *table {
+	t := newTable(empty{}, "MAC address", "State", "Machine", "Address", "Image", "Last seen")
+	for _, b := range records {
+		state := badge(b.State).withDetail(b.Note)
+		state.Warning = rescueNote(r, b)
+		t.add(b.MAC, bootRecordLink(b.MAC), state, bootRecordMachine(b), mono(b.Address).withDetail(b.Network), imageLink(b.AssignedImage), at(orZero(b.LastSeen))).
+			withMenu(slices.Concat(bootRecordButtons(r, b))...)
+	}
+	return t
+}
+
+func bootRecordLink(mac string) value { return mono(mac).linkedTo(href("/boot/records", mac)) }
+
+// bootRecordMachine links to the machine, by the best name that the record has.
+func bootRecordMachine(b api.BootRecord) value {
+	return link(cmp.Or(orZero(b.Networking).Hostname, b.ServiceTag, b.ServerUUID, b.SeenUUID), href("/machines", b.MAC))
+}
+
+func rescueNote(r *request, b api.BootRecord) string {
+	if b.Mode != api.RescueMode || b.RescueUntil == nil {
+		return ""
+	}
+	return "Rescue mode ends " + relativeTime(*b.RescueUntil, r.now)
+}
+
+// bootRecordButtons returns the likeliest actions on a record, and the others.
+func bootRecordButtons(r *request, b api.BootRecord) (buttons, menu []button) {
+	on := func(actionID string) button { return r.button(actionID, "id", b.MAC) }
+	switch b.State {
+	case api.Discovered:
+		buttons = append(buttons, on("boot-enroll"))
+	case api.BootDecommissioned:
+		buttons = append(buttons, on("boot-reactivate"))
+	}
+	if b.Mode == api.RescueMode {
+		buttons, menu = append(buttons, on("boot-rescue-end")), []button{on("boot-rescue").labeled("Extend rescue mode")}
+	} else {
+		buttons = append(buttons, on("boot-rescue"))
+	}
+	return buttons, append(menu, on("boot-image"), on("boot-kernel-args"), on("boot-networking"), on("boot-uuid"),
+		on("boot-decommission").disabledIf(b.State == api.BootDecommissioned, "The record is decommissioned."))
+}
+
+func bootRecordPage(r *request) (*page, error) {
+	x, err := r.api.ExplainBoot(r.ctx, r.PathValue("mac"))
+	if err != nil {
+		return nil, err
+	}
+	p := &page{Parent: link("Network boot", "/boot/records"), Title: x.MAC, Subtitle: "No booter has reported this network adapter, so it has no boot record."}
+	if !x.Record.Synthesized {
+		p.Status, p.Subtitle = []value{badge(x.Record.State)}, ""
+	}
+	if x.Record.Mode == api.RescueMode {
+		p.Status = append(p.Status, badge(x.Record.Mode))
+	}
+	p.Buttons, p.Menu = bootRecordButtons(r, x.Record)
+	return p.add(bootExplanation(r, x)...), nil
+}
+
+// machineNetwork lists a machine's boot records, and explains the one that it boots from.
+func machineNetwork(r *request, m api.MachineDetail, p *page) error {
+	if len(m.BootRecords) == 0 {
+		e := empty{Title: "This machine has not booted from the network", Text: "No booter has seen a request from its network adapters."}
+		for _, mac := range m.MACs {
+			e.Buttons = append(e.Buttons, linkButton("Explain "+mac, bootRecordLink(mac).Href))
+		}
+		p.add(newCard("", e))
+		return nil
+	}
+	x, err := r.api.ExplainBoot(r.ctx, m.BootRecords[0].MAC)
+	if err != nil {
+		return err
+	}
+	t := bootRecordTable(r, m.BootRecords)
+	t.removeColumn("Machine")
+	p.add(slices.Insert(bootExplanation(r, x), 1, component(newCard("Boot records", t)))...)
+	return nil
+}
+
+// bootAction returns an action on the boot records that the parameter "id" names.
+func bootAction(a action, build func(r *request, d *dialog, s selection[api.BootRecord])) *action {
+	a.Permission = api.ActBootChange
+	a.Build = func(r *request, d *dialog) error {
+		find := func(r *request, mac string) (api.BootRecord, error) { return r.api.BootRecord(r.ctx, mac) }
+		s, err := loadSelection(d, "boot record", find, func(b api.BootRecord) string { return b.MAC })
+		if err == nil {
+			build(r, d, s)
+		}
+		return err
+	}
+	return &a
+}
+
+func bootTransition(label string, e api.Event, done, effect string) *action {
+	a := action{ID: "boot-" + string(e), Label: label, DryRun: true, Destructive: e == lifecycle.Decommission}
+	return bootAction(a, func(r *request, d *dialog, s selection[api.BootRecord]) {
+		d.Text = effect
+		if b := s.items[0]; a.Destructive && len(s.items) == 1 {
+			d.Details = []component{facts{{"State", badge(b.State)}, {"Machine", text(bootRecordMachine(b).Text)}, {"Address", mono(b.Address)}}}
+		}
+		s.setCommand(func(b api.BootRecord) []string { return []string{"boot", string(e), b.MAC} })
+		s.setRun(done, func(ctx context.Context, b api.BootRecord) error {
+			return errorOf(r.api.TransitionBootRecord(ctx, b.MAC, e))
+		})
+	})
+}
+
+// setBootChange completes a dialog that applies c. flags are those of "muster boot set".
+func setBootChange(s selection[api.BootRecord], done string, c api.BootChange, flags ...string) {
+	r := s.dialog.request
+	s.setCommand(func(b api.BootRecord) []string { return append([]string{"boot", "set", b.MAC}, flags...) })
+	s.setRun(done, func(ctx context.Context, b api.BootRecord) error { return errorOf(r.api.SetBootRecord(ctx, b.MAC, c)) })
+}
+
+var bootRecordActions = []*action{
+	bootTransition("Enroll", lifecycle.Enroll, "Enrolled", "An address is reserved and the enrollment image is served, even if the boot policy does not admit the machine. Its disks are not changed until you approve its setup."),
+	bootTransition("Reactivate", lifecycle.Reactivate, "Reactivated", "The record returns to the state discovered, without its machine and assigned image. The boot policy then decides whether it may enroll."),
+	bootTransition("Decommission", lifecycle.Decommission, "Decommissioned", "Booters stop serving this network adapter, except in rescue mode. A machine that depends on network boot will not start again."),
+	bootAction(action{ID: "boot-rescue", Label: "Start rescue mode"}, func(_ *request, d *dialog, s selection[api.BootRecord]) {
+		d.Title, d.Text = "Start rescue mode for", "Until rescue mode ends, the machine is served the rescue image when it boots. This does not reboot it."
+		seconds := d.duration(field{Name: "rescue_seconds", Label: "Duration", Value: "4h", Required: true, Help: "At most 24h."})
+		setBootChange(s, "Started rescue mode for", api.BootChange{Mode: new(api.RescueMode), RescueFor: &seconds}, "--mode=rescue", option("for", formatSeconds(seconds)))
+	}),
+	bootAction(action{ID: "boot-rescue-end", Label: "End rescue mode"}, func(_ *request, d *dialog, s selection[api.BootRecord]) {
+		d.Title, d.Text = "End rescue mode for", "The machine's next boot is a normal one. This does not reboot it."
+		setBootChange(s, "Ended rescue mode for", api.BootChange{Mode: new(api.NormalMode)}, "--mode=normal")
+	}),
+	bootAction(action{ID: "boot-image", Label: "Assign an image"}, func(_ *request, d *dialog, s selection[api.BootRecord]) {
+		d.Title, d.Submit = "Assign an image to", "Assign"
+		d.Text = "The image takes effect at the next boot. To drain, upgrade and verify a node, use Reboot on its page instead."
+		name := d.chooseImage(field{Name: "assigned_pi", Label: "Image"}, s.items[0].AssignedImage)
+		setBootChange(s, "Changed the image of", api.BootChange{AssignedImage: &name}, "--image="+name)
+	}),
+	bootAction(action{ID: "boot-kernel-args", Label: "Edit kernel arguments"}, func(_ *request, d *dialog, s selection[api.BootRecord]) {
+		d.Title, d.Submit, d.Text = "Kernel arguments of", "Save", "They replace the record's current arguments, and take effect at the next boot."
+		args := strings.Fields(d.text(field{Name: "kernel_args", Label: "Arguments", Value: strings.Join(s.items[0].KernelArgs, " "), Placeholder: "console=ttyS0,115200 quiet"}))
+		setBootChange(s, "Changed the kernel arguments of", api.BootChange{KernelArgs: &args}, append(repeatedOption("kernel-arg", args), toggle("no-kernel-args", len(args) == 0))...)
+	}),
+	bootAction(action{ID: "boot-networking", Label: "Edit networking"}, func(_ *request, d *dialog, s selection[api.BootRecord]) {
+		d.Title, d.Submit, d.Text = "Networking of", "Save", "The change takes effect at the next boot."
+		was := orZero(s.items[0].Networking)
+		n := api.Networking{
+			Address:   d.text(field{Name: "networking.address", Label: "Address", Value: was.Address, Placeholder: "10.77.0.140/24", Help: "With its prefix length. Leave it empty to keep the reserved address."}),
+			Gateway:   d.text(field{Name: "networking.gateway", Label: "Gateway", Value: was.Gateway}),
+			Resolvers: d.words(field{Name: "networking.resolvers", Label: "DNS servers", Value: strings.Join(was.Resolvers, " ")}),
+			Hostname:  d.text(field{Name: "networking.hostname", Label: "Hostname", Value: was.Hostname}),
+		}
+		setBootChange(s, "Changed the networking of", api.BootChange{Networking: &n},
+			option("address", n.Address), "--gateway="+n.Gateway, "--resolver="+strings.Join(n.Resolvers, ","), "--hostname="+n.Hostname)
+	}),
+	bootAction(action{ID: "boot-uuid", Label: "Assign a UUID"}, func(_ *request, d *dialog, s selection[api.BootRecord]) {
+		d.Title, d.Submit, d.Text = "Assign a UUID to", "Save", "For a machine whose firmware reports the same UUID as others. From its next boot, it reports this one as its own."
+		uuid := d.text(field{Name: "own_uuid", Label: "UUID", Value: s.items[0].AssignedUUID, Help: "Leave it empty to use the firmware's UUID."})
+		setBootChange(s, "Changed the UUID of", api.BootChange{AssignedUUID: &uuid}, "--uuid="+uuid)
+	}),
+	{
+		ID: "boot-explain", Label: "Explain a MAC address", Permission: api.ActBootRead,
+		Build: func(_ *request, d *dialog) error {
+			d.Submit, d.Text = "Explain", "Find out why a machine does or does not boot, even if no booter has seen it."
+			mac, err := api.ParseMAC(d.text(field{Name: "mac", Label: "MAC address", Placeholder: "52:54:00:77:00:01"}))
+			if err != nil {
+				d.reject(err.Error())
+			}
+			d.Command, d.Location = command("boot", "explain", orPlaceholder(mac, "MAC")), bootRecordLink(mac).Href
+			d.Run = func(context.Context) error { return nil }
+			return nil
+		},
+	},
+}

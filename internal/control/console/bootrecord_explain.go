@@ -1,0 +1,149 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/explain"
+)
+
+// bootExplanation returns the verdict and advice as its first component, followed by the
+// requests and the evidence.
+func bootExplanation(r *request, x api.BootExplanation) []component {
+	verdict := item{Tone: toneOf(x.Verdict), Title: text(stateLabel(x.Verdict) + prefixed(": ", strings.ReplaceAll(x.Cause, "_", " "))), Text: x.Summary}
+	if x.Verdict == api.BootNeverSeen {
+		verdict.Tone = warning
+	}
+	items := itemList{verdict}
+	for _, a := range x.Advice {
+		items = append(items, item{Text: a.Text, Command: a.Command})
+	}
+	requests := card{Title: "Recent requests", Body: []component{paragraph("No booter has recorded a request from this network adapter.")}}
+	if len(x.Steps) > 0 {
+		requests.Note, requests.Body = "oldest first, in UTC", []component{bootSteps(x)}
+	}
+	return []component{newCard("", items), columns{requests, stack{newCard("Details", bootProperties(r, x)), newCard("Booters", explainedBooters(x.Booters))}}}
+}
+
+func bootSteps(x api.BootExplanation) (list steps) {
+	for _, s := range collapseRepeats(x.Steps) {
+		next := step{Tone: bootStepTone(s), Title: text(bootStepTitle(s)), Aside: text(s.At.UTC().Format(time.TimeOnly)),
+			Detail: joinNonEmpty(s.Via+" "+s.Request, explain.StepResult(s, formatBytes))}
+		if !s.Serve {
+			next.Detail = joinNonEmpty(s.Via+" "+s.Request, cmp.Or(s.Message, s.Reason))
+		}
+		if s.Count > 1 {
+			next.Title.Text += fmt.Sprintf(" ×%d", s.Count)
+		}
+		if x.At.Sub(s.At) > 24*time.Hour {
+			next.Aside.Text = s.At.UTC().Format(time.DateTime)
+		}
+		if len(x.Booters) > 1 {
+			next.Aside.Detail = s.Booter
+		}
+		list = append(list, next)
+	}
+	return list
+}
+
+// collapseRepeats merges consecutive exchanges that have the same request and result.
+func collapseRepeats(all []api.ExplainedStep) (merged []api.ExplainedStep) {
+	key := func(s api.ExplainedStep) [7]string {
+		return [...]string{s.Booter, s.Via, s.Request, s.Stage, s.Reason, s.Address, s.Outcome}
+	}
+	for _, s := range all {
+		if last := len(merged) - 1; last >= 0 && key(merged[last]) == key(s) {
+			s.Count += merged[last].Count
+			merged = merged[:last]
+		}
+		merged = append(merged, s)
+	}
+	return merged
+}
+
+// bootStepTitle names the stage of the boot that an exchange belongs to.
+func bootStepTitle(s api.ExplainedStep) string {
+	switch isDHCP := s.Via == boot.DHCP.String(); {
+	case isDHCP && !s.Serve:
+		return "DHCP request, not answered"
+	case !s.Serve:
+		return "Request refused"
+	case isDHCP && s.Stage == boot.Loader.String():
+		return "Firmware asks for an address"
+	case isDHCP && s.Stage == boot.Start.String():
+		return "Boot loader asks for an address"
+	case isDHCP:
+		return "Operating system asks for an address"
+	}
+	return cmp.Or(map[string]string{
+		boot.Loader.String(): "Boot loader", boot.Autoexec.String(): "Boot loader's own script", boot.Start.String(): "First-stage script", boot.Script.String(): "Boot script",
+	}[s.Stage], map[string]string{"rootfs": "Root file system", "unix": "Kernel"}[s.Request], stateLabel(s.Request))
+}
+
+func bootStepTone(s api.ExplainedStep) tone {
+	switch {
+	case !s.Serve:
+		return danger
+	case s.Via == boot.DHCP.String() || s.Outcome == "done":
+		return good
+	case s.Outcome == "":
+		return busy
+	case s.Outcome == "aborted": // firmware asks for a file's size and then cancels
+		return neutral
+	}
+	return danger
+}
+
+func bootProperties(r *request, x api.BootExplanation) properties {
+	b, n := x.Record, orZero(x.Record.Networking)
+	machine := bootRecordMachine(b)
+	if m := x.Machine; m != nil {
+		machine = link(cmp.Or(m.Hostname, m.Serial, m.ServerUUID), href("/machines", m.ServerUUID))
+	}
+	var request, decision value
+	if f := x.Firmware; f != nil {
+		request = text(explain.DescribeRequest(f)).withDetail(joinNonEmpty(prefixed("relay ", f.Giaddr), prefixed("circuit ", f.Circuit)))
+	}
+	if v := x.Now; v != nil {
+		decision = text(sentenceCase(explain.SummarizeVerdict(*v))).withDetail(joinNonEmpty(prefixed("rule ", v.Rule), prefixed("quirk ", v.Quirk)))
+	}
+	return properties{
+		{"Machine", machine},
+		{"MAC address", mono(x.MAC)},
+		{"Mode", text(rescueNote(r, b))},
+		{"Note", text(sentence(b.Note))},
+		{"Address", mono(cmp.Or(n.Address, b.Address)).withDetail(prefixed("network ", b.Network))},
+		{"Gateway", mono(n.Gateway)},
+		{"DNS servers", mono(strings.Join(n.Resolvers, " "))},
+		{"Hostname", text(n.Hostname)},
+		{"Assigned image", imageLink(b.AssignedImage)},
+		{"Kernel arguments", mono(strings.Join(b.KernelArgs, " "))},
+		{"Firmware UUID", mono(cmp.Or(orZero(x.Firmware).UUID, b.SeenUUID))},
+		{"Assigned UUID", mono(b.AssignedUUID)},
+		{"Last DHCP request", request},
+		{"Answer to it now", decision},
+		{"Created by", text(b.Provenance)},
+		{"First seen", at(orZero(b.FirstSeen))},
+	}.withoutEmpty()
+}
+
+func explainedBooters(booters []api.ExplainedBooter) *table {
+	t := newTable(empty{Title: "No booter has reported"}, "Booter", "Status", "Received its requests")
+	for _, b := range booters {
+		status := badge("running")
+		switch {
+		case !b.Alive:
+			status = badge("silent")
+		case !b.Staged:
+			status.Warning = "The image is not staged"
+		case len(b.Errors) > 0:
+			status.Warning = sentenceCase(b.Errors[0])
+		}
+		t.add(b.Booter, link(b.Booter, "/boot/booters"), status, yesOrNo(b.Seen))
+	}
+	return t
+}

@@ -1,0 +1,446 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func disksSection(r *request) *page {
+	return &page{Title: "Disks", Tabs: r.tabs("Adopted", "/disks", "Unadopted", "/disks/unadopted", "Firmware minimums", "/disks/firmware")}
+}
+
+func disksPage(r *request) (*page, error) {
+	p := disksSection(r).add(r.filters(
+		field{Name: "search", Label: "Search", Placeholder: "Serial number, model or machine"},
+		field{Name: "selector", Label: "Labels", Placeholder: "Labels, such as class=fast"},
+		field{Name: "status", Label: "Status", Placeholder: "In the fleet", Options: []choice{
+			{string(api.DiskPolicyGracefulRemove), "Removing"}, {string(api.DiskPolicyExpunged), "Expunged"}, {string(api.DiskDecommissioned), "Decommissioned"}}}))
+	f := api.DiskFilter{Paging: r.paging(), Search: r.query("search"), Selector: r.query("selector"), State: api.DiskInService}
+	switch status := r.query("status"); status {
+	case string(api.DiskDecommissioned):
+		f.State = api.DiskDecommissioned
+	case string(api.DiskPolicyExpunged):
+		f.State, f.Policy = "", api.DiskPolicyExpunged
+	default:
+		f.Policy = api.DiskPolicy(status)
+	}
+	t, err := diskTable(r, f)
+	if err != nil {
+		return p, err
+	}
+	t.Empty = r.emptyUnlessFiltered(t.Empty, "search", "selector", "status")
+	return p.add(newCard("", t)), nil
+}
+
+func diskTable(r *request, f api.DiskFilter) (*table, error) {
+	disks, err := r.api.Disks(r.ctx, f)
+	t := newTable(empty{Title: "No adopted disks", Text: "The disks of a node's pool are adopted with the node. You can adopt its other disks for placements to use."},
+		"Disk", "Status", "Machine", "Model", "Size", "Use", "Labels")
+	t.Bulk = []button{r.button("disk-label"), r.button("disk-keep")}
+	slices.SortStableFunc(disks.Items, func(a, b api.NodeDisk) int {
+		return cmp.Or(cmp.Compare(a.NodeID, b.NodeID), cmp.Compare(a.Disk.Path, b.Disk.Path))
+	})
+	for _, k := range disks.Items {
+		t.add(k.ID, diskLink(k).withDetail(k.Disk.Path), diskStatus(k), nodeLink(k.NodeID, k.NodeName), diskModel(k.Disk),
+			text(formatDiskSize(k.Disk.Size)), diskUse(k), labelChips(k.Labels)).withMenu(diskButtons(r, k)...)
+	}
+	return t.paginate(r, disks.Next), err
+}
+
+func diskLink(k api.NodeDisk) value { return mono(diskName(k.Disk)).linkedTo(href("/disks", k.ID)) }
+
+// diskStatus combines a disk's state, policy and presence into one badge.
+func diskStatus(k api.NodeDisk) value {
+	switch {
+	case k.Policy == api.DiskPolicyExpunged:
+		return badge(k.Policy)
+	case k.State == api.DiskDecommissioned:
+		return badge(k.State)
+	case k.ReplacedBy != "":
+		return value{Text: "Being replaced", Badge: busy}
+	case k.MissingSince != nil:
+		return badge("missing")
+	case k.Policy == api.DiskPolicyGracefulRemove:
+		return value{Text: "Removing", Badge: busy}
+	case k.Replaces != "":
+		return value{Text: "Joining the pool", Badge: busy}
+	}
+	return badge(k.State)
+}
+
+func diskUse(k api.NodeDisk) value {
+	switch {
+	case k.State == api.DiskDecommissioned:
+		return value{}
+	case k.Member || k.Replaces != "":
+		return text("Pool")
+	case len(k.Claims) > 0:
+		return text("Placements").withDetail(api.Count(len(k.Claims), "workload claim"))
+	}
+	return text("Placements")
+}
+
+func diskButtons(r *request, k api.NodeDisk) []button {
+	on := func(actionID string) button {
+		return r.button(actionID, "id", k.ID).disabledIf(k.State == api.DiskDecommissioned || k.Policy == api.DiskPolicyExpunged, "The disk has left the fleet.")
+	}
+	leaving := k.Policy == api.DiskPolicyGracefulRemove
+	return []button{
+		on("disk-label"),
+		on("disk-replace").disabledIf(!k.Member, "Only a member of a pool can be replaced.").disabledIf(k.ReplacedBy != "", "The disk is already being replaced."),
+		on("disk-keep").disabledIf(!leaving, "The disk is not being removed."),
+		r.button("disk-explain", "id", k.ID),
+		on("disk-remove").disabledIf(leaving, "The disk is already being removed."),
+		on("disk-expunge"),
+	}
+}
+
+func findDisk(r *request, id string) (api.NodeDisk, error) {
+	if _, err := api.ParseUUID(id); err == nil {
+		for k, err := range api.Each(r.ctx, r.api.Disks, api.DiskFilter{Search: id}) {
+			if err != nil || k.ID == id {
+				return k, err
+			}
+		}
+	}
+	return api.NodeDisk{}, api.Problemf(api.CodeNotFound, "no disk has the ID %.40q", id)
+}
+
+func diskPage(r *request) (*page, error) {
+	k, err := findDisk(r, r.PathValue("id"))
+	if err != nil {
+		return nil, err
+	}
+	machine := nodeLink(k.NodeID, k.NodeName)
+	buttons := diskButtons(r, k)
+	p := &page{Parent: link("Disks", "/disks"), Title: diskName(k.Disk), Status: []value{diskStatus(k)}, Buttons: buttons[:2], Menu: buttons[2:],
+		Subtitle: joinNonEmpty(diskModel(k.Disk).Text, formatDiskSize(k.Disk.Size), k.Disk.Path+" in "+machine.Text)}
+	switch {
+	case k.State == api.DiskDecommissioned:
+	case k.Policy == api.DiskPolicyGracefulRemove:
+		p.add(notice{Tone: busy, Text: "The disk leaves the fleet once nothing depends on it.", Buttons: []button{r.button("disk-explain", "id", k.ID), r.button("disk-keep", "id", k.ID)}})
+	case k.MissingSince != nil:
+		p.add(notice{Tone: danger, Title: "The agent lost sight of this disk " + relativeTime(*k.MissingSince, r.now), Text: "It stays in the fleet in case it returns. If it has failed, replace or expunge it."})
+	}
+	about := properties{
+		{"Machine", machine.linkedTo(machine.Href + "/disks")},
+		{"Use", diskUse(k)},
+		{"Model", diskModel(k.Disk)},
+		{"Size", text(formatDiskSize(k.Disk.Size))},
+		{"Serial number", mono(k.Disk.Serial)},
+		{"WWN", mono(k.Disk.WWN)},
+		{"Path", mono(cmp.Or(strings.Join(k.Disk.Paths, "\n"), k.Disk.Path))},
+		{"Labels", labelChips(k.Labels)},
+		{"Adopted", at(k.CreatedAt)},
+		{"ID", mono(k.ID)},
+	}
+	for name, id := range map[string]string{"Replaced by": k.ReplacedBy, "Replaces": k.Replaces} { // at most one is set
+		if other, err := findDisk(r, id); err == nil {
+			about = slices.Insert(about, 1, property{name, diskLink(other)})
+		}
+	}
+	history, err := historyCard(r, "disk/"+k.ID, k.NodeID)
+	if err != nil {
+		return p, err
+	}
+	p.add(columns{newCard("Details", about.withoutEmpty()), history})
+	if len(k.Claims) > 0 {
+		p.add(newCard("Workload claims", claimTable(r, k.Claims, empty{})))
+	}
+	if k.Member && k.State == api.DiskInService {
+		err = addPoolCard(r, p, k.NodeID)
+	}
+	return p, err
+}
+
+func unadoptedDisksPage(r *request) (*page, error) {
+	p := disksSection(r).add(r.filters(machineFilter))
+	nodeID, err := findNodeID(r, r.query("machine"))
+	if err != nil {
+		return p, err
+	}
+	// The limit counts nodes, most of which have no such disks.
+	disks, err := r.api.UnadoptedDisks(r.ctx, api.UnadoptedDiskFilter{NodeID: nodeID, Paging: api.Paging{After: r.query(cursorParam), Limit: api.DefaultPageSize}})
+	if err != nil {
+		return p, err
+	}
+	t := unadoptedDiskTable(r, disks.Items).paginate(r, disks.Next)
+	if disks.Next != "" {
+		t.Empty = empty{Title: "The nodes on this page have no unadopted disks", Text: "The next page covers more nodes."}
+	}
+	return p.add(newCard("", t)), nil
+}
+
+func unadoptedDiskTable(r *request, disks []api.UnadoptedDisk) *table {
+	t := newTable(empty{Title: "No unadopted disks", Text: "A disk that is attached to a node appears here until you adopt it."},
+		"Disk", "Status", "Machine", "Model", "Size", "Slot")
+	t.Bulk = []button{r.button("disk-adopt")}
+	for _, u := range disks {
+		status := value{Text: "Can be adopted", Badge: good}
+		if u.Refused != "" {
+			status = value{Text: "Cannot be adopted", Badge: warning, Detail: sentence(u.Refused)}
+		} else if u.PreviousDiskID != "" {
+			status.Detail = "It was in the fleet before."
+		}
+		id := unadoptedDiskID(u)
+		t.add(id, mono(diskName(u.Disk.Disk)).withDetail(u.Disk.Path), status, nodeLink(u.NodeID, u.Hostname), diskModel(u.Disk.Disk), text(formatDiskSize(u.Disk.Size)), text(u.Disk.Slot)).
+			withMenu(r.button("disk-adopt", "id", id).disabledFor(sentence(u.Refused)))
+	}
+	return t
+}
+
+// unadoptedDiskID identifies a disk in the URL of an action.
+func unadoptedDiskID(u api.UnadoptedDisk) string { return u.NodeID + "/" + diskName(u.Disk.Disk) }
+
+func findUnadoptedDisk(r *request, id string) (api.UnadoptedDisk, error) {
+	nodeID, name, _ := strings.Cut(id, "/")
+	for u, err := range api.Each(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: nodeID}) {
+		if err != nil || unadoptedDiskID(u) == id {
+			return u, err
+		}
+	}
+	return api.UnadoptedDisk{}, api.Problemf(api.CodeNotFound, "disk %.64q is already adopted, or is no longer attached", name)
+}
+
+func machineDisks(r *request, m api.MachineDetail, p *page) error {
+	if !isLiveNode(m.MachineView) {
+		p.add(surveyCard(r, m))
+		return nil
+	}
+	if err := addPoolCard(r, p, m.NodeID); err != nil {
+		return err
+	}
+	adopted, err := diskTable(r, api.DiskFilter{Paging: r.paging(), NodeID: m.NodeID, State: api.DiskInService})
+	if err != nil {
+		return err
+	}
+	adopted.removeColumn("Machine")
+	p.add(newCard("Adopted disks", adopted))
+	others, err := api.All(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: m.NodeID})
+	if len(others) > 0 {
+		t := unadoptedDiskTable(r, others)
+		t.removeColumn("Machine")
+		t.Bulk = nil // a page has one selection
+		p.add(card{Title: "Unadopted disks", Note: "attached, but not available to placements", Body: []component{t}})
+	}
+	return err
+}
+
+// surveyCard lists the disks of a machine that is not a node.
+func surveyCard(r *request, m api.MachineDetail) card {
+	registration := orZero(m.RegistrationRecord)
+	t := newTable(empty{Title: "The disks have not been surveyed", Text: "A machine's disks are inspected, without changing them, once it has booted the enrollment image."},
+		"Disk", "Model", "Size", "Contents")
+	for _, k := range registration.Disks {
+		t.add("", mono(diskName(k)).withDetail(k.Path), diskModel(k), text(formatDiskSize(k.Size)), text(cmp.Or(diskContents(k, m.ServerUUID), "Empty")))
+	}
+	c := newCard("Surveyed disks", t)
+	if registration.SurveyedAt != nil {
+		c.Note = relativeTime(*registration.SurveyedAt, r.now)
+	}
+	return c
+}
+
+// diskArgument returns the name of k on a command line: its serial number if that is safe.
+func diskArgument(k api.NodeDisk) string {
+	if serial := k.Disk.Serial; api.ValidStamp(serial) && serial[0] != '-' {
+		return serial
+	}
+	return k.ID
+}
+
+// selectedDisks loads the disks that the parameter "id" names.
+func selectedDisks(d *dialog) (selection[api.NodeDisk], error) {
+	return loadSelection(d, "disk", findDisk, func(k api.NodeDisk) string { return diskName(k.Disk) })
+}
+
+// diskSubject loads the disk that the parameter "id" names, and shows how to find it.
+func diskSubject(d *dialog) (api.NodeDisk, error) {
+	k, err := findDisk(d.request, d.request.query("id"))
+	if err == nil {
+		d.Subject = diskName(k.Disk)
+		d.Details = []component{facts{{"Machine", text(nodeLink(k.NodeID, k.NodeName).Text)}, {"Path", mono(k.Disk.Path)}, {"Model", text(diskModel(k.Disk).Text)}, {"Size", text(formatDiskSize(k.Disk.Size))}}}
+	}
+	return k, err
+}
+
+// showDiskLoss adds the effect of losing k on its pool and on placements. It reports
+// whether the pool is affected.
+func showDiskLoss(d *dialog, k api.NodeDisk, e api.Event) (affectsPool bool, err error) {
+	pool, err := findPool(d.request, k.NodeID)
+	if err != nil {
+		return false, err
+	}
+	if identity := k.Disk.Identity(); pool != nil && k.Member {
+		if pool.RemovalBlocker(identity, nil) != "" {
+			return false, nil // the API reports the reason
+		}
+		if impact := pool.RemovalImpact(identity); impact != "" {
+			affectsPool, d.Details = true, append(d.Details, notice{Tone: warning, Title: "This disk is a member of the pool", Text: sentence(impact)})
+		}
+	}
+	return affectsPool, showWhatIf(d.request, d, api.WhatIf{Event: e, Disk: k.ID})
+}
+
+// confirmDisk makes the operator type the disk's serial number, or its ID if it has none.
+func confirmDisk(d *dialog, k api.NodeDisk) string {
+	if serial := strings.TrimSpace(k.Disk.Serial); serial != "" {
+		return d.confirmation("serial number", serial)
+	}
+	return d.confirmation("ID", k.ID)
+}
+
+var diskActions = []*action{
+	{ID: "disk-adopt", Label: "Adopt", Permission: api.ActNodeChange, Build: buildDiskAdopt},
+	{ID: "disk-replace", Label: "Replace", Permission: api.ActNodeChange, Destructive: true, DryRun: true, Build: buildDiskReplace},
+	{
+		ID: "disk-label", Label: "Edit labels", Permission: api.ActNodeChange,
+		Build: func(r *request, d *dialog) error {
+			s, err := selectedDisks(d)
+			if err != nil {
+				return err
+			}
+			d.Text, d.Submit, d.Done = "Modules select disks by label, so a change can move or end placements.", "Save", "Changed the labels of "+d.Subject
+			if labels := s.items[0].Labels; len(s.items) == 1 && len(labels) > 0 {
+				d.Details = append(d.Details, labelChips(labels))
+			}
+			change, args := d.labelChange()
+			if len(args) == 0 {
+				args = []string{"KEY=VALUE"}
+			}
+			s.setCommand(func(k api.NodeDisk) []string { return append([]string{"disk", "label", diskArgument(k)}, args...) })
+			d.Run = func(ctx context.Context) error {
+				change.Confirm = d.confirmedModules(ctx)
+				return errorOf(r.api.LabelDisks(ctx, api.BulkLabelChange{IDs: s.ids, LabelChange: change}))
+			}
+			return nil
+		},
+	}, {
+		ID: "disk-keep", Label: "Cancel removal", Permission: api.ActNodeChange, DryRun: true,
+		Build: func(r *request, d *dialog) error {
+			s, err := selectedDisks(d)
+			if err != nil {
+				return err
+			}
+			d.Title, d.Submit, d.Text = "Keep", "Keep in service", "This cancels an unfinished removal or replacement."
+			s.setCommand(func(k api.NodeDisk) []string { return []string{"disk", "keep", diskArgument(k)} })
+			s.setRun("Kept", func(ctx context.Context, k api.NodeDisk) error {
+				return errorOf(r.api.TransitionDisk(ctx, k.ID, lifecycle.KeepDisk))
+			})
+			return nil
+		},
+	}, {
+		ID: "disk-explain", Label: "Explain", Permission: api.ActPlanRead,
+		Build: func(r *request, d *dialog) error {
+			k, err := diskSubject(d)
+			if d.ReadOnly = true; err != nil {
+				return err
+			}
+			e, err := r.api.Explain(r.ctx, api.SubjectDisk, k.ID)
+			d.Wide, d.Details, d.Command = true, []component{explanationItems(e)}, command("explain", "disk", diskArgument(k))
+			return err
+		},
+	}, {
+		ID: "disk-remove", Label: "Remove from the fleet", Permission: api.ActNodeChange, Destructive: true, DryRun: true,
+		Build: func(r *request, d *dialog) error {
+			k, err := diskSubject(d)
+			if err != nil {
+				return err
+			}
+			d.Title, d.Text = "Remove", "Placements are moved off the disk, and then it is decommissioned. Until then, you can cancel. No data is erased."
+			d.Command, d.Done = command("disk", "graceful-remove", diskArgument(k)), "Started to remove "+d.Subject
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionDisk(ctx, k.ID, lifecycle.RemoveDisk)) }
+			affectsPool, err := showDiskLoss(d, k, lifecycle.GracefulRemove)
+			if affectsPool {
+				confirmDisk(d, k)
+			}
+			return err
+		},
+	}, {
+		ID: "disk-expunge", Label: "Expunge", Permission: api.ActExpunge, Destructive: true, DryRun: true,
+		Build: func(r *request, d *dialog) error {
+			k, err := diskSubject(d)
+			if err != nil {
+				return err
+			}
+			d.Text = "For a failed or lost disk. All of its data is treated as lost, and workload claims on it are not waited for. This cannot be undone."
+			reason := d.auditReason(true)
+			confirmDisk(d, k)
+			d.Command, d.Done = command("disk", "expunge", diskArgument(k), reason.option()), "Expunged "+d.Subject
+			d.Run = func(ctx context.Context) error {
+				// The dialog checks the serial number, so a dry run can show a refusal before it is typed.
+				return errorOf(r.api.ExpungeDisk(ctx, k.ID, api.ExpungeRequest{Reason: reason.value(ctx), Confirm: k.ID}))
+			}
+			return errorOf(showDiskLoss(d, k, lifecycle.Expunge))
+		},
+	},
+}
+
+func buildDiskAdopt(r *request, d *dialog) error {
+	name := func(u api.UnadoptedDisk) string { return diskName(u.Disk.Disk) }
+	s, err := loadSelection(d, "disk", findUnadoptedDisk, name)
+	if err != nil {
+		return err
+	}
+	d.Text = "Placements can use an adopted disk. It does not join the node's pool. A disk that holds any data is refused."
+	if len(s.items) == 1 {
+		d.Blocked = sentence(s.items[0].Refused)
+	}
+	s.setCommand(func(u api.UnadoptedDisk) []string { return []string{"disk", "adopt", u.NodeID, u.Disk.Path} })
+	s.setRun("Adopted", func(ctx context.Context, u api.UnadoptedDisk) error {
+		adopted, err := r.api.AdoptDisk(ctx, u.NodeID, api.AdoptDiskRequest{Disk: name(u)})
+		if len(adopted.Warnings) > 0 {
+			d.Result = append(d.Result, notice{Tone: warning, Title: "Adopted " + name(u) + ", with warnings", Items: adopted.Warnings})
+		}
+		return err
+	})
+	return nil
+}
+
+func buildDiskReplace(r *request, d *dialog) error {
+	k, err := diskSubject(d)
+	if err != nil {
+		return err
+	}
+	d.Text = "The agent copies or rebuilds the data onto the new disk. The old disk is then decommissioned."
+	options, err := replacementChoices(r, k.NodeID)
+	if len(options) == 0 {
+		d.Blocked = "The machine has no unused disk. Attach a blank one of at least " + formatDiskSize(k.Disk.Size) + "."
+		return err
+	}
+	by := d.choose(field{Name: "by", Label: "New disk", Options: options, Help: "It must be blank, unused and at least as large."})
+	d.Command, d.Done = command("disk", "replace", diskArgument(k), option("by", by)), "Started to replace "+d.Subject
+	d.Run = func(ctx context.Context) error {
+		return errorOf(r.api.ReplaceDisk(ctx, k.ID, api.ReplaceDiskRequest{By: by}))
+	}
+	return nil
+}
+
+// replacementChoices lists a node's disks that are outside its pool, unadopted ones first.
+func replacementChoices(r *request, nodeID string) (options []choice, err error) {
+	add := func(k api.Disk, note string) {
+		options = append(options, choice{diskName(k), joinNonEmpty(k.Path, diskName(k), formatDiskSize(k.Size), note)})
+	}
+	for u, err := range api.Each(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: nodeID}) {
+		if err != nil {
+			return nil, err
+		}
+		if u.Refused == "" {
+			add(u.Disk.Disk, "")
+		}
+	}
+	for k, err := range api.Each(r.ctx, r.api.Disks, api.DiskFilter{NodeID: nodeID, State: api.DiskInService, Policy: api.DiskPolicyInService}) {
+		if err != nil {
+			return nil, err
+		}
+		if !k.Member && k.Replaces == "" && k.MissingSince == nil {
+			add(k.Disk, "adopted")
+		}
+	}
+	return options, nil
+}

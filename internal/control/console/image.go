@@ -1,0 +1,146 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+const imageUploadCommand = "muster image build ./image && muster image add ./image"
+
+func imagesPage(r *request) (*page, error) {
+	p := &page{Title: "Images", Buttons: []button{r.button("image-add")}}
+	p.add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by name"}))
+	images, err := r.api.Images(r.ctx, api.ImageFilter{Paging: r.paging(), Search: r.query("search")})
+	if err != nil {
+		return p, err
+	}
+	policy, err := r.api.BootPolicy(r.ctx)
+	if err != nil {
+		return p, err
+	}
+	t := newTable(r.emptyUnlessFiltered(empty{Title: "No images yet", Text: "An image is the operating system that machines boot from the network. Build and upload one from the command line.", Command: imageUploadCommand}, "search"),
+		"Image", "Used for", "Kind", "Architectures", "Size", "Digest", "Added")
+	for _, i := range images.Items {
+		var architectures []string
+		for _, v := range i.Variants {
+			architectures = append(architectures, v.Arch)
+		}
+		t.add(i.Digest, link(i.Name, href("/images", i.Digest)).withDetail(i.Comment), chips(imagePurposes(i, policy)...), text(i.Kind), text(strings.Join(architectures, ", ")),
+			text(formatBytes(imageSize(i))), mono(abbreviateDigest(i.Digest)), at(orZero(i.AddedAt))).withMenu(imageButtons(r, i, policy)...)
+	}
+	return p.add(newCard("", t.paginate(r, images.Next))), nil
+}
+
+// imageSize returns the total size of an image's files, counting shared files once.
+func imageSize(i api.Image) (total int64) {
+	counted := map[string]bool{}
+	for _, v := range i.Variants {
+		for _, f := range v.Files {
+			if !counted[f.Digest] {
+				counted[f.Digest], total = true, total+f.Size
+			}
+		}
+	}
+	return total
+}
+
+func abbreviateDigest(digest string) string {
+	digest = strings.TrimPrefix(digest, "sha256:")
+	return digest[:min(len(digest), 12)]
+}
+
+func imageLink(ref *api.ImageRef) value {
+	if ref == nil {
+		return value{}
+	}
+	return link(ref.Name, href("/images", cmp.Or(ref.Digest, ref.Name)))
+}
+
+// describeImageRef includes the digest, because a name can move to a newer image.
+func describeImageRef(ref *api.ImageRef) string {
+	return orZero(ref).Name + prefixed("@", abbreviateDigest(orZero(ref).Digest))
+}
+
+func imagePurposes(i api.Image, p api.BootPolicy) (purposes []string) {
+	if orZero(p.EnrollmentImage).Digest == i.Digest {
+		purposes = append(purposes, "enrollment")
+	}
+	if orZero(p.RescueImage).Digest == i.Digest {
+		purposes = append(purposes, "rescue")
+	}
+	return purposes
+}
+
+func imageButtons(r *request, i api.Image, p api.BootPolicy) (buttons []button) {
+	purposes := imagePurposes(i, p)
+	for _, purpose := range []string{"enrollment", "rescue"} {
+		buttons = append(buttons, r.button("policy-"+purpose+"-image", "name", i.Name, "digest", i.Digest).disabledIf(slices.Contains(purposes, purpose), "It is already the "+purpose+" image."))
+	}
+	return append(buttons, r.button("image-rm", "name", i.Name).disabledIf(len(purposes) > 0, "The boot policy uses this image."))
+}
+
+func imagePage(r *request) (*page, error) {
+	i, err := r.api.Image(r.ctx, r.PathValue("name"))
+	if err != nil {
+		return nil, err
+	}
+	policy, err := r.api.BootPolicy(r.ctx)
+	if err != nil {
+		return nil, err
+	}
+	staging, err := stagingTable(r, i.Digest)
+	if err != nil {
+		return nil, err
+	}
+	buttons := imageButtons(r, i, policy)
+	p := &page{Parent: link("Images", "/images"), Title: i.Name, Subtitle: i.Comment, Buttons: buttons[:2], Menu: buttons[2:]}
+	for _, purpose := range imagePurposes(i, policy) {
+		p.Status = append(p.Status, value{Text: sentenceCase(purpose) + " image", Badge: good})
+	}
+	about := properties{{"Kind", text(i.Kind)}, {"Size", text(formatBytes(imageSize(i)))}, {"Added", at(orZero(i.AddedAt))}, {"Digest", mono(i.Digest)}}
+	files := newTable(empty{Title: "The image has no files"}, "File", "Architecture", "Size", "Digest")
+	for _, v := range i.Variants {
+		about = append(about, property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))})
+		for _, f := range v.Files {
+			files.add("", text(f.Role), text(v.Arch), text(formatBytes(f.Size)), mono(f.Digest))
+		}
+	}
+	return p.add(columns{newCard("Details", about.withoutEmpty()), card{Title: "Booters", Note: "they download an image once it is in use", Body: []component{staging}}}, newCard("Files", files)), nil
+}
+
+// chooseImage adds a drop-down list of the images, and returns a name or "" for none.
+func (d *dialog) chooseImage(f field, current *api.ImageRef) string {
+	f.Value, f.Options = orZero(current).Name, []choice{{"", "None"}}
+	for i, err := range api.Each(d.request.ctx, d.request.api.Images, api.ImageFilter{}) {
+		if err != nil {
+			d.Blocked = sentence(d.request.console.toProblem(err).Error())
+		} else if c := (choice{i.Name, i.Name}); !slices.Contains(f.Options, c) {
+			f.Options = append(f.Options, c)
+		}
+	}
+	return d.choose(f)
+}
+
+var imageActions = []*action{{
+	ID: "image-add", Label: "Add an image", Permission: api.ActImageRead,
+	Build: func(_ *request, d *dialog) error {
+		d.ReadOnly, d.Text = true, "Images are built and uploaded from the command line."
+		d.Details = []component{
+			code{"Linux, from Debian packages. Add --kernel generic for real hardware.", imageUploadCommand},
+			code{"SmartOS, from a platform archive", "muster image import platform.tgz ./image && muster image add ./image"},
+		}
+		return nil
+	},
+}, {
+	ID: "image-rm", Label: "Remove image", Permission: api.ActImageChange, Destructive: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		d.Subject, d.Text = r.query("name"), "Every image with this name is deleted, with the files that no other image uses."
+		d.Command, d.Done, d.Location = command("image", "rm", orPlaceholder(d.Subject, "IMAGE")), "Removed image "+d.Subject, "/images"
+		d.Run = func(ctx context.Context) error { return r.api.RemoveImage(ctx, d.Subject) }
+		return nil
+	},
+}}

@@ -1,0 +1,121 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+)
+
+func expectedMachinesPage(r *request) (*page, error) {
+	p := enrollmentSection(r, r.button("machine-import").primary()).add(r.filters(
+		field{Name: "search", Label: "Search", Placeholder: "Hostname, serial or MAC address"},
+		field{Name: "unmatched", Label: "Status", Placeholder: "Any status", Options: []choice{{"true", "Not seen yet"}}}))
+	expected, err := r.api.ExpectedMachines(r.ctx, api.ExpectedMachineFilter{Paging: r.paging(), Search: r.query("search"), Unmatched: r.query("unmatched") != ""})
+	if err != nil {
+		return p, err
+	}
+	t := newTable(r.emptyUnlessFiltered(empty{Title: "No expected machines",
+		Text: "Import a list of machines before they are racked, and each gets its hostname, labels and pool layout when it appears. It still needs approval."}, "search", "unmatched"),
+		"Machine", "Status", "Serial number", "MAC addresses", "Labels", "Pool", "Imported")
+	for _, x := range expected.Items {
+		status := value{Text: "Not seen yet", Badge: neutral}
+		if x.ServerUUID != "" {
+			status = value{Text: machineStatusLabel(x.State), Badge: toneOf(x.State)}
+		}
+		name := inventory.ExpectedName(x.ExpectedRow)
+		t.add(x.ID, link(name, href("/machines", cmp.Or(x.ServerUUID, x.ID))), status.withDetail(x.Note), mono(x.Serial), mono(strings.Join(x.MACs, "\n")),
+			labelChips(x.Labels), text(joinNonEmpty(string(x.Pool), x.Layout)), at(x.ImportedAt)).withMenu(r.button("machine-rm-expected", "id", x.ID))
+	}
+	return p.add(newCard("", t.paginate(r, expected.Next))), nil
+}
+
+var expectedMachineActions = []*action{
+	{ID: "machine-import", Label: "Import machines", Permission: api.ActMachineChange, Build: buildImport},
+	{
+		ID: "machine-rm-expected", Label: "Remove from the list", Permission: api.ActMachineChange, Destructive: true, DryRun: true,
+		Build: func(r *request, d *dialog) error {
+			id := r.query("id")
+			found, err := r.api.ExpectedMachines(r.ctx, api.ExpectedMachineFilter{Search: id})
+			i := slices.IndexFunc(found.Items, func(x api.ExpectedMachine) bool { return x.ID == id })
+			if i < 0 {
+				return cmp.Or[error](err, api.Problemf(api.CodeNotFound, "the machine is no longer on the list"))
+			}
+			d.Title, d.Subject = "Stop expecting", inventory.ExpectedName(found.Items[i].ExpectedRow)
+			d.Text = "Its hostname is released. If the machine has already registered, its registration, node and labels are not changed."
+			d.Command, d.Done = command("machine", "rm-expected", id), "Removed "+d.Subject+" from the list"
+			d.Run = func(ctx context.Context) error { return r.api.RemoveExpected(ctx, id) }
+			return nil
+		},
+	},
+}
+
+func buildImport(r *request, d *dialog) error {
+	d.Wide, d.Submit, d.Command = true, "Import", command("machine", "import", "machines.csv")
+	d.Text = "A machine is identified by its serial number or any of its MAC addresses. All rows are imported, or none."
+	source := d.textarea(field{Name: "rows", Label: "Machines", Required: true, Help: "CSV with a header row, or a JSON list. Separate MAC addresses and labels with spaces.",
+		Placeholder: "serial,macs,rack,labels,hostname,pool,layout\n8CX2P53,24:6e:96:aa:bb:01,r1,role=storage zone=b,web1,btrfs,mirror"})
+	rows, unparsed := inventory.ParseTable([]byte(source))
+	d.Run = func(ctx context.Context) error {
+		m, err := r.api.ImportMachines(ctx, api.MachineImport{Rows: rows, Confirm: d.confirmedModules(ctx)})
+		d.Done = "Imported machines: " + summarizeImport(m)
+		return err
+	}
+	if strings.TrimSpace(source) == "" {
+		return nil
+	}
+	preview := api.ImportedMachines{Lines: unparsed}
+	if len(unparsed) == 0 {
+		request := api.MachineImport{Rows: rows, DryRun: true}
+		var err error
+		preview, err = r.api.ImportMachines(r.ctx, request)
+		if d.Impacts = api.ImpactsOf(err); d.Impacts != nil {
+			for _, i := range d.Impacts {
+				request.Confirm = append(request.Confirm, i.Module)
+			}
+			preview, err = r.api.ImportMachines(r.ctx, request)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if d.Preview = []component{newCard("", importTable(preview))}; len(unparsed) > 0 || preview.Refused() > 0 {
+		d.Blocked = "Nothing can be imported until you correct the rejected lines."
+	}
+	return nil
+}
+
+func summarizeImport(m api.ImportedMachines) string {
+	count := map[api.ImportOutcome]int{}
+	for _, l := range m.Lines {
+		count[l.Outcome]++
+	}
+	return fmt.Sprintf("%d new, %d changed, %d unchanged", count[api.ImportAdds], count[api.ImportChanges], count[api.ImportSame])
+}
+
+var importOutcomes = map[api.ImportOutcome]value{
+	api.ImportAdds: {Text: "New", Badge: good}, api.ImportChanges: {Text: "Changed", Badge: warning},
+	api.ImportSame: {Text: "Unchanged", Badge: neutral}, api.ImportRefused: {Text: "Rejected", Badge: danger},
+}
+
+// importTable shows the first lines of an import, starting with those that need a look.
+func importTable(m api.ImportedMachines) *table {
+	t := newTable(empty{Title: "The list has no rows"}, "Line", "Machine", "Result", "Details")
+	lines := sortedByStage(m.Lines, func(l api.ImportedLine) api.ImportOutcome { return l.Outcome }, api.ImportRefused, api.ImportChanges, api.ImportAdds, api.ImportSame)
+	for _, l := range lines[:min(len(lines), pageSize)] {
+		var details []string
+		for _, e := range l.Errors {
+			details = append(details, strings.TrimPrefix(e.Field+": "+e.Message, ": "))
+		}
+		for _, c := range l.Changes {
+			details = append(details, c.Field+": "+cmp.Or(c.From, "(none)")+" → "+cmp.Or(c.To, "(none)"))
+		}
+		t.add("", number(l.Line), text(l.Name), importOutcomes[l.Outcome], text(joinNonEmpty(append(details, prefixed("matches machine ", l.ServerUUID))...)))
+	}
+	t.Summary = fmt.Sprintf("%s, %d rejected", summarizeImport(m), m.Refused())
+	return t
+}

@@ -1,0 +1,72 @@
+package console
+
+import (
+	"encoding/json"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+)
+
+// findPool returns the pool that a node's agent last reported, or nil.
+func findPool(r *request, nodeID string) (*inventory.Pool, error) {
+	p, err := r.api.NodeProfile(r.ctx, nodeID)
+	if isAbsent(err) {
+		return nil, nil
+	}
+	var system inventory.Profile
+	json.Unmarshal(p.Profile.Profile, &system) // a malformed profile has no pool
+	return system.Pool, err
+}
+
+// addPoolCard draws a node's pool with the health of each disk, if the node has a pool.
+func addPoolCard(r *request, p *page, nodeID string) error {
+	pool, err := findPool(r, nodeID)
+	if pool == nil {
+		return err
+	}
+	disks, err := api.All(r.ctx, r.api.Disks, api.DiskFilter{NodeID: nodeID, State: api.DiskInService})
+	if err != nil {
+		return err
+	}
+	health, reasons, _ := strings.Cut(pool.Health(), " (")
+	diagram := poolDiagram{Title: sentenceCase(health), Detail: string(pool.Kind)}
+	for i, g := range pool.Groups {
+		group := poolGroup{Role: sentenceCase(g.Type), Erased: true}
+		if len(pool.Groups) > 1 && !g.Auxiliary() {
+			group.Role += " " + strconv.Itoa(i+1)
+		}
+		for _, m := range g.Members {
+			group.Disks = append(group.Disks, poolMember(m, disks))
+		}
+		diagram.Groups = append(diagram.Groups, group)
+	}
+	c := newCard("Pool", diagram)
+	if reasons != "" {
+		n := notice{Tone: warning, Text: sentence(strings.TrimSuffix(reasons, ")"))}
+		if health == "unreadable" || pool.Damaged != "" {
+			n.Tone = danger
+		}
+		c.Body = append(c.Body, n)
+	}
+	p.add(c)
+	return nil
+}
+
+func poolMember(m inventory.PoolMember, adopted []api.NodeDisk) poolDisk {
+	disk := poolDisk{Name: m.Name, Size: "Unknown disk"}
+	if i := slices.IndexFunc(adopted, func(k api.NodeDisk) bool { return m.Identity != "" && k.Disk.Identity() == m.Identity }); i >= 0 {
+		disk = newPoolDisk(adopted[i].Disk, "")
+		disk.Href, disk.Contents = href("/disks", adopted[i].ID), ""
+	}
+	disk.Status = value{Text: stateLabel(m.State), Badge: danger}
+	switch {
+	case m.Incoming:
+		disk.Status = value{Text: "Receiving data", Badge: busy}
+	case m.State == inventory.MemberOnline:
+		disk.Status.Badge = good
+	}
+	return disk
+}

@@ -1,0 +1,50 @@
+package explain
+
+import (
+	"fmt"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// DescribeRequest summarizes a DHCP message and its sender.
+func DescribeRequest(f *api.BootFirmware) string {
+	s := f.Message + " from " + f.Stage + ", " + f.Name
+	if f.Class != "" {
+		s += ", class " + f.Class
+	}
+	if f.Server != "" {
+		s += ", to server " + f.Server
+	}
+	if f.RequestedAddress != "" {
+		s += ", for " + f.RequestedAddress
+	}
+	return s
+}
+
+// StepResult summarizes the response to a boot request.
+func StepResult(s api.ExplainedStep, formatSize func(bytes int64) string) string {
+	if !s.Serve {
+		return SummarizeVerdict(s.BootVerdict)
+	}
+	switch {
+	case s.Via == "DHCP" && s.Loader != "":
+		return s.Address + ", load " + s.Loader
+	case s.Via == "DHCP":
+		return strings.TrimSuffix(s.Address+", "+map[string]string{"start": "load start.ipxe"}[s.Stage], ", ")
+	case s.Outcome == "":
+		return "in progress"
+	case s.Outcome == "done" && s.Size > 0:
+		return fmt.Sprintf("done, %s in %s", formatSize(s.Size), formatMillis(s.Millis))
+	case s.Outcome == "cut":
+		return fmt.Sprintf("interrupted after %s of %s", formatSize(s.Sent), formatSize(s.Size))
+	}
+	return s.Outcome
+}
+
+func formatMillis(ms int64) string {
+	if ms < 1000 {
+		return fmt.Sprintf("%d ms", ms)
+	}
+	return fmt.Sprintf("%.1f s", float64(ms)/1000)
+}
