@@ -35,6 +35,11 @@ func machineConfiguration(r *request, m api.MachineDetail, p *page) error {
 		briefing.Note = fmt.Sprintf("generation %d, applied %s", last.Generation, relativeTime(last.Finished, r.now))
 	}
 	p.add(briefing)
+	for _, l := range last.Lines {
+		if len(l.Log) > 0 {
+			p.add(newCard("Last log lines of "+string(l.Ref), code{Text: strings.Join(l.Log, "\n")}))
+		}
+	}
 	own := card{Title: "Own declaration", Note: "in addition to its modules", Buttons: []button{machineButton(r, "node-declare", m.MachineView)},
 		Body: []component{paragraph("Everything on this node comes from modules.")}}
 	if o := declared.Own; o != nil {

@@ -70,7 +70,7 @@ func machineSummary(r *request, m api.MachineDetail, p *page) error {
 	if err != nil {
 		return err
 	}
-	p.add(columns{identity, stack{newCard("Agent", agentProperties(m, node))}}, newCard("Placements", placements))
+	p.add(columns{identity, stack{loadCard(r, node), newCard("Agent", agentProperties(m, node))}}, newCard("Placements", placements))
 	if len(node.Claims) > 0 {
 		t := newTable(empty{}, "Holder", "Reason")
 		for _, c := range node.Claims {
@@ -181,6 +181,27 @@ func agentProperties(m api.MachineDetail, node api.NodeDetail) properties {
 		{"Declaration", link("Generation "+strconv.FormatInt(node.Link.CurrentGeneration, 10), href("/machines", m.ID, "configuration"))},
 		{"Reserved capacity", text(joinNonEmpty(reserved...))},
 	}.withoutEmpty()
+}
+
+func loadCard(r *request, node api.NodeDetail) card {
+	l := node.Load
+	if l == nil {
+		return newCard("Load", paragraph("The agent has not reported its load."))
+	}
+	usage := func(u api.Usage) value {
+		return usageBar(u.UsedBytes, u.TotalBytes, formatBytes(u.UsedBytes)+" of "+formatBytes(u.TotalBytes))
+	}
+	bars := meters{
+		{text("CPU"), usageBar(int64(l.CPUPercent), 100, fmt.Sprintf("%d%% of %s", l.CPUPercent, api.Count(l.CPUs, "CPU")))},
+		{text("Memory"), usage(l.Memory)},
+	}
+	for _, f := range l.Filesystems {
+		bars = append(bars, meter{mono(f.Mount), usage(f.Usage)})
+	}
+	return card{Title: "Load", Body: []component{bars}, Note: joinNonEmpty(
+		fmt.Sprintf("%.2f, %.2f, %.2f", l.Load1, l.Load5, l.Load15),
+		"up "+formatDuration(time.Duration(l.UptimeSeconds)*time.Second),
+		"reported "+relativeTime(l.ObservedAt, r.now))}
 }
 
 // machineTimeline merges the audit entries of the machine's records, newest first.

@@ -128,7 +128,7 @@ func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) 
 		p := &page{
 			Parent: link("Placements", "/placements"), Title: self.Text, Status: []value{placementState(d.PlacementRecord).withDetail("")},
 			Subtitle: fmt.Sprintf("Version %d of %s on %s", d.Version, d.Module, nodeLink(d.NodeID, d.NodeName).Text),
-			Tabs:     r.tabs("Overview", self.Href, "Explanation", self.Href+"/explanation"),
+			Tabs:     r.tabs("Overview", self.Href, "Logs", self.Href+"/logs", "Explanation", self.Href+"/explanation"),
 		}
 		if health := orZero(d.Status).Health; health != "" {
 			p.Status = []value{badge(health)}
@@ -141,7 +141,7 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	status, target := orZero(d.Status), orZero(d.Target)
 	if status.Reason != "" {
 		p.add(notice{Tone: toneOf(status.Health), Title: "This placement is not available", Text: status.Reason,
-			Buttons: []button{linkButton("Explain", href("/placements", d.ID, "explanation"))}})
+			Buttons: []button{linkButton("View logs", href("/placements", d.ID, "logs")), linkButton("Explain", href("/placements", d.ID, "explanation"))}})
 	}
 	if d.NodeHeld != "" {
 		p.add(notice{Tone: warning, Text: "The node is " + explain.Held(d.NodeHeld) + "."})

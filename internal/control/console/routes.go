@@ -17,6 +17,7 @@ func allPages() map[string]pageFunc {
 		"/machines/{ref}/network":       machineTab(machineNetwork),
 		"/machines/{ref}/setup":         machineTab(machineSetup),
 		"/machines/{ref}/configuration": machineTab(machineConfiguration),
+		"/machines/{ref}/logs":          machineTab(machineLogs),
 		"/machines/{ref}/lifecycles":    machineTab(machineLifecycles),
 		"/machines/{ref}/timeline":      machineTab(machineTimeline),
 
@@ -42,6 +43,7 @@ func allPages() map[string]pageFunc {
 		"/placements/hooks":            hookCallsPage,
 		"/placements/claims":           claimsPage,
 		"/placements/{id}":             placementTab(placementOverviewTab),
+		"/placements/{id}/logs":        placementTab(placementLogs),
 		"/placements/{id}/explanation": placementTab(placementExplanationTab),
 
 		"/rollouts":        rolloutsPage,

@@ -1,0 +1,99 @@
+package console
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	"muster.internal/api"
+)
+
+// A logView is filled by the console's script, from the event stream at Stream.
+type logView struct{ Stream string }
+
+func (logView) template() string { return "log" }
+
+// logCard follows a log. params select it; see serveLogStream.
+func logCard(r *request, title string, params ...string) card {
+	if !r.may(api.ActLogRead) {
+		return newCard(title, empty{Title: "Your role cannot read logs", Text: "Logs may contain secrets, so they require the admin role."})
+	}
+	return card{Title: title, Note: "times are UTC; reading is recorded in the audit log", Body: []component{logView{withQuery("/logs/stream", params...)}}}
+}
+
+func machineLogs(r *request, m api.MachineDetail, p *page) error {
+	if reason := orZero(m.Node).Link.LogBlocker(); reason != "" {
+		p.add(newCard("", empty{Title: "Logs are not available", Text: sentence(reason)}))
+		return nil
+	}
+	p.add(r.filters(
+		field{Name: "unit", Label: "Unit", Placeholder: "Unit, such as ssh.service"},
+		field{Name: "container", Label: "Container", Placeholder: "Container"},
+		field{Name: "tail", Label: "Past lines", Placeholder: "Last 100 lines", Options: []choice{{"1000", "Last 1,000 lines"}, {"5000", "Last 5,000 lines"}}},
+	), logCard(r, cmp.Or(r.query("unit"), r.query("container"), "Journal"), "node", m.NodeID, "unit", r.query("unit"), "container", r.query("container"), "tail", r.query("tail")))
+	return nil
+}
+
+func placementLogs(r *request, p *page, d api.PlacementDetail) error {
+	p.add(logCard(r, "Services and containers", "placement", d.ID))
+	return nil
+}
+
+// A logEvent is one line of a logView. The last one has End set.
+type logEvent struct {
+	Text string `json:"text"`
+	Tone tone   `json:"tone"`
+	End  bool   `json:"end,omitempty"`
+}
+
+// serveLogStream follows the log of a node or a placement as server-sent events.
+func serveLogStream(r *request) {
+	const writeTimeout = 30 * time.Second
+	r.w.Header().Set("Content-Type", "text/event-stream")
+	r.w.Header().Set("X-Accel-Buffering", "no")
+	ctl := http.NewResponseController(r.w)
+	send := func(events ...logEvent) error {
+		ctl.SetWriteDeadline(time.Now().Add(writeTimeout))
+		fmt.Fprint(r.w, ":\n\n") // keeps an idle connection open
+		for _, e := range events {
+			data, _ := json.Marshal(e) // plain data
+			fmt.Fprintf(r.w, "data: %s\n\n", data)
+		}
+		return ctl.Flush()
+	}
+	tail, _ := strconv.Atoi(r.query("tail")) // 0 selects the default
+	q := api.LogQuery{Unit: r.query("unit"), Container: r.query("container"), Tail: tail, Follow: true}
+	read, id := r.api.NodeLogs, r.query("node")
+	if placement := r.query("placement"); placement != "" {
+		read, id = r.api.PlacementLogs, placement
+	}
+	end := logEvent{Text: "The log has ended.", End: true}
+	if err := read(r.ctx, id, q, func(b api.LogBatch) error { return send(logEvents(b)...) }); err != nil && r.ctx.Err() == nil {
+		end.Text = clean(sentence(r.console.toProblem(err).Error()))
+	}
+	send(end)
+}
+
+func logEvents(b api.LogBatch) (events []logEvent) {
+	if b.Dropped > 0 {
+		events = append(events, logEvent{Text: "[" + api.Count(b.Dropped, "line") + " dropped]", Tone: warning})
+	}
+	for _, l := range b.Lines {
+		e := logEvent{Text: clean(l.Time.UTC().Format("Jan 02 15:04:05") + " " + l.Source + ": " + l.Message)}
+		if l.Truncated {
+			e.Text += " [truncated]"
+		}
+		switch priority := slices.Index(api.LogPriorities, l.Priority); {
+		case l.Priority == "warning":
+			e.Tone = warning
+		case priority >= 0 && priority < slices.Index(api.LogPriorities, "warning"):
+			e.Tone = danger
+		}
+		events = append(events, e)
+	}
+	return events
+}
