@@ -310,7 +310,8 @@ func (m *fakeFleet) DeleteRegistration(_ context.Context, uuid string) error {
 func (m *fakeFleet) Nodes(_ context.Context, f api.NodeFilter) (api.Page[api.Node], error) {
 	want, _ := api.ParseSelector(f.Selector)
 	return pageOf(slices.DeleteFunc(slices.Clone(m.nodes), func(n api.Node) bool {
-		is := map[string]string{"policy": string(n.Policy), "state": string(n.State), "host": n.Hostname, "model": valueOrZero(m.regs[n.ServerUUID]).Product}
+		r := valueOrZero(m.regs[n.ServerUUID])
+		is := map[string]string{"policy": string(n.Policy), "state": string(n.State), "host": n.Hostname, "model": r.Product, "registration": string(r.State)}
 		maps.Copy(is, n.Labels)
 		return !module.Selects(want, is) || f.State != "" && n.State != f.State || f.Live && n.State == api.NodeDecommissioned
 	}), f.Paging), m.checkAvailable()

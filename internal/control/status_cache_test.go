@@ -34,6 +34,10 @@ func TestStatusIsCachedWhileNothingChanges(t *testing.T) {
 	}
 	_, err := f.a.As(root).FleetHealth(t.Context())
 	f.ok(err)
+	_, err = f.a.As(root).Nodes(t.Context(), api.NodeFilter{WithStatus: true})
+	f.ok(err)
+	_, err = f.a.As(root).Placements(t.Context(), api.PlacementFilter{WithStatus: true})
+	f.ok(err)
 
 	f.importMachine("LATER")
 	if s := f.status(); s.Machines["expected"] != 1 || !s.AsOf.Equal(f.now) {

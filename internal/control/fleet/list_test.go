@@ -117,6 +117,8 @@ func pagedLists(t testing.TB, s *Fleet) []pagedList {
 			sources: append(nodes, rowSource{"collections", "source = 'host'", "server_uuid", set{"node_id": "id", "document": threeDisks}}), items: []string{"a", "b", "c"}},
 		{name: "registrations", fetch: fetcher(t, s.Registrations, func(p paging) api.RegistrationFilter { return api.RegistrationFilter{Paging: p} }), sources: registrations},
 		{name: "unadopted machines", fetch: fetcher(t, s.UnadoptedMachines, func(p paging) api.UnadoptedMachineFilter { return api.UnadoptedMachineFilter{Paging: p} }), sources: registrations},
+		{name: "unadopted machines in conflict", fetch: fetcher(t, s.UnadoptedMachines, func(p paging) api.UnadoptedMachineFilter { return api.UnadoptedMachineFilter{Paging: p} }),
+			sources: one("machines", "state = 'known'", "machine_id", set{"state": "'conflict'", "server_uuid": "''", "incumbent": "id", "uuid_key": "id"})},
 		{name: "machines", fetch: fetcher(t, s.Machines, func(p paging) api.MachineFilter { return api.MachineFilter{Paging: p} }),
 			sources: one("machines", "state = 'known'", "machine_id", set{"server_uuid": "id"})},
 		{name: "expected machines", fetch: fetcher(t, s.ExpectedMachines, func(p paging) api.ExpectedMachineFilter { return api.ExpectedMachineFilter{Paging: p} }),
@@ -200,7 +202,7 @@ func TestPagingReturnsEveryRowOnce(t *testing.T) {
 				if !slices.Equal(slices.Sorted(slices.Values(whole)), slices.Sorted(slices.Values(want))) {
 					t.Fatalf("one page has\n%q, want\n%q", whole, want)
 				}
-				for _, limit := range []int{1, 4, len(whole)} {
+				for _, limit := range []int{1, 2, 4, len(whole)} {
 					if got := l.walk(t, limit, func([]string) {}); !slices.Equal(got, whole) {
 						t.Errorf("pages of %d have\n%q, want\n%q", limit, got, whole)
 					}

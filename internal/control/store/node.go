@@ -218,7 +218,7 @@ func NodeNameOf(column string) string {
 
 // NodeHeldOf returns SQL for api.Node.Held of the node whose ID is in column.
 func NodeHeldOf(column string) string {
-	return `COALESCE((SELECT r.state FROM nodes JOIN registrations r ON ` + heldCondition + ` WHERE nodes.node_id = ` + column + `), '')`
+	return `COALESCE((SELECT (SELECT r.state FROM registrations r WHERE ` + heldCondition + `) FROM nodes WHERE nodes.node_id = ` + column + `), '')`
 }
 
 // SwappedUUID returns SQL for api.SwapUUID of a column.

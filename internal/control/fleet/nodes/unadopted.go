@@ -23,10 +23,10 @@ WHERE c.server_uuid = nodes.server_uuid ORDER BY c.number DESC LIMIT 1) FROM nod
 	disksOfNodesQuery   = db.DefineLookup("disks/of-nodes", `SELECT `+store.DiskColumns+` FROM disks WHERE node_id IN %s ORDER BY node_id, created_at, disk_id`)
 	disksInServiceQuery = db.DefineLookup("disks/in-service", `SELECT `+store.DiskColumns+` FROM disks WHERE identity IN %s AND state = 'in_service' ORDER BY node_id`)
 
-	unadoptedMachineList = db.DefineList(&db.List{Name: "machines/unadopted", Key: []db.Key{db.TextKey("id")},
-		Select: `SELECT id, uuid, vendor, product, serial, hostname, state, last_seen FROM (
-SELECT server_uuid AS id, server_uuid AS uuid, manufacturer AS vendor, product, serial, hostname, state, last_seen FROM registrations WHERE state NOT IN ('approved', 'disabled')
-UNION ALL SELECT machine_id, uuid, '', product, serial, '', state, last_seen FROM machines WHERE state = 'conflict') unadopted`})
+	unadoptedRegistrationList = db.DefineList(&db.List{Name: "registrations/unadopted", Key: []db.Key{db.TextKey("server_uuid")},
+		Select: `SELECT server_uuid, server_uuid, manufacturer, product, serial, hostname, state, last_seen FROM registrations`})
+	unadoptedConflictList = db.DefineList(&db.List{Name: "machines/unadopted", Key: []db.Key{db.TextKey("machine_id")},
+		Select: `SELECT machine_id, uuid, '', product, serial, '', state, last_seen FROM machines`})
 )
 
 // A cursor of the unadopted disks is the position of the next page's first disk: the key of
@@ -152,20 +152,43 @@ var nextEnrollmentStep = map[api.RegistrationState]string{
 }
 
 // UnadoptedMachines returns one page of the machines that are known but are not part of the
-// fleet.
-func (s *Service) UnadoptedMachines(ctx context.Context, f api.UnadoptedMachineFilter) (api.Page[api.UnadoptedMachine], error) {
-	q := unadoptedMachineList.Page(f.Paging)
-	q.Search(f.Search, "uuid", "hostname", "serial", "product")
-	return db.QueryPage(ctx, s.DB, "listing unadopted machines", q, func(scan func(...any) error) (m api.UnadoptedMachine, err error) {
-		var id string
-		var seen int64
-		err = scan(&id, &m.ServerUUID, &m.Vendor, &m.Part, &m.Serial, &m.Hostname, &m.State, &seen)
-		m.LastSeen, m.Next = db.FromMicros(seen), nextEnrollmentStep[api.RegistrationState(m.State)]
-		if m.State == string(api.MachineConflict) {
-			m.Next = "muster machine show " + id
-		} else if at, ok := s.LastHeartbeat(id); ok && at.After(m.LastSeen) {
-			m.LastSeen = at
+// fleet: first the registered ones, then those in conflict. The cursor tells which of the two
+// lists continues. Neither engine can page their union without sorting all of it.
+func (s *Service) UnadoptedMachines(ctx context.Context, f api.UnadoptedMachineFilter) (page api.Page[api.UnadoptedMachine], err error) {
+	limit, err := db.PageSize(f.Paging)
+	if err != nil {
+		return page, err
+	}
+	conflicts := f.Paging
+	if _, err := db.DecodeCursor(unadoptedConflictList.Name, unadoptedConflictList.Key, f.After); err != nil {
+		q := unadoptedRegistrationList.Page(f.Paging)
+		q.Where("state NOT IN ('approved', 'disabled')")
+		q.Search(f.Search, "server_uuid", "hostname", "serial", "product")
+		if page, err = db.QueryPage(ctx, s.DB, "listing unadopted machines", q, s.scanUnadoptedMachine); err != nil || page.Next != "" {
+			return page, err
 		}
-		return m, err
-	})
+		conflicts = api.Paging{After: db.EncodeCursor(unadoptedConflictList.Name, ""), Limit: limit - len(page.Items)}
+		if conflicts.Limit == 0 {
+			page.Next = conflicts.After
+			return page, nil
+		}
+	}
+	q := unadoptedConflictList.Page(conflicts)
+	q.Where("state = 'conflict'")
+	q.Search(f.Search, "uuid", "serial", "product")
+	rest, err := db.QueryPage(ctx, s.DB, "listing unadopted machines", q, s.scanUnadoptedMachine)
+	return api.Page[api.UnadoptedMachine]{Items: append(page.Items, rest.Items...), Next: rest.Next}, err
+}
+
+func (s *Service) scanUnadoptedMachine(scan func(...any) error) (m api.UnadoptedMachine, err error) {
+	var id string
+	var seen int64
+	err = scan(&id, &m.ServerUUID, &m.Vendor, &m.Part, &m.Serial, &m.Hostname, &m.State, &seen)
+	m.LastSeen, m.Next = db.FromMicros(seen), nextEnrollmentStep[api.RegistrationState(m.State)]
+	if m.State == string(api.MachineConflict) {
+		m.Next = "muster machine show " + id
+	} else if at, ok := s.LastHeartbeat(id); ok && at.After(m.LastSeen) {
+		m.LastSeen = at
+	}
+	return m, err
 }

@@ -317,8 +317,7 @@ func removeModule(t *store.Tx, name string) error {
 // is desired, without documents.
 func (s *Service) Modules(ctx context.Context, f api.ModuleFilter) (api.Page[api.ModuleVersion], error) {
 	q := moduleList.Page(f.Paging)
-	q.Where(`version = COALESCE((SELECT m.version FROM modules m WHERE m.name = modules.name AND m.desired),
- (SELECT max(m.version) FROM modules m WHERE m.name = modules.name))`)
+	q.Where(`desired OR NOT EXISTS (SELECT 1 FROM modules m WHERE m.name = modules.name AND (m.desired OR m.version > modules.version))`)
 	q.Search(f.Search, "name")
 	return db.QueryPage(ctx, s.DB, "listing modules", q, store.ScanModule)
 }
