@@ -95,7 +95,7 @@ var impureFuncs = map[string][]string{
 
 // mustNotLink lists the packages that a program must not link, even indirectly.
 var mustNotLink = map[string][]string{
-	"cmd/muster-host":   {"database/sql", "html/template", "net/http/pprof", module + "/" + control, module + "/" + control + "/store", module + "/" + control + "/httpapi"},
+	"cmd/muster-host":   {"database/sql", "html/template", "net/http/pprof", "github.com/prometheus/client_golang/prometheus", module + "/" + control, module + "/" + control + "/store", module + "/" + control + "/httpapi"},
 	"cmd/muster-booter": {"database/sql", module + "/" + control, module + "/" + control + "/store"},
 }
 

@@ -86,14 +86,14 @@ func TestDocIndexListsEveryPage(t *testing.T) {
 	}
 }
 
-// Every YAML example is a valid module, declaration or file for apply, unless it is a Kubernetes object.
+// Every YAML example is a valid module, declaration or file for apply, unless it is for Kubernetes or Prometheus.
 func TestDocExamplesParse(t *testing.T) {
 	count := 0
 	for _, page := range testbed.Pages(t, ".") {
 		for i, example := range page.Blocks("yaml") {
 			var err error
 			switch {
-			case strings.HasPrefix(example, "apiVersion:"):
+			case strings.HasPrefix(example, "apiVersion:"), strings.HasPrefix(example, "# /etc/prometheus/"):
 				continue
 			case strings.HasPrefix(example, "# fleet/"):
 				var set manifest.Set

@@ -111,6 +111,7 @@ const (
 	ActKeyManage           Action = "key_manage"
 	ActOperatorManage      Action = "operator_manage"
 	ActAuditRead           Action = "audit_read"
+	ActMetricsRead         Action = "metrics_read"
 	ActBooterFeed          Action = "booter_feed" // a booter's calls: follow the change feed, report boot requests and status, fetch images
 	ActBooterInstall       Action = "booter_install"
 	ActBooterRemove        Action = "booter_remove"
@@ -166,6 +167,7 @@ var accessTable = map[Action]struct {
 	ActKeyManage:           {roles: []Role{Admin}},
 	ActOperatorManage:      {roles: []Role{Admin}},
 	ActAuditRead:           {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeAuditOnly}},
+	ActMetricsRead:         {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
 	ActBooterFeed:          {scopes: []Scope{ScopeBooter}},
 	ActBooterInstall:       {scopes: []Scope{ScopeBooter}},
 	ActBooterRemove:        {roles: []Role{Admin}},

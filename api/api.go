@@ -25,6 +25,7 @@ type Fleet interface {
 	ImageService
 	NodeService
 	LogService
+	NodeEndpointService
 	DiskService
 	InventoryService
 	ClaimService

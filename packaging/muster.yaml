@@ -44,6 +44,12 @@ contents:
     dst: /etc/muster/muster-booter.env
     type: config|noreplace
     file_info: {mode: 0640}
+  - src: packaging/monitoring/alerts.yml
+    dst: /usr/share/muster/alerts.yml
+    file_info: {mode: 0644}
+  - src: packaging/monitoring/dashboard.json
+    dst: /usr/share/muster/dashboard.json
+    file_info: {mode: 0644}
   - src: LICENSE
     dst: /usr/share/doc/muster/copyright
     file_info: {mode: 0644}

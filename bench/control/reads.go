@@ -118,7 +118,7 @@ func (r *reader) get(path string, status int) (body []byte, took time.Duration, 
 	if err != nil {
 		return nil, 0, err
 	}
-	if strings.HasPrefix(path, "/v1/") {
+	if strings.HasPrefix(path, "/v1/") || path == "/metrics" {
 		req.Header.Set("Authorization", "Bearer "+r.f.m.Token)
 	} else {
 		req.AddCookie(&http.Cookie{Name: "__Host-muster_session", Value: r.f.m.Token})
@@ -177,7 +177,7 @@ func (r *reader) listRequests() (map[string]string, error) {
 	if err := json.Unmarshal(body, &document); err != nil {
 		return nil, fmt.Errorf("cannot decode the OpenAPI document: %w", err)
 	}
-	requests := map[string]string{"/v1/status": "/v1/status"}
+	requests := map[string]string{"/v1/status": "/v1/status", "/metrics": "/metrics"}
 	for path, p := range document.Paths {
 		if !strings.HasPrefix(p.Get.OperationID, "list-") || strings.Contains(path, "{") {
 			continue

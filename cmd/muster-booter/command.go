@@ -26,7 +26,7 @@ type settings struct {
 	iface, address           string
 	dir, ipxe                string
 	busUser, busPasswordFile string
-	user                     string
+	user, metricsListen      string
 	debug, proxy             bool
 	dhcp, tftp, http, amqp   int
 }
@@ -58,6 +58,7 @@ switches to that user. With ports above 1023 it needs no privileges.`,
 	f.IntVar(&s.tftp, "tftp-port", 69, "UDP `PORT` for TFTP; negative to disable")
 	f.IntVar(&s.http, "http-port", 80, "TCP `PORT` for HTTP; negative to disable")
 	f.IntVar(&s.amqp, "bus-port", 5672, "TCP `PORT` for the boot bus; negative to disable")
+	f.StringVar(&s.metricsListen, "metrics-listen", "", "`HOST:PORT` at which to serve Prometheus metrics, without authentication; keep it off the boot network (default: disabled)")
 	f.StringVar(&s.dir, "dir", "/var/lib/muster-booter", "`DIRECTORY` for cache, images and journal")
 	f.StringVar(&s.ipxe, "ipxe", "/usr/lib/ipxe", "`DIRECTORY` with undionly.kpxe, snponly.efi and, for arm64, ipxe-arm64.efi")
 	f.BoolVar(&s.proxy, "proxy", false, "ProxyDHCP mode: supply only the boot file; the site's DHCP server must reserve an address for each machine")
@@ -106,8 +107,8 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 		level = slog.LevelDebug
 	}
 	cfg := booter.Config{Name: s.name, Dir: s.dir, IPXE: s.ipxe, Interface: s.iface, Proxy: s.proxy, BusUser: s.busUser,
-		Ports: booter.Ports{DHCP: s.dhcp, TFTP: s.tftp, HTTP: s.http, Bus: s.amqp},
-		Log:   slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))}
+		Ports: booter.Ports{DHCP: s.dhcp, TFTP: s.tftp, HTTP: s.http, Bus: s.amqp}, MetricsListen: s.metricsListen,
+		Log: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))}
 	if cfg.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {

@@ -95,6 +95,9 @@ func TestServeAndShutdown(t *testing.T) {
 		t.Fatal(r, err)
 	}
 	r.Body.Close()
+	if !strings.Contains(line, "metrics=off") {
+		t.Errorf("metrics are served without --metrics-listen:\n%s", output)
+	}
 	cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", c.Process.Pid))
 	if err != nil {
 		t.Fatal(err)
@@ -112,6 +115,25 @@ func TestServeAndShutdown(t *testing.T) {
 		if bytes.Contains(cmdline, []byte(secret)) || strings.Contains(output+string(rest), secret) {
 			t.Errorf("secret %s was leaked", secret)
 		}
+	}
+}
+
+func TestMetricsListen(t *testing.T) {
+	c, log := startBooter(t, testFlags(t, "--metrics-listen=127.0.0.1:0"))
+	defer c.Wait()
+	defer c.Process.Signal(syscall.SIGTERM)
+	line, _ := awaitServing(t, log)
+	address := regexp.MustCompile(`metrics=(127\S+)`).FindStringSubmatch(line)
+	if address == nil {
+		t.Fatal(line)
+	}
+	r, err := http.Get("http://" + address[1] + "/metrics")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Body.Close()
+	if body, err := io.ReadAll(r.Body); err != nil || !bytes.Contains(body, []byte("\nmuster_booter_build_info{")) {
+		t.Errorf("%v\n%s", err, body)
 	}
 }
 
@@ -158,15 +180,16 @@ func TestDropsPrivileges(t *testing.T) {
 
 func TestInvalidFlags(t *testing.T) {
 	for name, f := range map[string]func([]string) []string{
-		"no control plane":   func(a []string) []string { return a[1:] },
-		"no such key file":   func(a []string) []string { return append(a, "--key-file=/nonexistent") },
-		"no such CA":         func(a []string) []string { return append(a, "--ca=/nonexistent.pem") },
-		"a bad fingerprint":  func(a []string) []string { return append(a, "--ca=abc") },
-		"root":               func(a []string) []string { return append(a, "--user=root") },
-		"no such user":       func(a []string) []string { return append(a, "--user=no-such-user") },
-		"a bad address":      func(a []string) []string { return append(a, "--address=ten") },
-		"an argument":        func(a []string) []string { return append(a, "serve") },
-		"plain HTTP control": func(a []string) []string { return append(a, "--control=http://127.0.0.1:1") },
+		"no control plane":    func(a []string) []string { return a[1:] },
+		"no such key file":    func(a []string) []string { return append(a, "--key-file=/nonexistent") },
+		"no such CA":          func(a []string) []string { return append(a, "--ca=/nonexistent.pem") },
+		"a bad fingerprint":   func(a []string) []string { return append(a, "--ca=abc") },
+		"root":                func(a []string) []string { return append(a, "--user=root") },
+		"no such user":        func(a []string) []string { return append(a, "--user=no-such-user") },
+		"a bad address":       func(a []string) []string { return append(a, "--address=ten") },
+		"a metrics port only": func(a []string) []string { return append(a, "--metrics-listen=9480") },
+		"an argument":         func(a []string) []string { return append(a, "serve") },
+		"plain HTTP control":  func(a []string) []string { return append(a, "--control=http://127.0.0.1:1") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, log := startBooter(t, f(testFlags(t)))

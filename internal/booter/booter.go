@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
@@ -45,6 +46,9 @@ type Config struct {
 	// address of Interface.
 	Address netip.Addr
 	Ports   Ports
+	// MetricsListen is the HOST:PORT at which Prometheus metrics are served, without
+	// authentication. Empty disables them.
+	MetricsListen string
 	// Proxy enables ProxyDHCP: the site's DHCP server assigns addresses, and the booter
 	// supplies only the boot file.
 	Proxy bool
@@ -75,7 +79,8 @@ type Booter struct {
 	env           boot.Env
 	statusChanged chan struct{} // signaled when the status has changed
 	bus           *Bus
-	install       *installer // nil until open
+	install       *installer                // nil until open
+	feedAnswered  atomic.Pointer[time.Time] // when the change feed last answered; at first, the time of startup
 
 	dhcp         *net.UDPConn // nil if DHCP is disabled
 	pxe          *net.UDPConn
@@ -83,6 +88,7 @@ type Booter struct {
 	tftp         *net.UDPConn
 	http         net.Listener
 	amqp         net.Listener
+	metrics      net.Listener
 }
 
 // Listen binds the sockets, which may need privileges that Run does not. It touches no
@@ -106,6 +112,7 @@ func Listen(cfg Config) (*Booter, error) {
 	b.watch, b.otherServers = newWatch(), newOtherDHCPServers(b.log, b.counters, cfg.Proxy)
 	b.env = boot.Env{Server: b.cfg.Address, Proxy: cfg.Proxy, Staged: b.stage.lookup, HasLoader: b.loaders.has, Loop: b.watch.Loop}
 	b.dir.proxy = cfg.Proxy
+	b.feedAnswered.Store(new(b.now()))
 	b.bus = newBus(busOptions{Booter: cfg.Name, User: cfg.BusUser, Password: cfg.BusPassword, Machines: b.dir, Control: cfg.Enroll, Log: b.log})
 	if err := b.bindSockets(); err != nil {
 		b.Close()
@@ -179,6 +186,11 @@ func (b *Booter) bindSockets() (err error) {
 			return fmt.Errorf("listening for the boot bus: %w", err)
 		}
 	}
+	if c.MetricsListen != "" {
+		if b.metrics, err = net.Listen("tcp", c.MetricsListen); err != nil {
+			return fmt.Errorf("listening for metrics: %w", err)
+		}
+	}
 	if err := b.bindPXE(any); err != nil {
 		return err
 	}
@@ -249,7 +261,7 @@ func (b *Booter) Counters() map[string]int64 {
 
 // Close closes the sockets. Call it only if Run is not called.
 func (b *Booter) Close() {
-	for _, c := range []interface{ Close() error }{b.dhcp, b.pxe, b.tftp, b.http, b.amqp} {
+	for _, c := range []interface{ Close() error }{b.dhcp, b.pxe, b.tftp, b.http, b.amqp, b.metrics} {
 		switch c := c.(type) {
 		case *net.UDPConn:
 			if c != nil {
@@ -318,9 +330,14 @@ func (b *Booter) Run(ctx context.Context) error {
 		spawn("boot bus", func(ctx context.Context) error { return b.bus.Serve(ctx, b.amqp) })
 		spawn("installs", b.install.Run)
 	}
+	metricsAddr := "off"
+	if b.metrics != nil {
+		metricsAddr = b.metrics.Addr().String()
+		spawn("metrics", b.serveMetrics)
+	}
 	p := b.Ports()
 	b.log.Info("serving", "booter", b.cfg.Name, "address", b.cfg.Address, "interface", cmp.Or(b.cfg.Interface, "any"),
-		"proxy", b.cfg.Proxy, "dhcp", p.DHCP, "pxe", p.PXE, "tftp", p.TFTP, "http", p.HTTP, "bus", p.Bus)
+		"proxy", b.cfg.Proxy, "dhcp", p.DHCP, "pxe", p.PXE, "tftp", p.TFTP, "http", p.HTTP, "bus", p.Bus, "metrics", metricsAddr)
 	<-ctx.Done()
 	b.Close()
 	work.Wait()

@@ -132,6 +132,13 @@ func (d *Directory) Seq() int64 {
 	return d.seq
 }
 
+// size returns the number of boot records.
+func (d *Directory) size() int {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	return len(d.machines)
+}
+
 // lookup returns the machine with MAC m, or nil if it is unknown.
 func (d *Directory) lookup(m dhcp.MAC) *boot.Machine {
 	r, _ := d.machineAndPolicy(m)

@@ -85,6 +85,7 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 			b.log.Warn("skipped boot records with invalid MAC addresses", "macs", invalid)
 		}
 		after = f.Seq
+		b.feedAnswered.Store(new(b.now()))
 		polled()
 		if time.Since(began) < feedPause {
 			ctxtime.Sleep(ctx, feedPause)

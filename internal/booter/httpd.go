@@ -41,8 +41,12 @@ func (b *Booter) serveHTTP(ctx context.Context) error {
 	if b.cfg.Address.IsLoopback() { // all clients share one address
 		each = maxHTTPConns
 	}
-	l := limitConns(b.http, maxHTTPConns, each)
-	s := &http.Server{Handler: http.HandlerFunc(b.handleHTTP), ReadHeaderTimeout: httpHeaderTime, IdleTimeout: httpIdleTime,
+	return b.runHTTPServer(ctx, limitConns(b.http, maxHTTPConns, each), http.HandlerFunc(b.handleHTTP))
+}
+
+// runHTTPServer serves h on l until ctx is canceled.
+func (b *Booter) runHTTPServer(ctx context.Context, l *connLimit, h http.Handler) error {
+	s := &http.Server{Handler: h, ReadHeaderTimeout: httpHeaderTime, IdleTimeout: httpIdleTime,
 		MaxHeaderBytes: httpHeaderSize, DisableGeneralOptionsHandler: true, ConnState: l.onConnState,
 		ErrorLog: slog.NewLogLogger(b.log.Handler(), slog.LevelDebug)}
 	done := make(chan struct{})

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"os"
+	"path/filepath"
 	"testing"
 
 	"muster.internal/internal/control/fleet/auth"
@@ -9,6 +10,9 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	if filepath.Base(os.Args[0]) == "muster" { // another program runs it through a link; see testFleet.shell
+		Main()
+	}
 	testbed.Tune()
 	testbed.UseMemoryTempDir()
 	auth.UseMinimumPasswordCost()

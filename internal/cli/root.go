@@ -156,7 +156,7 @@ func (a *app) rootCmd() *cobra.Command {
 		newHelpSection("Access", a.loginCmd(), a.logoutCmd(), a.contextCmd(), a.operatorCmd(), a.keyCmd(), a.windowCmd(), a.tokenCmd()),
 		newHelpSection("History", a.eventsCmd(), a.auditCmd()),
 		newHelpSection("Development", a.devCmd(), a.labCmd()),
-		newHelpSection("Other", a.versionCmd()))
+		newHelpSection("Other", a.ansibleInventoryCmd(), a.versionCmd()))
 	root.SetHelpCommandGroupID("Other")
 	root.SetCompletionCommandGroupID("Other")
 	root.AddCommand(helpTopics()...)

@@ -87,6 +87,7 @@ type Control struct {
 	flaps      *flapTracker     // limits health events per node
 	planning   *planLoop
 	status     *statusCache
+	metrics    *replicaMetrics
 	url        string
 
 	server *server // nil until Start
@@ -178,6 +179,8 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	}
 	c.keys, c.planning = newAuthCache(c.store), newPlanLoop(c)
 	c.status = newStatusCache(c)
+	c.metrics = newReplicaMetrics(c)
+	c.store.OnCommit(c.metrics.observeCommit)
 	return c.createFirstOperator(ctx)
 }
 

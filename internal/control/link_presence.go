@@ -39,6 +39,19 @@ type nodePresence struct {
 	probeState   probeState
 }
 
+// countPolling returns the number of agents that are waiting for a response from this
+// replica.
+func (p *presenceTracker) countPolling() (count int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, n := range p.nodes {
+		if n.isPolling() {
+			count++
+		}
+	}
+	return count
+}
+
 // isTracked reports whether the node has polled this replica recently.
 func (p *presenceTracker) isTracked(node string) bool {
 	p.mu.Lock()

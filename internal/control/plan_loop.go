@@ -231,6 +231,7 @@ func (p *planLoop) planNext(ctx context.Context, state *planning.FleetState, beg
 	in := p.buildInput(*state)
 	b, report := p.planner.Plan(in)
 	p.took = time.Since(began)
+	p.c.metrics.planDuration.Observe(p.took.Seconds())
 	if !state.Target.Planning {
 		report = api.PlanReport{Parent: report.Parent, Refused: []api.PlanLine{{Text: planningStopped + state.Target.SetBy + " stopped it: " + state.Target.Reason}}}
 		p.setReport(report)
@@ -244,6 +245,7 @@ func (p *planLoop) planNext(ctx context.Context, state *planning.FleetState, beg
 		for _, text := range violations {
 			report.Refused = append(report.Refused, api.PlanLine{Text: "the plan is invalid and was discarded: " + text})
 		}
+		p.c.metrics.planFailures.WithLabelValues(planFailedInvalid).Inc()
 		p.c.log.Error("discarded a plan that violates an invariant", "rule", violations[0], "rules", len(violations))
 		report.Blueprint, report.Done = "", nil
 		p.setReport(report)
@@ -315,6 +317,7 @@ func (c *Control) runPlanLoop(ctx context.Context) {
 			err = c.Plan(ctx)
 		}
 		if err != nil && ctx.Err() == nil {
+			c.metrics.planFailures.WithLabelValues(planFailedError).Inc()
 			c.log.Warn("planning failed; will retry", "error", err)
 		}
 		pause := max(minPlanPause, time.Duration(c.planning.pause.Load())) // pause is zero before the first pass

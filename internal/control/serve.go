@@ -57,7 +57,7 @@ func (c *Control) Start() error {
 	if err := c.updateFirstLoginURL(); err != nil {
 		c.log.Warn("cannot update the URL in the first-login file", "error", err)
 	}
-	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log})
+	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log, Metrics: c.metrics.handler, OnRequest: c.metrics.observeRequest})
 	s := &server{api: a, console: console.New(a, console.Options{Log: c.log, Now: c.now}), listener: l, failed: make(chan error, 3)}
 	s.http = &http.Server{
 		Handler:           s.console,

@@ -103,6 +103,7 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 			f.Nodes[n.ID] = status.NodeFacts{Capacity: nodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure}
 		}
 	}
+	f.Budget = planner.DescribeBudget(in)
 	if !state.Target.Planning {
 		f.Stopped = state.Target.SetBy + ": " + state.Target.Reason
 	}

@@ -93,6 +93,7 @@ func (t *Tx) NextAuditEntry(action, subject string, d Detail) (e api.AuditEntry,
 	}
 	e.Hash = audit.Hash(e)
 	t.auditHead.seq, t.auditHead.hash = e.Seq, e.Hash
+	t.audited = append(t.audited, AuditedChange{subject, action})
 	return e, []any{e.Seq, Micros(e.At), e.Actor, e.Action, e.Subject, string(raw), e.PrevHash, e.Hash}, nil
 }
 

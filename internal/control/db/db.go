@@ -33,7 +33,8 @@ type DB struct {
 	readStmts       sync.Map    // *Query to *sql.Stmt, prepared on readPool
 	lastWriteFailed atomic.Bool // the last write failed
 	feed            *notifier
-	changes         atomic.Uint64 // see ChangeCount
+	changes         atomic.Uint64     // see ChangeCount
+	onCommit        func(CommitStats) // see OnCommit
 
 	fault func(c *sql.Conn, point string) error // see InjectFault
 }

@@ -91,6 +91,7 @@ type Tx struct {
 	Now          time.Time
 	Caller       api.Caller
 	auditHead    auditHead
+	audited      []AuditedChange
 	wrote        bool
 	LastSeenOnly bool // only last-seen times were written
 }

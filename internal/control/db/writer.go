@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
@@ -30,7 +31,9 @@ type groupWriter struct {
 	quit    chan struct{}
 	stopped chan struct{}
 	once    sync.Once
-	conn    *writeConn // nil before first use and after an error
+	conn    *writeConn      // nil before first use and after an error
+	pending atomic.Int64    // see PendingWrites
+	audited []AuditedChange // audit entries of the current attempt to commit
 }
 
 // job is one caller's transaction.
@@ -65,6 +68,8 @@ func (d *DB) Write(ctx context.Context, name string, now time.Time, by api.Calle
 	if api.IsDryRun(ctx) {
 		j.run = func(t *Tx) error { return cmp.Or(f(t), api.ErrDryRun) }
 	}
+	d.writer.pending.Add(1)
+	defer d.writer.pending.Add(-1)
 	select {
 	case <-d.writer.quit:
 		return errClosed()
@@ -127,6 +132,7 @@ func (l *groupWriter) nextBatch(first *job) []*job {
 
 // runBatch commits a batch and completes each of its jobs.
 func (l *groupWriter) runBatch(batch []*job) {
+	began := time.Now()
 	err := l.commitWithRetry(batch)
 	if err != nil && len(batch) > 1 && !errors.Is(err, ErrInjectedCrash) {
 		// One job may have caused the failure, so run each on its own.
@@ -136,6 +142,13 @@ func (l *groupWriter) runBatch(batch []*job) {
 		return
 	}
 	l.db.lastWriteFailed.Store(err != nil)
+	if l.db.onCommit != nil {
+		stats := CommitStats{Took: time.Since(began), Failed: err != nil}
+		if err == nil {
+			stats.Audited = l.audited
+		}
+		l.db.onCommit(stats)
+	}
 	// Wake watchers first, so that a revoked key is no longer cached when the
 	// revocation returns.
 	l.db.feed.wakeAll()
@@ -202,6 +215,7 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (outcomeUnknown b
 	}
 	var chain auditHead
 	wrote, changed := false, false
+	l.audited = l.audited[:0]
 	for _, j := range batch {
 		if j.err = j.ctx.Err(); j.err != nil {
 			continue
@@ -217,6 +231,7 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (outcomeUnknown b
 		}
 		if j.err == nil {
 			chain, wrote, changed = t.auditHead, wrote || t.wrote, changed || t.wrote && !t.LastSeenOnly
+			l.audited = append(l.audited, t.audited...)
 		}
 	}
 	if !wrote {

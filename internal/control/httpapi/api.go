@@ -66,8 +66,10 @@ type Credentials struct {
 
 // Options configures an API.
 type Options struct {
-	Version string // program version, for the OpenAPI document
-	Log     *slog.Logger
+	Version   string // program version, for the OpenAPI document
+	Log       *slog.Logger
+	Metrics   http.Handler       // serves /metrics to authorized callers
+	OnRequest func(RequestStats) // called after every request
 }
 
 // A Route is one endpoint and the actions that permit it. Any one of the actions is
@@ -84,6 +86,9 @@ type API struct {
 	mux             *http.ServeMux
 	huma            huma.API
 	routes          []Route
+	openEnded       map[string]bool // by route pattern; see RequestStats
+	metrics         http.Handler
+	onRequest       func(RequestStats)
 	spec            func() []byte   // returns the OpenAPI document
 	anonymousBodies chan struct{}   // semaphore for large anonymous bodies
 	hugeBodies      chan struct{}   // semaphore for huge operator bodies
@@ -103,6 +108,7 @@ func New(svc Service, o Options) *API {
 	if a.log == nil {
 		a.log = slog.New(slog.DiscardHandler)
 	}
+	a.openEnded, a.metrics, a.onRequest = map[string]bool{}, o.Metrics, o.OnRequest
 	a.drain, a.stop = context.WithCancel(context.Background())
 	cfg := huma.DefaultConfig("muster", o.Version)
 	cfg.Info.Description = "Manages servers from network boot to removal. Errors are RFC 9457 problem details."
@@ -135,6 +141,7 @@ func schemaName(t reflect.Type, hint string) string {
 func (a *API) registerRoutes() {
 	a.registerHealthRoutes()
 	a.registerStatusRoutes()
+	a.registerMetricsRoute()
 	a.registerRegistrationRoutes()
 	a.registerSetupRoutes()
 	a.registerEnrollmentRoutes()
@@ -150,6 +157,7 @@ func (a *API) registerRoutes() {
 	a.registerImageRoutes()
 	a.registerNodeRoutes()
 	a.registerLogRoutes()
+	a.registerNodeEndpointRoutes()
 	a.registerDiskRoutes()
 	a.registerInventoryRoutes()
 	a.registerClaimRoutes()
@@ -203,6 +211,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	q := new(requestInfo)
 	r = r.WithContext(context.WithValue(r.Context(), requestInfoKey{}, q))
 	out := &statusRecorder{ResponseWriter: w}
+	var pattern string
 	defer func() {
 		if v := recover(); v != nil {
 			if v == http.ErrAbortHandler {
@@ -214,6 +223,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			}
 		}
 		a.logRequest(r, q, out.status, time.Since(start))
+		a.observeRequest(pattern, out.status, time.Since(start))
 	}()
 	h := out.Header()
 	h.Set("X-Content-Type-Options", "nosniff")

@@ -344,6 +344,7 @@ var methodCalls = []methodCall{
 	call0("LoginMethods", "", allServices.LoginMethods),
 	call1("StartSSOLogin", "", allServices.StartSSOLogin),
 	call1("FinishSSOLogin", "", allServices.FinishSSOLogin),
+	call1("NodeEndpoints", "viewer", allServices.NodeEndpoints),
 	call0("Budget", "viewer", allServices.Budget),
 	call1("SetBudget", "key-full", allServices.SetBudget),
 	call2("LabelNode", "key-full", allServices.LabelNode),
@@ -441,7 +442,7 @@ func TestClientCallsOperations(t *testing.T) {
 			t.Errorf("%s: %v", q.name, err)
 		}
 	}
-	for _, o := range []string{"GET /healthz", "GET /readyz", "GET /openapi.json", "DELETE /v1/boot-records/{mac}"} {
+	for _, o := range []string{"GET /healthz", "GET /readyz", "GET /openapi.json", "GET /metrics", "GET /v1/prometheus/targets", "DELETE /v1/boot-records/{mac}"} {
 		called[o] = true // for monitoring and humans
 	}
 	for _, o := range spec {

@@ -71,6 +71,9 @@ func (s session) ResumeRollout(_ ctx, ref string, r api.ResumeRolloutRequest) (a
 func (s session) UndoRollout(_ ctx, ref string, r api.RolloutRequest) (api.Rollout, error) {
 	return fakeResult[api.Rollout](s.f, "UndoRollout", ref, r)
 }
+func (s session) NodeEndpoints(_ ctx, selector string) ([]api.NodeEndpoint, error) {
+	return fakeResult[[]api.NodeEndpoint](s.f, "NodeEndpoints", selector)
+}
 func (s session) Budget(ctx) (api.BudgetStatus, error) {
 	return fakeResult[api.BudgetStatus](s.f, "Budget")
 }

@@ -21,6 +21,8 @@ var unpagedLists = map[string]string{
 	"/v1/nodes/{id}/grants":            "the credentials of one node",
 	"/v1/nodes/{id}/inventories":       "only the newest 50 are kept",
 	"/v1/registrations/{uuid}/history": "the states of one machine, each computed from those before it",
+	"/v1/node-endpoints":               "one consistent snapshot for an inventory, which cannot be partial",
+	"/v1/prometheus/targets":           "Prometheus defines the format, and it has no pages",
 }
 
 // TestListsHaveCursors checks every GET operation that responds with an array or with items.

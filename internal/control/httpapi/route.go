@@ -62,11 +62,17 @@ func (o op) humaOperation() huma.Operation {
 	return h
 }
 
+// addRoute records an operation for Routes and for metrics.
+func (a *API) addRoute(o op, streams bool) {
+	a.routes = append(a.routes, Route{o.method, o.path, o.actions})
+	a.openEnded[o.method+" "+o.path] = streams || o.long || o.body != ""
+}
+
 type reply[O any] struct{ Body O }
 
 // handleJSON registers an operation that responds with a JSON body.
 func handleJSON[I, O any](a *API, o op, f func(ctx context.Context, s Session, in *I) (O, error)) {
-	a.routes = append(a.routes, Route{o.method, o.path, o.actions})
+	a.addRoute(o, false)
 	huma.Register(a.huma, o.humaOperation(), func(ctx context.Context, in *I) (*reply[O], error) {
 		if o.long {
 			var end context.CancelFunc
@@ -100,7 +106,7 @@ func handleList[F, T any](a *API, o op, list func(Session, context.Context, F) (
 
 // handleNoContent registers an operation whose response has no body.
 func handleNoContent[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) error) {
-	a.routes = append(a.routes, Route{o.method, o.path, o.actions})
+	a.addRoute(o, false)
 	huma.Register(a.huma, o.humaOperation(), func(ctx context.Context, in *I) (*struct{}, error) {
 		return nil, a.responseError(ctx, f(ctx, sessionOf(ctx), in))
 	})
@@ -108,7 +114,7 @@ func handleNoContent[I any](a *API, o op, f func(ctx context.Context, s Session,
 
 // handleStream registers an operation that writes its own response.
 func handleStream[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) (func(huma.Context), error)) {
-	a.routes = append(a.routes, Route{o.method, o.path, o.actions})
+	a.addRoute(o, true)
 	huma.Register(a.huma, o.humaOperation(), func(ctx context.Context, in *I) (*huma.StreamResponse, error) {
 		write, err := f(ctx, sessionOf(ctx), in)
 		if err != nil {

@@ -103,6 +103,13 @@ func (a *Authority) Config() *tls.Config {
 	}
 }
 
+// Expiry returns when the CA certificate and the current server certificate expire.
+func (a *Authority) Expiry() (ca, server time.Time) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.cert.NotAfter, a.server.Leaf.NotAfter
+}
+
 // certPool returns a pool that contains only the CA.
 func (a *Authority) certPool() *x509.CertPool {
 	p := x509.NewCertPool()

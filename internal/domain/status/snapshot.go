@@ -17,6 +17,7 @@ type Fleet struct {
 	Hardware map[string]api.HardwareSummary // by server UUID
 	Nodes    map[string]NodeFacts           // by node ID
 	Health   api.FleetHealth
+	Budget   api.BudgetStatus
 	Target   *api.Blueprint // nil if there is none
 
 	Booters       []api.BooterStatus

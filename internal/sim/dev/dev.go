@@ -41,6 +41,8 @@ type Config struct {
 	// the minimum healthy time divided by Speed.
 	Budget *api.Budget
 	Log    *slog.Logger // receives the control plane's and the booter's logs
+	// BooterMetrics is the HOST:PORT of the booter's metrics. Empty disables them.
+	BooterMetrics string
 	// Now is the control plane's clock. The default is time.Now.
 	Now func() time.Time
 	// OnEvent receives each event. It is called from many goroutines, but never
@@ -288,7 +290,7 @@ func (d *Dev) openBooter(ctx context.Context) error {
 	}
 	d.booter, err = booter.Listen(booter.Config{
 		Name: "dev", Control: d.cfg.Intercept(serve), Enroll: d.cfg.Intercept(announce), Dir: filepath.Join(d.cfg.Dir, "booter"), IPXE: ipxe,
-		Address: d.hostAddr(1), BusUser: "dev", BusPassword: busPassword, Log: d.cfg.Log,
+		Address: d.hostAddr(1), BusUser: "dev", BusPassword: busPassword, MetricsListen: d.cfg.BooterMetrics, Log: d.cfg.Log,
 	})
 	return err
 }

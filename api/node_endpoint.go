@@ -1,0 +1,30 @@
+package api
+
+import "context"
+
+// NodeEndpointService tells other tools, such as Prometheus and Ansible, where the nodes
+// are.
+type NodeEndpointService interface {
+	// NodeEndpoints returns the nodes that have all the labels in selector, which has the
+	// form KEY=VALUE[,KEY=VALUE]... and may be empty. It omits nodes that are
+	// decommissioned or expunged. The result is one snapshot, ordered by ID. It has no
+	// pages, because these tools treat a missing node as removed.
+	NodeEndpoints(ctx context.Context, selector string) ([]NodeEndpoint, error)
+}
+
+// A NodeEndpoint is a node's address, with the properties that tools select nodes by.
+type NodeEndpoint struct {
+	ID string `json:"node_id"`
+	// Hostname and Serial come from the machine. They need not be unique or true.
+	Hostname string `json:"hostname,omitempty"`
+	Serial   string `json:"serial,omitempty"`
+	// Address is the IP address that modules see as well. It is empty if it is unknown,
+	// or if the agent reports one that belongs to another node.
+	Address   string            `json:"address,omitempty"`
+	State     NodeState         `json:"state"`
+	Policy    NodePolicy        `json:"policy"`
+	Held      RegistrationState `json:"held,omitempty"` // see Node.Held
+	Connected bool              `json:"connected"`
+	Labels    map[string]string `json:"labels,omitempty"`
+	Modules   []string          `json:"modules,omitempty"` // the modules placed on the node, sorted
+}

@@ -1,0 +1,26 @@
+package db
+
+import "time"
+
+// CommitStats describes one group commit.
+type CommitStats struct {
+	Took   time.Duration // including retries
+	Failed bool          // the database failed; a transaction that was merely refused does not count
+	// Audited lists the audit entries that were committed. It is valid only during the
+	// call.
+	Audited []AuditedChange
+}
+
+// An AuditedChange identifies what an audit entry records.
+type AuditedChange struct{ Subject, Action string }
+
+// OnCommit has f called after every group commit, before the callers of Write return. It
+// must be called before there are concurrent writes, and f must not block.
+func (d *DB) OnCommit(f func(CommitStats)) { d.onCommit = f }
+
+// PendingWrites returns the number of write transactions that are queued or running.
+func (d *DB) PendingWrites() int { return int(d.writer.pending.Load()) }
+
+// ConnectionsInUse returns the number of busy connections in the read pool. On PostgreSQL
+// they include the writer's.
+func (d *DB) ConnectionsInUse() int { return d.readPool.Stats().InUse }

@@ -1,0 +1,45 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"muster.internal/api"
+)
+
+// RequestStats describes a finished request. No field contains text from the caller.
+type RequestStats struct {
+	Route  string // method and path pattern, such as "GET /v1/nodes/{id}", or "unmatched"
+	Status int
+	Took   time.Duration
+	// OpenEnded is set for long polls, streams and uploads, whose duration says nothing
+	// about the server's speed.
+	OpenEnded bool
+}
+
+// registerMetricsRoute registers the Prometheus endpoint.
+func (a *API) registerMetricsRoute() {
+	handleStream(a, op{method: get, path: "/metrics", id: "metrics", summary: "Get metrics in the Prometheus text format", actions: anyOf(api.ActMetricsRead)},
+		func(context.Context, Session, *noInput) (func(huma.Context), error) {
+			if a.metrics == nil {
+				return nil, api.Problemf(api.CodeNotFound, "this server has no metrics")
+			}
+			return func(ctx huma.Context) {
+				r, w := humago.Unwrap(ctx)
+				a.metrics.ServeHTTP(w, r)
+			}, nil
+		})
+}
+
+// observeRequest reports a request to Options.OnRequest. pattern is empty if no route
+// matched.
+func (a *API) observeRequest(pattern string, status int, took time.Duration) {
+	if a.onRequest != nil {
+		a.onRequest(RequestStats{Route: cmp.Or(pattern, "unmatched"), Status: cmp.Or(status, http.StatusOK), Took: took, OpenEnded: a.openEnded[pattern]})
+	}
+}

@@ -1,0 +1,72 @@
+package httpapi
+
+import (
+	"context"
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+)
+
+type nodeEndpointsQuery struct {
+	Selector string `query:"selector" maxLength:"1024" doc:"Only nodes with all of these labels: KEY=VALUE[,KEY=VALUE]..."`
+}
+
+type prometheusTargetsQuery struct {
+	Port     int    `query:"port" required:"true" minimum:"1" maximum:"65535" doc:"Port to scrape on each node, such as 9100 for the node exporter"`
+	Selector string `query:"selector" maxLength:"1024" doc:"Only nodes with all of these labels: KEY=VALUE[,KEY=VALUE]..."`
+}
+
+// A prometheusTargetGroup is an entry in the response that Prometheus expects from
+// http_sd_configs.
+type prometheusTargetGroup struct {
+	Targets []string          `json:"targets" nullable:"false"`
+	Labels  map[string]string `json:"labels"`
+}
+
+// registerNodeEndpointRoutes registers the routes of api.NodeEndpointService.
+func (a *API) registerNodeEndpointRoutes() {
+	handleJSON(a, op{method: get, path: "/v1/node-endpoints", id: "get-node-endpoints", summary: "Get the addresses, labels and modules of the nodes, for inventories", actions: anyOf(api.ActNodeRead)},
+		func(ctx context.Context, s Session, in *nodeEndpointsQuery) (list[api.NodeEndpoint], error) {
+			return newList(s.NodeEndpoints(ctx, in.Selector))
+		})
+	handleJSON(a, op{method: get, path: "/v1/prometheus/targets", id: "get-prometheus-targets", summary: "Get the nodes as targets for Prometheus HTTP service discovery", actions: anyOf(api.ActNodeRead)},
+		func(ctx context.Context, s Session, in *prometheusTargetsQuery) ([]prometheusTargetGroup, error) {
+			nodes, err := s.NodeEndpoints(ctx, in.Selector)
+			groups := make([]prometheusTargetGroup, 0, len(nodes))
+			for _, n := range nodes {
+				if n.Address != "" {
+					groups = append(groups, prometheusTargetGroup{[]string{net.JoinHostPort(n.Address, strconv.Itoa(in.Port))}, metaLabels(n)})
+				}
+			}
+			return groups, err
+		})
+}
+
+// prometheusName converts the name of a node label to the characters that Prometheus
+// allows.
+var prometheusName = strings.NewReplacer(".", "_", "/", "_", "-", "_")
+
+// metaLabels returns the labels that relabeling rules can use. Prometheus discards them
+// afterwards.
+func metaLabels(n api.NodeEndpoint) map[string]string {
+	const prefix = "__meta_muster_"
+	labels := map[string]string{
+		prefix + "node_id":   n.ID,
+		prefix + "hostname":  n.Hostname,
+		prefix + "serial":    n.Serial,
+		prefix + "state":     string(n.State),
+		prefix + "policy":    string(n.Policy),
+		prefix + "connected": strconv.FormatBool(n.Connected),
+		// Commas on both sides let one regular expression match a module at any position.
+		prefix + "modules": "," + strings.Join(n.Modules, ",") + ",",
+	}
+	// Sorted, so that the result is stable if two names convert to the same one.
+	for _, name := range slices.Sorted(maps.Keys(n.Labels)) {
+		labels[prefix+"label_"+prometheusName.Replace(name)] = n.Labels[name]
+	}
+	return labels
+}

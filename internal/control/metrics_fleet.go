@@ -1,0 +1,112 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/sys/metrics"
+)
+
+var (
+	machinesGauge      = metrics.Gauge("muster_machines", "Machines by the status that `muster machine ls` shows.", "status")
+	registrationsGauge = metrics.Gauge("muster_registrations", "Registrations by state.", "state")
+	bootRecordsGauge   = metrics.Gauge("muster_boot_records", "Boot records by state.", "state")
+	nodesGauge         = metrics.Gauge("muster_nodes", "Nodes by state, without decommissioned ones.", "state")
+	nodePoliciesGauge  = metrics.Gauge("muster_node_policies", "Nodes by policy, without decommissioned ones.", "policy")
+	nodeLinksGauge     = metrics.Gauge("muster_node_links", "Nodes by whether their agent is connected to any replica.", "state")
+	disksGauge         = metrics.Gauge("muster_disks", "Adopted disks by policy, without decommissioned ones. A disk that should be in service and is absent counts as missing.", "status")
+	placementsGauge    = metrics.Gauge("muster_placements", "Placements that have not ended, by state.", "state")
+	placementHealth    = metrics.Gauge("muster_placement_health", "Placements that have not ended, by health.", "health")
+	rolloutsGauge      = metrics.Gauge("muster_rollouts", "Rollouts that have not ended, by state.", "state")
+	bootersGauge       = metrics.Gauge("muster_booters", "Booters by whether they report to the control plane.", "status")
+	attentionGauge     = metrics.Gauge("muster_attention_items", "Items in `muster status` that need a person, by kind.", "kind", "severity")
+
+	cpuCapacity    = metrics.Gauge("muster_capacity_cpus", "CPUs of the nodes: the total, and the parts reserved by reservoirs and allocated to placements.", "use")
+	memoryCapacity = metrics.Gauge("muster_capacity_memory_bytes", "Memory of the nodes, divided like muster_capacity_cpus.", "use")
+	poolCapacity   = metrics.Gauge("muster_capacity_pool_bytes", "Pool space of the nodes, divided like muster_capacity_cpus.", "use")
+
+	modulesGauge  = metrics.Gauge("muster_modules", "Desired modules. At most 200 have their own series; those below their minimum come first.")
+	moduleHealthy = metrics.Gauge("muster_module_healthy_placements", "Healthy placements of a module.", "module")
+	moduleDesired = metrics.Gauge("muster_module_desired_placements", "Placements that a module asks for.", "module")
+	moduleMinimum = metrics.Gauge("muster_module_minimum_placements", "Healthy placements that a module needs (place.minimum).", "module")
+
+	budgetLimit       = metrics.Gauge("muster_budget_limit_nodes", "Nodes that the disruption budget allows to be unavailable at once, or 0 if there is no limit.")
+	budgetUnavailable = metrics.Gauge("muster_budget_unavailable_nodes", "Nodes that count against the disruption budget.")
+	plannerEnabled    = metrics.Gauge("muster_planner_enabled", "0 if an operator has stopped planning, and otherwise 1.")
+	fleetReadable     = metrics.Gauge("muster_fleet_status_up", "1 if the fleet's status could be read. If it is 0, the gauges that describe the fleet are absent.")
+)
+
+// maxModuleSeries bounds the only label whose values operators choose.
+const maxModuleSeries = 200
+
+// collectFleet exports the cached status snapshot, so a scrape of a large fleet does not
+// read its nodes from the database.
+func (c *Control) collectFleet(s metrics.Scrape) {
+	ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)
+	defer cancel()
+	snapshot, err := c.status.get(ctx)
+	if s.AddBool(fleetReadable, err == nil); err != nil {
+		c.log.Warn("cannot read the fleet status for metrics", "error", err)
+		return
+	}
+	fleet, states, budget := snapshot.Status(api.StatusFilter{}), snapshot.CountStates(), snapshot.Budget()
+	addCounts(s, machinesGauge, fleet.Machines, api.MachineStatuses...)
+	addCounts(s, registrationsGauge, states.Registrations, api.RegistrationStates...)
+	addCounts(s, bootRecordsGauge, states.BootRecords, api.BootStates...)
+	addCounts(s, nodesGauge, states.NodeStates, api.NodeInitializing, api.NodeInService, api.NodeQuiesced)
+	addCounts(s, nodePoliciesGauge, states.NodePolicies, api.NodePolicies...)
+	addCounts(s, nodeLinksGauge, fleet.Nodes, "connected", "disconnected")
+	addCounts(s, disksGauge, fleet.Disks, "in_service", "missing", "graceful_remove", "expunged")
+	addCounts(s, placementsGauge, fleet.Placements, api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving)
+	addCounts(s, placementHealth, fleet.PlacementHealth, api.Healthy, api.HealthStarting, api.HealthStopped, api.Unhealthy, api.HealthUnknown)
+	addCounts(s, rolloutsGauge, fleet.RolloutTotals, api.RolloutProgressing, api.RolloutStalled, api.RolloutPaused, api.RolloutHalted)
+	addCounts(s, bootersGauge, fleet.Booters, "running", "silent", "stopped")
+	for _, kind := range api.AttentionKinds {
+		s.Add(attentionGauge, float64(fleet.AttentionTotals[string(kind)]), string(kind), string(kind.Severity()))
+	}
+	for use, amount := range map[string]module.Capacity{"total": fleet.Capacity.Total, "reserved": fleet.Capacity.Reserved, "allocated": fleet.Capacity.Allocated} {
+		s.Add(cpuCapacity, float64(amount.CPUMillis)/1000, use)
+		s.Add(memoryCapacity, float64(amount.MemoryMiB)*(1<<20), use)
+		s.Add(poolCapacity, float64(amount.DiskMiB)*(1<<20), use)
+	}
+	s.Add(modulesGauge, float64(len(fleet.Modules)))
+	for _, name := range exportedModules(fleet.Modules) {
+		m := fleet.Modules[name]
+		s.Add(moduleHealthy, float64(m.Healthy), name)
+		s.Add(moduleDesired, float64(m.Desired), name)
+		s.Add(moduleMinimum, float64(m.Minimum), name)
+	}
+	s.Add(budgetLimit, float64(budget.Limit))
+	s.Add(budgetUnavailable, float64(len(budget.Unavailable)))
+	s.AddBool(plannerEnabled, fleet.AttentionTotals[string(api.AttentionPlanningStopped)] == 0)
+}
+
+// addCounts adds a sample for each state in counts, and a zero for each of the other
+// states, so that a series does not vanish with its last object.
+func addCounts[S ~string](s metrics.Scrape, f metrics.Family, counts map[string]int, states ...S) {
+	for state, n := range counts {
+		s.Add(f, float64(n), state)
+	}
+	for _, state := range states {
+		if _, counted := counts[string(state)]; !counted {
+			s.Add(f, 0, string(state))
+		}
+	}
+}
+
+// exportedModules returns up to maxModuleSeries names. Modules below their minimum come
+// first, so that the limit cannot silence an alert.
+func exportedModules(all map[string]api.ModuleStatus) []string {
+	rank := func(name string) int {
+		if m := all[name]; m.Healthy < m.Minimum {
+			return 0
+		}
+		return 1
+	}
+	names := slices.SortedFunc(maps.Keys(all), func(a, b string) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(a, b)) })
+	return names[:min(len(names), maxModuleSeries)]
+}

@@ -1,0 +1,30 @@
+package status
+
+import "muster.internal/api"
+
+// StateCounts counts the records of each lifecycle by state. The maps omit counts of zero.
+type StateCounts struct {
+	Registrations, BootRecords map[string]int
+	NodeStates, NodePolicies   map[string]int // without decommissioned nodes
+}
+
+// CountStates counts the records of all servers.
+func (s *Snapshot) CountStates() StateCounts {
+	c := StateCounts{counts{}, counts{}, counts{}, counts{}}
+	for _, e := range s.entries() {
+		if e.Registration != "" {
+			c.Registrations[string(e.Registration)]++
+		}
+		for i := range e.Boots {
+			c.BootRecords[string(e.Boots[i].State)]++
+		}
+		if e.NodeID != "" && e.NodeState != api.NodeDecommissioned {
+			c.NodeStates[string(e.NodeState)]++
+			c.NodePolicies[string(e.NodePolicy)]++
+		}
+	}
+	return c
+}
+
+// Budget returns the disruption budget and its use.
+func (s *Snapshot) Budget() api.BudgetStatus { return s.facts.Budget }

@@ -1,0 +1,202 @@
+# Prometheus alert rules for muster. They expect the jobs musterd and muster-booter; see
+# docs/how-to/monitor-muster.md. Every replica of musterd reports the same fleet, so the
+# rules in muster-fleet drop the label instance.
+groups:
+  - name: muster-control-plane
+    rules:
+      - alert: MusterdDown
+        expr: up{job="musterd"} == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Prometheus cannot scrape musterd on {{ $labels.instance }}.
+          description: Nodes keep running, but this replica cannot manage them. Check the musterd service, and that the scrape's API key has not expired.
+
+      - alert: MusterDatabaseUnavailable
+        expr: muster_database_up == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: musterd on {{ $labels.instance }} cannot use its database.
+          description: Check the database and the free space of the state directory. The musterd log has the cause.
+
+      - alert: MusterDatabaseWritesFailing
+        expr: increase(muster_database_commit_failures_total[10m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Database writes keep failing on {{ $labels.instance }}.
+          description: Search the musterd log for "database operation failed".
+
+      - alert: MusterFleetStatusUnavailable
+        expr: muster_fleet_status_up == 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: musterd on {{ $labels.instance }} cannot read the fleet's status.
+          description: Alerts about the fleet cannot fire from this replica. The musterd log has the cause.
+
+      - alert: MusterAPIErrors
+        expr: >-
+          sum without (route, code) (rate(muster_api_requests_total{code=~"5.."}[5m]))
+          / sum without (route, code) (rate(muster_api_requests_total[5m])) > 0.05
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the API requests on {{ $labels.instance }} fail.'
+          description: The dashboard shows the failing routes, and the musterd log has the cause.
+
+      - alert: MusterPlannerFailing
+        expr: increase(muster_planner_failures_total[5m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Planning keeps failing on {{ $labels.instance }} ({{ $labels.reason }}).
+          description: Rollouts, drains and replacements make no progress. Run "muster plan" and check the musterd log.
+
+      - alert: MusterCertificateExpiring
+        expr: muster_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days.
+          description: For the site certificate, renew the files of --tls-cert and --tls-key. musterd renews its server certificate itself, if it can write to its state directory.
+
+  - name: muster-fleet
+    rules:
+      - alert: MusterModuleBelowMinimum
+        expr: >-
+          max without (instance) (muster_module_healthy_placements)
+          < max without (instance) (muster_module_minimum_placements)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Module {{ $labels.module }} has fewer healthy placements than its minimum.
+          description: Run "muster placement ls" to see which are unhealthy, and why.
+
+      - alert: MusterStorageAtRisk
+        expr: max without (instance, severity) (muster_attention_items{kind=~"pool_unhealthy|disk_missing"}) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A pool is degraded or a disk is missing ({{ $labels.kind }}: {{ $value }}).'
+          description: Run "muster status" to see the nodes.
+
+      - alert: MusterNodesDisconnected
+        expr: max without (instance) (muster_node_links{state="disconnected"}) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Disconnected nodes: {{ $value }}.'
+          description: They receive no changes, and their health is unknown. Run "muster status".
+
+      - alert: MusterRolloutBlocked
+        expr: max without (instance) (muster_rollouts{state=~"halted|stalled"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A rollout is {{ $labels.state }}.
+          description: Run "muster rollout ls" to see the reason.
+
+      - alert: MusterRolloutRolledBack
+        expr: sum without (instance) (increase(muster_transitions_total{object="rollout",event="rollout_rolled_back"}[30m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A rollout was rolled back in the last 30 minutes.
+          description: Run "muster rollout ls --all" to see the reason.
+
+      - alert: MusterFleetNeedsAttention
+        expr: max without (instance, severity) (muster_attention_items{kind=~"placement_unhealthy|apply_failed|delivery_failed|setup_failed|conflict|plan_refused|booter_down"}) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The fleet needs attention ({{ $labels.kind }}: {{ $value }}).'
+          description: Run "muster status".
+
+      - alert: MusterDisruptionBudgetExhausted
+        expr: >-
+          max without (instance) (muster_budget_unavailable_nodes)
+          >= (max without (instance) (muster_budget_limit_nodes) > 0)
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: The disruption budget has been used up for six hours.
+          description: No further node can be drained or rebooted. Run "muster budget show" to see the nodes that use it.
+
+      - alert: MusterPlanningStopped
+        expr: max without (instance) (muster_planner_enabled) == 0
+        for: 4h
+        labels:
+          severity: warning
+        annotations:
+          summary: Planning has been stopped for four hours.
+          description: Lost placements are not replaced. Run "muster blueprint target" to see who stopped it, and "muster blueprint enable" to resume.
+
+  - name: muster-booter
+    rules:
+      - alert: MusterBooterDown
+        expr: up{job="muster-booter"} == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Prometheus cannot scrape the booter on {{ $labels.instance }}.
+          description: Machines on its network may be unable to boot. Check the muster-booter service.
+
+      - alert: MusterBooterFeedStale
+        expr: muster_booter_feed_age_seconds > 120
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The booter on {{ $labels.instance }} has lost contact with the control plane.
+          description: It serves known machines from memory, and misses every change. Check its log and its API keys.
+
+      - alert: MusterBooterImageDownloadFailing
+        expr: muster_booter_failed_images > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The booter on {{ $labels.instance }} cannot download an image.
+          description: Run "muster booter ls" to see the error.
+
+      - alert: MusterBooterCannotServe
+        expr: increase(muster_booter_ignored_requests_total{reason=~"no_image|not_staged|no_variant|no_address|no_network|loader_missing"}[10m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The booter on {{ $labels.instance }} cannot serve an admitted machine ({{ $labels.reason }}).
+          description: Find the MAC address in the booter's log, and run "muster boot explain MAC".
+
+      - alert: MusterBootLoop
+        expr: increase(muster_booter_boot_loops_total[30m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A machine is in a boot loop at the booter on {{ $labels.instance }}.
+          description: Run "muster status" to see which.
+
+      - alert: MusterConflictingDHCPServer
+        expr: muster_booter_conflicting_dhcp_servers > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Another DHCP server answers on the network of the booter on {{ $labels.instance }}.
+          description: Machines that accept its offer do not boot from muster. Run "muster booter ls" to see its address.
