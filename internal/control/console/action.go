@@ -146,7 +146,7 @@ func (d *dialog) check(a *action) {
 	}
 	for _, i := range d.Impacts {
 		if i.AbandonsData {
-			d.namedConfirmation("abandon-"+i.Module, "name of the module whose data you abandon", i.Module)
+			d.namedConfirmation("abandon-"+i.Module, "module's name", i.Module)
 		}
 	}
 	if d.Destructive || len(d.Impacts) > 0 {

@@ -150,7 +150,7 @@ var blueprintActions = []*action{{
 		}
 		d.Title, d.Subject, d.Submit, d.Wide = "Roll the fleet back to", fmt.Sprint("blueprint ", b.Number), "Roll back", true
 		d.Text = "For emergencies. All placements change at once, outside the disruption budget, and deleted data is not restored. To roll back one module safely, undo its rollout instead."
-		d.Details = []component{newCard(fmt.Sprint("Differences from the target, blueprint ", target.Number), blueprintDiff(changes))}
+		d.Preview = []component{newCard(fmt.Sprint("Differences from the target, blueprint ", target.Number), blueprintDiff(changes))}
 		d.Revision, d.Blocked = target.ID, restoreRefusal(b.BlueprintEntry, target)
 		reason := d.auditReason(true)
 		d.Command = command("blueprint", "set", fmt.Sprint(b.Number), reason.option())
@@ -179,7 +179,7 @@ var blueprintActions = []*action{{
 		if err != nil {
 			return err
 		}
-		plan.Stopped = ""
+		plan.Stopped, plan.Last = "", nil
 		d.Text, d.Preview = "The planner continues from the current target toward the desired module versions.", planSummary(plan)
 		d.Command, d.Done = command("blueprint", "enable"), "Resumed planning"
 		d.Run = func(ctx context.Context) error {

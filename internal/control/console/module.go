@@ -3,6 +3,7 @@ package console
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -10,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/shipped"
 	"muster.internal/internal/proto/yamlfmt"
 )
@@ -39,7 +41,7 @@ func modulesPage(r *request) (*page, error) {
 		if s, ok := fleet.Modules[v.Name]; ok {
 			healthy = progress(s.Healthy, s.Desired, moduleTone(s), fmt.Sprintf("%d of %d", s.Healthy, s.Desired))
 			if s.Healthy < s.Minimum {
-				healthy.Detail = fmt.Sprint("Below its minimum of ", s.Minimum)
+				healthy.Warning = fmt.Sprint("Below its minimum of ", s.Minimum)
 			}
 			updated, rollout = textf("%d of %d", s.Updated, s.Desired), badge(s.Rollout).linkedTo(href("/rollouts", v.Name))
 		}
@@ -284,9 +286,14 @@ func (d *dialog) moduleField(initial string) *module.Module {
 // a refusal to the request itself.
 func (d *dialog) previewModuleChange(w api.WhatIf) []api.Impact {
 	plan, err := d.request.api.Plan(d.request.ctx, w)
-	if err == nil {
-		d.Preview = append(d.Preview, planSummary(plan)...)
+	if err != nil {
+		return nil
 	}
+	if last := plan.Last; last != nil && w.AddModule != nil { // show the module's own blockers, even if they are not new
+		aboutOthers := func(l api.PlanLine) bool { return l.Module != w.AddModule.Name }
+		last.Report = api.PlanReport{Refused: explain.Lines(last.Report.Refused, aboutOthers), Waits: explain.Lines(last.Report.Waits, aboutOthers)}
+	}
+	d.Preview = append(d.Preview, planSummary(plan)...)
 	return plan.Impacts
 }
 
@@ -365,6 +372,9 @@ func buildSetDesired(r *request, d *dialog) error {
 	if err != nil {
 		return err
 	}
+	if !current.Desired {
+		d.Title, d.Submit, d.Text = "Restore module", "Restore module", "The planner places the module again."
+	}
 	d.Command, d.Revision = command("module", "set-desired", d.Subject, number), fmt.Sprint(current.Version, current.Desired)
 	if v.Desired {
 		d.Blocked = "This is already the desired version."
@@ -395,13 +405,12 @@ var moduleActions = []*action{{
 		if !found {
 			return api.Problemf(api.CodeNotFound, "no built-in module is named %.40q", name)
 		}
-		d.Fields[0].Help = source.What
 		m, err := module.ParseDraft(name, source.Text)
 		if err != nil {
 			return err
 		}
 		err = buildModuleAdd(r, d, &m, "--shipped", name)
-		d.Preview = append(d.Preview, code{Label: "Definition", Text: string(source.Text)})
+		d.Preview = slices.Concat([]component{paragraph(source.What)}, d.Preview, []component{code{Label: "Definition", Text: string(source.Text)}})
 		return err
 	},
 }, {

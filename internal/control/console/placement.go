@@ -218,6 +218,7 @@ func movesPage(r *request) (*page, error) {
 	}
 	t := newTable(r.emptyUnlessFiltered(empty{Title: "No moves", Text: "The planner moves a replica to another node when its own is drained or removed."}, "machine"),
 		"Placement", "Outcome", "Module", "From", "To", "Started", "Duration")
+	slices.SortStableFunc(moves.Items, func(a, b api.MoveRecord) int { return b.StartedAt.Compare(a.StartedAt) })
 	for _, m := range moves.Items {
 		end := cmp.Or(m.EndedAt, &r.now)
 		t.add(m.ID, placementLink(m.Placement, m.Name), badge(cmp.Or(m.Outcome, "moving")), moduleLink(m.Module),

@@ -12,11 +12,11 @@ import (
 )
 
 // maxPlanLines limits each kind of line in a plan, which can have one for every node.
-const maxPlanLines = 20
+const maxPlanLines = 12
 
 // planSummary describes the outcome of a what-if for a dialog. It omits what the plan
-// waits for on the way, which changes from one moment to the next, and the impacts, which
-// the dialog asks about.
+// waits for on the way, which changes from one moment to the next, the blockers that the
+// last real plan already had, and the impacts, which the dialog asks about.
 func planSummary(p api.PlanPreview) []component {
 	var summary []component
 	if p.Stopped != "" {
@@ -28,6 +28,9 @@ func planSummary(p api.PlanPreview) []component {
 	}
 	if p.Final != nil {
 		final = *p.Final
+	}
+	if p.Last != nil {
+		final.Refused, final.Waits = explain.LinesExcept(final.Refused, p.Last.Report.Refused), explain.LinesExcept(final.Waits, p.Last.Report.Waits)
 	}
 	if len(final.Refused) > 0 {
 		summary = append(summary, notice{Tone: danger, Title: "The planner would refuse these steps", Items: planSentences(final.Refused)})
@@ -127,17 +130,10 @@ func planPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	status := properties{{"Planning", value{Text: "Enabled", Badge: good}}, {"Target", text("None yet")}}
-	if !target.Planning {
-		status[0].Value = badge("paused")
-	}
-	if target.Number > 0 {
-		status[1].Value = blueprintLink(target.Number)
-	}
-	if last := plan.Last; last != nil {
-		status = append(status, property{"Last run", at(last.At).withDetail(api.Count(len(last.Report.Done), "change"))})
+	p.add(plannerTiles(r, target, plan.Last))
+	if plan.Last != nil && target.Planning {
 		// The preview cannot see every cause, such as a blueprint that could not be stored.
-		plan.Report.Refused = append(plan.Report.Refused, explain.LinesExcept(last.Report.Refused, plan.Report.Refused)...)
+		plan.Report.Refused = append(plan.Report.Refused, explain.LinesExcept(plan.Last.Report.Refused, plan.Report.Refused)...)
 	}
 	if len(plan.DeliveryFailures) > 0 {
 		t := newTable(empty{}, "Node", "Generation", "Error", "Attempts", "Next attempt")
@@ -147,7 +143,23 @@ func planPage(r *request) (*page, error) {
 		}
 		p.add(newCard("Declarations that could not be delivered", t))
 	}
-	return p.add(planSteps(plan)...).add(newCard("Planner", status)), nil
+	return p.add(planSteps(plan)...), nil
+}
+
+func plannerTiles(r *request, t api.BlueprintTarget, last *api.PlanRun) tiles {
+	planning := tile{Label: "Planning", Figure: "Enabled", Detail: "The planner reacts to every change"}
+	if !t.Planning {
+		planning.Figure, planning.Detail, planning.Tone = "Paused", "The target is still applied", warning
+	}
+	target := tile{Label: "Target", Figure: "None", Detail: "Add a module to create the first blueprint"}
+	if t.Number > 0 {
+		target.Figure, target.Href, target.Detail = blueprintLink(t.Number).Text, blueprintHref(t.Number), "The fleet's desired state"
+	}
+	run := tile{Label: "Last run", Figure: "None"}
+	if last != nil {
+		run.Figure, run.Detail = sentenceCase(relativeTime(last.At, r.now)), api.Count(len(last.Report.Done), "change")
+	}
+	return tiles{planning, target, run}
 }
 
 // planSteps shows each step of a plan in full.
@@ -164,13 +176,15 @@ func planSteps(p api.PlanPreview) (cards []component) {
 		return c
 	}
 	cards = append(cards, stepCard("Next step", "", items, p.Diff))
+	previous := p.Report
 	for i, s := range p.LaterSteps {
-		cards = append(cards, stepCard(fmt.Sprint("Step ", i+2), "After agents have applied the previous step", reportItems(api.PlanReport{Done: s.Report.Done, Refused: s.Report.Refused}, "Changes"), s.Diff))
+		items := reportItems(api.PlanReport{Done: s.Report.Done, Refused: explain.LinesExcept(s.Report.Refused, previous.Refused)}, "Changes")
+		cards, previous = append(cards, stepCard(fmt.Sprint("Step ", i+2), "After agents have applied the previous step", items, s.Diff)), s.Report
 	}
 	if p.Final == nil {
 		return append(cards, paragraph("More steps follow."))
 	}
-	if items := reportItems(api.PlanReport{Refused: p.Final.Refused, Waits: p.Final.Waits, Notes: p.Final.Notes}, ""); len(items) > 0 && len(p.LaterSteps) > 0 {
+	if items := reportItems(api.PlanReport{Refused: p.Final.Refused, Waits: p.Final.Waits, Notes: explain.LinesExcept(p.Final.Notes, p.Report.Notes)}, ""); len(items) > 0 && len(p.LaterSteps) > 0 {
 		cards = append(cards, newCard("Afterwards", items))
 	}
 	return cards
@@ -252,7 +266,8 @@ var planActions = []*action{{
 			if w.AddModule != nil {
 				arg = w.AddModule.Name
 			}
-			d.Title, d.Subject = "What if: "+kind.label, arg
+			d.Title, d.Subject = kind.label+":", arg
+			d.Result = []component{paragraph("This is a preview. Nothing was changed.")}
 			for _, i := range plan.Impacts {
 				d.Result = append(d.Result, notice{Tone: danger, Text: sentence(i.String())})
 			}

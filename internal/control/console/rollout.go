@@ -27,7 +27,11 @@ func rolloutName(o api.Rollout) string {
 	if o.Kind == api.RolloutModule {
 		return o.Module + ": " + explain.RolloutChange(o)
 	}
-	return api.Count(o.Total, "node") + ": " + explain.RolloutChange(o)
+	name := "Reboot of " + api.Count(o.Total, "node")
+	if o.Image.Name != "" || o.RollbackOf != "" {
+		name += ": " + explain.RolloutChange(o)
+	}
+	return name
 }
 
 func rolloutState(o api.Rollout) value {
@@ -210,6 +214,10 @@ func rebootTable(r *request, nodes []api.RolloutNode) *table {
 		}
 		t.add(n.ID, nodeLink(n.ID, n.Title), stageBadge(n.Step, n.Reason), at(n.StepAt),
 			link(n.Image.Name, href("/images", n.Image.Name)), link(n.Previous.Name, href("/images", n.Previous.Name)))
+	}
+	if !slices.ContainsFunc(nodes, func(n api.RolloutNode) bool { return n.Image.Name != "" }) {
+		t.removeColumn("Image")
+		t.removeColumn("Previous image")
 	}
 	return t
 }
