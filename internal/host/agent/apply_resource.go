@@ -2,6 +2,7 @@ package agent
 
 import (
 	"fmt"
+	"maps"
 	"strings"
 	"time"
 
@@ -128,7 +129,7 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 // applyOwned applies a resource that is already in the agent's ledger of owned
 // resources.
 func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
-	if o.Pending && current != nil && o.Origin == resource.OriginCreated && r.Kind() != resource.KindService && !current.Satisfies(o.Applied) && !current.Satisfies(want) {
+	if o.Pending && current != nil && o.Origin == resource.OriginCreated && r.Kind() != resource.KindService && !wasCreatedAs(o.Ref, current, o.Applied) && !wasCreatedAs(o.Ref, current, want) {
 		// The agent recorded that it was about to create this resource, but something
 		// else created it first.
 		line := a.unmanagedLine(r, current, want)
@@ -152,6 +153,16 @@ func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, wa
 		return a.applyUnchanged(r, o, want)
 	}
 	return a.applyChange(r, o, current, want)
+}
+
+// wasCreatedAs reports whether an attempt to create a resource with the intended state
+// can have left the current one. A container may have exited right after its start.
+func wasCreatedAs(ref resource.Ref, current, intended resource.State) bool {
+	if ref.Kind() == resource.KindContainer {
+		intended = maps.Clone(intended)
+		delete(intended, resource.FieldRunning)
+	}
+	return current.Satisfies(intended)
 }
 
 // applyConflict handles an adopted resource that differs from its declaration. The

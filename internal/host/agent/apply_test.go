@@ -450,6 +450,24 @@ func TestContainerUnreadableUntilRuntimeInstalled(t *testing.T) {
 	expect(t, apply(t, m, l, `{"resources":[{"container":{"name":"other","image":"i"}}]}`, local), resource.OutcomeKept, "kept container:other")
 }
 
+// A container that exits at its first start is still the agent's to repair or remove.
+func TestContainerThatNeverRanStaysManaged(t *testing.T) {
+	const text = `{"resources":[{"container":{"name":"web","image":"i:1"}}]}`
+	for next, want := range map[string]string{
+		text:                                   "changed container:web created",
+		strings.Replace(text, "i:1", "i:2", 1): "changed container:web created",
+		`{"resources":[]}`:                     "changed container:web removed",
+	} {
+		m := newFake()
+		l := newLedger(m.powerSupply)
+		m.broken["container:web"] = "exited right after starting"
+		expect(t, apply(t, m, l, text), resource.OutcomeFailed, "failed container:web")
+		m.resources["container:web"] = parseDeclaration(t, text).Resources[0].Container.State(false)
+		delete(m.broken, "container:web")
+		expect(t, apply(t, m, l, next), resource.OutcomeChanged, want)
+	}
+}
+
 // The agent never stops or restarts its own service, whatever the declaration or the
 // ledger contains.
 func TestAgentServiceIsNeverManaged(t *testing.T) {
