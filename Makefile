@@ -9,13 +9,12 @@ export MUSTER_THOROUGH := 1
 VERSION ?= $(shell scripts/version)
 FLAGS   := -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 DIR     ?= muster-dev
-N       ?= 4
 SOAK    ?= 1m
 
 .PHONY: run build check race test test-full firmware soak sim lab generate packages package bench bench-host bench-control bench-plan sizes
 
-run: build ## start a control plane, a booter and N simulated machines; no root needed (DEV=--auto)
-	bin/muster dev --machines $(N) --dir $(DIR) $(DEV)
+run: build ## start a simulated demo fleet, or N new machines; no root needed (N=12 DEV=--auto DIR=big)
+	bin/muster dev $(if $(N),--machines $(N),--demo) --dir $(DIR) $(DEV)
 
 build: ## build the four static programs into bin/
 	go build $(FLAGS) -o bin/ ./cmd/...

@@ -29,16 +29,23 @@ another shell, run:
   muster registration ls
   muster registration approve-setup SIM00001
 
-Simulated nodes apply their declarations, and placements become healthy immediately,
-so you can try modules, plans and removals. To try disk adoption, keep a disk out of
-the pool with approve-setup --exclude.
+With --demo, the fleet is already in use: three racks with 18 nodes, four modules,
+three machines that await approval, and one unhealthy replica to diagnose.
 
-State is stored in DIR and restored on the next run. Delete DIR to start over. For
-demonstrations, --auto approves every setup automatically.`,
+Simulated nodes apply their declarations, and placements become healthy immediately,
+so you can try modules, plans and removals. To make a module version fail, set the path
+of its health check to /missing. To try disk adoption, keep a disk out of the pool with
+approve-setup --exclude.
+
+State is stored in DIR and restored on the next run. Delete DIR to start over.`,
 		Example: `  muster dev
+  muster dev --demo
   muster dev --machines 30 --dir ./big --auto`,
 		Args: exactArgs(),
 		RunE: func(c *cobra.Command, _ []string) error {
+			if cfg.Demo && c.Flags().Changed("machines") {
+				return usagef("--demo has its own machines; omit --machines")
+			}
 			return a.runDev(c, cfg, verbose)
 		},
 	}
@@ -46,6 +53,7 @@ demonstrations, --auto approves every setup automatically.`,
 	numberVar(f, &cfg.Machines, "machines", 4, 0, 4000, "number of simulated machines, at most 4000")
 	f.StringVar(&cfg.API, "api", "", "listen address of the control plane (default: the previous one, initially 127.0.0.1:8443)")
 	f.StringVar(&cfg.Dir, "dir", "muster-dev", "state directory")
+	f.BoolVar(&cfg.Demo, "demo", false, "start with racks of nodes, running modules and a problem to diagnose")
 	f.BoolVar(&cfg.Auto, "auto", false, "approve every setup automatically")
 	f.Float64Var(&cfg.Speed, "speed", 1, "speed up simulated firmware delays by this factor")
 	f.BoolVarP(&verbose, "verbose", "v", false, "enable debug logging for the control plane and booter")
@@ -74,6 +82,8 @@ func (a *app) runDev(c *cobra.Command, cfg dev.Config, verbose bool) error {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		return &hintError{err: err, hint: "the address is in use: stop the other control plane, or choose another address with --api"}
+	case errors.Is(err, dev.ErrOtherFleet):
+		return &hintError{err: err, hint: "use --demo only if the directory was created with it; to start over, delete the directory or choose another with --dir"}
 	case err != nil:
 		return &hintError{err: err, hint: "see the log: " + logFile.Name()}
 	}
@@ -91,7 +101,11 @@ func (a *app) runDev(c *cobra.Command, cfg dev.Config, verbose bool) error {
 	screen.Footer = fmt.Sprintf("console: %s\nin another shell: . %s, then muster status; Ctrl-C stops", signInURL, filepath.Join(cfg.Dir, "dev.env"))
 	err = d.Run(c.Context())
 	if err == nil && c.Context().Err() != nil {
-		fmt.Fprintf(a.stderr, "stopped; state is saved in %s; to resume: muster dev --dir %s\n", cfg.Dir, cfg.Dir)
+		fleet := fmt.Sprint("--machines ", cfg.Machines)
+		if cfg.Demo {
+			fleet = "--demo"
+		}
+		fmt.Fprintf(a.stderr, "stopped; state is saved in %s; to resume: muster dev %s --dir %[1]s\n", cfg.Dir, fleet)
 		return nil
 	}
 	return err

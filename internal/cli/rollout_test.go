@@ -14,11 +14,19 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// newWebFleet returns a fleet of three nodes. A health check fails if its path is
-// /missing, and every check fails while down is set.
+// newWebNodes returns a fleet of the three nodes web1 to web3.
+func newWebNodes(t *testing.T, options ...func(*dev.Config)) *testFleet {
+	f := newTestFleet(t, 3, options...)
+	for _, n := range []string{"1", "2", "3"} {
+		f.addNode("SIM0000"+n, "web"+n)
+	}
+	return f
+}
+
+// newWebFleet is like newWebNodes, but every health check fails while down is set.
 func newWebFleet(t *testing.T) (f *testFleet, down *atomic.Bool) {
 	down = new(atomic.Bool)
-	f = newTestFleet(t, 3, func(cfg *dev.Config) {
+	f = newWebNodes(t, func(cfg *dev.Config) {
 		cfg.Probe = func(target agent.Target) agent.Probe {
 			if target.Path == "/missing" || down.Load() {
 				return agent.Probe{Reason: "status 404"}
@@ -26,9 +34,6 @@ func newWebFleet(t *testing.T) (f *testFleet, down *atomic.Bool) {
 			return agent.Probe{Healthy: true, CaughtUp: true}
 		}
 	})
-	for _, n := range []string{"1", "2", "3"} {
-		f.addNode("SIM0000"+n, "web"+n)
-	}
 	return f, down
 }
 
@@ -41,27 +46,19 @@ func TestRollOutHowTo(t *testing.T) {
 		t.Fatal(err)
 	}
 	page := testbed.Page{Text: string(text)}
-	f, _ := newWebFleet(t)
+	f := newWebNodes(t)
 	// The edits that the prose asks for before each "module add", with shorter times.
 	edits := [][]string{{"30s", "0s"}, {"30s", "2s", "1.26", "1.27"}, {"30s", "0s", "5m", "2s", "path: /}", "path: /missing}"}}
-	spaces := regexp.MustCompile(` +`)
-	for _, step := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
-		command, output, _ := strings.Cut(step, "\n")
+	for _, step := range consoleSteps(page) {
+		command := step.command
 		if strings.HasPrefix(command, "module add") {
 			file := f.writeFile("web.yaml", strings.NewReplacer(edits[0]...).Replace(page.Blocks("yaml")[0]))
 			command, edits = strings.Replace(command, "web.yaml", file, 1), edits[1:]
 		}
-		code, patterns := exitOK, []string{}
-		if strings.Contains(output, "muster: error:") {
-			code = exitFailed
-		}
-		for _, line := range strings.Split(strings.TrimSpace(output), "\n") {
-			patterns = append(patterns, "(?m)^"+spaces.ReplaceAllString(strings.ReplaceAll(regexp.QuoteMeta(line), `\.\.\.`, ".*"), " +")+" *$")
-		}
 		if command == "rollout ls" {
 			f.eventually(command, "version 1 to 2") // a reader is slower than the planner
 		}
-		f.expect(code, "", command, patterns...)
+		f.expect(step.code, "", command, step.patterns...)
 	}
 	if len(edits) > 0 {
 		t.Errorf("the guide no longer adds the versions %q", edits)

@@ -23,14 +23,14 @@ func Hardware(n int) *Machine {
 	}
 	switch n % 4 {
 	case 0: // one small disk
-		m.addDisks(1, 480e9, true)
+		m.AddDisks(1, 480e9, true)
 	case 1: // two SSDs
-		m.addDisks(2, 960e9, true)
+		m.AddDisks(2, 960e9, true)
 	case 2: // four hard disks and an SSD for the log
-		m.addDisks(4, 4e12, false)
-		m.addDisks(1, 240e9, true)
+		m.AddDisks(4, 4e12, false)
+		m.AddDisks(1, 240e9, true)
 	case 3: // two SSDs, with an old file system on the second
-		m.addDisks(2, 960e9, true)
+		m.AddDisks(2, 960e9, true)
 		m.Disks[1].Contents = []api.Content{{Kind: "ext4", Name: "old-root"}}
 	}
 	return m
@@ -40,8 +40,8 @@ func macAddress(nic, n int) string {
 	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", 0x77+nic, n>>8&0xff, n&0xff)
 }
 
-// addDisks adds count identical disks to the machine.
-func (m *Machine) addDisks(count int, bytes float64, ssd bool) {
+// AddDisks adds count identical disks to the machine.
+func (m *Machine) AddDisks(count int, bytes int64, ssd bool) {
 	for range count {
 		i := len(m.Disks)
 		model := "Spinner 7200"
@@ -51,7 +51,7 @@ func (m *Machine) addDisks(count int, bytes float64, ssd bool) {
 		m.Disks = append(m.Disks, api.Disk{
 			Path: fmt.Sprintf("/dev/sd%c", 'a'+i), Vendor: "SIMDISK", Model: model,
 			Serial: fmt.Sprintf("%s-%d", m.Serial, i+1), WWN: fmt.Sprintf("0x5000c500%s%04x", m.UUID[9:13], i+1),
-			Size: int64(bytes), Transport: "SCSI", SSD: ssd,
+			Size: bytes, Transport: "SCSI", SSD: ssd,
 		})
 	}
 }

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"slices"
@@ -23,7 +24,8 @@ type Machine struct {
 	Manufacturer string       `json:"manufacturer"`
 	Product      string       `json:"product"`
 	MemoryMiB    int64        `json:"memory_mib"`
-	MACs         []string     `json:"macs"` // the first is the admin NIC
+	CPUs         int64        `json:"cpus,omitempty"` // logical CPUs; the default is 8
+	MACs         []string     `json:"macs"`           // the first is the admin NIC
 	Disks        []api.Disk   `json:"disks"`
 	Pools        []Pool       `json:"pools,omitempty"`
 	// Drift is the error of the hardware clock at power-on.
@@ -129,7 +131,7 @@ func (m *Machine) inventoryFacts() inventory.Facts {
 	disks, _ := m.Survey()
 	return inventory.Facts{
 		UUID: m.EffectiveUUID(), Hostname: m.Hostname, Manufacturer: m.Manufacturer, Product: m.Product, Serial: m.Serial,
-		MemoryMiB: m.MemoryMiB, CPUs: 8, MACs: m.MACs, AdminMAC: m.MACs[0], Disks: disks,
+		MemoryMiB: m.MemoryMiB, CPUs: cmp.Or(m.CPUs, 8), MACs: m.MACs, AdminMAC: m.MACs[0], Disks: disks,
 		PublicKey: m.PublicKey(), Firmware: string(m.Firmware),
 	}
 }

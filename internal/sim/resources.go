@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -24,6 +25,8 @@ type FakeResources struct {
 	// Mount, if set, mounts a disk or returns why it cannot. It is also called for a
 	// mounted disk, which may have been pulled.
 	Mount func(*resource.DataDisk) error
+	// Start, if set, returns why a container exits right after its start, or nil.
+	Start func(*resource.Container) error
 	// Clock is the machine's clock.
 	Clock func() time.Time
 
@@ -168,6 +171,15 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 	want, err := q.DesiredState(nil)
 	if err != nil {
 		return err
+	}
+	if r.Container != nil && g.Start != nil {
+		if err := g.Start(r.Container); err != nil {
+			if old := g.Entries[r.Ref()]; old.State != nil && !old.Running() {
+				return err // a failed replacement leaves the stopped container in place
+			}
+			want[resource.FieldRunning] = "no"
+			return errors.Join(err, g.applyEffect(r.Ref(), Entry{want, &q}))
+		}
 	}
 	return g.applyEffect(r.Ref(), Entry{want, &q})
 }

@@ -30,7 +30,7 @@ func (d *Dev) watchAudit(ctx context.Context) {
 	attempts := map[string]int{}
 	for ctx.Err() == nil {
 		if d.cfg.Auto {
-			d.approveAll(ctx, f, attempts)
+			d.approveSetups(ctx, f, attempts, func(string) bool { return true })
 		}
 		filter.Wait = 25 * time.Second
 		es, err := api.All(ctx, f.Audit, filter)
@@ -104,18 +104,18 @@ func DescribeAudit(e api.AuditEntry, names map[string]string) (name, text string
 // an operator.
 const maxApprovals = 3
 
-// approveAll approves each pending setup as an operator would: it fetches the plan and
-// confirms the serial number.
-func (d *Dev) approveAll(ctx context.Context, f api.Fleet, attempts map[string]int) {
+// approveSetups approves the pending setups of the selected machines as an operator
+// would: it fetches the plan and confirms the serial number.
+func (d *Dev) approveSetups(ctx context.Context, f api.Fleet, attempts map[string]int, selected func(name string) bool) {
 	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{State: api.AwaitingSetup})
 	if err != nil {
 		return
 	}
 	for _, r := range rs {
-		if r.SurveyedAt == nil || attempts[r.ServerUUID] >= maxApprovals {
+		name := d.names[r.ServerUUID]
+		if r.SurveyedAt == nil || attempts[r.ServerUUID] >= maxApprovals || !selected(name) {
 			continue
 		}
-		name := d.names[r.ServerUUID]
 		req := api.SetupRequest{Hostname: name}
 		p, err := f.PlanSetup(ctx, r.ServerUUID, req)
 		if err == nil {

@@ -32,6 +32,10 @@ type Config struct {
 	Dir      string // directory that holds all state
 	Auto     bool   // approve every setup automatically
 	Linked   bool   // nodes also stay connected to the control plane and apply their declarations
+	// Demo runs three racks of machines. The first Run puts most of them in service,
+	// rolls out modules and creates one problem; see WaitForDemo. Demo implies Linked, and
+	// replaces Machines and Hardware.
+	Demo bool
 	// Net is the admin network, a loopback prefix: .1 is the booter, .2 is the relay,
 	// and machine addresses start at .16. The default is 127.77.0.0/16.
 	Net netip.Prefix
@@ -53,7 +57,7 @@ type Config struct {
 	Intercept func(api.BooterService) api.BooterService
 	// Hardware creates machine n, counting from 1. The default is sim.Hardware.
 	Hardware func(n int) *sim.Machine
-	// Probe, if set, replaces the health probes of all nodes, which otherwise succeed.
+	// Probe, if set, replaces the health probes of all nodes.
 	Probe func(agent.Target) agent.Probe
 }
 
@@ -65,6 +69,7 @@ type Dev struct {
 	control  *control.Control
 	booter   *booter.Booter
 	machines []*machine
+	demo     *demo             // nil without Config.Demo
 	names    map[string]string // machine name by UUID or MAC address
 	env      string
 	password string // password of the first operator
@@ -95,6 +100,12 @@ func Open(ctx context.Context, cfg Config) (*Dev, error) {
 	if cfg.Hardware == nil {
 		cfg.Hardware = sim.Hardware
 	}
+	d := &Dev{names: map[string]string{}}
+	if cfg.Demo {
+		d.demo = &demo{dev: d, machines: demoMachines(), done: make(chan struct{})}
+		cfg.Linked, cfg.Machines = true, len(d.demo.machines)
+		cfg.Hardware = func(n int) *sim.Machine { return d.demo.machines[n-1].hw }
+	}
 	dir, err := filepath.Abs(cfg.Dir)
 	if err != nil {
 		return nil, err
@@ -105,14 +116,38 @@ func Open(ctx context.Context, cfg Config) (*Dev, error) {
 			return nil, err
 		}
 	}
-	d := &Dev{cfg: cfg, names: map[string]string{}}
+	d.cfg = cfg
 	if err := d.open(ctx); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
 	return d, nil
 }
 
+// ErrOtherFleet means that the state directory was created with other machines, as when
+// Config.Demo differs from the first run.
+var ErrOtherFleet = errors.New("holds a different fleet")
+
+func (d *Dev) machineFile(name string) string {
+	return filepath.Join(d.cfg.Dir, "machines", name+".json")
+}
+
+// checkSameFleet refuses to add the configured machines to a directory that has others,
+// whose serial numbers and addresses they may share.
+func (d *Dev) checkSameFleet() error {
+	stored, err := os.ReadDir(filepath.Join(d.cfg.Dir, "machines"))
+	if err != nil || len(stored) == 0 || d.cfg.Machines == 0 {
+		return err
+	}
+	if _, err = os.Stat(d.machineFile(d.cfg.Hardware(1).Name)); errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("%s %w", d.cfg.Dir, ErrOtherFleet)
+	}
+	return err
+}
+
 func (d *Dev) open(ctx context.Context) error {
+	if err := d.checkSameFleet(); err != nil {
+		return err
+	}
 	if err := d.openControl(ctx); err != nil {
 		return fmt.Errorf("control plane: %w", err)
 	}
@@ -125,12 +160,15 @@ func (d *Dev) open(ctx context.Context) error {
 	p := d.booter.Ports()
 	for n := 1; n <= d.cfg.Machines; n++ {
 		fresh := d.cfg.Hardware(n)
-		m, err := openMachine(filepath.Join(d.cfg.Dir, "machines", fresh.Name+".json"), fresh)
+		m, err := openMachine(d.machineFile(fresh.Name), fresh)
 		if err != nil {
 			return fmt.Errorf("machine %s: %w", fresh.Name, err)
 		}
 		name := m.hw.Name
 		m.log, m.emit, m.linked, m.probe = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked, d.cfg.Probe
+		if m.probe == nil {
+			m.probe = m.probeWorkload
+		}
 		m.wire = &wire{relay: d.hostAddr(2), circuit: name, speed: d.cfg.Speed, http: &http.Client{Timeout: time.Minute},
 			dhcp: netip.AddrPortFrom(d.hostAddr(1), uint16(p.DHCP)), tftp: netip.AddrPortFrom(d.hostAddr(1), uint16(p.TFTP)),
 			print: func(line string) { m.log.Debug("screen", "line", line) }}
@@ -350,6 +388,9 @@ func (d *Dev) Run(ctx context.Context) error {
 	})
 	work.Go(func() { d.watchAudit(ctx) })
 	work.Go(func() { d.renewEnv(ctx) })
+	if d.demo != nil {
+		work.Go(func() { d.demo.run(ctx) })
+	}
 	for i, m := range d.machines {
 		fleet.Go(func() {
 			// Stagger power-on, as a rack PDU does.

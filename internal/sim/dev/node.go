@@ -20,7 +20,7 @@ import (
 )
 
 // A linkedNode is a simulated node that applies declarations to sim.FakeResources using
-// the real agent logic. Its resources run and are healthy immediately.
+// the real agent logic. workload.go decides which of them run and are healthy.
 type linkedNode struct {
 	*sim.Session
 	transport *nodeTransport
@@ -46,6 +46,7 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	if m.node == nil {
 		m.node = &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0",
 			Firmware: "bios", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"}}
+		m.node.Resources.Start = m.startContainer
 		if m.hw.Firmware == sim.UEFI {
 			m.node.Profile.Firmware = "uefi"
 		}

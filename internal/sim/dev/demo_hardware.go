@@ -1,0 +1,53 @@
+package dev
+
+import (
+	"fmt"
+
+	"muster.internal/internal/sim"
+)
+
+const demoRacks = 3
+
+// A demoModel is the hardware that the demo fleet uses for one role.
+type demoModel struct {
+	role, product   string
+	cpus, memoryGiB int64
+	disks           int
+	diskBytes       int64
+	ssd             bool
+}
+
+// demoRack lists the machines that are in service in each rack, from the first slot.
+var demoRack = []demoModel{
+	{"compute", "Compute 1U Gen3", 64, 256, 2, 1920e9, true},
+	{"compute", "Compute 1U Gen3", 64, 256, 2, 1920e9, true},
+	{"compute", "Compute 1U Gen2", 32, 128, 2, 960e9, true},
+	{"cache", "Compact 1U", 16, 64, 1, 480e9, true},
+	{"storage", "Storage 2U Flash", 48, 192, 4, 7680e9, true},
+	{"storage", "Storage 2U Capacity", 32, 192, 8, 16e12, false},
+}
+
+// A demoMachine is a machine of the demo fleet. Its name is also its hostname.
+type demoMachine struct {
+	hw     *sim.Machine
+	labels map[string]string // nil for a machine that is left awaiting setup
+}
+
+// demoMachines returns the demo fleet. The last slot of each rack has a new machine.
+// These are the first three of sim.Hardware, which the documentation refers to, and the
+// third has old data on a disk.
+func demoMachines() (all []demoMachine) {
+	for rack := 1; rack <= demoRacks; rack++ {
+		name := func(slot int) string { return fmt.Sprintf("r%d-n%02d", rack, slot) }
+		for i, model := range demoRack {
+			hw := sim.Hardware(100*rack + i + 1)
+			hw.Name, hw.Product, hw.CPUs, hw.MemoryMiB, hw.Disks = name(i+1), model.product, model.cpus, model.memoryGiB<<10, nil
+			hw.AddDisks(model.disks, model.diskBytes, model.ssd)
+			all = append(all, demoMachine{hw, map[string]string{"rack": fmt.Sprint("r", rack), "role": model.role}})
+		}
+		hw := sim.Hardware(rack)
+		hw.Name = name(len(demoRack) + 1)
+		all = append(all, demoMachine{hw: hw})
+	}
+	return all
+}

@@ -1,0 +1,49 @@
+package dev
+
+import (
+	"fmt"
+	"strconv"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
+)
+
+// Simulated services and containers start at once and are healthy, with two exceptions
+// that let users try a failure.
+const (
+	// missingPath is the health check path for which every service returns 404.
+	missingPath = "/missing"
+	// memoryVariable is the environment variable that sets how much memory a container
+	// allocates when it starts. It exits if the machine has less.
+	memoryVariable = "MEMORY_MIB"
+)
+
+// startContainer returns why a container exits right after its start, or nil.
+func (m *machine) startContainer(c *resource.Container) error {
+	if want, err := strconv.ParseInt(c.Environment[memoryVariable], 10, 64); err == nil && want > m.hw.MemoryMiB {
+		return fmt.Errorf("container %s stopped (exit 1): cannot allocate %s=%d: the machine has %d MiB", c.Name, memoryVariable, want, m.hw.MemoryMiB)
+	}
+	return nil
+}
+
+// probeWorkload probes one placement, and words a failure as the real agent does.
+func (m *machine) probeWorkload(t agent.Target) agent.Probe {
+	checked, states := agent.Probe{Healthy: true, CaughtUp: true}, map[resource.Ref]agent.RunState{}
+	if t.Path == missingPath {
+		checked = agent.Probe{Reason: fmt.Sprintf("GET %s on port %d returned 404", t.Path, t.Port)}
+	}
+	for _, ref := range t.Running {
+		entry := m.node.Resources.Entries[ref]
+		if entry.Running() {
+			continue
+		}
+		problem := fmt.Sprintf("%s %s is not running", ref.Kind(), ref.Key())
+		if r := entry.From; r != nil && r.Container != nil {
+			if err := m.startContainer(r.Container); err != nil {
+				problem = err.Error()
+			}
+		}
+		checked, states[ref] = agent.Probe{Reason: fmt.Sprintf("connection refused on port %d", t.Port)}, agent.RunState{Problem: problem}
+	}
+	return t.Judge(checked, states)
+}
