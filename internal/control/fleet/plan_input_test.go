@@ -164,3 +164,20 @@ func TestFullFleetReadDoesNotStartPlanning(t *testing.T) {
 		}
 	})
 }
+
+// A request's time is taken before it waits for the database, so a node's first refresh
+// can be dated before the completion of its setup, which was committed first.
+func TestEarlyRefreshCountsAsInventory(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		setUpSite(t, s)
+		b, created := machineNo(0), startTime.Add(time.Minute)
+		announceAndSurvey(t, s, b, startTime)
+		k := completeSetup(t, s, b, created)
+		c := must[api.Caller](t)(s.Authenticate(t.Context(), created, k.APIKey, ""))
+		must[api.Registration](t)(s.Refresh(t.Context(), created.Add(-time.Millisecond), c, api.RefreshRequest{Epoch: 1, Sysinfo: b.sysinfo(), Version: "1"}))
+		state := must[planning.FleetState](t)(s.NewFleetReader().ReadAll(t.Context(), created))
+		if n := state.Nodes[0]; n.State != api.NodeInService || !n.HasInventory {
+			t.Errorf("node is %s, HasInventory = %v; want it in service with an inventory", n.State, n.HasInventory)
+		}
+	})
+}

@@ -256,7 +256,13 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	if len(q.Disks) > 0 {
 		r.Disks = q.Disks
 	}
-	r.RefreshedAt, r.LastSeen, r.AgentVersion = &t.Now, t.Now, q.Version
+	// Only a refresh since the node's creation counts as its inventory. This one follows
+	// it, but may have been dated before a wait for the database, or by a slower clock.
+	refreshedAt := t.Now
+	if refreshedAt.Before(m.Node.CreatedAt) {
+		refreshedAt = m.Node.CreatedAt
+	}
+	r.RefreshedAt, r.LastSeen, r.AgentVersion = &refreshedAt, t.Now, q.Version
 	if changed {
 		err = saveCompletedSetup(t, m, next, lifecycle.Refresh, nil, "")
 	} else {
