@@ -127,11 +127,14 @@ func (m *Machine) Sysinfo(version string) json.RawMessage {
 	return f.Sysinfo()
 }
 
+// LogicalCPUs returns CPUs, or its default.
+func (m *Machine) LogicalCPUs() int64 { return cmp.Or(m.CPUs, 8) }
+
 func (m *Machine) inventoryFacts() inventory.Facts {
 	disks, _ := m.Survey()
 	return inventory.Facts{
 		UUID: m.EffectiveUUID(), Hostname: m.Hostname, Manufacturer: m.Manufacturer, Product: m.Product, Serial: m.Serial,
-		MemoryMiB: m.MemoryMiB, CPUs: cmp.Or(m.CPUs, 8), MACs: m.MACs, AdminMAC: m.MACs[0], Disks: disks,
+		MemoryMiB: m.MemoryMiB, CPUs: m.LogicalCPUs(), MACs: m.MACs, AdminMAC: m.MACs[0], Disks: disks,
 		PublicKey: m.PublicKey(), Firmware: string(m.Firmware),
 	}
 }

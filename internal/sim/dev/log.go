@@ -182,8 +182,9 @@ func (r *journalReader) Follow(ctx context.Context, emit func(api.LogLine)) erro
 // simulateLoad returns a load that grows with the node's workloads, differs between nodes
 // and drifts over time.
 func (n *nodeTransport) simulateLoad() *api.Load {
-	const cpus, gigabyte = 8, 1e9
+	const gigabyte = 1e9
 	n.m.mu.Lock()
+	cpus := int(n.m.hw.LogicalCPUs())
 	memory, seed := n.m.hw.MemoryMiB<<20, float64(crc32.ChecksumIEEE([]byte(n.m.hw.EffectiveUUID()))%1000)/1000
 	n.m.mu.Unlock()
 	n.journal.mu.Lock()
@@ -191,7 +192,7 @@ func (n *nodeTransport) simulateLoad() *api.Load {
 	n.journal.mu.Unlock()
 	uptime := time.Since(n.bootedAt)
 	busy := func(swing float64) float64 { return base * (1 + swing*math.Sin(uptime.Minutes()+2*math.Pi*seed)) }
-	average := func(swing float64) float64 { return math.Round(100*cpus*busy(swing)) / 100 }
+	average := func(swing float64) float64 { return math.Round(100*float64(cpus)*busy(swing)) / 100 }
 	usage := func(share, total float64) api.Usage {
 		return api.Usage{UsedBytes: int64(share * total), TotalBytes: int64(total)}
 	}
