@@ -59,7 +59,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	l.monitor = newMonitor(l.boot, e.linuxMachine().DiskPresence)
 	defer l.monitor.run(ctx)()
 	defer func() { l.disconnect(); l.keyClient.Close() }()
-	l.logs, l.meter.Proc = logstream.NewServer(ctx, linux.LogSources), os.DirFS("/proc")
+	l.logs = logstream.NewServer(ctx, linux.LogSources)
 	defer l.logs.Close()
 	if next, err := credential.Load(nextFile(dir)); err == nil {
 		l.next = &next

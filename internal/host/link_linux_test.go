@@ -332,7 +332,7 @@ func TestLinkBusy(t *testing.T) {
 		t.Fatal(err)
 	}
 	l := &link{ctx: t.Context(), identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}}
-	l.logs, l.meter.Proc = logstream.NewServer(t.Context(), nil), os.DirFS("/proc")
+	l.logs = logstream.NewServer(t.Context(), nil)
 	l.sendKeepalives(time.Millisecond, 7)() // not connected yet
 	if err := l.connect(); err != nil {
 		t.Fatal(err)

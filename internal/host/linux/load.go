@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io/fs"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,9 +29,9 @@ const (
 // localFilesystems lists the types whose use is reported, besides that of the root.
 var localFilesystems = []string{"btrfs", "ext2", "ext3", "ext4", "f2fs", "vfat", "xfs", "zfs"}
 
-// A LoadMeter measures the machine's load. It is safe for concurrent use.
+// A LoadMeter measures the machine's load. The zero value is ready for concurrent use.
 type LoadMeter struct {
-	Proc fs.FS
+	proc fs.FS // nil means /proc
 
 	mu          sync.Mutex // held during a measurement
 	last        *api.Load
@@ -62,8 +63,12 @@ func (m *LoadMeter) Measure() *api.Load {
 
 // read parses the files that proc(5) describes.
 func (m *LoadMeter) read() *api.Load {
+	proc := m.proc
+	if proc == nil {
+		proc = os.DirFS("/proc")
+	}
 	text := func(name string) string {
-		b, _ := fs.ReadFile(m.Proc, name)
+		b, _ := fs.ReadFile(proc, name)
 		return string(b)
 	}
 	l := api.Load{Memory: parseMemory(text("meminfo")), Filesystems: filesystemUsage(text("self/mounts"), unix.Statfs)}

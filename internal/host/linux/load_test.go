@@ -18,7 +18,7 @@ func TestLoadMeter(t *testing.T) {
 		"meminfo": {Data: []byte("MemTotal:    4000 kB\nMemFree:  100 kB\nMemAvailable:   3000 kB\n")},
 		"stat":    {Data: []byte("cpu  10 0 10 70 10 0 0 0 5 0\ncpu0 1\ncpu1 1\nintr 5\n")},
 	}
-	m := &LoadMeter{Proc: proc}
+	m := &LoadMeter{proc: proc}
 	want := &api.Load{UptimeSeconds: 3600, Load1: 0.5, Load5: 1.25, Load15: 2, CPUs: 2, CPUPercent: 20, Memory: api.Usage{UsedBytes: 1000 << 10, TotalBytes: 4000 << 10}}
 	if diff := cmp.Diff(want, m.read()); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
