@@ -12,8 +12,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/credential"
-	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/state"
 )
 
