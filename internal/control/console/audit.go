@@ -79,7 +79,7 @@ func historyCard(r *request, subject, nodeID string) (card, error) {
 	}
 	c := card{Title: "History", More: link("Audit log", withQuery("/audit", "subject", subject)), Body: []component{list}}
 	if len(list) == 0 {
-		c.Body = []component{paragraph("Nothing has been recorded.")}
+		c.Body = []component{paragraph("No changes have been recorded.")}
 	}
 	return c, err
 }
@@ -118,10 +118,10 @@ func (n auditNames) subject(e api.AuditEntry) value {
 		return link(label, auditSubjectPages[kind])
 	}
 	var detail struct {
-		Name   string
-		Number int64
+		Name, Module string
+		Number       int64
 	}
-	json.Unmarshal(e.Detail, &detail) // both fields are optional
+	json.Unmarshal(e.Detail, &detail) // all fields are optional
 	v := link(id, auditSubjectPages[kind])
 	switch kind {
 	case "node", "registration", "machine", "machine-of", "expected-machine", "disk":
@@ -133,7 +133,7 @@ func (n auditNames) subject(e api.AuditEntry) value {
 	case "placement":
 		v = placementLink(id, detail.Name)
 	case "rollout":
-		v = link(api.ShortID(id), href("/rollouts", id))
+		v = link(cmp.Or(detail.Module, api.ShortID(id)), href("/rollouts", id))
 	case "blueprint":
 		if detail.Number > 0 {
 			v = blueprintLink(detail.Number)

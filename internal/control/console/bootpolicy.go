@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -35,13 +36,17 @@ func bootPolicyPage(r *request) (*page, error) {
 	if policy.AdoptDisks == api.AdoptAuto {
 		adoption = "Adopted automatically if empty"
 	}
+	rescue := imageLink(policy.RescueImage)
+	if rescue.IsEmpty() {
+		rescue = text("The machine's assigned image, or else the enrollment image")
+	}
 	tags, prefixes := splitAllowlist(policy.Allow)
 	settings := properties{
 		{"Admits", text(describeAdmission(policy))},
 		{"Allowlist", chips(append(tags, prefixes...)...)},
 		{"Answers only PXE clients", yesOrNo(policy.AnswerOnlyPXE)},
 		{"Enrollment image", imageLink(policy.EnrollmentImage)},
-		{"Rescue image", imageLink(policy.RescueImage)},
+		{"Rescue image", rescue},
 		{"New disks", text(adoption)},
 		{"SmartOS node.config", labelChips(policy.NodeConfig)},
 	}
@@ -144,9 +149,10 @@ func policyDiff(was, is api.BootPolicy) (lines diff) {
 		tags, prefixes := splitAllowlist(p.Allow)
 		m := map[string]any{
 			"auto_enroll": strconv.FormatBool(p.AutoEnroll), "answer_only_pxe": strconv.FormatBool(p.AnswerOnlyPXE), "adopt_disks": cmp.Or(p.AdoptDisks, api.AdoptExplicit),
-			"enrollment image": describeImageRef(p.EnrollmentImage), "rescue image": describeImageRef(p.RescueImage), "node_config": p.NodeConfig,
-			"allowed serial numbers": strings.Join(tags, ", "), "allowed MAC prefixes": strings.Join(prefixes, ", "),
+			"enrollment_image": describeImageRef(p.EnrollmentImage), "rescue_image": describeImageRef(p.RescueImage), "node_config": p.NodeConfig,
+			"allowed_serial_numbers": strings.Join(tags, ", "), "allowed_mac_prefixes": strings.Join(prefixes, ", "),
 		}
+		maps.DeleteFunc(m, func(_ string, v any) bool { return v == "" })
 		for _, n := range p.Networks {
 			m["network "+n.Name] = n
 		}
@@ -170,7 +176,9 @@ func policyDiff(was, is api.BootPolicy) (lines diff) {
 func trimFieldPaths(err error) error {
 	if p := new(api.Problem); errors.As(err, &p) {
 		for i, e := range p.Errors {
-			if _, name, ok := strings.Cut(e.Field, "]."); ok {
+			if strings.HasPrefix(e.Field, "node_config.") {
+				p.Errors[i].Field = "node_config"
+			} else if _, name, ok := strings.Cut(e.Field, "]."); ok {
 				p.Errors[i].Field = name
 			}
 		}

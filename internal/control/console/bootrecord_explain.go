@@ -14,9 +14,12 @@ import (
 // bootExplanation returns the verdict and advice as its first component, followed by the
 // requests and the evidence.
 func bootExplanation(r *request, x api.BootExplanation) []component {
-	verdict := item{Tone: toneOf(x.Verdict), Title: text(stateLabel(x.Verdict) + prefixed(": ", strings.ReplaceAll(x.Cause, "_", " "))), Text: x.Summary}
+	verdict := item{Tone: toneOf(x.Verdict), Title: text(stateLabel(x.Verdict) + prefixed(": ", strings.ReplaceAll(strings.TrimPrefix(x.Cause, "is_"), "_", " "))), Text: x.Summary}
 	if x.Verdict == api.BootNeverSeen {
 		verdict.Tone = warning
+	}
+	if m := x.Machine; x.Verdict == api.BootWaiting && orZero(m).State == api.AwaitingSetup {
+		verdict.Buttons = []button{r.button("approve-setup", "id", m.ServerUUID).labeled("Review setup")}
 	}
 	items := itemList{verdict}
 	for _, a := range x.Advice {
@@ -30,11 +33,21 @@ func bootExplanation(r *request, x api.BootExplanation) []component {
 }
 
 func bootSteps(x api.BootExplanation) (list steps) {
-	for _, s := range collapseRepeats(x.Steps) {
+	all := collapseRepeats(x.Steps)
+	for i, s := range all {
+		if i+1 < len(all) && completesDHCP(s, all[i+1]) {
+			continue
+		}
 		next := step{Tone: bootStepTone(s), Title: text(bootStepTitle(s)), Aside: text(s.At.UTC().Format(time.TimeOnly)),
 			Detail: joinNonEmpty(s.Via+" "+s.Request, explain.StepResult(s, formatBytes))}
 		if !s.Serve {
 			next.Detail = joinNonEmpty(s.Via+" "+s.Request, cmp.Or(s.Message, s.Reason))
+		}
+		if s.Stage == boot.Script.String() && s.Image != nil {
+			next.Detail = joinNonEmpty(next.Detail, "image "+s.Image.Name)
+		}
+		if !s.Serve && all[len(all)-1].Serve { // such as a new machine's first request
+			next.Tone = neutral
 		}
 		if s.Count > 1 {
 			next.Title.Text += fmt.Sprintf(" ×%d", s.Count)
@@ -65,19 +78,28 @@ func collapseRepeats(all []api.ExplainedStep) (merged []api.ExplainedStep) {
 	return merged
 }
 
+// completesDHCP reports whether request accepts the offer that answered a single discover.
+func completesDHCP(discover, request api.ExplainedStep) bool {
+	return discover.Request == "DISCOVER" && request.Request == "REQUEST" && discover.Count == 1 && discover.Serve && request.Serve && discover.Stage == request.Stage
+}
+
 // bootStepTitle names the stage of the boot that an exchange belongs to.
 func bootStepTitle(s api.ExplainedStep) string {
+	outcome := " gets an address"
+	if s.Request == "DISCOVER" {
+		outcome = " is offered an address"
+	}
 	switch isDHCP := s.Via == boot.DHCP.String(); {
 	case isDHCP && !s.Serve:
 		return "DHCP request, not answered"
 	case !s.Serve:
 		return "Request refused"
 	case isDHCP && s.Stage == boot.Loader.String():
-		return "Firmware asks for an address"
+		return "Firmware" + outcome
 	case isDHCP && s.Stage == boot.Start.String():
-		return "Boot loader asks for an address"
+		return "Boot loader" + outcome
 	case isDHCP:
-		return "Operating system asks for an address"
+		return "Operating system" + outcome
 	}
 	return cmp.Or(map[string]string{
 		boot.Loader.String(): "Boot loader", boot.Autoexec.String(): "Boot loader's own script", boot.Start.String(): "First-stage script", boot.Script.String(): "Boot script",
@@ -126,7 +148,7 @@ func bootProperties(r *request, x api.BootExplanation) properties {
 		{"Assigned UUID", mono(b.AssignedUUID)},
 		{"Last DHCP request", request},
 		{"Answer to it now", decision},
-		{"Created by", text(b.Provenance)},
+		{"Source", text(sentenceCase(b.Provenance))},
 		{"First seen", at(orZero(b.FirstSeen))},
 	}.withoutEmpty()
 }

@@ -75,7 +75,7 @@ func diskStatus(k api.NodeDisk) value {
 
 func diskUse(k api.NodeDisk) value {
 	switch {
-	case k.State == api.DiskDecommissioned:
+	case k.State == api.DiskDecommissioned || k.Policy == api.DiskPolicyExpunged:
 		return value{}
 	case k.Member || k.Replaces != "":
 		return text("Pool")
@@ -92,7 +92,8 @@ func diskButtons(r *request, k api.NodeDisk) []button {
 	leaving := k.Policy == api.DiskPolicyGracefulRemove
 	return []button{
 		on("disk-label"),
-		on("disk-replace").disabledIf(!k.Member, "Only a member of a pool can be replaced.").disabledIf(k.ReplacedBy != "", "The disk is already being replaced."),
+		// A pool keeps the slot of a member that has left the fleet.
+		r.button("disk-replace", "id", k.ID).disabledIf(!k.Member, "Only a member of a pool can be replaced."),
 		on("disk-keep").disabledIf(!leaving, "The disk is not being removed."),
 		r.button("disk-explain", "id", k.ID),
 		on("disk-remove").disabledIf(leaving, "The disk is already being removed."),
@@ -391,7 +392,9 @@ func buildDiskAdopt(r *request, d *dialog) error {
 	if len(s.items) == 1 {
 		d.Blocked = sentence(s.items[0].Refused)
 	}
-	s.setCommand(func(u api.UnadoptedDisk) []string { return []string{"disk", "adopt", u.NodeID, u.Disk.Path} })
+	s.setCommand(func(u api.UnadoptedDisk) []string {
+		return []string{"disk", "adopt", u.NodeID, "--", name(u)} // the name could look like a flag
+	})
 	s.setRun("Adopted", func(ctx context.Context, u api.UnadoptedDisk) error {
 		adopted, err := r.api.AdoptDisk(ctx, u.NodeID, api.AdoptDiskRequest{Disk: name(u)})
 		if len(adopted.Warnings) > 0 {

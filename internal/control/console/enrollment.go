@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"strconv"
+	"strings"
 
 	"muster.internal/api"
 )
@@ -44,7 +45,7 @@ func enrollmentPage(r *request) (*page, error) {
 			newCard("With a claim code", paragraph("The server registers itself and shows a code on its screen, which you enter here. \"musterd ca\" prints the fingerprint."),
 				code{Text: "muster-host register --url URL --ca-fingerprint FINGERPRINT"}).withButtons(r.button("approve-code")),
 		}},
-		card{Title: "Windows", Note: "relax admission for a limited time", Body: []component{windows}},
+		card{Title: "Admission windows", Note: "relax admission for a limited time", Body: []component{windows}},
 	), nil
 }
 
@@ -59,7 +60,7 @@ func netbootCard(r *request, policy api.BootPolicy) card {
 	if policy.EnrollmentImage != nil {
 		image.Tone, image.Detail = good, "New machines boot "+policy.EnrollmentImage.Name+"."
 	}
-	admission := step{Tone: good, Title: link("Admit the machine", "/boot/policy"), Detail: "The boot policy admits: " + describeAdmission(policy) + "."}
+	admission := step{Tone: good, Title: link("Admit the machine", "/boot/policy"), Detail: "The boot policy admits " + strings.ToLower(describeAdmission(policy)) + "."}
 	if !policy.AutoEnroll {
 		admission.Tone, admission.Detail = warning, "Automatic enrollment is off. Open the enrollment window, and enroll the machine's boot record."
 	}
@@ -88,7 +89,7 @@ func windowItem(r *request, w api.Window) item {
 	if w.Count != nil {
 		admitted = fmt.Sprintf("%d of %s left", orZero(w.Remaining), api.Count(*w.Count, "slot"))
 	}
-	return item{Tone: warning, Text: windowEffects[w.Kind], Buttons: []button{open.labeled("Change limits"), r.button("window-close", "kind", string(w.Kind))},
+	return item{Tone: warning, Text: windowEffects[w.Kind], Buttons: []button{open.labeled("Restart window"), r.button("window-close", "kind", string(w.Kind))},
 		Title: text(name + " is open").withDetail(joinNonEmpty("Closes "+relativeTime(orZero(w.ClosesAt), r.now), admitted, "opened by "+actorName(w.OpenedBy)))}
 }
 
@@ -107,9 +108,11 @@ func tokensPage(r *request) (*page, error) {
 		if k.State == api.TokenUnused {
 			state.Badge, expires = busy, at(k.ExpiresAt)
 		}
-		machine := link(k.UsedBy, href("/machines", k.UsedBy))
-		if k.AsNode != "" {
-			machine = nodeLink(k.AsNode, "").withDetail("Enrolls as this node")
+		var machine value
+		if k.UsedBy != "" {
+			machine = link("Enrolled machine", href("/machines", k.UsedBy))
+		} else if k.AsNode != "" {
+			machine = link("Existing node", href("/machines", k.AsNode))
 		}
 		t.add(k.ID, mono(k.ID).withDetail(k.Comment), state, machine, changedBy(k.CreatedAt, k.CreatedBy), expires).
 			withMenu(r.button("token-revoke", "id", k.ID).disabledIf(k.State != api.TokenUnused, "The token is already "+string(k.State)+"."))

@@ -102,11 +102,11 @@ func imagePage(r *request) (*page, error) {
 		p.Status = append(p.Status, value{Text: sentenceCase(purpose) + " image", Badge: good})
 	}
 	about := properties{{"Kind", text(i.Kind)}, {"Size", text(formatBytes(imageSize(i)))}, {"Added", at(orZero(i.AddedAt))}, {"Digest", mono(i.Digest)}}
-	files := newTable(empty{Title: "The image has no files"}, "File", "Architecture", "Size", "Digest")
+	files := newTable(empty{Title: "The image has no files"}, "File", "Architecture", "Size", "SHA-256")
 	for _, v := range i.Variants {
 		about = append(about, property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))})
 		for _, f := range v.Files {
-			files.add("", text(f.Role), text(v.Arch), text(formatBytes(f.Size)), mono(f.Digest))
+			files.add("", text(f.Role), text(v.Arch), text(formatBytes(f.Size)), mono(strings.TrimPrefix(f.Digest, "sha256:")))
 		}
 	}
 	return p.add(columns{newCard("Details", about.withoutEmpty()), card{Title: "Booters", Note: "they download an image once it is in use", Body: []component{staging}}}, newCard("Files", files)), nil

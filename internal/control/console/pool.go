@@ -27,10 +27,12 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 	if pool == nil {
 		return err
 	}
-	disks, err := api.All(r.ctx, r.api.Disks, api.DiskFilter{NodeID: nodeID, State: api.DiskInService})
+	disks, err := api.All(r.ctx, r.api.Disks, api.DiskFilter{NodeID: nodeID})
 	if err != nil {
 		return err
 	}
+	// A disk that was adopted again has several records, and the newest describes it.
+	slices.SortFunc(disks, func(a, b api.NodeDisk) int { return b.CreatedAt.Compare(a.CreatedAt) })
 	health, reasons, _ := strings.Cut(pool.Health(), " (")
 	diagram := poolDiagram{Title: sentenceCase(health), Detail: string(pool.Kind)}
 	for i, g := range pool.Groups {
@@ -49,10 +51,21 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 		if health == "unreadable" || pool.Damaged != "" {
 			n.Tone = danger
 		}
+		for _, k := range disks {
+			id := k.Disk.Identity()
+			if k.Member && k.ReplacedBy == "" && health == "degraded" && !isOnline(pool, id) && pool.ReplacementBlocker(id) == "" {
+				n.Buttons = append(n.Buttons, r.button("disk-replace", "id", k.ID).labeled("Replace "+clean(diskName(k.Disk))))
+			}
+		}
 		c.Body = append(c.Body, n)
 	}
 	p.add(c)
 	return nil
+}
+
+func isOnline(pool *inventory.Pool, identity string) bool {
+	_, m := pool.Find(identity)
+	return m != nil && m.State == inventory.MemberOnline
 }
 
 func poolMember(m inventory.PoolMember, adopted []api.NodeDisk) poolDisk {
