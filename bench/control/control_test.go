@@ -27,7 +27,7 @@ func TestSmallFleet(t *testing.T) {
 	if err := run(t.Context(), settings{hosts: 5, program: program}); err != nil {
 		t.Fatal(err)
 	}
-	if costs, err := measureFleet(t.Context(), settings{program: program, samples: 1}, 2); err != nil || costs.byPath["/v1/nodes"].afterWrite == 0 {
-		t.Fatalf("reads: %+v, %v", costs, err)
+	if err := compareReads(t.Context(), settings{hosts: 2, program: program, samples: 1, offline: true}); err != nil {
+		t.Fatal(err)
 	}
 }

@@ -227,6 +227,14 @@ func (f *fleet) connectAll() error {
 // deployVersion has the planner place a module version on every node, and waits until
 // all nodes report it.
 func (f *fleet) deployVersion(version int64) error {
+	if err := f.addVersion(version); err != nil {
+		return err
+	}
+	return f.waitForAll(func() int { return f.countHosts(func(h *simulatedHost) bool { return h.reported.Load() < version }) })
+}
+
+// addVersion adds a version of a module that runs on every node.
+func (f *fleet) addVersion(version int64) error {
 	// Measure the control plane, not the time that it waits for placements to stay healthy.
 	if _, err := f.m.Admin.SetBudget(f.ctx, api.BudgetChange{MinHealthySeconds: new(0)}); err != nil {
 		return err
@@ -236,10 +244,8 @@ func (f *fleet) deployVersion(version int64) error {
 		m.Resources = append(m.Resources, resource.Resource{File: &resource.File{
 			Path: fmt.Sprintf("/etc/service/%d.conf", i), Template: fmt.Sprintf("# of {{ node.hostname }}\nversion = %d\n%0200d\n", version, i)}})
 	}
-	if _, err := f.m.Admin.AddModule(f.ctx, api.AddModuleRequest{Module: m, Confirm: []string{m.Name}}); err != nil {
-		return err
-	}
-	return f.waitForAll(func() int { return f.countHosts(func(h *simulatedHost) bool { return h.reported.Load() < version }) })
+	_, err := f.m.Admin.AddModule(f.ctx, api.AddModuleRequest{Module: m, Confirm: []string{m.Name}})
+	return err
 }
 
 // crashAndRestart kills musterd, calls duringOutage, restarts musterd, and waits until

@@ -30,6 +30,7 @@ type settings struct {
 	hosts   int
 	rest    time.Duration
 	program string
+	offline bool
 	samples int // requests per measurement of a read
 }
 
@@ -37,11 +38,12 @@ func main() {
 	if os.Getenv(operatorEnv) != "" {
 		exitWith(runOperator())
 	}
-	s := settings{samples: 21}
+	s := settings{samples: 11}
 	reads := flag.Bool("reads", false, "compare the latency of the status and the lists with that in a fleet of 100 hosts")
 	flag.IntVar(&s.hosts, "hosts", 5000, "number of simulated hosts")
 	flag.DurationVar(&s.rest, "rest", time.Minute, "duration of each idle phase")
 	flag.StringVar(&s.program, "musterd", "bin/musterd", "`path` of musterd")
+	flag.BoolVar(&s.offline, "offline", false, "with -reads: leave the agents disconnected, which takes far less CPU time")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()

@@ -26,87 +26,100 @@ const (
 )
 
 // consolePages lists the console's overview and its lists that grow with the fleet.
-var consolePages = []string{"/", "/machines", "/disks", "/modules", "/placements", "/rollouts", "/plans", "/boot/records", "/enrollment", "/access/keys", "/audit"}
+// It omits /plans, which runs the planner.
+var consolePages = []string{"/", "/machines", "/disks", "/modules", "/placements", "/rollouts", "/plans/blueprints", "/boot/records", "/enrollment", "/access/keys", "/audit"}
 
-// A readCost is the median latency of a request.
-type readCost struct{ idle, afterWrite time.Duration }
+// A comparison holds one latency for the small fleet and one for the large.
+type comparison [2]time.Duration
 
-// readCosts holds the measurements of one fleet.
-type readCosts struct {
-	byPath map[string]readCost
-	// firstBuild is the latency of the first status request, and rebuild that of a request
-	// that has to wait for the status cache after a write.
-	firstBuild, rebuild time.Duration
+func (c comparison) String() string {
+	ratio, mark := float64(c[1])/float64(c[0]), " "
+	if ratio > maxReadRatio {
+		mark = "*"
+	}
+	return fmt.Sprintf("%8.2f %9.2f %7.1fx%s", c[0].Seconds()*1000, c[1].Seconds()*1000, ratio, mark)
 }
 
 // compareReads prints what the status and the first page of each list cost in a small and in
-// a large fleet.
+// a large fleet. It alternates between the two, so that both see the same noise.
 func compareReads(ctx context.Context, s settings) error {
 	if err := raiseFileLimit(3 * uint64(s.hosts) / 2); err != nil {
 		return err
 	}
-	sizes := [2]int{min(baselineHosts, s.hosts), s.hosts}
-	var costs [2]readCosts
-	for i, hosts := range sizes {
-		var err error
-		if costs[i], err = measureFleet(ctx, s, hosts); err != nil {
-			return fmt.Errorf("%d hosts: %w", hosts, err)
+	var both readers
+	for i, hosts := range []int{min(baselineHosts, s.hosts), s.hosts} {
+		m, err := plane.Start(ctx, s.program)
+		if err != nil {
+			return err
+		}
+		defer m.Close()
+		f := newFleet(ctx, m, hosts)
+		defer f.close()
+		if err := f.prepareReads(s); err != nil {
+			return err
+		}
+		both[i] = newReader(f)
+		defer both[i].http.CloseIdleConnections()
+	}
+	return both[1].f.runPhase("read", func() error { return both.printComparison(s.samples) })
+}
+
+// prepareReads enrolls the hosts and places a module on each.
+func (f *fleet) prepareReads(s settings) error {
+	fmt.Printf("%d hosts on one musterd, embedded store\n", len(f.hosts))
+	connect, deploy := phase{"connect all", f.connectAll}, func() error { return f.deployVersion(1) }
+	if s.offline {
+		connect, deploy = phase{"describe all", f.describeAll}, f.placeModule
+	}
+	return f.runPhases([]phase{{"enroll", f.enrollAll}, connect, {"deploy module", deploy}, {"settle", func() error { return f.waitForQuiet(s.rest) }}})
+}
+
+// describeAll sends each host's sysinfo, which the planner needs, without starting its agent.
+func (f *fleet) describeAll() error {
+	return f.forEach(f.hosts, func(h *simulatedHost) error {
+		_, err := f.anonymous.WithToken(h.key).Refresh(f.ctx, api.RefreshRequest{Hostname: h.hostname(), Sysinfo: h.sysinfo(), Version: api.Build})
+		return err
+	})
+}
+
+// placeModule adds the module and waits until the planner has placed it.
+func (f *fleet) placeModule() error {
+	if err := f.addVersion(1); err != nil {
+		return err
+	}
+	return f.waitForAll(func() int {
+		if page, _ := f.m.Admin.Placements(f.ctx, api.PlacementFilter{}); len(page.Items) == 0 { // an error is retried
+			return len(f.hosts)
+		}
+		return 0
+	})
+}
+
+// waitForQuiet waits until the audit log has not grown for d.
+func (f *fleet) waitForQuiet(d time.Duration) error {
+	for head := int64(-1); ; {
+		page, err := f.m.Admin.Audit(f.ctx, api.AuditFilter{Paging: api.Paging{Limit: 1}, NewestFirst: true})
+		if err != nil || page.Items[0].Seq == head {
+			return err
+		}
+		head = page.Items[0].Seq
+		if err := f.wait(d); err != nil {
+			return err
 		}
 	}
-	small, large := costs[0], costs[1]
-	fmt.Printf("\nmedian latency in ms with %d and %d nodes; * marks a ratio above %d\n", sizes[0], sizes[1], maxReadRatio)
-	fmt.Printf("%-28s %-26s %s\n", "", "idle", "after a write")
-	for _, path := range slices.Sorted(maps.Keys(small.byPath)) {
-		a, b := small.byPath[path], large.byPath[path]
-		fmt.Printf("%-28s %s %s\n", path, formatRatio(a.idle, b.idle), formatRatio(a.afterWrite, b.afterWrite))
-	}
-	fmt.Printf("building the status cache: first %v and %v, again %v and %v\n", small.firstBuild.Round(time.Millisecond), large.firstBuild.Round(time.Millisecond),
-		small.rebuild.Round(time.Millisecond), large.rebuild.Round(time.Millisecond))
-	return nil
-}
-
-func formatRatio(small, large time.Duration) string {
-	ratio, mark := float64(large)/float64(small), " "
-	if ratio > maxReadRatio {
-		mark = "*"
-	}
-	return fmt.Sprintf("%7.2f %8.2f %7.1fx%s", small.Seconds()*1000, large.Seconds()*1000, ratio, mark)
-}
-
-// measureFleet measures the reads of a new fleet that has a module on every node.
-func measureFleet(ctx context.Context, s settings, hosts int) (costs readCosts, err error) {
-	m, err := plane.Start(ctx, s.program)
-	if err != nil {
-		return costs, err
-	}
-	defer m.Close()
-	f := newFleet(ctx, m, hosts)
-	defer f.close()
-	r := newReader(f, s.samples)
-	defer r.http.CloseIdleConnections()
-	fmt.Printf("%d hosts on one musterd, embedded store\n", hosts)
-	err = f.runPhases([]phase{
-		{"enroll", f.enrollAll},
-		{"connect all", f.connectAll},
-		{"deploy module", func() error { return f.deployVersion(1) }},
-		{"idle", func() error { return f.wait(s.rest) }},
-		{"read", func() (err error) { costs, err = r.measure(); return err }},
-	})
-	return costs, err
 }
 
 // A reader sends GET requests as an operator.
 type reader struct {
-	f       *fleet
-	http    *http.Client
-	samples int
-	writes  int
+	f      *fleet
+	http   *http.Client
+	writes int
 }
 
-func newReader(f *fleet, samples int) *reader {
+func newReader(f *fleet) *reader {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(f.m.CA)
-	return &reader{f: f, samples: samples, http: &http.Client{
+	return &reader{f: f, http: &http.Client{
 		Transport:     &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // do not measure the sign-in page
 	}}
@@ -140,22 +153,6 @@ func (r *reader) write() error {
 	r.writes++
 	_, err := r.f.m.Admin.LabelNode(r.f.ctx, r.f.hosts[r.writes%len(r.f.hosts)].nodeID, api.LabelChange{Set: map[string]string{"write": fmt.Sprint(r.writes)}})
 	return err
-}
-
-// median returns the median latency of a request, each time after calling before.
-func (r *reader) median(path string, status, samples int, before func() error) (time.Duration, error) {
-	all := make([]time.Duration, samples)
-	for i := range all {
-		err := before()
-		if err == nil {
-			_, all[i], err = r.get(path, status)
-		}
-		if err != nil {
-			return 0, err
-		}
-	}
-	slices.Sort(all)
-	return all[samples/2], nil
 }
 
 // listRequests returns the requests to measure, by path. It takes the lists from the OpenAPI
@@ -196,31 +193,62 @@ func (r *reader) listRequests() (map[string]string, error) {
 	return requests, nil
 }
 
-func (r *reader) measure() (costs readCosts, err error) {
-	if _, costs.firstBuild, err = r.get("/v1/status", http.StatusOK); err != nil {
-		return costs, err
+// readers holds the reader of the small fleet and that of the large one.
+type readers [2]*reader
+
+// median returns the median latencies of a request.
+func (both readers) median(path string, status, samples int, afterWrite bool) (c comparison, err error) {
+	var all [2][]time.Duration
+	for range samples {
+		for i, r := range both {
+			if afterWrite {
+				if err := r.write(); err != nil {
+					return c, err
+				}
+			}
+			_, took, err := r.get(path, status)
+			if err != nil {
+				return c, err
+			}
+			all[i] = append(all[i], took)
+		}
 	}
-	requests, err := r.listRequests()
+	for i := range all {
+		slices.Sort(all[i])
+		c[i] = all[i][samples/2]
+	}
+	return c, nil
+}
+
+func (both readers) printComparison(samples int) error {
+	firstBuild, err := both.median("/v1/status", http.StatusOK, 1, false)
 	if err != nil {
-		return costs, err
+		return err
+	}
+	requests, err := both[0].listRequests()
+	if err != nil {
+		return err
 	}
 	// All idle requests come first, because the planner keeps working for a while after a write.
-	costs.byPath = map[string]readCost{}
-	for path, request := range requests {
-		var c readCost
-		if c.idle, err = r.median(request, http.StatusOK, r.samples, func() error { return nil }); err != nil {
-			return costs, err
+	paths, idle := slices.Sorted(maps.Keys(requests)), map[string]comparison{}
+	for _, path := range paths {
+		if idle[path], err = both.median(requests[path], http.StatusOK, samples, false); err != nil {
+			return err
 		}
-		costs.byPath[path] = c
 	}
-	for path, request := range requests {
-		c := costs.byPath[path]
-		if c.afterWrite, err = r.median(request, http.StatusOK, r.samples, r.write); err != nil {
-			return costs, err
+	fmt.Printf("median latency in ms with %d and %d nodes; * marks a ratio above %d\n", len(both[0].f.hosts), len(both[1].f.hosts), maxReadRatio)
+	fmt.Printf("%-24s %-28s %s\n", "", "idle", "after a write")
+	for _, path := range paths {
+		afterWrite, err := both.median(requests[path], http.StatusOK, samples, true)
+		if err != nil {
+			return err
 		}
-		costs.byPath[path] = c
+		fmt.Printf("%-24s %s %s\n", path, idle[path], afterWrite)
 	}
 	// musterd rebuilds the cache before it answers that a machine does not exist.
-	costs.rebuild, err = r.median("/v1/machine-views/unknown", http.StatusNotFound, min(r.samples, 5), r.write)
-	return costs, err
+	rebuild, err := both.median("/v1/machine-views/unknown", http.StatusNotFound, min(samples, 3), true)
+	if err == nil {
+		fmt.Printf("%-24s %s\n%-24s %s\n", "status cache, first build", firstBuild, "status cache, rebuild", rebuild)
+	}
+	return err
 }
