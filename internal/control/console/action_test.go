@@ -1,0 +1,89 @@
+package console_test
+
+import (
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sim/dev"
+)
+
+func TestDialogs(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 161, dev.Config{Machines: 3})
+	v := f.signIn(f.URL(), "alice", api.Admin)
+	waiting := api.MachineStatus(api.AwaitingSetup)
+	one, two, three := f.waitForStatus("SIM00001", waiting), f.waitForStatus("SIM00002", waiting), f.waitForStatus("SIM00003", waiting)
+	wantRefusal := func(r response, where, message string) {
+		t.Helper()
+		if got := textOf(r.element(where)); r.succeeded() || !strings.Contains(got, message) {
+			t.Fatalf("%s says %q, want %q\n%s", where, got, message, textOf(r.root))
+		}
+	}
+
+	approve := "/actions/approve-setup?id=" + three.ID
+	shown := v.get(approve)
+	if text := textOf(shown.root); !strings.Contains(text, "This data will be lost") || !strings.Contains(text, "SIM00003-2: ext4 old-root") {
+		t.Errorf("the dialog does not name the data that it destroys:\n%s", text)
+	}
+	wantRefusal(v.post(approve, shown.form("confirm", "SIM00001")), "help-confirm", "not the serial number")
+
+	invalid := v.post(approve, shown.form("confirm", "SIM00003", "hostname", "not a host", "width", "2"))
+	wantRefusal(invalid, "help-hostname", "ostname")
+	if form := invalid.form(); form.Get("hostname") != "not a host" || form.Get("width") != "2" || form.Get("confirm") != "SIM00003" {
+		t.Errorf("input was lost: %v", form)
+	}
+
+	// The operator saw a plan that spares the disk with data, but another one is submitted.
+	spared := v.post(approve, shown.form("exclude", "/dev/sdb", "preview", "true"))
+	form := spared.form("confirm", "SIM00003")
+	form.Del("exclude")
+	wantRefusal(v.post(approve, form), "dialog-error", "no longer those that you saw")
+	// A dialog for one machine cannot approve another.
+	wantRefusal(v.post("/actions/approve-setup?id="+two.ID, shown.form("confirm", "SIM00002")), "dialog-error", "no longer those that you saw")
+	if changes := f.changesBy("alice"); len(changes) > 0 {
+		t.Fatalf("refused dialogs made changes: %v", changes)
+	}
+
+	if r := v.post(approve, spared.form("confirm", "SIM00003")); !r.succeeded() {
+		t.Fatal(textOf(r.root))
+	}
+	three = f.waitForStatus("SIM00003", api.MachineStatus(api.NodeInService))
+	node, err := f.admin.Node(t.Context(), three.NodeID)
+	check(t, err)
+	if len(node.Disks) != 1 || node.Disks[0].Disk.Serial != "SIM00003-1" {
+		t.Errorf("the pool has disks %+v, want only SIM00003-1", node.Disks)
+	}
+
+	// A bulk action skips the machines that cannot take it, and says which.
+	cordon := "/actions/node-cordon?" + url.Values{"id": {one.ID, three.ID}}.Encode()
+	shown = v.get(cordon)
+	if text := textOf(shown.element("dialog-details")); !strings.Contains(text, "1 of the 2 selected machines will be skipped") || !strings.Contains(text, "SIM00001: The machine is not in the fleet.") {
+		t.Errorf("details: %s", text)
+	}
+	// It must not reach a machine that the dialog listed as skipped.
+	approve = "/actions/approve-setup?id=" + one.ID
+	v.post(approve, v.get(approve).form("confirm", "SIM00001"))
+	f.waitForStatus("SIM00001", api.MachineStatus(api.NodeInService))
+	again := v.post(cordon, shown.form())
+	wantRefusal(again, "dialog-error", "no longer those that you saw")
+	if r := v.post(cordon, again.form()); !r.succeeded() {
+		t.Fatal(textOf(r.root))
+	}
+	changes := slices.DeleteFunc(f.changesBy("alice"), func(action string) bool { return action != string(lifecycle.NoProvision) })
+	if len(changes) != 2 {
+		t.Errorf("%d nodes were cordoned, want 2", len(changes))
+	}
+
+	// Submitting a dialog twice makes its change once.
+	const createKey = "/actions/key-create"
+	form = v.get(createKey).form("comment", "twice")
+	first, second := v.post(createKey, form), v.post(createKey, form)
+	keys, err := api.All(t.Context(), f.admin.Keys, api.KeyFilter{Search: "twice"})
+	if err != nil || len(keys) != 1 || !first.succeeded() || !second.succeeded() {
+		t.Errorf("%d keys were created (%v):\n%s\n%s", len(keys), err, textOf(first.root), textOf(second.root))
+	}
+}

@@ -1,0 +1,260 @@
+package console_test
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"flag"
+	"io"
+	"net/http"
+	"net/http/cookiejar"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/net/html"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/cli"
+	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/control/fleet/auth"
+	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
+)
+
+var update = flag.Bool("update", false, "rewrite docs/reference/parity.md")
+
+// asCLI is the environment variable that makes the test binary act as the muster command.
+const asCLI = "MUSTER_TEST_AS_CLI"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(asCLI) != "" {
+		cli.Main()
+	}
+	testbed.Tune()
+	testbed.UseMemoryTempDir()
+	auth.UseMinimumPasswordCost()
+	os.Exit(m.Run())
+}
+
+const waitTimeout = 3 * time.Minute
+
+// A fleet is a running "muster dev" installation.
+type fleet struct {
+	*dev.Dev
+	t         *testing.T
+	password  string // of the operator admin
+	transport *http.Transport
+	admin     *client.Client
+}
+
+// startFleet starts an installation whose machines use 127.network.0.0/16.
+func startFleet(t *testing.T, network byte, cfg dev.Config) *fleet {
+	t.Helper()
+	cfg.Dir, cfg.API, cfg.Linked = t.TempDir(), testbed.Address(), true
+	cfg.Net = netip.PrefixFrom(netip.AddrFrom4([4]byte{127, network, 0, 0}), 16)
+	if cfg.Speed == 0 {
+		cfg.Speed, cfg.Budget = 20, &api.Budget{}
+	}
+	check(t, dbtest.CreateFile(t.Context(), filepath.Join(cfg.Dir, "control", "muster.db")))
+	d, err := dev.Open(t.Context(), cfg)
+	check(t, err)
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := make(chan error, 1)
+	go func() { ended <- d.Run(ctx) }()
+	read := func(name string) []byte {
+		b, err := os.ReadFile(filepath.Join(cfg.Dir, name))
+		check(t, err)
+		return b
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(read("ca.pem"))
+	f := &fleet{Dev: d, t: t, password: strings.TrimSpace(string(read("admin.password"))), transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}
+	t.Cleanup(func() {
+		f.transport.CloseIdleConnections()
+		cancel()
+		if err := <-ended; err != nil {
+			t.Errorf("the installation failed: %v", err)
+		}
+	})
+	anonymous := client.NewWithTransport(d.URL(), "", f.transport)
+	token, err := anonymous.Login(t.Context(), api.Login{Name: "admin", Password: f.password})
+	check(t, err)
+	f.admin = anonymous.WithToken(token.Token)
+	return f
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// errorOf discards the result of an API call.
+func errorOf[T any](_ T, err error) error { return err }
+
+func waitFor(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(waitTimeout); !done(); time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("timed out waiting for %s", what)
+		}
+	}
+}
+
+// waitForStatus returns a machine once it has a status.
+func (f *fleet) waitForStatus(ref string, status api.MachineStatus) (m api.MachineDetail) {
+	f.t.Helper()
+	waitFor(f.t, ref+" to be "+string(status), func() bool {
+		m, _ = f.admin.MachineView(f.t.Context(), ref)
+		return m.Status == status && (m.Registration != api.AwaitingSetup || m.RegistrationRecord.SurveyedAt != nil)
+	})
+	return m
+}
+
+// changesBy returns the actions that the audit log records for an operator, other than
+// signing in.
+func (f *fleet) changesBy(operator string) (actions []string) {
+	entries, err := api.All(f.t.Context(), f.admin.Audit, api.AuditFilter{Actor: "operator:" + operator})
+	check(f.t, err)
+	for _, e := range entries {
+		if e.Action != "login" {
+			actions = append(actions, e.Action)
+		}
+	}
+	return actions
+}
+
+const testPassword = "correct horse battery"
+
+// A visitor is an HTTP client with cookies, which does not run scripts or follow redirects.
+type visitor struct {
+	t    *testing.T
+	base string
+	http *http.Client
+}
+
+func (f *fleet) newVisitor(base string) *visitor {
+	jar, _ := cookiejar.New(nil) // fails only for invalid options
+	return &visitor{f.t, base, &http.Client{Transport: f.transport, Jar: jar, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}}
+}
+
+// signIn creates an operator, and returns a visitor who is signed in as that operator.
+func (f *fleet) signIn(base, name string, role api.Role) *visitor {
+	f.t.Helper()
+	check(f.t, errorOf(f.admin.CreateOperator(f.t.Context(), api.CreateOperatorRequest{Name: name, Role: role, Password: testPassword})))
+	v := f.newVisitor(base)
+	if r := v.post("/signin", url.Values{"name": {name}, "password": {testPassword}}); r.StatusCode != http.StatusSeeOther {
+		f.t.Fatalf("signing in as %s: %s", name, r.Status)
+	}
+	return v
+}
+
+// A response is an HTTP response with its parsed body.
+type response struct {
+	*http.Response
+	body string
+	root *html.Node
+}
+
+// send makes a request. headers are pairs of a name and a value.
+func (v *visitor) send(method, path string, form url.Values, headers ...string) response {
+	v.t.Helper()
+	req, err := http.NewRequestWithContext(v.t.Context(), method, v.base+path, strings.NewReader(form.Encode()))
+	check(v.t, err)
+	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	for i := 0; i < len(headers); i += 2 {
+		req.Header.Set(headers[i], headers[i+1])
+	}
+	if host := req.Header.Get("Host"); host != "" {
+		req.Host = host
+	}
+	resp, err := v.http.Do(req)
+	check(v.t, err)
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	check(v.t, err)
+	root, err := html.Parse(strings.NewReader(string(body)))
+	check(v.t, err)
+	return response{resp, string(body), root}
+}
+
+func (v *visitor) get(path string, headers ...string) response {
+	v.t.Helper()
+	return v.send(http.MethodGet, path, nil, headers...)
+}
+
+func (v *visitor) post(path string, form url.Values, headers ...string) response {
+	v.t.Helper()
+	return v.send(http.MethodPost, path, form, headers...)
+}
+
+func attribute(n *html.Node, name string) (value string, ok bool) {
+	i := slices.IndexFunc(n.Attr, func(a html.Attribute) bool { return a.Key == name })
+	if i < 0 {
+		return "", false
+	}
+	return n.Attr[i].Val, true
+}
+
+// element returns the element with an ID, or nil.
+func (r response) element(id string) *html.Node {
+	for n := range r.root.Descendants() {
+		if v, _ := attribute(n, "id"); v == id {
+			return n
+		}
+	}
+	return nil
+}
+
+// textOf returns the text in n, which may be nil.
+func textOf(n *html.Node) string {
+	if n == nil {
+		return ""
+	}
+	var b strings.Builder
+	for d := range n.Descendants() {
+		if d.Type == html.TextNode {
+			b.WriteString(d.Data)
+		}
+	}
+	return b.String()
+}
+
+// form returns the values that a browser would submit, overridden by pairs of a name and a
+// value.
+func (r response) form(pairs ...string) url.Values {
+	values := url.Values{}
+	for n := range r.root.Descendants() {
+		name, _ := attribute(n, "name")
+		value, hasValue := attribute(n, "value")
+		_, checked := attribute(n, "checked")
+		switch kind, _ := attribute(n, "type"); {
+		case n.Data == "option":
+			name, _ = attribute(n.Parent, "name")
+			if _, selected := attribute(n, "selected"); selected || !values.Has(name) {
+				values.Set(name, value)
+			}
+		case n.Data == "textarea":
+			values.Set(name, textOf(n))
+		case n.Data != "input" || name == "" || kind == "checkbox" && !checked:
+		case kind == "checkbox" && !hasValue:
+			values.Add(name, "on")
+		default:
+			values.Add(name, value)
+		}
+	}
+	for i := 0; i < len(pairs); i += 2 {
+		values.Set(pairs[i], pairs[i+1])
+	}
+	return values
+}
+
+func (r response) succeeded() bool { return r.element("dialog-done") != nil }
