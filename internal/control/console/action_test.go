@@ -32,7 +32,7 @@ func TestDialogs(t *testing.T) {
 	wantRefusal(v.post(approve, shown.form("confirm", "SIM00001")), "help-confirm", "not the serial number")
 
 	invalid := v.post(approve, shown.form("confirm", "SIM00003", "hostname", "not a host", "width", "2"))
-	wantRefusal(invalid, "help-hostname", "ostname")
+	wantRefusal(invalid, "help-hostname", "RFC 1123")
 	if form := invalid.form(); form.Get("hostname") != "not a host" || form.Get("width") != "2" || form.Get("confirm") != "SIM00003" {
 		t.Errorf("input was lost: %v", form)
 	}

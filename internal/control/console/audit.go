@@ -1,6 +1,7 @@
 package console
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -14,7 +15,7 @@ import (
 )
 
 func auditTone(e api.AuditEntry) tone {
-	for _, word := range []string{"fail", "unhealthy", "expunge", "conflict", "halt", "disconnected", "lost", "missing", "reverted"} {
+	for _, word := range []string{"fail", "unhealthy", "expunge", "conflict", "halt", "disconnected", "placement_lost", "missing", "reverted"} {
 		if strings.Contains(e.Action, word) {
 			return danger
 		}
@@ -25,21 +26,48 @@ func auditTone(e api.AuditEntry) tone {
 	return neutral
 }
 
-// auditSummary returns the short fields of an entry's detail as one line.
+// auditSummary returns the most telling fields of an entry's detail as one line.
 func auditSummary(e api.AuditEntry) string {
-	const maxFields, maxValueBytes = 5, 160
-	var detail map[string]json.RawMessage
-	json.Unmarshal(e.Detail, &detail) // anything but an object has no summary
+	const maxFields, maxValueBytes = 4, 200
+	var detail map[string]any
+	d := json.NewDecoder(bytes.NewReader(e.Detail))
+	d.UseNumber()
+	d.Decode(&detail) // anything but an object has no summary
 	var parts []string
+	if from, to := formatDetail(detail["from"]), formatDetail(detail["to"]); from != "" && to != "" && len(from+to) <= maxValueBytes {
+		parts = append(parts, strings.ReplaceAll(from+" → "+to, "_", " "))
+		delete(detail, "from")
+		delete(detail, "to")
+	}
+	delete(detail, "source") // every request has one
 	for _, name := range sortedKeys(detail) {
-		v := string(detail[name])
-		json.Unmarshal(detail[name], &v) // removes the quotes of a string
+		v := formatDetail(detail[name])
 		isDigest := len(v) >= 32 && !strings.Contains(v, " ")
-		if v != "" && v != "null" && v != "false" && !isDigest && len(v) <= maxValueBytes && len(parts) < maxFields {
+		if v != "" && !isDigest && len(v) <= maxValueBytes && len(parts) < maxFields {
 			parts = append(parts, strings.ReplaceAll(name, "_", " ")+": "+v)
 		}
 	}
 	return joinNonEmpty(parts...)
+}
+
+// formatDetail returns a decoded JSON value without punctuation, or "" for false and null.
+func formatDetail(v any) string {
+	var parts []string
+	switch v := v.(type) {
+	case []any:
+		for _, item := range v {
+			parts = append(parts, formatDetail(item))
+		}
+	case map[string]any:
+		for _, name := range sortedKeys(v) {
+			parts = append(parts, name+"="+formatDetail(v[name]))
+		}
+	default:
+		if v != nil && v != false {
+			return fmt.Sprint(v)
+		}
+	}
+	return strings.Join(parts, ", ")
 }
 
 func auditPage(r *request) (*page, error) {

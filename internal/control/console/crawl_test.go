@@ -23,6 +23,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/console"
+	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim/dev"
 )
 
@@ -183,7 +184,7 @@ func runInShell(t *testing.T, muster, line string) (exitCode int, output string)
 	check(t, err)
 	dir := t.TempDir()
 	cmd := exec.CommandContext(t.Context(), "sh", "-c", "set -e; muster() { "+muster+"; }\n"+line)
-	cmd.Dir, cmd.Env = dir, []string{"SELF=" + self, asCLI + "=1", "HOME=" + dir, "PATH=" + os.Getenv("PATH")}
+	cmd.Dir, cmd.Env = dir, []string{"SELF=" + self, asCLI + "=1", "MUSTER_URL=https://127.0.0.1:1", "HOME=" + dir, "PATH=" + os.Getenv("PATH")}
 	out, _ := cmd.CombinedOutput() // the exit code is returned
 	if _, err := os.Stat(filepath.Join(dir, "injected")); err == nil {
 		t.Errorf("pasting this command runs reported text: %s", line)
@@ -196,7 +197,7 @@ func checkCommand(t *testing.T, action, line string) {
 	t.Helper()
 	const exitUsage = 2
 	muster := `"$SELF" "$@"`
-	if regexp.MustCompile(`[ =][A-Z]{3,}(=[A-Z]+)?( |$)`).MatchString(line) { // a placeholder is no valid value
+	if regexp.MustCompile(`[ =][A-Z]{3,}(=[A-Z]+)?( |$)|\.(yaml|csv)\b`).MatchString(line) { // a placeholder or a file that does not exist
 		muster += " --help"
 	}
 	if code, out := runInShell(t, muster, line); code == exitUsage || !strings.HasPrefix(line, "muster ") {
@@ -229,11 +230,13 @@ func (f *fleet) addObjects() {
 	t, ctx := f.t, f.t.Context()
 	node, err := f.admin.MachineView(ctx, "r1-n01")
 	check(t, err)
-	check(t, errorOf(f.admin.Register(ctx, api.RegisterRequest{ServerUUID: "0badc0de-0000-4000-8000-000000000001", Hostname: "a-pending", Sysinfo: json.RawMessage(`{"Serial Number": "PENDING1"}`)})))
+	check(t, errorOf(f.admin.Register(ctx, api.RegisterRequest{ServerUUID: "0badc0de-0000-4000-8000-000000000001", Hostname: "a-pending", Sysinfo: json.RawMessage(`{"UUID": "0badc0de-0000-4000-8000-000000000001", "Serial Number": "PENDING1"}`)})))
 	check(t, errorOf(f.admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{{Serial: "EXPECTED1", Hostname: "expected1"}}})))
 	check(t, errorOf(f.admin.AddClaim(ctx, api.CreateClaimRequest{NodeID: node.NodeID, Holder: "scheduler", Reason: "a batch job"})))
 	check(t, errorOf(f.admin.SetSecret(ctx, "token", api.SecretValue{Value: "secret-value"})))
 	check(t, errorOf(f.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})))
+	check(t, errorOf(f.admin.IssueEnrollmentToken(ctx, api.IssueTokenRequest{})))
+	check(t, errorOf(f.admin.TransitionNode(ctx, node.NodeID, lifecycle.NoProvision)))
 	check(t, errorOf(f.admin.SetFirmwareMinimum(ctx, api.FirmwareMinimum{Vendor: "SIMDISK", Part: "Flash 3", Version: "2"})))
 	check(t, errorOf(f.admin.AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedSerial, Value: "SHARED1"})))
 }

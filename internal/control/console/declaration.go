@@ -23,6 +23,10 @@ func machineConfiguration(r *request, m api.MachineDetail, p *page) error {
 	if err != nil && !isAbsent(err) {
 		return err
 	}
+	owned, err := r.api.NodeOwned(r.ctx, m.NodeID)
+	if err != nil && !isAbsent(err) {
+		return err
+	}
 	last := report.Report
 	switch {
 	case last.Reverted != 0:
@@ -30,7 +34,7 @@ func machineConfiguration(r *request, m api.MachineDetail, p *page) error {
 	case last.Generation < declared.Generation:
 		p.add(notice{Tone: busy, Text: fmt.Sprintf("The agent has not applied generation %d yet.", declared.Generation)})
 	}
-	briefing := card{Title: "Briefing", Buttons: []button{machineButton(r, "node-apply", m.MachineView)}, Body: []component{briefingTable(r, m, declared.Declaration, last)}}
+	briefing := card{Title: "Briefing", Buttons: []button{machineButton(r, "node-apply", m.MachineView)}, Body: []component{briefingTable(r, m, owned.Owned, last)}}
 	if !last.Finished.IsZero() {
 		briefing.Note = fmt.Sprintf("generation %d, applied %s", last.Generation, relativeTime(last.Finished, r.now))
 	}
@@ -54,9 +58,13 @@ func machineConfiguration(r *request, m api.MachineDetail, p *page) error {
 }
 
 // briefingTable lists the resources of an apply report, those with a problem first.
-func briefingTable(r *request, m api.MachineDetail, declared resource.Declaration, report resource.Report) *table {
+func briefingTable(r *request, m api.MachineDetail, owned []resource.Owned, report resource.Report) *table {
 	const maxOK = 100
-	t := newTable(empty{Title: "The agent has reported no resources"}, "Resource", "Result", "Detail")
+	t := newTable(empty{Title: "The agent has reported no resources"}, "Resource", "Result", "Origin", "Detail")
+	ownership := map[resource.Ref]resource.Owned{}
+	for _, o := range owned {
+		ownership[o.Ref] = o
+	}
 	lines := report.Briefing().Lines
 	for _, l := range lines {
 		if l.Outcome == resource.OutcomeOK {
@@ -66,15 +74,15 @@ func briefingTable(r *request, m api.MachineDetail, declared resource.Declaratio
 		if l.Outcome != resource.OutcomeFailed {
 			result.Badge = warning
 		}
-		row := t.add(string(l.Ref), mono(l.Ref), result, text(l.Reason).withDetail(formatDifferences(l.Differences)))
-		if l.Outcome == resource.OutcomeKept && declared.Find(l.Ref) != nil {
+		row := t.add(string(l.Ref), mono(l.Ref), result, text(stateLabel(ownership[l.Ref].Origin)), text(l.Reason).withDetail(formatDifferences(l.Differences)))
+		if ownership[l.Ref].Conflict {
 			row.withMenu(machineButton(r, "node-resolve", m.MachineView, "ref", string(l.Ref)))
 		}
 	}
 	problems := len(t.Rows)
 	for _, l := range lines {
 		if l.Outcome == resource.OutcomeOK && len(t.Rows) < problems+maxOK {
-			t.add(string(l.Ref), mono(l.Ref), badge(l.Outcome), text(sentenceCase(l.Action)))
+			t.add(string(l.Ref), mono(l.Ref), badge(l.Outcome), text(stateLabel(ownership[l.Ref].Origin)), text(sentenceCase(l.Action)))
 		}
 	}
 	if hidden := len(lines) - len(t.Rows); hidden > 0 {

@@ -20,12 +20,47 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // An exception says why an operator's operation is missing from the CLI or the console.
 type exception struct{ cli, console string }
 
-var exceptions = map[string]exception{}
+const (
+	needsFiles     = "an image is a directory of large files, built or imported with the CLI"
+	fromGit        = "it works on a directory of files under version control"
+	forSchedulers  = "only the scheduler that holds a claim does this"
+	inMachineViews = "the machine pages show this from `/v1/machine-views`"
+	inBulk         = "it uses the operation for several objects"
+)
+
+var exceptions = map[string]exception{
+	"add-image":                {console: needsFiles},
+	"has-blob":                 {console: needsFiles},
+	"put-blob":                 {console: needsFiles},
+	"get-blob":                 {"booters download images", "booters download images"},
+	"apply":                    {console: fromGit},
+	"export":                   {console: fromGit},
+	"add-claim":                {console: forSchedulers},
+	"renew-claim":              {console: forSchedulers},
+	"release-claim":            {console: forSchedulers},
+	"issue-ticket":             {console: "tickets are for programs"},
+	"list-machines":            {console: inMachineViews},
+	"get-machine":              {console: inMachineViews},
+	"list-registrations":       {console: inMachineViews},
+	"get-registration":         {console: inMachineViews},
+	"list-unadopted-machines":  {console: inMachineViews},
+	"get-registration-history": {console: "the timeline shows the audit entries that it is derived from"},
+	"events":                   {console: "pages poll, and the audit log lists every event"},
+	"get-briefing":             {console: "it derives the briefing from the report"},
+	"get-health":               {console: "placement lists include health"},
+	"get-fleet-health":         {"lists include health", "lists include health"},
+	"label-node":               {inBulk, inBulk},
+	"label-disk":               {inBulk, inBulk},
+	"delete-boot-record":       {"it only refers to `decommission`", "it only refers to `decommission`"},
+	"get-login-methods":        {cli: "the operator chooses with `--sso`"},
+	"get-session":              {cli: "`muster context ls` shows the saved login"},
+}
 
 // An operation is one entry of the OpenAPI document.
 type operation struct {
@@ -76,7 +111,7 @@ func clientMethods(t *testing.T, operations []operation) map[string][]string {
 		if m.Type.NumIn() < 2 || m.Type.In(1) != reflect.TypeFor[context.Context]() {
 			continue
 		}
-		for _, filled := range []bool{false, true} { // some choose their route by a field
+		for _, word := range []string{"", string(api.AutoApproveWindow), string(api.EnrollmentWindow), string(lifecycle.Readmit)} { // some routes depend on an argument
 			ctx, cancel := context.WithCancel(t.Context())
 			c := client.NewWithTransport("https://muster.test", "", roundTripFunc(func(r *http.Request) (*http.Response, error) {
 				_, pattern := routes.Handler(r)
@@ -87,7 +122,7 @@ func clientMethods(t *testing.T, operations []operation) map[string][]string {
 			c.Pause = func(context.Context, time.Duration) {}
 			args := []reflect.Value{reflect.ValueOf(c), reflect.ValueOf(ctx)}
 			for k := 2; k < m.Type.NumIn() && !(m.Type.IsVariadic() && k == m.Type.NumIn()-1); k++ {
-				args = append(args, argumentOf(m.Type.In(k), filled))
+				args = append(args, argumentOf(m.Type.In(k), word))
 			}
 			m.Func.Call(args)
 			cancel()
@@ -96,15 +131,16 @@ func clientMethods(t *testing.T, operations []operation) map[string][]string {
 	return methods
 }
 
-func argumentOf(t reflect.Type, filled bool) reflect.Value {
+// argumentOf returns a value of type t whose strings are word.
+func argumentOf(t reflect.Type, word string) reflect.Value {
 	v := reflect.New(t).Elem()
-	switch {
-	case t.Kind() == reflect.String:
-		v.SetString("x")
-	case t.Kind() == reflect.Struct && filled:
+	switch t.Kind() {
+	case reflect.String:
+		v.SetString(word)
+	case reflect.Struct:
 		for _, f := range v.Fields() {
 			if f.Kind() == reflect.String && f.CanSet() {
-				f.SetString("x")
+				f.SetString(word)
 			}
 		}
 	}
