@@ -235,7 +235,7 @@ func (f *fleet) addObjects() {
 	check(t, errorOf(f.admin.AddClaim(ctx, api.CreateClaimRequest{NodeID: node.NodeID, Holder: "scheduler", Reason: "a batch job"})))
 	check(t, errorOf(f.admin.SetSecret(ctx, "token", api.SecretValue{Value: "secret-value"})))
 	check(t, errorOf(f.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})))
-	check(t, errorOf(f.admin.IssueEnrollmentToken(ctx, api.IssueTokenRequest{})))
+	check(t, errorOf(f.admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})))
 	check(t, errorOf(f.admin.TransitionNode(ctx, node.NodeID, lifecycle.NoProvision)))
 	check(t, errorOf(f.admin.SetFirmwareMinimum(ctx, api.FirmwareMinimum{Vendor: "SIMDISK", Part: "Flash 3", Version: "2"})))
 	check(t, errorOf(f.admin.AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedSerial, Value: "SHARED1"})))
