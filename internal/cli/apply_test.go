@@ -113,7 +113,7 @@ func TestExportAppliesWithoutChanges(t *testing.T) {
 			f.expect(exitOK, "value\n", "secret set "+secret)
 		}
 	}
-	f.succeed("apply -f modules -f "+f.writeFile("x.yaml", `expected_machine: {serial: "0123", macs: ["52:54:00:12:34:56"], rack: "1"}`), `\+ module chrony`)
+	f.succeed("apply -f ../domain/shipped -f "+f.writeFile("x.yaml", `expected_machine: {serial: "0123", macs: ["52:54:00:12:34:56"], rack: "1"}`), `\+ module chrony`)
 	for _, format := range []string{"yaml", "json"} {
 		f.expect(exitOK, f.succeed("export -o "+format), "apply -f - --prune -o json", `"changes": \[\]`)
 		f.expect(exitOK, f.succeed("module show chrony -o "+format), "module add -", "no changes")

@@ -34,7 +34,7 @@ func modulesPage(r *request) (*page, error) {
 		Text: "A module is a list of files, packages, services and containers, with a rule for the nodes that run it."}, "search"),
 		"Module", "Version", "Healthy", "Updated", "Latest rollout", "Version added")
 	for _, v := range modules.Items {
-		version, healthy, updated, rollout := badge("removed"), value{}, value{}, value{}
+		version, healthy, updated, rollout := badge("not_deployed"), value{}, value{}, value{}
 		if v.Desired {
 			version = versionLink(v.Name, v.Version)
 		}
@@ -46,7 +46,7 @@ func modulesPage(r *request) (*page, error) {
 			updated, rollout = textf("%d of %d", s.Updated, s.Desired), badge(s.Rollout).linkedTo(href("/rollouts", v.Name))
 		}
 		t.add(v.Name, moduleLink(v.Name).withDetail(sentenceCase(v.Place)), version, healthy, updated, rollout, at(v.AddedAt).withDetail(actorName(v.AddedBy))).
-			withMenu(r.button("module-edit", "name", v.Name), removeOrRestoreButton(r, v))
+			withMenu(r.button("module-edit", "name", v.Name), removeOrDeployButton(r, v))
 	}
 	return p.add(newCard("", t.paginate(r, modules.Next))), nil
 }
@@ -68,11 +68,11 @@ func versionLink(name string, version int64) value {
 	return link(n, href("/modules", name, "versions", n))
 }
 
-func removeOrRestoreButton(r *request, v api.ModuleVersion) button {
+func removeOrDeployButton(r *request, v api.ModuleVersion) button {
 	if v.Desired {
 		return r.button("module-rm", "name", v.Name)
 	}
-	return r.button("module-set-desired", "name", v.Name).labeled("Restore module")
+	return r.button("module-set-desired", "name", v.Name).labeled("Deploy module")
 }
 
 // findModule returns a module's desired version, or else its newest, without the definition.
@@ -126,11 +126,11 @@ func moduleTab(build func(r *request, p *page, v api.ModuleVersion) error) pageF
 		p := &page{
 			Parent: link("Modules", "/modules"), Title: v.Name, Subtitle: joinNonEmpty(fmt.Sprint("Version ", v.Version), sentenceCase(v.Place)),
 			Buttons: []button{r.button("module-set-desired", "name", v.Name), r.button("module-edit", "name", v.Name).primary()},
-			Menu:    []button{r.button("module-rm", "name", v.Name).disabledIf(!v.Desired, "The module is already removed.")},
+			Menu:    []button{r.button("module-rm", "name", v.Name).disabledIf(!v.Desired, "The module is not deployed.")},
 			Tabs:    r.tabs("Placements", base, "Definition", base+"/definition", "Versions", base+"/versions", "Rollouts", base+"/rollouts"),
 		}
 		if !v.Desired {
-			p.Status, p.Buttons[0] = []value{badge("removed")}, removeOrRestoreButton(r, v)
+			p.Status, p.Buttons[0] = []value{badge("not_deployed")}, removeOrDeployButton(r, v)
 		}
 		return p, build(r, p, v)
 	}
@@ -172,7 +172,7 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 		return err
 	}
 	if t.Empty.Buttons = []button{linkButton("See the plan", "/plans")}; !v.Desired {
-		t.Empty = empty{Title: "This module is removed", Text: "Its versions are still stored.", Buttons: []button{removeOrRestoreButton(r, v)}}
+		t.Empty = empty{Title: "This module is not deployed", Text: "Its versions are stored, but none is desired.", Buttons: []button{removeOrDeployButton(r, v)}}
 	}
 	p.add(newCard("", t))
 	return nil
@@ -373,7 +373,7 @@ func buildSetDesired(r *request, d *dialog) error {
 		return err
 	}
 	if !current.Desired {
-		d.Title, d.Submit, d.Text = "Restore module", "Restore module", "The planner places the module again."
+		d.Title, d.Submit, d.Text = "Deploy module", "Deploy module", "The version becomes the desired one, and the planner places it."
 	}
 	d.Command, d.Revision = command("module", "set-desired", d.Subject, number), fmt.Sprint(current.Version, current.Desired)
 	if v.Desired {
@@ -438,9 +438,9 @@ var moduleActions = []*action{{
 			return err
 		}
 		d.Subject, d.Revision = v.Name, fmt.Sprint(v.Version)
-		d.Text = "All placements end, and agents remove the resources that they created for them. Data is not erased. The versions stay stored, so you can restore the module."
+		d.Text = "All placements end, and agents remove the resources that they created for them. Data is not erased. The versions stay stored, so you can deploy it again."
 		if !v.Desired {
-			d.Blocked = "The module is already removed."
+			d.Blocked = "The module is not deployed."
 		}
 		d.previewModuleChange(api.WhatIf{RemoveModule: v.Name})
 		d.Command, d.Done = command("module", "rm", v.Name), "The placements of "+v.Name+" will be removed"

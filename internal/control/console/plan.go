@@ -179,7 +179,7 @@ func planSteps(p api.PlanPreview) (cards []component) {
 	previous := p.Report
 	for i, s := range p.LaterSteps {
 		items := reportItems(api.PlanReport{Done: s.Report.Done, Refused: explain.LinesExcept(s.Report.Refused, previous.Refused)}, "Changes")
-		cards, previous = append(cards, stepCard(fmt.Sprint("Step ", i+2), "After agents have applied the previous step", items, s.Diff)), s.Report
+		cards, previous = append(cards, stepCard(fmt.Sprint("Step ", i+2), "If the previous step succeeds", items, s.Diff)), s.Report
 	}
 	if p.Final == nil {
 		return append(cards, paragraph("More steps follow."))

@@ -45,7 +45,7 @@ func rolloutState(o api.Rollout) value {
 func rolloutProgress(o api.Rollout) value {
 	v := progress(o.Verified, o.Total, toneOf(o.State), fmt.Sprintf("%d of %d verified", o.Verified, o.Total))
 	if n := o.Updated - o.Verified; n > 0 && !o.State.Ended() {
-		v.Detail = fmt.Sprintf("%d in progress", n)
+		v.Detail = fmt.Sprintf("%d updated, not yet verified", n)
 	}
 	return v
 }
@@ -166,7 +166,7 @@ func relatedRollouts(o api.Rollout, recent []api.Rollout) (links properties) {
 // rolloutNotices explains why a rollout does not proceed as usual.
 func rolloutNotices(o api.Rollout) (notices []component) {
 	advice := map[api.RolloutState]string{
-		api.RolloutHalted:  "The change spreads no further. Fix the cause and resume, or undo it.",
+		api.RolloutHalted:  "The change spreads no further. Fix the cause and resume, or replace the change.",
 		api.RolloutStalled: "The rollout has waited longer than its deadline. It continues when it can.",
 		api.RolloutPaused:  "Changes that have started continue. No others start until you resume.",
 	}[o.State]
