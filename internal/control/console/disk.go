@@ -411,7 +411,7 @@ func buildDiskReplace(r *request, d *dialog) error {
 		return err
 	}
 	d.Text = "The agent copies or rebuilds the data onto the new disk. The old disk is then decommissioned."
-	options, err := replacementChoices(r, k.NodeID)
+	options, err := replacementChoices(r, k)
 	if len(options) == 0 {
 		d.Blocked = "The machine has no unused disk. Attach a blank one of at least " + formatDiskSize(k.Disk.Size) + "."
 		return err
@@ -424,8 +424,9 @@ func buildDiskReplace(r *request, d *dialog) error {
 	return nil
 }
 
-// replacementChoices lists a node's disks that are outside its pool, unadopted ones first.
-func replacementChoices(r *request, nodeID string) (options []choice, err error) {
+// replacementChoices lists the disks that could replace old, unadopted ones first.
+func replacementChoices(r *request, old api.NodeDisk) (options []choice, err error) {
+	nodeID := old.NodeID
 	add := func(k api.Disk, note string) {
 		options = append(options, choice{diskName(k), joinNonEmpty(k.Path, diskName(k), formatDiskSize(k.Size), note)})
 	}
@@ -433,7 +434,7 @@ func replacementChoices(r *request, nodeID string) (options []choice, err error)
 		if err != nil {
 			return nil, err
 		}
-		if u.Refused == "" {
+		if u.Refused == "" && u.Disk.Identity() != old.Disk.Identity() {
 			add(u.Disk.Disk, "")
 		}
 	}
