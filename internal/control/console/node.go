@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strconv"
@@ -206,13 +207,25 @@ func overrideFields(d *dialog) (o api.Override) {
 	return o
 }
 
-// showWhatIf adds what the planner would do after the action.
+// showWhatIf adds the node's placements, and what the planner would do after the action.
+// The plan is only a preview, because it also changes with unrelated work.
 func showWhatIf(r *request, d *dialog, w api.WhatIf) error {
+	placements, err := api.All(r.ctx, r.api.Placements, api.PlacementFilter{Node: w.Node})
+	if err != nil {
+		return err
+	}
+	var names []string
+	for _, p := range placements {
+		names = append(names, cmp.Or(p.Name, p.Module))
+	}
+	if slices.Sort(names); len(names) > 0 {
+		d.Details = append(d.Details, facts{{"Placements on this node", chips(names...)}})
+	}
 	preview, err := r.api.Plan(r.ctx, w)
 	if api.IsCode(err, api.CodeConflict) {
 		return nil // the dry run or the request reports the reason
 	}
-	d.Details = append(d.Details, planSummary(preview)...)
+	d.Preview = planSummary(preview)
 	return err
 }
 
