@@ -27,7 +27,7 @@ var approveSetupAction = machineAction{
 			d.Details = append(d.Details, surveyedDisks(m))
 			return err
 		}
-		d.Revision, d.Details = plan.Digest, append(d.Details, newPoolDiagram(plan), destructionNotice(plan))
+		d.Revision, d.Details = plan.Digest, append(d.Details, destructionNotice(plan), newPoolDiagram(plan)) // a large pool must not push the notice out of view
 		if len(plan.Warnings) > 0 {
 			d.Details = append(d.Details, notice{Tone: warning, Items: plan.Warnings})
 		}

@@ -30,6 +30,7 @@ func (*table) template() string { return "table" }
 type column struct {
 	Title     string
 	SortHref  string
+	Secondary bool   // omitted on a narrow screen
 	SortOrder string // ascending or descending, for the current sort column
 }
 
@@ -114,6 +115,13 @@ func (t *table) sortable(r *request, current string, keys map[string]string) {
 			c.SortOrder = "descending"
 		}
 		c.SortHref = r.changeQuery("sort", key)
+	}
+}
+
+// markSecondary omits the columns with these titles on a narrow screen.
+func (t *table) markSecondary(titles ...string) {
+	for i, c := range t.Columns {
+		t.Columns[i].Secondary = slices.Contains(titles, c.Title)
 	}
 }
 

@@ -451,7 +451,11 @@ func (p *plan) finishRollouts() {
 			p.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", timeout, p.firstObstacle(k)))
 		}
 		if r.State == api.RolloutHalted {
-			p.reportRefusal(subject{module: k.name}, "%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster rollout undo %[3]s\"", describeRollout(r), r.Reason, k.name)
+			undo := "rollout undo"
+			if r.From.Version == 0 { // there is no version to return to
+				undo = "module rm"
+			}
+			p.reportRefusal(subject{module: k.name}, "%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster %s %[3]s\"", describeRollout(r), r.Reason, k.name, undo)
 		}
 	}
 }
