@@ -1,13 +1,18 @@
 package cli
 
 import (
+	"context"
 	"encoding/json"
+	"math"
 	"os"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
 )
 
@@ -104,7 +109,7 @@ func TestUpgradeWaitsForBooters(t *testing.T) {
 	booter := admin.(*client.Client).WithToken(key.Secret)
 	report := func(staged ...string) {
 		t.Helper()
-		if err := booter.ReportBooter(t.Context(), api.BooterStatus{Booter: "slow", Staged: staged}); err != nil {
+		if err := booter.ReportBooter(t.Context(), api.BooterStatus{Booter: "slow", Seq: math.MaxInt64, Staged: staged}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -115,6 +120,54 @@ func TestUpgradeWaitsForBooters(t *testing.T) {
 	f.succeed("node ls", `web1 .* in_service +in_service .* simulated-1`)
 	report(r.Image.Digest)
 	f.succeed("rollout status " + r.ID + " --wait --timeout 2m")
+	f.succeed("node ls", `web1 .* simulated-2`)
+}
+
+// A delayedFeed withholds the boot records that assign an image until release is closed.
+type delayedFeed struct {
+	api.BooterService
+	image   string
+	release <-chan struct{}
+}
+
+func (d delayedFeed) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
+	f, err := d.BooterService.Feed(ctx, booter, after, wait)
+	if slices.ContainsFunc(f.Records, func(r api.BootRecord) bool { return r.AssignedImage != nil && r.AssignedImage.Name == d.image }) {
+		select {
+		case <-d.release:
+		case <-ctx.Done():
+			return api.BooterFeed{}, ctx.Err()
+		}
+	}
+	return f, err
+}
+
+func TestRebootWaitsForBootRecord(t *testing.T) {
+	t.Parallel()
+	release := make(chan struct{})
+	f := newTestFleet(t, 1, func(c *dev.Config) {
+		c.Intercept = func(b api.BooterService) api.BooterService { return delayedFeed{b, "simulated-2", release} }
+	})
+	f.addNode("SIM00001", "web1")
+	const wait = " --wait --timeout 2m"
+	f.succeed("node drain web1" + wait) // so that the reboot is due as soon as the image is assigned
+	f.succeed("node reboot web1 --image simulated-2")
+	status := "rollout status " + f.latestRollout().ID
+	f.eventually(status, `web1 \S+ +(draining|rebooting|failed)`)
+
+	// The agent would receive the reboot no later than this command.
+	f.succeed("node report web1 --now")
+	var node api.NodeDetail
+	if err := json.Unmarshal([]byte(f.succeed("node show web1 -o json")), &node); err != nil {
+		t.Fatal(err)
+	}
+	if len(node.Commands) != 1 || node.Commands[0].DeliveredAt != nil {
+		t.Fatalf("commands = %+v, want an undelivered reboot while the booter has the old boot record", node.Commands)
+	}
+	f.eventually(status, "booter dev has not applied its boot record")
+
+	close(release)
+	f.succeed(status + wait)
 	f.succeed("node ls", `web1 .* simulated-2`)
 }
 
@@ -158,7 +211,13 @@ func TestEmergencyOverrides(t *testing.T) {
 
 	f.succeed("node drain web1")
 	f.eventually("status", `node web1: .* cannot be stopped yet: app has 2 available and needs at least 2`)
-	f.succeed("node drain web1 --force --reason fire" + wait)
+	f.succeed("node drain web1 --force --reason fire --dry-run", oneDown)
+	f.expect(exitFailed, "n\n", "node drain web1 --force --reason fire", oneDown, "nothing was changed", "use --yes")
+	f.expect(exitFailed, "n\n", "node graceful-remove web1 --force --reason fire", oneDown, "nothing was changed")
+	if out := f.succeed("audit ls -o json"); strings.Contains(out, "fire") {
+		t.Errorf("a forced drain took effect without confirmation:\n%s", out)
+	}
+	f.expect(0, "y\n", "node drain web1 --force --reason fire"+wait, oneDown)
 	f.succeed("placement ls", `web1 .*stopped`)
 	f.succeed("node show web1", "ignores the disruption budget until its policy changes: fire")
 	f.succeed("node uncordon web1" + wait)

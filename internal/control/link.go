@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -14,6 +15,7 @@ import (
 	"muster.internal/internal/control/fleet/delivery"
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -28,6 +30,10 @@ const (
 
 	probeRequestInterval = 2 * time.Second  // per node; stays within pollRate
 	evidenceLifetime     = 30 * time.Second // well beyond the age at which the planner ignores a probe
+
+	// heldRebootInterval is how often a poll checks a reboot that waits for a booter.
+	// Booters' positions are not in the change feed, so nothing wakes the poll.
+	heldRebootInterval = 500 * time.Millisecond
 
 	maxConcurrentPolls = 8                // per node: one live poll plus some broken ones
 	pollRetryDelay     = 10 * time.Second // retry delay for polls beyond that limit
@@ -80,8 +86,13 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 		if err != nil || hasUpdate || ended || ctx.Err() != nil {
 			return a, err
 		}
+		var recheck <-chan time.Time
+		if q.rebootHeld {
+			recheck = time.After(heldRebootInterval)
+		}
 		select {
 		case <-updates:
+		case <-recheck:
 		case <-timeout.C:
 			ended = true
 		case <-ctx.Done():
@@ -96,6 +107,8 @@ type Poll struct {
 	by      api.Caller
 	request api.LinkPoll
 	handle  *pollHandle
+
+	rebootHeld bool // the last Check withheld a drained reboot
 }
 
 // BeginPoll registers an agent's long poll. Most callers use LinkNext instead. A
@@ -123,7 +136,7 @@ func (c *Control) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 	if err != nil {
 		return nil, err
 	}
-	return &Poll{c, by, p, handle}, nil
+	return &Poll{c: c, by: by, request: p, handle: handle}, nil
 }
 
 // Check returns the current response and reports whether it contains anything new; if
@@ -151,22 +164,43 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if a.Logs, err = q.logRequests(ctx); err != nil {
 		return a, false, err
 	}
-	undelivered := false
+	if q.rebootHeld, err = q.mustHoldReboot(ctx, n.Commands); err != nil {
+		return a, false, err
+	}
+	var undelivered []api.CommandKind
 	for _, o := range n.Commands {
 		kind := o.Kind
 		if kind == api.CommandRebootDrained {
+			if q.rebootHeld {
+				continue
+			}
 			kind = api.CommandReboot
 		}
-		a.Commands, undelivered = append(a.Commands, kind), undelivered || o.DeliveredAt == nil
+		if a.Commands = append(a.Commands, kind); o.DeliveredAt == nil {
+			undelivered = append(undelivered, o.Kind)
+		}
 	}
-	if undelivered {
-		err = q.c.store.MarkCommandsDelivered(ctx, q.c.now(), q.by, q.request.BootID)
+	if len(undelivered) > 0 {
+		err = q.c.store.MarkCommandsDelivered(ctx, q.c.now(), q.by, q.request.BootID, undelivered)
 	}
 	redeliver := q.request.Missed && len(a.Commands) > 0
 	if a.Probe = q.handle.takeProbeRequest(); a.Probe || len(a.Logs) > 0 {
 		a.NextSeconds = 1 // neither request may delay the next update
 	}
-	return a, undelivered || redeliver || n.Declaration != nil || a.Probe || len(a.Logs) > 0, err
+	return a, len(undelivered) > 0 || redeliver || n.Declaration != nil || a.Probe || len(a.Logs) > 0, err
+}
+
+// mustHoldReboot reports whether due has a drained reboot that must wait for a booter.
+// Booters answer from memory, so one that is behind would serve the node's old image.
+func (q *Poll) mustHoldReboot(ctx context.Context, due []api.NodeCommand) (bool, error) {
+	if !slices.ContainsFunc(due, func(o api.NodeCommand) bool { return o.Kind == api.CommandRebootDrained && o.DeliveredAt == nil }) {
+		return false, nil
+	}
+	since := q.c.now().Add(-store.BooterSilence)
+	if since.Before(q.c.opened) { // running booters may not have reconnected yet
+		since = time.Time{}
+	}
+	return q.c.store.HasStaleBooter(ctx, q.by.NodeID, since)
 }
 
 // saveEvidence saves the node's connection state now rather than with the next batch,

@@ -20,12 +20,15 @@ func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error
 	}
 	d = planner.Preview(in)
 	d.Report.Refused = append(d.Report.Refused, planner.DescribeOwnConflicts(in)...)
-	if w.AddModule != nil || w.RemoveModule != "" {
+	if w.AddModule != nil || w.RemoveModule != "" || w.Force {
 		before, _, err := s.previewInput(ctx, api.WhatIf{})
 		if err != nil {
 			return d, err
 		}
 		d.Impacts = planner.Impacts(&before, &in)
+		if w.Force { // like a reboot, it may interrupt all of the node's placements at once
+			d.Impacts = append(d.Impacts, planner.RebootImpacts(before, []string{w.Node})...)
+		}
 	}
 	d.Last, d.DeliveryFailures = s.planning.lastRun(), undelivered
 	if !target.Planning {

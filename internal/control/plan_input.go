@@ -22,7 +22,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		r = blueprint.NewRenderer(&api.Blueprint{})
 	}
 	for _, b := range state.Booters {
-		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Running: !b.Stopped && now.Sub(*b.LastSeen) < store.BooterSilence, Staged: b.Staged, Errors: b.Errors})
+		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Running: !b.Stopped && now.Sub(*b.LastSeen) < store.BooterSilence, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors})
 	}
 	addresses := resolveAddresses(state.Nodes, state.Blueprint)
 	for i := range state.Nodes {
@@ -87,7 +87,7 @@ func addClaims(n *planner.Node, claims []api.Claim) {
 
 func plannedBoot(from *planning.FleetNode) planner.Boot {
 	r := &from.Reboot
-	b := planner.Boot{Assigned: r.Assigned, Queued: r.Queued, Delivered: r.Delivered, Completed: r.Completed,
+	b := planner.Boot{Assigned: r.Assigned, RecordSeq: r.RecordSeq, Queued: r.Queued, Delivered: r.Delivered, Completed: r.Completed,
 		ApplyFailed: from.Report != nil && from.Report.Outcome == resource.OutcomeFailed}
 	if l := from.Link; l != nil {
 		b.ID, b.Running, b.AnswersProbes = l.BootID, l.Image, l.Capability >= api.ProbeCapability

@@ -43,7 +43,7 @@ func TestNodeCommands(t *testing.T) {
 		if got := pendingCommands(t, s, node); got != "report_now" {
 			t.Fatalf("pending commands: %q", got)
 		}
-		if err := s.MarkCommandsDelivered(ctx, startTime.Add(time.Second), by, "b1"); err != nil {
+		if err := s.MarkCommandsDelivered(ctx, startTime.Add(time.Second), by, "b1", api.CommandKinds); err != nil {
 			t.Fatal(err)
 		}
 		if d := must[api.NodeDetail](t)(s.Node(ctx, node)); len(d.Commands) != 1 || d.Commands[0].DeliveredAt == nil || !d.Commands[0].DeliveredAt.Equal(startTime.Add(time.Second)) {
@@ -103,7 +103,7 @@ func TestRetire(t *testing.T) {
 			t.Errorf("pending commands after resume: %q", got)
 		}
 		retire()
-		if err := s.MarkCommandsDelivered(ctx, startTime, by, "b1"); err != nil {
+		if err := s.MarkCommandsDelivered(ctx, startTime, by, "b1", api.CommandKinds); err != nil {
 			t.Fatal(err)
 		}
 		undeclarable("as a new node")
@@ -203,7 +203,7 @@ func TestReboot(t *testing.T) {
 		by := api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
 		deliver := func(boot string) {
 			t.Helper()
-			if err := s.MarkCommandsDelivered(ctx, startTime, by, boot); err != nil {
+			if err := s.MarkCommandsDelivered(ctx, startTime, by, boot, api.CommandKinds); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -288,7 +288,7 @@ func TestRemovalCancelsDrainedReboot(t *testing.T) {
 			must[api.NodeCommand](t)(s.SendCommand(ctx, startTime, ada, node, api.CommandRebootDrained))
 			if c.delivered {
 				s.mustExpire(t, startTime.Add(time.Minute))
-				if err := s.MarkCommandsDelivered(ctx, startTime, by, "b1"); err != nil {
+				if err := s.MarkCommandsDelivered(ctx, startTime, by, "b1", api.CommandKinds); err != nil {
 					t.Fatal(err)
 				}
 			}

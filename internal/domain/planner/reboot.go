@@ -26,6 +26,7 @@ const booterRecheck = 5 * time.Second
 type Booter struct {
 	Name    string
 	Running bool
+	Seq     int64    // change feed position that it has applied
 	Staged  []string // digests of the images that it can serve
 	Errors  []string // staging errors; each contains its image's digest
 }
@@ -35,6 +36,7 @@ type Boot struct {
 	ID                string       // the kernel's boot ID
 	Running           api.ImageRef // zero if the agent does not report it
 	Assigned          api.ImageRef // zero if the machine boots an installed system
+	RecordSeq         int64        // change feed position of the last change to its boot records
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
 	ApplyFailed       bool         // the agent's last apply failed
@@ -168,6 +170,7 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 	}
 	boot := &n.in.Boot
 	if entry.Step == api.RebootDraining {
+		stale := slices.IndexFunc(b.in.Booters, func(booter Booter) bool { return booter.Running && booter.Seq < boot.RecordSeq })
 		switch {
 		case boot.Delivered || boot.Completed > entry.Reboots:
 			b.setStep(entry, api.RebootRebooting, "")
@@ -175,6 +178,8 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 			b.setStep(entry, api.RebootSkipped, "its drain was canceled")
 		case !n.isReachable():
 			b.setStep(entry, api.RebootPending, "it disconnected while draining")
+		case n.in.State == api.NodeQuiesced && stale >= 0: // the control plane withholds the command
+			b.wait(entry, "cannot reboot yet: booter %s has not applied its boot record; see muster booter ls", b.in.Booters[stale].Name)
 		default:
 			b.wait(entry, "is draining before its reboot; see muster explain node %s", api.ShortID(entry.ID))
 		}

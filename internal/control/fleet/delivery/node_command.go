@@ -24,9 +24,11 @@ var (
 SELECT kind, requested_at, requested_by, delivered_at FROM node_commands o WHERE node_id = $1 AND `+commandDueCondition+`
 ORDER BY kind`)
 	markCommandsDeliveredQuery = db.Define("node-commands/deliver", `
-UPDATE node_commands AS o SET delivered_at = $2, boot_id = $3 WHERE node_id = $1 AND delivered_at IS NULL AND `+commandDueCondition)
+UPDATE node_commands AS o SET delivered_at = $2, boot_id = $3 WHERE node_id = $1 AND kind = $4 AND delivered_at IS NULL AND `+commandDueCondition)
 	deliveredRebootsQuery = db.Define("node-commands/reboots", `
 SELECT kind, boot_id, policy FROM node_commands WHERE node_id = $1 AND kind IN ('reboot', 'reboot_drained') AND delivered_at IS NOT NULL ORDER BY kind`)
+	bootRecordSeqQuery = db.Define("node-commands/boot-record-seq", `
+SELECT b.seq FROM nodes n JOIN boot_records b ON b.server_uuid = n.server_uuid WHERE n.node_id = $1 AND b.server_uuid <> '' ORDER BY b.seq DESC LIMIT 1`)
 	countRebootQuery   = db.Define("nodes/count-reboot", `UPDATE nodes SET reboots = reboots + 1 WHERE node_id = $1`)
 	setPendingKeyQuery = db.Define("node-commands/key", `UPDATE node_commands SET key_id = $2, key_hash = $3, replaces = $4 WHERE node_id = $1 AND kind = 'rekey'`)
 )
@@ -96,12 +98,39 @@ func (s *Service) ForceReboot(ctx context.Context, now time.Time, by api.Caller,
 	})
 }
 
-// MarkCommandsDelivered marks the due commands of the caller's node as delivered during the given
-// boot.
-func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
-	return s.Write(ctx, "marking commands as delivered", now, by, func(t *store.Tx) error {
-		_, err := t.Exec(markCommandsDeliveredQuery, by.NodeID, db.Micros(t.Now), bootID)
+// HasStaleBooter reports whether a booter has yet to apply the latest change to a node's
+// boot records. It ignores booters that have stopped or were last seen before since.
+func (s *Service) HasStaleBooter(ctx context.Context, nodeID string, since time.Time) (stale bool, err error) {
+	err = s.Snapshot(ctx, "reading the booters' positions", func(r *db.ReadTx) error {
+		stale = false
+		var seq int64
+		if found, err := r.Get(bootRecordSeqQuery, []any{nodeID}, &seq); err != nil || !found {
+			return err
+		}
+		booters, err := store.FindBooters(r)
+		if err != nil {
+			return err
+		}
+		confirmations, err := s.BooterConfirmations(r, seq)
+		stale = slices.ContainsFunc(confirmations, func(c api.BooterConfirmation) bool {
+			return !c.Confirmed && !c.LastSeen.Before(since) &&
+				slices.ContainsFunc(booters, func(b api.BooterStatus) bool { return b.Booter == c.Booter && !b.Stopped && b.Seq < seq })
+		})
 		return err
+	})
+	return stale, err
+}
+
+// MarkCommandsDelivered marks the given commands of the caller's node as delivered during
+// the given boot, if they are due.
+func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by api.Caller, bootID string, kinds []api.CommandKind) error {
+	return s.Write(ctx, "marking commands as delivered", now, by, func(t *store.Tx) error {
+		for _, kind := range kinds {
+			if _, err := t.Exec(markCommandsDeliveredQuery, by.NodeID, db.Micros(t.Now), bootID, string(kind)); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 }
 

@@ -18,7 +18,7 @@ var (
 SELECT n.node_id, n.reboots, o.requested_at, o.delivered_at FROM nodes n LEFT JOIN node_commands o ON o.node_id = n.node_id AND o.kind = 'reboot_drained'
 WHERE n.state <> 'decommissioned'`)
 	fleetAssignedImagesQuery = db.Define("fleet/assigned-images", `
-SELECT r.node_id, b.pi_name, b.pi_digest FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
+SELECT r.node_id, b.pi_name, b.pi_digest, b.seq FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
 WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND r.pi_digest <> '' ORDER BY b.mac`)
 	setupImagesOfMachineQuery = db.Define("images/set-up-with", store.SelectSetupImages+` AND b.server_uuid = $1`)
 )
@@ -26,6 +26,7 @@ WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND r.pi_digest <> '' ORDER B
 // RebootState is a node's input to reboot rollouts. It is read only while there is one.
 type RebootState struct {
 	Assigned          api.ImageRef // zero if the machine boots an installed system
+	RecordSeq         int64        // change feed position of the last change to its boot records
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
 }
@@ -55,9 +56,13 @@ func loadReboots(r *db.ReadTx, all []FleetNode, at map[string]int, b *api.Bluepr
 	return r.Each(fleetAssignedImagesQuery, nil, func(scan func(...any) error) error {
 		var id string
 		var image api.ImageRef
-		err := scan(&id, &image.Name, &image.Digest)
-		if i, exists := at[id]; exists && all[i].Reboot.Assigned.Digest == "" {
-			all[i].Reboot.Assigned = image
+		var seq int64
+		err := scan(&id, &image.Name, &image.Digest, &seq)
+		if i, exists := at[id]; exists {
+			state := &all[i].Reboot
+			if state.RecordSeq = max(state.RecordSeq, seq); state.Assigned.Digest == "" {
+				state.Assigned = image
+			}
 		}
 		return err
 	})
