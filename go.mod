@@ -39,6 +39,7 @@ require (
 	github.com/insomniacslk/dhcp v0.0.0-20260901064844-234b97448fae // reference DHCP implementation
 	github.com/rabbitmq/amqp091-go v1.16.0 // reference AMQP client
 	github.com/santhosh-tekuri/jsonschema/v6 v6.0.3 // reference JSON Schema validator
+	github.com/standard-webhooks/standard-webhooks/libraries v1.3.0 // reference verifier of webhook signatures
 	pgregory.net/rapid v1.3.0 // property tests
 )
 

@@ -112,6 +112,8 @@ const (
 	ActOperatorManage      Action = "operator_manage"
 	ActAuditRead           Action = "audit_read"
 	ActMetricsRead         Action = "metrics_read"
+	ActWebhookRead         Action = "webhook_read"
+	ActWebhookManage       Action = "webhook_manage"
 	ActBooterFeed          Action = "booter_feed" // a booter's calls: follow the change feed, report boot requests and status, fetch images
 	ActBooterInstall       Action = "booter_install"
 	ActBooterRemove        Action = "booter_remove"
@@ -168,6 +170,8 @@ var accessTable = map[Action]struct {
 	ActOperatorManage:      {roles: []Role{Admin}},
 	ActAuditRead:           {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeAuditOnly}},
 	ActMetricsRead:         {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
+	ActWebhookRead:         {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
+	ActWebhookManage:       {roles: []Role{Admin}},
 	ActBooterFeed:          {scopes: []Scope{ScopeBooter}},
 	ActBooterInstall:       {scopes: []Scope{ScopeBooter}},
 	ActBooterRemove:        {roles: []Role{Admin}},

@@ -62,7 +62,7 @@ func TestGoldenAccess(t *testing.T) {
 
 // TestAccessInvariants checks, independently of the table, what must never be allowed.
 func TestAccessInvariants(t *testing.T) {
-	adminOnly := []api.Action{api.ActSetupApprove, api.ActEnrollmentChange, api.ActKeyManage, api.ActOperatorManage, api.ActExpunge, api.ActRootPassword, api.ActBooterRemove}
+	adminOnly := []api.Action{api.ActSetupApprove, api.ActEnrollmentChange, api.ActKeyManage, api.ActOperatorManage, api.ActExpunge, api.ActRootPassword, api.ActBooterRemove, api.ActWebhookManage}
 	anonymous := []api.Action{api.ActHealth, api.ActLogin, api.ActRegister}
 	for _, a := range api.Actions() {
 		read := strings.HasSuffix(string(a), "_read") || a == api.ActSetupPlan

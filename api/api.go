@@ -42,6 +42,7 @@ type Fleet interface {
 	KeyService
 	AuditService
 	EventService
+	WebhookService
 	VersionService
 }
 

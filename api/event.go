@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"encoding/json"
+	"strings"
 	"time"
 )
 
@@ -26,6 +27,12 @@ type FeedEvent struct {
 	At      time.Time       `json:"at"`
 	Actor   string          `json:"actor,omitempty"`
 	Detail  json.RawMessage `json:"detail,omitempty"`
+}
+
+// Event returns the event that reports e.
+func (e AuditEntry) Event() FeedEvent {
+	on, _, _ := strings.Cut(e.Subject, "/")
+	return FeedEvent{ID: e.Seq, Kind: on + "." + e.Action, Subject: e.Subject, At: e.At, Actor: e.Actor, Detail: e.Detail}
 }
 
 // ProgressKind is the kind of setup progress events. Their Detail is a ProgressDetail.

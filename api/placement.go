@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// PlacementQueryService reports placements, their moves and their webhook calls.
+// PlacementQueryService reports placements, their moves and their hook calls.
 type PlacementQueryService interface {
 	// Placements returns one page of placements, ordered by ID.
 	Placements(ctx context.Context, f PlacementFilter) (Page[PlacementRecord], error)
@@ -16,7 +16,7 @@ type PlacementQueryService interface {
 	FleetHealth(ctx context.Context) (FleetHealth, error)
 	// Moves returns one page of placement moves, ordered by ID, including finished ones.
 	Moves(ctx context.Context, f MoveFilter) (Page[MoveRecord], error)
-	// HookCalls returns one page of the webhook calls made for lost placements, ordered by
+	// HookCalls returns one page of the hook calls made for lost placements, ordered by
 	// ID, which starts with the placement's ID.
 	HookCalls(ctx context.Context, f HookFilter) (Page[HookCall], error)
 }
@@ -83,7 +83,7 @@ type PlacementDetail struct {
 	Hostname string `json:"hostname,omitempty"`
 	// Health is the agent's last check result, or nil if it has reported none.
 	Health *PlacementHealth `json:"health,omitempty"`
-	// Hooks lists the webhook calls made after the placement was lost.
+	// Hooks lists the hook calls made after the placement was lost.
 	Hooks []HookCall `json:"hooks,omitempty"`
 	// Target is the placement's entry in the target blueprint, or nil once it has none.
 	Target *BlueprintPlacement `json:"target,omitempty"`
@@ -141,7 +141,7 @@ type MoveFilter struct {
 	ServerUUID string `query:"server_uuid" maxLength:"256" doc:"Server UUID of the machine at either end"`
 }
 
-// A HookCall is a call of a module's webhook, made because a placement was lost.
+// A HookCall is a call of a module's on_expunge URL, made because a placement was lost.
 type HookCall struct {
 	ID        string `json:"call_id"` // lets the receiver deduplicate calls
 	Placement string `json:"placement_id"`
@@ -161,7 +161,7 @@ type HookCall struct {
 	NodeName string `json:"node_name,omitempty"`
 }
 
-// HookState is the state of a webhook call.
+// HookState is the state of a hook call.
 type HookState string
 
 const (
@@ -173,7 +173,7 @@ const (
 // HookStates lists every state.
 var HookStates = []HookState{HookWaiting, HookDone, HookGivenUp}
 
-// A HookFilter selects webhook calls.
+// A HookFilter selects hook calls.
 type HookFilter struct {
 	Paging
 	State     HookState `query:"state" enum:"waiting,done,given_up" doc:"State"`

@@ -118,6 +118,7 @@ const (
 	RefModule     RefKind = "module" // by name
 	RefRollout    RefKind = "rollout"
 	RefBooter     RefKind = "booter"      // by name
+	RefWebhook    RefKind = "webhook"     // by name
 	RefBootRecord RefKind = "boot_record" // by MAC address
 	RefBootPolicy RefKind = "boot_policy" // has no ID
 	RefPlanner    RefKind = "planner"     // has no ID
@@ -154,6 +155,7 @@ const (
 	AttentionPlanningStopped    AttentionKind = "planning_stopped"
 	AttentionPlanRefused        AttentionKind = "plan_refused"
 	AttentionAgentOutdated      AttentionKind = "agent_outdated"
+	AttentionWebhookFailing     AttentionKind = "webhook_failing"
 	AttentionAwaitingApproval   AttentionKind = "awaiting_approval"
 	AttentionRolloutPaused      AttentionKind = "rollout_paused"
 	AttentionDrainWaiting       AttentionKind = "drain_waiting"
@@ -164,7 +166,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled,
-	AttentionPlanningStopped, AttentionPlanRefused, AttentionAgentOutdated,
+	AttentionPlanningStopped, AttentionPlanRefused, AttentionAgentOutdated, AttentionWebhookFailing,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting,
 }
 

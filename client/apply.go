@@ -7,7 +7,7 @@ import (
 )
 
 func (c *Client) Apply(ctx context.Context, r api.ApplyRequest) (api.ApplyResult, error) {
-	return fetch[api.ApplyResult](ctx, c, post(r, "/v1/configuration"))
+	return fetch[api.ApplyResult](ctx, c, postOnce(r, "/v1/configuration"))
 }
 
 func (c *Client) Export(ctx context.Context) (api.Configuration, error) {

@@ -31,5 +31,5 @@ func (c *Client) SetPlanning(ctx context.Context, p api.PlanningChange) (api.Blu
 }
 
 func (c *Client) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) (api.BlueprintsPruned, error) {
-	return fetch[api.BlueprintsPruned](ctx, c, post(p, "/v1/blueprints/prune"))
+	return fetch[api.BlueprintsPruned](ctx, c, postOnce(p, "/v1/blueprints/prune"))
 }

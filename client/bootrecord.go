@@ -19,7 +19,7 @@ func (c *Client) SetBootRecord(ctx context.Context, mac string, b api.BootChange
 }
 
 func (c *Client) TransitionBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
-	return fetch[api.BootRecord](ctx, c, post(nil, "/v1/boot-records", mac, eventSegment(e)))
+	return fetch[api.BootRecord](ctx, c, postOnce(nil, "/v1/boot-records", mac, eventSegment(e)))
 }
 
 func (c *Client) ExplainBoot(ctx context.Context, mac string) (api.BootExplanation, error) {

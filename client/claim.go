@@ -15,17 +15,17 @@ func (c *Client) Claim(ctx context.Context, id string, w api.ClaimWait) (api.Cla
 }
 
 func (c *Client) AddClaim(ctx context.Context, n api.CreateClaimRequest) (api.Claim, error) {
-	return fetch[api.Claim](ctx, c, post(n, "/v1/claims"))
+	return fetch[api.Claim](ctx, c, postOnce(n, "/v1/claims"))
 }
 
 func (c *Client) RenewClaim(ctx context.Context, id string, r api.ClaimRenewal) (api.Claim, error) {
-	return fetch[api.Claim](ctx, c, post(r, "/v1/claims", id, "renew"))
+	return fetch[api.Claim](ctx, c, postOnce(r, "/v1/claims", id, "renew"))
 }
 
 func (c *Client) ReleaseClaim(ctx context.Context, id string) (api.Claim, error) {
-	return fetch[api.Claim](ctx, c, post(nil, "/v1/claims", id, "release"))
+	return fetch[api.Claim](ctx, c, postOnce(nil, "/v1/claims", id, "release"))
 }
 
 func (c *Client) BreakClaim(ctx context.Context, id string, b api.ClaimBreak) (api.Claim, error) {
-	return fetch[api.Claim](ctx, c, post(b, "/v1/claims", id, "break"))
+	return fetch[api.Claim](ctx, c, postOnce(b, "/v1/claims", id, "break"))
 }

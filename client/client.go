@@ -4,7 +4,8 @@
 //
 // An error response is returned as an [*api.Problem], and a call that got no response
 // as an [*Unreachable]. Calls time out after 30 seconds plus any long-poll wait, and
-// make up to three attempts when retrying is safe.
+// make up to three attempts when retrying is safe. Calls that create something or start an
+// action carry an idempotency key, which makes it safe; see [api.WithIdempotencyKey].
 //
 // The agent links this package and runs as root on every machine, so the package must
 // not import server code, SQL or HTML. Errors must never contain a token.
@@ -37,6 +38,7 @@ type Client struct {
 	token          string
 	hasCertificate bool // the client has a certificate
 	http           *http.Client
+	keys           *keySupport
 	// Pause waits between attempts and returns early when ctx ends. Tests replace it.
 	Pause func(ctx context.Context, d time.Duration)
 }
@@ -82,7 +84,7 @@ func New(rawURL, token string, t Trust) (*Client, error) {
 // for verifying the server.
 func NewWithTransport(rawURL, token string, transport http.RoundTripper) *Client {
 	return &Client{
-		url: strings.TrimSuffix(rawURL, "/"), token: token, Pause: sleepContext,
+		url: strings.TrimSuffix(rawURL, "/"), token: token, Pause: sleepContext, keys: new(keySupport),
 		http: &http.Client{
 			Transport: transport,
 			// Never follow redirects, which could leak the token.

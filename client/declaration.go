@@ -16,7 +16,7 @@ func (c *Client) Declaration(ctx context.Context, nodeID string) (api.NodeDeclar
 }
 
 func (c *Client) ResolveConflict(ctx context.Context, nodeID string, r api.ConflictResolution) (api.NodeDeclaration, error) {
-	return fetch[api.NodeDeclaration](ctx, c, post(r, "/v1/nodes", nodeID, "resolve"))
+	return fetch[api.NodeDeclaration](ctx, c, postOnce(r, "/v1/nodes", nodeID, "resolve"))
 }
 
 func (c *Client) NodeBriefing(ctx context.Context, nodeID string) (resource.Briefing, error) {

@@ -15,7 +15,7 @@ func (c *Client) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter) 
 }
 
 func (c *Client) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDiskRequest) (api.AdoptedDisk, error) {
-	return fetch[api.AdoptedDisk](ctx, c, post(a, "/v1/nodes", nodeID, "disks"))
+	return fetch[api.AdoptedDisk](ctx, c, postOnce(a, "/v1/nodes", nodeID, "disks"))
 }
 
 // TransitionDisk applies a disk event. In the URL, remove_disk is written
@@ -25,15 +25,15 @@ func (c *Client) TransitionDisk(ctx context.Context, diskID string, e api.Event)
 	if verb == "" {
 		verb = eventSegment(e)
 	}
-	return fetch[api.NodeDisk](ctx, c, post(nil, "/v1/disks", diskID, verb))
+	return fetch[api.NodeDisk](ctx, c, postOnce(nil, "/v1/disks", diskID, verb))
 }
 
 func (c *Client) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
-	return fetch[api.NodeDisk](ctx, c, post(x, "/v1/disks", diskID, "expunge"))
+	return fetch[api.NodeDisk](ctx, c, postOnce(x, "/v1/disks", diskID, "expunge"))
 }
 
 func (c *Client) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
-	return fetch[api.NodeDisk](ctx, c, post(r, "/v1/disks", diskID, "replace"))
+	return fetch[api.NodeDisk](ctx, c, postOnce(r, "/v1/disks", diskID, "replace"))
 }
 
 func (c *Client) LabelDisk(ctx context.Context, diskID string, l api.LabelChange) (api.NodeDisk, error) {

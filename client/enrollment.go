@@ -13,7 +13,7 @@ func (c *Client) Window(ctx context.Context, k api.WindowKind) (api.Window, erro
 }
 
 func (c *Client) OpenWindow(ctx context.Context, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
-	return fetch[api.Window](ctx, c, post(n, "/v1", windowPath(k)))
+	return fetch[api.Window](ctx, c, postOnce(n, "/v1", windowPath(k)))
 }
 
 func (c *Client) CloseWindow(ctx context.Context, k api.WindowKind) error {
@@ -25,7 +25,7 @@ func (c *Client) EnrollmentTokens(ctx context.Context, f api.EnrollmentTokenFilt
 }
 
 func (c *Client) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
-	return fetch[api.IssuedEnrollmentToken](ctx, c, post(n, "/v1/enrollment-tokens"))
+	return fetch[api.IssuedEnrollmentToken](ctx, c, postOnce(n, "/v1/enrollment-tokens"))
 }
 
 func (c *Client) RevokeEnrollmentToken(ctx context.Context, id string) error {

@@ -7,7 +7,7 @@ import (
 )
 
 func (c *Client) AddProvider(ctx context.Context, n api.AddProviderRequest) (api.Provider, error) {
-	return fetch[api.Provider](ctx, c, post(n, "/v1/providers"))
+	return fetch[api.Provider](ctx, c, postOnce(n, "/v1/providers"))
 }
 
 func (c *Client) Providers(ctx context.Context) ([]api.Provider, error) {
@@ -19,7 +19,7 @@ func (c *Client) RemoveProvider(ctx context.Context, name string) error {
 }
 
 func (c *Client) GrantNode(ctx context.Context, nodeID string, n api.CreateGrantRequest) (api.Grant, error) {
-	return fetch[api.Grant](ctx, c, post(n, "/v1/nodes", nodeID, "grants"))
+	return fetch[api.Grant](ctx, c, postOnce(n, "/v1/nodes", nodeID, "grants"))
 }
 
 func (c *Client) NodeGrants(ctx context.Context, nodeID string) ([]api.Grant, error) {

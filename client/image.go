@@ -35,7 +35,7 @@ func (c *Client) PutBlob(ctx context.Context, digest string, size int64, r io.Re
 }
 
 func (c *Client) AddImage(ctx context.Context, i api.Image) (api.Image, error) {
-	return fetch[api.Image](ctx, c, post(i, "/v1/images"))
+	return fetch[api.Image](ctx, c, postOnce(i, "/v1/images"))
 }
 
 func (c *Client) RemoveImage(ctx context.Context, name string) error {

@@ -11,11 +11,11 @@ func (c *Client) Keys(ctx context.Context, f api.KeyFilter) (api.Page[api.APIKey
 }
 
 func (c *Client) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
-	return fetch[api.CreatedKey](ctx, c, post(n, "/v1/keys"))
+	return fetch[api.CreatedKey](ctx, c, postOnce(n, "/v1/keys"))
 }
 
 func (c *Client) RotateKey(ctx context.Context, id string, r api.KeyRotation) (api.CreatedKey, error) {
-	return fetch[api.CreatedKey](ctx, c, post(r, "/v1/keys", id, "rotate"))
+	return fetch[api.CreatedKey](ctx, c, postOnce(r, "/v1/keys", id, "rotate"))
 }
 
 func (c *Client) RevokeKey(ctx context.Context, id string) error {

@@ -15,7 +15,7 @@ func (c *Client) Machine(ctx context.Context, id string) (api.Machine, error) {
 }
 
 func (c *Client) TransitionMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
-	return fetch[api.Machine](ctx, c, post(nil, "/v1/machines", id, eventSegment(e)))
+	return fetch[api.Machine](ctx, c, postOnce(nil, "/v1/machines", id, eventSegment(e)))
 }
 
 func (c *Client) SharedIdentities(ctx context.Context, f api.SharedIdentityFilter) (api.Page[api.SharedIdentity], error) {
@@ -23,7 +23,7 @@ func (c *Client) SharedIdentities(ctx context.Context, f api.SharedIdentityFilte
 }
 
 func (c *Client) AddSharedIdentity(ctx context.Context, s api.SharedIdentity) (api.SharedIdentity, error) {
-	return fetch[api.SharedIdentity](ctx, c, post(s, "/v1/shared-identities"))
+	return fetch[api.SharedIdentity](ctx, c, postOnce(s, "/v1/shared-identities"))
 }
 
 func (c *Client) RemoveSharedIdentity(ctx context.Context, kind api.SharedKind, value string) error {

@@ -11,7 +11,7 @@ func (c *Client) ExpectedMachines(ctx context.Context, f api.ExpectedMachineFilt
 }
 
 func (c *Client) ImportMachines(ctx context.Context, i api.MachineImport) (api.ImportedMachines, error) {
-	return fetch[api.ImportedMachines](ctx, c, post(i, "/v1/expected-machines"))
+	return fetch[api.ImportedMachines](ctx, c, postOnce(i, "/v1/expected-machines"))
 }
 
 func (c *Client) RemoveExpected(ctx context.Context, id string) error {

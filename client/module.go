@@ -12,7 +12,7 @@ func (c *Client) AddModule(ctx context.Context, n api.AddModuleRequest) (api.Mod
 	if n.StoreOnly {
 		storeOnly = "true"
 	}
-	return fetch[api.ModuleVersion](ctx, c, post(n.Module, "/v1/modules").withQuery(map[string]string{"store_only": storeOnly, "confirm": strings.Join(n.Confirm, ",")}))
+	return fetch[api.ModuleVersion](ctx, c, postOnce(n.Module, "/v1/modules").withQuery(map[string]string{"store_only": storeOnly, "confirm": strings.Join(n.Confirm, ",")}))
 }
 
 func (c *Client) Modules(ctx context.Context, f api.ModuleFilter) (api.Page[api.ModuleVersion], error) {

@@ -16,7 +16,7 @@ func (c *Client) Node(ctx context.Context, nodeID string) (api.NodeDetail, error
 }
 
 func (c *Client) TransitionNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {
-	return fetch[api.Node](ctx, c, post(nil, "/v1/nodes", nodeID, eventSegment(e)))
+	return fetch[api.Node](ctx, c, postOnce(nil, "/v1/nodes", nodeID, eventSegment(e)))
 }
 
 func (c *Client) DrainNode(ctx context.Context, nodeID string, o api.Override) (api.Node, error) {
@@ -24,11 +24,11 @@ func (c *Client) DrainNode(ctx context.Context, nodeID string, o api.Override) (
 }
 
 func (c *Client) RebootNodes(ctx context.Context, r api.RebootRequest) (api.Rollout, error) {
-	return fetch[api.Rollout](ctx, c, post(r, "/v1/reboots"))
+	return fetch[api.Rollout](ctx, c, postOnce(r, "/v1/reboots"))
 }
 
 func (c *Client) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (api.RebootImpact, error) {
-	return fetch[api.RebootImpact](ctx, c, post(r, "/v1/forced-reboots"))
+	return fetch[api.RebootImpact](ctx, c, postOnce(r, "/v1/forced-reboots"))
 }
 
 func (c *Client) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (api.Node, error) {
@@ -36,11 +36,11 @@ func (c *Client) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNode
 }
 
 func (c *Client) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
-	return fetch[api.NodeDetail](ctx, c, post(x, "/v1/nodes", nodeID, "expunge"))
+	return fetch[api.NodeDetail](ctx, c, postOnce(x, "/v1/nodes", nodeID, "expunge"))
 }
 
 func (c *Client) AcknowledgeForeign(ctx context.Context, nodeID string) (api.NodeDetail, error) {
-	return fetch[api.NodeDetail](ctx, c, post(nil, "/v1/nodes", nodeID, "acknowledge-foreign"))
+	return fetch[api.NodeDetail](ctx, c, postOnce(nil, "/v1/nodes", nodeID, "acknowledge-foreign"))
 }
 
 func (c *Client) LabelNode(ctx context.Context, nodeID string, l api.LabelChange) (api.Node, error) {
@@ -56,7 +56,7 @@ func (c *Client) NoteNode(ctx context.Context, nodeID string, n api.Note) (api.N
 }
 
 func (c *Client) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
-	return fetch[api.NodeCommand](ctx, c, post(map[string]api.CommandKind{"kind": kind}, "/v1/nodes", nodeID, "commands"))
+	return fetch[api.NodeCommand](ctx, c, postOnce(map[string]api.CommandKind{"kind": kind}, "/v1/nodes", nodeID, "commands"))
 }
 
 func (c *Client) LabelNodes(ctx context.Context, l api.BulkLabelChange) ([]api.Node, error) {

@@ -22,7 +22,7 @@ func (c *Client) Operators(ctx context.Context) ([]api.Operator, error) {
 }
 
 func (c *Client) CreateOperator(ctx context.Context, n api.CreateOperatorRequest) (api.Operator, error) {
-	return fetch[api.Operator](ctx, c, post(n, "/v1/operators"))
+	return fetch[api.Operator](ctx, c, postOnce(n, "/v1/operators"))
 }
 
 func (c *Client) ChangeOperator(ctx context.Context, name string, o api.OperatorChange) (api.Operator, error) {

@@ -19,15 +19,15 @@ func (c *Client) RegistrationHistory(ctx context.Context, serverUUID string) ([]
 }
 
 func (c *Client) ApproveCode(ctx context.Context, code string) (api.Registration, error) {
-	return fetch[api.Registration](ctx, c, post(map[string]string{"code": code}, "/v1/claim-codes/approve"))
+	return fetch[api.Registration](ctx, c, postOnce(map[string]string{"code": code}, "/v1/claim-codes/approve"))
 }
 
 func (c *Client) ApproveMachine(ctx context.Context, serverUUID, code string) (api.Registration, error) {
-	return fetch[api.Registration](ctx, c, post(map[string]string{"code": code}, "/v1/registrations", serverUUID, "approve"))
+	return fetch[api.Registration](ctx, c, postOnce(map[string]string{"code": code}, "/v1/registrations", serverUUID, "approve"))
 }
 
 func (c *Client) TransitionRegistration(ctx context.Context, serverUUID string, e api.Event) (api.Registration, error) {
-	return fetch[api.Registration](ctx, c, post(nil, "/v1/registrations", serverUUID, eventSegment(e)))
+	return fetch[api.Registration](ctx, c, postOnce(nil, "/v1/registrations", serverUUID, eventSegment(e)))
 }
 
 func (c *Client) DeleteRegistration(ctx context.Context, serverUUID string) error {

@@ -28,6 +28,8 @@ type call struct {
 	stream         io.Reader     // raw request body, instead of in
 	noRetry        bool          // never retry, although the method is safe
 	useCertificate bool          // authenticate with the client certificate, if there is one
+	needsKey       bool          // send an idempotency key even if the context has none
+	key            string        // the idempotency key, the same in every attempt
 }
 
 // isDryRun reports whether k is a change that the server must validate but not make.
@@ -35,12 +37,15 @@ func (k call) isDryRun(ctx context.Context) bool {
 	return api.IsDryRun(ctx) && k.method != http.MethodGet && k.method != http.MethodHead
 }
 
-// do performs a call and decodes the response. Safe calls are retried; others are
-// retried only if the connection could not be established.
-func (c *Client) do(ctx context.Context, k call) error {
+// do performs a call and decodes the response. Reads are retried, as are calls whose
+// idempotency key the server is known to honor. Others are retried only if the connection
+// could not be established.
+func (c *Client) do(ctx context.Context, k call) (err error) {
+	if k.key, err = c.idempotencyKey(ctx, k); err != nil {
+		return err
+	}
 	var body []byte
 	if k.in != nil {
-		var err error
 		if body, err = json.Marshal(k.in); err != nil {
 			return fmt.Errorf("cannot encode the request: %w", err)
 		}
@@ -48,7 +53,7 @@ func (c *Client) do(ctx context.Context, k call) error {
 	limit := callTimeout + k.wait
 	for attempt := 1; ; attempt++ {
 		err := c.doAttempt(ctx, k, body, limit)
-		if err == nil || attempt == maxAttempts || ctx.Err() != nil || !isRetryable(k, err) {
+		if err == nil || attempt == maxAttempts || ctx.Err() != nil || !c.isRetryable(k, err) {
 			return err
 		}
 		wait := time.Duration(attempt*attempt) * 200 * time.Millisecond
@@ -117,10 +122,14 @@ func (c *Client) send(ctx context.Context, k call, body io.Reader, size int64) (
 	if c.token != "" && !(k.useCertificate && c.hasCertificate) {
 		req.Header.Set("Authorization", "Bearer "+c.token)
 	}
+	if k.key != "" {
+		req.Header.Set(api.IdempotencyKeyHeader, strconv.Quote(k.key)) // a string as in RFC 9651
+	}
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return nil, c.unreachable(err)
 	}
+	c.keys.observe(resp)
 	if resp.StatusCode < 200 || resp.StatusCode > 299 {
 		defer resp.Body.Close()
 		return nil, decodeProblem(resp, k)
@@ -144,12 +153,13 @@ func decodeProblem(resp *http.Response, k call) error {
 }
 
 // isRetryable reports whether a failed call can safely be retried.
-func isRetryable(k call, err error) bool {
+func (c *Client) isRetryable(k call, err error) bool {
 	if k.stream != nil {
 		return false // the body has been consumed
 	}
 	var p *api.Problem
 	safe := !k.noRetry && (k.method == http.MethodGet || k.method == http.MethodHead)
+	safe = safe || k.needsKey && k.key != "" && c.keys.honored()
 	if errors.As(err, &p) {
 		return safe && (p.Status == http.StatusServiceUnavailable || p.Status == http.StatusBadGateway)
 	}

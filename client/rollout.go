@@ -15,13 +15,13 @@ func (c *Client) Rollout(ctx context.Context, ref string) (api.RolloutDetail, er
 }
 
 func (c *Client) PauseRollout(ctx context.Context, ref string, r api.RolloutRequest) (api.Rollout, error) {
-	return fetch[api.Rollout](ctx, c, post(r, "/v1/rollouts", ref, "pause"))
+	return fetch[api.Rollout](ctx, c, postOnce(r, "/v1/rollouts", ref, "pause"))
 }
 
 func (c *Client) ResumeRollout(ctx context.Context, ref string, r api.ResumeRolloutRequest) (api.Rollout, error) {
-	return fetch[api.Rollout](ctx, c, post(r, "/v1/rollouts", ref, "resume"))
+	return fetch[api.Rollout](ctx, c, postOnce(r, "/v1/rollouts", ref, "resume"))
 }
 
 func (c *Client) UndoRollout(ctx context.Context, ref string, r api.RolloutRequest) (api.Rollout, error) {
-	return fetch[api.Rollout](ctx, c, post(r, "/v1/rollouts", ref, "undo"))
+	return fetch[api.Rollout](ctx, c, postOnce(r, "/v1/rollouts", ref, "undo"))
 }

@@ -11,7 +11,7 @@ func (c *Client) PlanSetup(ctx context.Context, serverUUID string, r api.SetupRe
 }
 
 func (c *Client) ApproveSetup(ctx context.Context, serverUUID string, a api.SetupApproval) (api.SetupGrant, error) {
-	return fetch[api.SetupGrant](ctx, c, post(a, "/v1/registrations", serverUUID, "approve-setup"))
+	return fetch[api.SetupGrant](ctx, c, postOnce(a, "/v1/registrations", serverUUID, "approve-setup"))
 }
 
 func (c *Client) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {

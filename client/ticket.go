@@ -7,5 +7,5 @@ import (
 )
 
 func (c *Client) IssueTicket(ctx context.Context, serverUUID string, r api.TicketRequest) (api.Ticket, error) {
-	return fetch[api.Ticket](ctx, c, post(r, "/v1/registrations", serverUUID, "ticket"))
+	return fetch[api.Ticket](ctx, c, postOnce(r, "/v1/registrations", serverUUID, "ticket"))
 }

@@ -7,9 +7,11 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
+	"net/netip"
 	"os"
 	"os/signal"
 	"syscall"
@@ -106,6 +108,14 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	own.StringArrayVar(&cfg.SSO.ViewerGroups, "oidc-viewer-group", nil, "group whose members get the role viewer; may be repeated")
 	own.StringVar(&cfg.SSO.GroupsClaim, "oidc-groups-claim", sso.DefaultGroupsClaim, "claim that lists a person's groups")
 	own.StringVar(&cfg.SSO.CAFile, "oidc-ca", "", "PEM file with the CA of the provider's certificate (default: the system roots)")
+	own.Func("webhook-allow", "loopback, link-local or metadata `network` (CIDR) that webhooks may connect to; may be repeated", func(text string) error {
+		network, err := netip.ParsePrefix(text)
+		if err != nil {
+			return errors.New("want a network in CIDR notation, such as 127.0.0.1/32")
+		}
+		cfg.WebhookAllow = append(cfg.WebhookAllow, network)
+		return nil
+	})
 	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
 	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg))
 	return cmd
@@ -172,7 +182,7 @@ func newKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 func newAdoptMasterKeyCommand(cfg *control.Config) *cobra.Command {
 	return &cobra.Command{Use: "adopt-master-key", Short: "switch to a new master key after the original is lost",
 		Long: "A database opens only with the master.key it was created with. If that file is lost, this command adopts the key\n" +
-			"in --dir, creating one if needed. Pending claim codes, ticket keys, secrets, grants and declarations are lost;\n" +
+			"in --dir, creating one if needed. Pending claim codes, ticket keys, secrets, grants, webhooks and declarations are lost;\n" +
 			"agents keep running their current declarations. Afterwards, set secrets and grants again, then redeclare the\n" +
 			"nodes or add new versions of their modules. The action is audited.",
 		Args: cobra.NoArgs,

@@ -41,6 +41,7 @@ func TestCommandLine(t *testing.T) {
 		{[]string{"--store", "postgres://127.0.0.1:1/none?connect_timeout=1", "--dir", dir, "--listen", "127.0.0.1:0"}, exitFailure, `^$`, `open the store`},
 		{[]string{"--listen", "nonsense", "--dir", dir}, exitFailure, `^$`, `HOST:PORT`},
 		{[]string{"--advertise", "http://x", "--dir", dir}, exitFailure, `^$`, `https://HOST:PORT`},
+		{[]string{"--webhook-allow", "localhost", "--dir", dir}, exitUsage, `^$`, `CIDR notation`},
 		{[]string{"serve"}, exitUsage, `^$`, `unknown command`},
 		{[]string{"--frobnicate"}, exitUsage, `^$`, `frobnicate`},
 	} {

@@ -39,6 +39,7 @@ var completers = map[string]completer{
 	"operator NAME":       completeOperators,
 	"provider NAME":       completeProviders,
 	"secret NAME":         completeSecrets,
+	"webhook NAME":        completeWebhooks,
 	"rm-expected NAME":    completeExpected,
 	"add PART":            completeParts,
 	"add SERIAL":          completeParts,

@@ -147,8 +147,8 @@ func (a *app) placementHooks() *cobra.Command {
 	var q api.HookFilter
 	c := &cobra.Command{
 		Use:   "hooks",
-		Short: "List webhook calls for lost placements",
-		Long: `List the webhook calls (a module's on_expunge) for placements that were lost with their
+		Short: "List hook calls for lost placements",
+		Long: `List the hook calls (a module's on_expunge) for placements that were lost with their
 node or disk, with the number of attempts, the result and the next retry.
 
 A call is retried with increasing delays until the receiver accepts it. After about 10
@@ -164,7 +164,7 @@ is shown, because the rest may contain a token.`,
 			}
 			return a.printResult(nonNil(cs), func(w io.Writer) {
 				if len(cs) == 0 {
-					fmt.Fprintln(a.stderr, "no webhook calls found")
+					fmt.Fprintln(a.stderr, "no hook calls found")
 					return
 				}
 				rows := make([][]string, len(cs))

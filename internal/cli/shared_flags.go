@@ -108,6 +108,8 @@ var commandTraits = map[string]commandTrait{
 	"secret rm":                  destructive,
 	"status":                     watchable,
 	"token revoke":               destructive,
+	"webhook deliveries":         watchable,
+	"webhook rm":                 destructive,
 }
 
 // traitsOf returns the traits of c.

@@ -3,8 +3,8 @@
 // service behind the HTTP API.
 //
 // State transitions are decided by package lifecycle, and all database writes go
-// through package fleet. A secret that is issued once must never be logged, retained or
-// returned a second time.
+// through package fleet. A secret that is issued once must never be logged, stored in the
+// clear or returned a second time, except to a retry of the same request (see ExecuteOnce).
 package control
 
 import (
@@ -14,10 +14,12 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/netip"
 	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -25,6 +27,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/egress"
 	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/pki"
@@ -59,6 +62,9 @@ type Config struct {
 	// Provider returns the driver that creates and revokes nodes' database credentials
 	// (grants). The default is provider.New.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
+	// WebhookAllow lists the loopback, link-local and metadata networks that webhooks may
+	// nevertheless connect to.
+	WebhookAllow []netip.Prefix
 }
 
 // A Control is an open control plane. Call Start to serve HTTPS, or As to use it in
@@ -89,6 +95,8 @@ type Control struct {
 	status     *statusCache
 	metrics    *replicaMetrics
 	url        string
+
+	webhookSender, hookSender *egress.Sender
 
 	server *server // nil until Start
 
@@ -136,6 +144,9 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 		presence: &presenceTracker{nodes: map[string]*nodePresence{}},
 		flaps:    newFlapTracker(),
 	}
+	c.webhookSender = egress.NewSender(cfg.WebhookAllow)
+	// Hooks may call loopback: stored modules, which cannot be edited, rely on it.
+	c.hookSender = egress.NewSender(slices.Concat(cfg.WebhookAllow, egress.Loopback))
 	c.hub, c.watcher = newEventHub(c), newFeedWatcher(c)
 	if err := c.openState(ctx); err != nil {
 		c.Close()
@@ -247,6 +258,8 @@ func (c *Control) Close() error {
 		if c.server != nil {
 			c.server.stop()
 		}
+		c.webhookSender.Close()
+		c.hookSender.Close()
 		c.hub.close()
 		c.watcher.close()
 		c.status.close()

@@ -138,7 +138,7 @@ func (h *eventHub) broadcastNew(ctx context.Context) error {
 			es = append(es, progressEvents(l)...)
 		}
 		for _, e := range entries {
-			es = append(es, changeEvent(e))
+			es = append(es, e.Event())
 			pos = e.Seq
 		}
 		h.broadcast(ctx, es, pos, next)
@@ -173,12 +173,6 @@ func (h *eventHub) broadcast(ctx context.Context, es []api.FeedEvent, pos int64,
 			break
 		}
 	}
-}
-
-// changeEvent converts an audit entry to an event.
-func changeEvent(e api.AuditEntry) api.FeedEvent {
-	on, _, _ := strings.Cut(e.Subject, "/")
-	return api.FeedEvent{ID: e.Seq, Kind: on + "." + e.Action, Subject: e.Subject, At: e.At, Actor: e.Actor, Detail: e.Detail}
 }
 
 func progressEvents(l api.InstallLog) []api.FeedEvent {
@@ -246,7 +240,7 @@ func (r *eventReader) replay(ctx context.Context, to int64) error {
 			if e.Seq > to {
 				break
 			}
-			if err := r.emit(changeEvent(e)); err != nil {
+			if err := r.emit(e.Event()); err != nil {
 				return err
 			}
 		}

@@ -18,6 +18,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/egress"
 	"muster.internal/internal/control/fleet/auth"
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/image"
@@ -38,6 +39,8 @@ type testServer struct {
 	now   time.Time
 	// provider replaces the real grant providers if it is not nil.
 	provider func(kind api.ProviderKind, url string) (provider.Provider, error)
+	// refuseLoopback applies the default restrictions on webhook targets at the next start.
+	refuseLoopback bool
 
 	anonymous, admin, viewer, full, booter, enroll *client.Client
 	secrets                                        []string // values that must not leak
@@ -111,8 +114,13 @@ func (p *testServer) withViewer() {
 // start starts or restarts the control plane.
 func (p *testServer) start() {
 	p.Helper()
+	allow := egress.Loopback
+	if p.refuseLoopback {
+		allow = nil
+	}
 	c, err := control.Open(p.Context(), control.Config{
-		Dir: p.dir, Store: p.store, Listen: testbed.Address(), Now: p.clock, Provider: p.provider, Budget: &api.Budget{},
+		WebhookAllow: allow,
+		Dir:          p.dir, Store: p.store, Listen: testbed.Address(), Now: p.clock, Provider: p.provider, Budget: &api.Budget{},
 		Log: slog.New(slog.NewTextHandler(p.log, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})
 	if err != nil {

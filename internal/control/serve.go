@@ -23,7 +23,7 @@ const (
 	drainTimeout       = 10 * time.Second // time for requests to finish at shutdown
 	tickInterval       = time.Second      // interval of Tick, which expires overdue state
 	flushInterval      = 5 * time.Second  // saves last-seen times and agents' connection states
-	tracePruneInterval = time.Minute      // prunes boot traces
+	tracePruneInterval = time.Minute      // prunes boot traces, webhook deliveries and idempotency keys
 )
 
 // A server holds the HTTPS listener and background loops of a started control plane.
@@ -57,7 +57,7 @@ func (c *Control) Start() error {
 	if err := c.updateFirstLoginURL(); err != nil {
 		c.log.Warn("cannot update the URL in the first-login file", "error", err)
 	}
-	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log, Metrics: c.metrics.handler, OnRequest: c.metrics.observeRequest})
+	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log, Metrics: c.metrics.handler, OnRequest: c.metrics.observeRequest, Deduplicator: c})
 	s := &server{api: a, console: console.New(a, console.Options{Log: c.log, Now: c.now}), listener: l, failed: make(chan error, 3)}
 	s.http = &http.Server{
 		Handler:           s.console,
@@ -85,8 +85,9 @@ func (c *Control) Start() error {
 		c.runEveryTick(ctx, c.ProcessGrants, "cannot load pending database credentials (grants); will retry")
 	})
 	s.done.Go(func() {
-		c.runEveryTick(ctx, c.ProcessHooks, "cannot load pending webhook calls; will retry")
+		c.runEveryTick(ctx, c.ProcessHooks, "cannot load pending hook calls; will retry")
 	})
+	s.done.Go(func() { c.runWebhooks(ctx) })
 	s.done.Go(func() { c.runPlanLoop(ctx) })
 	c.server = s
 	c.log.Info("serving", "listen", l.Addr().String(), "url", c.url, "fingerprint", c.Fingerprint())

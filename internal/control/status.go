@@ -75,6 +75,9 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.Rollouts, err = api.All(ctx, c.store.Rollouts, api.RolloutFilter{Active: true}); err != nil {
 		return nil, err
 	}
+	if f.Webhooks, err = c.store.Webhooks(ctx); err != nil {
+		return nil, err
+	}
 	return status.New(f, records), nil
 }
 

@@ -72,7 +72,7 @@ func openPools(ctx context.Context, url string) (d *DB, err error) {
 func (d *DB) Shared() bool { return d.engine.isShared() }
 
 // ChangeCount returns the number of commits by this process that changed more
-// than last-seen times.
+// than bookkeeping, such as last-seen times and webhook deliveries.
 func (d *DB) ChangeCount() uint64 { return d.changes.Load() }
 
 // Close waits for running transactions and closes the store.

@@ -93,7 +93,7 @@ type Tx struct {
 	auditHead    auditHead
 	audited      []AuditedChange
 	wrote        bool
-	LastSeenOnly bool // only last-seen times were written
+	LastSeenOnly bool // only last-seen times or similar bookkeeping were written; see ChangeCount
 }
 
 // Exec runs a statement and returns the number of rows it changed.

@@ -247,6 +247,8 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	domain := "rack"
 	must[api.Budget](t)(s.SetBudget(ctx, startTime, ada, api.BudgetChange{Domain: &domain}))
 	must[api.DeliveryFailure](t)(s.RecordDeliveryFailure(ctx, startTime, api.SystemCaller, node, 9, errors.New("its agent is too old")))
+	must[api.CreatedWebhook](t)(s.AddWebhook(ctx, startTime, ada, api.AddWebhookRequest{Name: "alerts", URL: "https://example.net/events", Kinds: []string{"node"}}))
+	must[api.WebhookDelivery](t)(s.TestWebhook(s.NewIdempotencyKey(ada, "k1", nil, "e1").Bind(ctx), startTime, ada, "alerts"))
 	execSQL(t, s, "INSERT INTO hook_calls VALUES ('p9.1', 'p9', '"+node+"', 'db', 'https://example.net/gone', '{}', 1, 1, 2, 'example.net does not answer', NULL)")
 	execSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', 'n-gone', '"+node+"', 'done', 1, 2)")
 	must[string](t)(s.OpenLogStream(ctx, startTime, ada, must[api.NodeDetail](t)(s.Node(ctx, node)).Node, "", api.LogRequest{Tail: 10}))

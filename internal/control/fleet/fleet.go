@@ -18,6 +18,7 @@ import (
 	"muster.internal/internal/control/fleet/nodes"
 	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/control/fleet/registration"
+	"muster.internal/internal/control/fleet/webhook"
 	"muster.internal/internal/control/store"
 )
 
@@ -29,6 +30,7 @@ type (
 	nodesService        = nodes.Service
 	deliveryService     = delivery.Service
 	planningService     = planning.Service
+	webhookService      = webhook.Service
 )
 
 // A Fleet provides the operations of every service. It is safe for concurrent use.
@@ -40,6 +42,7 @@ type Fleet struct {
 	*nodesService
 	*deliveryService
 	*planningService
+	*webhookService
 }
 
 // Open opens the store, creating and migrating it as needed, and returns the
@@ -57,6 +60,7 @@ func Open(ctx context.Context, o store.Options) (*Fleet, error) {
 		nodesService:        &nodes.Service{Store: s},
 		deliveryService:     &delivery.Service{Store: s},
 		planningService:     &planning.Service{Store: s},
+		webhookService:      &webhook.Service{Store: s},
 	}
 	if err := errors.Join(f.BackfillMachines(ctx), s.BackfillOwnDeclarations(ctx)); err != nil {
 		return nil, errors.Join(fmt.Errorf("cannot open the store: %w", err), s.Close())

@@ -70,6 +70,8 @@ type Options struct {
 	Log       *slog.Logger
 	Metrics   http.Handler       // serves /metrics to authorized callers
 	OnRequest func(RequestStats) // called after every request
+	// Deduplicator stores idempotency keys. If it is nil, they are ignored.
+	Deduplicator Deduplicator
 }
 
 // A Route is one endpoint and the actions that permit it. Any one of the actions is
@@ -82,6 +84,7 @@ type Route struct {
 // An API is the HTTP handler. Create it with New.
 type API struct {
 	svc             Service
+	deduplicator    Deduplicator
 	log             *slog.Logger
 	mux             *http.ServeMux
 	huma            huma.API
@@ -109,6 +112,7 @@ func New(svc Service, o Options) *API {
 		a.log = slog.New(slog.DiscardHandler)
 	}
 	a.openEnded, a.metrics, a.onRequest = map[string]bool{}, o.Metrics, o.OnRequest
+	a.deduplicator = o.Deduplicator
 	a.drain, a.stop = context.WithCancel(context.Background())
 	cfg := huma.DefaultConfig("muster", o.Version)
 	cfg.Info.Description = "Manages servers from network boot to removal. Errors are RFC 9457 problem details."
@@ -122,7 +126,7 @@ func New(svc Service, o Options) *API {
 		"bearer": {Type: "http", Scheme: "bearer", Description: "An operator's token or an API key"},
 	}
 	a.huma = humago.New(a.mux, cfg)
-	a.huma.UseMiddleware(a.authorize, a.applyDryRun)
+	a.huma.UseMiddleware(a.authorize, a.applyDryRun, a.deduplicate)
 	a.registerRoutes()
 	a.spec = sync.OnceValue(a.renderDocument) // slow to render, and rarely requested
 	return a
@@ -177,6 +181,7 @@ func (a *API) registerRoutes() {
 	a.registerKeyRoutes()
 	a.registerAuditRoutes()
 	a.registerEventRoutes()
+	a.registerWebhookRoutes()
 }
 
 // Drain ends all long polls and streams with a response that asks the client to retry.
@@ -230,6 +235,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'")
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "no-store")
+	a.advertiseIdempotency(h)
 	p := validateURL(r)
 	if p == nil {
 		q.dryRun, p = extractDryRun(r)

@@ -272,6 +272,16 @@ var methodCalls = []methodCall{
 	call2("SetRootPassword", "admin", allServices.SetRootPassword),
 	call1("ClearRootPassword", "admin", noResult(allServices.ClearRootPassword)),
 	call2("TakeRootPassword", "key-booter", allServices.TakeRootPassword),
+	call0("Webhooks", "viewer", allServices.Webhooks),
+	call1("Webhook", "viewer", allServices.Webhook),
+	call1("AddWebhook", "admin", allServices.AddWebhook),
+	call1("RemoveWebhook", "admin", noResult(allServices.RemoveWebhook)),
+	call1("TestWebhook", "admin", allServices.TestWebhook),
+	call0("WebhookDeliveries", "viewer", func(e allServices, c context.Context) (api.Page[api.WebhookDelivery], error) {
+		return e.WebhookDeliveries(c, api.WebhookDeliveryFilter{Webhook: "w", State: api.DeliveryFailed, Paging: api.Paging{After: "9", Limit: 5}})
+	}),
+	call2("WebhookDelivery", "viewer", allServices.WebhookDelivery),
+	call2("RedeliverWebhook", "admin", allServices.RedeliverWebhook),
 	call2("RotateKey", "admin", allServices.RotateKey),
 	call2("ChangeOperator", "admin", allServices.ChangeOperator),
 	call1("RemoveOperator", "admin", noResult(allServices.RemoveOperator)),

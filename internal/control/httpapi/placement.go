@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-// registerPlacementRoutes registers the routes for placements, moves and webhook calls.
+// registerPlacementRoutes registers the routes for placements, moves and hook calls.
 func (a *API) registerPlacementRoutes() {
 	handleList(a, op{method: get, path: "/v1/placements", id: "list-placements", summary: "List placements", actions: anyOf(api.ActPlanRead)}, Session.Placements)
 	handleJSON(a, op{method: get, path: "/v1/fleet/health", id: "get-fleet-health", summary: "Get the health of every placement, module and node", actions: anyOf(api.ActPlanRead)},
@@ -16,5 +16,5 @@ func (a *API) registerPlacementRoutes() {
 			return s.Placement(ctx, in.ID)
 		})
 	handleList(a, op{method: get, path: "/v1/moves", id: "list-moves", summary: "List placement moves and their outcomes", actions: anyOf(api.ActPlanRead)}, Session.Moves)
-	handleList(a, op{method: get, path: "/v1/hook-calls", id: "list-hook-calls", summary: "List webhook calls for lost placements", actions: anyOf(api.ActPlanRead)}, Session.HookCalls)
+	handleList(a, op{method: get, path: "/v1/hook-calls", id: "list-hook-calls", summary: "List hook calls for lost placements", actions: anyOf(api.ActPlanRead)}, Session.HookCalls)
 }

@@ -20,6 +20,7 @@ type op struct {
 	lenient      bool  // skip schema validation, so that newer agents can send unknown fields
 	status       int   // success status; 0 means 200, or 204 without a body
 	body         string
+	streams      bool // set by handleStream
 	// dryRun accepts the dry_run parameter. The operation must make its change in one
 	// transaction and have no other effect until that has committed.
 	dryRun bool
@@ -53,6 +54,9 @@ func (o op) humaOperation() huma.Operation {
 	}
 	if o.dryRun {
 		documentDryRun(&h)
+	}
+	if o.acceptsIdempotencyKey() {
+		documentIdempotencyKey(&h)
 	}
 	if o.body != "" {
 		h.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{
@@ -114,6 +118,7 @@ func handleNoContent[I any](a *API, o op, f func(ctx context.Context, s Session,
 
 // handleStream registers an operation that writes its own response.
 func handleStream[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) (func(huma.Context), error)) {
+	o.streams = true
 	a.addRoute(o, true)
 	huma.Register(a.huma, o.humaOperation(), func(ctx context.Context, in *I) (*huma.StreamResponse, error) {
 		write, err := f(ctx, sessionOf(ctx), in)

@@ -65,19 +65,6 @@ func shareOwner(nodeID string, generation int64) string {
 	return fmt.Sprintf("share %s %d", nodeID, generation)
 }
 
-// sealJSON encrypts the JSON encoding of v.
-func (s *Store) sealJSON(v any, owner string) ([]byte, error) {
-	text, err := json.Marshal(v)
-	if err != nil {
-		return nil, err
-	}
-	nonce, err := s.RandomBytes(s.Vault.NonceSize())
-	if err != nil {
-		return nil, err
-	}
-	return s.Vault.Seal(nonce, text, owner), nil
-}
-
 // ComposeDeclaration returns what a node's agent should receive: share, which comes from
 // its modules, then its own declaration and the changes to its pool.
 func (s *Store) ComposeDeclaration(from db.Querier, nodeID string, share resource.Declaration) (c ComposedDeclaration, err error) {
@@ -141,7 +128,7 @@ func (t *Tx) PutDeclaration(nodeID string, last int64, c ComposedDeclaration, o 
 	}
 	var share any
 	if c.share != nil {
-		if share, err = t.Store.sealJSON(c.share, shareOwner(nodeID, next)); err != nil {
+		if share, err = t.Store.SealJSON(c.share, shareOwner(nodeID, next)); err != nil {
 			return out, err
 		}
 	}

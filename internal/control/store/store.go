@@ -92,11 +92,12 @@ type Tx struct {
 }
 
 // Write runs f in a transaction and returns once it is durable. f may run more
-// than once, so it must assign its results rather than accumulate them.
+// than once, so it must assign its results rather than accumulate them. The transaction
+// also records the request's idempotency key; see IdempotencyKey.Bind.
 func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*Tx) error) error {
 	return s.DB.Write(ctx, name, now, by, func(inner *db.Tx) error {
 		t := &Tx{Tx: inner, Store: s}
-		if err := f(t); err != nil {
+		if err := t.writeOnce(ctx, f); err != nil {
 			return err
 		}
 		return t.auditFirmwareWarnings()

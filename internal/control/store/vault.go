@@ -10,6 +10,7 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/hex"
+	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
@@ -17,10 +18,11 @@ import (
 	"github.com/google/uuid"
 )
 
-// Vault holds the two keys derived from the master key.
+// Vault holds the keys derived from the master key.
 type Vault struct {
-	claimCodeKey []byte // HMAC key for claim codes, which are short enough to guess
-	aead         cipher.AEAD
+	claimCodeKey   []byte // HMAC key for claim codes, which are short enough to guess
+	idempotencyKey []byte // see IdempotencyKey
+	aead           cipher.AEAD
 }
 
 // NewVault derives a vault from a 32-byte master key.
@@ -36,7 +38,7 @@ func NewVault(master []byte) (Vault, error) {
 	if err != nil {
 		return Vault{}, err
 	}
-	return Vault{claimCodeKey: deriveKey(master, "muster claim codes"), aead: gcm}, nil
+	return Vault{claimCodeKey: deriveKey(master, "muster claim codes"), idempotencyKey: deriveKey(master, "muster idempotency keys"), aead: gcm}, nil
 }
 
 // deriveKey derives a separate key for each purpose, so that no key has two uses.
@@ -69,6 +71,23 @@ func (v Vault) Open(sealed []byte, owner string) ([]byte, error) {
 		return nil, fmt.Errorf("sealed secret of %s is truncated", owner)
 	}
 	return v.aead.Open(nil, sealed[:n], sealed[n:], []byte(owner))
+}
+
+// SealJSON encrypts the JSON encoding of v with the master key, for owner.
+func (s *Store) SealJSON(v any, owner string) ([]byte, error) {
+	return s.sealJSONWith(s.Vault, v, owner)
+}
+
+func (s *Store) sealJSONWith(vault Vault, v any, owner string) ([]byte, error) {
+	text, err := json.Marshal(v)
+	if err != nil {
+		return nil, err
+	}
+	nonce, err := s.RandomBytes(vault.NonceSize())
+	if err != nil {
+		return nil, err
+	}
+	return vault.Seal(nonce, text, owner), nil
 }
 
 // HashSecret returns the SHA-256 hash under which a random secret is stored.

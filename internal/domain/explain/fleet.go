@@ -149,9 +149,9 @@ func Health(h api.PlacementHealth) string {
 	return "reports it healthy since " + since
 }
 
-// Hook describes the delivery status of a webhook call.
+// Hook describes the delivery status of a hook call.
 func Hook(c api.HookCall) string {
-	prefix := fmt.Sprintf("webhook to %s about its loss (call %s): ", c.Receiver, c.ID)
+	prefix := fmt.Sprintf("hook call to %s about its loss (call %s): ", c.Receiver, c.ID)
 	tries := api.Times(c.Attempts)
 	switch {
 	case c.State == api.HookDone:

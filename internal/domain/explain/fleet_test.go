@@ -81,10 +81,10 @@ func TestFleet(t *testing.T) {
 			"last plan at 2026-05-04T10:00:00Z: no changes"}},
 		{"webhooks for a lost placement", explain.FleetInput{Node: serving(), Placed: lost, Target: goes, Last: &api.PlanRun{At: at, Report: api.PlanReport{Blueprint: "b"}}}, []string{
 			"db-1 has been lost since 2026-05-04T10:00:00Z on node web1 (n1)", "it has ended and been cleaned up, and is no longer in the target blueprint",
-			"webhook to https://h about its loss (call p1.1): delivered at 2026-05-04T10:00:00Z, tried once",
-			"webhook to https://h about its loss (call p1.2): abandoned, tried 30 times: h answers 503; notify the receiver manually",
-			"webhook to https://h about its loss (call p1.3): pending",
-			"webhook to https://h about its loss (call p1.4): tried 2 times: h does not answer; next attempt at 2026-05-04T10:00:00Z",
+			"hook call to https://h about its loss (call p1.1): delivered at 2026-05-04T10:00:00Z, tried once",
+			"hook call to https://h about its loss (call p1.2): abandoned, tried 30 times: h answers 503; notify the receiver manually",
+			"hook call to https://h about its loss (call p1.3): pending",
+			"hook call to https://h about its loss (call p1.4): tried 2 times: h does not answer; next attempt at 2026-05-04T10:00:00Z",
 			"the agent on node web1 (n1) is connected and has generation 4", "last plan at 2026-05-04T10:00:00Z: blueprint b created"}},
 		{"an empty node", explain.FleetInput{Node: serving(), Target: goes}, []string{"node web1 (n1) is in service (policy in_service)", "the agent on node web1 (n1) is connected and has generation 4", "it has no placements"}},
 	} {

@@ -198,7 +198,20 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 		}
 	}
 	f.checkPlan(&l)
+	f.checkWebhooks(&l)
 	return l
+}
+
+func (f *Fleet) checkWebhooks(l *itemList) {
+	for _, w := range f.Webhooks {
+		webhook := newSubject("webhook "+w.Name, api.RefWebhook, w.Name)
+		switch {
+		case w.Failing():
+			l.add(api.AttentionWebhookFailing, webhook, fmt.Sprintf("failed %d times in a row: %s", w.Failures, w.Error), "webhook deliveries "+w.Name)
+		case w.Failed > 0:
+			l.add(api.AttentionWebhookFailing, webhook, api.Count(w.Failed, "event")+" could not be delivered", "webhook deliveries "+w.Name+" --state failed")
+		}
+	}
 }
 
 func (f *Fleet) checkBooters(l *itemList) {

@@ -25,6 +25,7 @@ type Fleet struct {
 	Policy        api.BootPolicy
 	Installs      []api.InstallLog // the running ones
 	Rollouts      []api.Rollout    // those that have not ended, newest first
+	Webhooks      []api.Webhook
 
 	// Stopped names the operator who stopped planning, and the reason. Refused and Waits are
 	// from the plan made at PlannedAt.

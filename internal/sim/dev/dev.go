@@ -18,6 +18,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/booter"
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/egress"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sys/ctxtime"
@@ -206,7 +207,7 @@ func (d *Dev) openControl(ctx context.Context) (err error) {
 		return err
 	}
 	dir := filepath.Join(d.cfg.Dir, "control")
-	d.control, err = control.Open(ctx, control.Config{Dir: dir, Listen: remote, Log: d.cfg.Log, Now: d.cfg.Now, Budget: d.cfg.Budget})
+	d.control, err = control.Open(ctx, control.Config{Dir: dir, Listen: remote, Log: d.cfg.Log, Now: d.cfg.Now, Budget: d.cfg.Budget, WebhookAllow: egress.Loopback})
 	if err != nil {
 		return err
 	}

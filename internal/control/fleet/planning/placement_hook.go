@@ -16,7 +16,7 @@ var (
 	addHookQuery = db.Define("hooks/add", `
 INSERT INTO hook_calls (call_id, placement_id, node_id, module, url, body, created_at, attempts, retry_at, error) VALUES ($1, $2, $3, $4, $5, $6, $7, 0, $7, '')
 ON CONFLICT (call_id) DO NOTHING`)
-	// Limit the webhook calls per receiver, so that an unresponsive one cannot starve
+	// Limit the hook calls per receiver, so that an unresponsive one cannot starve
 	// the others.
 	hooksDueQuery = db.Define("hooks/due", `
 SELECT call_id, node_id, url, body, attempts, retry_at FROM (
@@ -30,14 +30,14 @@ WHERE url_rank <= 64 ORDER BY retry_at, call_id`)
 	setHookQuery = db.Define("hooks/set", `UPDATE hook_calls SET done_at = $2, retry_at = $3, error = $4 WHERE call_id = $1 AND done_at IS NULL`)
 )
 
-// Audit actions for webhook calls.
+// Audit actions for hook calls.
 const (
 	ActionHook       = "hook"
 	ActionHookDone   = "hook_done"
 	ActionHookFailed = "hook_failed"
 )
 
-// Backoff and attempt budget for webhook calls. Retries span about ten hours.
+// Backoff and attempt budget for hook calls. Retries span about ten hours.
 const (
 	HookLease         = time.Minute // after this, another replica may take the call
 	hookRetryDelay    = time.Second
@@ -45,7 +45,7 @@ const (
 	HookRetryBudget   = 30
 )
 
-// HookCall is a pending webhook call. Delivery is at least once.
+// HookCall is a pending hook call. Delivery is at least once.
 type HookCall struct {
 	ID       string // lets the receiver detect duplicates
 	NodeID   string
@@ -56,7 +56,7 @@ type HookCall struct {
 }
 
 // triggerHooks triggers a module's hooks for a lost placement. Event hooks are audited
-// immediately; webhook calls are queued for delivery.
+// immediately; hook calls are queued for delivery.
 func (f *placementSync) triggerHooks(node string, p *api.BlueprintPlacement) error {
 	m := moduleOf(f.next, p)
 	if m == nil {
@@ -111,9 +111,9 @@ func moduleOf(b *api.Blueprint, p *api.BlueprintPlacement) *module.Module {
 	return nil
 }
 
-// HooksDue returns the webhook calls that are due for an attempt.
+// HooksDue returns the hook calls that are due for an attempt.
 func (s *Service) HooksDue(ctx context.Context, now time.Time) (due []HookCall, err error) {
-	err = s.Read(ctx, "finding due webhook calls", func(r *db.ReadTx) error {
+	err = s.Read(ctx, "finding due hook calls", func(r *db.ReadTx) error {
 		due = due[:0]
 		return r.Each(hooksDueQuery, []any{db.Micros(now), db.Micros(store.RetryHorizon(now, MaxHookRetryDelay))}, func(scan func(...any) error) error {
 			var c HookCall
@@ -127,15 +127,15 @@ func (s *Service) HooksDue(ctx context.Context, now time.Time) (due []HookCall, 
 	return due, err
 }
 
-// HookCalls returns one page of webhook calls.
+// HookCalls returns one page of hook calls.
 func (s *Service) HookCalls(ctx context.Context, f api.HookFilter) (api.Page[api.HookCall], error) {
 	q := hookCallList.Page(f.Paging)
 	db.EqualOneOf(q, "state", "CASE WHEN done_at IS NOT NULL THEN 'done' WHEN retry_at IS NULL THEN 'given_up' ELSE 'waiting' END", f.State, api.HookStates)
 	q.Equal("placement_id", f.Placement)
-	return db.QueryPage(ctx, s.DB, "listing webhook calls", q, scanHookCall)
+	return db.QueryPage(ctx, s.DB, "listing hook calls", q, scanHookCall)
 }
 
-// PlacementHooks returns the webhook calls for one placement.
+// PlacementHooks returns the hook calls for one placement.
 func (s *Service) PlacementHooks(ctx context.Context, placementID string) ([]api.HookCall, error) {
 	return api.All(ctx, s.HookCalls, api.HookFilter{Placement: placementID})
 }
@@ -157,10 +157,10 @@ func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
 	return c, err
 }
 
-// LeaseHook leases a webhook call to the caller, and reports false if another replica
+// LeaseHook leases a hook call to the caller, and reports false if another replica
 // took it first. If the caller dies, the lease expires.
 func (s *Service) LeaseHook(ctx context.Context, now time.Time, c HookCall) (taken bool, err error) {
-	err = s.Write(ctx, "leasing a webhook call", now, api.SystemCaller, func(t *store.Tx) error {
+	err = s.Write(ctx, "leasing a hook call", now, api.SystemCaller, func(t *store.Tx) error {
 		n, err := t.Exec(leaseHookQuery, c.ID, db.Micros(t.Now.Add(HookLease)), c.retryAt)
 		taken = n == 1
 		return err
@@ -168,9 +168,9 @@ func (s *Service) LeaseHook(ctx context.Context, now time.Time, c HookCall) (tak
 	return taken, err
 }
 
-// RecordHookResult records the result of a leased webhook call.
+// RecordHookResult records the result of a leased hook call.
 func (s *Service) RecordHookResult(ctx context.Context, now time.Time, c HookCall, failure error) error {
-	return s.Write(ctx, "recording a webhook's result", now, api.SystemCaller, func(t *store.Tx) error {
+	return s.Write(ctx, "recording a hook call's result", now, api.SystemCaller, func(t *store.Tx) error {
 		done, attempts, text := db.Micros(t.Now), c.Attempts+1, ""
 		if failure == nil {
 			if n, err := t.Exec(setHookQuery, c.ID, &done, nil, ""); err != nil || n == 0 {

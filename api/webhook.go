@@ -1,0 +1,160 @@
+package api
+
+import (
+	"context"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+// WebhookService manages event webhooks, which post changes from the audit log to other
+// systems. They are unrelated to a module's hooks; see HookCall.
+type WebhookService interface {
+	// Webhooks returns all webhooks, sorted by name. There are at most MaxWebhooks.
+	Webhooks(ctx context.Context) ([]Webhook, error)
+	// Webhook returns one webhook.
+	Webhook(ctx context.Context, name string) (Webhook, error)
+	// AddWebhook creates a webhook that receives later events. Only this response contains
+	// the signing secret.
+	AddWebhook(ctx context.Context, r AddWebhookRequest) (CreatedWebhook, error)
+	// RemoveWebhook deletes a webhook and its deliveries, including pending ones.
+	RemoveWebhook(ctx context.Context, name string) error
+	// TestWebhook queues a WebhookTestKind event for one webhook, regardless of its filter.
+	// The delivery is attempted once.
+	TestWebhook(ctx context.Context, name string) (WebhookDelivery, error)
+	// WebhookDeliveries returns one page of a webhook's deliveries, newest first.
+	WebhookDeliveries(ctx context.Context, f WebhookDeliveryFilter) (Page[WebhookDelivery], error)
+	// WebhookDelivery returns one delivery with its payload.
+	WebhookDelivery(ctx context.Context, name string, number int64) (WebhookDelivery, error)
+	// RedeliverWebhook queues a delivery again, with the same message ID. Its attempts are
+	// counted from zero.
+	RedeliverWebhook(ctx context.Context, name string, number int64) (WebhookDelivery, error)
+}
+
+// Limits on webhooks.
+const (
+	MaxWebhooks      = 32
+	MaxWebhookKinds  = 32
+	MaxWebhookURLLen = 2048
+	// WebhookQueueLimit is the number of pending deliveries at which a webhook stops queuing.
+	// Later events wait in the audit log until there is room.
+	WebhookQueueLimit = 500
+)
+
+// WebhookTestKind is the kind of the event that TestWebhook sends.
+const WebhookTestKind = "webhook.test"
+
+// A Webhook describes a receiver of events without revealing its URL or signing secret.
+type Webhook struct {
+	Name string `json:"name"`
+	// Receiver is the scheme and host of the URL. The rest may contain credentials.
+	Receiver  string    `json:"receiver"`
+	Kinds     []string  `json:"kinds,omitempty"` // event kinds or prefixes; empty means all
+	CreatedAt time.Time `json:"created_at"`
+	CreatedBy string    `json:"created_by"`
+	// Pending and Failed count the deliveries in those states. Failed excludes tests.
+	Pending int `json:"pending"`
+	Failed  int `json:"failed"`
+	// Failures counts the failed attempts since the last successful one, and Error is the
+	// cause of the latest.
+	Failures    int        `json:"consecutive_failures"`
+	Error       string     `json:"error,omitempty"`
+	DeliveredAt *time.Time `json:"delivered_at,omitempty"` // the last successful attempt
+}
+
+// Failing reports whether the receiver has failed often enough in a row to need attention.
+func (w Webhook) Failing() bool { return w.Failures >= 3 }
+
+// Matches reports whether w subscribes to events of a kind. A test is sent only to the
+// webhook under test.
+func (w Webhook) Matches(kind string) bool {
+	if kind == WebhookTestKind {
+		return false
+	}
+	return len(w.Kinds) == 0 || slices.ContainsFunc(w.Kinds, func(prefix string) bool { return strings.HasPrefix(kind, prefix) })
+}
+
+// AddWebhookRequest describes a new webhook.
+type AddWebhookRequest struct {
+	Name string `json:"name"`
+	// URL is an http or https URL. A user name and password in it are sent as basic
+	// authentication.
+	URL   string   `json:"url"`
+	Kinds []string `json:"kinds,omitempty"` // event kinds or prefixes; empty means all
+}
+
+var (
+	webhookName     = regexp.MustCompile(`^[a-z][a-z0-9-]{0,47}$`)
+	eventKindPrefix = regexp.MustCompile(`^[a-z][a-z0-9_.-]{0,127}$`)
+)
+
+// Validate returns a CodeInvalid problem if the name or a kind is invalid, or the URL is too
+// long. The message quotes no value, in case the caller put the URL in the wrong field.
+func (r AddWebhookRequest) Validate() error {
+	switch {
+	case !webhookName.MatchString(r.Name):
+		return Invalid("name", "a webhook name must be at most 48 lowercase letters, digits and hyphens, starting with a letter")
+	case len(r.URL) > MaxWebhookURLLen:
+		return Invalid("url", "must be at most %d bytes long", MaxWebhookURLLen)
+	case len(r.Kinds) > MaxWebhookKinds:
+		return Invalid("kinds", "a webhook can have at most %d kinds; use prefixes such as node", MaxWebhookKinds)
+	case slices.ContainsFunc(r.Kinds, func(k string) bool { return !eventKindPrefix.MatchString(k) }):
+		return Invalid("kinds", "each must be an event kind or a prefix of one, without wildcards, such as node.disconnected or rollout")
+	}
+	return nil
+}
+
+// A CreatedWebhook is a webhook with its signing secret, which cannot be retrieved again.
+type CreatedWebhook struct {
+	Webhook
+	Secret string `json:"secret"` // whsec_ and base64, as Standard Webhooks defines
+}
+
+// DeliveryState is the state of a webhook delivery.
+type DeliveryState string
+
+const (
+	DeliveryPending   DeliveryState = "pending"
+	DeliveryDelivered DeliveryState = "delivered"
+	DeliveryFailed    DeliveryState = "failed" // no attempts remain
+)
+
+// DeliveryStates lists every state of a webhook delivery.
+var DeliveryStates = []DeliveryState{DeliveryPending, DeliveryDelivered, DeliveryFailed}
+
+// A WebhookDelivery is the sending of one event to one webhook.
+type WebhookDelivery struct {
+	Number    int64         `json:"number"`     // counts from 1 for each webhook
+	MessageID string        `json:"message_id"` // the webhook-id header, the same in every attempt
+	EventID   int64         `json:"event_id"`   // the audit sequence number
+	Kind      string        `json:"kind"`
+	Subject   string        `json:"subject"`
+	State     DeliveryState `json:"state"`
+	CreatedAt time.Time     `json:"created_at"`
+	Attempts  int           `json:"attempts"`
+	// AttemptedAt, Status, Duration and Error describe the latest attempt. Status is the HTTP
+	// status, or 0 if there was no response.
+	AttemptedAt *time.Time `json:"attempted_at,omitempty"`
+	Status      int        `json:"status,omitempty"`
+	Duration    int64      `json:"duration_ms,omitempty"`
+	Error       string     `json:"error,omitempty"`
+	RetryAt     *time.Time `json:"retry_at,omitempty"` // the earliest time of the next attempt
+	// Payload is the request body. Lists omit it.
+	Payload *WebhookPayload `json:"payload,omitempty"`
+}
+
+// A WebhookPayload is the body that a webhook receives, in the structure that Standard
+// Webhooks recommends.
+type WebhookPayload struct {
+	Type      string    `json:"type"` // the event's kind
+	Timestamp time.Time `json:"timestamp"`
+	Data      FeedEvent `json:"data"`
+}
+
+// A WebhookDeliveryFilter selects a webhook's deliveries. The cursor is a delivery number.
+type WebhookDeliveryFilter struct {
+	Paging
+	Webhook string        `path:"name" maxLength:"64"`
+	State   DeliveryState `query:"state" enum:"pending,delivered,failed"`
+}

@@ -1,0 +1,54 @@
+package client
+
+import (
+	"context"
+	"crypto/rand"
+	"net/http"
+	"sync/atomic"
+
+	"muster.internal/api"
+)
+
+// postOnce is like post, for an operation that honors idempotency keys. The call gets a key
+// of its own and can be retried.
+func postOnce(in any, path ...string) call {
+	k := post(in, path...)
+	k.needsKey = true
+	return k
+}
+
+// keySupport records whether the server honors idempotency keys. It is unknown until the
+// first response.
+type keySupport struct{ state atomic.Int32 }
+
+const (
+	keysHonored = iota + 1
+	keysIgnored
+)
+
+func (s *keySupport) observe(resp *http.Response) {
+	switch {
+	case resp.Header.Get(api.IdempotencyTTLHeader) != "":
+		s.state.Store(keysHonored)
+	case resp.StatusCode < 300: // an error may come from a proxy
+		s.state.Store(keysIgnored)
+	}
+}
+
+func (s *keySupport) honored() bool { return s.state.Load() == keysHonored }
+
+// idempotencyKey returns the key to send with every attempt of k, or "".
+func (c *Client) idempotencyKey(ctx context.Context, k call) (string, error) {
+	switch key := api.IdempotencyKey(ctx); {
+	case k.method == http.MethodGet, k.method == http.MethodHead, k.isDryRun(ctx):
+		return "", nil
+	case c.keys.state.Load() == keysIgnored:
+		// net/http resends a request that has the header if a reused connection breaks.
+		return "", nil
+	case key != "":
+		return key, api.ValidateIdempotencyKey(key)
+	case k.needsKey:
+		return rand.Text(), nil
+	}
+	return "", nil
+}

@@ -1,0 +1,98 @@
+package egress
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+)
+
+// Loopback lists the loopback networks.
+var Loopback = prefixes("127.0.0.0/8", "::1/128")
+
+// refused lists the networks through which a URL could reach services that trust this host.
+var refused = []struct {
+	class    string
+	networks []netip.Prefix
+}{
+	{"a loopback", Loopback},
+	{"an unspecified", prefixes("0.0.0.0/8", "::/96")}, // Linux connects these to the host itself
+	{"a link-local", prefixes("169.254.0.0/16", "fe80::/10")},
+	{"a multicast or broadcast", prefixes("224.0.0.0/4", "255.255.255.255/32", "ff00::/8")},
+	// Most clouds use 169.254.169.254. These are Alibaba, Azure, Oracle, AWS, Google and Oracle.
+	{"a cloud metadata", prefixes("100.100.100.200/32", "168.63.129.16/32", "192.0.0.192/32", "fd00:ec2::/32", "fd20:ce::254/128", "fd00:c1::a9fe:a9fe/128")},
+}
+
+// nat64 is the well-known prefix of IPv6 addresses that a gateway translates to IPv4 (RFC 6052).
+var nat64 = netip.MustParsePrefix("64:ff9b::/96")
+
+func prefixes(texts ...string) (all []netip.Prefix) {
+	for _, text := range texts {
+		all = append(all, netip.MustParsePrefix(text))
+	}
+	return all
+}
+
+// A RefusedError reports a target that the Sender may not connect to.
+type RefusedError struct{ reason string }
+
+func (e *RefusedError) Error() string { return e.reason }
+
+// checkAddr returns a *RefusedError if addr is in a refused network and not in an allowed one.
+func (s *Sender) checkAddr(addr netip.Addr) error {
+	addr = addr.WithZone("").Unmap() // a prefix contains neither zoned nor mapped addresses
+	if b := addr.As16(); nat64.Contains(addr) {
+		addr = netip.AddrFrom4([4]byte(b[12:]))
+	}
+	contains := func(p netip.Prefix) bool { return p.Contains(addr) }
+	if slices.ContainsFunc(s.allowed, contains) {
+		return nil
+	}
+	for _, r := range refused {
+		if slices.ContainsFunc(r.networks, contains) {
+			return &RefusedError{fmt.Sprintf("%s is %s address; to allow it, start musterd with --webhook-allow %s", addr, r.class, netip.PrefixFrom(addr, addr.BitLen()))}
+		}
+	}
+	return nil
+}
+
+// checkDial runs between name resolution and connect(2), so a name that resolves differently
+// each time (DNS rebinding) cannot bypass it.
+func (s *Sender) checkDial(_, address string, _ syscall.RawConn) error {
+	target, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return err
+	}
+	return s.checkAddr(target.Addr())
+}
+
+// numericHost matches the legacy spellings of IPv4 addresses, such as 2130706433 and 0x7f.1.
+var numericHost = regexp.MustCompile(`(?i)(^|\.)(\d+|0x[0-9a-f]*)\.?$`)
+
+// CheckHost returns a *RefusedError if host is, or now resolves to, a refused address. It
+// accepts a name that does not resolve: the name may be created later, or be known only to
+// the proxy.
+func (s *Sender) CheckHost(ctx context.Context, host string) error {
+	if addr, err := netip.ParseAddr(host); err == nil {
+		return s.checkAddr(addr)
+	}
+	if numericHost.MatchString(host) { // a proxy might read it as an address
+		return &RefusedError{"the host is neither a name nor an IP address in standard notation"}
+	}
+	if name := strings.ToLower(strings.TrimSuffix(host, ".")); name == "localhost" || strings.HasSuffix(name, ".localhost") {
+		return s.checkAddr(netip.AddrFrom4([4]byte{127, 0, 0, 1})) // RFC 6761
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	addrs, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	for _, addr := range addrs {
+		if err := s.checkAddr(addr); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,162 @@
+// Package egress posts JSON to URLs that operators supply: event webhooks and the hooks of
+// modules. It guards against server-side request forgery by refusing loopback, link-local and
+// cloud metadata addresses, and by following no redirects.
+//
+// A URL's user, path and query may be credentials, and a receiver may echo them. Errors
+// therefore contain only the host, and nothing that the receiver sent.
+package egress
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"muster.internal/api"
+)
+
+// Timeout limits one request, including the response.
+const Timeout = 15 * time.Second
+
+const (
+	lookupTimeout    = 3 * time.Second
+	maxResponseBytes = 64 << 10 // read and discarded, so that the connection can be reused
+)
+
+// A Sender posts requests. It is safe for concurrent use.
+//
+// It uses the proxy that HTTPS_PROXY, HTTP_PROXY and NO_PROXY select. A proxy resolves names
+// itself, so the Sender can then check only what a name resolves to locally.
+type Sender struct {
+	allowed         []netip.Prefix
+	proxy           func(*http.Request) (*url.URL, error)
+	direct, proxied *http.Transport
+}
+
+// NewSender returns a Sender that also connects to the allowed networks, which would
+// otherwise be refused.
+func NewSender(allowed []netip.Prefix) *Sender {
+	s := &Sender{allowed: allowed, proxy: http.ProxyFromEnvironment}
+	s.direct = newTransport(&net.Dialer{Control: s.checkDial})
+	s.proxied = newTransport(&net.Dialer{}) // the proxy itself may be on loopback
+	s.proxied.Proxy = func(r *http.Request) (*url.URL, error) { return s.proxy(r) }
+	return s
+}
+
+func newTransport(d *net.Dialer) *http.Transport {
+	d.Timeout = Timeout // a dial can outlive its request
+	return &http.Transport{
+		DialContext: d.DialContext, TLSHandshakeTimeout: Timeout, IdleConnTimeout: 30 * time.Second,
+		MaxResponseHeaderBytes: maxResponseBytes, DisableCompression: true, ForceAttemptHTTP2: true,
+	}
+}
+
+// Close closes idle connections.
+func (s *Sender) Close() {
+	s.direct.CloseIdleConnections()
+	s.proxied.CloseIdleConnections()
+}
+
+var errInvalidURL = errors.New("the URL must have the form http[s]://HOST[:PORT]/PATH")
+
+// ParseURL parses an http or https URL. Its error does not quote the URL.
+func ParseURL(rawURL string) (*url.URL, error) {
+	u, err := url.Parse(rawURL)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" {
+		return nil, errInvalidURL
+	}
+	if port, err := strconv.ParseUint(u.Port(), 10, 16); u.Port() != "" && (err != nil || port == 0) {
+		return nil, errInvalidURL
+	}
+	return u, nil
+}
+
+// Post sends a JSON body and returns the response status, or 0 if there was no response. Any
+// status other than 2xx is also an error.
+func (s *Sender) Post(ctx context.Context, rawURL string, header http.Header, body []byte) (int, error) {
+	u, err := ParseURL(rawURL)
+	if err != nil {
+		return 0, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, rawURL, bytes.NewReader(body))
+	if err != nil {
+		return 0, errInvalidURL
+	}
+	maps.Copy(req.Header, header)
+	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("User-Agent", "muster/"+api.Build)
+	if u.User != nil {
+		password, _ := u.User.Password()
+		req.SetBasicAuth(u.User.Username(), password)
+	}
+	resp, err := s.roundTrip(req)
+	if refusal, ok := errors.AsType[*RefusedError](err); ok {
+		return 0, fmt.Errorf("refused to connect to %s: %w", u.Host, refusal)
+	} else if err != nil {
+		return 0, fmt.Errorf("%s did not respond: %s", u.Host, describeFailure(err))
+	}
+	defer resp.Body.Close()
+	_, _ = io.Copy(io.Discard, io.LimitReader(resp.Body, maxResponseBytes))
+	status := strings.TrimSpace(fmt.Sprint(resp.StatusCode, " ", http.StatusText(resp.StatusCode)))
+	switch resp.StatusCode / 100 {
+	case 2:
+		return resp.StatusCode, nil
+	case 3:
+		return resp.StatusCode, fmt.Errorf("%s returned %s; redirects are not followed, so use the final URL", u.Host, status)
+	}
+	return resp.StatusCode, fmt.Errorf("%s returned %s", u.Host, status)
+}
+
+// roundTrip sends one request. Unlike http.Client, it never follows a redirect.
+func (s *Sender) roundTrip(req *http.Request) (*http.Response, error) {
+	proxy, err := s.proxy(req)
+	if err != nil {
+		return nil, err
+	}
+	if proxy == nil {
+		return s.direct.RoundTrip(req)
+	}
+	if err := s.CheckHost(req.Context(), req.URL.Hostname()); err != nil {
+		return nil, err
+	}
+	return s.proxied.RoundTrip(req)
+}
+
+// describeFailure returns the cause of a failed request. It does not use the text of
+// net/http's errors, which quote what the receiver sent.
+func describeFailure(err error) string {
+	var (
+		op      *net.OpError
+		dns     *net.DNSError
+		timeout net.Error
+		errno   syscall.Errno
+	)
+	switch {
+	case errors.As(err, &op) && op.Op == "proxyconnect":
+		return "cannot connect to the proxy: " + describeFailure(op.Err)
+	case errors.As(err, &dns):
+		return "cannot resolve its name: " + dns.Err
+	case errors.As(err, &timeout) && timeout.Timeout():
+		return fmt.Sprintf("timed out after %s", Timeout)
+	case errors.As(err, new(*tls.CertificateVerificationError)):
+		return "its TLS certificate is expired, for another name, or from a CA that the host of musterd does not trust"
+	case errors.As(err, new(tls.RecordHeaderError)):
+		return "it does not speak TLS"
+	case errors.As(err, &errno):
+		return errno.Error()
+	}
+	return "the connection ended without a valid HTTP response"
+}

@@ -1,0 +1,205 @@
+package fleet
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/fleet/webhook"
+	"muster.internal/internal/control/store"
+)
+
+// A webhookTest drives the schedule of one webhook, with a clock of its own.
+type webhookTest struct {
+	*testing.T
+	s   *Fleet
+	now time.Time
+}
+
+var rejected = webhook.Result{Status: 500, Duration: 7 * time.Millisecond, Err: errors.New("example.net returned 500")}
+
+func newWebhookTest(t *testing.T, s *Fleet, kinds ...string) *webhookTest {
+	must[api.CreatedWebhook](t)(s.AddWebhook(t.Context(), startTime, ada, api.AddWebhookRequest{Name: "w", URL: "https://example.net/", Kinds: kinds}))
+	return &webhookTest{t, s, startTime}
+}
+
+func (w *webhookTest) ok(err error) {
+	w.Helper()
+	if err != nil {
+		w.Fatal(err)
+	}
+}
+
+// emit writes n audit entries about a kind of subject, and queues them.
+func (w *webhookTest) emit(subject string, n int) {
+	w.ok(w.s.Write(w.Context(), "emitting", w.now, ada, func(t *store.Tx) (err error) {
+		for i := 0; i < n && err == nil; i++ {
+			_, err = t.Audit("change", fmt.Sprint(subject, "/", i), nil)
+		}
+		return err
+	}))
+	w.ok(w.s.QueueWebhookEvents(w.Context(), w.now, "w"))
+}
+
+func (w *webhookTest) lease() *webhook.Attempt {
+	return must[*webhook.Attempt](w)(w.s.LeaseWebhook(w.Context(), w.now, "w"))
+}
+
+// attempt advances the clock and records r for the due delivery. It returns its number, or 0.
+func (w *webhookTest) attempt(after time.Duration, r webhook.Result) int64 {
+	w.now = w.now.Add(after)
+	a := w.lease()
+	if a == nil {
+		return 0
+	}
+	w.ok(w.s.RecordWebhookResult(w.Context(), w.now, a, r))
+	return a.Delivery.Number
+}
+
+func (w *webhookTest) state() api.Webhook {
+	return must[api.Webhook](w)(w.s.Webhook(w.Context(), "w"))
+}
+
+func (w *webhookTest) delivery(number int64) api.WebhookDelivery {
+	return must[api.WebhookDelivery](w)(w.s.WebhookDelivery(w.Context(), "w", number))
+}
+
+func (w *webhookTest) numbers(state api.DeliveryState) (numbers []int64) {
+	for _, d := range must[[]api.WebhookDelivery](w)(api.All(w.Context(), w.s.WebhookDeliveries, api.WebhookDeliveryFilter{Webhook: "w", State: state, Paging: api.Paging{Limit: 2}})) {
+		numbers = append(numbers, d.Number)
+	}
+	return numbers
+}
+
+func TestWebhookRetriesThenFails(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		w := newWebhookTest(t, s)
+		w.emit("node", 1)
+		head, changes := must[int64](t)(s.Head(t.Context())), s.ChangeCount()
+		first := w.delivery(1)
+		for d := first; d.State == api.DeliveryPending; d = w.delivery(1) {
+			if d.Attempts > 0 && w.attempt(d.RetryAt.Sub(w.now)-time.Millisecond, rejected) != 0 {
+				t.Fatalf("attempt %d was early", d.Attempts+1)
+			}
+			if w.attempt(time.Millisecond, rejected) != 1 {
+				t.Fatalf("attempt %d was not made", d.Attempts+1)
+			}
+		}
+		d, took := w.delivery(1), w.now.Sub(startTime)
+		if d.State != api.DeliveryFailed || d.Attempts != 32 || d.Status != 500 || d.Duration != 7 || d.Error != rejected.Err.Error() || took < 22*time.Hour || took > 23*time.Hour {
+			t.Errorf("after %s: %+v", took, d)
+		}
+		if h := w.state(); !h.Failing() || h.Failed != 1 || h.Pending != 0 {
+			t.Errorf("webhook: %+v", h)
+		}
+		if must[int64](t)(s.Head(t.Context())) != head || s.ChangeCount() != changes {
+			t.Error("delivering an event counted as a change")
+		}
+
+		must[api.WebhookDelivery](t)(s.RedeliverWebhook(t.Context(), w.now, ada, "w", 1))
+		w.attempt(0, webhook.Result{Status: 200})
+		if d, h := w.delivery(1), w.state(); d.State != api.DeliveryDelivered || d.MessageID != first.MessageID || d.Error != "" || h.Failures != 0 || h.Failed != 0 {
+			t.Errorf("after redelivery: %+v, %+v", d, h)
+		}
+	})
+}
+
+func TestRejectedEventDoesNotBlockLaterOnes(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		w := newWebhookTest(t, s, "node")
+		w.emit("disk", 2) // not subscribed
+		w.emit("node", 3)
+		var accepted webhook.Result
+		got := []int64{w.attempt(0, rejected), w.attempt(0, accepted), w.attempt(time.Second, accepted), w.attempt(0, accepted), w.attempt(0, accepted), w.attempt(4*time.Second, rejected)}
+		if want := []int64{1, 0, 2, 3, 0, 1}; !slices.Equal(got, want) {
+			t.Errorf("attempted %v, want %v", got, want)
+		}
+		if all, pending := w.numbers(""), w.numbers(api.DeliveryPending); !slices.Equal(all, []int64{3, 2, 1}) || !slices.Equal(pending, []int64{1}) {
+			t.Errorf("listed %v, of which %v are pending", all, pending)
+		}
+
+		w.ok(s.PurgeWebhookDeliveries(t.Context(), startTime.Add(webhook.Retention)))
+		if n := len(w.numbers("")); n != 3 {
+			t.Errorf("%d deliveries remain within their retention, want 3", n)
+		}
+		execSQL(t, s, fmt.Sprint("UPDATE webhooks SET last_number = ", webhook.MaxDelivered+2))
+		w.ok(s.PurgeWebhookDeliveries(t.Context(), w.now))
+		if got := w.numbers(""); !slices.Equal(got, []int64{3, 1}) {
+			t.Errorf("%v remain beyond the count limit, want 3 and the pending 1", got)
+		}
+		w.ok(s.PurgeWebhookDeliveries(t.Context(), w.now.Add(webhook.Retention+time.Second)))
+		if got := w.numbers(""); !slices.Equal(got, []int64{1}) {
+			t.Errorf("%v remain after their retention, want the pending 1", got)
+		}
+	})
+}
+
+func TestWebhookLease(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		w := newWebhookTest(t, s)
+		w.emit("node", 2)
+		stalled := w.lease()
+		must[api.WebhookDelivery](t)(s.RedeliverWebhook(t.Context(), w.now, ada, "w", 2))
+		if n := w.attempt(webhook.Lease-time.Second, webhook.Result{}); n != 0 {
+			t.Fatalf("delivery %d was leased while another was being sent", n)
+		}
+		if n := w.attempt(time.Second, webhook.Result{}); n != 1 {
+			t.Fatalf("delivery %d was leased after the lease expired, want 1", n)
+		}
+		w.ok(s.RecordWebhookResult(t.Context(), w.now, stalled, rejected))
+		if d := w.delivery(1); d.State != api.DeliveryDelivered || d.Attempts != 1 {
+			t.Errorf("a replica that lost its lease changed the delivery: %+v", d)
+		}
+
+		// A lease taken by a clock that was a day ahead does not stop deliveries for a day.
+		must[*webhook.Attempt](t)(s.LeaseWebhook(t.Context(), w.now.Add(24*time.Hour), "w"))
+		if n := w.attempt(0, webhook.Result{}); n != 2 {
+			t.Errorf("delivery %d was leased, want 2", n)
+		}
+	})
+}
+
+func TestFullWebhookQueueSkipsNoEvent(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		w := newWebhookTest(t, s)
+		w.emit("node", api.WebhookQueueLimit+30)
+		if h, due := w.state(), must[[]string](t)(s.WebhooksDue(t.Context(), w.now)); h.Pending != api.WebhookQueueLimit || len(due) != 1 {
+			t.Fatalf("%d deliveries are pending; due: %v", h.Pending, due)
+		}
+		test := must[api.WebhookDelivery](t)(s.TestWebhook(t.Context(), w.now, ada, "w"))
+		if n := w.attempt(0, rejected); n != test.Number || w.delivery(n).State != api.DeliveryFailed || w.state().Failed != 0 {
+			t.Errorf("delivery %d went before the test, or the test was not attempted exactly once", n)
+		}
+		w.attempt(time.Second, webhook.Result{})
+		w.emit("node", 0)
+		if got := w.state().Pending; got != api.WebhookQueueLimit+29 {
+			t.Errorf("%d deliveries are pending after one was sent, want %d", got, api.WebhookQueueLimit+29)
+		}
+	})
+}
+
+func TestIdempotencyKeysAreBounded(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		record := func(key string) {
+			must[api.CreatedKey](t)(s.CreateKey(s.NewIdempotencyKey(ada, key, nil, key).Bind(t.Context()), startTime, ada, api.CreateKeyRequest{Scope: api.ScopeFull}))
+		}
+		known := func(key string) bool {
+			return must[*store.IdempotencyKeyUse](t)(s.IdempotencyKeyUse(t.Context(), startTime, s.NewIdempotencyKey(ada, key, nil, ""))) != nil
+		}
+		record("oldest")
+		record("older")
+		execSQL(t, s, fmt.Sprint("UPDATE idempotency_keys SET number = ", store.MaxIdempotencyKeys, " WHERE number = 2"))
+		record("new")
+		if known("oldest") || !known("older") || !known("new") {
+			t.Errorf("known keys: oldest %v, older %v, new %v", known("oldest"), known("older"), known("new"))
+		}
+		for _, age := range []time.Duration{api.IdempotencyTTL - time.Second, api.IdempotencyTTL} {
+			if err := s.PurgeIdempotencyKeys(t.Context(), startTime.Add(age)); err != nil || known("new") != (age < api.IdempotencyTTL) {
+				t.Errorf("after a purge at %s: known %v, error %v", age, known("new"), err)
+			}
+		}
+	})
+}

@@ -1,0 +1,156 @@
+package httpapi
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"muster.internal/api"
+)
+
+// A Deduplicator makes the requests that carry an idempotency key take effect at most once.
+type Deduplicator interface {
+	// ExecuteOnce returns the saved response to r if there is one. Otherwise it calls
+	// execute, which must make its changes with the context that it is given.
+	ExecuteOnce(ctx context.Context, r IdempotentRequest, execute func(context.Context) Response) (_ Response, replayed bool, _ error)
+}
+
+// An IdempotentRequest identifies an authorized request that has an idempotency key.
+type IdempotentRequest struct {
+	Caller api.Caller
+	Key    string
+	Digest []byte // of the method, URL and body
+}
+
+// A Response is a buffered HTTP response.
+type Response struct {
+	Status int
+	Header http.Header
+	Body   []byte
+}
+
+const idempotentKey = "idempotent"
+
+// acceptsIdempotencyKey reports whether o is a change that operators and their programs make.
+// Machines have protocols of their own for retries, anonymous callers have no identity to
+// scope a key to, and blobs are named by their content.
+func (o op) acceptsIdempotencyKey() bool {
+	admin := api.Caller{Operator: "admin", Role: api.Admin}
+	return o.method != get && o.method != head && o.body == "" && !o.long && !o.streams &&
+		mayAny(admin, o.actions) && !mayAny(api.Caller{}, o.actions)
+}
+
+// documentIdempotencyKey adds the Idempotency-Key header to an operation.
+func documentIdempotencyKey(h *huma.Operation) {
+	h.Metadata[idempotentKey] = true
+	h.Parameters = append(h.Parameters, &huma.Param{
+		Name: api.IdempotencyKeyHeader, In: "header", Schema: &huma.Schema{Type: huma.TypeString},
+		Description: "A random value, such as a UUID. For 24 hours, repeating the request with this key returns the first response and changes nothing.",
+	})
+}
+
+// advertiseIdempotency tells clients that they can retry requests that have a key.
+func (a *API) advertiseIdempotency(h http.Header) {
+	if a.deduplicator != nil {
+		h.Set(api.IdempotencyTTLHeader, strconv.Itoa(int(api.IdempotencyTTL/time.Second)))
+	}
+}
+
+// deduplicate executes an authorized request that has an idempotency key at most once.
+func (a *API) deduplicate(ctx huma.Context, next func(huma.Context)) {
+	r, _ := humago.Unwrap(ctx)
+	values := r.Header.Values(api.IdempotencyKeyHeader)
+	if len(values) == 0 || a.deduplicator == nil || ctx.Operation().Metadata[idempotentKey] != true || api.IsDryRun(ctx.Context()) {
+		next(ctx)
+		return
+	}
+	resp, err := a.executeOnce(ctx, values, next)
+	if err != nil {
+		a.rejectRequest(ctx, (*api.Problem)(a.toProblem(ctx.Context(), err)))
+		return
+	}
+	for name, values := range resp.Header {
+		for _, v := range values {
+			ctx.AppendHeader(name, v)
+		}
+	}
+	ctx.SetStatus(resp.Status)
+	_, _ = ctx.BodyWriter().Write(resp.Body) // the client may have disconnected
+}
+
+func (a *API) executeOnce(ctx huma.Context, header []string, next func(huma.Context)) (Response, error) {
+	key, err := parseIdempotencyKey(header)
+	if err != nil {
+		return Response{}, err
+	}
+	r, _ := humago.Unwrap(ctx)
+	body, err := readBody(ctx)
+	if err != nil {
+		return Response{}, err
+	}
+	digest := sha256.New()
+	fmt.Fprintf(digest, "%s %s?%s\n", r.Method, r.URL.EscapedPath(), r.URL.Query().Encode())
+	digest.Write(body)
+	info := ctx.Context().Value(requestInfoKey{}).(*requestInfo)
+	resp, replayed, err := a.deduplicator.ExecuteOnce(ctx.Context(), IdempotentRequest{info.caller, key, digest.Sum(nil)}, func(inner context.Context) Response {
+		buffered, out := r.WithContext(inner), &responseBuffer{Response{Status: http.StatusOK, Header: http.Header{}}}
+		buffered.Body = io.NopCloser(bytes.NewReader(body))
+		next(humago.NewContext(ctx.Operation(), buffered, out))
+		return out.response
+	})
+	if replayed {
+		info.err = nil // from an execution that lost to its duplicate
+		ctx.SetHeader(api.IdempotencyReplayedHeader, "true")
+	}
+	return resp, err
+}
+
+// parseIdempotencyKey returns the key in a header. The IETF draft quotes the value, and most
+// clients do not.
+func parseIdempotencyKey(values []string) (string, error) {
+	if len(values) > 1 {
+		return "", api.Invalid(api.IdempotencyKeyHeader, "appears more than once")
+	}
+	key := values[0]
+	if strings.HasPrefix(key, `"`) {
+		key, _ = strconv.Unquote(key) // empty, and so invalid, if malformed
+	}
+	return key, api.ValidateIdempotencyKey(key)
+}
+
+// readBody reads a request's body within the operation's limits on size and time.
+func readBody(ctx huma.Context) ([]byte, error) {
+	if contentLength(ctx) == 0 {
+		return nil, nil
+	}
+	limit := ctx.Operation().MaxBodyBytes
+	_ = ctx.SetReadDeadline(time.Now().Add(bodyTimeout)) // unsupported for requests from this process
+	body, err := io.ReadAll(io.LimitReader(ctx.BodyReader(), limit))
+	switch {
+	case err != nil:
+		return nil, api.Invalid("body", "cannot read request body")
+	case int64(len(body)) == limit:
+		return nil, api.Problemf(api.CodeTooLarge, "%s", problemDetail(http.StatusRequestEntityTooLarge, ""))
+	}
+	return body, nil
+}
+
+// responseBuffer is an http.ResponseWriter that keeps the response in memory.
+type responseBuffer struct{ response Response }
+
+func (b *responseBuffer) Header() http.Header    { return b.response.Header }
+func (b *responseBuffer) WriteHeader(status int) { b.response.Status = status }
+
+func (b *responseBuffer) Write(p []byte) (int, error) {
+	b.response.Body = append(b.response.Body, p...)
+	return len(p), nil
+}

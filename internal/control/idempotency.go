@@ -1,0 +1,73 @@
+package control
+
+import (
+	"context"
+	"crypto/rand"
+	"net/http"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+const (
+	// idempotentTimeout limits a request that continues after its client has disconnected.
+	idempotentTimeout = time.Minute
+	// maxSavedResponse is the size of the largest response body that can be replayed.
+	maxSavedResponse = 64 << 10
+	// A duplicate polls for the original's response, which follows its commit within moments.
+	responsePollInterval, responsePolls = 50 * time.Millisecond, 40
+)
+
+// ExecuteOnce implements httpapi.Deduplicator. It reserves nothing in advance: concurrent
+// duplicates may all start, but the store lets only one of them commit. A request that fails
+// or crashes before its commit therefore leaves the key unused.
+func (c *Control) ExecuteOnce(ctx context.Context, r httpapi.IdempotentRequest, execute func(context.Context) httpapi.Response) (httpapi.Response, bool, error) {
+	key := c.store.NewIdempotencyKey(r.Caller, r.Key, r.Digest, rand.Text())
+	use, err := c.store.IdempotencyKeyUse(ctx, c.now(), key)
+	if err != nil {
+		return httpapi.Response{}, false, err
+	}
+	if use == nil {
+		// A client that disconnects will retry, and needs the response to have been saved.
+		detached, cancel := context.WithTimeout(context.WithoutCancel(ctx), idempotentTimeout)
+		defer cancel()
+		resp := execute(key.Bind(detached))
+		if resp.Status < 300 && len(resp.Body) <= maxSavedResponse {
+			if err := c.store.SaveIdempotentResponse(detached, c.now(), key, resp); err != nil {
+				c.log.Warn("cannot save a response for its idempotency key; a retry will be refused", "caller", r.Caller.String(), "error", err)
+			}
+		}
+		if resp.Status < 300 {
+			return resp, false, nil
+		}
+		// The request may have failed only because a duplicate committed first.
+		if use, err = c.store.IdempotencyKeyUse(ctx, c.now(), key); err != nil || use == nil || use.SameExecution {
+			return resp, false, nil
+		}
+	}
+	for range responsePolls {
+		if !use.SameRequest {
+			p := api.Invalid(api.IdempotencyKeyHeader, "was already used for a different request; nothing was changed: use a new key for each change")
+			p.Type, p.Status = api.TypeIdempotencyKeyReused, http.StatusUnprocessableEntity
+			return httpapi.Response{}, false, p
+		}
+		var saved httpapi.Response
+		if found, err := use.DecodeResponse(&saved); found || err != nil {
+			return saved, err == nil, err
+		}
+		if err := ctxtime.Sleep(ctx, responsePollInterval); err != nil {
+			return httpapi.Response{}, false, err
+		}
+		if use, err = c.store.IdempotencyKeyUse(ctx, c.now(), key); err != nil {
+			return httpapi.Response{}, false, err
+		} else if use == nil { // it expired just now
+			break
+		}
+	}
+	p := api.Problemf(api.CodeConflict, "an earlier request with this idempotency key made the change, but its response is not available "+
+		"(it is still running, was interrupted, or was too large to save); the change was not repeated: check the current state")
+	p.Type = api.TypeAlreadyApplied
+	return httpapi.Response{}, false, p
+}
