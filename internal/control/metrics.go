@@ -33,6 +33,7 @@ type replicaMetrics struct {
 	commitFailures  prometheus.Counter
 	planDuration    prometheus.Histogram
 	planFailures    *prometheus.CounterVec
+	webhookAttempts *prometheus.CounterVec
 }
 
 // durationBuckets are few, because every route has its own histogram.
@@ -42,6 +43,12 @@ var durationBuckets = []float64{.005, .025, .1, .5, 2.5, 10}
 const (
 	planFailedError   = "error"
 	planFailedInvalid = "invalid_plan"
+)
+
+// Values of the label "result" of muster_webhook_attempts_total.
+const (
+	webhookSuccess = "success"
+	webhookFailure = "failure"
 )
 
 func newReplicaMetrics(c *Control) *replicaMetrics {
@@ -67,7 +74,11 @@ func newReplicaMetrics(c *Control) *replicaMetrics {
 			Help: "Time to read the fleet and plan. Passes that are skipped because nothing changed do not count."}),
 		planFailures: add.NewCounterVec(prometheus.CounterOpts{Name: "muster_planner_failures_total",
 			Help: "Planning passes that ended with an error, or whose plan violated an invariant and was discarded."}, []string{"reason"}),
+		webhookAttempts: add.NewCounterVec(prometheus.CounterOpts{Name: "muster_webhook_attempts_total",
+			Help: "Attempts to deliver an event to a webhook, by result: success or failure."}, []string{"result"}),
 	}
+	m.webhookAttempts.WithLabelValues(webhookSuccess)
+	m.webhookAttempts.WithLabelValues(webhookFailure)
 	m.planFailures.WithLabelValues(planFailedError)
 	m.planFailures.WithLabelValues(planFailedInvalid)
 	m.addTransitions()

@@ -55,9 +55,12 @@ func (c *Control) deliverEvents(ctx context.Context, name string) error {
 		if ctx.Err() != nil {
 			return nil // sent again when the lease expires
 		}
+		result := webhookSuccess
 		if failure != nil {
+			result = webhookFailure
 			c.log.Warn("cannot deliver an event to a webhook", "webhook", name, "delivery", a.Delivery.Number, "attempt", a.Delivery.Attempts+1, "error", failure)
 		}
+		c.metrics.webhookAttempts.WithLabelValues(result).Inc()
 		if err := c.store.RecordWebhookResult(ctx, c.now(), a, webhook.Result{Status: status, Duration: time.Since(start), Err: failure}); err != nil {
 			return err
 		}

@@ -2,11 +2,16 @@ package control_test
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/cookiejar"
 	"net/http/httptest"
+	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -54,8 +59,8 @@ func (p *testServer) addWebhook(name string, status int32, kinds ...string) *rec
 		w.WriteHeader(status)
 	}))
 	p.Cleanup(func() { srv.CloseClientConnections(); srv.Close() })
-	url := strings.Replace(srv.URL, "//", "//muster:planted-password@", 1) + "/planted-path?token=planted-query"
-	created, err := p.admin.AddWebhook(p.Context(), api.AddWebhookRequest{Name: name, URL: url, Kinds: kinds})
+	target := strings.Replace(srv.URL, "//", "//muster:planted-password@", 1) + "/planted-path?token=planted-query"
+	created, err := p.admin.AddWebhook(p.Context(), api.AddWebhookRequest{Name: name, URL: target, Kinds: kinds})
 	p.ok(err)
 	p.addSecrets("planted-", strings.TrimPrefix(created.Secret, "whsec_"))
 	r.verifier, err = standardwebhooks.NewWebhook(created.Secret)
@@ -187,4 +192,52 @@ func TestReplicasSendEachEventOnce(t *testing.T) {
 			t.Fatalf("received %d events, or they are out of order: %+v", len(got), got)
 		}
 	}
+}
+
+func TestWebhookConsolePages(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, "")
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(p.c.CA())
+	jar, _ := cookiejar.New(nil)
+	browser := &http.Client{Jar: jar, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}
+	defer browser.CloseIdleConnections()
+	// visit gets a page, or posts a form if there is one, and checks the response.
+	visit := func(path string, form url.Values, want ...string) string {
+		t.Helper()
+		method := map[bool]string{true: http.MethodGet, false: http.MethodPost}[form == nil]
+		req, err := http.NewRequestWithContext(t.Context(), method, p.c.URL()+path, strings.NewReader(form.Encode()))
+		p.ok(err)
+		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		resp, err := browser.Do(req)
+		p.ok(err)
+		defer resp.Body.Close()
+		body, err := io.ReadAll(resp.Body)
+		p.ok(err)
+		for _, text := range want {
+			if resp.StatusCode != http.StatusOK || !strings.Contains(string(body), text) {
+				t.Fatalf("%s %s: %s, want %q in\n%s", method, path, resp.Status, text, body)
+			}
+		}
+		p.checkNoSecrets(path, string(body))
+		return string(body)
+	}
+	submit := func(action string, form url.Values, want string) {
+		t.Helper()
+		for _, m := range regexp.MustCompile(`name="(csrf|revision|idempotency-key)" value="([^"]*)"`).FindAllStringSubmatch(visit("/actions/"+action, nil), -1) {
+			form.Set(m[1], m[2])
+		}
+		visit("/actions/"+action, form, want)
+	}
+	visit("/signin", url.Values{"name": {"admin"}, "password": {p.secrets[0]}, "next": {"/webhooks"}}, "No webhooks")
+	p.addSecrets("planted")
+	submit("webhook-add", url.Values{"name": {"dead"}, "url": {"http://127.0.0.1:1/planted"}, "kinds": {"node"}}, "whsec_")
+	submit("webhook-test?name=dead", url.Values{}, "Queued delivery 1")
+	p.waitForAttempts("dead", 1, 1)
+	visit("/webhooks", nil, "http://127.0.0.1:1", "Failing")
+	visit("/webhooks/dead?state=failed", nil, `href="/webhooks/dead/1"`, "connection refused")
+	visit("/webhooks/dead/1", nil, "msg_", "operator:admin")
+	submit("webhook-redeliver?name=dead&delivery=1", url.Values{}, "Queued delivery 1")
+	submit("webhook-rm?name=dead", url.Values{}, "Deleted webhook dead")
+	visit("/webhooks", nil, "No webhooks")
 }

@@ -118,7 +118,7 @@ groups:
           description: Run "muster rollout ls --all" to see the reason.
 
       - alert: MusterFleetNeedsAttention
-        expr: max without (instance, severity) (muster_attention_items{kind=~"placement_unhealthy|apply_failed|delivery_failed|setup_failed|conflict|plan_refused|booter_down"}) > 0
+        expr: max without (instance, severity) (muster_attention_items{kind=~"placement_unhealthy|apply_failed|delivery_failed|setup_failed|conflict|plan_refused|booter_down|webhook_failing"}) > 0
         for: 30m
         labels:
           severity: warning

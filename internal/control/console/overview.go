@@ -94,6 +94,8 @@ func objectHref(o api.ObjectRef) string {
 		return href("/modules", o.ID)
 	case api.RefRollout:
 		return href("/rollouts", o.ID)
+	case api.RefWebhook:
+		return href("/webhooks", o.ID)
 	case api.RefBooter:
 		return "/boot/booters"
 	case api.RefBootRecord:

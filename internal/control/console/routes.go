@@ -69,6 +69,10 @@ func allPages() map[string]pageFunc {
 		"/access/providers": providersPage,
 
 		"/audit": auditPage,
+
+		"/webhooks":                   webhooksPage,
+		"/webhooks/{name}":            webhookPage,
+		"/webhooks/{name}/{delivery}": webhookDeliveryPage,
 	}
 }
 
@@ -80,6 +84,7 @@ func allActions() []*action {
 		diskActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
 		imageActions, bootRecordActions, bootPolicyActions, booterActions,
 		keyActions, operatorActions, secretActions, providerActions, auditActions,
+		webhookActions,
 	)
 }
 
@@ -109,6 +114,6 @@ func navigationFor(path string) []navigationGroup {
 		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Disks", "/disks", "disk"), entry("Enrollment", "/enrollment", "enroll")}},
 		{"Workloads", []navigationItem{entry("Modules", "/modules", "module"), entry("Placements", "/placements", "placement"), entry("Rollouts", "/rollouts", "rollout"), entry("Plans", "/plans", "plan")}},
 		{"Boot", []navigationItem{entry("Images", "/images", "image"), entry("Network boot", "/boot/records", "network")}},
-		{"Administration", []navigationItem{entry("Access", "/access/keys", "key"), entry("Audit log", "/audit", "audit")}},
+		{"Administration", []navigationItem{entry("Access", "/access/keys", "key"), entry("Webhooks", "/webhooks", "webhook"), entry("Audit log", "/audit", "audit")}},
 	}
 }

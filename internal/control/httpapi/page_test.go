@@ -18,7 +18,7 @@ var unpagedLists = map[string]string{
 	"/v1/firmware-minimums":            "written by hand, one for each hardware model",
 	"/v1/operators":                    "one for each person",
 	"/v1/providers":                    "one for each external database",
-	"/v1/webhooks": "at most api.MaxWebhooks",
+	"/v1/webhooks":                     "at most api.MaxWebhooks",
 	"/v1/nodes/{id}/grants":            "the credentials of one node",
 	"/v1/nodes/{id}/inventories":       "only the newest 50 are kept",
 	"/v1/registrations/{uuid}/history": "the states of one machine, each computed from those before it",

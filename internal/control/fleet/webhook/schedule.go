@@ -97,7 +97,7 @@ func (s *Service) QueueWebhookEvents(ctx context.Context, now time.Time, name st
 			return err
 		}
 		// On PostgreSQL, reading the log inside the transaction would conflict with every change.
-		entries, err := s.Audit(ctx, api.AuditFilter{After: seen.feedSeq, Limit: queueBatch})
+		entries, err := s.AuditAfter(ctx, seen.feedSeq, "", queueBatch)
 		if err != nil || len(entries) == 0 {
 			return err
 		}

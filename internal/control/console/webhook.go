@@ -1,0 +1,170 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+)
+
+func webhookState(w api.Webhook) value {
+	switch {
+	case w.Failures > 0:
+		return value{Text: "Failing", Badge: danger}
+	case w.DeliveredAt == nil:
+		return badge("unused")
+	}
+	return badge("ok")
+}
+
+func webhookKinds(w api.Webhook) value {
+	if len(w.Kinds) == 0 {
+		return text("All events")
+	}
+	return chips(w.Kinds...)
+}
+
+func webhooksPage(r *request) (*page, error) {
+	p := &page{Title: "Webhooks", Buttons: []button{r.button("webhook-add").primary()}}
+	webhooks, err := r.api.Webhooks(r.ctx)
+	if err != nil {
+		return p, err
+	}
+	t := newTable(empty{Title: "No webhooks", Text: "A webhook posts the fleet's events to another system, as signed requests.", Command: "muster webhook add NAME URL"},
+		"Webhook", "State", "Events", "Pending", "Failed", "Last delivery")
+	for _, w := range webhooks {
+		t.add(w.Name, link(w.Name, href("/webhooks", w.Name)).withDetail(w.Receiver), webhookState(w), webhookKinds(w), number(w.Pending), number(w.Failed), at(orZero(w.DeliveredAt))).
+			withMenu(r.button("webhook-test", "name", w.Name), r.button("webhook-rm", "name", w.Name))
+	}
+	return p.add(newCard("", t)), nil
+}
+
+func webhookPage(r *request) (*page, error) {
+	w, err := r.api.Webhook(r.ctx, r.PathValue("name"))
+	if err != nil {
+		return nil, err
+	}
+	p := &page{Parent: link("Webhooks", "/webhooks"), Title: w.Name, Status: []value{webhookState(w)}, Subtitle: w.Receiver,
+		Buttons: []button{r.button("webhook-test", "name", w.Name)}, Menu: []button{r.button("webhook-rm", "name", w.Name)}}
+	if w.Failures > 0 {
+		p.add(notice{Tone: danger, Title: api.Count(w.Failures, "failed attempt") + " since the last success", Text: w.Error})
+	}
+	p.add(newCard("", properties{
+		{"Events", webhookKinds(w)}, {"Pending", number(w.Pending)}, {"Failed", number(w.Failed)},
+		{"Last delivery", at(orZero(w.DeliveredAt))}, {"Added", at(w.CreatedAt).withDetail(w.CreatedBy)},
+	}), r.filters(field{Name: "state", Label: "State", Placeholder: "All states", Options: choicesOf(api.DeliveryStates...)}))
+	deliveries, err := r.api.WebhookDeliveries(r.ctx, api.WebhookDeliveryFilter{
+		Paging: api.Paging{After: r.query(cursorParam), Limit: pageSize}, Webhook: w.Name, State: api.DeliveryState(r.query("state"))})
+	if err != nil {
+		return p, err
+	}
+	t := newTable(r.emptyUnlessFiltered(empty{Title: "No deliveries", Text: "No matching event has happened recently."}, "state"),
+		"Delivery", "Event", "State", "Attempts", "Last result", "Queued")
+	for _, d := range deliveries.Items {
+		n := strconv.FormatInt(d.Number, 10)
+		t.add(n, link(n, href("/webhooks", w.Name, n)), mono(d.Kind).withDetail(d.Subject), badge(d.State), number(d.Attempts), attemptResult(d), at(d.CreatedAt)).
+			withMenu(r.button("webhook-redeliver", "name", w.Name, "delivery", n))
+	}
+	return p.add(newCard("Deliveries", t.paginate(r, deliveries.Next))), nil
+}
+
+// attemptResult describes the latest attempt of a delivery.
+func attemptResult(d api.WebhookDelivery) value {
+	switch {
+	case d.AttemptedAt == nil:
+		return value{}
+	case d.Status == 0:
+		return textf("No response after %d ms", d.Duration).withDetail(d.Error)
+	}
+	return textf("%d in %d ms", d.Status, d.Duration).withDetail(d.Error)
+}
+
+func (r *request) webhookDelivery(name, number string) (api.WebhookDelivery, error) {
+	n, err := strconv.ParseInt(number, 10, 64)
+	if err != nil {
+		return api.WebhookDelivery{}, api.Problemf(api.CodeNotFound, "%.20q is not a delivery number", number)
+	}
+	return r.api.WebhookDelivery(r.ctx, name, n)
+}
+
+func webhookDeliveryPage(r *request) (*page, error) {
+	name, n := r.PathValue("name"), r.PathValue("delivery")
+	d, err := r.webhookDelivery(name, n)
+	if err != nil {
+		return nil, err
+	}
+	payload, err := json.MarshalIndent(d.Payload, "", "  ")
+	if err != nil {
+		return nil, err
+	}
+	p := &page{Parent: link(name, href("/webhooks", name)), Title: "Delivery " + n, Status: []value{badge(d.State)}, Subtitle: d.Kind,
+		Buttons: []button{r.button("webhook-redeliver", "name", name, "delivery", n)}}
+	return p.add(newCard("", properties{
+		{"Message ID", mono(d.MessageID)}, {"Queued", at(d.CreatedAt)}, {"Attempts", number(d.Attempts)},
+		{"Last attempt", at(orZero(d.AttemptedAt))}, {"Last result", attemptResult(d)}, {"Next attempt", at(orZero(d.RetryAt))},
+	}.withoutEmpty()), newCard("Payload", code{Label: "Request body", Text: string(payload)})), nil
+}
+
+// showQueued makes the dialog lead to the page of a delivery, which shows its result.
+func (d *dialog) showQueued(name string, queued api.WebhookDelivery, err error) error {
+	n := strconv.FormatInt(queued.Number, 10)
+	d.Done, d.Location = "Queued delivery "+n, href("/webhooks", name, n)
+	return err
+}
+
+var webhookActions = []*action{{
+	ID: "webhook-add", Label: "Add webhook", Permission: api.ActWebhookManage,
+	Build: func(r *request, d *dialog) error {
+		n := api.AddWebhookRequest{
+			Name:  d.text(field{Name: "name", Label: "Name", Required: true, Placeholder: "alerts"}),
+			URL:   strings.TrimSpace(d.password(field{Name: "url", Label: "URL", Required: true, Help: "It may contain a token. It is stored encrypted, and only its host is shown again."})),
+			Kinds: d.words(field{Name: "kinds", Label: "Event kinds", Placeholder: "node rollout", Help: "Kinds or their prefixes. Leave it empty to send all events."}),
+		}
+		d.Command, d.Done = command("webhook", "add", cmp.Or(n.Name, "NAME"), "-", option("kind", strings.Join(n.Kinds, ","))), "Added webhook "+n.Name
+		d.Run = func(ctx context.Context) error {
+			w, err := r.api.AddWebhook(ctx, n)
+			if err == nil {
+				d.Result = []component{paragraph("The receiver verifies requests with this secret. It will not be shown again."), code{Label: "Signing secret", Text: w.Secret}}
+			}
+			return err
+		}
+		return nil
+	},
+}, {
+	ID: "webhook-test", Label: "Send test event", Permission: api.ActWebhookManage,
+	Build: func(r *request, d *dialog) error {
+		d.Subject, d.Text = r.query("name"), "Sends one webhook.test event, which is not retried."
+		d.Command = command("webhook", "test", d.Subject)
+		d.Run = func(ctx context.Context) error {
+			queued, err := r.api.TestWebhook(ctx, d.Subject)
+			return d.showQueued(d.Subject, queued, err)
+		}
+		return nil
+	},
+}, {
+	ID: "webhook-redeliver", Label: "Redeliver", Permission: api.ActWebhookManage,
+	Build: func(r *request, d *dialog) error {
+		name, n := r.query("name"), r.query("delivery")
+		delivery, err := r.webhookDelivery(name, n)
+		d.Subject, d.Text = name+", delivery "+n, "Sends the event again with the same message ID. A receiver that has processed it may ignore it."
+		d.Command = command("webhook", "redeliver", name, n)
+		d.Run = func(ctx context.Context) error {
+			queued, err := r.api.RedeliverWebhook(ctx, name, delivery.Number)
+			return d.showQueued(name, queued, err)
+		}
+		return err
+	},
+}, {
+	ID: "webhook-rm", Label: "Delete webhook", Permission: api.ActWebhookManage, Destructive: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		w, err := r.api.Webhook(r.ctx, r.query("name"))
+		d.Subject, d.Text = w.Name, "Its signing secret and its deliveries are deleted. "+api.Count(w.Pending, "pending event")+" will not be sent."
+		d.Details = []component{properties{{"Receiver", mono(w.Receiver)}, {"Events", webhookKinds(w)}}}
+		d.Command, d.Done, d.Location = command("webhook", "rm", w.Name), "Deleted webhook "+w.Name, "/webhooks"
+		d.Run = func(ctx context.Context) error { return r.api.RemoveWebhook(ctx, w.Name) }
+		return err
+	},
+}}
