@@ -82,7 +82,7 @@ func TestAccessInvariants(t *testing.T) {
 				t.Errorf("%s may %s", c.name, a)
 			case slices.Contains(adminOnly, a) && !admin:
 				t.Errorf("%s may %s, which requires an admin operator", c.name, a)
-			case c.Role == api.Viewer && !read && a != api.ActPasswordChange:
+			case c.Role == api.Viewer && !read && a != api.ActPasswordChange && a != api.ActSession:
 				t.Errorf("%s may %s, which is not read-only", c.name, a)
 			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeReadOnly && !read:
 				t.Errorf("%s may %s, which is not read-only", c.name, a)

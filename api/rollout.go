@@ -12,7 +12,8 @@ import (
 // the change, even if the planner has not run yet. If it cannot start, as while planning
 // is stopped, it has no ID and cannot be paused, resumed or undone.
 type RolloutService interface {
-	// Rollouts returns one page of current and recent rollouts, newest first.
+	// Rollouts returns one page of current and recent rollouts, newest first, without their
+	// Nodes and Deferred.
 	Rollouts(ctx context.Context, f RolloutFilter) (Page[Rollout], error)
 	// Rollout returns a rollout with its progress and what it is waiting for.
 	Rollout(ctx context.Context, ref string) (RolloutDetail, error)

@@ -66,10 +66,6 @@ func TestWebhookCommandsReportFailures(t *testing.T) {
 	for range 2 {
 		f.expect(exitFailed, "", "webhook test dead", "connection refused", "muster webhook show dead")
 	}
-	scrape, err := (&monitoredFleet{testFleet: f}).get(f.vars["MUSTER_URL"]+"/metrics", f.vars["MUSTER_KEY"])
-	if want := `muster_webhook_attempts_total{result="failure"} 2`; err != nil || !strings.Contains(scrape, want) {
-		t.Errorf("the metrics lack %s: %v", want, err)
-	}
 	f.succeed("webhook show dead 1", `state +failed`, `"type": "webhook.test"`)
 	f.succeed("webhook deliveries dead --limit 1", `\n2 +webhook.test`, "use --before 2")
 	f.succeed("webhook deliveries dead --before 2", `ERROR\n1 +webhook.test`)

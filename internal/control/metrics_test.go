@@ -89,3 +89,15 @@ func TestMetricsReportDatabaseFailure(t *testing.T) {
 		t.Error("the fleet's gauges are reported although the fleet is unknown")
 	}
 }
+
+func TestMetricsCountWebhookAttempts(t *testing.T) {
+	t.Parallel()
+	c, _ := openControl(t)
+	// The store does not check the target, so the attempt is refused when it dials.
+	_, addErr := c.store.AddWebhook(t.Context(), c.now(), root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/"})
+	_, testErr := c.As(root).TestWebhook(t.Context(), "w")
+	if err := errors.Join(addErr, testErr, c.deliverEvents(t.Context(), "w")); err != nil {
+		t.Fatal(err)
+	}
+	wantMetrics(t, c, `muster_webhook_attempts_total{result="failure"} 1`, `muster_webhook_attempts_total{result="success"} 0`)
+}

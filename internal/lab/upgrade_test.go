@@ -118,6 +118,7 @@ func TestImageUpgradeInVM(t *testing.T) {
 	}
 	t.Log(out, err)
 	r := must[[]api.Rollout](t)(api.All(ctx, s.Operator.Rollouts, api.RolloutFilter{Active: true}))[0]
+	r = must[api.RolloutDetail](t)(s.Operator.Rollout(ctx, r.ID)).Rollout
 	canary := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed })
 	if r.State != api.RolloutHalted || canary < 0 {
 		t.Fatalf("the rollout did not halt at its canary: %+v", r)

@@ -173,7 +173,7 @@ func (d *dialog) submit() error {
 	case d.Revision != d.request.PostForm.Get(revisionField):
 		return api.Problemf(api.CodeConflict, "nothing was changed, because the details are no longer those that you saw; review them and submit again")
 	}
-	return d.Run(d.request.ctx)
+	return d.Run(api.WithIdempotencyKey(d.request.ctx, d.IdempotencyKey))
 }
 
 // errBlocked needs no message, because the dialog shows the reason.

@@ -29,7 +29,7 @@ var nodeActions = []machineAction{
 			if len(machines) > 1 {
 				return nil
 			}
-			return showWhatIf(r, d, api.WhatIf{Event: lifecycle.Quiesce, Node: machines[0].NodeID, Force: o.Force})
+			return showWhatIf(d, machines[0].NodeID, api.WhatIf{Event: lifecycle.Quiesce, Node: machines[0].NodeID, Force: o.Force})
 		},
 	}, {
 		action:  action{ID: "node-reboot", Label: "Reboot", Permission: api.ActNodeChange, DryRun: true},
@@ -112,7 +112,7 @@ var nodeActions = []machineAction{
 			confirmMachine(d, m.MachineView)
 			d.Command = command("node", "graceful-remove", machineArgument(m.MachineView), toggle("keep-boot-records", removal.KeepBootRecords), toggle("force", removal.Force), option("reason", removal.Reason))
 			d.Done, d.Run = "Started to remove "+m.Name, func(ctx context.Context) error { return errorOf(r.api.RemoveNode(ctx, m.NodeID, removal)) }
-			return showWhatIf(r, d, api.WhatIf{Event: lifecycle.GracefulRemove, Node: m.NodeID, Force: removal.Force})
+			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.GracefulRemove, Node: m.NodeID, Force: removal.Force})
 		},
 	}, {
 		action:  action{ID: "node-retire", Label: "Undo configuration and remove", Permission: api.ActNodeChange, Destructive: true, DryRun: true},
@@ -123,7 +123,7 @@ var nodeActions = []machineAction{
 			confirmMachine(d, m.MachineView)
 			d.Command, d.Done = command("node", "retire", machineArgument(m.MachineView)), "Started to retire "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.SendCommand(ctx, m.NodeID, api.CommandRetire)) }
-			return showWhatIf(r, d, api.WhatIf{Event: lifecycle.GracefulRemove, Node: m.NodeID})
+			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.GracefulRemove, Node: m.NodeID})
 		},
 	}, {
 		action:  action{ID: "node-expunge", Label: "Expunge", Permission: api.ActExpunge, Destructive: true},
@@ -136,7 +136,7 @@ var nodeActions = []machineAction{
 			x := api.ExpungeRequest{Reason: d.text(field{Name: "reason", Label: "Reason", Required: true, Help: "Recorded in the audit log."}), Confirm: confirmMachine(d, m.MachineView)}
 			d.Command, d.Done = command("node", "expunge", machineArgument(m.MachineView), option("reason", orPlaceholder(x.Reason, "REASON"))), "Expunged "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x)) }
-			return showWhatIf(r, d, api.WhatIf{Event: lifecycle.Expunge, Node: m.NodeID})
+			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.Expunge, Node: m.NodeID})
 		},
 	},
 }
@@ -207,19 +207,22 @@ func overrideFields(d *dialog) (o api.Override) {
 	return o
 }
 
-// showWhatIf adds the node's placements, and what the planner would do after the action.
+// showWhatIf adds the placements on a node or on one of its disks, and what the planner would do after the action.
 // The plan is only a preview, because it also changes with unrelated work.
-func showWhatIf(r *request, d *dialog, w api.WhatIf) error {
-	placements, err := api.All(r.ctx, r.api.Placements, api.PlacementFilter{Node: w.Node})
+func showWhatIf(d *dialog, nodeID string, w api.WhatIf) error {
+	r := d.request
+	placements, err := api.All(r.ctx, r.api.Placements, api.PlacementFilter{Node: nodeID})
 	if err != nil {
 		return err
 	}
 	var names []string
 	for _, p := range placements {
-		names = append(names, cmp.Or(p.Name, p.Module))
+		if w.Disk == "" || w.Disk == p.Disk || w.Disk == p.Transient {
+			names = append(names, cmp.Or(p.Name, p.Module))
+		}
 	}
 	if slices.Sort(names); len(names) > 0 {
-		d.Details = append(d.Details, facts{{"Placements on this node", chips(names...)}})
+		d.Details = append(d.Details, facts{{"Affected placements", chips(names...)}})
 	}
 	preview, err := r.api.Plan(r.ctx, w)
 	if api.IsCode(err, api.CodeConflict) {

@@ -31,6 +31,7 @@ const (
 	fromGit        = "it works on a directory of files under version control"
 	forSchedulers  = "only the scheduler that holds a claim does this"
 	inMachineViews = "the machine pages show this from `/v1/machine-views`"
+	forMonitoring  = "it is for Prometheus"
 	inBulk         = "it uses the operation for several objects"
 )
 
@@ -59,6 +60,9 @@ var exceptions = map[string]exception{
 	"label-disk":               {inBulk, inBulk},
 	"delete-boot-record":       {"it only refers to `decommission`", "it only refers to `decommission`"},
 	"get-login-methods":        {cli: "the operator chooses with `--sso`"},
+	"metrics":                  {forMonitoring, forMonitoring},
+	"get-prometheus-targets":   {forMonitoring, forMonitoring},
+	"get-node-endpoints":       {console: "it is for the Ansible inventory"},
 	"get-session":              {cli: "`muster context ls` shows the saved login"},
 }
 

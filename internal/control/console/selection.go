@@ -61,8 +61,8 @@ func (s selection[T]) setRun(done string, request func(context.Context, T) error
 			return api.ErrDryRun
 		}
 		var failures []string
-		for _, item := range s.items {
-			if err := request(ctx, item); err != nil {
+		for i, item := range s.items {
+			if err := request(api.WithIdempotencyKey(ctx, fmt.Sprint(d.IdempotencyKey, "-", i)), item); err != nil {
 				failures = append(failures, s.name(item)+": "+d.request.console.toProblem(err).Error())
 			}
 		}

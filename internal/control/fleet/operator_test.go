@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/store"
 )
 
 func TestChangeAndRemoveOperator(t *testing.T) {
@@ -82,8 +83,10 @@ func TestOperators(t *testing.T) {
 		_, err = s.Login(ctx, startTime, "", api.Login{Name: "eve", Password: "correct horse battery"})
 		wantCode(t, err, api.CodeUnauthenticated)
 		tok := must[api.Token](t)(s.Login(ctx, startTime, "192.0.2.9", api.Login{Name: "ada", Password: "correct horse battery"}))
-		if c := must[api.Caller](t)(s.Authenticate(ctx, startTime, tok.Token, "192.0.2.9")); c != ada {
-			t.Fatalf("the token authenticates as %+v", c)
+		want := ada
+		want.TokenID, _ = store.ParseSecretID(store.TokenPrefix, tok.Token)
+		if c := must[api.Caller](t)(s.Authenticate(ctx, startTime, tok.Token, "192.0.2.9")); c != want {
+			t.Fatalf("the token authenticates as %#v", c)
 		}
 		_, err = s.Authenticate(ctx, tok.ExpiresAt, tok.Token, "")
 		wantCode(t, err, api.CodeUnauthenticated)

@@ -281,3 +281,22 @@ func TestConcurrentRolloutChanges(t *testing.T) {
 		checkStore(t, s)
 	})
 }
+
+func TestRollbackOfARebootIsListedBrieflyAndPrefetched(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		previous := api.ImageRef{Name: "previous", Digest: "sha256:01"}
+		r := api.Rollout{ID: "back", Kind: api.RolloutReboot, State: api.RolloutProgressing, Total: 2, Deferred: []string{"n2"},
+			Nodes: []api.RolloutNode{{ID: "n1", Step: api.RebootPending, Image: previous}, {ID: "n2", Step: api.RebootPending, Image: previous}}}
+		planRollouts(t, s, r)
+		if diff := cmp.Diff(r, must[api.Rollout](t)(s.Rollout(t.Context(), r.ID))); diff != "" {
+			t.Errorf("rollout (-want +got):\n%s", diff)
+		}
+		r.Nodes, r.Deferred = nil, nil
+		if diff := cmp.Diff([]api.Rollout{r}, must[[]api.Rollout](t)(api.All(t.Context(), s.Rollouts, api.RolloutFilter{}))); diff != "" {
+			t.Errorf("list (-want +got):\n%s", diff)
+		}
+		if got := must[api.BooterFeed](t)(s.BooterFeed(t.Context(), 0)).Prefetch; !slices.Equal(got, []api.ImageRef{previous}) {
+			t.Errorf("booters prefetch %v, want only %v", got, previous)
+		}
+	})
+}

@@ -118,6 +118,8 @@ func TestAttention(t *testing.T) {
 		},
 			"drain_waiting|node n1|m001-id|node web01: waits|muster explain node web01"},
 		{func(f *Fleet, _ *Records) { f.Waits = []api.PlanLine{{Node: "n1", Text: "waits"}} }, ""},
+		{func(f *Fleet, _ *Records) { f.Webhooks = []api.Webhook{{Name: "chat", Failed: 2}} },
+			"webhook_failing|webhook chat||webhook chat: 2 events could not be delivered|muster webhook deliveries chat --state failed"},
 		{func(f *Fleet, _ *Records) { f.Stopped = "ada: maintenance" }, "planning_stopped|planner ||planner: stopped by ada: maintenance|muster blueprint enable"},
 		{func(f *Fleet, _ *Records) { f.Refused = []api.PlanLine{{Module: "app", Text: "no room"}} }, "plan_refused|module app||module app: no room|muster plan"},
 		{func(_ *Fleet, r *Records) { awaitSetup(r) },

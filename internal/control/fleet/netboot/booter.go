@@ -84,10 +84,16 @@ func findRolloutImages(from db.Querier) (all []api.ImageRef, err error) {
 		if err := scan(&document); err != nil {
 			return err
 		}
-		var r struct{ Image api.ImageRef } // an api.Rollout without its long list of nodes
+		type withImage struct{ Image api.ImageRef }
+		var r struct { // the part of an api.Rollout that names images
+			withImage
+			Nodes []withImage // in a rollback, each node has its own
+		}
 		err := json.Unmarshal([]byte(document), &r)
-		if r.Image.Digest != "" {
-			all = append(all, r.Image)
+		for _, n := range append(r.Nodes, r.withImage) {
+			if n.Image.Digest != "" && !slices.Contains(all, n.Image) {
+				all = append(all, n.Image)
+			}
 		}
 		return err
 	})

@@ -18,13 +18,13 @@ import (
 var (
 	listRolloutsQuery = db.Define("rollouts/list", `SELECT document FROM rollouts ORDER BY seq DESC LIMIT $1`)
 	rolloutList       = db.DefineList(&db.List{Name: "rollouts/page", Key: []db.Key{db.IntKey("seq")}, Descending: true,
-		Select: `SELECT document FROM rollouts`})
+		Select: `SELECT COALESCE(summary, document) FROM rollouts`})
 	rolloutsByModuleQuery = db.Define("rollouts/of-module", `SELECT document FROM rollouts WHERE module = $2 AND (active OR active = $3) ORDER BY seq DESC LIMIT $1`)
 	rolloutByIDQuery      = db.Define("rollouts/by-id", `SELECT document FROM rollouts WHERE rollout_id = $1`)
 	addRolloutQuery       = db.Define("rollouts/add", `
-INSERT INTO rollouts (rollout_id, active, document, module, seq) VALUES ($1, $2, $3, $4, $5)
-ON CONFLICT (rollout_id) DO UPDATE SET active = $2, document = $3, seq = $5`)
-	updateRolloutQuery = db.Define("rollouts/update", `UPDATE rollouts SET active = $2, document = $3 WHERE rollout_id = $1`)
+INSERT INTO rollouts (rollout_id, active, document, summary, module, seq) VALUES ($1, $2, $3, $4, $5, $6)
+ON CONFLICT (rollout_id) DO UPDATE SET active = $2, document = $3, summary = $4, seq = $6`)
+	updateRolloutQuery = db.Define("rollouts/update", `UPDATE rollouts SET active = $2, document = $3, summary = $4 WHERE rollout_id = $1`)
 	pruneRolloutsQuery = db.Define("rollouts/prune", `
 DELETE FROM rollouts WHERE module = $1 AND NOT active AND seq <= (SELECT seq FROM rollouts WHERE module = $1 ORDER BY seq DESC LIMIT 1 OFFSET $2)`)
 )
@@ -83,9 +83,20 @@ func syncRollouts(t *store.Tx, prev, next *api.Blueprint) error {
 	return nil
 }
 
+// encodeRollout returns r as JSON, with and without the lists that grow with the fleet.
+func encodeRollout(r api.Rollout) (document, summary string, err error) {
+	full, err := json.Marshal(r)
+	if err != nil {
+		return "", "", err
+	}
+	r.Nodes, r.Deferred = nil, nil
+	short, err := json.Marshal(r)
+	return string(full), string(short), err
+}
+
 // addRollout records a rollout that is new in blueprint b. It may already have ended.
 func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
-	document, err := json.Marshal(r)
+	document, summary, err := encodeRollout(r)
 	if err != nil {
 		return err
 	}
@@ -93,7 +104,7 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(addRolloutQuery, r.ID, !r.State.Ended(), string(document), r.Module, seq); err != nil {
+	if _, err := t.Exec(addRolloutQuery, r.ID, !r.State.Ended(), document, summary, r.Module, seq); err != nil {
 		return err
 	}
 	if _, err := t.Exec(pruneRolloutsQuery, r.Module, int64(MaxRolloutHistory)); err != nil {
@@ -103,11 +114,11 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 }
 
 func updateRollout(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
-	document, err := json.Marshal(r)
+	document, summary, err := encodeRollout(r)
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(updateRolloutQuery, r.ID, !r.State.Ended(), string(document)); err != nil {
+	if _, err := t.Exec(updateRolloutQuery, r.ID, !r.State.Ended(), document, summary); err != nil {
 		return err
 	}
 	return applyRolloutChange(t, old, r, b)
