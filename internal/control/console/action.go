@@ -1,7 +1,6 @@
 package console
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -43,7 +42,7 @@ type dialog struct {
 	// Preview shows the expected result of the input, below the fields. Unlike Details, it
 	// may change by itself.
 	Preview  []component
-	Command  string // the equivalent command line; see command
+	Command  string // the equivalent command line; see command.go
 	Submit   string // text of the submit button; default: the action's label
 	Blocked  string // why the action cannot be submitted
 	Wide     bool
@@ -70,10 +69,10 @@ type dialog struct {
 
 // Names of the form fields that every dialog has.
 const (
-	revisionField = "revision"
-	previewField  = "preview"
-	impactField   = "accept-impact"
-	keyField      = "idempotency-key"
+	revisionField    = "revision"
+	previewField     = "preview"
+	impactField      = "accept-impact"
+	idempotencyField = "idempotency-key"
 )
 
 // params returns all values of a parameter of the action's URL, such as the selected IDs.
@@ -104,7 +103,7 @@ func serveAction(r *request) {
 		return
 	}
 	d := &dialog{Title: a.Label, Submit: a.Label, Action: r.URL.RequestURI(), CSRF: r.csrf, Destructive: a.Destructive, request: r}
-	if d.IdempotencyKey = r.PostForm.Get(keyField); d.IdempotencyKey == "" {
+	if d.IdempotencyKey = r.PostForm.Get(idempotencyField); d.IdempotencyKey == "" {
 		d.IdempotencyKey = rand.Text()
 	}
 	submitted := r.Method == http.MethodPost && !r.PostForm.Has(previewField)
@@ -140,7 +139,7 @@ func (d *dialog) check(a *action) {
 		err := d.Run(api.WithDryRun(d.request.ctx))
 		d.Impacts = api.ImpactsOf(err)
 		// Invalid input is not reported before the operator has finished typing.
-		if d.Impacts == nil && (api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeNotFound)) {
+		if d.Impacts == nil && (api.IsCode(err, api.CodeConflict) || isNotFound(err)) {
 			d.Blocked = sentence(d.request.console.toProblem(err).Detail)
 		}
 	}
@@ -219,55 +218,6 @@ func (d *dialog) FieldsOf(section string) (fields []*field) {
 
 // CanSubmit reports whether the submit button is enabled.
 func (d *dialog) CanSubmit() bool { return d.Blocked == "" && d.Run != nil }
-
-// command returns a muster command line that is safe to paste into a shell. It omits empty
-// arguments, so that the results of option and toggle can be passed directly.
-func command(args ...string) string {
-	words := []string{"muster"}
-	for _, arg := range args {
-		if flag, v, ok := strings.Cut(arg, "="); ok && strings.HasPrefix(flag, "--") && flag == shellQuote(flag) {
-			words = append(words, flag+"="+shellQuote(v))
-		} else if arg != "" {
-			words = append(words, shellQuote(arg))
-		}
-	}
-	return strings.Join(words, " ")
-}
-
-// option returns the argument --name=v, or "" if v is empty.
-func option[S ~string](name string, v S) string {
-	if v == "" {
-		return ""
-	}
-	return "--" + name + "=" + string(v)
-}
-
-// repeatedOption returns the argument --name=v for each of values.
-func repeatedOption(name string, values []string) (args []string) {
-	for _, v := range values {
-		args = append(args, option(name, v))
-	}
-	return args
-}
-
-// toggle returns the argument --name, or "" if it is off.
-func toggle(name string, on bool) string {
-	if on {
-		return "--" + name
-	}
-	return ""
-}
-
-func shellQuote(s string) string {
-	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-.,:/@+="
-	if s != "" && strings.Trim(s, safe) == "" {
-		return s
-	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
-}
-
-// orPlaceholder returns arg, or a placeholder such as NAME while its field is empty.
-func orPlaceholder(arg, placeholder string) string { return cmp.Or(arg, placeholder) }
 
 // errorOf discards the result of an API call.
 func errorOf[T any](_ T, err error) error { return err }

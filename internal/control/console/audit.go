@@ -26,7 +26,7 @@ func auditTone(e api.AuditEntry) tone {
 	return neutral
 }
 
-// auditSummary returns the most telling fields of an entry's detail as one line.
+// auditSummary returns the first few short fields of an entry's detail as one line.
 func auditSummary(e api.AuditEntry) string {
 	const maxFields, maxValueBytes = 4, 200
 	var detail map[string]any
@@ -112,8 +112,12 @@ func historyCard(r *request, subject, nodeID string) (card, error) {
 	return c, err
 }
 
-func changedBy(t time.Time, actor string) value {
-	return at(t).withDetail(prefixed("by ", actorName(actor)))
+// auditActor names who made a change, without repeating the ID of the node that is shown.
+func auditActor(e api.AuditEntry, nodeID string) string {
+	if e.Actor == "node:"+nodeID {
+		return "its agent"
+	}
+	return strings.Replace(strings.TrimPrefix(e.Actor, "operator:"), ":", " ", 1)
 }
 
 // auditNames turns the IDs in audit entries into names and links.

@@ -58,11 +58,11 @@ func blueprintsPage(r *request) (*page, error) {
 }
 
 func restoreButton(r *request, b api.BlueprintEntry, target api.BlueprintTarget) button {
-	return r.button("blueprint-set", "number", fmt.Sprint(b.Number)).disabledFor(restoreRefusal(b, target))
+	return r.button("blueprint-set", "number", fmt.Sprint(b.Number)).disabledFor(restoreBlocker(b, target))
 }
 
-// restoreRefusal returns why the fleet cannot be rolled back to b, or "" if it may.
-func restoreRefusal(b api.BlueprintEntry, target api.BlueprintTarget) string {
+// restoreBlocker returns why the fleet cannot be rolled back to b, or "" if it may.
+func restoreBlocker(b api.BlueprintEntry, target api.BlueprintTarget) string {
 	switch {
 	case b.Target:
 		return "This blueprint is the target."
@@ -151,7 +151,7 @@ var blueprintActions = []*action{{
 		d.Title, d.Subject, d.Submit, d.Wide = "Roll the fleet back to", fmt.Sprint("blueprint ", b.Number), "Roll back", true
 		d.Text = "For emergencies. All placements change at once, outside the disruption budget, and deleted data is not restored. To roll back one module safely, undo its rollout instead."
 		d.Preview = []component{newCard(fmt.Sprint("Differences from the target, blueprint ", target.Number), blueprintDiff(changes))}
-		d.Revision, d.Blocked = target.ID, restoreRefusal(b.BlueprintEntry, target)
+		d.Revision, d.Blocked = target.ID, restoreBlocker(b.BlueprintEntry, target)
 		reason := d.auditReason(true)
 		d.Command = command("blueprint", "set", fmt.Sprint(b.Number), reason.option())
 		d.Run = func(ctx context.Context) error {

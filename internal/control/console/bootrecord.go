@@ -91,8 +91,8 @@ func bootRecordPage(r *request) (*page, error) {
 	return p.add(bootExplanation(r, x)...), nil
 }
 
-// machineNetwork lists a machine's boot records, and explains the one that it boots from.
-func machineNetwork(r *request, m api.MachineDetail, p *page) error {
+// machineNetworkTab lists a machine's boot records, and explains the one that it boots from.
+func machineNetworkTab(r *request, p *page, m api.MachineDetail) error {
 	if len(m.BootRecords) == 0 {
 		e := empty{Title: "This machine has not booted from the network", Text: "No booter has seen a request from its network adapters."}
 		for _, mac := range m.MACs {

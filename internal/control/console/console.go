@@ -8,7 +8,7 @@
 // function must be cheap and must not change anything.
 //
 // Every change is an action (action.go), which the browser shows as a dialog. A resource's
-// pages and actions are in the file that is named after it, and are listed in routes.go.
+// pages and actions are in the files that are named after it, and are listed in routes.go.
 package console
 
 import (

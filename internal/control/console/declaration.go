@@ -13,18 +13,18 @@ import (
 	"muster.internal/internal/proto/yamlfmt"
 )
 
-// machineConfiguration shows the agent's briefing, drift, the declaration and the grants.
-func machineConfiguration(r *request, m api.MachineDetail, p *page) error {
+// machineConfigurationTab shows the agent's briefing, drift, the declaration and the grants.
+func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	declared, err := r.api.Declaration(r.ctx, m.NodeID)
-	if err != nil && !isAbsent(err) {
+	if err != nil && !isNotFound(err) {
 		p.add(notice{Tone: danger, Title: "The declaration cannot be read", Text: sentence(r.console.toProblem(err).Error())})
 	}
 	report, err := r.api.NodeReport(r.ctx, m.NodeID)
-	if err != nil && !isAbsent(err) {
+	if err != nil && !isNotFound(err) {
 		return err
 	}
 	owned, err := r.api.NodeOwned(r.ctx, m.NodeID)
-	if err != nil && !isAbsent(err) {
+	if err != nil && !isNotFound(err) {
 		return err
 	}
 	last := report.Report
@@ -131,7 +131,7 @@ var declarationActions = []machineAction{{
 	Blocker: requireLiveNode,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		current, err := r.api.Declaration(r.ctx, m.NodeID)
-		if err != nil && !isAbsent(err) {
+		if err != nil && !isNotFound(err) {
 			return err
 		}
 		was := orZero(current.Own)

@@ -2,12 +2,11 @@ package console
 
 import (
 	"cmp"
-	"context"
 	"slices"
 	"strings"
 
 	"muster.internal/api"
-	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/explain"
 )
 
 func disksSection(r *request) *page {
@@ -50,6 +49,23 @@ func diskTable(r *request, f api.DiskFilter) (*table, error) {
 			text(formatDiskSize(k.Disk.Size)), diskUse(k), labelChips(k.Labels)).withMenu(diskButtons(r, k)...)
 	}
 	return t.paginate(r, disks.Next), err
+}
+
+// diskName returns what is printed on a disk's label.
+func diskName(d api.Disk) string { return cmp.Or(strings.TrimSpace(d.Serial), d.WWN, d.Path) }
+
+func diskModel(d api.Disk) value {
+	return text(strings.TrimSpace(d.Vendor + " " + d.Model)).withDetail(diskKind(d))
+}
+
+func diskKind(d api.Disk) string {
+	switch {
+	case d.SSD:
+		return strings.TrimSpace(d.Transport + " SSD")
+	case d.Transport == "virtio": // a virtual disk does not reveal its backing storage
+		return d.Transport
+	}
+	return strings.TrimSpace(d.Transport + " HDD")
 }
 
 func diskLink(k api.NodeDisk) value { return mono(diskName(k.Disk)).linkedTo(href("/disks", k.ID)) }
@@ -208,7 +224,7 @@ func findUnadoptedDisk(r *request, id string) (api.UnadoptedDisk, error) {
 	return api.UnadoptedDisk{}, api.Problemf(api.CodeNotFound, "disk %.64q is already adopted, or is no longer attached", name)
 }
 
-func machineDisks(r *request, m api.MachineDetail, p *page) error {
+func machineDisksTab(r *request, p *page, m api.MachineDetail) error {
 	if !isLiveNode(m.MachineView) {
 		p.add(surveyCard(r, m))
 		return nil
@@ -238,213 +254,11 @@ func surveyCard(r *request, m api.MachineDetail) card {
 	t := newTable(empty{Title: "The disks have not been surveyed", Text: "A machine's disks are inspected, without changing them, once it has booted the enrollment image."},
 		"Disk", "Model", "Size", "Contents")
 	for _, k := range registration.Disks {
-		t.add("", mono(diskName(k)).withDetail(k.Path), diskModel(k), text(formatDiskSize(k.Size)), text(cmp.Or(diskContents(k, m.ServerUUID), "Empty")))
+		t.add("", mono(diskName(k)).withDetail(k.Path), diskModel(k), text(formatDiskSize(k.Size)), text(cmp.Or(explain.DiskContents(k.Contents, m.ServerUUID), "Empty")))
 	}
 	c := newCard("Surveyed disks", t)
 	if registration.SurveyedAt != nil {
 		c.Note = relativeTime(*registration.SurveyedAt, r.now)
 	}
 	return c
-}
-
-// diskArgument returns the name of k on a command line: its serial number if that is safe.
-func diskArgument(k api.NodeDisk) string {
-	if serial := k.Disk.Serial; api.ValidStamp(serial) && serial[0] != '-' {
-		return serial
-	}
-	return k.ID
-}
-
-// selectedDisks loads the disks that the parameter "id" names.
-func selectedDisks(d *dialog) (selection[api.NodeDisk], error) {
-	return loadSelection(d, "disk", findDisk, func(k api.NodeDisk) string { return diskName(k.Disk) })
-}
-
-// diskSubject loads the disk that the parameter "id" names, and shows how to find it.
-func diskSubject(d *dialog) (api.NodeDisk, error) {
-	k, err := findDisk(d.request, d.request.query("id"))
-	if err == nil {
-		d.Subject = diskName(k.Disk)
-		d.Details = []component{facts{{"Machine", text(nodeLink(k.NodeID, k.NodeName).Text)}, {"Path", mono(k.Disk.Path)}, {"Model", text(diskModel(k.Disk).Text)}, {"Size", text(formatDiskSize(k.Disk.Size))}}}
-	}
-	return k, err
-}
-
-// showDiskLoss adds the effect of losing k on its pool and on placements. It reports
-// whether the pool is affected.
-func showDiskLoss(d *dialog, k api.NodeDisk, e api.Event) (affectsPool bool, err error) {
-	pool, err := findPool(d.request, k.NodeID)
-	if err != nil {
-		return false, err
-	}
-	if identity := k.Disk.Identity(); pool != nil && k.Member {
-		if pool.RemovalBlocker(identity, nil) != "" {
-			return false, nil // the API reports the reason
-		}
-		if impact := pool.RemovalImpact(identity); impact != "" {
-			affectsPool, d.Details = true, append(d.Details, notice{Tone: warning, Title: "This disk is a member of the pool", Text: sentence(impact)})
-		}
-	}
-	return affectsPool, showWhatIf(d, k.NodeID, api.WhatIf{Event: e, Disk: k.ID})
-}
-
-// confirmDisk makes the operator type the disk's serial number, or its ID if it has none.
-func confirmDisk(d *dialog, k api.NodeDisk) string {
-	if serial := strings.TrimSpace(k.Disk.Serial); serial != "" {
-		return d.confirmation("serial number", serial)
-	}
-	return d.confirmation("ID", k.ID)
-}
-
-var diskActions = []*action{
-	{ID: "disk-adopt", Label: "Adopt", Permission: api.ActNodeChange, Build: buildDiskAdopt},
-	{ID: "disk-replace", Label: "Replace", Permission: api.ActNodeChange, Destructive: true, DryRun: true, Build: buildDiskReplace},
-	{
-		ID: "disk-label", Label: "Edit labels", Permission: api.ActNodeChange,
-		Build: func(r *request, d *dialog) error {
-			s, err := selectedDisks(d)
-			if err != nil {
-				return err
-			}
-			d.Text, d.Submit, d.Done = "Modules select disks by label, so a change can move or end placements.", "Save", "Changed the labels of "+d.Subject
-			if labels := s.items[0].Labels; len(s.items) == 1 && len(labels) > 0 {
-				d.Details = append(d.Details, labelChips(labels))
-			}
-			change, args := d.labelChange()
-			if len(args) == 0 {
-				args = []string{"KEY=VALUE"}
-			}
-			s.setCommand(func(k api.NodeDisk) []string { return append([]string{"disk", "label", diskArgument(k)}, args...) })
-			d.Run = func(ctx context.Context) error {
-				change.Confirm = d.confirmedModules(ctx)
-				return errorOf(r.api.LabelDisks(ctx, api.BulkLabelChange{IDs: s.ids, LabelChange: change}))
-			}
-			return nil
-		},
-	}, {
-		ID: "disk-keep", Label: "Cancel removal", Permission: api.ActNodeChange, DryRun: true,
-		Build: func(r *request, d *dialog) error {
-			s, err := selectedDisks(d)
-			if err != nil {
-				return err
-			}
-			d.Title, d.Submit, d.Text = "Keep", "Keep in service", "This cancels an unfinished removal or replacement."
-			s.setCommand(func(k api.NodeDisk) []string { return []string{"disk", "keep", diskArgument(k)} })
-			s.setRun("Kept", func(ctx context.Context, k api.NodeDisk) error {
-				return errorOf(r.api.TransitionDisk(ctx, k.ID, lifecycle.KeepDisk))
-			})
-			return nil
-		},
-	}, {
-		ID: "disk-explain", Label: "Explain", Permission: api.ActPlanRead,
-		Build: func(r *request, d *dialog) error {
-			k, err := diskSubject(d)
-			if d.ReadOnly = true; err != nil {
-				return err
-			}
-			e, err := r.api.Explain(r.ctx, api.SubjectDisk, k.ID)
-			d.Wide, d.Details, d.Command = true, []component{explanationItems(e)}, command("explain", "disk", diskArgument(k))
-			return err
-		},
-	}, {
-		ID: "disk-remove", Label: "Remove from the fleet", Permission: api.ActNodeChange, Destructive: true, DryRun: true,
-		Build: func(r *request, d *dialog) error {
-			k, err := diskSubject(d)
-			if err != nil {
-				return err
-			}
-			d.Title, d.Text = "Remove", "Placements are moved off the disk, and then it is decommissioned. Until then, you can cancel. No data is erased."
-			d.Command, d.Done = command("disk", "graceful-remove", diskArgument(k)), "Started to remove "+d.Subject
-			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionDisk(ctx, k.ID, lifecycle.RemoveDisk)) }
-			affectsPool, err := showDiskLoss(d, k, lifecycle.GracefulRemove)
-			if affectsPool {
-				confirmDisk(d, k)
-			}
-			return err
-		},
-	}, {
-		ID: "disk-expunge", Label: "Expunge", Permission: api.ActExpunge, Destructive: true, DryRun: true,
-		Build: func(r *request, d *dialog) error {
-			k, err := diskSubject(d)
-			if err != nil {
-				return err
-			}
-			d.Text = "For a failed or lost disk. All of its data is treated as lost, and workload claims on it are not waited for. This cannot be undone."
-			reason := d.auditReason(true)
-			confirmDisk(d, k)
-			d.Command, d.Done = command("disk", "expunge", diskArgument(k), reason.option()), "Expunged "+d.Subject
-			d.Run = func(ctx context.Context) error {
-				// The dialog checks the serial number, so a dry run can show a refusal before it is typed.
-				return errorOf(r.api.ExpungeDisk(ctx, k.ID, api.ExpungeRequest{Reason: reason.value(ctx), Confirm: k.ID}))
-			}
-			return errorOf(showDiskLoss(d, k, lifecycle.Expunge))
-		},
-	},
-}
-
-func buildDiskAdopt(r *request, d *dialog) error {
-	name := func(u api.UnadoptedDisk) string { return diskName(u.Disk.Disk) }
-	s, err := loadSelection(d, "disk", findUnadoptedDisk, name)
-	if err != nil {
-		return err
-	}
-	d.Text = "Placements can use an adopted disk. It does not join the node's pool. A disk that holds any data is refused."
-	if len(s.items) == 1 {
-		d.Blocked = sentence(s.items[0].Refused)
-	}
-	s.setCommand(func(u api.UnadoptedDisk) []string {
-		return []string{"disk", "adopt", u.NodeID, "--", name(u)} // the name could look like a flag
-	})
-	s.setRun("Adopted", func(ctx context.Context, u api.UnadoptedDisk) error {
-		adopted, err := r.api.AdoptDisk(ctx, u.NodeID, api.AdoptDiskRequest{Disk: name(u)})
-		if len(adopted.Warnings) > 0 {
-			d.Result = append(d.Result, notice{Tone: warning, Title: "Adopted " + name(u) + ", with warnings", Items: adopted.Warnings})
-		}
-		return err
-	})
-	return nil
-}
-
-func buildDiskReplace(r *request, d *dialog) error {
-	k, err := diskSubject(d)
-	if err != nil {
-		return err
-	}
-	d.Text = "The agent copies or rebuilds the data onto the new disk. The old disk is then decommissioned."
-	options, err := replacementChoices(r, k)
-	if len(options) == 0 {
-		d.Blocked = "The machine has no unused disk. Attach a blank one of at least " + formatDiskSize(k.Disk.Size) + "."
-		return err
-	}
-	by := d.choose(field{Name: "by", Label: "New disk", Options: options, Help: "It must be blank, unused and at least as large."})
-	d.Command, d.Done = command("disk", "replace", diskArgument(k), option("by", by)), "Started to replace "+d.Subject
-	d.Run = func(ctx context.Context) error {
-		return errorOf(r.api.ReplaceDisk(ctx, k.ID, api.ReplaceDiskRequest{By: by}))
-	}
-	return nil
-}
-
-// replacementChoices lists the disks that could replace old, unadopted ones first.
-func replacementChoices(r *request, old api.NodeDisk) (options []choice, err error) {
-	nodeID := old.NodeID
-	add := func(k api.Disk, note string) {
-		options = append(options, choice{diskName(k), joinNonEmpty(k.Path, diskName(k), formatDiskSize(k.Size), note)})
-	}
-	for u, err := range api.Each(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: nodeID}) {
-		if err != nil {
-			return nil, err
-		}
-		if u.Refused == "" && u.Disk.Identity() != old.Disk.Identity() {
-			add(u.Disk.Disk, "")
-		}
-	}
-	for k, err := range api.Each(r.ctx, r.api.Disks, api.DiskFilter{NodeID: nodeID, State: api.DiskInService, Policy: api.DiskPolicyInService}) {
-		if err != nil {
-			return nil, err
-		}
-		if !k.Member && k.Replaces == "" && k.MissingSince == nil {
-			add(k.Disk, "adopted")
-		}
-	}
-	return options, nil
 }

@@ -145,19 +145,6 @@ func (d *dialog) duration(f field) (seconds int) {
 	return int(v / time.Second)
 }
 
-// formatSeconds returns a duration as it is typed into a field or command, or "" for zero.
-func formatSeconds(seconds int) string {
-	switch {
-	case seconds == 0:
-		return ""
-	case seconds%3600 == 0:
-		return strconv.Itoa(seconds/3600) + "h"
-	case seconds%60 == 0:
-		return strconv.Itoa(seconds/60) + "m"
-	}
-	return strconv.Itoa(seconds) + "s"
-}
-
 // confirmation adds a field into which the operator must type want, and returns what was
 // typed. what names it, as in "serial number".
 func (d *dialog) confirmation(what, want string) string {

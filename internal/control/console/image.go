@@ -48,11 +48,6 @@ func imageSize(i api.Image) (total int64) {
 	return total
 }
 
-func abbreviateDigest(digest string) string {
-	digest = strings.TrimPrefix(digest, "sha256:")
-	return digest[:min(len(digest), 12)]
-}
-
 func imageLink(ref *api.ImageRef) value {
 	if ref == nil {
 		return value{}

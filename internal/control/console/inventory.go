@@ -9,14 +9,14 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-func machineHardware(r *request, m api.MachineDetail, p *page) error {
+func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 	if m.ServerUUID == "" {
 		p.add(noInventory())
 		return nil
 	}
 	snapshot, _ := strconv.ParseInt(r.query("snapshot"), 10, 64) // 0 selects the newest
 	c, err := r.api.NodeInventory(r.ctx, m.ServerUUID, snapshot)
-	if isAbsent(err) {
+	if isNotFound(err) {
 		p.add(noInventory())
 		return nil
 	} else if err != nil {
@@ -49,7 +49,7 @@ func machineHardware(r *request, m api.MachineDetail, p *page) error {
 	}
 	disks := newTable(empty{Title: "No disks were reported"}, "Disk", "Model", "Size", "Slot", "Firmware", "Contents")
 	for _, d := range h.Disks {
-		disks.add("", mono(diskName(d.Disk)).withDetail(d.Path), diskModel(d.Disk), text(formatDiskSize(d.Size)), text(d.Slot), text(d.Firmware), text(diskContents(d.Disk, m.ServerUUID)))
+		disks.add("", mono(diskName(d.Disk)).withDetail(d.Path), diskModel(d.Disk), text(formatDiskSize(d.Size)), text(d.Slot), text(d.Firmware), text(explain.DiskContents(d.Disk.Contents, m.ServerUUID)))
 	}
 	p.add(columns{card{Title: "System", Note: "collected " + relativeTime(c.CollectedAt, r.now), Body: []component{system.withoutEmpty()}}, history},
 		newCard("Network adapters", nics), newCard("Disks", disks))
@@ -102,26 +102,4 @@ func inventoryHistory(r *request, m api.MachineDetail, shown api.Collection) (ca
 		c.Body = append(c.Body, changes)
 	}
 	return c, nil
-}
-
-// diskName returns what is printed on a disk's label.
-func diskName(d api.Disk) string { return cmp.Or(strings.TrimSpace(d.Serial), d.WWN, d.Path) }
-
-func diskModel(d api.Disk) value {
-	return text(strings.TrimSpace(d.Vendor + " " + d.Model)).withDetail(diskKind(d))
-}
-
-func diskKind(d api.Disk) string {
-	switch {
-	case d.SSD:
-		return strings.TrimSpace(d.Transport + " SSD")
-	case d.Transport == "virtio": // a virtual disk does not reveal its backing storage
-		return d.Transport
-	}
-	return strings.TrimSpace(d.Transport + " HDD")
-}
-
-// diskContents describes the data on a disk of the given machine, or returns "".
-func diskContents(d api.Disk, serverUUID string) string {
-	return explain.DiskContents(d.Contents, serverUUID)
 }

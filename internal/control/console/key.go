@@ -11,7 +11,7 @@ import (
 const keyExpiryWarning = 14 * 24 * time.Hour
 
 func keysPage(r *request) (*page, error) {
-	p := accessPage(r, r.button("key-create").primary()).add(r.filters(
+	p := accessSection(r, r.button("key-create").primary()).add(r.filters(
 		field{Name: "search", Label: "Search", Placeholder: "Search by ID or comment"},
 		field{Name: "scope", Label: "Scope", Placeholder: "Any scope but agent", Options: literalChoices(api.Scopes...)}))
 	scope := api.Scope(r.query("scope"))
@@ -36,13 +36,6 @@ func keysPage(r *request) (*page, error) {
 		t.removeColumn("Machine")
 	}
 	return p.add(newCard("", t.paginate(r, keys.Next))), nil
-}
-
-func atOrNever(t *time.Time) value {
-	if t == nil {
-		return text("Never")
-	}
-	return at(*t)
 }
 
 func keyExpiry(r *request, k api.APIKey) value {
@@ -72,11 +65,6 @@ func keySubject(d *dialog) error {
 		}
 	}
 	return api.Problemf(api.CodeNotFound, "no key has this ID; it may already be revoked")
-}
-
-// shownOnce returns the result of a dialog that created a secret.
-func shownOnce(label, secret, note string) []component {
-	return []component{notice{Tone: warning, Title: "Copy it now. It will not be shown again.", Text: note}, code{label, secret}}
 }
 
 var keyActions = []*action{{

@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func machineLifecycles(r *request, m api.MachineDetail, p *page) error {
+func machineLifecyclesTab(r *request, p *page, m api.MachineDetail) error {
 	p.add(paragraph("A machine has several lifecycles that advance independently. The current state of each is marked, with the events that lead on from it."))
 	cards := columns{newCard("Registration", registrationDiagram(m.MachineView))}
 	for _, b := range m.Boots {

@@ -25,7 +25,7 @@ func logCard(r *request, title string, params ...string) card {
 	return card{Title: title, Note: "times are UTC; reading is recorded in the audit log", Body: []component{logView{withQuery("/logs/stream", params...)}}}
 }
 
-func machineLogs(r *request, m api.MachineDetail, p *page) error {
+func machineLogsTab(r *request, p *page, m api.MachineDetail) error {
 	if reason := orZero(m.Node).Link.LogBlocker(); reason != "" {
 		p.add(newCard("", empty{Title: "Logs are not available", Text: sentence(reason)}))
 		return nil
@@ -38,7 +38,7 @@ func machineLogs(r *request, m api.MachineDetail, p *page) error {
 	return nil
 }
 
-func placementLogs(r *request, p *page, d api.PlacementDetail) error {
+func placementLogsTab(r *request, p *page, d api.PlacementDetail) error {
 	p.add(logCard(r, "Services and containers", "placement", d.ID))
 	return nil
 }

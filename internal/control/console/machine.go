@@ -11,8 +11,8 @@ import (
 	"muster.internal/api"
 )
 
-// machineTab returns the page for one tab of a machine. body adds the tab's content.
-func machineTab(body func(r *request, m api.MachineDetail, p *page) error) pageFunc {
+// machineTab returns the function for one tab of a machine's page.
+func machineTab(build func(r *request, p *page, m api.MachineDetail) error) pageFunc {
 	return func(r *request) (*page, error) {
 		m, err := r.api.MachineView(r.ctx, r.PathValue("ref"))
 		if err != nil {
@@ -33,25 +33,38 @@ func machineTab(body func(r *request, m api.MachineDetail, p *page) error) pageF
 			tabs = append(tabs, "Configuration", base+"/configuration", "Logs", base+"/logs")
 		}
 		p.Tabs = r.tabs(append(tabs, "Lifecycles", base+"/lifecycles", "Timeline", base+"/timeline")...)
-		return p, body(r, m, p)
+		return p, build(r, p, m)
 	}
 }
 
 func machineModel(m api.MachineView) string { return strings.TrimSpace(m.Vendor + " " + m.Product) }
 
-// prefixed returns prefix+s, or "" if s is empty.
-func prefixed(prefix, s string) string {
-	if s == "" {
-		return ""
+// machineStatusLabel names a status. Policies are named by the activity that they cause.
+func machineStatusLabel[S ~string](s S) string {
+	switch string(s) {
+	case string(api.PolicyNoProvision):
+		return "Cordoned"
+	case string(api.PolicyQuiesce):
+		return "Draining"
+	case string(api.NodeQuiesced):
+		return "Drained"
+	case string(api.PolicyGracefulRemove):
+		return "Removing"
+	case string(api.Pending):
+		return "Awaiting approval"
 	}
-	return prefix + s
+	return stateLabel(s)
+}
+
+func machineStatus(m api.MachineView) value {
+	return value{Text: machineStatusLabel(m.Status), Badge: toneOf(m.Status)}
 }
 
 func isLiveNode(m api.MachineView) bool {
 	return m.NodeID != "" && m.NodeState != api.NodeDecommissioned
 }
 
-func machineSummary(r *request, m api.MachineDetail, p *page) error {
+func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 	var node api.NodeDetail
 	if m.NodeID != "" {
 		var err error
@@ -204,8 +217,8 @@ func loadCard(r *request, node api.NodeDetail) card {
 		"reported "+relativeTime(l.ObservedAt, r.now))}
 }
 
-// machineTimeline merges the audit entries of the machine's records, newest first.
-func machineTimeline(r *request, m api.MachineDetail, p *page) error {
+// machineTimelineTab merges the audit entries of the machine's records, newest first.
+func machineTimelineTab(r *request, p *page, m api.MachineDetail) error {
 	subjects := []string{prefixed("registration/", m.ServerUUID), prefixed("node/", m.NodeID), prefixed("machine/", m.MachineID)}
 	for _, b := range m.Boots {
 		subjects = append(subjects, "boot-record/"+b.MAC)
@@ -235,12 +248,4 @@ func machineTimeline(r *request, m api.MachineDetail, p *page) error {
 	}
 	p.add(newCard("", timeline, pager{new(table).paginate(r, next)}))
 	return nil
-}
-
-// auditActor names who made a change, without repeating the ID of the node that is shown.
-func auditActor(e api.AuditEntry, nodeID string) string {
-	if e.Actor == "node:"+nodeID {
-		return "its agent"
-	}
-	return strings.Replace(strings.TrimPrefix(e.Actor, "operator:"), ":", " ", 1)
 }

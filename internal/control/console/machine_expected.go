@@ -35,7 +35,7 @@ func expectedMachinesPage(r *request) (*page, error) {
 }
 
 var expectedMachineActions = []*action{
-	{ID: "machine-import", Label: "Import machines", Permission: api.ActMachineChange, Build: buildImport},
+	{ID: "machine-import", Label: "Import machines", Permission: api.ActMachineChange, Build: buildMachineImport},
 	{
 		ID: "machine-rm-expected", Label: "Remove from the list", Permission: api.ActMachineChange, Destructive: true, DryRun: true,
 		Build: func(r *request, d *dialog) error {
@@ -54,7 +54,7 @@ var expectedMachineActions = []*action{
 	},
 }
 
-func buildImport(r *request, d *dialog) error {
+func buildMachineImport(r *request, d *dialog) error {
 	d.Wide, d.Submit, d.Command = true, "Import", command("machine", "import", "machines.csv")
 	d.Text = "A machine is identified by its serial number or any of its MAC addresses. All rows are imported, or none."
 	source := d.textarea(field{Name: "rows", Label: "Machines", Required: true, Help: "CSV with a header row, or a JSON list. Separate MAC addresses and labels with spaces.",
@@ -102,7 +102,7 @@ var importOutcomes = map[api.ImportOutcome]value{
 	api.ImportSame: {Text: "Unchanged", Badge: neutral}, api.ImportRefused: {Text: "Rejected", Badge: danger},
 }
 
-// importTable shows the first lines of an import, starting with those that need a look.
+// importTable shows the first lines of an import, starting with those that need attention.
 func importTable(m api.ImportedMachines) *table {
 	t := newTable(empty{Title: "The list has no rows"}, "Line", "Machine", "Result", "Details")
 	lines := sortedByStage(m.Lines, func(l api.ImportedLine) api.ImportOutcome { return l.Outcome }, api.ImportRefused, api.ImportChanges, api.ImportAdds, api.ImportSame)

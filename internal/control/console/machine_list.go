@@ -67,6 +67,9 @@ func noMachines() empty {
 	return empty{Title: "No machines yet", Text: "A machine appears here when it boots from the network or its agent enrolls.", Buttons: []button{linkButton("Add machines", "/enrollment").primary()}}
 }
 
+// machineFilter is the field with which other lists select one machine.
+var machineFilter = field{Name: "machine", Label: "Machine", Placeholder: "Machine name or serial number"}
+
 func machineFilters(r *request, counts map[string]int, racks bool) filters {
 	var statuses []choice
 	for _, s := range api.MachineStatuses {
@@ -82,27 +85,6 @@ func machineFilters(r *request, counts map[string]int, racks bool) filters {
 	)
 	f.Views = []tab{{"List", r.changeQuery("view", ""), !racks}, {"Racks", r.changeQuery("view", "racks"), racks}}
 	return f
-}
-
-// machineStatusLabel names a status. Policies are named by the activity that they cause.
-func machineStatusLabel[S ~string](s S) string {
-	switch string(s) {
-	case string(api.PolicyNoProvision):
-		return "Cordoned"
-	case string(api.PolicyQuiesce):
-		return "Draining"
-	case string(api.NodeQuiesced):
-		return "Drained"
-	case string(api.PolicyGracefulRemove):
-		return "Removing"
-	case string(api.Pending):
-		return "Awaiting approval"
-	}
-	return stateLabel(s)
-}
-
-func machineStatus(m api.MachineView) value {
-	return value{Text: machineStatusLabel(m.Status), Badge: toneOf(m.Status)}
 }
 
 // A rackView shows machines in one column per rack, colored by status.

@@ -13,6 +13,23 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
+// nodeLink links to a node's machine. name may be empty, or a title from api.NodeTitle.
+func nodeLink(id, name string) value {
+	return link(cmp.Or(withoutShortIDs(name), api.ShortID(id)), href("/machines", id))
+}
+
+// findNodeID returns the ID of the node of the machine that ref names, or "" if ref is empty.
+func findNodeID(r *request, ref string) (string, error) {
+	if ref == "" {
+		return "", nil
+	}
+	m, err := r.api.MachineView(r.ctx, ref)
+	if err == nil && m.NodeID == "" {
+		err = api.Problemf(api.CodeNotFound, "machine %s is not a node yet", m.Name)
+	}
+	return m.NodeID, err
+}
+
 var nodeActions = []machineAction{
 	nodeTransition("node-cordon", "Cordon", "cordon", lifecycle.NoProvision, "Cordoned", "No new work is placed there. Existing placements keep running."),
 	nodeTransition("node-resume", "Return to service", "uncordon", lifecycle.Resume, "Returned to service:", "This cancels a cordon, a drain or an unfinished removal."),
@@ -205,31 +222,6 @@ func overrideFields(d *dialog) (o api.Override) {
 		o.Reason, d.Destructive = d.text(field{Name: "reason", Label: "Reason", Required: true, Help: "Recorded in the audit log.", Advanced: true}), true
 	}
 	return o
-}
-
-// showWhatIf adds the placements on a node or on one of its disks, and what the planner would do after the action.
-// The plan is only a preview, because it also changes with unrelated work.
-func showWhatIf(d *dialog, nodeID string, w api.WhatIf) error {
-	r := d.request
-	placements, err := api.All(r.ctx, r.api.Placements, api.PlacementFilter{Node: nodeID})
-	if err != nil {
-		return err
-	}
-	var names []string
-	for _, p := range placements {
-		if w.Disk == "" || w.Disk == p.Disk || w.Disk == p.Transient {
-			names = append(names, cmp.Or(p.Name, p.Module))
-		}
-	}
-	if slices.Sort(names); len(names) > 0 {
-		d.Details = append(d.Details, facts{{"Affected placements", chips(names...)}})
-	}
-	preview, err := r.api.Plan(r.ctx, w)
-	if api.IsCode(err, api.CodeConflict) {
-		return nil // the dry run or the request reports the reason
-	}
-	d.Preview = planSummary(preview)
-	return err
 }
 
 func nodeIDs(machines []api.MachineDetail) (ids []string) {

@@ -6,12 +6,12 @@ import (
 	"muster.internal/api"
 )
 
-func accessPage(r *request, buttons ...button) *page {
+func accessSection(r *request, buttons ...button) *page {
 	return &page{Title: "Access", Buttons: buttons, Tabs: r.tabs("API keys", "/access/keys", "Operators", "/access/operators", "Secrets", "/access/secrets", "Database providers", "/access/providers")}
 }
 
 func operatorsPage(r *request) (*page, error) {
-	p := accessPage(r, r.button("operator-create").primary())
+	p := accessSection(r, r.button("operator-create").primary())
 	operators, err := r.api.Operators(r.ctx)
 	if err != nil {
 		return p, err

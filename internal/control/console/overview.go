@@ -109,15 +109,15 @@ func objectHref(o api.ObjectRef) string {
 }
 
 func healthTiles(s api.FleetStatus) tiles {
-	// ratio shows how many of the objects are well, and names the trouble of the others.
-	ratio := func(label, href string, counts map[string]int, well, trouble string) tile {
+	// ratio shows the total, and how many objects are not in the normal state.
+	ratio := func(label, href string, counts map[string]int, normal, problem string) tile {
 		total := sum(counts)
-		t := tile{Label: label, Href: href, Figure: strconv.Itoa(total), Detail: "All " + strings.ReplaceAll(well, "_", " "), Tone: good}
-		switch others := total - counts[well]; {
+		t := tile{Label: label, Href: href, Figure: strconv.Itoa(total), Detail: "All " + strings.ReplaceAll(normal, "_", " "), Tone: good}
+		switch others := total - counts[normal]; {
 		case total == 0:
 			t.Detail, t.Tone = "None yet", neutral
 		case others > 0:
-			t.Detail, t.Tone = fmt.Sprintf("%d %s", others, trouble), warning
+			t.Detail, t.Tone = fmt.Sprintf("%d %s", others, problem), warning
 		}
 		return t
 	}
@@ -154,18 +154,6 @@ func capacityCard(c api.FleetCapacity) card {
 		used("Pool space", c.Allocated.DiskMiB, c.Reserved.DiskMiB, c.Total.DiskMiB, formatMebibytes),
 	}}}
 }
-
-// usageBar returns a bar that turns to a warning when it is nearly full.
-func usageBar(used, total int64, label string) value {
-	if total > 0 && used >= total-total/10 {
-		return progress(used, total, warning, label)
-	}
-	return progress(used, total, busy, label)
-}
-
-func formatCPUMillis(n int64) string { return strconv.FormatFloat(float64(n)/1000, 'f', -1, 64) }
-
-func formatMebibytes(n int64) string { return formatBytes(n << 20) }
 
 func inProgressCard(s api.FleetStatus) card {
 	c := card{Title: "In progress", More: link("All rollouts", "/rollouts")}

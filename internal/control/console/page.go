@@ -136,6 +136,9 @@ type layout struct {
 	Navigation []navigationGroup
 }
 
+// HasPassword reports whether the signed-in operator has a password to change.
+func (l layout) HasPassword() bool { return !api.IsSSOOperator(l.Operator.Name) }
+
 func (r *request) writePage(status int, p *page) {
 	template := "layout"
 	if isPartial(r.Request) {
@@ -174,5 +177,4 @@ func (r *request) stalenessNote(asOf time.Time) string {
 	return ""
 }
 
-// isAbsent reports whether err means that an optional record does not exist.
-func isAbsent(err error) bool { return api.IsCode(err, api.CodeNotFound) }
+func isNotFound(err error) bool { return api.IsCode(err, api.CodeNotFound) }

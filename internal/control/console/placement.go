@@ -43,14 +43,9 @@ func placementLink(id, name string) value {
 	return link(cmp.Or(name, api.ShortID(id)), href("/placements", id))
 }
 
-// nodeLink links to a node's machine. name may be empty, or a title from api.NodeTitle.
-func nodeLink(id, name string) value {
-	return link(cmp.Or(withoutShortIDs(name), api.ShortID(id)), href("/machines", id))
-}
-
 func placementHealth(s api.PlacementStatus) value { return badge(s.Health).withDetail(s.Reason) }
 
-// placementState returns a badge only for the states that need a second look.
+// placementState returns a badge only for the states that need attention.
 func placementState(p api.PlacementRecord) value {
 	v := badge(p.State)
 	switch p.State {
@@ -67,20 +62,6 @@ func placementState(p api.PlacementRecord) value {
 
 func placementsSection(r *request) *page {
 	return &page{Title: "Placements", Tabs: r.tabs("Placements", "/placements", "Moves", "/placements/moves", "Hook calls", "/placements/hooks", "Workload claims", "/placements/claims")}
-}
-
-var machineFilter = field{Name: "machine", Label: "Machine", Placeholder: "Machine name or serial number"}
-
-// findNodeID returns the ID of the node of the machine that ref names, or "" if ref is empty.
-func findNodeID(r *request, ref string) (string, error) {
-	if ref == "" {
-		return "", nil
-	}
-	m, err := r.api.MachineView(r.ctx, ref)
-	if err == nil && m.NodeID == "" {
-		err = api.Problemf(api.CodeNotFound, "machine %s is not a node yet", m.Name)
-	}
-	return m.NodeID, err
 }
 
 func placementsPage(r *request) (*page, error) {

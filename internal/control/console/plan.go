@@ -1,9 +1,9 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
 
 	"muster.internal/api"
@@ -48,10 +48,30 @@ func planSummary(p api.PlanPreview) []component {
 	return append(summary, notice{Tone: neutral, Title: "What the planner would do", Items: items})
 }
 
-// shortIDSuffix matches the ID that api.NodeTitle appends for use on the command line.
-var shortIDSuffix = regexp.MustCompile(` \([0-9a-f]{8}-[0-9a-f]{4}\)`)
-
-func withoutShortIDs(s string) string { return shortIDSuffix.ReplaceAllString(s, "") }
+// showWhatIf adds the placements on a node or on one of its disks, and the plan that would
+// follow the action. The plan is only a preview, because unrelated work also changes it.
+func showWhatIf(d *dialog, nodeID string, w api.WhatIf) error {
+	r := d.request
+	placements, err := api.All(r.ctx, r.api.Placements, api.PlacementFilter{Node: nodeID})
+	if err != nil {
+		return err
+	}
+	var names []string
+	for _, p := range placements {
+		if w.Disk == "" || w.Disk == p.Disk || w.Disk == p.Transient {
+			names = append(names, cmp.Or(p.Name, p.Module))
+		}
+	}
+	if slices.Sort(names); len(names) > 0 {
+		d.Details = append(d.Details, facts{{"Affected placements", chips(names...)}})
+	}
+	preview, err := r.api.Plan(r.ctx, w)
+	if api.IsCode(err, api.CodeConflict) {
+		return nil // the dry run or the request reports the reason
+	}
+	d.Preview = planSummary(preview)
+	return err
+}
 
 // planSentences returns the text of the first lines, and the number of the others.
 func planSentences(lines []api.PlanLine) (sentences []string) {

@@ -1,19 +1,81 @@
 package console
 
 import (
+	"cmp"
 	"encoding/json"
 	"slices"
 	"strconv"
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 )
+
+// A poolDiagram draws a storage pool disk by disk, grouped by role.
+type poolDiagram struct {
+	Title, Detail string
+	Groups        []poolGroup
+}
+
+func (poolDiagram) template() string { return "pool" }
+
+type poolGroup struct {
+	Role   string
+	Erased bool
+	Disks  []poolDisk
+}
+
+type poolDisk struct {
+	Path, Name, Model, Size, Contents, Note string
+	// A disk of an existing pool has a page, and shows its status instead of its contents.
+	Href   string
+	Status value
+}
+
+func newPoolDiagram(plan api.SetupPlan) poolDiagram {
+	p := poolDiagram{Title: formatDiskSize(plan.Capacity) + " usable",
+		Detail: joinNonEmpty(string(plan.Pool), plan.Layout, "compression "+plan.Compression, prefixed("hostname ", plan.Hostname), prefixed("image ", orZero(plan.Image).Name))}
+	for i, v := range plan.VDevs {
+		role := sentenceCase(cmp.Or(v.Type, "data, without redundancy"))
+		if len(plan.VDevs) > 1 {
+			role += " " + strconv.Itoa(i+1)
+		}
+		p.addGroup(role, true, v.Disks, plan.ServerUUID)
+	}
+	p.addGroup("Hot spares", true, plan.Spares, plan.ServerUUID)
+	p.addGroup("Log", true, plan.Logs, plan.ServerUUID)
+	p.addGroup("Read cache", true, plan.Cache, plan.ServerUUID)
+	if len(plan.Unused) > 0 {
+		unused := poolGroup{Role: "Untouched"}
+		for _, u := range plan.Unused {
+			disk := newPoolDisk(u.Disk, plan.ServerUUID)
+			disk.Note = u.Reason
+			unused.Disks = append(unused.Disks, disk)
+		}
+		p.Groups = append(p.Groups, unused)
+	}
+	return p
+}
+
+func (p *poolDiagram) addGroup(role string, erased bool, disks []api.Disk, serverUUID string) {
+	g := poolGroup{Role: role, Erased: erased}
+	for _, d := range disks {
+		g.Disks = append(g.Disks, newPoolDisk(d, serverUUID))
+	}
+	if len(disks) > 0 {
+		p.Groups = append(p.Groups, g)
+	}
+}
+
+func newPoolDisk(d api.Disk, serverUUID string) poolDisk {
+	return poolDisk{Path: d.Path, Name: diskName(d), Model: joinNonEmpty(cmp.Or(d.Model, d.Vendor), diskKind(d)), Size: formatDiskSize(d.Size), Contents: explain.DiskContents(d.Contents, serverUUID)}
+}
 
 // findPool returns the pool that a node's agent last reported, or nil.
 func findPool(r *request, nodeID string) (*inventory.Pool, error) {
 	p, err := r.api.NodeProfile(r.ctx, nodeID)
-	if isAbsent(err) {
+	if isNotFound(err) {
 		return nil, nil
 	}
 	var system inventory.Profile

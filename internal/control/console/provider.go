@@ -7,7 +7,7 @@ import (
 )
 
 func providersPage(r *request) (*page, error) {
-	p := accessPage(r, r.button("provider-add").primary())
+	p := accessSection(r, r.button("provider-add").primary())
 	providers, err := r.api.Providers(r.ctx)
 	if err != nil {
 		return p, err

@@ -62,11 +62,11 @@ func addRolloutMenus(r *request, t *table, rollouts []api.Rollout) *table {
 
 func rolloutButton(r *request, o api.Rollout, e api.Event) button {
 	id := map[api.Event]string{lifecycle.PauseRollout: "rollout-pause", lifecycle.ResumeRollout: "rollout-resume", lifecycle.UndoRollout: "rollout-undo"}[e]
-	return r.button(id, "id", o.ID).disabledFor(rolloutRefusal(o, e))
+	return r.button(id, "id", o.ID).disabledFor(rolloutBlocker(o, e))
 }
 
-// rolloutRefusal returns why e cannot change o, or "" if it may.
-func rolloutRefusal(o api.Rollout, e api.Event) string {
+// rolloutBlocker returns why e cannot change o, or "" if it may.
+func rolloutBlocker(o api.Rollout, e api.Event) string {
 	next, allowed := lifecycle.ApplyRollout(o.State, e)
 	switch {
 	case o.ID == "":
@@ -179,11 +179,6 @@ func rolloutNotices(o api.Rollout) (notices []component) {
 	return notices
 }
 
-// sortedByStage returns a copy of items in the order of their stages in order.
-func sortedByStage[T any, S comparable](items []T, stage func(T) S, order ...S) []T {
-	return slices.SortedStableFunc(slices.Values(items), func(a, b T) int { return slices.Index(order, stage(a)) - slices.Index(order, stage(b)) })
-}
-
 // stageBadge shows the stage of a placement or node. Being pending needs no attention here.
 func stageBadge[S ~string](stage S, reason string) value {
 	v := badge(stage).withDetail(reason)
@@ -226,13 +221,13 @@ func rebootTable(r *request, nodes []api.RolloutNode) *table {
 func (d *dialog) rolloutSubject(e api.Event) (api.Rollout, error) {
 	o, err := d.request.api.Rollout(d.request.ctx, d.request.query("id"))
 	if err == nil {
-		d.Subject, d.Blocked = rolloutName(o.Rollout), rolloutRefusal(o.Rollout, e)
+		d.Subject, d.Blocked = rolloutName(o.Rollout), rolloutBlocker(o.Rollout, e)
 	}
 	return o.Rollout, err
 }
 
-// buildResume builds the dialog that resumes a rollout, optionally with an override.
-func buildResume(r *request, d *dialog, force bool) error {
+// buildRolloutResume builds the dialog that resumes a rollout, optionally with an override.
+func buildRolloutResume(r *request, d *dialog, force bool) error {
 	o, err := d.rolloutSubject(lifecycle.ResumeRollout)
 	if err != nil {
 		return err
@@ -269,10 +264,10 @@ var rolloutActions = []*action{{
 	},
 }, {
 	ID: "rollout-resume", Label: "Resume", Permission: api.ActPlanChange, DryRun: true,
-	Build: func(r *request, d *dialog) error { return buildResume(r, d, false) },
+	Build: func(r *request, d *dialog) error { return buildRolloutResume(r, d, false) },
 }, {
 	ID: "rollout-force", Label: "Force", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
-	Build: func(r *request, d *dialog) error { return buildResume(r, d, true) },
+	Build: func(r *request, d *dialog) error { return buildRolloutResume(r, d, true) },
 }, {
 	ID: "rollout-undo", Label: "Undo", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -75,7 +76,7 @@ func destructionNotice(plan api.SetupPlan) notice {
 	members := plan.Members()
 	n := notice{Tone: warning, Title: "Everything on " + api.Count(len(members), "disk") + " will be destroyed", Text: "The survey found no data on them."}
 	for _, disk := range members {
-		if contents := diskContents(disk, plan.ServerUUID); contents != "" {
+		if contents := explain.DiskContents(disk.Contents, plan.ServerUUID); contents != "" {
 			n.Tone, n.Text = danger, "This data will be lost:"
 			n.Items = append(n.Items, disk.Path+", "+disk.Describe()+": "+contents)
 		}
@@ -90,71 +91,11 @@ func surveyedDisks(m api.MachineDetail) poolDiagram {
 	return p
 }
 
-// A poolDiagram draws a storage pool disk by disk, grouped by role.
-type poolDiagram struct {
-	Title, Detail string
-	Groups        []poolGroup
-}
-
-func (poolDiagram) template() string { return "pool" }
-
-type poolGroup struct {
-	Role   string
-	Erased bool
-	Disks  []poolDisk
-}
-
-type poolDisk struct {
-	Path, Name, Model, Size, Contents, Note string
-	// A disk of an existing pool has a page, and shows its status instead of its contents.
-	Href   string
-	Status value
-}
-
-func newPoolDiagram(plan api.SetupPlan) poolDiagram {
-	p := poolDiagram{Title: formatDiskSize(plan.Capacity) + " usable",
-		Detail: joinNonEmpty(string(plan.Pool), plan.Layout, "compression "+plan.Compression, prefixed("hostname ", plan.Hostname), prefixed("image ", orZero(plan.Image).Name))}
-	for i, v := range plan.VDevs {
-		role := sentenceCase(cmp.Or(v.Type, "data, without redundancy"))
-		if len(plan.VDevs) > 1 {
-			role += " " + strconv.Itoa(i+1)
-		}
-		p.addGroup(role, true, v.Disks, plan.ServerUUID)
-	}
-	p.addGroup("Hot spares", true, plan.Spares, plan.ServerUUID)
-	p.addGroup("Log", true, plan.Logs, plan.ServerUUID)
-	p.addGroup("Read cache", true, plan.Cache, plan.ServerUUID)
-	if len(plan.Unused) > 0 {
-		unused := poolGroup{Role: "Untouched"}
-		for _, u := range plan.Unused {
-			disk := newPoolDisk(u.Disk, plan.ServerUUID)
-			disk.Note = u.Reason
-			unused.Disks = append(unused.Disks, disk)
-		}
-		p.Groups = append(p.Groups, unused)
-	}
-	return p
-}
-
-func (p *poolDiagram) addGroup(role string, erased bool, disks []api.Disk, serverUUID string) {
-	g := poolGroup{Role: role, Erased: erased}
-	for _, d := range disks {
-		g.Disks = append(g.Disks, newPoolDisk(d, serverUUID))
-	}
-	if len(disks) > 0 {
-		p.Groups = append(p.Groups, g)
-	}
-}
-
-func newPoolDisk(d api.Disk, serverUUID string) poolDisk {
-	return poolDisk{Path: d.Path, Name: diskName(d), Model: joinNonEmpty(cmp.Or(d.Model, d.Vendor), diskKind(d)), Size: formatDiskSize(d.Size), Contents: diskContents(d, serverUUID)}
-}
-
-// machineSetup shows the progress and log of the newest setup, or of an earlier attempt.
-func machineSetup(r *request, m api.MachineDetail, p *page) error {
+// machineSetupTab shows the progress and log of the newest setup, or of an earlier attempt.
+func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 	attempt, _ := strconv.ParseInt(r.query("attempt"), 10, 64) // 0 selects the newest
 	log, err := r.api.InstallLog(r.ctx, api.InstallQuery{ServerUUID: m.ServerUUID, Epoch: attempt})
-	if isAbsent(err) {
+	if isNotFound(err) {
 		p.add(newCard("", empty{Title: "There is no setup log", Text: "A log starts when the machine's setup is approved. The last 16 are kept."}))
 		return nil
 	} else if err != nil {

@@ -64,6 +64,3 @@ func (c *Console) finishSSO(w http.ResponseWriter, r *http.Request) {
 	deleteCookie(w, r, ssoCookie)
 	c.startSession(w, r, *result.Token, saved.Get("next"))
 }
-
-// HasPassword reports whether the signed-in operator has a password to change.
-func (l layout) HasPassword() bool { return !api.IsSSOOperator(l.Operator.Name) }

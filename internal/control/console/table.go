@@ -67,7 +67,7 @@ func (t *table) HasMenus() bool {
 }
 
 // paginate adds links to the first page and, unless next is empty, to the page after that
-// cursor. The page function reads the cursor with r.query(cursorParam).
+// cursor. The page function passes the cursor to the API with r.paging.
 func (t *table) paginate(r *request, next string) *table {
 	if r.query(cursorParam) != "" {
 		t.FirstPage = r.changeQuery()
@@ -97,6 +97,11 @@ func pageOf[T any](r *request, t *table, all []T) []T {
 		t.Summary = fmt.Sprintf("%d to %d of %d", start+1, end, len(all))
 	}
 	return all[start:end]
+}
+
+// sortedByStage returns a copy of items sorted by the position of their stage in order.
+func sortedByStage[T any, S comparable](items []T, stage func(T) S, order ...S) []T {
+	return slices.SortedStableFunc(slices.Values(items), func(a, b T) int { return slices.Index(order, stage(a)) - slices.Index(order, stage(b)) })
 }
 
 // sortable turns column titles into links that set the parameter "sort" to the column's

@@ -7,8 +7,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 )
 
 // A tone is the meaning of a color.
@@ -84,9 +82,28 @@ func number[N ~int | ~int64](n N) value { return text(strconv.FormatInt(int64(n)
 // at returns a time that is shown relative to now, with the exact time as a tooltip.
 func at(t time.Time) value { return value{Time: t} }
 
+func atOrNever(t *time.Time) value {
+	if t == nil {
+		return text("Never")
+	}
+	return at(*t)
+}
+
+func changedBy(t time.Time, actor string) value {
+	return at(t).withDetail(prefixed("by ", actorName(actor)))
+}
+
 // progress returns a bar with a label.
 func progress[N ~int | ~int64](done, total N, t tone, label string) value {
 	return value{Text: label, Bar: &bar{int64(done), max(int64(total), 1), t}}
+}
+
+// usageBar returns a bar that turns to a warning when it is nearly full.
+func usageBar(used, total int64, label string) value {
+	if total > 0 && used >= total-total/10 {
+		return progress(used, total, warning, label)
+	}
+	return progress(used, total, busy, label)
 }
 
 func yesOrNo(b bool) value {
@@ -124,89 +141,3 @@ func orZero[T any](p *T) (v T) {
 }
 
 func sortedKeys[K ~string, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }
-
-// formatLabels returns sorted KEY=VALUE pairs.
-func formatLabels(labels map[string]string) []string {
-	var pairs []string
-	for _, key := range sortedKeys(labels) {
-		pairs = append(pairs, key+"="+labels[key])
-	}
-	return pairs
-}
-
-// stateLabel turns awaiting_setup into "Awaiting setup".
-func stateLabel[S ~string](state S) string {
-	if state == "ok" {
-		return "OK"
-	}
-	return sentenceCase(strings.ReplaceAll(string(state), "_", " "))
-}
-
-func sentenceCase(s string) string {
-	if s == "" {
-		return ""
-	}
-	r, size := utf8.DecodeRuneInString(s)
-	return string(unicode.ToUpper(r)) + s[size:]
-}
-
-// sentence turns a message from the API into a sentence.
-func sentence(s string) string {
-	if s == "" || strings.HasSuffix(s, ".") {
-		return sentenceCase(s)
-	}
-	return sentenceCase(s) + "."
-}
-
-// joinNonEmpty joins the parts of a subtitle or detail line.
-func joinNonEmpty(parts ...string) string {
-	return strings.Join(slices.DeleteFunc(parts, func(s string) bool { return strings.TrimSpace(s) == "" }), " · ")
-}
-
-// formatDiskSize formats bytes in the decimal units that are printed on disks.
-func formatDiskSize(bytes int64) string {
-	return formatScaled(bytes, 1000, "B", "kB", "MB", "GB", "TB", "PB")
-}
-
-// formatBytes formats bytes in binary units, for memory and files.
-func formatBytes(bytes int64) string {
-	return formatScaled(bytes, 1024, "B", "KiB", "MiB", "GiB", "TiB", "PiB")
-}
-
-func formatScaled(n int64, base float64, units ...string) string {
-	v := float64(n)
-	for ; v >= base-0.5 && len(units) > 1; units = units[1:] {
-		v /= base
-	}
-	if v >= 99.5 {
-		return fmt.Sprintf("%.0f %s", v, units[0])
-	}
-	return fmt.Sprintf("%.3g %s", v, units[0])
-}
-
-// formatDuration returns d in its largest sensible unit.
-func formatDuration(d time.Duration) string {
-	switch {
-	case d < time.Minute:
-		return fmt.Sprintf("%d s", d/time.Second)
-	case d < 2*time.Hour:
-		return fmt.Sprintf("%d min", d/time.Minute)
-	case d < 48*time.Hour:
-		return fmt.Sprintf("%d h", d/time.Hour)
-	}
-	return fmt.Sprintf("%d days", d/(24*time.Hour))
-}
-
-func relativeTime(t, now time.Time) string {
-	switch d := now.Sub(t); {
-	case d < -time.Second:
-		return "in " + formatDuration(-d)
-	case d < time.Minute: // seconds would make the page flicker
-		return "just now"
-	default:
-		return formatDuration(d) + " ago"
-	}
-}
-
-// actorName shortens a caller such as operator:alice to the operator's name.
-func actorName(caller string) string { return strings.TrimPrefix(caller, "operator:") }

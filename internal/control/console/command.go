@@ -1,0 +1,55 @@
+package console
+
+import (
+	"cmp"
+	"strings"
+)
+
+// command returns a muster command line that is safe to paste into a shell. It omits empty
+// arguments, so that the results of option and toggle can be passed directly.
+func command(args ...string) string {
+	words := []string{"muster"}
+	for _, arg := range args {
+		if flag, v, ok := strings.Cut(arg, "="); ok && strings.HasPrefix(flag, "--") && flag == shellQuote(flag) {
+			words = append(words, flag+"="+shellQuote(v))
+		} else if arg != "" {
+			words = append(words, shellQuote(arg))
+		}
+	}
+	return strings.Join(words, " ")
+}
+
+// option returns the argument --name=v, or "" if v is empty.
+func option[S ~string](name string, v S) string {
+	if v == "" {
+		return ""
+	}
+	return "--" + name + "=" + string(v)
+}
+
+// repeatedOption returns the argument --name=v for each of values.
+func repeatedOption(name string, values []string) (args []string) {
+	for _, v := range values {
+		args = append(args, option(name, v))
+	}
+	return args
+}
+
+// toggle returns the argument --name, or "" if it is off.
+func toggle(name string, on bool) string {
+	if on {
+		return "--" + name
+	}
+	return ""
+}
+
+func shellQuote(s string) string {
+	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-.,:/@+="
+	if s != "" && strings.Trim(s, safe) == "" {
+		return s
+	}
+	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+}
+
+// orPlaceholder returns arg, or a placeholder such as NAME while its field is empty.
+func orPlaceholder(arg, placeholder string) string { return cmp.Or(arg, placeholder) }

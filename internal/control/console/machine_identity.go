@@ -1,0 +1,77 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var identityActions = []machineAction{
+	conflictAction("machine-accept", "Accept as the same machine", lifecycle.Accept, "This is the known machine, with changed hardware. It takes over the registration."),
+	conflictAction("machine-separate", "Treat as a different machine", lifecycle.Separate, "This is a different machine. It gets its own UUID."),
+	conflictAction("machine-move-nic", "Move the NIC here", lifecycle.MoveNIC, "The network adapter has moved from the other machine to this one."),
+	conflictAction("machine-forget", "Forget", lifecycle.Forget, "The entry is deleted until the machine registers again."),
+	{
+		action: action{ID: "machine-note", Label: "Edit note", Permission: api.ActMachineChange},
+		Blocker: func(m api.MachineView) string {
+			if m.MachineID == "" && !isLiveNode(m) {
+				return "The machine has not registered."
+			}
+			return ""
+		},
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			note := api.Note{Note: strings.TrimSpace(d.textarea(field{Name: "note", Label: "Note", Value: cmp.Or(orZero(m.Node).Note, orZero(m.Identity).Note), Help: "For other operators. It has no effect on the machine."}))}
+			noun := "machine"
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.NoteMachine(ctx, m.MachineID, note)) }
+			if isLiveNode(m.MachineView) {
+				noun = "node"
+				d.Run = func(ctx context.Context) error { return errorOf(r.api.NoteNode(ctx, m.NodeID, note)) }
+			}
+			d.Submit, d.Done, d.Command = "Save", "Saved the note", command(noun, "note", machineArgument(m.MachineView), "--clear")
+			if note.Note != "" {
+				d.Command = command(noun, "note", machineArgument(m.MachineView), "--", note.Note)
+			}
+			return nil
+		},
+	}, {
+		action: action{ID: "machine-explain", Label: "Explain", Permission: api.ActMachineRead},
+		Blocker: func(m api.MachineView) string {
+			if m.ServerUUID == "" && m.MachineID == "" && m.ExpectedID == "" {
+				return "The machine has only asked to boot. See its Network boot tab."
+			}
+			return ""
+		},
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			kind, id := api.SubjectMachine, cmp.Or(m.ServerUUID, m.MachineID, m.ExpectedID)
+			if isLiveNode(m.MachineView) {
+				kind, id = api.SubjectNode, m.NodeID
+			}
+			e, err := r.api.Explain(r.ctx, kind, id)
+			d.ReadOnly, d.Wide, d.Details, d.Command = true, true, []component{explanationItems(e)}, command("explain", string(kind), id)
+			return err
+		},
+	},
+}
+
+func conflictAction(id, label string, e api.Event, effect string) machineAction {
+	return machineAction{
+		action: action{ID: id, Label: label, Permission: api.ActMachineChange, DryRun: true, Destructive: e == lifecycle.Forget},
+		Blocker: func(m api.MachineView) string {
+			if !slices.ContainsFunc(m.ConflictActions, func(a string) bool { return strings.ReplaceAll(a, "-", "_") == string(e) }) {
+				return "This does not resolve this kind of conflict."
+			}
+			return ""
+		},
+		One: func(r *request, d *dialog, m api.MachineDetail) error {
+			d.Text, d.Done, d.Location = effect, "Resolved the conflict", "/machines"
+			d.Details = []component{machineFacts(m.MachineView), notice{Tone: warning, Text: sentence(orZero(m.Identity).Reason)}}
+			d.Command = command("machine", strings.TrimPrefix(id, "machine-"), m.MachineID)
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionMachine(ctx, m.MachineID, e)) }
+			return nil
+		},
+	}
+}

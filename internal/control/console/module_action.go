@@ -1,0 +1,195 @@
+package console
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/shipped"
+)
+
+var moduleActions = []*action{{
+	ID: "module-add", Label: "Add module", Permission: api.ActPlanChange, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		return buildModuleAdd(r, d, d.moduleField(""), "FILE")
+	},
+}, {
+	ID: "module-add-shipped", Label: "Add built-in module", Permission: api.ActPlanChange, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		name := d.choose(field{Name: "name", Label: "Module", Options: literalChoices(shipped.Names()...)})
+		source, found := shipped.Find(name)
+		if !found {
+			return api.Problemf(api.CodeNotFound, "no built-in module is named %.40q", name)
+		}
+		m, err := module.ParseDraft(name, source.Text)
+		if err != nil {
+			return err
+		}
+		err = buildModuleAdd(r, d, &m, "--shipped", name)
+		d.Preview = slices.Concat([]component{paragraph(source.What)}, d.Preview, []component{code{Label: "Definition", Text: string(source.Text)}})
+		return err
+	},
+}, {
+	ID: "module-edit", Label: "Edit definition", Permission: api.ActPlanChange, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		v, err := findDefinition(r, r.query("name"))
+		if err != nil {
+			return err
+		}
+		d.Subject, d.Revision, d.Text = v.Name, fmt.Sprint(v.Version, v.Desired), "Versions never change, so your edit becomes a new version."
+		m := d.moduleField(definitionText(v.Document))
+		if m != nil && m.Name != v.Name {
+			d.reject("a module cannot be renamed; add a new module instead")
+			m = nil
+		}
+		return buildModuleAdd(r, d, m, v.Name+".yaml")
+	},
+}, {
+	ID: "module-set-desired", Label: "Set desired version", Permission: api.ActPlanChange, Build: buildSetDesired,
+}, {
+	ID: "module-rm", Label: "Remove module", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		v, err := findModule(r, r.query("name"))
+		if err != nil {
+			return err
+		}
+		d.Subject, d.Revision = v.Name, fmt.Sprint(v.Version)
+		d.Text = "All placements end, and agents remove the resources that they created for them. Data is not erased. The versions stay stored, so you can deploy it again."
+		if !v.Desired {
+			d.Blocked = "The module is not deployed."
+		}
+		d.previewModuleChange(api.WhatIf{RemoveModule: v.Name})
+		d.Command, d.Done = command("module", "rm", v.Name), "The placements of "+v.Name+" will be removed"
+		d.Run = func(ctx context.Context) error { return r.api.RemoveModule(ctx, v.Name, d.confirmedModules(ctx)...) }
+		return nil
+	},
+}}
+
+// buildModuleAdd completes a dialog that adds m, which is nil while the input is invalid.
+// source is the command's arguments that name m.
+func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) error {
+	storeOnly := d.checkbox(field{Name: "store_only", Label: "Store this version without deploying it"}, false)
+	d.Wide, d.Submit = true, "Deploy"
+	if storeOnly {
+		d.Submit = "Store"
+	}
+	d.Command = command(append([]string{"module", "add", toggle("store-only", storeOnly)}, source...)...)
+	d.Run = func(ctx context.Context) error {
+		v, err := r.api.AddModule(ctx, api.AddModuleRequest{Module: orZero(m), StoreOnly: storeOnly, Confirm: d.confirmedModules(ctx)})
+		if err == nil {
+			d.finishModuleChange(v)
+		}
+		return err
+	}
+	if m == nil {
+		return nil
+	}
+	current, err := findDefinition(r, m.Name)
+	switch {
+	case isNotFound(err):
+	case err != nil:
+		return err
+	case current.Desired && definitionText(current.Document) == definitionText(m):
+		d.Preview = []component{notice{Tone: neutral, Text: fmt.Sprintf("This is the same as version %d, which is desired.", current.Version)}}
+		return nil
+	default:
+		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, m))}
+	}
+	if !storeOnly {
+		d.previewModuleChange(api.WhatIf{AddModule: m})
+	}
+	return nil
+}
+
+func buildSetDesired(r *request, d *dialog) error {
+	d.Subject, d.Wide, d.Text = r.query("name"), true, "A rollout takes the version to every placement, within the disruption budget. Data is not restored."
+	current, err := findDefinition(r, d.Subject)
+	if err != nil {
+		return err
+	}
+	versions, err := r.api.ModuleVersions(r.ctx, api.ModuleVersionFilter{Module: d.Subject, Paging: api.Paging{Limit: versionsPerPage}})
+	if err != nil {
+		return err
+	}
+	f, listed := field{Name: "version", Label: "Version", Value: r.query("version")}, r.query("version") == ""
+	for _, v := range versions.Items {
+		c := choice{fmt.Sprint(v.Version), joinNonEmpty(fmt.Sprint("Version ", v.Version), "added "+relativeTime(v.AddedAt, r.now)+" by "+actorName(v.AddedBy))}
+		if v.Desired {
+			c.Label += " (desired)"
+		} else if f.Value == "" {
+			f.Value = c.Value
+		}
+		f.Options, listed = append(f.Options, c), listed || c.Value == f.Value
+	}
+	if !listed {
+		f.Options = append(f.Options, choice{f.Value, "Version " + f.Value})
+	}
+	number := d.choose(f)
+	v, err := findVersion(r, d.Subject, number)
+	if err != nil {
+		return err
+	}
+	if !current.Desired {
+		d.Title, d.Submit, d.Text = "Deploy module", "Deploy module", "The version becomes the desired one, and the planner places it."
+	}
+	d.Command, d.Revision = command("module", "set-desired", d.Subject, number), fmt.Sprint(current.Version, current.Desired)
+	if v.Desired {
+		d.Blocked = "This is already the desired version."
+		return nil
+	}
+	if v.Version != current.Version {
+		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, v.Document))}
+	}
+	d.Impacts = d.previewModuleChange(api.WhatIf{AddModule: v.Document}) // the operation has no dry run
+	d.Run = func(ctx context.Context) error {
+		v, err := r.api.SetDesiredVersion(ctx, v.Name, v.Version, d.confirmedModules(ctx)...)
+		d.finishModuleChange(v)
+		return err
+	}
+	return nil
+}
+
+// moduleField adds a field for a module's definition. It returns nil unless that is valid.
+func (d *dialog) moduleField(initial string) *module.Module {
+	source := d.textarea(field{Name: "definition", Label: "Definition", Required: true, Value: initial, Help: "YAML or JSON. Without a version, it gets the next number.",
+		Placeholder: "module: motd\nplace: {each_node: true}\nresources:\n- file: {path: /etc/motd, template: \"This is {{ node.hostname }}\\n\"}"})
+	if strings.TrimSpace(source) == "" {
+		return nil
+	}
+	m, err := module.ParseDraft("definition", []byte(source))
+	if err != nil {
+		d.reject(strings.ReplaceAll(strings.ReplaceAll(err.Error(), "definition: ", ""), "\n", "; "))
+		return nil
+	}
+	return &m
+}
+
+// previewModuleChange shows what the planner would do, and returns the impacts. It leaves
+// a refusal to the request itself.
+func (d *dialog) previewModuleChange(w api.WhatIf) []api.Impact {
+	plan, err := d.request.api.Plan(d.request.ctx, w)
+	if err != nil {
+		return nil
+	}
+	if last := plan.Last; last != nil && w.AddModule != nil { // show the module's own blockers, even if they are not new
+		aboutOthers := func(l api.PlanLine) bool { return l.Module != w.AddModule.Name }
+		last.Report = api.PlanReport{Refused: explain.Lines(last.Report.Refused, aboutOthers), Waits: explain.Lines(last.Report.Waits, aboutOthers)}
+	}
+	d.Preview = append(d.Preview, planSummary(plan)...)
+	return plan.Impacts
+}
+
+// finishModuleChange reports that v was stored or became the desired version.
+func (d *dialog) finishModuleChange(v api.ModuleVersion) {
+	d.Done, d.Location = fmt.Sprintf("Version %d of %s is desired", v.Version, v.Name), href("/modules", v.Name)
+	if !v.Desired {
+		d.Done, d.Location = fmt.Sprintf("Stored version %d of %s", v.Version, v.Name), d.Location+"/versions"
+	}
+	if len(v.Notes) > 0 {
+		d.Location, d.Result = "", []component{notice{Tone: good, Title: d.Done, Items: v.Notes}}
+	}
+}
