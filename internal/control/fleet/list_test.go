@@ -147,7 +147,7 @@ func pagedLists(t testing.TB, s *Fleet) []pagedList {
 		{name: "moves", fetch: fetcher(t, s.Moves, func(p paging) api.MoveFilter { return api.MoveFilter{Paging: p} }), sources: one("moves", "true", "move_id", nil)},
 		{name: "webhook calls", fetch: fetcher(t, s.HookCalls, func(p paging) api.HookFilter { return api.HookFilter{Paging: p} }), sources: one("hook_calls", "true", "call_id", nil)},
 		{name: "rollouts", fetch: fetcher(t, s.Rollouts, func(p paging) api.RolloutFilter { return api.RolloutFilter{Paging: p} }),
-			sources: one("rollouts", "true", "rollout_id", set{"seq": "i", "document": `'{"rollout_id":"' || id || '"}'`})},
+			sources: one("rollouts", "true", "rollout_id", set{"seq": "i", "summary": `'{"rollout_id":"' || id || '"}'`})},
 		{name: "audit", fetch: fetcher(t, s.Audit, func(p paging) api.AuditFilter { return api.AuditFilter{Paging: p} }), sources: audit},
 		{name: "newest audit", fetch: fetcher(t, s.Audit, func(p paging) api.AuditFilter { return api.AuditFilter{Paging: p, NewestFirst: true} }), sources: audit},
 	}

@@ -61,7 +61,7 @@ func nextDue(r db.Querier, w row, now time.Time) (number int64, err error) {
 
 // WebhooksDue returns the names of the webhooks that have events to queue or to send.
 func (s *Service) WebhooksDue(ctx context.Context, now time.Time) (names []string, err error) {
-	err = s.Read(ctx, "finding due webhooks", func(r *db.ReadTx) error {
+	err = s.Snapshot(ctx, "finding due webhooks", func(r *db.ReadTx) error {
 		names = nil
 		all, err := loadRows(r, listQuery)
 		if err != nil || len(all) == 0 {
