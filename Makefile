@@ -11,7 +11,7 @@ FLAGS   := -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 DIR     ?= muster-dev
 SOAK    ?= 1m
 
-.PHONY: run build check race test test-full firmware soak sim lab generate packages package bench bench-host bench-control bench-plan sizes
+.PHONY: run build check race test test-full firmware soak sim lab generate screenshots packages package bench bench-host bench-control bench-plan sizes
 
 run: build ## start a simulated demo fleet, or N new machines; no root needed (N=12 DEV=--auto DIR=big)
 	bin/muster dev $(if $(N),--machines $(N),--demo) --dir $(DIR) $(DEV)
@@ -55,6 +55,9 @@ lab: build ## start VMs that PXE boot in their own network namespace; needs root
 
 generate: ## rewrite generated pages and golden files
 	go test $$(git grep -lF 'flag.Bool("update"' -- '*_test.go' | sed 's|^|./|; s|/[^/]*$$||') -update
+
+screenshots: ## retake the pictures of the console in docs/images; needs chromium and fonts-inter
+	go test -count=1 -v ./internal/control/console/browsertest -run TestScreenshots -screenshots $(CURDIR)/docs/images
 
 package: build ## build deb, rpm and Arch packages, tarballs and the SmartOS agent into dist/
 	GOOS=illumos GOARCH=amd64 go build $(FLAGS) -o dist/muster-host-illumos ./cmd/muster-host

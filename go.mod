@@ -35,6 +35,8 @@ require (
 
 // Dependencies of the tests only.
 require (
+	github.com/chromedp/cdproto v0.0.0-20250724212937-08a3db8b4327 // types of the DevTools protocol
+	github.com/chromedp/chromedp v0.14.2 // drives Chromium in the console's tests
 	github.com/google/go-cmp v0.7.0 // readable diffs
 	github.com/insomniacslk/dhcp v0.0.0-20260901064844-234b97448fae // reference DHCP implementation
 	github.com/rabbitmq/amqp091-go v1.16.0 // reference AMQP client
@@ -47,12 +49,17 @@ require (
 	github.com/BurntSushi/toml v1.4.1-0.20240526193622-a339e1f7089c // indirect
 	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
+	github.com/chromedp/sysutil v1.1.0 // indirect
 	github.com/clipperhouse/uax29/v2 v2.7.0 // indirect
 	github.com/davecgh/go-spew v1.1.2-0.20180830191138-d8f796af33cc // indirect
 	github.com/dustin/go-humanize v1.1.0 // indirect
 	github.com/fxamacker/cbor/v2 v2.9.0 // indirect
 	github.com/go-jose/go-jose/v4 v4.1.8 // indirect
+	github.com/go-json-experiment/json v0.0.0-20250725192818-e39067aee2d2 // indirect
 	github.com/go-logr/logr v1.4.4 // indirect
+	github.com/gobwas/httphead v0.1.0 // indirect
+	github.com/gobwas/pool v0.2.1 // indirect
+	github.com/gobwas/ws v1.4.0 // indirect
 	github.com/godbus/dbus/v5 v5.1.0 // indirect
 	github.com/inconshreveable/mousetrap v1.1.0 // indirect
 	github.com/jackc/pgpassfile v1.0.0 // indirect

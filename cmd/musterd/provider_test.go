@@ -1,7 +1,6 @@
 package main
 
 import (
-	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"html"
@@ -24,39 +23,6 @@ import (
 )
 
 const providerSource = "testdata/oidc-provider"
-
-// installProvider returns the node_modules directory of the locked packages. Only a
-// thorough run downloads them; later runs find them in the user's cache.
-func installProvider(t *testing.T) string {
-	if _, err := exec.LookPath("npm"); err != nil {
-		t.Skip("needs Node.js and npm; run scripts/packages")
-	}
-	lock, err := os.ReadFile(providerSource + "/package-lock.json")
-	check(t, err)
-	cache, err := os.UserCacheDir()
-	check(t, err)
-	modules := filepath.Join(cache, "muster-test", fmt.Sprintf("oidc-provider-%.8x", sha256.Sum256(lock)), "node_modules")
-	if _, err := os.Stat(modules); err == nil {
-		return modules
-	}
-	if !testbed.Thorough() {
-		t.Skip("set MUSTER_THOROUGH=1 to download oidc-provider from the npm registry")
-	}
-	check(t, os.MkdirAll(filepath.Dir(modules), 0o755))
-	work, err := os.MkdirTemp(filepath.Dir(modules), "install")
-	check(t, err)
-	defer os.RemoveAll(work)
-	check(t, os.CopyFS(work, os.DirFS(providerSource)))
-	npm := exec.CommandContext(t.Context(), "npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund")
-	npm.Dir = work
-	if out, err := npm.CombinedOutput(); err != nil {
-		t.Fatalf("npm ci: %v\n%s", err, out)
-	}
-	if err := os.Rename(filepath.Join(work, "node_modules"), modules); !os.IsExist(err) { // another run may have been faster
-		check(t, err)
-	}
-	return modules
-}
 
 // An account holds the claims that the provider puts in the ID token and in UserInfo.
 type account struct {
@@ -87,7 +53,7 @@ type identityProvider struct {
 func newIdentityProvider(t *testing.T, d *daemon) *identityProvider {
 	p := &identityProvider{Port: testbed.Port(), Cert: d.site.cert, Key: d.site.key, Secret: "a secret+with/reserved%characters",
 		RedirectURI: "https://" + d.siteListen + api.SSOCallbackPath, Accounts: map[string]account{}, dir: t.TempDir()}
-	check(t, os.Symlink(installProvider(t), filepath.Join(p.dir, "node_modules")))
+	check(t, os.Symlink(testbed.NodeModules(t, providerSource), filepath.Join(p.dir, "node_modules")))
 	check(t, os.CopyFS(p.dir, os.DirFS(providerSource)))
 	secretFile := filepath.Join(p.dir, "secret")
 	check(t, os.WriteFile(secretFile, []byte(p.Secret+"\n"), 0o600))

@@ -22,8 +22,11 @@ func (a *app) devCmd() *cobra.Command {
 		Short: "Run a simulated fleet locally, without root or hardware",
 		Long: `Run a control plane, a booter and simulated machines in one process, without root.
 They use the real protocols: relayed DHCP, TFTP, HTTP, the boot bus and the API over
-TLS. The machines boot with empty disks, register and wait for your approval. In
-another shell, run:
+TLS. The machines boot with empty disks, register and wait for your approval.
+
+To use the web console, open the link that this command prints. It signs you in once;
+after that, sign in as admin with the password in DIR/admin.password. To use the CLI,
+run this in another shell:
 
   . DIR/dev.env
   muster registration ls

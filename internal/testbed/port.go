@@ -1,5 +1,5 @@
-// Package testbed provides shared test resources: reserved ports, the documentation
-// pages and settings that speed up test binaries.
+// Package testbed provides shared test resources: reserved ports, external programs, the
+// documentation pages and settings that speed up test binaries.
 //
 // It must not import other muster packages, and no released program links it.
 package testbed

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"maps"
 	"slices"
 	"strings"
 )
@@ -75,6 +76,9 @@ func allPages() map[string]pageFunc {
 		"/webhooks/{name}/{delivery}": webhookDeliveryPage,
 	}
 }
+
+// PagePatterns returns the URL pattern of every page, so that tests can visit them all.
+func PagePatterns() []string { return slices.Sorted(maps.Keys(allPages())) }
 
 // allActions returns the actions of all resources.
 func allActions() []*action {

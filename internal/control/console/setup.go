@@ -29,8 +29,10 @@ var approveSetupAction = machineAction{
 			return err
 		}
 		d.Revision, d.Details = plan.Digest, append(d.Details, destructionNotice(plan), newPoolDiagram(plan)) // a large pool must not push the notice out of view
-		if len(plan.Warnings) > 0 {
-			d.Details = append(d.Details, notice{Tone: warning, Items: plan.Warnings})
+		for _, w := range plan.Warnings {
+			if !strings.HasSuffix(w, "it will be destroyed") { // destructionNotice lists these
+				d.Details = append(d.Details, notice{Tone: warning, Text: sentence(w)})
+			}
 		}
 		d.Done, d.Location = "Approved the setup of "+m.Name, href("/machines", m.ID, "setup")
 		d.Run = func(ctx context.Context) error {

@@ -68,6 +68,7 @@ function load(method, url, target, values) {
 
 let refreshTimer;
 let lastUpdate = new Date();
+let isStale = false; // the last update failed
 
 async function refresh() {
   clearTimeout(refreshTimer);
@@ -79,22 +80,27 @@ async function refresh() {
   showConnection(outcome);
   updateSelection();
   followLog();
+  content.querySelectorAll(":popover-open").forEach(placeMenu); // its row may have moved
   scheduleRefresh();
 }
 
+// A static page is expensive, so it is reloaded only on request or after a failure.
+const needsUpdates = () => isStale || !content.querySelector("[data-static]");
+
 function scheduleRefresh() {
   clearTimeout(refreshTimer);
-  if (!content.querySelector("[data-static]")) refreshTimer = setTimeout(refresh, REFRESH_INTERVAL_MS);
+  if (needsUpdates()) refreshTimer = setTimeout(refresh, REFRESH_INTERVAL_MS);
 }
 
 function showConnection(state) {
+  isStale = state !== "merged";
   document.querySelector("#connection time").textContent = lastUpdate.toLocaleTimeString();
   for (const message of document.querySelectorAll("#connection p")) {
     message.hidden = message.dataset.state !== state;
   }
 }
 
-document.addEventListener("visibilitychange", refresh);
+document.addEventListener("visibilitychange", () => needsUpdates() && refresh());
 scheduleRefresh();
 
 // Filters and selection
@@ -140,6 +146,7 @@ async function openDialog(url) {
   } else if (outcome !== "canceled") {
     dialog.close();
     showConnection(outcome);
+    scheduleRefresh();
     showToast("The dialog could not be loaded.");
   }
 }
@@ -178,10 +185,10 @@ async function submitDialog() {
     sessionStorage.setItem("toast", done.dataset.message);
     location.assign(done.dataset.location);
   } else {
+    selectAll(false);
     if (done.children.length) done.querySelector("footer button").focus();
     else dialog.close();
     showToast(done.dataset.message);
-    selectAll(false);
     refresh();
   }
 }
@@ -191,6 +198,8 @@ dialog.addEventListener("close", () => {
   if (dialog.open) return; // already reopened
   htmx.trigger(dialog, "htmx:abort");
   dialog.replaceChildren(); // it may show a secret
+  // The browser returns the focus to the dialog's button, unless that has disappeared.
+  if (document.activeElement === document.body) content.focus({ preventScroll: true });
 });
 
 function showToast(message) {
@@ -287,9 +296,8 @@ document.addEventListener("submit", (event) => {
   }
 });
 
-// Place a menu next to its button, inside the window.
-document.addEventListener("beforetoggle", ({ target: menu, newState }) => {
-  if (newState !== "open" || !menu.matches(".menu")) return;
+// placeMenu puts a menu next to its button, inside the window.
+function placeMenu(menu) {
   const anchor = menu.previousElementSibling.getBoundingClientRect();
   const { clientWidth, clientHeight } = document.documentElement;
   const below = anchor.bottom < clientHeight / 2;
@@ -301,6 +309,10 @@ document.addEventListener("beforetoggle", ({ target: menu, newState }) => {
     right: leftAligned ? "auto" : `${clientWidth - anchor.right}px`,
     maxHeight: `${(below ? clientHeight - anchor.bottom : anchor.top) - 16}px`,
   });
+}
+
+document.addEventListener("beforetoggle", ({ target, newState }) => {
+  if (newState === "open" && target.matches(".menu")) placeMenu(target);
 }, true);
 
 // A menu does not move with the page, and must not appear to belong to another row.

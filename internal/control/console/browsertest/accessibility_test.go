@@ -1,0 +1,154 @@
+package browsertest
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/chromedp/chromedp/kb"
+
+	"muster.internal/internal/control/console"
+	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
+)
+
+const phoneWidth = 390
+
+// An auditor checks pages with axe-core.
+type auditor struct {
+	*browser
+	axe string // its source
+}
+
+// violations returns axe-core's serious and critical findings, in the dialog if that is
+// open. options is a JavaScript object.
+func (a auditor) violations(options string) (found []string) {
+	a.t.Helper()
+	var loaded bool
+	if a.run(evaluate(`"axe" in window`, &loaded)); !loaded {
+		a.run(evaluate(a.axe+";0", nil))
+	}
+	// Preloading would fetch the style sheet in a way that the CSP forbids.
+	a.run(evaluate(`axe.run(document.querySelector("dialog[open]") ?? document, { preload: false, resultTypes: ["violations"], ...`+options+` })
+		.then(({ violations }) => violations
+			.filter((v) => v.impact === "serious" || v.impact === "critical")
+			.map((v) => v.id + ": " + v.nodes[0].html.slice(0, 200) + "\n" + v.nodes[0].failureSummary))`, &found))
+	return found
+}
+
+// audit checks what the browser shows in both color schemes, and on a phone.
+func (a auditor) audit(name string) {
+	a.t.Helper()
+	report := func(variant string, findings []string) {
+		a.t.Helper()
+		for _, f := range findings {
+			a.t.Errorf("%s, %s: %s", name, variant, f)
+		}
+	}
+	a.run(evaluate(`typeof refreshTimer === "number" && (scheduleRefresh = () => {}, clearTimeout(refreshTimer))`, nil)) // axe-core needs a still page
+	report("light", a.violations("{}"))
+	a.setColorScheme("dark")
+	report("dark", a.violations(`{ runOnly: ["color-contrast", "link-in-text-block"] }`)) // only colors differ
+	a.setColorScheme("light")
+	a.resize(phoneWidth)
+	report("on a phone", a.overflows())
+	a.resize(windowWidth)
+}
+
+// overflows returns the parts of the page that would have to be scrolled sideways. Only the
+// tabs are meant to.
+func (a auditor) overflows() (found []string) {
+	a.t.Helper()
+	a.waitUntil("innerWidth === %d", phoneWidth)
+	a.run(evaluate(`[...document.querySelectorAll("html, .table, dialog[open], .dialog-body")]
+		.filter((e) => e.scrollWidth > e.clientWidth)
+		.map((e) => e.cloneNode().outerHTML + " overflows by " + (e.scrollWidth - e.clientWidth) + "px")`, &found))
+	return found
+}
+
+// TestAccessibility audits one page of each URL pattern, and the main dialogs.
+func TestAccessibility(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 172, dev.Config{Demo: true})
+	axe, err := os.ReadFile(filepath.Join(testbed.NodeModules(t, "testdata/axe-core"), "axe-core", "axe.min.js"))
+	check(t, err)
+	a := auditor{f.openBrowser(t), string(axe)}
+	f.waitForDemo(t)
+
+	a.subtest("faults are noticed", func(t *testing.T) {
+		a.open("/signin")
+		a.run(evaluate(`document.body.append(Object.assign(document.createElement("img"), { width: 2000, height: 10, src: "/static/logo.svg" }))`, nil))
+		if a.resize(phoneWidth); len(a.violations("{}")) == 0 || len(a.overflows()) == 0 {
+			t.Error("a wide image without a description passes")
+		}
+		a.resize(windowWidth)
+	})
+	a.subtest("pages", a.auditPages)
+	a.subtest("dialogs", a.auditDialogs)
+}
+
+// auditPages follows links until it has seen every pattern.
+func (a auditor) auditPages(t *testing.T) {
+	remaining := console.PagePatterns()
+	patterns := http.NewServeMux()
+	for _, p := range remaining {
+		patterns.Handle(p, http.NotFoundHandler())
+	}
+	// These pages show more than others of their pattern.
+	queue := []string{"/machines/" + dev.DemoFaultyNode, "/modules/storefront", "/"}
+	for ; len(queue) > 0; queue = queue[1:] {
+		_, pattern := patterns.Handler(httptest.NewRequest(http.MethodGet, queue[0], nil))
+		i := slices.Index(remaining, pattern)
+		if i < 0 {
+			continue
+		}
+		remaining = slices.Delete(remaining, i, i+1)
+		a.open(queue[0])
+		a.audit(queue[0])
+		var links []string
+		a.run(evaluate(`[...document.querySelectorAll("a[href^='/']")].map((a) => a.pathname)`, &links))
+		queue = append(queue, links...)
+	}
+	if len(remaining) > 0 {
+		t.Errorf("no link leads to %v", remaining)
+	}
+	for _, path := range []string{"/machines?view=racks", "/machines/SIM00003", "/signin"} {
+		a.open(path)
+		a.audit(path)
+	}
+}
+
+func (a auditor) auditDialogs(*testing.T) {
+	node := "/machines/" + dev.DemoFaultyNode
+	for _, c := range []struct {
+		path   string
+		clicks []string
+	}{
+		{"/machines/SIM00003", []string{"Approve setup"}},
+		{node, []string{"Drain"}},
+		{node, []string{"More actions", "Remove from the fleet"}},
+		{node, []string{"More actions", "Explain"}},
+		{"/machines?search=r1", []string{"Select all on this page", "Reboot"}},
+		{"/modules/storefront", []string{"Edit definition"}},
+		{"/access/operators", []string{"Create operator"}},
+	} {
+		a.open(c.path)
+		for _, name := range c.clicks {
+			a.click(control(name))
+		}
+		a.waitUntil("%s", css("#dialog-form"))
+		a.audit(fmt.Sprint(c.path, c.clicks))
+	}
+	a.click(css("#dialog-submit"))
+	a.waitUntil("%s", css("[aria-invalid]"))
+	a.expectProblem(`^status 4\d\d: /actions/operator-create`)
+	a.audit("a rejected dialog")
+
+	a.press(kb.Escape)
+	a.click(control("Actions for admin"))
+	a.audit("an open menu")
+}

@@ -1,0 +1,63 @@
+package testbed
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+)
+
+// Program returns the path of a program that scripts/packages installs. Without it, the
+// test is skipped, or fails if the variable CI is set.
+func Program(t testing.TB, name string) string {
+	t.Helper()
+	path, err := exec.LookPath(name)
+	if err != nil {
+		stop := t.Skipf
+		if os.Getenv("CI") != "" {
+			stop = t.Fatalf
+		}
+		stop("needs %s; run scripts/packages", name)
+	}
+	return path
+}
+
+// NodeModules returns a node_modules directory with the npm packages that
+// source/package-lock.json pins. Only a thorough run downloads them; later runs find them
+// in the user's cache.
+func NodeModules(t testing.TB, source string) string {
+	t.Helper()
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatalf("installing the npm packages of %s: %v", source, err)
+		}
+	}
+	npm := exec.CommandContext(t.Context(), Program(t, "npm"), "ci", "--ignore-scripts", "--no-audit", "--no-fund")
+	lock, err := os.ReadFile(filepath.Join(source, "package-lock.json"))
+	check(err)
+	cache, err := os.UserCacheDir()
+	check(err)
+	name := filepath.Base(source)
+	modules := filepath.Join(cache, "muster-test", fmt.Sprintf("%s-%.8x", name, sha256.Sum256(lock)), "node_modules")
+	if _, err := os.Stat(modules); err == nil {
+		return modules
+	}
+	if !Thorough() {
+		t.Skipf("set MUSTER_THOROUGH=1 to download %s from the npm registry", name)
+	}
+	check(os.MkdirAll(filepath.Dir(modules), 0o755))
+	npm.Dir, err = os.MkdirTemp(filepath.Dir(modules), "install")
+	check(err)
+	defer os.RemoveAll(npm.Dir)
+	check(os.CopyFS(npm.Dir, os.DirFS(source)))
+	if out, err := npm.CombinedOutput(); err != nil {
+		check(fmt.Errorf("npm ci: %w\n%s", err, out))
+	}
+	if err := os.Rename(filepath.Join(npm.Dir, "node_modules"), modules); !os.IsExist(err) { // another run may have been faster
+		check(err)
+	}
+	return modules
+}
