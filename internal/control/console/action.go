@@ -75,9 +75,6 @@ const (
 	idempotencyField = "idempotency-key"
 )
 
-// params returns all values of a parameter of the action's URL, such as the selected IDs.
-func (r *request) params(name string) []string { return r.URL.Query()[name] }
-
 // confirmedModules returns the modules whose impact the operator accepted, for the Confirm
 // field of a request. In a dry run it returns none, so that the API lists all impacts.
 func (d *dialog) confirmedModules(ctx context.Context) []string {

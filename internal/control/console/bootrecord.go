@@ -116,7 +116,7 @@ func bootAction(a action, build func(r *request, d *dialog, s selection[api.Boot
 	a.Permission = api.ActBootChange
 	a.Build = func(r *request, d *dialog) error {
 		find := func(r *request, mac string) (api.BootRecord, error) { return r.api.BootRecord(r.ctx, mac) }
-		s, err := loadSelection(d, "boot record", find, func(b api.BootRecord) string { return b.MAC })
+		s, err := loadSelection(d, "boot record", find, func(b api.BootRecord) string { return b.MAC }, nil)
 		if err == nil {
 			build(r, d, s)
 		}

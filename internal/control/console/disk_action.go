@@ -18,14 +18,8 @@ var diskActions = []*action{
 			if err != nil {
 				return err
 			}
-			d.Text, d.Submit, d.Done = "Modules select disks by label, so a change can move or end placements.", "Save", "Changed the labels of "+d.Subject
-			if labels := s.items[0].Labels; len(s.items) == 1 && len(labels) > 0 {
-				d.Details = append(d.Details, labelChips(labels))
-			}
-			change, args := d.labelChange()
-			if len(args) == 0 {
-				args = []string{"KEY=VALUE"}
-			}
+			d.Text = "Modules select disks by label, so a change can move or end placements."
+			change, args := s.labelChange(s.items[0].Labels)
 			s.setCommand(func(k api.NodeDisk) []string { return append([]string{"disk", "label", diskArgument(k)}, args...) })
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
@@ -96,7 +90,7 @@ var diskActions = []*action{
 
 func buildDiskAdopt(r *request, d *dialog) error {
 	name := func(u api.UnadoptedDisk) string { return diskName(u.Disk.Disk) }
-	s, err := loadSelection(d, "disk", findUnadoptedDisk, name)
+	s, err := loadSelection(d, "disk", findUnadoptedDisk, name, nil)
 	if err != nil {
 		return err
 	}
@@ -171,7 +165,7 @@ func diskArgument(k api.NodeDisk) string {
 
 // selectedDisks loads the disks that the parameter "id" names.
 func selectedDisks(d *dialog) (selection[api.NodeDisk], error) {
-	return loadSelection(d, "disk", findDisk, func(k api.NodeDisk) string { return diskName(k.Disk) })
+	return loadSelection(d, "disk", findDisk, func(k api.NodeDisk) string { return diskName(k.Disk) }, nil)
 }
 
 // diskSubject loads the disk that the parameter "id" names, and shows how to find it.

@@ -190,25 +190,3 @@ func (in reasonInput) option() string {
 	}
 	return option("reason", in.text)
 }
-
-// labelChange adds the fields that set and remove labels, and returns the change and its
-// command-line arguments.
-func (d *dialog) labelChange() (c api.LabelChange, args []string) {
-	c.Set = map[string]string{}
-	args = d.words(field{Name: "labels", Label: "Set labels", Placeholder: "rack=r1 role=web"})
-	for _, pair := range args {
-		key, v, ok := strings.Cut(pair, "=")
-		if !ok {
-			d.reject("write each label as KEY=VALUE")
-		}
-		c.Set[key] = v
-	}
-	c.Remove = d.words(field{Name: "remove", Label: "Remove labels", Placeholder: "role"})
-	for _, key := range c.Remove {
-		args = append(args, key+"-")
-	}
-	if len(args) == 0 {
-		d.Fields[len(d.Fields)-2].invalid = "enter a label to set or remove"
-	}
-	return c, args
-}

@@ -2,8 +2,6 @@ package console
 
 import (
 	"cmp"
-	"context"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -18,8 +16,10 @@ type machineAction struct {
 	// Blocker returns why a machine cannot take the action, or "".
 	Blocker func(m api.MachineView) string
 	One     func(r *request, d *dialog, m api.MachineDetail) error
-	Many    func(r *request, d *dialog, machines []api.MachineDetail) error
+	Many    func(r *request, d *dialog, s machineSelection) error
 }
+
+type machineSelection = selection[api.MachineDetail]
 
 func allMachineActions() []*action {
 	var actions []*action
@@ -31,52 +31,28 @@ func allMachineActions() []*action {
 	return actions
 }
 
-// build loads the machines, and says which of them cannot take the action.
+// build loads the machines, and passes those that can take the action to One or Many.
 func (a machineAction) build(r *request, d *dialog) error {
-	ids := slices.Compact(slices.Sorted(slices.Values(r.params("id"))))
-	if len(ids) == 0 || len(ids) > pageSize || len(ids) > 1 && a.Many == nil {
-		return api.Problemf(api.CodeInvalid, "this action cannot be applied to %s", api.Count(len(ids), "machine"))
+	find := func(r *request, id string) (api.MachineDetail, error) { return r.api.MachineView(r.ctx, id) }
+	name := func(m api.MachineDetail) string { return m.Name }
+	blocker := func(m api.MachineDetail) string { return a.Blocker(m.MachineView) }
+	s, err := loadSelection(d, "machine", find, name, blocker)
+	switch {
+	case err != nil || len(s.items) == 0:
+		return err
+	case len(s.ids) > 1 && a.Many == nil:
+		return api.Problemf(api.CodeInvalid, "this action cannot be applied to %s; select one", api.Count(len(s.ids), "machine"))
+	case len(s.ids) == 1 && a.Destructive:
+		d.Details = append(d.Details, machineFacts(s.items[0].MachineView))
 	}
-	var machines []api.MachineDetail
-	var names, skipped []string
-	for _, id := range ids {
-		m, err := r.api.MachineView(r.ctx, id)
-		if err != nil {
-			return err
-		}
-		if reason := a.Blocker(m.MachineView); reason == "" {
-			machines, names = append(machines, m), append(names, m.Name)
-		} else if len(ids) > 1 {
-			skipped = append(skipped, m.Name+": "+reason)
-		} else {
-			d.Subject, d.Blocked = m.Name, reason
-			return nil
-		}
-	}
-	slices.SortFunc(machines, func(a, b api.MachineDetail) int { return cmp.Compare(a.Name, b.Name) })
 	// The action must apply to exactly the records that the dialog showed.
-	for _, m := range machines {
+	for _, m := range s.items {
 		d.Revision += m.ServerUUID + " " + m.NodeID + " " + m.MachineID + "\n"
 	}
-	if len(ids) > 1 {
-		d.Subject = api.Count(len(machines), "machine")
-		if len(machines) > 0 {
-			d.Details = append(d.Details, chips(slices.Sorted(slices.Values(names))...))
-		}
-	} else if d.Subject = names[0]; a.Destructive {
-		d.Details = append(d.Details, machineFacts(machines[0].MachineView))
+	if a.Many != nil {
+		return a.Many(r, d, s)
 	}
-	if slices.Sort(skipped); len(skipped) > 0 {
-		d.Details = append(d.Details, notice{Tone: warning, Title: fmt.Sprintf("%d of the %d selected machines will be skipped", len(skipped), len(ids)), Items: skipped})
-	}
-	switch {
-	case len(machines) == 0:
-		d.Blocked = "None of the selected machines can take this action."
-		return nil
-	case a.Many != nil:
-		return a.Many(r, d, machines)
-	}
-	return a.One(r, d, machines[0])
+	return a.One(r, d, s.items[0])
 }
 
 // machineFacts shows what an operator can check against the machine's label and position.
@@ -100,21 +76,6 @@ func machineArgument(m api.MachineView) string {
 		return m.Name
 	}
 	return cmp.Or(m.ServerUUID, m.ID)
-}
-
-// runForEach sets d.Run to call request for each machine. See selection.setRun.
-func runForEach(d *dialog, machines []api.MachineDetail, done string, request func(context.Context, api.MachineDetail) error) {
-	name := func(m api.MachineDetail) string { return m.Name }
-	selection[api.MachineDetail]{dialog: d, noun: "machine", name: name, items: machines}.setRun(done, request)
-}
-
-// commandForEach returns one command line per machine, with the machine after verb.
-func commandForEach(machines []api.MachineDetail, verb string, args ...string) string {
-	var lines []string
-	for _, m := range machines {
-		lines = append(lines, command(slices.Concat(strings.Fields(verb), []string{machineArgument(m.MachineView)}, args)...))
-	}
-	return strings.Join(lines, "\n")
 }
 
 // machineButton returns the button of a machineAction, disabled if m cannot take it.

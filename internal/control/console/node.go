@@ -36,17 +36,17 @@ var nodeActions = []machineAction{
 	{
 		action:  action{ID: "node-drain", Label: "Drain", Permission: api.ActNodeChange, DryRun: true},
 		Blocker: nodeAccepts(lifecycle.Quiesce),
-		Many: func(r *request, d *dialog, machines []api.MachineDetail) error {
+		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = "Placements that can move are moved, and the rest are stopped, as fast as the disruption budget allows."
 			o := overrideFields(d)
-			d.Command = commandForEach(machines, "node drain", toggle("force", o.Force), option("reason", o.Reason))
-			runForEach(d, machines, "Started to drain", func(ctx context.Context, m api.MachineDetail) error {
+			s.setCommand(nodeCommand("drain", toggle("force", o.Force), option("reason", o.Reason)))
+			s.setRun("Started to drain", func(ctx context.Context, m api.MachineDetail) error {
 				return errorOf(r.api.DrainNode(ctx, m.NodeID, o))
 			})
-			if len(machines) > 1 {
+			if len(s.items) > 1 {
 				return nil
 			}
-			return showWhatIf(d, machines[0].NodeID, api.WhatIf{Event: lifecycle.Quiesce, Node: machines[0].NodeID, Force: o.Force})
+			return showWhatIf(d, s.items[0].NodeID, api.WhatIf{Event: lifecycle.Quiesce, Node: s.items[0].NodeID, Force: o.Force})
 		},
 	}, {
 		action:  action{ID: "node-reboot", Label: "Reboot", Permission: api.ActNodeChange, DryRun: true},
@@ -67,19 +67,13 @@ var nodeActions = []machineAction{
 	}, {
 		action:  action{ID: "node-label", Label: "Edit labels", Permission: api.ActNodeChange, DryRun: true},
 		Blocker: requireLiveNode,
-		Many: func(r *request, d *dialog, machines []api.MachineDetail) error {
-			d.Text, d.Submit, d.Done = "Modules select nodes and spread replicas by label, so a change can move or end placements.", "Save", "Changed the labels of "+d.Subject
-			if labels := machines[0].Labels; len(machines) == 1 && len(labels) > 0 {
-				d.Details = append(d.Details, labelChips(labels))
-			}
-			change, args := d.labelChange()
-			if len(args) == 0 {
-				args = []string{"KEY=VALUE"}
-			}
-			d.Command = commandForEach(machines, "node label", args...)
+		Many: func(r *request, d *dialog, s machineSelection) error {
+			d.Text = "Modules select nodes and spread replicas by label, so a change can move or end placements."
+			change, args := s.labelChange(s.items[0].Labels)
+			s.setCommand(nodeCommand("label", args...))
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
-				return errorOf(r.api.LabelNodes(ctx, api.BulkLabelChange{IDs: nodeIDs(machines), LabelChange: change}))
+				return errorOf(r.api.LabelNodes(ctx, api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}))
 			}
 			return nil
 		},
@@ -158,13 +152,22 @@ var nodeActions = []machineAction{
 	},
 }
 
+// nodeCommand returns a function that gives the arguments of "muster node VERB" for a
+// machine, as selection.setCommand needs.
+func nodeCommand(verb string, args ...string) func(api.MachineDetail) []string {
+	return func(m api.MachineDetail) []string {
+		return append([]string{"node", verb, machineArgument(m.MachineView)}, args...)
+	}
+}
+
 func nodeTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
 	return machineAction{
 		action:  action{ID: id, Label: label, Permission: api.ActNodeChange, DryRun: true},
 		Blocker: nodeAccepts(e),
-		Many: func(r *request, d *dialog, machines []api.MachineDetail) error {
-			d.Text, d.Command = effect, commandForEach(machines, "node "+verb)
-			runForEach(d, machines, done, func(ctx context.Context, m api.MachineDetail) error {
+		Many: func(r *request, d *dialog, s machineSelection) error {
+			d.Text = effect
+			s.setCommand(nodeCommand(verb))
+			s.setRun(done, func(ctx context.Context, m api.MachineDetail) error {
 				return errorOf(r.api.TransitionNode(ctx, m.NodeID, e))
 			})
 			return nil
@@ -177,7 +180,7 @@ func agentCommand(id, label string, kind api.CommandKind, verb, effect string) m
 		action:  action{ID: id, Label: label, Permission: api.ActNodeChange, DryRun: true},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Text, d.Command, d.Done = effect, commandForEach([]api.MachineDetail{m}, verb), "Asked "+m.Name+" to "+kind.Describe()
+			d.Text, d.Command, d.Done = effect, command(slices.Concat(strings.Fields(verb), []string{machineArgument(m.MachineView)})...), "Asked "+m.Name+" to "+kind.Describe()
 			if !m.Connected {
 				d.Details = append(d.Details, notice{Tone: warning, Text: "The agent is disconnected. It gets the request when it reconnects."})
 			}
@@ -187,7 +190,7 @@ func agentCommand(id, label string, kind api.CommandKind, verb, effect string) m
 	}
 }
 
-func buildReboot(r *request, d *dialog, machines []api.MachineDetail) error {
+func buildReboot(r *request, d *dialog, s machineSelection) error {
 	d.Text, d.Submit = "A rollout drains each node, reboots it and checks its image and health, within the disruption budget. It halts if a node does not return.", "Start reboot"
 	images, err := api.All(r.ctx, r.api.Images, api.ImageFilter{})
 	if err != nil {
@@ -198,12 +201,12 @@ func buildReboot(r *request, d *dialog, machines []api.MachineDetail) error {
 		options = append(options, choice{i.Name, i.Name})
 	}
 	request := api.RebootRequest{
-		NodeIDs:         nodeIDs(machines),
+		NodeIDs:         nodeIDs(s.items),
 		Image:           d.choose(field{Name: "image", Label: "Image", Options: options}),
 		DeadlineSeconds: d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take to return, and then to become healthy.", Advanced: true}),
 	}
 	var names []string
-	for _, m := range machines {
+	for _, m := range s.items {
 		names = append(names, machineArgument(m.MachineView))
 	}
 	d.Command = command(slices.Concat([]string{"node", "reboot"}, names, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
