@@ -117,7 +117,7 @@ func auditActor(e api.AuditEntry, nodeID string) string {
 	if e.Actor == "node:"+nodeID {
 		return "its agent"
 	}
-	return strings.Replace(strings.TrimPrefix(e.Actor, "operator:"), ":", " ", 1)
+	return strings.Replace(actorName(e.Actor), ":", " ", 1)
 }
 
 // auditNames turns the IDs in audit entries into names and links.

@@ -2,6 +2,7 @@ package console
 
 import (
 	"cmp"
+	"strconv"
 	"strings"
 )
 
@@ -25,6 +26,14 @@ func option[S ~string](name string, v S) string {
 		return ""
 	}
 	return "--" + name + "=" + string(v)
+}
+
+// numberOption is like option, for the result of dialog.optionalNumber.
+func numberOption(name string, n *int) string {
+	if n == nil {
+		return ""
+	}
+	return option(name, strconv.Itoa(*n))
 }
 
 // repeatedOption returns the argument --name=v for each of values.

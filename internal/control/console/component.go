@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -97,6 +98,11 @@ func shownOnce(label, secret, note string) []component {
 type diff []string
 
 func (diff) template() string { return "diff" }
+
+// diffMarker returns the first character of the line for an added, removed or changed item.
+func diffMarker(change string) string {
+	return cmp.Or(map[string]string{"added": "+", "removed": "-"}[change], "~")
+}
 
 // Kind returns the CSS class of a line.
 func (diff) Kind(line string) string {

@@ -166,7 +166,7 @@ var declarationActions = []machineAction{{
 
 func declarationDiff(was, is resource.Declaration) (lines diff) {
 	for _, c := range explain.DeclarationChanges(was.Redacted(), is.Redacted()) {
-		lines = append(lines, cmp.Or(map[string]string{"added": "+", "removed": "-"}[c.Change], "~")+" "+cmp.Or(string(c.Ref), "(declaration)"))
+		lines = append(lines, diffMarker(c.Change)+" "+cmp.Or(string(c.Ref), "(declaration)"))
 		for _, f := range c.Fields {
 			for line := range strings.Lines(f.Is) {
 				lines = append(lines, "-   "+f.Field+": "+strings.TrimSuffix(line, "\n"))

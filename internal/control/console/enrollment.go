@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strconv"
 	"strings"
 
 	"muster.internal/api"
@@ -154,11 +153,8 @@ var enrollmentActions = []*action{{
 		if n.Duration > int(api.MaxWindowDuration.Seconds()) {
 			d.reject("a window stays open for at most 24h")
 		}
-		count := ""
-		if n.Count = d.optionalNumber(field{Name: "count", Label: "Number of machines", Placeholder: "Unlimited", Help: "The window closes when it has admitted this many."}); n.Count != nil {
-			count = strconv.Itoa(*n.Count)
-		}
-		d.Command, d.Done = command("window", "open", string(kind), option("for", formatSeconds(n.Duration)), option("count", count)), "Opened the "+string(kind)+" window"
+		n.Count = d.optionalNumber(field{Name: "count", Label: "Number of machines", Placeholder: "Unlimited", Help: "The window closes when it has admitted this many."})
+		d.Command, d.Done = command("window", "open", string(kind), option("for", formatSeconds(n.Duration)), numberOption("count", n.Count)), "Opened the "+string(kind)+" window"
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.OpenWindow(ctx, kind, n)) }
 		return nil
 	},

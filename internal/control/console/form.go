@@ -165,9 +165,11 @@ type reasonInput struct {
 	required bool
 }
 
+const auditReasonHelp = "It is recorded in the audit log."
+
 // auditReason adds the field for the reason that the audit log records.
 func (d *dialog) auditReason(required bool) reasonInput {
-	f := field{Name: "reason", Label: "Reason (optional)", Required: required, Help: "It is recorded in the audit log."}
+	f := field{Name: "reason", Label: "Reason (optional)", Required: required, Help: auditReasonHelp}
 	if required {
 		f.Label = "Reason"
 	}

@@ -55,6 +55,8 @@ func imageLink(ref *api.ImageRef) value {
 	return link(ref.Name, href("/images", cmp.Or(ref.Digest, ref.Name)))
 }
 
+func imageNameLink(name string) value { return link(name, href("/images", name)) }
+
 // describeImageRef includes the digest, because a name can move to a newer image.
 func describeImageRef(ref *api.ImageRef) string {
 	return orZero(ref).Name + prefixed("@", abbreviateDigest(orZero(ref).Digest))

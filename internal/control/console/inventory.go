@@ -90,7 +90,7 @@ func inventoryHistory(r *request, m api.MachineDetail, shown api.Collection) (ca
 			return card{}, err
 		}
 		for _, x := range d.Changes {
-			line := cmp.Or(map[string]string{"added": "+", "removed": "-"}[x.Change], "~") + " " + x.Part + " " + x.Name
+			line := diffMarker(x.Change) + " " + x.Part + " " + x.Name
 			if x.From != "" || x.To != "" {
 				line += ": " + strings.TrimSpace(x.Field+" "+cmp.Or(x.From, "(none)")) + " → " + cmp.Or(x.To, "(none)")
 			}

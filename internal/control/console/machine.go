@@ -167,7 +167,7 @@ func identityProperties(m api.MachineDetail) properties {
 		{"Hardware", text(joinNonEmpty(hardware...))},
 		{"Address", mono(m.Address)},
 		{"MAC addresses", mono(strings.Join(m.MACs, "\n"))},
-		{"Assigned image", link(m.Image, href("/images", m.Image))},
+		{"Assigned image", imageNameLink(m.Image)},
 		{"Labels", labelChips(m.Labels)},
 		{"Enrolled by", text(stateLabel(registration.EnrollmentMethod))},
 		{"First seen", at(registration.RegisteredAt)},
@@ -190,7 +190,7 @@ func agentProperties(m api.MachineDetail, node api.NodeDetail) properties {
 	return properties{
 		{"Connection", connection},
 		{"Version", text(node.Link.Version)},
-		{"Running image", link(m.RunningImage, href("/images", m.RunningImage))},
+		{"Running image", imageNameLink(m.RunningImage)},
 		{"Declaration", link("Generation "+strconv.FormatInt(node.Link.CurrentGeneration, 10), href("/machines", m.ID, "configuration"))},
 		{"Reserved capacity", text(joinNonEmpty(reserved...))},
 	}.withoutEmpty()

@@ -57,10 +57,10 @@ var nodeActions = []machineAction{
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Submit = "The node reboots at once, regardless of the disruption budget. The override is recorded in the audit log.", "Reboot now"
-			reason := d.text(field{Name: "reason", Label: "Reason"})
-			d.Command, d.Done = command("node", "reboot", machineArgument(m.MachineView), "--now", option("reason", reason)), "Asked "+m.Name+" to reboot"
+			reason := d.auditReason(false)
+			d.Command, d.Done = command("node", "reboot", machineArgument(m.MachineView), "--now", reason.option()), "Asked "+m.Name+" to reboot"
 			d.Run = func(ctx context.Context) error {
-				return errorOf(r.api.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{m.NodeID}, Reason: reason, Confirm: d.confirmedModules(ctx)}))
+				return errorOf(r.api.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{m.NodeID}, Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)}))
 			}
 			return nil
 		},
@@ -144,8 +144,9 @@ var nodeActions = []machineAction{
 			if m.Connected {
 				d.Details = append(d.Details, notice{Tone: danger, Title: "This node is connected", Text: "To keep its data and avoid an outage, remove it from the fleet instead."})
 			}
-			x := api.ExpungeRequest{Reason: d.text(field{Name: "reason", Label: "Reason", Required: true, Help: "Recorded in the audit log."}), Confirm: confirmMachine(d, m.MachineView)}
-			d.Command, d.Done = command("node", "expunge", machineArgument(m.MachineView), option("reason", orPlaceholder(x.Reason, "REASON"))), "Expunged "+m.Name
+			reason := d.auditReason(true)
+			x := api.ExpungeRequest{Reason: reason.text, Confirm: confirmMachine(d, m.MachineView)}
+			d.Command, d.Done = command("node", "expunge", machineArgument(m.MachineView), reason.option()), "Expunged "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x)) }
 			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.Expunge, Node: m.NodeID})
 		},
@@ -222,7 +223,7 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 // is destructive.
 func overrideFields(d *dialog) (o api.Override) {
 	if o.Force = d.checkbox(field{Name: "force", Label: "Emergency: ignore the disruption budget and module minimums", Advanced: true}, false); o.Force {
-		o.Reason, d.Destructive = d.text(field{Name: "reason", Label: "Reason", Required: true, Help: "Recorded in the audit log.", Advanced: true}), true
+		o.Reason, d.Destructive = d.text(field{Name: "reason", Label: "Reason", Required: true, Help: auditReasonHelp, Advanced: true}), true
 	}
 	return o
 }

@@ -178,23 +178,18 @@ func inProgressCard(s api.FleetStatus) card {
 
 func moduleHealthCard(modules map[string]api.ModuleStatus) card {
 	const maxModules = 12
-	var unwell, well meters
+	var unhealthy, healthy meters
 	for _, name := range sortedKeys(modules) {
 		m := modules[name]
-		bar := func(t tone) meter {
-			return meter{link(name, href("/modules", name)), progress(m.Healthy, m.Desired, t, fmt.Sprintf("%d of %d healthy", m.Healthy, m.Desired))}
-		}
-		switch {
-		case m.Healthy < m.Minimum:
-			unwell = append(unwell, bar(danger))
-		case m.Healthy < m.Desired:
-			unwell = append(unwell, bar(warning))
-		default:
-			well = append(well, bar(good))
+		bar := meter{moduleLink(name), progress(m.Healthy, m.Desired, moduleTone(m), fmt.Sprintf("%d of %d healthy", m.Healthy, m.Desired))}
+		if moduleTone(m) == good {
+			healthy = append(healthy, bar)
+		} else {
+			unhealthy = append(unhealthy, bar)
 		}
 	}
 	c := card{Title: "Modules", More: link("All modules", "/modules"), Body: []component{paragraph("No modules are deployed.")}}
-	if all := append(unwell, well...); len(all) > 0 {
+	if all := append(unhealthy, healthy...); len(all) > 0 {
 		c.Body = []component{all[:min(len(all), maxModules)]}
 	}
 	return c

@@ -132,23 +132,26 @@ func rolloutPage(r *request) (*page, error) {
 	isLatest := len(recent.Items) > 0 && recent.Items[0].ID == o.ID
 	p.Buttons = append(p.Buttons, rolloutButton(r, o, lifecycle.UndoRollout).disabledIf(o.Kind == api.RolloutModule && !isLatest, "Only a module's latest rollout can be undone."))
 	p.add(rolloutNotices(o)...)
-	var image, deferred value
-	if o.Image.Name != "" {
-		image = link(o.Image.Name, href("/images", o.Image.Name))
+	if p.add(rolloutSummary(d, recent.Items)); o.Kind == api.RolloutReboot {
+		return p.add(newCard("Nodes", rebootTable(r, o.Nodes))), nil
 	}
+	return p.add(newCard("Placements", rolloutPlacementTable(r, d))), nil
+}
+
+// rolloutSummary shows a rollout's properties next to the planner's next steps.
+func rolloutSummary(d api.RolloutDetail, recent []api.Rollout) columns {
+	o := d.Rollout
+	var deferred value
 	if len(o.Deferred) > 0 {
 		deferred = text(api.Count(len(o.Deferred), "node")).withDetail("Disconnected or drained")
 	}
 	summary := columns{newCard("Summary", slices.Concat(
-		properties{{"Progress", rolloutProgress(o)}, {"Deferred", deferred}, {"Module", moduleLink(o.Module)}, {"Image", image}}, relatedRollouts(o, recent.Items),
+		properties{{"Progress", rolloutProgress(o)}, {"Deferred", deferred}, {"Module", moduleLink(o.Module)}, {"Image", imageNameLink(o.Image.Name)}}, relatedRollouts(o, recent),
 		properties{{"Started", at(o.StartedAt)}, {"Last change", at(o.ProgressAt)}, {"ID", mono(o.ID)}}).withoutEmpty())}
 	if items := reportItems(api.PlanReport{Refused: d.Refused, Waits: d.Waits, Done: d.Next}, "Next"); len(items) > 0 {
 		summary = append(summary, newCard("What happens next", items))
 	}
-	if p.add(summary); o.Kind == api.RolloutReboot {
-		return p.add(newCard("Nodes", rebootTable(r, o.Nodes))), nil
-	}
-	return p.add(newCard("Placements", rolloutPlacementTable(r, d))), nil
+	return summary
 }
 
 // relatedRollouts links to the rollout that o rolls back, and to the one that rolls o back.
@@ -208,7 +211,7 @@ func rebootTable(r *request, nodes []api.RolloutNode) *table {
 			n.Step = "deferred"
 		}
 		t.add(n.ID, nodeLink(n.ID, n.Title), stageBadge(n.Step, n.Reason), at(n.StepAt),
-			link(n.Image.Name, href("/images", n.Image.Name)), link(n.Previous.Name, href("/images", n.Previous.Name)))
+			imageNameLink(n.Image.Name), imageNameLink(n.Previous.Name))
 	}
 	if !slices.ContainsFunc(nodes, func(n api.RolloutNode) bool { return n.Image.Name != "" }) {
 		t.removeColumn("Image")

@@ -62,15 +62,9 @@ func setupFields(d *dialog, m api.MachineDetail) (s api.SetupRequest, args []str
 	s.Spares = d.optionalNumber(field{Name: "spares", Label: "Hot spares", Placeholder: "Automatic", Advanced: true})
 	s.Compression = d.choose(field{Name: "disk_compress", Label: "Compression", Options: append(automatic, literalChoices(api.Compressions...)...), Advanced: true})
 	s.NoCache = d.checkbox(field{Name: "no_cache", Label: "Use no disk as a read cache", Advanced: true}, false)
-	optional := func(n *int) string {
-		if n == nil {
-			return ""
-		}
-		return strconv.Itoa(*n)
-	}
 	return s, []string{
 		option("hostname", s.Hostname), option("layout", s.Layout), option("pool", s.Pool), option("exclude", strings.Join(s.Exclude, ",")),
-		option("width", optional(s.Width)), option("spares", optional(s.Spares)), option("compression", s.Compression), toggle("no-cache", s.NoCache), toggle("rebuild", s.Rebuild),
+		numberOption("width", s.Width), numberOption("spares", s.Spares), option("compression", s.Compression), toggle("no-cache", s.NoCache), toggle("rebuild", s.Rebuild),
 	}
 }
 

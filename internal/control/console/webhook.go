@@ -1,7 +1,6 @@
 package console
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"strconv"
@@ -54,10 +53,9 @@ func webhookPage(r *request) (*page, error) {
 	}
 	p.add(newCard("", properties{
 		{"Events", webhookKinds(w)}, {"Pending", number(w.Pending)}, {"Failed", number(w.Failed)},
-		{"Last delivery", at(orZero(w.DeliveredAt))}, {"Added", at(w.CreatedAt).withDetail(w.CreatedBy)},
+		{"Last delivery", at(orZero(w.DeliveredAt))}, {"Added", changedBy(w.CreatedAt, w.CreatedBy)},
 	}), r.filters(field{Name: "state", Label: "State", Placeholder: "All states", Options: choicesOf(api.DeliveryStates...)}))
-	deliveries, err := r.api.WebhookDeliveries(r.ctx, api.WebhookDeliveryFilter{
-		Paging: api.Paging{After: r.query(cursorParam), Limit: pageSize}, Webhook: w.Name, State: api.DeliveryState(r.query("state"))})
+	deliveries, err := r.api.WebhookDeliveries(r.ctx, api.WebhookDeliveryFilter{Paging: r.paging(), Webhook: w.Name, State: api.DeliveryState(r.query("state"))})
 	if err != nil {
 		return p, err
 	}
@@ -82,7 +80,7 @@ func attemptResult(d api.WebhookDelivery) value {
 	return textf("%d in %d ms", d.Status, d.Duration).withDetail(d.Error)
 }
 
-func (r *request) webhookDelivery(name, number string) (api.WebhookDelivery, error) {
+func findWebhookDelivery(r *request, name, number string) (api.WebhookDelivery, error) {
 	n, err := strconv.ParseInt(number, 10, 64)
 	if err != nil {
 		return api.WebhookDelivery{}, api.Problemf(api.CodeNotFound, "%.20q is not a delivery number", number)
@@ -92,7 +90,7 @@ func (r *request) webhookDelivery(name, number string) (api.WebhookDelivery, err
 
 func webhookDeliveryPage(r *request) (*page, error) {
 	name, n := r.PathValue("name"), r.PathValue("delivery")
-	d, err := r.webhookDelivery(name, n)
+	d, err := findWebhookDelivery(r, name, n)
 	if err != nil {
 		return nil, err
 	}
@@ -123,11 +121,11 @@ var webhookActions = []*action{{
 			URL:   strings.TrimSpace(d.password(field{Name: "url", Label: "URL", Required: true, Help: "It may contain a token. It is stored encrypted, and only its host is shown again."})),
 			Kinds: d.words(field{Name: "kinds", Label: "Event kinds", Placeholder: "node rollout", Help: "Kinds or their prefixes. Leave it empty to send all events."}),
 		}
-		d.Command, d.Done = command("webhook", "add", cmp.Or(n.Name, "NAME"), "-", option("kind", strings.Join(n.Kinds, ","))), "Added webhook "+n.Name
+		d.Command, d.Done = command("webhook", "add", orPlaceholder(n.Name, "NAME"), "-", option("kind", strings.Join(n.Kinds, ","))), "Added webhook "+n.Name
 		d.Run = func(ctx context.Context) error {
 			w, err := r.api.AddWebhook(ctx, n)
 			if err == nil {
-				d.Result = []component{paragraph("The receiver verifies requests with this secret. It will not be shown again."), code{Label: "Signing secret", Text: w.Secret}}
+				d.Result = shownOnce("Signing secret", w.Secret, "The receiver verifies requests with this secret.")
 			}
 			return err
 		}
@@ -148,7 +146,7 @@ var webhookActions = []*action{{
 	ID: "webhook-redeliver", Label: "Redeliver", Permission: api.ActWebhookManage,
 	Build: func(r *request, d *dialog) error {
 		name, n := r.query("name"), r.query("delivery")
-		delivery, err := r.webhookDelivery(name, n)
+		delivery, err := findWebhookDelivery(r, name, n)
 		d.Subject, d.Text = name+", delivery "+n, "Sends the event again with the same message ID. A receiver that has processed it may ignore it."
 		d.Command = command("webhook", "redeliver", name, n)
 		d.Run = func(ctx context.Context) error {
