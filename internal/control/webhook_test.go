@@ -238,6 +238,6 @@ func TestWebhookConsolePages(t *testing.T) {
 	visit("/webhooks/dead?state=failed", nil, `href="/webhooks/dead/1"`, "connection refused")
 	visit("/webhooks/dead/1", nil, "msg_", "operator:admin")
 	submit("webhook-redeliver?name=dead&delivery=1", url.Values{}, "Queued delivery 1")
-	submit("webhook-rm?name=dead", url.Values{}, "Deleted webhook dead")
+	submit("webhook-rm?name=dead", url.Values{}, "Removed webhook dead")
 	visit("/webhooks", nil, "No webhooks")
 }

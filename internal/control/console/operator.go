@@ -52,10 +52,10 @@ var operatorActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "operator-rm", Label: "Delete operator", Permission: api.ActOperatorManage, Destructive: true, DryRun: true,
+	ID: "operator-rm", Label: "Remove operator", Permission: api.ActOperatorManage, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("name"), "The operator's sessions end at once. API keys that they created stay valid."
-		d.Command, d.Done = command("operator", "rm", d.Subject), "Deleted operator "+d.Subject
+		d.Command, d.Done = command("operator", "rm", d.Subject), "Removed operator "+d.Subject
 		d.Run = func(ctx context.Context) error { return r.api.RemoveOperator(ctx, d.Subject) }
 		return nil
 	},

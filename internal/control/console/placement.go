@@ -75,7 +75,7 @@ func placementsPage(r *request) (*page, error) {
 		names = append(names, choice{v.Name, v.Name})
 	}
 	p.add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by name or ID"}, machineFilter,
-		field{Name: "module", Label: "Module", Placeholder: "All modules", Options: names},
+		field{Name: "module", Label: "Module", Placeholder: "Any module", Options: names},
 		field{Name: "state", Label: "State", Placeholder: "Not ended", Options: append(choicesOf(api.PlacementStates...), choice{string(api.PlacementAny), "Any state"})}))
 	f := api.PlacementFilter{Search: r.query("search"), Module: r.query("module"), State: api.PlacementState(r.query("state"))}
 	if f.Node, err = findNodeID(r, r.query("machine")); err != nil {
@@ -209,12 +209,12 @@ func movesPage(r *request) (*page, error) {
 }
 
 func hookCallsPage(r *request) (*page, error) {
-	p := placementsSection(r).add(r.filters(field{Name: "state", Label: "State", Placeholder: "All states", Options: choicesOf(api.HookStates...)}))
+	p := placementsSection(r).add(r.filters(field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.HookStates...)}))
 	calls, err := r.api.HookCalls(r.ctx, api.HookFilter{Paging: r.paging(), State: api.HookState(r.query("state"))})
 	if err != nil {
 		return p, err
 	}
-	t := hookCallTable(calls.Items, r.emptyUnlessFiltered(empty{Title: "No hook calls", Text: "muster calls a module's on_expunge webhook when a placement is lost with its node or disk."}, "state"))
+	t := hookCallTable(calls.Items, r.emptyUnlessFiltered(empty{Title: "No hook calls", Text: "muster calls a module's on_expunge hook when a placement is lost with its node or disk."}, "state"))
 	return p.add(newCard("", t.paginate(r, calls.Next))), nil
 }
 

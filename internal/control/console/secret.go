@@ -40,10 +40,10 @@ func secretReference(name string) string { return "{{ " + resource.SecretPrefix 
 var secretActions = []*action{
 	{ID: "secret-set", Label: "Add secret", Permission: api.ActDeclare, Build: buildSecretSet},
 	{
-		ID: "secret-rm", Label: "Delete secret", Permission: api.ActDeclare, Destructive: true, DryRun: true,
+		ID: "secret-rm", Label: "Remove secret", Permission: api.ActDeclare, Destructive: true, DryRun: true,
 		Build: func(r *request, d *dialog) error {
 			d.Subject, d.Text = r.query("name"), "Its value cannot be recovered."
-			d.Command, d.Done = command("secret", "rm", orPlaceholder(d.Subject, "NAME")), "Deleted secret "+d.Subject
+			d.Command, d.Done = command("secret", "rm", orPlaceholder(d.Subject, "NAME")), "Removed secret "+d.Subject
 			d.Run = func(ctx context.Context) error { return r.api.RemoveSecret(ctx, d.Subject) }
 			return nil
 		},

@@ -88,7 +88,7 @@ func readForm(w http.ResponseWriter, r *http.Request, maxBytes int64) bool {
 	ctl.SetReadDeadline(time.Now().Add(formTimeout))
 	r.Body = http.MaxBytesReader(w, r.Body, maxBytes)
 	if err := r.ParseForm(); err != nil {
-		http.Error(w, "the form is malformed or too large; nothing was changed", http.StatusBadRequest)
+		http.Error(w, "the form is malformed or too large; nothing was changed; reload the page and try again", http.StatusBadRequest)
 		return false
 	}
 	ctl.SetReadDeadline(time.Time{})

@@ -55,7 +55,7 @@ func (c *Console) finishSSO(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	result, err := c.newClient(r, "").FinishSSOLogin(r.Context(), api.FinishSSORequest{Handle: saved.Get("handle"), State: q.Get("state"), Code: q.Get("code"), Error: q.Get("error")})
 	if err == nil && result.Token == nil { // the cookie held the handle of a device login
-		err = api.Problemf(api.CodeUnauthenticated, "single sign-on failed: the login has not been approved; log in again")
+		err = api.Problemf(api.CodeUnauthenticated, "single sign-on failed: the provider has not approved it; sign in again")
 	}
 	if err != nil {
 		c.showSignInError(w, r, signInPage{Next: saved.Get("next")}, err)

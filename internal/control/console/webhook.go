@@ -54,7 +54,7 @@ func webhookPage(r *request) (*page, error) {
 	p.add(newCard("", properties{
 		{"Events", webhookKinds(w)}, {"Pending", number(w.Pending)}, {"Failed", number(w.Failed)},
 		{"Last delivery", at(orZero(w.DeliveredAt))}, {"Added", changedBy(w.CreatedAt, w.CreatedBy)},
-	}), r.filters(field{Name: "state", Label: "State", Placeholder: "All states", Options: choicesOf(api.DeliveryStates...)}))
+	}), r.filters(field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.DeliveryStates...)}))
 	deliveries, err := r.api.WebhookDeliveries(r.ctx, api.WebhookDeliveryFilter{Paging: r.paging(), Webhook: w.Name, State: api.DeliveryState(r.query("state"))})
 	if err != nil {
 		return p, err
@@ -156,12 +156,12 @@ var webhookActions = []*action{{
 		return err
 	},
 }, {
-	ID: "webhook-rm", Label: "Delete webhook", Permission: api.ActWebhookManage, Destructive: true, DryRun: true,
+	ID: "webhook-rm", Label: "Remove webhook", Permission: api.ActWebhookManage, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		w, err := r.api.Webhook(r.ctx, r.query("name"))
 		d.Subject, d.Text = w.Name, "Its signing secret and its deliveries are deleted. "+api.Count(w.Pending, "pending event")+" will not be sent."
 		d.Details = []component{properties{{"Receiver", mono(w.Receiver)}, {"Events", webhookKinds(w)}}}
-		d.Command, d.Done, d.Location = command("webhook", "rm", w.Name), "Deleted webhook "+w.Name, "/webhooks"
+		d.Command, d.Done, d.Location = command("webhook", "rm", w.Name), "Removed webhook "+w.Name, "/webhooks"
 		d.Run = func(ctx context.Context) error { return r.api.RemoveWebhook(ctx, w.Name) }
 		return err
 	},
