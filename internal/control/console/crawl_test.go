@@ -287,6 +287,15 @@ func TestEveryPageAndDialog(t *testing.T) {
 	}
 	actions := slices.Sorted(maps.Keys(found.dialogs))
 
+	t.Run("a node links to its own claims", func(t *testing.T) {
+		node, err := f.admin.MachineView(t.Context(), "r1-n01")
+		check(t, err)
+		link := regexp.MustCompile(`/placements/claims\?[^"]+`).FindString(admin.get("/machines/" + node.ID).body)
+		if r := admin.get(link); r.form().Get("machine") != node.NodeID || !strings.Contains(r.body, "a batch job") {
+			t.Errorf("%q does not list the claims of node %s:\n%s", link, node.NodeID, textOf(r.root))
+		}
+	})
+
 	t.Run("commands are valid, and previews change nothing", func(t *testing.T) {
 		for _, id := range actions {
 			r := admin.get(found.dialogs[id])

@@ -89,7 +89,7 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 		for _, c := range node.Claims {
 			t.add(c.ID, text(c.Holder), text(c.Reason))
 		}
-		p.add(card{Title: "Workload claims", Note: "other schedulers' work, which a drain waits for", More: link("All claims", withQuery("/placements/claims", "node", m.NodeID)), Body: []component{t}})
+		p.add(card{Title: "Workload claims", Note: "other schedulers' work, which a drain waits for", More: link("All claims", withQuery("/placements/claims", machineFilter.Name, m.NodeID)), Body: []component{t}})
 	}
 	if len(node.Foreign) > 0 {
 		p.add(newCard("Workloads that muster does not manage", foreignTable(node)).withButtons(machineButton(r, "node-acknowledge-foreign", m.MachineView)))
