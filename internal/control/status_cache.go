@@ -20,8 +20,8 @@ const (
 	currentFor = time.Second
 
 	// A large fleet's snapshot is rebuilt in the background for statusKeepWarm after the last
-	// request, in about a tenth of the time. A request waits only if the snapshot is older than
-	// maxStatusAge.
+	// request, with pauses that keep this to about a tenth of the time. A request waits only if
+	// the snapshot is older than maxStatusAge.
 	statusKeepWarm = 5 * time.Minute
 	maxStatusAge   = time.Minute
 	minStatusPause = 2 * time.Second

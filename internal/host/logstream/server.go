@@ -45,8 +45,8 @@ const (
 	// answerDelay is the longest wait for a first line. The control plane repeats a
 	// request until it is answered.
 	answerDelay = 500 * time.Millisecond
-	// farewellTimeout limits how long a stopping agent tries to tell its readers.
-	farewellTimeout = time.Second
+	// stopReportTimeout limits how long a stopping agent tries to notify its readers.
+	stopReportTimeout = time.Second
 )
 
 // A Server runs a node's log streams in the background. It is safe for concurrent use.
@@ -237,7 +237,7 @@ func (t *stream) send(ctx context.Context, u api.LogUpload) (api.LogReceipt, err
 // reportStop tells the reader that the agent is stopping, so that it need not wait for a
 // timeout.
 func (t *stream) reportStop(ctx context.Context, seq int64) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), farewellTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopReportTimeout)
 	defer cancel()
 	t.deliver(ctx, api.LogUpload{ID: t.request.ID, Seq: seq, End: true, Error: "its agent is stopping; retry when it has reconnected"})
 }

@@ -136,7 +136,7 @@ func (s *Service) PutLogBatch(ctx context.Context, now time.Time, by api.Caller,
 	if err != nil {
 		return false, err
 	}
-	err = s.writeUnnoticed(ctx, "saving log lines", now, func(t *store.Tx) error {
+	err = s.writeWithoutPlanning(ctx, "saving log lines", now, func(t *store.Tx) error {
 		n, err := t.Exec(putLogBatchQuery, u.ID, u.Seq, sealed)
 		accepted = n > 0
 		return err
@@ -158,7 +158,7 @@ func (s *Service) TakeLogBatch(ctx context.Context, now time.Time, id string) (*
 	if err := s.openJSON(sealed, logBatchOwner(id), u); err != nil {
 		return nil, fmt.Errorf("log stream %s: %w (do all replicas have the same master key?)", id, err)
 	}
-	return u, s.writeUnnoticed(ctx, "taking log lines", now, func(t *store.Tx) error {
+	return u, s.writeWithoutPlanning(ctx, "taking log lines", now, func(t *store.Tx) error {
 		_, err := t.Exec(clearLogBatchQuery, id, db.Micros(t.Now.Add(LogStreamLease)))
 		return err
 	})
@@ -166,14 +166,14 @@ func (s *Service) TakeLogBatch(ctx context.Context, now time.Time, id string) (*
 
 // CloseLogStream deletes a stream. The agent stops at its next upload.
 func (s *Service) CloseLogStream(ctx context.Context, now time.Time, id string) error {
-	return s.writeUnnoticed(ctx, "closing a log stream", now, func(t *store.Tx) error {
+	return s.writeWithoutPlanning(ctx, "closing a log stream", now, func(t *store.Tx) error {
 		_, err := t.Exec(dropLogStreamQuery, id)
 		return err
 	})
 }
 
-// writeUnnoticed runs a transaction that does not wake the planner.
-func (s *Service) writeUnnoticed(ctx context.Context, name string, now time.Time, f func(*store.Tx) error) error {
+// writeWithoutPlanning runs a transaction that does not wake the planner.
+func (s *Service) writeWithoutPlanning(ctx context.Context, name string, now time.Time, f func(*store.Tx) error) error {
 	return s.Write(ctx, name, now, api.SystemCaller, func(t *store.Tx) error {
 		t.LastSeenOnly = true
 		return f(t)

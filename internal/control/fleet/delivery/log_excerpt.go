@@ -41,7 +41,7 @@ func (s *Service) SaveLogExcerpts(ctx context.Context, now time.Time, nodeID str
 	if err != nil {
 		return err
 	}
-	return s.writeUnnoticed(ctx, "saving log excerpts", now, func(t *store.Tx) error {
+	return s.writeWithoutPlanning(ctx, "saving log excerpts", now, func(t *store.Tx) error {
 		_, err := t.Exec(putLogExcerptsQuery, nodeID, string(kind), sealed)
 		return err
 	})
