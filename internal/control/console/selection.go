@@ -92,7 +92,7 @@ func (s selection[T]) setRun(done string, request func(context.Context, T) error
 		}
 		var failures []string
 		for i, item := range s.items {
-			if err := request(api.WithIdempotencyKey(ctx, fmt.Sprint(d.IdempotencyKey, "-", i)), item); err != nil {
+			if err := request(api.WithIdempotencyKey(ctx, fmt.Sprint(d.IdempotencyKey, "-", d.Revision, "-", i)), item); err != nil {
 				failures = append(failures, s.name(item)+": "+d.request.console.toProblem(err).Error())
 			}
 		}
