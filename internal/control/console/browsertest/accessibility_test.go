@@ -11,6 +11,7 @@ import (
 
 	"github.com/chromedp/chromedp/kb"
 
+	"muster.internal/api"
 	"muster.internal/internal/control/console"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
@@ -78,6 +79,10 @@ func TestAccessibility(t *testing.T) {
 	check(t, err)
 	a := auditor{f.openBrowser(t), string(axe)}
 	f.waitForDemo(t)
+	_, err = f.admin.AddWebhook(t.Context(), api.AddWebhookRequest{Name: "alerts", URL: "http://127.0.0.1:1/", Kinds: []string{"webhook"}})
+	check(t, err)
+	_, err = f.admin.TestWebhook(t.Context(), "alerts")
+	check(t, err)
 
 	a.subtest("faults are noticed", func(t *testing.T) {
 		a.open("/signin")
