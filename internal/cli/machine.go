@@ -63,7 +63,10 @@ func findMachine(ctx context.Context, f api.Fleet, ref string) (api.Machine, err
 	uuid, _ := api.ParseUUID(ref)
 	var found []api.Machine
 	for _, m := range ms {
-		if m.ID == low || len(low) >= api.MinIDPrefix && strings.HasPrefix(m.ID, low) || uuid != "" && api.SameUUID(m.UUID, uuid) || len(low) >= api.MinIDPrefix && strings.HasPrefix(m.UUID, low) ||
+		if m.ID == low { // another machine can report this ID as its serial number or UUID
+			return f.Machine(ctx, m.ID)
+		}
+		if len(low) >= api.MinIDPrefix && strings.HasPrefix(m.ID, low) || uuid != "" && api.SameUUID(m.UUID, uuid) || len(low) >= api.MinIDPrefix && strings.HasPrefix(m.UUID, low) ||
 			low != "" && strings.ToLower(m.Serial) == low || mac != "" && (m.BootMAC == mac || slices.Contains(m.MACs, mac)) {
 			found = append(found, m)
 		}

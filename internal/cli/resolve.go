@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/status"
 )
 
 // findRegistration resolves a full UUID, serial number, hostname, MAC address or UUID
@@ -211,12 +212,7 @@ func (a *app) appendNodeName(ctx context.Context, f api.Fleet, s, prefix string)
 
 // machineRef returns a shell-safe reference to a machine for use in suggested commands:
 // its serial number, which is printed on the chassis, or else its UUID.
-func machineRef(r api.Registration) string {
-	if r.Serial != "" && !strings.ContainsAny(r.Serial, " \t'\"\\$`;&|<>()*?#!") {
-		return sanitize(r.Serial)
-	}
-	return r.ServerUUID
-}
+func machineRef(r api.Registration) string { return status.CommandArgument(r.Serial, r.ServerUUID) }
 
 // findNode resolves a node ID or unique ID prefix. If ref identifies a machine instead,
 // it returns that machine's newest node.
@@ -237,6 +233,11 @@ func findNode(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
 	}
 	switch {
 	case len(prefixed) == 1:
+		for _, n := range ns { // a machine can name itself after another's ID
+			if n.ID != prefixed[0].ID && n.State != api.NodeDecommissioned && (strings.EqualFold(n.Hostname, ref) || strings.EqualFold(n.Serial, ref)) {
+				return api.Node{}, usagef("%q is both the name of node %s and the start of the ID of node %s: use a full ID", ref, n.ID, prefixed[0].ID)
+			}
+		}
 		return prefixed[0], nil
 	case len(prefixed) > 1:
 		return api.Node{}, &hintError{usagef("%d node IDs start with %s: use a longer prefix", len(prefixed), low), "muster node ls"}

@@ -35,7 +35,7 @@ func (s session) MachineView(ctx context.Context, ref string) (d api.MachineDeta
 	}
 	keys, err := snapshot.Find(ref)
 	if api.IsCode(err, api.CodeNotFound) { // the machine may be newer than the snapshot
-		if snapshot, err = s.status.getCurrent(ctx); err == nil {
+		if snapshot, err = s.status.getWithAudited(ctx); err == nil {
 			keys, err = snapshot.Find(ref)
 		}
 	}

@@ -126,6 +126,16 @@ func (s *statusCache) getCurrent(ctx context.Context) (*status.Snapshot, error) 
 	return cached.Snapshot, nil
 }
 
+// getWithAudited returns a snapshot that includes every audited change. Unlike getCurrent, it
+// does not rebuild for agents' reports, which never pause in a large fleet. Call get first.
+func (s *statusCache) getWithAudited(ctx context.Context) (*status.Snapshot, error) {
+	head, err := s.c.store.Head(ctx)
+	if cached := s.latest.Load(); err != nil || head <= cached.version.head {
+		return cached.Snapshot, err
+	}
+	return s.getCurrent(ctx)
+}
+
 // refresh rebuilds the snapshot unless it is current.
 func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
 	want, err := s.readVersion(ctx)

@@ -87,6 +87,11 @@ func TestStatusOfLargeFleet(t *testing.T) {
 	// No build can run, and yet operators see their changes to a machine.
 	cache.building <- struct{}{}
 	f.now = f.now.Add(10 * time.Second)
+	brief, stop := context.WithTimeout(ctx, 20*time.Second)
+	defer stop()
+	if _, err := admin.MachineView(brief, "DELETED"); !api.IsCode(err, api.CodeNotFound) {
+		t.Errorf("looking up a machine that does not exist waited for a build: %v", err)
+	}
 	f.importMachine("LATER")
 	_, err := admin.LabelNode(ctx, f.node.NodeID, api.LabelChange{Set: map[string]string{"rack": "r7"}})
 	f.ok(err)

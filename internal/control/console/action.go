@@ -166,10 +166,30 @@ func (d *dialog) submit() error {
 		return invalid
 	case d.Blocked != "" || d.Run == nil:
 		return errBlocked
-	case d.Revision != d.request.PostForm.Get(revisionField):
+	}
+	if err := d.checkInitialValues(); err != nil {
+		return err
+	}
+	if d.Revision != d.request.PostForm.Get(revisionField) {
 		return api.Problemf(api.CodeConflict, "nothing was changed, because the details are no longer those that you saw; review them and submit again")
 	}
 	return d.Run(api.WithIdempotencyKey(d.request.ctx, d.IdempotencyKey))
+}
+
+// checkInitialValues refuses, once, to overwrite a value that has changed since its field was
+// filled in. The revision cannot do this: each preview renews it, but keeps the fields.
+func (d *dialog) checkInitialValues() error {
+	stale := api.Problemf(api.CodeConflict, "a value has changed")
+	for _, f := range d.Fields {
+		if f.Initial != f.current {
+			f.Initial = f.current
+			stale.Errors = append(stale.Errors, api.FieldError{Field: f.Name, Message: "nothing was saved, because this was changed elsewhere after the dialog opened; reopen the dialog to see the new value, or submit again to overwrite it"})
+		}
+	}
+	if len(stale.Errors) == 0 {
+		return nil
+	}
+	return stale
 }
 
 // errBlocked needs no message, because the dialog shows the reason.

@@ -78,6 +78,33 @@ func TestDialogs(t *testing.T) {
 		t.Errorf("%d nodes were cordoned, want 2", len(changes))
 	}
 
+	// Commands use IDs, because a machine can report another's ID as its name.
+	for path, want := range map[string]string{
+		"/actions/node-resume?id=" + three.ID:          "muster node uncordon " + three.NodeID,
+		"/actions/registration-disable?id=" + three.ID: "muster registration disable " + three.ServerUUID,
+		"/actions/disk-explain?id=" + node.Disks[0].ID: "muster explain disk " + node.Disks[0].ID,
+	} {
+		if got := strings.TrimSpace(equivalentCommand(v.get(path))); got != want {
+			t.Errorf("%s shows %q, want %q", path, got, want)
+		}
+	}
+
+	// A preview renews the revision, but must not let old input undo a change made meanwhile.
+	const setBudget = "/actions/budget-set"
+	typed := v.get(setBudget).form("max_unavailable", "2", "preview", "true")
+	check(t, errorOf(f.admin.SetBudget(t.Context(), api.BudgetChange{MinHealthySeconds: new(77)})))
+	stale := v.post(setBudget, v.post(setBudget, typed).form())
+	wantRefusal(stale, "help-min_healthy_seconds", "changed elsewhere")
+	if r := v.post(setBudget, stale.form()); !r.succeeded() {
+		t.Errorf("overwriting after the warning: %s", textOf(r.root))
+	}
+	// Setting a password must not undo a demotion.
+	check(t, errorOf(f.admin.CreateOperator(t.Context(), api.CreateOperatorRequest{Name: "bob", Role: api.Admin, Password: testPassword})))
+	const setOperator = "/actions/operator-set?name=bob"
+	form = v.get(setOperator).form("password", testPassword)
+	check(t, errorOf(f.admin.ChangeOperator(t.Context(), "bob", api.OperatorChange{Role: api.Viewer})))
+	wantRefusal(v.post(setOperator, form), "help-role", "changed elsewhere")
+
 	// Submitting a dialog twice makes its change once.
 	const createKey = "/actions/key-create"
 	form = v.get(createKey).form("comment", "twice")

@@ -7,7 +7,8 @@ import (
 )
 
 // command returns a muster command line that is safe to paste into a shell. It omits empty
-// arguments, so that the results of option and toggle can be passed directly.
+// arguments, so that the results of option and toggle can be passed directly. Pass machines
+// and disks by ID: the names that they report can be those of others, or others' IDs.
 func command(args ...string) string {
 	words := []string{"muster"}
 	for _, arg := range args {

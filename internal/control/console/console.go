@@ -104,7 +104,18 @@ func (c *Console) hasRoute(r *http.Request) bool {
 	return pattern != ""
 }
 
+// transferTimeout limits the time to read a request's body, and to write a response.
+const transferTimeout = 30 * time.Second
+
+// limitWrite must precede a write, so that a client that does not read cannot hold its buffer.
+func limitWrite(w http.ResponseWriter) {
+	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(transferTimeout))
+}
+
 func (c *Console) serveConsole(w http.ResponseWriter, r *http.Request) {
+	if r.ContentLength != 0 { // net/http also waits for a body that the handler does not read
+		http.NewResponseController(w).SetReadDeadline(time.Now().Add(transferTimeout))
+	}
 	h := w.Header()
 	h.Set("Content-Security-Policy", contentSecurityPolicy)
 	h.Set("X-Content-Type-Options", "nosniff")

@@ -137,7 +137,7 @@ var declarationActions = []machineAction{{
 		was := orZero(current.Own)
 		d.Wide, d.Submit, d.Revision = true, "Save", d.Revision+strconv.FormatInt(was.Generation, 10)
 		d.Text = "Resources that the agent created are removed when they are no longer declared. A hash keeps its secret unchanged."
-		d.Command, d.Done = command("node", "declare", machineArgument(m.MachineView), "FILE"), "Declared "+m.Name
+		d.Command, d.Done = command("node", "declare", m.NodeID, "FILE"), "Declared "+m.Name
 		next, err := resource.Parse("the declaration", []byte(d.textarea(field{Name: "resources", Label: "Own declaration, in YAML or JSON", Value: formatDeclaration(was.Declaration), Required: true})))
 		if err == nil {
 			err = next.CheckRemote()
@@ -158,7 +158,7 @@ var declarationActions = []machineAction{{
 		c := api.ConflictResolution{Ref: resource.Ref(r.query("ref"))}
 		d.Text = string(c.Ref) + " existed before muster managed it, and differs from its declaration."
 		c.Resolve = resource.Resolution(d.choose(field{Name: "resolve", Label: "Resolution", Options: []choice{{"keep", "Keep the machine's version"}, {"take", "Overwrite it with the declared version"}}}))
-		d.Command, d.Done = command("node", "resolve", machineArgument(m.MachineView), orPlaceholder(string(c.Ref), "RESOURCE"), string(c.Resolve)), "Sent the decision to "+m.Name
+		d.Command, d.Done = command("node", "resolve", m.NodeID, orPlaceholder(string(c.Ref), "RESOURCE"), string(c.Resolve)), "Sent the decision to "+m.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.ResolveConflict(ctx, m.NodeID, c)) }
 		return nil
 	},

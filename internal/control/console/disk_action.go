@@ -20,7 +20,7 @@ var diskActions = []*action{
 			}
 			d.Text = "Modules select disks by label, so a change can move or end placements."
 			change, args := s.labelChange(s.items[0].Labels)
-			s.setCommand(func(k api.NodeDisk) []string { return append([]string{"disk", "label", diskArgument(k)}, args...) })
+			s.setCommand(func(k api.NodeDisk) []string { return append([]string{"disk", "label", k.ID}, args...) })
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
 				return errorOf(r.api.LabelDisks(ctx, api.BulkLabelChange{IDs: s.ids, LabelChange: change}))
@@ -35,7 +35,7 @@ var diskActions = []*action{
 				return err
 			}
 			d.Title, d.Submit, d.Text = "Keep", "Keep in service", "This cancels an unfinished removal or replacement."
-			s.setCommand(func(k api.NodeDisk) []string { return []string{"disk", "keep", diskArgument(k)} })
+			s.setCommand(func(k api.NodeDisk) []string { return []string{"disk", "keep", k.ID} })
 			s.setRun("Kept", func(ctx context.Context, k api.NodeDisk) error {
 				return errorOf(r.api.TransitionDisk(ctx, k.ID, lifecycle.KeepDisk))
 			})
@@ -49,7 +49,7 @@ var diskActions = []*action{
 				return err
 			}
 			e, err := r.api.Explain(r.ctx, api.SubjectDisk, k.ID)
-			d.Wide, d.Details, d.Command = true, []component{explanationItems(e)}, command("explain", "disk", diskArgument(k))
+			d.Wide, d.Details, d.Command = true, []component{explanationItems(e)}, command("explain", "disk", k.ID)
 			return err
 		},
 	}, {
@@ -60,7 +60,7 @@ var diskActions = []*action{
 				return err
 			}
 			d.Title, d.Text = "Remove", "Placements are moved off the disk, and then it is decommissioned. Until then, you can cancel. No data is erased."
-			d.Command, d.Done = command("disk", "graceful-remove", diskArgument(k)), "Started to remove "+d.Subject
+			d.Command, d.Done = command("disk", "graceful-remove", k.ID), "Started to remove "+d.Subject
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionDisk(ctx, k.ID, lifecycle.RemoveDisk)) }
 			affectsPool, err := showDiskLoss(d, k, lifecycle.GracefulRemove)
 			if affectsPool {
@@ -78,7 +78,7 @@ var diskActions = []*action{
 			d.Text = "For a failed or lost disk. All of its data is treated as lost, and workload claims on it are not waited for. This cannot be undone."
 			reason := d.auditReason(true)
 			confirmDisk(d, k)
-			d.Command, d.Done = command("disk", "expunge", diskArgument(k), reason.option()), "Expunged "+d.Subject
+			d.Command, d.Done = command("disk", "expunge", k.ID, reason.option()), "Expunged "+d.Subject
 			d.Run = func(ctx context.Context) error {
 				// The dialog checks the serial number, so a dry run can show a refusal before it is typed.
 				return errorOf(r.api.ExpungeDisk(ctx, k.ID, api.ExpungeRequest{Reason: reason.value(ctx), Confirm: k.ID}))
@@ -123,7 +123,7 @@ func buildDiskReplace(r *request, d *dialog) error {
 		return err
 	}
 	by := d.choose(field{Name: "by", Label: "New disk", Options: options, Help: "It must be blank, unused and at least as large."})
-	d.Command, d.Done = command("disk", "replace", diskArgument(k), option("by", by)), "Started to replace "+d.Subject
+	d.Command, d.Done = command("disk", "replace", k.ID, option("by", by)), "Started to replace "+d.Subject
 	d.Run = func(ctx context.Context) error {
 		return errorOf(r.api.ReplaceDisk(ctx, k.ID, api.ReplaceDiskRequest{By: by}))
 	}
@@ -153,14 +153,6 @@ func replacementChoices(r *request, old api.NodeDisk) (options []choice, err err
 		}
 	}
 	return options, nil
-}
-
-// diskArgument returns the name of k on a command line: its serial number if that is safe.
-func diskArgument(k api.NodeDisk) string {
-	if serial := k.Disk.Serial; api.ValidStamp(serial) && serial[0] != '-' {
-		return serial
-	}
-	return k.ID
 }
 
 // selectedDisks loads the disks that the parameter "id" names.

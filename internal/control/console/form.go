@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"slices"
@@ -27,6 +28,9 @@ type field struct {
 	Selected []string
 	Error    string
 	invalid  string // becomes Error on submission
+	// Initial is a digest of the initial value that the browser received, and current of the
+	// one that it would receive now.
+	Initial, current string
 }
 
 // A choice is one option of a field.
@@ -58,8 +62,13 @@ func (f *field) IsSelected(v string) bool { return slices.Contains(f.Selected, v
 // yields the zero value and prevents submission.
 
 func (d *dialog) addField(kind string, f field) *field {
-	if f.Kind = kind; d.request.Method == http.MethodPost {
-		f.Value, f.Selected = d.request.PostForm.Get(f.Name), d.request.PostForm[f.Name]
+	f.Kind, f.current = kind, shortDigest(f.Value)
+	f.Initial = f.current
+	if form := d.request.PostForm; d.request.Method == http.MethodPost {
+		if form.Get(f.Name) != f.Value { // otherwise there is nothing to overwrite
+			f.Initial = cmp.Or(form.Get("initial-"+f.Name), f.current)
+		}
+		f.Value, f.Selected = form.Get(f.Name), form[f.Name]
 	}
 	if f.Required && strings.TrimSpace(f.Value) == "" {
 		f.invalid = "this field is required"

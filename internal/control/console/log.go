@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"time"
 
 	"muster.internal/api"
 )
@@ -52,12 +51,11 @@ type logEvent struct {
 
 // serveLogStream follows the log of a node or a placement as server-sent events.
 func serveLogStream(r *request) {
-	const writeTimeout = 30 * time.Second
 	r.w.Header().Set("Content-Type", "text/event-stream")
 	r.w.Header().Set("X-Accel-Buffering", "no")
 	ctl := http.NewResponseController(r.w)
 	send := func(events ...logEvent) error {
-		ctl.SetWriteDeadline(time.Now().Add(writeTimeout))
+		limitWrite(r.w)
 		fmt.Fprint(r.w, ":\n\n") // keeps an idle connection open
 		for _, e := range events {
 			data, _ := json.Marshal(e) // plain data

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -67,15 +66,6 @@ func confirmMachine(d *dialog, m api.MachineView) string {
 		return d.confirmation("UUID", m.UUID)
 	}
 	return d.confirmation("serial number", m.Serial)
-}
-
-// machineArgument returns a name for m on a command line. A machine chooses its own name,
-// so one that could be mistaken for a flag is replaced by the UUID.
-func machineArgument(m api.MachineView) string {
-	if api.ValidStamp(m.Name) && m.Name[0] != '-' {
-		return m.Name
-	}
-	return cmp.Or(m.ServerUUID, m.ID)
 }
 
 // machineButton returns the button of a machineAction, disabled if m cannot take it.

@@ -58,7 +58,7 @@ var nodeActions = []machineAction{
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Submit = "The node reboots at once, regardless of the disruption budget. The override is recorded in the audit log.", "Reboot now"
 			reason := d.auditReason(false)
-			d.Command, d.Done = command("node", "reboot", machineArgument(m.MachineView), "--now", reason.option()), "Asked "+m.Name+" to reboot"
+			d.Command, d.Done = command("node", "reboot", m.NodeID, "--now", reason.option()), "Asked "+m.Name+" to reboot"
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{m.NodeID}, Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)}))
 			}
@@ -82,7 +82,7 @@ var nodeActions = []machineAction{
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Submit, d.Done = "The planner does not allocate reserved capacity. Existing placements stay.", "Save", "Changed the reserved capacity of "+m.Name
-			args := []string{"node", "reservoir", machineArgument(m.MachineView)}
+			args := []string{"node", "reservoir", m.NodeID}
 			amount := func(name, label string, current int64) int64 {
 				n := d.number(field{Name: name, Label: label, Value: strconv.FormatInt(current, 10)})
 				if n > 0 {
@@ -106,7 +106,7 @@ var nodeActions = []machineAction{
 			node, err := r.api.Node(r.ctx, m.NodeID)
 			d.Title, d.Text = "Acknowledge workloads on", "A factory reset is refused until you accept that these workloads may be lost. Nothing is stopped now."
 			d.Details, d.Submit, d.Done = append(d.Details, foreignTable(node)), "Acknowledge", "Acknowledged the workloads on "+m.Name
-			d.Command = command("node", "acknowledge-foreign", machineArgument(m.MachineView))
+			d.Command = command("node", "acknowledge-foreign", m.NodeID)
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.AcknowledgeForeign(ctx, m.NodeID)) }
 			return err
 		},
@@ -121,7 +121,7 @@ var nodeActions = []machineAction{
 			}
 			removal := api.RemoveNodeRequest{KeepBootRecords: d.checkbox(field{Name: "keep_boot_records", Label: "Let it keep booting its image", Advanced: true}, false), Override: overrideFields(d)}
 			confirmMachine(d, m.MachineView)
-			d.Command = command("node", "graceful-remove", machineArgument(m.MachineView), toggle("keep-boot-records", removal.KeepBootRecords), toggle("force", removal.Force), option("reason", removal.Reason))
+			d.Command = command("node", "graceful-remove", m.NodeID, toggle("keep-boot-records", removal.KeepBootRecords), toggle("force", removal.Force), option("reason", removal.Reason))
 			d.Done, d.Run = "Started to remove "+m.Name, func(ctx context.Context) error { return errorOf(r.api.RemoveNode(ctx, m.NodeID, removal)) }
 			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.GracefulRemove, Node: m.NodeID, Force: removal.Force})
 		},
@@ -132,7 +132,7 @@ var nodeActions = []machineAction{
 			d.Title, d.Submit = "Retire", "Retire"
 			d.Text = "Once the node has no placements, its agent removes what it created, restores what it adopted and deletes its identity. The node is then decommissioned."
 			confirmMachine(d, m.MachineView)
-			d.Command, d.Done = command("node", "retire", machineArgument(m.MachineView)), "Started to retire "+m.Name
+			d.Command, d.Done = command("node", "retire", m.NodeID), "Started to retire "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.SendCommand(ctx, m.NodeID, api.CommandRetire)) }
 			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.GracefulRemove, Node: m.NodeID})
 		},
@@ -146,7 +146,7 @@ var nodeActions = []machineAction{
 			}
 			reason := d.auditReason(true)
 			x := api.ExpungeRequest{Reason: reason.text, Confirm: confirmMachine(d, m.MachineView)}
-			d.Command, d.Done = command("node", "expunge", machineArgument(m.MachineView), reason.option()), "Expunged "+m.Name
+			d.Command, d.Done = command("node", "expunge", m.NodeID, reason.option()), "Expunged "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x)) }
 			return showWhatIf(d, m.NodeID, api.WhatIf{Event: lifecycle.Expunge, Node: m.NodeID})
 		},
@@ -157,7 +157,7 @@ var nodeActions = []machineAction{
 // machine, as selection.setCommand needs.
 func nodeCommand(verb string, args ...string) func(api.MachineDetail) []string {
 	return func(m api.MachineDetail) []string {
-		return append([]string{"node", verb, machineArgument(m.MachineView)}, args...)
+		return append([]string{"node", verb, m.NodeID}, args...)
 	}
 }
 
@@ -181,7 +181,7 @@ func agentCommand(id, label string, kind api.CommandKind, verb, effect string) m
 		action:  action{ID: id, Label: label, Permission: api.ActNodeChange, DryRun: true},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Text, d.Command, d.Done = effect, command(slices.Concat(strings.Fields(verb), []string{machineArgument(m.MachineView)})...), "Asked "+m.Name+" to "+kind.Describe()
+			d.Text, d.Command, d.Done = effect, command(slices.Concat(strings.Fields(verb), []string{m.NodeID})...), "Asked "+m.Name+" to "+kind.Describe()
 			if !m.Connected {
 				d.Details = append(d.Details, notice{Tone: warning, Text: "The agent is disconnected. It gets the request when it reconnects."})
 			}
@@ -208,7 +208,7 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 	}
 	var names []string
 	for _, m := range s.items {
-		names = append(names, machineArgument(m.MachineView))
+		names = append(names, m.NodeID)
 	}
 	d.Command = command(slices.Concat([]string{"node", "reboot"}, names, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
 	d.Run = func(ctx context.Context) error {

@@ -2,6 +2,7 @@ package console
 
 import (
 	"context"
+	"slices"
 
 	"muster.internal/api"
 )
@@ -19,7 +20,7 @@ func operatorsPage(r *request) (*page, error) {
 	t := newTable(empty{}, "Operator", "Role", "Created", "Last sign-in")
 	for _, o := range operators {
 		t.add(o.Name, text(o.Name), badge(o.Role), at(o.CreatedAt), at(orZero(o.LastLogin))).withMenu(
-			r.button("operator-set", "name", o.Name, "role", string(o.Role)).disabledIf(api.IsSSOOperator(o.Name), "The identity provider manages this operator's role and password."),
+			r.button("operator-set", "name", o.Name).disabledIf(api.IsSSOOperator(o.Name), "The identity provider manages this operator's role and password."),
 			r.button("operator-rm", "name", o.Name))
 	}
 	return p.add(newCard("", t)), nil
@@ -43,8 +44,16 @@ var operatorActions = []*action{{
 	ID: "operator-set", Label: "Change role or password", Permission: api.ActOperatorManage,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Submit = r.query("name"), "Save"
+		operators, err := r.api.Operators(r.ctx)
+		if err != nil {
+			return err
+		}
+		i := slices.IndexFunc(operators, func(o api.Operator) bool { return o.Name == d.Subject })
+		if i < 0 {
+			return api.Problemf(api.CodeNotFound, "no operator has the name %.64q", d.Subject)
+		}
 		c := api.OperatorChange{
-			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Value: r.query("role"), Options: choicesOf(api.Roles...)})),
+			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Value: string(operators[i].Role), Options: choicesOf(api.Roles...)})),
 			Password: d.password(field{Name: "password", Label: "New password", Help: "Leave it empty to keep the password. A new one ends the operator's sessions."}),
 		}
 		d.Command, d.Done = command("operator", "set", d.Subject, option("role", c.Role), toggle("password", c.Password != "")), "Changed operator "+d.Subject

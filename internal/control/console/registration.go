@@ -64,7 +64,7 @@ var registrationActions = []machineAction{
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Submit = "Only a hash is stored. The machine receives it at its next boot.", "Save"
 			remove := d.checkbox(field{Name: "clear", Label: "Delete the stored password instead"}, false)
-			d.Command = command("registration", "root-password", machineArgument(m.MachineView), toggle("clear", remove))
+			d.Command = command("registration", "root-password", m.ServerUUID, toggle("clear", remove))
 			if remove {
 				d.Done, d.Run = "Deleted the root password", func(ctx context.Context) error { return r.api.ClearRootPassword(ctx, m.ServerUUID) }
 				return nil
@@ -87,7 +87,7 @@ func registrationTransition(id, label, verb string, e api.Event, done, effect st
 			if e == lifecycle.CancelSetup {
 				d.Title = "Cancel the setup of"
 			}
-			d.Text, d.Command, d.Done = effect, command("registration", verb, machineArgument(m.MachineView)), done+" "+m.Name
+			d.Text, d.Command, d.Done = effect, command("registration", verb, m.ServerUUID), done+" "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionRegistration(ctx, m.ServerUUID, e)) }
 			return nil
 		},

@@ -60,6 +60,7 @@ func (c *Console) writeHTML(w http.ResponseWriter, status int, name string, data
 		return
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
+	limitWrite(w)
 	w.WriteHeader(status)
 	w.Write(b.Bytes())
 }
@@ -85,6 +86,7 @@ func serveAsset(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Query().Get("v") == assetVersion() {
 		w.Header().Set("Cache-Control", "max-age=31536000, immutable")
 	}
+	limitWrite(w)
 	http.ServeContent(w, r, name, time.Time{}, bytes.NewReader(b))
 }
 

@@ -20,7 +20,6 @@ import (
 const (
 	maxFormBytes   = 4 << 20
 	maxSignInBytes = 8 << 10
-	formTimeout    = 30 * time.Second // for reading a form
 	signInLinkTTL  = time.Hour
 )
 
@@ -84,14 +83,11 @@ func (c *Console) withSession(serve func(*request)) http.Handler {
 
 // readForm parses the form in r's body. If it cannot, it responds and returns false.
 func readForm(w http.ResponseWriter, r *http.Request, maxBytes int64) bool {
-	ctl := http.NewResponseController(w)
-	ctl.SetReadDeadline(time.Now().Add(formTimeout))
 	r.Body = http.MaxBytesReader(w, r.Body, maxBytes)
 	if err := r.ParseForm(); err != nil {
 		http.Error(w, "the form is malformed or too large; nothing was changed; reload the page and try again", http.StatusBadRequest)
 		return false
 	}
-	ctl.SetReadDeadline(time.Time{})
 	return true
 }
 

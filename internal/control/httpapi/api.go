@@ -230,6 +230,9 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		a.logRequest(r, q, out.status, time.Since(start))
 		a.observeRequest(pattern, out.status, time.Since(start))
 	}()
+	if r.ContentLength != 0 { // net/http also waits for a body that the handler does not read
+		_ = http.NewResponseController(w).SetReadDeadline(start.Add(bodyTimeout)) // unsupported for requests from this process
+	}
 	h := out.Header()
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'")

@@ -98,7 +98,11 @@ func (a *API) acquireSlot(ctx huma.Context, caller api.Caller) (release func(), 
 	case takesJSON(ctx.Operation()) && anonymous && limit > largeBody && (size < 0 || size > largeBody):
 		semaphore, reason = a.anonymousBodies, "too many concurrent large requests; retry shortly"
 	case takesJSON(ctx.Operation()) && limit > sysinfoLimit && (size < 0 || size > sysinfoLimit):
+		_ = ctx.SetReadDeadline(time.Time{}) // it is set again when the body is read
 		return a.waitForHugeSlot(ctx.Context())
+	case ctx.Operation().RequestBody != nil && !takesJSON(ctx.Operation()):
+		_ = ctx.SetReadDeadline(time.Time{}) // a blob may take any time
+		return func() {}, nil
 	case long && caller.NodeID != "":
 		semaphore = a.nodePolls
 	case !long || !requestsWait(ctx.Query("wait")):

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"muster.internal/internal/control/httpapi"
 )
@@ -99,5 +100,31 @@ func testOperatorHugeBodies(t *testing.T) {
 	second.Close()
 	if code := <-done[second]; code != 400 {
 		t.Errorf("the second truncated body: %d", code)
+	}
+}
+
+type readDeadlineRecorder struct {
+	*httptest.ResponseRecorder
+	deadline time.Time
+}
+
+func (d *readDeadlineRecorder) SetReadDeadline(t time.Time) error { d.deadline = t; return nil }
+
+// TestUnreadBodiesHaveADeadline checks that a client cannot hold a connection by withholding
+// a body that no handler reads, and that a blob may still take any time.
+func TestUnreadBodiesHaveADeadline(t *testing.T) {
+	a := httpapi.New(new(fake), httpapi.Options{})
+	blob := "/v1/blobs/" + strings.Repeat("a", 64)
+	for _, c := range []struct {
+		method, path, token string
+		limited             bool
+	}{{"POST", "/v1/keys", "", true}, {"POST", "/v1/nothing", "", true}, {"PUT", blob, "", true}, {"PUT", blob, "admin", false}} {
+		r, w := httptest.NewRequest(c.method, c.path, strings.NewReader("body")), &readDeadlineRecorder{ResponseRecorder: httptest.NewRecorder()}
+		if c.token != "" {
+			r.Header.Set("Authorization", "Bearer "+c.token)
+		}
+		if a.ServeHTTP(w, r); w.deadline.IsZero() == c.limited {
+			t.Errorf("%+v: status %d, deadline %v", c, w.Code, w.deadline)
+		}
 	}
 }

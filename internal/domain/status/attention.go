@@ -64,7 +64,7 @@ func (l *itemList) addBootLoop(mac string) {
 
 func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 	machine, m, r := newSubject("machine "+v.Name, api.RefMachine, v.ID), &s.identity, &s.registration
-	ref := commandArgument(r.Serial, r.ServerUUID)
+	ref := CommandArgument(r.Serial, r.ServerUUID)
 	switch {
 	case m.State == api.MachineConflict:
 		l.add(api.AttentionConflict, machine, "identity conflict: "+cmp.Or(m.Reason, m.Case), "machine show "+m.ID)
@@ -80,18 +80,18 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 	}
 }
 
-// commandArgument returns a name that a machine reported if it is safe to paste into a shell,
-// and otherwise id.
-func commandArgument(name, id string) string {
+// CommandArgument returns a name that a machine reported if it is safe to paste into a shell
+// and cannot be another's ID, and otherwise id.
+func CommandArgument(name, id string) string {
 	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._"
-	if name == "" || name[0] == '-' || strings.Trim(name, safe) != "" {
+	if _, err := api.ParseUUID(name); err == nil || name == "" || name[0] == '-' || strings.Trim(name, safe) != "" {
 		return id
 	}
 	return name
 }
 
 func (f *fleetFacts) checkNode(l *itemList, n *api.Node, connected bool) {
-	name := commandArgument(n.Hostname, n.ID)
+	name := CommandArgument(n.Hostname, n.ID)
 	node, explain := newSubject("node "+name, api.RefNode, n.ID), "explain node "+name
 	switch {
 	case connected:

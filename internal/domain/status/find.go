@@ -30,14 +30,17 @@ func (s *Snapshot) Find(ref string) (Keys, error) {
 	mac, _ := api.ParseMAC(ref)
 	uuid, _ := api.ParseUUID(ref)
 	is := func(name string) bool { return name != "" && strings.EqualFold(name, low) }
-	// A machine chooses its own serial number and may choose its hostname, so these cannot
-	// shadow an ID.
+	// A machine chooses what it reports, so that cannot shadow the key of another's record, and
+	// its serial number cannot shadow another's name.
 	for _, matches := range []func(e *entry) bool{
 		func(e *entry) bool { return e.ID == low || low != "" && e.NodeID == low },
 		func(e *entry) bool {
-			return is(e.Serial) || uuid != "" && e.UUID != "" && api.SameUUID(e.UUID, uuid) || slices.Contains(e.MACs, mac)
+			return is(e.ServerUUID) || is(e.ExpectedID) || slices.ContainsFunc(e.Boots, func(b api.BootSummary) bool { return b.MAC == mac })
 		},
-		func(e *entry) bool { return is(e.Name) || is(e.ExpectedID) || is(e.expectedHostname) || is(e.Address) },
+		func(e *entry) bool {
+			return uuid != "" && e.UUID != "" && api.SameUUID(e.UUID, uuid) || slices.Contains(e.MACs, mac)
+		},
+		func(e *entry) bool { return is(e.Serial) || is(e.Name) || is(e.expectedHostname) || is(e.Address) },
 		func(e *entry) bool {
 			return len(low) >= api.MinIDPrefix && (strings.HasPrefix(e.MachineID, low) || strings.HasPrefix(e.UUID, low))
 		},

@@ -283,7 +283,7 @@ func TestFind(t *testing.T) {
 	s := New(f, r)
 	for ref, want := range map[string]string{
 		"m001-id": "m001-id", "n1": "m001-id", "WEB01": "m001-id", "sn98": "m001-id", "52-54-0-0-0-1": "m001-id", "10.0.0.101": "m001-id", "m001": "m001-id",
-		uuidOf(1): "m001-id", api.SwapUUID(uuidOf(1)): "m001-id", uuidOf(4): "new", "m004-id": "m004-id", "x": "x-id", macOf(9): macOf(9),
+		uuidOf(1): "m001-id", api.SwapUUID(uuidOf(1)): "m001-id", uuidOf(4): "m004-id", "new": "new", "m004-id": "m004-id", "x": "x-id", macOf(9): macOf(9),
 	} {
 		if k, err := s.Find(ref); err != nil || k.ID != want {
 			t.Errorf("%s: got %q, %v; want %s", ref, k.ID, err, want)
@@ -296,6 +296,22 @@ func TestFind(t *testing.T) {
 	}
 	if _, err := New(mixedFleet()).Find("4c4c"); !api.IsCode(err, api.CodeInvalid) {
 		t.Errorf("an ambiguous prefix: got %v", err)
+	}
+}
+
+func TestReportedNamesDoNotShadowOtherMachines(t *testing.T) {
+	f, r := healthyFleet(2)
+	r.BootRecords = []api.BootRecord{{MAC: macOf(1), State: api.Enrolled, ServerUUID: uuidOf(1)}}
+	r.Registrations[1].Serial = "web01"
+	r.Machines = append(r.Machines, api.Machine{ID: "impostor", State: api.MachineConflict, UUID: uuidOf(1), Serial: uuidOf(2), MACs: []string{macOf(1)}})
+	s := New(f, r)
+	for ref, want := range map[string]string{uuidOf(1): "m001-id", macOf(1): "m001-id", uuidOf(2): "m002-id", "web01": ""} {
+		if k, err := s.Find(ref); k.ID != want {
+			t.Errorf("%s: got %q, %v; want %q", ref, k.ID, err, want)
+		}
+	}
+	if got := CommandArgument(uuidOf(1), uuidOf(2)); got != uuidOf(2) {
+		t.Errorf("a command names machine 2 as %s", got)
 	}
 }
 
