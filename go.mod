@@ -24,7 +24,6 @@ require (
 	golang.org/x/crypto v0.59.0 // bcrypt, XChaCha20-Poly1305
 	golang.org/x/net v0.62.0 // router advertisements and DNS in the lab
 	golang.org/x/oauth2 v0.37.0 // single sign-on: the code and device flows
-	golang.org/x/sync v0.25.0 // errgroup
 	golang.org/x/sys v0.50.0 // mounts, modules, segmented sends, capabilities
 	golang.org/x/term v0.48.0 // password prompts, terminal width
 	k8s.io/api v0.36.6 // Kubernetes nodes, pods and evictions
@@ -85,6 +84,7 @@ require (
 	go.yaml.in/yaml/v2 v2.4.4 // indirect
 	golang.org/x/exp/typeparams v0.0.0-20231108232855-2478ac86f678 // indirect
 	golang.org/x/mod v0.43.0 // indirect
+	golang.org/x/sync v0.25.0 // indirect
 	golang.org/x/text v0.44.0 // indirect
 	golang.org/x/time v0.14.0 // indirect
 	golang.org/x/tools v0.52.1-0.20261106145633-d407941a339a // indirect

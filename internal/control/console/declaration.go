@@ -34,7 +34,7 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	case last.Generation < declared.Generation:
 		p.add(notice{Tone: busy, Text: fmt.Sprintf("The agent has not applied generation %d yet.", declared.Generation)})
 	}
-	briefing := card{Title: "Briefing", Buttons: []button{machineButton(r, "node-apply", m.MachineView)}, Body: []component{briefingTable(r, m, owned.Owned, last)}}
+	briefing := card{Title: "Apply report", Buttons: []button{machineButton(r, "node-apply", m.MachineView)}, Body: []component{briefingTable(r, m, owned.Owned, last)}}
 	if !last.Finished.IsZero() {
 		briefing.Note = fmt.Sprintf("generation %d, applied %s", last.Generation, relativeTime(last.Finished, r.now))
 	}

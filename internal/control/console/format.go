@@ -20,8 +20,8 @@ func stateLabel[S ~string](state S) string {
 }
 
 func sentenceCase(s string) string {
-	if s == "" {
-		return ""
+	if first, _, _ := strings.Cut(s, " "); s == "" || strings.ContainsAny(first, "0123456789/") { // a name, such as web-1
+		return s
 	}
 	r, size := utf8.DecodeRuneInString(s)
 	return string(unicode.ToUpper(r)) + s[size:]

@@ -75,7 +75,11 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 	p.add(machineNotices(r, m, node)...)
 	identity := card{Title: "Identity", Body: []component{identityProperties(m)}, Buttons: []button{machineButton(r, "machine-note", m.MachineView)}}
 	if !isLiveNode(m.MachineView) {
-		p.add(columns{identity, newCard("Lifecycle", registrationDiagram(m.MachineView))})
+		stage := newCard("Registration", registrationDiagram(m.MachineView))
+		if m.Status == api.MachineStatus(api.NodeDecommissioned) {
+			stage = newCard("Node state", newStateDiagram("node state", m.NodeState))
+		}
+		p.add(columns{identity, stage})
 		return nil
 	}
 	identity.Buttons = append(identity.Buttons, machineButton(r, "node-label", m.MachineView))

@@ -140,6 +140,17 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 	if err := addPlanningNotice(r, p); err != nil {
 		return err
 	}
+	// After a rollback the module is healthy, which must not hide that its newest version failed.
+	latest, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Module: v.Name, Paging: api.Paging{Limit: 2}})
+	if err != nil {
+		return err
+	}
+	for i, o := range latest.Items {
+		if o.State == api.RolloutRolledBack && (i == 0 || latest.Items[0].RollbackOf == o.ID) {
+			p.add(notice{Tone: warning, Title: fmt.Sprintf("Version %d was rolled back %s", o.To.Version, relativeTime(o.ProgressAt, r.now)),
+				Text: sentence(withoutShortIDs(o.Reason)), Buttons: []button{linkButton("View rollout", rolloutLink(o).Href)}})
+		}
+	}
 	if s, ok := fleet.Modules[v.Name]; ok {
 		healthy := tile{Label: "Healthy", Figure: fmt.Sprint(s.Healthy), Detail: "All are available", Tone: moduleTone(s)}
 		switch {

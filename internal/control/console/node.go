@@ -44,7 +44,7 @@ var nodeActions = []machineAction{
 				return errorOf(r.api.DrainNode(ctx, m.NodeID, o))
 			})
 			if len(s.items) > 1 {
-				return nil
+				return showBulkDrain(d, s.items, o.Force)
 			}
 			return showWhatIf(d, s.items[0].NodeID, api.WhatIf{Event: lifecycle.Quiesce, Node: s.items[0].NodeID, Force: o.Force})
 		},
@@ -159,6 +159,30 @@ func nodeCommand(verb string, args ...string) func(api.MachineDetail) []string {
 	return func(m api.MachineDetail) []string {
 		return append([]string{"node", verb, m.NodeID}, args...)
 	}
+}
+
+// showBulkDrain adds what runs on each node, and how the budget limits the drain. The planner
+// can preview only one node at a time.
+func showBulkDrain(d *dialog, machines []api.MachineDetail, force bool) error {
+	r := d.request
+	var affected properties
+	for _, m := range machines {
+		names, err := placementNames(r, m.NodeID, "")
+		if err != nil {
+			return err
+		}
+		affected = append(affected, property{m.Name, chips(names...)})
+	}
+	d.Details = append(d.Details, affected)
+	budget, err := r.api.Budget(r.ctx)
+	switch {
+	case force:
+		d.Preview = []component{notice{Tone: danger, Title: "All of these placements are interrupted at once"}}
+	case budget.MaxUnavailable != "":
+		d.Preview = []component{notice{Tone: warning, Title: "The budget allows " + string(budget.MaxUnavailable) + " of the nodes to be unavailable",
+			Text: "A drained node counts until you return it to service, and further nodes wait for that. Open Drain on one machine to preview its moves."}}
+	}
+	return err
 }
 
 func nodeTransition(id, label, verb string, e api.Event, done, effect string) machineAction {

@@ -74,6 +74,8 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{r.button("approve-machine", "id", a.Machine)}
 	case a.Kind == api.AttentionSetupFailed:
 		i.Buttons = []button{linkButton("View log", href("/machines", a.Machine, "setup"))}
+	case a.Kind == api.AttentionDrainWaiting:
+		i.Buttons = []button{r.button("machine-explain", "id", a.Machine), linkButton("View budget", "/rollouts/budget")}
 	case a.Kind == api.AttentionApplyFailed:
 		i.Buttons = []button{linkButton("View report", href("/machines", a.Machine, "configuration"))}
 	case a.Machine == "" || a.Object.Kind == api.RefPlacement || a.Object.Kind == api.RefBootRecord:

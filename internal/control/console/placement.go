@@ -122,7 +122,7 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	status, target := orZero(d.Status), orZero(d.Target)
 	if status.Reason != "" {
 		p.add(notice{Tone: toneOf(status.Health), Title: "This placement is not available", Text: status.Reason,
-			Buttons: []button{linkButton("View logs", href("/placements", d.ID, "logs")), linkButton("Explain", href("/placements", d.ID, "explanation"))}})
+			Buttons: []button{linkButton("View logs", href("/placements", d.ID, "logs")), linkButton("Node configuration", href("/machines", d.NodeID, "configuration")), linkButton("Explain", href("/placements", d.ID, "explanation"))}})
 	}
 	if d.NodeHeld != "" {
 		p.add(notice{Tone: warning, Text: "The node is " + explain.Held(d.NodeHeld) + "."})

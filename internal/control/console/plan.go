@@ -52,25 +52,40 @@ func planSummary(p api.PlanPreview) []component {
 // follow the action. The plan is only a preview, because unrelated work also changes it.
 func showWhatIf(d *dialog, nodeID string, w api.WhatIf) error {
 	r := d.request
-	placements, err := api.All(r.ctx, r.api.Placements, api.PlacementFilter{Node: nodeID})
+	names, err := placementNames(r, nodeID, w.Disk)
 	if err != nil {
 		return err
 	}
-	var names []string
-	for _, p := range placements {
-		if w.Disk == "" || w.Disk == p.Disk || w.Disk == p.Transient {
-			names = append(names, cmp.Or(p.Name, p.Module))
-		}
-	}
-	if slices.Sort(names); len(names) > 0 {
+	if len(names) > 0 {
 		d.Details = append(d.Details, facts{{"Affected placements", chips(names...)}})
 	}
 	preview, err := r.api.Plan(r.ctx, w)
 	if api.IsCode(err, api.CodeConflict) {
 		return nil // the dry run or the request reports the reason
 	}
+	if preview.Last != nil && preview.Final != nil {
+		// Another node's refusal is not news, even if the action changes its wording.
+		preview.Final.Refused = slices.DeleteFunc(preview.Final.Refused, func(l api.PlanLine) bool {
+			return l.Node != "" && l.Node != nodeID && slices.ContainsFunc(preview.Last.Report.Refused, func(old api.PlanLine) bool {
+				return old.Node == l.Node && old.Placement == l.Placement
+			})
+		})
+	}
 	d.Preview = planSummary(preview)
 	return err
+}
+
+// placementNames returns the sorted names of the placements on a node or, if diskID is set,
+// on one of its disks.
+func placementNames(r *request, nodeID, diskID string) (names []string, err error) {
+	placements, err := api.All(r.ctx, r.api.Placements, api.PlacementFilter{Node: nodeID})
+	for _, p := range placements {
+		if diskID == "" || diskID == p.Disk || diskID == p.Transient {
+			names = append(names, cmp.Or(p.Name, p.Module))
+		}
+	}
+	slices.Sort(names)
+	return names, err
 }
 
 // planSentences returns the text of the first lines, and the number of the others.

@@ -70,7 +70,7 @@ func setupFields(d *dialog, m api.MachineDetail) (s api.SetupRequest, args []str
 
 func destructionNotice(plan api.SetupPlan) notice {
 	members := plan.Members()
-	n := notice{Tone: warning, Title: "Everything on " + api.Count(len(members), "disk") + " will be destroyed", Text: "The survey found no data on them."}
+	n := notice{Tone: warning, Title: "Everything on " + api.Count(len(members), "disk") + " will be destroyed", Text: "The survey found no data."}
 	for _, disk := range members {
 		if contents := explain.DiskContents(disk.Contents, plan.ServerUUID); contents != "" {
 			n.Tone, n.Text = danger, "This data will be lost:"

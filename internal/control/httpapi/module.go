@@ -17,9 +17,6 @@ type desiredVersionRequest struct {
 // registerModuleRoutes registers the routes of api.ModuleService.
 func (a *API) registerModuleRoutes() {
 	a.patchModuleSchema()
-	type named struct {
-		Name string `path:"name" maxLength:"64"`
-	}
 	type added struct {
 		StoreOnly bool     `query:"store_only" doc:"Store the version without making it the desired one"`
 		Confirm   []string `query:"confirm" doc:"Modules whose impact is accepted"`

@@ -54,6 +54,11 @@ func (d *Dev) WaitForDemo(ctx context.Context) error {
 func (m *demo) run(ctx context.Context) {
 	defer close(m.done)
 	text := "the demo fleet is ready; see what needs attention: muster status"
+	m.dev.emitMu.Lock()
+	if m.dev.signInURL != "" {
+		text += ", or open " + m.dev.signInURL
+	}
+	m.dev.emitMu.Unlock()
 	if m.err = m.buildOnce(ctx); m.err != nil {
 		text = fmt.Sprintf("cannot build the demo fleet: %v; to start over, delete %s", m.err, m.dev.cfg.Dir)
 	}

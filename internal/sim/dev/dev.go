@@ -75,7 +75,8 @@ type Dev struct {
 	env      string
 	password string // password of the first operator
 
-	emitMu sync.Mutex
+	emitMu    sync.Mutex
+	signInURL string // empty until OpenConsole; guarded by emitMu
 }
 
 // Open opens the installation in cfg.Dir, or creates one if the directory is empty.
