@@ -166,7 +166,7 @@ func (s scriptTest) testSelection(t *testing.T) {
 	b.waitForText("#bulk", "2 selected")
 
 	b.click(css("#bulk").control("Cordon"))
-	b.submit("cordon m03")
+	b.submit("cordon " + s.machine(t, "m03").NodeID)
 	b.waitForToast("Cordoned 2 machines")
 	for node, want := range map[string]api.NodePolicy{"m01": api.PolicyNoProvision, "m02": api.PolicyInService, "m03": api.PolicyNoProvision, "m04": api.PolicyInService} {
 		if got := s.machine(t, node).NodePolicy; got != want {
