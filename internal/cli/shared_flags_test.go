@@ -118,7 +118,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"rollout undo":               "motd",
 		"secret rm":                  "smtp",
 		"token revoke":               idOf("token issue", "id"),
-		"webhook rm":                 idOf("webhook add alerts http://127.0.0.1:1 --kind none", "name"),
+		"webhook rm":                 idOf("webhook add alerts http://127.0.0.1:1 --kind firmware", "name"),
 	}
 	// "node add" shares approveSetup with approve-setup. A provider needs a database
 	// server, so "provider rm" is run on one that does not exist.

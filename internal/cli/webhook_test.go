@@ -62,7 +62,10 @@ func TestWebhookCommandsReportFailures(t *testing.T) {
 	f := newTestFleet(t, 0)
 	f.expect(exitUsage, "", "webhook add meta http://169.254.169.254/", "link-local", "--webhook-allow 169.254.169.254/32")
 	f.expect(exitUsage, "", "webhook add all http://127.0.0.1:1 --kind node.*", "without wildcards")
-	f.expect(exitOK, "http://127.0.0.1:1/token\n", "webhook add dead - --kind none", `added for http://127.0.0.1:1;`)
+	for _, kind := range []string{"nodes", "nodes.disconnected"} {
+		f.expect(exitUsage, "", "webhook add typo http://127.0.0.1:1 --kind key --kind "+kind, `"nodes" is not a subject type`, "module, node, operator")
+	}
+	f.expect(exitOK, "http://127.0.0.1:1/token\n", "webhook add dead - --kind firmware", `added for http://127.0.0.1:1;`)
 	for range 2 {
 		f.expect(exitFailed, "", "webhook test dead", "connection refused", "muster webhook show dead")
 	}

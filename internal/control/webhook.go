@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/egress"
+	"muster.internal/internal/control/fleet/webhook"
 )
 
 func (s session) Webhooks(ctx context.Context) ([]api.Webhook, error) { return s.store.Webhooks(ctx) }
@@ -17,6 +18,9 @@ func (s session) Webhook(ctx context.Context, name string) (api.Webhook, error) 
 // again for every connection.
 func (s session) AddWebhook(ctx context.Context, r api.AddWebhookRequest) (api.CreatedWebhook, error) {
 	if err := r.Validate(); err != nil {
+		return api.CreatedWebhook{}, err
+	}
+	if err := webhook.CheckKinds(r.Kinds); err != nil {
 		return api.CreatedWebhook{}, err
 	}
 	u, err := egress.ParseURL(r.URL)

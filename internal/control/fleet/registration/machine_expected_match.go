@@ -1,11 +1,9 @@
 package registration
 
 import (
-	"context"
 	"slices"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 )
@@ -87,29 +85,6 @@ func resolveImportMismatch(t *store.Tx, n *api.Machine, same bool) error {
 		}
 		if _, err := t.Exec(markSeparatedQuery, x.ID, inventory.UUIDKey(r.ServerUUID)); err != nil {
 			return err
-		}
-	}
-	return nil
-}
-
-// CheckHostnameAvailable returns a conflict if the hostname was imported for another machine.
-func (s *Service) CheckHostnameAvailable(ctx context.Context, hostname, uuid string) error {
-	if hostname == "" {
-		return nil
-	}
-	return s.Read(ctx, "checking a hostname reservation", func(r *db.ReadTx) error { return checkHostnameNotReserved(r, hostname, uuid) })
-}
-
-// checkHostnameNotReserved returns a conflict if the hostname was imported for another machine.
-func checkHostnameNotReserved(from db.Querier, hostname, uuid string) error {
-	xs, err := store.FindExpected(from, expectedByHostnameQuery, inventory.Hostname(hostname))
-	if err != nil {
-		return err
-	}
-	for _, x := range xs {
-		if x.ServerUUID != uuid {
-			return api.Problemf(api.CodeConflict, "hostname %s is reserved: it was imported for the machine with %s; choose another (--hostname), or remove that row (muster machine rm-expected %s)",
-				x.Hostname, inventory.ExpectedEvidence(x.ExpectedRow), x.Hostname)
 		}
 	}
 	return nil

@@ -120,9 +120,6 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	if err != nil {
 		return grant, err
 	}
-	if err := checkHostnameNotReserved(t, a.Plan.Hostname, m.UUID); err != nil {
-		return grant, err
-	}
 	r := m.Registration
 	next, _, err := m.Transition(lifecycle.ApproveSetup, lifecycle.Facts{
 		SessionAlive:    r.SessionID != "" && r.SessionID == a.Session.ID && r.AnnouncedKey == a.Session.PublicKey,
@@ -135,6 +132,9 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	if err != nil {
 		return grant, m.ExplainUnreachable(err)
 	}
+	if err := assignHostname(t, r, a.Plan.Hostname); err != nil {
+		return grant, err
+	}
 	if r.BoundKeyID, err = t.Store.NewID(); err != nil {
 		return grant, err
 	}
@@ -144,9 +144,6 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	r.SetupEpoch++
 	r.SetupDeadline, r.SetupSession, r.SetupKey = &a.Deadline, r.SessionID, r.AnnouncedKey
 	r.AssignedImage, r.DiskLayout, r.LastSetupError = policy.EnrollmentImage, &a.Plan, ""
-	if a.Plan.Hostname != "" {
-		r.Hostname = a.Plan.Hostname
-	}
 	if m.Disks, err = store.FindDisks(t, m.Node.ID, r.DiskLayout); err != nil {
 		return grant, err
 	}
