@@ -10,7 +10,7 @@ import (
 
 // RestartInputs returns the template variables and the secrets whose change restarts a
 // placement of m: those used by a service, a container, a disk or a resource named in
-// restart_on. Variables that are fixed for a placement, such as placement.name, are
+// restart_on or reload_on. Variables that are fixed for a placement, such as placement.name, are
 // omitted. Both lists are sorted.
 func (m *Module) RestartInputs() (variables, secrets []string) {
 	sample := m.sampleValues("sample-1", "1")
@@ -19,7 +19,7 @@ func (m *Module) RestartInputs() (variables, secrets []string) {
 		filled, _ := Fill(list, sample) // checked by Validate
 		var triggers []resource.Ref
 		for i := range filled {
-			triggers = append(triggers, filled[i].RestartOn()...)
+			triggers = append(triggers, filled[i].Triggers()...)
 		}
 		for i := range filled {
 			if r := &filled[i]; r.Service != nil || r.Container != nil || r.Disk != nil || slices.Contains(triggers, r.Ref()) {

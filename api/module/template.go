@@ -77,7 +77,7 @@ func Fill(all []resource.Resource, value Value) ([]resource.Resource, error) {
 		if s := out[i].Service; s != nil {
 			s.Name = resource.UnitName(s.Name)
 		}
-		for _, refs := range [][]resource.Ref{out[i].After, out[i].RestartOn()} {
+		for _, refs := range [][]resource.Ref{out[i].After, out[i].RestartOn(), out[i].ReloadOn()} {
 			for k := range refs {
 				refs[k] = expandRef(refs[k])
 			}
@@ -168,6 +168,7 @@ func eachText(r *resource.Resource, do func(field string, text *string, template
 	case r.Service != nil:
 		visit("name", &r.Service.Name)
 		eachRef(r.Service.RestartOn, visit)
+		eachRef(r.Service.ReloadOn, visit)
 	case r.Container != nil:
 		eachContainerText(r.Container, visit)
 	case r.Disk != nil:
@@ -216,7 +217,7 @@ func cloneResource(r resource.Resource) resource.Resource {
 		r.Directory = &c
 	case r.Service != nil:
 		c := *r.Service
-		c.RestartOn = slices.Clone(c.RestartOn)
+		c.RestartOn, c.ReloadOn = slices.Clone(c.RestartOn), slices.Clone(c.ReloadOn)
 		r.Service = &c
 	case r.Container != nil:
 		c := *r.Container

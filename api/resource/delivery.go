@@ -34,7 +34,7 @@ func (d *Declaration) checkSize(limit int) error {
 		check   = 16 << 10
 		escaped = 6 // worst-case JSON bytes per input byte
 	)
-	most := check * len(d.Checks)
+	most := check*len(d.Checks) + around*len(d.ConfirmScope)
 	for _, w := range d.Workloads {
 		most += around * (1 + len(w.Resources))
 	}
@@ -59,7 +59,7 @@ func (r *Resource) variableLength() (n int) {
 		}
 	}
 	add(r.key())
-	for _, refs := range [][]Ref{r.After, r.RestartOn()} {
+	for _, refs := range [][]Ref{r.After, r.RestartOn(), r.ReloadOn()} {
 		for _, ref := range refs {
 			add(string(ref))
 		}

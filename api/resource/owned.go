@@ -57,9 +57,19 @@ type Owned struct {
 	// Root identifies the root file system in which the resource was last applied. It is
 	// empty on a machine that does not boot from an image.
 	Root string `json:"root,omitempty"`
-	// Triggers is a digest of the restart_on resources when the service or container
-	// last started. Empty means that a restart is pending.
-	Triggers string `json:"triggers,omitempty"`
+	// RestartOn, ReloadOn and Position are copied from the declaration of a service or
+	// container, for use once it is no longer declared. Position is its place among the
+	// declaration's services and containers.
+	RestartOn []Ref `json:"restart_on,omitempty"`
+	ReloadOn  []Ref `json:"reload_on,omitempty"`
+	Position  int   `json:"position,omitempty"`
+	// RestartDigest and ReloadDigest identify the state of those resources when the
+	// service or container last loaded them.
+	RestartDigest string `json:"triggers,omitempty"`
+	ReloadDigest  string `json:"reload_digest,omitempty"`
+	// OutdatedInstance identifies the run of an unmanaged service or container that has not
+	// loaded its changed configuration.
+	OutdatedInstance string `json:"outdated_instance,omitempty"`
 }
 
 // A Removal is the action taken on a resource that is no longer declared.

@@ -109,6 +109,8 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 			err = in.Decode(&d.Generation)
 		case "confirm":
 			err = in.Decode(&d.Confirm)
+		case "confirm_scope":
+			err = in.Decode(&d.ConfirmScope)
 		case "values":
 			err = in.Decode(&d.Values)
 		case "resources":

@@ -37,8 +37,8 @@ func Worst(all ...Outcome) Outcome {
 type Line struct {
 	Ref     Ref     `json:"ref"`
 	Outcome Outcome `json:"outcome"`
-	// Action is the action taken: created, updated, adopted, removed, restored, stopped,
-	// unmounted, forgotten, restarted, mounted, started or ran.
+	// Action is the action taken: created, updated, deleted, adopted, removed, restored,
+	// stopped, unmounted, forgotten, restarted, reloaded, mounted, started or ran.
 	Action string `json:"did,omitempty"`
 	Reason string `json:"reason,omitempty"`
 	// Differences lists the fields that were changed, or would be in a dry run.
@@ -56,7 +56,7 @@ type Line struct {
 
 // Released reports whether the line records that the agent no longer owns the resource.
 func (l Line) Released() bool {
-	return slices.Contains([]string{"removed", "stopped", "restored", "unmounted", "forgotten"}, l.Action)
+	return l.Outcome != OutcomeUnknown && slices.Contains([]string{"removed", "stopped", "restored", "unmounted", "forgotten"}, l.Action)
 }
 
 // DeclarationRef is the Ref of the report line that explains why a declaration was not
@@ -64,7 +64,7 @@ func (l Line) Released() bool {
 const DeclarationRef Ref = "declaration"
 
 // TriggerRevert is the trigger of the report for a declaration that was reverted
-// because it cut the machine off from the control plane.
+// because it failed or cut the machine off from the control plane.
 const TriggerRevert = "revert"
 
 // Values of Report.Trigger for the reports that answer a command from the control
@@ -83,10 +83,10 @@ type Report struct {
 	Version    string    `json:"version"` // version of the running agent, which may differ from the installed one
 	Outcome    Outcome   `json:"outcome"`
 	Lines      []Line    `json:"lines,omitempty"`
-	// Reverted is the generation of a declaration that the agent reverted because it
-	// could not reach the control plane afterwards. It stays set while the agent uses
-	// the previous declaration.
-	Reverted int64 `json:"taken_back,omitempty"`
+	// Reverted is the generation of a declaration that the agent reverted, and
+	// RevertReason says why. They stay set while the agent uses the previous declaration.
+	Reverted     int64  `json:"taken_back,omitempty"`
+	RevertReason string `json:"revert_reason,omitempty"`
 }
 
 // CountOutcomes counts the lines by outcome.

@@ -39,6 +39,9 @@ var Kinds = []Kind{KindFile, KindDirectory, KindPackage, KindService, KindContai
 // new kind needs a new capability.
 var kindCapability = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5}
 
+// IsWorkload reports whether k is a service or a container.
+func (k Kind) IsWorkload() bool { return k == KindService || k == KindContainer }
+
 // A Ref identifies a resource on a machine, such as "file:/etc/motd" or
 // "package:chrony".
 type Ref string
@@ -73,6 +76,9 @@ type Declaration struct {
 	// Confirm is a duration such as "2m". If the agent cannot reach the control plane
 	// within it after the apply, the agent reverts the declaration.
 	Confirm string `json:"confirm,omitempty"`
+	// ConfirmScope lists the resources that Confirm protects: the agent also reverts the
+	// declaration if one of them fails. The default is every resource.
+	ConfirmScope []Ref `json:"confirm_scope,omitempty"`
 	// Values are template variables, in addition to the node's facts.
 	Values    map[string]string `json:"values,omitempty"`
 	Resources []Resource        `json:"resources"`
@@ -100,6 +106,9 @@ type Resource struct {
 	PoolMember   *PoolMember   `json:"pool_member,omitempty"`
 	FormerMember *FormerMember `json:"former_member,omitempty"`
 
+	// Absent declares that the resource must not exist. Deleting one that the agent did
+	// not create is a conflict like any other change, and needs Adopt and Resolve.
+	Absent bool `json:"absent,omitempty"`
 	// Adopt takes ownership of an existing resource. Without it, an existing file,
 	// directory, running service or container is left unchanged.
 	Adopt bool `json:"adopt,omitempty"`
@@ -192,6 +201,20 @@ func (r *Resource) RestartOn() []Ref {
 	return nil
 }
 
+// ReloadOn returns the resources whose change reloads r.
+func (r *Resource) ReloadOn() []Ref {
+	if r.Service == nil {
+		return nil
+	}
+	return r.Service.ReloadOn
+}
+
+// Triggers returns the resources whose change restarts or reloads r.
+func (r *Resource) Triggers() []Ref { return slices.Concat(r.RestartOn(), r.ReloadOn()) }
+
+// IsWorkload reports whether r is a service or a container.
+func (r *Resource) IsWorkload() bool { return r.Kind().IsWorkload() }
+
 // IsStorage reports whether r describes a data disk or pool membership. The agent owns
 // such a resource even if it already matches, and a disk that comes and goes is not
 // drift.
@@ -228,6 +251,9 @@ func (d *Declaration) LocalOnly() []Ref {
 
 // requiredCapability returns the lowest agent capability that supports every field that r uses.
 func (r *Resource) requiredCapability() int {
+	if r.Absent || len(r.ReloadOn()) > 0 {
+		return 10
+	}
 	if r.Package != nil && len(r.Package.Replaces) > 0 {
 		return 7
 	}

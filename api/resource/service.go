@@ -1,6 +1,10 @@
 package resource
 
-import "strings"
+import (
+	"path"
+	"slices"
+	"strings"
+)
 
 // A Service is a systemd unit.
 type Service struct {
@@ -10,11 +14,18 @@ type Service struct {
 	// RestartOn lists earlier resources. If any of them changed, a running service is
 	// restarted once.
 	RestartOn []Ref `json:"restart_on,omitempty"`
+	// ReloadOn is like RestartOn, but reloads the service. A restart makes it unnecessary.
+	ReloadOn []Ref `json:"reload_on,omitempty"`
 }
 
-// UnitName returns a systemd unit name with ".service" appended if it has no suffix.
+// unitSuffixes lists the types of systemd unit (systemd.unit(5)).
+var unitSuffixes = []string{".service", ".socket", ".timer", ".target", ".mount", ".automount", ".path", ".swap", ".slice", ".scope", ".device"}
+
+// UnitName returns a systemd unit name with ".service" appended unless it ends in a unit
+// type. As in systemctl, "php8.2-fpm" is a service. A name with a module variable gets
+// its suffix after substitution.
 func UnitName(name string) string {
-	if name == "" || strings.Contains(name, ".") {
+	if name == "" || slices.Contains(unitSuffixes, path.Ext(name)) || strings.Contains(name, "{{") {
 		return name
 	}
 	return name + ".service"

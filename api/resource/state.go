@@ -23,6 +23,8 @@ const (
 	FieldVersion     = "version"
 	FieldEnabled     = "enabled"
 	FieldRunning     = "running"
+	FieldInstance    = "instance" // identifies one run of a service or container
+	FieldFailure     = "failure"  // why a service or container stopped, if it failed by itself
 	FieldImage       = "image"
 	FieldCommand     = "command"
 	FieldEnvironment = "environment"
@@ -41,6 +43,8 @@ const (
 	Yes  = "yes"
 	No   = "no"
 	Gone = "gone"
+	// TypeAbsent is the FieldType of a resource that must not exist.
+	TypeAbsent = "absent"
 )
 
 // YesNo returns Yes or No.
@@ -94,7 +98,7 @@ func Differences(is, want State) []Difference {
 // Satisfies reports whether the state matches every field of want.
 func (is State) Satisfies(want State) bool {
 	if is == nil {
-		return len(want) == 0
+		return len(want) == 0 || want[FieldType] == TypeAbsent
 	}
 	for f, v := range want {
 		if is[f] != v {
@@ -108,6 +112,8 @@ func (is State) Satisfies(want State) bool {
 // template.
 func (r *Resource) DesiredState(names map[string]string) (State, error) {
 	switch {
+	case r.Absent:
+		return State{FieldType: TypeAbsent}, nil
 	case r.File != nil:
 		text, err := r.File.Text(names)
 		if err != nil {

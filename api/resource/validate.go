@@ -1,8 +1,10 @@
 package resource
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"path"
 	"slices"
 	"time"
@@ -68,6 +70,7 @@ func (d *Declaration) validate() (errs []error) {
 		}
 		d.checkRefs("after", r.After, i, earlier, report)
 		d.checkRefs(string(r.Kind())+".restart_on", r.RestartOn(), i, earlier, report)
+		d.checkRefs(string(r.Kind())+".reload_on", r.ReloadOn(), i, earlier, report)
 		d.checkParents(i, paths, report)
 		earlier[ref] = i
 	}
@@ -147,6 +150,10 @@ func (d *Declaration) checkParents(i int, paths map[string]int, report reportFun
 		k, declared := paths[dir]
 		switch {
 		case !declared:
+		case d.Resources[k].Absent:
+			if !d.Resources[i].Absent || k < i {
+				report(keyField(d.Resources[i].Kind()), "is below %s, which resource %d declares absent; it must be absent too, and come first", dir, k+1)
+			}
 		case d.Resources[k].Kind() == KindFile:
 			report(keyField(d.Resources[i].Kind()), "is below %s, which resource %d declares as a file", dir, k+1)
 		case k > i:
@@ -204,12 +211,37 @@ func (r *Resource) validateFields(values map[string]string, report reportFunc) {
 			report("adopt", "pool members cannot be adopted; the agent already manages them")
 		}
 	}
+	if r.Absent {
+		r.checkAbsent(report)
+	}
 	switch {
 	case r.Resolve == "":
 	case r.Resolve != ResolveTake && r.Resolve != ResolveKeep:
 		report("resolve", "must be take or keep, not %q", r.Resolve)
 	case !r.Adopt:
 		report("resolve", "requires \"adopt\": true, because only adopted resources can conflict")
+	}
+}
+
+// absentKinds lists the kinds that can be declared absent.
+var absentKinds = []Kind{KindFile, KindDirectory, "symlink", KindPackage, "user", "group"}
+
+// checkAbsent verifies that an absent resource has nothing but its path or name, since
+// other fields would be ignored.
+func (r *Resource) checkAbsent(report reportFunc) {
+	kind := string(r.Kind())
+	if !slices.Contains(absentKinds, r.Kind()) {
+		report("absent", "a %s cannot be declared absent", kind)
+		return
+	}
+	var all map[string]any
+	text, _ := json.Marshal(r) // cannot fail, and neither can decoding it
+	_ = json.Unmarshal(text, &all)
+	fields, _ := all[kind].(map[string]any)
+	for _, name := range slices.Sorted(maps.Keys(fields)) {
+		if field := kind + "." + name; field != keyField(r.Kind()) && fields[name] != "" {
+			report(field, "cannot be set on an absent %s", kind)
+		}
 	}
 }
 

@@ -39,7 +39,7 @@ Resources that already existed are not changed unless they are marked "adopt":
 
 The command prints the difference from the current declaration; --dry-run stops
 there. Secrets are compared and shown as hashes. An identical declaration changes
-nothing, unless the agent reverted it because it was not confirmed, in which case it
+nothing, unless the agent reverted it because it failed or was not confirmed, in which case it
 is retried.
 
 A resource that conflicts with a module on the node is rejected. So are actions and
@@ -70,7 +70,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			was := valueOrZero(current.Own)
 			changes := explain.DeclarationChanges(was.Declaration.Redacted(), d.Redacted())
 			if was.Reverted {
-				a.warn(a.stderr, "comparing with generation %d, which the agent reverted because it was not confirmed; its remaining changes will be retried", was.Generation)
+				a.warn(a.stderr, "comparing with generation %d, which the agent reverted because it failed or was not confirmed; its remaining changes will be retried", was.Generation)
 			}
 			if a.shared.dryRun {
 				if err := validateRequest(c.Context(), func(ctx context.Context) error { return errorOf(f.Declare(ctx, n.ID, d)) }); err != nil {
@@ -158,7 +158,7 @@ func ownDeclarationIsApplied(f api.Fleet, n api.Node, generation int64) waitCond
 		}
 		d, err := f.Declaration(ctx, n.ID)
 		if err == nil && d.Own != nil && d.Own.Reverted {
-			err = fmt.Errorf("node %s reverted generation %d because it was not confirmed", n.Title(), d.Own.Generation)
+			err = fmt.Errorf("node %s reverted generation %d because it failed or was not confirmed", n.Title(), d.Own.Generation)
 		}
 		return "", err
 	}
@@ -245,7 +245,7 @@ func (a *app) printOwnDeclaration(n api.Node, d api.NodeDeclaration) error {
 		own = d.Own.Declaration
 		fmt.Fprintf(a.stdout, "# node %s, generation %d, declared %s by %s\n", sanitize(n.Title()), d.Own.Generation, a.relativeTime(&d.Own.DeclaredAt), sanitize(d.Own.DeclaredBy))
 		if d.Own.Reverted {
-			fmt.Fprintf(a.stdout, "# %s\n", explain.Reverted(d.Own.Generation))
+			fmt.Fprintf(a.stdout, "# %s\n", explain.Reverted(d.Own.Generation, ""))
 		}
 	}
 	if slices.ContainsFunc(d.Declaration.Resources, func(r resource.Resource) bool { return own.Find(r.Ref()) == nil }) {

@@ -294,23 +294,18 @@ func (a *app) warnStale(ctx context.Context, f api.Fleet, n api.Node, generation
 		a.warn(a.stderr, "the node is decommissioned: this is its agent's last report")
 		return
 	}
+	reported, _ := f.NodeReport(ctx, n.ID) // Only used for a warning, and most new nodes have no report.
+	last := reported.Report
 	switch d, err := f.Declaration(ctx, n.ID); {
 	case api.IsCode(err, api.CodeNotFound):
 	case err != nil:
 		a.warn(a.stderr, "cannot check whether this is the newest generation: %s", sanitize(err.Error()))
 	case d.Own != nil && d.Own.Reverted:
-		a.warn(a.stderr, "%s", explain.Reverted(d.Own.Generation))
-	case d.Generation == revertedGeneration(ctx, f, n):
-		a.warn(a.stderr, "%s", explain.Reverted(d.Generation))
+		a.warn(a.stderr, "%s", explain.Reverted(d.Own.Generation, sanitize(last.RevertReason)))
+	case d.Generation == last.Reverted:
+		a.warn(a.stderr, "%s", explain.Reverted(d.Generation, sanitize(last.RevertReason)))
 	case d.Generation > generation:
 		a.warn(a.stderr, "this report is for generation %d; the agent has not reported on generation %d yet", generation, d.Generation)
 	}
 	a.warnHeld(n)
-}
-
-// revertedGeneration returns the declaration generation that a node's agent reported as
-// reverted, or 0.
-func revertedGeneration(ctx context.Context, f api.Fleet, n api.Node) int64 {
-	r, _ := f.NodeReport(ctx, n.ID) // Only used for a warning, and most new nodes have no report.
-	return r.Report.Reverted
 }

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -191,7 +192,7 @@ func generationIsApplied(f api.Fleet, nodeID, name string, generation int64) wai
 		case err != nil && !api.IsCode(err, api.CodeNotFound):
 			return "", err
 		case err == nil && r.Report.Reverted >= generation:
-			return "", fmt.Errorf("node %s reverted generation %d because it was not confirmed", name, r.Report.Reverted)
+			return "", fmt.Errorf("node %s: %s", name, explain.Reverted(r.Report.Reverted, sanitize(r.Report.RevertReason)))
 		case err != nil || r.Report.Generation < generation:
 			return fmt.Sprintf("node %s to apply generation %d", name, generation), nil
 		}

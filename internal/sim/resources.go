@@ -187,6 +187,9 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 // Restart implements agent.Resources.
 func (g *FakeResources) Restart(ref resource.Ref) error { return g.applyEffect(ref, g.Entries[ref]) }
 
+// Reload implements agent.Resources.
+func (g *FakeResources) Reload(ref resource.Ref) error { return g.Restart(ref) }
+
 // Done implements agent.Resources. Actions leave no observable result.
 func (g *FakeResources) Done(*resource.Action) (bool, error) { return false, nil }
 

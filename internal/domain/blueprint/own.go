@@ -73,6 +73,9 @@ func Merge(share, own resource.Declaration) resource.Declaration {
 	if own.ConfirmTimeout() > share.ConfirmTimeout() {
 		d.Confirm = own.Confirm
 	}
+	if own.Confirm != "" && len(share.Resources) > 0 {
+		d.ConfirmScope = appendRefs(slices.Clone(share.ConfirmScope), own.Resources)
+	}
 	d.Checks = slices.Clone(share.Checks)
 	for _, c := range own.Checks {
 		if !slices.ContainsFunc(share.Checks, func(o resource.Check) bool { return o.ID == c.ID }) {
@@ -92,7 +95,7 @@ func Merge(share, own resource.Declaration) resource.Declaration {
 	missing := func(ref resource.Ref) bool { _, found := at[ref]; return !found }
 	for i := range own.Resources {
 		r := &own.Resources[i]
-		if missing(r.Ref()) && taken.conflictWith(r) == "" && !slices.ContainsFunc(r.After, missing) && !slices.ContainsFunc(r.RestartOn(), missing) {
+		if missing(r.Ref()) && taken.conflictWith(r) == "" && !slices.ContainsFunc(r.After, missing) && !slices.ContainsFunc(r.Triggers(), missing) {
 			at[r.Ref()] = len(d.Resources)
 			d.Resources = append(d.Resources, *r)
 		}

@@ -142,6 +142,9 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 		if err != nil {
 			return d, fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
 		}
+		if m.Confirm != "" {
+			d.ConfirmScope = appendRefs(d.ConfirmScope, filled)
+		}
 		if running := runningRefs(filled); len(running) > 0 {
 			d.Workloads = append(d.Workloads, resource.Workload{ID: p.ID, Resources: running})
 		}
@@ -181,13 +184,21 @@ func runningRefs(all []resource.Resource) (refs []resource.Ref) {
 	return refs
 }
 
+// appendRefs appends the Ref of each resource.
+func appendRefs(refs []resource.Ref, all []resource.Resource) []resource.Ref {
+	for i := range all {
+		refs = append(refs, all[i].Ref())
+	}
+	return refs
+}
+
 // directoriesFirst moves directories and disks, with their dependencies, ahead of the
 // resources inside them, because the agent rejects a resource declared before its
 // directory. The order is otherwise unchanged. at maps each resource to its index.
 func directoriesFirst(all []resource.Resource, at map[resource.Ref]int) []resource.Resource {
 	directories := map[string]int{}
 	for i := range all {
-		if k := all[i].Kind(); k == resource.KindDirectory || k == resource.KindDisk {
+		if k := all[i].Kind(); k == resource.KindDirectory && !all[i].Absent || k == resource.KindDisk {
 			directories[all[i].Path()] = i
 		}
 	}
@@ -208,7 +219,7 @@ func directoriesFirst(all []resource.Resource, at map[resource.Ref]int) []resour
 				}
 			}
 		}
-		for _, refs := range [][]resource.Ref{all[i].After, all[i].RestartOn()} {
+		for _, refs := range [][]resource.Ref{all[i].After, all[i].RestartOn(), all[i].ReloadOn()} {
 			for _, ref := range refs {
 				if k, is := at[ref]; is {
 					put(k)

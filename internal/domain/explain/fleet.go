@@ -220,7 +220,7 @@ func (k *FleetInput) describeAgent() (is []string) {
 		is = append(is, fmt.Sprintf("the agent on node %s is connected and has generation %d", title, l.CurrentGeneration))
 	}
 	if g := k.RevertedGeneration; g > 0 {
-		is = append(is, "node "+title+": "+Reverted(g))
+		is = append(is, "node "+title+": "+Reverted(g, ""))
 	}
 	if n.DeliveryFailure != nil {
 		is = append(is, "node "+title+": "+DeliveryFailure(*n.DeliveryFailure))

@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -59,6 +60,8 @@ func formatAge(d time.Duration) string {
 }
 
 // Reverted explains that the agent reverted an unconfirmed generation.
-func Reverted(generation int64) string {
-	return fmt.Sprintf("generation %d was reverted because the agent could not reach the control plane in time to confirm it; the previous declaration is in effect; declare it again to retry", generation)
+// reason is the agent's, and may be empty.
+func Reverted(generation int64, reason string) string {
+	reason = cmp.Or(reason, "it failed or was not confirmed in time")
+	return fmt.Sprintf("generation %d was reverted because %s; the previous declaration is in effect; declare it again to retry", generation, reason)
 }

@@ -123,7 +123,7 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	status := f.Health.Nodes[n.ID]
 	switch {
 	case status.RevertedGeneration != 0:
-		l.add(api.AttentionApplyFailed, node, fmt.Sprintf("reverted generation %d because it was not confirmed", status.RevertedGeneration), "node report "+name)
+		l.add(api.AttentionApplyFailed, node, fmt.Sprintf("reverted generation %d because it failed or was not confirmed", status.RevertedGeneration), "node report "+name)
 	case status.Outcome != "" && status.Outcome != resource.OutcomeOK && status.Outcome != resource.OutcomeChanged:
 		message := "last apply: " + string(status.Outcome)
 		if status.Cause != "" {

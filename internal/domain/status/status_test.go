@@ -106,7 +106,7 @@ func TestAttention(t *testing.T) {
 		},
 			"apply_failed|node n1|m001-id|node web01: last apply: failed (package:chrony)|muster node report web01"},
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{RevertedGeneration: 7} },
-			"apply_failed|node n1|m001-id|node web01: reverted generation 7 because it was not confirmed|muster node report web01"},
+			"apply_failed|node n1|m001-id|node web01: reverted generation 7 because it failed or was not confirmed|muster node report web01"},
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{AgentOutdated: true} },
 			"agent_outdated|node n1|m001-id|node web01: its health reports name no generation, so its placements do not count as available; update muster-host|muster node show web01"},
 		{func(f *Fleet, _ *Records) {

@@ -24,16 +24,18 @@ type Resources interface {
 	// Update changes an existing resource to match its declaration. It fails if an
 	// object of another type is in its place.
 	Update(r *resource.Resource, text string, is resource.State) error
-	// Restart restarts a service or container.
+	// Restart restarts a service or container. Reload makes a running service reread its
+	// configuration.
 	Restart(ref resource.Ref) error
+	Reload(ref resource.Ref) error
 	// Done reports whether an action can be skipped. Run runs it.
 	Done(a *resource.Action) (bool, error)
 	Run(a *resource.Action) error
 	// Backup durably copies the original of a resource before it is adopted, and
 	// returns the location of the copy.
 	Backup(ref resource.Ref) (string, error)
-	// Remove deletes a resource that the agent created, including leftovers of an
-	// interrupted creation. Stop stops a service or container, if it exists, and
+	// Remove deletes a resource that the agent created or that is declared absent,
+	// including leftovers of an interrupted creation. Stop stops a service or container, if it exists, and
 	// disables it at boot.
 	Remove(ref resource.Ref) error
 	Stop(ref resource.Ref) error
@@ -93,14 +95,17 @@ const syncInterval = 64
 // An applier holds the state of one apply.
 type applier struct {
 	Work
-	machine   Resources
-	ledger    Ledger
-	failures  map[resource.Ref]resource.Outcome // resources whose failure blocks their dependents
-	missing   map[resource.Ref]bool             // missing disks and the resources that depend on them
-	triggered map[resource.Ref][]resource.Ref   // maps a trigger to the resources it restarts
-	intended  map[resource.Ref]bool             // resources that this apply first recorded in the ledger as about to be created or adopted
-	unsynced  int
-	report    resource.Report
+	machine    Resources
+	ledger     Ledger
+	failures   map[resource.Ref]resource.Outcome // resources whose failure blocks their dependents
+	missing    map[resource.Ref]bool             // missing disks and the resources that depend on them
+	changed    map[resource.Ref]bool
+	dependents map[resource.Ref][]dependent // by trigger; nil until something changes
+	workloads  int                          // number of services and containers whose turn has come
+	released   map[resource.Ref]bool        // undeclared resources that are no longer owned
+	intended   map[resource.Ref]bool        // resources that this apply first recorded in the ledger as about to be created or adopted
+	unsynced   int
+	report     resource.Report
 }
 
 // Apply makes the machine match the declaration. It first removes resources that are no
@@ -109,14 +114,8 @@ type applier struct {
 // only its dependents. A ledger error aborts the apply and is returned, because a
 // change that cannot be recorded must not be made.
 func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
-	a := &applier{Work: w, machine: m, ledger: ledger, failures: map[resource.Ref]resource.Outcome{}, missing: map[resource.Ref]bool{}, triggered: map[resource.Ref][]resource.Ref{}, intended: map[resource.Ref]bool{}}
+	a := &applier{Work: w, machine: m, ledger: ledger, failures: map[resource.Ref]resource.Outcome{}, missing: map[resource.Ref]bool{}, released: map[resource.Ref]bool{}, changed: map[resource.Ref]bool{}, intended: map[resource.Ref]bool{}}
 	a.report = resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Started: m.Now(), Version: w.Version}
-	for i := range w.Declaration.Resources {
-		r := &w.Declaration.Resources[i]
-		for _, t := range r.RestartOn() {
-			a.triggered[t] = append(a.triggered[t], r.Ref())
-		}
-	}
 	err := a.applyAll()
 	if e := a.sync(); err == nil {
 		err = e
@@ -137,10 +136,9 @@ func (a *applier) applyAll() error {
 	if a.Trigger == TriggerCutOff {
 		return a.stopAll()
 	}
-	if !a.Local {
-		if err := a.removeUndeclared(); err != nil {
-			return err
-		}
+	last, err := a.removeUndeclared()
+	if err != nil {
+		return err
 	}
 	if err := a.recordIntents(); err != nil {
 		return err
@@ -153,12 +151,15 @@ func (a *applier) applyAll() error {
 		if a.Begin != nil {
 			a.Begin(i, ref)
 		}
+		if r.IsWorkload() {
+			a.workloads++
+		}
 		line, err := a.applyResource(r, dirs)
 		if err != nil {
-			return fmt.Errorf("cannot record %s in the ledger of managed resources: %w", ref, err)
+			return ledgerError(ref, err)
 		}
 		line.Ref = ref
-		if line.Outcome == resource.OutcomeFailed || line.Outcome == resource.OutcomeUnknown {
+		if line.Outcome == resource.OutcomeFailed && !isRecoveredCrash(line) || line.Outcome == resource.OutcomeUnknown {
 			a.failures[line.Ref] = line.Outcome
 			if r.Disk != nil && line.Outcome == resource.OutcomeFailed {
 				a.missing[line.Ref] = true
@@ -166,7 +167,26 @@ func (a *applier) applyAll() error {
 		}
 		a.report.Lines = append(a.report.Lines, line)
 	}
+	for _, ref := range last {
+		if err := a.release(ref); err != nil {
+			return ledgerError(ref, err)
+		}
+	}
 	return nil
+}
+
+func ledgerError(ref resource.Ref, err error) error {
+	return fmt.Errorf("cannot record %s in the ledger of managed resources: %w", ref, err)
+}
+
+// firstFailed returns the first of refs that failed in this apply.
+func (a *applier) firstFailed(refs []resource.Ref) (resource.Ref, bool) {
+	for _, ref := range refs {
+		if a.failures[ref] != "" {
+			return ref, true
+		}
+	}
+	return "", false
 }
 
 // declaredDirectories returns the declared directories and disks, keyed by path.
@@ -185,10 +205,8 @@ func (a *applier) failedDependency(r *resource.Resource, dirs map[string]resourc
 	if len(a.failures) == 0 {
 		return "", false
 	}
-	for _, ref := range r.After {
-		if a.failures[ref] != "" {
-			return ref, true
-		}
+	if ref, failed := a.firstFailed(r.After); failed {
+		return ref, true
 	}
 	p := r.Path()
 	if p == "" {
@@ -225,7 +243,7 @@ func (a *applier) recordIntents() error {
 			continue // applyResource reports the reason later
 		}
 		if err := a.record(o); err != nil {
-			return fmt.Errorf("cannot record %s in the ledger of managed resources: %w", ref, err)
+			return ledgerError(ref, err)
 		}
 	}
 	// Sync the ledger even if nothing was written: entries written by an earlier run
@@ -256,7 +274,7 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 			return o, false, fmt.Errorf("%s is the agent's state directory, which it needs to stay reachable; remove this resource from the declaration", dir)
 		}
 	}
-	o.Applied = want
+	o.Applied, o.RestartOn, o.ReloadOn = want, r.RestartOn(), r.ReloadOn()
 	if r.Kind() == resource.KindAction {
 		return o, false, nil // an action is recorded in the ledger when it runs
 	}
@@ -264,6 +282,8 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 	switch {
 	case err != nil:
 		return o, false, err
+	case r.Absent && current == nil:
+		return o, false, nil // there is nothing to own
 	case isUnclaimed(r, current):
 		a.intended[o.Ref] = true
 		return o, true, nil
@@ -273,6 +293,9 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 		o.Origin, o.Found, o.Pending = resource.OriginAdopted, current, false
 		if o.Conflict = !current.Satisfies(want); o.Conflict {
 			o.Applied = current // nothing has been applied yet
+		}
+		if was, known := a.ledger.Get(o.Ref); known { // a restart may be pending
+			o.RestartDigest, o.ReloadDigest = was.RestartDigest, was.ReloadDigest
 		}
 		if a.DryRun {
 			return o, true, nil
@@ -323,73 +346,4 @@ func (a *applier) sync() error {
 		return fmt.Errorf("cannot sync changes to disk: %w", err)
 	}
 	return a.ledger.Sync()
-}
-
-// removalOrder lists kinds in the order of removal: workloads go before the things they
-// need.
-var removalOrder = []resource.Kind{resource.KindContainer, resource.KindService, resource.KindFile, resource.KindDirectory, resource.KindDisk, resource.KindPoolMember, resource.KindFormerMember, resource.KindPackage, resource.KindAction}
-
-// removeUndeclared deletes, stops, restores or leaves each owned resource that is no
-// longer declared, depending on its kind and on whether the agent created or adopted
-// it.
-func (a *applier) removeUndeclared() error {
-	declared := map[resource.Ref]bool{}
-	for i := range a.Declaration.Resources {
-		declared[a.Declaration.Resources[i].Ref()] = true
-	}
-	all := a.ledger.All()
-	var gone []resource.Owned
-	for _, o := range all {
-		switch {
-		case declared[o.Ref]:
-		case !o.Local:
-			gone = append(gone, o)
-		case a.Trigger == resource.TriggerRetire:
-			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: "created by a local apply, so it stays on the machine"})
-		}
-	}
-	slices.SortFunc(gone, func(x, y resource.Owned) int {
-		if d := slices.Index(removalOrder, x.Ref.Kind()) - slices.Index(removalOrder, y.Ref.Kind()); d != 0 {
-			return d
-		}
-		return strings.Compare(y.Ref.Key(), x.Ref.Key()) // deeper paths first
-	})
-	removed, unclear := map[resource.Ref]bool{}, a.Declaration.FirstUnidentified()
-	for _, o := range gone {
-		if unclear != "" {
-			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("no longer declared, but it may have been replaced by %s, which this version of muster-host does not understand; a newer version will check again", unclear)})
-			continue
-		}
-		if in, generation := findOwnedChild(o, all, removed); generation {
-			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("will be removed once the agent no longer manages %s, which is inside it", in)})
-			continue
-		}
-		line := Remove(o, a.machine, a.DryRun)
-		a.report.Lines = append(a.report.Lines, line)
-		if line.Outcome == resource.OutcomeFailed {
-			continue // retried on the next apply
-		}
-		if removed[o.Ref] = true; a.DryRun {
-			continue
-		}
-		if err := a.ledger.Forget(o.Ref); err != nil {
-			return fmt.Errorf("cannot record %s in the ledger of managed resources: %w", o.Ref, err)
-		}
-	}
-	return nil
-}
-
-// findOwnedChild returns an owned resource that still exists inside o, a directory that
-// the agent created.
-func findOwnedChild(o resource.Owned, all []resource.Owned, removed map[resource.Ref]bool) (resource.Ref, bool) {
-	if o.Ref.Kind() != resource.KindDirectory || o.Removal() != resource.RemovalRemove {
-		return "", false
-	}
-	for _, in := range all {
-		k := in.Ref.Kind()
-		if (k == resource.KindFile || k == resource.KindDirectory) && !removed[in.Ref] && in.Removal() == resource.RemovalRemove && strings.HasPrefix(in.Ref.Key(), o.Ref.Key()+"/") {
-			return in.Ref, true
-		}
-	}
-	return "", false
 }

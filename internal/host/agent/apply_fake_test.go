@@ -31,10 +31,11 @@ type machine struct {
 	kept       map[resource.Ref]resource.State
 	done       map[string]int // run count of each action
 	starts     map[resource.Ref]int
-	reads      map[resource.Ref]string // content of /srv/a when each service started
-	broken     map[resource.Ref]string // every change fails with this message
-	stays      map[resource.Ref]bool   // resources that survive removal
-	unreadable map[resource.Ref]int    // number of reads that will fail
+	reads      map[resource.Ref]string         // content of /srv/a when each service started
+	broken     map[resource.Ref]string         // every change fails with this message
+	stays      map[resource.Ref]bool           // resources that survive removal
+	unreadable map[resource.Ref]int            // number of reads that will fail
+	ships      map[resource.Ref]resource.State // what installing a package also creates
 	now        time.Time
 	log        []string
 }
@@ -123,6 +124,7 @@ func (m *machine) Create(r *resource.Resource, text string) error {
 			unit := resource.NewRef(resource.KindService, r.Package.Name+".service")
 			m.resources[unit] = resource.State{"enabled": "yes", "running": "yes"}
 			m.start(unit)
+			maps.Copy(m.resources, m.ships)
 		}
 		if r.Service != nil || r.Container != nil {
 			m.start(r.Ref())
@@ -141,6 +143,10 @@ func (m *machine) Update(r *resource.Resource, text string, current resource.Sta
 
 func (m *machine) Restart(ref resource.Ref) error {
 	return m.effect(ref, "restart", func() { m.start(ref) })
+}
+
+func (m *machine) Reload(ref resource.Ref) error {
+	return m.effect(ref, "reload", func() { m.reads[ref] = m.resources["file:/srv/a"]["content"] })
 }
 
 func (m *machine) Done(a *resource.Action) (bool, error) { return m.done[a.Name] > 0, nil }
@@ -173,7 +179,12 @@ func (m *machine) Halt(ref resource.Ref) error {
 }
 
 func (m *machine) Restore(o resource.Owned) error {
-	return m.effect(o.Ref, "restore", func() { m.resources[o.Ref] = maps.Clone(o.Found) })
+	return m.effect(o.Ref, "restore", func() {
+		if o.Found["running"] == "yes" && m.resources[o.Ref]["running"] != "yes" {
+			m.start(o.Ref)
+		}
+		m.resources[o.Ref] = maps.Clone(o.Found)
+	})
 }
 
 // ledger is an in-memory Ledger that loses unsynced entries in a crash.

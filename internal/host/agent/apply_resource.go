@@ -1,8 +1,10 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -53,22 +55,19 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 		return failedLine("version %s was rolled back on %s and will not be reinstalled: %s. Declare another version", b.Package, b.At.UTC().Format(time.DateTime), b.Reason), nil
 	}
 	o, known := a.ledgerEntry(ref)
-	if !known && (current == nil || a.DryRun || r.Adopt) { // recordIntents could not read or back up the resource, or it has since disappeared
-		claimed, may, err := a.claimResource(r)
+	if !known || a.needsNewClaim(r, o, current, want) {
+		claimed, owned, err := a.claimResource(r)
 		if err != nil {
 			return failedLine("%v", err), nil
 		}
-		if o, known = claimed, may; may && !a.DryRun {
-			if err := a.ledger.Write(o); err != nil {
-				return resource.Line{}, err
-			}
-			if err := a.sync(); err != nil {
+		if !owned {
+			return a.leaveUnmanaged(r, known, current, want)
+		}
+		if o = claimed; !a.DryRun {
+			if err := errors.Join(a.ledger.Write(o), a.sync()); err != nil {
 				return resource.Line{}, err
 			}
 		}
-	}
-	if !known {
-		return a.unmanagedLine(r, current, want), nil
 	}
 	if o.Overruled && !a.Local && r.Resolve != resource.ResolveTake {
 		o.Overruled = false
@@ -77,6 +76,37 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 		}
 	}
 	return a.applyOwned(r, o, current, want)
+}
+
+// needsNewClaim reports whether the ledger entry o no longer says who owns the resource,
+// as when a package earlier in this apply has created or replaced it.
+func (a *applier) needsNewClaim(r *resource.Resource, o resource.Owned, current, want resource.State) bool {
+	switch {
+	case o.Origin == resource.OriginFound:
+		return o.Resolved == "" && (current == nil || r.Absent || r.Adopt && a.resolution(r, o) != resource.ResolveKeep)
+	case o.Origin == resource.OriginAdopted:
+		return false
+	case r.Absent && current == nil:
+		return true
+	case !o.Pending || current == nil:
+		return false
+	case r.Service != nil, r.Package != nil: // a declared package may start or install these
+		return false
+	}
+	return a.intended[o.Ref] || !wasCreatedAs(o.Ref, current, o.Applied) && !wasCreatedAs(o.Ref, current, want)
+}
+
+// leaveUnmanaged reports a resource that the agent does not own, and deletes its ledger
+// entry if it has one.
+func (a *applier) leaveUnmanaged(r *resource.Resource, known bool, current, want resource.State) (resource.Line, error) {
+	line := resource.Line{Outcome: resource.OutcomeOK}
+	if !r.Absent || current != nil {
+		line = a.unmanagedLine(r, current, want)
+	}
+	if !known || a.DryRun {
+		return line, nil
+	}
+	return line, a.ledger.Forget(r.Ref())
 }
 
 func failedLine(format string, args ...any) resource.Line {
@@ -92,7 +122,7 @@ func unknownLine(format string, args ...any) resource.Line {
 func (a *applier) haltDependent(r *resource.Resource, on resource.Ref) (resource.Line, error) {
 	line := unknownLine("skipped: dependency %s failed", on)
 	o, known := a.ledger.Get(r.Ref())
-	if !known || o.Origin == resource.OriginFound || o.Conflict || r.Service == nil && r.Container == nil || r.Ref() == agentService {
+	if !known || o.Origin == resource.OriginFound || o.Conflict || !r.IsWorkload() || r.Ref() == agentService {
 		return line, nil
 	}
 	current, err := a.machine.Read(r.Ref())
@@ -123,21 +153,15 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 	}
 	line := resource.Line{Outcome: resource.OutcomeKept, Differences: resource.Differences(current, want)}
 	line.Reason = fmt.Sprintf("this %s already existed and is not managed by the agent; set \"adopt\": true to manage it", r.Kind())
+	if r.Absent {
+		line.Reason = fmt.Sprintf("the agent did not create this %s; set \"adopt\": true and \"resolve\": \"take\" to delete it", r.Kind())
+	}
 	return line
 }
 
 // applyOwned applies a resource that is already in the agent's ledger of owned
 // resources.
 func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
-	if o.Pending && current != nil && o.Origin == resource.OriginCreated && r.Kind() != resource.KindService && !wasCreatedAs(o.Ref, current, o.Applied) && !wasCreatedAs(o.Ref, current, want) {
-		// The agent recorded that it was about to create this resource, but something
-		// else created it first.
-		line := a.unmanagedLine(r, current, want)
-		if a.DryRun {
-			return line, nil
-		}
-		return line, a.ledger.Forget(o.Ref)
-	}
 	if o.Origin == resource.OriginFound && !current.Satisfies(want) {
 		line := a.unmanagedLine(r, current, want)
 		line.Reason = fmt.Sprintf("this %s already existed as declared, so the agent does not manage it, and it has since changed; set \"adopt\": true to manage it", r.Kind())
@@ -150,7 +174,7 @@ func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, wa
 		return a.applyConflict(r, o, current, want)
 	}
 	if current.Satisfies(want) {
-		return a.applyUnchanged(r, o, want)
+		return a.applyUnchanged(r, o, current, want)
 	}
 	return a.applyChange(r, o, current, want)
 }
@@ -159,10 +183,18 @@ func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, wa
 // can have left the current one. A container may have exited right after its start.
 func wasCreatedAs(ref resource.Ref, current, intended resource.State) bool {
 	if ref.Kind() == resource.KindContainer {
-		intended = maps.Clone(intended)
-		delete(intended, resource.FieldRunning)
+		intended = withoutFields(intended, resource.FieldRunning)
 	}
 	return current.Satisfies(intended)
+}
+
+// withoutFields returns a copy of s without the given fields.
+func withoutFields(s resource.State, fields ...string) resource.State {
+	s = maps.Clone(s)
+	for _, f := range fields {
+		delete(s, f)
+	}
+	return s
 }
 
 // applyConflict handles an adopted resource that differs from its declaration. The
@@ -172,11 +204,10 @@ func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, current,
 	switch {
 	case current.Satisfies(want):
 		o.Conflict = false
-		return a.applyUnchanged(r, o, want)
+		return a.applyUnchanged(r, o, current, want)
 	case resolution == resource.ResolveTake:
 		o.Conflict = false
-		line, err := a.applyChange(r, o, current, want)
-		return line, err
+		return a.applyChange(r, o, current, want)
 	case resolution == resource.ResolveKeep:
 		o.Origin, o.Conflict, o.Resolved, o.Generation = resource.OriginFound, false, resolution, a.Declaration.Generation
 		o.Overruled = r.Resolve == resource.ResolveTake
@@ -207,75 +238,129 @@ func (a *applier) resolution(r *resource.Resource, o resource.Owned) resource.Re
 
 // applyUnchanged handles a resource that already matches its declaration. It may still
 // need a restart or a ledger update.
-func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, want resource.State) (resource.Line, error) {
-	line := resource.Line{Outcome: resource.OutcomeOK}
-	local := o.Local && a.Local
-	stale := a.moveToRoot(&o) || o.Pending || o.Halted || o.Local != local || !want.Satisfies(o.Applied) || !o.Applied.Satisfies(want)
-	if o.Pending {
-		line.Outcome, line.Action = resource.OutcomeChanged, "created"
-		if !a.intended[o.Ref] { // otherwise an earlier resource created it, such as a package that starts its service
-			line.Reason = "created by an earlier apply that was interrupted"
+func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
+	line, before := resource.Line{Outcome: resource.OutcomeOK}, o
+	if o.Pending && (r.Service == nil || isActive(want)) {
+		line.Outcome, line.Action = resource.OutcomeChanged, changeAction(r, o, nil, want)
+		if !a.intended[o.Ref] { // otherwise an earlier resource did it, such as a package that starts its service
+			line.Reason = line.Action + " by an earlier apply that was interrupted"
 		}
 	}
-	restart, triggers, err := a.restartIfTriggered(r, o)
-	switch {
-	case err != nil:
-		return failedLine("matches the declaration, but the restart failed: %v", err), nil
-	case restart:
-		line.Outcome, line.Action, line.Reason = resource.OutcomeChanged, "restarted", ""
+	a.moveToRoot(&o)
+	o.Pending, o.Halted, o.Local, o.Applied = false, false, o.Local && a.Local, want
+	if r.IsWorkload() {
+		var err error
+		if line, err = a.finishWorkload(r, &o, line, current); err != nil {
+			return line, err
+		}
 	}
-	if stale || restart || triggers != o.Triggers {
-		o.Halted = false
-		o.Pending, o.Local, o.Applied, o.Triggers, o.Generation = false, local, want, triggers, a.Declaration.Generation
-		return line, a.record(o)
+	if sameEntry(o, before) {
+		return line, nil
 	}
-	return line, nil
+	o.Generation = a.Declaration.Generation
+	return line, a.record(o)
+}
+
+// sameEntry reports whether x and y agree in the fields that applyUnchanged sets.
+func sameEntry(x, y resource.Owned) bool {
+	return x.Root == y.Root && x.Pending == y.Pending && x.Halted == y.Halted && x.Local == y.Local && maps.Equal(x.Applied, y.Applied) &&
+		x.Position == y.Position && slices.Equal(x.RestartOn, y.RestartOn) && slices.Equal(x.ReloadOn, y.ReloadOn) &&
+		x.RestartDigest == y.RestartDigest && x.ReloadDigest == y.ReloadDigest && x.OutdatedInstance == y.OutdatedInstance
+}
+
+// finishWorkload completes the apply of a service or container that now matches its
+// declaration. before is its state at the start of its turn. It updates o, and returns
+// line unless there is a restart or reload to report.
+func (a *applier) finishWorkload(r *resource.Resource, o *resource.Owned, line resource.Line, before resource.State) (resource.Line, error) {
+	o.RestartOn, o.ReloadOn, o.Position = r.RestartOn(), r.ReloadOn(), a.workloads
+	recreated := r.Container != nil && !before.Satisfies(o.Applied)
+	if recreated || before[resource.FieldRunning] != resource.Yes || o.Applied[resource.FieldRunning] != resource.Yes {
+		a.markLoaded(r, o) // it has just started, or will load its triggers when it does
+		return line, nil
+	}
+	reacted, err := a.loadTriggers(r, o, before)
+	if reacted.Outcome != "" {
+		line.Outcome, line.Action, line.Reason = reacted.Outcome, reacted.Action, reacted.Reason
+	}
+	return line, err
 }
 
 // applyChange puts a resource into its declared state and reads it back.
 func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
-	line := resource.Line{Outcome: resource.OutcomeChanged, Action: "updated", Differences: resource.Differences(current, want)}
-	switch {
-	case r.Disk != nil:
-		line.Action = "mounted"
-	case r.PoolMember != nil:
-		line.Action = "put into the pool"
-	case r.FormerMember != nil:
-		line.Action = "taken out"
-	case o.Halted:
-		line.Action = "started"
-	case current == nil || o.Pending:
-		line.Action = "created"
+	line := resource.Line{Outcome: resource.OutcomeChanged, Action: changeAction(r, o, current, want), Differences: resource.Differences(current, want)}
+	if on, failed := a.firstFailed(r.Triggers()); failed && o.Pending {
+		return unknownLine("not started: %s failed", on), nil
 	}
-	newRoot := a.moveToRoot(&o)
-	if line.Drift = !newRoot && !o.Pending && !o.Halted && !r.IsStorage() && !o.Conflict && o.Applied.Satisfies(want) && want.Satisfies(o.Applied); line.Drift {
-		if left := a.recordDrift(&o, &line, current); left {
+	if newRoot := a.moveToRoot(&o); !newRoot && !a.expectsDifference(r, o, want) {
+		if failure := current[resource.FieldFailure]; failure != "" && want[resource.FieldRunning] == resource.Yes {
+			line.Outcome, line.Action = resource.OutcomeFailed, "started"
+			line.Reason = fmt.Sprintf("crashed: %s; the agent starts it again", failure)
+		} else if line.Drift = true; a.recordDrift(&o, &line, current) {
 			return line, nil
 		}
 	}
-	if a.DryRun {
-		return line, nil
-	}
-	if err := a.markRestartPending(r.Ref()); err != nil {
+	undo, err := a.markDependents(o.Ref)
+	if err != nil || a.DryRun {
 		return line, err
 	}
-	if err := a.createOrUpdate(r, current); err != nil {
-		bad := failedLine("%v", err)
+	changeErr := a.change(r, current)
+	now, err := a.machine.Read(o.Ref)
+	switch {
+	case changeErr != nil:
+		bad := failedLine("%v", changeErr)
 		bad.Differences, bad.Drift = line.Differences, line.Drift
+		if err == nil && maps.Equal(now, current) { // for example, a file that did not pass validation
+			return bad, undo()
+		}
 		return bad, nil
-	}
-	now, err := a.machine.Read(r.Ref())
-	if err != nil {
+	case err != nil:
 		return unknownLine("cannot read its state after changing it: %v", err), nil
+	case !now.Satisfies(want):
+		return failedLine("still differs after being changed: %s", formatDifferences(resource.Differences(now, want))), nil
+	case r.Absent && o.Origin == resource.OriginCreated: // whatever appears there next is not the agent's
+		return line, a.ledger.Forget(o.Ref)
 	}
-	if !now.Satisfies(want) {
-		line = failedLine("still differs after being changed: %s", formatDifferences(resource.Differences(now, want)))
-		return line, nil
+	o.Local = a.Local && (o.Local || o.Pending || current == nil || r.Disk != nil)
+	o.Pending, o.Halted, o.Conflict, o.Applied, o.Generation = false, false, false, want, a.Declaration.Generation
+	if r.IsWorkload() {
+		if line, err = a.finishWorkload(r, &o, line, current); err != nil {
+			return line, err
+		}
 	}
-	o.Halted = false
-	o.Pending, o.Conflict, o.Local, o.Applied, o.Generation = false, false, a.Local && (o.Local || line.Action == "created" || line.Action == "mounted"), want, a.Declaration.Generation
-	o.Triggers = a.triggerDigest(r) // the resource was just started, so it needs no restart
 	return line, a.record(o)
+}
+
+// expectsDifference reports whether the agent itself can account for a resource that
+// differs from want. Otherwise the resource has crashed or was changed outside muster.
+func (a *applier) expectsDifference(r *resource.Resource, o resource.Owned, want resource.State) bool {
+	return o.Pending || o.Halted || r.IsStorage() || !maps.Equal(o.Applied, want) ||
+		r.IsWorkload() && (a.dueReaction(r, o) != noReaction || slices.ContainsFunc(r.After, a.hasChanged))
+}
+
+// isRecoveredCrash reports whether l describes a workload that had crashed and is running
+// again.
+func isRecoveredCrash(l resource.Line) bool {
+	return l.Outcome == resource.OutcomeFailed && l.Action == "started"
+}
+
+// changeAction names the change that takes r from current to want.
+func changeAction(r *resource.Resource, o resource.Owned, current, want resource.State) string {
+	starts := want[resource.FieldRunning] == resource.Yes && current[resource.FieldRunning] != resource.Yes
+	switch {
+	case r.Absent:
+		return "deleted"
+	case r.Disk != nil:
+		return "mounted"
+	case r.PoolMember != nil:
+		return "put into the pool"
+	case r.FormerMember != nil:
+		return "taken out"
+	case o.Halted, r.Service != nil && starts:
+		return "started"
+	case r.Service == nil && (current == nil || o.Pending):
+		return "created"
+	}
+	return "updated"
 }
 
 // moveToRoot reports whether o was last applied in another root file system. If so, it
@@ -288,7 +373,11 @@ func (a *applier) moveToRoot(o *resource.Owned) bool {
 	return true
 }
 
-func (a *applier) createOrUpdate(r *resource.Resource, current resource.State) error {
+// change creates, updates or deletes a resource to match its declaration.
+func (a *applier) change(r *resource.Resource, current resource.State) error {
+	if r.Absent {
+		return a.machine.Remove(r.Ref())
+	}
 	text := ""
 	if r.File != nil {
 		var err error
@@ -325,57 +414,6 @@ func (a *applier) recordDrift(o *resource.Owned, line *resource.Line, current re
 	return false
 }
 
-// markRestartPending durably marks the resources that must restart when ref changes. It
-// runs before the change, so that a crash cannot lose a restart.
-func (a *applier) markRestartPending(ref resource.Ref) error {
-	wrote := false
-	for _, s := range a.triggered[ref] {
-		if o, known := a.ledger.Get(s); known && o.Triggers != "" {
-			o.Triggers = ""
-			if err := a.ledger.Write(o); err != nil {
-				return err
-			}
-			wrote = true
-		}
-	}
-	if wrote {
-		return a.sync()
-	}
-	return nil
-}
-
-// triggerDigest hashes the last applied state of each restart_on trigger of r. A
-// trigger that the agent does not own contributes only its name.
-func (a *applier) triggerDigest(r *resource.Resource) string {
-	refs := r.RestartOn()
-	if len(refs) == 0 {
-		return ""
-	}
-	b := new(strings.Builder)
-	for _, ref := range refs {
-		o, _ := a.ledger.Get(ref)
-		fmt.Fprintln(b, ref, formatDifferences(resource.Differences(nil, o.Applied)))
-	}
-	return resource.Hash(b.String())
-}
-
-// restartIfTriggered restarts r if one of its triggers has changed since it last
-// started. A workload that was found running and not adopted is left alone.
-func (a *applier) restartIfTriggered(r *resource.Resource, o resource.Owned) (bool, string, error) {
-	now := a.triggerDigest(r)
-	if now == o.Triggers {
-		return false, now, nil
-	}
-	running := r.Service == nil || r.Service.Running == nil || *r.Service.Running
-	if o.Origin == resource.OriginFound || !running {
-		return false, now, nil
-	}
-	if a.DryRun {
-		return true, now, nil
-	}
-	return true, now, a.machine.Restart(r.Ref())
-}
-
 // applyAction runs an action that is not done yet. An action without "unless" runs once
 // for each distinct command.
 func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
@@ -404,8 +442,8 @@ func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 		return resource.Line{Outcome: resource.OutcomeOK}, err
 	}
 	line := resource.Line{Outcome: resource.OutcomeChanged, Action: "ran"}
-	if a.DryRun {
-		return line, nil
+	if _, err := a.markDependents(r.Ref()); err != nil || a.DryRun {
+		return line, err
 	}
 	o = resource.Owned{Ref: r.Ref(), Origin: resource.OriginCreated, Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Applied: form, Pending: true}
 	err := a.ledger.Write(o)
@@ -427,7 +465,7 @@ func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 }
 
 // formatDifferences formats differences on one line. The agent stores hashes of this
-// text in its ledger entries (Triggers and Drift), so changing the wording would
+// text in its ledger entries (the trigger digests and Drift), so changing the wording would
 // restart services after an agent upgrade.
 func formatDifferences(all []resource.Difference) string {
 	b := new(strings.Builder)

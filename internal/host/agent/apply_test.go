@@ -102,13 +102,13 @@ func TestApply(t *testing.T) {
 	}
 }
 
-// A service started by its package is reported as created by this apply, not by an
+// A service started by its package is reported as started by this apply, not by an
 // interrupted one, even though its intent is still pending.
 func TestServiceStartedByItsPackage(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.powerSupply)
 	r := apply(t, m, l, `{"resources":[{"package":{"name":"chrony"}},{"service":{"name":"chrony"}}]}`)
-	expect(t, r, "changed", "changed package:chrony created", "changed service:chrony.service created")
+	expect(t, r, "changed", "changed package:chrony created", "changed service:chrony.service started")
 	if reason := r.Lines[1].Reason; reason != "" {
 		t.Errorf("unexpected reason %q", reason)
 	}
@@ -162,7 +162,7 @@ func TestAdopt(t *testing.T) {
 	take := func(w *Work) { w.Resolve = map[resource.Ref]resource.Resolution{"file:/etc/a": resource.ResolveTake} }
 	expect(t, apply(t, m, l, adopting, take), "changed", "changed file:/etc/a updated", "ok service:web.service")
 	expect(t, apply(t, m, l, adopting), "ok", "ok file:/etc/a", "ok service:web.service")
-	expect(t, apply(t, m, l, `{"resources":[]}`), "changed", "changed service:web.service restored", "changed file:/etc/a restored")
+	expect(t, apply(t, m, l, `{"resources":[]}`), "changed", "changed file:/etc/a restored", "ok service:web.service forgotten")
 	if diff := cmp.Diff(was, m.resources); diff != "" {
 		t.Error(diff)
 	}
@@ -311,7 +311,7 @@ func TestFailureStopsDependents(t *testing.T) {
 	r := apply(t, m, newLedger(m.powerSupply), `{"resources":[
 	 {"directory":{"path":"/etc/app"}},{"file":{"path":"/etc/app/x/a","content":"1"}},
 	 {"file":{"path":"/etc/b"}},{"service":{"name":"web"},"after":["file:/etc/app/x/a"]},{"service":{"name":"db"}}]}`)
-	expect(t, r, "failed", "failed directory:/etc/app", "unknown file:/etc/app/x/a", "changed file:/etc/b created", "unknown service:web.service", "changed service:db.service created")
+	expect(t, r, "failed", "failed directory:/etc/app", "unknown file:/etc/app/x/a", "changed file:/etc/b created", "unknown service:web.service", "changed service:db.service started")
 	if got := r.Lines[1].Reason; got != "skipped: dependency directory:/etc/app failed" {
 		t.Error(got)
 	}
@@ -343,7 +343,7 @@ func TestDryRun(t *testing.T) {
 	m := machineWithExistingResources()
 	l := newLedger(m.powerSupply)
 	expect(t, apply(t, m, l, base, dryRun), "changed",
-		"changed directory:/etc/app created", "changed file:/etc/app/a created", "changed package:chrony created", "changed service:chrony.service created")
+		"changed directory:/etc/app created", "changed file:/etc/app/a created", "changed package:chrony created", "changed service:chrony.service started")
 	expect(t, apply(t, m, l, adopting, dryRun), "kept", "kept file:/etc/a adopted", "ok service:web.service")
 	if len(m.log) != 0 || len(l.now) != 0 {
 		t.Errorf("a dry run did %v and wrote %v", m.log, l.now)

@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"errors"
+	"slices"
 
 	"muster.internal/api/resource"
 )
@@ -44,7 +45,8 @@ func (n *node) stopWork() {
 // machine enrolls again. Ledger errors do not prevent anything from stopping.
 func (a *applier) stopAll() (err error) {
 	all := a.ledger.All()
-	for _, kind := range []resource.Kind{resource.KindContainer, resource.KindService} { // containers first: their runtime may be a service
+	slices.SortStableFunc(all, func(x, y resource.Owned) int { return y.Position - x.Position }) // a workload may depend on earlier ones
+	for _, kind := range []resource.Kind{resource.KindContainer, resource.KindService} {         // containers first: their runtime may be a service
 		for _, o := range all {
 			if o.Ref.Kind() != kind || o.Origin != resource.OriginCreated || o.Local || o.Ref == agentService || !isActive(o.Applied) {
 				continue

@@ -48,7 +48,7 @@ func TestDiskDisappearsAndReturns(t *testing.T) {
 		}
 		return text + strings.Join(m.log, ", ")
 	}
-	first := "changed disk:/srv/d mounted; changed directory:/srv/d/objects created; changed service:objects.service created; changed container:cc created; changed service:other.service created; " +
+	first := "changed disk:/srv/d mounted; changed directory:/srv/d/objects created; changed service:objects.service started; changed container:cc created; changed service:other.service started; " +
 		"create disk:/srv/d, create directory:/srv/d/objects, create service:objects.service, create container:cc, create service:other.service"
 	lost := func(did string) string {
 		return "failed disk:/srv/d ; unknown directory:/srv/d/objects ; unknown service:objects.service " + did + "; unknown container:cc " + did + "; unknown service:found.service ; "

@@ -3,6 +3,7 @@ package agent
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -21,6 +22,7 @@ const (
 
 const (
 	reconcileInterval = 10 * time.Minute // with 10% jitter
+	workloadRetry     = 30 * time.Second // first delay after a service or container failed; it doubles each time
 	commandDelay      = time.Second      // minimum delay after a command, so that commands cannot cause a request storm
 )
 
@@ -129,6 +131,8 @@ type node struct {
 	pollAt        time.Duration
 	report        *resource.Report // report awaiting delivery
 	clean         bool             // the last apply had no failed or unknown resources
+	failing       []resource.Ref   // resources that failed in the last apply
+	retryDelay    time.Duration    // current delay before retrying failed workloads
 	failures      int              // consecutive failures to reach the control plane
 	tried         bool             // a connection was attempted since the unconfirmed declaration was applied
 	recertify     bool
@@ -183,7 +187,7 @@ func (n *node) runOnce() error {
 		if t.Applied && !n.tried {
 			n.pollAt = 0 // try the control plane once before reverting the declaration: the machine may just have been off for a long time
 		} else {
-			n.revert()
+			n.revert(fmt.Sprintf("the agent could not reach the control plane within %v of applying it", t.Within))
 		}
 	}
 	if t := n.link.TakeTrigger(); t != "" && n.trigger == "" {
@@ -297,8 +301,17 @@ func (n *node) apply(trigger string, generation int64) {
 	}
 	r.Generation, r.Reverted, n.applied = generation, n.state.revertedGeneration(), true
 	n.report, n.clean = &r, err == nil && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown
+	r.RevertReason = n.state.RevertReason
+	failed, found := firstNewFailure(r, n.failing, n.state.Declaration.ConfirmScope)
+	n.scheduleRetry(r)
 	t := n.state.PendingConfirm
 	if t == nil || t.Applied {
+		return
+	}
+	if found {
+		reason := fmt.Sprintf("%s failed: %.1000s", failed.Ref, failed.Reason)
+		n.revert(reason)
+		n.report.Fail(resource.DeclarationRef, fmt.Sprintf("generation %d was reverted: %s", generation, reason))
 		return
 	}
 	h, applied := n.state, *t
@@ -314,13 +327,45 @@ func (n *node) markLedgerLost() {
 	n.ledgerLost, n.clean, n.pollAt = true, false, n.link.Moment().Up+commandDelay
 }
 
-// revert restores the declaration that preceded the one that disconnected this machine.
-func (n *node) revert() {
-	within := n.state.PendingConfirm.Within
-	n.saveBestEffort(n.state.Reverted()) // the machine must reconnect even if the save fails
-	n.link.Log(fmt.Sprintf("could not reach the control plane within %v of applying declaration %d; reverting it", within, n.state.Newest))
-	n.apply(resource.TriggerRevert, n.state.Newest)
+// firstNewFailure returns the first resource in scope that the apply r failed to apply
+// and that was not failing before. An empty scope includes every resource.
+func firstNewFailure(r resource.Report, failing, scope []resource.Ref) (resource.Line, bool) {
+	for _, l := range r.Lines {
+		if l.Outcome == resource.OutcomeFailed && !isRecoveredCrash(l) && !slices.Contains(failing, l.Ref) && (len(scope) == 0 || slices.Contains(scope, l.Ref)) {
+			return l, true
+		}
+	}
+	return resource.Line{}, false
+}
+
+// scheduleRetry records the failures of an apply. If a service or container failed, it
+// brings the next reconcile forward, with backoff.
+func (n *node) scheduleRetry(r resource.Report) {
+	n.failing = nil
+	retry := false
+	for _, l := range r.Lines {
+		if l.Outcome != resource.OutcomeFailed {
+			continue
+		}
+		retry = retry || l.Ref.Kind().IsWorkload()
+		if !isRecoveredCrash(l) {
+			n.failing = append(n.failing, l.Ref)
+		}
+	}
+	if !retry {
+		n.retryDelay = 0
+		return
+	}
+	n.retryDelay = min(max(2*n.retryDelay, workloadRetry), reconcileInterval)
+	n.reconcileAt = min(n.reconcileAt, n.link.Moment().Up+n.retryDelay)
+}
+
+// revert restores the declaration that preceded the unconfirmed one.
+func (n *node) revert(reason string) {
+	n.saveBestEffort(n.state.Reverted(reason)) // the machine must reconnect even if the save fails
+	n.link.Log(fmt.Sprintf("reverting declaration %d: %s", n.state.Newest, reason))
 	n.scheduleReconcile()
+	n.apply(resource.TriggerRevert, n.state.Newest)
 	n.pollAt, n.failures = 0, min(n.failures, 1) // connectivity should return shortly, so reset the backoff
 }
 

@@ -14,12 +14,12 @@ import (
 func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owned, error) {
 	left := o.Applied
 	if o.Conflict { // adopted but never changed
-		left = o.Found
+		left = withoutFields(o.Found, resource.FieldInstance, resource.FieldFailure)
 	}
 	switch {
 	case o.Ref.Kind() == resource.KindAction:
 		return o, fmt.Errorf("the effect of an action cannot be verified")
-	case current == nil:
+	case current == nil && left[resource.FieldType] != resource.TypeAbsent:
 		return o, fmt.Errorf("it no longer exists")
 	case len(left) == 0:
 		return o, fmt.Errorf("the control plane's copy of the ledger does not record its applied state")

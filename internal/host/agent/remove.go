@@ -1,16 +1,153 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"muster.internal/api/resource"
 )
 
+// removalOrder lists kinds in the order of removal: workloads go before the things they
+// need.
+var removalOrder = []resource.Kind{resource.KindContainer, resource.KindService, resource.KindFile, resource.KindDirectory, resource.KindDisk, resource.KindPoolMember, resource.KindFormerMember, resource.KindPackage, resource.KindAction}
+
+// removeUndeclared deletes, stops, restores or leaves each owned resource that is no
+// longer declared, depending on its kind and on whether the agent created or adopted
+// it. It returns the workloads that will keep running. The caller releases those last,
+// once their configuration is final.
+func (a *applier) removeUndeclared() (last []resource.Ref, err error) {
+	if a.Local {
+		return nil, nil
+	}
+	all, unclear := a.ledger.All(), a.Declaration.FirstUnidentified()
+	for _, o := range a.undeclared(all) {
+		if unclear != "" {
+			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("no longer declared, but it may have been replaced by %s, which this version of muster-host does not understand; a newer version will check again", unclear)})
+		} else if in, found := a.findOwnedChild(o, all); found {
+			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("will be removed once the agent no longer manages %s, which is inside it", in)})
+		} else if o.Found[resource.FieldRunning] == resource.Yes && !o.Conflict {
+			last = append(last, o.Ref)
+		} else if err := a.release(o.Ref); err != nil {
+			return nil, ledgerError(o.Ref, err)
+		}
+	}
+	slices.Reverse(last)
+	return last, nil
+}
+
+// undeclared returns the entries that are no longer declared, in the order of removal.
+func (a *applier) undeclared(all []resource.Owned) (gone []resource.Owned) {
+	declared := map[resource.Ref]bool{}
+	for i := range a.Declaration.Resources {
+		declared[a.Declaration.Resources[i].Ref()] = true
+	}
+	for _, o := range all {
+		switch {
+		case declared[o.Ref]:
+		case !o.Local:
+			gone = append(gone, o)
+		case a.Trigger == resource.TriggerRetire:
+			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: "created by a local apply, so it stays on the machine"})
+		}
+	}
+	slices.SortFunc(gone, func(x, y resource.Owned) int {
+		return cmp.Or(
+			slices.Index(removalOrder, x.Ref.Kind())-slices.Index(removalOrder, y.Ref.Kind()),
+			y.Position-x.Position,                     // a workload may depend on earlier ones
+			strings.Compare(y.Ref.Key(), x.Ref.Key()), // deeper paths first
+		)
+	})
+	return gone
+}
+
+// findOwnedChild returns an owned resource that still exists inside o, a directory that
+// the agent created.
+func (a *applier) findOwnedChild(o resource.Owned, all []resource.Owned) (resource.Ref, bool) {
+	if o.Ref.Kind() != resource.KindDirectory || o.Removal() != resource.RemovalRemove {
+		return "", false
+	}
+	for _, in := range all {
+		k := in.Ref.Kind()
+		if (k == resource.KindFile || k == resource.KindDirectory) && !a.released[in.Ref] && in.Removal() == resource.RemovalRemove && strings.HasPrefix(in.Ref.Key(), o.Ref.Key()+"/") {
+			return in.Ref, true
+		}
+	}
+	return "", false
+}
+
+// release removes an undeclared resource and deletes its ledger entry. If that fails, the
+// entry stays and the next apply retries.
+func (a *applier) release(ref resource.Ref) error {
+	o, _ := a.ledger.Get(ref)
+	line, err := a.removeAndReact(o)
+	line.Ref = ref
+	a.report.Lines = append(a.report.Lines, line)
+	switch {
+	case err != nil:
+		return err
+	case line.Outcome == resource.OutcomeFailed, line.Outcome == resource.OutcomeUnknown:
+		a.failures[ref] = line.Outcome
+		return nil
+	}
+	if a.released[ref] = true; a.DryRun {
+		return nil
+	}
+	return a.ledger.Forget(ref)
+}
+
+// removeAndReact removes o. If o is a workload that keeps running and its triggers were
+// removed or restored, it also restarts or reloads it.
+func (a *applier) removeAndReact(o resource.Owned) (resource.Line, error) {
+	due := noReaction
+	if o.Found[resource.FieldRunning] == resource.Yes && !o.Conflict {
+		if on, failed := a.firstFailed(slices.Concat(o.RestartOn, o.ReloadOn)); failed {
+			return unknownLine("no longer declared, but not released yet: %s failed", on), nil
+		}
+		due = a.dueAfterRemoval(o)
+	}
+	undo, err := a.markDependents(o.Ref)
+	if err != nil {
+		return resource.Line{}, err
+	}
+	line := Remove(o, a.machine, a.DryRun)
+	if line.Outcome != resource.OutcomeChanged {
+		err = undo()
+	}
+	switch {
+	case err != nil, due == noReaction, line.Outcome == resource.OutcomeFailed:
+		return line, err
+	case o.Origin == resource.OriginFound:
+		line.Outcome, line.Reason = resource.OutcomeKept, "its configuration has changed, but it is not managed by the agent; restart it yourself"
+		return line, nil
+	}
+	if line, err = a.react(o.Ref, due); line.Outcome == resource.OutcomeChanged {
+		line.Action, line.Reason = "restored", line.Action+" to load its restored configuration"
+	}
+	return line, err
+}
+
+// dueAfterRemoval returns what an undeclared workload needs in order to load its
+// triggers. One that is not running will load them when it is started.
+func (a *applier) dueAfterRemoval(o resource.Owned) reaction {
+	if current, err := a.machine.Read(o.Ref); err == nil && current[resource.FieldRunning] != resource.Yes {
+		return noReaction
+	}
+	switch {
+	case o.RestartDigest == outdated || slices.ContainsFunc(o.RestartOn, a.hasChanged):
+		return restart
+	case o.ReloadDigest == outdated || slices.ContainsFunc(o.ReloadOn, a.hasChanged):
+		return reload
+	}
+	return noReaction
+}
+
 // Remove deletes, stops, restores or leaves an owned resource, depending on its kind
 // and on how the agent came to own it, and returns the result. Unless the result is a
 // failure, the caller deletes the ledger entry and nothing checks the resource again,
-// so Remove verifies each deletion.
+// so Remove reads the result back.
 func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeChanged}
 	how := o.Removal()
@@ -43,12 +180,22 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	case how == resource.RemovalUnmount && current[resource.FieldID] != o.Applied[resource.FieldID] && current[resource.FieldID] != resource.Gone:
 		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", "another file system is now mounted there"
 		return line
+	case how == resource.RemovalRestore && isAsFound(o, current):
+		line.Outcome, line.Action = resource.OutcomeOK, "forgotten"
+		return line
+	case current != nil && o.Applied[resource.FieldType] == resource.TypeAbsent:
+		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", "the original was not restored, because something else has created it again"
+		return line
 	case current != nil && o.Applied[resource.FieldType] != current[resource.FieldType]:
 		line.Outcome, line.Action = resource.OutcomeKept, "forgotten"
 		line.Reason = fmt.Sprintf("the agent created a %s there, but it is now a %s", o.Applied[resource.FieldType], current[resource.FieldType])
 		return line
 	}
-	if line.Action = removalActions[how]; dryRun {
+	line.Action = removalActions[how]
+	if how == resource.RemovalStop && !isActive(current) && current[resource.FieldFailure] == "" {
+		line.Outcome, line.Action = resource.OutcomeOK, "forgotten" // Stop still runs, to cancel a start in progress
+	}
+	if dryRun {
 		return line
 	}
 	switch how {
@@ -66,16 +213,29 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 		if current, err = m.Read(o.Ref); err == nil && current != nil {
 			err = errors.New("still exists after removal; will retry")
 		}
+	case err == nil && how == resource.RemovalStop:
+		if current, err = m.Read(o.Ref); err == nil && current[resource.FieldRunning] == resource.Yes {
+			err = errors.New("still running after being stopped; will retry")
+		}
+	case err == nil && how == resource.RemovalRestore && o.Ref.Kind() == resource.KindService:
+		if current, err = m.Read(o.Ref); err == nil && !isAsFound(o, current) {
+			err = errors.New("not in its original state after being restored; will retry")
+		}
 	case err == nil && how == resource.RemovalUnmount:
 		id := current[resource.FieldID]
 		if current, err = m.Read(o.Ref); err == nil && current != nil && current[resource.FieldID] == id {
 			err = errors.New("still mounted after unmounting; will retry")
 		}
 	}
-	if err != nil && line.Outcome == resource.OutcomeChanged {
+	if err != nil && line.Outcome != resource.OutcomeKept {
 		line.Outcome, line.Action, line.Reason = resource.OutcomeFailed, "", err.Error()
 	}
 	return line
+}
+
+// isAsFound reports whether an adopted resource is in its original state.
+func isAsFound(o resource.Owned, current resource.State) bool {
+	return current != nil && current.Satisfies(withoutFields(o.Found, resource.FieldInstance, resource.FieldFailure))
 }
 
 var removalActions = map[resource.Removal]string{resource.RemovalUnmount: "unmounted", resource.RemovalRejoin: "taken back", resource.RemovalRemove: "removed", resource.RemovalStop: "stopped", resource.RemovalRestore: "restored"}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 )
 
 // After a revert the network takes a moment to recover, and the retry must not wait out
@@ -105,5 +106,66 @@ func TestHangingCallsDoNotDelayRevert(t *testing.T) {
 		if runUntilCrash(l); !slices.Contains(l.log, "2m0s apply nothing revert") {
 			t.Fatalf("calls hang for %v: %q", hangs, l.log)
 		}
+	}
+}
+
+// A failingLink fails one resource in the applies of the named declarations.
+type failingLink struct {
+	*fakeLink
+	line         resource.Line
+	declarations []string
+}
+
+func (l failingLink) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
+	r, err := l.fakeLink.Apply(d, trigger)
+	if slices.Contains(l.declarations, l.state) {
+		r.Lines, r.Outcome = []resource.Line{l.line}, resource.OutcomeFailed
+	}
+	return r, err
+}
+
+func TestFailedApplyIsReverted(t *testing.T) {
+	failed := resource.Line{Ref: "service:fw.service", Outcome: resource.OutcomeFailed, Reason: "syntax error"}
+	crashed := resource.Line{Ref: "service:fw.service", Outcome: resource.OutcomeFailed, Action: "started"}
+	for _, c := range []struct {
+		name, confirm string
+		scope         []resource.Ref
+		line          resource.Line
+		failsIn       []string
+		want          string
+	}{
+		{"new failure", "2m", nil, failed, []string{"2"}, "1"},
+		{"in scope", "2m", []resource.Ref{failed.Ref}, failed, []string{"2"}, "1"},
+		{"out of scope", "2m", []resource.Ref{"file:/a"}, failed, []string{"2"}, "2"},
+		{"failed before", "2m", nil, failed, []string{"1", "2"}, "2"},
+		{"earlier crash", "2m", nil, crashed, []string{"2"}, "2"},
+		{"no confirm", "", nil, failed, []string{"2"}, "2"},
+	} {
+		next := newDeclaration(2, c.confirm)
+		next.ConfirmScope = c.scope
+		l := newFakeLink(serving(next))
+		l.saved = stateWith(newDeclaration(1, ""))
+		Run(failingLink{l, c.line, c.failsIn})
+		if l.state != c.want {
+			t.Errorf("%s: declaration %s is in effect, want %s", c.name, l.state, c.want)
+		}
+		if r := l.lastReport; c.want == "1" && (r.Reverted != 2 || r.RevertReason != "service:fw.service failed: syntax error") {
+			t.Errorf("%s: %+v", c.name, r)
+		}
+	}
+}
+
+func TestFailedServiceIsRetriedWithBackoff(t *testing.T) {
+	l := newFakeLink(func(*fakeLink, string, int64) (api.LinkResponse, error) { return api.LinkResponse{}, errUnreachable })
+	l.saved, l.ends = stateWith(newDeclaration(1, "")), time.Hour+30*time.Minute
+	Run(failingLink{l, resource.Line{Ref: "service:a.service", Outcome: resource.OutcomeFailed}, []string{"1"}})
+	var times []string
+	for _, event := range l.log {
+		if at, _, is := strings.Cut(event, " apply "); is {
+			times = append(times, at)
+		}
+	}
+	if want := []string{"0s", "30s", "1m30s", "3m30s", "7m30s", "15m30s", "25m30s"}; !slices.Equal(times, want) {
+		t.Errorf("applied at %v, want %v", times, want)
 	}
 }

@@ -28,6 +28,8 @@ type PersistedState struct {
 	// PendingConfirm is set if the newest declaration requires confirmation. It is
 	// cleared when the agent reaches the control plane after applying it.
 	PendingConfirm *PendingConfirm `json:"trial,omitempty"`
+	// RevertReason says why the newest declaration was reverted.
+	RevertReason string `json:"revert_reason,omitempty"`
 	// Retiring means that the agent must release all its resources and then delete its
 	// identity.
 	Retiring bool `json:"retiring,omitempty"`
@@ -143,11 +145,11 @@ func (h PersistedState) Confirmed() PersistedState {
 	return h
 }
 
-// Reverted returns the state after the agent failed to reach the control plane in time
-// to confirm a declaration. The previous declaration is in effect again, and Newest is
+// Reverted returns the state after a declaration failed, or the agent did not reach the
+// control plane in time to confirm it. The previous declaration is in effect again, and Newest is
 // kept so that the reverted one is not sent again.
-func (h PersistedState) Reverted() PersistedState {
-	h.Declaration = h.PendingConfirm.Before
+func (h PersistedState) Reverted(reason string) PersistedState {
+	h.Declaration, h.RevertReason = h.PendingConfirm.Before, reason
 	if h.Declaration == nil {
 		h.Declaration = &resource.Declaration{Resources: []resource.Resource{}}
 	}
@@ -158,7 +160,7 @@ func (h PersistedState) Reverted() PersistedState {
 // Retired returns the state of a machine that must release all its resources.
 func (h PersistedState) Retired() PersistedState {
 	h.Declaration = &resource.Declaration{Generation: h.Newest, Resources: []resource.Resource{}}
-	h.PendingConfirm, h.Retiring = nil, true
+	h.PendingConfirm, h.RevertReason, h.Retiring = nil, "", true
 	return h
 }
 

@@ -17,6 +17,7 @@ type driver struct {
 	read    func(key string) (resource.State, error)
 	remove  func(key string) error
 	restart func(key string) error
+	reload  func(key string) error
 	stop    func(key string) error
 	halt    func(key string) error
 	restore func(o resource.Owned) error
@@ -27,8 +28,8 @@ type driver struct {
 
 // newDrivers returns the driver for each kind of resource. Actions have none:
 // they go through Done and Run.
-func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver) map[resource.Kind]driver {
-	packages, services, containers := newPackageDriver(), newServiceDriver(), newContainerDriver()
+func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serviceDriver) map[resource.Kind]driver {
+	packages, containers := newPackageDriver(), newContainerDriver()
 	members := poolMemberDriver{m}
 	return map[resource.Kind]driver{
 		resource.KindFile: {
@@ -60,6 +61,7 @@ func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver) map[resource.K
 				return services.put(r.Service)
 			},
 			restart: services.restart,
+			reload:  services.reload,
 			stop: func(key string) error {
 				paths.pending.addUnitLinks()
 				return services.stop(key)
@@ -106,9 +108,10 @@ func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver) map[resource.K
 // Resources implements agent.Resources for a real machine. Use a new one for
 // each apply, because it caches the installed packages and the accounts.
 type Resources struct {
-	drivers map[resource.Kind]driver
-	paths   *pathDriver
-	disks   *diskDriver
+	drivers  map[resource.Kind]driver
+	paths    *pathDriver
+	disks    *diskDriver
+	services *serviceDriver
 }
 
 var _ agent.Resources = (*Resources)(nil)
@@ -121,7 +124,8 @@ func NewResources(m *Machine, originals string) (*Resources, error) {
 		return nil, err
 	}
 	disks := &diskDriver{m: m, stateDir: filepath.Dir(originals)}
-	return &Resources{newDrivers(m, paths, disks), paths, disks}, nil
+	services := newServiceDriver()
+	return &Resources{newDrivers(m, paths, disks, services), paths, disks, services}, nil
 }
 
 // StateOn returns the mount point of a disk that could not be removed because
@@ -151,6 +155,7 @@ func (m *Resources) Update(r *resource.Resource, text string, current resource.S
 	if put == nil {
 		return unsupportedError("apply", r.Ref())
 	}
+	m.services.noteChange(r.Ref())
 	return put(r, text, current)
 }
 
@@ -159,11 +164,17 @@ func (m *Resources) Restart(ref resource.Ref) error {
 	return callDriver(m.drivers[ref.Kind()].restart, "restart", ref)
 }
 
+// Reload makes a running service reread its configuration.
+func (m *Resources) Reload(ref resource.Ref) error {
+	return callDriver(m.drivers[ref.Kind()].reload, "reload", ref)
+}
+
 // Backup copies the original of a file before it is adopted.
 func (m *Resources) Backup(ref resource.Ref) (string, error) { return m.paths.backup(ref) }
 
 // Remove removes a resource that the agent created.
 func (m *Resources) Remove(ref resource.Ref) error {
+	m.services.noteChange(ref)
 	return callDriver(m.drivers[ref.Kind()].remove, "remove", ref)
 }
 
@@ -183,6 +194,7 @@ func (m *Resources) Restore(o resource.Owned) error {
 	if restore == nil {
 		return unsupportedError("restore", o.Ref)
 	}
+	m.services.noteChange(o.Ref)
 	return restore(o)
 }
 
@@ -211,6 +223,7 @@ func (m *Resources) Done(a *resource.Action) (bool, error) {
 
 // Run runs an action.
 func (m *Resources) Run(a *resource.Action) error {
+	m.services.loaded = false // the command may write unit files
 	out, err := runBounded(a.Command, a.TimeoutDuration(), nil)
 	return withOutput(err, out)
 }

@@ -1,7 +1,9 @@
 package linux
 
 import (
+	"cmp"
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
@@ -10,6 +12,7 @@ import (
 	"time"
 
 	"github.com/coreos/go-systemd/v22/dbus"
+	"golang.org/x/sys/unix"
 
 	"muster.internal/api/resource"
 )
@@ -30,9 +33,39 @@ const (
 
 // serviceDriver manages services through systemd's private socket, which needs no
 // message bus.
-type serviceDriver struct{ bus *dbus.Conn }
+type serviceDriver struct {
+	bus *dbus.Conn
+	// loaded means that systemd is known to have loaded the current unit files. Its own
+	// NeedDaemonReload property misses a new drop-in directory.
+	loaded bool
+	// unitsChanged means that this apply has changed a unit file since the last load.
+	unitsChanged bool
+}
 
 func newServiceDriver() *serviceDriver { return &serviceDriver{} }
+
+// unitSources lists the paths from which systemd loads or generates units
+// (systemd.unit(5)). They are prefixes, which also match system.conf.d and system-generators.
+var unitSources = []string{"/etc/systemd/system", "/run/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system", "/etc/init.d/", "/etc/fstab"}
+
+// noteChange records that ref is about to change.
+func (s *serviceDriver) noteChange(ref resource.Ref) {
+	if slices.ContainsFunc(unitSources, func(dir string) bool { return strings.HasPrefix(ref.Key(), dir) }) {
+		s.loaded, s.unitsChanged = false, true
+	}
+	if ref.Kind() == resource.KindPackage {
+		s.loaded = false
+	}
+}
+
+// loadChangedUnits makes systemd load the unit files that this apply has changed, even if
+// it declares none of their units.
+func (s *serviceDriver) loadChangedUnits() {
+	if s.unitsChanged {
+		s.unitsChanged = false
+		_ = s.loadUnits() // the machine may not use systemd; otherwise the next start retries and reports the error
+	}
+}
 
 // connect returns a working connection to systemd. It reconnects if needed, as after an
 // upgrade of systemd.
@@ -61,13 +94,14 @@ func (s *serviceDriver) close() {
 
 // A unit holds the properties that systemd reports for a unit.
 type unit struct {
-	load, loadError      string
-	active, sub          string
-	file                 string // unit file state: enabled, static, …
-	wanted, stale        bool
-	serviceType, result  string
-	exitCode, exitStatus int32
-	unmet                string // the failed condition that made systemd skip the last start
+	load, loadError          string
+	active, sub              string
+	file                     string // unit file state: enabled, static, …
+	wanted, stale, canReload bool
+	invocation               []byte
+	serviceType, result      string
+	exitCode, exitStatus     int32
+	unmet                    string // the failed condition that made systemd skip the last start
 }
 
 // exitedCode is CLD_EXITED: the status is an exit status, not a signal.
@@ -90,6 +124,8 @@ func (s *serviceDriver) readUnit(name string) (*unit, error) {
 		*to, _ = all[key].(string)
 	}
 	u.stale, _ = all["NeedDaemonReload"].(bool)
+	u.canReload, _ = all["CanReload"].(bool)
+	u.invocation, _ = all["InvocationID"].([]byte)
 	for _, by := range []string{"WantedBy", "RequiredBy"} {
 		units, _ := all[by].([]string)
 		u.wanted = u.wanted || len(units) > 0
@@ -134,13 +170,19 @@ func (u *unit) isRunning() bool {
 	return u.active == "active" || u.active == "reloading" || u.active == "refreshing"
 }
 
-// read returns whether a service is enabled and running.
+// read returns whether a service is enabled and running, and why it failed, if it did.
 func (s *serviceDriver) read(name string) (resource.State, error) {
 	u, err := s.readUnit(name)
 	if u == nil || err != nil {
 		return nil, err
 	}
-	return resource.State{resource.FieldEnabled: resource.YesNo(u.isEnabled()), resource.FieldRunning: resource.YesNo(u.isRunning())}, nil
+	state := resource.State{resource.FieldEnabled: resource.YesNo(u.isEnabled()), resource.FieldRunning: resource.YesNo(u.isRunning())}
+	if u.isRunning() {
+		state[resource.FieldInstance] = hex.EncodeToString(u.invocation)
+	} else if u.active == "failed" || strings.HasPrefix(u.sub, "auto-restart") {
+		state[resource.FieldFailure] = u.failure()
+	}
+	return state, nil
 }
 
 // put makes a service match its declaration.
@@ -195,14 +237,13 @@ func (s *serviceDriver) setState(name string, enabled, running bool) error {
 	return nil
 }
 
-// readFreshUnit returns a unit as currently defined on disk. It reloads systemd if the
-// unit's file has changed or the unit is unknown.
+// readFreshUnit returns a unit as currently defined on disk.
 func (s *serviceDriver) readFreshUnit(name string) (*unit, error) {
 	u, err := s.readUnit(name)
-	if err != nil || u != nil && !u.stale {
+	if err != nil || u != nil && !u.stale && s.loaded {
 		return u, err
 	}
-	if err := s.reload(); err != nil {
+	if err := s.loadUnits(); err != nil {
 		return nil, err
 	}
 	if u, err = s.readUnit(name); err == nil && u == nil {
@@ -211,7 +252,8 @@ func (s *serviceDriver) readFreshUnit(name string) (*unit, error) {
 	return u, err
 }
 
-func (s *serviceDriver) reload() error {
+// loadUnits makes systemd reread all unit files, as systemctl daemon-reload does.
+func (s *serviceDriver) loadUnits() error {
 	bus, err := s.connect()
 	if err != nil {
 		return err
@@ -221,6 +263,7 @@ func (s *serviceDriver) reload() error {
 	if err := bus.ReloadContext(ctx); err != nil {
 		return fmt.Errorf("cannot reload systemd's unit files: %w", err)
 	}
+	s.loaded, s.unitsChanged = true, false
 	return nil
 }
 
@@ -248,7 +291,7 @@ func (s *serviceDriver) setEnabled(name string, yes bool, u *unit) error {
 		if _, err := s.bus.DisableUnitFilesContext(ctx, []string{name}, false); err != nil {
 			return fmt.Errorf("cannot disable %s: %w", name, err)
 		}
-		return s.reload()
+		return s.loadUnits()
 	}
 	may, _, err := s.bus.EnableUnitFilesContext(ctx, []string{name}, false, false)
 	if err != nil {
@@ -257,7 +300,7 @@ func (s *serviceDriver) setEnabled(name string, yes bool, u *unit) error {
 	if !may && u.file != "indirect" {
 		return fmt.Errorf("cannot enable %s: its unit file has no [Install] section, so it starts only when another unit wants it; declare \"enabled\": false, or declare the unit that wants it", name)
 	}
-	return s.reload()
+	return s.loadUnits()
 }
 
 // restart restarts a service with its current unit file.
@@ -272,10 +315,27 @@ func (s *serviceDriver) restart(name string) error {
 	return s.runJob(name, "restart", s.bus.RestartUnitContext)
 }
 
+// reload makes a running service reread its configuration.
+func (s *serviceDriver) reload(name string) error {
+	u, err := s.readFreshUnit(name)
+	if err != nil {
+		return err
+	}
+	if !u.canReload {
+		return fmt.Errorf("%s does not support reloading; use restart_on instead of reload_on", name)
+	}
+	return s.runJob(name, "reload", s.bus.ReloadUnitContext)
+}
+
 // runJob runs one systemd job on a unit and waits for the result.
 func (s *serviceDriver) runJob(name, what string, call func(context.Context, string, string, chan<- string) (int, error)) error {
 	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
 	defer cancel()
+	if what == "start" || what == "restart" {
+		// Earlier failures count towards the unit's start limit, which would refuse even a
+		// corrected version. The call fails if the unit is not loaded, and then has no count.
+		_ = s.bus.ResetFailedUnitContext(ctx, name)
+	}
 	ended := make(chan string, 1)
 	if _, err := call(ctx, name, "replace", ended); err != nil {
 		return fmt.Errorf("systemd cannot %s %s: %w", what, name, err)
@@ -319,8 +379,20 @@ func (s *serviceDriver) awaitSettled(name, result string) (u *unit, err error) {
 var resultReasons = map[string]string{
 	"exit-code": "its program failed", "signal": "its program was killed by a signal", "core-dump": "its program crashed",
 	"timeout": "it timed out", "watchdog": "it stopped answering its watchdog", "oom-kill": "the machine ran out of memory",
-	"start-limit-hit": "it failed too often in a short time; run systemctl reset-failed to allow another start",
+	"start-limit-hit": "it failed too often in a short time",
 	"resources":       "systemd could not set up its resources", "protocol": "it did not signal readiness", "condition": "a condition in its unit file is not met",
+}
+
+// failure explains why a unit stopped running.
+func (u *unit) failure() string {
+	reason := cmp.Or(resultReasons[u.result], "its program exited")
+	switch {
+	case u.exitCode == exitedCode && u.exitStatus != 0:
+		return fmt.Sprintf("%s (exit status %d)", reason, u.exitStatus)
+	case u.exitCode > exitedCode:
+		return fmt.Sprintf("%s (signal %d, %s)", reason, u.exitStatus, unix.SignalName(unix.Signal(u.exitStatus)))
+	}
+	return reason
 }
 
 // jobError explains why a unit is not in the expected state after a job.
@@ -342,13 +414,8 @@ func (u *unit) jobError(name, what, result string) error {
 		b.WriteString(" was canceled by another process")
 	default:
 		b.WriteString(" failed")
-		if reason := resultReasons[u.result]; reason != "" {
-			b.WriteString(": " + reason)
-		}
-		if u.exitCode == exitedCode && u.exitStatus != 0 {
-			fmt.Fprintf(b, " (exit status %d)", u.exitStatus)
-		} else if u.exitCode > exitedCode {
-			fmt.Fprintf(b, " (signal %d)", u.exitStatus)
+		if !u.isRunning() {
+			b.WriteString(": " + u.failure())
 		}
 	}
 	fmt.Fprintf(b, "; the unit is now %s (%s). See journalctl -u %s", u.active, u.sub, name)

@@ -122,6 +122,7 @@ func writeUnit(t *testing.T, name, text string) {
 func serviceIs(t *testing.T, s *serviceDriver, name, enabled, running string) {
 	t.Helper()
 	current, err := s.read(name)
+	delete(current, resource.FieldInstance)
 	if d := cmp.Diff(resource.State{resource.FieldEnabled: enabled, resource.FieldRunning: running}, current); d != "" || err != nil {
 		t.Error(name, d, err)
 	}
@@ -209,7 +210,7 @@ func refusedUnits(t *testing.T, s *serviceDriver) {
 	for name, words := range map[string]string{
 		"exits.service": "its program failed (exit status 3)", "notify.service": "it timed out", "absent.service": "exit status 203",
 		"once.service": "declare \"running\": false", "static.service": "has no [Install] section", "needs.service": "a unit that it needs did not start",
-		"masked.service": "systemctl unmask masked.service", "bad.service": "cannot use the unit file", "killed.service": "killed by a signal (signal 9)",
+		"masked.service": "systemctl unmask masked.service", "bad.service": "cannot use the unit file", "killed.service": "killed by a signal (signal 9, SIGKILL)",
 		"passed-over.service": "the start was skipped because ConditionPathExists=!/etc is not met", "nowhere.service": "this machine has no unit nowhere.service",
 	} {
 		err := s.put(&resource.Service{Name: name})

@@ -52,5 +52,9 @@ func (l pendingSyncs) sync() error {
 }
 
 // Sync makes changes to names, owners and modes durable. File contents are synced when
-// written, and package managers and container runtimes sync their own changes.
-func (m *Resources) Sync() error { return m.paths.pending.sync() }
+// written, and package managers and container runtimes sync their own changes. It also
+// makes systemd load changed unit files, before the ledger records them as applied.
+func (m *Resources) Sync() error {
+	m.services.loadChangedUnits()
+	return m.paths.pending.sync()
+}

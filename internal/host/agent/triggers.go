@@ -1,0 +1,178 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api/resource"
+)
+
+// A trigger is a resource that a workload (a service or container) names in restart_on
+// or reload_on. The workload's ledger entry holds a digest of each list as it was when
+// the workload last loaded it, or outdated from just before a trigger is changed.
+const outdated = "outdated"
+
+// A reaction is what a workload needs in order to load its triggers.
+type reaction string
+
+const (
+	noReaction reaction = ""
+	reload     reaction = "reload"
+	restart    reaction = "restart"
+)
+
+// markDependents durably marks the workloads that must react to a change of ref. It runs
+// before the change, so that a crash cannot lose a restart. Call undo if ref turns out
+// not to have changed.
+func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error) {
+	if a.dependents == nil {
+		a.indexDependents()
+	}
+	var before []resource.Owned
+	for _, d := range a.dependents[ref] {
+		o, known := a.ledger.Get(d.workload)
+		if a.DryRun || !known {
+			continue
+		}
+		marked := o
+		digest := &marked.RestartDigest
+		if d.reaction == reload {
+			digest = &marked.ReloadDigest
+		}
+		if *digest == outdated && o.OutdatedInstance == "" {
+			continue
+		}
+		*digest, marked.OutdatedInstance = outdated, ""
+		if err := a.ledger.Write(marked); err != nil {
+			return nil, err
+		}
+		before = append(before, o)
+	}
+	a.changed[ref] = true
+	undo = func() (err error) {
+		delete(a.changed, ref)
+		for _, o := range slices.Backward(before) {
+			err = errors.Join(err, a.ledger.Write(o))
+		}
+		return err
+	}
+	if len(before) == 0 {
+		return undo, nil
+	}
+	return undo, a.sync()
+}
+
+// A dependent is a workload that reacts to a trigger.
+type dependent struct {
+	workload resource.Ref
+	reaction reaction
+}
+
+// indexDependents indexes workloads by trigger. It includes the triggers in the ledger,
+// because a workload must also react when it and its trigger stop being declared.
+func (a *applier) indexDependents() {
+	a.dependents = map[resource.Ref][]dependent{}
+	add := func(workload resource.Ref, how reaction, triggers []resource.Ref) {
+		for _, t := range triggers {
+			a.dependents[t] = append(a.dependents[t], dependent{workload, how})
+		}
+	}
+	for i := range a.Declaration.Resources {
+		if r := &a.Declaration.Resources[i]; r.IsWorkload() {
+			add(r.Ref(), restart, r.RestartOn())
+			add(r.Ref(), reload, r.ReloadOn())
+		}
+	}
+	for _, o := range a.ledger.All() {
+		add(o.Ref, restart, o.RestartOn)
+		add(o.Ref, reload, o.ReloadOn)
+	}
+}
+
+// dueReaction returns what r needs in order to load its triggers.
+func (a *applier) dueReaction(r *resource.Resource, o resource.Owned) reaction {
+	isDue := func(triggers []resource.Ref, digest string) bool {
+		return digest == outdated || slices.ContainsFunc(triggers, a.hasChanged) ||
+			digest != a.triggerDigest(triggers) && slices.ContainsFunc(triggers, a.wasModified)
+	}
+	switch {
+	case isDue(r.RestartOn(), o.RestartDigest):
+		return restart
+	case isDue(r.ReloadOn(), o.ReloadDigest):
+		return reload
+	}
+	return noReaction
+}
+
+// hasChanged reports whether this apply has changed ref, or would in a dry run.
+func (a *applier) hasChanged(ref resource.Ref) bool { return a.changed[ref] }
+
+// wasModified reports whether ref differs from how the agent found it.
+func (a *applier) wasModified(ref resource.Ref) bool {
+	o, _ := a.ledger.Get(ref)
+	return o.Origin == resource.OriginCreated && !o.Pending || o.Origin == resource.OriginAdopted && !o.Found.Satisfies(o.Applied)
+}
+
+// triggerDigest hashes the last applied state of each trigger. A trigger that is not in
+// the ledger contributes only its name.
+func (a *applier) triggerDigest(triggers []resource.Ref) string {
+	if len(triggers) == 0 {
+		return ""
+	}
+	b := new(strings.Builder)
+	for _, ref := range triggers {
+		o, _ := a.ledger.Get(ref)
+		fmt.Fprintln(b, ref, formatDifferences(resource.Differences(nil, o.Applied)))
+	}
+	return resource.Hash(b.String())
+}
+
+// markLoaded records in o that r runs with its triggers as they are now.
+func (a *applier) markLoaded(r *resource.Resource, o *resource.Owned) {
+	o.RestartDigest, o.ReloadDigest, o.OutdatedInstance = a.triggerDigest(r.RestartOn()), a.triggerDigest(r.ReloadOn()), ""
+}
+
+// loadTriggers restarts or reloads r, which has been running since before its turn, if
+// one of its triggers has changed. It updates o, and returns a line with an empty outcome
+// if there was nothing to do.
+func (a *applier) loadTriggers(r *resource.Resource, o *resource.Owned, current resource.State) (resource.Line, error) {
+	due := a.dueReaction(r, *o)
+	instance := current[resource.FieldInstance]
+	restartedByHand := o.OutdatedInstance != "" && o.OutdatedInstance != instance && !slices.ContainsFunc(r.Triggers(), a.hasChanged)
+	if due == noReaction || restartedByHand {
+		a.markLoaded(r, o)
+		return resource.Line{}, nil
+	}
+	if o.Origin == resource.OriginFound {
+		o.OutdatedInstance = instance
+		reason := fmt.Sprintf("%s pending: its configuration has changed, but this %s was already running and is not managed by the agent; set \"adopt\": true, or restart it yourself", due, r.Kind())
+		return resource.Line{Outcome: resource.OutcomeKept, Reason: reason}, nil
+	}
+	if on, failed := a.firstFailed(r.Triggers()); failed {
+		return unknownLine("%s postponed: %s failed", due, on), nil
+	}
+	line, err := a.react(o.Ref, due)
+	if line.Outcome == resource.OutcomeChanged {
+		a.markLoaded(r, o)
+	}
+	return line, err
+}
+
+// react restarts or reloads a workload, which may itself be the trigger of another.
+func (a *applier) react(ref resource.Ref, how reaction) (resource.Line, error) {
+	if _, err := a.markDependents(ref); err != nil {
+		return resource.Line{}, err
+	}
+	do := a.machine.Restart
+	if how == reload {
+		do = a.machine.Reload
+	}
+	if !a.DryRun {
+		if err := do(ref); err != nil {
+			return failedLine("cannot load its changed configuration: %v", err), nil
+		}
+	}
+	return resource.Line{Outcome: resource.OutcomeChanged, Action: string(how) + "ed"}, nil
+}
