@@ -13,21 +13,25 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 )
 
-// apt downloads packages without installing them, as any user. It uses private package
-// lists if the system's are missing, stale or for another architecture.
+// apt downloads packages without installing them, as any user. It keeps package lists
+// of its own, because an image's release, architecture and components need not be this
+// system's.
 type apt struct {
-	work         string // cache directory
-	arch         string
-	logf         func(format string, args ...any)
-	privateLists bool // use private package lists
-	// archives returns the sources.list lines for the private lists. If it is nil, the
-	// system's sources are used.
+	work    string // cache directory
+	release string
+	arch    string
+	logf    func(format string, args ...any)
+	// archives returns the sources.list lines.
 	archives func(ctx context.Context) ([]string, error)
+}
+
+// state returns the path of a file among apt's lists and caches.
+func (a *apt) state(name string) string {
+	return filepath.Join(a.work, "apt-"+a.release+"-"+a.arch, name)
 }
 
 // A deb is a downloaded and verified package file.
@@ -41,33 +45,18 @@ func (a *apt) fetch(ctx context.Context, kernel string, names []string) (debs []
 			return nil, "", fmt.Errorf("%s not found: building an image requires Debian or a derivative", tool)
 		}
 	}
-	if a.arch != runtime.GOARCH || a.archives != nil {
-		if err := a.updateLists(ctx); err != nil {
-			return nil, "", err
-		}
-	}
-	debs, kernelPackage, err = a.tryFetch(ctx, kernel, names)
-	if err == nil || a.privateLists || ctx.Err() != nil {
-		return debs, kernelPackage, err
-	}
-	a.logf("cannot use the system's package lists (%v); downloading private lists", err)
 	if err := a.updateLists(ctx); err != nil {
 		return nil, "", err
 	}
-	return a.tryFetch(ctx, kernel, names)
-}
-
-func (a *apt) tryFetch(ctx context.Context, meta string, names []string) ([]deb, string, error) {
-	kernel, err := a.resolveKernel(ctx, meta)
-	if err != nil {
+	if kernelPackage, err = a.resolveKernel(ctx, kernel); err != nil {
 		return nil, "", err
 	}
 	all, err := a.withLibraries(ctx, names)
 	if err != nil {
 		return nil, "", err
 	}
-	debs, err := a.download(ctx, append(all, kernel))
-	return debs, kernel, err
+	debs, err = a.download(ctx, append(all, kernelPackage))
+	return debs, kernelPackage, err
 }
 
 // resolveKernel returns the package that a kernel metapackage currently depends on.
@@ -231,6 +220,9 @@ func (a *apt) unpack(ctx context.Context, debs []deb) (string, error) {
 			return "", err
 		}
 	}
+	if err := linkMergedDirs(tmp); err != nil {
+		return "", err
+	}
 	if err := os.Rename(tmp, root); err != nil {
 		if _, there := os.Stat(root); there == nil {
 			return root, nil // a concurrent build created it first
@@ -240,99 +232,60 @@ func (a *apt) unpack(ctx context.Context, debs []deb) (string, error) {
 	return root, nil
 }
 
-// updateLists downloads private package lists and switches to them.
-func (a *apt) updateLists(ctx context.Context) error {
-	a.privateLists = true
-	for _, d := range []string{"apt/state/lists/partial", "apt/cache/archives/partial"} {
-		if err := os.MkdirAll(filepath.Join(a.work, d), 0o755); err != nil {
+// linkMergedDirs lets callers find a file at its traditional path, although Debian 13's
+// packages have all their files below /usr.
+func linkMergedDirs(root string) error {
+	for _, d := range []string{"bin", "sbin", "lib", "lib64"} {
+		if err := os.Symlink("usr/"+d, filepath.Join(root, d)); err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}
-	}
-	if err := os.WriteFile(filepath.Join(a.work, "apt/status"), nil, 0o644); err != nil {
-		return err
-	}
-	if a.archives != nil {
-		lines, err := a.archives(ctx)
-		if err != nil {
-			return err
-		}
-		if err := os.WriteFile(filepath.Join(a.work, "apt/sources.list"), []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
-			return err
-		}
-	}
-	if _, err := a.run(ctx, "", "apt-get", "update"); err != nil {
-		return fmt.Errorf("cannot download package lists (check the network): %w", err)
 	}
 	return nil
+}
+
+// updateLists downloads the package lists. Without a network it keeps those of an
+// earlier build.
+func (a *apt) updateLists(ctx context.Context) error {
+	for _, d := range []string{"lists/partial", "cache/archives/partial"} {
+		if err := os.MkdirAll(a.state(d), 0o755); err != nil {
+			return err
+		}
+	}
+	lines, err := a.archives(ctx)
+	if err != nil {
+		return err
+	}
+	sources := []byte(strings.Join(lines, "\n") + "\n")
+	if err := errors.Join(os.WriteFile(a.state("status"), nil, 0o644), os.WriteFile(a.state("sources.list"), sources, 0o644)); err != nil {
+		return err
+	}
+	_, err = a.run(ctx, "", "apt-get", "update", "--error-on=any")
+	if err == nil {
+		return os.WriteFile(a.state("updated.list"), sources, 0o644)
+	}
+	if updated, _ := os.ReadFile(a.state("updated.list")); ctx.Err() == nil && bytes.Equal(updated, sources) {
+		a.logf("cannot update the package lists (%v); using those of an earlier build", err)
+		return nil
+	}
+	return fmt.Errorf("cannot download the package lists of Debian %s: %w; check the network and the mirror", a.release, err)
 }
 
 // installSet returns the package files that installing names on an empty system would
 // download, one per line.
 func (a *apt) installSet(ctx context.Context, names []string) (string, error) {
-	nothing := filepath.Join(a.work, "nothing")
-	if err := os.WriteFile(nothing, nil, 0o644); err != nil {
-		return "", err
-	}
-	args := []string{"-o", "Dir::State::status=" + nothing, "install", "--print-uris", "--yes", "--no-install-recommends", "?essential", "?priority(required)", "apt"}
+	args := []string{"install", "--print-uris", "--yes", "--no-install-recommends", "?essential", "?priority(required)", "apt"}
 	out, err := a.run(ctx, "", "apt-get", append(args, names...)...)
 	if err != nil {
 		return "", err
 	}
 	var files []string
 	for line := range strings.Lines(out) {
-		if f := strings.Fields(line); len(f) == 4 && strings.HasPrefix(line, "'") {
-			files = append(files, f[1]+" "+f[3]+"\n")
+		if f := strings.Fields(line); len(f) >= 3 && strings.HasPrefix(line, "'") {
+			files = append(files, strings.Join(f[1:], " ")+"\n")
 		}
 	}
 	slices.Sort(files)
 	return strings.Join(files, ""), nil
-}
-
-// aptSources returns sources.list lines for this system's release, from o.Mirror if
-// set. They include the main component and, for OpenZFS, contrib, which few systems
-// enable.
-func (o Options) aptSources(ctx context.Context) ([]string, error) {
-	components := "main"
-	if o.ZFS == "openzfs" {
-		components = "main contrib"
-	}
-	if o.Mirror != "" {
-		suite, err := releaseCodename()
-		return []string{"deb " + o.Mirror + " " + suite + " " + components}, err
-	}
-	lines, err := systemArchives(ctx, "deb $(REPO_URI) $(RELEASE) "+components, "Created-By: Packages", "Component: main", "Origin: Debian")
-	if err == nil && len(lines) == 0 {
-		err = errors.New("apt has no Debian source or no package lists on this system: run apt-get update, or specify a mirror")
-	}
-	return lines, err
-}
-
-// releaseCodename returns this system's release codename from os-release(5).
-func releaseCodename() (string, error) {
-	b, err := os.ReadFile("/etc/os-release")
-	if err != nil {
-		return "", err
-	}
-	for line := range strings.Lines(string(b)) {
-		if v, ok := strings.CutPrefix(strings.TrimSpace(line), "VERSION_CODENAME="); ok {
-			return strings.Trim(v, `"`), nil
-		}
-	}
-	return "", errors.New("/etc/os-release has no VERSION_CODENAME")
-}
-
-// systemArchives returns this system's apt sources in the given format, without
-// duplicates.
-func systemArchives(ctx context.Context, format string, which ...string) ([]string, error) {
-	c := exec.CommandContext(ctx, "apt-get", append([]string{"indextargets", "--format", format}, which...)...)
-	c.Env = append(os.Environ(), "LC_ALL=C")
-	out, err := c.Output()
-	if err != nil {
-		return nil, fmt.Errorf("listing this system's apt sources: %w", err)
-	}
-	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
-	slices.Sort(lines)
-	return slices.DeleteFunc(slices.Compact(lines), func(l string) bool { return l == "" }), nil
 }
 
 // run runs a tool and returns its standard output. On failure, the error includes the
@@ -356,20 +309,21 @@ func (a *apt) run(ctx context.Context, dir, tool string, args ...string) (string
 }
 
 func (a *apt) commonArgs() []string {
-	o := []string{"-q", "-o", "APT::Sandbox::User=root", "-o", "Acquire::Retries=3",
-		// Use a private package cache, because only root can write the system's.
-		"-o", "Dir::Cache::pkgcache=" + filepath.Join(a.work, a.arch+"-pkgcache.bin"),
-		"-o", "Dir::Cache::srcpkgcache=" + filepath.Join(a.work, a.arch+"-srcpkgcache.bin")}
-	if a.privateLists {
-		o = append(o, "-o", "APT::Architecture="+a.arch, "-o", "APT::Architectures="+a.arch,
-			"-o", "Dir::State="+filepath.Join(a.work, "apt/state"),
-			"-o", "Dir::State::status="+filepath.Join(a.work, "apt/status"),
-			"-o", "Dir::Cache="+filepath.Join(a.work, "apt/cache"))
+	args := []string{"-q"}
+	for _, o := range []string{
+		"APT::Sandbox::User=root", "Acquire::Retries=3", "APT::Architecture=" + a.arch, "APT::Architectures=" + a.arch,
+		"Dir::State=" + a.state(""), "Dir::State::lists=" + a.state("lists"), "Dir::State::status=" + a.state("status"),
+		"Dir::Cache=" + a.state("cache"), "Dir::Cache::pkgcache=pkgcache.bin", "Dir::Cache::srcpkgcache=srcpkgcache.bin",
+		"Dir::Etc::sourcelist=" + a.state("sources.list"), "Dir::Etc::sourceparts=-",
+		// This system's choice of versions is about its own release.
+		"Dir::Etc::preferences=-", "Dir::Etc::preferencesparts=-", "APT::Default-Release=",
+		// Only the lists of packages are needed. Uncompressed, they are faster to query.
+		"Acquire::Languages=none", "Acquire::GzipIndexes=false",
+		"Acquire::IndexTargets::deb::DEP-11::DefaultEnabled=false", "Acquire::IndexTargets::deb::Contents-deb::DefaultEnabled=false",
+	} {
+		args = append(args, "-o", o)
 	}
-	if a.archives != nil {
-		o = append(o, "-o", "Dir::Etc::sourcelist="+filepath.Join(a.work, "apt/sources.list"), "-o", "Dir::Etc::sourceparts=-")
-	}
-	return o
+	return args
 }
 
 func firstError(s string) string {

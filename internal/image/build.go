@@ -28,7 +28,9 @@ type Options struct {
 	Name   string   // image name; default linux-FLAVOR-KERNELVERSION
 	Out    string   // output directory; default: the image name
 	Arches []string // one variant per architecture; default amd64
-	Kernel string   // flavor: "cloud" (default; virtual machines) or "generic" (also real hardware)
+	// Release is one of Releases. The default is this system's, or else the newest.
+	Release string
+	Kernel  string // flavor: "cloud" (default; virtual machines) or "generic" (also real hardware)
 	// ZFS is "fuse" (Debian's zfs-fuse), "openzfs" or "none". OpenZFS needs prebuilt
 	// kernel modules in ZFSModules and supports one architecture per build. The default
 	// is "fuse" where Debian has it, and "none" on arm64, where pools use btrfs.
@@ -120,10 +122,7 @@ func (o Options) fetchInputs(ctx context.Context, arch string, logf func(string,
 		return nil, err
 	}
 	packages := append([]string{"busybox-static", "btrfs-progs"}, zfsPackages[o.ZFS]...)
-	a := &apt{work: o.Cache, arch: arch, logf: logf}
-	if o.Mirror != "" || o.ZFS == "openzfs" {
-		a.archives = o.aptSources
-	}
+	a := &apt{work: o.Cache, release: o.Release, arch: arch, archives: o.aptSources, logf: logf}
 	var kernel string
 	if v.debs, kernel, err = a.fetch(ctx, kernelFlavors[o.Kernel].meta+arch, packages); err != nil {
 		return nil, err
@@ -163,6 +162,11 @@ func (o *Options) validateAndDefault() error {
 	}
 	setDefault(&o.Kernel, "cloud")
 	setDefault(&o.Compress, "zstd")
+	osRelease, _ := os.ReadFile("/etc/os-release")
+	setDefault(&o.Release, defaultRelease(string(osRelease)))
+	if !slices.Contains(Releases, o.Release) {
+		return fmt.Errorf("release %q is not one of %s", o.Release, strings.Join(Releases, ", "))
+	}
 	var err error
 	if o.Cache, err = cacheDir(o.Cache); err != nil {
 		return err

@@ -216,6 +216,7 @@ func TestBuildReportsAptErrors(t *testing.T) {
 func TestBuildValidatesOptions(t *testing.T) {
 	for want, o := range map[string]Options{
 		"architecture": {Arches: []string{"sparc"}},
+		"release":      {Release: "sid"},
 		"kernel":       {Kernel: "hurd"},
 		"at most once": {Arches: []string{"arm64", "arm64"}},
 		"no zfs-fuse":  {Arches: []string{"amd64", "arm64"}, ZFS: "fuse"},

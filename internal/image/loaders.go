@@ -58,7 +58,7 @@ func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 		return nil, err
 	}
 	defer unlock()
-	a := &apt{work: cache, arch: runtime.GOARCH, archives: newerDebian, logf: logf}
+	a := &apt{work: cache, release: loadersRelease, arch: runtime.GOARCH, archives: newerDebian, logf: logf}
 	d, err := a.fetchIPXE(ctx)
 	if err != nil {
 		return nil, err

@@ -25,7 +25,7 @@ import (
 
 // rootPackages lists the packages in every root file system, in addition to apt and
 // Debian's required set. They provide init, networking, SSH and time synchronization.
-var rootPackages = strings.Fields(`systemd-sysv dbus udev kmod usr-is-merged iproute2 iputils-ping libnss-myhostname
+var rootPackages = strings.Fields(`systemd-sysv dbus udev kmod login iproute2 iputils-ping libnss-myhostname
 	systemd-timesyncd ca-certificates openssh-server btrfs-progs`)
 
 // rootZFS lists the pool tools for each ZFS option. Their services are masked, because
@@ -80,12 +80,16 @@ func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []str
 		return nil, nil, err
 	}
 	modules := filepath.Join(g.root, "lib/modules", g.version)
-	args = []string{"--quiet", "--variant=minbase", "--format=tar", "--architectures=" + g.arch, "--include=" + strings.Join(packages, ",")}
+	args = []string{"--quiet", "--variant=minbase", "--format=tar", "--architectures=" + g.arch}
+	if g.Release == "bookworm" { // otherwise usrmerge is installed, which pulls in Perl
+		packages = append(packages, "usr-is-merged")
+		args = append(args, "--hook-dir=/usr/share/mmdebstrap/hooks/maybe-merged-usr")
+	}
+	args = append(args, "--include="+strings.Join(packages, ","))
 	for _, p := range excludedPaths {
 		args = append(args, "--dpkgopt=path-exclude="+p)
 	}
-	args = append(args, "--dpkgopt=path-include=/usr/share/doc/*/copyright",
-		"--hook-dir=/usr/share/mmdebstrap/hooks/maybe-merged-usr") // otherwise usrmerge is installed, which pulls in Perl
+	args = append(args, "--dpkgopt=path-include=/usr/share/doc/*/copyright")
 	for _, hook := range []string{
 		`mkdir -p "$1/usr/lib/modules"`,
 		`copy-in '` + modules + `' /usr/lib/modules`,
@@ -95,8 +99,7 @@ func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []str
 	} {
 		args = append(args, "--customize-hook="+hook)
 	}
-	suite, err := releaseCodename()
-	return append(append(args, suite, "-"), sources...), packages, err
+	return append(append(args, g.Release, "-"), sources...), packages, nil
 }
 
 // runMmdebstrap runs mmdebstrap and writes the reproducible part of its output to the
