@@ -26,7 +26,7 @@ func testSysinfo(n int) json.RawMessage {
 
 // A hundred machines compete over HTTP for a window with ten slots.
 func TestWindowEnrollment(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
+	forEachEngineAlone(t, func(p *testServer) {
 		ctx, ten := p.Context(), 10
 		p.withViewer()
 		for _, c := range []*api.OpenWindowRequest{{Duration: 60}} {

@@ -70,6 +70,14 @@ func forEachEngine(t *testing.T, f func(p *testServer)) {
 	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(newTestServer(t, postgresURL(t))) })
 }
 
+// forEachEngineAlone is like forEachEngine, but runs beside no other test. It is for tests
+// that queue many writes at once: on a busy machine, each of their database round trips
+// would wait for the other tests' goroutines, until the last callers time out.
+func forEachEngineAlone(t *testing.T, f func(p *testServer)) {
+	t.Run("sqlite", func(t *testing.T) { f(newTestServer(t, "")) })
+	t.Run("postgres", func(t *testing.T) { f(newTestServer(t, postgresURL(t))) })
+}
+
 func newTestServer(t testing.TB, storeURL string) *testServer {
 	t.Helper()
 	p := &testServer{TB: t, dir: t.TempDir(), store: storeURL, log: new(lockedBuffer), now: time.Now().UTC().Truncate(time.Second)}

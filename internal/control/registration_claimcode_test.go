@@ -192,7 +192,7 @@ func TestClaimCodeGuessingIsLimited(t *testing.T) {
 
 // Exactly one concurrent approval succeeds, and none gets an internal error.
 func TestConcurrentCodeApproval(t *testing.T) {
-	forEachEngine(t, func(p *testServer) {
+	forEachEngineAlone(t, func(p *testServer) {
 		reply := p.mustRegister()
 		errs := make([]error, 50)
 		var wg sync.WaitGroup

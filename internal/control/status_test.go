@@ -21,16 +21,24 @@ func (p *testServer) fleetStatus() api.FleetStatus {
 // detail agree on it.
 func (p *testServer) onlyView(search string) api.MachineDetail {
 	p.Helper()
-	page, err := p.admin.MachineViews(p.Context(), api.MachineViewFilter{Search: search})
-	if p.ok(err); len(page.Items) != 1 {
-		p.Fatalf("search for %s: %+v", search, page)
+	list := func() api.MachineView {
+		page, err := p.admin.MachineViews(p.Context(), api.MachineViewFilter{Search: search})
+		if p.ok(err); len(page.Items) != 1 {
+			p.Fatalf("search for %s: %+v", search, page)
+		}
+		return page.Items[0]
 	}
-	d, err := p.admin.MachineView(p.Context(), page.Items[0].ID)
-	p.ok(err)
-	if diff := cmp.Diff(page.Items[0], d.MachineView); diff != "" {
-		p.Errorf("-list +detail:\n%s", diff)
+	for {
+		listed := list()
+		d, err := p.admin.MachineView(p.Context(), listed.ID)
+		if p.ok(err); !cmp.Equal(listed, list()) {
+			continue // a background loop changed the server between the reads
+		}
+		if diff := cmp.Diff(listed, d.MachineView); diff != "" {
+			p.Errorf("-list +detail:\n%s", diff)
+		}
+		return d
 	}
-	return d
 }
 
 func TestMachineViewFollowsSetup(t *testing.T) {
@@ -65,7 +73,7 @@ func TestMachineViewFollowsSetup(t *testing.T) {
 		}
 		_, err = p.admin.ExpungeNode(ctx, v.NodeID, api.ExpungeRequest{Confirm: m.serial, Reason: "stolen"})
 		p.ok(err)
-		p.ok(p.c.Plan(ctx)) // otherwise the planner decommissions the node between two reads
+		p.ok(p.c.Plan(ctx))
 		if s := p.fleetStatus(); p.onlyView(m.uuid).Status != "expunged" || len(s.Nodes) != 0 || len(s.Installs) != 0 {
 			p.Errorf("after an expunge: %+v", s)
 		}
