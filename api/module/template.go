@@ -194,6 +194,14 @@ func eachContainerText(c *resource.Container, visit func(string, *string)) {
 		visit("mounts", &c.Mounts[i].Source)
 		visit("mounts", &c.Mounts[i].Target)
 	}
+	for i := range c.Ports {
+		visit("ports", &c.Ports[i].Address)
+	}
+	visit("user", &c.User)
+	if c.Registry != nil {
+		visit("registry", &c.Registry.Username)
+		visit("registry", &c.Registry.PasswordFile)
+	}
 	eachRef(c.RestartOn, visit)
 }
 
@@ -223,6 +231,9 @@ func cloneResource(r resource.Resource) resource.Resource {
 		c := *r.Container
 		c.Command, c.Mounts, c.Ports, c.RestartOn = slices.Clone(c.Command), slices.Clone(c.Mounts), slices.Clone(c.Ports), slices.Clone(c.RestartOn)
 		c.Environment = maps.Clone(c.Environment)
+		if c.Registry != nil {
+			c.Registry = new(*c.Registry)
+		}
 		r.Container = &c
 	case r.Disk != nil:
 		c := *r.Disk

@@ -3,6 +3,7 @@ package resource
 import (
 	"cmp"
 	"encoding/json"
+	"net/netip"
 	"path"
 	"slices"
 	"strings"
@@ -18,21 +19,38 @@ type Container struct {
 	Ports       []Port            `json:"ports,omitempty"`
 	Network     string            `json:"network,omitempty"` // default: the runtime's default network
 	Restart     string            `json:"restart,omitempty"` // no, on-failure, always (default) or unless-stopped
-	RestartOn   []Ref             `json:"restart_on,omitempty"`
+	User        string            `json:"user,omitempty"`    // USER or USER:GROUP inside the container; default: the image's
+	PID         string            `json:"pid,omitempty"`     // "host" shares the machine's process namespace
+	// Registry holds the credentials for pulling Image. The default is those that
+	// docker login or podman login saved for root.
+	Registry  *RegistryLogin `json:"registry,omitempty"`
+	RestartOn []Ref          `json:"restart_on,omitempty"`
 }
 
-// A Mount binds a path on the machine into a container.
+// A RegistryLogin is an account at an image's registry.
+type RegistryLogin struct {
+	Username string `json:"username"`
+	// PasswordFile is the path of a file on the machine, usually a declared secret file.
+	// It is read at each pull, and a final newline is ignored.
+	PasswordFile string `json:"password_file"`
+}
+
+// A Mount makes a path on the machine, or a named volume, visible in a container.
 type Mount struct {
-	Source   string `json:"source"`
+	Source   string `json:"source"` // absolute path, or the name of a volume
 	Target   string `json:"target"`
 	ReadOnly bool   `json:"read_only,omitempty"`
 }
+
+// IsVolume reports whether m mounts a named volume.
+func (m Mount) IsVolume() bool { return !path.IsAbs(m.Source) }
 
 // A Port publishes a container port on the machine.
 type Port struct {
 	Host      int    `json:"host"`
 	Container int    `json:"container"`
-	Protocol  string `json:"protocol,omitempty"` // tcp (default) or udp
+	Protocol  string `json:"protocol,omitempty"` // tcp (default), udp or sctp
+	Address   string `json:"address,omitempty"`  // IP address to listen on; default: all
 }
 
 // State returns the container's state in canonical form, so that equivalent containers
@@ -50,7 +68,7 @@ func (c *Container) State(running bool) State {
 	return State{
 		FieldImage: imageName(c.Image), FieldCommand: formatList(c.Command), FieldEnvironment: environmentHash(c.Environment),
 		FieldMounts: formatList(mounts), FieldPorts: formatList(c.sortedPorts()), FieldNetwork: network,
-		FieldRestart: restart, FieldRunning: YesNo(running),
+		FieldRestart: restart, FieldUser: c.User, FieldPID: c.PID, FieldRunning: YesNo(running),
 	}
 }
 
@@ -60,41 +78,80 @@ func (c *Container) sortedPorts() []Port {
 		if all[i].Protocol == "" {
 			all[i].Protocol = "tcp"
 		}
+		if a, err := netip.ParseAddr(all[i].Address); a == netip.IPv4Unspecified() {
+			all[i].Address = "" // runtimes report the default in either way
+		} else if err == nil {
+			all[i].Address = a.String()
+		}
 	}
 	slices.SortFunc(all, func(a, b Port) int {
-		return cmp.Or(a.Host-b.Host, a.Container-b.Container, strings.Compare(a.Protocol, b.Protocol))
+		return cmp.Or(a.Host-b.Host, a.Container-b.Container, strings.Compare(a.Protocol, b.Protocol), strings.Compare(a.Address, b.Address))
 	})
 	return all
 }
 
 func (c *Container) validateFields(report reportFunc) {
 	checkName(c.Name, containerName, "name", "a container", report)
-	if c.Image == "" || strings.ContainsFunc(c.Image, func(r rune) bool { return r <= ' ' || r == 0x7f }) {
+	if c.Image == "" || strings.ContainsFunc(c.Image, isSpaceOrControl) {
 		report("image", "invalid image name %q", c.Image)
 	}
 	for name, value := range c.Environment {
-		if !variableName.matches(name) || strings.ContainsRune(value, 0) {
+		if name == "" || strings.ContainsAny(name, "=\x00") || strings.ContainsRune(value, 0) {
 			report("environment", "variable %q has an invalid name or value", name)
 		}
 	}
 	for i, m := range c.Mounts {
-		for _, p := range []string{m.Source, m.Target} {
-			if !path.IsAbs(p) || path.Clean(p) != p || strings.ContainsAny(p, ":\x00") {
-				report("mounts", "mount %d: %q must be a clean absolute path", i+1, p)
-			}
+		if !isCleanAbsolute(m.Source) && !containerName.matches(m.Source) {
+			report("mounts", "mount %d: %q must be a clean absolute path or the name of a volume", i+1, m.Source)
+		}
+		if !isCleanAbsolute(m.Target) {
+			report("mounts", "mount %d: %q must be a clean absolute path", i+1, m.Target)
 		}
 	}
 	for i, p := range c.Ports {
 		if p.Host < 1 || p.Host > 65535 || p.Container < 1 || p.Container > 65535 {
 			report("ports", "port %d: host and container must be from 1 to 65535", i+1)
 		}
-		if !slices.Contains([]string{"", "tcp", "udp"}, p.Protocol) {
-			report("ports", "port %d: protocol must be tcp or udp, not %q", i+1, p.Protocol)
+		if !slices.Contains([]string{"", "tcp", "udp", "sctp"}, p.Protocol) {
+			report("ports", "port %d: protocol must be tcp, udp or sctp, not %q", i+1, p.Protocol)
 		}
+		if _, err := netip.ParseAddr(p.Address); p.Address != "" && err != nil {
+			report("ports", "port %d: address %q is not an IP address", i+1, p.Address)
+		}
+	}
+	if strings.ContainsFunc(c.User, isSpaceOrControl) || strings.Count(c.User, ":") > 1 {
+		report("user", "%q must be USER or USER:GROUP, by name or ID", c.User)
+	}
+	if c.PID != "" && c.PID != "host" {
+		report("pid", "must be host, not %q", c.PID)
+	}
+	if l := c.Registry; l != nil && (l.Username == "" || !isCleanAbsolute(l.PasswordFile)) {
+		report("registry", "needs a username, and an absolute path in password_file")
 	}
 	if !slices.Contains(restartPolicies, c.Restart) {
 		report("restart", "must be one of %s, not %q", strings.Join(restartPolicies[1:], ", "), c.Restart)
 	}
+}
+
+func isSpaceOrControl(r rune) bool { return r <= ' ' || r == 0x7f }
+
+func isCleanAbsolute(p string) bool {
+	return path.IsAbs(p) && path.Clean(p) == p && !strings.ContainsRune(p, 0)
+}
+
+// requiredCapability returns the lowest agent capability that supports c's settings.
+func (c *Container) requiredCapability() int {
+	newPort := func(p Port) bool { return p.Address != "" || p.Protocol == "sctp" }
+	newMount := func(m Mount) bool { return m.IsVolume() || strings.Contains(m.Source+m.Target, ":") }
+	if c.User != "" || c.PID != "" || c.Registry != nil || slices.ContainsFunc(c.Ports, newPort) || slices.ContainsFunc(c.Mounts, newMount) {
+		return 10
+	}
+	for name := range c.Environment {
+		if !variableName.matches(name) {
+			return 10
+		}
+	}
+	return kindCapability[KindContainer]
 }
 
 // imageName normalizes an image name: it drops the Docker Hub prefix, which runtimes

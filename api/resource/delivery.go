@@ -68,7 +68,10 @@ func (r *Resource) variableLength() (n int) {
 	case r.File != nil:
 		add(r.File.Content, r.File.Template)
 	case r.Container != nil:
-		add(r.Container.Image, r.Container.Network)
+		add(r.Container.Image, r.Container.Network, r.Container.User)
+		if l := r.Container.Registry; l != nil {
+			add(l.Username, l.PasswordFile)
+		}
 		add(r.Container.Command...)
 		for name, value := range r.Container.Environment {
 			add(name, value)
@@ -76,7 +79,9 @@ func (r *Resource) variableLength() (n int) {
 		for _, m := range r.Container.Mounts {
 			add(m.Source, m.Target)
 		}
-		n += each * len(r.Container.Ports)
+		for _, p := range r.Container.Ports {
+			add(p.Address)
+		}
 	}
 	return n
 }

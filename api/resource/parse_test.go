@@ -145,7 +145,7 @@ func TestParseErrors(t *testing.T) {
 		{`{"resources":[{"container":{"name":"aa","image":""}}]}`, `d: resource 1 (container:aa): container.image: invalid image name ""`},
 		{`{"resources":[{"container":{"name":"aa","image":"i","ports":[{"host":0,"container":80}]}}]}`, `d: resource 1 (container:aa): container.ports: port 1: host and container must be from 1 to 65535`},
 		{`{"resources":[{"container":{"name":"aa","image":"i","restart":"sometimes"}}]}`, `d: resource 1 (container:aa): container.restart: must be one of no, on-failure, always, unless-stopped, not "sometimes"`},
-		{`{"resources":[{"container":{"name":"aa","image":"i","mounts":[{"source":"data","target":"/d"}]}}]}`, `d: resource 1 (container:aa): container.mounts: mount 1: "data" must be a clean absolute path`},
+		{`{"resources":[{"container":{"name":"aa","image":"i","mounts":[{"source":"srv/data","target":"/d"}]}}]}`, `d: resource 1 (container:aa): container.mounts: mount 1: "srv/data" must be a clean absolute path or the name of a volume`},
 		{`{"resources":[{"action":{"name":"a","command":"ls"}}]}`, `d: resource 1 (action:a): action.command: must be a list, not a string`},
 		{`{"resources":[{"action":{"name":"a","command":[]}}]}`, `d: resource 1 (action:a): action.command: must be a program and its arguments, as a list`},
 		{`{"resources":[{"action":{"name":"a","command":["x"],"timeout":"2"}}]}`, `d: resource 1 (action:a): action.timeout: "2" must be a duration such as "2m", from 1s to 24h0m0s`},

@@ -260,6 +260,9 @@ func (r *Resource) requiredCapability() int {
 	if r.FormerMember != nil && r.FormerMember.UnlessReplaced != "" {
 		return 6
 	}
+	if r.Container != nil {
+		return r.Container.requiredCapability()
+	}
 	return kindCapability[r.Kind()]
 }
 

@@ -92,7 +92,7 @@ func TestWant(t *testing.T) {
 		{"enabled": "yes", "running": "yes"},
 		{"image": "nginx:1.27", "command": `["nginx","-g","daemon off;"]`, "environment": Hash(`{"A":"1"}`),
 			"mounts": `[{"source":"/etc/app","target":"/app","read_only":true}]`, "ports": `[{"host":8080,"container":80,"protocol":"tcp"}]`,
-			"network": "", "restart": "always", "running": "yes"},
+			"network": "", "restart": "always", "user": "", "pid": "", "running": "yes"},
 		{"done": "yes"},
 		{"type": "disk", "identity": "wwn naa.5000", "filesystem": "xfs", "id": "00112233-4455-4677-8899-aabbccddeeff"},
 		{"type": "pool_member"},
@@ -135,8 +135,8 @@ func TestDifferences(t *testing.T) {
 
 // Equivalent containers have equal states.
 func TestContainerState(t *testing.T) {
-	a := Container{Name: "aa", Image: "nginx", Network: "bridge", Mounts: []Mount{{"/b", "/b", false}, {"/z", "/a", true}}, Ports: []Port{{80, 80, ""}, {53, 53, "udp"}, {53, 53, "tcp"}}}
-	b := Container{Name: "aa", Image: "docker.io/library/nginx:latest", Restart: "always", Mounts: []Mount{{"/z", "/a", true}, {"/b", "/b", false}}, Ports: []Port{{53, 53, "tcp"}, {53, 53, "udp"}, {80, 80, "tcp"}}}
+	a := Container{Name: "aa", Image: "nginx", Network: "bridge", Mounts: []Mount{{"/b", "/b", false}, {"/z", "/a", true}}, Ports: []Port{{80, 80, "", ""}, {53, 53, "udp", ""}, {53, 53, "tcp", ""}}}
+	b := Container{Name: "aa", Image: "docker.io/library/nginx:latest", Restart: "always", Mounts: []Mount{{"/z", "/a", true}, {"/b", "/b", false}}, Ports: []Port{{53, 53, "tcp", ""}, {53, 53, "udp", ""}, {80, 80, "tcp", ""}}}
 	if d := Differences(a.State(true), b.State(true)); len(d) > 0 {
 		t.Error(d)
 	}

@@ -31,6 +31,8 @@ const (
 	FieldMounts      = "mounts"
 	FieldPorts       = "ports"
 	FieldNetwork     = "network"
+	FieldUser        = "user"
+	FieldPID         = "pid"
 	FieldRestart     = "restart"
 	FieldIdentity    = "identity"   // disk WWN or serial number
 	FieldFilesystem  = "filesystem" // file system type on a disk

@@ -2,7 +2,6 @@ package linux
 
 import (
 	"io/fs"
-	"net/url"
 	"os"
 	"path"
 	"regexp"
@@ -174,13 +173,7 @@ func foreignContainers(sockets []string, ours func(string) bool) (all []api.Fore
 		if st, err := os.Stat(socket); err != nil || st.Mode()&os.ModeSocket == 0 {
 			continue
 		}
-		e := newEngine(socket)
-		var running []struct {
-			Names  []string          `json:"Names"`
-			Labels map[string]string `json:"Labels"`
-		}
-		err := e.call("GET", "/containers/json", url.Values{}, nil, &running)
-		e.client.CloseIdleConnections()
+		running, err := listContainers(socket)
 		if err != nil {
 			return nil, false // retried at the next inventory
 		}

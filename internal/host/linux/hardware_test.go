@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"testing/fstest"
 
@@ -89,11 +90,9 @@ func TestForeignContainers(t *testing.T) {
 	}
 	answer := `[{"Names":["/theirs"]},{"Names":["/ours"],"Labels":{"internal.muster.declared":"x"}},{"Names":["/adopted"]},{"Names":[]}]`
 	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != "/containers/json" {
-			http.NotFound(w, r)
-			return
+		if strings.HasSuffix(r.URL.Path, "/containers/json") { // otherwise the client's ping
+			io.WriteString(w, answer)
 		}
-		io.WriteString(w, answer)
 	})}
 	go srv.Serve(l)
 	t.Cleanup(func() { srv.Close() })

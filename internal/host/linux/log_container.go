@@ -6,10 +6,11 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
-	"net/url"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/moby/moby/client"
 
 	"muster.internal/api"
 	"muster.internal/internal/host/logstream"
@@ -34,7 +35,7 @@ type containerLog struct {
 
 func (c *containerLog) Tail(ctx context.Context, n int, emit func(api.LogLine)) error {
 	began := time.Now()
-	err := c.read(ctx, url.Values{"tail": {strconv.Itoa(n)}}, emit)
+	err := c.read(ctx, client.ContainerLogsOptions{Tail: strconv.Itoa(n)}, emit)
 	if c.last.IsZero() {
 		c.last = began.Truncate(time.Second)
 	}
@@ -45,7 +46,7 @@ func (c *containerLog) Tail(ctx context.Context, n int, emit func(api.LogLine)) 
 // runtime's stream. It reports each new error as a line.
 func (c *containerLog) Follow(ctx context.Context, emit func(api.LogLine)) error {
 	for reported := ""; ; {
-		err := c.read(ctx, url.Values{"follow": {"1"}, "since": {strconv.FormatInt(c.last.Unix()-1, 10)}}, emit)
+		err := c.read(ctx, client.ContainerLogsOptions{Follow: true, Since: strconv.FormatInt(c.last.Unix()-1, 10)}, emit)
 		if err != nil && ctx.Err() == nil && err.Error() != reported {
 			reported = err.Error()
 			emit(api.LogLine{Time: time.Now().UTC(), Source: "muster-host", Priority: "warning", Message: reported})
@@ -57,12 +58,12 @@ func (c *containerLog) Follow(ctx context.Context, emit func(api.LogLine)) error
 }
 
 // read emits the lines that query selects, except those that were read before.
-func (c *containerLog) read(ctx context.Context, query url.Values, emit func(api.LogLine)) error {
+func (c *containerLog) read(ctx context.Context, query client.ContainerLogsOptions, emit func(api.LogLine)) error {
 	e, err := findEngine(c.sockets)
 	if err != nil {
 		return err
 	}
-	defer e.client.CloseIdleConnections()
+	defer e.api.Close()
 	info, err := e.inspectContext(ctx, c.name)
 	if err != nil {
 		return err
@@ -70,17 +71,15 @@ func (c *containerLog) read(ctx context.Context, query url.Values, emit func(api
 	if info == nil {
 		return fmt.Errorf("container %s does not exist", c.name)
 	}
-	run := containerState(c.name, info).Instance
+	run := info.instance()
 	if run == c.finished {
 		return nil
 	}
-	for _, option := range []string{"stdout", "stderr", "timestamps"} {
-		query.Set(option, "1")
-	}
-	res, err := e.send(ctx, "GET", "/containers/"+info.ID+"/logs", query, nil)
+	query.ShowStdout, query.ShowStderr, query.Timestamps = true, true, true
+	stream, err := e.api.ContainerLogs(ctx, info.ID, query)
 	if err == nil {
-		defer res.Body.Close()
-		err = c.emitNew(bufio.NewReader(res.Body), info.Config.Tty, emit)
+		defer stream.Close()
+		err = c.emitNew(bufio.NewReader(stream), info.Config.Tty, emit)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot read the log of container %s: %w", c.name, err)

@@ -2,15 +2,21 @@ package linux
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
-	"net/url"
+	"net/netip"
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/containerd/errdefs"
+	"github.com/moby/moby/api/types/container"
+	mounttypes "github.com/moby/moby/api/types/mount"
+	"github.com/moby/moby/api/types/network"
+	"github.com/moby/moby/client"
 
 	"muster.internal/api/resource"
 )
@@ -69,7 +75,13 @@ func (c *containerDriver) read(name string) (resource.State, error) {
 			return nil, fmt.Errorf("cannot inspect the image of container %s: %w", name, err)
 		}
 	}
-	return i.asDeclared(config).State(i.isRunning()), nil
+	state := i.asDeclared(config).State(i.isRunning())
+	if i.isRunning() {
+		state[resource.FieldInstance] = i.instance()
+	} else if failure := i.failure(); failure != "" {
+		state[resource.FieldFailure] = failure
+	}
+	return state, nil
 }
 
 // put makes a container match its declaration. A container that differs is replaced:
@@ -100,7 +112,7 @@ func (c *containerDriver) put(r *resource.Container, was resource.State) error {
 	if _, exists, err := e.inspectImage(r.Image); err != nil {
 		return fmt.Errorf("cannot inspect image %s: %w", r.Image, err)
 	} else if !exists {
-		if err := e.pull(r.Image); err != nil {
+		if err := e.pull(r); err != nil {
 			return err
 		}
 	}
@@ -199,86 +211,73 @@ func (e *engine) disposeReplaced(former *containerInfo, name string) error {
 	return e.rename(former, name+keptSuffix)
 }
 
-// A createRequest is the body of a request to create a container.
-type createRequest struct {
-	Image        string
-	Cmd          []string `json:",omitempty"`
-	Env          []string
-	Labels       map[string]string
-	ExposedPorts map[string]struct{}
-	HostConfig   struct {
-		Mounts        []volume
-		PortBindings  map[string][]binding
-		NetworkMode   string `json:",omitempty"`
-		RestartPolicy restartPolicy
+// createOptions converts a declared container to a runtime request.
+func createOptions(r *resource.Container) client.ContainerCreateOptions {
+	variables := slices.Sorted(maps.Keys(r.Environment))
+	label, _ := json.Marshal(declaredSettings{Command: len(r.Command) > 0, User: r.User != "", Environment: variables})
+	c := &container.Config{Image: r.Image, Cmd: r.Command, User: r.User, Labels: map[string]string{declaredLabel: string(label)}, ExposedPorts: network.PortSet{}}
+	for _, name := range variables {
+		c.Env = append(c.Env, name+"="+r.Environment[name])
 	}
-}
-
-type volume struct {
-	Type, Source, Target string
-	ReadOnly             bool
-}
-
-// newCreateRequest converts a declared container to a runtime request.
-func newCreateRequest(r *resource.Container) createRequest {
-	label, _ := json.Marshal(declaredSettings{len(r.Command) > 0, slices.Sorted(maps.Keys(r.Environment))})
 	state := r.State(true)
-	o := createRequest{Image: r.Image, Cmd: r.Command, Labels: map[string]string{declaredLabel: string(label)}, ExposedPorts: map[string]struct{}{}}
-	for _, name := range slices.Sorted(maps.Keys(r.Environment)) {
-		o.Env = append(o.Env, name+"="+r.Environment[name])
-	}
-	h := &o.HostConfig
-	h.NetworkMode, h.RestartPolicy.Name = state[resource.FieldNetwork], state[resource.FieldRestart]
+	h := &container.HostConfig{NetworkMode: container.NetworkMode(state[resource.FieldNetwork]), PidMode: container.PidMode(r.PID), PortBindings: network.PortMap{}}
+	h.RestartPolicy.Name = container.RestartPolicyMode(state[resource.FieldRestart])
 	for _, m := range r.Mounts {
-		h.Mounts = append(h.Mounts, volume{"bind", m.Source, m.Target, m.ReadOnly})
+		kind := mounttypes.TypeBind
+		if m.IsVolume() {
+			kind = mounttypes.TypeVolume
+		}
+		h.Mounts = append(h.Mounts, mounttypes.Mount{Type: kind, Source: m.Source, Target: m.Target, ReadOnly: m.ReadOnly})
 	}
-	h.PortBindings = map[string][]binding{}
-	for _, p := range r.Ports {
-		inside := fmt.Sprintf("%d/%s", p.Container, cmp.Or(p.Protocol, "tcp"))
-		o.ExposedPorts[inside] = struct{}{}
-		h.PortBindings[inside] = append(h.PortBindings[inside], binding{HostPort: strconv.Itoa(p.Host)})
+	for _, p := range r.Ports { // validated when parsed
+		inside, _ := network.PortFrom(uint16(p.Container), network.IPProtocol(cmp.Or(p.Protocol, "tcp")))
+		address, _ := netip.ParseAddr(p.Address)
+		c.ExposedPorts[inside] = struct{}{}
+		h.PortBindings[inside] = append(h.PortBindings[inside], network.PortBinding{HostIP: address, HostPort: strconv.Itoa(p.Host)})
 	}
-	return o
+	return client.ContainerCreateOptions{Config: c, HostConfig: h}
 }
 
 // create creates a container without starting it. more lists mounts to add to the
 // declared ones.
-func (e *engine) create(r *resource.Container, name string, more []volume) error {
-	o := newCreateRequest(r)
-	o.HostConfig.Mounts = append(o.HostConfig.Mounts, more...)
-	if err := e.call("POST", "/containers/create", url.Values{"name": {name}}, o, nil); err != nil {
+func (e *engine) create(r *resource.Container, name string, more []mounttypes.Mount) error {
+	o := createOptions(r)
+	o.Name, o.HostConfig.Mounts = name, append(o.HostConfig.Mounts, more...)
+	ctx, cancel := context.WithTimeout(context.Background(), engineTimeout)
+	defer cancel()
+	if _, err := e.api.ContainerCreate(ctx, o); err != nil {
 		return fmt.Errorf("cannot create container %s: %w", r.Name, err)
 	}
 	return nil
 }
 
 // start starts a container and verifies that it keeps running.
-func (e *engine) start(i *containerInfo) error {
-	what := "start"
+func (e *engine) start(i *containerInfo) (err error) {
 	if i.State.Paused {
-		what = "unpause"
+		_, err = callEngine(e.api.ContainerUnpause, i.ID, client.ContainerUnpauseOptions{})
+	} else {
+		_, err = callEngine(e.api.ContainerStart, i.ID, client.ContainerStartOptions{})
 	}
-	return e.startAndWatch(i, what, nil)
+	if err != nil {
+		return fmt.Errorf("container %s failed to start: %w", i.name(), err)
+	}
+	return e.watchStart(i)
 }
 
-// startAndWatch starts, unpauses or restarts a container, then verifies that it keeps
-// running.
-func (e *engine) startAndWatch(i *containerInfo, what string, query url.Values) error {
+// watchStart verifies that a container keeps running after its start.
+func (e *engine) watchStart(i *containerInfo) error {
 	name := i.name()
-	if err := e.call("POST", "/containers/"+i.ID+"/"+what, query, nil, nil); err != nil {
-		return fmt.Errorf("container %s failed to %s: %w", name, what, err)
-	}
 	restarts := -1
 	for until := time.Now().Add(containerSettle); ; time.Sleep(containerSettle / 10) {
-		var now containerInfo
-		if err := e.call("GET", "/containers/"+i.ID+"/json", nil, nil, &now); err != nil {
+		now, err := e.lookUp(context.Background(), i.ID)
+		if err != nil {
 			return fmt.Errorf("cannot inspect container %s after starting it: %w", name, err)
 		}
 		if restarts < 0 {
 			restarts = now.RestartCount
 		}
 		if !now.isRunning() || now.RestartCount > restarts {
-			return fmt.Errorf("container %s exited with exit status %d right after starting; see the runtime's logs command for its output", name, e.exitStatus(i, now))
+			return fmt.Errorf("container %s exited with exit status %d right after starting; see the runtime's logs command for its output", name, e.exitStatus(now))
 		}
 		if time.Now().After(until) {
 			return nil
@@ -288,18 +287,19 @@ func (e *engine) startAndWatch(i *containerInfo, what string, query url.Values) 
 
 // exitStatus polls briefly for a container's exit status. Podman reports the exit
 // before the status, and a restarted container has no status while it runs.
-func (e *engine) exitStatus(i *containerInfo, now containerInfo) int {
+func (e *engine) exitStatus(now *containerInfo) int {
 	for until := time.Now().Add(2 * containerSettle); (now.isRunning() || now.State.ExitCode == 0) && time.Now().Before(until); time.Sleep(containerSettle / 20) {
-		if err := e.call("GET", "/containers/"+i.ID+"/json", nil, nil, &now); err != nil {
+		next, err := e.lookUp(context.Background(), now.ID)
+		if err != nil {
 			break
 		}
+		now = next
 	}
 	return now.State.ExitCode
 }
 
 func (e *engine) stop(i *containerInfo) error {
-	err := e.call("POST", "/containers/"+i.ID+"/stop", url.Values{"t": {stopGrace}}, nil, nil)
-	if err != nil && !hasStatus(err, http.StatusNotModified) {
+	if _, err := callEngine(e.api.ContainerStop, i.ID, client.ContainerStopOptions{Timeout: new(stopGrace)}); err != nil {
 		return fmt.Errorf("cannot stop container %s: %w", i.name(), err)
 	}
 	return nil
@@ -309,7 +309,7 @@ func (e *engine) rename(i *containerInfo, name string) error {
 	if i.name() == name {
 		return nil
 	}
-	if err := e.call("POST", "/containers/"+i.ID+"/rename", url.Values{"name": {name}}, nil, nil); err != nil {
+	if _, err := callEngine(e.api.ContainerRename, i.ID, client.ContainerRenameOptions{NewName: name}); err != nil {
 		return fmt.Errorf("cannot rename container %s to %s: %w", i.name(), name, err)
 	}
 	i.Name = name
@@ -318,8 +318,8 @@ func (e *engine) rename(i *containerInfo, name string) error {
 
 // remove removes a container. It keeps the volumes, to preserve their data.
 func (e *engine) remove(i *containerInfo) error {
-	err := e.call("DELETE", "/containers/"+i.ID, url.Values{"force": {"true"}}, nil, nil)
-	if err != nil && !hasStatus(err, http.StatusNotFound) {
+	_, err := callEngine(e.api.ContainerRemove, i.ID, client.ContainerRemoveOptions{Force: true})
+	if err != nil && !errdefs.IsNotFound(err) {
 		return fmt.Errorf("cannot remove container %s: %w", i.name(), err)
 	}
 	return nil
@@ -354,7 +354,10 @@ func (c *containerDriver) restart(name string) error {
 	if err != nil {
 		return err
 	}
-	return e.startAndWatch(i, "restart", url.Values{"t": {stopGrace}})
+	if _, err := callEngine(e.api.ContainerRestart, i.ID, client.ContainerRestartOptions{Timeout: new(stopGrace)}); err != nil {
+		return fmt.Errorf("container %s failed to restart: %w", name, err)
+	}
+	return e.watchStart(i)
 }
 
 // remove removes a container that the agent created.

@@ -1,19 +1,19 @@
 package linux
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
-	"net/url"
 	"os"
 	"os/exec"
 	"strings"
 	"time"
+
+	"github.com/containerd/errdefs"
+	"github.com/moby/moby/api/types/container"
+	"github.com/moby/moby/client"
+
+	"muster.internal/api/resource"
 )
 
 const (
@@ -21,16 +21,12 @@ const (
 	pullTimeout   = 30 * time.Minute
 	// stopGrace is the number of seconds that a container has to exit before it is
 	// killed.
-	stopGrace = "10"
+	stopGrace = 10
 )
 
-// An engine is a client for the HTTP API of a container runtime
-// (docs.docker.com/engine/api, 1.41). Podman implements the subset used here. Paths
-// have no version prefix, because each release drops old versions.
-type engine struct {
-	socket string
-	client *http.Client
-}
+// An engine is a client for a container runtime: Docker, or Podman through its
+// Docker-compatible API.
+type engine struct{ api *client.Client }
 
 // engineSockets lists the runtimes' sockets in order of preference.
 var engineSockets = []string{"/run/docker.sock", "/run/podman/podman.sock"}
@@ -39,7 +35,7 @@ var engineSockets = []string{"/run/docker.sock", "/run/podman/podman.sock"}
 func findEngine(sockets []string) (*engine, error) {
 	for _, socket := range sockets {
 		if st, err := os.Stat(socket); err == nil && st.Mode()&os.ModeSocket != 0 {
-			return newEngine(socket), nil
+			return newEngine(socket)
 		}
 	}
 	for _, program := range []string{"dockerd", "podman"} {
@@ -52,87 +48,30 @@ func findEngine(sockets []string) (*engine, error) {
 
 var errNoRuntime = errors.New("this machine has no container runtime; declare a package (docker.io, or podman) and its service (docker.service, or podman.socket) before its containers")
 
-func newEngine(socket string) *engine {
-	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", socket)
+func newEngine(socket string, options ...client.Opt) (*engine, error) {
+	api, err := client.New(append(options, client.WithHost("unix://"+socket))...)
+	if err != nil {
+		return nil, fmt.Errorf("cannot use the container runtime at %s: %w", socket, err)
 	}
-	return &engine{socket, &http.Client{Transport: &http.Transport{DialContext: dial, MaxIdleConns: 1, IdleConnTimeout: 10 * time.Second}}}
+	return &engine{api}, nil
 }
 
-// An engineError is an error response from the runtime.
-type engineError struct {
-	status  int
-	message string
-}
-
-func (e *engineError) Error() string { return e.message }
-
-func hasStatus(err error, status int) bool {
-	var e *engineError
-	return errors.As(err, &e) && e.status == status
-}
-
-// call sends a request to the runtime and decodes the response into answer, unless that
-// is nil.
-func (e *engine) call(method, path string, query url.Values, body, answer any) error {
-	return e.callContext(context.Background(), method, path, query, body, answer)
-}
-
-func (e *engine) callContext(ctx context.Context, method, path string, query url.Values, body, answer any) error {
-	ctx, cancel := context.WithTimeout(ctx, engineTimeout)
+// callEngine makes one call about a container or image, with a timeout.
+func callEngine[Options, Result any](call func(context.Context, string, Options) (Result, error), name string, options Options) (Result, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), engineTimeout)
 	defer cancel()
-	res, err := e.send(ctx, method, path, query, body)
-	if err != nil {
-		return err
-	}
-	defer res.Body.Close()
-	if answer == nil {
-		return nil
-	}
-	return json.NewDecoder(io.LimitReader(res.Body, 16<<20)).Decode(answer)
+	return call(ctx, name, options)
 }
 
-func (e *engine) send(ctx context.Context, method, path string, query url.Values, body any) (*http.Response, error) {
-	var content io.Reader
-	if body != nil {
-		b, err := json.Marshal(body)
-		if err != nil {
-			return nil, err
-		}
-		content = bytes.NewReader(b)
-	}
-	u := url.URL{Scheme: "http", Host: "engine", Path: path, RawQuery: query.Encode()}
-	req, err := http.NewRequestWithContext(ctx, method, u.String(), content)
-	if err != nil {
-		return nil, err
-	}
-	req.Header.Set("Content-Type", "application/json")
-	res, err := e.client.Do(req)
-	if err != nil {
-		return nil, fmt.Errorf("cannot reach the container runtime at %s: %w", e.socket, errors.Unwrap(err))
-	}
-	if res.StatusCode < 400 {
-		return res, nil
-	}
-	defer res.Body.Close()
-	b, _ := io.ReadAll(io.LimitReader(res.Body, 64<<10))
-	var response struct{ Message string }
-	if json.Unmarshal(b, &response) != nil || response.Message == "" {
-		response.Message = strings.TrimSpace(string(b))
-	}
-	return nil, &engineError{res.StatusCode, response.Message}
-}
-
-// inspect returns the container with this name, or nil. It ignores the runtime's
-// matches on ID prefixes.
+// inspect returns the container with this name, or nil.
 func (e *engine) inspect(name string) (*containerInfo, error) {
 	return e.inspectContext(context.Background(), name)
 }
 
+// inspectContext is like inspect. Both ignore the runtime's matches on ID prefixes.
 func (e *engine) inspectContext(ctx context.Context, name string) (*containerInfo, error) {
-	i := &containerInfo{}
-	err := e.callContext(ctx, "GET", "/containers/"+name+"/json", nil, nil, i)
-	if hasStatus(err, http.StatusNotFound) || err == nil && strings.TrimPrefix(i.Name, "/") != name {
+	i, err := e.lookUp(ctx, name)
+	if errdefs.IsNotFound(err) || err == nil && i.name() != name {
 		return nil, nil
 	}
 	if err != nil {
@@ -141,52 +80,79 @@ func (e *engine) inspectContext(ctx context.Context, name string) (*containerInf
 	return i, nil
 }
 
+// lookUp returns the container with this name or ID.
+func (e *engine) lookUp(ctx context.Context, nameOrID string) (*containerInfo, error) {
+	ctx, cancel := context.WithTimeout(ctx, engineTimeout)
+	defer cancel()
+	result, err := e.api.ContainerInspect(ctx, nameOrID, client.ContainerInspectOptions{})
+	if err != nil {
+		return nil, err
+	}
+	i := &containerInfo{result.Container}
+	if i.Config == nil || i.HostConfig == nil || i.State == nil || i.NetworkSettings == nil {
+		return nil, errors.New("the runtime's description is incomplete")
+	}
+	return i, nil
+}
+
+// listContainers returns the running containers of the runtime at socket.
+func listContainers(socket string) ([]container.Summary, error) {
+	e, err := newEngine(socket)
+	if err != nil {
+		return nil, err
+	}
+	defer e.api.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), engineTimeout)
+	defer cancel()
+	list, err := e.api.ContainerList(ctx, client.ContainerListOptions{})
+	return list.Items, err
+}
+
 // imageConfig holds the defaults that an image gives its containers.
-type imageConfig struct{ Cmd, Env []string }
+type imageConfig struct {
+	Cmd, Env []string
+	User     string
+}
 
 // inspectImage returns an image's configuration and whether the image exists.
 func (e *engine) inspectImage(name string) (c imageConfig, exists bool, err error) {
-	var answer struct{ Config imageConfig }
-	err = e.call("GET", "/images/"+name+"/json", nil, nil, &answer)
-	if hasStatus(err, http.StatusNotFound) {
+	ctx, cancel := context.WithTimeout(context.Background(), engineTimeout)
+	defer cancel()
+	image, err := e.api.ImageInspect(ctx, name)
+	if errdefs.IsNotFound(err) {
 		return c, false, nil
 	}
-	return answer.Config, err == nil, err
+	if image.Config != nil {
+		c = imageConfig{image.Config.Cmd, image.Config.Env, image.Config.User}
+	}
+	return c, err == nil, err
 }
 
-// pull downloads an image. The runtime streams progress, and reports failures within
-// that stream.
-func (e *engine) pull(image string) error {
+// pull downloads a container's image.
+func (e *engine) pull(r *resource.Container) error {
+	auth, err := registryAuth(r, savedLogins)
+	if err != nil {
+		return fmt.Errorf("cannot pull image %s: %w", r.Image, err)
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), pullTimeout)
 	defer cancel()
-	from, tag := splitImage(image)
-	res, err := e.send(ctx, "POST", "/images/create", url.Values{"fromImage": {from}, "tag": {tag}}, nil)
-	if err != nil {
-		return fmt.Errorf("cannot pull image %s: %w", image, err)
+	progress, err := e.api.ImagePull(ctx, r.Image, client.ImagePullOptions{RegistryAuth: auth})
+	if err == nil {
+		defer progress.Close()
+		err = progress.Wait(ctx)
 	}
-	defer res.Body.Close()
-	for in := json.NewDecoder(res.Body); ; {
-		var line struct{ Error string }
-		err := in.Decode(&line)
-		switch {
-		case errors.Is(err, io.EOF):
-			return nil
-		case err != nil:
-			return fmt.Errorf("the download of image %s was interrupted: %w", image, err)
-		case line.Error != "":
-			return fmt.Errorf("cannot pull image %s: %s", image, line.Error)
-		}
+	switch {
+	case err == nil:
+		return nil
+	case auth == "" && isAuthFailure(err):
+		return fmt.Errorf("cannot pull image %s: %w; if the image is private, give the container a \"registry\" login", r.Image, err)
 	}
+	return fmt.Errorf("cannot pull image %s: %w", r.Image, err)
 }
 
-// splitImage splits an image reference into name and tag or digest. The tag defaults to
-// "latest", because a pull without one fetches every tag.
-func splitImage(image string) (name, tag string) {
-	if name, digest, ok := strings.Cut(image, "@"); ok {
-		return name, digest
-	}
-	if i := strings.LastIndexByte(image, ':'); i > strings.LastIndexByte(image, '/') {
-		return image[:i], image[i+1:]
-	}
-	return image, "latest"
+// isAuthFailure reports whether a pull seems to have lacked credentials. Runtimes pass
+// on the registry's answer only as text.
+func isAuthFailure(err error) bool {
+	text := strings.ToLower(err.Error())
+	return strings.Contains(text, "auth") || strings.Contains(text, "denied")
 }

@@ -8,67 +8,37 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/moby/moby/api/types/container"
+	mounttypes "github.com/moby/moby/api/types/mount"
+
 	"muster.internal/api/resource"
 )
 
 // A containerInfo is a container as described by its runtime.
-type containerInfo struct {
-	ID     string `json:"Id"`
-	Name   string
-	Image  string // image ID
-	Config struct {
-		Image    string
-		Cmd, Env []string
-		Labels   map[string]string
-		Tty      bool
-	}
-	HostConfig struct {
-		NetworkMode   string
-		RestartPolicy restartPolicy
-		PortBindings  map[string][]binding
-	}
-	Mounts          []containerMount
-	NetworkSettings struct{ Networks map[string]any }
-	State           struct {
-		Running, Paused, Restarting bool
-		ExitCode                    int
-		StartedAt                   string
-	}
-	RestartCount int
-}
-
-// A containerMount is one mount of a container.
-type containerMount struct {
-	Type, Name, Source, Destination string
-	RW                              bool
-}
+type containerInfo struct{ container.InspectResponse }
 
 // isAnonymous reports whether m is an anonymous volume. Images request these, and their
 // names are 64 hex digits.
-func (m containerMount) isAnonymous() bool { return m.Type == "volume" && len(m.Name) == 64 }
+func isAnonymous(m container.MountPoint) bool {
+	return m.Type == mounttypes.TypeVolume && len(m.Name) == 64 && strings.Trim(m.Name, "0123456789abcdef") == ""
+}
 
 // anonymousVolumes returns the volumes that a replacement container must inherit,
 // because nothing else would find them again.
-func (i *containerInfo) anonymousVolumes(r *resource.Container) (all []volume) {
+func (i *containerInfo) anonymousVolumes(r *resource.Container) (all []mounttypes.Mount) {
 	for _, m := range i.Mounts {
 		declared := slices.ContainsFunc(r.Mounts, func(d resource.Mount) bool { return d.Target == m.Destination })
-		if m.isAnonymous() && !declared {
-			all = append(all, volume{"volume", m.Name, m.Destination, !m.RW})
+		if isAnonymous(m) && !declared {
+			all = append(all, mounttypes.Mount{Type: mounttypes.TypeVolume, Source: m.Name, Target: m.Destination, ReadOnly: !m.RW})
 		}
 	}
 	return all
 }
 
-type restartPolicy struct {
-	Name              string
-	MaximumRetryCount int `json:",omitempty"`
-}
-
-type binding struct{ HostIP, HostPort string }
-
 // declaredSettings is the value of declaredLabel.
 type declaredSettings struct {
 	Command     bool     `json:"command,omitempty"`
+	User        bool     `json:"user,omitempty"`
 	Environment []string `json:"environment,omitempty"` // variable names only
 }
 
@@ -81,37 +51,59 @@ func (i *containerInfo) isRunning() bool {
 	return i.State.Running && !i.State.Paused && !i.State.Restarting
 }
 
+// instance identifies the container's current or last run.
+func (i *containerInfo) instance() string { return i.ID + "/" + i.State.StartedAt }
+
+// failure returns why the container stopped by itself, or "" if it runs or may have been
+// stopped by someone. Stopping a container ends it with status 0, or by SIGKILL (137) or
+// SIGTERM (143).
+func (i *containerInfo) failure() string {
+	switch s := i.State; {
+	case i.isRunning() || s.Paused:
+		return ""
+	case s.OOMKilled:
+		return "it ran out of memory"
+	case s.Restarting || !slices.Contains([]int{0, 137, 143}, s.ExitCode):
+		return fmt.Sprintf("it exited with exit status %d", s.ExitCode)
+	}
+	return ""
+}
+
 // asDeclared returns the declaration that would create this container, leaving out the
 // image's defaults.
 func (i *containerInfo) asDeclared(image imageConfig) *resource.Container {
 	c := &resource.Container{Image: i.Config.Image, Environment: map[string]string{}, Network: i.networkName(), Restart: i.restartSetting()}
-	var response declaredSettings
-	ours := i.isManaged() && json.Unmarshal([]byte(i.Config.Labels[declaredLabel]), &response) == nil
-	if ours && response.Command || !ours && !slices.Equal(i.Config.Cmd, image.Cmd) {
+	var declared declaredSettings
+	ours := i.isManaged() && json.Unmarshal([]byte(i.Config.Labels[declaredLabel]), &declared) == nil
+	if ours && declared.Command || !ours && !slices.Equal(i.Config.Cmd, image.Cmd) {
 		c.Command = i.Config.Cmd
+	}
+	if ours && declared.User || !ours && i.Config.User != image.User {
+		c.User = i.Config.User
+	}
+	if i.HostConfig.PidMode.IsHost() {
+		c.PID = "host"
 	}
 	for _, variable := range i.Config.Env {
 		name, value, _ := strings.Cut(variable, "=")
-		if ours && slices.Contains(response.Environment, name) || !ours && !slices.Contains(image.Env, variable) && !slices.Contains(runtimeEnv, name) {
+		if ours && slices.Contains(declared.Environment, name) || !ours && !slices.Contains(image.Env, variable) && !slices.Contains(runtimeEnv, name) {
 			c.Environment[name] = value
 		}
 	}
 	for _, m := range i.Mounts {
 		switch {
-		case m.Type == "bind":
+		case m.Type == mounttypes.TypeBind:
 			c.Mounts = append(c.Mounts, resource.Mount{Source: m.Source, Target: m.Destination, ReadOnly: !m.RW})
-		case m.Type == "volume" && !m.isAnonymous():
+		case m.Type == mounttypes.TypeVolume && !isAnonymous(m):
 			c.Mounts = append(c.Mounts, resource.Mount{Source: m.Name, Target: m.Destination, ReadOnly: !m.RW})
 		}
 	}
 	for port, bindings := range i.HostConfig.PortBindings {
-		number, protocol, _ := strings.Cut(port, "/")
-		inside, _ := strconv.Atoi(number)
 		for _, b := range bindings {
 			outside, _ := strconv.Atoi(b.HostPort)
-			p := resource.Port{Host: outside, Container: inside, Protocol: protocol}
-			if b.HostIP != "" && b.HostIP != "0.0.0.0" && b.HostIP != "::" {
-				p.Protocol += " at " + b.HostIP // cannot be declared, so it shows as a difference
+			p := resource.Port{Host: outside, Container: int(port.Num()), Protocol: string(port.Proto())}
+			if b.HostIP.IsValid() {
+				p.Address = b.HostIP.String()
 			}
 			c.Ports = append(c.Ports, p)
 		}
@@ -130,13 +122,13 @@ func (i *containerInfo) restartSetting() string {
 	case r.MaximumRetryCount > 0:
 		return fmt.Sprintf("%s:%d", r.Name, r.MaximumRetryCount)
 	}
-	return r.Name
+	return string(r.Name)
 }
 
 // networkName returns the requested network. Podman reports the mode "bridge" for every
 // network it creates, and calls its default network "podman".
 func (i *containerInfo) networkName() string {
-	mode := i.HostConfig.NetworkMode
+	mode := string(i.HostConfig.NetworkMode)
 	if mode != "" && mode != "default" && mode != "bridge" {
 		if mode == "podman" {
 			return ""

@@ -3,7 +3,10 @@ package linux
 import (
 	"errors"
 	"fmt"
-	"net/http"
+
+	"github.com/containerd/errdefs"
+	"github.com/moby/moby/api/types/container"
+	"github.com/moby/moby/client"
 )
 
 // halt stops a container without removing or disabling it.
@@ -45,9 +48,9 @@ func (c *containerDriver) stop(name string) error {
 // disable clears a container's restart policy if the runtime supports that. Podman
 // before version 5 does not.
 func (e *engine) disable(i *containerInfo) error {
-	never := struct{ RestartPolicy restartPolicy }{restartPolicy{Name: "no"}}
-	err := e.call("POST", "/containers/"+i.ID+"/update", nil, never, nil)
-	if hasStatus(err, http.StatusNotFound) || hasStatus(err, http.StatusMethodNotAllowed) {
+	never := &container.RestartPolicy{Name: container.RestartPolicyDisabled}
+	_, err := callEngine(e.api.ContainerUpdate, i.ID, client.ContainerUpdateOptions{RestartPolicy: never})
+	if errdefs.IsNotFound(err) || errdefs.IsInvalidArgument(err) { // 404 or 405, depending on the version
 		return nil
 	}
 	return err

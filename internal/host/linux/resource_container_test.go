@@ -3,10 +3,11 @@ package linux
 import (
 	"archive/tar"
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,6 +19,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/moby/moby/api/types/container"
+	"github.com/moby/moby/client"
 
 	"muster.internal/api/resource"
 )
@@ -32,9 +35,11 @@ func TestContainersForReal(t *testing.T) {
 	}
 	for name, start := range map[string]func(*testing.T, string) *exec.Cmd{"docker": dockerd, "podman": podman} {
 		t.Run(name, func(t *testing.T) {
-			c := startRuntime(t, start)
+			c, pid := startRuntime(t, start)
 			importBusybox(t, c)
 			t.Run("declared", func(t *testing.T) { testDeclared(t, c) })
+			t.Run("settings", func(t *testing.T) { testSettings(t, c, pid) })
+			t.Run("private registry", func(t *testing.T) { testPrivateRegistry(t, c, pid) })
 			t.Run("rolled back", func(t *testing.T) { testRolledBack(t, c) })
 			t.Run("unmanaged", func(t *testing.T) { testUnmanaged(t, c) })
 			t.Run("stopped", func(t *testing.T) { testStopped(t, c, name == "docker") })
@@ -45,7 +50,7 @@ func TestContainersForReal(t *testing.T) {
 }
 
 // startRuntime starts a container runtime in its own network namespace.
-func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) *containerDriver {
+func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) (_ *containerDriver, pid int) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "mc") // socket paths must be short
 	if err != nil {
@@ -64,10 +69,9 @@ func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) *conta
 	c := &containerDriver{sockets: []string{filepath.Join(dir, "s")}}
 	t.Cleanup(func() {
 		if e, err := c.findRuntime(); err == nil {
-			var all []containerInfo
-			_ = e.call("GET", "/containers/json", url.Values{"all": {"true"}}, nil, &all)
-			for _, i := range all {
-				_ = e.remove(&i)
+			all, _ := e.api.ContainerList(context.Background(), client.ContainerListOptions{All: true})
+			for _, i := range all.Items {
+				_ = e.remove(&containerInfo{container.InspectResponse{ID: i.ID}})
 			}
 		}
 		_ = cmd.Process.Signal(syscall.SIGTERM)
@@ -80,8 +84,8 @@ func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) *conta
 		os.RemoveAll(dir)
 	})
 	for until := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
-		if e, err := c.findRuntime(); err == nil && e.call("GET", "/_ping", nil, nil, nil) == nil {
-			return c
+		if _, err := listContainers(c.sockets[0]); err == nil {
+			return c, cmd.Process.Pid
 		}
 		if time.Now().After(until) {
 			t.Fatal("the runtime did not start")
@@ -108,14 +112,14 @@ func podman(t *testing.T, dir string) *exec.Cmd {
 	conf := filepath.Join(dir, "containers.conf")
 	os.WriteFile(conf, []byte("[containers]\ndefault_ulimits=[\"nofile=1024:1024\",\"nproc=1000:1000\"]\n[engine]\nruntime=\"runc\"\ncgroup_manager=\"cgroupfs\"\nevents_logger=\"file\"\n"), 0o600)
 	os.WriteFile(filepath.Join(dir, "storage.conf"), []byte("[storage]\ndriver=\"vfs\"\nrunroot=\""+dir+"/e\"\ngraphroot=\""+dir+"/d\"\n"), 0o600)
+	os.WriteFile(filepath.Join(dir, "registries.conf"), []byte("[[registry]]\nlocation=\""+testRegistry+"\"\ninsecure=true\n"), 0o600)
 	cmd := exec.Command("podman", "--tmpdir", dir+"/t", "--network-config-dir", dir+"/n", "system", "service", "--time=0", "unix://"+dir+"/s")
-	cmd.Env = append(os.Environ(), "CONTAINERS_CONF="+conf, "CONTAINERS_STORAGE_CONF="+filepath.Join(dir, "storage.conf"))
+	cmd.Env = append(os.Environ(), "CONTAINERS_CONF="+conf, "CONTAINERS_REGISTRIES_CONF="+filepath.Join(dir, "registries.conf"), "CONTAINERS_STORAGE_CONF="+filepath.Join(dir, "storage.conf"))
 	return cmd
 }
 
-// importBusybox creates the image bb:1, whose default command and environment differ
-// from the declared ones.
-func importBusybox(t *testing.T, c *containerDriver) {
+// busyboxLayer returns a root file system with busybox, as a tar archive.
+func busyboxLayer(t *testing.T) []byte {
 	t.Helper()
 	program, err := exec.LookPath("busybox")
 	if err != nil {
@@ -134,23 +138,28 @@ func importBusybox(t *testing.T, c *containerDriver) {
 	w.Write(b)
 	w.WriteHeader(&tar.Header{Name: "bin/sh", Linkname: "busybox", Typeflag: tar.TypeSymlink})
 	w.Close()
-	changes := url.Values{"fromSrc": {"-"}, "repo": {"docker.io/library/bb"}, "tag": {"1"}, "changes": {`CMD ["/bin/sh","-c","trap exit TERM; /bin/busybox sleep 1000 & wait"]`, "ENV FROM=image"}}
+	return image.Bytes()
+}
+
+// importBusybox creates the image bb:1, whose default command and environment differ
+// from the declared ones.
+func importBusybox(t *testing.T, c *containerDriver) {
+	t.Helper()
 	e, err := c.findRuntime()
 	if err != nil {
 		t.Fatal(err)
 	}
-	res, err := e.client.Post("http://engine/images/create?"+changes.Encode(), "application/x-tar", image)
+	const name = "docker.io/library/bb:1"
+	changes := []string{`CMD ["/bin/sh","-c","trap exit TERM; /bin/busybox sleep 1000 & wait"]`, "ENV FROM=image"}
+	progress, err := e.api.ImageImport(t.Context(), client.ImageImportSource{Source: bytes.NewReader(busyboxLayer(t)), SourceName: "-"}, name, client.ImageImportOptions{Changes: changes})
 	if err != nil {
 		t.Fatal(err)
 	}
-	response := &bytes.Buffer{}
-	response.ReadFrom(res.Body)
-	if res.StatusCode != http.StatusOK || strings.Contains(response.String(), `"error"`) {
-		t.Fatal(response)
-	}
-	id := regexp.MustCompile(`[0-9a-f]{64}`).FindString(response.String())
-	if err := e.call("POST", "/images/"+id+"/tag", url.Values{"repo": {"docker.io/library/bb"}, "tag": {"1"}}, nil, nil); err != nil {
-		t.Fatal(err) // Podman ignores the requested name on import
+	defer progress.Close()
+	response, _ := io.ReadAll(progress)
+	id := regexp.MustCompile(`[0-9a-f]{64}`).Find(response)
+	if _, err := e.api.ImageTag(t.Context(), client.ImageTagOptions{Source: string(id), Target: name}); err != nil { // Podman ignores the name on import
+		t.Fatalf("%v: %s", err, response)
 	}
 }
 
@@ -173,6 +182,7 @@ func expectContainer(t *testing.T, c *containerDriver, r *resource.Container) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	delete(current, resource.FieldInstance)
 	if d := cmp.Diff(r.State(true), current); d != "" {
 		t.Error(d)
 	}
@@ -185,12 +195,12 @@ func containerNames(t *testing.T, c *containerDriver) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var all []struct{ Names []string }
-	if err := e.call("GET", "/containers/json", url.Values{"all": {"true"}}, nil, &all); err != nil {
+	all, err := e.api.ContainerList(t.Context(), client.ContainerListOptions{All: true})
+	if err != nil {
 		t.Fatal(err)
 	}
 	var list []string
-	for _, c := range all {
+	for _, c := range all.Items {
 		for _, n := range c.Names {
 			list = append(list, strings.TrimPrefix(n, "/"))
 		}
@@ -236,7 +246,7 @@ func testDeclared(t *testing.T, c *containerDriver) {
 	if err := e.stop(i); err != nil {
 		t.Fatal(err)
 	}
-	if current, _ := c.read("aa"); current[resource.FieldRunning] != resource.No {
+	if current, _ := c.read("aa"); current[resource.FieldRunning] != resource.No || current[resource.FieldFailure] != "" {
 		t.Error(current)
 	}
 	putContainer(t, c, forms[len(forms)-1])
@@ -297,6 +307,12 @@ func testRolledBack(t *testing.T, c *containerDriver) {
 	if err := c.put(crashing, nil); err == nil || !strings.Contains(err.Error(), "exit status 3") {
 		t.Error(err)
 	}
+	crashing.Restart = "no"
+	_ = c.remove("bb")
+	_ = c.put(crashing, nil)
+	if current, err := c.read("bb"); current[resource.FieldFailure] != "it exited with exit status 3" {
+		t.Errorf("a crashed container reads as %v, %v", current, err)
+	}
 	for _, name := range []string{"aa", "bb"} {
 		if err := c.remove(name); err != nil {
 			t.Error(err)
@@ -306,9 +322,8 @@ func testRolledBack(t *testing.T, c *containerDriver) {
 
 func testUnmanaged(t *testing.T, c *containerDriver) {
 	e, _ := c.findRuntime()
-	theirs := createRequest{Image: "bb:1", Env: []string{"A=1"}}
-	theirs.HostConfig.NetworkMode, theirs.HostConfig.RestartPolicy.Name = "none", "no"
-	if err := e.call("POST", "/containers/create", url.Values{"name": {"aa"}}, theirs, nil); err != nil {
+	theirs := client.ContainerCreateOptions{Name: "aa", Config: &container.Config{Image: "bb:1", Env: []string{"A=1"}}, HostConfig: &container.HostConfig{NetworkMode: "none"}}
+	if _, err := e.api.ContainerCreate(t.Context(), theirs); err != nil {
 		t.Fatal(err)
 	}
 	i, err := e.inspect("aa")
@@ -341,21 +356,17 @@ func testUnmanaged(t *testing.T, c *containerDriver) {
 	}
 }
 
-// A failingTransport allows a set number of mutating requests, then fails every
-// request.
-type failingTransport struct {
-	left int
-	to   http.RoundTripper
-}
-
-func (c *failingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if r.Method != "GET" {
-		c.left--
-	}
-	if c.left < 0 {
-		return nil, errors.New("power lost")
-	}
-	return c.to.RoundTrip(r)
+// failAfter allows a set number of mutating requests, then fails every request.
+func failAfter(left int) client.Opt {
+	return client.WithHTTPRequestHook(func(r *http.Request) error {
+		if r.Method != "GET" && r.Method != "HEAD" {
+			left--
+		}
+		if left < 0 {
+			return errors.New("power lost")
+		}
+		return nil
+	})
 }
 
 // A replacement interrupted after any step is completed by the next one, and at least
@@ -366,11 +377,11 @@ func testInterrupted(t *testing.T, c *containerDriver) {
 	points := 0
 	for left := 0; ; left++ {
 		putContainer(t, c, old)
-		e, _ := c.findRuntime()
-		cutClient := *e.client
-		cutClient.Transport = &failingTransport{left, e.client.Transport}
-		cutShort := &containerDriver{cached: &engine{e.socket, &cutClient}}
-		err := cutShort.put(now, old.State(true))
+		e, err := newEngine(c.sockets[0], failAfter(left))
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = (&containerDriver{cached: e}).put(now, old.State(true))
 		if len(containerNames(t, c)) == 0 {
 			t.Fatalf("no container exists after %d steps", left)
 		}
@@ -394,17 +405,6 @@ func testInterrupted(t *testing.T, c *containerDriver) {
 	}
 	if err := c.remove("aa"); err != nil {
 		t.Error(err)
-	}
-}
-
-func TestSplitImage(t *testing.T) {
-	for image, want := range map[string][2]string{
-		"nginx": {"nginx", "latest"}, "nginx:1": {"nginx", "1"}, "r:5000/a/b": {"r:5000/a/b", "latest"}, "r:5000/a:2": {"r:5000/a", "2"},
-		"a@sha256:12": {"a", "sha256:12"},
-	} {
-		if name, tag := splitImage(image); name != want[0] || tag != want[1] {
-			t.Errorf("%s: %s, %s", image, name, tag)
-		}
 	}
 }
 

@@ -95,7 +95,7 @@ func containerStates(ctx context.Context, sockets, names []string) ([]agent.RunS
 	if err != nil {
 		return nil, err
 	}
-	defer e.client.CloseIdleConnections()
+	defer e.api.Close()
 	ctx, cancel := context.WithTimeout(ctx, runStateTimeout)
 	defer cancel()
 	all := make([]agent.RunState, len(names))
@@ -114,7 +114,7 @@ func containerState(name string, i *containerInfo) agent.RunState {
 	if i == nil {
 		return agent.RunState{Problem: "container " + name + " does not exist"}
 	}
-	s := agent.RunState{Instance: i.ID + "/" + i.State.StartedAt}
+	s := agent.RunState{Instance: i.instance()}
 	switch {
 	case i.State.Paused:
 		s.Problem = "container " + name + " is paused"

@@ -3,6 +3,8 @@ package linux
 import (
 	"strings"
 	"testing"
+
+	"github.com/moby/moby/api/types/container"
 )
 
 func TestParseUnitStates(t *testing.T) {
@@ -38,7 +40,7 @@ func TestParseUnitStates(t *testing.T) {
 }
 
 func TestContainerState(t *testing.T) {
-	i := &containerInfo{ID: "c1"}
+	i := &containerInfo{container.InspectResponse{ID: "c1", State: &container.State{}}}
 	i.State.Running, i.State.StartedAt = true, "10:00"
 	before := containerState("web", i)
 	i.State.StartedAt = "10:01"
