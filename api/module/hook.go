@@ -3,6 +3,8 @@ package module
 import (
 	"slices"
 	"strings"
+
+	"muster.internal/api/resource"
 )
 
 // WebhookOrigin returns the scheme and host of a webhook URL. The user name, path and query
@@ -19,8 +21,14 @@ func WebhookOrigin(address string) string {
 }
 
 // Redacted returns a copy of m for read-only callers, with webhook URLs reduced to
-// their scheme and host.
+// their scheme and host, and without the queries of download URLs.
 func (m Module) Redacted() Module {
+	m.Resources = redactURLs(m.Resources)
+	if m.HandOver != nil {
+		h := *m.HandOver
+		h.Leaving, h.Arriving = redactURLs(h.Leaving), redactURLs(h.Arriving)
+		m.HandOver = &h
+	}
 	m.OnExpunge = slices.Clone(m.OnExpunge)
 	for i := range m.OnExpunge {
 		if h := &m.OnExpunge[i]; h.Webhook != "" {
@@ -28,4 +36,12 @@ func (m Module) Redacted() Module {
 		}
 	}
 	return m
+}
+
+func redactURLs(all []resource.Resource) []resource.Resource {
+	all = slices.Clone(all)
+	for i := range all {
+		all[i] = all[i].WithRedactedURL()
+	}
+	return all
 }

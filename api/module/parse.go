@@ -273,10 +273,15 @@ func (m *Module) checkResources(report reportFunc) {
 				return
 			}
 		}
-		filled, err := Fill(list, m.sampleValues("sample-1", "1"))
+		filled, err := Fill(withSampleLabels(list), m.sampleValues("sample-1", "1"))
 		if err != nil {
 			report(field, "%v; available: %s", err, strings.Join(append(slices.Clone(placementNames), "node.labels.KEY", "values.NAME for each name in values", "and .addresses, .endpoints, .hosts and .names of peers, fleet, and module.NAME for each module in after"), ", "))
 			continue
+		}
+		for k := range filled {
+			if filled[k].HasURLUser() {
+				report(field, "resource %d (%s): the URL contains credentials, which would be visible in stored blueprints; declare this download on the node instead, with muster node declare", k+1, list[k].Ref())
+			}
 		}
 		text, err := json.Marshal(resource.Declaration{Resources: filled})
 		if err != nil {
@@ -293,6 +298,29 @@ func (m *Module) checkResources(report reportFunc) {
 			}
 		}
 	}
+}
+
+// labelSamples gives a valid value for each field in which the sample label, "1", would
+// be invalid.
+var labelSamples = map[string]string{"url": "https://example.net/sample", "sha256": strings.Repeat("0", 64), "mode": "0644"}
+
+// withSampleLabels returns copies of the resources with labelSamples in the fields that
+// start with a label. Their real values are validated for each node.
+func withSampleLabels(list []resource.Resource) []resource.Resource {
+	out := make([]resource.Resource, len(list))
+	for i := range list {
+		out[i] = cloneResource(list[i])
+		_ = eachText(&out[i], func(field string, text *string, _ bool) error {
+			rest, isVariable := strings.CutPrefix(*text, "{{")
+			if sample := labelSamples[field]; sample != "" && isVariable && strings.HasPrefix(strings.TrimSpace(rest), LabelPrefix) {
+				if _, err := fillText(*text, func(string) (string, bool) { return "", true }, false); err == nil {
+					*text = sample
+				}
+			}
+			return nil
+		})
+	}
+	return out
 }
 
 // variableInContent returns a known variable that appears in a file's content, where the author
@@ -380,13 +408,13 @@ func portOccupancy(port int, protocol, want string) Occupancy {
 }
 
 // pathOccupancy returns what a resource at a path occupies implicitly: the path cannot
-// be of another kind, and a file cannot have paths below it.
+// be of another kind, and a file or link cannot have paths below it.
 func pathOccupancy(at string, kind resource.Kind) (all []Occupancy) {
 	if at == "" {
 		return nil
 	}
 	all = append(all, Occupancy{"the path " + at, string(kind)})
-	if kind == resource.KindFile {
+	if kind.IsLeaf() {
 		all = append(all, Occupancy{"the paths below " + at, "nothing"})
 	}
 	for dir := path.Dir(at); len(dir) > 1; dir = path.Dir(dir) {

@@ -163,8 +163,28 @@ func eachText(r *resource.Resource, do func(field string, text *string, template
 	case r.File != nil:
 		visit("path", &r.File.Path)
 		visit("template", &r.File.Template)
+		visit("url", &r.File.URL)
+		visit("sha256", &r.File.SHA256)
+		visit("mode", &r.File.Mode)
+		visit("owner", &r.File.Owner)
+		visit("group", &r.File.Group)
+		for i := range r.File.Validate {
+			visit("validate", &r.File.Validate[i])
+		}
 	case r.Directory != nil:
 		visit("path", &r.Directory.Path)
+		visit("mode", &r.Directory.Mode)
+		visit("owner", &r.Directory.Owner)
+		visit("group", &r.Directory.Group)
+	case r.Symlink != nil:
+		visit("path", &r.Symlink.Path)
+		visit("target", &r.Symlink.Target)
+	case r.Archive != nil:
+		visit("path", &r.Archive.Path)
+		visit("url", &r.Archive.URL)
+		visit("sha256", &r.Archive.SHA256)
+		visit("owner", &r.Archive.Owner)
+		visit("group", &r.Archive.Group)
 	case r.Service != nil:
 		visit("name", &r.Service.Name)
 		eachRef(r.Service.RestartOn, visit)
@@ -219,7 +239,14 @@ func cloneResource(r resource.Resource) resource.Resource {
 	switch {
 	case r.File != nil:
 		c := *r.File
+		c.Validate = slices.Clone(c.Validate)
 		r.File = &c
+	case r.Symlink != nil:
+		c := *r.Symlink
+		r.Symlink = &c
+	case r.Archive != nil:
+		c := *r.Archive
+		r.Archive = &c
 	case r.Directory != nil:
 		c := *r.Directory
 		r.Directory = &c

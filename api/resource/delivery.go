@@ -66,7 +66,12 @@ func (r *Resource) variableLength() (n int) {
 	}
 	switch {
 	case r.File != nil:
-		add(r.File.Content, r.File.Template)
+		add(r.File.Content, r.File.ContentBase64, r.File.Template, r.File.URL)
+		add(r.File.Validate...)
+	case r.Symlink != nil:
+		add(r.Symlink.Target)
+	case r.Archive != nil:
+		add(r.Archive.URL)
 	case r.Container != nil:
 		add(r.Container.Image, r.Container.Network, r.Container.User)
 		if l := r.Container.Registry; l != nil {

@@ -1,8 +1,10 @@
 package resource
 
 import (
+	"cmp"
 	"fmt"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -14,6 +16,11 @@ type File struct {
 	// a fact or value.
 	Content  string `json:"content,omitempty"`
 	Template string `json:"template,omitempty"`
+	// ContentBase64 is binary content, in standard base64.
+	ContentBase64 string `json:"content_base64,omitempty"`
+	// URL is where to download the content, which must have the checksum SHA256.
+	URL    string `json:"url,omitempty"`
+	SHA256 string `json:"sha256,omitempty"`
 	// Source is a file to copy, relative to the declaration. Only local declarations
 	// and bundles can use it.
 	Source string `json:"source,omitempty"`
@@ -22,6 +29,9 @@ type File struct {
 	Group  string `json:"group,omitempty"`
 	// Secret makes output and reports show only a hash of the content.
 	Secret bool `json:"secret,omitempty"`
+	// Validate is a command that must accept the new content before it is put in place.
+	// "%s" in an argument stands for the path of a temporary copy.
+	Validate []string `json:"validate,omitempty"`
 }
 
 // DefaultMode returns the mode used if Mode is empty: "0600" for a secret file,
@@ -36,15 +46,9 @@ func (f *File) DefaultMode() string {
 func (f *File) validateFields(values map[string]string, report reportFunc) {
 	checkPath(f.Path, report)
 	checkAccess(f.Mode, f.Owner, f.Group, report)
-	if f.Content != "" && f.Template != "" {
-		report("template", "content and template are mutually exclusive")
-	}
-	switch {
-	case f.Source == "":
-	case f.Content != "" || f.Template != "":
-		report("source", "source, content and template are mutually exclusive")
-	case path.IsAbs(f.Source) || path.Clean(f.Source) != f.Source || f.Source == "." || strings.HasPrefix(f.Source, ".."):
-		report("source", "%q must be a clean relative path below the declaration's directory", f.Source)
+	f.checkContent(report)
+	if len(f.Validate) > 0 && (f.Validate[0] == "" || !slices.ContainsFunc(f.Validate[1:], func(arg string) bool { return strings.Contains(arg, "%s") })) {
+		report("validate", "%s", `must be a program and its arguments, as a list, with "%s" for the file to check`)
 	}
 	if err := checkTemplate(f.Template, values); err != nil {
 		report("template", "%v", err)
@@ -55,6 +59,75 @@ func (f *File) validateFields(values map[string]string, report reportFunc) {
 	if !f.Secret && usesGrant(f.Template) {
 		report("secret", "the template uses a database credential (grant); set \"secret\": true")
 	}
+}
+
+func (f *File) checkContent(report reportFunc) {
+	first := ""
+	for _, source := range [][2]string{{"content", f.Content}, {"content_base64", f.ContentBase64}, {"template", f.Template}, {"source", f.Source}, {"url", f.URL}} {
+		switch field := source[0]; {
+		case source[1] == "":
+		case first == "":
+			first = field
+		default:
+			report(field, "%s and %s are mutually exclusive", first, field)
+		}
+	}
+	if f.Source != "" && (path.IsAbs(f.Source) || path.Clean(f.Source) != f.Source || f.Source == "." || strings.HasPrefix(f.Source, "..")) {
+		report("source", "%q must be a clean relative path below the declaration's directory", f.Source)
+	}
+	if f.URL != "" || f.SHA256 != "" {
+		checkDownload(f.URL, f.SHA256, report)
+	}
+	// A redacted declaration has a hash here, which CheckNotRedacted explains.
+	if _, err := decodeBase64(f.ContentBase64); err != nil && !(f.Secret && isHash(f.ContentBase64)) {
+		report("content_base64", "%v", err)
+	}
+}
+
+func (f *File) state(names map[string]string) (State, error) {
+	content := ChecksumHash(f.SHA256)
+	if f.URL == "" {
+		text, err := f.Text(names)
+		if err != nil {
+			return nil, err
+		}
+		content = Hash(text)
+	}
+	return pathState(KindFile, cmp.Or(f.Mode, f.DefaultMode()), f.Owner, f.Group, content), nil
+}
+
+// A Symlink is a symbolic link. Its target need not exist.
+type Symlink struct {
+	Path   string `json:"path"`
+	Target string `json:"target,omitempty"` // required unless the link is absent
+}
+
+func (l *Symlink) validateFields(absent bool, report reportFunc) {
+	checkPath(l.Path, report)
+	switch {
+	case l.Target == "" && !absent:
+		report("target", "is required")
+	case strings.ContainsFunc(l.Target, isControl):
+		report("target", "%q contains control characters", l.Target)
+	case len(l.Target) > 4095:
+		report("target", "is longer than 4095 bytes")
+	}
+}
+
+func isControl(r rune) bool { return r < ' ' || r == 0x7f }
+
+// IsPath reports whether k is a file, directory, symbolic link or archive.
+func (k Kind) IsPath() bool { return k.IsLeaf() || k == KindDirectory || k == KindArchive }
+
+// IsLeaf reports whether k is a file or a symbolic link. No path can be declared below one.
+func (k Kind) IsLeaf() bool { return k == KindFile || k == KindSymlink }
+
+// HoldsPaths reports whether other paths can be declared inside a resource of kind k.
+func (k Kind) HoldsPaths() bool { return k == KindDirectory || k == KindArchive || k == KindDisk }
+
+// CanAdopt reports whether a path of kind k can adopt one whose FieldType is found.
+func (k Kind) CanAdopt(found string) bool {
+	return Kind(found) == k || k.IsLeaf() && Kind(found).IsLeaf() || k == KindArchive && Kind(found) == KindDirectory
 }
 
 // A Directory is a directory. Its contents are not managed.
@@ -73,7 +146,7 @@ func checkPath(p string, report reportFunc) {
 		report("path", "%q must begin with /", p)
 	case p == "/" || path.Clean(p) != p:
 		report("path", "%q must be a clean path, without ., .. or a trailing slash", p)
-	case strings.ContainsFunc(p, func(r rune) bool { return r < ' ' || r == 0x7f }):
+	case strings.ContainsFunc(p, isControl):
 		report("path", "%q contains control characters", p)
 	case len(p) > 4095:
 		report("path", "is longer than 4095 bytes")
@@ -99,12 +172,12 @@ func checkAccess(mode, owner, group string, report reportFunc) {
 	}
 }
 
-func pathState(kind, mode, usual, owner, group, content string) State {
-	if mode == "" {
-		mode = usual
+func pathState(kind Kind, mode, owner, group, content string) State {
+	s := State{FieldType: string(kind)}
+	if mode != "" {
+		perm, _ := ParseMode(mode) // validated when parsed
+		s[FieldMode] = FormatMode(perm)
 	}
-	perm, _ := ParseMode(mode) // validated when parsed
-	s := State{FieldType: kind, FieldMode: FormatMode(perm)}
 	s[accountField(owner, FieldOwner, FieldOwnerID)] = orRoot(owner)
 	s[accountField(group, FieldGroup, FieldGroupID)] = orRoot(group)
 	if content != "" {
@@ -116,7 +189,7 @@ func pathState(kind, mode, usual, owner, group, content string) State {
 // accountField returns the field to compare an account by: byNumber if it was declared as an
 // ID, otherwise byName.
 func accountField(name, byName, byNumber string) string {
-	if name != "" && name[0] >= '0' && name[0] <= '9' {
+	if name != "" && consistsOf(name, digits) {
 		return byNumber
 	}
 	return byName

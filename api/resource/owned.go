@@ -89,6 +89,8 @@ const (
 var removals = map[Kind]map[Origin]Removal{
 	KindFile:      {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
 	KindDirectory: {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
+	KindSymlink:   {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
+	KindArchive:   {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
 	KindService:   {OriginCreated: RemovalStop, OriginAdopted: RemovalRestore},
 	KindContainer: {OriginCreated: RemovalRemove, OriginAdopted: RemovalForget},
 	KindDisk:      {OriginCreated: RemovalUnmount, OriginAdopted: RemovalUnmount, OriginFound: RemovalUnmount}, // the file system ID proves ownership

@@ -57,11 +57,11 @@ func ToJSON(text []byte) ([]byte, error) {
 		return yamlToJSON(text)
 	}
 	if !json.Valid(text) { // YAML in flow style also starts with a brace
-		if converted, err := yamlToJSON(text); err == nil {
-			return converted, nil
+		if converted, err := yamlToJSON(text); err == nil || yaml.Unmarshal(text, new(any)) == nil && bytes.Contains(text, []byte("!!binary")) {
+			return converted, err
 		}
 	}
-	return text, nil // the JSON decoder reports any syntax error
+	return text, CheckUnicode(text) // the JSON decoder reports any syntax error
 }
 
 func yamlToJSON(text []byte) ([]byte, error) {
@@ -76,6 +76,9 @@ func yamlToJSON(text []byte) ([]byte, error) {
 	}
 	if _, is := doc.(map[string]any); !is {
 		return nil, errors.New(`input must be an object with "resources"`)
+	}
+	if err := EncodeBinary(doc); err != nil {
+		return nil, err
 	}
 	text, err := json.Marshal(doc)
 	if err != nil {

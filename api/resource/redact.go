@@ -9,8 +9,8 @@ import (
 
 // Redacted returns a copy of d for display, with hashes in place of possible secrets so
 // that two declarations can still be compared. It covers the content and template of
-// secret files, the values those templates use, and container environments. Unknown
-// resources are reduced to their name.
+// secret files, the values those templates use, credentials in URLs, and container
+// environments. Unknown resources are reduced to their name.
 func (d Declaration) Redacted() Declaration {
 	secret := d.secretValues()
 	d.Resources, d.Values = slices.Clone(d.Resources), maps.Clone(d.Values)
@@ -27,8 +27,10 @@ func (d Declaration) Redacted() Declaration {
 		if r.IsSecret() {
 			f := *r.File
 			f.Content, f.Template = redactText(f.Content), redactText(f.Template)
+			f.ContentBase64 = redactText(f.ContentBase64)
 			r.File = &f
 		}
+		*r = r.WithRedactedURL()
 		if r.Container != nil && len(r.Container.Environment) > 0 {
 			c := *r.Container
 			c.Environment = maps.Clone(c.Environment)
@@ -53,6 +55,13 @@ func (d Declaration) Unredacted(original *Declaration) Declaration {
 	d.Resources, d.Values = slices.Clone(d.Resources), maps.Clone(d.Values)
 	for i := range d.Resources {
 		r := &d.Resources[i]
+		if isRedactedURL(r.DownloadURL()) {
+			if was := original.Find(r.Ref()); was != nil {
+				if shown := was.WithRedactedURL(); shown.DownloadURL() == r.DownloadURL() {
+					*r = r.withURL(was.DownloadURL())
+				}
+			}
+		}
 		if !r.IsSecret() && r.Container == nil {
 			continue
 		}
@@ -61,6 +70,7 @@ func (d Declaration) Unredacted(original *Declaration) Declaration {
 		case r.IsSecret() && was.IsSecret():
 			f := *r.File
 			f.Content, f.Template = restore(f.Content, was.File.Content), restore(f.Template, was.File.Template)
+			f.ContentBase64 = restore(f.ContentBase64, was.File.ContentBase64)
 			r.File = &f
 		case r.Container != nil && was.Container != nil:
 			c := *r.Container
@@ -111,8 +121,11 @@ func (d *Declaration) CheckNotRedacted() error {
 	const advice = "is a hash from redacted output; replace it with the real value"
 	for i := range d.Resources {
 		r := &d.Resources[i]
-		if r.IsSecret() && (isHash(r.File.Content) || isHash(r.File.Template)) {
+		if r.IsSecret() && (isHash(r.File.Content) || isHash(r.File.Template) || isHash(r.File.ContentBase64)) {
 			return fmt.Errorf("%s: file.content %s", d.describePosition(i), advice)
+		}
+		if isRedactedURL(r.DownloadURL()) {
+			return fmt.Errorf("%s: the end of %s.url %s", d.describePosition(i), r.Kind(), advice)
 		}
 		if r.Container == nil {
 			continue

@@ -21,6 +21,8 @@ type Kind string
 const (
 	KindFile      Kind = "file"
 	KindDirectory Kind = "directory"
+	KindSymlink   Kind = "symlink"
+	KindArchive   Kind = "archive"
 	KindPackage   Kind = "package"
 	KindService   Kind = "service"
 	KindContainer Kind = "container"
@@ -33,11 +35,11 @@ const (
 )
 
 // Kinds lists every resource kind.
-var Kinds = []Kind{KindFile, KindDirectory, KindPackage, KindService, KindContainer, KindAction, KindDisk, KindPoolMember, KindFormerMember}
+var Kinds = []Kind{KindFile, KindDirectory, KindSymlink, KindArchive, KindPackage, KindService, KindContainer, KindAction, KindDisk, KindPoolMember, KindFormerMember}
 
 // kindCapability gives the lowest agent capability (api.Capability) that supports each kind. A
 // new kind needs a new capability.
-var kindCapability = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5}
+var kindCapability = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5, KindSymlink: 10, KindArchive: 10}
 
 // IsWorkload reports whether k is a service or a container.
 func (k Kind) IsWorkload() bool { return k == KindService || k == KindContainer }
@@ -97,6 +99,8 @@ type Declaration struct {
 type Resource struct {
 	File      *File      `json:"file,omitempty"`
 	Directory *Directory `json:"directory,omitempty"`
+	Symlink   *Symlink   `json:"symlink,omitempty"`
+	Archive   *Archive   `json:"archive,omitempty"`
 	Package   *Package   `json:"package,omitempty"`
 	Service   *Service   `json:"service,omitempty"`
 	Container *Container `json:"container,omitempty"`
@@ -140,6 +144,10 @@ func (r *Resource) Kind() Kind {
 		return KindFile
 	case r.Directory != nil:
 		return KindDirectory
+	case r.Symlink != nil:
+		return KindSymlink
+	case r.Archive != nil:
+		return KindArchive
 	case r.Package != nil:
 		return KindPackage
 	case r.Service != nil:
@@ -170,6 +178,10 @@ func (r *Resource) key() string {
 		return r.File.Path
 	case r.Directory != nil:
 		return r.Directory.Path
+	case r.Symlink != nil:
+		return r.Symlink.Path
+	case r.Archive != nil:
+		return r.Archive.Path
 	case r.Package != nil:
 		return r.Package.Name
 	case r.Service != nil:
@@ -256,6 +268,9 @@ func (r *Resource) requiredCapability() int {
 	}
 	if r.Package != nil && len(r.Package.Replaces) > 0 {
 		return 7
+	}
+	if f := r.File; f != nil && (f.ContentBase64 != "" || f.URL != "" || len(f.Validate) > 0) {
+		return 10
 	}
 	if r.FormerMember != nil && r.FormerMember.UnlessReplaced != "" {
 		return 6

@@ -21,6 +21,8 @@ func TestRemoval(t *testing.T) {
 	want := map[Kind]map[Origin]Removal{
 		KindFile:      {OriginCreated: "remove", OriginAdopted: "restore", OriginFound: "forget"},
 		KindDirectory: {OriginCreated: "remove", OriginAdopted: "restore", OriginFound: "forget"},
+		KindSymlink:   {OriginCreated: "remove", OriginAdopted: "restore", OriginFound: "forget"},
+		KindArchive:   {OriginCreated: "remove", OriginAdopted: "restore", OriginFound: "forget"},
 		KindPackage:   {OriginCreated: "forget", OriginAdopted: "forget", OriginFound: "forget"},
 		KindService:   {OriginCreated: "stop", OriginAdopted: "restore", OriginFound: "forget"},
 		KindContainer: {OriginCreated: "remove", OriginAdopted: "forget", OriginFound: "forget"},

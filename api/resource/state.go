@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"maps"
@@ -13,7 +14,7 @@ type State map[string]string
 
 // The field names of a State.
 const (
-	FieldType        = "type" // for a path: file, directory, symlink or other
+	FieldType        = "type" // for a path: file, directory, symlink, archive or other
 	FieldContent     = "content"
 	FieldMode        = "mode"
 	FieldOwner       = "owner"
@@ -38,6 +39,13 @@ const (
 	FieldFilesystem  = "filesystem" // file system type on a disk
 	FieldID          = "id"         // file system UUID, or Gone if the disk is missing
 	FieldDone        = "done"       // Yes if an action's unless command succeeds
+)
+
+// The fields of symbolic links and archives.
+const (
+	FieldTarget          = "target"
+	FieldStripComponents = "strip_components"
+	FieldFiles           = "files" // FilesIntact, or the first change found in an unpacked archive
 )
 
 // Common field values.
@@ -117,13 +125,13 @@ func (r *Resource) DesiredState(names map[string]string) (State, error) {
 	case r.Absent:
 		return State{FieldType: TypeAbsent}, nil
 	case r.File != nil:
-		text, err := r.File.Text(names)
-		if err != nil {
-			return nil, err
-		}
-		return pathState("file", r.File.Mode, r.File.DefaultMode(), r.File.Owner, r.File.Group, Hash(text)), nil
+		return r.File.state(names)
 	case r.Directory != nil:
-		return pathState("directory", r.Directory.Mode, "0755", r.Directory.Owner, r.Directory.Group, ""), nil
+		return pathState(KindDirectory, cmp.Or(r.Directory.Mode, "0755"), r.Directory.Owner, r.Directory.Group, ""), nil
+	case r.Symlink != nil:
+		return State{FieldType: string(KindSymlink), FieldTarget: r.Symlink.Target}, nil
+	case r.Archive != nil:
+		return r.Archive.state(), nil
 	case r.Package != nil:
 		s := State{FieldType: "installed"}
 		if r.Package.Version != "" {

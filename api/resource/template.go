@@ -13,10 +13,13 @@ var factNames = []string{"address", "arch", "firmware", "hostname", "kernel", "n
 
 // Text returns the file's content, rendering its template with names. Templates only
 // substitute variables. They have no conditions or loops; larger differences between
-// machines belong in separate declarations.
+// machines belong in separate declarations. The text of a download is empty.
 func (f *File) Text(names map[string]string) (string, error) {
 	if f.Source != "" {
 		return "", fmt.Errorf("source %s has not been loaded", f.Source)
+	}
+	if f.ContentBase64 != "" {
+		return decodeBase64(f.ContentBase64)
 	}
 	if f.Template == "" {
 		return f.Content, nil

@@ -88,7 +88,7 @@ func TestUnsupported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	seen := map[Kind]bool{}
+	seen := map[Kind]bool{KindSymlink: true, KindArchive: true} // see TestPathCapabilities
 	for _, ref := range d.Unsupported(0) {
 		seen[ref.Kind()] = true
 	}

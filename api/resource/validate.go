@@ -55,7 +55,7 @@ func (d *Declaration) validate() (errs []error) {
 		r := &d.Resources[i]
 		at = i
 		if kinds := r.countKinds(); kinds != 1 && r.Unknown == nil {
-			report("kind", "must have exactly one of file, directory, package, service, container, action and disk, but has %d", kinds)
+			report("kind", "must have exactly one of file, directory, symlink, archive, package, service, container, action and disk, but has %d", kinds)
 			continue
 		}
 		if r.Service != nil {
@@ -81,7 +81,7 @@ func (d *Declaration) validate() (errs []error) {
 
 func (r *Resource) countKinds() int {
 	n := 0
-	for _, is := range []bool{r.File != nil, r.Directory != nil, r.Package != nil, r.Service != nil, r.Container != nil, r.Action != nil, r.Disk != nil, r.PoolMember != nil, r.FormerMember != nil} {
+	for _, is := range []bool{r.File != nil, r.Directory != nil, r.Symlink != nil, r.Archive != nil, r.Package != nil, r.Service != nil, r.Container != nil, r.Action != nil, r.Disk != nil, r.PoolMember != nil, r.FormerMember != nil} {
 		if is {
 			n++
 		}
@@ -90,7 +90,7 @@ func (r *Resource) countKinds() int {
 }
 
 func keyField(k Kind) string {
-	if k == KindFile || k == KindDirectory || k == KindDisk {
+	if k.IsPath() || k == KindDisk {
 		return string(k) + ".path"
 	}
 	if k == KindPoolMember || k == KindFormerMember {
@@ -99,9 +99,9 @@ func keyField(k Kind) string {
 	return string(k) + ".name"
 }
 
-// Path returns the path of a file, directory or disk mount, and "" for other kinds.
+// Path returns the path of a file, directory, link, archive or disk mount, and "" for other kinds.
 func (r *Resource) Path() string {
-	if k := r.Kind(); k == KindFile || k == KindDirectory || k == KindDisk {
+	if k := r.Kind(); k.IsPath() || k == KindDisk {
 		return r.key()
 	}
 	return ""
@@ -154,8 +154,8 @@ func (d *Declaration) checkParents(i int, paths map[string]int, report reportFun
 			if !d.Resources[i].Absent || k < i {
 				report(keyField(d.Resources[i].Kind()), "is below %s, which resource %d declares absent; it must be absent too, and come first", dir, k+1)
 			}
-		case d.Resources[k].Kind() == KindFile:
-			report(keyField(d.Resources[i].Kind()), "is below %s, which resource %d declares as a file", dir, k+1)
+		case d.Resources[k].Kind().IsLeaf():
+			report(keyField(d.Resources[i].Kind()), "is below %s, which resource %d declares as a %s", dir, k+1, d.Resources[k].Kind())
 		case k > i:
 			report(keyField(d.Resources[i].Kind()), "its directory %s is declared later, as resource %d; move the directory first", dir, k+1)
 		}
@@ -171,6 +171,10 @@ func (r *Resource) validateFields(values map[string]string, report reportFunc) {
 	case r.Directory != nil:
 		checkPath(r.Directory.Path, in)
 		checkAccess(r.Directory.Mode, r.Directory.Owner, r.Directory.Group, in)
+	case r.Symlink != nil:
+		r.Symlink.validateFields(r.Absent, in)
+	case r.Archive != nil:
+		r.Archive.validateFields(in)
 	case r.Package != nil:
 		checkName(r.Package.Name, packageName, "name", "a package", in)
 		if v := r.Package.Version; v != "" && !versionText.matches(v) {
@@ -224,7 +228,7 @@ func (r *Resource) validateFields(values map[string]string, report reportFunc) {
 }
 
 // absentKinds lists the kinds that can be declared absent.
-var absentKinds = []Kind{KindFile, KindDirectory, "symlink", KindPackage, "user", "group"}
+var absentKinds = []Kind{KindFile, KindDirectory, KindSymlink, KindPackage, "user", "group"}
 
 // checkAbsent verifies that an absent resource has nothing but its path or name, since
 // other fields would be ignored.

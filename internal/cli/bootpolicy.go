@@ -16,6 +16,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 )
 
 func (a *app) policyCmd() *cobra.Command {
@@ -342,6 +343,9 @@ func (a *app) readPolicy(path string) (api.BootPolicy, error) {
 	}
 	if err := in.Decode(&another); another != nil || err != nil && err != io.EOF {
 		return p, fmt.Errorf("%s: contains more than one document (separated by ---); a policy must be a single document", path)
+	}
+	if err := resource.EncodeBinary(doc); err != nil {
+		return p, fmt.Errorf("%s: %v", path, err)
 	}
 	if b, err = json.Marshal(doc); err != nil {
 		return p, fmt.Errorf("%s: %v", path, err)

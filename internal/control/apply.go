@@ -21,13 +21,16 @@ func (s session) Export(ctx context.Context) (api.Configuration, error) {
 	if err != nil || s.by.May(api.ActPlanChange) {
 		return c, err
 	}
-	// A redacted export would break the webhooks when it is applied.
+	// A redacted export would break webhooks and downloads when it is applied.
 	for _, m := range c.Modules {
 		redacted := m.Redacted()
 		for i, hook := range m.OnExpunge {
 			if hook != redacted.OnExpunge[i] {
 				return api.Configuration{}, api.Problemf(api.CodeForbidden, "cannot export module %s: read-only callers may not see its webhook URL; use an admin account or a full key", m.Name)
 			}
+		}
+		if !m.Equal(&redacted) {
+			return api.Configuration{}, api.Problemf(api.CodeForbidden, "cannot export module %s: read-only callers may not see the query of its download URL; use an admin account or a full key", m.Name)
 		}
 	}
 	return c, nil

@@ -241,18 +241,18 @@ func indent(text []byte) []byte {
 }
 
 // contentDiff returns a diff between a file and its declared content. It returns false
-// for secret, large or binary files, which are shown only by hash.
+// for secret, downloaded, large or binary files, which are shown only by hash.
 func contentDiff(ref resource.Ref, w agent.Work) ([]byte, bool) {
 	r := w.Declaration.Find(ref)
-	if r == nil || r.File == nil || r.IsSecret() {
+	if r == nil || r.File == nil || r.IsSecret() || r.File.URL != "" {
 		return nil, false
 	}
 	want, err := r.File.Text(w.Names)
-	if err != nil || len(want) > showBytes {
+	if err != nil || len(want) > showBytes || !resource.IsText(want) {
 		return nil, false
 	}
 	is, err := readToShow(r.File.Path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) || len(is) > showBytes || bytes.IndexByte(is, 0) >= 0 {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) || len(is) > showBytes || !resource.IsText(string(is)) {
 		return nil, false
 	}
 	_, text, _ := bytes.Cut(diff.Diff(r.File.Path, is, r.File.Path+" (declared)", []byte(want)), []byte("\n")) // drop the first line, which repeats the file names

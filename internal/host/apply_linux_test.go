@@ -134,7 +134,6 @@ func TestApplyAdoptRestore(t *testing.T) {
 func TestAdoptRejectsNonRegularFile(t *testing.T) {
 	for what, plant := range map[string]func(path string) error{
 		"directory": func(path string) error { return os.MkdirAll(path+"/full", 0o755) },
-		"symlink":   func(path string) error { return os.Symlink("/etc/hostname", path) },
 		"other": func(path string) error {
 			if os.Getuid() == 0 {
 				return unix.Mknod(path, unix.S_IFCHR|0o600, int(unix.Mkdev(1, 5))) // /dev/zero
@@ -229,4 +228,20 @@ func TestAdoptResolve(t *testing.T) {
 	}
 	b := newTestHost(t)
 	b.expect("", exitFailed, "muster-host: nothing has been applied on this machine yet\n", "briefing")
+}
+
+// A binary source is copied exactly, and is not printed as a diff.
+func TestApplyBinarySource(t *testing.T) {
+	const content = "\x99\xff\x80\n"
+	b := newTestHost(t)
+	for name, text := range map[string]string{"key": content, "d.yaml": b.expand("resources: [{file: {path: DIR/copy, source: key, OWNED}}]")} {
+		if err := os.WriteFile(filepath.Join(b.dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	b.expect("", 0, "changed  file:DIR/copy  created\nwould be: changed (1 changed)\n", "apply", "DIR/d.yaml", "--dry-run")
+	b.expect("", 0, "changed  file:DIR/copy  created\noutcome: changed (1 changed)\n", "apply", "DIR/d.yaml")
+	if got, err := os.ReadFile(filepath.Join(b.dir, "copy")); string(got) != content {
+		t.Errorf("got %q, %v", got, err)
+	}
 }

@@ -126,7 +126,7 @@ func (g *FakeResources) applyEffect(ref resource.Ref, t Entry) error {
 	if g.Faults.SilentFailures > 0 {
 		g.Faults.SilentFailures--
 	} else {
-		if _, known := g.unsynced[ref]; !known && (ref.Kind() == resource.KindFile || ref.Kind() == resource.KindDirectory) {
+		if _, known := g.unsynced[ref]; !known && ref.Kind().IsPath() {
 			g.unsynced[ref] = g.Entries[ref]
 		}
 		g.setEntry(ref, t)
@@ -165,7 +165,7 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 	q := *r
 	if r.File != nil {
 		f := *r.File
-		f.Content, f.Template = text, ""
+		f.Content, f.ContentBase64, f.Template = text, "", ""
 		q.File = &f
 	}
 	want, err := q.DesiredState(nil)

@@ -15,6 +15,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 )
 
 // A Set is the configuration in a group of files. The zero value is empty.
@@ -78,6 +79,11 @@ func (s *Set) addDocument(at source) {
 	var tree any
 	if err := at.node.Decode(&tree); err != nil {
 		s.Errors = append(s.Errors, syntaxError(at.file, err))
+		return
+	}
+	if err := resource.EncodeBinary(tree); err != nil {
+		field, message, _ := strings.Cut(err.Error(), ": ")
+		s.reportf(at, field, "%s", message)
 		return
 	}
 	fields, _ := tree.(map[string]any)

@@ -9,12 +9,17 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"muster.internal/api/resource"
 )
 
 // splitDocuments returns the documents in text that are not empty. After an error, it
 // returns those that came before it.
 func splitDocuments(text []byte) (documents []*yaml.Node, err error) {
 	if documents, err := splitJSON(text); err == nil {
+		if err := resource.CheckUnicode(text); err != nil {
+			return nil, err
+		}
 		return documents, nil
 	}
 	for in := yaml.NewDecoder(bytes.NewReader(text)); ; {

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"unicode/utf8"
+
+	"muster.internal/api/resource"
 )
 
 // huma keeps only an error's text and reports its location as "body". fieldMarker
@@ -138,9 +140,16 @@ func (p *strictParser) parseValue() (any, error) {
 		}
 		return p.parseArray()
 	case '"':
+		from := p.offset
 		s, err := p.parseString()
 		if err == nil && strings.ContainsRune(s, 0) {
 			err = markedError(fieldPath(p.stack), "may not contain NUL")
+		}
+		// One odd string in a hardware report must not keep a machine out.
+		if err == nil && strings.ContainsRune(s, utf8.RuneError) && !strings.HasPrefix(fieldPath(p.stack), "sysinfo") {
+			if e := resource.CheckUnicode(p.data[from:p.offset]); e != nil {
+				err = markedError(fieldPath(p.stack), "%v", e)
+			}
 		}
 		return s, err
 	}

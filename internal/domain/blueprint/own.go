@@ -143,11 +143,11 @@ func (x resourceIndex) conflictWith(r *resource.Resource) resource.Ref {
 			return ref
 		}
 		// A file has nothing below it, and a mount would hide what is there.
-		if ref := x.below[p]; ref != "" && r.Directory == nil {
+		if ref := x.below[p]; ref != "" && r.Directory == nil && r.Archive == nil {
 			return ref
 		}
 		for dir := path.Dir(p); len(dir) > 1; dir = path.Dir(dir) {
-			if ref := x.byPath[dir]; ref.Kind() == resource.KindFile {
+			if ref := x.byPath[dir]; ref.Kind().IsLeaf() {
 				return ref
 			}
 		}

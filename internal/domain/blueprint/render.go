@@ -198,7 +198,7 @@ func appendRefs(refs []resource.Ref, all []resource.Resource) []resource.Ref {
 func directoriesFirst(all []resource.Resource, at map[resource.Ref]int) []resource.Resource {
 	directories := map[string]int{}
 	for i := range all {
-		if k := all[i].Kind(); k == resource.KindDirectory && !all[i].Absent || k == resource.KindDisk {
+		if all[i].Kind().HoldsPaths() && !all[i].Absent {
 			directories[all[i].Path()] = i
 		}
 	}

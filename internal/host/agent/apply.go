@@ -165,7 +165,7 @@ func (a *applier) applyAll() error {
 				a.missing[line.Ref] = true
 			}
 		}
-		a.report.Lines = append(a.report.Lines, line)
+		a.report.Lines = append(a.report.Lines, a.withRemarks(line))
 	}
 	for _, ref := range last {
 		if err := a.release(ref); err != nil {
@@ -189,11 +189,11 @@ func (a *applier) firstFailed(refs []resource.Ref) (resource.Ref, bool) {
 	return "", false
 }
 
-// declaredDirectories returns the declared directories and disks, keyed by path.
+// declaredDirectories returns the declared directories, archives and disks, keyed by path.
 func (a *applier) declaredDirectories() map[string]resource.Ref {
 	dirs := map[string]resource.Ref{}
 	for i := range a.Declaration.Resources {
-		if r := &a.Declaration.Resources[i]; r.Kind() == resource.KindDirectory || r.Kind() == resource.KindDisk {
+		if r := &a.Declaration.Resources[i]; r.Kind().HoldsPaths() {
 			dirs[r.Path()] = r.Ref()
 		}
 	}
@@ -287,11 +287,12 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 	case isUnclaimed(r, current):
 		a.intended[o.Ref] = true
 		return o, true, nil
-	case r.Adopt && r.Path() != "" && current[resource.FieldType] != string(r.Kind()):
+	case r.Adopt && r.Path() != "" && !r.Kind().CanAdopt(current[resource.FieldType]):
 		return o, false, fmt.Errorf("cannot adopt the existing path: want a %s, found type %s", r.Kind(), current[resource.FieldType])
 	case r.Adopt:
 		o.Origin, o.Found, o.Pending = resource.OriginAdopted, current, false
-		if o.Conflict = !current.Satisfies(want); o.Conflict {
+		_, o.Applied = keepUnnamedAccess(r, resource.Owned{Origin: o.Origin}, current, want)
+		if o.Conflict = !current.Satisfies(o.Applied); o.Conflict {
 			o.Applied = current // nothing has been applied yet
 		}
 		if was, known := a.ledger.Get(o.Ref); known { // a restart may be pending
@@ -332,7 +333,7 @@ func (a *applier) record(o resource.Owned) error {
 		return err
 	}
 	a.unsynced++
-	if k := o.Ref.Kind(); !o.Pending && k != resource.KindFile && k != resource.KindDirectory || a.unsynced >= syncInterval {
+	if k := o.Ref.Kind(); !o.Pending && !k.IsLeaf() && k != resource.KindDirectory || a.unsynced >= syncInterval {
 		return a.sync()
 	}
 	return nil

@@ -162,6 +162,7 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 // applyOwned applies a resource that is already in the agent's ledger of owned
 // resources.
 func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
+	r, want = keepUnnamedAccess(r, o, current, want)
 	if o.Origin == resource.OriginFound && !current.Satisfies(want) {
 		line := a.unmanagedLine(r, current, want)
 		line.Reason = fmt.Sprintf("this %s already existed as declared, so the agent does not manage it, and it has since changed; set \"adopt\": true to manage it", r.Kind())

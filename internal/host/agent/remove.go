@@ -12,7 +12,7 @@ import (
 
 // removalOrder lists kinds in the order of removal: workloads go before the things they
 // need.
-var removalOrder = []resource.Kind{resource.KindContainer, resource.KindService, resource.KindFile, resource.KindDirectory, resource.KindDisk, resource.KindPoolMember, resource.KindFormerMember, resource.KindPackage, resource.KindAction}
+var removalOrder = []resource.Kind{resource.KindContainer, resource.KindService, resource.KindFile, resource.KindSymlink, resource.KindArchive, resource.KindDirectory, resource.KindDisk, resource.KindPoolMember, resource.KindFormerMember, resource.KindPackage, resource.KindAction}
 
 // removeUndeclared deletes, stops, restores or leaves each owned resource that is no
 // longer declared, depending on its kind and on whether the agent created or adopted
@@ -54,24 +54,26 @@ func (a *applier) undeclared(all []resource.Owned) (gone []resource.Owned) {
 		}
 	}
 	slices.SortFunc(gone, func(x, y resource.Owned) int {
+		if x.Ref.Kind().IsPath() && y.Ref.Kind().IsPath() {
+			return comparePathRemovals(x, y)
+		}
 		return cmp.Or(
 			slices.Index(removalOrder, x.Ref.Kind())-slices.Index(removalOrder, y.Ref.Kind()),
 			y.Position-x.Position,                     // a workload may depend on earlier ones
-			strings.Compare(y.Ref.Key(), x.Ref.Key()), // deeper paths first
+			strings.Compare(y.Ref.Key(), x.Ref.Key()), // deeper mount points first
 		)
 	})
 	return gone
 }
 
-// findOwnedChild returns an owned resource that still exists inside o, a directory that
-// the agent created.
+// findOwnedChild returns an owned resource that still exists inside o, a directory or
+// archive that the agent created.
 func (a *applier) findOwnedChild(o resource.Owned, all []resource.Owned) (resource.Ref, bool) {
-	if o.Ref.Kind() != resource.KindDirectory || o.Removal() != resource.RemovalRemove {
+	if k := o.Ref.Kind(); k != resource.KindDirectory && k != resource.KindArchive || o.Removal() != resource.RemovalRemove {
 		return "", false
 	}
 	for _, in := range all {
-		k := in.Ref.Kind()
-		if (k == resource.KindFile || k == resource.KindDirectory) && !a.released[in.Ref] && in.Removal() == resource.RemovalRemove && strings.HasPrefix(in.Ref.Key(), o.Ref.Key()+"/") {
+		if in.Ref.Kind().IsPath() && !a.released[in.Ref] && in.Removal() == resource.RemovalRemove && strings.HasPrefix(in.Ref.Key(), o.Ref.Key()+"/") {
 			return in.Ref, true
 		}
 	}
@@ -84,7 +86,7 @@ func (a *applier) release(ref resource.Ref) error {
 	o, _ := a.ledger.Get(ref)
 	line, err := a.removeAndReact(o)
 	line.Ref = ref
-	a.report.Lines = append(a.report.Lines, line)
+	a.report.Lines = append(a.report.Lines, a.withRemarks(line))
 	switch {
 	case err != nil:
 		return err

@@ -35,7 +35,7 @@ func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serv
 		resource.KindFile: {
 			read: paths.read,
 			put: func(r *resource.Resource, text string, current resource.State) error {
-				return paths.putFile(r.File, text, current)
+				return paths.putFile(r.File, text, r.Adopt, current)
 			},
 			remove:  func(key string) error { return paths.remove(resource.NewRef(resource.KindFile, key)) },
 			restore: paths.restore,
@@ -47,6 +47,22 @@ func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serv
 			},
 			remove:  func(key string) error { return paths.remove(resource.NewRef(resource.KindDirectory, key)) },
 			restore: paths.restore,
+		},
+		resource.KindSymlink: {
+			read: paths.read,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return paths.putSymlink(r.Symlink, r.Adopt, current)
+			},
+			remove:  func(key string) error { return paths.remove(resource.NewRef(resource.KindSymlink, key)) },
+			restore: paths.restore,
+		},
+		resource.KindArchive: {
+			read: paths.readArchive,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return paths.putArchive(r.Archive, r.Adopt, current)
+			},
+			remove:  paths.removeArchive,
+			restore: paths.restoreArchive,
 		},
 		resource.KindPackage: {
 			read: packages.read,
@@ -131,6 +147,20 @@ func NewResources(m *Machine, originals string) (*Resources, error) {
 // StateOn returns the mount point of a disk that could not be removed because
 // it holds the agent's state, or "". MoveState can move the state off that disk.
 func (m *Resources) StateOn() string { return m.disks.stateOn }
+
+// Expect announces the declaration that is about to be applied, and its template
+// variables. Files that are too large to match it are then not read.
+func (m *Resources) Expect(d *resource.Declaration, names map[string]string) {
+	m.paths.declared, m.paths.names = map[string]*resource.Resource{}, names
+	for i := range d.Resources {
+		if r := &d.Resources[i]; r.Kind().IsPath() {
+			m.paths.declared[r.Path()] = r
+		}
+	}
+}
+
+// Remarks implements agent.Remarker.
+func (m *Resources) Remarks(path string) []string { return m.paths.takeRemarks(path) }
 
 // Now returns the current time.
 func (m *Resources) Now() time.Time { return time.Now().UTC() }

@@ -10,27 +10,41 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/sys/atomicfile"
 )
 
-// pathDriver manages file and directory resources.
+const (
+	// maxFileBytes is the size of the largest file that the agent downloads or backs up.
+	maxFileBytes = 1 << 30
+	// alwaysHashBytes is the size up to which a file is hashed even if it cannot match its
+	// declaration. The hash identifies recurring drift.
+	alwaysHashBytes = 8 << 20
+	validateTimeout = time.Minute
+)
+
+// pathDriver manages files, directories, symbolic links and archives.
 type pathDriver struct {
 	originals     string
 	users, groups accounts
 	buffer        []byte
 	pending       pendingSyncs
+	// declared holds the paths of the declaration being applied, and names its template
+	// variables. Both are nil outside an apply.
+	declared map[string]*resource.Resource
+	names    map[string]string
+	// remarks holds, by path, the side effects of changes that the report has yet to mention.
+	remarks map[string][]string
 }
 
 func newPathDriver(originals string) (*pathDriver, error) {
-	p := &pathDriver{originals: originals, buffer: make([]byte, 64<<10), pending: pendingSyncs{}}
+	p := &pathDriver{originals: originals, buffer: make([]byte, 64<<10), pending: pendingSyncs{}, remarks: map[string][]string{}}
 	return p, p.reloadAccounts()
 }
 
@@ -45,8 +59,9 @@ func (p *pathDriver) reloadAccounts() (err error) {
 
 var fileTypes = map[uint32]string{unix.S_IFREG: "file", unix.S_IFDIR: "directory", unix.S_IFLNK: "symlink"}
 
-// read returns the type, owner and mode of a path and, for a regular file, the hash of
-// its content. The hash is never cached.
+// read returns the type, owner and mode of a path, the target of a link, and the hash of
+// a regular file. The hash is never cached. A file that is too large to match its
+// declaration is not read, and its size and time take the place of the hash.
 func (p *pathDriver) read(file string) (resource.State, error) {
 	dir, name, err := openParent(file)
 	if isNotExist(err) {
@@ -63,12 +78,59 @@ func (p *pathDriver) read(file string) (resource.State, error) {
 		return nil, wrapErrno("stat", file, err)
 	}
 	s := p.stateFromStat(&st)
-	if s[resource.FieldType] == "file" {
-		if s[resource.FieldContent], err = p.hashFile(dir, name, st.Size); err != nil {
-			return nil, wrapErrno("read", file, err)
+	switch st.Mode & unix.S_IFMT {
+	case unix.S_IFLNK:
+		var target string
+		target, err = readLink(dir, name)
+		s[resource.FieldTarget] = printableName(target)
+	case unix.S_IFREG:
+		if p.shouldHash(file, st.Size) {
+			s[resource.FieldContent], err = p.hashFile(dir, name, st.Size)
+		} else {
+			s[resource.FieldContent] = fmt.Sprintf("%d bytes, modified %s", st.Size, time.Unix(st.Mtim.Unix()).UTC().Format(time.RFC3339Nano))
 		}
 	}
+	if err != nil {
+		return nil, wrapErrno("read", file, err)
+	}
+	p.useDeclaredNames(file, s, &st)
 	return s, nil
+}
+
+// shouldHash reports whether a file of this size is worth reading. Its owner can make it
+// terabytes long at no cost.
+func (p *pathDriver) shouldHash(file string, size int64) bool {
+	r := p.declared[file]
+	switch {
+	case size <= alwaysHashBytes:
+		return true
+	case p.declared == nil || r != nil && r.File != nil && r.File.URL != "":
+		return size <= maxFileBytes
+	case r == nil || r.File == nil:
+		return false
+	}
+	text, err := r.File.Text(p.names)
+	return err == nil && size == int64(len(text))
+}
+
+// useDeclaredNames reports an owner or group that has several names by the declared one.
+func (p *pathDriver) useDeclaredNames(file string, s resource.State, st *unix.Stat_t) {
+	var owner, group string
+	switch r := p.declared[file]; {
+	case r == nil:
+	case r.File != nil:
+		owner, group = r.File.Owner, r.File.Group
+	case r.Directory != nil:
+		owner, group = r.Directory.Owner, r.Directory.Group
+	case r.Archive != nil:
+		owner, group = r.Archive.Owner, r.Archive.Group
+	}
+	if id, known := p.users.numbers[owner]; known && id == st.Uid {
+		s[resource.FieldOwner] = owner
+	}
+	if id, known := p.groups.numbers[group]; known && id == st.Gid {
+		s[resource.FieldGroup] = group
+	}
 }
 
 // isNotExist reports whether err means that the path does not exist, including a path
@@ -87,26 +149,51 @@ func (p *pathDriver) stateFromStat(st *unix.Stat_t) resource.State {
 	}
 }
 
-// hashFile hashes a regular file. It does not block on a FIFO or device that has
-// replaced the file, and it stops reading once it has reached exactly size bytes.
-func (p *pathDriver) hashFile(dir int, name string, size int64) (string, error) {
+// openRegular opens a regular file for reading. It neither follows a link nor blocks on
+// a FIFO or device that has replaced the file.
+func openRegular(dir int, name string) (int, unix.Stat_t, error) {
+	var st unix.Stat_t
 	fd, err := unix.Openat(dir, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC|unix.O_NOCTTY, 0)
+	if err != nil {
+		return -1, st, err
+	}
+	if err = unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
+		unix.Close(fd)
+		return -1, st, cmp.Or(err, fmt.Errorf("%s is not a regular file: %w", name, fs.ErrInvalid))
+	}
+	return fd, st, nil
+}
+
+// hashFile hashes the first size bytes of a regular file, so it ends even if the file
+// keeps growing.
+func (p *pathDriver) hashFile(dir int, name string, size int64) (string, error) {
+	fd, _, err := openRegular(dir, name)
 	if err != nil {
 		return "", err
 	}
 	defer unix.Close(fd)
+	return p.hash(fdReader(fd), size)
+}
+
+func (p *pathDriver) hash(from io.Reader, size int64) (string, error) {
 	sum := sha256.New()
+	_, err := io.CopyBuffer(sum, io.LimitReader(from, size), p.buffer)
+	return resource.FormatHash([sha256.Size]byte(sum.Sum(p.buffer[:0]))), err
+}
+
+// An fdReader reads a file descriptor without the system calls that an os.File adds.
+type fdReader int
+
+func (fd fdReader) Read(b []byte) (int, error) {
 	for {
-		n, err := unix.Read(fd, p.buffer)
-		if errors.Is(err, unix.EINTR) {
-			continue
-		}
-		if err != nil {
-			return "", err
-		}
-		sum.Write(p.buffer[:n])
-		if size -= int64(n); n == 0 || size == 0 {
-			return resource.FormatHash([sha256.Size]byte(sum.Sum(p.buffer[:0]))), nil
+		switch n, err := unix.Read(int(fd), b); {
+		case errors.Is(err, unix.EINTR):
+		case err != nil:
+			return 0, err
+		case n == 0:
+			return 0, io.EOF
+		default:
+			return n, nil
 		}
 	}
 }
@@ -135,77 +222,176 @@ func (p *pathDriver) resolvePermissions(mode, usual, owner, group string) (a per
 
 // tempName returns the name under which a file is prepared next to its destination. The
 // name is deterministic, so that leftovers of a crash can be found and removed.
-func tempName(name string) string {
+func tempName(name string) string { return siblingName(name, "new") }
+
+func siblingName(name, purpose string) string {
 	if len(name) > 200 {
 		sum := sha256.Sum256([]byte(name))
 		name = hex.EncodeToString(sum[:8])
 	}
-	return "." + name + ".muster-new"
+	return "." + name + ".muster-" + purpose
+}
+
+// checkReplaceable returns an error unless a resource of this kind may take the place of
+// current. Only adoption replaces a path of another type.
+func checkReplaceable(kind resource.Kind, full string, adopt bool, current resource.State) error {
+	found := current[resource.FieldType]
+	if current == nil || found == string(kind) || adopt && kind.CanAdopt(found) {
+		return nil
+	}
+	article := "a"
+	if kind == resource.KindArchive {
+		article = "an"
+	}
+	return fmt.Errorf("refusing to replace the %s at %s with %s %s", found, full, article, kind)
 }
 
 // putFile writes a file atomically. When it replaces a file, it keeps that file's
-// extended attributes.
-func (p *pathDriver) putFile(f *resource.File, text string, current resource.State) error {
+// extended attributes. If adopt is set, it also replaces a symbolic link.
+func (p *pathDriver) putFile(f *resource.File, text string, adopt bool, current resource.State) error {
 	a, err := p.resolvePermissions(f.Mode, f.DefaultMode(), f.Owner, f.Group)
 	if err != nil {
 		return err
 	}
-	if current != nil && current[resource.FieldType] != "file" {
-		return fmt.Errorf("refusing to replace the %s at %s with a file", current[resource.FieldType], f.Path)
+	if err := checkReplaceable(resource.KindFile, f.Path, adopt, current); err != nil {
+		return err
 	}
-	dir, name, err := openParent(f.Path)
+	dir, name, err := p.openParentToWrite(f.Path)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(dir)
-	if current != nil && current[resource.FieldContent] == resource.Hash(text) {
+	file := newFile{permissions: a, replace: current != nil, write: func(to *os.File) error {
+		_, err := to.WriteString(text)
+		return err
+	}}
+	content := resource.Hash(text)
+	if f.URL != "" {
+		content = resource.ChecksumHash(f.SHA256)
+		file.write = func(to *os.File) error { return downloadVerified(to, f.URL, content, defaultDownloadLimits) }
+	}
+	if current[resource.FieldContent] == content {
 		p.pending.addMetadata(f.Path)
 		return wrapErrno("change", f.Path, setAccess(dir, name, unix.O_RDONLY, a))
 	}
-	return p.writeAtomically(dir, name, f.Path, current != nil, a, func(fd int) error { return writeAll(fd, text) })
+	file.label = func(fd int) error { return inheritAttributes(dir, name, fd) }
+	if len(f.Validate) > 0 {
+		file.check = func(temp string) error { return runValidator(f, temp) }
+	}
+	return p.writeAtomically(dir, name, f.Path, file)
 }
 
-// writeAtomically writes a temporary file and renames it into place. Unless replace is
-// set, it leaves a file that has appeared in the meantime.
-func (p *pathDriver) writeAtomically(dir int, name, full string, replace bool, a permissions, write func(fd int) error) (err error) {
+// runValidator runs a file's validate command on the temporary copy. The output for a
+// secret file is dropped, because validators quote the lines that they reject.
+func runValidator(f *resource.File, temp string) error {
+	command := make([]string, len(f.Validate))
+	for i, arg := range f.Validate {
+		command[i] = strings.ReplaceAll(arg, "%s", temp)
+	}
+	out, err := runBounded(command, validateTimeout, nil)
+	if err == nil {
+		return nil
+	}
+	if f.Secret {
+		out = "(the output for a secret file is not shown)"
+	}
+	// Not wrapped: an errno from starting the command is not an error in writing the file.
+	return fmt.Errorf("validation with %s failed, so nothing was changed: %v", command[0], withOutput(err, strings.ReplaceAll(out, temp, f.Path)))
+}
+
+// A newFile describes a file for writeAtomically.
+type newFile struct {
+	permissions
+	replace bool // otherwise a path that has appeared in the meantime stays
+	write   func(*os.File) error
+	label   func(fd int) error      // sets extended attributes
+	check   func(temp string) error // optional; can reject the finished temporary file
+}
+
+// writeAtomically writes a temporary file and renames it into place.
+func (p *pathDriver) writeAtomically(dir int, name, full string, file newFile) error {
+	return p.replaceAtomically(dir, name, full, file.replace, func(temp string) error {
+		fd, err := unix.Openat(dir, temp, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o600)
+		if err != nil {
+			return err
+		}
+		to := os.NewFile(uintptr(fd), temp)
+		// The mode comes last: chown clears the setuid bit, and until then the file is private.
+		err = file.write(to)
+		if err == nil {
+			err = unix.Fchown(fd, file.uid, file.gid)
+		}
+		if err == nil {
+			err = file.label(fd)
+		}
+		if err == nil {
+			err = unix.Fchmod(fd, file.mode)
+		}
+		if err == nil {
+			err = unix.Fdatasync(fd)
+		}
+		if err = cmp.Or(err, to.Close()); err == nil && file.check != nil {
+			err = file.check(path.Join(path.Dir(full), temp))
+		}
+		return err
+	})
+}
+
+// replaceAtomically has prepare create a file or link under a temporary name, and renames
+// it into place. Unless replace is set, it leaves a path that has appeared in the meantime.
+func (p *pathDriver) replaceAtomically(dir int, name, full string, replace bool, prepare func(temp string) error) error {
 	temp := tempName(name)
 	if err := unix.Unlinkat(dir, temp, 0); err != nil && !errors.Is(err, unix.ENOENT) {
 		return wrapErrno("remove", path.Join(path.Dir(full), temp), err)
 	}
-	fd, err := unix.Openat(dir, temp, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o600)
-	if err != nil {
-		return wrapErrno("create", full, explainWrite(dir, name, err))
-	}
-	defer func() {
-		if err != nil {
-			_ = unix.Unlinkat(dir, temp, 0)
-		}
-	}()
-	err = write(fd)
-	if err == nil && replace {
-		err = copyLabels(dir, name, fd)
-	}
-	if err == nil {
-		err = unix.Fchown(fd, a.uid, a.gid)
-	}
-	if err == nil {
-		err = unix.Fchmod(fd, a.mode)
-	}
-	if err == nil {
-		err = unix.Fdatasync(fd)
-	}
-	if e := unix.Close(fd); err == nil {
-		err = e
-	}
+	var old unix.Stat_t
+	err := prepare(temp)
 	if err == nil {
 		flags := uint(unix.RENAME_NOREPLACE)
 		if replace {
 			flags = 0
+			_ = unix.Fstatat(dir, name, &old, unix.AT_SYMLINK_NOFOLLOW) // only for the remark
 		}
 		p.pending.addName(full)
 		err = renameInDir(dir, temp, name, flags)
 	}
-	return wrapErrno("write", full, explainWrite(dir, name, err))
+	if err != nil {
+		_ = unix.Unlinkat(dir, temp, 0)
+		return wrapErrno("write", full, explainWrite(dir, name, err))
+	}
+	if old.Nlink > 1 {
+		p.addRemark(full, "it was one of %d hard links to a file; the others keep the old content", old.Nlink)
+	}
+	return nil
+}
+
+// putSymlink creates or replaces a symbolic link atomically. If adopt is set, it also
+// replaces a file.
+func (p *pathDriver) putSymlink(l *resource.Symlink, adopt bool, current resource.State) error {
+	if err := checkReplaceable(resource.KindSymlink, l.Path, adopt, current); err != nil {
+		return err
+	}
+	dir, name, err := p.openParentToWrite(l.Path)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(dir)
+	return p.replaceAtomically(dir, name, l.Path, current != nil, func(temp string) error { return unix.Symlinkat(l.Target, dir, temp) })
+}
+
+func (p *pathDriver) addRemark(full, format string, args ...any) {
+	p.remarks[full] = append(p.remarks[full], fmt.Sprintf(format, args...))
+}
+
+// takeRemarks returns what a report should add about a path: its real location if a
+// directory link leads elsewhere, and the side effects of changing it.
+func (p *pathDriver) takeRemarks(full string) []string {
+	all := p.remarks[full]
+	delete(p.remarks, full)
+	if real := resolveParents(full); real != full {
+		all = append(all, "its real path is "+printableName(real))
+	}
+	return all
 }
 
 // renameInDir renames a file within a directory. On file systems without
@@ -236,56 +422,6 @@ func explainWrite(dir int, name string, err error) error {
 	return err
 }
 
-func writeAll(fd int, text string) error {
-	for b := []byte(text); len(b) > 0; {
-		n, err := unix.Write(fd, b)
-		if errors.Is(err, unix.EINTR) {
-			continue
-		}
-		if err != nil {
-			return err
-		}
-		b = b[n:]
-	}
-	return nil
-}
-
-// notCopied lists the extended attributes that describe a file's content and so must
-// not carry over to new content.
-var notCopied = []string{"security.capability", "security.ima", "security.evm"}
-
-// copyLabels copies extended attributes, such as the SELinux label and ACL, from a file
-// to its replacement.
-func copyLabels(dir int, name string, to int) error {
-	from, err := unix.Openat(dir, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	defer unix.Close(from)
-	list := make([]byte, 64<<10)
-	n, err := unix.Flistxattr(from, list)
-	if errors.Is(err, unix.ENOTSUP) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	value := make([]byte, 64<<10)
-	for attr := range strings.SplitSeq(strings.TrimSuffix(string(list[:n]), "\x00"), "\x00") {
-		if attr == "" || slices.Contains(notCopied, attr) {
-			continue
-		}
-		n, err := unix.Fgetxattr(from, attr, value)
-		if err == nil {
-			err = unix.Fsetxattr(to, attr, value[:n], 0)
-		}
-		if err != nil && !errors.Is(err, unix.ENOTSUP) && !errors.Is(err, unix.ENODATA) {
-			return fmt.Errorf("copying attribute %s: %w", attr, err)
-		}
-	}
-	return nil
-}
-
 // setAccess changes the owner and mode of an existing path without following symbolic
 // links.
 func setAccess(dir int, name string, flags int, a permissions) error {
@@ -294,8 +430,14 @@ func setAccess(dir int, name string, flags int, a permissions) error {
 		return err
 	}
 	defer unix.Close(fd)
-	if err := unix.Fchown(fd, a.uid, a.gid); err != nil {
-		return explainWrite(dir, name, err)
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return err
+	}
+	if int(st.Uid) != a.uid || int(st.Gid) != a.gid { // even a chown that changes nothing drops file capabilities
+		if err := unix.Fchown(fd, a.uid, a.gid); err != nil {
+			return explainWrite(dir, name, err)
+		}
 	}
 	return explainWrite(dir, name, unix.Fchmod(fd, a.mode))
 }
@@ -307,10 +449,10 @@ func (p *pathDriver) putDirectory(d *resource.Directory, current resource.State)
 	if err != nil {
 		return err
 	}
-	if current != nil && current[resource.FieldType] != "directory" {
-		return fmt.Errorf("refusing to replace the %s at %s with a directory", current[resource.FieldType], d.Path)
+	if err := checkReplaceable(resource.KindDirectory, d.Path, false, current); err != nil {
+		return err
 	}
-	dir, name, err := openParent(d.Path)
+	dir, name, err := p.openParentToWrite(d.Path)
 	if err != nil {
 		return err
 	}
@@ -336,8 +478,8 @@ func (p *pathDriver) putDirectory(d *resource.Directory, current resource.State)
 	return wrapErrno("create", d.Path, err)
 }
 
-// remove deletes a path that the agent created, and any temporary file that a crash
-// left next to it.
+// remove deletes a file, a link or an empty directory, and any temporary file that a
+// crash left next to it.
 func (p *pathDriver) remove(ref resource.Ref) error {
 	full := ref.Key()
 	dir, name, err := openParent(full)
@@ -364,106 +506,4 @@ func (p *pathDriver) remove(ref resource.Ref) error {
 		return fmt.Errorf("%s is a mount point, or in use: %w", full, err)
 	}
 	return wrapErrno("remove", full, explainWrite(dir, name, err))
-}
-
-func originalName(ref resource.Ref) string {
-	sum := sha256.Sum256([]byte(ref))
-	return hex.EncodeToString(sum[:12])
-}
-
-// backup copies a file before the agent adopts it. The file's owner and mode are stored
-// in the ledger of owned resources.
-func (p *pathDriver) backup(ref resource.Ref) (string, error) {
-	if ref.Kind() != resource.KindFile {
-		return "", nil // a directory needs no copy: its owner and mode are in the ledger entry
-	}
-	dir, name, err := openParent(ref.Key())
-	if err != nil {
-		return "", err
-	}
-	defer unix.Close(dir)
-	fd, err := unix.Openat(dir, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return "", wrapErrno("keep", ref.Key(), err)
-	}
-	from := os.NewFile(uintptr(fd), ref.Key())
-	defer from.Close()
-	// The file may since have been replaced by an endless device or a FIFO.
-	if current, err := from.Stat(); err != nil || !current.Mode().IsRegular() {
-		return "", wrapErrno("keep", ref.Key(), cmp.Or(err, fs.ErrInvalid))
-	}
-	if err := os.MkdirAll(p.originals, 0o700); err != nil {
-		return "", err
-	}
-	to := path.Join(p.originals, originalName(ref))
-	f, err := os.OpenFile(path.Join(p.originals, "."+path.Base(to)), os.O_WRONLY|os.O_CREATE|os.O_TRUNC|unix.O_NOFOLLOW, 0o600)
-	if err != nil {
-		return "", err
-	}
-	_, err = io.Copy(f, from)
-	for _, then := range []func() error{f.Sync, f.Close} {
-		if e := then(); err == nil {
-			err = e
-		}
-	}
-	if err == nil {
-		err = os.Rename(f.Name(), to)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
-		return "", err
-	}
-	return to, atomicfile.SyncDir(p.originals)
-}
-
-// restore returns an adopted path to its original state.
-func (p *pathDriver) restore(o resource.Owned) error {
-	mode, err := resource.ParseMode(o.Found[resource.FieldMode])
-	if err != nil {
-		return fmt.Errorf("the agent's ledger does not record the original mode: %w", err)
-	}
-	a := permissions{mode: mode}
-	for _, n := range []struct {
-		to    *int
-		field string
-	}{{&a.uid, resource.FieldOwnerID}, {&a.gid, resource.FieldGroupID}} {
-		if *n.to, err = strconv.Atoi(o.Found[n.field]); err != nil {
-			return fmt.Errorf("the agent's ledger does not record the original owner: %w", err)
-		}
-	}
-	dir, name, err := openParent(o.Ref.Key())
-	if err != nil {
-		return err
-	}
-	defer unix.Close(dir)
-	if o.Ref.Kind() == resource.KindDirectory {
-		p.pending.addMetadata(o.Ref.Key())
-		return wrapErrno("restore", o.Ref.Key(), setAccess(dir, name, unix.O_RDONLY|unix.O_DIRECTORY, a))
-	}
-	from, err := os.Open(o.Original)
-	if err != nil {
-		return fmt.Errorf("cannot open the backup of the original: %w", err)
-	}
-	defer from.Close()
-	var st unix.Stat_t
-	exists := unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW) == nil
-	if exists && st.Mode&unix.S_IFMT != unix.S_IFREG {
-		return fmt.Errorf("refusing to replace the %s at %s with the original file", p.stateFromStat(&st)[resource.FieldType], o.Ref.Key())
-	}
-	return p.writeAtomically(dir, name, o.Ref.Key(), exists, a, func(fd int) error {
-		for {
-			n, err := from.Read(p.buffer)
-			if n > 0 {
-				if err := writeAll(fd, string(p.buffer[:n])); err != nil {
-					return err
-				}
-			}
-			if err == io.EOF {
-				return nil
-			}
-			if err != nil {
-				return err
-			}
-		}
-	})
 }

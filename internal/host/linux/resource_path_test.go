@@ -47,7 +47,7 @@ func mustRead(t *testing.T, p *pathDriver, path string) resource.State {
 // mustPutFile applies a file and checks that it reads back as declared.
 func mustPutFile(t *testing.T, p *pathDriver, f *resource.File, text string) {
 	t.Helper()
-	if err := p.putFile(f, text, mustRead(t, p, f.Path)); err != nil {
+	if err := p.putFile(f, text, false, mustRead(t, p, f.Path)); err != nil {
 		t.Fatal(err)
 	}
 	f.Content = text
@@ -139,11 +139,11 @@ func TestPutFileReplacesNothingElse(t *testing.T) {
 		if current["type"] != what {
 			t.Errorf("%v is not a %s", current, what)
 		}
-		err := p.putFile(ownFile(path, ""), "x", current)
+		err := p.putFile(ownFile(path, ""), "x", false, current)
 		if want := fmt.Sprintf("refusing to replace the %s at %s with a file", what, path); err == nil || err.Error() != want {
 			t.Errorf("got %v, want %s", err, want)
 		}
-		if err := p.putFile(ownFile(path, ""), "x", nil); !errors.Is(err, unix.EEXIST) {
+		if err := p.putFile(ownFile(path, ""), "x", false, nil); !errors.Is(err, unix.EEXIST) {
 			t.Errorf("a %s that came meanwhile: %v", what, err)
 		}
 		if now := mustRead(t, p, path); now["type"] != what {
@@ -194,7 +194,7 @@ func TestPlantedLink(t *testing.T) {
 	mustPutFile(t, p, ownFile(filepath.Join(link, "mine"), ""), "x") // own link in a private directory
 	refused := func(cause string) {
 		t.Helper()
-		err := p.putFile(ownFile(filepath.Join(link, "a"), ""), "x", nil)
+		err := p.putFile(ownFile(filepath.Join(link, "a"), ""), "x", false, nil)
 		if err == nil || !strings.Contains(err.Error(), link+", which account") {
 			t.Errorf("%s: %v", cause, err)
 		}
@@ -315,7 +315,7 @@ func TestUnknownAccount(t *testing.T) {
 	p, dir := newTestPathDriver(t)
 	f := ownFile(filepath.Join(dir, "a"), "")
 	f.Owner = "no-such-account"
-	if err := p.putFile(f, "x", nil); err == nil || err.Error() != `this machine has no account "no-such-account"` {
+	if err := p.putFile(f, "x", false, nil); err == nil || err.Error() != `this machine has no account "no-such-account"` {
 		t.Error(err)
 	}
 }
@@ -335,7 +335,7 @@ func TestUnwritablePaths(t *testing.T) {
 	t.Cleanup(func() { unix.Unmount(small, unix.MNT_DETACH) })
 	path := filepath.Join(small, "a")
 	mustPutFile(t, p, ownFile(path, ""), "small")
-	if err := p.putFile(ownFile(path, ""), strings.Repeat("x", 1<<20), mustRead(t, p, path)); !errors.Is(err, unix.ENOSPC) {
+	if err := p.putFile(ownFile(path, ""), strings.Repeat("x", 1<<20), false, mustRead(t, p, path)); !errors.Is(err, unix.ENOSPC) {
 		t.Errorf("a full disk: %v", err)
 	}
 	if b, _ := os.ReadFile(path); string(b) != "small" {
@@ -347,7 +347,7 @@ func TestUnwritablePaths(t *testing.T) {
 	if err := unix.Mount("", small, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
 		t.Fatal(err)
 	}
-	if err := p.putFile(ownFile(path, ""), "y", mustRead(t, p, path)); !errors.Is(err, unix.EROFS) {
+	if err := p.putFile(ownFile(path, ""), "y", false, mustRead(t, p, path)); !errors.Is(err, unix.EROFS) {
 		t.Errorf("a read-only file system: %v", err)
 	}
 	if err := p.remove(resource.NewRef(resource.KindDirectory, small)); err == nil {
@@ -362,8 +362,8 @@ func TestUnwritablePaths(t *testing.T) {
 	}
 	t.Cleanup(func() { exec.Command("chattr", "-i", fixed).Run() })
 	for what, err := range map[string]error{
-		"content": p.putFile(ownFile(fixed, ""), "two", mustRead(t, p, fixed)),
-		"mode":    p.putFile(ownFile(fixed, "0600"), "one", mustRead(t, p, fixed)),
+		"content": p.putFile(ownFile(fixed, ""), "two", false, mustRead(t, p, fixed)),
+		"mode":    p.putFile(ownFile(fixed, "0600"), "one", false, mustRead(t, p, fixed)),
 		"removal": p.remove(resource.NewRef(resource.KindFile, fixed)),
 	} {
 		if err == nil || !strings.Contains(err.Error(), "the file is marked immutable") {

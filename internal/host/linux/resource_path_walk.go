@@ -5,7 +5,11 @@ import (
 	"fmt"
 	"os"
 	"path"
+	"path/filepath"
+	"strconv"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"golang.org/x/sys/unix"
 )
@@ -27,6 +31,41 @@ func openParent(p string) (dir int, name string, err error) {
 		return -1, "", wrapErrno("open", parent, err)
 	}
 	return dir, name, nil
+}
+
+// openParentToWrite is like openParent, but explains a missing directory, and refuses a
+// path that a link leads into the agent's state directory.
+func (p *pathDriver) openParentToWrite(full string) (dir int, name string, err error) {
+	if real := resolveParents(full); real != full && strings.HasPrefix(real, path.Dir(resolveParents(p.originals))+"/") {
+		return -1, "", fmt.Errorf("its real path, %s, is in the agent's state directory; remove this resource from the declaration", real)
+	}
+	dir, name, err = openParent(full)
+	if errors.Is(err, unix.ENOENT) {
+		missing := path.Dir(full)
+		for _, err := os.Lstat(path.Dir(missing)); isNotExist(err); _, err = os.Lstat(path.Dir(missing)) {
+			missing = path.Dir(missing)
+		}
+		err = fmt.Errorf("the directory %s does not exist; declare it before this resource, as in \"- directory: {path: %s}\"", missing, missing)
+	}
+	return dir, name, err
+}
+
+// resolveParents returns full with the links among its directories resolved, or full itself
+// if they cannot be.
+func resolveParents(full string) string {
+	dir, err := filepath.EvalSymlinks(path.Dir(full))
+	if err != nil {
+		return full
+	}
+	return path.Join(dir, path.Base(full))
+}
+
+// printableName quotes a name from the file system if JSON or a terminal would alter it.
+func printableName(name string) string {
+	if !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return r < utf8.RuneSelf && unicode.IsControl(r) }) {
+		return strconv.Quote(name)
+	}
+	return name
 }
 
 func wrapErrno(op, p string, err error) error {
@@ -102,6 +141,10 @@ func readTrustedLink(dir int, name, full string, st unix.Stat_t) (string, error)
 	if !ours(st.Uid) || !ours(d.Uid) || d.Mode&0o022 != 0 && d.Mode&unix.S_ISVTX == 0 {
 		return "", fmt.Errorf("refusing to follow symbolic link %s, which account %d could have created", full, st.Uid)
 	}
+	return readLink(dir, name)
+}
+
+func readLink(dir int, name string) (string, error) {
 	b := make([]byte, unix.PathMax)
 	n, err := unix.Readlinkat(dir, name, b)
 	if err != nil {

@@ -180,7 +180,7 @@ func checkModule(m module.Module) error {
 	errs := append(m.Validate(), checkSelectors(m)...)
 	for _, list := range m.ResourceLists() {
 		for i := range list {
-			if f := list[i].File; f != nil && f.Secret && f.Content != "" {
+			if f := list[i].File; f != nil && f.Secret && (f.Content != "" || f.ContentBase64 != "") {
 				errs = append(errs, fmt.Errorf("module %s: resources: file %s contains a literal secret, which would be visible in stored blueprints and their diffs; store it with muster secret set NAME and reference it in a template ({{ secret_NAME }}), or grant the secret to the node ({{ grant_PROVIDER_password }}); see muster node grant --help", m.Name, f.Path))
 			}
 		}
