@@ -98,10 +98,10 @@ const (
 	ActMachineRead         Action = "machine_read"
 	ActMachineChange       Action = "machine_change" // resolve identity conflicts and manage shared identity values
 	ActNodeRead            Action = "node_read"
-	ActNodeChange          Action = "node_change" // change the policy of nodes and disks
-	ActLogRead             Action = "log_read"    // read logs, which may contain secrets
-	ActExpunge             Action = "expunge"     // expunge a node or disk, or readmit an expunged machine
-	ActRootPassword        Action = "root_password"
+	ActNodeChange          Action = "node_change"   // change the policy of nodes and disks
+	ActLogRead             Action = "log_read"      // read logs, which may contain secrets
+	ActExpunge             Action = "expunge"       // expunge a node or disk, or readmit an expunged machine
+	ActRootPassword        Action = "root_password" // set root's credentials: a machine's password, or the boot policy's SSH keys
 	ActTicketIssue         Action = "ticket_issue"
 	ActEnrollmentRead      Action = "enrollment_read" // read enrollment windows and enrollment tokens
 	ActEnrollmentChange    Action = "enrollment_change"

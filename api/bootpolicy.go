@@ -28,7 +28,10 @@ type BootPolicy struct {
 	NodeConfig map[string]string `json:"node_config,omitempty"`
 	// AdoptDisks determines how newly attached disks are adopted.
 	AdoptDisks DiskAdoption `json:"adopt_disks,omitempty"`
-	Seq        int64        `json:"seq,omitempty"`
+	// SSHKeys lists OpenSSH public keys that may log in as root on nodes that run one of
+	// muster's images, and in rescue mode. Only an admin operator may change the list.
+	SSHKeys []string `json:"ssh_keys,omitempty"`
+	Seq     int64    `json:"seq,omitempty"`
 }
 
 // A DiskAdoption determines how a disk that appears in a node joins the fleet.

@@ -114,9 +114,25 @@ func ValidStamp(s string) bool {
 	return true
 }
 
-// ValidArg reports whether s is safe as a kernel argument or other token of a boot
-// script. It allows 1 to 256 letters, digits and . _ , : = / @ + - %, none of which a
-// boot loader expands or splits on. It does not allocate.
+// ValidKernelArg reports whether iPXE and Linux both take s as one literal argument. iPXE
+// expands ${...}, joins lines at a backslash, and takes a word that is ;, && or ||, or
+// that begins with #, as syntax. Linux joins arguments inside quotes. It does not
+// allocate.
+func ValidKernelArg(s string) bool {
+	if len(s) == 0 || len(s) > 256 || strings.IndexByte("#;&|", s[0]) >= 0 || strings.Contains(s, "${") {
+		return false
+	}
+	for i := range len(s) {
+		if c := s[i]; c <= ' ' || c > '~' || c == '"' || c == '\'' || c == '\\' {
+			return false
+		}
+	}
+	return true
+}
+
+// ValidArg reports whether s is safe as any token of a boot script, including a SmartOS
+// boot property. It allows 1 to 256 letters, digits and . _ , : = / @ + - %, none of
+// which a boot loader expands or splits on. It does not allocate.
 func ValidArg(s string) bool {
 	if len(s) == 0 || len(s) > 256 {
 		return false

@@ -81,6 +81,9 @@ type LinkPoll struct {
 	// Image is the image that the machine booted, as NAME@DIGEST. It is empty if muster
 	// did not boot the machine.
 	Image string `json:"image,omitempty"`
+	// SSHKeysDigest identifies the boot policy's SSH keys that the node has. It is empty if
+	// muster did not boot the machine, which then gets no keys.
+	SSHKeysDigest string `json:"ssh_keys_digest,omitempty"`
 	// Busy marks a keepalive sent during a long apply, so that the node is not
 	// considered disconnected. It gets an immediate response that has only Logs.
 	Busy bool `json:"busy,omitempty"`
@@ -106,6 +109,9 @@ type LinkResponse struct {
 	Probe bool `json:"probe,omitempty"`
 	// Logs lists the log requests that the agent has not answered yet.
 	Logs []LogRequest `json:"logs,omitempty"`
+	// SSHKeys is set if the boot policy's keys differ from LinkPoll.SSHKeysDigest. An
+	// empty list revokes all keys.
+	SSHKeys *[]string `json:"ssh_keys,omitempty"`
 	// NextSeconds is the delay before the next poll. After a non-empty response, the
 	// agent polls again as soon as it has processed it.
 	NextSeconds int `json:"next_seconds"`

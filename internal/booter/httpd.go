@@ -101,6 +101,8 @@ func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 			writeText(w, r, nil)
 			b.traces.recordResult(trace, "done", 0, b.now())
 		}
+	case boot.SSHKeysPath:
+		b.serveSSHKeys(w, r, m)
 	case boot.NetworkingPath, boot.NetworkingPath + boot.HashSuffix:
 		b.serveRendered(w, r, m, file, boot.Networking)
 	case boot.NodeConfigPath, boot.NodeConfigPath + boot.HashSuffix:
@@ -116,6 +118,18 @@ func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		b.serveImageFile(w, r, m, file)
 	}
+}
+
+// serveSSHKeys serves the boot policy's public keys to any machine with a boot record. A
+// machine in rescue mode polls them, and must see a revocation even after the mode has
+// expired. The requests are not traced, because they would displace those of the boot.
+func (b *Booter) serveSSHKeys(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
+	machine, policy := b.dir.machineAndPolicy(m)
+	if machine == nil {
+		writeError(w, http.StatusNotFound, m.String()+" has no boot record")
+		return
+	}
+	writeText(w, r, api.AuthorizedKeys(policy.SSHKeys))
 }
 
 // serveLoader serves a boot loader for UEFI HTTP boot. Firmware checks the content type

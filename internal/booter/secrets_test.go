@@ -161,3 +161,29 @@ func (l *lockedLog) String() string {
 	defer l.mu.Unlock()
 	return l.buf.String()
 }
+
+// A machine in rescue mode must learn of a revoked key even after the mode has expired.
+func TestServeSSHKeys(t *testing.T) {
+	p := newFakePlane()
+	ref := p.addImage("node-1", "kernel", "initrd")
+	p.do(func() {
+		p.policy.Networks, p.policy.SSHKeys = adminNetwork(), []string{"ssh-ed25519 AAAA a", "ssh-ed25519 BBBB b"}
+	})
+	retired := enrolledRecord(1, ref)
+	retired.State = api.BootDecommissioned
+	p.set(retired)
+	p.set(enrolledRecord(2, ref))
+	b, _ := run(t, loopbackConfig(t, p))
+	waitStaged(t, b, ref)
+	for n, served := range map[int]bool{1: true, 2: true, 3: false} {
+		r, err := http.Get(fmt.Sprintf("http://127.0.0.1:%d/boot/52-54-00-77-00-%02d/authorized_keys", b.Ports().HTTP, n))
+		if err != nil {
+			t.Fatal(err)
+		}
+		body, _ := io.ReadAll(r.Body)
+		r.Body.Close()
+		if (string(body) == "ssh-ed25519 AAAA a\nssh-ed25519 BBBB b\n") != served || (r.StatusCode == http.StatusOK) != served || r.Header.Get("Date") == "" {
+			t.Errorf("machine %d: %s, %q, %v", n, r.Status, body, r.Header)
+		}
+	}
+}

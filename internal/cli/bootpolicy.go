@@ -65,6 +65,10 @@ func (a *app) printPolicy(w io.Writer, p api.BootPolicy) {
 	for _, key := range slices.Sorted(maps.Keys(p.NodeConfig)) {
 		fmt.Fprintf(w, "node.config       %s=%s\n", sanitize(key), sanitize(p.NodeConfig[key]))
 	}
+	for _, key := range p.SSHKeys {
+		fingerprint, comment := api.DescribeSSHKey(key)
+		fmt.Fprintf(w, "SSH key           %s\n", strings.TrimSpace(fingerprint+" "+sanitize(comment)))
+	}
 	if p.AutoEnroll && p.EnrollmentImage == nil {
 		a.warn(w, "no enrollment image is set, so enrolling machines cannot boot (muster policy set --enrollment-image NAME)")
 	}
@@ -104,6 +108,9 @@ func yesNo(b bool) string {
 	return "no"
 }
 
+// policySettingFlags lists the flags of "policy set" that change one setting.
+var policySettingFlags = []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "node-config", "ssh-key", "rm-ssh-key", "adopt-disks"}
+
 type policyFlags struct {
 	autoEnroll, onlyPXE    bool
 	enrollmentPI, rescuePI string
@@ -112,6 +119,7 @@ type policyFlags struct {
 	networks               []string
 	rmNetworks             []string
 	nodeConfig             []string
+	sshKeys, rmSSHKeys     []string
 	adoptDisks             api.DiskAdoption
 	file                   string
 }
@@ -129,6 +137,10 @@ gateway=, resolver= (repeatable), interface= (where its requests arrive), giaddr
 DHCP relay; repeatable), circuit= and lease= (seconds). It replaces any network with
 the same name.
 
+--ssh-key lets the holders of the public keys in a file log in as root on every node
+that runs one of muster's images, and on machines in rescue mode. Only an admin
+operator may add or remove keys. Connected nodes apply the change within seconds.
+
 SmartOS machines receive a node.config file, which their services evaluate at every
 boot. --node-config adds fleet-wide values such as datacenter_name, dns_domain and
 ntp_hosts. Values that would be altered by that evaluation are rejected.`,
@@ -136,6 +148,7 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
   muster policy set --network name=rack1,prefix=10.77.0.0/24,range=10.77.0.100-10.77.0.199,gateway=10.77.0.1,interface=eno1
   muster policy set --allow tag:8CX2P53 --allow mac:52:54:00
   muster policy set --allow-all --auto-enroll=false
+  muster policy set --ssh-key ~/.ssh/id_ed25519.pub --rm-ssh-key ada@old-laptop
   muster policy set --node-config datacenter_name=east-1 --node-config ntp_hosts=10.77.0.1
   muster policy set --file policy.yaml`,
 		Args: exactArgs(),
@@ -160,6 +173,8 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
 	f.StringArrayVar(&o.networks, "network", nil, "add or replace a network: name=…,prefix=…,range=FIRST-LAST,… (repeatable)")
 	f.StringArrayVar(&o.rmNetworks, "rm-network", nil, "remove the network with this name")
 	f.StringArrayVar(&o.nodeConfig, "node-config", nil, "set KEY=VALUE in the SmartOS node.config, or KEY= to remove it (repeatable)")
+	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "add the SSH public keys in this file, or - for standard input (repeatable)")
+	f.StringArrayVar(&o.rmSSHKeys, "rm-ssh-key", nil, "remove the SSH key with this fingerprint, or all with this comment (repeatable)")
 	choiceVar(c, &o.adoptDisks, "adopt-disks", "", "how new disks are adopted (auto adopts empty disks that are new to a node)", api.DiskAdoptions...)
 	f.StringVar(&o.file, "file", "", "JSON or YAML file with the whole policy, or - for standard input")
 	allowEmpty(c, "enrollment-image", "rescue-image")
@@ -179,11 +194,52 @@ func (o *policyFlags) buildPolicy(a *app, c *cobra.Command, f fleet) (api.BootPo
 	if err != nil {
 		return p, err
 	}
-	return p, o.apply(c, &p)
+	if err := o.apply(c, &p); err != nil {
+		return p, err
+	}
+	p.SSHKeys, err = o.editSSHKeys(a, p.SSHKeys)
+	return p, err
+}
+
+// editSSHKeys applies --rm-ssh-key and then --ssh-key. Adding a key again updates its
+// comment.
+func (o *policyFlags) editSSHKeys(a *app, keys []string) ([]string, error) {
+	remove := func(name string) (found bool) {
+		count := len(keys)
+		keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool {
+			fingerprint, comment := api.DescribeSSHKey(key)
+			return name != "" && (name == fingerprint || name == comment)
+		})
+		return len(keys) < count
+	}
+	for _, name := range o.rmSSHKeys {
+		if !remove(name) {
+			return nil, api.Problemf(api.CodeNotFound, "the policy has no SSH key with the fingerprint or comment %q; muster policy show lists them", name)
+		}
+	}
+	for _, path := range o.sshKeys {
+		file, err := a.readFile(path)
+		if err != nil {
+			return nil, err
+		}
+		if bytes.Contains(file, []byte("PRIVATE KEY")) { // it must not leave this computer
+			return nil, usagef("--ssh-key: %s contains a private key; use the matching .pub file", path)
+		}
+		added := api.ParseAuthorizedKeys(string(file))
+		if len(added) == 0 {
+			return nil, usagef("--ssh-key: %s contains no key", path)
+		}
+		for _, key := range added {
+			fingerprint, _ := api.DescribeSSHKey(key)
+			remove(fingerprint)
+			keys = append(keys, key)
+		}
+	}
+	return keys, nil
 }
 
 func (o *policyFlags) validateFileOnly(c *cobra.Command) error {
-	for _, n := range []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "node-config", "adopt-disks"} {
+	for _, n := range policySettingFlags {
 		if c.Flags().Changed(n) {
 			return usagef("--file replaces the whole policy and cannot be used with --%s", n)
 		}
@@ -194,7 +250,7 @@ func (o *policyFlags) validateFileOnly(c *cobra.Command) error {
 func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 	set := c.Flags().Changed
 	touched := false
-	for _, n := range []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "node-config", "adopt-disks"} {
+	for _, n := range policySettingFlags {
 		touched = touched || set(n)
 	}
 	if !touched {

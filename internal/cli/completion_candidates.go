@@ -61,7 +61,7 @@ var completers = map[string]completer{
 	"--module": completeModules, "show --version": completeVersions,
 	"--holder": completeHolders, "--subject": completeSubjects,
 	"--image": completeImages, "--enrollment-image": completeImages, "--rescue-image": completeImages,
-	"--rm-network": completeNetworks, "--exclude": completeSurveyedDisks,
+	"--rm-network": completeNetworks, "--rm-ssh-key": completeSSHKeys, "--exclude": completeSurveyedDisks,
 	"--label": completeLabels, "--selector": completeLabels,
 }
 
@@ -452,6 +452,16 @@ func completeNetworks(ctx context.Context, f fleet, _ completionRequest) ([]stri
 	var words []string
 	for _, n := range p.Networks {
 		words = append(words, sanitize(n.Name)+"\t"+sanitize(n.Prefix))
+	}
+	return words, err
+}
+
+func completeSSHKeys(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	p, err := f.BootPolicy(ctx)
+	var words []string
+	for _, key := range p.SSHKeys {
+		fingerprint, comment := api.DescribeSSHKey(key)
+		words = append(words, fingerprint+"\t"+sanitize(comment))
 	}
 	return words, err
 }

@@ -116,7 +116,7 @@ func (a *app) printError(err error) {
 // fieldFlags maps API fields to the flags that set them, where the names differ.
 var fieldFlags = map[string]string{
 	"assigned_pi": "image", "enrollment_pi": "enrollment-image", "rescue_pi": "rescue-image",
-	"disk_compress": "compression", "kernel_args": "kernel-arg", "own_uuid": "uuid", "rescue_seconds": "for",
+	"disk_compress": "compression", "kernel_args": "kernel-arg", "own_uuid": "uuid", "rescue_seconds": "for", "ssh_keys": "ssh-key",
 }
 
 // fieldLabel returns the name under which the user supplied an API field: a flag, or

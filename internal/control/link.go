@@ -164,6 +164,9 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if a.Logs, err = q.logRequests(ctx); err != nil {
 		return a, false, err
 	}
+	if a.SSHKeys, err = q.changedSSHKeys(ctx); err != nil {
+		return a, false, err
+	}
 	if q.rebootHeld, err = q.mustHoldReboot(ctx, n.Commands); err != nil {
 		return a, false, err
 	}
@@ -187,7 +190,20 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if a.Probe = q.handle.takeProbeRequest(); a.Probe || len(a.Logs) > 0 {
 		a.NextSeconds = 1 // neither request may delay the next update
 	}
-	return a, len(undelivered) > 0 || redeliver || n.Declaration != nil || a.Probe || len(a.Logs) > 0, err
+	return a, len(undelivered) > 0 || redeliver || n.Declaration != nil || a.Probe || len(a.Logs) > 0 || a.SSHKeys != nil, err
+}
+
+// changedSSHKeys returns the boot policy's SSH keys if the node uses them and has others,
+// and otherwise nil.
+func (q *Poll) changedSSHKeys(ctx context.Context) (*[]string, error) {
+	if q.request.SSHKeysDigest == "" {
+		return nil, nil
+	}
+	p, err := q.c.store.BootPolicy(ctx)
+	if err != nil || api.SSHKeysDigest(api.AuthorizedKeys(p.SSHKeys)) == q.request.SSHKeysDigest {
+		return nil, err
+	}
+	return new(append([]string{}, p.SSHKeys...)), nil // an empty list must not be encoded as null
 }
 
 // mustHoldReboot reports whether due has a drained reboot that must wait for a booter.

@@ -2,6 +2,8 @@ package control
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -136,6 +138,9 @@ func (w *feedWatcher) run(ctx context.Context, pos int64) {
 			if id, wakes := NodeToWake(e); wakes {
 				w.wake(id)
 			}
+			if e.Subject == store.BootPolicySubject { // its SSH keys concern every node
+				w.wakeAll()
+			}
 			w.wake(e.Subject)
 			w.wake(anySubject)
 		}
@@ -155,6 +160,15 @@ func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
 	id, isNode := strings.CutPrefix(e.Subject, "node/")
 	quiesced := e.Action == string(lifecycle.Quiesced) // a drained reboot may now proceed
 	return id, isNode && (e.Action == store.ActionDeclare || e.Action == store.ActionCommand || e.Action == store.ActionReadLogs || quiesced)
+}
+
+func (w *feedWatcher) wakeAll() {
+	w.mu.Lock()
+	subjects := slices.Collect(maps.Keys(w.waiting))
+	w.mu.Unlock()
+	for _, s := range subjects {
+		w.wake(s)
+	}
 }
 
 func (w *feedWatcher) wake(subject string) {

@@ -12,6 +12,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -20,7 +22,6 @@ import (
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/proto/setup"
-	"muster.internal/internal/sys/ctxtime"
 )
 
 // runInit runs as PID 1. It prepares the machine and supervises the agent. Once the
@@ -29,7 +30,8 @@ func runInit() error {
 	if err := linux.PrepareInitrd(); err != nil {
 		return err
 	}
-	logf := func(s string) { fmt.Println("muster-host: " + s) }
+	out := io.MultiWriter(linux.SecondaryConsoles(os.DirFS("/sys")), os.Stdout)
+	logf := func(s string) { fmt.Fprintln(out, "muster-host: "+s) }
 	logf("userland")
 	failed, err := linux.LoadModules("/modules.list")
 	if err != nil {
@@ -47,6 +49,8 @@ func runInit() error {
 // runNetbooted determines the role of a netbooted machine and runs it.
 func runNetbooted(ctx context.Context, e *env) error {
 	m := e.linuxMachine()
+	others := linux.SecondaryConsoles(m.Sys)
+	e.out, e.err = io.MultiWriter(others, e.out), io.MultiWriter(others, e.err)
 	line, err := os.ReadFile("/proc/cmdline")
 	if err != nil {
 		return err
@@ -55,16 +59,17 @@ func runNetbooted(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	if off := time.Since(args.Time); off < -2*time.Second || off > time.Minute {
-		if err := m.SetClock(args.Time); err != nil {
-			return err
+	if args.Mode == string(agent.RoleRescue) {
+		return runRescue(ctx, e, args, string(line))
+	}
+	if args.Root != "" && !slices.Contains(strings.Fields(string(line)), "net.ifnames=0") {
+		if err := m.NameBootNIC(ctx, args.MAC); err != nil {
+			e.logf("systemd-networkd may not manage the boot NIC: %v", err)
 		}
 	}
-	nic, err := m.NetworkUp(ctx, args.MAC, args.Address, args.Gateway)
-	if err != nil {
+	if err := e.startNetwork(ctx, args); err != nil {
 		return err
 	}
-	e.logf("network up: %s on %s (%s)", args.Address, nic, args.MAC)
 	m.UUID = args.UUID // if empty, the firmware's UUID is used
 	f, err := m.Facts()
 	if err != nil {
@@ -73,9 +78,6 @@ func runNetbooted(ctx context.Context, e *env) error {
 	f.AdminMAC, f.AdminIP, f.Version = args.MAC, args.Address.Addr().String(), api.Build
 	if err := linux.WriteHostID(f.UUID); err != nil {
 		return err
-	}
-	if args.Mode == string(agent.RoleRescue) {
-		return runRescue(ctx, e)
 	}
 	b, cred := agent.Start(args.Mode, f.UUID, m)
 	e.logf("this machine (%s) starts as %s: %s", f.UUID, b.Role, b.Reason)
@@ -101,6 +103,17 @@ func runNetbooted(ctx context.Context, e *env) error {
 		}
 	}
 	return announceAndServe(ctx, e, args, f)
+}
+
+// startNetwork configures the boot NIC, and then takes the time and the SSH keys from the
+// booter.
+func (e *env) startNetwork(ctx context.Context, args agent.Args) error {
+	nic, err := e.linuxMachine().NetworkUp(ctx, args.MAC, args.Address, args.Gateway)
+	if err != nil {
+		return err
+	}
+	e.logf("network up: %s on %s (%s)", args.Address, nic, args.MAC)
+	return e.syncWithBooter(ctx, args)
 }
 
 // bootedImage returns the image that the booter named on the kernel command line, or ""
@@ -136,18 +149,6 @@ func enterRootWithRetry(ctx context.Context, e *env, pool agent.Pool, args agent
 		if part.Err() == nil {
 			return err
 		}
-	}
-	return nil
-}
-
-// runRescue runs a shell on the console without touching the disks.
-func runRescue(ctx context.Context, e *env) error {
-	e.logf("rescue: no pool was imported, nothing was started; a shell is on the console")
-	for ctx.Err() == nil {
-		sh := exec.CommandContext(ctx, "/bin/sh")
-		sh.Stdin, sh.Stdout, sh.Stderr = os.Stdin, os.Stdout, os.Stderr
-		sh.Run()
-		ctxtime.Sleep(ctx, time.Second)
 	}
 	return nil
 }

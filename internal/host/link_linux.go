@@ -486,6 +486,9 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 	}()
 	q := l.newPollRequest(holds, false)
 	q.Missed, q.Probed = !l.answered, probed
+	if l.image != "" {
+		q.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
+	}
 	a, err := l.certClient.LinkNext(ctx, q)
 	l.answered = err == nil
 	cancel()
@@ -494,6 +497,9 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 		return api.LinkResponse{}, agent.ErrReplaced
 	}
 	l.logs.Start(a.Logs, l.credential, l.certClient)
+	if a.SSHKeys != nil {
+		l.setSSHKeys(*a.SSHKeys)
+	}
 	if err != nil && interrupted && l.ctx.Err() == nil {
 		return api.LinkResponse{NextSeconds: 1}, nil
 	}
@@ -501,6 +507,16 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 		l.sentHealth = digest{} // the next control plane replica to respond may not have the health report
 	}
 	return a, err
+}
+
+// setSSHKeys installs the boot policy's keys. After a failure, the next poll's digest
+// makes the control plane send them again.
+func (l *link) setSSHKeys(keys []string) {
+	if err := l.e.linuxMachine().SetSSHKeys(api.AuthorizedKeys(keys)); err != nil {
+		l.Log(err.Error())
+		return
+	}
+	l.Log("the boot policy now has " + api.Count(len(keys), "SSH key"))
 }
 
 func (l *link) newPollRequest(holds int64, busy bool) api.LinkPoll {

@@ -119,7 +119,8 @@ func runCommandOn(ctx context.Context, make func(*slog.Logger) system, args []st
 		return exitUsage
 	}
 	log := slog.New(slog.NewTextHandler(errOut, &slog.HandlerOptions{Level: slog.LevelInfo}))
-	err := do(ctx, &env{args: args[1:], in: in, out: out, err: errOut, machine: make(log)})
+	e := &env{args: args[1:], in: in, out: out, err: errOut, machine: make(log)}
+	err := do(ctx, e)
 	var s exitStatus
 	switch {
 	case err == nil || errors.Is(err, flag.ErrHelp):
@@ -130,7 +131,7 @@ func runCommandOn(ctx context.Context, make func(*slog.Logger) system, args []st
 		fmt.Fprintf(errOut, "muster-host: %v\n", err)
 		return exitNotApproved
 	}
-	fmt.Fprintf(errOut, "muster-host: %v\n", err)
+	fmt.Fprintf(e.err, "muster-host: %v\n", err)
 	if x := (exitError{}); errors.As(err, &x) {
 		return x.status
 	}

@@ -209,7 +209,7 @@ func (o *Options) validateAndDefault() error {
 		return fmt.Errorf("mirror %q is not an http or https URL", o.Mirror)
 	}
 	for _, arg := range o.Args {
-		if !api.ValidArg(arg) {
+		if !api.ValidKernelArg(arg) {
 			return fmt.Errorf("%q is not a valid kernel argument for a boot script", arg)
 		}
 	}

@@ -88,7 +88,7 @@ func Verify(i api.Image) error {
 			return api.Invalid(field+".arch", "%q must be one of %s, each at most once", v.Arch, strings.Join(Arches, ", "))
 		}
 		seen[v.Arch] = true
-		if err := verifyVariant(field, v, role.needed, role.optional); err != nil {
+		if err := verifyVariant(field, i.Kind, v, role.needed, role.optional); err != nil {
 			return err
 		}
 	}
@@ -98,7 +98,7 @@ func Verify(i api.Image) error {
 	return nil
 }
 
-func verifyVariant(field string, v api.ImageVariant, needed, optional []string) error {
+func verifyVariant(field string, kind api.ImageKind, v api.ImageVariant, needed, optional []string) error {
 	have := map[string]bool{}
 	for n, f := range v.Files {
 		at := fmt.Sprintf("%s.files[%d]", field, n)
@@ -118,7 +118,7 @@ func verifyVariant(field string, v api.ImageVariant, needed, optional []string) 
 		}
 	}
 	for n, a := range v.Args {
-		if !api.ValidArg(a) {
+		if !api.ValidKernelArg(a) || kind == api.SmartOSImage && !api.ValidArg(a) {
 			return api.Invalid(fmt.Sprintf("%s.args[%d]", field, n), "%q is not a valid kernel argument for a boot script", a)
 		}
 		if boot.HarmsPools(a) {

@@ -28,6 +28,10 @@ import (
 var rootPackages = strings.Fields(`systemd-sysv dbus udev kmod login iproute2 iputils-ping libnss-myhostname
 	systemd-timesyncd ca-certificates openssh-server btrfs-progs`)
 
+// rescuePackages lists the disk repair tools. Rescue mode runs them from the root file
+// system, so that the initrd stays small.
+var rescuePackages = strings.Fields("e2fsprogs xfsprogs smartmontools nvme-cli fdisk mdadm")
+
 // rootZFS lists the pool tools for each ZFS option. Their services are masked, because
 // the initrd has already imported the pool and started the daemon.
 var rootZFS = map[string][]string{"fuse": {"zfs-fuse"}, "openzfs": {"zfsutils-linux"}, "none": nil}
@@ -74,7 +78,7 @@ func (g *variantInputs) makeRoot(ctx context.Context, a *apt, logf func(string, 
 
 // bootstrapArgs returns the arguments for mmdebstrap and the packages to install.
 func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []string, err error) {
-	packages = slices.Concat(rootPackages, rootZFS[g.ZFS], g.RootPackages)
+	packages = slices.Concat(rootPackages, rescuePackages, rootZFS[g.ZFS], g.RootPackages)
 	sources, err := g.aptSources(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -161,7 +165,7 @@ var mountPoints = []string{"dev/", "proc/", "sys/", "run/", "tmp/"}
 
 // unreproducible lists files that differ between builds, hold secrets that machines
 // must not share, or are generated per machine.
-var unreproducible = []string{"etc/hostname", "etc/resolv.conf", "etc/machine-id", "etc/ssh/ssh_host_*", "etc/.pwd.lock", "etc/*-",
+var unreproducible = []string{"etc/hostname", "etc/resolv.conf", "etc/machine-id", "etc/ssh/ssh_host_*", "etc/mdadm/mdadm.conf", "etc/.pwd.lock", "etc/*-",
 	"var/log/*.log", "var/log/apt/*", "var/cache/apt/*.bin", "var/cache/debconf/*-old", "var/cache/ldconfig/*", "var/lib/dpkg/*-old",
 	"var/lib/dbus/machine-id", "var/lib/systemd/random-seed"}
 
@@ -199,7 +203,8 @@ func normalizeTar(w *tar.Writer, from io.Reader) error {
 }
 
 // ownFiles returns the files that muster adds to a root file system: the agent's unit,
-// and an SSH configuration that generates a host key per machine.
+// and an SSH configuration that generates a host key per machine and accepts the boot
+// policy's keys.
 func ownFiles() tree {
 	t := tree{}
 	t.addText("usr/lib/systemd/system/muster-host.service", packaging.HostUnit)
@@ -208,6 +213,14 @@ func ownFiles() tree {
 	// again.
 	t.addText("etc/apt/apt.conf.d/50muster", "Acquire::Languages \"none\";\n")
 	t.addText("etc/ssh/sshd_config.d/muster.conf", "HostKey /etc/ssh/keys/ssh_host_ed25519_key\n")
+	// A command leaves AuthorizedKeysFile, and root's own authorized_keys, to the operator.
+	t.addText("etc/ssh/sshd_config.d/muster-keys.conf", `# The SSH keys of muster's boot policy. muster-host keeps the file up to date.
+Match User root
+	AuthorizedKeysCommand /usr/bin/cat /run/muster-host/authorized_keys
+	AuthorizedKeysCommandUser root
+`)
+	// Otherwise udev would assemble, and resynchronize, arrays on disks that nobody approved.
+	t.addText("etc/mdadm/mdadm.conf", "AUTO -all\n")
 	t.addText("usr/lib/systemd/system/ssh.service.d/muster.conf", `[Service]
 ExecStartPre=
 ExecStartPre=/bin/sh -c 'k=/etc/ssh/keys/ssh_host_ed25519_key; [ -s $k ] || { rm -f $k* && ssh-keygen -q -t ed25519 -N "" -f $k.new && sync $k.new && mv $k.new.pub $k.pub && mv $k.new $k; }'

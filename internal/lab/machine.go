@@ -27,6 +27,7 @@ type MachineSpec struct {
 	Compression string
 	MemoryMB    int           // default 512
 	CPU         string        // QEMU's -cpu option; default: that of the firmware's board
+	QEMUArgs    []string      // further hardware; paths are relative to the machine's directory
 	Disks       []int64       // sizes in bytes
 	Lifetime    time.Duration // the machine is killed after this long; default 30 minutes
 }
@@ -46,6 +47,7 @@ type Machine struct {
 	cmd     *exec.Cmd
 	exited  chan struct{}
 	monitor *qmp
+	input   io.Writer // the serial console's
 }
 
 // NewMachine creates a machine's disks and connects it to the segment. The machine
@@ -124,7 +126,7 @@ func (m *Machine) qemuArgs() []string {
 		a = append(a, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=%s", n, filepath.Base(m.Disk(n))),
 			"-device", fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s", n, m.DiskSerial(n)))
 	}
-	return a
+	return append(a, m.QEMUArgs...)
 }
 
 // DiskSerial returns the serial number of disk n.
@@ -152,6 +154,9 @@ func (m *Machine) PowerOn() error {
 	c.ExtraFiles = []*os.File{qemuEnd}
 	out, err := c.StdoutPipe()
 	if err != nil {
+		return err
+	}
+	if m.input, err = c.StdinPipe(); err != nil {
 		return err
 	}
 	var stderr strings.Builder
@@ -192,6 +197,17 @@ func (m *Machine) Cut() {
 	}
 	c.Process.Kill()
 	<-exited
+}
+
+// Type sends text to the serial console.
+func (m *Machine) Type(text string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.cmd == nil {
+		return fmt.Errorf("%s is off", m.Name)
+	}
+	_, err := io.WriteString(m.input, text)
+	return err
 }
 
 // Reset presses the reset button.

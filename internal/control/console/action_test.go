@@ -105,6 +105,19 @@ func TestDialogs(t *testing.T) {
 	check(t, errorOf(f.admin.ChangeOperator(t.Context(), "bob", api.OperatorChange{Role: api.Viewer})))
 	wantRefusal(v.post(setOperator, form), "help-role", "changed elsewhere")
 
+	const addKey, publicKey = "/actions/policy-ssh-key", "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIIS63ebfnCFJChgQyK0mc3lgdo7s0Z5ItsjMdMX7tH/z ada@laptop"
+	wantRefusal(v.post(addKey, v.get(addKey).form("ssh_keys", "ssh-rsa nonsense")), "help-ssh_keys", "not an OpenSSH public key")
+	removeKey := "/actions/policy-ssh-key-rm?fingerprint=" + url.QueryEscape("SHA256:ZcVGzXtCQc+D9PAS+sTokuERR4RV7bBm52QfN9do75U")
+	for _, step := range []struct {
+		path       string
+		form, want []string
+	}{{addKey, []string{"ssh_keys", publicKey + "\r\n"}, []string{publicKey}}, {removeKey, nil, nil}} {
+		r := v.post(step.path, v.get(step.path).form(step.form...))
+		if p, err := f.admin.BootPolicy(t.Context()); err != nil || !r.succeeded() || !slices.Equal(p.SSHKeys, step.want) {
+			t.Errorf("%s: the policy has the keys %q, %v\n%s", step.path, p.SSHKeys, err, textOf(r.root))
+		}
+	}
+
 	// Submitting a dialog twice makes its change once.
 	const createKey = "/actions/key-create"
 	form = v.get(createKey).form("comment", "twice")

@@ -53,6 +53,7 @@ func bootPolicyPage(r *request) (*page, error) {
 	return p.add(
 		newCard("Settings", settings).withButtons(r.button("policy-set")),
 		newCard("Networks", networks).withButtons(r.button("policy-network")),
+		card{Title: "SSH keys", Note: "root access to nodes that run a muster image, and in rescue mode", Body: []component{sshKeyTable(r, policy.SSHKeys)}}.withButtons(r.button("policy-ssh-key")),
 		card{Title: "Discovery quotas", Note: "limits on what unapproved machines can create", Body: []component{quotas}},
 	), nil
 }
@@ -99,6 +100,15 @@ func networkTable(r *request, networks []api.AdminNetwork) (*table, error) {
 	return t, err
 }
 
+func sshKeyTable(r *request, keys []string) *table {
+	t := newTable(empty{Title: "No SSH keys", Text: "Add a public key to log in to nodes and to machines in rescue mode."}, "Fingerprint", "Comment")
+	for _, key := range keys {
+		fingerprint, comment := api.DescribeSSHKey(key)
+		t.add("", mono(fingerprint), text(comment)).withMenu(r.button("policy-ssh-key-rm", "fingerprint", fingerprint))
+	}
+	return t
+}
+
 func quotaTable(r *request) (*table, error) {
 	quotas, err := r.api.DiscoveryQuotas(r.ctx)
 	t := newTable(empty{Title: "No quotas"}, "Quota", "Booter", "Used", "Unused records expire after")
@@ -114,7 +124,7 @@ func quotaTable(r *request) (*table, error) {
 // must replace the policy's slices and maps instead of changing them. It returns the flags
 // of "muster policy set".
 func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) (flags []string)) *action {
-	a.Permission = api.ActPolicyChange
+	a.Permission = cmp.Or(a.Permission, api.ActPolicyChange)
 	a.Build = func(r *request, d *dialog) error {
 		was, err := r.api.BootPolicy(r.ctx)
 		if err != nil {
@@ -157,6 +167,10 @@ func policyDiff(was, is api.BootPolicy) (lines diff) {
 		for _, n := range p.Networks {
 			m["network "+n.Name] = n
 		}
+		for _, key := range p.SSHKeys {
+			fingerprint, comment := api.DescribeSSHKey(key)
+			m["SSH key "+cmp.Or(fingerprint, "(invalid)")] = cmp.Or(comment, "no comment")
+		}
 		return m
 	}
 	for _, c := range fielddiff.Compare(describe(was), describe(is)) {
@@ -179,6 +193,8 @@ func trimFieldPaths(err error) error {
 		for i, e := range p.Errors {
 			if strings.HasPrefix(e.Field, "node_config.") {
 				p.Errors[i].Field = "node_config"
+			} else if strings.HasPrefix(e.Field, "ssh_keys") {
+				p.Errors[i].Field = "ssh_keys"
 			} else if _, name, ok := strings.Cut(e.Field, "]."); ok {
 				p.Errors[i].Field = name
 			}
@@ -197,6 +213,8 @@ var bootPolicyActions = []*action{
 		}
 		return []string{option("rm-network", d.Subject)}
 	}),
+	policyAction(action{ID: "policy-ssh-key", Label: "Add SSH key", Permission: api.ActRootPassword}, addSSHKeys),
+	policyAction(action{ID: "policy-ssh-key-rm", Label: "Remove SSH key", Permission: api.ActRootPassword, Destructive: true}, removeSSHKey),
 	policyImageAction("enrollment", "New machines boot this image, and keep it as their assigned image after setup. Enrolled machines are not affected.", func(p *api.BootPolicy) **api.ImageRef { return &p.EnrollmentImage }),
 	policyImageAction("rescue", "Machines in rescue mode boot this image.", func(p *api.BootPolicy) **api.ImageRef { return &p.RescueImage }),
 }
@@ -280,6 +298,27 @@ func editNodeConfig(d *dialog, p *api.BootPolicy) (flags []string) {
 	}
 	p.NodeConfig = config
 	return flags
+}
+
+func addSSHKeys(_ *request, d *dialog, p *api.BootPolicy) []string {
+	d.Text = "The key's holder can log in as root on every node that runs a muster image, and on machines in rescue mode."
+	file := d.textarea(field{Name: "ssh_keys", Label: "Public keys", Placeholder: "ssh-ed25519 AAAA… ada@laptop", Help: "One per line, as in a .pub file.", Required: true})
+	p.SSHKeys = slices.Concat(p.SSHKeys, api.ParseAuthorizedKeys(file))
+	return []string{option("ssh-key", "FILE")}
+}
+
+func removeSSHKey(r *request, d *dialog, p *api.BootPolicy) []string {
+	d.Subject = r.query("fingerprint")
+	d.Text = "Connected nodes refuse the key within seconds, and others when they reconnect. Open sessions stay open."
+	count := len(p.SSHKeys)
+	p.SSHKeys = slices.DeleteFunc(slices.Clone(p.SSHKeys), func(key string) bool {
+		fingerprint, _ := api.DescribeSSHKey(key)
+		return fingerprint == d.Subject
+	})
+	if len(p.SSHKeys) == count {
+		d.Blocked = "The policy has no such key."
+	}
+	return []string{option("rm-ssh-key", d.Subject)}
 }
 
 func removeNetwork(p *api.BootPolicy, name string) (found bool) {

@@ -241,6 +241,10 @@ func (f *fleet) addObjects() {
 	check(t, errorOf(f.admin.SetBootRecord(ctx, node.MAC, api.BootChange{Mode: new(api.RescueMode)})))
 	check(t, errorOf(f.admin.AddWebhook(ctx, api.AddWebhookRequest{Name: "alerts", URL: "http://127.0.0.1:1/", Kinds: []string{"webhook"}})))
 	check(t, errorOf(f.admin.TestWebhook(ctx, "alerts")))
+	policy, err := f.admin.BootPolicy(ctx)
+	check(t, err)
+	policy.SSHKeys = []string{"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIIS63ebfnCFJChgQyK0mc3lgdo7s0Z5ItsjMdMX7tH/z ada@laptop"}
+	check(t, errorOf(f.admin.SetBootPolicy(ctx, policy)))
 	check(t, errorOf(f.admin.SetFirmwareMinimum(ctx, api.FirmwareMinimum{Vendor: "SIMDISK", Part: "Flash 3", Version: "2"})))
 	check(t, errorOf(f.admin.AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedSerial, Value: "SHARED1"})))
 }

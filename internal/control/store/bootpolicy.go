@@ -8,6 +8,9 @@ import (
 	"muster.internal/internal/control/db"
 )
 
+// BootPolicySubject is the subject of the boot policy's audit entries.
+const BootPolicySubject = "boot-policy"
+
 var getPolicyQuery = db.Define("policy/get", `SELECT document, seq FROM boot_policy WHERE id = 1`)
 
 // FindBootPolicy returns the boot policy, or the default if none was set.

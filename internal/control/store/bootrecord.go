@@ -189,6 +189,8 @@ func boolToInt(b bool) int64 {
 // ApplyState updates the boot record to a new lifecycle state. It assigns no image or
 // address: the event that needs one supplies it.
 func (r *BootRecord) ApplyState(next lifecycle.Boot, uuid string, pinned *api.ImageRef) {
+	// Only enrollment assigns the pinned image. The record may have been upgraded since.
+	enrolls := r.State != api.Enrolled && next.State == api.Enrolled
 	r.State, r.Mode = next.State, next.Mode
 	if next.Mode == api.NormalMode {
 		r.RescueUntil = nil
@@ -202,7 +204,7 @@ func (r *BootRecord) ApplyState(next lifecycle.Boot, uuid string, pinned *api.Im
 	switch {
 	case next.Assigned == lifecycle.NoImage:
 		r.AssignedImage = nil
-	case pinned != nil:
+	case pinned != nil && enrolls:
 		r.AssignedImage = pinned
 	}
 	if next.Address == lifecycle.NoAddress {

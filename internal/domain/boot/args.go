@@ -59,8 +59,8 @@ func CheckArg(arg string) error {
 // argFault returns why arg is not allowed, or "". It checks each comma-separated
 // property, and does not allocate for a valid argument.
 func argFault(arg string) string {
-	if !api.ValidArg(arg) {
-		return "it must be 1 to 256 letters, digits and . _ , : = / @ + - %, because boot loaders expand or split at other characters"
+	if !api.ValidKernelArg(arg) {
+		return "it must be 1 to 256 printable ASCII characters without spaces, quotes, backslashes or ${, and not begin with # ; & or |, because the boot loader would interpret them"
 	}
 	if hasDestructiveWord(arg) {
 		return reasonDestroysPools

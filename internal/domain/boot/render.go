@@ -3,6 +3,7 @@ package boot
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -83,6 +84,9 @@ reboot
 // OncePath is the path prefix under which a machine fetches single-use data by nonce.
 const OncePath = "once/"
 
+// SSHKeysPath is the path of the boot policy's SSH keys, relative to a machine's URL.
+const SSHKeysPath = "authorized_keys"
+
 // Extra holds secrets for a single boot. Linux gets a nonce with which to fetch its
 // root password hash; SmartOS gets the hash itself.
 type Extra struct {
@@ -148,12 +152,38 @@ type input struct {
 	x    Extra
 }
 
-// kernelArgs returns the boot record's kernel arguments, or none in rescue mode.
+// kernelArgs returns the boot record's kernel arguments. Linux keeps them in rescue mode,
+// because hardware may need them to boot or to show a console. An invalid one is left out
+// there, so that it cannot prevent the rescue.
 func (in *input) kernelArgs() []string {
-	if in.Mode == Rescue {
+	switch {
+	case in.Mode != Rescue:
+		return in.rec.KernelArgs
+	case in.Image.Kind != api.LinuxImage:
 		return nil
 	}
-	return in.rec.KernelArgs
+	return slices.DeleteFunc(slices.Clone(in.rec.KernelArgs), func(a string) bool { return argFault(a) != "" })
+}
+
+// mergeArgs returns an image's Linux kernel arguments followed by a boot record's. The
+// kernel uses only the first console of each driver, so console=ttyS1 in the record
+// replaces console=ttyS0 in the image.
+func mergeArgs(image, record []string) []string {
+	image = slices.DeleteFunc(slices.Clone(image), func(a string) bool {
+		driver := consoleDriver(a)
+		return driver != "" && slices.ContainsFunc(record, func(b string) bool { return consoleDriver(b) == driver })
+	})
+	return append(image, record...)
+}
+
+// consoleDriver returns "ttyS" for "console=ttyS1,115200", and "" for other arguments.
+func consoleDriver(arg string) string {
+	value, ok := strings.CutPrefix(arg, "console=")
+	if !ok {
+		return ""
+	}
+	name, _, _ := strings.Cut(value, ",")
+	return strings.TrimRight(name, "0123456789")
 }
 
 // A renderer writes the part of a boot script that depends on the image kind, and
@@ -220,20 +250,19 @@ func (w *script) requireFile(url, role string) string {
 	return url
 }
 
-// linux boots a kernel with one initrd. A node also gets the content-addressed URL of
-// the image's root file system, if there is one.
+// linux boots a kernel with one initrd. A node or a machine in rescue mode also gets
+// the content-addressed URL of the image's root file system, if there is one.
 type linux struct{}
 
 func (linux) fileRole(*Decision, string) string { return "" }
 
 func (linux) render(w *script, in input) {
-	args := append([]string{"initrd=initrd"}, in.Variant.Args...)
-	args = append(args, in.kernelArgs()...)
-	args = append(args, "muster.mac="+in.MAC.String())
+	args := append([]string{"initrd=initrd"}, mergeArgs(in.Variant.Args, in.kernelArgs())...)
+	args = append(args, "muster.keys="+w.url+"/"+SSHKeysPath, "muster.mac="+in.MAC.String())
 	own := []string(nil)
 	if in.Address.IsValid() {
 		args = append(args, "muster.ip="+in.Address.String())
-	} else { // another server assigned the address; use iPXE's variables, which bypass checkValue
+	} else { // another server assigned the address; use iPXE's variables, which bypass the check below
 		own = []string{"muster.ip=${netX/ip}/${netX/netmask}", "muster.gw=${netX/gateway}"}
 	}
 	if in.Gateway.IsValid() {
@@ -247,7 +276,7 @@ func (linux) render(w *script, in input) {
 	if in.x.Nonce != "" && in.Mode == Node {
 		args = append(args, "muster.once="+w.url+"/"+OncePath+in.x.Nonce)
 	}
-	if root := w.fileURL(in.Variant, "rootfs"); root != "" && in.Mode == Node {
+	if root := w.fileURL(in.Variant, "rootfs"); root != "" && in.Mode != Enroll {
 		args = append(args, "muster.root="+root, "muster.image="+in.Named.String())
 		if list := in.resolvers(); list != "" {
 			args = append(args, "muster.dns="+list)
@@ -257,7 +286,9 @@ func (linux) render(w *script, in input) {
 		}
 	}
 	for _, a := range args {
-		w.checkValue("kernel argument", a)
+		if w.err == nil && !api.ValidKernelArg(a) {
+			w.err = fmt.Errorf("kernel argument %.80q is not valid in a boot script", a)
+		}
 	}
 	args = append(args, own...)
 	w.writeLine("kernel --name kernel " + w.requireFile(w.fileURL(in.Variant, "kernel"), "kernel") + " " + strings.Join(args, " ") + " || goto failed")

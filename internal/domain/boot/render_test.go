@@ -34,11 +34,14 @@ func TestRender(t *testing.T) {
 					t.Fatal(err)
 				}
 				golden(t, string(kind)+"-"+mode.String()+".ipxe", string(got))
-				rescued := mode == Rescue
+				rescued := mode == Rescue && kind == api.SmartOSImage
 				for _, s := range []string{"pinned=yes", "hash", "networking.json"} {
 					if rescued && strings.Contains(string(got), s) {
 						t.Errorf("rescue must drop %s", s)
 					}
+				}
+				if !rescued && !strings.Contains(string(got), "pinned=yes") {
+					t.Error("the record's kernel argument is missing")
 				}
 				if kind == api.SmartOSImage && strings.Contains(string(got), "noimport=true") != (mode != Node) {
 					t.Error("only a node's normal boot may import pools")
@@ -48,7 +51,7 @@ func TestRender(t *testing.T) {
 	}
 }
 
-// Only a node gets the root file system. Other machines have no pool to store it on.
+// A machine that enrolls has no use for the root file system.
 func TestRenderRoot(t *testing.T) {
 	for _, mode := range []Mode{Enroll, Node, Rescue} {
 		d, r := decided(t, api.LinuxImage, mode)
@@ -66,8 +69,27 @@ func TestRenderRoot(t *testing.T) {
 			if want := " muster.dns=${netX/dns} muster.dhcp=site || goto failed\n"; err != nil || !strings.Contains(string(got), want) {
 				t.Errorf("with a site-assigned address: %v\n%s", err, got)
 			}
-		} else if strings.Contains(string(got), "muster.root") {
+		} else if strings.Contains(string(got), "muster.root") != (mode == Rescue) {
 			t.Errorf("%s:\n%s", mode, got)
+		}
+	}
+}
+
+func TestRenderKernelArgs(t *testing.T) {
+	for _, c := range []struct {
+		name                string
+		mode                Mode
+		image, record, want string
+	}{
+		{"the record's serial port replaces the image's", Node, "console=tty0 console=ttyS0,115200n8 quiet", "console=ttyS1,57600", "console=tty0 quiet console=ttyS1,57600"},
+		{"other consoles add up", Node, "console=tty0 console=ttyS0", "console=hvc0", "console=tty0 console=ttyS0 console=hvc0"},
+		{"rescue leaves out only what is invalid", Rescue, "quiet", "nomodeset init=/bin/sh ${x} iommu=pt", "quiet nomodeset iommu=pt"},
+	} {
+		d, r := decided(t, api.LinuxImage, c.mode)
+		d.Variant = &api.ImageVariant{Files: d.Variant.Files, Args: strings.Fields(c.image)}
+		r.KernelArgs = strings.Fields(c.record)
+		if got, err := Render(d, r, site(), now, Extra{}); err != nil || !strings.Contains(string(got), " initrd=initrd "+c.want+" muster.") {
+			t.Errorf("%s: %v\n%s", c.name, err, got)
 		}
 	}
 }
@@ -139,7 +161,8 @@ func TestFind(t *testing.T) {
 
 // Unsafe values are rejected in every position of a script.
 func TestUnsafeValuesRejected(t *testing.T) {
-	bad := []string{"a b", "x\ny", "${mac}", "a&&b", "a||b", "#x", `"q"`, "a'b", "a;b", "a\\b", "ü", "", strings.Repeat("x", 300), "a\x00b"}
+	bad := []string{"a b", "x\ny", "${mac}", "a&&b", "a||b", "#x", `"q"`, "a'b", "a;b", "a\\b", "ü", "", strings.Repeat("x", 300), "a\x00b", ";", "&&", "||", "a\tb", "a\rb"}
+	literal := []string{"a&&b", "a||b", "a;b"} // iPXE splits only at spaces
 	for _, v := range bad {
 		for where, f := range map[string]func(*Decision, *api.BootRecord, *Site){
 			"image argument": func(d *Decision, _ *api.BootRecord, _ *Site) {
@@ -156,8 +179,9 @@ func TestUnsafeValuesRejected(t *testing.T) {
 			d, r := decided(t, api.LinuxImage, Node)
 			s := site()
 			f(&d, r, &s)
-			if got, err := Render(d, r, s, now, Extra{}); err == nil {
-				t.Errorf("%s %q was accepted:\n%s", where, v, got)
+			want := strings.HasSuffix(where, " argument") && slices.Contains(literal, v)
+			if got, err := Render(d, r, s, now, Extra{}); (err == nil) != want {
+				t.Errorf("%s %q: %v\n%s", where, v, err, got)
 			}
 		}
 	}
@@ -192,7 +216,9 @@ func TestCheckArg(t *testing.T) {
 		{"console=ttya,destroy_zpools=true", false}, {"noimport=false", false}, {"smartdc:factoryreset=yes", false},
 		{"zfs_force=1", false}, {"zfs.zfs_autoimport_disable=0", false}, {"zfs.zfs-autoimport-disable=0", false}, {"muster.mode=node", false}, {"Muster.ip=1.2.3.4/8", false},
 		{"rabbitmq=a:b:c:d", false}, {"--destroy_zpools=1", false}, {"root_shadow=x", false}, {"init=/bin/sh", false}, {"initcall_debug", true},
-		{"a b", false}, {"", false}, {"${x}", false},
+		{"a b", false}, {"", false}, {"${x}", false}, {"a=${net0/ip}", false}, {`"init=/bin/sh"`, false}, {"a=b\\", false}, {";", false}, {"x=1;destroy_zpools", false},
+		{"ds=nocloud-net;s=http://10.0.0.1/a/", true}, {"inst.ks=http://h/ks?a=1&b=2", true}, {"memmap=4G$8G", true}, {"acpi_osi=!", true},
+		{"ip=[fd00::2]::[fd00::1]:64", true}, {"netroot=iscsi:~a#b", true},
 	}
 	for _, tt := range tests {
 		if err := CheckArg(tt.arg); (err == nil) != tt.ok {
@@ -209,7 +235,7 @@ func TestCheckArg(t *testing.T) {
 // For any record, site and image, a script has only known commands, no variable
 // expansion, and no argument that destroys pools.
 func TestNothingBreaksOutOfAScript(t *testing.T) {
-	value := rapid.OneOf(rapid.String(), rapid.StringMatching(`[a-z_.:=,$ {}\n]{1,20}`),
+	value := rapid.OneOf(rapid.String(), rapid.StringMatching(`[a-z_.:=,$ {}\n]{1,20}`), rapid.StringMatching(`[a;&|#${]{1,3}`),
 		rapid.SampledFrom([]string{"destroy_zpools=true", "x,destroy_zpools=1", "noimport=no", "\nshell", "${ip}"}))
 	rapid.Check(t, func(rt *rapid.T) {
 		kind := rapid.SampledFrom([]api.ImageKind{api.LinuxImage, api.SmartOSImage}).Draw(rt, "kind")
@@ -230,13 +256,18 @@ func TestNothingBreaksOutOfAScript(t *testing.T) {
 		}
 		for _, line := range strings.Split(string(got), "\n") {
 			word, _, _ := strings.Cut(line, " ")
+			for _, w := range strings.Fields(strings.TrimSuffix(line, " || goto failed")) {
+				if w == ";" || w == "&&" || w == "||" || w[0] == '#' && line != "#!ipxe" {
+					rt.Fatalf("line %q", line)
+				}
+			}
 			switch word {
 			case "", "#!ipxe", "echo", "kernel", "initrd", "module", "boot", ":failed", "sleep", "chain":
 			default:
 				rt.Fatalf("line %q", line)
 			}
 		}
-		if strings.Contains(string(got), "$") || strings.Contains(string(got), "destroy_zpools") || strings.Contains(string(got), "noimport=no") {
+		if strings.Contains(string(got), "${") || strings.Contains(string(got), "destroy_zpools") || strings.Contains(string(got), "noimport=no") {
 			rt.Fatalf("%s", got)
 		}
 	})

@@ -20,6 +20,8 @@ type Args struct {
 	Gateway netip.Addr // invalid if there is no gateway
 	Mode    string     // enroll, node or rescue
 	Time    time.Time  // the booter's clock when it rendered the command line
+	// Keys is the URL of the boot policy's SSH keys. Older booters omit it.
+	Keys string
 	// UUID is the server UUID that the machine must use. If empty, it uses the
 	// firmware's.
 	UUID string
@@ -84,6 +86,9 @@ func ParseArgs(cmdline string) (Args, error) {
 	}
 	if a.Once = params["muster.once"]; a.Once != "" && !strings.HasPrefix(a.Once, "http://") {
 		return Args{}, fmt.Errorf("muster.once is not an http URL")
+	}
+	if a.Keys = params["muster.keys"]; a.Keys != "" && !strings.HasPrefix(a.Keys, "http://") {
+		return Args{}, fmt.Errorf("muster.keys is not an http URL")
 	}
 	if err := a.parseRoot(params); err != nil {
 		return Args{}, err

@@ -16,7 +16,7 @@ const (
 	RoleEnroll Role = "enroll"
 	// RoleNode authenticates as a member of the fleet.
 	RoleNode Role = "node"
-	// RoleRescue imports no pools and starts nothing.
+	// RoleRescue imports no pools and offers only shells.
 	RoleRescue Role = "rescue"
 )
 

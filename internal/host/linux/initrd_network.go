@@ -22,9 +22,9 @@ const linkWait = 30 * time.Second
 func (m *Machine) NetworkUp(ctx context.Context, mac string, addr netip.Prefix, gateway netip.Addr) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, linkWait)
 	defer cancel()
-	nic := ""
-	if !pollUntil(ctx, func() bool { nic = nicByMAC(m.Sys, mac); return nic != "" }) {
-		return "", fmt.Errorf("no NIC has the address %s (found: %s); check that its driver is in the image", mac, nicNames(m.Sys))
+	nic, err := m.awaitNIC(ctx, mac)
+	if err != nil {
+		return "", err
 	}
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -49,6 +49,43 @@ func (m *Machine) NetworkUp(ctx context.Context, mac string, addr netip.Prefix, 
 		}
 	}
 	return nic, nil
+}
+
+// awaitNIC returns the name of the NIC with this MAC address, once it has appeared.
+func (m *Machine) awaitNIC(ctx context.Context, mac string) (nic string, err error) {
+	if !pollUntil(ctx, func() bool { nic = nicByMAC(m.Sys, mac); return nic != "" }) {
+		return "", fmt.Errorf("no NIC has the address %s (found: %s); check that its driver is in the image", mac, nicNames(m.Sys))
+	}
+	return nic, nil
+}
+
+// NameBootNIC gives a NIC its final name, which must happen before NetworkUp. Before Linux
+// 6.2, udev cannot rename a NIC that is up, and systemd-networkd waits for the rename
+// forever. udev keeps a name that was assigned earlier, and adds its own, such as eno1, as
+// alternative names. The name follows systemd.net-naming-scheme(7) for MAC addresses.
+func (m *Machine) NameBootNIC(ctx context.Context, mac string) error {
+	ctx, cancel := context.WithTimeout(ctx, linkWait)
+	defer cancel()
+	name := "enx" + strings.ReplaceAll(mac, ":", "")
+	nic, err := m.awaitNIC(ctx, mac)
+	if err != nil || nic == name {
+		return err
+	}
+	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(s)
+	var r struct { // struct ifreq
+		old [unix.IFNAMSIZ]byte
+		new [24]byte
+	}
+	copy(r.old[:], nic)
+	copy(r.new[:], name)
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(s), unix.SIOCSIFNAME, uintptr(unsafe.Pointer(&r))); errno != 0 {
+		return fmt.Errorf("renaming %s to %s: %w", nic, name, errno)
+	}
+	return nil
 }
 
 // pollUntil polls cond and reports whether it became true before ctx was done.

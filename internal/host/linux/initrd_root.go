@@ -240,7 +240,7 @@ func (m *Machine) configureRoot(root string, args agent.Args, password string) e
 			return err
 		}
 	}
-	return writeIfChanged(filepath.Join(filepath.Dir(m.Run), "systemd/network/10-boot.network"), networkFile(args), 0o644)
+	return writeIfChanged(filepath.Join(filepath.Dir(m.Run), "systemd/network", bootNetworkName), networkFile(args), 0o644)
 }
 
 // writeIfChanged writes a file unless it already has this content.
@@ -282,6 +282,10 @@ func resolvConf(servers []netip.Addr) string {
 	}
 	return text
 }
+
+// bootNetworkName sorts after the operator's files, because systemd-networkd applies the
+// first matching file by name, whatever its directory.
+const bootNetworkName = "zz-boot.network"
 
 // networkFile returns a systemd.network(5) file that keeps the NIC's current
 // configuration. A leased address is renewed with the client identifier that the boot

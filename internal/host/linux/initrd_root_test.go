@@ -248,7 +248,7 @@ func TestConfigureRoot(t *testing.T) {
 	}
 	want := generatedHeader + "# Files in /etc/systemd/network take precedence.\n[Match]\nMACAddress=52:54:00:00:00:01\nType=ether\n\n[Network]\n" +
 		"Address=10.77.0.101/24\nKeepConfiguration=static\nGateway=10.77.0.254\nDNS=9.9.9.9\n"
-	network := filepath.Join(m.Root, "run/systemd/network/10-boot.network")
+	network := filepath.Join(m.Root, "run/systemd/network/zz-boot.network")
 	if got := read(network); got != want {
 		t.Errorf("network: %s", got)
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -80,7 +81,10 @@ func savePolicy(t *store.Tx, p *api.BootPolicy) error {
 	if err != nil {
 		return err
 	}
-	if p.Seq, err = t.Audit("set_policy", "boot-policy", db.Detail{"policy": *p, "was": old}); err != nil {
+	if !slices.Equal(p.SSHKeys, old.SSHKeys) && !t.Caller.May(api.ActRootPassword) {
+		return api.Problemf(api.CodeForbidden, "cannot change the boot policy's SSH keys: they give root access to every node, so only an admin operator may change them; leave ssh_keys as it is, or log in as an admin")
+	}
+	if p.Seq, err = t.Audit("set_policy", store.BootPolicySubject, db.Detail{"policy": *p, "was": old}); err != nil {
 		return err
 	}
 	document, err := json.Marshal(p)
@@ -92,7 +96,10 @@ func savePolicy(t *store.Tx, p *api.BootPolicy) error {
 }
 
 // checkPolicy normalizes a policy and runs the validations that need no database.
-func checkPolicy(p *api.BootPolicy) error {
+func checkPolicy(p *api.BootPolicy) (err error) {
+	if p.SSHKeys, err = checkSSHKeys(p.SSHKeys); err != nil {
+		return err
+	}
 	p.Allow = append([]api.AllowEntry{}, p.Allow...)
 	p.Networks = append([]api.AdminNetwork{}, p.Networks...)
 	for i := range p.Allow {

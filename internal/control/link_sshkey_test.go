@@ -1,0 +1,51 @@
+package control
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+func TestLinkDeliversSSHKeys(t *testing.T) {
+	keys := []string{"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIIS63ebfnCFJChgQyK0mc3lgdo7s0Z5ItsjMdMX7tH/z ada@laptop"}
+	f := newEvidenceFixture(t)
+	setKeys := func(keys []string) {
+		p := api.DefaultBootPolicy()
+		p.SSHKeys = keys
+		_, err := f.a.store.SetBootPolicy(t.Context(), f.now, api.Caller{Operator: "ada", Role: api.Admin}, p)
+		f.ok(err)
+	}
+	check := func(digest string) (*[]string, bool) {
+		q := f.poll(f.a, api.LinkPoll{SSHKeysDigest: digest})
+		defer q.End()
+		a, hasUpdate, err := q.Check(t.Context())
+		f.ok(err)
+		return a.SSHKeys, hasUpdate
+	}
+	setKeys(keys)
+	current := api.SSHKeysDigest([]byte(keys[0] + "\n"))
+	if got, hasUpdate := check(api.SSHKeysDigest(nil)); got == nil || !slices.Equal(*got, keys) || !hasUpdate {
+		t.Errorf("a node without keys got %v, update %t", got, hasUpdate)
+	}
+	for _, digest := range []string{current, ""} { // up to date, or not booted by muster
+		if got, hasUpdate := check(digest); got != nil || hasUpdate {
+			t.Errorf("digest %q: got %v, update %t", digest, got, hasUpdate)
+		}
+	}
+
+	// Removing the last key wakes the node's poll, which gets an empty list.
+	updates, leave, err := f.a.watcher.subscribe(t.Context(), f.node.NodeID)
+	f.ok(err)
+	defer leave()
+	setKeys(nil)
+	select {
+	case <-updates:
+	case <-time.After(time.Minute):
+		t.Error("the poll was not woken")
+	}
+	if got, hasUpdate := check(current); got == nil || *got == nil || len(*got) > 0 || !hasUpdate {
+		t.Errorf("after the revocation: got %v, update %t", got, hasUpdate)
+	}
+}

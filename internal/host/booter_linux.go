@@ -1,0 +1,83 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"muster.internal/internal/host/agent"
+)
+
+const (
+	booterTimeout  = 10 * time.Second
+	maxSSHKeysSize = 1 << 20
+)
+
+// A booterReply is the booter's response to a request for the boot policy's SSH keys.
+type booterReply struct {
+	keys []byte // in the format of authorized_keys
+	// date is the booter's clock, in whole seconds, at some moment after sent.
+	date, sent time.Time
+}
+
+// askBooter fetches the SSH keys and the time from the booter.
+func askBooter(ctx context.Context, args agent.Args) (booterReply, error) {
+	if args.Keys == "" {
+		return booterReply{}, errors.New("the booter is too old; update muster-booter")
+	}
+	ctx, cancel := context.WithTimeout(ctx, booterTimeout)
+	defer cancel()
+	q, err := http.NewRequestWithContext(ctx, http.MethodGet, args.Keys, nil)
+	if err != nil {
+		return booterReply{}, err
+	}
+	q.Close = true // an idle connection would occupy one of the booter's slots
+	r := booterReply{sent: time.Now()}
+	resp, err := http.DefaultClient.Do(q)
+	if err != nil {
+		return booterReply{}, err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return booterReply{}, fmt.Errorf("the booter returned %s", resp.Status)
+	}
+	if r.date, err = http.ParseTime(resp.Header.Get("Date")); err != nil {
+		return booterReply{}, fmt.Errorf("the booter's response has no valid date: %w", err)
+	}
+	if r.keys, err = io.ReadAll(io.LimitReader(resp.Body, maxSSHKeysSize)); err != nil {
+		return booterReply{}, err
+	}
+	return r, nil
+}
+
+// bootClockStep returns how far to move the clock of a machine whose kernel started at
+// uptime before now. Without a reply from the booter, only the time of the boot script is
+// known, and the boot may have taken long since.
+func bootClockStep(now time.Time, uptime time.Duration, args agent.Args, r booterReply) time.Duration {
+	if r.date.IsZero() {
+		return agent.ClockStep(now, args.Time.Add(uptime), agent.MaxLoaderTime)
+	}
+	return agent.ClockStep(now, r.date, now.Sub(r.sent)+time.Second)
+}
+
+// syncWithBooter corrects the clock and installs the boot policy's SSH keys. It fails only
+// if it cannot set the clock.
+func (e *env) syncWithBooter(ctx context.Context, args agent.Args) error {
+	m := e.linuxMachine()
+	r, err := askBooter(ctx, args)
+	if err == nil {
+		err = m.SetSSHKeys(r.keys)
+	}
+	if err != nil {
+		e.logf("continuing without the boot policy's SSH keys: %v", err)
+	}
+	step := bootClockStep(time.Now(), momentOf("").Up, args, r)
+	if step == 0 {
+		return nil
+	}
+	e.logf("the clock is wrong; moving it by %s to match the booter", step.Round(time.Second))
+	return m.SetClock(time.Now().Add(step))
+}

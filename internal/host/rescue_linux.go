@@ -1,0 +1,182 @@
+package host
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/linux"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// rescueInterval is how often a machine in rescue mode fetches the SSH keys, and retries a
+// step that failed.
+const rescueInterval = 10 * time.Second
+
+// A rescue offers shells on a machine's consoles and over SSH. It never writes to a disk.
+type rescue struct {
+	*env
+	args     agent.Args
+	identity string
+	status   atomic.Value // string: the latest message about the tools and SSH
+}
+
+// runRescue runs a machine in rescue mode until ctx ends. The consoles come first, because
+// they must work without a network.
+func runRescue(ctx context.Context, e *env, args agent.Args, cmdline string) error {
+	r := &rescue{env: e, args: args, identity: args.MAC}
+	r.status.Store("starting the network")
+	identifyErr := r.identify()
+	consoles := linux.AllConsoles(e.linuxMachine().Sys, cmdline)
+	for _, c := range consoles {
+		if tty, err := c.Open(); err == nil { // set the speed before the first message
+			tty.Close()
+		}
+		go r.serveConsole(ctx, c)
+	}
+	e.out = consoles
+	e.logf("rescue: this is %s; no pool was imported, nothing was started; press Enter for a shell", r.identity)
+	if identifyErr != nil {
+		e.logf("rescue: cannot identify this machine: %v", identifyErr)
+	}
+	if err := r.start(ctx); err != nil && ctx.Err() == nil {
+		r.reportFailure(err)
+	}
+	<-ctx.Done()
+	return nil
+}
+
+// identify names the machine, so that the operator can tell that it is the right one, and
+// sets the host ID that its pool expects.
+func (r *rescue) identify() error {
+	m := r.linuxMachine()
+	m.UUID = r.args.UUID
+	f, err := m.Facts()
+	if err != nil {
+		return err
+	}
+	r.identity = displayName(f)
+	hostname := "rescue-" + r.identity
+	if !api.ValidHostname(hostname) {
+		hostname = "rescue"
+	}
+	return errors.Join(m.SetHostname(hostname), linux.WriteHostID(f.UUID))
+}
+
+// start brings up the network, loads the tools and starts SSH.
+func (r *rescue) start(ctx context.Context) error {
+	if err := r.retry(ctx, func() error { return r.startNetwork(ctx, r.args) }); err != nil {
+		return err
+	}
+	if r.args.Root == "" {
+		return errors.New("this image has no root file system; build one without --initrd-only")
+	}
+	r.report("loading the repair tools into memory")
+	if err := r.retry(ctx, func() error { return r.linuxMachine().LoadRescueTools(ctx, r.args) }); err != nil {
+		return fmt.Errorf("the image's root file system does not fit in this machine's memory: %w", err)
+	}
+	if err := linux.StartRescueUdev(ctx); err != nil {
+		r.logf("rescue: lsblk may show disks as empty, so use blkid: %v", err)
+	}
+	key, err := linux.RescueHostKey()
+	if err != nil {
+		return err
+	}
+	fingerprint, _ := api.DescribeSSHKey(key)
+	go r.runSSHD(ctx)
+	go r.followKeys(ctx, fingerprint)
+	return nil
+}
+
+// retry repeats step until it succeeds, memory runs out or ctx ends.
+func (r *rescue) retry(ctx context.Context, step func() error) error {
+	for {
+		err := step()
+		if err == nil || errors.Is(err, unix.ENOSPC) {
+			return err
+		}
+		r.reportFailure(fmt.Errorf("%w; retrying", err))
+		if err := ctxtime.Sleep(ctx, rescueInterval); err != nil {
+			return err
+		}
+	}
+}
+
+func (r *rescue) reportFailure(err error) {
+	r.report("only the initrd's shell is available, without repair tools or SSH: %v", err)
+}
+
+func (r *rescue) runSSHD(ctx context.Context) {
+	for ctx.Err() == nil {
+		r.logf("rescue: sshd exited; restarting it: %v", linux.RunRescueSSHD(ctx))
+		ctxtime.Sleep(ctx, rescueInterval)
+	}
+}
+
+// followKeys keeps the SSH keys equal to the booter's. While the booter is unreachable,
+// the keys stay as they are.
+func (r *rescue) followKeys(ctx context.Context, fingerprint string) {
+	m := r.linuxMachine()
+	for ctx.Err() == nil {
+		access := "ssh root@" + r.args.Address.Addr().String()
+		if len(m.SSHKeys()) == 0 {
+			access = "for SSH, add a key with muster policy set --ssh-key FILE"
+		}
+		r.report("the repair tools are ready; %s\nmuster-host: rescue: SSH host key: ED25519 %s", access, fingerprint)
+		ctxtime.Sleep(ctx, rescueInterval)
+		if reply, err := askBooter(ctx, r.args); err == nil {
+			if err := m.SetSSHKeys(reply.keys); err != nil {
+				r.logf("rescue: %v", err)
+			}
+		}
+	}
+}
+
+// report sets the status, and prints it if it has changed.
+func (r *rescue) report(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); r.status.Swap(text) != text {
+		r.logf("rescue: %s", text)
+	}
+}
+
+// serveConsole runs one shell after another on a console.
+func (r *rescue) serveConsole(ctx context.Context, c linux.Console) {
+	for prompt := ""; ctx.Err() == nil; prompt = "muster-host: rescue: press Enter for a shell\n" {
+		if err := r.runShell(ctx, c, prompt); err != nil {
+			ctxtime.Sleep(ctx, time.Second)
+		}
+	}
+}
+
+// runShell waits for Enter and then runs a shell. It repeats the status first, because an
+// operator who connects late has missed the messages.
+func (r *rescue) runShell(ctx context.Context, c linux.Console, prompt string) error {
+	tty, err := c.Open()
+	if err != nil {
+		return err
+	}
+	defer tty.Close()
+	io.WriteString(tty, prompt) // only now, because a closed port drops its input
+	if _, err := bufio.NewReader(tty).ReadString('\n'); err != nil {
+		return err
+	}
+	fmt.Fprintf(tty, "muster-host: rescue: this is %s\nmuster-host: rescue: %s\n", r.identity, r.status.Load())
+	if r.args.Root != "" && !linux.RescueToolsLoaded() {
+		fmt.Fprintln(tty, "muster-host: rescue: once the repair tools are ready, exit this shell to get one that has them")
+	}
+	shell := linux.RescueShell(ctx, c, tty)
+	if err := shell.Start(); err != nil {
+		fmt.Fprintf(tty, "muster-host: rescue: cannot start a shell: %v\n", err)
+		return err
+	}
+	shell.Wait() // its status is that of the operator's last command
+	return nil
+}
