@@ -72,7 +72,7 @@ func (f *fake) recordCall(method string, args ...any) error {
 	if f.fail != nil {
 		return f.fail
 	}
-	if strings.Contains(string(b), "absent") {
+	if strings.Contains(strings.ReplaceAll(string(b), `"absent":`, ""), "absent") { // in a value, not the field of a resource
 		return api.Problemf(api.CodeNotFound, "%s: there is no such thing", method)
 	}
 	return nil
