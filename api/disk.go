@@ -60,10 +60,14 @@ type Disk struct {
 	Serial    string    `json:"serial,omitempty"`
 	WWN       string    `json:"wwn,omitempty"`       // WWN, EUI-64 or NGUID
 	Size      int64     `json:"size"`                // bytes
-	Transport string    `json:"transport,omitempty"` // SCSI, ATA, NVMe, virtio
+	Transport string    `json:"transport,omitempty"` // SCSI, ATA, NVMe, MMC, virtio
 	SSD       bool      `json:"solid_state"`
 	Removable bool      `json:"removable,omitempty"`
+	Zoned     bool      `json:"zoned,omitempty"` // host-managed: it accepts only sequential writes
 	Contents  []Content `json:"contents,omitempty"`
+	// KnownAs is the disk's identity if its WWN is shared or an identifier is a
+	// placeholder. The control plane sets it.
+	KnownAs string `json:"known_as,omitempty"`
 }
 
 // Content is a pool, file system or partition table found on a disk. Stamp is the
@@ -75,21 +79,13 @@ type Content struct {
 	Stamp string `json:"stamp,omitempty"`
 }
 
-// Identity returns a stable identifier for the disk: its WWN, EUI-64 or NGUID, or else
-// its vendor, model and serial number. It returns "" if the disk has neither; such a
-// disk can be listed but not used.
-func (d Disk) Identity() string {
-	if w := normalizeField(d.WWN); strings.Trim(w, "0.:- ") != "" {
-		return "wwn " + w
+// AllPaths returns the disk's path, or all of them if it has several.
+func (d Disk) AllPaths() []string {
+	if len(d.Paths) > 0 {
+		return d.Paths
 	}
-	serial := normalizeField(d.Serial)
-	if strings.Trim(serial, "0.- ") == "" {
-		return ""
-	}
-	return "serial " + strings.Join([]string{normalizeField(d.Vendor), normalizeField(d.Model), serial}, "|")
+	return []string{d.Path}
 }
-
-func normalizeField(s string) string { return strings.ToLower(strings.Join(strings.Fields(s), " ")) }
 
 // Describe returns the vendor, model and serial number, as printed on the disk's label.
 func (d Disk) Describe() string {
@@ -122,6 +118,8 @@ type NodeDisk struct {
 	// MissingSince is set while the agent does not see the disk. The disk may return;
 	// neither event changes its policy or state.
 	MissingSince *time.Time `json:"missing_since,omitempty"`
+	// FoundIn is the other machine that reports a missing disk. Only lists set it.
+	FoundIn *DiskLocation `json:"found_in,omitempty"`
 	// ReplacedBy is the ID of the disk that is replacing, or has replaced, this one in
 	// the pool.
 	ReplacedBy string `json:"replaced_by,omitempty"`
@@ -164,6 +162,8 @@ type UnadoptedDisk struct {
 	NodeID   string       `json:"node_id"`
 	Hostname string       `json:"hostname,omitempty"`
 	Disk     HardwareDisk `json:"disk"`
+	// Name is the serial number, WWN or path that selects only this disk on its node.
+	Name string `json:"name"`
 	// PreviousDiskID is the disk's former ID, if it was adopted on this node before.
 	PreviousDiskID string `json:"previous_disk_id,omitempty"`
 	// Refused is the reason why the disk cannot be adopted, if any.

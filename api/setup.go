@@ -59,12 +59,15 @@ const SetupDeadline = 45 * time.Minute
 // A SetupRequest holds the operator's options for a machine's disk setup. With the zero
 // value, muster chooses the pool layout.
 type SetupRequest struct {
-	Pool        PoolKind `json:"pool,omitempty"`   // default: see DefaultPool
-	Layout      string   `json:"layout,omitempty"` // single, mirror, raidz1, raidz2, raidz3
-	Spares      *int     `json:"spares,omitempty"`
-	Width       *int     `json:"width,omitempty"`
-	NoCache     bool     `json:"no_cache,omitempty"`
-	Exclude     []string `json:"exclude,omitempty"`       // disk paths or names
+	Pool    PoolKind `json:"pool,omitempty"`   // default: see DefaultPool
+	Layout  string   `json:"layout,omitempty"` // single, mirror, raidz1, raidz2, raidz3
+	Spares  *int     `json:"spares,omitempty"`
+	Width   *int     `json:"width,omitempty"`
+	NoCache bool     `json:"no_cache,omitempty"`
+	// Disks, if not empty, lists the only disks that the pool may use, and Exclude those
+	// that it must not. Each is a serial number, WWN or path that matches exactly one disk.
+	Disks       []string `json:"disks,omitempty"`
+	Exclude     []string `json:"exclude,omitempty"`
 	Compression string   `json:"disk_compress,omitempty"` // one of Compressions
 	Hostname    string   `json:"hostname,omitempty"`      // RFC 1123 label
 	// Rebuild allows replacing an existing pool that is stamped with this machine's

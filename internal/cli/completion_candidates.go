@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -61,7 +62,7 @@ var completers = map[string]completer{
 	"--module": completeModules, "show --version": completeVersions,
 	"--holder": completeHolders, "--subject": completeSubjects,
 	"--image": completeImages, "--enrollment-image": completeImages, "--rescue-image": completeImages,
-	"--rm-network": completeNetworks, "--rm-ssh-key": completeSSHKeys, "--exclude": completeSurveyedDisks,
+	"--rm-network": completeNetworks, "--rm-ssh-key": completeSSHKeys, "--exclude": completeSurveyedDisks, "--disks": completeSurveyedDisks,
 	"--label": completeLabels, "--selector": completeLabels,
 }
 
@@ -151,7 +152,7 @@ func completeUnadoptedDisks(ctx context.Context, f fleet, now completionRequest)
 	var words []string
 	for _, d := range ds {
 		if d.NodeID == n.ID && d.Refused == "" {
-			words = append(words, aliasCandidates(sanitize(d.Disk.Describe()), firstNonEmpty(d.Disk.Serial, d.Disk.WWN, d.Disk.Path))...)
+			words = append(words, aliasCandidates(sanitize(d.Disk.Describe()), d.Name)...)
 		}
 	}
 	return words, err
@@ -168,8 +169,9 @@ func completeSurveyedDisks(ctx context.Context, f fleet, now completionRequest) 
 		return nil, err
 	}
 	var words []string
-	for _, d := range r.Disks {
-		words = append(words, aliasCandidates(sanitize(d.Describe()), d.Path)...)
+	disks := disklayout.Identify(r.Disks)
+	for i, name := range disklayout.UniqueNames(disks) {
+		words = append(words, aliasCandidates(sanitize(disks[i].Describe()), disks[i].Path, name)...)
 	}
 	return words, nil
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
 )
 
 // findDisk resolves a disk ID, ID prefix or serial number. If several disks match, it
@@ -134,11 +135,14 @@ func (a *app) printFleetDisks(w io.Writer, ds []api.NodeDisk) {
 	})
 	rows := make([][]string, len(ds))
 	for i, d := range ds {
-		rows[i] = []string{d.ID, title(d), orDash(d.Disk.Path), orDash(d.Disk.Serial), formatSize(d.Disk.Size), formatPoolMembership(d), formatDiskPolicy(d), a.formatDiskState(d), orDash(formatLabels(d.Labels)),
+		rows[i] = []string{d.ID, title(d), diskPaths(d.Disk), orDash(d.Disk.Serial), formatSize(d.Disk.Size), formatPoolMembership(d), formatDiskPolicy(d), a.formatDiskState(d), orDash(formatLabels(d.Labels)),
 			orDash(d.Disk.Vendor), orDash(d.Disk.Model), orDash(d.Disk.WWN)}
 	}
 	a.printWideTable(w, []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS", "VENDOR", "MODEL", "WWN"}, 3, rows)
 	for _, d := range ds {
+		if d.FoundIn != nil {
+			a.warn(w, "disk %s: %s", sanitize(d.Title()), sanitize(explain.Misplaced(*d.FoundIn, title(d))))
+		}
 		a.printClaims(w, d.Claims)
 	}
 }
@@ -150,14 +154,14 @@ func (a *app) printUnadoptedDisks(w io.Writer, ds []api.UnadoptedDisk) {
 	}
 	rows := make([][]string, len(ds))
 	for i, u := range ds {
-		next := "muster disk adopt " + cmp.Or(u.Hostname, u.NodeID) + " " + cmp.Or(u.Disk.Serial, u.Disk.WWN)
+		next := "muster disk adopt " + cmp.Or(u.Hostname, u.NodeID) + " " + u.Name
 		if u.PreviousDiskID != "" {
 			next = "was disk " + u.PreviousDiskID + "; " + next
 		}
 		if u.Refused != "" {
 			next = "cannot adopt: " + u.Refused
 		}
-		rows[i] = []string{orDash(cmp.Or(u.Hostname, u.NodeID)), orDash(u.Disk.Path), orDash(u.Disk.Vendor), orDash(u.Disk.Model), orDash(u.Disk.Serial), formatSize(u.Disk.Size), sanitize(next)}
+		rows[i] = []string{orDash(cmp.Or(u.Hostname, u.NodeID)), diskPaths(u.Disk.Disk), orDash(u.Disk.Vendor), orDash(u.Disk.Model), orDash(u.Disk.Serial), formatSize(u.Disk.Size), sanitize(next)}
 	}
 	printTable(w, []string{"NODE", "PATH", "VENDOR", "PART", "SERIAL", "SIZE", "NEXT"}, rows)
 }

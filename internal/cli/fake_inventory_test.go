@@ -58,9 +58,9 @@ func (m *fakeFleet) UnadoptedMachines(context.Context, api.UnadoptedMachineFilte
 }
 
 func (m *fakeFleet) UnadoptedDisks(context.Context, api.UnadoptedDiskFilter) (api.Page[api.UnadoptedDisk], error) {
-	all := []api.UnadoptedDisk{{NodeID: m.nodes[0].ID, Hostname: "web1", Disk: m.hardware().Disks[1], Refused: "it holds ext4 data"}}
+	all := []api.UnadoptedDisk{{NodeID: m.nodes[0].ID, Hostname: "web1", Name: m.hardware().Disks[1].Serial, Disk: m.hardware().Disks[1], Refused: "it holds ext4 data"}}
 	if m.spare {
-		all = append(all, api.UnadoptedDisk{NodeID: m.nodes[0].ID, Disk: api.HardwareDisk{Disk: api.Disk{Path: "/dev/sdy", Serial: "PHLJ9 B"}}})
+		all = append(all, api.UnadoptedDisk{NodeID: m.nodes[0].ID, Name: "PHLJ9 B", Disk: api.HardwareDisk{Disk: api.Disk{Path: "/dev/sdy", Serial: "PHLJ9 B"}}})
 	}
 	return api.Page[api.UnadoptedDisk]{Items: all}, m.checkAvailable()
 }

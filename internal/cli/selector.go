@@ -208,7 +208,7 @@ func unadoptedDiskTargets(ctx context.Context, f fleet, selector string) ([]targ
 		is := map[string]string{}
 		maps.Copy(is, n.Labels) // Copied first, so that a node label such as "model" cannot override the disk's.
 		is["node"], is["vendor"], is["model"] = host, d.Disk.Vendor, d.Disk.Model
-		ts = append(ts, target{d.NodeID + " " + cmp.Or(d.Disk.WWN, d.Disk.Serial), host + " " + d.Disk.Describe(), is})
+		ts = append(ts, target{d.NodeID + " " + d.Name, host + " " + d.Disk.Describe(), is})
 	}
 	return matchTargets(ts, selector), err
 }

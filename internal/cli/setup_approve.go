@@ -32,7 +32,8 @@ confirmed in turn, and --yes is not allowed.`,
 
   # Show the plan only
   muster registration approve-setup 8CX2P53 --dry-run
-  muster registration approve-setup 8CX2P53 --dry-run --layout mirror --exclude /dev/sda
+  muster registration approve-setup 8CX2P53 --dry-run --layout mirror --exclude S4EVNX0R
+  muster registration approve-setup 8CX2P53 --dry-run --disks S4EVNX0T,S4EVNX0V
 
   # In a script: wait for the result and exit 1 on failure
   muster registration approve-setup 8CX2P53 --hostname web1 --yes --serial 8CX2P53 --wait`,

@@ -26,7 +26,8 @@ func (s *setupFlags) addFlags(a *app, c *cobra.Command) {
 	numberVar(f, &s.spares, "spares", 0, 0, 1024, "number of hot spares (default: automatic)")
 	numberVar(f, &s.width, "width", 0, 1, 1024, "number of disks per group (default: automatic)")
 	f.BoolVar(&s.req.NoCache, "no-cache", false, "do not use any disk as a read cache")
-	f.StringSliceVar(&s.req.Exclude, "exclude", nil, "disks to exclude, by path or name")
+	f.StringSliceVar(&s.req.Disks, "disks", nil, "use only these disks, by serial number, WWN or path")
+	f.StringSliceVar(&s.req.Exclude, "exclude", nil, "disks to leave untouched, by serial number, WWN or path")
 	choiceVar(c, &s.req.Compression, "compression", "", "pool compression (default: on)", api.Compressions...)
 	f.StringVar(&s.req.Hostname, "hostname", "", "hostname, as a single DNS label")
 	f.BoolVar(&s.req.Rebuild, "rebuild", false, "replace an existing pool that belongs to this machine")
@@ -82,7 +83,7 @@ func (a *app) printSetupPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 	}
 	printTable(w, header, rows)
 	for _, u := range p.Unused {
-		fmt.Fprintf(w, "%s is unused: %s\n", sanitize(u.Path), sanitize(u.Reason))
+		fmt.Fprintf(w, "%s is unused: %s\n", diskPaths(u.Disk), sanitize(u.Reason))
 	}
 	if p.Rebuild {
 		a.warn(w, "this machine's existing pool would be replaced")
@@ -98,8 +99,10 @@ func (a *app) diskCells(d api.Disk, uuid string) []string {
 	if len(d.Contents) > 0 {
 		on = a.colorize(red, sanitize(explain.DiskContents(d.Contents, uuid)))
 	}
-	return []string{orDash(d.Path), orDash(d.Vendor), orDash(d.Model), orDash(d.Serial), orDash(d.WWN), formatSize(d.Size), on}
+	return []string{diskPaths(d), orDash(d.Vendor), orDash(d.Model), orDash(d.Serial), orDash(d.WWN), formatSize(d.Size), on}
 }
+
+func diskPaths(d api.Disk) string { return orDash(strings.Join(d.AllPaths(), ",")) }
 
 func (a *app) printDisks(w io.Writer, ds []api.Disk, uuid string) {
 	rows := make([][]string, len(ds))

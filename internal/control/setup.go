@@ -48,7 +48,7 @@ func (s session) prepareSetup(ctx context.Context, uuid string, q api.SetupReque
 	if err := s.store.CheckHostnameAvailable(ctx, q.Hostname, uuid); err != nil {
 		return p, err
 	}
-	if p.plan, err = disklayout.Realize(uuid, r.Serial, r.Disks, q); err != nil {
+	if p.plan, err = disklayout.Realize(uuid, r.Serial, r.Disks, q, p.Reserved...); err != nil {
 		return p, err
 	}
 	p.plan.Warnings = append(p.plan.Warnings, p.Warnings...)

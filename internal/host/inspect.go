@@ -78,10 +78,10 @@ func surveyCommand(_ context.Context, e *env) error {
 }
 
 func printDisks(w io.Writer, disks []api.Disk) {
-	for _, d := range disks {
-		fmt.Fprintf(w, "disk     %s  %.1f GB  %s\n", d.Path, float64(d.Size)/1e9, d.Describe())
-		if d.Identity() == "" {
-			fmt.Fprintf(w, "           no stable identity: no WWN or serial number\n")
+	for _, d := range disklayout.Identify(disks) {
+		fmt.Fprintf(w, "disk     %s  %.1f GB  %s\n", strings.Join(d.AllPaths(), ","), float64(d.Size)/1e9, d.Describe())
+		if d.Problem != "" {
+			fmt.Fprintf(w, "           %s\n", d.Problem)
 		}
 		for _, c := range d.Contents {
 			stamp := ""

@@ -29,6 +29,9 @@ type MachineSpec struct {
 	CPU         string        // QEMU's -cpu option; default: that of the firmware's board
 	QEMUArgs    []string      // further hardware; paths are relative to the machine's directory
 	Disks       []int64       // sizes in bytes
+	// AttachDisks, if set, holds the QEMU options that attach the files disk0.raw,
+	// disk1.raw and so on. By default each is a virtio disk.
+	AttachDisks []string
 	Lifetime    time.Duration // the machine is killed after this long; default 30 minutes
 }
 
@@ -120,6 +123,9 @@ func (m *Machine) qemuArgs() []string {
 	a = append(append(a, m.Firmware.qemuArgs()...), "-device", nic)
 	if m.CPU != "" {
 		a = append(a, "-cpu", m.CPU) // the last one counts
+	}
+	if m.AttachDisks != nil {
+		return append(a, m.AttachDisks...)
 	}
 	for n := range m.Disks {
 		// cache=unsafe skips the host's fsync. The writes still survive Cut.

@@ -55,7 +55,9 @@ func (h *Driver) Pools() ([]agent.Pool, error) {
 	}
 	present := map[string]bool{}
 	for _, d := range h.m.Disks {
-		present[d.Identity()] = true
+		for _, identity := range d.Identities() {
+			present[identity] = true
+		}
 	}
 	var all []agent.Pool
 	for _, p := range h.m.Pools {
@@ -79,7 +81,7 @@ func (h *Driver) DryRun(p api.SetupPlan) error {
 	}
 	for _, d := range p.Members() {
 		for _, q := range h.m.Pools {
-			if slices.Contains(q.Members, d.Identity()) && !(p.Rebuild && q.Stamp == p.ServerUUID) {
+			if slices.ContainsFunc(q.Members, d.AnswersTo) && !(p.Rebuild && q.Stamp == p.ServerUUID) {
 				return fmt.Errorf("%s is part of pool '%s' (guid %s)", d.Path, q.Name, q.GUID)
 			}
 		}
@@ -102,8 +104,10 @@ func (h *Driver) Wipe(p api.SetupPlan) error {
 		if err := h.m.countEffect(); err != nil {
 			return err
 		}
-		if own := h.m.diskByPath(d.Path); own != nil {
-			own.Contents = nil
+		for _, path := range d.AllPaths() {
+			if own := h.m.diskByPath(path); own != nil {
+				own.Contents = nil
+			}
 		}
 	}
 	return nil

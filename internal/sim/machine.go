@@ -97,7 +97,7 @@ func (m *Machine) PowerOff() {
 		m.Pools[i].imported = false
 	}
 	if lossy := m.diskByPath(m.Faults.LossyDisk); lossy != nil {
-		m.Pools = slices.DeleteFunc(m.Pools, func(p Pool) bool { return slices.Contains(p.Members, lossy.Identity()) })
+		m.Pools = slices.DeleteFunc(m.Pools, func(p Pool) bool { return slices.ContainsFunc(p.Members, lossy.AnswersTo) })
 	}
 }
 
@@ -162,7 +162,7 @@ func (m *Machine) Survey() ([]api.Disk, error) {
 	for i, d := range m.Disks {
 		d.Contents = slices.Clone(d.Contents)
 		for _, p := range m.Pools {
-			if slices.Contains(p.Members, d.Identity()) {
+			if slices.ContainsFunc(p.Members, d.AnswersTo) {
 				kind := "zpool"
 				if p.Kind == api.Btrfs {
 					kind = "btrfs"

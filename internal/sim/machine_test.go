@@ -162,6 +162,25 @@ func TestSetupRejectsFaults(t *testing.T) {
 	}
 }
 
+func TestSetupWithSharedWWN(t *testing.T) {
+	for _, wwn := range []string{"naa.0000000000000000", "naa.5000c500a1b2c3d4"} {
+		m := newRunningMachine(t, 1)
+		m.Disks[0].WWN, m.Disks[1].WWN = wwn, wwn
+		m.Disks[0].Contents = []api.Content{{Kind: "xfs"}}
+		o, err := newOrder(m, 1, api.SetupRequest{Exclude: []string{m.Disks[0].Serial}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if r := agent.Setup(o, m.Driver(), ignoreProgress); !r.OK {
+			t.Fatal(r.Line)
+		}
+		disks, _ := m.Survey()
+		if kept, used := disks[0].Contents, disks[1].Contents; len(kept) != 1 || kept[0].Kind != "xfs" || len(used) != 1 || used[0].Stamp != m.UUID {
+			t.Errorf("%s: %+v", wwn, disks)
+		}
+	}
+}
+
 func TestLossyDiskLosesPool(t *testing.T) {
 	m := newRunningMachine(t, 1)
 	o, err := newOrder(m, 1, api.SetupRequest{})

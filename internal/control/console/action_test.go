@@ -38,7 +38,7 @@ func TestDialogs(t *testing.T) {
 	}
 
 	// The operator saw a plan that spares the disk with data, but another one is submitted.
-	spared := v.post(approve, shown.form("exclude", "/dev/sdb", "preview", "true"))
+	spared := v.post(approve, shown.form("exclude", "SIM00003-2", "preview", "true"))
 	form := spared.form("confirm", "SIM00003")
 	form.Del("exclude")
 	wantRefusal(v.post(approve, form), "dialog-error", "no longer those that you saw")

@@ -54,6 +54,8 @@ func diskTable(r *request, f api.DiskFilter) (*table, error) {
 // diskName returns what is printed on a disk's label.
 func diskName(d api.Disk) string { return cmp.Or(strings.TrimSpace(d.Serial), d.WWN, d.Path) }
 
+func diskPaths(d api.Disk) string { return strings.Join(d.AllPaths(), ", ") }
+
 func diskModel(d api.Disk) value {
 	return text(strings.TrimSpace(d.Vendor + " " + d.Model)).withDetail(diskKind(d))
 }
@@ -141,6 +143,8 @@ func diskPage(r *request) (*page, error) {
 	case k.State == api.DiskDecommissioned:
 	case k.Policy == api.DiskPolicyGracefulRemove:
 		p.add(notice{Tone: busy, Text: "The disk leaves the fleet once nothing depends on it.", Buttons: []button{r.button("disk-explain", "id", k.ID), r.button("disk-keep", "id", k.ID)}})
+	case k.FoundIn != nil:
+		p.add(notice{Tone: danger, Title: "This disk is in the wrong machine", Text: sentence(explain.Misplaced(*k.FoundIn, machine.Text))})
 	case k.MissingSince != nil:
 		p.add(notice{Tone: danger, Title: "The agent lost sight of this disk " + relativeTime(*k.MissingSince, r.now), Text: "It stays in the fleet in case it returns. If it has failed, replace or expunge it."})
 	}
@@ -205,14 +209,14 @@ func unadoptedDiskTable(r *request, disks []api.UnadoptedDisk) *table {
 			status.Detail = "It was in the fleet before."
 		}
 		id := unadoptedDiskID(u)
-		t.add(id, mono(diskName(u.Disk.Disk)).withDetail(u.Disk.Path), status, nodeLink(u.NodeID, u.Hostname), diskModel(u.Disk.Disk), text(formatDiskSize(u.Disk.Size)), text(u.Disk.Slot)).
+		t.add(id, mono(diskName(u.Disk.Disk)).withDetail(diskPaths(u.Disk.Disk)), status, nodeLink(u.NodeID, u.Hostname), diskModel(u.Disk.Disk), text(formatDiskSize(u.Disk.Size)), text(u.Disk.Slot)).
 			withMenu(r.button("disk-adopt", "id", id).disabledFor(sentence(u.Refused)))
 	}
 	return t
 }
 
 // unadoptedDiskID identifies a disk in the URL of an action.
-func unadoptedDiskID(u api.UnadoptedDisk) string { return u.NodeID + "/" + diskName(u.Disk.Disk) }
+func unadoptedDiskID(u api.UnadoptedDisk) string { return u.NodeID + "/" + u.Name }
 
 func findUnadoptedDisk(r *request, id string) (api.UnadoptedDisk, error) {
 	nodeID, name, _ := strings.Cut(id, "/")

@@ -89,7 +89,7 @@ var diskActions = []*action{
 }
 
 func buildDiskAdopt(r *request, d *dialog) error {
-	name := func(u api.UnadoptedDisk) string { return diskName(u.Disk.Disk) }
+	name := func(u api.UnadoptedDisk) string { return u.Name }
 	s, err := loadSelection(d, "disk", findUnadoptedDisk, name, nil)
 	if err != nil {
 		return err
@@ -133,15 +133,15 @@ func buildDiskReplace(r *request, d *dialog) error {
 // replacementChoices lists the disks that could replace old, unadopted ones first.
 func replacementChoices(r *request, old api.NodeDisk) (options []choice, err error) {
 	nodeID := old.NodeID
-	add := func(k api.Disk, note string) {
-		options = append(options, choice{diskName(k), joinNonEmpty(k.Path, diskName(k), formatDiskSize(k.Size), note)})
+	add := func(name string, k api.Disk, note string) {
+		options = append(options, choice{name, joinNonEmpty(k.Path, diskName(k), formatDiskSize(k.Size), note)})
 	}
 	for u, err := range api.Each(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: nodeID}) {
 		if err != nil {
 			return nil, err
 		}
 		if u.Refused == "" && u.Disk.Identity() != old.Disk.Identity() {
-			add(u.Disk.Disk, "")
+			add(u.Name, u.Disk.Disk, "")
 		}
 	}
 	for k, err := range api.Each(r.ctx, r.api.Disks, api.DiskFilter{NodeID: nodeID, State: api.DiskInService, Policy: api.DiskPolicyInService}) {
@@ -149,7 +149,7 @@ func replacementChoices(r *request, old api.NodeDisk) (options []choice, err err
 			return nil, err
 		}
 		if !k.Member && k.Replaces == "" && k.MissingSince == nil {
-			add(k.Disk, "adopted")
+			add(k.ID, k.Disk, "adopted")
 		}
 	}
 	return options, nil

@@ -69,7 +69,7 @@ func (p *poolDiagram) addGroup(role string, erased bool, disks []api.Disk, serve
 }
 
 func newPoolDisk(d api.Disk, serverUUID string) poolDisk {
-	return poolDisk{Path: d.Path, Name: diskName(d), Model: joinNonEmpty(cmp.Or(d.Model, d.Vendor), diskKind(d)), Size: formatDiskSize(d.Size), Contents: explain.DiskContents(d.Contents, serverUUID)}
+	return poolDisk{Path: diskPaths(d), Name: diskName(d), Model: joinNonEmpty(cmp.Or(d.Model, d.Vendor), diskKind(d)), Size: formatDiskSize(d.Size), Contents: explain.DiskContents(d.Contents, serverUUID)}
 }
 
 // findPool returns the pool that a node's agent last reported, or nil.
@@ -132,7 +132,7 @@ func isOnline(pool *inventory.Pool, identity string) bool {
 
 func poolMember(m inventory.PoolMember, adopted []api.NodeDisk) poolDisk {
 	disk := poolDisk{Name: m.Name, Size: "Unknown disk"}
-	if i := slices.IndexFunc(adopted, func(k api.NodeDisk) bool { return m.Identity != "" && k.Disk.Identity() == m.Identity }); i >= 0 {
+	if i := slices.IndexFunc(adopted, func(k api.NodeDisk) bool { return m.Is(k.Disk.Identity()) }); i >= 0 {
 		disk = newPoolDisk(adopted[i].Disk, "")
 		disk.Href, disk.Contents = href("/disks", adopted[i].ID), ""
 	}

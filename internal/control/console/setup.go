@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -50,20 +51,23 @@ func setupFields(d *dialog, m api.MachineDetail) (s api.SetupRequest, args []str
 	s.Pool = api.PoolKind(d.choose(field{Name: "pool", Label: "File system", Options: append(automatic, literalChoices(api.PoolKinds...)...)}))
 	var disks []choice
 	hasOwnPool := false
-	for _, disk := range orZero(m.RegistrationRecord).Disks {
-		disks = append(disks, choice{disk.Path, joinNonEmpty(disk.Path, diskName(disk), formatDiskSize(disk.Size))})
+	surveyed := disklayout.Identify(orZero(m.RegistrationRecord).Disks)
+	for i, name := range disklayout.UniqueNames(surveyed) {
+		disk := surveyed[i].Disk
+		disks = append(disks, choice{name, joinNonEmpty(diskPaths(disk), diskName(disk), formatDiskSize(disk.Size))})
 		hasOwnPool = hasOwnPool || slices.ContainsFunc(disk.Contents, func(c api.Content) bool { return c.Stamp == m.ServerUUID })
 	}
 	if hasOwnPool {
 		s.Rebuild = d.checkbox(field{Name: "rebuild", Label: "Replace this machine's existing pool, and lose its data"}, false)
 	}
 	s.Exclude = d.checkboxes(field{Name: "exclude", Label: "Leave these disks untouched", Options: disks})
+	s.Disks = d.checkboxes(field{Name: "disks", Label: "Use only these disks", Options: disks, Advanced: true})
 	s.Width = d.optionalNumber(field{Name: "width", Label: "Disks per group", Placeholder: "Automatic", Advanced: true})
 	s.Spares = d.optionalNumber(field{Name: "spares", Label: "Hot spares", Placeholder: "Automatic", Advanced: true})
 	s.Compression = d.choose(field{Name: "disk_compress", Label: "Compression", Options: append(automatic, literalChoices(api.Compressions...)...), Advanced: true})
 	s.NoCache = d.checkbox(field{Name: "no_cache", Label: "Use no disk as a read cache", Advanced: true}, false)
 	return s, []string{
-		option("hostname", s.Hostname), option("layout", s.Layout), option("pool", s.Pool), option("exclude", strings.Join(s.Exclude, ",")),
+		option("hostname", s.Hostname), option("layout", s.Layout), option("pool", s.Pool), option("exclude", strings.Join(s.Exclude, ",")), option("disks", strings.Join(s.Disks, ",")),
 		numberOption("width", s.Width), numberOption("spares", s.Spares), option("compression", s.Compression), toggle("no-cache", s.NoCache), toggle("rebuild", s.Rebuild),
 	}
 }
@@ -74,7 +78,7 @@ func destructionNotice(plan api.SetupPlan) notice {
 	for _, disk := range members {
 		if contents := explain.DiskContents(disk.Contents, plan.ServerUUID); contents != "" {
 			n.Tone, n.Text = danger, "This data will be lost:"
-			n.Items = append(n.Items, disk.Path+", "+disk.Describe()+": "+contents)
+			n.Items = append(n.Items, diskPaths(disk)+", "+disk.Describe()+": "+contents)
 		}
 	}
 	return n

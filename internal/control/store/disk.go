@@ -62,6 +62,7 @@ func FindDisks(from db.Querier, nodeID string, plan *api.SetupPlan) ([]*Disk, er
 		return ds, nil
 	}
 	for _, m := range plan.Members() {
+		m = m.Recorded()
 		d := at[m.Identity()]
 		if d == nil {
 			d = &Disk{Identity: m.Identity()}
@@ -94,7 +95,7 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 		if adopted == nil || m.Node.ID == "" {
 			return fmt.Errorf("machine %s: cannot adopt a disk that is in no plan or has no node", m.Registration.ServerUUID)
 		}
-		document, err := json.Marshal(adopted)
+		document, err := json.Marshal(adopted.WithIdentity(d.Identity))
 		if err != nil {
 			return err
 		}
@@ -152,6 +153,7 @@ func ScanNodeDisk(scan func(...any) error) (d api.NodeDisk, err error) {
 	if err := errors.Join(json.Unmarshal([]byte(document), &d.Disk), json.Unmarshal([]byte(labels), &d.Labels)); err != nil {
 		return d, fmt.Errorf("disk %s: %w", d.ID, err)
 	}
+	d.Disk = d.Disk.Recorded()
 	return d, nil
 }
 

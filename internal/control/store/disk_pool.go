@@ -22,14 +22,8 @@ func PoolFromProfile(profile api.Profile) *inventory.Pool {
 
 // FindPoolMembers returns the current and former members of a node's pool.
 func FindPoolMembers(from db.Querier, nodeID string) (all []api.NodeDisk, err error) {
-	err = from.Each(NodeDisksQuery, []any{nodeID}, func(scan func(...any) error) error {
-		d, err := ScanNodeDisk(scan)
-		if d.Member {
-			all = append(all, d)
-		}
-		return err
-	})
-	return all, err
+	all, err = FindNodeDisks(from, nodeID)
+	return slices.DeleteFunc(all, func(d api.NodeDisk) bool { return !d.Member }), err
 }
 
 // poolMembershipResources returns the resources that declare which disks leave a node's pool and

@@ -3,6 +3,7 @@ package disklayout
 import (
 	"cmp"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 
@@ -22,10 +23,12 @@ const (
 // It returns a description of the difference, or "".
 func Mismatch(planned, found api.Disk) string {
 	switch {
-	case planned.Identity() == "" || planned.Identity() != found.Identity():
+	case !planned.Matches(found):
 		return fmt.Sprintf("it is %s, not %s", found.Describe(), planned.Describe())
 	case planned.Size != found.Size:
 		return fmt.Sprintf("it has %d bytes, not %d", found.Size, planned.Size)
+	case len(found.AllPaths()) > len(planned.AllPaths()): // the new path could be another disk
+		return "it is now at " + strings.Join(found.Paths, " and ")
 	case describeContents(planned) != describeContents(found):
 		return fmt.Sprintf("it now contains %s, not %s", describeContents(found), describeContents(planned))
 	}
@@ -60,42 +63,148 @@ func describeContents(d api.Disk) string {
 	return strings.Join(all, ", ")
 }
 
-// Distinct merges multiple paths to the same disk. It returns the disks that cannot be
-// reliably identified separately, each with a reason.
-func Distinct(disks []api.Disk) (usable []api.Disk, unused []api.UnusedDisk) {
-	sorted := slices.Clone(disks)
+// An Identified is an attached disk with all its paths and the identity to record it
+// under.
+type Identified struct {
+	api.Disk
+	// Problem is the reason why the disk cannot be told from others, or "". Such a disk
+	// must not be written to.
+	Problem string
+}
+
+// Identify turns the block devices of one machine into disks, ordered by path. It merges
+// devices only if their WWN, serial number, model, size and contents all agree. Disks that
+// share a WWN but not a serial number are identified by both.
+func Identify(devices []api.Disk) []Identified {
+	sorted := slices.Clone(devices)
 	slices.SortStableFunc(sorted, func(a, b api.Disk) int { return comparePaths(a.Path, b.Path) })
-	at := map[string]int{}
-	differs := map[string]string{}
+	byIdentifiers, byWWN, bySerial := map[string][]api.Disk{}, map[string][]api.Disk{}, map[string][]api.Disk{}
+	for i := range sorted {
+		sorted[i].KnownAs = "" // not the machine's decision
+		d := sorted[i]
+		byIdentifiers[identifiers(d)] = append(byIdentifiers[identifiers(d)], d)
+		byWWN[d.RealWWN()] = append(byWWN[d.RealWWN()], d)
+		bySerial[serialIdentity(d)] = append(bySerial[serialIdentity(d)], d)
+	}
+	var all []Identified
+	merged := map[string]bool{}
 	for _, d := range sorted {
-		id := d.Identity()
-		i, known := at[id]
+		key := identifiers(d)
+		same, wwn, serial := byIdentifiers[key], d.RealWWN(), d.RealSerial()
+		k := Identified{Disk: d.WithIdentity(d.Identity())}
 		switch {
-		case id == "":
-			unused = append(unused, api.UnusedDisk{Disk: d, Reason: "cannot be identified reliably: no WWN, EUI, NGUID or serial number"})
-		case !known:
-			at[id] = len(usable)
-			usable = append(usable, d)
+		case merged[key]:
+			continue
+		case wwn == "" && serial == "":
+			k.Problem = "it cannot be identified reliably: it has no WWN or serial number"
+			if d.WWN != "" || d.Serial != "" {
+				k.Problem += ", only a placeholder that other disks report too"
+			}
+		case wwn == "" && len(bySerial[serialIdentity(d)]) > 1:
+			k.Problem = ambiguity(d, bySerial[serialIdentity(d)], "the same serial number, and it has no WWN")
+		case serial == "" && len(byWWN[wwn]) > 1:
+			k.Problem = ambiguity(d, byWWN[wwn], "the same WWN, and it has no serial number")
+		case disagreement(same) != "":
+			k.Problem = ambiguity(d, same, "the same WWN and serial number, but a different "+disagreement(same))
 		default:
-			first := &usable[i]
-			if d.Size != first.Size {
-				differs[id] = fmt.Sprintf("%s and %s report the same identity (%s), but differ in size", first.Path, d.Path, d.Describe())
+			if len(byWWN[wwn]) > len(same) {
+				k.Disk = d.WithIdentity(d.PreciseIdentity())
 			}
-			if len(first.Paths) == 0 {
-				first.Paths = []string{first.Path}
+			for _, other := range same[1:] {
+				k.Paths, k.Contents = slices.Concat(k.AllPaths(), other.AllPaths()), union(k.Contents, other.Contents)
 			}
-			first.Paths = append(slices.Clone(first.Paths), d.Path)
-			first.Contents = union(first.Contents, d.Contents)
+			merged[key] = true
+		}
+		all = append(all, k)
+	}
+	return all
+}
+
+// identifiers returns a key that is equal for devices that may be paths to one disk.
+func identifiers(d api.Disk) string {
+	if wwn := d.RealWWN(); wwn != "" {
+		return wwn + " " + d.RealSerial()
+	}
+	return serialIdentity(d)
+}
+
+// serialIdentity returns the identity that d would have without a WWN.
+func serialIdentity(d api.Disk) string {
+	return api.Disk{Vendor: d.Vendor, Model: d.Model, Serial: d.Serial}.Identity()
+}
+
+// disagreement names the evidence that devices are not paths to one disk, or returns "".
+func disagreement(devices []api.Disk) string {
+	first, controllers := devices[0], map[string]bool{}
+	for _, d := range devices {
+		controller := d.NVMeController()
+		switch {
+		case serialIdentity(d) != serialIdentity(first):
+			return "model"
+		case d.Size != first.Size:
+			return "size"
+		case describeContents(AtRest(d)) != describeContents(AtRest(first)):
+			return "content"
+		case controller != "" && controllers[controller]:
+			return "namespace"
+		}
+		controllers[controller] = true
+	}
+	return ""
+}
+
+func ambiguity(d api.Disk, group []api.Disk, evidence string) string {
+	others := slices.DeleteFunc(slices.Clone(group), func(o api.Disk) bool { return o.Path == d.Path })
+	return fmt.Sprintf("it cannot be told apart from %s: they report %s", listPaths(others), evidence)
+}
+
+// listPaths names the first few disks, so that a message stays short on a machine with
+// hundreds.
+func listPaths(disks []api.Disk) string {
+	const limit = 4
+	var paths []string
+	for _, d := range disks[:min(len(disks), limit)] {
+		paths = append(paths, d.Path)
+	}
+	if len(disks) > limit {
+		return fmt.Sprintf("%s and %d more", strings.Join(paths, ", "), len(disks)-limit)
+	}
+	return strings.Join(paths, ", ")
+}
+
+// HasName reports whether name is the disk's serial number, WWN, identity, path or device
+// name. Other disks may have the same name.
+func (d Identified) HasName(name string) bool {
+	name = strings.TrimSpace(name)
+	names := []string{strings.TrimSpace(d.Serial), d.Identity()}
+	for _, p := range d.AllPaths() {
+		names = append(names, p, path.Base(p))
+	}
+	if wwn := api.BareWWN(name); wwn != "" && wwn == api.BareWWN(d.WWN) {
+		return true
+	}
+	return name != "" && slices.ContainsFunc(names, func(s string) bool { return strings.EqualFold(s, name) })
+}
+
+// UniqueNames returns, for each disk, the most durable name that no other disk has.
+func UniqueNames(disks []Identified) []string {
+	serials, wwns := map[string]int{}, map[string]int{}
+	for _, d := range disks {
+		serials[d.RealSerial()]++
+		wwns[d.RealWWN()]++
+	}
+	names := make([]string, len(disks))
+	for i, d := range disks {
+		switch serial, wwn := d.RealSerial(), d.RealWWN(); {
+		case serial != "" && serials[serial] == 1 && !strings.ContainsAny(serial, `,"`): // these separate names on the command line
+			names[i] = strings.TrimSpace(d.Serial)
+		case wwn != "" && wwns[wwn] == 1:
+			names[i] = d.WWN
+		default:
+			names[i] = d.Path
 		}
 	}
-	usable = slices.DeleteFunc(usable, func(d api.Disk) bool {
-		reason, bad := differs[d.Identity()]
-		if bad {
-			unused = append(unused, api.UnusedDisk{Disk: d, Reason: reason})
-		}
-		return bad
-	})
-	return usable, unused
+	return names
 }
 
 func union(a, b []api.Content) []api.Content {

@@ -34,6 +34,10 @@ type Request struct {
 	Width   *int     `json:"width,omitempty"` // disks per vdev
 	Cache   *bool    `json:"cache,omitempty"` // default true
 	Exclude []string `json:"exclude,omitempty"`
+
+	// The remaining fields are not part of the SmartOS rules. Realize sets them.
+	allStorage bool           // no disk becomes a log or cache because of its size or kind
+	devices    map[string]int // the physical device of each disk, by name
 }
 
 // A Device is a disk that has been assigned a role.
@@ -143,16 +147,19 @@ func Plan(q Request) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	if err := checkSpares(len(ro.storage), q.Spares); err != nil {
-		return Result{}, err
+	devices := groupByDevice(ro.storage, q.devices)
+	storage := devices.largestDisks()
+	if err := checkSpares(len(storage), q.Spares); err != nil {
+		return Result{}, devices.explain(err)
 	}
 	r.Layout = q.Layout
 	if r.Layout == "" {
-		r.Layout = defaultLayout(ro.storage, q)
+		r.Layout = defaultLayout(storage, q)
 	}
-	if err := buildVDevs(&r, ro.storage, q); err != nil {
-		return Result{}, err
+	if err := buildVDevs(&r, storage, q); err != nil {
+		return Result{}, devices.explain(err)
 	}
+	devices.addOtherDisks(&r)
 	r.Logs, r.Cache = ro.logs, ro.cache
 	return r, nil
 }

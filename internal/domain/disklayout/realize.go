@@ -3,7 +3,6 @@ package disklayout
 import (
 	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 
@@ -14,10 +13,10 @@ import (
 var btrfsCompressions = []string{"on", "off", "gzip", "zstd"}
 
 // Realize returns the exact pool that a setup request produces on a machine with these
-// disks. The caller sets the plan's digest and image. Errors are *api.Problem: invalid
-// if the request cannot be met, and conflict if a disk holds a pool that must not be
-// replaced.
-func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest) (api.SetupPlan, error) {
+// disks. It leaves out the disks in reserved, which belong to other machines. The caller
+// sets the plan's digest and image. Errors are *api.Problem: invalid if the request cannot
+// be met, and conflict if a disk holds a pool that must not be replaced.
+func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, reserved ...api.UnusedDisk) (api.SetupPlan, error) {
 	if err := checkRequest(&q); err != nil {
 		return api.SetupPlan{}, err
 	}
@@ -25,49 +24,81 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest) (a
 		ServerUUID: serverUUID, Serial: serial, Pool: q.Pool, Compression: q.Compression, Hostname: q.Hostname, Rebuild: q.Rebuild,
 		VDevs: []api.VDev{},
 	}
-	usable, unused := Distinct(disks)
-	if err := checkPools(serverUUID, q.Rebuild, append(slices.Clone(usable), disksOf(unused)...)); err != nil {
+	identified := Identify(disks)
+	if err := checkPools(serverUUID, q.Rebuild, identified, reserved); err != nil {
 		return api.SetupPlan{}, err
 	}
-	if err := checkExcluded(q.Exclude, disks); err != nil {
+	candidates, unused, err := chooseCandidates(identified, q, reserved)
+	if err != nil {
 		return api.SetupPlan{}, err
 	}
-	byPath := map[string]api.Disk{}
-	r := Request{Layout: q.Layout, Spares: q.Spares, Width: q.Width}
-	if q.NoCache {
-		r.Cache = new(bool)
-	}
-	for _, d := range usable {
-		if reason := exclusionReason(d, q.Exclude); reason != "" {
-			unused = append(unused, api.UnusedDisk{Disk: d, Reason: reason})
-			continue
-		}
-		if err := checkForeign(d); err != nil {
-			return api.SetupPlan{}, err
-		}
-		byPath[d.Path] = d
-		r.Disks = append(r.Disks, Disk{Type: d.Transport, Name: d.Path, VID: d.Vendor, PID: d.Model, Size: d.Size, Removable: d.Removable, SolidState: d.SSD})
-	}
-	build := Plan
-	if q.Pool == api.Btrfs {
-		build = planBtrfs
-	}
-	res, err := build(r)
+	res, err := planPool(candidates, q)
 	var refused *Refusal
 	switch {
 	case errors.As(err, &refused):
-		return api.SetupPlan{}, api.Invalid(refused.Field, "%s", refused.Text)
+		return api.SetupPlan{}, api.Invalid(refused.Field, "%s%s", refused.Text, describeLeftOut(unused))
 	case err != nil:
 		return api.SetupPlan{}, err
+	}
+	byPath := map[string]api.Disk{}
+	for _, d := range candidates {
+		byPath[d.Path] = d
 	}
 	fillPlan(&p, res, byPath)
 	for name, reason := range res.Unused {
 		unused = append(unused, api.UnusedDisk{Disk: byPath[name], Reason: reason})
 	}
+	for i := range unused {
+		// An older image refuses a plan with this field. That is needed only for the disks
+		// that it would have to find.
+		unused[i].KnownAs = ""
+	}
 	slices.SortStableFunc(unused, func(a, b api.UnusedDisk) int { return comparePaths(a.Path, b.Path) })
 	p.Unused = unused
-	p.Warnings = planWarnings(p)
+	p.Warnings = planWarnings(p, candidates)
 	return p, nil
+}
+
+// planPool applies the layout rules to the candidates.
+func planPool(candidates []api.Disk, q api.SetupRequest) (Result, error) {
+	r := Request{Layout: q.Layout, Spares: q.Spares, Width: q.Width, devices: physicalDevices(candidates)}
+	if q.NoCache {
+		r.Cache = new(bool)
+	}
+	for _, d := range candidates {
+		r.Disks = append(r.Disks, Disk{Type: d.Transport, Name: d.Path, VID: d.Vendor, PID: d.Model, Size: d.Size, SolidState: d.SSD})
+	}
+	// An operator who selects unequal disks means them to store data, unless the usual
+	// roles leave enough storage disks for redundancy.
+	selected := len(q.Disks) > 0 && q.Layout != "single"
+	if q.Pool == api.Btrfs {
+		r.allStorage = selected
+		return planBtrfs(r)
+	}
+	res, err := Plan(r)
+	if selected && (err != nil || res.Layout == "single") {
+		r.allStorage = true
+		return Plan(r)
+	}
+	return res, err
+}
+
+// describeLeftOut lists the disks that were no candidates, to follow an error.
+func describeLeftOut(unused []api.UnusedDisk) string {
+	var s strings.Builder
+	for _, u := range unused {
+		fmt.Fprintf(&s, "; %s is left out: %s", describe(u.Disk), u.Reason)
+	}
+	return s.String()
+}
+
+// describe returns a disk's paths and label.
+func describe(d api.Disk) string {
+	paths := strings.Join(d.AllPaths(), " and ")
+	if label := d.Describe(); label != d.Path {
+		return paths + " (" + label + ")"
+	}
+	return paths
 }
 
 // checkRequest fills in defaults and rejects requests that no disks could satisfy.
@@ -104,17 +135,19 @@ func checkRequest(q *api.SetupRequest) error {
 // checkPools returns an error if any disk, used or not, holds a pool with muster's pool
 // name, unless it is this machine's own and rebuild is set. A machine cannot have two
 // pools with the same name.
-func checkPools(serverUUID string, rebuild bool, disks []api.Disk) error {
+func checkPools(serverUUID string, rebuild bool, disks []Identified, reserved []api.UnusedDisk) error {
 	for _, d := range disks {
 		for _, c := range d.Contents {
-			if c.Name != api.PoolName || c.Kind != ContentPool && c.Kind != ContentBtrfs {
+			if !isPool(c) {
 				continue
 			}
 			whose := "without a stamp"
 			if c.Stamp != "" {
 				whose = "stamped by machine " + c.Stamp
 			}
-			switch {
+			switch owner := reservation(d.Disk, reserved); {
+			case owner != "":
+				return api.Problemf(api.CodeConflict, "disk %s holds another machine's pool '%s': %s", describe(d.Disk), c.Name, owner)
 			case c.Stamp != serverUUID || c.Stamp == "":
 				return api.Problemf(api.CodeConflict,
 					"disk %s (%s) holds a pool '%s' (guid %s) %s: it does not belong to this machine; remove the disk or erase it manually, then survey again",
@@ -143,44 +176,6 @@ func checkForeign(d api.Disk) error {
 	return nil
 }
 
-func checkExcluded(exclude []string, disks []api.Disk) error {
-	for _, e := range exclude {
-		if !slices.ContainsFunc(disks, func(d api.Disk) bool { return matchesName(d, e) }) {
-			return api.Invalid("exclude", "the machine has no disk %q", e)
-		}
-	}
-	return nil
-}
-
-func matchesName(d api.Disk, name string) bool {
-	for _, p := range append([]string{d.Path}, d.Paths...) {
-		if strings.EqualFold(p, name) || strings.EqualFold(path.Base(p), name) {
-			return true
-		}
-	}
-	return false
-}
-
-// exclusionReason returns why a disk is not a candidate, or "".
-func exclusionReason(d api.Disk, exclude []string) string {
-	for _, e := range exclude {
-		if matchesName(d, e) {
-			return "excluded"
-		}
-	}
-	for _, c := range d.Contents {
-		switch c.Kind {
-		case ContentMounted:
-			return "mounted at " + c.Name
-		case ContentInUse:
-			return "in use by " + c.Name
-		case ContentHidden:
-			return "contents cannot be read: " + c.Name
-		}
-	}
-	return ""
-}
-
 // planBtrfs plans a single disk, or one mirror of all storage disks. btrfs has no logs
 // or caches, so those disks stay unused.
 func planBtrfs(q Request) (Result, error) {
@@ -195,6 +190,10 @@ func planBtrfs(q Request) (Result, error) {
 	for _, d := range append(ro.logs, ro.cache...) {
 		r.Unused[d.Name] = "btrfs does not support log or cache disks"
 	}
+	// btrfs may put both copies of a block on any two disks, so each device can give one.
+	devices := groupByDevice(ro.storage, q.devices)
+	ro.storage = devices.largestDisks()
+	devices.leaveOutOtherDisks(&r)
 	if r.Layout = q.Layout; r.Layout == "" {
 		r.Layout = "mirror"
 		if len(ro.storage) == 1 {
@@ -205,7 +204,7 @@ func planBtrfs(q Request) (Result, error) {
 		return r, buildSingle(&r, ro.storage, q)
 	}
 	if len(ro.storage) < 2 {
-		return Result{}, refuse("layout", "at least 2 disks are required for mirroring")
+		return Result{}, devices.explain(refuse("layout", "at least 2 disks are required for mirroring"))
 	}
 	var sum int64
 	for _, d := range ro.storage {
@@ -231,31 +230,4 @@ func fillPlan(p *api.SetupPlan, r Result, byPath map[string]api.Disk) {
 	}
 	p.Layout, p.Capacity = r.Layout, r.Capacity
 	p.Spares, p.Logs, p.Cache = disks(r.Spares), disks(r.Logs), disks(r.Cache)
-}
-
-// planWarnings lists the data that approving the setup plan destroys, and warns of a
-// pool without redundancy.
-func planWarnings(p api.SetupPlan) []string {
-	var all []string
-	for _, d := range p.Members() {
-		for _, c := range d.Contents {
-			what := "contains " + DescribeContent(c)
-			if c.Stamp != "" && c.Stamp == p.ServerUUID {
-				what = "holds this machine's own " + DescribeContent(c)
-			}
-			all = append(all, fmt.Sprintf("%s (%s) %s: it will be destroyed", d.Path, d.Describe(), what))
-		}
-	}
-	if p.Layout == "single" {
-		all = append(all, "the pool has no redundancy: if its only disk fails, all data is lost")
-	}
-	return all
-}
-
-func disksOf(us []api.UnusedDisk) []api.Disk {
-	var ds []api.Disk
-	for _, u := range us {
-		ds = append(ds, u.Disk)
-	}
-	return ds
 }

@@ -57,6 +57,14 @@ func assignRoles(q Request, unused map[string]string) (roles, error) {
 	case 1:
 		return roles{storage: all[0].disks}, nil
 	}
+	if q.allStorage {
+		var ro roles
+		for _, b := range all {
+			ro.storage = append(ro.storage, b.disks...)
+		}
+		slices.SortFunc(ro.storage, bySize)
+		return ro, nil
+	}
 	slices.SortStableFunc(all, func(a, b *bucket) int { return cmp.Compare(a.disks[0].Size, b.disks[0].Size) })
 	var ssds, spinning []*bucket
 	for _, b := range all {
@@ -89,6 +97,8 @@ func assignRoles(q Request, unused map[string]string) (roles, error) {
 	return ro, nil
 }
 
+func tooSmall(size int64) string { return fmt.Sprintf("too small (%d bytes)", size) }
+
 func makeBuckets(q Request, unused map[string]string) []*bucket {
 	var all []*bucket
 	for _, d := range q.Disks {
@@ -101,7 +111,7 @@ func makeBuckets(q Request, unused map[string]string) []*bucket {
 			unused[d.Name] = "removable"
 			continue
 		case gb == 0:
-			unused[d.Name] = fmt.Sprintf("too small (%d bytes)", d.Size)
+			unused[d.Name] = tooSmall(d.Size)
 			continue
 		}
 		i := slices.IndexFunc(all, func(b *bucket) bool { return b.transport == d.Type && b.gb == gb && b.ssd == d.SolidState })

@@ -27,3 +27,15 @@ func DiskContents(cs []api.Content, serverUUID string) string {
 	}
 	return strings.Join(parts, ", ")
 }
+
+// Misplaced says where a disk is that is missing from home.
+func Misplaced(at api.DiskLocation, home string) string {
+	where := "machine " + at.ServerUUID
+	if at.NodeID != "" {
+		where = "node " + api.NodeTitle(at.NodeID, at.Hostname, "")
+	}
+	if at.Slot != "" {
+		where += ", slot " + at.Slot
+	}
+	return "it is missing from " + home + " and is now in " + where + "; put it back"
+}

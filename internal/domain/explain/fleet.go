@@ -277,6 +277,9 @@ func (k *FleetInput) describeDisk() (is []string) {
 		return k.describeFormerDisk()
 	}
 	is = append(is, fmt.Sprintf("disk %s of node %s is %s (policy %s)", d.Title(), k.Node.Title(), d.State.Describe(), d.Policy))
+	if d.FoundIn != nil {
+		is = append(is, Misplaced(*d.FoundIn, "node "+k.Node.Title()))
+	}
 	if d.Member {
 		is = append(is, "it is a member of its node's pool and gets no placements of its own")
 	}

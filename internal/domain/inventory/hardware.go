@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
 )
 
 // HardwareOf converts the facts that a machine reported at enrollment to the form used
@@ -123,6 +124,7 @@ func commonView(a, b api.Hardware, contentsScanned bool) (x, y api.Hardware) {
 	})
 	x.Disks, y.Disks = commonParts(x.Disks, y.Disks, diskParts, func(p, q *api.HardwareDisk) {
 		clearStringsIfUnknown(&p.Firmware, &q.Firmware)
+		clearStringsIfUnknown(&p.Serial, &q.Serial)
 		clearCountsIfUnknown(&p.Size, &q.Size)
 		if clearStringsIfUnknown(&p.Slot, &q.Slot); p.Slot == "" { // device paths depend on the running OS
 			p.Path, q.Path = "", ""
@@ -238,7 +240,7 @@ var (
 		name:  func(d api.HardwareDisk) string { return d.Describe() }, serial: func(d api.HardwareDisk) string { return d.Serial },
 		identity: func(d api.HardwareDisk) string { return d.Identity() },
 		fields: func(d api.HardwareDisk) [][2]string {
-			return [][2]string{{"size", formatCount(d.Size)}, {"firmware", d.Firmware}, {"contents", describeContents(d.Contents)}}
+			return [][2]string{{"size", formatCount(d.Size)}, {"firmware", d.Firmware}, {"contents", describeContents(d.Contents)}, {"serial", d.Serial}}
 		}}
 	foreignParts = partKind[api.ForeignName]{part: "workload", key: func(f api.ForeignName) string { return f.Kind + " " + f.Name }, place: emptyString[api.ForeignName],
 		name: func(f api.ForeignName) string { return f.Kind + " " + f.Name }, serial: emptyString[api.ForeignName], identity: emptyString[api.ForeignName],
@@ -310,9 +312,12 @@ func describeContents(cs []api.Content) string {
 
 // AdoptionBlocker returns the reason why a disk cannot be adopted, or "" if it can. Any
 // existing content blocks adoption, because the data may still be needed.
-func AdoptionBlocker(d api.Disk) string {
-	if d.Identity() == "" {
-		return "it has no serial number or WWN, so it cannot be identified reliably"
+func AdoptionBlocker(d disklayout.Identified) string {
+	if d.Problem != "" {
+		return d.Problem
+	}
+	if d.Zoned {
+		return disklayout.ZonedReason
 	}
 	if len(d.Contents) == 0 {
 		return ""

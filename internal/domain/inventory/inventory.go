@@ -253,7 +253,7 @@ func CheckDisks(ds []api.Disk) error {
 		if d.Path == "" || d.Size < 0 || len(d.Contents) > maxContents || len(d.Paths) > maxContents {
 			return fmt.Errorf("disk %d (%.40q) must have a path, a non-negative size, and at most %d contents and paths", i, d.Path, maxContents)
 		}
-		values := append([]string{d.Path, d.Vendor, d.Model, d.Serial, d.WWN, d.Transport}, d.Paths...)
+		values := append([]string{d.Path, d.Vendor, d.Model, d.Serial, d.WWN, d.Transport, d.KnownAs}, d.Paths...)
 		for _, c := range d.Contents {
 			values = append(values, c.Kind, c.Name, c.GUID, c.Stamp)
 		}

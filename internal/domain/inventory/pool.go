@@ -37,12 +37,27 @@ type PoolGroup struct {
 
 // A PoolMember is one disk of a pool.
 type PoolMember struct {
-	Identity string      `json:"identity,omitempty"` // empty if no identifiable attached disk matches
-	Name     string      `json:"name"`               // the pool's name for the disk
-	State    MemberState `json:"state"`
+	Identity string `json:"identity,omitempty"` // empty if no identifiable attached disk matches
+	// Alias is the disk's other identity, if it has two. See api.Disk.Identities.
+	Alias string      `json:"alias,omitempty"`
+	Name  string      `json:"name"` // the pool's name for the disk
+	State MemberState `json:"state"`
 	// Incoming is true if the disk is replacing another and does not have all its data
 	// yet.
 	Incoming bool `json:"newcomer,omitempty"`
+}
+
+// Identify records that the member is the attached disk d.
+func (m *PoolMember) Identify(d api.Disk) {
+	m.Identity, m.Alias = d.LegacyIdentity(), ""
+	if precise := d.PreciseIdentity(); precise != m.Identity {
+		m.Alias = precise
+	}
+}
+
+// Is reports whether the member answers to a disk identity.
+func (m *PoolMember) Is(identity string) bool {
+	return identity != "" && (m.Identity == identity || m.Alias == identity)
 }
 
 // A MemberState is the state of a disk according to its pool.
@@ -89,7 +104,7 @@ func (p *Pool) Find(identity string) (*PoolGroup, *PoolMember) {
 	for i := range p.Groups {
 		g := &p.Groups[i]
 		for k := range g.Members {
-			if identity != "" && g.Members[k].Identity == identity {
+			if g.Members[k].Is(identity) {
 				return g, &g.Members[k]
 			}
 		}
@@ -171,6 +186,27 @@ func (p *Pool) ReplacementBlocker(identity string) string {
 	return ""
 }
 
+// SharedDeviceBlocker returns the reason why d cannot replace the disk old if it is on one
+// physical device with another member of the group, and "" otherwise. attached lists the
+// machine's disks.
+func (p *Pool) SharedDeviceBlocker(old string, d api.Disk, attached []api.Disk) string {
+	g, slot := p.FindSlot(old)
+	if g == nil {
+		return ""
+	}
+	for _, other := range attached {
+		if slices.Contains(d.AllPaths(), other.Path) || !d.SharesDevice(other) {
+			continue
+		}
+		for i := range g.Members {
+			if m := &g.Members[i]; m != slot && !m.Incoming && other.AnswersTo(cmp.Or(m.Alias, m.Identity)) {
+				return fmt.Sprintf("it is on the same physical device as %s, which is in the same %s, so one failure would take both", other.Path, g.Type)
+			}
+		}
+	}
+	return ""
+}
+
 func (p *Pool) unreadableReason() string {
 	for i := range p.Groups {
 		if g := &p.Groups[i]; !g.Readable() {
@@ -186,7 +222,7 @@ func (p *Pool) ambiguityReason(identity string) string {
 	n := 0
 	for i := range p.Groups {
 		for _, m := range p.Groups[i].Members {
-			if identity != "" && m.Identity == identity && !p.Groups[i].Auxiliary() {
+			if m.Is(identity) && !p.Groups[i].Auxiliary() {
 				n++
 			}
 		}

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -113,23 +114,16 @@ func (j *setupJob) verifyDisks() error {
 	if err != nil {
 		return err
 	}
-	usable, _ := disklayout.Distinct(found)
-	byID := map[string]api.Disk{}
-	for _, d := range usable {
-		byID[d.Identity()] = d
-	}
+	disks := disklayout.Identify(found)
 	var wrong []string
+	taken := map[string]bool{}
 	j.plan = mapDisks(j.order.Plan, func(d api.Disk) api.Disk {
-		now, found := byID[d.Identity()]
-		switch {
-		case d.Identity() == "":
-			wrong = append(wrong, fmt.Sprintf("%s has no stable identity", d.Path))
-		case !found:
-			wrong = append(wrong, fmt.Sprintf("%s (%s) is missing", d.Path, d.Describe()))
-		default:
-			if reason := disklayout.Mismatch(d, now); reason != "" {
-				wrong = append(wrong, fmt.Sprintf("%s (%s): %s", d.Path, d.Describe(), reason))
-			}
+		now, problem := findPlanned(d, disks)
+		if problem == "" && taken[now.Path] {
+			problem = fmt.Sprintf("%s (%s) is planned twice", d.Path, d.Describe())
+		}
+		if taken[now.Path] = true; problem != "" {
+			wrong = append(wrong, problem)
 		}
 		return now
 	})
@@ -140,6 +134,25 @@ func (j *setupJob) verifyDisks() error {
 		return fmt.Errorf("the disks differ from the approved plan: %s", strings.Join(wrong, "; "))
 	}
 	return nil
+}
+
+// findPlanned returns the one attached disk that is the planned disk d, or a problem.
+func findPlanned(d api.Disk, attached []disklayout.Identified) (now api.Disk, problem string) {
+	found := slices.DeleteFunc(slices.Clone(attached), func(a disklayout.Identified) bool { return !d.Matches(a.Disk) })
+	switch {
+	case d.Identity() == "":
+		return now, fmt.Sprintf("%s has no stable identity", d.Path)
+	case len(found) == 0:
+		return now, fmt.Sprintf("%s (%s) is missing", d.Path, d.Describe())
+	case len(found) > 1:
+		problem = fmt.Sprintf("%s and %s both have its identity", found[0].Path, found[1].Path)
+	default:
+		now, problem = found[0].WithIdentity(d.Identity()), cmp.Or(found[0].Problem, disklayout.Mismatch(d, found[0].Disk))
+	}
+	if problem != "" {
+		problem = fmt.Sprintf("%s (%s): %s", d.Path, d.Describe(), problem)
+	}
+	return now, problem
 }
 
 // mapDisks returns a copy of p with each disk d replaced by now(d).

@@ -102,6 +102,10 @@ func TestSetupRefuses(t *testing.T) {
 	add := func(m *machine, guid, name, stamp string, ids ...string) {
 		m.pools[guid] = &pool{Pool: agent.Pool{Kind: api.ZFS, Name: name, GUID: guid, Stamp: stamp}, members: ids}
 	}
+	plugClone := func(m *machine, _ *setup.Order) {
+		m.disks = append(m.disks, m.disks[1])
+		m.disks[2].Path = "/dev/vda"
+	}
 	for _, c := range []struct {
 		name   string
 		before func(m *machine)                 // before the approval
@@ -121,6 +125,9 @@ func TestSetupRefuses(t *testing.T) {
 		{"a disk swapped", nil, func(m *machine, o *setup.Order) { m.disks[1].Serial = "Z" }, "/dev/vdc (serial B) is missing"},
 		{"a disk grown", nil, func(m *machine, o *setup.Order) { m.disks[1].Size++ }, "4000000001 bytes, not 4000000000"},
 		{"a disk written to", nil, func(m *machine, o *setup.Order) { m.disks[1].Contents = []api.Content{{Kind: "xfs"}} }, "now contains xfs, not nothing"},
+		{"a disk swapped for one with its WWN", func(m *machine) { m.disks[1].WWN = "naa.5000c500a1b2c3d4" }, func(m *machine, o *setup.Order) { m.disks[1].Serial = "Z" }, "(serial B) is missing"},
+		{"a disk with the same serial number plugged in", nil, plugClone, "both have its identity"},
+		{"a disk that looks like a second path plugged in", func(m *machine) { m.disks[1].WWN = "naa.5000c500a1b2c3d4" }, plugClone, "it is now at /dev/vda and /dev/vdc"},
 		{"survey fails", nil, func(m *machine, o *setup.Order) { m.fail["survey"] = errors.New("I/O error") }, "I/O error"},
 		{"foreign pool plugged in", nil, func(m *machine, o *setup.Order) { add(m, "77", "zones", other) }, "'zones' (guid 77) of machine " + other},
 		{"pool without stamp", nil, func(m *machine, o *setup.Order) { add(m, "78", "zones", "") }, "(guid 78) without a stamp"},

@@ -78,12 +78,13 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 	}
 	read := func(rel string) string { return readAttribute(sys, path.Join(dir, rel)) }
 	sectors, err := strconv.ParseInt(read("size"), 10, 64)
-	if err != nil || sectors <= 0 || sectors > 1<<53 || read("hidden") == "1" || !oneOf(read("device/type"), "", "0", "14", "20") {
+	if err != nil || sectors <= 0 || sectors > 1<<53 || read("hidden") == "1" || !isDisk(name, read("device/type")) {
 		return api.Disk{}, false
 	}
 	d := api.Disk{
 		Vendor: read("device/vendor"), Model: read("device/model"), Size: sectors * 512,
 		SSD: read("queue/rotational") == "0", Removable: read("removable") == "1",
+		Zoned: read("queue/zoned") == "host-managed" || read("device/type") == scsiZoned,
 	}
 	switch {
 	case strings.HasPrefix(name, "nvme"):
@@ -105,6 +106,19 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 		d.Contents = append(d.Contents, api.Content{Kind: disklayout.ContentInUse, Name: "write protection"})
 	}
 	return d, true
+}
+
+// scsiZoned is the SCSI device type of a host-managed zoned drive.
+const scsiZoned = "20"
+
+// isDisk reports whether a block device with this device/type attribute is a whole disk.
+func isDisk(name, kind string) bool {
+	if number, ok := strings.CutPrefix(name, "mmcblk"); ok {
+		// Hardware partitions, such as mmcblk0boot0 and mmcblk0rpmb, look like disks.
+		_, err := strconv.Atoi(number)
+		return err == nil
+	}
+	return oneOf(kind, "", "0", "14", scsiZoned)
 }
 
 func oneOf(s string, all ...string) bool { return slices.Contains(all, s) }

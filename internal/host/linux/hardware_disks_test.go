@@ -3,6 +3,7 @@ package linux
 import (
 	"encoding/json"
 	"flag"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")
@@ -65,6 +67,37 @@ func TestReadDisks(t *testing.T) {
 			t.Fatal(err)
 		}
 		golden(t, strings.TrimSuffix(f, ".txt")+".json", disks)
+	}
+}
+
+// TestPlansForOddDisks plans the default pool for the disks in each sysfs listing.
+func TestPlansForOddDisks(t *testing.T) {
+	for name, want := range map[string]string{
+		"emmc":        "single [/dev/mmcblk0] unused []",
+		"one-drive":   "single [/dev/nvme0n1] unused [/dev/nvme0n2]",
+		"two-drives":  "mirror [/dev/nvme0n1 /dev/nvme1n1 /dev/nvme0n2 /dev/nvme1n2] unused []",
+		"same-wwn":    "mirror [/dev/sda /dev/sdb] unused []",
+		"zero-wwn":    "mirror [/dev/sda /dev/sdb] unused []",
+		"same-serial": "/dev/vdd (serial EXAMPLE16000-2K_ZL2) is left out: it cannot be told apart from /dev/vdb, /dev/vdc",
+		"boot-card":   "the log disks (15363 GB) are larger than the storage disks (240 GB)",
+		"zoned":       "/dev/sdb (ATA EXAMPLE HM-SMR serial Zb) is left out: it is a host-managed zoned drive",
+		"zoned-nvme":  "is left out: it is a host-managed zoned drive",
+	} {
+		disks, err := ReadDisks(readSysfsFixture(t, "testdata/plans/"+name+".txt"), fstest.MapFS{}, "/dev")
+		if err != nil {
+			t.Fatal(err)
+		}
+		p, err := disklayout.Realize(me, "S1", disks, api.SetupRequest{})
+		var used, unused []string
+		for _, d := range p.Members() {
+			used = append(used, d.Path)
+		}
+		for _, d := range p.Unused {
+			unused = append(unused, d.Path)
+		}
+		if got := fmt.Sprintf("%s %v unused %v %q %v", p.Layout, used, unused, p.Warnings, err); !strings.Contains(got, want) {
+			t.Errorf("%s: got %s, want %s", name, got, want)
+		}
 	}
 }
 

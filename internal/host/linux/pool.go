@@ -208,7 +208,7 @@ func (k *poolDisks) identifyMembers(p *inventory.Pool) {
 				continue
 			}
 			if d, found := k.diskAt(m.Name); found {
-				m.Identity = d.Identity()
+				m.Identify(d)
 			} else if m.State != inventory.MemberOffline {
 				m.State = inventory.MemberAbsent
 			}

@@ -74,7 +74,7 @@ func (m *Machine) sameDiskCheck(d api.Disk) func(*os.File) error {
 		switch {
 		case i < 0:
 			return errors.New("the disk is gone")
-		case d.Identity() == "" || now[i].Identity() != d.Identity() || now[i].Size != d.Size:
+		case !d.Recorded().Matches(now[i]) || now[i].Size != d.Size:
 			return fmt.Errorf("this path now leads to another disk: %s, %d bytes", now[i].Describe(), now[i].Size)
 		}
 		var st unix.Stat_t

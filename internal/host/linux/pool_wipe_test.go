@@ -21,7 +21,7 @@ func TestWipeVerifiesDiskBeforeWriting(t *testing.T) {
 	}{
 		{"as planned", "", func(*testMachine, string) {}},
 		{"renamed", "leads to another disk", func(l *testMachine, dev string) {
-			l.Sys.(fstest.MapFS)["block/sda/device/wwid"].Data = []byte("naa.5000000000000009")
+			l.Sys.(fstest.MapFS)["block/sda/device/wwid"].Data = []byte("naa.5000c50000000009")
 		}},
 		{"another size", "leads to another disk", func(l *testMachine, dev string) {
 			l.Sys.(fstest.MapFS)["block/sda/size"].Data = []byte("4096")

@@ -68,15 +68,6 @@ func (m *Machine) DiskPresence(all []resource.DataDisk) string {
 	return b.String()
 }
 
-func disksWithIdentity(disks []api.Disk, identity string) (all []api.Disk) {
-	for _, d := range disks {
-		if d.Identity() == identity {
-			all = append(all, d)
-		}
-	}
-	return all
-}
-
 // deviceNumber returns a disk's major:minor number, as used in mount tables.
 func (m *Machine) deviceNumber(d api.Disk) string {
 	return readAttribute(m.Sys, path.Join("block", strings.ReplaceAll(strings.TrimPrefix(d.Path, m.Dev+"/"), "/", "!"), "dev"))
@@ -88,18 +79,22 @@ func (k *diskDriver) read(at string) (resource.State, error) {
 	if p, err := readMark(k.stateDir, movedMark); err == nil && p.Disk.Path == at {
 		return nil, errors.New("the agent's state was moved off this disk, but the old copy has not been erased yet; muster-host run will erase it")
 	}
-	return k.m.mountedAt(at)
+	s, d, err := k.m.mountedAt(at)
+	if declared, found := k.lastSeenOn(s[resource.FieldID]); found && d.AnswersTo(declared.KnownAs) {
+		s[resource.FieldIdentity] = declared.KnownAs
+	}
+	return s, err
 }
 
-// mountedAt returns the disk mounted at a path, or nil if nothing is mounted there.
-func (m *Machine) mountedAt(at string) (resource.State, error) {
+// mountedAt returns the state of the mount at a path, or nil if there is none, and its disk.
+func (m *Machine) mountedAt(at string) (resource.State, api.Disk, error) {
 	all, err := m.mountsAt(at)
 	if err != nil || len(all) == 0 {
-		return nil, err
+		return nil, api.Disk{}, err
 	}
 	disks, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
-		return nil, err
+		return nil, api.Disk{}, err
 	}
 	on := all[len(all)-1]
 	s := resource.State{resource.FieldType: string(resource.KindDisk), resource.FieldFilesystem: on.filesystem, resource.FieldID: resource.Gone, resource.FieldIdentity: ""}
@@ -108,19 +103,19 @@ func (m *Machine) mountedAt(at string) (resource.State, error) {
 		if m.deviceNumber(d) != on.device && d.Path != on.source {
 			continue
 		}
-		s[resource.FieldIdentity] = d.Identity()
+		s[resource.FieldIdentity] = d.LegacyIdentity()
 		f, err := os.Open(d.Path)
 		if err != nil {
-			return nil, err
+			return nil, d, err
 		}
 		defer f.Close()
 		_, s[resource.FieldID], err = readSuperblock(f)
-		return s, err
+		return s, d, err
 	}
 	if !strings.HasPrefix(on.source, m.Dev+"/") { // the mount was never backed by a disk
 		s[resource.FieldID] = ""
 	}
-	return s, nil
+	return s, api.Disk{}, nil
 }
 
 // readSuperblock returns the type and UUID of the file system on a whole disk. Both are
@@ -149,9 +144,14 @@ func (k *diskDriver) put(want *resource.DataDisk, current resource.State) error 
 			return wrapErrno("unmount", want.Path, err)
 		}
 	case current != nil:
+		// The declared disk may be mounted already, under its other identity.
+		if _, d, err := k.m.mountedAt(want.Path); err == nil && d.AnswersTo(want.Identity) &&
+			current[resource.FieldID] == want.ID && current[resource.FieldFilesystem] == want.Filesystem {
+			return k.saveRecord(want, d)
+		}
 		return fmt.Errorf("something else is mounted at %s: %s %s on %s", want.Path, current[resource.FieldFilesystem], orUnknown(current[resource.FieldID]), orUnknown(current[resource.FieldIdentity]))
 	}
-	d, f, err := k.m.openUnused(want.Identity)
+	d, f, err := k.m.openUnused(want.Identity, want.ID)
 	if errors.Is(err, errUnplugged) {
 		return fmt.Errorf("disk %s (%s) is missing", want.ID, want.Identity)
 	} else if err != nil {
@@ -160,6 +160,9 @@ func (k *diskDriver) put(want *resource.DataDisk, current resource.State) error 
 	defer f.Close()
 	if err := k.ensureFilesystem(want, d, f); err != nil {
 		return fmt.Errorf("disk %s (%s): %w", d.Path, d.Describe(), err)
+	}
+	if err := k.saveRecord(want, d); err != nil {
+		return err
 	}
 	return k.mount(want, d)
 }
@@ -171,27 +174,10 @@ func orUnknown(s string) string {
 	return s
 }
 
-var errUnplugged = errors.New("the disk is not plugged in")
-
-// findDisk returns the disk with this identity. It fails unless there is exactly one.
-func (m *Machine) findDisk(identity string) (api.Disk, error) {
-	all, err := ReadDisks(m.Sys, m.Proc, m.Dev)
-	if err != nil {
-		return api.Disk{}, err
-	}
-	switch all = disksWithIdentity(all, identity); {
-	case len(all) == 0:
-		return api.Disk{}, errUnplugged
-	case len(all) > 1:
-		return api.Disk{}, fmt.Errorf("%d disks have the identity %q, including %s and %s; refusing to touch any of them", len(all), identity, all[0].Path, all[1].Path)
-	}
-	return all[0], nil
-}
-
-// openUnused opens the disk with this identity read-only and exclusively. It fails if
+// openUnused opens the disk that findDisk returns, read-only and exclusively. It fails if
 // the disk is in use.
-func (m *Machine) openUnused(identity string) (api.Disk, *os.File, error) {
-	d, err := m.findDisk(identity)
+func (m *Machine) openUnused(identity, filesystemID string) (api.Disk, *os.File, error) {
+	d, err := m.findDisk(identity, filesystemID)
 	if err != nil {
 		return d, nil, err
 	}
@@ -236,6 +222,9 @@ func (k *diskDriver) ensureFilesystem(want *resource.DataDisk, d api.Disk, f *os
 	}
 	if len(found) > 0 && !ours && !(again && len(found) == 1 && found[0].Kind == "unknown") {
 		return fmt.Errorf("refusing to write to a disk that is not blank and does not have ID %s: it contains %s", want.ID, disklayout.DescribeContent(found[0]))
+	}
+	if err := k.checkDeclaredDisk(want, d); err != nil && !ours {
+		return err
 	}
 	if err := atomicfile.Replace(mark, []byte(d.Identity()), 0o600); err != nil {
 		return err
@@ -353,5 +342,5 @@ func (k *diskDriver) remove(at string) error {
 		return wrapErrno("unmount", at, err)
 	}
 	_ = unix.Rmdir(at) // fails if the directory is not empty
-	return nil
+	return k.deleteRecord(current[resource.FieldID])
 }

@@ -72,7 +72,7 @@ func (s *diskFixture) plug(device, wwn string) {
 		s.Fatal(err)
 	}
 	for k, v := range map[string]string{"device/type": "0", "device/vendor": "LAB", "device/model": "DISK", "size": fmt.Sprint(320 << 20 / 512), "queue/rotational": "1",
-		"device/wwid": "naa.500000000000000" + wwn, "dev": fmt.Sprintf("%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))} {
+		"device/wwid": "naa.5000c5000000000" + wwn, "dev": fmt.Sprintf("%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))} {
 		s.sys["block/"+filepath.Base(device)+"/"+k] = &fstest.MapFile{Data: []byte(v)}
 	}
 }
@@ -89,7 +89,7 @@ const dataID = "019df26e-2d00-7eb7-bf41-46fb0ce1b14"
 
 // declaredDisk returns the declaration of disk n, identified by its WWN.
 func (s *diskFixture) declaredDisk(n, wwn, filesystem string) *resource.DataDisk {
-	d := &resource.DataDisk{ID: dataID + n, Identity: "wwn naa.500000000000000" + wwn, Path: filepath.Join(s.dir, "disks", n), Filesystem: filesystem}
+	d := &resource.DataDisk{ID: dataID + n, Identity: "wwn naa.5000c5000000000" + wwn, Path: filepath.Join(s.dir, "disks", n), Filesystem: filesystem}
 	s.Cleanup(func() { unix.Unmount(d.Path, unix.MNT_DETACH) })
 	return d
 }

@@ -6,6 +6,7 @@ import (
 	"os"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/inventory"
@@ -127,17 +128,32 @@ func (k poolMemberDriver) startReplace(editor poolEditor, p *inventory.Pool, wan
 	if p.Busy != "" {
 		return fmt.Errorf("the pool is busy (%s); will retry", p.Busy)
 	}
-	d, f, err := k.m.openUnused(want.Identity)
+	d, f, err := k.m.openUnused(want.Identity, "")
 	if err != nil {
 		return err
 	}
 	stale, err := freeForPool(p, f, d.Size)
 	f.Close() // the pool tools need exclusive access
+	if err == nil {
+		err = k.checkReplacement(p, want, d)
+	}
 	if err != nil {
 		return fmt.Errorf("cannot add disk %s (%s) to the pool: %w", d.Path, d.Describe(), err)
 	}
 	_, m := p.FindSlot(want.Replaces)
 	return editor.replace(m, d, stale)
+}
+
+// checkReplacement fails if d may not be the declared disk, or would add no redundancy.
+func (k poolMemberDriver) checkReplacement(p *inventory.Pool, want *resource.PoolMember, d api.Disk) error {
+	attached, err := ReadDisks(k.m.Sys, k.m.Proc, k.m.Dev)
+	if err != nil {
+		return err
+	}
+	if cause := p.SharedDeviceBlocker(want.Replaces, d, attached); cause != "" {
+		return errors.New(cause)
+	}
+	return checkRealIdentity(d)
 }
 
 // freeForPool checks that a disk may be added to the pool. The disk must be blank or

@@ -186,7 +186,7 @@ func (y *poolFixture) start() {
 }
 
 // diskIdentity returns the identity of the i-th test disk.
-func diskIdentity(i int) string { return fmt.Sprintf("wwn naa.500000000000000%d", i) }
+func diskIdentity(i int) string { return fmt.Sprintf("wwn naa.5000c5000000000%d", i) }
 
 // expectDetached checks whether the driver reports disk i as out of the pool.
 func (y *poolFixture) expectDetached(i int, want bool) {

@@ -107,7 +107,7 @@ func (m *Machine) planMove(state, at string) (*stateMove, error) {
 	if err != nil {
 		return nil, err
 	}
-	current, err := m.mountedAt(at)
+	current, _, err := m.mountedAt(at)
 	if err != nil {
 		return nil, err
 	}

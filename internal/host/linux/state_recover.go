@@ -117,7 +117,7 @@ var errOtherFilesystem = errors.New("the disk now has a different file system")
 // mountDetached mounts a disk without attaching it to any path. The mount lasts until
 // the returned descriptor is closed.
 func (m *Machine) mountDetached(want resource.DataDisk) (int, error) {
-	d, err := m.findDisk(want.Identity)
+	d, err := m.findDisk(want.Identity, want.ID)
 	if err != nil {
 		return -1, err
 	}

@@ -66,7 +66,7 @@ func (m *machine) hardwareInventory() api.Hardware {
 	h := inventory.HardwareOf(m.node.Facts)
 	for i := range h.Disks {
 		for ref, t := range m.node.Resources.Entries {
-			if ref.Kind() == resource.KindDisk && t.From != nil && t.From.Disk.Identity == h.Disks[i].Identity() {
+			if ref.Kind() == resource.KindDisk && t.From != nil && h.Disks[i].AnswersTo(t.From.Disk.Identity) {
 				h.Disks[i].Contents = []api.Content{{Kind: disklayout.ContentMounted, Name: t.From.Disk.Path}}
 			}
 		}
@@ -78,7 +78,7 @@ func (m *machine) hardwareInventory() api.Hardware {
 func (m *machine) mountDisk(want *resource.DataDisk) error {
 	for _, d := range m.installedDrives() {
 		switch {
-		case d.disk.Identity() != want.Identity:
+		case !d.disk.AnswersTo(want.Identity):
 		case d.filesystemID != "" && d.filesystemID != want.ID:
 			return fmt.Errorf("disk %s has a file system other than %s", d.disk.Path, want.ID)
 		default:
@@ -135,7 +135,7 @@ func (d *drive) moveTo(to *machine) {
 // isMounted reports whether the machine has mounted d.
 func (m *machine) isMounted(d *drive) bool {
 	for ref, t := range m.node.Resources.Entries {
-		if ref.Kind() == resource.KindDisk && t.From != nil && t.From.Disk.Identity == d.disk.Identity() {
+		if ref.Kind() == resource.KindDisk && t.From != nil && d.disk.AnswersTo(t.From.Disk.Identity) {
 			return true
 		}
 	}
@@ -154,7 +154,7 @@ func (m *machine) transitionDisk(s api.Fleet, d *drive, event string) error {
 		return err
 	}
 	at := slices.IndexFunc(all, func(k api.NodeDisk) bool {
-		return k.NodeID == m.nodeID && k.Disk.Identity() == d.disk.Identity() && k.State == api.DiskInService
+		return k.NodeID == m.nodeID && k.Disk.Matches(d.disk) && k.State == api.DiskInService
 	})
 	if at < 0 {
 		return fmt.Errorf("disk %s is not in service on %s", d.name, m.name)

@@ -113,7 +113,7 @@ func (s *Service) Disks(ctx context.Context, f api.DiskFilter) (page api.Page[ap
 	// The identity has the serial number even if JSON escapes it in the document.
 	q.Search(f.Search, "disk_id", "identity", "document", store.NodeNameOf("disks.node_id"))
 	err = s.Snapshot(ctx, "listing disks", func(r *db.ReadTx) error {
-		if page, err = db.ReadPage(r, q, scanListedDisk); err != nil {
+		if page, err = db.ReadPage(r, q, store.ScanNamedDisk); err != nil {
 			return err
 		}
 		on := map[string][]api.Claim{}
@@ -124,15 +124,11 @@ func (s *Service) Disks(ctx context.Context, f api.DiskFilter) (page api.Page[ap
 		})
 		for i, d := range page.Items {
 			page.Items[i].Claims = on[d.ID]
+			if d.MissingSince != nil && err == nil {
+				page.Items[i].FoundIn, err = findMissingDisk(r, d)
+			}
 		}
 		return err
 	})
 	return page, err
-}
-
-func scanListedDisk(scan func(...any) error) (api.NodeDisk, error) {
-	var node string
-	d, err := store.ScanNodeDisk(store.WithColumns(scan, &node))
-	d.NodeName = node
-	return d, err
 }

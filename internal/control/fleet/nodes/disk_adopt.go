@@ -9,12 +9,10 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
-
-var disksByIdentityQuery = db.Define("disks/identity", `
-SELECT disk_id, node_id, state FROM disks WHERE identity = $1 ORDER BY created_at DESC, disk_id DESC`)
 
 // AdoptDisk adds a disk reported by a node's agent to the fleet. A previously
 // decommissioned disk gets a new ID.
@@ -24,23 +22,17 @@ func (s *Service) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, n
 		if err != nil {
 			return err
 		}
-		last, err := store.FindLatestCollection(t, m.UUID)
+		attached, err := findAttachedDisks(t, m)
 		if err != nil {
 			return err
 		}
-		if last.Source != api.SourceHost {
-			return api.Problemf(api.CodeConflict, "node %s has not reported its disks yet; wait for its agent to connect", m.Node.Title())
-		}
-		h, err := last.Hardware()
+		d, err := findAttachedDisk(m.Node, attached, a.Disk)
 		if err != nil {
 			return err
 		}
-		d, err := findAttachedDisk(m.Node, h, a.Disk)
-		if err != nil {
+		if reason, err := adoptionBlocker(t, m, d); err != nil {
 			return err
-		}
-		inService := slices.ContainsFunc(m.Disks, func(k *store.Disk) bool { return k.Identity == d.Identity() && k.State == api.DiskInService })
-		if reason := inventory.AdoptionBlocker(d.Disk); reason != "" && !inService { // the data on an in-service disk is muster's own
+		} else if reason != "" && !d.InService() { // the data on an in-service disk is muster's own
 			return api.Problemf(api.CodeConflict, "cannot adopt disk %s of node %s: %s", d.Describe(), m.Node.Title(), reason)
 		}
 		id, err := adoptDisk(t, m, d)
@@ -51,43 +43,70 @@ func (s *Service) AdoptDisk(ctx context.Context, now time.Time, by api.Caller, n
 			return err
 		}
 		minimums, err := store.FindFirmwareMinimums(t)
-		out.Warnings = inventory.BelowMinimum(api.Hardware{Disks: []api.HardwareDisk{d}}, minimums)
+		out.Warnings = inventory.BelowMinimum(api.Hardware{Disks: []api.HardwareDisk{d.Hardware()}}, minimums)
 		return err
 	})
 	return out, err
 }
 
+// findAttachedDisks returns the disks that a node's agent last reported.
+func findAttachedDisks(t *store.Tx, m *store.Machine) ([]disklayout.Attached, error) {
+	last, err := store.FindLatestCollection(t, m.UUID)
+	if err != nil {
+		return nil, err
+	}
+	if last.Source != api.SourceHost {
+		return nil, api.Problemf(api.CodeConflict, "node %s has not reported its disks yet; wait for its agent to connect", m.Node.Title())
+	}
+	h, err := last.Hardware()
+	if err != nil {
+		return nil, err
+	}
+	return recognizeDisks(t, m, h)
+}
+
+func recognizeDisks(t *store.Tx, m *store.Machine, h api.Hardware) ([]disklayout.Attached, error) {
+	records, err := store.FindNodeDisks(t, m.Node.ID)
+	return disklayout.Recognize(h.Disks, records), err
+}
+
 // findAttachedDisk finds an attached disk by serial number, WWN, identity or path.
-func findAttachedDisk(n api.Node, h api.Hardware, name string) (d api.HardwareDisk, err error) {
-	var found []api.HardwareDisk
-	for _, d := range h.Disks {
-		for _, id := range []string{d.Serial, d.WWN, d.Identity(), d.Path} {
-			if id != "" && strings.EqualFold(id, strings.TrimSpace(name)) {
-				found = append(found, d)
-				break
-			}
+func findAttachedDisk(n api.Node, attached []disklayout.Attached, name string) (d disklayout.Attached, err error) {
+	var names []string
+	for _, a := range attached {
+		if a.HasName(name) {
+			d, names = a, append(names, a.Name)
 		}
 	}
-	switch len(found) {
+	switch len(names) {
 	case 1:
-		return found[0], nil
+		return d, nil
 	case 0:
 		return d, api.Problemf(api.CodeNotFound, "node %s has no disk with the serial number, WWN or path %.80q; see muster disk ls --unadopted", n.Title(), name)
 	}
-	return d, api.Problemf(api.CodeConflict, "%.80q matches %d disks of node %s; use the WWN or path instead", name, len(found), n.Title())
+	return d, api.Problemf(api.CodeConflict, "%.80q matches %d disks of node %s; name one of them as %s", name, len(names), n.Title(), strings.Join(names, " or "))
 }
 
-// adoptDisk applies the adopt event to a disk that the caller has found to be unoccupied.
-// It fails if the transition table forbids the event or the disk is in service on
-// another node.
-func adoptDisk(t *store.Tx, m *store.Machine, d api.HardwareDisk) (id string, err error) {
-	identity := d.Identity()
-	other, err := findInServiceElsewhere(t, identity, m.Node.ID)
+// adoptionBlocker returns the reason why a node cannot take a disk into use, or "". Whose
+// disk it is comes first, so that nobody is told to erase another node's data.
+func adoptionBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached) (string, error) {
+	fleet, err := store.FindDisksInService(t, d.Disk)
+	if k, found := fleet.Elsewhere(d.Disk, m.Node.ID); found {
+		return store.DescribeMisplaced(k), err
+	}
+	return inventory.AdoptionBlocker(d.Identified), err
+}
+
+// adoptDisk applies the adopt event to a disk that has no adoptionBlocker. It fails if the
+// transition table forbids the event.
+func adoptDisk(t *store.Tx, m *store.Machine, d disklayout.Attached) (id string, err error) {
+	fleet, err := store.FindDisksInService(t, d.Disk)
 	if err != nil {
 		return "", err
 	}
-	if other != "" {
-		return "", api.Problemf(api.CodeConflict, "disk %s is still in service on another node, as disk %s; expunge it there first, or put it back", d.Describe(), diskTitle(t, other))
+	identity := d.Identity()
+	if !d.InService() && len(fleet[identity]) > 0 { // another node has a different disk with this WWN
+		identity = d.PreciseIdentity()
 	}
 	at := slices.IndexFunc(m.Disks, func(k *store.Disk) bool { return k.Identity == identity })
 	if at < 0 {
@@ -119,32 +138,21 @@ func adoptDisk(t *store.Tx, m *store.Machine, d api.HardwareDisk) (id string, er
 	return id, t.PutDisks(m, next, seq)
 }
 
-// findInServiceElsewhere returns the ID of an in-service disk with the same identity on another
-// node, or "".
-func findInServiceElsewhere(from db.Querier, identity, except string) (id string, err error) {
-	err = from.Each(disksByIdentityQuery, []any{identity}, func(scan func(...any) error) error {
-		var disk, node string
-		var state api.DiskState
-		err := scan(&disk, &node, &state)
-		if node != except && state == api.DiskInService {
-			id = disk
-		}
-		return err
-	})
-	return id, err
-}
-
 // adoptByPolicy adopts new disks if the boot policy enables automatic adoption. It
 // skips disks that this node held before: they were removed for a reason, so only an
 // operator may adopt them again.
-func adoptByPolicy(t *store.Tx, m *store.Machine, h api.Hardware) error {
+func adoptByPolicy(t *store.Tx, m *store.Machine, attached []disklayout.Attached) error {
 	p, err := store.FindBootPolicy(t)
 	if err != nil || p.AdoptDisks != api.AdoptAuto {
 		return err
 	}
-	for _, d := range h.Disks {
-		known := slices.ContainsFunc(m.Disks, func(k *store.Disk) bool { return k.Identity == d.Identity() })
-		if known || d.Removable || inventory.AdoptionBlocker(d.Disk) != "" {
+	for _, d := range attached {
+		if d.Record.ID != "" || d.Removable {
+			continue
+		}
+		if reason, err := adoptionBlocker(t, m, d); err != nil {
+			return err
+		} else if reason != "" {
 			continue
 		}
 		if _, err := adoptDisk(t, m, d); err != nil && !api.IsCode(err, api.CodeConflict) {

@@ -11,7 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
-	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -28,17 +28,19 @@ func (s *Service) ReplaceDisk(ctx context.Context, now time.Time, by api.Caller,
 			return err
 		}
 		d = old
-		other, unknown := findNamedDisk(t, m, r.By)
+		attached, unreported := findAttachedDisks(t, m)
+		other, unknown := findNamedDisk(m, attached, r.By)
+		unknown = cmp.Or(unreported, unknown)
 		if d.ReplacedBy != "" {
 			prev, err := store.FindDiskByID(t, d.ReplacedBy)
-			if err != nil || diskHasName(prev, r.By) || unknown == nil && other.Identity() == prev.Disk.Identity() {
+			if err != nil || unknown == nil && other.Record.ID == prev.ID || unknown != nil && diskHasName(prev, r.By) {
 				return err
 			}
 		}
 		if err := cmp.Or(checkReplaceable(t, m, d), unknown); err != nil {
 			return err
 		}
-		if err := checkReplacementDisk(t, m, d, other); err != nil {
+		if err := checkReplacementDisk(t, m, d, other, attached); err != nil {
 			return err
 		}
 		return startReplacement(t, m, at, &d, other)
@@ -94,18 +96,7 @@ func checkReplaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 
 // findNamedDisk finds the attached disk that an operator named. It also accepts a disk ID
 // prefix at least as long as the short ID.
-func findNamedDisk(t *store.Tx, m *store.Machine, name string) (d api.HardwareDisk, err error) {
-	last, err := store.FindLatestCollection(t, m.UUID)
-	if err != nil {
-		return d, err
-	}
-	if last.Source != api.SourceHost {
-		return d, api.Problemf(api.CodeConflict, "node %s has not reported its disks yet; wait for its agent to connect", m.Node.Title())
-	}
-	h, err := last.Hardware()
-	if err != nil {
-		return d, err
-	}
+func findNamedDisk(m *store.Machine, attached []disklayout.Attached, name string) (d disklayout.Attached, err error) {
 	var found []string
 	for _, k := range m.Disks {
 		if k.ID != "" && len(name) >= len(api.ShortID(k.ID)) && strings.HasPrefix(k.ID, strings.ToLower(name)) {
@@ -114,48 +105,66 @@ func findNamedDisk(t *store.Tx, m *store.Machine, name string) (d api.HardwareDi
 	}
 	switch len(found) {
 	case 0:
-		return findAttachedDisk(m.Node, h, name)
+		return findAttachedDisk(m.Node, attached, name)
 	case 1:
-		return findAttachedDisk(m.Node, h, found[0])
+		return findAttachedDisk(m.Node, attached, found[0])
 	}
 	return d, api.Problemf(api.CodeConflict, "the IDs of %d disks of node %s begin with %s; use a longer prefix or the serial number", len(found), m.Node.Title(), name)
 }
 
 // checkReplacementDisk returns an error if d cannot replace old.
-func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d api.HardwareDisk) error {
+func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d disklayout.Attached, attached []disklayout.Attached) error {
 	refused := func(reason string) error {
 		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s", d.Describe(), m.Node.Title(), old.Title(), reason)
 	}
 	if d.Identity() == old.Disk.Identity() {
 		return refused("it is the same disk")
 	}
-	for _, k := range m.Disks {
-		if k.Identity != d.Identity() || k.State != api.DiskInService {
-			continue
-		}
-		reason, err := describeDiskUse(t, k.ID)
-		if err != nil {
+	for _, check := range []func() (string, error){
+		func() (string, error) { return describeDiskUse(t, d.Record) },
+		func() (string, error) { return adoptionBlocker(t, m, d) },
+		func() (string, error) { return poolMembershipBlocker(t, old, d, attached) },
+	} {
+		if reason, err := check(); err != nil {
 			return err
-		}
-		if reason != "" {
+		} else if reason != "" {
 			return refused(reason)
 		}
 	}
-	switch reason := inventory.AdoptionBlocker(d.Disk); {
-	case reason != "":
-		return refused(reason)
-	case d.Size < old.Disk.Size:
+	if d.Size < old.Disk.Size {
 		return refused(fmt.Sprintf("it is too small: it has %d bytes and needs %d", d.Size, old.Disk.Size))
 	}
 	return nil
 }
 
-// describeDiskUse returns a description of how an adopted disk is in use, or "" if it is free.
-func describeDiskUse(t *store.Tx, diskID string) (reason string, err error) {
-	d, err := store.FindDiskByID(t, diskID)
-	switch {
-	case err != nil:
+// poolMembershipBlocker returns a reason if the agent would confuse d with a current or
+// former member of the pool, or if d would fail together with a member of old's group.
+func poolMembershipBlocker(t *store.Tx, old api.NodeDisk, d disklayout.Attached, attached []disklayout.Attached) (string, error) {
+	members, err := store.FindPoolMembers(t, old.NodeID)
+	if err != nil {
 		return "", err
+	}
+	for _, k := range members {
+		if identity := k.Disk.Identity(); identity != d.Identity() && d.AnswersTo(identity) {
+			return fmt.Sprintf("the pool knows disk %s as %q, which this disk reports too; use a disk with another WWN", k.Title(), identity), nil
+		}
+	}
+	pool, _, err := findPool(t, old.NodeID)
+	if pool == nil {
+		return "", err
+	}
+	disks := make([]api.Disk, len(attached))
+	for i, a := range attached {
+		disks[i] = a.Disk
+	}
+	return pool.SharedDeviceBlocker(old.Disk.Identity(), d.Disk, disks), nil
+}
+
+// describeDiskUse returns a description of how an adopted disk is in use, or "" if it is free.
+func describeDiskUse(t *store.Tx, d api.NodeDisk) (reason string, err error) {
+	switch {
+	case d.State != api.DiskInService:
+		return "", nil
 	case d.Member && d.Replaces != "" && !store.IsWithdrawnReplacement(d):
 		return "it is already in the pool, or joining it, as the replacement for disk " + d.Replaces, nil
 	case d.Member && !store.IsWithdrawnReplacement(d):
@@ -167,10 +176,10 @@ func describeDiskUse(t *store.Tx, diskID string) (reason string, err error) {
 	if err != nil {
 		return "", err
 	}
-	for _, c := range blockingClaims(claims, diskID, false) {
+	for _, c := range blockingClaims(claims, d.ID, false) {
 		return "it is claimed by " + c.Holder + " (muster claim ls)", nil
 	}
-	err = t.Each(placementsOnDiskQuery, []any{d.NodeID, diskID}, func(scan func(...any) error) error {
+	err = t.Each(placementsOnDiskQuery, []any{d.NodeID, d.ID}, func(scan func(...any) error) error {
 		var name, module, id string
 		err := scan(&name, &module, &id)
 		reason = "module " + module + " is placed on it (" + id + "); drain it first (muster disk graceful-remove)"
@@ -181,7 +190,7 @@ func describeDiskUse(t *store.Tx, diskID string) (reason string, err error) {
 
 // startReplacement starts a validated disk replacement, canceling any earlier one for the same
 // disk.
-func startReplacement(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, other api.HardwareDisk) error {
+func startReplacement(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, other disklayout.Attached) error {
 	if err := cancelReplacement(t, m, *d); err != nil {
 		return err
 	}

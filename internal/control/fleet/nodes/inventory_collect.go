@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/disklayout"
 )
 
 const collectionColumns = `server_uuid, number, node_id, source, collected_at, document`
@@ -56,28 +57,32 @@ func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller
 		if err := t.SaveDiskLocations(m, h); err != nil {
 			return err
 		}
-		if err := updateMissingDisks(t, m, h); err != nil {
+		attached, err := recognizeDisks(t, m, h)
+		if err != nil {
+			return err
+		}
+		if err := updateMissingDisks(t, m, attached); err != nil {
 			return err
 		}
 		if err := t.SaveForeignWorkloads(m, h); err != nil {
 			return err
 		}
-		return adoptByPolicy(t, m, h)
+		return adoptByPolicy(t, m, attached)
 	})
 }
 
 // updateMissingDisks records which of the node's disks have gone missing or reappeared. It
 // changes neither policy nor state, because a pulled disk may be put back.
-func updateMissingDisks(t *store.Tx, m *store.Machine, h api.Hardware) error {
+func updateMissingDisks(t *store.Tx, m *store.Machine, attached []disklayout.Attached) error {
 	slots := map[string]string{}
-	for _, d := range h.Disks {
-		slots[d.Identity()] = cmp.Or(d.Slot, d.Path)
+	for _, d := range attached {
+		slots[d.Record.ID] = cmp.Or(d.Slot, d.Path)
 	}
 	for _, d := range m.Disks {
 		if d.ID == "" || d.State != api.DiskInService {
 			continue
 		}
-		slot, exists := slots[d.Identity]
+		slot, exists := slots[d.ID]
 		if exists == (d.MissingSince == nil) {
 			continue
 		}

@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -20,8 +21,7 @@ var (
 		Select: `SELECT created_at, node_id, hostname, (
 SELECT CASE WHEN c.source = 'host' AND c.node_id = nodes.node_id THEN c.document END FROM collections c
 WHERE c.server_uuid = nodes.server_uuid ORDER BY c.number DESC LIMIT 1) FROM nodes`})
-	disksOfNodesQuery   = db.DefineLookup("disks/of-nodes", `SELECT `+store.DiskColumns+` FROM disks WHERE node_id IN %s ORDER BY node_id, created_at, disk_id`)
-	disksInServiceQuery = db.DefineLookup("disks/in-service", `SELECT `+store.DiskColumns+` FROM disks WHERE identity IN %s AND state = 'in_service' ORDER BY node_id`)
+	disksOfNodesQuery = db.DefineLookup("disks/of-nodes", `SELECT `+store.DiskColumns+` FROM disks WHERE node_id IN %s ORDER BY node_id, created_at, disk_id`)
 
 	unadoptedRegistrationList = db.DefineList(&db.List{Name: "registrations/unadopted", Key: []db.Key{db.TextKey("server_uuid")},
 		Select: `SELECT server_uuid, server_uuid, manufacturer, product, serial, hostname, state, last_seen FROM registrations`})
@@ -39,7 +39,7 @@ var unadoptedDiskKey = []db.Key{db.IntKey("created_at"), db.TextKey("node_id"), 
 type nodeInventory struct {
 	createdAt    int64
 	id, hostname string
-	disks        []api.HardwareDisk // sorted by path
+	disks        []api.HardwareDisk
 }
 
 func scanNodeInventory(scan func(...any) error) (n nodeInventory, err error) {
@@ -51,7 +51,6 @@ func scanNodeInventory(scan func(...any) error) (n nodeInventory, err error) {
 	if err := json.Unmarshal([]byte(*document), &h); err != nil {
 		return n, fmt.Errorf("inventory of node %s: %w", n.id, err)
 	}
-	slices.SortStableFunc(h.Disks, func(a, b api.HardwareDisk) int { return strings.Compare(a.Path, b.Path) })
 	n.disks = h.Disks
 	return n, nil
 }
@@ -110,34 +109,31 @@ func cutUnadoptedDisks(disks []api.UnadoptedDisk, nodes api.Page[nodeInventory],
 // findUnadoptedDisks returns the disks in the inventories that are not in service on their
 // node. It notes those that were adopted there before or are in service elsewhere.
 func findUnadoptedDisks(r *db.ReadTx, nodes []nodeInventory) ([]api.UnadoptedDisk, error) {
-	type key struct{ node, identity string }
-	adopted := map[key]api.NodeDisk{} // the one in service, or else the newest
+	records := map[string][]api.NodeDisk{}
 	if err := r.EachBatch(disksOfNodesQuery, db.ColumnOf(nodes, func(n nodeInventory) string { return n.id }), func(scan func(...any) error) error {
 		d, err := store.ScanNodeDisk(scan)
-		if k := (key{d.NodeID, d.Disk.Identity()}); adopted[k].State != api.DiskInService {
-			adopted[k] = d
-		}
+		records[d.NodeID] = append(records[d.NodeID], d)
 		return err
 	}); err != nil {
 		return nil, err
 	}
 	all := []api.UnadoptedDisk{}
+	var disks []api.Disk
 	for _, n := range nodes {
-		for _, d := range n.disks {
-			if was := adopted[key{n.id, d.Identity()}]; d.Identity() == "" || was.State != api.DiskInService {
-				all = append(all, api.UnadoptedDisk{NodeID: n.id, Hostname: n.hostname, Disk: d, PreviousDiskID: was.ID, Refused: inventory.AdoptionBlocker(d.Disk)})
+		attached := disklayout.Recognize(n.disks, records[n.id])
+		slices.SortStableFunc(attached, func(a, b disklayout.Attached) int { return strings.Compare(a.Path, b.Path) }) // the order of the cursor
+		for _, d := range slices.DeleteFunc(attached, disklayout.Attached.InService) {
+			u := api.UnadoptedDisk{NodeID: n.id, Hostname: n.hostname, Disk: d.Hardware(), Name: d.Name, Refused: inventory.AdoptionBlocker(d.Identified)}
+			if d.Record.State == api.DiskDecommissioned {
+				u.PreviousDiskID = d.Record.ID
 			}
+			all, disks = append(all, u), append(disks, d.Disk)
 		}
 	}
-	elsewhere := map[string]api.NodeDisk{}
-	err := r.EachBatch(disksInServiceQuery, db.ColumnOf(all, func(u api.UnadoptedDisk) string { return u.Disk.Identity() }), func(scan func(...any) error) error {
-		d, err := store.ScanNodeDisk(scan)
-		elsewhere[d.Disk.Identity()] = d
-		return err
-	})
+	fleet, err := store.FindDisksInService(r, disks...)
 	for i, u := range all {
-		if d, ok := elsewhere[u.Disk.Identity()]; ok && u.Disk.Identity() != "" && u.Refused == "" {
-			all[i].Refused = fmt.Sprintf("it is still in service on node %s, as disk %s", d.NodeID, d.ID)
+		if k, found := fleet.Elsewhere(u.Disk.Disk, u.NodeID); found {
+			all[i].Refused = store.DescribeMisplaced(k)
 		}
 	}
 	return all, err

@@ -25,6 +25,8 @@ type SetupInputs struct {
 	Image        *api.ImageRef // the image that an approval would pin
 	// Expected is the imported row for this machine, or nil.
 	Expected *api.ExpectedMachine
+	// Reserved lists the surveyed disks that belong to other nodes.
+	Reserved []api.UnusedDisk
 	// Warnings describe identity anomalies and outdated firmware.
 	Warnings []string
 }
@@ -56,6 +58,9 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 			if b.State == api.BootDecommissioned {
 				g.Warnings = append(g.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; if the machine boots from it, first run muster boot reactivate %[1]s", b.MAC))
 			}
+		}
+		if g.Reserved, err = store.FindReservedDisks(r, m); err != nil {
+			return err
 		}
 		return g.loadImportAndWarnings(r)
 	})

@@ -1,0 +1,64 @@
+package api_test
+
+import (
+	"testing"
+
+	"muster.internal/api"
+)
+
+func TestPlaceholdersAreNotIdentities(t *testing.T) {
+	for _, wwn := range []string{
+		"naa.0000000000000000", "eui.0000000000000000", "0x0000000000000000", "wwn-0x0000000000000000", "uuid.00000000-0000-0000-0000-000000000000",
+		"00:00:00:00:00:00:00:00", "t10.0000", "naa.FFFFFFFFFFFFFFFF", "eui.ffffffffffffffffffffffffffffffff", "naa.5fffffffffffffff",
+		"naa.5000000000000000", "naa.60000000000000000000000000000000", "0x5000000000000001", "eui.0100000000000000", "eui.0000000000000001",
+		"naa.3001237923792379", "eui.5254000000000001", "eui.0123456789abcdef",
+	} {
+		if got := (api.Disk{WWN: wwn, Serial: "S1"}).Identity(); got != "serial ||s1" {
+			t.Errorf("WWN %s: identity %q", wwn, got)
+		}
+	}
+	for _, serial := range []string{
+		"0x00000000", "FFFFFFFFFFFF", "0123456789ABCDEF", "123456789012", "12345678", "000000000001", "DD564198838A3", "N/A", "Not Specified",
+		"QM00001", "drive-scsi0-0-0-1", "VMware NVME_0000",
+	} {
+		if got := (api.Disk{Model: "M", Serial: serial}).Identity(); got != "" {
+			t.Errorf("serial number %s: identity %q", serial, got)
+		}
+	}
+	for _, d := range []api.Disk{
+		{WWN: "naa.5000c500a1b2c3d4"}, {WWN: "naa.500000e01234abcd"}, {WWN: "naa.5000039000000001"}, {WWN: "eui.00000000000000010026b7683a1b2c35"},
+		{WWN: "naa.60000970000192601234533030334542"}, {Serial: "F"}, {Serial: "1234abcd"}, {Serial: "vol0123456789abcdef0"}, {Serial: "000000123A4B"},
+	} {
+		if got := d.Identity(); got == "" || got != d.LegacyIdentity() {
+			t.Errorf("%+v: identity %q, stored as %q", d, got, d.LegacyIdentity())
+		}
+	}
+}
+
+func TestDiskMatches(t *testing.T) {
+	const real, zero = "naa.5000c500a1b2c3d4", "naa.0000000000000000"
+	disk := func(wwn, serial string) api.Disk { return api.Disk{WWN: wwn, Serial: serial} }
+	precise := func(d api.Disk) api.Disk { return d.WithIdentity(d.PreciseIdentity()) }
+	if got := disk(zero, "A").Recorded().Identity(); got != "wwn "+zero {
+		t.Errorf("a stored identity changed to %q", got)
+	}
+	for name, c := range map[string]struct {
+		recorded, found api.Disk
+		want            bool
+	}{
+		"the same":                              {disk(real, "A"), disk(real, "A"), true},
+		"its serial number is unreadable":       {disk(real, "A"), disk(real, ""), true},
+		"another serial number":                 {disk(real, "A"), disk(real, "B"), false},
+		"another namespace":                     {disk(real, "A"), disk("eui.002538000000000a", "A"), false},
+		"a shared WWN needs the serial number":  {precise(disk(real, "A")), disk(real, ""), false},
+		"a shared WWN with the serial number":   {precise(disk(real, "A")), disk(real, "A"), true},
+		"stored under a placeholder":            {disk(zero, "A").Recorded(), disk(zero, "A"), true},
+		"another disk with that placeholder":    {disk(zero, "A").Recorded(), disk(zero, "B"), false},
+		"a serial number does not select a WWN": {disk("", "A"), disk(real, "A"), false},
+		"no identity":                           {api.Disk{}, api.Disk{}, false},
+	} {
+		if got := c.recorded.Recorded().Matches(c.found); got != c.want {
+			t.Errorf("%s: got %v", name, got)
+		}
+	}
+}

@@ -1,0 +1,95 @@
+package store
+
+import (
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/disklayout"
+)
+
+var disksInServiceQuery = db.DefineLookup("disks/in-service", `SELECT `+NodeNameOf("disks.node_id")+`, `+DiskColumns+`
+FROM disks WHERE identity IN %s AND state = 'in_service' ORDER BY node_id`)
+
+// ScanNamedDisk reads a row of a node's name and DiskColumns.
+func ScanNamedDisk(scan func(...any) error) (api.NodeDisk, error) {
+	var node string
+	d, err := ScanNodeDisk(WithColumns(scan, &node))
+	d.NodeName = node
+	return d, err
+}
+
+// FindNodeDisks returns a node's current and former disks, oldest first.
+func FindNodeDisks(from db.Querier, nodeID string) (all []api.NodeDisk, err error) {
+	err = from.Each(NodeDisksQuery, []any{nodeID}, func(scan func(...any) error) error {
+		d, err := ScanNodeDisk(scan)
+		all = append(all, d)
+		return err
+	})
+	return all, err
+}
+
+// DisksInService holds disks that are in service anywhere in the fleet, by identity.
+type DisksInService map[string][]api.NodeDisk
+
+type batchQuerier interface {
+	EachBatch(q *db.BatchQuery, keys []any, f func(scan func(...any) error) error) error
+}
+
+// FindDisksInService returns the disks in service whose identity one of attached answers to.
+func FindDisksInService(from batchQuerier, attached ...api.Disk) (DisksInService, error) {
+	var identities []string
+	for _, d := range attached {
+		identities = append(identities, d.Identities()...)
+	}
+	all := DisksInService{}
+	err := from.EachBatch(disksInServiceQuery, db.ColumnOf(identities, func(id string) string { return id }), func(scan func(...any) error) error {
+		d, err := ScanNamedDisk(scan)
+		all[d.Disk.Identity()] = append(all[d.Disk.Identity()], d)
+		return err
+	})
+	return all, err
+}
+
+// Elsewhere returns the record of an attached disk that is in service on a node other than
+// nodeID. A placeholder that both report proves nothing.
+func (all DisksInService) Elsewhere(d api.Disk, nodeID string) (api.NodeDisk, bool) {
+	for _, identity := range d.Identities() {
+		for _, k := range all[identity] {
+			if k.NodeID != nodeID && k.Disk.Matches(d) && k.Disk.PreciseIdentity() != "" && d.PreciseIdentity() != "" {
+				return k, true
+			}
+		}
+	}
+	return api.NodeDisk{}, false
+}
+
+// DescribeMisplaced says whose disk k is and what to do, after it was found in another
+// machine.
+func DescribeMisplaced(k api.NodeDisk) string {
+	node := api.NodeTitle(k.NodeID, k.NodeName, "")
+	whose := fmt.Sprintf("it is still in service on node %s, as disk %s", node, k.Title())
+	if k.MissingSince != nil {
+		whose = fmt.Sprintf("it is the missing disk %s of node %s", k.Title(), node)
+	}
+	return whose + "; put it back, or expunge it there if its data is no longer needed"
+}
+
+// FindReservedDisks returns the surveyed disks of a machine that its setup must not use,
+// because they belong to another node.
+func FindReservedDisks(r *db.ReadTx, m *Machine) (reserved []api.UnusedDisk, err error) {
+	fleet, err := FindDisksInService(r, m.Registration.Disks...)
+	for _, d := range m.Registration.Disks {
+		k, found := fleet.Elsewhere(d, m.Node.ID)
+		if !found || slices.ContainsFunc(d.Contents, func(c api.Content) bool { return c.Stamp == m.UUID }) {
+			continue
+		}
+		// A node that is down reports no disk as missing, so the contents decide. Virtual
+		// machines may have equal serial numbers on different disks.
+		if k.MissingSince != nil || k.Member && disklayout.HoldsPool(d) || !k.Member && len(d.Contents) > 0 {
+			reserved = append(reserved, api.UnusedDisk{Disk: d, Reason: DescribeMisplaced(k)})
+		}
+	}
+	return reserved, err
+}

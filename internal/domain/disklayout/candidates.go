@@ -1,0 +1,121 @@
+package disklayout
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// ZonedReason is why a host-managed zoned drive is not used.
+const ZonedReason = "it is a host-managed zoned drive, which accepts only sequential writes"
+
+// chooseCandidates returns the disks that the layout rules may use, and the others with
+// their reasons.
+func chooseCandidates(disks []Identified, q api.SetupRequest, reserved []api.UnusedDisk) (candidates []api.Disk, unused []api.UnusedDisk, err error) {
+	selected, err := resolveNames("disks", q.Disks, disks)
+	if err != nil {
+		return nil, nil, err
+	}
+	excluded, err := resolveNames("exclude", q.Exclude, disks)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, d := range disks {
+		reason := cmp.Or(reservation(d.Disk, reserved), d.Problem, unusableReason(d.Disk))
+		switch {
+		case selected[d.Path] && excluded[d.Path]:
+			return nil, nil, api.Invalid("disks", "disk %s is both selected and excluded", describe(d.Disk))
+		case selected[d.Path] && reason != "":
+			return nil, nil, api.Invalid("disks", "cannot use disk %s: %s", describe(d.Disk), reason)
+		case reason != "":
+		case excluded[d.Path]:
+			reason = "excluded"
+		case len(selected) > 0 && !selected[d.Path]:
+			reason = "not selected"
+		}
+		if reason != "" {
+			unused = append(unused, api.UnusedDisk{Disk: d.Disk, Reason: reason})
+		} else {
+			candidates = append(candidates, d.Disk)
+		}
+	}
+	// The rules would take slow flash for an SSD, and make it the log of faster disks.
+	isMMC := func(d api.Disk) bool { return d.Transport == "MMC" }
+	if others := slices.DeleteFunc(slices.Clone(candidates), isMMC); len(others) > 0 && len(selected) == 0 {
+		for _, d := range candidates {
+			if isMMC(d) {
+				unused = append(unused, api.UnusedDisk{Disk: d, Reason: "eMMC and SD cards are used only if selected, or if there is no other disk"})
+			}
+		}
+		candidates = others
+	}
+	for _, d := range candidates {
+		if err := checkForeign(d); err != nil {
+			return nil, nil, err
+		}
+	}
+	return candidates, unused, nil
+}
+
+// resolveNames returns the paths of the disks that an operator named. Each name must match
+// exactly one disk.
+func resolveNames(field string, names []string, disks []Identified) (map[string]bool, error) {
+	paths := map[string]bool{}
+	for _, name := range names {
+		found := slices.DeleteFunc(slices.Clone(disks), func(d Identified) bool { return !d.HasName(name) })
+		switch len(found) {
+		case 0:
+			return nil, api.Invalid(field, "the machine has no disk with the serial number, WWN or path %.80q", name)
+		case 1:
+			paths[found[0].Path] = true
+		default:
+			return nil, api.Invalid(field, "%.80q matches %d disks; name them as %s", name, len(found), strings.Join(namesAmong(found, disks), ", "))
+		}
+	}
+	return paths, nil
+}
+
+// namesAmong returns the unique names of some of a machine's disks.
+func namesAmong(some, all []Identified) (names []string) {
+	for i, name := range UniqueNames(all) {
+		if slices.ContainsFunc(some, func(d Identified) bool { return d.Path == all[i].Path }) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// reservation returns the reason why d is reserved, or "".
+func reservation(d api.Disk, reserved []api.UnusedDisk) string {
+	for _, r := range reserved {
+		if slices.Contains(d.AllPaths(), r.Path) {
+			return r.Reason
+		}
+	}
+	return ""
+}
+
+// unusableReason returns why no pool can use a disk, or "".
+func unusableReason(d api.Disk) string {
+	for _, c := range d.Contents {
+		switch c.Kind {
+		case ContentMounted:
+			return "mounted at " + c.Name
+		case ContentInUse:
+			return "in use by " + c.Name
+		case ContentHidden:
+			return "contents cannot be read: " + c.Name
+		}
+	}
+	switch {
+	case d.Zoned:
+		return ZonedReason
+	case d.Removable:
+		return "removable"
+	case roundedGB(d.Size) == 0:
+		return tooSmall(d.Size)
+	}
+	return ""
+}

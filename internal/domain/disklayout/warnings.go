@@ -1,0 +1,108 @@
+package disklayout
+
+import (
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+)
+
+// planWarnings lists the data that approving the setup plan destroys, the disks with
+// doubtful identifiers, and what makes the pool a poor use of the candidates.
+func planWarnings(p api.SetupPlan, candidates []api.Disk) []string {
+	all := slices.Concat(dataWarnings(p), identityWarnings(p))
+	if p.Layout == "single" {
+		all = append(all, "the pool has no redundancy: if its only disk fails, all data is lost")
+	}
+	var storage []api.Disk
+	for _, v := range p.VDevs {
+		storage = append(storage, v.Disks...)
+		all = append(all, vdevWarnings(p, v)...)
+	}
+	all = append(all, auxiliaryWarnings("log", p.Logs, storage)...)
+	all = append(all, auxiliaryWarnings("cache", p.Cache, storage)...)
+	members := p.Members()
+	idle := slices.DeleteFunc(slices.Clone(candidates), func(d api.Disk) bool {
+		return slices.ContainsFunc(members, func(m api.Disk) bool { return m.Path == d.Path })
+	})
+	if p.Layout == "single" { // leaving out similar disks is what this layout is for
+		idle = slices.DeleteFunc(idle, func(d api.Disk) bool { return !muchLarger(d.Size, storage[0].Size) && d.SSD == storage[0].SSD })
+	}
+	if muchLarger(totalSize(idle), totalSize(storage)) {
+		all = append(all, fmt.Sprintf("the pool stores data on %s of disks and leaves out %s (%s); %s", gigabytes(totalSize(storage)), gigabytes(totalSize(idle)), listPaths(idle), selectAdvice))
+	}
+	return all
+}
+
+const selectAdvice = "to build another pool, select or exclude disks"
+
+func dataWarnings(p api.SetupPlan) (all []string) {
+	isOwn := func(c api.Content) bool { return c.Stamp != "" && c.Stamp == p.ServerUUID }
+	for _, d := range p.Members() {
+		for _, c := range d.Contents {
+			what := "contains " + DescribeContent(c)
+			if isOwn(c) {
+				what = "holds this machine's own " + DescribeContent(c)
+			}
+			all = append(all, fmt.Sprintf("%s %s: it will be destroyed", describe(d), what))
+		}
+	}
+	for _, u := range p.Unused {
+		if slices.ContainsFunc(u.Contents, isOwn) {
+			all = append(all, describe(u.Disk)+" is not in the new pool, but the rebuild destroys the part of the old pool that it holds")
+		}
+	}
+	return all
+}
+
+func identityWarnings(p api.SetupPlan) (all []string) {
+	for _, d := range p.Members() {
+		switch {
+		case d.KnownAs == "":
+		case d.RealWWN() == "":
+			all = append(all, fmt.Sprintf("%s reports the placeholder WWN %s, so it is identified by its serial number", describe(d), d.WWN))
+		default:
+			all = append(all, fmt.Sprintf("%s shares the WWN %s with a disk that has another serial number; check that they are separate disks", describe(d), d.WWN))
+		}
+	}
+	return all
+}
+
+func vdevWarnings(p api.SetupPlan, v api.VDev) (all []string) {
+	smallest, largest := v.Disks[0], v.Disks[len(v.Disks)-1]
+	usable := smallest.Size
+	if p.Pool == api.Btrfs && len(v.Disks) > 1 { // it can use as much of one disk as the others have together
+		usable = totalSize(v.Disks) - largest.Size
+	}
+	if muchLarger(largest.Size, usable) {
+		all = append(all, fmt.Sprintf("the disks of a %s are very unequal: it can use only %s of the %s of %s", v.Type, gigabytes(usable), gigabytes(largest.Size), largest.Path))
+	}
+	if slices.ContainsFunc(v.Disks, func(d api.Disk) bool { return d.SSD != smallest.SSD }) {
+		all = append(all, fmt.Sprintf("a %s mixes solid-state and spinning disks (%s), so it writes at the speed of the slowest", v.Type, listPaths(v.Disks)))
+	}
+	return all
+}
+
+// auxiliaryWarnings judges the log or cache disks, which store no data.
+func auxiliaryWarnings(role string, disks, storage []api.Disk) (all []string) {
+	if totalSize(disks) > totalSize(storage) {
+		all = append(all, fmt.Sprintf("the %s disks (%s) are larger than the storage disks (%s), but store no data; %s", role, gigabytes(totalSize(disks)), gigabytes(totalSize(storage)), selectAdvice))
+	}
+	useless := slices.DeleteFunc(slices.Clone(disks), func(d api.Disk) bool { return d.SSD && !slices.ContainsFunc(storage, d.SharesDevice) })
+	if len(useless) > 0 {
+		all = append(all, fmt.Sprintf("the %s on %s is no faster than the storage disks: it is on a spinning disk, or on one of their devices; %s", role, listPaths(useless), selectAdvice))
+	}
+	return all
+}
+
+// muchLarger reports whether a exceeds b by more than a quarter.
+func muchLarger(a, b int64) bool { return a > b+b/4 }
+
+func totalSize(disks []api.Disk) (sum int64) {
+	for _, d := range disks {
+		sum += d.Size
+	}
+	return sum
+}
+
+func gigabytes(n int64) string { return fmt.Sprintf("%.0f GB", float64(n)/1e9) }
