@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -61,6 +62,20 @@ func TestDiskInWrongNode(t *testing.T) {
 		g.reportDisks(1)
 		if at := must[api.NodeDisk](t)(findDisk(ctx, s, id)).FoundIn; at != nil {
 			t.Errorf("pulled again, but found in %+v", at)
+		}
+
+		fresh := machineNo(3)
+		announceAndSurvey(t, s, fresh, g.now)
+		if err := s.Survey(ctx, g.now, booterCaller, fresh.uuid, api.Survey{Session: "s1", Disks: append(fresh.disks(), moved.Disk)}); err != nil {
+			t.Fatal(err)
+		}
+		inputs, err := s.SetupInputs(ctx, fresh.uuid)
+		if r := inputs.Reserved; err != nil || len(r) != 1 || r[0].Path != moved.Path || !strings.Contains(r[0].Reason, "it is the missing disk X1") {
+			t.Errorf("reserved in a setup: %+v, %v", r, err)
+		}
+		k := must[api.NodeDisk](t)(findDisk(ctx, s, id))
+		if got := explain.Fleet(explain.FleetInput{Disk: &k}).Status; !strings.Contains(fmt.Sprint(got), "is now in machine "+fresh.uuid+"; put it back") {
+			t.Errorf("explained as %q", got)
 		}
 	})
 }

@@ -20,8 +20,11 @@ func (s *diskFixture) plugAs(device, wwn, serial string) {
 
 func TestSharedIdentifierFindsNoOtherDisk(t *testing.T) {
 	const shared, zero = "naa.5000c500a1b2c3d4", "naa.0000000000000000"
+	if !ownMounts(t) {
+		return
+	}
 	s := newDiskFixture(t)
-	a, b := s.loop(), s.loop()
+	a, b := s.newDisk("a"), s.newDisk("b")
 	blank := s.fingerprint(a)
 	d := s.declaredDisk("a", "a", "ext4")
 	mountAs := func(identity string) {
