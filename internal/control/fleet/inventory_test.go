@@ -338,7 +338,7 @@ func TestDiskInAnotherNode(t *testing.T) {
 		g.reportDisks(1, diskInSlot("sdy", "X1"))
 		_, err := g.adopt(1, "X1")
 		wantCode(t, err, api.CodeConflict)
-		if !strings.Contains(err.Error(), "as disk "+first.Title()+";") {
+		if !strings.Contains(err.Error(), "the missing disk "+first.Title()+" of node") {
 			t.Errorf("%v", err)
 		}
 		if got := g.unadopted(); !slices.Equal(got, []string{"X1 refused"}) {
