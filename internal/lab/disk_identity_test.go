@@ -37,8 +37,12 @@ var oddDisks = []oddDisk{
 	{[]string{scsiSSD + "wwn=0x5000c500a0000003,serial=KEEP"}, false},
 	{[]string{"virtio-blk-pci,serial=SAME"}, false},
 	{[]string{"virtio-blk-pci,serial=SAME"}, false},
-	{[]string{"nvme-ns,nsid=1,eui64=0x00253800a0000001"}, true},
-	{[]string{"nvme-ns,nsid=2,eui64=0x00253800a0000002"}, false},
+	// Two logical units of one drive.
+	{[]string{scsiSSD + "wwn=0x5000c500a0000004,serial=HALVES,scsi-id=20,lun=0"}, true},
+	{[]string{scsiSSD + "wwn=0x5000c500a0000005,serial=HALVES,scsi-id=20,lun=1"}, false},
+	// Linux ignores the EUIs of QEMU's namespaces, so they have only the drive's serial number.
+	{[]string{"nvme-ns,nsid=1"}, false},
+	{[]string{"nvme-ns,nsid=2"}, false},
 }
 
 const oddDiskSize = 512 << 20
@@ -69,10 +73,11 @@ func TestLabAmbiguousDisks(t *testing.T) {
 		t.Fatalf("surveyed %d devices: %+v", len(r.Disks), r.Disks)
 	}
 	for want, r := range map[string]api.SetupRequest{
-		"matches 2 disks":      {Exclude: []string{"SAME"}},
-		"has no disk":          {Exclude: []string{"KEPT"}},
-		"cannot be told apart": {Disks: []string{"vda"}},
-		"one physical device":  {Disks: []string{"nvme0n1", "nvme0n2"}, Layout: "mirror"},
+		"matches 2 disks":         {Exclude: []string{"SAME"}},
+		"has no disk":             {Exclude: []string{"KEPT"}},
+		"apart from /dev/vdb":     {Disks: []string{"vda"}},
+		"apart from /dev/nvme0n2": {Disks: []string{"nvme0n1"}},
+		"one physical device":     {Disks: []string{"0x5000c500a0000004", "0x5000c500a0000005"}, Layout: "mirror"},
 	} {
 		if _, err := s.Operator.PlanSetup(ctx, m.UUID, r); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: got %v, want %q", r, err, want)
@@ -91,7 +96,7 @@ func TestLabAmbiguousDisks(t *testing.T) {
 		adopted = append(adopted, fmt.Sprintf("%s (%d)", d.Disk.Identity(), len(d.Disk.AllPaths())))
 	}
 	slices.Sort(adopted)
-	if want := []string{"serial qemu|qemu harddisk|zero-b (1)", "wwn eui.00253800a0000001 (1)", "wwn naa.5000c500a0000001 serial twin-b (1)", "wwn naa.5000c500a0000002 (2)"}; !slices.Equal(adopted, want) {
+	if want := []string{"serial qemu|qemu harddisk|zero-b (1)", "wwn naa.5000c500a0000001 serial twin-b (1)", "wwn naa.5000c500a0000002 (2)", "wwn naa.5000c500a0000004 (1)"}; !slices.Equal(adopted, want) {
 		t.Errorf("adopted %q, want %q", adopted, want)
 	}
 	m.Cut()

@@ -25,10 +25,10 @@ type MachineSpec struct {
 	PoolKind api.PoolKind // pool kind for setup; the default depends on the architecture
 	// Compression is the pool's compression. Under emulation, "off" saves minutes.
 	Compression string
-	MemoryMB    int           // default 512
-	CPU         string        // QEMU's -cpu option; default: that of the firmware's board
-	QEMUArgs    []string      // further hardware; paths are relative to the machine's directory
-	Disks       []int64       // sizes in bytes
+	MemoryMB    int      // default 512
+	CPU         string   // QEMU's -cpu option; default: that of the firmware's board
+	QEMUArgs    []string // further hardware; paths are relative to the machine's directory
+	Disks       []int64  // sizes in bytes
 	// AttachDisks, if set, holds the QEMU options that attach the files disk0.raw,
 	// disk1.raw and so on. By default each is a virtio disk.
 	AttachDisks []string
