@@ -262,3 +262,14 @@ func FuzzParse(f *testing.F) {
 		m.AllowsTwoPerNode()
 	})
 }
+
+func TestFillUser(t *testing.T) {
+	user := &resource.User{Name: "{{ values.a }}", Groups: []string{"{{ values.a }}"}, SSHKeys: []string{}}
+	filled, err := module.Fill([]resource.Resource{{User: user}}, func(string) (string, bool) { return "x", true })
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := filled[0].User; got.Name != "x" || got.Groups[0] != "x" || got.SSHKeys == nil || user.Groups[0] == "x" {
+		t.Errorf("filled %+v from %+v", got, user)
+	}
+}

@@ -185,6 +185,10 @@ func eachText(r *resource.Resource, do func(field string, text *string, template
 		visit("sha256", &r.Archive.SHA256)
 		visit("owner", &r.Archive.Owner)
 		visit("group", &r.Archive.Group)
+	case r.User != nil:
+		eachUserText(r.User, visit)
+	case r.Group != nil:
+		visit("name", &r.Group.Name)
 	case r.Service != nil:
 		visit("name", &r.Service.Name)
 		eachRef(r.Service.RestartOn, visit)
@@ -198,6 +202,19 @@ func eachText(r *resource.Resource, do func(field string, text *string, template
 	}
 	eachRef(r.After, visit)
 	return err
+}
+
+func eachUserText(u *resource.User, visit func(string, *string)) {
+	visit("name", &u.Name)
+	visit("group", &u.Group)
+	visit("home", &u.Home)
+	visit("shell", &u.Shell)
+	for i := range u.Groups {
+		visit("groups", &u.Groups[i])
+	}
+	for i := range u.SSHKeys {
+		visit("ssh_keys", &u.SSHKeys[i])
+	}
 }
 
 func eachContainerText(c *resource.Container, visit func(string, *string)) {
@@ -250,6 +267,13 @@ func cloneResource(r resource.Resource) resource.Resource {
 	case r.Directory != nil:
 		c := *r.Directory
 		r.Directory = &c
+	case r.User != nil:
+		c := *r.User
+		c.Groups, c.SSHKeys = slices.Clone(c.Groups), slices.Clone(c.SSHKeys)
+		r.User = &c
+	case r.Group != nil:
+		c := *r.Group
+		r.Group = &c
 	case r.Service != nil:
 		c := *r.Service
 		c.RestartOn, c.ReloadOn = slices.Clone(c.RestartOn), slices.Clone(c.ReloadOn)

@@ -72,6 +72,10 @@ func (r *Resource) variableLength() (n int) {
 		add(r.Symlink.Target)
 	case r.Archive != nil:
 		add(r.Archive.URL)
+	case r.User != nil:
+		add(r.User.Group, r.User.Home, r.User.Shell)
+		add(r.User.Groups...)
+		add(r.User.SSHKeys...)
 	case r.Container != nil:
 		add(r.Container.Image, r.Container.Network, r.Container.User)
 		if l := r.Container.Registry; l != nil {

@@ -3,6 +3,7 @@ package resource
 import (
 	"slices"
 	"strings"
+	"unicode"
 )
 
 // Character sets for names. They replace regular expressions, which cost about 4 ms of
@@ -22,12 +23,12 @@ type namePattern struct {
 }
 
 var (
-	packageName   = namePattern{letters + digits, "+._@:-", 1, 128}
+	packageName   = namePattern{letters + digits + "_", "+.@:-", 1, 128}
 	versionText   = namePattern{letters + digits, ".+:~_^-", 1, 128}
 	unitName      = namePattern{letters + digits + `:_.\@-`, "", 1, 255}
 	containerName = namePattern{letters + digits, "_.-", 2, 128} // Docker's own rule
 	actionName    = namePattern{lowercase + digits, "._-", 1, 64}
-	accountName   = namePattern{lowercase + "_", digits + ".-", 1, 32}
+	usualAccount  = namePattern{lowercase + "_", digits + ".-", 1, 32}
 	accountNumber = namePattern{digits, "", 1, 10}
 	variableName  = namePattern{letters + "_", digits, 1, MaxBytes}
 	valueName     = namePattern{lowercase, digits + "_.", 1, 64}
@@ -43,10 +44,30 @@ func (s namePattern) matches(word string) bool {
 // consistsOf reports whether word consists of the given ASCII characters.
 func consistsOf(word, characters string) bool { return strings.Trim(word, characters) == "" }
 
-// isAccount reports whether word is a user or group name or ID. Machine accounts end in
-// "$" (useradd(8)).
-func isAccount(word string) bool {
-	return accountName.matches(strings.TrimSuffix(word, "$")) || accountNumber.matches(word)
+// isAccount reports whether word is a user or group name or ID.
+func isAccount(word string) bool { return isAccountName(word) || accountNumber.matches(word) }
+
+// isAccountName reports whether the most lenient useradd(8), Debian's, accepts word. A
+// stricter one gives its own reason on the node.
+func isAccountName(word string) bool {
+	return len(word) <= 255 && !consistsOf(word, digits) && word != "." && word != ".." && !strings.Contains("-+~", word[:1]) &&
+		!strings.ContainsFunc(word, func(r rune) bool { return strings.ContainsRune(":,/", r) || unicode.IsSpace(r) || unicode.IsControl(r) })
+}
+
+// hasUnusualName reports whether r has a name that agents below capability 10 reject.
+func (r *Resource) hasUnusualName() bool {
+	unusual := func(account string) bool {
+		return account != "" && !usualAccount.matches(strings.TrimSuffix(account, "$")) && !accountNumber.matches(account)
+	}
+	switch {
+	case r.File != nil:
+		return unusual(r.File.Owner) || unusual(r.File.Group)
+	case r.Directory != nil:
+		return unusual(r.Directory.Owner) || unusual(r.Directory.Group)
+	case r.Package != nil:
+		return slices.ContainsFunc(append([]string{r.Package.Name}, r.Package.Replaces...), func(name string) bool { return strings.HasPrefix(name, "_") })
+	}
+	return false
 }
 
 // isUUID reports whether word is a lowercase UUID.

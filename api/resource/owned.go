@@ -91,6 +91,8 @@ var removals = map[Kind]map[Origin]Removal{
 	KindDirectory: {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
 	KindSymlink:   {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
 	KindArchive:   {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
+	KindUser:      {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
+	KindGroup:     {OriginCreated: RemovalRemove, OriginAdopted: RemovalRestore},
 	KindService:   {OriginCreated: RemovalStop, OriginAdopted: RemovalRestore},
 	KindContainer: {OriginCreated: RemovalRemove, OriginAdopted: RemovalForget},
 	KindDisk:      {OriginCreated: RemovalUnmount, OriginAdopted: RemovalUnmount, OriginFound: RemovalUnmount}, // the file system ID proves ownership

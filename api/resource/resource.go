@@ -28,6 +28,8 @@ const (
 	KindContainer Kind = "container"
 	KindAction    Kind = "action"
 	KindDisk      Kind = "disk"
+	KindUser      Kind = "user"
+	KindGroup     Kind = "group"
 
 	// Only the control plane declares KindPoolMember and KindFormerMember.
 	KindPoolMember   Kind = "pool_member"
@@ -35,14 +37,17 @@ const (
 )
 
 // Kinds lists every resource kind.
-var Kinds = []Kind{KindFile, KindDirectory, KindSymlink, KindArchive, KindPackage, KindService, KindContainer, KindAction, KindDisk, KindPoolMember, KindFormerMember}
+var Kinds = []Kind{KindFile, KindDirectory, KindSymlink, KindArchive, KindPackage, KindService, KindContainer, KindAction, KindDisk, KindUser, KindGroup, KindPoolMember, KindFormerMember}
 
 // kindCapability gives the lowest agent capability (api.Capability) that supports each kind. A
 // new kind needs a new capability.
-var kindCapability = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5, KindSymlink: 10, KindArchive: 10}
+var kindCapability = map[Kind]int{KindFile: 1, KindDirectory: 1, KindPackage: 1, KindService: 1, KindContainer: 1, KindAction: 1, KindDisk: 3, KindFormerMember: 4, KindPoolMember: 5, KindSymlink: 10, KindArchive: 10, KindUser: 10, KindGroup: 10}
 
 // IsWorkload reports whether k is a service or a container.
 func (k Kind) IsWorkload() bool { return k == KindService || k == KindContainer }
+
+// IsAccount reports whether k is a user or a group.
+func (k Kind) IsAccount() bool { return k == KindUser || k == KindGroup }
 
 // A Ref identifies a resource on a machine, such as "file:/etc/motd" or
 // "package:chrony".
@@ -106,6 +111,8 @@ type Resource struct {
 	Container *Container `json:"container,omitempty"`
 	Action    *Action    `json:"action,omitempty"`
 	Disk      *DataDisk  `json:"disk,omitempty"`
+	User      *User      `json:"user,omitempty"`
+	Group     *Group     `json:"group,omitempty"`
 
 	PoolMember   *PoolMember   `json:"pool_member,omitempty"`
 	FormerMember *FormerMember `json:"former_member,omitempty"`
@@ -158,6 +165,10 @@ func (r *Resource) Kind() Kind {
 		return KindAction
 	case r.Disk != nil:
 		return KindDisk
+	case r.User != nil:
+		return KindUser
+	case r.Group != nil:
+		return KindGroup
 	case r.PoolMember != nil:
 		return KindPoolMember
 	case r.FormerMember != nil:
@@ -192,6 +203,10 @@ func (r *Resource) key() string {
 		return r.Action.Name
 	case r.Disk != nil:
 		return r.Disk.Path
+	case r.User != nil:
+		return r.User.Name
+	case r.Group != nil:
+		return r.Group.Name
 	case r.PoolMember != nil:
 		return r.PoolMember.Identity
 	case r.FormerMember != nil:
@@ -264,6 +279,9 @@ func (d *Declaration) LocalOnly() []Ref {
 // requiredCapability returns the lowest agent capability that supports every field that r uses.
 func (r *Resource) requiredCapability() int {
 	if r.Absent || len(r.ReloadOn()) > 0 {
+		return 10
+	}
+	if r.hasUnusualName() {
 		return 10
 	}
 	if r.Package != nil && len(r.Package.Replaces) > 0 {

@@ -24,6 +24,8 @@ func TestRemoval(t *testing.T) {
 		KindSymlink:   {OriginCreated: "remove", OriginAdopted: "restore", OriginFound: "forget"},
 		KindArchive:   {OriginCreated: "remove", OriginAdopted: "restore", OriginFound: "forget"},
 		KindPackage:   {OriginCreated: "forget", OriginAdopted: "forget", OriginFound: "forget"},
+		KindUser:      {OriginCreated: "remove", OriginAdopted: "restore", OriginFound: "forget"},
+		KindGroup:     {OriginCreated: "remove", OriginAdopted: "restore", OriginFound: "forget"},
 		KindService:   {OriginCreated: "stop", OriginAdopted: "restore", OriginFound: "forget"},
 		KindContainer: {OriginCreated: "remove", OriginAdopted: "forget", OriginFound: "forget"},
 		KindAction:    {OriginCreated: "forget", OriginAdopted: "forget", OriginFound: "forget"},

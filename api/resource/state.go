@@ -138,6 +138,10 @@ func (r *Resource) DesiredState(names map[string]string) (State, error) {
 			s[FieldVersion] = r.Package.Version
 		}
 		return s, nil
+	case r.User != nil:
+		return r.User.State(), nil
+	case r.Group != nil:
+		return r.Group.State(), nil
 	case r.Service != nil:
 		return State{FieldEnabled: YesNo(orTrue(r.Service.Enabled)), FieldRunning: YesNo(orTrue(r.Service.Running))}, nil
 	case r.Container != nil:

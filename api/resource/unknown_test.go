@@ -17,9 +17,9 @@ func TestUnknownResources(t *testing.T) {
 		{`{"file":{"path":"/a","mode":420}}`, "file:/a", "this value (file.mode: must be a quoted string, not a number)", ""},
 		{`{"service":{"name":"a","masked":true}}`, "service:a.service", `the field "masked"`, ""},
 		{`{"file":{"at":"/a"}}`, "file:2", `the field "at"`, "file:2"},
-		{`{"user":{"name":"<a>","shell":"/bin/sh"},"adopt":true}`, "user:<a>", `the kind "user"`, "user:<a>"},
+		{`{"tenant":{"name":"<a>","shell":"/bin/sh"},"adopt":true}`, "tenant:<a>", `the kind "tenant"`, "tenant:<a>"},
 		{`{"link":{"path":"/a"},"after":["file:/first"]}`, "link:/a", `the kind "link"`, "link:/a"},
-		{`{"user":{"id":7}}`, "user:2", `the kind "user"`, "user:2"},
+		{`{"tenant":{"id":7}}`, "tenant:2", `the kind "tenant"`, "tenant:2"},
 		{`{"reboot":true}`, "resource:2", `the field "reboot"`, "resource:2"},
 		{`{"file":{"path":"/a"},"package":{"name":"b"},"x":1}`, "resource:2", `the field "x"`, "resource:2"},
 		{`"a text"`, "resource:2", "this value (must be an object, not a string)", "resource:2"},
@@ -55,10 +55,10 @@ func TestUnknownResourceValidation(t *testing.T) {
 		`{"resources":{}}`: "must be a list",
 		`{"resources":[`:   "unexpected end",
 		`{"generation":1}`: `missing "resources"`,
-		`{"resources":[{"file":{"path":"/a"}},{"file":{"path":"/a","acl":1}}]}`:             "resource 1 already declares file:/a",
-		`{"resources":[{"file":{"path":"/a","acl":1}},{"file":{"path":"/a/b"}}]}`:           "is below /a",
-		`{"resources":[{"package":{"name":"a"},"after":["user:b"]},{"user":{"name":"b"}}]}`: "is declared later",
-		`{"resources":[{"package":{"name":"a"},"after":["user:b"]}]}`:                       "invalid resource reference",
+		`{"resources":[{"file":{"path":"/a"}},{"file":{"path":"/a","acl":1}}]}`:                 "resource 1 already declares file:/a",
+		`{"resources":[{"file":{"path":"/a","acl":1}},{"file":{"path":"/a/b"}}]}`:               "is below /a",
+		`{"resources":[{"package":{"name":"a"},"after":["tenant:b"]},{"tenant":{"name":"b"}}]}`: "is declared later",
+		`{"resources":[{"package":{"name":"a"},"after":["tenant:b"]}]}`:                         "invalid resource reference",
 		`{"resources":[{}]}`: "must have exactly one of",
 	} {
 		var d Declaration
@@ -71,13 +71,13 @@ func TestUnknownResourceValidation(t *testing.T) {
 		}
 	}
 	var d Declaration
-	if err := json.Unmarshal([]byte(`{"resources":[{"action":{"name":"a","as":"nobody"}},{"user":{"name":"b","password":"planted"}}]}`), &d); err != nil {
+	if err := json.Unmarshal([]byte(`{"resources":[{"action":{"name":"a","as":"nobody"}},{"tenant":{"name":"b","password":"planted"}}]}`), &d); err != nil {
 		t.Fatal(err)
 	}
 	if got := fmt.Sprint(d.LocalOnly()); got != "[action:a]" {
 		t.Errorf("LocalOnly = %s", got)
 	}
-	if shown := string(mustJSON(t, d.Redacted())); strings.Contains(shown, "planted") || !strings.Contains(shown, "user:b") {
+	if shown := string(mustJSON(t, d.Redacted())); strings.Contains(shown, "planted") || !strings.Contains(shown, "tenant:b") {
 		t.Errorf("redacted form is %s", shown)
 	}
 }
@@ -88,7 +88,7 @@ func TestUnsupported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	seen := map[Kind]bool{KindSymlink: true, KindArchive: true} // see TestPathCapabilities
+	seen := map[Kind]bool{KindSymlink: true, KindArchive: true, KindUser: true, KindGroup: true} // capability 10 has its own tests
 	for _, ref := range d.Unsupported(0) {
 		seen[ref.Kind()] = true
 	}

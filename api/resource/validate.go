@@ -55,7 +55,7 @@ func (d *Declaration) validate() (errs []error) {
 		r := &d.Resources[i]
 		at = i
 		if kinds := r.countKinds(); kinds != 1 && r.Unknown == nil {
-			report("kind", "must have exactly one of file, directory, symlink, archive, package, service, container, action and disk, but has %d", kinds)
+			report("kind", "must have exactly one of file, directory, symlink, archive, package, user, group, service, container, action and disk, but has %d", kinds)
 			continue
 		}
 		if r.Service != nil {
@@ -81,7 +81,7 @@ func (d *Declaration) validate() (errs []error) {
 
 func (r *Resource) countKinds() int {
 	n := 0
-	for _, is := range []bool{r.File != nil, r.Directory != nil, r.Symlink != nil, r.Archive != nil, r.Package != nil, r.Service != nil, r.Container != nil, r.Action != nil, r.Disk != nil, r.PoolMember != nil, r.FormerMember != nil} {
+	for _, is := range []bool{r.File != nil, r.Directory != nil, r.Symlink != nil, r.Archive != nil, r.Package != nil, r.Service != nil, r.Container != nil, r.Action != nil, r.Disk != nil, r.User != nil, r.Group != nil, r.PoolMember != nil, r.FormerMember != nil} {
 		if is {
 			n++
 		}
@@ -186,6 +186,10 @@ func (r *Resource) validateFields(values map[string]string, report reportFunc) {
 				in("replaces", "a package cannot replace itself")
 			}
 		}
+	case r.User != nil:
+		r.User.validateFields(in)
+	case r.Group != nil:
+		r.Group.validateFields(in)
 	case r.Service != nil:
 		checkName(r.Service.Name, unitName, "name", "a unit", in)
 	case r.Container != nil:
@@ -228,7 +232,7 @@ func (r *Resource) validateFields(values map[string]string, report reportFunc) {
 }
 
 // absentKinds lists the kinds that can be declared absent.
-var absentKinds = []Kind{KindFile, KindDirectory, KindSymlink, KindPackage, "user", "group"}
+var absentKinds = []Kind{KindFile, KindDirectory, KindSymlink, KindPackage, KindUser, KindGroup}
 
 // checkAbsent verifies that an absent resource has nothing but its path or name, since
 // other fields would be ignored.

@@ -102,7 +102,6 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 		}
 	}
 	w.Root = e.linuxMachine().RootID()
-	drivers.Expect(w.Declaration, w.Names)
 	r, err := agent.Apply(w, drivers, s.ledger)
 	s.stateDisk = drivers.StateOn()
 	if err == nil && !w.DryRun {

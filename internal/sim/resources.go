@@ -181,7 +181,18 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 			return errors.Join(err, g.applyEffect(r.Ref(), Entry{want, &q}))
 		}
 	}
+	if r.User != nil {
+		want = g.userWith(r.Ref(), want)
+	}
 	return g.applyEffect(r.Ref(), Entry{want, &q})
+}
+
+// userWith returns the state of a user after the given fields change. The others stay.
+func (g *FakeResources) userWith(ref resource.Ref, fields resource.State) resource.State {
+	state := resource.State{resource.FieldGroups: resource.EmptyList, resource.FieldSSHKeys: resource.EmptyList}
+	maps.Copy(state, g.Entries[ref].State)
+	maps.Copy(state, fields)
+	return state
 }
 
 // Restart implements agent.Resources.
@@ -233,6 +244,11 @@ func (g *FakeResources) Halt(ref resource.Ref) error {
 
 // Restore implements agent.Resources.
 func (g *FakeResources) Restore(o resource.Owned) error {
+	if o.Ref.Kind() == resource.KindUser {
+		named := maps.Clone(o.Found)
+		maps.DeleteFunc(named, func(field, _ string) bool { return o.Applied[field] == "" })
+		return g.applyEffect(o.Ref, Entry{State: g.userWith(o.Ref, named)})
+	}
 	return g.applyEffect(o.Ref, Entry{State: o.Found})
 }
 

@@ -106,6 +106,8 @@ type applier struct {
 	intended   map[resource.Ref]bool        // resources that this apply first recorded in the ledger as about to be created or adopted
 	unsynced   int
 	report     resource.Report
+
+	packagesBefore map[resource.Ref]resource.State // nil until a package changes
 }
 
 // Apply makes the machine match the declaration. It first removes resources that are no
@@ -116,6 +118,9 @@ type applier struct {
 func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 	a := &applier{Work: w, machine: m, ledger: ledger, failures: map[resource.Ref]resource.Outcome{}, missing: map[resource.Ref]bool{}, released: map[resource.Ref]bool{}, changed: map[resource.Ref]bool{}, intended: map[resource.Ref]bool{}}
 	a.report = resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Started: m.Now(), Version: w.Version}
+	if reader, is := m.(DeclarationReader); is {
+		reader.Expect(w.Declaration, w.Names, a.mayChangePackage)
+	}
 	err := a.applyAll()
 	if e := a.sync(); err == nil {
 		err = e
@@ -159,6 +164,9 @@ func (a *applier) applyAll() error {
 			return ledgerError(ref, err)
 		}
 		line.Ref = ref
+		if err := a.reportJointChange(r, &line); err != nil {
+			return ledgerError(ref, err)
+		}
 		if line.Outcome == resource.OutcomeFailed && !isRecoveredCrash(line) || line.Outcome == resource.OutcomeUnknown {
 			a.failures[line.Ref] = line.Outcome
 			if r.Disk != nil && line.Outcome == resource.OutcomeFailed {

@@ -75,6 +75,9 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 			return resource.Line{}, err
 		}
 	}
+	if r.User != nil {
+		return a.applyUser(r, o, current, want)
+	}
 	return a.applyOwned(r, o, current, want)
 }
 
@@ -181,10 +184,14 @@ func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, wa
 }
 
 // wasCreatedAs reports whether an attempt to create a resource with the intended state
-// can have left the current one. A container may have exited right after its start.
+// can have left the current one. A container may have exited right after its start,
+// and a user exists before its keys do.
 func wasCreatedAs(ref resource.Ref, current, intended resource.State) bool {
 	if ref.Kind() == resource.KindContainer {
 		intended = withoutFields(intended, resource.FieldRunning)
+	}
+	if ref.Kind() == resource.KindUser {
+		intended = withoutFields(intended, resource.FieldSSHKeys)
 	}
 	return current.Satisfies(intended)
 }
@@ -318,7 +325,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 		return unknownLine("cannot read its state after changing it: %v", err), nil
 	case !now.Satisfies(want):
 		return failedLine("still differs after being changed: %s", formatDifferences(resource.Differences(now, want))), nil
-	case r.Absent && o.Origin == resource.OriginCreated: // whatever appears there next is not the agent's
+	case r.Absent && (o.Origin == resource.OriginCreated || r.Path() == ""): // nothing to restore, and whatever appears next is not the agent's
 		return line, a.ledger.Forget(o.Ref)
 	}
 	o.Local = a.Local && (o.Local || o.Pending || current == nil || r.Disk != nil)
@@ -376,6 +383,9 @@ func (a *applier) moveToRoot(o *resource.Owned) bool {
 
 // change creates, updates or deletes a resource to match its declaration.
 func (a *applier) change(r *resource.Resource, current resource.State) error {
+	if r.Package != nil {
+		a.notePackages()
+	}
 	if r.Absent {
 		return a.machine.Remove(r.Ref())
 	}

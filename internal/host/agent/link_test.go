@@ -214,7 +214,7 @@ func TestAccept(t *testing.T) {
 	broken := newDeclaration(6, "")
 	broken.Resources[0].File.Path = "relative"
 	unread := new(resource.Declaration)
-	if err := json.Unmarshal([]byte(`{"generation":6,"resources":[{"user":{"name":"x"}}]}`), unread); err != nil {
+	if err := json.Unmarshal([]byte(`{"generation":6,"resources":[{"tenant":{"name":"x"}}]}`), unread); err != nil {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]struct {

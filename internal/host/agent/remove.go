@@ -12,7 +12,7 @@ import (
 
 // removalOrder lists kinds in the order of removal: workloads go before the things they
 // need.
-var removalOrder = []resource.Kind{resource.KindContainer, resource.KindService, resource.KindFile, resource.KindSymlink, resource.KindArchive, resource.KindDirectory, resource.KindDisk, resource.KindPoolMember, resource.KindFormerMember, resource.KindPackage, resource.KindAction}
+var removalOrder = []resource.Kind{resource.KindContainer, resource.KindService, resource.KindFile, resource.KindSymlink, resource.KindArchive, resource.KindDirectory, resource.KindUser, resource.KindGroup, resource.KindDisk, resource.KindPoolMember, resource.KindFormerMember, resource.KindPackage, resource.KindAction}
 
 // removeUndeclared deletes, stops, restores or leaves each owned resource that is no
 // longer declared, depending on its kind and on whether the agent created or adopted
@@ -28,7 +28,7 @@ func (a *applier) removeUndeclared() (last []resource.Ref, err error) {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("no longer declared, but it may have been replaced by %s, which this version of muster-host does not understand; a newer version will check again", unclear)})
 		} else if in, found := a.findOwnedChild(o, all); found {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("will be removed once the agent no longer manages %s, which is inside it", in)})
-		} else if o.Found[resource.FieldRunning] == resource.Yes && !o.Conflict {
+		} else if o.Found[resource.FieldRunning] == resource.Yes && !o.Conflict || a.isPrimaryGroup(o.Ref) {
 			last = append(last, o.Ref)
 		} else if err := a.release(o.Ref); err != nil {
 			return nil, ledgerError(o.Ref, err)
@@ -165,7 +165,7 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	case err != nil:
 		line.Outcome, line.Reason = resource.OutcomeFailed, fmt.Sprintf("cannot read its state: %v", err)
 		return line
-	case current == nil && how != resource.RemovalRestore:
+	case current == nil && (how != resource.RemovalRestore || o.Ref.Kind().IsAccount()):
 		line.Outcome, line.Action, line.Reason = resource.OutcomeOK, "forgotten", "already removed"
 		if how == resource.RemovalRejoin {
 			line.Reason = "the pool uses it"
@@ -237,6 +237,9 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 
 // isAsFound reports whether an adopted resource is in its original state.
 func isAsFound(o resource.Owned, current resource.State) bool {
+	if o.Ref.Kind().IsAccount() { // only the declared fields are the agent's
+		return !slices.ContainsFunc(resource.Differences(current, o.Found), func(d resource.Difference) bool { return o.Applied[d.Field] != "" })
+	}
 	return current != nil && current.Satisfies(withoutFields(o.Found, resource.FieldInstance, resource.FieldFailure))
 }
 

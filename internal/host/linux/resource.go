@@ -28,8 +28,8 @@ type driver struct {
 
 // newDrivers returns the driver for each kind of resource. Actions have none:
 // they go through Done and Run.
-func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serviceDriver) map[resource.Kind]driver {
-	packages, containers := newPackageDriver(), newContainerDriver()
+func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serviceDriver, packages *packageDriver, accounts *accountDriver) map[resource.Kind]driver {
+	containers := newContainerDriver()
 	members := poolMemberDriver{m}
 	return map[resource.Kind]driver{
 		resource.KindFile: {
@@ -67,8 +67,25 @@ func newDrivers(m *Machine, paths *pathDriver, disks *diskDriver, services *serv
 		resource.KindPackage: {
 			read: packages.read,
 			put: func(r *resource.Resource, _ string, _ resource.State) error {
-				return errors.Join(packages.install(r.Package), paths.reloadAccounts())
+				return packages.install(r.Package)
 			},
+			remove: packages.remove,
+		},
+		resource.KindUser: {
+			read: accounts.readUser,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return accounts.putUser(r.User, current)
+			},
+			remove:  accounts.removeUser,
+			restore: accounts.restoreUser,
+		},
+		resource.KindGroup: {
+			read: accounts.readGroup,
+			put: func(r *resource.Resource, _ string, current resource.State) error {
+				return accounts.putGroup(r.Group, current)
+			},
+			remove:  accounts.removeGroup,
+			restore: accounts.restoreGroup,
 		},
 		resource.KindService: {
 			read: services.read,
@@ -128,9 +145,14 @@ type Resources struct {
 	paths    *pathDriver
 	disks    *diskDriver
 	services *serviceDriver
+	packages *packageDriver
+	accounts *accountDriver
 }
 
-var _ agent.Resources = (*Resources)(nil)
+var (
+	_ agent.Resources         = (*Resources)(nil)
+	_ agent.DeclarationReader = (*Resources)(nil)
+)
 
 // NewResources returns the resources of m. originals is the directory for
 // backups of adopted files, directly inside the agent's state directory.
@@ -141,16 +163,31 @@ func NewResources(m *Machine, originals string) (*Resources, error) {
 	}
 	disks := &diskDriver{m: m, stateDir: filepath.Dir(originals)}
 	services := newServiceDriver()
-	return &Resources{newDrivers(m, paths, disks, services), paths, disks, services}, nil
+	packages := newPackageDriver()
+	accounts := &accountDriver{users: &paths.users, groups: &paths.groups, originals: originals}
+	return &Resources{newDrivers(m, paths, disks, services, packages, accounts), paths, disks, services, packages, accounts}, nil
+}
+
+// afterChange drops all cached state and returns err, the result of the change. Every
+// change goes through it, because a package, a service or an action can do anything. An
+// apply that changes nothing still reads each database once.
+func (m *Resources) afterChange(err error) error {
+	m.paths.users.forget()
+	m.paths.groups.forget()
+	m.packages.installed = nil
+	if err == nil { // the change may have added a key, a proxy or a route
+		m.packages.refreshed = false
+	}
+	return err
 }
 
 // StateOn returns the mount point of a disk that could not be removed because
 // it holds the agent's state, or "". MoveState can move the state off that disk.
 func (m *Resources) StateOn() string { return m.disks.stateOn }
 
-// Expect announces the declaration that is about to be applied, and its template
-// variables. Files that are too large to match it are then not read.
-func (m *Resources) Expect(d *resource.Declaration, names map[string]string) {
+// Expect implements agent.DeclarationReader.
+func (m *Resources) Expect(d *resource.Declaration, names map[string]string, mayChange func(*resource.Resource) bool) {
+	m.packages.declared, m.packages.mayChange, m.accounts.declared = d.Resources, mayChange, d.Resources
 	m.paths.declared, m.paths.names = map[string]*resource.Resource{}, names
 	for i := range d.Resources {
 		if r := &d.Resources[i]; r.Kind().IsPath() {
@@ -186,36 +223,41 @@ func (m *Resources) Update(r *resource.Resource, text string, current resource.S
 		return unsupportedError("apply", r.Ref())
 	}
 	m.services.noteChange(r.Ref())
-	return put(r, text, current)
+	return m.afterChange(put(r, text, current))
 }
 
 // Restart restarts a service or container.
 func (m *Resources) Restart(ref resource.Ref) error {
-	return callDriver(m.drivers[ref.Kind()].restart, "restart", ref)
+	return m.afterChange(callDriver(m.drivers[ref.Kind()].restart, "restart", ref))
 }
 
 // Reload makes a running service reread its configuration.
 func (m *Resources) Reload(ref resource.Ref) error {
-	return callDriver(m.drivers[ref.Kind()].reload, "reload", ref)
+	return m.afterChange(callDriver(m.drivers[ref.Kind()].reload, "reload", ref))
 }
 
-// Backup copies the original of a file before it is adopted.
-func (m *Resources) Backup(ref resource.Ref) (string, error) { return m.paths.backup(ref) }
+// Backup copies the original of a file, or a user's SSH keys, before it is adopted.
+func (m *Resources) Backup(ref resource.Ref) (string, error) {
+	if ref.Kind() == resource.KindUser {
+		return m.accounts.backupKeys(ref)
+	}
+	return m.paths.backup(ref)
+}
 
 // Remove removes a resource that the agent created.
 func (m *Resources) Remove(ref resource.Ref) error {
 	m.services.noteChange(ref)
-	return callDriver(m.drivers[ref.Kind()].remove, "remove", ref)
+	return m.afterChange(callDriver(m.drivers[ref.Kind()].remove, "remove", ref))
 }
 
 // Stop stops a service or container and disables it at boot.
 func (m *Resources) Stop(ref resource.Ref) error {
-	return callDriver(m.drivers[ref.Kind()].stop, "stop", ref)
+	return m.afterChange(callDriver(m.drivers[ref.Kind()].stop, "stop", ref))
 }
 
 // Halt stops a service or container but leaves it enabled at boot.
 func (m *Resources) Halt(ref resource.Ref) error {
-	return callDriver(m.drivers[ref.Kind()].halt, "halt", ref)
+	return m.afterChange(callDriver(m.drivers[ref.Kind()].halt, "halt", ref))
 }
 
 // Restore returns an adopted resource to its original state.
@@ -225,7 +267,7 @@ func (m *Resources) Restore(o resource.Owned) error {
 		return unsupportedError("restore", o.Ref)
 	}
 	m.services.noteChange(o.Ref)
-	return restore(o)
+	return m.afterChange(restore(o))
 }
 
 // callDriver calls op, the driver operation named verb, on ref.
@@ -255,5 +297,5 @@ func (m *Resources) Done(a *resource.Action) (bool, error) {
 func (m *Resources) Run(a *resource.Action) error {
 	m.services.loaded = false // the command may write unit files
 	out, err := runBounded(a.Command, a.TimeoutDuration(), nil)
-	return withOutput(err, out)
+	return m.afterChange(withOutput(err, out))
 }

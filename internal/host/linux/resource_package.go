@@ -1,11 +1,14 @@
 package linux
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,16 +28,52 @@ const (
 )
 
 // packageDriver manages package resources. It caches the installed packages until the
-// next change. It refreshes the package lists at most once per apply, and only if a
-// declared package is not in them.
+// next change. It refreshes the package index only before an install, and only if the
+// sources have changed or the package is not in the index.
 type packageDriver struct {
 	name        string // package manager name; empty until first use
 	root        string
 	environment []string
 	wait        time.Duration
 	installed   map[string]string
-	refreshed   bool
-	refreshErr  error // why the refresh failed, if it did
+
+	// declared and mayChange come from agent.DeclarationReader.
+	declared  []resource.Resource
+	mayChange func(*resource.Resource) bool
+
+	refreshed    bool   // nothing has changed on the machine since the last refresh
+	triedSources string // sourcesDigest at that refresh
+	refreshErr   error  // why it failed, if it did
+}
+
+// A packageRule is what the declaration requires of one package.
+type packageRule struct {
+	name, version string
+	replaces      []string
+	absent        bool
+	// blocked means that the rule is not met, and the agent may not carry it out.
+	blocked bool
+}
+
+// isMet reports whether the given versions, keyed by name, satisfy r.
+func (r packageRule) isMet(versions map[string]string) bool {
+	version, installed := versions[r.name]
+	if r.absent || !installed {
+		return r.absent && !installed
+	}
+	return r.version == "" || r.version == version
+}
+
+func findRule(rules []packageRule, name string) (packageRule, bool) {
+	if i := slices.IndexFunc(rules, func(r packageRule) bool { return r.name == name }); i >= 0 {
+		return rules[i], true
+	}
+	return packageRule{}, false
+}
+
+func hasRule(rules []packageRule, name string) bool {
+	_, found := findRule(rules, name)
+	return found
 }
 
 func newPackageDriver() *packageDriver { return &packageDriver{root: "/", wait: lockWait} }
@@ -68,91 +107,256 @@ func (p *packageDriver) read(name string) (resource.State, error) {
 	return resource.State{resource.FieldType: "installed", resource.FieldVersion: version}, nil
 }
 
-// install installs, upgrades or downgrades a package. It handles stale package lists,
-// an interrupted earlier run, and a lock held by another process.
+// install installs, upgrades or downgrades a package.
 func (p *packageDriver) install(want *resource.Package) error {
-	m, err := p.findManager()
-	if err != nil {
-		return err
-	}
-	p.installed = nil
-	command := m.install(want.Name, want.Version)
-	out, err := p.tryInstall(m, want)
-	if err != nil && m.broken.matches(out) {
-		if out, err := p.run(m, m.repair); err != nil {
-			return withOutput(fmt.Errorf("an earlier run was interrupted, and %s could not complete it: %w", strings.Join(m.repair, " "), err), out)
-		}
-		out, err = p.tryInstall(m, want)
-	}
-	if err != nil && m.unknown.matches(out) && !p.refreshed {
-		// Retry even after a failure: the repository that failed may not be the one needed.
-		p.refreshed, p.refreshErr = true, p.refreshIndex(m)
-		out, err = p.tryInstall(m, want)
-	}
-	if err != nil && m.unknown.matches(out) && p.refreshErr != nil {
-		return fmt.Errorf("cannot install %s: refreshing the package index failed; check the node's gateway, resolver and mirror: %w", joinVersion(want.Name, " ", want.Version), p.refreshErr)
-	}
-	if err != nil {
-		return withOutput(fmt.Errorf("%s: %w", command[0], err), out)
-	}
-	if current, err := p.read(want.Name); err == nil && current == nil {
-		return fmt.Errorf("%s succeeded, but no package named %s is installed; if this is a virtual package, declare one that provides it", command[0], want.Name)
+	if err := p.change(packageRule{name: want.Name, version: want.Version, replaces: want.Replaces}); err != nil {
+		return fmt.Errorf("cannot install %s: %w", joinVersion(want.Name, " ", want.Version), err)
 	}
 	return nil
 }
 
-// tryInstall runs the install command and returns its output. If the package
-// conflicts with installed ones, it removes them only if want.Replaces names them all.
-func (p *packageDriver) tryInstall(m *manager, want *resource.Package) (string, error) {
-	out, err := p.run(m, m.install(want.Name, want.Version))
-	if err != nil && m.replace == nil && len(want.Replaces) > 0 {
-		return out, fmt.Errorf(`%w ("replaces" works with apt only)`, err)
+// remove removes a package and keeps its configuration files.
+func (p *packageDriver) remove(name string) error {
+	if name == "muster-host" {
+		return errors.New("the agent cannot remove its own package; retire the node first")
 	}
-	if err == nil || !m.conflict.matches(out) {
-		return out, err
+	if err := p.change(packageRule{name: name, absent: true}); err != nil {
+		return fmt.Errorf("cannot remove %s: %w", name, err)
 	}
-	// Keep the whole output: a removal that was cut off would go unchecked.
-	plan := &tailBuffer{limit: 16 << 20}
-	if err := runTo(plan, m.replace(want.Name, want.Version, true), installTimeout, slices.Concat(p.environment, m.environment)); err != nil {
-		return plan.String(), err
-	}
-	removals := m.removals(plan.String())
-	if len(removals) == 0 {
-		return out, err
-	}
-	forbidden := slices.DeleteFunc(removals, func(name string) bool { return slices.Contains(want.Replaces, name) })
-	if len(forbidden) > 0 {
-		return "", fmt.Errorf(`installing %s would remove %s; to allow that, declare it with "replaces: [%s]"`,
-			want.Name, strings.Join(forbidden, ", "), strings.Join(slices.Concat(want.Replaces, forbidden), ", "))
-	}
-	return p.run(m, m.replace(want.Name, want.Version, false))
+	return nil
 }
 
-// refreshIndex downloads the package index. It returns an error if any repository
-// could not be read.
-func (p *packageDriver) refreshIndex(m *manager) error {
-	out, err := p.run(m, m.refresh)
-	for line := range strings.Lines(out) {
-		if m.fetchFailed.matches(line) {
-			return withOutput(errors.New(m.refresh[0]), line)
+// change carries out one rule. It handles a stale index and an interrupted earlier run,
+// and verifies that no other declared package was undone.
+func (p *packageDriver) change(target packageRule) error {
+	m, err := p.findManager()
+	if err != nil {
+		return err
+	}
+	if !target.absent {
+		p.refreshIfSourcesChanged(m)
+	}
+	p.installed = nil
+	others, err := p.otherRules(target.name)
+	if err != nil {
+		return err
+	}
+	before := p.installed
+	out, err := p.attempt(m, target, others)
+	if err != nil && m.broken.matches(out) {
+		if out, err := p.run(m, m.repair); err != nil {
+			return fmt.Errorf("an earlier run was interrupted, and %s could not complete it: %w", strings.Join(m.repair, " "), explainFailure(err, out))
+		}
+		out, err = p.attempt(m, target, others)
+	}
+	isStale := func() bool { return errors.Is(err, errNotInIndex) || err != nil && m.unknown.matches(out) }
+	if isStale() && !p.refreshed {
+		p.refreshIndex(m)
+		out, err = p.attempt(m, target, others)
+	}
+	switch {
+	case isStale() && p.refreshErr != nil:
+		return p.refreshErr
+	case err != nil && m.remove != nil && len(target.replaces) > 0:
+		return fmt.Errorf(`%w ("replaces" works with apt only)`, explainFailure(err, out))
+	case err != nil:
+		return explainFailure(err, out)
+	}
+	switch current, err := p.read(target.name); {
+	case err != nil:
+		return err
+	case current == nil && !target.absent:
+		return fmt.Errorf("%s succeeded, but installed no package of that name; if it is virtual, declare one that provides it", p.name)
+	case current != nil && target.absent:
+		return fmt.Errorf("%s kept it: %s", p.name, summarize(out))
+	}
+	for _, r := range others {
+		if r.isMet(before) && !r.isMet(p.installed) {
+			return fmt.Errorf("%s did so, but it also changed %s against its declaration; declare packages and versions that fit together", p.name, r.name)
 		}
 	}
-	return withOutput(err, out)
+	return nil
+}
+
+// otherRules returns the rules for all declared packages but one.
+func (p *packageDriver) otherRules(except string) (rules []packageRule, err error) {
+	if _, err := p.read(except); err != nil {
+		return nil, err
+	}
+	for i := range p.declared {
+		d := &p.declared[i]
+		if d.Package == nil || d.Package.Name == except {
+			continue
+		}
+		r := packageRule{name: d.Package.Name, version: d.Package.Version, replaces: d.Package.Replaces, absent: d.Absent}
+		if !r.isMet(p.installed) && !p.mayChange(d) {
+			if version := p.installed[r.name]; version != "" && !r.absent {
+				r.version = version // it must stay as it is
+			} else {
+				r.blocked = true
+			}
+		}
+		rules = append(rules, r)
+	}
+	return rules, nil
+}
+
+// attempt tries once to carry out target, and returns the package manager's last output.
+func (p *packageDriver) attempt(m *manager, target packageRule, others []packageRule) (string, error) {
+	if _, err := p.read(target.name); err != nil {
+		return "", err
+	}
+	defer func() { p.installed = nil }()
+	if m.remove == nil {
+		return p.changeWithApt(m, target, others)
+	}
+	return p.changeWithoutPlan(m, target, others)
+}
+
+// changeWithoutPlan drives the package managers that refuse a conflict instead of removing
+// packages. If the refusal names other declared packages, it carries those out too.
+func (p *packageDriver) changeWithoutPlan(m *manager, target packageRule, others []packageRule) (string, error) {
+	installed := p.installed
+	command := slices.Concat(m.remove, []string{target.name})
+	if !target.absent {
+		if out, err := p.checkOffered(m, target); err != nil {
+			return out, err
+		}
+		command = slices.Concat(m.install, []string{m.argument(target.name, target.version)})
+		for _, r := range others {
+			if m.protect != nil && r.isMet(installed) && (r.absent || r.version != "") {
+				command = append(command, m.protect(r))
+			}
+		}
+	}
+	waiting := slices.DeleteFunc(slices.Clone(others), func(r packageRule) bool {
+		return r.blocked || r.isMet(installed) || target.absent && !r.absent
+	})
+	for {
+		out, err := p.run(m, command)
+		i := slices.IndexFunc(waiting, func(r packageRule) bool { return mentions(out, r.name) })
+		if err == nil && !m.kept.matches(out) || i < 0 {
+			return out, err
+		}
+		r := waiting[i]
+		waiting = slices.Delete(waiting, i, i+1)
+		switch {
+		case target.absent:
+			command = append(command, r.name)
+		case r.absent:
+			if out, err := p.changeWithoutPlan(m, r, waiting); err != nil {
+				return out, fmt.Errorf("cannot remove %s, which conflicts with it: %w", r.name, explainFailure(err, out))
+			}
+		default:
+			if _, unavailable := p.checkOffered(m, r); unavailable == nil {
+				command = append(command, m.argument(r.name, r.version))
+			}
+		}
+	}
+}
+
+// checkOffered verifies that the index has a package of exactly r's name, since the
+// package manager would also take a provider, a group or a file.
+func (p *packageDriver) checkOffered(m *manager, r packageRule) (string, error) {
+	if m.providers == nil {
+		return "", nil
+	}
+	out, err := p.run(m, m.providers(r.name))
+	if err != nil {
+		return out, err
+	}
+	var providers []string
+	for line := range strings.Lines(out) {
+		if f := strings.Fields(line); len(f) > 1 && f[0] == providerMark {
+			if slices.Contains(f[1:], r.name) {
+				return "", nil
+			}
+			providers = append(providers, f[1])
+		}
+	}
+	return "", notOfferedError(packageRule{name: r.name}, providers)
+}
+
+var (
+	errNotInIndex = errors.New("the package index has no package of exactly that name")
+	errLocked     = errors.New("the package manager is locked")
+)
+
+// notOfferedError explains that no package has the name or version of r.
+func notOfferedError(r packageRule, providers []string) error {
+	providers = slices.Compact(slices.Sorted(slices.Values(providers)))
+	switch {
+	case len(providers) > 0:
+		return fmt.Errorf("it is a virtual package or a group; declare a real package instead: %s", listNames(providers))
+	case r.version != "":
+		return fmt.Errorf("%w and version; check both, and the package sources", errNotInIndex)
+	}
+	return fmt.Errorf("%w; check the name and the package sources", errNotInIndex)
 }
 
 // run runs one package manager command, retrying while another process holds the lock.
 func (p *packageDriver) run(m *manager, command []string) (string, error) {
 	until := time.Now().Add(p.wait)
 	for {
-		out, err := runBounded(command, installTimeout, append(p.environment, m.environment...))
+		// Keep the whole output: a removal that was cut off a simulation would go unchecked.
+		buffer := &tailBuffer{limit: 16 << 20}
+		err := runTo(buffer, command, installTimeout, slices.Concat(p.environment, m.environment))
+		out := buffer.String()
 		if err == nil || !m.locked.matches(out) {
 			return out, err
 		}
 		if time.Now().After(until) {
-			return out, fmt.Errorf("the package manager is locked by %s; gave up after %v: %w", lockHolder(p.root, m.locks), p.wait, err)
+			return out, fmt.Errorf("%w by %s; gave up after %v", errLocked, lockHolder(p.root, m.locks), p.wait)
 		}
 		time.Sleep(lockRetryDelay)
 	}
+}
+
+// explainFailure replaces a bare exit status by the cause that the command printed. Other
+// errors already give their cause.
+func explainFailure(err error, out string) error {
+	if exit, bare := err.(*exec.ExitError); bare {
+		return errors.New(cmp.Or(summarize(out), exit.Error()))
+	}
+	return err
+}
+
+// summarize returns the first problem in a package manager's output, as one short line.
+func summarize(out string) string {
+	const (
+		problem = `(?m)^(The following packages have unmet|dpkg: (error|dependency)|E: |W: (GPG|Failed)|(?i:errors?)\b|:: .* in conflict)`
+		// Advice and totals follow the first problem.
+		afterProblem = `\n(E: |W: |N: |error: |dpkg: |Errors were|Processing triggers|Setting up|\(try to add)`
+		maxLength    = 200
+	)
+	if at := regexp.MustCompile(problem).FindStringIndex(out); at != nil {
+		out = out[at[0]:]
+	}
+	if at := regexp.MustCompile(afterProblem).FindStringIndex(out); at != nil {
+		out = out[:at[0]]
+	}
+	for _, prefix := range []string{"E: ", "W: ", "error: ", "Error:", ":: ", "The following packages have "} {
+		out = strings.TrimPrefix(out, prefix)
+	}
+	if out = strings.Join(strings.Fields(out), " "); len(out) > maxLength {
+		out = strings.ToValidUTF8(out[:maxLength], "") + "…"
+	}
+	return out
+}
+
+// mentions reports whether a package manager's output names a package, alone or as
+// NAME-VERSION.
+func mentions(out, name string) bool {
+	return strings.Contains(out, name) && pattern(`(^|[\s'(\[])`+regexp.QuoteMeta(name)+`($|[\s',)\]=]|: |-\d)`).matches(out)
+}
+
+// listNames joins names for an error, and shortens a long list.
+func listNames(names []string) string {
+	const most = 8
+	if len(names) > most {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	}
+	return strings.Join(names, ", ")
 }
 
 // lockHolder describes the process that holds one of the lock files, found from the

@@ -30,7 +30,7 @@ func TestApkAsRecorded(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			files := map[string]string{"apk": replayApk, "next": "0"}
+			files := map[string]string{"apk": replayApk, "next": "0", "lib/apk/db/installed": ""}
 			for i, step := range strings.Split(string(recorded), "\n$ apk ")[1:] {
 				n := fmt.Sprint(i)
 				before, after, _ := strings.Cut(step, "\n= ")

@@ -18,18 +18,21 @@ import (
 type manager struct {
 	// list returns the installed versions, keyed by name and by name:architecture.
 	list func(root string) (map[string]string, error)
-	// refresh updates the package lists.
-	refresh []string
-	// install returns the command that installs a package. An empty version means any.
-	install func(name, version string) []string
-	// conflict matches the output of an install that would have to remove another
-	// package. replace is the same install with removals allowed, or a dry run of
-	// it, and removals finds the packages in the dry run's output. Only apt has them.
-	conflict pattern
-	replace  func(name, version string, dryRun bool) []string
-	removals func(output string) []string
+	// refresh updates the package lists, and sources are the paths that configure it.
+	refresh, sources []string
+	// install and remove are commands without their packages, and argument formats a
+	// package for install. An empty version means any. apt has no remove: see aptSolver.
+	install, remove []string
+	argument        func(name, version string) string
+	// providers, if set, returns a command that prints the packages which a name selects,
+	// each on a line that begins with providerMark.
+	providers func(name string) []string
+	// protect, if set, returns the argument of install that keeps a rule met.
+	protect func(packageRule) string
+	// kept matches the output of a remove that refuses with exit status 0.
+	kept pattern
 	// fetchFailed matches a line in which refresh reports a repository that it could
-	// not read, even though it exits with status 0.
+	// not read, whatever its exit status.
 	fetchFailed pattern
 	// unknown matches the output for a package that is not in the lists.
 	unknown pattern
@@ -51,26 +54,25 @@ func (p pattern) matches(output string) bool {
 	return p != "" && regexp.MustCompile(string(p)).MatchString(output)
 }
 
-// aptGet keeps locally modified configuration files, and waits briefly for dpkg's lock.
+const providerMark = "provider"
+
+// aptGet keeps locally modified configuration files, waits briefly for dpkg's lock, and
+// does not read a name as a regular expression.
 var aptGet = []string{"apt-get", "-q", "-y", "-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold",
-	"-o", "DPkg::Lock::Timeout=20", "-o", "APT::Color=0"}
+	"-o", "DPkg::Lock::Timeout=20", "-o", "APT::Color=0", "-o", "APT::Cmd::Pattern-Only=true", "-o", "APT::Get::AutomaticRemove=false"}
+
+var dnf = []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True"}
 
 // managers holds the supported package managers, keyed by their name in a profile.
 var managers = map[string]*manager{
 	"apt": {
-		list:     readDpkg,
-		refresh:  append(slices.Clone(aptGet), "update"),
-		install:  func(name, version string) []string { return aptInstall(name, version, "--no-remove") },
-		conflict: `Packages need to be removed but remove is disabled`,
-		replace: func(name, version string, dryRun bool) []string {
-			if dryRun {
-				return aptInstall(name, version, "--simulate")
-			}
-			return aptInstall(name, version)
-		},
-		removals:    parseAptRemovals,
-		fetchFailed: `^[WE]: Failed to fetch `,
-		unknown:     `Unable to locate package|has no installation candidate|Version '.*' for '.*' was not found|Unable to fetch some archives`,
+		list:        readDpkg,
+		refresh:     slices.Concat(aptGet, []string{"update"}),
+		sources:     []string{"etc/apt", "usr/share/keyrings", "var/lib/dpkg/arch"},
+		install:     slices.Concat(aptGet, []string{"install"}),
+		argument:    equalsArgument,
+		fetchFailed: `(?m)^[WE]: Failed to fetch `,
+		unknown:     `is not installable|Unable to fetch some archives`,
 		locked:      `Could not get lock|Unable to (acquire|lock)|is another process using it|dpkg frontend lock`,
 		locks:       []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock"},
 		broken:      `dpkg was interrupted`,
@@ -79,53 +81,72 @@ var managers = map[string]*manager{
 			"NEEDRESTART_SUSPEND=1"}, // needrestart would restart services, including the agent
 	},
 	"dnf": {
-		list:    readRPM,
-		refresh: []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True", "makecache", "--refresh"},
-		install: func(name, version string) []string {
-			return []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True", "install", joinVersion(name, "-", version)}
+		list:     readRPM,
+		refresh:  slices.Concat(dnf, []string{"makecache", "--refresh"}),
+		sources:  []string{"etc/yum.repos.d", "etc/dnf", "etc/pki/rpm-gpg"},
+		install:  slices.Concat(dnf, []string{"install"}),
+		remove:   []string{"rpm", "--erase"}, // dnf would remove the dependents too
+		argument: dnfArgument,
+		providers: func(name string) []string {
+			name, _ = cutRPMArchitecture(name)
+			return slices.Concat(dnf, []string{"repoquery", "--queryformat", providerMark + " %{name} %{name}.%{arch}\n", "--whatprovides", name})
 		},
-		unknown: `Unable to find a match|No match for argument`,
-		locked:  `(?i)obtain the .*lock|lock already held|another app is currently holding|can't create transaction lock`,
-		locks:   []string{"/var/lib/rpm/.rpm.lock", "/usr/lib/sysimage/rpm/.rpm.lock", "/var/cache/dnf/metadata_lock.pid", "/var/lib/dnf/rpmdb_lock.pid"},
+		protect: func(r packageRule) string {
+			if r.absent {
+				return "--exclude=" + r.name
+			}
+			return dnfArgument(r.name, r.version)
+		},
+		fetchFailed: `Failed to download metadata|Curl error`,
+		unknown:     `Unable to find a match|No match for argument|nothing provides|Failed to download metadata|Error downloading packages`,
+		locked:      `(?i)obtain the .*lock|lock already held|another app is currently holding|can't create transaction lock`,
+		locks:       []string{"/var/lib/rpm/.rpm.lock", "/usr/lib/sysimage/rpm/.rpm.lock", "/var/cache/dnf/metadata_lock.pid", "/var/lib/dnf/rpmdb_lock.pid"},
 	},
 	"pacman": {
-		list:    readPacman,
-		refresh: []string{"pacman", "-Sy", "--noconfirm", "--noprogressbar"},
-		install: func(name, version string) []string {
-			return []string{"pacman", "-S", "--noconfirm", "--noprogressbar", "--needed", joinVersion(name, "=", version)}
+		list:     readPacman,
+		refresh:  []string{"pacman", "-Sy", "--noconfirm", "--noprogressbar"},
+		sources:  []string{"etc/pacman.conf", "etc/pacman.d/mirrorlist"},
+		install:  []string{"pacman", "-S", "--noconfirm", "--noprogressbar", "--needed"},
+		remove:   []string{"pacman", "-R", "--noconfirm", "--noprogressbar"},
+		argument: equalsArgument,
+		providers: func(name string) []string {
+			return []string{"pacman", "-Sdd", "--noconfirm", "--print-format", providerMark + " %n", name}
 		},
-		unknown: `target not found|database file for '.*' does not exist|failed retrieving file`,
-		locked:  `unable to lock database`,
-		locks:   []string{"/var/lib/pacman/db.lck"},
+		fetchFailed: `failed to synchronize all databases \((unexpected|download|failed to retrieve)`,
+		unknown:     `target not found|database file for '.*' does not exist|failed retrieving file`,
+		locked:      `unable to lock database`,
+		locks:       []string{"/var/lib/pacman/db.lck"},
 	},
 	"apk": {
-		list:    readApk,
-		refresh: []string{"apk", "--no-interactive", "--no-progress", "update"},
-		install: func(name, version string) []string {
-			return []string{"apk", "--no-interactive", "--no-progress", "add", joinVersion(name, "=", version)}
-		},
-		unknown: `no such package|unable to select packages`,
-		locked:  `Unable to lock database`,
-		locks:   []string{"/lib/apk/db/lock"},
+		list:        readApk,
+		refresh:     []string{"apk", "--no-interactive", "--no-progress", "update"},
+		sources:     []string{"etc/apk/repositories", "etc/apk/repositories.d", "etc/apk/keys"},
+		install:     []string{"apk", "--no-interactive", "--no-progress", "add"},
+		remove:      []string{"apk", "--no-interactive", "--no-progress", "del"},
+		argument:    equalsArgument,
+		kept:        `not removed due to`,
+		fetchFailed: `temporary error|network error|DNS`,
+		unknown:     `no such package|unable to select packages`,
+		locked:      `Unable to lock database`,
+		locks:       []string{"/lib/apk/db/lock"},
 	},
 }
 
-func aptInstall(name, version string, options ...string) []string {
-	command := slices.Concat(aptGet, options)
-	if version != "" {
-		return append(command, "--allow-downgrades", "install", name+"="+version)
-	}
-	return append(command, "install", name)
+func equalsArgument(name, version string) string { return joinVersion(name, "=", version) }
+
+// dnfArgument returns NAME-VERSION.ARCHITECTURE, without the parts that are not declared.
+func dnfArgument(name, version string) string {
+	name, arch := cutRPMArchitecture(name)
+	return joinVersion(name, "-", version) + arch
 }
 
-// parseAptRemovals returns the packages that "apt-get --simulate" would remove.
-func parseAptRemovals(output string) (names []string) {
-	for line := range strings.Lines(output) {
-		if f := strings.Fields(line); len(f) > 1 && (f[0] == "Remv" || f[0] == "Purg") {
-			names = append(names, f[1])
-		}
+// cutRPMArchitecture splits a name such as "glibc.i686" before the dot.
+func cutRPMArchitecture(name string) (bare, arch string) {
+	arch = filepath.Ext(name)
+	if slices.Contains([]string{".noarch", ".x86_64", ".i686", ".aarch64", ".ppc64le", ".s390x", ".riscv64"}, arch) {
+		return strings.TrimSuffix(name, arch), arch
 	}
-	return names
+	return name, ""
 }
 
 func joinVersion(name, by, version string) string {
@@ -192,6 +213,9 @@ func parseDpkg(from io.Reader) (map[string]string, error) {
 	for qualified, version := range all {
 		if name, arch, _ := strings.Cut(qualified, ":"); arch == "all" || arch == native {
 			all[name] = version
+			if native != "" {
+				all[name+":"+native] = version // apt accepts this for "all" too
+			}
 		}
 	}
 	return all, nil

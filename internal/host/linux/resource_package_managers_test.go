@@ -23,7 +23,7 @@ func TestOtherManagersForReal(t *testing.T) {
 		t.Skip("needs root to mount over the package managers' state")
 	}
 	requirePrograms(t, "dnf", "rpmbuild", "createrepo_c", "pacman")
-	const mounts = `mount --make-rprivate / && for d in /var/lib/rpm /root/.rpmdb /var/lib/dnf /var/cache/dnf /etc/yum.repos.d /var/lib/pacman /var/cache/pacman /etc/pacman.d /opt; do
+	const mounts = `mount --make-rprivate / && for d in /var/lib/rpm /root/.rpmdb /var/lib/dnf /var/cache/dnf /etc/yum.repos.d /var/lib/pacman /var/cache/pacman /etc/pacman.d /opt /run; do
 mkdir -p $d && mount -t tmpfs tmpfs $d || exit 1; done; exec "$@"`
 	program, err := os.Executable()
 	if err != nil {
@@ -62,6 +62,23 @@ func TestOtherManagersInside(t *testing.T) {
 			expectInstallError(t, p, "muster-test", "3.0-1", "3.0-1")
 		})
 	}
+	for name, offer := range map[string]func(*testing.T, ...testPackage){"dnf": offerRPMs, "pacman": offerPacmanPackages} {
+		t.Run(name+" declarations", func(t *testing.T) {
+			h := newTestHost(t, &packageDriver{name: name, root: "/"})
+			h.apply(`{package: {name: muster-test}, `+takeAbsent+`}`, "changed deleted")
+			for _, v := range []string{"1", "2"} {
+				offer(t, testPackage{name: "Cli", version: v, provides: "virtual"}, testPackage{name: "daemon", version: v, needs: "Cli=" + v + "-1"},
+					testPackage{name: "rival", version: "1", conflicts: "daemon"})
+				h.apply(fmt.Sprintf(`{package: {name: virtual}}, {package: {name: Cli, version: %s-1}}, {package: {name: daemon, version: %[1]s-1}}, {package: {name: rival-1}}`, v),
+					"failed: cannot install virtual", "changed", "changed", "failed: cannot install rival-1")
+				h.expectPackages(fmt.Sprintf("Cli=%s-1 daemon=%[1]s-1", v))
+			}
+			h.apply(`{package: {name: Cli}, absent: true}`, "forgotten", "forgotten", "forgotten", "daemon")
+			h.apply(`{package: {name: rival}}, {package: {name: daemon}}, {package: {name: Cli}}`, "failed", "ok", "ok")
+			h.apply(`{package: {name: rival}}, {package: {name: daemon}, `+takeAbsent+`}, {package: {name: Cli}}`, "changed created", "changed deleted: together", "ok")
+			h.expectPackages("Cli=2-1 rival=1-1")
+		})
+	}
 	t.Run("pacman locked", func(t *testing.T) {
 		if err := os.WriteFile("/var/lib/pacman/db.lck", nil, 0o600); err != nil {
 			t.Fatal(err)
@@ -78,24 +95,53 @@ func sh(t *testing.T, script string) {
 	}
 }
 
-func offerRPM(t *testing.T, version string) {
-	t.Helper()
-	os.MkdirAll("/opt/repo", 0o755)
-	os.WriteFile("/opt/spec", fmt.Appendf(nil, "Name: muster-test\nVersion: %s\nRelease: 1\nSummary: a test\nLicense: none\nBuildArch: noarch\n%%description\na test\n%%files\n", version), 0o644)
-	os.WriteFile("/etc/yum.repos.d/test.repo", []byte("[test]\nname=test\nbaseurl=file:///opt/repo\ngpgcheck=0\nmetadata_expire=0\n"), 0o644)
-	sh(t, "rpmbuild -bb --define '_topdir /opt/build' --define '_rpmdir /opt/repo' /opt/spec && createrepo_c -q /opt/repo")
+// A testPackage is an empty package with at most one relation of each type.
+type testPackage struct{ name, version, needs, provides, conflicts string }
+
+// relations formats each relation that p has with the corresponding format.
+func (p testPackage) relations(needs, provides, conflicts string) (text string) {
+	for _, r := range [][2]string{{needs, p.needs}, {provides, p.provides}, {conflicts, p.conflicts}} {
+		if r[1] != "" {
+			text += fmt.Sprintf(r[0], r[1])
+		}
+	}
+	return text
 }
 
-// offered counts the package versions offered to pacman.
+func offerRPM(t *testing.T, version string) {
+	offerRPMs(t, testPackage{name: "muster-test", version: version})
+}
+
+func offerRPMs(t *testing.T, all ...testPackage) {
+	t.Helper()
+	os.MkdirAll("/opt/repo", 0o755)
+	os.WriteFile("/etc/yum.repos.d/test.repo", []byte("[test]\nname=test\nbaseurl=file:///opt/repo\ngpgcheck=0\nmetadata_expire=0\n"), 0o644)
+	for _, p := range all {
+		relations := strings.ReplaceAll(p.relations("Requires: %s\n", "Provides: %s\n", "Conflicts: %s\n"), "=", " = ")
+		os.WriteFile("/opt/spec", fmt.Appendf(nil, "Name: %s\nVersion: %s\nRelease: 1\nSummary: a test\nLicense: none\nBuildArch: noarch\n%s%%description\na test\n%%files\n", p.name, p.version, relations), 0o644)
+		sh(t, "rpmbuild -bb --define '_topdir /opt/build' --define '_rpmdir /opt/repo' /opt/spec")
+	}
+	sh(t, "createrepo_c -q /opt/repo")
+}
+
+// offered counts the lists offered to pacman.
 var offered int
 
 func offerPacman(t *testing.T, version string) {
+	offerPacmanPackages(t, testPackage{name: "muster-test", version: version})
+}
+
+func offerPacmanPackages(t *testing.T, all ...testPackage) {
 	t.Helper()
-	info := fmt.Sprintf("pkgname = muster-test\npkgbase = muster-test\npkgver = %s-1\npkgdesc = a test\nurl = none\nbuilddate = 1\npackager = nobody\nsize = 0\narch = any\nlicense = none\n", version)
-	file := fmt.Sprintf("muster-test-%s-1-any.pkg.tar.gz", version)
-	writeArchive(t, "/opt/arch/"+file, ".PKGINFO", info)
-	desc := fmt.Sprintf("%%FILENAME%%\n%s\n\n%%NAME%%\nmuster-test\n\n%%BASE%%\nmuster-test\n\n%%VERSION%%\n%s-1\n\n%%ARCH%%\nany\n\n", file, version)
-	writeArchive(t, "/opt/arch/test.db", "muster-test-"+version+"-1/desc", desc)
+	list := map[string]string{}
+	for _, p := range all {
+		info := fmt.Sprintf("pkgname = %s\npkgbase = %[1]s\npkgver = %s-1\npkgdesc = a test\nurl = none\nbuilddate = 1\npackager = nobody\nsize = 0\narch = any\nlicense = none\n", p.name, p.version)
+		file := fmt.Sprintf("%s-%s-1-any.pkg.tar.gz", p.name, p.version)
+		writeArchive(t, "/opt/arch/"+file, map[string]string{".PKGINFO": info + p.relations("depend = %s\n", "provides = %s\n", "conflict = %s\n")})
+		desc := fmt.Sprintf("%%FILENAME%%\n%s\n\n%%NAME%%\n%s\n\n%%BASE%%\n%[2]s\n\n%%VERSION%%\n%s-1\n\n%%ARCH%%\nany\n\n", file, p.name, p.version)
+		list[p.name+"-"+p.version+"-1/desc"] = desc + p.relations("%%DEPENDS%%\n%s\n\n", "%%PROVIDES%%\n%s\n\n", "%%CONFLICTS%%\n%s\n\n")
+	}
+	writeArchive(t, "/opt/arch/test.db", list)
 	// pacman refetches a list only if its time, in whole seconds, is later.
 	offered++
 	if err := os.Chtimes("/opt/arch/test.db", time.Time{}, time.Now().Add(time.Duration(offered)*time.Minute)); err != nil {
@@ -106,8 +152,8 @@ func offerPacman(t *testing.T, version string) {
 	sh(t, "touch /etc/pacman.conf && { mountpoint -q /etc/pacman.conf || mount --bind /opt/pacman.conf /etc/pacman.conf; }; mkdir -p /var/lib/pacman/local /var/lib/pacman/sync /var/cache/pacman/pkg")
 }
 
-// writeArchive writes a compressed tar archive that contains one file.
-func writeArchive(t *testing.T, file, name, text string) {
+// writeArchive writes a compressed tar archive of files, keyed by name.
+func writeArchive(t *testing.T, file string, files map[string]string) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 		t.Fatal(err)
@@ -118,8 +164,10 @@ func writeArchive(t *testing.T, file, name, text string) {
 	}
 	z := gzip.NewWriter(f)
 	w := tar.NewWriter(z)
-	w.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: int64(len(text)), ModTime: time.Now()})
-	w.Write([]byte(text))
+	for name, text := range files {
+		w.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: int64(len(text)), ModTime: time.Now()})
+		w.Write([]byte(text))
+	}
 	for _, c := range []func() error{w.Close, z.Close, f.Close} {
 		if err := c(); err != nil {
 			t.Fatal(err)

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -60,7 +61,7 @@ Version: 3`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := map[string]string{"dpkg": "1.21.22", "dpkg:amd64": "1.21.22", "held": "1:2~rc1-3", "held:all": "1:2~rc1-3", "leaving": "1", "leaving:amd64": "1",
+	want := map[string]string{"dpkg": "1.21.22", "dpkg:amd64": "1.21.22", "held": "1:2~rc1-3", "held:all": "1:2~rc1-3", "held:amd64": "1:2~rc1-3", "leaving": "1", "leaving:amd64": "1",
 		"both": "1", "both:amd64": "1", "both:i386": "2", "foreign:i386": "3"}
 	if d := cmp.Diff(want, got); d != "" {
 		t.Error(d)
@@ -96,13 +97,13 @@ func newAptFixture(t *testing.T) (*packageDriver, string) {
 	}
 	requirePrograms(t, "apt-get", "dpkg-deb")
 	root := t.TempDir()
-	for _, dir := range []string{"var/lib/dpkg/updates", "var/lib/dpkg/info", "var/lib/apt/lists/partial", "var/cache/apt/archives/partial", "var/log/apt", "etc/apt/apt.conf.d", "etc/apt/preferences.d", "repo", "usr", "tmp"} {
+	for _, dir := range []string{"var/lib/dpkg/updates", "var/lib/dpkg/info", "var/lib/apt/lists/partial", "var/cache/apt/archives/partial", "var/log/apt", "etc/apt/apt.conf.d", "etc/apt/preferences.d", "repo", "run", "usr", "tmp"} {
 		if err := os.MkdirAll(filepath.Join(root, dir), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
 	files := map[string]string{
-		"var/lib/dpkg/status":  "",
+		"var/lib/dpkg/status":  "Package: dpkg\nStatus: install ok installed\nArchitecture: amd64\nVersion: 1\nMaintainer: nobody\nDescription: sets the native architecture\n",
 		"etc/apt/sources.list": "deb [trusted=yes] file:" + root + "/repo ./\n",
 		"apt.conf": fmt.Sprintf("Dir %q;\nDir::State::status %q;\nDPkg::Options:: \"--root=%s\";\nDPkg::Options:: \"--force-script-chrootless\";\nDPkg::Options:: \"--log=/dev/null\";\nDPkg::Options:: \"--force-unsafe-io\";\nAPT::Sandbox::User \"root\";\nAPT::Architecture \"amd64\";\n"+
 			"Dir::Bin::Methods \"/usr/lib/apt/methods\";\nDir::Bin::dpkg \"/usr/bin/dpkg\";\nDPkg::Path \"%s\";\n", root, root+"/var/lib/dpkg/status", root, Path),
@@ -130,8 +131,10 @@ func offerPackages(t *testing.T, root string, controls ...string) {
 			os.WriteFile(filepath.Join(tree, "DEBIAN", "postinst"), []byte("#!"+script), 0o755)
 		}
 		os.MkdirAll(filepath.Join(tree, "etc"), 0o755)
-		os.WriteFile(filepath.Join(tree, "etc", fmt.Sprintf("%d.conf", i)), []byte(control), 0o644)
-		os.WriteFile(filepath.Join(tree, "DEBIAN", "conffiles"), fmt.Appendf(nil, "/etc/%d.conf\n", i), 0o644)
+		_, name, _ := strings.Cut(control, "Package: ")
+		conffile := "/etc/" + strings.Fields(name)[0] + ".conf"
+		os.WriteFile(filepath.Join(tree, conffile), []byte(control), 0o644)
+		os.WriteFile(filepath.Join(tree, "DEBIAN", "conffiles"), []byte(conffile+"\n"), 0o644)
 		deb := filepath.Join(root, "repo", fmt.Sprintf("%d-%x.deb", i, sha256.Sum256([]byte(control)))[:20]+".deb")
 		if out, err := exec.Command("dpkg-deb", "-Znone", "--root-owner-group", "-b", tree, deb).CombinedOutput(); err != nil {
 			t.Fatalf("%s", out)
@@ -184,7 +187,7 @@ func TestApt(t *testing.T) {
 	}
 	mustInstall(t, p, "tool", "1.0")
 	// A locally modified file is kept without a prompt.
-	conf := filepath.Join(root, "etc", "0.conf")
+	conf := filepath.Join(root, "etc", "tool.conf")
 	if err := os.WriteFile(conf, []byte("mine\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -197,8 +200,8 @@ func TestApt(t *testing.T) {
 	}
 	mustInstall(t, p, "asks", "")
 	expectInstallError(t, p, "rival", "", "remove")
-	expectInstallError(t, p, "virtual", "", "no package named virtual is installed")
-	expectInstallError(t, p, "nowhere", "", "Unable to locate package nowhere")
+	expectInstallError(t, p, "virtual", "", "virtual package")
+	expectInstallError(t, p, "nowhere", "", "cannot install nowhere: the package index has no package")
 	expectInstallError(t, p, "fails", "", "fails")
 	if current, err := p.read("fails"); current != nil || err != nil {
 		t.Errorf("a failed package reads as %v, %v", current, err)
@@ -307,9 +310,7 @@ func TestAptLocked(t *testing.T) {
 	out.Read(make([]byte, 5))
 	saved := managers["apt"]
 	quick := *saved
-	quick.install = func(name, version string) []string {
-		return append(saved.install(name, version), "-o", "DPkg::Lock::Timeout=0")
-	}
+	quick.install = slices.Concat(saved.install, []string{"-o", "DPkg::Lock::Timeout=0"})
 	managers["apt"] = &quick
 	defer func() { managers["apt"] = saved }()
 	expectInstallError(t, p, "tool", "", fmt.Sprintf("locked by process %d (python3)", holder.Process.Pid))

@@ -45,16 +45,8 @@ type pathDriver struct {
 
 func newPathDriver(originals string) (*pathDriver, error) {
 	p := &pathDriver{originals: originals, buffer: make([]byte, 64<<10), pending: pendingSyncs{}, remarks: map[string][]string{}}
-	return p, p.reloadAccounts()
-}
-
-// reloadAccounts rereads the machine's users and groups, since a package may have added
-// some.
-func (p *pathDriver) reloadAccounts() (err error) {
-	if p.users, err = readAccounts("/etc/passwd"); err == nil {
-		p.groups, err = readAccounts("/etc/group")
-	}
-	return err
+	p.users.file, p.groups.file = "/etc/passwd", "/etc/group"
+	return p, errors.Join(p.users.load(), p.groups.load())
 }
 
 var fileTypes = map[uint32]string{unix.S_IFREG: "file", unix.S_IFDIR: "directory", unix.S_IFLNK: "symlink"}
@@ -125,10 +117,10 @@ func (p *pathDriver) useDeclaredNames(file string, s resource.State, st *unix.St
 	case r.Archive != nil:
 		owner, group = r.Archive.Owner, r.Archive.Group
 	}
-	if id, known := p.users.numbers[owner]; known && id == st.Uid {
+	if p.users.hasID(owner, st.Uid) {
 		s[resource.FieldOwner] = owner
 	}
-	if id, known := p.groups.numbers[group]; known && id == st.Gid {
+	if p.groups.hasID(group, st.Gid) {
 		s[resource.FieldGroup] = group
 	}
 }

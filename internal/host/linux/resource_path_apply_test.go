@@ -59,7 +59,6 @@ func (h *pathHost) apply(list string, want resource.Outcome, mentions ...string)
 	h.must(err)
 	drivers, err := NewResources(&Machine{}, filepath.Join(h.state, "originals"))
 	h.must(err)
-	drivers.Expect(&d, nil)
 	report, err := agent.Apply(agent.Work{Declaration: &d}, drivers, h)
 	h.must(err)
 	text := ""
@@ -300,7 +299,7 @@ func TestUnusualOwnerNames(t *testing.T) {
 	p, dir := newTestPathDriver(t)
 	f := ownFile(filepath.Join(dir, "a"), "")
 	f.Owner = "2nd-name"
-	p.users.numbers[f.Owner] = uint32(os.Getuid())
+	p.users.rows[f.Owner] = []string{f.Owner, "x", fmt.Sprint(os.Getuid()), "0"}
 	p.declared = map[string]*resource.Resource{f.Path: {File: f}}
 	mustPutFile(t, p, f, "x")
 }

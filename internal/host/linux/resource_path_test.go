@@ -377,7 +377,8 @@ func TestUnwritablePaths(t *testing.T) {
 
 // A root that contains only the agent has no /etc/passwd.
 func TestNoAccounts(t *testing.T) {
-	a, err := readAccounts(filepath.Join(t.TempDir(), "passwd"))
+	a := accounts{file: filepath.Join(t.TempDir(), "passwd")}
+	err := a.load()
 	if err != nil || a.lookupName(0) != "root" || a.lookupName(7) != "7" {
 		t.Errorf("%v: %q and %q", err, a.lookupName(0), a.lookupName(7))
 	}

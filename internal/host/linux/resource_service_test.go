@@ -26,8 +26,8 @@ func TestNotSystemd(t *testing.T) {
 	}
 }
 
-// systemdRoot returns a cached Debian root directory with systemd.
-func systemdRoot(t *testing.T) string {
+// cachedDebian returns a cached Debian root directory with additional packages.
+func cachedDebian(t *testing.T, name, packages string) string {
 	t.Helper()
 	cache := os.Getenv("MUSTER_LAB_CACHE")
 	if cache == "" {
@@ -37,7 +37,7 @@ func systemdRoot(t *testing.T) string {
 		}
 		cache = filepath.Join(dir, "muster")
 	}
-	root := filepath.Join(cache, "debian-systemd")
+	root := filepath.Join(cache, name)
 	if _, err := os.Stat(root); err == nil {
 		return root
 	}
@@ -45,9 +45,9 @@ func systemdRoot(t *testing.T) string {
 	if err := os.MkdirAll(cache, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	made := filepath.Join(cache, fmt.Sprint("debian-systemd.", os.Getpid())) // another package's tests may be building it concurrently
+	made := filepath.Join(cache, fmt.Sprint(name, ".", os.Getpid())) // another package's tests may be building it concurrently
 	defer os.RemoveAll(made)
-	out, err := exec.Command("mmdebstrap", "--variant=minbase", "--include=systemd-sysv,dbus", "bookworm", made).CombinedOutput()
+	out, err := exec.Command("mmdebstrap", "--variant=minbase", "--include="+packages, "bookworm", made).CombinedOutput()
 	if err != nil {
 		t.Fatalf("mmdebstrap: %v: %s", err, out)
 	}
@@ -57,8 +57,13 @@ func systemdRoot(t *testing.T) string {
 	return root
 }
 
-// This test boots Debian with systemd in a container and reruns the test binary inside.
 func TestServicesForReal(t *testing.T) {
+	runInContainer(t, "debian-systemd", "systemd-sysv,dbus", "TestServicesInside")
+}
+
+// runInContainer boots a cached Debian with systemd in a container, and runs one test of
+// this binary inside.
+func runInContainer(t *testing.T, name, packages, test string) {
 	if os.Getenv("MUSTER_LAB") == "" {
 		t.Skip("starts a system in a container: set MUSTER_LAB=1 to run it")
 	}
@@ -66,9 +71,9 @@ func TestServicesForReal(t *testing.T) {
 		t.Skip("starts a system in a container, which needs root")
 	}
 	requirePrograms(t, "systemd-nspawn")
-	root, shared := systemdRoot(t), t.TempDir()
+	root, shared := cachedDebian(t, name, packages), t.TempDir()
 	unit := "[Service]\nType=oneshot\nEnvironment=MUSTER_INSIDE=1\nStandardOutput=file:/shared/log\nStandardError=inherit\n" +
-		"ExecStart=/shared/test -test.run ^TestServicesInside$ -test.v\n" +
+		"ExecStart=/shared/test -test.run ^" + test + "$ -test.v\n" +
 		"ExecStopPost=/bin/sh -c 'echo $EXIT_STATUS >/shared/status; systemctl --no-block poweroff'\n"
 	if err := os.WriteFile(filepath.Join(shared, "inside.service"), []byte(unit), 0o644); err != nil {
 		t.Fatal(err)
@@ -91,7 +96,7 @@ func TestServicesForReal(t *testing.T) {
 	log, _ := os.ReadFile(filepath.Join(shared, "log"))
 	status, e := os.ReadFile(filepath.Join(shared, "status"))
 	t.Logf("%s", log)
-	if strings.TrimSpace(string(status)) != "0" || !strings.Contains(string(log), "--- PASS: TestServicesInside") {
+	if strings.TrimSpace(string(status)) != "0" || !strings.Contains(string(log), "--- PASS: "+test) {
 		t.Fatalf("%v, %v, status %q\n%s", err, e, status, response)
 	}
 }

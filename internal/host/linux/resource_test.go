@@ -8,7 +8,7 @@ import (
 
 // Every kind has a driver with the operations that the removal table needs.
 func TestDriversCoverEveryKind(t *testing.T) {
-	drivers := newDrivers(&Machine{}, &pathDriver{}, &diskDriver{}, newServiceDriver())
+	drivers := newDrivers(&Machine{}, &pathDriver{}, &diskDriver{}, newServiceDriver(), &packageDriver{}, &accountDriver{})
 	for _, kind := range resource.Kinds {
 		if kind == resource.KindAction {
 			continue

@@ -1,0 +1,169 @@
+package resource
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"fmt"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+)
+
+// A User is a local account. The agent manages only the fields that are set.
+type User struct {
+	Name string `json:"name"`
+	UID  *int64 `json:"uid,omitempty"`
+	// Group is the name or ID of the primary group. A new user gets a group of its own
+	// name by default.
+	Group string `json:"group,omitempty"`
+	// Groups names all supplementary groups. An empty list means none; nil leaves them
+	// unmanaged.
+	Groups []string `json:"groups,omitzero"`
+	Home   string   `json:"home,omitempty"`
+	Shell  string   `json:"shell,omitempty"`
+	// System creates the user as a service account. It has no effect on an existing one.
+	System bool `json:"system,omitempty"`
+	// SSHKeys holds all lines of ~/.ssh/authorized_keys. An empty list means none; nil
+	// leaves the file unmanaged.
+	SSHKeys []string `json:"ssh_keys,omitzero"`
+}
+
+// The State fields of users and groups, in addition to FieldGroup and FieldGroupID.
+const (
+	FieldUID     = "uid"
+	FieldGID     = "gid"
+	FieldGroups  = "groups" // see FormatGroups
+	FieldHome    = "home"
+	FieldShell   = "shell"
+	FieldSSHKeys = "ssh_keys" // see FormatSSHKeys
+)
+
+// EmptyList is the value of FieldGroups and FieldSSHKeys if there are none.
+const EmptyList = "(none)"
+
+// MaxSSHKeyBytes is the maximum size of a user's authorized_keys file.
+const MaxSSHKeyBytes = 1 << 20
+
+// State returns the desired state of u.
+func (u *User) State() State {
+	s := State{FieldType: string(KindUser)}
+	if u.UID != nil {
+		s[FieldUID] = strconv.FormatInt(*u.UID, 10)
+	}
+	if u.Group != "" {
+		s[accountField(u.Group, FieldGroup, FieldGroupID)] = u.Group
+	}
+	if u.Groups != nil {
+		s[FieldGroups] = FormatGroups(u.Groups)
+	}
+	if u.Home != "" {
+		s[FieldHome] = u.Home
+	}
+	if u.Shell != "" {
+		s[FieldShell] = u.Shell
+	}
+	if u.SSHKeys != nil {
+		s[FieldSSHKeys] = FormatSSHKeys(u.AuthorizedKeys())
+	}
+	return s
+}
+
+// AuthorizedKeys returns the content of the user's authorized_keys file.
+func (u *User) AuthorizedKeys() string {
+	var text strings.Builder
+	for _, key := range u.SSHKeys {
+		text.WriteString(strings.TrimSpace(key) + "\n")
+	}
+	return text.String()
+}
+
+// FormatGroups returns group names as a State value: sorted and separated by commas.
+func FormatGroups(names []string) string {
+	if len(names) == 0 {
+		return EmptyList
+	}
+	return strings.Join(slices.Compact(slices.Sorted(slices.Values(names))), ",")
+}
+
+// FormatSSHKeys returns the content of an authorized_keys file as a State value: the
+// number of keys and their hash. Order, blank lines and comment lines do not count.
+func FormatSSHKeys(text string) string {
+	var keys []string
+	for line := range strings.Lines(text) {
+		if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
+			keys = append(keys, line)
+		}
+	}
+	if len(keys) == 0 {
+		return EmptyList
+	}
+	slices.Sort(keys)
+	keys = slices.Compact(keys)
+	return fmt.Sprintf("%d (%s)", len(keys), Hash(strings.Join(keys, "\n")))
+}
+
+func (u *User) validateFields(report reportFunc) {
+	checkAccountName(u.Name, "name", "a user", report)
+	checkAccountID(u.UID, "uid", report)
+	checkAccess("", "", u.Group, report)
+	for _, name := range u.Groups {
+		checkAccountName(name, "groups", "a group", report)
+	}
+	for _, f := range []struct{ field, path string }{{"home", u.Home}, {"shell", u.Shell}} {
+		if p := f.path; p != "" && (!path.IsAbs(p) || path.Clean(p) != p || strings.Contains(p, ":") || strings.ContainsFunc(p, unicode.IsControl)) {
+			report(f.field, "%q must be a clean absolute path without a colon", p)
+		}
+	}
+	for i, key := range u.SSHKeys {
+		if !isAuthorizedKey(strings.TrimSpace(key)) { // not quoted: it may be a private key
+			report("ssh_keys", "entry %d is not a complete public key; use the one line of a file such as id_ed25519.pub", i+1)
+		}
+	}
+	if len(u.AuthorizedKeys()) > MaxSSHKeyBytes {
+		report("ssh_keys", "is larger than %d MiB", MaxSSHKeyBytes>>20)
+	}
+}
+
+// isAuthorizedKey reports whether line has the format "[OPTIONS] TYPE KEY [COMMENT]" of
+// sshd(8). Any key type is accepted, if the encoded key names it too.
+func isAuthorizedKey(line string) bool {
+	if strings.HasPrefix(line, "#") || strings.ContainsFunc(line, func(r rune) bool { return r != '\t' && unicode.IsControl(r) }) {
+		return false
+	}
+	words := strings.Fields(line)
+	for i := 1; i < len(words); i++ {
+		key, err := base64.StdEncoding.DecodeString(words[i])
+		if parts := splitSSHStrings(key); err == nil && len(parts) > 1 && parts[0] == words[i-1] {
+			return true
+		}
+	}
+	return false
+}
+
+// splitSSHStrings splits a sequence of length-prefixed strings (RFC 4251, section 5). It
+// returns nil if the last one is cut off.
+func splitSSHStrings(b []byte) (parts []string) {
+	for len(b) > 0 {
+		if len(b) < 4 || uint64(binary.BigEndian.Uint32(b)) > uint64(len(b)-4) {
+			return nil
+		}
+		end := 4 + int(binary.BigEndian.Uint32(b))
+		parts, b = append(parts, string(b[4:end])), b[end:]
+	}
+	return parts
+}
+
+func checkAccountName(name, field, what string, report reportFunc) {
+	if !isAccountName(name) {
+		report(field, "%q is not a valid name for %s", name, what)
+	}
+}
+
+func checkAccountID(id *int64, field string, report reportFunc) {
+	const maxID = 1<<32 - 2 // system calls reserve the next one
+	if id != nil && (*id < 0 || *id > maxID) {
+		report(field, "must be from 0 to %d", int64(maxID))
+	}
+}

@@ -1,0 +1,106 @@
+package agent
+
+import (
+	"maps"
+	"slices"
+
+	"muster.internal/api/resource"
+)
+
+// applyUser applies a user that is in the ledger. The agent manages only the fields that
+// a user's declaration names, and o.Applied lists them. A field that is no longer named
+// goes back to what it was, so that dropping the last key or group revokes it too.
+func (a *applier) applyUser(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
+	undecided := o.Conflict && !current.Satisfies(want) && a.resolution(r, o) != resource.ResolveTake
+	if r.Absent || undecided || o.Origin == resource.OriginFound {
+		return a.applyOwned(r, o, current, want)
+	}
+	stored := o
+	o.Applied, o.Found = maps.Clone(o.Applied), maps.Clone(o.Found)
+	if o.Conflict { // nothing has been applied yet
+		o.Conflict, o.Applied = false, resource.State{}
+	}
+	released, err := a.releaseFields(&o, current, want)
+	if err == nil && len(released) > 0 && !a.DryRun {
+		current, err = a.machine.Read(o.Ref)
+	}
+	if err == nil {
+		err = a.claimFields(&o, current, want)
+	}
+	if err != nil {
+		return failedLine("%v", err), nil
+	}
+	if !maps.Equal(o.Applied, stored.Applied) || o.Conflict != stored.Conflict || o.Original != stored.Original {
+		if err := a.record(o); err != nil {
+			return resource.Line{}, err
+		}
+	}
+	line, err := a.applyOwned(r, o, current, want)
+	if len(released) > 0 && line.Outcome == resource.OutcomeOK {
+		line.Outcome, line.Action = resource.OutcomeChanged, "updated"
+	}
+	line.Differences = append(line.Differences, released...)
+	return line, err
+}
+
+// releaseFields restores the fields of o.Applied that want lacks, deletes them from
+// o.Applied, and returns the changes.
+func (a *applier) releaseFields(o *resource.Owned, current, want resource.State) ([]resource.Difference, error) {
+	original := o.Found
+	if o.Origin == resource.OriginCreated {
+		original = resource.State{resource.FieldGroups: resource.EmptyList, resource.FieldSSHKeys: resource.EmptyList}
+	}
+	dropped := resource.State{}
+	for field := range o.Applied {
+		if _, named := want[field]; named {
+			continue
+		}
+		delete(o.Applied, field)
+		if value, known := original[field]; known && current != nil && value != current[field] {
+			dropped[field] = value
+		}
+	}
+	if len(dropped) == 0 || a.DryRun {
+		return resource.Differences(current, dropped), nil
+	}
+	part := *o
+	part.Applied, part.Found = dropped, dropped
+	return resource.Differences(current, dropped), a.machine.Restore(part)
+}
+
+// claimFields adds the fields that want newly names to o, with their current values as
+// the originals. This is recorded before they change, so that they are released even if
+// the change fails halfway.
+func (a *applier) claimFields(o *resource.Owned, current, want resource.State) (err error) {
+	for _, field := range slices.Sorted(maps.Keys(want)) {
+		_, claimed := o.Applied[field]
+		if !claimed {
+			o.Applied[field] = current[field]
+		}
+		if o.Origin != resource.OriginAdopted {
+			continue
+		}
+		needsBackup := field == resource.FieldSSHKeys && (!claimed || o.Original == "")
+		if current != nil && (!claimed || needsBackup) {
+			o.Found[field] = current[field]
+		}
+		if needsBackup && !a.DryRun {
+			if o.Original, err = a.machine.Backup(o.Ref); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// isPrimaryGroup reports whether ref is the primary group of a declared user. Such a
+// group can be removed only after that user has moved to another.
+func (a *applier) isPrimaryGroup(ref resource.Ref) bool {
+	return ref.Kind() == resource.KindGroup && slices.ContainsFunc(a.Declaration.Resources, func(r resource.Resource) bool {
+		if r.User == nil {
+			return false
+		}
+		current, _ := a.machine.Read(r.Ref())
+		return current[resource.FieldGroup] == ref.Key()
+	})
+}

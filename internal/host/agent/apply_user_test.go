@@ -1,0 +1,88 @@
+package agent
+
+import (
+	"maps"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api/resource"
+)
+
+const testKey = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f"
+
+// accountMachine changes only the named fields of a user, like usermod.
+type accountMachine struct{ *machine }
+
+func (m accountMachine) Update(r *resource.Resource, text string, _ resource.State) error {
+	return m.effect(r.Ref(), "update", func() { maps.Copy(m.resources[r.Ref()], m.want(r, text)) })
+}
+
+func (m accountMachine) Restore(o resource.Owned) error {
+	return m.effect(o.Ref, "restore", func() {
+		for field := range o.Applied {
+			m.resources[o.Ref][field] = o.Found[field]
+		}
+	})
+}
+
+func applyAccounts(t *testing.T, m *machine, l *ledger, resources, want string) {
+	t.Helper()
+	r, err := Apply(Work{Declaration: parseDeclaration(t, "resources: ["+resources+"]")}, accountMachine{m}, l)
+	if got := summarize(r); err != nil || got != want {
+		t.Fatalf("%s: got %q, %v; want %q", resources, got, err, want)
+	}
+}
+
+func TestDroppedUserFieldIsRevokedOnce(t *testing.T) {
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	applyAccounts(t, m, l, `{user: {name: a, shell: /bin/sh, groups: [sudo], ssh_keys: [`+testKey+`]}}`, "changed user:a created")
+	applyAccounts(t, m, l, `{user: {name: a}}`, "changed user:a updated")
+	want := resource.State{"type": "user", "shell": "/bin/sh", "groups": resource.EmptyList, "ssh_keys": resource.EmptyList}
+	if d := cmp.Diff(want, m.resources["user:a"]); d != "" {
+		t.Error(d)
+	}
+	m.resources["user:a"]["groups"] = "adm"
+	applyAccounts(t, m, l, `{user: {name: a}}`, "ok user:a")
+	applyAccounts(t, m, l, ``, "changed user:a removed")
+}
+
+// Whenever the power fails, undeclaring an adopted user brings back the named fields and
+// leaves the others.
+func TestAdoptedUserIsRestored(t *testing.T) {
+	const adopted = `{user: {name: a, groups: [sudo], ssh_keys: [` + testKey + `]}, adopt: true, resolve: take}`
+	for effects := 0; ; effects++ {
+		m := newFake()
+		l := newLedger(m.powerSupply)
+		m.resources["user:a"] = resource.State{"type": "user", "shell": "/bin/sh", "groups": "adm", "ssh_keys": "old"}
+		applyAccounts(t, m, l, `{user: {name: a, groups: [sudo]}}`, "kept user:a")
+		m.left = effects
+		_, _ = Apply(Work{Declaration: parseDeclaration(t, "resources: ["+adopted+"]")}, accountMachine{m}, l)
+		finished := m.left >= 0
+		m.left = 1 << 30
+		l.crash(false)
+		if user := m.resources["user:a"]; user["ssh_keys"] != "old" && m.kept["user:a"]["ssh_keys"] != "old" {
+			t.Errorf("after %d effects: the keys changed without a backup", effects)
+		}
+		m.resources["user:a"]["shell"] = "/bin/zsh"
+		if _, err := Apply(Work{Declaration: &resource.Declaration{}}, accountMachine{m}, l); err != nil {
+			t.Fatal(err)
+		}
+		if d := cmp.Diff(resource.State{"type": "user", "shell": "/bin/zsh", "groups": "adm", "ssh_keys": "old"}, m.resources["user:a"]); d != "" {
+			t.Errorf("after %d effects: %s", effects, d)
+		}
+		if finished {
+			return
+		}
+	}
+}
+
+func TestDeletedUserIsNotReportedAsRestored(t *testing.T) {
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	m.resources["user:a"] = resource.State{"type": "user"}
+	applyAccounts(t, m, l, `{user: {name: a}, absent: true}`, "kept user:a")
+	applyAccounts(t, m, l, `{user: {name: a}, absent: true, adopt: true, resolve: take}`, "changed user:a deleted")
+	applyAccounts(t, m, l, ``, "")
+}
