@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"fmt"
 	"regexp"
 	"strings"
 	"testing"
@@ -26,6 +27,13 @@ resources:
 	f.succeed(declare("web2", "values: {greeting: staging}") + wait)
 	f.eventually("node declaration web2 --all", `file.\w+: staging`)
 	f.succeed("node declaration web1 --all", `file.\w+: welcome`)
+
+	const alice = `resources: [{user: {name: alice, shell: /bin/bash, groups: [adm], ssh_keys: [%s]}}]`
+	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f alice@laptop"
+	f.succeed(declare("web2", fmt.Sprintf(alice, key)) + wait)
+	f.eventually("node owned web2", `user:alice +created`)
+	f.succeed(declare("web2", fmt.Sprintf(alice, "")) + wait)
+	f.succeed("node declaration web2 -o yaml", `ssh_keys: \[\]`)
 
 	const own = `
 values: {token: hunter2}

@@ -15,6 +15,12 @@ func (a *applier) applyUser(r *resource.Resource, o resource.Owned, current, wan
 	if r.Absent || undecided || o.Origin == resource.OriginFound {
 		return a.applyOwned(r, o, current, want)
 	}
+	if _, hadKeys := o.Applied[resource.FieldSSHKeys]; hadKeys && current == nil && r.User.SSHKeys == nil && !o.Conflict {
+		// In a new root the user is missing, but its home still has the dropped keys.
+		user, keyless := *r.User, *r
+		user.SSHKeys, keyless.User = []string{}, &user
+		r, want = &keyless, user.State()
+	}
 	stored := o
 	o.Applied, o.Found = maps.Clone(o.Applied), maps.Clone(o.Found)
 	if o.Conflict { // nothing has been applied yet

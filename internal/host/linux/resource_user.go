@@ -255,7 +255,15 @@ func (d *accountDriver) restoreUser(o resource.Owned) error {
 
 // removeUser ends a user's access and deletes the account. Its files stay.
 func (d *accountDriver) removeUser(name string) error {
+	ids, err := d.loadIDs()
+	if err != nil {
+		return err
+	}
 	u, err := d.findUser(name)
+	if uid, known := ids.Users[name]; u == nil && err == nil && known && d.users.holder(uid) == "" {
+		// In a new root the user is missing, but its home still has the keys.
+		return (&localUser{name: name, home: "/home/" + name, uid: uid, gid: -1}).retireKeys()
+	}
 	if u == nil {
 		return err
 	}
@@ -266,10 +274,6 @@ func (d *accountDriver) removeUser(name string) error {
 	}
 	if u.uid == 0 {
 		return errors.New("refusing to remove the user with uid 0")
-	}
-	ids, err := d.loadIDs()
-	if err != nil {
-		return err
 	}
 	group, err := d.groups.row(name)
 	if err != nil {

@@ -185,6 +185,17 @@ func testAccountsInNewRoot(h *testHost) {
 	h.expectOutput("{ getent passwd dave erin Daemon-3; getent group dave erin team Daemon-3; } | diff /root/ids -; stat -c %U:%G /home/dave /home/erin", "dave:dave\nerin:erin")
 	h.expectOutput("getent passwd Daemon-3 | cut -d: -f3,7; ls -d /home/D*", "999:/usr/sbin/nologin\nls: cannot access '/home/D*': No such file or directory")
 
+	// Keys that were dropped while the node changed its image are revoked too.
+	keys := ", ssh_keys: [" + publicKey("one") + "]}}"
+	h = newTestHost(h.T, nil)
+	h.apply(`{user: {name: kim`+keys+`, {user: {name: lee`+keys, created, created)
+	sh(h.T, "cp -p /root/image/* /etc")
+	h.root = "newer"
+	h.apply(`{user: {name: kim}}`, "already removed", created)
+	h.apply(`{user: {name: kim}}, {user: {name: lee}}`, "ok", created)
+	h.expectLogins("kim", "")
+	h.expectLogins("lee", "")
+
 	// Without the agent's state, the home still tells the ID.
 	sh(h.T, "cp -p /root/image/* /etc")
 	newTestHost(h.T, nil).apply(`{user: {name: second}}, {user: {name: erin}}`, created, created)
