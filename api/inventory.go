@@ -40,6 +40,8 @@ type Hardware struct {
 	DIMMs     []DIMM         `json:"dimms,omitempty"` // sorted by slot
 	NICs      []NIC          `json:"nics,omitempty"`  // sorted by permanent MAC address
 	Disks     []HardwareDisk `json:"disks,omitempty"` // sorted by path
+	// WithoutDriver lists the controllers whose disks or ports are missing above.
+	WithoutDriver []Controller `json:"without_driver,omitempty"`
 	// Foreign lists running workloads that muster does not manage. It is meaningful
 	// only if ForeignScanned is set.
 	Foreign        []ForeignName `json:"foreign,omitempty"`
@@ -81,6 +83,13 @@ type NIC struct {
 	Tags     []string `json:"tags,omitempty"` // SmartOS NIC tags
 }
 
+// A Controller is a PCI device that disks or network ports are attached to.
+type Controller struct {
+	Kind    string `json:"kind"`    // storage, network
+	Address string `json:"address"` // 0000:3b:00.0
+	Part    string `json:"part"`    // PCI device: 1000:00a5
+}
+
 // A HardwareDisk is a disk with its firmware and physical location.
 type HardwareDisk struct {
 	Disk
@@ -115,7 +124,8 @@ type Collection struct {
 	Source      CollectionSource `json:"source"`
 	CollectedAt time.Time        `json:"collected_at"`
 	Hardware    *Hardware        `json:"hardware,omitempty"` // omitted in lists
-	// Warnings lists firmware that is older than the currently configured minimum.
+	// Warnings lists controllers without a driver, and firmware that is older than the
+	// currently configured minimum.
 	Warnings []string `json:"warnings,omitempty"`
 }
 

@@ -27,10 +27,12 @@ func (a *app) imageBuild() *cobra.Command {
 		Short: "Build a Linux image from Debian packages",
 		Long: `Build a Linux image from Debian's packages. It has three parts: the kernel, an
 initrd with muster-host and the disk tools, and a root file system with systemd.
-The build needs apt, a network (or the cache of an earlier build) and mmdebstrap,
-which runs as root or in a user namespace.
+The build needs apt, a network (or the cache of an earlier build), kmod, and
+mmdebstrap, which runs as root or in a user namespace.
 
-The default kernel boots virtual machines. Use --kernel generic for real hardware.
+The initrd has the kernel's storage and network drivers, their firmware, and
+microcode for Intel and AMD processors. --module and --firmware add more. The
+smaller --kernel cloud boots only virtual machines.
 
 A node downloads the root file system once, verifies its hash and unpacks it on
 its pool. Each image gets a root of its own. When a node changes to another image,
@@ -48,14 +50,20 @@ The same packages produce the same bytes; pin them with --mirror and a dated
 archive from snapshot.debian.org. Building a root file system for another
 architecture requires the package qemu-user-static.`,
 		Example: `  muster image build
-  muster image build ./serving --root-package nftables --root-package vim-tiny
+  muster image build ./serving --release trixie --root-package tcpdump --root-package rsync
+  muster image build ./extra --module ib_ipoib --firmware firmware-qlogic --firmware ./aic94xx-seq.fw
   muster image build ./rescue --initrd-only --arch amd64,arm64
-  muster image build ./metal --kernel generic --zfs openzfs --zfs-modules ./zfs-6.1
+  muster image build ./metal --zfs openzfs --zfs-modules ./zfs-6.1
   muster image add ./metal`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				o.Out = a.abs(args[0])
+			}
+			for n, source := range o.Firmware {
+				if strings.Contains(source, "/") {
+					o.Firmware[n] = a.abs(source)
+				}
 			}
 			o.Progress = a.stderr
 			dir, err := image.Build(c.Context(), o)
@@ -74,7 +82,10 @@ architecture requires the package qemu-user-static.`,
 	f := c.Flags()
 	f.StringVar(&o.Name, "name", "", "image name (default linux-FLAVOR-KERNELVERSION)")
 	f.StringSliceVar(&o.Arches, "arch", []string{"amd64"}, "architectures to include in the image: amd64, arm64")
-	choiceVar(c, &o.Kernel, "kernel", "cloud", "kernel flavor (cloud supports only virtual machines; generic also supports real hardware)", "cloud", "generic")
+	choiceVar(c, &o.Kernel, "kernel", "generic", "kernel flavor (cloud supports only virtual machines; generic also supports real hardware)", "cloud", "generic")
+	choiceVar(c, &o.Release, "release", "", "Debian release (default: this host's, or else the newest)", image.Releases...)
+	f.StringSliceVar(&o.Modules, "module", nil, "kernel module to add to the initrd and load at boot (repeatable)")
+	f.StringArrayVar(&o.Firmware, "firmware", nil, "firmware to add: a Debian package, or the path (with a slash) of a file or directory (repeatable)")
 	choiceVar(c, &o.ZFS, "zfs", "", "ZFS implementation (default: fuse; none for arm64, where pools are btrfs)", "fuse", "openzfs", "none")
 	f.StringVar(&o.ZFSModules, "zfs-modules", "", "with --zfs openzfs: directory of OpenZFS modules built for the image's kernel")
 	f.StringVar(&o.Host, "host", "", "static muster-host binary to include (default: the one next to this program)")

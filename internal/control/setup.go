@@ -3,6 +3,8 @@ package control
 import (
 	"cmp"
 	"context"
+	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -49,9 +51,15 @@ func (s session) prepareSetup(ctx context.Context, uuid string, q api.SetupReque
 		return p, err
 	}
 	if p.plan, err = disklayout.Realize(uuid, r.Serial, r.Disks, q, p.Reserved...); err != nil {
+		// A missing driver may be why the layout lacks disks.
+		if problem, ok := errors.AsType[*api.Problem](err); ok && len(problem.Errors) > 0 {
+			for _, w := range p.MissingDrivers {
+				problem.Errors[0].Message += "; " + w
+			}
+		}
 		return p, err
 	}
-	p.plan.Warnings = append(p.plan.Warnings, p.Warnings...)
+	p.plan.Warnings = slices.Concat(p.plan.Warnings, p.MissingDrivers, p.Warnings)
 	p.plan.Image, p.plan.PublicKey = p.Image, p.Session.PublicKey
 	p.plan.Digest = setup.PlanDigest(p.plan)
 	return p, nil

@@ -33,13 +33,6 @@ func runInit() error {
 	out := io.MultiWriter(linux.SecondaryConsoles(os.DirFS("/sys")), os.Stdout)
 	logf := func(s string) { fmt.Fprintln(out, "muster-host: "+s) }
 	logf("userland")
-	failed, err := linux.LoadModules("/modules.list")
-	if err != nil {
-		logf("cannot read the list of kernel modules: " + err.Error())
-	}
-	for _, f := range failed {
-		logf("cannot load kernel module " + f)
-	}
 	if err := linux.Supervise([]string{"/proc/self/exe", "run", "--boot"}, int(exitRootReady), logf); err != nil {
 		return err
 	}
@@ -51,6 +44,7 @@ func runNetbooted(ctx context.Context, e *env) error {
 	m := e.linuxMachine()
 	others := linux.SecondaryConsoles(m.Sys)
 	e.out, e.err = io.MultiWriter(others, e.out), io.MultiWriter(others, e.err)
+	drivers := m.StartDriverLoader(ctx, "/modules.list", e.logf)
 	line, err := os.ReadFile("/proc/cmdline")
 	if err != nil {
 		return err
@@ -67,7 +61,13 @@ func runNetbooted(ctx context.Context, e *env) error {
 			e.logf("systemd-networkd may not manage the boot NIC: %v", err)
 		}
 	}
-	if err := e.startNetwork(ctx, args); err != nil {
+	err = e.startNetwork(ctx, args)
+	drivers.Settle(ctx)
+	// Without its NIC's driver, the console is all that a machine can report to.
+	for _, warning := range inventory.MissingDrivers(m.ControllersWithoutDriver()) {
+		e.logf("%s", warning)
+	}
+	if err != nil {
 		return err
 	}
 	m.UUID = args.UUID // if empty, the firmware's UUID is used

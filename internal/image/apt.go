@@ -48,6 +48,9 @@ func (a *apt) fetch(ctx context.Context, kernel string, names []string) (debs []
 	if err := a.updateLists(ctx); err != nil {
 		return nil, "", err
 	}
+	if _, err := exec.LookPath("kmod"); err != nil {
+		return nil, "", errNoKmod
+	}
 	if kernelPackage, err = a.resolveKernel(ctx, kernel); err != nil {
 		return nil, "", err
 	}
@@ -281,7 +284,7 @@ func (a *apt) installSet(ctx context.Context, names []string) (string, error) {
 	var files []string
 	for line := range strings.Lines(out) {
 		if f := strings.Fields(line); len(f) >= 3 && strings.HasPrefix(line, "'") {
-			files = append(files, strings.Join(f[1:], " ")+"\n")
+			files = append(files, f[1]+" "+f[2]+"\n") // name with version, and size
 		}
 	}
 	slices.Sort(files)

@@ -31,6 +31,11 @@ type Options struct {
 	// Release is one of Releases. The default is this system's, or else the newest.
 	Release string
 	Kernel  string // flavor: "cloud" (default; virtual machines) or "generic" (also real hardware)
+	// Modules names kernel modules to add to the initrd and to load at every boot.
+	Modules []string
+	// Firmware names Debian packages, and paths (with a slash) of files or directories,
+	// whose firmware is added to the initrd and the root.
+	Firmware []string
 	// ZFS is "fuse" (Debian's zfs-fuse), "openzfs" or "none". OpenZFS needs prebuilt
 	// kernel modules in ZFSModules and supports one architecture per build. The default
 	// is "fuse" where Debian has it, and "none" on arm64, where pools use btrfs.
@@ -105,6 +110,7 @@ type variantInputs struct {
 	debs    []deb
 	root    string // directory of the unpacked packages
 	version string // kernel version
+	drivers drivers
 	rootfs  string // root file system archive; empty if there is none
 }
 
@@ -121,14 +127,17 @@ func (o Options) fetchInputs(ctx context.Context, arch string, logf func(string,
 	if err := checkStatic(v.host, arch); err != nil {
 		return nil, err
 	}
-	packages := append([]string{"busybox-static", "btrfs-progs"}, zfsPackages[o.ZFS]...)
+	packages := append([]string{"busybox-static", "kmod", "btrfs-progs"}, zfsPackages[o.ZFS]...)
 	a := &apt{work: o.Cache, release: o.Release, arch: arch, archives: o.aptSources, logf: logf}
 	var kernel string
 	if v.debs, kernel, err = a.fetch(ctx, kernelFlavors[o.Kernel].meta+arch, packages); err != nil {
 		return nil, err
 	}
 	v.version = strings.TrimPrefix(kernel, "linux-image-")
-	if v.root, err = a.unpack(ctx, v.debs); err == nil && !o.InitrdOnly {
+	if v.root, err = a.unpack(ctx, v.debs); err != nil {
+		return nil, err
+	}
+	if v.drivers, err = v.fetchDrivers(ctx, a); err == nil && !o.InitrdOnly {
 		v.rootfs, err = v.makeRoot(ctx, a, logf)
 	}
 	return v, err
@@ -205,6 +214,20 @@ func (o *Options) validateAndDefault() error {
 			return fmt.Errorf("%q is not the name of a package", p)
 		}
 	}
+	for _, m := range o.Modules {
+		if !moduleNameForm.MatchString(m) {
+			return fmt.Errorf("%q is not the name of a kernel module; use a name such as mpi3mr, without a directory or .ko", m)
+		}
+	}
+	for _, f := range o.Firmware {
+		if isLocalFirmware(f) {
+			if _, err := os.Stat(f); err != nil {
+				return fmt.Errorf("cannot add firmware: %w; name a local file or directory, or a Debian package such as firmware-qlogic", err)
+			}
+		} else if !packageName.MatchString(f) {
+			return fmt.Errorf("cannot add firmware %[1]q: it is not the name of a package; for a local file, write ./%[1]s", f)
+		}
+	}
 	if o.Mirror != "" && !mirrorURL.MatchString(o.Mirror) {
 		return fmt.Errorf("mirror %q is not an http or https URL", o.Mirror)
 	}
@@ -220,8 +243,9 @@ func (o *Options) validateAndDefault() error {
 }
 
 var (
-	packageName = regexp.MustCompile(`^[a-z0-9][a-z0-9.+-]+$`) // Debian policy 5.6.1
-	mirrorURL   = regexp.MustCompile(`^https?://[^\s\[\]#]+$`)
+	packageName    = regexp.MustCompile(`^[a-z0-9][a-z0-9.+-]+$`) // Debian policy 5.6.1
+	moduleNameForm = regexp.MustCompile(`^\w[\w-]*$`)
+	mirrorURL      = regexp.MustCompile(`^https?://[^\s\[\]#]+$`)
 )
 
 // cacheDir returns the absolute path of the download cache.
@@ -296,12 +320,15 @@ func (o *Options) writeImage(all []*variantInputs, logf func(string, ...any)) er
 // temporary path for the initrd.
 func (g *variantInputs) write(blobs *Blobs, tmp string, logf func(string, ...any)) (api.ImageVariant, error) {
 	v := api.ImageVariant{Arch: g.arch, Args: append(defaultArgs(g.arch), g.Args...)}
-	t, err := buildInitrd(g.Options, g.root, g.version, g.host, logf)
+	t, err := buildInitrd(g.Options, g.root, g.version, g.host)
 	if err != nil {
 		return v, err
 	}
+	if err := g.addDrivers(t); err != nil {
+		return v, err
+	}
 	defer os.Remove(tmp)
-	if err := t.writeCompressed(tmp, g.Compress); err != nil {
+	if err := t.writeCompressed(tmp, g.drivers.microcode, g.Compress); err != nil {
 		return v, err
 	}
 	parts := []struct{ role, from string }{{"kernel", filepath.Join(g.root, "boot/vmlinuz-"+g.version)}, {"initrd", tmp}}
@@ -320,16 +347,20 @@ func (g *variantInputs) write(blobs *Blobs, tmp string, logf func(string, ...any
 	return v, nil
 }
 
-// writeCompressed writes the tree as a compressed cpio archive.
-func (t tree) writeCompressed(file, compress string) error {
+// writeCompressed writes the tree as a compressed cpio archive, after the uncompressed
+// archive early. The kernel unpacks one after the other.
+func (t tree) writeCompressed(file string, early []byte, compress string) error {
 	f, err := os.Create(file)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+	if _, err := f.Write(early); err != nil {
+		return err
+	}
 	var z io.WriteCloser
 	if compress == "gzip" {
-		z, err = gzip.NewWriterLevel(f, gzip.BestCompression)
+		z, err = gzip.NewWriterLevel(f, gzip.DefaultCompression)
 	} else {
 		// Use one goroutine, so that the output does not depend on the build machine.
 		// The kernel's decoder accepts windows of up to 128 MiB; this level uses 8 MiB.

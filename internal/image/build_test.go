@@ -100,48 +100,6 @@ func writeModule(t *testing.T, file string, info ...string) {
 	}
 }
 
-func TestModuleOrder(t *testing.T) {
-	dir := t.TempDir()
-	k := filepath.Join(dir, "kernel")
-	writeModule(t, filepath.Join(k, "fs/btrfs/btrfs.ko"), "depends=raid6_pq,xor", "softdep=pre: crc32c", "softdep=post: later pre: blake2b-256")
-	writeModule(t, filepath.Join(k, "lib/raid6/raid6_pq.ko"), "depends=")
-	writeModule(t, filepath.Join(k, "crypto/xor.ko"))
-	writeModule(t, filepath.Join(k, "crypto/crc32c_generic.ko"), "alias=crypto-crc32c", "alias=crc32c")
-	writeModule(t, filepath.Join(k, "crypto/blake2b_generic.ko"), "alias=blake2b-256")
-	writeModule(t, filepath.Join(k, "later.ko"))
-	writeModule(t, filepath.Join(k, "net/virtio-net.ko"), "depends=virtio,failover")
-	writeModule(t, filepath.Join(k, "net/failover.ko"))
-	writeModule(t, filepath.Join(k, "bad/orphan.ko"), "depends=gone")
-	writeModule(t, filepath.Join(k, "bad/a.ko"), "depends=b")
-	writeModule(t, filepath.Join(k, "bad/b.ko"), "depends=a")
-	if err := os.WriteFile(filepath.Join(dir, "modules.builtin"), []byte("kernel/drivers/virtio/virtio.ko\n"), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	m, err := readModules(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	files, absent, err := m.loadOrder([]string{"virtio_net", "btrfs", "virtio", "mlx5_core"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var names []string
-	for _, f := range files {
-		names = append(names, moduleName(f))
-	}
-	if want := []string{"failover", "virtio_net", "crc32c_generic", "blake2b_generic", "raid6_pq", "xor", "btrfs"}; !slices.Equal(names, want) {
-		t.Error(names)
-	}
-	if !slices.Equal(absent, []string{"mlx5_core"}) {
-		t.Error(absent)
-	}
-	for name, want := range map[string]string{"orphan": "orphan needs gone", "a": "cycle: a b a"} {
-		if _, _, err := m.loadOrder([]string{name}); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v", name, err)
-		}
-	}
-}
-
 func TestAddProgramIncludesLibraries(t *testing.T) {
 	const prog = "bin/bash"
 	if f, err := elf.Open("/" + prog); err != nil || runtime.GOARCH != "amd64" {

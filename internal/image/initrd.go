@@ -26,14 +26,14 @@ var programs = map[string][]string{
 // applets lists the busybox applets to link, for debugging on a machine's console.
 var applets = strings.Fields(`sh ash awk basename blkid cat chmod chown clear cmp cp cut date dd df dirname dmesg
 	du echo env expr false find free fuser grep gunzip gzip halt head hexdump hostname id ifconfig insmod ip kill
-	killall less ln losetup ls lsmod lspci md5sum mkdir mkfifo mknod mktemp modinfo modprobe more mount mv nc
+	killall less ln losetup ls lsmod lspci md5sum mkdir mkfifo mknod mktemp more mount mv nc
 	netstat nslookup ping pivot_root poweroff printf ps pwd readlink reboot reset rm rmdir rmmod route sed seq
 	sha256sum sleep sort stat strings stty switch_root sync tail tar tee telnet test time top touch tr traceroute
 	true tty udhcpc umount uname uniq uptime vi wc wget which xargs zcat`)
 
-// buildInitrd assembles the initrd: muster-host as init, a shell, the pool tools with
-// their libraries, and the kernel modules in load order.
-func buildInitrd(o Options, root, version, host string, logf func(string, ...any)) (tree, error) {
+// buildInitrd assembles the initrd: muster-host as init, a shell, and the pool tools
+// with their libraries.
+func buildInitrd(o Options, root, version, host string) (tree, error) {
 	t := tree{}
 	t.addDirs("bin", "sbin", "dev", "etc", "proc", "sys", "run", "tmp", "mnt", "root", "usr", "var/lib/muster-host",
 		"var/lock/zfs", "var/run/zfs", "var/log")
@@ -74,7 +74,7 @@ func buildInitrd(o Options, root, version, host string, logf func(string, ...any
 			return nil, err
 		}
 	}
-	return t, t.addModules(o, root, version, logf)
+	return t, nil
 }
 
 func firstExisting(root string, names ...string) (string, error) {
@@ -84,46 +84,6 @@ func firstExisting(root string, names ...string) (string, error) {
 		}
 	}
 	return "", fmt.Errorf("none of the packages has %s", names[0])
-}
-
-func (t tree) addModules(o Options, root, version string, logf func(string, ...any)) error {
-	dir := "lib/modules/" + version
-	m, err := readModules(filepath.Join(root, dir))
-	if err != nil {
-		return err
-	}
-	files, absent, err := m.loadOrder(append(append([]string{}, kernelFlavors[o.Kernel].drivers...), fileSystems...))
-	if err != nil {
-		return err
-	}
-	if len(absent) > 0 {
-		logf("drivers not available in this kernel: %s", strings.Join(absent, ", "))
-	}
-	var list strings.Builder
-	for _, f := range files {
-		rel, err := filepath.Rel(root, f)
-		if err != nil {
-			return err
-		}
-		t.addFile(rel, f, 0o644)
-		fmt.Fprintln(&list, "/"+rel)
-	}
-	if o.ZFS == "openzfs" {
-		for _, n := range openZFSModules {
-			from := filepath.Join(o.ZFSModules, n+".ko")
-			if info, err := readModinfo(from); err != nil {
-				return err
-			} else if v := strings.Join(info["vermagic"], ""); !strings.HasPrefix(v, version+" ") {
-				return fmt.Errorf("%s is built for kernel %q, but the image uses %s", from, v, version)
-			}
-			rel := dir + "/extra/" + n + ".ko"
-			t.addFile(rel, from, 0o644)
-			fmt.Fprintln(&list, "/"+rel)
-		}
-	}
-	t.addText(strings.TrimPrefix(ModulesFile, "/"), list.String())
-	logf("%d kernel modules for %s", strings.Count(list.String(), "\n"), version)
-	return nil
 }
 
 // addUdev adds udev, which OpenZFS waits for after labeling a disk.

@@ -3,25 +3,24 @@ package image
 import (
 	"bytes"
 	"debug/elf"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 )
 
-// ModulesFile is the file in an image that lists the kernel modules to load, one path
-// per line, in dependency order.
-const ModulesFile = "/modules.list"
-
-// modules indexes the loadable kernel modules of a kernel package. Dependencies are
-// read from each module's .modinfo section, so depmod is not needed.
+// modules indexes the loadable kernel modules of a kernel package. It reads a module
+// only when asked about it, because most of them are of no use in an initrd.
 type modules struct {
 	dir     string            // lib/modules/VERSION
 	path    map[string]string // by name, with underscores
 	builtin map[string]bool
-	alias   map[string]string // only for ciphers and checksums, which softdeps refer to by alias
+	alias   map[string][]string // only for ciphers and checksums, which softdeps refer to by alias
+	infos   map[string]map[string][]string
 }
 
 func moduleName(file string) string {
@@ -30,20 +29,19 @@ func moduleName(file string) string {
 }
 
 func readModules(dir string) (*modules, error) {
-	m := &modules{dir: dir, path: map[string]string{}, builtin: map[string]bool{}, alias: map[string]string{}}
+	m := &modules{dir: dir, path: map[string]string{}, builtin: map[string]bool{}, alias: map[string][]string{}, infos: map[string]map[string][]string{}}
 	err := filepath.WalkDir(filepath.Join(dir, "kernel"), func(p string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() || !strings.Contains(e.Name(), ".ko") {
 			return err
 		}
-		m.path[moduleName(p)] = p
-		if !strings.Contains(p, "/crypto/") && !strings.Contains(p, "/lib/") || !strings.HasSuffix(p, ".ko") {
+		name := moduleName(p)
+		m.path[name] = p
+		if place := m.place(name); !isBelow(place, []string{"crypto", "lib", "arch/x86/crypto", "arch/arm64/crypto"}) {
 			return nil
 		}
-		info, err := readModinfo(p)
+		info, err := m.info(name)
 		for _, a := range info["alias"] {
-			if _, taken := m.alias[a]; !taken {
-				m.alias[a] = moduleName(p)
-			}
+			m.alias[a] = append(m.alias[a], name)
 		}
 		return err
 	})
@@ -60,86 +58,100 @@ func readModules(dir string) (*modules, error) {
 	return m, nil
 }
 
-// loadOrder returns the files of the wanted kernel modules and their dependencies,
-// dependencies first. absent lists the wanted modules that the kernel lacks.
-func (m *modules) loadOrder(wanted []string) (files, absent []string, err error) {
-	done := map[string]bool{}
-	var visit func(name string, chain []string) error
-	visit = func(name string, chain []string) error {
-		name = strings.ReplaceAll(name, "-", "_")
-		if slices.Contains(chain, name) {
-			return fmt.Errorf("kernel modules have a dependency cycle: %s", strings.Join(append(chain, name), " "))
+// addExternal adds the modules in dir, which were built outside the kernel's tree.
+func (m *modules) addExternal(dir string) error {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return err
+	}
+	files, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+	for _, f := range files {
+		if !strings.Contains(f.Name(), ".ko") {
+			continue
 		}
-		if done[name] || m.builtin[name] {
-			return nil
-		}
-		p, ok := m.path[name]
-		if !ok {
-			if len(chain) > 0 {
-				return fmt.Errorf("module %s needs %s, which the kernel package lacks", chain[len(chain)-1], name)
-			}
-			absent = append(absent, name)
-			return nil
-		}
-		done[name] = true
-		info, err := readModinfo(p)
+		name := moduleName(f.Name())
+		m.path[name] = filepath.Join(dir, f.Name())
+		info, err := m.info(name)
 		if err != nil {
 			return err
 		}
-		for _, d := range m.dependencies(info) {
-			if err := visit(d, append(chain, name)); err != nil {
-				return err
-			}
-		}
-		files = append(files, p)
-		return nil
-	}
-	for _, w := range wanted {
-		if err := visit(w, nil); err != nil {
-			return nil, nil, err
+		if built, _, _ := strings.Cut(strings.Join(info["vermagic"], ""), " "); built != filepath.Base(m.dir) {
+			return fmt.Errorf("%s is built for kernel %q, but the image uses %s", m.path[name], built, filepath.Base(m.dir))
 		}
 	}
-	return files, absent, nil
+	return nil
 }
 
-// dependencies returns a kernel module's hard dependencies and its available "pre" soft
-// dependencies. The latter are included because no modprobe runs to load them.
-func (m *modules) dependencies(info map[string][]string) []string {
-	var ds []string
-	for _, d := range info["softdep"] {
-		pre := false
-		for w := range strings.FieldsSeq(d) {
+// installPath returns where a module belongs below lib/modules/VERSION.
+func (m *modules) installPath(name string) string {
+	if rel, ok := strings.CutPrefix(m.path[name], m.dir+"/"); ok {
+		return rel
+	}
+	return "extra/" + filepath.Base(m.path[name])
+}
+
+// place returns a module's path in the kernel's source tree, such as fs/xfs/xfs.
+func (m *modules) place(name string) string {
+	place, _, _ := strings.Cut(strings.TrimPrefix(m.installPath(name), "kernel/"), ".ko")
+	return place
+}
+
+func (m *modules) info(name string) (_ map[string][]string, err error) {
+	if m.infos[name] == nil {
+		m.infos[name], err = readModinfo(m.path[name])
+	}
+	return m.infos[name], err
+}
+
+// withDependencies returns a module and all that it depends on, or nothing if the module
+// is built in.
+func (m *modules) withDependencies(name string) ([]string, error) {
+	if m.builtin[name] {
+		return nil, nil
+	}
+	all := []string{name}
+	for i := 0; i < len(all); i++ {
+		info, err := m.info(all[i])
+		if err != nil {
+			return nil, err
+		}
+		for _, d := range m.dependencies(info) {
 			switch {
-			case strings.HasSuffix(w, ":"):
-				pre = w == "pre:"
-			case pre && m.path[strings.ReplaceAll(w, "-", "_")] != "":
-				ds = append(ds, w)
-			case pre && m.alias[w] != "":
-				ds = append(ds, m.alias[w])
+			case m.builtin[d] || slices.Contains(all, d):
+			case m.path[d] == "":
+				return nil, fmt.Errorf("module %s needs %s, which the kernel package lacks", all[i], d)
+			default:
+				all = append(all, d)
 			}
 		}
 	}
-	for _, d := range info["depends"] {
-		ds = append(ds, strings.FieldsFunc(d, func(r rune) bool { return r == ',' })...)
+	return all, nil
+}
+
+// dependencies returns the names of a kernel module's hard dependencies and of its
+// available soft and weak ones.
+func (m *modules) dependencies(info map[string][]string) []string {
+	var ds []string
+	for w := range strings.FieldsSeq(strings.Join(slices.Concat(info["softdep"], info["weakdep"]), " ")) {
+		if m.path[moduleName(w)] != "" {
+			ds = append(ds, moduleName(w))
+		}
+		ds = append(ds, m.alias[w]...)
+	}
+	for d := range strings.SplitSeq(strings.Join(info["depends"], ","), ",") {
+		if d != "" {
+			ds = append(ds, moduleName(d))
+		}
 	}
 	return ds
 }
 
 // readModinfo reads the key=value strings of a kernel module's .modinfo section.
 func readModinfo(file string) (map[string][]string, error) {
-	if !strings.HasSuffix(file, ".ko") {
-		return nil, fmt.Errorf("%s is compressed: only kernels with uncompressed modules are supported (Debian 12)", file)
-	}
-	f, err := elf.Open(file)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", file, err)
-	}
-	defer f.Close()
-	s := f.Section(".modinfo")
-	if s == nil {
-		return nil, fmt.Errorf("%s: no .modinfo: not a kernel module", file)
-	}
-	raw, err := s.Data()
+	raw, err := modinfoSection(file)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
@@ -150,4 +162,38 @@ func readModinfo(file string) (map[string][]string, error) {
 		}
 	}
 	return info, nil
+}
+
+func modinfoSection(file string) ([]byte, error) {
+	if !strings.HasSuffix(file, ".ko") { // compressed, as in Debian 13
+		return runKmod("modinfo", "--null", file)
+	}
+	f, err := elf.Open(file)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	s := f.Section(".modinfo")
+	if s == nil {
+		return nil, errors.New("no .modinfo: not a kernel module")
+	}
+	return s.Data()
+}
+
+var errNoKmod = errors.New("cannot index the kernel modules: install the package kmod")
+
+// runKmod runs one of kmod's tools and returns its output. It starts kmod under the
+// tool's name, because the tool's own link is in /usr/sbin, which only root's PATH has.
+func runKmod(tool string, args ...string) ([]byte, error) {
+	c := exec.Command("kmod", args...)
+	c.Args[0] = tool
+	var stderr bytes.Buffer
+	c.Stderr = &stderr
+	out, err := c.Output()
+	if errors.Is(err, exec.ErrNotFound) {
+		return nil, errNoKmod
+	} else if err != nil {
+		return nil, fmt.Errorf("%s: %s (%w)", tool, firstError(stderr.String()), err)
+	}
+	return out, nil
 }

@@ -32,6 +32,14 @@ var rootPackages = strings.Fields(`systemd-sysv dbus udev kmod login iproute2 ip
 // system, so that the initrd stays small.
 var rescuePackages = strings.Fields("e2fsprogs xfsprogs smartmontools nvme-cli fdisk mdadm")
 
+// rootTools lists what an administrator expects to find on a server. Python is also
+// what Ansible needs.
+var rootTools = strings.Fields(`nano vim-tiny less curl sudo python3 procps pciutils ethtool nftables`)
+
+// unrequestedUnits lists the units that these tools enable when they are installed. They
+// are disabled, so that a node runs them only if its declaration says so.
+var unrequestedUnits = strings.Fields(`smartmontools.service 'nvmf*' 'nvmefc*' 'e2scrub*' 'xfs_scrub*' 'uuidd*'`)
+
 // rootZFS lists the pool tools for each ZFS option. Their services are masked, because
 // the initrd has already imported the pool and started the daemon.
 var rootZFS = map[string][]string{"fuse": {"zfs-fuse"}, "openzfs": {"zfsutils-linux"}, "none": nil}
@@ -73,12 +81,12 @@ func (g *variantInputs) makeRoot(ctx context.Context, a *apt, logf func(string, 
 		}
 	}
 	out := filepath.Join(g.Cache, partial+"root-"+g.arch)
-	return out, assembleRoot(out, base, g.host, epoch)
+	return out, assembleRoot(out, base, g.host, g.drivers.firmware, epoch)
 }
 
 // bootstrapArgs returns the arguments for mmdebstrap and the packages to install.
 func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []string, err error) {
-	packages = slices.Concat(rootPackages, rescuePackages, rootZFS[g.ZFS], g.RootPackages)
+	packages = slices.Concat(rootPackages, rescuePackages, rootTools, rootZFS[g.ZFS], g.RootPackages)
 	sources, err := g.aptSources(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -99,6 +107,7 @@ func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []str
 		`copy-in '` + modules + `' /usr/lib/modules`,
 		`chroot "$1" depmod ` + g.version,
 		`chroot "$1" systemctl --quiet enable systemd-networkd.service`,
+		`for u in ` + strings.Join(unrequestedUnits, " ") + `; do find "$1/etc/systemd/system" -type l -lname "*/$u" -delete; done`,
 		`chroot "$1" systemctl --quiet mask zfs-fuse.service zfs-import-cache.service zfs-import-scan.service`,
 	} {
 		args = append(args, "--customize-hook="+hook)
@@ -167,7 +176,7 @@ var mountPoints = []string{"dev/", "proc/", "sys/", "run/", "tmp/"}
 // must not share, or are generated per machine.
 var unreproducible = []string{"etc/hostname", "etc/resolv.conf", "etc/machine-id", "etc/ssh/ssh_host_*", "etc/mdadm/mdadm.conf", "etc/.pwd.lock", "etc/*-",
 	"var/log/*.log", "var/log/apt/*", "var/cache/apt/*.bin", "var/cache/debconf/*-old", "var/cache/ldconfig/*", "var/lib/dpkg/*-old",
-	"var/lib/dbus/machine-id", "var/lib/systemd/random-seed"}
+	"var/lib/dbus/machine-id", "var/lib/systemd/random-seed", "etc/nvme/hostid", "etc/nvme/hostnqn", "var/lib/libuuid/*"}
 
 func normalizeTar(w *tar.Writer, from io.Reader) error {
 	for r := tar.NewReader(from); ; {
@@ -179,7 +188,8 @@ func normalizeTar(w *tar.Writer, from io.Reader) error {
 			return err
 		}
 		name := path.Clean(strings.TrimPrefix(h.Name, "./"))
-		if slices.ContainsFunc(mountPoints, func(d string) bool { return strings.HasPrefix(name, d) }) ||
+		// Python writes its byte code again when it needs it.
+		if strings.Contains(name+"/", "/__pycache__/") || slices.ContainsFunc(mountPoints, func(d string) bool { return strings.HasPrefix(name, d) }) ||
 			slices.ContainsFunc(unreproducible, func(p string) bool { ok, _ := path.Match(p, name); return ok }) {
 			continue
 		}
@@ -233,9 +243,12 @@ ExecStartPre=/usr/sbin/sshd -t
 }
 
 // assembleRoot writes a complete root file system: the Debian base followed by muster's
-// files.
-func assembleRoot(to, base, host string, epoch time.Time) error {
+// files and the initrd's firmware, which drivers load again when they reset a device.
+func assembleRoot(to, base, host string, firmware tree, epoch time.Time) error {
 	own := ownFiles()
+	if err := own.addFirmwareMissingFrom(base, firmware); err != nil {
+		return err
+	}
 	own.addFile("usr/bin/muster-host", host, 0o755)
 	mine := to + ".own"
 	defer os.Remove(mine)
@@ -258,6 +271,38 @@ func assembleRoot(to, base, host string, epoch time.Time) error {
 		}
 	}
 	return f.Close()
+}
+
+// addFirmwareMissingFrom adds the firmware that no package in the archive base has
+// installed. A node refuses an archive that has a file twice.
+func (t tree) addFirmwareMissingFrom(base string, firmware tree) error {
+	if len(firmware) == 0 {
+		return nil
+	}
+	for name, e := range firmware {
+		t["usr/lib/firmware/"+name] = e
+	}
+	f, err := os.Open(base)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	z, err := zstd.NewReader(f)
+	if err != nil {
+		return err
+	}
+	defer z.Close()
+	for r := tar.NewReader(z); ; {
+		h, err := r.Next()
+		if err == io.EOF {
+			return nil
+		} else if err != nil {
+			return fmt.Errorf("reading %s: %w", base, err)
+		}
+		if strings.HasPrefix(h.Name, "usr/lib/firmware/") {
+			delete(t, h.Name)
+		}
+	}
 }
 
 // writeTar writes the tree's files, links and parent directories, owned by root.

@@ -209,7 +209,7 @@ func (r *readmeRun) follow(ctx context.Context, command string) {
 		r.fingerprint = sha256Hex.FindString(r.run(ctx, command, ""))
 	case is("./muster image build "):
 		if r.quick {
-			command = mustReplace(t, command, "--kernel generic", "--kernel cloud --arg "+strings.Join(quickKernelArgs, " --arg "))
+			command += " --kernel cloud --arg " + strings.Join(quickKernelArgs, " --arg ")
 		}
 		if cache := labCache(); cache != "" {
 			command += " --cache " + cache

@@ -127,7 +127,7 @@ var imageActions = []*action{{
 	Build: func(_ *request, d *dialog) error {
 		d.ReadOnly, d.Text = true, "Images are built and uploaded from the command line."
 		d.Details = []component{
-			code{"Linux, from Debian packages. Add --kernel generic for real hardware.", imageUploadCommand},
+			code{"Linux, from Debian packages", imageUploadCommand},
 			code{"SmartOS, from a platform archive", "muster image import platform.tgz ./image && muster image add ./image"},
 		}
 		return nil

@@ -23,7 +23,7 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 		return err
 	}
 	if len(c.Warnings) > 0 {
-		p.add(notice{Tone: warning, Title: "Firmware is older than the minimum", Items: c.Warnings})
+		p.add(notice{Tone: warning, Title: "Drivers or firmware need attention", Items: c.Warnings})
 	}
 	h := orZero(c.Hardware)
 	system := properties{

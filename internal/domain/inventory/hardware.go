@@ -36,6 +36,9 @@ func CheckHardware(h api.Hardware) error {
 	if len(h.CPUs) > MaxModules || len(h.DIMMs) > MaxModules || len(h.NICs) > maxNICs || len(h.Foreign) > maxDisks {
 		return fmt.Errorf("too many parts: the limits are %d each of processors, memory modules and NICs, and %d workloads", MaxModules, maxDisks)
 	}
+	if len(h.WithoutDriver) > MaxControllers {
+		return fmt.Errorf("too many controllers without a driver: the limit is %d", MaxControllers)
+	}
 	values := []string{h.Vendor, h.Product, h.Serial, h.BIOS.Vendor, h.BIOS.Version, h.BIOS.Date}
 	for _, c := range h.CPUs {
 		values = append(values, c.Socket, c.Model)
@@ -46,6 +49,9 @@ func CheckHardware(h api.Hardware) error {
 	for _, n := range h.NICs {
 		values = append(values, n.Name, n.MAC, n.Vendor, n.Part, n.Driver, n.Firmware)
 		values = append(values, n.Tags...)
+	}
+	for _, c := range h.WithoutDriver {
+		values = append(values, c.Kind, c.Address, c.Part)
 	}
 	disks := make([]api.Disk, len(h.Disks))
 	for i, d := range h.Disks {

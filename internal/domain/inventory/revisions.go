@@ -41,11 +41,13 @@ type Revisions struct {
 	BIOS  api.BIOS          `json:"bios,omitzero"`
 	NICs  []api.NIC         `json:"nics,omitempty"`
 	Disks map[string]string `json:"disks,omitempty"` // firmware version by disk path
+	// WithoutDriver lists the controllers that the running system cannot use.
+	WithoutDriver []api.Controller `json:"without_driver,omitempty"`
 }
 
 // asHardware returns an api.Hardware that holds only the revisions.
 func (r *Revisions) asHardware() api.Hardware {
-	h := api.Hardware{BIOS: r.BIOS, NICs: r.NICs}
+	h := api.Hardware{BIOS: r.BIOS, NICs: r.NICs, WithoutDriver: r.WithoutDriver}
 	for _, path := range slices.Sorted(maps.Keys(r.Disks)) {
 		h.Disks = append(h.Disks, api.HardwareDisk{Disk: api.Disk{Path: path}, Firmware: r.Disks[path]})
 	}
@@ -57,7 +59,7 @@ func (r *Revisions) addTo(h *api.Hardware) {
 	if r == nil {
 		return
 	}
-	h.BIOS = r.BIOS
+	h.BIOS, h.WithoutDriver = r.BIOS, r.WithoutDriver
 	for i, n := range h.NICs {
 		if k := slices.IndexFunc(r.NICs, func(o api.NIC) bool { return o.MAC == n.MAC }); k >= 0 {
 			h.NICs[i] = r.NICs[k]

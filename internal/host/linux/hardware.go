@@ -21,7 +21,7 @@ import (
 // containers for which ours returns false. Anything unreadable is omitted.
 func (m *Machine) Hardware(ours func(container string) bool) (api.Hardware, error) {
 	h := hardwareFrom(m.Sys, m.Proc, os.DirFS("/"))
-	h.NICs = m.listNICs()
+	h.NICs, h.WithoutDriver = m.listNICs(), m.ControllersWithoutDriver()
 	disks, err := m.scanDisks()
 	if err != nil {
 		return h, err
@@ -53,6 +53,7 @@ func (m *Machine) listNICs() (all []api.NIC) {
 // It opens no disk.
 func (m *Machine) Revisions(disks []api.Disk) *inventory.Revisions {
 	r := &inventory.Revisions{BIOS: hardwareFrom(m.Sys, m.Proc, os.DirFS(m.Root)).BIOS, NICs: m.listNICs(), Disks: map[string]string{}}
+	r.WithoutDriver = m.ControllersWithoutDriver()
 	for _, d := range disks {
 		if rev := diskFirmware(m.Sys, path.Base(d.Path)); rev != "" {
 			r.Disks[d.Path] = rev

@@ -1,14 +1,10 @@
 package linux
 
 import (
-	"bufio"
-	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
@@ -60,66 +56,6 @@ func openConsole() error {
 		unix.Close(fd)
 	}
 	return nil
-}
-
-// LoadModules loads the kernel modules listed in a file, one path per line, in order.
-// It returns those that failed, since a machine can run without most of them. Modules
-// for absent hardware, and their dependents, do not count as failures: an image
-// includes the drivers for every hypervisor.
-func LoadModules(list string) (failed []string, err error) {
-	f, err := os.Open(list)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	absent := map[string]bool{}
-	for s := bufio.NewScanner(f); s.Scan(); {
-		path, params, _ := strings.Cut(strings.TrimSpace(s.Text()), " ")
-		if path == "" || strings.HasPrefix(path, "#") {
-			continue
-		}
-		switch err := loadModule(path, params); {
-		case err == nil, errors.Is(err, unix.EEXIST):
-		case err == unix.ENODEV, err == unix.ENOENT && dependsOn(path, absent):
-			absent[moduleName(path)] = true
-		default:
-			failed = append(failed, fmt.Sprintf("%s: %v", path, err))
-		}
-	}
-	return failed, nil
-}
-
-func moduleName(path string) string {
-	return strings.ReplaceAll(strings.TrimSuffix(filepath.Base(path), ".ko"), "-", "_")
-}
-
-// dependsOn reports whether a module lists one of names as a dependency. The kernel
-// only reports a missing symbol.
-func dependsOn(path string, names map[string]bool) bool {
-	b, err := os.ReadFile(path)
-	_, after, found := bytes.Cut(b, []byte("\x00depends="))
-	if err != nil || !found {
-		return false
-	}
-	list, _, _ := bytes.Cut(after, []byte{0})
-	for name := range strings.SplitSeq(string(list), ",") {
-		if names[name] {
-			return true
-		}
-	}
-	return false
-}
-
-func loadModule(path, params string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	return unix.FinitModule(int(f.Fd()), params, 0)
 }
 
 // WriteHostID writes the host ID that pools are marked with. It is derived from the

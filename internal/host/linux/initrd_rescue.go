@@ -114,7 +114,7 @@ func (m *Machine) configureRescue(args agent.Args) error {
 		{sysroot + "/usr/local/bin/busybox", string(busybox), 0o755},
 		{sysroot + "/usr/local/sbin/reboot", "#!/bin/sh\nexec busybox reboot -f\n", 0o755},
 		{sysroot + "/usr/local/sbin/poweroff", "#!/bin/sh\nexec busybox poweroff -f\n", 0o755},
-		// The kernel loads modules from the initrd, which lacks most file systems and RAID levels.
+		// The kernel loads modules from the initrd, which lacks most file systems and ciphers.
 		{modprobe, "#!/bin/sh\nexec /bin/busybox chroot " + sysroot + " /sbin/modprobe \"$@\"\n", 0o755},
 	} {
 		if err := writeIfChanged(f.name, f.text, f.mode); err != nil {

@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -50,22 +49,6 @@ func TestProfile(t *testing.T) {
 	p = profileFrom(fstest.MapFS{}, fstest.MapFS{"1/comm": text("init\n")}, fstest.MapFS{"etc/os-release": text("ID=muster\n"), "sbin/zfs-fuse": text("")})
 	p.Arch = ""
 	golden(t, "testdata/profile-initrd.json", p)
-}
-
-func TestModules(t *testing.T) {
-	list := filepath.Join(t.TempDir(), "modules.list")
-	if failed, err := LoadModules(list); err != nil || len(failed) > 0 {
-		t.Errorf("an image without modules: %v, %v", failed, err)
-	}
-	os.WriteFile(list, []byte("# none\n\n/no/such.ko\n/no/other.ko debug=1\n"), 0o600)
-	if failed, err := LoadModules(list); err != nil || len(failed) != 2 || !strings.Contains(failed[0], "/no/such.ko") {
-		t.Errorf("%v, %v", failed, err)
-	}
-	ko := filepath.Join(t.TempDir(), "hv-netvsc.ko")
-	os.WriteFile(ko, []byte("\x7fELF\x00license=GPL\x00depends=netdev,hv_vmbus\x00name=hv_netvsc\x00"), 0o600)
-	if !dependsOn(ko, map[string]bool{"hv_vmbus": true}) || dependsOn(ko, map[string]bool{"spl": true, "": true}) || moduleName(ko) != "hv_netvsc" {
-		t.Error("the module's dependency list was not read")
-	}
 }
 
 func TestOrphansAreReaped(t *testing.T) {

@@ -48,7 +48,7 @@ func (s *Service) NodeInventory(ctx context.Context, nodeID string, number int64
 			return err
 		}
 		minimums, err := store.FindFirmwareMinimums(r)
-		c.Warnings = inventory.BelowMinimum(*c.Hardware, minimums)
+		c.Warnings = append(inventory.MissingDrivers(c.Hardware.WithoutDriver), inventory.BelowMinimum(*c.Hardware, minimums)...)
 		return err
 	})
 	return c, err

@@ -29,6 +29,8 @@ type SetupInputs struct {
 	Reserved []api.UnusedDisk
 	// Warnings describe identity anomalies and outdated firmware.
 	Warnings []string
+	// MissingDrivers describes the controllers whose disks or ports the image cannot see.
+	MissingDrivers []string
 }
 
 // SetupInputs returns the inputs for planning a setup. If the machine's state does not
@@ -84,6 +86,15 @@ func (g *SetupInputs) loadImportAndWarnings(r *db.ReadTx) error {
 	if n != nil && n.Case == string(inventory.ImportDiffers) {
 		g.Warnings = append(g.Warnings, fmt.Sprintf("the machine differs from its imported row: %s (muster machine show %s)", n.Reason, n.ID))
 	}
+	latest, err := store.FindLatestCollection(r, uuid)
+	if err != nil {
+		return err
+	}
+	h, err := latest.Hardware()
+	if err != nil {
+		return err
+	}
+	g.MissingDrivers = inventory.MissingDrivers(h.WithoutDriver)
 	below, err := store.FirmwareWarnings(r, uuid)
 	g.Warnings = append(g.Warnings, below...)
 	return err
