@@ -173,20 +173,23 @@ func TestBuildReportsAptErrors(t *testing.T) {
 
 func TestBuildValidatesOptions(t *testing.T) {
 	for want, o := range map[string]Options{
-		"architecture": {Arches: []string{"sparc"}},
-		"release":      {Release: "sid"},
-		"kernel":       {Kernel: "hurd"},
-		"at most once": {Arches: []string{"arm64", "arm64"}},
-		"no zfs-fuse":  {Arches: []string{"amd64", "arm64"}, ZFS: "fuse"},
-		"at a time":    {Arches: []string{"amd64", "arm64"}, ZFS: "openzfs", ZFSModules: "x"},
-		"zfs":          {ZFS: "maybe"},
-		"openzfs":      {ZFS: "openzfs"},
-		"compression":  {Compress: "rar"},
-		"name":         {Name: "a b"},
-		"argument":     {Args: []string{"a b"}},
-		"initrd-only":  {InitrdOnly: true, RootPackages: []string{"vim"}},
-		"of a package": {RootPackages: []string{"vim; rm"}},
-		"mirror":       {Mirror: "/srv/debian"},
+		"architecture":  {Arches: []string{"sparc"}},
+		"release":       {Release: "sid"},
+		"kernel module": {Modules: []string{"../x.ko"}},
+		"write ./A.bin": {Firmware: []string{"A.bin"}},
+		"no such file":  {Firmware: []string{"/no/such.bin"}},
+		"kernel":        {Kernel: "hurd"},
+		"at most once":  {Arches: []string{"arm64", "arm64"}},
+		"no zfs-fuse":   {Arches: []string{"amd64", "arm64"}, ZFS: "fuse"},
+		"at a time":     {Arches: []string{"amd64", "arm64"}, ZFS: "openzfs", ZFSModules: "x"},
+		"zfs":           {ZFS: "maybe"},
+		"openzfs":       {ZFS: "openzfs"},
+		"compression":   {Compress: "rar"},
+		"name":          {Name: "a b"},
+		"argument":      {Args: []string{"a b"}},
+		"initrd-only":   {InitrdOnly: true, RootPackages: []string{"vim"}},
+		"of a package":  {RootPackages: []string{"vim; rm"}},
+		"mirror":        {Mirror: "/srv/debian"},
 	} {
 		o.Cache = t.TempDir()
 		if _, err := Build(t.Context(), o); err == nil || !strings.Contains(err.Error(), want) {
@@ -240,5 +243,46 @@ func TestBuildForReal(t *testing.T) {
 	}
 	if digests[0] != digests[1] {
 		t.Error("the same inputs produced different images:", digests)
+	}
+}
+
+// TestGenericInitrdForReal checks each release's initrd for what common servers need.
+func TestGenericInitrdForReal(t *testing.T) {
+	if os.Getenv("MUSTER_LAB") == "" {
+		t.Skip("downloads 260 MB of packages: set MUSTER_LAB=1 to run it")
+	}
+	host := staticHost(t)
+	for _, release := range Releases {
+		o := Options{Release: release, Kernel: "generic", Host: host, InitrdOnly: true, Cache: os.Getenv("MUSTER_LAB_CACHE"),
+			Modules: []string{"ib_ipoib"}, Firmware: []string{"firmware-ast"}}
+		if err := o.validateAndDefault(); err != nil {
+			t.Fatal(err)
+		}
+		unlock := noError[func()](t)(lockCache(t.Context(), o.Cache, t.Logf))
+		v, err := o.fetchInputs(t.Context(), "amd64", t.Logf)
+		unlock()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, name := range strings.Fields(`mpi3mr vmd isci megaraid_sas mpt3sas mptsas smartpqi lpfc qla2xxx nvme uas mmc_block sdhci_acpi
+			be2net enic ena bnx2 bnx2x qede ice mlx4_en mlx5_core r8152 realtek bonding 8021q xfs dm_mod ipmi_si ipmi_devintf
+			usbhid hid_generic hid_microsoft hyperv_keyboard xhci_pci ib_ipoib`) {
+			if !slices.Contains(v.drivers.selected, name) && !v.drivers.modules.builtin[name] {
+				t.Errorf("%s lacks the module %s", release, name)
+			}
+		}
+		for _, name := range []string{"cfg80211", "snd", "drm", "floppy"} {
+			if slices.Contains(v.drivers.selected, name) {
+				t.Errorf("%s has the module %s", release, name)
+			}
+		}
+		for _, prefix := range strings.Fields(`bnx2/ bnx2x/ qed/ intel/ice/ddp/ice.pkg tigon/ rtl_nic/ cxgb4/ isci/ ql2500_fw.bin ast_dp501_fw.bin`) {
+			if !slices.ContainsFunc(v.drivers.firmware.sortedNames(), func(n string) bool { return strings.HasPrefix(n, prefix) }) {
+				t.Errorf("%s lacks the firmware %s", release, prefix)
+			}
+		}
+		if len(v.drivers.microcode) < 1<<20 {
+			t.Errorf("%s has %d bytes of microcode", release, len(v.drivers.microcode))
+		}
 	}
 }

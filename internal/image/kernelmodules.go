@@ -41,23 +41,26 @@ var initrdModules = slices.Concat(
 		fs/nls/nls_ascii fs/nls/nls_cp437 fs/nls/nls_iso8859-1 fs/nls/nls_utf8`),
 )
 
-// unwantedModules lists what a server does not boot from. An initrd omits these modules
-// and those that depend on them, unless they are requested by name.
+// unwantedModules lists what a server does not boot from. An initrd has these modules
+// only if another one depends on them, or if they are requested by name.
 var unwantedModules = slices.Concat(
 	// Radios, and links other than Ethernet.
-	strings.Fields(`drivers/net/wireless drivers/net/wwan drivers/net/ieee802154 drivers/net/hamradio net/wireless net/bluetooth
+	strings.Fields(`drivers/net/wireless drivers/net/wwan drivers/net/ieee802154 drivers/net/hamradio
 		drivers/net/appletalk drivers/net/arcnet drivers/net/can drivers/net/fddi drivers/net/hippi drivers/net/plip
 		drivers/net/ppp drivers/net/slip drivers/net/wan`),
 	// Switch chips, whose firmware is larger than all the rest.
 	strings.Fields(`drivers/net/dsa drivers/net/ethernet/marvell/prestera drivers/net/ethernet/mellanox/mlxsw`),
 	// Storage that is served to or replicated from other machines.
-	strings.Fields(`drivers/block/drbd drivers/block/rbd drivers/block/xen-blkback drivers/net/xen-netback drivers/nvme/target drivers/target`),
+	strings.Fields(`drivers/block/drbd drivers/block/rbd drivers/block/xen-blkback drivers/net/xen-netback drivers/nvme/target`),
 	// Probing for floppy drives is slow, and finds some that do not exist.
 	strings.Fields(`drivers/block/floppy`),
 	// Input devices that are not keyboards.
-	strings.Fields(`drivers/gpu drivers/iio drivers/media sound drivers/input/ff-memless drivers/hid/amd-sfh-hid
-		drivers/hid/intel-ish-hid drivers/hid/wacom`),
+	strings.Fields(`drivers/hid/amd-sfh-hid drivers/hid/intel-ish-hid drivers/hid/wacom`),
 )
+
+// multimediaModules lists subsystems that only game controllers, remote controls and
+// sensors need. An input driver that depends on one is omitted.
+var multimediaModules = strings.Fields(`drivers/gpu drivers/iio drivers/media sound`)
 
 // bootModules are loaded on every machine, because the pool drivers look for them.
 var bootModules = []string{"fuse", "btrfs"}
@@ -73,14 +76,16 @@ func isBelow(module string, prefixes []string) bool {
 func (m *modules) selectForInitrd(extra []string) ([]string, error) {
 	var all []string
 	for _, name := range slices.Sorted(maps.Keys(m.path)) {
-		if place := m.place(name); !isBelow(place, initrdModules) || isBelow(place, unwantedModules) {
+		place := m.place(name)
+		if !isBelow(place, initrdModules) || isBelow(place, unwantedModules) {
 			continue
 		}
 		needed, err := m.withDependencies(name)
 		if err != nil {
 			return nil, err
 		}
-		if !slices.ContainsFunc(needed, func(n string) bool { return isBelow(m.place(n), unwantedModules) }) {
+		isMultimedia := func(n string) bool { return isBelow(m.place(n), multimediaModules) }
+		if !isBelow(place, []string{"drivers/hid", "drivers/input"}) || !slices.ContainsFunc(needed, isMultimedia) {
 			all = append(all, needed...)
 		}
 	}

@@ -18,6 +18,9 @@ func fakeKernel(t *testing.T) string {
 	dir := filepath.Join(t.TempDir(), "6.1.0-1-amd64")
 	for place, info := range map[string][]string{
 		"drivers/scsi/mpi3mr/mpi3mr":                {"depends=scsi_mod", "alias=pci:v00001000d000000A5sv*sd*bc*sc*i*"},
+		"drivers/scsi/lpfc/lpfc":                    {"depends=nvmet-fc"},
+		"drivers/nvme/target/nvmet-fc":              nil,
+		"drivers/nvme/target/nvmet-tcp":             nil,
 		"drivers/scsi/scsi_mod":                     {"depends="},
 		"drivers/scsi/not_invented_yet":             {"firmware=future/*.bin"},
 		"drivers/scsi/aic94xx":                      {"firmware=aic94xx-seq.fw"},
@@ -58,7 +61,7 @@ func noError[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-const standardModules = "aic94xx bnx2x btrfs crc32c_generic crc32c_intel hid_generic mdio mpi3mr not_invented_yet raid6_pq scsi_mod vmd"
+const standardModules = "aic94xx bnx2x btrfs crc32c_generic crc32c_intel hid_generic lpfc mdio mpi3mr not_invented_yet nvmet_fc raid6_pq scsi_mod vmd"
 
 func TestModulesAreSelectedByDirectoryAndDependency(t *testing.T) {
 	m := noError[*modules](t)(readModules(fakeKernel(t)))

@@ -150,7 +150,7 @@ After=multi-user.target
 Type=oneshot
 StandardOutput=file:/shared/log
 StandardError=inherit
-ExecStart=/bin/sh -xec 'systemctl is-active muster-host ssh systemd-networkd; muster-host profile; n=0; until journalctl -u muster-host | grep "hosted: waiting for a credential"; do n=$$((n+1)); [ $$n -lt 60 ]; sleep 1; done; [ -s /etc/ssh/keys/ssh_host_ed25519_key ]; [ -z "$$(ls /etc/ssh/*_key)" ]; ! command -v perl5.36; systemctl --failed --no-legend; [ -z "$$(systemctl --failed --no-legend)" ]; apt-get check; ls /lib/modules/*/modules.dep; echo ALL PASSED'
+ExecStart=/bin/sh -xec 'systemctl is-active muster-host ssh systemd-networkd; muster-host profile; n=0; until journalctl -u muster-host | grep "hosted: waiting for a credential"; do n=$$((n+1)); [ $$n -lt 60 ]; sleep 1; done; [ -s /etc/ssh/keys/ssh_host_ed25519_key ]; [ -z "$$(ls /etc/ssh/*_key)" ]; ! command -v perl5.36; systemctl --failed --no-legend; [ -z "$$(systemctl --failed --no-legend)" ]; apt-get check; for p in nano vi less curl sudo python3 mkfs.xfs e2fsck smartctl nvme lspci ethtool nft; do command -v $$p; done; python3 -c "import json, ssl"; [ ! -e /etc/nvme/hostnqn ]; [ -z "$$(find /etc/systemd/system -type l | grep -E "smart|nvm|scrub|nftables|uuidd")" ]; ls /lib/modules/*/modules.dep; echo ALL PASSED'
 ExecStopPost=systemctl --no-block poweroff
 `
 	if err := os.WriteFile(filepath.Join(root, "etc/systemd/system/inside.service"), []byte(inside), 0o644); err != nil {
@@ -168,5 +168,22 @@ ExecStopPost=systemctl --no-block poweroff
 	late.Stop()
 	if log, _ := os.ReadFile(filepath.Join(shared, "log")); !strings.HasSuffix(string(log), "\nALL PASSED\n") {
 		t.Fatalf("%v\n%s\n%s", err, log, output.String())
+	}
+}
+
+func TestRootHasEachFirmwareFileOnce(t *testing.T) {
+	base := filepath.Join(t.TempDir(), "base")
+	installed, firmware, own := tree{}, tree{}, tree{}
+	installed.addText("usr/lib/firmware/bnx2x/e2.fw", "from a root package")
+	if err := writeTar(base, false, func(w *tar.Writer) error { return installed.writeTar(w, time.Unix(0, 0)) }); err != nil {
+		t.Fatal(err)
+	}
+	firmware.addText("bnx2x/e2.fw", "")
+	firmware.addText("qed/init.bin", "")
+	if err := own.addFirmwareMissingFrom(base, firmware); err != nil {
+		t.Fatal(err)
+	}
+	if got := strings.Join(own.sortedNames(), " "); got != "usr/lib/firmware/qed/init.bin" {
+		t.Errorf("added %s", got)
 	}
 }

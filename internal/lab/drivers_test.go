@@ -31,7 +31,7 @@ func TestDriversInVM(t *testing.T) {
 			args := append(slices.Clone(quickKernelArgs), "modprobe.blacklist=e1000")
 			ctx, s := newLabWith(t, 15*time.Minute, BIOS, genericImage(t, image.Options{Release: release, InitrdOnly: true, Args: args}))
 			m := s.addMachine(t, ctx, 1, BIOS)
-			m.CPU, m.Disks = quickCPU, nil
+			m.CPU, m.MemoryMB, m.Disks = quickCPU, 1024, nil
 			for _, device := range []string{"qemu-xhci", "sdhci-pci", "megasas-gen2,id=raid", "mptsas1068,id=sas", "e1000,romfile=", "usb-kbd"} {
 				m.QEMUArgs = append(m.QEMUArgs, "-device", device)
 			}
@@ -55,7 +55,10 @@ func TestDriversInVM(t *testing.T) {
 			if shown := must[string](t)(s.CLI(ctx, "node", "inventory", m.Serial)); !strings.Contains(shown, warning) || strings.Count(shown, "has no driver") != 1 {
 				t.Errorf("the inventory should warn about the NIC alone:\n%s", shown)
 			}
-			console := m.Tail()
+			console := ""
+			for _, line := range m.Lines(0) {
+				console += "\n" + line.Text
+			}
 			if !strings.Contains(console, warning) || strings.Contains(console, "cannot load") {
 				t.Errorf("the console should warn about the NIC alone:%s", console)
 			}
