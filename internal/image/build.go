@@ -92,7 +92,7 @@ func Build(ctx context.Context, o Options) (string, error) {
 		all = append(all, v)
 	}
 	if o.Name == "" {
-		o.Name = "linux-" + all[0].version
+		o.Name = defaultName(all[0].version)
 		if len(all) > 1 {
 			o.Name = strings.TrimSuffix(o.Name, "-"+o.Arches[0])
 		}
@@ -102,6 +102,10 @@ func Build(ctx context.Context, o Options) (string, error) {
 	}
 	return o.Out, o.writeImage(all, logf)
 }
+
+// defaultName returns the image name for a kernel version. Debian 13's versions contain
+// a plus sign, which names cannot.
+func defaultName(version string) string { return "linux-" + strings.ReplaceAll(version, "+", "-") }
 
 // variantInputs holds the inputs for building an image's variant for one architecture.
 type variantInputs struct {

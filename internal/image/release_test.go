@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+
+	"muster.internal/api"
 )
 
 func TestDefaultRelease(t *testing.T) {
@@ -38,5 +40,11 @@ func TestSourcesFollowTheImageRelease(t *testing.T) {
 	}
 	if got := (Options{Release: "bookworm"}).sourcesOn(nil); !slices.Contains(got, "deb http://deb.debian.org/debian/ bookworm main non-free-firmware") {
 		t.Errorf("a system without package lists: got %q", got)
+	}
+}
+
+func TestDefaultNameIsValid(t *testing.T) {
+	if got := defaultName("6.12.122+deb13-amd64"); got != "linux-6.12.122-deb13-amd64" || !api.ValidStamp(got) {
+		t.Errorf("got %s", got)
 	}
 }
