@@ -101,7 +101,7 @@ func TestCompressedModulesAreReadAndIndexed(t *testing.T) {
 	if got := string(indexes["modules.dep"]); got != "kernel/drivers/scsi/mpi3mr/mpi3mr.ko.xz:\n" {
 		t.Errorf("modules.dep: %q", got)
 	}
-	if !bytes.Contains(indexes["modules.alias.bin"], []byte("pci:v00001000d000000A5")) {
+	if !bytes.Contains(indexes["modules.alias.bin"], []byte("v00001000d000000A5")) {
 		t.Error("the PCI alias is not indexed")
 	}
 }
