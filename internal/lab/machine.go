@@ -33,7 +33,6 @@ type MachineSpec struct {
 	// disk1.raw and so on. By default each is a virtio disk.
 	AttachDisks []string
 	Lifetime    time.Duration // the machine is killed after this long; default 30 minutes
-	QEMUArgs    []string      // further hardware
 }
 
 // A Machine is a virtual machine on the lab's network segment. Its disks persist across
