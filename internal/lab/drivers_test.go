@@ -35,13 +35,12 @@ func TestDriversInVM(t *testing.T) {
 			for _, device := range []string{"qemu-xhci", "sdhci-pci", "megasas-gen2,id=raid", "mptsas1068,id=sas", "e1000,romfile=", "usb-kbd"} {
 				m.QEMUArgs = append(m.QEMUArgs, "-device", device)
 			}
-			disks := []string{"usb-storage", "nvme,serial=N1", "scsi-hd,bus=raid.0", "scsi-hd,bus=sas.0,wwn=0x5000c50015ea71ad", "ide-hd"}
+			disks := []string{"usb-storage", "nvme,serial=N1", "scsi-hd,bus=raid.0", "scsi-hd,bus=sas.0,wwn=0x5000c50015ea71ad", "ide-hd", "sd-card"}
 			size := func(n int) int64 { return 1 << (30 + n) } // tells the disks apart
 			for n, device := range disks {
 				m.QEMUArgs = append(m.QEMUArgs, "-blockdev", fmt.Sprintf("null-co,node-name=n%d,read-zeroes=on,size=%d", n, size(n)),
 					"-device", fmt.Sprintf("%s,drive=n%d", device, n))
 			}
-			m.QEMUArgs = append(m.QEMUArgs, "-blockdev", "null-co,node-name=card,read-zeroes=on,size=536870912", "-device", "sd-card,drive=card")
 			if err := m.PowerOn(); err != nil {
 				t.Fatal(err)
 			}
