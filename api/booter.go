@@ -172,6 +172,8 @@ type Announced struct {
 type Survey struct {
 	Session string `json:"session"`
 	Disks   []Disk `json:"disks"`
+	// Error is why the inspection failed. Disks is then ignored.
+	Error string `json:"error,omitempty"`
 }
 
 // A SessionChange reports that a machine's boot bus session ended or was contested by

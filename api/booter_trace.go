@@ -9,6 +9,8 @@ const (
 	// TracePacket is the number of bytes retained per DHCP message. Firmware messages
 	// are shorter, because RFC 2131 section 2 guarantees only 576 bytes.
 	TracePacket = 640
+	// TraceOthers is the number of requests from other addresses retained per machine.
+	TraceOthers = 4
 	// TraceBatch is the maximum number of machines per report.
 	TraceBatch = 128
 )
@@ -21,6 +23,9 @@ type BootTrace struct {
 	MAC    string     `json:"mac"`
 	At     time.Time  `json:"at"` // time of the last exchange
 	Steps  []BootStep `json:"steps"`
+	// Others holds the latest TFTP and HTTP requests for this machine's files that came
+	// from other addresses. They are not evidence about the machine.
+	Others []BootStep `json:"others,omitempty"`
 }
 
 // A BootStep is one exchange, or Count consecutive exchanges that differ only in time.
@@ -40,8 +45,8 @@ type BootStep struct {
 	BootVerdict
 
 	// Outcome is the result of a transfer: done, cut (the client disconnected), aborted
-	// (the client canceled), lost (the client timed out) or failed (a booter error). It
-	// is empty for DHCP and for transfers in progress.
+	// (the client only asked for the size), client_error (see Detail), lost (the client
+	// timed out) or failed (a booter error). It is empty for DHCP and for transfers in progress.
 	Outcome string `json:"outcome,omitempty"`
 	Sent    int64  `json:"sent,omitempty"` // bytes
 	Size    int64  `json:"size,omitempty"` // file size in bytes
@@ -50,16 +55,18 @@ type BootStep struct {
 
 // A BootVerdict is the stored and displayed form of a boot decision.
 type BootVerdict struct {
-	Serve   bool      `json:"serve"`
-	Reason  string    `json:"reason"` // "served", or the name of the reason for not serving
-	Rule    string    `json:"rule,omitempty"`
-	Quirk   string    `json:"quirk,omitempty"`  // the firmware quirk that applied
-	Message string    `json:"why"`              // human-readable
-	Record  BootState `json:"record,omitempty"` // state of the boot record; empty if there was none
-	Mode    string    `json:"mode,omitempty"`
-	Stage   string    `json:"stage,omitempty"`
-	Arch    int       `json:"arch"`
-	Loader  string    `json:"loader,omitempty"`
-	Image   *ImageRef `json:"image,omitempty"`
-	Address string    `json:"address,omitempty"` // with prefix length
+	Serve        bool      `json:"serve"`
+	Reason       string    `json:"reason"` // "served", or the name of the reason for not serving
+	Rule         string    `json:"rule,omitempty"`
+	Quirk        string    `json:"quirk,omitempty"`         // the firmware quirks that applied, separated by commas
+	QuirkEffects string    `json:"quirk_effects,omitempty"` // their effects, as KEY=VALUE
+	Detail       string    `json:"detail,omitempty"`        // why the request was invalid or its transfer failed
+	Message      string    `json:"why"`                     // human-readable
+	Record       BootState `json:"record,omitempty"`        // state of the boot record; empty if there was none
+	Mode         string    `json:"mode,omitempty"`
+	Stage        string    `json:"stage,omitempty"`
+	Arch         int       `json:"arch"`
+	Loader       string    `json:"loader,omitempty"`
+	Image        *ImageRef `json:"image,omitempty"`
+	Address      string    `json:"address,omitempty"` // with prefix length
 }

@@ -26,6 +26,8 @@ type BootPolicy struct {
 	// services evaluate it at boot. Typical keys are datacenter_name, dns_domain and
 	// ntp_hosts.
 	NodeConfig map[string]string `json:"node_config,omitempty"`
+	// Quirks are the site's workarounds for firmware, in the order in which they apply.
+	Quirks []FirmwareQuirk `json:"quirks,omitempty"`
 	// AdoptDisks determines how newly attached disks are adopted.
 	AdoptDisks DiskAdoption `json:"adopt_disks,omitempty"`
 	// SSHKeys lists OpenSSH public keys that may log in as root on nodes that run one of

@@ -24,7 +24,10 @@ type BootExplanation struct {
 	Now     *BootVerdict      `json:"now,omitempty"`
 	Booters []ExplainedBooter `json:"booters"`
 	Steps   []ExplainedStep   `json:"steps"` // from all booters, oldest first
-	Advice  []BootAdvice      `json:"advice"`
+	// Others lists requests for this NIC's files from other addresses. They do not affect
+	// the verdict.
+	Others []ExplainedStep `json:"others,omitempty"`
+	Advice []BootAdvice    `json:"advice"`
 }
 
 // ExplainVerdict is the overall status of a boot.
@@ -46,14 +49,15 @@ const (
 
 // An ExplainedMachine summarizes the registration that a NIC belongs to.
 type ExplainedMachine struct {
-	ServerUUID string            `json:"server_uuid"`
-	State      RegistrationState `json:"state"`
-	Hostname   string            `json:"hostname,omitempty"`
-	Serial     string            `json:"serial,omitempty"`
-	LastSeen   time.Time         `json:"last_seen"`
-	Surveyed   bool              `json:"surveyed"`
-	LastError  string            `json:"last_setup_error,omitempty"`
-	Conflicts  int               `json:"conflicts,omitempty"`
+	ServerUUID  string            `json:"server_uuid"`
+	State       RegistrationState `json:"state"`
+	Hostname    string            `json:"hostname,omitempty"`
+	Serial      string            `json:"serial,omitempty"`
+	LastSeen    time.Time         `json:"last_seen"`
+	Surveyed    bool              `json:"surveyed"`
+	SurveyError string            `json:"survey_error,omitempty"`
+	LastError   string            `json:"last_setup_error,omitempty"`
+	Conflicts   int               `json:"conflicts,omitempty"`
 }
 
 // BootFirmware describes the sender of a DHCP message.

@@ -10,12 +10,14 @@ type MachineStatus string
 const (
 	MachineExpected    MachineStatus = "expected" // imported, and not seen yet
 	MachineSetupFailed MachineStatus = "setup_failed"
+	// MachineSurveyFailed means that the machine awaits setup, but its disks cannot be inspected.
+	MachineSurveyFailed MachineStatus = "survey_failed"
 )
 
 // MachineStatuses lists every status, in the order of a machine's life.
 var MachineStatuses = []MachineStatus{
 	MachineExpected, MachineStatus(Discovered), MachineStatus(Enrolling), MachineStatus(Enrolled), MachineStatus(MachineConflict),
-	MachineStatus(Pending), MachineStatus(AwaitingSetup), MachineStatus(SettingUp), MachineSetupFailed, MachineStatus(Approved),
+	MachineStatus(Pending), MachineStatus(AwaitingSetup), MachineSurveyFailed, MachineStatus(SettingUp), MachineSetupFailed, MachineStatus(Approved),
 	MachineStatus(NodeInitializing), MachineStatus(NodeInService), MachineStatus(PolicyNoProvision), MachineStatus(PolicyQuiesce),
 	MachineStatus(NodeQuiesced), MachineStatus(PolicyGracefulRemove), MachineStatus(Disabled), MachineStatus(NodeDecommissioned),
 	MachineStatus(PolicyExpunged),

@@ -78,6 +78,8 @@ type Registration struct {
 
 	Disks      []Disk     `json:"disks,omitempty"`       // result of the disk survey
 	SurveyedAt *time.Time `json:"surveyed_at,omitempty"` // when the disks were inspected; setup cannot be approved while it is nil
+	// SurveyError is why the last disk survey of this boot failed. The booter retries it.
+	SurveyError string `json:"survey_error,omitempty"`
 
 	ConsolePort int    `json:"console_listen_port,omitempty"`
 	ConsolePin  string `json:"console_tls_spki_sha256_hex,omitempty"`

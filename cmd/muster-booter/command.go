@@ -17,6 +17,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/booter"
+	"muster.internal/internal/proto/tftp"
 )
 
 // settings holds the command-line flags.
@@ -28,6 +29,7 @@ type settings struct {
 	busUser, busPasswordFile string
 	user, metricsListen      string
 	debug, proxy             bool
+	tftpMaxBlkSize           int
 	dhcp, tftp, http, amqp   int
 }
 
@@ -61,6 +63,7 @@ switches to that user. With ports above 1023 it needs no privileges.`,
 	f.StringVar(&s.metricsListen, "metrics-listen", "", "`HOST:PORT` at which to serve Prometheus metrics, without authentication; keep it off the boot network (default: disabled)")
 	f.StringVar(&s.dir, "dir", "/var/lib/muster-booter", "`DIRECTORY` for cache, images and journal")
 	f.StringVar(&s.ipxe, "ipxe", "/usr/lib/ipxe", "`DIRECTORY` with undionly.kpxe, snponly.efi and, for arm64, ipxe-arm64.efi")
+	f.IntVar(&s.tftpMaxBlkSize, "tftp-max-blksize", tftp.MaxBlkSize, "largest TFTP block in `BYTES`, at least 512; for an MTU below 1500, use the MTU minus 32")
 	f.BoolVar(&s.proxy, "proxy", false, "ProxyDHCP mode: supply only the boot file; the site's DHCP server must reserve an address for each machine")
 	f.StringVar(&s.busUser, "bus-user", "muster", "user `NAME` that machines use to log in to the boot bus")
 	f.StringVar(&s.busPasswordFile, "bus-password-file", "", "`FILE` containing the boot bus password (default: generated and stored in --dir)")
@@ -106,7 +109,7 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	if s.debug {
 		level = slog.LevelDebug
 	}
-	cfg := booter.Config{Name: s.name, Dir: s.dir, IPXE: s.ipxe, Interface: s.iface, Proxy: s.proxy, BusUser: s.busUser,
+	cfg := booter.Config{Name: s.name, Dir: s.dir, IPXE: s.ipxe, Interface: s.iface, Proxy: s.proxy, TFTPMaxBlkSize: s.tftpMaxBlkSize, BusUser: s.busUser,
 		Ports: booter.Ports{DHCP: s.dhcp, TFTP: s.tftp, HTTP: s.http, Bus: s.amqp}, MetricsListen: s.metricsListen,
 		Log: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))}
 	if cfg.Name == "" {

@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/image"
 	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/proto/tftp"
 )
 
 // Ports are the ports that the booter listens on. In a Config, 0 selects any free port
@@ -52,6 +53,9 @@ type Config struct {
 	// Proxy enables ProxyDHCP: the site's DHCP server assigns addresses, and the booter
 	// supplies only the boot file.
 	Proxy bool
+	// TFTPMaxBlkSize limits the TFTP block size, in bytes, for a network with a small MTU.
+	// Zero means tftp.MaxBlkSize.
+	TFTPMaxBlkSize int
 	// BusUser and BusPassword are the boot bus credentials that all machines share.
 	// They are passed in the boot script.
 	BusUser, BusPassword string
@@ -72,6 +76,8 @@ type Booter struct {
 	sightings     *sightings
 	secrets       secretNonces
 	denials       *denialLog
+	faults        *denialLog // for invalid requests and other hosts, so that they cannot crowd out denials
+	sharedAddress bool       // on loopback, machines have no addresses of their own
 	traces        *traces
 	counters      *counters
 	watch         *watch
@@ -105,9 +111,10 @@ func Listen(cfg Config) (*Booter, error) {
 		return nil, err
 	}
 	b.stage = newImageStager(filepath.Join(cfg.Dir, "images"), cfg.Control, b.dir, b.log, func() { trySignal(b.statusChanged) })
-	b.loaders = &loaders{dir: cfg.IPXE, log: b.log}
+	b.loaders = &loaders{dir: cfg.IPXE, log: b.log, extra: b.dir.quirkLoaders}
 	b.sightings = newSightings(cfg.Name, cfg.Control, b.dir, b.log, b.counters)
-	b.denials = newDenialLog(b.log, b.counters)
+	b.denials, b.faults = newDenialLog(b.log, b.counters), newDenialLog(b.log, b.counters)
+	b.sharedAddress = b.cfg.Address.IsLoopback()
 	b.traces = newTraces(cfg.Name, cfg.Control, b.log, b.counters)
 	b.watch, b.otherServers = newWatch(), newOtherDHCPServers(b.log, b.counters, cfg.Proxy)
 	b.env = boot.Env{Server: b.cfg.Address, Proxy: cfg.Proxy, Staged: b.stage.lookup, HasLoader: b.loaders.has, Loop: b.watch.Loop}
@@ -135,6 +142,9 @@ func (b *Booter) validateConfig() error {
 	}
 	if !c.Address.Is4() {
 		return fmt.Errorf("booter address %s is not an IPv4 address", c.Address)
+	}
+	if n := c.TFTPMaxBlkSize; n != 0 && (n < tftp.DefaultBlkSize || n > tftp.MaxBlkSize) {
+		return fmt.Errorf("TFTP block size limit %d is not from %d to %d bytes; use the network's MTU minus 32", n, tftp.DefaultBlkSize, tftp.MaxBlkSize)
 	}
 	b.site = boot.Site{BusUser: c.BusUser, BusPassword: c.BusPassword}
 	return b.site.Check()
@@ -349,18 +359,11 @@ func (b *Booter) Run(ctx context.Context) error {
 	return nil
 }
 
-// decide makes the boot decision for a request. Every protocol goes through it.
-func (b *Booter) decide(q boot.Request) (boot.Decision, *api.BootRecord) {
-	return b.decideAt(q, b.now())
-}
-
-func (b *Booter) decideAt(q boot.Request, now time.Time) (boot.Decision, *api.BootRecord) {
-	if q.Via != boot.DHCP && !q.HasArch {
-		q.Arch, q.HasArch = b.sightings.archOf(q.MAC)
-	}
+// decideFor makes the boot decision for a request of machine m, which is nil if it is
+// unknown. Every protocol goes through it.
+func (b *Booter) decideFor(q boot.Request, m *boot.Machine, pol *boot.Policy, now time.Time) (boot.Decision, *api.BootRecord) {
 	env := b.env
 	env.Now = now
-	m, pol := b.dir.machineAndPolicy(q.MAC)
 	if m == nil {
 		return boot.Decide(q, nil, pol, env), nil
 	}

@@ -124,31 +124,49 @@ func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
 	return surveyWanted, nil
 }
 
-// surveyDisks runs the disk survey over this connection and reports the result.
+// surveyDisks runs the disk survey over this connection and reports the result, or why
+// there is none.
 func (c *busConn) surveyDisks(ctx context.Context) error {
+	disks, err := c.runSurvey(ctx)
+	if err == nil {
+		if err = c.reportSurvey(ctx, api.Survey{Session: c.session, Disks: disks}); err == nil {
+			c.bus.counts.add("bus_surveys")
+			return nil
+		}
+		err = fmt.Errorf("the control plane rejected its result: %w", err)
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	c.bus.counts.add("bus_survey_failures")
+	// The caller logs the cause, so it is not lost if this report is rejected too.
+	c.reportSurvey(ctx, api.Survey{Session: c.session, Disks: []api.Disk{}, Error: setup.CutReason(err.Error())})
+	return fmt.Errorf("cannot survey disks: %w", err)
+}
+
+func (c *busConn) runSurvey(ctx context.Context) ([]api.Disk, error) {
 	limited, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	r, err := c.runScript(limited, setup.SurveyScript)
-	if err != nil {
-		return fmt.Errorf("cannot survey disks: %w", err)
+	switch {
+	case err == nil:
+		return parseSurvey(r)
+	case limited.Err() != nil:
+		return nil, fmt.Errorf("the machine did not answer within %d minutes; a failing disk can block the survey", surveyTimeout/time.Minute)
 	}
-	disks, err := parseSurvey(r)
-	if err != nil {
-		return fmt.Errorf("cannot survey disks: %w", err)
-	}
-	err = retry(ctx, func() error {
-		return c.bus.o.Control.Survey(ctx, c.uuid, api.Survey{Session: c.session, Disks: disks})
-	}, func(err error) {
+	return nil, err
+}
+
+func (c *busConn) reportSurvey(ctx context.Context, s api.Survey) error {
+	return retry(ctx, func() error { return c.bus.o.Control.Survey(ctx, c.uuid, s) }, func(err error) {
 		c.bus.logRejection(c.source, c.uuid, c.mac, "cannot report the disk survey yet: "+err.Error())
 	})
-	if err != nil {
-		return fmt.Errorf("the control plane rejected the disk survey: %w", err)
-	}
-	c.bus.counts.add("bus_surveys")
-	return nil
 }
 
 func parseSurvey(r busReply) ([]api.Disk, error) {
+	if r.Status == "127" { // the shell's status for a missing program
+		return nil, fmt.Errorf("the image has no muster-host (exit status 127): %s", setup.CutReason(tail(r.Stderr, 200)))
+	}
 	if r.Status != "0" {
 		return nil, fmt.Errorf("survey exited with status %s: %s", r.Status, setup.CutReason(tail(r.Stderr, 200)))
 	}

@@ -95,6 +95,9 @@ func (f *fakeControl) Announce(_ context.Context, a api.Announcement) (api.Annou
 }
 
 func (f *fakeControl) Survey(_ context.Context, uuid string, s api.Survey) error {
+	if s.Error != "" {
+		return f.recordCall(controlCall{kind: "survey error", uuid: uuid, session: s.Session, s: s})
+	}
 	return f.recordCall(controlCall{kind: "survey", uuid: uuid, session: s.Session, s: s})
 }
 
@@ -184,6 +187,7 @@ func directory(records ...api.BootRecord) *Directory {
 
 // testBus is a running Bus with a fake control plane.
 type testBus struct {
+	surveyReply *busclient.Reply // replaces the machines' usual survey
 	*Bus
 	control *fakeControl
 	dir     *Directory
@@ -266,6 +270,9 @@ func (b *testBus) machine(t *testing.T, o busclient.Options, key string, run fun
 		Sysinfo: func(context.Context) (json.RawMessage, error) { return sysinfo(o.UUID, key), nil },
 		Handle: func(_ context.Context, msg busclient.Message) busclient.Reply {
 			m.ran <- msg
+			if msg.Script == setup.SurveyScript && b.surveyReply != nil {
+				return *b.surveyReply
+			}
 			if msg.Script == setup.SurveyScript {
 				return busclient.Reply{Stdout: `[{"path":"/dev/vda","serial":"S1","size":1000}]`}
 			}

@@ -223,7 +223,7 @@ func TestClientQuirks(t *testing.T) {
 				s.sysinfo()
 				time.Sleep(25 * time.Second)
 			}
-			if s.isClosed() || b.control.count("survey") != 0 || b.Counters()["bus_refused_announcements"] == 0 || len(s.received("ur.execute.")) == 0 {
+			if s.isClosed() || b.control.count("survey") != 0 || b.control.count("survey error") != 1 || b.Counters()["bus_refused_announcements"] == 0 || len(s.received("ur.execute.")) == 0 {
 				t.Errorf("over %v, %v", s.isClosed(), b.Counters())
 			}
 		}},

@@ -39,6 +39,24 @@ func TestAnnounceAndSurvey(t *testing.T) {
 	}
 }
 
+func TestFailedSurveyIsReported(t *testing.T) {
+	for want, reply := range map[string]busclient.Reply{
+		"the image has no muster-host (exit status 127): sh: not found": {ExitStatus: 127, Stderr: "sh: not found\n"},
+		"survey exited with status 1: [31mI/O error":                    {ExitStatus: 1, Stderr: "\x1b[31mI/O error"},
+		"survey output is not a list of disks":                          {Stdout: "?"},
+		"the control plane rejected its result":                         {Stdout: "[]"},
+	} {
+		control := newFakeControl()
+		control.refuse["survey"] = api.Invalid("disks", "too many")
+		b := startBus(t, busOptions{}, control)
+		b.surveyReply = &reply
+		b.machine(t, b.options(uuidA, macA, ipA), keyA, emptyReply)
+		if got := control.await(t, "survey error", nil).s.Error; !strings.HasPrefix(got, want) {
+			t.Errorf("reported %q, want %q", got, want)
+		}
+	}
+}
+
 // TestAnswerAfterReconnect checks that a reply is accepted on a later connection only
 // from the same machine with the same key.
 func TestAnswerAfterReconnect(t *testing.T) {

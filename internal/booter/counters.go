@@ -1,8 +1,11 @@
 package booter
 
 import (
+	"cmp"
 	"context"
+	"hash/maphash"
 	"log/slog"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,16 +26,15 @@ const (
 	countLoops
 	countForeignAnswers
 	countServersUnlisted
-	countMalformed
-	countNotEthernet
 	countSendErrors
 	countTransfers
 	countTransfersDone
 	countTransfersAborted
+	countTransfersClientError
 	countTransfersLost
 	countTransfersBusy
 	countTransfersDoubled
-	countBadRequests
+	countOtherAddress
 	countLoaders
 	countStarts
 	countScripts
@@ -50,8 +52,8 @@ const (
 )
 
 var countNames = [countEnd]string{"dhcp_offers", "dhcp_acks", "dhcp_renewals", "dhcp_frames", "dhcp_frame_errors", "boot_loops",
-	"dhcp_foreign_answers", "dhcp_servers_unlisted", "dhcp_malformed", "dhcp_not_ethernet", "dhcp_send_errors",
-	"tftp_transfers", "tftp_done", "tftp_aborted", "tftp_lost", "tftp_busy", "tftp_doubled", "tftp_bad_requests",
+	"dhcp_foreign_answers", "dhcp_servers_unlisted", "dhcp_send_errors",
+	"tftp_transfers", "tftp_done", "tftp_aborted", "tftp_client_errors", "tftp_lost", "tftp_busy", "tftp_doubled", "other_address_requests",
 	"http_loaders", "http_starts", "http_scripts", "http_secrets_refused", "http_files", "render_errors",
 	"sightings", "sightings_dropped", "sighting_errors", "feed_errors", "traces", "trace_errors", "logs_suppressed"}
 
@@ -91,9 +93,10 @@ const (
 )
 
 type denialKey struct {
-	mac    dhcp.MAC
-	reason boot.Reason
-	via    boot.Via
+	mac     dhcp.MAC
+	reason  boot.Reason
+	via     boot.Via
+	subject uint64 // hash of whatever else distinguishes a line
 }
 
 // denialLog logs why machines are not served, at most once a minute per machine and
@@ -134,7 +137,7 @@ func newDenialLog(log *slog.Logger, t *counters) *denialLog {
 // record counts an unserved request and logs it unless it was logged recently.
 func (s *denialLog) record(via boot.Via, d *boot.Decision, now time.Time) {
 	s.counters.silent[via][d.Reason].Add(1)
-	if !s.shouldLog(denialKey{d.MAC, d.Reason, via}, now) {
+	if !s.shouldLog(denialKey{mac: d.MAC, reason: d.Reason, via: via}, now) {
 		return
 	}
 	level := slog.LevelInfo
@@ -142,6 +145,45 @@ func (s *denialLog) record(via boot.Via, d *boot.Decision, now time.Time) {
 		level = slog.LevelWarn
 	}
 	s.log.Log(context.Background(), level, "not served", "mac", d.MAC.String(), "via", via.String(), "reason", d.Reason.String(), "rule", string(d.Rule), "quirks", d.Quirks.String(), "why", d.Why())
+}
+
+var subjectSeed = maphash.MakeSeed()
+
+func hashSubject(from netip.Addr, file, detail string) uint64 {
+	return maphash.Comparable(subjectSeed, struct {
+		from         netip.Addr
+		file, detail string
+	}{from, file, detail})
+}
+
+// recordFrom is like record, for a request that is invalid or did not come from the
+// machine's address (own is false). Each source, file and cause has its own line.
+func (s *denialLog) recordFrom(via boot.Via, d *boot.Decision, from netip.Addr, file string, own bool, now time.Time) {
+	s.counters.silent[via][d.Reason].Add(1)
+	if !s.shouldLog(denialKey{d.MAC, d.Reason, via, hashSubject(from, file, d.Detail)}, now) {
+		return
+	}
+	var attrs []any
+	why := d.Why()
+	if d.MAC != (dhcp.MAC{}) {
+		attrs = append(attrs, "mac", d.MAC.String())
+		if !own {
+			why = "the request did not come from this machine's address; " + why
+		}
+	}
+	attrs = append(attrs, "via", via.String(), "from", from.String())
+	if file != "" {
+		attrs = append(attrs, "file", file)
+	}
+	s.log.Info("not served", append(attrs, "reason", d.Reason.String(), "rule", string(d.Rule), "why", why)...)
+}
+
+// recordTransfer logs a transfer that its client did not complete.
+func (s *denialLog) recordTransfer(q *fileRequest, outcome, detail string, sent int64) {
+	if s.shouldLog(denialKey{q.mac, boot.Served, q.via, hashSubject(q.src.Addr(), q.asked, outcome)}, q.b.now()) {
+		s.log.Info("transfer failed", "mac", q.mac.String(), "via", q.via.String(), "from", q.src.Addr().String(), "file", q.asked,
+			"outcome", outcome, "bytes", sent, "why", cmp.Or(detail, "the client closed the connection or stopped reading"))
+	}
 }
 
 func (s *denialLog) shouldLog(k denialKey, now time.Time) bool {

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -27,7 +28,10 @@ type responder struct {
 
 func newResponder(b *Booter, atPXE bool) *responder {
 	r := &responder{b: b, atPXE: atPXE}
-	r.judge = func(q boot.Request) (boot.Decision, *api.BootRecord) { return b.decideAt(q, r.now) }
+	r.judge = func(q boot.Request) (boot.Decision, *api.BootRecord) {
+		m, pol := b.dir.machineAndPolicy(q.MAC)
+		return b.decideFor(q, m, pol, r.now)
+	}
 	return r
 }
 
@@ -38,11 +42,7 @@ func (r *responder) respond(msg []byte, src netip.AddrPort, index int) ([]byte, 
 	r.now = b.now()
 	out, err := x.Answer(msg, r.atPXE, r.judge, b.site, b.cfg.Address)
 	if err != nil {
-		if errors.Is(err, boot.ErrNotEthernet) {
-			b.counters.add(countNotEthernet)
-		} else {
-			b.counters.add(countMalformed)
-		}
+		r.reject(msg, err, src, index)
 		return nil, dhcp.Route{}
 	}
 	now, d := r.now, &x.Decision
@@ -70,6 +70,26 @@ func (r *responder) respond(msg []byte, src netip.AddrPort, index int) ([]byte, 
 	route := r.replyRoute(src)
 	b.traces.recordPacket(&x.Request, d, msg, out, src, route.To, index, now)
 	return out, route
+}
+
+// reject logs a message that cannot be decided, and traces it if its sender can be
+// identified. It never creates a boot record.
+func (r *responder) reject(msg []byte, err error, src netip.AddrPort, index int) {
+	b, p := r.b, &r.x.Packet
+	if len(msg) > 0 && msg[0] == dhcp.BootReply { // another server's reply to a relay
+		b.counters.silent[boot.DHCP][boot.Malformed].Add(1)
+		return
+	}
+	reason, detail := boot.Malformed, strings.TrimPrefix(err.Error(), "dhcp: ")
+	if errors.Is(err, boot.ErrNotEthernet) {
+		reason, detail = boot.NotEthernet, p.DescribeHardware()
+	}
+	m, identified := p.Sender(msg)
+	d := boot.Reject(m, b.dir.lookup(m), reason, detail)
+	b.faults.recordFrom(boot.DHCP, &d, src.Addr(), "", true, r.now)
+	if identified {
+		b.traces.recordPacket(&boot.Request{Type: p.Type()}, &d, msg, nil, src, src, index, r.now)
+	}
 }
 
 // replyRoute returns the destination of the reply that was just built.

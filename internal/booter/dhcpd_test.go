@@ -392,7 +392,7 @@ func TestMalformedPacketsAreIgnored(t *testing.T) {
 	f.conn.Write(infini.Append(nil))
 	waitFor(t, "malformed packets are counted", func() bool {
 		c := b.Counters()
-		return c["dhcp_malformed"] >= 4 && c["dhcp_not_ethernet"] == 1
+		return c["dhcp_silent_malformed"] >= 4 && c["dhcp_silent_not_ethernet"] == 1
 	})
 	if len(p.sightings()) != 0 {
 		t.Errorf("malformed packets were reported as sightings: %+v", p.sightings())

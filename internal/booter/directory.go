@@ -25,6 +25,7 @@ type Directory struct {
 	mu           sync.RWMutex
 	seq          int64
 	machines     map[dhcp.MAC]*boot.Machine
+	reservations map[netip.Addr]dhcp.MAC // the machines by reserved address
 	policy       *boot.Policy
 	installs     []api.Install
 	prefetch     []api.ImageRef
@@ -38,7 +39,7 @@ type Directory struct {
 // newDirectory returns an empty directory.
 func newDirectory() *Directory {
 	p := api.DefaultBootPolicy()
-	return &Directory{machines: map[dhcp.MAC]*boot.Machine{}, policy: boot.NewPolicy(&p), changed: make(chan struct{})}
+	return &Directory{machines: map[dhcp.MAC]*boot.Machine{}, reservations: map[netip.Addr]dhcp.MAC{}, policy: boot.NewPolicy(&p), changed: make(chan struct{})}
 }
 
 // Record returns the boot record of a MAC address in any common format, and whether one
@@ -154,6 +155,34 @@ func (d *Directory) machineAndPolicy(m dhcp.MAC) (*boot.Machine, *boot.Policy) {
 	return r, p
 }
 
+// addressOf returns the address of the machine with MAC m and boot record r, or the zero
+// Addr if it is not known.
+func (d *Directory) addressOf(m dhcp.MAC, r *boot.Machine) netip.Addr {
+	if !d.proxy {
+		return r.Reserved()
+	}
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	return d.leases[m]
+}
+
+// holderOf returns the machine that has address a, or the zero MAC.
+func (d *Directory) holderOf(a netip.Addr) dhcp.MAC {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	if d.proxy {
+		return d.leaseHolders[a]
+	}
+	return d.reservations[a]
+}
+
+// quirkLoaders returns the loader files that only the boot policy's quirks name.
+func (d *Directory) quirkLoaders() []string {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	return d.policy.QuirkLoaders()
+}
+
 // Apply applies the change feed's updates since position after. If after is 0, f is a
 // full snapshot and replaces all boot records. Apply skips records with an invalid MAC
 // and returns those MACs.
@@ -163,6 +192,7 @@ func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	changed := after == 0 || len(f.Records) > 0 || f.Policy != nil || !d.live || !slices.Equal(d.installs, f.Installs) || !slices.Equal(d.prefetch, f.Prefetch)
 	if after == 0 {
 		d.machines = make(map[dhcp.MAC]*boot.Machine, len(f.Records))
+		d.reservations = make(map[netip.Addr]dhcp.MAC, len(f.Records))
 	}
 	for i := range f.Records {
 		if !d.putRecord(&f.Records[i]) {
@@ -197,8 +227,16 @@ func (d *Directory) putRecord(r *api.BootRecord) bool {
 	if err != nil {
 		return false
 	}
-	if old := d.machines[m]; old == nil || r.Seq >= old.Seq {
-		d.machines[m] = boot.NewMachine(r)
+	old := d.machines[m]
+	if old != nil && r.Seq < old.Seq {
+		return true
+	}
+	if d.reservations[old.Reserved()] == m {
+		delete(d.reservations, old.Reserved())
+	}
+	machine := boot.NewMachine(r)
+	if d.machines[m] = machine; machine.Reserved().IsValid() {
+		d.reservations[machine.Reserved()] = m
 	}
 	return true
 }

@@ -84,6 +84,9 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 		if invalid := b.dir.Apply(after, f); len(invalid) > 0 {
 			b.log.Warn("skipped boot records with invalid MAC addresses", "macs", invalid)
 		}
+		if f.Policy != nil { // a quirk may name a new loader
+			b.loaders.refresh()
+		}
 		after = f.Seq
 		b.feedAnswered.Store(new(b.now()))
 		polled()

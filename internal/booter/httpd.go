@@ -2,6 +2,7 @@ package booter
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,7 +19,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
-	"muster.internal/internal/proto/dhcp"
 )
 
 const (
@@ -69,144 +69,157 @@ func (b *Booter) runHTTPServer(ctx context.Context, l *connLimit, h http.Handler
 	return nil
 }
 
-// handleHTTP serves GET and HEAD for /boot/MAC/…. Paths are not cleaned, because some
-// firmware cannot follow redirects. The response writer is passed on unwrapped, or in a
-// fairWriter, so that files are sent with sendfile.
+// handleHTTP serves GET and HEAD for /boot/MAC/…. It never redirects, because some
+// firmware cannot follow. The response writer is passed on unwrapped, or in a fairWriter,
+// so that files are sent with sendfile.
 func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(fileGrace))
-	if r.Method != http.MethodGet && r.Method != http.MethodHead {
-		w.Header().Set("Allow", "GET, HEAD")
-		writeError(w, http.StatusMethodNotAllowed, "only GET and HEAD are served")
-		return
-	}
-	if r.URL.Path == "/healthz" {
+	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
+	if reads && r.URL.Path == "/healthz" {
 		writeText(w, r, []byte("ok\n"))
 		return
 	}
-	rest, ok := strings.CutPrefix(r.URL.Path, "/boot/")
-	dir, file, ok2 := strings.Cut(rest, "/")
-	m, err := dhcp.ParseMAC(dir)
-	if !ok || !ok2 || err != nil {
-		writeError(w, http.StatusNotFound, "no such file; paths are /boot/MAC-WITH-HYPHENS/…")
-		return
+	src, _ := netip.ParseAddrPort(r.RemoteAddr)
+	m, file, named := boot.SplitHTTPPath(r.URL.Path)
+	q := b.newFileRequest(boot.HTTP, m, src)
+	if !named {
+		file = r.URL.Path
 	}
+	switch {
+	case !reads:
+		q.reject(describePath(file), boot.Malformed, "its method is "+escapeText(r.Method)+", not GET or HEAD")
+		w.Header().Set("Allow", "GET, HEAD")
+		writeError(w, http.StatusMethodNotAllowed, "only GET and HEAD are served")
+	case !named:
+		q.reject(describePath(file), boot.NoSuchFile, "")
+		writeError(w, http.StatusNotFound, "no such file; paths are /boot/MAC-WITH-HYPHENS/…")
+	default:
+		b.serveMachineFile(w, r, &q, file)
+	}
+}
+
+// describePath returns a requested path for logs and traces, without the part that could
+// be a nonce.
+func describePath(path string) string {
+	if before, _, found := strings.Cut(path, boot.OncePath); found {
+		path = before + boot.OncePath + "..."
+	}
+	return escapeText(path)
+}
+
+// serveMachineFile serves a file in a machine's directory.
+func (b *Booter) serveMachineFile(w http.ResponseWriter, r *http.Request, q *fileRequest, file string) {
 	switch file {
 	case "start.ipxe":
-		b.serveStartScript(w, r, m)
+		b.serveStartScript(w, r, q)
 	case "script.ipxe":
-		b.serveScript(w, r, m)
+		b.serveScript(w, r, q)
 	case autoexec: // iPXE first looks for this file next to its own binary
-		d, _ := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.Autoexec})
-		if trace, ok := b.authorize(w, r, autoexec, &d, 0); ok {
+		if d, _ := q.decide(boot.Autoexec); authorize(w, q, autoexec, &d, 0) {
 			writeText(w, r, nil)
-			b.traces.recordResult(trace, "done", 0, b.now())
+			q.finish(outcomeDone, "", 0)
 		}
 	case boot.SSHKeysPath:
-		b.serveSSHKeys(w, r, m)
+		serveSSHKeys(w, r, q)
 	case boot.NetworkingPath, boot.NetworkingPath + boot.HashSuffix:
-		b.serveRendered(w, r, m, file, boot.Networking)
+		b.serveRendered(w, r, q, file, boot.Networking)
 	case boot.NodeConfigPath, boot.NodeConfigPath + boot.HashSuffix:
-		b.serveRendered(w, r, m, file, func(d boot.Decision, _ *api.BootRecord) ([]byte, error) { return boot.NodeConfig(d) })
+		b.serveRendered(w, r, q, file, func(d boot.Decision, _ *api.BootRecord) ([]byte, error) { return boot.NodeConfig(d) })
 	default:
 		if nonce, ok := strings.CutPrefix(file, boot.OncePath); ok {
-			b.serveRootPassword(w, r, m, nonce)
+			b.serveRootPassword(w, r, q, nonce)
 			return
 		}
-		if boot.IsLoader(file) {
-			b.serveLoader(w, r, m, file)
+		if q.policy.IsLoader(file) {
+			b.serveLoader(w, r, q, file)
 			return
 		}
-		b.serveImageFile(w, r, m, file)
+		b.serveImageFile(w, r, q, file)
 	}
 }
 
 // serveSSHKeys serves the boot policy's public keys to any machine with a boot record. A
 // machine in rescue mode polls them, and must see a revocation even after the mode has
 // expired. The requests are not traced, because they would displace those of the boot.
-func (b *Booter) serveSSHKeys(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
-	machine, policy := b.dir.machineAndPolicy(m)
-	if machine == nil {
-		writeError(w, http.StatusNotFound, m.String()+" has no boot record")
+func serveSSHKeys(w http.ResponseWriter, r *http.Request, q *fileRequest) {
+	if q.machine == nil {
+		writeError(w, http.StatusNotFound, q.mac.String()+" has no boot record")
 		return
 	}
-	writeText(w, r, api.AuthorizedKeys(policy.SSHKeys))
+	writeText(w, r, api.AuthorizedKeys(q.policy.SSHKeys))
 }
 
 // serveLoader serves a boot loader for UEFI HTTP boot. Firmware checks the content type
 // before the file name (UEFI 2.10, §24.7.3), and requests the size first.
-func (b *Booter) serveLoader(w http.ResponseWriter, r *http.Request, m dhcp.MAC, name string) {
-	content, d := b.resolveLoader(boot.HTTP, m, name)
-	trace, ok := b.authorize(w, r, name, &d, int64(len(content)))
-	if !ok {
+func (b *Booter) serveLoader(w http.ResponseWriter, r *http.Request, q *fileRequest, name string) {
+	content, d := q.decideLoader(name)
+	if !authorize(w, q, name, &d, int64(len(content))) {
 		return
 	}
 	if r.Method == http.MethodGet {
 		b.counters.add(countLoaders)
 	}
-	b.log.Debug("loader requested", "mac", m.String(), "file", name, "method", r.Method)
+	b.log.Debug("loader requested", "mac", q.mac.String(), "file", name, "method", r.Method)
 	w.Header().Set("Content-Type", "application/octet-stream")
 	if strings.HasSuffix(name, ".efi") {
 		w.Header().Set("Content-Type", "application/efi")
 	}
 	w.Header().Set("Cache-Control", "no-store")
-	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(content))
-	b.traces.recordResult(trace, "done", int64(len(content)), b.now())
-	if r.Method == http.MethodGet && r.Header.Get("Range") == "" {
-		b.recordStage(&d, 0, b.now())
+	file := bytes.NewReader(content)
+	http.ServeContent(w, r, "", time.Time{}, file)
+	if finishDownload(w, r, q, file, file.Size()) && r.Method == http.MethodGet && r.Header.Get("Range") == "" {
+		q.served(&d)
 	}
 }
 
-func (b *Booter) serveStartScript(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
-	b.watch.Fetched(m, boot.Start)
-	d, _ := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.Start})
-	if trace, ok := b.authorize(w, r, "start.ipxe", &d, 0); ok {
+func (b *Booter) serveStartScript(w http.ResponseWriter, r *http.Request, q *fileRequest) {
+	q.reached(boot.Start)
+	d, _ := q.decide(boot.Start)
+	if authorize(w, q, "start.ipxe", &d, 0) {
 		b.counters.add(countStarts)
-		writeText(w, r, boot.StartScript(b.site, m))
-		b.traces.recordResult(trace, "done", 0, b.now())
+		writeText(w, r, boot.StartScript(b.site, q.mac))
+		q.finish(outcomeDone, "", 0)
 	}
 }
 
 // serveScript serves the machine's boot script. The query string carries the UUID and
 // serial number that the firmware reports, which is all that a service tag probe needs.
-func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, m dhcp.MAC) {
+func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, q *fileRequest) {
 	if arch, ok := buildArch(r.URL.RawQuery); ok {
-		b.sightings.recordBuildArch(m, b.dir.lookup(m) != nil, arch, b.now())
+		q.setArch(arch)
 	}
-	b.watch.Fetched(m, boot.Script)
-	d, rec := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.Script})
+	q.reached(boot.Script)
+	d, rec := q.decide(boot.Script)
 	if tag := serviceTag(r.URL.RawQuery); tag != "" || d.Reason == boot.AwaitingUUID {
 		uuid, err := api.ParseUUID(r.URL.Query().Get("uuid"))
 		if err != nil {
 			uuid = ""
 		}
 		if d.Serve || d.Reason == boot.Probing || d.Reason == boot.AwaitingUUID {
-			b.sightings.recordIdentity(m, rec, uuid, tag, b.now())
+			q.setIdentity(rec, uuid, tag)
 		}
 	}
-	trace, ok := b.authorize(w, r, "script.ipxe", &d, 0)
-	if !ok {
+	if !authorize(w, q, "script.ipxe", &d, 0) {
 		return
 	}
-	s, err := boot.Render(d, rec, b.site, b.now(), b.bootSecrets(r, m, &d, rec))
+	s, err := boot.Render(d, rec, b.site, b.now(), b.bootSecrets(r, q.mac, &d, rec))
 	if err != nil {
-		b.traces.recordResult(trace, "failed", 0, b.now())
+		q.finish(outcomeFailed, "", 0)
 		b.counters.add(countRenderErrors)
-		b.log.Error("cannot render boot script", "mac", m.String(), "image", d.Image.Name, "error", err)
+		b.log.Error("cannot render boot script", "mac", q.mac.String(), "image", d.Image.Name, "error", err)
 		writeError(w, http.StatusInternalServerError, "cannot render boot script: "+err.Error())
 		return
 	}
 	b.counters.add(countScripts)
-	address := d.Address.Addr()
-	if !address.IsValid() { // assigned by the site's DHCP server
-		src, _ := netip.ParseAddrPort(r.RemoteAddr)
-		address = src.Addr().Unmap()
+	if q.own {
+		address := cmp.Or(d.Address.Addr(), q.src.Addr().Unmap()) // the site's DHCP server may have assigned it
+		b.log.Info("boots", "mac", q.mac.String(), "mode", d.Mode.String(), "image", d.Image.Name, "digest", d.Image.Digest, "address", address.String(), "rule", string(d.Rule))
 	}
-	b.log.Info("boots", "mac", m.String(), "mode", d.Mode.String(), "image", d.Image.Name, "digest", d.Image.Digest, "address", address.String(), "rule", string(d.Rule))
 	if r.Method == http.MethodGet {
-		b.recordStage(&d, 0, b.now())
+		q.served(&d)
 	}
 	writeText(w, r, s)
-	b.traces.recordResult(trace, "done", 0, b.now())
+	q.finish(outcomeDone, "", 0)
 }
 
 // buildArch returns iPXE's build architecture, the last query parameter that the
@@ -235,20 +248,19 @@ func serviceTag(query string) string {
 
 // serveRendered serves a file that is generated for this machine's normal boot, or the
 // file's hash.
-func (b *Booter) serveRendered(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path string, render func(boot.Decision, *api.BootRecord) ([]byte, error)) {
-	d, rec := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.File})
+func (b *Booter) serveRendered(w http.ResponseWriter, r *http.Request, q *fileRequest, path string, render func(boot.Decision, *api.BootRecord) ([]byte, error)) {
+	d, rec := q.decide(boot.File)
 	if d.Serve && (d.Mode == boot.Rescue || d.Image == nil || d.Image.Kind != api.SmartOSImage) {
 		d = d.Deny(boot.NotOffered)
 	}
-	trace, ok := b.authorize(w, r, path, &d, 0)
-	if !ok {
+	if !authorize(w, q, path, &d, 0) {
 		return
 	}
 	body, err := render(d, rec)
 	if err != nil {
-		b.traces.recordResult(trace, "failed", 0, b.now())
+		q.finish(outcomeFailed, "", 0)
 		b.counters.add(countRenderErrors)
-		b.log.Error("cannot render boot file", "mac", m.String(), "file", path, "error", err)
+		b.log.Error("cannot render boot file", "mac", q.mac.String(), "file", path, "error", err)
 		writeError(w, http.StatusInternalServerError, err.Error())
 		return
 	}
@@ -256,45 +268,60 @@ func (b *Booter) serveRendered(w http.ResponseWriter, r *http.Request, m dhcp.MA
 		body = boot.FileHash(body)
 	}
 	writeText(w, r, body)
-	b.traces.recordResult(trace, "done", 0, b.now())
+	q.finish(outcomeDone, "", 0)
 }
 
 // serveImageFile serves a file only if it belongs to the image that the machine boots.
-func (b *Booter) serveImageFile(w http.ResponseWriter, r *http.Request, m dhcp.MAC, path string) {
-	d, _ := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.File})
+func (b *Booter) serveImageFile(w http.ResponseWriter, r *http.Request, q *fileRequest, path string) {
+	d, _ := q.decide(boot.File)
 	f, ok := d.Find(path)
 	if d.Serve && !ok {
 		d = d.Deny(boot.NotOffered)
 	}
 	asked := f.Role
-	if asked == "" {
-		asked = "another file" // the requested name is untrusted
+	switch {
+	case asked != "":
+	case strings.HasPrefix(path, "file/"): // a digest explains nothing
+		asked = "another file"
+	default:
+		asked = describePath(path)
 	}
-	trace, ok := b.authorize(w, r, asked, &d, f.Size)
-	if !ok {
+	if !authorize(w, q, asked, &d, f.Size) {
 		return
 	}
 	c, err := b.stage.blobs.Open(f.Digest)
 	if err != nil {
-		b.traces.recordResult(trace, "failed", 0, b.now())
-		b.log.Error("cannot open staged file", "mac", m.String(), "digest", f.Digest, "error", err)
+		q.finish(outcomeFailed, "", 0)
+		b.log.Error("cannot open staged file", "mac", q.mac.String(), "digest", f.Digest, "error", err)
 		writeError(w, http.StatusInternalServerError, "cannot open the file")
 		return
 	}
 	defer c.Close()
 	b.counters.add(countFiles)
-	b.watch.Fetched(m, boot.File)
+	q.reached(boot.File)
 	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(fileGrace + time.Duration(f.Size/slowRate)*time.Second))
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("ETag", `"`+strings.TrimPrefix(f.Digest, "sha256:")+`"`)
 	http.ServeContent(fairWriter{w}, r, "", time.Time{}, c)
+	finishDownload(w, r, q, c, f.Size)
+}
+
+// finishDownload records the outcome of http.ServeContent for a file of size bytes, and
+// reports whether it succeeded.
+func finishDownload(w http.ResponseWriter, r *http.Request, q *fileRequest, file io.Seeker, size int64) bool {
 	// The file offset equals the bytes sent, to within one buffer.
-	at, err := c.Seek(0, io.SeekCurrent)
-	outcome := "done"
-	if r.Method != http.MethodHead && (err != nil || r.Context().Err() != nil || r.Header.Get("Range") == "" && at < f.Size) {
-		outcome = "cut"
+	at, err := file.Seek(0, io.SeekCurrent)
+	ranges := r.Header.Get("Range")
+	switch {
+	case ranges != "" && w.Header().Get("Accept-Ranges") == "" && strings.HasPrefix(w.Header().Get("Content-Type"), "text/"): // an error page
+		q.finish(outcomeClientError, "invalid range "+escapeText(ranges), 0)
+	case r.Method != http.MethodHead && (err != nil || r.Context().Err() != nil && at < size || ranges == "" && at < size && w.Header().Get("Content-Length") != ""):
+		q.finish(outcomeCut, "", at)
+	default:
+		q.finish(outcomeDone, "", at)
+		return true
 	}
-	b.traces.recordResult(trace, outcome, at, b.now())
+	return false
 }
 
 // fairWriter is a response writer that yields after each chunk of a file. sendfile
@@ -322,18 +349,13 @@ func (w fairWriter) ReadFrom(src io.Reader) (sent int64, err error) {
 	return sent, err
 }
 
-// authorize traces the request and, if d denies it, responds with the reason. The trace
-// records the file's purpose instead of the URL, because paths and queries may contain
-// secrets.
-func (b *Booter) authorize(w http.ResponseWriter, r *http.Request, asked string, d *boot.Decision, size int64) (trace traceHandle, ok bool) {
-	src, _ := netip.ParseAddrPort(r.RemoteAddr)
-	trace = b.traces.recordRequest(boot.HTTP, asked, d, src, size, b.now())
-	if d.Serve {
-		return trace, true
+// authorize records the request and, if d denies it, responds with the reason and returns
+// false. asked is the file's purpose instead of the URL, which may contain secrets.
+func authorize(w http.ResponseWriter, q *fileRequest, asked string, d *boot.Decision, size int64) bool {
+	if q.record(asked, d, size); !d.Serve {
+		writeError(w, http.StatusNotFound, d.Why())
 	}
-	b.denials.record(boot.HTTP, d, b.now())
-	writeError(w, http.StatusNotFound, d.Why())
-	return trace, false
+	return d.Serve
 }
 
 func writeText(w http.ResponseWriter, r *http.Request, body []byte) {

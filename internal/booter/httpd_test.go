@@ -91,7 +91,11 @@ func TestHTTPRefusals(t *testing.T) {
 		"/boot/52-54-00-77-00-99/start.ipxe":                                      404,
 		"/boot/52-54-00-77-00-01/file/" + strings.Repeat("0", 64):                 404,
 		"/boot/52-54-00-77-00-01/file/../../../etc/passwd":                        404,
-		"/boot//52-54-00-77-00-01/start.ipxe":                                     404,
+		"/boot//52-54-00-77-00-01/start.ipxe":                                     200,
+		"//boot/52-54-00-77-00-01/start.ipxe":                                     200,
+		"/./boot/52-54-00-77-00-01//snponly.efi":                                  200,
+		"/a/../boot/52-54-00-77-00-01/start.ipxe":                                 200,
+		"/boot/52-54-00-77-00-01/../52-54-00-77-00-03/start.ipxe":                 404,
 		"/boot/52-54-00-77-00-01":                                                 404,
 		"/boot/52-54-00-77-00-01/":                                                404,
 		"/":                                                                       404,
@@ -111,7 +115,7 @@ func TestHTTPRefusals(t *testing.T) {
 			t.Errorf("%s: no reason given: %q", path, body)
 		}
 	}
-	if n := b.Counters(); n["http_refused_decommissioned"] != 3 || n["http_refused_not_offered"] != 3 {
+	if n := b.Counters(); n["http_refused_decommissioned"] != 4 || n["http_refused_not_offered"] != 1 || n["http_refused_no_such_file"] != 4 {
 		t.Errorf("%v", n)
 	}
 }

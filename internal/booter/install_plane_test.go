@@ -96,6 +96,9 @@ func (p *installPlane) Announce(_ context.Context, a api.Announcement) (got api.
 }
 
 func (p *installPlane) Survey(_ context.Context, _ string, s api.Survey) error {
+	if s.Error != "" {
+		return nil
+	}
 	return p.call(func() error {
 		if p.state != api.AwaitingSetup {
 			return api.Problemf(api.CodeConflict, "not awaiting setup")

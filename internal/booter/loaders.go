@@ -27,10 +27,12 @@ const (
 type loaders struct {
 	dir   string
 	log   *slog.Logger
+	extra func() []string // names the loaders to cache besides the standard ones
 	files atomic.Pointer[map[string][]byte]
 
-	mu    sync.Mutex
-	stamp map[string]loaderStamp
+	mu      sync.Mutex
+	stamp   map[string]loaderStamp
+	missing map[string]bool // extra loaders whose absence has been logged
 }
 
 type loaderStamp struct {
@@ -93,8 +95,28 @@ func (l *loaders) refresh() {
 				"directory", l.dir, "files", strings.Join(set.Files, " or "), "hint", set.Remedy)
 		}
 	}
+	l.refreshExtra(files, stamps)
+	maps.DeleteFunc(files, func(name string, _ []byte) bool { _, ok := stamps[name]; return !ok })
 	l.stamp = stamps
 	l.files.Store(&files)
+}
+
+// refreshExtra adds the loaders that quirks name to files and stamps.
+func (l *loaders) refreshExtra(files map[string][]byte, stamps map[string]loaderStamp) {
+	missing := map[string]bool{}
+	for _, name := range l.extra() {
+		content, stamp, err := l.read(name)
+		if err != nil {
+			if missing[name] = true; !l.missing[name] {
+				l.log.Warn("cannot use a boot loader that a firmware quirk names; the machines that it matches are not served", "file", filepath.Join(l.dir, name), "error", err)
+			}
+			continue
+		}
+		if stamps[name] = stamp; content != nil {
+			files[name] = content
+		}
+	}
+	l.missing = missing
 }
 
 // read returns a loader's content, or nil if the file is unchanged.

@@ -13,7 +13,7 @@ import (
 
 var (
 	dhcpReplies   = metrics.Counter("muster_booter_dhcp_replies_total", "DHCP replies, by message type.", "type")
-	tftpTransfers = metrics.Counter("muster_booter_tftp_transfers_total", "TFTP transfers that have ended: done, aborted by the client, or lost after a timeout.", "outcome")
+	tftpTransfers = metrics.Counter("muster_booter_tftp_transfers_total", "TFTP transfers that have ended: done, aborted after a size probe, ended by a client_error, or lost after a timeout.", "outcome")
 	httpResponses = metrics.Counter("muster_booter_http_responses_total", "HTTP requests that were served, by kind of content.", "kind")
 	ignored       = metrics.Counter("muster_booter_ignored_requests_total", "Boot requests that were not served, by protocol and reason.", "protocol", "reason")
 	busEvents     = metrics.Counter("muster_booter_bus_events_total", "Boot bus connections, and what machines did over them.", "event")
@@ -43,26 +43,25 @@ func series(f metrics.Family, labels ...string) counterSeries { return counterSe
 // exportedCounters maps the names in Booter.Counters to time series. The counts of
 // unserved requests by boot.Reason are exported separately.
 var exportedCounters = map[string]counterSeries{
-	"dhcp_offers":          series(dhcpReplies, "offer"),
-	"dhcp_acks":            series(dhcpReplies, "ack"),
-	"dhcp_renewals":        series(metrics.Counter("muster_booter_dhcp_renewals_total", "DHCP replies to machines that already hold their address.")),
-	"dhcp_frames":          series(metrics.Counter("muster_booter_dhcp_frames_total", "DHCP replies sent straight to a hardware address.")),
-	"dhcp_foreign_answers": series(metrics.Counter("muster_booter_dhcp_other_server_replies_total", "Replies of other DHCP servers that differ from the boot records. They are expected in proxy mode.")),
-	"boot_loops":           series(metrics.Counter("muster_booter_boot_loops_total", "Boot loops detected.")),
+	"dhcp_offers":            series(dhcpReplies, "offer"),
+	"dhcp_acks":              series(dhcpReplies, "ack"),
+	"dhcp_renewals":          series(metrics.Counter("muster_booter_dhcp_renewals_total", "DHCP replies to machines that already hold their address.")),
+	"dhcp_frames":            series(metrics.Counter("muster_booter_dhcp_frames_total", "DHCP replies sent straight to a hardware address.")),
+	"dhcp_foreign_answers":   series(metrics.Counter("muster_booter_dhcp_other_server_replies_total", "Replies of other DHCP servers that differ from the boot records. They are expected in proxy mode.")),
+	"boot_loops":             series(metrics.Counter("muster_booter_boot_loops_total", "Boot loops detected.")),
+	"other_address_requests": series(metrics.Counter("muster_booter_other_address_requests_total", "TFTP and HTTP requests for a machine's files that did not come from its address.")),
 
-	"tftp_transfers": series(metrics.Counter("muster_booter_tftp_transfers_started_total", "TFTP transfers started.")),
-	"tftp_done":      series(tftpTransfers, "done"),
-	"tftp_aborted":   series(tftpTransfers, "aborted"),
-	"tftp_lost":      series(tftpTransfers, "lost"),
+	"tftp_transfers":     series(metrics.Counter("muster_booter_tftp_transfers_started_total", "TFTP transfers started.")),
+	"tftp_done":          series(tftpTransfers, "done"),
+	"tftp_aborted":       series(tftpTransfers, "aborted"),
+	"tftp_client_errors": series(tftpTransfers, "client_error"),
+	"tftp_lost":          series(tftpTransfers, "lost"),
 
 	"http_loaders": series(httpResponses, "loader"),
 	"http_starts":  series(httpResponses, "start_script"),
 	"http_scripts": series(httpResponses, "boot_script"),
 	"http_files":   series(httpResponses, "image_file"),
 
-	"dhcp_malformed":       series(ignored, "dhcp", "malformed"),
-	"dhcp_not_ethernet":    series(ignored, "dhcp", "not_ethernet"),
-	"tftp_bad_requests":    series(ignored, "tftp", "malformed"),
 	"tftp_busy":            series(ignored, "tftp", "busy"),
 	"tftp_doubled":         series(ignored, "tftp", "duplicate"),
 	"http_secrets_refused": series(ignored, "http", "secret_refused"),
@@ -70,6 +69,7 @@ var exportedCounters = map[string]counterSeries{
 	"bus_connections":     series(busEvents, "connection"),
 	"bus_announcements":   series(busEvents, "announcement"),
 	"bus_surveys":         series(busEvents, "survey"),
+	"bus_survey_failures": series(busEvents, "survey_failure"),
 	"bus_takeovers":       series(busEvents, "takeover"),
 	"bus_errors":          series(busEvents, "protocol_error"),
 	"bus_session_changes": series(reports, "session_change"),

@@ -67,7 +67,7 @@ func (s *secretNonces) redeem(m dhcp.MAC, nonce string, now time.Time) bool {
 // have no addresses of their own there.
 func (b *Booter) isFromMachine(d *boot.Decision, remote string) bool {
 	from, err := netip.ParseAddrPort(remote)
-	return err == nil && (from.Addr().Unmap() == d.Address.Addr() || b.cfg.Address.IsLoopback())
+	return err == nil && (from.Addr().Unmap() == d.Address.Addr() || b.sharedAddress)
 }
 
 // bootSecrets returns the secret inputs of a boot script: a nonce for fetching the root
@@ -111,23 +111,22 @@ func (b *Booter) rootPassword(ctx context.Context, m dhcp.MAC, nonce string) str
 
 // serveRootPassword serves a machine's root password hash once. The request must carry
 // the boot's nonce and come from the machine's reserved address.
-func (b *Booter) serveRootPassword(w http.ResponseWriter, r *http.Request, m dhcp.MAC, nonce string) {
-	d, _ := b.decide(boot.Request{Via: boot.HTTP, MAC: m, Want: boot.File})
-	trace, ok := b.authorize(w, r, "root password", &d, 0)
-	if !ok {
+func (b *Booter) serveRootPassword(w http.ResponseWriter, r *http.Request, q *fileRequest, nonce string) {
+	d, _ := q.decide(boot.File)
+	if !authorize(w, q, "root password", &d, 0) {
 		return
 	}
-	if r.Method != http.MethodGet || d.Mode != boot.Node || !b.isFromMachine(&d, r.RemoteAddr) || !b.secrets.redeem(m, nonce, b.now()) {
-		b.traces.recordResult(trace, "refused", 0, b.now())
+	if r.Method != http.MethodGet || d.Mode != boot.Node || !b.isFromMachine(&d, r.RemoteAddr) || !b.secrets.redeem(q.mac, nonce, b.now()) {
+		q.finish(outcomeRefused, "", 0)
 		writeError(w, http.StatusNotFound, "the nonce is invalid or already used")
 		return
 	}
-	hash := b.rootPassword(r.Context(), m, nonce)
+	hash := b.rootPassword(r.Context(), q.mac, nonce)
 	if hash == "" {
-		b.traces.recordResult(trace, "failed", 0, b.now())
+		q.finish(outcomeFailed, "", 0)
 		writeError(w, http.StatusServiceUnavailable, "cannot fetch the root password from the control plane")
 		return
 	}
 	writeText(w, r, []byte(hash+"\n"))
-	b.traces.recordResult(trace, "done", 0, b.now())
+	q.finish(outcomeDone, "", 0)
 }

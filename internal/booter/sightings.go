@@ -49,6 +49,7 @@ type sighted struct {
 	reportedAt time.Time // time of the last reported sighting
 	arch       uint16    // latest architecture, from DHCP or from iPXE
 	hasArch    bool
+	quirks     boot.Quirks // of the latest DHCP request
 }
 
 func newSightings(booter string, control api.BooterService, dir *Directory, log *slog.Logger, t *counters) *sightings {
@@ -64,7 +65,7 @@ func (s *sightings) recordPacket(p *dhcp.Packet, q *boot.Request, d *boot.Decisi
 	if e == nil {
 		return
 	}
-	if q.HasArch {
+	if e.quirks = d.Quirks; d.HasArch {
 		e.arch, e.hasArch = d.Arch, true
 	}
 	every := unservedSightingInterval
@@ -108,15 +109,15 @@ func (s *sightings) recordIdentity(m dhcp.MAC, rec *api.BootRecord, uuid, servic
 	}
 }
 
-// archOf returns the last observed architecture of a machine, for TFTP and HTTP
-// requests. It is more current than the boot record, which is updated only by a report.
-func (s *sightings) archOf(m dhcp.MAC) (uint16, bool) {
+// firmwareOf returns the last observed architecture and quirks of a machine, for TFTP and
+// HTTP requests. It is more current than the boot record, which is updated only by a report.
+func (s *sightings) firmwareOf(m dhcp.MAC) (arch uint16, hasArch bool, quirks boot.Quirks) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if e := s.seen[m]; e != nil {
-		return e.arch, e.hasArch
+		return e.arch, e.hasArch, e.quirks
 	}
-	return 0, false
+	return 0, false, boot.Quirks{}
 }
 
 // recordBuildArch records the architecture that a machine's iPXE was built for.

@@ -1,18 +1,20 @@
 package booter
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"muster.internal/internal/domain/boot"
-	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/proto/tftp"
 	"muster.internal/internal/sys/udp"
 )
@@ -68,6 +70,7 @@ type transfers struct {
 type transfer struct {
 	request string
 	conn    *net.UDPConn
+	own     bool         // requested from the machine's address
 	moved   atomic.Int64 // time of the client's last progress, in Unix nanoseconds
 }
 
@@ -78,94 +81,70 @@ func (t *transfer) markActive() { t.moved.Store(time.Now().UnixNano()) }
 // packets that are not requests, which prevents error loops.
 func (t *transfers) handleRequest(ctx context.Context, raw []byte, src netip.AddrPort) (code uint16, text string) {
 	b := t.b
-	r, err := tftp.ParseRequest(raw)
-	if err != nil {
-		b.counters.add(countBadRequests)
+	if p, err := tftp.Parse(raw); err == nil && (p.Op == tftp.OpAck || p.Op == tftp.OpError) { // the echo of an earlier failure, which it must not hide
+		b.counters.silent[boot.TFTP][boot.Malformed].Add(1)
 		return 0, ""
 	}
-	if r.Write {
-		b.counters.add(countBadRequests)
+	r, err := tftp.ParseRequest(raw)
+	m, file, named := boot.SplitTFTPName(r.Name)
+	q := b.newFileRequest(boot.TFTP, m, src)
+	if !named {
+		file = r.Name
+	}
+	var content []byte
+	var d boot.Decision
+	switch {
+	case err != nil:
+		q.reject(cmp.Or(escapeText(file), "packet"), boot.Malformed, "it is not a complete TFTP request of at most 512 bytes")
+		return 0, ""
+	case r.Write:
+		q.reject(escapeText(file), boot.Malformed, "it tried to write a file")
 		return tftp.CodeAccess, "this server is read-only"
-	}
-	if !strings.EqualFold(r.Mode, "octet") {
-		b.counters.add(countBadRequests)
+	case !strings.EqualFold(r.Mode, "octet"):
+		q.reject(escapeText(file), boot.Malformed, "its transfer mode is '"+escapeText(r.Mode)+"', not octet")
 		return tftp.CodeUndefined, "only mode octet (binary) is supported"
-	}
-	content, d := b.tftpFile(r.Name)
-	if content == nil {
-		b.counters.add(countBadRequests)
+	case named && file == autoexec:
+		d, _ = q.decide(boot.Autoexec)
+	case named && q.policy.IsLoader(file):
+		content, d = q.decideLoader(file)
+	default:
+		q.reject(escapeText(file), boot.NoSuchFile, "")
 		return tftp.CodeNotFound, "no such file; names are MAC-WITH-HYPHENS/LOADER"
 	}
 	if !d.Serve {
-		b.denials.record(boot.TFTP, &d, b.now())
-		b.traces.recordRequest(boot.TFTP, fileOf(r.Name), &d, src, int64(len(content)), b.now())
+		q.record(file, &d, int64(len(content)))
 		return tftp.CodeNotFound, "not served: " + d.Reason.String()
 	}
-	tr := t.open(raw, src)
+	tr := t.open(raw, src, q.own)
 	if tr == nil {
 		return 0, ""
 	}
 	b.log.Debug("loader requested", "mac", d.MAC.String(), "file", r.Name, "blksize", r.BlkSize, "window", r.Window)
 	b.counters.add(countTransfers)
-	trace := b.traces.recordRequest(boot.TFTP, fileOf(r.Name), &d, src, int64(len(content)), b.now())
+	q.record(file, &d, int64(len(content)))
 	t.work.Go(func() {
 		stop := context.AfterFunc(ctx, func() { tr.conn.Close() })
 		defer stop()
 		defer t.close(src, tr)
-		ended := sendFile(tr.conn, content, r, tr.markActive)
-		b.counters.add(ended)
-		b.traces.recordResult(trace, transferOutcomes[ended], 0, b.now())
-		if ended == countTransfersDone && d.Stage == boot.Loader {
-			b.recordStage(&d, 0, b.now())
+		end := sendFile(tr.conn, content, r.Limit(d.Quirks.TFTPLimits()).Limit(b.cfg.TFTPMaxBlkSize, 0), tr.markActive)
+		b.counters.add(transferCounters[end.outcome])
+		q.finish(end.outcome, end.detail, end.sent)
+		if end.outcome == outcomeDone && d.Stage == boot.Loader {
+			q.served(&d)
 		}
 	})
 	return 0, ""
 }
 
-// tftpFile resolves a requested file name. The content is nil if the name is not valid
-// for any machine.
-func (b *Booter) tftpFile(name string) ([]byte, boot.Decision) {
-	dir, file, ok := strings.Cut(strings.TrimLeft(name, "/"), "/")
-	m, err := dhcp.ParseMAC(dir)
-	if !ok || err != nil {
-		return nil, boot.Decision{}
-	}
-	if file == autoexec {
-		d, _ := b.decide(boot.Request{Via: boot.TFTP, MAC: m, Want: boot.Autoexec})
-		return []byte{}, d
-	}
-	if !boot.IsLoader(file) {
-		return nil, boot.Decision{MAC: m}
-	}
-	return b.resolveLoader(boot.TFTP, m, file)
-}
-
-// resolveLoader decides a request for a loader file over any protocol. The content is
-// empty if the loader is missing.
-func (b *Booter) resolveLoader(via boot.Via, m dhcp.MAC, file string) ([]byte, boot.Decision) {
-	d, _ := b.decide(boot.Request{Via: via, MAC: m, Want: boot.Loader})
-	d.Loader = file
-	content := b.loaders.get(file)
-	if len(content) == 0 {
-		if d.Serve {
-			d = d.Deny(boot.LoaderMissing)
-		}
-		return []byte{}, d
-	}
-	return content, d
-}
-
-// fileOf returns a requested name without its MAC directory.
-func fileOf(name string) string { return name[strings.LastIndexByte(name, '/')+1:] }
-
-// transferOutcomes maps a transfer's result to its name in a boot trace.
-var transferOutcomes = map[counterID]string{countTransfersDone: "done", countTransfersAborted: "aborted", countTransfersLost: "lost"}
+// transferCounters maps a transfer's outcome to its counter.
+var transferCounters = map[string]counterID{outcomeDone: countTransfersDone, outcomeSizeProbe: countTransfersAborted,
+	outcomeClientError: countTransfersClientError, outcomeLost: countTransfersLost}
 
 // open creates a transfer and its socket. It returns nil if the same request is already
 // being served. A different request from the same port replaces the old transfer. At
 // the limit, the longest-idle transfer is evicted, so that silent or spoofed clients
-// cannot lock out others.
-func (t *transfers) open(raw []byte, src netip.AddrPort) *transfer {
+// cannot lock out others. own is whether src is the address of the file's machine.
+func (t *transfers) open(raw []byte, src netip.AddrPort, own bool) *transfer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if old := t.active[src]; old != nil {
@@ -183,18 +162,19 @@ func (t *transfers) open(raw []byte, src netip.AddrPort) *transfer {
 		t.b.log.Warn("cannot open a socket for a TFTP transfer", "to", src.String(), "error", err)
 		return nil
 	}
-	tr := &transfer{request: string(raw), conn: conn}
+	tr := &transfer{request: string(raw), conn: conn, own: own}
 	tr.markActive()
 	t.active[src] = tr
 	return tr
 }
 
-// evictIdlest ends the transfer that has been idle longest. The caller holds t.mu.
+// evictIdlest ends the transfer that has been idle longest, but a machine's own only if
+// all are. The caller holds t.mu.
 func (t *transfers) evictIdlest() {
 	var at netip.AddrPort
 	var oldest *transfer
 	for src, tr := range t.active {
-		if oldest == nil || tr.moved.Load() < oldest.moved.Load() {
+		if oldest == nil || oldest.own && !tr.own || oldest.own == tr.own && tr.moved.Load() < oldest.moved.Load() {
 			at, oldest = src, tr
 		}
 	}
@@ -215,59 +195,94 @@ func (t *transfers) close(src netip.AddrPort, tr *transfer) {
 
 var buffers = sync.Pool{New: func() any { b := make([]byte, 0, 1<<16); return &b }}
 
-// sendFile performs the I/O for a tftp.Sender and returns the transfer's result. It
-// calls moved whenever the client makes progress.
-func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) counterID {
+// A transferEnd describes how a transfer ended.
+type transferEnd struct {
+	outcome, detail string
+	sent            int64 // bytes that the client acknowledged
+}
+
+// sendFile performs the I/O for a tftp.Sender. It calls moved whenever the client makes
+// progress.
+func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) transferEnd {
 	terms := tftp.Negotiate(r)
+	s := tftp.NewSender(int64(len(content)), terms)
+	end := func(outcome, detail string) transferEnd {
+		if detail != "" {
+			detail += fmt.Sprintf(" (blksize %d, windowsize %d)", terms.BlkSize, terms.Window)
+		}
+		return transferEnd{outcome, detail, min(s.Acked()*int64(terms.BlkSize), int64(len(content)))}
+	}
 	fastConn, err := udp.NewConn(conn)
 	if err != nil {
-		return countTransfersLost
+		return end(outcomeLost, socketFault(err))
 	}
-	w := &windowWriter{conn: conn, fastConn: fastConn, size: terms.SegmentSize(), segmented: terms.Window > segmentsAbove}
-	if w.segmented && setSegmentSize(conn, w.size) != nil {
-		w.segmented = false
-	}
+	w := &windowWriter{conn: conn, fastConn: fastConn, size: terms.SegmentSize()}
 	buf := buffers.Get().(*[]byte)
 	defer buffers.Put(buf)
 	in := make([]byte, 600)
-	s := tftp.NewSender(int64(len(content)), terms)
-	for step := s.Start(); ; {
+	for step, sending := s.Start(), false; ; {
 		switch step.Do {
 		case tftp.Finish:
-			return countTransfersDone
+			return end(outcomeDone, "")
 		case tftp.GiveUp:
-			return countTransfersLost
-		case tftp.Offer:
-			*buf = terms.AppendOACK((*buf)[:0], int64(len(content)))
-		case tftp.Send:
-			*buf = terms.AppendBlocks((*buf)[:0], content, step)
-		}
-		if step.Do != tftp.Wait {
-			if w.write(*buf) != nil {
-				return countTransfersLost
+			if s.Negotiating() {
+				return end(outcomeLost, "the client never acknowledged the options")
 			}
-			conn.SetReadDeadline(time.Now().Add(s.AckTimeout()))
+			return end(outcomeLost, fmt.Sprintf("the client never acknowledged block %d", s.Acked()+1))
+		case tftp.Offer: // one datagram, even if it is longer than a block
+			*buf = terms.AppendOACK((*buf)[:0], int64(len(content)))
+			err = fastConn.Write(*buf)
+		case tftp.Send:
+			if !sending { // not earlier, or the kernel would split the OACK too
+				sending, w.segmented = true, terms.Window > segmentsAbove && setSegmentSize(conn, w.size) == nil
+			}
+			*buf = terms.AppendBlocks((*buf)[:0], content, step)
+			err = w.write(*buf)
 		}
-		n, err := fastConn.Read(in)
+		n := 0
+		if err == nil {
+			if step.Do != tftp.Wait {
+				conn.SetReadDeadline(time.Now().Add(s.AckTimeout()))
+			}
+			n, err = fastConn.Read(in)
+		}
+		// Firmware asks for a file's size and then cancels, or simply asks again.
+		probing := r.TSize && s.Negotiating()
 		switch {
+		case err == nil:
 		case errors.Is(err, os.ErrDeadlineExceeded):
-			step = s.Timeout()
+			step, err = s.Timeout(), nil
 			continue
-		case err != nil:
-			return countTransfersLost
+		case probing && errors.Is(err, net.ErrClosed):
+			return end(outcomeSizeProbe, "")
+		default:
+			return end(outcomeLost, socketFault(err))
 		}
-		p, err := tftp.Parse(in[:n])
+		p, invalid := tftp.Parse(in[:n])
 		step = tftp.Step{}
 		switch {
-		case err != nil:
-		case p.Op == tftp.OpError: // EDK2 aborts this way when it only wanted the size
-			return countTransfersAborted
+		case invalid != nil:
+		case p.Op == tftp.OpError && probing && (p.Code == tftp.CodeBadOption || p.Code == tftp.CodeUndefined):
+			return end(outcomeSizeProbe, "")
+		case p.Op == tftp.OpError:
+			return end(outcomeClientError, fmt.Sprintf("TFTP error %d: %s", p.Code, escapeText(p.Text)))
 		case p.Op == tftp.OpAck:
 			if step = s.Ack(p.Block); step.Do != tftp.Wait {
 				moved()
 			}
 		}
 	}
+}
+
+// socketFault describes an error of a transfer's socket.
+func socketFault(err error) string {
+	switch {
+	case errors.Is(err, net.ErrClosed):
+		return "the client started over, or the booter was too busy or stopped"
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return "the client closed its port"
+	}
+	return escapeText(err.Error())
 }
 
 // A windowWriter sends the packets of a window, in one system call if the kernel

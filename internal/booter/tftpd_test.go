@@ -90,7 +90,7 @@ func TestTFTP(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, opt := range [][2]int{{0, 0}, {1468, 0}, {1468, 4}, {1468, 16}, {1468, 100}, {512, 7}, {65464, 2}} {
+		for _, opt := range [][2]int{{0, 0}, {1468, 0}, {1468, 4}, {1468, 16}, {1468, 100}, {512, 7}, {65464, 2}, {24, 16}} {
 			got, err := tftpGet(t, b, "52-54-00-77-00-01/"+name, opt[0], opt[1])
 			if err != nil || !bytes.Equal(got, want) {
 				t.Errorf("%s, block size %d, window %d: %d bytes, %v", name, opt[0], opt[1], len(got), err)
@@ -199,7 +199,7 @@ func TestSizeProbe(t *testing.T) {
 	}
 	waitFor(t, "both transfers are over", func() bool {
 		n := b.Counters()
-		return n["tftp_transfers"] == 2 && n["tftp_done"] == 1 && n["tftp_aborted"]+n["tftp_lost"] == 1
+		return n["tftp_transfers"] == 2 && n["tftp_done"] == 1 && n["tftp_aborted"] == 1
 	})
 }
 

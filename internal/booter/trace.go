@@ -54,6 +54,7 @@ type machineTrace struct {
 	prev, next *machineTrace
 	steps      []exchange // a ring buffer once full
 	oldest     int
+	others     []exchange // requests from other addresses, oldest first
 	queued     bool
 	changed    bool // has new exchanges, not just repeats, since the last report
 	reportedAt time.Time
@@ -115,7 +116,7 @@ func (e *exchange) savePackets(msg, out []byte) {
 // sameDecision reports whether two decisions are equivalent for a trace.
 func sameDecision(a, b *boot.Decision) bool {
 	return a.Serve == b.Serve && a.Reason == b.Reason && a.Rule == b.Rule && a.Stage == b.Stage && a.Mode == b.Mode && a.State == b.State &&
-		a.Arch == b.Arch && a.Loader == b.Loader && a.Image == b.Image && a.Address == b.Address
+		a.Arch == b.Arch && a.Loader == b.Loader && a.Image == b.Image && a.Address == b.Address && a.Detail == b.Detail && a.Quirks.Equal(b.Quirks)
 }
 
 // recordRequest records a TFTP or HTTP file request. A denied request is complete
@@ -138,8 +139,38 @@ func (t *traces) recordRequest(via boot.Via, asked string, d *boot.Decision, src
 	return traceHandle{m.mac, e.id}
 }
 
+// recordOther records a request for a machine's file from another address. It displaces
+// neither the machine's own exchanges nor another machine's trace.
+func (t *traces) recordOther(via boot.Via, asked string, d *boot.Decision, src netip.AddrPort, now time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.machines[d.MAC]
+	if m == nil {
+		list := t.listFor(d)
+		if list.n >= list.limit {
+			return
+		}
+		m = &machineTrace{mac: d.MAC}
+		t.machines[d.MAC] = m
+		list.pushLast(m)
+	}
+	for i := range m.others {
+		if e := &m.others[i]; e.via == via && e.asked == asked && e.src.Addr() == src.Addr() && e.d.Reason == d.Reason {
+			e.count++
+			e.at, e.src = now, src
+			t.markDue(m, false)
+			return
+		}
+	}
+	if len(m.others) == api.TraceOthers {
+		m.others = slices.Delete(m.others, 0, 1)
+	}
+	m.others = append(m.others, exchange{via: via, asked: asked, first: now, at: now, count: 1, d: *d, src: src})
+	t.markDue(m, true)
+}
+
 // recordResult records a transfer's outcome, if its exchange is still in the trace.
-func (t *traces) recordResult(h traceHandle, outcome string, sent int64, now time.Time) {
+func (t *traces) recordResult(h traceHandle, outcome, detail string, sent int64, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.machines[h.mac]
@@ -148,19 +179,23 @@ func (t *traces) recordResult(h traceHandle, outcome string, sent int64, now tim
 	}
 	for i := range m.steps {
 		if e := &m.steps[i]; e.id == h.id && e.outcome == "" {
-			e.outcome, e.sent, e.took = outcome, sent, now.Sub(e.at)
+			e.outcome, e.d.Detail, e.sent, e.took = outcome, detail, sent, now.Sub(e.at)
 			t.markDue(m, true)
 		}
 	}
 }
 
+func (t *traces) listFor(d *boot.Decision) *lruList {
+	if d.State == "" {
+		return &t.unknown
+	}
+	return &t.known
+}
+
 // traceFor returns a machine's trace and marks it most recently used. It creates the
 // trace if necessary, evicting the least recently used one.
 func (t *traces) traceFor(d *boot.Decision) *machineTrace {
-	list := &t.known
-	if d.State == "" {
-		list = &t.unknown
-	}
+	list := t.listFor(d)
 	m := t.machines[d.MAC]
 	switch {
 	case m != nil:
@@ -174,6 +209,7 @@ func (t *traces) traceFor(d *boot.Decision) *machineTrace {
 		delete(t.machines, m.mac)
 		t.machines[d.MAC] = m
 		m.mac, m.steps, m.oldest, m.reportedAt, m.changed = d.MAC, m.steps[:0], 0, time.Time{}, false
+		m.others = nil
 	}
 	if list.n >= list.limit { // the machine moved between the known and unknown lists
 		old := list.last
@@ -238,6 +274,18 @@ func (r *lruList) push(m *machineTrace) {
 		r.last = m
 	}
 	r.first = m
+	r.n++
+}
+
+// pushLast adds m as the first to be evicted.
+func (r *lruList) pushLast(m *machineTrace) {
+	m.list, m.prev, m.next = r, r.last, nil
+	if r.last != nil {
+		r.last.next = m
+	} else {
+		r.first = m
+	}
+	r.last = m
 	r.n++
 }
 
@@ -316,10 +364,10 @@ func (t *traces) takeBatch(now time.Time) (batch []api.BootTrace, left bool) {
 			later = append(later, m)
 		default:
 			m.queued, m.changed, m.reportedAt = false, false, now
-			steps := m.copyExchanges()
+			steps, others := m.copyExchanges(), slices.Clone(m.others)
 			mac := m.mac
 			t.mu.Unlock() // toAPI allocates; do not block the packet path meanwhile
-			batch = append(batch, t.toAPI(mac, steps))
+			batch = append(batch, t.toAPI(mac, steps, others))
 			t.mu.Lock()
 		}
 		t.mu.Unlock()
@@ -355,23 +403,34 @@ func (m *machineTrace) copyExchanges() []exchange {
 	return out
 }
 
-// toAPI converts a machine's exchanges to an api.BootTrace.
-func (t *traces) toAPI(mac dhcp.MAC, steps []exchange) api.BootTrace {
+// toAPI converts a machine's exchanges to an api.BootTrace. Its time ignores the requests
+// of other hosts, so that those alone never replace a stored trace.
+func (t *traces) toAPI(mac dhcp.MAC, steps, others []exchange) api.BootTrace {
 	b := api.BootTrace{Booter: t.booter, MAC: mac.String(), Steps: make([]api.BootStep, 0, len(steps))}
 	for i := range steps {
-		e := &steps[i]
-		s := api.BootStep{First: e.first.UTC(), At: e.at.UTC(), Count: e.count, Via: e.via.String(), Request: e.asked, Source: e.src.String(),
-			Interface: t.links.name(e.index), BootVerdict: e.d.Verdict(), Outcome: e.outcome, Sent: e.sent, Size: e.size, Millis: e.took.Milliseconds()}
-		if e.via == boot.DHCP {
-			s.Request, s.Packet, s.Reply = e.typ.String(), e.packet, e.out
-			if len(e.out) > 0 {
-				s.To = e.dst.String()
-			}
-		}
-		b.Steps = append(b.Steps, s)
-		if s.At.After(b.At) {
+		s := t.toStep(&steps[i])
+		if b.Steps = append(b.Steps, s); s.At.After(b.At) {
 			b.At = s.At
 		}
 	}
+	for i := range others {
+		b.Others = append(b.Others, t.toStep(&others[i]))
+	}
 	return b
+}
+
+func (t *traces) toStep(e *exchange) api.BootStep {
+	s := api.BootStep{First: e.first.UTC(), At: e.at.UTC(), Count: e.count, Via: e.via.String(), Request: e.asked, Source: e.src.String(),
+		Interface: t.links.name(e.index), BootVerdict: e.d.Verdict(), Outcome: e.outcome, Sent: e.sent, Size: e.size, Millis: e.took.Milliseconds()}
+	if e.via != boot.DHCP {
+		return s
+	}
+	s.Request, s.Packet, s.Reply = e.typ.String(), e.packet, e.out
+	if e.typ == 0 && e.d.Reason == boot.Malformed {
+		s.Request = "message"
+	}
+	if len(e.out) > 0 {
+		s.To = e.dst.String()
+	}
+	return s
 }

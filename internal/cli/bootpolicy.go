@@ -17,6 +17,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/boot"
 )
 
 func (a *app) policyCmd() *cobra.Command {
@@ -69,6 +70,9 @@ func (a *app) printPolicy(w io.Writer, p api.BootPolicy) {
 		fingerprint, comment := api.DescribeSSHKey(key)
 		fmt.Fprintf(w, "SSH key           %s\n", strings.TrimSpace(fingerprint+" "+sanitize(comment)))
 	}
+	for _, q := range p.Quirks {
+		fmt.Fprintf(w, "quirk             %s\n", sanitize(boot.FormatQuirk(q)))
+	}
 	if p.AutoEnroll && p.EnrollmentImage == nil {
 		a.warn(w, "no enrollment image is set, so enrolling machines cannot boot (muster policy set --enrollment-image NAME)")
 	}
@@ -109,7 +113,7 @@ func yesNo(b bool) string {
 }
 
 // policySettingFlags lists the flags of "policy set" that change one setting.
-var policySettingFlags = []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "node-config", "ssh-key", "rm-ssh-key", "adopt-disks"}
+var policySettingFlags = []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "quirk", "rm-quirk", "node-config", "ssh-key", "rm-ssh-key", "adopt-disks"}
 
 type policyFlags struct {
 	autoEnroll, onlyPXE    bool
@@ -118,6 +122,7 @@ type policyFlags struct {
 	allowAll               bool
 	networks               []string
 	rmNetworks             []string
+	quirks                 quirkFlags
 	nodeConfig             []string
 	sshKeys, rmSSHKeys     []string
 	adoptDisks             api.DiskAdoption
@@ -141,6 +146,13 @@ the same name.
 that runs one of muster's images, and on machines in rescue mode. Only an admin
 operator may add or remove keys. Connected nodes apply the change within seconds.
 
+--quirk adds a workaround for firmware, or replaces the one with the same name=. It
+applies to the clients that match all of mac= (a prefix), arch=, client=, vendor-class=,
+user-class= and option=CODE:PATTERN that are given. Its effects are treat-as=,
+treat-as-arch=, loader=, drop-option=CODE, set-option=CODE:VALUE, broadcast=true,
+tftp-max-blksize= and tftp-max-windowsize=. A loader has full control of the machines
+that run it. Try a quirk first with "boot replay --quirk".
+
 SmartOS machines receive a node.config file, which their services evaluate at every
 boot. --node-config adds fleet-wide values such as datacenter_name, dns_domain and
 ntp_hosts. Values that would be altered by that evaluation are rejected.`,
@@ -150,6 +162,7 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
   muster policy set --allow-all --auto-enroll=false
   muster policy set --ssh-key ~/.ssh/id_ed25519.pub --rm-ssh-key ada@old-laptop
   muster policy set --node-config datacenter_name=east-1 --node-config ntp_hosts=10.77.0.1
+  muster policy set --quirk name=plain-offer,mac=00:25:90,client=pxe,drop-option=60,drop-option=43
   muster policy set --file policy.yaml`,
 		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
@@ -172,6 +185,7 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
 	f.BoolVar(&o.allowAll, "allow-all", false, "clear the allowlist and admit every machine")
 	f.StringArrayVar(&o.networks, "network", nil, "add or replace a network: name=…,prefix=…,range=FIRST-LAST,… (repeatable)")
 	f.StringArrayVar(&o.rmNetworks, "rm-network", nil, "remove the network with this name")
+	o.quirks.addFlags(c)
 	f.StringArrayVar(&o.nodeConfig, "node-config", nil, "set KEY=VALUE in the SmartOS node.config, or KEY= to remove it (repeatable)")
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "add the SSH public keys in this file, or - for standard input (repeatable)")
 	f.StringArrayVar(&o.rmSSHKeys, "rm-ssh-key", nil, "remove the SSH key with this fingerprint, or all with this comment (repeatable)")
@@ -312,7 +326,7 @@ func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 		dropNetwork(p, n.Name)
 		p.Networks = append(p.Networks, n)
 	}
-	return nil
+	return o.quirks.apply(p)
 }
 
 func dropNetwork(p *api.BootPolicy, name string) bool {

@@ -64,13 +64,16 @@ func (a *app) readCapture(ctx context.Context, o explainFlags) (explain.Wire, er
 	}
 	if o.offline {
 		none := explain.Site{Now: a.now(), Policy: api.DefaultBootPolicy(), Servers: captureServers(file)}
+		if err := o.quirks.preview(&none.Policy); err != nil {
+			return explain.Wire{}, err
+		}
 		return explain.ReadWire(file, func(string) explain.Site { return none }), nil
 	}
 	f, err := a.connect(ctx)
 	if err != nil {
 		return explain.Wire{}, err
 	}
-	k, err := a.loadBootConfig(ctx, f)
+	k, err := a.loadBootConfig(ctx, f, o.quirks)
 	if err != nil {
 		return explain.Wire{}, err
 	}
@@ -111,10 +114,13 @@ type bootConfig struct {
 	booters []api.BooterStatus
 }
 
-func (a *app) loadBootConfig(ctx context.Context, f api.Fleet) (*bootConfig, error) {
+func (a *app) loadBootConfig(ctx context.Context, f api.Fleet, quirks quirkFlags) (*bootConfig, error) {
 	k := &bootConfig{a: a, images: map[string]*api.Image{}}
 	var err error
 	if k.policy, err = f.BootPolicy(ctx); err != nil {
+		return nil, err
+	}
+	if err := quirks.preview(&k.policy); err != nil {
 		return nil, err
 	}
 	if k.booters, err = f.Booters(ctx); err != nil {

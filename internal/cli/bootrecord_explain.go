@@ -17,6 +17,7 @@ type explainFlags struct {
 	pcap    string
 	offline bool
 	follow  bool
+	quirks  quirkFlags
 }
 
 func (a *app) bootExplain() *cobra.Command {
@@ -77,8 +78,10 @@ func (a *app) bootReplay() *cobra.Command {
 and show which responses would differ. --pcap uses the requests and responses in a
 capture instead; the exit code is 1 if the capture is truncated or corrupt.
 
-No packets are sent and nothing is changed.`,
+--quirk and --rm-quirk try out a change to the policy's firmware quirks, in the format
+of "policy set". No packets are sent and nothing is changed.`,
 		Example: `  muster boot replay 52:54:00:77:00:01
+  muster boot replay 52:54:00:77:00:01 --quirk name=old-rom,mac=52:54:00,loader=ipxe.pxe
   muster boot replay --pcap boot.pcap
   muster boot replay --pcap boot.pcap --offline --output json`,
 		Args: o.validateArgs,
@@ -86,7 +89,7 @@ No packets are sent and nothing is changed.`,
 			if o.pcap != "" {
 				return a.replayCapture(c.Context(), o)
 			}
-			changes, err := a.replayRequests(c.Context(), args[0])
+			changes, err := a.replayRequests(c.Context(), args[0], o.quirks)
 			if err != nil {
 				return err
 			}
@@ -94,6 +97,7 @@ No packets are sent and nothing is changed.`,
 		},
 	}
 	o.addFlags(c)
+	o.quirks.addFlags(c)
 	return c
 }
 
@@ -174,7 +178,7 @@ func (a *app) followBoot(ctx context.Context, f api.Fleet, mac string) error {
 }
 
 // replayRequests re-evaluates the requests that booters have recorded for a NIC.
-func (a *app) replayRequests(ctx context.Context, ref string) ([]explain.Change, error) {
+func (a *app) replayRequests(ctx context.Context, ref string, quirks quirkFlags) ([]explain.Change, error) {
 	f, err := a.connect(ctx)
 	if err != nil {
 		return nil, err
@@ -187,7 +191,7 @@ func (a *app) replayRequests(ctx context.Context, ref string) ([]explain.Change,
 	if err != nil {
 		return nil, err
 	}
-	k, err := a.loadBootConfig(ctx, f)
+	k, err := a.loadBootConfig(ctx, f, quirks)
 	if err != nil {
 		return nil, err
 	}

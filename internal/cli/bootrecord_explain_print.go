@@ -58,6 +58,10 @@ func (a *app) printBootExplanation(w io.Writer, x api.BootExplanation) {
 		fmt.Fprintf(w, "\n%s\n", a.colorize(bold, "Recent requests"))
 		a.printBootSteps(w, x.Steps)
 	}
+	if len(x.Others) > 0 {
+		fmt.Fprintf(w, "\n%s\n", a.colorize(bold, "Requests for its files from other addresses"))
+		a.printOtherRequests(w, x.Others)
+	}
 	if len(x.Advice) > 0 {
 		fmt.Fprintf(w, "\n%s\n", a.colorize(bold, "Suggested actions"))
 	}
@@ -98,7 +102,7 @@ func (a *app) explainFields(x api.BootExplanation) []string {
 	if v := x.Now; v != nil {
 		add("decision", explain.SummarizeVerdict(*v))
 		add("rule", v.Rule)
-		add("quirk", v.Quirk)
+		add("quirk", explain.DescribeQuirks(*v))
 		if v.Image != nil {
 			add("image", strings.TrimSpace(v.Image.Name+" "+v.Image.Digest[:min(19, len(v.Image.Digest))]))
 		}
@@ -183,8 +187,23 @@ func (a *app) printBootSteps(w io.Writer, steps []api.ExplainedStep) {
 	for i, s := range steps {
 		rows[i] = a.stepCells(s)
 	}
+	printRequestTable(w, "BOOTER", rows)
+}
+
+// printOtherRequests is like printBootSteps, but names each request's source.
+func (a *app) printOtherRequests(w io.Writer, steps []api.ExplainedStep) {
+	rows := make([][]string, len(steps))
+	for i, s := range steps {
+		from, _, _ := strings.Cut(s.Source, ":")
+		rows[i] = a.stepCells(s)
+		rows[i][1], rows[i][3] = sanitize(from), sanitize(explain.OtherResult(s))
+	}
+	printRequestTable(w, "FROM", rows)
+}
+
+func printRequestTable(w io.Writer, secondColumn string, rows [][]string) {
 	var b strings.Builder
-	printTable(&b, []string{"AT (UTC)", "BOOTER", "REQUEST", "RESPONSE"}, rows)
+	printTable(&b, []string{"AT (UTC)", secondColumn, "REQUEST", "RESPONSE"}, rows)
 	lines := strings.Split(strings.TrimRight(b.String(), "\n"), "\n")
 	at := strings.Index(lines[0], "RESPONSE")
 	for _, l := range lines {

@@ -90,6 +90,21 @@ func bootFailures() []bootFailure {
 				s.NoLoader[l] = true
 			}
 		}},
+		{title: "The DHCP request is malformed", pcap: uefiCapture, record: admitted, after: func(e *explain.Evidence) {
+			e.Traces[0].Steps[0].BootVerdict = rejected(e, boot.Malformed, strings.TrimPrefix(dhcp.ErrTruncated.Error(), "dhcp: "))
+		}},
+		{title: "The firmware asks for a file that does not exist", pcap: uefiCapture, record: admitted, loaded: true, after: func(e *explain.Evidence) {
+			endWith(e, api.BootStep{Request: "grubx64.efi", BootVerdict: rejected(e, boot.NoSuchFile, "")})
+		}},
+		{title: "A download times out", pcap: uefiCapture, record: admitted, loaded: true, after: func(e *explain.Evidence) {
+			v := e.Traces[0].Steps[0].BootVerdict
+			v.Detail = "the client never acknowledged block 1 (blksize 1468, windowsize 4)"
+			endWith(e, api.BootStep{Request: "snponly.efi", Outcome: "lost", BootVerdict: v})
+		}},
+		{title: "The machine booted, but its disk survey fails", pcap: uefiCapture, record: admitted, loaded: true, after: func(e *explain.Evidence) {
+			e.Machine = &api.Registration{ServerUUID: uuidWeb1, Serial: "8CX2P53", State: api.AwaitingSetup, LastSeen: noon.Add(-20 * time.Second),
+				SurveyError: "the image has no muster-host (exit status 127): /bin/muster-host: not found"}
+		}},
 		{title: "The machine booted, but strict mode rejects its announcement", pcap: uefiCapture, record: admitted, loaded: true, policy: func(p *api.BootPolicy) { p.AutoEnroll = false }},
 		{title: "The machine booted, but conflicts with another machine", pcap: uefiCapture, record: admitted, loaded: true, after: func(e *explain.Evidence) {
 			e.Waiting = []api.Machine{{ID: "019add0c-7b00-7000-8000-000000000066", State: api.MachineConflict, Incumbent: uuidWeb1, Reason: "same UUID, other serial number and other disks",
@@ -102,6 +117,20 @@ func bootFailures() []bootFailure {
 				}
 			}},
 	}
+}
+
+// rejected returns the verdict on an invalid request of the example's machine.
+func rejected(e *explain.Evidence, r boot.Reason, detail string) api.BootVerdict {
+	m, _ := dhcp.ParseMAC(e.Record.MAC)
+	d := boot.Reject(m, boot.NewMachine(&e.Record), r, detail)
+	return d.Verdict()
+}
+
+// endWith replaces an example's downloads by one TFTP request.
+func endWith(e *explain.Evidence, s api.BootStep) {
+	steps := e.Traces[0].Steps
+	s.First, s.At, s.Count, s.Via = steps[1].At, steps[1].At, 1, "TFTP"
+	e.Traces[0].Steps = append(steps[:1], s)
 }
 
 // explainBoot sets up the case, runs its captured packet through the booter's decision
@@ -138,11 +167,8 @@ func (c bootFailure) explainBoot(t *testing.T) api.BootExplanation {
 	if c.change != nil {
 		c.change(&site)
 	}
-	if c.after != nil {
-		c.after(&e)
-	}
 	d, ok := site.Decide(&p)
-	if !ok || d.Serve != c.loaded {
+	if !ok {
 		t.Fatalf("%s: %+v", c.title, d.Verdict())
 	}
 	step := api.BootStep{First: noon.Add(-4 * time.Minute), At: noon.Add(-3 * time.Second), Count: 11, Via: "DHCP", Request: p.Type().String(),
@@ -152,6 +178,12 @@ func (c bootFailure) explainBoot(t *testing.T) api.BootExplanation {
 		steps = c.successfulBoot(step, image)
 	}
 	e.Record, e.Traces = rec, []api.BootTrace{{Booter: "rack1", MAC: rec.MAC, At: step.At, Steps: steps}}
+	if c.after != nil {
+		c.after(&e)
+	}
+	if first := e.Traces[0].Steps[0]; first.Serve != c.loaded {
+		t.Fatalf("%s: %+v", c.title, first.BootVerdict)
+	}
 	return explain.Boot(e)
 }
 
@@ -168,20 +200,21 @@ func (c bootFailure) successfulBoot(ask api.BootStep, image api.Image) []api.Boo
 	return steps
 }
 
-// TestExplainDocs generates docs/how-to/troubleshoot-boot.md, the output of "boot explain" for each kind
-// of failure, and checks that every suggested command exists.
+// TestExplainDocs generates the end of docs/how-to/troubleshoot-boot.md, the output of "boot explain"
+// for each kind of failure, and checks that every suggested command exists.
 func TestExplainDocs(t *testing.T) {
 	const path = "../../docs/how-to/troubleshoot-boot.md"
+	const heading = "\n## Output for each kind of failure\n"
+	written, _, _ := strings.Cut(readText(t, path), heading)
 	var b bytes.Buffer
-	b.WriteString("# Why does this machine not boot?\n\nThis page shows the output of `muster boot explain MAC` for each kind of failure. `make generate`\n" +
-		"creates it by running packets captured from real firmware through the booter's decision logic.\n")
+	b.WriteString(written + heading + "\n`make generate` creates this section by running packets captured from real firmware through the\nbooter's decision logic.\n")
 	verdicts := map[string]bool{}
 	for _, c := range bootFailures() {
 		x := c.explainBoot(t)
 		verdicts[string(x.Verdict)+" "+x.Cause] = true
 		var out bytes.Buffer
 		(&app{env: env{now: func() time.Time { return noon }}}).printBootExplanation(&out, x)
-		fmt.Fprintf(&b, "\n## %s\n\n```text\n%s```\n", c.title, out.String())
+		fmt.Fprintf(&b, "\n### %s\n\n```text\n%s```\n", c.title, out.String())
 		for _, line := range strings.Split(out.String(), "\n") {
 			if len([]rune(line)) > 80 && !strings.HasPrefix(line, "      ") {
 				t.Errorf("%s: wider than 80 columns: %q", c.title, line)

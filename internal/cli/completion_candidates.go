@@ -62,7 +62,7 @@ var completers = map[string]completer{
 	"--module": completeModules, "show --version": completeVersions,
 	"--holder": completeHolders, "--subject": completeSubjects,
 	"--image": completeImages, "--enrollment-image": completeImages, "--rescue-image": completeImages,
-	"--rm-network": completeNetworks, "--rm-ssh-key": completeSSHKeys, "--exclude": completeSurveyedDisks, "--disks": completeSurveyedDisks,
+	"--rm-network": completeNetworks, "--rm-quirk": completeQuirks, "--rm-ssh-key": completeSSHKeys, "--exclude": completeSurveyedDisks, "--disks": completeSurveyedDisks,
 	"--label": completeLabels, "--selector": completeLabels,
 }
 
@@ -464,6 +464,15 @@ func completeSSHKeys(ctx context.Context, f fleet, _ completionRequest) ([]strin
 	for _, key := range p.SSHKeys {
 		fingerprint, comment := api.DescribeSSHKey(key)
 		words = append(words, fingerprint+"\t"+sanitize(comment))
+	}
+	return words, err
+}
+
+func completeQuirks(ctx context.Context, f fleet, _ completionRequest) ([]string, error) {
+	p, err := f.BootPolicy(ctx)
+	var words []string
+	for _, q := range p.Quirks {
+		words = append(words, sanitize(q.Name)+"\t"+sanitize(q.Description))
 	}
 	return words, err
 }

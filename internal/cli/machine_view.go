@@ -107,6 +107,7 @@ func (a *app) printMachineView(w io.Writer, v api.MachineDetail) {
 		"mac", sanitize(strings.Join(v.MACs, ", ")),
 		"disks", sanitize(strings.Join(m.Disks, ", ")),
 		"registration", registration,
+		"survey error", sanitize(r.SurveyError),
 		"setup error", sanitize(r.LastSetupError),
 		"boot", firstNonEmpty(strings.Join(boots, ", "), "none"),
 		"image", sanitize(v.Image),

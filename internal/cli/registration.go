@@ -98,6 +98,8 @@ func (a *app) registrationNote(r api.Registration) string {
 		return a.colorize(red, "expunged "+a.relativeTime(&r.Tombstone.At))
 	case len(r.Conflicts) > 0:
 		return a.colorize(red, fmt.Sprintf("%d other machine(s) claim this UUID", len(r.Conflicts)))
+	case r.State == api.AwaitingSetup && r.SurveyError != "":
+		return a.colorize(red, "disk survey failed: "+sanitize(r.SurveyError))
 	case r.LastSetupError != "":
 		return a.colorize(red, "setup failed: "+sanitize(r.LastSetupError))
 	case r.DisconnectReason != "":
@@ -169,7 +171,10 @@ func (a *app) printRegistration(w io.Writer, r api.Registration) {
 	for _, x := range r.Conflicts {
 		a.warn(w, "%s from %s also claims this UUID: %s", sanitize(x.MAC), orDash(x.Source), sanitize(x.Reason))
 	}
-	if len(r.Disks) > 0 {
+	if r.State == api.AwaitingSetup && r.SurveyError != "" {
+		fmt.Fprintln(w, a.colorize(red, "disk survey failed: "+sanitize(r.SurveyError)))
+		fmt.Fprintf(a.stderr, "\nfor the next steps: muster boot explain %s\n", machineRef(r))
+	} else if len(r.Disks) > 0 {
 		fmt.Fprintln(w)
 		a.printDisks(w, r.Disks, r.ServerUUID)
 	} else if r.State == api.AwaitingSetup {

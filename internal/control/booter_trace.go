@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"muster.internal/api"
 )
@@ -27,15 +28,15 @@ func (s session) ReportTraces(ctx context.Context, booter string, ts []api.BootT
 		if _, err := api.ParseMAC(v.MAC); err != nil {
 			return api.Invalid(at+".mac", "%v", err)
 		}
-		if len(v.Steps) > api.TraceSteps {
-			return api.Invalid(at+".steps", "a trace may contain at most %d steps", api.TraceSteps)
+		if len(v.Steps) > api.TraceSteps || len(v.Others) > api.TraceOthers {
+			return api.Invalid(at+".steps", "a trace may contain at most %d steps, and %d from other addresses", api.TraceSteps, api.TraceOthers)
 		}
-		for _, st := range v.Steps {
+		for _, st := range slices.Concat(v.Steps, v.Others) {
 			if len(st.Packet) > api.TracePacket || len(st.Reply) > api.TracePacket {
 				return api.Invalid(at+".steps", "a packet may contain at most %d bytes", api.TracePacket)
 			}
 			for _, text := range []string{st.Via, st.Request, st.Source, st.Interface, st.To, st.Reason, st.Rule, st.Quirk, st.Mode, st.Stage,
-				st.Loader, st.Address, st.Outcome, string(st.Record)} {
+				st.Loader, st.Address, st.Outcome, st.QuirkEffects, st.Detail, string(st.Record)} {
 				if len(text) > maxTraceText {
 					return api.Invalid(at+".steps", "a field of a step is longer than %d bytes", maxTraceText)
 				}

@@ -31,9 +31,12 @@ func (s session) prepareSetup(ctx context.Context, uuid string, q api.SetupReque
 	case r.SurveyedAt == nil && r.DisconnectReason != "":
 		return p, api.Problemf(api.CodeConflict,
 			"cannot plan the setup of machine %s: it is disconnected (%s) and its disks were not surveyed; power it on or restart it, and retry once it has announced itself", uuid, r.DisconnectReason)
+	case r.SurveyedAt == nil && r.SurveyError != "":
+		return p, api.Problemf(api.CodeConflict,
+			"cannot plan the setup of machine %s: its disk survey failed (%s); for the next steps, run muster boot explain %[1]s", uuid, r.SurveyError)
 	case r.SurveyedAt == nil:
 		return p, api.Problemf(api.CodeConflict,
-			"cannot plan the setup of machine %s: its disks were not surveyed yet; wait for the booter to survey it, and check the booter's log if that does not happen", uuid)
+			"cannot plan the setup of machine %s: its disks were not surveyed yet; wait for the booter to survey it, and run muster boot explain %[1]s if that does not happen", uuid)
 	}
 	kind := api.LinuxImage
 	if p.Image != nil {

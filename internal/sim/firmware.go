@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"encoding/hex"
@@ -126,6 +127,12 @@ func (f *Firmware) exchangeDHCP(ctx context.Context, w Wire, m *dhcp.Packet, wan
 	}
 	if p.XID != m.XID || p.Op != dhcp.BootReply || p.Type() != want || !p.Addr(dhcp.OptServerID).IsValid() {
 		return nil, ErrNoResponse // a reply to another client, or of the wrong type
+	}
+	if name := p.Get(dhcp.OptBootFile); len(name) > 0 && !m.IPXE() { // like many ROMs, ignore the option's length
+		if i := bytes.Index(b, append([]byte{dhcp.OptBootFile, byte(len(name))}, name...)); i >= 0 {
+			name, _, _ = bytes.Cut(b[i+2:], []byte{0})
+			p.Set(dhcp.OptBootFile, name)
+		}
 	}
 	return p, nil
 }

@@ -29,7 +29,20 @@ func bootExplanation(r *request, x api.BootExplanation) []component {
 	if len(x.Steps) > 0 {
 		requests.Note, requests.Body = "oldest first, in UTC", []component{bootSteps(x)}
 	}
-	return []component{newCard("", items), columns{requests, stack{newCard("Details", bootProperties(r, x)), newCard("Booters", explainedBooters(x.Booters))}}}
+	evidence := stack{newCard("Details", bootProperties(r, x)), newCard("Booters", explainedBooters(x.Booters))}
+	if len(x.Others) > 0 {
+		evidence = append(evidence, card{Title: "Requests from other addresses", Note: "for this adapter's files", Body: []component{otherRequests(x.Others)}})
+	}
+	return []component{newCard("", items), columns{requests, evidence}}
+}
+
+func otherRequests(all []api.ExplainedStep) *table {
+	t := newTable(empty{Title: "No requests"}, "From", "Request", "Response")
+	for _, s := range all {
+		from, _, _ := strings.Cut(s.Source, ":")
+		t.add("", mono(from).withDetail(s.At.UTC().Format(time.DateTime)), text(s.Via+" "+s.Request).withDetail(api.Count(s.Count, "time")), text(explain.OtherResult(s)))
+	}
+	return t
 }
 
 func bootSteps(x api.BootExplanation) (list steps) {
@@ -65,8 +78,8 @@ func bootSteps(x api.BootExplanation) (list steps) {
 
 // collapseRepeats merges consecutive exchanges that have the same request and result.
 func collapseRepeats(all []api.ExplainedStep) (merged []api.ExplainedStep) {
-	key := func(s api.ExplainedStep) [7]string {
-		return [...]string{s.Booter, s.Via, s.Request, s.Stage, s.Reason, s.Address, s.Outcome}
+	key := func(s api.ExplainedStep) [8]string {
+		return [...]string{s.Booter, s.Via, s.Request, s.Stage, s.Reason, s.Address, s.Outcome, s.Detail}
 	}
 	for _, s := range all {
 		if last := len(merged) - 1; last >= 0 && key(merged[last]) == key(s) {
@@ -131,7 +144,7 @@ func bootProperties(r *request, x api.BootExplanation) properties {
 		request = text(explain.DescribeRequest(f)).withDetail(joinNonEmpty(prefixed("relay ", f.Giaddr), prefixed("circuit ", f.Circuit)))
 	}
 	if v := x.Now; v != nil {
-		decision = text(sentenceCase(explain.SummarizeVerdict(*v))).withDetail(joinNonEmpty(prefixed("rule ", v.Rule), prefixed("quirk ", v.Quirk)))
+		decision = text(sentenceCase(explain.SummarizeVerdict(*v))).withDetail(joinNonEmpty(prefixed("rule ", v.Rule), prefixed("quirk ", explain.DescribeQuirks(*v))))
 	}
 	return properties{
 		{"Machine", machine},

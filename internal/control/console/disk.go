@@ -255,8 +255,11 @@ func machineDisksTab(r *request, p *page, m api.MachineDetail) error {
 // surveyCard lists the disks of a machine that is not a node.
 func surveyCard(r *request, m api.MachineDetail) card {
 	registration := orZero(m.RegistrationRecord)
-	t := newTable(empty{Title: "The disks have not been surveyed", Text: "A machine's disks are inspected, without changing them, once it has booted the enrollment image."},
-		"Disk", "Model", "Size", "Contents")
+	none := empty{Title: "The disks have not been surveyed", Text: "A machine's disks are inspected, without changing them, once it has booted the enrollment image."}
+	if registration.SurveyError != "" { // disks from an earlier boot would hide the failure
+		none, registration.Disks = empty{Title: "The disk survey failed", Text: sentence(registration.SurveyError) + " The Network boot tab has the next steps."}, nil
+	}
+	t := newTable(none, "Disk", "Model", "Size", "Contents")
 	for _, k := range registration.Disks {
 		t.add("", mono(diskName(k)).withDetail(k.Path), diskModel(k), text(formatDiskSize(k.Size)), text(cmp.Or(explain.DiskContents(k.Contents, m.ServerUUID), "Empty")))
 	}

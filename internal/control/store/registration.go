@@ -22,7 +22,7 @@ const registrationColumns = `server_uuid, rev, state, enrollment_method, hostnam
  setup_epoch, setup_deadline, bundle, operation_id, last_setup_error, setup_session, setup_key, proof_hash,
  pi_name, pi_digest, disk_layout, surveyed_at, survey_session, disks,
  console_port, console_pin, conflicts, host_version, seq, was_disabled,
- session_booter, session_run, session_seq, disconnect_reason`
+ session_booter, session_run, session_seq, disconnect_reason, survey_error`
 
 var (
 	getRegistrationQuery = db.Define("registrations/get", `SELECT `+registrationColumns+` FROM registrations WHERE server_uuid = $1`)
@@ -32,12 +32,12 @@ var (
 
 	addRegistrationQuery = db.Define("registrations/add", `
 INSERT INTO registrations (`+registrationColumns+`)
-VALUES (`+Placeholders(1, 48)+`)`)
+VALUES (`+Placeholders(1, 49)+`)`)
 
 	setRegistrationQuery = db.Define("registrations/set", `
 UPDATE registrations SET (`+strings.TrimPrefix(registrationColumns, "server_uuid, ")+`)
- = (`+Placeholders(2, 48)+`)
-WHERE server_uuid = $1 AND rev = $49 AND state = $50`)
+ = (`+Placeholders(2, 49)+`)
+WHERE server_uuid = $1 AND rev = $50 AND state = $51`)
 
 	dropRegistrationQuery = db.Define("registrations/drop", `DELETE FROM registrations WHERE server_uuid = $1 AND rev = $2 AND state = $3`)
 
@@ -104,7 +104,7 @@ func (r *Registration) rowValues() ([]any, error) {
 		r.SetupEpoch, db.NullableMicros(r.SetupDeadline), string(r.BundleState), r.OperationID, r.LastSetupError, r.SetupSession, r.SetupKey, r.ProofHash,
 		pi.Name, pi.Digest, layout, db.NullableMicros(r.SurveyedAt), r.SurveySession, text(r.Disks),
 		r.ConsolePort, r.ConsolePin, text(r.Conflicts), r.AgentVersion, r.Seq, r.wasDisabled,
-		r.Bus.Booter, r.Bus.Run, r.Bus.Seq, r.Bus.EndReason,
+		r.Bus.Booter, r.Bus.Run, r.Bus.Seq, r.Bus.EndReason, r.SurveyError,
 	}, encodeErr
 }
 
@@ -129,7 +129,7 @@ func scanRegistration(scan func(...any) error) (*Registration, error) {
 		&r.SetupEpoch, &deadline, &r.BundleState, &r.OperationID, &r.LastSetupError, &r.SetupSession, &r.SetupKey, &r.ProofHash,
 		&piName, &piDigest, &layout, &surveyed, &r.SurveySession, &disks,
 		&r.ConsolePort, &r.ConsolePin, &conflicts, &r.AgentVersion, &r.Seq, &r.wasDisabled,
-		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason,
+		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason, &r.SurveyError,
 	)
 	if err != nil {
 		return nil, err

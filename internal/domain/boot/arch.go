@@ -1,6 +1,9 @@
 package boot
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // An arch is a client architecture from IANA's "Processor Architecture Types". One
 // without loaders is served only if it already runs iPXE. One without goarch is never
@@ -55,6 +58,14 @@ var archs = [...]arch{
 	26: {name: "UEFI RISC-V HTTP boot, 32 bits"},
 	27: {name: "UEFI RISC-V, 64 bits"},
 	28: {name: "UEFI RISC-V HTTP boot, 64 bits"},
+	29: {name: "UEFI RISC-V, 128 bits"},
+	30: {name: "UEFI RISC-V HTTP boot, 128 bits"},
+	31: {name: "s390 Basic"},
+	32: {name: "s390 Extended"},
+	33: {name: "UEFI MIPS, 32 bits"},
+	34: {name: "UEFI MIPS, 64 bits"},
+	35: {name: "UEFI Sunway, 32 bits"},
+	36: {name: "UEFI Sunway, 64 bits"},
 	37: {name: "UEFI LoongArch, 32 bits"},
 	38: {name: "UEFI LoongArch HTTP boot, 32 bits"},
 	39: {name: "UEFI LoongArch, 64 bits"},
@@ -71,6 +82,9 @@ func archOf(code uint16) arch {
 	}
 	return arch{}
 }
+
+// isKnownArch reports whether code has a known meaning, supported or not.
+func isKnownArch(code uint16) bool { return int(code) < len(archs) && archs[code].name != "" }
 
 // ArchName returns the display name of a client architecture.
 func ArchName(code uint16) string {
@@ -104,7 +118,7 @@ func LoaderSets() []LoaderSet {
 	return []LoaderSet{{"BIOS", biosLoaders, anyIPXE}, {"UEFI x64", x64Loaders, anyIPXE}, {"UEFI arm64", arm64Loaders, arm64IPXE}}
 }
 
-// Loaders returns the name of every loader file that a booter may serve.
+// Loaders returns the name of every loader file that a booter serves without a quirk.
 func Loaders() []string {
 	var names []string
 	for _, s := range LoaderSets() {
@@ -113,16 +127,9 @@ func Loaders() []string {
 	return names
 }
 
-// IsLoader reports whether name is a loader file.
-func IsLoader(name string) bool {
-	for _, set := range [...][]string{biosLoaders, x64Loaders, arm64Loaders} {
-		for _, l := range set {
-			if l == name {
-				return true
-			}
-		}
-	}
-	return false
+// isStandardLoader reports whether name is one of Loaders.
+func isStandardLoader(name string) bool {
+	return slices.Contains(biosLoaders, name) || slices.Contains(x64Loaders, name) || slices.Contains(arm64Loaders, name)
 }
 
 // builds maps iPXE build architectures to codes. A 32-bit BIOS build can boot 64-bit

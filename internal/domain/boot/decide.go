@@ -67,6 +67,7 @@ func (m Mode) String() string { return [...]string{"nothing", "probe", "enroll",
 type Decision struct {
 	Serve  bool
 	Reason Reason // Served, or the reason for not answering
+	Detail string // the cause, for a request that is malformed or a transfer that failed
 	Rule   Rule
 	Quirks Quirks // the firmware quirks applied to the request
 	// Sight is set if the booter should report to the control plane that it saw this
@@ -78,6 +79,7 @@ type Decision struct {
 	Stage   Stage
 	Mode    Mode
 	Arch    uint16 // after quirks; for TFTP and HTTP, the last known architecture
+	HasArch bool   // the request or a quirk gave Arch
 	Class   dhcp.Class
 	Shape   dhcp.Shape // the kind of DHCP reply
 	Loader  string     // loader file name, if the client is firmware
@@ -104,21 +106,17 @@ const defaultLease = 3600
 // an unknown machine. A served machine can always renew its address, even if its boot
 // configuration is broken.
 func Decide(q Request, m *Machine, pol *Policy, env Env) Decision {
-	var set Quirks
-	if q.Via == DHCP {
-		set = q.applyQuirks()
-	}
+	q.Quirks = pol.quirks.apply(&q)
 	d := decide(&q, m, pol, &env)
 	if !d.Serve && d.Holder && d.Reason.affectsOnlyBoot() {
 		q.AddressOnly = true
 		d = decide(&q, m, pol, &env)
 	}
-	d.Quirks = set
 	return d
 }
 
 func decide(q *Request, m *Machine, pol *Policy, env *Env) Decision {
-	d := Decision{MAC: q.MAC, Stage: q.Want, Arch: q.Arch, Class: q.Class}
+	d := Decision{MAC: q.MAC, Stage: q.Want, Arch: q.Arch, HasArch: q.HasArch, Class: q.Class, Quirks: q.Quirks}
 	if m != nil {
 		d.State = m.State
 	}
@@ -148,6 +146,17 @@ func decide(q *Request, m *Machine, pol *Policy, env *Env) Decision {
 	}
 	d.Serve = true
 	return d
+}
+
+// Reject returns the decision for a request that cannot be decided, because it is
+// malformed or names no file. mac is zero if the client is not identified, and m is nil
+// if it has no boot record.
+func Reject(mac dhcp.MAC, m *Machine, r Reason, detail string) Decision {
+	d := Decision{MAC: mac, Detail: detail}
+	if m != nil {
+		d.State = m.State
+	}
+	return d.withReason(r)
 }
 
 func (d Decision) withReason(r Reason) Decision {
@@ -255,6 +264,12 @@ func (d *Decision) chooseLoader(q *Request, env *Env) Reason {
 		return Served
 	}
 	there := false
+	if d.Loader = d.Quirks.loader(); d.Loader != "" {
+		if !env.HasLoader(d.Loader) {
+			return LoaderMissing
+		}
+		return Served
+	}
 	if d.Loader, there = a.findLoader(env.HasLoader); !there {
 		return LoaderMissing
 	}

@@ -105,7 +105,7 @@ func TestDecide(t *testing.T) {
 				verdict += " for " + d.Variant.Arch
 			}
 		}
-		if d.Quirks != 0 {
+		if d.Quirks.String() != "" {
 			verdict += " quirks " + d.Quirks.String()
 		}
 		fmt.Fprintf(&out, "%s\n    %s [%s]%s\n    %s\n", name, verdict, d.Rule, map[bool]string{true: " sight"}[d.Sight], d.Why())

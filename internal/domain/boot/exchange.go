@@ -10,7 +10,7 @@ import (
 
 // Errors returned by Exchange.Answer, in addition to those of dhcp.Packet.Parse.
 var (
-	ErrNotRequest  = errors.New("dhcp: message is a reply, not a request")
+	ErrNotRequest  = errors.New("dhcp: opcode is not BOOTREQUEST")
 	ErrNotEthernet = errors.New("dhcp: message has no Ethernet address")
 )
 
@@ -46,6 +46,9 @@ func (x *Exchange) Answer(msg []byte, atPXE bool, judge Judge, s Site, server ne
 	x.Request.AtPXE = atPXE
 	if x.Decision, x.Record = judge(x.Request); !x.Decision.Serve {
 		return nil, nil
+	}
+	if x.Decision.Quirks.wantsBroadcast() { // the reply copies the flag, so relays honor it too
+		x.Packet.Flags |= dhcp.BroadcastFlag
 	}
 	if x.buf == nil {
 		x.buf = make([]byte, 0, 512)

@@ -3,6 +3,7 @@ package boot
 import (
 	"cmp"
 	"net/netip"
+	"slices"
 
 	"muster.internal/api"
 )
@@ -28,27 +29,56 @@ func NewMachine(rec *api.BootRecord) *Machine {
 	return m
 }
 
+// Reserved returns the machine's reserved address, or the zero Addr. m may be nil.
+func (m *Machine) Reserved() netip.Addr {
+	if m == nil {
+		return netip.Addr{}
+	}
+	return m.address
+}
+
 // Reserves reports whether a is the machine's reserved address. m may be nil.
 func (m *Machine) Reserves(a netip.Addr) bool {
 	return m != nil && a.IsValid() && a == m.address
 }
 
-// A Policy is a boot policy with its networks parsed.
+// A Policy is a boot policy with its networks and quirks parsed.
 type Policy struct {
 	*api.BootPolicy
 
 	networks map[string]network
+	quirks   *quirkTable
 }
 
 // NewPolicy parses a boot policy.
 func NewPolicy(p *api.BootPolicy) *Policy {
-	out := &Policy{p, make(map[string]network, len(p.Networks))}
+	out := &Policy{p, make(map[string]network, len(p.Networks)), builtinTable.with(p.Quirks)}
 	for i := range p.Networks {
 		n := &p.Networks[i]
 		out.networks[n.Name] = network{bits: prefixLength(n.Prefix), gateway: parse4(n.Gateway), dns: parseDNS(n.Resolvers),
 			lease: cmp.Or(uint32(max(n.Lease, 0)), defaultLease)}
 	}
 	return out
+}
+
+// IsLoader reports whether name is a standard loader file or one that a quirk names.
+func (p *Policy) IsLoader(name string) bool {
+	for i := range p.Quirks {
+		if name != "" && p.Quirks[i].Effect.Loader == name {
+			return true
+		}
+	}
+	return isStandardLoader(name)
+}
+
+// QuirkLoaders returns the loader files that only quirks name.
+func (p *Policy) QuirkLoaders() (names []string) {
+	for i := range p.quirks.rows {
+		if name := p.quirks.rows[i].Effect.Loader; name != "" && !isStandardLoader(name) && !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // A network holds the settings that accompany an address. Values that fail to parse are

@@ -1,122 +1,243 @@
 package boot
 
 import (
+	"bytes"
+	"iter"
 	"math/bits"
+	"slices"
 	"strings"
 
+	"muster.internal/api"
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A Quirk describes a firmware deviation and its correction. Quirks are applied in
-// order before any decision. Each has a sample packet in testdata/quirks.
-type Quirk struct {
-	Name string
-	// Does describes the firmware's behavior and the correction, as a phrase that
-	// follows the machine's name.
-	Does string
-	// Seen cites the packet capture or bug report that shows the firmware's behavior.
-	Seen string
+// unknownArch matches a client whose architecture is missing or has no known meaning.
+const unknownArch = -1
 
-	match func(f firmware) bool
-	apply func(f firmware) firmware
+// A quirk is an api.FirmwareQuirk, parsed so that applying it does not allocate.
+type quirk struct {
+	api.FirmwareQuirk
+
+	macPrefixes [][]byte
+	userClass   pattern // nil matches every client
+	options     []optionPattern
+	edits       []dhcp.Option // changes to the reply; a nil value drops the option
 }
 
-// A firmware holds the request fields that quirks match and correct.
-type firmware struct {
-	mac                   dhcp.MAC
-	class                 dhcp.Class
-	mark                  dhcp.IPXEMark
-	features              dhcp.Features
-	arch, classArch       uint16
-	hasArch, hasClassArch bool
-	ipxe, ubootARM64      bool
+type optionPattern struct {
+	code    byte
+	pattern pattern
 }
 
-// quirkTable lists the known quirks.
-var quirkTable = [...]Quirk{
-	{"ipxe-length-prefixed-class", "identifies as iPXE with a length-prefixed user class (RFC 3004); treated as iPXE",
-		"Tinkerbell and others compare the raw string only and would miss it",
-		func(f firmware) bool { return f.mark == dhcp.IPXELengthClass }, asIPXE},
-	{"ipxe-option-175-only", "identifies as iPXE only by option 175, without a user class; treated as iPXE",
-		"Mellanox FlexBoot (warewulf3 issue 104)",
-		func(f firmware) bool { return f.mark == dhcp.IPXEOptions }, asIPXE},
-	{"arch-only-in-class", "does not send its architecture in option 93; read from its vendor class instead",
-		"PXE 2.1 has it in both places",
-		func(f firmware) bool { return !f.hasArch && f.hasClassArch }, func(f firmware) firmware { return f.withArch(f.classArch) }},
-	{"u-boot-arch-by-class", "is a 64-bit ARM U-Boot, which reports its architecture only in its vendor class",
-		"U-Boot without CONFIG_BOOTP_PXE sends no option 93",
-		func(f firmware) bool { return !f.hasArch && f.ubootARM64 }, func(f firmware) firmware { return f.withArch(22) }},
-	{"uefi-x64-as-ebc", "reports EFI byte code for 64-bit UEFI, as many boards do; treated as UEFI x64",
-		"RFC 4578 and IANA disagree on 7 and 9 (xcat-core pull 7645, opnsense core issue 2223)",
-		func(f firmware) bool { return f.hasArch && (f.arch == 9 || f.arch == 17) }, func(f firmware) firmware {
-			if f.arch == 9 {
-				return f.withArch(7)
-			}
-			return f.withArch(16)
-		}},
-	{"raspberry-pi-as-bios", "is a Raspberry Pi that reports BIOS; treated as the Pi boot ROM, which cannot run an x86 loader",
-		"raspberrypi/firmware issue 1928",
-		func(f firmware) bool {
-			return f.hasArch && f.arch == 0 && !f.ipxe && f.class == dhcp.PXEClass && isRaspberryPi(f.mac)
-		}, func(f firmware) firmware { return f.withArch(rpiArch) }},
-	{"ipxe-without-linux", "runs an iPXE build without HTTP or the required image format; served a full iPXE over TFTP first",
-		"VirtualBox and some NIC ROMs (warewulf3 issue 104)",
-		func(f firmware) bool { return f.ipxe && f.lacksFeatures() }, func(f firmware) firmware { f.ipxe, f.class = false, dhcp.PXEClass; return f }},
-}
+// A pattern holds the literal parts between its wildcards.
+type pattern [][]byte
 
-func asIPXE(f firmware) firmware { f.ipxe = true; return f }
-
-func (f firmware) withArch(arch uint16) firmware { f.arch, f.hasArch = arch, true; return f }
-
-// lacksFeatures reports whether an iPXE's feature list lacks something needed to boot.
-// An iPXE that lists no features is assumed to be complete.
-func (f firmware) lacksFeatures() bool {
-	need := dhcp.HasHTTP | dhcp.HasEFI
-	if f.arch == 0 {
-		need = dhcp.HasHTTP | dhcp.HasBzImage
+func (p pattern) matches(b []byte) bool {
+	b, ok := bytes.CutPrefix(b, p[0])
+	if !ok || len(p) == 1 {
+		return ok && len(b) == 0
 	}
-	return f.hasArch && f.features&dhcp.ListsFeatures != 0 && f.features&need != need
+	for _, part := range p[1 : len(p)-1] {
+		if _, b, ok = bytes.Cut(b, part); !ok {
+			return false
+		}
+	}
+	return bytes.HasSuffix(b, p[len(p)-1])
 }
 
-// isRaspberryPi reports whether m has one of the Raspberry Pi MAC prefixes.
-func isRaspberryPi(m dhcp.MAC) bool {
-	switch [3]byte(m[:3]) {
-	case [3]byte{0xb8, 0x27, 0xeb}, [3]byte{0xdc, 0xa6, 0x32}, [3]byte{0xe4, 0x5f, 0x01}, [3]byte{0x28, 0xcd, 0xc1}, [3]byte{0xd8, 0x3a, 0xdd}, [3]byte{0x2c, 0xcf, 0x67}:
-		return true
+// A quirkTable holds a site's quirks in the order in which they apply. It is immutable.
+type quirkTable struct{ rows []quirk }
+
+var builtinTable = (&quirkTable{}).with(builtinQuirks)
+
+// with returns t extended by list. A quirk with a known name takes that row's place. An
+// invalid quirk is skipped; the control plane stores none.
+func (t *quirkTable) with(list []api.FirmwareQuirk) *quirkTable {
+	if len(list) == 0 {
+		return t
+	}
+	rows := slices.Clone(t.rows)
+	for _, f := range list[:min(len(list), api.MaxQuirks)] {
+		k, err := parseQuirk(f)
+		if err != nil {
+			continue
+		}
+		if i := slices.IndexFunc(rows, func(r quirk) bool { return r.Name == k.Name }); i >= 0 {
+			rows[i] = k
+		} else {
+			rows = append(rows, k)
+		}
+	}
+	// A quirk without an effect only turns off the built-in one of its name.
+	return &quirkTable{slices.DeleteFunc(rows, func(k quirk) bool { return !k.hasEffect() })}
+}
+
+// apply corrects a request and returns the quirks that matched. Each quirk sees the
+// corrections of those before it.
+func (t *quirkTable) apply(q *Request) Quirks {
+	if q.Via != DHCP && q.Quirks.table == t {
+		return q.Quirks
+	}
+	set := Quirks{table: t}
+	for i := range t.rows {
+		k := &t.rows[i]
+		switch {
+		case q.Via == DHCP && k.matches(q):
+			k.correct(q)
+		case q.Via != DHCP && k.matchesFileRequest(q):
+		default:
+			continue
+		}
+		set.bits |= 1 << i
+	}
+	return set
+}
+
+func (k *quirk) matches(q *Request) bool {
+	m := &k.Match
+	if !k.matchesArch(q) || len(m.Clients) > 0 && !slices.Contains(m.Clients, q.client()) || !k.matchesMAC(q.MAC) {
+		return false
+	}
+	if q.packet == nil {
+		return len(k.options) == 0 && k.userClass == nil
+	}
+	for _, o := range k.options {
+		if v := q.packet.Get(o.code); v == nil || !o.pattern.matches(v) {
+			return false
+		}
+	}
+	return k.userClass == nil || q.packet.HasUserClass(k.userClass.matches)
+}
+
+func (k *quirk) matchesArch(q *Request) bool {
+	for _, a := range k.Match.Architectures {
+		if q.HasArch && a == int(q.Arch) || a == unknownArch && !(q.HasArch && isKnownArch(q.Arch)) {
+			return true
+		}
+	}
+	return len(k.Match.Architectures) == 0
+}
+
+func (k *quirk) matchesMAC(m dhcp.MAC) bool {
+	for _, prefix := range k.macPrefixes {
+		if bytes.HasPrefix(m[:], prefix) {
+			return true
+		}
+	}
+	return len(k.macPrefixes) == 0
+}
+
+// matchesFileRequest reports whether k applies to a TFTP or HTTP request when the policy
+// has changed since the machine's DHCP request, or the booter did not see that request.
+func (k *quirk) matchesFileRequest(q *Request) bool {
+	if m := &k.Match; len(m.Architectures)+len(m.Clients)+len(k.options)+len(k.userClass) == 0 {
+		return k.matchesMAC(q.MAC)
+	}
+	for earlier := range q.Quirks.all() {
+		if earlier.Name == k.Name {
+			return true
+		}
 	}
 	return false
 }
 
-// Quirks is a bit set of quirks.
-type Quirks uint32
+// correct applies the effects that change how a client is recognized.
+func (k *quirk) correct(q *Request) {
+	if a := k.Effect.TreatAsArch; a != nil {
+		q.Arch, q.HasArch = uint16(*a), true
+	}
+	switch k.Effect.TreatAs {
+	case api.ClientPXE:
+		q.IPXE, q.Class = false, dhcp.PXEClass
+	case api.ClientHTTP:
+		q.IPXE, q.Class = false, dhcp.HTTPClass
+	case api.ClientUBoot:
+		q.IPXE, q.Class = false, dhcp.UBootClass
+	case api.ClientIPXE:
+		q.IPXE, q.Features = true, 0
+	case api.ClientOther:
+		q.IPXE, q.Class = false, dhcp.OtherClass
+	}
+}
 
-// applyQuirks corrects the request and returns the quirks that matched.
-func (q *Request) applyQuirks() (set Quirks) {
-	f := firmware{q.MAC, q.Class, q.Mark, q.Features, q.Arch, q.ClassArch, q.HasArch, q.HasClassArch, q.IPXE, q.UBootARM64}
-	for i := range quirkTable {
-		if r := &quirkTable[i]; r.match(f) {
-			f = r.apply(f)
-			set |= 1 << i
+func (k *quirk) hasEffect() bool {
+	e := &k.Effect
+	return e.TreatAs != "" || e.TreatAsArch != nil || e.Loader != "" || len(k.edits) > 0 || e.Broadcast || e.TFTPMaxBlkSize != 0 || e.TFTPMaxWindowSize != 0
+}
+
+// Quirks is the set of quirks that apply to a request. The zero value is empty.
+type Quirks struct {
+	table *quirkTable
+	bits  uint64 // api.MaxQuirks leaves 16 for the built-in quirks
+}
+
+// Equal reports whether two sets are known to have the same quirks.
+func (s Quirks) Equal(o Quirks) bool { return s == o || s.bits|o.bits == 0 }
+
+// all yields the quirks in the order in which they apply.
+func (s Quirks) all() iter.Seq[*quirk] {
+	return func(yield func(*quirk) bool) {
+		for b := s.bits; b != 0; b &= b - 1 {
+			if !yield(&s.table.rows[bits.TrailingZeros64(b)]) {
+				return
+			}
 		}
 	}
-	q.Class, q.Arch, q.HasArch, q.IPXE = f.class, f.arch, f.hasArch, f.ipxe
-	return set
 }
 
-// Rows returns the quirks in the set, in table order.
-func (s Quirks) Rows() []Quirk {
-	var rows []Quirk
-	for ; s != 0; s &= s - 1 {
-		rows = append(rows, quirkTable[bits.TrailingZeros32(uint32(s))])
+// loader returns the loader that the quirks choose, or "".
+func (s Quirks) loader() (name string) {
+	for k := range s.all() {
+		if k.Effect.Loader != "" {
+			name = k.Effect.Loader
+		}
 	}
-	return rows
+	return name
 }
+
+// TFTPLimits returns the largest block size and window that the quirks allow. Zero means
+// no limit.
+func (s Quirks) TFTPLimits() (blksize, window int) {
+	for k := range s.all() {
+		if n := k.Effect.TFTPMaxBlkSize; n != 0 {
+			blksize = n
+		}
+		if n := k.Effect.TFTPMaxWindowSize; n != 0 {
+			window = n
+		}
+	}
+	return blksize, window
+}
+
+// wantsBroadcast reports whether a quirk asks for broadcast replies.
+func (s Quirks) wantsBroadcast() bool {
+	for k := range s.all() {
+		if k.Effect.Broadcast {
+			return true
+		}
+	}
+	return false
+}
+
+// maxQuirkText keeps names and effects within the limit for a field of a boot trace.
+const maxQuirkText = 250
 
 // String returns the comma-separated quirk names.
-func (s Quirks) String() string {
-	var names []string
-	for _, r := range s.Rows() {
-		names = append(names, r.Name)
+func (s Quirks) String() string { return s.join(func(k *quirk) string { return k.Name }) }
+
+// Effects returns the quirks' effects, in the format of FormatQuirk.
+func (s Quirks) Effects() string {
+	return s.join(func(k *quirk) string { return strings.Join(QuirkSettings(k.FirmwareQuirk, EffectFields), ",") })
+}
+
+func (s Quirks) join(text func(*quirk) string) string {
+	var all []string
+	for k := range s.all() {
+		all = append(all, text(k))
 	}
-	return strings.Join(names, ",")
+	joined := strings.Join(all, ",")
+	if len(joined) > maxQuirkText {
+		return strings.ToValidUTF8(joined[:maxQuirkText], "") + "…"
+	}
+	return joined
 }

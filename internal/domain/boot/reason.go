@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"muster.internal/api"
+	"muster.internal/internal/proto/dhcp"
 )
 
 // A Rule names the boot rule that made a decision.
@@ -22,6 +23,7 @@ const (
 	RuleHolder    Rule = "holder-keeps-its-address"
 	RuleProxy     Rule = "site-gives-addresses"
 	RuleLoop      Rule = "loops-are-stopped"
+	RuleValid     Rule = "request-must-be-valid"
 )
 
 // A Reason is why a request is not served. Its name appears in counters and logs.
@@ -53,6 +55,9 @@ const (
 	Released
 	SiteGives
 	Looping
+	Malformed
+	NotEthernet
+	NoSuchFile
 	reasonCount
 )
 
@@ -124,7 +129,11 @@ var reasons = [reasonCount]struct {
 		return "requested an address other than its reserved " + d.Address.Addr().String() + "; it will retry"
 	}},
 	LoaderMissing: {"loader_missing", RuleFirmware, func(d *Decision) string {
-		return "needs " + d.Loader + ", which is missing or empty in the booter's iPXE directory; " + archOf(d.Arch).remedy
+		remedy := archOf(d.Arch).remedy
+		if d.Loader != "" && !isStandardLoader(d.Loader) {
+			remedy = "copy it there, or change the quirk that names it"
+		}
+		return "needs " + d.Loader + ", which is missing or empty in the booter's iPXE directory; " + remedy
 	}},
 	NotOffered: {"not_offered", "", func(d *Decision) string {
 		return "requested a file that is not part of its image"
@@ -141,6 +150,15 @@ var reasons = [reasonCount]struct {
 	Looping: {"loop", RuleLoop, func(d *Decision) string {
 		return fmt.Sprintf("was served its %s %d times without progressing; serving is paused until %s; %s", d.Loop.Stage, d.Loop.Count,
 			d.Loop.Until.UTC().Format("15:04:05 UTC"), d.loopHint())
+	}},
+	Malformed: {"malformed", RuleValid, func(d *Decision) string {
+		return "sent an invalid request: " + d.Detail + "; update its firmware, or check whether a relay alters its packets"
+	}},
+	NotEthernet: {"not_ethernet", RuleValid, func(d *Decision) string {
+		return "sent a request without a usable Ethernet address: " + d.Detail + "; boot it from an Ethernet port, or switch the port to Ethernet mode"
+	}},
+	NoSuchFile: {"no_such_file", RuleValid, func(d *Decision) string {
+		return "requested a file that the booter does not serve; compare the name with the boot file in the DHCP reply"
 	}},
 }
 
@@ -173,6 +191,10 @@ func (r Reason) affectsOnlyBoot() bool {
 	return false
 }
 
+// IsInvalid reports whether r concerns the request itself, so that no change to a boot
+// record would get it served.
+func (r Reason) IsInvalid() bool { return reasons[r].rule == RuleValid }
+
 func (r Reason) String() string { return reasons[r].name }
 
 // Reasons returns every reason except Served.
@@ -198,7 +220,11 @@ func (d Decision) Why() string {
 	if d.State != "" && d.State != api.Discovered {
 		state = " (" + string(d.State) + ")"
 	}
-	return d.MAC.String() + state + " " + reasons[d.Reason].say(&d)
+	who := d.MAC.String()
+	if d.MAC == (dhcp.MAC{}) {
+		who = "an unidentified client"
+	}
+	return who + state + " " + reasons[d.Reason].say(&d)
 }
 
 // Deny returns d changed to a refusal, for a reason found after Decide.

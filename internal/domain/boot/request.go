@@ -14,37 +14,34 @@ type Request struct {
 	MAC  dhcp.MAC
 	Want Stage // the requested stage, for TFTP and HTTP
 
-	// Arch is the first supported architecture in DHCP option 93. For TFTP and HTTP it
-	// comes from other sources, and the boot record's is used if HasArch is false.
+	// Arch is the client's architecture, as ArchOf reads it. For TFTP and HTTP it comes
+	// from other sources, and the boot record's is used if HasArch is false.
 	Arch    uint16
 	HasArch bool
+	// Quirks holds, for TFTP and HTTP, the quirks of the machine's last DHCP request.
+	Quirks Quirks
 
 	// The remaining fields are DHCP only. They are as parsed until quirks correct them.
-	Type         dhcp.MessageType // 0 for plain BOOTP
-	Class        dhcp.Class
-	IPXE         bool
-	Mark         dhcp.IPXEMark
-	Features     dhcp.Features
-	ClassArch    uint16 // the architecture in the vendor class
-	HasClassArch bool
-	UBootARM64   bool       // the class is "U-Boot.armv8"
-	ServerID     netip.Addr // the server that the client chose; invalid if none
-	Claimed      netip.Addr // the requested or current address; invalid if none
-	AtPXE        bool       // arrived on the PXE boot server port, 4011
+	Type     dhcp.MessageType // 0 for plain BOOTP
+	Class    dhcp.Class
+	IPXE     bool
+	Features dhcp.Features
+	ServerID netip.Addr // the server that the client chose; invalid if none
+	Claimed  netip.Addr // the requested or current address; invalid if none
+	AtPXE    bool       // arrived on the PXE boot server port, 4011
 	// AddressOnly is set if no boot file is requested or available.
 	AddressOnly bool
+
+	packet *dhcp.Packet // for the quirks that match options
 }
 
-// FromDHCP parses a DHCP message into a Request. It returns false if the message has no
-// Ethernet address.
+// FromDHCP parses a DHCP message into a Request, which refers to p. It returns false if
+// the message has no Ethernet address.
 func FromDHCP(p *dhcp.Packet) (r Request, ok bool) {
-	r.Via = DHCP
+	r.Via, r.packet = DHCP, p
 	r.MAC, ok = p.MAC()
-	r.Type, r.Class, r.Mark, r.Features = p.Type(), p.Class(), p.IPXEMark(), p.IPXEFeatures()
-	r.IPXE = r.Mark == dhcp.IPXEClass // quirks handle the other ways to identify iPXE
-	r.Arch, r.HasArch = archIn(p)
-	r.ClassArch, r.HasClassArch = p.ClassArch()
-	r.UBootARM64 = string(p.Get(dhcp.OptClassID)) == "U-Boot.armv8"
+	r.Type, r.Class, r.IPXE, r.Features = p.Type(), p.Class(), p.IPXE(), p.IPXEFeatures()
+	r.Arch, r.HasArch = ArchOf(p)
 	r.ServerID = p.Addr(dhcp.OptServerID)
 	if r.Claimed = p.Addr(dhcp.OptRequestedIP); !r.Claimed.IsValid() && !p.CIAddr.IsUnspecified() {
 		r.Claimed = p.CIAddr
@@ -52,18 +49,50 @@ func FromDHCP(p *dhcp.Packet) (r Request, ok bool) {
 	return r, ok
 }
 
-// archIn returns the first supported architecture that the client lists, or else its
-// first.
-func archIn(p *dhcp.Packet) (uint16, bool) {
+// ArchOf returns a client's architecture: the first supported one in option 93, or else
+// its first. If that is missing or has no known meaning, the vendor class decides.
+func ArchOf(p *dhcp.Packet) (uint16, bool) {
 	for n := 0; ; n++ {
 		a, ok := p.ArchAt(n)
 		if !ok {
-			return p.Arch()
+			break
 		}
 		if archOf(a).goarch != "" {
 			return a, true
 		}
 	}
+	a, ok := p.Arch()
+	if inClass, found := p.ClassArch(); found && (!ok || !isKnownArch(a) && isKnownArch(inClass)) {
+		return inClass, true
+	}
+	return a, ok
+}
+
+// client returns the kind of client that sent a DHCP request.
+func (r *Request) client() api.BootClient {
+	switch {
+	case r.IPXE && r.lacksFeatures():
+		return api.ClientLimitedIPXE
+	case r.IPXE:
+		return api.ClientIPXE
+	case r.Class == dhcp.PXEClass:
+		return api.ClientPXE
+	case r.Class == dhcp.HTTPClass:
+		return api.ClientHTTP
+	case r.Class == dhcp.UBootClass:
+		return api.ClientUBoot
+	}
+	return api.ClientOther
+}
+
+// lacksFeatures reports whether an iPXE's feature list lacks something needed to boot.
+// An iPXE that lists no features is assumed to be complete.
+func (r *Request) lacksFeatures() bool {
+	need := dhcp.HasHTTP | dhcp.HasEFI
+	if r.Arch == 0 {
+		need = dhcp.HasHTTP | dhcp.HasBzImage
+	}
+	return r.HasArch && r.Features&dhcp.ListsFeatures != 0 && r.Features&need != need
 }
 
 // wantsBoot reports whether the request comes from a network boot client.

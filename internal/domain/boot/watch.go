@@ -10,12 +10,15 @@ import (
 // progress, each within loopWindow of the last, it is served only once per loopPause.
 // Frequent reboots are not a loop, because each boot reaches the next stage. Repeated
 // DISCOVERs are not either, because only downloads and ACKs count.
+//
+// Anyone can send DHCP requests in a machine's name, so an ACK counts only after a
+// download of the loader. The caller reports only downloads from the machine's address.
 var loopLimits = [...]struct {
 	stage Stage
 	limit uint16
 }{
 	{Loader, 5}, // the loader is downloaded, but iPXE never requests an address
-	{Start, 5},  // ACK sent to iPXE, but it never requests the script
+	{Start, 5},  // the loader gets an ACK, but never requests the script
 	{Script, 8}, // the script is downloaded, but no image file follows, or it is repeated without a new DHCP exchange
 }
 
@@ -43,6 +46,7 @@ type progress struct {
 	}
 	xid       uint32 // transaction ID of the last DHCP exchange counted
 	requested bool   // firmware has sent a DHCP request since the last loader was counted
+	loaded    bool   // a loader was downloaded since the last ACK was counted
 	file      bool   // an image file was requested since the last DHCP exchange
 }
 
@@ -82,7 +86,7 @@ func (w *Watch) Fetched(m dhcp.MAC, s Stage) {
 	case Start:
 		c.stages[0].count = 0
 	case Script:
-		c.stages[0].count, c.stages[1].count = 0, 0
+		c.stages[0].count, c.stages[1].count, c.loaded = 0, 0, false
 	case File:
 		c.stages[0].count, c.stages[1].count, c.file = 0, 0, true
 	}
@@ -98,13 +102,13 @@ func (w *Watch) Served(d *Decision, xid uint32, now time.Time) Loop {
 		return Loop{}
 	}
 	c := w.machines[d.MAC]
-	if c == nil || d.Stage == Loader && !c.requested || xid != 0 && xid == c.xid {
+	if c == nil || d.Stage == Loader && !c.requested || d.Stage == Start && !c.loaded || xid != 0 && xid == c.xid {
 		return Loop{}
 	}
 	if image := digestOf(d); c.mode != d.Mode || c.image != image {
 		*c = progress{mode: d.Mode, image: image}
 	}
-	c.xid, c.requested = xid, c.requested && d.Stage != Loader
+	c.xid, c.requested, c.loaded = xid, c.requested && d.Stage != Loader, d.Stage == Loader
 	r := &c.stages[i]
 	if now.UnixNano()-r.last > int64(loopWindow) {
 		r.count = 0

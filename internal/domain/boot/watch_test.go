@@ -203,3 +203,16 @@ func TestWatchOfManyMachines(t *testing.T) {
 		t.Errorf("%d machines are tracked after going idle", n)
 	}
 }
+
+// Anyone can send DHCP requests in a machine's name, so those alone are never a loop.
+func TestForgedDHCPIsNotALoop(t *testing.T) {
+	r := newBootDriver(t)
+	for _, upTo := range []Stage{Loader, File} {
+		r.boot(upTo)
+		for i := range 50 {
+			if !r.dhcpExchange(i%3 != 0) {
+				t.Fatalf("request %d is not answered", i)
+			}
+		}
+	}
+}

@@ -2,6 +2,7 @@ package explain
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"muster.internal/api"
@@ -40,10 +41,10 @@ var adviceByReason = map[string]func(c *diagnosis){
 		c.advise("The machine reported its service tag, which is being checked against the allowlist. Retry in a few seconds.", "muster boot explain "+c.mac)
 	},
 	boot.UnknownArch.String(): func(c *diagnosis) {
-		c.advise("Switch the firmware to BIOS or 64-bit UEFI boot. If it reports the wrong architecture, send a capture so that a firmware quirk can be added.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
+		c.advise("Switch the firmware to BIOS or 64-bit UEFI boot. If it reports the wrong architecture, correct that with a firmware quirk (0 is BIOS, 7 is UEFI x64, 11 is UEFI arm64).", c.quirkCommand("treat-as-arch=7"))
 	},
 	boot.NoArch.String(): func(c *diagnosis) {
-		c.advise("The firmware does not report its architecture, so no loader can be chosen. Switch it to another boot mode, and send a capture so that a firmware quirk can be added.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
+		c.advise("The firmware does not report its architecture, so no loader can be chosen. Switch it to another boot mode, or name the architecture in a firmware quirk (0 is BIOS, 7 is UEFI x64, 11 is UEFI arm64).", c.quirkCommand("treat-as-arch=0"))
 	},
 	boot.Declined.String(): func(c *diagnosis) {
 		c.advise("The machine declined its address because another device uses it. Find the device that answers for "+c.Record.Address+".", "arping -c 3 "+c.Record.Address)
@@ -96,6 +97,10 @@ var adviceByReason = map[string]func(c *diagnosis){
 		c.advise("No action needed: the machine should drop its old address and request a new one. If it keeps using a cached lease, restart it.", "")
 	},
 	boot.LoaderMissing.String(): func(c *diagnosis) {
+		if c.last != nil && c.last.Loader != "" && !slices.Contains(boot.Loaders(), c.last.Loader) {
+			c.advise("Copy "+c.last.Loader+" to the booter's iPXE directory, or change the firmware quirk that names it.", "muster policy show")
+			return
+		}
 		c.advise("Install the iPXE loaders on the booter's machine, or point the booter at the directory that has them.", "apt install ipxe")
 	},
 	boot.AwaitingUUID.String(): func(c *diagnosis) {
@@ -103,6 +108,17 @@ var adviceByReason = map[string]func(c *diagnosis){
 	},
 	boot.NotOffered.String(): func(c *diagnosis) {
 		c.advise("The image changed during the boot, or the machine runs a script that is not from muster. Restart it.", "")
+	},
+	boot.Malformed.String(): func(c *diagnosis) {
+		c.advise("Update the firmware of the machine and its NIC, or try another boot mode (BIOS, UEFI, HTTP).", "")
+		c.advise("Compare captures from both sides of any relay, to see which device damages the request.", "tcpdump -eni any -w boot.pcap 'port 67 or port 69 or port 80'")
+	},
+	boot.NotEthernet.String(): func(c *diagnosis) {
+		c.advise("muster boots machines only over Ethernet. Put an Ethernet port first in the boot order, or switch this port to Ethernet mode.", "")
+	},
+	boot.NoSuchFile.String(): func(c *diagnosis) {
+		c.advise("If the name is a damaged copy of the offered one, make the firmware read it from the reply's header.", c.quirkCommand("client=pxe,drop-option=67"))
+		c.advise("Otherwise the name comes from another DHCP server, the firmware's settings, or a loader that is not iPXE. Compare it with the replies in a capture.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
 	},
 }
 

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"strings"
 
+	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/proto/capture"
 	"muster.internal/internal/proto/dhcp"
@@ -27,19 +28,26 @@ func (w *captureReader) tftpRequest(f *capture.Frame) {
 	if r.Write {
 		l.Text = fmt.Sprintf("tries to write %s to %s", printable([]byte(r.Name), 128), f.Dst.Addr())
 	}
-	if dir, file, ok := strings.Cut(strings.TrimLeft(r.Name, "/"), "/"); ok {
-		if m, err := dhcp.ParseMAC(dir); err == nil {
-			stage := boot.Loader
-			if file == "autoexec.ipxe" {
-				stage = boot.Autoexec
-			}
-			l.Verdict = w.decideFile(m.String(), boot.TFTP, stage)
-		}
+	if m, file, ok := boot.SplitTFTPName(r.Name); ok {
+		l.Verdict = w.decideTFTP(m, file)
 	}
 	if old := w.transfers[f.Src]; old != nil {
 		old.finish()
 	}
 	w.transfers[f.Src] = &transfer{a: a, line: a.addLine(l), server: f.Dst.Addr()}
+}
+
+// decideTFTP returns the current decision on a request for a file in a machine's directory.
+func (w *captureReader) decideTFTP(m dhcp.MAC, file string) *api.BootVerdict {
+	site := w.sites(m.String())
+	switch {
+	case file == "autoexec.ipxe":
+		return w.decideFile(m.String(), boot.TFTP, boot.Autoexec)
+	case boot.NewPolicy(&site.Policy).IsLoader(file):
+		return w.decideFile(m.String(), boot.TFTP, boot.Loader)
+	}
+	d := boot.Reject(m, boot.NewMachine(site.Record), boot.NoSuchFile, "")
+	return new(d.Verdict())
 }
 
 // tftpData adds a packet to its transfer. It reports whether the packet belongs to one.
@@ -120,10 +128,8 @@ func (w *captureReader) readHTTP(f *capture.Frame) bool {
 
 // parseBootPath extracts the MAC address and stage from a booter URL path.
 func parseBootPath(path string) (mac string, stage boot.Stage, ok bool) {
-	rest, ok := strings.CutPrefix(path, "/boot/")
-	dir, file, ok2 := strings.Cut(rest, "/")
-	m, err := dhcp.ParseMAC(dir)
-	if !ok || !ok2 || err != nil {
+	m, file, ok := boot.SplitHTTPPath(path)
+	if !ok {
 		return "", 0, false
 	}
 	switch file {

@@ -145,7 +145,7 @@ func (c *diagnosis) checkRegistration() bool {
 		return false
 	}
 	// A boot request long after the machine was last seen means that it has rebooted.
-	rebooted := c.last.At.After(m.LastSeen.Add(stageTimeout)) && (c.last.Via != boot.DHCP.String() || c.isBooting())
+	rebooted := c.bootedAfter(m.LastSeen.Add(stageTimeout))
 	name := nameOf(c.Machine)
 	switch m.State {
 	case api.SettingUp:
@@ -159,6 +159,10 @@ func (c *diagnosis) checkRegistration() bool {
 		if reason := c.Machine.DisconnectReason; reason != "" {
 			c.setVerdict(api.BootWaiting, "is_away", fmt.Sprintf("%s is awaiting setup, but is disconnected: %s.", name, reason))
 			c.advise("If it does not reconnect within a minute, restart it with its power switch or BMC. Setup cannot be approved until it announces itself.", "")
+			break
+		}
+		if m.SurveyError != "" {
+			c.diagnoseSurveyFailure(name)
 			break
 		}
 		what := "is_awaiting_setup"
@@ -207,6 +211,26 @@ func (c *diagnosis) checkRegistration() bool {
 	return true
 }
 
+func (c *diagnosis) diagnoseSurveyFailure(name string) {
+	c.setVerdict(api.BootStuck, "survey_failed", fmt.Sprintf("The machine booted and announced itself as %s, but its disk survey failed: %s. Setup cannot be approved without one. The booter retries about once a minute.",
+		name, strings.TrimSuffix(c.Machine.SurveyError, ".")))
+	c.advise("The survey runs muster-host on the machine. Check that the enrollment image comes from muster image build, with the same version of muster as the booter.", "muster policy show")
+	c.advise("If the image is right, check the machine's console for errors of a disk or its controller. To investigate, restart it into the rescue image.", "muster boot set "+c.mac+" --mode rescue")
+}
+
+// bootedAfter reports whether the machine has started to boot since t. An invalid TFTP or
+// HTTP request does not show that, because any program on a running machine can send one.
+func (c *diagnosis) bootedAfter(t time.Time) bool {
+	for i := len(c.x.Steps) - 1; i >= 0; i-- {
+		s := &c.x.Steps[i]
+		isDHCP := s.Via == boot.DHCP.String()
+		if !c.choseOtherBooter(s) && (isDHCP || !isInvalid(s)) {
+			return s.At.After(t) && (!isDHCP || c.isBooting() || isInvalid(s))
+		}
+	}
+	return false
+}
+
 // restartTimeout allows for the slow restart of a server with a lot of memory.
 const restartTimeout = 15 * time.Minute
 
@@ -244,7 +268,7 @@ func (c *diagnosis) checkLoop() bool {
 		c.adviseForReason(c.last.Reason)
 		return true
 	}
-	if c.age > loopTime {
+	if c.age > loopTime || isInvalid(c.last) || c.last.Outcome == "lost" || c.last.Outcome == "client_error" { // the failure explains more
 		return false
 	}
 	times, first := map[string]int{}, c.last.First
@@ -254,7 +278,7 @@ func (c *diagnosis) checkLoop() bool {
 		if c.last.At.Sub(s.First) > loopTime {
 			break
 		}
-		if !s.Serve || s.Via == boot.DHCP.String() && s.Request != "REQUEST" || s.Outcome == "aborted" {
+		if !s.Serve || s.Via == boot.DHCP.String() && s.Request != "REQUEST" || s.Outcome == "aborted" || s.Outcome == "lost" || s.Outcome == "client_error" {
 			continue
 		}
 		if stage == "" {
@@ -340,8 +364,17 @@ func (c *diagnosis) diagnoseProgress() {
 	quiet := c.age > stageTimeout
 	switch {
 	case s.Outcome == "lost" || s.Outcome == "cut":
-		c.setStuck("transfer_"+s.Outcome, fmt.Sprintf("The download of %s over %s stopped partway%s.", s.Request, s.Via, describeBytesSent(s)),
+		c.setStuck("transfer_"+s.Outcome, fmt.Sprintf("The download of %s over %s stopped partway%s%s.", s.Request, s.Via, describeBytesSent(s), prefixed(": ", s.Detail)),
 			"Large packets are probably being dropped. Compare the MTU of the machine, switches and booter. A capture on the booter shows the retransmissions.")
+		c.adviseTFTPLimits()
+	case s.Outcome == "client_error":
+		c.setStuck("transfer_client_error", fmt.Sprintf("The machine's download of %s over %s failed%s: %s.", s.Request, s.Via, describeBytesSent(s), s.Detail),
+			"Check its console. The file may be too large for the firmware, or the firmware may not handle the transfer's options.")
+		c.adviseTFTPLimits()
+	case s.Outcome == "aborted" && quiet:
+		c.setStuck("loader_unasked", fmt.Sprintf("The machine asked for the size of %s, but never downloaded it.", s.Request),
+			"Check its console. The file may be too large for the firmware, or the firmware may not handle the transfer's options.")
+		c.adviseTFTPLimits()
 	case s.Outcome == "failed":
 		c.setStuck("booter_failed", fmt.Sprintf("The booter failed to serve %s.", s.Request), "Check the booter's log.")
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Address.String():
@@ -352,9 +385,11 @@ func (c *diagnosis) diagnoseProgress() {
 	case s.Via == boot.DHCP.String() && s.Request == "DISCOVER":
 		c.setStuck("offer_unheard", fmt.Sprintf("The machine is offered %s but never requests it. Either the offers do not reach it or it accepts another server's.", s.Address),
 			"The booter's broadcasts must reach the machine's port, and any relay must forward replies. Look for the OFFER on both sides.")
+		c.advise("Some firmware receives only broadcasts, although it does not ask for them.", c.quirkCommand("broadcast=true"))
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Loader.String():
 		c.setStuck("loader_unasked", fmt.Sprintf("The machine accepted its address and was directed to load %s over TFTP, but never requested it.", s.Loader),
 			"Allow UDP port 69 on the booter, and the ports above 1024 that transfers use. If the console names another server (PXE-E32, PXE-E18), that server is also answering.")
+		c.advise("Some firmware stops if the reply has PXE options. Try it without them.", c.quirkCommand("client=pxe,drop-option=60,drop-option=43"))
 	case s.Via == boot.DHCP.String():
 		c.setStuck("script_unasked", "iPXE accepted its address and was directed to load its script over HTTP, but never requested it.",
 			"Allow TCP port 80 on the booter, and check that this iPXE build supports HTTP. The console shows the error.")
@@ -366,6 +401,24 @@ func (c *diagnosis) diagnoseProgress() {
 	default:
 		c.diagnoseLoaded()
 	}
+}
+
+func (c *diagnosis) adviseTFTPLimits() {
+	if c.last.Via == boot.TFTP.String() {
+		c.advise("Try small blocks, sent one at a time.", c.quirkCommand("tftp-max-blksize=512,tftp-max-windowsize=1"))
+	}
+}
+
+// quirkCommand returns the command that adds a firmware quirk for this NIC.
+func (c *diagnosis) quirkCommand(settings string) string {
+	return fmt.Sprintf("muster policy set --quirk name=nic-%s,mac=%s,%s", strings.ReplaceAll(c.mac, ":", ""), c.mac, settings)
+}
+
+func prefixed(prefix, s string) string {
+	if s == "" {
+		return ""
+	}
+	return prefix + s
 }
 
 // diagnoseLoaded handles a machine that has downloaded its image files.
@@ -415,6 +468,10 @@ func (c *diagnosis) addNotes() {
 	if m := c.x.Machine; m != nil && m.Conflicts > 0 {
 		c.x.Summary += " Another running machine claims the same identity."
 		c.advise("Inspect and resolve the conflict.", "muster registration show "+nameOf(c.Machine))
+	}
+	if n := len(c.x.Others); n > 0 && c.x.Verdict != api.BootRunning {
+		from, _, _ := strings.Cut(c.x.Others[n-1].Source, ":")
+		c.x.Summary += fmt.Sprintf(" Requests for its files from other addresses, such as %s, do not count as its own.", from)
 	}
 	if q := c.x.Now; q != nil && q.Quirk != "" && c.x.Verdict != api.BootRunning {
 		c.x.Summary += " Its firmware has a known quirk: " + q.Quirk + "."

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/proto/dhcp"
 )
 
@@ -143,6 +144,42 @@ func TestChangesSinceLastBoot(t *testing.T) {
 		e.Traces = []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{step(5, "HTTP", "initrd", "file", "done")}}}
 		if x := Boot(e); x.Cause != cause || len(x.Advice) == 0 {
 			t.Errorf("got %s, want %s: %s", x.Cause, cause, x.Summary)
+		}
+	}
+}
+
+func TestFailedRequests(t *testing.T) {
+	invalid := func(via, asked string, r boot.Reason) api.BootStep {
+		s, d := step(5, via, asked, "", ""), boot.Reject(dhcp.MAC{2}, nil, r, "the cause")
+		s.BootVerdict = d.Verdict()
+		return s
+	}
+	failed := func(outcome string) api.BootStep {
+		s := step(60, "TFTP", "snponly.efi", "loader", outcome)
+		s.Detail = "the cause"
+		return s
+	}
+	lease := step(100, "DHCP", "DISCOVER", "loader", "")
+	lease.Packet = discover(t, "4c4c4544-0043-5810-8032-b8c04f503533")
+	running := &api.Registration{State: api.Approved, LastSeen: noon.Add(-90 * time.Second)}
+	for _, c := range []struct {
+		steps, others []api.BootStep
+		machine       *api.Registration
+		want, summary string
+	}{
+		{[]api.BootStep{lease, invalid("DHCP", "message", boot.Malformed)}, nil, nil, "silent malformed", "the cause"},
+		{[]api.BootStep{invalid("DHCP", "DISCOVER", boot.NotEthernet)}, nil, nil, "silent not_ethernet", "the cause"},
+		{[]api.BootStep{lease, invalid("TFTP", "grubx64.efi", boot.NoSuchFile)}, nil, nil, "refused no_such_file", "grubx64.efi"},
+		{[]api.BootStep{lease, invalid("HTTP", "/", boot.NoSuchFile)}, nil, running, "running ", ""},
+		{[]api.BootStep{lease, failed("client_error")}, nil, nil, "stuck transfer_client_error", "the cause"},
+		{[]api.BootStep{failed("lost"), failed("lost"), failed("lost"), failed("lost")}, nil, nil, "stuck transfer_lost", "the cause"},
+		{[]api.BootStep{lease, failed("aborted")}, nil, nil, "stuck loader_unasked", "asked for the size"},
+		{[]api.BootStep{lease}, []api.BootStep{invalid("HTTP", "x", boot.NoSuchFile)}, nil, "stuck offer_unheard", "other addresses"},
+	} {
+		x := Boot(Evidence{Now: noon, Record: api.BootRecord{MAC: "52:54:00:77:00:01", State: api.Enrolling}, Machine: c.machine,
+			Traces: []api.BootTrace{{Booter: "b1", Steps: c.steps, Others: c.others}}})
+		if got := string(x.Verdict) + " " + x.Cause; got != c.want || !strings.Contains(x.Summary, c.summary) || c.machine == nil && len(x.Advice) == 0 {
+			t.Errorf("got %s, want %s: %s %v", got, c.want, x.Summary, x.Advice)
 		}
 	}
 }

@@ -48,7 +48,9 @@ const (
 // Boot diagnoses the network boot of one NIC and suggests next steps.
 func Boot(e Evidence) api.BootExplanation {
 	c := &diagnosis{Evidence: e, mac: e.Record.MAC}
-	c.x = api.BootExplanation{MAC: e.Record.MAC, At: e.Now, Record: e.Record, Steps: mergeTraces(e.Traces), Advice: []api.BootAdvice{}}
+	c.x = api.BootExplanation{MAC: e.Record.MAC, At: e.Now, Record: e.Record, Advice: []api.BootAdvice{}}
+	c.x.Steps = mergeTraces(e.Traces, func(t api.BootTrace) []api.BootStep { return t.Steps })
+	c.x.Others = mergeTraces(e.Traces, func(t api.BootTrace) []api.BootStep { return t.Others })
 	c.x.Machine = machineOf(e.Machine)
 	c.inspectSteps()
 	c.x.Booters = c.describeBooters()
@@ -69,10 +71,10 @@ type diagnosis struct {
 
 // mergeTraces returns the boot requests that all booters recorded for the NIC, in time
 // order.
-func mergeTraces(ts []api.BootTrace) []api.ExplainedStep {
+func mergeTraces(ts []api.BootTrace, steps func(api.BootTrace) []api.BootStep) []api.ExplainedStep {
 	all := []api.ExplainedStep{}
 	for _, t := range ts {
-		for _, s := range t.Steps {
+		for _, s := range steps(t) {
 			all = append(all, api.ExplainedStep{Booter: t.Booter, BootStep: s})
 		}
 	}
@@ -85,7 +87,7 @@ func machineOf(r *api.Registration) *api.ExplainedMachine {
 		return nil
 	}
 	return &api.ExplainedMachine{ServerUUID: r.ServerUUID, State: r.State, Hostname: r.Hostname, Serial: r.Serial, LastSeen: r.LastSeen,
-		Surveyed: r.SurveyedAt != nil, LastError: r.LastSetupError, Conflicts: len(r.Conflicts)}
+		Surveyed: r.SurveyedAt != nil, SurveyError: r.SurveyError, LastError: r.LastSetupError, Conflicts: len(r.Conflicts)}
 }
 
 // inspectSteps finds the last recorded boot request, the firmware that sent the last
@@ -108,6 +110,12 @@ func (c *diagnosis) inspectSteps() {
 		if s.Via != boot.DHCP.String() {
 			continue
 		}
+		if s.Reason == boot.Malformed.String() {
+			if s == c.last {
+				return // an earlier message does not predict the answer to this one
+			}
+			continue
+		}
 		var p dhcp.Packet
 		if p.Parse(s.Packet) != nil {
 			continue
@@ -121,6 +129,11 @@ func (c *diagnosis) inspectSteps() {
 		}
 		return
 	}
+}
+
+// isInvalid reports whether a request was refused for its own form or file name.
+func isInvalid(s *api.ExplainedStep) bool {
+	return slices.ContainsFunc(boot.Reasons(), func(r boot.Reason) bool { return r.IsInvalid() && r.String() == s.Reason })
 }
 
 // choseOtherBooter reports whether a step went unanswered because the machine chose
@@ -177,7 +190,7 @@ func (c *diagnosis) describeBooters() []api.ExplainedBooter {
 		e := api.ExplainedBooter{Booter: b.Booter, LastSeen: b.LastSeen, Errors: b.Errors, Behind: max(0, c.Head-b.Seq),
 			Alive:  !b.Stopped && b.LastSeen != nil && c.Now.Sub(*b.LastSeen) < booterTimeout,
 			Staged: wants == nil || slices.Contains(b.Staged, wants.Digest),
-			Seen:   slices.ContainsFunc(c.Traces, func(t api.BootTrace) bool { return t.Booter == b.Booter })}
+			Seen:   slices.ContainsFunc(c.Traces, func(t api.BootTrace) bool { return t.Booter == b.Booter && len(t.Steps) > 0 })}
 		out = append(out, e)
 	}
 	return out

@@ -166,6 +166,9 @@ func (s *machineExplainer) describeAwaitingSetup(r *api.Registration) {
 	case r.DisconnectReason != "":
 		s.addWait("setup cannot be approved until it reconnects to the boot bus: %s", r.DisconnectReason)
 		s.suggest("boot explain "+s.ID, "shows what it will be served when it restarts")
+	case r.SurveyError != "":
+		s.addWait("setup cannot be approved, because its disk survey failed: %s", r.SurveyError)
+		s.suggest("boot explain "+s.ID, "shows the next steps")
 	case r.SurveyedAt == nil:
 		s.addWait("setup cannot be approved until it has booted the enrollment image and its disks are surveyed")
 		s.suggest("boot explain "+s.ID, "shows its boot progress")

@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -29,22 +30,43 @@ func Replay(mac string, steps []api.ExplainedStep, site func(s *api.ExplainedSte
 		return nil
 	}
 	out := []Change{}
+	var quirks boot.Quirks // a booter applies those of a DHCP request to the downloads that follow
 	for i := range steps {
 		s := &steps[i]
-		d, ok := decideAgain(m, s, site(s))
-		if !ok {
-			continue
+		c := Change{MAC: mac, At: s.At, Via: s.Via, Asked: s.Request, Then: &s.BootVerdict, Verdict: s.BootVerdict}
+		if !isInvalid(s) {
+			d, ok := decideAgain(m, s, quirks, site(s))
+			if !ok {
+				continue
+			}
+			if c.Verdict = d.Verdict(); d.Sight {
+				quirks = d.Quirks
+			}
 		}
-		c := Change{MAC: mac, At: s.At, Via: s.Via, Asked: s.Request, Then: &s.BootVerdict, Verdict: d.Verdict()}
-		c.Was, c.Now = SummarizeVerdict(s.BootVerdict), SummarizeVerdict(c.Verdict)
+		c.Was, c.Now = summarizeWithQuirks(s.BootVerdict), summarizeWithQuirks(c.Verdict)
+		if s.Via == boot.HTTP.String() || s.Via == boot.TFTP.String() && !strings.Contains(s.QuirkEffects+c.Verdict.QuirkEffects, "tftp-") { // no quirk has an effect
+			c.Was, c.Now = SummarizeVerdict(s.BootVerdict), SummarizeVerdict(c.Verdict)
+		}
 		c.Changed = c.Was != c.Now
 		out = append(out, c)
 	}
 	return out
 }
 
+func summarizeWithQuirks(v api.BootVerdict) string {
+	return SummarizeVerdict(v) + prefixed(", quirk ", DescribeQuirks(v))
+}
+
+// DescribeQuirks returns the names and effects of the quirks that applied, or "".
+func DescribeQuirks(v api.BootVerdict) string {
+	if v.QuirkEffects == "" {
+		return v.Quirk
+	}
+	return v.Quirk + " (" + v.QuirkEffects + ")"
+}
+
 // decideAgain returns the current decision for a recorded boot request.
-func decideAgain(m dhcp.MAC, s *api.ExplainedStep, site Site) (boot.Decision, bool) {
+func decideAgain(m dhcp.MAC, s *api.ExplainedStep, quirks boot.Quirks, site Site) (boot.Decision, bool) {
 	if s.Via == boot.DHCP.String() {
 		var p dhcp.Packet
 		if p.Parse(s.Packet) != nil {
@@ -58,7 +80,9 @@ func decideAgain(m dhcp.MAC, s *api.ExplainedStep, site Site) (boot.Decision, bo
 	}
 	for stage := boot.Address; stage <= boot.File; stage++ {
 		if stage.String() == s.Stage {
-			return site.Ask(boot.Request{Via: via, MAC: m, Want: stage}), true
+			d := site.Ask(boot.Request{Via: via, MAC: m, Want: stage, Quirks: quirks})
+			d.Loader = s.Loader // the client names it
+			return d, true
 		}
 	}
 	return boot.Decision{}, false
@@ -73,7 +97,7 @@ func ReplayWire(w Wire) []Change {
 			if l.Verdict == nil || l.Server != "" {
 				continue
 			}
-			c := Change{MAC: a.MAC, At: l.At, Via: l.Via, Asked: l.Text, Was: answerTo(&a, i), Now: SummarizeVerdict(*l.Verdict), Verdict: *l.Verdict}
+			c := Change{MAC: a.MAC, At: l.At, Via: l.Via, Asked: l.Text, Was: answerTo(&a, i), Now: summarizeWithQuirks(*l.Verdict), Verdict: *l.Verdict}
 			c.Changed = (c.Was == noAnswer) == l.Verdict.Serve
 			out = append(out, c)
 		}

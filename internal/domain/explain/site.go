@@ -56,13 +56,13 @@ func (s Site) staged(digest string) *api.Image {
 func Firmware(p *dhcp.Packet) api.BootFirmware {
 	f := api.BootFirmware{Message: p.Type().String(), Stage: "an operating system", Arch: -1, Name: "unknown architecture",
 		Class: printable(p.Get(dhcp.OptClassID), 64), UUID: p.MachineUUID(), Circuit: printable(p.RelaySub(dhcp.RelayCircuitID), 64)}
-	if a, ok := p.Arch(); ok {
+	if a, ok := boot.ArchOf(p); ok {
 		f.Arch, f.Name = int(a), boot.ArchName(a)
 	}
 	switch {
 	case p.IPXE():
 		f.Stage = "iPXE"
-	case p.Class() == dhcp.PXEClass || p.Class() == dhcp.HTTPClass:
+	case p.Class() == dhcp.PXEClass || p.Class() == dhcp.HTTPClass || p.Class() == dhcp.UBootClass:
 		f.Stage = "firmware"
 	}
 	if !p.GIAddr.IsUnspecified() {

@@ -24,8 +24,13 @@ func DescribeRequest(f *api.BootFirmware) string {
 
 // StepResult summarizes the response to a boot request.
 func StepResult(s api.ExplainedStep, formatSize func(bytes int64) string) string {
+	if s.Via == "DHCP" && s.Quirk != "" {
+		quirk := s.Quirk
+		s.Quirk = ""
+		return StepResult(s, formatSize) + ", quirk " + quirk
+	}
 	if !s.Serve {
-		return SummarizeVerdict(s.BootVerdict)
+		return SummarizeVerdict(s.BootVerdict) + prefixed(": ", s.Detail)
 	}
 	switch {
 	case s.Via == "DHCP" && s.Loader != "":
@@ -38,8 +43,19 @@ func StepResult(s api.ExplainedStep, formatSize func(bytes int64) string) string
 		return fmt.Sprintf("done, %s in %s", formatSize(s.Size), formatMillis(s.Millis))
 	case s.Outcome == "cut":
 		return fmt.Sprintf("interrupted after %s of %s", formatSize(s.Sent), formatSize(s.Size))
+	case s.Outcome == "aborted":
+		return "size only"
 	}
-	return s.Outcome
+	return strings.ReplaceAll(s.Outcome, "_", " ") + prefixed(": ", s.Detail)
+}
+
+// OtherResult summarizes the response to a request from another address, whose transfer
+// is not followed.
+func OtherResult(s api.ExplainedStep) string {
+	if s.Serve {
+		return "served"
+	}
+	return SummarizeVerdict(s.BootVerdict) + prefixed(": ", s.Detail)
 }
 
 func formatMillis(ms int64) string {

@@ -71,6 +71,8 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 	case r.State == api.Pending:
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting approval with the claim code on its console", "registration approve CODE")
 	case r.State != api.AwaitingSetup:
+	case r.SurveyError != "":
+		l.add(api.AttentionSetupFailed, machine, "disk survey failed: "+r.SurveyError, "boot explain "+ref)
 	case r.LastSetupError != "":
 		l.add(api.AttentionSetupFailed, machine, "setup failed: "+r.LastSetupError, "registration log "+ref)
 	case r.DisconnectReason != "":

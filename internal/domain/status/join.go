@@ -141,6 +141,8 @@ func (s *server) status() api.MachineStatus {
 		return api.MachineStatus(api.MachineConflict)
 	case r.Tombstone != nil:
 		return api.MachineStatus(api.PolicyExpunged)
+	case r.State == api.AwaitingSetup && r.SurveyError != "":
+		return api.MachineSurveyFailed
 	case r.State == api.AwaitingSetup && r.LastSetupError != "":
 		return api.MachineSetupFailed
 	case r.State == api.Disabled && n.State == api.NodeDecommissioned:

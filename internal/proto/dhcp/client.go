@@ -1,36 +1,32 @@
 package dhcp
 
-// An IPXEMark is the way in which a client identifies itself as iPXE.
-type IPXEMark byte
-
-const (
-	NoIPXE          IPXEMark = iota
-	IPXEClass                // raw user class, as sent by upstream iPXE
-	IPXELengthClass          // length-prefixed user class (RFC 3004 §4)
-	IPXEOptions              // option 175 only; some vendor builds omit the user class
+import (
+	"bytes"
+	"fmt"
 )
 
-// IPXEMark returns how the client identifies itself as iPXE, or NoIPXE.
-func (p *Packet) IPXEMark() IPXEMark {
-	class := p.Get(OptUserClass)
-	if string(class) == "iPXE" {
-		return IPXEClass
-	}
-	for len(class) > 0 && int(class[0]) < len(class) {
-		n := 1 + int(class[0])
-		if string(class[1:n]) == "iPXE" {
-			return IPXELengthClass
-		}
-		class = class[n:]
-	}
-	if len(p.Get(OptIPXE)) > 0 {
-		return IPXEOptions
-	}
-	return NoIPXE
+// IPXE reports whether the client is iPXE. Vendor builds change or omit the user class,
+// so a feature list in option 175 is enough.
+func (p *Packet) IPXE() bool {
+	return p.IPXEFeatures() != 0 || p.HasUserClass(func(class []byte) bool { return string(class) == "iPXE" })
 }
 
-// IPXE reports whether the client is iPXE.
-func (p *Packet) IPXE() bool { return p.IPXEMark() != NoIPXE }
+// HasUserClass reports whether option 77 satisfies match, either as a whole, as iPXE sends
+// it, or in one of its length-prefixed entries (RFC 3004 §4). Trailing NULs are ignored.
+func (p *Packet) HasUserClass(match func(class []byte) bool) bool {
+	v := p.Get(OptUserClass)
+	if v != nil && match(bytes.TrimRight(v, "\x00")) {
+		return true
+	}
+	for len(v) > 0 && int(v[0]) < len(v) {
+		n := 1 + int(v[0])
+		if match(bytes.TrimRight(v[1:n], "\x00")) {
+			return true
+		}
+		v = v[n:]
+	}
+	return false
+}
 
 // Features is a set of the iPXE build features listed in option 175.
 type Features byte
@@ -113,4 +109,53 @@ func (p *Packet) ClassArch() (arch uint16, ok bool) {
 		n = 10*n + int(c-'0')
 	}
 	return uint16(n), n <= 0xffff
+}
+
+// Hardware types (IANA, "Address Resolution Protocol Parameters").
+const (
+	hardwareEthernet   = 1
+	hardwareInfiniBand = 32
+)
+
+// Sender identifies the client of a message that Parse or MAC has rejected, for
+// diagnosis only. p is the result of parsing msg, which may be partial.
+//
+// An InfiniBand client has no MAC address. It is identified by its port GUID without the
+// two middle bytes, which is the address that such adapters use in Ethernet mode.
+func (p *Packet) Sender(msg []byte) (m MAC, ok bool) {
+	const chaddr = 28
+	if len(msg) < chaddr+len(m) {
+		return MAC{}, false
+	}
+	id := p.Get(OptClientID)
+	if msg[1] == hardwareEthernet || int(msg[2]) == len(m) {
+		m = MAC(msg[chaddr:])
+	}
+	switch {
+	case m.isUnicast():
+	case len(id) == 1+len(m) && id[0] == hardwareEthernet:
+		m = MAC(id[1:])
+	case msg[1] == hardwareInfiniBand && len(id) >= 8: // the common formats all end with the GUID
+		guid := id[len(id)-8:]
+		m = MAC{guid[0], guid[1], guid[2], guid[5], guid[6], guid[7]}
+	}
+	if !m.isUnicast() {
+		return MAC{}, false
+	}
+	return m, true
+}
+
+// DescribeHardware describes the hardware address of a message for which MAC fails.
+func (p *Packet) DescribeHardware() string {
+	s := fmt.Sprintf("hardware type %d", p.HType)
+	if p.HType == hardwareInfiniBand {
+		s = "InfiniBand (" + s + ")"
+	}
+	if p.HLen > 0 {
+		s += fmt.Sprintf(", address %x", p.CHAddr[:p.HLen])
+	}
+	if id := p.Get(OptClientID); len(id) > 0 {
+		s += fmt.Sprintf(", client ID %.32x", id)
+	}
+	return s
 }

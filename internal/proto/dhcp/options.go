@@ -116,12 +116,14 @@ func (p *Packet) Type() MessageType {
 // address.
 func (p *Packet) MAC() (m MAC, ok bool) {
 	copy(m[:], p.CHAddr[:])
-	return m, p.HType == 1 && p.HLen == 6 && m != MAC{} && m[0]&1 == 0
+	return m, p.HType == hardwareEthernet && p.HLen == 6 && m.isUnicast()
 }
+
+func (m MAC) isUnicast() bool { return m != MAC{} && m[0]&1 == 0 }
 
 // SetMAC sets the client's hardware address.
 func (p *Packet) SetMAC(m MAC) {
-	p.HType, p.HLen = 1, 6
+	p.HType, p.HLen = hardwareEthernet, 6
 	copy(p.CHAddr[:], m[:])
 }
 

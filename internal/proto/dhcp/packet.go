@@ -45,6 +45,8 @@ var (
 	ErrHardware  = errors.New("dhcp: hardware address longer than its field")
 	ErrTruncated = errors.New("dhcp: option extends past the end of its field")
 	ErrOverload  = errors.New("dhcp: invalid value for option 52")
+	ErrType      = errors.New("dhcp: option 53 (message type) is empty, repeated or zero")
+	ErrAddress   = errors.New("dhcp: option 50 or 54 is not one IPv4 address")
 )
 
 // A Packet is one DHCP message. After Parse, its slices alias the datagram and are
@@ -123,6 +125,24 @@ func (p *Packet) parseOptions(sname, file, field []byte) error {
 	}
 	p.Delete(OptOverload) // ignore a second overload option inside file or sname
 	p.joinSplitOptions(fields)
+	return p.checkOptions()
+}
+
+// checkOptions rejects the options that would change a message's meaning if they were
+// treated as absent: it would become plain BOOTP, or a request to every server.
+func (p *Packet) checkOptions() error {
+	for i := range p.Options {
+		switch v := p.Options[i].Value; p.Options[i].Code {
+		case OptMessageType:
+			if len(v) != 1 || v[0] == 0 {
+				return ErrType
+			}
+		case OptRequestedIP, OptServerID:
+			if len(v) != 0 && len(v) != 4 {
+				return ErrAddress
+			}
+		}
+	}
 	return nil
 }
 
@@ -264,8 +284,8 @@ func appendOption(dst []byte, code byte, value []byte) []byte {
 
 var zeros [MinSize]byte
 
-// appendEnd appends END and the padding. Some clients reject padding before END, and
-// relays drop messages shorter than a BOOTP message.
+// appendEnd appends END and the padding. The padding follows END because some clients
+// reject it before, and relays drop messages shorter than a BOOTP message.
 func appendEnd(dst []byte, start int) []byte {
 	dst = append(dst, OptEnd)
 	if n := len(dst) - start; n < MinSize {

@@ -226,7 +226,7 @@ func TestRoundTrip(t *testing.T) {
 		p.CIAddr = netip.AddrFrom4([4]byte{10, 0, 0, rapid.Byte().Draw(t, "ci")})
 		for range rapid.IntRange(0, 8).Draw(t, "n") {
 			code := byte(rapid.IntRange(1, 254).Draw(t, "code"))
-			if code == OptOverload {
+			if code == OptOverload || code == OptMessageType || code == OptRequestedIP || code == OptServerID { // Parse checks their values
 				continue
 			}
 			p.Set(code, rapid.SliceOfN(rapid.Byte(), 0, 300).Draw(t, "value"))

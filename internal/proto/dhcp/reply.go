@@ -24,7 +24,24 @@ type Reply struct {
 	// Item is echoed to a PXE client that requested it from a boot server. Without it,
 	// the client ignores the reply.
 	Item BootItem
+	// Edits replace options, or drop them if the value is nil. The last edit of an option
+	// wins. They must not name the message type, server ID, lease time, subnet mask or
+	// relay information.
+	Edits []Option
 }
+
+// edits reports whether an edit at or after position from names an option.
+func (r *Reply) edits(code byte, from int) bool {
+	for _, o := range r.Edits[from:] {
+		if o.Code == code {
+			return true
+		}
+	}
+	return false
+}
+
+// sends reports whether an option keeps its usual value.
+func (r *Reply) sends(code byte) bool { return !r.edits(code, 0) }
 
 // A Shape is a reply format for one kind of client.
 type Shape byte
@@ -87,10 +104,16 @@ func AppendReply(dst []byte, req *Packet, r *Reply) []byte {
 		dst = binary.BigEndian.AppendUint32(dst, r.Lease)
 	}
 	dst = appendNetwork(dst, r)
-	dst = appendBoot(dst, r)
-	if v := req.Get(OptMachineID); v != nil {
+	dst = appendClass(dst, r)
+	if v := req.Get(OptMachineID); v != nil && r.sends(OptMachineID) {
 		dst = appendOption(dst, OptMachineID, v)
 	}
+	for i, o := range r.Edits {
+		if o.Value != nil && !r.edits(o.Code, i+1) {
+			dst = appendOption(dst, o.Code, o.Value)
+		}
+	}
+	dst = appendBootFile(dst, r)
 	if v := req.Get(OptRelayInfo); v != nil {
 		dst = appendOption(dst, OptRelayInfo, v)
 	}
@@ -103,12 +126,14 @@ func appendNetwork(dst []byte, r *Reply) []byte {
 		dst = append(dst, OptSubnetMask, 4)
 		dst = binary.BigEndian.AppendUint32(dst, mask)
 	}
-	dst = appendAddrOption(dst, OptRouter, r.Router)
+	if r.sends(OptRouter) {
+		dst = appendAddrOption(dst, OptRouter, r.Router)
+	}
 	n := 0
 	for n < len(r.DNS) && r.DNS[n].Is4() {
 		n++
 	}
-	if n > 0 {
+	if n > 0 && r.sends(OptDNS) {
 		dst = append(dst, OptDNS, byte(4*n))
 		for _, a := range r.DNS[:n] {
 			dst = appendAddr(dst, a)
@@ -117,26 +142,42 @@ func appendNetwork(dst []byte, r *Reply) []byte {
 	return dst
 }
 
-func appendBoot(dst []byte, r *Reply) []byte {
-	switch r.Shape {
-	case PXE:
+func appendClass(dst []byte, r *Reply) []byte {
+	switch {
+	case r.Shape == PXE && r.sends(OptClassID):
 		dst = appendOption(dst, OptClassID, pxeClass)
-		dst = appendVendorInfo(dst, r.Item)
-	case HTTP:
+	case r.Shape == HTTP && r.sends(OptClassID):
 		dst = appendOption(dst, OptClassID, httpClass)
-	case IPXE:
+	case r.Shape == IPXE && r.sends(OptIPXE):
 		dst = appendOption(dst, OptIPXE, noPXEDHCP)
 	}
+	if r.Shape == PXE && r.sends(OptVendorInfo) {
+		dst = appendVendorInfo(dst, r.Item)
+	}
+	return dst
+}
+
+// appendBootFile appends options 67 and 66, each followed by a PAD. Some ROMs read these
+// strings up to a NUL, and EDK2 overwrites the byte after option 67 with one. Unlike a NUL
+// in the value, a PAD does not change the name for clients that use the length. Plain
+// replies have none, because old versions of U-Boot misread it.
+func appendBootFile(dst []byte, r *Reply) []byte {
 	if len(r.File) == 0 {
 		return dst
 	}
-	if r.Shape == PXE {
+	if r.sends(OptBootFile) {
+		if dst = appendOption(dst, OptBootFile, r.File); r.Shape != Plain {
+			dst = append(dst, OptPad)
+		}
+	}
+	if r.Shape == PXE && r.sends(OptTFTPServer) {
 		dst = append(dst, OptTFTPServer, 0)
 		at := len(dst)
 		dst = r.Server.AppendTo(dst)
 		dst[at-1] = byte(len(dst) - at)
+		dst = append(dst, OptPad)
 	}
-	return appendOption(dst, OptBootFile, r.File)
+	return dst
 }
 
 func appendVendorInfo(dst []byte, item BootItem) []byte {

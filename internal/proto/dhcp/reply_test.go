@@ -132,7 +132,8 @@ func TestIPXE(t *testing.T) {
 		{"raw user class", []Option{{OptUserClass, []byte("iPXE")}}, true},
 		{"length-prefixed", []Option{{OptUserClass, []byte("\x04iPXE")}}, true},
 		{"second of two classes", []Option{{OptUserClass, []byte("\x03foo\x04iPXE")}}, true},
-		{"option 175 alone", []Option{{OptIPXE, []byte{0xb1, 5, 1, 0x1a, 0xf4, 0x10, 0}}}, true},
+		{"option 175 alone", []Option{{OptIPXE, []byte{0xb1, 5, 1, 0x1a, 0xf4, 0x10, 0, 0x13, 1, 1}}}, true},
+		{"option 175 without features", []Option{{OptIPXE, []byte{0xb1, 5, 1, 0x1a, 0xf4, 0x10, 0}}}, false},
 		{"empty option 175", []Option{{OptIPXE, nil}}, false},
 		{"another class", []Option{{OptUserClass, []byte("iPXE2")}}, false},
 		{"prefix too long", []Option{{OptUserClass, []byte("\x09iPXE")}}, false},
@@ -178,5 +179,19 @@ func TestMAC(t *testing.T) {
 	p.HType = 32 // InfiniBand
 	if _, ok := p.MAC(); ok {
 		t.Error("an InfiniBand address was accepted")
+	}
+}
+
+// A ROM gets the same strings whether it uses an option's length or reads up to a NUL.
+func TestStringsAreTerminated(t *testing.T) {
+	for _, req := range []*Packet{request(), request(Option{OptMachineID, make([]byte, 17)}, Option{OptRelayInfo, []byte{1, 1, 'x'}})} {
+		for shape, want := range map[Shape][]string{PXE: {"\x43\x05a.efi\x00", "\x42\x0910.77.0.1\x00"}, HTTP: {"\x43\x05a.efi\x00"}, IPXE: {"\x43\x05a.efi\x00"}} {
+			raw := AppendReply(nil, req, &Reply{Type: Offer, Server: netip.MustParseAddr("10.77.0.1"), Shape: shape, File: []byte("a.efi")})
+			for _, option := range want {
+				if !bytes.Contains(raw, []byte(option)) {
+					t.Errorf("%v: no %q in %q", shape, option, raw[headerSize:])
+				}
+			}
+		}
 	}
 }

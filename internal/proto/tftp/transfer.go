@@ -17,6 +17,18 @@ type Terms struct {
 	req Request
 }
 
+// Limit returns r with its block size and window reduced to the given limits. A zero limit
+// is ignored.
+func (r Request) Limit(blksize, window int) Request {
+	if blksize > 0 {
+		r.BlkSize = min(r.BlkSize, blksize)
+	}
+	if window > 0 {
+		r.Window = min(r.Window, window)
+	}
+	return r
+}
+
 // Negotiate grants the requested options, limiting a block to one Ethernet frame and a
 // window to one segmented send.
 func Negotiate(r Request) Terms {
@@ -125,6 +137,12 @@ func (s *Sender) Timeout() Step {
 	}
 	return s.nextWindow()
 }
+
+// Negotiating reports whether the client has yet to accept the OACK.
+func (s *Sender) Negotiating() bool { return s.oack }
+
+// Acked returns the number of blocks that the client has acknowledged.
+func (s *Sender) Acked() int64 { return s.acked }
 
 // maxAckTimeout caps the timeout that a client may request, so that a silent client
 // cannot hold a transfer open for an hour.

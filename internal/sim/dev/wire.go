@@ -1,6 +1,7 @@
 package dev
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -11,6 +12,7 @@ import (
 	"net/http"
 	"net/netip"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -73,8 +75,12 @@ func (w *wire) stripRelayInfo(answer []byte) ([]byte, error) {
 	if p.GIAddr != w.relay {
 		return nil, fmt.Errorf("reply for relay %s arrived at %s", p.GIAddr, w.relay)
 	}
-	p.Delete(dhcp.OptRelayInfo)
-	return p.Append(nil), nil
+	info := p.Get(dhcp.OptRelayInfo)
+	option := append([]byte{dhcp.OptRelayInfo, byte(len(info))}, info...)
+	if i := bytes.LastIndex(answer, option); i >= 0 { // encoding it again would lose its padding
+		answer = slices.Delete(answer, i, i+len(option))
+	}
+	return answer, nil
 }
 
 // mapError converts timeouts and refused connections to sim.ErrNoResponse.

@@ -118,6 +118,9 @@ func checkPolicy(p *api.BootPolicy) (err error) {
 	if key, err := boot.CheckNodeConfig(p.NodeConfig); err != nil {
 		return api.Invalid(strings.TrimSuffix("node_config."+key, "."), "%v", err)
 	}
+	if err := boot.CheckQuirks(p.Quirks); err != nil {
+		return err
+	}
 	names := map[string]bool{}
 	var prefixes []netip.Prefix
 	for i := range p.Networks {

@@ -182,7 +182,7 @@ func factoryReset(t *store.Tx, m *store.Machine) error {
 	r.DiskLayout, r.OperationID, r.LastSetupError, r.NodeID = nil, "", "", ""
 	r.SetupSession, r.SetupKey, r.ProofHash = "", "", ""
 	r.SessionID, r.AnnouncedKey, r.SurveySession, r.SurveyedAt, r.RefreshedAt = "", "", "", nil, nil
-	r.ConsolePort, r.ConsolePin, r.Bus = 0, "", store.BusSession{}
+	r.ConsolePort, r.ConsolePin, r.SurveyError, r.Bus = 0, "", "", store.BusSession{}
 	seq, err := t.Audit(string(lifecycle.FactoryReset), store.RegistrationSubject(m.UUID), d)
 	if err != nil {
 		return err

@@ -245,6 +245,7 @@ func saveAwaitingMachine(t *store.Tx, m *store.Machine, next lifecycle.State, a 
 	}
 	seq := r.Seq
 	if moved {
+		r.SurveyError = ""
 		if seq, err = t.Audit(string(lifecycle.Announce), store.RegistrationSubject(m.UUID), db.Detail{
 			"from": m.StoredState, "mac": a.MAC, "address": a.Source, "booter": a.Booter, "serial": r.Serial, "product": r.Product}); err != nil {
 			return false, err
@@ -298,8 +299,11 @@ func addConflictEntry(t *store.Tx, m *store.Machine, c api.Conflict) error {
 	return t.PutRegistration(r, m.StoredState)
 }
 
-// Survey stores the result of a read-only inspection of a machine's disks.
+// Survey stores the result of a read-only inspection of a machine's disks, or why it failed.
 func (s *Service) Survey(ctx context.Context, now time.Time, by api.Caller, serverUUID string, v api.Survey) error {
+	if err := store.ValidateLines("error", v.Error); err != nil {
+		return err
+	}
 	return s.Write(ctx, "saving a disk survey", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachine(serverUUID)
 		if err != nil {
@@ -312,6 +316,10 @@ func (s *Service) Survey(ctx context.Context, now time.Time, by api.Caller, serv
 		if err != nil {
 			return err
 		}
+		if v.Error != "" {
+			return saveSurveyError(t, m, next, v.Error)
+		}
+		m.Registration.SurveyError = ""
 		m.Registration.Disks, m.Registration.SurveyedAt, m.Registration.SurveySession, m.Registration.LastSeen = v.Disks, &t.Now, v.Session, t.Now
 		var names []string
 		for _, d := range v.Disks {
@@ -326,6 +334,23 @@ func (s *Service) Survey(ctx context.Context, now time.Time, by api.Caller, serv
 		}
 		return t.SaveSurvey(m, v.Disks)
 	})
+}
+
+// saveSurveyError records why a disk survey failed. The booter retries about once a
+// minute, so only the first failure of a session is audited.
+func saveSurveyError(t *store.Tx, m *store.Machine, next lifecycle.State, reason string) (err error) {
+	r := m.Registration
+	if r.SurveyedAt != nil { // a report that was delayed past a success
+		return nil
+	}
+	seq := r.Seq
+	if r.SurveyError == "" {
+		if seq, err = t.Audit(string(lifecycle.Survey), store.RegistrationSubject(m.UUID), db.Detail{"error": reason}); err != nil {
+			return err
+		}
+	}
+	r.SurveyError = reason
+	return t.SaveMachine(m, next, seq)
 }
 
 // SessionChanged records that a machine's boot bus session ended, or that another

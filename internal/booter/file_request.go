@@ -1,0 +1,151 @@
+package booter
+
+import (
+	"net/netip"
+	"strconv"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/proto/dhcp"
+)
+
+// Outcomes of a transfer, as named in api.BootStep.
+const (
+	outcomeDone        = "done"
+	outcomeCut         = "cut"
+	outcomeSizeProbe   = "aborted"
+	outcomeClientError = "client_error"
+	outcomeLost        = "lost"
+	outcomeFailed      = "failed"
+	outcomeRefused     = "refused"
+)
+
+// A fileRequest is one TFTP or HTTP request. Any host can put a machine's MAC address in
+// a path, so handlers change what the booter knows about a machine only through these
+// methods, which do so only for requests from the machine's address.
+type fileRequest struct {
+	b       *Booter
+	via     boot.Via
+	src     netip.AddrPort
+	mac     dhcp.MAC      // zero if the request belongs to no machine
+	machine *boot.Machine // nil without a boot record
+	policy  *boot.Policy
+	own     bool // src is the machine's address
+
+	arch    uint16 // the architecture that this request reports
+	hasArch bool
+	asked   string // the file's name or purpose, set by record
+	trace   traceHandle
+}
+
+// newFileRequest returns a request for machine m's files. If m is zero, the request
+// belongs to the machine that has the source address, if any.
+func (b *Booter) newFileRequest(via boot.Via, m dhcp.MAC, src netip.AddrPort) fileRequest {
+	from := src.Addr().Unmap()
+	if m == (dhcp.MAC{}) {
+		m = b.dir.holderOf(from)
+	}
+	q := fileRequest{b: b, via: via, src: src, mac: m}
+	q.machine, q.policy = b.dir.machineAndPolicy(m)
+	q.own = m != dhcp.MAC{} && (b.sharedAddress || from.IsValid() && from == b.dir.addressOf(m, q.machine))
+	return q
+}
+
+// decide makes the boot decision for a stage.
+func (q *fileRequest) decide(want boot.Stage) (boot.Decision, *api.BootRecord) {
+	r := boot.Request{Via: q.via, MAC: q.mac, Want: want}
+	r.Arch, r.HasArch, r.Quirks = q.b.sightings.firmwareOf(q.mac)
+	if q.hasArch {
+		r.Arch, r.HasArch = q.arch, true
+	}
+	return q.b.decideFor(r, q.machine, q.policy, q.b.now())
+}
+
+// decideLoader decides a request for a loader file. The content is empty if the loader is
+// missing.
+func (q *fileRequest) decideLoader(file string) ([]byte, boot.Decision) {
+	d, _ := q.decide(boot.Loader)
+	d.Loader = file
+	content := q.b.loaders.get(file)
+	if len(content) == 0 && d.Serve {
+		d = d.Deny(boot.LoaderMissing)
+	}
+	return content, d
+}
+
+// record traces the request and, if d denies it, logs the reason. Call finish for a
+// request that is served.
+func (q *fileRequest) record(asked string, d *boot.Decision, size int64) {
+	b, now := q.b, q.b.now()
+	q.asked = asked
+	switch {
+	case q.own:
+		q.trace = b.traces.recordRequest(q.via, asked, d, q.src, size, now)
+	case q.mac != dhcp.MAC{}:
+		b.counters.add(countOtherAddress)
+		b.traces.recordOther(q.via, asked, d, q.src, now)
+	}
+	switch {
+	case d.Serve:
+	case q.own && !d.Reason.IsInvalid():
+		b.denials.record(q.via, d, now)
+	default:
+		b.faults.recordFrom(q.via, d, q.src.Addr(), asked, q.own, now)
+	}
+}
+
+// reject records a request that is malformed or names no file.
+func (q *fileRequest) reject(asked string, r boot.Reason, detail string) {
+	d := boot.Reject(q.mac, q.machine, r, detail)
+	q.record(asked, &d, 0)
+}
+
+// finish records the outcome of a transfer, and logs one that the client did not
+// complete.
+func (q *fileRequest) finish(outcome, detail string, sent int64) {
+	if q.own {
+		q.b.traces.recordResult(q.trace, outcome, detail, sent, q.b.now())
+	}
+	if outcome == outcomeCut || outcome == outcomeLost || outcome == outcomeClientError {
+		q.b.faults.recordTransfer(q, outcome, detail, sent)
+	}
+}
+
+// reached tells the loop guard that the machine has requested a stage.
+func (q *fileRequest) reached(s boot.Stage) {
+	if q.own {
+		q.b.watch.Fetched(q.mac, s)
+	}
+}
+
+// served tells the loop guard that the machine has downloaded a stage.
+func (q *fileRequest) served(d *boot.Decision) {
+	if q.own {
+		q.b.recordStage(d, 0, q.b.now())
+	}
+}
+
+// setArch sets the architecture that the client's iPXE was built for.
+func (q *fileRequest) setArch(arch uint16) {
+	if q.arch, q.hasArch = arch, true; q.own {
+		q.b.sightings.recordBuildArch(q.mac, q.machine != nil, arch, q.b.now())
+	}
+}
+
+// setIdentity reports the machine's UUID and service tag, which can decide its admission.
+func (q *fileRequest) setIdentity(rec *api.BootRecord, uuid, serviceTag string) {
+	if q.own {
+		q.b.sightings.recordIdentity(q.mac, rec, uuid, serviceTag, q.b.now())
+	}
+}
+
+// escapeText shortens untrusted text and escapes all but printable ASCII, so that a stray
+// byte in a file name can be seen.
+func escapeText(s string) string {
+	const limit = 120
+	quoted := strconv.QuoteToASCII(s[:min(len(s), limit+1)])
+	if s = quoted[1 : len(quoted)-1]; len(s) > limit {
+		return s[:limit] + "..."
+	}
+	return s
+}

@@ -1,0 +1,209 @@
+package boot
+
+import (
+	"encoding/csv"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// A QuirkField is one setting of a quirk as text, for command lines and forms.
+type QuirkField struct {
+	Key   string // as in KEY=VALUE
+	Path  string // the field of api.FirmwareQuirk
+	Label string
+	Help  string
+	List  bool // the key may be repeated
+
+	// Get returns the field's values, and none if it is unset.
+	Get func(*api.FirmwareQuirk) []string
+	// Set sets the field or, for a list, appends to it.
+	Set func(*api.FirmwareQuirk, string) error
+}
+
+// The settings of a quirk, by section.
+var (
+	nameFields = []QuirkField{
+		scalarField("name", "name", "", "", func(f *api.FirmwareQuirk) *string { return &f.Name }, parseText),
+		scalarField("description", "description", "", "", func(f *api.FirmwareQuirk) *string { return &f.Description }, parseText),
+	}
+	MatchFields = []QuirkField{
+		listField("mac", "match.mac_prefixes", "MAC address prefixes", "Such as 52:54:00.",
+			func(f *api.FirmwareQuirk) *[]string { return &f.Match.MACPrefixes }, parseText, toText),
+		listField("arch", "match.architectures", "Architectures", "0 is BIOS, 7 is UEFI x64, 11 is UEFI arm64, and -1 is missing or unknown.",
+			func(f *api.FirmwareQuirk) *[]int { return &f.Match.Architectures }, parseNumber, toText),
+		listField("client", "match.clients", "Kinds of client", "Any of "+api.JoinList(api.BootClients)+".",
+			func(f *api.FirmwareQuirk) *[]api.BootClient { return &f.Match.Clients }, parseText, toText),
+		scalarField("vendor-class", "match.vendor_class", "Vendor class", "Option 60. * matches anything.",
+			func(f *api.FirmwareQuirk) *string { return &f.Match.VendorClass }, parseText),
+		scalarField("user-class", "match.user_class", "User class", "Option 77. * matches anything.",
+			func(f *api.FirmwareQuirk) *string { return &f.Match.UserClass }, parseText),
+		listField("option", "match.options", "Other options", "CODE:PATTERN, such as 97:hex:00525069*.",
+			func(f *api.FirmwareQuirk) *[]api.QuirkOption { return &f.Match.Options }, parseOption, formatOption),
+	}
+	EffectFields = []QuirkField{
+		scalarField("treat-as", "effect.treat_as", "Treat as client", "One of pxe, http, u_boot, ipxe, other.",
+			func(f *api.FirmwareQuirk) *api.BootClient { return &f.Effect.TreatAs }, parseText),
+		{Key: "treat-as-arch", Path: "effect.treat_as_arch", Label: "Treat as architecture", Get: getArch, Set: setArch},
+		scalarField("loader", "effect.loader", "Boot loader", "A file in the booter's iPXE directory. It has full control of the machine.",
+			func(f *api.FirmwareQuirk) *string { return &f.Effect.Loader }, parseText),
+		listField("drop-option", "effect.drop_options", "Drop options from replies", "Such as 60 and 43.",
+			func(f *api.FirmwareQuirk) *[]int { return &f.Effect.DropOptions }, parseNumber, toText),
+		listField("set-option", "effect.set_options", "Set options in replies", "CODE:VALUE, such as 43:hex:060108ff.",
+			func(f *api.FirmwareQuirk) *[]api.QuirkOption { return &f.Effect.SetOptions }, parseOption, formatOption),
+		scalarField("broadcast", "effect.broadcast", "Always broadcast replies", "",
+			func(f *api.FirmwareQuirk) *bool { return &f.Effect.Broadcast }, parseBool),
+		scalarField("tftp-max-blksize", "effect.tftp_max_blksize", "Largest TFTP block", "512 to 1468 bytes.",
+			func(f *api.FirmwareQuirk) *int { return &f.Effect.TFTPMaxBlkSize }, parseNumber),
+		scalarField("tftp-max-windowsize", "effect.tftp_max_windowsize", "Largest TFTP window", "1 to 64 blocks.",
+			func(f *api.FirmwareQuirk) *int { return &f.Effect.TFTPMaxWindowSize }, parseNumber),
+	}
+	quirkFields = slices.Concat(nameFields, MatchFields, EffectFields)
+)
+
+func scalarField[T comparable](key, path, label, help string, at func(*api.FirmwareQuirk) *T, parse func(string) (T, error)) QuirkField {
+	return QuirkField{Key: key, Path: path, Label: label, Help: help,
+		Get: func(f *api.FirmwareQuirk) []string {
+			if *at(f) == *new(T) {
+				return nil
+			}
+			return []string{toText(*at(f))}
+		},
+		Set: func(f *api.FirmwareQuirk, s string) (err error) {
+			*at(f), err = parse(s)
+			return err
+		}}
+}
+
+func listField[T any](key, path, label, help string, at func(*api.FirmwareQuirk) *[]T, parse func(string) (T, error), format func(T) string) QuirkField {
+	return QuirkField{Key: key, Path: path, Label: label, Help: help, List: true,
+		Get: func(f *api.FirmwareQuirk) (values []string) {
+			for _, v := range *at(f) {
+				values = append(values, format(v))
+			}
+			return values
+		},
+		Set: func(f *api.FirmwareQuirk, s string) error {
+			v, err := parse(s)
+			*at(f) = append(*at(f), v)
+			return err
+		}}
+}
+
+func toText[T any](v T) string { return fmt.Sprint(v) }
+
+func parseText[T ~string](s string) (T, error) { return T(s), nil }
+
+func parseNumber(s string) (int, error) {
+	n, err := strconv.Atoi(s)
+	if err != nil {
+		return 0, fmt.Errorf("%.40q is not a number", s)
+	}
+	return n, nil
+}
+
+func parseBool(s string) (bool, error) {
+	b, err := strconv.ParseBool(s)
+	if err != nil {
+		return false, fmt.Errorf("%.40q is not true or false", s)
+	}
+	return b, nil
+}
+
+func parseOption(s string) (api.QuirkOption, error) {
+	number, value, ok := strings.Cut(s, ":")
+	code, err := strconv.Atoi(number)
+	if !ok || err != nil {
+		return api.QuirkOption{}, fmt.Errorf("%.40q is not CODE:VALUE", s)
+	}
+	return api.QuirkOption{Code: code, Value: value}, nil
+}
+
+func formatOption(o api.QuirkOption) string { return strconv.Itoa(o.Code) + ":" + o.Value }
+
+func getArch(f *api.FirmwareQuirk) []string {
+	if f.Effect.TreatAsArch == nil {
+		return nil
+	}
+	return []string{strconv.Itoa(*f.Effect.TreatAsArch)}
+}
+
+func setArch(f *api.FirmwareQuirk, s string) error {
+	a, err := parseNumber(s)
+	f.Effect.TreatAsArch = &a
+	return err
+}
+
+// QuirkSettings returns those of the fields that f sets, each as KEY=VALUE.
+func QuirkSettings(f api.FirmwareQuirk, fields []QuirkField) (settings []string) {
+	for _, field := range fields {
+		for _, v := range field.Get(&f) {
+			settings = append(settings, field.Key+"="+v)
+		}
+	}
+	return settings
+}
+
+// FormatQuirk returns f in the format that ParseQuirk reads.
+func FormatQuirk(f api.FirmwareQuirk) string {
+	var b strings.Builder
+	csv.NewWriter(&b).WriteAll([][]string{QuirkSettings(f, quirkFields)})
+	return strings.TrimSuffix(b.String(), "\n")
+}
+
+// ParseQuirk parses comma-separated KEY=VALUE settings. A setting that contains a comma
+// is enclosed in double quotes, as in CSV. Use CheckQuirks to validate the result.
+func ParseQuirk(s string) (f api.FirmwareQuirk, err error) {
+	lines, err := csv.NewReader(strings.NewReader(s)).ReadAll()
+	if err != nil || len(lines) != 1 {
+		return f, errors.New(`expected KEY=VALUE,… on one line, with "KEY=VALUE" for a value that contains a comma`)
+	}
+	seen := map[string]bool{}
+	for _, setting := range lines[0] {
+		key, value, _ := strings.Cut(strings.TrimSpace(setting), "=")
+		i := slices.IndexFunc(quirkFields, func(field QuirkField) bool { return field.Key == key })
+		switch {
+		case i < 0:
+			return f, fmt.Errorf("unknown key %.40q (%s)", key, strings.Join(quirkKeys(), ", "))
+		case value == "":
+			return f, fmt.Errorf("%s needs a value, as in %[1]s=VALUE", key)
+		case seen[key] && !quirkFields[i].List:
+			return f, fmt.Errorf("%s is given twice", key)
+		}
+		seen[key] = true
+		if err := quirkFields[i].Set(&f, value); err != nil {
+			return f, fmt.Errorf("%s: %w", key, err)
+		}
+	}
+	if f.Name == "" {
+		return f, errors.New("name= is required")
+	}
+	return f, nil
+}
+
+func quirkKeys() (keys []string) {
+	for _, field := range quirkFields {
+		keys = append(keys, field.Key)
+	}
+	return keys
+}
+
+// PutQuirk returns a copy of list with f in place of the quirk of the same name, or else
+// at the end.
+func PutQuirk(list []api.FirmwareQuirk, f api.FirmwareQuirk) []api.FirmwareQuirk {
+	list = slices.Clone(list)
+	if i := QuirkIndex(list, f.Name); i >= 0 {
+		list[i] = f
+		return list
+	}
+	return append(list, f)
+}
+
+// QuirkIndex returns the position of the quirk with this name, or -1.
+func QuirkIndex(list []api.FirmwareQuirk, name string) int {
+	return slices.IndexFunc(list, func(f api.FirmwareQuirk) bool { return f.Name == name })
+}
