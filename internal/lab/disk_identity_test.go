@@ -45,8 +45,6 @@ var oddDisks = []oddDisk{
 	{[]string{"nvme-ns,nsid=2"}, false},
 }
 
-const oddDiskSize = 512 << 20
-
 // TestLabAmbiguousDisks follows the guide to choosing disks on a machine with oddDisks, and
 // checks that setup and the next boot change only the approved ones.
 func TestLabAmbiguousDisks(t *testing.T) {
@@ -63,7 +61,11 @@ func TestLabAmbiguousDisks(t *testing.T) {
 		for _, device := range d.devices {
 			m.QEMUArgs = append(m.QEMUArgs, "-device", fmt.Sprintf("%s,drive=d%d", device, n))
 		}
-		writeMarkers(t, m.Disk(n))
+		size := int64(512 << 20)
+		if d.approved { // of the disks of one device, the plan takes the largest
+			size += 1 << 20
+		}
+		writeMarkers(t, m.Disk(n), size)
 		before = append(before, hashFile(t, m.Disk(n)))
 	}
 	if err := m.PowerOn(); err != nil {
@@ -108,13 +110,13 @@ func TestLabAmbiguousDisks(t *testing.T) {
 }
 
 // writeMarkers creates a disk with data wherever a wipe writes zeros.
-func writeMarkers(t *testing.T, path string) {
+func writeMarkers(t *testing.T, path string, size int64) {
 	t.Helper()
 	f := must[*os.File](t)(os.Create(path))
-	for _, at := range []int64{0, 64 << 20, oddDiskSize - 4096} {
+	for _, at := range []int64{0, 64 << 20, size - 4096} {
 		must[int](t)(f.WriteAt([]byte(path), at))
 	}
-	if err := errors.Join(f.Truncate(oddDiskSize), f.Close()); err != nil {
+	if err := errors.Join(f.Truncate(size), f.Close()); err != nil {
 		t.Fatal(err)
 	}
 }

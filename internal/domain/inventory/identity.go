@@ -16,6 +16,8 @@ type Evidence struct {
 	Serial     string   // empty if a placeholder
 	MACs       []string // permanent addresses, excluding shared ones
 	Disks      []string // disk identities
+	// DiskSerials holds the known serial numbers of the disks with each identity.
+	DiskSerials map[string][]string
 	// Stamps lists the UUIDs of the machines that the pools on the disks were created
 	// for.
 	Stamps []string
@@ -172,6 +174,12 @@ func compareDisks(a, b Evidence) (relation, string) {
 			if p[0].UUID != "" && !p[0].SharedUUID && api.SameUUID(s, p[0].UUID) {
 				return allAgree, "with the pool of " + s
 			}
+		}
+	}
+	b.Disks = slices.Clone(b.Disks)
+	for i, id := range b.Disks {
+		if serials, _ := compareSets(a.DiskSerials[id], b.DiskSerials[id]); serials == differs {
+			b.Disks[i] = "another disk with " + id
 		}
 	}
 	r, common := compareSets(a.Disks, b.Disks)

@@ -272,6 +272,18 @@ func TestJudgeIsTotalAndSymmetric(t *testing.T) {
 	})
 }
 
+func TestSharedWWNDoesNotJoinMachines(t *testing.T) {
+	blade := func(mac, diskSerial string) inventory.Evidence {
+		return inventory.Facts{UUID: "4c4c4544-0044-5a10-8036-c7c04f4a5933", Serial: "8DZ6J93", MACs: []string{mac},
+			Disks: []api.Disk{{WWN: "naa.5000c500a1b2c3d4", Serial: diskSerial}}}.Evidence()
+	}
+	for serial, want := range map[string]inventory.Outcome{"A": inventory.Same, "": inventory.Same, "B": inventory.Conflict} {
+		if v := inventory.Judge(blade("3c:ec:ef:00:00:01", "A"), blade("3c:ec:ef:00:00:02", serial)); v.Outcome != want {
+			t.Errorf("disk serial number %q: %+v", serial, v)
+		}
+	}
+}
+
 func TestEvidenceOmitsSharedValues(t *testing.T) {
 	f := agentFacts()
 	f.Serial, f.MACs = "Default string", append(f.MACs, "00:e0:4c:68:00:01")

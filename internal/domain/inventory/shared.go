@@ -172,6 +172,12 @@ func (s *Shared) buildEvidence(uuid, serial string, macs []string, disks []api.D
 	for _, d := range disks {
 		if id := d.Identity(); id != "" && !d.Removable {
 			e.Disks = append(e.Disks, id)
+			if serial := d.RealSerial(); serial != "" && d.RealWWN() != "" {
+				if e.DiskSerials == nil {
+					e.DiskSerials = map[string][]string{}
+				}
+				e.DiskSerials[id] = append(e.DiskSerials[id], serial)
+			}
 		}
 		for _, c := range d.Contents {
 			if u, err := api.ParseUUID(c.Stamp); err == nil && !slices.Contains(e.Stamps, u) {
