@@ -159,6 +159,10 @@ ExecStopPost=systemctl --no-block poweroff
 	if err := os.MkdirAll(filepath.Join(root, "etc/ssh/keys"), 0o700); err != nil { // as the initrd does
 		t.Fatal(err)
 	}
+	// The initrd also writes the machine ID. Without one, systemd would enable every unit.
+	if err := os.WriteFile(filepath.Join(root, "etc/machine-id"), []byte(strings.Repeat("ab", 16)+"\n"), 0o444); err != nil {
+		t.Fatal(err)
+	}
 	boot := exec.CommandContext(t.Context(), "../../scripts/nspawn", "-b", "-D", root, "--private-network", "--console=read-only",
 		fmt.Sprintf("--machine=muster-root-%d", os.Getpid()), "--bind="+shared+":/shared", "systemd.wants=inside.service")
 	var output bytes.Buffer
