@@ -59,6 +59,8 @@ func TestAccountsInside(t *testing.T) {
 	if os.Getenv("MUSTER_INSIDE") == "" {
 		t.Skip("runs inside the container that TestAccountsForReal starts")
 	}
+	// A recent sshd blocks an address after a few refused logins.
+	sh(t, "mkdir -p /run/sshd; if sshd -T | grep -q persourcepenalties; then echo 'PerSourcePenalties no' >/etc/ssh/sshd_config.d/test.conf; fi")
 	sh(t, "for k in one two old; do ssh-keygen -q -t ed25519 -N '' -f /root/$k; done; systemctl start ssh systemd-user-sessions")
 	for _, c := range []struct {
 		name string
@@ -183,7 +185,7 @@ func testAccountsInNewRoot(h *testHost) {
 	h.root = "new"
 	h.apply(strings.Join([]string{`{user: {name: first}}`, daemon, team, erin, dave}, ","), created, created, created, created, created)
 	h.expectOutput("{ getent passwd dave erin Daemon-3; getent group dave erin team Daemon-3; } | diff /root/ids -; stat -c %U:%G /home/dave /home/erin", "dave:dave\nerin:erin")
-	h.expectOutput("getent passwd Daemon-3 | cut -d: -f3,7; ls -d /home/D*", "999:/usr/sbin/nologin\nls: cannot access '/home/D*': No such file or directory")
+	h.expectOutput("getent passwd Daemon-3 | cut -d: -f3,7; ls -d /home/D*", "999:"+nologinShell()+"\nls: cannot access '/home/D*': No such file or directory")
 
 	// Keys that were dropped while the node changed its image are revoked too.
 	keys := ", ssh_keys: [" + publicKey("one") + "]}}"
