@@ -2,6 +2,7 @@ package boot
 
 import (
 	"bytes"
+	"cmp"
 	"iter"
 	"math/bits"
 	"slices"
@@ -18,10 +19,51 @@ const unknownArch = -1
 type quirk struct {
 	api.FirmwareQuirk
 
+	traits      traits // the architectures and kinds of client that it may match
 	macPrefixes [][]byte
 	userClass   pattern // nil matches every client
 	options     []optionPattern
 	edits       []dhcp.Option // changes to the reply; a nil value drops the option
+}
+
+// traits is a set of architectures and kinds of client. A request has one of each, so one
+// comparison rules out most quirks.
+type traits uint64
+
+const (
+	// otherArch is the bit for every architecture that is missing or has no known meaning.
+	otherArch  = 48
+	allArchs   = traits(1)<<(otherArch+1) - 1
+	allClients = ^allArchs
+)
+
+func archTrait(code int) traits {
+	if code < 0 || !isKnownArch(uint16(code)) {
+		code = otherArch
+	}
+	return 1 << code
+}
+
+func clientTrait(c api.BootClient) traits {
+	return 1 << (otherArch + 1 + slices.Index(api.BootClients, c))
+}
+
+func (r *Request) traits() traits {
+	if !r.HasArch {
+		return archTrait(unknownArch) | clientTrait(r.client())
+	}
+	return archTrait(int(r.Arch)) | clientTrait(r.client())
+}
+
+func traitsOf(m *api.QuirkMatch) traits {
+	var archs, clients traits
+	for _, a := range m.Architectures {
+		archs |= archTrait(a)
+	}
+	for _, c := range m.Clients {
+		clients |= clientTrait(c)
+	}
+	return cmp.Or(archs, allArchs) | cmp.Or(clients, allClients)
 }
 
 type optionPattern struct {
@@ -78,12 +120,13 @@ func (t *quirkTable) apply(q *Request) Quirks {
 	if q.Via != DHCP && q.Quirks.table == t {
 		return q.Quirks
 	}
-	set := Quirks{table: t}
+	set, has := Quirks{table: t}, q.traits()
 	for i := range t.rows {
 		k := &t.rows[i]
 		switch {
-		case q.Via == DHCP && k.matches(q):
+		case q.Via == DHCP && k.traits&has == has && k.matches(q):
 			k.correct(q)
+			has = q.traits()
 		case q.Via != DHCP && k.matchesFileRequest(q):
 		default:
 			continue
@@ -93,9 +136,9 @@ func (t *quirkTable) apply(q *Request) Quirks {
 	return set
 }
 
+// matches reports whether k applies to a DHCP request that has its traits.
 func (k *quirk) matches(q *Request) bool {
-	m := &k.Match
-	if !k.matchesArch(q) || len(m.Clients) > 0 && !slices.Contains(m.Clients, q.client()) || !k.matchesMAC(q.MAC) {
+	if !k.matchesArch(q) || !k.matchesMAC(q.MAC) {
 		return false
 	}
 	if q.packet == nil {

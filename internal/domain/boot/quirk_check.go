@@ -96,6 +96,7 @@ func (k *quirk) parseMatch() *quirkFault {
 			return faultf("clients", "%.40q is not one of %s", c, api.JoinList(api.BootClients))
 		}
 	}
+	k.traits = traitsOf(m)
 	if m.VendorClass != "" {
 		p, err := parsePattern(m.VendorClass)
 		if err != nil {
@@ -147,7 +148,7 @@ func (k *quirk) parseEffect() *quirkFault {
 		switch {
 		case err != nil:
 		case len(p) > 1:
-			err = errors.New("a value cannot contain *; write it with hex:")
+			err = errors.New("a value cannot contain *; write it in hexadecimal")
 		case len(p[0]) == 0 || len(p[0]) > 255:
 			err = errors.New("a value must have 1 to 255 bytes")
 		case o.Code == dhcp.OptTFTPServer || o.Code == dhcp.OptBootFile:
@@ -190,7 +191,7 @@ func checkOptionCode(code int) error {
 // parsePattern parses text, or "hex:" and hexadecimal digits, with * as the wildcard.
 func parsePattern(s string) (p pattern, err error) {
 	if len(s) > maxQuirkValue || !api.Printable(s) {
-		return nil, fmt.Errorf("a value must be at most %d printable bytes; write other bytes with hex:", maxQuirkValue)
+		return nil, fmt.Errorf("a value must be at most %d printable bytes; write other bytes in hexadecimal", maxQuirkValue)
 	}
 	rest, isHex := strings.CutPrefix(s, "hex:")
 	for part := range strings.SplitSeq(rest, "*") {

@@ -82,7 +82,7 @@ func TestQuirkFixtures(t *testing.T) {
 		t.Errorf("testdata/quirks/%s.hex has no quirk", name)
 	}
 	golden(t, "quirks.golden", out.String())
-	if err := CheckQuirks(builtinQuirks); err != nil || len(builtinQuirks)+api.MaxQuirks > 64 {
+	if err := CheckQuirks(builtinQuirks); err != nil || len(builtinQuirks)+api.MaxQuirks > 64 || len(archs) > otherArch {
 		t.Errorf("%d built-in quirks: %v", len(builtinQuirks), err)
 	}
 }
@@ -222,6 +222,8 @@ func TestQuirkEffects(t *testing.T) {
 		{uefi, "name=a,loader=absent.efi", "no answer loader_missing, UEFI x64 (architecture 7)"},
 		{uefi, "name=a,treat-as=other", "no answer not_pxe, UEFI x64 (architecture 7)"},
 		{uefi, "name=a,treat-as=http", "loader, UEFI x64 (architecture 7), shape HTTPClient snponly.efi"},
+		{discoverWith(map[byte]string{93: "\x03\xe7"}), "name=a,arch=999,treat-as-arch=0", "loader, BIOS (architecture 0), shape PXEClient undionly.kpxe"},
+		{discoverWith(nil), "name=a,arch=999,treat-as-arch=0", "no answer no_arch, BIOS (architecture 0)"},
 		{discoverWith(nil), "name=a,arch=-1,treat-as-arch=0", "loader, BIOS (architecture 0), shape PXEClient undionly.kpxe"},
 		{discoverWith(map[byte]string{60: "Acme", 93: "\x00\x07"}), "name=a,vendor-class=Acme,treat-as=pxe", "loader, UEFI x64 (architecture 7), shape PXEClient snponly.efi"},
 		{discoverWith(map[byte]string{93: "\x00\x09"}), "name=uefi-x64-as-ebc", "loader, UEFI x64 (architecture 9), shape PXEClient snponly.efi"},

@@ -40,7 +40,10 @@ type Request struct {
 func FromDHCP(p *dhcp.Packet) (r Request, ok bool) {
 	r.Via, r.packet = DHCP, p
 	r.MAC, ok = p.MAC()
-	r.Type, r.Class, r.IPXE, r.Features = p.Type(), p.Class(), p.IPXE(), p.IPXEFeatures()
+	r.Type, r.Class, r.IPXE = p.Type(), p.Class(), p.IPXE()
+	if r.IPXE {
+		r.Features = p.IPXEFeatures()
+	}
 	r.Arch, r.HasArch = ArchOf(p)
 	r.ServerID = p.Addr(dhcp.OptServerID)
 	if r.Claimed = p.Addr(dhcp.OptRequestedIP); !r.Claimed.IsValid() && !p.CIAddr.IsUnspecified() {
