@@ -38,6 +38,8 @@ const (
 	FieldHome    = "home"
 	FieldShell   = "shell"
 	FieldSSHKeys = "ssh_keys" // see FormatSSHKeys
+	// FieldRemoving is Yes if an unfinished removal has disabled the account, and otherwise empty.
+	FieldRemoving = "removing"
 )
 
 // EmptyList is the value of FieldGroups and FieldSSHKeys if there are none.
@@ -48,7 +50,7 @@ const MaxSSHKeyBytes = 1 << 20
 
 // State returns the desired state of u.
 func (u *User) State() State {
-	s := State{FieldType: string(KindUser)}
+	s := State{FieldType: string(KindUser), FieldRemoving: ""}
 	if u.UID != nil {
 		s[FieldUID] = strconv.FormatInt(*u.UID, 10)
 	}

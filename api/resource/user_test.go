@@ -51,7 +51,7 @@ func TestEmptyUserListsSurviveEncoding(t *testing.T) {
 	if err := json.Unmarshal(mustJSON(t, d), &got); err != nil {
 		t.Fatal(err)
 	}
-	if a, b := got.Resources[0].User.State(), got.Resources[1].User.State(); a[FieldGroups] != EmptyList || a[FieldSSHKeys] != EmptyList || len(b) != 1 {
+	if a, b := got.Resources[0].User.State(), got.Resources[1].User.State(); a[FieldGroups] != EmptyList || a[FieldSSHKeys] != EmptyList || b[FieldGroups] != "" || b[FieldSSHKeys] != "" {
 		t.Errorf("got %v and %v", a, b)
 	}
 }

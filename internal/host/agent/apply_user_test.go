@@ -39,7 +39,7 @@ func TestDroppedUserFieldIsRevokedOnce(t *testing.T) {
 	l := newLedger(m.powerSupply)
 	applyAccounts(t, m, l, `{user: {name: a, shell: /bin/sh, groups: [sudo], ssh_keys: [`+testKey+`]}}`, "changed user:a created")
 	applyAccounts(t, m, l, `{user: {name: a}}`, "changed user:a updated")
-	want := resource.State{"type": "user", "shell": "/bin/sh", "groups": resource.EmptyList, "ssh_keys": resource.EmptyList}
+	want := resource.State{"type": "user", "removing": "", "shell": "/bin/sh", "groups": resource.EmptyList, "ssh_keys": resource.EmptyList}
 	if d := cmp.Diff(want, m.resources["user:a"]); d != "" {
 		t.Error(d)
 	}
@@ -55,7 +55,7 @@ func TestAdoptedUserIsRestored(t *testing.T) {
 	for effects := 0; ; effects++ {
 		m := newFake()
 		l := newLedger(m.powerSupply)
-		m.resources["user:a"] = resource.State{"type": "user", "shell": "/bin/sh", "groups": "adm", "ssh_keys": "old"}
+		m.resources["user:a"] = resource.State{"type": "user", "removing": "", "shell": "/bin/sh", "groups": "adm", "ssh_keys": "old"}
 		applyAccounts(t, m, l, `{user: {name: a, groups: [sudo]}}`, "kept user:a")
 		m.left = effects
 		_, _ = Apply(Work{Declaration: parseDeclaration(t, "resources: ["+adopted+"]")}, accountMachine{m}, l)
@@ -69,7 +69,7 @@ func TestAdoptedUserIsRestored(t *testing.T) {
 		if _, err := Apply(Work{Declaration: &resource.Declaration{}}, accountMachine{m}, l); err != nil {
 			t.Fatal(err)
 		}
-		if d := cmp.Diff(resource.State{"type": "user", "shell": "/bin/zsh", "groups": "adm", "ssh_keys": "old"}, m.resources["user:a"]); d != "" {
+		if d := cmp.Diff(resource.State{"type": "user", "removing": "", "shell": "/bin/zsh", "groups": "adm", "ssh_keys": "old"}, m.resources["user:a"]); d != "" {
 			t.Errorf("after %d effects: %s", effects, d)
 		}
 		if finished {

@@ -51,13 +51,23 @@ func (d *accountDriver) readUser(name string) (resource.State, error) {
 			groups = append(groups, group)
 		}
 	}
-	return resource.State{
+	state := resource.State{
 		resource.FieldType: string(resource.KindUser), resource.FieldUID: strconv.Itoa(u.uid),
 		resource.FieldGroup: d.groups.lookupName(uint32(u.gid)), resource.FieldGroupID: strconv.Itoa(u.gid),
 		resource.FieldGroups: resource.FormatGroups(groups), resource.FieldHome: u.home, resource.FieldShell: u.shell,
 		resource.FieldSSHKeys: u.keysState(),
-	}, nil
+	}
+	const expiryColumn = 7
+	shadow, _ := readAccountTable("/", "shadow") // only root can read it, and only root can have begun a removal
+	if row := shadow.find(nameColumn, name); len(row) > expiryColumn && row[expiryColumn] == removalExpiry {
+		state[resource.FieldRemoving] = resource.Yes
+	}
+	return state, nil
 }
+
+// removalExpiry is the expiry date, in days since 1970, that disables an account during its
+// removal. It differs from 1, which administrators use to lock an account.
+const removalExpiry = "2"
 
 // putUser creates a user if current is nil, and updates it otherwise.
 func (d *accountDriver) putUser(want *resource.User, current resource.State) error {
@@ -189,7 +199,7 @@ func nologinShell() string {
 }
 
 var usermodOptions = map[string]string{resource.FieldUID: "--uid", resource.FieldGroup: "--gid", resource.FieldGroupID: "--gid",
-	resource.FieldGroups: "--groups", resource.FieldHome: "--home", resource.FieldShell: "--shell"}
+	resource.FieldGroups: "--groups", resource.FieldHome: "--home", resource.FieldShell: "--shell", resource.FieldRemoving: "--expiredate"}
 
 // modifyUser changes the fields of /etc/passwd and /etc/group that differ from want.
 func (d *accountDriver) modifyUser(name string, want, current resource.State) error {
@@ -286,7 +296,7 @@ func (d *accountDriver) removeUser(name string) error {
 		return err
 	}
 	// An expired account cannot log in again while its processes are being killed.
-	if err := d.run("usermod", "--expiredate", "1", "--", name); err != nil {
+	if err := d.run("usermod", "--expiredate", removalExpiry, "--", name); err != nil {
 		return err
 	}
 	endSessions(name)

@@ -121,6 +121,13 @@ func testCreatedUser(h *testHost) {
 	sh(h.T, "cat /root/old.pub >>/home/alice/.ssh/authorized_keys")
 	h.apply(full, "changed updated: changed outside muster")
 
+	// Declaring the user again undoes a removal that failed halfway, but not an administrator's lock.
+	sh(h.T, "usermod --expiredate 1 alice")
+	h.apply(full, "ok")
+	sh(h.T, "usermod --expiredate "+removalExpiry+" alice")
+	h.apply(full, "changed updated: changed outside muster")
+	h.expectLogins("alice", "one two")
+
 	session := sshCommand("alice", "one", "echo data >notes; echo ready; exec sleep 600")
 	out, _ := session.StdoutPipe()
 	if err := session.Start(); err != nil {
