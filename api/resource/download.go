@@ -2,6 +2,7 @@ package resource
 
 import (
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -21,8 +22,17 @@ type Archive struct {
 // FilesIntact is the FieldFiles of an archive whose files are as they were unpacked.
 const FilesIntact = "as unpacked"
 
+// systemDirectories lists directories that many programs share. An archive replaces its
+// directory, so adopting one of these would move sshd, the agent or its state away.
+var systemDirectories = strings.Fields(`/bin /boot /etc /etc/ssh /etc/systemd /etc/systemd/system /home /lib /lib64 /opt
+	/root /run /sbin /srv /tmp /usr /usr/bin /usr/lib /usr/lib64 /usr/libexec /usr/sbin /usr/share /usr/local /usr/local/bin
+	/usr/local/lib /usr/local/sbin /usr/local/share /var /var/lib /var/log /zones`)
+
 func (a *Archive) validateFields(report reportFunc) {
 	checkPath(a.Path, report)
+	if slices.Contains(systemDirectories, a.Path) {
+		report("path", "an archive replaces its whole directory, so it cannot be %s; use a directory of its own, such as /opt/NAME, and declare symlinks to its files", a.Path)
+	}
 	checkAccess("", a.Owner, a.Group, report)
 	checkDownload(a.URL, a.SHA256, report)
 	if a.StripComponents < 0 {

@@ -52,6 +52,8 @@ func TestInvalidPathResources(t *testing.T) {
 		`resources: [{file: {path: /a, sha256: SUM}}]`:                               "file.url: is required",
 		`resources: [{archive: {path: /a, url: "ftp://u:hunter2@h/", sha256: SUM}}]`: "archive.url: must be an http or https URL",
 		`resources: [{archive: {path: /a, url: "http://h/", sha256: abc}}]`:          "must be 64 hexadecimal digits",
+		`resources: [{archive: {path: /usr/bin, url: "http://h/", sha256: SUM}}]`:    "archive.path: an archive replaces its whole directory",
+		`resources: [{archive: {path: /var/lib, url: "http://h/", sha256: SUM}}]`:    "archive.path: an archive replaces its whole directory",
 		`resources: [{file: {path: /a, validate: [sshd, -t]}}]`:                      `with "%s" for the file to check`,
 		`resources: [{symlink: {path: /a}}]`:                                         "symlink.target: is required",
 		`resources: [{symlink: {path: /a, target: b}}, {file: {path: /a/c}}]`:        "which resource 1 declares as a symlink",
