@@ -40,6 +40,6 @@ var Build = "unknown"
 //	7  packages that replace conflicting packages
 //	8  probes on request; health of services and containers
 //	9  logs; load summaries
-//	10 users, groups, links, downloads and archives; absent resources; validation;
+//	10 users, groups, symlinks, downloads and archives; absent resources; validation;
 //	   reload_on; further container settings
 const Capability = 10

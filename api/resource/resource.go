@@ -278,10 +278,7 @@ func (d *Declaration) LocalOnly() []Ref {
 
 // requiredCapability returns the lowest agent capability that supports every field that r uses.
 func (r *Resource) requiredCapability() int {
-	if r.Absent || len(r.ReloadOn()) > 0 {
-		return 10
-	}
-	if r.hasUnusualName() {
+	if r.Absent || len(r.ReloadOn()) > 0 || r.hasUnusualName() {
 		return 10
 	}
 	if r.Package != nil && len(r.Package.Replaces) > 0 {

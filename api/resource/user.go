@@ -4,7 +4,6 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -114,7 +113,7 @@ func (u *User) validateFields(report reportFunc) {
 		checkAccountName(name, "groups", "a group", report)
 	}
 	for _, f := range []struct{ field, path string }{{"home", u.Home}, {"shell", u.Shell}} {
-		if p := f.path; p != "" && (!path.IsAbs(p) || path.Clean(p) != p || strings.Contains(p, ":") || strings.ContainsFunc(p, unicode.IsControl)) {
+		if p := f.path; p != "" && (!isCleanAbsolute(p) || strings.Contains(p, ":") || strings.ContainsFunc(p, unicode.IsControl)) {
 			report(f.field, "%q must be a clean absolute path without a colon", p)
 		}
 	}

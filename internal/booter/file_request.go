@@ -111,14 +111,14 @@ func (q *fileRequest) finish(outcome, detail string, sent int64) {
 	}
 }
 
-// reached tells the loop guard that the machine has requested a stage.
+// reached records in the loop guard that the machine has requested a stage.
 func (q *fileRequest) reached(s boot.Stage) {
 	if q.own {
 		q.b.watch.Fetched(q.mac, s)
 	}
 }
 
-// served tells the loop guard that the machine has downloaded a stage.
+// served records in the loop guard that the machine has downloaded a stage.
 func (q *fileRequest) served(d *boot.Decision) {
 	if q.own {
 		q.b.recordStage(d, 0, q.b.now())

@@ -65,8 +65,8 @@ func (all DisksInService) Elsewhere(d api.Disk, nodeID string) (api.NodeDisk, bo
 	return api.NodeDisk{}, false
 }
 
-// DescribeMisplaced says whose disk k is and what to do, after it was found in another
-// machine.
+// DescribeMisplaced returns the owner of disk k, which was found in another machine, and
+// the next step.
 func DescribeMisplaced(k api.NodeDisk) string {
 	node := api.NodeTitle(k.NodeID, k.NodeName, "")
 	whose := fmt.Sprintf("it is still in service on node %s, as disk %s", node, k.Title())

@@ -76,8 +76,13 @@ func parseQuirk(f api.FirmwareQuirk) (quirk, *quirkFault) {
 
 func (k *quirk) parseMatch() *quirkFault {
 	m := &k.Match
-	if max(len(m.MACPrefixes), len(m.Architectures), len(m.Clients), len(m.Options)) > maxQuirkList {
-		return faultf("options", "each list of a quirk may have at most %d entries", maxQuirkList)
+	for _, list := range []struct {
+		field   string
+		entries int
+	}{{"mac_prefixes", len(m.MACPrefixes)}, {"architectures", len(m.Architectures)}, {"clients", len(m.Clients)}, {"options", len(m.Options)}} {
+		if list.entries > maxQuirkList {
+			return faultf(list.field, "the list may have at most %d entries", maxQuirkList)
+		}
 	}
 	for _, s := range m.MACPrefixes {
 		prefix, err := hex.DecodeString(strings.ReplaceAll(s, ":", ""))

@@ -80,7 +80,7 @@ func Identify(devices []api.Disk) []Identified {
 	slices.SortStableFunc(sorted, func(a, b api.Disk) int { return comparePaths(a.Path, b.Path) })
 	byIdentifiers, byWWN, bySerial := map[string][]api.Disk{}, map[string][]api.Disk{}, map[string][]api.Disk{}
 	for i := range sorted {
-		sorted[i].KnownAs = "" // not the machine's decision
+		sorted[i].KnownAs = "" // only the control plane assigns identities
 		d := sorted[i]
 		byIdentifiers[identifiers(d)] = append(byIdentifiers[identifiers(d)], d)
 		byWWN[d.RealWWN()] = append(byWWN[d.RealWWN()], d)

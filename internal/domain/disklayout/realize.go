@@ -49,8 +49,7 @@ func Realize(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, re
 		unused = append(unused, api.UnusedDisk{Disk: byPath[name], Reason: reason})
 	}
 	for i := range unused {
-		// An older image refuses a plan with this field. That is needed only for the disks
-		// that it would have to find.
+		// An older image refuses a plan that has this field, so only the pool's disks keep it.
 		unused[i].KnownAs = ""
 	}
 	slices.SortStableFunc(unused, func(a, b api.UnusedDisk) int { return comparePaths(a.Path, b.Path) })
@@ -83,7 +82,7 @@ func planPool(candidates []api.Disk, q api.SetupRequest) (Result, error) {
 	return res, err
 }
 
-// describeLeftOut lists the disks that were no candidates, to follow an error.
+// describeLeftOut lists the disks that were left out and why, as the end of an error message.
 func describeLeftOut(unused []api.UnusedDisk) string {
 	var s strings.Builder
 	for _, u := range unused {

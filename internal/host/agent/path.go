@@ -85,8 +85,8 @@ func inheritedMode(r *resource.Resource, from, want resource.State) string {
 	if r.IsSecret() && mode&0o007 != 0 {
 		mode &^= 0o077 // the group of a public file was not chosen to guard it
 	}
-	changesHands := !from.Satisfies(withoutFields(want, resource.FieldContent, resource.FieldMode))
-	if r.File != nil && changesHands {
+	ownerChanges := !from.Satisfies(withoutFields(want, resource.FieldContent, resource.FieldMode))
+	if r.File != nil && ownerChanges {
 		mode &^= 0o6000 // as chown does; otherwise a user's setuid file would become root's
 	}
 	return resource.FormatMode(mode)

@@ -140,8 +140,8 @@ func (a *applier) markLoaded(r *resource.Resource, o *resource.Owned) {
 func (a *applier) loadTriggers(r *resource.Resource, o *resource.Owned, current resource.State) (resource.Line, error) {
 	due := a.dueReaction(r, *o)
 	instance := current[resource.FieldInstance]
-	restartedByHand := o.OutdatedInstance != "" && o.OutdatedInstance != instance && !slices.ContainsFunc(r.Triggers(), a.hasChanged)
-	if due == noReaction || restartedByHand {
+	restartedManually := o.OutdatedInstance != "" && o.OutdatedInstance != instance && !slices.ContainsFunc(r.Triggers(), a.hasChanged)
+	if due == noReaction || restartedManually {
 		a.markLoaded(r, o)
 		return resource.Line{}, nil
 	}

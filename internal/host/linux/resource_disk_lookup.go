@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -94,8 +93,8 @@ func (k *diskDriver) lastSeenOn(id string) (d api.Disk, found bool) {
 	return d, err == nil && json.Unmarshal(text, &d) == nil
 }
 
-// saveRecord records which disk holds a declared file system, unless the identity says
-// all that is known about the disk.
+// saveRecord records which disk holds a declared file system, unless the disk has only one
+// identity.
 func (k *diskDriver) saveRecord(want *resource.DataDisk, d api.Disk) error {
 	record := api.Disk{Serial: d.Serial, KnownAs: want.Identity}
 	if len(d.Identities()) < 2 {
@@ -111,15 +110,9 @@ func (k *diskDriver) saveRecord(want *resource.DataDisk, d api.Disk) error {
 	return atomicfile.Replace(k.recordPath(want.ID), text, 0o600)
 }
 
-func (k *diskDriver) deleteRecord(id string) error {
-	if err := os.Remove(k.recordPath(id)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
-}
+func (k *diskDriver) deleteRecord(id string) error { return removeIfExists(k.recordPath(id)) }
 
-// checkDeclaredDisk fails if d may be another disk than the declared one, although it has
-// its identity.
+// checkDeclaredDisk fails if d has the declared identity but may be a different disk.
 func (k *diskDriver) checkDeclaredDisk(want *resource.DataDisk, d api.Disk) error {
 	if old, found := k.lastSeenOn(want.ID); found && old.KnownAs == want.Identity && !old.Matches(d) {
 		return fmt.Errorf("refusing to write to it: disk %s has the same WWN, but the serial number %s; put that disk back", want.ID, old.Serial)

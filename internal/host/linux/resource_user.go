@@ -124,7 +124,7 @@ func (d *accountDriver) addUser(u *resource.User) error {
 		return err
 	}
 	users, groups := d.idSpaces(ids)
-	// A home that outlived its account tells the IDs even if the agent's state was lost.
+	// The owner of a leftover home directory gives the IDs, even if the agent's state was lost.
 	home, homeUID, homeGID := cmp.Or(u.Home, "/home/"+u.Name), -1, -1
 	var st unix.Stat_t
 	if unix.Lstat(home, &st) == nil && st.Uid != 0 && users.isUnassigned(int(st.Uid)) {

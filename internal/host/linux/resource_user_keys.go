@@ -23,8 +23,8 @@ const (
 )
 
 var (
-	errOddSSHDir = errors.New(sshDirName + " is not a directory")
-	errOddKeys   = errors.New(keysName + " is a link, a special file, too large, or another user's")
+	errSSHDirNotDirectory = errors.New(sshDirName + " is not a directory")
+	errUnsafeKeysFile     = errors.New(keysName + " is a link, a special file, too large, or another user's")
 )
 
 func (u *localUser) sshDir() string { return path.Join("/", u.home, sshDirName) }
@@ -82,7 +82,7 @@ func (u *localUser) openSSHDir(create bool) (int, error) {
 	dir, err := unix.Openat(home, name, flags, 0)
 	if errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ELOOP) {
 		if !create {
-			return -1, errOddSSHDir
+			return -1, errSSHDirNotDirectory
 		}
 		if err := moveAside(home, name); err != nil {
 			return -1, err
@@ -110,7 +110,7 @@ func (u *localUser) readKeysIn(dir int) (text string, st unix.Stat_t, err error)
 	if err := unix.Fstatat(dir, keysName, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return "", st, err
 	} else if !isPlain() {
-		return "", st, errOddKeys
+		return "", st, errUnsafeKeysFile
 	}
 	fd, err := unix.Openat(dir, keysName, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -119,7 +119,7 @@ func (u *localUser) readKeysIn(dir int) (text string, st unix.Stat_t, err error)
 	f := os.NewFile(uintptr(fd), keysName)
 	defer f.Close()
 	if unix.Fstat(fd, &st) != nil || !isPlain() { // replaced in the meantime
-		return "", st, errOddKeys
+		return "", st, errUnsafeKeysFile
 	}
 	b, err := io.ReadAll(io.LimitReader(f, resource.MaxSSHKeyBytes))
 	return string(b), st, err
@@ -195,7 +195,7 @@ func (u *localUser) writeKeys(text string) error {
 }
 
 func (u *localUser) replaceKeysIn(dir int, text string) error {
-	if _, _, err := u.readKeysIn(dir); errors.Is(err, errOddKeys) {
+	if _, _, err := u.readKeysIn(dir); errors.Is(err, errUnsafeKeysFile) {
 		if err := moveAside(dir, keysName); err != nil {
 			return err
 		}
@@ -254,7 +254,7 @@ func (d *accountDriver) backupKeys(ref resource.Ref) (string, error) {
 	if u != nil {
 		text, _, err = u.readKeys()
 	}
-	if err != nil && !errors.Is(err, errOddKeys) && !errors.Is(err, errOddSSHDir) {
+	if err != nil && !errors.Is(err, errUnsafeKeysFile) && !errors.Is(err, errSSHDirNotDirectory) {
 		return "", err
 	}
 	if err := os.MkdirAll(d.originals, 0o700); err != nil {

@@ -3,7 +3,6 @@ package linux
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 )
@@ -28,8 +27,5 @@ func (m *Machine) SetSSHKeys(keys []byte) error {
 	if err == nil {
 		return nil
 	}
-	if left := os.Remove(m.sshKeysFile()); !errors.Is(left, fs.ErrNotExist) {
-		err = errors.Join(err, left)
-	}
-	return fmt.Errorf("cannot install the SSH keys: %w", err)
+	return fmt.Errorf("cannot install the SSH keys: %w", errors.Join(err, removeIfExists(m.sshKeysFile())))
 }

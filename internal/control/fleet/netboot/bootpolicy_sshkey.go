@@ -59,7 +59,7 @@ func parseSSHKey(text string) (string, error) {
 	case err != nil:
 		return "", errors.New(`this is not an OpenSSH public key, such as "ssh-ed25519 AAAA... ada@laptop"`)
 	case len(options) > 0:
-		return "", errors.New("a key cannot have options; declare an authorized_keys file for a restricted key")
+		return "", errors.New("a key cannot have options; put a restricted key in the ssh_keys of a user resource")
 	case !slices.Contains(sshKeyTypes, key.Type()):
 		return "", fmt.Errorf("key type %s is not supported; use an Ed25519, ECDSA or RSA key", key.Type())
 	case !api.Printable(comment):

@@ -87,8 +87,8 @@ func findAttachedDisk(n api.Node, attached []disklayout.Attached, name string) (
 	return d, api.Problemf(api.CodeConflict, "%.80q matches %d disks of node %s; name one of them as %s", name, len(names), n.Title(), strings.Join(names, " or "))
 }
 
-// adoptionBlocker returns the reason why a node cannot take a disk into use, or "". Whose
-// disk it is comes first, so that nobody is told to erase another node's data.
+// adoptionBlocker returns the reason why a node cannot take a disk into use, or "". It checks
+// for another owner first, because the other reasons advise erasing the disk.
 func adoptionBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached) (string, error) {
 	fleet, err := store.FindDisksInService(t, d.Disk)
 	if k, found := fleet.Elsewhere(d.Disk, m.Node.ID); found {
