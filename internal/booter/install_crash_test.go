@@ -236,3 +236,16 @@ func TestImpostorAfterApproval(t *testing.T) {
 		})
 	}
 }
+
+// The goroutine that records an outcome may continue only after the next attempt has begun.
+func TestEndOfAttemptKeepsStateOfNext(t *testing.T) {
+	i := &installer{
+		awaited: map[string]pendingReply{uuidA: {epoch: 2, forget: func() {}, over: make(chan struct{})}},
+		bundles: map[string]api.TakenBundle{uuidA: {Epoch: 2}},
+	}
+	for epoch, want := range []int{1, 1, 0} {
+		if i.dropState(entry{ServerUUID: uuidA, Epoch: int64(epoch)}); len(i.awaited) != want || len(i.bundles) != want {
+			t.Errorf("after the end of attempt %d: %d replies awaited and %d bundles, want %d", epoch, len(i.awaited), len(i.bundles), want)
+		}
+	}
+}

@@ -17,7 +17,7 @@ func (i *installer) expectReply(e entry) {
 	answer, forget := i.o.Bus.Expect(e.Request, e.ServerUUID, e.MAC, e.Session, e.PublicKey)
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.awaited[e.ServerUUID] = pendingReply{answer, forget, make(chan struct{})}
+	i.awaited[e.ServerUUID] = pendingReply{e.Epoch, answer, forget, make(chan struct{})}
 	i.o.Bus.Follow(e.Request, func(p setup.Progress) { i.handleProgress(e, p) })
 }
 
@@ -74,34 +74,38 @@ func (i *installer) recordOutcome(e entry, o api.SetupOutcome, success bool) err
 	if err := i.writeStep(&e, stepOutcome); err != nil {
 		return err
 	}
-	i.dropState(e.ServerUUID)
+	i.dropState(e)
 	i.o.Log.Info("install ended", "machine", e.ServerUUID, "epoch", e.Epoch, "success", success, "reason", o.Reason)
 	trySignal(i.wakeup)
 	return nil
 }
 
-// dropState discards the in-memory state of a machine's install.
-func (i *installer) dropState(uuid string) {
+// dropState discards the in-memory state of the install e. It leaves that of a later
+// attempt, which can begin as soon as e's outcome is in the journal.
+func (i *installer) dropState(e entry) {
+	uuid := e.ServerUUID
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if a, ok := i.awaited[uuid]; ok {
+	if a, ok := i.awaited[uuid]; ok && a.epoch <= e.Epoch {
 		a.forget()
 		close(a.over)
+		delete(i.awaited, uuid)
 	}
-	delete(i.awaited, uuid)
-	delete(i.bundles, uuid)
+	if i.bundles[uuid].Epoch <= e.Epoch {
+		delete(i.bundles, uuid)
+	}
 	delete(i.attempts, uuid)
 }
 
 // abandon is like dropState, but keeps waiting for the reply to a script that was
 // already sent.
-func (i *installer) abandon(uuid string) {
+func (i *installer) abandon(e entry) {
 	i.mu.Lock()
-	if _, sent := i.running[uuid]; sent {
-		delete(i.awaited, uuid)
+	if _, sent := i.running[e.ServerUUID]; sent {
+		delete(i.awaited, e.ServerUUID)
 	}
 	i.mu.Unlock()
-	i.dropState(uuid)
+	i.dropState(e)
 }
 
 // reportOutcome reports an outcome, retrying until the control plane accepts or

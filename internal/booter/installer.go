@@ -53,6 +53,7 @@ type installer struct {
 
 // pendingReply is a script reply that has not arrived yet.
 type pendingReply struct {
+	epoch  int64
 	answer <-chan busReply
 	forget func()
 	over   chan struct{} // closed when the reply is no longer needed
@@ -225,7 +226,7 @@ func (i *installer) performAction(ctx context.Context, uuid string, s installSta
 		return i.reportOutcome(ctx, e)
 	case actForget:
 		i.o.Log.Info("install removed from the journal", "machine", uuid, "epoch", e.Epoch, "step", string(e.Step))
-		i.abandon(uuid)
+		i.abandon(e)
 		return i.writeStep(&e, stepGone)
 	}
 	return nil
@@ -302,7 +303,7 @@ func (i *installer) sendScript(ctx context.Context, e entry) error {
 	i.expectReply(e)
 	i.awaitReply(ctx, e)
 	if err := i.o.Bus.Send(e.Session, e.Request, b.Script, b.Env); err != nil {
-		i.dropState(e.ServerUUID)
+		i.dropState(e)
 		i.mu.Lock()
 		delete(i.running, e.ServerUUID)
 		i.mu.Unlock()
