@@ -57,8 +57,7 @@ func (t *Tx) FinishDiskReplacements(nodeID string, pool *inventory.Pool) error {
 		if !pool.HasReplaced(d.Disk.Identity(), old.Disk.Identity()) {
 			continue
 		}
-		g, _ := pool.Find(d.Disk.Identity())
-		if err := t.recordReplacement(d, old, !g.Uneven); err != nil {
+		if err := t.recordReplacement(d, old, pool.IsSynced(d.Disk.Identity())); err != nil {
 			return err
 		}
 	}
@@ -66,8 +65,8 @@ func (t *Tx) FinishDiskReplacements(nodeID string, pool *inventory.Pool) error {
 }
 
 // recordReplacement records that d has replaced old in the pool. The replacement stays open
-// until the pool is balanced, because the agent still has work to do.
-func (t *Tx) recordReplacement(d, old api.NodeDisk, even bool) error {
+// until d has all its data, because the agent still has work to do.
+func (t *Tx) recordReplacement(d, old api.NodeDisk, synced bool) error {
 	m, err := t.LoadMachineByNode(d.NodeID)
 	if err != nil {
 		return err
@@ -77,7 +76,7 @@ func (t *Tx) recordReplacement(d, old api.NodeDisk, even bool) error {
 			return err
 		}
 	}
-	if even {
+	if synced {
 		seq, err := t.Audit(ActionReplaced, "disk/"+old.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "by": d.ID})
 		if err != nil {
 			return err

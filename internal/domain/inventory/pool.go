@@ -112,16 +112,18 @@ func (p *Pool) Find(identity string) (*PoolGroup, *PoolMember) {
 	return nil, nil
 }
 
-// Uses reports whether the pool reads or writes the disk.
+// Uses reports whether the pool reads or writes the disk, or is waiting to copy data to it.
 func (p *Pool) Uses(identity string) bool {
 	_, m := p.Find(identity)
-	return m != nil && m.State != MemberOffline && m.State != MemberAbsent
+	return m != nil && (m.State != MemberOffline || m.Incoming) && m.State != MemberAbsent
 }
 
-// IsSynced reports whether the disk is an online member that has all its data.
+// IsSynced reports whether the disk is an online member that has all its data. A
+// disk that was brought online is listed like any other while it catches up, and a copy
+// can end with errors, so the pool must also be idle and undamaged.
 func (p *Pool) IsSynced(identity string) bool {
 	g, m := p.Find(identity)
-	return m != nil && m.State == MemberOnline && !m.Incoming && !g.Uneven
+	return m != nil && m.State == MemberOnline && !m.Incoming && !g.Uneven && p.Busy == "" && p.Damaged == ""
 }
 
 // HasReplaced reports whether the disk has finished replacing old. From then on the

@@ -4,14 +4,18 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
@@ -86,7 +90,14 @@ func (k *poolDisks) diskAt(name string) (d api.Disk, found bool) {
 }
 
 func (k *poolDisks) belongsToPool(d api.Disk) (bool, error) {
-	all, err := readContents(d.Path, d.Size)
+	f, err := os.Open(d.Path)
+	if err != nil {
+		return false, err
+	}
+	defer f.Close()
+	// OpenZFS writes its labels past the page cache, which may still hold the blank disk.
+	unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+	all, err := Contents(f, d.Size)
 	return slices.ContainsFunc(all, func(c api.Content) bool { return c.Kind == k.kind && c.GUID == k.guid }), err
 }
 
@@ -117,6 +128,12 @@ type statusTree struct {
 	second    bool
 }
 
+// These match the scan line of `zpool status`. A sequential resilver names its group.
+var (
+	resilverRunning = regexp.MustCompile(`^resilver (\(\S+\) )?in progress`)
+	resilverFailed  = regexp.MustCompile(`^resilver.* with ([1-9]\d* errors)`)
+)
+
 // parseStatus parses the output of `zpool status` for one pool.
 func parseStatus(text string) inventory.Pool {
 	t, config := statusTree{pool: inventory.Pool{Kind: api.ZFS}}, false
@@ -131,8 +148,10 @@ func parseStatus(text string) inventory.Pool {
 			if config = false; rest != "No known data errors" {
 				p.Damaged = rest
 			}
-		case (word == "scan" || word == "scrub") && strings.HasPrefix(rest, "resilver in progress"):
+		case (word == "scan" || word == "scrub") && resilverRunning.MatchString(rest):
 			p.Busy = "data is being copied to one of its disks"
+		case (word == "scan" || word == "scrub") && resilverFailed.MatchString(rest):
+			p.Damaged = "the last resilver ended with " + resilverFailed.FindStringSubmatch(rest)[1]
 		case config && strings.HasPrefix(line, "\t"):
 			t.addLine(line[1:])
 		}
@@ -165,6 +184,9 @@ func (t *statusTree) addLine(line string) {
 		return
 	case kind == "replacing" || kind == "spare":
 		p.Busy = "one of its disks is being replaced"
+		if t.replacing > 0 { // a replacement within a spare's group: all share one slot
+			return
+		}
 		if t.replacing, t.second = depth+2, false; depth == 2 {
 			p.Groups = append(p.Groups, inventory.PoolGroup{Type: "disk"})
 		}
@@ -175,6 +197,9 @@ func (t *statusTree) addLine(line string) {
 		p.Groups = append(p.Groups, inventory.PoolGroup{Type: cmp.Or(t.class, "disk")})
 	case len(p.Groups) == 0:
 		return
+	}
+	if strings.Contains(line, "(resilvering)") || strings.Contains(line, "(awaiting resilver)") {
+		p.Busy = cmp.Or(p.Busy, "data is being copied to one of its disks")
 	}
 	state, known := zfsStates[f[1]]
 	if !known {
@@ -221,15 +246,10 @@ func (z *zfs) status(guid string) (*inventory.Pool, error) {
 	if !z.m.ownsStamp(z.readStamp()) {
 		return nil, nil
 	}
-	args := []string{"status"}
-	if !z.fuse {
-		args = append(args, "-P")
-	}
-	text, err := z.m.run("zpool", append(args, api.PoolName)...)
+	p, err := z.readStatus()
 	if err != nil {
 		return nil, err
 	}
-	p := parseStatus(text)
 	p.GUID = guid
 	disks, err := z.m.poolDisks(disklayout.ContentPool, guid)
 	if err != nil {
@@ -237,6 +257,16 @@ func (z *zfs) status(guid string) (*inventory.Pool, error) {
 	}
 	disks.identifyMembers(&p)
 	return &p, nil
+}
+
+// readStatus returns the pool's own view of its members, without their identities.
+func (z *zfs) readStatus() (inventory.Pool, error) {
+	args := []string{"status"}
+	if !z.fuse {
+		args = append(args, "-P")
+	}
+	text, err := z.m.run("zpool", append(args, api.PoolName)...)
+	return parseStatus(text), err
 }
 
 // ownsStamp reports whether stamp, the owner's UUID stored on a pool, is this machine's
@@ -254,13 +284,36 @@ func (m *Machine) ownsStamp(stamp string) bool {
 func (z *zfs) detach(g *inventory.PoolGroup, m *inventory.PoolMember) error {
 	how := "offline"
 	switch {
-	case m.Incoming: // cancel the replacement; the original disk stays
-		how = "detach"
+	case m.Incoming:
+		return z.cancelReplacement(m)
 	case g.Auxiliary():
 		how = "remove"
 	}
 	_, err := z.m.run("zpool", how, api.PoolName, m.Name)
 	return err
+}
+
+// cancelReplacement detaches an incoming disk, so that the original stays. ZFS detaches
+// the original by itself when the resilver ends, which may be at any moment, and detaching
+// the new disk after that would shrink its mirror. A resilver cannot end while the new
+// disk is offline, so the status is read again in that state.
+func (z *zfs) cancelReplacement(m *inventory.PoolMember) error {
+	if m.State != inventory.MemberOffline {
+		if _, err := z.m.run("zpool", "offline", "-t", api.PoolName, m.Name); err != nil {
+			return err
+		}
+	}
+	p, err := z.readStatus()
+	if err != nil {
+		return errors.Join(err, z.reattach(m))
+	}
+	for _, g := range p.Groups {
+		if slices.ContainsFunc(g.Members, func(now inventory.PoolMember) bool { return now.Name == m.Name && now.Incoming }) {
+			_, err := z.m.run("zpool", "detach", api.PoolName, m.Name)
+			return err
+		}
+	}
+	return errors.Join(errors.New("cannot remove the disk from the pool: it has already replaced the old disk, which cannot be undone"), z.reattach(m))
 }
 
 func (z *zfs) reattach(m *inventory.PoolMember) error {

@@ -43,7 +43,7 @@ func newTestMachine(dir, dev string, names ...string) (*testMachine, []byte) {
 	sys := fstest.MapFS{}
 	for i, n := range names {
 		for k, v := range map[string]string{"device/type": "0", "device/vendor": "LAB", "device/model": "DISK", "size": fmt.Sprint(poolDisk / 512), "queue/rotational": "1",
-			"device/vpd_pg80": "\x00\x80\x00\x06serial", "device/wwid": fmt.Sprintf("naa.5000c5000000000%d", i)} {
+			"device/vpd_pg80": fmt.Sprintf("\x00\x80\x00\x07LABSN0%d", i), "device/wwid": fmt.Sprintf("naa.5000c5000000000%d", i)} {
 			sys["block/"+n+"/"+k] = &fstest.MapFile{Data: []byte(v)}
 		}
 	}

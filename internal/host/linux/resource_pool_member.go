@@ -114,6 +114,8 @@ func awaitFullMember(open func() (poolEditor, *inventory.Pool, error), identity 
 				return err
 			}
 			rebalanced = true // any remainder is left for the next apply
+		case p.Damaged != "":
+			return fmt.Errorf("the disk cannot receive all data, because the pool has errors (%s); keep the old disk, restore or delete the files that \"zpool status -v\" lists, and run \"zpool scrub\"", p.Damaged)
 		case m == nil || !time.Now().Before(end):
 			return errCopyInProgress
 		}

@@ -16,6 +16,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/inventory"
 )
 
 const mirrorStatus = `  pool: zones
@@ -79,9 +80,41 @@ spare/0 sdk:online
 // The disk being replaced may be alone in its group or among others.
 func TestParseReplacing(t *testing.T) {
 	p := parseStatus("config:\n\n\tzones  ONLINE\n\t  replacing-0  ONLINE\n\t    sda  ONLINE\n\t    sdb  ONLINE\n\t  raidz1-1  ONLINE\n\t    sdc  ONLINE\n\t    replacing-1  ONLINE\n\t      sdd  OFFLINE\n\t      sde  ONLINE\n\t    sdf  ONLINE\n")
-	want := "[{disk 0 0 false [{ sda online false} { sdb online true}]} {raidz1 1 0 false [{ sdc online false} { sdd offline false} { sde online true} { sdf online false}]}]"
+	want := "[{disk 0 0 false [{  sda online false} {  sdb online true}]} {raidz1 1 0 false [{  sdc online false} {  sdd offline false} {  sde online true} {  sdf online false}]}]"
 	if got := fmt.Sprint(p.Groups); got != want || p.Busy == "" {
 		t.Errorf("%s, %s", got, p.Busy)
+	}
+}
+
+// The new disk is synced only once a resilver has ended without errors.
+func TestSyncedAfterResilver(t *testing.T) {
+	for _, c := range []struct {
+		scan, note, errors string
+		want               bool
+	}{
+		{"resilvered 1.2G in 00:00:09 with 0 errors on Mon Nov 30 18:37:36 2026", "", "No known data errors", true},
+		{"resilver completed after 0h0m with 0 errors on Mon Nov 30 18:37:36 2026", "", "No known data errors", true},
+		{"resilver in progress since Mon Nov 30 18:37:36 2026", "", "No known data errors", false},
+		{"resilver (mirror-0) in progress since Mon Nov 30 18:37:36 2026", "", "No known data errors", false},
+		{"scrub in progress since Mon Nov 30 18:37:36 2026", "(awaiting resilver)", "No known data errors", false},
+		{"resilvered 1.2G in 00:00:09 with 10 errors on Mon Nov 30 18:37:36 2026", "", "No known data errors", false},
+		{"scrub repaired 0B in 00:00:09 with 2 errors on Mon Nov 30 18:37:36 2026", "", "2 data errors, use '-v' for a list", false},
+	} {
+		p := parseStatus("  scan: " + c.scan + "\nconfig:\n\n\tzones  ONLINE\n\t  mirror-0  ONLINE\n\t    sda  ONLINE\n\t    sdb  ONLINE 0 0 0  " + c.note + "\n\nerrors: " + c.errors + "\n")
+		p.Groups[0].Members[1].Identity = "new"
+		err := awaitFullMember(func() (poolEditor, *inventory.Pool, error) { return nil, &p, nil }, "new", 0)
+		if (err == nil) != c.want || p.Damaged != "" && !strings.Contains(err.Error(), "keep the old disk") {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
+}
+
+// A spare and a replacement that cover the same disk add no redundancy.
+func TestParseReplacingWithinSpare(t *testing.T) {
+	p := parseStatus("config:\n\n\tzones  DEGRADED\n\t  mirror-0  DEGRADED\n\t    spare-0  DEGRADED\n\t      replacing-0  DEGRADED\n\t        sda  FAULTED\n\t        sdb  ONLINE\n\t      sdc  ONLINE\n\t    sdd  ONLINE\n")
+	want := "[{mirror 1 0 false [{  sda failing false} {  sdb online true} {  sdc online true} {  sdd online false}]}]"
+	if got := fmt.Sprint(p.Groups); got != want {
+		t.Error(got)
 	}
 }
 
@@ -170,6 +203,21 @@ func TestMembersOfZFS(t *testing.T) {
 				t.Error("another machine detached the disk")
 			}
 			l.UUID = me
+		})
+		t.Run("canceled as the resilver ends", func(t *testing.T) {
+			y := newPool(t, "mirror", "sda", "sdb", "beside", "sdc")
+			y.replace(2, 0, "")
+			editor, p, err := y.members.open()
+			if err != nil {
+				t.Fatal(err)
+			}
+			g, m := p.Find(diskIdentity(2))
+			m.Incoming = true // as the status said a moment earlier
+			if err := editor.detach(g, m); err == nil || !strings.Contains(err.Error(), "already replaced") {
+				t.Errorf("canceling: %v", err)
+			}
+			y.expectHealth("healthy")
+			y.expectDetached(2, false)
 		})
 	})
 }
