@@ -69,6 +69,8 @@ type ImageVariant struct {
 	Arch  string      `json:"arch"`
 	Files []ImageFile `json:"files"`
 	Args  []string    `json:"args,omitempty"` // kernel arguments for every boot
+	// ZFS is nil for SmartOS and for images from older versions of muster.
+	ZFS *ZFSImplementation `json:"zfs,omitempty"`
 }
 
 // An ImageFile is one file of an image. Role is kernel, initrd or rootfs for Linux, and

@@ -30,8 +30,8 @@ const (
 var PoolKinds = []PoolKind{ZFS, Btrfs}
 
 // DefaultPool returns the pool kind for a setup that does not choose one. Linux
-// images get btrfs, because their ZFS is usually zfs-fuse, which is too old and slow
-// for production. SmartOS and the raidz layouts require ZFS.
+// images get btrfs, which every one of them supports.
+// SmartOS and the raidz layouts require ZFS.
 func DefaultPool(image ImageKind, layout string) PoolKind {
 	if image == SmartOSImage || strings.HasPrefix(layout, "raidz") {
 		return ZFS
@@ -96,6 +96,8 @@ type SetupPlan struct {
 	// plan to this boot, so that a machine reporting the same identity cannot use it.
 	PublicKey string   `json:"public_key,omitempty"`
 	Warnings  []string `json:"warnings,omitempty"`
+	// ZFS is the implementation that builds a ZFS pool. Older agents do not report it.
+	ZFS *ZFSImplementation `json:"zfs,omitempty"`
 	// Digest covers all fields above, so that an approval applies to exactly the plan
 	// that the operator saw.
 	Digest string `json:"digest"`

@@ -151,7 +151,7 @@ func (c completionRequest) whatIfPlaceholder() string {
 var fileCompletions = map[string][]string{
 	"FILE": {"yaml", "yml", "json"}, "import FILE": {"csv"}, "DIR": {"/"}, "PLATFORM": nil,
 	"--file": nil, "--pcap": nil, "--disks": {"json"}, "--key-file": nil, "--ca": {"pem"}, "--kubeconfig": nil, "--host": nil,
-	"--dir": {"/"}, "--cache": {"/"}, "--zfs-modules": {"/"},
+	"--dir": {"/"}, "--cache": {"/"},
 }
 
 // verbEvents maps the verbs that have no lifecycle event of their own to the verb whose

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -39,12 +40,13 @@ its pool. Each image gets a root of its own. When a node changes to another imag
 it keeps /var/lib, /srv and /home, and applies its declaration again. Everything
 else stays behind in the old root.
 
---initrd-only leaves out the root file system and needs neither mmdebstrap nor
-root. Such an image can set up or rescue a machine, but its nodes cannot apply
-declarations or run modules.
+--initrd-only leaves out the root file system, and with --zfs none needs neither
+mmdebstrap nor root. Such an image can set up or rescue a machine, but its nodes
+cannot apply declarations or run modules.
 
-Pools are btrfs by default. For ZFS pools the image includes zfs-fuse, which is
-too slow for production; --zfs openzfs takes kernel modules that you have built.
+The image supports btrfs and ZFS pools. OpenZFS is compiled from Debian's source in
+a temporary root, which takes about 10 CPU minutes once per kernel, and only for
+this machine's architecture. --zfs none skips that if you use only btrfs.
 
 The same packages produce the same bytes; pin them with --mirror and a dated
 archive from snapshot.debian.org. Building a root file system for another
@@ -52,8 +54,8 @@ architecture requires the package qemu-user-static.`,
 		Example: `  muster image build
   muster image build ./serving --release trixie --root-package tcpdump --root-package rsync
   muster image build ./extra --module ib_ipoib --firmware firmware-qlogic --firmware ./aic94xx-seq.fw
-  muster image build ./rescue --initrd-only --arch amd64,arm64
-  muster image build ./metal --zfs openzfs --zfs-modules ./zfs-6.1
+  muster image build ./rescue --initrd-only --arch amd64,arm64 --zfs none
+  muster image build ./metal --zfs none
   muster image add ./metal`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -86,8 +88,7 @@ architecture requires the package qemu-user-static.`,
 	choiceVar(c, &o.Release, "release", "", "Debian release (default: this host's, or else the newest)", image.Releases...)
 	f.StringSliceVar(&o.Modules, "module", nil, "kernel module to add to the initrd and load at boot (repeatable)")
 	f.StringArrayVar(&o.Firmware, "firmware", nil, "firmware to add: a Debian package, or the path (with a slash) of a file or directory (repeatable)")
-	choiceVar(c, &o.ZFS, "zfs", "", "ZFS implementation (default: fuse; none for arm64, where pools are btrfs)", "fuse", "openzfs", "none")
-	f.StringVar(&o.ZFSModules, "zfs-modules", "", "with --zfs openzfs: directory of OpenZFS modules built for the image's kernel")
+	choiceVar(c, &o.ZFS, "zfs", "openzfs", "ZFS implementation (none supports only btrfs pools; fuse is for tests)", "openzfs", "none", "fuse")
 	f.StringVar(&o.Host, "host", "", "static muster-host binary to include (default: the one next to this program)")
 	f.BoolVar(&o.InitrdOnly, "initrd-only", false, "leave out the root file system; nodes of such an image cannot apply declarations")
 	f.StringSliceVar(&o.RootPackages, "root-package", nil, "extra package for the root file system (repeatable)")
@@ -242,7 +243,8 @@ func (a *app) imageShow() *cobra.Command {
 				a.printFields(w, "name", sanitize(i.Name), "kind", string(i.Kind), "digest", sanitize(i.Digest), "added", a.relativeTime(i.AddedAt), "comment", sanitize(i.Comment))
 				for _, v := range i.Variants {
 					fmt.Fprintln(w)
-					a.printFields(w, "architecture", sanitize(v.Arch), "arguments", sanitize(strings.Join(v.Args, " ")))
+					zfs := cmp.Or(v.ZFS, new(api.ZFSImplementation))
+					a.printFields(w, "architecture", sanitize(v.Arch), "zfs", sanitize(zfs.String()), "arguments", sanitize(strings.Join(v.Args, " ")))
 					rows := make([][]string, len(v.Files))
 					for n, file := range v.Files {
 						rows[n] = []string{sanitize(file.Role), formatSize(file.Size), sanitize(file.Digest)}

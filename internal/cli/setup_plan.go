@@ -52,7 +52,7 @@ func (a *app) printSetupPlan(w io.Writer, r api.Registration, p api.SetupPlan) {
 		"hardware", sanitize(strings.TrimSpace(r.Manufacturer+" "+r.Product)),
 		"mac", sanitize(strings.Join(r.MACs, ", ")),
 		"hostname", sanitize(p.Hostname),
-		"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, p.Pool, p.Layout, formatSize(p.Capacity), p.Compression),
+		"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, sanitize(p.FileSystem()), p.Layout, formatSize(p.Capacity), p.Compression),
 		"image", strings.TrimPrefix(imageName(p.Image), "-"),
 	)
 	fmt.Fprintln(w)

@@ -100,3 +100,82 @@ func TestDefaultPoolFollowsTheImage(t *testing.T) {
 		t.Errorf("pool for raidz2 = %s, want zfs", got)
 	}
 }
+
+// addZFSImage adds a copy of from, with a root file system, that has the given ZFS.
+func (p *testServer) addZFSImage(from api.Image, name string, z *api.ZFSImplementation) {
+	p.Helper()
+	variant := from.Variants[0]
+	variant.ZFS = z
+	_, err := p.admin.AddImage(p.Context(), api.Image{Name: name, Kind: api.LinuxImage, Variants: []api.ImageVariant{variant}})
+	p.ok(err)
+}
+
+func TestSetupPlanFollowsTheMachinesZFS(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, "")
+	open := &api.ZFSImplementation{Name: api.OpenZFS, Version: "2.3.2"}
+	fuse, none := &api.ZFSImplementation{Name: api.ZFSFuse}, &api.ZFSImplementation{Name: api.NoZFS}
+	base := p.addBootImage()
+	for name, z := range map[string]*api.ZFSImplementation{"open": open, "none": none} {
+		p.addZFSImage(base, name, z)
+	}
+	for n, c := range []struct {
+		machine *api.ZFSImplementation
+		image   string
+		request api.SetupRequest
+		want    string // in the plan's file system and warnings, or in the error
+		refused bool
+	}{
+		{open, "open", api.SetupRequest{Pool: api.ZFS, Compression: "zstd"}, "OpenZFS 2.3.2", false},
+		{open, "open", api.SetupRequest{}, "btrfs", false},
+		{nil, "open", api.SetupRequest{Pool: api.ZFS, Compression: "lz4"}, "zfs []", false},
+		{fuse, "open", api.SetupRequest{Pool: api.ZFS}, "zfs-fuse [zfs-fuse is slow", false},
+		{fuse, "open", api.SetupRequest{Pool: api.ZFS, Compression: "lz4"}, "use one of on, off, lzjb, gzip, zle", true},
+		{fuse, "open", api.SetupRequest{Pool: api.ZFS, Compression: "zstd"}, "--zfs openzfs", true},
+		{none, "none", api.SetupRequest{Pool: api.ZFS}, "not running ZFS; use btrfs", true},
+		{none, "none", api.SetupRequest{}, "btrfs", false},
+		{open, "none", api.SetupRequest{Pool: api.ZFS}, "enrollment image none, which could not import", true},
+	} {
+		policy := must(p, p.admin.BootPolicy)
+		policy.EnrollmentImage = &api.ImageRef{Name: c.image}
+		_, err := p.admin.SetBootPolicy(t.Context(), policy)
+		p.ok(err)
+		m := p.newBareMachine(n + 1)
+		m.zfs = c.machine
+		m.readyForApproval()
+		plan, err := p.admin.PlanSetup(t.Context(), m.uuid, c.request)
+		got := fmt.Sprintf("%s %v %v", plan.FileSystem(), plan.Warnings, err)
+		if api.IsCode(err, api.CodeInvalid) != c.refused || !strings.Contains(got, c.want) {
+			t.Errorf("%v, %+v: got %s, want %s", c.machine, c.request, got, c.want)
+		}
+	}
+}
+
+func TestImageMustImportThePool(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, "")
+	ctx, base := t.Context(), p.addBootImage()
+	m := p.newBareMachine(1)
+	m.zfs = &api.ZFSImplementation{Name: api.OpenZFS, Version: "2.3.2"}
+	for name, z := range map[string]*api.ZFSImplementation{"new": m.zfs, "old": {Name: api.OpenZFS, Version: "2.1.11"},
+		"fuse": {Name: api.ZFSFuse}, "none": {Name: api.NoZFS}, "unknown": nil} {
+		p.addZFSImage(base, name, z)
+	}
+	policy := must(p, p.admin.BootPolicy)
+	policy.EnrollmentImage = &api.ImageRef{Name: "new"}
+	_, err := p.admin.SetBootPolicy(ctx, policy)
+	p.ok(err)
+	m.readyForApproval()
+	request := api.SetupRequest{Pool: api.ZFS}
+	plan, err := p.admin.PlanSetup(ctx, m.uuid, request)
+	p.ok(err)
+	grant, err := p.admin.ApproveSetup(ctx, m.uuid, api.SetupApproval{SetupRequest: request, Plan: plan.Digest, Confirm: m.serial})
+	p.ok(err)
+	p.ok(m.complete(m.openBundle(grant.Epoch)))
+	for name, refused := range map[string]bool{"old": false, "fuse": true, "none": true, "unknown": true} {
+		_, err := p.admin.SetBootRecord(ctx, m.mac, api.BootChange{AssignedImage: &name})
+		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "could not import the ZFS pool of machine "+m.serial) {
+			t.Errorf("assigning image %s: %v", name, err)
+		}
+	}
+}

@@ -38,18 +38,16 @@ func (s session) prepareSetup(ctx context.Context, uuid string, q api.SetupReque
 		return p, api.Problemf(api.CodeConflict,
 			"cannot plan the setup of machine %s: its disks were not surveyed yet; wait for the booter to survey it, and run muster boot explain %[1]s if that does not happen", uuid)
 	}
-	kind := api.LinuxImage
+	image := api.Image{Kind: api.LinuxImage}
 	if p.Image != nil {
-		image, err := s.store.Image(ctx, cmp.Or(p.Image.Digest, p.Image.Name))
-		if err != nil {
+		if image, err = s.store.Image(ctx, cmp.Or(p.Image.Digest, p.Image.Name)); err != nil {
 			return p, err
 		}
-		kind = image.Kind
 	}
 	if x := p.Expected; x != nil {
-		q = withImportedDefaults(q, x.ExpectedRow, kind)
+		q = withImportedDefaults(q, x.ExpectedRow, image.Kind)
 	}
-	q.Pool = cmp.Or(q.Pool, api.DefaultPool(kind, q.Layout))
+	q.Pool = cmp.Or(q.Pool, api.DefaultPool(image.Kind, q.Layout))
 	if err := s.store.CheckHostnameAvailable(ctx, q.Hostname, uuid); err != nil {
 		return p, err
 	}
@@ -61,6 +59,12 @@ func (s session) prepareSetup(ctx context.Context, uuid string, q api.SetupReque
 			}
 		}
 		return p, err
+	}
+	if err := disklayout.BindZFS(&p.plan, p.ZFS); err != nil {
+		return p, err
+	}
+	if reason := image.PoolBlocker(p.plan); reason != "" { // the policy may have changed since the machine booted
+		return p, api.Invalid("pool", "after its setup the machine would boot the enrollment image %s, which could not import a ZFS pool: %s; use btrfs, or select another image with muster policy set --enrollment-image", image.Name, reason)
 	}
 	p.plan.Warnings = slices.Concat(p.plan.Warnings, p.MissingDrivers, p.Warnings)
 	p.plan.Image, p.plan.PublicKey = p.Image, p.Session.PublicKey

@@ -164,7 +164,7 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 	if err := saveBootKey(machine, private); err != nil {
 		return fmt.Errorf("saving this boot's key: %w", err)
 	}
-	f.PublicKey = setup.EncodePublicKey(public)
+	f.PublicKey, f.ZFS = setup.EncodePublicKey(public), machine.ZFS()
 	if f.Disks, err = machine.Disks(); err != nil {
 		e.logf("cannot read the disks' contents, announcing only their sizes: %v", err)
 		if f.Disks, err = linux.ReadDisks(machine.Sys, machine.Proc, machine.Dev); err != nil {

@@ -36,11 +36,9 @@ type Options struct {
 	// Firmware names Debian packages, and paths (with a slash) of files or directories,
 	// whose firmware is added to the initrd and the root.
 	Firmware []string
-	// ZFS is "fuse" (Debian's zfs-fuse), "openzfs" or "none". OpenZFS needs prebuilt
-	// kernel modules in ZFSModules and supports one architecture per build. The default
-	// is "fuse" where Debian has it, and "none" on arm64, where pools use btrfs.
-	ZFS        string
-	ZFSModules string
+	// ZFS is "openzfs", "none" (the default) or, for tests, "fuse". OpenZFS is compiled
+	// once per kernel. An architecture for which Debian has no zfs-fuse gets none.
+	ZFS string
 	// Host is the path of the static muster-host binary, used for the architecture that
 	// it was built for. By default, Build looks for muster-host or muster-host-ARCH
 	// next to the running program, and otherwise compiles it if run in muster's source
@@ -58,7 +56,8 @@ type Options struct {
 	// Progress receives one line per step. It may be nil.
 	Progress io.Writer
 
-	arch string // architecture of the variant being built
+	arch       string // architecture of the variant being built
+	zfsModules string // directory of the variant's OpenZFS kernel modules
 }
 
 // defaultArgs returns the kernel arguments of every Linux image: consoles on the screen
@@ -122,7 +121,10 @@ type variantInputs struct {
 // architecture.
 func (o Options) fetchInputs(ctx context.Context, arch string, logf func(string, ...any)) (*variantInputs, error) {
 	o.arch = arch
-	setDefault(&o.ZFS, archInfo[arch].zfs)
+	if o.ZFS == "fuse" && !archInfo[arch].hasZFSFuse {
+		logf("Debian has no zfs-fuse for %s; that variant has no ZFS", arch)
+		o.ZFS = "none"
+	}
 	v := &variantInputs{Options: o}
 	var err error
 	if v.host, err = findHost(ctx, o, logf); err != nil {
@@ -138,6 +140,11 @@ func (o Options) fetchInputs(ctx context.Context, arch string, logf func(string,
 		return nil, err
 	}
 	v.version = strings.TrimPrefix(kernel, "linux-image-")
+	if o.ZFS == "openzfs" {
+		if v.zfsModules, err = v.buildOpenZFS(ctx, a); err != nil {
+			return nil, err
+		}
+	}
 	if v.root, err = a.unpack(ctx, v.debs); err != nil {
 		return nil, err
 	}
@@ -175,6 +182,7 @@ func (o *Options) validateAndDefault() error {
 	}
 	setDefault(&o.Kernel, "cloud")
 	setDefault(&o.Compress, "zstd")
+	setDefault(&o.ZFS, "none")
 	osRelease, _ := os.ReadFile("/etc/os-release")
 	setDefault(&o.Release, defaultRelease(string(osRelease)))
 	if !slices.Contains(Releases, o.Release) {
@@ -188,21 +196,15 @@ func (o *Options) validateAndDefault() error {
 		if _, ok := archInfo[arch]; !ok || slices.Contains(o.Arches[:n], arch) {
 			return fmt.Errorf("architecture %q is not one of %s, each at most once", arch, strings.Join(Arches, ", "))
 		}
-		if o.ZFS == "fuse" && archInfo[arch].zfs != "fuse" {
-			return fmt.Errorf("zfs fuse: Debian has no zfs-fuse for %s; omit the option to use btrfs pools there", arch)
+		if err := o.checkOpenZFSArch(arch); err != nil {
+			return err
 		}
 	}
 	if _, ok := kernelFlavors[o.Kernel]; !ok {
 		return fmt.Errorf("kernel %q is not one of cloud, generic", o.Kernel)
 	}
-	if _, ok := zfsPackages[o.ZFS]; !ok && o.ZFS != "" {
-		return fmt.Errorf("zfs %q is not one of fuse, openzfs, none", o.ZFS)
-	}
-	if o.ZFS == "openzfs" && len(o.Arches) > 1 {
-		return fmt.Errorf("zfs openzfs: the modules are built for one kernel; build one architecture at a time")
-	}
-	if o.ZFS == "openzfs" && o.ZFSModules == "" {
-		return fmt.Errorf("zfs openzfs needs a directory of modules built for this kernel, because Debian does not package them")
+	if _, ok := zfsPackages[o.ZFS]; !ok {
+		return fmt.Errorf("zfs %q is not one of openzfs, none, fuse", o.ZFS)
 	}
 	if !slices.Contains([]string{"zstd", "gzip"}, o.Compress) {
 		return fmt.Errorf("compression %q is not one of zstd, gzip", o.Compress)
@@ -323,7 +325,7 @@ func (o *Options) writeImage(all []*variantInputs, logf func(string, ...any)) er
 // write stores the files of an image's variant for one architecture in blobs. tmp is a
 // temporary path for the initrd.
 func (g *variantInputs) write(blobs *Blobs, tmp string, logf func(string, ...any)) (api.ImageVariant, error) {
-	v := api.ImageVariant{Arch: g.arch, Args: append(defaultArgs(g.arch), g.Args...)}
+	v := api.ImageVariant{Arch: g.arch, Args: append(defaultArgs(g.arch), g.Args...), ZFS: g.zfsImplementation()}
 	t, err := buildInitrd(g.Options, g.root, g.version, g.host)
 	if err != nil {
 		return v, err

@@ -47,7 +47,7 @@ func (t tree) addLibrary(root, lib, arch string) error {
 	if _, ok := t[name]; ok {
 		return nil
 	}
-	for _, d := range []string{"lib/" + m.triplet, "usr/lib/" + m.triplet, "lib", "usr/lib", filepath.Dir(m.loader)} {
+	for _, d := range []string{"lib/" + m.triplet, "usr/lib/" + m.triplet, "usr/lib/" + m.triplet + "/systemd", "lib", "usr/lib", filepath.Dir(m.loader)} {
 		p := filepath.Join(root, d, lib)
 		real, err := resolveInRoot(root, p)
 		if err != nil {
@@ -85,14 +85,14 @@ func resolveInRoot(root, p string) (string, error) {
 
 // archInfo holds the architecture-specific settings.
 var archInfo = map[string]struct {
-	elf     elf.Machine
-	triplet string // Debian's library directory
-	loader  string // required path of the dynamic loader
-	serial  string // first serial port
-	zfs     string // default for Options.ZFS
+	elf        elf.Machine
+	triplet    string // Debian's library directory
+	loader     string // required path of the dynamic loader
+	serial     string // first serial port
+	hasZFSFuse bool
 }{
-	"amd64": {elf.EM_X86_64, "x86_64-linux-gnu", "lib64/ld-linux-x86-64.so.2", "ttyS0", "fuse"},
-	"arm64": {elf.EM_AARCH64, "aarch64-linux-gnu", "lib/ld-linux-aarch64.so.1", "ttyAMA0", "none"},
+	"amd64": {elf.EM_X86_64, "x86_64-linux-gnu", "lib64/ld-linux-x86-64.so.2", "ttyS0", true},
+	"arm64": {elf.EM_AARCH64, "aarch64-linux-gnu", "lib/ld-linux-aarch64.so.1", "ttyAMA0", false},
 }
 
 // checkStatic returns an error unless file is a static binary for arch, as init must

@@ -117,6 +117,9 @@ func verifyVariant(field string, kind api.ImageKind, v api.ImageVariant, needed,
 			return api.Invalid(field+".files", "the %s is missing", r)
 		}
 	}
+	if z := v.ZFS; z != nil && (!slices.Contains(api.ZFSNames, z.Name) || z.Version != "" && !api.ValidStamp(z.Version)) {
+		return api.Invalid(field+".zfs", "must name openzfs, zfs-fuse or none, optionally with a version such as 2.3.2")
+	}
 	for n, a := range v.Args {
 		if !api.ValidKernelArg(a) || kind == api.SmartOSImage && !api.ValidArg(a) {
 			return api.Invalid(fmt.Sprintf("%s.args[%d]", field, n), "%q is not a valid kernel argument for a boot script", a)

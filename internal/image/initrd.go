@@ -70,7 +70,7 @@ func buildInitrd(o Options, root, version, host string) (tree, error) {
 		}
 	}
 	if o.ZFS == "openzfs" {
-		if err := t.addUdev(root, o.arch); err != nil {
+		if err := t.addOpenZFSSupport(root); err != nil {
 			return nil, err
 		}
 	}
@@ -84,19 +84,6 @@ func firstExisting(root string, names ...string) (string, error) {
 		}
 	}
 	return "", fmt.Errorf("none of the packages has %s", names[0])
-}
-
-// addUdev adds udev, which OpenZFS waits for after labeling a disk.
-func (t tree) addUdev(root, arch string) error {
-	t.addSymlink("lib/systemd/systemd-udevd", "../../bin/udevadm")
-	for _, r := range []string{"50-udev-default.rules", "60-block.rules", "60-persistent-storage.rules", "64-btrfs.rules", "80-drivers.rules"} {
-		from, err := firstExisting(root, "lib/udev/rules.d/"+r, "usr/lib/udev/rules.d/"+r)
-		if err != nil {
-			return err
-		}
-		t.addFile("lib/udev/rules.d/"+r, filepath.Join(root, from), 0o644)
-	}
-	return nil
 }
 
 // findHost locates or compiles the muster-host binary for an image.

@@ -132,7 +132,7 @@ func (g *variantInputs) fetchDrivers(ctx context.Context, a *apt) (d drivers, er
 	}
 	d.load = slices.Clone(bootModules)
 	if g.ZFS == "openzfs" {
-		if err := d.modules.addExternal(g.ZFSModules); err != nil {
+		if err := d.modules.addExternal(g.zfsModules); err != nil {
 			return d, err
 		}
 		d.load = append(d.load, "zfs")

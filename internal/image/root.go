@@ -102,6 +102,10 @@ func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []str
 		args = append(args, "--dpkgopt=path-exclude="+p)
 	}
 	args = append(args, "--dpkgopt=path-include=/usr/share/doc/*/copyright")
+	if g.zfsModules != "" {
+		extra := "/usr/lib/modules/" + g.version + "/extra"
+		args = append(args, `--customize-hook=mkdir -p "$1`+extra+`"`, "--customize-hook=sync-in "+quoteHookPath(g.zfsModules)+" "+extra)
+	}
 	for _, hook := range []string{
 		`mkdir -p "$1/usr/lib/modules"`,
 		`copy-in '` + modules + `' /usr/lib/modules`,
@@ -174,7 +178,7 @@ var mountPoints = []string{"dev/", "proc/", "sys/", "run/", "tmp/"}
 
 // unreproducible lists files that differ between builds, hold secrets that machines
 // must not share, or are generated per machine.
-var unreproducible = []string{"etc/hostname", "etc/resolv.conf", "etc/machine-id", "etc/ssh/ssh_host_*", "etc/mdadm/mdadm.conf", "etc/.pwd.lock", "etc/*-",
+var unreproducible = []string{"etc/hostname", "etc/hostid", "etc/resolv.conf", "etc/machine-id", "etc/ssh/ssh_host_*", "etc/mdadm/mdadm.conf", "etc/.pwd.lock", "etc/*-",
 	"var/log/*.log", "var/log/apt/*", "var/cache/apt/*.bin", "var/cache/debconf/*-old", "var/cache/ldconfig/*", "var/lib/dpkg/*-old",
 	"var/lib/dbus/machine-id", "var/lib/systemd/random-seed", "etc/nvme/hostid", "etc/nvme/hostnqn", "var/lib/libuuid/*"}
 

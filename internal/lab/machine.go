@@ -85,7 +85,7 @@ func (s *Segment) NewMachine(ctx context.Context, dir string, spec MachineSpec) 
 }
 
 // Pool returns the pool kind that Site.Approve gives the machine. amd64 machines get
-// ZFS, so that the tests cover both kinds; Debian has no zfs-fuse for arm64.
+// ZFS, so that the tests, whose image has zfs-fuse, cover both kinds; Debian has no zfs-fuse for arm64.
 func (m *Machine) Pool() api.PoolKind {
 	if m.PoolKind != "" {
 		return m.PoolKind

@@ -123,7 +123,9 @@ func (h *Driver) Create(p api.SetupPlan) error {
 		return err
 	}
 	q := Pool{Kind: p.Pool, Name: api.PoolName, GUID: h.m.nextGUID(), Stamp: p.ServerUUID, imported: true}
-	q.VDevs = slices.Clone(p.VDevs)
+	for _, v := range p.VDevs {
+		q.VDevs = append(q.VDevs, api.VDev{Type: v.Type, Disks: slices.Clone(v.Disks)})
+	}
 	for _, g := range []api.VDev{{Type: "log", Disks: p.Logs}, {Type: "cache", Disks: p.Cache}, {Type: "spare", Disks: p.Spares}} {
 		if len(g.Disks) > 0 {
 			q.VDevs = append(q.VDevs, g)

@@ -50,10 +50,14 @@ type Pool struct {
 	Stamp      string            `json:"stamp,omitempty"`
 	Members    []string          `json:"members"` // disk identities
 	VDevs      []api.VDev        `json:"vdevs,omitempty"`
+	Offline    []string          `json:"offline,omitempty"` // identities of the members that are offline
 	Credential *setup.Credential `json:"credential,omitempty"`
 
 	imported bool
 }
+
+// ZFS is the implementation that simulated machines and their images claim to have.
+var ZFS = api.ZFSImplementation{Name: api.OpenZFS, Version: "2.1.11"}
 
 // Faults configures injected faults. The zero value injects none.
 type Faults struct {
@@ -123,7 +127,7 @@ func (m *Machine) PublicKey() string { return setup.EncodePublicKey(m.public) }
 // Sysinfo returns the sysinfo that the machine announces on the boot bus.
 func (m *Machine) Sysinfo(version string) json.RawMessage {
 	f := m.inventoryFacts()
-	f.Version = version
+	f.Version, f.ZFS = version, &ZFS
 	return f.Sysinfo()
 }
 

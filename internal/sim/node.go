@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"maps"
-	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -199,43 +198,6 @@ func (l *Session) Recover() error {
 	}
 	_, _, err := agent.Recover(mirror, l.node.Resources, l.node.Resources, func(string) bool { return true })
 	return err
-}
-
-// Pool returns p as the agent would observe it, with replaced members substituted and
-// removed members offline.
-func (n *Node) Pool(p Pool) *inventory.Pool {
-	found := &inventory.Pool{Kind: p.Kind, GUID: p.GUID}
-	for _, v := range p.VDevs {
-		g := inventory.PoolGroup{Type: v.Type, FaultTolerance: map[string]int{"mirror": len(v.Disks) - 1, "raidz": 1, "raidz2": 2, "raidz3": 3}[v.Type]}
-		if p.Kind == api.Btrfs {
-			g.FaultTolerance = min(g.FaultTolerance, 1) // btrfs keeps two copies regardless of the number of disks
-		}
-		for _, d := range v.Disks {
-			m := n.currentMember(inventory.PoolMember{Identity: d.Identity(), Name: d.Path, State: inventory.MemberOnline})
-			out := resource.Resource{FormerMember: &resource.FormerMember{Identity: m.Identity}}
-			if n.Resources.Entries[out.Ref()].State != nil {
-				m.State = inventory.MemberOffline
-			}
-			g.Members = append(g.Members, m)
-		}
-		found.Groups = append(found.Groups, g)
-	}
-	return found
-}
-
-// currentMember follows the chain of replacements from m and returns the disk that now
-// has its place in the pool.
-func (n *Node) currentMember(m inventory.PoolMember) inventory.PoolMember {
-	present := n.Resources.Entries
-	for range present {
-		for _, ref := range slices.Sorted(maps.Keys(present)) {
-			in := present[ref].From
-			if in != nil && in.PoolMember != nil && in.PoolMember.Replaces == m.Identity && present[resource.NewRef(resource.KindFormerMember, ref.Key())].State == nil {
-				m.Identity, m.Name = ref.Key(), ref.Key()
-			}
-		}
-	}
-	return m
 }
 
 // sendIfChanged makes a call unless the control plane has already accepted an identical

@@ -27,6 +27,8 @@ type FakeResources struct {
 	Mount func(*resource.DataDisk) error
 	// Start, if set, returns why a container exits right after its start, or nil.
 	Start func(*resource.Container) error
+	// Pool, if set, holds the state of the pool membership resources, in place of Entries.
+	Pool PoolMembership
 	// Clock is the machine's clock.
 	Clock func() time.Time
 
@@ -40,6 +42,17 @@ var (
 	_ agent.Resources = (*FakeResources)(nil)
 	_ agent.Ledger    = (*FakeResources)(nil)
 )
+
+// PoolMembership reads and changes which disks are in a pool. See Machine for the methods.
+type PoolMembership interface {
+	ReadMembership(resource.Ref) resource.State
+	ChangeMembership(*resource.Resource) error
+	Reattach(identity string) error
+}
+
+func (g *FakeResources) isInPool(ref resource.Ref) bool {
+	return g.Pool != nil && (ref.Kind() == resource.KindPoolMember || ref.Kind() == resource.KindFormerMember)
+}
 
 // An Entry is the observed state of a resource and the declaration that produced it.
 // The zero value means that the resource does not exist.
@@ -139,6 +152,9 @@ func (g *FakeResources) applyEffect(ref resource.Ref, t Entry) error {
 
 // Read implements agent.Resources.
 func (g *FakeResources) Read(ref resource.Ref) (resource.State, error) {
+	if g.isInPool(ref) {
+		return g.Pool.ReadMembership(ref), nil
+	}
 	t := g.Entries[ref]
 	is := maps.Clone(t.State)
 	if t.From != nil && t.From.Disk != nil && g.Mount != nil && g.Mount(t.From.Disk) != nil { // the mounted disk is no longer readable
@@ -157,6 +173,9 @@ func (g *FakeResources) Create(r *resource.Resource, text string) error {
 
 // Update implements agent.Resources.
 func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.State) error {
+	if g.isInPool(r.Ref()) {
+		return g.Pool.ChangeMembership(r)
+	}
 	if r.Disk != nil && g.Mount != nil {
 		if err := g.Mount(r.Disk); err != nil {
 			return err
@@ -217,6 +236,9 @@ func (g *FakeResources) Backup(ref resource.Ref) (string, error) {
 
 // Remove implements agent.Resources.
 func (g *FakeResources) Remove(ref resource.Ref) error {
+	if g.isInPool(ref) {
+		return g.Pool.Reattach(ref.Key())
+	}
 	if g.Entries[ref].State == nil {
 		return nil
 	}

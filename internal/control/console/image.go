@@ -101,7 +101,7 @@ func imagePage(r *request) (*page, error) {
 	about := properties{{"Kind", text(i.Kind)}, {"Size", text(formatBytes(imageSize(i)))}, {"Added", at(orZero(i.AddedAt))}, {"Digest", mono(i.Digest)}}
 	files := newTable(empty{Title: "The image has no files"}, "File", "Architecture", "Size", "SHA-256")
 	for _, v := range i.Variants {
-		about = append(about, property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))})
+		about = append(about, property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))}, property{"ZFS, " + v.Arch, text(orZero(v.ZFS).String())})
 		for _, f := range v.Files {
 			files.add("", text(f.Role), text(v.Arch), text(formatBytes(f.Size)), mono(strings.TrimPrefix(f.Digest, "sha256:")))
 		}

@@ -35,7 +35,7 @@ type poolDisk struct {
 
 func newPoolDiagram(plan api.SetupPlan) poolDiagram {
 	p := poolDiagram{Title: formatDiskSize(plan.Capacity) + " usable",
-		Detail: joinNonEmpty(string(plan.Pool), plan.Layout, "compression "+plan.Compression, prefixed("hostname ", plan.Hostname), prefixed("image ", orZero(plan.Image).Name))}
+		Detail: joinNonEmpty(plan.FileSystem(), plan.Layout, "compression "+plan.Compression, prefixed("hostname ", plan.Hostname), prefixed("image ", orZero(plan.Image).Name))}
 	for i, v := range plan.VDevs {
 		role := sentenceCase(cmp.Or(v.Type, "data, without redundancy"))
 		if len(plan.VDevs) > 1 {

@@ -147,6 +147,13 @@ func (c *BootRecordChange) pinImage(name string) error {
 	if err != nil {
 		return err
 	}
+	image, _, err := FindImageByReference(c.Tx, pi.Digest)
+	if err != nil {
+		return err
+	}
+	if err := c.Machine.CheckPoolImportable("assigned_pi", image); err != nil {
+		return err
+	}
 	if _, err := c.Transition(lifecycle.Pin, lifecycle.Facts{}); err != nil {
 		return err
 	}

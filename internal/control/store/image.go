@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -104,4 +105,17 @@ func ResolveImage(from db.Querier, field string, r *api.ImageRef) (*api.ImageRef
 		return nil, api.Invalid(field, "there is no image %s; list images with muster image ls", strings.TrimSpace(r.Name+" "+r.Digest))
 	}
 	return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil
+}
+
+// CheckPoolImportable returns an invalid problem for field if the machine could not
+// import its pool after booting image.
+func (m *Machine) CheckPoolImportable(field string, image api.Image) error {
+	if m.Registration.DiskLayout == nil {
+		return nil
+	}
+	if reason := image.PoolBlocker(*m.Registration.DiskLayout); reason != "" {
+		return api.Invalid(field, "image %s could not import the ZFS pool of machine %s: %s; use an image built with muster image build --zfs openzfs",
+			image.Name, cmp.Or(m.Registration.Serial, m.UUID), reason)
+	}
+	return nil
 }

@@ -43,6 +43,8 @@ type Facts struct {
 	PublicKey string // base64; generated for each boot
 	Version   string
 	Firmware  string // bios or uefi
+	// ZFS is what a machine that awaits its setup would build a ZFS pool with.
+	ZFS *api.ZFSImplementation
 	// RootMiB is the size of the root file system, if that persists across reboots.
 	RootMiB int64
 	// Foreign lists the workloads that muster does not manage, for a machine whose
@@ -193,6 +195,7 @@ func readStockDisks(r *reader, disks *reader) []api.Disk {
 func (f *Facts) readAgentFields(r, m *reader) {
 	f.PublicKey, f.Version, f.Firmware = m.readString("public_key"), m.readString("version"), m.readString("firmware")
 	f.RootMiB = m.readInt("root_mib")
+	f.ZFS = readZFS(m.object["zfs"])
 	f.readCollectionFields(m)
 	for _, s := range m.readStrings("macs") {
 		mac, err := api.ParseMAC(s)
@@ -226,6 +229,20 @@ func (f *Facts) readAgentFields(r, m *reader) {
 	if err != nil {
 		m.setError("disks", "%v", err)
 	}
+}
+
+// readZFS returns the reported implementation of ZFS, or nil if it is absent or unknown.
+func readZFS(value any) *api.ZFSImplementation {
+	object, _ := value.(map[string]any)
+	name, _ := object["name"].(string)
+	if !slices.Contains(api.ZFSNames, api.ZFSName(name)) {
+		return nil
+	}
+	z := &api.ZFSImplementation{Name: api.ZFSName(name)}
+	if version, _ := object["version"].(string); api.ValidStamp(version) {
+		z.Version = version
+	}
+	return z
 }
 
 // ParseDisks decodes and validates a JSON array of disks, as printed by "muster-host
@@ -302,6 +319,9 @@ func (f Facts) agentFields() map[string]any {
 	own := map[string]any{"public_key": f.PublicKey, "version": f.Version, "macs": f.MACs, "boot_mac": f.AdminMAC, "firmware": f.Firmware, "disks": f.Disks}
 	if f.RootMiB > 0 {
 		own["root_mib"] = f.RootMiB
+	}
+	if f.ZFS != nil {
+		own["zfs"] = f.ZFS
 	}
 	if f.Foreign != nil {
 		own["foreign"] = f.Foreign

@@ -52,7 +52,7 @@ var setupSteps = []setupStep{
 	{"disks", "comparing the disks with the approved plan", (*setupJob).verifyDisks},
 	{"pools", "looking for existing pools", (*setupJob).checkPools},
 	{"dry-run", "checking that the pool can be built", func(j *setupJob) error { return j.DryRun(j.plan) }},
-	{"give-up", "removing this machine's previous pool, if there is one", (*setupJob).destroyOldPool},
+	{"old-pool", "removing this machine's previous pool, if there is one", (*setupJob).destroyOldPool},
 	{"wipe", "clearing the planned disks", func(j *setupJob) error { return j.Wipe(j.plan) }},
 	{"build", "building the pool", (*setupJob).buildPool},
 	{"stamp", "stamping the pool", func(j *setupJob) error { return j.Stamp(j.plan) }},

@@ -283,6 +283,9 @@ func (m *Machine) run(name string, args ...string) (string, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = []string{"PATH=" + Path, "LC_ALL=C"}
+	if name == "zpool" { // otherwise an import in the initrd waits for udev, three seconds for each disk
+		cmd.Env = append(cmd.Env, "ZFS_VDEV_DEVID_OPT_OUT=YES")
+	}
 	var out, bad strings.Builder
 	cmd.Stdout, cmd.Stderr = &out, &bad
 	err := cmd.Run()

@@ -36,6 +36,19 @@ func newZFS(m *Machine) (*zfs, error) {
 	return z, z.startFuse()
 }
 
+// ZFS returns the implementation of ZFS that this machine can run now. An image's
+// OpenZFS does not count if its kernel modules failed to load.
+func (m *Machine) ZFS() *api.ZFSImplementation {
+	if sysHas(m.Sys, "module/zfs") {
+		version, _, _ := strings.Cut(readAttribute(m.Sys, "module/zfs/version"), "-") // without Debian's revision
+		return &api.ZFSImplementation{Name: api.OpenZFS, Version: version}
+	}
+	if _, err := exec.LookPath("zfs-fuse"); err == nil {
+		return &api.ZFSImplementation{Name: api.ZFSFuse}
+	}
+	return &api.ZFSImplementation{Name: api.NoZFS}
+}
+
 // startFuse starts the zfs-fuse daemon unless it is running. The daemon outlives this
 // program, because it holds the pools.
 func (z *zfs) startFuse() error {
@@ -44,7 +57,7 @@ func (z *zfs) startFuse() error {
 	}
 	daemon, err := exec.LookPath("zfs-fuse")
 	if err != nil {
-		return errors.New("this image has neither a kernel with ZFS nor zfs-fuse")
+		return errors.New("this machine is not running ZFS; boot it with an image built with muster image build --zfs openzfs, and with Secure Boot off")
 	}
 	for _, d := range []string{"/var/run/zfs", "/var/run/lock/zfs", "/var/lock/zfs"} {
 		if err := os.MkdirAll(d, 0o755); err != nil {
@@ -77,11 +90,14 @@ func (z *zfs) linkDisks() (string, error) {
 		return "", err
 	}
 	for _, d := range z.m.surveyed {
-		if !slices.ContainsFunc(d.Contents, func(c api.Content) bool { return c.Kind == disklayout.ContentPool }) {
+		if !slices.ContainsFunc(d.Contents, func(c api.Content) bool { return strings.HasPrefix(c.Kind, disklayout.ContentPool) }) { // also spare and cache disks
 			continue
 		}
-		names, _ := filepath.Glob(d.Path + "*") // the disk and its partitions
+		names, _ := filepath.Glob(d.Path + "*")
 		for _, n := range names {
+			if n != d.Path && !partitionOf(n, d.Path) { // sda* also matches sdaa
+				continue
+			}
 			if err := os.Symlink(n, filepath.Join(dir, filepath.Base(n))); err != nil && !errors.Is(err, os.ErrExist) {
 				return "", err
 			}
@@ -174,23 +190,26 @@ func poolGUIDs(disks []api.Disk, kind string) []string {
 	return all
 }
 
-// fuseCompressions lists the algorithms that zfs-fuse (pool version 23) supports.
-var fuseCompressions = []string{"on", "off", "lzjb", "gzip", "zle"}
-
 func (z *zfs) dryRun(p api.SetupPlan) error {
-	if z.fuse && !slices.Contains(fuseCompressions, p.Compression) {
-		return fmt.Errorf("this image's ZFS (zfs-fuse) does not support compression %s; use one of %s", p.Compression, strings.Join(fuseCompressions, ", "))
+	if supported := (api.ZFSImplementation{Name: api.ZFSFuse}).Compressions(); z.fuse && !slices.Contains(supported, p.Compression) {
+		return fmt.Errorf("this image's ZFS (zfs-fuse) does not support compression %s; use one of %s", p.Compression, strings.Join(supported, ", "))
 	}
 	// -n writes nothing. -f ignores the contents that Wipe will erase, which have
 	// already been checked against the approval.
-	_, err := z.m.run("zpool", append([]string{"create", "-n", "-f"}, createArgs(p)...)...)
+	_, err := z.m.run("zpool", append([]string{"create", "-n", "-f"}, z.createArgs(p)...)...)
 	return err
 }
 
 // createArgs returns the arguments of zpool create, without -n or -f.
-func createArgs(p api.SetupPlan) []string {
+func (z *zfs) createArgs(p api.SetupPlan) []string {
 	args := []string{"-o", "cachefile=none", "-m", "none", "-O", "atime=off", "-O", "compression=" + p.Compression,
-		"-O", unfinishedMark + "=" + p.ServerUUID, api.PoolName}
+		"-O", unfinishedMark + "=" + p.ServerUUID}
+	if !z.fuse {
+		// 4 KiB blocks let any disk replace any other. The features of OpenZFS 2.1 let
+		// the node move between images of every supported Debian release, in both directions.
+		args = append(args, "-o", "ashift=12", "-o", "compatibility=openzfs-2.1-linux")
+	}
+	args = append(args, api.PoolName)
 	add := func(word string, ds []api.Disk) {
 		if word != "" && len(ds) > 0 {
 			args = append(args, word)
@@ -222,8 +241,14 @@ func (z *zfs) create(p api.SetupPlan) error {
 	if hasUnequalDisks(p) { // zpool requires -f for disks of unequal size
 		args = append(args, "-f")
 	}
-	_, err := z.m.run("zpool", append(args, createArgs(p)...)...)
-	return err
+	create := func() error {
+		_, err := z.m.run("zpool", append(args, z.createArgs(p)...)...)
+		return err
+	}
+	if z.fuse {
+		return create()
+	}
+	return z.m.withUdev(create)
 }
 
 func hasUnequalDisks(p api.SetupPlan) bool {

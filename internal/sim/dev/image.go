@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/image"
+	"muster.internal/internal/sim"
 
 	"muster.internal/api"
 )
@@ -48,7 +49,7 @@ func addSimulatedImage(ctx context.Context, f api.Fleet, name string, args ...st
 		return nil, err
 	}
 	i := api.Image{Name: name, Kind: api.LinuxImage, Comment: "for simulated machines only; not bootable",
-		Variants: []api.ImageVariant{{Arch: "amd64", Args: append([]string{"quiet"}, args...)}}}
+		Variants: []api.ImageVariant{{Arch: "amd64", ZFS: &sim.ZFS, Args: append([]string{"quiet"}, args...)}}}
 	for _, role := range []string{"kernel", "initrd", "rootfs"} {
 		content := bytes.Repeat([]byte("this "+role+" is for simulated machines\n"), 4096)
 		file := api.ImageFile{Role: role, Digest: image.DigestOf(content), Size: int64(len(content))}

@@ -46,7 +46,7 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	if m.node == nil {
 		m.node = &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0",
 			Firmware: "bios", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"}}
-		m.node.Resources.Start = m.startContainer
+		m.node.Resources.Start, m.node.Resources.Pool = m.startContainer, savedPool{m}
 		if m.hw.Firmware == sim.UEFI {
 			m.node.Profile.Firmware = "uefi"
 		}
@@ -84,11 +84,31 @@ func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Re
 func (l *linkedNode) Describe() error {
 	m := l.transport.m
 	m.mu.Lock()
-	if len(m.hw.Pools) > 0 {
-		m.node.Profile.Pool = m.node.Pool(m.hw.Pools[0])
-	}
+	m.node.Profile.Pool = m.hw.PoolStatus()
 	m.mu.Unlock()
 	return l.Session.Describe()
+}
+
+// A savedPool implements sim.PoolMembership, and saves each change with the machine.
+type savedPool struct{ m *machine }
+
+func (p savedPool) ReadMembership(ref resource.Ref) resource.State {
+	p.m.mu.Lock()
+	defer p.m.mu.Unlock()
+	return p.m.hw.ReadMembership(ref)
+}
+
+func (p savedPool) ChangeMembership(r *resource.Resource) error {
+	p.m.mu.Lock()
+	defer p.m.mu.Unlock()
+	return errors.Join(p.m.hw.ChangeMembership(r), p.m.save())
+}
+
+func (p savedPool) Reattach(identity string) error {
+	p.m.mu.Lock()
+	defer p.m.mu.Unlock()
+	p.m.hw.Reattach(identity)
+	return p.m.save()
 }
 
 // Health implements agent.Link.

@@ -163,7 +163,7 @@ func checkRebootable(t *store.Tx, nodeID string, image api.Image) (n api.Node, e
 		!slices.ContainsFunc(image.Variants, func(v api.ImageVariant) bool { return v.Arch == reported.Profile.Arch }) {
 		return n, api.Invalid("image", "%s was not built for %s, the architecture of node %s", image.Name, reported.Profile.Arch, m.Node.Title())
 	}
-	return m.Node, nil
+	return m.Node, m.CheckPoolImportable("image", image)
 }
 
 // makeRoomForReboot returns the rollouts that stay in the blueprint when r starts.

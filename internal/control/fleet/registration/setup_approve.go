@@ -23,6 +23,8 @@ type SetupInputs struct {
 	Registration api.Registration
 	Session      Session       // the boot bus session that an approval would be bound to
 	Image        *api.ImageRef // the image that an approval would pin
+	// ZFS is the implementation that the machine announced, or nil.
+	ZFS *api.ZFSImplementation
 	// Expected is the imported row for this machine, or nil.
 	Expected *api.ExpectedMachine
 	// Reserved lists the surveyed disks that belong to other nodes.
@@ -63,6 +65,13 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 		}
 		if g.Reserved, err = store.FindReservedDisks(r, m); err != nil {
 			return err
+		}
+		var sysinfo string
+		if _, err := r.Get(store.SysinfoQuery, []any{m.UUID}, &sysinfo); err != nil {
+			return err
+		}
+		if facts, err := inventory.Parse([]byte(sysinfo)); err == nil {
+			g.ZFS = facts.ZFS
 		}
 		return g.loadImportAndWarnings(r)
 	})

@@ -1,0 +1,34 @@
+package disklayout
+
+import (
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+const buildOpenZFS = "boot the machine with an image built with muster image build --zfs openzfs"
+
+// BindZFS records in a ZFS plan the implementation that the machine reported, or returns
+// an invalid problem if that cannot build the pool. z is nil for an older agent, which
+// rejects unknown fields in a plan and checks the options itself before it writes.
+func BindZFS(p *api.SetupPlan, z *api.ZFSImplementation) error {
+	switch {
+	case p.Pool != api.ZFS || z == nil:
+		return nil
+	case z.Name == api.NoZFS && strings.HasPrefix(p.Layout, "raidz"):
+		return api.Invalid("layout", "%s requires ZFS, which this machine is not running; use a btrfs mirror, or %s", p.Layout, buildOpenZFS)
+	case z.Name == api.NoZFS:
+		return api.Invalid("pool", "this machine is not running ZFS; use btrfs, or %s", buildOpenZFS)
+	case !slices.Contains(z.Compressions(), p.Compression):
+		return api.Invalid("disk_compress", "this machine runs %s, which does not support %q; use one of %s, or %s",
+			z, p.Compression, strings.Join(z.Compressions(), ", "), buildOpenZFS)
+	case z.Name == api.ZFSFuse:
+		p.Warnings = append(p.Warnings, "zfs-fuse is slow, unmaintained and only for tests; for real data use btrfs, or "+buildOpenZFS)
+	}
+	if len(p.Spares) > 0 && z.Name == api.OpenZFS {
+		p.Warnings = append(p.Warnings, "a spare does not take over by itself, because the image does not run the ZFS event daemon; activate it with zpool replace, or use --spares 0 and muster disk replace")
+	}
+	p.ZFS = z
+	return nil
+}

@@ -1,0 +1,83 @@
+package dev
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sim"
+)
+
+// TestDiskReplacement replaces a disk that has left the pool, then replaces its
+// replacement. The pool keeps the last disk after a restart.
+func TestDiskReplacement(t *testing.T) {
+	t.Parallel()
+	dir, hw := t.TempDir(), sim.Hardware(2)
+	in := start(t, dir, 141, Config{Machines: 2, Linked: true})
+	in.approve(hw.UUID, api.SetupRequest{Pool: api.ZFS, Layout: "mirror", Exclude: []string{"sdc", "sdd", "sde"}})
+	disk := func(n int) api.NodeDisk {
+		all, _ := api.All(t.Context(), in.d.Fleet().Disks, api.DiskFilter{})
+		if i := slices.IndexFunc(all, func(d api.NodeDisk) bool { return d.Disk.Serial == hw.Disks[n].Serial }); i >= 0 {
+			return all[i]
+		}
+		return api.NodeDisk{}
+	}
+	replace := func(old, by int) {
+		t.Helper()
+		in.waitFor("the replacement to be accepted", func() bool {
+			_, err := in.d.Fleet().ReplaceDisk(t.Context(), disk(old).ID, api.ReplaceDiskRequest{By: hw.Disks[by].Serial})
+			return err == nil
+		})
+		in.waitFor("the replacement of "+hw.Disks[old].Serial, func() bool {
+			return disk(old).State == api.DiskDecommissioned && disk(by).Member && disk(by).Replaces == ""
+		})
+	}
+	in.waitFor("the removal to be accepted", func() bool {
+		_, err := in.d.Fleet().TransitionDisk(t.Context(), disk(0).ID, lifecycle.RemoveDisk)
+		return err == nil
+	})
+	in.waitFor("the disk to leave the pool", func() bool { return disk(0).State == api.DiskDecommissioned })
+	replace(0, 2)
+	replace(2, 3)
+
+	in.stop()
+	in = start(t, dir, 141, Config{Machines: 2, Linked: true})
+	in.waitFor("the node to apply its declaration", func() bool { return in.countEvents(hw.Name, joinedMessage) > 0 })
+	in.waitFor("a healthy pool with the last disk", func() bool {
+		var system inventory.Profile
+		p, err := in.d.Fleet().NodeProfile(t.Context(), disk(3).NodeID)
+		return err == nil && json.Unmarshal(p.Profile.Profile, &system) == nil && system.Pool != nil &&
+			system.Pool.Health() == "healthy" && system.Pool.IsSynced(hw.Disks[3].Identity())
+	})
+	in.stop()
+	want := []string{hw.Disks[3].Identity(), hw.Disks[1].Identity()}
+	if got := in.d.machines[1].hw.Pools[0].Members; !slices.Equal(got, want) {
+		t.Errorf("the pool's disks are %q, want %q", got, want)
+	}
+}
+
+func TestUpgradeNeedsAnImageThatImportsThePool(t *testing.T) {
+	t.Parallel()
+	in, uuid := start(t, t.TempDir(), 142, Config{Machines: 1, Linked: true}), sim.Hardware(1).UUID
+	in.approve(uuid, api.SetupRequest{Pool: api.ZFS})
+	image, err := in.d.Fleet().Image(t.Context(), devImage)
+	if err != nil {
+		t.Fatal(err)
+	}
+	image.Name, image.Digest, image.Variants[0].ZFS = "btrfs-only", "", &api.ZFSImplementation{Name: api.NoZFS}
+	if _, err := in.d.Fleet().AddImage(t.Context(), image); err != nil {
+		t.Fatal(err)
+	}
+	in.waitFor("the agent to connect", func() bool {
+		n, err := in.d.Fleet().Node(t.Context(), in.registration(uuid).NodeID)
+		return err == nil && n.Link != nil && n.Link.Linked
+	})
+	_, err = in.d.Fleet().RebootNodes(t.Context(), api.RebootRequest{NodeIDs: []string{in.registration(uuid).NodeID}, Image: image.Name})
+	if !api.IsCode(err, api.CodeInvalid) || !strings.Contains(err.Error(), "could not import the ZFS pool") {
+		t.Errorf("upgrading to an image without ZFS: %v", err)
+	}
+}

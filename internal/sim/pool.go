@@ -1,0 +1,96 @@
+package sim
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/inventory"
+)
+
+// PoolStatus returns the machine's pool as its agent would observe it, or nil.
+func (m *Machine) PoolStatus() *inventory.Pool {
+	if len(m.Pools) == 0 {
+		return nil
+	}
+	p := m.Pools[0]
+	status := &inventory.Pool{Kind: p.Kind, GUID: p.GUID}
+	for _, v := range p.VDevs {
+		g := inventory.PoolGroup{Type: v.Type, FaultTolerance: map[string]int{"mirror": len(v.Disks) - 1, "raidz": 1, "raidz2": 2, "raidz3": 3}[v.Type]}
+		if p.Kind == api.Btrfs {
+			g.FaultTolerance = min(g.FaultTolerance, 1) // btrfs keeps two copies regardless of the number of disks
+		}
+		for _, d := range v.Disks {
+			member := inventory.PoolMember{Identity: d.Identity(), Name: d.Path, State: inventory.MemberOnline}
+			if slices.Contains(p.Offline, d.Identity()) {
+				member.State = inventory.MemberOffline
+			}
+			g.Members = append(g.Members, member)
+		}
+		status.Groups = append(status.Groups, g)
+	}
+	return status
+}
+
+// ReadMembership returns the state of a pool_member or former_member resource, or nil if
+// the pool does not match it.
+func (m *Machine) ReadMembership(ref resource.Ref) resource.State {
+	p := m.PoolStatus()
+	if p == nil || ref.Kind() == resource.KindPoolMember && !p.IsSynced(ref.Key()) || ref.Kind() == resource.KindFormerMember && p.Uses(ref.Key()) {
+		return nil
+	}
+	return resource.State{resource.FieldType: string(ref.Kind())}
+}
+
+// ChangeMembership applies a pool_member or former_member resource, under the same rules
+// as the agent. Data is copied instantly.
+func (m *Machine) ChangeMembership(r *resource.Resource) error {
+	status := m.PoolStatus()
+	switch {
+	case status == nil:
+		return errors.New("this machine has no pool")
+	case r.PoolMember != nil:
+		return m.replaceMember(status, r.PoolMember)
+	}
+	identity := r.FormerMember.Identity
+	if old := r.FormerMember.UnlessReplaced; old != "" && status.HasReplaced(identity, old) {
+		return fmt.Errorf("cannot remove the disk from the pool: it has already replaced %s, which cannot be undone", old)
+	}
+	if cause := status.RemovalBlocker(identity, nil); cause != "" {
+		return fmt.Errorf("cannot remove the disk from the pool: %s", cause)
+	}
+	m.Pools[0].Offline = append(m.Pools[0].Offline, identity)
+	return nil
+}
+
+func (m *Machine) replaceMember(status *inventory.Pool, want *resource.PoolMember) error {
+	if _, member := status.Find(want.Identity); member != nil {
+		m.Reattach(want.Identity)
+		return nil
+	}
+	if cause := status.ReplacementBlocker(want.Replaces); cause != "" {
+		return fmt.Errorf("cannot replace %s: %s", want.Replaces, cause)
+	}
+	by := slices.IndexFunc(m.Disks, func(d api.Disk) bool { return d.Identity() == want.Identity })
+	if by < 0 || len(m.Disks[by].Contents) > 0 {
+		return fmt.Errorf("cannot add disk %s to the pool: it is missing or not blank", want.Identity)
+	}
+	p := &m.Pools[0]
+	p.Members[slices.Index(p.Members, want.Replaces)] = want.Identity
+	for _, v := range p.VDevs {
+		if i := slices.IndexFunc(v.Disks, func(d api.Disk) bool { return d.Identity() == want.Replaces }); i >= 0 {
+			v.Disks[i] = m.Disks[by]
+		}
+	}
+	m.Reattach(want.Replaces)
+	return nil
+}
+
+// Reattach brings an offline disk of the pool back online.
+func (m *Machine) Reattach(identity string) {
+	for i := range m.Pools {
+		m.Pools[i].Offline = slices.DeleteFunc(m.Pools[i].Offline, func(id string) bool { return id == identity })
+	}
+}
