@@ -321,7 +321,12 @@ func (z *zfs) open(p agent.Pool) error {
 	if err := z.importOwnPool(p, false); err != nil {
 		return err
 	}
-	return z.mount(api.PoolName+"/var", z.m.varDir())
+	if err := z.mount(api.PoolName+"/var", z.m.varDir()); err != nil {
+		// An interrupted setup may have left no zones/var. OpenZFS holds the disks of an
+		// imported pool, which would keep the next setup from using them.
+		return errors.Join(err, z.close(p.GUID))
+	}
+	return nil
 }
 
 func (z *zfs) close(string) error {

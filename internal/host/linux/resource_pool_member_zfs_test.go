@@ -204,6 +204,19 @@ func TestMembersOfZFS(t *testing.T) {
 			}
 			l.UUID = me
 		})
+		t.Run("unfinished", func(t *testing.T) {
+			y := newPool(t, "", "sda")
+			if _, err := y.run("zfs", "destroy", api.PoolName+"/var"); err != nil {
+				t.Fatal(err)
+			}
+			pools, err := y.Pools()
+			if err != nil || len(pools) != 1 || y.Import(pools[0]) == nil {
+				t.Fatalf("a pool without zones/var was opened: %+v, %v", pools, err)
+			}
+			if exec.Command("zpool", "list", api.PoolName).Run() == nil {
+				t.Error("the pool stays imported")
+			}
+		})
 		t.Run("canceled as the resilver ends", func(t *testing.T) {
 			y := newPool(t, "mirror", "sda", "sdb", "beside", "sdc")
 			y.replace(2, 0, "")
