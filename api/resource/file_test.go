@@ -76,6 +76,19 @@ func TestPathCapabilities(t *testing.T) {
 	}
 }
 
+func TestCodenameFact(t *testing.T) {
+	const file = `resources: [{file: {path: /a, template: "{{ os_codename }}"}}]`
+	for text, want := range map[string]string{file: "[file:/a] []", "values: {os_codename: sid}\n" + file: "[] []"} {
+		d, err := Parse("d", []byte(text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := fmt.Sprint(d.Unsupported(9), d.Unsupported(10)); got != want {
+			t.Errorf("%s: unsupported with capability 9 and 10: %s, want %s", text, got, want)
+		}
+	}
+}
+
 func TestRedactedDownloads(t *testing.T) {
 	d := parseResources(t, `{file: {path: /a, url: "https://hunter2:hun@ter2@h/a@b", sha256: SUM}}, {archive: {path: /b, url: "https://h/b?token=hunter2", sha256: SUM}},
 		{file: {path: /c, secret: true, content_base64: hunter2A}}, {file: {path: /d, url: "https://h/d@1", sha256: SUM}}`)

@@ -301,7 +301,7 @@ func (r *Resource) requiredCapability() int {
 func (d *Declaration) Unsupported(capability int) []Ref {
 	var all []Ref
 	for i := range d.Resources {
-		if r := &d.Resources[i]; r.requiredCapability() > capability {
+		if r := &d.Resources[i]; r.requiredCapability() > capability || capability < 10 && d.usesCodenameFact(r) {
 			all = append(all, r.Ref())
 		}
 	}

@@ -89,6 +89,18 @@ func TestAnsibleHowTo(t *testing.T) {
 	f.expect(exitNotFound, "", "ansible-inventory --host web3", "no host")
 }
 
+func TestReplaceAnsibleRolesHowTo(t *testing.T) {
+	t.Parallel()
+	f := newTestFleet(t, 1)
+	f.addNode("SIM00001", "web1")
+	if err := os.CopyFS(filepath.Join(f.dir, "examples"), os.DirFS("../../examples")); err != nil {
+		t.Fatal(err)
+	}
+	f.shell("mkdir .ssh; echo ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f >.ssh/id_ed25519.pub")
+	f.followPage(readPage(t, "how-to/replace-ansible-roles.md"))
+	f.succeed("node declaration web1 --all", "user:alice", "service:nginx")
+}
+
 func TestAnsibleDoesNotRunReportedText(t *testing.T) {
 	t.Parallel()
 	requirePrograms(t, "ansible-core", "ansible")

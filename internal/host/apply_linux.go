@@ -166,7 +166,7 @@ func (e *env) templateValues(dir string, d *resource.Declaration) map[string]str
 // nodeFacts returns the facts available to every template. Unknown facts are empty.
 func (e *env) nodeFacts(dir string) map[string]string {
 	p := e.machine.Profile()
-	names := map[string]string{"address": linux.Address(), "arch": p.Arch, "firmware": p.Firmware, "kernel": p.Kernel, "os": p.OS, "os_version": p.OSVersion, "hostname": "", "node_id": "", "server_uuid": ""}
+	names := map[string]string{"address": linux.Address(), "arch": p.Arch, "firmware": p.Firmware, "kernel": p.Kernel, "os": p.OS, "os_codename": p.OSCodename, "os_version": p.OSVersion, "hostname": "", "node_id": "", "server_uuid": ""}
 	if h, err := os.Hostname(); err == nil {
 		names["hostname"] = h
 	}

@@ -107,8 +107,13 @@ func inDebian(t *testing.T, shared, file string) {
 // share it.
 func debianRoot(t *testing.T) string { return cachedDebian(t, "debian-systemd", "systemd-sysv,dbus") }
 
-// cachedDebian returns a cached Debian root with additional packages.
+// cachedDebian returns a cached Debian 12 root with additional packages.
 func cachedDebian(t *testing.T, name, packages string, more ...string) string {
+	t.Helper()
+	return cachedRelease(t, "bookworm", name, packages, more...)
+}
+
+func cachedRelease(t *testing.T, release, name, packages string, more ...string) string {
 	t.Helper()
 	cache := os.Getenv("MUSTER_LAB_CACHE")
 	if cache == "" {
@@ -127,7 +132,7 @@ func cachedDebian(t *testing.T, name, packages string, more ...string) string {
 	}
 	made := filepath.Join(cache, fmt.Sprint(name, ".", os.Getpid())) // another package's tests may be building it concurrently
 	defer os.RemoveAll(made)
-	must(t, exec.Command("mmdebstrap", append([]string{"--variant=minbase", "--include=" + packages}, append(more, "bookworm", made)...)...))
+	must(t, exec.Command("mmdebstrap", append([]string{"--variant=minbase", "--include=" + packages}, append(more, release, made)...)...))
 	if err := os.Rename(made, root); err != nil && !errors.Is(err, fs.ErrExist) {
 		t.Fatal(err)
 	}

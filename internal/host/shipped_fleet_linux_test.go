@@ -101,8 +101,14 @@ func TestPlacedObjects(t *testing.T) {
 // with a local repository that provides them. The machines have no other package
 // source.
 func modulesDebian(t *testing.T) string {
-	return cachedDebian(t, "debian-repository", "systemd-sysv,dbus",
-		`--customize-hook=chroot "$1" apt-get -y --download-only install busybox xfsprogs postgresql-15 python3-etcd patroni etcd-server etcd-client`,
+	return debianWithRepository(t, "bookworm", "debian-repository", "busybox xfsprogs postgresql-15 python3-etcd patroni etcd-server etcd-client")
+}
+
+// debianWithRepository returns a cached root whose only package source is /srv/packages.
+// It holds the given packages and their dependencies.
+func debianWithRepository(t *testing.T, release, name, packages string) string {
+	return cachedRelease(t, release, name, "systemd-sysv,dbus",
+		`--customize-hook=chroot "$1" apt-get -y --download-only install `+packages,
 		`--customize-hook=mkdir "$1/srv/packages" && mv "$1"/var/cache/apt/archives/*.deb "$1/srv/packages"`,
 		`--customize-hook=cd "$1/srv/packages" && dpkg-scanpackages --multiversion . >Packages`,
 		`--customize-hook=echo "deb [trusted=yes] file:/srv/packages ./" >"$1/etc/apt/sources.list"`)

@@ -227,6 +227,8 @@ func ownFiles() tree {
 	// again.
 	t.addText("etc/apt/apt.conf.d/50muster", "Acquire::Languages \"none\";\n")
 	t.addText("etc/ssh/sshd_config.d/muster.conf", "HostKey /etc/ssh/keys/ssh_host_ed25519_key\n")
+	// "sshd -t -f DROP-IN" reads no other configuration, and fails without a key at a default path.
+	t.addSymlink("etc/ssh/ssh_host_ed25519_key", "keys/ssh_host_ed25519_key")
 	// A command leaves AuthorizedKeysFile, and root's own authorized_keys, to the operator.
 	t.addText("etc/ssh/sshd_config.d/muster-keys.conf", `# The SSH keys of muster's boot policy. muster-host keeps the file up to date.
 Match User root

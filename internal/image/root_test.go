@@ -105,6 +105,7 @@ func TestRootIsReproducible(t *testing.T) {
 		t.Errorf("got\n%s", got.String())
 	}
 	for _, line := range []string{"0 0755 0/0 usr/bin/muster-host  \n", "0 0644 0/0 usr/lib/systemd/system/muster-host.service  \n",
+		"2 0777 0/0 etc/ssh/ssh_host_ed25519_key keys/ssh_host_ed25519_key \n",
 		"2 0777 0/0 etc/systemd/system/multi-user.target.wants/muster-host.service /lib/systemd/system/muster-host.service \n"} {
 		if !strings.Contains(own, line) {
 			t.Errorf("there is no %sin\n%s", line, own)
@@ -150,7 +151,7 @@ After=multi-user.target
 Type=oneshot
 StandardOutput=file:/shared/log
 StandardError=inherit
-ExecStart=/bin/sh -xec 'systemctl is-active muster-host ssh systemd-networkd; muster-host profile; n=0; until journalctl -u muster-host | grep "hosted: waiting for a credential"; do n=$$((n+1)); [ $$n -lt 60 ]; sleep 1; done; [ -s /etc/ssh/keys/ssh_host_ed25519_key ]; [ -z "$$(ls /etc/ssh/*_key)" ]; ! command -v perl5.36; systemctl --failed --no-legend; [ -z "$$(systemctl --failed --no-legend)" ]; apt-get check; for p in nano vi less curl sudo python3 mkfs.xfs e2fsck smartctl nvme lspci ethtool nft; do command -v $$p; done; python3 -c "import json, ssl"; [ ! -e /etc/nvme/hostnqn ]; [ -z "$$(find /etc/systemd/system -type l | grep -E "smart|nvm|scrub|nftables|uuidd")" ]; ls /lib/modules/*/modules.dep; echo ALL PASSED'
+ExecStart=/bin/sh -xec 'systemctl is-active muster-host ssh systemd-networkd; muster-host profile; n=0; until journalctl -u muster-host | grep "hosted: waiting for a credential"; do n=$$((n+1)); [ $$n -lt 60 ]; sleep 1; done; [ -s /etc/ssh/keys/ssh_host_ed25519_key ]; [ -z "$$(find /etc/ssh -maxdepth 1 -type f -name "*_key")" ]; sshd -t -f /dev/null; ! command -v perl5.36; systemctl --failed --no-legend; [ -z "$$(systemctl --failed --no-legend)" ]; apt-get check; for p in nano vi less curl sudo python3 mkfs.xfs e2fsck smartctl nvme lspci ethtool nft; do command -v $$p; done; python3 -c "import json, ssl"; [ ! -e /etc/nvme/hostnqn ]; [ -z "$$(find /etc/systemd/system -type l | grep -E "smart|nvm|scrub|nftables|uuidd")" ]; ls /lib/modules/*/modules.dep; echo ALL PASSED'
 ExecStopPost=systemctl --no-block poweroff
 `
 	if err := os.WriteFile(filepath.Join(root, "etc/systemd/system/inside.service"), []byte(inside), 0o644); err != nil {

@@ -164,7 +164,7 @@ func (l *Session) Apply(d *resource.Declaration, trigger string) (r resource.Rep
 func (l *Session) templateValues(d *resource.Declaration) map[string]string {
 	p := l.node.Profile
 	names := map[string]string{"address": l.node.Address, "arch": p.Arch, "firmware": p.Firmware, "hostname": l.node.Facts.Hostname, "kernel": p.Kernel,
-		"node_id": l.transport.Node(), "os": p.OS, "os_version": p.OSVersion, "server_uuid": l.node.Facts.UUID}
+		"node_id": l.transport.Node(), "os": p.OS, "os_codename": p.OSCodename, "os_version": p.OSVersion, "server_uuid": l.node.Facts.UUID}
 	maps.Copy(names, d.Values)
 	return names
 }

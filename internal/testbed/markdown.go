@@ -15,7 +15,7 @@ type Page struct {
 	Text string
 }
 
-// Pages returns the Markdown files in the repository's root directory and under docs.
+// Pages returns the Markdown files in the repository's root directory, under docs and in examples.
 func Pages(t testing.TB, root string) []Page {
 	t.Helper()
 	files := os.DirFS(root)
@@ -24,7 +24,7 @@ func Pages(t testing.TB, root string) []Page {
 		if err != nil {
 			return err
 		}
-		if entry.IsDir() && name != "." && name != "docs" && !strings.HasPrefix(name, "docs/") {
+		if entry.IsDir() && name != "." && name != "docs" && name != "examples" && !strings.HasPrefix(name, "docs/") {
 			return fs.SkipDir
 		}
 		if path.Ext(name) != ".md" {

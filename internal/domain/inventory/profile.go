@@ -15,6 +15,8 @@ type Profile struct {
 	Graphical        bool   `json:"graphical_session"`
 	Virtualised      bool   `json:"virtualised"`
 	Pools            string `json:"zfs,omitempty"` // openzfs, zfs-fuse
+	// OSCodename is VERSION_CODENAME from os-release. Only the agent's templates use it.
+	OSCodename string `json:"-"`
 	// Pool is the machine's storage pool, or nil if it has none or cannot inspect it.
 	Pool *Pool `json:"pool,omitempty"`
 }

@@ -40,12 +40,15 @@ func TestFacts(t *testing.T) {
 
 func TestProfile(t *testing.T) {
 	root := fstest.MapFS{
-		"etc/os-release": text("NAME=\"Debian\"\nID=debian\nVERSION_ID=\"12\"\n"), "run/systemd/system/x": text(""),
+		"etc/os-release": text("NAME=\"Debian\"\nID=debian\nVERSION_ID=\"12\"\nVERSION_CODENAME=bookworm\n"), "run/systemd/system/x": text(""),
 		"usr/bin/apt-get": text(""), "usr/bin/podman": text(""), "tmp/.X11-unix/X0": text(""),
 	}
 	p := profileFrom(fstest.MapFS{"module/zfs/x": text("")}, fstest.MapFS{"cpuinfo": text("flags : fpu hypervisor\n")}, root)
 	p.Arch = ""
 	golden(t, "testdata/profile-debian.json", p)
+	if p.OSCodename != "bookworm" {
+		t.Errorf("codename = %q, want bookworm", p.OSCodename)
+	}
 	p = profileFrom(fstest.MapFS{}, fstest.MapFS{"1/comm": text("init\n")}, fstest.MapFS{"etc/os-release": text("ID=muster\n"), "sbin/zfs-fuse": text("")})
 	p.Arch = ""
 	golden(t, "testdata/profile-initrd.json", p)

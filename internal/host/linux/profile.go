@@ -32,6 +32,8 @@ func profileFrom(sys, proc, root fs.FS) inventory.Profile {
 			p.OS = v
 		case "VERSION_ID":
 			p.OSVersion = v
+		case "VERSION_CODENAME":
+			p.OSCodename = v
 		}
 	}
 	exists := func(names ...string) bool {

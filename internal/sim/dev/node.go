@@ -44,7 +44,7 @@ var _ sim.Transport = (*nodeTransport)(nil)
 // again.
 func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFunc, l *transport, cred setup.Credential) {
 	if m.node == nil {
-		m.node = &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0",
+		m.node = &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", OSCodename: "bookworm", Kernel: "6.1.0",
 			Firmware: "bios", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"}}
 		m.node.Resources.Start, m.node.Resources.Pool = m.startContainer, savedPool{m}
 		if m.hw.Firmware == sim.UEFI {

@@ -81,7 +81,7 @@ func (w *simulation) addMachine(name string) *machine {
 	m := &machine{w: w, name: name, unhealthyUntil: map[string]time.Time{}, node: &sim.Node{
 		Facts: inventory.Facts{UUID: fmt.Sprintf("5ca1ab1e-%04x-4000-8000-525400790000", n), Hostname: name, Manufacturer: "Muster Simulation", Product: "Simulated 1U",
 			Serial: fmt.Sprintf("W%05d", n), MemoryMiB: 65536, CPUs: 16, MACs: []string{mac}, AdminMAC: mac, Firmware: "uefi"},
-		Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", Kernel: "6.1.0", Firmware: "uefi", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"},
+		Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", OSCodename: "bookworm", Kernel: "6.1.0", Firmware: "uefi", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman"},
 		Address: fmt.Sprintf("10.1.%d.%d", n/250, n%250+1),
 	}}
 	m.node.Hardware = m.hardwareInventory
