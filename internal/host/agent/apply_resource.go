@@ -311,6 +311,9 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	if err != nil || a.DryRun {
 		return line, err
 	}
+	if r.Package != nil {
+		a.noteIntact(o.Ref)
+	}
 	changeErr := a.change(r, current)
 	now, err := a.machine.Read(o.Ref)
 	switch {
@@ -341,8 +344,25 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 // expectsDifference reports whether the agent itself can account for a resource that
 // differs from want. Otherwise the resource has crashed or was changed outside muster.
 func (a *applier) expectsDifference(r *resource.Resource, o resource.Owned, want resource.State) bool {
-	return o.Pending || o.Halted || r.IsStorage() || !maps.Equal(o.Applied, want) ||
+	return o.Pending || o.Halted || r.IsStorage() || a.intact[o.Ref] || !maps.Equal(o.Applied, want) ||
 		r.IsWorkload() && (a.dueReaction(r, o) != noReaction || slices.ContainsFunc(r.After, a.hasChanged))
+}
+
+// noteIntact runs before a package changes. The first time, it notes which of the later
+// resources are still as last applied, so that what packages do to them is not taken for
+// drift. Running services and containers are left out: one that stops may have crashed.
+func (a *applier) noteIntact(pkg resource.Ref) {
+	if a.intact != nil {
+		return
+	}
+	a.intact = map[resource.Ref]bool{}
+	for i := len(a.Declaration.Resources) - 1; a.Declaration.Resources[i].Ref() != pkg; i-- {
+		r := &a.Declaration.Resources[i]
+		if o, known := a.ledger.Get(r.Ref()); known && !o.Pending && r.Unknown == nil && r.Action == nil && !r.IsStorage() && o.Applied[resource.FieldRunning] != resource.Yes {
+			current, err := a.machine.Read(o.Ref)
+			a.intact[o.Ref] = err == nil && current.Satisfies(o.Applied)
+		}
+	}
 }
 
 // isRecoveredCrash reports whether l describes a workload that had crashed and is running

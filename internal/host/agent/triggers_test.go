@@ -172,6 +172,20 @@ func TestFileInstalledByEarlierPackage(t *testing.T) {
 	}
 }
 
+func TestChangeByEarlierPackageIsNotDrift(t *testing.T) {
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	const managed = `{file: {path: /overwritten, content: ours}}, {directory: {path: /deleted}}, {file: {path: /edited, content: ours}}]`
+	apply(t, m, l, "resources: ["+managed)
+	m.resources["file:/edited"] = fileState("theirs")
+	m.ships = map[resource.Ref]resource.State{"file:/overwritten": fileState("shipped"), "directory:/deleted": nil}
+	for _, line := range apply(t, m, l, "resources: [{package: {name: web}}, "+managed).Lines {
+		if line.Outcome != resource.OutcomeChanged || line.Drift != (line.Ref == "file:/edited") {
+			t.Errorf("want every resource changed, and drift only in /edited: %+v", line)
+		}
+	}
+}
+
 func TestAbsentAfterCreated(t *testing.T) {
 	m := newFake()
 	l := newLedger(m.powerSupply)
