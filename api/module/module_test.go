@@ -122,6 +122,9 @@ func TestNeedNames(t *testing.T) {
 		if f.Type.Kind() == reflect.Pointer {
 			continue // not a simple value
 		}
+		if f.Tag.Get("json") == "-" {
+			continue // not sent to the control plane
+		}
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		names = append(names, name)
 	}
