@@ -75,7 +75,7 @@ var extraImports = map[string][]string{
 	"internal/domain/audit":     {"bufio", "crypto/sha256"},                                                                                              // hashes the chain; reads exports
 	"internal/domain/boot":      {"crypto/sha1"},                                                                                                         // the only hash that the SmartOS kernel supports
 	"internal/proto/setup":      {"crypto/ecdh", "crypto/hmac", "crypto/hpke", "crypto/sha256", "crypto/subtle"},                                         // seals bundles; never crypto/rand itself
-	"internal/domain/inventory": {"crypto/sha256"},                                                                                                       // derives UUIDs
+	"internal/domain/inventory": {"crypto/sha256", "reflect"},                                                                                            // derives UUIDs; cleans every field of a report
 	"api":                       {"crypto/sha256"},                                                                                                       // fingerprints SSH keys
 	"api/resource":              {"crypto/sha256", "net/url", "go.yaml.in/yaml/v3"},                                                                      // redacts contents as hashes; parses URLs and YAML declarations
 	"internal/sim":              {"math/rand/v2"},                                                                                                        // seeded randomness

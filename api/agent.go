@@ -60,6 +60,8 @@ type RefreshRequest struct {
 	Sysinfo  json.RawMessage `json:"sysinfo,omitempty"`
 	Disks    []Disk          `json:"disks,omitempty"`
 	Version  string          `json:"version,omitempty"` // version of the agent
+	// Warnings is known only inside the control plane, while it processes the request.
+	Warnings []InventoryWarning `json:"-"`
 }
 
 // A Heartbeat reports that the machine is alive.

@@ -174,6 +174,8 @@ type Survey struct {
 	Disks   []Disk `json:"disks"`
 	// Error is why the inspection failed. Disks is then ignored.
 	Error string `json:"error,omitempty"`
+	// Warnings names the values in the machine's output that could not be decoded.
+	Warnings []InventoryWarning `json:"warnings,omitempty"`
 }
 
 // A SessionChange reports that a machine's boot bus session ended or was contested by

@@ -166,11 +166,12 @@ type EnrollRequest struct {
 // An EnrollReply carries the agent key. The key is created in the transaction that
 // enrolls the machine, and its secret is not stored.
 type EnrollReply struct {
-	ServerUUID        string            `json:"server_uuid"`
-	State             RegistrationState `json:"state"`
-	NodeID            string            `json:"node_id"`
-	APIKey            string            `json:"api_key"`
-	EnrollmentOutcome EnrollmentOutcome `json:"comes_as"`
+	ServerUUID        string             `json:"server_uuid"`
+	State             RegistrationState  `json:"state"`
+	NodeID            string             `json:"node_id"`
+	APIKey            string             `json:"api_key"`
+	EnrollmentOutcome EnrollmentOutcome  `json:"comes_as"`
+	Warnings          []InventoryWarning `json:"warnings,omitempty"`
 }
 
 // An EnrollmentTokenFilter selects enrollment tokens.

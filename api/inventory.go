@@ -46,7 +46,24 @@ type Hardware struct {
 	// only if ForeignScanned is set.
 	Foreign        []ForeignName `json:"foreign,omitempty"`
 	ForeignScanned bool          `json:"foreign_looked_for,omitempty"`
+	// Warnings is known only inside the control plane, while it processes the report.
+	Warnings []InventoryWarning `json:"-"`
 }
+
+// An InventoryWarning names a value that a machine reported and that muster repaired, ignored
+// or could not use.
+type InventoryWarning struct {
+	// Source is a CollectionSource, or SourceHostname. The next report from the same source
+	// replaces its warnings.
+	Source  CollectionSource `json:"source,omitempty"`
+	Field   string           `json:"field"` // such as sysinfo.Serial Number or disks[2].size
+	Message string           `json:"message"`
+}
+
+// SourceHostname is the source of the warning that a machine's hostname belongs to another.
+const SourceHostname CollectionSource = "hostname"
+
+func (w InventoryWarning) String() string { return w.Field + ": " + w.Message }
 
 // A BIOS is a machine's firmware, legacy or UEFI.
 type BIOS struct {

@@ -95,6 +95,8 @@ type LinkPoll struct {
 	Probed bool `json:"probed,omitempty"`
 	// Load is nil if the agent could not measure it.
 	Load *Load `json:"load,omitempty"`
+	// Time is the reading of the machine's clock. Older agents omit it.
+	Time time.Time `json:"time,omitzero"`
 }
 
 // A LinkResponse carries pending updates, if there are any.
@@ -112,6 +114,9 @@ type LinkResponse struct {
 	// SSHKeys is set if the boot policy's keys differ from LinkPoll.SSHKeysDigest. An
 	// empty list revokes all keys.
 	SSHKeys *[]string `json:"ssh_keys,omitempty"`
+	// Time is the reading of the control plane's clock, by which the agent checks the tickets
+	// in Logs. It is set only along with them.
+	Time time.Time `json:"time,omitzero"`
 	// NextSeconds is the delay before the next poll. After a non-empty response, the
 	// agent polls again as soon as it has processed it.
 	NextSeconds int `json:"next_seconds"`
@@ -128,6 +133,9 @@ type NodeLink struct {
 	// Image is the image that the node is running. It is zero if muster did not boot the
 	// machine, or if the agent is too old to report it.
 	Image ImageRef `json:"image,omitzero"`
+	// ClockSkewSeconds is how far the node's clock was ahead of the control plane's at its last
+	// poll. It is 0 if that is less than MinClockSkew, or if the agent is too old to report it.
+	ClockSkewSeconds int64 `json:"clock_skew_seconds,omitempty"`
 
 	// The remaining fields are known only inside the control plane. PolledAt is when the
 	// agent's latest poll began, and Broken is set if its connection was closed before

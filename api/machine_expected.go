@@ -75,6 +75,8 @@ type ImportedLine struct {
 	Outcome ImportOutcome `json:"outcome"`
 	// Changes lists the fields that differ from the stored row.
 	Changes []FieldChange `json:"changes,omitempty"`
+	// Notes lists the values that were converted, such as "label rack=Rack-12".
+	Notes []string `json:"notes,omitempty"`
 	// Errors lists the invalid columns of a rejected row.
 	Errors []FieldError `json:"errors,omitempty"`
 	// ServerUUID is set if the row matches a machine that is already known.

@@ -42,6 +42,9 @@ type NodeService interface {
 	// SetReservoir withholds part of a node's capacity from all placements. The zero value
 	// releases it.
 	SetReservoir(ctx context.Context, nodeID string, r module.Capacity) (Node, error)
+	// RenameNode sets a node's name, which holds until its machine reports a different hostname
+	// than before. It returns CodeConflict if the name belongs to another machine.
+	RenameNode(ctx context.Context, nodeID string, r RenameRequest) (Node, error)
 	// NoteNode sets a node's note. An empty note removes it.
 	NoteNode(ctx context.Context, nodeID string, n Note) (Node, error)
 	// SendCommand queues a command for the node's agent. CommandRebootDrained is short for
@@ -115,6 +118,11 @@ type Node struct {
 	Note      string            `json:"note,omitempty"`
 	// Status is set only in lists, by NodeFilter.WithStatus, unless the node is decommissioned.
 	Status *NodeStatus `json:"status,omitempty"`
+}
+
+// A RenameRequest gives a node a new name.
+type RenameRequest struct {
+	Hostname string `json:"hostname"` // RFC 1123 label
 }
 
 // Title returns the node's display name. See NodeTitle.

@@ -15,7 +15,7 @@ type NodeEndpointService interface {
 // A NodeEndpoint is a node's address, with the properties that tools select nodes by.
 type NodeEndpoint struct {
 	ID string `json:"node_id"`
-	// Hostname and Serial come from the machine. They need not be unique or true.
+	// Hostname and Serial come from the machine, and need not be true.
 	Hostname string `json:"hostname,omitempty"`
 	Serial   string `json:"serial,omitempty"`
 	// Address is the IP address that modules see as well. It is empty if it is unknown,

@@ -91,8 +91,9 @@ type Registration struct {
 	Tombstone    *Expunged        `json:"tombstone,omitempty"`
 	RootPassword *RootPasswordSet `json:"root_password,omitempty"`
 
-	Conflicts []Conflict      `json:"conflicts,omitempty"`
-	Sysinfo   json.RawMessage `json:"sysinfo,omitempty"` // redacted
+	Warnings  []InventoryWarning `json:"warnings,omitempty"`
+	Conflicts []Conflict         `json:"conflicts,omitempty"`
+	Sysinfo   json.RawMessage    `json:"sysinfo,omitempty"` // redacted
 }
 
 // A Conflict is another live machine that claims this machine's identity. The existing

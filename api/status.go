@@ -111,17 +111,18 @@ type ObjectRef struct {
 type RefKind string
 
 const (
-	RefMachine    RefKind = "machine" // by MachineView.ID
-	RefNode       RefKind = "node"
-	RefDisk       RefKind = "disk"
-	RefPlacement  RefKind = "placement"
-	RefModule     RefKind = "module" // by name
-	RefRollout    RefKind = "rollout"
-	RefBooter     RefKind = "booter"      // by name
-	RefWebhook    RefKind = "webhook"     // by name
-	RefBootRecord RefKind = "boot_record" // by MAC address
-	RefBootPolicy RefKind = "boot_policy" // has no ID
-	RefPlanner    RefKind = "planner"     // has no ID
+	RefMachine      RefKind = "machine" // by MachineView.ID
+	RefNode         RefKind = "node"
+	RefDisk         RefKind = "disk"
+	RefPlacement    RefKind = "placement"
+	RefModule       RefKind = "module" // by name
+	RefRollout      RefKind = "rollout"
+	RefBooter       RefKind = "booter"        // by name
+	RefWebhook      RefKind = "webhook"       // by name
+	RefBootRecord   RefKind = "boot_record"   // by MAC address
+	RefBootPolicy   RefKind = "boot_policy"   // has no ID
+	RefControlPlane RefKind = "control_plane" // the answering replica; has no ID
+	RefPlanner      RefKind = "planner"       // has no ID
 )
 
 // Severity is the urgency of an attention item.
@@ -155,6 +156,8 @@ const (
 	AttentionPlanningStopped    AttentionKind = "planning_stopped"
 	AttentionPlanRefused        AttentionKind = "plan_refused"
 	AttentionAgentOutdated      AttentionKind = "agent_outdated"
+	AttentionClockStepped       AttentionKind = "clock_stepped"
+	AttentionClockSkew          AttentionKind = "clock_skew"
 	AttentionWebhookFailing     AttentionKind = "webhook_failing"
 	AttentionAwaitingApproval   AttentionKind = "awaiting_approval"
 	AttentionRolloutPaused      AttentionKind = "rollout_paused"
@@ -166,7 +169,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled,
-	AttentionPlanningStopped, AttentionPlanRefused, AttentionAgentOutdated, AttentionWebhookFailing,
+	AttentionPlanningStopped, AttentionPlanRefused, AttentionAgentOutdated, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting,
 }
 

@@ -51,6 +51,10 @@ func (c *Client) SetReservoir(ctx context.Context, nodeID string, r module.Capac
 	return fetch[api.Node](ctx, c, put(r, "/v1/nodes", nodeID, "reservoir"))
 }
 
+func (c *Client) RenameNode(ctx context.Context, nodeID string, r api.RenameRequest) (api.Node, error) {
+	return fetch[api.Node](ctx, c, put(r, "/v1/nodes", nodeID, "hostname"))
+}
+
 func (c *Client) NoteNode(ctx context.Context, nodeID string, n api.Note) (api.Node, error) {
 	return fetch[api.Node](ctx, c, put(n, "/v1/nodes", nodeID, "note"))
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/proto/amqp"
 	"muster.internal/internal/proto/setup"
 )
@@ -90,7 +91,7 @@ func parseSysinfo(uuid string, body []byte) (publicKey string, err error) {
 		return "", fmt.Errorf("sysinfo is too large: %d bytes", len(body))
 	}
 	var m map[string]json.RawMessage
-	if err := parseObject(body, &m); err != nil {
+	if err := parseObject(inventory.EscapeControls(body), &m); err != nil {
 		return "", err
 	}
 	var reported string
@@ -107,9 +108,7 @@ func parseSysinfo(uuid string, body []byte) (publicKey string, err error) {
 	var own struct {
 		PublicKey string `json:"public_key"`
 	}
-	if raw, ok := m["Muster"]; ok && json.Unmarshal(raw, &own) != nil {
-		return "", errors.New("cannot parse the Muster field of sysinfo")
-	}
+	_ = json.Unmarshal(m["Muster"], &own) // the control plane warns about a field of the wrong type
 	if own.PublicKey != "" {
 		if _, err := setup.ParsePublicKey(own.PublicKey); err != nil {
 			return "", err
@@ -228,7 +227,7 @@ func (c *busConn) handleSysinfo(body []byte) {
 	key, _ := parseSysinfo(c.uuid, body)
 	c.mu.Lock()
 	first := c.sysinfo == nil
-	c.publicKey, c.sysinfo = key, append(json.RawMessage(nil), body...)
+	c.publicKey, c.sysinfo = key, bytes.Clone(inventory.EscapeControls(body))
 	held := c.held
 	c.held = nil
 	c.mu.Unlock()

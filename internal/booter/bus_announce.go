@@ -3,13 +3,13 @@ package booter
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/proto/amqp"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
@@ -127,9 +127,10 @@ func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
 // surveyDisks runs the disk survey over this connection and reports the result, or why
 // there is none.
 func (c *busConn) surveyDisks(ctx context.Context) error {
-	disks, err := c.runSurvey(ctx)
+	survey, err := c.runSurvey(ctx)
 	if err == nil {
-		if err = c.reportSurvey(ctx, api.Survey{Session: c.session, Disks: disks}); err == nil {
+		survey.Session = c.session
+		if err = c.reportSurvey(ctx, survey); err == nil {
 			c.bus.counts.add("bus_surveys")
 			return nil
 		}
@@ -144,7 +145,7 @@ func (c *busConn) surveyDisks(ctx context.Context) error {
 	return fmt.Errorf("cannot survey disks: %w", err)
 }
 
-func (c *busConn) runSurvey(ctx context.Context) ([]api.Disk, error) {
+func (c *busConn) runSurvey(ctx context.Context) (api.Survey, error) {
 	limited, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	r, err := c.runScript(limited, setup.SurveyScript)
@@ -152,9 +153,9 @@ func (c *busConn) runSurvey(ctx context.Context) ([]api.Disk, error) {
 	case err == nil:
 		return parseSurvey(r)
 	case limited.Err() != nil:
-		return nil, fmt.Errorf("the machine did not answer within %d minutes; a failing disk can block the survey", surveyTimeout/time.Minute)
+		return api.Survey{}, fmt.Errorf("the machine did not answer within %d minutes; a failing disk can block the survey", surveyTimeout/time.Minute)
 	}
-	return nil, err
+	return api.Survey{}, err
 }
 
 func (c *busConn) reportSurvey(ctx context.Context, s api.Survey) error {
@@ -163,21 +164,20 @@ func (c *busConn) reportSurvey(ctx context.Context, s api.Survey) error {
 	})
 }
 
-func parseSurvey(r busReply) ([]api.Disk, error) {
+func parseSurvey(r busReply) (s api.Survey, err error) {
 	if r.Status == "127" { // the shell's status for a missing program
-		return nil, fmt.Errorf("the image has no muster-host (exit status 127): %s", setup.CutReason(tail(r.Stderr, 200)))
+		return s, fmt.Errorf("the image has no muster-host (exit status 127): %s", setup.CutReason(tail(r.Stderr, 200)))
 	}
 	if r.Status != "0" {
-		return nil, fmt.Errorf("survey exited with status %s: %s", r.Status, setup.CutReason(tail(r.Stderr, 200)))
+		return s, fmt.Errorf("survey exited with status %s: %s", r.Status, setup.CutReason(tail(r.Stderr, 200)))
 	}
-	disks := []api.Disk{}
-	if err := json.Unmarshal([]byte(r.Stdout), &disks); err != nil {
-		return nil, fmt.Errorf("survey output is not a list of disks: %v", err)
+	if s.Warnings, err = inventory.DecodeReport([]byte(r.Stdout), "disks", &s.Disks); err != nil {
+		return s, fmt.Errorf("survey output is not a list of disks: it %v", err)
 	}
-	if disks == nil {
-		disks = []api.Disk{}
+	if s.Disks == nil {
+		s.Disks = []api.Disk{}
 	}
-	return disks, nil
+	return s, nil
 }
 
 // retry repeats call until it succeeds or fails permanently, with jittered exponential

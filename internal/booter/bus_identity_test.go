@@ -138,7 +138,6 @@ func TestIdentityChecks(t *testing.T) {
 		{"ur.sysinfo." + uuidA + ".1", string(sysinfo("00000000-0000-0000-0000-000000000000", keyA))},
 		{"ur.sysinfo.x.1", string(sysinfo(uuidA, keyA))}, {"ur.startup." + uuidB, string(sysinfo(uuidA, keyA))},
 		{"ur.sysinfo." + uuidA + ".1", string(sysinfo(uuidA, "AAAA"))}, {"ur.sysinfo." + uuidA + ".1", string(sysinfo(uuidA, strings.Repeat("A", 43)+"="))},
-		{"ur.sysinfo." + uuidA + ".1", `{"UUID":"` + uuidA + `","Muster":[]}`},
 		{"ur.sysinfo." + uuidA + ".1", `{"UUID":"` + uuidA + `","x":"` + strings.Repeat("x", maxSysinfo) + `"}`},
 		{"ur.execute-reply." + uuidB + ".1", `{}`}, {"ur.execute-reply." + uuidA + ".1", `[]`},
 	}

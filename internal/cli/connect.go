@@ -28,7 +28,7 @@ type session struct {
 	Token     string    `json:"token"`
 	Operator  string    `json:"operator"`
 	Role      api.Role  `json:"role"`
-	ExpiresAt time.Time `json:"expires_at"`
+	ExpiresAt time.Time `json:"expires_at"` // by this computer's clock
 }
 
 // loadContext returns the login saved under name, or the zero session if there is none.

@@ -160,6 +160,15 @@ func (m *fakeFleet) SetReservoir(_ context.Context, id string, r module.Capacity
 	return *n, nil
 }
 
+func (m *fakeFleet) RenameNode(_ context.Context, id string, r api.RenameRequest) (api.Node, error) {
+	n, err := m.node(id)
+	if err != nil {
+		return api.Node{}, err
+	}
+	n.Hostname, m.regs[n.ServerUUID].Hostname = r.Hostname, r.Hostname
+	return *n, nil
+}
+
 func (m *fakeFleet) NoteNode(_ context.Context, id string, note api.Note) (api.Node, error) {
 	n, err := m.node(id)
 	if err != nil {

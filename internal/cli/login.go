@@ -66,6 +66,7 @@ it automatically.`,
 			if err != nil {
 				return err
 			}
+			skew := api.ClockSkew(valueOrZero(v.Time), a.now())
 			var t api.Token
 			if sso {
 				t, err = a.loginWithSSO(c.Context(), f)
@@ -81,7 +82,7 @@ it automatically.`,
 			if fingerprint != "" { // The certificate came over the pinned connection, so it is trusted.
 				conn.ca = []byte(v.CA)
 			}
-			s := session{URL: conn.url, CA: string(conn.ca), Token: t.Token, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt}
+			s := session{URL: conn.url, CA: string(conn.ca), Token: t.Token, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt.Add(-skew)}
 			if err := a.saveContext(conn.context, s); err != nil {
 				return err
 			}

@@ -14,7 +14,8 @@ import (
 )
 
 func (a *app) machineImport() *cobra.Command {
-	return &cobra.Command{
+	var mapping []string
+	c := &cobra.Command{
 		Use:   "import FILE",
 		Short: "Import expected machines from a CSV or JSON file",
 		Long: `Import machines before they are racked. FILE ("-" for standard input) is either CSV
@@ -28,6 +29,11 @@ A machine is identified by its serial number or any of its MAC addresses, in any
 common format. Separate multiple MAC addresses or labels with spaces. Placeholders
 such as "To be filled by O.E.M." are rejected because they are not unique.
 
+A NetBox export of devices needs no changes. For other tables, --map assigns a column
+to a field, to a label (label:KEY) or to nothing (-). Empty and unknown columns are
+skipped, unless a name looks like a misspelled field. The rack "Rack 12" becomes the
+label rack=Rack-12, and the hostname web1.example.com becomes web1.
+
 When a machine registers, by any method, it is matched to its row. A match grants no
 trust: the machine still needs approval. Its setup plan defaults to the row's
 hostname, pool and layout, and the hostname is reserved for it. Its node starts with
@@ -39,19 +45,27 @@ row updates the expected machine; once the machine has registered, only its labe
 are updated. Use --dry-run to preview the result of each row.`,
 		Example: `  muster machine import machines.csv --dry-run
   muster machine import machines.csv
+  muster machine import assets.csv --map "Asset S/N=serial" --map Site=label:site
   muster machine ls --state expected`,
 		Args: exactArgs("FILE"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			columns, err := inventory.ParseColumnMap(mapping)
+			if err != nil {
+				return usagef("--map: %v", err)
+			}
 			name, text, err := a.readInput(args[0], api.MaxImportBytes)
 			if err != nil {
 				return err
 			}
-			rows, bad := inventory.ParseTable(text)
-			if len(bad) > 0 {
-				return a.importParseError(name, bad)
+			table := inventory.ParseTable(text, columns)
+			for _, notice := range table.Notices {
+				fmt.Fprintln(a.stderr, sanitize(notice))
+			}
+			if len(table.Bad) > 0 {
+				return a.importParseError(name, table.Bad)
 			}
 			m, err := withImpactConfirmed(c.Context(), a, func(confirm []string) (api.ImportedMachines, error) {
-				return f.ImportMachines(c.Context(), api.MachineImport{Rows: rows, DryRun: a.shared.dryRun, Confirm: confirm})
+				return f.ImportMachines(c.Context(), api.MachineImport{Rows: table.Rows, DryRun: a.shared.dryRun, Confirm: confirm})
 			})
 			if err != nil {
 				return err
@@ -65,6 +79,8 @@ are updated. Use --dry-run to preview the result of each row.`,
 			return nil
 		}),
 	}
+	c.Flags().StringArrayVar(&mapping, "map", nil, "assign a CSV column to a field, as `COLUMN=FIELD` (repeatable)")
+	return c
 }
 
 // importParseError returns an error that lists every row that could not be parsed.
@@ -87,7 +103,7 @@ func (a *app) printImport(w io.Writer, m api.ImportedMachines) {
 	var rows [][]string
 	for _, l := range m.Lines {
 		count[l.Outcome]++
-		var what []string
+		what := slices.Clone(l.Notes)
 		for _, ch := range l.Changes {
 			what = append(what, fmt.Sprintf("%s: %s -> %s", ch.Field, orDash(ch.From), orDash(ch.To)))
 		}

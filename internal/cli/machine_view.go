@@ -124,6 +124,8 @@ func (a *app) printMachineView(w io.Writer, v api.MachineDetail) {
 		"conflicting machines", strings.Join(m.ConflictingMachines, ", "),
 		"note", sanitize(strings.TrimSpace(m.Note+" "+n.Note)),
 	)
+	a.printInventoryWarnings(w, r.Warnings)
+	a.warnClockSkew(w, n.Link)
 	if x := v.Expected; x != nil {
 		fmt.Fprintln(w)
 		a.printFields(w, "imported", a.relativeTime(&x.ImportedAt)+" by "+sanitize(x.ImportedBy), "hostname", sanitize(x.Hostname), "labels", sanitize(formatLabels(x.Labels)),
@@ -132,5 +134,11 @@ func (a *app) printMachineView(w io.Writer, v api.MachineDetail) {
 	a.printTombstone(w, r.Tombstone)
 	for _, verb := range m.Actions {
 		fmt.Fprintf(w, "muster machine %s %s\n", verb, m.ID)
+	}
+}
+
+func (a *app) printInventoryWarnings(w io.Writer, warnings []api.InventoryWarning) {
+	for _, warning := range warnings {
+		a.warn(w, "%s", sanitize(warning.String()))
 	}
 }

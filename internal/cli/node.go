@@ -27,7 +27,7 @@ asks you to type their count. A failure on one node does not stop the others,
 except with --wait.`)
 	return addHelpSections(c,
 		newHelpSection("Inspection", a.nodeLs(), a.nodeShow(), a.nodeLogs(), a.nodeInventory()),
-		newHelpSection("Label and Capacity", a.nodeLabel(), selectable(a.nodeNote()), selectable(a.nodeReservoir())),
+		newHelpSection("Label and Capacity", a.nodeLabel(), a.nodeRename(), selectable(a.nodeNote()), selectable(a.nodeReservoir())),
 		newHelpSection("Configuration", selectable(a.nodeDeclare()), a.nodeDeclaration(), selectable(a.nodeReport()), a.nodeOwned(), selectable(a.nodeResolve())),
 		newHelpSection("Maintenance",
 			selectable(withKubectlAlias("cordon", a.nodeTransitionCmd("no-provision", "Stop placing new work on a node", "Stop placing new work on a node. Existing placements keep running. Undo with resume.", "will receive no new placements", ""))),

@@ -43,6 +43,7 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 	if reason := d.ImageProblem(); reason != "" {
 		a.warn(w, "%s", sanitize(reason))
 	}
+	a.warnClockSkew(w, d.Link)
 	printKeptBootRecords(w, d.Node)
 	a.warnForced(w, d.Node)
 	for _, o := range d.Commands {
@@ -88,6 +89,12 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 			continue
 		}
 		fmt.Fprintf(w, "%s %s runs on this node and is not managed by muster; acknowledged by %s\n", sanitize(x.Kind), sanitize(x.Name), sanitize(x.AcknowledgedBy))
+	}
+}
+
+func (a *app) warnClockSkew(w io.Writer, l *api.NodeLink) {
+	if problem := l.ClockProblem(); problem != "" {
+		a.warn(w, "%s", problem)
 	}
 }
 

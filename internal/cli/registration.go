@@ -205,6 +205,7 @@ own key, which is never shown to operators.`,
 			if err != nil {
 				return err
 			}
+			defer a.printInventoryWarnings(a.stderr, r.Warnings)
 			return a.printResult(r, func(w io.Writer) { a.printRegistrationResult(w, r, "approved"+enrollmentSuffix(r)) })
 		}),
 	}

@@ -47,7 +47,7 @@ func (s session) awaitApproval(ctx context.Context, pollToken string, wait time.
 
 // Refresh records the disks and agent version that an authenticated machine reports.
 func (s session) Refresh(ctx context.Context, r api.RefreshRequest) (api.Registration, error) {
-	if err := checkDisks("disks", r.Disks); err != nil {
+	if err := cleanDisks(&r.Disks, &r.Warnings); err != nil {
 		return api.Registration{}, err
 	}
 	if err := checkText("version", r.Version); err != nil {

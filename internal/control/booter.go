@@ -112,7 +112,7 @@ func (s session) Survey(ctx context.Context, serverUUID string, v api.Survey) er
 	if err := checkSession("session", v.Session); err != nil {
 		return err
 	}
-	if err := checkDisks("disks", v.Disks); err != nil {
+	if err := cleanDisks(&v.Disks, &v.Warnings); err != nil {
 		return err
 	}
 	return s.store.Survey(ctx, s.now(), s.by, uuid, v)

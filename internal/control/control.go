@@ -36,6 +36,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/image"
 	"muster.internal/internal/sys/flock"
+	"muster.internal/internal/sys/steady"
 )
 
 // Config configures a control plane. Only Dir is required.
@@ -46,7 +47,9 @@ type Config struct {
 	Advertise string   // https://host:port that machines use; default derived from Listen and Names
 	Names     []string // names and addresses for the server certificate, in addition to loopback
 	Log       *slog.Logger
-	Now       func() time.Time // default time.Now
+	// Now replaces the control plane's clock, for simulations. By default that clock starts at
+	// SystemClock, whose default is time.Now, and ignores its steps.
+	Now, SystemClock func() time.Time
 	// Site configures the certificate and address for browsers.
 	Site SiteConfig
 	// SSO configures single sign-on. The zero value disables it.
@@ -75,12 +78,14 @@ type Control struct {
 	cfg    Config
 	log    *slog.Logger
 	now    func() time.Time
+	clock  *steady.Clock // nil if Config.Now is set
 	opened time.Time
 	store  *fleet.Fleet
 	blobs  *image.Blobs
 	// collecting is held while an image blob is marked as used or deleted.
 	collecting sync.Mutex
-	ticking    sync.Mutex // keeps Tick from returning while another Tick is still running
+	ticking    sync.Mutex    // keeps Tick from returning while another Tick is still running
+	loggedStep time.Duration // guarded by ticking
 	authority  *pki.Authority
 	siteCert   *pki.SiteCertificate // nil unless configured
 	sso        *sso.Client          // nil unless configured
@@ -120,9 +125,6 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	if cfg.Now == nil {
-		cfg.Now = time.Now
-	}
 	if cfg.Listen == "" {
 		cfg.Listen = "127.0.0.1:8443"
 	}
@@ -138,12 +140,12 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 	c := &Control{
 		cfg:      cfg,
 		log:      cfg.Log,
-		now:      cfg.Now,
-		opened:   cfg.Now(),
 		limits:   newLimits(),
 		presence: &presenceTracker{nodes: map[string]*nodePresence{}},
 		flaps:    newFlapTracker(),
 	}
+	c.openClock()
+	c.opened = c.now()
 	c.webhookSender = egress.NewSender(cfg.WebhookAllow)
 	// Hooks may call loopback: stored modules, which cannot be edited, rely on it.
 	c.hookSender = egress.NewSender(slices.Concat(cfg.WebhookAllow, egress.Loopback))
@@ -172,7 +174,7 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	if err := c.openSite(); err != nil {
 		return err
 	}
-	if c.authority, err = pki.OpenAuthority(filepath.Join(c.cfg.Dir, "tls"), names, c.now); err != nil {
+	if c.authority, err = pki.OpenAuthority(filepath.Join(c.cfg.Dir, "tls"), names, c.now, c.latestTime); err != nil {
 		return err
 	}
 	master, err := loadMasterKey(filepath.Join(c.cfg.Dir, "master.key"))
@@ -186,6 +188,9 @@ func (c *Control) openState(ctx context.Context) (err error) {
 		return err
 	}
 	if c.store, err = fleet.Open(ctx, store.Options{URL: c.cfg.storeURL(), MasterKey: master, Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget}); err != nil {
+		return err
+	}
+	if err := c.setClockFloor(ctx); err != nil {
 		return err
 	}
 	c.keys, c.planning = newAuthCache(c.store), newPlanLoop(c)

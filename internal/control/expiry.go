@@ -15,6 +15,7 @@ import (
 func (c *Control) Tick(ctx context.Context) error {
 	c.ticking.Lock()
 	defer c.ticking.Unlock()
+	c.logClockStep()
 	now := c.now() // read once, so a clock jump cannot reorder expirations
 	done, err := c.store.Expire(ctx, now)
 	if done != (fleet.Expired{}) {

@@ -86,7 +86,6 @@ func TestBadInputChangesNothing(t *testing.T) {
 			{"unknown field", "POST", "/v1/agent/register", "", `{"server_uuid":"` + claimUUID + `","hostname":"h","sysinfo":{},"root":1}`, "root"},
 			{"NUL", "POST", "/v1/agent/register", "", `{"server_uuid":"` + claimUUID + `","hostname":"h\u0000","sysinfo":{"UUID":"` + claimUUID + `"}}`, "hostname"},
 			{"quotes", "POST", "/v1/agent/register", "", `{"server_uuid":"'; DROP TABLE registrations; --","hostname":"h","sysinfo":{}}`, "server_uuid"},
-			{"hostname", "POST", "/v1/agent/register", "", `{"server_uuid":"` + claimUUID + `","hostname":"a b\"c","sysinfo":{"UUID":"` + claimUUID + `"}}`, "hostname"},
 			{"nil UUID", "POST", "/v1/agent/register", "", `{"server_uuid":"00000000-0000-0000-0000-000000000000","hostname":"h","sysinfo":{}}`, "server_uuid"},
 			{"other UUID in sysinfo", "POST", "/v1/agent/register", "", `{"server_uuid":"` + claimUUID + `","hostname":"h","sysinfo":{"UUID":"` + m.uuid + `"}}`, ""},
 			{"announce: sysinfo is a list", "POST", "/v1/booter/announce", enroll, sysinfo(`[]`), "sysinfo"},

@@ -39,6 +39,9 @@ type testServer struct {
 	now   time.Time
 	// provider replaces the real grant providers if it is not nil.
 	provider func(kind api.ProviderKind, url string) (provider.Provider, error)
+	// systemClock makes the control plane use its real clock at the next start.
+	systemClock func() time.Time
+	firstLogin  api.Login
 	// refuseLoopback applies the default restrictions on webhook targets at the next start.
 	refuseLoopback bool
 
@@ -96,9 +99,8 @@ func (p *testServer) bootstrap() {
 	p.start()
 	first, err := control.ReadFirstLogin(p.dir)
 	p.ok(err)
-	tok := must(p, func(ctx context.Context) (api.Token, error) {
-		return p.anonymous.Login(ctx, api.Login{Name: first.Operator, Password: first.Password})
-	})
+	p.firstLogin = api.Login{Name: first.Operator, Password: first.Password}
+	tok := must(p, func(ctx context.Context) (api.Token, error) { return p.anonymous.Login(ctx, p.firstLogin) })
 	p.admin = p.anonymous.WithToken(tok.Token)
 	p.addSecrets(first.Password, tok.Token)
 	p.full = p.newKeyClient(api.ScopeFull)
@@ -126,9 +128,13 @@ func (p *testServer) start() {
 	if p.refuseLoopback {
 		allow = nil
 	}
+	now := p.clock
+	if p.systemClock != nil {
+		now = nil
+	}
 	c, err := control.Open(p.Context(), control.Config{
 		WebhookAllow: allow,
-		Dir:          p.dir, Store: p.store, Listen: testbed.Address(), Now: p.clock, Provider: p.provider, Budget: &api.Budget{},
+		Dir:          p.dir, Store: p.store, Listen: testbed.Address(), Now: now, SystemClock: p.systemClock, Provider: p.provider, Budget: &api.Budget{},
 		Log: slog.New(slog.NewTextHandler(p.log, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})
 	if err != nil {

@@ -59,7 +59,7 @@ func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse
 	defer q.End()
 	if p.Busy {
 		logs, err := q.logRequests(ctx)
-		return api.LinkResponse{Logs: logs, NextSeconds: int(api.LinkBusyInterval / time.Second)}, err
+		return s.withTime(api.LinkResponse{Logs: logs, NextSeconds: int(api.LinkBusyInterval / time.Second)}), err
 	}
 	a, err := q.awaitUpdate(ctx)
 	if errors.Is(context.Cause(ctx), context.Canceled) && !s.stopping.Load() { // the agent closed the connection
@@ -70,7 +70,15 @@ func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse
 	if err != nil && ctx.Err() != nil { // shutting down: have the agent poll again soon
 		return api.LinkResponse{NextSeconds: nextPollSeconds()}, nil
 	}
-	return a, err
+	return s.withTime(a), err
+}
+
+// withTime adds the control plane's time to a response that has tickets.
+func (c *Control) withTime(a api.LinkResponse) api.LinkResponse {
+	if len(a.Logs) > 0 {
+		a.Time = c.now().UTC()
+	}
+	return a
 }
 
 func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
@@ -127,12 +135,13 @@ func (c *Control) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 		load := p.Load.Sanitized()
 		load.ObservedAt, p.Load = c.now().UTC(), &load
 	}
+	skew := api.ClockSkew(p.Time, c.now()) // before any wait for the database
 	if !c.presence.isTracked(by.NodeID) {
-		if err := c.store.SaveNewLink(ctx, delivery.NodeSeen{NodeID: by.NodeID, At: c.now(), Poll: p, Load: p.Load}); err != nil {
+		if err := c.store.SaveNewLink(ctx, delivery.NodeSeen{NodeID: by.NodeID, At: c.now(), Poll: p, Load: p.Load, ClockSkew: skew}); err != nil {
 			return nil, err
 		}
 	}
-	handle, err := c.presence.beginPoll(c.now, by.NodeID, p)
+	handle, err := c.presence.beginPoll(c.now, by.NodeID, p, skew)
 	if err != nil {
 		return nil, err
 	}
@@ -284,7 +293,7 @@ func (s session) LinkHardware(ctx context.Context, h api.Hardware) error {
 	if err := s.limitReports(); err != nil {
 		return err
 	}
-	if err := inventory.CheckHardware(h); err != nil {
+	if err := inventory.CleanHardware(&h); err != nil {
 		return api.Invalid("hardware", "%v", err)
 	}
 	return s.store.SaveHardware(ctx, s.now(), s.by, h)

@@ -28,7 +28,8 @@ type nodePresence struct {
 	last, savedAt time.Time
 	request       api.LinkPoll
 	changed       bool
-	load          *api.Load // saved only along with other state, so it causes no writes
+	skew          time.Duration // of the node's clock
+	load          *api.Load     // saved only along with other state, so it causes no writes
 
 	latest   int       // number of the latest poll
 	polledAt time.Time // when it began
@@ -80,7 +81,7 @@ type pollHandle struct {
 
 // beginPoll records the start of a poll. It rejects a node that polls faster than one
 // agent would, which indicates a faulty agent or a certificate copied with a disk image.
-func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported api.LinkPoll) (*pollHandle, error) {
+func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported api.LinkPoll, skew time.Duration) (*pollHandle, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := p.nodes[node]
@@ -100,10 +101,11 @@ func (p *presenceTracker) beginPoll(now func() time.Time, node string, reported 
 	n.arrival = pollRate.Add(n.arrival, now())
 	n.polls++
 	stored := reported
-	stored.Busy, stored.Missed, stored.Probed = false, false, false // transient fields
+	stored.Busy, stored.Missed, stored.Probed, stored.Time = false, false, false, time.Time{} // transient fields
 	stored.Load, n.load = nil, cmp.Or(reported.Load, n.load)
 	// After a missed response, any replica may have recorded the previous poll as broken.
-	n.changed = n.changed || n.request != stored || n.broken || reported.Missed
+	n.changed = n.changed || n.request != stored || n.broken || reported.Missed || n.skew != skew
+	n.skew = skew
 	if n.changed || n.polls == 1 && now().Sub(n.last) >= linkGrace {
 		p.changes.Add(1)
 	}
@@ -169,7 +171,7 @@ func (h *pollHandle) seen(node string) delivery.NodeSeen {
 }
 
 func (n *nodePresence) seen(node string) delivery.NodeSeen {
-	return delivery.NodeSeen{NodeID: node, At: n.last, Poll: n.request, Load: n.load, PolledAt: n.polledAt, ProbedAt: n.probedAt, Broken: n.broken}
+	return delivery.NodeSeen{NodeID: node, At: n.last, Poll: n.request, Load: n.load, ClockSkew: n.skew, PolledAt: n.polledAt, ProbedAt: n.probedAt, Broken: n.broken}
 }
 
 // isPolling reports whether the agent is waiting for a response from this replica.
@@ -255,7 +257,7 @@ func (p *presenceTracker) newerLoad(node string, stored *api.Load) *api.Load {
 // which may be nil.
 func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeLink {
 	l := &api.NodeLink{LastLinked: n.last, CurrentGeneration: n.request.CurrentGeneration, Version: n.request.Version, Capability: n.request.Capability,
-		BootID: n.request.BootID, Image: api.ParseImageRef(n.request.Image), PolledAt: n.polledAt, Broken: n.broken}
+		BootID: n.request.BootID, Image: api.ParseImageRef(n.request.Image), PolledAt: n.polledAt, Broken: n.broken, ClockSkewSeconds: int64(n.skew / time.Second)}
 	if n.isPolling() {
 		l.LastLinked = now
 	}

@@ -15,7 +15,7 @@ func TestPresenceSavesInBatches(t *testing.T) {
 	p := &presenceTracker{nodes: map[string]*nodePresence{}}
 	reported := api.LinkPoll{}
 	for _, node := range []string{"here", "gone"} {
-		poll, err := p.beginPoll(func() time.Time { return now }, node, reported)
+		poll, err := p.beginPoll(func() time.Time { return now }, node, reported, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -43,7 +43,7 @@ func TestPresenceSavesInBatches(t *testing.T) {
 func TestPresenceIgnoresFutureTimestamps(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	p := &presenceTracker{nodes: map[string]*nodePresence{}}
-	if _, err := p.beginPoll(func() time.Time { return now }, "here", api.LinkPoll{CurrentGeneration: 7}); err != nil {
+	if _, err := p.beginPoll(func() time.Time { return now }, "here", api.LinkPoll{CurrentGeneration: 7}, 0); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {

@@ -138,6 +138,7 @@ var (
 	databasePending     = metrics.Gauge("muster_database_pending_writes", "Write transactions that are queued or running.")
 	databaseConnections = metrics.Gauge("muster_database_connections_in_use", "Connections of the read pool that are in use.")
 	agentConnections    = metrics.Gauge("muster_agent_connections", "Agents that have a long poll open on this replica.")
+	clockOffsetGauge    = metrics.Gauge("muster_clock_offset_seconds", "How far the system clock has been set ahead of this replica's own time since it started. It is negative after a step back.")
 	certificateExpiry   = metrics.Gauge("muster_certificate_expiry_timestamp_seconds", "When a certificate expires, as Unix time: ca, server (which musterd renews four months ahead), and site if --tls-cert is set.", "certificate")
 )
 
@@ -152,6 +153,7 @@ func (c *Control) collectReplica(s metrics.Scrape) {
 	s.Add(databaseConnections, float64(c.store.ConnectionsInUse()))
 	s.AddBool(databaseUp, c.Ready(ctx) == nil)
 	s.Add(agentConnections, float64(c.presence.countPolling()))
+	s.Add(clockOffsetGauge, c.clockOffset().Seconds())
 	ca, server := c.authority.Expiry()
 	s.Add(certificateExpiry, float64(ca.Unix()), "ca")
 	s.Add(certificateExpiry, float64(server.Unix()), "server")

@@ -132,6 +132,10 @@ func (s session) SetReservoir(ctx context.Context, nodeID string, r module.Capac
 	return s.store.SetReservoir(ctx, s.now(), s.by, nodeID, r)
 }
 
+func (s session) RenameNode(ctx context.Context, nodeID string, r api.RenameRequest) (api.Node, error) {
+	return s.store.RenameNode(ctx, s.now(), s.by, nodeID, r)
+}
+
 func (s session) NoteNode(ctx context.Context, nodeID string, n api.Note) (api.Node, error) {
 	return s.store.NoteNode(ctx, s.now(), s.by, nodeID, n)
 }

@@ -67,7 +67,7 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 	}{
 		{"a module is added", func() { want("db") }},
 		{"a node connects", func() {
-			poll, err := c.presence.beginPoll(c.now, node, api.LinkPoll{CurrentGeneration: 1})
+			poll, err := c.presence.beginPoll(c.now, node, api.LinkPoll{CurrentGeneration: 1}, 0)
 			if err != nil {
 				t.Fatal(err)
 			}

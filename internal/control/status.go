@@ -61,7 +61,7 @@ func (c *Control) machineRecords(ctx context.Context, k status.Keys) (status.Rec
 // readSnapshot reads the whole fleet. The caller must hold s.building.
 func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error) {
 	c := s.c
-	f := status.Fleet{AsOf: c.now().UTC(), BooterSilence: store.BooterSilence}
+	f := status.Fleet{AsOf: c.now().UTC(), BooterSilence: store.BooterSilence, ClockStep: c.clockStep()}
 	if err := s.readPlannerState(ctx, &f); err != nil {
 		return nil, err
 	}

@@ -63,7 +63,7 @@ func TestStatusFollowsConnections(t *testing.T) {
 		}
 	}
 	connect := func() {
-		poll, err := f.a.presence.beginPoll(f.a.now, f.node.NodeID, api.LinkPoll{Capability: api.Capability})
+		poll, err := f.a.presence.beginPoll(f.a.now, f.node.NodeID, api.LinkPoll{Capability: api.Capability}, 0)
 		f.ok(err)
 		poll.end()
 		f.a.presence.markSaved(f.now, f.a.presence.unsavedNodes(f.now))

@@ -149,9 +149,12 @@ func checkText(field, s string) error {
 	return nil
 }
 
-func checkDisks(field string, disks []api.Disk) error {
-	if err := inventory.CheckDisks(disks); err != nil {
-		return api.Invalid(field, "%v", err)
+// cleanDisks repairs a list of reported disks and adds to the report's warnings.
+func cleanDisks(disks *[]api.Disk, warnings *[]api.InventoryWarning) error {
+	clean, more, err := inventory.CleanDisks("disks", *disks)
+	if err != nil {
+		return api.Invalid("disks", "%v", err)
 	}
+	*disks, *warnings = clean, inventory.MergeWarnings(*warnings, more)
 	return nil
 }

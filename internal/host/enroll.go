@@ -63,7 +63,7 @@ func enrollCommand(ctx context.Context, e *env) error {
 		e.machine.Identify(uuid)
 	}
 	// Verify the CA before sending any part of the secret.
-	ca, err := fetchCA(ctx, t.URL, hex.EncodeToString(t.Fingerprint), "")
+	ca, err := e.fetchCA(ctx, t.URL, hex.EncodeToString(t.Fingerprint), "")
 	if err != nil {
 		return enrollmentError(err)
 	}
@@ -144,6 +144,9 @@ func (e *env) redeemToken(ctx context.Context, t enrolltoken.Token, ca []byte, d
 		return fmt.Errorf("cannot store the key, which is delivered only once; ask an operator to issue a token for this node (muster token issue --as %s): %w", reply.NodeID, err)
 	}
 	e.logf("enrolled as node %s; the credential is in %s", reply.NodeID, credentialFile(dir))
+	for _, w := range reply.Warnings {
+		e.logf("warning: %s", api.OneLine(w.String()))
+	}
 	e.logf("the node receives declarations while muster-host run is running; the package's service starts it")
 	return nil
 }

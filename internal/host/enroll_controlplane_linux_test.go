@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/proto/ticket"
 )
 
 // readFiles returns the names and contents of the files in dir.
@@ -247,5 +248,39 @@ func TestEnrolledWhileBusy(t *testing.T) {
 	}
 	if left, _ := filepath.Glob(filepath.Join(b.state, stateRecord+".*")); len(left) > 0 {
 		t.Errorf("left %q", left)
+	}
+}
+
+func TestDayOfClockSkewIsTolerated(t *testing.T) {
+	t.Parallel()
+	for want, ahead := range map[string]time.Duration{"1 day behind": 24 * time.Hour, "1 day ahead of": -24 * time.Hour} {
+		t.Run(want, func(t *testing.T) {
+			t.Parallel()
+			theirs := func() time.Time { return time.Now().Add(ahead) }
+			p, b := newRealPlane(t, theirs), newTestHost(t)
+			if code, out := b.enroll(p.issueToken("")); code != 0 || !strings.Contains(out, "warning: this machine's clock is ") {
+				t.Fatalf("status %d: %s", code, out)
+			}
+			id := p.activeNode()
+			b.start(nil).waitUntil(t, "the skew is reported", func() bool {
+				n, err := p.admin.Node(t.Context(), id)
+				return err == nil && strings.Contains(n.Link.ClockProblem(), want)
+			})
+
+			key, file := make([]byte, 32), filepath.Join(t.TempDir(), "credential")
+			if err := credential.Store(file, setup.Credential{URL: p.URL(), CA: string(p.CA()), APIKey: "k", ServerUUID: machine, Tickets: setup.TicketKeys{Metadata: key}}); err != nil {
+				t.Fatal(err)
+			}
+			for age, wantCode := range map[time.Duration]int{0: 0, 2 * time.Hour: exitFailed} {
+				text, err := ticket.Mint(key, api.TicketMetadata, machine, "operator:ann", theirs().Add(-age), time.Hour)
+				if err != nil {
+					t.Fatal(err)
+				}
+				var out strings.Builder
+				if code := runCommand(t.Context(), []string{"ticket", "--credential", file}, strings.NewReader(text), &out, &out); code != wantCode {
+					t.Errorf("a ticket of age %s: status %d: %s", age, code, &out)
+				}
+			}
+		})
 	}
 }

@@ -46,7 +46,7 @@ var enrollStatuses = []struct {
 	{exitTokenRevoked, "the token was revoked"},
 	{exitUntrusted, "the server is not the control plane that the token names; nothing was sent"},
 	{exitUnreachable, "the control plane is unreachable or temporarily unavailable"},
-	{exitClock, "this machine's clock is wrong; the token was not sent"},
+	{exitClock, "this machine's clock is wrong by more than a day; the token was not sent"},
 	{exitEnrolled, "this machine is already enrolled, in this fleet or another; nothing was sent"},
 	{exitRefused, "the control plane rejected this machine; the message gives the reason"},
 }

@@ -286,7 +286,7 @@ func (l *link) sendKeepalives(every time.Duration, holds int64) (done func()) {
 		defer close(ended)
 		for wait := min(every, firstKeepalive); ctxtime.Sleep(ctx, wait) == nil; wait = every {
 			a, _ := line.LinkNext(ctx, l.newPollRequest(holds, true)) // the next keepalive retries
-			l.logs.Start(a.Logs, cred, line)
+			l.logs.Start(a, cred, line)
 		}
 	}()
 	return func() { cancel(); <-ended }
@@ -496,7 +496,7 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 	if l.credentialReplaced() {
 		return api.LinkResponse{}, agent.ErrReplaced
 	}
-	l.logs.Start(a.Logs, l.credential, l.certClient)
+	l.logs.Start(a, l.credential, l.certClient)
 	if a.SSHKeys != nil {
 		l.setSSHKeys(*a.SSHKeys)
 	}
@@ -520,5 +520,5 @@ func (l *link) setSSHKeys(keys []string) {
 }
 
 func (l *link) newPollRequest(holds int64, busy bool) api.LinkPoll {
-	return api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: l.boot, Image: l.image, Busy: busy, Load: l.meter.Measure()}
+	return api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: l.boot, Image: l.image, Busy: busy, Load: l.meter.Measure(), Time: time.Now().UTC()}
 }

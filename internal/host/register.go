@@ -51,7 +51,7 @@ func registerCommand(ctx context.Context, e *env) error {
 		}
 		e.machine.Identify(uuid)
 	}
-	ca, err := fetchCA(ctx, url, fingerprint, caFile)
+	ca, err := e.fetchCA(ctx, url, fingerprint, caFile)
 	if err != nil {
 		return err
 	}
@@ -77,14 +77,10 @@ func registerCommand(ctx context.Context, e *env) error {
 	return nil
 }
 
-// maxClockSkew is the tolerated clock error. It is less than the time by which
-// certificates are backdated.
-const maxClockSkew = 30 * time.Minute
-
 // fetchCA returns the control plane's CA certificate, from a file or from the server. A
-// CA from the server must match the fingerprint. fetchCA also detects a wrong local
-// clock, with which no certificate could be validated.
-func fetchCA(ctx context.Context, url, fingerprint, file string) ([]byte, error) {
+// CA from the server must match the fingerprint. fetchCA also compares the clocks, and
+// fails if they are too far apart for certificates to be renewed in time.
+func (e *env) fetchCA(ctx context.Context, url, fingerprint, file string) ([]byte, error) {
 	if file != "" {
 		return os.ReadFile(file)
 	}
@@ -98,9 +94,13 @@ func fetchCA(ctx context.Context, url, fingerprint, file string) ([]byte, error)
 		return nil, err
 	}
 	if v.Time != nil {
-		if here := time.Now(); here.Sub(*v.Time).Abs() > maxClockSkew {
-			return nil, exitError{exitClock, fmt.Errorf("this machine's clock is wrong: it reads %s, but the control plane's reads %s. Certificates cannot be validated, so set the clock (timedatectl set-ntp true) and try again. Only a request for the time was sent",
+		here := time.Now()
+		switch skew := api.ClockSkew(here, *v.Time); {
+		case skew.Abs() > api.MaxClockSkew:
+			return nil, exitError{exitClock, fmt.Errorf("this machine's clock is wrong: it reads %s, but the control plane's reads %s. They may differ by at most a day, so set the clock (timedatectl set-ntp true) and try again. Only a request for the time was sent",
 				here.UTC().Format(time.RFC3339), v.Time.UTC().Format(time.RFC3339))}
+		case skew != 0:
+			e.logf("warning: this machine's clock is %s the control plane's; synchronize it (timedatectl set-ntp true)", api.DescribeClockSkew(skew))
 		}
 	}
 	want := strings.ToLower(strings.ReplaceAll(fingerprint, ":", ""))

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/proto/ticket"
@@ -26,7 +27,7 @@ const maxTicket = 4 << 10
 // checkTicket lets a workload on this machine verify that a caller's access token (a
 // ticket) was issued by the control plane. It reads the ticket from standard input to
 // keep it out of the process list.
-func checkTicket(_ context.Context, e *env) error {
+func checkTicket(ctx context.Context, e *env) error {
 	var kind, path string
 	err := e.parseFlags("ticket", func(f *flag.FlagSet) {
 		f.StringVar(&kind, "kind", string(api.TicketMetadata), "console, metadata or move")
@@ -49,6 +50,11 @@ func checkTicket(_ context.Context, e *env) error {
 	}
 	key := map[api.TicketKind][]byte{api.TicketConsole: c.Tickets.Console, api.TicketMetadata: c.Tickets.Metadata, api.TicketMove: c.Tickets.Move}[api.TicketKind(kind)]
 	holder, until, err := ticket.Verify(key, api.TicketKind(kind), c.ServerUUID, strings.TrimSpace(token), time.Now())
+	if errors.As(err, new(ticket.TimeError)) { // this machine's clock may be wrong
+		if now, known := controlPlaneTime(ctx, c); known {
+			holder, until, err = ticket.Verify(key, api.TicketKind(kind), c.ServerUUID, strings.TrimSpace(token), now)
+		}
+	}
 	if err != nil {
 		return err
 	}
@@ -57,6 +63,23 @@ func checkTicket(_ context.Context, e *env) error {
 		ExpiresAt time.Time `json:"expires_at"`
 	}{holder, until}
 	return e.print(good, func(w io.Writer) { fmt.Fprintf(w, "valid until %s, held by %s\n", until.Format(time.RFC3339), holder) })
+}
+
+// controlPlaneTime asks the control plane for the time. It gives up soon, because a caller of
+// a workload is waiting.
+func controlPlaneTime(ctx context.Context, c setup.Credential) (now time.Time, known bool) {
+	remote, err := client.New(c.URL, "", client.Trust{CA: []byte(c.CA)})
+	if err != nil {
+		return now, false
+	}
+	defer remote.Close()
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	v, err := remote.Version(ctx)
+	if err != nil || v.Time == nil {
+		return now, false
+	}
+	return *v.Time, true
 }
 
 // ownCredential loads the credential from path or, if path is empty, from the default

@@ -137,6 +137,13 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 		}
 		notices = append(notices, n)
 	}
+	if warnings := orZero(m.RegistrationRecord).Warnings; len(warnings) > 0 {
+		n := notice{Tone: warning, Title: "Some values that the machine reported could not be used"}
+		for _, w := range warnings {
+			n.Items = append(n.Items, w.String())
+		}
+		notices = append(notices, n)
+	}
 	if node.ForceReason != "" && node.State != api.NodeDecommissioned {
 		notices = append(notices, notice{Tone: warning, Title: "This node ignores the disruption budget until its policy changes", Text: node.ForceReason})
 	}

@@ -112,7 +112,7 @@ func machineButtons(r *request, m api.MachineView) (buttons, menu []button) {
 	}
 	var others []string
 	if isLiveNode(m) {
-		others = []string{"node-cordon", "node-reservoir", "node-rekey", "root-password", "node-force-reboot", "node-remove", "node-retire", "node-expunge"}
+		others = []string{"node-cordon", "node-rename", "node-reservoir", "node-rekey", "root-password", "node-force-reboot", "node-remove", "node-retire", "node-expunge"}
 	}
 	if m.ServerUUID != "" {
 		others = append(others, "registration-disable", "factory-reset", "registration-delete")

@@ -55,11 +55,25 @@ var expectedMachineActions = []*action{
 }
 
 func buildMachineImport(r *request, d *dialog) error {
-	d.Wide, d.Submit, d.Command = true, "Import", command("machine", "import", "machines.csv")
+	d.Wide, d.Submit = true, "Import"
 	d.Text = "A machine is identified by its serial number or any of its MAC addresses. All rows are imported, or none."
-	source := d.textarea(field{Name: "rows", Label: "Machines", Required: true, Help: "CSV with a header row, or a JSON list. Separate MAC addresses and labels with spaces.",
+	source := d.textarea(field{Name: "rows", Label: "Machines", Required: true, Help: "CSV with a header row, such as a NetBox export, or a JSON list. Separate MAC addresses and labels with spaces.",
 		Placeholder: "serial,macs,rack,labels,hostname,pool,layout\n8CX2P53,24:6e:96:aa:bb:01,r1,role=storage zone=b,web1,btrfs,mirror"})
-	rows, unparsed := inventory.ParseTable([]byte(source))
+	var mapping []string
+	args := []string{"machine", "import", "machines.csv"}
+	for line := range strings.Lines(d.textarea(field{Name: "map", Label: "Column mapping", Placeholder: "Asset S/N=serial\nSite=label:site",
+		Help: "Optional. One COLUMN=FIELD per line. FIELD can also be label:KEY, or - to skip the column."})) {
+		if line = strings.TrimSpace(line); line != "" {
+			mapping, args = append(mapping, line), append(args, "--map", line)
+		}
+	}
+	d.Command = command(args...)
+	columns, err := inventory.ParseColumnMap(mapping)
+	if err != nil {
+		return api.Invalid("map", "%v", err)
+	}
+	parsed := inventory.ParseTable([]byte(source), columns)
+	rows, unparsed := parsed.Rows, parsed.Bad
 	d.Run = func(ctx context.Context) error {
 		m, err := r.api.ImportMachines(ctx, api.MachineImport{Rows: rows, Confirm: d.confirmedModules(ctx)})
 		d.Done = "Imported machines: " + summarizeImport(m)
@@ -71,7 +85,6 @@ func buildMachineImport(r *request, d *dialog) error {
 	preview := api.ImportedMachines{Lines: unparsed}
 	if len(unparsed) == 0 {
 		request := api.MachineImport{Rows: rows, DryRun: true}
-		var err error
 		preview, err = r.api.ImportMachines(r.ctx, request)
 		if d.Impacts = api.ImpactsOf(err); d.Impacts != nil {
 			for _, i := range d.Impacts {
@@ -83,7 +96,10 @@ func buildMachineImport(r *request, d *dialog) error {
 			return err
 		}
 	}
-	if d.Preview = []component{newCard("", importTable(preview))}; len(unparsed) > 0 || preview.Refused() > 0 {
+	for _, text := range parsed.Notices {
+		d.Preview = append(d.Preview, notice{Tone: neutral, Text: sentence(text)})
+	}
+	if d.Preview = append(d.Preview, newCard("", importTable(preview))); len(unparsed) > 0 || preview.Refused() > 0 {
 		d.Blocked = "Nothing can be imported until you correct the rejected lines."
 	}
 	return nil
@@ -107,7 +123,7 @@ func importTable(m api.ImportedMachines) *table {
 	t := newTable(empty{Title: "The list has no rows"}, "Line", "Machine", "Result", "Details")
 	lines := sortedByStage(m.Lines, func(l api.ImportedLine) api.ImportOutcome { return l.Outcome }, api.ImportRefused, api.ImportChanges, api.ImportAdds, api.ImportSame)
 	for _, l := range lines[:min(len(lines), pageSize)] {
-		var details []string
+		details := slices.Clone(l.Notes)
 		for _, e := range l.Errors {
 			details = append(details, strings.TrimPrefix(e.Field+": "+e.Message, ": "))
 		}

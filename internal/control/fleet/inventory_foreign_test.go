@@ -38,7 +38,6 @@ func TestForeignWorkloadsFromRefresh(t *testing.T) {
 		}
 		refresh("", 2)
 		refresh(`"foreign":[]`, 0)
-		_, err = s.Refresh(ctx, startTime, by, api.RefreshRequest{Sysinfo: b.sysinfoWith(`"foreign":[{"name":"\u001b"}]`)})
-		wantCode(t, err, api.CodeInvalid)
+		refresh(`"foreign":[{"name":"\u001b"}]`, 1) // an odd name still blocks a reset
 	})
 }

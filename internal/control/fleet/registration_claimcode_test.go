@@ -86,8 +86,6 @@ func TestInvalidRegistrationNamesField(t *testing.T) {
 			"other UUID":        {func(q *api.RegisterRequest) { q.ServerUUID = machineNo(2).uuid }, "sysinfo.UUID"},
 			"no sysinfo":        {func(q *api.RegisterRequest) { q.Sysinfo = nil }, "sysinfo"},
 			"list for sysinfo":  {func(q *api.RegisterRequest) { q.Sysinfo = []byte(`[]`) }, "sysinfo"},
-			"hostname":          {func(q *api.RegisterRequest) { q.Hostname = "a'; reboot" }, "hostname"},
-			"hostname NUL":      {func(q *api.RegisterRequest) { q.Hostname = "a\x00" }, "hostname"},
 			"port without pin":  {func(q *api.RegisterRequest) { q.ConsolePort = 443 }, "console_listen_port"},
 			"pin without port":  {func(q *api.RegisterRequest) { q.ConsolePin = pin }, "console_listen_port"},
 			"short pin":         {func(q *api.RegisterRequest) { q.ConsolePort, q.ConsolePin = 443, "abcd" }, "console_tls_spki_sha256_hex"},

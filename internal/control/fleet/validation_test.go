@@ -72,12 +72,6 @@ func TestIPv6IsRejected(t *testing.T) {
 				"networking.address, bare": record(api.Networking{Address: a}),
 				"networking.gateway":       record(api.Networking{Gateway: a}),
 				"networking.resolvers[0]":  record(api.Networking{Resolvers: []string{a}}),
-				"admin_ip": func() error {
-					q := machineNo(2).registerRequest()
-					q.AdminIP = a
-					_, err := s.Register(ctx, startTime, anonymous, q)
-					return err
-				},
 			})
 		}
 	})

@@ -63,7 +63,7 @@ func (a *API) registerBooterRoutes() {
 		func(ctx context.Context, s Session, in *body[api.Announcement]) (api.Announced, error) {
 			return s.Announce(ctx, in.Body)
 		})
-	handleNoContent(a, op{method: post, path: "/v1/booter/registrations/{uuid}/survey", id: "survey", summary: "Report a machine's disks", actions: anyOf(api.ActAnnounce)},
+	handleNoContent(a, op{method: post, path: "/v1/booter/registrations/{uuid}/survey", id: "survey", summary: "Report a machine's disks", actions: anyOf(api.ActAnnounce), lenient: true},
 		func(ctx context.Context, s Session, in *uuidBody[api.Survey]) error {
 			return s.Survey(ctx, in.UUID, in.Body)
 		})

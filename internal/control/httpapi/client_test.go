@@ -362,6 +362,7 @@ var methodCalls = []methodCall{
 	call1("LabelNodes", "key-full", allServices.LabelNodes),
 	call1("LabelDisks", "key-full", allServices.LabelDisks),
 	call2("SetReservoir", "key-full", allServices.SetReservoir),
+	call2("RenameNode", "key-full", allServices.RenameNode),
 	call2("NoteNode", "key-full", allServices.NoteNode),
 	call2("NoteMachine", "key-full", allServices.NoteMachine),
 	call0("CurrentOperator", "viewer", allServices.CurrentOperator),

@@ -496,6 +496,10 @@ func (s session) LabelDisk(_ ctx, id string, c api.LabelChange) (api.NodeDisk, e
 func (s session) SetReservoir(_ ctx, id string, r module.Capacity) (api.Node, error) {
 	return fakeResult[api.Node](s.f, "SetReservoir", id, r)
 }
+func (s session) RenameNode(_ ctx, id string, r api.RenameRequest) (api.Node, error) {
+	return fakeResult[api.Node](s.f, "RenameNode", id, r)
+}
+
 func (s session) NoteNode(_ ctx, id string, n api.Note) (api.Node, error) {
 	return fakeResult[api.Node](s.f, "NoteNode", id, n)
 }

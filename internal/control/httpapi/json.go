@@ -7,7 +7,9 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/inventory"
 )
 
 // huma keeps only an error's text and reports its location as "body". fieldMarker
@@ -37,16 +39,32 @@ const (
 // string (which databases reject), duplicate keys (which parsers resolve differently)
 // and invalid UTF-8. huma calls it twice per request; the first call, into an any, uses
 // strictParser.
-func unmarshalStrict(data []byte, v any) error {
-	if !utf8.Valid(data) {
-		return errors.New("must be UTF-8")
-	}
-	if into, first := v.(*any); first {
+//
+// A machine's description of its hardware is exempt, because one odd value must not keep
+// the machine out. Package inventory turns such values into warnings.
+func unmarshalStrict(data []byte, v any) (err error) {
+	switch v := v.(type) {
+	case *any:
 		p := strictParser{data: data}
-		parsed, err := p.parseDocument()
-		if err != errNotJSON {
-			*into = parsed
+		if parsed, err := p.parseDocument(); err != errNotJSON {
+			*v = parsed
 			return err
+		}
+	case *api.Hardware:
+		v.Warnings, err = inventory.DecodeReport(data, "", v)
+		return err
+	case *api.RefreshRequest:
+		v.Warnings, err = inventory.DecodeReport(data, "", v)
+		return err
+	case *api.Survey:
+		warnings, err := inventory.DecodeReport(data, "", v)
+		v.Warnings = append(v.Warnings, warnings...)
+		return err
+	case *api.RegisterRequest, *api.EnrollRequest, *api.Announcement: // the first call checked all but the sysinfo
+		data = inventory.EscapeControls(data)
+	default:
+		if !utf8.Valid(data) {
+			return errors.New("must be UTF-8")
 		}
 	}
 	if err := json.Unmarshal(data, v); err != nil {
@@ -142,11 +160,11 @@ func (p *strictParser) parseValue() (any, error) {
 	case '"':
 		from := p.offset
 		s, err := p.parseString()
-		if err == nil && strings.ContainsRune(s, 0) {
+		if err == nil && strings.ContainsRune(s, 0) && !p.inSysinfo() {
 			err = markedError(fieldPath(p.stack), "may not contain NUL")
 		}
 		// One odd string in a hardware report must not keep a machine out.
-		if err == nil && strings.ContainsRune(s, utf8.RuneError) && !strings.HasPrefix(fieldPath(p.stack), "sysinfo") {
+		if err == nil && strings.ContainsRune(s, utf8.RuneError) && !p.inSysinfo() {
 			if e := resource.CheckUnicode(p.data[from:p.offset]); e != nil {
 				err = markedError(fieldPath(p.stack), "%v", e)
 			}
@@ -165,13 +183,14 @@ func (p *strictParser) parseObject() (any, error) {
 		if p.peek() != '"' {
 			return nil, errNotJSON
 		}
+		top := len(p.stack) - 1
+		p.stack[top].name = ""
 		name, err := p.parseString()
 		if err != nil {
 			return nil, err
 		}
-		top := len(p.stack) - 1
 		p.stack[top].name = name
-		if strings.ContainsRune(name, 0) {
+		if strings.ContainsRune(name, 0) && !p.inSysinfo() {
 			return nil, markedError(strings.ReplaceAll(fieldPath(p.stack), "\x00", `\0`), "may not contain NUL")
 		}
 		if _, twice := all[name]; twice {
@@ -227,13 +246,16 @@ func (p *strictParser) parseString() (s string, err error) {
 		case c == '\\':
 			plain = false
 			p.offset++
-		case c < ' ':
+		case c < ' ' && !p.inSysinfo():
 			return "", errNotJSON
 		case c == '"':
 			p.offset++
-			if whole := p.data[from:p.offset]; plain {
+			switch whole := p.data[from:p.offset]; {
+			case !p.inSysinfo() && !utf8.Valid(whole):
+				err = markedError(strings.TrimSuffix(fieldPath(p.stack), "."), "must be UTF-8")
+			case plain || p.inSysinfo(): // the second call finds bad escapes in a sysinfo
 				s = string(whole[1 : len(whole)-1])
-			} else if json.Unmarshal(whole, &s) != nil {
+			case json.Unmarshal(whole, &s) != nil:
 				err = errNotJSON
 			}
 			return s, err
@@ -248,7 +270,7 @@ func (p *strictParser) parseLiteral() (v any, err error) {
 	for p.offset < len(p.data) && !strings.ContainsRune(" \t\r\n,:]}", rune(p.data[p.offset])) {
 		p.offset++
 	}
-	if json.Unmarshal(p.data[from:p.offset], &v) != nil {
+	if literal := p.data[from:p.offset]; json.Unmarshal(literal, &v) != nil && !(p.inSysinfo() && json.Valid(literal)) {
 		return nil, errNotJSON
 	}
 	return v, nil

@@ -33,30 +33,40 @@ const (
 	caTTL     = 20 * 365 * 24 * time.Hour
 	serverTTL = 365 * 24 * time.Hour
 	renewAt   = serverTTL / 3 // remaining lifetime at which to renew
-	backdated = time.Hour     // for machines whose clocks are behind
+	backdated = time.Hour     // node certificates, for replicas whose clocks are behind
 )
+
+// EarliestTime is a time that had passed when this program was written. A clock that reads
+// less is wrong.
+var EarliestTime = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+
+// validFrom starts the validity of a new CA. The server certificate starts with its CA, so a
+// client whose clock is behind accepts both, whatever the control plane's clock read when it
+// issued them. A later start would protect nothing.
+var validFrom = time.Unix(0, 0)
 
 // An Authority is the self-signed CA of one installation. It also keeps the server
 // certificate renewed. Machines trust only this CA.
 type Authority struct {
-	dir   string
-	now   func() time.Time
-	names []string // DNS names and addresses of the server
-	cert  *x509.Certificate
-	key   *ecdsa.PrivateKey
-	pem   []byte
+	dir         string
+	now, latest func() time.Time
+	names       []string // DNS names and addresses of the server
+	cert        *x509.Certificate
+	key         *ecdsa.PrivateKey
+	pem         []byte
 
 	mu     sync.Mutex
 	server *tls.Certificate
 }
 
 // OpenAuthority loads the CA from dir, creating it on first start. The server
-// certificate covers names and the loopback addresses.
-func OpenAuthority(dir string, names []string, now func() time.Time) (*Authority, error) {
+// certificate covers names and the loopback addresses. now is the control plane's clock, and
+// latest the latest time that it may really be, at which clients must still accept the server.
+func OpenAuthority(dir string, names []string, now, latest func() time.Time) (*Authority, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	a := &Authority{dir: dir, now: now, names: serverNames(names)}
+	a := &Authority{dir: dir, now: now, latest: latest, names: serverNames(names)}
 	err := a.load()
 	if errors.Is(err, fs.ErrNotExist) {
 		err = a.create()
@@ -154,14 +164,13 @@ func (a *Authority) create() error {
 	if err != nil {
 		return err
 	}
-	now := a.now()
 	serial, err := serialNumber()
 	if err != nil {
 		return err
 	}
 	t := &x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: "muster CA"},
-		NotBefore: now.Add(-backdated), NotAfter: now.Add(caTTL),
+		NotBefore: validFrom, NotAfter: a.horizon().Add(caTTL),
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true,
 		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
@@ -188,11 +197,15 @@ func (a *Authority) serverCertificate() (*tls.Certificate, error) {
 		return a.server, nil
 	}
 	certFile, keyFile := filepath.Join(a.dir, "server.pem"), filepath.Join(a.dir, "server.key")
-	if pair, err := tls.LoadX509KeyPair(certFile, keyFile); err == nil && a.isUsable(&pair) {
-		a.server = &pair
-		return a.server, nil
+	notAfter := a.horizon().Add(serverTTL)
+	if stored, err := tls.LoadX509KeyPair(certFile, keyFile); err == nil {
+		if a.isUsable(&stored) {
+			a.server = &stored
+			return a.server, nil
+		}
+		notAfter = laterOf(notAfter, stored.Leaf.NotAfter) // the clock may have been set back
 	}
-	pair, err := a.issueServerCertificate(certFile, keyFile)
+	pair, err := a.issueServerCertificate(certFile, keyFile, notAfter)
 	if err != nil {
 		if a.server != nil && a.now().Before(a.server.Leaf.NotAfter) {
 			return a.server, nil // keep serving if renewal fails, e.g. on a full disk
@@ -207,11 +220,19 @@ func (a *Authority) isUsable(c *tls.Certificate) bool {
 	return c.Leaf != nil && a.isCurrent(c) && c.Leaf.CheckSignatureFrom(a.cert) == nil && slices.Equal(certificateNames(c.Leaf), a.names)
 }
 
-// isCurrent reports whether a certificate is already valid and not yet due for renewal.
-// One that is not yet valid was issued while the clock was ahead.
+// isCurrent reports whether a certificate starts with its CA and is not yet due for renewal.
 func (a *Authority) isCurrent(c *tls.Certificate) bool {
-	now := a.now()
-	return now.Before(c.Leaf.NotAfter.Add(-renewAt)) && !now.Before(c.Leaf.NotBefore)
+	return a.horizon().Before(c.Leaf.NotAfter.Add(-renewAt)) && c.Leaf.NotBefore.Equal(a.cert.NotBefore)
+}
+
+// horizon returns the time from which the lifetimes of the CA and the server certificate count.
+func (a *Authority) horizon() time.Time { return laterOf(a.latest(), EarliestTime) }
+
+func laterOf(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
 }
 
 func certificateNames(c *x509.Certificate) []string {
@@ -223,7 +244,7 @@ func certificateNames(c *x509.Certificate) []string {
 	return names
 }
 
-func (a *Authority) issueServerCertificate(certFile, keyFile string) (*tls.Certificate, error) {
+func (a *Authority) issueServerCertificate(certFile, keyFile string, notAfter time.Time) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
@@ -232,10 +253,9 @@ func (a *Authority) issueServerCertificate(certFile, keyFile string) (*tls.Certi
 	if err != nil {
 		return nil, err
 	}
-	now := a.now()
 	t := &x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: "musterd"},
-		NotBefore: now.Add(-backdated), NotAfter: now.Add(serverTTL),
+		NotBefore: a.cert.NotBefore, NotAfter: notAfter,
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 		BasicConstraintsValid: true,
 	}

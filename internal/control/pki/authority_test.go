@@ -2,12 +2,14 @@ package pki
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"io"
 	"log"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -16,7 +18,8 @@ import (
 
 func openAuthority(t *testing.T, dir string, now time.Time, names ...string) *Authority {
 	t.Helper()
-	a, err := OpenAuthority(dir, names, func() time.Time { return now })
+	clock := func() time.Time { return now }
+	a, err := OpenAuthority(dir, names, clock, clock)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +58,8 @@ func TestAuthorityPersistsAndRenews(t *testing.T) {
 // The server certificate is renewed without a restart.
 func TestRenewsWhileRunning(t *testing.T) {
 	now := time.Now()
-	a, err := OpenAuthority(t.TempDir(), nil, func() time.Time { return now })
+	clock := func() time.Time { return now }
+	a, err := OpenAuthority(t.TempDir(), nil, clock, clock)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,9 +69,32 @@ func TestRenewsWhileRunning(t *testing.T) {
 	if err != nil || before.Leaf.SerialNumber.Cmp(after.Leaf.SerialNumber) == 0 {
 		t.Errorf("not renewed: %v", err)
 	}
-	now = now.Add(-300 * 24 * time.Hour) // the clock is corrected; the new certificate would not be valid for months
+	now = now.Add(-300 * 24 * time.Hour) // the clock is corrected
 	if again, err := a.Config().GetCertificate(nil); err != nil || now.Before(again.Leaf.NotBefore) {
 		t.Errorf("certificate is valid from %v, but the time is %v (%v)", again.Leaf.NotBefore, now, err)
+	}
+}
+
+func TestServerCertificateSurvivesWrongClocks(t *testing.T) {
+	const day, year = 24 * time.Hour, 365 * 24 * time.Hour
+	now := time.Now()
+	for name, starts := range map[string][]time.Duration{ // the error of the clock at each start
+		"right":                   {0},
+		"ahead at first start":    {5 * year},
+		"in 1970, then corrected": {time.Unix(0, 0).Sub(now), 0},
+		"set back":                {0, -2 * year},
+		"set ahead":               {0, 2 * year},
+	} {
+		var a *Authority
+		dir := t.TempDir()
+		for i, wrong := range starts {
+			a = openAuthority(t, dir, now.Add(wrong), strings.Repeat("a", i+1)) // a new name forces a new certificate
+		}
+		for _, skew := range []time.Duration{-day, 0, day} {
+			if _, err := a.server.Leaf.Verify(x509.VerifyOptions{Roots: a.certPool(), CurrentTime: now.Add(skew)}); err != nil {
+				t.Errorf("%s, client skew %s: %v", name, skew, err)
+			}
+		}
 	}
 }
 
@@ -77,7 +104,7 @@ func TestLostKeyIsNotReplaced(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, "ca.key")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := OpenAuthority(dir, nil, time.Now); err == nil {
+	if _, err := OpenAuthority(dir, nil, time.Now, time.Now); err == nil {
 		t.Error("a new CA replaced the one that machines trust")
 	}
 }

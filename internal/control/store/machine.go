@@ -160,6 +160,9 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 			return err
 		}
 	}
+	if err := t.keepHostnameUnique(m, next); err != nil {
+		return err
+	}
 	if err := t.putNode(m, next, seq); err != nil {
 		return err
 	}

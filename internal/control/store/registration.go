@@ -22,7 +22,7 @@ const registrationColumns = `server_uuid, rev, state, enrollment_method, hostnam
  setup_epoch, setup_deadline, bundle, operation_id, last_setup_error, setup_session, setup_key, proof_hash,
  pi_name, pi_digest, disk_layout, surveyed_at, survey_session, disks,
  console_port, console_pin, conflicts, host_version, seq, was_disabled,
- session_booter, session_run, session_seq, disconnect_reason, survey_error`
+ session_booter, session_run, session_seq, disconnect_reason, survey_error, reported_hostname, warnings`
 
 var (
 	getRegistrationQuery = db.Define("registrations/get", `SELECT `+registrationColumns+` FROM registrations WHERE server_uuid = $1`)
@@ -32,12 +32,12 @@ var (
 
 	addRegistrationQuery = db.Define("registrations/add", `
 INSERT INTO registrations (`+registrationColumns+`)
-VALUES (`+Placeholders(1, 49)+`)`)
+VALUES (`+Placeholders(1, 51)+`)`)
 
 	setRegistrationQuery = db.Define("registrations/set", `
 UPDATE registrations SET (`+strings.TrimPrefix(registrationColumns, "server_uuid, ")+`)
- = (`+Placeholders(2, 49)+`)
-WHERE server_uuid = $1 AND rev = $50 AND state = $51`)
+ = (`+Placeholders(2, 51)+`)
+WHERE server_uuid = $1 AND rev = $52 AND state = $53`)
 
 	dropRegistrationQuery = db.Define("registrations/drop", `DELETE FROM registrations WHERE server_uuid = $1 AND rev = $2 AND state = $3`)
 
@@ -65,6 +65,10 @@ type Registration struct {
 	PollHash        []byte
 	CredentialState lifecycle.Credential
 	BundleState     lifecycle.Bundle
+
+	// ReportedHostname is the hostname that the machine last reported. It differs from Hostname
+	// if that name was taken, or if an operator renamed the node.
+	ReportedHostname string
 
 	AnnouncedMAC  string
 	SessionID     string     // the open boot bus session of the machine's last announcement
@@ -104,7 +108,7 @@ func (r *Registration) rowValues() ([]any, error) {
 		r.SetupEpoch, db.NullableMicros(r.SetupDeadline), string(r.BundleState), r.OperationID, r.LastSetupError, r.SetupSession, r.SetupKey, r.ProofHash,
 		pi.Name, pi.Digest, layout, db.NullableMicros(r.SurveyedAt), r.SurveySession, text(r.Disks),
 		r.ConsolePort, r.ConsolePin, text(r.Conflicts), r.AgentVersion, r.Seq, r.wasDisabled,
-		r.Bus.Booter, r.Bus.Run, r.Bus.Seq, r.Bus.EndReason, r.SurveyError,
+		r.Bus.Booter, r.Bus.Run, r.Bus.Seq, r.Bus.EndReason, r.SurveyError, r.ReportedHostname, text(r.Warnings),
 	}, encodeErr
 }
 
@@ -117,7 +121,7 @@ func nilIfEmpty(b []byte) any {
 
 func scanRegistration(scan func(...any) error) (*Registration, error) {
 	r := new(Registration)
-	var macs, disks, conflicts, piName, piDigest string
+	var macs, disks, conflicts, warnings, piName, piDigest string
 	var registered, seen int64
 	var approved, refreshed, claim, deadline, surveyed *int64
 	var layout *string
@@ -129,7 +133,7 @@ func scanRegistration(scan func(...any) error) (*Registration, error) {
 		&r.SetupEpoch, &deadline, &r.BundleState, &r.OperationID, &r.LastSetupError, &r.SetupSession, &r.SetupKey, &r.ProofHash,
 		&piName, &piDigest, &layout, &surveyed, &r.SurveySession, &disks,
 		&r.ConsolePort, &r.ConsolePin, &conflicts, &r.AgentVersion, &r.Seq, &r.wasDisabled,
-		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason, &r.SurveyError,
+		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason, &r.SurveyError, &r.ReportedHostname, &warnings,
 	)
 	if err != nil {
 		return nil, err
@@ -143,7 +147,7 @@ func scanRegistration(scan func(...any) error) (*Registration, error) {
 	for _, d := range []struct {
 		text string
 		into any
-	}{{macs, &r.MACs}, {disks, &r.Disks}, {conflicts, &r.Conflicts}} {
+	}{{macs, &r.MACs}, {disks, &r.Disks}, {conflicts, &r.Conflicts}, {warnings, &r.Warnings}} {
 		if err := json.Unmarshal([]byte(d.text), d.into); err != nil {
 			return nil, fmt.Errorf("registration %s: %w", r.ServerUUID, err)
 		}

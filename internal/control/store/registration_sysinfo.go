@@ -1,7 +1,8 @@
 package store
 
 import (
-	"regexp"
+	"cmp"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/inventory"
@@ -14,18 +15,32 @@ type Sysinfo struct {
 	Redacted []byte
 }
 
-// hostnamePattern matches acceptable reported hostnames. Hostnames are inserted into
-// templates, including scripts.
-var hostnamePattern = regexp.MustCompile(`^\w[\w.-]*$`)
-
 // ApplySysinfo copies the reported facts into the registration.
 func (r *Registration) ApplySysinfo(s Sysinfo) {
 	r.Manufacturer, r.Product, r.Serial = s.Facts.Manufacturer, s.Facts.Product, s.Facts.Serial
-	if hostnamePattern.MatchString(s.Facts.Hostname) { // a bare machine reports no hostname and keeps its approved one
-		r.Hostname = s.Facts.Hostname
-	}
 	r.MACs = append([]string{}, s.Facts.MACs...)
 	r.AddMAC(s.Facts.AdminMAC)
+	r.SetWarnings(api.SourceSysinfo, inventory.MergeWarnings(r.ReportHostname(s.Facts.Hostname), s.Facts.Warnings))
+	if r.NodeID == "" { // no agent will replace them
+		r.SetWarnings(api.SourceHost, nil)
+	}
+}
+
+// SetWarnings replaces the warnings from one source, and reports whether they changed.
+func (r *Registration) SetWarnings(from api.CollectionSource, list []api.InventoryWarning) (changed bool) {
+	var all []api.InventoryWarning
+	for _, w := range r.Warnings {
+		if w.Source != from {
+			all = append(all, w)
+		}
+	}
+	for _, w := range list {
+		w.Source = from
+		all = append(all, w)
+	}
+	slices.SortStableFunc(all, func(a, b api.InventoryWarning) int { return cmp.Compare(a.Source, b.Source) })
+	changed, r.Warnings = !slices.Equal(r.Warnings, all), all
+	return changed
 }
 
 // InConflict reports whether a rejected machine should be recorded as an identity

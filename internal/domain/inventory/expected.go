@@ -1,11 +1,14 @@
 package inventory
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
+	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 
 	"muster.internal/api"
 )
@@ -63,10 +66,6 @@ func ExpectedName(r api.ExpectedRow) string {
 	return "?"
 }
 
-// Hostname normalizes a hostname for comparison. Hostnames are case-insensitive (RFC
-// 4343).
-func Hostname(name string) string { return strings.ToLower(strings.TrimSpace(name)) }
-
 // spreadsheetArtifact matches serial numbers that a spreadsheet has converted to a
 // number, a formula or an error value.
 var spreadsheetArtifact = regexp.MustCompile(`^(=.*|[0-9](\.[0-9]+)?E\+[0-9]+|#(N/A|REF!|NAME\?|VALUE!|DIV/0!|NUM!|NULL!|#+))$`)
@@ -92,10 +91,7 @@ func (s *Shared) normalizeRow(st *ImportStep) {
 	if r.Serial == "" && len(r.MACs) == 0 && !st.isRefused() {
 		st.Refuse("serial", "a serial number or MAC address is required to recognize the machine")
 	}
-	r.Hostname = Hostname(r.Hostname)
-	if r.Hostname != "" && !api.ValidHostname(r.Hostname) {
-		st.Refuse("hostname", "%.64q is not an RFC 1123 label: use at most 63 letters, digits and dashes, without dots", r.Hostname)
-	}
+	normalizeHostname(st)
 	r.Pool, r.Layout = api.PoolKind(strings.ToLower(string(r.Pool))), strings.ToLower(r.Layout)
 	if r.Pool != "" && !slices.Contains(api.PoolKinds, r.Pool) {
 		st.Refuse("pool", "%.20q is not one of %s", r.Pool, api.JoinList(api.PoolKinds))
@@ -106,6 +102,28 @@ func (s *Shared) normalizeRow(st *ImportStep) {
 		st.Refuse("layout", "btrfs supports only single and mirror, not %s", r.Layout)
 	}
 	normalizeLabels(st)
+}
+
+// normalizeHostname reduces a qualified host name to its first label.
+func normalizeHostname(st *ImportStep) {
+	name := Hostname(st.Row.Hostname)
+	labels := strings.Split(strings.TrimSuffix(name, "."), ".")
+	if _, err := netip.ParseAddr(name); err == nil || name != "" && slices.ContainsFunc(labels, func(l string) bool { return !api.ValidHostname(l) }) {
+		st.Row.Hostname = name
+		st.Refuse("hostname", "%.64q is not a host name: use at most 63 letters, digits and dashes, optionally followed by a domain", name)
+		return
+	}
+	if st.Row.Hostname = labels[0]; labels[0] != name {
+		st.Line.Notes = append(st.Line.Notes, "hostname "+labels[0])
+	}
+}
+
+// labelValue turns a name such as "Rack 12 (north)" into the label value "Rack-12-north". It
+// leaves letters outside ASCII to be rejected, because dropping them could merge two names.
+func labelValue(name string) string {
+	words := strings.FieldsFunc(name, func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`#()[],;'"&`, r) })
+	words = slices.DeleteFunc(words, func(w string) bool { return w == "-" })
+	return cmp.Or(strings.Join(words, "-"), name)
 }
 
 func (s *Shared) normalizeMACs(st *ImportStep) {
@@ -134,7 +152,11 @@ func (s *Shared) normalizeMACs(st *ImportStep) {
 func normalizeLabels(st *ImportStep) {
 	r := &st.Row
 	labels := maps.Clone(r.Labels)
-	if rack := strings.TrimSpace(r.Rack); rack != "" {
+	if name := strings.TrimSpace(r.Rack); name != "" {
+		rack := labelValue(name)
+		if rack != name {
+			st.Line.Notes = append(st.Line.Notes, fmt.Sprintf("label %s=%.70s", api.RackLabel, rack))
+		}
 		if other, is := labels[api.RackLabel]; is && other != rack {
 			st.Refuse("rack", "%q conflicts with the label %s=%s", rack, api.RackLabel, other)
 		}

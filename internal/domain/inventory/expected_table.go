@@ -2,52 +2,79 @@ package inventory
 
 import (
 	"bytes"
+	"encoding/binary"
 	"encoding/csv"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
+	"unicode/utf16"
 	"unicode/utf8"
 
 	"muster.internal/api"
 )
 
-// TableColumns lists the allowed columns of an import table, in display order.
-var TableColumns = []string{"serial", "macs", "rack", "labels", "hostname", "pool", "layout"}
+// A Table is a parsed table of machines to import.
+type Table struct {
+	Rows    []api.ExpectedRow
+	Bad     []api.ImportedLine // syntax errors by line
+	Notices []string           // what was skipped
+}
+
+func (t *Table) reject(line int, column, format string, args ...any) {
+	t.Bad = append(t.Bad, badLine(line, column, format, args...)...)
+}
 
 // ParseTable parses a table of machines to import. Text that starts with a bracket is a
 // JSON array of objects. Any other text is CSV (RFC 4180) with a header line that names
-// the columns in any order. Semicolons, tabs and a byte order mark, as written by
-// spreadsheets, are accepted.
-//
-// It returns the rows and any syntax errors by line. PlanImport validates the values.
-func ParseTable(text []byte) ([]api.ExpectedRow, []api.ImportedLine) {
-	text = bytes.TrimPrefix(text, []byte("\xef\xbb\xbf"))
+// the columns in any order. Semicolons, tabs, byte order marks and UTF-16, as written by
+// spreadsheets, are accepted. PlanImport validates the values.
+func ParseTable(text []byte, columns ColumnMap) (t Table) {
+	text = bytes.TrimPrefix(fromUTF16(text), []byte("\xef\xbb\xbf"))
 	if !utf8.Valid(text) {
-		return nil, badLine(1+bytes.Count(text[:invalidAt(text)], []byte("\n")), "", "invalid UTF-8; save the table as UTF-8 text")
+		t.reject(1+bytes.Count(text[:invalidAt(text)], []byte("\n")), "", "invalid UTF-8; save the table as UTF-8 text")
+		return t
 	}
 	if at := bytes.IndexByte(text, 0); at >= 0 {
-		return nil, badLine(1+bytes.Count(text[:at], []byte("\n")), "", "unexpected NUL character; the table must be text")
+		t.reject(1+bytes.Count(text[:at], []byte("\n")), "", "unexpected NUL character; the table must be text")
+		return t
 	}
 	if !bytes.Contains(text, []byte("\n")) {
 		text = bytes.ReplaceAll(text, []byte("\r"), []byte("\n")) // old spreadsheets end lines with CR
 	}
-	var rows []api.ExpectedRow
-	var bad []api.ImportedLine
-	if t := bytes.TrimLeft(text, " \t\r\n"); len(t) > 0 && t[0] == '[' {
-		rows, bad = parseJSON(text)
-	} else {
-		rows, bad = parseCSV(text)
+	switch {
+	case !bytes.HasPrefix(bytes.TrimLeft(text, " \t\r\n"), []byte("[")):
+		t.parseCSV(text, columns)
+	case len(columns.targets) > 0:
+		t.reject(1, "", "only the columns of a CSV table can be mapped, and this is JSON")
+	default:
+		t.Rows, t.Bad = parseJSON(text)
 	}
-	if len(bad) == 0 && len(rows) == 0 {
-		bad = badLine(1, "", "the table has no machines; write a header line with column names (%s), then one line per machine", strings.Join(TableColumns, ","))
+	if len(t.Bad) == 0 && len(t.Rows) == 0 {
+		t.reject(1, "", "the table has no machines; write a header line with column names (%s), then one line per machine", strings.Join(TableColumns, ","))
 	}
-	if len(rows) > api.MaxImportRows {
-		bad = append(bad, badLine(rows[api.MaxImportRows].Line, "", "a table may have at most %d machines", api.MaxImportRows)...)
+	if len(t.Rows) > api.MaxImportRows {
+		t.reject(t.Rows[api.MaxImportRows].Line, "", "a table may have at most %d machines", api.MaxImportRows)
 	}
-	return rows, bad
+	return t
+}
+
+// fromUTF16 converts text to UTF-8 if it starts with a UTF-16 byte order mark.
+func fromUTF16(text []byte) []byte {
+	for _, order := range []binary.ByteOrder{binary.LittleEndian, binary.BigEndian} {
+		if len(text) < 2 || order.Uint16(text) != 0xfeff {
+			continue
+		}
+		units := make([]uint16, len(text)/2)
+		for i := range units {
+			units[i] = order.Uint16(text[2*i:])
+		}
+		return []byte(string(utf16.Decode(units)))
+	}
+	return text
 }
 
 func invalidAt(text []byte) int {
@@ -77,55 +104,90 @@ func detectSeparator(text []byte) rune {
 	return best
 }
 
-func parseCSV(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
+// maxColumns bounds the header of a table.
+const maxColumns = 256
+
+// A csvRecord is one line of a CSV table, without the white space around its fields.
+type csvRecord struct {
+	line   int
+	fields []string
+}
+
+// readCSV returns the header and the records that are not empty and fit it.
+func (t *Table) readCSV(text []byte) (header []string, records []csvRecord) {
 	r := csv.NewReader(bytes.NewReader(text))
 	r.Comma, r.FieldsPerRecord = detectSeparator(text), -1
 	r.TrimLeadingSpace = r.Comma != '\t' // trimming would remove tab separators
-	header, err := r.Read()
-	if errors.Is(err, io.EOF) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, csvErrorLines(err)
-	}
-	for i, name := range header {
-		header[i] = strings.ToLower(strings.TrimSpace(name))
-		if header[i] == "mac" {
-			header[i] = "macs"
-		}
-		switch {
-		case !slices.Contains(TableColumns, header[i]):
-			bad = append(bad, badLine(1, name, "unknown column; the header line may contain %s", strings.Join(TableColumns, ", "))...)
-		case slices.Contains(header[:i], header[i]):
-			bad = append(bad, badLine(1, name, "duplicate column")...)
-		}
-	}
-	if len(bad) > 0 {
-		return nil, bad[:min(len(bad), 2*len(TableColumns))] // enough errors to show that the input is not a table
-	}
 	for {
 		fields, err := r.Read()
-		if errors.Is(err, io.EOF) {
-			return rows, bad
-		}
 		if err != nil {
-			return rows, append(bad, csvErrorLines(err)...)
+			if !errors.Is(err, io.EOF) {
+				t.Bad = append(t.Bad, csvErrorLines(err)...)
+			}
+			return header, records
 		}
 		line, _ := r.FieldPos(0)
-		if strings.TrimSpace(strings.Join(fields, "")) == "" {
-			continue // empty spreadsheet row
+		for i := range fields {
+			fields[i] = strings.TrimSpace(fields[i])
 		}
-		if len(fields) != len(header) {
-			bad = append(bad, badLine(line, "", "the line has %d fields, but the header has %d", len(fields), len(header))...)
-			continue
+		switch n := len(fields); {
+		case isBlank(fields):
+		case header == nil && n > maxColumns:
+			t.reject(line, "", "a table may have at most %d columns", maxColumns)
+			return nil, nil
+		case header == nil:
+			header = fields
+		case n < len(header) && !isBlank(header[n:]), n > len(header) && !isBlank(fields[len(header):]):
+			t.reject(line, "", "the line has %d fields, but the header has %d", n, len(header))
+		default:
+			records = append(records, csvRecord{line, fields[:min(n, len(header))]})
 		}
-		row := api.ExpectedRow{Line: line}
-		for i, column := range header {
-			if err := setField(&row, column, strings.TrimSpace(fields[i])); err != nil {
-				bad = append(bad, badLine(line, column, "%v", err)...)
+	}
+}
+
+func isBlank(fields []string) bool {
+	return !slices.ContainsFunc(fields, func(s string) bool { return s != "" })
+}
+
+func (t *Table) parseCSV(text []byte, columns ColumnMap) {
+	header, records := t.readCSV(text)
+	if len(records) == 0 {
+		return
+	}
+	hasValues := make([]bool, len(header))
+	for _, r := range records {
+		for i, value := range r.fields {
+			hasValues[i] = hasValues[i] || value != ""
+		}
+	}
+	before := len(t.Bad)
+	targets := columns.assign(t, header, hasValues)
+	if len(t.Bad) == before && !slices.Contains(targets, "serial") && !slices.Contains(targets, "macs") {
+		t.reject(1, "", "no column has serial numbers or MAC addresses; name one serial or macs in the header line, or map it")
+	}
+	if len(t.Bad) > before {
+		return
+	}
+	var unidentified []string
+	netBox := isNetBoxExport(header)
+	for _, r := range records {
+		row := api.ExpectedRow{Line: r.line}
+		for i, value := range r.fields {
+			if err := setField(&row, targets[i], value); err != nil {
+				t.reject(r.line, targets[i], "%v", err)
 			}
 		}
-		rows = append(rows, row)
+		if netBox && row.Serial == "" && len(row.MACs) == 0 { // it also lists patch panels and the like
+			unidentified = append(unidentified, strconv.Itoa(r.line))
+			continue
+		}
+		t.Rows = append(t.Rows, row)
+	}
+	if n := len(unidentified); n > 0 {
+		if n > 10 {
+			unidentified = append(unidentified[:10], "...")
+		}
+		t.Notices = append(t.Notices, fmt.Sprintf("skipped %s without a serial number or MAC address: line %s", api.Count(n, "NetBox device"), strings.Join(unidentified, ", ")))
 	}
 }
 
@@ -139,13 +201,14 @@ func csvErrorLines(err error) []api.ImportedLine {
 
 // setField stores the value of one column in r.
 func setField(r *api.ExpectedRow, column, value string) error {
+	if key, isLabel := strings.CutPrefix(column, labelPrefix); isLabel && value != "" {
+		return addLabel(r, key, labelValue(value))
+	}
 	switch column {
 	case "serial":
 		r.Serial = value
 	case "macs":
-		if value != "" {
-			r.MACs = splitList(value)
-		}
+		r.MACs = append(r.MACs, splitList(value)...)
 	case "rack":
 		r.Rack = value
 	case "hostname":
@@ -160,15 +223,22 @@ func setField(r *api.ExpectedRow, column, value string) error {
 			if !is {
 				return fmt.Errorf("%.70q is not a label; write labels as key=value other=value", word)
 			}
-			if _, twice := r.Labels[key]; twice {
-				return fmt.Errorf("duplicate label %.70q", key)
+			if err := addLabel(r, key, of); err != nil {
+				return err
 			}
-			if r.Labels == nil {
-				r.Labels = map[string]string{}
-			}
-			r.Labels[key] = of
 		}
 	}
+	return nil
+}
+
+func addLabel(r *api.ExpectedRow, key, value string) error {
+	if _, twice := r.Labels[key]; twice {
+		return fmt.Errorf("duplicate label %.70q", key)
+	}
+	if r.Labels == nil {
+		r.Labels = map[string]string{}
+	}
+	r.Labels[key] = value
 	return nil
 }
 

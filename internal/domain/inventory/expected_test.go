@@ -73,10 +73,10 @@ func TestPlanImport(t *testing.T) {
 			"1 ff:ff:ff:ff:ff:ff refused (macs: MAC address ff:ff:ff:ff:ff:ff is the broadcast address: not a valid NIC address) (macs: \"x\" is not a MAC address)\n"},
 		{"a dongle's address", []api.ExpectedRow{{MACs: []string{"00:e0:4c:68:00:01"}}},
 			"1 00:e0:4c:68:00:01 refused (macs: 00:e0:4c:68:00:01 is shared by many machines (matches 00:e0:4c:68:00:01) and cannot identify one; see \"muster machine shared ls\")\n"},
-		{"invalid values", []api.ExpectedRow{{Serial: "A1", Hostname: "a.b", Pool: "ext4", Layout: "raid5", Rack: "r 1", Labels: map[string]string{"ROLE": "x"}}},
-			"1 a.b refused (hostname: \"a.b\" is not an RFC 1123 label: use at most 63 letters, digits and dashes, without dots) (pool: \"ext4\" is not one of zfs, btrfs) (layout: \"raid5\" is not one of single, mirror, raidz1, raidz2, raidz3) " +
+		{"invalid values", []api.ExpectedRow{{Serial: "A1", Hostname: "a_b", Pool: "ext4", Layout: "raid5", Rack: "r$1", Labels: map[string]string{"ROLE": "x"}}},
+			"1 a_b refused (hostname: \"a_b\" is not a host name: use at most 63 letters, digits and dashes, optionally followed by a domain) (pool: \"ext4\" is not one of zfs, btrfs) (layout: \"raid5\" is not one of single, mirror, raidz1, raidz2, raidz3) " +
 				"(labels: invalid label name \"ROLE\": use at most 63 lowercase letters, digits and . / - _, starting and ending with a letter or digit) " +
-				"(rack: \"r 1\" is not a valid value of label rack: use at most 63 letters, digits and . _ : / @ + -, starting and ending with a letter or digit)\n"},
+				"(rack: \"r$1\" is not a valid value of label rack: use at most 63 letters, digits and . _ : / @ + -, starting and ending with a letter or digit)\n"},
 		{"layout unsupported by btrfs", []api.ExpectedRow{{Serial: "A1", Pool: "btrfs", Layout: "raidz1"}}, "1 A1 refused (layout: btrfs supports only single and mirror, not raidz1)\n"},
 		{"conflicting racks", []api.ExpectedRow{{Serial: "A1", Rack: "r1", Labels: map[string]string{"rack": "r2"}}}, "1 A1 refused (rack: \"r1\" conflicts with the label rack=r2)\n"},
 	} {
@@ -125,9 +125,50 @@ func TestParseTable(t *testing.T) {
 		"returns":    "serial,macs,rack,hostname,labels,pool,layout\rA1,52:54:00:00:00:01 52:54:00:00:00:02,r1,web1,a=1 b=2,,\r,,,,,,\rA2,,,,,btrfs,mirror\r",
 		"JSON":       "[\n{\"serial\": \"A1\", \"macs\": [\"52:54:00:00:00:01\", \"52:54:00:00:00:02\"], \"rack\": \"r1\", \"hostname\": \"web1\", \"labels\": {\"a\": \"1\", \"b\": \"2\"}},\n\n{\"serial\": \"A2\",\n \"pool\": \"btrfs\", \"layout\": \"mirror\"}]",
 	} {
-		rows, bad := ParseTable([]byte(text))
-		if diff := cmp.Diff(want, rows); diff != "" || len(bad) > 0 {
-			t.Errorf("%s: %+v (-want +have):\n%s", what, bad, diff)
+		table := ParseTable([]byte(text), ColumnMap{})
+		if diff := cmp.Diff(Table{Rows: want}, table); diff != "" {
+			t.Errorf("%s (-want +have):\n%s", what, diff)
+		}
+	}
+}
+
+func TestImportOfOtherInventories(t *testing.T) {
+	for _, c := range []struct {
+		text    string
+		mapping []string
+		want    string // notices, then rows
+	}{
+		{"Name,Status,Tenant,Site,Rack,Face,Tags,Serial number\nWeb1.example.org,Active,,A,Rack 12,Front,x,7XK1Q93\npanel,Active,,A,Rack 12,,,\n", nil,
+			`skipped 4 columns that muster does not use: "Status", "Site", "Face", "Tags"|skipped 1 NetBox device without a serial number or MAC address: line 3|web1 7XK1Q93 [] rack=Rack-12`},
+		{"name,role,site,device_type,serial,rack\nweb1,server,A,R650,S1,A1 - Row #3 (north)\n", nil,
+			`skipped 3 columns that muster does not use: "role", "site", "device_type"|web1 S1 [] rack=A1-Row-3-north`},
+		{"serial,macs,\nS1,246E96AABB01,\nS2,\nS3,,,,\n", nil, " S1 [24:6e:96:aa:bb:01] | S2 [] | S3 [] "},
+		{"serial,,hostnme\nS1,x,\n", nil, "skipped 1 column that muster does not use: number 2| S1 [] "},
+		{"name,hostname,serial\nFirst server,web1,S1\n", nil, `skipped 1 column that muster does not use: "name"|web1 S1 [] `},
+		{"\xff\xfes\x00e\x00r\x00i\x00a\x00l\x00\n\x00S\x001\x00", nil, " S1 [] "},
+		{"\ufeffS/N;NIC 1;NIC 2;Hall;Name;Label\r\nS1;246E96AABB01;246E96AABB02;North Hall;x y;z\r\n", []string{"s/n=serial", "NIC 1=macs", "NIC 2=macs", "Hall=label:site", "Name=-", "Label=-"},
+			" S1 [24:6e:96:aa:bb:01 24:6e:96:aa:bb:02] site=North-Hall"},
+		{"serial\nS1\n", []string{"Host=hostname"}, "host: the column is mapped, but the header line does not have it"},
+		{"serial,name\nS1,10.0.0.1\n", nil, `hostname: "10.0.0.1" is not a host name: use at most 63 letters, digits and dashes, optionally followed by a domain`},
+	} {
+		columns, err := ParseColumnMap(c.mapping)
+		if err != nil {
+			t.Fatal(err)
+		}
+		table := ParseTable([]byte(c.text), columns)
+		got, bad := table.Notices, table.Bad
+		for _, st := range builtin.PlanImport(nil, table.Rows) {
+			if bad = append(bad, st.Line); !st.isRefused() {
+				got = append(got, fmt.Sprintf("%s %s %s %s", st.Row.Hostname, st.Row.Serial, st.Row.MACs, LabelText(st.Row.Labels)))
+			}
+		}
+		for _, l := range bad {
+			for _, e := range l.Errors {
+				got = append(got, e.Field+": "+e.Message)
+			}
+		}
+		if got := strings.Join(got, "|"); got != c.want {
+			t.Errorf("%q:\n%s\nwant\n%s", c.text, got, c.want)
 		}
 	}
 }
@@ -136,8 +177,10 @@ func TestParseTableErrors(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                                    "1 : the table has no machines; write a header line with column names (serial,macs,rack,labels,hostname,pool,layout), then one line per machine",
 		"serial\n":                            "1 : the table has no machines; write a header line with column names (serial,macs,rack,labels,hostname,pool,layout), then one line per machine",
-		"serial,cpu\nA,4\n":                   "1 cpu: unknown column; the header line may contain serial, macs, rack, labels, hostname, pool, layout",
-		"mac,MACs\nA,B\n":                     "1 MACs: duplicate column",
+		"serial,rakc\nA,4\n":                  "1 rakc: unknown column; did you mean rack? Correct it, or map it to a field or to -",
+		"Serial Numbr,mac\nA,B\n":             "1 Serial Numbr: unknown column; did you mean serial? Correct it, or map it to a field or to -",
+		"A1,web1\nA2,web2\n":                  "1 : no column has serial numbers or MAC addresses; name one serial or macs in the header line, or map it",
+		"serial,Serial\nA,B\n":                "1 Serial: another column is also serial; map one of them to -",
 		"serial,rack\nA\nB,r1,x\n":            "2 : the line has 1 fields, but the header has 2|3 : the line has 3 fields, but the header has 2",
 		"serial,labels\nA,role\nB,a=1 a=2\n":  "2 labels: \"role\" is not a label; write labels as key=value other=value|3 labels: duplicate label \"a\"",
 		"serial,rack\nA,\"r1\nB,r2\n":         "3 : extraneous or missing \" in quoted-field (at character 6)",
@@ -149,7 +192,7 @@ func TestParseTableErrors(t *testing.T) {
 		"[{\"serial\": \"A\"}":                "1 : invalid JSON: EOF",
 		"[{\"serial\": \"A\"}] x":             "1 : unexpected data after the JSON array",
 	} {
-		_, bad := ParseTable([]byte(text))
+		bad := ParseTable([]byte(text), ColumnMap{}).Bad
 		var have []string
 		for _, l := range bad {
 			for _, e := range l.Errors {
@@ -168,7 +211,8 @@ func FuzzTable(f *testing.F) {
 	f.Add([]byte("serial,macs,labels\nA1,52:54:00:00:00:01,a=1 b=2\n"))
 	f.Add([]byte("[{\"serial\": \"A\", \"rack\": \"r1\"}]"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		rows, bad := ParseTable(text)
+		table := ParseTable(text, ColumnMap{})
+		rows, bad := table.Rows, table.Bad
 		for _, l := range bad {
 			if l.Line < 1 || len(l.Errors) == 0 {
 				t.Fatalf("%+v", l)

@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
@@ -28,45 +26,6 @@ func HardwareOf(f Facts) api.Hardware {
 	}
 	f.Revisions.addTo(&h)
 	return h
-}
-
-// CheckHardware returns an error if a hardware report has too many parts, or strings
-// that are too long or not printable.
-func CheckHardware(h api.Hardware) error {
-	if len(h.CPUs) > MaxModules || len(h.DIMMs) > MaxModules || len(h.NICs) > maxNICs || len(h.Foreign) > maxDisks {
-		return fmt.Errorf("too many parts: the limits are %d each of processors, memory modules and NICs, and %d workloads", MaxModules, maxDisks)
-	}
-	if len(h.WithoutDriver) > MaxControllers {
-		return fmt.Errorf("too many controllers without a driver: the limit is %d", MaxControllers)
-	}
-	values := []string{h.Vendor, h.Product, h.Serial, h.BIOS.Vendor, h.BIOS.Version, h.BIOS.Date}
-	for _, c := range h.CPUs {
-		values = append(values, c.Socket, c.Model)
-	}
-	for _, d := range h.DIMMs {
-		values = append(values, d.Slot, d.Vendor, d.Part, d.Serial)
-	}
-	for _, n := range h.NICs {
-		values = append(values, n.Name, n.MAC, n.Vendor, n.Part, n.Driver, n.Firmware)
-		values = append(values, n.Tags...)
-	}
-	for _, c := range h.WithoutDriver {
-		values = append(values, c.Kind, c.Address, c.Part)
-	}
-	disks := make([]api.Disk, len(h.Disks))
-	for i, d := range h.Disks {
-		disks[i] = d.Disk
-		values = append(values, d.Firmware, d.Slot)
-	}
-	for _, f := range h.Foreign {
-		values = append(values, f.Kind, f.Name)
-	}
-	for _, w := range values {
-		if len(w) > maxValueLen || !utf8.ValidString(w) || strings.ContainsFunc(w, func(r rune) bool { return !unicode.IsPrint(r) }) {
-			return fmt.Errorf("%.40q is longer than %d bytes or not printable", w, maxValueLen)
-		}
-	}
-	return CheckDisks(disks)
 }
 
 // DiffHardware returns the parts that were removed, added, moved or changed from a to

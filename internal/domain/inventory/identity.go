@@ -126,10 +126,19 @@ func judgeHardware(a, b Evidence) Verdict {
 	disks, disk := compareDisks(a, b)
 	for _, r := range rules {
 		if relationMatches(r.uuid, uuid) && relationMatches(r.serial, serial) && relationMatches(r.macs, macs) && relationMatches(r.disks, disks) {
-			return Verdict{r.outcome, r.kind, r.reason + describeEvidence(a, b, serial, mac, disk)}
+			v := Verdict{r.outcome, r.kind, r.reason + describeEvidence(a, b, serial, mac, disk)}
+			if v.Case == NICMoved {
+				v.Reason += SharedMACAdvice(mac)
+			}
+			return v
 		}
 	}
 	panic("inventory: no identity rule matched")
+}
+
+// SharedMACAdvice returns the clause that ends the reason of a conflict over a MAC address.
+func SharedMACAdvice(mac string) string {
+	return "; if many machines have this address, run muster machine shared add mac " + mac
 }
 
 func relationMatches(want, have relation) bool {

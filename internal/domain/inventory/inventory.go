@@ -5,20 +5,18 @@
 // can leave its pool.
 //
 // All input is untrusted: it is bounded, validated and normalized, and must never cause
-// a panic.
+// a panic. A bad value is repaired or ignored with a warning, so that it cannot keep a
+// machine out of the fleet.
 package inventory
 
 import (
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 
 	"muster.internal/api"
 )
@@ -52,25 +50,22 @@ type Facts struct {
 	// machine was not scanned.
 	Foreign   []api.ForeignName
 	Revisions *Revisions
+
+	// Warnings names the values that Parse repaired or ignored.
+	Warnings []api.InventoryWarning `json:",omitempty"`
 }
 
-// Parse returns the facts in a sysinfo object. Errors are *api.Problem with the code
-// invalid, and name the field.
+// Parse returns the facts in a sysinfo object. It fails only if b is not a JSON object,
+// has no valid UUID or exceeds a size limit. Errors are *api.Problem with the code invalid,
+// and name the field.
 func Parse(b []byte) (Facts, error) {
-	root, err := decode(b)
-	if err != nil {
-		return Facts{}, err
-	}
-	return extractFacts(root)
+	f, _, err := parse(b)
+	return f, err
 }
 
 // Read combines Parse and Redact, decoding the object only once.
 func Read(b []byte) (Facts, json.RawMessage, error) {
-	root, err := decode(b)
-	if err != nil {
-		return Facts{}, nil, err
-	}
-	f, err := extractFacts(root)
+	f, root, err := parse(b)
 	if err != nil {
 		return Facts{}, nil, err
 	}
@@ -78,32 +73,34 @@ func Read(b []byte) (Facts, json.RawMessage, error) {
 	return f, redacted, err
 }
 
-func extractFacts(root map[string]any) (f Facts, err error) {
-	r := reader{object: root, name: "sysinfo"}
+func parse(b []byte) (f Facts, root map[string]any, err error) {
+	r := &reader{name: "sysinfo", warnings: new(warnings)}
+	if r.object, err = r.warnings.decode(b); err != nil {
+		return Facts{}, nil, err
+	}
 	f = Facts{
 		Hostname: r.readString("Hostname"), Manufacturer: r.readString("Manufacturer"), Product: r.readString("Product"),
-		Serial: RealSerial(r.readString("Serial Number")), MemoryMiB: r.readInt("MiB of Memory"), CPUs: r.readInt("CPU Total Cores"),
+		Serial: RealSerial(r.readString("Serial Number")), MemoryMiB: r.readInt("MiB of Memory", maxSizeMiB), CPUs: r.readInt("CPU Total Cores", maxThreads),
 		AdminIP: r.readString("Admin IP"), SetUp: r.readString("Setup") == "true",
 	}
-	uuid := r.readString("UUID")
-	if r.err == nil {
-		if f.UUID, err = api.ParseUUID(uuid); err != nil {
-			r.setError("UUID", "%v", err)
-		}
+	if f.UUID, err = api.ParseUUID(r.readString("UUID")); err != nil {
+		return Facts{}, nil, api.Invalid(r.path("UUID"), "%v", err)
 	}
-	nics := r.readObject("Network Interfaces")
-	f.readNICs(&r, nics, tagOrDefault(r.readString("Admin NIC Tag")))
+	if err := f.readNICs(r, tagOrDefault(r.readString("Admin NIC Tag"))); err != nil {
+		return Facts{}, nil, err
+	}
 	if mac, err := api.ParseMAC(r.readObject("Boot Parameters").readString("admin_nic")); err == nil {
 		f.AdminMAC = mac
 	}
-	f.Disks = readStockDisks(&r, r.readObject("Disks"))
-	if _, ours := root["Muster"]; ours {
-		f.readAgentFields(&r, r.readObject("Muster"))
+	if err := f.readStockDisks(r); err != nil {
+		return Facts{}, nil, err
 	}
-	if r.err != nil {
-		return Facts{}, r.err
+	if err := f.readAgentFields(r.readObject("Muster")); err != nil {
+		return Facts{}, nil, err
 	}
-	return f, nil
+	slices.Sort(f.MACs)
+	f.MACs, f.Warnings = slices.Compact(f.MACs), r.warnings.list
+	return f, r.object, nil
 }
 
 func tagOrDefault(tag string) string {
@@ -113,7 +110,7 @@ func tagOrDefault(tag string) string {
 	return tag
 }
 
-// MaxModules is the most processors, and the most memory modules, that CheckHardware
+// MaxModules is the most processors, and the most memory modules, that CleanHardware
 // accepts.
 const MaxModules = 512
 
@@ -122,25 +119,40 @@ const (
 	maxDisks = 1024
 	// limit per disk; GPT allows 128 partitions
 	maxContents = 256
-	maxValueLen = 1024 // bytes
 )
+
+// parseMAC returns the canonical form of the address s, which was read at key, or "" if it
+// is none. A NIC without an assigned address reports zeros, which is not worth a warning.
+func (r *reader) parseMAC(key, s string) string {
+	mac, err := api.ParseMAC(s)
+	if err == nil {
+		return mac
+	}
+	if s != "" && !errors.Is(err, api.ErrNotNICAddress) {
+		r.warn(key, "%v; it was ignored", err)
+	}
+	return ""
+}
+
+// virtualInterface matches the usual names of bridges, bonds, VLANs, tunnels and the
+// interfaces of containers and virtual machines. Only other agents than muster-host list them.
+var virtualInterface = regexp.MustCompile(`^(veth|docker|podman|br[-0-9]|virbr|vmbr|lx[cd]br|vnet\d|bond|team|vlan|vxlan|tun|tap|dummy|cni|cali|flannel|cilium)|\.\d+$`)
 
 // readNICs sets the MAC addresses and SmartOS tags of the physical NICs. The NIC that
 // has the given tag is the boot NIC. Link aggregations are ignored, because each uses
 // the address of one of its ports.
-func (f *Facts) readNICs(r, nics *reader, tag string) {
+func (f *Facts) readNICs(r *reader, tag string) error {
+	nics := r.readObject("Network Interfaces")
 	if len(nics.object) > maxNICs {
-		r.setError("Network Interfaces", "must have at most %d entries", maxNICs)
-		return
+		return api.Invalid(r.path(nics.name), "must have at most %d entries", maxNICs)
 	}
 	for _, name := range slices.Sorted(maps.Keys(nics.object)) {
-		nic := nics.readObject(name)
-		rawMAC := nic.readString("MAC Address")
-		mac, err := api.ParseMAC(rawMAC)
-		if rawMAC != "" && err != nil && !errors.Is(err, api.ErrNotNICAddress) { // a NIC without an assigned address reports zeros
-			nic.setError("MAC Address", "%v", err)
+		if virtualInterface.MatchString(name) {
+			continue
 		}
-		if err != nil {
+		nic := nics.readObject(name)
+		mac := nic.parseMAC("MAC Address", nic.readString("MAC Address"))
+		if mac == "" {
 			continue
 		}
 		f.MACs = append(f.MACs, mac)
@@ -158,77 +170,53 @@ func (f *Facts) readNICs(r, nics *reader, tag string) {
 		slices.Sort(names)
 		f.Tags[mac] = slices.Compact(names)
 	}
-	slices.Sort(f.MACs)
-	f.MACs = slices.Compact(f.MACs)
+	return nil
 }
 
 // scsiName matches a SmartOS device name that contains the disk's WWN.
 var scsiName = regexp.MustCompile(`^c\d+t([0-9A-F]{16})d\d+$`)
 
-func readStockDisks(r *reader, disks *reader) []api.Disk {
+func (f *Facts) readStockDisks(r *reader) error {
+	disks := r.readObject("Disks")
 	if len(disks.object) > maxDisks {
-		r.setError("Disks", "must have at most %d entries", maxDisks)
-		return nil
+		return api.Invalid(r.path(disks.name), "must have at most %d entries", maxDisks)
 	}
-	var all []api.Disk
 	for _, name := range slices.Sorted(maps.Keys(disks.object)) {
-		gb := disks.readObject(name).readInt("Size in GB")
-		if gb < 0 || gb > 1<<33 {
-			disks.setError(name, "invalid size %d GB", gb)
+		d := api.Disk{Path: disks.cleanText(name, name), Size: disks.readObject(name).readInt("Size in GB", maxSizeBytes/int64(1e9)) * 1e9}
+		if d.Path == "" {
+			r.warn(disks.name, "has a disk without a name; it was ignored")
 			continue
 		}
-		d := api.Disk{Path: name, Size: gb * 1e9}
 		if strings.HasPrefix(name, "c") {
 			if m := scsiName.FindStringSubmatch(name); m != nil {
 				d.WWN = strings.ToLower(m[1])
 			}
 		}
-		all = append(all, d)
+		f.Disks = append(f.Disks, d)
 	}
-	if err := CheckDisks(all); err != nil {
-		r.setError("Disks", "%v", err)
-	}
-	return all
+	return nil
 }
 
 // readAgentFields reads the "Muster" object, which only muster-host sends.
-func (f *Facts) readAgentFields(r, m *reader) {
+func (f *Facts) readAgentFields(m *reader) (err error) {
 	f.PublicKey, f.Version, f.Firmware = m.readString("public_key"), m.readString("version"), m.readString("firmware")
-	f.RootMiB = m.readInt("root_mib")
+	f.RootMiB = m.readInt("root_mib", maxSizeMiB)
 	f.ZFS = readZFS(m.object["zfs"])
-	f.readCollectionFields(m)
 	for _, s := range m.readStrings("macs") {
-		mac, err := api.ParseMAC(s)
-		if errors.Is(err, api.ErrNotNICAddress) {
-			continue
+		if mac := m.parseMAC("macs", s); mac != "" {
+			f.MACs = append(f.MACs, mac)
 		}
-		if err != nil {
-			m.setError("macs", "%v", err)
-			return
-		}
-		f.MACs = append(f.MACs, mac)
 	}
-	slices.Sort(f.MACs)
-	f.MACs = slices.Compact(f.MACs)
-	if s := m.readString("boot_mac"); s != "" {
-		mac, err := api.ParseMAC(s)
-		if err != nil {
-			m.setError("boot_mac", "%v", err)
-			return
-		}
+	if mac := m.parseMAC("boot_mac", m.readString("boot_mac")); mac != "" {
 		f.AdminMAC = mac
 	}
-	v, ok := m.object["disks"]
-	if !ok || v == nil {
-		return
+	var disks []api.Disk
+	if m.readInto("disks", &disks) {
+		if f.Disks, err = m.warnings.cleanDisks(m.path("disks"), disks); err != nil {
+			return api.Invalid(m.path("disks"), "%v", err)
+		}
 	}
-	b, err := json.Marshal(v)
-	if err == nil {
-		f.Disks, err = ParseDisks(b)
-	}
-	if err != nil {
-		m.setError("disks", "%v", err)
-	}
+	return f.readCollectionFields(m)
 }
 
 // readZFS returns the reported implementation of ZFS, or nil if it is absent or unknown.
@@ -243,44 +231,6 @@ func readZFS(value any) *api.ZFSImplementation {
 		z.Version = version
 	}
 	return z
-}
-
-// ParseDisks decodes and validates a JSON array of disks, as printed by "muster-host
-// survey".
-func ParseDisks(b []byte) ([]api.Disk, error) {
-	if len(b) > maxBytes {
-		return nil, fmt.Errorf("disk list exceeds %d bytes", maxBytes)
-	}
-	var ds []api.Disk
-	if err := json.Unmarshal(b, &ds); err != nil {
-		return nil, fmt.Errorf("invalid disk list: %w", err)
-	}
-	return ds, CheckDisks(ds)
-}
-
-// CheckDisks validates a list of disks from any source. The values are stored,
-// displayed and compared, so they must be short and printable. Boot bus announcements,
-// disk surveys and inventory refreshes all use only this check, so a list accepted by
-// one is accepted by all.
-func CheckDisks(ds []api.Disk) error {
-	if len(ds) > maxDisks {
-		return fmt.Errorf("%d disks exceed the limit of %d per machine", len(ds), maxDisks)
-	}
-	for i, d := range ds {
-		if d.Path == "" || d.Size < 0 || len(d.Contents) > maxContents || len(d.Paths) > maxContents {
-			return fmt.Errorf("disk %d (%.40q) must have a path, a non-negative size, and at most %d contents and paths", i, d.Path, maxContents)
-		}
-		values := append([]string{d.Path, d.Vendor, d.Model, d.Serial, d.WWN, d.Transport, d.KnownAs}, d.Paths...)
-		for _, c := range d.Contents {
-			values = append(values, c.Kind, c.Name, c.GUID, c.Stamp)
-		}
-		for _, w := range values {
-			if len(w) > maxValueLen || !utf8.ValidString(w) || strings.ContainsFunc(w, func(r rune) bool { return !unicode.IsPrint(r) }) {
-				return fmt.Errorf("disk %d (%.40q): value %.40q is longer than %d bytes or not printable", i, d.Path, w, maxValueLen)
-			}
-		}
-	}
-	return nil
 }
 
 // Sysinfo encodes the facts as a machine announces them on the boot bus: the keys of a

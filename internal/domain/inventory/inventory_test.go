@@ -100,29 +100,43 @@ func TestDiskLimitsMatchForAnnouncementAndSurvey(t *testing.T) {
 	one := func(d api.Disk) []api.Disk { return []api.Disk{d} }
 	for name, c := range map[string]struct {
 		disks []api.Disk
-		ok    bool
+		want  string // ok, warning or error
 	}{
-		"none":                     {nil, true},
-		"600":                      {many(600), true},
-		"1024":                     {many(1024), true},
-		"1025":                     {many(1025), false},
-		"a long model":             {one(api.Disk{Path: "a", Model: strings.Repeat("m", 1024)}), true},
-		"model too long":           {one(api.Disk{Path: "a", Model: strings.Repeat("m", 1025)}), false},
-		"no path":                  {one(api.Disk{Size: 1}), false},
-		"a negative size":          {one(api.Disk{Path: "a", Size: -1}), false},
-		"128 partitions":           {one(api.Disk{Path: "a", Contents: make([]api.Content, 128)}), true},
-		"too many contents":        {one(api.Disk{Path: "a", Contents: make([]api.Content, 257)}), false},
-		"too many paths":           {one(api.Disk{Path: "a", Paths: make([]string, 257)}), false},
-		"a terminal's control":     {one(api.Disk{Path: "a", Serial: "\x1b[2J"}), false},
-		"a line break in contents": {one(api.Disk{Path: "a", Contents: []api.Content{{Name: "x\ny"}}}), false},
+		"none":                     {nil, "ok"},
+		"1024":                     {many(1024), "ok"},
+		"1025":                     {many(1025), "error"},
+		"a long model":             {one(api.Disk{Path: "a", Model: strings.Repeat("m", 512)}), "ok"},
+		"model too long":           {one(api.Disk{Path: "a", Model: strings.Repeat("é", 1025)}), "warning"},
+		"no path":                  {one(api.Disk{Size: 1}), "warning"},
+		"a negative size":          {one(api.Disk{Path: "a", Size: -1}), "warning"},
+		"an absurd size":           {one(api.Disk{Path: "a", Size: 1 << 62}), "warning"},
+		"128 partitions":           {one(api.Disk{Path: "a", Contents: make([]api.Content, 128)}), "ok"},
+		"too many contents":        {one(api.Disk{Path: "a", Contents: make([]api.Content, 257)}), "error"},
+		"too many paths":           {one(api.Disk{Path: "a", Paths: make([]string, 257)}), "error"},
+		"a terminal's control":     {one(api.Disk{Path: "a", Serial: "\x1b[2J"}), "warning"},
+		"a line break in contents": {one(api.Disk{Path: "a", Contents: []api.Content{{Name: "x\ny"}}}), "warning"},
 	} {
+		outcome := func(warnings []api.InventoryWarning, err error) string {
+			switch {
+			case err != nil:
+				return "error"
+			case len(warnings) > 0:
+				return "warning"
+			}
+			return "ok"
+		}
 		f := agentFacts()
 		f.Disks = c.disks
-		if _, err := inventory.Parse(f.Sysinfo()); (err == nil) != c.ok {
-			t.Errorf("%s, announced: %v", name, err)
+		announced, err := inventory.Parse(f.Sysinfo())
+		if got := outcome(announced.Warnings, err); got != c.want {
+			t.Errorf("%s, announced: %s (%v, %v), want %s", name, got, announced.Warnings, err, c.want)
 		}
-		if err := inventory.CheckDisks(c.disks); (err == nil) != c.ok {
-			t.Errorf("%s, surveyed: %v", name, err)
+		surveyed, warnings, err := inventory.CleanDisks("disks", c.disks)
+		if got := outcome(warnings, err); got != c.want {
+			t.Errorf("%s, surveyed: %s (%v, %v), want %s", name, got, warnings, err, c.want)
+		}
+		if len(surveyed)+len(announced.Disks) > 0 && !reflect.DeepEqual(surveyed, announced.Disks) {
+			t.Errorf("%s: surveyed %+v, announced %+v", name, surveyed, announced.Disks)
 		}
 	}
 }
@@ -142,6 +156,24 @@ func TestBadSysinfoNamesTheField(t *testing.T) {
 		{with("UUID", nil), "sysinfo.UUID"},
 		{with("UUID", "00000000-0000-0000-0000-000000000000"), "sysinfo.UUID"},
 		{with("UUID", []int{1}), "sysinfo.UUID"},
+	} {
+		_, err := inventory.Parse([]byte(c.in))
+		p, ok := err.(*api.Problem)
+		if !ok || p.Code != api.CodeInvalid || len(p.Errors) != 1 || p.Errors[0].Field != c.field {
+			t.Errorf("%.60q: got %v, want an error for field %s", c.in, err, c.field)
+		}
+	}
+	raw := func(members string) string { return `{"UUID":"` + uuid + `",` + members + `}` }
+	for _, c := range []struct{ in, field string }{
+		{raw("\"Product\":\"a\xffb\""), "sysinfo.Product"},
+		{raw("\"Product\":\"a\x01b\""), "sysinfo.Product"},
+		{raw(`"x":{"y":[0,1e400]}`), "sysinfo.x.y[1]"},
+		{raw(`"x":[{"y":1,"y":2}]`), "sysinfo.x[0].y"},
+		{raw(`"x\u0000":1`), "sysinfo.x\ufffd"},
+		{raw(`"CPU Total Cores":99999999`), "sysinfo.CPU Total Cores"},
+		{raw(`"Muster":{"foreign":[{"kind":"vm","name":"a\tb"}]}`), "sysinfo.Muster.foreign[0].name"},
+		{raw(`"Muster":{"revisions":{"bios":{"version":3}}}`), "sysinfo.Muster.revisions.bios.version"},
+		{raw(`"Muster":{"revisions":{"disks":{"a":"\u001b"}}}`), "sysinfo.Muster.revisions.disks.a"},
 		{with("Serial Number", map[string]any{}), "sysinfo.Serial Number"},
 		{with("Serial Number", "a\x00b"), "sysinfo.Serial Number"},
 		{with("Serial Number", strings.Repeat("x", 5000)), "sysinfo.Serial Number"},
@@ -150,18 +182,32 @@ func TestBadSysinfoNamesTheField(t *testing.T) {
 		{with("Network Interfaces", []int{}), "sysinfo.Network Interfaces"},
 		{with("Network Interfaces", map[string]any{"e0": 1}), "sysinfo.Network Interfaces.e0"},
 		{with("Network Interfaces", map[string]any{"e0": map[string]any{"MAC Address": "zz"}}), "sysinfo.Network Interfaces.e0.MAC Address"},
-		{with("Disks", map[string]any{"d": map[string]any{"Size in GB": "9223372036854775807"}}), "sysinfo.Disks.d"},
+		{with("Disks", map[string]any{"d": map[string]any{"Size in GB": "9223372036854775807"}}), "sysinfo.Disks.d.Size in GB"},
 		{with("Muster", map[string]any{"macs": []any{1}}), "sysinfo.Muster.macs"},
 		{with("Muster", map[string]any{"boot_mac": "x"}), "sysinfo.Muster.boot_mac"},
-		{with("Muster", map[string]any{"disks": []any{map[string]any{"path": "", "size": 1}}}), "sysinfo.Muster.disks"},
-		{with("Muster", map[string]any{"disks": []any{map[string]any{"path": "a", "size": "big"}}}), "sysinfo.Muster.disks"},
+		{with("Muster", map[string]any{"disks": []any{map[string]any{"path": "", "size": 1}}}), "sysinfo.Muster.disks[0].path"},
+		{with("Muster", map[string]any{"disks": []any{map[string]any{"path": "a", "size": "big"}}}), "sysinfo.Muster.disks[0].size"},
 		{with("Muster", 1), "sysinfo.Muster"},
 	} {
-		_, err := inventory.Parse([]byte(c.in))
-		p, ok := err.(*api.Problem)
-		if !ok || p.Code != api.CodeInvalid || len(p.Errors) != 1 || p.Errors[0].Field != c.field {
-			t.Errorf("%.60q: got %v, want an error for field %s", c.in, err, c.field)
+		f, stored, err := inventory.Read([]byte(c.in))
+		if err != nil || len(f.Warnings) != 1 || f.Warnings[0].Field != c.field {
+			t.Errorf("%.90q: got %v, %v; want a warning for field %s", c.in, f.Warnings, err, c.field)
 		}
+		if json.Unmarshal(stored, new(any)) != nil || strings.Contains(string(stored), `\u0000`) {
+			t.Errorf("%.90q was stored as %s", c.in, stored)
+		}
+	}
+}
+
+// A list with an unreadable entry must not count as a complete scan.
+func TestDamagedWorkloadListIsNotComplete(t *testing.T) {
+	f, err := inventory.Parse([]byte(`{"UUID":"` + uuid + `","Muster":{"foreign":[7,{"kind":"vm","name":"a"}]}}`))
+	if err != nil || inventory.HardwareOf(f).ForeignScanned {
+		t.Errorf("sysinfo: %+v, %v", f, err)
+	}
+	var h api.Hardware
+	if _, err := inventory.DecodeReport([]byte(`{"foreign_looked_for":true,"foreign":[7]}`), "", &h); err != nil || h.ForeignScanned {
+		t.Errorf("hardware: %+v, %v", h, err)
 	}
 }
 

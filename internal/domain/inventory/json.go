@@ -3,9 +3,14 @@ package inventory
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"io"
+	"maps"
+	"reflect"
+	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"muster.internal/api"
 )
@@ -13,16 +18,17 @@ import (
 const (
 	maxBytes = 5 << 20 // the most that a stock SmartOS agent may send
 	maxDepth = 32
-	maxText  = 1024
 )
 
-// decode parses one JSON object, after checking its size and depth without allocating.
-// It rejects NUL characters anywhere, because databases and shells cannot store them.
-func decode(b []byte) (map[string]any, error) {
-	switch {
-	case len(b) > maxBytes:
+// decode parses one JSON object, after checking its size and depth. It replaces the values
+// that databases, shells or other JSON parsers cannot take, and warns about them.
+func (w *warnings) decode(b []byte) (map[string]any, error) {
+	if len(b) > maxBytes {
 		return nil, api.Invalid("sysinfo", "%d bytes exceed the limit of %d", len(b), maxBytes)
-	case nestingDepth(b) > maxDepth:
+	}
+	b = EscapeControls(b)
+	size := measure(b)
+	if size.depth > maxDepth {
 		return nil, api.Invalid("sysinfo", "nested more than %d levels deep", maxDepth)
 	}
 	d := json.NewDecoder(bytes.NewReader(b))
@@ -38,13 +44,18 @@ func decode(b []byte) (map[string]any, error) {
 	if !ok {
 		return nil, api.Invalid("sysinfo", "must be a JSON object")
 	}
-	if bytes.Contains(b, []byte(`\u0000`)) { // the only way to encode NUL in JSON
-		if at := findNUL(root, "sysinfo"); at != "" {
-			return nil, api.Invalid(at, "must not contain a NUL character")
-		}
+	keys, sound := inspect(root) // spares most objects the slower passes that name fields
+	if keys != size.keys {
+		w.findDuplicateKeys(b, "sysinfo")
+	}
+	if !sound {
+		w.repair("sysinfo", root)
 	}
 	return root, nil
 }
+
+// decode is like warnings.decode, for callers that pass the object on.
+func decode(b []byte) (map[string]any, error) { return new(warnings).decode(b) }
 
 // encode returns the canonical JSON of a decoded object: compact, with sorted keys.
 func encode(root any) (json.RawMessage, error) {
@@ -55,9 +66,35 @@ func encode(root any) (json.RawMessage, error) {
 	return b, nil
 }
 
-// nestingDepth returns the deepest nesting of brackets and braces outside strings.
-func nestingDepth(b []byte) (deepest int) {
-	d, quoted := 0, false
+// EscapeControls escapes the control characters in the strings of a JSON text, which
+// makes it valid. A script that prints firmware strings into JSON leaves them as they are.
+func EscapeControls(b []byte) []byte {
+	var out []byte
+	copied, quoted := 0, false
+	for i := 0; i < len(b); i++ {
+		switch c := b[i]; {
+		case quoted && c == '\\':
+			i++
+		case c == '"':
+			quoted = !quoted
+		case quoted && c < ' ':
+			out = fmt.Appendf(append(out, b[copied:i]...), `\u%04x`, c)
+			copied = i + 1
+		}
+	}
+	if out == nil {
+		return b
+	}
+	return append(out, b[copied:]...)
+}
+
+// A jsonSize holds the deepest nesting of a JSON text, its number of object keys, and an
+// upper bound of its number of nested values.
+type jsonSize struct{ depth, keys, values int }
+
+// measure returns the size of a JSON text without allocating.
+func measure(b []byte) (s jsonSize) {
+	depth, quoted := 0, false
 	for i := 0; i < len(b); i++ {
 		switch c := b[i]; {
 		case quoted && c == '\\':
@@ -66,64 +103,129 @@ func nestingDepth(b []byte) (deepest int) {
 			quoted = !quoted
 		case quoted:
 		case c == '{' || c == '[':
-			d++
-			deepest = max(deepest, d)
+			depth++
+			s.depth, s.values = max(s.depth, depth), s.values+1
 		case c == '}' || c == ']':
-			d--
+			depth--
+		case c == ',':
+			s.values++
+		case c == ':':
+			s.keys++
 		}
 	}
-	return deepest
+	return s
 }
 
-func findNUL(v any, path string) string {
+// isSoundText reports whether a decoded string had neither NUL nor invalid UTF-8.
+func isSoundText(s string) bool {
+	return !strings.ContainsRune(s, 0) && !strings.ContainsRune(s, utf8.RuneError)
+}
+
+func replaceNUL(s string) string { return strings.ReplaceAll(s, "\x00", "\ufffd") }
+
+// inspect returns the number of keys in a decoded value, and whether it needs no repair.
+func inspect(v any) (keys int, sound bool) {
+	sound = true
 	switch v := v.(type) {
 	case string:
-		if strings.ContainsRune(v, 0) {
-			return path
-		}
+		sound = isSoundText(v)
+	case json.Number:
+		_, err := v.Float64()
+		sound = err == nil
 	case []any:
-		for i, e := range v {
-			if at := findNUL(e, path+"["+strconv.Itoa(i)+"]"); at != "" {
-				return at
-			}
+		for _, e := range v {
+			n, ok := inspect(e)
+			keys, sound = keys+n, sound && ok
 		}
 	case map[string]any:
 		for k, e := range v {
-			if strings.ContainsRune(k, 0) {
-				return path
-			}
-			if at := findNUL(e, path+"."+k); at != "" {
-				return at
-			}
+			n, ok := inspect(e)
+			keys, sound = keys+n+1, sound && ok && isSoundText(k)
 		}
 	}
-	return ""
+	return keys, sound
 }
 
-// A reader extracts typed values from a JSON object. It records the first error, with
-// the path of the field.
+// shortField bounds a path, so that long keys cannot make a walk quadratic.
+func shortField(parent, name string) string { return fmt.Sprintf("%.120s", joinField(parent, name)) }
+
+// repair returns v with U+FFFD in place of NUL, and numbers out of range as strings.
+func (w *warnings) repair(field string, v any) any {
+	switch v := v.(type) {
+	case string:
+		if !isSoundText(v) {
+			w.add(field, notText)
+			return replaceNUL(v)
+		}
+	case json.Number:
+		if _, err := v.Float64(); err != nil {
+			w.add(field, notPlausible, v)
+			return v.String()
+		}
+	case []any:
+		for i, e := range v {
+			v[i] = w.repair(field+"["+strconv.Itoa(i)+"]", e)
+		}
+	case map[string]any:
+		for _, k := range slices.Sorted(maps.Keys(v)) {
+			e, at := v[k], shortField(field, k)
+			if !isSoundText(k) {
+				w.add(at, "its name "+notText)
+				delete(v, k)
+			}
+			v[replaceNUL(k)] = w.repair(at, e)
+		}
+	}
+	return v
+}
+
+// findDuplicateKeys warns about each key that an object in a valid JSON text repeats.
+func (w *warnings) findDuplicateKeys(b []byte, field string) {
+	d := json.NewDecoder(bytes.NewReader(b))
+	d.UseNumber()
+	var walk func(field string)
+	walk = func(field string) {
+		switch start, _ := d.Token(); start {
+		case json.Delim('['):
+			for i := 0; d.More(); i++ {
+				walk(field + "[" + strconv.Itoa(i) + "]")
+			}
+		case json.Delim('{'):
+			for seen := map[json.Token]bool{}; d.More(); {
+				key, _ := d.Token()
+				at := shortField(field, fmt.Sprint(key))
+				if seen[key] {
+					w.add(at, repeated)
+				}
+				seen[key] = true
+				walk(at)
+			}
+		default:
+			return
+		}
+		_, _ = d.Token() // the closing delimiter
+	}
+	walk(field)
+}
+
+// A reader extracts typed values from a JSON object. A bad value reads as absent or
+// repaired, with a warning that has the path of the field.
 type reader struct {
-	object map[string]any
-	name   string
-	parent *reader
-	err    error
+	object   map[string]any
+	name     string
+	parent   *reader
+	warnings *warnings
 }
 
-// path returns the dotted path from the root to the object.
-func (r *reader) path() string {
+// path returns the dotted path from the root to key.
+func (r *reader) path(key string) string {
 	if r.parent == nil {
-		return r.name
+		return r.name + "." + key
 	}
-	return r.parent.path() + "." + r.name
+	return r.parent.path(r.name) + "." + key
 }
 
-func (r *reader) setError(key, format string, args ...any) {
-	for p := r; p != nil; p = p.parent {
-		if p.err == nil {
-			p.err = api.Invalid(r.path()+"."+key, format, args...)
-		}
-	}
-}
+func (r *reader) warn(key, format string, args ...any) { r.warnings.add(r.path(key), format, args...) }
 
 // readString returns the string at key, or "" if it is absent. Numbers and booleans are
 // converted to text.
@@ -136,61 +238,79 @@ func (r *reader) readString(key string) string {
 	case bool:
 		return strconv.FormatBool(v)
 	case string:
-		if len(v) > maxText {
-			r.setError(key, "%d bytes exceed the limit of %d", len(v), maxText)
-			return ""
-		}
-		return v
+		return r.cleanText(key, v)
 	}
-	r.setError(key, "must be a string")
+	r.warn(key, "is not a string; it was ignored")
 	return ""
 }
 
-// readInt returns the non-negative integer at key. Stock SmartOS agents encode integers
-// as strings.
-func (r *reader) readInt(key string) int64 {
+func (r *reader) cleanText(key, s string) string {
+	clean, problem := cleanText(s)
+	if problem == "" {
+		return s
+	}
+	r.warn(key, "%s", problem)
+	return trimPadding(clean)
+}
+
+const notPlausible = "%.40q is not a plausible value; it was ignored"
+
+// readInt returns the integer at key if it is from 0 to limit. Stock SmartOS agents encode
+// integers as strings.
+func (r *reader) readInt(key string, limit int64) int64 {
 	s := r.readString(key)
 	if s == "" {
 		return 0
 	}
 	n, err := strconv.ParseInt(s, 10, 64)
-	if err != nil || n < 0 {
-		r.setError(key, "%.40q is not a non-negative integer", s)
+	if err != nil || n < 0 || n > limit {
+		r.warn(key, notPlausible, s)
 		return 0
 	}
 	return n
 }
 
+// readStrings returns the first maxNICs strings of the list at key.
 func (r *reader) readStrings(key string) []string {
-	v := r.object[key]
-	if v == nil {
-		return nil
+	list, ok := r.object[key].([]any)
+	if !ok && r.object[key] != nil {
+		r.warn(key, "is not a list; it was ignored")
 	}
-	list, ok := v.([]any)
-	if !ok || len(list) > maxNICs {
-		r.setError(key, "must be a list of at most %d strings", maxNICs)
-		return nil
+	if len(list) > maxNICs {
+		r.warn(key, "has more than %d entries; the others were ignored", maxNICs)
+		list = list[:maxNICs]
 	}
 	var all []string
 	for _, e := range list {
-		s, ok := e.(string)
-		if !ok || len(s) > maxText {
-			r.setError(key, "must be a list of short strings")
-			return nil
+		if s, ok := e.(string); ok {
+			all = append(all, r.cleanText(key, s))
+		} else {
+			r.warn(key, "has an entry that is not a string; it was ignored")
 		}
-		all = append(all, s)
 	}
 	return all
 }
 
 func (r *reader) readObject(key string) *reader {
-	c := &reader{name: key, parent: r}
+	c := &reader{name: key, parent: r, warnings: r.warnings}
 	switch v := r.object[key].(type) {
 	case nil:
 	case map[string]any:
 		c.object = v
 	default:
-		r.setError(key, "must be an object")
+		r.warn(key, "is not an object; it was ignored")
 	}
 	return c
+}
+
+// readInto decodes the value at key into the value that into points to, and reports
+// whether there was a usable one. It does not clean the result.
+func (r *reader) readInto(key string, into any) bool {
+	if r.object[key] == nil {
+		return false
+	}
+	b, _ := json.Marshal(r.object[key]) // it was decoded from JSON
+	v := reflect.ValueOf(into).Elem()
+	r.warnings.decodeField(b, r.path(key), v)
+	return !v.IsZero()
 }

@@ -1,38 +1,38 @@
 package inventory
 
 import (
-	"encoding/json"
 	"maps"
+	"reflect"
 	"slices"
 
 	"muster.internal/api"
 )
 
-// TruncateWorkloads returns at most as many unmanaged workloads as CheckHardware
+// TruncateWorkloads returns at most as many unmanaged workloads as CleanHardware
 // accepts. A longer list would get the whole report rejected, and then no workload
 // would block a factory reset.
 func TruncateWorkloads(all []api.ForeignName) []api.ForeignName { return all[:min(len(all), maxDisks)] }
 
 // readCollectionFields reads the agent's fields that are only used for inventory
 // collections. They are validated like a connected agent's hardware report.
-func (f *Facts) readCollectionFields(m *reader) {
-	read := func(key string, into any, asHardware func() api.Hardware) {
-		if m.object[key] == nil {
-			return
+func (f *Facts) readCollectionFields(m *reader) error {
+	before := m.warnings.count
+	if m.readInto("foreign", &f.Foreign) {
+		if err := checkHardwareLimits(api.Hardware{Foreign: f.Foreign}); err != nil {
+			return api.Invalid(m.path("foreign"), "%v", err)
 		}
-		b, err := json.Marshal(m.object[key])
-		if err == nil {
-			err = json.Unmarshal(b, into)
+		if m.warnings.count > before { // a partial list must not clear the workloads that block a reset
+			f.Foreign = nil
 		}
-		if err == nil {
-			err = CheckHardware(asHardware())
-		}
-		if err != nil {
-			m.setError(key, "%v", err)
-		}
+		m.warnings.cleanValue(m.path("foreign"), reflect.ValueOf(f.Foreign))
 	}
-	read("foreign", &f.Foreign, func() api.Hardware { return api.Hardware{Foreign: f.Foreign} })
-	read("revisions", &f.Revisions, func() api.Hardware { return f.Revisions.asHardware() })
+	if m.readInto("revisions", &f.Revisions) {
+		if err := checkHardwareLimits(f.Revisions.asHardware()); err != nil {
+			return api.Invalid(m.path("revisions"), "%v", err)
+		}
+		m.warnings.cleanValue(m.path("revisions"), reflect.ValueOf(f.Revisions))
+	}
+	return nil
 }
 
 // Revisions holds a machine's firmware versions. The machine reports them at

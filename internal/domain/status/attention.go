@@ -136,6 +136,9 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	if status.Pool != "" && status.Pool != "healthy" {
 		l.add(api.AttentionPoolUnhealthy, node, "its pool is "+status.Pool, "node inventory --profile "+name)
 	}
+	if problem := n.Link.ClockProblem(); problem != "" {
+		l.add(api.AttentionClockSkew, node, problem, "node show "+name)
+	}
 	if n.State == api.NodeQuiesced {
 		return
 	}
@@ -198,6 +201,10 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 		if kind := kinds[r.State]; kind != "" {
 			l.add(kind, newSubject(r.Title(), api.RefRollout, r.ID), string(r.State)+": "+r.Reason, "rollout status "+cmp.Or(r.Module, r.ID))
 		}
+	}
+	if f.ClockStep != 0 {
+		l.add(api.AttentionClockStepped, newSubject("control plane", api.RefControlPlane, ""), "its system clock was set and is now "+api.DescribeClockSkew(f.ClockStep)+
+			" the time that musterd keeps; correct the system clock, or restart musterd if it is right", "status")
 	}
 	f.checkPlan(&l)
 	f.checkWebhooks(&l)

@@ -20,6 +20,9 @@ type Fleet struct {
 	Budget   api.BudgetStatus
 	Target   *api.Blueprint // nil if there is none
 
+	// ClockStep is how far the control plane's system clock has been set ahead of AsOf.
+	ClockStep time.Duration
+
 	Booters       []api.BooterStatus
 	BooterSilence time.Duration // how long a running booter can go without reporting
 	Policy        api.BootPolicy
@@ -75,6 +78,7 @@ type entry struct {
 	api.MachineView
 	items     []api.AttentionItem
 	reservoir module.Capacity
+	clockSkew time.Duration
 	// expectedHostname and expectedNote come from the server's imported row.
 	expectedHostname, expectedNote string
 	searchText                     string
@@ -82,7 +86,7 @@ type entry struct {
 
 func (f *fleetFacts) newEntry(r *api.MachineRecords) *entry {
 	s := newServer(r)
-	e := &entry{MachineView: s.view(), reservoir: s.node.Reservoir, expectedHostname: s.expected.Hostname, expectedNote: s.expected.Note}
+	e := &entry{MachineView: s.view(), reservoir: s.node.Reservoir, clockSkew: s.node.Link.ClockSkew(), expectedHostname: s.expected.Hostname, expectedNote: s.expected.Note}
 	e.HardwareSummary = f.Hardware[e.ServerUUID]
 	if inFleet(&e.MachineView) {
 		h := f.Health.Nodes[e.NodeID]

@@ -1,6 +1,10 @@
 package status
 
-import "muster.internal/api"
+import (
+	"time"
+
+	"muster.internal/api"
+)
 
 // StateCounts counts the records of each lifecycle by state. The maps omit counts of zero.
 type StateCounts struct {
@@ -24,6 +28,16 @@ func (s *Snapshot) CountStates() StateCounts {
 		}
 	}
 	return c
+}
+
+// MaxClockSkew returns the largest absolute skew of a connected node's clock.
+func (s *Snapshot) MaxClockSkew() (largest time.Duration) {
+	for _, e := range s.entries() {
+		if e.Connected {
+			largest = max(largest, e.clockSkew.Abs())
+		}
+	}
+	return largest
 }
 
 // Budget returns the disruption budget and its use.

@@ -107,6 +107,10 @@ func TestAttention(t *testing.T) {
 			"apply_failed|node n1|m001-id|node web01: last apply: failed (package:chrony)|muster node report web01"},
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{RevertedGeneration: 7} },
 			"apply_failed|node n1|m001-id|node web01: reverted generation 7 because it failed or was not confirmed|muster node report web01"},
+		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.ClockSkewSeconds = -90 * 60 },
+			"clock_skew|node n1|m001-id|node web01: its clock is 1 hour 30 minutes behind the control plane's; synchronize it with NTP|muster node show web01"},
+		{func(f *Fleet, _ *Records) { f.ClockStep = 2 * time.Hour },
+			"clock_stepped|control_plane ||control plane: its system clock was set and is now 2 hours ahead of the time that musterd keeps; correct the system clock, or restart musterd if it is right|muster status"},
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{AgentOutdated: true} },
 			"agent_outdated|node n1|m001-id|node web01: its health reports name no generation, so its placements do not count as available; update muster-host|muster node show web01"},
 		{func(f *Fleet, _ *Records) {

@@ -89,7 +89,6 @@ func TestInvalidSysinfo(t *testing.T) {
 		"two objects":    {`echo '{} {}'`, "unexpected data after the JSON object"},
 		"no machine":     {`echo '{"UUID": "00000000-0000-0000-0000-000000000000"}'`, "placeholder of unprogrammed firmware"},
 		"endless":        {`head -c 6000000 /dev/zero | tr '\0' '['`, "5242881 bytes exceed"},
-		"memory in GiB":  {`echo '{"UUID": "00112233-4455-6677-8899-aabbccddeea1", "MiB of Memory": "32.5"}'`, "MiB of Memory"},
 	} {
 		_, err := machine(t, c.script).Facts()
 		if err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "planted") {

@@ -71,7 +71,7 @@ func FuzzParseSMBIOS(f *testing.F) {
 	f.Add([]byte{17, 0x20, 0, 0, 0})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		h := parseSMBIOS(b)
-		if err := inventory.CheckHardware(h); err != nil {
+		if err := inventory.CleanHardware(&h); err != nil || len(h.Warnings) > 0 {
 			t.Errorf("parsed hardware fails validation: %v", err)
 		}
 		if c := inventory.DiffHardware(h, h); len(c) != 0 {
@@ -103,7 +103,8 @@ func TestParseSMBIOSToleratesMalformedTables(t *testing.T) {
 	}
 	table := sampleSMBIOSTable()
 	for n := range table {
-		if err := inventory.CheckHardware(parseSMBIOS(table[:n])); err != nil {
+		h := parseSMBIOS(table[:n])
+		if err := inventory.CleanHardware(&h); err != nil || len(h.Warnings) > 0 {
 			t.Errorf("table truncated to %d bytes: %v", n, err)
 		}
 	}

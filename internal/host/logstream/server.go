@@ -86,11 +86,15 @@ func (s *Server) SetDeclaration(d *resource.Declaration) {
 	s.declared = resource.Declaration{Workloads: d.Workloads}
 }
 
-// Start starts a stream for each request that has none, and returns at once.
-func (s *Server) Start(requests []api.LogRequest, c setup.Credential, to Uploader) {
+// Start starts a stream for each of a's log requests that has none, and returns at once.
+func (s *Server) Start(a api.LinkResponse, c setup.Credential, to Uploader) {
+	now := a.Time     // the machine's clock may be wrong
+	if now.IsZero() { // an older control plane
+		now = time.Now()
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, r := range requests {
+	for _, r := range a.Logs {
 		// The control plane repeats a request that finds no room.
 		if s.streams[r.ID] || len(s.streams) >= maxStreams {
 			continue
@@ -98,7 +102,7 @@ func (s *Server) Start(requests []api.LogRequest, c setup.Credential, to Uploade
 		s.streams[r.ID] = true
 		ctx, cancel := context.WithCancel(s.ctx)
 		t := &stream{request: r, to: to, queue: newQueue()}
-		s.work.Go(func() { t.queue.close(s.read(ctx, t, c)) })
+		s.work.Go(func() { t.queue.close(s.read(ctx, t, c, now)) })
 		s.work.Go(func() {
 			t.upload(ctx)
 			cancel()
@@ -110,10 +114,10 @@ func (s *Server) Start(requests []api.LogRequest, c setup.Credential, to Uploade
 }
 
 // read verifies a stream's request and fills its queue.
-func (s *Server) read(ctx context.Context, t *stream, c setup.Credential) error {
+func (s *Server) read(ctx context.Context, t *stream, c setup.Credential, now time.Time) error {
 	r := t.request
-	if _, _, err := ticket.Verify(consoleKey(c), api.TicketConsole, c.ServerUUID, r.Ticket, time.Now()); err != nil {
-		return fmt.Errorf("its agent rejected the console ticket at %s by the node's clock: %w", time.Now().UTC().Format(time.RFC3339), err)
+	if _, _, err := ticket.Verify(consoleKey(c), api.TicketConsole, c.ServerUUID, r.Ticket, now); err != nil {
+		return fmt.Errorf("its agent rejected the console ticket at %s: %w", now.UTC().Format(time.RFC3339), err)
 	}
 	sources, err := s.openSources(r.Sources)
 	if err != nil {

@@ -94,8 +94,11 @@ func (f *fixture) LinkLogs(_ context.Context, u api.LogUpload) (api.LogReceipt, 
 	}
 }
 
+// The clock of the machine under test is a day ahead.
+var controlPlaneTime = time.Now().Add(-24 * time.Hour)
+
 func (f *fixture) mint(key []byte, kind api.TicketKind, machine string, age time.Duration) string {
-	text, err := ticket.Mint(key, kind, machine, "operator:ada", time.Now().Add(-age), time.Minute)
+	text, err := ticket.Mint(key, kind, machine, "operator:ada", controlPlaneTime.Add(-age), time.Minute)
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -106,7 +109,7 @@ func (f *fixture) start(r api.LogRequest) {
 	if r.ID = "s1"; r.Ticket == "" {
 		r.Ticket = f.mint(f.credential.Tickets.Console, api.TicketConsole, "m1", 0)
 	}
-	f.server.Start([]api.LogRequest{r, r}, f.credential, f) // a repeated request starts no second stream
+	f.server.Start(api.LinkResponse{Logs: []api.LogRequest{r, r}, Time: controlPlaneTime}, f.credential, f) // a repeated request starts no second stream
 }
 
 // readUntil merges uploads until the stream ends or a line has the message last.

@@ -49,6 +49,11 @@ func Mint(key []byte, kind api.TicketKind, serverUUID, holder string, now time.T
 	}).SignedString(key)
 }
 
+// A TimeError rejects a correctly signed ticket that is not valid at the given time.
+type TimeError string
+
+func (e TimeError) Error() string { return string(e) }
+
 // Verify checks a ticket and returns its holder and expiry time. Errors never include
 // the ticket.
 func Verify(key []byte, kind api.TicketKind, serverUUID, token string, now time.Time) (holder string, until time.Time, err error) {
@@ -60,9 +65,9 @@ func Verify(key []byte, kind api.TicketKind, serverUUID, token string, now time.
 	case len(key) != 32 || errors.Is(err, jwt.ErrTokenSignatureInvalid) || errors.Is(err, jwt.ErrTokenUnverifiable):
 		return "", time.Time{}, fmt.Errorf("the ticket was not signed with this machine's %s key", kind)
 	case errors.Is(err, jwt.ErrTokenExpired):
-		return "", time.Time{}, fmt.Errorf("the ticket expired at %s", c.ExpiresAt.UTC().Format(time.RFC3339))
+		return "", time.Time{}, TimeError("the ticket expired at " + c.ExpiresAt.UTC().Format(time.RFC3339))
 	case errors.Is(err, jwt.ErrTokenUsedBeforeIssued):
-		return "", time.Time{}, fmt.Errorf("the ticket was issued in the future, at %s: compare the clocks", c.IssuedAt.UTC().Format(time.RFC3339))
+		return "", time.Time{}, TimeError("the ticket was issued in the future, at " + c.IssuedAt.UTC().Format(time.RFC3339) + ": compare the clocks")
 	case err != nil:
 		return "", time.Time{}, errors.New("this is not a ticket")
 	case !slices.Contains(c.Audience, audience(kind, serverUUID)):

@@ -48,7 +48,7 @@ type Config struct {
 	Log    *slog.Logger // receives the control plane's and the booter's logs
 	// BooterMetrics is the HOST:PORT of the booter's metrics. Empty disables them.
 	BooterMetrics string
-	// Now is the control plane's clock. The default is time.Now.
+	// Now is the control plane's clock. The default is that of control.Config.
 	Now func() time.Time
 	// OnEvent receives each event. It is called from many goroutines, but never
 	// concurrently.

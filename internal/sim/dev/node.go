@@ -137,7 +137,7 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		a := out.(*api.LinkResponse)
 		v.Load = n.simulateLoad()
 		*a, err = n.certClient.LinkNext(n.ctx, v)
-		n.logs.Start(a.Logs, n.cred, n.certClient)
+		n.logs.Start(*a, n.cred, n.certClient)
 	case nil:
 		*out.(*[]resource.Owned), err = n.certClient.LinkOwned(n.ctx)
 	default:

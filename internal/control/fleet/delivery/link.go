@@ -17,10 +17,10 @@ var (
 	})
 	putLinksQuery = db.DefineBatch("links/put", func(n int) string {
 		return `
-INSERT INTO node_links (node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, load_summary) VALUES ` + db.ValuesList(n, 12) + `
+INSERT INTO node_links (node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, load_summary, clock_skew_seconds) VALUES ` + db.ValuesList(n, 13) + `
 ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, reported_disconnect_seconds = excluded.reported_disconnect_seconds, current_generation = excluded.current_generation, version = excluded.version,
  capability = excluded.capability, boot_id = excluded.boot_id, image = excluded.image, polled_at = excluded.polled_at, broken_at = excluded.broken_at, probed_at = excluded.probed_at,
- load_summary = excluded.load_summary`
+ load_summary = excluded.load_summary, clock_skew_seconds = excluded.clock_skew_seconds`
 	})
 	disconnectedLinksQuery = db.Define("links/disconnected", `
 SELECT l.node_id, l.linked_at FROM node_links l JOIN nodes n ON n.node_id = l.node_id
@@ -38,6 +38,8 @@ type NodeSeen struct {
 	At     time.Time
 	Poll   api.LinkPoll
 	Load   *api.Load // may be nil
+	// ClockSkew is how far the node's clock is ahead.
+	ClockSkew time.Duration
 	// PolledAt, ProbedAt and Broken are as in api.NodeLink.
 	PolledAt, ProbedAt time.Time
 	Broken             bool
@@ -100,7 +102,7 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []NodeSeen,
 			if n.Load != nil {
 				load, _ = json.Marshal(n.Load) // it was decoded from JSON
 			}
-			rows = append(rows, n.NodeID, at, 0, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image, polledAt, brokenAt, microsOrZero(n.ProbedAt), string(load))
+			rows = append(rows, n.NodeID, at, 0, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image, polledAt, brokenAt, microsOrZero(n.ProbedAt), string(load), int64(n.ClockSkew/time.Second))
 			if prev.reportedAfter == 0 {
 				continue
 			}
@@ -108,7 +110,7 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []NodeSeen,
 				return err
 			}
 		}
-		_, err := t.ExecBatch(putLinksQuery, 12, rows)
+		_, err := t.ExecBatch(putLinksQuery, 13, rows)
 		return err
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 const collectionColumns = `server_uuid, number, node_id, source, collected_at, document`
@@ -41,7 +42,11 @@ func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		last, err := store.FindLatestCollection(r, n.ServerUUID)
-		same = last.Repeats(by.NodeID, api.SourceHost, digest)
+		if same = last.Repeats(by.NodeID, api.SourceHost, digest); err != nil || !same {
+			return err
+		}
+		reg, err := store.FindRegistration(r, n.ServerUUID)
+		same = reg == nil || !reg.SetWarnings(api.SourceHost, h.Warnings)
 		return err
 	}); err != nil || same {
 		return err
@@ -50,6 +55,11 @@ func (s *Service) SaveHardware(ctx context.Context, now time.Time, by api.Caller
 		m, err := t.LoadMachineByNode(by.NodeID)
 		if err != nil {
 			return err
+		}
+		if m.Registration.SetWarnings(api.SourceHost, h.Warnings) && m.StoredState != lifecycle.NoRegistration {
+			if err := t.PutRegistration(m.Registration, m.StoredState); err != nil {
+				return err
+			}
 		}
 		if err := t.SaveCollection(m, api.SourceHost, h); err != nil {
 			return err

@@ -184,11 +184,11 @@ func (s *Service) Enroll(ctx context.Context, now time.Time, by api.Caller, q ap
 	}); err != nil {
 		return reply, err
 	}
-	uuid, info, err := parseSysinfo(q.ServerUUID, q.Sysinfo)
+	uuid, info, err := parseSysinfo(q.ServerUUID, q.Hostname, q.Sysinfo)
 	if err != nil {
 		return reply, err
 	}
-	if err := checkRegister(api.RegisterRequest{Hostname: q.Hostname, ConsolePort: q.ConsolePort, ConsolePin: q.ConsolePin}); err != nil {
+	if err := checkRegister(api.RegisterRequest{ConsolePort: q.ConsolePort, ConsolePin: q.ConsolePin}); err != nil {
 		return reply, err
 	}
 	var rejection error
@@ -311,9 +311,6 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 	e, q, info, outcome := x.token, x.request, x.info, x.outcome
 	r := m.Registration
 	r.ApplySysinfo(info)
-	if q.Hostname != "" {
-		r.Hostname = q.Hostname
-	}
 	d := db.Detail{"from": m.StoredState, "token": e.ID, "issued_by": e.CreatedBy, "hostname": r.Hostname, "serial": r.Serial, "macs": r.MACs, "comes_as": outcome.Outcome}
 	if x.replaces != "" {
 		d["replaces"], d["node_id"] = x.replaces, m.Node.ID
@@ -350,6 +347,6 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 		return reply, err
 	}
 	reply.ServerUUID, reply.State, reply.NodeID, reply.EnrollmentOutcome = m.UUID, r.State, r.NodeID, outcome
-	reply.EnrollmentOutcome.NodeID = m.Node.ID
+	reply.EnrollmentOutcome.NodeID, reply.Warnings = m.Node.ID, r.Warnings
 	return reply, saveSysinfo(t, m, info)
 }

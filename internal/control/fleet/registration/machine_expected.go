@@ -16,7 +16,6 @@ import (
 var (
 	listExpectedQuery             = db.Define("expected/list", `SELECT `+store.ExpectedColumns+` FROM expected_machines ORDER BY imported_at, expected_id`)
 	expectedByIDQuery             = db.Define("expected/get", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE expected_id = $1`)
-	expectedByHostnameQuery       = db.Define("expected/hostname", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE hostname = $1 AND hostname <> ''`)
 	machinesMatchingExpectedQuery = db.Define("expected/machines", `
 SELECT DISTINCT m.machine_id, m.server_uuid FROM expected_evidence w JOIN evidence e ON e.kind = w.kind AND e.value = w.value JOIN machines m ON m.machine_id = e.machine_id
 WHERE w.expected_id = $1 AND m.state = 'known' ORDER BY m.machine_id`)
@@ -27,7 +26,9 @@ ON CONFLICT (expected_id) DO UPDATE SET document = excluded.document, hostname =
 	dropExpectedQuery         = db.Define("expected/drop", `DELETE FROM expected_machines WHERE expected_id = $1`)
 	addExpectedEvidenceQuery  = db.Define("expected/evidence-add", `INSERT INTO expected_evidence (kind, value, expected_id) VALUES ($1, $2, $3)`)
 	dropExpectedEvidenceQuery = db.Define("expected/evidence-drop", `DELETE FROM expected_evidence WHERE expected_id = $1`)
-	liveHostnamesQuery        = db.Define("expected/hostnames", `SELECT node_id, server_uuid, hostname FROM nodes WHERE state <> 'decommissioned' AND hostname <> ''`)
+	liveHostnamesQuery        = db.Define("expected/hostnames", `
+SELECT node_id, server_uuid, hostname FROM nodes WHERE state <> 'decommissioned' AND hostname <> ''
+UNION ALL SELECT '', server_uuid, hostname FROM registrations WHERE state = 'setting_up' AND hostname <> ''`)
 
 	expectedList = db.DefineList(&db.List{Name: "expected/page", Key: []db.Key{db.IntKey("imported_at"), db.TextKey("expected_id")},
 		Select: `SELECT ` + store.ExpectedColumns + ` FROM expected_machines`})
@@ -183,7 +184,8 @@ func importMachines(t *store.Tx, rows []api.ExpectedRow) ([]inventory.ImportStep
 	return steps, nil
 }
 
-// rejectDuplicateHostnames rejects rows whose hostname belongs to a different existing node.
+// rejectDuplicateHostnames rejects rows whose hostname belongs to a different node or
+// running setup.
 func rejectDuplicateHostnames(t *store.Tx, steps []inventory.ImportStep) error {
 	type holder struct{ node, uuid string }
 	byHostname := map[string]holder{}
@@ -209,7 +211,11 @@ func rejectDuplicateHostnames(t *store.Tx, steps []inventory.ImportStep) error {
 		if m != nil && inventory.MatchExpected(st.Row, inventory.Evidence{Serial: m.Serial, MACs: m.MACs}).Outcome == inventory.Same {
 			continue // the row describes that node
 		}
-		st.Refuse("hostname", "node %s has the hostname %s", h.node, st.Row.Hostname)
+		if h.node == "" {
+			st.Refuse("hostname", "machine %s is being set up with the hostname %s", h.uuid, st.Row.Hostname)
+		} else {
+			st.Refuse("hostname", "node %s has the hostname %s", h.node, st.Row.Hostname)
+		}
 	}
 	return nil
 }

@@ -178,7 +178,7 @@ func findNICOwner(t *store.Tx, m *store.Machine, sh *inventory.Shared, info stor
 	}
 	macs := slices.DeleteFunc(newMACs, func(mac string) bool { return !slices.Contains(h.Registration.MACs, mac) })
 	v.Case, v.Reason = inventory.NICTwice, fmt.Sprintf("NIC %s belongs to machine %s, but registered machine %s also reports it; the NIC or dongle was moved, or two machines share a MAC address",
-		macs[0], h.UUID, m.UUID)
+		macs[0], h.UUID, m.UUID)+inventory.SharedMACAdvice(macs[0])
 	return h, macs, v, nil
 }
 

@@ -29,7 +29,7 @@ const (
 // the conflict is recorded on the existing registration.
 func (s *Service) Announce(ctx context.Context, now time.Time, by api.Caller, a api.Announcement) (api.Announced, error) {
 	var reply api.Announced
-	uuid, info, err := parseSysinfo(a.ServerUUID, a.Sysinfo)
+	uuid, info, err := parseSysinfo(a.ServerUUID, "", a.Sysinfo)
 	if err != nil {
 		return reply, err
 	}
@@ -321,6 +321,7 @@ func (s *Service) Survey(ctx context.Context, now time.Time, by api.Caller, serv
 		}
 		m.Registration.SurveyError = ""
 		m.Registration.Disks, m.Registration.SurveyedAt, m.Registration.SurveySession, m.Registration.LastSeen = v.Disks, &t.Now, v.Session, t.Now
+		m.Registration.SetWarnings(api.SourceSurvey, v.Warnings)
 		var names []string
 		for _, d := range v.Disks {
 			names = append(names, d.Path+" "+d.Describe())

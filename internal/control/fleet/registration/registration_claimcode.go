@@ -1,9 +1,11 @@
 package registration
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"time"
 
 	"muster.internal/api"
@@ -14,8 +16,8 @@ import (
 )
 
 // parseSysinfo parses a machine's sysinfo and checks it against the UUID that the machine
-// presented.
-func parseSysinfo(serverUUID string, sysinfo []byte) (string, store.Sysinfo, error) {
+// presented. hostname, unless it is empty, overrides the one in the sysinfo.
+func parseSysinfo(serverUUID, hostname string, sysinfo []byte) (string, store.Sysinfo, error) {
 	uuid, err := api.ParseUUID(serverUUID)
 	if err != nil {
 		return "", store.Sysinfo{}, api.Invalid("server_uuid", "%v", err)
@@ -27,6 +29,7 @@ func parseSysinfo(serverUUID string, sysinfo []byte) (string, store.Sysinfo, err
 	if !api.SameUUID(f.UUID, uuid) {
 		return "", store.Sysinfo{}, api.Invalid("sysinfo.UUID", "the sysinfo has UUID %s, but the machine connected as %s", f.UUID, uuid)
 	}
+	f.Hostname = cmp.Or(hostname, f.Hostname)
 	return uuid, store.Sysinfo{Facts: f, Redacted: redacted}, nil
 }
 
@@ -35,12 +38,15 @@ func parseSysinfo(serverUUID string, sysinfo []byte) (string, store.Sysinfo, err
 // code.
 func (s *Service) Register(ctx context.Context, now time.Time, by api.Caller, q api.RegisterRequest) (api.RegisterReply, error) {
 	var reply api.RegisterReply
-	uuid, info, err := parseSysinfo(q.ServerUUID, q.Sysinfo)
+	uuid, info, err := parseSysinfo(q.ServerUUID, q.Hostname, q.Sysinfo)
 	if err != nil {
 		return reply, err
 	}
 	if err := checkRegister(q); err != nil {
 		return reply, err
+	}
+	if _, err := store.ParseIPv4("admin_ip", q.AdminIP); q.AdminIP != "" && err != nil {
+		info.Facts.Warnings = append(info.Facts.Warnings, api.InventoryWarning{Field: "admin_ip", Message: fmt.Sprintf("%.64q is not an IPv4 address; it was ignored", q.AdminIP)})
 	}
 	var rejection error
 	err = s.Write(ctx, "registering", now, by, func(t *store.Tx) error {
@@ -62,14 +68,6 @@ func checkRegister(q api.RegisterRequest) error {
 	}
 	if pin, err := hex.DecodeString(q.ConsolePin); err != nil || q.ConsolePin != "" && len(pin) != 32 {
 		return api.Invalid("console_tls_spki_sha256_hex", "a SHA-256 digest must be 64 hexadecimal digits")
-	}
-	if q.AdminIP != "" {
-		if _, err := store.ParseIPv4("admin_ip", q.AdminIP); err != nil {
-			return err
-		}
-	}
-	if q.Hostname != "" && !api.ValidHostname(q.Hostname) {
-		return api.Invalid("hostname", "%.64q is not an RFC 1123 label", q.Hostname)
 	}
 	return nil
 }
@@ -122,9 +120,6 @@ func saveNewRegistration(t *store.Tx, m *store.Machine, next lifecycle.State, w 
 	}
 	r := m.Registration
 	r.ApplySysinfo(info)
-	if q.Hostname != "" {
-		r.Hostname = q.Hostname
-	}
 	r.EnrollmentMethod, r.LastSeen, r.SourceAddress = api.EnrollByClaimCode, t.Now, t.Caller.Source
 	r.ConsolePort, r.ConsolePin = q.ConsolePort, q.ConsolePin
 	r.UsedClaimHash, r.PollHash = nil, store.HashSecret(token)

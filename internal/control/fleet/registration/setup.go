@@ -3,6 +3,7 @@ package registration
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -213,12 +214,9 @@ func (s *Service) Refresh(ctx context.Context, now time.Time, by api.Caller, q a
 	var info store.Sysinfo
 	var err error
 	if len(q.Sysinfo) > 0 {
-		if _, info, err = parseSysinfo(by.ServerUUID, q.Sysinfo); err != nil {
+		if _, info, err = parseSysinfo(by.ServerUUID, q.Hostname, q.Sysinfo); err != nil {
 			return api.Registration{}, err
 		}
-	}
-	if q.Hostname != "" && !api.ValidHostname(q.Hostname) {
-		return api.Registration{}, api.Invalid("hostname", "%.64q is not an RFC 1123 label", q.Hostname)
 	}
 	var found api.Registration
 	err = s.Write(ctx, "refreshing", now, by, func(t *store.Tx) error {
@@ -249,13 +247,14 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	r := m.Registration
 	if len(info.Redacted) > 0 {
 		r.ApplySysinfo(info)
-	}
-	if q.Hostname != "" {
-		r.Hostname = q.Hostname
+	} else {
+		q.Warnings = inventory.MergeWarnings(r.ReportHostname(q.Hostname), q.Warnings)
 	}
 	if len(q.Disks) > 0 {
 		r.Disks = q.Disks
 	}
+	// The rest of the request takes the place of the survey.
+	r.SetWarnings(api.SourceSurvey, slices.DeleteFunc(slices.Clone(q.Warnings), func(w api.InventoryWarning) bool { return slices.Contains(info.Facts.Warnings, w) }))
 	// Only a refresh since the node's creation counts as its inventory. This one follows
 	// it, but may have been dated before a wait for the database, or by a slower clock.
 	refreshedAt := t.Now

@@ -10,49 +10,24 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-var (
-	nodeByHostnameQuery = db.Define("hostnames/node", `
-SELECT node_id, server_uuid FROM nodes WHERE state <> 'decommissioned' AND lower(hostname) = $1 AND server_uuid <> $2 LIMIT 1`)
-	setupByHostnameQuery = db.Define("hostnames/setup", `
-SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND lower(hostname) = $1 AND server_uuid <> $2 LIMIT 1`)
-)
-
 // CheckHostnameAvailable returns a conflict on the field hostname if the name belongs to a
 // machine other than uuid.
 func (s *Service) CheckHostnameAvailable(ctx context.Context, hostname, uuid string) error {
 	return s.Read(ctx, "checking a hostname", func(r *db.ReadTx) error { return checkHostnameAvailable(r, hostname, uuid) })
 }
 
-// checkHostnameAvailable returns a conflict if another machine has the hostname through a
-// live node, a running setup or an imported row. Case is ignored. The name that an
-// unapproved machine reports does not count, because anyone on the boot network can send one.
 func checkHostnameAvailable(from db.Querier, hostname, uuid string) error {
 	name := inventory.Hostname(hostname)
-	if name == "" {
-		return nil
-	}
-	var node, owner string
-	if found, err := from.Get(nodeByHostnameQuery, []any{name, uuid}, &node, &owner); err != nil {
+	switch owner, err := store.FindHostnameOwner(from, name, uuid); {
+	case err != nil || owner == nil:
 		return err
-	} else if found {
-		return hostnameConflict("the name %s belongs to node %s (machine %s); choose another (--hostname), or remove that node first", name, node, owner)
+	case owner.Expected != nil:
+		return hostnameConflict("the name %s %s; choose another (--hostname), or remove that row (muster machine rm-expected %[1]s)", name, owner.Describe())
+	case owner.NodeID != "":
+		return hostnameConflict("the name %s %s; choose another (--hostname), or rename or remove that node first", name, owner.Describe())
+	default:
+		return hostnameConflict("the name %s %s; choose another (--hostname)", name, owner.Describe())
 	}
-	if found, err := from.Get(setupByHostnameQuery, []any{name, uuid}, &owner); err != nil {
-		return err
-	} else if found {
-		return hostnameConflict("the name %s belongs to machine %s, which is being set up; choose another (--hostname)", name, owner)
-	}
-	xs, err := store.FindExpected(from, expectedByHostnameQuery, name)
-	if err != nil {
-		return err
-	}
-	for _, x := range xs {
-		if x.ServerUUID != uuid {
-			return hostnameConflict("the name %s is reserved: it was imported for the machine with %s; choose another (--hostname), or remove that row (muster machine rm-expected %[1]s)",
-				name, inventory.ExpectedEvidence(x.ExpectedRow))
-		}
-	}
-	return nil
 }
 
 func hostnameConflict(format string, args ...any) error {
@@ -65,12 +40,13 @@ func hostnameConflict(format string, args ...any) error {
 // machine keeps its earlier or reported name, unless that now belongs to another machine.
 func assignHostname(from db.Querier, r *store.Registration, planned string) error {
 	if planned != "" {
-		r.Hostname = planned
+		r.SetHostname(planned)
+		r.ReportedHostname = planned // the setup gives it to the machine
 		return checkHostnameAvailable(from, planned, r.ServerUUID)
 	}
 	err := checkHostnameAvailable(from, r.Hostname, r.ServerUUID)
 	if api.IsCode(err, api.CodeConflict) {
-		r.Hostname = ""
+		r.SetHostname("")
 		return nil
 	}
 	return err

@@ -1,0 +1,62 @@
+package api
+
+import (
+	"strings"
+	"time"
+)
+
+const (
+	// MaxClockSkew is how far a machine's clock may be from the control plane's when it
+	// enrolls: a day, and an hour for daylight saving time.
+	MaxClockSkew = 25 * time.Hour
+	// MinClockSkew is the smallest difference between two clocks that is reported. A smaller
+	// one may be the delay of a request.
+	MinClockSkew = time.Minute
+)
+
+// ClockSkew returns how far the clock that read theirs is ahead of the one that read ours, in
+// whole minutes. It is 0 if they differ by less than MinClockSkew, or if theirs is zero.
+func ClockSkew(theirs, ours time.Time) time.Duration {
+	skew := theirs.Sub(ours)
+	if theirs.IsZero() || skew.Abs() < MinClockSkew {
+		return 0
+	}
+	const limit = 200 * 365 * 24 * time.Hour // leaves room for rounding
+	return min(max(skew, -limit), limit).Round(time.Minute)
+}
+
+// DescribeClockSkew describes a result of ClockSkew other than 0, as in "2 hours 5 minutes
+// ahead of" or "3 days behind".
+func DescribeClockSkew(skew time.Duration) string {
+	var words []string
+	minutes := int64(skew.Abs() / time.Minute)
+	for _, part := range []struct {
+		count int64
+		unit  string
+	}{{minutes / (24 * 60), "day"}, {minutes / 60 % 24, "hour"}, {minutes % 60, "minute"}} {
+		if part.count > 0 {
+			words = append(words, Count(part.count, part.unit))
+		}
+	}
+	if skew < 0 {
+		return strings.Join(words, " ") + " behind"
+	}
+	return strings.Join(words, " ") + " ahead of"
+}
+
+// ClockSkew returns how far the node's clock is ahead of the control plane's. l may be nil.
+func (l *NodeLink) ClockSkew() time.Duration {
+	if l == nil {
+		return 0
+	}
+	return time.Duration(l.ClockSkewSeconds) * time.Second
+}
+
+// ClockProblem describes the skew of the node's clock, or returns "" if there is none. l may
+// be nil.
+func (l *NodeLink) ClockProblem() string {
+	if l.ClockSkew() == 0 {
+		return ""
+	}
+	return "its clock is " + DescribeClockSkew(l.ClockSkew()) + " the control plane's; synchronize it with NTP"
+}

@@ -1,0 +1,34 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+func (a *app) nodeRename() *cobra.Command {
+	return &cobra.Command{
+		Use:   "rename NODE NAME",
+		Short: "Change a node's name",
+		Long: `Change the name by which muster knows a node. No other node, running setup or
+imported machine may have it. Modules that use the variable node.hostname get the new
+name. The machine's own hostname is not changed; if you change that later, the node
+takes it as its name.`,
+		Example: `  muster node rename debian-8cx2p53 web2`,
+		Args:    exactArgs("NODE", "NAME"),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			old, err := findNode(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			n, err := f.RenameNode(c.Context(), old.ID, api.RenameRequest{Hostname: args[1]})
+			if err != nil {
+				return err
+			}
+			return a.printResult(n, func(w io.Writer) { fmt.Fprintf(w, "%s (%s): renamed to %s\n", n.ID, nodeName(old), nodeName(n)) })
+		}),
+	}
+}

@@ -1,0 +1,123 @@
+package store
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	nodeByHostnameQuery = db.Define("hostnames/node", `
+SELECT node_id, server_uuid FROM nodes WHERE state <> 'decommissioned' AND lower(hostname) = $1 AND server_uuid <> $2 LIMIT 1`)
+	setupByHostnameQuery = db.Define("hostnames/setup", `
+SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND lower(hostname) = $1 AND server_uuid <> $2 LIMIT 1`)
+	expectedByHostnameQuery = db.Define("expected/hostname", `SELECT `+ExpectedColumns+` FROM expected_machines WHERE hostname = $1 AND hostname <> ''`)
+)
+
+// A HostnameOwner is what holds a hostname: a live node, a running setup or an imported row.
+type HostnameOwner struct {
+	NodeID     string               // empty unless a node holds the name
+	ServerUUID string               // of the node or the setup
+	Expected   *api.ExpectedMachine // nil unless a row holds the name
+}
+
+// Describe returns a predicate for the name, as in "belongs to node 1".
+func (o *HostnameOwner) Describe() string {
+	switch {
+	case o.Expected != nil:
+		return "is reserved: it was imported for the machine with " + inventory.ExpectedEvidence(o.Expected.ExpectedRow)
+	case o.NodeID != "":
+		return fmt.Sprintf("belongs to node %s (machine %s)", o.NodeID, o.ServerUUID)
+	}
+	return fmt.Sprintf("belongs to machine %s, which is being set up", o.ServerUUID)
+}
+
+// FindHostnameOwner returns what holds a hostname apart from the machine uuid, or nil. Case is
+// ignored. The name that an unapproved machine reports does not count, because anyone on the
+// boot network can send one.
+func FindHostnameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, error) {
+	name, o := inventory.Hostname(hostname), new(HostnameOwner)
+	if name == "" {
+		return nil, nil
+	}
+	if found, err := from.Get(nodeByHostnameQuery, []any{name, uuid}, &o.NodeID, &o.ServerUUID); err != nil || found {
+		return o, err
+	}
+	if found, err := from.Get(setupByHostnameQuery, []any{name, uuid}, &o.ServerUUID); err != nil || found {
+		return o, err
+	}
+	xs, err := FindExpected(from, expectedByHostnameQuery, name)
+	for i := range xs {
+		if xs[i].ServerUUID != uuid {
+			return &HostnameOwner{Expected: &xs[i]}, nil
+		}
+	}
+	return nil, err
+}
+
+// hostnamePattern matches acceptable reported hostnames. Hostnames are inserted into
+// templates, including scripts.
+var hostnamePattern = regexp.MustCompile(`^\w[\w.-]*$`)
+
+const maxHostnameLen = 253
+
+// ReportHostname records the hostname that the machine reports, or returns a warning if it is
+// unusable. Only a change of the reported name renames the machine. Otherwise a name that
+// was taken would pass to this machine, unnoticed, when its owner leaves the fleet.
+func (r *Registration) ReportHostname(name string) []api.InventoryWarning {
+	switch label, _, _ := strings.Cut(name, "."); {
+	case name == "": // a bare machine reports no hostname and keeps its approved one
+	case len(name) > maxHostnameLen || !hostnamePattern.MatchString(name):
+		return []api.InventoryWarning{{Field: "hostname", Message: fmt.Sprintf("%.64q is not a host name; it was ignored", name)}}
+	case r.Hostname != "" && (name == r.ReportedHostname || strings.EqualFold(label, "localhost")):
+	default:
+		r.ReportedHostname = name
+		r.SetHostname(name)
+	}
+	return nil
+}
+
+// SetHostname sets the machine's name. SaveMachine checks that a node's name is unique.
+func (r *Registration) SetHostname(name string) {
+	r.Hostname = name
+	r.SetWarnings(api.SourceHostname, nil)
+}
+
+// keepHostnameUnique runs before a machine's name becomes that of its node. If the name is
+// taken, a node keeps its current one and a new node gets a distinct one, with a warning.
+// Refusing the machine instead would lose every second one that calls itself debian.
+func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) error {
+	r, current := m.Registration, m.Node.Hostname
+	if m.Node.State == api.NodeDecommissioned {
+		current = ""
+	}
+	if next.NodeState == "" || next.NodeState == api.NodeDecommissioned || strings.EqualFold(r.Hostname, current) {
+		return nil
+	}
+	wanted := r.Hostname
+	owner, err := FindHostnameOwner(t, wanted, m.UUID)
+	if err != nil || owner == nil {
+		return err
+	}
+	// A machine is matched to its row only after its registration has been saved.
+	if x := owner.Expected; x != nil && x.ServerUUID == "" && inventory.MatchExpected(x.ExpectedRow, inventory.Evidence{Serial: r.Serial, MACs: r.MACs}).Outcome != inventory.New {
+		return nil
+	}
+	for attempt := 0; current == ""; attempt++ {
+		name := inventory.DistinctHostname(wanted, r.Serial, m.UUID, attempt)
+		if other, err := FindHostnameOwner(t, name, m.UUID); err != nil {
+			return err
+		} else if other == nil {
+			current = name
+		}
+	}
+	r.Hostname = current
+	r.SetWarnings(api.SourceHostname, []api.InventoryWarning{{Field: "hostname", Message: fmt.Sprintf(
+		"%s %s, so this node is named %s; to choose a name, run muster node rename %[3]s NAME", wanted, owner.Describe(), current)}})
+	return nil
+}

@@ -1,0 +1,156 @@
+package inventory
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// TableColumns lists the fields of an import table, in display order.
+var TableColumns = []string{"serial", "macs", "rack", "labels", "hostname", "pool", "layout"}
+
+// Targets of a ColumnMap other than TableColumns.
+const (
+	skipColumn  = "-"
+	labelPrefix = "label:"
+)
+
+// columnAliases maps the names that other inventories use to fields.
+var columnAliases = map[string]string{
+	"name": "hostname", "host name": "hostname", "fqdn": "hostname",
+	"serial number": "serial", "service tag": "serial",
+	"mac": "macs", "mac address": "macs", "mac addresses": "macs",
+}
+
+// A ColumnMap assigns the columns of a CSV table to fields. The zero value assigns them by
+// their names.
+type ColumnMap struct{ targets map[string]string } // by columnKey
+
+// columnKey returns the form in which column names are compared.
+func columnKey(name string) string {
+	return strings.Join(strings.Fields(strings.ToLower(strings.ReplaceAll(name, "_", " "))), " ")
+}
+
+// ParseColumnMap parses entries of the form COLUMN=FIELD. FIELD is one of TableColumns,
+// label:KEY, or - to skip the column.
+func ParseColumnMap(entries []string) (ColumnMap, error) {
+	m := ColumnMap{map[string]string{}}
+	for _, entry := range entries {
+		at := strings.LastIndexByte(entry, '=')
+		column, target := columnKey(entry[:max(at, 0)]), strings.TrimSpace(entry[at+1:])
+		label, isLabel := strings.CutPrefix(target, labelPrefix)
+		switch {
+		case column == "" || !isLabel && target != skipColumn && !slices.Contains(TableColumns, target):
+			return m, fmt.Errorf("%.70q is not COLUMN=FIELD, where FIELD is %s, label:KEY, or - to skip the column", entry, strings.Join(TableColumns, ", "))
+		case isLabel && api.ValidateLabel(label, "x") != nil:
+			return m, fmt.Errorf("%.70q is not a label name: use at most 63 lowercase letters, digits and . / - _", label)
+		case m.targets[column] != "":
+			return m, fmt.Errorf("column %.70q is mapped twice", column)
+		}
+		m.targets[column] = target
+	}
+	return m, nil
+}
+
+// assign returns the target of each column, or "" for one that is skipped. A mapping wins
+// over a field's own name, and that over an alias. hasValues tells which columns are not empty.
+func (m ColumnMap) assign(t *Table, header []string, hasValues []bool) []string {
+	keys, targets := make([]string, len(header)), make([]string, len(header))
+	for i, name := range header {
+		keys[i] = columnKey(name)
+	}
+	for _, column := range slices.Sorted(maps.Keys(m.targets)) {
+		if !slices.Contains(keys, column) {
+			t.reject(1, column, "the column is mapped, but the header line does not have it")
+		}
+	}
+	ownName := func(key string) string {
+		if slices.Contains(TableColumns, key) {
+			return key
+		}
+		return ""
+	}
+	mapped := func(key string) string { return m.targets[key] }
+	for _, targetOf := range []func(string) string{mapped, ownName, func(key string) string { return columnAliases[key] }} {
+		taken := slices.Clone(targets)
+		for i, key := range keys {
+			switch target := targetOf(key); {
+			case target == "" || targets[i] != "" || !hasValues[i] && target != skipColumn:
+			case target == skipColumn || !slices.Contains(targets, target):
+				targets[i] = target
+			case target == "macs" && !slices.Contains(keys[:i], key): // one column per NIC
+				targets[i] = target
+			case !slices.Contains(taken, target):
+				t.reject(1, header[i], "another column is also %s; map one of them to -", target)
+				targets[i] = skipColumn
+			}
+		}
+	}
+	var unknown []string
+	for i, key := range keys {
+		if targets[i] != "" || !hasValues[i] {
+			continue
+		}
+		if field := likelyField(key); field != "" && !slices.Contains(targets, field) {
+			t.reject(1, header[i], "unknown column; did you mean %s? Correct it, or map it to a field or to -", field)
+		} else if key == "" {
+			unknown = append(unknown, fmt.Sprintf("number %d", i+1))
+		} else {
+			unknown = append(unknown, fmt.Sprintf("%.40q", strings.TrimSpace(header[i])))
+		}
+	}
+	if len(unknown) > 0 {
+		t.Notices = append(t.Notices, "skipped "+api.Count(len(unknown), "column")+" that muster does not use: "+strings.Join(unknown, ", "))
+	}
+	return targets
+}
+
+// likelyField returns the field of which a column's name is probably a misspelling, or "".
+func likelyField(key string) string {
+	for _, name := range slices.Concat(TableColumns, []string{"serial number", "mac address"}) {
+		limit := 2
+		if len(name) <= 4 { // otherwise "tags" would be "macs", and "face" would be "rack"
+			limit = 1
+		}
+		if len(key) <= len(name)+limit && editDistance(key, name) <= limit {
+			if field := columnAliases[name]; field != "" {
+				return field
+			}
+			return name
+		}
+	}
+	return ""
+}
+
+// editDistance returns how many insertions, deletions, substitutions and swaps of adjacent
+// bytes turn a into b.
+func editDistance(a, b string) int {
+	d := make([][]int, len(a)+1)
+	for i := range d {
+		d[i] = make([]int, len(b)+1)
+		for k := range d[i] {
+			switch {
+			case i == 0 || k == 0:
+				d[i][k] = i + k
+			case a[i-1] == b[k-1]:
+				d[i][k] = d[i-1][k-1]
+			case i > 1 && k > 1 && a[i-1] == b[k-2] && a[i-2] == b[k-1]:
+				d[i][k] = 1 + min(d[i-2][k-2], d[i-1][k], d[i][k-1])
+			default:
+				d[i][k] = 1 + min(d[i-1][k-1], d[i-1][k], d[i][k-1])
+			}
+		}
+	}
+	return d[len(a)][len(b)]
+}
+
+// isNetBoxExport reports whether a header is that of a list of NetBox devices.
+func isNetBoxExport(header []string) bool {
+	has := func(key string) bool {
+		return slices.ContainsFunc(header, func(name string) bool { return columnKey(name) == key })
+	}
+	return has("name") && has("site") && (has("status") || has("role") || has("manufacturer"))
+}

@@ -1,0 +1,85 @@
+package inventory
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"muster.internal/api"
+)
+
+// MaxWarnings is the most warnings that are kept about one report.
+const MaxWarnings = 16
+
+// maxValueLen is the longest text that is kept, in bytes. A disk's identity joins three
+// values and must fit in a PostgreSQL index entry of about 2,700 bytes.
+const maxValueLen = 512
+
+const (
+	notText  = "contains bytes that are not printable text; they were replaced"
+	repeated = "appears more than once; the last value is used"
+)
+
+// warnings collects the bad values of one report.
+type warnings struct {
+	list  []api.InventoryWarning
+	count int // includes those that were not kept
+}
+
+func (w *warnings) add(field, format string, args ...any) {
+	w.count++
+	if len(w.list) == MaxWarnings {
+		return
+	}
+	// Field names come from the machine too.
+	warning := api.InventoryWarning{Field: printable(fmt.Sprintf("%.120s", field)), Message: printable(fmt.Sprintf("%.200s", fmt.Sprintf(format, args...)))}
+	if !slices.Contains(w.list, warning) {
+		w.list = append(w.list, warning)
+	}
+}
+
+// MergeWarnings joins lists of warnings, which may be untrusted, into at most MaxWarnings
+// distinct and printable ones.
+func MergeWarnings(lists ...[]api.InventoryWarning) []api.InventoryWarning {
+	var w warnings
+	for _, x := range slices.Concat(lists...) {
+		w.add(x.Field, "%s", x.Message)
+	}
+	return w.list
+}
+
+// cleanText returns s as printable text of at most maxValueLen bytes, and what was wrong
+// with it, if anything. U+FFFD counts as wrong, because decoders and agents put it in place
+// of invalid bytes.
+func cleanText(s string) (clean, problem string) {
+	if clean = printable(s); clean != s || strings.ContainsRune(s, utf8.RuneError) {
+		problem = notText
+	}
+	if len(clean) > maxValueLen {
+		// The digest keeps different identifiers different.
+		sum := sha256.Sum256([]byte(s))
+		clean = fmt.Sprintf("%s...%x", strings.ToValidUTF8(clean[:maxValueLen/2], ""), sum[:6])
+		problem = fmt.Sprintf("is longer than %d bytes; it was shortened", maxValueLen)
+	}
+	return clean, problem
+}
+
+// printable replaces white space with spaces, and other unprintable characters with U+FFFD.
+func printable(s string) string {
+	return strings.Map(func(r rune) rune {
+		switch {
+		case unicode.IsPrint(r):
+			return r
+		case unicode.IsSpace(r):
+			return ' '
+		}
+		return utf8.RuneError
+	}, s)
+}
+
+// trimPadding removes the replaced bytes around a firmware string. Firmware pads strings
+// with NUL or with the 0xff of erased flash, and only some tools remove that.
+func trimPadding(s string) string { return strings.Trim(s, " \ufffd") }
