@@ -54,7 +54,7 @@ architecture requires the package qemu-user-static.`,
 		Example: `  muster image build
   muster image build ./serving --release trixie --root-package tcpdump --root-package rsync
   muster image build ./extra --module ib_ipoib --firmware firmware-qlogic --firmware ./aic94xx-seq.fw
-  muster image build ./rescue --initrd-only --arch amd64,arm64 --zfs none
+  muster image build ./small --initrd-only --arch amd64,arm64 --zfs none
   muster image build ./metal --zfs none
   muster image add ./metal`,
 		Args: cobra.MaximumNArgs(1),

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/linux"
 	"muster.internal/internal/sys/ctxtime"
@@ -23,7 +24,7 @@ const rescueInterval = 10 * time.Second
 
 // A rescue offers shells on a machine's consoles and over SSH. It never writes to a disk.
 type rescue struct {
-	*env
+	env      // its output goes to every console
 	args     agent.Args
 	identity string
 	status   atomic.Value // string: the latest message about the tools and SSH
@@ -32,20 +33,24 @@ type rescue struct {
 // runRescue runs a machine in rescue mode until ctx ends. The consoles come first, because
 // they must work without a network.
 func runRescue(ctx context.Context, e *env, args agent.Args, cmdline string) error {
-	r := &rescue{env: e, args: args, identity: args.MAC}
+	r := &rescue{env: *e, args: args, identity: args.MAC}
 	r.status.Store("starting the network")
 	identifyErr := r.identify()
-	consoles := linux.AllConsoles(e.linuxMachine().Sys, cmdline)
+	m := e.linuxMachine()
+	consoles := linux.AllConsoles(m.Sys, cmdline)
+	r.out = consoles
 	for _, c := range consoles {
 		if tty, err := c.Open(); err == nil { // set the speed before the first message
 			tty.Close()
 		}
 		go r.serveConsole(ctx, c)
 	}
-	e.out = consoles
-	e.logf("rescue: this is %s; no pool was imported, nothing was started; press Enter for a shell", r.identity)
+	r.logf("rescue: this is %s; no pool was imported, nothing was started; press Enter for a shell", r.identity)
 	if identifyErr != nil {
-		e.logf("rescue: cannot identify this machine: %v", identifyErr)
+		r.logf("rescue: cannot identify this machine: %v", identifyErr)
+	}
+	for _, warning := range inventory.MissingDrivers(m.ControllersWithoutDriver()) {
+		r.logf("%s", warning)
 	}
 	if err := r.start(ctx); err != nil && ctx.Err() == nil {
 		r.reportFailure(err)
