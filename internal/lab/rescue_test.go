@@ -182,10 +182,10 @@ func (l *rescueLab) checkRescue() {
 
 	l.muster("policy", "set", "--ssh-key", l.key("eve")+".pub", "--rm-ssh-key", "ada@laptop")
 	l.awaitLogin("ada", false)
+	l.awaitLogin("eve", true)
 	l.runBlock(end)
 	mark = l.m.Mark()
-	// The connection ends without a response, so the machine's console tells the result.
-	l.ssh("eve", "setsid -f sh -c '"+strings.TrimSpace(reboot)+"'")
+	l.ok(l.m.Type("\r" + reboot))
 	l.awaitLine(l.m.Transcript, mark, `boots \S+, mode node`)
 }
 
