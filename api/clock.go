@@ -6,9 +6,9 @@ import (
 )
 
 const (
-	// MaxClockSkew is how far a machine's clock may be from the control plane's when it
+	// MaxEnrollmentSkew is how far a machine's clock may be from the control plane's when it
 	// enrolls: a day, and an hour for daylight saving time.
-	MaxClockSkew = 25 * time.Hour
+	MaxEnrollmentSkew = 25 * time.Hour
 	// MinClockSkew is the smallest difference between two clocks that is reported. A smaller
 	// one may be the delay of a request.
 	MinClockSkew = time.Minute

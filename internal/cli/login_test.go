@@ -12,7 +12,7 @@ import (
 // A session is shorter than a day, so by this computer's clock it ends before it begins.
 func TestLoginToControlPlaneThatIsBehind(t *testing.T) {
 	t.Parallel()
-	f := newTestFleet(t, 1, func(c *dev.Config) { c.Now = func() time.Time { return time.Now().Add(-api.MaxClockSkew) } })
+	f := newTestFleet(t, 1, func(c *dev.Config) { c.Now = func() time.Time { return time.Now().Add(-api.MaxEnrollmentSkew) } })
 	const password = "a long enough password\n"
 	f.expect(exitOK, password, "operator create ann")
 	url := f.vars["MUSTER_URL"]

@@ -96,7 +96,7 @@ func (e *env) fetchCA(ctx context.Context, url, fingerprint, file string) ([]byt
 	if v.Time != nil {
 		here := time.Now()
 		switch skew := api.ClockSkew(here, *v.Time); {
-		case skew.Abs() > api.MaxClockSkew:
+		case skew.Abs() > api.MaxEnrollmentSkew:
 			return nil, exitError{exitClock, fmt.Errorf("this machine's clock is wrong: it reads %s, but the control plane's reads %s. They may differ by at most a day, so set the clock (timedatectl set-ntp true) and try again. Only a request for the time was sent",
 				here.UTC().Format(time.RFC3339), v.Time.UTC().Format(time.RFC3339))}
 		case skew != 0:
