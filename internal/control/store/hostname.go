@@ -26,7 +26,7 @@ type HostnameOwner struct {
 	Expected   *api.ExpectedMachine // nil unless a row holds the name
 }
 
-// Describe returns a predicate for the name, as in "belongs to node 1".
+// Describe returns the words that follow the name in a message, as in "belongs to node 1".
 func (o *HostnameOwner) Describe() string {
 	switch {
 	case o.Expected != nil:
@@ -90,7 +90,7 @@ func (r *Registration) SetHostname(name string) {
 
 // keepHostnameUnique runs before a machine's name becomes that of its node. If the name is
 // taken, a node keeps its current one and a new node gets a distinct one, with a warning.
-// Refusing the machine instead would lose every second one that calls itself debian.
+// Refusing it would keep out every machine that still has a default name, such as debian.
 func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) error {
 	r, current := m.Registration, m.Node.Hostname
 	if m.Node.State == api.NodeDecommissioned {

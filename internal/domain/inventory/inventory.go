@@ -135,7 +135,7 @@ func (r *reader) parseMAC(key, s string) string {
 }
 
 // virtualInterface matches the usual names of bridges, bonds, VLANs, tunnels and the
-// interfaces of containers and virtual machines. Only other agents than muster-host list them.
+// interfaces of containers and virtual machines. muster-host omits them itself, but other agents do not.
 var virtualInterface = regexp.MustCompile(`^(veth|docker|podman|br[-0-9]|virbr|vmbr|lx[cd]br|vnet\d|bond|team|vlan|vxlan|tun|tap|dummy|cni|cali|flannel|cilium)|\.\d+$`)
 
 // readNICs sets the MAC addresses and SmartOS tags of the physical NICs. The NIC that
