@@ -121,7 +121,7 @@ func (l *rescueLab) checkRescue() {
 	page := l.blocks("how-to/rescue-a-machine.md", "sh")
 	start, console, login, inspect, mount, end, reboot := page[0], page[1], page[2], page[3], page[4], page[5], page[6]
 	l.runBlock(start)
-	l.runBlock(strings.TrimSpace(console) + " --kernel-arg " + awkwardArg)
+	l.runBlock(console)
 	l.ok(l.m.PowerDown(l.ctx))
 	written := l.diskTimes()
 	mark := l.m.Mark()
@@ -166,8 +166,8 @@ func (l *rescueLab) checkRescue() {
 		l.Errorf("sshd must offer only public keys, and not those on the node's disks: %s", out)
 	}
 	l.checkClock()
-	l.expect("tty; cat /proc/cmdline /sys/class/tty/console/active; stty -F /dev/ttyS0 speed; stty -F /dev/ttyS1 speed",
-		`/dev/pts/`, " "+regexp.QuoteMeta(awkwardArg)+" ", `(?m)^tty0 ttyS1$`, `115200\n57600`)
+	l.expect("tty; cat /sys/class/tty/console/active; stty -F /dev/ttyS0 speed; stty -F /dev/ttyS1 speed",
+		`/dev/pts/`, `(?m)^tty0 ttyS1$`, `115200\n57600`)
 	l.expect("e2fsck -V && xfs_repair -V && btrfs version && smartctl -V && nvme version && sfdisk --version && wipefs -V && lsblk -V && mdadm -V")
 	l.expect("lsblk -o NAME,SERIAL,FSTYPE; ls /dev/disk/by-id", `vdb +LAB00001-D1 +btrfs`, `virtio-LAB00001-D0`)
 	l.runBlock(inspect)
@@ -183,10 +183,15 @@ func (l *rescueLab) checkRescue() {
 	l.muster("policy", "set", "--ssh-key", l.key("eve")+".pub", "--rm-ssh-key", "ada@laptop")
 	l.awaitLogin("ada", false)
 	l.awaitLogin("eve", true)
+	l.runBlock(strings.TrimSpace(console) + " --kernel-arg " + awkwardArg)
 	l.runBlock(end)
 	mark = l.m.Mark()
 	l.ok(l.m.Type("\r" + reboot))
 	l.awaitLine(l.m.Transcript, mark, `boots \S+, mode node`)
+	l.awaitLogin("eve", true)
+	if line, err := l.ssh("eve", "cat /proc/cmdline"); !strings.Contains(line, " "+awkwardArg+" ") {
+		l.Errorf("the kernel's command line is %s (%v)", line, err)
+	}
 }
 
 func (l *rescueLab) ok(err error) {

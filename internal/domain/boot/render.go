@@ -152,9 +152,8 @@ type input struct {
 	x    Extra
 }
 
-// kernelArgs returns the boot record's kernel arguments. Linux keeps them in rescue mode,
-// because hardware may need them to boot or to show a console. An invalid one is left out
-// there, so that it cannot prevent the rescue.
+// kernelArgs returns the boot record's kernel arguments. Rescue mode leaves them out,
+// since they may be what broke the machine. Linux keeps only those that choose a console.
 func (in *input) kernelArgs() []string {
 	switch {
 	case in.Mode != Rescue:
@@ -162,7 +161,7 @@ func (in *input) kernelArgs() []string {
 	case in.Image.Kind != api.LinuxImage:
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(in.rec.KernelArgs), func(a string) bool { return argFault(a) != "" })
+	return slices.DeleteFunc(slices.Clone(in.rec.KernelArgs), func(a string) bool { return consoleDriver(a) == "" || argFault(a) != "" })
 }
 
 // mergeArgs returns an image's Linux kernel arguments followed by a boot record's. The

@@ -83,7 +83,7 @@ func TestRenderKernelArgs(t *testing.T) {
 	}{
 		{"the record's serial port replaces the image's", Node, "console=tty0 console=ttyS0,115200n8 quiet", "console=ttyS1,57600", "console=tty0 quiet console=ttyS1,57600"},
 		{"other consoles add up", Node, "console=tty0 console=ttyS0", "console=hvc0", "console=tty0 console=ttyS0 console=hvc0"},
-		{"rescue leaves out only what is invalid", Rescue, "quiet", "nomodeset init=/bin/sh ${x} iommu=pt", "quiet nomodeset iommu=pt"},
+		{"rescue keeps only valid consoles", Rescue, "quiet", "nomodeset init=/bin/sh console=${x} console=ttyS1", "quiet console=ttyS1"},
 	} {
 		d, r := decided(t, api.LinuxImage, c.mode)
 		d.Variant = &api.ImageVariant{Files: d.Variant.Files, Args: strings.Fields(c.image)}
