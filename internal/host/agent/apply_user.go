@@ -7,6 +7,13 @@ import (
 	"muster.internal/api/resource"
 )
 
+// A KeyRestorer is a Resources that keeps a user's SSH keys in its home directory.
+type KeyRestorer interface {
+	// RestoreKeys takes the declared keys out of the home that the user had in the state
+	// former, and puts back the original ones.
+	RestoreKeys(o resource.Owned, former resource.State) error
+}
+
 // applyUser applies a user that is in the ledger. The agent manages only the fields that
 // a user's declaration names, and o.Applied lists them. A field that is no longer named
 // goes back to what it was, so that dropping the last key or group revokes it too.
@@ -21,7 +28,7 @@ func (a *applier) applyUser(r *resource.Resource, o resource.Owned, current, wan
 		user.SSHKeys, keyless.User = []string{}, &user
 		r, want = &keyless, user.State()
 	}
-	stored := o
+	stored, before := o, current
 	o.Applied, o.Found = maps.Clone(o.Applied), maps.Clone(o.Found)
 	if o.Conflict { // nothing has been applied yet
 		o.Conflict, o.Applied = false, resource.State{}
@@ -46,7 +53,24 @@ func (a *applier) applyUser(r *resource.Resource, o resource.Owned, current, wan
 		line.Outcome, line.Action = resource.OutcomeChanged, "updated"
 	}
 	line.Differences = append(line.Differences, released...)
+	if e := a.clearFormerHome(stored, before); e != nil {
+		line = failedLine("its home has changed, but the declared keys are still in %s; delete them there: %v", before[resource.FieldHome], e)
+	}
 	return line, err
+}
+
+// clearFormerHome revokes the keys in a home that the user has just left. They would work
+// again if the user returned to it.
+func (a *applier) clearFormerHome(o resource.Owned, before resource.State) error {
+	m, can := a.machine.(KeyRestorer)
+	if _, managed := o.Applied[resource.FieldSSHKeys]; !can || !managed || o.Conflict || before == nil || !a.hasChanged(o.Ref) {
+		return nil
+	}
+	now, err := a.machine.Read(o.Ref)
+	if err != nil || now == nil || now[resource.FieldHome] == before[resource.FieldHome] {
+		return nil // the report has the error
+	}
+	return m.RestoreKeys(o, before)
 }
 
 // releaseFields restores the fields of o.Applied that want lacks, deletes them from
@@ -66,8 +90,11 @@ func (a *applier) releaseFields(o *resource.Owned, current, want resource.State)
 			dropped[field] = value
 		}
 	}
-	if len(dropped) == 0 || a.DryRun {
-		return resource.Differences(current, dropped), nil
+	if len(dropped) == 0 {
+		return nil, nil
+	}
+	if _, err := a.markDependents(o.Ref); err != nil || a.DryRun {
+		return resource.Differences(current, dropped), err
 	}
 	part := *o
 	part.Applied, part.Found = dropped, dropped

@@ -152,6 +152,7 @@ type Resources struct {
 var (
 	_ agent.Resources         = (*Resources)(nil)
 	_ agent.DeclarationReader = (*Resources)(nil)
+	_ agent.KeyRestorer       = (*Resources)(nil)
 )
 
 // NewResources returns the resources of m. originals is the directory for
@@ -194,6 +195,11 @@ func (m *Resources) Expect(d *resource.Declaration, names map[string]string, may
 			m.paths.declared[r.Path()] = r
 		}
 	}
+}
+
+// RestoreKeys implements agent.KeyRestorer.
+func (m *Resources) RestoreKeys(o resource.Owned, former resource.State) error {
+	return restoreKeys(o, former)
 }
 
 // Remarks implements agent.Remarker.

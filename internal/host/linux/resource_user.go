@@ -256,7 +256,7 @@ func (d *accountDriver) restoreUser(o resource.Owned) error {
 	}
 	// The keys go first: they are in the declared home, and must be revoked even if usermod fails.
 	if _, named := original[resource.FieldSSHKeys]; named {
-		if err := d.restoreKeys(o); err != nil {
+		if err := restoreKeys(o, current); err != nil {
 			return err
 		}
 	}

@@ -264,10 +264,14 @@ func (d *accountDriver) backupKeys(ref resource.Ref) (string, error) {
 	return to, atomicfile.Replace(to, []byte(text), 0o600)
 }
 
-func (d *accountDriver) restoreKeys(o resource.Owned) error {
-	u, err := d.findUser(o.Ref.Key())
-	if u == nil {
-		return err
+// restoreKeys puts the original keys into the home that the user has in the given state.
+func restoreKeys(o resource.Owned, state resource.State) (err error) {
+	u := &localUser{name: o.Ref.Key(), home: state[resource.FieldHome]}
+	if _, err := fmt.Sscan(state[resource.FieldUID]+" "+state[resource.FieldGroupID], &u.uid, &u.gid); err != nil {
+		return fmt.Errorf("cannot read the IDs of %s: %w", u.name, err)
+	}
+	if _, err := os.Lstat(u.home); isNotExist(err) {
+		return nil
 	}
 	var original []byte
 	if o.Original != "" {

@@ -68,6 +68,7 @@ func TestAccountsInside(t *testing.T) {
 	}{
 		{"created", testCreatedUser}, {"adopted", testAdoptedUser}, {"new root", testAccountsInNewRoot},
 		{"groups", testGroups}, {"visible at once", testAccountsAreVisibleAtOnce}, {"refused", testRefusedAccounts},
+		{"moved home", testMovedHome},
 	} {
 		t.Run(c.name, func(t *testing.T) { c.run(newTestHost(t, nil)) })
 	}
@@ -239,4 +240,18 @@ func testRefusedAccounts(h *testHost) {
 		{group: {name: h5, gid: 4}}, {user: {name: root}, `+takeAbsent+`}, {group: {name: root}, `+takeAbsent+`}`,
 		`no group "missing"`, "no shell /bin/missing", "uid 1 belongs to daemon", "/home/dave already belongs to", "gid 4 belongs to adm", "refusing to remove", "primary group of user 'root'")
 	h.expectOutput("cat /etc/passwd /etc/group | diff /root/before -", "")
+}
+
+// Keys that stayed in a former home would work again when the user returns to it.
+func testMovedHome(h *testHost) {
+	sh(h.T, "useradd -m -p '*' mia; cd /home/mia; mkdir .ssh; cp /root/old.pub .ssh/authorized_keys; chown -R mia .")
+	both := func(home, key string) string {
+		return fmt.Sprintf(`{user: {name: mia, home: %s/mia, ssh_keys: [%[2]s]}, adopt: true, resolve: take}, {user: {name: ned, home: %[1]s/ned, ssh_keys: [%[2]s]}}`, home, publicKey(key))
+	}
+	h.apply(both("/home", "one"), "changed updated", "changed created")
+	h.apply(both("/srv", "two"), "changed updated", "changed updated")
+	h.apply("", "changed removed", "changed restored")
+	h.apply(`{user: {name: ned}}`, "changed created")
+	h.expectLogins("mia", "old")
+	h.expectLogins("ned", "")
 }
