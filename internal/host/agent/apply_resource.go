@@ -214,8 +214,7 @@ func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, current,
 		o.Conflict = false
 		return a.applyUnchanged(r, o, current, want)
 	case resolution == resource.ResolveTake:
-		o.Conflict = false
-		return a.applyChange(r, o, current, want)
+		return a.takeOver(r, o, current, want)
 	case resolution == resource.ResolveKeep:
 		o.Origin, o.Conflict, o.Resolved, o.Generation = resource.OriginFound, false, resolution, a.Declaration.Generation
 		o.Overruled = r.Resolve == resource.ResolveTake
@@ -226,6 +225,24 @@ func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, current,
 	line := resource.Line{Outcome: resource.OutcomeKept, Action: "adopted", Differences: resource.Differences(current, want)}
 	line.Reason = "adopted, but differs from the declaration; the existing state stays until you choose take or keep with `muster-host adopt resolve` or `muster node resolve`"
 	return line, nil
+}
+
+// takeOver makes the first change to an adopted resource. It ends the conflict durably
+// beforehand, because a resource in conflict is never restored, and the change may fail or
+// be interrupted halfway.
+func (a *applier) takeOver(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
+	taken := o
+	if taken.Conflict = false; a.DryRun {
+		return a.applyChange(r, taken, current, want)
+	}
+	if err := errors.Join(a.ledger.Write(taken), a.sync()); err != nil {
+		return resource.Line{}, err
+	}
+	line, err := a.applyChange(r, taken, current, want)
+	if err == nil && !a.hasChanged(o.Ref) { // it failed without any effect
+		err = a.record(o)
+	}
+	return line, err
 }
 
 const reasonKeptByOperator = "an operator chose to keep the existing state; use `muster-host adopt resolve` or `muster node resolve` to apply the declaration instead"

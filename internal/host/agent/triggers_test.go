@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -239,4 +240,34 @@ func TestNoActionIsClaimedForServiceLeftStopped(t *testing.T) {
 	m.resources["service:a.service"] = resource.State{"enabled": "no", "running": "no"}
 	expect(t, apply(t, m, l, "resources: [{service: {name: a, enabled: false, running: false}}]"), "ok", "ok service:a.service")
 	expect(t, apply(t, m, l, nothing), "ok", "ok service:a.service forgotten")
+}
+
+// enablingMachine enables a service, and then fails to start it.
+type enablingMachine struct{ *machine }
+
+func (m enablingMachine) Update(r *resource.Resource, _ string, _ resource.State) error {
+	m.resources[r.Ref()]["enabled"] = "yes"
+	return errors.New("the start failed")
+}
+
+func TestHalfAppliedAdoptionIsRestored(t *testing.T) {
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	m.resources["service:b.service"] = resource.State{"enabled": "no", "running": "yes"}
+	r, _ := Apply(Work{Declaration: parseDeclaration(t, "resources: [{service: {name: b}, adopt: true, resolve: take}]")}, enablingMachine{m}, l)
+	expect(t, r, "failed", "failed service:b.service")
+	expect(t, apply(t, m, l, nothing), "changed", "changed service:b.service restored")
+}
+
+func TestInterruptedAdoptionIsRestored(t *testing.T) {
+	for effects := range 12 {
+		m, l := machineRunningWeb()
+		m.left = effects
+		_, _ = Apply(Work{Declaration: parseDeclaration(t, configured("ours", ""))}, m, l)
+		m.left = 1 << 30
+		l.crash(false)
+		if apply(t, m, l, nothing); !maps.Equal(m.resources["file:/srv/a"], fileState("theirs")) {
+			t.Errorf("after %d effects: %v", effects, m.resources["file:/srv/a"])
+		}
+	}
 }
