@@ -25,7 +25,7 @@ const (
 	FieldEnabled     = "enabled"
 	FieldRunning     = "running"
 	FieldInstance    = "instance" // identifies one run of a service or container
-	FieldFailure     = "failure"  // why a service or container stopped, if it failed by itself
+	FieldFailure     = "failure"  // why a service or container stopped, if it failed by itself, or that it keeps restarting
 	FieldImage       = "image"
 	FieldCommand     = "command"
 	FieldEnvironment = "environment"

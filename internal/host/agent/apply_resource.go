@@ -104,7 +104,7 @@ func (a *applier) needsNewClaim(r *resource.Resource, o resource.Owned, current,
 func (a *applier) leaveUnmanaged(r *resource.Resource, known bool, current, want resource.State) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	if !r.Absent || current != nil {
-		line = a.unmanagedLine(r, current, want)
+		line = withUnmanagedCrash(a.unmanagedLine(r, current, want), current, want)
 	}
 	if !known || a.DryRun {
 		return line, nil
@@ -162,6 +162,15 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 	return line
 }
 
+// withUnmanagedCrash turns the line of an unmanaged workload into a failure if it has crashed.
+func withUnmanagedCrash(line resource.Line, current, want resource.State) resource.Line {
+	if failure := current[resource.FieldFailure]; failure != "" && want[resource.FieldRunning] == resource.Yes {
+		line.Outcome = resource.OutcomeFailed
+		line.Reason = crashPrefix + failure + `; the agent does not manage it, so start it yourself or set "adopt": true and "resolve": "take"`
+	}
+	return line
+}
+
 // applyOwned applies a resource that is already in the agent's ledger of owned
 // resources.
 func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
@@ -172,7 +181,7 @@ func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, wa
 		if o.Resolved == resource.ResolveKeep {
 			line.Reason = reasonKeptByOperator
 		}
-		return line, nil
+		return withUnmanagedCrash(line, current, want), nil
 	}
 	if o.Conflict {
 		return a.applyConflict(r, o, current, want)
@@ -278,6 +287,9 @@ func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, current
 		if line, err = a.finishWorkload(r, &o, line, current); err != nil {
 			return line, err
 		}
+		if failure := current[resource.FieldFailure]; failure != "" && current[resource.FieldRunning] == resource.Yes && line.Outcome == resource.OutcomeOK {
+			line = failedLine("%s%s", crashPrefix, failure)
+		}
 	}
 	if sameEntry(o, before) {
 		return line, nil
@@ -319,7 +331,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	if newRoot := a.moveToRoot(&o); !newRoot && !a.expectsDifference(r, o, want) {
 		if failure := current[resource.FieldFailure]; failure != "" && want[resource.FieldRunning] == resource.Yes {
 			line.Outcome, line.Action = resource.OutcomeFailed, "started"
-			line.Reason = fmt.Sprintf("crashed: %s; the agent starts it again", failure)
+			line.Reason = crashPrefix + failure + "; the agent starts it again"
 		} else if line.Drift = true; a.recordDrift(&o, &line, current) {
 			return line, nil
 		}
@@ -382,10 +394,12 @@ func (a *applier) noteIntact(pkg resource.Ref) {
 	}
 }
 
-// isRecoveredCrash reports whether l describes a workload that had crashed and is running
-// again.
-func isRecoveredCrash(l resource.Line) bool {
-	return l.Outcome == resource.OutcomeFailed && l.Action == "started"
+const crashPrefix = "crashed: "
+
+// isCrash reports whether l describes a workload that crashed by itself. That is not a
+// failure of the apply, so it blocks and reverts nothing.
+func isCrash(l resource.Line) bool {
+	return l.Outcome == resource.OutcomeFailed && strings.HasPrefix(l.Reason, crashPrefix)
 }
 
 // changeAction names the change that takes r from current to want.

@@ -271,3 +271,25 @@ func TestInterruptedAdoptionIsRestored(t *testing.T) {
 		}
 	}
 }
+
+func TestCrashLoopIsNotOK(t *testing.T) {
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	const text = "resources: [{service: {name: app}}, {file: {path: /a}, after: [service:app]}]"
+	apply(t, m, l, text)
+	m.resources["service:app.service"]["failure"] = "restarted 3 times"
+	expect(t, apply(t, m, l, text), "failed", "failed service:app.service", "ok file:/a")
+}
+
+func TestCrashOfUnmanagedServiceIsReported(t *testing.T) {
+	m, l := machineRunningWeb()
+	const text = "resources: [{service: {name: web}}]"
+	apply(t, m, l, text)
+	m.resources["service:web.service"] = resource.State{"enabled": "yes", "running": "no", "failure": "signal 11"}
+	for _, l := range []*ledger{l, newLedger(m.powerSupply)} {
+		r := apply(t, m, l, text)
+		if expect(t, r, "failed", "failed service:web.service"); !strings.Contains(r.Lines[0].Reason, "crashed: signal 11") || len(m.log) > 0 {
+			t.Errorf("reason %q, changes %v", r.Lines[0].Reason, m.log)
+		}
+	}
+}

@@ -29,6 +29,10 @@ const (
 	// serviceSettle is how long a unit is watched after it starts, since many programs
 	// fail right after starting.
 	serviceSettle = 500 * time.Millisecond
+	// A service is in a crash loop if systemd has restarted it crashLoopRestarts times, and
+	// its present run is younger than crashLoopUptime.
+	crashLoopRestarts = 3
+	crashLoopUptime   = 30 * time.Second
 )
 
 // serviceDriver manages services through systemd's private socket, which needs no
@@ -101,6 +105,8 @@ type unit struct {
 	invocation               []byte
 	serviceType, result      string
 	exitCode, exitStatus     int32
+	restarts                 uint32 // by systemd, since the last explicit start
+	uptime                   time.Duration
 	unmet                    string // the failed condition that made systemd skip the last start
 }
 
@@ -130,6 +136,11 @@ func (s *serviceDriver) readUnit(name string) (*unit, error) {
 		units, _ := all[by].([]string)
 		u.wanted = u.wanted || len(units) > 0
 	}
+	u.restarts, _ = all["NRestarts"].(uint32)
+	var now unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // cannot fail
+	started, _ := all["ActiveEnterTimestampMonotonic"].(uint64)
+	u.uptime = time.Duration(now.Nano()) - time.Duration(started)*time.Microsecond
 	u.exitCode, _ = all["ExecMainCode"].(int32)
 	u.exitStatus, _ = all["ExecMainStatus"].(int32)
 	if tried, _ := all["ConditionTimestamp"].(uint64); tried != 0 && all["ConditionResult"] == false {
@@ -179,6 +190,9 @@ func (s *serviceDriver) read(name string) (resource.State, error) {
 	state := resource.State{resource.FieldEnabled: resource.YesNo(u.isEnabled()), resource.FieldRunning: resource.YesNo(u.isRunning())}
 	if u.isRunning() {
 		state[resource.FieldInstance] = hex.EncodeToString(u.invocation)
+		if u.restarts >= crashLoopRestarts && u.uptime < crashLoopUptime {
+			state[resource.FieldFailure] = fmt.Sprintf("its program keeps exiting, and systemd has restarted it %d times; see journalctl -u %s", u.restarts, name)
+		}
 	} else if u.active == "failed" || strings.HasPrefix(u.sub, "auto-restart") {
 		state[resource.FieldFailure] = u.failure()
 	}
