@@ -28,7 +28,7 @@ func (a *applier) removeUndeclared() (last []resource.Ref, err error) {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("no longer declared, but it may have been replaced by %s, which this version of muster-host does not understand; a newer version will check again", unclear)})
 		} else if in, found := a.findOwnedChild(o, all); found {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("will be removed once the agent no longer manages %s, which is inside it", in)})
-		} else if o.Found[resource.FieldRunning] == resource.Yes && !o.Conflict || a.isPrimaryGroup(o.Ref) {
+		} else if isRestoredLast(o) || a.isPrimaryGroup(o.Ref) {
 			last = append(last, o.Ref)
 		} else if err := a.release(o.Ref); err != nil {
 			return nil, ledgerError(o.Ref, err)
@@ -36,6 +36,12 @@ func (a *applier) removeUndeclared() (last []resource.Ref, err error) {
 	}
 	slices.Reverse(last)
 	return last, nil
+}
+
+// isRestoredLast reports whether o is a workload that will be started or enabled, which
+// needs its files restored and any mask removed. One that must stop goes first instead.
+func isRestoredLast(o resource.Owned) bool {
+	return !o.Conflict && (o.Found[resource.FieldRunning] == resource.Yes || isActive(o.Found) && o.Applied[resource.FieldRunning] != resource.Yes)
 }
 
 // undeclared returns the entries that are no longer declared, in the order of removal.

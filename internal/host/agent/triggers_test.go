@@ -293,3 +293,11 @@ func TestCrashOfUnmanagedServiceIsReported(t *testing.T) {
 		}
 	}
 }
+
+func TestServiceIsEnabledAfterItsMaskIsRemoved(t *testing.T) {
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	m.resources["service:a.service"] = resource.State{"enabled": "yes", "running": "no"}
+	apply(t, m, l, "resources: [{service: {name: a, enabled: false, running: false}, adopt: true, resolve: take}, {symlink: {path: /etc/systemd/system/a.service, target: /dev/null}}]")
+	expect(t, apply(t, m, l, nothing), "changed", "changed symlink:/etc/systemd/system/a.service removed", "changed service:a.service restored")
+}

@@ -189,6 +189,7 @@ func (m *Resources) StateOn() string { return m.disks.stateOn }
 // Expect implements agent.DeclarationReader.
 func (m *Resources) Expect(d *resource.Declaration, names map[string]string, mayChange func(*resource.Resource) bool) {
 	m.packages.declared, m.packages.mayChange, m.accounts.declared = d.Resources, mayChange, d.Resources
+	m.services.declared = d.Resources
 	m.paths.declared, m.paths.names = map[string]*resource.Resource{}, names
 	for i := range d.Resources {
 		if r := &d.Resources[i]; r.Kind().IsPath() {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -44,6 +45,7 @@ type serviceDriver struct {
 	loaded bool
 	// unitsChanged means that this apply has changed a unit file since the last load.
 	unitsChanged bool
+	declared     []resource.Resource
 }
 
 func newServiceDriver() *serviceDriver { return &serviceDriver{} }
@@ -98,6 +100,10 @@ func (s *serviceDriver) close() {
 
 // A unit holds the properties that systemd reports for a unit.
 type unit struct {
+	id                       string   // the unit's own name, even if it was read by an alias
+	names                    []string // including aliases
+	accepts                  bool     // a socket that starts one service for each connection
+	triggers                 []string // the units that it activates
 	load, loadError          string
 	active, sub              string
 	file                     string // unit file state: enabled, static, …
@@ -126,9 +132,12 @@ func (s *serviceDriver) readUnit(name string) (*unit, error) {
 		return nil, fmt.Errorf("cannot get the state of %s from systemd: %w", name, err)
 	}
 	u := &unit{}
-	for key, to := range map[string]*string{"LoadState": &u.load, "ActiveState": &u.active, "SubState": &u.sub, "UnitFileState": &u.file, "Result": &u.result, "Type": &u.serviceType} {
+	for key, to := range map[string]*string{"Id": &u.id, "LoadState": &u.load, "ActiveState": &u.active, "SubState": &u.sub, "UnitFileState": &u.file, "Result": &u.result, "Type": &u.serviceType} {
 		*to, _ = all[key].(string)
 	}
+	u.triggers, _ = all["Triggers"].([]string)
+	u.names, _ = all["Names"].([]string)
+	u.accepts, _ = all["Accept"].(bool)
 	u.stale, _ = all["NeedDaemonReload"].(bool)
 	u.canReload, _ = all["CanReload"].(bool)
 	u.invocation, _ = all["InvocationID"].([]byte)
@@ -201,7 +210,11 @@ func (s *serviceDriver) read(name string) (resource.State, error) {
 
 // put makes a service match its declaration.
 func (s *serviceDriver) put(r *resource.Service) error {
-	return s.setState(r.Name, r.Enabled == nil || *r.Enabled, r.Running == nil || *r.Running)
+	enabled := r.Enabled == nil || *r.Enabled
+	if u, _ := s.readUnit(r.Name); u != nil && u.id != r.Name && u.isEnabled() && !enabled {
+		return fmt.Errorf("%s is an alias, which disabling may delete; declare %s instead", r.Name, u.id)
+	}
+	return s.setState(r.Name, enabled, r.Running == nil || *r.Running)
 }
 
 // restore returns an adopted service to its original state.
@@ -232,6 +245,7 @@ func (s *serviceDriver) setState(name string, enabled, running bool) error {
 	if err != nil {
 		return err
 	}
+	name = u.id // disabling a unit deletes its aliases
 	if enabled || running {
 		if err := u.checkUsable(name); err != nil {
 			return err
@@ -244,11 +258,35 @@ func (s *serviceDriver) setState(name string, enabled, running bool) error {
 	}
 	switch {
 	case running && !u.isRunning():
+		if holder := s.socketHolder(u); holder != nil {
+			return fmt.Errorf("systemd cannot start %s while %s is running; stop that first", name, holder.id)
+		}
 		return s.runJob(name, "start", s.bus.StartUnitContext)
 	case !running && u.active != "inactive" && u.active != "failed":
-		return s.runJob(name, "stop", s.bus.StopUnitContext)
+		if err := s.runJob(name, "stop", s.bus.StopUnitContext); err != nil {
+			return err
+		}
+		// A service that runs only because of the socket would keep its port open.
+		if holder := s.socketHolder(u); holder != nil && !holder.isEnabled() && !s.isDeclared(holder) {
+			return s.runJob(holder.id, "stop", s.bus.StopUnitContext)
+		}
 	}
 	return nil
+}
+
+// socketHolder returns the running service that a socket unit activates, or nil.
+func (s *serviceDriver) socketHolder(socket *unit) *unit {
+	if path.Ext(socket.id) != ".socket" || len(socket.triggers) != 1 || socket.accepts {
+		return nil
+	}
+	if u, _ := s.readUnit(socket.triggers[0]); u != nil && u.isRunning() {
+		return u
+	}
+	return nil
+}
+
+func (s *serviceDriver) isDeclared(u *unit) bool {
+	return slices.ContainsFunc(s.declared, func(r resource.Resource) bool { return r.Service != nil && slices.Contains(u.names, r.Service.Name) })
 }
 
 // readFreshUnit returns a unit as currently defined on disk.
@@ -302,8 +340,16 @@ func (s *serviceDriver) setEnabled(name string, yes bool, u *unit) error {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	if !yes {
+		// systemd also deletes the link to a unit file outside its directories.
+		link := "/etc/systemd/system/" + name
+		target, _ := os.Readlink(link)
 		if _, err := s.bus.DisableUnitFilesContext(ctx, []string{name}, false); err != nil {
 			return fmt.Errorf("cannot disable %s: %w", name, err)
+		}
+		if target != "" {
+			if err := os.Symlink(target, link); err != nil && !errors.Is(err, os.ErrExist) {
+				return fmt.Errorf("cannot keep the link to the unit file of %s: %w", name, err)
+			}
 		}
 		return s.loadUnits()
 	}
@@ -326,7 +372,19 @@ func (s *serviceDriver) restart(name string) error {
 	if err != nil {
 		return err
 	}
-	return s.runJob(name, "restart", s.bus.RestartUnitContext)
+	err = s.runJob(name, "restart", s.bus.RestartUnitContext)
+	if err == nil {
+		return nil
+	}
+	holder := s.socketHolder(u)
+	if holder == nil {
+		return err
+	}
+	// systemd does not open a socket while its service still has the old one.
+	if err := s.runJob(holder.id, "stop", s.bus.StopUnitContext); err != nil {
+		return err
+	}
+	return errors.Join(s.runJob(name, "start", s.bus.StartUnitContext), s.runJob(holder.id, "start", s.bus.StartUnitContext))
 }
 
 // reload makes a running service reread its configuration.
