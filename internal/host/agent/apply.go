@@ -104,7 +104,7 @@ type applier struct {
 	workloads  int                          // number of services and containers whose turn has come
 	released   map[resource.Ref]bool        // undeclared resources that are no longer owned
 	intended   map[resource.Ref]bool        // resources that this apply first recorded in the ledger as about to be created or adopted
-	intact     map[resource.Ref]bool        // see noteIntact; nil until a package changes
+	intact     map[resource.Ref]bool        // see noteIntact
 	unsynced   int
 	report     resource.Report
 

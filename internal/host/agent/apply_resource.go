@@ -340,7 +340,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	if err != nil || a.DryRun {
 		return line, err
 	}
-	if r.Package != nil {
+	if r.Package != nil || current != nil && (r.Archive != nil || r.Kind().IsAccount()) {
 		a.noteIntact(o.Ref)
 	}
 	changeErr := a.change(r, current)
@@ -377,15 +377,15 @@ func (a *applier) expectsDifference(r *resource.Resource, o resource.Owned, want
 		r.IsWorkload() && (a.dueReaction(r, o) != noReaction || slices.ContainsFunc(r.After, a.hasChanged))
 }
 
-// noteIntact runs before a package changes. The first time, it notes which of the later
-// resources are still as last applied, so that what packages do to them is not taken for
-// drift. Running services and containers are left out: one that stops may have crashed.
-func (a *applier) noteIntact(pkg resource.Ref) {
+// noteIntact runs before a package, archive or account changes. The first time, it notes
+// which of the later resources are still as last applied, so that the effects on them are not
+// taken for drift. Running services and containers are left out: one that stops may have crashed.
+func (a *applier) noteIntact(changing resource.Ref) {
 	if a.intact != nil {
 		return
 	}
 	a.intact = map[resource.Ref]bool{}
-	for i := len(a.Declaration.Resources) - 1; a.Declaration.Resources[i].Ref() != pkg; i-- {
+	for i := len(a.Declaration.Resources) - 1; a.Declaration.Resources[i].Ref() != changing; i-- {
 		r := &a.Declaration.Resources[i]
 		if o, known := a.ledger.Get(r.Ref()); known && !o.Pending && r.Unknown == nil && r.Action == nil && !r.IsStorage() && o.Applied[resource.FieldRunning] != resource.Yes {
 			current, err := a.machine.Read(o.Ref)

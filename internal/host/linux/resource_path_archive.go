@@ -126,7 +126,7 @@ func (p *pathDriver) readArchive(full string) (resource.State, error) {
 	defer m.close()
 	if change == "" {
 		err = d.inRoot(d.name, func(root *os.Root) (err error) {
-			change, err = p.firstChange(root, m)
+			change, err = p.firstChange(full, root, m)
 			return err
 		})
 	}

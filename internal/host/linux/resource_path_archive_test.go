@@ -257,3 +257,16 @@ func TestArchiveBomb(t *testing.T) {
 		root.Close()
 	}
 }
+
+func TestDeclaredFileInArchive(t *testing.T) {
+	h := newPathHost(t)
+	for _, version := range []string{"1", "2", "3", "4"} {
+		from, _ := publish(t, makeTar(t, "app="+version, "conf=shipped", "sample=x"))
+		list := `{archive: {path: ~/a, ` + from + `}}, {file: {path: ~/a/conf, content: ours}, TAKE}, {file: {path: ~/a/sample}, absent: true, TAKE}`
+		if text := h.apply(list, resource.OutcomeChanged); strings.Contains(text, "outside") {
+			t.Error(text)
+		}
+		h.apply(list, resource.OutcomeOK)
+		h.expect("a 755 0:0", "a/app 755 0:0 "+version, "a/conf 755 0:0 ours")
+	}
+}

@@ -146,8 +146,12 @@ func walkBelow(root *os.Root, do func(name string, d fs.DirEntry) error) error {
 }
 
 // firstChange describes the first unpacked file that is no longer as listed, or returns "".
-func (p *pathDriver) firstChange(root *os.Root, m *manifest) (change string, err error) {
+// A file that is declared by itself belongs to that resource.
+func (p *pathDriver) firstChange(full string, root *os.Root, m *manifest) (change string, err error) {
 	err = m.each(func(want manifestEntry) bool {
+		if p.declared[full+"/"+want.Name] != nil {
+			return true
+		}
 		is, err := statEntry(root, want.Name)
 		same := err == nil && is.Mode == want.Mode && is.UID == want.UID && is.GID == want.GID && is.Size == want.Size
 		if same && (is.Modified != want.Modified || is.Changed != want.Changed) {
