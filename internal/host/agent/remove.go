@@ -177,7 +177,7 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 			line.Reason = "the pool uses it"
 		}
 		if how == resource.RemovalRemove && !dryRun { // clean up after an interrupted creation
-			if err := m.Remove(o.Ref); err != nil {
+			if err := m.Remove(o.Ref); err != nil && !errors.Is(err, ErrNotEmpty) {
 				line.Outcome, line.Action, line.Reason = resource.OutcomeFailed, "", err.Error()
 			}
 		}

@@ -2,6 +2,7 @@ package linux
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -100,6 +101,14 @@ func (d *archiveDir) openNext() (*manifest, error) {
 	return m, err
 }
 
+// vacatedHeader returns the whole manifest of a directory that stays after its archive is
+// removed. It lets an archive return there, as when a declaration is reverted.
+func (d *archiveDir) vacatedHeader() manifestHeader {
+	var st unix.Statx_t
+	_ = unix.Statx(d.parent, d.name, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_BTIME, &st) // not every file system has the time
+	return manifestHeader{Inode: d.inode(d.name), Born: time.Unix(st.Btime.Sec, int64(st.Btime.Nsec)).UnixNano()}
+}
+
 // readArchive returns the state of a path, which has the type "archive" if the agent
 // unpacked it. It costs one lstat for each unpacked file.
 func (p *pathDriver) readArchive(full string) (resource.State, error) {
@@ -124,6 +133,11 @@ func (p *pathDriver) readArchive(full string) (resource.State, error) {
 		return s, err
 	}
 	defer m.close()
+	if m.Hash == "" && m.manifestHeader == d.vacatedHeader() {
+		return nil, nil
+	} else if m.Hash == "" {
+		return s, nil
+	}
 	if change == "" {
 		err = d.inRoot(d.name, func(root *os.Root) (err error) {
 			change, err = p.firstChange(full, root, m)
@@ -154,14 +168,16 @@ func (p *pathDriver) putArchive(a *resource.Archive, adopt bool, current resourc
 		return err
 	}
 	want, _ := (&resource.Resource{Archive: a}).DesiredState(nil) // only templates can fail
-	if now, err := p.readArchive(a.Path); err != nil || current != nil && now.Satisfies(want) {
+	now, err := p.readArchive(a.Path)
+	if err != nil || current != nil && now.Satisfies(want) {
 		return err
 	}
+	vacated := now == nil && d.inode(d.name) != 0
 	if current[resource.FieldType] == string(resource.KindDirectory) && d.inode(d.original) != 0 {
 		return fmt.Errorf("cannot move the existing directory aside, because %s is in the way; remove one of them", d.sibling(d.original))
 	}
 	if err = d.prepare(a, access); err == nil {
-		err = wrapErrno("replace", a.Path, d.exchange(current != nil))
+		err = wrapErrno("replace", a.Path, d.exchange(current != nil || vacated))
 	}
 	return cmp.Or(err, d.finish())
 }
@@ -391,13 +407,13 @@ func (p *pathDriver) removeArchive(full string) error {
 	p.pending.addName(full)
 	switch err = unix.Unlinkat(d.parent, d.name, unix.AT_REMOVEDIR); {
 	case errors.Is(err, unix.ENOTEMPTY), errors.Is(err, unix.EEXIST):
-		err = fmt.Errorf("the unpacked files were removed, but %s stays: %w", full, agent.ErrNotEmpty)
+		stays := fmt.Errorf("the unpacked files were removed, but %s stays: %w", full, agent.ErrNotEmpty)
+		header, _ := json.Marshal(d.vacatedHeader())
+		return cmp.Or(d.syncParent(), atomicfile.Replace(d.current, header, 0o600), stays)
 	case err != nil && !isNotExist(err):
 		return wrapErrno("remove", full, err)
-	default:
-		err = nil
 	}
-	return cmp.Or(d.syncParent(), removeIfExists(d.current), err)
+	return cmp.Or(d.syncParent(), removeIfExists(d.current))
 }
 
 // clear deletes the unpacked files, and what an interrupted upgrade left.

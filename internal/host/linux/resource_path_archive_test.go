@@ -270,3 +270,22 @@ func TestDeclaredFileInArchive(t *testing.T) {
 		h.expect("a 755 0:0", "a/app 755 0:0 "+version, "a/conf 755 0:0 ours")
 	}
 }
+
+// A program may write into its directory, which must not prevent a revert.
+func TestArchiveReturnsToItsDirectory(t *testing.T) {
+	h := newPathHost(t)
+	from, _ := publish(t, makeTar(t, "app=1"))
+	list := `{archive: {path: ~/a, ` + from + `}}`
+	h.converge(list)
+	h.write("a/log", "x", 0o644, 0)
+	h.apply("", resource.OutcomeKept, "stays")
+	h.apply(strings.Replace(list, "/x", "/missing", 1), resource.OutcomeFailed)
+	h.apply("", resource.OutcomeOK)
+	h.converge(list)
+	h.expect("a 755 0:0", "a/app 755 0:0 1", "a/log 644 0:0 x")
+
+	h.apply("", resource.OutcomeKept, "stays")
+	h.must(os.Rename(h.path("a"), h.path("b")))
+	h.must(os.Mkdir(h.path("a"), 0o755))
+	h.apply(list, resource.OutcomeKept, "not managed")
+}

@@ -28,6 +28,9 @@ type manifestHeader struct {
 	Hash  string `json:"hash"`
 	Strip int    `json:"strip_components"`
 	Inode uint64 `json:"inode"` // of the directory; shows whether an upgrade took effect
+	// Born is the directory's creation time, since inodes are reused. It is set only in the
+	// empty manifest of a directory that outlived its archive.
+	Born int64 `json:"born,omitempty"`
 }
 
 type manifestEntry struct {
