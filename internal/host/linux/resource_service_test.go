@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -115,6 +116,9 @@ func TestServicesInside(t *testing.T) {
 	t.Run("life", func(t *testing.T) { testServiceLifecycle(t, s) })
 	t.Run("changed unit file", func(t *testing.T) { changedUnit(t, s) })
 	t.Run("refused", func(t *testing.T) { refusedUnits(t, s) })
+	t.Run("socket", func(t *testing.T) { testSocketUnit(t, s) })
+	t.Run("links", func(t *testing.T) { testLinkedUnit(t, s) })
+	t.Run("crash loop", func(t *testing.T) { testCrashLoop(t, s) })
 }
 
 func writeUnit(t *testing.T, name, text string) {
@@ -227,4 +231,53 @@ func refusedUnits(t *testing.T, s *serviceDriver) {
 	}
 	declare(t, s, "static.service", false, true)
 	declare(t, s, "once.service", true, false)
+}
+
+func testSocketUnit(t *testing.T, s *serviceDriver) {
+	listens := func(address string) bool {
+		c, err := net.Dial("tcp", address)
+		return err == nil && c.Close() == nil
+	}
+	writeUnit(t, "s.service", "[Service]\nExecStart=/bin/sleep 1000")
+	writeUnit(t, "s.socket", "[Socket]\nListenStream=127.0.0.1:7001"+installSection)
+	declare(t, s, "s.socket", true, true)
+	sh(t, "systemctl start s.service")
+	writeUnit(t, "s.socket", "[Socket]\nListenStream=127.0.0.1:7002"+installSection)
+	if err := s.restart("s.socket"); err != nil || listens("127.0.0.1:7001") || !listens("127.0.0.1:7002") {
+		t.Errorf("the socket has not moved to its new port: %v", err)
+	}
+	serviceIs(t, s, "s.service", "no", "yes")
+	if err := s.stop("s.socket"); err != nil || listens("127.0.0.1:7002") {
+		t.Errorf("the port is still open: %v", err)
+	}
+}
+
+// Disabling a unit deletes its aliases and the link to its file.
+func testLinkedUnit(t *testing.T, s *serviceDriver) {
+	sh(t, `printf '[Service]\nExecStart=/bin/sleep 1000\n[Install]\nWantedBy=multi-user.target\n' >/srv/l.service; ln -s /srv/l.service /etc/systemd/system/`)
+	declare(t, s, "l.service", true, true)
+	declare(t, s, "l.service", false, false)
+	declare(t, s, "l.service", true, true)
+
+	writeUnit(t, "own.service", "[Service]\nExecStart=/bin/sleep 1000"+installSection+"Alias=other.service\n")
+	declare(t, s, "own.service", true, true)
+	if err := s.put(&resource.Service{Name: "other.service", Enabled: new(bool)}); err == nil || !strings.Contains(err.Error(), "declare own.service instead") {
+		t.Error(err)
+	}
+	if err := s.stop("other.service"); err != nil {
+		t.Error(err)
+	}
+	serviceIs(t, s, "own.service", "no", "no")
+}
+
+func testCrashLoop(t *testing.T, s *serviceDriver) {
+	writeUnit(t, "loop.service", "[Service]\nRestart=always\nExecStart=/bin/sh -c 'echo >>/run/runs; test $$(wc -l </run/runs) -gt 3 && touch /run/fourth && exec sleep 1000'")
+	sh(t, "systemctl start loop; until [ -e /run/fourth ]; do sleep 0.1; done")
+	if state, err := s.read("loop.service"); !strings.Contains(state[resource.FieldFailure], "restarted it 3 times") {
+		t.Error(state, err)
+	}
+	if err := s.restart("loop.service"); err != nil {
+		t.Error(err)
+	}
+	serviceIs(t, s, "loop.service", "no", "yes")
 }
