@@ -25,7 +25,7 @@ func (a *app) nodeDeclare() *cobra.Command {
 		Use:   "declare NODE FILE",
 		Short: "Set a node's own resources and values from a file",
 		Long: `Set a node's own declaration from a JSON or YAML file ("-" for standard input). The
-file is an ordered list of files, directories, packages, services and containers,
+file is an ordered list of resources, such as files, packages, users and services,
 which the node gets in addition to its modules. Its "values" override those of the
 modules. The agent applies the newest declaration whenever it connects, however long
 it was offline.

@@ -19,7 +19,7 @@ import (
 
 func (a *app) moduleCmd() *cobra.Command {
 	return groupCmd("module", "Manage modules, the workloads and configuration placed on nodes",
-		`A module is a named list of resources (files, directories, packages, services,
+		`A module is a named list of resources (such as files, users, packages, services,
 containers) with a placement rule: on every node, on every disk, as replicas spread
 across nodes or a label, or on specific nodes. The planner keeps each module placed
 according to its rule.
