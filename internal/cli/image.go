@@ -41,8 +41,8 @@ it keeps /var/lib, /srv and /home, and applies its declaration again. Everything
 else stays behind in the old root.
 
 --initrd-only leaves out the root file system, and with --zfs none needs neither
-mmdebstrap nor root. Such an image can set up or rescue a machine, but its nodes
-cannot apply declarations or run modules.
+mmdebstrap nor root. Such an image can set up a machine, but its nodes cannot
+apply declarations or run modules, and its rescue mode has only a basic shell.
 
 The image supports btrfs and ZFS pools. OpenZFS is compiled from Debian's source in
 a temporary root, which takes about 10 CPU minutes once per kernel, and only for
