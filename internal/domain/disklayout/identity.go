@@ -100,6 +100,7 @@ func Identify(devices []api.Disk) []Identified {
 			if d.WWN != "" || d.Serial != "" {
 				k.Problem += ", only a placeholder that other disks report too"
 			}
+			k.Problem += serialNumberAdvice(d)
 		case wwn == "" && len(bySerial[serialIdentity(d)]) > 1:
 			k.Problem = ambiguity(d, bySerial[serialIdentity(d)], "the same serial number, and it has no WWN")
 		case serial == "" && len(byWWN[wwn]) > 1:
@@ -118,6 +119,19 @@ func Identify(devices []api.Disk) []Identified {
 		all = append(all, k)
 	}
 	return all
+}
+
+// serialNumberAdvice says how to give a virtual disk an identifier, as the end of a
+// Problem. Hypervisors set none by default. It returns "" for other disks.
+func serialNumberAdvice(d api.Disk) string {
+	switch label := strings.ToLower(d.Vendor + " " + d.Model); {
+	case d.Transport == "virtio" || strings.Contains(label, "qemu"):
+		return ". Give each virtual disk a unique serial number (Proxmox and QEMU: add serial=NAME to the disk's options; " +
+			"libvirt: add <serial>NAME</serial> to its <disk>), then power the VM off and on"
+	case strings.Contains(label, "vmware"):
+		return ". Power the VM off, set disk.EnableUUID to TRUE in its advanced settings, and attach the disk by SCSI"
+	}
+	return ""
 }
 
 // identifiers returns a key that is equal for devices that may be paths to one disk.

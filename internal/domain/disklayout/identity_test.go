@@ -242,3 +242,22 @@ func TestReservedDisksAreLeftOut(t *testing.T) {
 		t.Errorf("a pool member: %s", got)
 	}
 }
+
+func TestVirtualDisksWithoutSerialNumbersGetAdvice(t *testing.T) {
+	for want, d := range map[string]api.Disk{
+		"add serial=NAME":       {Vendor: "QEMU", Model: "QEMU HARDDISK", Serial: "drive-scsi0"},
+		"power the VM off":      {Vendor: "ATA", Model: "QEMU HARDDISK", Serial: "QM00001"},
+		"<serial>NAME</serial>": {Transport: "virtio"},
+		"disk.EnableUUID":       {Vendor: "VMware", Model: "Virtual disk"},
+	} {
+		d.Path, d.Size = "/dev/sda", 32e9
+		other := changed(d, func(d *api.Disk) { d.Path = "/dev/sdb" })
+		got := summarize(disklayout.Realize(me, "S1", []api.Disk{d, other}, api.SetupRequest{}))
+		if strings.Count(got, want) != 1 || !strings.Contains(got, "/dev/sda") || !strings.Contains(got, "/dev/sdb") {
+			t.Errorf("want both disks and %q once: %s", want, got)
+		}
+	}
+	if got := disklayout.Identify([]api.Disk{{Path: "/dev/sda", Vendor: "JMicron"}})[0].Problem; strings.Contains(got, "VM") {
+		t.Errorf("a physical disk: %s", got)
+	}
+}

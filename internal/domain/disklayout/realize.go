@@ -84,9 +84,21 @@ func planPool(candidates []api.Disk, q api.SetupRequest) (Result, error) {
 
 // describeLeftOut lists the disks that were left out and why, as the end of an error message.
 func describeLeftOut(unused []api.UnusedDisk) string {
-	var s strings.Builder
+	var reasons []string
+	disks := map[string][]string{}
 	for _, u := range unused {
-		fmt.Fprintf(&s, "; %s is left out: %s", describe(u.Disk), u.Reason)
+		if disks[u.Reason] == nil {
+			reasons = append(reasons, u.Reason)
+		}
+		disks[u.Reason] = append(disks[u.Reason], describe(u.Disk))
+	}
+	var s strings.Builder
+	for _, reason := range reasons {
+		verb := "is left out"
+		if len(disks[reason]) > 1 {
+			verb = "are each left out"
+		}
+		fmt.Fprintf(&s, "; %s %s: %s", strings.Join(disks[reason], ", "), verb, reason)
 	}
 	return s.String()
 }
