@@ -22,8 +22,13 @@ func chooseCandidates(disks []Identified, q api.SetupRequest, reserved []api.Unu
 	if err != nil {
 		return nil, nil, err
 	}
+	// A device that lacks an identifier is never used, but its data can still be reached
+	// through another path that has both.
+	protected := slices.DeleteFunc(slices.Clone(disks), func(d Identified) bool {
+		return d.Problem == "" || !excluded[d.Path] && len(AtRest(d.Disk).Contents) == len(d.Contents)
+	})
 	for _, d := range disks {
-		reason := cmp.Or(reservation(d.Disk, reserved), d.Problem, unusableReason(d.Disk))
+		reason := cmp.Or(reservation(d.Disk, reserved), d.Problem, unusableReason(d.Disk), protectedPathReason(d.Disk, protected))
 		switch {
 		case selected[d.Path] && excluded[d.Path]:
 			return nil, nil, api.Invalid("disks", "disk %s is both selected and excluded", describe(d.Disk))
@@ -57,6 +62,16 @@ func chooseCandidates(disks []Identified, q api.SetupRequest, reserved []api.Unu
 		}
 	}
 	return candidates, unused, nil
+}
+
+// protectedPathReason returns a reason if d may be the same disk as one of protected, or "".
+func protectedPathReason(d api.Disk, protected []Identified) string {
+	for _, p := range protected {
+		if mayBeSameDisk(d, p.Disk) {
+			return "it may be the same disk as " + p.Path + ", which is excluded or in use"
+		}
+	}
+	return ""
 }
 
 // resolveNames returns the paths of the disks that an operator named. Each name must match

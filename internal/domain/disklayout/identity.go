@@ -142,6 +142,18 @@ func identifiers(d api.Disk) string {
 	return serialIdentity(d)
 }
 
+// mayBeSameDisk reports whether a and b share an identifier, and nothing shows that they
+// are different disks.
+func mayBeSameDisk(a, b api.Disk) bool {
+	switch {
+	case a.Size != b.Size || a.NVMeController() != "" && a.NVMeController() == b.NVMeController():
+		return false
+	case a.RealWWN() == "" || b.RealWWN() == "":
+		return a.RealSerial() != "" && a.RealSerial() == b.RealSerial()
+	}
+	return a.RealWWN() == b.RealWWN() && (a.RealSerial() == "" || b.RealSerial() == "" || a.RealSerial() == b.RealSerial())
+}
+
 // serialIdentity returns the identity that d would have without a WWN.
 func serialIdentity(d api.Disk) string {
 	return api.Disk{Vendor: d.Vendor, Model: d.Model, Serial: d.Serial}.Identity()

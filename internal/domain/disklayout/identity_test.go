@@ -141,6 +141,13 @@ func TestRealizeChoosesDisks(t *testing.T) {
 		"select and exclude":          {plain, api.SetupRequest{Disks: []string{"A"}, Exclude: []string{"sda"}}, "error: both selected and excluded"},
 		"select an ambiguous disk":    {twins, api.SetupRequest{Disks: []string{"sda"}}, "error: cannot use disk /dev/sda"},
 
+		"exclude a path without a WWN":           {[]api.Disk{plain[0], plain[2], withWWN("sdd", "", "C")}, api.SetupRequest{Exclude: []string{"sdd"}}, "sda; unused sdc; unused sdd"},
+		"exclude a path without a serial number": {[]api.Disk{plain[0], plain[2], withWWN("sdd", sharedWWN, "")}, api.SetupRequest{Exclude: []string{"sdd"}}, "sda; unused sdc; unused sdd"},
+		"such a path is mounted": {[]api.Disk{plain[2], withWWN("sdd", "", "C", api.Content{Kind: disklayout.ContentMounted})}, api.SetupRequest{Disks: []string{"sdc"}},
+			"error: it may be the same disk as /dev/sdd"},
+		"such a path is idle":                {[]api.Disk{plain[2], withWWN("sdd", "", "C")}, api.SetupRequest{}, "sdc; unused sdd"},
+		"exclude a namespace without an EUI": {[]api.Disk{one[0], changed(one[1], func(d *api.Disk) { d.WWN = "" })}, api.SetupRequest{Exclude: []string{"nvme0n2"}}, "nvme0n1; unused nvme0n2"},
+
 		"no usable disk": {append(twins[:2:2], plain[2:]...), api.SetupRequest{Exclude: []string{"C"}},
 			"error: /dev/sdb (QEMU HARDDISK serial A) is left out: it cannot be told apart from /dev/sda: they report the same serial number, and it has no WWN; " +
 				"/dev/sdc and /dev/sdd (QEMU HARDDISK serial C) is left out: excluded"},
