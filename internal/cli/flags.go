@@ -39,6 +39,26 @@ func (n intFlag[T]) Set(s string) error {
 func (n intFlag[T]) String() string { return fmt.Sprint(*n.to) }
 func (n intFlag[T]) Type() string   { return "int" }
 
+// A listFlag is a repeatable flag that takes comma-separated values. Unlike pflag's, it
+// keeps an empty occurrence among others, so that validateNonEmpty rejects it.
+type listFlag struct {
+	pflag.Value
+	pflag.SliceValue
+}
+
+func listVar(f *pflag.FlagSet, to *[]string, name, usage string) {
+	f.StringSliceVar(to, name, nil, usage)
+	flag := f.Lookup(name)
+	flag.Value, flag.DefValue = listFlag{flag.Value, flag.Value.(pflag.SliceValue)}, ""
+}
+
+func (l listFlag) Set(s string) error {
+	if s == "" {
+		s = `""` // one empty field, in CSV
+	}
+	return l.Value.Set(s)
+}
+
 // A choiceFlag is a flag that takes one of a fixed set of values.
 type choiceFlag[S ~string] struct {
 	to      *S

@@ -72,6 +72,12 @@ func TestEmptyValuesAreRejected(t *testing.T) {
 			t.Errorf("%s with an empty argument: exit %d, %s", args, code, output)
 		}
 	}
+	// With an unset variable among several, setup would erase the disk that it was to name.
+	for _, flags := range []string{"--exclude=A --exclude=", "--exclude= --exclude=A", "--disks=A --disks="} {
+		if code, output := runCommand(t, io.Discard, strings.Fields("registration approve-setup S1 "+flags)...); code != exitUsage || !strings.Contains(output, "is empty") {
+			t.Errorf("%s: exit %d, %s", flags, code, output)
+		}
+	}
 }
 
 // An overlong value, such as a file's content in place of its name, is rejected without
