@@ -232,6 +232,13 @@ func (o *policyFlags) editSSHKeys(a *app, keys []string) ([]string, error) {
 		}
 	}
 	for _, path := range o.sshKeys {
+		// The error of readFile would print a key that was given in place of its file.
+		if strings.Contains(path, "PRIVATE KEY") {
+			return nil, usagef("--ssh-key: this is a private key; give the path of the matching .pub file")
+		}
+		if strings.Contains(path, " AAAA") {
+			return nil, usagef("--ssh-key takes a file, not the key itself; give the path of the .pub file, or pipe the key to --ssh-key -")
+		}
 		file, err := a.readFile(path)
 		if err != nil {
 			return nil, err

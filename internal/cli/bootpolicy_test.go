@@ -23,6 +23,12 @@ func TestPolicySSHKeys(t *testing.T) {
 	f.expect(exitOK, ada, "policy set --ssh-key -") // adding a key again is harmless
 	f.expect(exitUsage, "-----BEGIN OPENSSH PRIVATE KEY-----\n", "policy set --ssh-key -", "contains a private key")
 	f.expect(exitUsage, "ssh-rsa nonsense", "policy set --ssh-key -", "not an OpenSSH public key")
+	for _, pasted := range []string{ada, "-----BEGIN OPENSSH PRIVATE KEY-----\nAAAAC3\n"} {
+		f.vars["PASTED"] = pasted
+		if out := f.shell(`muster policy set --ssh-key "$PASTED" 2>&1 || true`); !strings.Contains(out, ".pub file") || strings.Contains(out, "AAAAC3") {
+			t.Errorf("a key in place of its file: %s", out)
+		}
+	}
 	f.expect(exitNotFound, "", "policy set --rm-ssh-key eve@laptop")
 	f.succeed("audit ls -o json", "ada@laptop")
 
