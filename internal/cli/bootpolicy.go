@@ -173,6 +173,7 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
 			if p, err = f.SetBootPolicy(c.Context(), p); err != nil {
 				return err
 			}
+			o.quirks.warnIfUnrestricted(a)
 			return a.printResult(p, func(w io.Writer) { a.printPolicy(w, p) })
 		}),
 	}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"reflect"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -37,6 +38,16 @@ func (o *quirkFlags) apply(p *api.BootPolicy) error {
 		p.Quirks = boot.PutQuirk(p.Quirks, q)
 	}
 	return nil
+}
+
+// warnIfUnrestricted warns of each new quirk that has an effect on every client, because it
+// can keep the whole fleet from booting.
+func (o *quirkFlags) warnIfUnrestricted(a *app) {
+	for _, s := range o.set {
+		if q, err := boot.ParseQuirk(s); err == nil && reflect.ValueOf(q.Match).IsZero() && !reflect.ValueOf(q.Effect).IsZero() {
+			a.warn(a.stderr, "quirk %s applies to every machine; to limit it, set it again with mac= or vendor-class=", q.Name)
+		}
+	}
 }
 
 // preview applies the flags to a policy that is not stored, and so validates it here.

@@ -44,6 +44,11 @@ func TestQuirkHowTo(t *testing.T) {
 	}
 	f.expect(exitUsage, "", "policy set --quirk name=a,drop=60", "unknown key")
 	f.expect(exitUsage, "", "policy set --rm-quirk gpxe", "built in")
+	for quirk, warns := range map[string]bool{"name=a,broadcast=true": true, "name=a,mac=00:25:90,broadcast=true": false, "name=gpxe": false} {
+		if code, _, stderr := f.runCommand("", "policy set --quirk "+quirk); code != exitOK || strings.Contains(stderr, "applies to every machine") != warns {
+			t.Errorf("%s: exit code %d: %s", quirk, code, stderr)
+		}
+	}
 	for _, command := range []string{"policy set", "boot replay " + nic} {
 		if code, _, stderr := f.runCommand("", command+" --quirk name=nak,set-option=53:hex:06"); code == exitOK || !strings.Contains(stderr, "cannot set option 53") {
 			t.Errorf("%s: exit code %d: %s", command, code, stderr)
