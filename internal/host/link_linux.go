@@ -260,8 +260,8 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		return r, cmp.Or(lost, err)
 	})
 	l.monitor.setDeclaration(d, r)
-	if trigger == resource.TriggerRequested || slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.IsPoolMembership() }) {
-		l.describedAt = 0 // send the inventory again: it was requested, or the pool may have changed
+	if slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.IsPoolMembership() }) {
+		l.describedAt = 0 // send the inventory again: the pool may have changed
 	}
 	if news := r.Summary(); news != "" && err == nil {
 		l.Log(news)
@@ -465,6 +465,9 @@ func (l *link) describeHardware() error {
 }
 
 func (l *link) Report(r resource.Report) error {
+	if r.Trigger == resource.TriggerRequested {
+		l.describedAt = 0 // a request covers the inventory too, even if there was nothing to apply
+	}
 	return l.certClient.LinkReport(l.ctx, l.logs.AnnotateReport(r))
 }
 

@@ -71,6 +71,30 @@ func TestLinkDeclareDriftAndBriefing(t *testing.T) {
 	}
 }
 
+// A node without a declaration applies nothing, but its disks can change all the same.
+func TestRequestedReportRenewsInventory(t *testing.T) {
+	t.Parallel()
+	p, b := newLinkPlane(t), newTestHost(t)
+	r := b.start(p)
+	p.waitUntil("it polls", func() bool { return len(p.polls) > 0 })
+	r.stop()
+	id, err := credential.LoadIdentity(identityFile(b.state))
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := &link{ctx: t.Context(), identity: id, credential: setup.Credential{URL: p.URL, CA: p.caPEM}, logs: logstream.NewServer(t.Context(), nil)}
+	if err := l.connect(); err != nil {
+		t.Fatal(err)
+	}
+	defer l.disconnect()
+	for trigger, due := range map[string]bool{resource.TriggerRequested: true, resource.TriggerRevert: false} {
+		l.describedAt = time.Minute
+		if err := l.Report(resource.Report{Trigger: trigger}); err != nil || (l.describedAt == 0) != due {
+			t.Errorf("%s: described at %v, error %v", trigger, l.describedAt, err)
+		}
+	}
+}
+
 // A reconnecting agent gets the newest declaration. An agent that starts while the
 // control plane is down uses its saved one.
 func TestLinkReconnect(t *testing.T) {
