@@ -112,8 +112,6 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 			err = in.Decode(&d.Generation)
 		case "confirm":
 			err = in.Decode(&d.Confirm)
-		case "confirm_scope":
-			err = in.Decode(&d.ConfirmScope)
 		case "values":
 			err = in.Decode(&d.Values)
 		case "resources":
@@ -126,7 +124,9 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 			switch {
 			case !newer:
 				return d, []error{fmt.Errorf("unknown field %q; valid fields are generation, confirm, values, resources and checks", field)}
-			case field == "secret_versions": // never valid in a file
+			case field == "confirm_scope": // never valid in a file
+				err = in.Decode(&d.ConfirmScope)
+			case field == "secret_versions": // likewise
 				err = in.Decode(&d.SecretVersions)
 			default:
 				err = in.Decode(new(json.RawMessage))

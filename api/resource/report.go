@@ -44,6 +44,9 @@ type Line struct {
 	// Differences lists the fields that were changed, or would be in a dry run.
 	// Contents appear as hashes.
 	Differences []Difference `json:"differences,omitempty"`
+	// Crashed marks a failed service or container that stopped by itself. That is not a
+	// failure of the apply, so it blocks and reverts nothing.
+	Crashed bool `json:"crashed,omitempty"`
 	// Drift means that the resource matched its declaration and was then changed
 	// outside muster.
 	Drift bool `json:"drift,omitempty"`

@@ -73,3 +73,25 @@ func TestOwnValueDoesNotShadowSecret(t *testing.T) {
 		t.Errorf("the own declaration was modified: %+v", own)
 	}
 }
+
+// A failure reverts a node's declaration only in a part that asked for confirmation.
+func TestConfirmScope(t *testing.T) {
+	part := func(confirm, path string) resource.Declaration {
+		return resource.Declaration{Confirm: confirm, Resources: []resource.Resource{{File: &resource.File{Path: path}}}}
+	}
+	protected := part("2m", "/module")
+	protected.ConfirmScope = []resource.Ref{"file:/module"}
+	for _, c := range []struct {
+		share, own resource.Declaration
+		want       string
+	}{
+		{part("", "/module"), part("1m", "/own"), "[file:/own]"},
+		{protected, part("", "/own"), "[file:/module]"},
+		{protected, part("1m", "/own"), "[file:/module file:/own]"},
+		{resource.Declaration{}, part("1m", "/own"), "[]"},
+	} {
+		if got := fmt.Sprint(blueprint.Merge(c.share, c.own).ConfirmScope); got != c.want {
+			t.Errorf("scope = %s, want %s", got, c.want)
+		}
+	}
+}

@@ -310,8 +310,8 @@ func TestRevertHaltsRollout(t *testing.T) {
 	f := appFleet(t, 3, "a", fields)
 	f.want(appModule(2, "b", fields))
 	f.plan()
-	if d, _ := blueprint.NewRenderer(f.target).Declaration("n1"); d.Confirm != "2m" {
-		t.Errorf("confirm = %q, want 2m", d.Confirm)
+	if d, _ := blueprint.NewRenderer(f.target).Declaration("n1"); d.Confirm != "2m" || len(d.ConfirmScope) != len(d.Resources) {
+		t.Errorf("confirm = %q for %v, want 2m for the module's resources", d.Confirm, d.ConfirmScope)
 	}
 	f.node("n1").Seen.Reverted = f.targetNode("n1").Generation
 	f.plan()

@@ -168,7 +168,7 @@ func (a *applier) applyAll() error {
 		if err := a.reportJointChange(r, &line); err != nil {
 			return ledgerError(ref, err)
 		}
-		if line.Outcome == resource.OutcomeFailed && !isCrash(line) || line.Outcome == resource.OutcomeUnknown {
+		if line.Outcome == resource.OutcomeFailed && !line.Crashed || line.Outcome == resource.OutcomeUnknown {
 			a.failures[line.Ref] = line.Outcome
 			if r.Disk != nil && line.Outcome == resource.OutcomeFailed {
 				a.missing[line.Ref] = true

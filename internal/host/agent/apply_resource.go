@@ -165,8 +165,7 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 // withUnmanagedCrash turns the line of an unmanaged workload into a failure if it has crashed.
 func withUnmanagedCrash(line resource.Line, current, want resource.State) resource.Line {
 	if failure := current[resource.FieldFailure]; failure != "" && want[resource.FieldRunning] == resource.Yes {
-		line.Outcome = resource.OutcomeFailed
-		line.Reason = crashPrefix + failure + `; the agent does not manage it, so start it yourself or set "adopt": true and "resolve": "take"`
+		markCrashed(&line, failure+`; the agent does not manage it, so start it yourself or set "adopt": true and "resolve": "take"`)
 	}
 	return line
 }
@@ -288,7 +287,7 @@ func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, current
 			return line, err
 		}
 		if failure := current[resource.FieldFailure]; failure != "" && current[resource.FieldRunning] == resource.Yes && line.Outcome == resource.OutcomeOK {
-			line = failedLine("%s%s", crashPrefix, failure)
+			markCrashed(&line, failure)
 		}
 	}
 	if sameEntry(o, before) {
@@ -317,7 +316,7 @@ func (a *applier) finishWorkload(r *resource.Resource, o *resource.Owned, line r
 	}
 	reacted, err := a.loadTriggers(r, o, before)
 	if reacted.Outcome != "" {
-		line.Outcome, line.Action, line.Reason = reacted.Outcome, reacted.Action, reacted.Reason
+		line.Outcome, line.Action, line.Reason, line.Crashed = reacted.Outcome, reacted.Action, reacted.Reason, false
 	}
 	return line, err
 }
@@ -330,8 +329,8 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	}
 	if newRoot := a.moveToRoot(&o); !newRoot && !a.expectsDifference(r, o, want) {
 		if failure := current[resource.FieldFailure]; failure != "" && want[resource.FieldRunning] == resource.Yes {
-			line.Outcome, line.Action = resource.OutcomeFailed, "started"
-			line.Reason = crashPrefix + failure + "; the agent starts it again"
+			markCrashed(&line, failure+"; the agent starts it again")
+			line.Action = "started"
 		} else if line.Drift = true; a.recordDrift(&o, &line, current) {
 			return line, nil
 		}
@@ -394,12 +393,8 @@ func (a *applier) noteIntact(changing resource.Ref) {
 	}
 }
 
-const crashPrefix = "crashed: "
-
-// isCrash reports whether l describes a workload that crashed by itself. That is not a
-// failure of the apply, so it blocks and reverts nothing.
-func isCrash(l resource.Line) bool {
-	return l.Outcome == resource.OutcomeFailed && strings.HasPrefix(l.Reason, crashPrefix)
+func markCrashed(l *resource.Line, reason string) {
+	l.Outcome, l.Crashed, l.Reason = resource.OutcomeFailed, true, "crashed: "+reason
 }
 
 // changeAction names the change that takes r from current to want.

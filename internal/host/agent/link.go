@@ -331,7 +331,7 @@ func (n *node) markLedgerLost() {
 // and that was not failing before. An empty scope includes every resource.
 func firstNewFailure(r resource.Report, failing, scope []resource.Ref) (resource.Line, bool) {
 	for _, l := range r.Lines {
-		if l.Outcome == resource.OutcomeFailed && !isCrash(l) && !slices.Contains(failing, l.Ref) && (len(scope) == 0 || slices.Contains(scope, l.Ref)) {
+		if l.Outcome == resource.OutcomeFailed && !l.Crashed && !slices.Contains(failing, l.Ref) && (len(scope) == 0 || slices.Contains(scope, l.Ref)) {
 			return l, true
 		}
 	}
@@ -348,7 +348,7 @@ func (n *node) scheduleRetry(r resource.Report) {
 			continue
 		}
 		retry = retry || l.Ref.Kind().IsWorkload()
-		if !isCrash(l) {
+		if !l.Crashed {
 			n.failing = append(n.failing, l.Ref)
 		}
 	}

@@ -126,7 +126,7 @@ func (l failingLink) Apply(d *resource.Declaration, trigger string) (resource.Re
 
 func TestFailedApplyIsReverted(t *testing.T) {
 	failed := resource.Line{Ref: "service:fw.service", Outcome: resource.OutcomeFailed, Reason: "syntax error"}
-	crashed := resource.Line{Ref: "service:fw.service", Outcome: resource.OutcomeFailed, Action: "started", Reason: crashPrefix + "signal 11"}
+	crashed := resource.Line{Ref: "service:fw.service", Outcome: resource.OutcomeFailed, Action: "started", Crashed: true}
 	for _, c := range []struct {
 		name, confirm string
 		scope         []resource.Ref

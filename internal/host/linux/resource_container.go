@@ -78,7 +78,8 @@ func (c *containerDriver) read(name string) (resource.State, error) {
 	state := i.asDeclared(config).State(i.isRunning())
 	if i.isRunning() {
 		state[resource.FieldInstance] = i.instance()
-	} else if failure := i.failure(); failure != "" {
+	}
+	if failure := i.failure(time.Now()); failure != "" {
 		state[resource.FieldFailure] = failure
 	}
 	return state, nil

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/moby/moby/api/types/container"
 	mounttypes "github.com/moby/moby/api/types/mount"
@@ -54,11 +55,14 @@ func (i *containerInfo) isRunning() bool {
 // instance identifies the container's current or last run.
 func (i *containerInfo) instance() string { return i.ID + "/" + i.State.StartedAt }
 
-// failure returns why the container stopped by itself, or "" if it runs or may have been
-// stopped by someone. Stopping a container ends it with status 0, or by SIGKILL (137) or
-// SIGTERM (143).
-func (i *containerInfo) failure() string {
+// failure returns why the container stopped by itself or keeps doing so. It returns "" if
+// it runs steadily or may have been stopped by someone, which ends it with status 0, or by
+// SIGKILL (137) or SIGTERM (143).
+func (i *containerInfo) failure(now time.Time) string {
+	started, _ := time.Parse(time.RFC3339Nano, i.State.StartedAt)
 	switch s := i.State; {
+	case i.isRunning() && i.RestartCount >= crashLoopRestarts && now.Sub(started) < crashLoopUptime:
+		return fmt.Sprintf("it keeps exiting, and the runtime has restarted it %d times", i.RestartCount)
 	case i.isRunning() || s.Paused:
 		return ""
 	case s.OOMKilled:

@@ -422,3 +422,25 @@ func TestNoContainerRuntime(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestContainerFailure(t *testing.T) {
+	const recently, longAgo = "2026-01-01T11:59:50.5Z", "2026-01-01T11:00:00Z"
+	for _, c := range []struct {
+		state    container.State
+		restarts int
+		want     string
+	}{
+		{container.State{Running: true, StartedAt: recently}, 1, ""},
+		{container.State{Running: true, StartedAt: longAgo}, 5, ""},
+		{container.State{Running: true, StartedAt: recently}, 5, "it keeps exiting, and the runtime has restarted it 5 times"},
+		{container.State{Running: true, Restarting: true}, 1, "it exited with exit status 0"},
+		{container.State{ExitCode: 137}, 0, ""},
+		{container.State{ExitCode: 137, OOMKilled: true}, 0, "it ran out of memory"},
+		{container.State{ExitCode: 139}, 0, "it exited with exit status 139"},
+	} {
+		i := containerInfo{container.InspectResponse{State: &c.state, RestartCount: c.restarts}}
+		if got := i.failure(time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)); got != c.want {
+			t.Errorf("%+v after %d restarts: got %q, want %q", c.state, c.restarts, got, c.want)
+		}
+	}
+}

@@ -30,7 +30,7 @@ const (
 	// serviceSettle is how long a unit is watched after it starts, since many programs
 	// fail right after starting.
 	serviceSettle = 500 * time.Millisecond
-	// A service is in a crash loop if systemd has restarted it crashLoopRestarts times, and
+	// A service or container is in a crash loop if it was restarted crashLoopRestarts times, and
 	// its present run is younger than crashLoopUptime.
 	crashLoopRestarts = 3
 	crashLoopUptime   = 30 * time.Second
