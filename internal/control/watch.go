@@ -138,7 +138,7 @@ func (w *feedWatcher) run(ctx context.Context, pos int64) {
 			if id, wakes := NodeToWake(e); wakes {
 				w.wake(id)
 			}
-			if e.Subject == store.BootPolicySubject { // its SSH keys concern every node
+			if e.Subject == store.BootPolicySubject() { // its SSH keys concern every node
 				w.wakeAll()
 			}
 			w.wake(e.Subject)

@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// BootPolicySubject is the subject of the boot policy's audit entries.
-const BootPolicySubject = "boot-policy"
+// BootPolicySubject returns the subject of the boot policy's audit entries.
+func BootPolicySubject() string { return "boot-policy" }
 
 var getPolicyQuery = db.Define("policy/get", `SELECT document, seq FROM boot_policy WHERE id = 1`)
 

@@ -84,7 +84,7 @@ func savePolicy(t *store.Tx, p *api.BootPolicy) error {
 	if !slices.Equal(p.SSHKeys, old.SSHKeys) && !t.Caller.May(api.ActRootPassword) {
 		return api.Problemf(api.CodeForbidden, "cannot change the boot policy's SSH keys: they give root access to every node, so only an admin operator may change them; leave ssh_keys as it is, or log in as an admin")
 	}
-	if p.Seq, err = t.Audit("set_policy", store.BootPolicySubject, db.Detail{"policy": *p, "was": old}); err != nil {
+	if p.Seq, err = t.Audit("set_policy", store.BootPolicySubject(), db.Detail{"policy": *p, "was": old}); err != nil {
 		return err
 	}
 	document, err := json.Marshal(p)
