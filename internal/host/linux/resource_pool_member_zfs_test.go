@@ -206,8 +206,13 @@ func TestMembersOfZFS(t *testing.T) {
 		})
 		t.Run("unfinished", func(t *testing.T) {
 			y := newPool(t, "", "sda")
-			if _, err := y.run("zfs", "destroy", api.PoolName+"/var"); err != nil {
-				t.Fatal(err)
+			// zfs-fuse releases a dataset some time after it is unmounted.
+			for until := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
+				if _, err := y.run("zfs", "destroy", api.PoolName+"/var"); err == nil {
+					break
+				} else if time.Now().After(until) {
+					t.Fatal(err)
+				}
 			}
 			pools, err := y.Pools()
 			if err != nil || len(pools) != 1 || y.Import(pools[0]) == nil {
