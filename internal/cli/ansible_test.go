@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"os"
 	"os/exec"
@@ -9,6 +10,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -45,7 +47,10 @@ func (f *testFleet) shell(script string) string {
 	if err != nil && !os.IsExist(err) {
 		f.t.Fatal(err)
 	}
-	c := exec.CommandContext(f.t.Context(), "sh", "-ec", script)
+	ctx, cancel := context.WithTimeout(f.t.Context(), 5*time.Minute)
+	defer cancel()
+	c := exec.CommandContext(ctx, "sh", "-ec", script)
+	c.WaitDelay = time.Second
 	c.Dir = f.dir
 	c.Env = []string{"PATH=" + f.dir + ":" + os.Getenv("PATH"), "HOME=" + f.dir, "LC_ALL=C.UTF-8"}
 	for name, value := range f.vars {

@@ -16,8 +16,8 @@ import (
 // agent, or that the agent would reject. It returns the declaration with its names
 // normalized.
 func checkDeclaration(d resource.Declaration) (resource.Declaration, error) {
-	pins := d.SecretVersions
-	d.SecretVersions = nil // agents never receive them
+	pins, scope := d.SecretVersions, d.ConfirmScope
+	d.SecretVersions, d.ConfirmScope = nil, nil // only the control plane sets these, so Parse refuses them
 	text, err := json.Marshal(d)
 	if err != nil {
 		return d, err
@@ -35,11 +35,14 @@ func checkDeclaration(d resource.Declaration) (resource.Declaration, error) {
 	if err := d.CheckNotRedacted(); err != nil {
 		return d, api.Invalid("resources", "%v", err)
 	}
-	d.SecretVersions = pins
+	d.SecretVersions, d.ConfirmScope = pins, scope
 	return d, nil
 }
 
 func (s session) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
+	if len(d.ConfirmScope) > 0 {
+		return api.NodeDeclaration{}, api.Invalid("confirm_scope", "only the control plane sets it; remove the field")
+	}
 	if len(d.SecretVersions) > 0 {
 		return api.NodeDeclaration{}, api.Invalid("secret_versions", "only the planner selects versions of secrets; remove the field")
 	}

@@ -34,7 +34,7 @@ func TestRender(t *testing.T) {
 					t.Fatal(err)
 				}
 				golden(t, string(kind)+"-"+mode.String()+".ipxe", string(got))
-				rescued := mode == Rescue && kind == api.SmartOSImage
+				rescued := mode == Rescue
 				for _, s := range []string{"pinned=yes", "hash", "networking.json"} {
 					if rescued && strings.Contains(string(got), s) {
 						t.Errorf("rescue must drop %s", s)
