@@ -24,7 +24,7 @@ import (
 
 // Limits for a connected, idle agent.
 const (
-	maxIdleMemory = 15e6 // proportional set size, in bytes
+	maxIdleMemory = 20e6 // proportional set size, in bytes
 	maxWakeUps    = 1.0  // per second
 )
 

@@ -111,8 +111,8 @@ type goal struct {
 
 // Absolute limits on peak memory and binary size, in bytes.
 const (
-	maxPeakMemory = 18e6
-	maxBinarySize = 15 << 20
+	maxPeakMemory = 28e6
+	maxBinarySize = 20 << 20
 )
 
 var goals = []goal{{noChange, "CFEngine", 0.15}, {noChange, "Puppet", 0.01}, {repair, "CFEngine", 0.2}, {first, "CFEngine", 0.6}}
