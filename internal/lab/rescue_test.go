@@ -188,6 +188,7 @@ func (l *rescueLab) checkRescue() {
 	mark = l.m.Mark()
 	l.ok(l.m.Type("\r" + reboot))
 	l.awaitLine(l.m.Transcript, mark, `boots \S+, mode node`)
+	l.ok(os.Remove(l.key("known_hosts"))) // rescue mode had its own host key
 	l.awaitLogin("eve", true)
 	if line, err := l.ssh("eve", "cat /proc/cmdline"); !strings.Contains(line, " "+awkwardArg+" ") {
 		l.Errorf("the kernel's command line is %s (%v)", line, err)
