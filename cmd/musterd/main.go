@@ -92,6 +92,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	all := cmd.PersistentFlags()
 	all.StringVar(&cfg.Dir, "dir", control.DefaultDir(), "state directory")
 	all.StringVar(&cfg.Store, "store", os.Getenv("MUSTER_STORE"), "postgres://… or the path of a SQLite file (default DIR/muster.db; environment MUSTER_STORE)")
+	all.StringVar(&cfg.Blobs, "blobs", os.Getenv("MUSTER_BLOBS"), "s3://BUCKET[/PREFIX] for images and audit archives, with the server and credentials in the AWS_* variables (default: in DIR; environment MUSTER_BLOBS)")
 	own := cmd.Flags()
 	own.StringVar(&cfg.Listen, "listen", "127.0.0.1:8443", "address to serve HTTPS on")
 	own.StringVar(&cfg.Advertise, "advertise", "", "URL (https://HOST:PORT) at which machines reach the control plane (default: derived from --listen and --name)")

@@ -27,6 +27,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/blob"
 	"muster.internal/internal/control/egress"
 	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/httpapi"
@@ -34,7 +35,6 @@ import (
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/control/sso"
 	"muster.internal/internal/control/store"
-	"muster.internal/internal/image"
 	"muster.internal/internal/sys/flock"
 	"muster.internal/internal/sys/steady"
 )
@@ -43,6 +43,7 @@ import (
 type Config struct {
 	Dir       string   // state directory: CA, master key, images and the SQLite file
 	Store     string   // postgres://…, a SQLite file path, or memory:NAME; default DIR/muster.db
+	Blobs     string   // s3://BUCKET[/PREFIX] for images and audit archives; default in Dir
 	Listen    string   // host:port; default 127.0.0.1:8443
 	Advertise string   // https://host:port that machines use; default derived from Listen and Names
 	Names     []string // names and addresses for the server certificate, in addition to loopback
@@ -81,9 +82,8 @@ type Control struct {
 	clock  *steady.Clock // nil if Config.Now is set
 	opened time.Time
 	store  *fleet.Fleet
-	blobs  *image.Blobs
-	// collecting is held while an image blob is marked as used or deleted.
-	collecting sync.Mutex
+	blobs  *blob.Storage
+
 	ticking    sync.Mutex    // keeps Tick from returning while another Tick is still running
 	loggedStep time.Duration // guarded by ticking
 	authority  *pki.Authority
@@ -184,13 +184,13 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	if err := c.openSSO(master); err != nil {
 		return err
 	}
-	if c.blobs, err = image.OpenBlobs(filepath.Join(c.cfg.Dir, "blobs")); err != nil {
-		return err
-	}
 	if c.store, err = fleet.Open(ctx, store.Options{URL: c.cfg.storeURL(), MasterKey: master, Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget}); err != nil {
 		return err
 	}
 	if err := c.setClockFloor(ctx); err != nil {
+		return err
+	}
+	if err := c.openBlobs(ctx); err != nil {
 		return err
 	}
 	c.keys, c.planning = newAuthCache(c.store), newPlanLoop(c)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"io/fs"
-	"syscall"
 
 	"muster.internal/api"
 	"muster.internal/internal/image"
@@ -26,38 +25,34 @@ func (s session) ImageByDigest(ctx context.Context, digest string) (api.Image, e
 	return s.store.Image(ctx, digest)
 }
 
-func (s session) HasBlob(_ context.Context, digest string) (bool, error) {
+func (s session) HasBlob(ctx context.Context, digest string) (bool, error) {
 	if !image.ValidDigest(digest) {
 		return false, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
 	}
-	return s.touchBlob(digest)
+	// Look first, so that asking for digests that do not exist stores nothing.
+	if exists, err := s.blobExists(ctx, digest); !exists {
+		return false, err
+	}
+	return s.keepBlob(ctx, digest)
 }
 
-func (s session) PutBlob(_ context.Context, digest string, size int64, r io.Reader) error {
+func (s session) PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error {
 	if !image.ValidDigest(digest) {
 		return api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
 	}
 	if size <= 0 {
 		return api.Invalid("size", "a blob must not be empty")
 	}
-	if exists, err := s.touchBlob(digest); exists || err != nil {
+	if exists, err := s.keepBlob(ctx, digest); exists || err != nil {
 		return err
 	}
 	body := &uploadReader{r: r}
-	err := s.blobs.Put(digest, size, body)
-	switch {
-	case err == nil:
-		return nil
-	case body.err != nil:
+	err := s.blobs.Images.Put(ctx, digest, size, body)
+	if err != nil && body.err != nil {
 		s.log.Info("blob upload was interrupted", "blob", digest, "caller", s.by.String(), "error", body.err)
 		return api.Invalid("body", "the upload ended before all %d bytes arrived; nothing was stored", size)
-	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT), errors.Is(err, syscall.EROFS):
-		s.log.Error("cannot store blob", "blob", digest, "error", err)
-		p := api.Problemf(api.CodeUnavailable, "cannot store the blob: the image disk is full or read-only; free space on the control plane's host and upload it again")
-		p.RetryAfter = 30
-		return p
 	}
-	return err
+	return s.blobProblem("store", digest, err)
 }
 
 // An uploadReader records read errors, to distinguish a failed upload from a failed
@@ -75,18 +70,18 @@ func (u *uploadReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-func (s session) Blob(_ context.Context, digest string) (io.ReadCloser, error) {
+func (s session) Blob(ctx context.Context, digest string) (io.ReadCloser, error) {
 	if !image.ValidDigest(digest) {
 		return nil, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
 	}
-	f, err := s.blobs.Open(digest)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, api.Problemf(api.CodeNotFound, "blob %s not found on this control plane", digest)
+	f, err := s.blobs.Images.Open(ctx, digest)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return f, s.blobProblem("read", digest, err)
 	}
-	if err != nil {
-		return nil, err
+	if used, err := s.store.ImageBlobs(ctx); err == nil && used[digest] != "" {
+		return nil, api.Problemf(api.CodeNotFound, "cannot read blob %s: files of image %s are missing from this control plane; %s", digest, used[digest], s.missingBlobAdvice())
 	}
-	return f, nil
+	return nil, api.Problemf(api.CodeNotFound, "blob %s not found on this control plane", digest)
 }
 
 // AddImage stores a manifest. Its blobs must be uploaded first, so that every listed
@@ -95,12 +90,15 @@ func (s session) AddImage(ctx context.Context, i api.Image) (api.Image, error) {
 	if err := image.Verify(i); err != nil {
 		return api.Image{}, err
 	}
-	missing, err := s.missingFiles(i)
+	missing, err := s.missingFiles(ctx, i)
 	if err != nil {
 		return api.Image{}, err
 	}
 	if len(missing) > 0 {
 		p := api.Problemf(api.CodeConflict, "cannot add image %s: some of its blobs are missing; upload them first", i.Name)
+		if s.store.Shared() && !s.blobs.Shared {
+			p.Detail += ". If you did, " + s.missingBlobAdvice()
+		}
 		for _, f := range missing {
 			p.Errors = append(p.Errors, api.FieldError{Field: f.Role, Message: "blob " + f.Digest + " has not been uploaded"})
 		}

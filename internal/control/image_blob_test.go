@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/blob"
 	"muster.internal/internal/image"
 )
 
@@ -43,7 +44,7 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 	wantBlobs := func(when string, want map[string]bool) {
 		t.Helper()
 		for content, want := range want { // avoid HasBlob, which would touch the blob
-			if c.blobs.Has(image.DigestOf([]byte(content))) != want {
+			if exists, err := c.blobExists(t.Context(), image.DigestOf([]byte(content))); exists != want || err != nil {
 				t.Errorf("%s: blob %q exists = %v", when, content, !want)
 			}
 		}
@@ -84,7 +85,7 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 	remove("c")
 	*now = now.Add(25 * time.Hour)
 	remove("no such image")
-	if left, err := c.blobs.List(); err != nil || len(left) != 0 {
+	if left, err := c.blobs.Images.List(t.Context()); err != nil || len(left) != 0 {
 		t.Errorf("remaining blobs: %v %v", left, err)
 	}
 }
@@ -100,13 +101,13 @@ func TestCollectionKeepsTouchedBlobs(t *testing.T) {
 	}
 	*now = now.Add(48 * time.Hour)
 	i := api.Image{Variants: []api.ImageVariant{{Files: []api.ImageFile{{Digest: d}}}}}
-	if missing, err := c.missingFiles(i); len(missing) != 0 || err != nil {
+	if missing, err := c.missingFiles(t.Context(), i); len(missing) != 0 || err != nil {
 		t.Fatal(missing, err)
 	}
 	if err := c.collectBlobs(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if missing, err := c.missingFiles(i); len(missing) != 0 || err != nil {
+	if missing, err := c.missingFiles(t.Context(), i); len(missing) != 0 || err != nil {
 		t.Errorf("a blob was collected before its manifest was stored: %v %v", missing, err)
 	}
 }
@@ -134,3 +135,6 @@ func TestCollectionNeedsManifests(t *testing.T) {
 		t.Errorf("an old unreferenced blob still exists: %v", err)
 	}
 }
+
+// BlobStorage exposes the storage to the external tests.
+func (c *Control) BlobStorage() *blob.Storage { return c.blobs }

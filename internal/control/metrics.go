@@ -139,6 +139,7 @@ var (
 	databaseConnections = metrics.Gauge("muster_database_connections_in_use", "Connections of the read pool that are in use.")
 	agentConnections    = metrics.Gauge("muster_agent_connections", "Agents that have a long poll open on this replica.")
 	clockOffsetGauge    = metrics.Gauge("muster_clock_offset_seconds", "How far the system clock has been set ahead of this replica's own time since it started. It is negative after a step back.")
+	lastBackupGauge     = metrics.Gauge("muster_last_backup_timestamp_seconds", "When `musterd backup` last succeeded, as Unix time, or 0 if the audit log records no backup.")
 	certificateExpiry   = metrics.Gauge("muster_certificate_expiry_timestamp_seconds", "When a certificate expires, as Unix time: ca, server (which musterd renews four months ahead), and site if --tls-cert is set.", "certificate")
 )
 
@@ -154,6 +155,9 @@ func (c *Control) collectReplica(s metrics.Scrape) {
 	s.AddBool(databaseUp, c.Ready(ctx) == nil)
 	s.Add(agentConnections, float64(c.presence.countPolling()))
 	s.Add(clockOffsetGauge, c.clockOffset().Seconds())
+	if at, err := c.store.LastBackup(ctx); err == nil {
+		s.Add(lastBackupGauge, float64(max(at.Unix(), 0)))
+	}
 	ca, server := c.authority.Expiry()
 	s.Add(certificateExpiry, float64(ca.Unix()), "ca")
 	s.Add(certificateExpiry, float64(server.Unix()), "server")

@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/sys/atomicfile"
@@ -40,6 +39,10 @@ func OpenBlobs(dir string) (*Blobs, error) {
 	return &Blobs{dir}, nil
 }
 
+// BlobsIn returns the store in dir without changing the directory, so another process may
+// be writing to it.
+func BlobsIn(dir string) *Blobs { return &Blobs{dir} }
+
 // Path returns the file name of a blob, whether or not it exists. It fails for an
 // invalid digest.
 func (b *Blobs) Path(digest string) (string, error) {
@@ -57,36 +60,6 @@ func (b *Blobs) Has(digest string) bool {
 	}
 	st, err := os.Lstat(p)
 	return err == nil && st.Mode().IsRegular()
-}
-
-// Touch sets a blob's last-used time, as if it had been stored then. It returns false
-// if the blob does not exist.
-func (b *Blobs) Touch(digest string, at time.Time) (bool, error) {
-	if !b.Has(digest) {
-		return false, nil
-	}
-	p, err := b.Path(digest)
-	if err != nil {
-		return false, err
-	}
-	err = os.Chtimes(p, at, at)
-	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-// LastUsed returns the time when a blob was last stored or touched.
-func (b *Blobs) LastUsed(digest string) (time.Time, error) {
-	p, err := b.Path(digest)
-	if err != nil {
-		return time.Time{}, err
-	}
-	st, err := os.Lstat(p)
-	if err != nil {
-		return time.Time{}, err
-	}
-	return st.ModTime(), nil
 }
 
 // Open opens a blob for reading. It returns fs.ErrNotExist if the blob does not exist.

@@ -213,6 +213,9 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	ctx := t.Context()
 	must[api.Window](t)(s.OpenWindow(ctx, startTime, ada, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 600}))
 	issueToken(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
+	if err := s.KeepBlobs(ctx, startTime, startTime.Add(time.Hour), "sha256:"+strings.Repeat("0", 64)); err != nil {
+		t.Fatal(err)
+	}
 	must[api.RootPasswordSet](t)(s.SetRootPassword(ctx, startTime, ada, machineNo(1).uuid, api.RootPassword{Password: "a root password"}))
 	must[api.SharedIdentity](t)(s.AddSharedIdentity(ctx, startTime, ada, api.SharedIdentity{Kind: api.SharedSerial, Value: "0123456789"}))
 	if err := s.SaveTraces(ctx, startTime, booterCaller, "b1", []api.BootTrace{{MAC: machineNo(1).mac, At: startTime, Steps: []api.BootStep{{Request: "discover", Packet: []byte{1, 2}}}}}); err != nil {

@@ -36,21 +36,6 @@ func (s *Service) Images(ctx context.Context, f api.ImageFilter) (api.Page[api.I
 	return db.QueryPage(ctx, s.DB, "listing images", q, store.ScanImage)
 }
 
-// Manifests returns every image, including those superseded by a newer image of the
-// same name. Machines that resolved the name earlier still boot the old one.
-func (s *Service) Manifests(ctx context.Context) ([]api.Image, error) {
-	var images []api.Image
-	err := s.Read(ctx, "listing manifests", func(r *db.ReadTx) error {
-		images = nil
-		return r.Each(store.StoredImagesQuery, nil, func(scan func(...any) error) error {
-			i, err := store.ScanImage(scan)
-			images = append(images, i)
-			return err
-		})
-	})
-	return images, err
-}
-
 // Image finds an image by name or by the digest of its manifest.
 func (s *Service) Image(ctx context.Context, ref string) (api.Image, error) {
 	var i api.Image

@@ -1,0 +1,105 @@
+// Package blobtest starts S3 servers for tests. Each function points the AWS_ variables at
+// its server, so the test cannot be parallel, and returns the location of an empty bucket.
+package blobtest
+
+import (
+	"context"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/johannesboyne/gofakes3"
+	"github.com/johannesboyne/gofakes3/backend/s3mem"
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"muster.internal/internal/testbed"
+)
+
+// The credentials of both servers. Only SeaweedFS checks them.
+const (
+	AccessKey = "muster-test"
+	SecretKey = "secret-of-the-test-bucket"
+)
+
+const bucket = "muster"
+
+func useServer(t testing.TB, url string) (location string) {
+	t.Setenv("AWS_ENDPOINT_URL_S3", "")
+	t.Setenv("AWS_ENDPOINT_URL", url)
+	t.Setenv("AWS_ACCESS_KEY_ID", AccessKey)
+	t.Setenv("AWS_SECRET_ACCESS_KEY", SecretKey)
+	return "s3://" + bucket + "/site"
+}
+
+// InMemory starts a server in this process.
+func InMemory(t testing.TB) (location string, stop func()) {
+	backend := s3mem.New()
+	if err := backend.CreateBucket(bucket); err != nil {
+		t.Fatal(err)
+	}
+	server := httptest.NewServer(gofakes3.New(backend).Server())
+	t.Cleanup(server.Close)
+	return useServer(t, server.URL), server.Close
+}
+
+// SeaweedFS starts a real server. It skips the test unless MUSTER_SLOW is set and the
+// program weed is installed.
+func SeaweedFS(t testing.TB) (location string, stop func()) {
+	weed, err := exec.LookPath("weed")
+	if err != nil || os.Getenv("MUSTER_SLOW") == "" {
+		t.Skip("needs MUSTER_SLOW=1 and weed, from the conda-forge package seaweedfs")
+	}
+	dir, s3Port := t.TempDir(), strconv.Itoa(testbed.Port())
+	location = useServer(t, "http://127.0.0.1:"+s3Port)
+	args := []string{"server", "-s3", "-dir=" + dir, "-ip=127.0.0.1", "-s3.port=" + s3Port, "-s3.port.iceberg=0", "-master.volumeSizeLimitMB=64", "-volume.max=30"}
+	for _, name := range []string{"master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc", "s3.port.grpc"} {
+		args = append(args, "-"+name+"="+strconv.Itoa(testbed.Port()))
+	}
+	log, err := os.Create(filepath.Join(dir, "log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer log.Close()
+	cmd := exec.Command(weed, args...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = dir, log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	stop = func() { _, _ = cmd.Process.Kill(), cmd.Wait() } // it may have been stopped already
+	t.Cleanup(stop)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	for {
+		err := createBucket(ctx, "127.0.0.1:"+s3Port)
+		if err == nil {
+			return location, stop
+		}
+		if ctx.Err() != nil {
+			output, _ := os.ReadFile(log.Name())
+			t.Fatalf("SeaweedFS did not start: %v\n%s", err, output)
+		}
+		time.Sleep(200 * time.Millisecond)
+	}
+}
+
+// createBucket succeeds once the bucket accepts writes.
+func createBucket(ctx context.Context, server string) error {
+	c, err := minio.New(server, &minio.Options{Creds: credentials.NewStaticV4(AccessKey, SecretKey, "")})
+	if err != nil {
+		return err
+	}
+	if exists, _ := c.BucketExists(ctx, bucket); !exists {
+		if err := c.MakeBucket(ctx, bucket, minio.MakeBucketOptions{}); err != nil {
+			return err
+		}
+	}
+	_, err = c.PutObject(ctx, bucket, "ready", strings.NewReader("x"), 1, minio.PutObjectOptions{})
+	return err
+}

@@ -1,0 +1,75 @@
+package blob
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"muster.internal/internal/image"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// A directory is a Store on the local disk.
+type directory string
+
+func (d directory) String() string { return string(d) }
+
+func (d directory) files() *image.Blobs { return image.BlobsIn(string(d)) }
+
+func (d directory) removePartialFiles() error {
+	_, err := image.OpenBlobs(string(d))
+	return err
+}
+
+func (d directory) Put(_ context.Context, digest string, size int64, r io.Reader) error {
+	if err := os.MkdirAll(string(d), 0o755); err != nil {
+		return err
+	}
+	if err := d.files().Put(digest, size, r); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(filepath.Dir(string(d)))
+}
+
+func (d directory) Open(_ context.Context, digest string) (io.ReadSeekCloser, error) {
+	f, err := d.files().Open(digest)
+	if err != nil {
+		return nil, err
+	}
+	return f, nil
+}
+
+func (d directory) Stat(_ context.Context, digest string) (Info, error) {
+	path, err := d.files().Path(digest)
+	if err != nil {
+		return Info{}, err
+	}
+	st, err := os.Lstat(path)
+	if err != nil {
+		return Info{}, err
+	}
+	if !st.Mode().IsRegular() {
+		return Info{}, &fs.PathError{Op: "stat", Path: path, Err: fs.ErrNotExist}
+	}
+	return Info{digest, st.Size(), st.ModTime()}, nil
+}
+
+func (d directory) List(ctx context.Context) (all []Info, err error) {
+	digests, err := d.files().List()
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	for _, digest := range digests {
+		if b, err := d.Stat(ctx, digest); err == nil {
+			all = append(all, b)
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+func (d directory) Remove(_ context.Context, digest string) error { return d.files().Remove(digest) }

@@ -1,0 +1,31 @@
+package store
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+// RecordBackup audits a complete backup that holds the audit log up to entry seq.
+func (s *Store) RecordBackup(ctx context.Context, now time.Time, by api.Caller, seq, size int64) error {
+	return s.Write(ctx, "recording a backup", now, by, func(t *Tx) error {
+		_, err := t.Audit("backup", "store", db.Detail{"seq": seq, "bytes": size})
+		return err
+	})
+}
+
+// LastBackup returns when "musterd backup" last succeeded, or the zero time if the audit log
+// records no backup.
+func (s *Store) LastBackup(ctx context.Context) (at time.Time, err error) {
+	err = s.Read(ctx, "reading the time of the last backup", func(r *db.ReadTx) error {
+		var micros int64
+		found, err := r.Get(db.LastAuditEntryQuery, []any{"store", "backup"}, &micros, new(string), new(string))
+		if found {
+			at = db.FromMicros(micros)
+		}
+		return err
+	})
+	return at, err
+}
