@@ -93,6 +93,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	all.StringVar(&cfg.Dir, "dir", control.DefaultDir(), "state directory")
 	all.StringVar(&cfg.Store, "store", os.Getenv("MUSTER_STORE"), "postgres://… or the path of a SQLite file (default DIR/muster.db; environment MUSTER_STORE)")
 	all.StringVar(&cfg.Blobs, "blobs", os.Getenv("MUSTER_BLOBS"), "s3://BUCKET[/PREFIX] for images and audit archives, with the server and credentials in the AWS_* variables (default: in DIR; environment MUSTER_BLOBS)")
+	all.StringVar(&cfg.MasterKeyFile, "master-key-file", masterKeyCredential(), "file that holds the master key (default: the systemd credential master.key, or else DIR/master.key)")
 	own := cmd.Flags()
 	own.StringVar(&cfg.Listen, "listen", "127.0.0.1:8443", "address to serve HTTPS on")
 	own.StringVar(&cfg.Advertise, "advertise", "", "URL (https://HOST:PORT) at which machines reach the control plane (default: derived from --listen and --name)")
@@ -118,7 +119,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 		return nil
 	})
 	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
-	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg))
+	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg, stdout), newAdoptCACommand(&cfg, stdout))
 	return cmd
 }
 
@@ -178,14 +179,4 @@ func newKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 	}
 	cmd.AddCommand(create)
 	return cmd
-}
-
-func newAdoptMasterKeyCommand(cfg *control.Config) *cobra.Command {
-	return &cobra.Command{Use: "adopt-master-key", Short: "switch to a new master key after the original is lost",
-		Long: "A database opens only with the master.key it was created with. If that file is lost, this command adopts the key\n" +
-			"in --dir, creating one if needed. Pending claim codes, ticket keys, secrets, grants, webhooks and declarations are lost;\n" +
-			"agents keep running their current declarations. Afterwards, set secrets and grants again, then redeclare the\n" +
-			"nodes or add new versions of their modules. The action is audited.",
-		Args: cobra.NoArgs,
-		RunE: runE(func(ctx context.Context, _ []string) error { return control.AdoptMasterKey(ctx, *cfg) })}
 }

@@ -1,5 +1,5 @@
 // Package control runs the control plane. It combines the database, the files in the
-// state directory (CA, master key, image blobs) and the background loops into the
+// state directory (master key, image blobs) and the background loops into the
 // service behind the HTTP API.
 //
 // State transitions are decided by package lifecycle, and all database writes go
@@ -41,13 +41,15 @@ import (
 
 // Config configures a control plane. Only Dir is required.
 type Config struct {
-	Dir       string   // state directory: CA, master key, images and the SQLite file
+	Dir       string   // state directory: master key, images and the SQLite file
 	Store     string   // postgres://…, a SQLite file path, or memory:NAME; default DIR/muster.db
 	Blobs     string   // s3://BUCKET[/PREFIX] for images and audit archives; default in Dir
 	Listen    string   // host:port; default 127.0.0.1:8443
 	Advertise string   // https://host:port that machines use; default derived from Listen and Names
 	Names     []string // names and addresses for the server certificate, in addition to loopback
 	Log       *slog.Logger
+	// MasterKeyFile holds the master key, and is never created. The default is DIR/master.key.
+	MasterKeyFile string
 	// Now replaces the control plane's clock, for simulations. By default that clock starts at
 	// SystemClock, whose default is time.Now, and ignores its steps.
 	Now, SystemClock func() time.Time
@@ -174,17 +176,14 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	if err := c.openSite(); err != nil {
 		return err
 	}
-	if c.authority, err = pki.OpenAuthority(filepath.Join(c.cfg.Dir, "tls"), names, c.now, c.latestTime); err != nil {
+	var master []byte
+	if c.store, master, err = openFleet(ctx, c.cfg, store.Options{Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget}); err != nil {
 		return err
 	}
-	master, err := loadMasterKey(filepath.Join(c.cfg.Dir, "master.key"))
-	if err != nil {
+	if err := c.openAuthority(ctx, names); err != nil {
 		return err
 	}
 	if err := c.openSSO(master); err != nil {
-		return err
-	}
-	if c.store, err = fleet.Open(ctx, store.Options{URL: c.cfg.storeURL(), MasterKey: master, Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget}); err != nil {
 		return err
 	}
 	if err := c.setClockFloor(ctx); err != nil {

@@ -1,8 +1,6 @@
 package control
 
 import (
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -37,35 +35,5 @@ func TestOpenValidatesAddresses(t *testing.T) {
 			continue
 		}
 		got.Close()
-	}
-}
-
-// Silently replacing the CA would disconnect every machine. An interrupted first start,
-// however, can be resumed.
-func TestLostCertificateIsNotReplaced(t *testing.T) {
-	dir := migratedDir(t)
-	open := func() error {
-		c, err := Open(t.Context(), Config{Dir: dir})
-		if err == nil {
-			err = c.Close()
-		}
-		return err
-	}
-	remove := func(file string) {
-		t.Helper()
-		if err := os.Remove(filepath.Join(dir, "tls", file)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := open(); err != nil {
-		t.Fatal(err)
-	}
-	remove("ca.pem")
-	if err := open(); err == nil || !strings.Contains(err.Error(), "restore ca.pem") {
-		t.Errorf("without ca.pem: %v", err)
-	}
-	remove("server.pem")
-	if err := open(); err != nil {
-		t.Errorf("after an interrupted first start: %v", err)
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"time"
@@ -65,17 +64,23 @@ func CreateKey(ctx context.Context, cfg Config, n api.CreateKeyRequest) (k api.C
 	return k, err
 }
 
-// AdoptMasterKey switches the database to the master key in the state directory,
-// creating the key if needed. Use it when the original key is lost.
-func AdoptMasterKey(ctx context.Context, cfg Config) error {
+// AdoptMasterKey switches the database to the configured master key, creating the key if
+// needed. Use it when the original key is lost. The CA's key is lost with it, so it adds a new
+// CA, and reports whether it did.
+func AdoptMasterKey(ctx context.Context, cfg Config) (newCA bool, err error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
-		return err
+		return false, err
 	}
-	master, err := loadMasterKey(filepath.Join(cfg.Dir, "master.key"))
+	load := loadMasterKey
+	if cfg.MasterKeyFile != "" {
+		load = readMasterKey
+	}
+	master, err := load(cfg.masterKeyFile())
 	if err != nil {
-		return err
+		return false, err
 	}
-	return store.AdoptMasterKey(ctx, store.Options{URL: cfg.storeURL(), MasterKey: master}, time.Now(), Local)
+	return store.AdoptMasterKey(ctx, store.Options{URL: cfg.storeURL(), MasterKey: master}, time.Now(), Local,
+		func(generation int64) (store.Authority, error) { return newStoredCA(generation, time.Now()) })
 }
 
 // withDatabase opens the database and calls f. It works whether or not a control plane
@@ -84,11 +89,7 @@ func withDatabase(ctx context.Context, cfg Config, f func(*fleet.Fleet) error) e
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	master, err := loadMasterKey(filepath.Join(cfg.Dir, "master.key"))
-	if err != nil {
-		return err
-	}
-	s, err := fleet.Open(ctx, store.Options{URL: cfg.storeURL(), MasterKey: master, Log: slog.New(slog.DiscardHandler)})
+	s, _, err := openFleet(ctx, cfg, store.Options{})
 	if err != nil {
 		return err
 	}

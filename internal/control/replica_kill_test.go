@@ -34,8 +34,8 @@ func newReplicaSet(t *testing.T, n int) *replicaSet {
 	r := &replicaSet{T: t, store: postgresURL(t), up: make([]*process, n)}
 	for i := range n {
 		r.dirs = append(r.dirs, t.TempDir())
-		if i > 0 { // copy the master key and CA, as an operator would
-			if err := exec.Command("cp", "-r", filepath.Join(r.dirs[0], "master.key"), filepath.Join(r.dirs[0], "tls"), r.dirs[i]).Run(); err != nil {
+		if i > 0 { // copy the master key, as an operator would
+			if err := exec.Command("cp", "-r", filepath.Join(r.dirs[0], "master.key"), r.dirs[i]).Run(); err != nil {
 				t.Fatal(err)
 			}
 		}

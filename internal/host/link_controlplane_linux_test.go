@@ -68,7 +68,7 @@ func (p *realPlane) startReplica(listen string) *realPlane {
 	p.Helper()
 	q := &realPlane{T: p.T, config: p.config, token: p.token}
 	q.config.Dir, q.config.Listen = p.TempDir(), listen
-	must(p.T, exec.Command("cp", "-a", filepath.Join(p.config.Dir, "master.key"), filepath.Join(p.config.Dir, "tls"), q.config.Dir))
+	must(p.T, exec.Command("cp", "-a", filepath.Join(p.config.Dir, "master.key"), q.config.Dir))
 	q.start()
 	p.Cleanup(func() { q.Close() })
 	var err error

@@ -32,7 +32,7 @@ func TestWrongMasterKeyIsRejectedUntilAdopted(t *testing.T) {
 			if err := try(other); !errors.Is(err, store.ErrWrongMasterKey) {
 				t.Errorf("another key: %v", err)
 			}
-			if err := store.AdoptMasterKey(t.Context(), other, startTime, ada); err != nil {
+			if _, err := store.AdoptMasterKey(t.Context(), other, startTime, ada, nil); err != nil {
 				t.Fatal(err)
 			}
 			if err := try(other); err != nil {

@@ -1,20 +1,18 @@
-// Package pki is the control plane's certificate authority. It keeps the CA and the server
+// Package pki is the control plane's certificate authority. It keeps the server
 // certificate in a directory, and issues and verifies the client certificates of nodes.
 package pki
 
 import (
+	"bytes"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/hex"
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"io/fs"
 	"math/big"
 	"net"
 	"os"
@@ -45,39 +43,58 @@ var EarliestTime = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 // issued them. A later start would protect nothing.
 var validFrom = time.Unix(0, 0)
 
-// An Authority is the self-signed CA of one installation. It also keeps the server
-// certificate renewed. Machines trust only this CA.
+// An Authority is the CA of one installation, in all its generations. It also keeps the
+// server certificate renewed.
+//
+// Clients trust, and nodes may use the certificates of, every generation that is not retired.
+// The newest signs node certificates. The oldest signs the server certificate, because every
+// client trusts it.
 type Authority struct {
 	dir         string
 	now, latest func() time.Time
 	names       []string // DNS names and addresses of the server
-	cert        *x509.Certificate
-	key         *ecdsa.PrivateKey
-	pem         []byte
 
-	mu     sync.Mutex
-	server *tls.Certificate
+	mu      sync.Mutex
+	trusted []CA   // not retired, oldest first
+	pem     []byte // of trusted
+	server  *tls.Certificate
+	serving CA // the issuer of server
 }
 
-// OpenAuthority loads the CA from dir, creating it on first start. The server
-// certificate covers names and the loopback addresses. now is the control plane's clock, and
-// latest the latest time that it may really be, at which clients must still accept the server.
-func OpenAuthority(dir string, names []string, now, latest func() time.Time) (*Authority, error) {
+// OpenAuthority returns the authority with the generations cas, oldest first, and writes their
+// certificates to dir. The server certificate covers names and the loopback addresses. now is
+// the control plane's clock, and latest the latest time that it may really be, at which clients
+// must still accept the server.
+func OpenAuthority(dir string, names []string, cas []CA, now, latest func() time.Time) (*Authority, error) {
+	if len(cas) == 0 || cas[len(cas)-1].Key == nil {
+		return nil, errors.New("the CA's key cannot be decrypted with this master key; restore the database from a backup, or run musterd adopt-master-key")
+	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
 	a := &Authority{dir: dir, now: now, latest: latest, names: serverNames(names)}
-	err := a.load()
-	if errors.Is(err, fs.ErrNotExist) {
-		err = a.create()
+	for _, ca := range cas {
+		if !ca.Retired {
+			a.trusted, a.pem = append(a.trusted, ca), append(a.pem, ca.PEM()...)
+		}
 	}
-	if err != nil {
-		return nil, fmt.Errorf("certificate authority in %s: %w", dir, err)
+	if err := a.export(); err != nil {
+		return nil, fmt.Errorf("cannot write a copy of the CA certificate: %w", err)
 	}
 	if _, err := a.serverCertificate(); err != nil {
 		return nil, fmt.Errorf("server certificate in %s: %w", dir, err)
 	}
 	return a, nil
+}
+
+// export updates the copy of the trusted certificates. It writes nothing if the copy is
+// current, so that musterd can start on a full disk.
+func (a *Authority) export() error {
+	file := filepath.Join(a.dir, CertificateFile)
+	if have, _ := os.ReadFile(file); bytes.Equal(have, a.pem) {
+		return nil
+	}
+	return atomicfile.Replace(file, a.pem, 0o644)
 }
 
 func serverNames(names []string) []string {
@@ -89,15 +106,20 @@ func serverNames(names []string) []string {
 	return slices.DeleteFunc(slices.Compact(all), func(n string) bool { return n == "" })
 }
 
-// PEM returns the CA certificate in PEM format.
+// PEM returns the trusted CA certificates in PEM format, oldest first.
 func (a *Authority) PEM() []byte { return a.pem }
 
-// Fingerprint returns the hex SHA-256 of the DER-encoded CA certificate. Operators
+// Fingerprint returns the fingerprint of the CA that signed the server certificate. Operators
 // compare it, and enrollment tokens carry it.
-func (a *Authority) Fingerprint() string {
-	sum := sha256.Sum256(a.cert.Raw)
-	return hex.EncodeToString(sum[:])
+func (a *Authority) Fingerprint() string { return a.servingCA().Fingerprint() }
+
+func (a *Authority) servingCA() CA {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.serving
 }
+
+func (a *Authority) newest() CA { return a.trusted[len(a.trusted)-1] }
 
 // Config returns the server's TLS configuration. The certificate chain includes the CA,
 // so a client can pin the CA by fingerprint alone.
@@ -117,75 +139,16 @@ func (a *Authority) Config() *tls.Config {
 func (a *Authority) Expiry() (ca, server time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.cert.NotAfter, a.server.Leaf.NotAfter
+	return a.serving.Certificate.NotAfter, a.server.Leaf.NotAfter
 }
 
-// certPool returns a pool that contains only the CA.
+// certPool returns a pool that contains only the trusted CAs.
 func (a *Authority) certPool() *x509.CertPool {
 	p := x509.NewCertPool()
-	p.AddCert(a.cert)
+	for _, ca := range a.trusted {
+		p.AddCert(ca.Certificate)
+	}
 	return p
-}
-
-func (a *Authority) load() error {
-	certPEM, err := os.ReadFile(filepath.Join(a.dir, "ca.pem"))
-	if errors.Is(err, fs.ErrNotExist) && a.fileExists("ca.key") && a.fileExists("server.pem") { // not just an interrupted first start
-		return fmt.Errorf("ca.key exists but ca.pem is missing; restore ca.pem, or remove both to create a new CA that every machine must then be made to trust")
-	}
-	if err != nil {
-		return err
-	}
-	keyPEM, err := os.ReadFile(filepath.Join(a.dir, "ca.key"))
-	if err != nil {
-		if errors.Is(err, fs.ErrNotExist) { // never silently replace an existing CA
-			return fmt.Errorf("ca.pem exists but its key is missing; restore ca.key, or remove both to create a new CA that every machine must then be made to trust")
-		}
-		return err
-	}
-	pair, err := tls.X509KeyPair(certPEM, keyPEM)
-	if err != nil {
-		return err
-	}
-	key, ok := pair.PrivateKey.(*ecdsa.PrivateKey)
-	if !ok {
-		return errors.New("ca.key is not an ECDSA key")
-	}
-	a.cert, a.key, a.pem = pair.Leaf, key, certPEM
-	return nil
-}
-
-func (a *Authority) fileExists(file string) bool {
-	_, err := os.Lstat(filepath.Join(a.dir, file))
-	return err == nil
-}
-
-func (a *Authority) create() error {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return err
-	}
-	serial, err := serialNumber()
-	if err != nil {
-		return err
-	}
-	t := &x509.Certificate{
-		SerialNumber: serial, Subject: pkix.Name{CommonName: "muster CA"},
-		NotBefore: validFrom, NotAfter: a.horizon().Add(caTTL),
-		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true,
-		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, t, t, key.Public(), key)
-	if err != nil {
-		return err
-	}
-	if err := writeKey(filepath.Join(a.dir, "ca.key"), key); err != nil {
-		return err
-	}
-	// Write the certificate last: its presence marks the CA as complete.
-	if err := atomicfile.Replace(filepath.Join(a.dir, "ca.pem"), EncodeCertificate(der), 0o644); err != nil {
-		return err
-	}
-	return a.load()
 }
 
 // serverCertificate returns the server certificate from memory or disk, issuing a new
@@ -193,39 +156,50 @@ func (a *Authority) create() error {
 func (a *Authority) serverCertificate() (*tls.Certificate, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.server != nil && a.isCurrent(a.server) { // runs for every connection; issuer and names were checked on load
+	if a.server != nil && a.isCurrent(a.server, a.serving) { // runs for every connection; issuer and names were checked on load
 		return a.server, nil
 	}
 	certFile, keyFile := filepath.Join(a.dir, "server.pem"), filepath.Join(a.dir, "server.key")
 	notAfter := a.horizon().Add(serverTTL)
+	issuer := a.trusted[slices.IndexFunc(a.trusted, func(ca CA) bool { return ca.Key != nil })]
 	if stored, err := tls.LoadX509KeyPair(certFile, keyFile); err == nil {
-		if a.isUsable(&stored) {
-			a.server = &stored
-			return a.server, nil
+		for _, ca := range a.trusted {
+			if ca.Generation <= issuer.Generation && a.isUsable(&stored, ca) {
+				a.server, a.serving = &stored, ca
+				return a.server, nil
+			}
 		}
 		notAfter = laterOf(notAfter, stored.Leaf.NotAfter) // the clock may have been set back
 	}
-	pair, err := a.issueServerCertificate(certFile, keyFile, notAfter)
+	pair, err := a.issueServerCertificate(issuer, notAfter)
+	if err == nil {
+		err = storePair(certFile, keyFile, pair)
+	}
 	if err != nil {
 		if a.server != nil && a.now().Before(a.server.Leaf.NotAfter) {
 			return a.server, nil // keep serving if renewal fails, e.g. on a full disk
 		}
 		return nil, err
 	}
-	a.server = pair
+	a.server, a.serving = pair, issuer
 	return pair, nil
 }
 
-func (a *Authority) isUsable(c *tls.Certificate) bool {
-	return c.Leaf != nil && a.isCurrent(c) && c.Leaf.CheckSignatureFrom(a.cert) == nil && slices.Equal(certificateNames(c.Leaf), a.names)
+// isUsable reports whether a stored certificate from ca can be served. One whose CA has lost
+// its key cannot be replaced, so it is kept even if the names have changed.
+func (a *Authority) isUsable(c *tls.Certificate, ca CA) bool {
+	return a.isCurrent(c, ca) && c.Leaf.CheckSignatureFrom(ca.Certificate) == nil && (ca.Key == nil || slices.Equal(certificateNames(c.Leaf), a.names))
 }
 
 // isCurrent reports whether a certificate starts with its CA and is not yet due for renewal.
-func (a *Authority) isCurrent(c *tls.Certificate) bool {
-	return a.horizon().Before(c.Leaf.NotAfter.Add(-renewAt)) && c.Leaf.NotBefore.Equal(a.cert.NotBefore)
+func (a *Authority) isCurrent(c *tls.Certificate, ca CA) bool {
+	if ca.Key == nil {
+		return a.now().Before(c.Leaf.NotAfter)
+	}
+	return a.horizon().Before(c.Leaf.NotAfter.Add(-renewAt)) && c.Leaf.NotBefore.Equal(ca.Certificate.NotBefore)
 }
 
-// horizon returns the time from which the lifetimes of the CA and the server certificate count.
+// horizon returns the time from which the lifetime of the server certificate counts.
 func (a *Authority) horizon() time.Time { return laterOf(a.latest(), EarliestTime) }
 
 func laterOf(a, b time.Time) time.Time {
@@ -244,7 +218,7 @@ func certificateNames(c *x509.Certificate) []string {
 	return names
 }
 
-func (a *Authority) issueServerCertificate(certFile, keyFile string, notAfter time.Time) (*tls.Certificate, error) {
+func (a *Authority) issueServerCertificate(ca CA, notAfter time.Time) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
@@ -255,7 +229,7 @@ func (a *Authority) issueServerCertificate(certFile, keyFile string, notAfter ti
 	}
 	t := &x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: "musterd"},
-		NotBefore: a.cert.NotBefore, NotAfter: notAfter,
+		NotBefore: ca.Certificate.NotBefore, NotAfter: notAfter,
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 		BasicConstraintsValid: true,
 	}
@@ -266,18 +240,12 @@ func (a *Authority) issueServerCertificate(certFile, keyFile string, notAfter ti
 			t.DNSNames = append(t.DNSNames, n)
 		}
 	}
-	der, err := x509.CreateCertificate(rand.Reader, t, a.cert, key.Public(), a.key)
+	der, err := x509.CreateCertificate(rand.Reader, t, ca.Certificate, key.Public(), ca.Key)
 	if err != nil {
 		return nil, err
 	}
-	if err := writeKey(keyFile, key); err != nil {
-		return nil, err
-	}
-	if err := atomicfile.Replace(certFile, append(EncodeCertificate(der), a.pem...), 0o644); err != nil {
-		return nil, err
-	}
-	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
-	return &pair, err
+	leaf, err := x509.ParseCertificate(der)
+	return &tls.Certificate{Certificate: [][]byte{der, ca.Certificate.Raw}, PrivateKey: key, Leaf: leaf}, err
 }
 
 func serialNumber() (*big.Int, error) {
@@ -289,10 +257,13 @@ func EncodeCertificate(der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }
 
-func writeKey(path string, key *ecdsa.PrivateKey) error {
-	der, err := x509.MarshalPKCS8PrivateKey(key)
+func storePair(certFile, keyFile string, pair *tls.Certificate) error {
+	der, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
 	if err != nil {
 		return err
 	}
-	return atomicfile.Replace(path, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), 0o600)
+	if err := atomicfile.Replace(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), 0o600); err != nil {
+		return err
+	}
+	return atomicfile.Replace(certFile, append(EncodeCertificate(pair.Certificate[0]), EncodeCertificate(pair.Certificate[1])...), 0o644)
 }

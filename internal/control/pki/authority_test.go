@@ -16,10 +16,25 @@ import (
 	"muster.internal/client"
 )
 
+func newCA(t *testing.T, generation int64, now time.Time) CA {
+	t.Helper()
+	ca, err := NewCA(generation, now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return ca
+}
+
+// storedCAs stands in for the database. It maps a directory to its CA.
+var storedCAs = map[string]CA{}
+
 func openAuthority(t *testing.T, dir string, now time.Time, names ...string) *Authority {
 	t.Helper()
 	clock := func() time.Time { return now }
-	a, err := OpenAuthority(dir, names, clock, clock)
+	if storedCAs[dir].Key == nil {
+		storedCAs[dir] = newCA(t, 1, now)
+	}
+	a, err := OpenAuthority(dir, names, []CA{storedCAs[dir]}, clock, clock)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,7 +62,7 @@ func TestAuthorityPersistsAndRenews(t *testing.T) {
 	if renamed.server.Leaf.VerifyHostname("other.example") != nil || renamed.server.Leaf.VerifyHostname("muster.example") == nil {
 		t.Error("changing the names did not issue a matching certificate")
 	}
-	for name, want := range map[string]os.FileMode{"ca.key": 0o600, "server.key": 0o600, "ca.pem": 0o644, "server.pem": 0o644} {
+	for name, want := range map[string]os.FileMode{"server.key": 0o600, "ca.pem": 0o644, "server.pem": 0o644} {
 		st, err := os.Stat(filepath.Join(dir, name))
 		if err != nil || st.Mode().Perm() != want {
 			t.Errorf("%s: %v %v", name, st.Mode(), err)
@@ -59,7 +74,7 @@ func TestAuthorityPersistsAndRenews(t *testing.T) {
 func TestRenewsWhileRunning(t *testing.T) {
 	now := time.Now()
 	clock := func() time.Time { return now }
-	a, err := OpenAuthority(t.TempDir(), nil, clock, clock)
+	a, err := OpenAuthority(t.TempDir(), nil, []CA{newCA(t, 1, now)}, clock, clock)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,17 +110,6 @@ func TestServerCertificateSurvivesWrongClocks(t *testing.T) {
 				t.Errorf("%s, client skew %s: %v", name, skew, err)
 			}
 		}
-	}
-}
-
-func TestLostKeyIsNotReplaced(t *testing.T) {
-	dir := t.TempDir()
-	openAuthority(t, dir, time.Now())
-	if err := os.Remove(filepath.Join(dir, "ca.key")); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := OpenAuthority(dir, nil, time.Now, time.Now); err == nil {
-		t.Error("a new CA replaced the one that machines trust")
 	}
 }
 

@@ -39,7 +39,8 @@ func (a *Authority) Sign(csr, nodeID, keyID string) (*x509.Certificate, error) {
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
 	}
-	der, err := x509.CreateCertificate(rand.Reader, t, a.cert, key, a.key)
+	ca := a.newest()
+	der, err := x509.CreateCertificate(rand.Reader, t, ca.Certificate, key, ca.Key)
 	if err != nil {
 		return nil, err
 	}
@@ -60,5 +61,9 @@ func (a *Authority) Verify(c *x509.Certificate) (expired bool, err error) {
 // SignTombstone returns a signed statement that the machine with the agent key keyID was
 // expunged.
 func (a *Authority) SignTombstone(keyID string) (string, error) {
-	return credential.SignTombstone(a.key, keyID)
+	ca := a.servingCA()
+	if ca.Key == nil {
+		ca = a.newest()
+	}
+	return credential.SignTombstone(ca.Key, keyID)
 }

@@ -16,7 +16,11 @@ import (
 // startLimitedServer starts a TLS server behind lim that writes "hello" to each client.
 func startLimitedServer(t *testing.T, lim *HandshakeLimiter) (address string, trust *tls.Config) {
 	t.Helper()
-	a, err := pki.OpenAuthority(t.TempDir(), nil, time.Now, time.Now)
+	ca, err := pki.NewCA(1, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	a, err := pki.OpenAuthority(t.TempDir(), nil, []pki.CA{ca}, time.Now, time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,7 +15,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"sync"
@@ -31,9 +30,11 @@ type Options struct {
 	// URL is postgres://… (or postgresql://…), the path of a SQLite file, or
 	// memory:NAME.
 	URL string
-	// MasterKey is 32 bytes. It encrypts stored secrets and declarations, and keys the
-	// hash of claim codes. Losing it loses only those.
+	// MasterKey is 32 bytes. It encrypts stored secrets, declarations and the CA's key, and
+	// keys the hash of claim codes.
 	MasterKey []byte
+	// LoadMasterKey, if set, returns the master key once the database is open.
+	LoadMasterKey func(databaseHasKey bool) ([]byte, error)
 	// Rand is the source of randomness for secrets and IDs. If nil, crypto/rand is
 	// used.
 	Rand io.Reader
@@ -63,22 +64,16 @@ type Store struct {
 
 // Open opens the store, creating and migrating it as needed.
 func Open(ctx context.Context, o Options) (*Store, error) {
-	v, err := NewVault(o.MasterKey)
-	if err != nil {
-		return nil, err
-	}
 	d, err := db.Open(ctx, o.URL, o.Log)
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{DB: d, Vault: v, rand: o.Rand, InitialBudget: o.InitialBudget}
+	s := &Store{DB: d, rand: o.Rand, InitialBudget: o.InitialBudget}
 	if s.rand == nil {
 		s.rand = rand.Reader
 	}
-	if !o.SkipMasterKeyCheck {
-		if err := s.verifyMasterKey(ctx, MasterKeyFingerprint(o.MasterKey)); err != nil {
-			return nil, errors.Join(fmt.Errorf("open the store: %w", err), s.Close())
-		}
+	if err := s.openVault(ctx, o); err != nil {
+		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
 }

@@ -1,0 +1,56 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/internal/control"
+)
+
+// masterKeyCredential returns the path of the master key if systemd passes it as a credential.
+func masterKeyCredential() string {
+	dir := os.Getenv("CREDENTIALS_DIRECTORY")
+	path := filepath.Join(dir, control.MasterKeyName)
+	if _, err := os.Stat(path); dir == "" || err != nil {
+		return ""
+	}
+	return path
+}
+
+func newAdoptMasterKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
+	return &cobra.Command{Use: "adopt-master-key", Short: "switch to a new master key after the original is lost",
+		Long: "A database opens only with its master key. If that is lost, stop every replica and run this command. It adopts the\n" +
+			"key in --dir, creating one if needed. Pending claim codes, ticket keys, secrets, grants, webhooks and declarations are\n" +
+			"lost; agents keep running their current declarations. Afterwards, set secrets and grants again, then redeclare the\n" +
+			"nodes or add new versions of their modules. The action is audited.\n\n" +
+			"The CA's key is lost too, so this command adds a new CA. Keep each replica's DIR/tls: musterd serves the certificate\n" +
+			"in it until that expires, so that machines stay connected. Without it, every machine must be enrolled again.",
+		Args: cobra.NoArgs,
+		RunE: runE(func(ctx context.Context, _ []string) error {
+			newCA, err := control.AdoptMasterKey(ctx, *cfg)
+			if err == nil && newCA {
+				_, err = fmt.Fprintln(stdout, "The CA's key was lost with the old master key, so a new CA was added. Keep the tls directory until every machine trusts it.")
+			}
+			return err
+		})}
+}
+
+func newAdoptCACommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
+	return &cobra.Command{Use: "adopt-ca", Short: "store a CA in an upgraded database for which musterd found none",
+		Long: "Older versions kept the CA in DIR/tls, and musterd imports it if it was created together with the database.\n" +
+			"This command imports it without that check. If there is none, it creates a new CA, and every machine must be\n" +
+			"enrolled again. It never replaces a CA that the database has. The action is audited.",
+		Args: cobra.NoArgs,
+		RunE: runE(func(ctx context.Context, _ []string) error {
+			fingerprint, err := control.AdoptCA(ctx, *cfg)
+			if err == nil {
+				_, err = fmt.Fprintf(stdout, "The database's CA is now sha256:%s\n", fingerprint)
+			}
+			return err
+		})}
+}

@@ -1,0 +1,136 @@
+package pki
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/hex"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+)
+
+// Files in an Authority's directory.
+const (
+	CertificateFile = "ca.pem" // a copy of the trusted CA certificates
+	KeyFile         = "ca.key" // written by versions that kept the CA in the directory
+)
+
+// A CA is one generation of an installation's self-signed certificate authority.
+type CA struct {
+	Generation  int64
+	Certificate *x509.Certificate
+	Key         *ecdsa.PrivateKey // nil if it is lost
+	Retired     bool
+}
+
+// NewCA creates a CA. latest is the latest time that it may really be.
+func NewCA(generation int64, latest time.Time) (CA, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return CA{}, err
+	}
+	serial, err := serialNumber()
+	if err != nil {
+		return CA{}, err
+	}
+	name := "muster CA"
+	if generation > 1 { // some TLS libraries look up an issuer by name only
+		name = fmt.Sprint(name, " ", generation)
+	}
+	t := &x509.Certificate{
+		SerialNumber: serial, Subject: pkix.Name{CommonName: name},
+		NotBefore: validFrom, NotAfter: laterOf(latest, EarliestTime).Add(caTTL),
+		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true,
+		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+	}
+	der, err := x509.CreateCertificate(rand.Reader, t, t, key.Public(), key)
+	if err != nil {
+		return CA{}, err
+	}
+	cert, err := x509.ParseCertificate(der)
+	return CA{Generation: generation, Certificate: cert, Key: key}, err
+}
+
+// ParseCA parses a PEM certificate and its PKCS #8 key, which is nil if it is lost.
+func ParseCA(certificate, key []byte) (ca CA, err error) {
+	block, _ := pem.Decode(certificate)
+	if block == nil {
+		return ca, errors.New("the certificate is not in PEM format")
+	}
+	if ca.Certificate, err = x509.ParseCertificate(block.Bytes); err != nil || key == nil {
+		return ca, err
+	}
+	parsed, err := x509.ParsePKCS8PrivateKey(key)
+	if err != nil {
+		return ca, err
+	}
+	if ca.Key, _ = parsed.(*ecdsa.PrivateKey); ca.Key == nil || !ca.Key.PublicKey.Equal(ca.Certificate.PublicKey) {
+		return ca, errors.New("the key does not belong to the certificate")
+	}
+	return ca, nil
+}
+
+// PEM returns the certificate in PEM format.
+func (ca CA) PEM() []byte { return EncodeCertificate(ca.Certificate.Raw) }
+
+// Fingerprint returns the hex SHA-256 of the DER-encoded certificate.
+func (ca CA) Fingerprint() string {
+	sum := sha256.Sum256(ca.Certificate.Raw)
+	return hex.EncodeToString(sum[:])
+}
+
+// CreatedAt returns when NewCA created the CA, to the second, or EarliestTime if the clock
+// read less.
+func (ca CA) CreatedAt() time.Time { return ca.Certificate.NotAfter.Add(-caTTL) }
+
+// ReadDirectory returns the CAs that dir's ca.pem lists. If there is a ca.key, the first has it.
+func ReadDirectory(dir string) (all []CA, err error) {
+	certFile, keyFile := filepath.Join(dir, CertificateFile), filepath.Join(dir, KeyFile)
+	certificates, certErr := os.ReadFile(certFile)
+	key, keyErr := os.ReadFile(keyFile)
+	for _, err := range []error{certErr, keyErr} {
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+	}
+	if certErr != nil && keyErr == nil {
+		return nil, fmt.Errorf("%s exists but %s is missing; restore ca.pem, or remove ca.key if the database has the CA", keyFile, certFile)
+	}
+	for block, rest := pem.Decode(certificates); block != nil; block, rest = pem.Decode(rest) {
+		cert, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			return nil, fmt.Errorf("%s is damaged: %w; restore it, or remove it if the database has the CA", certFile, err)
+		}
+		all = append(all, CA{Generation: 1, Certificate: cert})
+	}
+	if keyErr != nil {
+		return all, nil
+	}
+	pair, err := tls.X509KeyPair(certificates, key)
+	if err != nil {
+		return nil, fmt.Errorf("%s and %s are not a CA and its key: %w; restore them from your backup", certFile, keyFile, err)
+	}
+	if all[0].Key, _ = pair.PrivateKey.(*ecdsa.PrivateKey); all[0].Key == nil {
+		return nil, fmt.Errorf("%s is not an ECDSA key; restore it from your backup", keyFile)
+	}
+	return all, nil
+}
+
+// Find returns the CA in all that has the same certificate as ca.
+func Find(all []CA, ca CA) (CA, bool) {
+	i := slices.IndexFunc(all, func(other CA) bool { return other.Certificate.Equal(ca.Certificate) })
+	if i < 0 {
+		return CA{}, false
+	}
+	return all[i], true
+}

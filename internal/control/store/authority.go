@@ -1,0 +1,109 @@
+package store
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+var (
+	listAuthoritiesQuery = db.Define("authorities/list", `SELECT generation, certificate, sealed_key, created_at, retired_at FROM authorities WHERE generation > 0 ORDER BY generation`)
+	addAuthorityQuery    = db.Define("authorities/add", `INSERT INTO authorities (generation, certificate, sealed_key, created_at) VALUES ($1, $2, $3, $4)`)
+	anyOperatorQuery     = db.Define("authorities/any-operator", `SELECT created_at FROM operators WHERE name >= '' ORDER BY name LIMIT 1`)
+	firstEntryQuery      = db.Define("authorities/first-entry", `SELECT at FROM audit WHERE subject = $1 ORDER BY seq LIMIT 1`)
+)
+
+// An Authority is one generation of the installation's CA.
+type Authority struct {
+	Generation  int64  // from 1
+	Certificate []byte // PEM
+	Key         []byte // PKCS #8; nil if it was encrypted with a lost master key
+	CreatedAt   time.Time
+	RetiredAt   *time.Time
+}
+
+func authorityOwner(generation any) string { return fmt.Sprint("authority/", generation) }
+
+// Authorities returns every generation of the CA, oldest first.
+func (s *Store) Authorities(ctx context.Context) (all []Authority, err error) {
+	err = s.Read(ctx, "reading the CA", func(r *db.ReadTx) (err error) {
+		all, err = s.readAuthorities(r)
+		return err
+	})
+	return all, err
+}
+
+func (s *Store) readAuthorities(q db.Querier) (all []Authority, err error) {
+	err = q.Each(listAuthoritiesQuery, nil, func(scan func(...any) error) error {
+		var a Authority
+		var sealed []byte
+		var created int64
+		var retired *int64
+		if err := scan(&a.Generation, &a.Certificate, &sealed, &created, &retired); err != nil {
+			return err
+		}
+		a.Key, _ = s.Vault.Open(sealed, authorityOwner(a.Generation))
+		a.CreatedAt, a.RetiredAt = db.FromMicros(created), db.FromNullableMicros(retired)
+		all = append(all, a)
+		return nil
+	})
+	return all, err
+}
+
+// FirstStart returns when musterd first started on this database and created firstOperator,
+// or nil if it never has.
+func (s *Store) FirstStart(ctx context.Context, firstOperator string) (at *time.Time, err error) {
+	err = s.Snapshot(ctx, "reading the time of the first start", func(r *db.ReadTx) error {
+		var micros *int64
+		if found, err := r.Get(anyOperatorQuery, nil, &micros); err != nil || !found {
+			return err
+		}
+		_, err := r.Get(firstEntryQuery, []any{"operator/" + firstOperator}, &micros)
+		at = db.FromNullableMicros(micros)
+		return err
+	})
+	return at, err
+}
+
+// AddFirstAuthority stores the CA of a database that has none, and reports whether it did.
+// Of several replicas that start together, one succeeds. A first start is the system's and
+// is not audited.
+func (s *Store) AddFirstAuthority(ctx context.Context, now time.Time, by api.Caller, a Authority) (added bool, err error) {
+	err = s.Write(ctx, "storing the CA", now, by, func(t *Tx) error {
+		all, err := s.readAuthorities(t)
+		if added = len(all) == 0; err != nil || !added {
+			return err
+		}
+		if err := t.addAuthority(a); err != nil || by.String() == api.SystemCaller.String() {
+			return err
+		}
+		_, err = t.Audit("adopt_ca", "store", nil)
+		return err
+	})
+	return added, err
+}
+
+func (t *Tx) addAuthority(a Authority) error {
+	nonce := make([]byte, t.Store.Vault.NonceSize())
+	rand.Read(nonce)
+	_, err := t.Exec(addAuthorityQuery, a.Generation, string(a.Certificate), t.Store.Vault.Seal(nonce, a.Key, authorityOwner(a.Generation)), db.Micros(t.Now))
+	return err
+}
+
+// replaceLostAuthority adds a generation of the CA if the key of the newest cannot be
+// decrypted, and reports whether it did. The older generations stay trusted.
+func (t *Tx) replaceLostAuthority(create func(generation int64) (Authority, error)) (bool, error) {
+	all, err := t.Store.readAuthorities(t)
+	if err != nil || len(all) == 0 || all[len(all)-1].Key != nil {
+		return false, err
+	}
+	a, err := create(all[len(all)-1].Generation + 1)
+	if err != nil {
+		return false, err
+	}
+	return true, t.addAuthority(a)
+}
