@@ -19,6 +19,7 @@ require (
 	github.com/minio/minio-go/v7 v7.4.1 // S3-compatible storage
 	github.com/moby/moby/api v1.57.0 // types of the Docker API
 	github.com/moby/moby/client v0.6.3 // containers, on Docker and Podman
+	github.com/pires/go-proxyproto v0.15.0 // the PROXY protocol of load balancers
 	github.com/pressly/goose/v3 v3.30.0 // migrations, the same for both databases
 	github.com/prometheus/client_golang v1.25.0 // metrics
 	github.com/rogpeppe/go-internal v1.16.0 // text diffs; script tests of the CLI

@@ -110,17 +110,23 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	own.StringArrayVar(&cfg.SSO.ViewerGroups, "oidc-viewer-group", nil, "group whose members get the role viewer; may be repeated")
 	own.StringVar(&cfg.SSO.GroupsClaim, "oidc-groups-claim", sso.DefaultGroupsClaim, "claim that lists a person's groups")
 	own.StringVar(&cfg.SSO.CAFile, "oidc-ca", "", "PEM file with the CA of the provider's certificate (default: the system roots)")
-	own.Func("webhook-allow", "loopback, link-local or metadata `network` (CIDR) that webhooks may connect to; may be repeated", func(text string) error {
+	own.Func("webhook-allow", "loopback, link-local or metadata `network` (CIDR) that webhooks may connect to; may be repeated", appendNetwork(&cfg.WebhookAllow))
+	own.Func("proxy-from", "`network` (CIDR) of load balancers, whose connections must begin with a PROXY protocol header (v1 or v2); may be repeated", appendNetwork(&cfg.ProxyFrom))
+	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
+	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg, stdout), newAdoptCACommand(&cfg, stdout))
+	return cmd
+}
+
+// appendNetwork returns the parser of a flag that adds a network to list.
+func appendNetwork(list *[]netip.Prefix) func(string) error {
+	return func(text string) error {
 		network, err := netip.ParsePrefix(text)
 		if err != nil {
 			return errors.New("want a network in CIDR notation, such as 127.0.0.1/32")
 		}
-		cfg.WebhookAllow = append(cfg.WebhookAllow, network)
+		*list = append(*list, network)
 		return nil
-	})
-	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
-	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg, stdout), newAdoptCACommand(&cfg, stdout))
-	return cmd
+	}
 }
 
 func newVersionCommand(stdout io.Writer) *cobra.Command {

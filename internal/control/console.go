@@ -18,9 +18,9 @@ func (c *Control) ServeLocalConsole(l net.Listener) error {
 		return fmt.Errorf("cannot serve the console on %s without TLS: it is not a loopback address", l.Addr())
 	}
 	s := c.server
-	s.localConsole = &http.Server{Handler: s.console.LoopbackHandler(), ReadHeaderTimeout: s.http.ReadHeaderTimeout, IdleTimeout: s.http.IdleTimeout, ErrorLog: s.http.ErrorLog}
+	s.localConsole = c.conns.NewServer(s.console.LoopbackHandler(), nil)
 	s.done.Go(func() {
-		if err := s.localConsole.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+		if err := s.localConsole.Serve(c.conns.Wrap(l)); !errors.Is(err, http.ErrServerClosed) {
 			c.log.Error("the local console has stopped", "error", err)
 		}
 	})

@@ -71,6 +71,9 @@ type Config struct {
 	// WebhookAllow lists the loopback, link-local and metadata networks that webhooks may
 	// nevertheless connect to.
 	WebhookAllow []netip.Prefix
+	// ProxyFrom lists the networks of load balancers. Their connections must begin with a
+	// PROXY protocol header, which gives the client's address.
+	ProxyFrom []netip.Prefix
 }
 
 // A Control is an open control plane. Call Start to serve HTTPS, or As to use it in
@@ -142,7 +145,7 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 	c := &Control{
 		cfg:      cfg,
 		log:      cfg.Log,
-		limits:   newLimits(),
+		limits:   newLimits(cfg),
 		presence: &presenceTracker{nodes: map[string]*nodePresence{}},
 		flaps:    newFlapTracker(),
 	}

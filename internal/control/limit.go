@@ -9,6 +9,7 @@ import (
 
 // limits holds a control plane's rate limiters and semaphores.
 type limits struct {
+	conns            *ratelimit.ConnLimiter
 	secretLimiter    *ratelimit.FailureLimiter // limits invalid API keys and operator tokens
 	throttledLookups chan struct{}             // semaphore for secret lookups from throttled sources
 	loginLimiter     *ratelimit.FailureLimiter // limits wrong passwords per source
@@ -25,11 +26,12 @@ type limits struct {
 	reportLimiter    *ratelimit.ReportLimiter  // limits reports per node
 }
 
-func newLimits() limits {
+func newLimits(cfg Config) limits {
 	rate := func(interval time.Duration, burst int) ratelimit.Rate {
 		return ratelimit.Rate{Interval: interval, Burst: burst}
 	}
 	return limits{
+		conns:            ratelimit.NewConnLimiter(cfg.ProxyFrom, cfg.Log),
 		secretLimiter:    ratelimit.NewFailureLimiter("invalid keys and tokens", rate(6*time.Second, 10), rate(time.Second/20, 200)),
 		throttledLookups: make(chan struct{}, 2),
 		loginLimiter:     ratelimit.NewFailureLimiter("failed attempts", rate(6*time.Second, 10), rate(time.Second/20, 200)),

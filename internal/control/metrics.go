@@ -138,6 +138,8 @@ var (
 	databasePending     = metrics.Gauge("muster_database_pending_writes", "Write transactions that are queued or running.")
 	databaseConnections = metrics.Gauge("muster_database_connections_in_use", "Connections of the read pool that are in use.")
 	agentConnections    = metrics.Gauge("muster_agent_connections", "Agents that have a long poll open on this replica.")
+	openConnections     = metrics.Gauge("muster_connections", "Open connections, by state: connecting (before the TLS handshake), anonymous or authenticated.", "state")
+	evictedConnections  = metrics.Counter("muster_connections_evicted_total", "Connections that were closed because a budget was exceeded, by state.", "state")
 	clockOffsetGauge    = metrics.Gauge("muster_clock_offset_seconds", "How far the system clock has been set ahead of this replica's own time since it started. It is negative after a step back.")
 	lastBackupGauge     = metrics.Gauge("muster_last_backup_timestamp_seconds", "When `musterd backup` last succeeded, as Unix time, or 0 if the audit log records no backup.")
 	certificateExpiry   = metrics.Gauge("muster_certificate_expiry_timestamp_seconds", "When a certificate expires, as Unix time: ca, server (which musterd renews four months ahead), and site if --tls-cert is set.", "certificate")
@@ -154,6 +156,10 @@ func (c *Control) collectReplica(s metrics.Scrape) {
 	s.Add(databaseConnections, float64(c.store.ConnectionsInUse()))
 	s.AddBool(databaseUp, c.Ready(ctx) == nil)
 	s.Add(agentConnections, float64(c.presence.countPolling()))
+	for _, p := range c.conns.Stats() {
+		s.Add(openConnections, float64(p.Open), p.State)
+		s.Add(evictedConnections, float64(p.Evicted), p.State)
+	}
 	s.Add(clockOffsetGauge, c.clockOffset().Seconds())
 	if at, err := c.store.LastBackup(ctx); err == nil {
 		s.Add(lastBackupGauge, float64(max(at.Unix(), 0)))

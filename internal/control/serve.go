@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/http"
 	"sync"
@@ -15,7 +14,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/console"
 	"muster.internal/internal/control/httpapi"
-	"muster.internal/internal/control/ratelimit"
 )
 
 // Timing of the server and its background loops.
@@ -59,25 +57,16 @@ func (c *Control) Start() error {
 	}
 	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log, Metrics: c.metrics.handler, OnRequest: c.metrics.observeRequest, Deduplicator: c})
 	s := &server{api: a, console: console.New(a, console.Options{Log: c.log, Now: c.now}), listener: l, failed: make(chan error, 3)}
-	s.http = &http.Server{
-		Handler:           s.console,
-		TLSConfig:         c.authority.Config(),
-		ReadHeaderTimeout: 10 * time.Second,
-		IdleTimeout:       2 * time.Minute,
-		MaxHeaderBytes:    64 << 10,
-		ErrorLog:          slog.NewLogLogger(c.log.Handler(), slog.LevelDebug), // mostly failed handshakes from anonymous clients
-	}
-	handshakes := ratelimit.NewHandshakeLimiter()
-	s.http.TLSConfig.GetConfigForClient = handshakes.Acquire
+	s.http = c.conns.NewServer(s.console, c.authority.Config())
 	ctx, quit := context.WithCancel(context.Background())
 	s.quit = quit
 	s.done.Go(func() {
-		if err := s.http.ServeTLS(handshakes.Wrap(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
+		if err := s.http.ServeTLS(c.conns.Wrap(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
 			s.failed <- err
 		}
 	})
 	if siteListener != nil {
-		c.serveSite(ctx, s, siteListener, handshakes)
+		c.serveSite(ctx, s, siteListener)
 	}
 	s.done.Go(func() { c.checkSSO(ctx) })
 	s.done.Go(func() { c.runMaintenance(ctx) })

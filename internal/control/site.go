@@ -12,7 +12,6 @@ import (
 	"strings"
 
 	"muster.internal/internal/control/pki"
-	"muster.internal/internal/control/ratelimit"
 )
 
 // SiteConfig configures how browsers reach the control plane.
@@ -108,14 +107,10 @@ func (c *Control) listenForSite() (net.Listener, error) {
 }
 
 // serveSite serves the same content as the main listener, with the site certificate.
-func (c *Control) serveSite(ctx context.Context, s *server, l net.Listener, handshakes *ratelimit.HandshakeLimiter) {
-	s.site = &http.Server{
-		Handler: s.http.Handler, TLSConfig: c.siteCert.Config(), ErrorLog: s.http.ErrorLog,
-		ReadHeaderTimeout: s.http.ReadHeaderTimeout, IdleTimeout: s.http.IdleTimeout, MaxHeaderBytes: s.http.MaxHeaderBytes,
-	}
-	s.site.TLSConfig.GetConfigForClient = handshakes.Acquire
+func (c *Control) serveSite(ctx context.Context, s *server, l net.Listener) {
+	s.site = c.conns.NewServer(s.console, c.siteCert.Config())
 	s.done.Go(func() {
-		if err := s.site.ServeTLS(handshakes.Wrap(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
+		if err := s.site.ServeTLS(c.conns.Wrap(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
 			s.failed <- err
 		}
 	})

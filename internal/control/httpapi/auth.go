@@ -9,6 +9,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/ratelimit"
 )
 
 type sessionKey struct{}
@@ -34,6 +35,7 @@ func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 		}
 		c.Source = caller.Source
 		caller = c
+		ratelimit.Identify(ctx.Context(), caller)
 		ctx = huma.WithValue(ctx, savedCredentialsKey{}, savedCredentials{credentials, caller.Source})
 	}
 	if q, ok := ctx.Context().Value(requestInfoKey{}).(*requestInfo); ok {

@@ -1,5 +1,6 @@
 // Package ratelimit protects the control plane from guessing and overload. It limits
-// failed authentication attempts, reports per node and concurrent TLS handshakes.
+// connections, failed authentication attempts and the rate of machines' reports. The limits
+// of single routes are in package httpapi.
 //
 // All state is in memory, so each replica applies the limits separately.
 package ratelimit

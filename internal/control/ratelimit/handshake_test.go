@@ -14,7 +14,7 @@ import (
 )
 
 // startLimitedServer starts a TLS server behind lim that writes "hello" to each client.
-func startLimitedServer(t *testing.T, lim *HandshakeLimiter) (address string, trust *tls.Config) {
+func startLimitedServer(t *testing.T, lim *ConnLimiter) (address string, trust *tls.Config) {
 	t.Helper()
 	ca, err := pki.NewCA(1, time.Now())
 	if err != nil {
@@ -30,7 +30,7 @@ func startLimitedServer(t *testing.T, lim *HandshakeLimiter) (address string, tr
 	}
 	t.Cleanup(func() { l.Close() })
 	config := a.Config()
-	config.GetConfigForClient = lim.Acquire
+	config.GetConfigForClient = lim.AwaitHandshake
 	behind := tls.NewListener(lim.Wrap(l), config)
 	go func() {
 		for {
@@ -65,7 +65,8 @@ func dialAndRead(address string, trust *tls.Config) error {
 // Many more clients than slots all succeed, although some disconnect mid-handshake and
 // others stay idle. All slots are free afterwards.
 func TestHandshakeLimiter(t *testing.T) {
-	lim := newHandshakeLimiter(2, time.Minute)
+	lim := newTestLimiter()
+	lim.handshakes = NewQueue(2, 2)
 	address, trust := startLimitedServer(t, lim)
 	for range 5 {
 		silent, err := net.Dial("tcp", address)
@@ -87,10 +88,8 @@ func TestHandshakeLimiter(t *testing.T) {
 		})
 	}
 	work.Wait()
-	for range cap(lim.slots) {
-		select {
-		case lim.slots <- struct{}{}:
-		case <-time.After(time.Minute):
+	for range 2 {
+		if err := lim.handshakes.Acquire(t.Context(), "", time.Minute); err != nil {
 			t.Fatal("a slot was never released")
 		}
 	}
@@ -119,14 +118,15 @@ func (c closeAfterWriteConn) Write(b []byte) (int, error) {
 
 // A client that waits too long is rejected, and succeeds once a slot is free.
 func TestHandshakeLimiterTimeout(t *testing.T) {
-	lim := newHandshakeLimiter(1, time.Millisecond)
+	lim := newTestLimiter()
+	lim.handshakes, lim.handshakeTimeout = NewQueue(1, 1), time.Millisecond
 	address, trust := startLimitedServer(t, lim)
-	lim.slots <- struct{}{}
+	check(t, lim.handshakes.Acquire(t.Context(), "", 0))
 	if err := dialAndRead(address, trust); err == nil {
 		t.Fatal("the handshake succeeded without a free slot")
 	}
-	lim.timeout = time.Minute
-	<-lim.slots
+	lim.handshakeTimeout = time.Minute
+	lim.handshakes.Release("")
 	if err := dialAndRead(address, trust); err != nil {
 		t.Fatal(err)
 	}

@@ -1,0 +1,332 @@
+package ratelimit
+
+import (
+	"container/list"
+	"context"
+	"crypto/tls"
+	"fmt"
+	"log/slog"
+	"math"
+	"net"
+	"net/netip"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"muster.internal/api"
+)
+
+// A ConnLimiter bounds the memory and the files that the connections of all listeners hold.
+//
+// Every connection has an estimated cost in bytes and an owner. Until a request on it has
+// been authenticated, the owner is its source address, and all such connections share a
+// budget. Afterwards the owner is the caller, who has a budget of its own, so any number of
+// nodes can share an address. A newcomer is never refused: when a budget is exceeded, the
+// limiter closes the least recently used connection of the owner that holds the most.
+type ConnLimiter struct {
+	proxies []netip.Prefix
+	log     *slog.Logger
+	// handshakes limits how many TLS handshakes compute at once. Without it, when a whole
+	// fleet reconnects, the handshakes share the CPUs and all finish after their clients
+	// have timed out. A slot is held from the ClientHello until the response is written.
+	handshakes       *Queue
+	handshakeTimeout time.Duration
+	fileLimit        func() int
+
+	mu sync.Mutex
+	// Connections that wait for their handshake have their own pool, so that a burst of
+	// them cannot evict those that are about to authenticate.
+	connecting, anonymous, authenticated connPool
+	clock                                int64 // counts uses of connections
+	proxyWarned                          ArrivalTime
+}
+
+// Estimated memory of a connection and its requests, in bytes.
+const (
+	acceptedCost = 8 << 10  // a goroutine and a socket
+	http1Cost    = 48 << 10 // also TLS state and buffers
+	http2Cost    = 80 << 10 // also more goroutines and header tables
+	requestCost  = 16 << 10
+	headerCost   = 100 // per header, besides its text
+
+	// Bytes that arrive outside a request are buffered by TLS or parsed as headers. Many short
+	// headers take sixteen times their size.
+	handshakeByteCost = 2
+	headerByteCost    = 16
+	maxReceivedCost   = 1 << 20
+)
+
+// NewConnLimiter returns a limiter. Connections from the networks in proxies must begin
+// with a PROXY protocol header.
+func NewConnLimiter(proxies []netip.Prefix, log *slog.Logger) *ConnLimiter {
+	slots := 2 * runtime.GOMAXPROCS(0) // one running and one ready to run
+	return &ConnLimiter{
+		proxies: proxies, log: log, handshakes: NewQueue(slots, slots), handshakeTimeout: HandshakeQueueTimeout, fileLimit: fileLimit,
+		connecting:    connPool{budget: ConnectingBudget, owners: map[string]*connOwner{}},
+		anonymous:     connPool{budget: AnonymousBudget, owners: map[string]*connOwner{}},
+		authenticated: connPool{budget: math.MaxInt64, maxCount: math.MaxInt, owners: map[string]*connOwner{}},
+	}
+}
+
+func fileLimit() int {
+	var limit syscall.Rlimit
+	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) != nil {
+		return math.MaxInt32
+	}
+	return int(min(limit.Cur, math.MaxInt32))
+}
+
+// A connPool holds the connections in one state. ConnLimiter.mu guards it.
+type connPool struct {
+	budget, cost    int64
+	maxCount, count int
+	owners          map[string]*connOwner
+	evicted         int64
+}
+
+type connOwner struct {
+	name        string
+	pool        *connPool
+	share, cost int64
+	conns       list.List // of *conn, least recently used first
+}
+
+func (o *connOwner) oldest() *conn { return o.conns.Front().Value.(*conn) }
+
+// heaviest returns the owner whose cost, multiplied by the age of its oldest connection, is
+// highest. The age spares a newcomer when an attacker spreads thinly over many addresses.
+func (p *connPool) heaviest(clock int64) (heaviest *connOwner) {
+	var most float64
+	for _, o := range p.owners {
+		if weight := float64(o.cost) * float64(clock-o.oldest().used+1); weight > most {
+			heaviest, most = o, weight
+		}
+	}
+	return heaviest
+}
+
+// A conn is a connection that a ConnLimiter tracks.
+type conn struct {
+	net.Conn
+	limiter   *ConnLimiter
+	proxy     *proxyHeader // nil unless the peer is a load balancer
+	holdsSlot atomic.Bool
+	answered  atomic.Bool  // something has been written
+	requests  atomic.Int32 // in progress
+
+	// Guarded by limiter.mu.
+	source          string
+	owner           *connOwner // nil once closed
+	element         *list.Element
+	used            int64 // limiter.clock at the last use
+	base, received  int64
+	inRequests      int64
+	cost            int64 // as counted in owner and pool
+	cancelHandshake context.CancelFunc
+}
+
+// attach makes c the most recently used connection of an owner.
+func (lim *ConnLimiter) attach(c *conn, p *connPool, name string, share int64) {
+	lim.detach(c)
+	o := p.owners[name]
+	if o == nil {
+		o = &connOwner{name: name, pool: p, share: share}
+		p.owners[name] = o
+	}
+	p.count++
+	lim.clock++
+	c.owner, c.element, c.used = o, o.conns.PushBack(c), lim.clock
+}
+
+func (lim *ConnLimiter) detach(c *conn) {
+	o := c.owner
+	if o == nil {
+		return
+	}
+	o.conns.Remove(c.element)
+	o.cost -= c.cost
+	o.pool.cost -= c.cost
+	o.pool.count--
+	if o.conns.Len() == 0 {
+		delete(o.pool.owners, o.name)
+	}
+	c.owner, c.cost = nil, 0
+}
+
+// update calls change with the lock held, unless c is closed, and then enforces the budgets.
+func (c *conn) update(change func()) {
+	lim := c.limiter
+	lim.mu.Lock()
+	var victims []*conn
+	if c.owner != nil {
+		change()
+		victims = lim.recount(c)
+	}
+	lim.mu.Unlock()
+	for _, v := range victims {
+		v.Close()
+	}
+}
+
+// recount updates the cost of c, and detaches and returns the connections to evict.
+func (lim *ConnLimiter) recount(c *conn) (victims []*conn) {
+	o, p := c.owner, c.owner.pool
+	delta := c.base + c.received + c.inRequests - c.cost
+	c.cost, o.cost, p.cost = c.cost+delta, o.cost+delta, p.cost+delta
+	for {
+		var v *conn
+		switch {
+		case o.cost > o.share:
+			v = o.oldest()
+		case p.cost > p.budget || p.count > p.maxCount:
+			v = p.heaviest(lim.clock).oldest()
+		default:
+			return victims
+		}
+		lim.detach(v)
+		p.evicted++
+		victims = append(victims, v)
+	}
+}
+
+// Wrap returns a listener whose connections the limiter tracks.
+func (lim *ConnLimiter) Wrap(l net.Listener) net.Listener { return &listener{l, lim} }
+
+type listener struct {
+	net.Listener
+	limiter *ConnLimiter
+}
+
+func (l *listener) Accept() (net.Conn, error) {
+	raw, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	lim, peer := l.limiter, addressOf(raw.RemoteAddr())
+	c := &conn{Conn: raw, limiter: lim, source: SourcePrefix(peer.String()), base: acceptedCost}
+	if lim.isProxy(peer) {
+		c.proxy = new(proxyHeader)
+	}
+	files := max(1, lim.fileLimit()/UnauthenticatedFileDivisor/2) // prlimit can change it at any time
+	lim.mu.Lock()
+	lim.connecting.maxCount, lim.anonymous.maxCount = files, files
+	lim.attach(c, &lim.connecting, c.source, math.MaxInt64)
+	lim.mu.Unlock()
+	c.update(func() {})
+	return c, nil
+}
+
+func addressOf(a net.Addr) netip.Addr {
+	tcp, _ := a.(*net.TCPAddr)
+	return tcp.AddrPort().Addr().Unmap().WithZone("")
+}
+
+// AwaitHandshake waits for the connection's turn to compute its TLS handshake. Use it as
+// tls.Config.GetConfigForClient, on a listener returned by Wrap.
+func (lim *ConnLimiter) AwaitHandshake(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	c := hello.Conn.(*conn)
+	ctx, cancel := context.WithCancel(hello.Context())
+	defer cancel()
+	open := false
+	c.update(func() { open, c.cancelHandshake = true, cancel })
+	if !open {
+		return nil, net.ErrClosed
+	}
+	if err := lim.handshakes.Acquire(ctx, c.source, lim.handshakeTimeout); err != nil {
+		return nil, fmt.Errorf("too many pending TLS handshakes: %w", err)
+	}
+	c.holdsSlot.Store(true)
+	return nil, nil
+}
+
+func (c *conn) releaseSlot() {
+	if c.holdsSlot.CompareAndSwap(true, false) {
+		c.limiter.handshakes.Release(c.source)
+	}
+}
+
+func (c *conn) Read(b []byte) (n int, err error) {
+	if c.proxy != nil {
+		n, err = c.readAfterHeader(b)
+	} else {
+		n, err = c.Conn.Read(b)
+	}
+	if n > 0 && c.requests.Load() == 0 {
+		perByte := int64(handshakeByteCost)
+		if c.answered.Load() {
+			perByte = headerByteCost
+		}
+		c.update(func() { c.received = min(c.received+perByte*int64(n), maxReceivedCost) })
+	}
+	return n, err
+}
+
+func (c *conn) Write(b []byte) (int, error) {
+	if c.answered.CompareAndSwap(false, true) {
+		c.releaseSlot()
+		c.update(func() {
+			c.cancelHandshake = nil
+			if c.owner.pool == &c.limiter.connecting {
+				c.base, c.received = http1Cost, 0
+				c.limiter.attach(c, &c.limiter.anonymous, c.source, math.MaxInt64)
+			}
+		})
+	}
+	return c.Conn.Write(b)
+}
+
+func (c *conn) Close() error {
+	c.limiter.mu.Lock()
+	c.limiter.detach(c)
+	cancel := c.cancelHandshake
+	c.limiter.mu.Unlock()
+	if cancel != nil {
+		cancel()
+	}
+	c.releaseSlot()
+	return c.Conn.Close()
+}
+
+// Identify gives the connection of a request to its authenticated caller. ctx is the
+// request's context.
+func Identify(ctx context.Context, caller api.Caller) {
+	c, ok := ctx.Value(connKey{}).(*conn)
+	if !ok {
+		return
+	}
+	name, share := caller.KeyID, int64(OperatorShare)
+	switch {
+	case caller.Operator != "":
+		name = "operator " + caller.Operator
+	case caller.NodeID != "" || caller.Scope == api.ScopeAgent:
+		share = NodeShare
+	case caller.IsMachine():
+		share = BooterShare
+	}
+	c.update(func() {
+		// A connection that several callers use stays with the first that has the largest share.
+		if c.owner.pool != &c.limiter.authenticated || share > c.owner.share {
+			c.limiter.attach(c, &c.limiter.authenticated, name, share)
+		}
+	})
+}
+
+// ConnStats describes the connections in one state.
+type ConnStats struct {
+	State   string // connecting, anonymous or authenticated
+	Open    int
+	Evicted int64 // since the limiter was created
+}
+
+// Stats returns the number of connections in each state.
+func (lim *ConnLimiter) Stats() []ConnStats {
+	lim.mu.Lock()
+	defer lim.mu.Unlock()
+	return []ConnStats{
+		{"connecting", lim.connecting.count, lim.connecting.evicted},
+		{"anonymous", lim.anonymous.count, lim.anonymous.evicted},
+		{"authenticated", lim.authenticated.count, lim.authenticated.evicted},
+	}
+}

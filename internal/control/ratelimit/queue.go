@@ -1,0 +1,113 @@
+package ratelimit
+
+import (
+	"container/list"
+	"context"
+	"errors"
+	"sync"
+	"time"
+)
+
+// A Queue is a semaphore that serves keys in turn, so that a caller waits behind each
+// other caller once, however many requests that one has queued.
+type Queue struct {
+	perKey int
+
+	mu    sync.Mutex
+	free  int
+	keys  map[string]*queueKey
+	ready list.List // of *queueKey: keys that have a waiter and may take another slot
+}
+
+type queueKey struct {
+	running int
+	waiters list.List     // of chan struct{}
+	turn    *list.Element // in Queue.ready, or nil
+}
+
+// NewQueue returns a queue with the given number of slots, of which one key may hold perKey.
+func NewQueue(slots, perKey int) *Queue {
+	return &Queue{free: slots, perKey: perKey, keys: map[string]*queueKey{}}
+}
+
+// ErrQueueTimeout reports that no slot became free in time.
+var ErrQueueTimeout = errors.New("timed out waiting for a free slot")
+
+// Acquire waits for a slot. Unless it returns an error, the caller must call Release.
+func (q *Queue) Acquire(ctx context.Context, key string, timeout time.Duration) error {
+	q.mu.Lock()
+	k := q.keys[key]
+	if k == nil {
+		k = new(queueKey)
+		q.keys[key] = k
+	}
+	if q.free > 0 && k.running < q.perKey {
+		q.free--
+		k.running++
+		q.mu.Unlock()
+		return nil
+	}
+	granted := make(chan struct{})
+	waiter := k.waiters.PushBack(granted)
+	q.schedule(k)
+	q.mu.Unlock()
+
+	late := time.NewTimer(timeout)
+	defer late.Stop()
+	err := ErrQueueTimeout
+	select {
+	case <-granted:
+		return nil
+	case <-late.C:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	select {
+	case <-granted:
+		return nil
+	default:
+	}
+	k.waiters.Remove(waiter)
+	q.schedule(k)
+	q.dropIfUnused(key, k)
+	return err
+}
+
+// Release returns a slot that Acquire granted to key.
+func (q *Queue) Release(key string) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	k := q.keys[key]
+	q.free++
+	k.running--
+	q.schedule(k)
+	q.dropIfUnused(key, k)
+	if q.ready.Len() == 0 {
+		return
+	}
+	next := q.ready.Remove(q.ready.Front()).(*queueKey)
+	next.turn = nil
+	q.free--
+	next.running++
+	close(next.waiters.Remove(next.waiters.Front()).(chan struct{}))
+	q.schedule(next)
+}
+
+// schedule adds k to the end of q.ready, or removes it, as its state requires.
+func (q *Queue) schedule(k *queueKey) {
+	switch ready := k.waiters.Len() > 0 && k.running < q.perKey; {
+	case ready && k.turn == nil:
+		k.turn = q.ready.PushBack(k)
+	case !ready && k.turn != nil:
+		q.ready.Remove(k.turn)
+		k.turn = nil
+	}
+}
+
+func (q *Queue) dropIfUnused(key string, k *queueKey) {
+	if k.running == 0 && k.waiters.Len() == 0 {
+		delete(q.keys, key)
+	}
+}
