@@ -51,6 +51,7 @@ var rules = []rule{
 	{from: []string{control + "/db/..."}, deny: []string{control + "/..."}, except: []string{control + "/db/..."}},
 	// The CA, the rate limiters and the webhook sender are independent of the rest of the control plane.
 	{from: []string{control + "/pki", control + "/ratelimit", control + "/egress"}, deny: []string{control + "/..."}},
+	{from: []string{control + "/refusal"}, deny: []string{control + "/..."}, except: []string{control + "/ratelimit"}},
 	// The console is an API client.
 	{from: []string{control + "/console"}, deny: []string{control + "/..."}},
 	// The HTTP layer sees only the interfaces in api.

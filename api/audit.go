@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -27,6 +28,17 @@ type AuditEntry struct {
 	PrevHash string          `json:"prev_hash"`
 	Hash     string          `json:"hash"`
 }
+
+// The audit entry of a refused request has the action ActionRefused. Its subject is
+// RefusalSubjectPrefix and the ID of the operation.
+const (
+	ActionRefused        = "refused"
+	RefusalSubjectPrefix = "request/"
+)
+
+// IsRefusalSubject reports whether the audit entries of a subject record refused requests
+// rather than changes.
+func IsRefusalSubject(subject string) bool { return strings.HasPrefix(subject, RefusalSubjectPrefix) }
 
 // An AuditVerdict is the result of verifying the audit log's hash chain.
 type AuditVerdict struct {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/json"
 	"fmt"
 	"io"
 	"os"
@@ -38,6 +39,7 @@ up to --limit. Use --follow to stream new entries.`,
 		Example: `  muster audit ls
   muster audit ls --subject registration/4c4c4544-0043-5810-8032-b8c04f503533
   muster audit ls --kind node.quiesce --actor operator:ada
+  muster audit ls --kind request.refused
   muster audit ls --follow`,
 		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
@@ -77,6 +79,16 @@ up to --limit. Use --follow to stream new entries.`,
 // formatAuditDetail returns an entry's detail, truncated to 80 characters.
 func formatAuditDetail(e api.AuditEntry) string {
 	s := sanitize(string(e.Detail))
+	var refusal struct {
+		Source, Claimed, Reason string
+		Count                   int64
+	}
+	if api.IsRefusalSubject(e.Subject) && json.Unmarshal(e.Detail, &refusal) == nil && refusal.Reason != "" {
+		if refusal.Claimed != "" {
+			refusal.Source += " as " + refusal.Claimed
+		}
+		s = sanitize(fmt.Sprintf("%s from %s: %s", api.Times(refusal.Count), refusal.Source, refusal.Reason))
+	}
 	if s == "{}" || s == "null" {
 		return ""
 	}

@@ -141,7 +141,7 @@ func (w *walk) recordEvents() {
 	for _, e := range entries {
 		w.seq = max(w.seq, e.Seq)
 		w.happened[api.Event(e.Action)] = true
-		if !strings.HasPrefix(e.Actor, "operator:") {
+		if !strings.HasPrefix(e.Actor, "operator:") || api.IsRefusalSubject(e.Subject) {
 			continue
 		}
 		if e.Action != string(lifecycle.SetRecord) {

@@ -191,7 +191,7 @@ func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
 		}
 		for _, e := range es {
 			a.seq = e.Seq
-			if !keyPreservingActions[e.Action] {
+			if !keyPreservingActions[e.Action] && !api.IsRefusalSubject(e.Subject) {
 				a.flush()
 			}
 		}

@@ -40,7 +40,7 @@ func (s session) ExplainBoot(ctx context.Context, mac string) (api.BootExplanati
 	if e.Booters, err = s.store.Booters(ctx); err != nil {
 		return api.BootExplanation{}, err
 	}
-	if e.Head, err = s.store.Head(ctx); err != nil {
+	if e.Head, err = s.store.ChangeHead(ctx); err != nil {
 		return api.BootExplanation{}, err
 	}
 	if e.Machine, err = s.registrationForRecord(ctx, e.Record); err != nil {

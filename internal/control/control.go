@@ -33,6 +33,7 @@ import (
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/provider"
+	"muster.internal/internal/control/refusal"
 	"muster.internal/internal/control/sso"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/sys/flock"
@@ -101,6 +102,7 @@ type Control struct {
 	presence   *presenceTracker // tracks connected nodes
 	stopping   atomic.Bool      // the server is ending its connections
 	flaps      *flapTracker     // limits health events per node
+	refusals   *refusalLog
 	planning   *planLoop
 	status     *statusCache
 	metrics    *replicaMetrics
@@ -148,6 +150,7 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 		limits:   newLimits(cfg),
 		presence: &presenceTracker{nodes: map[string]*nodePresence{}},
 		flaps:    newFlapTracker(),
+		refusals: &refusalLog{Aggregator: refusal.NewAggregator()},
 	}
 	c.openClock()
 	c.opened = c.now()
@@ -273,7 +276,7 @@ func (c *Control) Close() error {
 		if c.store != nil {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			defer cancel()
-			c.closed = errors.Join(c.store.FlushLastSeen(ctx, c.now()), c.SaveLinks(ctx), c.store.Close())
+			c.closed = errors.Join(c.store.FlushLastSeen(ctx, c.now()), c.SaveLinks(ctx), c.saveRefusals(ctx, c.refusals.TakeAll), c.store.Close())
 		}
 		for _, l := range c.locks {
 			c.closed = errors.Join(c.closed, l.Close())

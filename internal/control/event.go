@@ -89,7 +89,7 @@ func (h *eventHub) close() {
 
 func (h *eventHub) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		changed := h.c.store.Changed()
+		changed := h.c.store.Committed()
 		if err := h.broadcastNew(ctx); err != nil {
 			if ctx.Err() == nil {
 				h.c.log.Warn("cannot read the change feed for the event stream; retrying", "error", err)

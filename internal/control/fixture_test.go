@@ -224,14 +224,20 @@ func (p *testServer) bootRecord(mac string) api.BootRecord {
 	return must(p, func(ctx context.Context) (api.BootRecord, error) { return p.admin.BootRecord(ctx, mac) })
 }
 
-// auditHead returns the end of the audit chain, which changes with every write.
+// auditHead returns the position and hash of the last change. Refusals, which are written in
+// the background, do not count.
 func (p *testServer) auditHead() string {
 	p.Helper()
 	v := must(p, p.admin.VerifyAudit)
 	if !v.OK {
 		p.Fatalf("the audit chain is broken at %d: %s", v.BrokenAt, v.Reason)
 	}
-	return fmt.Sprint(v.VerifiedTo, v.Head)
+	for e, err := range api.Each(p.Context(), p.admin.Audit, api.AuditFilter{NewestFirst: true}) {
+		if p.ok(err); !api.IsRefusalSubject(e.Subject) {
+			return fmt.Sprint(e.Seq, e.Hash)
+		}
+	}
+	return ""
 }
 
 // addBootImage adds a small image and a policy that boots it.

@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/refusal"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sys/metrics"
@@ -29,6 +30,7 @@ type replicaMetrics struct {
 	transitions     *prometheus.CounterVec
 	isTransition    map[string]bool // by audit action
 	auditEntries    prometheus.Counter
+	refusals        *prometheus.CounterVec
 	commitDuration  prometheus.Histogram
 	commitFailures  prometheus.Counter
 	planDuration    prometheus.Histogram
@@ -66,6 +68,8 @@ func newReplicaMetrics(c *Control) *replicaMetrics {
 		isTransition: map[string]bool{},
 		auditEntries: add.NewCounter(prometheus.CounterOpts{Name: "muster_audit_entries_total",
 			Help: "Audit entries that this replica committed."}),
+		refusals: add.NewCounterVec(prometheus.CounterOpts{Name: "muster_refusals_total",
+			Help: "Refused requests that the audit log records, by class of caller: anonymous, login (a wrong password for an operator), machine or operator."}, []string{"class"}),
 		commitDuration: add.NewHistogram(prometheus.HistogramOpts{Name: "muster_database_commit_duration_seconds", Buckets: durationBuckets,
 			Help: "Time to run and commit one batch of write transactions."}),
 		commitFailures: add.NewCounter(prometheus.CounterOpts{Name: "muster_database_commit_failures_total",
@@ -81,6 +85,9 @@ func newReplicaMetrics(c *Control) *replicaMetrics {
 	m.webhookAttempts.WithLabelValues(webhookFailure)
 	m.planFailures.WithLabelValues(planFailedError)
 	m.planFailures.WithLabelValues(planFailedInvalid)
+	for _, class := range refusal.Classes {
+		m.refusals.WithLabelValues(string(class))
+	}
 	m.addTransitions()
 	return m
 }

@@ -312,7 +312,7 @@ func (c *Control) LastPlan() (api.PlanReport, time.Time) {
 func (c *Control) runPlanLoop(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := c.store.Changed()
-		head, err := c.store.Head(ctx)
+		head, err := c.store.ChangeHead(ctx)
 		if err == nil {
 			err = c.Plan(ctx)
 		}
@@ -338,7 +338,7 @@ func (c *Control) waitForChange(ctx context.Context, changed <-chan struct{}, he
 	for {
 		select {
 		case <-c.store.PollTimer():
-			if now, err := c.store.Head(ctx); err != nil || now == head {
+			if now, err := c.store.ChangeHead(ctx); err != nil || now == head {
 				continue
 			}
 		case <-changed:

@@ -95,7 +95,7 @@ func (s *statusCache) close() {
 func (s *statusCache) readVersion(ctx context.Context) (v statusVersion, err error) {
 	c := s.c
 	v = statusVersion{at: c.now(), commits: c.store.ChangeCount(), links: c.presence.changes.Load(), plans: c.planning.reports.Load()}
-	v.head, err = c.store.Head(ctx)
+	v.head, err = c.store.ChangeHead(ctx)
 	return v, err
 }
 
@@ -106,7 +106,7 @@ func (s *statusCache) get(ctx context.Context) (*status.Snapshot, error) {
 		return s.getCurrent(ctx)
 	}
 	s.keepWarm()
-	head, err := s.c.store.Head(ctx)
+	head, err := s.c.store.ChangeHead(ctx)
 	if err != nil || head <= cached.patchedTo {
 		return cached.Snapshot, err
 	}
@@ -129,7 +129,7 @@ func (s *statusCache) getCurrent(ctx context.Context) (*status.Snapshot, error) 
 // getWithAudited returns a snapshot that includes every audited change. Unlike getCurrent, it
 // does not rebuild for agents' reports, which never pause in a large fleet. Call get first.
 func (s *statusCache) getWithAudited(ctx context.Context) (*status.Snapshot, error) {
-	head, err := s.c.store.Head(ctx)
+	head, err := s.c.store.ChangeHead(ctx)
 	if cached := s.latest.Load(); err != nil || head <= cached.version.head {
 		return cached.Snapshot, err
 	}

@@ -123,7 +123,7 @@ func (w *feedWatcher) close() {
 
 func (w *feedWatcher) run(ctx context.Context, pos int64) {
 	for ctx.Err() == nil {
-		changed := w.c.store.Changed()
+		changed := w.c.store.Committed()
 		entries, err := w.c.store.AuditAfter(ctx, pos, "", eventPage)
 		if err != nil {
 			if ctx.Err() == nil {

@@ -15,7 +15,7 @@ import (
 )
 
 func auditTone(e api.AuditEntry) tone {
-	for _, word := range []string{"fail", "unhealthy", "expunge", "conflict", "halt", "disconnected", "placement_lost", "missing", "reverted"} {
+	for _, word := range []string{"fail", "refused", "unhealthy", "expunge", "conflict", "halt", "disconnected", "placement_lost", "missing", "reverted"} {
 		if strings.Contains(e.Action, word) {
 			return danger
 		}
@@ -38,6 +38,10 @@ func auditSummary(e api.AuditEntry) string {
 		parts = append(parts, strings.ReplaceAll(from+" → "+to, "_", " "))
 		delete(detail, "from")
 		delete(detail, "to")
+	}
+	if api.IsRefusalSubject(e.Subject) && detail["reason"] != nil {
+		count, _ := strconv.ParseInt(formatDetail(detail["count"]), 10, 64)
+		return joinNonEmpty(formatDetail(detail["reason"]), formatDetail(detail["claimed"]), api.Times(count)+" from "+formatDetail(detail["source"]))
 	}
 	delete(detail, "source") // every request has one
 	for _, name := range sortedKeys(detail) {
@@ -74,7 +78,7 @@ func auditPage(r *request) (*page, error) {
 	// Naming the subjects takes a request each, and rows should not move while they are read.
 	p := &page{Title: "Audit log", Static: true, Buttons: []button{r.button("audit-verify")}}
 	p.add(r.filters(
-		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node or node.quiesce"},
+		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node.quiesce or request.refused"},
 		field{Name: "actor", Label: "Actor", Placeholder: "Actor, such as admin or system"},
 		field{Name: "subject", Label: "Subject", Placeholder: "Subject, such as module/web"}))
 	actor := r.query("actor")

@@ -15,8 +15,8 @@ var (
 	LastAuditEntryQuery = Define("audit/last-of-kind", `
 SELECT at, actor, detail FROM audit WHERE subject = $1 AND action = $2 ORDER BY seq DESC LIMIT 1`)
 	HeadSeqQuery = Define("audit/head", `SELECT seq FROM audit_head WHERE id = 1`)
-	getHeadQuery = Define("audit/get-head", `SELECT seq, hash, waiting FROM audit_head WHERE id = 1`)
-	setHeadQuery = Define("audit/set-head", `UPDATE audit_head SET seq = $1, hash = $2, waiting = $3 WHERE id = 1 AND seq = $4`)
+	getHeadQuery = Define("audit/get-head", `SELECT seq, hash, waiting, refusals FROM audit_head WHERE id = 1`)
+	setHeadQuery = Define("audit/set-head", `UPDATE audit_head SET seq = $1, hash = $2, waiting = $3, refusals = $4 WHERE id = 1 AND seq = $5`)
 
 	addAuditEntriesQuery = DefineBatch("audit/add", func(n int) string {
 		return `
@@ -41,7 +41,8 @@ type auditHead struct {
 	initialSeq int64
 	seq        int64
 	hash       string
-	waiting    int // number of unapproved machines
+	waiting    int   // number of unapproved machines
+	refusals   int64 // number of refusal entries since the last change
 }
 
 // save stores the new head of the audit log's hash chain.
@@ -49,7 +50,7 @@ func (h auditHead) save(ctx context.Context, c *writeConn) error {
 	if h.seq == h.initialSeq {
 		return nil
 	}
-	n, err := c.exec(ctx, setHeadQuery, h.seq, h.hash, h.waiting, h.initialSeq)
+	n, err := c.exec(ctx, setHeadQuery, h.seq, h.hash, h.waiting, h.refusals, h.initialSeq)
 	if err == nil && n != 1 {
 		return c.recordError(errLostRace)
 	}
@@ -75,24 +76,31 @@ func (t *Tx) Audit(action, subject string, d Detail) (int64, error) {
 // NextAuditEntry builds the next entry of the audit log's hash chain and its row. The
 // caller must insert the row.
 func (t *Tx) NextAuditEntry(action, subject string, d Detail) (e api.AuditEntry, row []any, err error) {
-	if err := t.readHead(); err != nil {
-		return e, nil, err
-	}
 	if t.Caller.Source != "" {
 		with := Detail{"source": t.Caller.Source}
 		maps.Copy(with, d)
 		d = with
+	}
+	return t.nextEntry(t.Caller.String(), action, subject, d)
+}
+
+func (t *Tx) nextEntry(actor, action, subject string, d Detail) (e api.AuditEntry, row []any, err error) {
+	if err := t.readHead(); err != nil {
+		return e, nil, err
 	}
 	raw, err := json.Marshal(d)
 	if err != nil {
 		return e, nil, err
 	}
 	e = api.AuditEntry{
-		Seq: t.auditHead.seq + 1, At: t.Now, Actor: t.Caller.String(), Action: action, Subject: subject,
+		Seq: t.auditHead.seq + 1, At: t.Now, Actor: actor, Action: action, Subject: subject,
 		Detail: raw, PrevHash: t.auditHead.hash,
 	}
 	e.Hash = audit.Hash(e)
 	t.auditHead.seq, t.auditHead.hash = e.Seq, e.Hash
+	if t.auditHead.refusals++; !api.IsRefusalSubject(subject) {
+		t.auditHead.refusals = 0
+	}
 	t.audited = append(t.audited, AuditedChange{subject, action})
 	return e, []any{e.Seq, Micros(e.At), e.Actor, e.Action, e.Subject, string(raw), e.PrevHash, e.Hash}, nil
 }
@@ -113,7 +121,7 @@ func (t *Tx) WaitingMachines() (int, error) {
 // WaitingMachines returns the number of unapproved machines.
 func (r *ReadTx) WaitingMachines() (int, error) {
 	var h auditHead
-	_, err := r.Get(getHeadQuery, nil, &h.seq, &h.hash, &h.waiting)
+	_, err := r.Get(getHeadQuery, nil, &h.seq, &h.hash, &h.waiting, &h.refusals)
 	return h.waiting, err
 }
 
@@ -126,7 +134,7 @@ func (t *Tx) readHead() error {
 		return nil
 	}
 	h := auditHead{loaded: true}
-	found, err := t.Get(getHeadQuery, nil, &h.seq, &h.hash, &h.waiting)
+	found, err := t.Get(getHeadQuery, nil, &h.seq, &h.hash, &h.waiting, &h.refusals)
 	if err != nil {
 		return err
 	}
@@ -194,7 +202,7 @@ func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	err := d.Snapshot(ctx, "verifying the audit log", func(r *ReadTx) error {
 		v = api.AuditVerdict{OK: true}
 		var head auditHead
-		if found, err := r.Get(getHeadQuery, nil, &head.seq, &head.hash, &head.waiting); err != nil {
+		if found, err := r.Get(getHeadQuery, nil, &head.seq, &head.hash, &head.waiting, &head.refusals); err != nil {
 			return err
 		} else if !found {
 			v.OK, v.BrokenAt, v.Reason = false, 1, "the audit head row is missing"
@@ -224,7 +232,7 @@ func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	return v, err
 }
 
-// Head returns the sequence number of the last committed change.
+// Head returns the sequence number of the last audit entry. See also ChangeHead.
 func (d *DB) Head(ctx context.Context) (int64, error) {
 	var seq int64
 	err := d.Read(ctx, "reading the change feed position", func(r *ReadTx) error {

@@ -30,9 +30,9 @@ type DB struct {
 	writer    *groupWriter
 	log       *slog.Logger
 
-	readStmts       sync.Map    // *Query to *sql.Stmt, prepared on readPool
-	lastWriteFailed atomic.Bool // the last write failed
-	feed            *notifier
+	readStmts       sync.Map          // *Query to *sql.Stmt, prepared on readPool
+	lastWriteFailed atomic.Bool       // the last write failed
+	feed, commits   *notifier         // see Changed and Committed
 	changes         atomic.Uint64     // see ChangeCount
 	onCommit        func(CommitStats) // see OnCommit
 
@@ -60,7 +60,7 @@ func Open(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
 
 // openPools selects the engine for url and connects, without migrating.
 func openPools(ctx context.Context, url string) (d *DB, err error) {
-	d = &DB{engine: &sqlite{}, log: slog.New(slog.DiscardHandler), feed: newNotifier()}
+	d = &DB{engine: &sqlite{}, log: slog.New(slog.DiscardHandler), feed: newNotifier(), commits: newNotifier()}
 	if strings.HasPrefix(url, "postgres://") || strings.HasPrefix(url, "postgresql://") {
 		d.engine = &postgres{}
 	}

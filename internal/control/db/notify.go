@@ -34,12 +34,16 @@ func (r *notifier) nextChange() <-chan struct{} {
 // before reading the state to wait on, so that no change is missed.
 func (d *DB) Changed() <-chan struct{} { return d.feed.nextChange() }
 
-// Wait blocks until the change feed advances past position after or ctx ends, which is
+// Committed is like Changed, but the channel is also closed by a commit that only records
+// refused requests. It is for the readers that show audit entries.
+func (d *DB) Committed() <-chan struct{} { return d.commits.nextChange() }
+
+// Wait blocks until ChangeHead advances past position after or ctx ends, which is
 // not an error. It also detects changes by other processes on the same database.
 func (d *DB) Wait(ctx context.Context, after int64) error {
 	for {
 		changed := d.Changed()
-		seq, err := d.Head(ctx)
+		seq, err := d.ChangeHead(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}

@@ -151,7 +151,10 @@ func (l *groupWriter) runBatch(batch []*job) {
 	}
 	// Wake watchers first, so that a revoked key is no longer cached when the
 	// revocation returns.
-	l.db.feed.wakeAll()
+	if !onlyRefusals(len(batch), l.audited) {
+		l.db.feed.wakeAll()
+	}
+	l.db.commits.wakeAll()
 	for _, j := range batch {
 		if err != nil {
 			j.err = l.db.publicError(j.name, err)

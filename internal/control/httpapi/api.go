@@ -70,6 +70,7 @@ type Options struct {
 	Log       *slog.Logger
 	Metrics   http.Handler       // serves /metrics to authorized callers
 	OnRequest func(RequestStats) // called after every request
+	OnRefusal func(Refusal)      // called after every refused request; must not block
 	// Deduplicator stores idempotency keys. If it is nil, they are ignored.
 	Deduplicator Deduplicator
 }
@@ -92,6 +93,8 @@ type API struct {
 	openEnded       map[string]bool // by route pattern; see RequestStats
 	metrics         http.Handler
 	onRequest       func(RequestStats)
+	onRefusal       func(Refusal)
+	operations      map[string]op   // by route pattern
 	spec            func() []byte   // returns the OpenAPI document
 	anonymousBodies chan struct{}   // semaphore for large anonymous bodies
 	hugeBodies      chan struct{}   // semaphore for huge operator bodies
@@ -113,6 +116,7 @@ func New(svc Service, o Options) *API {
 	}
 	a.openEnded, a.metrics, a.onRequest = map[string]bool{}, o.Metrics, o.OnRequest
 	a.deduplicator = o.Deduplicator
+	a.operations, a.onRefusal = map[string]op{}, o.OnRefusal
 	a.drain, a.stop = context.WithCancel(context.Background())
 	cfg := huma.DefaultConfig("muster", o.Version)
 	cfg.Info.Description = "Manages servers from network boot to removal. Errors are RFC 9457 problem details."
@@ -207,6 +211,8 @@ type requestInfo struct {
 	caller api.Caller
 	err    error
 	dryRun bool
+
+	credentials Credentials // never logged; see Refusal
 }
 
 type requestInfoKey struct{}
@@ -228,6 +234,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			}
 		}
 		a.logRequest(r, q, out.status, time.Since(start))
+		a.observeRefusal(r, q, pattern)
 		a.observeRequest(pattern, out.status, time.Since(start))
 	}()
 	if r.ContentLength != 0 { // net/http also waits for a body that the handler does not read

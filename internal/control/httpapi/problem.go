@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -158,6 +159,10 @@ func writeProblem(w http.ResponseWriter, p *api.Problem) {
 }
 
 func (a *API) rejectRequest(ctx huma.Context, p *api.Problem) {
+	if q, ok := ctx.Context().Value(requestInfoKey{}).(*requestInfo); ok {
+		q.err = cmp.Or[error](q.err, p)
+		q.credentials, _ = credentialsOf(ctx)
+	}
 	for k, vs := range (*Problem)(p).GetHeaders() {
 		for _, v := range vs {
 			ctx.SetHeader(k, v)

@@ -69,6 +69,7 @@ func (o op) humaOperation() huma.Operation {
 // addRoute records an operation for Routes and for metrics.
 func (a *API) addRoute(o op, streams bool) {
 	a.routes = append(a.routes, Route{o.method, o.path, o.actions})
+	a.operations[o.method+" "+o.path] = o
 	a.openEnded[o.method+" "+o.path] = streams || o.long || o.body != ""
 }
 

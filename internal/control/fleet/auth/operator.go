@@ -156,6 +156,15 @@ func findOperator(r db.Querier, name string) (o api.Operator, hash string, found
 	return o, hash, found, err
 }
 
+// A WrongPasswordError is a failed login of an operator that exists. Only then may the name
+// be recorded: any other could be a password typed into the wrong field.
+type WrongPasswordError struct {
+	error
+	Operator string
+}
+
+func (e *WrongPasswordError) Unwrap() error { return e.error }
+
 // Login exchanges a password for a token. An unknown name and a wrong password return
 // the same error and take the same time.
 func (s *Service) Login(ctx context.Context, now time.Time, source string, l api.Login) (api.Token, error) {
@@ -172,8 +181,11 @@ func (s *Service) Login(ctx context.Context, now time.Time, source string, l api
 		return api.Token{}, err
 	}
 	wrong := bcrypt.CompareHashAndPassword([]byte(hash), []byte(l.Password)) != nil
-	if wrong || o.Name == "" {
-		return api.Token{}, api.Problemf(api.CodeUnauthenticated, "name or password is wrong")
+	switch refusal := api.Problemf(api.CodeUnauthenticated, "name or password is wrong"); {
+	case o.Name == "":
+		return api.Token{}, refusal
+	case wrong:
+		return api.Token{}, &WrongPasswordError{refusal, o.Name}
 	}
 	by := api.Caller{Operator: o.Name, Role: o.Role, Source: source}
 	var tok api.Token

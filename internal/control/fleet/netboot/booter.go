@@ -35,7 +35,7 @@ func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, 
 	err := s.Snapshot(ctx, "reading the booter feed", func(r *db.ReadTx) error {
 		f = api.BooterFeed{Installs: []api.Install{}}
 		from := after
-		if _, err := r.Get(db.HeadSeqQuery, nil, &f.Seq); err != nil {
+		if _, err := r.Get(db.ChangeHeadQuery, nil, &f.Seq); err != nil {
 			return err
 		}
 		if from > f.Seq {

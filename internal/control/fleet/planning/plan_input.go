@@ -137,7 +137,7 @@ func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNode
 	changes := f.s.ChangeCount() // load before reading anything
 	err = f.s.Snapshot(ctx, "reading the fleet", func(r *db.ReadTx) error {
 		var head int64
-		if _, err := r.Get(db.HeadSeqQuery, nil, &head); err != nil {
+		if _, err := r.Get(db.ChangeHeadQuery, nil, &head); err != nil {
 			return err
 		}
 		if f.last.Planned && f.head == head && f.changes == changes && (!f.s.Shared() || now.Sub(f.at).Abs() < SharedRefreshInterval) {

@@ -19,7 +19,8 @@ var (
 	allCollectionsQuery = db.Define("views/collections", `SELECT server_uuid, max(number), max(collected_at) FROM collections GROUP BY server_uuid`)
 
 	operatorChangesQuery = db.Define("views/operator-changes", `
-SELECT subject FROM audit WHERE seq > $1 AND seq <= $2 AND (actor LIKE 'operator:%' OR actor LIKE 'key:%') ORDER BY seq DESC LIMIT $3`)
+SELECT subject FROM audit WHERE seq > $1 AND seq <= $2 AND (actor LIKE 'operator:%' OR actor LIKE 'key:%') AND subject NOT LIKE 'request/%'
+ORDER BY seq DESC LIMIT $3`)
 )
 
 // A ViewReader reads the records from which machine views are joined. It decodes only the

@@ -68,7 +68,7 @@ func (s *Service) WebhooksDue(ctx context.Context, now time.Time) (names []strin
 			return err
 		}
 		var head int64
-		if _, err := r.Get(db.HeadSeqQuery, nil, &head); err != nil {
+		if _, err := r.Get(db.ChangeHeadQuery, nil, &head); err != nil {
 			return err
 		}
 		for _, w := range all {
@@ -109,7 +109,8 @@ func (s *Service) QueueWebhookEvents(ctx context.Context, now time.Time, name st
 			}
 			var events []api.FeedEvent
 			for _, entry := range entries {
-				if e := entry.Event(); w.Matches(e.Kind) {
+				// A receiver that calls the API, or is the API, could turn each refusal into another.
+				if e := entry.Event(); w.Matches(e.Kind) && !api.IsRefusalSubject(e.Subject) {
 					events = append(events, e)
 				}
 			}

@@ -1,0 +1,129 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/fleet/auth"
+	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/refusal"
+	"muster.internal/internal/control/store"
+)
+
+// refusalBatch is the number of refusal entries per transaction.
+const refusalBatch = 100
+
+// A refusalLog holds this replica's refusals until they are in the audit log. Requests never
+// wait for that write, so refusing one stays cheap and works without the database.
+type refusalLog struct {
+	*refusal.Aggregator
+
+	saving  sync.Mutex
+	unsaved []refusal.Entry // taken from the aggregator, but not yet written
+}
+
+// observeRefusal counts a refused request for the audit log.
+func (c *Control) observeRefusal(f httpapi.Refusal) {
+	r := refusal.Refusal{Class: refusal.Anonymous, Source: f.Caller.Source, Operation: f.Operation, Request: f.Request, Code: string(f.Code), Reason: f.Reason}
+	caller := f.Caller
+	var wrong *auth.WrongPasswordError
+	var p *api.Problem
+	switch cert := f.Rejected.Certificate; {
+	case errors.As(f.Err, &wrong):
+		r.Class, r.Claimed = refusal.Login, "operator:"+wrong.Operator
+	case cert != nil:
+		if _, err := c.authority.Verify(cert); err == nil {
+			caller.NodeID = cert.Subject.CommonName
+		}
+	case errors.As(f.Err, &p) && p.Type == api.TypeExpunged && f.Rejected.Bearer != "": // only for the right secret
+		caller.KeyID, _ = store.ParseSecretID(store.KeyPrefix, f.Rejected.Bearer)
+		caller.Scope = api.ScopeAgent
+	default:
+		r.Claimed = claimedIdentity(f.Rejected.Bearer)
+	}
+	switch r.Actor = caller.String(); {
+	case caller.IsMachine():
+		r.Class = refusal.Machine
+	case r.Actor != "anonymous":
+		r.Class = refusal.Operator
+	}
+	c.metrics.refusals.WithLabelValues(string(r.Class)).Inc()
+	c.refusals.Add(c.now(), r)
+}
+
+// claimedIdentity returns the public ID in a well-formed key or token, or "".
+func claimedIdentity(bearer string) string {
+	for prefix, kind := range map[string]string{store.KeyPrefix: "key:", store.TokenPrefix: "token:"} {
+		if id, ok := store.ParseSecretID(prefix, bearer); ok && store.KeyIDPattern.MatchString(id) {
+			return kind + strings.Clone(id)
+		}
+	}
+	return ""
+}
+
+// saveRefusals writes the entries that take returns. After a failure it takes no more until
+// those are written, so the aggregator keeps counting in bounded memory.
+func (c *Control) saveRefusals(ctx context.Context, take func(time.Time) []refusal.Entry) error {
+	l := c.refusals
+	l.saving.Lock()
+	defer l.saving.Unlock()
+	if err := c.writeUnsavedRefusals(ctx); err != nil {
+		return err
+	}
+	l.unsaved = take(c.now())
+	return c.writeUnsavedRefusals(ctx)
+}
+
+func (c *Control) writeUnsavedRefusals(ctx context.Context) error {
+	for l := c.refusals; len(l.unsaved) > 0; {
+		batch := make([]db.Refusal, min(refusalBatch, len(l.unsaved)))
+		for i := range batch {
+			batch[i] = refusalRecord(l.unsaved[i])
+		}
+		if err := c.store.AuditRefusals(ctx, c.now(), batch); err != nil {
+			return err
+		}
+		l.unsaved = l.unsaved[len(batch):]
+	}
+	return nil
+}
+
+func refusalRecord(e refusal.Entry) db.Refusal {
+	d := db.Detail{"count": e.Count, "first_at": e.First.UTC()}
+	if e.Count > 1 {
+		d["last_at"] = e.Last.UTC()
+	}
+	if s := e.Summary; s != nil {
+		d["class"], d["actors"], d["sources"], d["operations"] = e.Class, s.Actors, s.Sources, s.Operations
+		return db.Refusal{Actor: api.SystemCaller.String(), Operation: "summary", Detail: d}
+	}
+	d["source"], d["request"], d["code"], d["reason"] = e.Source, e.Request, e.Code, e.Reason
+	if e.Claimed != "" {
+		d["claimed"] = e.Claimed
+	}
+	return db.Refusal{Actor: e.Actor, Operation: e.Operation, Detail: d}
+}
+
+// runRefusalLog writes refusals to the audit log until ctx is done. It logs the first failure
+// of an outage.
+func (c *Control) runRefusalLog(ctx context.Context) {
+	tick := time.NewTicker(tickInterval / 2)
+	defer tick.Stop()
+	for failing := false; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		err := c.saveRefusals(ctx, c.refusals.TakeDue)
+		if err != nil && !failing && ctx.Err() == nil {
+			c.log.Warn("cannot write refused requests to the audit log; will keep counting them and retry", "error", err)
+		}
+		failing = err != nil
+	}
+}

@@ -1,0 +1,49 @@
+package db
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+)
+
+// A Refusal is the audit entry for one or more refused requests.
+type Refusal struct {
+	Actor, Operation string
+	Detail           Detail
+}
+
+// AuditRefusals appends entries for refused requests. They are not changes: they neither
+// close Changed nor advance ChangeHead or ChangeCount.
+func (d *DB) AuditRefusals(ctx context.Context, now time.Time, refusals []Refusal) error {
+	return d.Write(ctx, "recording refused requests", now, api.SystemCaller, func(t *Tx) error {
+		t.LastSeenOnly = true
+		var rows []any
+		for _, r := range refusals {
+			_, row, err := t.nextEntry(r.Actor, api.ActionRefused, api.RefusalSubjectPrefix+r.Operation, r.Detail)
+			if err != nil {
+				return err
+			}
+			rows = append(rows, row...)
+		}
+		return t.WriteAuditRows(rows)
+	})
+}
+
+// ChangeHeadQuery selects the sequence number of the last audit entry that is not a refusal.
+var ChangeHeadQuery = Define("audit/change-head", `SELECT seq - refusals FROM audit_head WHERE id = 1`)
+
+// ChangeHead is like Head, but ignores the entries of refused requests.
+func (d *DB) ChangeHead(ctx context.Context) (int64, error) {
+	var seq int64
+	err := d.Read(ctx, "reading the position of the last change", func(r *ReadTx) error {
+		_, err := r.Get(ChangeHeadQuery, nil, &seq)
+		return err
+	})
+	return seq, err
+}
+
+// onlyRefusals reports whether a commit recorded refusals and nothing else.
+func onlyRefusals(jobs int, audited []AuditedChange) bool {
+	return jobs == 1 && len(audited) > 0 && api.IsRefusalSubject(audited[0].Subject)
+}
