@@ -43,6 +43,7 @@ type Fleet interface {
 	AuditService
 	EventService
 	WebhookService
+	ReplicaService
 	VersionService
 }
 

@@ -39,14 +39,16 @@ func (c *Client) ImageByDigest(ctx context.Context, digest string) (api.Image, e
 	return c.Image(ctx, digest)
 }
 
-// Blob opens a blob for reading. The caller must close it and verify the digest. It has
-// no timeout other than ctx.
+// Blob opens a blob for reading. The caller must close it and verify the digest. It fails
+// if no data arrives for 50 seconds, but has no other timeout than ctx.
 func (c *Client) Blob(ctx context.Context, digest string) (io.ReadCloser, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
 	resp, err := c.send(ctx, get("/v1/blobs", digest), nil, 0)
 	if err != nil {
+		cancel(nil)
 		return nil, err
 	}
-	return resp.Body, nil
+	return idleLimitedBody{cancelOnClose{resp.Body, cancel}, func() { cancel(c.interrupted(resp, errSilent)) }}, nil
 }
 
 func (c *Client) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {

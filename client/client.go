@@ -7,6 +7,9 @@
 // make up to three attempts when retrying is safe. Calls that create something or start an
 // action carry an idempotency key, which makes it safe; see [api.WithIdempotencyKey].
 //
+// A client may know several addresses of a control plane, and learns more from its responses.
+// It leaves an address that is unreachable, frozen or unavailable; see [Addresses].
+//
 // The agent links this package and runs as root on every machine, so the package must
 // not import server code, SQL or HTML. Errors must never contain a token.
 package client
@@ -34,11 +37,16 @@ const (
 // A Client calls one control plane. Create it with New. It is safe for concurrent use,
 // and copies made by WithToken share its connections.
 type Client struct {
-	url            string
+	addresses      *Addresses
+	timeouts       failoverTimeouts
 	token          string
 	hasCertificate bool // the client has a certificate
-	http           *http.Client
-	keys           *keySupport
+	// learnsAddresses is set if servers are verified by the control plane's own CA. With the
+	// system roots, an advertised address could lead the token to any public server.
+	learnsAddresses   bool
+	tracesConnections bool // the transport reports when it has a connection
+	http              *http.Client
+	keys              *keySupport
 	// Pause waits between attempts and returns early when ctx ends. Tests replace it.
 	Pause func(ctx context.Context, d time.Duration)
 }
@@ -51,14 +59,19 @@ var (
 	_ api.OperatorService = (*Client)(nil)
 )
 
-// New returns a client for the control plane at rawURL (https://host:port). It verifies
-// the server according to t and authenticates with token, which may be empty for
-// anonymous calls. New does not connect; it fails only if rawURL or t is malformed.
+// New returns a client for the control plane at rawURL (https://host:port, or several separated
+// by commas). It verifies the server according to t and authenticates with token, which may be
+// empty for anonymous calls. New does not connect; it fails only if rawURL or t is malformed.
 func New(rawURL, token string, t Trust) (*Client, error) {
-	u, err := url.Parse(rawURL)
-	if err != nil || u.Scheme != "https" || u.Host == "" {
-		return nil, fmt.Errorf("the control plane's address must be https://HOST:PORT, not %q", rawURL)
+	addresses, err := NewAddresses(rawURL, nil, nil)
+	if err != nil {
+		return nil, err
 	}
+	return NewWithAddresses(addresses, token, t)
+}
+
+// NewWithAddresses is like New, for addresses that are saved or shared with other clients.
+func NewWithAddresses(addresses *Addresses, token string, t Trust) (*Client, error) {
 	conf, err := t.tlsConfig()
 	if err != nil {
 		return nil, err
@@ -74,17 +87,21 @@ func New(rawURL, token string, t Trust) (*Client, error) {
 		// Agents make one request at a time and mostly wait. For them, an HTTP/1.1
 		// connection costs the control plane half the memory of HTTP/2.
 		ForceAttemptHTTP2: t.Pair == nil,
+		// Canceling a request leaves its HTTP/2 connection in use, even if the peer is gone.
+		HTTP2: &http.HTTP2Config{SendPingTimeout: 20 * time.Second, PingTimeout: 15 * time.Second},
 	}
-	c := NewWithTransport(rawURL, token, transport)
-	c.hasCertificate = t.Pair != nil
+	c := NewWithTransport("", token, transport)
+	c.addresses, c.hasCertificate, c.tracesConnections = addresses, t.Pair != nil, true
+	c.learnsAddresses = len(t.CA) > 0 || t.Fingerprint != ""
 	return c, nil
 }
 
 // NewWithTransport is like New, but sends requests through transport, which is responsible
-// for verifying the server.
+// for verifying the server. It uses only the one address rawURL.
 func NewWithTransport(rawURL, token string, transport http.RoundTripper) *Client {
 	return &Client{
-		url: strings.TrimSuffix(rawURL, "/"), token: token, Pause: sleepContext, keys: new(keySupport),
+		addresses: &Addresses{list: []string{strings.TrimSuffix(rawURL, "/")}}, timeouts: defaultFailoverTimeouts,
+		token: token, Pause: sleepContext, keys: new(keySupport),
 		http: &http.Client{
 			Transport: transport,
 			// Never follow redirects, which could leak the token.
@@ -117,9 +134,16 @@ func sleepContext(ctx context.Context, d time.Duration) {
 type Unreachable struct {
 	URL string // the control plane's URL
 	Err error
+	// OtherAddresses is the number of further addresses that could not be reached either.
+	OtherAddresses int
+
+	unsent bool // no part of the request was sent
 }
 
 func (e *Unreachable) Error() string {
+	if e.OtherAddresses > 0 {
+		return fmt.Sprintf("cannot reach the control plane at any of its %d addresses; at %s: %v", e.OtherAddresses+1, e.URL, e.Err)
+	}
 	return fmt.Sprintf("cannot reach the control plane at %s: %v", e.URL, e.Err)
 }
 
@@ -127,10 +151,26 @@ func (e *Unreachable) Unwrap() error { return e.Err }
 
 // unreachable wraps err in an *Unreachable. It strips net/http's wrapper, whose text
 // includes the query and so may include a poll token.
-func (c *Client) unreachable(err error) error {
+func unreachable(address string, err error) *Unreachable {
 	var u *url.Error
 	if errors.As(err, &u) {
 		err = u.Err
 	}
-	return &Unreachable{c.url, err}
+	return &Unreachable{URL: address, Err: err}
+}
+
+// interrupted returns the error for a response whose body could not be read, and leaves its
+// address.
+func (c *Client) interrupted(resp *http.Response, err error) error {
+	if !errors.Is(err, context.Canceled) {
+		c.addresses.markFailed(addressOf(resp))
+	}
+	return unreachable(addressOf(resp), err)
+}
+
+func addressOf(resp *http.Response) string {
+	if resp.Request == nil { // a custom transport need not set it
+		return ""
+	}
+	return "https://" + resp.Request.URL.Host
 }

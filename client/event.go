@@ -54,16 +54,16 @@ func (c *Client) stream(ctx context.Context, k call, f sseHandler) error {
 	}
 	defer resp.Body.Close()
 	if kind := resp.Header.Get("Content-Type"); !strings.HasPrefix(kind, "text/event-stream") {
-		return fmt.Errorf("%s returned content type %.40q instead of an event stream (is it a muster control plane?)", c.url, kind)
+		return fmt.Errorf("%s returned content type %.40q instead of an event stream (is it a muster control plane?)", addressOf(resp), kind)
 	}
 	err = readEvents(resp.Body, func() { idleTimer.Reset(streamIdleTimeout) }, f)
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case streaming.Err() != nil:
-		return c.unreachable(fmt.Errorf("no data received for %s", streamIdleTimeout))
+		return c.interrupted(resp, fmt.Errorf("no data received for %s", streamIdleTimeout))
 	case errors.Is(err, errStreamInterrupted):
-		return c.unreachable(err)
+		return c.interrupted(resp, err)
 	}
 	return err
 }

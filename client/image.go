@@ -27,7 +27,7 @@ func (c *Client) HasBlob(ctx context.Context, digest string) (bool, error) {
 // PutBlob uploads size bytes from r. It has no timeout other than ctx, and is never
 // retried.
 func (c *Client) PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error {
-	resp, err := c.send(ctx, call{method: http.MethodPut, path: joinPath([]string{"/v1/blobs", digest}), stream: r}, io.LimitReader(r, size), size)
+	resp, err := c.send(ctx, call{method: http.MethodPut, path: joinPath([]string{"/v1/blobs", digest}), stream: r}, func() io.Reader { return io.LimitReader(r, size) }, size)
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,9 @@ import (
 
 // Login exchanges a password for a token. Pass the token to WithToken.
 func (c *Client) Login(ctx context.Context, l api.Login) (api.Token, error) {
-	return fetch[api.Token](ctx, c, post(l, "/v1/login"))
+	k := post(l, "/v1/login")
+	k.repeatable = true // a token whose response was lost is never used
+	return fetch[api.Token](ctx, c, k)
 }
 
 func (c *Client) CurrentOperator(ctx context.Context) (api.Operator, error) {

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net"
 	"net/http"
 	"net/url"
 	"reflect"
@@ -27,6 +26,7 @@ type call struct {
 	wait           time.Duration // long-poll duration
 	stream         io.Reader     // raw request body, instead of in
 	noRetry        bool          // never retry, although the method is safe
+	repeatable     bool          // retry, although the method is not safe
 	useCertificate bool          // authenticate with the client certificate, if there is one
 	needsKey       bool          // send an idempotency key even if the context has none
 	key            string        // the idempotency key, the same in every attempt
@@ -38,8 +38,8 @@ func (k call) isDryRun(ctx context.Context) bool {
 }
 
 // do performs a call and decodes the response. Reads are retried, as are calls whose
-// idempotency key the server is known to honor. Others are retried only if the connection
-// could not be established.
+// idempotency key the server is known to honor. Others are retried only if the server
+// cannot have begun them.
 func (c *Client) do(ctx context.Context, k call) (err error) {
 	if k.key, err = c.idempotencyKey(ctx, k); err != nil {
 		return err
@@ -51,9 +51,17 @@ func (c *Client) do(ctx context.Context, k call) (err error) {
 		}
 	}
 	limit := callTimeout + k.wait
-	for attempt := 1; ; attempt++ {
+	for attempt, failovers := 1, 0; ; attempt++ {
 		err := c.doAttempt(ctx, k, body, limit)
-		if err == nil || attempt == maxAttempts || ctx.Err() != nil || !c.isRetryable(k, err) {
+		if err == nil || ctx.Err() != nil || !c.isRetryable(k, err) {
+			return err
+		}
+		if _, count, _ := c.addresses.current(); failovers < count-1 && !notStarted(err) {
+			failovers++
+			attempt--
+			continue // the next attempt goes to another replica, so it need not wait
+		}
+		if attempt == maxAttempts {
 			return err
 		}
 		wait := time.Duration(attempt*attempt) * 200 * time.Millisecond
@@ -68,9 +76,9 @@ func (c *Client) do(ctx context.Context, k call) (err error) {
 func (c *Client) doAttempt(ctx context.Context, k call, body []byte, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	var r io.Reader
+	var r func() io.Reader
 	if body != nil {
-		r = bytes.NewReader(body)
+		r = func() io.Reader { return bytes.NewReader(body) }
 	}
 	resp, err := c.send(ctx, k, r, int64(len(body)))
 	if err != nil {
@@ -85,20 +93,24 @@ func (c *Client) doAttempt(ctx context.Context, k call, body []byte, limit time.
 	}
 	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes+1))
 	if err != nil {
-		return c.unreachable(err)
+		return c.interrupted(resp, err)
 	}
 	if len(data) > maxResponseBytes {
 		return fmt.Errorf("the response to %s %s exceeds %d bytes", k.method, k.path, maxResponseBytes)
 	}
 	if err := json.Unmarshal(data, k.out); err != nil {
-		return fmt.Errorf("cannot decode the response to %s %s (is %s a muster control plane?): %w", k.method, k.path, c.url, err)
+		return fmt.Errorf("cannot decode the response to %s %s (is %s a muster control plane?): %w", k.method, k.path, addressOf(resp), err)
 	}
 	return nil
 }
 
-// send sends one request. It returns an error status as an *api.Problem.
-func (c *Client) send(ctx context.Context, k call, body io.Reader, size int64) (*http.Response, error) {
-	target := c.url + k.path
+// newRequest builds the request for k at one address.
+func (c *Client) newRequest(ctx context.Context, address string, k call, newBody func() io.Reader, size int64) (*http.Request, error) {
+	var body io.Reader
+	if newBody != nil {
+		body = newBody()
+	}
+	target := address + k.path
 	query := url.Values{}
 	maps.Copy(query, k.query)
 	if k.isDryRun(ctx) {
@@ -125,16 +137,7 @@ func (c *Client) send(ctx context.Context, k call, body io.Reader, size int64) (
 	if k.key != "" {
 		req.Header.Set(api.IdempotencyKeyHeader, strconv.Quote(k.key)) // a string as in RFC 9651
 	}
-	resp, err := c.http.Do(req)
-	if err != nil {
-		return nil, c.unreachable(err)
-	}
-	c.keys.observe(resp)
-	if resp.StatusCode < 200 || resp.StatusCode > 299 {
-		defer resp.Body.Close()
-		return nil, decodeProblem(resp, k)
-	}
-	return resp, nil
+	return req, nil
 }
 
 // decodeProblem returns the problem in an error response. If the response did not come
@@ -157,17 +160,15 @@ func (c *Client) isRetryable(k call, err error) bool {
 	if k.stream != nil {
 		return false // the body has been consumed
 	}
-	var p *api.Problem
-	safe := !k.noRetry && (k.method == http.MethodGet || k.method == http.MethodHead)
+	if errors.Is(err, ErrUntrusted) {
+		return false
+	}
+	safe := k.repeatable || !k.noRetry && (k.method == http.MethodGet || k.method == http.MethodHead)
 	safe = safe || k.needsKey && k.key != "" && c.keys.honored()
-	if errors.As(err, &p) {
-		return safe && (p.Status == http.StatusServiceUnavailable || p.Status == http.StatusBadGateway)
+	if errors.As(err, new(*api.Problem)) {
+		safe = safe && isOutage(err)
 	}
-	var dial *net.OpError
-	if errors.As(err, &dial) && dial.Op == "dial" {
-		return true
-	}
-	return safe && !errors.Is(err, ErrUntrusted)
+	return safe || notStarted(err)
 }
 
 // fetch performs a call whose response is a T.

@@ -10,12 +10,14 @@ import (
 	"log/slog"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/addressfile"
 	"muster.internal/internal/booter"
 	"muster.internal/internal/proto/tftp"
 )
@@ -49,7 +51,7 @@ switches to that user. With ports above 1023 it needs no privileges.`,
 		RunE: func(c *cobra.Command, _ []string) error { return s.serve(c, stderr) },
 	}
 	f := c.Flags()
-	f.StringVar(&s.control, "control", "", "`URL` of the control plane, https://HOST:PORT")
+	f.StringVar(&s.control, "control", "", "`URL` of the control plane, https://HOST:PORT; separate several with commas")
 	f.StringVar(&s.ca, "ca", "", "the control plane's CA: a PEM `FILE`, or its SHA-256 fingerprint")
 	f.StringVar(&s.keyFile, "key-file", "", "`FILE` containing the key with scope booter")
 	f.StringVar(&s.enrollKeyFile, "enroll-key-file", "", "`FILE` containing the API key with scope ur_enroll, used to relay new machines' announcements")
@@ -143,7 +145,11 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	if err != nil {
 		return cfg, err
 	}
-	control, err := client.New(s.control, key, trust)
+	addresses, err := addressfile.Open(filepath.Join(s.dir, "addresses"), s.control, func(err error) { cfg.Log.Warn(err.Error()) })
+	if err != nil {
+		return cfg, err
+	}
+	control, err := client.NewWithAddresses(addresses, key, trust)
 	if err != nil {
 		return cfg, err
 	}

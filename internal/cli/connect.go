@@ -3,6 +3,8 @@ package cli
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,12 +18,13 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/addressfile"
 	"muster.internal/internal/control"
 	"muster.internal/internal/sys/atomicfile"
 )
 
 // session is a saved login, stored in a CLI context's file that only its owner can
-// read. The token is only ever sent to URL.
+// read. The token is only ever sent to URL and to the replicas that it names.
 type session struct {
 	URL       string    `json:"url"`
 	CA        string    `json:"ca,omitempty"` // PEM
@@ -115,6 +118,9 @@ func (a *app) resolveConnectionFor(login bool) (connection, error) {
 		token:    getenv("MUSTER_KEY"),
 		context:  name,
 		savedURL: saved.URL,
+	}
+	if a.urlFlag == "" { // --url always asks the given replica first
+		c.addressDir = a.addressDir()
 	}
 	if local != nil && (c.url == "" || c.url == local.URL) {
 		c.url, c.ca, c.first = local.URL, []byte(local.CA), local
@@ -256,11 +262,33 @@ func firstNonEmpty(ss ...string) string {
 
 // dial creates a control plane client. It sends no request.
 func dial(c connection) (fleet, error) {
-	f, err := client.New(c.url, c.token, client.Trust{CA: c.ca, Fingerprint: c.fingerprint})
+	addresses, err := c.addresses()
+	if err != nil {
+		return nil, usagef("%v", err)
+	}
+	f, err := client.NewWithAddresses(addresses, c.token, client.Trust{CA: c.ca, Fingerprint: c.fingerprint})
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
 	return f, nil
+}
+
+// addressDir returns the directory for learned addresses, or "" if there is none.
+func (a *app) addressDir() string {
+	if a.configDir == "" {
+		return ""
+	}
+	return filepath.Join(a.configDir, "addresses")
+}
+
+// addresses returns c.url and the addresses that were learned from it under the same CA.
+func (c connection) addresses() (*client.Addresses, error) {
+	if c.addressDir == "" || len(c.ca) == 0 {
+		return client.NewAddresses(c.url, nil, nil)
+	}
+	sum := sha256.Sum256(append([]byte(c.url+"\n"), c.ca...))
+	// A read-only home directory is no reason to disturb every command.
+	return addressfile.Open(filepath.Join(c.addressDir, hex.EncodeToString(sum[:8])+".json"), c.url, func(error) {})
 }
 
 // redirectsContext reports whether saving c would change the address of a named

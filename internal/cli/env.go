@@ -98,6 +98,8 @@ type connection struct {
 	first *control.FirstLogin
 	// fingerprint identifies the CA when its certificate is not available.
 	fingerprint string
+	// addressDir holds the other addresses learned for url. If it is empty, none are saved.
+	addressDir string
 }
 
 func osEnv() env {

@@ -421,6 +421,13 @@ func (m *fakeFleet) Booters(context.Context) ([]api.BooterStatus, error) {
 	return m.booters, m.checkAvailable()
 }
 
+func (m *fakeFleet) Replicas(context.Context) ([]api.Replica, error) {
+	return []api.Replica{
+		{ID: "3f2a9c01b7de", Host: "cp1", URL: "https://cp1:8443", Status: api.ReplicaRunning, Answering: true, Version: "1.2.0", StartedAt: noon.Add(-time.Hour), LastSeen: noon},
+		{ID: "91c07e5d22aa", Host: "cp2", URL: "https://cp2:8443", Status: api.ReplicaSilent, Version: "1.2.0", StartedAt: noon.Add(-time.Hour), LastSeen: noon.Add(-time.Minute), ClockOffsetMillis: -1500},
+	}, m.checkAvailable()
+}
+
 func (m *fakeFleet) RemoveBooter(_ context.Context, name string) error {
 	i := slices.IndexFunc(m.booters, func(b api.BooterStatus) bool { return b.Booter == name })
 	switch {

@@ -151,7 +151,7 @@ func (a *app) revokeSavedToken(ctx context.Context, name string) error {
 	if err != nil || s.Token == "" {
 		return err
 	}
-	conn := connection{context: name, url: s.URL, token: s.Token}
+	conn := connection{context: name, url: s.URL, token: s.Token, addressDir: a.addressDir()}
 	if s.CA != "" {
 		conn.ca = []byte(s.CA)
 	}

@@ -106,6 +106,7 @@ type Control struct {
 	planning   *planLoop
 	status     *statusCache
 	metrics    *replicaMetrics
+	replicas   *replicaSet
 	url        string
 
 	webhookSender, hookSender *egress.Sender
@@ -151,6 +152,7 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 		presence: &presenceTracker{nodes: map[string]*nodePresence{}},
 		flaps:    newFlapTracker(),
 		refusals: &refusalLog{Aggregator: refusal.NewAggregator()},
+		replicas: newReplicaSet(cfg.Dir),
 	}
 	c.openClock()
 	c.opened = c.now()
@@ -276,7 +278,7 @@ func (c *Control) Close() error {
 		if c.store != nil {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			defer cancel()
-			c.closed = errors.Join(c.store.FlushLastSeen(ctx, c.now()), c.SaveLinks(ctx), c.saveRefusals(ctx, c.refusals.TakeAll), c.store.Close())
+			c.closed = errors.Join(c.store.FlushLastSeen(ctx, c.now()), c.SaveLinks(ctx), c.saveRefusals(ctx, c.refusals.TakeAll), c.reportStopped(ctx), c.store.Close())
 		}
 		for _, l := range c.locks {
 			c.closed = errors.Join(c.closed, l.Close())

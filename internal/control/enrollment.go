@@ -27,6 +27,10 @@ func (s session) EnrollmentTokens(ctx context.Context, f api.EnrollmentTokenFilt
 // IssueEnrollmentToken creates and encodes an enrollment token. The database stores
 // only a hash of its secret.
 func (s session) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
+	others, err := s.otherAddresses(ctx)
+	if err != nil {
+		return api.IssuedEnrollmentToken{}, err
+	}
 	issued, secret, err := s.store.IssueEnrollmentToken(ctx, s.now(), s.by, n)
 	if err != nil {
 		return issued, err
@@ -35,7 +39,7 @@ func (s session) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollment
 	if err != nil {
 		return api.IssuedEnrollmentToken{}, err
 	}
-	issued.Token, err = enrolltoken.Token{URL: s.url, Fingerprint: fingerprint, ID: issued.ID, Secret: secret}.Encode()
+	issued.Token, err = enrolltoken.Token{URL: s.url, OtherURLs: others, Fingerprint: fingerprint, ID: issued.ID, Secret: secret}.Encode()
 	return issued, err
 }
 

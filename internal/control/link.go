@@ -89,6 +89,7 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 	defer leave()
 	timeout := time.NewTimer(linkWait + rand.N(10*time.Second))
 	defer timeout.Stop()
+	addressAdded := q.c.replicas.addressAdded()
 	for ended := false; ; {
 		a, hasUpdate, err := q.Check(ctx)
 		if err != nil || hasUpdate || ended || ctx.Err() != nil {
@@ -102,6 +103,8 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 		case <-updates:
 		case <-recheck:
 		case <-timeout.C:
+			ended = true
+		case <-addressAdded: // the response tells the agent of the new replica
 			ended = true
 		case <-ctx.Done():
 		}

@@ -3,15 +3,19 @@ package control_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/client"
 	"muster.internal/internal/control"
+	"muster.internal/internal/proto/enrolltoken"
 )
 
 // replica starts a second control plane on the same database.
@@ -86,5 +90,42 @@ func TestTwoControlPlanes(t *testing.T) {
 	wg.Wait()
 	if (errs[0] == nil) == (errs[1] == nil) || !api.IsCode(errs[0], api.CodeConflict) && !api.IsCode(errs[1], api.CodeConflict) {
 		t.Errorf("approved at both: %v, %v", errs[0], errs[1])
+	}
+}
+
+func TestClientsLearnReplicas(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, postgresURL(t))
+	q := p.replica()
+	addresses, err := client.NewAddresses(p.c.URL(), nil, nil)
+	p.ok(err)
+	key := must(p, func(ctx context.Context) (api.CreatedKey, error) {
+		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})
+	})
+	c, err := client.NewWithAddresses(addresses, key.Secret, client.Trust{CA: slices.Concat(p.c.CA(), q.c.CA())})
+	p.ok(err)
+	defer c.Close()
+	statuses := func() (all []string) {
+		for _, r := range must(p, c.Replicas) {
+			all = append(all, fmt.Sprint(r.URL, " ", r.Status, " ", r.Answering))
+		}
+		return all
+	}
+	for deadline := time.Now().Add(time.Minute); len(statuses()) != 2 || len(addresses.All()) != 2; time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("replicas %q, addresses %q; want two of each", statuses(), addresses.All())
+		}
+	}
+
+	issued := must(p, func(ctx context.Context) (api.IssuedEnrollmentToken, error) {
+		return p.admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
+	})
+	if token, err := enrolltoken.Decode(issued.Token); err != nil || token.Addresses() != p.c.URL()+","+q.c.URL() {
+		t.Errorf("the token has the addresses %s: %v", token.Addresses(), err)
+	}
+
+	p.ok(p.c.Close())
+	if got := statuses(); !slices.Contains(got, p.c.URL()+" stopped false") || !slices.Contains(got, q.c.URL()+" running true") {
+		t.Errorf("after the first replica stopped: %q", got)
 	}
 }

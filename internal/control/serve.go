@@ -55,7 +55,7 @@ func (c *Control) Start() error {
 	if err := c.updateFirstLoginURL(); err != nil {
 		c.log.Warn("cannot update the URL in the first-login file", "error", err)
 	}
-	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log, Metrics: c.metrics.handler, OnRequest: c.metrics.observeRequest, OnRefusal: c.observeRefusal, Deduplicator: c})
+	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log, Metrics: c.metrics.handler, OnRequest: c.metrics.observeRequest, OnRefusal: c.observeRefusal, Deduplicator: c, Addresses: c.addressesHeader})
 	s := &server{api: a, console: console.New(a, console.Options{Log: c.log, Now: c.now}), listener: l, failed: make(chan error, 3)}
 	s.http = c.conns.NewServer(s.console, c.authority.Config())
 	ctx, quit := context.WithCancel(context.Background())
@@ -78,6 +78,7 @@ func (c *Control) Start() error {
 	})
 	s.done.Go(func() { c.runRefusalLog(ctx) })
 	s.done.Go(func() { c.runWebhooks(ctx) })
+	s.done.Go(func() { c.runReplicaSync(ctx) })
 	s.done.Go(func() { c.runPlanLoop(ctx) })
 	c.server = s
 	c.log.Info("serving", "listen", l.Addr().String(), "url", c.url, "fingerprint", c.Fingerprint())

@@ -154,6 +154,10 @@ func (s session) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRe
 	if err != nil {
 		return api.TakenBundle{}, err
 	}
+	others, err := s.otherAddresses(ctx)
+	if err != nil {
+		return api.TakenBundle{}, err
+	}
 	now := s.now()
 	return s.store.TakeBundle(ctx, now, s.by, uuid, r, func(reg api.Registration, publicKey string, secrets registration.Secrets) (api.TakenBundle, error) {
 		key, err := setup.ParsePublicKey(publicKey)
@@ -168,7 +172,7 @@ func (s session) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRe
 			return api.TakenBundle{}, err
 		}
 		env, err := setup.Order{
-			ServerUUID: uuid, Epoch: reg.SetupEpoch, Time: now, Hostname: reg.DiskLayout.Hostname, Plan: *reg.DiskLayout, Bundle: sealed,
+			ServerUUID: uuid, Epoch: reg.SetupEpoch, Time: now, Hostname: reg.DiskLayout.Hostname, Plan: *reg.DiskLayout, Bundle: sealed, OtherURLs: others,
 		}.Env()
 		return api.TakenBundle{Epoch: reg.SetupEpoch, Script: setup.Script, Env: env}, err
 	})

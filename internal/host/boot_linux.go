@@ -93,7 +93,7 @@ func runNetbooted(ctx context.Context, e *env) error {
 		}
 		// If the control plane rejects the credential of a machine that was booted to
 		// enroll, the machine announces itself on the boot bus again.
-		err := runHeartbeat(ctx, e, cred, args.Mode == string(agent.RoleEnroll))
+		err := runHeartbeat(ctx, e, "", cred, args.Mode == string(agent.RoleEnroll))
 		if !errors.Is(err, agent.ErrRefused) {
 			return ignoreIfCanceled(ctx, err)
 		}
@@ -144,7 +144,7 @@ func enterRootWithRetry(ctx context.Context, e *env, pool agent.Pool, args agent
 		}
 		e.logf("staying in the initrd and retrying in %s: the root file system is unavailable: %v", rootRetryInterval, err)
 		part, cancel := context.WithTimeout(ctx, rootRetryInterval)
-		err = runHeartbeat(part, e, c, false)
+		err = runHeartbeat(part, e, "", c, false)
 		cancel()
 		if part.Err() == nil {
 			return err

@@ -63,7 +63,7 @@ func enrollCommand(ctx context.Context, e *env) error {
 		e.machine.Identify(uuid)
 	}
 	// Verify the CA before sending any part of the secret.
-	ca, err := e.fetchCA(ctx, t.URL, hex.EncodeToString(t.Fingerprint), "")
+	ca, err := e.fetchCA(ctx, t.Addresses(), hex.EncodeToString(t.Fingerprint), "")
 	if err != nil {
 		return enrollmentError(err)
 	}
@@ -106,7 +106,7 @@ func readToken(r io.Reader) (string, error) {
 }
 
 func (e *env) redeemToken(ctx context.Context, t enrolltoken.Token, ca []byte, dir string) error {
-	remote, err := client.New(t.URL, "", client.Trust{CA: ca})
+	remote, err := client.New(t.Addresses(), "", client.Trust{CA: ca})
 	if err != nil {
 		return err
 	}
@@ -119,7 +119,7 @@ func (e *env) redeemToken(ctx context.Context, t enrolltoken.Token, ca []byte, d
 	if f.Disks, err = e.machine.Devices(); err != nil {
 		return err
 	}
-	d := &enrollClient{ctx: ctx, e: e, remote: remote, facts: f, state: dir, credential: setup.Credential{URL: t.URL, CA: string(ca), ServerUUID: f.UUID}}
+	d := &enrollClient{ctx: ctx, e: e, remote: remote, facts: f, state: dir, credential: setup.Credential{URL: t.URL, OtherURLs: t.OtherURLs, CA: string(ca), ServerUUID: f.UUID}}
 	if err := d.Ready(); err != nil {
 		return fmt.Errorf("the token was not used because the credential could not be stored: %w", err)
 	}

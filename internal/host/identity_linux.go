@@ -148,7 +148,7 @@ func (l *link) rotateKey() error {
 // current key. It is safe to repeat after an interruption. If the next key is rejected,
 // it was never activated and the current key remains valid.
 func (l *link) activateNextKey() error {
-	key, err := client.New(l.next.URL, l.next.APIKey, client.Trust{CA: []byte(l.next.CA)})
+	key, err := l.newClient(l.next.APIKey, client.Trust{CA: []byte(l.next.CA)})
 	if err != nil {
 		return err
 	}
@@ -184,10 +184,20 @@ func (l *link) activateNextKey() error {
 
 var errNoCertificate = errors.New("there is no certificate yet")
 
+// newClient returns a client that fails over together with the link's other clients.
+func (l *link) newClient(token string, t client.Trust) (_ *client.Client, err error) {
+	if l.addresses == nil {
+		if l.addresses, err = l.e.learnAddresses(l.dir, l.credential); err != nil {
+			return nil, err
+		}
+	}
+	return client.NewWithAddresses(l.addresses, token, t)
+}
+
 // connect creates the client that authenticates with the certificate, if needed.
 func (l *link) connect() (err error) {
 	if l.certClient == nil {
-		l.certClient, err = client.New(l.credential.URL, "", client.Trust{CA: []byte(l.credential.CA), Pair: l.identity.TLS()})
+		l.certClient, err = l.newClient("", client.Trust{CA: []byte(l.credential.CA), Pair: l.identity.TLS()})
 	}
 	return err
 }

@@ -61,7 +61,7 @@ func TestSmartOSMachine(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	lived := &cancelOnOutput{word: "refreshed", end: cancel}
 	m := smartOS(t, "supermicro.json")(slog.New(slog.DiscardHandler))
-	if err := ignoreIfCanceled(ctx, runHeartbeat(ctx, &env{machine: m, out: lived, err: &out}, cred, false)); err != nil {
+	if err := ignoreIfCanceled(ctx, runHeartbeat(ctx, &env{machine: m, out: lived, err: &out}, "", cred, false)); err != nil {
 		t.Fatalf("%v: %s", err, lived.String())
 	}
 	if !slices.Contains(c.requests, "POST /v1/agent/refresh Bearer mus_planted") {

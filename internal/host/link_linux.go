@@ -40,7 +40,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	}
 	defer func() { l.releaseRunLock() }()
 	var err error
-	l.keyClient, err = client.New(c.URL, c.APIKey, client.Trust{CA: []byte(c.CA)})
+	l.keyClient, err = l.newClient(c.APIKey, client.Trust{CA: []byte(c.CA)})
 	if err != nil {
 		return err
 	}
@@ -102,8 +102,9 @@ type link struct {
 	credential     setup.Credential
 	next           *setup.Credential // new credential from a key rotation, not yet activated
 	identity       credential.Identity
-	keyClient      *client.Client // authenticates with the agent key
-	certClient     *client.Client // authenticates with the certificate; nil until there is one
+	addresses      *client.Addresses // see newClient
+	keyClient      *client.Client    // authenticates with the agent key
+	certClient     *client.Client    // authenticates with the certificate; nil until there is one
 	boot           string
 	image          string // see api.LinkPoll.Image
 	// program is the executable as it was at startup. It is nil unless a supervisor

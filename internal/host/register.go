@@ -28,7 +28,7 @@ func registerCommand(ctx context.Context, e *env) error {
 	var url, fingerprint, caFile, uuid string
 	state := stateDir
 	err := e.parseFlags("register", func(f *flag.FlagSet) {
-		f.StringVar(&url, "url", "", "URL of the control plane, https://HOST:PORT")
+		f.StringVar(&url, "url", "", "URL of the control plane, https://HOST:PORT; separate several with commas")
 		f.StringVar(&fingerprint, "ca-fingerprint", "", "SHA-256 of the control plane's CA certificate, as 64 hex digits")
 		f.StringVar(&caFile, "ca", "", "file with the control plane's CA certificate, instead of the fingerprint")
 		f.StringVar(&state, "state", stateDir, "directory to store the credential in")
@@ -68,8 +68,9 @@ func registerCommand(ctx context.Context, e *env) error {
 	if f.Disks, err = e.machine.Devices(); err != nil {
 		return err
 	}
+	urls := strings.Split(url, ",")
 	d := &enrollClient{ctx: ctx, e: e, remote: remote, facts: f, start: time.Now(), state: state,
-		credential: setup.Credential{URL: url, CA: string(ca), ServerUUID: f.UUID}}
+		credential: setup.Credential{URL: urls[0], OtherURLs: urls[1:], CA: string(ca), ServerUUID: f.UUID}}
 	if err := agent.Claim(d); err != nil {
 		return err
 	}

@@ -134,7 +134,7 @@ func (r *rollback) tryConnect(ctx context.Context) error {
 	if id.Certificate == nil {
 		return errNoCertificate
 	}
-	remote, err := client.New(c.URL, "", client.Trust{CA: []byte(c.CA), Pair: id.TLS()})
+	remote, err := newCommandClient(r.dir, c, client.Trust{CA: []byte(c.CA), Pair: id.TLS()})
 	if err != nil {
 		return err
 	}

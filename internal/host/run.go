@@ -105,10 +105,14 @@ func ignoreIfCanceled(ctx context.Context, err error) error {
 	return err
 }
 
-// runHeartbeat runs a node without a state directory. It only sends its inventory and
-// heartbeats, until ctx ends.
-func runHeartbeat(ctx context.Context, e *env, c setup.Credential, once bool) error {
-	remote, err := client.New(c.URL, c.APIKey, client.Trust{CA: []byte(c.CA)})
+// runHeartbeat runs a node that applies no declarations. It only sends its inventory and
+// heartbeats, until ctx ends. state is empty if there is no state directory.
+func runHeartbeat(ctx context.Context, e *env, state string, c setup.Credential, once bool) error {
+	addresses, err := e.learnAddresses(state, c)
+	if err != nil {
+		return err
+	}
+	remote, err := client.NewWithAddresses(addresses, c.APIKey, client.Trust{CA: []byte(c.CA)})
 	if err != nil {
 		return err
 	}

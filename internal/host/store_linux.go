@@ -172,6 +172,9 @@ func deleteNodeState(dir string, d *state.Dir) error {
 	if err := credential.Drop(nextFile(dir)); err != nil {
 		return err
 	}
+	if err := credential.Drop(addressFile(dir)); err != nil {
+		return err
+	}
 	if err := d.Drop(stateRecord); err != nil {
 		return err
 	}

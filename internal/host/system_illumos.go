@@ -23,8 +23,8 @@ var systemCommands = map[string]func(context.Context, *env) error{"setup": setup
 func newMachine(log *slog.Logger) system { return illumos.New(log) }
 
 // runNode runs a node. On illumos it only sends heartbeats.
-func runNode(ctx context.Context, e *env, _ string, c setup.Credential, _ bool) error {
-	return runHeartbeat(ctx, e, c, false)
+func runNode(ctx context.Context, e *env, dir string, c setup.Credential, _ bool) error {
+	return runHeartbeat(ctx, e, dir, c, false)
 }
 
 // replaceIdentity only calls store, since illumos keeps no other state.

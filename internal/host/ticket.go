@@ -40,7 +40,7 @@ func checkTicket(ctx context.Context, e *env) error {
 		fmt.Fprintf(e.err, "muster-host ticket: --kind %q must be one of %v\n", kind, api.TicketKinds)
 		return exitStatus(exitUsage)
 	}
-	c, err := ownCredential(path)
+	c, dir, err := ownCredential(path)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func checkTicket(ctx context.Context, e *env) error {
 	key := map[api.TicketKind][]byte{api.TicketConsole: c.Tickets.Console, api.TicketMetadata: c.Tickets.Metadata, api.TicketMove: c.Tickets.Move}[api.TicketKind(kind)]
 	holder, until, err := ticket.Verify(key, api.TicketKind(kind), c.ServerUUID, strings.TrimSpace(token), time.Now())
 	if errors.As(err, new(ticket.TimeError)) { // this machine's clock may be wrong
-		if now, known := controlPlaneTime(ctx, c); known {
+		if now, known := controlPlaneTime(ctx, dir, c); known {
 			holder, until, err = ticket.Verify(key, api.TicketKind(kind), c.ServerUUID, strings.TrimSpace(token), now)
 		}
 	}
@@ -67,8 +67,8 @@ func checkTicket(ctx context.Context, e *env) error {
 
 // controlPlaneTime asks the control plane for the time. It gives up soon, because a caller of
 // a workload is waiting.
-func controlPlaneTime(ctx context.Context, c setup.Credential) (now time.Time, known bool) {
-	remote, err := client.New(c.URL, "", client.Trust{CA: []byte(c.CA)})
+func controlPlaneTime(ctx context.Context, dir string, c setup.Credential) (now time.Time, known bool) {
+	remote, err := newCommandClient(dir, c, client.Trust{CA: []byte(c.CA)})
 	if err != nil {
 		return now, false
 	}
@@ -83,16 +83,16 @@ func controlPlaneTime(ctx context.Context, c setup.Credential) (now time.Time, k
 }
 
 // ownCredential loads the credential from path or, if path is empty, from the default
-// locations.
-func ownCredential(path string) (c setup.Credential, err error) {
+// locations. It also returns the file's directory.
+func ownCredential(path string) (c setup.Credential, dir string, err error) {
 	paths := []string{path}
 	if path == "" {
 		paths = []string{filepath.Join("/", api.PoolName, setup.CredentialPath), filepath.Join(stateDir, "credential")}
 	}
 	for _, p := range paths {
 		if c, err = credential.Load(p); !errors.Is(err, fs.ErrNotExist) {
-			return c, err
+			return c, filepath.Dir(p), err
 		}
 	}
-	return c, fmt.Errorf("this machine has no credential (checked %s): it is not a node, or its pool is not open", strings.Join(paths, ", "))
+	return c, "", fmt.Errorf("this machine has no credential (checked %s): it is not a node, or its pool is not open", strings.Join(paths, ", "))
 }

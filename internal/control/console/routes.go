@@ -71,6 +71,8 @@ func allPages() map[string]pageFunc {
 
 		"/audit": auditPage,
 
+		"/replicas": replicasPage,
+
 		"/webhooks":                   webhooksPage,
 		"/webhooks/{name}":            webhookPage,
 		"/webhooks/{name}/{delivery}": webhookDeliveryPage,
@@ -118,6 +120,7 @@ func navigationFor(path string) []navigationGroup {
 		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Disks", "/disks", "disk"), entry("Enrollment", "/enrollment", "enroll")}},
 		{"Workloads", []navigationItem{entry("Modules", "/modules", "module"), entry("Placements", "/placements", "placement"), entry("Rollouts", "/rollouts", "rollout"), entry("Plans", "/plans", "plan")}},
 		{"Boot", []navigationItem{entry("Images", "/images", "image"), entry("Network boot", "/boot/records", "network")}},
-		{"Administration", []navigationItem{entry("Access", "/access/keys", "key"), entry("Webhooks", "/webhooks", "webhook"), entry("Audit log", "/audit", "audit")}},
+		{"Administration", []navigationItem{entry("Access", "/access/keys", "key"), entry("Webhooks", "/webhooks", "webhook"), entry("Audit log", "/audit", "audit"),
+			entry("Control plane", "/replicas", "server")}},
 	}
 }

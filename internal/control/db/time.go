@@ -1,6 +1,9 @@
 package db
 
-import "time"
+import (
+	"context"
+	"time"
+)
 
 // Micros converts t to microseconds since the Unix epoch, which both engines store
 // exactly.
@@ -24,4 +27,25 @@ func FromNullableMicros(n *int64) *time.Time {
 	}
 	t := FromMicros(*n)
 	return &t
+}
+
+// ClockOffset returns how far the clock now is ahead of the PostgreSQL server's. It fails with
+// SQLite.
+func (d *DB) ClockOffset(caller context.Context, now func() time.Time) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(caller, readTimeout)
+	defer cancel()
+	var offset time.Duration
+	err := d.retryRead(ctx, func() error {
+		conn, err := d.readPool.Conn(ctx) // first, so that waiting for it is not measured
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		var server time.Time
+		before := now()
+		err = conn.QueryRowContext(ctx, "SELECT clock_timestamp()").Scan(&server)
+		offset = before.Add(now().Sub(before) / 2).Sub(server)
+		return err
+	})
+	return offset, d.publicReadError(caller, "reading the database's clock", err)
 }

@@ -259,6 +259,9 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	if err := s.SaveLogExcerpts(ctx, startTime, node, delivery.HealthExcerpts, delivery.LogExcerpts{"p1": {"db: out of memory"}}); err != nil {
 		t.Fatal(err)
 	}
+	if err := s.SaveReplica(ctx, api.Replica{ID: "r1", Host: "cp1", URL: "https://cp1:8443", Version: "1", StartedAt: startTime, LastSeen: startTime}); err != nil {
+		t.Fatal(err)
+	}
 	execSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+machineNo(1).uuid+"', 'vm', 'theirs', 1, NULL, '')")
 	execSQL(t, s, "INSERT INTO distinct_machines VALUES ('"+machineNo(1).uuid+"', '"+machineNo(8).uuid+"')")
 }

@@ -73,6 +73,8 @@ type Options struct {
 	OnRefusal func(Refusal)      // called after every refused request; must not block
 	// Deduplicator stores idempotency keys. If it is nil, they are ignored.
 	Deduplicator Deduplicator
+	// Addresses returns the value of api.AddressesHeader. It may be nil.
+	Addresses func() string
 }
 
 // A Route is one endpoint and the actions that permit it. Any one of the actions is
@@ -86,6 +88,7 @@ type Route struct {
 type API struct {
 	svc             Service
 	deduplicator    Deduplicator
+	addresses       func() string
 	log             *slog.Logger
 	mux             *http.ServeMux
 	huma            huma.API
@@ -117,6 +120,7 @@ func New(svc Service, o Options) *API {
 	a.openEnded, a.metrics, a.onRequest = map[string]bool{}, o.Metrics, o.OnRequest
 	a.deduplicator = o.Deduplicator
 	a.operations, a.onRefusal = map[string]op{}, o.OnRefusal
+	a.addresses = o.Addresses
 	a.drain, a.stop = context.WithCancel(context.Background())
 	cfg := huma.DefaultConfig("muster", o.Version)
 	cfg.Info.Description = "Manages servers from network boot to removal. Errors are RFC 9457 problem details."
@@ -149,6 +153,7 @@ func schemaName(t reflect.Type, hint string) string {
 func (a *API) registerRoutes() {
 	a.registerHealthRoutes()
 	a.registerStatusRoutes()
+	a.registerReplicaRoutes()
 	a.registerMetricsRoute()
 	a.registerRegistrationRoutes()
 	a.registerSetupRoutes()
@@ -221,7 +226,13 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	start := time.Now()
 	q := new(requestInfo)
 	r = r.WithContext(context.WithValue(r.Context(), requestInfoKey{}, q))
-	out := &statusRecorder{ResponseWriter: w}
+	if wantsKeepalives(r) {
+		keepalives := newKeepaliveWriter(w, api.KeepaliveInterval)
+		defer keepalives.stop()
+		w = keepalives
+	}
+	// The addresses are added last, because they may change during a long poll.
+	out := &statusRecorder{ResponseWriter: w, beforeHeader: func() { a.advertiseAddresses(w.Header(), q.caller) }}
 	var pattern string
 	defer func() {
 		if v := recover(); v != nil {
@@ -361,14 +372,20 @@ func (a *API) logRequest(r *http.Request, q *requestInfo, status int, took time.
 // working, and ReadFrom saves io.Copy a second buffer.
 type statusRecorder struct {
 	http.ResponseWriter
-	status int
-	once   sync.Once
+	status       int
+	once         sync.Once
+	beforeHeader func() // may be nil
 }
 
 func (r *statusRecorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
 
 func (r *statusRecorder) WriteHeader(code int) {
-	r.once.Do(func() { r.status = code; r.ResponseWriter.WriteHeader(code) })
+	r.once.Do(func() {
+		if r.status = code; r.beforeHeader != nil {
+			r.beforeHeader()
+		}
+		r.ResponseWriter.WriteHeader(code)
+	})
 }
 
 func (r *statusRecorder) Write(b []byte) (int, error) {

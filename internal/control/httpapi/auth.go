@@ -30,7 +30,7 @@ func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 		}
 		c, err := a.svc.Authenticate(ctx.Context(), credentials, caller.Source)
 		if err != nil {
-			a.rejectRequest(ctx, (*api.Problem)(a.toProblem(ctx.Context(), err)))
+			a.rejectRequest(ctx, notStarted(a.toProblem(ctx.Context(), err)))
 			return
 		}
 		c.Source = caller.Source

@@ -253,6 +253,9 @@ func (s session) VerifyAudit(ctx) (api.AuditVerdict, error) {
 func (s session) Booters(ctx) ([]api.BooterStatus, error) {
 	return fakeResult[[]api.BooterStatus](s.f, "Booters")
 }
+func (s session) Replicas(ctx) ([]api.Replica, error) {
+	return fakeResult[[]api.Replica](s.f, "Replicas")
+}
 func (s session) RemoveBooter(_ ctx, n string) error { return s.f.recordCall("RemoveBooter", n) }
 func (s session) Version(ctx) (api.Version, error)   { return fakeResult[api.Version](s.f, "Version") }
 func (s session) Feed(_ ctx, b string, after int64, wait time.Duration) (api.BooterFeed, error) {

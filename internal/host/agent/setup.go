@@ -230,6 +230,7 @@ func (j *setupJob) buildPool() error {
 
 func (j *setupJob) storeCredential() error {
 	c := j.bundle.Credential()
+	c.OtherURLs = j.order.OtherURLs
 	c.Hostname = j.order.Hostname
 	return j.WriteCredential(c)
 }

@@ -19,6 +19,10 @@ import (
 // Prefix identifies a token and its format version, for people and for secret scanners.
 const Prefix = "musen1_"
 
+// prefixSeveral replaces Prefix in a token with several addresses, which older agents cannot
+// decode.
+const prefixSeveral = "musen2_"
+
 const (
 	idLen          = 12
 	secretLen      = 32
@@ -33,9 +37,11 @@ const (
 // secret, the fingerprint, the ID, one byte for the length of the address, the address
 // without "https://", and the CRC-32 (IEEE, big-endian) of Prefix and the preceding
 // fields. It contains only letters, digits, hyphens and underscores, so it needs no
-// shell quoting.
+// shell quoting. In version 2, the address is a list separated by commas.
 type Token struct {
-	URL         string // control plane address, https://HOST:PORT
+	URL string // control plane address, https://HOST:PORT
+	// OtherURLs are the addresses of further replicas. Encode omits those that do not fit.
+	OtherURLs   []string
 	Fingerprint []byte // SHA-256 of the control plane's CA certificate (DER)
 	ID          string // 12 letters and digits
 	Secret      []byte // 32 bytes
@@ -47,24 +53,43 @@ func (t Token) Encode() (string, error) {
 	if err != nil {
 		return "", err
 	}
+	prefix := Prefix
+	for _, address := range t.OtherURLs {
+		other, ok := hostOf(address)
+		if !ok {
+			return "", errAddress
+		}
+		if len(host)+1+len(other) <= maxURL {
+			prefix, host = prefixSeveral, host+","+other
+		}
+	}
 	b := append(append([]byte(nil), t.Secret...), t.Fingerprint...)
 	b = append(b, t.ID...)
 	b = append(append(b, byte(len(host))), host...)
-	b = binary.BigEndian.AppendUint32(b, checksum(b))
-	return Prefix + base64.RawURLEncoding.EncodeToString(b), nil
+	b = binary.BigEndian.AppendUint32(b, checksum(prefix, b))
+	return prefix + base64.RawURLEncoding.EncodeToString(b), nil
 }
 
-func checksum(body []byte) uint32 {
-	return crc32.Update(crc32.ChecksumIEEE([]byte(Prefix)), crc32.IEEETable, body)
+func checksum(prefix string, body []byte) uint32 {
+	return crc32.Update(crc32.ChecksumIEEE([]byte(prefix)), crc32.IEEETable, body)
+}
+
+// Addresses returns URL and OtherURLs, separated by commas.
+func (t Token) Addresses() string { return strings.Join(append([]string{t.URL}, t.OtherURLs...), ",") }
+
+// hostOf returns a valid address without its scheme.
+func hostOf(address string) (host string, ok bool) {
+	host, https := strings.CutPrefix(address, "https://")
+	u, err := url.Parse(address)
+	return host, err == nil && https && len(host) <= maxURL && u.Host == host && u.Hostname() != "" && !strings.Contains(host, ",")
 }
 
 // validatedHost validates all fields and returns the address without its scheme.
 func (t Token) validatedHost() (string, error) {
-	host, https := strings.CutPrefix(t.URL, "https://")
-	u, err := url.Parse(t.URL)
+	host, ok := hostOf(t.URL)
 	switch {
-	case err != nil || !https || len(host) > maxURL || u.Host != host || u.Hostname() == "":
-		return "", errors.New("the control plane address must be https://HOST:PORT, with at most 255 characters")
+	case !ok:
+		return "", errAddress
 	case len(t.Fingerprint) != fingerprintLen:
 		return "", errors.New("the fingerprint must be a 32-byte SHA-256 hash")
 	case len(t.ID) != idLen || strings.Trim(t.ID, "abcdefghijklmnopqrstuvwxyz234567") != "":
@@ -76,6 +101,7 @@ func (t Token) validatedHost() (string, error) {
 }
 
 var (
+	errAddress  = errors.New("the control plane address must be https://HOST:PORT, with at most 255 characters")
 	errNotToken = errors.New("this is not an enrollment token: a token begins with " + Prefix)
 	errEmpty    = errors.New("the enrollment token is empty (did `muster token issue` fail?)")
 	errDamaged  = errors.New("the enrollment token is truncated or mistyped: copy the whole token again; nothing was sent")
@@ -90,7 +116,11 @@ func Decode(s string) (Token, error) {
 		}
 		return r
 	}, s)
-	body, ok := strings.CutPrefix(s, Prefix)
+	prefix := Prefix
+	if strings.HasPrefix(s, prefixSeveral) {
+		prefix = prefixSeveral
+	}
+	body, ok := strings.CutPrefix(s, prefix)
 	if s == "" {
 		return Token{}, errEmpty
 	}
@@ -108,12 +138,19 @@ func Decode(s string) (Token, error) {
 		return Token{}, errDamaged
 	}
 	b, check := b[:len(b)-sumLen], b[len(b)-sumLen:]
-	if binary.BigEndian.Uint32(check) != checksum(b) || len(b) != fixed+int(b[fixed-1]) {
+	if binary.BigEndian.Uint32(check) != checksum(prefix, b) || len(b) != fixed+int(b[fixed-1]) {
 		return Token{}, errDamaged
 	}
 	t := Token{Secret: b[:secretLen:secretLen], Fingerprint: b[secretLen : secretLen+fingerprintLen : secretLen+fingerprintLen],
-		ID: string(b[secretLen+fingerprintLen : fixed-1]), URL: "https://" + string(b[fixed:])}
-	if _, err := t.validatedHost(); err != nil {
+		ID: string(b[secretLen+fingerprintLen : fixed-1])}
+	for i, host := range strings.Split(string(b[fixed:]), ",") {
+		if i == 0 {
+			t.URL = "https://" + host
+		} else {
+			t.OtherURLs = append(t.OtherURLs, "https://"+host)
+		}
+	}
+	if again, err := t.Encode(); err != nil || again != s {
 		return Token{}, errDamaged
 	}
 	return t, nil

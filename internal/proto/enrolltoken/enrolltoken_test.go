@@ -77,7 +77,7 @@ func TestDecodeRejectsDamagedTokens(t *testing.T) {
 
 func TestDecodeErrors(t *testing.T) {
 	for s, want := range map[string]string{
-		"": "token is empty", " \n": "token is empty", "K7P-2QX": "begins with", "mus_abcdefghijkl_x": "begins with", "musen2_AAAA": "version 2", "musen_AAAA": "begins with", "musen1_": "truncated",
+		"": "token is empty", " \n": "token is empty", "K7P-2QX": "begins with", "mus_abcdefghijkl_x": "begins with", "musen3_AAAA": "version 3", "musen_AAAA": "begins with", "musen1_": "truncated",
 	} {
 		if _, err := Decode(s); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", s, err)
@@ -119,4 +119,17 @@ func FuzzDecode(f *testing.F) {
 			t.Errorf("%q re-encodes as %q, %v", s, again, err)
 		}
 	})
+}
+
+func TestSeveralAddresses(t *testing.T) {
+	tok := Token{URL: "https://a:8443", Fingerprint: make([]byte, 32), ID: "q2qywnguwzb4", Secret: make([]byte, 32),
+		OtherURLs: []string{"https://[2001:db8::1]:8443", "https://" + strings.Repeat("x", 250), "https://c"}}
+	text, err := tok.Encode()
+	if err != nil || !strings.HasPrefix(text, "musen2_") {
+		t.Fatal(text, err)
+	}
+	got, err := Decode(text)
+	if want := "https://a:8443,https://[2001:db8::1]:8443,https://c"; err != nil || got.Addresses() != want {
+		t.Errorf("decoded %q, %v; want %q", got.Addresses(), err, want)
+	}
 }

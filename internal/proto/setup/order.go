@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -21,11 +22,14 @@ const (
 	EnvHostname   = "MUSTER_HOSTNAME"
 	EnvPlan       = "MUSTER_PLAN"
 	EnvBundle     = "MUSTER_BUNDLE"
+	EnvOtherURLs  = "MUSTER_OTHER_URLS" // optional
 )
 
 // maxEnv limits the size of one variable, because Linux rejects argument strings of 128
 // KiB.
 const maxEnv = 120 << 10
+
+var originPattern = regexp.MustCompile(`^https://[A-Za-z0-9.:\[\]-]{1,300}$`)
 
 // An Order holds the machine-specific parameters of one approved setup.
 type Order struct {
@@ -35,6 +39,9 @@ type Order struct {
 	Hostname   string    // empty if none was chosen
 	Plan       api.SetupPlan
 	Bundle     []byte // the encrypted credential bundle
+	// OtherURLs are the addresses of further replicas. They are not in the bundle, in which older
+	// images reject unknown fields. The bundle's CA must still vouch for them.
+	OtherURLs []string
 }
 
 // Env encodes the setup parameters as environment variables. It applies the validation
@@ -51,6 +58,9 @@ func (o Order) Env() (map[string]string, error) {
 		EnvHostname:   o.Hostname,
 		EnvPlan:       string(plan),
 		EnvBundle:     base64.StdEncoding.EncodeToString(o.Bundle),
+	}
+	if len(o.OtherURLs) > 0 {
+		env[EnvOtherURLs] = strings.Join(o.OtherURLs, " ")
 	}
 	if _, err := ParseOrder(env); err != nil {
 		return nil, err
@@ -90,6 +100,12 @@ func ParseOrder(env map[string]string) (Order, error) {
 	}
 	if o.Bundle, err = base64.StdEncoding.Strict().DecodeString(env[EnvBundle]); err != nil {
 		return Order{}, fmt.Errorf("%s is not base64", EnvBundle)
+	}
+	for _, address := range strings.Fields(env[EnvOtherURLs]) {
+		if !originPattern.MatchString(address) {
+			return Order{}, fmt.Errorf("%s is not a list of https://HOST:PORT", EnvOtherURLs)
+		}
+		o.OtherURLs = append(o.OtherURLs, address)
 	}
 	if o.Plan, err = parsePlan(env[EnvPlan]); err != nil {
 		return Order{}, err

@@ -11,6 +11,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"strings"
 
 	"muster.internal/api"
 )
@@ -65,6 +66,13 @@ type Credential struct {
 	Epoch      int64      `json:"setup_epoch,omitempty"` // number of the setup attempt; 0 if enrolled without a setup
 	Hostname   string     `json:"hostname,omitempty"`    // chosen at approval
 	Tickets    TicketKeys `json:"ticket_keys"`
+	// OtherURLs are the addresses of the other replicas when the credential was issued.
+	OtherURLs []string `json:"other_urls,omitempty"`
+}
+
+// Addresses returns URL and OtherURLs, separated by commas.
+func (c Credential) Addresses() string {
+	return strings.Join(append([]string{c.URL}, c.OtherURLs...), ",")
 }
 
 // Credential returns the part of the bundle that the machine stores after its setup.

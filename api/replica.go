@@ -1,0 +1,64 @@
+package api
+
+import (
+	"context"
+	"time"
+)
+
+// ReplicaService describes the musterd processes that share a database.
+type ReplicaService interface {
+	// Replicas returns the replicas that have reported within ReplicaTTL, sorted by host.
+	// With SQLite there is exactly one.
+	Replicas(ctx context.Context) ([]Replica, error)
+}
+
+// A Replica is one musterd process.
+type Replica struct {
+	ID        string        `json:"id"` // derived from the host name and the state directory
+	Host      string        `json:"host"`
+	URL       string        `json:"url"` // advertised address; replicas behind a load balancer share one
+	Status    ReplicaStatus `json:"status" enum:"running,silent,stopped"`
+	Answering bool          `json:"answering,omitempty"` // this replica answered the request
+	Version   string        `json:"version"`
+	// StartedAt and LastSeen are by the answering replica's clock.
+	StartedAt time.Time `json:"started_at"`
+	LastSeen  time.Time `json:"last_seen"`
+	// ClockOffsetMillis is how far the replica's clock was ahead of the database server's at
+	// LastSeen. It is 0 with SQLite.
+	ClockOffsetMillis int64 `json:"clock_offset_ms"`
+}
+
+// ReplicaStatus says whether a replica is reporting to the database.
+type ReplicaStatus string
+
+const (
+	ReplicaRunning ReplicaStatus = "running"
+	ReplicaSilent  ReplicaStatus = "silent"  // crashed, frozen or cut off for at least ReplicaSilence
+	ReplicaStopped ReplicaStatus = "stopped" // shut down cleanly
+)
+
+const (
+	// ReplicaSilence is how long a replica may fail to report before it counts as silent.
+	ReplicaSilence = 20 * time.Second
+	// ReplicaTTL is how long a replica is listed and advertised after its last report, so that
+	// clients do not forget one that is down for maintenance.
+	ReplicaTTL = 24 * time.Hour
+)
+
+const (
+	// AddressesHeader is set in every response to an authenticated caller. It lists the
+	// advertised addresses of the replicas, separated by commas.
+	AddressesHeader = "Muster-Addresses"
+	// MaxAddresses is the most addresses in AddressesHeader.
+	MaxAddresses = 16
+
+	// KeepaliveHeader, set to "1" in a request, asks for the interim response 102 every
+	// KeepaliveInterval until the final one. It lets a client tell a slow request or a long
+	// poll from a frozen replica.
+	KeepaliveHeader   = "Muster-Keepalive"
+	KeepaliveInterval = 4 * time.Second
+)
+
+// TypeNotStarted is the Problem.Type of a CodeUnavailable error that occurred before the
+// operation began. Any request can be repeated after it.
+const TypeNotStarted = "urn:muster:problem:not-started"

@@ -1,0 +1,106 @@
+package client
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+
+	"muster.internal/api"
+)
+
+// Addresses holds the addresses of one control plane: those that were configured, and those
+// that its replicas advertise. Clients use one address until it fails, then the next. It is
+// safe for concurrent use, and clients that share it fail over together.
+type Addresses struct {
+	configured []string
+	save       func([]string)
+
+	mu         sync.Mutex
+	list       []string // the first is in use
+	saved      []string // the list when it was last saved
+	advertised string   // the last api.AddressesHeader
+}
+
+// NewAddresses returns the addresses in configured, which has the form
+// https://HOST:PORT[,https://HOST:PORT]...
+//
+// To remember addresses across restarts, store each list that is passed to save, and pass the
+// last one as saved. Both may be nil. save must not call a Client.
+func NewAddresses(configured string, saved []string, save func([]string)) (*Addresses, error) {
+	a := &Addresses{save: save}
+	for _, text := range strings.Split(configured, ",") {
+		text = strings.TrimSuffix(strings.TrimSpace(text), "/")
+		if u, err := url.Parse(text); err != nil || u.Scheme != "https" || u.Host == "" {
+			return nil, fmt.Errorf("the control plane's address must be https://HOST:PORT, not %q", text)
+		}
+		a.configured = append(a.configured, text)
+	}
+	saved = slices.DeleteFunc(slices.Clone(saved), func(s string) bool { return !isOrigin(s) && !slices.Contains(a.configured, s) })
+	a.list = union(saved, a.configured)
+	a.saved = a.list
+	return a, nil
+}
+
+// isOrigin reports whether s has exactly the form https://HOST[:PORT].
+func isOrigin(s string) bool {
+	u, err := url.Parse(s)
+	return err == nil && u.Hostname() != "" && s == "https://"+u.Host
+}
+
+// union concatenates lists without duplicates.
+func union(lists ...[]string) (all []string) {
+	for _, s := range slices.Concat(lists...) {
+		if !slices.Contains(all, s) {
+			all = append(all, s)
+		}
+	}
+	return all
+}
+
+// All returns the addresses in the order in which they will be tried.
+func (a *Addresses) All() []string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.Clone(a.list)
+}
+
+// current returns the address in use, the number of addresses, and whether the control plane
+// has advertised any. One that does also sends keepalives.
+func (a *Addresses) current() (address string, count int, advertises bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.list[0], len(a.list), a.advertised != ""
+}
+
+// markFailed moves on to the next address, unless a concurrent call already has.
+func (a *Addresses) markFailed(address string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.list[0] == address {
+		a.list = slices.Concat(a.list[1:], a.list[:1])
+	}
+}
+
+// markWorking records that address responded with the given api.AddressesHeader. Saving only
+// now keeps an outage from causing a write for every attempt.
+func (a *Addresses) markWorking(address, advertised string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if advertised != "" && advertised != a.advertised {
+		a.advertised = advertised
+		others := slices.DeleteFunc(strings.Split(advertised, ","), func(s string) bool { return !isOrigin(s) })
+		others = others[:min(len(others), api.MaxAddresses)]
+		// The clients of a failed replica spread over the remaining ones.
+		rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
+		a.list = union([]string{address}, others, a.configured)
+	}
+	isKnown := func(s string) bool { return slices.Contains(a.saved, s) }
+	unchanged := a.list[0] == a.saved[0] && len(a.list) == len(a.saved) && !slices.ContainsFunc(a.list, func(s string) bool { return !isKnown(s) })
+	if a.save != nil && !unchanged {
+		a.saved = a.list
+		a.save(slices.Clone(a.list))
+	}
+}

@@ -1,0 +1,161 @@
+package client
+
+import (
+	"context"
+	"encoding/pem"
+	"errors"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+type testReplica struct {
+	*httptest.Server
+	requests atomic.Int32
+}
+
+func newTestReplica(t *testing.T, h http.HandlerFunc) *testReplica {
+	r := new(testReplica)
+	r.Server = httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { r.requests.Add(1); h(w, q) }))
+	t.Cleanup(r.Close)
+	return r
+}
+
+func respondOK(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(`{}`)) }
+
+// clientOf returns a client that trusts r, and so every httptest server.
+func clientOf(t *testing.T, r *testReplica, a *Addresses) *Client {
+	t.Helper()
+	c, err := NewWithAddresses(a, "token", Trust{CA: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: r.Certificate().Raw})})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Pause = func(context.Context, time.Duration) { t.Error("paused although another address was left") }
+	t.Cleanup(c.Close)
+	return c
+}
+
+func addressesOf(t *testing.T, urls ...string) *Addresses {
+	t.Helper()
+	a, err := NewAddresses(strings.Join(urls, ","), nil, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return a
+}
+
+// Any request may go to another replica if it never started on the first.
+func TestFailoverBeforeTheRequestStarts(t *testing.T) {
+	t.Parallel()
+	frozen, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts, and nobody reads
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer frozen.Close()
+	cutOff := newTestReplica(t, func(w http.ResponseWriter, _ *http.Request) {
+		writeProblem(w, 503, `{"code":"unavailable","type":"`+api.TypeNotStarted+`"}`)
+	})
+	good := newTestReplica(t, respondOK)
+	c := clientOf(t, good, addressesOf(t, "https://127.0.0.1:1", "https://"+frozen.Addr().String(), cutOff.URL, good.URL))
+	c.timeouts.connect = 2 * time.Second
+	for range 2 {
+		if err := c.RevokeKey(t.Context(), "x"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if cutOff.requests.Load() != 1 || good.requests.Load() != 2 {
+		t.Errorf("%d requests to the failing replica and %d to the good one, want 1 and 2", cutOff.requests.Load(), good.requests.Load())
+	}
+}
+
+func TestFailoverRepeatsOnlySafeRequests(t *testing.T) {
+	t.Parallel()
+	for name, fail := range map[string]http.HandlerFunc{
+		"response lost": func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+		"unavailable":   func(w http.ResponseWriter, _ *http.Request) { writeProblem(w, 503, unavailableBody) },
+	} {
+		bad, good := newTestReplica(t, fail), newTestReplica(t, respondOK)
+		c := clientOf(t, good, addressesOf(t, bad.URL, good.URL))
+		if err := c.RevokeKey(t.Context(), "x"); err == nil || good.requests.Load() != 0 {
+			t.Errorf("%s: a change that may have happened was repeated: %v", name, err)
+		}
+		if err := c.RevokeKey(t.Context(), "x"); err != nil {
+			t.Errorf("%s: the next call did not go to the other replica: %v", name, err)
+		}
+		if _, err := clientOf(t, good, addressesOf(t, bad.URL, good.URL)).Version(t.Context()); err != nil {
+			t.Errorf("%s: a read was not repeated: %v", name, err)
+		}
+	}
+}
+
+func TestLongPollLeavesSilentReplica(t *testing.T) {
+	t.Parallel()
+	const silence = 2 * time.Second
+	good := newTestReplica(t, respondOK)
+	var alive atomic.Bool
+	var first *testReplica
+	first = newTestReplica(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodGet {
+			w.Header().Set(api.AddressesHeader, first.URL+","+good.URL)
+			respondOK(w, r)
+			return
+		}
+		alive.Store(true)
+		for end := time.Now().Add(silence * 3 / 2); time.Now().Before(end) && r.Header.Get(api.KeepaliveHeader) == "1"; time.Sleep(silence / 20) {
+			w.WriteHeader(http.StatusProcessing)
+		}
+		alive.Store(false)
+		<-t.Context().Done()
+	})
+	c := clientOf(t, good, addressesOf(t, first.URL))
+	c.timeouts.silence = silence
+	if _, err := c.Version(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	start := time.Now()
+	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); !errors.Is(err, errSilent) || alive.Load() || time.Since(start) < 2*silence {
+		t.Errorf("%v after %v; want the poll to end only after the keepalives have", err, time.Since(start))
+	}
+	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); err != nil || good.requests.Load() != 1 {
+		t.Errorf("the next poll did not go to the learned address: %v", err)
+	}
+}
+
+func TestAddressesAreLearnedAndSaved(t *testing.T) {
+	t.Parallel()
+	second := newTestReplica(t, respondOK)
+	first := newTestReplica(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set(api.AddressesHeader, "http://plain,https://a/path,https://u@h,"+second.URL)
+		respondOK(w, r)
+	})
+	var saved [][]string
+	a, _ := NewAddresses(first.URL, nil, func(list []string) { saved = append(saved, list) })
+	c := clientOf(t, first, a)
+	for i := range 4 {
+		if i == 2 {
+			first.Close()
+		}
+		if _, err := c.Version(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if want := [][]string{{first.URL, second.URL}, {second.URL, first.URL}}; !slices.EqualFunc(saved, want, slices.Equal) {
+		t.Errorf("saved %q, want %q", saved, want)
+	}
+
+	second.Close()
+	c.Pause = func(context.Context, time.Duration) {}
+	if _, err := c.Version(t.Context()); err == nil || !strings.Contains(err.Error(), "any of its 2 addresses") {
+		t.Errorf("with both replicas down: %v", err)
+	}
+	if c, _ := New(first.URL, "", Trust{}); c.learnsAddresses {
+		t.Error("a client that trusts every public CA follows advertised addresses")
+	}
+}

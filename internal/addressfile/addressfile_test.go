@@ -1,0 +1,24 @@
+package addressfile
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+)
+
+func TestOpenUsesOnlyMatchingFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "addresses")
+	for text, want := range map[string][]string{
+		`{"configured":"https://a","addresses":["https://b","http://c"]}`: {"https://b", "https://a"},
+		`{"configured":"https://z","addresses":["https://b"]}`:            {"https://a"},
+		`{"configured":"https://a","addr`:                                 {"https://a"},
+	} {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if a, err := Open(path, "https://a", nil); err != nil || !slices.Equal(a.All(), want) {
+			t.Errorf("%s: got %v, %v; want %q", text, a, err, want)
+		}
+	}
+}

@@ -1,0 +1,43 @@
+package cli
+
+import (
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+func (a *app) replicasCmd() *cobra.Command {
+	return &cobra.Command{
+		Use:   "replicas",
+		Short: "List the replicas of the control plane",
+		Long: `List the musterd processes that share the database. A replica is silent if it has not
+reported for 20 seconds, and stopped if it shut down cleanly. Either kind leaves the list
+after a day. CLOCK is the offset from the database server's clock.`,
+		Example: `  muster replicas`,
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			all, err := f.Replicas(c.Context())
+			if err != nil {
+				return err
+			}
+			return a.printResult(nonNil(all), func(w io.Writer) {
+				rows := make([][]string, len(all))
+				for i, r := range all {
+					offset := (time.Duration(r.ClockOffsetMillis) * time.Millisecond).String()
+					rows[i] = []string{orDash(r.Host), r.URL, formatReplicaStatus(r), r.Version, offset, a.relativeTime(&r.LastSeen), a.relativeTime(&r.StartedAt), r.ID}
+				}
+				a.printWideTable(w, []string{"HOST", "ADDRESS", "STATUS", "VERSION", "CLOCK", "SEEN", "STARTED", "ID"}, 2, rows)
+			})
+		}),
+	}
+}
+
+func formatReplicaStatus(r api.Replica) string {
+	if r.Answering {
+		return string(r.Status) + " (answering)"
+	}
+	return string(r.Status)
+}

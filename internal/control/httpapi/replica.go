@@ -1,0 +1,103 @@
+package httpapi
+
+import (
+	"context"
+	"maps"
+	"net/http"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+)
+
+// registerReplicaRoutes registers the routes of api.ReplicaService.
+func (a *API) registerReplicaRoutes() {
+	handleJSON(a, op{method: get, path: "/v1/replicas", id: "list-replicas", summary: "List the replicas of the control plane", actions: anyOf(api.ActNodeRead)},
+		func(ctx context.Context, s Session, _ *noInput) (list[api.Replica], error) {
+			return newList(s.Replicas(ctx))
+		})
+}
+
+// advertiseAddresses tells an authenticated caller where else it can reach the control plane.
+func (a *API) advertiseAddresses(h http.Header, c api.Caller) {
+	if a.addresses != nil && (c.Operator != "" || c.KeyID != "" || c.NodeID != "") {
+		h.Set(api.AddressesHeader, a.addresses())
+	}
+}
+
+// notStarted marks an unavailable error as one after which any request can be repeated.
+func notStarted(p *Problem) *api.Problem {
+	marked := api.Problem(*p)
+	if marked.Code == api.CodeUnavailable {
+		marked.Type = api.TypeNotStarted
+	}
+	return &marked
+}
+
+// A keepaliveWriter sends the interim response 102 until the handler begins its own; see
+// api.KeepaliveHeader. It holds the handler's headers back until then, because net/http reads
+// them for every interim response.
+type keepaliveWriter struct {
+	http.ResponseWriter
+	header http.Header // nil once the handler has begun its response
+
+	mu    sync.Mutex
+	timer *time.Timer // nil once stopped
+}
+
+// wantsKeepalives reports whether r asks for keepalives and can get them. With Expect,
+// net/http sends an interim response of its own, which must not be written concurrently.
+func wantsKeepalives(r *http.Request) bool {
+	return r.Header.Get(api.KeepaliveHeader) == "1" && r.Header.Get("Expect") == "" && r.ProtoAtLeast(1, 1)
+}
+
+// newKeepaliveWriter starts sending keepalives. The caller must call stop.
+func newKeepaliveWriter(w http.ResponseWriter, interval time.Duration) *keepaliveWriter {
+	k := &keepaliveWriter{ResponseWriter: w, header: http.Header{}}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.timer = time.AfterFunc(interval, func() {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		if k.timer != nil {
+			w.WriteHeader(http.StatusProcessing)
+			k.timer.Reset(interval)
+		}
+	})
+	return k
+}
+
+func (k *keepaliveWriter) stop() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.timer != nil {
+		k.timer.Stop()
+		maps.Copy(k.ResponseWriter.Header(), k.header)
+		k.timer, k.header = nil, nil
+	}
+}
+
+func (k *keepaliveWriter) Unwrap() http.ResponseWriter { return k.ResponseWriter }
+
+func (k *keepaliveWriter) Header() http.Header {
+	if k.header != nil {
+		return k.header
+	}
+	return k.ResponseWriter.Header()
+}
+
+func (k *keepaliveWriter) WriteHeader(status int) {
+	k.stop()
+	k.ResponseWriter.WriteHeader(status)
+}
+
+func (k *keepaliveWriter) Write(b []byte) (int, error) {
+	k.stop()
+	return k.ResponseWriter.Write(b)
+}
+
+// FlushError implements http.ResponseController's Flush.
+func (k *keepaliveWriter) FlushError() error {
+	k.stop()
+	return http.NewResponseController(k.ResponseWriter).Flush()
+}

@@ -1,0 +1,31 @@
+package host
+
+import (
+	"path/filepath"
+
+	"muster.internal/client"
+	"muster.internal/internal/addressfile"
+	"muster.internal/internal/proto/setup"
+)
+
+// addressFile returns the path of the learned control plane addresses in a state directory.
+func addressFile(state string) string { return filepath.Join(state, "addresses") }
+
+// learnAddresses returns the addresses for a running agent, and saves those that it learns.
+// Without a state directory it keeps them in memory.
+func (e *env) learnAddresses(state string, c setup.Credential) (*client.Addresses, error) {
+	if state == "" {
+		return client.NewAddresses(c.Addresses(), nil, nil)
+	}
+	return addressfile.Open(addressFile(state), c.Addresses(), func(err error) { e.logf("%v", err) })
+}
+
+// newCommandClient returns a client for a command that runs beside the agent. It uses the
+// addresses that the agent has learned.
+func newCommandClient(state string, c setup.Credential, t client.Trust) (*client.Client, error) {
+	addresses, err := addressfile.Open(addressFile(state), c.Addresses(), nil)
+	if err != nil {
+		return nil, err
+	}
+	return client.NewWithAddresses(addresses, "", t)
+}
