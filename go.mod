@@ -28,6 +28,7 @@ require (
 	github.com/u-root/u-root v0.16.0 // SMBIOS tables
 	go.yaml.in/yaml/v3 v3.0.6 // YAML input and output
 	golang.org/x/crypto v0.59.0 // bcrypt, XChaCha20-Poly1305
+	golang.org/x/mod v0.43.0
 	golang.org/x/net v0.62.0 // router advertisements and DNS in the lab
 	golang.org/x/oauth2 v0.37.0 // single sign-on: the code and device flows
 	golang.org/x/sys v0.50.0 // mounts, modules, segmented sends, capabilities
@@ -115,7 +116,6 @@ require (
 	go.uber.org/multierr v1.11.0 // indirect
 	go.yaml.in/yaml/v2 v2.4.4 // indirect
 	golang.org/x/exp/typeparams v0.0.0-20260811152304-ee035b5b010f // indirect
-	golang.org/x/mod v0.43.0 // indirect
 	golang.org/x/sync v0.25.0 // indirect
 	golang.org/x/text v0.44.0 // indirect
 	golang.org/x/time v0.14.0 // indirect

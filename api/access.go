@@ -111,6 +111,8 @@ const (
 	ActKeyManage           Action = "key_manage"
 	ActOperatorManage      Action = "operator_manage"
 	ActAuditRead           Action = "audit_read"
+	ActRecoveryRead        Action = "recovery_read"
+	ActRecover             Action = "recover" // end recovery mode, accept rollbacks
 	ActMetricsRead         Action = "metrics_read"
 	ActWebhookRead         Action = "webhook_read"
 	ActWebhookManage       Action = "webhook_manage"
@@ -169,6 +171,8 @@ var accessTable = map[Action]struct {
 	ActKeyManage:           {roles: []Role{Admin}},
 	ActOperatorManage:      {roles: []Role{Admin}},
 	ActAuditRead:           {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeAuditOnly}},
+	ActRecoveryRead:        {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull}},
+	ActRecover:             {roles: []Role{Admin}},
 	ActMetricsRead:         {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
 	ActWebhookRead:         {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
 	ActWebhookManage:       {roles: []Role{Admin}},

@@ -41,6 +41,7 @@ type Fleet interface {
 	BudgetService
 	KeyService
 	AuditService
+	RecoveryService
 	EventService
 	WebhookService
 	ReplicaService

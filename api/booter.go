@@ -67,6 +67,9 @@ type BooterFeed struct {
 	// Prefetch is the complete list of images that unfinished rollouts will assign. A
 	// rollout waits until the booters have staged its image.
 	Prefetch []ImageRef `json:"prefetch,omitempty"`
+	// Checkpoint is a signed position in the audit log that covers this response. The booter
+	// keeps it and sends it back; see CheckpointHeader.
+	Checkpoint string `json:"checkpoint,omitempty"`
 }
 
 // A Sighting is a network boot request seen by a booter.

@@ -34,6 +34,9 @@ type LinkService interface {
 	// SetLinkHealth replaces the results of all placement health checks. The agent calls it when a
 	// result changes.
 	SetLinkHealth(ctx context.Context, all []PlacementHealth) error
+	// SetLinkDigests describes the declaration of a held node, so that an admin can see what
+	// accepting the rollback would change.
+	SetLinkDigests(ctx context.Context, d DeclarationDigests) error
 	// LinkKey returns the next agent key to an agent that was asked to rekey. The key is valid
 	// only for LinkCertificate, which makes it replace the current key.
 	LinkKey(ctx context.Context) (LinkKey, error)
@@ -117,6 +120,9 @@ type LinkResponse struct {
 	// Time is the reading of the control plane's clock, by which the agent checks the tickets
 	// in Logs. It is set only along with them.
 	Time time.Time `json:"time,omitzero"`
+	// Checkpoint is a signed position in the audit log that covers this response. The agent
+	// keeps it and sends it back; see CheckpointHeader.
+	Checkpoint string `json:"checkpoint,omitempty"`
 	// NextSeconds is the delay before the next poll. After a non-empty response, the
 	// agent polls again as soon as it has processed it.
 	NextSeconds int `json:"next_seconds"`

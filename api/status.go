@@ -138,6 +138,8 @@ const (
 type AttentionKind string
 
 const (
+	AttentionRecovery           AttentionKind = "recovery_mode"
+	AttentionNodesHeld          AttentionKind = "nodes_held"
 	AttentionBelowMinimum       AttentionKind = "below_minimum"
 	AttentionPoolUnhealthy      AttentionKind = "pool_unhealthy"
 	AttentionDiskMissing        AttentionKind = "disk_missing"
@@ -166,6 +168,7 @@ const (
 
 // AttentionKinds lists every kind, most urgent first.
 var AttentionKinds = []AttentionKind{
+	AttentionRecovery, AttentionNodesHeld,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled,
@@ -176,7 +179,7 @@ var AttentionKinds = []AttentionKind{
 // Severity returns the severity of the items of this kind.
 func (k AttentionKind) Severity() Severity {
 	switch k {
-	case AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown:
+	case AttentionRecovery, AttentionNodesHeld, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting:
 		return SeverityInfo

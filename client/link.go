@@ -21,6 +21,10 @@ func (c *Client) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse
 	return fetch[api.LinkResponse](ctx, c, k)
 }
 
+func (c *Client) SetLinkDigests(ctx context.Context, d api.DeclarationDigests) error {
+	return c.do(ctx, put(d, "/v1/link/digests").withCertificate())
+}
+
 func (c *Client) LinkKey(ctx context.Context) (api.LinkKey, error) {
 	return fetch[api.LinkKey](ctx, c, post(nil, "/v1/link/key").withCertificate())
 }

@@ -3,6 +3,7 @@ package client
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -133,6 +134,9 @@ func (c *Client) newRequest(ctx context.Context, address string, k call, newBody
 	}
 	if c.token != "" && !(k.useCertificate && c.hasCertificate) {
 		req.Header.Set("Authorization", "Bearer "+c.token)
+	}
+	if signed := api.CheckpointOf(ctx); signed != "" {
+		req.Header.Set(api.CheckpointHeader, base64.RawURLEncoding.EncodeToString([]byte(signed)))
 	}
 	if k.key != "" {
 		req.Header.Set(api.IdempotencyKeyHeader, strconv.Quote(k.key)) // a string as in RFC 9651

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/credential"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/image"
 	"muster.internal/internal/proto/dhcp"
@@ -66,6 +67,8 @@ type Config struct {
 
 // A Booter is a boot server whose sockets are bound.
 type Booter struct {
+	checkpoint *credential.Checkpoint // nil until Run
+
 	cfg           Config
 	log           *slog.Logger
 	now           func() time.Time
@@ -293,7 +296,8 @@ func (b *Booter) Run(ctx context.Context) error {
 		b.Close()
 		return err
 	}
-	ctx, stop := context.WithCancelCause(ctx)
+	b.checkpoint = credential.LoadCheckpoint(b.cfg.Dir)
+	ctx, stop := context.WithCancelCause(api.WithCheckpoint(ctx, b.checkpoint.Get))
 	defer stop(nil)
 	var work sync.WaitGroup
 	spawn := func(name string, run func(context.Context) error) {

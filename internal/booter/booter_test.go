@@ -334,6 +334,11 @@ func TestFeedRewindReloadsDirectory(t *testing.T) {
 		_, two := b.Directory().Record(mac(2))
 		return !one && two
 	})
+
+	// After a recovery the position may be higher than before; only the epoch tells.
+	p.do(func() { p.records, p.seq, p.epoch = map[string]api.BootRecord{}, 200, 1 })
+	waitFor(t, "the lost record is dropped", func() bool { _, ok := b.Directory().Record(mac(2)); return !ok })
+	waitFor(t, "the checkpoint is kept", func() bool { return strings.Contains(b.checkpoint.Get(), "\n201\n") })
 }
 
 // TestUnknownSightingsAreBounded checks that forged MACs cannot grow the sightings

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/proto/checkpoint"
 	"muster.internal/internal/image"
 	"muster.internal/internal/proto/dhcp"
 )
@@ -23,6 +24,8 @@ import (
 // A fakePlane is a small control plane for tests. It stores records, policy and images,
 // serves the feed, and can simulate an outage.
 type fakePlane struct {
+	epoch int64 // of its checkpoints; guarded by mu
+
 	api.BooterService // nil; panics on methods that these tests do not use
 
 	mu         sync.Mutex
@@ -104,7 +107,7 @@ func (p *fakePlane) Feed(ctx context.Context, booter string, after int64, wait t
 		if after != p.seq {
 			defer p.mu.Unlock()
 			pol := p.policy
-			f := api.BooterFeed{Seq: p.seq, Policy: &pol}
+			f := api.BooterFeed{Seq: p.seq, Policy: &pol, Checkpoint: p.checkpoint()}
 			for _, r := range p.records {
 				if r.Seq > after {
 					f.Records = append(f.Records, r)
@@ -117,11 +120,17 @@ func (p *fakePlane) Feed(ctx context.Context, booter string, after int64, wait t
 		select {
 		case <-changed:
 		case <-end.C:
-			return api.BooterFeed{Seq: after}, nil
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			return api.BooterFeed{Seq: after, Checkpoint: p.checkpoint()}, nil
 		case <-ctx.Done():
 			return api.BooterFeed{}, ctx.Err()
 		}
 	}
+}
+
+func (p *fakePlane) checkpoint() string {
+	return checkpoint.Checkpoint{Seq: p.seq, Epoch: p.epoch}.String()
 }
 
 func (p *fakePlane) ReportSightings(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/proto/checkpoint"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/sys/atomicfile"
 	"muster.internal/internal/sys/ctxtime"
@@ -51,7 +52,7 @@ func (f *failures) record() (shouldLog bool, delay time.Duration) {
 // history or come from another control plane. It calls polled after each response or
 // failure.
 func (b *Booter) followFeed(ctx context.Context, polled func()) error {
-	var after int64
+	var after, epoch int64
 	var failed failures
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -75,8 +76,9 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 			b.log.Info("control plane is reachable again", "attempts", int(failed))
 			failed = 0
 		}
-		if f.Seq < after { // the database was restored from a backup
-			b.log.Warn("change feed position moved backward; reloading all records", "from", after, "to", f.Seq)
+		position, _ := checkpoint.Parse(f.Checkpoint) // an older control plane sends none
+		if after > 0 && (f.Seq < after || position.Epoch != epoch) {
+			b.log.Warn("the control plane's database went back in time; reloading all records", "from", after, "to", f.Seq)
 			after = 0
 			ctxtime.Sleep(ctx, feedPause)
 			continue
@@ -87,7 +89,10 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 		if f.Policy != nil { // a quirk may name a new loader
 			b.loaders.refresh()
 		}
-		after = f.Seq
+		after, epoch = f.Seq, position.Epoch
+		if err := b.checkpoint.Set(f.Checkpoint, cachePause); err != nil {
+			b.log.Warn("cannot save the control plane's checkpoint", "error", err)
+		}
 		b.feedAnswered.Store(new(b.now()))
 		polled()
 		if time.Since(began) < feedPause {

@@ -154,7 +154,7 @@ func (a *app) rootCmd() *cobra.Command {
 		newHelpSection("Workload", a.applyCmd(), a.exportCmd(), a.moduleCmd(), a.rolloutCmd(), a.budgetCmd(), a.blueprintCmd(), a.placementCmd(), a.planCmd(), a.providerCmd(), a.secretCmd()),
 		newHelpSection("Network Boot", a.bootCmd(), a.policyCmd(), a.imageCmd(), a.booterCmd(), a.layoutCmd()),
 		newHelpSection("Access", a.loginCmd(), a.logoutCmd(), a.contextCmd(), a.operatorCmd(), a.keyCmd(), a.windowCmd(), a.tokenCmd()),
-		newHelpSection("History", a.eventsCmd(), a.auditCmd(), a.webhookCmd()),
+		newHelpSection("History", a.eventsCmd(), a.auditCmd(), a.recoveryCmd(), a.webhookCmd()),
 		newHelpSection("Development", a.devCmd(), a.labCmd()),
 		newHelpSection("Other", a.ansibleInventoryCmd(), a.versionCmd()))
 	root.SetHelpCommandGroupID("Other")

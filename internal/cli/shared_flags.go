@@ -96,6 +96,8 @@ var commandTraits = map[string]commandTrait{
 	"placement hooks":            watchable,
 	"placement moves":            watchable,
 	"provider rm":                destructive,
+	"recovery accept":            destructive,
+	"recovery resume":            destructive,
 	"registration approve-setup": destroysData | asynchronous,
 	"registration cancel-setup":  destructive,
 	"registration disable":       destructive,

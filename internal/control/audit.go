@@ -16,5 +16,9 @@ func (s session) Audit(ctx context.Context, f api.AuditFilter) (page api.Page[ap
 }
 
 func (s session) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
-	return s.store.VerifyAudit(ctx)
+	v, err := s.store.VerifyAudit(ctx)
+	if err == nil {
+		err = s.checkAuditCheckpoints(ctx, &v)
+	}
+	return v, err
 }

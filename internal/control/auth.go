@@ -105,7 +105,10 @@ func (c *Control) Trusted(ctx context.Context, creds httpapi.Credentials, source
 	for {
 		invalidated := c.keys.invalidated()
 		now := c.now()
-		_, until, err := c.identifyCaller(ctx, now, creds, source) // not rate limited: these credentials were valid before
+		caller, until, err := c.identifyCaller(ctx, now, creds, source) // not rate limited: these credentials were valid before
+		if err == nil && caller.Operator == "" && caller.NodeID == "" { // a poll is checked when it is answered
+			err = c.checkNotRecovering(ctx)
+		}
 		if ctx.Err() != nil {
 			return nil
 		}

@@ -55,6 +55,9 @@ func (s session) Feed(ctx context.Context, booter string, after int64, wait time
 			f, err = s.store.BooterFeed(ctx, after)
 		}
 	}
+	if err == nil { // also while the server shuts down
+		f.Checkpoint, err = s.Checkpoint(context.WithoutCancel(ctx))
+	}
 	return f, err
 }
 
@@ -78,7 +81,7 @@ func (s session) ReportBooter(ctx context.Context, b api.BooterStatus) error {
 // RemoveBooter removes a booter. It fails shortly after startup, when running booters
 // may not have reported yet.
 func (s session) RemoveBooter(ctx context.Context, name string) error {
-	if up := s.now().Sub(s.opened); up < store.BooterSilence {
+	if up := s.now().Sub(s.servingSince()); up < store.BooterSilence {
 		return api.Problemf(api.CodeConflict, "cannot remove a booter yet: the control plane has been up for only %s and needs %s to learn which booters are still running; retry then", up.Round(time.Second), store.BooterSilence)
 	}
 	return s.store.RemoveBooter(ctx, s.now(), s.by, name)

@@ -28,6 +28,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/blob"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/egress"
 	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/httpapi"
@@ -108,6 +109,10 @@ type Control struct {
 	metrics    *replicaMetrics
 	replicas   *replicaSet
 	url        string
+
+	history     historyCache
+	local       *localHistory // nil until the state is open
+	generations generationCache
 
 	webhookSender, hookSender *egress.Sender
 
@@ -203,8 +208,16 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	c.keys, c.planning = newAuthCache(c.store), newPlanLoop(c)
 	c.status = newStatusCache(c)
 	c.metrics = newReplicaMetrics(c)
-	c.store.OnCommit(c.metrics.observeCommit)
+	if err := c.openLocalHistory(ctx); err != nil {
+		return err
+	}
+	c.store.OnCommit(c.observeCommit)
 	return c.createFirstOperator(ctx)
+}
+
+func (c *Control) observeCommit(s db.CommitStats) {
+	c.metrics.observeCommit(s)
+	_ = c.local.record(s.Audited) // after a failure, saveLocalHistory tries again and reports it
 }
 
 // resolveURL sets the advertised URL and returns the names that the server certificate
@@ -280,6 +293,9 @@ func (c *Control) Close() error {
 			defer cancel()
 			c.closed = errors.Join(c.store.FlushLastSeen(ctx, c.now()), c.SaveLinks(ctx), c.saveRefusals(ctx, c.refusals.TakeAll), c.reportStopped(ctx), c.store.Close())
 		}
+		if c.local != nil {
+			c.closed = errors.Join(c.closed, c.saveCheckpoint(), c.local.close())
+		}
 		for _, l := range c.locks {
 			c.closed = errors.Join(c.closed, l.Close())
 		}
@@ -294,7 +310,7 @@ func (c *Control) Kill() error {
 		c.hub.close()
 		c.watcher.close()
 		c.status.close()
-		c.closed = c.store.Close()
+		c.closed = errors.Join(c.store.Close(), c.local.close())
 		for _, l := range c.locks {
 			c.closed = errors.Join(c.closed, l.Close())
 		}

@@ -23,7 +23,7 @@ func (c *Control) Tick(ctx context.Context) error {
 			"nodes", done.Nodes, "conflicts", done.Conflicts, "unapproved", done.Unapproved, "nics", done.NICs,
 			"purged_tokens", done.PurgedTokens, "purged_windows", done.PurgedWindows, "purged_claims", done.PurgedClaims)
 	}
-	if err == nil && now.Sub(c.opened) >= store.BooterSilence { // booters have had time to report
+	if err == nil && now.Sub(c.servingSince()) >= store.BooterSilence { // booters have had time to report
 		lost := 0
 		if lost, err = c.store.EndSilentSessions(ctx, now); lost > 0 {
 			c.log.Warn("marked machines as disconnected from the boot bus because their booters stopped reporting", "machines", lost)
@@ -43,7 +43,7 @@ func (c *Control) runMaintenance(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			if err := c.Tick(ctx); err != nil && ctx.Err() == nil {
+			if err := c.unlessRecovering(c.Tick)(ctx); err != nil && ctx.Err() == nil {
 				c.log.Warn("cannot expire overdue state; will retry", "error", err)
 			}
 		case <-traces.C:

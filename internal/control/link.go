@@ -67,10 +67,21 @@ func (s session) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse
 			s.log.Warn("cannot save an agent's connection state; will retry", "node", s.by.NodeID, "error", err)
 		}
 	}
+	if err == nil {
+		a.Checkpoint, err = s.checkpointFor(ctx, a)
+	}
 	if err != nil && ctx.Err() != nil { // shutting down: have the agent poll again soon
 		return api.LinkResponse{NextSeconds: nextPollSeconds()}, nil
 	}
 	return s.withTime(a), err
+}
+
+// checkpointFor returns a checkpoint that covers a response.
+func (c *Control) checkpointFor(ctx context.Context, a api.LinkResponse) (string, error) {
+	if a.Declaration != nil || len(a.Commands) > 0 || a.SSHKeys != nil {
+		return c.Checkpoint(ctx)
+	}
+	return signedView(c.recentHistory(ctx))
 }
 
 // withTime adds the control plane's time to a response that has tickets.
@@ -139,6 +150,11 @@ func (c *Control) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 		load.ObservedAt, p.Load = c.now().UTC(), &load
 	}
 	skew := api.ClockSkew(p.Time, c.now()) // before any wait for the database
+	generation, refusal, err := c.checkPollGeneration(ctx, by, p.CurrentGeneration)
+	if err != nil {
+		return nil, err
+	}
+	p.CurrentGeneration = generation
 	if !c.presence.isTracked(by.NodeID) {
 		if err := c.store.SaveNewLink(ctx, delivery.NodeSeen{NodeID: by.NodeID, At: c.now(), Poll: p, Load: p.Load, ClockSkew: skew}); err != nil {
 			return nil, err
@@ -147,6 +163,10 @@ func (c *Control) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 	handle, err := c.presence.beginPoll(c.now, by.NodeID, p, skew)
 	if err != nil {
 		return nil, err
+	}
+	if refusal != nil { // the node still counts as connected
+		handle.end()
+		return nil, refusal
 	}
 	return &Poll{c: c, by: by, request: p, handle: handle}, nil
 }
@@ -164,6 +184,9 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	n, err := q.c.store.PendingUpdates(ctx, q.by.NodeID, q.request.CurrentGeneration)
 	if err != nil {
 		return a, false, err
+	}
+	if n.Declaration != nil {
+		q.c.generations.raise(q.by.NodeID, n.Generation)
 	}
 	if n.Rebooting {
 		if rebooted, err := q.completeReboot(ctx); err != nil {
@@ -225,7 +248,7 @@ func (q *Poll) mustHoldReboot(ctx context.Context, due []api.NodeCommand) (bool,
 		return false, nil
 	}
 	since := q.c.now().Add(-store.BooterSilence)
-	if since.Before(q.c.opened) { // running booters may not have reconnected yet
+	if since.Before(q.c.servingSince()) { // running booters may not have reconnected yet
 		since = time.Time{}
 	}
 	return q.c.store.HasStaleBooter(ctx, q.by.NodeID, since)
@@ -275,7 +298,10 @@ func (s session) LinkReport(ctx context.Context, r resource.Report) error {
 	if err := checkText("version", r.Version); err != nil {
 		return err
 	}
-	var err error
+	err := s.checkReportGeneration(ctx, s.by.NodeID, r.Generation)
+	if err != nil {
+		return err
+	}
 	if r.Lines, err = detachExcerpts(ctx, s, delivery.ReportExcerpts, r.Lines, reportExcerpt); err != nil {
 		return err
 	}
@@ -346,6 +372,9 @@ func (s session) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) e
 
 func (s session) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 	if err := s.limitReports(); err != nil {
+		return k, err
+	}
+	if err := s.checkNotRecovering(ctx); err != nil {
 		return k, err
 	}
 	k.APIKey, err = s.store.IssuePendingKey(ctx, s.now(), s.by)

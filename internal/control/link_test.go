@@ -334,6 +334,8 @@ func TestLinkEdgeCases(t *testing.T) {
 		newest := func() resource.Report {
 			return must(p, func(ctx context.Context) (api.NodeReport, error) { return p.admin.NodeReport(ctx, a.node) }).Report
 		}
+		p.declare(a.node, "one")
+		p.declare(a.node, "two")
 		one, two := report(1, 0, resource.OutcomeFailed), report(2, time.Minute, resource.OutcomeOK)
 		for _, r := range []resource.Report{one, one, two, one, two} { // duplicated and reordered
 			p.ok(a.c.LinkReport(p.Context(), r))

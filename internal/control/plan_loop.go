@@ -314,7 +314,7 @@ func (c *Control) runPlanLoop(ctx context.Context) {
 		changed := c.store.Changed()
 		head, err := c.store.ChangeHead(ctx)
 		if err == nil {
-			err = c.Plan(ctx)
+			err = c.unlessRecovering(c.Plan)(ctx)
 		}
 		if err != nil && ctx.Err() == nil {
 			c.metrics.planFailures.WithLabelValues(planFailedError).Inc()

@@ -55,7 +55,7 @@ func (c *Control) Start() error {
 	if err := c.updateFirstLoginURL(); err != nil {
 		c.log.Warn("cannot update the URL in the first-login file", "error", err)
 	}
-	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log, Metrics: c.metrics.handler, OnRequest: c.metrics.observeRequest, OnRefusal: c.observeRefusal, Deduplicator: c, Addresses: c.addressesHeader})
+	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log, Metrics: c.metrics.handler, OnRequest: c.metrics.observeRequest, OnRefusal: c.observeRefusal, Deduplicator: c, Gate: c, Addresses: c.addressesHeader})
 	s := &server{api: a, console: console.New(a, console.Options{Log: c.log, Now: c.now}), listener: l, failed: make(chan error, 3)}
 	s.http = c.conns.NewServer(s.console, c.authority.Config())
 	ctx, quit := context.WithCancel(context.Background())
@@ -71,10 +71,13 @@ func (c *Control) Start() error {
 	s.done.Go(func() { c.checkSSO(ctx) })
 	s.done.Go(func() { c.runMaintenance(ctx) })
 	s.done.Go(func() {
-		c.runEveryTick(ctx, c.ProcessGrants, "cannot load pending database credentials (grants); will retry")
+		c.runEveryTick(ctx, c.unlessRecovering(c.ProcessGrants), "cannot load pending database credentials (grants); will retry")
 	})
 	s.done.Go(func() {
-		c.runEveryTick(ctx, c.ProcessHooks, "cannot load pending hook calls; will retry")
+		c.runEveryTick(ctx, c.unlessRecovering(c.ProcessHooks), "cannot load pending hook calls; will retry")
+	})
+	s.done.Go(func() {
+		c.runEveryTick(ctx, c.saveLocalHistory, "cannot save a checkpoint in the state directory; will retry")
 	})
 	s.done.Go(func() { c.runRefusalLog(ctx) })
 	s.done.Go(func() { c.runWebhooks(ctx) })
@@ -126,7 +129,19 @@ func shutDown(ctx context.Context, s *http.Server) {
 }
 
 // Run opens and serves a control plane until ctx ends, then closes it.
+// If the database goes back in time, it starts over, which drops every cache and enters recovery
+// mode.
 func Run(ctx context.Context, cfg Config) error {
+	for {
+		if err := runOnce(ctx, cfg); err != errWentBack {
+			return err
+		}
+	}
+}
+
+var errWentBack = errors.New("the database went back in time")
+
+func runOnce(ctx context.Context, cfg Config) error {
 	c, err := Open(ctx, cfg)
 	if err != nil {
 		return err
@@ -142,6 +157,13 @@ func Run(ctx context.Context, cfg Config) error {
 	case <-ctx.Done():
 		c.log.Info("stopping")
 		return c.Close()
+	case <-c.store.WentBack():
+		c.log.Error("the database lost changes while musterd was running; restarting in recovery mode")
+		c.Close()                                  // cannot flush to this database
+		if err := c.saveCheckpoint(); err != nil { // without it the next start would notice nothing
+			return fmt.Errorf("%w, and the evidence cannot be saved in the state directory: %w", errWentBack, err)
+		}
+		return errWentBack
 	case err := <-c.server.failed:
 		return errors.Join(err, c.Close())
 	}

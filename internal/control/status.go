@@ -75,6 +75,14 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.Rollouts, err = api.All(ctx, c.store.Rollouts, api.RolloutFilter{Active: true}); err != nil {
 		return nil, err
 	}
+	history, err := c.currentHistory(ctx)
+	if err != nil {
+		return nil, err
+	}
+	f.Recovering = history.Active
+	if f.HeldNodes, _, err = c.store.CountHolds(ctx); err != nil {
+		return nil, err
+	}
 	if f.Webhooks, err = c.store.Webhooks(ctx); err != nil {
 		return nil, err
 	}

@@ -32,9 +32,10 @@ import (
 // runNode runs a node that has a state directory and receives declarations from the
 // control plane. It returns when ctx ends, or with one of the errors of agent.Run.
 func runNode(ctx context.Context, e *env, dir string, c setup.Credential, supervised bool) error {
-	ctx, stop := context.WithCancel(ctx)
+	checkpoint := credential.LoadCheckpoint(dir)
+	ctx, stop := context.WithCancel(api.WithCheckpoint(ctx, checkpoint.Get))
 	defer stop()
-	l := &link{ctx: ctx, stop: stop, e: e, dir: dir, credential: c, restart: e.linuxMachine().Restart}
+	l := &link{ctx: ctx, checkpoint: checkpoint, stop: stop, e: e, dir: dir, credential: c, restart: e.linuxMachine().Restart}
 	if err := l.acquireRunLock(); err != nil {
 		return err
 	}
@@ -102,6 +103,7 @@ type link struct {
 	credential     setup.Credential
 	next           *setup.Credential // new credential from a key rotation, not yet activated
 	identity       credential.Identity
+	checkpoint     *credential.Checkpoint
 	addresses      *client.Addresses // see newClient
 	keyClient      *client.Client    // authenticates with the agent key
 	certClient     *client.Client    // authenticates with the certificate; nil until there is one
@@ -126,6 +128,7 @@ type link struct {
 	logs           *logstream.Server
 	meter          linux.LoadMeter
 	sentHealth     digest // health last sent to the control plane
+	resentFor      string // the checkpoint at the last recovery of the control plane
 	answered       bool   // the last poll succeeded
 	renewalOverdue bool   // certificate renewal is overdue
 }
@@ -500,6 +503,7 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 	if l.credentialReplaced() {
 		return api.LinkResponse{}, agent.ErrReplaced
 	}
+	l.keepCheckpoint(a)
 	l.logs.Start(a, l.credential, l.certClient)
 	if a.SSHKeys != nil {
 		l.setSSHKeys(*a.SSHKeys)
@@ -509,8 +513,46 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 	}
 	if err != nil {
 		l.sentHealth = digest{} // the next control plane replica to respond may not have the health report
+		l.handleRecovery(err)
 	}
 	return a, err
+}
+
+// checkpointSaveInterval keeps an idle agent from writing to its disk after every poll.
+const checkpointSaveInterval = time.Hour
+
+// keepCheckpoint keeps the checkpoint of a response. It is on disk before the agent acts on the
+// response, so that a control plane that has lost the response is recognized after a restart too.
+func (l *link) keepCheckpoint(a api.LinkResponse) {
+	maxAge := checkpointSaveInterval
+	if a.Declaration != nil || len(a.Commands) > 0 || a.SSHKeys != nil {
+		maxAge = 0
+	}
+	if err := l.checkpoint.Set(a.Checkpoint, maxAge); err != nil {
+		l.Log("cannot save the control plane's checkpoint: " + err.Error())
+	}
+}
+
+// handleRecovery helps a control plane whose database went back in time. err is the refusal of
+// a poll.
+func (l *link) handleRecovery(err error) {
+	var p *api.Problem
+	if !errors.As(err, &p) || p.Type != api.TypeRecovery && p.Type != api.TypeHeld {
+		return
+	}
+	if lost := l.checkpoint.Get(); l.resentFor != lost { // the database has older copies of these
+		l.resentFor, l.mirrored, l.described, l.hardware, l.describedAt = lost, digest{}, digest{}, digest{}, 0
+	}
+	if p.State != api.HeldUncompared {
+		return
+	}
+	h, err := l.Load()
+	if err == nil {
+		err = l.certClient.SetLinkDigests(l.ctx, api.DeclarationDigests{Digests: cmp.Or(h.Declaration, &resource.Declaration{}).Digests()})
+	}
+	if err != nil {
+		l.Log("cannot describe this node's declaration to the control plane: " + err.Error())
+	}
 }
 
 // setSSHKeys installs the boot policy's keys. After a failure, the next poll's digest

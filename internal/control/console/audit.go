@@ -76,7 +76,7 @@ func formatDetail(v any) string {
 
 func auditPage(r *request) (*page, error) {
 	// Naming the subjects takes a request each, and rows should not move while they are read.
-	p := &page{Title: "Audit log", Static: true, Buttons: []button{r.button("audit-verify")}}
+	p := &page{Title: "Audit log", Static: true, Buttons: []button{linkButton("Recovery", "/audit/recovery"), r.button("audit-verify")}}
 	p.add(r.filters(
 		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node.quiesce or request.refused"},
 		field{Name: "actor", Label: "Actor", Placeholder: "Actor, such as admin or system"},

@@ -72,6 +72,8 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{review}
 	case strings.HasPrefix(a.Command, "muster registration approve "):
 		i.Buttons = []button{r.button("approve-machine", "id", a.Machine)}
+	case a.Kind == api.AttentionRecovery, a.Kind == api.AttentionNodesHeld:
+		i.Buttons = []button{linkButton("Review", "/audit/recovery")}
 	case a.Kind == api.AttentionSetupFailed:
 		i.Buttons = []button{linkButton("View log", href("/machines", a.Machine, "setup"))}
 	case a.Kind == api.AttentionDrainWaiting:

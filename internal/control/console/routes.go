@@ -69,7 +69,8 @@ func allPages() map[string]pageFunc {
 		"/access/secrets":   secretsPage,
 		"/access/providers": providersPage,
 
-		"/audit": auditPage,
+		"/audit":          auditPage,
+		"/audit/recovery": recoveryPage,
 
 		"/replicas": replicasPage,
 
@@ -89,7 +90,7 @@ func allActions() []*action {
 		allMachineActions(),
 		diskActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
 		imageActions, bootRecordActions, bootPolicyActions, booterActions,
-		keyActions, operatorActions, secretActions, providerActions, auditActions,
+		keyActions, operatorActions, secretActions, providerActions, auditActions, recoveryActions,
 		webhookActions,
 	)
 }

@@ -101,7 +101,7 @@ func (t *Tx) nextEntry(actor, action, subject string, d Detail) (e api.AuditEntr
 	if t.auditHead.refusals++; !api.IsRefusalSubject(subject) {
 		t.auditHead.refusals = 0
 	}
-	t.audited = append(t.audited, AuditedChange{subject, action})
+	t.audited = append(t.audited, e)
 	return e, []any{e.Seq, Micros(e.At), e.Actor, e.Action, e.Subject, string(raw), e.PrevHash, e.Hash}, nil
 }
 
@@ -140,6 +140,9 @@ func (t *Tx) readHead() error {
 	}
 	if !found {
 		return fmt.Errorf("the audit head row is missing")
+	}
+	if err := t.conn.db.history.check(t, Position{h.seq, h.hash}, t.conn.seen); err != nil {
+		return t.conn.recordError(err)
 	}
 	h.initialSeq = h.seq
 	t.auditHead = h

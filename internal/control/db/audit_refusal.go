@@ -44,6 +44,6 @@ func (d *DB) ChangeHead(ctx context.Context) (int64, error) {
 }
 
 // onlyRefusals reports whether a commit recorded refusals and nothing else.
-func onlyRefusals(jobs int, audited []AuditedChange) bool {
+func onlyRefusals(jobs int, audited []api.AuditEntry) bool {
 	return jobs == 1 && len(audited) > 0 && api.IsRefusalSubject(audited[0].Subject)
 }

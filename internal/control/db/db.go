@@ -36,6 +36,8 @@ type DB struct {
 	changes         atomic.Uint64     // see ChangeCount
 	onCommit        func(CommitStats) // see OnCommit
 
+	history history
+
 	fault func(c *sql.Conn, point string) error // see InjectFault
 }
 
@@ -61,6 +63,7 @@ func Open(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
 // openPools selects the engine for url and connects, without migrating.
 func openPools(ctx context.Context, url string) (d *DB, err error) {
 	d = &DB{engine: &sqlite{}, log: slog.New(slog.DiscardHandler), feed: newNotifier(), commits: newNotifier()}
+	d.history.lost = make(chan struct{})
 	if strings.HasPrefix(url, "postgres://") || strings.HasPrefix(url, "postgresql://") {
 		d.engine = &postgres{}
 	}

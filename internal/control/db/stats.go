@@ -1,6 +1,10 @@
 package db
 
-import "time"
+import (
+	"time"
+
+	"muster.internal/api"
+)
 
 // CommitStats describes one group commit.
 type CommitStats struct {
@@ -8,11 +12,8 @@ type CommitStats struct {
 	Failed bool          // the database failed; a transaction that was merely refused does not count
 	// Audited lists the audit entries that were committed. It is valid only during the
 	// call.
-	Audited []AuditedChange
+	Audited []api.AuditEntry
 }
-
-// An AuditedChange identifies what an audit entry records.
-type AuditedChange struct{ Subject, Action string }
 
 // OnCommit has f called after every group commit, before the callers of Write return. It
 // must be called before there are concurrent writes, and f must not block.

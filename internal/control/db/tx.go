@@ -17,7 +17,8 @@ import (
 type writeConn struct {
 	db       *DB
 	conn     *conn
-	firstErr error // first database error; once set, the transaction is lost
+	seen     Position // the newest that this process had seen when the transaction began
+	firstErr error    // first database error; once set, the transaction is lost
 }
 
 // recordError records the first database error and returns err.
@@ -91,7 +92,7 @@ type Tx struct {
 	Now          time.Time
 	Caller       api.Caller
 	auditHead    auditHead
-	audited      []AuditedChange
+	audited      []api.AuditEntry
 	wrote        bool
 	LastSeenOnly bool // only last-seen times or similar bookkeeping were written; see ChangeCount
 }
@@ -214,7 +215,7 @@ func (d *DB) Read(caller context.Context, name string, f func(*ReadTx) error) er
 // retryRead runs f and retries if the connection is dead. After a server restart, a
 // pool may hold several dead connections.
 func (d *DB) retryRead(ctx context.Context, f func() error) error {
-	if err := d.engine.checkPresent(); err != nil {
+	if err := d.checkUsable(); err != nil {
 		return err
 	}
 	err := f()

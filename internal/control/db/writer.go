@@ -31,9 +31,9 @@ type groupWriter struct {
 	quit    chan struct{}
 	stopped chan struct{}
 	once    sync.Once
-	conn    *writeConn      // nil before first use and after an error
-	pending atomic.Int64    // see PendingWrites
-	audited []AuditedChange // audit entries of the current attempt to commit
+	conn    *writeConn       // nil before first use and after an error
+	pending atomic.Int64     // see PendingWrites
+	audited []api.AuditEntry // audit entries of the current attempt to commit
 }
 
 // job is one caller's transaction.
@@ -202,7 +202,7 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (outcomeUnknown b
 			l.discardConn() // rolls back; a suspect connection is never reused
 		}
 	}()
-	if err = l.db.engine.checkPresent(); err != nil {
+	if err = l.db.checkUsable(); err != nil {
 		return false, err
 	}
 	if l.conn == nil {
@@ -213,6 +213,7 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (outcomeUnknown b
 		l.conn = &writeConn{db: l.db, conn: c}
 	}
 	c := l.conn
+	c.seen = l.db.history.position()
 	if err = c.execSimple(ctx, l.db.engine.beginWriteSQL()); err != nil {
 		return false, err
 	}
@@ -243,7 +244,7 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (outcomeUnknown b
 	if err = chain.save(ctx, c); err != nil {
 		return false, err
 	}
-	if err = l.db.engine.checkPresent(); err != nil {
+	if err = l.db.checkUsable(); err != nil {
 		return false, err
 	}
 	err = c.execSimple(ctx, "COMMIT")
@@ -253,6 +254,7 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (outcomeUnknown b
 	if err != nil {
 		return l.db.engine.classifyError(err) == unavailable, err
 	}
+	l.db.history.advance(Position{chain.seq, chain.hash})
 	if l.db.fault != nil {
 		if err = l.db.fault(c.conn.sql, "committed"); err != nil {
 			return true, ErrInjectedCrash

@@ -97,21 +97,13 @@ func TestDeclare(t *testing.T) {
 		if err := s.ReadPool().QueryRow("SELECT count(*) FROM declarations").Scan(&kept); err != nil || kept != store.MaxDeclarations {
 			t.Fatalf("%d declarations are kept (%v), want %d", kept, err, store.MaxDeclarations)
 		}
-		// A restored database may lack the agent's current generation.
-		by := api.Caller{NodeID: node}
-		if err := s.SaveLinks(ctx, startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{CurrentGeneration: 40}}}); err != nil {
+		// An agent's word does not move the generation.
+		if err := s.SaveLinks(ctx, startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{CurrentGeneration: api.MaxGeneration}}}); err != nil {
 			t.Fatal(err)
 		}
-		if n := must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, testDeclaration(t, "restored"))); n.Generation != 41 {
-			t.Fatalf("generation %d, but the agent has 40", n.Generation)
-		}
-		r := testReport(0, resource.OutcomeOK)
-		r.Generation = 50
-		if err := s.SaveReport(ctx, startTime, by, r); err != nil {
-			t.Fatal(err)
-		}
-		if n := must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, testDeclaration(t, "again"))); n.Generation != 51 {
-			t.Fatalf("generation %d, but the agent reported 50", n.Generation)
+		last := must[api.NodeDeclaration](t)(s.Declaration(ctx, node)).Generation
+		if n := must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, testDeclaration(t, "again"))); n.Generation != last+1 {
+			t.Fatalf("generation %d follows %d", n.Generation, last)
 		}
 		if text := dumpDB(t, rawDB(t, s)); strings.Contains(text, fileSecret) {
 			t.Error("the secret is in the database, in the clear")

@@ -107,7 +107,7 @@ func TestWriteFixture(t *testing.T) {
 	db := rawDB(t, s)
 	// Write referenced tables first.
 	written := map[string]bool{}
-	for _, table := range append([]string{"master_key", "operators", "registrations", "nodes", "install_logs", "providers"}, tables...) {
+	for _, table := range append([]string{"master_key", "installation_keys", "operators", "registrations", "nodes", "install_logs", "providers"}, tables...) {
 		if written[table] {
 			continue
 		}
@@ -262,6 +262,9 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	if err := s.SaveReplica(ctx, api.Replica{ID: "r1", Host: "cp1", URL: "https://cp1:8443", Version: "1", StartedAt: startTime, LastSeen: startTime}); err != nil {
 		t.Fatal(err)
 	}
+	execSQL(t, s, "INSERT INTO recovery VALUES (1, FALSE, 2, 'the database was restored', 1, 1, '', '')")
+	execSQL(t, s, `INSERT INTO lost_changes VALUES ('ab', 2, '{"seq":2}')`)
+	execSQL(t, s, "INSERT INTO node_holds VALUES ('"+node+"', 1, -1, TRUE, FALSE, NULL)")
 	execSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+machineNo(1).uuid+"', 'vm', 'theirs', 1, NULL, '')")
 	execSQL(t, s, "INSERT INTO distinct_machines VALUES ('"+machineNo(1).uuid+"', '"+machineNo(8).uuid+"')")
 }

@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/control/fleet/netboot"
 	"muster.internal/internal/control/fleet/nodes"
 	"muster.internal/internal/control/fleet/planning"
+	"muster.internal/internal/control/fleet/recovery"
 	"muster.internal/internal/control/fleet/registration"
 	"muster.internal/internal/control/fleet/webhook"
 	"muster.internal/internal/control/store"
@@ -31,6 +32,7 @@ type (
 	deliveryService     = delivery.Service
 	planningService     = planning.Service
 	webhookService      = webhook.Service
+	recoveryService     = recovery.Service
 )
 
 // A Fleet provides the operations of every service. It is safe for concurrent use.
@@ -43,6 +45,7 @@ type Fleet struct {
 	*deliveryService
 	*planningService
 	*webhookService
+	*recoveryService
 }
 
 // Open opens the store, creating and migrating it as needed, and returns the
@@ -61,6 +64,7 @@ func Open(ctx context.Context, o store.Options) (*Fleet, error) {
 		deliveryService:     &delivery.Service{Store: s},
 		planningService:     &planning.Service{Store: s},
 		webhookService:      &webhook.Service{Store: s},
+		recoveryService:     &recovery.Service{Store: s},
 	}
 	if err := errors.Join(f.BackfillMachines(ctx), s.BackfillOwnDeclarations(ctx)); err != nil {
 		return nil, errors.Join(fmt.Errorf("cannot open the store: %w", err), s.Close())

@@ -56,8 +56,9 @@ func TestPublishDeclaration(t *testing.T) {
 		if err := publish("b2", motdDeclaration(t, 5, "five")); err != nil {
 			t.Fatal(err)
 		}
-		// The generation that the agent reports counts too.
-		if err := s.SaveLinks(ctx, startTime, []delivery.NodeSeen{{NodeID: n, At: startTime, Poll: api.LinkPoll{CurrentGeneration: 8}}}); err != nil {
+		// The generation that the agent reports counts once an admin has accepted its loss.
+		must[delivery.Hold](t)(s.CheckHold(ctx, startTime, api.Caller{NodeID: n}, 7, true))
+		if err := s.AcceptRollback(ctx, startTime, ada, []string{n}); err != nil {
 			t.Fatal(err)
 		}
 		wantCode(t, publish("b2", motdDeclaration(t, 8, "eight")), api.CodeConflict)

@@ -102,7 +102,7 @@ func (c *cluster) rawDB(name string) *sql.DB {
 // emptyDatabase resets a used database to its freshly migrated state.
 func emptyDatabase(db *sql.DB) error {
 	text := "BEGIN; SET LOCAL lock_timeout = '30s'; SET LOCAL session_replication_role = replica;"
-	for _, table := range append([]string{"master_key"}, tables...) {
+	for _, table := range append([]string{"master_key", "installation_keys"}, tables...) {
 		text += "DELETE FROM " + table + ";"
 	}
 	_, err := db.Exec(text + "INSERT INTO audit_head (id, seq, hash) VALUES (1, 0, '');" +
@@ -151,7 +151,7 @@ func TestReusedDatabaseIsEmpty(t *testing.T) {
 	if have := dumpDB(t, db); have != want {
 		t.Errorf("left behind:\n%s\nwant\n%s", have, want)
 	}
-	rows, err := db.Query(`SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename NOT IN ('goose_db_version', 'master_key')`)
+	rows, err := db.Query(`SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename NOT IN ('goose_db_version', 'master_key', 'installation_keys')`)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -75,6 +75,8 @@ type Options struct {
 	Deduplicator Deduplicator
 	// Addresses returns the value of api.AddressesHeader. It may be nil.
 	Addresses func() string
+	// Gate enforces recovery mode. If it is nil, there is none.
+	Gate RecoveryGate
 }
 
 // A Route is one endpoint and the actions that permit it. Any one of the actions is
@@ -89,6 +91,7 @@ type API struct {
 	svc             Service
 	deduplicator    Deduplicator
 	addresses       func() string
+	gate            RecoveryGate
 	log             *slog.Logger
 	mux             *http.ServeMux
 	huma            huma.API
@@ -118,7 +121,7 @@ func New(svc Service, o Options) *API {
 		a.log = slog.New(slog.DiscardHandler)
 	}
 	a.openEnded, a.metrics, a.onRequest = map[string]bool{}, o.Metrics, o.OnRequest
-	a.deduplicator = o.Deduplicator
+	a.deduplicator, a.gate = o.Deduplicator, o.Gate
 	a.operations, a.onRefusal = map[string]op{}, o.OnRefusal
 	a.addresses = o.Addresses
 	a.drain, a.stop = context.WithCancel(context.Background())
@@ -189,6 +192,7 @@ func (a *API) registerRoutes() {
 	a.registerOperatorRoutes()
 	a.registerKeyRoutes()
 	a.registerAuditRoutes()
+	a.registerRecoveryRoutes()
 	a.registerEventRoutes()
 	a.registerWebhookRoutes()
 }

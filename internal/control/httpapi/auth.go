@@ -21,6 +21,10 @@ func sessionOf(ctx context.Context) Session { return ctx.Value(sessionKey{}).(Se
 func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 	actions, _ := ctx.Operation().Metadata[actionsKey].([]api.Action)
 	caller := api.Caller{Source: remoteHost(ctx.RemoteAddr())}
+	if err := a.observeCheckpoint(ctx, caller.Source); err != nil {
+		a.rejectRequest(ctx, (*api.Problem)(a.toProblem(ctx.Context(), err)))
+		return
+	}
 	if !mayAny(caller, actions) {
 		credentials, ok := credentialsOf(ctx)
 		if !ok {
@@ -43,6 +47,10 @@ func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 	}
 	if !mayAny(caller, actions) {
 		a.rejectRequest(ctx, api.Problemf(api.CodeForbidden, "%s may not do this (requires %s)", describeCaller(caller), actions[0]))
+		return
+	}
+	if err := a.admit(ctx, caller, actions); err != nil {
+		a.rejectRequest(ctx, (*api.Problem)(a.toProblem(ctx.Context(), err)))
 		return
 	}
 	release, p := a.acquireSlot(ctx, caller)

@@ -55,6 +55,10 @@ func (a *API) registerLinkRoutes() {
 		func(ctx context.Context, s Session, in *body[healthList]) error {
 			return s.SetLinkHealth(ctx, in.Body.Health)
 		})
+	handleNoContent(a, op{method: put, path: "/v1/link/digests", id: "link-set-digests", summary: "Describe the declaration of a held node", actions: anyOf(api.ActLink), lenient: true, limit: profileLimit},
+		func(ctx context.Context, s Session, in *body[api.DeclarationDigests]) error {
+			return s.SetLinkDigests(ctx, in.Body)
+		})
 	// The limit is at most largeBody, so logs never take the slots that reports need.
 	handleJSON(a, op{method: post, path: "/v1/link/logs", id: "link-logs", summary: "Send log lines that a reader requested", actions: anyOf(api.ActLink), lenient: true, limit: api.MaxLogUpload},
 		func(ctx context.Context, s Session, in *body[api.LogUpload]) (api.LogReceipt, error) {

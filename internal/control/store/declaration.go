@@ -169,16 +169,12 @@ func (m *Machine) CheckNodeActive() error {
 	return p
 }
 
-// NextGeneration returns a declaration generation above any that the agent may have
-// received. A database restored from backup may lack the most recent declarations, so
-// the agent's reports count too.
+// NextGeneration returns the declaration generation that follows last. If an admin has accepted
+// that the node loses a newer declaration, it is above that one's too.
 func (t *Tx) NextGeneration(nodeID string, last int64) (int64, error) {
-	var current, reported int64
-	if _, err := t.Get(agentGenerationQuery, []any{nodeID}, &current); err != nil {
-		return 0, err
-	}
-	_, err := t.Get(reportedGenerationQuery, []any{nodeID}, &reported)
-	return max(last, current, reported) + 1, err
+	var accepted int64
+	_, err := t.Get(acceptedGenerationQuery, []any{nodeID}, &accepted)
+	return max(last, accepted) + 1, err
 }
 
 // declarationDetail returns a declaration's audit detail: counts and a digest, but no

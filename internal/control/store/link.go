@@ -10,10 +10,9 @@ import (
 const selectLinks = `SELECT node_id, linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds FROM node_links`
 
 var (
-	agentGenerationQuery = db.Define("links/current-generation", `SELECT current_generation FROM node_links WHERE node_id = $1`)
-	getLinkQuery         = db.Define("links/get", `SELECT linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds FROM node_links WHERE node_id = $1`)
-	allLinksQuery        = db.Define("links/list", selectLinks)
-	linksQuery           = db.DefineLookup("links/of-nodes", selectLinks+` WHERE node_id IN %s`)
+	getLinkQuery  = db.Define("links/get", `SELECT linked_at, reported_disconnect_seconds, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds FROM node_links WHERE node_id = $1`)
+	allLinksQuery = db.Define("links/list", selectLinks)
+	linksQuery    = db.DefineLookup("links/of-nodes", selectLinks+` WHERE node_id IN %s`)
 )
 
 // RetryHorizon returns the latest plausible retry time, given the longest backoff. A later

@@ -13,8 +13,7 @@ import (
 var (
 	getReportQuery = db.Define("reports/get", `
 SELECT generation, finished_at, reported_at, digest, document FROM node_reports WHERE node_id = $1 AND slot = $2`)
-	reportedGenerationQuery = db.Define("reports/generation", `SELECT generation FROM node_reports WHERE node_id = $1 AND slot = 'newest'`)
-	MirrorQuery             = db.Define("mirrors/get", `SELECT reported_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
+	MirrorQuery = db.Define("mirrors/get", `SELECT reported_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
 )
 
 // Keys of the stored apply reports (slots) and of the other documents that agents

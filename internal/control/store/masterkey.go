@@ -65,7 +65,7 @@ func (s *Store) openVault(ctx context.Context, o Options) (err error) {
 	if known != fingerprint {
 		return ErrWrongMasterKey
 	}
-	return nil
+	return s.openSigner(ctx, o.MasterKey)
 }
 
 // AdoptMasterKey switches the store to a new master key after the old one is lost. Open

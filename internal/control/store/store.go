@@ -23,6 +23,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/proto/checkpoint"
 )
 
 // Options configures a store.
@@ -51,6 +52,8 @@ type Options struct {
 type Store struct {
 	*db.DB
 	Vault Vault
+	// Signer signs checkpoints of the audit log. It is nil with Options.SkipMasterKeyCheck.
+	Signer *checkpoint.Signer
 
 	InitialBudget api.Budget // see Options
 

@@ -202,8 +202,15 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 			l.add(kind, newSubject(r.Title(), api.RefRollout, r.ID), string(r.State)+": "+r.Reason, "rollout status "+cmp.Or(r.Module, r.ID))
 		}
 	}
+	controlPlane := newSubject("control plane", api.RefControlPlane, "")
+	if f.Recovering {
+		l.add(api.AttentionRecovery, controlPlane, "is in recovery mode because its database went back in time; it serves only operators and delivers nothing", "recovery show")
+	}
+	if f.HeldNodes > 0 {
+		l.add(api.AttentionNodesHeld, controlPlane, "holds "+api.Count(f.HeldNodes, "node")+" whose declaration the database lost; a held node receives nothing", "recovery show")
+	}
 	if f.ClockStep != 0 {
-		l.add(api.AttentionClockStepped, newSubject("control plane", api.RefControlPlane, ""), "its system clock was set and is now "+api.DescribeClockSkew(f.ClockStep)+
+		l.add(api.AttentionClockStepped, controlPlane, "its system clock was set and is now "+api.DescribeClockSkew(f.ClockStep)+
 			" the time that musterd keeps; correct the system clock, or restart musterd if it is right", "status")
 	}
 	f.checkPlan(&l)

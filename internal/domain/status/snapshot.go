@@ -22,6 +22,10 @@ type Fleet struct {
 
 	// ClockStep is how far the control plane's system clock has been set ahead of AsOf.
 	ClockStep time.Duration
+	// Recovering is set in recovery mode. HeldNodes counts the nodes that wait for an admin to
+	// accept a rollback.
+	Recovering bool
+	HeldNodes  int
 
 	Booters       []api.BooterStatus
 	BooterSilence time.Duration // how long a running booter can go without reporting

@@ -145,15 +145,21 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 		if n.Generation, err = store.FindLatestGeneration(r, nodeID); err != nil || n.Generation <= agentGeneration {
 			return err
 		}
-		d, err := s.FindDeclaration(r, nodeID)
-		if err == nil {
-			err = s.addGrants(r, nodeID, &d.Declaration)
-		}
-		if err == nil {
-			err = s.addSecrets(r, &d.Declaration)
-		}
-		n.Generation, n.Declaration = d.Generation, &d.Declaration
+		d, err := s.findDeliverable(r, nodeID)
+		n.Generation, n.Declaration = d.Generation, &d
 		return err
 	})
 	return n, err
+}
+
+// findDeliverable returns a node's latest declaration as its agent receives it, with secrets.
+func (s *Service) findDeliverable(from db.Querier, nodeID string) (resource.Declaration, error) {
+	d, err := s.FindDeclaration(from, nodeID)
+	if err == nil {
+		err = s.addGrants(from, nodeID, &d.Declaration)
+	}
+	if err == nil {
+		err = s.addSecrets(from, &d.Declaration)
+	}
+	return d.Declaration, err
 }

@@ -1,0 +1,130 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// RecoveryService handles a database that went back in time, through a restore, a copied file
+// or a failover to a lagging replica.
+//
+// In recovery mode only operators are served, and nothing is planned, delivered or expired.
+// After it, a node that has a declaration which the database lost stays held: it keeps that
+// declaration and receives nothing until an admin accepts the difference.
+type RecoveryService interface {
+	// Recovery returns the state of recovery mode, the lost changes and the held nodes.
+	Recovery(ctx context.Context) (Recovery, error)
+	// ResumeFromRecovery ends recovery mode. It does nothing if the mode is not active.
+	ResumeFromRecovery(ctx context.Context) error
+	// AcceptRollback releases held nodes, which then apply the database's declaration. It
+	// returns CodeConflict in recovery mode, and if one of the nodes is not held.
+	AcceptRollback(ctx context.Context, r AcceptRollbackRequest) error
+}
+
+// CheckpointHeader carries the newest checkpoint that an agent or booter has received, in
+// unpadded URL-safe base64. A checkpoint that the control plane did not sign is ignored.
+const CheckpointHeader = "Muster-Checkpoint"
+
+type checkpointKey struct{}
+
+// WithCheckpoint returns a context in which a client sends the checkpoint that get returns.
+func WithCheckpoint(ctx context.Context, get func() string) context.Context {
+	return context.WithValue(ctx, checkpointKey{}, get)
+}
+
+// CheckpointOf returns the checkpoint to send with a request, or "".
+func CheckpointOf(ctx context.Context) string {
+	if get, ok := ctx.Value(checkpointKey{}).(func() string); ok {
+		return get()
+	}
+	return ""
+}
+
+// Problem types that accompany CodeUnavailable.
+const (
+	// TypeRecovery refuses a request because the control plane is in recovery mode.
+	TypeRecovery = "urn:muster:problem:recovery"
+	// TypeHeld refuses the poll of a held node.
+	TypeHeld = "urn:muster:problem:held"
+)
+
+// HeldUncompared is the state of a TypeHeld problem that asks the agent to call SetLinkDigests.
+const HeldUncompared = "uncompared"
+
+// MaxRecoveryItems limits the lost changes and the held nodes that a Recovery lists.
+const MaxRecoveryItems = 1000
+
+// A Recovery describes the latest time that the database went back. All but Held and HeldTotal
+// is zero if that has never happened.
+type Recovery struct {
+	Active bool      `json:"active"`
+	Since  time.Time `json:"since,omitzero"`
+	Cause  string    `json:"cause,omitempty"`
+	// RestoredSeq and RestoredAt give the last audit entry that the database had.
+	RestoredSeq int64     `json:"restored_seq,omitempty"`
+	RestoredAt  time.Time `json:"restored_at,omitzero"`
+	// LostSeq and LostAt give the newest checkpoint so far that the database lacks.
+	LostSeq int64     `json:"lost_seq,omitempty"`
+	LostAt  time.Time `json:"lost_at,omitzero"`
+	// LostChanges lists the newest of the lost changes that replicas had recorded in their state
+	// directories, oldest first. It is empty after a restore to a new machine.
+	LostChanges []AuditEntry `json:"lost_changes" nullable:"false"`
+	Held        []HeldNode   `json:"held" nullable:"false"`
+	HeldTotal   int          `json:"held_total"`
+	// Unchecked counts the nodes that have not polled since the database went back.
+	Unchecked int `json:"unchecked"`
+}
+
+// A HeldNode is a node that receives nothing until an admin accepts the rollback.
+type HeldNode struct {
+	NodeID   string `json:"node_id"`
+	Hostname string `json:"hostname,omitempty"`
+	// AgentGeneration is the generation that the agent has, and Generation the database's.
+	AgentGeneration int64 `json:"agent_generation"`
+	Generation      int64 `json:"generation"`
+	// Compared is false if the differences are unknown, as for an older agent.
+	Compared bool `json:"compared"`
+	// Remove, Change and Add list the resources (KIND:NAME) and template values (value:NAME)
+	// that accepting would affect.
+	Remove []string `json:"remove,omitempty"`
+	Change []string `json:"change,omitempty"`
+	Add    []string `json:"add,omitempty"`
+	// Commands lists the pending commands, which may have been carried out or canceled since.
+	Commands []CommandKind `json:"commands,omitempty"`
+}
+
+// An AcceptRollbackRequest names the held nodes to release.
+type AcceptRollbackRequest struct {
+	Nodes []string `json:"nodes" minItems:"1" maxItems:"1000" doc:"Node IDs"`
+}
+
+// DeclarationDigests summarizes the declaration that a held node has.
+type DeclarationDigests struct {
+	Digests map[string]string `json:"digests" doc:"By resource (KIND:NAME) and template value (value:NAME)"`
+}
+
+// RecoveryWarning tells an admin what to check before ending recovery mode.
+const RecoveryWarning = "a key, operator or node that was revoked after the database's last entry is valid again, unless that is listed as a lost change; check them before you resume"
+
+// Effects describes what accepting the node's rollback would do, one line each.
+func (n HeldNode) Effects() (lines []string) {
+	for _, e := range []struct {
+		verb  string
+		names []string
+	}{{"remove ", n.Remove}, {"change ", n.Change}, {"add ", n.Add}} {
+		for _, name := range e.names {
+			lines = append(lines, e.verb+name)
+		}
+	}
+	if !n.Compared {
+		lines = append(lines, fmt.Sprintf("unknown changes: the agent has not described its generation %d, and the database has %d", n.AgentGeneration, n.Generation))
+	}
+	for _, c := range n.Commands {
+		lines = append(lines, "run the pending command "+string(c))
+	}
+	if len(lines) == 0 {
+		return []string{"none"}
+	}
+	return lines
+}

@@ -1,0 +1,39 @@
+package resource
+
+import (
+	"encoding/json"
+	"maps"
+	"slices"
+)
+
+// Digests returns a hash of each resource, by Ref, and of each value, by value:NAME. Secrets
+// can be guessed from these hashes, so treat them as secrets.
+func (d Declaration) Digests() map[string]string {
+	all := make(map[string]string, len(d.Resources)+len(d.Values))
+	for i := range d.Resources {
+		text, _ := json.Marshal(d.Resources[i]) // a declaration was decoded from JSON
+		all[string(d.Resources[i].Ref())] = Hash(string(text))
+	}
+	for name, value := range d.Values {
+		all["value:"+name] = Hash(value)
+	}
+	return all
+}
+
+// CompareDigests returns the sorted keys that going from one result of Digests to another
+// removes, changes and adds.
+func CompareDigests(from, to map[string]string) (remove, change, add []string) {
+	for _, key := range slices.Sorted(maps.Keys(from)) {
+		if digest, kept := to[key]; !kept {
+			remove = append(remove, key)
+		} else if digest != from[key] {
+			change = append(change, key)
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(to)) {
+		if _, had := from[key]; !had {
+			add = append(add, key)
+		}
+	}
+	return remove, change, add
+}

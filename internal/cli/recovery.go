@@ -1,0 +1,189 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+func (a *app) recoveryCmd() *cobra.Command {
+	return groupCmd("recovery", "Review a database that went back in time, and resume",
+		`After a restore, a copied database file or a failover to a lagging replica, musterd enters
+recovery mode. It then serves only operators, and plans and delivers nothing.
+
+Review what was lost, repeat the changes that you want to keep, and resume. A node that has a
+declaration which the database lost stays held until the two are equal, or until you accept
+the rollback.`,
+		a.recoveryShow(), a.recoveryResume(), a.recoveryAccept())
+}
+
+func (a *app) recoveryShow() *cobra.Command {
+	return &cobra.Command{
+		Use:   "show",
+		Short: "Show what the database lost, and the held nodes",
+		Long: `Show whether musterd is in recovery mode and why, the lost changes that its state
+directory recorded, and what accepting the rollback would do on each held node.`,
+		Example: `  muster recovery show`,
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			r, err := f.Recovery(c.Context())
+			if err != nil {
+				return err
+			}
+			return a.printResult(r, func(w io.Writer) { a.printRecovery(w, r) })
+		}),
+	}
+}
+
+func (a *app) printRecovery(w io.Writer, r api.Recovery) {
+	if !r.Active && r.HeldTotal+r.Unchecked == 0 {
+		fmt.Fprintln(w, "not in recovery mode, and no node is held")
+		return
+	}
+	entry := func(seq int64, at time.Time) string {
+		return fmt.Sprintf("audit entry %d, %s UTC", seq, at.UTC().Format(time.DateTime))
+	}
+	fields := []string{"recovery mode", "off"}
+	if r.Active {
+		lost := "unknown; no checkpoint so far is newer than the database"
+		if r.LostSeq > 0 {
+			lost = entry(r.LostSeq, r.LostAt)
+		}
+		fields = []string{"recovery mode", a.colorize(red, "on"), "cause", sanitize(r.Cause), "database ends at", entry(r.RestoredSeq, r.RestoredAt), "lost up to", lost}
+	}
+	a.printFields(w, append(fields, "held nodes", fmt.Sprint(r.HeldTotal), "not yet connected", api.Count(r.Unchecked, "node"))...)
+	if r.Active && len(r.LostChanges) > 0 {
+		var rows [][]string
+		for _, e := range r.LostChanges {
+			rows = append(rows, []string{e.At.UTC().Format(time.DateTime), sanitize(e.Actor), sanitize(e.Action), sanitize(e.Subject)})
+		}
+		fmt.Fprintln(w, "\nLost changes. The credentials that they revoked have been revoked again:")
+		printTable(w, []string{"AT (UTC)", "ACTOR", "ACTION", "SUBJECT"}, rows)
+	}
+	if len(r.Held) > 0 {
+		fmt.Fprintln(w, "\nHeld nodes, and what accepting the rollback would do:")
+		printHeldNodes(w, r.Held)
+	}
+	if more := r.HeldTotal - len(r.Held); more > 0 {
+		fmt.Fprintf(w, "and %d more\n", more)
+	}
+	switch {
+	case r.Active:
+		fmt.Fprintln(w)
+		a.warn(w, "%s", api.RecoveryWarning)
+		fmt.Fprintln(w, "next: repeat the changes that you want to keep, then run muster recovery resume")
+	case r.HeldTotal > 0:
+		fmt.Fprintln(w, "\nnext: declare again what a node should keep, or run muster recovery accept NODE")
+	}
+}
+
+func printHeldNodes(w io.Writer, held []api.HeldNode) {
+	var rows [][]string
+	for _, n := range held {
+		title := listedNodeTitle(n.NodeID, n.Hostname)
+		for _, effect := range n.Effects() {
+			rows, title = append(rows, []string{title, sanitize(effect)}), ""
+		}
+	}
+	printTable(w, []string{"NODE", "EFFECT"}, rows)
+}
+
+func (a *app) recoveryResume() *cobra.Command {
+	return &cobra.Command{
+		Use:   "resume",
+		Short: "End recovery mode",
+		Long: `End recovery mode. API keys, booters and the planner work again. Held nodes stay held,
+so this removes nothing from them.`,
+		Example: `  muster recovery resume`,
+		Args:    exactArgs(),
+		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
+			r, err := f.Recovery(c.Context())
+			if err == nil && r.Active {
+				if err = a.confirmChange(c, pendingChange{action: "end recovery mode", warning: api.RecoveryWarning, request: f.ResumeFromRecovery}); err == nil {
+					err = f.ResumeFromRecovery(c.Context())
+				}
+				if err == nil {
+					r, err = f.Recovery(c.Context())
+				}
+			}
+			if err != nil {
+				return err
+			}
+			return a.printResult(r, func(w io.Writer) { a.printRecovery(w, r) })
+		}),
+	}
+}
+
+func (a *app) recoveryAccept() *cobra.Command {
+	var all bool
+	c := &cobra.Command{
+		Use:   "accept [NODE...]",
+		Short: "Give held nodes the database's declarations",
+		Long: `Accept that held nodes lose the changes that the database lost. Each node then applies
+the database's declaration at once: it removes and changes what muster recovery show lists,
+without regard to the disruption budget.`,
+		Example: `  muster recovery accept web1 web2
+  muster recovery accept --all`,
+		PreRunE: func(_ *cobra.Command, refs []string) error {
+			if all == (len(refs) > 0) {
+				return usagef("name the nodes, or use --all")
+			}
+			return nil
+		},
+		RunE: a.withClient(func(c *cobra.Command, f fleet, refs []string) error {
+			held, err := selectHeldNodes(c.Context(), f, refs)
+			if err != nil {
+				return err
+			}
+			var r api.AcceptRollbackRequest
+			for _, n := range held {
+				r.Nodes = append(r.Nodes, n.NodeID)
+			}
+			accept := func(ctx context.Context) error { return f.AcceptRollback(ctx, r) }
+			if len(held) > 0 {
+				printHeldNodes(a.stderr, held)
+				if err := a.confirmAndRemove(c, "accept the rollback of "+api.Count(len(held), "node"), accept); err != nil {
+					return err
+				}
+			}
+			return a.printResult(held, func(w io.Writer) { fmt.Fprintf(w, "accepted the rollback of %s\n", api.Count(len(held), "node")) })
+		}),
+	}
+	c.Flags().BoolVar(&all, "all", false, fmt.Sprintf("accept for all held nodes, up to %d at a time", api.MaxRecoveryItems))
+	return c
+}
+
+// selectHeldNodes returns the held nodes that refs name, or all of them if refs is empty.
+func selectHeldNodes(ctx context.Context, f api.Fleet, refs []string) ([]api.HeldNode, error) {
+	r, err := f.Recovery(ctx)
+	if err != nil || len(refs) == 0 {
+		return r.Held, err
+	}
+	var selected []api.HeldNode
+	var notHeld []string
+	for _, ref := range refs {
+		n, err := findNode(ctx, f, ref)
+		if err != nil {
+			return nil, err
+		}
+		switch i := slices.IndexFunc(r.Held, func(h api.HeldNode) bool { return h.NodeID == n.ID }); {
+		case i >= 0:
+			selected = append(selected, r.Held[i])
+		case r.HeldTotal > len(r.Held): // not listed; the control plane checks it
+			selected = append(selected, api.HeldNode{NodeID: n.ID, Hostname: n.Hostname})
+		default:
+			notHeld = append(notHeld, n.Title())
+		}
+	}
+	if len(notHeld) > 0 {
+		return nil, api.Problemf(api.CodeConflict, "nothing was changed: not held: %s; see muster recovery show", strings.Join(notHeld, ", "))
+	}
+	return selected, nil
+}

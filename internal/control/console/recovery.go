@@ -1,0 +1,76 @@
+package console
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+)
+
+func recoveryPage(r *request) (*page, error) {
+	p := &page{Title: "Recovery", Static: true} // the call compares every held node's declaration
+	state, err := r.api.Recovery(r.ctx)
+	if err != nil {
+		return p, err
+	}
+	mode := tile{Label: "Recovery mode", Figure: "Off", Detail: "It starts if the database goes back in time"}
+	if state.Active {
+		mode.Figure, mode.Tone, mode.Detail = "On", danger, "Only operators are served"
+		p.Buttons = []button{r.button("recovery-resume").primary()}
+		p.add(notice{Tone: danger, Title: "The database went back to " + state.RestoredAt.UTC().Format(time.DateTime) + " UTC", Text: sentence(state.Cause)})
+	}
+	held := newTable(empty{Title: "No node is held"}, "Node", "Effect of accepting the rollback")
+	for _, n := range pageOf(r, held, state.Held) {
+		held.add(n.NodeID, nodeLink(n.NodeID, n.Hostname), text(sentenceCase(strings.Join(n.Effects(), ", ")))).withMenu(r.button("recovery-accept", "id", n.NodeID))
+	}
+	p.add(tiles{mode,
+		{Label: "Held nodes", Figure: fmt.Sprint(state.HeldTotal), Detail: "They keep a declaration that the database lost"},
+		{Label: "Not yet connected", Figure: fmt.Sprint(state.Unchecked), Detail: "Nodes that may turn out to be held"},
+	}, newCard("Held nodes", held))
+	if len(state.LostChanges) == 0 {
+		return p, nil
+	}
+	lost := newTable(empty{}, "Time (UTC)", "Action", "Subject", "Actor")
+	for _, e := range state.LostChanges {
+		lost.add(e.Hash, text(e.At.UTC().Format(time.DateTime)), text(stateLabel(e.Action)).withDetail(auditSummary(e)), mono(e.Subject), text(actorName(e.Actor)))
+	}
+	return p.add(newCard("Changes lost in the latest recovery", lost)), nil
+}
+
+var recoveryActions = []*action{{
+	ID: "recovery-resume", Label: "End recovery mode", Permission: api.ActRecover, Destructive: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		d.Text = "API keys, booters and the planner work again. Held nodes stay held."
+		d.Details = []component{notice{Tone: warning, Title: "Check the credentials first", Text: sentence(api.RecoveryWarning)}}
+		d.Command, d.Done, d.Run = command("recovery", "resume"), "Ended recovery mode", r.api.ResumeFromRecovery
+		return nil
+	},
+}, {
+	ID: "recovery-accept", Label: "Accept rollback", Permission: api.ActRecover, Destructive: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		state, err := r.api.Recovery(r.ctx)
+		if err != nil {
+			return err
+		}
+		i := slices.IndexFunc(state.Held, func(n api.HeldNode) bool { return n.NodeID == r.query("id") })
+		if i < 0 {
+			d.Blocked = "The node is not held."
+			return nil
+		}
+		n := state.Held[i]
+		effects := newTable(empty{}, "Effect")
+		for _, line := range n.Effects() {
+			effects.add(line, text(line))
+		}
+		d.Subject, d.Details = api.NodeTitle(n.NodeID, n.Hostname, ""), []component{effects}
+		d.Text = "The node applies the database's declaration at once, without regard to the disruption budget."
+		d.Command, d.Done = command("recovery", "accept", n.NodeID), "Accepted the rollback of "+d.Subject
+		d.Run = func(ctx context.Context) error {
+			return r.api.AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{n.NodeID}})
+		}
+		return nil
+	},
+}}

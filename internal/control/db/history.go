@@ -1,0 +1,128 @@
+package db
+
+import (
+	"context"
+	"sync"
+
+	"muster.internal/api"
+)
+
+var (
+	headPositionQuery = Define("audit/position", `SELECT seq, hash FROM audit_head WHERE id = 1`)
+	entryHashQuery    = Define("audit/hash", `SELECT hash FROM audit WHERE seq = $1`)
+)
+
+// A Position identifies an audit entry and, through the hash chain, all entries before it.
+type Position struct {
+	Seq  int64
+	Hash string
+}
+
+// history holds the newest position that this process has seen. If the database later lacks
+// it, everything that the process remembers about the database is suspect.
+type history struct {
+	mu     sync.Mutex
+	newest Position
+	lost   chan struct{} // closed once newest was found missing
+}
+
+func (h *history) position() Position {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.newest
+}
+
+func (h *history) advance(p Position) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if p.Seq > h.newest.Seq && h.err() == nil {
+		h.newest = p
+	}
+}
+
+// check fails, now and for good, if the log that ends at head lacks seen. seen must have been
+// read from h before head was read from the database.
+func (h *history) check(from Querier, head, seen Position) error {
+	found, err := logContains(from, head, seen)
+	if err != nil || found {
+		return err
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.err() == nil {
+		close(h.lost)
+	}
+	return h.err()
+}
+
+func (h *history) err() error {
+	select {
+	case <-h.lost:
+		p := api.Problemf(api.CodeUnavailable, "the database went back in time while musterd was running; nothing was changed: try again when musterd has entered recovery mode")
+		p.RetryAfter = 1
+		return p
+	default:
+		return nil
+	}
+}
+
+// logContains reports whether the log that ends at head includes p.
+func logContains(from Querier, head, p Position) (bool, error) {
+	if p.Seq == 0 || p.Seq >= head.Seq {
+		return p.Seq == 0 || p == head, nil
+	}
+	var hash string
+	_, err := from.Get(entryHashQuery, []any{p.Seq}, &hash)
+	return hash == p.Hash, err
+}
+
+// FindPosition returns the position of the audit log's last entry.
+func FindPosition(from Querier) (head Position, err error) {
+	_, err = from.Get(headPositionQuery, nil, &head.Seq, &head.Hash)
+	return head, err
+}
+
+// Position returns the position of the last committed change, after verifying that the log
+// still has every entry that this process has seen. If it does not, see WentBack.
+func (d *DB) Position(ctx context.Context) (head Position, err error) {
+	err = d.Read(ctx, "reading the audit log's position", func(r *ReadTx) (err error) {
+		seen := d.history.position()
+		if head, err = FindPosition(r); err != nil {
+			return err
+		}
+		return d.history.check(r, head, seen)
+	})
+	if err == nil {
+		d.history.advance(head)
+	}
+	return head, err
+}
+
+// Contains reports whether the audit log includes p.
+func (d *DB) Contains(ctx context.Context, p Position) (found bool, err error) {
+	err = d.Read(ctx, "finding an audit entry", func(r *ReadTx) error {
+		head, err := FindPosition(r)
+		if err == nil {
+			found, err = logContains(r, head, p)
+		}
+		return err
+	})
+	return found, err
+}
+
+// WentBack returns a channel that is closed when Position or a write finds that the database
+// has lost changes since it was opened, as after a failover to a lagging replica. From then on
+// every operation fails with CodeUnavailable: close the DB, drop all that was read from it, and
+// open it again.
+func (d *DB) WentBack() <-chan struct{} { return d.history.lost }
+
+// LastSeenPosition returns the newest position that this process has read or written.
+func (d *DB) LastSeenPosition() Position { return d.history.position() }
+
+// checkUsable returns an error if the database is no longer the one that was opened.
+func (d *DB) checkUsable() error {
+	if err := d.history.err(); err != nil {
+		return err
+	}
+	return d.engine.checkPresent()
+}

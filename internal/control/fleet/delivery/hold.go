@@ -1,0 +1,301 @@
+package delivery
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+// Audit actions of held nodes.
+const (
+	ActionHold           = "hold"
+	ActionAcceptRollback = "accept_rollback"
+)
+
+// maxLostGenerations is how far an agent may be ahead of the database. Without a bound, one
+// false report could use up a node's generations.
+const maxLostGenerations = 1 << 20
+
+// heldCondition selects the rows of nodes that wait for an admin.
+const heldCondition = `h.generation >= 0 AND NOT h.accepted AND n.state <> 'decommissioned' AND n.policy <> 'expunged'`
+
+var (
+	getHoldQuery = db.Define("node-holds/get", `SELECT baseline, generation, restored, accepted, digests FROM node_holds WHERE node_id = $1`)
+	putHoldQuery = db.Define("node-holds/put", `
+INSERT INTO node_holds (node_id, baseline, generation, restored, accepted, digests) VALUES ($1, $2, $3, $4, $5, $6)
+ON CONFLICT (node_id) DO UPDATE SET baseline = excluded.baseline, generation = excluded.generation, accepted = excluded.accepted, digests = excluded.digests`)
+	dropHoldQuery  = db.Define("node-holds/drop", `DELETE FROM node_holds WHERE node_id = $1`)
+	heldNodesQuery = db.Define("node-holds/list", `
+SELECT h.node_id, n.hostname FROM node_holds h JOIN nodes n ON n.node_id = h.node_id WHERE `+heldCondition+` ORDER BY n.hostname, h.node_id LIMIT $1`)
+	countHoldsQuery = db.Define("node-holds/count", `
+SELECT count(CASE WHEN `+heldCondition+` THEN 1 END), count(CASE WHEN h.restored AND h.generation < 0 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' THEN 1 END)
+FROM node_holds h JOIN nodes n ON n.node_id = h.node_id`)
+)
+
+// A hold is a row of node_holds, with the node's latest generation.
+type hold struct {
+	nodeID string
+	issued int64
+	found  bool
+
+	baseline, generation int64
+	restored, accepted   bool
+	digests              []byte
+}
+
+func findHold(from db.Querier, nodeID string) (h hold, err error) {
+	h = hold{nodeID: nodeID, generation: -1}
+	if h.issued, err = store.FindLatestGeneration(from, nodeID); err != nil {
+		return h, err
+	}
+	h.found, err = from.Get(getHoldQuery, []any{nodeID}, &h.baseline, &h.generation, &h.restored, &h.accepted, &h.digests)
+	if h.isIdle() {
+		h.baseline = h.issued
+	}
+	return h, err
+}
+
+// isIdle reports whether nothing suggests that the node has a lost declaration.
+func (h hold) isIdle() bool { return !h.restored && h.generation < 0 }
+
+func (h hold) isHeld() bool { return h.generation >= 0 && !h.accepted }
+
+// isSuperseded reports whether the database has a declaration that the agent would accept in
+// place of its own, or the agent has none.
+func (h hold) isSuperseded() bool { return h.issued > h.generation || h.generation == 0 }
+
+func (h hold) save(t *store.Tx) error {
+	var digests any // NULL on both engines
+	if h.digests != nil {
+		digests = h.digests
+	}
+	_, err := t.Exec(putHoldQuery, h.nodeID, h.baseline, h.generation, h.restored, h.accepted, digests)
+	return err
+}
+
+func digestsOwner(nodeID string) string { return "digests " + nodeID }
+
+// A Hold is the result of CheckHold.
+type Hold struct {
+	Held     bool
+	Compared bool  // the agent has sent its declaration's digests
+	Baseline int64 // the newest generation that the agent and the database agree on
+	Issued   int64 // the database's newest generation
+}
+
+// CheckHold compares the generation that a node's agent reports with the database. An agent that
+// is ahead has a declaration that the database lost, or lies; either way its node is held. With
+// mayRelease, a node that was held by a recovery is released once its declaration equals the database's.
+func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, reported int64, mayRelease bool) (Hold, error) {
+	var h hold
+	unchanged := false
+	if err := s.Snapshot(ctx, "checking a node's generation", func(r *db.ReadTx) (err error) {
+		if h, err = findHold(r, by.NodeID); err != nil {
+			return err
+		}
+		unchanged = h.isIdle() && reported <= h.issued
+		if h.isHeld() && reported == h.generation {
+			same, err := s.hasNoDifferences(r, h)
+			unchanged = !same || !mayRelease
+			return err
+		}
+		return nil
+	}); err != nil {
+		return Hold{}, err
+	}
+	if reported > h.issued+maxLostGenerations {
+		return Hold{}, api.Invalid("holds", "generation %d is implausible: the newest that this node was given is %d", reported, h.issued)
+	}
+	if !unchanged {
+		if err := s.Write(ctx, "updating a node's hold", now, by, func(t *store.Tx) (err error) {
+			if h, err = findHold(t, by.NodeID); err == nil {
+				h, err = s.updateHold(t, h, reported, mayRelease)
+			}
+			return err
+		}); err != nil {
+			return Hold{}, err
+		}
+	}
+	if h.accepted { // the planner must number its next declaration above the agent's
+		h.baseline = h.generation
+	}
+	return Hold{Held: h.generation >= 0, Compared: h.digests != nil, Baseline: h.baseline, Issued: h.issued}, nil
+}
+
+func (s *Service) updateHold(t *store.Tx, h hold, reported int64, mayRelease bool) (hold, error) {
+	if reported <= h.baseline {
+		return release(t, h)
+	}
+	if reported != h.generation {
+		first := !h.found || h.restored && h.generation < 0 // at most one event per row, whatever the agent claims
+		h.generation, h.accepted, h.digests = reported, false, nil
+		if first {
+			if _, err := t.Audit(ActionHold, store.NodeSubject(h.nodeID), db.Detail{"agent_generation": reported, "generation": h.issued}); err != nil {
+				return h, err
+			}
+		}
+		return h, h.save(t)
+	}
+	if !h.accepted && mayRelease {
+		same, err := s.hasNoDifferences(t, h)
+		if err == nil && same {
+			h, err = accept(t, h)
+		}
+		if err != nil {
+			return h, err
+		}
+	}
+	if h.accepted && h.isSuperseded() {
+		return release(t, h)
+	}
+	return h, nil
+}
+
+// release ends a hold. A row that only the agent's word created stays until an admin has
+// accepted it, so that an agent cannot cause one event after another.
+func release(t *store.Tx, h hold) (_ hold, err error) {
+	h.generation, h.digests = -1, nil
+	if h.restored || h.accepted {
+		_, err = t.Exec(dropHoldQuery, h.nodeID)
+	} else if h.found {
+		err = h.save(t)
+	}
+	return h, err
+}
+
+// accept accepts a hold and publishes the node's declaration above the agent's generation.
+func accept(t *store.Tx, h hold) (_ hold, err error) {
+	h.accepted = true
+	if err := h.save(t); err != nil {
+		return h, err
+	}
+	if _, err := t.Audit(ActionAcceptRollback, store.NodeSubject(h.nodeID), db.Detail{"agent_generation": h.generation, "generation": h.issued}); err != nil || h.isSuperseded() {
+		return h, err
+	}
+	if _, err := t.AmendDeclaration(h.nodeID); err != nil { // or the planner is about to publish one
+		return h, err
+	}
+	h.issued, err = store.FindLatestGeneration(t, h.nodeID)
+	return h, err
+}
+
+func (s *Service) hasNoDifferences(from db.Querier, h hold) (bool, error) {
+	if !h.restored || h.digests == nil {
+		return false, nil
+	}
+	n, err := s.describeHold(from, h)
+	return n.Compared && len(n.Remove)+len(n.Change)+len(n.Add)+len(n.Commands) == 0, err
+}
+
+func (s *Service) describeHold(from db.Querier, h hold) (api.HeldNode, error) {
+	n := api.HeldNode{NodeID: h.nodeID, AgentGeneration: h.generation, Generation: h.issued}
+	commands, err := store.FindCommands(from, store.NodeCommandsQuery, h.nodeID)
+	if err != nil {
+		return n, err
+	}
+	for _, c := range commands {
+		n.Commands = append(n.Commands, c.Kind)
+	}
+	var has map[string]string
+	if text, err := s.Vault.Open(h.digests, digestsOwner(h.nodeID)); err != nil || json.Unmarshal(text, &has) != nil {
+		return n, nil // not sent yet, or sealed with a lost master key
+	}
+	d, err := s.findDeliverable(from, h.nodeID)
+	if errors.Is(err, store.ErrUndecryptable) {
+		return n, nil
+	}
+	n.Compared = true
+	n.Remove, n.Change, n.Add = resource.CompareDigests(has, d.Digests())
+	return n, err
+}
+
+// SaveDigests stores the digests of a held node's declaration. It ignores those of other nodes.
+func (s *Service) SaveDigests(ctx context.Context, now time.Time, by api.Caller, digests map[string]string) error {
+	return s.Write(ctx, "saving a declaration's digests", now, by, func(t *store.Tx) error {
+		h, err := findHold(t, by.NodeID)
+		if err != nil || !h.isHeld() {
+			return err
+		}
+		if h.digests, err = s.SealJSON(digests, digestsOwner(by.NodeID)); err != nil {
+			return err
+		}
+		return h.save(t)
+	})
+}
+
+// IsKnownGeneration reports whether a generation that a node's agent has came from this database.
+func (s *Service) IsKnownGeneration(ctx context.Context, nodeID string, generation int64) (known bool, err error) {
+	err = s.Snapshot(ctx, "checking a node's generation", func(r *db.ReadTx) error {
+		h, err := findHold(r, nodeID)
+		known = generation <= h.baseline
+		return err
+	})
+	return known, err
+}
+
+// AcceptRollback lets held nodes have the database's declarations.
+func (s *Service) AcceptRollback(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
+	return s.Write(ctx, "accepting a rollback", now, by, func(t *store.Tx) error {
+		for _, id := range nodeIDs {
+			n, err := store.FindNodeByID(t, id)
+			if err != nil {
+				return err
+			}
+			h, err := findHold(t, id)
+			switch {
+			case err != nil:
+			case h.generation < 0:
+				err = api.Problemf(api.CodeConflict, "cannot accept a rollback of node %s: it is not held; see muster recovery show", n.Title())
+			case !h.accepted:
+				_, err = accept(t, h)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// CountHolds returns the number of held nodes, and of nodes that have not polled since the
+// database went back.
+func (s *Service) CountHolds(ctx context.Context) (held, unchecked int, err error) {
+	err = s.Read(ctx, "counting held nodes", func(r *db.ReadTx) error {
+		_, err := r.Get(countHoldsQuery, nil, &held, &unchecked)
+		return err
+	})
+	return held, unchecked, err
+}
+
+// HeldNodes returns the first api.MaxRecoveryItems held nodes, by hostname.
+func (s *Service) HeldNodes(ctx context.Context) (all []api.HeldNode, err error) {
+	err = s.Snapshot(ctx, "listing held nodes", func(r *db.ReadTx) error {
+		all = []api.HeldNode{}
+		if err := r.Each(heldNodesQuery, []any{api.MaxRecoveryItems}, func(scan func(...any) error) error {
+			var n api.HeldNode
+			err := scan(&n.NodeID, &n.Hostname)
+			all = append(all, n)
+			return err
+		}); err != nil {
+			return err
+		}
+		for i, n := range all {
+			h, err := findHold(r, n.NodeID)
+			if err == nil {
+				all[i], err = s.describeHold(r, h)
+			}
+			if err != nil {
+				return err
+			}
+			all[i].Hostname = n.Hostname
+		}
+		return nil
+	})
+	return all, err
+}

@@ -1,0 +1,214 @@
+// Package recovery stores recovery mode, which the control plane enters when its database has
+// gone back in time, and repeats the revocations that the database lost.
+package recovery
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/proto/checkpoint"
+)
+
+// Service implements recovery mode over a store.
+type Service struct{ *store.Store }
+
+// Audit actions, with the subject "store".
+const (
+	ActionEnter  = "enter_recovery"
+	ActionResume = "resume_from_recovery"
+)
+
+var (
+	getRecoveryQuery = db.Define("recovery/get", `SELECT active, since, cause, restored_seq, restored_at, lost, resumed FROM recovery WHERE id = 1`)
+	putRecoveryQuery = db.Define("recovery/put", `
+INSERT INTO recovery (id, active, since, cause, restored_seq, restored_at, lost, resumed) VALUES (1, $1, $2, $3, $4, $5, $6, $7)
+ON CONFLICT (id) DO UPDATE SET active = excluded.active, since = excluded.since, cause = excluded.cause, restored_seq = excluded.restored_seq,
+ restored_at = excluded.restored_at, lost = excluded.lost, resumed = excluded.resumed`)
+	lastEntryQuery = db.Define("recovery/last-entry", `SELECT seq, at FROM audit WHERE seq = (SELECT seq FROM audit_head WHERE id = 1)`)
+
+	addLostChangeQuery    = db.Define("lost-changes/add", `INSERT INTO lost_changes (hash, seq, entry) VALUES ($1, $2, $3) ON CONFLICT (hash) DO NOTHING`)
+	listLostChangesQuery  = db.Define("lost-changes/list", `SELECT entry FROM lost_changes ORDER BY seq DESC LIMIT $1`)
+	clearLostChangesQuery = db.Define("lost-changes/clear", `DELETE FROM lost_changes WHERE seq > 0`)
+)
+
+// A State is the stored state of recovery mode.
+type State struct {
+	Active bool
+	// Epoch is that of the checkpoints to sign. See checkpoint.Checkpoint.
+	Epoch int64
+	// ResumedAt is when the epoch began, and RestoredSeq the last audit entry before the latest
+	// recovery. They are zero if there has been none.
+	ResumedAt   time.Time
+	RestoredSeq int64
+
+	since, restoredAt time.Time
+	cause             string
+	lost              checkpoint.Checkpoint
+	resumed           string // signed, so that write access to the database cannot raise Epoch
+}
+
+func (s *Service) findState(from db.Querier) (st State, err error) {
+	var since, restoredAt int64
+	var lost string
+	found, err := from.Get(getRecoveryQuery, nil, &st.Active, &since, &st.cause, &st.RestoredSeq, &restoredAt, &lost, &st.resumed)
+	if err != nil || !found {
+		return st, err
+	}
+	st.since, st.restoredAt = db.FromMicros(since), db.FromMicros(restoredAt)
+	st.lost, _ = checkpoint.Parse(lost)       // zero if there is none
+	resumed, _ := s.Signer.Verify(st.resumed) // likewise
+	st.Epoch, st.ResumedAt = resumed.Epoch, resumed.At
+	return st, nil
+}
+
+func putState(t *store.Tx, st State) error {
+	_, err := t.Exec(putRecoveryQuery, st.Active, db.Micros(st.since), st.cause, st.RestoredSeq, db.Micros(st.restoredAt), st.lost.String(), st.resumed)
+	return err
+}
+
+// RecoveryState returns the state of recovery mode.
+func (s *Service) RecoveryState(ctx context.Context) (st State, err error) {
+	err = s.Read(ctx, "reading the recovery state", func(r *db.ReadTx) (err error) {
+		st, err = s.findState(r)
+		return err
+	})
+	return st, err
+}
+
+// Evidence shows that the database went back in time.
+type Evidence struct {
+	// Cause completes "muster is in recovery mode because …".
+	Cause string
+	// Checkpoint is one that the database lacks. It is zero for a deliberate restore.
+	Checkpoint checkpoint.Checkpoint
+	// Changes lists audit entries that the database lacks, oldest first.
+	Changes []api.AuditEntry
+	// OpenedAt is when the process that found the evidence opened the database. What it has
+	// declared since then cannot have reached a node that has lost changes. The default is now.
+	OpenedAt time.Time
+}
+
+// EnterRecovery enters recovery mode, or adds evidence if the mode is active. It reports whether
+// it entered the mode. A checkpoint whose loss an admin has accepted does not start it again.
+func (s *Service) EnterRecovery(ctx context.Context, now time.Time, by api.Caller, e Evidence) (entered bool, err error) {
+	err = s.Write(ctx, "entering recovery mode", now, by, func(t *store.Tx) error {
+		st, err := s.findState(t)
+		deliberate := e.Checkpoint.Seq == 0
+		entered = false
+		if err != nil {
+			return err
+		}
+		if !deliberate && e.Checkpoint.Epoch < st.Epoch { // as from a replica that was stopped throughout
+			return saveLostChanges(t, e.Changes)
+		}
+		if entered = !st.Active; entered {
+			if st, err = enter(t, st, e); err != nil {
+				return err
+			}
+		}
+		isNewest := e.Checkpoint.Epoch > st.lost.Epoch || e.Checkpoint.Epoch == st.lost.Epoch && e.Checkpoint.Seq > st.lost.Seq
+		if isNewest {
+			st.lost = e.Checkpoint
+		}
+		if entered || isNewest {
+			if err := putState(t, st); err != nil {
+				return err
+			}
+		}
+		return saveLostChanges(t, e.Changes)
+	})
+	return entered && err == nil, err
+}
+
+// enter returns the state of a new recovery, and withdraws what may have been used up since.
+func enter(t *store.Tx, prev State, e Evidence) (State, error) {
+	st := State{Active: true, since: t.Now, cause: e.Cause, resumed: prev.resumed}
+	var at int64
+	if _, err := t.Get(lastEntryQuery, nil, &st.RestoredSeq, &at); err != nil {
+		return st, err
+	}
+	st.restoredAt = db.FromMicros(at)
+	if _, err := t.Audit(ActionEnter, "store", db.Detail{"cause": e.Cause, "restored_seq": st.RestoredSeq, "lost_seq": e.Checkpoint.Seq}); err != nil {
+		return st, err
+	}
+	if _, err := t.Exec(clearLostChangesQuery); err != nil {
+		return st, err
+	}
+	if e.OpenedAt.IsZero() {
+		e.OpenedAt = t.Now
+	}
+	if err := t.HoldAllNodes(e.OpenedAt); err != nil {
+		return st, err
+	}
+	return st, withdrawSingleUse(t)
+}
+
+// saveLostChanges stores changes for the review, and repeats the revocations among the new ones.
+func saveLostChanges(t *store.Tx, changes []api.AuditEntry) error {
+	for _, e := range changes {
+		text, err := json.Marshal(e)
+		if err != nil {
+			return err
+		}
+		added, err := t.Exec(addLostChangeQuery, e.Hash, e.Seq, string(text))
+		if err == nil && added > 0 {
+			err = repeatRevocation(t, e)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ResumeFromRecovery ends recovery mode and starts a new epoch, in which the checkpoints of the
+// lost changes no longer count as evidence.
+func (s *Service) ResumeFromRecovery(ctx context.Context, now time.Time, by api.Caller) error {
+	return s.Write(ctx, "resuming from recovery mode", now, by, func(t *store.Tx) error {
+		st, err := s.findState(t)
+		if err != nil || !st.Active {
+			return err
+		}
+		e, row, err := t.NextAuditEntry(ActionResume, "store", db.Detail{"restored_seq": st.RestoredSeq, "lost_seq": st.lost.Seq})
+		if err != nil {
+			return err
+		}
+		// The time puts the epoch above those of lost recoveries that no checkpoint has shown yet.
+		epoch := max(t.Now.Unix(), st.Epoch+1, st.lost.Epoch+1)
+		if st.resumed, err = s.Signer.Sign(checkpoint.Checkpoint{Seq: e.Seq, Hash: e.Hash, Epoch: epoch, At: t.Now}); err != nil {
+			return err
+		}
+		st.Active = false
+		if err := t.WriteAuditRows(row); err != nil {
+			return err
+		}
+		return putState(t, st)
+	})
+}
+
+// LatestRecovery describes the latest recovery, without the held nodes.
+func (s *Service) LatestRecovery(ctx context.Context) (out api.Recovery, err error) {
+	err = s.Snapshot(ctx, "reading the latest recovery", func(r *db.ReadTx) error {
+		st, err := s.findState(r)
+		if err != nil {
+			return err
+		}
+		out = api.Recovery{Active: st.Active, Since: st.since, Cause: st.cause, RestoredSeq: st.RestoredSeq, RestoredAt: st.restoredAt,
+			LostSeq: st.lost.Seq, LostAt: st.lost.At, LostChanges: []api.AuditEntry{}}
+		return r.Each(listLostChangesQuery, []any{api.MaxRecoveryItems}, func(scan func(...any) error) error {
+			var text string
+			if err := scan(&text); err != nil {
+				return err
+			}
+			out.LostChanges = append(out.LostChanges, api.AuditEntry{})
+			return json.Unmarshal([]byte(text), &out.LostChanges[len(out.LostChanges)-1])
+		})
+	})
+	slices.Reverse(out.LostChanges)
+	return out, err
+}

@@ -1,0 +1,284 @@
+package control
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/fleet/recovery"
+	"muster.internal/internal/proto/checkpoint"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// Files in the directory "history" of the state directory.
+const (
+	checkpointFile = "checkpoint"      // signed, and at most a tick old
+	journalFile    = "changes.jsonl"   // the audit entries that isNotable selects
+	oldJournalFile = "changes.1.jsonl" // its predecessor
+
+	maxJournalBytes = 8 << 20 // about 20,000 entries
+)
+
+// localHistory is this replica's record, outside the database, of how far the audit log had
+// come and of its notable entries. It detects a database that went back while musterd was
+// stopped, and tells which revocations to repeat.
+type localHistory struct {
+	dir    string
+	saving sync.Mutex // serializes saveCheckpoint
+
+	mu        sync.Mutex
+	saved     checkpoint.Checkpoint // the content of checkpointFile
+	lost      bool                  // the files hold changes that the database lacks, and stay as they are until an admin resumes
+	journaled int64                 // the journal is complete up to this entry
+	journal   *os.File              // nil until the first entry
+	size      int64
+	unsynced  bool
+}
+
+// isNotable reports whether an admin would want to know that e was lost: it may have revoked a
+// credential, or a person or their automation made it.
+func isNotable(e api.AuditEntry) bool {
+	kind, _, _ := strings.Cut(e.Subject, "/")
+	switch {
+	case api.IsRefusalSubject(e.Subject):
+		return false
+	case !keyPreservingActions[e.Action]:
+		return true
+	case strings.HasPrefix(e.Actor, "key:"): // booters and agents have keys too
+		return kind != "boot-record" && kind != "registration" && kind != "booter"
+	}
+	return strings.HasPrefix(e.Actor, "operator:") && e.Action != "login"
+}
+
+// openLocalHistory compares the state directory's record with the database, and enters recovery
+// mode if the database lacks part of it.
+func (c *Control) openLocalHistory(ctx context.Context) error {
+	l := &localHistory{dir: filepath.Join(c.cfg.Dir, "history")}
+	if err := os.MkdirAll(l.dir, 0o700); err != nil {
+		return err
+	}
+	saved, entries, err := l.load()
+	if err != nil {
+		return err
+	}
+	e := recovery.Evidence{Checkpoint: saved}
+	if n := len(entries); n > 0 && entries[n-1].Seq > saved.Seq {
+		last := entries[n-1]
+		e.Checkpoint = checkpoint.Checkpoint{Seq: last.Seq, Hash: last.Hash, Epoch: saved.Epoch, At: last.At}
+	}
+	found, err := c.store.Contains(ctx, db.Position{Seq: e.Checkpoint.Seq, Hash: e.Checkpoint.Hash})
+	if err != nil {
+		return err
+	}
+	if l.saved, l.lost = saved, !found; l.lost {
+		e.Cause = fmt.Sprintf("a replica's state directory records audit entry %d, which the database lacks", e.Checkpoint.Seq)
+		if e.Changes, err = c.lostChanges(ctx, entries); err != nil {
+			return err
+		}
+		if err := c.enterRecovery(ctx, e); err != nil {
+			return err
+		}
+	}
+	v, err := c.currentHistory(ctx)
+	if err != nil {
+		return err
+	}
+	if v.Active {
+		c.log.Warn("in recovery mode: only operators are served, and nothing is planned or delivered; review with muster recovery show")
+	}
+	l.journaled = max(saved.Seq, v.head.Seq-maxJournalCatchUp)
+	c.local = l
+	return c.saveLocalHistory(ctx)
+}
+
+// maxJournalCatchUp is the number of audit entries that a replica reads back when it starts.
+const maxJournalCatchUp = 10_000
+
+// lostChanges returns the entries, which are sorted, that the database lacks.
+func (c *Control) lostChanges(ctx context.Context, entries []api.AuditEntry) ([]api.AuditEntry, error) {
+	for i, e := range slices.Backward(entries) {
+		if found, err := c.store.Contains(ctx, db.Position{Seq: e.Seq, Hash: e.Hash}); err != nil || found {
+			return entries[i+1:], err // the hash chain covers all earlier ones
+		}
+	}
+	return entries, nil
+}
+
+// load returns the saved checkpoint, which is zero if there is none, and the sorted journal.
+func (l *localHistory) load() (saved checkpoint.Checkpoint, entries []api.AuditEntry, err error) {
+	for _, name := range []string{checkpointFile, oldJournalFile, journalFile} {
+		path := filepath.Join(l.dir, name)
+		text, err := os.ReadFile(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err == nil && name == checkpointFile {
+			// The signature is not verified: whoever can replace the key in the database must
+			// not be able to void this file.
+			saved, err = checkpoint.Parse(string(text))
+		}
+		if err != nil {
+			return saved, nil, fmt.Errorf("cannot read %s: %w; delete it if you are sure that the database is current", path, err)
+		}
+		for line := range bytes.Lines(text) {
+			var e api.AuditEntry
+			if json.Unmarshal(line, &e) == nil && e.Seq > 0 { // a power failure may have cut a line
+				entries = append(entries, e)
+			}
+		}
+	}
+	slices.SortFunc(entries, func(a, b api.AuditEntry) int { return cmp.Compare(a.Seq, b.Seq) })
+	return saved, slices.CompactFunc(entries, func(a, b api.AuditEntry) bool { return a.Hash == b.Hash }), nil
+}
+
+// record appends the notable ones among consecutive entries to the journal. After a commit it
+// runs before the change is acknowledged, so a crash of musterd cannot lose a revocation.
+func (l *localHistory) record(entries []api.AuditEntry) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.lost || len(entries) == 0 {
+		return nil
+	}
+	var text []byte
+	for _, e := range entries {
+		if e.Seq > l.journaled && isNotable(e) {
+			line, err := json.Marshal(e)
+			if err != nil {
+				return err
+			}
+			text = append(append(text, '\n'), line...) // the leading newline ends a line that was cut
+		}
+	}
+	if err := l.append(text); err != nil {
+		return err
+	}
+	if entries[0].Seq <= l.journaled+1 { // otherwise saveLocalHistory fetches the entries in between
+		l.journaled = max(l.journaled, entries[len(entries)-1].Seq)
+	}
+	return nil
+}
+
+func (l *localHistory) append(text []byte) (err error) {
+	if len(text) == 0 {
+		return nil
+	}
+	path := filepath.Join(l.dir, journalFile)
+	if l.size > maxJournalBytes {
+		if err := errors.Join(l.closeJournal(), os.Rename(path, filepath.Join(l.dir, oldJournalFile))); err != nil {
+			return err
+		}
+	}
+	if l.journal == nil {
+		if l.journal, err = os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600); err != nil {
+			return err
+		}
+		if info, err := l.journal.Stat(); err == nil {
+			l.size = info.Size()
+		}
+	}
+	n, err := l.journal.Write(text)
+	l.size, l.unsynced = l.size+int64(n), true
+	return err
+}
+
+func (l *localHistory) closeJournal() error {
+	f := l.journal
+	if l.journal, l.size, l.unsynced = nil, 0, false; f == nil {
+		return nil
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
+
+// saveLocalHistory adds other processes' changes to the journal, and saves a checkpoint.
+func (c *Control) saveLocalHistory(ctx context.Context) error {
+	v, err := c.currentHistory(ctx)
+	if err != nil {
+		return errors.Join(err, c.saveCheckpoint())
+	}
+	if !v.Active {
+		if err := c.local.discardLost(v.RestoredSeq); err != nil {
+			return err
+		}
+	}
+	for pos, lost := c.local.position(); !lost && pos < v.head.Seq; {
+		entries, err := c.store.AuditAfter(ctx, pos, "", eventPage)
+		if err == nil {
+			err = c.local.record(entries)
+		}
+		if err != nil || len(entries) == 0 {
+			return errors.Join(err, c.saveCheckpoint())
+		}
+		pos = entries[len(entries)-1].Seq
+	}
+	return c.saveCheckpoint()
+}
+
+func (l *localHistory) position() (journaled int64, lost bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.journaled, l.lost
+}
+
+// discardLost deletes a record whose loss an admin has accepted. The new journal starts after
+// the entry restoredSeq, so that it has the revocations made during the recovery.
+func (l *localHistory) discardLost(restoredSeq int64) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.lost {
+		return nil
+	}
+	for _, name := range []string{oldJournalFile, journalFile, checkpointFile} {
+		if err := os.Remove(filepath.Join(l.dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	l.lost, l.saved, l.journaled = false, checkpoint.Checkpoint{}, restoredSeq
+	return nil
+}
+
+// saveCheckpoint makes the journal durable and saves the newest position that this process has
+// seen. It needs no database.
+func (c *Control) saveCheckpoint() error {
+	l := c.local
+	l.saving.Lock()
+	defer l.saving.Unlock()
+	l.mu.Lock()
+	p, epoch := c.store.LastSeenPosition(), c.history.latest.Load().Epoch
+	journal, unsynced := l.journal, l.unsynced
+	current := l.lost || l.saved.Seq == p.Seq && l.saved.Epoch == epoch
+	l.unsynced = false
+	l.mu.Unlock() // commits must not wait for the disk
+	if unsynced {
+		_ = journal.Sync() // fails only if it was closed, and so synced, meanwhile, or like the write below
+	}
+	if current {
+		return nil
+	}
+	signed, err := c.signCheckpoint(p, epoch)
+	if err == nil {
+		err = atomicfile.Replace(filepath.Join(l.dir, checkpointFile), []byte(signed), 0o600)
+	}
+	if err == nil {
+		l.mu.Lock()
+		l.saved = checkpoint.Checkpoint{Seq: p.Seq, Epoch: epoch}
+		l.mu.Unlock()
+	}
+	return err
+}
+
+func (l *localHistory) close() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.closeJournal()
+}

@@ -1,0 +1,49 @@
+package store
+
+import (
+	"context"
+	"crypto/rand"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/proto/checkpoint"
+)
+
+var (
+	getInstallationKeyQuery = db.Define("installation-keys/get", `SELECT sealed FROM installation_keys WHERE name = $1`)
+	setInstallationKeyQuery = db.Define("installation-keys/set", `
+INSERT INTO installation_keys (name, sealed) VALUES ($1, $2) ON CONFLICT (name) DO UPDATE SET sealed = excluded.sealed`)
+)
+
+const checkpointKeyName = "checkpoints"
+
+func installationKeyOwner(name string) string { return "installation key " + name }
+
+// openSigner loads the key that signs checkpoints. The key is stored so that it survives a
+// rotation of the master key. It is first derived from the master key, so that a backup from
+// before it was stored yields the same key and still recognizes later checkpoints.
+func (s *Store) openSigner(ctx context.Context, master []byte) error {
+	var sealed []byte
+	if err := s.Read(ctx, "reading the checkpoint key", func(r *db.ReadTx) error {
+		_, err := r.Get(getInstallationKeyQuery, []any{checkpointKeyName}, &sealed)
+		return err
+	}); err != nil {
+		return err
+	}
+	owner := installationKeyOwner(checkpointKeyName)
+	seed, err := s.Vault.Open(sealed, owner)
+	if err != nil { // there is none yet, or it was lost with its master key
+		seed = deriveKey(master, "muster checkpoints")
+		nonce := make([]byte, s.Vault.NonceSize())
+		rand.Read(nonce)
+		if err := s.Write(ctx, "saving the checkpoint key", time.Time{}, api.SystemCaller, func(t *Tx) error {
+			_, err := t.Exec(setInstallationKeyQuery, checkpointKeyName, s.Vault.Seal(nonce, seed, owner))
+			return err
+		}); err != nil {
+			return err
+		}
+	}
+	s.Signer, err = checkpoint.NewSigner(seed)
+	return err
+}

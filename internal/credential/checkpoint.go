@@ -1,0 +1,63 @@
+package credential
+
+import (
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"muster.internal/internal/proto/checkpoint"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// A Checkpoint keeps the newest signed checkpoint that an agent or booter has received. Sending
+// it back lets the control plane notice that its database went back in time. It is safe for
+// concurrent use.
+type Checkpoint struct {
+	path string
+
+	mu            sync.Mutex
+	signed, saved string
+	savedAt       time.Time
+}
+
+// LoadCheckpoint returns the checkpoint kept in dir. It is empty if the file is missing or
+// damaged.
+func LoadCheckpoint(dir string) *Checkpoint {
+	c := &Checkpoint{path: filepath.Join(dir, "checkpoint")}
+	if text, err := os.ReadFile(c.path); err == nil && isCheckpoint(string(text)) {
+		c.signed, c.saved = string(text), string(text)
+	}
+	return c
+}
+
+func isCheckpoint(signed string) bool {
+	_, err := checkpoint.Parse(signed)
+	return err == nil && len(signed) <= checkpoint.MaxSize
+}
+
+// Get returns the checkpoint, or "".
+func (c *Checkpoint) Get() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.signed
+}
+
+// Set replaces the checkpoint, and saves it if the last save is at least maxAge ago. It ignores
+// anything else, such as the empty string of an older control plane.
+func (c *Checkpoint) Set(signed string, maxAge time.Duration) error {
+	if !isCheckpoint(signed) {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.signed = signed; signed == c.saved || time.Since(c.savedAt) < maxAge {
+		return nil
+	}
+	c.savedAt = time.Now()
+	if err := atomicfile.Replace(c.path, []byte(signed), 0o600); err != nil {
+		return err
+	}
+	c.saved = signed
+	return nil
+}
