@@ -22,7 +22,7 @@ import (
 func (b *testHost) newLink() (*link, *strings.Builder) {
 	b.t.Helper()
 	output := new(strings.Builder)
-	l := &link{ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output}, dir: b.state, monitor: newMonitor("", nil), logs: logstream.NewServer(b.t.Context(), nil)}
+	l := &link{ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output}, dir: b.state, checkpoint: credential.LoadCheckpoint(b.state), monitor: newMonitor("", nil), logs: logstream.NewServer(b.t.Context(), nil)}
 	var errs [3]error
 	l.credential, errs[0] = credential.Load(credentialFile(b.state))
 	l.identity, errs[1] = ownIdentity(b.state)
