@@ -45,6 +45,7 @@ type fakeFleet struct {
 	keys         []api.APIKey
 	operators    []api.Operator
 	audit        []api.AuditEntry
+	recovery     api.Recovery
 	booters      []api.BooterStatus
 	nodes        []api.Node
 	declarations map[string]api.NodeDeclaration

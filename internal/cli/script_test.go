@@ -160,6 +160,8 @@ func (m *fakeFleet) setOption(args []string) error {
 	switch args[0] {
 	case "down":
 		m.down = true
+	case "recovering":
+		m.enterRecovery()
 	case "broken-at":
 		n, err := strconv.Atoi(args[1])
 		m.brokenAt = int64(n)

@@ -150,7 +150,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	digits := regexp.MustCompile(`\d+`) // durations differ between two runs
 	forEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
-		if !hasTrait(c, previewable) || name == "node add" {
+		if !hasTrait(c, previewable) || name == "node add" || path[0] == "recovery" { // recovery.txtar covers those
 			return
 		}
 		args, ok := arguments[name]
