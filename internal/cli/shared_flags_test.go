@@ -144,7 +144,9 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return len(slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return !strings.HasPrefix(e.Actor, "operator:") }))
+		return len(slices.DeleteFunc(entries, func(e api.AuditEntry) bool {
+			return !strings.HasPrefix(e.Actor, "operator:") || api.IsRefusalSubject(e.Subject)
+		}))
 	}
 	before := operatorChanges()
 	digits := regexp.MustCompile(`\d+`) // durations differ between two runs
