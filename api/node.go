@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 )
 
 // NodeService manages nodes. Methods that take a node ID return CodeNotFound if it is unknown,
@@ -158,6 +159,8 @@ type NodeDetail struct {
 	// cannot be published.
 	DeliveryFailure *DeliveryFailure `json:"delivery_failure,omitempty"`
 	Expunged        *Expunged        `json:"expunged,omitempty"`
+	// AgentRollback is set while the agent runs in place of an update that failed.
+	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
 	// InitrdOnlyImage is the name of the image that the node boots, if that image has
 	// no root file system. See [NodeDetail.ImageProblem].
 	InitrdOnlyImage string `json:"initrd_only_image,omitempty"`

@@ -158,6 +158,7 @@ const (
 	AttentionPlanningStopped    AttentionKind = "planning_stopped"
 	AttentionPlanRefused        AttentionKind = "plan_refused"
 	AttentionAgentOutdated      AttentionKind = "agent_outdated"
+	AttentionAgentRolledBack    AttentionKind = "agent_rolled_back"
 	AttentionClockStepped       AttentionKind = "clock_stepped"
 	AttentionClockSkew          AttentionKind = "clock_skew"
 	AttentionWebhookFailing     AttentionKind = "webhook_failing"
@@ -172,7 +173,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionConflict, AttentionBooterError, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled,
-	AttentionPlanningStopped, AttentionPlanRefused, AttentionAgentOutdated, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
+	AttentionPlanningStopped, AttentionPlanRefused, AttentionAgentOutdated, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting,
 }
 

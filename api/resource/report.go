@@ -90,6 +90,25 @@ type Report struct {
 	// RevertReason says why. They stay set while the agent uses the previous declaration.
 	Reverted     int64  `json:"taken_back,omitempty"`
 	RevertReason string `json:"revert_reason,omitempty"`
+	// AgentRollback is set for as long as the agent runs in place of an update that failed.
+	AgentRollback *AgentRollback `json:"agent_rollback,omitempty"`
+}
+
+// An AgentRollback describes an update of the agent that was replaced by the last version
+// that had connected.
+type AgentRollback struct {
+	Version string    `json:"version,omitempty"` // of the failed package; empty if no package installed it
+	Reason  string    `json:"reason"`
+	At      time.Time `json:"at"` // by the node's clock
+}
+
+// String describes the rollback and how to end it.
+func (b AgentRollback) String() string {
+	update := "an update of muster-host"
+	if b.Version != "" {
+		update = "muster-host " + b.Version
+	}
+	return update + " was rolled back on " + b.At.UTC().Format(time.DateTime) + " UTC: " + b.Reason + "; install or declare another version"
 }
 
 // CountOutcomes counts the lines by outcome.

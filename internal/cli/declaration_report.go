@@ -71,6 +71,7 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 				a.printFields(w, "node", r.NodeID, "generation", fmt.Sprint(r.Report.Generation), "outcome", sanitize(string(r.Report.Outcome)),
 					"reported", a.relativeTime(&r.ReportedAt), "trigger", sanitize(r.Report.Trigger), "version", sanitize(r.Report.Version),
 					"ok", fmt.Sprint(r.Report.CountOutcomes()[resource.OutcomeOK]))
+				a.warnAgentRollback(w, r.Report.AgentRollback)
 				a.printReport(w, r.Report)
 				if r.Notable != nil && r.Report.Outcome == resource.OutcomeOK {
 					fmt.Fprintf(w, "\nprevious notable apply, %s:\n", a.relativeTime(&r.Notable.Finished))

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/explain"
 )
 
@@ -44,6 +45,7 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 		a.warn(w, "%s", sanitize(reason))
 	}
 	a.warnClockSkew(w, d.Link)
+	a.warnAgentRollback(w, d.AgentRollback)
 	printKeptBootRecords(w, d.Node)
 	a.warnForced(w, d.Node)
 	for _, o := range d.Commands {
@@ -95,6 +97,12 @@ func (a *app) printNode(w io.Writer, d api.NodeDetail) {
 func (a *app) warnClockSkew(w io.Writer, l *api.NodeLink) {
 	if problem := l.ClockProblem(); problem != "" {
 		a.warn(w, "%s", problem)
+	}
+}
+
+func (a *app) warnAgentRollback(w io.Writer, b *resource.AgentRollback) {
+	if b != nil {
+		a.warn(w, "%s", sanitize(b.String()))
 	}
 }
 

@@ -31,7 +31,7 @@ func addReports(s api.NodeStatus, n *planning.FleetNode, now time.Time) api.Node
 	if r == nil {
 		return s
 	}
-	s.Outcome, s.RevertedGeneration = r.Outcome, r.Reverted
+	s.Outcome, s.RevertedGeneration, s.AgentRollback = r.Outcome, r.Reverted, r.AgentRollback
 	for _, l := range r.Lines {
 		if l.Outcome == resource.OutcomeFailed {
 			s.FailedResources++

@@ -298,6 +298,11 @@ func (s session) LinkReport(ctx context.Context, r resource.Report) error {
 	if err := checkText("version", r.Version); err != nil {
 		return err
 	}
+	if b := r.AgentRollback; b != nil {
+		if err := cmp.Or(checkText("agent_rollback.version", b.Version), checkText("agent_rollback.reason", b.Reason)); err != nil {
+			return err
+		}
+	}
 	err := s.checkReportGeneration(ctx, s.by.NodeID, r.Generation)
 	if err != nil {
 		return err

@@ -23,6 +23,7 @@ import (
 	"syscall"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
 )
 
@@ -221,9 +222,21 @@ func fatal(err error) {
 }
 
 func versionCommand(_ context.Context, e *env) error {
-	if err := e.parseFlags("version", nil); err != nil {
+	var dir string
+	if err := e.parseFlags("version", func(f *flag.FlagSet) {
+		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
+	}); err != nil {
 		return err
 	}
-	v := api.Version{Version: api.Build, Capability: api.Capability}
-	return e.print(v, func(w io.Writer) { fmt.Fprintf(w, "muster-host %s (capability %d)\n", v.Version, v.Capability) })
+	rollback, _ := readRollback(dir)
+	v := struct {
+		api.Version
+		Rollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
+	}{api.Version{Version: api.Build, Capability: api.Capability}, rollback}
+	return e.print(v, func(w io.Writer) {
+		fmt.Fprintf(w, "muster-host %s (capability %d)\n", api.Build, api.Capability)
+		if rollback != nil {
+			fmt.Fprintf(w, "warning: %s\n", rollback)
+		}
+	})
 }

@@ -14,9 +14,12 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
+	"sync"
 	"syscall"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/client"
 	"muster.internal/internal/credential"
@@ -147,8 +150,11 @@ func (r *rollback) tryConnect(ctx context.Context) error {
 // the control plane. It records the rollback first, so that repeating it after a power
 // loss loses nothing.
 func (r *rollback) restoreProven(cause string) error {
-	if r.installed != r.last.Digest {
-		b := agent.RolledBack{Digest: r.installed, Package: packageVersion(), Reason: cause, At: time.Now()}
+	if r.installed != r.last.Digest || r.proven != r.last.Restored {
+		b := agent.RolledBack{Digest: r.installed, Package: packageVersion(), Reason: cause, At: time.Now(), Restored: r.proven}
+		if strings.TrimSuffix(b.Package, "-1") == api.Build { // the executable was replaced by hand, so the package is not to blame
+			b.Package = ""
+		}
 		if err := storeFile(filepath.Join(r.dir, rolledBackFile), b); err != nil {
 			return err
 		}
@@ -166,6 +172,29 @@ func (r *rollback) restoreProven(cause string) error {
 	}
 	return killReplaced(r.program)
 }
+
+// ownDigest returns the digest of the running executable, or "" if it is unreadable.
+var ownDigest = sync.OnceValue(func() string {
+	digest, _ := digestFile("/proc/self/exe")
+	return digest
+})
+
+// readRollback is agent.RollbackReader's method for the state directory dir. A record that
+// is damaged, or unreadable because the caller is not root, counts as none.
+func readRollback(dir string) (current *resource.AgentRollback, ever bool) {
+	var b agent.RolledBack
+	if err := loadFile(filepath.Join(dir, rolledBackFile), &b); err != nil || b.Digest == "" {
+		return nil, false
+	}
+	if b.Restored != ownDigest() { // spares reading the package database
+		return nil, true
+	}
+	return b.InEffect(ownDigest(), packageVersion()), true
+}
+
+var _ agent.RollbackReader = (*link)(nil)
+
+func (l *link) Rollback() (*resource.AgentRollback, bool) { return readRollback(l.dir) }
 
 // packageVersion returns the installed version of the muster-host package, or "" if it
 // is unknown.

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"muster.internal/internal/credential"
+	"muster.internal/internal/host/agent"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -71,6 +72,21 @@ func TestRollback(t *testing.T) {
 	write(program, "three")
 	if is := check(""); is != "three" {
 		t.Errorf("%q is installed", is)
+	}
+}
+
+func TestVersionShowsRollback(t *testing.T) {
+	b := newTestHost(t)
+	b.state = t.TempDir()
+	for restored, want := range map[string]bool{ownDigest(): true, "another version": false} {
+		if err := storeFile(filepath.Join(b.state, rolledBackFile), agent.RolledBack{Digest: "two", Reason: "it crashed", Restored: restored}); err != nil {
+			t.Fatal(err)
+		}
+		for _, output := range []string{"text", "json"} {
+			if code, out := b.run("", "version", "--output", output); code != 0 || strings.Contains(out, "it crashed") != want {
+				t.Errorf("restored %s: status %d: %s", restored, code, out)
+			}
+		}
 	}
 }
 

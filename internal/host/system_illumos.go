@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/illumos"
 	"muster.internal/internal/proto/setup"
@@ -52,3 +53,6 @@ func setupCommand(_ context.Context, e *env) error {
 func runNetbooted(context.Context, *env) error { return illumos.ErrBoot }
 
 func runInit() error { return illumos.ErrBoot }
+
+// readRollback finds none, because only the systemd unit rolls back updates.
+func readRollback(string) (*resource.AgentRollback, bool) { return nil, false }

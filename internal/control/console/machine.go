@@ -150,6 +150,9 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 	if problem := node.ImageProblem(); problem != "" {
 		notices = append(notices, notice{Tone: warning, Text: sentence(problem)})
 	}
+	if b := node.AgentRollback; b != nil {
+		notices = append(notices, notice{Tone: warning, Title: "The agent runs its previous version", Text: b.String() + "."})
+	}
 	for _, c := range node.Commands {
 		notices = append(notices, notice{Tone: busy, Text: fmt.Sprintf("%s asked the agent to %s %s. It has not finished.", c.RequestedBy, c.Kind.Describe(), relativeTime(c.RequestedAt, r.now))})
 	}

@@ -199,6 +199,11 @@ func TestReports(t *testing.T) {
 		newer.Generation++
 		older := testReport(time.Minute, resource.OutcomeOK, fought)
 		older.Generation--
+		rolledBack := func(at time.Duration, lines ...resource.Line) resource.Report {
+			r := testReport(at, resource.OutcomeOK, lines...)
+			r.AgentRollback = &resource.AgentRollback{Version: "2.0", Reason: "it crashed", At: startTime}
+			return r
+		}
 		for _, step := range []struct {
 			name    string
 			report  resource.Report
@@ -216,6 +221,8 @@ func TestReports(t *testing.T) {
 			{"overtaken, or the clock was set back", testReport(time.Minute, resource.OutcomeOK, fought), 4 * time.Minute, 4 * time.Minute, "too_many_requests"},
 			{"reverted", revert, 5 * time.Minute, 5 * time.Minute, "reverted"},
 			{"ok again", testReport(6*time.Minute, resource.OutcomeOK), 6 * time.Minute, 5 * time.Minute, ""},
+			{"the agent was rolled back", rolledBack(7 * time.Minute), 7 * time.Minute, 5 * time.Minute, "agent_rolled_back"},
+			{"the same rollback in another report", rolledBack(8*time.Minute, resource.Line{Ref: "file:/a", Outcome: resource.OutcomeOK}), 8 * time.Minute, 5 * time.Minute, ""},
 			{"newer generation after the clock was set back by minutes", newer, 2 * time.Minute, 5 * time.Minute, ""},
 			{"the clock was set back a long way", testReport(-time.Hour, resource.OutcomeFailed, failed), -time.Hour, -time.Hour, "apply_failed"},
 		} {

@@ -133,6 +133,9 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 		}
 		l.add(api.AttentionApplyFailed, node, message, "node report "+name)
 	}
+	if b := status.AgentRollback; b != nil {
+		l.add(api.AttentionAgentRolledBack, node, b.String(), "node show "+name)
+	}
 	if status.Pool != "" && status.Pool != "healthy" {
 		l.add(api.AttentionPoolUnhealthy, node, "its pool is "+status.Pool, "node inventory --profile "+name)
 	}

@@ -113,6 +113,10 @@ func TestAttention(t *testing.T) {
 			"recovery_mode|control_plane ||control plane: is in recovery mode because its database went back in time; it serves only operators and delivers nothing|muster recovery show"},
 		{func(f *Fleet, _ *Records) { f.HeldNodes = 2 },
 			"nodes_held|control_plane ||control plane: holds 2 nodes whose declaration the database lost; a held node receives nothing|muster recovery show"},
+		{func(f *Fleet, _ *Records) {
+			f.Health.Nodes["n1"] = api.NodeStatus{AgentRollback: &resource.AgentRollback{Version: "2.0", Reason: "it crashed", At: time.Unix(0, 0)}}
+		},
+			"agent_rolled_back|node n1|m001-id|node web01: muster-host 2.0 was rolled back on 1970-01-01 00:00:00 UTC: it crashed; install or declare another version|muster node show web01"},
 		{func(f *Fleet, _ *Records) { f.ClockStep = 2 * time.Hour },
 			"clock_stepped|control_plane ||control plane: its system clock was set and is now 2 hours ahead of the time that musterd keeps; correct the system clock, or restart musterd if it is right|muster status"},
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{AgentOutdated: true} },

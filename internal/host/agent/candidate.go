@@ -29,6 +29,32 @@ type RolledBack struct {
 	Package string    `json:"package,omitempty"` // version as reported by the package manager
 	Reason  string    `json:"reason"`
 	At      time.Time `json:"at"`
+	// Restored is the digest of the version that took its place.
+	Restored string `json:"restored,omitempty"`
+}
+
+// InEffect returns the rollback for a report, or nil if there is none or an operator has
+// ended it by installing another version. running is the digest of the running agent, and
+// installedPackage the version that the package manager reports.
+func (b RolledBack) InEffect(running, installedPackage string) *resource.AgentRollback {
+	if b.Digest == "" || b.Restored != running || b.Package != "" && b.Package != installedPackage {
+		return nil
+	}
+	return &resource.AgentRollback{Version: b.Package, Reason: b.Reason, At: b.At}
+}
+
+// A RollbackReader is a Link of an agent whose updates can be rolled back.
+type RollbackReader interface {
+	// Rollback returns the rollback that is in effect, or nil, and reports whether this
+	// machine has ever had one.
+	Rollback() (current *resource.AgentRollback, ever bool)
+}
+
+func (n *node) rollback() (current *resource.AgentRollback, ever bool) {
+	if r, is := n.link.(RollbackReader); is {
+		return r.Rollback()
+	}
+	return nil, false
 }
 
 // A Verdict is the decision about the installed agent version.

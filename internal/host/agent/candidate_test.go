@@ -1,10 +1,12 @@
 package agent
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 )
 
@@ -69,6 +71,54 @@ func TestRolledBackPackage(t *testing.T) {
 		r := apply(t, m, newLedger(m.powerSupply), `{"resources":[{"adopt":true,"resolve":"take","package":`+k.text+`}]}`, with)
 		if len(r.Lines) != 1 || string(r.Lines[0].Outcome) != k.want || k.want == "failed" && !strings.Contains(r.Lines[0].Reason, "it failed 3 times") {
 			t.Errorf("%s: %+v", name, r.Lines)
+		}
+	}
+}
+
+func TestRollbackEndsWithAnotherInstall(t *testing.T) {
+	packaged, copied := RolledBack{Digest: "two", Package: "2", Restored: "one"}, RolledBack{Digest: "two", Restored: "one"}
+	for _, c := range []struct {
+		name               string
+		record             RolledBack
+		running, installed string
+		want               bool
+	}{
+		{"no rollback", RolledBack{}, "", "", false},
+		{"the restored version runs", packaged, "one", "2", true},
+		{"a newer version runs", packaged, "three", "3", false},
+		{"the old package was installed again", packaged, "one", "1", false},
+		{"the failed version was not a package", copied, "one", "1", true},
+	} {
+		if got := c.record.InEffect(c.running, c.installed); (got != nil) != c.want {
+			t.Errorf("%s: got %v", c.name, got)
+		}
+	}
+}
+
+type rolledBackLink struct {
+	*fakeLink
+	current *resource.AgentRollback
+}
+
+func (l rolledBackLink) Rollback() (*resource.AgentRollback, bool) { return l.current, true }
+
+// Both a rollback and its end are reported, whatever the node has to apply.
+func TestRollbackIsAlwaysReported(t *testing.T) {
+	nothing := func(l *fakeLink, _ string, _ int64) (api.LinkResponse, error) {
+		l.advance(time.Second)
+		return api.LinkResponse{NextSeconds: 10}, nil
+	}
+	for _, current := range []*resource.AgentRollback{{Version: "2", Reason: "it crashed"}, nil} {
+		unappliable := newFakeLink(serving(newDeclaration(3, "")))
+		unappliable.full = errors.New("no space left on device")
+		for name, l := range map[string]*fakeLink{"no declaration": newFakeLink(nothing), "a declaration": newFakeLink(serving(newDeclaration(3, ""))), "a failed apply": unappliable} {
+			l.ends = l.now.Up + time.Minute
+			if err := Run(rolledBackLink{l, current}); !errors.Is(err, errStopped) {
+				t.Fatal(err)
+			}
+			if l.lastReport == nil || l.lastReport.AgentRollback != current {
+				t.Errorf("%s: reported %+v, want the rollback %v", name, l.lastReport, current)
+			}
 		}
 	}
 }

@@ -272,7 +272,8 @@ func (n *node) reconcile() {
 	case n.ledgerLost, n.loadError != "":
 		return
 	case n.state.Declaration == nil:
-		if trigger == resource.TriggerRequested { // answer with an empty report
+		// An empty report answers a request, and carries the start and the end of a rollback.
+		if _, rolledBack := n.rollback(); rolledBack || trigger == resource.TriggerRequested {
 			now := n.link.Moment().Wall
 			n.report = &resource.Report{Trigger: trigger, Started: now, Finished: now, Version: api.Build, Outcome: resource.OutcomeOK}
 		}
@@ -420,6 +421,7 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 		return a, err
 	}
 	if n.report != nil {
+		n.report.AgentRollback, _ = n.rollback()
 		if err := n.ignoreRejection(n.link.Report(*n.report)); err != nil {
 			return a, err
 		}

@@ -25,7 +25,7 @@ declare_version() {
 # "node report" exits with 1 if the apply failed, which some checks expect.
 report_has() { { muster node report "$node" -o json >/run/report || [ $? = 1 ]; } && grep -q "$1" /run/report; }
 reports() { report_has "\"version\": \"$1\"" && report_has "\"outcome\": \"$2\""; }
-runs() { [ "$(muster-host version | cut -d ' ' -f 2)" = "$1" ] && [ "$(readlink "/proc/$(systemctl show --property MainPID --value muster-host.service)/exe")" = /usr/bin/muster-host ]; }
+runs() { [ "$(muster-host version | head -n 1 | cut -d ' ' -f 2)" = "$1" ] && [ "$(readlink "/proc/$(systemctl show --property MainPID --value muster-host.service)/exe")" = /usr/bin/muster-host ]; }
 rolled_back() { runs "$1" && [ ! -e /var/lib/muster-host/candidate.json ] && reports "$1" failed && report_has "$2"; }
 
 echo 'deb [trusted=yes] file:/shared ./' >/etc/apt/sources.list
@@ -40,6 +40,28 @@ until_true muster node ls
 muster token issue | muster-host enrol --token -
 node=$(muster node ls -o json | grep -o '"node_id": "[^"]*"' | cut -d '"' -f 4)
 until_true proven
+
+events() { muster events --kind node.agent_rolled_back --last 1000 | grep -c agent_rolled_back || true; }
+shows() { muster node show "$node" | grep -q "$1"; }
+needs_attention() { muster status -o json | grep -q '"kind": "agent_rolled_back"'; }
+not() { ! "$@"; }
+
+# A bad version that no declaration names is reported too, until another is installed.
+apt-get -qq -y install muster-host=0.0.3 </dev/null
+systemctl restart muster-host.service
+until_true shows 'muster-host 0.0.3 was rolled back'
+runs 0.0.1
+muster-host version | grep 'muster-host 0.0.3 was rolled back .* failed 3 times'
+muster node report "$node" | grep 'muster-host 0.0.3 was rolled back'
+until_true needs_attention
+systemctl restart muster-host.service
+muster node report "$node" --now
+[ "$(events)" = 1 ]
+apt-get -qq -y install --allow-downgrades muster-host=0.0.1 </dev/null
+systemctl restart muster-host.service
+until_true not shows 'rolled back'
+until_true not needs_attention
+muster-host version | not grep 'rolled back'
 
 # A good version: the agent installs it, exits, and restarts as the new version.
 declare_version 0.0.1
@@ -84,4 +106,27 @@ systemd-run --quiet --unit musterd /shared/bin/musterd
 until_true proven
 declare_version 0.0.5
 until_true reports 0.0.5 ok
+not shows 'rolled back'
+
+# With both versions broken, the starts slow down but never end.
+waited() { journalctl --quiet --unit muster-host.service --since "@$since" | grep -q "waiting $1 seconds"; }
+since=$(date +%s)
+cp /usr/bin/muster-host /run/working
+systemctl stop muster-host.service
+cp /bin/false /usr/bin/muster-host
+cp /bin/false /var/lib/muster-host/proven
+systemctl start muster-host.service
+until_true waited 16
+[ "$(systemctl show --property NRestarts --value muster-host.service)" -le 7 ]
+cp /run/working /usr/bin/muster-host
+until_true runs 0.0.5
+until_true proven
+
+# An operator's restart does not wait.
+systemctl stop muster-host.service
+echo "20 $(cut -d. -f1 /proc/uptime)" >/run/muster-host.starts
+systemctl start --no-block muster-host.service
+until_true waited 60
+timeout 30 systemctl restart muster-host.service
+until_true runs 0.0.5
 echo ALL PASSED

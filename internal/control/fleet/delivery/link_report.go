@@ -92,8 +92,11 @@ const (
 	maxEventRefBytes = 256
 )
 
+// ActionAgentRolledBack is the audit action for a failed update of a node's agent.
+const ActionAgentRolledBack = "agent_rolled_back"
+
 // emitReportEvents emits events for the conditions that are new since the previous report:
-// recurring drift, failed resources and reverted declarations.
+// recurring drift, failed resources, reverted declarations and rollbacks of the agent.
 func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 	for _, e := range []struct {
 		action string
@@ -114,6 +117,12 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 		}
 		d := db.Detail{"generation": next.Generation, "count": len(now), "resources": EventRefs(now)}
 		if _, err := t.Audit(e.action, store.NodeSubject(t.Caller.NodeID), d); err != nil {
+			return err
+		}
+	}
+	if b := next.AgentRollback; b != nil && (prev.AgentRollback == nil || !prev.AgentRollback.At.Equal(b.At)) {
+		d := db.Detail{"version": b.Version, "reason": b.Reason, "running": next.Version}
+		if _, err := t.Audit(ActionAgentRolledBack, store.NodeSubject(t.Caller.NodeID), d); err != nil {
 			return err
 		}
 	}

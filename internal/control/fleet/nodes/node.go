@@ -139,6 +139,11 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 				return err
 			}
 			d.Commands = append(d.Commands, orders...)
+			report, err := store.FindReport(r, nodeID, store.NewestReportSlot)
+			if err != nil {
+				return err
+			}
+			d.AgentRollback = report.Report.AgentRollback
 			if d.DeliveryFailure, err = store.FindDeliveryFailure(r, nodeID); err != nil {
 				return err
 			}
