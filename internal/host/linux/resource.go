@@ -170,11 +170,19 @@ func NewResources(m *Machine, originals string) (*Resources, error) {
 }
 
 // afterChange drops all cached state and returns err, the result of the change. Every
-// change goes through it, because a package, a service or an action can do anything. An
+// change that may run a program goes through it, because a program can do anything. An
 // apply that changes nothing still reads each database once.
 func (m *Resources) afterChange(err error) error {
 	m.paths.users.forget()
 	m.paths.groups.forget()
+	return m.afterPathChange(err)
+}
+
+// afterPathChange is afterChange for a file, directory or link that the agent wrote itself.
+// It never writes in place, so the accounts need not be parsed again after each file.
+func (m *Resources) afterPathChange(err error) error {
+	m.paths.users.forgetIfReplaced()
+	m.paths.groups.forgetIfReplaced()
 	m.packages.installed = nil
 	if err == nil { // the change may have added a key, a proxy or a route
 		m.packages.refreshed = false
@@ -230,6 +238,9 @@ func (m *Resources) Update(r *resource.Resource, text string, current resource.S
 		return unsupportedError("apply", r.Ref())
 	}
 	m.services.noteChange(r.Ref())
+	if r.File != nil && len(r.File.Validate) == 0 || r.Directory != nil || r.Symlink != nil {
+		return m.afterPathChange(put(r, text, current))
+	}
 	return m.afterChange(put(r, text, current))
 }
 

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"muster.internal/api/resource"
 )
 
@@ -20,10 +22,33 @@ type accounts struct {
 	rows  map[string][]string // by name; nil until first use and after forget
 	names map[uint32]string
 	err   error
+	read  fileVersion // of the file when it was cached
+}
+
+// A fileVersion changes when a file is replaced. It may miss a write in place, because
+// timestamps are coarse. It is zero for a missing file.
+type fileVersion struct {
+	device, inode uint64
+	changed       unix.Timespec
+}
+
+func versionOf(file string) fileVersion {
+	var st unix.Stat_t
+	if unix.Stat(file, &st) != nil {
+		return fileVersion{}
+	}
+	return fileVersion{st.Dev, st.Ino, st.Ctim}
 }
 
 // forget drops the cached file.
 func (a *accounts) forget() { a.rows = nil }
+
+// forgetIfReplaced drops the cached file if its name now leads to another.
+func (a *accounts) forgetIfReplaced() {
+	if a.rows != nil && versionOf(a.file) != a.read {
+		a.forget()
+	}
+}
 
 // load reads the file unless it is cached. If the file is missing, only root and
 // numeric IDs are known.
@@ -31,7 +56,7 @@ func (a *accounts) load() error {
 	if a.rows != nil {
 		return a.err
 	}
-	a.rows, a.names = map[string][]string{}, map[uint32]string{}
+	a.rows, a.names, a.read = map[string][]string{}, map[uint32]string{}, versionOf(a.file)
 	text, err := os.ReadFile(a.file)
 	if errors.Is(err, fs.ErrNotExist) {
 		text, err = []byte("root:x:0:0"), nil

@@ -22,8 +22,7 @@ const maxLinks = 40
 // by other accounts or located in directories that others can write to (CWE-59).
 func openParent(p string) (dir int, name string, err error) {
 	parent, name := path.Split(p)
-	dir, err = unix.Openat2(unix.AT_FDCWD, parent, &unix.OpenHow{
-		Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_MAGICLINKS})
+	dir, err = openWithoutLinks(parent)
 	if errors.Is(err, unix.ELOOP) || errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EPERM) {
 		dir, err = walkPath(parent)
 	}
@@ -31,6 +30,12 @@ func openParent(p string) (dir int, name string, err error) {
 		return -1, "", wrapErrno("open", parent, err)
 	}
 	return dir, name, nil
+}
+
+// openWithoutLinks opens a directory in one system call, unless its path has a link.
+func openWithoutLinks(dir string) (int, error) {
+	return unix.Openat2(unix.AT_FDCWD, dir, &unix.OpenHow{
+		Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_MAGICLINKS})
 }
 
 // openParentToWrite is like openParent, but explains a missing directory, and refuses a
@@ -53,6 +58,10 @@ func (p *pathDriver) openParentToWrite(full string) (dir int, name string, err e
 // resolveParents returns full with the links among its directories resolved, or full itself
 // if they cannot be.
 func resolveParents(full string) string {
+	if fd, err := openWithoutLinks(path.Dir(full)); err == nil { // cheaper than inspecting each element
+		unix.Close(fd)
+		return full
+	}
 	dir, err := filepath.EvalSymlinks(path.Dir(full))
 	if err != nil {
 		return full

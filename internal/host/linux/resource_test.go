@@ -1,6 +1,9 @@
 package linux
 
 import (
+	"fmt"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"muster.internal/api/resource"
@@ -31,5 +34,50 @@ func TestDriversCoverEveryKind(t *testing.T) {
 				t.Errorf("%s (%s) does not support removal by %v", kind, origin, o.Removal())
 			}
 		}
+	}
+}
+
+// The cached accounts follow every kind of change, but survive an unrelated file.
+func TestChangedAccountsAreVisibleToLaterResources(t *testing.T) {
+	dir := t.TempDir()
+	m, err := NewResources(&Machine{}, filepath.Join(dir, "state", "originals"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	passwd, other, users := filepath.Join(dir, "passwd"), filepath.Join(dir, "other"), &m.paths.users
+	users.file = passwd
+	users.forget()
+	put := func(r resource.Resource, text string) {
+		t.Helper()
+		current, err := m.Read(r.Ref())
+		if err == nil {
+			err = m.Update(&r, text, current)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	file := func(path string, validate ...string) resource.Resource {
+		return resource.Resource{Adopt: true, File: &resource.File{Path: path, Owner: fmt.Sprint(os.Getuid()), Group: fmt.Sprint(os.Getgid()), Validate: validate}}
+	}
+	for _, step := range []struct {
+		want   string
+		change func()
+	}{
+		{"created", func() { put(file(passwd), "created:x:7:7") }},
+		{"replaced", func() { put(file(passwd), "replaced:x:7:7") }},
+		{"validate", func() { put(file(other, "sh", "-c", "printf validate:x:7:7 >"+passwd, "%s"), "linked:x:7:7") }},
+		{"linked", func() {
+			put(resource.Resource{Adopt: true, Symlink: &resource.Symlink{Path: passwd, Target: other}}, "")
+		}},
+		{"target", func() { put(file(other), "target:x:7:7") }},
+	} {
+		users.holder(7) // fills the cache
+		if step.change(); users.holder(7) != step.want {
+			t.Errorf("account 7 is %q, want %q", users.holder(7), step.want)
+		}
+	}
+	if put(file(filepath.Join(dir, "unrelated")), "text"); users.rows == nil {
+		t.Error("an unrelated file dropped the cached accounts")
 	}
 }
