@@ -22,8 +22,8 @@ const (
 	// Memory limits for an apply: the GC percentage, and a total in bytes. The total
 	// applies only up to a typical number of resources, because a larger declaration
 	// would keep the collector running constantly.
-	applyGCPercent       = 25
-	applyMemoryLimit     = 12 << 20
+	applyGCPercent       = 50
+	applyMemoryLimit     = 16 << 20
 	typicalResourceCount = 1500
 )
 
