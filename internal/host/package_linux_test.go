@@ -67,7 +67,7 @@ func TestUpdatedByPackage(t *testing.T) {
 	for _, version := range []string{"0.0.1", "0.0.2", "0.0.5"} {
 		buildPackages(t, shared, version, "../../cmd/muster-host", "muster.internal/api.Build="+version)
 	}
-	for version, how := range map[string]string{"0.0.3": "dies", "0.0.4": "hangs"} {
+	for version, how := range map[string]string{"0.0.3": "dies", "0.0.4": "hangs", "0.0.6": "exits"} {
 		buildPackages(t, shared, version, "./testdata/broken", "main.how="+how)
 	}
 	must(t, exec.Command("go", "build", "-o", shared+"/bin/", "../../cmd/musterd", "../../cmd/muster"), "CGO_ENABLED=0")

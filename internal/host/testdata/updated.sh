@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs in a Debian with systemd and its own control plane. /shared has these
-# package versions: 0.0.1, 0.0.2 and 0.0.5 work, 0.0.3 crashes and 0.0.4 hangs.
+# package versions: 0.0.1, 0.0.2 and 0.0.5 work, 0.0.3 crashes, 0.0.4 hangs and 0.0.6 exits.
 # It exits at the first failed check, and prints ALL PASSED at the end.
 set -eux
 export PATH="$PATH:/shared/bin" HOME=/root
@@ -47,12 +47,12 @@ needs_attention() { muster status -o json | grep -q '"kind": "agent_rolled_back"
 not() { ! "$@"; }
 
 # A bad version that no declaration names is reported too, until another is installed.
-apt-get -qq -y install muster-host=0.0.3 </dev/null
+apt-get -qq -y install muster-host=0.0.6 </dev/null
 systemctl restart muster-host.service
-until_true shows 'muster-host 0.0.3 was rolled back'
+until_true shows 'muster-host 0.0.6 was rolled back'
 runs 0.0.1
-muster-host version | grep 'muster-host 0.0.3 was rolled back .* failed 3 times'
-muster node report "$node" | grep 'muster-host 0.0.3 was rolled back'
+muster-host version | grep 'muster-host 0.0.6 was rolled back .* failed 3 times'
+muster node report "$node" | grep 'muster-host 0.0.6 was rolled back'
 until_true needs_attention
 systemctl restart muster-host.service
 muster node report "$node" --now

@@ -1,4 +1,4 @@
-// Command broken is a fake muster-host that crashes or hangs.
+// Command broken is a fake muster-host that crashes, exits or hangs.
 package main
 
 import (
@@ -12,6 +12,9 @@ var how string // set by the linker
 func main() {
 	if how == "dies" {
 		syscall.Kill(os.Getpid(), syscall.SIGSEGV)
+	}
+	if how == "exits" {
+		os.Exit(1)
 	}
 	time.Sleep(time.Hour)
 }
