@@ -23,6 +23,9 @@ import (
 // stateDir is the state directory of a machine that was not booted from an image.
 const stateDir = "/var/lib/muster-host"
 
+// shortRunsFile is where muster-host.service counts the runs that ended early.
+const shortRunsFile = "/run/muster-host.starts"
+
 // A stateMover moves the agent's state off a disk. linux.Machine implements it.
 type stateMover interface {
 	MoveState(state, at string) error
@@ -33,9 +36,9 @@ type stateMover interface {
 // runAgent implements "muster-host run". It waits for a credential in the state
 // directory and then runs as a node. In an initrd, the disks and the boot parameters
 // determine the role instead.
-func runAgent(ctx context.Context, e *env) error {
+func runAgent(ctx context.Context, e *env) (err error) {
 	state, boot, supervised := stateDir, false, false
-	err := e.parseFlags("run", func(f *flag.FlagSet) {
+	err = e.parseFlags("run", func(f *flag.FlagSet) {
 		f.StringVar(&state, "state", stateDir, "state directory that holds the credential")
 		f.BoolVar(&supervised, "supervised", false, "a supervisor restarts the agent: exit when another version is installed, and save the last version that connected for rollback")
 		f.BoolVar(&boot, "boot", false, "this machine was booted from an image")
@@ -43,6 +46,11 @@ func runAgent(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
+	defer func() {
+		if supervised && err == nil { // it was stopped or updated, so the next start need not wait
+			os.Remove(shortRunsFile)
+		}
+	}()
 	if boot {
 		return runNetbooted(ctx, e)
 	}
