@@ -106,7 +106,10 @@ func (r *rollback) check(ctx context.Context) (err error) {
 	if verdict == agent.Overdue {
 		if err := r.tryConnect(ctx); err != nil {
 			r.e.logf("the installed version did not connect within %v, but the previous one cannot either: %v", r.within, err)
-			verdict = agent.Probation
+			verdict, c.Outage = agent.Probation, true
+		} else if c.Outage { // the new version may still be waiting for its next attempt
+			r.e.logf("the control plane is reachable again; the installed version has another %v to connect", r.within)
+			verdict, c.Outage, c.Since = agent.Probation, false, momentOf(boot)
 		} else if now, err := digestFile(filepath.Join(r.dir, provenFile)); err != nil || now != r.proven {
 			return err // the new version connected in the meantime
 		}

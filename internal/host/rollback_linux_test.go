@@ -121,7 +121,11 @@ func TestRollbackRequiresReachableControlPlane(t *testing.T) {
 	for _, k := range []struct {
 		c              setup.Credential
 		want, wantText string
-	}{{unreachable, "two", "the previous one cannot either"}, {c, "one", "was rolled back: it did not connect within 0s, but the previous version can"}} {
+	}{
+		{unreachable, "two", "the previous one cannot either"},
+		{c, "two", "reachable again"}, // the end of an outage restarts the period
+		{c, "one", "was rolled back: it did not connect within 0s, but the previous version can"},
+	} {
 		if err := credential.Store(credentialFile(b.state), k.c); err != nil {
 			t.Fatal(err)
 		}

@@ -21,6 +21,8 @@ type Candidate struct {
 	Digest   string `json:"digest"`
 	Since    Moment `json:"since"` // when this version first started during the current boot
 	Failures int    `json:"failures,omitempty"`
+	// Outage is set if the previous version could not connect either at the last check.
+	Outage bool `json:"outage,omitempty"`
 }
 
 // A RolledBack records an agent version that was replaced by its predecessor.

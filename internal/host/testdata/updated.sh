@@ -101,6 +101,8 @@ until_true runs 0.0.5
 sleep 20
 runs 0.0.5
 [ -e /var/lib/muster-host/candidate.json ]
+rm /run/systemd/system/muster-host-rollback.service.d/soon.conf # 10 seconds is less than the agent's backoff
+systemctl daemon-reload
 systemctl reset-failed musterd || true
 systemd-run --quiet --unit musterd /shared/bin/musterd
 until_true proven
