@@ -12,6 +12,7 @@ package api
 // Functions should accept the narrowest service they need.
 type Fleet interface {
 	StatusService
+	DoctorService
 	RegistrationService
 	SetupService
 	EnrollmentService

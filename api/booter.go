@@ -110,6 +110,10 @@ type BooterStatus struct {
 	OtherServers []OtherDHCPServer `json:"other_servers,omitempty"`
 	Loops        []LoopingMachine  `json:"loops,omitempty"`
 	LastSeen     *time.Time        `json:"last_seen,omitempty"`
+	// Time is the reading of the booter's clock; older booters omit it. Operators see only
+	// ClockSkewSeconds, which is like that of a NodeLink.
+	Time             time.Time `json:"time,omitzero"`
+	ClockSkewSeconds int64     `json:"clock_skew_seconds,omitempty"`
 }
 
 // An OtherDHCPServer is a DHCP server other than the booter that was seen on a boot

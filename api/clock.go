@@ -55,8 +55,17 @@ func (l *NodeLink) ClockSkew() time.Duration {
 // ClockProblem describes the skew of the node's clock, or returns "" if there is none. l may
 // be nil.
 func (l *NodeLink) ClockProblem() string {
-	if l.ClockSkew() == 0 {
+	return clockProblem(l.ClockSkew())
+}
+
+// ClockProblem describes the skew of the booter's clock, or returns "" if there is none.
+func (b *BooterStatus) ClockProblem() string {
+	return clockProblem(time.Duration(b.ClockSkewSeconds) * time.Second)
+}
+
+func clockProblem(skew time.Duration) string {
+	if skew == 0 {
 		return ""
 	}
-	return "its clock is " + DescribeClockSkew(l.ClockSkew()) + " the control plane's; synchronize it with NTP"
+	return "its clock is " + DescribeClockSkew(skew) + " the control plane's; synchronize it with NTP"
 }

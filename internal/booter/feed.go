@@ -219,7 +219,7 @@ func (b *Booter) reportShutdown() {
 // status returns the booter's status. The change feed position is read first, so the
 // status implies nothing about machines that were announced after that position.
 func (b *Booter) status() api.BooterStatus {
-	s := api.BooterStatus{Booter: b.cfg.Name, Address: b.cfg.Address.String(), Seq: b.dir.Seq(),
+	s := api.BooterStatus{Booter: b.cfg.Name, Address: b.cfg.Address.String(), Seq: b.dir.Seq(), Time: b.now().UTC(),
 		Counters: b.Counters(), Proxy: b.cfg.Proxy, OtherServers: b.otherServers.list(), Loops: b.loopingMachines()}
 	s.Staged, s.Errors = b.stage.status()
 	s.Run, s.Sessions = b.bus.Sessions()

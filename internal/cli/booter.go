@@ -17,6 +17,9 @@ func (a *app) booterCmd() *cobra.Command {
 // printBooterFindings prints the other DHCP servers and the boot loops that a booter
 // has detected.
 func (a *app) printBooterFindings(w io.Writer, b api.BooterStatus) {
+	if problem := b.ClockProblem(); problem != "" {
+		a.warn(w, "%s: %s", sanitize(b.Booter), problem)
+	}
 	for _, s := range b.OtherServers {
 		switch {
 		case s.Differs == 0:

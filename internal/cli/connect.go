@@ -188,11 +188,18 @@ func (a *app) connect(ctx context.Context) (fleet, error) {
 		return a.client, nil
 	}
 	c, err := a.resolveConnection()
-	if err == nil && c.token == "" && c.first != nil {
-		c.token, err = a.loginLocal(ctx, c)
-	}
 	if err != nil {
 		return nil, err
+	}
+	return a.connectTo(ctx, c)
+}
+
+// connectTo is connect for settings that are already resolved.
+func (a *app) connectTo(ctx context.Context, c connection) (_ fleet, err error) {
+	if c.token == "" && c.first != nil {
+		if c.token, err = a.loginLocal(ctx, c); err != nil {
+			return nil, err
+		}
 	}
 	if c.token == "" {
 		return nil, &hintError{

@@ -83,6 +83,8 @@ type fleet interface {
 	api.Fleet
 	api.OperatorService
 	api.SSOService
+	Ready(ctx context.Context) error
+	Metrics(ctx context.Context) ([]byte, error)
 }
 
 // connection holds the control plane's address and the credentials for it.

@@ -149,14 +149,14 @@ func (a *app) rootCmd() *cobra.Command {
 	pf.VarP(choiceFlag[string]{&a.output, outputFormats}, "output", "o", "output format: "+joinOr(outputFormats))
 
 	addHelpSections(root,
-		newHelpSection("Overview", a.statusCmd(), a.replicasCmd(), a.machineCmd(), a.explainCmd()),
+		newHelpSection("Overview", a.statusCmd(), a.doctorCmd(), a.replicasCmd(), a.machineCmd(), a.explainCmd()),
 		newHelpSection("Machine", a.registrationCmd(), a.nodeCmd(), a.diskCmd(), a.firmwareCmd(), a.claimCmd()),
 		newHelpSection("Workload", a.applyCmd(), a.exportCmd(), a.moduleCmd(), a.rolloutCmd(), a.budgetCmd(), a.blueprintCmd(), a.placementCmd(), a.planCmd(), a.providerCmd(), a.secretCmd()),
 		newHelpSection("Network Boot", a.bootCmd(), a.policyCmd(), a.imageCmd(), a.booterCmd(), a.layoutCmd()),
 		newHelpSection("Access", a.loginCmd(), a.logoutCmd(), a.contextCmd(), a.operatorCmd(), a.keyCmd(), a.windowCmd(), a.tokenCmd()),
 		newHelpSection("History", a.eventsCmd(), a.auditCmd(), a.recoveryCmd(), a.webhookCmd()),
 		newHelpSection("Development", a.devCmd(), a.labCmd()),
-		newHelpSection("Other", a.ansibleInventoryCmd(), a.versionCmd()))
+		newHelpSection("Other", a.ansibleInventoryCmd(), a.supportBundleCmd(), a.versionCmd()))
 	root.SetHelpCommandGroupID("Other")
 	root.SetCompletionCommandGroupID("Other")
 	root.AddCommand(helpTopics()...)

@@ -75,6 +75,7 @@ func (s session) ReportBooter(ctx context.Context, b api.BooterStatus) error {
 	if len(b.Sessions) > maxSessions {
 		return api.Invalid("sessions", "a report may contain at most %d boot bus sessions", maxSessions)
 	}
+	b.ClockSkewSeconds, b.Time = int64(api.ClockSkew(b.Time, s.now())/time.Second), time.Time{}
 	return s.store.ReportBooter(ctx, s.now(), s.by, b)
 }
 

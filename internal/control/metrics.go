@@ -55,7 +55,7 @@ const (
 
 func newReplicaMetrics(c *Control) *replicaMetrics {
 	registry := metrics.NewRegistry("muster", api.Build)
-	registry.MustRegister(metrics.Collector(c.collectReplica), metrics.Collector(c.collectFleet))
+	registry.MustRegister(metrics.Collector(c.collectReplica), metrics.Collector(c.collectFleet), newDoctorCollector(c))
 	add := promauto.With(registry)
 	m := &replicaMetrics{
 		handler: metrics.Handler(registry, c.log),

@@ -69,6 +69,15 @@ groups:
           summary: The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days.
           description: For the site certificate, renew the files of --tls-cert and --tls-key. musterd renews its server certificate itself, if it can write to its state directory.
 
+      - alert: MusterDoctorCheckFailing
+        expr: muster_doctor_status{check=~"schema|disk-space|audit-log|server-clocks|images"} > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The check {{ $labels.check }} finds a problem on {{ $labels.instance }}.
+          description: Run "muster doctor" against that replica for the next step.
+
   - name: muster-fleet
     rules:
       - alert: MusterModuleBelowMinimum
@@ -118,7 +127,7 @@ groups:
           description: Run "muster rollout ls --all" to see the reason.
 
       - alert: MusterFleetNeedsAttention
-        expr: max without (instance, severity) (muster_attention_items{kind=~"placement_unhealthy|apply_failed|delivery_failed|setup_failed|conflict|plan_refused|booter_down|webhook_failing"}) > 0
+        expr: max without (instance, severity) (muster_attention_items{kind=~"placement_unhealthy|apply_failed|agent_rolled_back|delivery_failed|setup_failed|conflict|plan_refused|booter_down|webhook_failing"}) > 0
         for: 30m
         labels:
           severity: warning

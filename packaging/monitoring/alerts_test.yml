@@ -25,6 +25,9 @@ tests:
       - {series: 'muster_planner_failures_total{instance="once",reason="error"}', values: 0x67 1x2}
       - {series: 'muster_certificate_expiry_timestamp_seconds{instance="bad",certificate="server"}', values: 1123200x70} # 13 days
       - {series: 'muster_certificate_expiry_timestamp_seconds{instance="bad",certificate="ca"}', values: 1296000x70} # 15 days
+      - {series: 'muster_doctor_status{instance="bad",check="images"}', values: 2x70}
+      - {series: 'muster_doctor_status{instance="bad",check="booters"}', values: 2x70} # has its own alert
+      - {series: 'muster_doctor_status{instance="good",check="images"}', values: 0x70}
     promql_expr_test:
       - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
         eval_time: 70m
@@ -36,6 +39,7 @@ tests:
           - {value: 1, labels: '{alertname="MusterAPIErrors",severity="warning",instance="bad"}'}
           - {value: 1, labels: '{alertname="MusterPlannerFailing",severity="warning",instance="bad",reason="error"}'}
           - {value: 1, labels: '{alertname="MusterCertificateExpiring",severity="warning",instance="bad",certificate="server"}'}
+          - {value: 1, labels: '{alertname="MusterDoctorCheckFailing",severity="warning",instance="bad",check="images"}'}
     alert_rule_test:
       - alertname: MusterAPIErrors
         eval_time: 20m

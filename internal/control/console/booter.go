@@ -42,6 +42,9 @@ func booterFindings(r *request, b api.BooterStatus) (items itemList) {
 	for _, e := range b.Errors {
 		items = append(items, item{Tone: danger, Title: text("Booter " + b.Booter), Text: sentence(e)})
 	}
+	if problem := b.ClockProblem(); problem != "" {
+		items = append(items, item{Tone: warning, Title: text("Booter " + b.Booter), Text: sentence(problem)})
+	}
 	for _, s := range b.ConflictingServers() {
 		items = append(items, item{Tone: warning, Title: text("A second DHCP server, " + s.Address + ", answers next to booter " + b.Booter),
 			Text: fmt.Sprintf("It answered %s, most recently %s. Disable that server, or run the booter with --proxy.", api.Times(s.Differs), relativeTime(s.LastSeen, r.now))})

@@ -60,7 +60,7 @@ var exceptions = map[string]exception{
 	"label-disk":               {inBulk, inBulk},
 	"delete-boot-record":       {"it only refers to `decommission`", "it only refers to `decommission`"},
 	"get-login-methods":        {cli: "the operator chooses with `--sso`"},
-	"metrics":                  {forMonitoring, forMonitoring},
+	"metrics":                  {console: forMonitoring},
 	"get-prometheus-targets":   {forMonitoring, forMonitoring},
 	"get-node-endpoints":       {console: "it is for the Ansible inventory"},
 	"get-session":              {cli: "`muster context ls` shows the saved login"},

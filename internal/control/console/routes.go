@@ -73,6 +73,7 @@ func allPages() map[string]pageFunc {
 		"/audit/recovery": recoveryPage,
 
 		"/replicas": replicasPage,
+		"/doctor":   doctorPage,
 
 		"/webhooks":                   webhooksPage,
 		"/webhooks/{name}":            webhookPage,
@@ -122,6 +123,6 @@ func navigationFor(path string) []navigationGroup {
 		{"Workloads", []navigationItem{entry("Modules", "/modules", "module"), entry("Placements", "/placements", "placement"), entry("Rollouts", "/rollouts", "rollout"), entry("Plans", "/plans", "plan")}},
 		{"Boot", []navigationItem{entry("Images", "/images", "image"), entry("Network boot", "/boot/records", "network")}},
 		{"Administration", []navigationItem{entry("Access", "/access/keys", "key"), entry("Webhooks", "/webhooks", "webhook"), entry("Audit log", "/audit", "audit"),
-			entry("Control plane", "/replicas", "server")}},
+			entry("Control plane", "/replicas", "server"), entry("Doctor", "/doctor", "good")}},
 	}
 }

@@ -27,7 +27,7 @@ var stateTones = func() map[string]tone {
 	for t, states := range map[tone]string{
 		good:    "in_service approved enrolled healthy running connected ok complete completed done booted active open live staged delivered converged",
 		busy:    "initializing setting_up installing progressing underway quiesce graceful_remove draining rebooting verifying starting enrolling reserved moving",
-		warning: "pending awaiting_setup waiting paused stalled no_provision rescue degraded rolled_back reverted drifted expired partial",
+		warning: "warning pending awaiting_setup waiting paused stalled no_provision rescue degraded rolled_back reverted drifted expired partial",
 		danger:  "conflict survey_failed setup_failed failed unhealthy halted disconnected silent refused stuck loop elsewhere missing expunged error",
 	} {
 		for s := range strings.FieldsSeq(states) {

@@ -157,6 +157,7 @@ func (a *API) registerRoutes() {
 	a.registerHealthRoutes()
 	a.registerStatusRoutes()
 	a.registerReplicaRoutes()
+	a.registerDoctorRoutes()
 	a.registerMetricsRoute()
 	a.registerRegistrationRoutes()
 	a.registerSetupRoutes()

@@ -317,6 +317,7 @@ var methodCalls = []methodCall{
 	call0("FleetHealth", "viewer", allServices.FleetHealth),
 	callList("Moves", "viewer", allServices.Moves),
 	call1("RegistrationHistory", "viewer", allServices.RegistrationHistory),
+	call0("Diagnose", "viewer", allServices.Diagnose),
 	call1("FleetStatus", "viewer", allServices.FleetStatus),
 	call0("MachineViews", "viewer", func(e allServices, c context.Context) (api.MachineViewPage, error) {
 		return e.MachineViews(c, api.MachineViewFilter{Search: "0", Status: "s", Selector: "a=b,c=d", NeedsAttention: true, Sort: api.SortByRack, Descending: true, After: "a", Limit: 9})

@@ -13,3 +13,7 @@ func (s session) MachineViews(_ ctx, f api.MachineViewFilter) (api.MachineViewPa
 func (s session) MachineView(_ ctx, ref string) (api.MachineDetail, error) {
 	return fakeResult[api.MachineDetail](s.f, "MachineView", ref)
 }
+
+func (s session) Diagnose(ctx) (api.Diagnosis, error) {
+	return fakeResult[api.Diagnosis](s.f, "Diagnose")
+}

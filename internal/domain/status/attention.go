@@ -185,10 +185,11 @@ func OfBooter(b *api.BooterStatus, now time.Time, silence time.Duration) string 
 	case now.Sub(valueOrZero(b.LastSeen)) > silence:
 		return "silent"
 	}
-	return booterRunning
+	return BooterRunning
 }
 
-const booterRunning = "running"
+// BooterRunning is the result of OfBooter for a booter that is reporting.
+const BooterRunning = "running"
 
 // checkFleet returns the attention items that belong to no server.
 func (f *Fleet) checkFleet() []api.AttentionItem {
@@ -237,9 +238,12 @@ func (f *Fleet) checkBooters(l *itemList) {
 	for i := range f.Booters {
 		b := &f.Booters[i]
 		booter := newSubject("booter "+b.Booter, api.RefBooter, b.Booter)
-		if state := f.booterStatus(b); state != booterRunning {
+		if state := f.booterStatus(b); state != BooterRunning {
 			l.add(api.AttentionBooterDown, booter, state+"; machines that depend on it cannot boot", "booter ls")
 			continue
+		}
+		if problem := b.ClockProblem(); problem != "" {
+			l.add(api.AttentionClockSkew, booter, problem, "booter ls")
 		}
 		for _, e := range b.Errors {
 			l.add(api.AttentionBooterError, booter, e, "booter ls")

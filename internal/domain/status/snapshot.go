@@ -68,7 +68,7 @@ func newFleetFacts(in Fleet) *fleetFacts {
 		f.waits[l.Node] = cmp.Or(f.waits[l.Node], l.Text)
 	}
 	for i := range in.Booters {
-		if b := &in.Booters[i]; in.booterStatus(b) == booterRunning {
+		if b := &in.Booters[i]; in.booterStatus(b) == BooterRunning {
 			for _, loop := range b.Loops {
 				f.loops[loop.MAC] = true
 			}

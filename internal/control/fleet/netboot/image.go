@@ -23,6 +23,8 @@ INSERT INTO images (digest, name, current, kind, manifest, added_at) VALUES ($1,
 ON CONFLICT (digest) DO UPDATE SET current = true`)
 	dropImageQuery = db.Define("images/drop", `DELETE FROM images WHERE digest = $1`)
 
+	assignedImagesQuery = db.Define("images/assigned", `SELECT DISTINCT pi_digest FROM boot_records WHERE pi_digest <> '' AND state <> 'decommissioned'`)
+
 	imageUsersQuery = db.Define("images/users", `
 SELECT 'boot record ' || mac FROM boot_records WHERE pi_digest = $1 AND state <> 'decommissioned'
 UNION ALL SELECT 'machine ' || server_uuid FROM registrations WHERE pi_digest = $1
@@ -34,6 +36,46 @@ func (s *Service) Images(ctx context.Context, f api.ImageFilter) (api.Page[api.I
 	q := imageList.Page(f.Paging)
 	q.Search(f.Search, "name")
 	return db.QueryPage(ctx, s.DB, "listing images", q, store.ScanImage)
+}
+
+// Manifests returns every image, including those superseded by a newer one of the same name.
+func (s *Service) Manifests(ctx context.Context) (all []api.Image, err error) {
+	err = s.Read(ctx, "listing manifests", func(r *db.ReadTx) error {
+		all = nil
+		return r.Each(store.StoredImagesQuery, nil, func(scan func(...any) error) error {
+			i, err := store.ScanImage(scan)
+			all = append(all, i)
+			return err
+		})
+	})
+	return all, err
+}
+
+// BootImages returns the digests of the images that booters must be able to serve: those of the
+// boot policy, of boot records and of unfinished rollouts.
+func (s *Service) BootImages(ctx context.Context) (digests map[string]bool, err error) {
+	err = s.Snapshot(ctx, "listing the images in use", func(r *db.ReadTx) error {
+		p, err := store.FindBootPolicy(r)
+		if err != nil {
+			return err
+		}
+		refs, err := findRolloutImages(r)
+		if err != nil {
+			return err
+		}
+		digests = map[string]bool{}
+		for _, ref := range append(refs, store.ImageRefOrZero(p.EnrollmentImage), store.ImageRefOrZero(p.RescueImage)) {
+			digests[ref.Digest] = true
+		}
+		delete(digests, "")
+		return r.Each(assignedImagesQuery, nil, func(scan func(...any) error) error {
+			var digest string
+			err := scan(&digest)
+			digests[digest] = true
+			return err
+		})
+	})
+	return digests, err
 }
 
 // Image finds an image by name or by the digest of its manifest.

@@ -1,0 +1,64 @@
+package api
+
+import (
+	"context"
+	"slices"
+)
+
+// DoctorService checks the control plane itself. StatusService describes the fleet.
+type DoctorService interface {
+	// Diagnose runs every check on the answering replica. A check that cannot run is a failed
+	// check, not an error.
+	Diagnose(ctx context.Context) (Diagnosis, error)
+}
+
+// A Diagnosis holds the results of the checks. It contains no secret, and no text that a
+// machine or an operator supplied other than names, so it can be given to others.
+type Diagnosis struct {
+	Checks   []DoctorCheck   `json:"checks" nullable:"false"`
+	Settings ReplicaSettings `json:"settings,omitzero"`
+}
+
+// A DoctorCheck is the result of one check.
+type DoctorCheck struct {
+	Name    string      `json:"name"`
+	Status  CheckStatus `json:"status" enum:"ok,warning,failed"`
+	Message string      `json:"message"`
+	Next    string      `json:"next,omitempty"` // what to do; empty if the status is ok
+}
+
+// CheckStatus is the verdict of a check.
+type CheckStatus string
+
+const (
+	CheckOK      CheckStatus = "ok"
+	CheckWarning CheckStatus = "warning" // everything works, but may not for long
+	CheckFailed  CheckStatus = "failed"
+)
+
+// Rank returns 0 for CheckOK, 1 for CheckWarning and 2 for CheckFailed.
+func (s CheckStatus) Rank() int {
+	return slices.Index([]CheckStatus{CheckOK, CheckWarning, CheckFailed}, s)
+}
+
+// Count returns the number of checks with a status.
+func (d Diagnosis) Count(s CheckStatus) (n int) {
+	for _, c := range d.Checks {
+		if c.Status == s {
+			n++
+		}
+	}
+	return n
+}
+
+// ReplicaSettings is the part of a replica's configuration that cannot hold a secret.
+type ReplicaSettings struct {
+	Listen       string   `json:"listen"`
+	URL          string   `json:"url"`
+	ConsoleURL   string   `json:"console_url"`
+	Names        []string `json:"names,omitempty"` // given for the server certificate
+	Dir          string   `json:"dir"`
+	Database     string   `json:"database"` // SQLite or PostgreSQL
+	SharedBlobs  bool     `json:"shared_blobs"`
+	SingleSignOn bool     `json:"single_sign_on"`
+}

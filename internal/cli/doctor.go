@@ -1,0 +1,169 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+func (a *app) doctorCmd() *cobra.Command {
+	return &cobra.Command{
+		Use:   "doctor",
+		Short: "Check the control plane and the connection to it",
+		Long: `Check the control plane and the connection to it, and print the next step for each
+problem. "muster status" covers the machines and their workloads instead.
+
+The first checks run on this computer and need no credentials: name resolution, TCP, TLS
+and readiness for each address, then this computer's clock. The replica that answers checks
+the database, disk space, the audit log, recovery mode, backups, the other replicas,
+certificates, clocks, booters and the files of images. A read-only key is enough.
+
+The exit code is 0 if no check failed, even with warnings. It is 1 if one failed, 3 if the
+control plane is unreachable or unavailable, and 5 if the credentials do not work.`,
+		Example: `  muster doctor
+  muster doctor -o json | jq -e 'all(.checks[]; .status == "ok")'`,
+		Args: exactArgs(),
+		RunE: func(c *cobra.Command, _ []string) error {
+			e, err := a.examine(c.Context())
+			if err != nil {
+				return err
+			}
+			if err := a.printResult(e.Diagnosis, func(w io.Writer) { a.printChecks(w, e.Checks) }); err != nil {
+				return err
+			}
+			return e.verdict()
+		},
+	}
+}
+
+// An examination holds the results of all checks that could run.
+type examination struct {
+	api.Diagnosis
+	server *api.Version // nil if no address answered
+	// stopped is the code of the problem that kept the control plane's own checks from running.
+	stopped api.Code
+}
+
+func (e *examination) add(name string, status api.CheckStatus, message, next string) {
+	e.Checks = append(e.Checks, api.DoctorCheck{Name: name, Status: status, Message: message, Next: next})
+}
+
+// verdict returns the error that sets the exit code.
+func (e *examination) verdict() error {
+	const hint = "follow the next step of each failed check"
+	if e.stopped != "" {
+		return &hintError{api.Problemf(e.stopped, "the control plane's own checks could not run"), hint}
+	}
+	if n := e.Count(api.CheckFailed); n > 0 {
+		return &hintError{errors.New(api.Count(n, "check") + " failed"), hint}
+	}
+	return nil
+}
+
+// examine runs the checks. It returns an error only if the connection settings are invalid or
+// ctx ends.
+func (a *app) examine(ctx context.Context) (*examination, error) {
+	conn, err := a.resolveConnection()
+	var expired error
+	if api.IsCode(err, api.CodeUnauthenticated) { // the connection can still be checked
+		expired = err
+		conn, err = a.resolveConnectionFor(true)
+	}
+	if err != nil {
+		return nil, err
+	}
+	probes, err := a.probeAddresses(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+	e := new(examination)
+	for _, p := range probes {
+		e.Checks = append(e.Checks, p.check)
+	}
+	if i := slices.IndexFunc(probes, func(p addressProbe) bool { return p.version != nil }); i < 0 {
+		e.stopped = api.CodeUnavailable
+	} else {
+		e.server = probes[i].version
+		e.checkThisComputer(probes[i].skew)
+		var d api.Diagnosis
+		if err = expired; err == nil {
+			d, err = a.diagnose(ctx, conn)
+		}
+		a.addServerChecks(e, d, err)
+	}
+	return e, ctx.Err()
+}
+
+// checkThisComputer compares the local clock and version with the control plane's. skew is how
+// far the local clock is ahead.
+func (e *examination) checkThisComputer(skew time.Duration) {
+	if skew == 0 {
+		e.add("local-clock", api.CheckOK, "agrees with the control plane within a minute", "")
+	} else {
+		e.add("local-clock", api.CheckWarning, "this computer's clock is "+api.DescribeClockSkew(skew)+" the control plane's", "synchronize both with NTP")
+	}
+	if e.server.Capability == api.Capability {
+		e.add("version", api.CheckOK, fmt.Sprintf("muster %s, musterd %s", api.Build, e.server.Version), "")
+	} else {
+		e.add("version", api.CheckWarning, fmt.Sprintf("muster %s has capability %d, and musterd %s has %d", api.Build, api.Capability, e.server.Version, e.server.Capability),
+			"upgrade the older of the two")
+	}
+}
+
+func (a *app) diagnose(ctx context.Context, conn connection) (api.Diagnosis, error) {
+	f, err := a.connectTo(ctx, conn)
+	if err != nil {
+		return api.Diagnosis{}, err
+	}
+	return f.Diagnose(ctx)
+}
+
+// addServerChecks adds the control plane's own checks, or err as the reason why it ran none.
+func (a *app) addServerChecks(e *examination, d api.Diagnosis, err error) {
+	switch exitCode(err) {
+	case exitOK:
+		e.Checks, e.Settings = append(e.Checks, d.Checks...), d.Settings
+	case exitForbidden:
+		e.stopped = api.CodeUnauthenticated
+		e.add("credentials", api.CheckFailed, describeFailure(err), cmp.Or(a.hintFor(err), "log in as an operator, or use a key with the scope read_only"))
+	case exitNotFound:
+		e.add("diagnosis", api.CheckWarning, "this musterd is too old to check itself", "upgrade musterd")
+	default:
+		e.stopped = api.CodeUnavailable
+		next := "check the database, and read the log on the control plane's host: journalctl -u musterd"
+		if p := new(api.Problem); errors.As(err, &p) && p.Type == api.TypeRecovery {
+			next = "log in as an operator, and run muster recovery show"
+		}
+		e.add("diagnosis", api.CheckFailed, describeFailure(err), next)
+	}
+}
+
+func (a *app) printChecks(w io.Writer, checks []api.DoctorCheck) {
+	width := 0
+	for _, c := range checks {
+		width = max(width, len(c.Name))
+	}
+	for _, c := range checks {
+		status := fmt.Sprintf("%-7s", sanitize(string(c.Status)))
+		switch c.Status {
+		case api.CheckOK:
+			status = a.colorize(green, status)
+		case api.CheckWarning:
+			status = a.colorize(yellow, status)
+		default:
+			status = a.colorize(red, status)
+		}
+		fmt.Fprintf(w, "%s  %-*s  %s\n", status, width, sanitize(c.Name), sanitize(c.Message))
+		if c.Next != "" {
+			fmt.Fprintf(w, "%*s  next: %s\n", width+9, "", sanitize(c.Next))
+		}
+	}
+}

@@ -1,0 +1,154 @@
+package control
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"muster.internal/api"
+)
+
+func (c *Control) engineName() string {
+	if c.store.Shared() {
+		return "PostgreSQL"
+	}
+	return "SQLite"
+}
+
+func formatBytes(n int64) string {
+	if n >= 1e9 {
+		return fmt.Sprintf("%.1f GB", float64(n)/1e9)
+	}
+	return fmt.Sprintf("%.1f MB", float64(n)/1e6)
+}
+
+func (c *Control) checkDatabase(ctx context.Context) (api.DoctorCheck, error) {
+	next := "check the disk of the database file, and that no other program has locked or replaced the file; the musterd log has the cause"
+	if c.store.Shared() {
+		next = "check that the PostgreSQL server is running, is the primary and has free space; the musterd log has the cause"
+	}
+	size, err := c.store.Size(ctx)
+	if err != nil {
+		c.log.Warn("cannot read the database's size", "error", err)
+		return failedCheck(next, "%s cannot be read", c.engineName()), nil
+	}
+	if err := c.store.CheckWritable(ctx); err != nil {
+		c.log.Warn("the database does not accept writes", "error", err)
+		return failedCheck(next, "%s can be read, but does not accept writes", c.engineName()), nil
+	}
+	return okCheck("%s, %s, accepts writes", c.engineName(), formatBytes(size)), nil
+}
+
+func (c *Control) checkSchema(ctx context.Context) (api.DoctorCheck, error) {
+	s, err := c.store.Schema(ctx)
+	switch {
+	case err != nil:
+		return api.DoctorCheck{}, err
+	case len(s.Missing) > 0:
+		return failedCheck("restart musterd, which applies missing migrations", "the database lacks the migrations %v", s.Missing), nil
+	case len(s.Unknown) > 0:
+		return warningCheck("upgrade this replica", "a newer musterd has applied the migrations %v", s.Unknown), nil
+	}
+	return okCheck("version %d", s.Version), nil
+}
+
+// Free space below which the check fails or warns. An image takes about 250 MB.
+const (
+	criticalFreeBytes = 16e6
+	lowFreeBytes      = 1e9
+)
+
+func (c *Control) checkDiskSpace(context.Context) (api.DoctorCheck, error) {
+	dirs := []string{c.cfg.Dir}
+	if file := c.store.File(); file != "" {
+		dirs = append(dirs, filepath.Dir(file))
+	}
+	fullest, least := "", int64(0)
+	for _, dir := range dirs {
+		var st syscall.Statfs_t
+		if err := syscall.Statfs(dir, &st); err != nil {
+			return failedCheck("check that it exists and is mounted", "cannot inspect %s: %v", dir, err), nil
+		}
+		if free := int64(st.Bavail) * int64(st.Bsize); fullest == "" || free < least {
+			fullest, least = dir, free
+		}
+	}
+	return judgeFreeSpace(fullest, least), nil
+}
+
+func judgeFreeSpace(dir string, free int64) api.DoctorCheck {
+	const next = "enlarge the file system, or remove unused images with muster image rm"
+	switch {
+	case free < criticalFreeBytes:
+		return failedCheck(next, "only %s free in %s", formatBytes(free), dir)
+	case free < lowFreeBytes:
+		return warningCheck(next, "only %s free in %s", formatBytes(free), dir)
+	}
+	return okCheck("%s free in %s", formatBytes(free), dir)
+}
+
+// recentAuditEntries is how many entries the check verifies.
+const recentAuditEntries = 1000
+
+func (c *Control) checkAuditLog(ctx context.Context) (api.DoctorCheck, error) {
+	v, read, err := c.store.VerifyRecentAudit(ctx, recentAuditEntries)
+	if !v.OK {
+		return failedCheck("run muster audit verify, and find out who can write to the database", "%s", v.Reason), err
+	}
+	return okCheck("the hash chain of the newest %s is intact", api.Count(read, "entry", "entries")), err
+}
+
+func (c *Control) checkRecovery(ctx context.Context) (api.DoctorCheck, error) {
+	r, err := c.store.LatestRecovery(ctx)
+	if err != nil {
+		return api.DoctorCheck{}, err
+	}
+	const next = "review the differences with muster recovery show"
+	if r.Active {
+		return failedCheck(next, "in recovery mode since %s UTC: the database went back in time, and machines are not served", r.Since.UTC().Format(time.DateTime)), nil
+	}
+	held, _, err := c.store.CountHolds(ctx)
+	if held > 0 {
+		return warningCheck(next, "%s held since the database went back in time", api.Count(held, "node is", "nodes are")), err
+	}
+	return okCheck("not in recovery mode"), err
+}
+
+// maxBackupAge allows a daily backup to be missed once.
+const maxBackupAge = 2 * day
+
+func (c *Control) checkBackup(ctx context.Context) (api.DoctorCheck, error) {
+	at, err := c.store.LastBackup(ctx)
+	const next = "run musterd backup on the control plane's host every day"
+	switch age := max(c.now().Sub(at), 0); {
+	case at.IsZero():
+		return warningCheck(next, "no backup is recorded"), err
+	case age > maxBackupAge:
+		return warningCheck(next, "the last backup is %s old", formatSpan(age)), err
+	default:
+		return okCheck("the last backup is %s old", formatSpan(age)), err
+	}
+}
+
+func (c *Control) checkReplicas(ctx context.Context) (api.DoctorCheck, error) {
+	all, err := c.As(api.SystemCaller).Replicas(ctx)
+	var findings []api.DoctorCheck
+	running := 0
+	for _, r := range all {
+		switch r.Status {
+		case api.ReplicaSilent:
+			findings = append(findings, warningCheck("check musterd on that host, and its connection to the database",
+				"the replica on %s has not reported since %s UTC", r.Host, r.LastSeen.Format(time.DateTime)))
+		case api.ReplicaRunning:
+			if running++; r.Version != api.Build {
+				findings = append(findings, warningCheck("upgrade all replicas to the same version", "the replica on %s runs %s, and this one %s", r.Host, r.Version, api.Build))
+			}
+		}
+	}
+	if running > 1 && !c.blobs.Shared {
+		findings = append(findings, warningCheck(shareBlobsAdvice, "this replica keeps images in its own directory"))
+	}
+	return summarize(findings, okCheck("%d running", running)), err
+}
