@@ -113,7 +113,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	own.Func("webhook-allow", "loopback, link-local or metadata `network` (CIDR) that webhooks may connect to; may be repeated", appendNetwork(&cfg.WebhookAllow))
 	own.Func("proxy-from", "`network` (CIDR) of load balancers, whose connections must begin with a PROXY protocol header (v1 or v2); may be repeated", appendNetwork(&cfg.ProxyFrom))
 	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
-	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg, stdout), newAdoptCACommand(&cfg, stdout))
+	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg, stdout), newAdoptCACommand(&cfg, stdout), newRotateMasterKeyCommand(&cfg, stdout))
 	return cmd
 }
 

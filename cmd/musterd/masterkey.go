@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"muster.internal/api"
 	"muster.internal/internal/control"
 )
 
@@ -51,6 +52,25 @@ func newAdoptCACommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 			if err == nil {
 				_, err = fmt.Fprintf(stdout, "The database's CA is now sha256:%s\n", fingerprint)
 			}
+			return err
+		})}
+}
+
+func newRotateMasterKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
+	return &cobra.Command{Use: "rotate-master-key", Short: "encrypt the database with a new master key",
+		Long: "First add the new key as the last line of the master key file, on every replica: openssl rand -hex 32 >>master.key\n" +
+			"This command then switches to it and re-encrypts every stored value, while musterd keeps running. It changes nothing\n" +
+			"if a running replica lacks the new key. If it is interrupted, run it again. The action is audited.",
+		Args: cobra.NoArgs,
+		RunE: runE(func(ctx context.Context, _ []string) error {
+			done, err := control.RotateMasterKey(ctx, *cfg)
+			if err != nil {
+				return err
+			}
+			if done.Unreadable > 0 {
+				fmt.Fprintf(stdout, "Skipped %s that none of the keys can decrypt.\n", api.Count(done.Unreadable, "value"))
+			}
+			_, err = fmt.Fprintf(stdout, "Re-encrypted %s. The database no longer needs the old master key.\n", api.Count(done.Values, "value"))
 			return err
 		})}
 }

@@ -189,14 +189,13 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	if err := c.openSite(); err != nil {
 		return err
 	}
-	var master []byte
-	if c.store, master, err = openFleet(ctx, c.cfg, store.Options{Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget}); err != nil {
+	if c.store, err = openFleet(ctx, c.cfg, store.Options{Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget}); err != nil {
 		return err
 	}
 	if err := c.openAuthority(ctx, names); err != nil {
 		return err
 	}
-	if err := c.openSSO(master); err != nil {
+	if err := c.openSSO(); err != nil {
 		return err
 	}
 	if err := c.setClockFloor(ctx); err != nil {
@@ -334,7 +333,10 @@ func (c *Control) Ready(ctx context.Context) error {
 	if err := checkFreeSpace(c.cfg.Dir); err != nil {
 		return err
 	}
-	return c.store.Ping(ctx)
+	if err := c.store.Ping(ctx); err != nil {
+		return err
+	}
+	return c.store.CheckMasterKey(ctx)
 }
 
 // As implements httpapi.Service. It returns a session that acts as caller. The session

@@ -71,15 +71,13 @@ func AdoptMasterKey(ctx context.Context, cfg Config) (newCA bool, err error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return false, err
 	}
-	load := loadMasterKey
-	if cfg.MasterKeyFile != "" {
-		load = readMasterKey
+	if cfg.MasterKeyFile == "" {
+		if err := createMasterKey(cfg.masterKeyFile()); err != nil {
+			return false, err
+		}
 	}
-	master, err := load(cfg.masterKeyFile())
-	if err != nil {
-		return false, err
-	}
-	return store.AdoptMasterKey(ctx, store.Options{URL: cfg.storeURL(), MasterKey: master}, time.Now(), Local,
+	load := func(bool) ([][]byte, error) { return readMasterKeys(cfg.masterKeyFile()) }
+	return store.AdoptMasterKey(ctx, store.Options{URL: cfg.storeURL(), LoadMasterKeys: load}, time.Now(), Local,
 		func(generation int64) (store.Authority, error) { return newStoredCA(generation, time.Now()) })
 }
 
@@ -89,7 +87,7 @@ func withDatabase(ctx context.Context, cfg Config, f func(*fleet.Fleet) error) e
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	s, _, err := openFleet(ctx, cfg, store.Options{})
+	s, err := openFleet(ctx, cfg, store.Options{})
 	if err != nil {
 		return err
 	}

@@ -69,6 +69,7 @@ func (c *Control) Start() error {
 		c.serveSite(ctx, s, siteListener)
 	}
 	s.done.Go(func() { c.checkSSO(ctx) })
+	s.done.Go(func() { c.watchKeys(ctx) })
 	s.done.Go(func() { c.runMaintenance(ctx) })
 	s.done.Go(func() {
 		c.runEveryTick(ctx, c.unlessRecovering(c.ProcessGrants), "cannot load pending database credentials (grants); will retry")

@@ -12,14 +12,21 @@ import (
 )
 
 // openSSO sets up single sign-on, if it is configured.
-func (c *Control) openSSO(masterKey []byte) (err error) {
+func (c *Control) openSSO() (err error) {
 	if c.cfg.SSO.IsZero() {
 		return nil
 	}
-	if c.sso, err = sso.New(c.cfg.SSO, masterKey, c.now); err != nil {
+	if c.sso, err = sso.New(c.cfg.SSO, c.loginKeys, c.now); err != nil {
 		return fmt.Errorf("cannot set up single sign-on: %w", err)
 	}
 	return nil
+}
+
+func (c *Control) loginKeys() (keys [][]byte) {
+	for _, k := range c.store.Vault.LookupKeys(c.now()) {
+		keys = append(keys, k.Login)
+	}
+	return keys
 }
 
 // checkSSO logs whether the identity provider responds, so that a mistake in its

@@ -77,6 +77,18 @@ func TestConcurrentFirstStart(t *testing.T) {
 	}
 }
 
+// loadMasterKey returns the first master key at path, after creating it if it is missing.
+func loadMasterKey(path string) ([]byte, error) {
+	if err := createMasterKey(path); err != nil {
+		return nil, err
+	}
+	keys, err := readMasterKeys(path)
+	if err != nil {
+		return nil, err
+	}
+	return keys[0], nil
+}
+
 // musterd and its offline commands may create the master key concurrently.
 func TestConcurrentMasterKeyCreation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "master.key")

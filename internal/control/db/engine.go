@@ -175,7 +175,9 @@ func (*sqlite) isShared() bool         { return false }
 
 // rewritePlaceholders converts $n to ?n, which binds by number like PostgreSQL's $n. SQLite's own
 // $n binds in order of first appearance.
-func (*sqlite) rewritePlaceholders(text string) string { return strings.ReplaceAll(text, "$", "?") }
+func (*sqlite) rewritePlaceholders(text string) string {
+	return strings.ReplaceAll(strings.TrimSuffix(text, ForShare), "$", "?")
+}
 
 func (*sqlite) classifyError(err error) errorClass {
 	var e *modernc.Error

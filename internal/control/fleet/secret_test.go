@@ -134,7 +134,9 @@ func TestSecretsAfterMasterKeyLoss(t *testing.T) {
 			if n := must[delivery.PendingUpdates](t)(s.PendingUpdates(ctx, node, int64(i))); n.Declaration == nil || n.Declaration.Values["secret_key"] != value {
 				t.Fatalf("delivered %+v", n.Declaration)
 			}
-			s.Vault = must[store.Vault](t)(store.NewVault([]byte(strings.Repeat(value[:1], 32))))
+			key := []byte(strings.Repeat(value[:1], 32))
+			s.Vault = must[*store.Vault](t)(store.NewVault(key))
+			execSQL(t, s, "UPDATE master_key SET fingerprint = '"+store.MasterKeyFingerprint(key)+"'")
 			_, err := s.Declaration(ctx, node)
 			wantCode(t, err, api.CodeConflict)
 		}

@@ -1,10 +1,7 @@
 package sso
 
 import (
-	"crypto/cipher"
-	"crypto/hkdf"
 	"crypto/rand"
-	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
 	"time"
@@ -27,16 +24,6 @@ type pendingLogin struct {
 	DeviceCode string `json:"device_code,omitempty"`
 }
 
-// newHandleCipher returns the cipher for handles. Anonymous callers decide how many are
-// created, so it has its own key, and nonces that are too long to repeat.
-func newHandleCipher(masterKey []byte) (cipher.AEAD, error) {
-	key, err := hkdf.Key(sha256.New, masterKey, nil, "muster sso handles", chacha20poly1305.KeySize)
-	if err != nil {
-		return nil, err
-	}
-	return chacha20poly1305.NewX(key)
-}
-
 // handleContext binds a handle to the provider, so that its codes never go to another.
 func (c *Client) handleContext() []byte { return []byte(c.cfg.Issuer + " " + c.cfg.ClientID) }
 
@@ -45,9 +32,15 @@ func (c *Client) sealHandle(l pendingLogin) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	nonce := make([]byte, c.aead.NonceSize())
+	// Anonymous callers decide how many handles are created, so they have their own key, and
+	// nonces that are too long to repeat.
+	aead, err := chacha20poly1305.NewX(c.keys()[0])
+	if err != nil {
+		return "", err
+	}
+	nonce := make([]byte, aead.NonceSize())
 	rand.Read(nonce) // never fails
-	return base64.RawURLEncoding.EncodeToString(c.aead.Seal(nonce, nonce, plain, c.handleContext())), nil
+	return base64.RawURLEncoding.EncodeToString(aead.Seal(nonce, nonce, plain, c.handleContext())), nil
 }
 
 var (
@@ -57,12 +50,17 @@ var (
 
 func (c *Client) openHandle(handle string) (l pendingLogin, err error) {
 	sealed, err := base64.RawURLEncoding.DecodeString(handle)
-	n := c.aead.NonceSize()
+	const n = chacha20poly1305.NonceSizeX
 	if err != nil || len(sealed) < n {
 		return l, errUnknownLogin
 	}
-	plain, err := c.aead.Open(nil, sealed[:n], sealed[n:], c.handleContext())
-	if err != nil || json.Unmarshal(plain, &l) != nil {
+	var plain []byte
+	for _, key := range c.keys() {
+		if aead, err := chacha20poly1305.NewX(key); err == nil && plain == nil {
+			plain, _ = aead.Open(nil, sealed[:n], sealed[n:], c.handleContext())
+		}
+	}
+	if json.Unmarshal(plain, &l) != nil {
 		return l, errUnknownLogin
 	}
 	if !c.now().Before(l.ExpiresAt) {

@@ -12,7 +12,6 @@ package sso
 import (
 	"cmp"
 	"context"
-	"crypto/cipher"
 	"errors"
 	"fmt"
 	"net/http"
@@ -39,27 +38,25 @@ type Client struct {
 	cfg      Config
 	secret   string
 	http     *http.Client
-	aead     cipher.AEAD
+	keys     func() [][]byte
 	now      func() time.Time
 	calls    chan struct{} // semaphore
 	provider atomic.Pointer[provider]
 }
 
 // New validates cfg and reads its files. It does not contact the provider, so that
-// musterd starts while the provider is down. Replicas must share masterKey.
-func New(cfg Config, masterKey []byte, now func() time.Time) (c *Client, err error) {
+// musterd starts while the provider is down. keys returns the 32-byte keys of handles, which
+// replicas must share; new handles use the first.
+func New(cfg Config, keys func() [][]byte, now func() time.Time) (c *Client, err error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
 	cfg.GroupsClaim = cmp.Or(cfg.GroupsClaim, DefaultGroupsClaim)
-	c = &Client{cfg: cfg, now: now, calls: make(chan struct{}, maxConcurrentCalls)}
+	c = &Client{cfg: cfg, keys: keys, now: now, calls: make(chan struct{}, maxConcurrentCalls)}
 	if c.secret, err = cfg.readSecret(); err != nil {
 		return nil, err
 	}
 	if c.http, err = cfg.newHTTPClient(); err != nil {
-		return nil, err
-	}
-	if c.aead, err = newHandleCipher(masterKey); err != nil {
 		return nil, err
 	}
 	return c, nil

@@ -39,7 +39,7 @@ func newScriptedClient(t *testing.T, discovery map[string]any, handle http.Handl
 	cfg := Config{Issuer: server.URL, ClientID: "muster", AdminGroups: []string{"ops"}, CAFile: filepath.Join(dir, "ca.pem"), ClientSecretFile: filepath.Join(dir, "secret")}
 	err := errors.Join(os.WriteFile(cfg.ClientSecretFile, []byte("s3cret"), 0o600),
 		os.WriteFile(cfg.CAFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
-	c, newErr := New(cfg, make([]byte, 32), time.Now)
+	c, newErr := New(cfg, fixedKeys(0), time.Now)
 	if err = errors.Join(err, newErr); err != nil {
 		t.Fatal(err)
 	}
@@ -117,12 +117,22 @@ func TestHandleIsBoundToTimeKeyAndProvider(t *testing.T) {
 		"another master key": {c.cfg, 1, time.Now(), errUnknownLogin},
 		"another provider":   {otherIssuer, 0, time.Now(), errUnknownLogin},
 	} {
-		other, err := New(test.cfg, append(make([]byte, 31), test.key), func() time.Time { return test.now })
+		other, err := New(test.cfg, fixedKeys(9, test.key), func() time.Time { return test.now })
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := other.openHandle(login.Handle); err != test.want {
 			t.Errorf("%s: got %v, want %v", name, err, test.want)
 		}
+	}
+}
+
+// fixedKeys returns a source of keys that end in the given bytes.
+func fixedKeys(last ...byte) func() [][]byte {
+	return func() (keys [][]byte) {
+		for _, b := range last {
+			keys = append(keys, append(make([]byte, 31), b))
+		}
+		return keys
 	}
 }

@@ -2,7 +2,6 @@ package store
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
 	"time"
 
@@ -26,7 +25,7 @@ type Authority struct {
 	RetiredAt   *time.Time
 }
 
-func authorityOwner(generation any) string { return fmt.Sprint("authority/", generation) }
+func authorityOwner(generation int64) string { return fmt.Sprint("authority/", generation) }
 
 // Authorities returns every generation of the CA, oldest first.
 func (s *Store) Authorities(ctx context.Context) (all []Authority, err error) {
@@ -88,9 +87,11 @@ func (s *Store) AddFirstAuthority(ctx context.Context, now time.Time, by api.Cal
 }
 
 func (t *Tx) addAuthority(a Authority) error {
-	nonce := make([]byte, t.Store.Vault.NonceSize())
-	rand.Read(nonce)
-	_, err := t.Exec(addAuthorityQuery, a.Generation, string(a.Certificate), t.Store.Vault.Seal(nonce, a.Key, authorityOwner(a.Generation)), db.Micros(t.Now))
+	sealed, err := t.sealKey(a.Key, authorityOwner(a.Generation))
+	if err != nil {
+		return err
+	}
+	_, err = t.Exec(addAuthorityQuery, a.Generation, string(a.Certificate), sealed, db.Micros(t.Now))
 	return err
 }
 

@@ -2,7 +2,6 @@ package store
 
 import (
 	"context"
-	"crypto/rand"
 	"time"
 
 	"muster.internal/api"
@@ -35,10 +34,12 @@ func (s *Store) openSigner(ctx context.Context, master []byte) error {
 	seed, err := s.Vault.Open(sealed, owner)
 	if err != nil { // there is none yet, or it was lost with its master key
 		seed = deriveKey(master, "muster checkpoints")
-		nonce := make([]byte, s.Vault.NonceSize())
-		rand.Read(nonce)
 		if err := s.Write(ctx, "saving the checkpoint key", time.Time{}, api.SystemCaller, func(t *Tx) error {
-			_, err := t.Exec(setInstallationKeyQuery, checkpointKeyName, s.Vault.Seal(nonce, seed, owner))
+			sealed, err := t.sealKey(seed, owner)
+			if err != nil {
+				return err
+			}
+			_, err = t.Exec(setInstallationKeyQuery, checkpointKeyName, sealed)
 			return err
 		}); err != nil {
 			return err

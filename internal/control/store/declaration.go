@@ -122,20 +122,20 @@ func (t *Tx) PutDeclaration(nodeID string, last int64, c ComposedDeclaration, o 
 	if err != nil {
 		return out, err
 	}
-	nonce, err := t.Store.RandomBytes(t.Store.Vault.NonceSize())
+	sealed, err := t.Seal(text, declarationOwner(nodeID, next))
 	if err != nil {
 		return out, err
 	}
 	var share any
 	if c.share != nil {
-		if share, err = t.Store.SealJSON(c.share, shareOwner(nodeID, next)); err != nil {
+		if share, err = t.SealJSON(c.share, shareOwner(nodeID, next)); err != nil {
 			return out, err
 		}
 	}
 	sum := sha256.Sum256(text)
 	out = api.NodeDeclaration{NodeID: nodeID, Generation: next, DeclaredAt: t.Now, DeclaredBy: t.Caller.String(), Declaration: d}
 	out.Declaration.Generation = next
-	if _, err := t.Exec(addDeclarationQuery, nodeID, next, db.Micros(t.Now), out.DeclaredBy, sum[:], t.Store.Vault.Seal(nonce, text, declarationOwner(nodeID, next)), share, o.Planned, o.Lagging); err != nil {
+	if _, err := t.Exec(addDeclarationQuery, nodeID, next, db.Micros(t.Now), out.DeclaredBy, sum[:], sealed, share, o.Planned, o.Lagging); err != nil {
 		return out, err
 	}
 	if _, err := t.Exec(pruneDeclarationsQuery, nodeID, next-MaxDeclarations); err != nil {

@@ -110,7 +110,7 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 	} else if prev.fallback != nil {
 		fallback = prev.fallback
 	}
-	sealed, err := t.Store.SealJSON(d, ownDeclarationOwner(id))
+	sealed, err := t.SealJSON(d, ownDeclarationOwner(id))
 	if err != nil {
 		return err
 	}
@@ -220,7 +220,7 @@ func (t *Tx) backfillOwnDeclaration(id string) error {
 	if err != nil {
 		return err
 	}
-	sealed, err := t.Store.SealJSON(d, ownDeclarationOwner(id))
+	sealed, err := t.SealJSON(d, ownDeclarationOwner(id))
 	if err != nil {
 		return err
 	}
@@ -248,7 +248,7 @@ func (t *Tx) backfillOwnDeclaration(id string) error {
 	if _, err := t.Exec(putOwnDeclarationQuery, id, newest.Generation, state, db.Micros(newest.DeclaredAt), newest.DeclaredBy, digest, sealed, fallback); err != nil {
 		return err
 	}
-	share, err := t.Store.SealJSON(resource.Declaration{Resources: []resource.Resource{}}, shareOwner(id, newest.Generation))
+	share, err := t.SealJSON(resource.Declaration{Resources: []resource.Resource{}}, shareOwner(id, newest.Generation))
 	if err != nil {
 		return err
 	}
@@ -268,5 +268,5 @@ func (t *Tx) resealAsOwn(id string, before int64) (any, error) {
 		return nil, nil
 	}
 	d.Resources = withoutPoolMembership(d.Resources)
-	return t.Store.SealJSON(d, ownDeclarationOwner(id))
+	return t.SealJSON(d, ownDeclarationOwner(id))
 }

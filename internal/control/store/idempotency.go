@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
@@ -33,18 +34,29 @@ ON CONFLICT (key_hash) DO UPDATE SET number = $3, fingerprint = $4, execution = 
 // so a copy of the database and the master key does not reveal the credentials in responses.
 type IdempotencyKey struct {
 	caller, execution string
-	hash, fingerprint []byte
-	responseKey       []byte
+	scope             string // the caller and the key
+	digest            []byte
+	recorded          atomic.Pointer[idempotencyHashes] // nil until Store.Write records the key
 }
+
+// idempotencyHashes are derived from an idempotency key and one master key.
+type idempotencyHashes struct{ lookup, fingerprint, responseKey []byte }
+
+// responseOwnerFormat gives the owner of a response's outer encryption, which uses only the
+// master key, so that a rotation can replace it.
+const responseOwnerFormat = "response %x"
 
 // NewIdempotencyKey returns a caller's key for the request with the given digest. execution
 // must be unique; it distinguishes this request from its duplicates.
 func (s *Store) NewIdempotencyKey(by api.Caller, key string, digest []byte, execution string) *IdempotencyKey {
-	scoped := deriveKey(s.Vault.idempotencyKey, fmt.Sprintf("%q %q", by, key))
-	return &IdempotencyKey{
-		caller: by.String(), execution: execution,
-		hash:        deriveKey(scoped, "lookup"),
-		fingerprint: deriveKey(scoped, fmt.Sprintf("request %x", digest)), // keyed: the request may contain a password
+	return &IdempotencyKey{caller: by.String(), execution: execution, scope: fmt.Sprintf("%q %q", by, key), digest: digest}
+}
+
+func (k *IdempotencyKey) hashes(keys LookupKeys) *idempotencyHashes {
+	scoped := deriveKey(keys.Idempotency, k.scope)
+	return &idempotencyHashes{
+		lookup:      deriveKey(scoped, "lookup"),
+		fingerprint: deriveKey(scoped, fmt.Sprintf("request %x", k.digest)), // keyed: the request may contain a password
 		responseKey: deriveKey(scoped, "response"),
 	}
 }
@@ -64,20 +76,30 @@ type IdempotencyKeyUse struct {
 	response, responseKey []byte
 }
 
-func (k *IdempotencyKey) findUse(r db.Querier, now time.Time) (*IdempotencyKeyUse, error) {
-	var fingerprint, response []byte
-	var execution string
-	found, err := r.Get(getIdempotencyKeyQuery, []any{k.hash, db.Micros(now.Add(-api.IdempotencyTTL))}, &fingerprint, &execution, &response)
-	if err != nil || !found {
-		return nil, err
+func (s *Store) findUse(r db.Querier, now time.Time, k *IdempotencyKey, keys []LookupKeys) (*IdempotencyKeyUse, error) {
+	for _, key := range keys {
+		var fingerprint, response []byte
+		var execution string
+		h := k.hashes(key)
+		found, err := r.Get(getIdempotencyKeyQuery, []any{h.lookup, db.Micros(now.Add(-api.IdempotencyTTL))}, &fingerprint, &execution, &response)
+		if err != nil {
+			return nil, err
+		}
+		if !found {
+			continue
+		}
+		if inner, err := s.Vault.Open(response, fmt.Sprintf(responseOwnerFormat, h.lookup)); err == nil { // older versions wrote no outer layer
+			response = inner
+		}
+		return &IdempotencyKeyUse{ConstantTimeEqual(fingerprint, h.fingerprint), execution == k.execution, response, h.responseKey}, nil
 	}
-	return &IdempotencyKeyUse{ConstantTimeEqual(fingerprint, k.fingerprint), execution == k.execution, response, k.responseKey}, nil
+	return nil, nil
 }
 
 // IdempotencyKeyUse returns the use of a key, or nil if it is unused or has expired.
 func (s *Store) IdempotencyKeyUse(ctx context.Context, now time.Time, k *IdempotencyKey) (use *IdempotencyKeyUse, err error) {
 	err = s.Read(ctx, "looking up an idempotency key", func(r *db.ReadTx) error {
-		use, err = k.findUse(r, now)
+		use, err = s.findUse(r, now, k, s.Vault.LookupKeys(now))
 		return err
 	})
 	return use, err
@@ -90,7 +112,11 @@ func (t *Tx) writeOnce(ctx context.Context, f func(*Tx) error) error {
 	if k == nil || k.caller != t.Caller.String() {
 		return f(t)
 	}
-	use, err := k.findUse(t, t.Now)
+	keys, err := t.LookupKeys()
+	if err != nil {
+		return err
+	}
+	use, err := t.Store.findUse(t, t.Now, k, keys)
 	if err != nil {
 		return err
 	}
@@ -104,7 +130,9 @@ func (t *Tx) writeOnce(ctx context.Context, f func(*Tx) error) error {
 	if _, err := t.Get(lastIdempotencyKeyQuery, []any{k.caller}, &last); err != nil {
 		return err
 	}
-	if _, err := t.Exec(addIdempotencyKeyQuery, k.hash, k.caller, last+1, k.fingerprint, k.execution, db.Micros(t.Now)); err != nil || last < MaxIdempotencyKeys {
+	h := k.hashes(keys[0])
+	k.recorded.Store(h)
+	if _, err := t.Exec(addIdempotencyKeyQuery, h.lookup, k.caller, last+1, h.fingerprint, k.execution, db.Micros(t.Now)); err != nil || last < MaxIdempotencyKeys {
 		return err
 	}
 	_, err = t.Exec(evictIdempotencyKeysQuery, k.caller, last+1-MaxIdempotencyKeys)
@@ -114,17 +142,29 @@ func (t *Tx) writeOnce(ctx context.Context, f func(*Tx) error) error {
 // SaveIdempotentResponse stores the JSON encoding of a response. It does nothing if this
 // execution did not record the key, as in a dry run.
 func (s *Store) SaveIdempotentResponse(ctx context.Context, now time.Time, k *IdempotencyKey, response any) error {
-	vault, err := NewVault(k.responseKey)
+	h := k.recorded.Load()
+	if h == nil {
+		return nil
+	}
+	key, err := newVaultKey(h.responseKey)
 	if err != nil {
 		return err
 	}
-	sealed, err := s.sealJSONWith(vault, response, "response")
+	text, err := json.Marshal(response)
+	if err != nil {
+		return err
+	}
+	inner, err := s.sealWith(key, text, "response")
 	if err != nil {
 		return err
 	}
 	return s.Write(ctx, "saving a response", now, api.SystemCaller, func(t *Tx) error {
 		t.LastSeenOnly = true
-		_, err := t.Exec(saveResponseQuery, k.hash, k.execution, sealed)
+		sealed, err := t.Seal(inner, fmt.Sprintf(responseOwnerFormat, h.lookup))
+		if err != nil {
+			return err
+		}
+		_, err = t.Exec(saveResponseQuery, h.lookup, k.execution, sealed)
 		return err
 	})
 }
@@ -134,11 +174,11 @@ func (u *IdempotencyKeyUse) DecodeResponse(v any) (bool, error) {
 	if len(u.response) == 0 {
 		return false, nil
 	}
-	vault, err := NewVault(u.responseKey)
+	key, err := newVaultKey(u.responseKey)
 	if err != nil {
 		return false, err
 	}
-	text, err := vault.Open(u.response, "response")
+	text, err := key.open(u.response, "response")
 	if err != nil {
 		return false, fmt.Errorf("cannot decrypt the saved response: %w", err)
 	}

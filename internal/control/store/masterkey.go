@@ -1,10 +1,12 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -12,9 +14,8 @@ import (
 )
 
 var (
-	getFingerprintQuery = db.Define("master/get", `SELECT fingerprint FROM master_key WHERE id = 1`)
 	addFingerprintQuery = db.Define("master/add", `INSERT INTO master_key (id, fingerprint) VALUES (1, $1) ON CONFLICT (id) DO NOTHING`)
-	setFingerprintQuery = db.Define("master/set", `UPDATE master_key SET fingerprint = $1 WHERE id = 1`)
+	setFingerprintQuery = db.Define("master/set", `UPDATE master_key SET fingerprint = $1, next_fingerprint = '', previous_fingerprint = '' WHERE id = 1`)
 )
 
 // MasterKeyAdvice is the next step for an operator who lacks the database's master key.
@@ -32,40 +33,46 @@ func MasterKeyFingerprint(master []byte) string {
 // fingerprint on first use. With the wrong key, claim codes would not match and secrets
 // would not decrypt.
 func (s *Store) openVault(ctx context.Context, o Options) (err error) {
-	var known string
-	load := func() error {
-		return s.Read(ctx, "verifying the master key", func(r *db.ReadTx) error {
-			_, err := r.Get(getFingerprintQuery, nil, &known)
-			return err
-		})
-	}
-	if err := load(); err != nil {
+	row, err := s.readMasterKeyRow(ctx)
+	if err != nil {
 		return err
 	}
-	if o.LoadMasterKey != nil {
-		if o.MasterKey, err = o.LoadMasterKey(known != ""); err != nil {
+	masters := [][]byte{o.MasterKey}
+	if o.LoadMasterKeys != nil {
+		if masters, err = o.LoadMasterKeys(row.current != ""); err != nil {
 			return err
 		}
 	}
-	if s.Vault, err = NewVault(o.MasterKey); err != nil || o.SkipMasterKeyCheck {
+	if s.Vault, err = NewVault(masters...); err != nil || o.SkipMasterKeyCheck {
 		return err
 	}
-	fingerprint := MasterKeyFingerprint(o.MasterKey)
-	if known == "" {
+	if o.LoadMasterKeys != nil {
+		s.Vault.load = func() ([][]byte, error) { return o.LoadMasterKeys(true) }
+	}
+	if row.current == "" {
 		if err := s.Write(ctx, "saving the master key fingerprint", time.Time{}, api.SystemCaller, func(t *Tx) error {
-			_, err := t.Exec(addFingerprintQuery, fingerprint)
+			_, err := t.Exec(addFingerprintQuery, s.Vault.ring.Load().current.fingerprint)
 			return err
 		}); err != nil {
 			return err
 		}
-		if err := load(); err != nil {
+		if row, err = s.readMasterKeyRow(ctx); err != nil {
 			return err
 		}
 	}
-	if known != fingerprint {
+	current := slices.IndexFunc(masters, func(m []byte) bool { return MasterKeyFingerprint(m) == row.current })
+	if current < 0 {
 		return ErrWrongMasterKey
 	}
-	return s.openSigner(ctx, o.MasterKey)
+	if row.previous != "" && s.Vault.find(row.previous) == nil {
+		return errors.New("a rotation of the master key is unfinished, and the previous key is missing; put both keys in the master key file, and run musterd rotate-master-key again")
+	}
+	ring, err := s.Vault.keyring(row)
+	if err != nil {
+		return err
+	}
+	s.Vault.ring.Store(ring)
+	return s.openSigner(ctx, masters[current])
 }
 
 // AdoptMasterKey switches the store to a new master key after the old one is lost. Open
@@ -78,8 +85,13 @@ func AdoptMasterKey(ctx context.Context, o Options, now time.Time, by api.Caller
 		return false, err
 	}
 	err = s.Write(ctx, "adopting a master key", now, by, func(t *Tx) (err error) {
+		row, err := findMasterKeyRow(t, getMasterKeyQuery)
+		if err != nil {
+			return err
+		}
+		key := cmp.Or(s.Vault.find(row.current), s.Vault.ring.Load().current)
 		for _, q := range []*db.Query{addFingerprintQuery, setFingerprintQuery} {
-			if _, err := t.Exec(q, MasterKeyFingerprint(o.MasterKey)); err != nil {
+			if _, err := t.Exec(q, key.fingerprint); err != nil {
 				return err
 			}
 		}

@@ -299,7 +299,7 @@ func (t *Tx) EndWithReason(m *Machine, e api.Event, f lifecycle.Facts, reason st
 	return t.SaveMachine(m, next, seq)
 }
 
-// TicketOwner returns the owner string to which Vault.Seal binds a machine's encrypted
+// TicketOwner returns the owner string to which Tx.Seal binds a machine's encrypted
 // secret.
 func TicketOwner(uuid, purpose string) string { return uuid + "/" + purpose }
 

@@ -12,6 +12,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -34,8 +35,9 @@ type Options struct {
 	// MasterKey is 32 bytes. It encrypts stored secrets, declarations and the CA's key, and
 	// keys the hash of claim codes.
 	MasterKey []byte
-	// LoadMasterKey, if set, returns the master key once the database is open.
-	LoadMasterKey func(databaseHasKey bool) ([]byte, error)
+	// LoadMasterKeys, if set, replaces MasterKey. It returns one or more keys, oldest first. It
+	// is called once the database is open, and again whenever a key is missing.
+	LoadMasterKeys func(databaseHasKey bool) ([][]byte, error)
 	// Rand is the source of randomness for secrets and IDs. If nil, crypto/rand is
 	// used.
 	Rand io.Reader
@@ -51,7 +53,7 @@ type Options struct {
 // Store is an open database. It is safe for concurrent use.
 type Store struct {
 	*db.DB
-	Vault Vault
+	Vault *Vault
 	// Signer signs checkpoints of the audit log. It is nil with Options.SkipMasterKeyCheck.
 	Signer *checkpoint.Signer
 
@@ -86,6 +88,7 @@ type Tx struct {
 	*db.Tx
 	Store *Store
 
+	ring     *keyring   // see keyring
 	newNodes []api.Node // nodes created in this transaction
 }
 
@@ -95,7 +98,8 @@ type Tx struct {
 func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*Tx) error) error {
 	return s.DB.Write(ctx, name, now, by, func(inner *db.Tx) error {
 		t := &Tx{Tx: inner, Store: s}
-		if err := t.writeOnce(ctx, f); err != nil {
+		err := t.writeOnce(ctx, f)
+		if err := cmp.Or(t.checkUnreadableIsLost(), err); err != nil {
 			return err
 		}
 		return t.auditFirmwareWarnings()

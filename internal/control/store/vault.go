@@ -10,35 +10,70 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/hex"
-	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
+	"sync"
+	"sync/atomic"
 
 	"github.com/google/uuid"
 )
 
-// Vault holds the keys derived from the master key.
+// A Vault holds the keys derived from the master keys that this process has. There are several
+// during a rotation. It decrypts; to encrypt, use Tx.Seal.
 type Vault struct {
-	claimCodeKey   []byte // HMAC key for claim codes, which are short enough to guess
-	idempotencyKey []byte // see IdempotencyKey
-	aead           cipher.AEAD
+	load func() ([][]byte, error) // reads the master keys again; may be nil
+
+	mu   sync.Mutex
+	keys []*vaultKey // oldest first; only appended to
+
+	ring          atomic.Pointer[keyring] // as last read from the database
+	sawUnreadable atomic.Bool
 }
 
-// NewVault derives a vault from a 32-byte master key.
-func NewVault(master []byte) (Vault, error) {
+// A vaultKey holds the keys derived from one master key.
+type vaultKey struct {
+	fingerprint string
+	aead        cipher.AEAD
+	lookup      LookupKeys
+}
+
+// LookupKeys protect short-lived values that a rotation cannot re-encrypt, because they are
+// hashes or are kept by clients.
+type LookupKeys struct {
+	ClaimCode   []byte `json:"claim_code"`  // claim codes are short enough to guess
+	Idempotency []byte `json:"idempotency"` // see IdempotencyKey
+	Login       []byte `json:"login"`       // single sign-on logins in progress
+}
+
+// HashClaimCode returns the keyed hash under which a claim code is stored.
+func (k LookupKeys) HashClaimCode(code string) []byte { return deriveKey(k.ClaimCode, code) }
+
+// NewVault derives a vault from one or more 32-byte master keys.
+func NewVault(masters ...[]byte) (*Vault, error) {
+	v := new(Vault)
+	if err := v.add(masters); err != nil {
+		return nil, err
+	}
+	v.ring.Store(&keyring{current: v.keys[len(v.keys)-1]})
+	return v, nil
+}
+
+func newVaultKey(master []byte) (*vaultKey, error) {
 	if len(master) != 32 {
-		return Vault{}, fmt.Errorf("the master key has %d bytes, not 32", len(master))
+		return nil, fmt.Errorf("the master key has %d bytes, not 32", len(master))
 	}
 	block, err := aes.NewCipher(deriveKey(master, "muster ticket keys"))
 	if err != nil {
-		return Vault{}, err
+		return nil, err
 	}
 	gcm, err := cipher.NewGCM(block)
 	if err != nil {
-		return Vault{}, err
+		return nil, err
 	}
-	return Vault{claimCodeKey: deriveKey(master, "muster claim codes"), idempotencyKey: deriveKey(master, "muster idempotency keys"), aead: gcm}, nil
+	return &vaultKey{MasterKeyFingerprint(master), gcm, LookupKeys{
+		ClaimCode: deriveKey(master, "muster claim codes"), Idempotency: deriveKey(master, "muster idempotency keys"), Login: deriveKey(master, "muster logins"),
+	}}, nil
 }
 
 // deriveKey derives a separate key for each purpose, so that no key has two uses.
@@ -48,46 +83,84 @@ func deriveKey(master []byte, purpose string) []byte {
 	return m.Sum(nil)
 }
 
-// NonceSize returns the length of the nonce that Seal takes.
-func (v Vault) NonceSize() int { return v.aead.NonceSize() }
-
-// HashClaimCode returns the keyed hash under which a claim code is stored.
-func (v Vault) HashClaimCode(code string) []byte {
-	m := hmac.New(sha256.New, v.claimCodeKey)
-	io.WriteString(m, code)
-	return m.Sum(nil)
+func (v *Vault) add(masters [][]byte) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, master := range masters {
+		k, err := newVaultKey(master)
+		if err != nil {
+			return err
+		}
+		if keyWithFingerprint(v.keys, k.fingerprint) == nil {
+			v.keys = append(v.keys, k)
+		}
+	}
+	return nil
 }
 
-// Seal encrypts a secret and binds it to owner, so that it cannot be decrypted if moved
-// to another row.
-func (v Vault) Seal(nonce, secret []byte, owner string) []byte {
-	return v.aead.Seal(nonce, nonce, secret, []byte(owner))
+func (v *Vault) held() []*vaultKey {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.keys
+}
+
+// reload adds the keys that an operator has provided since the start. A failure shows as a
+// missing key.
+func (v *Vault) reload() {
+	if v.load == nil {
+		return
+	}
+	if masters, err := v.load(); err == nil {
+		v.add(masters)
+	}
+}
+
+// find returns the key with a fingerprint, or nil.
+func (v *Vault) find(fingerprint string) *vaultKey {
+	if k := keyWithFingerprint(v.held(), fingerprint); k != nil || fingerprint == "" {
+		return k
+	}
+	v.reload()
+	return keyWithFingerprint(v.held(), fingerprint)
+}
+
+func keyWithFingerprint(keys []*vaultKey, fingerprint string) *vaultKey {
+	for _, k := range keys {
+		if k.fingerprint == fingerprint {
+			return k
+		}
+	}
+	return nil
 }
 
 // Open decrypts a secret that was sealed for owner.
-func (v Vault) Open(sealed []byte, owner string) ([]byte, error) {
-	n := v.aead.NonceSize()
+func (v *Vault) Open(sealed []byte, owner string) ([]byte, error) {
+	secret, err := v.ring.Load().current.open(sealed, owner)
+	if err == nil || len(sealed) == 0 {
+		return secret, err
+	}
+	for range 2 {
+		for _, k := range v.held() {
+			if secret, err := k.open(sealed, owner); err == nil {
+				return secret, nil
+			}
+		}
+		v.reload()
+	}
+	v.sawUnreadable.Store(true)
+	return nil, err
+}
+
+func (k *vaultKey) seal(nonce, secret []byte, owner string) []byte {
+	return k.aead.Seal(nonce, nonce, secret, []byte(owner))
+}
+
+func (k *vaultKey) open(sealed []byte, owner string) ([]byte, error) {
+	n := k.aead.NonceSize()
 	if len(sealed) < n {
 		return nil, fmt.Errorf("sealed secret of %s is truncated", owner)
 	}
-	return v.aead.Open(nil, sealed[:n], sealed[n:], []byte(owner))
-}
-
-// SealJSON encrypts the JSON encoding of v with the master key, for owner.
-func (s *Store) SealJSON(v any, owner string) ([]byte, error) {
-	return s.sealJSONWith(s.Vault, v, owner)
-}
-
-func (s *Store) sealJSONWith(vault Vault, v any, owner string) ([]byte, error) {
-	text, err := json.Marshal(v)
-	if err != nil {
-		return nil, err
-	}
-	nonce, err := s.RandomBytes(vault.NonceSize())
-	if err != nil {
-		return nil, err
-	}
-	return vault.Seal(nonce, text, owner), nil
+	return k.aead.Open(nil, sealed[:n], sealed[n:], []byte(owner))
 }
 
 // HashSecret returns the SHA-256 hash under which a random secret is stored.

@@ -81,12 +81,12 @@ func (s *Service) AddProvider(ctx context.Context, now time.Time, by api.Caller,
 		if found != nil {
 			return api.Problemf(api.CodeConflict, "provider %s already exists, at %s; remove it first, or choose another name", n.Name, found.Address)
 		}
-		nonce, err := s.RandomBytes(s.Vault.NonceSize())
+		sealed, err := t.Seal([]byte(n.URL), providerOwner(n.Name))
 		if err != nil {
 			return err
 		}
 		p = api.Provider{Name: n.Name, Kind: n.Kind, Address: u.Host + u.Path, AddedAt: t.Now, AddedBy: by.String()}
-		if _, err := t.Exec(addProviderQuery, p.Name, string(p.Kind), p.Address, s.Vault.Seal(nonce, []byte(n.URL), providerOwner(p.Name)), db.Micros(t.Now), p.AddedBy); err != nil {
+		if _, err := t.Exec(addProviderQuery, p.Name, string(p.Kind), p.Address, sealed, db.Micros(t.Now), p.AddedBy); err != nil {
 			return err
 		}
 		_, err = t.Audit("add_provider", "provider/"+p.Name, db.Detail{"kind": p.Kind, "address": p.Address})
@@ -198,16 +198,19 @@ func (s *Service) GrantNode(ctx context.Context, now time.Time, by api.Caller, n
 }
 
 func createGrant(t *store.Tx, nodeID string, at api.Provider, memberOf string) (g api.Grant, err error) {
-	random, err := t.Store.RandomBytes(t.Store.Vault.NonceSize() + 32)
+	random, err := t.Store.RandomBytes(32)
 	if err != nil {
 		return g, err
 	}
-	nonce, random := random[:t.Store.Vault.NonceSize()], random[t.Store.Vault.NonceSize():]
 	encoding := base32.StdEncoding.WithPadding(base32.NoPadding)
 	g = api.Grant{NodeID: nodeID, Provider: at.Name, Kind: at.Kind, Name: "muster_" + strings.ToLower(encoding.EncodeToString(random[:8])), MemberOf: memberOf,
 		State: api.GrantPending, CreatedAt: t.Now, CreatedBy: t.Caller.String(), ChangedAt: t.Now, RetryAt: &t.Now}
 	password := encoding.EncodeToString(random[8:])
-	if _, err := t.Exec(addGrantQuery, g.Name, g.Provider, nodeID, memberOf, t.Store.Vault.Seal(nonce, []byte(password), grantOwner(g.Name)), db.Micros(t.Now), g.CreatedBy); err != nil {
+	sealed, err := t.Seal([]byte(password), grantOwner(g.Name))
+	if err != nil {
+		return g, err
+	}
+	if _, err := t.Exec(addGrantQuery, g.Name, g.Provider, nodeID, memberOf, sealed, db.Micros(t.Now), g.CreatedBy); err != nil {
 		return g, err
 	}
 	_, err = t.Audit(ActionGrant, store.NodeSubject(nodeID), db.Detail{"provider": g.Provider, "role": g.Name, "member_of": memberOf})

@@ -222,7 +222,7 @@ func (s *Service) SaveDigests(ctx context.Context, now time.Time, by api.Caller,
 		if err != nil || !h.isHeld() {
 			return err
 		}
-		if h.digests, err = s.SealJSON(digests, digestsOwner(by.NodeID)); err != nil {
+		if h.digests, err = t.SealJSON(digests, digestsOwner(by.NodeID)); err != nil {
 			return err
 		}
 		return h.save(t)

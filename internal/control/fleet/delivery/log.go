@@ -55,7 +55,7 @@ func (s *Service) OpenLogStream(ctx context.Context, now time.Time, by api.Calle
 		if r.Ticket, err = ticket.Mint(key, api.TicketConsole, n.ServerUUID, by.String(), t.Now, ticket.MaxTTL[api.TicketConsole]); err != nil {
 			return err
 		}
-		sealed, err := s.sealJSON(r, logRequestOwner(r.ID))
+		sealed, err := t.SealJSON(r, logRequestOwner(r.ID))
 		if err != nil {
 			return err
 		}
@@ -132,11 +132,11 @@ func (s *Service) PutLogBatch(ctx context.Context, now time.Time, by api.Caller,
 	case u.Seq <= seq || full:
 		return u.Seq <= seq, nil
 	}
-	sealed, err := s.sealJSON(u, logBatchOwner(u.ID))
-	if err != nil {
-		return false, err
-	}
 	err = s.writeWithoutPlanning(ctx, "saving log lines", now, func(t *store.Tx) error {
+		sealed, err := t.SealJSON(u, logBatchOwner(u.ID))
+		if err != nil {
+			return err
+		}
 		n, err := t.Exec(putLogBatchQuery, u.ID, u.Seq, sealed)
 		accepted = n > 0
 		return err
@@ -178,18 +178,6 @@ func (s *Service) writeWithoutPlanning(ctx context.Context, name string, now tim
 		t.LastSeenOnly = true
 		return f(t)
 	})
-}
-
-func (s *Service) sealJSON(v any, owner string) ([]byte, error) {
-	text, err := json.Marshal(v)
-	if err != nil {
-		return nil, err
-	}
-	nonce, err := s.RandomBytes(s.Vault.NonceSize())
-	if err != nil {
-		return nil, err
-	}
-	return s.Vault.Seal(nonce, text, owner), nil
 }
 
 func (s *Service) openJSON(sealed []byte, owner string, v any) error {

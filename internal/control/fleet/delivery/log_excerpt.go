@@ -37,12 +37,12 @@ func (s *Service) SaveLogExcerpts(ctx context.Context, now time.Time, nodeID str
 	if prev, err := s.LogExcerpts(ctx, nodeID, kind); err != nil || maps.EqualFunc(prev, all, slices.Equal) {
 		return err
 	}
-	sealed, err := s.sealJSON(all, excerptOwner(nodeID, kind))
-	if err != nil {
-		return err
-	}
 	return s.writeWithoutPlanning(ctx, "saving log excerpts", now, func(t *store.Tx) error {
-		_, err := t.Exec(putLogExcerptsQuery, nodeID, string(kind), sealed)
+		sealed, err := t.SealJSON(all, excerptOwner(nodeID, kind))
+		if err != nil {
+			return err
+		}
+		_, err = t.Exec(putLogExcerptsQuery, nodeID, string(kind), sealed)
 		return err
 	})
 }

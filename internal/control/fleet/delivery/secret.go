@@ -96,12 +96,12 @@ func (s *Service) SetSecret(ctx context.Context, now time.Time, by api.Caller, n
 				return err
 			}
 		}
-		nonce, err := s.RandomBytes(s.Vault.NonceSize())
+		value, err := t.Seal([]byte(v.Value), secretOwner(name))
 		if err != nil {
 			return err
 		}
 		x.Version, x.SetAt, x.SetBy = x.Version+1, t.Now, by.String()
-		if _, err := t.Exec(putSecretQuery, name, x.Version, s.Vault.Seal(nonce, []byte(v.Value), secretOwner(name)), db.Micros(t.Now), x.SetBy); err != nil {
+		if _, err := t.Exec(putSecretQuery, name, x.Version, value, db.Micros(t.Now), x.SetBy); err != nil {
 			return err
 		}
 		if _, err := t.Audit(ActionSetSecret, "secret/"+name, db.Detail{"version": x.Version, "nodes": len(x.Nodes)}); err != nil {

@@ -46,12 +46,12 @@ func (s *Service) SetRootPassword(ctx context.Context, now time.Time, by api.Cal
 		if m.Tombstone != nil {
 			return api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it was expunged, and muster no longer boots it", serverUUID)
 		}
-		nonce, err := s.RandomBytes(s.Vault.NonceSize())
+		sealed, err := t.Seal([]byte(hash), store.TicketOwner(m.UUID, rootPasswordPurpose))
 		if err != nil {
 			return err
 		}
 		set = api.RootPasswordSet{SetAt: t.Now, SetBy: by.String()}
-		if _, err := t.Exec(setRootPasswordQuery, m.UUID, s.Vault.Seal(nonce, []byte(hash), store.TicketOwner(m.UUID, rootPasswordPurpose)), db.Micros(t.Now), set.SetBy); err != nil {
+		if _, err := t.Exec(setRootPasswordQuery, m.UUID, sealed, db.Micros(t.Now), set.SetBy); err != nil {
 			return err
 		}
 		return recordPasswordChange(t, m, "set_root_password")

@@ -158,12 +158,16 @@ func sharedUUIDError(uuid string, row api.SharedIdentity) error {
 
 // issueClaimCode issues a claim code for the machine to display.
 func issueClaimCode(t *store.Tx, r *store.Registration) (reply api.RegisterReply, err error) {
+	keys, err := t.LookupKeys()
+	if err != nil {
+		return reply, err
+	}
 	code, err := newClaimCode(t)
 	if err != nil {
 		return reply, err
 	}
 	expires := t.Now.Add(lifecycle.ClaimDeadline)
-	r.ClaimHash, r.ClaimCodeExpires = t.Store.Vault.HashClaimCode(code), &expires
+	r.ClaimHash, r.ClaimCodeExpires = keys[0].HashClaimCode(code), &expires
 	return api.RegisterReply{ClaimCode: api.FormatClaimCode(code), ClaimCodeExpires: &expires}, nil
 }
 
@@ -182,7 +186,7 @@ func newClaimCode(t *store.Tx) (string, error) {
 			return "", err
 		}
 		code := api.ClaimCode(n)
-		taken, err := t.Get(claimCodeInUseQuery, []any{t.Store.Vault.HashClaimCode(code)}, new(int))
+		_, taken, err := findByClaimCode(t, registrationByClaimQuery, code)
 		if err != nil || !taken {
 			return code, err
 		}
@@ -196,6 +200,18 @@ func findBySecretHash(t *store.Tx, q *db.Query, hash []byte) (uuid string, found
 	var stored []byte
 	found, err = t.Get(q, []any{hash}, &uuid, &stored)
 	return uuid, found && store.ConstantTimeEqual(stored, hash), err
+}
+
+// findByClaimCode is like findBySecretHash for a code that may predate a rotation of the
+// master key.
+func findByClaimCode(t *store.Tx, q *db.Query, code string) (uuid string, found bool, err error) {
+	keys, err := t.LookupKeys()
+	for _, k := range keys {
+		if uuid, found, err = findBySecretHash(t, q, k.HashClaimCode(code)); found || err != nil {
+			break
+		}
+	}
+	return uuid, found, err
 }
 
 // ApproveCode approves the machine that displays the claim code. Wrong and expired
@@ -213,7 +229,7 @@ func (s *Service) ApproveMachine(ctx context.Context, now time.Time, by api.Call
 		return approved, api.Invalid("code", "%v", err)
 	}
 	err = s.Write(ctx, "approving a claim code", now, by, func(t *store.Tx) error {
-		uuid, found, err := findBySecretHash(t, registrationByClaimQuery, s.Vault.HashClaimCode(plain))
+		uuid, found, err := findByClaimCode(t, registrationByClaimQuery, plain)
 		if err != nil {
 			return err
 		}
@@ -245,7 +261,7 @@ func (s *Service) ApproveMachine(ctx context.Context, now time.Time, by api.Call
 // rejectClaimCode returns the error for a claim code that is not open, distinguishing one
 // that was already used.
 func rejectClaimCode(t *store.Tx, code string) error {
-	uuid, found, err := findBySecretHash(t, registrationByUsedClaimQuery, t.Store.Vault.HashClaimCode(code))
+	uuid, found, err := findByClaimCode(t, registrationByUsedClaimQuery, code)
 	if err != nil {
 		return err
 	}

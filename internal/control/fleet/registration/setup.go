@@ -80,11 +80,11 @@ func mintSecrets(t *store.Tx, m *store.Machine) (v Secrets, err error) {
 		if *k.key, err = t.Store.RandomBytes(32); err != nil {
 			return v, err
 		}
-		nonce, err := t.Store.RandomBytes(t.Store.Vault.NonceSize())
+		sealed, err := t.Seal(*k.key, store.TicketOwner(m.UUID, k.purpose))
 		if err != nil {
 			return v, err
 		}
-		if _, err := t.Exec(setTicketQuery, m.UUID, k.purpose, t.Store.Vault.Seal(nonce, *k.key, store.TicketOwner(m.UUID, k.purpose))); err != nil {
+		if _, err := t.Exec(setTicketQuery, m.UUID, k.purpose, sealed); err != nil {
 			return v, err
 		}
 	}

@@ -102,10 +102,6 @@ func (s *Service) AddWebhook(ctx context.Context, now time.Time, by api.Caller, 
 	if err != nil {
 		return api.CreatedWebhook{}, err
 	}
-	sealed, err := s.SealJSON(Endpoint{r.URL, key}, subject(r.Name))
-	if err != nil {
-		return api.CreatedWebhook{}, err
-	}
 	w := api.Webhook{Name: r.Name, Receiver: module.WebhookOrigin(r.URL), Kinds: r.Kinds, CreatedBy: by.String()}
 	err = s.Write(ctx, "adding a webhook", now, by, func(t *store.Tx) error {
 		existing, err := loadRows(t, listQuery)
@@ -119,6 +115,10 @@ func (s *Service) AddWebhook(ctx context.Context, now time.Time, by api.Caller, 
 		}
 		if len(existing) >= api.MaxWebhooks {
 			return api.Problemf(api.CodeConflict, "cannot add webhook %s: the limit of %d webhooks is reached; remove one first", w.Name, api.MaxWebhooks)
+		}
+		sealed, err := t.SealJSON(Endpoint{r.URL, key}, subject(r.Name))
+		if err != nil {
+			return err
 		}
 		w.CreatedAt = t.Now
 		seq, err := t.Audit("add", subject(w.Name), db.Detail{"receiver": w.Receiver, "kinds": w.Kinds})

@@ -1,0 +1,187 @@
+package store
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+// A rotation has three steps, and can resume after a crash in any of them: ProposeMasterKey,
+// SwitchMasterKey and Reencrypt. The new key never passes through the database, where the old
+// one could reveal it.
+
+var (
+	proposeKeyQuery  = db.Define("master/propose", `UPDATE master_key SET next_fingerprint = $1, next_missing_at = '' WHERE id = 1`)
+	objectToKeyQuery = db.Define("master/object", `UPDATE master_key SET next_missing_at = $2 WHERE id = 1 AND next_fingerprint = $1 AND next_missing_at = ''`)
+	objectionQuery   = db.Define("master/objection", `SELECT next_missing_at FROM master_key WHERE id = 1`)
+	switchKeyQuery   = db.Define("master/switch", `
+UPDATE master_key SET previous_fingerprint = fingerprint, fingerprint = next_fingerprint, next_fingerprint = '', replaced_keys = $1 WHERE id = 1`)
+	finishRotationQuery = db.Define("master/finish", `UPDATE master_key SET previous_fingerprint = '' WHERE id = 1 AND fingerprint = $1 AND previous_fingerprint <> ''`)
+)
+
+// ErrNoNewMasterKey means that the database has used every master key that this process has.
+var ErrNoNewMasterKey = errors.New("there is no new master key")
+
+// ProposeMasterKey asks the replicas whether they have the last of this process's master keys
+// that the database has never used. If a rotation is unfinished, it reports that instead.
+func (s *Store) ProposeMasterKey(ctx context.Context, now time.Time, by api.Caller) (unfinished bool, err error) {
+	s.Vault.reload()
+	err = s.Write(ctx, "proposing a master key", now, by, func(t *Tx) error {
+		row, ring, err := t.masterKeyState()
+		if unfinished = row.previous != ""; err != nil || unfinished {
+			return err
+		}
+		for _, k := range slices.Backward(s.Vault.held()) {
+			if k.fingerprint != row.current && !slices.ContainsFunc(ring.replaced, func(r replacedKey) bool { return r.Fingerprint == k.fingerprint }) {
+				_, err := t.Exec(proposeKeyQuery, k.fingerprint)
+				return err
+			}
+		}
+		return api.Problemf(api.CodeNotFound, "%v", ErrNoNewMasterKey)
+	})
+	if api.IsCode(err, api.CodeNotFound) {
+		err = ErrNoNewMasterKey
+	}
+	return unfinished, err
+}
+
+func (t *Tx) masterKeyState() (masterKeyRow, *keyring, error) {
+	row, err := findMasterKeyRow(t, getMasterKeyQuery)
+	if err != nil {
+		return row, nil, err
+	}
+	ring, err := t.Store.Vault.keyring(row)
+	return row, ring, err
+}
+
+// SwitchMasterKey makes every replica write with the proposed key. If one has reported that it
+// lacks the key, the proposal is withdrawn instead.
+func (s *Store) SwitchMasterKey(ctx context.Context, now time.Time, by api.Caller) error {
+	var missingAt string
+	err := s.Write(ctx, "switching to a new master key", now, by, func(t *Tx) error {
+		row, ring, err := t.masterKeyState()
+		if err != nil {
+			return err
+		}
+		if ring.next == nil || row.previous != "" {
+			return api.Problemf(api.CodeConflict, "another rotation of the master key is running; wait for it to finish")
+		}
+		if _, err := t.Get(objectionQuery, nil, &missingAt); err != nil {
+			return err
+		}
+		if missingAt != "" {
+			_, err := t.Exec(proposeKeyQuery, "")
+			return err
+		}
+		for i, k := range ring.replaced {
+			if !t.Now.Before(k.Until) {
+				ring.replaced[i].Lookup = LookupKeys{}
+			}
+		}
+		text, err := json.Marshal(append(ring.replaced, replacedKey{row.current, ring.current.lookup, t.Now.Add(lookupGrace)}))
+		if err != nil {
+			return err
+		}
+		sealed, err := s.sealWith(ring.next, text, replacedKeysOwner)
+		if err != nil {
+			return err
+		}
+		if _, err := t.Exec(switchKeyQuery, sealed); err != nil {
+			return err
+		}
+		_, err = t.Audit("rotate_master_key", "store", db.Detail{"from": row.current, "to": row.next})
+		return err
+	})
+	if err == nil && missingAt != "" {
+		return fmt.Errorf("the replica %s lacks the new master key; nothing was changed: add the key to the master key file of every replica, then run this command again", missingAt)
+	}
+	return err
+}
+
+// Reencrypted counts the values that Reencrypt found under an old key.
+type Reencrypted struct {
+	Values int
+	// Unreadable values were encrypted with a key that was lost, and stay as they are.
+	Unreadable int
+}
+
+// Reencrypt encrypts every stored value with the current master key, in short transactions,
+// and then records that the previous key is no longer needed.
+func (s *Store) Reencrypt(ctx context.Context, now func() time.Time, by api.Caller) (done Reencrypted, err error) {
+	if err := s.CheckMasterKey(ctx); err != nil {
+		return done, err
+	}
+	key := s.Vault.ring.Load().current
+	// Transactions copy encrypted values between columns, so repeat until a pass finds none.
+	for again := true; again; {
+		before := done.Values
+		done.Unreadable = 0
+		for _, c := range SealedColumns {
+			if err := s.reencryptColumn(ctx, now, c, key, &done); err != nil {
+				return done, fmt.Errorf("re-encrypt %s.%s: %w", c.Table, c.Column, err)
+			}
+		}
+		again = done.Values > before
+	}
+	return done, s.Write(ctx, "finishing the rotation of the master key", now(), by, func(t *Tx) error {
+		if n, err := t.Exec(finishRotationQuery, key.fingerprint); err != nil || n == 0 {
+			return err
+		}
+		_, err := t.Audit("reencrypt", "store", db.Detail{"key": key.fingerprint, "unreadable": done.Unreadable})
+		return err
+	})
+}
+
+func (s *Store) reencryptColumn(ctx context.Context, now func() time.Time, c *SealedColumn, key *vaultKey, done *Reencrypted) error {
+	for after := c.first; ; {
+		page, err := s.readSealed(ctx, c, after)
+		if err != nil || len(page) == 0 {
+			return err
+		}
+		after = page[len(page)-1].key
+		var stale []sealedValue
+		for _, v := range page {
+			if _, err := key.open(v.sealed, v.owner); err == nil {
+				continue
+			}
+			if v.plain, err = s.Vault.Open(v.sealed, v.owner); err != nil {
+				done.Unreadable++
+				continue
+			}
+			stale = append(stale, v)
+		}
+		if len(stale) == 0 {
+			continue
+		}
+		if err := s.Write(ctx, "re-encrypting values", now(), api.SystemCaller, func(t *Tx) error { return t.reseal(c, key, stale) }); err != nil {
+			return err
+		}
+		done.Values += len(stale)
+	}
+}
+
+// reseal replaces each value, unless it has changed since it was read.
+func (t *Tx) reseal(c *SealedColumn, key *vaultKey, all []sealedValue) error {
+	t.LastSeenOnly = true
+	if ring, err := t.keyring(); err != nil {
+		return err
+	} else if ring.current != key {
+		return api.Problemf(api.CodeConflict, "the master key was changed again; run the command again")
+	}
+	for _, v := range all {
+		sealed, err := t.Seal(v.plain, v.owner)
+		if err != nil {
+			return err
+		}
+		if _, err := t.Exec(c.replace, append(slices.Clone(v.key), v.sealed, sealed)...); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,86 @@
+package store
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"strings"
+
+	"muster.internal/internal/control/db"
+)
+
+// SealedColumns lists every column whose values come from Tx.Seal, so that a rotation of the
+// master key re-encrypts them. A column comes after those from which its values are copied.
+var SealedColumns = []*SealedColumn{
+	sealedColumn("authorities", "sealed_key", "authority/%d", "generation", int64(0)),
+	sealedColumn("declarations", "sealed", "declaration %s %d", "node_id, generation", "", int64(0)),
+	sealedColumn("declarations", "share", "share %s %d", "node_id, generation", "", int64(0)),
+	sealedColumn("grants", "sealed", "grant %s", "name", ""),
+	sealedColumn("idempotency_keys", "response", responseOwnerFormat, "key_hash", []byte{0}),
+	sealedColumn("installation_keys", "sealed", "installation key %s", "name", ""),
+	sealedColumn("log_excerpts", "sealed", "log excerpts %s/%s", "node_id, kind", "", ""),
+	sealedColumn("log_streams", "request", "log request %s", "stream_id", ""),
+	sealedColumn("log_streams", "batch", "log batch %s", "stream_id", ""),
+	sealedColumn("node_holds", "digests", "digests %s", "node_id", ""),
+	sealedColumn("own_declarations", "sealed", "own declaration %s", "node_id", ""),
+	sealedColumn("own_declarations", "fallback", "own declaration %s", "node_id", ""),
+	sealedColumn("providers", "sealed", "provider %s", "name", ""),
+	sealedColumn("root_passwords", "sealed", "%s/root-password", "server_uuid", ""),
+	sealedColumn("secrets", "sealed", "secret %s", "name", ""),
+	sealedColumn("secret_versions", "sealed", "secret %[1]s", "name, version", "", int64(0)),
+	sealedColumn("ticket_keys", "sealed", "%s/%s", "server_uuid, purpose", "", ""),
+	sealedColumn("webhooks", "sealed", "webhook/%s", "name", ""),
+}
+
+// A SealedColumn is a column that is encrypted with the master key.
+type SealedColumn struct {
+	Table, Column string
+
+	owner         string // format of a value's owner; its arguments are the primary key
+	first         []any  // sorts before every primary key, and has its types
+	page, replace *db.Query
+}
+
+// sealedPage is small because a declaration can have megabytes.
+const sealedPage = 32
+
+func sealedColumn(table, column, owner, primaryKey string, first ...any) *SealedColumn {
+	n, name := len(first), "sealed/"+strings.ReplaceAll(table+"-"+column, "_", "-")
+	return &SealedColumn{
+		Table: table, Column: column, owner: owner, first: first,
+		page: db.Define(name+"-page", fmt.Sprintf(`SELECT %[3]s, %[2]s FROM %[1]s WHERE (%[3]s) > (%[4]s) AND length(%[2]s) > 0 ORDER BY %[3]s LIMIT %[5]d`,
+			table, column, primaryKey, Placeholders(1, n), sealedPage)),
+		replace: db.Define(name+"-replace", fmt.Sprintf(`UPDATE %[1]s SET %[2]s = $%[6]d WHERE (%[3]s) = (%[4]s) AND %[2]s = $%[5]d`,
+			table, column, primaryKey, Placeholders(1, n), n+1, n+2)),
+	}
+}
+
+type sealedValue struct {
+	key           []any
+	owner         string
+	sealed, plain []byte
+}
+
+// readSealed returns the next values of c after a primary key.
+func (s *Store) readSealed(ctx context.Context, c *SealedColumn, after []any) (page []sealedValue, err error) {
+	err = s.Read(ctx, "reading encrypted values", func(r *db.ReadTx) error {
+		page = nil
+		return r.Each(c.page, after, func(scan func(...any) error) error {
+			var v sealedValue
+			var dest []any
+			for _, part := range c.first {
+				dest = append(dest, reflect.New(reflect.TypeOf(part)).Interface())
+			}
+			if err := scan(append(dest, &v.sealed)...); err != nil {
+				return err
+			}
+			for _, part := range dest {
+				v.key = append(v.key, reflect.ValueOf(part).Elem().Interface())
+			}
+			v.owner = fmt.Sprintf(c.owner, v.key...)
+			page = append(page, v)
+			return nil
+		})
+	})
+	return page, err
+}
