@@ -20,6 +20,7 @@ import (
 	"muster.internal/internal/addressfile"
 	"muster.internal/internal/booter"
 	"muster.internal/internal/proto/tftp"
+	"muster.internal/internal/sys/logrepeat"
 )
 
 // settings holds the command-line flags.
@@ -113,7 +114,7 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	}
 	cfg := booter.Config{Name: s.name, Dir: s.dir, IPXE: s.ipxe, Interface: s.iface, Proxy: s.proxy, TFTPMaxBlkSize: s.tftpMaxBlkSize, BusUser: s.busUser,
 		Ports: booter.Ports{DHCP: s.dhcp, TFTP: s.tftp, HTTP: s.http, Bus: s.amqp}, MetricsListen: s.metricsListen,
-		Log: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))}
+		Log: slog.New(logrepeat.NewHandler(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level})))}
 	if cfg.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {

@@ -21,6 +21,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/sso"
+	"muster.internal/internal/sys/logrepeat"
 )
 
 // Exit codes.
@@ -83,7 +84,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 			if verbose {
 				level = slog.LevelDebug
 			}
-			cfg.Log = slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))
+			cfg.Log = slog.New(logrepeat.NewHandler(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level})))
 			return control.Run(ctx, cfg)
 		}),
 	}

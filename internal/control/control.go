@@ -116,6 +116,8 @@ type Control struct {
 
 	webhookSender, hookSender *egress.Sender
 
+	databaseCheck, blobCheck sharedCheck // see Ready
+
 	server *server // nil until Start
 
 	closing sync.Once
@@ -325,19 +327,6 @@ func (c *Control) CA() []byte { return c.authority.PEM() }
 
 // Fingerprint returns the hex SHA-256 fingerprint of the CA certificate.
 func (c *Control) Fingerprint() string { return c.authority.Fingerprint() }
-
-// Ready implements httpapi.Service.
-func (c *Control) Ready(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
-	if err := checkFreeSpace(c.cfg.Dir); err != nil {
-		return err
-	}
-	if err := c.store.Ping(ctx); err != nil {
-		return err
-	}
-	return c.store.CheckMasterKey(ctx)
-}
 
 // As implements httpapi.Service. It returns a session that acts as caller. The session
 // checks no permissions; the code that calls As must do so.

@@ -141,7 +141,7 @@ func (m *replicaMetrics) observeCommit(s db.CommitStats) {
 }
 
 var (
-	databaseUp          = metrics.Gauge("muster_database_up", "1 if the database responds and accepts writes, and the state directory has free space. This is the check behind /readyz.")
+	databaseUp          = metrics.Gauge("muster_database_up", "1 if the database responds and accepts writes, and the state directory has free space. /readyz also checks the image storage.")
 	databasePending     = metrics.Gauge("muster_database_pending_writes", "Write transactions that are queued or running.")
 	databaseConnections = metrics.Gauge("muster_database_connections_in_use", "Connections of the read pool that are in use.")
 	agentConnections    = metrics.Gauge("muster_agent_connections", "Agents that have a long poll open on this replica.")
@@ -161,7 +161,7 @@ func (c *Control) collectReplica(s metrics.Scrape) {
 	defer cancel()
 	s.Add(databasePending, float64(c.store.PendingWrites()))
 	s.Add(databaseConnections, float64(c.store.ConnectionsInUse()))
-	s.AddBool(databaseUp, c.Ready(ctx) == nil)
+	s.AddBool(databaseUp, c.databaseReady(ctx) == nil)
 	s.Add(agentConnections, float64(c.presence.countPolling()))
 	for _, p := range c.conns.Stats() {
 		s.Add(openConnections, float64(p.Open), p.State)

@@ -31,12 +31,16 @@ func (c *Control) ProcessHooks(ctx context.Context) error {
 }
 
 func (c *Control) processHook(ctx context.Context, call planning.HookCall) error {
-	taken, err := c.store.LeaseHook(ctx, c.now(), call)
+	now := c.now()
+	taken, err := c.store.LeaseHook(ctx, now, call)
 	if err != nil || !taken {
 		return err
 	}
-	_, failure := c.hookSender.Post(ctx, call.URL, http.Header{hookIDHeader: {call.ID}}, call.Body)
-	if ctx.Err() != nil {
+	var failure error
+	held := c.whileLeased(ctx, c.store.HookLeaseRenewer(call, now), func(ctx context.Context) {
+		_, failure = c.hookSender.Post(ctx, call.URL, http.Header{hookIDHeader: {call.ID}}, call.Body)
+	})
+	if !held || ctx.Err() != nil {
 		return nil // retried when the lease expires
 	}
 	return c.store.RecordHookResult(ctx, c.now(), call, failure)

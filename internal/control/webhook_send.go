@@ -51,8 +51,11 @@ func (c *Control) deliverEvents(ctx context.Context, name string) error {
 			return err
 		}
 		start := time.Now()
-		status, failure := c.sendEvent(ctx, a)
-		if ctx.Err() != nil {
+		var status int
+		var failure error
+		renew := func(ctx context.Context, now time.Time) (bool, error) { return c.store.RenewWebhookLease(ctx, now, a) }
+		held := c.whileLeased(ctx, renew, func(ctx context.Context) { status, failure = c.sendEvent(ctx, a) })
+		if !held || ctx.Err() != nil {
 			return nil // sent again when the lease expires
 		}
 		result := webhookSuccess

@@ -183,7 +183,7 @@ func (l *link) Pause(d time.Duration) error {
 // Log prints a message, unless the agent is shutting down and failures are expected.
 func (l *link) Log(text string) {
 	if l.ctx.Err() == nil {
-		l.e.logf("%s", text)
+		l.e.logLimited(text)
 	}
 }
 

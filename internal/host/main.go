@@ -25,6 +25,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/sys/logrepeat"
 )
 
 // Exit statuses, in addition to 0 and those of a setup.
@@ -84,7 +85,8 @@ type env struct {
 	in       io.Reader
 	out, err io.Writer
 	machine  system
-	output   string // json or text
+	output   string            // json or text
+	repeats  logrepeat.Limiter // see logLimited
 }
 
 // An exitStatus is an error that only sets the exit status. Any message has already
@@ -119,7 +121,7 @@ func runCommandOn(ctx context.Context, make func(*slog.Logger) system, args []st
 		fmt.Fprintf(errOut, "muster-host: unknown command %q%s; run `muster-host help` for a list\n", args[0], suggestCommand(args[0]))
 		return exitUsage
 	}
-	log := slog.New(slog.NewTextHandler(errOut, &slog.HandlerOptions{Level: slog.LevelInfo}))
+	log := slog.New(logrepeat.NewHandler(slog.NewTextHandler(errOut, &slog.HandlerOptions{Level: slog.LevelInfo})))
 	e := &env{args: args[1:], in: in, out: out, err: errOut, machine: make(log)}
 	err := do(ctx, e)
 	var s exitStatus
@@ -214,6 +216,13 @@ func (e *env) print(v any, text func(io.Writer)) error {
 // logf prints a progress message.
 func (e *env) logf(format string, args ...any) {
 	fmt.Fprintf(e.out, "muster-host: "+format+"\n", args...)
+}
+
+// logLimited is like logf, for a running agent. It summarizes a text that keeps recurring.
+func (e *env) logLimited(text string) {
+	if e.repeats.Allow(text, "", func(omitted int) { e.logf("%s (repeated %s in the last minute)", text, api.Times(omitted)) }) {
+		e.logf("%s", text)
+	}
 }
 
 func fatal(err error) {

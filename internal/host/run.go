@@ -177,6 +177,6 @@ func (l *heartbeatClient) Beat() (int, error) {
 	return r.NextSeconds, err
 }
 
-func (l *heartbeatClient) Log(text string)             { l.e.logf("%s", text) }
+func (l *heartbeatClient) Log(text string)             { l.e.logLimited(text) }
 func (l *heartbeatClient) Rand() float64               { return rand.Float64() }
 func (l *heartbeatClient) Pause(d time.Duration) error { return ctxtime.Sleep(l.ctx, d) }

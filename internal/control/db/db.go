@@ -45,12 +45,9 @@ type DB struct {
 // is postgres://… (or postgresql://…), the path of a SQLite file, or memory:NAME.
 // log receives the causes that errors do not reveal to callers; it may be nil.
 func Open(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
-	d, err := openPools(ctx, url)
+	d, err := openPools(ctx, url, log)
 	if err != nil {
 		return nil, fmt.Errorf("open the store: %w", err)
-	}
-	if log != nil {
-		d.log = log
 	}
 	if err := migrate(ctx, d.writePool, d.engine); err != nil {
 		d.closePools()
@@ -61,11 +58,14 @@ func Open(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
 }
 
 // openPools selects the engine for url and connects, without migrating.
-func openPools(ctx context.Context, url string) (d *DB, err error) {
-	d = &DB{engine: &sqlite{}, log: slog.New(slog.DiscardHandler), feed: newNotifier(), commits: newNotifier()}
+func openPools(ctx context.Context, url string, log *slog.Logger) (d *DB, err error) {
+	if log == nil {
+		log = slog.New(slog.DiscardHandler)
+	}
+	d = &DB{engine: &sqlite{}, log: log, feed: newNotifier(), commits: newNotifier()}
 	d.history.lost = make(chan struct{})
 	if strings.HasPrefix(url, "postgres://") || strings.HasPrefix(url, "postgresql://") {
-		d.engine = &postgres{}
+		d.engine = &postgres{log: log}
 	}
 	d.writePool, d.readPool, err = d.engine.open(ctx, url)
 	return d, err

@@ -1,14 +1,17 @@
 package db
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/url"
 	"os"
+	"regexp"
 	"strings"
 	"time"
 
@@ -203,9 +206,14 @@ func (*sqlite) classifyError(err error) errorClass {
 // postgres is the engine for multiple replicas. SERIALIZABLE isolation keeps their
 // writes consistent.
 type postgres struct {
-	pool *pgxpool.Pool
-	db   *sql.DB
+	log     *slog.Logger
+	monitor *monitor
+	pool    *pgxpool.Pool
+	db      *sql.DB
 }
+
+// readsStandby matches a URL that explicitly permits a standby, for example for a backup.
+var readsStandby = regexp.MustCompile(`[?&]target_session_attrs=(any|read-only|standby|prefer-standby)\b`)
 
 func (p *postgres) open(ctx context.Context, u string) (*sql.DB, *sql.DB, error) {
 	c, err := pgxpool.ParseConfig(u)
@@ -214,7 +222,9 @@ func (p *postgres) open(ctx context.Context, u string) (*sql.DB, *sql.DB, error)
 		return nil, nil, err
 	}
 	c.ConnConfig.RuntimeParams["application_name"] = "muster"
-	c.ConnConfig.ConnectTimeout = 5 * time.Second
+	c.ConnConfig.ConnectTimeout = cmp.Or(c.ConnConfig.ConnectTimeout, 5*time.Second) // for each host
+	p.monitor = newMonitor(c.ConnConfig, !readsStandby.MatchString(u), p.log)
+	c.BeforeConnect, c.AfterConnect = p.monitor.preferPrimary, detectLostClient
 	if p.pool, err = pgxpool.NewWithConfig(ctx, c); err != nil {
 		return nil, nil, err
 	}
@@ -222,6 +232,7 @@ func (p *postgres) open(ctx context.Context, u string) (*sql.DB, *sql.DB, error)
 		p.pool.Close()
 		return nil, nil, err
 	}
+	p.monitor.start(p.pool.Reset)
 	p.db = stdlib.OpenDBFromPool(p.pool)
 	return p.db, p.db, nil
 }
@@ -248,7 +259,12 @@ func (p *postgres) connect(ctx context.Context) (*conn, error) {
 	return c, nil
 }
 
-func (p *postgres) close() error                         { p.pool.Close(); return nil }
+func (p *postgres) close() error {
+	p.pool.Close() // first, because it may need the monitor to give up on a silent server
+	p.monitor.stop()
+	return nil
+}
+
 func (*postgres) checkPresent() error                    { return nil }
 func (*postgres) dialect() goose.Dialect                 { return goose.DialectPostgres }
 func (*postgres) rewritePlaceholders(text string) string { return text }
@@ -257,7 +273,7 @@ func (*postgres) isShared() bool                         { return true }
 
 func (*postgres) classifyError(err error) errorClass {
 	var e *pgconn.PgError
-	if !errors.As(err, &e) {
+	if !errors.As(err, &e) || isConnectError(err) {
 		return classifyConnError(err)
 	}
 	switch e.Code {
@@ -273,6 +289,10 @@ func (*postgres) classifyError(err error) errorClass {
 		return outOfSpace
 	case "25006": // read-only: a standby, or a server that is failing over
 		return unavailable
+	case "25P03", "25P04": // the session exceeded a timeout that the server sets
+		return unavailable
+	case "55P03": // lock_timeout
+		return busy
 	}
 	switch e.Code[:2] {
 	case "08", "57", "53": // connection, operator intervention, resources
@@ -280,6 +300,8 @@ func (*postgres) classifyError(err error) errorClass {
 	}
 	return internalError
 }
+
+func isConnectError(err error) bool { return errors.As(err, new(*pgconn.ConnectError)) }
 
 // classifyConnError classifies errors that do not come from the SQL engine.
 func classifyConnError(err error) errorClass {
@@ -289,6 +311,7 @@ func classifyConnError(err error) errorClass {
 	case errors.Is(err, errLostRace):
 		return retryable
 	case errors.Is(err, driver.ErrBadConn), errors.Is(err, sql.ErrConnDone), errors.Is(err, net.ErrClosed),
+		errors.Is(err, sql.ErrTxDone),
 		errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled),
 		errors.As(err, &n), errors.As(err, &c), pgconn.SafeToRetry(err),
 		strings.Contains(err.Error(), "conn closed"), strings.Contains(err.Error(), "unexpected EOF"):

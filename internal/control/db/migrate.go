@@ -7,7 +7,6 @@ import (
 	"io/fs"
 
 	"github.com/pressly/goose/v3"
-	"github.com/pressly/goose/v3/lock"
 )
 
 // Migrations are forward-only: a released file is never edited.
@@ -23,6 +22,9 @@ func migrate(ctx context.Context, db *sql.DB, e engine) error {
 		return err
 	}
 	_, err = p.Up(ctx)
+	if err != nil && e.isShared() && ctx.Err() == nil && e.classifyError(err) == unavailable {
+		_, err = p.Up(ctx) // another replica may have ended the session while this one was frozen
+	}
 	return err
 }
 
@@ -35,11 +37,7 @@ func newMigrator(db *sql.DB, e engine) (*goose.Provider, error) {
 	// before an earlier one existed. Apply the missing one.
 	opts := []goose.ProviderOption{goose.WithAllowOutofOrder(true)}
 	if e.isShared() {
-		l, err := lock.NewPostgresSessionLocker()
-		if err != nil {
-			return nil, err
-		}
-		opts = append(opts, goose.WithSessionLocker(l))
+		opts = append(opts, goose.WithSessionLocker(migrationLock{}))
 	}
 	return goose.NewProvider(e.dialect(), db, files, opts...)
 }

@@ -42,7 +42,7 @@ func Queries() []*Query { return slices.Clone(queries) }
 // WithMigrator opens the database at url without migrating it, calls f, and
 // closes it. Tests use it to build the schema of an earlier version.
 func WithMigrator(ctx context.Context, url string, f func(*goose.Provider, *sql.DB)) error {
-	d, err := openPools(ctx, url)
+	d, err := openPools(ctx, url, nil)
 	if err != nil {
 		return err
 	}

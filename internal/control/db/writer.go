@@ -134,7 +134,7 @@ func (l *groupWriter) nextBatch(first *job) []*job {
 func (l *groupWriter) runBatch(batch []*job) {
 	began := time.Now()
 	err := l.commitWithRetry(batch)
-	if err != nil && len(batch) > 1 && !errors.Is(err, ErrInjectedCrash) {
+	if err != nil && len(batch) > 1 && l.mayBeOneJob(err) {
 		// One job may have caused the failure, so run each on its own.
 		for _, j := range batch {
 			l.runBatch([]*job{j})
@@ -161,6 +161,16 @@ func (l *groupWriter) runBatch(batch []*job) {
 		}
 		close(j.done)
 	}
+}
+
+// mayBeOneJob reports whether a batch that failed with err should be run again job by job. After
+// a commit with an unknown outcome, that could make each change twice. During an outage, each job
+// would wait for its own timeout.
+func (l *groupWriter) mayBeOneJob(err error) bool {
+	if errors.Is(err, ErrInjectedCrash) || errors.Is(err, errCommitUnknown) {
+		return false
+	}
+	return !l.db.engine.isShared() || l.db.engine.classifyError(err) != unavailable
 }
 
 // commitWithRetry commits a batch, retrying on serialization conflicts. It also reconnects once
@@ -198,7 +208,7 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (outcomeUnknown b
 	ctx, cancel := context.WithTimeout(context.Background(), batchTimeout)
 	defer cancel()
 	defer func() {
-		if err != nil {
+		if err != nil && !l.rollBackConflict(ctx, err) {
 			l.discardConn() // rolls back; a suspect connection is never reused
 		}
 	}()
@@ -299,6 +309,16 @@ func runRecovering(t *Tx, run func(*Tx) error) (err error) {
 	return run(t)
 }
 
+// rollBackConflict rolls back after a conflict with another replica, and reports whether it
+// did. Conflicts are routine, and a new connection would have to prepare every statement again.
+func (l *groupWriter) rollBackConflict(ctx context.Context, cause error) bool {
+	if l.conn == nil || !l.db.engine.isShared() || l.db.engine.classifyError(cause) != retryable {
+		return false
+	}
+	l.conn.firstErr = nil
+	return l.conn.conn.execSimple(ctx, "ROLLBACK") == nil
+}
+
 func (l *groupWriter) discardConn() {
 	if l.conn != nil {
 		l.conn.conn.close()
@@ -313,7 +333,7 @@ func (d *DB) publicError(name string, err error) error {
 	if err == nil || errors.As(err, &p) || errors.Is(err, api.ErrDryRun) || errors.Is(err, ErrInjectedCrash) {
 		return err
 	}
-	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+	if (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)) && !errors.Is(err, errCommitUnknown) && !isConnectError(err) {
 		return err
 	}
 	d.log.Error("database operation failed", "operation", name, "cause", err.Error())

@@ -38,6 +38,10 @@ func (p postgresql) connect(ctx context.Context) (*pgx.Conn, error) {
 // lockRole locks the role until the transaction ends. A later revocation sees the
 // created role; an earlier one is already recorded in muster's database.
 func lockRole(ctx context.Context, t pgx.Tx, role string) error {
+	// A replica that freezes must not keep the others from revoking the role.
+	if _, err := t.Exec(ctx, "SET LOCAL idle_in_transaction_session_timeout = '5s'"); err != nil {
+		return err
+	}
 	_, err := t.Exec(ctx, "SELECT pg_advisory_xact_lock(hashtextextended($1, 0))", "muster grant "+role)
 	return err
 }

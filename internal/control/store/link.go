@@ -22,6 +22,10 @@ func RetryHorizon(now time.Time, longest time.Duration) time.Time {
 	return now.Add(longest + MaxClockSkew)
 }
 
+// WorkLease is how long a replica keeps a webhook or a hook call without renewing its lease.
+// With the interval at which the others look for work, it bounds the delay by a frozen replica.
+const WorkLease = 8 * time.Second
+
 // MaxClockSkew is the tolerated clock skew between replicas. A timestamp further in the
 // future came from a clock that was ahead and has since been corrected.
 const MaxClockSkew = 2 * time.Minute

@@ -24,6 +24,7 @@ SELECT call_id, node_id, url, body, attempts, retry_at FROM (
  FROM hook_calls WHERE done_at IS NULL AND (retry_at <= $1 OR retry_at > $2)) due
 WHERE url_rank <= 64 ORDER BY retry_at, call_id`)
 	leaseHookQuery = db.Define("hooks/take", `UPDATE hook_calls SET attempts = attempts + 1, retry_at = $2 WHERE call_id = $1 AND retry_at = $3 AND done_at IS NULL`)
+	renewHookQuery = db.Define("hooks/renew", `UPDATE hook_calls SET retry_at = $2 WHERE call_id = $1 AND retry_at = $3 AND done_at IS NULL`)
 	hookCallList   = db.DefineList(&db.List{Name: "hooks/list", Key: []db.Key{db.TextKey("call_id")},
 		Select: `SELECT call_id, placement_id, COALESCE((SELECT p.name FROM placements p WHERE p.placement_id = hook_calls.placement_id), ''),
  node_id, ` + store.NodeNameOf("hook_calls.node_id") + `, module, url, created_at, attempts, retry_at, error, done_at FROM hook_calls`})
@@ -39,7 +40,7 @@ const (
 
 // Backoff and attempt budget for hook calls. Retries span about ten hours.
 const (
-	HookLease         = time.Minute // after this, another replica may take the call
+	HookLease         = store.WorkLease // unless it is renewed, another replica may then take the call
 	hookRetryDelay    = time.Second
 	MaxHookRetryDelay = 30 * time.Minute
 	HookRetryBudget   = 30
@@ -166,6 +167,15 @@ func (s *Service) LeaseHook(ctx context.Context, now time.Time, c HookCall) (tak
 		return err
 	})
 	return taken, err
+}
+
+// HookLeaseRenewer returns a function that renews the lease that LeaseHook took at leasedAt,
+// and reports false if it was lost.
+func (s *Service) HookLeaseRenewer(c HookCall, leasedAt time.Time) func(context.Context, time.Time) (bool, error) {
+	until := db.Micros(leasedAt.Add(HookLease))
+	return func(ctx context.Context, now time.Time) (bool, error) {
+		return s.RenewLease(ctx, now, renewHookQuery, c.ID, &until)
+	}
 }
 
 // RecordHookResult records the result of a leased hook call.

@@ -20,8 +20,8 @@ const (
 	firstDeliveryDelay, MaxDeliveryDelay = 5 * time.Second, time.Hour
 	firstWebhookDelay, MaxWebhookDelay   = time.Second, time.Minute
 
-	// Lease is how long a replica has for one attempt before another may take over.
-	Lease = 30 * time.Second
+	// Lease is how long a replica may go without RenewWebhookLease before another takes over.
+	Lease = store.WorkLease
 
 	queueBatch = 100 // audit entries per transaction
 )
@@ -32,6 +32,7 @@ var (
 SELECT number FROM webhook_deliveries WHERE webhook = $1 AND state = 'pending' AND (attempts = 0 OR retry_at <= $2 OR retry_at > $3)
 ORDER BY kind <> '`+api.WebhookTestKind+`', attempts, number LIMIT 1`)
 	leaseQuery     = db.Define("webhooks/lease", `UPDATE webhooks SET lease_until = $2 WHERE name = $1`)
+	renewQuery     = db.Define("webhooks/renew", `UPDATE webhooks SET lease_until = $2 WHERE name = $1 AND lease_until = $3`)
 	setHealthQuery = db.Define("webhooks/set-health", `
 UPDATE webhooks SET lease_until = 0, retry_at = $2, failures = $3, error = $4, delivered_at = $5 WHERE name = $1`)
 	setResultQuery = db.Define("webhook-deliveries/set-result", `
@@ -151,6 +152,11 @@ func (s *Service) LeaseWebhook(ctx context.Context, now time.Time, name string) 
 		return t.UpdateOne(leaseQuery, name, a.leaseUntil)
 	})
 	return a, err
+}
+
+// RenewWebhookLease extends the lease of an attempt, and reports false if it was lost.
+func (s *Service) RenewWebhookLease(ctx context.Context, now time.Time, a *Attempt) (bool, error) {
+	return s.RenewLease(ctx, now, renewQuery, a.Webhook, &a.leaseUntil)
 }
 
 // WebhookEndpoint decrypts the URL and the signing key for an attempt.

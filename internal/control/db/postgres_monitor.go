@@ -1,0 +1,236 @@
+package db
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/pressly/goose/v3/lock"
+
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// The kernel of a frozen process still acknowledges TCP segments, so neither side of a
+// connection notices a frozen peer. A monitor in each replica deals with both directions.
+const (
+	monitorInterval = time.Second
+	// stalledAfter is how long a replica may leave its session waiting while it blocks another.
+	stalledAfter = 4 * time.Second
+	// serverSilence is how long the server may take to answer the monitor.
+	serverSilence = 8 * time.Second
+	// timelineMemory is how long a former primary is refused after its successor was last seen.
+	// It is limited, because a database that was restored from files also has an older timeline.
+	timelineMemory = time.Minute
+)
+
+// evictStalledSQL ends the sessions of replicas that hold a lock which another replica waits
+// for, while the server waits for them. Unlike PostgreSQL's own timeouts, this covers every kind
+// of lock and every point in the protocol, and spares slow sessions that block nobody.
+const evictStalledSQL = `
+SELECT coalesce(host(client_addr), 'local'), pg_terminate_backend(pid) FROM pg_stat_activity
+WHERE application_name = 'muster' AND usename = session_user AND wait_event IN ('ClientRead', 'ClientWrite')
+AND state_change < clock_timestamp() - make_interval(secs => $1)
+AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity
+ WHERE application_name = 'muster' AND datname = current_database() AND wait_event_type = 'Lock')`
+
+// A monitor watches the PostgreSQL server through a connection of its own, and knows every
+// other connection of this process.
+type monitor struct {
+	log     *slog.Logger
+	config  *pgx.ConnConfig
+	onReset func() // called after all connections were closed
+	stop    func()
+
+	mu         sync.Mutex
+	conns      map[*trackedConn]bool
+	primary    string // address of the server that was last accepted
+	timeline   uint64 // of that server; every failover increases it
+	timelineAt time.Time
+}
+
+// newMonitor hooks a monitor into config. With primaryOnly, connections are made only to the
+// current primary: any other server's data may be stale, and include revoked credentials.
+func newMonitor(config *pgx.ConnConfig, primaryOnly bool, log *slog.Logger) *monitor {
+	m := &monitor{log: log, config: config, conns: map[*trackedConn]bool{}}
+	dial := config.DialFunc
+	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		c, err := dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		tracked := &trackedConn{c, m}
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.conns[tracked] = true
+		return tracked, nil
+	}
+	if primaryOnly {
+		requested := config.ValidateConnect
+		config.ValidateConnect = func(ctx context.Context, c *pgconn.PgConn) error {
+			if requested != nil {
+				if err := requested(ctx, c); err != nil {
+					return err
+				}
+			}
+			return m.checkPrimary(ctx, c)
+		}
+	}
+	return m
+}
+
+type trackedConn struct {
+	net.Conn
+	monitor *monitor
+}
+
+func (c *trackedConn) Close() error {
+	c.monitor.mu.Lock()
+	delete(c.monitor.conns, c)
+	c.monitor.mu.Unlock()
+	return c.Conn.Close()
+}
+
+// checkPrimary rejects a standby, and a former primary that was paused during a failover and
+// has not noticed it yet.
+func (m *monitor) checkPrimary(ctx context.Context, c *pgconn.PgConn) error {
+	results, err := c.Exec(ctx, "SELECT pg_is_in_recovery(); SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)").ReadAll()
+	value := func(i int) string {
+		if i >= len(results) || len(results[i].Rows) == 0 {
+			return ""
+		}
+		return string(results[i].Rows[0][0])
+	}
+	switch {
+	case value(0) == "t":
+		return errors.New("the server is a read-only standby; list the primary in the store's URL")
+	case value(0) == "", err != nil && !errors.As(err, new(*pgconn.PgError)): // some hosted services hide the WAL
+		return err
+	}
+	timeline, _ := strconv.ParseUint(value(1), 16, 32)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if timeline < m.timeline && time.Since(m.timelineAt) < timelineMemory {
+		return fmt.Errorf("the server is a former primary: it is on timeline %d, and %s was on timeline %d", timeline, m.primary, m.timeline)
+	}
+	m.primary, m.timeline, m.timelineAt = c.Conn().RemoteAddr().String(), timeline, time.Now()
+	return nil
+}
+
+// preferPrimary moves the last known primary to the front of config's hosts. Otherwise every new
+// connection would first wait for a dead host that is listed before it.
+func (m *monitor) preferPrimary(ctx context.Context, config *pgx.ConnConfig) error {
+	m.mu.Lock()
+	ip, port, _ := net.SplitHostPort(m.primary)
+	m.mu.Unlock()
+	if ip == "" || !slices.ContainsFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool { return f.Host != config.Host || f.Port != config.Port }) {
+		return nil
+	}
+	var first, rest []*pgconn.FallbackConfig
+	for _, f := range append([]*pgconn.FallbackConfig{{Host: config.Host, Port: config.Port, TLSConfig: config.TLSConfig}}, config.Fallbacks...) {
+		// Connecting reports the error of a failed lookup.
+		if ips, _ := config.LookupFunc(ctx, f.Host); slices.Contains(ips, ip) && strconv.Itoa(int(f.Port)) == port {
+			first = append(first, f)
+		} else {
+			rest = append(rest, f)
+		}
+	}
+	all := append(first, rest...)
+	config.Host, config.Port, config.TLSConfig, config.Fallbacks = all[0].Host, all[0].Port, all[0].TLSConfig, all[1:]
+	return nil
+}
+
+// start runs the monitor until stop is called.
+func (m *monitor) start(onReset func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	m.onReset, m.stop = onReset, func() { cancel(); running.Wait() }
+	running.Go(func() {
+		for ctxtime.Sleep(ctx, monitorInterval) == nil {
+			m.watch(ctx)
+		}
+	})
+}
+
+// watch connects and polls until the connection fails. It logs no connection errors, because
+// the operations that they affect do.
+func (m *monitor) watch(ctx context.Context) {
+	config := m.config.Copy()
+	_ = m.preferPrimary(ctx, config) // it never fails
+	c, err := pgx.ConnectConfig(ctx, config)
+	if err != nil {
+		return
+	}
+	defer c.PgConn().Conn().Close()
+	for {
+		// Closing the connections also ends the poll, and sends no cancel request.
+		silent := time.AfterFunc(serverSilence, m.abandonServer)
+		err := m.evictStalled(ctx, c)
+		silent.Stop()
+		if refused := new(pgconn.PgError); errors.As(err, &refused) && refused.Severity == "ERROR" {
+			m.log.Warn("cannot look for frozen replicas that hold database locks", "error", err)
+		} else if err != nil {
+			return
+		}
+		m.mu.Lock()
+		m.timelineAt = time.Now()
+		m.mu.Unlock()
+		if ctxtime.Sleep(ctx, monitorInterval) != nil {
+			return
+		}
+	}
+}
+
+func (m *monitor) evictStalled(ctx context.Context, c *pgx.Conn) error {
+	rows, _ := c.Query(ctx, evictStalledSQL, stalledAfter.Seconds()) // ForEachRow returns the error
+	var address string
+	var ended bool
+	_, err := pgx.ForEachRow(rows, []any{&address, &ended}, func() error {
+		m.log.Warn("ended a database session of a replica that held a lock and had stopped responding; its transaction was rolled back", "replica_address", address)
+		return nil
+	})
+	return err
+}
+
+// abandonServer closes every connection, which fails the operations that wait on them. New
+// connections go to whichever server is the primary by then.
+func (m *monitor) abandonServer() {
+	m.mu.Lock()
+	conns := m.conns
+	m.conns = map[*trackedConn]bool{}
+	m.mu.Unlock()
+	m.log.Warn("the database server stopped responding; reconnecting", "waited", serverSilence)
+	for c := range conns {
+		c.Conn.Close()
+	}
+	m.onReset()
+}
+
+// detectLostClient makes the server end a session whose replica has lost power or its network.
+// Such a session would otherwise count against max_connections for two hours.
+func detectLostClient(ctx context.Context, c *pgx.Conn) error {
+	_, err := c.Exec(ctx, "SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3")
+	return err
+}
+
+// migrationLock is goose's session lock, except that it waits inside the server instead of
+// polling. The monitor can then see a replica that is frozen while holding it.
+type migrationLock struct{}
+
+func (migrationLock) SessionLock(ctx context.Context, c *sql.Conn) error {
+	_, err := c.ExecContext(ctx, "SELECT pg_advisory_lock($1)", lock.DefaultLockID)
+	return err
+}
+
+func (migrationLock) SessionUnlock(ctx context.Context, c *sql.Conn) error {
+	_, err := c.ExecContext(ctx, "SELECT pg_advisory_unlock($1)", lock.DefaultLockID)
+	return err
+}

@@ -1,0 +1,106 @@
+package control
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/blob"
+)
+
+const (
+	readyTimeout = 5 * time.Second
+	// readyReuse is how long a successful check of shared storage is reused, so that anonymous
+	// callers cannot cause a stream of writes.
+	readyReuse = time.Second
+)
+
+// Ready implements httpapi.Service. Recovery mode does not affect it: a load balancer must
+// still let an admin through.
+func (c *Control) Ready(ctx context.Context) error {
+	if err := c.databaseReady(ctx); err != nil || !c.blobs.Shared {
+		return err
+	}
+	return c.blobCheck.run(ctx, "the image storage", func(ctx context.Context) error {
+		if _, err := blob.Exists(ctx, c.blobs.Images, "sha256:"+strings.Repeat("0", 64)); err != nil {
+			c.log.Warn("cannot reach the image storage", "error", err)
+			return api.Problemf(api.CodeUnavailable, "the image storage is unreachable; see the musterd log for the cause")
+		}
+		return nil
+	})
+}
+
+// databaseReady returns nil if the database accepts writes, this replica has its master key, and
+// the state directory has space.
+func (c *Control) databaseReady(ctx context.Context) error {
+	if err := checkFreeSpace(c.cfg.Dir); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout+time.Second) // so that run's error comes first
+	defer cancel()
+	var err error
+	if c.store.Shared() {
+		// Only a commit shows that the server is not read-only and has its synchronous standby,
+		// and that this replica's writer is not stuck behind a lock.
+		err = c.databaseCheck.run(ctx, "the database", c.reportReplica)
+	} else {
+		err = c.store.Ping(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	return c.store.CheckMasterKey(ctx)
+}
+
+// A sharedCheck runs a readiness check once for all concurrent callers.
+type sharedCheck struct {
+	mu   sync.Mutex
+	last *checkRun
+}
+
+type checkRun struct {
+	done  chan struct{}
+	err   error
+	ended time.Time
+}
+
+// run returns the result of the check in progress, of a recent successful one, or of a new one.
+// It waits at most readyTimeout, even if check ignores its context, as a queued write does.
+func (s *sharedCheck) run(ctx context.Context, subject string, check func(context.Context) error) error {
+	r := s.start(check)
+	select {
+	case <-r.done:
+		return r.err
+	case <-time.After(readyTimeout):
+		return api.Problemf(api.CodeUnavailable, "%s has not responded for %s", subject, readyTimeout)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (s *sharedCheck) start(check func(context.Context) error) *checkRun {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.last != nil {
+		select {
+		case <-s.last.done:
+			if s.last.err == nil && time.Since(s.last.ended) < readyReuse {
+				return s.last
+			}
+		default:
+			return s.last
+		}
+	}
+	r := &checkRun{done: make(chan struct{})}
+	s.last = r
+	go func() {
+		defer close(r.done)
+		ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
+		defer cancel()
+		r.err = check(ctx)
+		r.ended = time.Now()
+	}()
+	return r
+}

@@ -1,0 +1,47 @@
+package logrepeat
+
+import (
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestOutageIsSummarized(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		log := slog.New(NewHandler(slog.NewTextHandler(&out, nil)))
+		want := func(text string, n int) {
+			t.Helper()
+			synctest.Wait()
+			if got := strings.Count(out.String(), text); got != n {
+				t.Fatalf("%q occurs %d times, want %d:\n%s", text, got, n, out.String())
+			}
+		}
+		for i := range 300 {
+			time.Sleep(time.Second - time.Microsecond)
+			synctest.Wait()
+			log.Warn("cannot save", "table", "links", "attempt", i, "error", fmt.Errorf("port %d refused", i))
+			log.Info("login")
+		}
+		log.Warn("cannot save", "table", "audit")
+		want("table=audit", 1)
+		want("login", 300)
+		time.Sleep(3 * Interval)
+		want("table=links", maxRepeats+5)
+		want("repeated=60\n", 3)
+		want("port 299 refused", 1)
+
+		log.Warn("cannot save", "table", "links")
+		want("table=links", maxRepeats+6)
+
+		for i := range 1000 {
+			log.Error("node failed", "node", fmt.Sprint("n", i))
+		}
+		time.Sleep(3 * Interval)
+		want("node failed", maxSubjects+1)
+		want("repeated=990", 1)
+	})
+}
