@@ -11,7 +11,7 @@ FLAGS   := -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 DIR     ?= muster-dev
 SOAK    ?= 1m
 
-.PHONY: run build check race test test-full firmware soak sim lab generate screenshots packages package bench bench-host bench-control bench-plan sizes
+.PHONY: run build check race test test-full cluster firmware soak sim lab generate screenshots packages package bench bench-host bench-control bench-plan sizes
 
 run: build ## start a simulated demo fleet, or N new machines; no root needed (N=12 DEV=--auto DIR=big)
 	bin/muster dev $(if $(N),--machines $(N),--demo) --dir $(DIR) $(DEV)
@@ -40,6 +40,9 @@ test-full: packages ## every test, including all VM tests, full matrices and fuz
 	scripts/race --full
 	scripts/slow --full
 	scripts/soak $(SOAK)
+
+cluster: packages ## kill, pause and partition three replicas and their database during rollouts; needs root and weed (FAULTS=50 SEED=1)
+	MUSTER_SLOW=1 MUSTER_FAULTS=$(FAULTS) MUSTER_SEED=$(SEED) scripts/slow TestClusterForReal
 
 firmware: ## provision a VM with each kind of firmware, and print the time to each stage; needs root
 	scripts/slow TestLabProvision

@@ -107,9 +107,8 @@ func newRealFleet(t *testing.T) *realFleet {
 	return newRealFleetWith(t, 1)
 }
 
-// newRealFleetWith returns a fleet with several control planes, which share a PostgreSQL
-// database. A single one uses SQLite.
-func newRealFleetWith(t *testing.T, planes int) *realFleet {
+// newRealNetwork returns a fleet that has no control plane yet.
+func newRealNetwork(t *testing.T) *realFleet {
 	t.Helper()
 	if err := unix.Mount("none", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		t.Fatal(err)
@@ -119,6 +118,15 @@ func newRealFleetWith(t *testing.T, planes int) *realFleet {
 	}
 	f := &realFleet{whole: t, shared: t.TempDir(), debian: debianRoot(t), timeout: 2 * time.Minute, invariants: map[string]func() string{}}
 	must(t, exec.Command("go", "build", "-o", f.shared+"/", "../../cmd/muster-host", "./testdata/replica"), "CGO_ENABLED=0")
+	f.realPlane = &realPlane{T: t}
+	return f
+}
+
+// newRealFleetWith returns a fleet with several control planes, which share a PostgreSQL
+// database. A single one uses SQLite.
+func newRealFleetWith(t *testing.T, planes int) *realFleet {
+	t.Helper()
+	f := newRealNetwork(t)
 	budget := api.DefaultBudget
 	budget.MinHealthySeconds = int(minHealthy.Seconds())
 	config := control.Config{Listen: fmt.Sprint(segment, "1:", firstPlanePort), Budget: &budget}
@@ -352,9 +360,11 @@ func (f *realFleet) waitUntil(what string, cond func() bool) {
 
 // logDiagnostics logs the planner's waits and each machine's journal.
 func (f *realFleet) logDiagnostics() {
-	report, _ := f.LastPlan()
-	for _, l := range append(report.Waits, report.Refused...) {
-		f.Log(l.Text)
+	if f.Control != nil { // otherwise it runs in other processes
+		report, _ := f.LastPlan()
+		for _, l := range append(report.Waits, report.Refused...) {
+			f.Log(l.Text)
+		}
 	}
 	for _, m := range f.machines {
 		if m.system != nil && m.node != "" {
