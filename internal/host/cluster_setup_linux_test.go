@@ -319,7 +319,7 @@ func (c *cluster) startBooter() {
 // cli runs muster, configured with only the first replica's address.
 func (c *cluster) cli(args ...string) (string, error) {
 	cmd := exec.Command("muster", args...)
-	cmd.Env = append(os.Environ(), "HOME="+c.bin, "XDG_CONFIG_HOME="+c.bin, "MUSTER_URL="+c.replicas[0].url(), "MUSTER_KEY="+c.token,
+	cmd.Env = append(os.Environ(), "HOME="+c.bin, "XDG_CONFIG_HOME="+c.bin+"/config", "MUSTER_URL="+c.replicas[0].url(), "MUSTER_KEY="+c.token,
 		"MUSTER_CA="+filepath.Join(c.replicas[0].dir, "tls", "ca.pem"))
 	out, err := cmd.CombinedOutput()
 	return string(out), err

@@ -224,7 +224,7 @@ func (p *postgres) open(ctx context.Context, u string) (*sql.DB, *sql.DB, error)
 	c.ConnConfig.RuntimeParams["application_name"] = "muster"
 	c.ConnConfig.ConnectTimeout = cmp.Or(c.ConnConfig.ConnectTimeout, 5*time.Second) // for each host
 	p.monitor = newMonitor(c.ConnConfig, !readsStandby.MatchString(u), p.log)
-	c.BeforeConnect, c.AfterConnect = p.monitor.preferPrimary, detectLostClient
+	c.BeforeConnect, c.AfterConnect = p.monitor.beforeConnect, detectLostClient
 	if p.pool, err = pgxpool.NewWithConfig(ctx, c); err != nil {
 		return nil, nil, err
 	}

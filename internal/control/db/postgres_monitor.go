@@ -42,7 +42,7 @@ AND state_change < clock_timestamp() - make_interval(secs => $1)
 AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity
  WHERE application_name = 'muster' AND datname = current_database() AND wait_event_type = 'Lock')`
 
-// A monitor watches the PostgreSQL server through a connection of its own, and knows every
+// A monitor watches the PostgreSQL server through a connection of its own, and can close every
 // other connection of this process.
 type monitor struct {
 	log     *slog.Logger
@@ -51,7 +51,8 @@ type monitor struct {
 	stop    func()
 
 	mu         sync.Mutex
-	conns      map[*trackedConn]bool
+	conns      context.Context // canceling it closes every connection
+	closeConns context.CancelFunc
 	primary    string // address of the server that was last accepted
 	timeline   uint64 // of that server; every failover increases it
 	timelineAt time.Time
@@ -60,19 +61,8 @@ type monitor struct {
 // newMonitor hooks a monitor into config. With primaryOnly, connections are made only to the
 // current primary: any other server's data may be stale, and include revoked credentials.
 func newMonitor(config *pgx.ConnConfig, primaryOnly bool, log *slog.Logger) *monitor {
-	m := &monitor{log: log, config: config, conns: map[*trackedConn]bool{}}
-	dial := config.DialFunc
-	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
-		c, err := dial(ctx, network, address)
-		if err != nil {
-			return nil, err
-		}
-		tracked := &trackedConn{c, m}
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		m.conns[tracked] = true
-		return tracked, nil
-	}
+	m := &monitor{log: log, config: config}
+	m.conns, m.closeConns = context.WithCancel(context.Background())
 	if primaryOnly {
 		requested := config.ValidateConnect
 		config.ValidateConnect = func(ctx context.Context, c *pgconn.PgConn) error {
@@ -87,15 +77,38 @@ func newMonitor(config *pgx.ConnConfig, primaryOnly bool, log *slog.Logger) *mon
 	return m
 }
 
-type trackedConn struct {
-	net.Conn
-	monitor *monitor
+// beforeConnect prepares the configuration of one connection, so that abandonServer can close it.
+func (m *monitor) beforeConnect(ctx context.Context, config *pgx.ConnConfig) error {
+	m.mu.Lock()
+	conns, primary := m.conns, m.primary
+	m.mu.Unlock()
+	preferHost(ctx, config, primary)
+	// pgx dials again to send a cancel request for a broken connection. For an abandoned one that
+	// must fail, or the request would occupy its place in the pool for 15 seconds.
+	dial := config.DialFunc
+	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		if conns.Err() != nil {
+			return nil, net.ErrClosed
+		}
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(conns, cancel)()
+		c, err := dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return trackedConn{c, context.AfterFunc(conns, func() { c.Close() })}, nil
+	}
+	return nil
 }
 
-func (c *trackedConn) Close() error {
-	c.monitor.mu.Lock()
-	delete(c.monitor.conns, c)
-	c.monitor.mu.Unlock()
+type trackedConn struct {
+	net.Conn
+	untrack func() bool
+}
+
+func (c trackedConn) Close() error {
+	c.untrack()
 	return c.Conn.Close()
 }
 
@@ -125,14 +138,12 @@ func (m *monitor) checkPrimary(ctx context.Context, c *pgconn.PgConn) error {
 	return nil
 }
 
-// preferPrimary moves the last known primary to the front of config's hosts. Otherwise every new
-// connection would first wait for a dead host that is listed before it.
-func (m *monitor) preferPrimary(ctx context.Context, config *pgx.ConnConfig) error {
-	m.mu.Lock()
-	ip, port, _ := net.SplitHostPort(m.primary)
-	m.mu.Unlock()
+// preferHost moves the host with the given address to the front of config's hosts. Otherwise
+// every new connection would first wait for a dead host that is listed before the primary.
+func preferHost(ctx context.Context, config *pgx.ConnConfig, address string) {
+	ip, port, _ := net.SplitHostPort(address)
 	if ip == "" || !slices.ContainsFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool { return f.Host != config.Host || f.Port != config.Port }) {
-		return nil
+		return
 	}
 	var first, rest []*pgconn.FallbackConfig
 	for _, f := range append([]*pgconn.FallbackConfig{{Host: config.Host, Port: config.Port, TLSConfig: config.TLSConfig}}, config.Fallbacks...) {
@@ -145,7 +156,6 @@ func (m *monitor) preferPrimary(ctx context.Context, config *pgx.ConnConfig) err
 	}
 	all := append(first, rest...)
 	config.Host, config.Port, config.TLSConfig, config.Fallbacks = all[0].Host, all[0].Port, all[0].TLSConfig, all[1:]
-	return nil
 }
 
 // start runs the monitor until stop is called.
@@ -164,15 +174,14 @@ func (m *monitor) start(onReset func()) {
 // the operations that they affect do.
 func (m *monitor) watch(ctx context.Context) {
 	config := m.config.Copy()
-	_ = m.preferPrimary(ctx, config) // it never fails
+	_ = m.beforeConnect(ctx, config) // it never fails
 	c, err := pgx.ConnectConfig(ctx, config)
 	if err != nil {
 		return
 	}
 	defer c.PgConn().Conn().Close()
 	for {
-		// Closing the connections also ends the poll, and sends no cancel request.
-		silent := time.AfterFunc(serverSilence, m.abandonServer)
+		silent := time.AfterFunc(serverSilence, m.abandonServer) // which also ends the poll
 		err := m.evictStalled(ctx, c)
 		silent.Stop()
 		if refused := new(pgconn.PgError); errors.As(err, &refused) && refused.Severity == "ERROR" {
@@ -204,13 +213,10 @@ func (m *monitor) evictStalled(ctx context.Context, c *pgx.Conn) error {
 // connections go to whichever server is the primary by then.
 func (m *monitor) abandonServer() {
 	m.mu.Lock()
-	conns := m.conns
-	m.conns = map[*trackedConn]bool{}
+	m.closeConns()
+	m.conns, m.closeConns = context.WithCancel(context.Background())
 	m.mu.Unlock()
 	m.log.Warn("the database server stopped responding; reconnecting", "waited", serverSilence)
-	for c := range conns {
-		c.Conn.Close()
-	}
 	m.onReset()
 }
 
