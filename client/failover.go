@@ -128,6 +128,9 @@ func (c *Client) checkResponse(resp *http.Response, address string, k call) (err
 func isOutage(err error) bool {
 	var p *api.Problem
 	if errors.As(err, &p) {
+		if p.Type == api.TypeRecovery || p.Type == api.TypeHeld { // every replica would say the same
+			return false
+		}
 		return p.Status == http.StatusServiceUnavailable || p.Status == http.StatusBadGateway
 	}
 	return errors.As(err, new(*Unreachable))

@@ -34,7 +34,8 @@ type engine interface {
 	rewritePlaceholders(text string) string
 	beginWriteSQL() string // statement that starts a write transaction
 	classifyError(err error) errorClass
-	// checkPresent returns an error if the open database was removed or replaced.
+	// checkPresent returns an error if the open database was removed or replaced, or is known
+	// to be unreachable.
 	checkPresent() error
 	// isShared reports whether other processes may write to the same database.
 	isShared() bool
@@ -224,7 +225,7 @@ func (p *postgres) open(ctx context.Context, u string) (*sql.DB, *sql.DB, error)
 	c.ConnConfig.RuntimeParams["application_name"] = "muster"
 	c.ConnConfig.ConnectTimeout = cmp.Or(c.ConnConfig.ConnectTimeout, 5*time.Second) // for each host
 	p.monitor = newMonitor(c.ConnConfig, !readsStandby.MatchString(u), p.log)
-	c.BeforeConnect, c.AfterConnect = p.monitor.beforeConnect, detectLostClient
+	c.BeforeConnect, c.AfterConnect = p.monitor.beforeConnect, p.monitor.afterConnect
 	if p.pool, err = pgxpool.NewWithConfig(ctx, c); err != nil {
 		return nil, nil, err
 	}
@@ -265,7 +266,7 @@ func (p *postgres) close() error {
 	return nil
 }
 
-func (*postgres) checkPresent() error                    { return nil }
+func (p *postgres) checkPresent() error                  { return p.monitor.check() }
 func (*postgres) dialect() goose.Dialect                 { return goose.DialectPostgres }
 func (*postgres) rewritePlaceholders(text string) string { return text }
 func (*postgres) beginWriteSQL() string                  { return "BEGIN ISOLATION LEVEL SERIALIZABLE" }

@@ -3,6 +3,7 @@ package db
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -45,10 +47,11 @@ AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity
 // A monitor watches the PostgreSQL server through a connection of its own, and can close every
 // other connection of this process.
 type monitor struct {
-	log     *slog.Logger
-	config  *pgx.ConnConfig
-	onReset func() // called after all connections were closed
-	stop    func()
+	log       *slog.Logger
+	config    *pgx.ConnConfig
+	onReset   func() // called after all connections were closed
+	stop      func()
+	abandoned atomic.Bool // the server fell silent, and no connection has succeeded since
 
 	mu         sync.Mutex
 	conns      context.Context // canceling it closes every connection
@@ -180,6 +183,7 @@ func (m *monitor) watch(ctx context.Context) {
 		return
 	}
 	defer c.PgConn().Conn().Close()
+	m.abandoned.Store(false)
 	for {
 		silent := time.AfterFunc(serverSilence, m.abandonServer) // which also ends the poll
 		err := m.evictStalled(ctx, c)
@@ -212,6 +216,7 @@ func (m *monitor) evictStalled(ctx context.Context, c *pgx.Conn) error {
 // abandonServer closes every connection, which fails the operations that wait on them. New
 // connections go to whichever server is the primary by then.
 func (m *monitor) abandonServer() {
+	m.abandoned.Store(true)
 	m.mu.Lock()
 	m.closeConns()
 	m.conns, m.closeConns = context.WithCancel(context.Background())
@@ -220,9 +225,21 @@ func (m *monitor) abandonServer() {
 	m.onReset()
 }
 
-// detectLostClient makes the server end a session whose replica has lost power or its network.
-// Such a session would otherwise count against max_connections for two hours.
-func detectLostClient(ctx context.Context, c *pgx.Conn) error {
+var errAbandoned = fmt.Errorf("no server has responded since the last one fell silent: %w", driver.ErrBadConn)
+
+// check fails while the server is known to be unreachable. Callers then learn of it at once, and
+// can try another replica, instead of each waiting for a timeout.
+func (m *monitor) check() error {
+	if m.abandoned.Load() {
+		return errAbandoned
+	}
+	return nil
+}
+
+// afterConnect makes the server end the session if this replica loses power or its network. The
+// session would otherwise count against max_connections for two hours.
+func (m *monitor) afterConnect(ctx context.Context, c *pgx.Conn) error {
+	m.abandoned.Store(false)
 	_, err := c.Exec(ctx, "SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3")
 	return err
 }

@@ -356,7 +356,7 @@ func (a *API) logRequest(r *http.Request, q *requestInfo, status int, took time.
 	switch {
 	case status >= 500 && status != http.StatusServiceUnavailable:
 		level = slog.LevelError
-	case status == http.StatusServiceUnavailable:
+	case status == http.StatusServiceUnavailable && r.Context().Err() == nil:
 		level = slog.LevelWarn // unlike lower levels, summarized when an outage fails every request
 	case status >= 400, !q.caller.IsMachine() && r.Method != http.MethodGet && r.Method != http.MethodHead:
 		level = slog.LevelInfo

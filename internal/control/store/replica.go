@@ -14,7 +14,8 @@ SELECT replica_id, host, url, version, started_at, last_seen, clock_offset_ms, s
 	saveReplicaQuery = db.Define("replicas/save", `
 INSERT INTO replicas (replica_id, host, url, version, started_at, last_seen, clock_offset_ms, stopped) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
 ON CONFLICT (replica_id) DO UPDATE SET url = $3, version = $4, started_at = $5, last_seen = $6, clock_offset_ms = $7, stopped = $8`)
-	dropReplicaQuery = db.Define("replicas/drop", `DELETE FROM replicas WHERE replica_id = $1 AND last_seen = $2`)
+	clearReplicasQuery = db.Define("replicas/clear", `DELETE FROM replicas WHERE replica_id > ''`)
+	dropReplicaQuery   = db.Define("replicas/drop", `DELETE FROM replicas WHERE replica_id = $1 AND last_seen = $2`)
 )
 
 // SaveReplica records a replica's report. Its times must be by the database server's clock.
@@ -26,6 +27,13 @@ func (s *Store) SaveReplica(ctx context.Context, r api.Replica) error {
 // DeleteReplica deletes a replica, unless it has reported since r was read.
 func (s *Store) DeleteReplica(ctx context.Context, r api.Replica) error {
 	return s.writeBookkeeping(ctx, "deleting an expired replica", dropReplicaQuery, r.ID, db.Micros(r.LastSeen))
+}
+
+// ClearReplicas deletes all replicas; the running ones report again within seconds. A restored
+// copy of a database must not send its clients to the replicas of the original.
+func (t *Tx) ClearReplicas() error {
+	_, err := t.Exec(clearReplicasQuery)
+	return err
 }
 
 func (s *Store) writeBookkeeping(ctx context.Context, name string, q *db.Query, args ...any) error {

@@ -139,6 +139,9 @@ func enter(t *store.Tx, prev State, e Evidence) (State, error) {
 	if _, err := t.Exec(clearLostChangesQuery); err != nil {
 		return st, err
 	}
+	if err := t.ClearReplicas(); err != nil {
+		return st, err
+	}
 	if e.OpenedAt.IsZero() {
 		e.OpenedAt = t.Now
 	}
