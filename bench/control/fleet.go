@@ -30,7 +30,8 @@ const (
 type fleet struct {
 	ctx       context.Context
 	stop      context.CancelFunc
-	m         *plane.Musterd
+	cluster   *cluster
+	m         *plane.Musterd // the replica that operators use
 	anonymous *client.Client
 	operator  *operator // started once the first node exists
 	hosts     []*simulatedHost
@@ -38,16 +39,18 @@ type fleet struct {
 	running   sync.WaitGroup
 	powerOff  context.CancelFunc // powers off all hosts
 
+	result result
+
 	failedPolls atomic.Int64 // failed polls
 	failed      atomic.Int64 // failed calls in this phase, excluding polls
 	slowest     atomic.Int64 // slowest call in this phase, excluding polls
 }
 
-func newFleet(ctx context.Context, m *plane.Musterd, n int) *fleet {
-	f := &fleet{m: m, callSlots: make(chan struct{}, maxHostCalls)}
+func newFleet(ctx context.Context, c *cluster, n int) *fleet {
+	f := &fleet{cluster: c, m: c.replicas[0], callSlots: make(chan struct{}, maxHostCalls)}
 	f.ctx, f.stop = context.WithCancel(ctx)
 	for i := range n {
-		f.hosts = append(f.hosts, &simulatedHost{f: f, n: i})
+		f.hosts = append(f.hosts, &simulatedHost{f: f, n: i, replica: c.replicas[i%len(c.replicas)]})
 	}
 	return f
 }
@@ -95,7 +98,7 @@ func (f *fleet) runPhases(all []phase) error {
 func (f *fleet) runPhase(name string, do func() error) error {
 	f.slowest.Store(0)
 	f.failed.Store(0)
-	before, err := readUsage(f.m)
+	before, err := f.cluster.readUsage()
 	if err != nil {
 		return err
 	}
@@ -110,7 +113,7 @@ func (f *fleet) runPhase(name string, do func() error) error {
 	if err != nil {
 		return err
 	}
-	after, err := readUsage(f.m)
+	after, err := f.cluster.readUsage()
 	if err != nil {
 		return err
 	}
@@ -118,9 +121,14 @@ func (f *fleet) runPhase(name string, do func() error) error {
 	if f.m.Pid() == pid {
 		cpu -= before.cpu
 	}
-	fmt.Printf("%-22s %7.1f s  CPU %6.2f s (%5.1f %%)  memory %4.0f MB, peak %4.0f  store %5.1f MB  max latency: operator %v, host %v; failed: %d operator calls, %d host calls\n",
+	line := fmt.Sprintf("%-22s %7.1f s  CPU %6.2f s (%5.1f %%)  memory %4.0f MB, peak %4.0f  store %5.1f MB  max latency: operator %v, host %v; failed: %d operator calls, %d host calls",
 		name, took.Seconds(), cpu.Seconds(), 100*cpu.Seconds()/took.Seconds(), float64(after.resident)/1e6, float64(after.peak)/1e6,
 		float64(after.databases)/1e6, worst.Round(time.Millisecond), time.Duration(f.slowest.Load()).Round(time.Millisecond), operatorFailures, f.failed.Load())
+	if f.cluster.postgres != nil {
+		line += fmt.Sprintf("; PostgreSQL used %.2f s", (after.postgresCPU - before.postgresCPU).Seconds())
+	}
+	fmt.Println(line)
+	f.result.phases = append(f.result.phases, phaseCost{name, cpu.Seconds(), float64(after.peak) / 1e6})
 	return nil
 }
 
@@ -235,11 +243,14 @@ func (f *fleet) deployVersion(version int64) error {
 
 // addVersion adds a version of a module that runs on every node.
 func (f *fleet) addVersion(version int64) error {
-	// Measure the control plane, not the time that it waits for placements to stay healthy.
-	if _, err := f.m.Admin.SetBudget(f.ctx, api.BudgetChange{MinHealthySeconds: new(0)}); err != nil {
+	// Measure the control plane, not the pace at which a rollout may disrupt placements.
+	if _, err := f.m.Admin.SetBudget(f.ctx, api.BudgetChange{MaxUnavailable: new(module.Amount("100%")), MinHealthySeconds: new(0)}); err != nil {
 		return err
 	}
 	m := module.Module{Name: "service", Version: version, Base: true, Place: module.Rule{EachNode: true}}
+	if version > 1 {
+		m.Rollout = module.Rollout{Canary: new(0), Batch: "100%"}
+	}
 	for i := range 10 {
 		m.Resources = append(m.Resources, resource.Resource{File: &resource.File{
 			Path: fmt.Sprintf("/etc/service/%d.conf", i), Template: fmt.Sprintf("# of {{ node.hostname }}\nversion = %d\n%0200d\n", version, i)}})
@@ -248,13 +259,13 @@ func (f *fleet) addVersion(version int64) error {
 	return err
 }
 
-// crashAndRestart kills musterd, calls duringOutage, restarts musterd, and waits until
+// crashAndRestart kills every replica, calls duringOutage, restarts them, and waits until
 // every host has polled again.
 func (f *fleet) crashAndRestart(duringOutage func() error) error {
 	if err := f.operator.send(msgDown); err != nil {
 		return err
 	}
-	if err := f.m.Kill(); err != nil {
+	if err := f.cluster.kill(); err != nil {
 		return err
 	}
 	if err := duringOutage(); err != nil {
@@ -265,7 +276,7 @@ func (f *fleet) crashAndRestart(duringOutage func() error) error {
 	}
 	failed := f.failedPolls.Load()
 	up := time.Now() // no poll can reach musterd before this time
-	if err := f.m.Serve(f.ctx); err != nil {
+	if err := f.cluster.serve(f.ctx); err != nil {
 		return err
 	}
 	if err := f.operator.send(msgUp); err != nil {

@@ -16,6 +16,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/bench/plane"
 	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
@@ -26,6 +27,7 @@ import (
 type simulatedHost struct {
 	f          *fleet
 	n          int
+	replica    *plane.Musterd // the one that its agent calls
 	power      context.Context
 	boots      int
 	on         time.Time
@@ -131,7 +133,7 @@ func (h *simulatedHost) Certify(_, _ bool) (err error) {
 			return err
 		}
 	}
-	h.certClient, err = h.f.m.Client("", client.Trust{CA: h.f.m.CA, Pair: h.identity.TLS()})
+	h.certClient, err = h.replica.Client("", client.Trust{CA: h.f.m.CA, Pair: h.identity.TLS()})
 	return err
 }
 
@@ -155,7 +157,7 @@ func (h *simulatedHost) requestCertificate() (err error) {
 
 // withAgentKey makes a call with the agent key, on a separate connection.
 func (h *simulatedHost) withAgentKey(call func(c *client.Client) error) error {
-	c, err := h.f.m.Client(h.key, client.Trust{CA: h.f.m.CA})
+	c, err := h.replica.Client(h.key, client.Trust{CA: h.f.m.CA})
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,6 @@
 //go:build linux
 
-// Control benchmarks one musterd, using SQLite, under a fleet of simulated hosts. The
+// Control benchmarks musterd under a fleet of simulated hosts. The
 // hosts run the real agent loop in this process over mutual TLS, each with its own key
 // pair and connection; only the resource drivers are omitted. Meanwhile a separate
 // process polls one node as an operator would.
@@ -8,6 +8,13 @@
 // It measures the time to enroll and connect all hosts, to deploy a module on every
 // node and to update it; the cost of an idle fleet; and recovery from a musterd crash
 // and from a fleet-wide power loss.
+//
+// By default one musterd uses SQLite. With -replicas, several share a private PostgreSQL
+// server and the hosts are spread evenly over them; their CPU time and memory are added up.
+//
+// With -against, it also prints each phase's cost as a ratio to that of another musterd, or to
+// the saved output of an earlier run. Use saved output for a version whose API is too old for
+// this program, and record it with that version's own benchmark on the same machine.
 //
 // With -reads, it compares the latency of the status, the lists and the console with that in
 // a fleet of 100 hosts instead.
@@ -21,17 +28,17 @@ import (
 	"os/signal"
 	"syscall"
 	"time"
-
-	"muster.internal/bench/plane"
 )
 
 // settings holds the command-line flags.
 type settings struct {
-	hosts   int
-	rest    time.Duration
-	program string
-	offline bool
-	samples int // requests per measurement of a read
+	hosts    int
+	rest     time.Duration
+	program  string
+	replicas int // 0 means one musterd with SQLite
+	against  string
+	offline  bool
+	samples  int // requests per measurement of a read
 }
 
 func main() {
@@ -43,6 +50,8 @@ func main() {
 	flag.IntVar(&s.hosts, "hosts", 5000, "number of simulated hosts")
 	flag.DurationVar(&s.rest, "rest", time.Minute, "duration of each idle phase")
 	flag.StringVar(&s.program, "musterd", "bin/musterd", "`path` of musterd")
+	flag.IntVar(&s.replicas, "replicas", 0, "number of replicas on PostgreSQL (default: one musterd with SQLite)")
+	flag.StringVar(&s.against, "against", "", "compare with the musterd, or the saved output, at this `path`")
 	flag.BoolVar(&s.offline, "offline", false, "with -reads: leave the agents disconnected, which takes far less CPU time")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -50,7 +59,11 @@ func main() {
 	if *reads {
 		exitWith(compareReads(ctx, s))
 	}
-	exitWith(run(ctx, s))
+	if s.against != "" {
+		exitWith(compare(ctx, s))
+	}
+	_, err := run(ctx, s)
+	exitWith(err)
 }
 
 // exitWith prints err, if any, and exits.
@@ -62,31 +75,32 @@ func exitWith(err error) {
 	os.Exit(0)
 }
 
-func run(ctx context.Context, s settings) error {
+func run(ctx context.Context, s settings) (result, error) {
 	if err := raiseFileLimit(3 * uint64(s.hosts) / 2); err != nil {
-		return err
+		return result{}, err
 	}
-	m, err := plane.Start(ctx, s.program)
+	c, err := startCluster(ctx, s.program, s.replicas)
 	if err != nil {
-		return err
+		return result{}, err
 	}
-	defer m.Close()
-	f := newFleet(ctx, m, s.hosts)
+	defer c.close()
+	f := newFleet(ctx, c, s.hosts)
 	defer f.close()
-	fmt.Printf("%d hosts on one musterd, embedded store\n", s.hosts)
+	f.result.setup = fmt.Sprintf("%d hosts on %s", s.hosts, c)
+	fmt.Println(f.result.setup)
 	if err := f.runPhases([]phase{
 		{"enroll", f.enrollAll},
 		{"connect all", f.connectAll},
 		{"deploy module", func() error { return f.deployVersion(1) }},
 		{"idle", func() error { return f.wait(s.rest) }},
-		{"update module", func() error { return f.deployVersion(2) }},
+		{updatePhase, func() error { return f.deployVersion(2) }},
 		{"recover from kill -9", func() error { return f.crashAndRestart(func() error { return nil }) }},
 		{"idle again", func() error { return f.wait(s.rest) }},
 		{"recover from outage", func() error { return f.crashAndRestart(f.powerLoss) }},
 	}); err != nil {
-		return err
+		return result{}, err
 	}
-	return f.verifyFleet()
+	return f.result, f.verifyFleet()
 }
 
 // raiseFileLimit raises the open file limit of this process and musterd. Each host has

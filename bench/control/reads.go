@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/bench/plane"
 )
 
 const (
@@ -48,12 +47,12 @@ func compareReads(ctx context.Context, s settings) error {
 	}
 	var both readers
 	for i, hosts := range []int{min(baselineHosts, s.hosts), s.hosts} {
-		m, err := plane.Start(ctx, s.program)
+		c, err := startCluster(ctx, s.program, s.replicas)
 		if err != nil {
 			return err
 		}
-		defer m.Close()
-		f := newFleet(ctx, m, hosts)
+		defer c.close()
+		f := newFleet(ctx, c, hosts)
 		defer f.close()
 		if err := f.prepareReads(s); err != nil {
 			return err
@@ -66,7 +65,7 @@ func compareReads(ctx context.Context, s settings) error {
 
 // prepareReads enrolls the hosts and places a module on each.
 func (f *fleet) prepareReads(s settings) error {
-	fmt.Printf("%d hosts on one musterd, embedded store\n", len(f.hosts))
+	fmt.Printf("%d hosts on %s\n", len(f.hosts), f.cluster)
 	connect, deploy := phase{"connect all", f.connectAll}, func() error { return f.deployVersion(1) }
 	if s.offline {
 		connect, deploy = phase{"describe all", f.describeAll}, f.placeModule

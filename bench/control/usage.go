@@ -15,29 +15,52 @@ import (
 	"muster.internal/bench/plane"
 )
 
-// A usage is the resource consumption of the musterd process.
+// A usage is the resource consumption of one musterd, or the sum for several.
 type usage struct {
 	cpu       time.Duration
 	resident  int64 // current resident memory, in bytes
 	peak      int64 // peak resident memory, in bytes
 	databases int64 // size of the database files, in bytes
+
+	postgresCPU time.Duration
+}
+
+// readCPU returns the CPU time of a process, including its children that have exited, and
+// its parent's ID.
+func readCPU(pid int) (cpu time.Duration, parent int, err error) {
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	if err != nil {
+		return 0, 0, err
+	}
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) // starts at field 3 of proc(5)
+	for _, f := range fields[11:15] {                                         // user and system time, in ticks of 10 ms
+		n, err := strconv.ParseInt(f, 10, 64)
+		if err != nil {
+			return 0, 0, err
+		}
+		cpu += time.Duration(n) * 10 * time.Millisecond
+	}
+	parent, err = strconv.Atoi(fields[1])
+	return cpu, parent, err
+}
+
+// readFamilyCPU returns the CPU time of a process and all of its children.
+func readFamilyCPU(root int) (sum time.Duration) {
+	all, _ := filepath.Glob("/proc/[0-9]*")
+	for _, dir := range all {
+		pid, _ := strconv.Atoi(filepath.Base(dir))
+		if cpu, parent, err := readCPU(pid); err == nil && (pid == root || parent == root) {
+			sum += cpu
+		}
+	}
+	return sum
 }
 
 func readUsage(m *plane.Musterd) (c usage, err error) {
-	proc := fmt.Sprintf("/proc/%d/", m.Pid())
-	stat, err := os.ReadFile(proc + "stat")
-	if err != nil {
+	if c.cpu, _, err = readCPU(m.Pid()); err != nil {
 		return c, err
 	}
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]) // starts at field 3 of proc(5)
-	for _, f := range fields[11:13] {                               // user and system time, in ticks of 10 ms
-		n, err := strconv.ParseInt(string(f), 10, 64)
-		if err != nil {
-			return c, err
-		}
-		c.cpu += time.Duration(n) * 10 * time.Millisecond
-	}
-	status, err := os.ReadFile(proc + "status")
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", m.Pid()))
 	if err != nil {
 		return c, err
 	}

@@ -1,6 +1,6 @@
 //go:build linux
 
-// Package plane runs a real musterd with SQLite on loopback, for benchmarks and tests.
+// Package plane runs a real musterd on loopback, for benchmarks and tests.
 // It takes no measurements itself.
 package plane
 
@@ -27,34 +27,77 @@ type Musterd struct {
 	Admin *client.Client
 	Token string // the token that Admin uses
 
-	program, address string
-	cmd              *exec.Cmd
+	program, address, store string
+	cmd                     *exec.Cmd
 }
 
-// Start creates a control plane in a temporary directory, starts it and logs in.
-func Start(ctx context.Context, program string) (_ *Musterd, err error) {
-	m := &Musterd{}
+// Start creates a control plane with SQLite in a temporary directory, starts it and logs in.
+func Start(ctx context.Context, program string) (*Musterd, error) { return StartOn(ctx, program, "") }
+
+// StartOn is like Start, but uses the empty PostgreSQL database at the URL store, if set.
+func StartOn(ctx context.Context, program, store string) (*Musterd, error) {
+	m, err := newMusterd(program, store)
+	if err != nil {
+		return nil, err
+	}
+	if err = m.Serve(ctx); err == nil {
+		err = m.login(ctx)
+	}
+	if err != nil {
+		m.Close()
+		return nil, err
+	}
+	return m, nil
+}
+
+// StartReplica starts another musterd on m's PostgreSQL database, with a state directory of
+// its own.
+func (m *Musterd) StartReplica(ctx context.Context) (*Musterd, error) {
+	r, err := newMusterd(m.program, m.store)
+	if err != nil {
+		return nil, err
+	}
+	r.CA, r.Token = m.CA, m.Token
+	key, err := os.ReadFile(filepath.Join(m.Dir, "master.key"))
+	if err == nil {
+		err = os.WriteFile(filepath.Join(r.Dir, "master.key"), key, 0o600)
+	}
+	if err == nil { // older versions keep the CA in the state directory
+		err = exec.CommandContext(ctx, "cp", "-a", filepath.Join(m.Dir, "tls"), r.Dir).Run()
+	}
+	if err == nil {
+		err = r.Serve(ctx)
+	}
+	if err == nil {
+		r.Admin, err = r.Client(r.Token, client.Trust{CA: r.CA})
+	}
+	if err != nil {
+		r.Close()
+		return nil, err
+	}
+	return r, nil
+}
+
+func newMusterd(program, store string) (m *Musterd, err error) {
+	m = &Musterd{store: store, address: testbed.Address()} // the address stays the same across restarts
 	if m.program, err = filepath.Abs(program); err != nil {
 		return nil, err
 	}
-	if m.Dir, err = os.MkdirTemp("", "muster-bench-plane"); err != nil {
-		return nil, err
+	m.Dir, err = os.MkdirTemp("", "muster-bench-plane")
+	return m, err
+}
+
+// arguments returns a command line for musterd that selects m's directory and database.
+func (m *Musterd) arguments(more ...string) []string {
+	if m.store != "" {
+		more = append(more, "--store", m.store)
 	}
-	defer func() {
-		if err != nil {
-			m.Close()
-		}
-	}()
-	m.address = testbed.Address() // stays the same across restarts
-	if err := m.Serve(ctx); err != nil {
-		return nil, err
-	}
-	return m, m.login(ctx)
+	return append([]string{"--dir", m.Dir}, more...)
 }
 
 // Serve starts the process and waits until it accepts connections.
 func (m *Musterd) Serve(ctx context.Context) error {
-	m.cmd = exec.Command(m.program, "--dir", m.Dir, "--listen", m.address, "--advertise", "https://"+m.address)
+	m.cmd = exec.Command(m.program, m.arguments("--listen", m.address, "--advertise", m.URL())...)
 	log, err := os.OpenFile(filepath.Join(m.Dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
@@ -83,7 +126,7 @@ func (m *Musterd) Serve(ctx context.Context) error {
 
 // login resets the admin password with musterd's local command and logs in with it.
 func (m *Musterd) login(ctx context.Context) error {
-	out, err := exec.CommandContext(ctx, m.program, "--dir", m.Dir, "reset-password", "admin").Output()
+	out, err := exec.CommandContext(ctx, m.program, m.arguments("reset-password", "admin")...).Output()
 	if err != nil {
 		return fmt.Errorf("musterd reset-password: %w", err)
 	}

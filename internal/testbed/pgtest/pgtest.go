@@ -25,7 +25,7 @@ import (
 // fails to start must fail the test.
 var ErrNoPostgres = errors.New("skipping the PostgreSQL tests")
 
-// A Server is a private PostgreSQL server on loopback, without authentication or crash safety.
+// A Server is a private PostgreSQL server on loopback, without authentication.
 type Server struct {
 	Admin *sql.DB // for creating databases
 
@@ -35,12 +35,19 @@ type Server struct {
 	ended  chan struct{}
 }
 
-// Start starts a server and waits until it responds. The server runs until Stop
-// is called or this process exits.
+// Start starts a server without crash safety and waits until it responds. The server runs
+// until Stop is called or this process exits.
 func Start() (*Server, error) {
 	if !testbed.Thorough() {
 		return nil, fmt.Errorf("%w: set MUSTER_THOROUGH=1 to run them", ErrNoPostgres)
 	}
+	return StartWith("--fsync=off", "--synchronous_commit=off", "--full_page_writes=off", "--wal_level=minimal", "--max_wal_senders=0",
+		"--max_connections=200", "--shared_buffers=32MB", "--autovacuum=off")
+}
+
+// StartWith is like Start, but does not depend on testbed.Thorough, and leaves PostgreSQL's
+// defaults in place except for settings.
+func StartWith(settings ...string) (*Server, error) {
 	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(installed) == 0 {
 		return nil, fmt.Errorf("%w: the package postgresql is not installed", ErrNoPostgres)
@@ -50,7 +57,7 @@ func Start() (*Server, error) {
 		return nil, err
 	}
 	p := &Server{port: testbed.Port(), dir: dir, ended: make(chan struct{})}
-	if err := p.start(filepath.Dir(installed[len(installed)-1])); err != nil {
+	if err := p.start(filepath.Dir(installed[len(installed)-1]), settings); err != nil {
 		p.Stop()
 		return nil, fmt.Errorf("starting PostgreSQL: %w", err)
 	}
@@ -62,6 +69,9 @@ func (p *Server) URL(database string) string {
 	return fmt.Sprintf("postgres://muster@127.0.0.1:%d/%s?sslmode=disable", p.port, database)
 }
 
+// Pid returns the process ID of the server's main process.
+func (p *Server) Pid() int { return p.server.Pid }
+
 // Stop stops the server and removes its files.
 func (p *Server) Stop() {
 	if p.server != nil {
@@ -71,7 +81,7 @@ func (p *Server) Stop() {
 	os.RemoveAll(p.dir)
 }
 
-func (p *Server) start(bin string) error {
+func (p *Server) start(bin string, settings []string) error {
 	as, err := serverCredential(p.dir)
 	if err != nil {
 		return err
@@ -84,9 +94,7 @@ func (p *Server) start(bin string) error {
 	if out, err := command("initdb", "-A", "trust", "-U", "muster", "-N", "-E", "UTF8", "--locale=C").CombinedOutput(); err != nil {
 		return fmt.Errorf("initdb: %w: %s", err, out)
 	}
-	server := command("postgres", "-p", strconv.Itoa(p.port), "--listen_addresses=127.0.0.1", "--unix_socket_directories="+p.dir,
-		"--fsync=off", "--synchronous_commit=off", "--full_page_writes=off", "--wal_level=minimal", "--max_wal_senders=0",
-		"--max_connections=200", "--shared_buffers=32MB", "--autovacuum=off")
+	server := command("postgres", append([]string{"-p", strconv.Itoa(p.port), "--listen_addresses=127.0.0.1", "--unix_socket_directories=" + p.dir}, settings...)...)
 	var output bytes.Buffer
 	server.Stdout, server.Stderr = &output, &output
 	if err := server.Start(); err != nil {

@@ -1,0 +1,91 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"fmt"
+
+	"muster.internal/bench/plane"
+	"muster.internal/internal/testbed/pgtest"
+)
+
+// A cluster is the control plane under test.
+type cluster struct {
+	replicas []*plane.Musterd
+	postgres *pgtest.Server // nil with SQLite
+}
+
+// startCluster starts that many replicas on PostgreSQL, or for 0 one musterd with SQLite.
+func startCluster(ctx context.Context, program string, replicas int) (_ *cluster, err error) {
+	c, store := new(cluster), ""
+	defer func() {
+		if err != nil {
+			c.close()
+		}
+	}()
+	if replicas > 0 {
+		if c.postgres, err = pgtest.StartWith(); err != nil {
+			return nil, err
+		}
+		store = c.postgres.URL("postgres")
+	}
+	m, err := plane.StartOn(ctx, program, store)
+	for ; err == nil; m, err = m.StartReplica(ctx) {
+		if c.replicas = append(c.replicas, m); len(c.replicas) >= replicas {
+			return c, nil
+		}
+	}
+	return nil, err
+}
+
+func (c *cluster) String() string {
+	if c.postgres == nil {
+		return "one musterd, embedded store"
+	}
+	return fmt.Sprintf("%d replicas, PostgreSQL", len(c.replicas))
+}
+
+func (c *cluster) close() {
+	for _, m := range c.replicas {
+		m.Close()
+	}
+	if c.postgres != nil {
+		c.postgres.Stop()
+	}
+}
+
+// kill sends SIGKILL to every replica. PostgreSQL keeps running.
+func (c *cluster) kill() error {
+	for _, m := range c.replicas {
+		if err := m.Kill(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// serve restarts every replica.
+func (c *cluster) serve(ctx context.Context) error {
+	for _, m := range c.replicas {
+		if err := m.Serve(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *cluster) readUsage() (sum usage, err error) {
+	for _, m := range c.replicas {
+		u, err := readUsage(m)
+		if err != nil {
+			return sum, err
+		}
+		sum = usage{cpu: sum.cpu + u.cpu, resident: sum.resident + u.resident, peak: sum.peak + u.peak, databases: sum.databases + u.databases}
+	}
+	if c.postgres != nil {
+		sum.postgresCPU = readFamilyCPU(c.postgres.Pid())
+		err = c.postgres.Admin.QueryRow("SELECT pg_database_size(current_database())").Scan(&sum.databases)
+	}
+	return sum, err
+}
