@@ -121,6 +121,7 @@ func fillText(text string, value Value, template bool) (string, error) {
 		return text, nil
 	}
 	out := new(strings.Builder)
+	out.Grow(len(text))
 	for {
 		before, after, report := strings.Cut(text, "{{")
 		out.WriteString(before)

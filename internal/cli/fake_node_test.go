@@ -290,9 +290,8 @@ func (m *fakeFleet) ChangePassword(_ context.Context, c api.PasswordChange) erro
 	return m.checkAvailable()
 }
 
-func (f httpBackend) Trusted(ctx context.Context, _ httpapi.Credentials, _ string) error {
-	<-ctx.Done()
-	return nil
+func (f httpBackend) WatchTrust(context.Context, httpapi.Credentials, string, func(error)) func() {
+	return func() {}
 }
 
 func (m *fakeFleet) LabelNodes(ctx context.Context, c api.BulkLabelChange) (all []api.Node, err error) {

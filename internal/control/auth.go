@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/x509"
 	"errors"
+	"sync"
 	"time"
 
 	"muster.internal/api"
@@ -94,37 +95,56 @@ func (c *Control) identifyByCertificate(ctx context.Context, now time.Time, cert
 	return caller, c.keys.put(now, mark, known, caller, ends), nil
 }
 
-// Trusted implements httpapi.Service. It re-authenticates a long-running request
-// whenever any secret may have been revoked and whenever the cache entry expires.
-func (c *Control) Trusted(ctx context.Context, creds httpapi.Credentials, source string) error {
+// WatchTrust implements httpapi.Service. It re-authenticates a long-running request
+// whenever any secret may have been revoked and whenever the cache entry expires. It keeps
+// no goroutine in between, because every agent's poll would add that stack to the heap.
+func (c *Control) WatchTrust(ctx context.Context, creds httpapi.Credentials, source string, revoke func(error)) (stop func()) {
 	leave, err := c.watcher.retain(ctx)
 	if err != nil {
-		return err
+		revoke(err)
+		return func() {}
 	}
-	defer leave()
-	for {
-		invalidated := c.keys.invalidated()
-		now := c.now()
-		caller, until, err := c.identifyCaller(ctx, now, creds, source) // not rate limited: these credentials were valid before
-		if err == nil && caller.Operator == "" && caller.NodeID == "" { // a poll is checked when it is answered
-			err = c.checkNotRecovering(ctx)
+	var mu sync.Mutex
+	var check func()
+	stopped, cancelNext := false, func() {}
+	check = func() {
+		mu.Lock()
+		defer mu.Unlock()
+		if cancelNext(); stopped {
+			return
 		}
+		untilFlush := c.keys.untilFlush()
+		valid, err := c.checkTrust(ctx, creds, source)
 		if ctx.Err() != nil {
-			return nil
+			return
 		}
 		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
-			return c.signTombstone(creds, err)
+			revoke(c.signTombstone(creds, err))
+			return
 		}
-		recheck := time.NewTimer(max(until.Sub(now), minReauthInterval))
-		select {
-		case <-invalidated:
-		case <-recheck.C:
-		case <-ctx.Done():
-		}
-		recheck.Stop()
+		timer, unregister := time.AfterFunc(max(valid, minReauthInterval), check), context.AfterFunc(untilFlush, check)
+		cancelNext = func() { timer.Stop(); unregister() }
+	}
+	check()
+	return func() {
+		mu.Lock()
+		defer mu.Unlock()
+		stopped = true
+		cancelNext()
+		leave()
 	}
 }
 
-// minReauthInterval is the minimum delay before Trusted re-authenticates a caller whose
+// checkTrust returns for how long the credentials of a running request need no further check.
+func (c *Control) checkTrust(ctx context.Context, creds httpapi.Credentials, source string) (time.Duration, error) {
+	now := c.now()
+	caller, until, err := c.identifyCaller(ctx, now, creds, source) // not rate limited: these credentials were valid before
+	if err == nil && caller.Operator == "" && caller.NodeID == "" { // a poll is checked when it is answered
+		err = c.checkNotRecovering(ctx)
+	}
+	return until.Sub(now), err
+}
+
+// minReauthInterval is the minimum delay before WatchTrust re-authenticates a caller whose
 // cache entry has expired.
 const minReauthInterval = time.Second

@@ -46,8 +46,9 @@ type authCache struct {
 	lastRead int64           // number of the last successful feed read
 	changed  <-chan struct{} // closed by the next commit of this process
 	flushes  int64
-	flushed  chan struct{} // closed by the next flush
-	failedAt time.Time     // time of the last database failure
+	current  context.Context // canceled by the next flush
+	cancel   context.CancelFunc
+	failedAt time.Time // time of the last database failure
 }
 
 type cacheEntry struct {
@@ -56,7 +57,9 @@ type cacheEntry struct {
 }
 
 func newAuthCache(s *fleet.Fleet) *authCache {
-	return &authCache{store: s, entries: map[[32]byte]cacheEntry{}, flushed: make(chan struct{})}
+	a := &authCache{store: s, entries: map[[32]byte]cacheEntry{}}
+	a.current, a.cancel = context.WithCancel(context.Background())
+	return a
 }
 
 // get returns the cached caller for a secret. It reports a miss if the change feed
@@ -134,11 +137,11 @@ var keyPreservingActions = func() map[string]bool {
 	return m
 }()
 
-// invalidated returns a channel that is closed when the cache is next flushed.
-func (a *authCache) invalidated() <-chan struct{} {
+// untilFlush returns a context that is canceled when the cache is next flushed.
+func (a *authCache) untilFlush() context.Context {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.flushed
+	return a.current
 }
 
 // refresh reads the change feed immediately.
@@ -206,6 +209,6 @@ func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
 func (a *authCache) flush() {
 	clear(a.entries)
 	a.flushes++
-	close(a.flushed)
-	a.flushed = make(chan struct{})
+	a.cancel()
+	a.current, a.cancel = context.WithCancel(context.Background())
 }

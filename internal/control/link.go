@@ -196,8 +196,10 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 		}
 	}
 	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Declaration, NextSeconds: nextPollSeconds()}
-	if a.Logs, err = q.logRequests(ctx); err != nil {
-		return a, false, err
+	if n.LogsRequested {
+		if a.Logs, err = q.logRequests(ctx); err != nil {
+			return a, false, err
+		}
 	}
 	if a.SSHKeys, err = q.changedSSHKeys(ctx); err != nil {
 		return a, false, err

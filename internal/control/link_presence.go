@@ -121,6 +121,9 @@ func (n *nodePresence) recordEvidence(p api.LinkPoll) (answers bool) {
 	if p.Probed || p.Capability < api.ProbeCapability && !p.Busy {
 		answers = p.Probed || n.probeState != probeNone
 		n.probedAt, n.probeState = n.polledAt, probeNone
+		if p.Probed { // a plan that was begun before the answer must not ask again
+			n.probeAskedAt = n.polledAt
+		}
 	} else if p.Missed {
 		n.probedAt = time.Time{}
 	}
@@ -178,7 +181,7 @@ func (n *nodePresence) seen(node string) delivery.NodeSeen {
 func (n *nodePresence) isPolling() bool { return n.polls > 0 && !n.broken }
 
 // requestProbe has the node's current or next poll ask for a probe. It returns false if
-// the node does not poll this replica or was asked recently.
+// the node does not poll this replica or has been asked, or has answered, recently.
 func (p *presenceTracker) requestProbe(now time.Time, node string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -126,7 +126,7 @@ func (p *planLoop) deliver(ctx context.Context, blueprintID string, t pendingDel
 	d, err := t.d, t.err
 	if err == nil {
 		generation := d.Generation
-		if d, err = checkDeclaration(d); err == nil {
+		if d, err = checkRendered(d); err == nil {
 			d.Generation = generation
 			err = checkAgentSupports(t.node.Node, d)
 		}
@@ -141,6 +141,15 @@ func (p *planLoop) deliver(ctx context.Context, blueprintID string, t pendingDel
 	}
 	_, recordErr := p.c.store.RecordDeliveryFailure(ctx, p.c.now(), api.SystemCaller, t.node.ID, t.d.Generation, err)
 	return recordErr
+}
+
+// checkRendered is like checkDeclaration for a declaration that the renderer built, and may
+// modify it. That needs no encoding and parsing, except to describe a fault in the usual way.
+func checkRendered(d resource.Declaration) (resource.Declaration, error) {
+	if d.ValidateForDelivery() == nil && d.CheckNotRedacted() == nil {
+		return d, nil
+	}
+	return checkDeclaration(d)
 }
 
 // releaseDisks decommissions disks that agents no longer use.

@@ -26,6 +26,7 @@ const (
 	planInterval     = 10 * time.Second       // replan this often even without a change
 	maxPlanPause     = 30 * time.Second       // upper bound on the pause
 	evidenceInterval = time.Second            // replan this often while waiting for probes
+	maxProbePause    = 2 * time.Second        // upper bound on the pause after asking for probes
 
 	idlePauseFactor   = 10
 	activePauseFactor = 3
@@ -94,7 +95,7 @@ func (c *Control) Plan(ctx context.Context) error {
 		p.took = cmp.Or(p.took, time.Since(began)) // for early returns
 		p.pause.Store(int64(pauseAfter(p.took, p.targetChanged)))
 		if probing { // the answers expire within seconds
-			p.pause.Store(int64(minPlanPause))
+			p.pause.Store(int64(min(pauseAfter(p.took, true), maxProbePause)))
 		}
 	}()
 	p.took, p.targetChanged = 0, false
@@ -241,7 +242,7 @@ func (p *planLoop) planNext(ctx context.Context, state *planning.FleetState, beg
 		p.setReport(report)
 		return nil
 	}
-	if violations := blueprint.Lint(&b); len(violations) > 0 {
+	if violations := blueprint.LintChild(&b, state.Blueprint); len(violations) > 0 {
 		for _, text := range violations {
 			report.Refused = append(report.Refused, api.PlanLine{Text: "the plan is invalid and was discarded: " + text})
 		}

@@ -24,8 +24,8 @@ func newConn(ctx context.Context, e engine, pool *sql.DB) (*conn, error) {
 // statementContext returns the context for one statement. SQLite waits only for
 // locks, which its busy timeout bounds, and watching for cancellation would cost
 // a goroutine per statement.
-func (c *conn) statementContext(ctx context.Context) context.Context {
-	if c.engine.isShared() {
+func statementContext(ctx context.Context, e engine) context.Context {
+	if e.isShared() {
 		return ctx
 	}
 	return context.Background()
@@ -33,7 +33,7 @@ func (c *conn) statementContext(ctx context.Context) context.Context {
 
 // execSimple runs a statement that takes no arguments and returns no rows.
 func (c *conn) execSimple(ctx context.Context, text string) error {
-	_, err := c.sql.ExecContext(c.statementContext(ctx), text)
+	_, err := c.sql.ExecContext(statementContext(ctx, c.engine), text)
 	return err
 }
 
@@ -49,7 +49,7 @@ func (c *conn) prepare(ctx context.Context, q *Query) (*sql.Stmt, error) {
 }
 
 func (c *conn) exec(ctx context.Context, q *Query, args []any) (changed int64, err error) {
-	ctx = c.statementContext(ctx)
+	ctx = statementContext(ctx, c.engine)
 	st, err := c.prepare(ctx, q)
 	if err != nil {
 		return 0, err
@@ -62,7 +62,7 @@ func (c *conn) exec(ctx context.Context, q *Query, args []any) (changed int64, e
 }
 
 func (c *conn) queryRows(ctx context.Context, q *Query, args []any) (*sql.Rows, error) {
-	ctx = c.statementContext(ctx)
+	ctx = statementContext(ctx, c.engine)
 	st, err := c.prepare(ctx, q)
 	if err != nil {
 		return nil, err

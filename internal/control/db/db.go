@@ -30,6 +30,7 @@ type DB struct {
 	writer    *groupWriter
 	log       *slog.Logger
 
+	readers         chan struct{}     // see acquireReader
 	readStmts       sync.Map          // *Query to *sql.Stmt, prepared on readPool
 	lastWriteFailed atomic.Bool       // the last write failed
 	feed, commits   *notifier         // see Changed and Committed
@@ -62,7 +63,7 @@ func openPools(ctx context.Context, url string, log *slog.Logger) (d *DB, err er
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	d = &DB{engine: &sqlite{}, log: log, feed: newNotifier(), commits: newNotifier()}
+	d = &DB{engine: &sqlite{}, readers: make(chan struct{}, sqliteReaders), log: log, feed: newNotifier(), commits: newNotifier()}
 	d.history.lost = make(chan struct{})
 	if strings.HasPrefix(url, "postgres://") || strings.HasPrefix(url, "postgresql://") {
 		d.engine = &postgres{log: log}

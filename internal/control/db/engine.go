@@ -147,8 +147,8 @@ func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, read
 		writer.Close()
 		return nil, nil, err
 	}
-	reader.SetMaxOpenConns(4)
-	reader.SetMaxIdleConns(4)
+	reader.SetMaxOpenConns(sqliteReaders)
+	reader.SetMaxIdleConns(sqliteReaders)
 	e.writer = writer
 	return writer, reader, nil
 }

@@ -135,7 +135,7 @@ func (t *Tx) Each(q *Query, args []any, f func(scan func(...any) error) error) e
 	if err != nil {
 		return err
 	}
-	return t.conn.recordError(scanAll(rows, f))
+	return t.conn.recordError(scanAll(context.Background(), rows, f))
 }
 
 // scanOne scans a single row and reports whether there was one.
@@ -150,10 +150,14 @@ func scanOne(rows *sql.Rows, dest []any) (bool, error) {
 	return true, rows.Close()
 }
 
-func scanAll(rows *sql.Rows, f func(scan func(...any) error) error) error {
+func scanAll(ctx context.Context, rows *sql.Rows, f func(scan func(...any) error) error) error {
 	defer rows.Close()
+	scan := rows.Scan
 	for rows.Next() {
-		if err := f(rows.Scan); err != nil {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := f(scan); err != nil {
 			return err
 		}
 	}
@@ -174,6 +178,9 @@ func (r *ReadTx) Get(q *Query, args []any, dest ...any) (bool, error) {
 	if err := checkText(args); err != nil {
 		return false, err
 	}
+	if err := r.ctx.Err(); err != nil {
+		return false, err
+	}
 	rows, err := r.rows(q, args)
 	if err != nil {
 		return false, err
@@ -186,11 +193,14 @@ func (r *ReadTx) Each(q *Query, args []any, f func(scan func(...any) error) erro
 	if err := checkText(args); err != nil {
 		return err
 	}
+	if err := r.ctx.Err(); err != nil {
+		return err
+	}
 	rows, err := r.rows(q, args)
 	if err != nil {
 		return err
 	}
-	return scanAll(rows, f)
+	return scanAll(r.ctx, rows, f)
 }
 
 // readTimeout is how long a read waits for a connected but unresponsive database.
@@ -202,14 +212,39 @@ const readTimeout = 10 * time.Second
 func (d *DB) Read(caller context.Context, name string, f func(*ReadTx) error) error {
 	ctx, cancel := context.WithTimeout(caller, readTimeout)
 	defer cancel()
+	release, err := d.acquireReader(ctx)
+	if err != nil {
+		return d.publicReadError(caller, name, err)
+	}
+	defer release()
 	r := &ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {
+		if d.engine.isShared() { // see preparedRead
+			return d.readPool.QueryContext(ctx, q.Text, args...)
+		}
 		st, err := d.preparedRead(ctx, q)
 		if err != nil {
 			return nil, err
 		}
-		return st.QueryContext(ctx, args...)
+		return st.Query(args...)
 	}}
 	return d.publicReadError(caller, name, d.retryRead(ctx, func() error { return f(r) }))
+}
+
+// sqliteReaders is the number of connections that read from SQLite.
+const sqliteReaders = 4
+
+// acquireReader waits until SQLite has a free connection for reading. Its statements run
+// without a context (see statementContext), so they could not stop waiting for one themselves.
+func (d *DB) acquireReader(ctx context.Context) (release func(), err error) {
+	if d.engine.isShared() {
+		return func() {}, nil
+	}
+	select {
+	case d.readers <- struct{}{}:
+		return func() { <-d.readers }, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 // retryRead runs f and retries if the connection is dead. After a server restart, a
@@ -242,6 +277,8 @@ func (d *DB) publicReadError(ctx context.Context, name string, err error) error 
 
 var errReadTimeout = fmt.Errorf("no response within %s: %w", readTimeout, driver.ErrBadConn)
 
+// preparedRead returns q as a statement of SQLite's read pool. The PostgreSQL driver caches
+// statements itself, whereas database/sql would prepare and deallocate one for every use.
 func (d *DB) preparedRead(ctx context.Context, q *Query) (*sql.Stmt, error) {
 	if st, ok := d.readStmts.Load(q); ok {
 		return st.(*sql.Stmt), nil
@@ -267,21 +304,37 @@ func (d *DB) runSnapshot(caller context.Context, f func(*ReadTx) error) error {
 	defer cancel()
 	// Only the start is limited, since a snapshot may read the whole audit log.
 	limit := time.AfterFunc(readTimeout, cancel)
-	tx, err := d.readPool.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelRepeatableRead, ReadOnly: true})
+	release, err := d.acquireReader(ctx)
+	var tx *sql.Tx
+	if err == nil {
+		defer release()
+		tx, err = d.readPool.BeginTx(statementContext(ctx, d.engine), &sql.TxOptions{Isolation: sql.LevelRepeatableRead, ReadOnly: true})
+	}
+	if err == nil {
+		defer tx.Rollback()
+	}
 	if !limit.Stop() {
 		return context.DeadlineExceeded
 	}
 	if err != nil {
 		return err
 	}
-	defer tx.Rollback()
+	bound := map[*Query]*sql.Stmt{}
 	var unprepared []*Query
 	if err := f(&ReadTx{ctx: caller, rows: func(q *Query, args []any) (*sql.Rows, error) {
-		if st, ok := d.readStmts.Load(q); ok {
-			return tx.StmtContext(caller, st.(*sql.Stmt)).QueryContext(caller, args...)
+		if d.engine.isShared() { // see preparedRead
+			return tx.QueryContext(caller, q.Text, args...)
 		}
-		unprepared = append(unprepared, q)
-		return tx.QueryContext(caller, d.engine.rewritePlaceholders(q.Text), args...)
+		if bound[q] == nil {
+			if st, ok := d.readStmts.Load(q); ok {
+				bound[q] = tx.Stmt(st.(*sql.Stmt))
+			} else if st, err := tx.Prepare(d.engine.rewritePlaceholders(q.Text)); err != nil {
+				return nil, err
+			} else {
+				bound[q], unprepared = st, append(unprepared, q)
+			}
+		}
+		return bound[q].Query(args...)
 	}}); err != nil {
 		return err
 	}

@@ -37,9 +37,9 @@ type Service interface {
 	// authentication failure is a CodeUnauthenticated problem, except that a source
 	// with too many failures gets CodeTooMany.
 	Authenticate(ctx context.Context, p Credentials, source string) (api.Caller, error)
-	// Trusted blocks while the credentials remain valid, then returns the reason why
-	// they no longer are. It returns nil if ctx ends first.
-	Trusted(ctx context.Context, p Credentials, source string) error
+	// WatchTrust calls revoke with the reason once the credentials are no longer valid,
+	// unless ctx has ended. stop ends the watch, and waits for a call in progress.
+	WatchTrust(ctx context.Context, p Credentials, source string, revoke func(error)) (stop func())
 	// As returns a session for a caller that has already been authorized.
 	As(c api.Caller) Session
 	// Ready returns nil if requests can be served, which requires the database.

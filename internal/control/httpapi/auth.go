@@ -130,14 +130,8 @@ func (a *API) whileTrusted(ctx context.Context) (context.Context, context.Cancel
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		if err := a.svc.Trusted(ctx, h.credentials, h.source); err != nil {
-			cancel(revokedError{err})
-		}
-	}()
-	return ctx, func() { cancel(nil); <-done }
+	stop := a.svc.WatchTrust(ctx, h.credentials, h.source, func(err error) { cancel(revokedError{err}) })
+	return ctx, func() { cancel(nil); stop() }
 }
 
 // revokedError is the cancellation cause set by whileTrusted.

@@ -170,13 +170,15 @@ func (s revokingSession) Events(c ctx, q api.EventQuery, f func(api.FeedEvent) e
 	})
 }
 
-func (f *revokingService) Trusted(c ctx, _ httpapi.Credentials, _ string) error {
-	select {
-	case <-f.revoked:
-		return api.Problemf(api.CodeUnauthenticated, "this key is not known, has expired or was revoked")
-	case <-c.Done():
-		return nil
-	}
+func (f *revokingService) WatchTrust(c ctx, _ httpapi.Credentials, _ string, revoke func(error)) func() {
+	go func() {
+		select {
+		case <-f.revoked:
+			revoke(api.Problemf(api.CodeUnauthenticated, "this key is not known, has expired or was revoked"))
+		case <-c.Done():
+		}
+	}()
+	return func() {}
 }
 
 // TestOpenRequestsAreLimited checks that requests beyond a concurrency limit get an

@@ -338,9 +338,8 @@ type seekable struct{ *bytes.Reader }
 
 func (seekable) Close() error { return nil }
 
-func (f *fake) Trusted(c ctx, _ httpapi.Credentials, _ string) error {
-	<-c.Done()
-	return nil
+func (f *fake) WatchTrust(ctx, httpapi.Credentials, string, func(error)) func() {
+	return func() {}
 }
 func (s session) Node(_ ctx, id string) (api.NodeDetail, error) {
 	return fakeResult[api.NodeDetail](s.f, "Node", id)

@@ -97,22 +97,31 @@ var ErrUndecryptable = errors.New("cannot decrypt the declaration")
 // FindDeclaration returns a node's latest declaration. The generation is 0 if there is
 // none.
 func (s *Store) FindDeclaration(from db.Querier, nodeID string) (d DeclarationRow, err error) {
+	d, text, err := s.FindEncodedDeclaration(from, nodeID)
+	if text != nil {
+		err = d.Declaration.UnmarshalJSON(text) // json.Unmarshal would scan the text twice more
+		d.Declaration.Generation = d.Generation
+	}
+	return d, err
+}
+
+// FindEncodedDeclaration is like FindDeclaration, but returns the content as JSON instead of
+// decoding it into d.
+func (s *Store) FindEncodedDeclaration(from db.Querier, nodeID string) (d DeclarationRow, text []byte, err error) {
 	var at int64
 	var sealed []byte
 	d.NodeID = nodeID
 	found, err := from.Get(newestDeclarationQuery, []any{nodeID}, &d.Generation, &at, &d.DeclaredBy, &d.Digest, &sealed, &d.sealedShare, &d.Planned, &d.Lagging)
 	if err != nil || !found {
-		return d, err
+		return d, nil, err
 	}
 	d.DeclaredAt = db.FromMicros(at)
-	text, err := s.Vault.Open(sealed, declarationOwner(nodeID, d.Generation))
+	text, err = s.Vault.Open(sealed, declarationOwner(nodeID, d.Generation))
 	if err != nil {
 		d.Digest = nil // never compares equal to a new declaration
-		return d, errors.Join(ErrUndecryptable, api.Problemf(api.CodeConflict, "declaration %d of node %s was sealed with another master key, and the agent keeps its current declaration; declare the node again, or add a new version of one of its modules", d.Generation, api.ShortID(nodeID)))
+		return d, nil, errors.Join(ErrUndecryptable, api.Problemf(api.CodeConflict, "declaration %d of node %s was sealed with another master key, and the agent keeps its current declaration; declare the node again, or add a new version of one of its modules", d.Generation, api.ShortID(nodeID)))
 	}
-	err = json.Unmarshal(text, &d.Declaration)
-	d.Declaration.Generation = d.Generation
-	return d, err
+	return d, text, nil
 }
 
 // PutDeclaration stores c as the generation after last.
@@ -150,6 +159,19 @@ func (t *Tx) PutDeclaration(nodeID string, last int64, c ComposedDeclaration, o 
 	}
 	_, err = t.Audit(ActionDeclare, NodeSubject(nodeID), detail)
 	return out, err
+}
+
+// FindActiveNode returns a node, or the error of CheckNodeActive.
+func (t *Tx) FindActiveNode(nodeID string) (api.Node, error) {
+	n, err := FindNodeByID(t, nodeID)
+	if err != nil || n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged {
+		return n, err
+	}
+	m, err := t.LoadMachineByNode(nodeID) // only the error needs the rest of the machine
+	if err != nil {
+		return n, err
+	}
+	return n, m.CheckNodeActive()
 }
 
 // CheckNodeActive returns an error if the machine's node is expunged or decommissioned, and so can

@@ -124,10 +124,14 @@ func (r *Renderer) Validate(nodeID string, without map[string]bool) error {
 }
 
 func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resource.Declaration, error) {
-	d := resource.Declaration{Generation: n.Generation, Resources: []resource.Resource{}}
-	there := map[resource.Ref]int{}
-	owner := map[resource.Ref]string{}
-	for _, p := range r.sortedPlacements(n) {
+	placements, size := r.sortedPlacements(n), 0
+	for _, p := range placements {
+		size += len(currentResources(r.modules[key{p.Module, p.Version}], p))
+	}
+	d := resource.Declaration{Generation: n.Generation, Resources: make([]resource.Resource, 0, size)}
+	there := make(map[resource.Ref]int, size)
+	owner := make([]string, 0, size) // the placement's name for each of d.Resources
+	for _, p := range placements {
 		if without[p.ID] {
 			continue
 		}
@@ -151,11 +155,11 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 		for i := range filled {
 			ref := filled[i].Ref()
 			if k, twice := there[ref]; !twice {
-				there[ref], owner[ref] = len(d.Resources), p.Name
+				there[ref], owner = len(d.Resources), append(owner, p.Name)
 				d.Resources = append(d.Resources, filled[i])
 				pinSecrets(&d, &filled[i], p.Secrets)
 			} else if !module.SameResource(&d.Resources[k], &filled[i]) {
-				return d, fmt.Errorf("node %s: %s and %s have conflicting declarations of %s", n.ID, owner[ref], p.Name, ref)
+				return d, fmt.Errorf("node %s: %s and %s have conflicting declarations of %s", n.ID, owner[k], p.Name, ref)
 			}
 		}
 	}

@@ -33,7 +33,7 @@ type Observed struct {
 // Observe returns the observed state of a node's part of a blueprint.
 func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 	s := &Seen{CurrentGeneration: h.CurrentGeneration, Age: h.Age, HealthAt: h.HealthAt, Profile: h.Profile, Capacity: h.Capacity}
-	o := observer{owned: map[resource.Ref]*resource.Owned{}, lines: map[resource.Ref]*resource.Line{}, health: map[string]*api.PlacementHealth{}}
+	o := observer{owned: make(map[resource.Ref]*resource.Owned, len(h.Owned)), lines: make(map[resource.Ref]*resource.Line, len(h.Owned)), health: map[string]*api.PlacementHealth{}}
 	for i := range h.Health {
 		o.health[h.Health[i].ID] = &h.Health[i]
 		o.noteClock(h.Health[i].Since)
@@ -113,9 +113,9 @@ func (o *observer) mayExist(ref resource.Ref) bool {
 }
 
 func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode, own []resource.Resource) (all []SeenPlacement) {
-	declared := map[resource.Ref]bool{}
+	var declared []resource.Ref
 	for i := range own {
-		declared[own[i].Ref()] = true
+		declared = append(declared, own[i].Ref())
 	}
 	var ended []*api.BlueprintPlacement
 	for i := range n.Placements {
@@ -125,9 +125,7 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 			if err != nil {
 				continue // not declared to the node; Lint reports the error
 			}
-			for _, ref := range now {
-				declared[ref] = true
-			}
+			declared = append(declared, now...)
 			if seen, found := o.observeDeclared(p, now, besides); found {
 				// Without a check, only newer agents report health: the state of the
 				// placement's services and containers.
@@ -140,13 +138,20 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 			ended = append(ended, p)
 		}
 	}
+	if len(ended) == 0 {
+		return all
+	}
+	isDeclared := map[resource.Ref]bool{}
+	for _, ref := range declared {
+		isDeclared[ref] = true
+	}
 	for _, p := range ended {
 		now, besides, err := r.Refs(n, p)
 		if err != nil {
 			all = append(all, SeenPlacement{ID: p.ID, Reason: err.Error()}) // without its list of resources, the placement cannot be confirmed gone
 			continue
 		}
-		if left, found := o.findLeftover(now, besides, declared); found {
+		if left, found := o.findLeftover(now, besides, isDeclared); found {
 			all = append(all, SeenPlacement{ID: p.ID, Reason: left})
 		}
 	}

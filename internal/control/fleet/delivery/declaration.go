@@ -128,19 +128,34 @@ type PendingUpdates struct {
 	// Rebooting is set if a reboot has been delivered, even one that is no longer in
 	// Commands because an operator has ended the node's drain.
 	Rebooting bool
+	// LogsRequested is set if PendingLogRequests may return something.
+	LogsRequested bool
 }
+
+var pendingSummaryQuery = db.Define("polls/summary", `
+SELECT COALESCE((SELECT max(generation) FROM declarations WHERE node_id = $1), 0),
+ EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1), EXISTS (SELECT 1 FROM log_streams WHERE node_id = $1 AND seq = 0)`)
 
 // PendingUpdates returns the declaration and commands that a node's agent has not
 // received, given the generation of its current declaration.
 func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGeneration int64) (n PendingUpdates, err error) {
+	hasCommands := false
+	if err := s.Read(ctx, "checking for a node's pending updates", func(r *db.ReadTx) error {
+		_, err := r.Get(pendingSummaryQuery, []any{nodeID}, &n.Generation, &hasCommands, &n.LogsRequested)
+		return err
+	}); err != nil || !hasCommands && n.Generation <= agentGeneration { // as for most polls
+		return n, err
+	}
 	err = s.Snapshot(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
-		n = PendingUpdates{}
-		if n.Commands, err = store.FindCommands(r, dueCommandsQuery, nodeID); err != nil {
-			return err
-		}
-		reboots, err := findReboots(r, nodeID)
-		if n.Rebooting = len(reboots) > 0; err != nil {
-			return err
+		n = PendingUpdates{LogsRequested: n.LogsRequested}
+		if hasCommands {
+			if n.Commands, err = store.FindCommands(r, dueCommandsQuery, nodeID); err != nil {
+				return err
+			}
+			reboots, err := findReboots(r, nodeID)
+			if n.Rebooting = len(reboots) > 0; err != nil {
+				return err
+			}
 		}
 		if n.Generation, err = store.FindLatestGeneration(r, nodeID); err != nil || n.Generation <= agentGeneration {
 			return err

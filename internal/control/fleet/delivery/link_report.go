@@ -19,7 +19,8 @@ var (
 INSERT INTO node_reports (node_id, slot, generation, finished_at, reported_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)
 ON CONFLICT (node_id, slot) DO UPDATE SET generation = excluded.generation, finished_at = excluded.finished_at, reported_at = excluded.reported_at,
  digest = excluded.digest, document = excluded.document`)
-	putMirrorQuery = db.Define("mirrors/put", `
+	reportDigestQuery = db.Define("reports/digest", `SELECT digest FROM node_reports WHERE node_id = $1 AND slot = 'newest'`)
+	putMirrorQuery    = db.Define("mirrors/put", `
 INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (node_id, kind) DO UPDATE SET reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document`)
 )
@@ -44,14 +45,14 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 	if err != nil {
 		return err
 	}
-	var prev store.StoredReport
+	var stored []byte
 	var command *api.NodeCommand
-	if err := s.Snapshot(ctx, "reading a report", func(from *db.ReadTx) (err error) {
-		if command, err = store.FindCommand(from, by.NodeID, commandAnsweredBy(r)); err == nil {
-			prev, err = store.FindReport(from, by.NodeID, store.NewestReportSlot)
+	if err := s.Read(ctx, "reading a report", func(from *db.ReadTx) (err error) {
+		if _, err = from.Get(reportDigestQuery, []any{by.NodeID}, &stored); err == nil && commandAnsweredBy(r) != "" {
+			command, err = store.FindCommand(from, by.NodeID, commandAnsweredBy(r))
 		}
 		return err
-	}); err != nil || prev.Found && store.ConstantTimeEqual(prev.Digest, digest) && command == nil {
+	}); err != nil || store.ConstantTimeEqual(stored, digest) && command == nil {
 		return err
 	}
 	document, err := json.Marshal(r)

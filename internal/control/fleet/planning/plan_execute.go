@@ -52,19 +52,27 @@ func findDeliveryFailures(from db.Querier) (all []api.DeliveryFailure, err error
 func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.Caller, nodeID, blueprintID string, d resource.Declaration) error {
 	generation := d.Generation
 	loadCurrent := func(from db.Querier) (prev store.DeclarationRow, all store.ComposedDeclaration, same bool, err error) {
-		if prev, err = s.FindDeclaration(from, nodeID); err != nil && !errors.Is(err, store.ErrUndecryptable) {
+		if prev, _, err = s.FindEncodedDeclaration(from, nodeID); err != nil && !errors.Is(err, store.ErrUndecryptable) {
 			return prev, all, false, err
 		}
 		all, err = s.ComposeDeclaration(from, nodeID, d)
 		sum := sha256.Sum256(all.Text)
 		return prev, all, prev.Generation == generation && store.ConstantTimeEqual(prev.Digest, sum[:]), err
 	}
-	published := false
-	if err := s.Snapshot(ctx, "reading a declaration", func(r *db.ReadTx) (err error) {
-		_, _, published, err = loadCurrent(r)
+	latest, published := int64(0), false
+	if err := s.Read(ctx, "reading a node's generation", func(r *db.ReadTx) (err error) {
+		latest, err = store.FindLatestGeneration(r, nodeID)
 		return err
-	}); err != nil || published {
+	}); err != nil {
 		return err
+	}
+	if latest == generation { // another replica was probably faster
+		if err := s.Snapshot(ctx, "reading a declaration", func(r *db.ReadTx) (err error) {
+			_, _, published, err = loadCurrent(r)
+			return err
+		}); err != nil || published {
+			return err
+		}
 	}
 	return s.Write(ctx, "publishing a declaration", now, by, func(t *store.Tx) error {
 		if target, err := store.FindTarget(t); err != nil {
@@ -72,11 +80,8 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 		} else if target.ID != blueprintID {
 			return api.Problemf(api.CodeConflict, "blueprint %s is no longer the target, which is %s; its declaration was not published to node %s", blueprintID, describeTarget(target), store.NodeTitle(t, nodeID))
 		}
-		m, err := t.LoadMachineByNode(nodeID)
+		node, err := t.FindActiveNode(nodeID)
 		if err != nil {
-			return err
-		}
-		if err := m.CheckNodeActive(); err != nil {
 			return err
 		}
 		prev, all, published, err := loadCurrent(t)
@@ -88,7 +93,7 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 			return err
 		}
 		if generation < next {
-			return api.Problemf(api.CodeConflict, "node %s already has generation %d, from %s, and generation %d of blueprint %s is not newer; the next plan assigns a newer one", m.Node.Title(), next-1, declarationAuthor(prev), generation, blueprintID)
+			return api.Problemf(api.CodeConflict, "node %s already has generation %d, from %s, and generation %d of blueprint %s is not newer; the next plan assigns a newer one", node.Title(), next-1, declarationAuthor(prev), generation, blueprintID)
 		}
 		if _, err := t.Exec(dropDeliveryFailureQuery, nodeID); err != nil {
 			return err

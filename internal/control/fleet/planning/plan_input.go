@@ -99,6 +99,8 @@ type nodeCache struct {
 	report, owned, profile, health []byte // digests
 	reported                       ReportedState
 
+	declared, planned int64 // as DeclaredGeneration and PlannedGeneration
+
 	ownRevision string // identifies own
 	own         resource.Declaration
 }
@@ -208,8 +210,8 @@ func (f *FleetReader) readSeed(r *db.ReadTx) (uint64, error) {
 }
 
 func (f *FleetReader) loadNodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, error) {
-	at := map[string]int{} // index by node ID
-	var all []FleetNode
+	at := make(map[string]int, len(f.last.Nodes)) // index by node ID
+	all := slices.Grow([]FleetNode(nil), len(f.last.Nodes))
 	add := func(scan func(...any) error) error {
 		n, err := store.ScanNode(scan)
 		at[n.ID] = len(all)
@@ -257,7 +259,7 @@ func (f *FleetReader) loadNodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, er
 
 // loadRegistrations fills in each node's registration state, addresses and capacity.
 func (f *FleetReader) loadRegistrations(r *db.ReadTx, all []FleetNode) error {
-	indexByUUID := map[string]int{} // index of each machine's live node
+	indexByUUID := make(map[string]int, len(all)) // index of each machine's live node
 	for i := range all {
 		if all[i].State != api.NodeDecommissioned {
 			indexByUUID[all[i].ServerUUID] = i

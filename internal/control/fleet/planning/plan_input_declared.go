@@ -8,35 +8,28 @@ import (
 )
 
 var (
-	fleetPublishedQuery = db.Define("fleet/published", `SELECT node_id, max(generation), max(planned) FROM declarations GROUP BY node_id`)
-	fleetLaggingQuery   = db.Define("fleet/lagging", `SELECT node_id, generation, planned FROM declarations WHERE lagging`)
-	fleetOwnQuery       = db.Define("fleet/own-declarations", `SELECT node_id, state, digest FROM own_declarations`)
+	plannedGenerationQuery = db.Define("fleet/planned", `SELECT COALESCE(max(planned), 0) FROM declarations WHERE node_id = $1`)
+	fleetLaggingQuery      = db.Define("fleet/lagging", `SELECT node_id, generation, planned FROM declarations WHERE lagging`)
+	fleetOwnQuery          = db.Define("fleet/own-declarations", `SELECT node_id, state, digest FROM own_declarations`)
 )
 
 // loadDeclarations fills in the generations published for each node, and its own
 // declaration. It decrypts only those that have changed.
 func (f *FleetReader) loadDeclarations(r *db.ReadTx, all []FleetNode, at map[string]int) error {
-	each := func(q *db.Query, set func(n *FleetNode, generation, planned int64)) error {
-		return r.Each(q, nil, func(scan func(...any) error) error {
-			var id string
-			var generation, planned int64
-			err := scan(&id, &generation, &planned)
-			if i, exists := at[id]; exists {
-				set(&all[i], generation, planned)
-			}
-			return err
-		})
-	}
-	if err := each(fleetPublishedQuery, func(n *FleetNode, generation, planned int64) {
-		n.DeclaredGeneration, n.PlannedGeneration = generation, planned
-	}); err != nil {
+	if err := f.loadGenerations(r, all, at); err != nil {
 		return err
 	}
-	if err := each(fleetLaggingQuery, func(n *FleetNode, generation, planned int64) {
-		if n.Lagging == nil {
-			n.Lagging = map[int64]int64{}
+	if err := r.Each(fleetLaggingQuery, nil, func(scan func(...any) error) error {
+		var id string
+		var generation, planned int64
+		err := scan(&id, &generation, &planned)
+		if i, exists := at[id]; exists {
+			if all[i].Lagging == nil {
+				all[i].Lagging = map[int64]int64{}
+			}
+			all[i].Lagging[generation] = planned
 		}
-		n.Lagging[generation] = planned
+		return err
 	}); err != nil {
 		return err
 	}
@@ -68,6 +61,32 @@ func (f *FleetReader) loadDeclarations(r *db.ReadTx, all []FleetNode, at map[str
 	}
 	for id, i := range at {
 		all[i].Own = f.cacheFor(id).own
+	}
+	return nil
+}
+
+// loadGenerations fills in each node's latest generations. It lists them from the index, and
+// reads the rows, which are large, only for nodes that have a new one.
+func (f *FleetReader) loadGenerations(r *db.ReadTx, all []FleetNode, at map[string]int) error {
+	var id string
+	var generation int64
+	if err := r.Each(fleetGenerationsQuery, nil, func(scan func(...any) error) error {
+		err := scan(&id, &generation)
+		if i, exists := at[id]; exists {
+			all[i].DeclaredGeneration = generation
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	for i := range all {
+		n, k := &all[i], f.cacheFor(all[i].ID)
+		if k.declared != n.DeclaredGeneration {
+			if _, err := r.Get(plannedGenerationQuery, []any{n.ID}, &k.planned); err != nil {
+				return err
+			}
+		}
+		k.declared, n.PlannedGeneration = n.DeclaredGeneration, k.planned
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package planning
 import (
 	"bytes"
 	"encoding/json"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -100,7 +101,8 @@ func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
 	reported := &f.cacheFor(node).reported
 	if kind == store.NewestReportSlot {
 		stored, err := store.FindReport(r, node, store.NewestReportSlot)
-		reported.Report = &stored.Report
+		stored.Report.Lines = slices.Clone(stored.Report.Lines) // the decoder leaves spare capacity
+		reported.Report = new(stored.Report)
 		reported.noteReceived(stored.ReportedAt)
 		return err
 	}
@@ -111,8 +113,10 @@ func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
 	reported.noteReceived(db.FromMicros(reportedAt))
 	switch kind {
 	case store.OwnedMirror:
-		reported.Owned = nil
-		return json.Unmarshal([]byte(document), &reported.Owned)
+		owned := make([]resource.Owned, 0, len(reported.Owned)) // the number rarely changes
+		err := json.Unmarshal([]byte(document), &owned)
+		reported.Owned = owned
+		return err
 	case store.HealthMirror:
 		reported.Health, reported.HealthAt = nil, db.FromMicros(reportedAt)
 		return json.Unmarshal([]byte(document), &reported.Health)
