@@ -44,7 +44,7 @@ type authCache struct {
 	seq      int64           // last feed entry processed
 	readAt   time.Time       // time of the last successful feed read
 	lastRead int64           // number of the last successful feed read
-	changed  <-chan struct{} // closed by the next commit of this process
+	changed  <-chan struct{} // closed when this process next adds to the feed
 	flushes  int64
 	current  context.Context // canceled by the next flush
 	cancel   context.CancelFunc
@@ -179,7 +179,7 @@ func (a *authCache) catchUp(ctx context.Context, now time.Time, readsAtArrival i
 
 func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
 	number := a.readsStarted.Add(1)
-	changed := a.store.Changed()
+	changed := a.store.Committed()
 	if a.changed == nil { // the cache is empty, so earlier entries are irrelevant
 		head, err := a.store.Head(ctx)
 		if err != nil {

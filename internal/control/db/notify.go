@@ -34,8 +34,8 @@ func (r *notifier) nextChange() <-chan struct{} {
 // before reading the state to wait on, so that no change is missed.
 func (d *DB) Changed() <-chan struct{} { return d.feed.nextChange() }
 
-// Committed is like Changed, but the channel is also closed by a commit that only records
-// refused requests. It is for the readers that show audit entries.
+// Committed is like Changed, but the channel is closed by every commit that adds audit entries,
+// even if they only record refused requests, and by no other. It is for readers of the audit log.
 func (d *DB) Committed() <-chan struct{} { return d.commits.nextChange() }
 
 // Wait blocks until ChangeHead advances past position after or ctx ends, which is

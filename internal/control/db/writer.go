@@ -154,7 +154,9 @@ func (l *groupWriter) runBatch(batch []*job) {
 	if !onlyRefusals(len(batch), l.audited) {
 		l.db.feed.wakeAll()
 	}
-	l.db.commits.wakeAll()
+	if err != nil || len(l.audited) > 0 { // a commit that failed may still have happened
+		l.db.commits.wakeAll()
+	}
 	for _, j := range batch {
 		if err != nil {
 			j.err = l.db.publicError(j.name, err)

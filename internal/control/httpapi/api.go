@@ -137,7 +137,7 @@ func New(svc Service, o Options) *API {
 		"bearer": {Type: "http", Scheme: "bearer", Description: "An operator's token or an API key"},
 	}
 	a.huma = humago.New(a.mux, cfg)
-	a.huma.UseMiddleware(a.authorize, a.applyDryRun, a.deduplicate)
+	a.huma.UseMiddleware(a.authorize, a.runPoll, a.applyDryRun, a.deduplicate)
 	a.registerRoutes()
 	a.spec = sync.OnceValue(a.renderDocument) // slow to render, and rarely requested
 	return a

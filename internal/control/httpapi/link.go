@@ -29,7 +29,7 @@ func (a *API) registerLinkRoutes() {
 		func(ctx context.Context, s Session, in *body[api.CertificateRequest]) (api.Certificate, error) {
 			return s.LinkCertificate(ctx, in.Body)
 		})
-	handleJSON(a, op{method: post, path: "/v1/link/next", id: "link-next", summary: "Wait for a new declaration or command", actions: anyOf(api.ActLink), long: true, lenient: true, limit: loginLimit},
+	handlePoll(a, op{method: post, path: "/v1/link/next", id: "link-next", summary: "Wait for a new declaration or command", actions: anyOf(api.ActLink), long: true, lenient: true, limit: loginLimit},
 		func(ctx context.Context, s Session, in *body[api.LinkPoll]) (api.LinkResponse, error) {
 			return s.LinkNext(ctx, in.Body)
 		})
