@@ -5,6 +5,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -53,10 +54,10 @@ func compare(ctx context.Context, s settings) error {
 		return err
 	}
 	r, err := run(ctx, s)
-	if err != nil {
+	if len(r.phases) == 0 {
 		return err
 	}
-	return printRatios(os.Stdout, base, r)
+	return errors.Join(err, printRatios(os.Stdout, base, r)) // also for an interrupted run
 }
 
 // loadBaseline runs s.against if it is a program, and otherwise reads it as saved output.
@@ -78,7 +79,7 @@ func loadBaseline(ctx context.Context, s settings) (result, error) {
 
 // printRatios compares two runs. Phases are matched by position, because their names have changed.
 func printRatios(w io.Writer, base, r result) error {
-	if len(base.phases) != len(r.phases) {
+	if len(base.phases) < len(r.phases) {
 		return fmt.Errorf("cannot compare %d phases with the baseline's %d; record it again", len(r.phases), len(base.phases))
 	}
 	fmt.Fprintf(w, "\n%-22s %8s %8s %6s   %8s %8s %6s\n", "", "CPU s", "baseline", "ratio", "peak MB", "baseline", "ratio")

@@ -44,7 +44,7 @@ a new version              3.7 s  CPU  40.00 s ( 59.6 %)  memory   83 MB, peak  
 	if err := printRatios(&out, base, r); err != nil || !strings.HasSuffix(out.String(), "peak memory: 0.60 of the baseline; CPU time to update a module: 0.25\n") {
 		t.Errorf("error %v, output:\n%s", err, &out)
 	}
-	if r.phases = r.phases[:1]; printRatios(&out, base, r) == nil {
-		t.Error("runs with different phases were compared")
+	if base.phases = base.phases[:1]; printRatios(&out, base, r) == nil {
+		t.Error("an incomplete baseline was accepted")
 	}
 }

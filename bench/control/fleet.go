@@ -248,7 +248,7 @@ func (f *fleet) addVersion(version int64) error {
 		return err
 	}
 	m := module.Module{Name: "service", Version: version, Base: true, Place: module.Rule{EachNode: true}}
-	if version > 1 {
+	if version > 1 { // a first version goes everywhere at once, unless it asks for batches
 		m.Rollout = module.Rollout{Canary: new(0), Batch: "100%"}
 	}
 	for i := range 10 {
@@ -348,4 +348,20 @@ func (f *fleet) verifyFleet() error {
 		return fmt.Errorf("want %d placements and an intact audit chain", len(f.hosts))
 	}
 	return nil
+}
+
+// printFirstStatus prints the cost of the first request for the fleet's status, which builds the
+// status cache.
+func (f *fleet) printFirstStatus() error {
+	before, err := readUsage(f.m)
+	if err != nil {
+		return err
+	}
+	began := time.Now()
+	if _, err := f.m.Admin.FleetStatus(f.ctx, api.StatusFilter{}); err != nil {
+		return err
+	}
+	after, err := readUsage(f.m)
+	fmt.Printf("the first status took %.1f s, and %.2f s of CPU time\n", time.Since(began).Seconds(), (after.cpu - before.cpu).Seconds())
+	return err
 }

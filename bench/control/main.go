@@ -98,9 +98,12 @@ func run(ctx context.Context, s settings) (result, error) {
 		{"idle again", func() error { return f.wait(s.rest) }},
 		{"recover from outage", func() error { return f.crashAndRestart(f.powerLoss) }},
 	}); err != nil {
-		return result{}, err
+		return f.result, err
 	}
-	return f.result, f.verifyFleet()
+	if err := f.verifyFleet(); err != nil {
+		return f.result, err
+	}
+	return f.result, f.printFirstStatus()
 }
 
 // raiseFileLimit raises the open file limit of this process and musterd. Each host has
