@@ -2,13 +2,18 @@ package fleet
 
 import (
 	"context"
+	"database/sql"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"math"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"modernc.org/sqlite"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -390,10 +395,39 @@ func TestListedSecretLimitsItsNodes(t *testing.T) {
 	})
 }
 
-// TestFirstPageCostIsConstant compares the fastest of several reads at two sizes.
+// readWork returns a counter of the work that s's reads have done: pages fetched by SQLite,
+// or rows and index entries read by PostgreSQL.
+func readWork(t *testing.T, s *Fleet) (total int) {
+	t.Helper()
+	pool := s.ReadPool()
+	if s.Shared() {
+		// The pool hands out the connection that was used last, which has the new statistics.
+		must[sql.Result](t)(pool.Exec("SELECT pg_stat_force_next_flush()"))
+		if err := pool.QueryRow(`SELECT CAST((SELECT sum(seq_tup_read) FROM pg_stat_user_tables) + (SELECT sum(idx_tup_read) FROM pg_stat_user_indexes) AS bigint)`).Scan(&total); err != nil {
+			t.Fatal(err)
+		}
+		return total
+	}
+	for range pool.Stats().Idle {
+		c := must[*sql.Conn](t)(pool.Conn(t.Context()))
+		defer c.Close() // keep it, so that the next one is another
+		if err := c.Raw(func(driver any) error {
+			hits, _, err := driver.(sqlite.DBStatus).Status(sqlite.DBStatusCacheHit, false)
+			misses, _, missErr := driver.(sqlite.DBStatus).Status(sqlite.DBStatusCacheMiss, false)
+			total += hits + misses
+			return errors.Join(err, missErr)
+		}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return total
+}
+
+// TestFirstPageCostIsConstant compares the database's work for one page at two sizes. A scan
+// would make it ten times as much.
 func TestFirstPageCostIsConstant(t *testing.T) {
 	if !slow {
-		t.Skip("set MUSTER_SLOW=1 to compare lists of 100 and 10,000 rows")
+		t.Skip("set MUSTER_SLOW=1 to compare lists of 1,000 and 10,000 rows")
 	}
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		fillAllTables(t, s)
@@ -402,22 +436,22 @@ func TestFirstPageCostIsConstant(t *testing.T) {
 			if l.name == "shared identities" {
 				continue // few, and paged in memory
 			}
-			measure := func(first, last int) time.Duration {
+			measure := func(first, last int) int {
 				l.insert(t, s, raw, first, last)
 				if s.Shared() {
 					raw("ANALYZE") // as autovacuum would
 				}
-				best := time.Hour
-				for range 30 {
-					began := time.Now()
-					must[api.Page[string]](t)(l.fetch(api.Paging{}))
-					best = min(best, time.Since(began))
+				least := math.MaxInt
+				for range 3 { // PostgreSQL adds the work of the inserts to its statistics late
+					before := readWork(t, s)
+					must[api.Page[string]](t)(l.fetch(api.Paging{Limit: 50}))
+					least = min(least, readWork(t, s)-before)
 				}
-				return best
+				return least
 			}
-			small, large := measure(1, 100), measure(101, 10_000)
-			if t.Logf("%s: %s, %s", l.name, small, large); large > 3*small {
-				t.Errorf("the first page of %s takes %s with 100 rows and %s with 10,000", l.name, small, large)
+			small, large := measure(1, 1000), measure(1001, 10_000)
+			if t.Logf("%s: %d, %d", l.name, small, large); small == 0 || large > 3*small {
+				t.Errorf("the first page of %s takes %d reads with 1,000 rows and %d with 10,000", l.name, small, large)
 			}
 			l.remove(raw, "row%")
 		}
