@@ -29,7 +29,7 @@ const (
 	linkSaveInterval = time.Minute // resolution of the stored last-connected time
 
 	probeRequestInterval = 2 * time.Second  // per node; stays within pollRate
-	evidenceLifetime     = 30 * time.Second // well beyond the age at which the planner ignores a probe
+	evidenceLifetime     = 45 * time.Second // well beyond the age at which the planner ignores a probe
 
 	// heldRebootInterval is how often a poll checks a reboot that waits for a booter.
 	// Booters' positions are not in the change feed, so nothing wakes the poll.

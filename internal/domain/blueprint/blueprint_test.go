@@ -239,3 +239,15 @@ func TestDiff(t *testing.T) {
 		t.Errorf("diff shows resource content:\n%s", got)
 	}
 }
+
+func TestLintChildRendersOnlyNewGenerations(t *testing.T) {
+	parent, b := smallBlueprint(t), smallBlueprint(t)
+	b.Modules[3].Resources = parse(t, `{module: x, version: 1, place: {each_node: true}, resources: [{file: {path: /etc/hosts.fleet, content: mine}}]}`).Resources
+	if found := blueprint.LintChild(b, parent); len(found) > 0 {
+		t.Errorf("unchanged generations were rendered: %q", found)
+	}
+	b.Nodes[0].Generation++
+	if found := blueprint.LintChild(b, parent); len(found) != 1 || !strings.Contains(found[0], "node n1: time-n1 and names-n1 have conflicting") {
+		t.Errorf("findings for a new generation of n1: %q", found)
+	}
+}

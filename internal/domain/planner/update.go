@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -78,10 +79,24 @@ func (k *moduleState) countChange() {
 	k.progress.updated, k.progress.inFlight = k.progress.updated+1, k.progress.inFlight+1
 }
 
+// maxLivenessAge is the upper limit of maxAnswerAge.
+const maxLivenessAge = 30 * time.Second
+
+// maxAnswerAge returns how old an answer may be to show that a node is alive. Thousands of nodes
+// cannot all answer within MaxEvidenceAge, so they would be asked again and again; delivering
+// to them takes longer than that too. The disruption budget never uses this allowance.
+func (k *moduleState) maxAnswerAge() time.Duration {
+	const perNode = 10 * time.Millisecond
+	if !k.canaryPassed() {
+		return MaxEvidenceAge
+	}
+	return min(max(MaxEvidenceAge, perNode*time.Duration(k.desired.Rollout.BatchSize(k.progress.total))), maxLivenessAge)
+}
+
 // confirmAlive reports whether a node has just answered, and asks it otherwise. A node
 // that has died unnoticed must not be blamed on the next change.
 func (p *plan) confirmAlive(k *moduleState, n *node) bool {
-	if n.isFresh() {
+	if n.in.Seen != nil && n.in.Seen.Age <= k.maxAnswerAge() {
 		return true
 	}
 	if k.probes++; k.probes <= max(k.room(), 0)+spareProbes {
