@@ -33,7 +33,7 @@ const (
 
 // gcPercent is how far the heap may grow between collections. Most of it belongs to agents'
 // connections and stays live, so Go's default of 100 would double the memory of each.
-const gcPercent = 50
+const gcPercent = 40
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

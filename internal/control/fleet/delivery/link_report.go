@@ -19,8 +19,9 @@ var (
 INSERT INTO node_reports (node_id, slot, generation, finished_at, reported_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)
 ON CONFLICT (node_id, slot) DO UPDATE SET generation = excluded.generation, finished_at = excluded.finished_at, reported_at = excluded.reported_at,
  digest = excluded.digest, document = excluded.document`)
-	reportDigestQuery = db.Define("reports/digest", `SELECT digest FROM node_reports WHERE node_id = $1 AND slot = 'newest'`)
-	putMirrorQuery    = db.Define("mirrors/put", `
+	reportDigestQuery = db.Define("reports/digest", `
+SELECT digest, EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1 AND kind = $2) FROM node_reports WHERE node_id = $1 AND slot = 'newest'`)
+	putMirrorQuery = db.Define("mirrors/put", `
 INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (node_id, kind) DO UPDATE SET reported_at = excluded.reported_at, digest = excluded.digest, document = excluded.document`)
 )
@@ -46,13 +47,11 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 		return err
 	}
 	var stored []byte
-	var command *api.NodeCommand
-	if err := s.Read(ctx, "reading a report", func(from *db.ReadTx) (err error) {
-		if _, err = from.Get(reportDigestQuery, []any{by.NodeID}, &stored); err == nil && commandAnsweredBy(r) != "" {
-			command, err = store.FindCommand(from, by.NodeID, commandAnsweredBy(r))
-		}
+	answersCommand := false
+	if err := s.Read(ctx, "reading a report", func(from *db.ReadTx) error {
+		_, err := from.Get(reportDigestQuery, []any{by.NodeID, string(commandAnsweredBy(r))}, &stored, &answersCommand)
 		return err
-	}); err != nil || store.ConstantTimeEqual(stored, digest) && command == nil {
+	}); err != nil || store.ConstantTimeEqual(stored, digest) && !answersCommand {
 		return err
 	}
 	document, err := json.Marshal(r)
@@ -61,7 +60,7 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 	}
 	return s.Write(ctx, "saving a report", now, by, func(t *store.Tx) error {
 		prev, err := store.FindReport(t, by.NodeID, store.NewestReportSlot)
-		if err != nil || prev.Found && store.ConstantTimeEqual(prev.Digest, digest) && command == nil {
+		if err != nil || prev.Found && store.ConstantTimeEqual(prev.Digest, digest) && !answersCommand {
 			return err
 		}
 		if prev.IsLate(r, t.Now) {
