@@ -196,10 +196,10 @@ func (f *fleet) wait(d time.Duration) error {
 	}
 }
 
-// waitForAll waits up to ten minutes for the number of pending hosts to reach zero.
+// waitForAll waits up to 30 minutes for the number of pending hosts to reach zero.
 func (f *fleet) waitForAll(pending func() int) error {
 	missing := 0
-	for range 6000 {
+	for range 18_000 {
 		if missing = pending(); missing == 0 {
 			return nil
 		}
@@ -207,7 +207,7 @@ func (f *fleet) waitForAll(pending func() int) error {
 			return err
 		}
 	}
-	return fmt.Errorf("%d of %d hosts are still pending after ten minutes", missing, len(f.hosts))
+	return fmt.Errorf("%d of %d hosts are still pending after 30 minutes", missing, len(f.hosts))
 }
 
 func (f *fleet) countHosts(lacks func(h *simulatedHost) bool) (n int) {

@@ -14,7 +14,6 @@ import (
 	"net/netip"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -31,15 +30,11 @@ const (
 	exitUsage   = 2 // the command line is invalid
 )
 
-// gcPercent is how far the heap may grow between collections. Most of it belongs to agents'
-// connections and stays live, so Go's default of 100 would double the memory of each.
-const gcPercent = 40
-
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(gcPercent)
+		go tuneGC(ctx)
 	}
 	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
 }

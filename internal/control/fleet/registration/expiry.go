@@ -77,8 +77,9 @@ func ExpireUndeliveredKey(t *store.Tx, uuid string) (bool, error) {
 }
 
 var (
+	// The condition on created_at is implied, but lets an index skip the recent tokens.
 	OldTokensQuery = db.Define("expiry/tokens", `
-SELECT id FROM enrollment_tokens WHERE coalesce(used_at, revoked_at, expires_at) <= $1 ORDER BY id LIMIT 5000`)
+SELECT id FROM enrollment_tokens WHERE created_at <= $1 AND coalesce(used_at, revoked_at, expires_at) <= $1 ORDER BY created_at, id LIMIT 5000`)
 	dropTokenQuery = db.Define("enrollment-tokens/drop", `
 DELETE FROM enrollment_tokens WHERE id = $1 AND coalesce(used_at, revoked_at, expires_at) <= $2`)
 	OldWindowsQuery = db.Define("expiry/windows-old", `SELECT kind FROM windows WHERE ended <> '' AND ended_at <= $1 ORDER BY kind`)
