@@ -10,10 +10,20 @@ import (
 
 // AuditService reads the audit log.
 type AuditService interface {
-	// Audit returns one page of audit entries, oldest first unless f.NewestFirst is set.
+	// Audit returns one page of audit entries, oldest first unless f.NewestFirst is set. Without
+	// f.Archived, it omits archived entries and returns CodeGone for a cursor among them.
 	Audit(ctx context.Context, f AuditFilter) (Page[AuditEntry], error)
-	// VerifyAudit verifies the hash chain of the audit log.
+	// VerifyAudit verifies the hash chain of the audit log, including its archives.
 	VerifyAudit(ctx context.Context) (AuditVerdict, error)
+	// AuditCheckpoint signs the position of the newest audit entry.
+	AuditCheckpoint(ctx context.Context) (AuditCheckpoint, error)
+}
+
+// An AuditCheckpoint proves that the audit log had an entry, and so all entries before it. It is
+// also the last line of an export.
+type AuditCheckpoint struct {
+	Checkpoint string `json:"checkpoint" doc:"A signed note (c2sp.org/signed-note) with the entry's sequence number and hash"`
+	PublicKey  string `json:"public_key" doc:"The Ed25519 key that verifies the note"`
 }
 
 // An AuditEntry is one entry of the hash-chained audit log. Seq is also its position in
@@ -46,7 +56,8 @@ type AuditVerdict struct {
 	VerifiedTo int64  `json:"verified_to"`         // last valid entry
 	BrokenAt   int64  `json:"broken_at,omitempty"` // first invalid entry
 	Reason     string `json:"reason,omitempty"`
-	Head       string `json:"head,omitempty"` // hash of entry VerifiedTo
+	Head       string `json:"head,omitempty"`        // hash of entry VerifiedTo
+	ArchivedTo int64  `json:"archived_to,omitempty"` // last archived entry
 }
 
 // An AuditFilter selects audit entries. The cursor is a sequence number; see AfterSeq.
@@ -56,8 +67,16 @@ type AuditFilter struct {
 	Kind        string `query:"kind" maxLength:"256" doc:"Type of subject, such as node, optionally with an action, such as node.quiesce"`
 	Actor       string `query:"actor" maxLength:"256" doc:"Actor, such as operator:NAME or system"`
 	NewestFirst bool   `query:"newest_first" doc:"Start with the newest entry; after then selects older entries"`
+	Archived    bool   `query:"archived" doc:"Include archived entries"`
 	// Wait is how long the call waits for an entry if none match.
 	Wait time.Duration
+}
+
+// Matches reports whether e has the subject, kind and actor that f selects.
+func (f AuditFilter) Matches(e AuditEntry) bool {
+	subjectType, action, _ := strings.Cut(f.Kind, ".")
+	return (f.Subject == "" || f.Subject == e.Subject) && (f.Actor == "" || f.Actor == e.Actor) &&
+		(action == "" || action == e.Action) && (subjectType == "" || strings.HasPrefix(e.Subject+"/", subjectType+"/"))
 }
 
 // AfterSeq selects the audit entries that follow the one with this sequence number.

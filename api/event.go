@@ -13,7 +13,8 @@ type EventService interface {
 	//
 	// An event with an empty Kind is a checkpoint: all events up to its ID have been delivered.
 	// One follows the requested past events, and more are sent periodically. A consumer that falls
-	// behind gets CodeUnavailable and should resume after the last ID it received.
+	// behind gets CodeUnavailable and should resume after the last ID it received. It gets
+	// CodeGone if the events that follow q.After have been archived.
 	Events(ctx context.Context, q EventQuery, f func(FeedEvent) error) error
 }
 

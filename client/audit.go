@@ -13,3 +13,7 @@ func (c *Client) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.Aud
 func (c *Client) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	return fetch[api.AuditVerdict](ctx, c, get("/v1/audit/verify"))
 }
+
+func (c *Client) AuditCheckpoint(ctx context.Context) (api.AuditCheckpoint, error) {
+	return fetch[api.AuditCheckpoint](ctx, c, get("/v1/audit/checkpoint"))
+}

@@ -14,7 +14,9 @@ import (
 	"net/netip"
 	"os"
 	"os/signal"
+	"strconv"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -116,6 +118,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	own.StringVar(&cfg.SSO.CAFile, "oidc-ca", "", "PEM file with the CA of the provider's certificate (default: the system roots)")
 	own.Func("webhook-allow", "loopback, link-local or metadata `network` (CIDR) that webhooks may connect to; may be repeated", appendNetwork(&cfg.WebhookAllow))
 	own.Func("proxy-from", "`network` (CIDR) of load balancers, whose connections must begin with a PROXY protocol header (v1 or v2); may be repeated", appendNetwork(&cfg.ProxyFrom))
+	own.Func("audit-retention", fmt.Sprintf("`days` that audit entries stay in the database before they are archived (default %d)", control.DefaultAuditRetention/day), setDays(&cfg.AuditRetention))
 	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
 	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg, stdout), newAdoptCACommand(&cfg, stdout), newRotateMasterKeyCommand(&cfg, stdout))
 	return cmd
@@ -129,6 +132,20 @@ func appendNetwork(list *[]netip.Prefix) func(string) error {
 			return errors.New("want a network in CIDR notation, such as 127.0.0.1/32")
 		}
 		*list = append(*list, network)
+		return nil
+	}
+}
+
+const day = 24 * time.Hour
+
+// setDays returns a flag's parser for a number of days.
+func setDays(d *time.Duration) func(string) error {
+	return func(text string) error {
+		days, err := strconv.ParseInt(text, 10, 16)
+		if err != nil || days < 1 {
+			return errors.New("want a number of days from 1 to 32767")
+		}
+		*d = time.Duration(days) * day
 		return nil
 	}
 }

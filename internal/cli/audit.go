@@ -3,28 +3,24 @@ package cli
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"io"
-	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
-	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/sys/ctxtime"
 )
 
 func (a *app) auditCmd() *cobra.Command {
 	return groupCmd("audit", "View, verify and export the audit log",
-		`Every change writes an audit entry in the same transaction. Each entry contains
-the hash of the previous one, so modified or removed entries can be detected.`,
-		a.auditLs(), a.auditVerify(), a.auditExport())
+		`Every change writes an audit entry in the same transaction, and refused requests
+are recorded too. Each entry contains the hash of the previous one, and musterd
+signs checkpoints of that chain, so modified or removed entries can be detected.`,
+		a.auditLs(), a.auditVerify(), a.auditExport(), a.auditCheckpoint())
 }
 
 func (a *app) auditLs() *cobra.Command {
@@ -35,7 +31,8 @@ func (a *app) auditLs() *cobra.Command {
 		Use:   "ls",
 		Short: "List audit entries, oldest first",
 		Long: `List audit entries, oldest first. Without --after, shows the most recent entries,
-up to --limit. Use --follow to stream new entries.`,
+up to --limit. Use --follow to stream new entries, and "muster audit export" to read
+archived ones.`,
 		Example: `  muster audit ls
   muster audit ls --subject registration/4c4c4544-0043-5810-8032-b8c04f503533
   muster audit ls --kind node.quiesce --actor operator:ada
@@ -140,165 +137,4 @@ func (a *app) printAuditEntry(ctx context.Context, f api.Fleet, e api.AuditEntry
 	_, err := fmt.Fprintf(a.stdout, "%d  %s  %s  %s  %s  %s\n", e.Seq, e.At.UTC().Format(time.DateTime),
 		a.formatActor(ctx, f, e.Actor), a.colorize(bold, sanitize(e.Action)), a.formatSubject(ctx, f, e.Subject), formatAuditDetail(e))
 	return err
-}
-
-func (a *app) auditVerify() *cobra.Command {
-	var file string
-	var known audit.Known
-	c := &cobra.Command{
-		Use:   "verify",
-		Short: "Verify the audit log's hash chain",
-		Long: `Verify the hash chain from its first entry. This detects entries that were
-changed, moved, added or removed, and a truncated log. If the chain is broken, the
-command names the first bad entry and exits with code 1.
-
-The chain alone cannot detect that someone with write access to the database has
-rewritten all of it, or truncated it along with the record of its end. To guard
-against that, store the printed head hash somewhere else. Every later export must
-contain an entry with that hash.
-
---file verifies an export offline, without a control plane or credentials. Pass a
-saved hash with --head to detect an export that was truncated at a line boundary or
-rewritten from some entry on. To verify a partial export, pass the --after that it
-was created with. An export filtered by --subject has gaps and cannot be verified.`,
-		Example: `  muster audit verify
-  muster audit verify --file audit.jsonl
-  muster audit verify --file audit.jsonl --head "$(cat head.2026-11)"
-  cat audit.jsonl new.jsonl | muster audit verify --file -`,
-		Args: exactArgs(),
-		RunE: func(c *cobra.Command, _ []string) error {
-			if file != "" {
-				return a.verifyFile(file, known)
-			}
-			if known != (audit.Known{}) {
-				return usagef("--head and --after require --file")
-			}
-			f, err := a.connect(c.Context())
-			if err != nil {
-				return err
-			}
-			v, err := f.VerifyAudit(c.Context())
-			if err != nil {
-				return err
-			}
-			return a.printAuditVerdict(v, v, fmt.Sprintf("audit chain verified: %s, head %s", api.Count(v.VerifiedTo, "entry", "entries"), v.Head))
-		},
-	}
-	f := c.Flags()
-	f.StringVar(&file, "file", "", "export file to verify, or - for standard input")
-	f.StringVar(&known.Head, "head", "", "with --file: a hash from an earlier verify that the export must contain")
-	numberVar(f, &known.After, "after", 0, 0, maxSeq, "with --file: sequence number that the export starts after")
-	return c
-}
-
-func (a *app) verifyFile(file string, known audit.Known) error {
-	if known.After < 0 {
-		return usagef("--after must be a sequence number, not %d", known.After)
-	}
-	if known.Head != "" && !isHash(known.Head) {
-		return usagef("--head must be 64 hexadecimal digits, as printed by muster audit verify")
-	}
-	in := a.stdin
-	if file != "-" {
-		f, err := os.Open(a.abs(file))
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		in = f
-	}
-	v, err := audit.VerifyFile(in, known)
-	if err != nil {
-		return fmt.Errorf("reading the export: %w", err)
-	}
-	return a.printAuditVerdict(v, v.AuditVerdict, fmt.Sprintf("audit chain verified: entries %d to %d, head %s", v.VerifiedFrom, v.VerifiedTo, v.Head))
-}
-
-func isHash(s string) bool {
-	b, err := hex.DecodeString(s)
-	return err == nil && len(b) == sha256.Size && s == strings.ToLower(s)
-}
-
-// printAuditVerdict prints the result of a verification and returns an error if the
-// chain is broken.
-func (a *app) printAuditVerdict(whole any, v api.AuditVerdict, good string) error {
-	if err := a.printResult(whole, func(w io.Writer) {
-		if v.OK {
-			fmt.Fprintln(w, good)
-		}
-	}); err != nil {
-		return err
-	}
-	switch {
-	case v.OK:
-		return nil
-	case v.BrokenAt == 0:
-		return fmt.Errorf("the audit chain does not match the saved head: %s", v.Reason)
-	}
-	return fmt.Errorf("the audit chain is broken at entry %d: %s", v.BrokenAt, v.Reason)
-}
-
-func (a *app) auditExport() *cobra.Command {
-	var filter api.AuditFilter
-	var after int64
-	var out string
-	c := &cobra.Command{
-		Use:   "export",
-		Short: "Export the audit log as JSON lines",
-		Long: `Export audit entries as JSON lines, including their hashes, so that "muster audit
-verify --file" can verify them offline. Consecutive exports made with --after can be
-concatenated into one file.`,
-		Example: `  muster audit export > audit.jsonl
-  muster audit export --after 1200 --file new.jsonl`,
-		Args: exactArgs(),
-		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) (err error) {
-			w := a.stdout
-			if out != "" && out != "-" {
-				var file *os.File
-				if file, err = os.OpenFile(a.abs(out), os.O_CREATE|os.O_WRONLY|os.O_EXCL, 0o600); err != nil {
-					return err
-				}
-				defer func() {
-					if cerr := file.Close(); err == nil {
-						err = cerr
-					}
-				}()
-				w = file
-			}
-			filter.Paging = api.AfterSeq(after)
-			n, head, err := exportAudit(c.Context(), f, filter, w)
-			switch {
-			case err != nil:
-			case n == 0 || filter.Subject != "":
-				fmt.Fprintf(a.stderr, "%s\n", api.Count(n, "entry", "entries"))
-			default:
-				fmt.Fprintf(a.stderr, "%s, head %s: store this hash separately from the file\n", api.Count(n, "entry", "entries"), head)
-			}
-			return err
-		}),
-	}
-	f := c.Flags()
-	numberVar(f, &after, "after", 0, 0, maxSeq, "export only entries after this sequence number")
-	f.StringVar(&filter.Subject, "subject", "", "filter by subject: registration/UUID, node/ID, boot-record/MAC, …")
-	f.StringVar(&out, "file", "", "write to this file, which must not exist")
-	return c
-}
-
-// exportAudit writes every matching entry to w. It returns their number and the hash of
-// the last one.
-func exportAudit(ctx context.Context, f api.AuditService, filter api.AuditFilter, w io.Writer) (n int, head string, err error) {
-	for e, err := range api.Each(ctx, f.Audit, filter) {
-		var line []byte
-		if err == nil {
-			line, err = audit.Line(e)
-		}
-		if err == nil {
-			_, err = w.Write(line)
-		}
-		if err != nil {
-			return n, head, err
-		}
-		n, head = n+1, e.Hash
-	}
-	return n, head, nil
 }

@@ -74,7 +74,7 @@ func checkAuditExport(t *testing.T, dir string, muster func(want int, stdin stri
 	file := filepath.Join(dir, "audit.jsonl")
 	output := muster(0, "", "audit", "export", "--file", file)
 	_, head, _ := strings.Cut(output, "head ")
-	head, _, _ = strings.Cut(head, ":")
+	head, _, _ = strings.Cut(head, ",")
 	if s := muster(0, "", "audit", "verify", "--file", file, "--head", head); !strings.Contains(s, "audit chain verified: entries 1 to") {
 		t.Errorf("verifying the export: %s", s)
 	}

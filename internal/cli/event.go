@@ -102,7 +102,7 @@ func (a *app) printEvent(ctx context.Context, f api.Fleet, e api.FeedEvent) erro
 	if a.structuredOutput() {
 		return a.writeStreamItem(a.stdout, e)
 	}
-	number, text := fmt.Sprint(e.ID), formatAuditDetail(api.AuditEntry{Detail: e.Detail})
+	number, text := fmt.Sprint(e.ID), formatAuditDetail(api.AuditEntry{Subject: e.Subject, Detail: e.Detail})
 	if e.ID == 0 {
 		number = "-"
 		var p api.ProgressDetail

@@ -17,6 +17,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/proto/checkpoint"
 )
 
 // noon is the fixed current time of the tests.
@@ -404,6 +405,19 @@ func (m *fakeFleet) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.
 		return api.Page[api.AuditEntry]{}, ctx.Err()
 	}
 	return api.Page[api.AuditEntry]{Items: out}, m.checkAvailable()
+}
+
+func (m *fakeFleet) AuditCheckpoint(context.Context) (api.AuditCheckpoint, error) {
+	signer, err := checkpoint.NewSigner(make([]byte, checkpoint.SeedSize))
+	if err != nil {
+		return api.AuditCheckpoint{}, err
+	}
+	c := checkpoint.Checkpoint{At: noon}
+	for _, e := range m.audit {
+		c.Seq, c.Hash = e.Seq, e.Hash
+	}
+	signed, err := signer.Sign(c)
+	return api.AuditCheckpoint{Checkpoint: signed, PublicKey: signer.PublicKey()}, err
 }
 
 func (m *fakeFleet) VerifyAudit(context.Context) (api.AuditVerdict, error) {

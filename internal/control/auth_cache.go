@@ -119,7 +119,7 @@ var keyPreservingActions = func() map[string]bool {
 		registration.ActionAddExpected: true, registration.ActionChangeExpected: true, registration.ActionRemoveExpected: true, store.ActionExpectedMatched: true, "apply_failed": true, "reverted": true, "placement_healthy": true, "placement_unhealthy": true, delivery.ActionFlapping: true, delivery.ActionHold: true, delivery.ActionAcceptRollback: true,
 		delivery.ActionAgentRolledBack: true, delivery.ActionSetSecret: true, delivery.ActionRemoveSecret: true, store.ActionFirmwareWarning: true,
 		planning.ActionAddModule: true, planning.ActionSetDesiredModule: true, planning.ActionRemoveModule: true, planning.ActionSetTarget: true, planning.ActionPlanning: true,
-		planning.ActionPruneBlueprints: true, planning.ActionDeclareFailed: true, planning.ActionHook: true, planning.ActionHookDone: true, planning.ActionHookFailed: true,
+		fleet.ActionArchiveAudit: true, planning.ActionPruneBlueprints: true, planning.ActionDeclareFailed: true, planning.ActionHook: true, planning.ActionHookDone: true, planning.ActionHookFailed: true,
 		string(lifecycle.DecommissionDisk): true}
 	for _, action := range planning.RolloutActions {
 		m[action] = true

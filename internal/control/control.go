@@ -70,6 +70,9 @@ type Config struct {
 	// Provider returns the driver that creates and revokes nodes' database credentials
 	// (grants). The default is provider.New.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
+	// AuditRetention is how long audit entries stay in the database before they are archived.
+	// The default is DefaultAuditRetention.
+	AuditRetention time.Duration
 	// WebhookAllow lists the loopback, link-local and metadata networks that webhooks may
 	// nevertheless connect to.
 	WebhookAllow []netip.Prefix

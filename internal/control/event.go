@@ -197,7 +197,11 @@ func (s session) Events(ctx context.Context, q api.EventQuery, f func(api.FeedEv
 	}
 	switch r.pos = q.After; {
 	case q.After == api.FromNow:
-		r.pos = max(0, head-int64(max(0, q.Last)))
+		archived, err := s.store.NewestArchive(ctx)
+		if err != nil {
+			return err
+		}
+		r.pos = max(archived.Last, head-int64(max(0, q.Last)))
 	case q.After < 0:
 		return api.Invalid("after", "must be an event number; omit it to receive only new events")
 	case q.After > head:
@@ -233,6 +237,9 @@ func (r *eventReader) replay(ctx context.Context, to int64) error {
 			break
 		}
 		entries, err := r.store.AuditAfter(ctx, r.pos, r.q.Subject, eventPage)
+		if err == nil {
+			err = r.store.CheckNotArchived(ctx, r.pos)
+		}
 		if err != nil {
 			return err
 		}

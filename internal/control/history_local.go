@@ -97,7 +97,11 @@ func (c *Control) openLocalHistory(ctx context.Context) error {
 	if v.Active {
 		c.log.Warn("in recovery mode: only operators are served, and nothing is planned or delivered; review with muster recovery show")
 	}
-	l.journaled = max(saved.Seq, v.head.Seq-maxJournalCatchUp)
+	archived, err := c.store.NewestArchive(ctx)
+	if err != nil {
+		return err
+	}
+	l.journaled = max(saved.Seq, v.head.Seq-maxJournalCatchUp, archived.Last)
 	c.local = l
 	return c.saveLocalHistory(ctx)
 }

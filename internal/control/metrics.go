@@ -12,6 +12,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/fleet/planning"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/refusal"
@@ -25,17 +26,19 @@ import (
 type replicaMetrics struct {
 	handler http.Handler
 
-	requests        *prometheus.CounterVec
-	requestDuration *prometheus.HistogramVec
-	transitions     *prometheus.CounterVec
-	isTransition    map[string]bool // by audit action
-	auditEntries    prometheus.Counter
-	refusals        *prometheus.CounterVec
-	commitDuration  prometheus.Histogram
-	commitFailures  prometheus.Counter
-	planDuration    prometheus.Histogram
-	planFailures    *prometheus.CounterVec
-	webhookAttempts *prometheus.CounterVec
+	requests          *prometheus.CounterVec
+	requestDuration   *prometheus.HistogramVec
+	transitions       *prometheus.CounterVec
+	isTransition      map[string]bool // by audit action
+	auditEntries      prometheus.Counter
+	refusals          *prometheus.CounterVec
+	prunedRows        *prometheus.CounterVec
+	retentionFailures prometheus.Counter
+	commitDuration    prometheus.Histogram
+	commitFailures    prometheus.Counter
+	planDuration      prometheus.Histogram
+	planFailures      *prometheus.CounterVec
+	webhookAttempts   *prometheus.CounterVec
 }
 
 // durationBuckets are few, because every route has its own histogram.
@@ -70,6 +73,10 @@ func newReplicaMetrics(c *Control) *replicaMetrics {
 			Help: "Audit entries that this replica committed."}),
 		refusals: add.NewCounterVec(prometheus.CounterOpts{Name: "muster_refusals_total",
 			Help: "Refused requests that the audit log records, by class of caller: anonymous, login (a wrong password for an operator), machine or operator."}, []string{"class"}),
+		prunedRows: add.NewCounterVec(prometheus.CounterOpts{Name: "muster_pruned_rows_total",
+			Help: "Rows that this replica's hourly retention run deleted, by table."}, []string{"table"}),
+		retentionFailures: add.NewCounter(prometheus.CounterOpts{Name: "muster_retention_failures_total",
+			Help: "Hourly runs that could not archive old audit entries or delete old rows."}),
 		commitDuration: add.NewHistogram(prometheus.HistogramOpts{Name: "muster_database_commit_duration_seconds", Buckets: durationBuckets,
 			Help: "Time to run and commit one batch of write transactions."}),
 		commitFailures: add.NewCounter(prometheus.CounterOpts{Name: "muster_database_commit_failures_total",
@@ -87,6 +94,9 @@ func newReplicaMetrics(c *Control) *replicaMetrics {
 	m.planFailures.WithLabelValues(planFailedInvalid)
 	for _, class := range refusal.Classes {
 		m.refusals.WithLabelValues(string(class))
+	}
+	for _, table := range fleet.PrunedTables() {
+		m.prunedRows.WithLabelValues(table)
 	}
 	m.addTransitions()
 	return m
@@ -147,6 +157,7 @@ var (
 	agentConnections    = metrics.Gauge("muster_agent_connections", "Agents that have a long poll open on this replica.")
 	openConnections     = metrics.Gauge("muster_connections", "Open connections, by state: connecting (before the TLS handshake), anonymous or authenticated.", "state")
 	evictedConnections  = metrics.Counter("muster_connections_evicted_total", "Connections that were closed because a budget was exceeded, by state.", "state")
+	archivedEntries     = metrics.Gauge("muster_audit_archived_entries", "Audit entries that have moved from the database to archives.")
 	clockOffsetGauge    = metrics.Gauge("muster_clock_offset_seconds", "How far the system clock has been set ahead of this replica's own time since it started. It is negative after a step back.")
 	lastBackupGauge     = metrics.Gauge("muster_last_backup_timestamp_seconds", "When `musterd backup` last succeeded, as Unix time, or 0 if the audit log records no backup.")
 	certificateExpiry   = metrics.Gauge("muster_certificate_expiry_timestamp_seconds", "When a certificate expires, as Unix time: ca, server (which musterd renews four months ahead), and site if --tls-cert is set.", "certificate")
@@ -166,6 +177,9 @@ func (c *Control) collectReplica(s metrics.Scrape) {
 	for _, p := range c.conns.Stats() {
 		s.Add(openConnections, float64(p.Open), p.State)
 		s.Add(evictedConnections, float64(p.Evicted), p.State)
+	}
+	if a, err := c.store.NewestArchive(ctx); err == nil {
+		s.Add(archivedEntries, float64(a.Last))
 	}
 	s.Add(clockOffsetGauge, c.clockOffset().Seconds())
 	if at, err := c.store.LastBackup(ctx); err == nil {

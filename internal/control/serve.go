@@ -81,6 +81,7 @@ func (c *Control) Start() error {
 		c.runEveryTick(ctx, c.saveLocalHistory, "cannot save a checkpoint in the state directory; will retry")
 	})
 	s.done.Go(func() { c.runRefusalLog(ctx) })
+	s.done.Go(func() { c.runRetention(ctx) })
 	s.done.Go(func() { c.runWebhooks(ctx) })
 	s.done.Go(func() { c.runReplicaSync(ctx) })
 	s.done.Go(func() { c.runPlanLoop(ctx) })

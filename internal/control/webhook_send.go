@@ -72,6 +72,9 @@ func (c *Control) deliverEvents(ctx context.Context, name string) error {
 
 // sendEvent makes one attempt and returns the HTTP status, if there was a response.
 func (c *Control) sendEvent(ctx context.Context, a *webhook.Attempt) (int, error) {
+	if a.Delivery.Payload == nil {
+		return 0, fmt.Errorf("event %d has been archived; read it with muster audit export", a.Delivery.EventID)
+	}
 	endpoint, err := c.store.WebhookEndpoint(a)
 	if err != nil {
 		return 0, err

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/proto/checkpoint"
 )
 
 func auditTone(e api.AuditEntry) tone {
@@ -76,7 +77,7 @@ func formatDetail(v any) string {
 
 func auditPage(r *request) (*page, error) {
 	// Naming the subjects takes a request each, and rows should not move while they are read.
-	p := &page{Title: "Audit log", Static: true, Buttons: []button{linkButton("Recovery", "/audit/recovery"), r.button("audit-verify")}}
+	p := &page{Title: "Audit log", Static: true, Buttons: []button{linkButton("Recovery", "/audit/recovery"), r.button("audit-checkpoint"), r.button("audit-verify")}}
 	p.add(r.filters(
 		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node.quiesce or request.refused"},
 		field{Name: "actor", Label: "Actor", Placeholder: "Actor, such as admin or system"},
@@ -111,7 +112,7 @@ func historyCard(r *request, subject, nodeID string) (card, error) {
 	}
 	c := card{Title: "History", More: link("Audit log", withQuery("/audit", "subject", subject)), Body: []component{list}}
 	if len(list) == 0 {
-		c.Body = []component{paragraph("No changes have been recorded.")}
+		c.Body = []component{paragraph("No changes have been recorded, or they have been archived.")}
 	}
 	return c, err
 }
@@ -218,20 +219,46 @@ var auditActions = []*action{{
 }, {
 	ID: "audit-verify", Label: "Verify the chain", Permission: api.ActAuditRead,
 	Build: func(r *request, d *dialog) error {
+		saved := d.textarea(field{Name: "checkpoint", Label: "Saved checkpoint", Help: "Optional. The log must still contain its entry."})
 		d.Submit, d.Command = "Verify", command("audit", "verify")
-		d.Text = "Each entry contains the hash of the one before it. Verification reads the whole log, and detects entries that were changed, moved, added or removed."
+		d.Text = "Each entry contains the hash of the one before it. Verification reads the whole log and its archives, and detects entries that were changed, moved, added or removed."
 		d.Run = func(ctx context.Context) error {
 			v, err := r.api.VerifyAudit(ctx)
+			if err == nil && v.OK && strings.TrimSpace(saved) != "" {
+				err = compareCheckpoint(ctx, r.api, saved, &v)
+			}
 			if !v.OK {
 				d.Result = []component{notice{Tone: danger, Title: fmt.Sprint("The chain is broken at entry ", v.BrokenAt), Text: sentence(v.Reason)}}
 				return err
 			}
 			d.Result = []component{
-				notice{Tone: good, Title: "Verified " + api.Count(v.VerifiedTo, "entry", "entries"), Text: "Someone with write access to the database could rewrite the whole chain. To detect that later, store this hash somewhere else."},
+				notice{Tone: good, Title: "Verified " + api.Count(v.VerifiedTo, "entry", "entries"), Text: fmt.Sprint(v.ArchivedTo, " of them are archived. To prove the log without trusting this server, save a checkpoint and use muster audit export.")},
 				code{"Hash of the newest entry", v.Head},
 			}
 			return err
 		}
 		return nil
 	},
+}, {
+	ID: "audit-checkpoint", Label: "Get a checkpoint", Permission: api.ActAuditRead,
+	Build: func(r *request, d *dialog) error {
+		d.Title, d.ReadOnly, d.Wide, d.Command = "Signed checkpoint", true, true, command("audit", "checkpoint")
+		d.Text = "Keep the checkpoint and the key where the administrators of muster cannot change them. Later, they show whether the log was truncated or rewritten."
+		c, err := r.api.AuditCheckpoint(r.ctx)
+		d.Details = []component{code{"Checkpoint", c.Checkpoint}, code{"Public key", c.PublicKey}}
+		return err
+	},
 }}
+
+// compareCheckpoint marks a verified log as broken if it lacks the entry of a saved checkpoint.
+func compareCheckpoint(ctx context.Context, log api.AuditService, saved string, v *api.AuditVerdict) error {
+	c, err := checkpoint.Parse(strings.ReplaceAll(strings.TrimSpace(saved), "\r", "") + "\n")
+	if err != nil || c.Seq == 0 {
+		return api.Invalid("checkpoint", "is not a checkpoint; paste the whole output of muster audit checkpoint")
+	}
+	found, err := log.Audit(ctx, api.AuditFilter{Paging: api.Paging{After: api.AfterSeq(c.Seq - 1).After, Limit: 1}, Archived: true})
+	if len(found.Items) == 0 || found.Items[0].Hash != c.Hash {
+		v.OK, v.BrokenAt, v.Reason = false, c.Seq, "the log lacks the checkpoint's entry: it was truncated, rewritten or restored from a backup"
+	}
+	return err
+}

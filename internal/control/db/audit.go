@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"math"
 	"strings"
 
 	"muster.internal/api"
@@ -12,8 +13,9 @@ import (
 )
 
 var (
+	// LastAuditEntryQuery finds an archived entry only if it was kept as an excerpt.
 	LastAuditEntryQuery = Define("audit/last-of-kind", `
-SELECT at, actor, detail FROM audit WHERE subject = $1 AND action = $2 ORDER BY seq DESC LIMIT 1`)
+SELECT at, actor, detail FROM (`+SelectWithExcerpts(`subject = $1 AND action = $2`)+`) given ORDER BY seq DESC LIMIT 1`)
 	HeadSeqQuery = Define("audit/head", `SELECT seq FROM audit_head WHERE id = 1`)
 	getHeadQuery = Define("audit/get-head", `SELECT seq, hash, waiting, refusals FROM audit_head WHERE id = 1`)
 	setHeadQuery = Define("audit/set-head", `UPDATE audit_head SET seq = $1, hash = $2, waiting = $3, refusals = $4 WHERE id = 1 AND seq = $5`)
@@ -102,7 +104,11 @@ func (t *Tx) nextEntry(actor, action, subject string, d Detail) (e api.AuditEntr
 		t.auditHead.refusals = 0
 	}
 	t.audited = append(t.audited, e)
-	return e, []any{e.Seq, Micros(e.At), e.Actor, e.Action, e.Subject, string(raw), e.PrevHash, e.Hash}, nil
+	return e, auditRow(e), nil
+}
+
+func auditRow(e api.AuditEntry) []any {
+	return []any{e.Seq, Micros(e.At), e.Actor, e.Action, e.Subject, string(e.Detail), e.PrevHash, e.Hash}
 }
 
 // WriteAuditRows inserts the concatenated rows that NextAuditEntry returned.
@@ -156,7 +162,7 @@ var (
 	newestAuditList = DefineList(&List{Name: "audit/newest", Select: selectAudit, Key: []Key{IntKey("seq")}, Descending: true})
 )
 
-// Audit returns one page of audit entries.
+// Audit returns one page of the audit entries that are not archived.
 func (d *DB) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEntry], error) {
 	list := auditList
 	if f.NewestFirst {
@@ -168,11 +174,31 @@ func (d *DB) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEn
 	q.Equal("actor", f.Actor)
 	q.Equal("action", action)
 	q.WhereIf(subjectType != "", "substr(subject || '/', 1, length($1)) = $1", subjectType+"/")
-	return QueryPage(ctx, d, "listing the audit log", q, ScanAuditEntry)
+	page, err := QueryPage(ctx, d, "listing the audit log", q, ScanAuditEntry)
+	if err != nil || f.After == "" {
+		return page, err
+	}
+	after, err := DecodeAuditCursor(f.After)
+	if f.NewestFirst { // the cursor's own entry must still be there
+		after = max(after, 1) - 1
+	}
+	if err == nil {
+		err = d.CheckNotArchived(ctx, after)
+	}
+	return page, err
+}
+
+// DecodeAuditCursor returns the sequence number in a cursor of the audit log.
+func DecodeAuditCursor(cursor string) (int64, error) {
+	key, err := DecodeCursor(auditList.Name, auditList.Key, cursor)
+	if err != nil {
+		return 0, err
+	}
+	return key[0].(int64), nil
 }
 
 // AuditAfter reads the change feed: up to limit entries that follow seq, oldest first. An
-// empty subject matches all.
+// empty subject matches all. It skips archived entries; see CheckNotArchived.
 func (d *DB) AuditAfter(ctx context.Context, seq int64, subject string, limit int) (es []api.AuditEntry, err error) {
 	q, args := auditAfterQuery, []any{seq, limit}
 	if subject != "" {
@@ -199,11 +225,21 @@ func ScanAuditEntry(scan func(...any) error) (api.AuditEntry, error) {
 	return e, err
 }
 
-// VerifyAudit checks the whole hash chain and reports the first entry that was altered.
+// VerifyAudit checks the hash chain from the end of the archives, and reports the first entry
+// that was altered. It does not check the archives.
 func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
-	var v api.AuditVerdict
-	err := d.Snapshot(ctx, "verifying the audit log", func(r *ReadTx) error {
-		v = api.AuditVerdict{OK: true}
+	v, _, err := d.WalkAudit(ctx, func(api.AuditEntry, bool) {})
+	return v, err
+}
+
+// WalkAudit is like VerifyAudit, but calls visit for each valid entry and also returns the archive
+// that they follow. It may start over with the first entry.
+func (d *DB) WalkAudit(ctx context.Context, visit func(e api.AuditEntry, first bool)) (v api.AuditVerdict, newest Archive, err error) {
+	err = d.Snapshot(ctx, "verifying the audit log", func(r *ReadTx) error {
+		if newest, err = FindNewestArchive(r); err != nil {
+			return err
+		}
+		v = api.AuditVerdict{OK: true, VerifiedTo: newest.Last, Head: newest.Hash, ArchivedTo: newest.Last}
 		var head auditHead
 		if found, err := r.Get(getHeadQuery, nil, &head.seq, &head.hash, &head.waiting, &head.refusals); err != nil {
 			return err
@@ -211,12 +247,15 @@ func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 			v.OK, v.BrokenAt, v.Reason = false, 1, "the audit head row is missing"
 			return nil
 		}
-		for v.OK {
+		// Start below every number, so that a row inserted before the chain is found.
+		for after := int64(math.MinInt64); v.OK; after = v.VerifiedTo {
 			from := v.VerifiedTo
-			if err := r.Each(auditAfterQuery, []any{from, 1000}, func(scan func(...any) error) error {
+			if err := r.Each(auditAfterQuery, []any{after, 1000}, func(scan func(...any) error) error {
 				e, err := ScanAuditEntry(scan)
 				if err == nil && v.OK {
-					audit.VerifyNext(&v, e)
+					if audit.VerifyNext(&v, e); v.OK {
+						visit(e, e.Seq == newest.Last+1)
+					}
 				}
 				return err
 			}); err != nil {
@@ -232,7 +271,7 @@ func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 		}
 		return nil
 	})
-	return v, err
+	return v, newest, err
 }
 
 // Head returns the sequence number of the last audit entry. See also ChangeHead.

@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"muster.internal/api"
+	"muster.internal/internal/proto/checkpoint"
 )
 
 var (
@@ -21,9 +22,10 @@ type Position struct {
 // history holds the newest position that this process has seen. If the database later lacks
 // it, everything that the process remembers about the database is suspect.
 type history struct {
-	mu     sync.Mutex
-	newest Position
-	lost   chan struct{} // closed once newest was found missing
+	mu      sync.Mutex
+	newest  Position
+	sealKey checkpoint.Verifier
+	lost    chan struct{} // closed once newest was found missing
 }
 
 func (h *history) position() Position {
@@ -43,7 +45,7 @@ func (h *history) advance(p Position) {
 // check fails, now and for good, if the log that ends at head lacks seen. seen must have been
 // read from h before head was read from the database.
 func (h *history) check(from Querier, head, seen Position) error {
-	found, err := logContains(from, head, seen)
+	found, err := h.contains(from, head, seen)
 	if err != nil || found {
 		return err
 	}
@@ -66,14 +68,29 @@ func (h *history) err() error {
 	}
 }
 
-// logContains reports whether the log that ends at head includes p.
-func logContains(from Querier, head, p Position) (bool, error) {
+// contains reports whether the log that ends at head includes p. Archived entries count, without
+// a look at their hashes, if the archive is sealed: the log had passed this check by then.
+func (h *history) contains(from Querier, head, p Position) (bool, error) {
 	if p.Seq == 0 || p.Seq >= head.Seq {
 		return p.Seq == 0 || p == head, nil
 	}
 	var hash string
-	_, err := from.Get(entryHashQuery, []any{p.Seq}, &hash)
-	return hash == p.Hash, err
+	if found, err := from.Get(entryHashQuery, []any{p.Seq}, &hash); err != nil || found {
+		return hash == p.Hash, err
+	}
+	a, err := FindNewestArchive(from)
+	h.mu.Lock()
+	key := h.sealKey
+	h.mu.Unlock()
+	return (p.Seq < a.Last || p == Position{a.Last, a.Hash}) && a.Sealed(key), err
+}
+
+// TrustSeals sets the key that verifies the seals of archives. Without it, the log contains no
+// archived position.
+func (d *DB) TrustSeals(key checkpoint.Verifier) {
+	d.history.mu.Lock()
+	defer d.history.mu.Unlock()
+	d.history.sealKey = key
 }
 
 // FindPosition returns the position of the audit log's last entry.
@@ -103,7 +120,7 @@ func (d *DB) Contains(ctx context.Context, p Position) (found bool, err error) {
 	err = d.Read(ctx, "finding an audit entry", func(r *ReadTx) error {
 		head, err := FindPosition(r)
 		if err == nil {
-			found, err = logContains(r, head, p)
+			found, err = d.history.contains(r, head, p)
 		}
 		return err
 	})

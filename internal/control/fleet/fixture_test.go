@@ -265,6 +265,10 @@ func fillLaterTables(t testing.TB, s *Fleet) {
 	execSQL(t, s, "INSERT INTO recovery VALUES (1, FALSE, 2, 'the database was restored', 1, 1, '', '')")
 	execSQL(t, s, `INSERT INTO lost_changes VALUES ('ab', 2, '{"seq":2}')`)
 	execSQL(t, s, "INSERT INTO node_holds VALUES ('"+node+"', 1, -1, TRUE, FALSE, NULL)")
+	first := must[[]api.AuditEntry](t)(s.AuditAfter(ctx, 0, "", 1))
+	if err := s.RecordAuditArchive(ctx, startTime, db.Archive{First: 1, Last: 1, Hash: first[0].Hash, Digest: "sha256:" + first[0].Hash}, first); err != nil {
+		t.Fatal(err)
+	}
 	execSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+machineNo(1).uuid+"', 'vm', 'theirs', 1, NULL, '')")
 	execSQL(t, s, "INSERT INTO distinct_machines VALUES ('"+machineNo(1).uuid+"', '"+machineNo(8).uuid+"')")
 }

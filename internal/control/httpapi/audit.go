@@ -18,8 +18,12 @@ func (a *API) registerAuditRoutes() {
 			in.Wait = secondsToDuration(in.WaitSeconds)
 			return s.Audit(ctx, in.AuditFilter)
 		})
-	handleJSON(a, op{method: get, path: "/v1/audit/verify", id: "verify-audit", summary: "Verify the audit log's hash chain", actions: anyOf(api.ActAuditRead)},
+	handleJSON(a, op{method: get, path: "/v1/audit/verify", id: "verify-audit", summary: "Verify the audit log's hash chain, including its archives", actions: anyOf(api.ActAuditRead)},
 		func(ctx context.Context, s Session, _ *noInput) (api.AuditVerdict, error) {
 			return s.VerifyAudit(ctx)
+		})
+	handleJSON(a, op{method: get, path: "/v1/audit/checkpoint", id: "get-audit-checkpoint", summary: "Get a signed checkpoint of the audit log, and the public key", actions: anyOf(api.ActAuditRead)},
+		func(ctx context.Context, s Session, _ *noInput) (api.AuditCheckpoint, error) {
+			return s.AuditCheckpoint(ctx)
 		})
 }

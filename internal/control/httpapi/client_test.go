@@ -153,6 +153,7 @@ var methodCalls = []methodCall{
 	call1("RevokeKey", "admin", noResult(allServices.RevokeKey)),
 	callList("Audit", "key-audit_only", allServices.Audit),
 	call0("VerifyAudit", "key-audit_only", allServices.VerifyAudit),
+	call0("AuditCheckpoint", "key-audit_only", allServices.AuditCheckpoint),
 	call0("Replicas", "viewer", allServices.Replicas),
 	call0("Booters", "viewer", allServices.Booters),
 	call1("RemoveBooter", "admin", noResult(allServices.RemoveBooter)),

@@ -247,6 +247,10 @@ func (s session) Audit(c ctx, f api.AuditFilter) (api.Page[api.AuditEntry], erro
 	}
 	return fakeResult[api.Page[api.AuditEntry]](s.f, "Audit", f)
 }
+func (s session) AuditCheckpoint(ctx) (api.AuditCheckpoint, error) {
+	return fakeResult[api.AuditCheckpoint](s.f, "AuditCheckpoint")
+}
+
 func (s session) VerifyAudit(ctx) (api.AuditVerdict, error) {
 	return fakeResult[api.AuditVerdict](s.f, "VerifyAudit")
 }

@@ -13,7 +13,7 @@ var (
 	listAuthoritiesQuery = db.Define("authorities/list", `SELECT generation, certificate, sealed_key, created_at, retired_at FROM authorities WHERE generation > 0 ORDER BY generation`)
 	addAuthorityQuery    = db.Define("authorities/add", `INSERT INTO authorities (generation, certificate, sealed_key, created_at) VALUES ($1, $2, $3, $4)`)
 	anyOperatorQuery     = db.Define("authorities/any-operator", `SELECT created_at FROM operators WHERE name >= '' ORDER BY name LIMIT 1`)
-	firstEntryQuery      = db.Define("authorities/first-entry", `SELECT at FROM audit WHERE subject = $1 ORDER BY seq LIMIT 1`)
+	firstEntryQuery      = db.Define("authorities/first-entry", `SELECT at FROM (`+db.SelectWithExcerpts(`subject = $1`)+`) given ORDER BY seq LIMIT 1`)
 )
 
 // An Authority is one generation of the installation's CA.

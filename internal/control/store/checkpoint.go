@@ -45,6 +45,8 @@ func (s *Store) openSigner(ctx context.Context, master []byte) error {
 			return err
 		}
 	}
-	s.Signer, err = checkpoint.NewSigner(seed)
+	if s.Signer, err = checkpoint.NewSigner(seed); err == nil {
+		s.TrustSeals(s.Signer.Verifier)
+	}
 	return err
 }

@@ -44,6 +44,13 @@ func Extend(history []api.Period, e api.AuditEntry) ([]api.Period, error) {
 	return append(history, api.Period{State: to, Since: e.At, Event: event, By: e.Actor, Reason: detail.Reason, Seq: e.Seq}), nil
 }
 
+// MayExtend reports whether an audit entry of a registration can be part of its history.
+func MayExtend(e api.AuditEntry) bool {
+	return slices.ContainsFunc(append([]api.RegistrationState{none}, api.RegistrationStates...), func(from api.RegistrationState) bool {
+		return len(nextStates(from, eventOf(e))) > 0
+	})
+}
+
 // nextStates returns the registration states that event e can lead to from the given
 // state.
 func nextStates(from api.RegistrationState, e api.Event) (to []api.RegistrationState) {

@@ -30,7 +30,7 @@ SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrat
 	fleetMirrorsQuery     = db.Define("fleet/mirrors", `SELECT node_id, kind, digest FROM node_mirrors`)
 	fleetGenerationsQuery = db.Define("fleet/generations", `SELECT node_id, max(generation) FROM declarations GROUP BY node_id`)
 	anyLeavingDiskQuery   = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
-	firstAuditEntryQuery  = db.Define("audit/first", `SELECT hash FROM audit WHERE seq = 1`)
+	firstAuditEntryQuery  = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
 )
 
 // FleetState is a consistent snapshot of the planner's inputs. The data it points to is

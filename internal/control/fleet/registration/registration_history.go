@@ -14,8 +14,7 @@ var (
 		Select: `SELECT v.move_id, v.placement_id, v.from_node, v.to_node, v.from_machine, v.to_machine, v.outcome, v.started_at, v.ended_at,
  COALESCE(p.module, ''), COALESCE(p.name, ''), ` + store.NodeNameOf("v.from_node") + `, ` + store.NodeNameOf("v.to_node") + `
 FROM moves v LEFT JOIN placements p ON p.placement_id = v.placement_id`})
-	machineAuditQuery = db.Define("audit/machine", `
-SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit WHERE subject IN ($1, $2) ORDER BY seq`)
+	machineAuditQuery = db.Define("audit/machine", db.SelectWithExcerpts(`subject IN ($1, $2)`)+` ORDER BY seq`)
 )
 
 // Moves returns one page of placement moves. The machine filter matches either byte order
@@ -49,7 +48,18 @@ func (s *Service) RegistrationHistory(ctx context.Context, uuid string) (all []a
 		})
 	})
 	if err == nil && len(all) == 0 {
-		err = api.Problemf(api.CodeNotFound, "no machine with UUID %s was ever registered", uuid)
+		err = s.noHistoryError(ctx, uuid)
 	}
 	return all, err
+}
+
+func (s *Service) noHistoryError(ctx context.Context, uuid string) error {
+	a, err := s.NewestArchive(ctx)
+	switch {
+	case err != nil:
+		return err
+	case a.Last > 0:
+		return api.Problemf(api.CodeNotFound, "no machine with UUID %s is or was recently registered; search the archives with muster audit export --subject %s", uuid, store.RegistrationSubject(uuid))
+	}
+	return api.Problemf(api.CodeNotFound, "no machine with UUID %s was ever registered", uuid)
 }

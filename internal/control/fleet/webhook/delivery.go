@@ -44,7 +44,8 @@ func scanDelivery(scan func(...any) error) (d api.WebhookDelivery, err error) {
 	return d, err
 }
 
-// loadDelivery returns a delivery with its payload, or a CodeNotFound problem.
+// loadDelivery returns a delivery, or a CodeNotFound problem. It has a payload unless its event
+// has been archived.
 func loadDelivery(r db.Querier, name string, number int64) (d api.WebhookDelivery, err error) {
 	if err := r.Each(getDeliveryQuery, []any{name, number}, func(scan func(...any) error) error {
 		d, err = scanDelivery(scan)

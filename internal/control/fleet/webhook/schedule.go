@@ -108,6 +108,11 @@ func (s *Service) QueueWebhookEvents(ctx context.Context, now time.Time, name st
 			if err != nil || w.feedSeq != seen.feedSeq { // another replica queued them
 				return err
 			}
+			if first := entries[0].Seq; first > w.feedSeq+1 { // waiting for a dead receiver would stop archiving
+				if _, err := t.Audit("skip_archived", subject(name), db.Detail{"first": w.feedSeq + 1, "last": first - 1}); err != nil {
+					return err
+				}
+			}
 			var events []api.FeedEvent
 			for _, entry := range entries {
 				// A receiver that calls the API, or is the API, could turn each refusal into another.
@@ -197,7 +202,7 @@ func (s *Service) RecordWebhookResult(ctx context.Context, now time.Time, a *Att
 			w.Failures, w.Error = w.Failures+1, api.OneLine(r.Err.Error())
 			w.retryAt = db.Micros(t.Now.Add(backoff(w.Failures, firstWebhookDelay, MaxWebhookDelay)))
 			d.RetryAt = new(t.Now.Add(backoff(d.Attempts, firstDeliveryDelay, MaxDeliveryDelay)))
-			if d.Attempts >= MaxAttempts || d.Kind == api.WebhookTestKind {
+			if d.Attempts >= MaxAttempts || d.Kind == api.WebhookTestKind || d.Payload == nil {
 				d.State, d.RetryAt = api.DeliveryFailed, nil
 			}
 		}

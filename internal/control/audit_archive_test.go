@@ -1,0 +1,246 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/blob"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/audit"
+)
+
+const pastRetention = DefaultAuditRetention + 48*time.Hour
+
+func mustSucceed(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// addEntries appends n audit entries and returns the position of the last.
+func addEntries(t *testing.T, c *Control, at time.Time, n int) db.Position {
+	t.Helper()
+	mustSucceed(t, c.store.Write(t.Context(), "adding entries", at, root, func(tx *store.Tx) (err error) {
+		for i := 0; i < n && err == nil; i++ {
+			_, err = tx.Audit("note", fmt.Sprint("node/", i%7), nil)
+		}
+		return err
+	}))
+	p, err := c.store.Position(t.Context())
+	mustSucceed(t, err)
+	return p
+}
+
+func archivedTo(t *testing.T, c *Control) db.Archive {
+	t.Helper()
+	a, err := c.store.NewestArchive(t.Context())
+	mustSucceed(t, err)
+	return a
+}
+
+func tamper(t *testing.T, c *Control, statements ...string) {
+	t.Helper()
+	mustSucceed(t, c.store.Write(t.Context(), "tampering", time.Time{}, root, func(tx *store.Tx) (err error) {
+		for _, text := range statements {
+			_, failure := tx.Exec(&db.Query{Name: text, Text: text})
+			err = errors.Join(err, failure)
+		}
+		return err
+	}))
+}
+
+func archiveFile(c *Control, a db.Archive) (path string) {
+	filepath.WalkDir(filepath.Join(c.cfg.Dir, blob.Audit), func(p string, _ os.DirEntry, _ error) error {
+		if strings.HasSuffix(p, a.Digest[len(a.Digest)-60:]) {
+			path = p
+		}
+		return nil
+	})
+	return path
+}
+
+func TestArchiveTakesOnlyOldEntries(t *testing.T) {
+	t.Parallel()
+	c, now := openControl(t)
+	ctx := t.Context()
+	addEntries(t, c, now.AddDate(50, 0, 0), 1) // from a wrong clock
+	old := addEntries(t, c, *now, maxArchiveEntries+20)
+	*now = now.Add(pastRetention)
+	addEntries(t, c, now.Add(-DefaultAuditRetention), 1)
+	addEntries(t, c, time.Unix(0, 0), 1) // also from a wrong clock
+	addEntries(t, c, *now, 2*minLiveEntries)
+	mustSucceed(t, c.ApplyRetention(ctx))
+	if a := archivedTo(t, c); a.First != maxArchiveEntries+1 || a.Last != old.Seq {
+		t.Fatalf("the second archive has entries %d to %d, want the rest up to %d", a.First, a.Last, old.Seq)
+	}
+
+	*now = now.Add(pastRetention)
+	head := addEntries(t, c, time.Unix(0, 0), 1)
+	mustSucceed(t, c.ApplyRetention(ctx))
+	if a := archivedTo(t, c); a.Last != head.Seq-minLiveEntries {
+		t.Errorf("archived up to entry %d of %d", a.Last, head.Seq)
+	}
+	v, err := c.As(root).VerifyAudit(ctx)
+	if err != nil || !v.OK || v.VerifiedTo != head.Seq+1 || v.ArchivedTo != head.Seq-minLiveEntries {
+		t.Errorf("%+v, %v", v, err)
+	}
+	all, err := api.All(ctx, c.As(root).Audit, api.AuditFilter{Archived: true, Paging: api.AfterSeq(maxArchiveEntries - 1500)})
+	for i, e := range all {
+		if e.Seq != int64(maxArchiveEntries-1499+i) {
+			t.Fatalf("item %d is entry %d", i, e.Seq)
+		}
+	}
+	if err != nil || all[len(all)-1].Seq != v.VerifiedTo {
+		t.Errorf("listed %d entries: %v", len(all), err)
+	}
+	wantMetrics(t, c, fmt.Sprint("muster_audit_archived_entries ", v.ArchivedTo))
+}
+
+// A lossyStore acknowledges blobs without storing them.
+type lossyStore struct{ blob.Store }
+
+func (lossyStore) Put(context.Context, string, int64, io.Reader) error { return nil }
+
+func TestArchiveDeletesNothingUnverified(t *testing.T) {
+	t.Parallel()
+	for name, spoil := range map[string]func(t *testing.T, c *Control){
+		"the storage loses the archive": func(_ *testing.T, c *Control) { c.blobs.Audit = lossyStore{c.blobs.Audit} },
+		"the previous archive is elsewhere": func(t *testing.T, c *Control) {
+			mustSucceed(t, os.Remove(archiveFile(c, archivedTo(t, c))))
+		},
+		"an old entry was deleted": func(t *testing.T, c *Control) { tamper(t, c, `DELETE FROM audit WHERE seq = 60`) },
+		// These entries are consistent with the archive before them, and only later ones disagree.
+		"the old entries were rewritten": func(t *testing.T, c *Control) {
+			es, err := c.store.AuditAfter(t.Context(), 0, "", 40)
+			mustSucceed(t, err)
+			for i, prev := 0, es[0].PrevHash; i < len(es); i++ {
+				e := es[i]
+				e.Actor, e.PrevHash = "system", prev
+				prev = audit.Hash(e)
+				tamper(t, c, fmt.Sprintf(`UPDATE audit SET actor = 'system', prev_hash = '%s', hash = '%s' WHERE seq = %d`, e.PrevHash, prev, e.Seq))
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c, now := openControl(t)
+			addEntries(t, c, *now, 150)
+			*now = now.Add(pastRetention)
+			mustSucceed(t, c.ApplyRetention(t.Context()))
+			addEntries(t, c, *now, 20)
+			before := archivedTo(t, c)
+			spoil(t, c)
+			if err := c.ApplyRetention(t.Context()); err == nil || archivedTo(t, c) != before {
+				t.Errorf("archived up to %d, after %d: %v", archivedTo(t, c).Last, before.Last, err)
+			}
+		})
+	}
+}
+
+func TestVerifyCoversArchives(t *testing.T) {
+	t.Parallel()
+	// deleteAsArchive deletes the oldest live entries and claims that they were archived.
+	deleteAsArchive := func(t *testing.T, c *Control, a db.Archive, seal string) {
+		tamper(t, c, fmt.Sprintf(`INSERT INTO audit_archives (first_seq, last_seq, hash, digest, seal) SELECT %d, seq, hash, '%s', '%s' FROM audit WHERE seq = %d`, a.Last+1, a.Digest, seal, a.Last+30),
+			fmt.Sprint(`DELETE FROM audit WHERE seq <= `, a.Last+30))
+	}
+	for name, k := range map[string]struct {
+		spoil     func(t *testing.T, c *Control, first, second db.Archive)
+		reason    string
+		contained bool // whether a checkpoint before the boundary still counts
+	}{
+		"intact":       {func(*testing.T, *Control, db.Archive, db.Archive) {}, "", true},
+		"missing file": {func(t *testing.T, c *Control, a, _ db.Archive) { mustSucceed(t, os.Remove(archiveFile(c, a))) }, "is not in", true},
+		"cut file":     {func(t *testing.T, c *Control, a, _ db.Archive) { mustSucceed(t, os.Truncate(archiveFile(c, a), 500)) }, "is damaged", true},
+		"missing row": {func(t *testing.T, c *Control, _, _ db.Archive) {
+			tamper(t, c, `DELETE FROM audit_archives WHERE first_seq = 1`)
+		}, "entry 1 is missing", true},
+		"missing rows": {func(t *testing.T, c *Control, _, _ db.Archive) { tamper(t, c, `DELETE FROM audit_archives`) }, "entry 1 is missing", false},
+		"entry before the boundary": {func(t *testing.T, c *Control, _, _ db.Archive) {
+			tamper(t, c, `INSERT INTO audit SELECT 0, at, actor, action, subject, detail, prev_hash, hash FROM audit LIMIT 1`)
+		}, "found entry 0", true},
+		"deletion with an earlier seal": {func(t *testing.T, c *Control, _, a db.Archive) { deleteAsArchive(t, c, a, a.Seal) }, "is damaged", false},
+		"deletion with a checkpoint as its seal": {func(t *testing.T, c *Control, _, a db.Archive) {
+			es, err := c.store.AuditAfter(t.Context(), a.Last+29, "", 1)
+			signed, signErr := c.signCheckpoint(db.Position{Seq: es[0].Seq, Hash: es[0].Hash}, 0)
+			mustSucceed(t, err, signErr)
+			deleteAsArchive(t, c, a, signed)
+		}, "is damaged", false},
+		"archived by someone else": {func(t *testing.T, c *Control, _, _ db.Archive) {
+			tamper(t, c, `UPDATE audit_archives SET seal = ''`)
+		}, "did not archive them", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c, now := openControl(t)
+			ctx := t.Context()
+			early := addEntries(t, c, *now, 10)
+			var archives []db.Archive
+			for range 2 {
+				addEntries(t, c, *now, 120)
+				*now = now.Add(pastRetention)
+				mustSucceed(t, c.ApplyRetention(ctx))
+				archives = append(archives, archivedTo(t, c))
+			}
+			k.spoil(t, c, archives[0], archives[1])
+			v, err := c.As(root).VerifyAudit(ctx)
+			if err != nil || v.OK != (k.reason == "") || !strings.Contains(v.Reason, k.reason) {
+				t.Errorf("%+v, %v; want %q", v, err, k.reason)
+			}
+			if found, err := c.store.Contains(ctx, early); err != nil || found != k.contained {
+				t.Errorf("Contains(entry %d) = %v, %v", early.Seq, found, err)
+			}
+			if found, _ := c.store.Contains(ctx, db.Position{Seq: archives[1].Last, Hash: early.Hash}); found {
+				t.Error("the last archived entry matches another hash")
+			}
+		})
+	}
+}
+
+// These come from entries that are archived, and are read again after a restart.
+func TestExcerptsOutliveTheArchive(t *testing.T) {
+	t.Parallel()
+	c, now := openControl(t)
+	ctx := t.Context()
+	mustSucceed(t, c.store.RecordBackup(ctx, *now, root, 1, 1), c.store.RecordBackup(ctx, now.Add(time.Hour), root, 2, 1))
+	addEntries(t, c, *now, 150)
+	read := func() string {
+		state, stateErr := c.store.NewFleetReader().Read(ctx, *now)
+		backup, backupErr := c.store.LastBackup(ctx)
+		start, startErr := c.store.FirstStart(ctx, "admin")
+		mustSucceed(t, stateErr, backupErr, startErr)
+		return fmt.Sprint("planner seed ", state.Seed, ", last backup ", backup, ", first start ", start)
+	}
+	before := read()
+	*now = now.Add(pastRetention)
+	mustSucceed(t, c.ApplyRetention(ctx))
+	if after := read(); after != before || archivedTo(t, c).Last == 0 {
+		t.Errorf("before: %s\nafter:  %s", before, after)
+	}
+}
+
+func TestWebhookFallsBehindTheArchive(t *testing.T) {
+	t.Parallel()
+	c, now := openControl(t)
+	ctx := t.Context()
+	_, err := c.store.AddWebhook(ctx, *now, root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/", Kinds: []string{"key"}})
+	newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
+	mustSucceed(t, err, c.store.QueueWebhookEvents(ctx, *now, "w"))
+	addEntries(t, c, *now, 150)
+	*now = now.Add(pastRetention)
+	mustSucceed(t, c.ApplyRetention(ctx), c.deliverEvents(ctx, "w"))
+	if d, err := c.store.WebhookDelivery(ctx, "w", 1); err != nil || d.State != api.DeliveryFailed || !strings.Contains(d.Error, "has been archived") {
+		t.Errorf("%+v, %v", d, err)
+	}
+	if skips, err := c.store.Audit(ctx, api.AuditFilter{Kind: "webhook.skip_archived"}); err != nil || len(skips.Items) != 1 {
+		t.Errorf("entries about skipped events: %+v, %v", skips.Items, err)
+	}
+}

@@ -1,0 +1,112 @@
+package db
+
+import (
+	"context"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/proto/checkpoint"
+)
+
+const selectArchives = `SELECT first_seq, last_seq, hash, digest, seal FROM audit_archives `
+
+var (
+	archivesAfterQuery = Define("audit-archives/after", selectArchives+`WHERE last_seq > $1 ORDER BY last_seq LIMIT $2`)
+	newestArchiveQuery = Define("audit-archives/newest", selectArchives+`WHERE last_seq > 0 ORDER BY last_seq DESC LIMIT 1`)
+	addArchiveQuery    = Define("audit-archives/add", `INSERT INTO audit_archives (first_seq, last_seq, hash, digest, seal) VALUES ($1, $2, $3, $4, $5)`)
+	dropArchivedQuery  = Define("audit/drop-archived", `DELETE FROM audit WHERE seq >= $1 AND seq <= $2`)
+	addExcerptsQuery   = DefineBatch("audit-excerpts/add", func(n int) string {
+		return `INSERT INTO audit_excerpts (` + auditColumns + `) VALUES ` + ValuesList(n, entryColumns)
+	})
+)
+
+const auditColumns = `seq, at, actor, action, subject, detail, prev_hash, hash`
+
+// SelectWithExcerpts returns SQL that selects audit entries for ScanAuditEntry, including the
+// archived ones that were passed to AddArchive as excerpts.
+func SelectWithExcerpts(where string) string {
+	return `SELECT ` + auditColumns + ` FROM audit WHERE ` + where + ` UNION ALL SELECT ` + auditColumns + ` FROM audit_excerpts WHERE ` + where
+}
+
+// An Archive is a run of audit entries that has moved to the blob store. The archives hold
+// entries 1 to the newest archive's Last, and the audit table holds the rest.
+type Archive struct {
+	First, Last int64
+	Hash        string // of entry Last
+	Digest      string // of the blob
+	Seal        string // see checkpoint.Signer.Seal
+}
+
+// Sealed reports whether a's end was signed by the installation that v belongs to. Anyone who
+// can write to the database can add a row; only a seal shows that its entries were archived.
+func (a Archive) Sealed(v checkpoint.Verifier) bool { return v.VerifySeal(a.Seal, a.Last, a.Hash) }
+
+func findArchives(from Querier, q *Query, args ...any) (all []Archive, err error) {
+	err = from.Each(q, args, func(scan func(...any) error) error {
+		var a Archive
+		err := scan(&a.First, &a.Last, &a.Hash, &a.Digest, &a.Seal)
+		all = append(all, a)
+		return err
+	})
+	return all, err
+}
+
+// FindNewestArchive returns the archive that the audit table follows, or the zero Archive.
+func FindNewestArchive(from Querier) (Archive, error) {
+	all, err := findArchives(from, newestArchiveQuery)
+	return append(all, Archive{})[0], err
+}
+
+// NewestArchive is FindNewestArchive in a read of its own.
+func (d *DB) NewestArchive(ctx context.Context) (a Archive, err error) {
+	err = d.Read(ctx, "reading the end of the audit archives", func(r *ReadTx) error {
+		a, err = FindNewestArchive(r)
+		return err
+	})
+	return a, err
+}
+
+// ArchivesAfter returns the first limit archives that have entries after seq.
+func (d *DB) ArchivesAfter(ctx context.Context, seq int64, limit int) (all []Archive, err error) {
+	err = d.Read(ctx, "listing audit archives", func(r *ReadTx) error {
+		all, err = findArchives(r, archivesAfterQuery, seq, limit)
+		return err
+	})
+	return all, err
+}
+
+// CheckNotArchived returns a CodeGone problem if the entry that follows a cursor has been
+// archived. Call it after reading from the cursor, so that an archive in between is noticed.
+func (d *DB) CheckNotArchived(ctx context.Context, after int64) error {
+	a, err := d.NewestArchive(ctx)
+	if err != nil || after >= a.Last {
+		return err
+	}
+	return api.Problemf(api.CodeGone, "cannot read audit entry %d: entries up to %d have been archived; continue after %[2]d, and read the earlier ones with muster audit export", after+1, a.Last)
+}
+
+// AddArchive replaces audit entries with the archive that holds them, and keeps copies of the
+// excerpts among them. It returns CodeConflict if another replica has archived them first.
+func (t *Tx) AddArchive(a Archive, excerpts []api.AuditEntry) error {
+	newest, err := FindNewestArchive(t)
+	if err != nil {
+		return err
+	}
+	if a.First != newest.Last+1 {
+		return api.Problemf(api.CodeConflict, "cannot archive audit entries from %d: the archives end at %d", a.First, newest.Last)
+	}
+	if _, err := t.Exec(addArchiveQuery, a.First, a.Last, a.Hash, a.Digest, a.Seal); err != nil {
+		return err
+	}
+	for part := range slices.Chunk(excerpts, MaxBatchRows) {
+		var rows []any
+		for _, e := range part {
+			rows = append(rows, auditRow(e)...)
+		}
+		if _, err := t.ExecBatch(addExcerptsQuery, entryColumns, rows); err != nil {
+			return err
+		}
+	}
+	_, err = t.Exec(dropArchivedQuery, a.First, a.Last)
+	return err
+}
