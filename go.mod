@@ -4,6 +4,7 @@ go 1.26.0
 
 // Dependencies of the programs.
 require (
+	filippo.io/age v1.3.2 // encrypts backups
 	github.com/containerd/errdefs v1.0.0 // errors of the container client
 	github.com/coreos/go-oidc/v3 v3.22.0 // single sign-on: discovery and ID tokens
 	github.com/coreos/go-systemd/v22 v22.7.0 // services, over D-Bus
@@ -53,6 +54,7 @@ require (
 )
 
 require (
+	filippo.io/hpke v0.4.0 // indirect
 	github.com/BurntSushi/toml v1.6.0 // indirect
 	github.com/Microsoft/go-winio v0.6.4 // indirect
 	github.com/beorn7/perks v1.0.1 // indirect

@@ -32,7 +32,10 @@ import (
 const runAsCLI = "MUSTER_TEST_RUN_AS_CLI"
 
 func TestMain(m *testing.M) {
-	if os.Getenv(runAsCLI) != "" {
+	if filepath.Base(os.Args[0]) == "musterd" { // see linkPrograms
+		main()
+	}
+	if filepath.Base(os.Args[0]) == "muster" || os.Getenv(runAsCLI) != "" {
 		cli.Main()
 	}
 	testbed.Tune()

@@ -121,6 +121,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	own.Func("audit-retention", fmt.Sprintf("`days` that audit entries stay in the database before they are archived (default %d)", control.DefaultAuditRetention/day), setDays(&cfg.AuditRetention))
 	own.BoolVarP(&verbose, "verbose", "v", false, "log every request")
 	cmd.AddCommand(newVersionCommand(stdout), newCACommand(&cfg, stdout), newResetPasswordCommand(&cfg, stdout), newKeyCommand(&cfg, stdout), newAdoptMasterKeyCommand(&cfg, stdout), newAdoptCACommand(&cfg, stdout), newRotateMasterKeyCommand(&cfg, stdout))
+	cmd.AddCommand(newBackupCommand(&cfg, stdout, stderr), newRestoreCommand(&cfg, stdout, stderr))
 	return cmd
 }
 

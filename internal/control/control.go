@@ -134,6 +134,13 @@ func (c Config) storeURL() string {
 	return c.Store
 }
 
+func (c Config) checkStoreKind() error {
+	if kind, _, isURL := strings.Cut(c.Store, "://"); isURL && kind != "postgres" && kind != "postgresql" {
+		return fmt.Errorf("unknown store kind %.20q: use postgres://… or the path of a SQLite file", kind)
+	}
+	return nil
+}
+
 // Open opens the database and state directory. On first start it creates the CA, the
 // master key and the first operator.
 func Open(ctx context.Context, cfg Config) (*Control, error) {
@@ -181,8 +188,8 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	if err := os.MkdirAll(c.cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	if kind, _, isURL := strings.Cut(c.cfg.Store, "://"); isURL && kind != "postgres" && kind != "postgresql" {
-		return fmt.Errorf("unknown store kind %.20q: use postgres://… or the path of a SQLite file", kind)
+	if err := c.cfg.checkStoreKind(); err != nil {
+		return err
 	}
 	if err := c.lockAll(); err != nil {
 		return err

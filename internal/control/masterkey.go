@@ -33,6 +33,9 @@ func (c Config) masterKeyFile() string {
 // openFleet opens the database with the master key. It creates a key only in the state
 // directory, and only for a database that has none.
 func openFleet(ctx context.Context, cfg Config, o store.Options) (f *fleet.Fleet, err error) {
+	if err := checkRestored(cfg.Dir); err != nil && !o.Importing {
+		return nil, err
+	}
 	path, created := cfg.masterKeyFile(), false
 	o.URL = cfg.storeURL()
 	o.LoadMasterKeys = func(databaseHasKey bool) ([][]byte, error) {

@@ -46,7 +46,21 @@ type DB struct {
 // is postgres://… (or postgresql://…), the path of a SQLite file, or memory:NAME.
 // log receives the causes that errors do not reveal to callers; it may be nil.
 func Open(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
+	return open(ctx, url, log, false)
+}
+
+// OpenImported is like Open, for the process that has yet to call FinishImport.
+func OpenImported(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
+	return open(ctx, url, log, true)
+}
+
+func open(ctx context.Context, url string, log *slog.Logger, importing bool) (*DB, error) {
 	d, err := openPools(ctx, url, log)
+	if err == nil && !importing {
+		if err = d.checkRestored(ctx); err != nil {
+			d.closePools()
+		}
+	}
 	if err != nil {
 		return nil, fmt.Errorf("open the store: %w", err)
 	}

@@ -2,6 +2,7 @@ package store
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -28,4 +29,19 @@ func (s *Store) LastBackup(ctx context.Context) (at time.Time, err error) {
 		return err
 	})
 	return at, err
+}
+
+// CheckExportedMasterKeys returns ErrWrongMasterKey if c shows that the database is encrypted
+// with a key that is not among masters. It accepts the chunks of all other tables.
+func CheckExportedMasterKeys(c db.Chunk, masters [][]byte) error {
+	if c.Table != "master_key" {
+		return nil
+	}
+	for i, column := range c.Columns {
+		inUse := column == "fingerprint" || column == "previous_fingerprint" || column == "mark" // its name in old schemas
+		if fingerprint := c.Rows[0][i]; inUse && fingerprint != "" && !slices.ContainsFunc(masters, func(m []byte) bool { return fingerprint == MasterKeyFingerprint(m) }) {
+			return ErrWrongMasterKey
+		}
+	}
+	return nil
 }

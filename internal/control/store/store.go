@@ -47,6 +47,7 @@ type Options struct {
 	// InitialBudget is the disruption budget until an operator sets one.
 	InitialBudget api.Budget
 
+	Importing          bool // the caller is restoring the database; see db.Import
 	SkipMasterKeyCheck bool // skip verifying the master key
 }
 
@@ -69,7 +70,11 @@ type Store struct {
 
 // Open opens the store, creating and migrating it as needed.
 func Open(ctx context.Context, o Options) (*Store, error) {
-	d, err := db.Open(ctx, o.URL, o.Log)
+	open := db.Open
+	if o.Importing {
+		open = db.OpenImported
+	}
+	d, err := open(ctx, o.URL, o.Log)
 	if err != nil {
 		return nil, err
 	}

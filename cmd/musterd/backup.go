@@ -1,0 +1,84 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/backup"
+)
+
+func newBackupCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Command {
+	var publicKeys []string
+	var passphraseFile string
+	cmd := &cobra.Command{Use: "backup FILE", Short: "write an encrypted archive of the control plane",
+		Long: "Writes the database, the CA, the master key, the images and the audit archives to FILE, which must not exist.\n" +
+			"musterd may be running. Use the same --dir, --store and --blobs as it does. The action is audited.",
+		Args: cobra.ExactArgs(1),
+		RunE: runE(func(ctx context.Context, args []string) error {
+			recipients, err := backup.Recipients(publicKeys, passphraseFile)
+			if err != nil {
+				return err
+			}
+			s, err := control.Backup(ctx, *cfg, args[0], recipients)
+			if err != nil {
+				return err
+			}
+			printWarnings(stderr, s.Warnings)
+			if len(s.Missing) > 0 {
+				return fmt.Errorf("wrote %s, but it lacks %s; check that --blobs is the same as for the musterd service, or add the images again", args[0], strings.Join(s.Missing, ", "))
+			}
+			_, err = fmt.Fprintf(stdout, "Wrote %s (%.1f MiB): %s.\n", args[0], float64(s.Bytes)/(1<<20), describeContents(s))
+			return err
+		})}
+	cmd.Flags().StringArrayVar(&publicKeys, "recipient", nil, "age public key (age1…) whose owner can restore the archive; may be repeated")
+	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "", "file that contains a passphrase to encrypt with instead")
+	cmd.MarkFlagsOneRequired("recipient", "passphrase-file")
+	cmd.MarkFlagsMutuallyExclusive("recipient", "passphrase-file")
+	return cmd
+}
+
+func newRestoreCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Command {
+	var identityFile, passphraseFile string
+	cmd := &cobra.Command{Use: "restore FILE", Short: "fill an empty state directory and database from an archive",
+		Long: "Verifies the archive that \"musterd backup\" wrote, and then restores it to --dir, --store and --blobs. The database\n" +
+			"may be of the other engine. musterd then starts in recovery mode, and changes no node until an admin resumes.",
+		Args: cobra.ExactArgs(1),
+		RunE: runE(func(ctx context.Context, args []string) error {
+			identities, err := backup.Identities(identityFile, passphraseFile)
+			if err != nil {
+				return err
+			}
+			s, err := control.Restore(ctx, *cfg, args[0], identities)
+			if err != nil {
+				return err
+			}
+			printWarnings(stderr, s.Warnings)
+			if len(s.Missing) > 0 {
+				printWarnings(stderr, []string{"the archive lacks " + strings.Join(s.Missing, ", ")})
+			}
+			_, err = fmt.Fprintf(stdout, "Restored the backup of %s: %s.\nStart musterd, and review the differences with \"muster recovery show\".\n",
+				s.CreatedAt.Format(time.RFC3339), describeContents(s))
+			return err
+		})}
+	cmd.Flags().StringVar(&identityFile, "identity", "", "file that contains the age private key of a recipient")
+	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "", "file that contains the archive's passphrase")
+	cmd.MarkFlagsOneRequired("identity", "passphrase-file")
+	cmd.MarkFlagsMutuallyExclusive("identity", "passphrase-file")
+	return cmd
+}
+
+func describeContents(s control.BackupSummary) string {
+	return fmt.Sprintf("%d rows and %d blobs, up to audit entry %d", s.Rows, s.Blobs, s.Seq)
+}
+
+func printWarnings(stderr io.Writer, warnings []string) {
+	for _, w := range warnings {
+		fmt.Fprintln(stderr, "musterd: warning:", w)
+	}
+}

@@ -1,0 +1,233 @@
+package main
+
+import (
+	"bytes"
+	"database/sql"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"filippo.io/age"
+	"github.com/pressly/goose/v3"
+
+	"muster.internal/api"
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/backup"
+	"muster.internal/internal/control/blob"
+	"muster.internal/internal/control/blob/blobtest"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/image"
+)
+
+// wantRun runs musterd in this process, and checks its exit code and a part of its output.
+func wantRun(t *testing.T, code int, text string, args ...string) {
+	t.Helper()
+	out := new(output)
+	if got := run(t.Context(), args, out, out); got != code || !strings.Contains(out.String(), text) {
+		t.Fatalf("musterd %s: exit code %d, want %d and %q:\n%s", strings.Join(args, " "), got, code, text, out)
+	}
+}
+
+// newBackupKey returns a public key and the name of its identity file.
+func newBackupKey(t *testing.T) (recipient, file string) {
+	identity, err := age.GenerateX25519Identity()
+	check(t, err)
+	file = filepath.Join(t.TempDir(), "backup.key")
+	check(t, os.WriteFile(file, []byte(identity.String()), 0o600))
+	return identity.Recipient().String(), file
+}
+
+var kernelDigest, auditDigest = image.DigestOf([]byte("kernel")), image.DigestOf([]byte("audit"))
+
+func addImage(t *testing.T, f api.ImageService) {
+	check(t, f.PutBlob(t.Context(), kernelDigest, 6, strings.NewReader("kernel")))
+	files := []api.ImageFile{{Role: "kernel", Digest: kernelDigest, Size: 6}, {Role: "initrd", Digest: kernelDigest, Size: 6}}
+	_, err := f.AddImage(t.Context(), api.Image{Name: "debian", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64", Files: files}}})
+	check(t, err)
+}
+
+// newStateDir returns the directory of a stopped control plane with an image and an audit archive.
+func newStateDir(t *testing.T) string {
+	dir := t.TempDir()
+	check(t, dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")))
+	c, err := control.Open(t.Context(), control.Config{Dir: dir})
+	check(t, err)
+	addImage(t, c.As(control.Local))
+	check(t, c.Close())
+	storage, err := blob.Open(dir, "")
+	check(t, err)
+	check(t, storage.Audit.Put(t.Context(), auditDigest, 5, strings.NewReader("audit")))
+	return dir
+}
+
+func wantAbsent(t *testing.T, pattern string) {
+	t.Helper()
+	if found, err := filepath.Glob(pattern); len(found) > 0 || err != nil {
+		t.Fatalf("found %v: %v", found, err)
+	}
+}
+
+func TestRestoreRefusesBeforeWriting(t *testing.T) {
+	t.Parallel()
+	source, work := newStateDir(t), t.TempDir()
+	recipient, identity := newBackupKey(t)
+	_, otherIdentity := newBackupKey(t)
+	archive, target := filepath.Join(work, "good"), filepath.Join(work, "target")
+	wantRun(t, 0, "2 blobs", "backup", "--dir", source, "--recipient", recipient, archive)
+	good, err := os.ReadFile(archive)
+	check(t, err)
+	changed := bytes.Clone(good)
+	changed[len(good)-1]++
+	recipients, err := backup.Recipients([]string{recipient}, "")
+	check(t, err)
+	forge := func(m backup.Manifest, file string) []byte {
+		var out bytes.Buffer
+		w, err := backup.NewWriter(&out, m, recipients)
+		check(t, err)
+		check(t, w.AddFile(file, nil))
+		check(t, w.Close())
+		return out.Bytes()
+	}
+	for _, c := range []struct {
+		content        []byte
+		identity, want string
+	}{
+		{good, otherIdentity, "does not decrypt"},
+		{changed, identity, "damaged"},
+		{good[:len(good)-1], identity, "damaged"},
+		{nil, identity, "damaged"},
+		{forge(backup.Manifest{Migrations: []int64{1, 9999}}, "master.key"), identity, "schema version 9999"},
+		{forge(backup.Manifest{Migrations: []int64{1}}, "../escaped"), identity, "unknown file"},
+	} {
+		file := filepath.Join(work, "bad")
+		check(t, os.WriteFile(file, c.content, 0o600))
+		wantRun(t, 1, c.want, "restore", "--dir", target, "--identity", c.identity, file)
+		wantAbsent(t, target)
+	}
+	wantRun(t, 1, source+" is not empty", "restore", "--dir", source, "--identity", identity, archive)
+	wantRun(t, 1, "the database is not empty", "restore", "--dir", target, "--store", filepath.Join(source, "muster.db"), "--identity", identity, archive)
+	wantAbsent(t, target)
+}
+
+func TestBackupReportsWhatItCannotSave(t *testing.T) {
+	t.Parallel()
+	source, work := newStateDir(t), t.TempDir()
+	recipient, _ := newBackupKey(t)
+	file := filepath.Join(work, "archive")
+	fails := func(want string, args ...string) {
+		t.Helper()
+		wantRun(t, 1, want, append([]string{"backup", "--dir", source, "--recipient", recipient, file}, args...)...)
+	}
+	wantRun(t, 2, "recipient", "backup", "--dir", source, file)
+	fails("there is no muster database", "--dir", filepath.Join(work, "mistyped"))
+	fails("another master key", "--master-key-file", filepath.Join(newStateDir(t), "master.key"))
+	kernel := filepath.Join(source, "blobs", strings.TrimPrefix(kernelDigest, "sha256:"))
+	check(t, os.WriteFile(kernel, []byte("kernal"), 0o600))
+	fails("is damaged")
+	wantAbsent(t, work+"/*")
+
+	check(t, os.Remove(kernel))
+	fails("lacks files of image debian")
+	fails("the file exists")
+	c, err := control.Open(t.Context(), control.Config{Dir: source})
+	check(t, err)
+	defer c.Close()
+	if page, err := c.As(control.Local).Audit(t.Context(), api.AuditFilter{Kind: "store.backup"}); len(page.Items) > 0 || err != nil {
+		t.Errorf("a failed backup was recorded: %+v, %v", page.Items, err)
+	}
+}
+
+// The backup leaves an old database as it is, and the restore migrates it.
+func TestRestoreMigratesOlderSchema(t *testing.T) {
+	t.Parallel()
+	source, work := t.TempDir(), t.TempDir()
+	withSource := func(f func(*goose.Provider, *sql.DB)) {
+		check(t, db.WithMigrator(t.Context(), filepath.Join(source, "muster.db"), f))
+	}
+	withSource(func(p *goose.Provider, raw *sql.DB) {
+		_, err := p.UpTo(t.Context(), 1)
+		check(t, err)
+		fixture, err := os.ReadFile("../../internal/control/fleet/testdata/schema-00001.sql")
+		check(t, err)
+		_, err = raw.Exec(string(fixture) + "CREATE TABLE notes (note text); INSERT INTO notes VALUES ('by a DBA')")
+		check(t, err)
+	})
+	passphrase, archive, target := filepath.Join(work, "passphrase"), filepath.Join(work, "archive"), filepath.Join(work, "target")
+	for file, content := range map[string]string{passphrase: "correct horse battery\n", filepath.Join(source, "master.key"): strings.Repeat("07", 32), filepath.Join(source, "tls", "ca.key"): "the CA's key"} {
+		check(t, os.MkdirAll(filepath.Dir(file), 0o700))
+		check(t, os.WriteFile(file, []byte(content), 0o600))
+	}
+	wantRun(t, 0, "an older musterd", "backup", "--dir", source, "--passphrase-file", passphrase, archive)
+	withSource(func(p *goose.Provider, _ *sql.DB) {
+		if v, err := p.GetDBVersion(t.Context()); v != 1 || err != nil {
+			t.Errorf("the backup migrated the database to version %d: %v", v, err)
+		}
+	})
+	wantRun(t, 0, `the table "notes" is not muster's`, "restore", "--dir", target, "--passphrase-file", passphrase, archive)
+	check(t, db.WithMigrator(t.Context(), filepath.Join(target, "muster.db"), func(p *goose.Provider, raw *sql.DB) {
+		var registrations int
+		check(t, raw.QueryRow("SELECT count(*) FROM registrations, recovery WHERE active").Scan(&registrations))
+		if pending, err := p.HasPending(t.Context()); registrations != 3 || pending || err != nil {
+			t.Errorf("%d registrations in recovery mode, migrations pending: %v, %v", registrations, pending, err)
+		}
+	}))
+	if key, err := os.ReadFile(filepath.Join(target, "tls", "ca.key")); string(key) != "the CA's key" {
+		t.Errorf("the CA's key is %q: %v", key, err)
+	}
+}
+
+func TestKilledRestoreDoesNotStart(t *testing.T) {
+	bucket, _ := blobtest.InMemory(t)
+	recipient, identity := newBackupKey(t)
+	work := t.TempDir()
+	archive, target, database := filepath.Join(work, "archive"), filepath.Join(work, "target"), filepath.Join(work, "muster.db")
+	wantRun(t, 0, "Wrote", "backup", "--dir", newStateDir(t), "--recipient", recipient, archive)
+
+	// The restore dies at its first upload, when it has written all rows.
+	args := []string{"restore", "--dir", target, "--store", database, "--blobs", bucket, "--identity", identity, archive}
+	process := make(chan *os.Process, 1)
+	s3, err := url.Parse(os.Getenv("AWS_ENDPOINT_URL"))
+	check(t, err)
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPut {
+			_ = (<-process).Kill() // Wait reports the outcome
+			return
+		}
+		httputil.NewSingleHostReverseProxy(s3).ServeHTTP(w, r)
+	}))
+	defer proxy.Close()
+	restore := exec.Command(filepath.Join(linkPrograms(t), "musterd"), args...)
+	restore.Env, restore.Stderr = append(os.Environ(), "AWS_ENDPOINT_URL="+proxy.URL), t.Output()
+	check(t, restore.Start())
+	process <- restore.Process
+	if err := restore.Wait(); err == nil || !strings.Contains(err.Error(), "killed") {
+		t.Fatalf("the restore ended with %v", err)
+	}
+	for _, again := range [][]string{
+		{"--dir", target, "--store", database},
+		{"--dir", target},
+		{"--dir", t.TempDir(), "--store", database},
+		{"--dir", target, "key", "create", "--scope", "full"},
+		{"--dir", target, "--store", database, "backup", "--recipient", recipient, archive + "2"},
+		args,
+	} {
+		wantRun(t, 1, "is running or was interrupted", again...)
+	}
+
+	leftovers, err := filepath.Glob(database + "*")
+	check(t, err)
+	for _, path := range append(leftovers, target) {
+		check(t, os.RemoveAll(path))
+	}
+	wantRun(t, 0, "Restored", args...)
+	// The next backup finds both blobs in the bucket.
+	wantRun(t, 0, "2 blobs", "backup", "--dir", target, "--store", database, "--blobs", bucket, "--recipient", recipient, archive+"2")
+	wantAbsent(t, target+"/blobs/*")
+}

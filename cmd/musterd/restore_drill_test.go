@@ -1,0 +1,261 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/client"
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/pgtest"
+)
+
+// linkPrograms returns a directory in which musterd and muster are this test binary; see TestMain.
+func linkPrograms(t *testing.T) string {
+	self, err := os.Executable()
+	check(t, err)
+	bin := t.TempDir()
+	check(t, errors.Join(os.Symlink(self, filepath.Join(bin, "musterd")), os.Symlink(self, filepath.Join(bin, "muster"))))
+	return bin
+}
+
+// A drill runs the commands of docs/how-to/back-up-and-restore.md in a shell. Its paths are under
+// root, and the test plays the service manager.
+type drill struct {
+	*testing.T
+	root, bin, listen string
+	page              string
+	postgres          string
+	stop              func()
+	admin             *client.Client
+	env               []string
+}
+
+func (d *drill) path(name string) string { return filepath.Join(d.root, name) }
+
+// spawn starts a program and returns a function that stops it.
+func (d *drill) spawn(env []string, name string, args ...string) (log *output, stop func()) {
+	log = new(output)
+	cmd := exec.Command(filepath.Join(d.bin, name), args...)
+	cmd.Env, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = env, log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	check(d, cmd.Start())
+	stop = sync.OnceFunc(func() { _, _ = cmd.Process.Signal(syscall.SIGTERM), cmd.Wait() })
+	d.Cleanup(func() {
+		if stop(); d.Failed() {
+			d.Logf("%s:\n%s", name, log)
+		}
+	})
+	return log, stop
+}
+
+func (d *drill) startMusterd() {
+	settings, err := os.ReadFile(d.path("etc/muster/musterd.env"))
+	check(d, err)
+	log, stop := d.spawn(strings.Fields(string(settings)), "musterd", "--dir", d.path("var/lib/musterd"), "--listen", d.listen)
+	d.stop = stop
+	waitUntil(d, "musterd serves", func() bool { return strings.Contains(log.String(), "msg=serving ") })
+}
+
+// follow runs the page's nth shell block under a heading, and returns the output.
+func (d *drill) follow(heading string, n int) (out string) {
+	d.Helper()
+	_, section, _ := strings.Cut(d.page, "\n## "+heading+"\n")
+	script := strings.NewReplacer("/etc/", d.root+"/etc/", "/var/", d.root+"/var/", "postgres://musterd@db.example.net/muster", "'"+d.postgres+"'").
+		Replace(testbed.Page{Text: section}.Blocks("sh")[n])
+	prelude := fmt.Sprintf(`chown() { :; }; musterd() { command musterd --dir %q "$@"; }`, d.path("var/lib/musterd"))
+	for part := range strings.SplitSeq(strings.TrimSpace(script), "\n") {
+		switch {
+		case part == "systemctl start musterd":
+			d.startMusterd()
+		case part == "systemctl stop musterd":
+			d.stop()
+		case strings.HasPrefix(part, "export "):
+			prelude += "\n" + part
+		default:
+			cmd := exec.CommandContext(d.Context(), "bash", "-eo", "pipefail", "-c", prelude+"\n"+part)
+			cmd.Dir, cmd.Env = d.root, d.env
+			text, err := cmd.CombinedOutput()
+			if d.Logf("$ %s\n%s", part, text); err != nil {
+				d.Fatal(err)
+			}
+			out += string(text)
+		}
+	}
+	return out
+}
+
+func newDrill(t *testing.T) *drill {
+	testbed.Program(t, "age")
+	testbed.Program(t, "zstd")
+	pg, err := pgtest.Start()
+	if errors.Is(err, pgtest.ErrNoPostgres) {
+		t.Skip(err)
+	}
+	check(t, err)
+	t.Cleanup(pg.Stop)
+	// The role is not a superuser, as in production.
+	for _, statement := range []string{"CREATE ROLE musterd LOGIN", "CREATE DATABASE muster OWNER musterd"} {
+		_, err = pg.Admin.Exec(statement)
+		check(t, err)
+	}
+	page, err := os.ReadFile("../../docs/how-to/back-up-and-restore.md")
+	check(t, err)
+	root, err := os.MkdirTemp("/tmp", "muster-drill") // the agent refuses paths in /dev/shm
+	check(t, err)
+	t.Cleanup(func() { os.RemoveAll(root) })
+	d := &drill{T: t, root: root, bin: linkPrograms(t), listen: testbed.Address(), page: string(page), postgres: strings.Replace(pg.URL("muster"), "muster@", "musterd@", 1)}
+	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", d.bin, "../muster-host").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	check(t, errors.Join(os.MkdirAll(d.path("etc/muster"), 0o700), os.MkdirAll(d.path("var/backups"), 0o700), os.WriteFile(d.path("etc/muster/musterd.env"), nil, 0o600)))
+	check(t, dbtest.CreateFile(t.Context(), d.path("var/lib/musterd/muster.db")))
+	d.startMusterd()
+	first, err := control.ReadFirstLogin(d.path("var/lib/musterd"))
+	check(t, err)
+	anonymous, err := client.New(first.URL, "", client.Trust{CA: []byte(first.CA)})
+	check(t, err)
+	t.Cleanup(anonymous.Close)
+	token, err := anonymous.Login(t.Context(), api.Login{Name: first.Operator, Password: first.Password})
+	check(t, err)
+	d.admin = anonymous.WithToken(token.Token)
+	check(t, os.WriteFile(d.path("ca.pem"), []byte(first.CA), 0o600))
+	d.env = []string{"PATH=" + d.bin + ":" + os.Getenv("PATH"), "HOME=" + d.root, "MUSTER_URL=" + first.URL, "MUSTER_KEY=" + token.Token, "MUSTER_CA=" + d.path("ca.pem")}
+	return d
+}
+
+// startAgent enrolls a real muster-host and returns its node's ID.
+func (d *drill) startAgent() string {
+	issued, err := d.admin.IssueEnrollmentToken(d.Context(), api.IssueEnrollmentTokenRequest{})
+	check(d, err)
+	enroll := exec.Command(filepath.Join(d.bin, "muster-host"), "enrol", "--token", "-", "--state", d.path("agent"), "--uuid", "6d757374-6572-4000-8000-000000000001")
+	enroll.Stdin = strings.NewReader(issued.Token)
+	if out, err := enroll.CombinedOutput(); err != nil {
+		d.Fatalf("%v: %s", err, out)
+	}
+	d.spawn(d.env[:2], "muster-host", "run", "--state", d.path("agent"))
+	nodes, err := d.admin.Nodes(d.Context(), api.NodeFilter{})
+	check(d, err)
+	return nodes.Items[0].ID
+}
+
+// declare gives the node these files under root, and waits for the last one.
+func (d *drill) declare(node string, names ...string) {
+	var files []string
+	for _, name := range names {
+		files = append(files, fmt.Sprintf(`{"file": {"path": %q, "content": %q, "secret": true}}`, d.path(name), name))
+	}
+	declaration, err := resource.Parse("drill", []byte(`{"resources": [`+strings.Join(files, ",")+`]}`))
+	check(d, err)
+	_, err = d.admin.Declare(d.Context(), node, declaration)
+	check(d, err)
+	waitUntil(d, "the agent applies its declaration", func() bool { return d.exists(names[len(names)-1]) })
+}
+
+func (d *drill) exists(name string) bool {
+	_, err := os.Stat(d.path(name))
+	return err == nil
+}
+
+// whileWriting runs f while another client creates keys.
+func (d *drill) whileWriting(f func()) {
+	_, err := d.admin.CreateKey(d.Context(), api.CreateKeyRequest{Scope: api.ScopeReadOnly})
+	check(d, err)
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	ctx, cancel := context.WithCancel(d.Context())
+	defer cancel()
+	writer.Go(func() {
+		for ctx.Err() == nil {
+			if _, err := d.admin.CreateKey(d.Context(), api.CreateKeyRequest{Scope: api.ScopeReadOnly}); err != nil {
+				d.Errorf("a write during the backup: %v", err)
+				return
+			}
+		}
+	})
+	f()
+}
+
+func (d *drill) checkContents() {
+	d.Helper()
+	keys, err := api.All(d.Context(), d.admin.Keys, api.KeyFilter{Scope: api.ScopeReadOnly})
+	check(d, err)
+	entries, err := api.All(d.Context(), d.admin.Audit, api.AuditFilter{Kind: "key.create_key"})
+	check(d, err)
+	if len(keys) == 0 || len(keys) != len(entries) {
+		d.Errorf("%d keys, but %d audit entries for them", len(keys), len(entries))
+	}
+	r, err := d.admin.Blob(d.Context(), kernelDigest)
+	check(d, err)
+	defer r.Close()
+	if kernel, err := io.ReadAll(r); string(kernel) != "kernel" {
+		d.Errorf("the image's kernel is %q: %v", kernel, err)
+	}
+}
+
+// TestRestoreDrill moves a control plane to PostgreSQL, backs that up under load, loses it, and
+// restores it on SQLite. A real agent keeps its files throughout.
+func TestRestoreDrill(t *testing.T) {
+	t.Parallel()
+	d := newDrill(t)
+	addImage(t, d.admin)
+	node := d.startAgent()
+	d.declare(node, "first")
+	original, err := os.Stat(d.path("first"))
+	check(t, err)
+
+	d.follow("Create a key", 0)
+	d.follow("Move from SQLite to PostgreSQL", 0)
+	if d.exists("var/lib/musterd/muster.db") {
+		t.Fatal("musterd still uses SQLite")
+	}
+	d.declare(node, "first", "moved")
+
+	d.env = append(d.env, "MUSTER_STORE="+d.postgres)
+	d.whileWriting(func() { d.follow("Back up", 0) })
+	d.env = d.env[:len(d.env)-1]
+	if page, err := d.admin.Audit(t.Context(), api.AuditFilter{Kind: "store.backup"}); len(page.Items) != 1 {
+		t.Errorf("recorded backups: %+v, %v", page.Items, err)
+	}
+	d.declare(node, "first", "moved", "newer")
+
+	d.stop()
+	archives, err := filepath.Glob(d.path("var/backups/*"))
+	check(t, err)
+	check(t, errors.Join(os.Rename(archives[0], d.path("muster.age")), os.RemoveAll(d.path("var/lib")), os.WriteFile(d.path("etc/muster/musterd.env"), nil, 0o600)))
+	d.follow("Restore", 0)
+	d.checkContents()
+	isHeld := func() bool {
+		r, err := d.admin.Recovery(t.Context())
+		return err == nil && len(r.Held) == 1 && r.Held[0].Compared
+	}
+	waitUntil(t, "the agent has reconnected and is held", isHeld)
+	if out := d.follow("Review and resume", 0); !strings.Contains(out, "remove file:"+d.path("newer")) || !strings.Contains(out, "musterd restore") {
+		t.Error("the review does not show the restore and the newer file")
+	}
+	d.follow("Review and resume", 1)
+	if !isHeld() || !d.exists("newer") {
+		t.Fatal("resuming released the node")
+	}
+	d.follow("Review and resume", 2)
+	waitUntil(t, "the agent removes the newer file", func() bool { return !d.exists("newer") })
+	if now, err := os.Stat(d.path("first")); err != nil || !os.SameFile(original, now) || !now.ModTime().Equal(original.ModTime()) || !d.exists("moved") {
+		t.Errorf("the older files were touched: %v", err)
+	}
+
+	d.follow("Test an archive", 0)
+	if out := d.follow("Test an archive", 1); !strings.Contains(out, "files/master.key\n") {
+		t.Error("the standard tools do not list the archive")
+	}
+}

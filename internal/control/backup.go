@@ -1,0 +1,230 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"filippo.io/age"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/backup"
+	"muster.internal/internal/control/blob"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/fleet"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// backedUpFiles are the files of the state directory, besides the master key, that an archive
+// holds if they exist. Only a directory from before the CA moved into the database has its key.
+var backedUpFiles = []string{"tls/ca.pem", "tls/ca.key", firstLoginFile}
+
+// A BackupSummary describes an archive that was written or restored.
+type BackupSummary struct {
+	backup.Manifest
+	Rows, Blobs int
+	Bytes       int64
+	Warnings    []string
+}
+
+// Backup writes the database, the keys and the blobs to a new file, whether or not musterd is
+// running. It does not migrate the database. If blobs are missing, it writes everything else,
+// lists them in the summary, and does not record a backup.
+func Backup(ctx context.Context, cfg Config, file string, to []age.Recipient) (BackupSummary, error) {
+	b := &backupJob{cfg: cfg, recipients: to}
+	if err := b.run(ctx, file); errors.Is(err, db.ErrNoDatabase) {
+		return b.BackupSummary, fmt.Errorf("cannot back up: %w at %s; use the same --dir and --store as the musterd service", err, cfg.describeStore())
+	} else if err != nil {
+		return b.BackupSummary, fmt.Errorf("cannot back up to %s: %w", file, err)
+	}
+	if len(b.Missing) > 0 {
+		return b.BackupSummary, nil
+	}
+	if !b.currentSchema {
+		b.Warnings = append(b.Warnings, "the backup was not recorded in the database, because an older musterd uses it")
+	} else if err := withDatabase(ctx, cfg, func(s *fleet.Fleet) error { return s.RecordBackup(ctx, time.Now(), Local, b.Seq, b.Bytes) }); err != nil {
+		b.Warnings = append(b.Warnings, "the backup was not recorded in the database: "+err.Error())
+	}
+	return b.BackupSummary, nil
+}
+
+// describeStore names the database without its password.
+func (c Config) describeStore() string {
+	if strings.Contains(c.Store, "://") {
+		return "the URL given"
+	}
+	return c.storeURL()
+}
+
+type backupJob struct {
+	BackupSummary
+	cfg           Config
+	recipients    []age.Recipient
+	storage       *blob.Storage
+	currentSchema bool
+	blobs         map[string][]blob.Info // by store
+}
+
+func (b *backupJob) run(ctx context.Context, file string) (err error) {
+	if _, err := os.Lstat(file); err == nil {
+		return errors.New("the file exists; choose a new name")
+	}
+	if err := errors.Join(b.cfg.checkStoreKind(), checkRestored(b.cfg.Dir)); err != nil {
+		return err
+	}
+	if b.storage, err = blob.Open(b.cfg.Dir, b.cfg.Blobs); err != nil {
+		return err
+	}
+	if err := b.keepImageBlobs(ctx); err != nil {
+		return err
+	}
+	out, err := os.CreateTemp(filepath.Dir(file), "."+filepath.Base(file)+".partial-")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(out.Name())
+	defer out.Close()
+	if err := b.write(ctx, out); err != nil {
+		return err
+	}
+	if b.Bytes, err = out.Seek(0, io.SeekCurrent); err != nil {
+		return err
+	}
+	if err := errors.Join(out.Sync(), out.Close()); err != nil {
+		return err
+	}
+	if err := os.Rename(out.Name(), file); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(filepath.Dir(file))
+}
+
+// keepImageBlobs keeps an image that is removed during the backup from taking its blobs along.
+// An image that is added meanwhile has protected its own.
+func (b *backupJob) keepImageBlobs(ctx context.Context) error {
+	var used map[string]string
+	if err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) (err error) {
+		if b.currentSchema, err = db.CheckMigrations(e.Migrations); err == nil {
+			used, err = store.ImageBlobs(e)
+		}
+		return err
+	}); err != nil || !b.currentSchema || len(used) == 0 {
+		return err
+	}
+	err := withDatabase(ctx, b.cfg, func(s *fleet.Fleet) error {
+		return s.KeepBlobs(ctx, time.Now(), time.Now().Add(blobGrace), slices.Sorted(maps.Keys(used))...)
+	})
+	if api.IsCode(err, api.CodeUnavailable) {
+		return nil // a database that is full or read-only can still be backed up, and collects nothing
+	}
+	return err
+}
+
+func (b *backupJob) write(ctx context.Context, out io.Writer) error {
+	var w *backup.Writer
+	// Blobs never change, so the snapshot need not stay open while they are copied.
+	if err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) (err error) {
+		if err := b.describe(ctx, e); err != nil {
+			return err
+		}
+		if w, err = backup.NewWriter(out, b.Manifest, b.recipients); err != nil {
+			return err
+		}
+		return b.writeState(w, e)
+	}); err != nil {
+		return err
+	}
+	for _, name := range blob.Names {
+		for _, info := range b.blobs[name] {
+			if err := b.writeBlob(ctx, w, name, info); err != nil {
+				return err
+			}
+		}
+	}
+	return w.Close()
+}
+
+// describe fills in the manifest and selects the blobs.
+func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
+	b.Manifest = backup.Manifest{Version: api.Build, CreatedAt: time.Now().UTC().Truncate(time.Second), Migrations: e.Migrations}
+	if _, err := e.Get(db.HeadSeqQuery, nil, &b.Seq); err != nil {
+		return err
+	}
+	used, err := store.ImageBlobs(e)
+	if err != nil {
+		return err
+	}
+	b.blobs = map[string][]blob.Info{}
+	for _, name := range blob.Names {
+		if b.blobs[name], err = b.storage.Store(name).List(ctx); err != nil {
+			return err
+		}
+	}
+	b.blobs[blob.Images] = slices.DeleteFunc(b.blobs[blob.Images], func(i blob.Info) bool { return used[i.Digest] == "" })
+	for _, stored := range b.blobs[blob.Images] {
+		delete(used, stored.Digest)
+	}
+	for _, name := range slices.Compact(slices.Sorted(maps.Values(used))) {
+		b.Missing = append(b.Missing, "files of image "+name)
+	}
+	return nil
+}
+
+// writeState writes the files and the database.
+func (b *backupJob) writeState(w *backup.Writer, e *db.Export) error {
+	masters, err := readMasterKeys(b.cfg.masterKeyFile())
+	if err != nil {
+		return fmt.Errorf("cannot read the master key: %w; use the same --dir and --master-key-file as the musterd service", err)
+	}
+	if err := w.AddFile(MasterKeyName, formatMasterKeys(masters)); err != nil {
+		return err
+	}
+	for _, name := range backedUpFiles {
+		content, err := os.ReadFile(filepath.Join(b.cfg.Dir, name))
+		if err == nil {
+			err = w.AddFile(name, content)
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return e.EachChunk(func(c db.Chunk) error {
+		// Checking the snapshot itself also catches a rotation of the key during the backup.
+		if err := store.CheckExportedMasterKeys(c, masters); err != nil {
+			return err
+		}
+		b.Rows += len(c.Rows)
+		return w.AddChunk(c)
+	})
+}
+
+// formatMasterKeys is the inverse of readMasterKeys.
+func formatMasterKeys(keys [][]byte) (text []byte) {
+	for _, key := range keys {
+		text = fmt.Appendf(text, "%x\n", key)
+	}
+	return text
+}
+
+func (b *backupJob) writeBlob(ctx context.Context, w *backup.Writer, name string, info blob.Info) error {
+	from := b.storage.Store(name)
+	content, err := from.Open(ctx, info.Digest)
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	b.Blobs++
+	if err = w.AddBlob(ctx, name, info, content); api.IsCode(err, api.CodeInvalid) {
+		return fmt.Errorf("blob %s in %s is damaged; replace it with a good copy, or delete it", info.Digest, from)
+	}
+	return err
+}

@@ -1,0 +1,68 @@
+package backup
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"filippo.io/age"
+)
+
+// minPassphrase is the length below which an archive could be opened by guessing.
+const minPassphrase = 12
+
+func readPassphrase(file string) (string, error) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return "", fmt.Errorf("cannot read the passphrase: %w", err)
+	}
+	return strings.TrimRight(string(text), "\r\n"), nil
+}
+
+// Recipients returns those who can decrypt a new archive: whoever knows the passphrase in
+// passphraseFile or, if that is empty, the owners of the age public keys.
+func Recipients(publicKeys []string, passphraseFile string) ([]age.Recipient, error) {
+	if passphraseFile == "" {
+		all, err := age.ParseRecipients(strings.NewReader(strings.Join(publicKeys, "\n")))
+		if err != nil { // it might quote a private key
+			return nil, errors.New("a recipient must be a public key that begins with age1; create one with age-keygen")
+		}
+		return all, nil
+	}
+	passphrase, err := readPassphrase(passphraseFile)
+	if err != nil {
+		return nil, err
+	}
+	if len(passphrase) < minPassphrase {
+		return nil, fmt.Errorf("the passphrase in %s must have at least %d characters", passphraseFile, minPassphrase)
+	}
+	r, err := age.NewScryptRecipient(passphrase)
+	return []age.Recipient{r}, err
+}
+
+// Identities returns the passphrase in passphraseFile or, if that is empty, the age private
+// keys in identityFile.
+func Identities(identityFile, passphraseFile string) ([]age.Identity, error) {
+	if passphraseFile != "" {
+		passphrase, err := readPassphrase(passphraseFile)
+		if err != nil {
+			return nil, err
+		}
+		i, err := age.NewScryptIdentity(passphrase)
+		return []age.Identity{i}, err
+	}
+	if strings.HasPrefix(identityFile, "AGE-SECRET-KEY-") {
+		return nil, errors.New("the identity must be the name of a file, not the key itself")
+	}
+	text, err := os.ReadFile(identityFile)
+	if err != nil {
+		return nil, fmt.Errorf("cannot read the identity: %w", err)
+	}
+	all, err := age.ParseIdentities(bytes.NewReader(text))
+	if err != nil { // it might quote the file
+		return nil, fmt.Errorf("%s is not an identity file that age-keygen wrote", identityFile)
+	}
+	return all, nil
+}

@@ -1,0 +1,235 @@
+package db
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/pressly/goose/v3"
+)
+
+// A Chunk holds rows of one table, in a form that suits both engines. Each value is nil, or a
+// bool, int64, string or []byte.
+type Chunk struct {
+	Table   string
+	Columns []string
+	Rows    [][]any
+}
+
+// chunkBytes is the size at which a chunk is complete.
+const chunkBytes = 1 << 20
+
+// An Export is a consistent snapshot of a database of any schema version.
+type Export struct {
+	*ReadTx
+	// Migrations lists the migrations that the database has run, in ascending order.
+	Migrations []int64
+
+	tx     *sql.Tx
+	tables []string
+}
+
+// ErrNoDatabase is returned for a database that musterd has never used.
+var ErrNoDatabase = errors.New("there is no muster database")
+
+// WithExport calls f with a snapshot of the database at url. It neither creates nor migrates
+// the database, and does not delay writers.
+func WithExport(ctx context.Context, url string, f func(*Export) error) error {
+	if missingFile(url) {
+		return ErrNoDatabase
+	}
+	d, err := openPools(ctx, url, nil)
+	if err != nil {
+		return err
+	}
+	defer d.closePools()
+	tx, err := d.readPool.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelRepeatableRead, ReadOnly: true})
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback()
+	if err := d.allowLongTransaction(ctx, tx); err != nil {
+		return err
+	}
+	e := &Export{tx: tx, ReadTx: &ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {
+		return tx.QueryContext(ctx, d.engine.rewritePlaceholders(q.Text), args...)
+	}}}
+	if e.tables, err = d.listTables(ctx, tx); err != nil {
+		return err
+	}
+	if slices.Contains(e.tables, importMarker) {
+		return ErrIncompleteRestore
+	}
+	if !slices.Contains(e.tables, goose.DefaultTablename) {
+		return ErrNoDatabase
+	}
+	e.Migrations, err = queryColumn[int64](ctx, tx, "SELECT DISTINCT version_id FROM "+goose.DefaultTablename+" WHERE version_id > 0 ORDER BY 1")
+	if err != nil {
+		return err
+	}
+	return f(e)
+}
+
+// EachChunk calls f with the rows of every table.
+func (e *Export) EachChunk(f func(Chunk) error) error {
+	for _, table := range dataTables(e.tables) {
+		if err := e.exportTable(table, f); err != nil {
+			return fmt.Errorf("table %s: %w", table, err)
+		}
+	}
+	return nil
+}
+
+func (e *Export) exportTable(table string, f func(Chunk) error) error {
+	rows, err := e.tx.QueryContext(e.ctx, "SELECT * FROM "+quoteName(table))
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	columns, err := rows.ColumnTypes()
+	if err != nil {
+		return err
+	}
+	chunk, size, dest := Chunk{Table: table}, 0, make([]any, len(columns))
+	for _, c := range columns {
+		chunk.Columns = append(chunk.Columns, c.Name())
+	}
+	for rows.Next() {
+		row := make([]any, len(columns))
+		for i := range row {
+			dest[i] = &row[i]
+		}
+		if err := rows.Scan(dest...); err != nil {
+			return err
+		}
+		for i, c := range columns {
+			if row[i], err = portableValue(row[i], c); err != nil {
+				return err
+			}
+			size += valueSize(row[i])
+		}
+		if chunk.Rows = append(chunk.Rows, row); size >= chunkBytes {
+			if err := f(chunk); err != nil {
+				return err
+			}
+			chunk.Rows, size = nil, 0
+		}
+	}
+	if err := rows.Err(); err != nil || len(chunk.Rows) == 0 {
+		return err
+	}
+	return f(chunk)
+}
+
+// portableValue converts v to the Go type of its column. SQLite stores booleans as integers,
+// and any value in any column.
+func portableValue(v any, column *sql.ColumnType) (any, error) {
+	kind := strings.ToLower(column.DatabaseTypeName())
+	switch v := v.(type) {
+	case nil, bool:
+		return v, nil
+	case int64:
+		if kind == "boolean" || kind == "bool" {
+			return v != 0, nil
+		}
+		return v, nil
+	case string:
+		if kind == "bytea" {
+			return []byte(v), nil
+		}
+		return v, nil
+	case []byte:
+		if kind == "text" {
+			return string(v), nil
+		}
+		if v == nil { // the drivers would store NULL
+			v = []byte{}
+		}
+		return v, nil
+	}
+	return nil, fmt.Errorf("column %s has the unsupported type %s; if the table is not muster's, move it to another schema", column.Name(), kind)
+}
+
+// valueSize estimates the memory that v takes.
+func valueSize(v any) int {
+	text, _ := v.(string)
+	binary, _ := v.([]byte)
+	return 32 + len(text) + len(binary)
+}
+
+// CheckMigrations reports whether applied is the schema of this version. It returns an error
+// if a migration is unknown.
+func CheckMigrations(applied []int64) (current bool, err error) {
+	files, err := fs.Glob(Migrations, "migrations/*.sql")
+	if err != nil {
+		return false, err
+	}
+	known := make([]int64, len(files))
+	for i, f := range files {
+		if known[i], err = goose.NumericComponent(f); err != nil {
+			return false, err
+		}
+	}
+	for _, v := range applied {
+		if !slices.Contains(known, v) {
+			return false, fmt.Errorf("the database has schema version %d, but this musterd knows only versions up to %d; use a newer musterd", slices.Max(applied), slices.Max(known))
+		}
+	}
+	return slices.Equal(applied, known), nil
+}
+
+// missingFile reports whether url names a SQLite file that does not exist.
+func missingFile(url string) bool {
+	if strings.Contains(url, "://") || strings.HasPrefix(url, Memory) {
+		return false
+	}
+	_, err := os.Stat(strings.TrimPrefix(url, "sqlite:"))
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+// allowLongTransaction lifts PostgreSQL's time limits, which suit requests but not a copy of
+// the whole database.
+func (d *DB) allowLongTransaction(ctx context.Context, tx *sql.Tx) error {
+	if !d.Shared() {
+		return nil
+	}
+	_, err := tx.ExecContext(ctx, `SELECT set_config(name, '0', true) FROM pg_settings
+WHERE name IN ('statement_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout', 'tcp_user_timeout')`)
+	return err
+}
+
+type sqlQuerier interface {
+	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
+}
+
+// listTables returns the sorted names of all tables.
+func (d *DB) listTables(ctx context.Context, from sqlQuerier) ([]string, error) {
+	if d.Shared() {
+		return queryColumn[string](ctx, from, `SELECT tablename::text FROM pg_tables WHERE schemaname = current_schema() ORDER BY tablename`)
+	}
+	return queryColumn[string](ctx, from, `SELECT name FROM sqlite_schema WHERE type = 'table' AND substr(name, 1, 7) <> 'sqlite_' ORDER BY name`)
+}
+
+// dataTables returns tables without those that describe the database itself.
+func dataTables(tables []string) []string {
+	return slices.DeleteFunc(slices.Clone(tables), func(name string) bool { return name == goose.DefaultTablename || name == importMarker })
+}
+
+func queryColumn[T any](ctx context.Context, from sqlQuerier, query string) (all []T, err error) {
+	rows, err := from.QueryContext(ctx, query)
+	if err != nil {
+		return nil, err
+	}
+	err = scanAll(ctx, rows, func(scan func(...any) error) error {
+		all = append(all, *new(T))
+		return scan(&all[len(all)-1])
+	})
+	return all, err
+}
+
+func quoteName(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }

@@ -1,0 +1,196 @@
+package control
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"filippo.io/age"
+
+	"muster.internal/internal/control/backup"
+	"muster.internal/internal/control/blob"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/fleet/recovery"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// restoreMarker is a file that is in the state directory from the start of a restore to its
+// end. The database has a marker of its own, because either may be used without the other.
+const restoreMarker = "restore-in-progress"
+
+// checkRestored returns an error if a restore into dir has not finished.
+func checkRestored(dir string) error {
+	if _, err := os.Lstat(filepath.Join(dir, restoreMarker)); err == nil {
+		return fmt.Errorf("a restore into %s is running or was interrupted; if it was interrupted, empty the directory and the database, and run musterd restore again", dir)
+	}
+	return nil
+}
+
+// Restore fills an empty state directory and database, of either engine, from an archive. It
+// migrates the database and leaves it in recovery mode. It reads the whole archive before it
+// writes anything, and musterd refuses to start on the result of a restore that did not finish.
+func Restore(ctx context.Context, cfg Config, file string, identities []age.Identity) (BackupSummary, error) {
+	f, err := os.Open(file)
+	if err != nil {
+		return BackupSummary{}, fmt.Errorf("cannot restore: %w", err)
+	}
+	defer f.Close()
+	r := &restoreJob{cfg: cfg, files: map[string][]byte{}}
+	if err := r.check(ctx, f, identities); err != nil {
+		return r.BackupSummary, fmt.Errorf("cannot restore %s: %w; nothing was written", file, err)
+	}
+	if err := r.write(ctx); err != nil {
+		return r.BackupSummary, fmt.Errorf("cannot restore %s: %w; empty %s and the database before you try again", file, err, cfg.Dir)
+	}
+	return r.BackupSummary, nil
+}
+
+type restoreJob struct {
+	BackupSummary
+	cfg     Config
+	archive *backup.Archive
+	storage *blob.Storage
+	files   map[string][]byte // by path
+}
+
+// check verifies the target and the archive, and keeps the archive's files.
+func (r *restoreJob) check(ctx context.Context, f *os.File, identities []age.Identity) error {
+	if err := r.checkTarget(ctx); err != nil {
+		return err
+	}
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	if !info.Mode().IsRegular() {
+		return errors.New("the archive must be a regular file, because it is read twice")
+	}
+	r.Bytes = info.Size()
+	if r.archive, err = backup.Open(f, r.Bytes, identities); err != nil {
+		return err
+	}
+	if err := r.archive.Read(ctx, backup.Visitor{
+		Manifest: func(m backup.Manifest) error {
+			r.Manifest = m
+			_, err := db.CheckMigrations(m.Migrations)
+			return err
+		},
+		File:  r.keepFile,
+		Chunk: func(c db.Chunk) error { r.Rows += len(c.Rows); return nil },
+		Blob:  func(string, blob.Info, io.Reader) error { r.Blobs++; return nil },
+	}); err != nil {
+		return err
+	}
+	return r.checkMasterKey()
+}
+
+func (r *restoreJob) checkTarget(ctx context.Context) (err error) {
+	if err := errors.Join(checkRestored(r.cfg.Dir), r.cfg.checkStoreKind()); err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(r.cfg.Dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	for _, e := range entries {
+		if e.Name() != "lost+found" {
+			return fmt.Errorf("%s is not empty: it has %s; stop musterd and move the directory away, or use another --dir", r.cfg.Dir, e.Name())
+		}
+	}
+	if err := db.CheckEmpty(ctx, r.cfg.storeURL()); err != nil {
+		return err
+	}
+	// A bucket may have survived whatever was lost. Adding blobs to it overwrites nothing.
+	if r.storage, err = blob.Open(r.cfg.Dir, r.cfg.Blobs); err == nil {
+		_, err = r.storage.Images.List(ctx)
+	}
+	return err
+}
+
+func (r *restoreJob) keepFile(name string, content []byte) error {
+	switch {
+	case name == MasterKeyName:
+		r.files[r.cfg.masterKeyFile()] = content
+	case slices.Contains(backedUpFiles, name):
+		r.files[filepath.Join(r.cfg.Dir, name)] = content
+	default:
+		return fmt.Errorf("the archive has the unknown file %.64q; use a newer musterd", name)
+	}
+	return nil
+}
+
+// checkMasterKey keeps the restore from replacing a key file outside the state directory.
+func (r *restoreJob) checkMasterKey() error {
+	path := r.cfg.masterKeyFile()
+	if r.files[path] == nil {
+		return fmt.Errorf("%w: it has no master key", backup.ErrDamaged)
+	}
+	existing, err := readMasterKeys(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	for key := range bytes.Lines(r.files[path]) {
+		if err == nil && !bytes.Contains(formatMasterKeys(existing), key) {
+			err = fmt.Errorf("%s lacks a master key that the archive has; move it away, or leave out --master-key-file", path)
+		}
+	}
+	delete(r.files, path)
+	return err
+}
+
+func (r *restoreJob) write(ctx context.Context) error {
+	if err := os.MkdirAll(r.cfg.Dir, 0o700); err != nil {
+		return err
+	}
+	lock, err := takeLock(filepath.Join(r.cfg.Dir, "lock"), r.cfg.Dir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	marker := filepath.Join(r.cfg.Dir, restoreMarker)
+	if err := atomicfile.Replace(marker, nil, 0o600); err != nil {
+		return err
+	}
+	skipped, err := db.Import(ctx, r.cfg.storeURL(), r.Migrations, func(insert func(db.Chunk) error) error {
+		return r.archive.Read(ctx, backup.Visitor{Chunk: insert, Blob: func(name string, b blob.Info, content io.Reader) error {
+			return r.storage.Store(name).Put(ctx, b.Digest, b.Size, content)
+		}})
+	})
+	if err != nil {
+		return err
+	}
+	for _, table := range skipped {
+		r.Warnings = append(r.Warnings, fmt.Sprintf("the table %.64q is not muster's and was not restored", table))
+	}
+	for path, content := range r.files {
+		if err := atomicfile.Replace(path, content, 0o600); err != nil {
+			return err
+		}
+	}
+	if err := r.enterRecovery(ctx); err != nil {
+		return err
+	}
+	if err := db.FinishImport(ctx, r.cfg.storeURL()); err != nil {
+		return err
+	}
+	return errors.Join(os.Remove(marker), atomicfile.SyncDir(r.cfg.Dir))
+}
+
+// enterRecovery migrates the database and puts it in recovery mode.
+func (r *restoreJob) enterRecovery(ctx context.Context) error {
+	s, err := openFleet(ctx, r.cfg, store.Options{Importing: true})
+	if err != nil {
+		return err
+	}
+	cause := "musterd restore loaded the backup of " + r.CreatedAt.Format(time.RFC3339)
+	_, err = s.EnterRecovery(ctx, time.Now(), Local, recovery.Evidence{Cause: cause})
+	return errors.Join(err, s.Close())
+}
