@@ -131,7 +131,7 @@ func New(svc Service, o Options) *API {
 	cfg.OpenAPIPath, cfg.DocsPath, cfg.SchemasPath = "", "", ""
 	cfg.Components.Schemas = huma.NewMapRegistry("#/components/schemas/", schemaName)
 	cfg.RejectUnknownQueryParameters = true
-	strict := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: unmarshalStrict}
+	strict := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: unmarshalBody}
 	cfg.Formats = map[string]huma.Format{"application/json": strict, "json": strict}
 	cfg.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
 		"bearer": {Type: "http", Scheme: "bearer", Description: "An operator's token or an API key"},
@@ -209,6 +209,9 @@ func (a *API) Routes() []Route { return append([]Route(nil), a.routes...) }
 func (a *API) Document() []byte { return append([]byte(nil), a.spec()...) }
 
 func (a *API) renderDocument() []byte {
+	for _, o := range a.operations {
+		o.documentResponses(a.huma.OpenAPI().Paths[o.path])
+	}
 	b, err := json.MarshalIndent(a.huma.OpenAPI(), "", "  ")
 	if err != nil {
 		panic(err) // the routes are constants

@@ -14,6 +14,8 @@ import (
 	"muster.internal/api"
 )
 
+const sseMediaType = "text/event-stream"
+
 // Limits on event streams.
 const (
 	maxEventStreams    = 256              // per process
@@ -30,7 +32,7 @@ type eventsQuery struct {
 
 // registerEventRoutes registers the event stream.
 func (a *API) registerEventRoutes() {
-	handleStream(a, op{method: get, path: "/v1/events", id: "events", summary: "Stream changes (requires audit_read) and setup progress (requires registration_read) as server-sent events",
+	handleStream(a, op{method: get, path: "/v1/events", id: "events", produces: sseMediaType, summary: "Stream changes (requires audit_read) and setup progress (requires registration_read) as server-sent events",
 		actions: anyOf(api.ActAuditRead, api.ActRegistrationRead)}, a.handleEvents)
 }
 
@@ -66,7 +68,7 @@ func (o *sseWriter) write(format string, args ...any) error {
 	if !o.started {
 		o.started = true
 		h := o.w.Header()
-		h.Set("Content-Type", "text/event-stream")
+		h.Set("Content-Type", sseMediaType)
 		h.Set("X-Accel-Buffering", "no")
 		o.w.WriteHeader(http.StatusOK)
 	}

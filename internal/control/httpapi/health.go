@@ -32,7 +32,7 @@ func (a *API) registerHealthRoutes() {
 			}
 			return healthResponse{"ok"}, nil
 		})
-	handleStream(a, op{method: get, path: "/openapi.json", id: "openapi", summary: "Get this OpenAPI document", actions: anyOf(api.ActHealth)},
+	handleStream(a, op{method: get, path: "/openapi.json", id: "openapi", produces: "application/openapi+json", summary: "Get this OpenAPI document", actions: anyOf(api.ActHealth)},
 		func(context.Context, Session, *noInput) (func(huma.Context), error) {
 			return func(ctx huma.Context) {
 				ctx.SetHeader("Content-Type", "application/openapi+json")

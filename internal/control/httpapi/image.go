@@ -13,6 +13,8 @@ import (
 	"muster.internal/api"
 )
 
+const blobMediaType = "application/octet-stream"
+
 type imageRef struct {
 	Ref string `path:"ref" maxLength:"128" doc:"Image name or manifest digest (sha256:…)"`
 }
@@ -62,14 +64,14 @@ func (a *API) registerImageRoutes() {
 			}
 			return func(ctx huma.Context) { ctx.SetStatus(http.StatusOK) }, err
 		})
-	handleNoContent(a, op{method: put, path: "/v1/blobs/{digest}", id: "put-blob", summary: "Upload a blob", actions: anyOf(api.ActImageChange), body: "application/octet-stream"},
+	handleNoContent(a, op{method: put, path: "/v1/blobs/{digest}", id: "put-blob", summary: "Upload a blob", actions: anyOf(api.ActImageChange), body: blobMediaType},
 		func(ctx context.Context, s Session, in *uploadInput) error {
 			if in.r.ContentLength <= 0 {
 				return api.Invalid("Content-Length", "is required and must be greater than 0")
 			}
 			return s.PutBlob(ctx, in.Digest, in.r.ContentLength, in.r.Body)
 		})
-	handleStream(a, op{method: get, path: "/v1/blobs/{digest}", id: "get-blob", summary: "Download a blob", actions: anyOf(api.ActImageRead, api.ActBooterFeed)},
+	handleStream(a, op{method: get, path: "/v1/blobs/{digest}", id: "get-blob", produces: blobMediaType, summary: "Download a blob", actions: anyOf(api.ActImageRead, api.ActBooterFeed)},
 		func(ctx context.Context, s Session, in *digestInput) (func(huma.Context), error) {
 			blob, err := s.Blob(ctx, in.Digest)
 			if err != nil {
@@ -84,7 +86,7 @@ func sendBlob(ctx huma.Context, digest string, blob io.ReadCloser) {
 	defer blob.Close()
 	r, w := humago.Unwrap(ctx)
 	h := w.Header()
-	h.Set("Content-Type", "application/octet-stream")
+	h.Set("Content-Type", blobMediaType)
 	h.Set("ETag", `"`+digest+`"`)
 	if file, ok := blob.(io.ReadSeeker); ok {
 		http.ServeContent(w, r, "", time.Time{}, file)

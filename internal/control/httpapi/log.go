@@ -19,6 +19,14 @@ type LogRange struct {
 	Follow bool      `query:"follow" doc:"Continue with new lines"`
 }
 
+// Resolve validates Since.
+func (r *LogRange) Resolve(huma.Context) []error {
+	if !isEncodable(r.Since) {
+		return []error{&huma.ErrorDetail{Location: "query.since", Message: timeRule}}
+	}
+	return nil
+}
+
 type nodeLogQuery struct {
 	LogRange
 	Unit      string `query:"unit" maxLength:"255" doc:"Return only the lines of this systemd unit"`
@@ -28,11 +36,11 @@ type nodeLogQuery struct {
 // registerLogRoutes registers the routes of api.LogService.
 func (a *API) registerLogRoutes() {
 	const format = ` as server-sent events: "lines", then "complete", or "end" with a problem`
-	handleStream(a, op{method: get, path: "/v1/nodes/{id}/logs", id: "node-logs", summary: "Stream a node's logs" + format, actions: anyOf(api.ActLogRead)},
+	handleStream(a, op{method: get, path: "/v1/nodes/{id}/logs", id: "node-logs", produces: sseMediaType, summary: "Stream a node's logs" + format, actions: anyOf(api.ActLogRead)},
 		func(_ context.Context, s Session, in *nodeLogQuery) (func(huma.Context), error) {
 			return a.streamLogs(s.NodeLogs, in.ID, api.LogQuery{Unit: in.Unit, Container: in.Container, Since: in.Since, Tail: in.Tail, Follow: in.Follow}), nil
 		})
-	handleStream(a, op{method: get, path: "/v1/placements/{id}/logs", id: "placement-logs", summary: "Stream the logs of a placement's services and containers" + format, actions: anyOf(api.ActLogRead)},
+	handleStream(a, op{method: get, path: "/v1/placements/{id}/logs", id: "placement-logs", produces: sseMediaType, summary: "Stream the logs of a placement's services and containers" + format, actions: anyOf(api.ActLogRead)},
 		func(_ context.Context, s Session, in *LogRange) (func(huma.Context), error) {
 			return a.streamLogs(s.PlacementLogs, in.ID, api.LogQuery{Since: in.Since, Tail: in.Tail, Follow: in.Follow}), nil
 		})

@@ -24,7 +24,7 @@ type RequestStats struct {
 
 // registerMetricsRoute registers the Prometheus endpoint.
 func (a *API) registerMetricsRoute() {
-	handleStream(a, op{method: get, path: "/metrics", id: "metrics", summary: "Get metrics in the Prometheus text format", actions: anyOf(api.ActMetricsRead)},
+	handleStream(a, op{method: get, path: "/metrics", id: "metrics", produces: "text/plain", summary: "Get metrics in the Prometheus text format", actions: anyOf(api.ActMetricsRead)},
 		func(context.Context, Session, *noInput) (func(huma.Context), error) {
 			if a.metrics == nil {
 				return nil, api.Problemf(api.CodeNotFound, "this server has no metrics")

@@ -20,7 +20,8 @@ type op struct {
 	lenient      bool  // skip schema validation, so that newer agents can send unknown fields
 	status       int   // success status; 0 means 200, or 204 without a body
 	body         string
-	streams      bool // set by handleStream
+	streams      bool   // set by handleStream
+	produces     string // media type of a response that handleStream writes
 	// dryRun accepts the dry_run parameter. The operation must make its change in one
 	// transaction and have no other effect until that has committed.
 	dryRun bool
