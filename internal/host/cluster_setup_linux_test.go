@@ -211,11 +211,44 @@ func responds(url string) bool {
 
 func (m *member) isLeader() bool { return responds("http://" + m.address + ":8008/primary") }
 
+// patroniRuns reports whether the member's Patroni has just read the cluster's state.
+func (m *member) patroniRuns() bool {
+	var status struct {
+		LastSeen int64 `json:"dcs_last_seen"`
+	}
+	resp, err := (&http.Client{Timeout: 3 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}).Get("http://" + m.address + ":8008/patroni")
+	if err != nil {
+		return false
+	}
+	defer resp.Body.Close()
+	return json.NewDecoder(resp.Body).Decode(&status) == nil && time.Since(time.Unix(status.LastSeen, 0)) < 10*time.Second
+}
+
 // awaitDatabases waits for a leader with two streaming standbys, one of them synchronous.
+//
+// Patroni 3.0 with its built-in Raft can hang while its server keeps streaming. The next fault
+// would then leave no quorum, so such a member is restarted.
 func (c *cluster) awaitDatabases() (leader *member) {
 	c.Helper()
+	ran := []time.Time{time.Now(), time.Now(), time.Now()}
 	c.waitUntil("the database has a leader and two standbys", func() bool {
 		time.Sleep(time.Second)
+		allRun := true
+		for i, m := range c.databases {
+			if m.patroniRuns() {
+				ran[i] = time.Now()
+				continue
+			}
+			if allRun = false; time.Since(ran[i]) > 90*time.Second {
+				c.Logf("restarting Patroni on %s, which hangs", m.name)
+				m.kill()
+				m.start()
+				ran[i] = time.Now()
+			}
+		}
+		if !allRun {
+			return false
+		}
 		i := slices.IndexFunc(c.databases, (*member).isLeader)
 		if i < 0 {
 			return false

@@ -118,7 +118,8 @@ func (c trackedConn) Close() error {
 // checkPrimary rejects a standby, and a former primary that was paused during a failover and
 // has not noticed it yet.
 func (m *monitor) checkPrimary(ctx context.Context, c *pgconn.PgConn) error {
-	results, err := c.Exec(ctx, "SELECT pg_is_in_recovery(); SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)").ReadAll()
+	results, err := c.Exec(ctx, `SELECT pg_is_in_recovery();
+SELECT CASE WHEN NOT pg_is_in_recovery() THEN substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) END`).ReadAll()
 	value := func(i int) string {
 		if i >= len(results) || len(results[i].Rows) == 0 {
 			return ""
