@@ -432,7 +432,7 @@ func (r *clusterRun) checkLogs(took time.Duration) {
 			r.Errorf("want at most %d", maxLogRate)
 		}
 		if strings.Contains(text, "status=500") || strings.Contains(text, "panic") {
-			r.Errorf("%s had an internal error; see its log in %s", name, r.logs)
+			r.Errorf("%s had an internal error; keep its log with go test -artifacts", name)
 		}
 	}
 }

@@ -83,7 +83,14 @@ func (c *cluster) addMember(name string, host int) *member {
 	var err error
 	m.dir, err = os.MkdirTemp("", "muster-"+name) // unlike TempDir, the user postgres can reach it
 	c.mustSucceed(nil, err)
-	c.Cleanup(func() { m.kill(); os.RemoveAll(m.dir) })
+	c.Cleanup(func() {
+		m.kill()
+		os.RemoveAll(m.dir)
+		if text, _ := os.ReadFile(m.logFile()); c.Failed() {
+			lines := slices.DeleteFunc(strings.Split(string(text), "\n"), func(l string) bool { return strings.Contains(l, "status=20") || strings.Contains(l, "no action") })
+			c.Logf("the log of %s ends with:\n%s", name, strings.Join(lines[max(len(lines)-60, 0):], "\n"))
+		}
+	})
 	for _, command := range []string{"netns add NAME", "link add NAME type veth peer name eth0 netns NAME", "link set NAME master muster0 up",
 		"-n NAME addr add " + m.address + "/24 dev eth0", "-n NAME link set eth0 up", "-n NAME link set lo up"} {
 		must(c.T, exec.Command("ip", strings.Fields(strings.ReplaceAll(command, "NAME", name))...))

@@ -159,6 +159,9 @@ func TestHooks(t *testing.T) {
 			if again := must[[]planning.HookCall](t)(s.HooksDue(ctx, now.Add(planning.HookLease))); len(again) != 1 {
 				t.Fatal("the call is not due after its lease expired")
 			}
+			if !must[bool](t)(s.HookLeaseRenewer(due[0], now)(ctx, now.Add(time.Second))) || len(must[[]planning.HookCall](t)(s.HooksDue(ctx, now.Add(planning.HookLease)))) != 0 {
+				t.Fatal("the lease was not renewed")
+			}
 			if err := s.RecordHookResult(ctx, now, due[0], errors.New("example.net answers 500")); err != nil {
 				t.Fatal(err)
 			}

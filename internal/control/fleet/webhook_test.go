@@ -137,6 +137,24 @@ func TestRejectedEventDoesNotBlockLaterOnes(t *testing.T) {
 	})
 }
 
+func TestWebhookLeaseIsRenewed(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		w := newWebhookTest(t, s)
+		w.emit("node", 1)
+		slow := w.lease()
+		for range 5 {
+			w.now = w.now.Add(webhook.Lease / 2)
+			if w.lease() != nil || !must[bool](t)(s.RenewWebhookLease(t.Context(), w.now, slow)) {
+				t.Fatal("a lease was lost although it was renewed")
+			}
+		}
+		w.now = w.now.Add(9 * time.Second)
+		if w.lease() == nil || must[bool](t)(s.RenewWebhookLease(t.Context(), w.now, slow)) {
+			t.Error("a replica that was frozen for 9 seconds kept its lease")
+		}
+	})
+}
+
 func TestWebhookLease(t *testing.T) {
 	forEachEngine(t, func(t *testing.T, s *Fleet) {
 		w := newWebhookTest(t, s)

@@ -28,7 +28,8 @@ func plan() api.SetupPlan {
 }
 
 func order() setup.Order {
-	return setup.Order{ServerUUID: uuid, Epoch: 3, Time: time.Unix(1700000000, 0).UTC(), Hostname: "n1", Plan: plan(), Bundle: []byte("sealed")}
+	return setup.Order{ServerUUID: uuid, Epoch: 3, Time: time.Unix(1700000000, 0).UTC(), Hostname: "n1", Plan: plan(), Bundle: []byte("sealed"),
+		OtherURLs: []string{"https://b:8443", "https://[2001:db8::1]:8443"}}
 }
 
 func bundle() setup.Bundle {
@@ -77,6 +78,7 @@ func TestParseOrderRejectsInvalidValues(t *testing.T) {
 		{setup.EnvPlan, `{"colour":1}`, "colour"},
 		{setup.EnvPlan, "{}\n", "character"},
 		{setup.EnvPlan, strings.Repeat(" ", 200<<10), "at most"},
+		{setup.EnvOtherURLs, "https://a,http://b", "HOST:PORT"},
 		{setup.EnvBundle, "%%%", "base64"},
 	} {
 		env, _ := order().Env()

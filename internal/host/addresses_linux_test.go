@@ -1,0 +1,38 @@
+package host
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/control"
+	"muster.internal/internal/testbed"
+)
+
+// The agent learns the new address from the old one, and still has it after a restart.
+func TestAgentFollowsMovedControlPlane(t *testing.T) {
+	t.Parallel()
+	p, b := newRealPlaneWith(t, control.Config{Listen: testbed.Address(), Budget: &api.Budget{}}), newTestHost(t)
+	id, moved := p.enrollNode(b), testbed.Address()
+	p.Close()
+	p.config.Advertise = "https://" + moved
+	p.start()
+	r := b.start(nil)
+	r.waitUntil(t, "the new address is saved", func() bool {
+		text, _ := os.ReadFile(addressFile(b.state))
+		return strings.Contains(string(text), moved)
+	})
+	r.stop()
+
+	p.Close()
+	p.config.Listen = moved
+	p.start()
+	var err error
+	if p.admin, err = client.New(p.URL(), p.token, client.Trust{CA: p.CA()}); err != nil {
+		t.Fatal(err)
+	}
+	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
+	p.awaitReport(b.start(nil), id, 1, "")
+}
