@@ -5,16 +5,14 @@ import (
 	"strings"
 	"testing"
 
-	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control"
 	"muster.internal/internal/testbed"
 )
 
 // The agent learns the new address from the old one, and still has it after a restart.
 func TestAgentFollowsMovedControlPlane(t *testing.T) {
 	t.Parallel()
-	p, b := newRealPlaneWith(t, control.Config{Listen: testbed.Address(), Budget: &api.Budget{}}), newTestHost(t)
+	p, b := newRealPlane(t, nil), newTestHost(t)
 	id, moved := p.enrollNode(b), testbed.Address()
 	p.Close()
 	p.config.Advertise = "https://" + moved

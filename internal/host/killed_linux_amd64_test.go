@@ -143,10 +143,13 @@ func (g *firewall) set(shut bool) {
 // routeThroughFirewall makes the agent reach its control plane through a firewall.
 func (b *testHost) routeThroughFirewall(p *realPlane) *firewall {
 	b.t.Helper()
-	g := newFirewall(b.t, strings.TrimPrefix(p.URL(), "https://"))
+	g := newFirewall(b.t, p.config.Listen)
+	p.Close()
+	p.config.Advertise = "https://" + g.Addr().String() // or the agent would learn a way around it
+	p.start()
 	c, err := credential.Load(credentialFile(b.state))
 	if err == nil {
-		c.URL = "https://" + g.Addr().String()
+		c.URL = p.URL()
 		err = credential.Store(credentialFile(b.state), c)
 	}
 	if err != nil {

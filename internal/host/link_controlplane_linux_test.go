@@ -18,6 +18,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/testbed"
 )
 
 // A realPlane is a real control plane with a logged-in administrator.
@@ -31,7 +32,7 @@ type realPlane struct {
 
 func newRealPlane(t *testing.T, now func() time.Time) *realPlane {
 	t.Helper()
-	return newRealPlaneWith(t, control.Config{Listen: "127.0.0.1:0", Now: now, Budget: &api.Budget{}})
+	return newRealPlaneWith(t, control.Config{Listen: testbed.Address(), Now: now, Budget: &api.Budget{}})
 }
 
 // newRealPlaneWith starts a control plane in a new directory.
