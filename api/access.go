@@ -109,6 +109,7 @@ const (
 	ActImageChange         Action = "image_change"
 	ActKeyRead             Action = "key_read"
 	ActKeyManage           Action = "key_manage"
+	ActCARotate            Action = "ca_rotate"
 	ActOperatorManage      Action = "operator_manage"
 	ActAuditRead           Action = "audit_read"
 	ActRecoveryRead        Action = "recovery_read"
@@ -169,6 +170,7 @@ var accessTable = map[Action]struct {
 	ActImageChange:         {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActKeyRead:             {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
 	ActKeyManage:           {roles: []Role{Admin}},
+	ActCARotate:            {roles: []Role{Admin}},
 	ActOperatorManage:      {roles: []Role{Admin}},
 	ActAuditRead:           {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeAuditOnly}},
 	ActRecoveryRead:        {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull}},

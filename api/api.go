@@ -41,6 +41,7 @@ type Fleet interface {
 	RolloutService
 	BudgetService
 	KeyService
+	CAService
 	AuditService
 	RecoveryService
 	EventService

@@ -96,6 +96,8 @@ type BooterStatus struct {
 	Staged   []string         `json:"staged"`            // manifest digests of the images that it can serve
 	Errors   []string         `json:"errors,omitempty"`
 	Counters map[string]int64 `json:"counters,omitempty"`
+	// CA is the CAConfirmation of the certificates that the booter has saved.
+	CA string `json:"ca,omitempty" maxLength:"64"`
 	// Proxy is set if the site's DHCP server, not the booter, assigns addresses.
 	Proxy bool `json:"proxy,omitempty"`
 	// Run identifies this booter process. Sessions lists its open boot bus sessions as

@@ -64,6 +64,8 @@ const CertificateTTL = 30 * 24 * time.Hour
 // P-256 key. Everything but the key is ignored.
 type CertificateRequest struct {
 	CSR string `json:"csr"`
+	// CA is the CAConfirmation of the certificates that the agent has saved.
+	CA string `json:"ca,omitempty" maxLength:"64"`
 }
 
 // A Certificate authenticates one node. Revoking the agent key that it was issued for

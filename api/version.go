@@ -15,8 +15,8 @@ type VersionService interface {
 type Version struct {
 	Version    string `json:"version"`
 	Capability int    `json:"capability"`
-	// URL and CA are what a machine needs to connect. CA is PEM-encoded; enrollment
-	// tokens carry its fingerprint.
+	// URL and CA are what a machine needs to connect. CA is PEM-encoded, and has
+	// several certificates during a rotation. Enrollment tokens carry the last one's fingerprint.
 	URL string `json:"url,omitempty"`
 	CA  string `json:"ca,omitempty"`
 	// Time is the control plane's clock, which determines the validity of its

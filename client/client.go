@@ -90,7 +90,7 @@ func NewWithAddresses(addresses *Addresses, token string, t Trust) (*Client, err
 		// Canceling a request leaves its HTTP/2 connection in use, even if the peer is gone.
 		HTTP2: &http.HTTP2Config{SendPingTimeout: 20 * time.Second, PingTimeout: 15 * time.Second},
 	}
-	c := NewWithTransport("", token, transport)
+	c := NewWithTransport("", token, t.follow(transport))
 	c.addresses, c.hasCertificate, c.tracesConnections = addresses, t.Pair != nil, true
 	c.learnsAddresses = len(t.CA) > 0 || t.Fingerprint != ""
 	return c, nil

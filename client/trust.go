@@ -2,13 +2,16 @@ package client
 
 import (
 	"crypto/sha256"
-	"crypto/subtle"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/hex"
+	"encoding/pem"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+
+	"muster.internal/api"
 )
 
 // Trust configures how the control plane is verified: by its CA certificate, or by that
@@ -23,6 +26,18 @@ type Trust struct {
 	// Pair is the client certificate and key of a node. To change it, create a new
 	// Client.
 	Pair *tls.Certificate
+	// OnChange makes the client follow rotations of the CA. The client switches to the
+	// control plane's new certificates, and passes them to OnChange, which must not call it.
+	// To keep them across restarts, pass the last ones as Learned.
+	OnChange func(ca []byte)
+	Learned  []byte // PEM; replaces CA or Fingerprint
+}
+
+func (t Trust) certificates() []byte {
+	if len(t.Learned) > 0 {
+		return t.Learned
+	}
+	return t.CA
 }
 
 // ErrUntrusted is wrapped by the error of a call to a server that does not match
@@ -34,35 +49,62 @@ func (t Trust) tlsConfig() (*tls.Config, error) {
 	if t.Pair != nil {
 		conf.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return t.Pair, nil }
 	}
-	switch {
-	case len(t.CA) > 0:
-		conf.RootCAs = x509.NewCertPool()
-		if !conf.RootCAs.AppendCertsFromPEM(t.CA) {
+	var pins []string
+	roots := x509.NewCertPool()
+	if ca := t.certificates(); len(ca) > 0 {
+		if !roots.AppendCertsFromPEM(ca) {
 			return nil, errors.New("the CA is not a PEM certificate")
 		}
-	case t.Fingerprint != "":
+		pins = musterFingerprints(ca)
+	} else if t.Fingerprint != "" {
 		digits := strings.TrimPrefix(strings.ToLower(strings.TrimSpace(t.Fingerprint)), "sha256:")
 		want, err := hex.DecodeString(strings.ReplaceAll(digits, ":", ""))
 		if err != nil || len(want) != sha256.Size {
 			return nil, fmt.Errorf("%q is not a SHA-256 fingerprint of 64 hex digits", t.Fingerprint)
 		}
+		pins = []string{hex.EncodeToString(want)}
+	}
+	switch {
+	case len(t.CA) > 0:
+		conf.RootCAs = roots
+	case t.Fingerprint != "":
 		conf.InsecureSkipVerify = true // verifyPinned verifies instead
-		conf.VerifyConnection = func(cs tls.ConnectionState) error { return verifyPinned(cs, want, t.AnyTime) }
+		conf.VerifyConnection = func(cs tls.ConnectionState) error { return verifyPinned(cs, pins, t.AnyTime) }
+	}
+	if len(pins) > 0 {
+		conf.NextProtos = []string{"http/1.1"} // the transport adds h2
+		for _, pin := range pins {
+			conf.NextProtos = append(conf.NextProtos, api.CAProtocolPrefix+pin)
+		}
 	}
 	return conf, nil
 }
 
-// verifyPinned checks that the server's chain ends in the CA with fingerprint want. It
+// musterFingerprints returns the fingerprints of muster's CAs among PEM certificates.
+func musterFingerprints(certificates []byte) (all []string) {
+	for block, rest := pem.Decode(certificates); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil && strings.HasPrefix(c.Subject.CommonName, api.CANamePrefix) {
+			all = append(all, fingerprintOf(c))
+		}
+	}
+	return all
+}
+
+func fingerprintOf(c *x509.Certificate) string {
+	sum := sha256.Sum256(c.Raw)
+	return hex.EncodeToString(sum[:])
+}
+
+// verifyPinned checks that the server's chain ends in a CA whose fingerprint is in want. It
 // runs before the request is sent, also on resumed connections.
-func verifyPinned(cs tls.ConnectionState, want []byte, anyTime bool) error {
+func verifyPinned(cs tls.ConnectionState, want []string, anyTime bool) error {
 	if len(cs.PeerCertificates) == 0 {
 		return ErrUntrusted
 	}
 	roots, intermediates := x509.NewCertPool(), x509.NewCertPool()
 	found := false
 	for _, cert := range cs.PeerCertificates {
-		sum := sha256.Sum256(cert.Raw)
-		if subtle.ConstantTimeCompare(sum[:], want) == 1 {
+		if slices.Contains(want, fingerprintOf(cert)) {
 			roots.AddCert(cert)
 			found = true
 			continue

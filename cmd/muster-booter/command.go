@@ -19,6 +19,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/addressfile"
 	"muster.internal/internal/booter"
+	"muster.internal/internal/cafile"
 	"muster.internal/internal/proto/tftp"
 	"muster.internal/internal/sys/logrepeat"
 )
@@ -138,6 +139,8 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	} else if strings.ContainsAny(s.ca, "./") {
 		return cfg, fmt.Errorf("--ca: %w", err)
 	}
+	ca := cafile.Open(filepath.Join(s.dir, "ca.json"), trust, func(err error) { cfg.Log.Warn(err.Error()) })
+	trust, cfg.SavedCA = ca.Trust, ca.Confirmation
 	key, err := readSecret("--key-file", s.keyFile)
 	if err != nil {
 		return cfg, err

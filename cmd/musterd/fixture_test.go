@@ -25,6 +25,7 @@ import (
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/control/fleet/auth"
 	"muster.internal/internal/control/pki"
+	"muster.internal/internal/host"
 	"muster.internal/internal/testbed"
 )
 
@@ -37,6 +38,14 @@ func TestMain(m *testing.M) {
 	}
 	if filepath.Base(os.Args[0]) == "muster" || os.Getenv(runAsCLI) != "" {
 		cli.Main()
+	}
+	switch filepath.Base(os.Args[0]) { // see newInstallation
+	case "muster":
+		cli.Main()
+	case "muster-host":
+		host.Main()
+	case "musterd":
+		main()
 	}
 	testbed.Tune()
 	testbed.UseMemoryTempDir()

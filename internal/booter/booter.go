@@ -37,6 +37,8 @@ type Config struct {
 	// Control authenticates with the API key of scope booter. Enroll uses the key of
 	// scope ur_enroll, which relays machines' announcements from the boot bus.
 	Control, Enroll api.BooterService
+	// SavedCA returns the value of api.BooterStatus.CA. It may be nil.
+	SavedCA func() string
 	// Dir holds the cache, staged images and the install journal.
 	Dir string
 	// IPXE is the directory of boot loaders, laid out as in Debian's ipxe package.

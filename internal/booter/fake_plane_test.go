@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/proto/checkpoint"
 	"muster.internal/internal/image"
+	"muster.internal/internal/proto/checkpoint"
 	"muster.internal/internal/proto/dhcp"
 )
 

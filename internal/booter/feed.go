@@ -221,6 +221,9 @@ func (b *Booter) reportShutdown() {
 func (b *Booter) status() api.BooterStatus {
 	s := api.BooterStatus{Booter: b.cfg.Name, Address: b.cfg.Address.String(), Seq: b.dir.Seq(), Time: b.now().UTC(),
 		Counters: b.Counters(), Proxy: b.cfg.Proxy, OtherServers: b.otherServers.list(), Loops: b.loopingMachines()}
+	if b.cfg.SavedCA != nil {
+		s.CA = b.cfg.SavedCA()
+	}
 	s.Staged, s.Errors = b.stage.status()
 	s.Run, s.Sessions = b.bus.Sessions()
 	return s

@@ -19,6 +19,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/addressfile"
+	"muster.internal/internal/cafile"
 	"muster.internal/internal/control"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -130,6 +131,9 @@ func (a *app) resolveConnectionFor(login bool) (connection, error) {
 	}
 	if !strings.HasPrefix(c.url, "https://") {
 		return c, usagef("%q is not an https:// URL: muster requires TLS", c.url)
+	}
+	if a.configDir != "" {
+		c.caFile = filepath.Join(a.configDir, "ca", fmt.Sprintf("%.8x.json", sha256.Sum256([]byte(c.url))))
 	}
 	if a.keyFile != "" {
 		if c.token, err = a.readKey(); err != nil {
@@ -273,7 +277,7 @@ func dial(c connection) (fleet, error) {
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
-	f, err := client.NewWithAddresses(addresses, c.token, client.Trust{CA: c.ca, Fingerprint: c.fingerprint})
+	f, err := client.NewWithAddresses(addresses, c.token, c.trust())
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
@@ -296,6 +300,15 @@ func (c connection) addresses() (*client.Addresses, error) {
 	sum := sha256.Sum256(append([]byte(c.url+"\n"), c.ca...))
 	// A read-only home directory is no reason to disturb every command.
 	return addressfile.Open(filepath.Join(c.addressDir, hex.EncodeToString(sum[:8])+".json"), c.url, func(error) {})
+}
+
+// trust returns the configured CA, or the one that has replaced it.
+func (c connection) trust() client.Trust {
+	t := client.Trust{CA: c.ca, Fingerprint: c.fingerprint}
+	if c.caFile == "" || len(c.ca) == 0 {
+		return t
+	}
+	return cafile.Open(c.caFile, t, func(error) {}).Trust // the configured CA keeps working
 }
 
 // redirectsContext reports whether saving c would change the address of a named

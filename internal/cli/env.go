@@ -102,6 +102,8 @@ type connection struct {
 	fingerprint string
 	// addressDir holds the other addresses learned for url. If it is empty, none are saved.
 	addressDir string
+	// caFile holds the CA that replaced ca in a rotation. It is empty if nothing can be saved.
+	caFile string
 }
 
 func osEnv() env {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"time"
 
@@ -81,6 +82,7 @@ it automatically.`,
 			}
 			if fingerprint != "" { // The certificate came over the pinned connection, so it is trusted.
 				conn.ca = []byte(v.CA)
+				os.Remove(conn.caFile) // it may be from a rotation that a restore has undone
 			}
 			s := session{URL: conn.url, CA: string(conn.ca), Token: t.Token, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt.Add(-skew)}
 			if err := a.saveContext(conn.context, s); err != nil {

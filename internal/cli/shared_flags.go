@@ -68,6 +68,7 @@ var commandTraits = map[string]commandTrait{
 	"disk replace":               destructive | asynchronous,
 	"firmware minimum rm":        destructive,
 	"image rm":                   destructive,
+	"ca retire":                  destructive,
 	"key revoke":                 destructive,
 	"machine forget":             destructive,
 	"machine import":             previewable | impactChecked,

@@ -79,7 +79,9 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		id, _ := object[field].(string)
 		return firstNonEmpty(id, "no-"+field)
 	}
+	f.succeed("ca rotate")
 	arguments := map[string]string{
+		"ca retire":                  "--force",
 		"apply":                      "-f " + f.moduleFile("issue", "each_node: true"),
 		"blueprint prune":            "",
 		"blueprint set":              "1 --reason test",

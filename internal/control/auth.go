@@ -79,11 +79,11 @@ func (c *Control) identifyByCertificate(ctx context.Context, now time.Time, cert
 		caller.Source = source
 		return caller, until, nil
 	}
+	mark := c.keys.mark()
 	expired, err := c.authority.Verify(cert)
 	if err != nil {
 		return api.Caller{}, now, err
 	}
-	mark := c.keys.mark()
 	caller, err := c.store.AuthenticateNode(ctx, now, cert.Subject.CommonName, cert.Subject.SerialNumber, source)
 	if err != nil {
 		return caller, now, err

@@ -206,6 +206,13 @@ func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
 	return true
 }
 
+// invalidate empties the cache.
+func (a *authCache) invalidate() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.flush()
+}
+
 func (a *authCache) flush() {
 	clear(a.entries)
 	a.flushes++

@@ -109,6 +109,10 @@ func loadCAs(ctx context.Context, s *fleet.Fleet) ([]pki.CA, error) {
 	if err != nil {
 		return nil, err
 	}
+	return parseCAs(stored)
+}
+
+func parseCAs(stored []store.Authority) (_ []pki.CA, err error) {
 	all := make([]pki.CA, len(stored))
 	for i, a := range stored {
 		if all[i], err = pki.ParseCA(a.Certificate, a.Key); err != nil {

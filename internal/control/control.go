@@ -121,6 +121,8 @@ type Control struct {
 
 	databaseCheck, blobCheck sharedCheck // see Ready
 
+	refreshingCA sync.Mutex // see refreshAuthority
+
 	server *server // nil until Start
 
 	closing sync.Once

@@ -31,11 +31,14 @@ func (s session) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollment
 	if err != nil {
 		return api.IssuedEnrollmentToken{}, err
 	}
+	if err := s.refreshAuthority(ctx); err != nil {
+		return api.IssuedEnrollmentToken{}, err
+	}
 	issued, secret, err := s.store.IssueEnrollmentToken(ctx, s.now(), s.by, n)
 	if err != nil {
 		return issued, err
 	}
-	fingerprint, err := hex.DecodeString(s.Fingerprint())
+	fingerprint, err := hex.DecodeString(s.authority.Newest().Fingerprint()) // a token may outlast a rotation
 	if err != nil {
 		return api.IssuedEnrollmentToken{}, err
 	}

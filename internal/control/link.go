@@ -402,12 +402,21 @@ func (s session) LinkCertificate(ctx context.Context, r api.CertificateRequest) 
 	if nodeID == "" {
 		return api.Certificate{}, api.Problemf(api.CodeConflict, "cannot issue a certificate to machine %s: it is not a node until its setup completes", s.by.ServerUUID)
 	}
-	cert, err := s.authority.Sign(r.CSR, nodeID, s.by.KeyID)
+	if r.CA != "" && r.CA != s.authority.Digest() { // the agent may have heard of a rotation first
+		if err := s.refreshAuthority(ctx); err != nil {
+			return api.Certificate{}, err
+		}
+	}
+	ca, confirmed := s.authority.Newest(), int64(0)
+	if r.CA == s.authority.Digest() {
+		confirmed = ca.Generation
+	}
+	cert, err := s.authority.Sign(ca, r.CSR, nodeID, s.by.KeyID)
 	if err != nil {
 		return api.Certificate{}, err
 	}
 	sum := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
-	if err := s.store.RecordCertificate(ctx, s.now(), s.by, nodeID, cert.SerialNumber.Text(16), hex.EncodeToString(sum[:]), cert.NotAfter); err != nil {
+	if err := s.store.RecordCertificate(ctx, s.now(), s.by, nodeID, cert.SerialNumber.Text(16), hex.EncodeToString(sum[:]), cert.NotAfter, confirmed); err != nil {
 		return api.Certificate{}, err
 	}
 	return api.Certificate{Certificate: string(pki.EncodeCertificate(cert.Raw)), NotAfter: cert.NotAfter, RenewAfter: cert.NotAfter.Add(-api.CertificateTTL / 2), NodeID: nodeID}, nil

@@ -146,7 +146,10 @@ func syncFile(path string) error {
 // every second.
 func (c *Control) RefreshKeys(ctx context.Context) error {
 	host, _ := os.Hostname()
-	return c.store.RefreshKeys(ctx, c.now(), fmt.Sprintf("on %s (%s)", host, c.cfg.Listen))
+	if err := c.store.RefreshKeys(ctx, c.now(), fmt.Sprintf("on %s (%s)", host, c.cfg.Listen)); err != nil {
+		return err
+	}
+	return c.refreshAuthority(ctx)
 }
 
 // watchKeys calls RefreshKeys until ctx ends. It logs a problem once, not at every attempt.

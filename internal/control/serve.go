@@ -55,7 +55,7 @@ func (c *Control) Start() error {
 	if err := c.updateFirstLoginURL(); err != nil {
 		c.log.Warn("cannot update the URL in the first-login file", "error", err)
 	}
-	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log, Metrics: c.metrics.handler, OnRequest: c.metrics.observeRequest, OnRefusal: c.observeRefusal, Deduplicator: c, Gate: c, Addresses: c.addressesHeader})
+	a := httpapi.New(c, httpapi.Options{Version: api.Build, Log: c.log, Metrics: c.metrics.handler, OnRequest: c.metrics.observeRequest, OnRefusal: c.observeRefusal, Deduplicator: c, CADigest: c.authority.Digest, Gate: c, Addresses: c.addressesHeader})
 	s := &server{api: a, console: console.New(a, console.Options{Log: c.log, Now: c.now}), listener: l, failed: make(chan error, 3)}
 	s.http = c.conns.NewServer(s.console, c.authority.Config())
 	ctx, quit := context.WithCancel(context.Background())

@@ -94,14 +94,14 @@ func checkNotEnrolled(state string, t enrolltoken.Token) error {
 	return fmt.Errorf("this machine already has a credential (%s) for the token's control plane; nothing was sent. Use --again if its registration was disabled, if the token names its node (muster token issue --as %s), or if it was expunged and readmitted (it then becomes a new node). To enroll an active node as a new one, retire it first (muster node retire %s)", path, node, node)
 }
 
-// sameFleet reports whether ca has the fingerprint in a token.
+// sameFleet reports whether a certificate in ca has the fingerprint in a token.
 func sameFleet(ca string, fingerprint []byte) bool {
-	block, _ := pem.Decode([]byte(ca))
-	if block == nil {
-		return false
+	for block, rest := pem.Decode([]byte(ca)); block != nil; block, rest = pem.Decode(rest) {
+		if sum := sha256.Sum256(block.Bytes); subtle.ConstantTimeCompare(sum[:], fingerprint) == 1 {
+			return true
+		}
 	}
-	sum := sha256.Sum256(block.Bytes)
-	return subtle.ConstantTimeCompare(sum[:], fingerprint) == 1
+	return false
 }
 
 // enrollmentError attaches the matching exit status to an enrollment failure.

@@ -31,7 +31,13 @@ func (l *link) Certify(renew, rekey bool) error {
 	if renew && l.credentialReplaced() {
 		return agent.ErrReplaced
 	}
+	saveErr := l.saveNewCA()
+	if saveErr != nil && !l.cannotSaveCA {
+		l.Log(saveErr.Error()) // the clients use it regardless
+	}
+	l.cannotSaveCA = saveErr != nil
 	if l.next != nil {
+		l.next.CA = l.credential.CA
 		if err := l.activateNextKey(); err != nil {
 			return err
 		}
@@ -40,7 +46,7 @@ func (l *link) Certify(renew, rekey bool) error {
 	if rekey && l.identity.Valid(now) {
 		return l.rotateKey()
 	}
-	if l.identity.Fresh(now) && !renew {
+	if l.identity.Fresh(now) && !renew && !l.mustConfirmCA() {
 		return l.connect()
 	}
 	err := l.renewCertificate()
@@ -79,6 +85,7 @@ func (l *link) renewCertificate() error {
 	if err != nil {
 		return err
 	}
+	q.CA = api.CAConfirmation([]byte(l.credential.CA))
 	var c api.Certificate
 	err = errNoCertificate
 	if l.identity.Certificate != nil {
@@ -92,7 +99,11 @@ func (l *link) renewCertificate() error {
 	if err != nil {
 		return err
 	}
-	return l.installCertificate(next, c)
+	if err := l.installCertificate(next, c); err != nil {
+		return err
+	}
+	l.confirmedCA = q.CA
+	return nil
 }
 
 func newCertificateRequest(id credential.Identity) (q api.CertificateRequest, err error) {
@@ -148,7 +159,7 @@ func (l *link) rotateKey() error {
 // current key. It is safe to repeat after an interruption. If the next key is rejected,
 // it was never activated and the current key remains valid.
 func (l *link) activateNextKey() error {
-	key, err := l.newClient(l.next.APIKey, client.Trust{CA: []byte(l.next.CA)})
+	key, err := l.newClient(l.next.APIKey, l.trust())
 	if err != nil {
 		return err
 	}
@@ -177,7 +188,7 @@ func (l *link) activateNextKey() error {
 		return err
 	}
 	l.keyClient.Close()
-	l.keyClient, l.credential, l.next = key, *l.next, nil
+	l.keyClient, l.credential, l.next, l.confirmedCA = key, *l.next, nil, ""
 	l.e.logf("rotated the key pair, certificate and agent key; the old ones are revoked")
 	return credential.Drop(nextFile(l.dir))
 }
@@ -197,7 +208,7 @@ func (l *link) newClient(token string, t client.Trust) (_ *client.Client, err er
 // connect creates the client that authenticates with the certificate, if needed.
 func (l *link) connect() (err error) {
 	if l.certClient == nil {
-		l.certClient, err = l.newClient("", client.Trust{CA: []byte(l.credential.CA), Pair: l.identity.TLS()})
+		l.certClient, err = l.newClient("", l.certificateTrust())
 	}
 	return err
 }

@@ -13,6 +13,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -41,7 +42,7 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 	}
 	defer func() { l.releaseRunLock() }()
 	var err error
-	l.keyClient, err = l.newClient(c.APIKey, client.Trust{CA: []byte(c.CA)})
+	l.keyClient, err = l.newClient(c.APIKey, l.trust())
 	if err != nil {
 		return err
 	}
@@ -112,6 +113,10 @@ type link struct {
 	// program is the executable as it was at startup. It is nil unless a supervisor
 	// restarts the agent.
 	program fs.FileInfo
+
+	newCA        atomic.Pointer[[]byte] // learned by a client, and not yet saved
+	cannotSaveCA bool
+	confirmedCA  string // see mustConfirmCA
 
 	owned           digest // digest of the ledger of owned resources when it was last read
 	ledgerWritten   time.Time

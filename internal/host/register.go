@@ -108,7 +108,7 @@ func (e *env) fetchCA(ctx context.Context, url, fingerprint, file string) ([]byt
 	for rest := []byte(v.CA); ; {
 		var block *pem.Block
 		if block, rest = pem.Decode(rest); block == nil {
-			return nil, fmt.Errorf("the control plane at %s has no CA with the fingerprint %s", url, fingerprint)
+			return nil, fmt.Errorf("the control plane at %s has no CA with the fingerprint %s; if that CA was retired, get a new token or fingerprint", url, fingerprint)
 		}
 		if sum := sha256.Sum256(block.Bytes); hex.EncodeToString(sum[:]) == want {
 			return pem.EncodeToMemory(block), nil

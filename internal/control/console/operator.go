@@ -8,7 +8,7 @@ import (
 )
 
 func accessSection(r *request, buttons ...button) *page {
-	return &page{Title: "Access", Buttons: buttons, Tabs: r.tabs("API keys", "/access/keys", "Operators", "/access/operators", "Secrets", "/access/secrets", "Database providers", "/access/providers")}
+	return &page{Title: "Access", Buttons: buttons, Tabs: r.tabs("API keys", "/access/keys", "Operators", "/access/operators", "Secrets", "/access/secrets", "Database providers", "/access/providers", "Certificate authority", "/access/ca")}
 }
 
 func operatorsPage(r *request) (*page, error) {

@@ -65,6 +65,7 @@ func allPages() map[string]pageFunc {
 		"/boot/booters":       bootersPage,
 
 		"/access/keys":      keysPage,
+		"/access/ca":        caPage,
 		"/access/operators": operatorsPage,
 		"/access/secrets":   secretsPage,
 		"/access/providers": providersPage,
@@ -91,7 +92,7 @@ func allActions() []*action {
 		allMachineActions(),
 		diskActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
 		imageActions, bootRecordActions, bootPolicyActions, booterActions,
-		keyActions, operatorActions, secretActions, providerActions, auditActions, recoveryActions,
+		keyActions, caActions, operatorActions, secretActions, providerActions, auditActions, recoveryActions,
 		webhookActions,
 	)
 }

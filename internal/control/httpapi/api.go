@@ -73,6 +73,8 @@ type Options struct {
 	OnRefusal func(Refusal)      // called after every refused request; must not block
 	// Deduplicator stores idempotency keys. If it is nil, they are ignored.
 	Deduplicator Deduplicator
+	// CADigest returns the value of api.CAHeader. It may be nil.
+	CADigest func() string
 	// Addresses returns the value of api.AddressesHeader. It may be nil.
 	Addresses func() string
 	// Gate enforces recovery mode. If it is nil, there is none.
@@ -90,6 +92,7 @@ type Route struct {
 type API struct {
 	svc             Service
 	deduplicator    Deduplicator
+	caDigest        func() string
 	addresses       func() string
 	gate            RecoveryGate
 	log             *slog.Logger
@@ -123,7 +126,7 @@ func New(svc Service, o Options) *API {
 	a.openEnded, a.metrics, a.onRequest = map[string]bool{}, o.Metrics, o.OnRequest
 	a.deduplicator, a.gate = o.Deduplicator, o.Gate
 	a.operations, a.onRefusal = map[string]op{}, o.OnRefusal
-	a.addresses = o.Addresses
+	a.addresses, a.caDigest = o.Addresses, o.CADigest
 	a.drain, a.stop = context.WithCancel(context.Background())
 	cfg := huma.DefaultConfig("muster", o.Version)
 	cfg.Info.Description = "Manages servers from network boot to removal. Errors are RFC 9457 problem details."
@@ -192,6 +195,7 @@ func (a *API) registerRoutes() {
 	a.registerSSORoutes()
 	a.registerOperatorRoutes()
 	a.registerKeyRoutes()
+	a.registerCARoutes()
 	a.registerAuditRoutes()
 	a.registerRecoveryRoutes()
 	a.registerEventRoutes()
@@ -239,8 +243,8 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		defer keepalives.stop()
 		w = keepalives
 	}
-	// The addresses are added last, because they may change during a long poll.
-	out := &statusRecorder{ResponseWriter: w, beforeHeader: func() { a.advertiseAddresses(w.Header(), q.caller) }}
+	// The addresses and the CA are added last, because they may change during a long poll.
+	out := &statusRecorder{ResponseWriter: w, beforeHeader: func() { a.advertiseAddresses(w.Header(), q.caller); a.advertiseCA(w.Header()) }}
 	var pattern string
 	defer func() {
 		if v := recover(); v != nil {

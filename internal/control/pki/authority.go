@@ -20,8 +20,10 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/sys/atomicfile"
 )
 
@@ -48,17 +50,28 @@ var validFrom = time.Unix(0, 0)
 //
 // Clients trust, and nodes may use the certificates of, every generation that is not retired.
 // The newest signs node certificates. The oldest signs the server certificate, because every
-// client trusts it.
+// client trusts it. A client that says it does not, such as one that has missed a whole
+// rotation, gets a certificate from a generation that it names.
 type Authority struct {
 	dir         string
 	now, latest func() time.Time
 	names       []string // DNS names and addresses of the server
+	cas         atomic.Pointer[generations]
 
-	mu      sync.Mutex
-	trusted []CA   // not retired, oldest first
-	pem     []byte // of trusted
-	server  *tls.Certificate
-	serving CA // the issuer of server
+	mu       sync.Mutex
+	server   *tls.Certificate
+	serving  CA                         // the issuer of server
+	others   map[int64]*tls.Certificate // server certificates from other generations
+	exported string                     // the digest of the certificates in dir
+}
+
+// generations is one state of the CA. It is not modified.
+type generations struct {
+	all, trusted []CA     // oldest first
+	protocols    []string // for each of all
+	pool         *x509.CertPool
+	pem          []byte // of trusted
+	digest       string
 }
 
 // OpenAuthority returns the authority with the generations cas, oldest first, and writes their
@@ -66,35 +79,59 @@ type Authority struct {
 // the control plane's clock, and latest the latest time that it may really be, at which clients
 // must still accept the server.
 func OpenAuthority(dir string, names []string, cas []CA, now, latest func() time.Time) (*Authority, error) {
-	if len(cas) == 0 || cas[len(cas)-1].Key == nil {
-		return nil, errors.New("the CA's key cannot be decrypted with this master key; restore the database from a backup, or run musterd adopt-master-key")
-	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	a := &Authority{dir: dir, now: now, latest: latest, names: serverNames(names)}
+	a := &Authority{dir: dir, now: now, latest: latest, names: serverNames(names), others: map[int64]*tls.Certificate{}}
+	_, err := a.Update(cas)
+	return a, err
+}
+
+// Update switches to the generations cas, and reports whether they have changed. They are in
+// use even if it cannot write its files.
+func (a *Authority) Update(cas []CA) (changed bool, err error) {
+	if len(cas) == 0 || cas[len(cas)-1].Key == nil {
+		return false, errors.New("the CA's key cannot be decrypted with this master key; restore the database from a backup, or run musterd adopt-master-key")
+	}
+	next := &generations{all: cas, pool: x509.NewCertPool()}
 	for _, ca := range cas {
+		next.protocols = append(next.protocols, api.CAProtocolPrefix+ca.Fingerprint())
 		if !ca.Retired {
-			a.trusted, a.pem = append(a.trusted, ca), append(a.pem, ca.PEM()...)
+			next.trusted, next.pem = append(next.trusted, ca), append(next.pem, ca.PEM()...)
+			next.pool.AddCert(ca.Certificate)
 		}
 	}
-	if err := a.export(); err != nil {
-		return nil, fmt.Errorf("cannot write a copy of the CA certificate: %w", err)
+	next.digest = api.CADigest(next.pem)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if prev := a.cas.Load(); prev == nil || prev.digest != next.digest {
+		changed = true
+		a.cas.Store(next)
+		clear(a.others)
 	}
-	if _, err := a.serverCertificate(); err != nil {
-		return nil, fmt.Errorf("server certificate in %s: %w", dir, err)
+	if _, err := a.defaultCertificate(); err != nil {
+		return changed, fmt.Errorf("server certificate in %s: %w", a.dir, err)
 	}
-	return a, nil
+	if err := a.export(next); err != nil {
+		return changed, fmt.Errorf("cannot write a copy of the CA certificate: %w", err)
+	}
+	return changed, nil
 }
 
 // export updates the copy of the trusted certificates. It writes nothing if the copy is
 // current, so that musterd can start on a full disk.
-func (a *Authority) export() error {
-	file := filepath.Join(a.dir, CertificateFile)
-	if have, _ := os.ReadFile(file); bytes.Equal(have, a.pem) {
+func (a *Authority) export(g *generations) error {
+	if a.exported == g.digest {
 		return nil
 	}
-	return atomicfile.Replace(file, a.pem, 0o644)
+	file := filepath.Join(a.dir, CertificateFile)
+	if have, _ := os.ReadFile(file); !bytes.Equal(have, g.pem) {
+		if err := atomicfile.Replace(file, g.pem, 0o644); err != nil {
+			return err
+		}
+	}
+	a.exported = g.digest
+	return nil
 }
 
 func serverNames(names []string) []string {
@@ -107,10 +144,13 @@ func serverNames(names []string) []string {
 }
 
 // PEM returns the trusted CA certificates in PEM format, oldest first.
-func (a *Authority) PEM() []byte { return a.pem }
+func (a *Authority) PEM() []byte { return a.cas.Load().pem }
+
+// Digest returns the api.CADigest of PEM.
+func (a *Authority) Digest() string { return a.cas.Load().digest }
 
 // Fingerprint returns the fingerprint of the CA that signed the server certificate. Operators
-// compare it, and enrollment tokens carry it.
+// compare it.
 func (a *Authority) Fingerprint() string { return a.servingCA().Fingerprint() }
 
 func (a *Authority) servingCA() CA {
@@ -119,7 +159,11 @@ func (a *Authority) servingCA() CA {
 	return a.serving
 }
 
-func (a *Authority) newest() CA { return a.trusted[len(a.trusted)-1] }
+// Newest returns the generation that signs node certificates.
+func (a *Authority) Newest() CA {
+	all := a.cas.Load().all
+	return all[len(all)-1]
+}
 
 // Config returns the server's TLS configuration. The certificate chain includes the CA,
 // so a client can pin the CA by fingerprint alone.
@@ -131,7 +175,7 @@ func (a *Authority) Config() *tls.Config {
 		// from prompting users for a certificate.
 		ClientAuth:     tls.RequestClientCert,
 		ClientCAs:      a.certPool(),
-		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return a.serverCertificate() },
+		GetCertificate: a.serverCertificate,
 	}
 }
 
@@ -143,27 +187,53 @@ func (a *Authority) Expiry() (ca, server time.Time) {
 }
 
 // certPool returns a pool that contains only the trusted CAs.
-func (a *Authority) certPool() *x509.CertPool {
-	p := x509.NewCertPool()
-	for _, ca := range a.trusted {
-		p.AddCert(ca.Certificate)
-	}
-	return p
-}
+func (a *Authority) certPool() *x509.CertPool { return a.cas.Load().pool }
 
-// serverCertificate returns the server certificate from memory or disk, issuing a new
-// one if necessary.
-func (a *Authority) serverCertificate() (*tls.Certificate, error) {
+// serverCertificate returns the server certificate for a client; see api.CAProtocolPrefix.
+func (a *Authority) serverCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.server != nil && a.isCurrent(a.server, a.serving) { // runs for every connection; issuer and names were checked on load
+	standard, err := a.defaultCertificate()
+	if err != nil || hello == nil {
+		return standard, err
+	}
+	g := a.cas.Load()
+	var issuer *CA
+	for i, ca := range g.all {
+		switch {
+		case !slices.Contains(hello.SupportedProtos, g.protocols[i]):
+		case ca.Generation == a.serving.Generation:
+			return standard, nil
+		case ca.Key != nil:
+			issuer = &ca
+		}
+	}
+	if issuer == nil {
+		return standard, nil
+	}
+	pair := a.others[issuer.Generation]
+	if pair == nil || !a.isCurrent(pair, *issuer) {
+		if pair, err = a.issueServerCertificate(*issuer, a.horizon().Add(serverTTL)); err != nil {
+			return nil, err
+		}
+		a.others[issuer.Generation] = pair
+	}
+	return pair, nil
+}
+
+// defaultCertificate returns the server certificate from memory or disk, issuing a new
+// one if necessary. The caller must hold a.mu.
+func (a *Authority) defaultCertificate() (*tls.Certificate, error) {
+	trusted := a.cas.Load().trusted
+	_, isTrusted := Find(trusted, a.serving)
+	if isTrusted && a.isCurrent(a.server, a.serving) { // runs for every connection; issuer and names were checked on load
 		return a.server, nil
 	}
 	certFile, keyFile := filepath.Join(a.dir, "server.pem"), filepath.Join(a.dir, "server.key")
 	notAfter := a.horizon().Add(serverTTL)
-	issuer := a.trusted[slices.IndexFunc(a.trusted, func(ca CA) bool { return ca.Key != nil })]
+	issuer := trusted[slices.IndexFunc(trusted, func(ca CA) bool { return ca.Key != nil })]
 	if stored, err := tls.LoadX509KeyPair(certFile, keyFile); err == nil {
-		for _, ca := range a.trusted {
+		for _, ca := range trusted {
 			if ca.Generation <= issuer.Generation && a.isUsable(&stored, ca) {
 				a.server, a.serving = &stored, ca
 				return a.server, nil
@@ -172,13 +242,11 @@ func (a *Authority) serverCertificate() (*tls.Certificate, error) {
 		notAfter = laterOf(notAfter, stored.Leaf.NotAfter) // the clock may have been set back
 	}
 	pair, err := a.issueServerCertificate(issuer, notAfter)
-	if err == nil {
-		err = storePair(certFile, keyFile, pair)
-	}
 	if err != nil {
-		if a.server != nil && a.now().Before(a.server.Leaf.NotAfter) {
-			return a.server, nil // keep serving if renewal fails, e.g. on a full disk
-		}
+		return nil, err
+	}
+	// A running server carries on with a certificate that it cannot store, e.g. on a full disk.
+	if err := storePair(certFile, keyFile, pair); err != nil && a.server == nil {
 		return nil, err
 	}
 	a.server, a.serving = pair, issuer

@@ -17,6 +17,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"muster.internal/api"
 )
 
 // Files in an Authority's directory.
@@ -43,7 +45,7 @@ func NewCA(generation int64, latest time.Time) (CA, error) {
 	if err != nil {
 		return CA{}, err
 	}
-	name := "muster CA"
+	name := api.CANamePrefix
 	if generation > 1 { // some TLS libraries look up an issuer by name only
 		name = fmt.Sprint(name, " ", generation)
 	}

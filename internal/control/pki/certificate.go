@@ -14,8 +14,8 @@ import (
 
 // Sign issues a node certificate. Its subject names the node and the agent key;
 // revoking that key invalidates the certificate. Only the public key is taken from the
-// request.
-func (a *Authority) Sign(csr, nodeID, keyID string) (*x509.Certificate, error) {
+// request. ca is the issuer.
+func (a *Authority) Sign(ca CA, csr, nodeID, keyID string) (*x509.Certificate, error) {
 	block, _ := pem.Decode([]byte(csr))
 	if block == nil || block.Type != "CERTIFICATE REQUEST" {
 		return nil, api.Invalid("csr", "must be a PEM-encoded PKCS #10 request")
@@ -39,7 +39,6 @@ func (a *Authority) Sign(csr, nodeID, keyID string) (*x509.Certificate, error) {
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
 	}
-	ca := a.newest()
 	der, err := x509.CreateCertificate(rand.Reader, t, ca.Certificate, key, ca.Key)
 	if err != nil {
 		return nil, err
@@ -63,7 +62,7 @@ func (a *Authority) Verify(c *x509.Certificate) (expired bool, err error) {
 func (a *Authority) SignTombstone(keyID string) (string, error) {
 	ca := a.servingCA()
 	if ca.Key == nil {
-		ca = a.newest()
+		ca = a.Newest()
 	}
 	return credential.SignTombstone(ca.Key, keyID)
 }

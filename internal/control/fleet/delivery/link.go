@@ -212,9 +212,13 @@ func (s *Service) emitDisconnectedAfter(ctx context.Context, now time.Time, limi
 	return emitted, err
 }
 
-// RecordCertificate audits the issuance of a node certificate.
-func (s *Service) RecordCertificate(ctx context.Context, now time.Time, by api.Caller, nodeID, serial, key string, notAfter time.Time) error {
+// RecordCertificate audits the issuance of a node certificate. caGeneration is as in
+// store.Tx.SetNodeAuthority.
+func (s *Service) RecordCertificate(ctx context.Context, now time.Time, by api.Caller, nodeID, serial, key string, notAfter time.Time, caGeneration int64) error {
 	return s.Write(ctx, "recording a certificate", now, by, func(t *store.Tx) error {
+		if err := t.SetNodeAuthority(nodeID, caGeneration); err != nil {
+			return err
+		}
 		_, err := t.Audit("sign_certificate", store.NodeSubject(nodeID), db.Detail{"serial": serial, "public_key_sha256": key, "not_after": notAfter, "api_key": by.KeyID})
 		return err
 	})

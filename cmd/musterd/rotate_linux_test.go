@@ -1,0 +1,212 @@
+package main
+
+import (
+	"bytes"
+	"crypto/x509"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/control/pki"
+	"muster.internal/internal/credential"
+	"muster.internal/internal/testbed"
+)
+
+// An installation runs muster's programs as processes. They are links to the test binary.
+type installation struct {
+	*testing.T
+	home, dir, listen string
+	env               []string
+	log               *output
+}
+
+func newInstallation(t *testing.T) *installation {
+	home, err := os.MkdirTemp("/tmp", "muster-rotate") // TMPDIR is in /dev, where agents manage no files
+	check(t, err)
+	t.Cleanup(func() { os.RemoveAll(home) })
+	s := &installation{T: t, home: home, dir: t.TempDir(), listen: testbed.Address(), log: new(output)}
+	self, err := os.Executable()
+	check(t, err)
+	for _, name := range []string{"muster", "musterd", "muster-host"} {
+		check(t, os.Symlink(self, filepath.Join(s.home, name)))
+	}
+	s.env = []string{"PATH=" + s.home + ":" + os.Getenv("PATH"), "HOME=" + s.home, "DIR=" + s.dir}
+	check(t, dbtest.CreateFile(t.Context(), filepath.Join(s.dir, "muster.db")))
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(s.log)
+		}
+	})
+	return s
+}
+
+func (s *installation) command(script string) *exec.Cmd {
+	cmd := exec.Command("sh", "-euc", script)
+	cmd.Env, cmd.Dir = s.env, s.home
+	return cmd
+}
+
+func (s *installation) try(script string) (string, error) {
+	out, err := s.command(script).CombinedOutput()
+	fmt.Fprintf(s.log, "$ %s\n%s", script, out)
+	return string(out), err
+}
+
+func (s *installation) run(script string) string {
+	s.Helper()
+	out, err := s.try(script)
+	if err != nil {
+		s.Fatalf("%s: %v", script, err)
+	}
+	return out
+}
+
+func (s *installation) start(command string) (stop func()) {
+	cmd := s.command("exec " + command)
+	cmd.Stdout, cmd.Stderr = s.log, s.log
+	check(s.T, cmd.Start())
+	stop = func() { cmd.Process.Kill(); cmd.Wait() }
+	s.Cleanup(stop)
+	return stop
+}
+
+func (s *installation) startControlPlane() (stop func()) {
+	before := strings.Count(s.log.String(), "msg=serving ")
+	stop = s.start(`musterd --dir "$DIR" --listen ` + s.listen)
+	waitUntil(s.T, "musterd serves", func() bool { return strings.Count(s.log.String(), "msg=serving ") > before })
+	return stop
+}
+
+// An agentProcess is a muster-host that manages one file, which holds a secret.
+type agentProcess struct {
+	*installation
+	name, id string
+	stop     func()
+}
+
+func (s *installation) addNode(name string) *agentProcess {
+	a := &agentProcess{installation: s, name: name}
+	s.run("muster token issue | muster-host enrol --token - --uuid 4c4c4544-0000-4000-8000-000000000001 --state " + name)
+	a.resume()
+	waitUntil(s.T, name+" has a certificate", func() bool { a.id = a.identity().NodeID(); return a.id != "" })
+	file := filepath.Join(s.home, name+".txt")
+	check(s.T, os.WriteFile(filepath.Join(s.home, "node.yaml"), []byte("resources:\n- file: {path: "+file+", template: \"{{ secret_word }}\", secret: true}\n"), 0o600))
+	s.run("muster node declare --yes " + a.id + " node.yaml")
+	return a
+}
+
+func (a *agentProcess) resume() { a.stop = a.start("muster-host run --state " + a.name) }
+
+func (a *agentProcess) identity() credential.Identity {
+	id, _ := credential.LoadIdentity(filepath.Join(a.home, a.name, "identity.pem"))
+	return id
+}
+
+func (a *agentProcess) awaitFile(content string) {
+	a.Helper()
+	waitUntil(a.T, a.name+" has "+content, func() bool {
+		b, _ := os.ReadFile(filepath.Join(a.home, a.name+".txt"))
+		return string(b) == content
+	})
+}
+
+// awaitCA waits until the agent has saved exactly the certificates in want and uses a
+// certificate from issuer.
+func (a *agentProcess) awaitCA(want []byte, issuer *x509.Certificate) {
+	a.Helper()
+	waitUntil(a.T, a.name+" follows the CA", func() bool {
+		c, _ := credential.Load(filepath.Join(a.home, a.name, "credential"))
+		return c.CA == string(want) && a.identity().Certificate.CheckSignatureFrom(issuer) == nil
+	})
+}
+
+func (s *installation) exportedCA() ([]byte, []pki.CA) {
+	text, _, err := control.ReadCA(s.dir)
+	check(s.T, err)
+	all, err := pki.ReadDirectory(filepath.Join(s.dir, "tls"))
+	check(s.T, err)
+	return text, all
+}
+
+// TestRotateKeysHowTo runs the page's commands with a node that is online, and with one that is
+// off from before the first command until after the last. Each has its own installation,
+// because two agents on one machine would report the same hardware.
+func TestRotateKeysHowTo(t *testing.T) {
+	t.Parallel()
+	t.Run("online", func(t *testing.T) { rotateKeys(t, false) })
+	t.Run("away", func(t *testing.T) { rotateKeys(t, true) })
+}
+
+func rotateKeys(t *testing.T, away bool) {
+	t.Parallel()
+	testbed.Program(t, "openssl")
+	text, err := os.ReadFile("../../docs/how-to/rotate-keys.md")
+	check(t, err)
+	steps := testbed.Page{Text: string(text)}.Blocks("sh")
+	if len(steps) != 6 {
+		t.Fatalf("the page has %d blocks of commands; update this test", len(steps))
+	}
+	s := newInstallation(t)
+	stop := s.startControlPlane()
+	first, err := control.ReadFirstLogin(s.dir)
+	check(t, err)
+	s.run(fmt.Sprintf(`cp "$DIR/tls/ca.pem" old.pem; cp "$DIR/master.key" old.key; echo '%s' | muster login --name admin --url %s --ca old.pem`, first.Password, first.URL))
+	s.run("printf one | muster secret set word")
+	node := s.addNode("node")
+	node.awaitFile("one")
+	if away {
+		node.stop()
+	}
+	oldIdentity := node.identity()
+
+	s.run(steps[0] + steps[1] + steps[2])
+	if out, err := s.try(`musterd key create --scope full --dir "$DIR" --master-key-file old.key`); err == nil || !strings.Contains(out, "another master key") {
+		t.Errorf("the old master key: %v\n%s", err, out)
+	}
+
+	s.run(steps[3])
+	both, cas := s.exportedCA()
+	s.run("printf two | muster secret set word") // also ends the agent's long poll
+	if away {
+		if out := s.run(steps[4]); !strings.Contains(out, node.id) {
+			t.Errorf("the node is not listed:\n%s", out)
+		}
+		if out, err := s.try("muster ca retire --yes"); err == nil || !strings.Contains(out, "1 node") {
+			t.Errorf("retiring without --force: %v\n%s", err, out)
+		}
+	} else {
+		node.awaitFile("two")
+		node.awaitCA(both, cas[1].Certificate)
+		if out := s.run(steps[4]); !strings.Contains(out, "Nothing needs the old CA") {
+			t.Errorf("the node is still listed:\n%s", out)
+		}
+	}
+
+	s.run(steps[5])
+	stop() // the restart needs only the new master key
+	s.startControlPlane()
+	current, _ := s.exportedCA()
+	if !bytes.Equal(current, cas[1].PEM()) {
+		t.Errorf("ca.pem after the rotation:\n%s", current)
+	}
+	old, err := client.New(first.URL, "", client.Trust{CA: current, Pair: oldIdentity.TLS()})
+	check(t, err)
+	defer old.Close()
+	if _, err := old.LinkOwned(t.Context()); !api.IsCode(err, api.CodeUnauthenticated) {
+		t.Errorf("a certificate of the retired CA: %v", err)
+	}
+	s.run("printf three | muster secret set word")
+	if away {
+		node.resume()
+	}
+	node.awaitFile("three")
+	node.awaitCA(current, cas[1].Certificate)
+	s.run(`grep -q "$(sed -n 4p "$DIR/tls/ca.pem")" .config/muster/ca/*.json`)
+}

@@ -1,0 +1,57 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"muster.internal/api"
+)
+
+func caPage(r *request) (*page, error) {
+	s, err := r.api.CAStatus(r.ctx)
+	p := accessSection(r,
+		r.button("ca-rotate").primary().disabledIf(s.Rotating, "A rotation is in progress."),
+		r.button("ca-retire").disabledIf(!s.Rotating, "There is no old CA."))
+	if err != nil {
+		return p, err
+	}
+	generations := newTable(empty{}, "Generation", "State", "SHA-256 fingerprint", "Created", "Expires")
+	for _, g := range s.Generations {
+		generations.add(g.Fingerprint, text(fmt.Sprint(g.Generation)), text(sentenceCase(string(g.State))), mono(g.Fingerprint), at(g.CreatedAt), at(g.NotAfter))
+	}
+	if p.add(newCard("", generations)); !s.Rotating {
+		return p, nil
+	}
+	dependents := newTable(empty{Title: "Nothing needs the old CA", Text: "You can retire it."}, "Kind", "Name")
+	for _, d := range s.Dependents {
+		name := text(d.ID).withDetail(d.Name)
+		if d.Kind == "node" {
+			name = nodeLink(d.ID, d.Name)
+		}
+		dependents.add(d.Kind+d.ID, text(sentenceCase(d.Kind)), name)
+	}
+	return p.add(newCard("Still on the old CA: "+cmp.Or(s.DescribeDependents(), "none"), dependents)), nil
+}
+
+var caActions = []*action{{
+	ID: "ca-rotate", Label: "Rotate CA", Permission: api.ActCARotate,
+	Build: func(r *request, d *dialog) error {
+		d.Text = "This adds a new CA. Agents, booters and the CLI learn it on their own, and nodes get new certificates. The old CA stays valid until you retire it."
+		d.Command, d.Done = command("ca", "rotate"), "Added a new CA"
+		d.Run = func(ctx context.Context) error { return errorOf(r.api.RotateCA(ctx)) }
+		return nil
+	},
+}, {
+	ID: "ca-retire", Label: "Retire old CA", Permission: api.ActCARotate, Destructive: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		d.Text = "Its node certificates are refused from now on, and programs that trust only the old CA can no longer connect. This cannot be undone."
+		force := d.checkbox(field{Name: "force", Label: "Retire it even if nodes, booters or tokens still need it",
+			Help: "A current agent or booter recovers when it reconnects. An older one is cut off."}, false)
+		d.Command, d.Done = command("ca", "retire", toggle("force", force)), "Retired the old CA"
+		d.Run = func(ctx context.Context) error {
+			return errorOf(r.api.RetireCA(ctx, api.RetireCARequest{Force: force}))
+		}
+		return nil
+	},
+}}

@@ -1,0 +1,124 @@
+package store
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+var (
+	retireAuthoritiesQuery = db.Define("authorities/retire", `UPDATE authorities SET retired_at = $2 WHERE generation < $1 AND retired_at IS NULL`)
+	setNodeAuthorityQuery  = db.Define("authorities/set-node", `UPDATE nodes SET ca_generation = $2 WHERE node_id = $1 AND ca_generation <> $2`)
+	dependentNodesQuery    = db.Define("authorities/nodes", `
+SELECT node_id, hostname FROM nodes WHERE ca_generation < $1 AND state <> 'decommissioned' AND policy <> 'expunged' ORDER BY hostname, node_id`)
+	dependentTokensQuery = db.Define("authorities/tokens", `
+SELECT id, comment FROM enrollment_tokens WHERE created_at <= $1 AND expires_at > $2 AND used_at IS NULL AND revoked_at IS NULL ORDER BY created_at, id`)
+)
+
+func isRotating(all []Authority) bool {
+	return len(all) > 1 && all[len(all)-2].RetiredAt == nil
+}
+
+// RotateAuthority adds a generation of the CA from create.
+func (s *Store) RotateAuthority(ctx context.Context, now time.Time, by api.Caller, create func(generation int64) (Authority, error)) error {
+	return s.Write(ctx, "rotating the CA", now, by, func(t *Tx) error {
+		all, err := s.readAuthorities(t)
+		if err != nil {
+			return err
+		}
+		if isRotating(all) {
+			return api.Problemf(api.CodeConflict, "cannot rotate the CA: a rotation is in progress; finish it with muster ca retire")
+		}
+		a, err := create(int64(len(all)) + 1)
+		if err != nil {
+			return err
+		}
+		if err := t.addAuthority(a); err != nil {
+			return err
+		}
+		_, err = t.Audit("rotate_ca", "store", db.Detail{"generation": a.Generation})
+		return err
+	})
+}
+
+// RetireAuthorities retires every generation of the CA but the newest.
+func (s *Store) RetireAuthorities(ctx context.Context, now time.Time, by api.Caller, force bool) error {
+	return s.Write(ctx, "retiring the old CA", now, by, func(t *Tx) error {
+		all, status, err := s.findAuthorityStatus(t, t.Now)
+		if err != nil {
+			return err
+		}
+		if !status.Rotating {
+			return api.Problemf(api.CodeConflict, "cannot retire the old CA: there is none; start a rotation with muster ca rotate")
+		}
+		if dependents := status.DescribeDependents(); dependents != "" && !force {
+			return api.Problemf(api.CodeConflict, "cannot retire the old CA: it is still needed by %s; see muster ca show, and wait for them or use --force", dependents)
+		}
+		newest := all[len(all)-1].Generation
+		if _, err := t.Exec(retireAuthoritiesQuery, newest, db.Micros(t.Now)); err != nil {
+			return err
+		}
+		_, err = t.Audit("retire_ca", "store", db.Detail{"before_generation": newest, "dependents": status.DependentCounts})
+		return err
+	})
+}
+
+// AuthorityStatus returns the generations of the CA, and its status without them.
+func (s *Store) AuthorityStatus(ctx context.Context, now time.Time) (all []Authority, status api.CAStatus, err error) {
+	err = s.Snapshot(ctx, "reading the CA's status", func(r *db.ReadTx) (err error) {
+		all, status, err = s.findAuthorityStatus(r, now)
+		return err
+	})
+	return all, status, err
+}
+
+func (s *Store) findAuthorityStatus(from db.Querier, now time.Time) (all []Authority, status api.CAStatus, err error) {
+	if all, err = s.readAuthorities(from); err != nil || !isRotating(all) {
+		return all, status, err
+	}
+	status = api.CAStatus{Rotating: true, DependentCounts: map[string]int{}}
+	add := func(d api.CADependent) {
+		if status.DependentCounts[d.Kind]++; status.DependentCounts[d.Kind] <= api.MaxCADependents {
+			status.Dependents = append(status.Dependents, d)
+		}
+	}
+	addRows := func(kind string, q *db.Query, args ...any) error {
+		return from.Each(q, args, func(scan func(...any) error) error {
+			d := api.CADependent{Kind: kind}
+			err := scan(&d.ID, &d.Name)
+			add(d)
+			return err
+		})
+	}
+	newest := all[len(all)-1]
+	if err := addRows("node", dependentNodesQuery, newest.Generation); err != nil {
+		return nil, status, err
+	}
+	booters, err := FindBooters(from)
+	if err != nil {
+		return nil, status, err
+	}
+	var trusted []byte
+	for _, a := range all {
+		if a.RetiredAt == nil {
+			trusted = slices.Concat(trusted, a.Certificate)
+		}
+	}
+	for _, b := range booters {
+		if b.CA != api.CADigest(trusted) {
+			add(api.CADependent{Kind: "booter", ID: b.Booter})
+		}
+	}
+	err = addRows("token", dependentTokensQuery, db.Micros(newest.CreatedAt), db.Micros(now))
+	return all, status, err
+}
+
+// SetNodeAuthority records the generation of the CA that signed a node's newest certificate, or 0
+// if the node has not confirmed that it trusts that CA.
+func (t *Tx) SetNodeAuthority(nodeID string, generation int64) error {
+	_, err := t.Exec(setNodeAuthorityQuery, nodeID, generation)
+	return err
+}
