@@ -32,6 +32,9 @@ type OperatorService interface {
 type Login struct {
 	Name     string `json:"name"`
 	Password string `json:"password"`
+	// Device is Token.Device of an earlier login, if the client has one. With it, failed logins
+	// by others at the same address do not delay this one. An invalid value is ignored.
+	Device string `json:"device,omitempty"`
 }
 
 // A Token authenticates an operator until it expires.
@@ -40,6 +43,8 @@ type Token struct {
 	Operator  string    `json:"operator"`
 	Role      Role      `json:"role"`
 	ExpiresAt time.Time `json:"expires_at"`
+	// Device is for Login.Device, until the password changes. It does not authenticate.
+	Device string `json:"device,omitempty"`
 }
 
 // An Operator is a person's account. It has a password unless IsSSOOperator(Name).

@@ -29,15 +29,22 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// runAsCLI makes the test binary act as the muster command, which saves building it.
-const runAsCLI = "MUSTER_TEST_RUN_AS_CLI"
+// These variables make the test binary act as another program, which saves building it.
+const (
+	runAsCLI    = "MUSTER_TEST_RUN_AS_CLI"
+	runAsDaemon = "MUSTER_TEST_RUN_AS_MUSTERD"
+	runAsAgent  = "MUSTER_TEST_RUN_AS_AGENT"
+)
 
 func TestMain(m *testing.M) {
-	if filepath.Base(os.Args[0]) == "musterd" { // see linkPrograms
-		main()
-	}
-	if filepath.Base(os.Args[0]) == "muster" || os.Getenv(runAsCLI) != "" {
+	switch name := filepath.Base(os.Args[0]); { // see linkPrograms
+	case name == "muster", os.Getenv(runAsCLI) != "":
 		cli.Main()
+	case name == "musterd", os.Getenv(runAsDaemon) != "":
+		main()
+	case os.Getenv(runAsAgent) != "":
+		host.Main()
+		return
 	}
 	switch filepath.Base(os.Args[0]) { // see newInstallation
 	case "muster":

@@ -30,6 +30,7 @@ type session struct {
 	URL       string    `json:"url"`
 	CA        string    `json:"ca,omitempty"` // PEM
 	Token     string    `json:"token"`
+	Device    string    `json:"device,omitempty"` // see api.Login
 	Operator  string    `json:"operator"`
 	Role      api.Role  `json:"role"`
 	ExpiresAt time.Time `json:"expires_at"` // by this computer's clock
@@ -236,7 +237,7 @@ func (a *app) loginLocal(ctx context.Context, c connection) (string, error) {
 	if a.configDir == "" || c.context != defaultContext && c.savedURL != c.url {
 		return t.Token, nil
 	}
-	return t.Token, a.saveContext(c.context, session{URL: c.url, CA: string(c.ca), Token: t.Token, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt})
+	return t.Token, a.saveContext(c.context, session{URL: c.url, CA: string(c.ca), Token: t.Token, Device: t.Device, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt})
 }
 
 // withClient adapts do to a cobra RunE function that first connects to the control

@@ -72,7 +72,7 @@ it automatically.`,
 			if sso {
 				t, err = a.loginWithSSO(c.Context(), f)
 			} else {
-				t, err = a.loginWithPassword(c.Context(), f, name, conn.url)
+				t, err = a.loginWithPassword(c.Context(), f, name, conn)
 			}
 			if err != nil {
 				return err
@@ -84,7 +84,7 @@ it automatically.`,
 				conn.ca = []byte(v.CA)
 				os.Remove(conn.caFile) // it may be from a rotation that a restore has undone
 			}
-			s := session{URL: conn.url, CA: string(conn.ca), Token: t.Token, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt.Add(-skew)}
+			s := session{URL: conn.url, CA: string(conn.ca), Token: t.Token, Device: t.Device, Operator: t.Operator, Role: t.Role, ExpiresAt: t.ExpiresAt.Add(-skew)}
 			if err := a.saveContext(conn.context, s); err != nil {
 				return err
 			}
@@ -103,12 +103,16 @@ it automatically.`,
 	return c
 }
 
-func (a *app) loginWithPassword(ctx context.Context, f api.OperatorService, name, url string) (api.Token, error) {
-	password, err := a.promptSecret(ctx, fmt.Sprintf("Password for %s at %s: ", name, url))
+func (a *app) loginWithPassword(ctx context.Context, f api.OperatorService, name string, conn connection) (api.Token, error) {
+	password, err := a.promptSecret(ctx, fmt.Sprintf("Password for %s at %s: ", name, conn.url))
 	if err != nil {
 		return api.Token{}, fmt.Errorf("cannot read password: %w", err)
 	}
-	t, err := f.Login(ctx, api.Login{Name: name, Password: password})
+	login := api.Login{Name: name, Password: password}
+	if saved, err := a.loadContext(conn.context); err == nil && saved.URL == conn.url {
+		login.Device = saved.Device
+	}
+	t, err := f.Login(ctx, login)
 	if api.IsCode(err, api.CodeUnauthenticated) {
 		err = &hintError{err: err, hint: fmt.Sprintf("to reset a lost password, run on the control plane host: musterd reset-password %s", name)}
 	}

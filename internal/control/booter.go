@@ -49,16 +49,24 @@ func (s session) Feed(ctx context.Context, booter string, after int64, wait time
 	}
 	waiting, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	f, err := s.store.BooterFeed(ctx, after)
+	f, err := s.readFeed(ctx, after)
 	if err == nil && wait > 0 && f.Seq == after {
 		if err = s.store.Wait(waiting, after); err == nil && ctx.Err() == nil {
-			f, err = s.store.BooterFeed(ctx, after)
+			f, err = s.readFeed(ctx, after)
 		}
 	}
 	if err == nil { // also while the server shuts down
 		f.Checkpoint, err = s.Checkpoint(context.WithoutCancel(ctx))
 	}
 	return f, err
+}
+
+func (s session) readFeed(ctx context.Context, after int64) (api.BooterFeed, error) {
+	if err := awaitTurn(ctx, s.feedReads, s.by.KeyID); err != nil {
+		return api.BooterFeed{}, err
+	}
+	defer s.feedReads.Release(s.by.KeyID)
+	return s.store.BooterFeed(ctx, after)
 }
 
 // Limits of a booter's status report.

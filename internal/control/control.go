@@ -203,7 +203,7 @@ func (c *Control) openState(ctx context.Context) (err error) {
 	if err := c.openSite(); err != nil {
 		return err
 	}
-	if c.store, err = openFleet(ctx, c.cfg, store.Options{Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget}); err != nil {
+	if c.store, err = openFleet(ctx, c.cfg, store.Options{Rand: c.cfg.Rand, Log: c.log, InitialBudget: *c.cfg.Budget, AuditLimiter: c.auditLimiter}); err != nil {
 		return err
 	}
 	if err := c.openAuthority(ctx, names); err != nil {

@@ -20,6 +20,7 @@ import (
 const (
 	maxFormBytes   = 4 << 20
 	maxSignInBytes = 8 << 10
+	maxDeviceBytes = 128
 	signInLinkTTL  = time.Hour
 )
 
@@ -44,7 +45,12 @@ func newCookie(r *http.Request, name string) *http.Cookie {
 	return cookie
 }
 
-const sessionCookie = "muster_session"
+const (
+	sessionCookie = "muster_session"
+	// deviceCookie holds api.Token.Device, and outlives the session.
+	deviceCookie    = "muster_device"
+	deviceCookieTTL = 365 * 24 * time.Hour
+)
 
 // csrfToken returns the value that a session's forms must send. It does not reveal the
 // session's token.
@@ -104,6 +110,11 @@ func (c *Console) startSession(w http.ResponseWriter, r *http.Request, t api.Tok
 	cookie := newCookie(r, sessionCookie)
 	cookie.Value, cookie.MaxAge = t.Token, int(t.ExpiresAt.Sub(c.now()).Seconds())
 	http.SetCookie(w, cookie)
+	if t.Device != "" {
+		device := newCookie(r, deviceCookie)
+		device.Value, device.MaxAge = t.Device, int(deviceCookieTTL.Seconds())
+		http.SetCookie(w, device)
+	}
 	http.Redirect(w, r, localPath(next), http.StatusSeeOther)
 }
 
@@ -148,7 +159,11 @@ func (c *Console) signInWithPassword(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	p := signInPage{Name: r.PostForm.Get("name"), Next: r.PostForm.Get("next")}
-	t, err := c.newClient(r, "").Login(r.Context(), api.Login{Name: p.Name, Password: r.PostForm.Get("password")})
+	login := api.Login{Name: p.Name, Password: r.PostForm.Get("password")}
+	if saved, err := r.Cookie(newCookie(r, deviceCookie).Name); err == nil && len(saved.Value) <= maxDeviceBytes {
+		login.Device = saved.Value
+	}
+	t, err := c.newClient(r, "").Login(r.Context(), login)
 	if err != nil {
 		c.showSignInError(w, r, p, err)
 		return

@@ -111,6 +111,9 @@ func auditRow(e api.AuditEntry) []any {
 	return []any{e.Seq, Micros(e.At), e.Actor, e.Action, e.Subject, string(e.Detail), e.PrevHash, e.Hash}
 }
 
+// Audited returns the audit entries that the transaction has appended.
+func (t *Tx) Audited() []api.AuditEntry { return t.audited }
+
 // WriteAuditRows inserts the concatenated rows that NextAuditEntry returned.
 func (t *Tx) WriteAuditRows(rows []any) error {
 	_, err := t.ExecBatch(addAuditEntriesQuery, entryColumns, rows)

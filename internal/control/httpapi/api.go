@@ -29,6 +29,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/control/ratelimit"
 )
 
 // A Service is the control plane behind the API.
@@ -90,35 +91,34 @@ type Route struct {
 
 // An API is the HTTP handler. Create it with New.
 type API struct {
-	svc             Service
-	deduplicator    Deduplicator
-	caDigest        func() string
-	addresses       func() string
-	gate            RecoveryGate
-	log             *slog.Logger
-	mux             *http.ServeMux
-	huma            huma.API
-	routes          []Route
-	openEnded       map[string]bool // by route pattern; see RequestStats
-	metrics         http.Handler
-	onRequest       func(RequestStats)
-	onRefusal       func(Refusal)
-	operations      map[string]op   // by route pattern
-	spec            func() []byte   // returns the OpenAPI document
-	anonymousBodies chan struct{}   // semaphore for large anonymous bodies
-	hugeBodies      chan struct{}   // semaphore for huge operator bodies
-	nodeBodies      nodeBodyLimiter // limits the requests of nodes
-	streams         chan struct{}   // semaphore for event streams
-	polls           chan struct{}   // semaphore for long polls of operators and keys
-	anonymousPolls  chan struct{}   // semaphore for anonymous long polls
-	nodePolls       chan struct{}   // limits the requests of nodes
-	drain           context.Context
-	stop            context.CancelFunc
+	svc            Service
+	deduplicator   Deduplicator
+	caDigest       func() string
+	addresses      func() string
+	gate           RecoveryGate
+	log            *slog.Logger
+	mux            *http.ServeMux
+	huma           huma.API
+	routes         []Route
+	openEnded      map[string]bool // by route pattern; see RequestStats
+	metrics        http.Handler
+	onRequest      func(RequestStats)
+	onRefusal      func(Refusal)
+	operations     map[string]op // by route pattern
+	spec           func() []byte // returns the OpenAPI document
+	admission      admission
+	hugeBodies     chan struct{} // semaphore for huge operator bodies
+	streams        chan struct{} // semaphore for event streams
+	polls          chan struct{} // semaphore for long polls of operators and keys
+	anonymousPolls chan struct{} // semaphore for anonymous long polls
+	nodePolls      chan struct{} // limits the requests of nodes
+	drain          context.Context
+	stop           context.CancelFunc
 }
 
 // New returns an API that serves svc.
 func New(svc Service, o Options) *API {
-	a := &API{svc: svc, log: o.Log, mux: http.NewServeMux(), anonymousBodies: make(chan struct{}, maxAnonymousLargeBodies), hugeBodies: make(chan struct{}, maxHugeOperatorBodies), nodeBodies: nodeBodyLimiter{nodes: map[string]int{}},
+	a := &API{svc: svc, log: o.Log, mux: http.NewServeMux(), admission: newAdmission(), hugeBodies: make(chan struct{}, maxHugeOperatorBodies),
 		streams: make(chan struct{}, maxEventStreams), polls: make(chan struct{}, maxLongPolls), anonymousPolls: make(chan struct{}, maxLongPolls), nodePolls: make(chan struct{}, maxNodePolls)}
 	if a.log == nil {
 		a.log = slog.New(slog.DiscardHandler)
@@ -228,6 +228,7 @@ type requestInfo struct {
 	caller api.Caller
 	err    error
 	dryRun bool
+	ticket queueTicket
 
 	credentials Credentials // never logged; see Refusal
 }
@@ -244,7 +245,12 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w = keepalives
 	}
 	// The addresses and the CA are added last, because they may change during a long poll.
-	out := &statusRecorder{ResponseWriter: w, beforeHeader: func() { a.advertiseAddresses(w.Header(), q.caller); a.advertiseCA(w.Header()) }}
+	out := &statusRecorder{ResponseWriter: w, beforeHeader: func() {
+		q.ticket.release()
+		a.advertiseAddresses(w.Header(), q.caller)
+		a.advertiseCA(w.Header())
+	}}
+	defer q.ticket.release()
 	var pattern string
 	defer func() {
 		if v := recover(); v != nil {
@@ -261,7 +267,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		a.observeRequest(pattern, out.status, time.Since(start))
 	}()
 	if r.ContentLength != 0 { // net/http also waits for a body that the handler does not read
-		_ = http.NewResponseController(w).SetReadDeadline(start.Add(bodyTimeout)) // unsupported for requests from this process
+		_ = http.NewResponseController(w).SetReadDeadline(start.Add(ratelimit.BodyTimeout)) // unsupported for requests from this process
 	}
 	h := out.Header()
 	h.Set("X-Content-Type-Options", "nosniff")
@@ -367,6 +373,11 @@ func (a *API) logRequest(r *http.Request, q *requestInfo, status int, took time.
 		level = slog.LevelWarn // unlike lower levels, summarized when an outage fails every request
 	case status >= 400, !q.caller.IsMachine() && r.Method != http.MethodGet && r.Method != http.MethodHead:
 		level = slog.LevelInfo
+	}
+	if level == slog.LevelInfo && (isAnonymous(q.caller) || q.caller.IsMachine()) && status >= 400 {
+		if _, err := a.admission.failureLog.Reserve(time.Now(), remoteHost(r.RemoteAddr), false); err != nil {
+			level = slog.LevelDebug // a flood must not fill the disk or push other lines out of the journal
+		}
 	}
 	if !a.log.Enabled(r.Context(), level) {
 		return

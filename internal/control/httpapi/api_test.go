@@ -94,10 +94,10 @@ func TestBadInput(t *testing.T) {
 		{"twice, nested", "PUT", "/v1/boot-policy", "admin", `{"allow":[{},{"mac_prefix":"52:54","mac_prefix":""}]}`, 400, []string{"allow[1].mac_prefix"}},
 		{"sysinfo twice", "POST", "/v1/agent/register", "", `{"sysinfo":{},"sysinfo":{}}`, 400, []string{"sysinfo"}},
 		{"deep", "POST", "/v1/agent/register", "", `{"sysinfo":` + strings.Repeat("[", 9999), 400, []string{"sysinfo"}},
-		{"deep at the top level", "POST", "/v1/keys", "admin", strings.Repeat("[", 20_000), 400, []string{"[0]"}},
+		{"deep at the top level", "POST", "/v1/keys", "admin", strings.Repeat("[", 20_000), 400, []string{"body"}},
 		{"deep and over the login limit", "POST", "/v1/login", "", strings.Repeat("[", 20_000), 413, nil},
 		{"many values", "POST", "/v1/agent/register", "", `{"sysinfo":[` + strings.Repeat("0,", 60_000) + "0]}", 400, []string{"sysinfo"}},
-		{"many values in an array", "POST", "/v1/agent/register", "", `[` + strings.Repeat("0,", 60_000) + "0]", 400, []string{"[49999]"}},
+		{"many values in an array", "POST", "/v1/agent/register", "", `[` + strings.Repeat("0,", 60_000) + "0]", 400, []string{"body"}},
 		{"query twice", "GET", "/v1/registrations?limit=1&limit=2", "viewer", "", 400, []string{"limit"}},
 		{"query not well formed", "GET", "/v1/registrations?state=%zz", "viewer", "", 400, []string{"query"}},
 		{"query with a semicolon", "GET", "/v1/registrations?state=pending;limit=1", "viewer", "", 400, []string{"query"}},
@@ -352,9 +352,9 @@ func TestResponseIsBounded(t *testing.T) {
 	}
 }
 
-// TestAnonymousLargeBodiesAreLimited checks the concurrency limit, and that it does not
-// affect small bodies or authenticated callers.
-func TestAnonymousLargeBodiesAreLimited(t *testing.T) {
+// TestStalledAnonymousBodiesBlockNobody checks that they hold no slot. The listener bounds
+// their memory.
+func TestStalledAnonymousBodiesBlockNobody(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	const at = "/v1/agent/register"
 	small := `{"server_uuid":"u","hostname":"h","sysinfo":{}}`
@@ -371,8 +371,8 @@ func TestAnonymousLargeBodiesAreLimited(t *testing.T) {
 		}
 		stalled = append(stalled, w)
 	}
-	if w := send(a, "POST", at, "", large); w.Code != 503 || w.Header().Get("Retry-After") == "" {
-		t.Errorf("the 17th large body: %d %s", w.Code, w.Body)
+	if w := send(a, "POST", at, "", large); w.Code != 200 {
+		t.Errorf("another large body: %d %s", w.Code, w.Body)
 	}
 	if w := send(a, "POST", at, "", small); w.Code != 200 {
 		t.Errorf("a small body: %d %s", w.Code, w.Body)

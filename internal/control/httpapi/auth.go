@@ -53,7 +53,7 @@ func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 		a.rejectRequest(ctx, (*api.Problem)(a.toProblem(ctx.Context(), err)))
 		return
 	}
-	release, p := a.acquireSlot(ctx, caller)
+	release, p := a.enforceLimits(ctx, caller)
 	if p != nil {
 		a.rejectRequest(ctx, p)
 		return

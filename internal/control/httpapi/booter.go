@@ -26,11 +26,6 @@ type traces struct {
 	Traces []api.BootTrace `json:"traces" maxItems:"128"`
 }
 
-// traceLimit is the body limit for a batch of boot traces, and exceeds the largest one.
-// Each trace has up to 16 steps, each with a decision and two base64-encoded packets of
-// 640 bytes.
-const traceLimit = 8 << 20
-
 // registerBooterAdminRoutes registers the routes of api.BooterAdminService.
 func (a *API) registerBooterAdminRoutes() {
 	handleJSON(a, op{method: get, path: "/v1/booters", id: "list-booters", summary: "List booters and their status", actions: anyOf(api.ActBootRead)},
@@ -51,7 +46,7 @@ func (a *API) registerBooterRoutes() {
 		func(ctx context.Context, s Session, in *body[sightings]) (list[api.BootRecord], error) {
 			return newList(s.ReportSightings(ctx, in.Body.Booter, in.Body.Sightings))
 		})
-	handleNoContent(a, op{method: post, path: "/v1/booter/traces", id: "booter-traces", summary: "Report the booter's recent exchanges with machines", actions: anyOf(api.ActBooterFeed), limit: traceLimit},
+	handleNoContent(a, op{method: post, path: "/v1/booter/traces", id: "booter-traces", summary: "Report the booter's recent exchanges with machines", actions: anyOf(api.ActBooterFeed)},
 		func(ctx context.Context, s Session, in *body[traces]) error {
 			return s.ReportTraces(ctx, in.Body.Booter, in.Body.Traces)
 		})
@@ -59,7 +54,7 @@ func (a *API) registerBooterRoutes() {
 		func(ctx context.Context, s Session, in *body[api.BooterStatus]) error {
 			return s.ReportBooter(ctx, in.Body)
 		})
-	handleJSON(a, op{method: post, path: "/v1/booter/announce", id: "announce", summary: "Report a machine that announced itself on the boot bus", actions: anyOf(api.ActAnnounce), limit: sysinfoLimit},
+	handleJSON(a, op{method: post, path: "/v1/booter/announce", id: "announce", summary: "Report a machine that announced itself on the boot bus", actions: anyOf(api.ActAnnounce)},
 		func(ctx context.Context, s Session, in *body[api.Announcement]) (api.Announced, error) {
 			return s.Announce(ctx, in.Body)
 		})
@@ -87,7 +82,7 @@ func (a *API) registerBooterRoutes() {
 		func(ctx context.Context, s Session, in *uuidBody[api.SetupOutcome]) error {
 			return s.SetupFailed(ctx, in.UUID, in.Body)
 		})
-	handleJSON(a, op{method: post, path: "/v1/booter/boot-records/{mac}/root-password", id: "take-root-password", summary: "Fetch the root password hash, once per boot", actions: anyOf(api.ActBooterInstall), limit: loginLimit},
+	handleJSON(a, op{method: post, path: "/v1/booter/boot-records/{mac}/root-password", id: "take-root-password", summary: "Fetch the root password hash, once per boot", actions: anyOf(api.ActBooterInstall)},
 		func(ctx context.Context, s Session, in *macBody[api.BootSecretRequest]) (api.BootSecret, error) {
 			return s.TakeRootPassword(ctx, in.MAC, in.Body)
 		})

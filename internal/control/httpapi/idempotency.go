@@ -15,6 +15,7 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/ratelimit"
 )
 
 // A Deduplicator makes the requests that carry an idempotency key take effect at most once.
@@ -133,9 +134,11 @@ func readBody(ctx huma.Context) ([]byte, error) {
 		return nil, nil
 	}
 	limit := ctx.Operation().MaxBodyBytes
-	_ = ctx.SetReadDeadline(time.Now().Add(bodyTimeout)) // unsupported for requests from this process
+	_ = ctx.SetReadDeadline(time.Now().Add(ratelimit.BodyTimeout)) // unsupported for requests from this process
 	body, err := io.ReadAll(io.LimitReader(ctx.BodyReader(), limit))
-	switch {
+	switch p, exceeded := err.(*api.Problem); {
+	case exceeded:
+		return nil, p
 	case err != nil:
 		return nil, api.Invalid("body", "cannot read request body")
 	case int64(len(body)) == limit:

@@ -28,13 +28,6 @@ func splitMark(s string) (field, msg string, ok bool) {
 	return parts[1], parts[2], true
 }
 
-// Limits on the structure of a body. Decoded JSON can take a hundred times its size in
-// memory.
-const (
-	maxValues = 50_000
-	maxDepth  = 64
-)
-
 // unmarshalStrict decodes JSON and rejects input that encoding/json accepts: NUL in a
 // string (which databases reject), duplicate keys (which parsers resolve differently)
 // and invalid UTF-8. huma calls it twice per request; the first call, into an any, uses

@@ -1,29 +1,145 @@
 package httpapi
 
 import (
-	"context"
-	"net/http"
-	"sync"
 	"time"
 
-	"github.com/danielgtaylor/huma/v2"
-	"github.com/danielgtaylor/huma/v2/adapters/humago"
-
 	"muster.internal/api"
+	"muster.internal/internal/control/ratelimit"
 )
+
+// This file declares the limits of single routes. Those of every connection and request
+// are in ratelimit/limits.go. docs/reference/limits.md is generated from both.
 
 // Request body limits in bytes. Blobs have no limit; they are verified by digest.
 const (
 	bodyLimit    = 1 << 20
 	sysinfoLimit = 6 << 20
 	loginLimit   = 4 << 10
+	// ssoFinishLimit leaves room for authorization and device codes, which some providers
+	// make several kilobytes long.
+	ssoFinishLimit = 16 << 10
+	// mirrorLimit allows 400 bytes for each resource of the largest declaration.
+	mirrorLimit = 8 << 20
+	// traceLimit exceeds the largest batch of boot traces. Each trace has up to 16 steps,
+	// each with a decision and two base64-encoded packets of 640 bytes.
+	traceLimit = 8 << 20
 )
 
-// Limit on concurrent anonymous bodies above largeBody bytes, to bound memory. Smaller
-// requests are not affected.
+// Limits on the structure of a body. Decoded JSON can take a hundred times its size in
+// memory.
 const (
-	largeBody               = 64 << 10
-	maxAnonymousLargeBodies = 16
+	maxValues      = 50_000 // in a body, unless its route allows more, and always in one list or object
+	maxDepth       = 64
+	hardwareValues = 100_000
+	mirrorValues   = 400_000 // twenty for each resource of the largest declaration
+)
+
+// routeLimits are the limits of one route.
+type routeLimits struct {
+	body   int64 // bytes; 0 if the route reads no body
+	values int   // JSON values; 0 means maxValues
+	// objects limits JSON objects further, if it is not 0. An empty one can decode into a large
+	// struct, and fail validation once for each required field.
+	objects int
+	queue   queueKind
+	stores  string // what a caller can make the control plane store, and what bounds that
+}
+
+// A queueKind selects the queue in which a request waits before it is decoded and handled.
+type queueKind int
+
+const (
+	noQueue        queueKind = iota
+	nodeQueue                // one request of each node at a time, because it loads the node's stored document
+	largeReadQueue           // the response may be as large as the largest body
+	expensiveQueue           // an operator's request that reads or plans the whole fleet
+)
+
+const (
+	storesNothing    = "nothing"
+	storesToken      = "a token, after a successful login"
+	storesUnapproved = "a waiting or conflicting machine, within the storage budget"
+	storesNewest     = "the newest document only"
+	storesState      = "a change of state, within the audit budget"
+)
+
+// limitsByRoute has an entry, by operation ID, for every route that an anonymous client, a
+// node or a booter can call. TestEveryExposedRouteHasLimits enforces that.
+var limitsByRoute = map[string]routeLimits{
+	"healthz":           {stores: storesNothing},
+	"readyz":            {stores: storesNothing},
+	"openapi":           {stores: storesNothing},
+	"version":           {stores: storesNothing},
+	"get-login-methods": {stores: storesNothing},
+	"login":             {body: loginLimit, stores: storesToken},
+	"start-sso-login":   {body: loginLimit, stores: storesNothing},
+	"finish-sso-login":  {body: ssoFinishLimit, stores: storesToken},
+	"register":          {body: bodyLimit, stores: storesUnapproved},
+	"register-status":   {stores: "one key, after approval"},
+	"enroll":            {body: bodyLimit, stores: "one machine for each token"},
+
+	"refresh":          {body: sysinfoLimit, values: hardwareValues, queue: nodeQueue, stores: "the newest sysinfo and 50 inventories"},
+	"heartbeat":        {body: loginLimit, stores: "the time"},
+	"link-certificate": {body: loginLimit, stores: "an audit entry, within the audit budget"},
+	"link-next":        {body: loginLimit, stores: storesNewest},
+	"link-key":         {stores: "one key, after a rekey command"},
+	"link-report":      {body: mirrorLimit, values: mirrorValues, queue: nodeQueue, stores: "two reports"},
+	"link-profile":     {body: bodyLimit, queue: nodeQueue, stores: storesNewest},
+	"link-hardware":    {body: bodyLimit, values: hardwareValues, queue: nodeQueue, stores: "50 inventories, 1,024 former disks and 4,096 foreign workloads"},
+	"link-set-owned":   {body: mirrorLimit, values: mirrorValues, queue: nodeQueue, stores: storesNewest},
+	"link-set-health":  {body: bodyLimit, queue: nodeQueue, stores: storesNewest},
+	"link-set-digests": {body: mirrorLimit, queue: nodeQueue, stores: storesNewest},
+	"link-logs":        {body: api.MaxLogUpload, stores: "lines that a reader requested, until they are read"}, // at most largeBody, so logs never delay reports
+	"link-owned":       {queue: largeReadQueue, stores: storesNothing},
+
+	"booter-feed":        {stores: "the booter's position"},
+	"booter-sightings":   {body: bodyLimit, objects: 2_000, stores: "5,000 unknown NICs for each booter, and 10,000 in total"},
+	"booter-traces":      {body: traceLimit, objects: 10_000, stores: "20,000 traces in total, trimmed every minute"},
+	"booter-status":      {body: bodyLimit, stores: storesNewest},
+	"announce":           {body: sysinfoLimit, stores: storesUnapproved},
+	"survey":             {body: bodyLimit, values: hardwareValues, stores: storesUnapproved},
+	"session-changed":    {body: largeBody, stores: storesState},
+	"take-bundle":        {body: loginLimit, stores: storesState},
+	"report-progress":    {body: bodyLimit, stores: "the first and last lines of an approved setup"},
+	"setup-complete":     {body: bodyLimit, stores: storesState},
+	"setup-failed":       {body: bodyLimit, stores: storesState},
+	"take-root-password": {body: loginLimit, stores: storesState},
+	"get-image":          {stores: storesNothing},
+	"has-blob":           {stores: storesNothing},
+	"get-blob":           {stores: storesNothing},
+}
+
+// expensiveRoutes lists the operations of expensiveQueue.
+var expensiveRoutes = []string{"plan", "explain", "diff-blueprint", "export", "verify-audit"}
+
+// A body is large if it exceeds largeBody bytes or largeValues values, and huge if it exceeds
+// bodyLimit or maxValues.
+const (
+	largeBody   = 64 << 10
+	largeValues = 2_000
+)
+
+// Budgets for the large and the huge bodies that nodes and booters are sending, by declared
+// size. The bodies of anonymous callers count towards their connections instead, where a
+// slow one is evicted and cannot keep a token from enrolling.
+const (
+	largeBodyBudget, largeBodyShare = 16 << 20, 4 << 20
+	hugeBodyBudget, hugeBodyShare   = 2 * mirrorLimit, mirrorLimit
+)
+
+// Slots of the queues. Callers take turns.
+const (
+	anonymousDecodeSlots = 1 // large bodies of anonymous callers
+	largeDecodeSlots     = 3 // large bodies of nodes and booters
+	hugeDecodeSlots      = 1 // their huge bodies, and largeReadQueue
+	expensiveSlots       = 3 // expensiveQueue; one caller may hold all but one
+	queueTimeout         = 20 * time.Second
+)
+
+// Limits on log lines for the failed requests of anonymous clients, nodes and booters.
+var (
+	sourceLogRate = ratelimit.Rate{Interval: 5 * time.Second, Burst: 100}
+	totalLogRate  = ratelimit.Rate{Interval: time.Second, Burst: 1000}
 )
 
 // maxLongPolls limits concurrent long polls. Anonymous machines waiting for approval
@@ -34,115 +150,6 @@ const maxLongPolls = 4096
 // maxNodePolls limits the concurrent long polls of agents. Each node has one.
 const maxNodePolls = 16384
 
-// bodyTimeout limits the time to read a JSON body.
-const bodyTimeout = 30 * time.Second
-
-// Limits on concurrent large bodies from nodes. An agent sends one request at a time,
-// but an abandoned one may still be being read. A decoded body takes about six times
-// its size, so few bodies above bodyLimit are allowed in total.
-const (
-	maxLargeBodiesPerNode = 2
-	maxHugeNodeBodies     = 6
-)
-
 // maxHugeOperatorBodies limits concurrent bodies above sysinfoLimit (declarations) from
 // operators and API keys. Further requests are queued.
 const maxHugeOperatorBodies = 2
-
-// nodeBodyLimiter counts the large bodies that nodes are sending, so that one
-// misbehaving node can neither exhaust memory nor block other nodes' large requests.
-type nodeBodyLimiter struct {
-	mu    sync.Mutex
-	nodes map[string]int
-	huge  int
-}
-
-// acquire reserves a slot for a large body from a node. size is negative if unknown.
-func (b *nodeBodyLimiter) acquire(node string, size int64) (release func(), p *api.Problem) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	huge := 0
-	if size < 0 || size > bodyLimit {
-		huge = 1
-	}
-	switch {
-	case b.nodes[node] >= maxLargeBodiesPerNode:
-		return nil, (*api.Problem)(unavailableProblem("this node has too many large requests in progress; retry shortly"))
-	case b.huge+huge > maxHugeNodeBodies:
-		return nil, (*api.Problem)(unavailableProblem("too many nodes are sending very large requests; retry shortly"))
-	}
-	b.nodes[node]++
-	b.huge += huge
-	return func() {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		b.huge -= huge
-		if b.nodes[node]--; b.nodes[node] == 0 {
-			delete(b.nodes, node)
-		}
-	}, nil
-}
-
-// acquireSlot enforces the concurrency limits on large bodies and long polls.
-func (a *API) acquireSlot(ctx huma.Context, caller api.Caller) (release func(), p *api.Problem) {
-	anonymous := caller.Operator == "" && caller.KeyID == ""
-	size, limit := contentLength(ctx), ctx.Operation().MaxBodyBytes-1
-	long, _ := ctx.Operation().Metadata[longKey].(bool)
-	var semaphore chan struct{}
-	reason := "too many concurrent long polls; retry shortly, or omit wait"
-	switch {
-	case takesJSON(ctx.Operation()) && size > limit: // reject by Content-Length, without reading
-		return nil, api.Problemf(api.CodeTooLarge, "%s", problemDetail(http.StatusRequestEntityTooLarge, ""))
-	case takesJSON(ctx.Operation()) && caller.NodeID != "" && limit > largeBody && (size < 0 || size > largeBody):
-		return a.nodeBodies.acquire(caller.NodeID, size)
-	case takesJSON(ctx.Operation()) && anonymous && limit > largeBody && (size < 0 || size > largeBody):
-		semaphore, reason = a.anonymousBodies, "too many concurrent large requests; retry shortly"
-	case takesJSON(ctx.Operation()) && limit > sysinfoLimit && (size < 0 || size > sysinfoLimit):
-		_ = ctx.SetReadDeadline(time.Time{}) // it is set again when the body is read
-		return a.waitForHugeSlot(ctx.Context())
-	case ctx.Operation().RequestBody != nil && !takesJSON(ctx.Operation()):
-		_ = ctx.SetReadDeadline(time.Time{}) // a blob may take any time
-		return func() {}, nil
-	case long && caller.NodeID != "":
-		semaphore = a.nodePolls
-	case !long || !requestsWait(ctx.Query("wait")):
-		return func() {}, nil
-	case anonymous:
-		semaphore = a.anonymousPolls
-	default:
-		semaphore = a.polls
-	}
-	select {
-	case semaphore <- struct{}{}:
-		return func() { <-semaphore }, nil
-	default:
-		return nil, (*api.Problem)(unavailableProblem(reason))
-	}
-}
-
-// waitForHugeSlot queues a huge body from an operator instead of rejecting it, so that
-// declaring many nodes at once succeeds.
-func (a *API) waitForHugeSlot(ctx context.Context) (release func(), p *api.Problem) {
-	select {
-	case a.hugeBodies <- struct{}{}:
-		return func() { <-a.hugeBodies }, nil
-	case <-ctx.Done():
-		return nil, (*api.Problem)(unavailableProblem("the request was canceled while it was queued"))
-	}
-}
-
-// requestsWait reports whether the wait parameter of a long poll is non-zero.
-func requestsWait(seconds string) bool { return seconds != "" && seconds != "0" }
-
-// takesJSON reports whether o has a JSON body. Blob uploads do not, and have no size
-// limit.
-func takesJSON(o *huma.Operation) bool {
-	return o.RequestBody != nil && o.RequestBody.Content["application/json"] != nil
-}
-
-// contentLength returns the request's declared body size, or a negative value if it is
-// unknown.
-func contentLength(ctx huma.Context) int64 {
-	r, _ := humago.Unwrap(ctx)
-	return r.ContentLength
-}

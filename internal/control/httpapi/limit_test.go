@@ -1,18 +1,22 @@
 package httpapi_test
 
 import (
+	"context"
 	"io"
+	"log/slog"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/control/httpapi"
 )
 
-// TestNodeLargeBodiesAreLimited checks that a node can send only two large bodies at
-// once, so that it cannot exhaust memory before the rate limit applies.
+// TestNodeLargeBodiesAreLimited checks that a node can send only one huge body at
+// a time and four large ones, so that it cannot exhaust memory before the rate limit applies.
 func TestNodeLargeBodiesAreLimited(t *testing.T) {
 	a := httpapi.New(new(fake), httpapi.Options{})
 	const at = "/v1/link/report"
@@ -21,10 +25,11 @@ func TestNodeLargeBodiesAreLimited(t *testing.T) {
 			strings.Repeat("x", bytes) + `"}]}`
 	}
 	var stalled []*io.PipeWriter
-	done := make(chan int, 2)
-	for range 2 {
+	done := make(chan int, 5)
+	for _, size := range []int64{-1, 1 << 20, 1 << 20, 1 << 20, 1 << 20} { // unknown length counts as the largest
 		r, w := io.Pipe()
-		req := httptest.NewRequest("POST", at, r) // unknown length counts as large
+		req := httptest.NewRequest("POST", at, r)
+		req.ContentLength = size
 		req.Header.Set("Authorization", "Bearer node")
 		req.Header.Set("Content-Type", "application/json")
 		out := httptest.NewRecorder()
@@ -34,8 +39,10 @@ func TestNodeLargeBodiesAreLimited(t *testing.T) {
 		}
 		stalled = append(stalled, w)
 	}
-	if w := send(a, "POST", at, "node", report(70_000)); w.Code != 503 || w.Header().Get("Retry-After") == "" {
-		t.Errorf("the third large body: %d %s", w.Code, w.Body)
+	for _, size := range []int{70_000, 2_000_000} {
+		if w := send(a, "POST", at, "node", report(size)); w.Code != 503 || w.Header().Get("Retry-After") == "" {
+			t.Errorf("another body of %d bytes: %d %s", size, w.Code, w.Body)
+		}
 	}
 	if w := send(a, "POST", at, "node", report(10)); w.Code != 204 {
 		t.Errorf("a small body: %d %s", w.Code, w.Body)
@@ -127,4 +134,87 @@ func TestUnreadBodiesHaveADeadline(t *testing.T) {
 			t.Errorf("%+v: status %d, deadline %v", c, w.Code, w.deadline)
 		}
 	}
+}
+
+// TestValuesAreCountedBeforeDecoding checks lenient routes, and strict ones, whose bodies huma
+// decodes even if they are invalid.
+func TestValuesAreCountedBeforeDecoding(t *testing.T) {
+	a := httpapi.New(new(fake), httpapi.Options{})
+	many := strings.Repeat("{},", 300_000) + "{}"
+	nested := strings.Repeat(`{"differences":[`+strings.Repeat("{},", 999)+"{}]},", 500) + "{}"
+	for _, c := range []struct{ method, path, token, field, items string }{
+		{"POST", "/v1/link/report", "node", "lines", many},
+		{"POST", "/v1/link/report", "node", "lines", nested},
+		{"POST", "/v1/link/report", "node", "unknown", strings.Repeat("[", 100)},
+		{"PUT", "/v1/link/owned", "node", "owned", many},
+		{"PUT", "/v1/link/health", "node", "health", many},
+		{"PUT", "/v1/link/hardware", "node", "disks", many},
+		{"POST", "/v1/agent/refresh", "key-agent", "disks", many},
+		{"POST", "/v1/booter/traces", "key-booter", "traces", many},
+		{"POST", "/v1/plan", "viewer", "resources", many},
+	} {
+		body := strings.NewReader(`{"` + c.field + `":[` + c.items + strings.Repeat(" ", 10_000) + "]}")
+		r, w := httptest.NewRequest(c.method, c.path, body), httptest.NewRecorder()
+		r.Header.Set("Authorization", "Bearer "+c.token)
+		if a.ServeHTTP(w, r); w.Code != 400 || problemOf(t, w).Errors[0].Field != c.field || len(c.items) > 1000 && c.items != nested && body.Len() == 0 {
+			t.Errorf("%s %s: %d %s, with %d bytes unread", c.path, c.field, w.Code, w.Body, body.Len())
+		}
+	}
+}
+
+// slowVerifier is a service whose audit verification waits for a signal.
+type slowVerifier struct {
+	*fake
+	running atomic.Int64
+	finish  chan struct{}
+}
+
+type slowVerifierSession struct {
+	httpapi.Session
+	v *slowVerifier
+}
+
+func (v *slowVerifier) As(c api.Caller) httpapi.Session { return slowVerifierSession{v.fake.As(c), v} }
+
+func (s slowVerifierSession) VerifyAudit(context.Context) (api.AuditVerdict, error) {
+	s.v.running.Add(1)
+	<-s.v.finish
+	return api.AuditVerdict{}, nil
+}
+
+func TestExpensiveRequestsAreQueued(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := &slowVerifier{fake: new(fake), finish: make(chan struct{})}
+		a, codes := httpapi.New(v, httpapi.Options{}), make(chan int, 10)
+		for _, c := range []struct {
+			token   string
+			running int64
+		}{{"viewer", 1}, {"viewer", 2}, {"viewer", 2}, {"admin", 3}, {"admin", 3}} {
+			go func() { codes <- send(a, "GET", "/v1/audit/verify", c.token, "").Code }()
+			if synctest.Wait(); v.running.Load() != c.running {
+				t.Errorf("%d requests run after one from %s, want %d", v.running.Load(), c.token, c.running)
+			}
+		}
+		close(v.finish)
+		for range 5 {
+			if code := <-codes; code != 200 {
+				t.Errorf("status %d", code)
+			}
+		}
+	})
+}
+
+func TestFailedRequestsDoNotFillTheLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		a := httpapi.New(new(fake), httpapi.Options{Log: slog.New(slog.NewTextHandler(&log, nil))})
+		for range 300 {
+			send(a, "GET", "/v1/nodes", "", "")
+		}
+		send(a, "GET", "/v1/keys/a/b", "", "")
+		send(a, "GET", "/v1/operators", "viewer", "")
+		if n := strings.Count(log.String(), "\n"); n != 101 || !strings.Contains(log.String(), "/v1/operators") {
+			t.Errorf("%d lines, want 100 and the operator's", n)
+		}
+	})
 }

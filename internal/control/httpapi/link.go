@@ -7,14 +7,6 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Body limits for agents' requests, in bytes. mirrorLimit, for the list of resources
-// that an agent manages, allows a few hundred bytes for each resource of the largest
-// declaration.
-const (
-	mirrorLimit  = 32 << 20
-	profileLimit = 1 << 20
-)
-
 type healthList struct {
 	Health []api.PlacementHealth `json:"health" nullable:"false"`
 }
@@ -25,42 +17,41 @@ type ownedList struct {
 
 // registerLinkRoutes registers the routes that an agent calls with its node certificate.
 func (a *API) registerLinkRoutes() {
-	handleJSON(a, op{method: post, path: "/v1/link/certificate", id: "link-certificate", summary: "Issue or renew a node certificate", actions: anyOf(api.ActLinkCertificate), limit: loginLimit},
+	handleJSON(a, op{method: post, path: "/v1/link/certificate", id: "link-certificate", summary: "Issue or renew a node certificate", actions: anyOf(api.ActLinkCertificate)},
 		func(ctx context.Context, s Session, in *body[api.CertificateRequest]) (api.Certificate, error) {
 			return s.LinkCertificate(ctx, in.Body)
 		})
-	handlePoll(a, op{method: post, path: "/v1/link/next", id: "link-next", summary: "Wait for a new declaration or command", actions: anyOf(api.ActLink), long: true, lenient: true, limit: loginLimit},
+	handlePoll(a, op{method: post, path: "/v1/link/next", id: "link-next", summary: "Wait for a new declaration or command", actions: anyOf(api.ActLink), long: true, lenient: true},
 		func(ctx context.Context, s Session, in *body[api.LinkPoll]) (api.LinkResponse, error) {
 			return s.LinkNext(ctx, in.Body)
 		})
 	handleJSON(a, op{method: post, path: "/v1/link/key", id: "link-key", summary: "Get the next agent key after a rekey command", actions: anyOf(api.ActLink)},
 		func(ctx context.Context, s Session, _ *noInput) (api.LinkKey, error) { return s.LinkKey(ctx) })
-	handleNoContent(a, op{method: post, path: "/v1/link/report", id: "link-report", summary: "Report the result of an apply", actions: anyOf(api.ActLink), lenient: true, limit: mirrorLimit},
+	handleNoContent(a, op{method: post, path: "/v1/link/report", id: "link-report", summary: "Report the result of an apply", actions: anyOf(api.ActLink), lenient: true},
 		func(ctx context.Context, s Session, in *body[resource.Report]) error {
 			return s.LinkReport(ctx, in.Body)
 		})
-	handleNoContent(a, op{method: put, path: "/v1/link/profile", id: "link-profile", summary: "Report the machine's profile", actions: anyOf(api.ActLink), lenient: true, limit: profileLimit},
+	handleNoContent(a, op{method: put, path: "/v1/link/profile", id: "link-profile", summary: "Report the machine's profile", actions: anyOf(api.ActLink), lenient: true},
 		func(ctx context.Context, s Session, in *body[api.Profile]) error {
 			return s.LinkProfile(ctx, in.Body)
 		})
-	handleNoContent(a, op{method: put, path: "/v1/link/hardware", id: "link-hardware", summary: "Report the machine's hardware inventory", actions: anyOf(api.ActLink), lenient: true, limit: profileLimit},
+	handleNoContent(a, op{method: put, path: "/v1/link/hardware", id: "link-hardware", summary: "Report the machine's hardware inventory", actions: anyOf(api.ActLink), lenient: true},
 		func(ctx context.Context, s Session, in *body[api.Hardware]) error {
 			return s.LinkHardware(ctx, in.Body)
 		})
-	handleNoContent(a, op{method: put, path: "/v1/link/owned", id: "link-set-owned", summary: "Replace the stored list of resources that the agent manages", actions: anyOf(api.ActLink), lenient: true, limit: mirrorLimit},
+	handleNoContent(a, op{method: put, path: "/v1/link/owned", id: "link-set-owned", summary: "Replace the stored list of resources that the agent manages", actions: anyOf(api.ActLink), lenient: true},
 		func(ctx context.Context, s Session, in *body[ownedList]) error {
 			return s.SetLinkOwned(ctx, in.Body.Owned)
 		})
-	handleNoContent(a, op{method: put, path: "/v1/link/health", id: "link-set-health", summary: "Replace the results of all placement health checks", actions: anyOf(api.ActLink), lenient: true, limit: profileLimit},
+	handleNoContent(a, op{method: put, path: "/v1/link/health", id: "link-set-health", summary: "Replace the results of all placement health checks", actions: anyOf(api.ActLink), lenient: true},
 		func(ctx context.Context, s Session, in *body[healthList]) error {
 			return s.SetLinkHealth(ctx, in.Body.Health)
 		})
-	handleNoContent(a, op{method: put, path: "/v1/link/digests", id: "link-set-digests", summary: "Describe the declaration of a held node", actions: anyOf(api.ActLink), lenient: true, limit: profileLimit},
+	handleNoContent(a, op{method: put, path: "/v1/link/digests", id: "link-set-digests", summary: "Describe the declaration of a held node", actions: anyOf(api.ActLink), lenient: true},
 		func(ctx context.Context, s Session, in *body[api.DeclarationDigests]) error {
 			return s.SetLinkDigests(ctx, in.Body)
 		})
-	// The limit is at most largeBody, so logs never take the slots that reports need.
-	handleJSON(a, op{method: post, path: "/v1/link/logs", id: "link-logs", summary: "Send log lines that a reader requested", actions: anyOf(api.ActLink), lenient: true, limit: api.MaxLogUpload},
+	handleJSON(a, op{method: post, path: "/v1/link/logs", id: "link-logs", summary: "Send log lines that a reader requested", actions: anyOf(api.ActLink), lenient: true},
 		func(ctx context.Context, s Session, in *body[api.LogUpload]) (api.LogReceipt, error) {
 			return s.LinkLogs(ctx, in.Body)
 		})

@@ -18,7 +18,7 @@ type operatorChange struct {
 
 // registerOperatorRoutes registers the routes of api.OperatorService.
 func (a *API) registerOperatorRoutes() {
-	handleJSON(a, op{method: post, path: "/v1/login", id: "login", summary: "Exchange a password for a token", actions: anyOf(api.ActLogin), limit: loginLimit},
+	handleJSON(a, op{method: post, path: "/v1/login", id: "login", summary: "Exchange a password for a token", actions: anyOf(api.ActLogin)},
 		func(ctx context.Context, s Session, in *body[api.Login]) (api.Token, error) {
 			return s.Login(ctx, in.Body)
 		})

@@ -53,8 +53,13 @@ const (
 // newError converts huma's errors to a problem. All validation errors are 400 and name
 // their fields. Values are never echoed, because they may be secrets.
 func newError(status int, msg string, errs ...error) huma.StatusError {
+	// huma keeps this slice in a pool, and each error holds the decoded value that it is about.
+	defer clear(errs)
 	if status == http.StatusUnsupportedMediaType {
 		return (*Problem)(api.Invalid("Content-Type", "must be application/json"))
+	}
+	if p := new(api.Problem); msg == "cannot read request body" && errors.As(errors.Join(errs...), &p) { // from a meteredBody
+		return (*Problem)(p)
 	}
 	code := api.CodeForStatus(status)
 	if msg == "cannot read request body" { // the client disconnected or sent a wrong length

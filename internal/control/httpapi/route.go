@@ -8,6 +8,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/ratelimit"
 )
 
 // An op describes one API operation.
@@ -15,7 +16,7 @@ type op struct {
 	method, path string
 	id, summary  string
 	actions      []api.Action
-	limit        int64 // body limit in bytes; 0 means bodyLimit
+	limit        int64 // body limit of an operator's route in bytes; 0 means bodyLimit. See also limitsByRoute.
 	long         bool  // the operation is a long poll
 	lenient      bool  // skip schema validation, so that newer agents can send unknown fields
 	status       int   // success status; 0 means 200, or 204 without a body
@@ -35,17 +36,14 @@ const (
 )
 
 func (o op) humaOperation() huma.Operation {
-	limit := o.limit
-	if limit == 0 {
-		limit = bodyLimit
-	}
+	limits := o.limits()
 	h := huma.Operation{
 		Method: o.method, Path: o.path, OperationID: o.id, Summary: o.summary,
 		Tags:            []string{strings.SplitN(strings.TrimPrefix(o.path, "/v1/"), "/", 2)[0]},
 		DefaultStatus:   o.status,
-		MaxBodyBytes:    limit + 1, // huma rejects a body of exactly this size
-		BodyReadTimeout: bodyTimeout,
-		Metadata:        map[string]any{actionsKey: o.actions, longKey: o.long, dryRunParam: o.dryRun},
+		MaxBodyBytes:    limits.body + 1, // huma rejects a body of exactly this size
+		BodyReadTimeout: ratelimit.BodyTimeout,
+		Metadata:        map[string]any{actionsKey: o.actions, limitsKey: &limits, longKey: o.long, dryRunParam: o.dryRun},
 		Extensions:      map[string]any{actionsKey: o.actions},
 
 		SkipValidateBody: o.lenient,

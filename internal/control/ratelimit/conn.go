@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -51,11 +52,14 @@ const (
 	requestCost  = 16 << 10
 	headerCost   = 100 // per header, besides its text
 
-	// Bytes that arrive outside a request are buffered by TLS or parsed as headers. Many short
+	// ordinaryCost covers a login, or the enrollment of a large machine.
+	ordinaryCost = 352 << 10
+
+	// Bytes that arrive outside a request are buffered, or parsed as HTTP/1 headers. Many short
 	// headers take sixteen times their size.
-	handshakeByteCost = 2
-	headerByteCost    = 16
-	maxReceivedCost   = 1 << 20
+	bufferedByteCost = 2
+	headerByteCost   = 16
+	maxReceivedCost  = 1 << 20
 )
 
 // NewConnLimiter returns a limiter. Connections from the networks in proxies must begin
@@ -95,12 +99,17 @@ type connOwner struct {
 
 func (o *connOwner) oldest() *conn { return o.conns.Front().Value.(*conn) }
 
-// heaviest returns the owner whose cost, multiplied by the age of its oldest connection, is
-// highest. The age spares a newcomer when an attacker spreads thinly over many addresses.
+// heaviest returns the owner that loses a connection. Owners above ordinaryCost come first.
+// Within each group it is the one whose cost, multiplied by the age of its oldest connection,
+// is highest. The age spares a newcomer when an attacker spreads thinly over many addresses.
 func (p *connPool) heaviest(clock int64) (heaviest *connOwner) {
 	var most float64
 	for _, o := range p.owners {
-		if weight := float64(o.cost) * float64(clock-o.oldest().used+1); weight > most {
+		weight := float64(o.cost) * float64(clock-o.oldest().used+1)
+		if o.cost > ordinaryCost {
+			weight *= 1 << 40
+		}
+		if weight > most {
 			heaviest, most = o, weight
 		}
 	}
@@ -113,7 +122,8 @@ type conn struct {
 	limiter   *ConnLimiter
 	proxy     *proxyHeader // nil unless the peer is a load balancer
 	holdsSlot atomic.Bool
-	answered  atomic.Bool  // something has been written
+	answered  atomic.Bool // something has been written
+	http2     atomic.Bool
 	requests  atomic.Int32 // in progress
 
 	// Guarded by limiter.mu.
@@ -174,6 +184,9 @@ func (c *conn) update(change func()) {
 func (lim *ConnLimiter) recount(c *conn) (victims []*conn) {
 	o, p := c.owner, c.owner.pool
 	delta := c.base + c.received + c.inRequests - c.cost
+	if p != &lim.authenticated { // no other budget covers their buffers, which grow by doubling
+		delta += c.inRequests
+	}
 	c.cost, o.cost, p.cost = c.cost+delta, o.cost+delta, p.cost+delta
 	for {
 		var v *conn
@@ -229,6 +242,7 @@ func (lim *ConnLimiter) AwaitHandshake(hello *tls.ClientHelloInfo) (*tls.Config,
 	c := hello.Conn.(*conn)
 	ctx, cancel := context.WithCancel(hello.Context())
 	defer cancel()
+	c.http2.Store(slices.Contains(hello.SupportedProtos, "h2")) // the server prefers it
 	open := false
 	c.update(func() { open, c.cancelHandshake = true, cancel })
 	if !open {
@@ -254,8 +268,8 @@ func (c *conn) Read(b []byte) (n int, err error) {
 		n, err = c.Conn.Read(b)
 	}
 	if n > 0 && c.requests.Load() == 0 {
-		perByte := int64(handshakeByteCost)
-		if c.answered.Load() {
+		perByte := int64(bufferedByteCost)
+		if c.answered.Load() && !c.http2.Load() {
 			perByte = headerByteCost
 		}
 		c.update(func() { c.received = min(c.received+perByte*int64(n), maxReceivedCost) })

@@ -56,7 +56,7 @@ type addressedConn struct {
 func (c addressedConn) RemoteAddr() net.Addr { return c.remote }
 
 // withPipeServer runs test with a server that responds with the client's address. The
-// query "node" authenticates, and the paths /large and /stream select other responses.
+// query "node" authenticates, and the paths /wait, /large and /stream select other responses.
 func withPipeServer(t *testing.T, test func(*testing.T, *pipeServer)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &pipeServer{ConnLimiter: newTestLimiter(), incoming: make(chan net.Conn), http2: new(http.Protocols)}
@@ -68,6 +68,8 @@ func withPipeServer(t *testing.T, test func(*testing.T, *pipeServer)) {
 				Identify(r.Context(), api.Caller{NodeID: node, KeyID: node})
 			}
 			switch r.URL.Path {
+			case "/wait":
+				io.Copy(io.Discard, r.Body)
 			case "/large":
 				w.Write(large)
 			case "/stream":
@@ -80,6 +82,7 @@ func withPipeServer(t *testing.T, test func(*testing.T, *pipeServer)) {
 		server.Protocols = new(*s.http2)
 		server.Protocols.SetHTTP1(true)
 		go server.Serve(s.Wrap(s))
+		defer time.Sleep(time.Second) // net/http lingers after a request with an unread body
 		defer server.Close()
 		test(t, s)
 	})
@@ -168,6 +171,21 @@ func TestUnauthenticatedConnectionsAreEvicted(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Expensive connections from many addresses do not push out a cheap one, however old it gets.
+func TestExpensiveConnectionsAreEvictedFirst(t *testing.T) {
+	withPipeServer(t, func(t *testing.T, s *pipeServer) {
+		ordinary := s.dial("192.0.2.1")
+		exchange(ordinary, "", "/")
+		for i := range 2000 {
+			io.WriteString(s.dial(fmt.Sprintf("2001:db8:%x::1", i)), "POST /wait HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n")
+			synctest.Wait()
+		}
+		if n := s.open(); n > 11 || exchange(ordinary, "", "/") == "closed" {
+			t.Errorf("%d connections are open, or the ordinary one is not among them", n)
+		}
+	})
 }
 
 func TestManyNodesShareAnAddress(t *testing.T) {

@@ -122,6 +122,29 @@ func (lim *FailureLimiter) Reserve(now time.Time, source string, trusted bool) (
 		return nil, err
 	}
 	lim.recordLocked(now, source)
+	return lim.refundFor(source), nil
+}
+
+// ReserveTurn is like Reserve, but gives a source that is over its own limit the next free
+// turn, if that is at most maxWait away. The caller must wait for it. Attempts are then no
+// more frequent than if they were refused, but someone who keeps failing cannot take every
+// turn from others at the same address.
+func (lim *FailureLimiter) ReserveTurn(now time.Time, source string, maxWait time.Duration) (wait time.Duration, refund func(), err error) {
+	source = SourcePrefix(source)
+	lim.mu.Lock()
+	defer lim.mu.Unlock()
+	own := lim.sources[source]
+	wait = lim.perSource.Wait(own, now)
+	if err := lim.checkLocked(now, source, false); err != nil && (wait > maxWait || lim.total.Wait(lim.totalArrival, now) > 0) {
+		return 0, nil, err
+	}
+	if lim.recordLocked(now, source); wait > 0 {
+		lim.sources[source] = own.Add(lim.perSource.Interval)
+	}
+	return wait, lim.refundFor(source), nil
+}
+
+func (lim *FailureLimiter) refundFor(source string) func() {
 	return func() {
 		lim.mu.Lock()
 		defer lim.mu.Unlock()
@@ -129,7 +152,7 @@ func (lim *FailureLimiter) Reserve(now time.Time, source string, trusted bool) (
 			lim.sources[source] = d.Add(-lim.perSource.Interval)
 		}
 		lim.totalArrival = lim.totalArrival.Add(-lim.total.Interval)
-	}, nil
+	}
 }
 
 // checkLocked returns a rate limit error if the source is throttled. RetryAfter is

@@ -158,3 +158,21 @@ func TestFailureLimiterGroupsPrefixes(t *testing.T) {
 		t.Errorf("another address: %v", err)
 	}
 }
+
+func TestReserveTurn(t *testing.T) {
+	lim, now := NewFailureLimiter("guesses", Rate{Interval: 6 * time.Second, Burst: 2}, Rate{Interval: time.Millisecond, Burst: 1000}), time.Unix(1e9, 0)
+	var refund func()
+	for _, want := range []time.Duration{0, 0, 6 * time.Second, 12 * time.Second} {
+		wait, r, err := lim.ReserveTurn(now, "192.0.2.1", 15*time.Second)
+		if refund = r; wait != want || err != nil {
+			t.Fatalf("got %s, %v; want %s", wait, err, want)
+		}
+	}
+	if _, _, err := lim.ReserveTurn(now, "192.0.2.1", 15*time.Second); err == nil {
+		t.Error("a full queue gave a turn")
+	}
+	refund()
+	if wait, _, err := lim.ReserveTurn(now, "192.0.2.1", 15*time.Second); wait != 12*time.Second || err != nil {
+		t.Errorf("after a refund: %s, %v", wait, err)
+	}
+}

@@ -23,7 +23,7 @@ const (
 // Budgets for the estimated memory of connections and their requests; see ConnLimiter.
 const (
 	ConnectingBudget = 12 << 20  // all connections before their TLS handshake
-	AnonymousBudget  = 20 << 20  // all connections after it, until they authenticate
+	AnonymousBudget  = 16 << 20  // all connections after it, until they authenticate
 	NodeShare        = 4 << 20   // each node
 	BooterShare      = 24 << 20  // each booter key
 	OperatorShare    = 256 << 20 // each operator and each other API key
@@ -32,3 +32,33 @@ const (
 	// limit on open files.
 	UnauthenticatedFileDivisor = 2
 )
+
+// Budgets for audit entries; see AuditLimiter. RepeatedAuditRate counts entries. The others
+// count an entry once for each started AuditUnit of its detail.
+var (
+	RepeatedAuditRate  = Rate{Interval: time.Minute, Burst: 100} // one action of one caller on one subject
+	NodeAuditRate      = Rate{Interval: 30 * time.Second, Burst: 5_000}
+	BooterAuditRate    = Rate{Interval: time.Second, Burst: 200_000}
+	SourceAuditRate    = Rate{Interval: 10 * time.Second, Burst: 5_000}
+	AnonymousAuditRate = Rate{Interval: time.Second, Burst: 50_000} // all sources together
+)
+
+// AuditUnit is in bytes.
+const AuditUnit = 1 << 10
+
+// Budgets for the stored bytes of machines that nobody has approved.
+const (
+	SourceStorage    = 16 << 20  // each anonymous source
+	AnonymousStorage = 128 << 20 // all of them
+	BooterStorage    = 256 << 20 // each booter key
+	// MinMachineStorage is what a machine counts at least. Anonymous clients therefore cannot
+	// reach the limit on waiting machines, which booters need too.
+	MinMachineStorage = 16 << 10
+	// A machine above LargeMachineStorage is stored only in the first quarter of a budget, so
+	// that a few padded reports cannot keep ordinary machines out.
+	LargeMachineStorage = 128 << 10
+)
+
+// MaxLoginWait is how long a login from a throttled address waits for its turn. It is below
+// our clients' timeout.
+const MaxLoginWait = 25 * time.Second

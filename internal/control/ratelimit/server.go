@@ -75,12 +75,10 @@ func (w *limitedResponse) begin(r *http.Request) {
 	if body < 0 {
 		body = maxBodyCost
 	}
+	w.cost += body
 	c, lim := w.conn, w.conn.limiter
 	c.requests.Add(1)
 	c.update(func() {
-		if w.cost += body; c.owner.pool != &lim.authenticated {
-			w.cost += body // a buffer grows by doubling
-		}
 		c.base, c.received, c.inRequests = http1Cost, 0, c.inRequests+w.cost
 		if r.ProtoMajor == 2 {
 			c.base = http2Cost
@@ -106,6 +104,14 @@ func (w *limitedResponse) setDeadline(t time.Time) {
 
 func (w *limitedResponse) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
+func (w *limitedResponse) WriteHeader(status int) {
+	if status < http.StatusOK { // an interim response is sent at once
+		w.setDeadline(time.Now().Add(WriteTimeout))
+		defer w.setDeadline(time.Time{})
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
+
 func (w *limitedResponse) Write(b []byte) (n int, err error) {
 	if w.written += len(b); w.written <= bufferedBytes {
 		return w.ResponseWriter.Write(b)
@@ -113,7 +119,7 @@ func (w *limitedResponse) Write(b []byte) (n int, err error) {
 	if c := w.conn; len(b) > requestCost {
 		var held int64
 		c.update(func() {
-			held = min(int64(len(b)), c.owner.share/2) // one response always fits
+			held = min(int64(len(b)), c.owner.share/2, c.owner.pool.budget/4) // one response always fits
 			c.inRequests += held
 		})
 		defer c.update(func() { c.inRequests -= held })

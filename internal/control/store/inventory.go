@@ -19,6 +19,12 @@ const (
 	MaxUnadoptedCollections = 5
 )
 
+// Limits per machine on rows that would accumulate if every report named new parts.
+const (
+	MaxFormerDisks      = 1024
+	MaxForeignWorkloads = 4096
+)
+
 var (
 	newestCollectionQuery = db.Define("collections/newest", `
 SELECT number, node_id, source, digest, document FROM collections WHERE server_uuid = $1 ORDER BY number DESC LIMIT 1`)
@@ -32,7 +38,10 @@ DELETE FROM collections WHERE server_uuid = $1 AND NOT EXISTS (SELECT 1 FROM nod
 	setDiskLocationQuery = db.Define("disk-locations/set", `
 INSERT INTO disk_locations (identity, server_uuid, slot, since, until) VALUES ($1, $2, $3, $4, NULL)
 ON CONFLICT (identity, server_uuid) DO UPDATE SET slot = excluded.slot, since = excluded.since, until = NULL`)
-	endDiskLocationQuery    = db.Define("disk-locations/leave", `UPDATE disk_locations SET until = $3 WHERE identity = $1 AND server_uuid = $2`)
+	endDiskLocationQuery   = db.Define("disk-locations/leave", `UPDATE disk_locations SET until = $3 WHERE identity = $1 AND server_uuid = $2`)
+	trimDiskLocationsQuery = db.Define("disk-locations/trim", `
+DELETE FROM disk_locations WHERE server_uuid = $1 AND until IS NOT NULL AND identity NOT IN
+ (SELECT identity FROM disk_locations WHERE server_uuid = $1 AND until IS NOT NULL ORDER BY until DESC, identity LIMIT $2)`)
 	dropDiskLocationsQuery  = db.Define("disk-locations/drop", `DELETE FROM disk_locations WHERE server_uuid = $1`)
 	addForeignWorkloadQuery = db.Define("foreign/add", `
 INSERT INTO foreign_workloads (server_uuid, kind, name, first_seen, acknowledged_at, acknowledged_by) VALUES ($1, $2, $3, $4, NULL, '') ON CONFLICT DO NOTHING`)
@@ -172,7 +181,11 @@ func (t *Tx) SaveDiskLocations(m *Machine, h api.Hardware) error {
 			return err
 		}
 	}
-	return nil
+	if len(known) <= MaxFormerDisks {
+		return nil
+	}
+	_, err := t.Exec(trimDiskLocationsQuery, m.UUID, MaxFormerDisks)
+	return err
 }
 
 // SaveForeignWorkloads records the workloads on a machine that muster does not manage. It
@@ -191,6 +204,9 @@ func (t *Tx) SaveForeignWorkloads(m *Machine, h api.Hardware) error {
 				return err
 			}
 		}
+	}
+	if !h.ForeignScanned { // nothing was deleted
+		h.Foreign = h.Foreign[:min(len(h.Foreign), max(0, MaxForeignWorkloads-len(blockers.Foreign)))]
 	}
 	for _, w := range h.Foreign {
 		if _, err := t.Exec(addForeignWorkloadQuery, m.UUID, w.Kind, w.Name, db.Micros(t.Now)); err != nil {

@@ -218,7 +218,9 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 		r.ApprovedAt = nil
 	}
 	r.Seq = seq
-	t.updateWaitingCount(m.StoredState, r.State)
+	if err := t.updateWaitingCount(m.UUID, m.StoredState, r.State); err != nil {
+		return err
+	}
 	if m.Tombstone != nil {
 		if _, err := t.Exec(markKeysExpungedQuery, m.UUID); err != nil {
 			return err
@@ -246,15 +248,17 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 	return t.PutRegistration(r, prev)
 }
 
-// updateWaitingCount updates the count of unapproved machines.
-func (t *Tx) updateWaitingCount(prev, next api.RegistrationState) {
-	waits := func(s api.RegistrationState) int {
-		if s == api.Pending || s == api.AwaitingSetup {
-			return 1
-		}
-		return 0
+// updateWaitingCount updates the count of unapproved machines, and frees the storage budget
+// of one that no longer waits.
+func (t *Tx) updateWaitingCount(uuid string, prev, next api.RegistrationState) error {
+	switch {
+	case isWaiting(next) && !isWaiting(prev):
+		t.AddWaitingMachines(1)
+	case isWaiting(prev) && !isWaiting(next):
+		t.AddWaitingMachines(-1)
+		return t.releaseStorage(uuid)
 	}
-	t.AddWaitingMachines(waits(next) - waits(prev))
+	return nil
 }
 
 // DeleteCredentials deletes a machine's agent key and ticket keys, which are invalid from

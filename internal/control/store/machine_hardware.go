@@ -53,6 +53,11 @@ func (t *Tx) PutHardware(m *api.Machine, seq int64, isNew bool) error {
 		m.KeyID, m.Product, m.Case, m.Reason, m.Incumbent, m.BootMAC, m.Source, db.Micros(m.FirstSeen), db.Micros(m.LastSeen), seq); err != nil {
 		return err
 	}
+	if !isNew && m.State != api.MachineConflict {
+		if err := t.releaseStorage(m.ID); err != nil {
+			return err
+		}
+	}
 	if !isNew {
 		if _, err := t.Exec(dropEvidenceQuery, m.ID); err != nil {
 			return err
@@ -81,6 +86,9 @@ func evidenceRows(m *api.Machine) (all [][2]string) {
 }
 
 func (t *Tx) DeleteHardware(id string) error {
+	if err := t.releaseStorage(id); err != nil {
+		return err
+	}
 	if _, err := t.Exec(dropEvidenceQuery, id); err != nil {
 		return err
 	}

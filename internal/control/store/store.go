@@ -24,6 +24,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/proto/checkpoint"
 )
 
@@ -47,6 +48,9 @@ type Options struct {
 	// InitialBudget is the disruption budget until an operator sets one.
 	InitialBudget api.Budget
 
+	// AuditLimiter limits the audit entries of machines and anonymous clients. It may be nil.
+	AuditLimiter *ratelimit.AuditLimiter
+
 	Importing          bool // the caller is restoring the database; see db.Import
 	SkipMasterKeyCheck bool // skip verifying the master key
 }
@@ -59,6 +63,8 @@ type Store struct {
 	Signer *checkpoint.Signer
 
 	InitialBudget api.Budget // see Options
+
+	auditLimiter *ratelimit.AuditLimiter
 
 	rand   io.Reader
 	randMu sync.Mutex
@@ -78,7 +84,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{DB: d, rand: o.Rand, InitialBudget: o.InitialBudget}
+	s := &Store{DB: d, rand: o.Rand, InitialBudget: o.InitialBudget, auditLimiter: o.AuditLimiter}
 	if s.rand == nil {
 		s.rand = rand.Reader
 	}
@@ -95,18 +101,30 @@ type Tx struct {
 
 	ring     *keyring   // see keyring
 	newNodes []api.Node // nodes created in this transaction
+
+	auditLimit auditLimit
 }
 
 // Write runs f in a transaction and returns once it is durable. f may run more
 // than once, so it must assign its results rather than accumulate them. The transaction
 // also records the request's idempotency key; see IdempotencyKey.Bind.
 func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*Tx) error) error {
-	return s.DB.Write(ctx, name, now, by, func(inner *db.Tx) error {
-		t := &Tx{Tx: inner, Store: s}
+	var t *Tx
+	err := s.DB.Write(ctx, name, now, by, func(inner *db.Tx) error {
+		if t = (&Tx{Tx: inner, Store: s}); by.IsMachine() {
+			t.LimitAudit()
+		}
 		err := t.writeOnce(ctx, f)
 		if err := cmp.Or(t.checkUnreadableIsLost(), err); err != nil {
 			return err
 		}
-		return t.auditFirmwareWarnings()
+		if err := t.auditFirmwareWarnings(); err != nil {
+			return err
+		}
+		return t.checkAuditBudget()
 	})
+	if err == nil {
+		t.spendAuditBudget()
+	}
+	return err
 }

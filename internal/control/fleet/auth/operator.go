@@ -193,6 +193,9 @@ func (s *Service) Login(ctx context.Context, now time.Time, source string, l api
 		tok, err = s.issueToken(t, o.Name, o.Role)
 		return err
 	})
+	if err == nil {
+		tok.Device = newDeviceToken(hash, tok.Token)
+	}
 	return tok, err
 }
 

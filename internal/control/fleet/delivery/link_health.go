@@ -23,6 +23,7 @@ const ActionFlapping = "placements_flapping"
 // and does not count as a change.
 func (s *Service) SaveHealth(ctx context.Context, now time.Time, by api.Caller, all []api.PlacementHealth, emitEvents bool) (changes int, err error) {
 	err = s.saveMirror(ctx, now, by, store.HealthMirror, all, func(t *store.Tx, document string) error {
+		t.AllowOverAuditBudget() // emitEvents bounds the entries
 		var prev []api.PlacementHealth
 		if err := json.Unmarshal([]byte(document), &prev); err != nil {
 			return fmt.Errorf("health of node %s: %w", by.NodeID, err)

@@ -15,6 +15,9 @@ import (
 )
 
 var (
+	// Documents can be large, so a duplicate is detected without loading one.
+	mirrorDigestQuery = db.Define("mirrors/digest", `SELECT digest FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
+
 	putReportQuery = db.Define("reports/put", `
 INSERT INTO node_reports (node_id, slot, generation, finished_at, reported_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)
 ON CONFLICT (node_id, slot) DO UPDATE SET generation = excluded.generation, finished_at = excluded.finished_at, reported_at = excluded.reported_at,
@@ -54,11 +57,13 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 	}); err != nil || store.ConstantTimeEqual(stored, digest) && !answersCommand {
 		return err
 	}
-	document, err := json.Marshal(r)
+	encoded, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
+	document := string(encoded)
 	return s.Write(ctx, "saving a report", now, by, func(t *store.Tx) error {
+		t.AllowOverAuditBudget() // its entries are notices, or answer an operator
 		prev, err := store.FindReport(t, by.NodeID, store.NewestReportSlot)
 		if err != nil || prev.Found && store.ConstantTimeEqual(prev.Digest, digest) && !answersCommand {
 			return err
@@ -71,7 +76,7 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 			slots = append(slots, notableReportSlot)
 		}
 		for _, slot := range slots {
-			if _, err := t.Exec(putReportQuery, by.NodeID, slot, r.Generation, db.Micros(r.Finished), db.Micros(t.Now), digest, string(document)); err != nil {
+			if _, err := t.Exec(putReportQuery, by.NodeID, slot, r.Generation, db.Micros(r.Finished), db.Micros(t.Now), digest, document); err != nil {
 				return err
 			}
 		}
@@ -116,7 +121,7 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 			continue
 		}
 		d := db.Detail{"generation": next.Generation, "count": len(now), "resources": EventRefs(now)}
-		if _, err := t.Audit(e.action, store.NodeSubject(t.Caller.NodeID), d); err != nil {
+		if err := t.AuditNotice(e.action, store.NodeSubject(t.Caller.NodeID), d); err != nil {
 			return err
 		}
 	}
@@ -127,8 +132,7 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 		}
 	}
 	if next.Reverted > prev.Reverted && next.Trigger != resource.TriggerRevert { // the revert's own report never arrived
-		_, err := t.Audit("reverted", store.NodeSubject(t.Caller.NodeID), db.Detail{"generation": next.Reverted})
-		return err
+		return t.AuditNotice("reverted", store.NodeSubject(t.Caller.NodeID), db.Detail{"generation": next.Reverted})
 	}
 	return nil
 }
@@ -194,7 +198,7 @@ func (s *Service) saveMirror(ctx context.Context, now time.Time, by api.Caller, 
 	sum := sha256.Sum256(document)
 	var digest []byte
 	if err := s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
-		_, err := r.Get(store.MirrorQuery, []any{by.NodeID, kind}, new(int64), &digest, new(string))
+		_, err := r.Get(mirrorDigestQuery, []any{by.NodeID, kind}, &digest)
 		return err
 	}); err != nil || store.ConstantTimeEqual(digest, sum[:]) {
 		return err

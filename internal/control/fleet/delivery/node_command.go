@@ -125,6 +125,7 @@ func (s *Service) HasStaleBooter(ctx context.Context, nodeID string, since time.
 // the given boot, if they are due.
 func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by api.Caller, bootID string, kinds []api.CommandKind) error {
 	return s.Write(ctx, "marking commands as delivered", now, by, func(t *store.Tx) error {
+		t.AllowOverAuditBudget() // it answers a command
 		for _, kind := range kinds {
 			if _, err := t.Exec(markCommandsDeliveredQuery, by.NodeID, db.Micros(t.Now), bootID, string(kind)); err != nil {
 				return err
@@ -187,6 +188,7 @@ func checkNotRetiring(t *store.Tx, n api.Node) error {
 // node that was drained for the reboot returns to its previous policy.
 func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller, bootID string) error {
 	return s.Write(ctx, "recording a reboot", now, by, func(t *store.Tx) error {
+		t.AllowOverAuditBudget() // it answers a command
 		m, err := t.LoadMachineByNode(by.NodeID)
 		if err != nil {
 			return err

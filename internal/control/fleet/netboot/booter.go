@@ -108,6 +108,7 @@ func (s *Service) ReportBooter(ctx context.Context, now time.Time, by api.Caller
 		return api.Invalid("booter", "a booter name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
 	return s.Write(ctx, "saving a booter's status", now, by, func(t *store.Tx) error {
+		t.AllowOverAuditBudget() // its entries are notices, or end a session whose announcement was counted
 		if err := t.ReconcileBusSessions(b); err != nil {
 			return err
 		}
@@ -146,7 +147,7 @@ func auditOtherDHCPServers(t *store.Tx, b api.BooterStatus) error {
 		if known {
 			continue
 		}
-		if _, err := t.Audit("second_dhcp_server", "booter/"+b.Booter, db.Detail{"server": o.Address, "offered": o.Offered, "mac": o.MAC}); err != nil {
+		if err := t.AuditNotice("second_dhcp_server", "booter/"+b.Booter, db.Detail{"server": o.Address, "offered": o.Offered, "mac": o.MAC}); err != nil {
 			return err
 		}
 	}

@@ -115,6 +115,11 @@ func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
 	case store.OwnedMirror:
 		owned := make([]resource.Owned, 0, len(reported.Owned)) // the number rarely changes
 		err := json.Unmarshal([]byte(document), &owned)
+		for i := range owned { // states take most of the memory, and the planner reads only a disk's
+			if owned[i].Found = nil; owned[i].Ref.Kind() != resource.KindDisk {
+				owned[i].Applied = nil
+			}
+		}
 		reported.Owned = owned
 		return err
 	case store.HealthMirror:

@@ -35,11 +35,6 @@ func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e store.
 		}
 		return reply, nil, m.ExplainTakeoverRefusal(e, old, err)
 	}
-	if m.StoredState == lifecycle.NoRegistration {
-		if err := checkMachineQuota(t, ""); err != nil {
-			return reply, nil, err
-		}
-	}
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, nil, err
 	}

@@ -282,11 +282,6 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 		}
 		return reply, nil, m.SuggestReenrollment(err)
 	}
-	if m.StoredState == lifecycle.NoRegistration {
-		if err := checkMachineQuota(t, ""); err != nil {
-			return reply, nil, err
-		}
-	}
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, nil, err
 	}

@@ -116,7 +116,10 @@ func recordConflict(t *store.Tx, m *store.Machine, uuid string, info store.Sysin
 			return err
 		}
 	}
-	return t.PutHardware(n, seq, isNew)
+	if err := t.PutHardware(n, seq, isNew); err != nil || n.State != api.MachineConflict {
+		return err
+	}
+	return t.ChargeConflict(n)
 }
 
 // makeRoomForConflict enforces the limits on conflicting machines and reports whether

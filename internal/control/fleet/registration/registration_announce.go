@@ -258,7 +258,10 @@ func saveAwaitingMachine(t *store.Tx, m *store.Machine, next lifecycle.State, a 
 	if err := fixUUIDByteOrder(t, m, a); err != nil {
 		return false, err
 	}
-	return r.SurveyedAt == nil, saveSysinfo(t, m, info)
+	if err := saveSysinfo(t, m, info); err != nil {
+		return false, err
+	}
+	return r.SurveyedAt == nil, t.ChargeWaitingMachine(m)
 }
 
 // rebindSession records the new boot bus session of a machine that reconnected during
@@ -333,7 +336,10 @@ func (s *Service) Survey(ctx context.Context, now time.Time, by api.Caller, serv
 		if err := t.SaveMachine(m, next, seq); err != nil {
 			return err
 		}
-		return t.SaveSurvey(m, v.Disks)
+		if err := t.SaveSurvey(m, v.Disks); err != nil {
+			return err
+		}
+		return t.ChargeWaitingMachine(m)
 	})
 }
 

@@ -50,7 +50,9 @@ func (s *Service) Register(ctx context.Context, now time.Time, by api.Caller, q 
 	}
 	var rejection error
 	err = s.Write(ctx, "registering", now, by, func(t *store.Tx) error {
-		reply, rejection, err = applyRegistration(t, uuid, q, info)
+		if reply, rejection, err = applyRegistration(t, uuid, q, info); reply.State != api.Approved { // a window has its own limit
+			t.LimitAudit()
+		}
 		return err
 	})
 	if err == nil {
@@ -99,7 +101,7 @@ func applyRegistration(t *store.Tx, uuid string, q api.RegisterRequest, info sto
 	if err != nil {
 		return reply, nil, m.SuggestReenrollment(err)
 	}
-	if m.StoredState == lifecycle.NoRegistration {
+	if m.StoredState == lifecycle.NoRegistration && next.Registration == api.Pending {
 		if err := checkMachineQuota(t, ""); err != nil {
 			return reply, nil, err
 		}
@@ -147,7 +149,7 @@ func saveNewRegistration(t *store.Tx, m *store.Machine, next lifecycle.State, w 
 		return reply, err
 	}
 	reply.ServerUUID, reply.State, reply.PollToken = m.UUID, r.State, token
-	return reply, nil
+	return reply, t.ChargeWaitingMachine(m)
 }
 
 // sharedUUIDError returns the error for a machine with a vendor default UUID that enrolls

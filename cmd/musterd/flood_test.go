@@ -1,0 +1,425 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/testbed"
+)
+
+// The promises in docs/security.md. A flood of valid documents of the largest size makes musterd
+// store them, and the planner keep them.
+const (
+	maxGrowthMiB        = 100
+	maxLargestGrowthMiB = 250
+)
+
+// A flood is an attack that workers repeat. The checks begin after the given number of
+// attempts, and the flood continues until they end.
+type flood struct {
+	name              string
+	quick             bool // also runs without MUSTER_SLOW
+	workers, attempts int
+	// prepare returns the function that makes attempt number i.
+	prepare func(s *floodSite) func(i int)
+}
+
+func repeated(prefix, item, suffix string, n int) []byte {
+	return []byte(prefix + strings.Repeat(item+",", n-1) + item + suffix)
+}
+
+var floods = []flood{
+	{"silent connections", false, 4, 6000, func(s *floodSite) func(int) {
+		return func(i int) { s.hold(s.dial(i % 200)) }
+	}},
+	{"idle TLS connections", true, 4, 700, func(s *floodSite) func(int) {
+		return func(int) { s.hold(s.send(0, nil, "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n")) }
+	}},
+	{"handshakes", false, 200, 1500, func(s *floodSite) func(int) {
+		return func(i int) { s.send(i%20, nil, "").Close() }
+	}},
+	{"slow headers", false, 8, 600, func(s *floodSite) func(int) {
+		text := []byte("GET /signin HTTP/1.1\r\n")
+		for i := range 4000 {
+			text = fmt.Appendf(text, "%x:\n", i)
+		}
+		return func(i int) { s.hold(s.send(i%200, nil, string(text))) }
+	}},
+	{"slow bodies", false, 8, 400, func(s *floodSite) func(int) {
+		text := "POST /v1/agent/enrol HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n\"" + strings.Repeat("x", 990_000)
+		return func(i int) { s.hold(s.send(i%200, nil, text)) }
+	}},
+	{"slow readers", false, 8, 500, func(s *floodSite) func(int) {
+		text := strings.Repeat("GET /openapi.json HTTP/1.1\r\nHost: x\r\n\r\n", 20)
+		return func(i int) { s.hold(s.send(i%200, nil, text)) }
+	}},
+	{"HTTP/2 streams", false, 800, 1500, func(s *floodSite) func(int) {
+		clients := s.webClients(10, nil)
+		return func(i int) {
+			body, stalled := io.Pipe()
+			defer time.AfterFunc(3*time.Second, func() { stalled.Close() }).Stop()
+			r, _ := http.NewRequestWithContext(s.ctx, "POST", s.url+"/v1/login", body)
+			r.ContentLength = 100
+			s.do(clients[i%len(clients)], r)
+		}
+	}},
+	{"anonymous JSON", false, 32, 200, func(s *floodSite) func(int) {
+		return s.poster(s.webClients(32, nil), "", "POST /v1/agent/enrol",
+			repeated(`{"sysinfo":[`, "{}", "]}", 300_000), repeated(`{"token_id":[`, `{"a":1}`, "]}", 24_000), bytes.Repeat([]byte("["), 1<<20))
+	}},
+	{"node JSON", true, 8, 30, func(s *floodSite) func(int) {
+		return s.poster(s.nodeClients(2), "", "POST /v1/link/report",
+			repeated(`{"generation":1,"lines":[`, "{}", "]}", 2_700_000), repeated(`{"generation":1,"lines":[`, "{}", "]}", 49_000), bytes.Repeat([]byte("["), 8<<20))
+	}},
+	{"largest node reports", false, 6, 9, func(s *floodSite) func(int) {
+		line := `{"ref":"file:/a","outcome":"failed","reason":"` + strings.Repeat("x", 360) + `"}`
+		return s.poster(s.nodeClients(3), "", "POST /v1/link/report",
+			repeated(`{"generation":1,"outcome":"failed","lines":[`, line, "]}", 20_000), repeated(`{"generation":2,"outcome":"failed","lines":[`, line, "]}", 20_000))
+	}},
+	{"largest lists of resources", false, 6, 9, func(s *floodSite) func(int) {
+		return s.poster(s.nodeClients(3), "", "PUT /v1/link/owned", repeated(`{"owned":[`, `{"applied":{"a":"b"},"found":{"a":"b"}}`, "]}", 40_000))
+	}},
+	{"largest responses, unread", false, 8, 150, func(s *floodSite) func(int) {
+		pair := s.newNode()
+		s.poster(s.webClients(1, pair), "", "PUT /v1/link/owned", repeated(`{"owned":[`, `{"ref":"file:/`+strings.Repeat("x", 380)+`"}`, "]}", 20_000))(0)
+		return func(int) { s.hold(s.send(0, pair, "GET /v1/link/owned HTTP/1.1\r\nHost: x\r\n\r\n")) }
+	}},
+	{"booter JSON", false, 8, 40, func(s *floodSite) func(int) {
+		return s.poster(s.webClients(4, nil), s.newKey(api.ScopeBooter), "POST /v1/booter/traces",
+			repeated(`{"booter":"b","traces":[{"steps":[`, "{}", "]}]}", 2_700_000), repeated(`{"booter":"b","traces":[{"steps":[`, "{}", "]}]}", 49_000), repeated(`{"booter":"b","traces":[{"steps":[`, "{}", "]}]}", 9_900), bytes.Repeat([]byte("["), 8<<20))
+	}},
+	{"largest announcements", false, 4, 10, func(s *floodSite) func(int) {
+		key, clients := s.newKey(api.ScopeURenroll), s.webClients(2, nil)
+		return func(i int) {
+			id, sysinfo := newMachine(4_000_000)
+			body, _ := json.Marshal(api.Announcement{ServerUUID: id, MAC: fmt.Sprintf("52:54:00:00:%02x:%02x", i>>8&255, i&255), Session: strings.Repeat("a", 32), Source: "10.0.0.9", Booter: "b", Sysinfo: sysinfo})
+			s.poster(clients, key, "POST /v1/booter/announce", body)(i)
+		}
+	}},
+	{"registrations", false, 40, 600, func(s *floodSite) func(int) {
+		clients := s.webClients(40, nil)
+		return func(i int) {
+			padding := 0
+			if i%7 == 0 {
+				padding = 1_000_000
+			}
+			id, sysinfo := newMachine(padding)
+			body, _ := json.Marshal(api.RegisterRequest{ServerUUID: id, Sysinfo: sysinfo})
+			s.poster(clients, "", "POST /v1/agent/register", body)(i)
+		}
+	}},
+	{"login guesses", false, 200, 600, func(s *floodSite) func(int) {
+		clients := append(s.webClients(20, nil), s.webClient("127.0.0.1", nil)) // also from the operator's address
+		return s.poster(clients, "", "POST /v1/login", []byte(`{"name":"admin","password":"wrong password"}`))
+	}},
+}
+
+// TestFloods runs each flood against its own musterd process, and checks that the process
+// keeps serving an operator, a new machine and a real agent.
+func TestFloods(t *testing.T) {
+	t.Parallel()
+	for _, f := range floods {
+		t.Run(f.name, func(t *testing.T) {
+			if os.Getenv("MUSTER_SLOW") == "" && !(f.quick && testbed.Thorough()) {
+				t.Skip("set MUSTER_SLOW=1 to run every flood")
+			}
+			s := newFloodSite(t)
+			agentLog, node := s.startAgent()
+			before, quiet := s.memoryMiB("VmRSS"), len(agentLog.String())
+			check(t, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", s.pid), []byte("5"), 0)) // resets VmHWM
+			attack := f.prepare(s)
+			var started, finished atomic.Int64
+			var workers sync.WaitGroup
+			defer workers.Wait()
+			defer s.stop()
+			for range f.workers {
+				workers.Go(func() {
+					for s.ctx.Err() == nil {
+						attack(int(started.Add(1)))
+						finished.Add(1)
+					}
+				})
+			}
+			for finished.Load() < int64(f.attempts) {
+				n := finished.Load()
+				waitUntil(t, "the flood makes progress", func() bool { return finished.Load() > n })
+			}
+
+			began := time.Now()
+			admin := s.login()
+			loggedIn := time.Now()
+			s.enroll(admin)
+			enrolled := time.Now()
+			detail, err := admin.Node(t.Context(), node)
+			check(t, err)
+			if since := agentLog.String()[quiet:]; !detail.Link.Linked || strings.Contains(since, "retry") {
+				t.Errorf("the agent lost its link: %+v\n%s", detail.Link, since)
+			}
+			growth := s.memoryMiB("VmHWM") - before
+			t.Logf("%d attempts; responses %v; login %.1fs; enrollment %.1fs; memory +%d MiB",
+				finished.Load(), s.responses(), loggedIn.Sub(began).Seconds(), enrolled.Sub(loggedIn).Seconds(), growth)
+			if growth >= maxGrowthMiB && !strings.HasPrefix(f.name, "largest ") || growth >= maxLargestGrowthMiB {
+				t.Errorf("memory grew by %d MiB", growth)
+			}
+		})
+	}
+}
+
+// A floodSite is a musterd process and the attackers' connections to it.
+type floodSite struct {
+	*testing.T
+	ctx         context.Context // ends with the flood
+	stop        context.CancelFunc
+	listen, url string
+	pid         int
+	first       control.FirstLogin
+	admin       *client.Client
+	device      string
+
+	mu       sync.Mutex
+	held     []net.Conn
+	statuses map[int]int // 0 counts closed connections
+}
+
+// startProgram runs the test binary as the program that variable selects.
+func startProgram(t *testing.T, variable string, stdin string, args ...string) (*exec.Cmd, *output) {
+	self, err := os.Executable()
+	check(t, err)
+	cmd, log := exec.Command(self, args...), new(output)
+	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = []string{variable + "=1", "PATH=" + os.Getenv("PATH")}, strings.NewReader(stdin), log, log
+	check(t, cmd.Start())
+	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
+	return cmd, log
+}
+
+func newFloodSite(t *testing.T) *floodSite {
+	s, dir := &floodSite{T: t, listen: testbed.Address(), statuses: map[int]int{}}, t.TempDir()
+	s.ctx, s.stop = context.WithCancel(t.Context())
+	check(t, dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")))
+	cmd, log := startProgram(t, runAsDaemon, "", "--dir", dir, "--listen", s.listen)
+	waitUntil(t, "musterd serves", func() bool { return strings.Contains(log.String(), "msg=serving ") })
+	var err error
+	s.first, err = control.ReadFirstLogin(dir)
+	check(t, err)
+	s.url, s.pid = "https://"+s.listen, cmd.Process.Pid
+	s.admin = s.login()
+	t.Cleanup(func() {
+		for _, c := range s.held {
+			c.Close()
+		}
+	})
+	return s
+}
+
+func (s *floodSite) newClient() *client.Client {
+	c, err := client.New(s.url, "", client.Trust{CA: []byte(s.first.CA)})
+	check(s, err)
+	s.Cleanup(c.Close)
+	return c
+}
+
+// login logs in on a new connection.
+func (s *floodSite) login() *client.Client {
+	c := s.newClient()
+	token, err := c.Login(s.Context(), api.Login{Name: s.first.Operator, Password: s.first.Password, Device: s.device})
+	check(s, err)
+	s.device = token.Device
+	return c.WithToken(token.Token)
+}
+
+func newMachine(padding int) (id string, sysinfo json.RawMessage) {
+	id = uuid.NewString()
+	return id, fmt.Appendf(nil, `{"UUID":%q,"Serial Number":"SN-%.8[1]s","Padding":"%s"}`, id, strings.Repeat("x", padding))
+}
+
+// enroll enrolls a machine with a new token, and returns a client with its agent key.
+func (s *floodSite) enroll(admin *client.Client) *client.Client {
+	issued, err := admin.IssueEnrollmentToken(s.Context(), api.IssueEnrollmentTokenRequest{})
+	check(s, err)
+	token, err := enrolltoken.Decode(issued.Token)
+	check(s, err)
+	c := s.newClient()
+	id, sysinfo := newMachine(100_000) // a large body, which competes with the flood's
+	reply, err := c.Enroll(s.Context(), api.EnrollRequest{TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(token.Secret), Nonce: strings.Repeat("0", 32), ServerUUID: id, Sysinfo: sysinfo})
+	check(s, err)
+	c = c.WithToken(reply.APIKey)
+	_, err = c.Refresh(s.Context(), api.RefreshRequest{Sysinfo: sysinfo})
+	check(s, err)
+	return c
+}
+
+func (s *floodSite) newNode() *tls.Certificate {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	check(s, err)
+	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
+	check(s, err)
+	cert, err := s.enroll(s.admin).LinkCertificate(s.Context(), api.CertificateRequest{CSR: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: csr}))})
+	check(s, err)
+	block, _ := pem.Decode([]byte(cert.Certificate))
+	return &tls.Certificate{Certificate: [][]byte{block.Bytes}, PrivateKey: key}
+}
+
+func (s *floodSite) newKey(scope api.Scope) string {
+	key, err := s.admin.CreateKey(s.Context(), api.CreateKeyRequest{Scope: scope})
+	check(s, err)
+	return key.Secret
+}
+
+// startAgent runs muster-host. Nothing is declared, so it changes nothing on this machine.
+func (s *floodSite) startAgent() (log *output, nodeID string) {
+	token, err := s.admin.IssueEnrollmentToken(s.Context(), api.IssueEnrollmentTokenRequest{})
+	check(s, err)
+	state := filepath.Join(s.TempDir(), "agent")
+	enroll, log := startProgram(s.T, runAsAgent, token.Token, "enrol", "--token", "-", "--state", state, "--uuid", uuid.NewString())
+	if err := enroll.Wait(); err != nil {
+		s.Fatalf("muster-host enrol: %v\n%s", err, log)
+	}
+	_, log = startProgram(s.T, runAsAgent, "", "run", "--state", state)
+	waitUntil(s, "the agent is linked", func() bool {
+		nodes, err := s.admin.Nodes(s.Context(), api.NodeFilter{})
+		check(s, err)
+		nodeID = nodes.Items[0].ID
+		detail, err := s.admin.Node(s.Context(), nodeID)
+		return err == nil && detail.Link != nil && detail.Link.Linked
+	})
+	return log, nodeID
+}
+
+func (s *floodSite) memoryMiB(field string) int {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.pid))
+	check(s, err)
+	kib, err := strconv.Atoi(string(regexp.MustCompile(field + `:\s*(\d+)`).FindSubmatch(status)[1]))
+	check(s, err)
+	return kib >> 10
+}
+
+func attackerAddress(n int) string { return fmt.Sprintf("127.0.1.%d", n+1) }
+
+func dialerAt(address string) *net.Dialer {
+	return &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(address)}}
+}
+
+func attackerTLS(pair *tls.Certificate) *tls.Config {
+	config := &tls.Config{InsecureSkipVerify: true}
+	if pair != nil {
+		config.Certificates = []tls.Certificate{*pair}
+	}
+	return config
+}
+
+// dial connects from attacker number n. If that fails, it returns a closed connection.
+func (s *floodSite) dial(n int) net.Conn {
+	c, err := dialerAt(attackerAddress(n)).DialContext(s.ctx, "tcp", s.listen)
+	if err != nil {
+		c, _ = net.Pipe()
+		c.Close()
+	}
+	return c
+}
+
+// send completes a TLS handshake and writes text, unless musterd closes the connection.
+func (s *floodSite) send(n int, pair *tls.Certificate, text string) net.Conn {
+	raw := s.dial(n)
+	defer context.AfterFunc(s.ctx, func() { raw.Close() })()
+	if c := tls.Client(raw, attackerTLS(pair)); c.Handshake() == nil {
+		io.WriteString(c, text)
+	}
+	return raw
+}
+
+// hold keeps the newest connections open.
+func (s *floodSite) hold(c net.Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.held = append(s.held, c); len(s.held) > 3000 {
+		s.held[0].Close()
+		s.held = s.held[1:]
+	}
+}
+
+func (s *floodSite) webClient(address string, pair *tls.Certificate) *http.Client {
+	transport := &http.Transport{DialContext: dialerAt(address).DialContext, TLSClientConfig: attackerTLS(pair), ForceAttemptHTTP2: true}
+	s.Cleanup(transport.CloseIdleConnections)
+	return &http.Client{Transport: transport}
+}
+
+// webClients returns clients at n addresses.
+func (s *floodSite) webClients(n int, pair *tls.Certificate) (all []*http.Client) {
+	for i := range n {
+		all = append(all, s.webClient(attackerAddress(i), pair))
+	}
+	return all
+}
+
+// nodeClients returns the clients of n new nodes.
+func (s *floodSite) nodeClients(n int) (all []*http.Client) {
+	for range n {
+		all = append(all, s.webClient(attackerAddress(0), s.newNode()))
+	}
+	return all
+}
+
+// poster returns an attack that sends each body with each client. Requests that are only
+// told to retry do not end an attempt, so every attempt does the work.
+func (s *floodSite) poster(clients []*http.Client, key, route string, bodies ...[]byte) func(int) {
+	method, path, _ := strings.Cut(route, " ")
+	return func(i int) {
+		for {
+			r, _ := http.NewRequestWithContext(s.ctx, method, s.url+path, bytes.NewReader(bodies[i/len(clients)%len(bodies)]))
+			if key != "" {
+				r.Header.Set("Authorization", "Bearer "+key)
+			}
+			if s.do(clients[i%len(clients)], r) != http.StatusServiceUnavailable {
+				return
+			}
+			time.Sleep(50 * time.Millisecond)
+		}
+	}
+}
+
+func (s *floodSite) do(c *http.Client, r *http.Request) (status int) {
+	if resp, err := c.Do(r); err == nil {
+		io.Copy(io.Discard, resp.Body)
+		resp.Body.Close()
+		status = resp.StatusCode
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.statuses[status]++
+	return status
+}
+
+func (s *floodSite) responses() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return strings.TrimPrefix(fmt.Sprint(s.statuses), "map")
+}

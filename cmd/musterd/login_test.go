@@ -1,0 +1,75 @@
+package main
+
+import (
+	"net/http"
+	"net/http/cookiejar"
+	"net/url"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/testbed"
+)
+
+// guess starts clients that guess the first operator's password from the test's own address,
+// until the test ends. It returns the number of answers so far.
+func (d *daemon) guess(t *testing.T, clients int) *atomic.Int64 {
+	var answers atomic.Int64
+	var all sync.WaitGroup
+	t.Cleanup(all.Wait)
+	for range clients {
+		all.Go(func() {
+			for ; t.Context().Err() == nil; time.Sleep(20 * time.Millisecond) {
+				d.anonymous.Login(t.Context(), api.Login{Name: d.first.Operator, Password: "wrong password"})
+				answers.Add(1)
+			}
+		})
+	}
+	return &answers
+}
+
+// One client keeps guessing, and the operator has only a name and a password.
+func TestLoginBesideGuesser(t *testing.T) {
+	t.Parallel()
+	if !testbed.Thorough() {
+		t.Skip("waits for up to twelve seconds; set MUSTER_THOROUGH=1")
+	}
+	d := newDaemon(t, newKeyPair(t, tomorrow(), "127.0.0.1"))
+	d.start(t)
+	began, guesses := time.Now(), d.guess(t, 1)
+	waitUntil(t, "the guesser has used the burst", func() bool { return guesses.Load() >= 10 })
+	d.admin(t)
+	if n, limit := guesses.Load(), 11+int64(time.Since(began)/(6*time.Second)); n > limit {
+		t.Errorf("%d guesses were answered, want at most %d", n, limit)
+	}
+}
+
+// The CLI and a browser that have logged in before get past a line full of guesses.
+func TestKnownDevicesLogInBesideGuessers(t *testing.T) {
+	t.Parallel()
+	d := newDaemon(t, newKeyPair(t, tomorrow(), "127.0.0.1"))
+	d.start(t)
+	jar, err := cookiejar.New(nil)
+	check(t, err)
+	home, browser := t.TempDir(), &http.Client{Jar: jar, Transport: &http.Transport{TLSClientConfig: d.site.trust(), DisableKeepAlives: true},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	logIn := func() {
+		cmd := d.muster(t, home, "login")
+		cmd.Stdin = strings.NewReader(d.first.Password + "\n")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("muster login: %v\n%s", err, out)
+		}
+		resp, err := browser.PostForm("https://"+d.siteListen+"/signin", url.Values{"name": {d.first.Operator}, "password": {d.first.Password}})
+		check(t, err)
+		if resp.Body.Close(); resp.StatusCode != http.StatusSeeOther {
+			t.Errorf("the console: %s", resp.Status)
+		}
+	}
+	logIn()
+	guesses := d.guess(t, 6)
+	waitUntil(t, "the line is full", func() bool { return guesses.Load() >= 30 })
+	logIn()
+}

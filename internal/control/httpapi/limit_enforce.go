@@ -1,0 +1,244 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"math"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/ratelimit"
+)
+
+const limitsKey = "limits"
+
+// limits returns the limits of o. Operators' routes have defaults.
+func (o op) limits() routeLimits {
+	l := limitsByRoute[o.id]
+	l.body, l.values = cmp.Or(l.body, o.limit, bodyLimit), cmp.Or(l.values, maxValues)
+	if slices.Contains(expensiveRoutes, o.id) {
+		l.queue = expensiveQueue
+	}
+	return l
+}
+
+// admission holds the state of the limits in limit.go.
+type admission struct {
+	largeBodies, hugeBodies *ratelimit.Budget
+
+	anonymousDecodes, largeDecodes, hugeDecodes, nodes, expensive *ratelimit.Queue
+
+	failureLog *ratelimit.FailureLimiter
+}
+
+func newAdmission() admission {
+	return admission{
+		largeBodies:      ratelimit.NewBudget(largeBodyBudget, largeBodyShare),
+		hugeBodies:       ratelimit.NewBudget(hugeBodyBudget, hugeBodyShare),
+		anonymousDecodes: ratelimit.NewQueue(anonymousDecodeSlots, 1),
+		largeDecodes:     ratelimit.NewQueue(largeDecodeSlots, 1),
+		hugeDecodes:      ratelimit.NewQueue(hugeDecodeSlots, 1),
+		nodes:            ratelimit.NewQueue(math.MaxInt, 1),
+		expensive:        ratelimit.NewQueue(expensiveSlots, expensiveSlots-1),
+		failureLog:       ratelimit.NewFailureLimiter("log lines", sourceLogRate, totalLogRate).Strict(),
+	}
+}
+
+// A queueTicket records the queue slots that a request holds.
+type queueTicket struct {
+	key    string
+	queues [2]*ratelimit.Queue
+	held   int
+}
+
+func (t *queueTicket) acquire(ctx context.Context, q *ratelimit.Queue) *api.Problem {
+	if q.Acquire(ctx, t.key, queueTimeout) != nil {
+		return (*api.Problem)(unavailableProblem("too many expensive requests are in progress; retry shortly"))
+	}
+	t.queues[t.held] = q
+	t.held++
+	return nil
+}
+
+// release frees the slots. It is called when the response begins, so that a client that
+// reads slowly holds none.
+func (t *queueTicket) release() {
+	for ; t.held > 0; t.held-- {
+		t.queues[t.held-1].Release(t.key)
+	}
+}
+
+func isAnonymous(c api.Caller) bool { return c.Operator == "" && c.KeyID == "" }
+
+// queueKey returns the name under which a caller takes turns.
+func queueKey(c api.Caller) string {
+	if isAnonymous(c) {
+		return ratelimit.SourcePrefix(c.Source)
+	}
+	return cmp.Or(c.Operator, c.KeyID)
+}
+
+// enforceLimits applies a route's limits. A request with a body joins its queues only once the body
+// has arrived, so that a client that sends slowly holds no slot either.
+func (a *API) enforceLimits(ctx huma.Context, caller api.Caller) (release func(), p *api.Problem) {
+	limits := ctx.Operation().Metadata[limitsKey].(*routeLimits)
+	ticket := &ctx.Context().Value(requestInfoKey{}).(*requestInfo).ticket
+	ticket.key = queueKey(caller)
+	r, w := humago.Unwrap(ctx)
+	switch {
+	case !takesJSON(ctx.Operation()):
+		if p := a.joinQueues(r.Context(), ticket, caller, limits.queue, jsonShape{}); p != nil {
+			return nil, p
+		}
+	case r.ContentLength > limits.body: // reject without reading
+		return nil, api.Problemf(api.CodeTooLarge, "%s", problemDetail(http.StatusRequestEntityTooLarge, ""))
+	case limits.body > loginLimit: // a smaller body cannot decode into much
+		r.Body = &meteredBody{ReadCloser: r.Body, limits: limits, header: w.Header(), complete: func(s jsonShape) *api.Problem {
+			return a.joinQueues(r.Context(), ticket, caller, limits.queue, s)
+		}}
+	}
+	return a.acquireSlot(ctx, caller, limits.body)
+}
+
+// joinQueues waits in the route's queue, and then in the one for bodies of this shape.
+func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller, kind queueKind, body jsonShape) *api.Problem {
+	var route, decode *ratelimit.Queue
+	switch kind {
+	case nodeQueue:
+		route = a.admission.nodes
+	case largeReadQueue:
+		route = a.admission.hugeDecodes
+	case expensiveQueue:
+		route = a.admission.expensive
+	}
+	switch {
+	case body.bytes <= largeBody && body.values <= largeValues:
+	case isAnonymous(caller):
+		decode = a.admission.anonymousDecodes
+	case !caller.IsMachine():
+	case body.bytes > bodyLimit || body.values > maxValues:
+		decode = a.admission.hugeDecodes
+	default:
+		decode = a.admission.largeDecodes
+	}
+	for _, q := range [...]*ratelimit.Queue{route, decode} {
+		if q == nil {
+			continue
+		}
+		if p := t.acquire(ctx, q); p != nil {
+			return p
+		}
+	}
+	return nil
+}
+
+// A meteredBody checks the shape of a JSON body as it arrives, before anything decodes it.
+// Its errors are problems, which newError passes on.
+type meteredBody struct {
+	io.ReadCloser
+	limits   *routeLimits
+	header   http.Header                  // of the response
+	complete func(jsonShape) *api.Problem // called once, at the end of the body
+	scanner  shapeScanner
+}
+
+func (b *meteredBody) Read(data []byte) (int, error) {
+	n, err := b.ReadCloser.Read(data)
+	p := b.scanner.scan(data[:n], b.limits.values)
+	if limit := b.limits.objects; p == nil && limit > 0 && b.scanner.objects > limit {
+		p = api.Invalid(b.scanner.field(), "contains more than %d objects", limit)
+	}
+	if complete := b.complete; p == nil && errors.Is(err, io.EOF) && complete != nil {
+		b.complete = nil
+		p = complete(b.scanner.jsonShape)
+	}
+	if p == nil {
+		return n, err
+	}
+	if p.RetryAfter > 0 { // huma ignores the headers of an error from reading
+		b.header.Set("Retry-After", strconv.Itoa(p.RetryAfter))
+	}
+	return 0, p
+}
+
+// acquireSlot enforces the concurrency limits on large bodies and long polls.
+func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, limit int64) (release func(), p *api.Problem) {
+	size := contentLength(ctx)
+	if size < 0 {
+		size = limit
+	}
+	long, _ := ctx.Operation().Metadata[longKey].(bool)
+	var semaphore chan struct{}
+	switch {
+	case takesJSON(ctx.Operation()) && caller.IsMachine() && size > largeBody:
+		return a.reserveBody(caller.KeyID, size)
+	case takesJSON(ctx.Operation()) && size > sysinfoLimit:
+		_ = ctx.SetReadDeadline(time.Time{}) // it is set again when the body is read
+		return a.waitForHugeSlot(ctx.Context())
+	case ctx.Operation().RequestBody != nil && !takesJSON(ctx.Operation()):
+		_ = ctx.SetReadDeadline(time.Time{}) // a blob may take any time
+		return func() {}, nil
+	case long && caller.NodeID != "":
+		semaphore = a.nodePolls
+	case !long || !requestsWait(ctx.Query("wait")):
+		return func() {}, nil
+	case isAnonymous(caller):
+		semaphore = a.anonymousPolls
+	default:
+		semaphore = a.polls
+	}
+	select {
+	case semaphore <- struct{}{}:
+		return func() { <-semaphore }, nil
+	default:
+		return nil, (*api.Problem)(unavailableProblem("too many concurrent long polls; retry shortly, or omit wait"))
+	}
+}
+
+// reserveBody reserves memory for a large body from a node or booter. It does not wait,
+// because an unread body would stall the other requests of an HTTP/2 connection.
+func (a *API) reserveBody(key string, size int64) (release func(), p *api.Problem) {
+	budget := a.admission.largeBodies
+	if size > bodyLimit {
+		budget = a.admission.hugeBodies
+	}
+	if !budget.Take(key, size) {
+		return nil, (*api.Problem)(unavailableProblem("too many large requests are in progress; retry shortly"))
+	}
+	return func() { budget.Return(key, size) }, nil
+}
+
+// waitForHugeSlot queues a huge body from an operator instead of rejecting it, so that
+// declaring many nodes at once succeeds.
+func (a *API) waitForHugeSlot(ctx context.Context) (release func(), p *api.Problem) {
+	select {
+	case a.hugeBodies <- struct{}{}:
+		return func() { <-a.hugeBodies }, nil
+	case <-ctx.Done():
+		return nil, (*api.Problem)(unavailableProblem("the request was canceled while it was queued"))
+	}
+}
+
+// requestsWait reports whether the wait parameter of a long poll is non-zero.
+func requestsWait(seconds string) bool { return seconds != "" && seconds != "0" }
+
+// takesJSON reports whether o has a JSON body. Blob uploads do not, and have no size
+// limit.
+func takesJSON(o *huma.Operation) bool {
+	return o.RequestBody != nil && o.RequestBody.Content["application/json"] != nil
+}
+
+// contentLength returns the request's declared body size, or a negative value if it is
+// unknown.
+func contentLength(ctx huma.Context) int64 {
+	r, _ := humago.Unwrap(ctx)
+	return r.ContentLength
+}

@@ -1,0 +1,188 @@
+package httpapi
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/ratelimit"
+)
+
+// operationsByID returns every operation of the API.
+func operationsByID() map[string]*huma.Operation {
+	all := map[string]*huma.Operation{}
+	for _, p := range New(nil, Options{}).huma.OpenAPI().Paths {
+		for _, o := range []*huma.Operation{p.Get, p.Head, p.Post, p.Put, p.Patch, p.Delete} {
+			if o != nil {
+				all[o.OperationID] = o
+			}
+		}
+	}
+	return all
+}
+
+// exposedTo returns the least trusted kind of caller that may call o, or "" for operators.
+func exposedTo(o *huma.Operation) string {
+	switch actions := o.Metadata[actionsKey].([]api.Action); {
+	case mayAny(api.Caller{}, actions):
+		return "anyone"
+	case mayAny(api.Caller{NodeID: "n", KeyID: "k"}, actions), mayAny(api.Caller{KeyID: "k", Scope: api.ScopeAgent}, actions):
+		return "nodes"
+	case mayAny(api.Caller{KeyID: "k", Scope: api.ScopeBooter}, actions), mayAny(api.Caller{KeyID: "k", Scope: api.ScopeURenroll}, actions):
+		return "booters"
+	}
+	return ""
+}
+
+func TestEveryExposedRouteHasLimits(t *testing.T) {
+	all := operationsByID()
+	for id, o := range all {
+		switch l := limitsByRoute[id]; {
+		case exposedTo(o) == "":
+		case l.stores == "":
+			t.Errorf("%s can call %s %s, which has no entry in limitsByRoute", exposedTo(o), o.Method, o.Path)
+		case (o.RequestBody != nil) != (l.body > 0), o.RequestBody != nil && !takesJSON(o):
+			t.Errorf("%s: a route must have a body limit exactly if it takes a body, which must be JSON", id)
+		case exposedTo(o) == "anyone" && l.body > bodyLimit, l.body > hugeBodyShare:
+			t.Errorf("%s: no budget covers a body of %d bytes", id, l.body)
+		case l.body > loginLimit && o.Metadata[longKey] == true:
+			t.Errorf("%s: a long poll would hold a decoding slot", id)
+		case l.queue != noQueue && l.body > 0 && l.body <= loginLimit:
+			t.Errorf("%s: a body this small joins no queue", id)
+		}
+	}
+	for _, id := range slices.Concat(slices.Collect(maps.Keys(limitsByRoute)), expensiveRoutes) {
+		if all[id] == nil {
+			t.Errorf("there are limits for %s, which is not a route", id)
+		}
+	}
+}
+
+func countValues(v any) int {
+	n := 1
+	switch v := v.(type) {
+	case []any:
+		for _, e := range v {
+			n += countValues(e)
+		}
+	case map[string]any:
+		for _, e := range v {
+			n += countValues(e)
+		}
+	}
+	return n
+}
+
+// The scanner counts as encoding/json does, wherever the input is split.
+func TestShapeScanner(t *testing.T) {
+	for _, text := range []string{`1`, `[]`, `{}`, ` [ [], {}, [[1]], null ] `, `{"a\"[,":"\\","b":[1,"]",{"c":{}}],"d":-1.5e3}`} {
+		var v any
+		if err := json.Unmarshal([]byte(text), &v); err != nil {
+			t.Fatal(err)
+		}
+		for i := range len(text) {
+			var s shapeScanner
+			if s.scan([]byte(text[:i]), maxValues) != nil || s.scan([]byte(text[i:]), maxValues) != nil || s.jsonShape != (jsonShape{len(text), countValues(v)}) {
+				t.Errorf("%s, split at %d: got %+v, want %d values", text, i, s.jsonShape, countValues(v))
+			}
+		}
+	}
+}
+
+func formatBytes(n int64) string {
+	if n%(1<<20) == 0 {
+		return fmt.Sprintf("%d MiB", n>>20)
+	}
+	return fmt.Sprintf("%d KiB", n>>10)
+}
+
+func formatRate(r ratelimit.Rate) string {
+	return fmt.Sprintf("%d, then one every %s", r.Burst, formatSeconds(r.Interval))
+}
+
+func formatSeconds(d time.Duration) string { return fmt.Sprintf("%.0f s", d.Seconds()) }
+
+func TestLimitsReference(t *testing.T) {
+	var b strings.Builder
+	b.WriteString("# Limits\n\nGenerated from the code by `make generate`. Do not edit. The [security model](../security.md#limits)\nexplains how the limits work. Each replica applies them separately, except for stored bytes.\n")
+	table := func(title string, rows ...[2]any) {
+		fmt.Fprintf(&b, "\n## %s\n\n| What | Limit |\n|---|---|\n", title)
+		for _, r := range rows {
+			fmt.Fprintf(&b, "| %v | %v |\n", r[0], r[1])
+		}
+	}
+	type row = [2]any
+	table("Every request, including the console's",
+		row{"PROXY header, TLS handshake and request headers", formatSeconds(ratelimit.HeaderTimeout) + " each"},
+		row{"Reading a body, except an operator's image upload", formatSeconds(ratelimit.BodyTimeout)},
+		row{"Writing a response or stream", formatSeconds(ratelimit.WriteTimeout) + " for each " + formatBytes(ratelimit.WriteChunk)},
+		row{"An idle connection", formatSeconds(ratelimit.IdleTimeout)},
+		row{"Headers", formatBytes(ratelimit.MaxHeaderBytes)},
+		row{"HTTP/2 streams on one connection", ratelimit.MaxStreams},
+		row{"Nesting of JSON", maxDepth},
+		row{"Values in one JSON list or object", maxValues},
+		row{"A login's wait behind failed ones", formatSeconds(ratelimit.MaxLoginWait)})
+	table("Connections, by estimated memory",
+		row{"All connections before their TLS handshake", formatBytes(ratelimit.ConnectingBudget)},
+		row{"All other unauthenticated connections", formatBytes(ratelimit.AnonymousBudget)},
+		row{"Files for both", fmt.Sprintf("1/%d of the process's limit", ratelimit.UnauthenticatedFileDivisor)},
+		row{"Each node", formatBytes(ratelimit.NodeShare)},
+		row{"Each booter key", formatBytes(ratelimit.BooterShare)},
+		row{"Each operator or other key", formatBytes(ratelimit.OperatorShare)})
+	table("Bodies and expensive requests",
+		row{"Bodies above " + formatBytes(largeBody) + " from nodes and booters", formatBytes(largeBodyBudget) + ", and " + formatBytes(largeBodyShare) + " each"},
+		row{"Their bodies above " + formatBytes(bodyLimit), formatBytes(hugeBodyBudget) + ", and " + formatBytes(hugeBodyShare) + " each"},
+		row{"Such bodies being decoded", fmt.Sprintf("%d and %d", largeDecodeSlots, hugeDecodeSlots)},
+		row{"Anonymous bodies above " + formatBytes(largeBody) + " being decoded", anonymousDecodeSlots},
+		row{"Operations `" + strings.Join(expensiveRoutes, "`, `") + "` in progress", expensiveSlots},
+		row{"The wait for a slot", formatSeconds(queueTimeout)})
+	table("Stored bytes of unapproved machines",
+		row{"Each anonymous source", formatBytes(ratelimit.SourceStorage)},
+		row{"All anonymous sources", formatBytes(ratelimit.AnonymousStorage)},
+		row{"Each booter key", formatBytes(ratelimit.BooterStorage)},
+		row{"A machine counts at least", formatBytes(ratelimit.MinMachineStorage)},
+		row{"Machines above " + formatBytes(ratelimit.LargeMachineStorage), "the first quarter of each budget"})
+	unit := ", in " + formatBytes(ratelimit.AuditUnit)
+	table("Audit entries",
+		row{"One action of one caller on one subject", formatRate(ratelimit.RepeatedAuditRate)},
+		row{"Each node" + unit, formatRate(ratelimit.NodeAuditRate)},
+		row{"Each booter key" + unit, formatRate(ratelimit.BooterAuditRate)},
+		row{"Each anonymous source" + unit, formatRate(ratelimit.SourceAuditRate)},
+		row{"All anonymous sources" + unit, formatRate(ratelimit.AnonymousAuditRate)})
+	table("Log lines for failed requests, without --verbose",
+		row{"Each source of anonymous clients, nodes and booters", formatRate(sourceLogRate)},
+		row{"All of them", formatRate(totalLogRate)})
+
+	var rows []string
+	for _, o := range operationsByID() {
+		if l := o.Metadata[limitsKey].(*routeLimits); exposedTo(o) != "" {
+			body := "none"
+			if o.RequestBody != nil {
+				body = fmt.Sprintf("%s, %d values", formatBytes(l.body), min(int64(l.values), l.body/2))
+			}
+			rows = append(rows, fmt.Sprintf("| %s | `%s` | %s | %s | %s |\n", exposedTo(o), o.Path, o.Method, body, l.stores))
+		}
+	}
+	slices.Sort(rows)
+	b.WriteString("\n## Routes\n\n| Caller | Path | Method | Body | Stores |\n|---|---|---|---|---|\n" + strings.Join(rows, ""))
+
+	const path = "../../../docs/reference/limits.md"
+	if flag.Lookup("update").Value.String() == "true" {
+		if err := os.WriteFile(path, []byte(b.String()), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if saved, _ := os.ReadFile(path); string(saved) != b.String() {
+		t.Errorf("%s is stale: make generate\n%s", path, cmp.Diff(string(saved), b.String()))
+	}
+}

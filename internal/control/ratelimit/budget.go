@@ -1,0 +1,39 @@
+package ratelimit
+
+import "sync"
+
+// A Budget is an amount that callers borrow from, each up to a share.
+type Budget struct {
+	share int64
+
+	mu    sync.Mutex
+	free  int64
+	taken map[string]int64
+}
+
+// NewBudget returns a budget of total, of which one key may hold share.
+func NewBudget(total, share int64) *Budget {
+	return &Budget{free: total, share: share, taken: map[string]int64{}}
+}
+
+// Take borrows n and reports whether that was possible.
+func (b *Budget) Take(key string, n int64) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if n > b.free || b.taken[key]+n > b.share {
+		return false
+	}
+	b.free -= n
+	b.taken[key] += n
+	return true
+}
+
+// Return gives back what Take borrowed.
+func (b *Budget) Return(key string, n int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.free += n
+	if b.taken[key] -= n; b.taken[key] == 0 {
+		delete(b.taken, key)
+	}
+}

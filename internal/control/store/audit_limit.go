@@ -1,0 +1,77 @@
+package store
+
+import (
+	"math"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+)
+
+// auditLimit is the state of a transaction's audit budget.
+type auditLimit struct {
+	counted  bool // the entries count against the caller's budget
+	enforced bool // and the transaction fails if that is spent
+	omitted  []api.AuditEntry
+}
+
+// LimitAudit applies the audit budget to an anonymous caller's transaction. Those of nodes
+// and booters always have it.
+func (t *Tx) LimitAudit() {
+	on := t.Store.auditLimiter != nil
+	t.auditLimit.counted, t.auditLimit.enforced = on, on
+}
+
+// AllowOverAuditBudget lets the transaction succeed although the caller's audit budget is
+// spent. Each of its entries must be bounded in another way, such as by AuditNotice or by
+// answering an operator's command.
+func (t *Tx) AllowOverAuditBudget() { t.auditLimit.enforced = false }
+
+// AuditNotice appends an audit entry that only draws attention to reported state. If the
+// caller's budget is spent, the entry is left out, and the next such entry counts it.
+func (t *Tx) AuditNotice(action, subject string, d db.Detail) error {
+	if t.auditLimit.counted {
+		wait, omitted := t.Store.auditLimiter.Wait(t.Now, t.Caller, subject, action)
+		if wait > 0 {
+			t.auditLimit.omitted = append(t.auditLimit.omitted, api.AuditEntry{Subject: subject, Action: action})
+			return nil
+		}
+		if omitted > 0 {
+			d["omitted"] = omitted
+		}
+	}
+	_, err := t.Audit(action, subject, d)
+	return err
+}
+
+// checkAuditBudget refuses a transaction in which every entry is over its budget. One that
+// is not suffices, so that one machine cannot block a booter's batch.
+func (t *Tx) checkAuditBudget() error {
+	entries := t.Audited()
+	if !t.auditLimit.enforced || len(entries) == 0 {
+		return nil
+	}
+	shortest := time.Duration(math.MaxInt64)
+	for _, e := range entries {
+		wait, _ := t.Store.auditLimiter.Wait(t.Now, t.Caller, e.Subject, e.Action)
+		if shortest = min(shortest, wait); shortest == 0 {
+			return nil
+		}
+	}
+	p := api.Problemf(api.CodeTooMany, "cannot record %s for %s: this caller has caused too many audit entries; retry later. If this persists, look in \"muster audit ls\" for a value that keeps changing", entries[0].Action, entries[0].Subject)
+	p.RetryAfter = int((shortest + time.Second - 1) / time.Second)
+	return p
+}
+
+// spendAuditBudget counts the entries of a transaction that has committed.
+func (t *Tx) spendAuditBudget() {
+	if !t.auditLimit.counted {
+		return
+	}
+	for _, e := range t.Audited() {
+		t.Store.auditLimiter.Record(t.Now, t.Caller, e.Subject, e.Action, len(e.Detail))
+	}
+	for _, e := range t.auditLimit.omitted {
+		t.Store.auditLimiter.RecordOmitted(t.Caller, e.Subject, e.Action)
+	}
+}

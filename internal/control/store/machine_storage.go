@@ -1,0 +1,127 @@
+package store
+
+import (
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	// Identifiers count several times, because machine rows, evidence and indexes repeat them.
+	machineSizeQuery = db.Define("unapproved-storage/measure", `
+SELECT CAST(4 * (octet_length(macs) + octet_length(disks))
+ + coalesce((SELECT octet_length(document) FROM sysinfos WHERE server_uuid = $1), 0)
+ + coalesce((SELECT sum(octet_length(document)) FROM collections WHERE server_uuid = $1), 0)
+ + coalesce((SELECT sum(100 + 2 * octet_length(identity)) FROM disk_locations WHERE server_uuid = $1), 0) AS bigint)
+FROM registrations WHERE server_uuid = $1`)
+	chargeQuery     = db.Define("unapproved-storage/get", `SELECT source, bytes FROM unapproved_storage WHERE id = $1`)
+	addChargeQuery  = db.Define("unapproved-storage/add", `INSERT INTO unapproved_storage (id, source, bytes) VALUES ($1, $2, $3)`)
+	dropChargeQuery = db.Define("unapproved-storage/drop", `DELETE FROM unapproved_storage WHERE id = $1`)
+
+	storageTotalQuery = db.Define("unapproved-totals/get", `SELECT bytes FROM unapproved_totals WHERE source = $1`)
+	addToTotalQuery   = db.Define("unapproved-totals/add", `
+INSERT INTO unapproved_totals (source, bytes) VALUES ($1, $2) ON CONFLICT (source) DO UPDATE SET bytes = unapproved_totals.bytes + excluded.bytes`)
+	dropEmptyTotalQuery = db.Define("unapproved-totals/drop", `DELETE FROM unapproved_totals WHERE source = $1 AND bytes <= 0`)
+)
+
+const (
+	keySourcePrefix = "key "
+	allAnonymous    = "anonymous clients"
+)
+
+type storageBudget struct {
+	source string
+	bytes  int64
+}
+
+// storageBudgets returns the budgets against which a source's machines count.
+func storageBudgets(source string) []storageBudget {
+	if strings.HasPrefix(source, keySourcePrefix) {
+		return []storageBudget{{source, ratelimit.BooterStorage}}
+	}
+	return []storageBudget{{source, ratelimit.SourceStorage}, {allAnonymous, ratelimit.AnonymousStorage}}
+}
+
+// ChargeWaitingMachine counts what is now stored about a machine against the caller's
+// budget, if the machine waits for approval. It fails if that exceeds the budget.
+func (t *Tx) ChargeWaitingMachine(m *Machine) error {
+	if !isWaiting(m.StoredState) {
+		return nil
+	}
+	var size int64
+	if _, err := t.Get(machineSizeQuery, []any{m.UUID}, &size); err != nil {
+		return err
+	}
+	return t.chargeStorage(m.UUID, size)
+}
+
+// ChargeConflict is like ChargeWaitingMachine for a conflicting machine.
+func (t *Tx) ChargeConflict(m *api.Machine) error {
+	var size int64
+	for _, e := range evidenceRows(m) {
+		size += int64(100 + 4*len(e[1]))
+	}
+	return t.chargeStorage(m.ID, size)
+}
+
+func isWaiting(s api.RegistrationState) bool { return s == api.Pending || s == api.AwaitingSetup }
+
+func (t *Tx) chargeStorage(id string, size int64) error {
+	size = max(size, ratelimit.MinMachineStorage)
+	source := "address " + ratelimit.SourcePrefix(t.Caller.Source)
+	if t.Caller.KeyID != "" {
+		source = keySourcePrefix + t.Caller.KeyID
+	}
+	var prevSource string
+	var prevSize int64
+	if _, err := t.Get(chargeQuery, []any{id}, &prevSource, &prevSize); err != nil || prevSource == source && prevSize >= size {
+		return err
+	}
+	if err := t.releaseStorage(id); err != nil {
+		return err
+	}
+	for _, b := range storageBudgets(source) {
+		var used int64
+		if _, err := t.Get(storageTotalQuery, []any{b.source}, &used); err != nil {
+			return err
+		}
+		if size > ratelimit.LargeMachineStorage {
+			b.bytes /= 4
+		}
+		if used+size > b.bytes {
+			p := api.Problemf(api.CodeTooMany, "cannot store this machine's %d KiB: unapproved machines from %s already take %d of %d MiB; approve or delete some, enroll with a token, or wait: inactive ones expire after %s",
+				size>>10, b.source, used>>20, b.bytes>>20, FormatDays(lifecycle.UnapprovedDeadline))
+			p.RetryAfter = 600
+			return p
+		}
+		if _, err := t.Exec(addToTotalQuery, b.source, size); err != nil {
+			return err
+		}
+	}
+	_, err := t.Exec(addChargeQuery, id, source, size)
+	return err
+}
+
+// releaseStorage returns the bytes that a machine was charged, if any.
+func (t *Tx) releaseStorage(id string) error {
+	var source string
+	var size int64
+	if found, err := t.Get(chargeQuery, []any{id}, &source, &size); err != nil || !found {
+		return err
+	}
+	if err := t.UpdateOne(dropChargeQuery, id); err != nil {
+		return err
+	}
+	for _, b := range storageBudgets(source) {
+		if _, err := t.Exec(addToTotalQuery, b.source, -size); err != nil {
+			return err
+		}
+		if _, err := t.Exec(dropEmptyTotalQuery, b.source); err != nil {
+			return err
+		}
+	}
+	return nil
+}
