@@ -31,7 +31,7 @@ func newBackupCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Comm
 			}
 			printWarnings(stderr, s.Warnings)
 			if len(s.Missing) > 0 {
-				return fmt.Errorf("wrote %s, but it lacks %s; check that --blobs is the same as for the musterd service, or add the images again", args[0], strings.Join(s.Missing, ", "))
+				return fmt.Errorf("wrote %s, but it lacks %s; check that --blobs is the same as for the musterd service, and that replicas share it; images can be added again", args[0], strings.Join(s.Missing, ", "))
 			}
 			_, err = fmt.Fprintf(stdout, "Wrote %s (%.1f MiB): %s.\n", args[0], float64(s.Bytes)/(1<<20), describeContents(s))
 			return err

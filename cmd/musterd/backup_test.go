@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"database/sql"
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -134,14 +135,20 @@ func TestBackupReportsWhatItCannotSave(t *testing.T) {
 	wantAbsent(t, work+"/*")
 
 	check(t, os.Remove(kernel))
-	fails("lacks files of image debian")
+	check(t, db.WithMigrator(t.Context(), filepath.Join(source, "muster.db"), func(_ *goose.Provider, raw *sql.DB) {
+		const add = "INSERT INTO audit_archives (first_seq, last_seq, hash, digest, seal) VALUES (?, ?, '', ?, '')"
+		_, stored := raw.Exec(add, 1, 1, auditDigest)
+		_, lost := raw.Exec(add, 2, 9, kernelDigest)
+		check(t, errors.Join(stored, lost))
+	}))
+	fails("lacks files of image debian, 1 audit archive between entries 2 and 9")
 	fails("the file exists")
-	c, err := control.Open(t.Context(), control.Config{Dir: source})
-	check(t, err)
-	defer c.Close()
-	if page, err := c.As(control.Local).Audit(t.Context(), api.AuditFilter{Kind: "store.backup"}); len(page.Items) > 0 || err != nil {
-		t.Errorf("a failed backup was recorded: %+v, %v", page.Items, err)
-	}
+	check(t, db.WithMigrator(t.Context(), filepath.Join(source, "muster.db"), func(_ *goose.Provider, raw *sql.DB) {
+		var recorded int
+		if err := raw.QueryRow("SELECT count(*) FROM audit WHERE action = 'backup'").Scan(&recorded); recorded > 0 || err != nil {
+			t.Errorf("%d failed backups were recorded: %v", recorded, err)
+		}
+	}))
 }
 
 // The backup leaves an old database as it is, and the restore migrates it.

@@ -176,7 +176,19 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
 	for _, name := range slices.Compact(slices.Sorted(maps.Values(used))) {
 		b.Missing = append(b.Missing, "files of image "+name)
 	}
-	return nil
+	return b.findMissingAuditArchives(e)
+}
+
+func (b *backupJob) findMissingAuditArchives(e *db.Export) error {
+	archives, err := e.AuditArchives()
+	missing := slices.DeleteFunc(archives, func(a db.Archive) bool {
+		_, stored := slices.BinarySearchFunc(b.blobs[blob.Audit], a.Digest, func(i blob.Info, digest string) int { return strings.Compare(i.Digest, digest) })
+		return stored
+	})
+	if len(missing) > 0 {
+		b.Missing = append(b.Missing, fmt.Sprintf("%s between entries %d and %d", api.Count(len(missing), "audit archive"), missing[0].First, missing[len(missing)-1].Last))
+	}
+	return err
 }
 
 // writeState writes the files and the database.

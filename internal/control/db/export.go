@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"slices"
 	"strings"
@@ -73,6 +74,14 @@ func WithExport(ctx context.Context, url string, f func(*Export) error) error {
 		return err
 	}
 	return f(e)
+}
+
+// AuditArchives returns the archives that the audit log refers to.
+func (e *Export) AuditArchives() ([]Archive, error) {
+	if !slices.Contains(e.tables, "audit_archives") { // an older schema
+		return nil, nil
+	}
+	return findArchives(e, archivesAfterQuery, 0, math.MaxInt32)
 }
 
 // EachChunk calls f with the rows of every table.
