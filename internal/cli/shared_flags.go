@@ -105,6 +105,7 @@ var commandTraits = map[string]commandTrait{
 	"registration factory-reset": destroysData,
 	"registration history":       watchable,
 	"registration rm":            destructive,
+	"replicas":                   watchable,
 	"rollout resume":             destructive | asynchronous,
 	"rollout status":             asynchronous,
 	"rollout undo":               previewable | asynchronous | impactChecked,
