@@ -325,7 +325,8 @@ func TestFeedRewindReloadsDirectory(t *testing.T) {
 	p := newFakePlane()
 	p.do(func() { p.seq = 100 })
 	p.set(enrolledRecord(1, nil))
-	b, _ := run(t, loopbackConfig(t, p))
+	cfg := loopbackConfig(t, p)
+	b, _ := run(t, cfg)
 	waitFor(t, "the record is known", func() bool { _, ok := b.Directory().Record(mac(1)); return ok })
 	p.do(func() { p.records, p.seq = map[string]api.BootRecord{}, 5 })
 	p.set(enrolledRecord(2, nil))
@@ -338,7 +339,10 @@ func TestFeedRewindReloadsDirectory(t *testing.T) {
 	// After a recovery the position may be higher than before; only the epoch tells.
 	p.do(func() { p.records, p.seq, p.epoch = map[string]api.BootRecord{}, 200, 1 })
 	waitFor(t, "the lost record is dropped", func() bool { _, ok := b.Directory().Record(mac(2)); return !ok })
-	waitFor(t, "the checkpoint is kept", func() bool { return strings.Contains(b.checkpoint.Get(), "\n201\n") })
+	waitFor(t, "the checkpoint is on disk, although no further response comes", func() bool {
+		text, _ := os.ReadFile(filepath.Join(cfg.Dir, "checkpoint"))
+		return strings.Contains(string(text), "\n201\n")
+	})
 }
 
 // TestUnknownSightingsAreBounded checks that forged MACs cannot grow the sightings

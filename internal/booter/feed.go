@@ -83,6 +83,9 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 			ctxtime.Sleep(ctx, feedPause)
 			continue
 		}
+		if err := b.checkpoint.Set(f.Checkpoint, cachePause); err != nil {
+			b.log.Warn("cannot save the control plane's checkpoint", "error", err)
+		}
 		if invalid := b.dir.Apply(after, f); len(invalid) > 0 {
 			b.log.Warn("skipped boot records with invalid MAC addresses", "macs", invalid)
 		}
@@ -90,9 +93,6 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 			b.loaders.refresh()
 		}
 		after, epoch = f.Seq, position.Epoch
-		if err := b.checkpoint.Set(f.Checkpoint, cachePause); err != nil {
-			b.log.Warn("cannot save the control plane's checkpoint", "error", err)
-		}
 		b.feedAnswered.Store(new(b.now()))
 		polled()
 		if time.Since(began) < feedPause {
@@ -110,7 +110,7 @@ func (b *Booter) saveCacheLoop(ctx context.Context) error {
 	for {
 		changed := b.dir.Changed()
 		if b.dir.Live() {
-			if err := saveCache(b.cacheFile(), b.dir); err != nil {
+			if err := b.saveState(); err != nil {
 				b.log.Error("cannot write the cache; after a restart the booter will need the control plane to serve machines", "error", err)
 			}
 		}
@@ -120,9 +120,14 @@ func (b *Booter) saveCacheLoop(ctx context.Context) error {
 			return nil
 		}
 		if ctxtime.Sleep(ctx, cachePause) != nil && b.dir.Live() {
-			return saveCache(b.cacheFile(), b.dir)
+			return b.saveState()
 		}
 	}
+}
+
+// saveState writes the cache, and a checkpoint that covers it.
+func (b *Booter) saveState() error {
+	return errors.Join(saveCache(b.cacheFile(), b.dir), b.checkpoint.Save())
 }
 
 func loadCache(file string, d *Directory) error {

@@ -70,7 +70,7 @@ func (c *Control) currentHistory(ctx context.Context) (*historyView, error) {
 		}
 		return nil, err
 	}
-	if prev != nil && (prev.Active != v.Active || prev.Epoch != v.Epoch) {
+	if prev != nil && (prev.Active != v.Active || prev.Epoch != v.Epoch || v.Active && prev.head != v.head) { // nodes may need another check
 		c.generations.clear()
 	}
 	h.latest.Store(v)

@@ -15,9 +15,11 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/client"
 	"muster.internal/internal/control"
+	"muster.internal/internal/control/fleet/recovery"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/checkpoint"
@@ -260,6 +262,78 @@ func TestNodesKeepWhatTheDatabaseLost(t *testing.T) {
 		p.ok(accept(away))
 		if a := away.mustPoll(p, 3); a.Generation != 4 || a.Declaration.Resources[0].File.Content != "c" {
 			p.Errorf("after accepting: %+v", a)
+		}
+	})
+}
+
+// No witness connects until the database has reused the lost generation and musterd has restarted.
+func TestLateWitnessIsHeld(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, "")
+	p.addBootImage()
+	h := p.newAgent(1)
+	p.declare(h.node, "old")
+	var restore func()
+	p.whileStopped(func() { restore = p.copyDatabase() }, h)
+	p.declare(h.node, "lost")
+	has := h.mustPoll(p, 0)
+	p.advance(time.Minute)
+	p.whileStopped(func() { restore(); p.forgetHistory() }, h)
+	p.declare(h.node, "other")
+	p.advance(time.Minute)
+	p.whileStopped(func() {}, h)
+	p.wantUnavailable(h.pollBusy(p, has.Generation, has.Checkpoint), api.TypeHeld)
+}
+
+// The copy was made in recovery mode, after the node had been checked.
+func TestRestoreOfDatabaseInRecoveryMode(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, "")
+	p.addBootImage()
+	h := p.newAgent(1)
+	p.declare(h.node, "old")
+	p.whileStopped(p.enterRecovery, h)
+	p.wantUnavailable(h.pollBusy(p, 1, ""), api.TypeRecovery)
+	var restore func()
+	p.whileStopped(func() { restore = p.copyDatabase() }, h)
+	p.ok(p.admin.ResumeFromRecovery(p.Context()))
+	p.declare(h.node, "lost")
+	has := h.mustPoll(p, 1)
+
+	for name, notice := range map[string]func(){"by checkpoint": func() {}, "by musterd restore": func() { p.forgetHistory(); p.enterRecovery() }} {
+		p.Log(name)
+		p.advance(time.Minute)
+		p.whileStopped(func() { restore(); notice() }, h)
+		p.ok(p.admin.ResumeFromRecovery(p.Context()))
+		p.declare(h.node, "other")
+		p.wantUnavailable(h.pollBusy(p, has.Generation, ""), api.TypeHeld)
+	}
+}
+
+// enterRecovery does what musterd restore does to the database.
+func (p *testServer) enterRecovery() {
+	s := p.openStore()
+	p.ok(errorOf(s.EnterRecovery(p.Context(), p.clock(), api.SystemCaller, recovery.Evidence{Cause: "the database was restored"})))
+	p.ok(s.Close())
+}
+
+func TestPlannerWaitsForResumeAndSeesHolds(t *testing.T) {
+	forEachEngine(t, func(p *testServer) {
+		ctx := p.Context()
+		p.addBootImage()
+		h := p.newAgent(1)
+		p.whileStopped(p.enterRecovery, h)
+		p.wantUnavailable(h.pollBusy(p, 5, ""), api.TypeHeld)
+		m, err := module.Parse("app", []byte(`{"module": "app", "version": 1, "place": {"each_node": true}, "resources": [{"file": {"path": "/app", "content": "x"}}]}`))
+		p.ok(err)
+		p.ok(errorOf(p.admin.AddModule(ctx, api.AddModuleRequest{Module: m})))
+		p.ok(errorOf(p.admin.Rollout(ctx, "app"))) // plans, if it may
+		s := p.openStore()
+		if _, b, err := s.Target(ctx); err != nil || b != nil {
+			p.Fatalf("a blueprint was planned in recovery mode: %+v, %v", b, err)
+		}
+		if state, err := s.NewFleetReader().Read(ctx, p.clock()); err != nil || !state.Nodes[0].Held {
+			p.Errorf("the planner does not learn of the hold: %v", err)
 		}
 	})
 }

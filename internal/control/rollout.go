@@ -39,7 +39,7 @@ func (c *Control) startNextRollout(ctx context.Context, ref string) (in planner.
 		if target, _, err := c.store.Target(ctx); err != nil || !target.Planning {
 			return in, &next, err
 		}
-		planErr = c.Plan(planCtx)
+		planErr = c.unlessRecovering(c.Plan)(planCtx)
 	}
 }
 

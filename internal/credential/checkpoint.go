@@ -51,13 +51,27 @@ func (c *Checkpoint) Set(signed string, maxAge time.Duration) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.signed = signed; signed == c.saved || time.Since(c.savedAt) < maxAge {
+	if c.signed = signed; time.Since(c.savedAt) < maxAge {
+		return nil
+	}
+	return c.save()
+}
+
+// Save saves a checkpoint that Set has kept only in memory.
+func (c *Checkpoint) Save() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.save()
+}
+
+func (c *Checkpoint) save() error {
+	if c.signed == c.saved {
 		return nil
 	}
 	c.savedAt = time.Now()
-	if err := atomicfile.Replace(c.path, []byte(signed), 0o600); err != nil {
+	if err := atomicfile.Replace(c.path, []byte(c.signed), 0o600); err != nil {
 		return err
 	}
-	c.saved = signed
+	c.saved = c.signed
 	return nil
 }

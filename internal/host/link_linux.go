@@ -135,6 +135,7 @@ type link struct {
 	sentHealth     digest // health last sent to the control plane
 	resentFor      string // the checkpoint at the last recovery of the control plane
 	answered       bool   // the last poll succeeded
+	refusedAs      string // the type of the recovery refusal that was logged last
 	renewalOverdue bool   // certificate renewal is overdue
 }
 
@@ -502,7 +503,9 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 		q.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
 	}
 	a, err := l.certClient.LinkNext(ctx, q)
-	l.answered = err == nil
+	if l.answered = err == nil; l.answered {
+		l.refusedAs = ""
+	}
 	cancel()
 	<-done
 	if l.credentialReplaced() {
@@ -544,6 +547,10 @@ func (l *link) handleRecovery(err error) {
 	var p *api.Problem
 	if !errors.As(err, &p) || p.Type != api.TypeRecovery && p.Type != api.TypeHeld {
 		return
+	}
+	if l.refusedAs != p.Type {
+		l.refusedAs = p.Type
+		l.Log("receiving no declarations or commands: " + p.Error())
 	}
 	if lost := l.checkpoint.Get(); l.resentFor != lost { // the database has older copies of these
 		l.resentFor, l.mirrored, l.described, l.hardware, l.describedAt = lost, digest{}, digest{}, digest{}, 0

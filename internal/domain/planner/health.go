@@ -77,14 +77,25 @@ func (n *node) countHealth(h *api.FleetHealth, pl *api.BlueprintPlacement, m *mo
 	h.Modules[pl.Module] = ofModule
 }
 
+// servesWhileHeld reports whether a held node's agent finds a placement healthy, in whichever
+// revision it has. The planner does not rely on that, but it is no reason to page anyone.
+func (n *node) servesWhileHeld(pl *api.BlueprintPlacement, at int) bool {
+	if n.in == nil || !n.in.Held {
+		return false
+	}
+	released := *n.in
+	released.Held = false
+	return (&node{in: &released, now: n.now}).mayServe(pl, at)
+}
+
 // placementStatus returns the health of a placement that has not ended.
 func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time) api.PlacementStatus {
-	if n.isAvailable(pl, at) {
+	if n.isAvailable(pl, at) || n.servesWhileHeld(pl, at) {
 		return api.PlacementStatus{Health: api.Healthy}
 	}
 	status := api.PlacementStatus{Health: api.Unhealthy, Reason: n.unavailableReason(pl, at)}
 	s := n.seen()
-	if n.isFrozen() || n.in.Disconnected || s == nil {
+	if !n.isReachable() || s == nil {
 		status.Health = api.HealthUnknown
 		return status
 	}

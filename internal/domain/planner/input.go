@@ -60,6 +60,10 @@ type Node struct {
 	// LastContact is when a disconnected agent last polled or reported. On a slow network,
 	// reports still arrive while the agent counts as disconnected between two polls.
 	LastContact time.Time
+	// Held means that the agent keeps a declaration which the database lost. It receives nothing
+	// until its share equals that declaration or an admin accepts the difference, so changes to
+	// the share need no pacing, and what the agent reports says nothing about the share.
+	Held bool
 
 	Boot Boot
 	// InitrdOnlyImage is the name of the node's image if that image cannot apply

@@ -266,7 +266,7 @@ func onExpungedDisk(x *planner.Node, p *api.BlueprintPlacement) bool {
 }
 
 func isUp(x *planner.Node, p *api.BlueprintPlacement) bool {
-	if !p.Declared() || x.Seen == nil || x.Disconnected || x.Registration != api.Approved || x.Seen.Reconciled < p.Since {
+	if !p.Declared() || x.Seen == nil || x.Disconnected || x.Held || x.Registration != api.Approved || x.Seen.Reconciled < p.Since {
 		return false
 	}
 	for _, id := range []string{p.Disk, p.Transient} {

@@ -130,7 +130,7 @@ func (n *node) diskUsable(d *Disk) bool {
 // isAvailable reports whether a placement is declared and was seen healthy in an
 // inventory no older than that declaration.
 func (n *node) isAvailable(pl *api.BlueprintPlacement, at int) bool {
-	if !pl.Declared() || n.isFrozen() || n.in.Disconnected {
+	if !pl.Declared() || !n.isReachable() {
 		return false
 	}
 	s := n.in.Seen
@@ -150,6 +150,8 @@ func (n *node) mayServe(pl *api.BlueprintPlacement, at int) bool {
 	return pl.State != api.PlacementReserved && n.isAvailable(&before, at)
 }
 
+const heldReason = "its node is held; see muster recovery show"
+
 // unavailableReason returns why a placement is not available.
 func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 	switch s := n.seen(); {
@@ -161,6 +163,8 @@ func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 		return fmt.Sprintf("its node's registration is %s", n.in.Registration)
 	case n.in.Disconnected:
 		return "its node is disconnected"
+	case n.in.Held:
+		return heldReason
 	case s == nil:
 		return "the agent has not reported yet"
 	case s.Reconciled < pl.Since:
@@ -188,6 +192,8 @@ func (n *node) lagReason(generation int64) string {
 	switch s := n.seen(); {
 	case n.isFrozen():
 		return "its node's registration is not approved, so it gets no declarations"
+	case n.in.Held:
+		return heldReason
 	case s == nil:
 		return "the agent has not reported yet"
 	case s.CurrentGeneration >= generation:

@@ -89,7 +89,7 @@ func (n *Node) simulateApply(share *api.BlueprintNode) {
 			n.Disks[k].State = api.DiskDecommissioned
 		}
 	}
-	if n.Seen == nil || n.Disconnected || n.Policy == api.PolicyExpunged || share.State == api.NodeDecommissioned || share.Generation < n.Seen.CurrentGeneration {
+	if n.Seen == nil || n.Disconnected || n.Held || n.Policy == api.PolicyExpunged || share.State == api.NodeDecommissioned || share.Generation < n.Seen.CurrentGeneration {
 		return
 	}
 	n.Floor = max(n.Floor, share.Generation)

@@ -328,6 +328,8 @@ func (b *reboot) deferReason(n *node) string {
 		return "its registration is not approved"
 	case n.in.Disconnected:
 		return "it is disconnected"
+	case n.in.Held:
+		return "it is held; see muster recovery show"
 	case n.in.State == api.NodeInitializing || n.in.Seen == nil:
 		return "it is not in service yet"
 	}

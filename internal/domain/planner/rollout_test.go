@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 )
 
 // appModule returns a module whose service restarts when config changes. fields are
@@ -412,5 +413,58 @@ func TestReplacementOfCanceledMoveIsUpdated(t *testing.T) {
 	f.breakApp("n2") // so that it is the surplus replica
 	f.advance(time.Second)
 	f.converge()
+	f.expectRollout(api.RolloutCompleted)
+}
+
+// hold makes nodes keep what they run and answer no probe, or releases them.
+func (f *fleet) hold(held bool, ids ...string) {
+	for _, id := range ids {
+		f.node(id).Held, f.hosts[id].dead = held, held
+	}
+}
+
+// A held node is released only once its share has every lost change, so none may wait for it.
+func TestHeldNodesGetRepeatedChangesAtOnce(t *testing.T) {
+	for _, fields := range []string{eachNode, threeReplicas} {
+		f := appFleet(t, 3, "a", fields)
+		f.hold(true, "n1", "n2", "n3")
+		f.want(appModule(2, "b", fields))
+		f.plan()
+		f.expectVersions("222")
+		if s := planner.Health(f.input()).Modules["app"]; s.Healthy != 3 {
+			t.Errorf("the placements that held nodes still run count as down: %+v", s)
+		}
+		f.advance(time.Hour)
+		f.expectVersions("222")
+		f.hold(false, "n1", "n2", "n3")
+		f.converge()
+		f.expectVersions("222")
+		f.expectRollout(api.RolloutCompleted)
+	}
+}
+
+func TestHeldNodesGetRepeatedModuleAtOnce(t *testing.T) {
+	f := appFleet(t, 3, "a", eachNode)
+	f.modules = nil
+	f.converge()
+	f.hold(true, "n1", "n2", "n3")
+	f.want(appModule(2, "b", eachNode))
+	f.plan()
+	f.expectVersions("222")
+}
+
+// The database went back to the middle of a rollout, whose deadline has long passed.
+func TestHeldNodeFailsNoRollout(t *testing.T) {
+	f := appFleet(t, 3, "a", eachNode)
+	f.want(appModule(2, "b", eachNode))
+	f.plan()
+	f.expectVersions("211")
+	f.hold(true, "n1")
+	f.advance(time.Hour)
+	f.converge()
+	f.expectVersions("222")
+	f.node("n1").Held = false // released, and yet to report
+	f.plan()
+	f.expectVersions("222")
 	f.expectRollout(api.RolloutCompleted)
 }

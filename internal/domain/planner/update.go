@@ -218,6 +218,8 @@ func (p *plan) updateWait(k *moduleState, n *node, at int) string {
 		return "" // so that the node does not return to a failed version
 	case reason != "":
 		return reason
+	case n.in.Held: // it answers no probe, and may need several changes to be released
+		return k.holdReason()
 	case repairs || k.isForced():
 		return ""
 	case k.room() <= 0:
@@ -240,6 +242,8 @@ func (p *plan) newPlacementWait(k *moduleState, n *node) string {
 	switch {
 	case !k.isRollingOut() || k.starts != m || k.isForced():
 		return ""
+	case n.in.Held:
+		return k.holdReason()
 	case k.rollout.From.Version == 0:
 	case !n.isReachable() && p.changesWorkload(k): // the revision may have failed by the time the node returns
 		return "its node is disconnected"

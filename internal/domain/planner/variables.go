@@ -157,6 +157,7 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	counts := n.isServing(r.at) && (pl.Unverified == nil || !pl.Unverified.Restarted)
 	reason := ""
 	switch {
+	case n.in.Held:
 	case !n.isReachable():
 		reason = "its node is unreachable"
 	case k.isForced():

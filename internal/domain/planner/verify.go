@@ -26,7 +26,7 @@ func (p *plan) minHealthy(m *module.Module) time.Duration {
 func (n *node) isVerified(at int) bool { return n.up[at] && n.now.Placements[at].Unverified == nil }
 
 // isReachable reports whether the node can receive a declaration now.
-func (n *node) isReachable() bool { return !n.isFrozen() && !n.in.Disconnected }
+func (n *node) isReachable() bool { return !n.isFrozen() && !n.in.Disconnected && !n.in.Held }
 
 // newVerification returns the verification of a placement that starts now. Its clock
 // does not run until the node is reachable.
@@ -57,6 +57,10 @@ func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 func (p *plan) verifyPlacement(n *node, at int) {
 	pl := &n.now.Placements[at]
 	m := p.defs[key{pl.Module, pl.Version}]
+	if !n.isFrozen() && n.in.Held && !pl.Unverified.StartedAt.IsZero() { // or its deadline would roll the other nodes back
+		n.editPlacement(at).Unverified = p.newVerification(n, pl.Unverified.Restarted)
+		p.reportDone(n.subjectOf(pl), "%s on %s is not verified while its node is held", pl.Name, n.title())
+	}
 	if m == nil || !n.isReachable() {
 		return
 	}

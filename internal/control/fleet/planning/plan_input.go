@@ -29,6 +29,7 @@ SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrat
 	fleetReportsQuery     = db.Define("fleet/reports", `SELECT node_id, digest FROM node_reports WHERE slot = 'newest'`)
 	fleetMirrorsQuery     = db.Define("fleet/mirrors", `SELECT node_id, kind, digest FROM node_mirrors`)
 	fleetGenerationsQuery = db.Define("fleet/generations", `SELECT node_id, max(generation) FROM declarations GROUP BY node_id`)
+	fleetHoldsQuery       = db.Define("fleet/holds", `SELECT node_id FROM node_holds WHERE generation >= 0 AND NOT accepted`)
 	anyLeavingDiskQuery   = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
 	firstAuditEntryQuery  = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
 )
@@ -66,6 +67,7 @@ type FleetNode struct {
 	Lagging         map[int64]int64
 	Own             resource.Declaration // the node's own declaration that is in effect
 	DeliveryFailure *api.DeliveryFailure
+	Held            bool // its agent keeps a declaration that the database lost
 	ReportedState
 
 	Reboot          RebootState
@@ -337,7 +339,7 @@ func (f *FleetReader) cacheFor(node string) *nodeCache {
 	return k
 }
 
-// loadLinks fills in each node's connection status, workload claims and delivery
+// loadLinks fills in each node's connection status, hold, workload claims and delivery
 // failure.
 func (f *FleetReader) loadLinks(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 	linked, err := store.FindLinks(r)
@@ -346,6 +348,16 @@ func (f *FleetReader) loadLinks(r *db.ReadTx, all []FleetNode, at map[string]int
 	}
 	for id, i := range at {
 		all[i].Link = linked[id]
+	}
+	if err := r.Each(fleetHoldsQuery, nil, func(scan func(...any) error) error {
+		var id string
+		err := scan(&id)
+		if i, exists := at[id]; exists {
+			all[i].Held = true
+		}
+		return err
+	}); err != nil {
+		return err
 	}
 	claims, err := store.FindClaims(r, store.LiveClaimsQuery)
 	if err != nil {

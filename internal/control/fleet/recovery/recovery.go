@@ -3,6 +3,7 @@
 package recovery
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"slices"
@@ -106,10 +107,14 @@ func (s *Service) EnterRecovery(ctx context.Context, now time.Time, by api.Calle
 		if !deliberate && e.Checkpoint.Epoch < st.Epoch { // as from a replica that was stopped throughout
 			return saveLostChanges(t, e.Changes)
 		}
-		if entered = !st.Active; entered {
-			if st, err = enter(t, st, e); err != nil {
-				return err
-			}
+		switch entered = !st.Active; {
+		case entered:
+			st, err = enter(t, st, e)
+		case deliberate || e.Checkpoint.Epoch > max(st.Epoch, st.lost.Epoch): // it went back to a time in recovery mode
+			err = distrustState(t, st, e)
+		}
+		if err != nil {
+			return err
 		}
 		isNewest := e.Checkpoint.Epoch > st.lost.Epoch || e.Checkpoint.Epoch == st.lost.Epoch && e.Checkpoint.Seq > st.lost.Seq
 		if isNewest {
@@ -125,7 +130,7 @@ func (s *Service) EnterRecovery(ctx context.Context, now time.Time, by api.Calle
 	return entered && err == nil, err
 }
 
-// enter returns the state of a new recovery, and withdraws what may have been used up since.
+// enter returns the state of a new recovery.
 func enter(t *store.Tx, prev State, e Evidence) (State, error) {
 	st := State{Active: true, since: t.Now, cause: e.Cause, resumed: prev.resumed}
 	var at int64
@@ -133,22 +138,30 @@ func enter(t *store.Tx, prev State, e Evidence) (State, error) {
 		return st, err
 	}
 	st.restoredAt = db.FromMicros(at)
-	if _, err := t.Audit(ActionEnter, "store", db.Detail{"cause": e.Cause, "restored_seq": st.RestoredSeq, "lost_seq": e.Checkpoint.Seq}); err != nil {
-		return st, err
-	}
 	if _, err := t.Exec(clearLostChangesQuery); err != nil {
 		return st, err
 	}
+	return st, distrustState(t, st, e)
+}
+
+// distrustState has every node checked, and withdraws what may have been used up since.
+func distrustState(t *store.Tx, st State, e Evidence) error {
+	if _, err := t.Audit(ActionEnter, "store", db.Detail{"cause": e.Cause, "restored_seq": st.RestoredSeq, "lost_seq": e.Checkpoint.Seq}); err != nil {
+		return err
+	}
 	if err := t.ClearReplicas(); err != nil {
-		return st, err
+		return err
 	}
-	if e.OpenedAt.IsZero() {
-		e.OpenedAt = t.Now
+	// A declaration from after the database went back may have the generation of a lost one.
+	// That was before this process started, and after the checkpoint was signed.
+	asOf := cmp.Or(e.OpenedAt, t.Now)
+	if signed := e.Checkpoint.At.Add(time.Second); !e.Checkpoint.At.IsZero() && signed.Before(asOf) { // At is rounded down
+		asOf = signed
 	}
-	if err := t.HoldAllNodes(e.OpenedAt); err != nil {
-		return st, err
+	if err := t.HoldAllNodes(asOf); err != nil {
+		return err
 	}
-	return st, withdrawSingleUse(t)
+	return withdrawSingleUse(t)
 }
 
 // saveLostChanges stores changes for the review, and repeats the revocations among the new ones.
