@@ -24,6 +24,9 @@ type Scope string
 
 const (
 	ScopeFull      Scope = "full"
+	ScopeDeploy    Scope = "deploy"
+	ScopeClaims    Scope = "claims"
+	ScopeMetrics   Scope = "metrics"
 	ScopeReadOnly  Scope = "read_only"
 	ScopeAuditOnly Scope = "audit_only"
 	ScopeAgent     Scope = "agent"
@@ -32,7 +35,7 @@ const (
 )
 
 // Scopes lists every scope.
-var Scopes = []Scope{ScopeFull, ScopeReadOnly, ScopeAuditOnly, ScopeAgent, ScopeBooter, ScopeURenroll}
+var Scopes = []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly, ScopeClaims, ScopeMetrics, ScopeAuditOnly, ScopeAgent, ScopeBooter, ScopeURenroll}
 
 // A Caller identifies the sender of a request. It is an operator (Operator and Role),
 // an API key (KeyID and Scope), a node (NodeID, plus the agent key that its certificate
@@ -88,15 +91,17 @@ const (
 	ActHeartbeat           Action = "agent_heartbeat"
 	ActRegistrationRead    Action = "registration_read"
 	ActRegistrationApprove Action = "registration_approve"
-	ActRegistrationChange  Action = "registration_change" // disable, factory reset, delete
+	ActRegistrationChange  Action = "registration_change" // disable, reset or delete; ending a node also takes ActExpunge
 	ActSetupPlan           Action = "setup_plan"
 	ActSetupApprove        Action = "setup_approve"
 	ActBootRead            Action = "boot_read"
 	ActBootChange          Action = "boot_change"
+	ActBootContent         Action = "boot_content" // choose what machines run as root when they boot
 	ActPolicyRead          Action = "policy_read"
 	ActPolicyChange        Action = "policy_change"
 	ActMachineRead         Action = "machine_read"
-	ActMachineChange       Action = "machine_change" // resolve identity conflicts and manage shared identity values
+	ActMachineChange       Action = "machine_change"  // notes and expected machines
+	ActIdentityChange      Action = "identity_change" // decide which hardware is which machine
 	ActNodeRead            Action = "node_read"
 	ActNodeChange          Action = "node_change"   // change the policy of nodes and disks
 	ActLogRead             Action = "log_read"      // read logs, which may contain secrets
@@ -123,7 +128,7 @@ const (
 	ActAnnounce            Action = "announce"
 	ActPasswordChange      Action = "password_change" // the caller's own password
 	ActSession             Action = "session"         // read the caller's own account, and log out
-	ActDeclare             Action = "declare"         // change a node's declaration
+	ActDeclare             Action = "declare"         // change a node's declaration, and see the hashes of its secrets
 	ActClaim               Action = "claim"           // create, renew and release the caller's own workload claims
 	ActClaimBreak          Action = "claim_break"     // end another caller's workload claim
 	ActProviderManage      Action = "provider_manage"
@@ -136,6 +141,9 @@ const (
 // accessTable defines all permissions. An action can be open to anonymous callers, to
 // operators by role, to keys by scope, and to nodes by certificate. expired admits
 // expired credentials as well.
+//
+// Permissions are about effects. If a route that is open to keys can have an effect that is
+// reserved for admins, the code that causes the effect calls Caller.Require.
 var accessTable = map[Action]struct {
 	anonymous     bool
 	roles         []Role
@@ -147,36 +155,38 @@ var accessTable = map[Action]struct {
 	ActRegister:            {anonymous: true},
 	ActRefresh:             {scopes: []Scope{ScopeAgent}},
 	ActHeartbeat:           {scopes: []Scope{ScopeAgent}},
-	ActRegistrationRead:    {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
-	ActRegistrationApprove: {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
+	ActRegistrationRead:    {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
+	ActRegistrationApprove: {roles: []Role{Admin}},
 	ActRegistrationChange:  {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
-	ActSetupPlan:           {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
+	ActIdentityChange:      {roles: []Role{Admin}},
+	ActBootContent:         {roles: []Role{Admin}},
+	ActSetupPlan:           {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActSetupApprove:        {roles: []Role{Admin}},
-	ActBootRead:            {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
+	ActBootRead:            {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActBootChange:          {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
-	ActPolicyRead:          {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
+	ActPolicyRead:          {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActPolicyChange:        {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
-	ActMachineRead:         {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
-	ActMachineChange:       {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
-	ActNodeRead:            {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
+	ActMachineRead:         {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
+	ActMachineChange:       {roles: []Role{Admin}, scopes: []Scope{ScopeFull, ScopeDeploy}},
+	ActNodeRead:            {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActNodeChange:          {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActLogRead:             {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
 	ActExpunge:             {roles: []Role{Admin}},
 	ActRootPassword:        {roles: []Role{Admin}},
 	ActTicketIssue:         {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
-	ActEnrollmentRead:      {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
+	ActEnrollmentRead:      {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActEnrollmentChange:    {roles: []Role{Admin}},
-	ActImageRead:           {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
+	ActImageRead:           {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActImageChange:         {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
-	ActKeyRead:             {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
+	ActKeyRead:             {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActKeyManage:           {roles: []Role{Admin}},
 	ActCARotate:            {roles: []Role{Admin}},
 	ActOperatorManage:      {roles: []Role{Admin}},
 	ActAuditRead:           {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeAuditOnly}},
 	ActRecoveryRead:        {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull}},
 	ActRecover:             {roles: []Role{Admin}},
-	ActMetricsRead:         {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
-	ActWebhookRead:         {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
+	ActMetricsRead:         {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly, ScopeMetrics}},
+	ActWebhookRead:         {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActWebhookManage:       {roles: []Role{Admin}},
 	ActBooterFeed:          {scopes: []Scope{ScopeBooter}},
 	ActBooterInstall:       {scopes: []Scope{ScopeBooter}},
@@ -184,12 +194,12 @@ var accessTable = map[Action]struct {
 	ActAnnounce:            {scopes: []Scope{ScopeURenroll}},
 	ActPasswordChange:      {roles: []Role{Admin, Viewer}},
 	ActSession:             {roles: []Role{Admin, Viewer}},
-	ActDeclare:             {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
-	ActClaim:               {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
+	ActDeclare:             {roles: []Role{Admin}, scopes: []Scope{ScopeFull, ScopeDeploy}},
+	ActClaim:               {roles: []Role{Admin}, scopes: []Scope{ScopeFull, ScopeClaims}},
 	ActClaimBreak:          {roles: []Role{Admin}},
 	ActProviderManage:      {roles: []Role{Admin}},
-	ActPlanRead:            {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeReadOnly}},
-	ActPlanChange:          {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
+	ActPlanRead:            {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
+	ActPlanChange:          {roles: []Role{Admin}, scopes: []Scope{ScopeFull, ScopeDeploy}},
 	ActLink:                {node: true},
 	ActLinkCertificate:     {scopes: []Scope{ScopeAgent}, node: true, expired: true},
 }
@@ -217,6 +227,18 @@ func (c Caller) May(a Action) bool {
 		}
 	}
 	return false
+}
+
+// Require returns a CodeForbidden problem unless c may perform a. operation completes the
+// phrase "cannot".
+func (c Caller) Require(a Action, operation string) error {
+	switch {
+	case c.May(a):
+		return nil
+	case len(accessTable[a].scopes) == 0:
+		return Problemf(CodeForbidden, "cannot %s: only an admin operator may (permission %s); log in with muster login", operation, a)
+	}
+	return Problemf(CodeForbidden, "cannot %s: %s lacks the permission %s; use an admin account, or a key of scope %s", operation, c, a, accessTable[a].scopes[0])
 }
 
 // Actions returns all actions in no particular order, for documentation and tests.

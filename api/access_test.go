@@ -19,6 +19,9 @@ var callers = []struct {
 	{"admin", api.Caller{Operator: "ann", Role: api.Admin}},
 	{"viewer", api.Caller{Operator: "vic", Role: api.Viewer}},
 	{"full", api.Caller{KeyID: "k", Scope: api.ScopeFull}},
+	{"deploy", api.Caller{KeyID: "k", Scope: api.ScopeDeploy}},
+	{"claims", api.Caller{KeyID: "k", Scope: api.ScopeClaims}},
+	{"metrics", api.Caller{KeyID: "k", Scope: api.ScopeMetrics}},
 	{"read_only", api.Caller{KeyID: "k", Scope: api.ScopeReadOnly}},
 	{"audit_only", api.Caller{KeyID: "k", Scope: api.ScopeAuditOnly}},
 	{"agent", api.Caller{KeyID: "k", Scope: api.ScopeAgent}},
@@ -62,7 +65,8 @@ func TestGoldenAccess(t *testing.T) {
 
 // TestAccessInvariants checks, independently of the table, what must never be allowed.
 func TestAccessInvariants(t *testing.T) {
-	adminOnly := []api.Action{api.ActSetupApprove, api.ActEnrollmentChange, api.ActKeyManage, api.ActOperatorManage, api.ActExpunge, api.ActRootPassword, api.ActBooterRemove, api.ActWebhookManage}
+	adminOnly := []api.Action{api.ActSetupApprove, api.ActEnrollmentChange, api.ActKeyManage, api.ActOperatorManage, api.ActExpunge, api.ActRootPassword, api.ActBooterRemove, api.ActWebhookManage,
+		api.ActRegistrationApprove, api.ActBootContent, api.ActIdentityChange, api.ActProviderManage}
 	anonymous := []api.Action{api.ActHealth, api.ActLogin, api.ActRegister}
 	for _, a := range api.Actions() {
 		read := strings.HasSuffix(string(a), "_read") || a == api.ActSetupPlan
@@ -88,6 +92,8 @@ func TestAccessInvariants(t *testing.T) {
 				t.Errorf("%s may %s, which is not read-only", c.name, a)
 			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeAuditOnly && a != api.ActAuditRead:
 				t.Errorf("%s may %s, which is not reading the audit log", c.name, a)
+			case c.Scope == api.ScopeClaims && a != api.ActClaim, c.Scope == api.ScopeMetrics && a != api.ActMetricsRead:
+				t.Errorf("%s may %s, which is more than its scope names", c.name, a)
 			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeURenroll && a != api.ActAnnounce:
 				t.Errorf("%s may %s, which is more than announcing", c.name, a)
 			}

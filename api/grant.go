@@ -17,6 +17,9 @@ type GrantService interface {
 	// Providers returns the external databases at which nodes can be granted access,
 	// without their credentials.
 	Providers(ctx context.Context) ([]Provider, error)
+	// SetProviderRoles replaces the roles that nodes may be granted at a provider. Live
+	// grants of other roles stay until they are revoked.
+	SetProviderRoles(ctx context.Context, name string, r ProviderRoles) (Provider, error)
 	// RemoveProvider deletes a database provider. It fails while nodes have unrevoked
 	// credentials (grants) there.
 	RemoveProvider(ctx context.Context, name string) error
@@ -49,7 +52,8 @@ const (
 type Provider struct {
 	Name    string       `json:"name"`
 	Kind    ProviderKind `json:"kind"`
-	Address string       `json:"address"` // host:port/database, without the credential
+	Address string       `json:"address"`         // host:port/database, without the credential
+	Roles   []string     `json:"roles,omitempty"` // the roles that nodes may be granted
 	AddedAt time.Time    `json:"added_at"`
 	AddedBy string       `json:"added_by"`
 }
@@ -58,9 +62,31 @@ type Provider struct {
 // postgres://user:password@host:port/database, and its user must be allowed to create
 // roles.
 type AddProviderRequest struct {
-	Name string       `json:"name"`
-	Kind ProviderKind `json:"kind"`
-	URL  string       `json:"url"`
+	Name  string       `json:"name"`
+	Kind  ProviderKind `json:"kind"`
+	URL   string       `json:"url"`
+	Roles []string     `json:"roles,omitempty"` // see ProviderRoles
+}
+
+// ProviderRoles lists the existing database roles that nodes may be granted. All others are
+// refused, because a provider's credential can often grant far more than is intended.
+type ProviderRoles struct {
+	Roles []string `json:"roles"`
+}
+
+const maxProviderRoles = 256
+
+// Validate returns a CodeInvalid problem if a name cannot be that of a role.
+func (r ProviderRoles) Validate() error {
+	if len(r.Roles) > maxProviderRoles {
+		return Invalid("roles", "a provider may offer at most %d roles", maxProviderRoles)
+	}
+	for _, role := range r.Roles {
+		if role == "" || len(role) > 63 || !Printable(role) {
+			return Invalid("roles", "invalid role name %.64q: use 1 to 63 bytes of printable text", role)
+		}
+	}
+	return nil
 }
 
 // GrantState is the lifecycle state of a node's database credential.
@@ -104,7 +130,7 @@ func isProviderName(name string) bool {
 	return name != "" && len(name) <= 31 && name[0] >= 'a' && name[0] <= 'z' && strings.Trim(name, lowercaseLetters+digits+"_") == ""
 }
 
-// Validate checks the kind and the name, which must be usable in templates. It returns
+// Validate checks the kind, the roles and the name, which must be usable in templates. It returns
 // a CodeInvalid problem.
 func (n AddProviderRequest) Validate() error {
 	switch {
@@ -113,7 +139,7 @@ func (n AddProviderRequest) Validate() error {
 	case n.Kind != ProviderPostgreSQL:
 		return Invalid("kind", "unsupported provider kind %.40q: must be postgresql", n.Kind)
 	}
-	return nil
+	return ProviderRoles{n.Roles}.Validate()
 }
 
 // GrantValue returns the template variable for one part of a database credential: user,

@@ -14,6 +14,10 @@ func (c *Client) Providers(ctx context.Context) ([]api.Provider, error) {
 	return fetch[[]api.Provider](ctx, c, get("/v1/providers"))
 }
 
+func (c *Client) SetProviderRoles(ctx context.Context, name string, r api.ProviderRoles) (api.Provider, error) {
+	return fetch[api.Provider](ctx, c, put(r, "/v1/providers", name, "roles"))
+}
+
 func (c *Client) RemoveProvider(ctx context.Context, name string) error {
 	return c.do(ctx, remove("/v1/providers", name))
 }

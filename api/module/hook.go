@@ -1,6 +1,7 @@
 package module
 
 import (
+	"maps"
 	"slices"
 	"strings"
 
@@ -20,14 +21,27 @@ func WebhookOrigin(address string) string {
 	return scheme + "://" + rest[strings.LastIndexByte(rest, '@')+1:]
 }
 
-// Redacted returns a copy of m for read-only callers, with webhook URLs reduced to
-// their scheme and host, and without the queries of download URLs.
+// Redacted returns a copy of m for read-only callers. It reduces webhook URLs to their scheme
+// and host, and hides possible secrets in resources and the values that those use.
 func (m Module) Redacted() Module {
-	m.Resources = redactURLs(m.Resources)
+	m.Values = maps.Clone(m.Values)
+	hideValues := func(text string) {
+		for name, v := range m.Values {
+			if v != "" && strings.Contains(text, ValuePrefix+name) {
+				m.Values[name] = resource.Hidden
+			}
+		}
+	}
+	hide := func(all []resource.Resource) []resource.Resource {
+		all = slices.Clone(all)
+		for i := range all {
+			all[i] = all[i].WithHiddenSecrets(hideValues)
+		}
+		return all
+	}
+	m.Resources = hide(m.Resources)
 	if m.HandOver != nil {
-		h := *m.HandOver
-		h.Leaving, h.Arriving = redactURLs(h.Leaving), redactURLs(h.Arriving)
-		m.HandOver = &h
+		m.HandOver = &HandOver{Leaving: hide(m.HandOver.Leaving), Arriving: hide(m.HandOver.Arriving)}
 	}
 	m.OnExpunge = slices.Clone(m.OnExpunge)
 	for i := range m.OnExpunge {
@@ -38,10 +52,16 @@ func (m Module) Redacted() Module {
 	return m
 }
 
-func redactURLs(all []resource.Resource) []resource.Resource {
-	all = slices.Clone(all)
-	for i := range all {
-		all[i] = all[i].WithRedactedURL()
+// checkNotRedacted rejects the output of Redacted, which would deploy placeholders.
+func (m *Module) checkNotRedacted(report reportFunc) {
+	for _, r := range slices.Concat(m.ResourceLists()...) {
+		if r.HasHiddenSecrets() {
+			report("resources", "%s: %s", r.Ref(), resource.HiddenAdvice)
+		}
 	}
-	return all
+	for _, name := range slices.Sorted(maps.Keys(m.Values)) {
+		if m.Values[name] == resource.Hidden {
+			report("values", "%s: %s", name, resource.HiddenAdvice)
+		}
+	}
 }

@@ -130,6 +130,7 @@ func (m *Module) Validate() (errs []error) {
 		}
 	}
 	m.checkResources(report)
+	m.checkNotRedacted(report)
 	if what := m.selfConflict(); len(errs) == 0 && m.Place.EachDisk && what != "" {
 		report("place", "two disks on one node would both use %s; include {{ disk.id }} in its name, or declare ports", what)
 	}

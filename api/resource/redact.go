@@ -115,12 +115,15 @@ func redactText(text string) string {
 	return Hash(text)
 }
 
-// CheckNotRedacted returns an error if d came from Redacted, because applying it would write
-// hashes as contents.
+// CheckNotRedacted returns an error if d came from Redacted or WithHiddenSecrets, because
+// applying it would write placeholders as contents.
 func (d *Declaration) CheckNotRedacted() error {
 	const advice = "is a hash from redacted output; replace it with the real value"
 	for i := range d.Resources {
 		r := &d.Resources[i]
+		if r.HasHiddenSecrets() {
+			return fmt.Errorf("%s: %s", d.describePosition(i), HiddenAdvice)
+		}
 		if r.IsSecret() && (isHash(r.File.Content) || isHash(r.File.Template) || isHash(r.File.ContentBase64)) {
 			return fmt.Errorf("%s: file.content %s", d.describePosition(i), advice)
 		}
@@ -134,6 +137,11 @@ func (d *Declaration) CheckNotRedacted() error {
 			if isHash(r.Container.Environment[name]) {
 				return fmt.Errorf("%s: container.environment: %s %s", d.describePosition(i), name, advice)
 			}
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(d.Values)) {
+		if d.Values[name] == Hidden {
+			return fmt.Errorf("values: %s: %s", name, HiddenAdvice)
 		}
 	}
 	for _, name := range d.secretValues() {

@@ -199,7 +199,7 @@ func newKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 			_, err = fmt.Fprintln(stdout, k.Secret)
 			return err
 		})}
-	create.Flags().StringVar((*string)(&n.Scope), "scope", "", "the key's permissions: full, read_only, audit_only, booter or ur_enroll (a booter needs one key of each of the last two)")
+	create.Flags().StringVar((*string)(&n.Scope), "scope", "", "the key's permissions: full, deploy, read_only, claims, metrics, audit_only, booter or ur_enroll (a booter needs one key of each of the last two)")
 	create.Flags().StringVar(&n.Comment, "comment", "", "purpose of the key")
 	create.Flags().IntVar(&n.ExpiresIn, "expires", 0, "seconds until the key expires (0 means never)")
 	if err := create.MarkFlagRequired("scope"); err != nil {

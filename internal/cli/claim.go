@@ -21,7 +21,7 @@ tells their holders to move their workloads. A factory reset is refused while th
 has claims. Expunging does not wait for claims.
 
 A claim has a lease of 10 minutes by default and 24 hours at most. The operator or
-full-scope API key that created it must renew or release it. A claim that is not
+API key that created it must renew or release it. A claim that is not
 renewed expires, but never within one lease of a control plane restart. An operator
 can break a claim held by someone else.`)
 	return addHelpSections(c,

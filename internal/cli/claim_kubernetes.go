@@ -39,7 +39,7 @@ cluster are released. If the command stops, its claims last until their leases
 expire, and a restart within that time resumes them.
 
 The kubeconfig user must be allowed to list, watch and patch nodes, list pods, and
-create pods/eviction. Set MUSTER_KEY to an API key with scope full.`,
+create pods/eviction. Set MUSTER_KEY to an API key with scope claims.`,
 		Example: `  muster claim kubernetes --kubeconfig /etc/muster/prod.kubeconfig --holder kubernetes/prod
   muster claim kubernetes --kubeconfig ~/.kube/config --kube-context lab --holder kubernetes/lab --for 2m`,
 		Args: exactArgs(),

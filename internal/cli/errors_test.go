@@ -72,7 +72,7 @@ func TestFindNodeByIDPrefix(t *testing.T) {
 	twin := f.nodes[0]
 	twin.ID = twin.ID[:8] + "-0000-7000-8000-000000000000"
 	f.nodes = append(f.nodes, twin)
-	if _, err := findNode(t.Context(), f, twin.ID[:8]); err == nil || !strings.Contains(err.Error(), "2 node IDs start with") {
+	if _, err := findNode(t.Context(), f, twin.ID[:8]); err == nil || !strings.Contains(err.Error(), "matches 2 nodes") {
 		t.Errorf("ambiguous prefix: %v", err)
 	}
 }

@@ -92,9 +92,19 @@ func (m *fakeFleet) AddProvider(_ context.Context, n api.AddProviderRequest) (ap
 	if err := n.Validate(); err != nil {
 		return api.Provider{}, err
 	}
-	p := api.Provider{Name: n.Name, Kind: n.Kind, Address: "db1:5432/app", AddedAt: noon, AddedBy: "operator:admin"}
+	p := api.Provider{Name: n.Name, Kind: n.Kind, Address: "db1:5432/app", Roles: n.Roles, AddedAt: noon, AddedBy: "operator:admin"}
 	m.providers = append(m.providers, p)
 	return p, nil
+}
+
+func (m *fakeFleet) SetProviderRoles(_ context.Context, name string, r api.ProviderRoles) (api.Provider, error) {
+	for i := range m.providers {
+		if p := &m.providers[i]; p.Name == name {
+			p.Roles = r.Roles
+			return *p, nil
+		}
+	}
+	return api.Provider{}, api.Problemf(api.CodeNotFound, "there is no provider %q", name)
 }
 
 func (m *fakeFleet) Providers(context.Context) ([]api.Provider, error) { return m.providers, nil }

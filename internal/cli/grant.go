@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -16,11 +17,12 @@ func (a *app) providerCmd() *cobra.Command {
 lost node's access can be revoked even if the node is unreachable. Only PostgreSQL is
 supported: each node gets a login role that is a member of a role you have created.
 Use "muster node grant" to create one.`,
-		a.providerAdd(), a.providerLs(), a.providerRm())
+		a.providerAdd(), a.providerLs(), a.providerSetRoles(), a.providerRm())
 }
 
 func (a *app) providerAdd() *cobra.Command {
-	return &cobra.Command{
+	var roles []string
+	c := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a PostgreSQL server that issues per-node credentials",
 		Long: `Add a PostgreSQL provider. The command prompts for the URL, because it contains a
@@ -29,22 +31,47 @@ password:
   postgres://USER:PASSWORD@HOST:PORT/DATABASE
 
 USER needs CREATEROLE, pg_signal_backend, and membership WITH ADMIN OPTION in the
-roles that nodes will be granted. NAME is used in templates and may contain lowercase
-letters, digits and underscores.`,
-		Example: `  muster provider add app
-  muster provider add app < url-file`,
+roles that nodes will be granted. Name those with --role; all others are refused. NAME
+is used in templates and may contain lowercase letters, digits and underscores.`,
+		Example: `  muster provider add app --role app_readwrite
+  muster provider add app --role app_readwrite --role app_readonly < url-file`,
 		Args: exactArgs("NAME"),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
 			u, err := a.promptSecret(c.Context(), "URL for "+args[0]+" (hidden): ")
 			if err != nil {
 				return fmt.Errorf("cannot read URL: %w", err)
 			}
-			p, err := f.AddProvider(c.Context(), api.AddProviderRequest{Name: args[0], Kind: api.ProviderPostgreSQL, URL: u})
+			p, err := f.AddProvider(c.Context(), api.AddProviderRequest{Name: args[0], Kind: api.ProviderPostgreSQL, URL: u, Roles: roles})
 			if err != nil {
 				return err
 			}
 			return a.printResult(p, func(w io.Writer) {
 				fmt.Fprintf(w, "provider %s (%s) added\n", sanitize(p.Name), sanitize(p.Address))
+				if len(p.Roles) == 0 {
+					a.warn(a.stderr, "it offers no role yet: muster provider set-roles %s ROLE", sanitize(p.Name))
+				}
+			})
+		}),
+	}
+	c.Flags().StringArrayVar(&roles, "role", nil, "a database role that nodes may be granted (repeatable)")
+	return c
+}
+
+func (a *app) providerSetRoles() *cobra.Command {
+	return &cobra.Command{
+		Use:   "set-roles NAME [ROLE...]",
+		Short: "Set the database roles that nodes may be granted at a provider",
+		Long: `Replace the list of roles that nodes may be granted at a provider. Without roles, the
+list becomes empty. Live grants of other roles stay; end them with "muster node revoke".`,
+		Example: `  muster provider set-roles app app_readwrite app_readonly`,
+		Args:    func(c *cobra.Command, args []string) error { return exactArgs("NAME")(c, args[:min(len(args), 1)]) },
+		RunE: a.withClient(func(c *cobra.Command, f fleet, args []string) error {
+			p, err := f.SetProviderRoles(c.Context(), args[0], api.ProviderRoles{Roles: args[1:]})
+			if err != nil {
+				return err
+			}
+			return a.printResult(p, func(w io.Writer) {
+				fmt.Fprintf(w, "provider %s offers %s\n", sanitize(p.Name), firstNonEmpty(sanitize(strings.Join(p.Roles, ", ")), "no role"))
 			})
 		}),
 	}
@@ -64,9 +91,9 @@ func (a *app) providerLs() *cobra.Command {
 			return a.printResult(nonNil(ps), func(w io.Writer) {
 				rows := make([][]string, len(ps))
 				for i, p := range ps {
-					rows[i] = []string{sanitize(p.Name), string(p.Kind), sanitize(p.Address), a.relativeTime(&p.AddedAt), sanitize(p.AddedBy)}
+					rows[i] = []string{sanitize(p.Name), string(p.Kind), sanitize(p.Address), orDash(sanitize(strings.Join(p.Roles, ","))), a.relativeTime(&p.AddedAt), sanitize(p.AddedBy)}
 				}
-				printTable(w, []string{"NAME", "KIND", "ADDRESS", "ADDED", "BY"}, rows)
+				printTable(w, []string{"NAME", "KIND", "ADDRESS", "ROLES", "ADDED", "BY"}, rows)
 			})
 		}),
 	}
@@ -92,8 +119,9 @@ func (a *app) nodeGrant() *cobra.Command {
 	return &cobra.Command{
 		Use:   "grant NODE PROVIDER ROLE",
 		Short: "Create a database login role (a grant) for a node at a credential provider",
-		Long: `Create a login role for a node at a provider, as a member of ROLE. Files marked
-"secret" in the node's declaration can use the credentials in their templates:
+		Long: `Create a login role for a node at a provider, as a member of ROLE, which the provider
+must offer. Files marked "secret" in the node's declaration can use the credentials in
+their templates:
 
   postgres://{{ grant_app_user }}:{{ grant_app_password }}@{{ grant_app_host }}:{{ grant_app_port }}/{{ grant_app_database }}
 

@@ -17,13 +17,18 @@ func (a *app) keyCmd() *cobra.Command {
 	return groupCmd("key", "Manage API keys",
 		`API keys are for programs; operators use "muster login". Each key has a scope:
 
-  full, read_only  automation
+  metrics          Prometheus: metrics and scrape targets
+  claims           schedulers: list nodes and disks, and hold claims
+  read_only        read the fleet, without secrets, logs or the audit log
+  deploy           CI: read_only, plus modules, declarations, secrets and labels
+  full             deploy, plus drains, reboots, disks, claims and logs
   audit_only       audit log consumers
   booter           a booter's access to boot records and images
   ur_enroll        a booter's second key, for registering and setting up machines
   agent            machines; created only by approving a machine
 
-API keys cannot approve a setup or manage keys. That requires an operator login.`,
+A deploy or full key can run anything as root on every node. No key can admit or
+expunge a machine, choose what it boots, or manage keys. That requires an admin.`,
 		a.keyCreate(), a.keyLs(), a.keyRotate(), a.keyRevoke())
 }
 

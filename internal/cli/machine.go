@@ -51,9 +51,20 @@ unresolved conflict is deleted once the machine has not been seen for a day.`)
 
 const listMachinesHint = "list known and conflicting machines: muster machine ls"
 
-// findMachine resolves ref to a machine. Machines in an identity conflict take
-// precedence over known ones, because the resolution commands apply to them.
+// findMachine resolves ref to a machine. Approved machines take precedence over those that
+// claim their identity.
 func findMachine(ctx context.Context, f api.Fleet, ref string) (api.Machine, error) {
+	return findPreferredMachine(ctx, f, ref, func(m api.Machine) bool { return m.KeyID != "" })
+}
+
+// findConflictingMachine is like findMachine, for the commands that resolve a conflict.
+func findConflictingMachine(ctx context.Context, f api.Fleet, ref string) (api.Machine, error) {
+	return findPreferredMachine(ctx, f, ref, isConflicting)
+}
+
+func isConflicting(m api.Machine) bool { return m.State == api.MachineConflict }
+
+func findPreferredMachine(ctx context.Context, f api.Fleet, ref string, preferred func(api.Machine) bool) (api.Machine, error) {
 	ms, err := api.All(ctx, f.Machines, api.MachineFilter{})
 	if err != nil {
 		return api.Machine{}, err
@@ -71,9 +82,7 @@ func findMachine(ctx context.Context, f api.Fleet, ref string) (api.Machine, err
 			found = append(found, m)
 		}
 	}
-	if waiting := slices.DeleteFunc(slices.Clone(found), func(m api.Machine) bool { return m.State != api.MachineConflict }); len(waiting) > 0 && len(found) > 1 {
-		found = waiting
-	}
+	found = prefer(prefer(found, preferred), isConflicting)
 	switch len(found) {
 	case 1:
 		return f.Machine(ctx, found[0].ID)
@@ -208,7 +217,7 @@ func (a *app) machineTransitionCmd(verb, shortHelp, example string) *cobra.Comma
 		Short:   shortHelp,
 		Example: example,
 		Args:    exactArgs("MACHINE"),
-		RunE: withResolved(a, findMachine, func(c *cobra.Command, f fleet, m api.Machine) error {
+		RunE: withResolved(a, findConflictingMachine, func(c *cobra.Command, f fleet, m api.Machine) error {
 			change := pendingChange{action: verb + " machine " + firstNonEmpty(m.Serial, m.ID)}
 			change.request = func(ctx context.Context) error { return errorOf(f.TransitionMachine(ctx, m.ID, e)) }
 			if err := a.confirmChange(c, change); err != nil {

@@ -19,10 +19,7 @@ func findDecommissionedNode(ns []api.Node, ref string) (api.Node, error) {
 			rs = append(rs, api.Registration{ServerUUID: n.ServerUUID, Hostname: n.Hostname, NodeID: n.ID})
 		}
 	}
-	exact, found := matchRegistrations(rs, ref)
-	if len(exact) > 0 {
-		found = exact
-	}
+	found := matchRegistrations(rs, ref)
 	if len(found) == 0 {
 		return api.Node{}, &hintError{api.Problemf(api.CodeNotFound, "no node or machine matches %q", ref), "muster node ls --all"}
 	}

@@ -11,8 +11,8 @@ import (
 )
 
 // findRegistration resolves a full UUID, serial number, hostname, MAC address or UUID
-// prefix of at least four characters. Exact matches take precedence over prefixes.
-// Several matches are an error.
+// prefix of at least four characters. Several matches are an error, even if one is exact:
+// a machine can name itself after another's prefix.
 func findRegistration(ctx context.Context, f api.Fleet, ref string) (api.Registration, error) {
 	if uuid, err := api.ParseUUID(ref); err == nil {
 		return f.Registration(ctx, uuid)
@@ -21,21 +21,53 @@ func findRegistration(ctx context.Context, f api.Fleet, ref string) (api.Registr
 	if err != nil {
 		return api.Registration{}, err
 	}
-	exact, prefixed := matchRegistrations(rs, ref)
-	if len(exact) > 0 {
-		prefixed = exact
-	}
-	switch len(prefixed) {
+	found := dropImpostors(matchRegistrations(rs, ref), ref)
+	switch len(found) {
 	case 1:
 		// List results omit some fields, so fetch the full registration.
-		return f.Registration(ctx, prefixed[0].ServerUUID)
+		return f.Registration(ctx, found[0].ServerUUID)
 	case 0:
 		return api.Registration{}, &hintError{
 			err:  api.Problemf(api.CodeNotFound, "no registration has the UUID, serial number, hostname or MAC address %q", ref),
 			hint: "list machines with muster registration ls, or NICs that tried to boot with muster boot ls",
 		}
 	}
-	return api.Registration{}, usagef("%q matches %d machines: %s", ref, len(prefixed), describeRegistrations(prefixed))
+	return api.Registration{}, usagef("%q matches %d machines: %s", ref, len(found), describeRegistrations(found))
+}
+
+// dropImpostors removes the unapproved machines from matches that include a node, because anyone
+// can register under any name. It keeps those that share the node's serial number or UUID
+// prefix: real machines do, and a command for one of them must not reach the node.
+func dropImpostors(found []api.Registration, ref string) []api.Registration {
+	if !slices.ContainsFunc(found, isNodeRegistration) {
+		return found
+	}
+	low := strings.ToLower(strings.TrimSpace(ref))
+	hasSerial := func(r api.Registration) bool { return strings.EqualFold(r.Serial, low) }
+	hasPrefix := func(r api.Registration) bool { return hasUUIDPrefix(r.ServerUUID, low) }
+	nodes := prefer(found, isNodeRegistration)
+	sharedSerial, sharedPrefix := slices.ContainsFunc(nodes, hasSerial), slices.ContainsFunc(nodes, hasPrefix)
+	return prefer(found, func(r api.Registration) bool {
+		return isNodeRegistration(r) || sharedSerial && hasSerial(r) || sharedPrefix && hasPrefix(r)
+	})
+}
+
+// hasUUIDPrefix reports whether uuid, in either byte order, starts with a long enough prefix.
+func hasUUIDPrefix(uuid, prefix string) bool {
+	return len(prefix) >= api.MinIDPrefix && (strings.HasPrefix(uuid, prefix) || strings.HasPrefix(api.SwapUUID(uuid), prefix))
+}
+
+// isNodeRegistration reports whether r is approved, or held with its node still live.
+func isNodeRegistration(r api.Registration) bool {
+	return r.State == api.Approved || r.EnrollmentOutcome != nil && r.EnrollmentOutcome.NodeID != ""
+}
+
+// prefer returns the elements that are preferred, or all if none is.
+func prefer[T any](all []T, preferred func(T) bool) []T {
+	if !slices.ContainsFunc(all, preferred) {
+		return all
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(v T) bool { return !preferred(v) })
 }
 
 // findUUID resolves ref to a machine UUID. A full UUID is not looked up, because its
@@ -51,19 +83,18 @@ func findUUID(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return r.ServerUUID, err
 }
 
-func matchRegistrations(rs []api.Registration, ref string) (exact, prefixed []api.Registration) {
+func matchRegistrations(rs []api.Registration, ref string) (found []api.Registration) {
 	low := strings.ToLower(strings.TrimSpace(ref))
 	mac, macErr := api.ParseMAC(ref)
 	for _, r := range rs {
 		switch {
 		case low != "" && (strings.ToLower(r.Serial) == low || strings.ToLower(r.Hostname) == low),
-			macErr == nil && slices.Contains(r.MACs, mac):
-			exact = append(exact, r)
-		case len(low) >= api.MinIDPrefix && (strings.HasPrefix(r.ServerUUID, low) || strings.HasPrefix(api.SwapUUID(r.ServerUUID), low)):
-			prefixed = append(prefixed, r)
+			macErr == nil && slices.Contains(r.MACs, mac),
+			hasUUIDPrefix(r.ServerUUID, low):
+			found = append(found, r)
 		}
 	}
-	return exact, prefixed
+	return found
 }
 
 func describeRegistrations(rs []api.Registration) string {
@@ -214,33 +245,22 @@ func (a *app) appendNodeName(ctx context.Context, f api.Fleet, s, prefix string)
 // its serial number, which is printed on the chassis, or else its UUID.
 func machineRef(r api.Registration) string { return status.CommandArgument(r.Serial, r.ServerUUID) }
 
-// findNode resolves a node ID or unique ID prefix. If ref identifies a machine instead,
-// it returns that machine's newest node.
+// findNode resolves a node's ID, name, serial number or UUID, or a prefix of the ID or UUID.
+// If no live node matches and ref identifies a machine, it returns that machine's newest node.
 func findNode(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
 	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: ref})
 	if err != nil {
 		return api.Node{}, err
 	}
-	low := strings.ToLower(ref)
-	var prefixed []api.Node
-	for _, n := range ns {
-		if n.ID == low {
-			return n, nil
-		}
-		if len(low) >= api.MinIDPrefix && strings.HasPrefix(n.ID, low) {
-			prefixed = append(prefixed, n)
-		}
+	low := strings.ToLower(strings.TrimSpace(ref))
+	if i := slices.IndexFunc(ns, func(n api.Node) bool { return n.ID == low }); i >= 0 {
+		return ns[i], nil
 	}
-	switch {
-	case len(prefixed) == 1:
-		for _, n := range ns { // a machine can name itself after another's ID
-			if n.ID != prefixed[0].ID && n.State != api.NodeDecommissioned && (strings.EqualFold(n.Hostname, ref) || strings.EqualFold(n.Serial, ref)) {
-				return api.Node{}, usagef("%q is both the name of node %s and the start of the ID of node %s: use a full ID", ref, n.ID, prefixed[0].ID)
-			}
-		}
-		return prefixed[0], nil
-	case len(prefixed) > 1:
-		return api.Node{}, &hintError{usagef("%d node IDs start with %s: use a longer prefix", len(prefixed), low), "muster node ls"}
+	switch found := matchNodes(ns, low); {
+	case len(found) == 1:
+		return found[0], nil
+	case len(found) > 1:
+		return api.Node{}, &hintError{usagef("%q matches %d nodes, such as %s and %s: use a longer prefix or a full ID", ref, len(found), found[0].ID, found[1].ID), "muster node ls"}
 	}
 	m, err := findRegistration(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
@@ -258,4 +278,19 @@ func findNode(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
 		}
 	}
 	return api.Node{}, api.Problemf(api.CodeNotFound, "machine %s is %s and has no node", m.ServerUUID, m.State)
+}
+
+// matchNodes returns the nodes whose ID starts with ref, and the live nodes that ref names.
+// A machine chooses its name and serial number, so they never stand for a full UUID or a MAC
+// address.
+func matchNodes(ns []api.Node, ref string) (found []api.Node) {
+	_, notUUID := api.ParseUUID(ref)
+	_, notMAC := api.ParseMAC(ref)
+	for _, n := range ns {
+		named := ref != "" && notUUID != nil && notMAC != nil && (strings.EqualFold(n.Hostname, ref) || strings.EqualFold(n.Serial, ref))
+		if len(ref) >= api.MinIDPrefix && strings.HasPrefix(n.ID, ref) || n.State != api.NodeDecommissioned && (named || hasUUIDPrefix(n.ServerUUID, ref)) {
+			found = append(found, n)
+		}
+	}
+	return found
 }

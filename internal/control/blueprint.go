@@ -2,10 +2,13 @@ package control
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
@@ -22,9 +25,28 @@ func (s session) Blueprint(ctx context.Context, ref string) (api.BlueprintDetail
 		for i := range all {
 			all[i] = all[i].Redacted()
 		}
-		d.Blueprint.Modules = all
+		d.Blueprint.Modules, d.Blueprint.Nodes = all, slices.Clone(d.Blueprint.Nodes)
+		for i := range d.Blueprint.Nodes {
+			n := &d.Blueprint.Nodes[i]
+			n.Variables, n.Placements = hideValues(n.Variables), slices.Clone(n.Placements)
+			for k := range n.Placements {
+				n.Placements[k].Inputs = hideValues(n.Placements[k].Inputs)
+			}
+		}
 	}
 	return d, err
+}
+
+// hideValues returns a copy of a node's template variables without its own values, which
+// modules may use in secrets.
+func hideValues(variables map[string]string) map[string]string {
+	variables = maps.Clone(variables)
+	for name, v := range variables {
+		if v != "" && strings.HasPrefix(name, module.ValuePrefix) {
+			variables[name] = resource.Hidden
+		}
+	}
+	return variables
 }
 
 func (s session) BlueprintDiff(ctx context.Context, from, to string) (api.BlueprintDiff, error) {

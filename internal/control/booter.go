@@ -30,6 +30,9 @@ func (s session) ReportSightings(ctx context.Context, booter string, seen []api.
 			return nil, api.Invalid(at+".arch", "%d is not a valid value of DHCP option 93", v.Arch)
 		}
 	}
+	if err := s.store.AuthorizeBooter(ctx, s.now(), s.by, booter); err != nil {
+		return nil, err
+	}
 	rs, err := s.store.RecordSightings(ctx, s.now(), s.by, booter, seen)
 	if err != nil {
 		return nil, err
@@ -42,6 +45,9 @@ func (s session) ReportSightings(ctx context.Context, booter string, seen []api.
 // disconnects.
 func (s session) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
 	if err := checkBooter(booter); err != nil {
+		return api.BooterFeed{}, err
+	}
+	if err := s.store.AuthorizeBooter(ctx, s.now(), s.by, booter); err != nil {
 		return api.BooterFeed{}, err
 	}
 	if after > 0 { // the booter has processed the feed up to this position
@@ -83,6 +89,12 @@ func (s session) ReportBooter(ctx context.Context, b api.BooterStatus) error {
 	if len(b.Sessions) > maxSessions {
 		return api.Invalid("sessions", "a report may contain at most %d boot bus sessions", maxSessions)
 	}
+	if err := checkBooter(b.Booter); err != nil {
+		return err
+	}
+	if err := s.store.AuthorizeBooter(ctx, s.now(), s.by, b.Booter); err != nil {
+		return err
+	}
 	b.ClockSkewSeconds, b.Time = int64(api.ClockSkew(b.Time, s.now())/time.Second), time.Time{}
 	return s.store.ReportBooter(ctx, s.now(), s.by, b)
 }
@@ -113,6 +125,12 @@ func (s session) Announce(ctx context.Context, a api.Announcement) (api.Announce
 	if err := checkPublicKey(a.PublicKey); err != nil {
 		return api.Announced{}, err
 	}
+	if err := store.ValidateLines("booter", a.Booter); err != nil {
+		return api.Announced{}, err
+	}
+	if err := s.store.AuthorizeBooter(ctx, s.now(), s.by, a.Booter); err != nil {
+		return api.Announced{}, err
+	}
 	return s.store.Announce(ctx, s.now(), s.by, a)
 }
 
@@ -125,6 +143,9 @@ func (s session) Survey(ctx context.Context, serverUUID string, v api.Survey) er
 		return err
 	}
 	if err := cleanDisks(&v.Disks, &v.Warnings); err != nil {
+		return err
+	}
+	if err := s.store.AuthorizeMachineBooter(ctx, s.now(), s.by, uuid, ""); err != nil {
 		return err
 	}
 	return s.store.Survey(ctx, s.now(), s.by, uuid, v)
@@ -156,6 +177,11 @@ func (s session) SessionChanged(ctx context.Context, serverUUID string, c api.Se
 	}
 	if err := checkText("reason", c.Reason); err != nil {
 		return err
+	}
+	if c.Lost != "" { // any booter may report a new connection, but only its own can lose one
+		if err := s.store.AuthorizeMachineBooter(ctx, s.now(), s.by, uuid, c.Lost); err != nil {
+			return err
+		}
 	}
 	return s.store.SessionChanged(ctx, s.now(), s.by, uuid, c)
 }

@@ -46,5 +46,8 @@ func (s session) ReportTraces(ctx context.Context, booter string, ts []api.BootT
 			}
 		}
 	}
+	if err := s.store.AuthorizeBooter(ctx, s.now(), s.by, booter); err != nil {
+		return err
+	}
 	return s.store.SaveTraces(ctx, s.now(), s.by, booter, ts)
 }

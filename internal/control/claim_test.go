@@ -69,7 +69,7 @@ func TestClaimsPage(t *testing.T) {
 	m.reportSighting()
 	p.ok(m.complete(m.openBundle(m.startSetup().Epoch)))
 	k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
-		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull})
+		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeClaims})
 	})
 	node, claim := mustList(p, p.admin.Nodes)[0].ID, "none yet"
 	examples := regexp.MustCompile("(?s)```http\n(\\S+) (\\S+)\n(.*?)```").FindAllStringSubmatch(string(page), -1)

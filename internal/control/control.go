@@ -19,7 +19,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -117,7 +116,7 @@ type Control struct {
 	local       *localHistory // nil until the state is open
 	generations generationCache
 
-	webhookSender, hookSender *egress.Sender
+	webhookSender *egress.Sender // also for the hooks of modules
 
 	databaseCheck, blobCheck sharedCheck // see Ready
 
@@ -176,8 +175,6 @@ func Open(ctx context.Context, cfg Config) (*Control, error) {
 	c.openClock()
 	c.opened = c.now()
 	c.webhookSender = egress.NewSender(cfg.WebhookAllow)
-	// Hooks may call loopback: stored modules, which cannot be edited, rely on it.
-	c.hookSender = egress.NewSender(slices.Concat(cfg.WebhookAllow, egress.Loopback))
 	c.hub, c.watcher = newEventHub(c), newFeedWatcher(c)
 	if err := c.openState(ctx); err != nil {
 		c.Close()
@@ -297,7 +294,6 @@ func (c *Control) Close() error {
 			c.server.stop()
 		}
 		c.webhookSender.Close()
-		c.hookSender.Close()
 		c.hub.close()
 		c.watcher.close()
 		c.status.close()

@@ -67,14 +67,22 @@ func (s session) Declare(ctx context.Context, nodeID string, d resource.Declarat
 		return api.NodeDeclaration{}, err
 	}
 	n, err := s.store.Declare(ctx, s.now(), s.by, nodeID, d)
-	return redactDeclaration(n), err
+	return s.redactDeclaration(n), err
 }
 
-func redactDeclaration(n api.NodeDeclaration) api.NodeDeclaration {
-	n.Declaration = n.Declaration.Redacted()
+// seesHashes reports whether the caller may see hashes of secrets, against which guesses can be
+// tested. A caller that can declare could have a node disclose the secrets themselves.
+func (s session) seesHashes() bool { return s.by.May(api.ActDeclare) }
+
+func (s session) redactDeclaration(n api.NodeDeclaration) api.NodeDeclaration {
+	redact := resource.Declaration.WithHiddenSecrets
+	if s.seesHashes() {
+		redact = resource.Declaration.Redacted
+	}
+	n.Declaration = redact(n.Declaration)
 	if n.Own != nil {
 		own := *n.Own
-		own.Declaration = own.Declaration.Redacted()
+		own.Declaration = redact(own.Declaration)
 		n.Own = &own
 	}
 	return n
@@ -98,7 +106,7 @@ func checkAgentSupports(n api.Node, d resource.Declaration) error {
 
 func (s session) Declaration(ctx context.Context, nodeID string) (api.NodeDeclaration, error) {
 	n, err := s.store.Declaration(ctx, nodeID)
-	return redactDeclaration(n), err
+	return s.redactDeclaration(n), err
 }
 
 // ResolveConflict republishes the node's own declaration with the operator's
@@ -172,11 +180,22 @@ func (s session) NodeReport(ctx context.Context, nodeID string) (api.NodeReport,
 	if err != nil {
 		return r, err
 	}
+	if !s.seesHashes() {
+		if r.Report = r.Report.WithHiddenHashes(); r.Notable != nil {
+			r.Notable = new(r.Notable.WithHiddenHashes())
+		}
+	}
 	return r, attachExcerpts(ctx, s, nodeID, delivery.ReportExcerpts, r.Report.Lines, reportExcerpt)
 }
 
 func (s session) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {
-	return s.store.NodeOwned(ctx, nodeID)
+	o, err := s.store.NodeOwned(ctx, nodeID)
+	if !s.seesHashes() {
+		for i := range o.Owned {
+			o.Owned[i] = o.Owned[i].WithHiddenHashes()
+		}
+	}
+	return o, err
 }
 
 func (s session) NodeProfile(ctx context.Context, nodeID string) (api.NodeProfile, error) {

@@ -157,7 +157,7 @@ func TestRestart(t *testing.T) {
 			p.Errorf("first-login URL = %s, server URL = %s", again.URL, p.c.URL())
 		}
 		p.login()
-		p.booter, p.enroll = p.newKeyClient(api.ScopeBooter), p.newKeyClient(api.ScopeURenroll)
+		p.connectBooter()
 		p.ok(m.complete(m.openBundle(grant.Epoch)))
 		if r := p.registration(m.uuid); r.State != api.Approved {
 			p.Errorf("%+v", r)

@@ -40,8 +40,9 @@ type testServer struct {
 	// provider replaces the real grant providers if it is not nil.
 	provider func(kind api.ProviderKind, url string) (provider.Provider, error)
 	// systemClock makes the control plane use its real clock at the next start.
-	systemClock func() time.Time
-	firstLogin  api.Login
+	systemClock          func() time.Time
+	booterKey, enrollKey string
+	firstLogin           api.Login
 	// refuseLoopback applies the default restrictions on webhook targets at the next start.
 	refuseLoopback bool
 
@@ -104,8 +105,14 @@ func (p *testServer) bootstrap() {
 	p.admin = p.anonymous.WithToken(tok.Token)
 	p.addSecrets(first.Password, tok.Token)
 	p.full = p.newKeyClient(api.ScopeFull)
-	p.booter = p.newKeyClient(api.ScopeBooter)
-	p.enroll = p.newKeyClient(api.ScopeURenroll)
+	p.booterKey, p.enrollKey = p.newKeySecret(api.ScopeBooter), p.newKeySecret(api.ScopeURenroll)
+	p.connectBooter()
+}
+
+// connectBooter creates the booter's clients. Its name is bound to its keys, so they outlast
+// a restart.
+func (p *testServer) connectBooter() {
+	p.booter, p.enroll = p.anonymous.WithToken(p.booterKey), p.anonymous.WithToken(p.enrollKey)
 }
 
 // withViewer creates an operator with the viewer role.
@@ -176,11 +183,16 @@ func (p *testServer) addSecrets(secrets ...string) { p.secrets = append(p.secret
 
 func (p *testServer) newKeyClient(s api.Scope) *client.Client {
 	p.Helper()
+	return p.anonymous.WithToken(p.newKeySecret(s))
+}
+
+func (p *testServer) newKeySecret(s api.Scope) string {
+	p.Helper()
 	k := must(p, func(ctx context.Context) (api.CreatedKey, error) {
 		return p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: s})
 	})
 	p.addSecrets(k.Secret)
-	return p.anonymous.WithToken(k.Secret)
+	return k.Secret
 }
 
 func must[T any](p *testServer, f func(context.Context) (T, error)) T {

@@ -23,6 +23,10 @@ func (s session) Providers(ctx context.Context) ([]api.Provider, error) {
 	return s.store.Providers(ctx)
 }
 
+func (s session) SetProviderRoles(ctx context.Context, name string, r api.ProviderRoles) (api.Provider, error) {
+	return s.store.SetProviderRoles(ctx, s.now(), s.by, name, r)
+}
+
 func (s session) RemoveProvider(ctx context.Context, name string) error {
 	return s.store.RemoveProvider(ctx, s.now(), s.by, name)
 }

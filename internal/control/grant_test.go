@@ -47,7 +47,7 @@ func TestGrantPostgreSQL(t *testing.T) {
 	_, err = p.full.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: granter.String()})
 	p.wantProblem(err, api.CodeForbidden) // requires an operator
 	at := must(p, func(ctx context.Context) (api.Provider, error) {
-		return p.admin.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: granter.String()})
+		return p.admin.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: granter.String(), Roles: []string{"app_rw"}})
 	})
 	if strings.Contains(fmt.Sprint(at), "planted") {
 		t.Errorf("%+v", at)
@@ -165,7 +165,7 @@ func TestGrantRevokedDuringCreation(t *testing.T) {
 	at, _ := url.Parse(dbURL)
 	at.User = url.UserPassword("muster", "any")
 	must(p, func(ctx context.Context) (api.Provider, error) {
-		return p.admin.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: at.String()})
+		return p.admin.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: at.String(), Roles: []string{"race_rw"}})
 	})
 	n := p.newAgent(1)
 	g := must(p, func(ctx context.Context) (api.Grant, error) {
@@ -232,7 +232,7 @@ func TestRevokingUsedGrantIsAnOverride(t *testing.T) {
 	f, _ := p.newAppFleet()
 	ctx, node := p.Context(), f.all[0].node
 	for _, name := range []string{"db", "db_user"} {
-		_, err := p.admin.AddProvider(ctx, api.AddProviderRequest{Name: name, Kind: api.ProviderPostgreSQL, URL: "postgres://u:p@host/db"})
+		_, err := p.admin.AddProvider(ctx, api.AddProviderRequest{Name: name, Kind: api.ProviderPostgreSQL, URL: "postgres://u:p@host/db", Roles: []string{"rw"}})
 		p.ok(err)
 		_, err = p.admin.GrantNode(ctx, node, api.CreateGrantRequest{Provider: name, MemberOf: "rw"})
 		p.ok(err)

@@ -312,6 +312,10 @@ func (s session) LinkReport(ctx context.Context, r resource.Report) error {
 	if r.Lines, err = detachExcerpts(ctx, s, delivery.ReportExcerpts, r.Lines, reportExcerpt); err != nil {
 		return err
 	}
+	r.RevertReason, r.Lines = resource.HideStateHashes(r.RevertReason), slices.Clone(r.Lines)
+	for i := range r.Lines {
+		r.Lines[i].Reason = resource.HideStateHashes(r.Lines[i].Reason)
+	}
 	return s.store.SaveReport(ctx, s.now(), s.by, r)
 }
 

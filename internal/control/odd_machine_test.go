@@ -118,9 +118,7 @@ func TestBadInventoryValuesAreWarnings(t *testing.T) {
 		disks := `"disks":[{"path":"/dev/sda","size":"big","serial":"a\u0000b"},{"size":1},{"path":"/dev/sdc","size":-1,"vendor":"` + long + `","model":"` +
 			strings.ToUpper(long[500:]+long[:500]) + `","serial":"` + incompressible(5000)[1000:] + `"},{"path":"/dev/sdd","serial":"D","contents":7}]`
 		diskFields := []string{"disks[0].size", "disks[0].serial", "disks[1].path", "disks[2].size", "disks[2].vendor", "disks[2].model", "disks[2].serial", "disks[3]", "disks[3].contents"}
-		key, err := p.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeURenroll})
-		p.ok(err)
-		p.sendRaw("POST", "/v1/booter/registrations/"+m.uuid+"/survey", key.Secret, tls.Certificate{}, `{"session":"`+m.session+`",`+disks+`}`)
+		p.sendRaw("POST", "/v1/booter/registrations/"+m.uuid+"/survey", p.enrollKey, tls.Certificate{}, `{"session":"`+m.session+`",`+disks+`}`)
 		p.wantWarnings(m.uuid, diskFields...)
 		if got := p.registration(m.uuid).Disks; len(got) != 3 || got[2].Identity() != "" {
 			p.Errorf("want three disks, the last without an identity because its contents are unknown: %+v", got)

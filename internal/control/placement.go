@@ -53,9 +53,12 @@ func (s session) Placement(ctx context.Context, id string) (api.PlacementDetail,
 		d.Hostname = n.Hostname
 		for k := range n.Placements {
 			if n.Placements[k].ID == id {
-				d.Target = &n.Placements[k]
+				d.Target = new(n.Placements[k])
 			}
 		}
+	}
+	if d.Target != nil && !s.by.May(api.ActPlanChange) {
+		d.Target.Inputs = hideValues(d.Target.Inputs)
 	}
 	return d, nil
 }

@@ -2,7 +2,9 @@ package control
 
 import (
 	"context"
+	"encoding/base64"
 	"net/http"
+	"strings"
 	"sync"
 
 	"muster.internal/internal/control/fleet/planning"
@@ -10,6 +12,9 @@ import (
 
 // hookIDHeader carries the call ID, which lets receivers detect duplicates.
 const hookIDHeader = "Muster-Hook-Id"
+
+// hookSigningSecret names the secret with which hook calls are signed, if it is set.
+const hookSigningSecret = "hook_signing_key"
 
 // ProcessHooks makes the hook calls that are due, in parallel. Several replicas may call
 // it at once, because each call is leased.
@@ -38,10 +43,33 @@ func (c *Control) processHook(ctx context.Context, call planning.HookCall) error
 	}
 	var failure error
 	held := c.whileLeased(ctx, c.store.HookLeaseRenewer(call, now), func(ctx context.Context) {
-		_, failure = c.hookSender.Post(ctx, call.URL, http.Header{hookIDHeader: {call.ID}}, call.Body)
+		failure = c.sendHook(ctx, call)
 	})
 	if !held || ctx.Err() != nil {
 		return nil // retried when the lease expires
 	}
 	return c.store.RecordHookResult(ctx, c.now(), call, failure)
+}
+
+func (c *Control) sendHook(ctx context.Context, call planning.HookCall) error {
+	secret, err := c.store.SecretValue(ctx, hookSigningSecret)
+	if err != nil {
+		return err
+	}
+	header := http.Header{}
+	if secret != "" {
+		header = signatureHeaders(hookKey(secret), call.ID, c.now(), call.Body)
+	}
+	header.Set(hookIDHeader, call.ID)
+	_, err = c.webhookSender.Post(ctx, call.URL, header, call.Body)
+	return err
+}
+
+// hookKey decodes a secret in the format of Standard Webhooks. Any other text is itself the key.
+func hookKey(secret string) []byte {
+	encoded, prefixed := strings.CutPrefix(secret, "whsec_")
+	if key, err := base64.StdEncoding.DecodeString(encoded); prefixed && err == nil {
+		return key
+	}
+	return []byte(secret)
 }

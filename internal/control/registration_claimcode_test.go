@@ -178,14 +178,14 @@ func TestClaimCodeGuessingIsLimited(t *testing.T) {
 		reply := p.mustRegister()
 		var err error
 		for range 11 {
-			if _, err = p.full.ApproveCode(p.Context(), "AAA-AAA"); api.IsCode(err, api.CodeTooMany) {
+			if _, err = p.admin.ApproveCode(p.Context(), "AAA-AAA"); api.IsCode(err, api.CodeTooMany) {
 				break
 			}
 		}
 		if problem := p.wantProblem(err, api.CodeTooMany); problem.RetryAfter <= 0 {
 			p.Errorf("%+v", problem)
 		}
-		_, err = p.full.ApproveCode(p.Context(), reply.ClaimCode)
+		_, err = p.admin.ApproveCode(p.Context(), reply.ClaimCode)
 		p.wantProblem(err, api.CodeTooMany) // the right code too, or guessing could continue
 	})
 }

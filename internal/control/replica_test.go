@@ -31,7 +31,8 @@ func (p *testServer) replica() *testServer {
 	}
 	q.secrets = p.secrets
 	q.login()
-	q.booter, q.enroll = q.newKeyClient(api.ScopeBooter), q.newKeyClient(api.ScopeURenroll)
+	q.booterKey, q.enrollKey = p.booterKey, p.enrollKey
+	q.connectBooter()
 	return q
 }
 

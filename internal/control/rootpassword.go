@@ -26,5 +26,8 @@ func (s session) TakeRootPassword(ctx context.Context, mac string, q api.BootSec
 	if err := checkBooter(q.Booter); err != nil {
 		return api.BootSecret{}, err
 	}
+	if err := s.store.AuthorizeBooter(ctx, s.now(), s.by, q.Booter); err != nil {
+		return api.BootSecret{}, err
+	}
 	return s.store.TakeRootPassword(ctx, s.now(), s.by, mac, q)
 }

@@ -154,6 +154,9 @@ func (s session) TakeBundle(ctx context.Context, serverUUID string, r api.TakeRe
 	if err != nil {
 		return api.TakenBundle{}, err
 	}
+	if err := s.store.AuthorizeMachineBooter(ctx, s.now(), s.by, uuid, ""); err != nil {
+		return api.TakenBundle{}, err
+	}
 	others, err := s.otherAddresses(ctx)
 	if err != nil {
 		return api.TakenBundle{}, err
@@ -189,6 +192,9 @@ func (s session) SetupComplete(ctx context.Context, serverUUID string, o api.Set
 func (s session) SetupFailed(ctx context.Context, serverUUID string, o api.SetupOutcome) error {
 	uuid, err := machineUUID(serverUUID)
 	if err != nil {
+		return err
+	}
+	if err := s.store.AuthorizeMachineBooter(ctx, s.now(), s.by, uuid, ""); err != nil {
 		return err
 	}
 	return s.store.SetupFailed(ctx, s.now(), s.by, uuid, o)

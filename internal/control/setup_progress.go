@@ -24,6 +24,9 @@ func (s session) SetupProgress(ctx context.Context, serverUUID string, p api.Set
 			p.Steps[i].At = now
 		}
 	}
+	if err := s.store.AuthorizeMachineBooter(ctx, s.now(), s.by, uuid, ""); err != nil {
+		return err
+	}
 	return s.store.SetupProgress(ctx, now, s.by, uuid, p)
 }
 

@@ -19,6 +19,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/control"
+	"muster.internal/internal/credential"
 	"muster.internal/internal/image"
 )
 
@@ -205,6 +206,11 @@ func (s *Site) setPolicy(ctx context.Context) error {
 
 func (s *Site) startBooter(ctx context.Context) error {
 	for _, scope := range []api.Scope{api.ScopeBooter, api.ScopeURenroll} {
+		if old, err := os.ReadFile(s.keyFile(scope)); err == nil { // from an earlier run; it holds the booter's name
+			if err := s.Operator.RevokeKey(ctx, credential.KeyID(strings.TrimSpace(string(old)))); err != nil {
+				return err
+			}
+		}
 		k, err := s.Operator.CreateKey(ctx, api.CreateKeyRequest{Scope: scope, Comment: "the lab's booter"})
 		if err != nil {
 			return err

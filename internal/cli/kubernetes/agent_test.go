@@ -67,7 +67,7 @@ func newFixture(t *testing.T, base string, ca []byte, kubeconfig string) *fixtur
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
-	agent := &kubernetes.Agent{Cluster: k, Fleet: c.As(api.Caller{KeyID: "kube", Scope: api.ScopeFull}), Holder: "kubernetes/prod", Label: "muster.internal/node",
+	agent := &kubernetes.Agent{Cluster: k, Fleet: c.As(api.Caller{KeyID: "kube", Scope: api.ScopeClaims}), Holder: "kubernetes/prod", Label: "muster.internal/node",
 		Lease: time.Minute, Interval: 100 * time.Millisecond, Log: slog.New(slog.NewTextHandler(w.log, nil))}
 	go func() { defer close(done); agent.Run(ctx) }()
 	w.stopWork = func() { cancel(); <-done }

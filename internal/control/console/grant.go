@@ -37,7 +37,7 @@ var grantActions = []machineAction{{
 		d.Title, d.Submit, d.Text = "Grant database access to", "Grant", "The node gets its own login role, which its secret files can use in templates."
 		g := api.CreateGrantRequest{
 			Provider: d.choose(field{Name: "provider", Label: "Provider", Options: options}),
-			MemberOf: d.text(field{Name: "member_of", Label: "Role to inherit from", Required: true}),
+			MemberOf: d.text(field{Name: "member_of", Label: "Role to inherit from", Required: true, Help: "One of the roles that the provider offers."}),
 		}
 		d.Command, d.Done = command("node", "grant", m.NodeID, g.Provider, orPlaceholder(g.MemberOf, "ROLE")), "Requested a role for "+m.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.GrantNode(ctx, m.NodeID, g)) }

@@ -133,7 +133,7 @@ var imageActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "image-rm", Label: "Remove image", Permission: api.ActImageChange, Destructive: true, DryRun: true,
+	ID: "image-rm", Label: "Remove image", Permission: api.ActBootContent, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("name"), "Every image with this name is deleted, with the files that no other image uses."
 		d.Command, d.Done, d.Location = command("image", "rm", orPlaceholder(d.Subject, "IMAGE")), "Removed image "+d.Subject, "/images"

@@ -71,9 +71,12 @@ var keyActions = []*action{{
 	ID: "key-create", Label: "Create API key", Permission: api.ActKeyManage,
 	Build: func(r *request, d *dialog) error {
 		n := api.CreateKeyRequest{
-			Scope: api.Scope(d.choose(field{Name: "scope", Label: "Scope", Help: "No key can approve a setup or manage keys.", Options: []choice{
-				{string(api.ScopeReadOnly), "read_only: dashboards and monitoring"},
-				{string(api.ScopeFull), "full: automation that makes changes"},
+			Scope: api.Scope(d.choose(field{Name: "scope", Label: "Scope", Help: "No key can admit or expunge a machine, choose what it boots, or manage keys.", Options: []choice{
+				{string(api.ScopeReadOnly), "read_only: dashboards and inventories"},
+				{string(api.ScopeMetrics), "metrics: Prometheus"},
+				{string(api.ScopeClaims), "claims: a scheduler that claims nodes"},
+				{string(api.ScopeDeploy), "deploy: CI that applies modules; root on all nodes"},
+				{string(api.ScopeFull), "full: all that a key may do; root on all nodes"},
 				{string(api.ScopeAuditOnly), "audit_only: reading the audit log"},
 				{string(api.ScopeBooter), "booter: a booter's access to boot records and images"},
 				{string(api.ScopeURenroll), "ur_enroll: a booter's second key, for registering machines"},

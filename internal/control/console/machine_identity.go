@@ -59,7 +59,7 @@ var identityActions = []machineAction{
 
 func conflictAction(id, label string, e api.Event, effect string) machineAction {
 	return machineAction{
-		action: action{ID: id, Label: label, Permission: api.ActMachineChange, DryRun: true, Destructive: e == lifecycle.Forget},
+		action: action{ID: id, Label: label, Permission: api.ActIdentityChange, DryRun: true, Destructive: e == lifecycle.Forget},
 		Blocker: func(m api.MachineView) string {
 			if !slices.ContainsFunc(m.ConflictActions, func(a string) bool { return strings.ReplaceAll(a, "-", "_") == string(e) }) {
 				return "This does not resolve this kind of conflict."

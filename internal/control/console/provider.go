@@ -2,6 +2,7 @@ package console
 
 import (
 	"context"
+	"strings"
 
 	"muster.internal/api"
 )
@@ -13,11 +14,16 @@ func providersPage(r *request) (*page, error) {
 		return p, err
 	}
 	t := newTable(empty{Title: "No database providers", Text: "A provider is a PostgreSQL server that gives each node its own login role, so that a lost node's access can be revoked even if the node is unreachable."},
-		"Provider", "Kind", "Address", "Added")
+		"Provider", "Kind", "Address", "Roles", "Added")
 	for _, v := range providers {
-		t.add(v.Name, text(v.Name), text(v.Kind), mono(v.Address), changedBy(v.AddedAt, v.AddedBy)).withMenu(r.button("provider-rm", "name", v.Name))
+		t.add(v.Name, text(v.Name), text(v.Kind), mono(v.Address), chips(v.Roles...), changedBy(v.AddedAt, v.AddedBy)).
+			withMenu(r.button("provider-set-roles", "name", v.Name), r.button("provider-rm", "name", v.Name))
 	}
 	return p.add(newCard("", t)), nil
+}
+
+func rolesField(d *dialog, current []string) []string {
+	return d.words(field{Name: "roles", Label: "Roles", Value: strings.Join(current, " "), Help: "The database roles that nodes may be granted, separated by spaces. All others are refused."})
 }
 
 var providerActions = []*action{{
@@ -25,13 +31,36 @@ var providerActions = []*action{{
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.Text = "Add a PostgreSQL provider", "Its user needs CREATEROLE, pg_signal_backend, and membership WITH ADMIN OPTION in the roles that nodes will be granted."
 		n := api.AddProviderRequest{
-			Kind: api.ProviderPostgreSQL,
-			Name: d.text(field{Name: "name", Label: "Name", Required: true, Help: "Used in templates. Lowercase letters, digits and underscores."}),
-			URL:  d.password(field{Name: "url", Label: "URL", Required: true, Help: "postgres://USER:PASSWORD@HOST:PORT/DATABASE"}),
+			Kind:  api.ProviderPostgreSQL,
+			Name:  d.text(field{Name: "name", Label: "Name", Required: true, Help: "Used in templates. Lowercase letters, digits and underscores."}),
+			URL:   d.password(field{Name: "url", Label: "URL", Required: true, Help: "postgres://USER:PASSWORD@HOST:PORT/DATABASE"}),
+			Roles: rolesField(d, nil),
 		}
-		d.Command, d.Done = command("provider", "add", orPlaceholder(n.Name, "NAME")), "Added provider "+n.Name
+		args := []string{"provider", "add", orPlaceholder(n.Name, "NAME")}
+		for _, role := range n.Roles {
+			args = append(args, option("role", role))
+		}
+		d.Command, d.Done = command(args...), "Added provider "+n.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.AddProvider(ctx, n)) }
 		return nil
+	},
+}, {
+	ID: "provider-set-roles", Label: "Edit roles", Permission: api.ActProviderManage,
+	Build: func(r *request, d *dialog) error {
+		d.Subject, d.Text = r.query("name"), "Live grants of other roles stay until you revoke them."
+		providers, err := r.api.Providers(r.ctx)
+		var roles []string
+		for _, p := range providers {
+			if p.Name == d.Subject {
+				roles = p.Roles
+			}
+		}
+		roles = append([]string{}, rolesField(d, roles)...)
+		d.Command, d.Done = command(append([]string{"provider", "set-roles", orPlaceholder(d.Subject, "NAME")}, roles...)...), "Set the roles of provider "+d.Subject
+		d.Run = func(ctx context.Context) error {
+			return errorOf(r.api.SetProviderRoles(ctx, d.Subject, api.ProviderRoles{Roles: roles}))
+		}
+		return err
 	},
 }, {
 	ID: "provider-rm", Label: "Remove provider", Permission: api.ActProviderManage, Destructive: true, DryRun: true,

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var appProvider = api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://granter:planted@db1:6432/app"}
+var appProvider = api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://granter:planted@db1:6432/app", Roles: []string{"rw"}}
 
 // A grant is created once, retried with backoff, delivered when live, and revoked when
 // its node loses access.
@@ -35,6 +35,11 @@ func TestGrants(t *testing.T) {
 		}
 		_, err = s.AddProvider(ctx, startTime, ada, appProvider)
 		wantCode(t, err, api.CodeConflict)
+
+		for _, role := range []string{"pg_execute_server_program", "muster", "RW"} {
+			_, err = s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: role})
+			wantCode(t, err, api.CodeForbidden)
+		}
 
 		g := must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
 		again := must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
@@ -101,5 +106,26 @@ func TestGrants(t *testing.T) {
 			t.Error(err)
 		}
 		checkStore(t, s)
+	})
+}
+
+// A role is not created if its provider stopped offering the parent role meanwhile. That also
+// covers the pending grants of a provider from before roles were listed.
+func TestPendingGrantNeedsOfferedRole(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		setUpSite(t, s)
+		setUpNode(t, s, machineNo(1), startTime)
+		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		must[api.Provider](t)(s.AddProvider(ctx, startTime, ada, appProvider))
+		must[api.Grant](t)(s.GrantNode(ctx, startTime, ada, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"}))
+		work := must[[]delivery.GrantWork](t)(s.GrantsDue(ctx, startTime))[0]
+		if err := s.CheckGrantPending(ctx, work); err != nil {
+			t.Fatal(err)
+		}
+		_, err := s.SetProviderRoles(ctx, startTime, ada, "app", api.ProviderRoles{Roles: []string{""}})
+		wantCode(t, err, api.CodeInvalid)
+		must[api.Provider](t)(s.SetProviderRoles(ctx, startTime, ada, "app", api.ProviderRoles{Roles: []string{"ro"}}))
+		wantCode(t, s.CheckGrantPending(ctx, work), api.CodeForbidden)
 	})
 }

@@ -137,7 +137,7 @@ func TestHooks(t *testing.T) {
 		b1 := s.mustSetTarget(t, hooked(childBlueprint(nil, "b1", []string{n}, []string{"p1 placed", "p2 placed"})))
 		b2 := s.mustSetTarget(t, hooked(childBlueprint(b1, "b2", []string{n}, []string{"p1 lost", "p2 removed"})))
 		s.mustSetTarget(t, hooked(childBlueprint(b2, "b3", []string{n}, []string{"p1 lost", "p2 removed"})))
-		if got := countAuditEntries(t, s, "placement/p1", "web_lost"); got != 1 {
+		if got := countAuditEntries(t, s, "placement/p1", "event_web_lost"); got != 1 {
 			t.Errorf("%d events", got)
 		}
 		due := must[[]planning.HookCall](t)(s.HooksDue(ctx, startTime))

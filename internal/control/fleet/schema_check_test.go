@@ -28,9 +28,6 @@ func TestCheckConstraintsMatchGoValues(t *testing.T) {
 		"disks.state":              lifecycle.StateNames("disk state"),
 		"operators.role":           {string(api.Admin), string(api.Viewer)},
 	}
-	for _, s := range api.Scopes {
-		want["api_keys.scope"] = append(want["api_keys.scope"], string(s))
-	}
 	text, err := fs.ReadFile(db.Migrations, "migrations/00001_first_life.sql")
 	if err != nil {
 		t.Fatal(err)
@@ -44,6 +41,7 @@ func TestCheckConstraintsMatchGoValues(t *testing.T) {
 			}
 		}
 	}
+	delete(have, "api_keys.scope") // a later migration drops it
 	for column := range have {
 		if want[column] == nil {
 			t.Errorf("%s has a CHECK constraint that this test does not cover", column)

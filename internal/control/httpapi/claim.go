@@ -14,8 +14,8 @@ type claimQuery struct {
 
 // registerClaimRoutes registers the routes of api.ClaimService.
 func (a *API) registerClaimRoutes() {
-	handleList(a, op{method: get, path: "/v1/claims", id: "list-claims", summary: "List the claims of other schedulers", actions: anyOf(api.ActNodeRead)}, Session.Claims)
-	handleJSON(a, op{method: get, path: "/v1/claims/{id}", id: "get-claim", summary: "Get a claim, optionally waiting for its state to change", actions: anyOf(api.ActNodeRead), long: true},
+	handleList(a, op{method: get, path: "/v1/claims", id: "list-claims", summary: "List the claims of other schedulers", actions: anyOf(api.ActNodeRead, api.ActClaim)}, Session.Claims)
+	handleJSON(a, op{method: get, path: "/v1/claims/{id}", id: "get-claim", summary: "Get a claim, optionally waiting for its state to change", actions: anyOf(api.ActNodeRead, api.ActClaim), long: true},
 		func(ctx context.Context, s Session, in *claimQuery) (api.Claim, error) {
 			return s.Claim(ctx, in.ID, api.ClaimWait{Unless: api.ClaimState(in.Unless), Wait: secondsToDuration(in.Wait)})
 		})

@@ -228,6 +228,7 @@ var methodCalls = []methodCall{
 	call1("NodeBriefing", "viewer", allServices.NodeBriefing),
 	call1("AddProvider", "admin", allServices.AddProvider),
 	call0("Providers", "viewer", allServices.Providers),
+	call2("SetProviderRoles", "admin", allServices.SetProviderRoles),
 	call1("RemoveProvider", "admin", noResult(allServices.RemoveProvider)),
 	call2("SetSecret", "key-full", allServices.SetSecret),
 	callList("Secrets", "viewer", allServices.Secrets),

@@ -14,7 +14,7 @@ type diskEvent struct {
 
 // registerDiskRoutes registers the routes of api.DiskService.
 func (a *API) registerDiskRoutes() {
-	handleList(a, op{method: get, path: "/v1/disks", id: "list-disks", summary: "List adopted disks by node, including decommissioned ones", actions: anyOf(api.ActNodeRead)}, Session.Disks)
+	handleList(a, op{method: get, path: "/v1/disks", id: "list-disks", summary: "List adopted disks by node, including decommissioned ones", actions: anyOf(api.ActNodeRead, api.ActClaim)}, Session.Disks)
 	handleList(a, op{method: get, path: "/v1/inventory/disks", id: "list-unadopted-disks", summary: "List disks that are attached to nodes but not adopted", actions: anyOf(api.ActNodeRead)}, Session.UnadoptedDisks)
 	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/disks", id: "adopt-disk", summary: "Adopt a disk from a node's inventory", actions: anyOf(api.ActNodeChange), status: 201},
 		func(ctx context.Context, s Session, in *idBody[api.AdoptDiskRequest]) (api.AdoptedDisk, error) {
@@ -36,11 +36,11 @@ func (a *API) registerDiskRoutes() {
 		func(ctx context.Context, s Session, in *idBody[api.ReplaceDiskRequest]) (api.NodeDisk, error) {
 			return s.ReplaceDisk(ctx, in.ID, in.Body)
 		})
-	handleJSON(a, op{method: patch, path: "/v1/disks/{id}/labels", id: "label-disk", summary: "Set and remove labels of a disk", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: patch, path: "/v1/disks/{id}/labels", id: "label-disk", summary: "Set and remove labels of a disk", actions: anyOf(api.ActNodeChange, api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *idBody[api.LabelChange]) (api.NodeDisk, error) {
 			return s.LabelDisk(ctx, in.ID, in.Body)
 		})
-	handleJSON(a, op{method: patch, path: "/v1/disk-labels", id: "label-disks", dryRun: true, summary: "Set and remove labels of several disks atomically", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: patch, path: "/v1/disk-labels", id: "label-disks", dryRun: true, summary: "Set and remove labels of several disks atomically", actions: anyOf(api.ActNodeChange, api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *body[api.BulkLabelChange]) (list[api.NodeDisk], error) {
 			return newList(s.LabelDisks(ctx, in.Body))
 		})

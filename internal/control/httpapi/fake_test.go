@@ -422,6 +422,9 @@ func (s session) AddProvider(_ ctx, n api.AddProviderRequest) (api.Provider, err
 func (s session) Providers(ctx) ([]api.Provider, error) {
 	return fakeResult[[]api.Provider](s.f, "Providers")
 }
+func (s session) SetProviderRoles(_ ctx, name string, r api.ProviderRoles) (api.Provider, error) {
+	return fakeResult[api.Provider](s.f, "SetProviderRoles", name, r)
+}
 func (s session) RemoveProvider(_ ctx, name string) error {
 	return s.f.recordCall("RemoveProvider", name)
 }

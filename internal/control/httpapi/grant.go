@@ -12,6 +12,10 @@ func (a *API) registerGrantRoutes() {
 	type provider struct {
 		Name string `path:"name" maxLength:"64"`
 	}
+	type providerRoles struct {
+		Name string `path:"name" maxLength:"64"`
+		Body api.ProviderRoles
+	}
 	type grant struct {
 		ID       string   `path:"id" maxLength:"64"`
 		Provider string   `path:"provider" maxLength:"64"`
@@ -23,6 +27,10 @@ func (a *API) registerGrantRoutes() {
 		})
 	handleJSON(a, op{method: get, path: "/v1/providers", id: "list-providers", summary: "List grant providers", actions: anyOf(api.ActNodeRead)},
 		func(ctx context.Context, s Session, _ *noInput) ([]api.Provider, error) { return s.Providers(ctx) })
+	handleJSON(a, op{method: put, path: "/v1/providers/{name}/roles", id: "set-provider-roles", summary: "Set the roles that nodes may be granted at a provider", actions: anyOf(api.ActProviderManage)},
+		func(ctx context.Context, s Session, in *providerRoles) (api.Provider, error) {
+			return s.SetProviderRoles(ctx, in.Name, in.Body)
+		})
 	handleNoContent(a, op{method: remove, path: "/v1/providers/{name}", id: "remove-provider", dryRun: true, summary: "Delete a provider that has no active grants", actions: anyOf(api.ActProviderManage), status: 204},
 		func(ctx context.Context, s Session, in *provider) error { return s.RemoveProvider(ctx, in.Name) })
 	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/grants", id: "grant-node", summary: "Create a node's own credential at a provider", actions: anyOf(api.ActNodeChange), status: 201},

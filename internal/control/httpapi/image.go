@@ -54,7 +54,7 @@ func (a *API) registerImageRoutes() {
 			}
 			return s.Image(ctx, in.Ref)
 		})
-	handleNoContent(a, op{method: remove, path: "/v1/images/{ref}", id: "remove-image", dryRun: true, summary: "Remove an image by name", actions: anyOf(api.ActImageChange)},
+	handleNoContent(a, op{method: remove, path: "/v1/images/{ref}", id: "remove-image", dryRun: true, summary: "Remove an image by name", actions: anyOf(api.ActBootContent)},
 		func(ctx context.Context, s Session, in *imageName) error { return s.RemoveImage(ctx, in.Name) })
 	handleStream(a, op{method: head, path: "/v1/blobs/{digest}", id: "has-blob", summary: "Check whether a blob exists", actions: anyOf(api.ActImageRead, api.ActBooterFeed)},
 		func(ctx context.Context, s Session, in *digestInput) (func(huma.Context), error) {

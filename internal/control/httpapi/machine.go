@@ -28,7 +28,7 @@ func (a *API) registerMachineRoutes() {
 		func(ctx context.Context, s Session, in *machineID) (api.Machine, error) {
 			return s.Machine(ctx, in.ID)
 		})
-	handleJSON(a, op{method: post, path: "/v1/machines/{id}/{event}", id: "transition-machine", dryRun: true, summary: "Resolve a conflict: accept, separate, move-nic or forget", actions: anyOf(api.ActMachineChange)},
+	handleJSON(a, op{method: post, path: "/v1/machines/{id}/{event}", id: "transition-machine", dryRun: true, summary: "Resolve a conflict: accept, separate, move-nic or forget", actions: anyOf(api.ActIdentityChange)},
 		func(ctx context.Context, s Session, in *machineEvent) (api.Machine, error) {
 			e, err := parseEvent(lifecycle.Machines, "a machine", in.Event)
 			if err != nil {
@@ -41,11 +41,11 @@ func (a *API) registerMachineRoutes() {
 			return s.NoteMachine(ctx, in.ID, in.Body)
 		})
 	handleList(a, op{method: get, path: "/v1/shared-identities", id: "list-shared-identities", summary: "List UUIDs, serial numbers and MAC addresses that many machines share", actions: anyOf(api.ActMachineRead)}, Session.SharedIdentities)
-	handleJSON(a, op{method: post, path: "/v1/shared-identities", id: "add-shared-identity", summary: "Stop using a UUID, serial number or MAC address as identity evidence", actions: anyOf(api.ActMachineChange)},
+	handleJSON(a, op{method: post, path: "/v1/shared-identities", id: "add-shared-identity", summary: "Stop using a UUID, serial number or MAC address as identity evidence", actions: anyOf(api.ActIdentityChange)},
 		func(ctx context.Context, s Session, in *body[api.SharedIdentity]) (api.SharedIdentity, error) {
 			return s.AddSharedIdentity(ctx, in.Body)
 		})
-	handleNoContent(a, op{method: remove, path: "/v1/shared-identities/{kind}/{value}", id: "remove-shared-identity", dryRun: true, summary: "Use a value as identity evidence again", actions: anyOf(api.ActMachineChange)},
+	handleNoContent(a, op{method: remove, path: "/v1/shared-identities/{kind}/{value}", id: "remove-shared-identity", dryRun: true, summary: "Use a value as identity evidence again", actions: anyOf(api.ActIdentityChange)},
 		func(ctx context.Context, s Session, in *sharedValue) error {
 			return s.RemoveSharedIdentity(ctx, api.SharedKind(in.Kind), in.Value)
 		})

@@ -19,7 +19,7 @@ type commandRequest struct {
 
 // registerNodeRoutes registers the routes of api.NodeService.
 func (a *API) registerNodeRoutes() {
-	handleList(a, op{method: get, path: "/v1/nodes", id: "list-nodes", summary: "List nodes", actions: anyOf(api.ActNodeRead)}, Session.Nodes)
+	handleList(a, op{method: get, path: "/v1/nodes", id: "list-nodes", summary: "List nodes", actions: anyOf(api.ActNodeRead, api.ActClaim)}, Session.Nodes)
 	handleJSON(a, op{method: get, path: "/v1/nodes/{id}", id: "get-node", summary: "Get a node with its disks, placements and claims", actions: anyOf(api.ActNodeRead)},
 		func(ctx context.Context, s Session, in *idInput) (api.NodeDetail, error) { return s.Node(ctx, in.ID) })
 	handleJSON(a, op{method: post, path: "/v1/nodes/{id}/{event}", id: "transition-node", dryRun: true, summary: "Change a node's policy (no-provision, quiesce, resume, graceful-remove)", actions: anyOf(api.ActNodeChange)},
@@ -54,11 +54,11 @@ func (a *API) registerNodeRoutes() {
 		func(ctx context.Context, s Session, in *idInput) (api.NodeDetail, error) {
 			return s.AcknowledgeForeign(ctx, in.ID)
 		})
-	handleJSON(a, op{method: patch, path: "/v1/nodes/{id}/labels", id: "label-node", summary: "Set and remove labels of a node", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: patch, path: "/v1/nodes/{id}/labels", id: "label-node", summary: "Set and remove labels of a node", actions: anyOf(api.ActNodeChange, api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *idBody[api.LabelChange]) (api.Node, error) {
 			return s.LabelNode(ctx, in.ID, in.Body)
 		})
-	handleJSON(a, op{method: patch, path: "/v1/node-labels", id: "label-nodes", dryRun: true, summary: "Set and remove labels of several nodes atomically", actions: anyOf(api.ActNodeChange)},
+	handleJSON(a, op{method: patch, path: "/v1/node-labels", id: "label-nodes", dryRun: true, summary: "Set and remove labels of several nodes atomically", actions: anyOf(api.ActNodeChange, api.ActPlanChange)},
 		func(ctx context.Context, s Session, in *body[api.BulkLabelChange]) (list[api.Node], error) {
 			return newList(s.LabelNodes(ctx, in.Body))
 		})

@@ -33,7 +33,7 @@ func (a *API) registerNodeEndpointRoutes() {
 		func(ctx context.Context, s Session, in *nodeEndpointsQuery) (list[api.NodeEndpoint], error) {
 			return newList(s.NodeEndpoints(ctx, in.Selector))
 		})
-	handleJSON(a, op{method: get, path: "/v1/prometheus/targets", id: "get-prometheus-targets", summary: "Get the nodes as targets for Prometheus HTTP service discovery", actions: anyOf(api.ActNodeRead)},
+	handleJSON(a, op{method: get, path: "/v1/prometheus/targets", id: "get-prometheus-targets", summary: "Get the nodes as targets for Prometheus HTTP service discovery", actions: anyOf(api.ActNodeRead, api.ActMetricsRead)},
 		func(ctx context.Context, s Session, in *prometheusTargetsQuery) ([]prometheusTargetGroup, error) {
 			nodes, err := s.NodeEndpoints(ctx, in.Selector)
 			groups := make([]prometheusTargetGroup, 0, len(nodes))

@@ -2,7 +2,6 @@ package store
 
 import (
 	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -153,7 +152,7 @@ func (t *Tx) PutDeclaration(nodeID string, last int64, c ComposedDeclaration, o 
 	if err := t.saveSecretUses(nodeID, &d); err != nil {
 		return out, err
 	}
-	detail := declarationDetail(d, next, sum[:])
+	detail := declarationDetail(d, next)
 	if c.conflict != nil {
 		detail["omitted"] = c.conflict.Own
 	}
@@ -199,14 +198,14 @@ func (t *Tx) NextGeneration(nodeID string, last int64) (int64, error) {
 	return max(last, accepted) + 1, err
 }
 
-// declarationDetail returns a declaration's audit detail: counts and a digest, but no
-// content.
-func declarationDetail(d resource.Declaration, generation int64, sum []byte) db.Detail {
+// declarationDetail returns a declaration's audit detail: counts, but neither content nor
+// a digest, against which guesses of a secret could be tested.
+func declarationDetail(d resource.Declaration, generation int64) db.Detail {
 	kinds := map[resource.Kind]int{}
 	for i := range d.Resources {
 		kinds[d.Resources[i].Kind()]++
 	}
-	detail := db.Detail{"generation": generation, "resources": kinds, "digest": "sha256:" + hex.EncodeToString(sum)}
+	detail := db.Detail{"generation": generation, "resources": kinds}
 	if d.Confirm != "" {
 		detail["confirm"] = d.Confirm
 	}

@@ -128,7 +128,7 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 		return err
 	}
 	// Publishing is audited, but the planner will do that under its own name.
-	_, err = t.Audit(ActionDeclare, NodeSubject(id), declarationDetail(d, generation, digest))
+	_, err = t.Audit(ActionDeclare, NodeSubject(id), declarationDetail(d, generation))
 	return err
 }
 

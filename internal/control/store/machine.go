@@ -83,6 +83,11 @@ func FindMachine(from db.Querier, uuid string, macs ...string) (*Machine, error)
 	return m, err
 }
 
+// HasLiveNode reports whether the machine is a node that is not decommissioned.
+func (m *Machine) HasLiveNode() bool {
+	return m.Node.ID != "" && m.Node.State != api.NodeDecommissioned
+}
+
 // BootRecordIndex returns the index of mac in BootRecords, or -1.
 func (m *Machine) BootRecordIndex(mac string) int {
 	return slices.IndexFunc(m.BootRecords, func(r *BootRecord) bool { return r.MAC == mac })
@@ -143,6 +148,11 @@ func RefusalProblem(err error, subject string) error {
 // with any other changes to its registration, at change feed position seq.
 func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	old := m.State()
+	if old.NodePolicy != api.PolicyExpunged && next.NodePolicy == api.PolicyExpunged { // also by a reset or deletion
+		if err := t.Caller.Require(api.ActExpunge, "expunge node "+m.Node.Title()+" together with its registration"); err != nil {
+			return err
+		}
+	}
 	if err := t.saveTombstone(m, next, seq); err != nil {
 		return err
 	}

@@ -30,20 +30,25 @@ func (s *Snapshot) Find(ref string) (Keys, error) {
 	mac, _ := api.ParseMAC(ref)
 	uuid, _ := api.ParseUUID(ref)
 	is := func(name string) bool { return name != "" && strings.EqualFold(name, low) }
-	// A machine chooses what it reports, so that cannot shadow the key of another's record, and
-	// its serial number cannot shadow another's name.
+	isNamed := func(e *entry) bool { return is(e.Serial) || is(e.Name) || is(e.expectedHostname) || is(e.Address) }
+	hasHardware := func(e *entry) bool {
+		return uuid != "" && e.UUID != "" && api.SameUUID(e.UUID, uuid) || slices.Contains(e.MACs, mac)
+	}
+	hasPrefix := func(e *entry) bool {
+		return len(low) >= api.MinIDPrefix && (strings.HasPrefix(e.MachineID, low) || strings.HasPrefix(e.UUID, low))
+	}
+	isNode := func(e *entry) bool { return e.NodeID != "" && e.NodeState != api.NodeDecommissioned }
+	// A machine chooses what it reports. That cannot shadow the key of another's record or
+	// anything about a node, and a name that is also another's prefix is ambiguous.
 	for _, matches := range []func(e *entry) bool{
 		func(e *entry) bool { return e.ID == low || low != "" && e.NodeID == low },
+		func(e *entry) bool { return isNode(e) && hasHardware(e) },
 		func(e *entry) bool {
 			return is(e.ServerUUID) || is(e.ExpectedID) || slices.ContainsFunc(e.Boots, func(b api.BootSummary) bool { return b.MAC == mac })
 		},
-		func(e *entry) bool {
-			return uuid != "" && e.UUID != "" && api.SameUUID(e.UUID, uuid) || slices.Contains(e.MACs, mac)
-		},
-		func(e *entry) bool { return is(e.Serial) || is(e.Name) || is(e.expectedHostname) || is(e.Address) },
-		func(e *entry) bool {
-			return len(low) >= api.MinIDPrefix && (strings.HasPrefix(e.MachineID, low) || strings.HasPrefix(e.UUID, low))
-		},
+		hasHardware,
+		func(e *entry) bool { return isNode(e) && (isNamed(e) || hasPrefix(e)) },
+		func(e *entry) bool { return isNamed(e) || hasPrefix(e) },
 	} {
 		found := s.filter(matches)
 		for _, state := range []api.MachineState{api.MachineConflict, api.MachineKnown} {

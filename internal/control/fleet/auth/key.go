@@ -17,8 +17,9 @@ FROM api_keys WHERE id = $1`)
 	keyList = db.DefineList(&db.List{Name: "keys/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("id")},
 		Select: `SELECT id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until, secret_hash FROM api_keys`})
 
-	dropKeyQuery   = db.Define("keys/drop", `DELETE FROM api_keys WHERE id = $1`)
-	nodeOfKeyQuery = db.Define("keys/node", `SELECT node_id FROM registrations WHERE server_uuid = $1 AND key_id = $2`)
+	dropKeyQuery        = db.Define("keys/drop", `DELETE FROM api_keys WHERE id = $1`)
+	releaseBootersQuery = db.Define("booter-keys/release", `DELETE FROM booter_keys WHERE key_id = $1`)
+	nodeOfKeyQuery      = db.Define("keys/node", `SELECT node_id FROM registrations WHERE server_uuid = $1 AND key_id = $2`)
 )
 
 // maxKeyTTL is the maximum key lifetime. A much larger value would overflow and give
@@ -99,6 +100,9 @@ func (s *Service) RevokeKey(ctx context.Context, now time.Time, by api.Caller, i
 			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s; disable its registration instead, which revokes the key", id, k.ServerUUID)
 		}
 		if _, err := t.Exec(dropKeyQuery, id); err != nil {
+			return err
+		}
+		if _, err := t.Exec(releaseBootersQuery, id); err != nil {
 			return err
 		}
 		_, err = t.Audit("revoke_key", "key/"+id, db.Detail{"scope": k.Scope})

@@ -1,12 +1,15 @@
 package delivery
 
 import (
+	"cmp"
 	"context"
 	"encoding/base32"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,9 +20,10 @@ import (
 )
 
 var (
-	addProviderQuery       = db.Define("providers/add", `INSERT INTO providers (name, kind, address, sealed, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6)`)
-	allProvidersQuery      = db.Define("providers/all", `SELECT name, kind, address, sealed, added_at, added_by FROM providers ORDER BY name`)
-	providerByNameQuery    = db.Define("providers/by-name", `SELECT name, kind, address, sealed, added_at, added_by FROM providers WHERE name = $1`)
+	addProviderQuery       = db.Define("providers/add", `INSERT INTO providers (name, kind, address, sealed, added_at, added_by, roles) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	setProviderRolesQuery  = db.Define("providers/set-roles", `UPDATE providers SET roles = $2 WHERE name = $1`)
+	allProvidersQuery      = db.Define("providers/all", `SELECT name, kind, address, sealed, added_at, added_by, roles FROM providers ORDER BY name`)
+	providerByNameQuery    = db.Define("providers/by-name", `SELECT name, kind, address, sealed, added_at, added_by, roles FROM providers WHERE name = $1`)
 	dropProviderQuery      = db.Define("providers/drop", `DELETE FROM providers WHERE name = $1`)
 	countActiveGrantsQuery = db.Define("grants/count-active", `SELECT count(*) FROM grants WHERE provider = $1 AND state <> 'revoked'`)
 	dropRevokedQuery       = db.Define("grants/drop-revoked", `DELETE FROM grants WHERE provider = $1 AND state = 'revoked'`)
@@ -85,25 +89,71 @@ func (s *Service) AddProvider(ctx context.Context, now time.Time, by api.Caller,
 		if err != nil {
 			return err
 		}
-		p = api.Provider{Name: n.Name, Kind: n.Kind, Address: u.Host + u.Path, AddedAt: t.Now, AddedBy: by.String()}
-		if _, err := t.Exec(addProviderQuery, p.Name, string(p.Kind), p.Address, sealed, db.Micros(t.Now), p.AddedBy); err != nil {
+		p = api.Provider{Name: n.Name, Kind: n.Kind, Address: u.Host + u.Path, Roles: sortedRoles(n.Roles), AddedAt: t.Now, AddedBy: by.String()}
+		if _, err := t.Exec(addProviderQuery, p.Name, string(p.Kind), p.Address, sealed, db.Micros(t.Now), p.AddedBy, encodeRoles(p.Roles)); err != nil {
 			return err
 		}
-		_, err = t.Audit("add_provider", "provider/"+p.Name, db.Detail{"kind": p.Kind, "address": p.Address})
+		_, err = t.Audit("add_provider", "provider/"+p.Name, db.Detail{"kind": p.Kind, "address": p.Address, "roles": p.Roles})
 		return err
 	})
 	return p, err
 }
 
+// SetProviderRoles replaces the roles that nodes may be granted at a provider.
+func (s *Service) SetProviderRoles(ctx context.Context, now time.Time, by api.Caller, name string, r api.ProviderRoles) (p api.Provider, err error) {
+	if err := r.Validate(); err != nil {
+		return p, err
+	}
+	err = s.Write(ctx, "setting a provider's roles", now, by, func(t *store.Tx) error {
+		old, err := findProvider(t, name)
+		if err != nil {
+			return err
+		}
+		if old == nil {
+			return api.Problemf(api.CodeNotFound, "there is no provider %.40q", name)
+		}
+		p = *old
+		if p.Roles = sortedRoles(r.Roles); slices.Equal(p.Roles, old.Roles) {
+			return nil
+		}
+		if err := t.UpdateOne(setProviderRolesQuery, name, encodeRoles(p.Roles)); err != nil {
+			return err
+		}
+		_, err = t.Audit("set_provider_roles", "provider/"+name, db.Detail{"roles": p.Roles, "was": old.Roles})
+		return err
+	})
+	return p, err
+}
+
+func sortedRoles(roles []string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(roles)))
+}
+
+func encodeRoles(roles []string) string {
+	text, _ := json.Marshal(append([]string{}, roles...)) // strings only
+	return string(text)
+}
+
+// checkRoleOffered returns a problem unless nodes may be granted role at p.
+func checkRoleOffered(p api.Provider, role string) error {
+	if slices.Contains(p.Roles, role) {
+		return nil
+	}
+	return api.Problemf(api.CodeForbidden, "cannot grant role %q: provider %s does not offer it; see muster provider ls, or ask an admin to run muster provider set-roles", role, p.Name)
+}
+
 func scanProvider(scan func(...any) error) (p api.Provider, sealed []byte, err error) {
 	var at int64
-	err = scan(&p.Name, &p.Kind, &p.Address, &sealed, &at, &p.AddedBy)
+	var roles string
+	if err = scan(&p.Name, &p.Kind, &p.Address, &sealed, &at, &p.AddedBy, &roles); err == nil {
+		err = json.Unmarshal([]byte(roles), &p.Roles)
+	}
 	p.AddedAt = db.FromMicros(at)
 	return p, sealed, err
 }
 
-func findProvider(t *store.Tx, name string) (found *api.Provider, err error) {
-	err = t.Each(providerByNameQuery, []any{name}, func(scan func(...any) error) error {
+func findProvider(from db.Querier, name string) (found *api.Provider, err error) {
+	err = from.Each(providerByNameQuery, []any{name}, func(scan func(...any) error) error {
 		p, _, err := scanProvider(scan)
 		found = &p
 		return err
@@ -190,6 +240,9 @@ func (s *Service) GrantNode(ctx context.Context, now time.Time, by api.Caller, n
 			p := api.Problemf(api.CodeConflict, "node %s already has a grant of %s at %s, which is %s; revoke it first, and wait for the revocation to finish", m.Node.Title(), g.MemberOf, n.Provider, g.State)
 			p.State = string(g.State)
 			return p
+		}
+		if err := checkRoleOffered(*at, n.MemberOf); err != nil {
+			return err
 		}
 		g, err = createGrant(t, m.Node.ID, *at, n.MemberOf)
 		return err
@@ -357,14 +410,21 @@ func (s *Service) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork
 }
 
 // CheckGrantPending returns an error if a database role that was due for creation is no
-// longer desired.
+// longer desired, or its provider no longer offers the role that it would be a member of.
 func (s *Service) CheckGrantPending(ctx context.Context, w GrantWork) error {
-	return s.Read(ctx, "reading a grant", func(r *db.ReadTx) error {
+	return s.Snapshot(ctx, "reading a grant", func(r *db.ReadTx) error {
 		all, err := findGrants(r, grantByNameQuery, w.Name)
 		if err == nil && (len(all) == 0 || all[0].State != api.GrantPending) {
 			err = api.Problemf(api.CodeConflict, "role %s no longer needs to be created", w.Name)
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		p, err := findProvider(r, w.Provider)
+		if err != nil || p == nil {
+			return cmp.Or[error](err, api.Problemf(api.CodeConflict, "provider %s was removed", w.Provider))
+		}
+		return checkRoleOffered(*p, w.MemberOf)
 	})
 }
 

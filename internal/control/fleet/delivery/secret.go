@@ -238,6 +238,17 @@ func (s *Service) addSecrets(from db.Querier, d *resource.Declaration) error {
 	return nil
 }
 
+// SecretValue returns the newest value of a secret, or "" if it is not set. It is for the
+// control plane's own use, and must not reach the API.
+func (s *Service) SecretValue(ctx context.Context, name string) (value string, err error) {
+	err = s.Read(ctx, "reading a secret", func(r *db.ReadTx) error {
+		v, err := s.openSecret(r, resource.SecretVersion{Name: name})
+		value = v.Text
+		return err
+	})
+	return value, err
+}
+
 // openSecret decrypts a version of a secret. The newest takes the place of a version that
 // is gone, as after restoring an old blueprint or losing the master key. The result's
 // version is 0 if the secret does not exist.

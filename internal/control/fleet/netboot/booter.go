@@ -194,6 +194,9 @@ func (s *Service) RemoveBooter(ctx context.Context, now time.Time, by api.Caller
 				return err
 			}
 		}
+		if _, err := t.Exec(dropBooterKeysQuery, name); err != nil {
+			return err
+		}
 		return t.UpdateOne(dropBooterQuery, name)
 	})
 	if err == nil {

@@ -81,8 +81,8 @@ func savePolicy(t *store.Tx, p *api.BootPolicy) error {
 	if err != nil {
 		return err
 	}
-	if !slices.Equal(p.SSHKeys, old.SSHKeys) && !t.Caller.May(api.ActRootPassword) {
-		return api.Problemf(api.CodeForbidden, "cannot change the boot policy's SSH keys: they give root access to every node, so only an admin operator may change them; leave ssh_keys as it is, or log in as an admin")
+	if err := authorizePolicyChange(t.Caller, old, *p); err != nil {
+		return err
 	}
 	if p.Seq, err = t.Audit("set_policy", store.BootPolicySubject(), db.Detail{"policy": *p, "was": old}); err != nil {
 		return err
@@ -93,6 +93,24 @@ func savePolicy(t *store.Tx, p *api.BootPolicy) error {
 	}
 	_, err = t.Exec(setPolicyQuery, string(document), p.Seq)
 	return err
+}
+
+// authorizePolicyChange checks that by may make each difference between old and next.
+func authorizePolicyChange(by api.Caller, old, next api.BootPolicy) error {
+	if !slices.Equal(old.SSHKeys, next.SSHKeys) {
+		return by.Require(api.ActRootPassword, "change the boot policy's SSH keys, which give root access to every node")
+	}
+	if next.AutoEnroll && !old.AutoEnroll {
+		return by.Require(api.ActEnrollmentChange, "turn on auto_enroll, which is an enrollment window without an end")
+	}
+	// Keys may change the fields that are copied here, so a new field is reserved by default.
+	open := old
+	open.AutoEnroll, open.AnswerOnlyPXE, open.Allow, open.Networks = next.AutoEnroll, next.AnswerOnlyPXE, next.Allow, next.Networks
+	open.AdoptDisks, open.Seq = next.AdoptDisks, next.Seq
+	if changes := fielddiff.Compare(open, next); len(changes) > 0 {
+		return by.Require(api.ActBootContent, "change "+changes[0].Field+" in the boot policy, which decides what machines run as root")
+	}
+	return by.Require(api.ActPolicyChange, "change the boot policy")
 }
 
 // checkPolicy normalizes a policy and runs the validations that need no database.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -112,7 +113,11 @@ func (s *Service) SetBootRecord(ctx context.Context, now time.Time, by api.Calle
 			return err
 		}
 		rc := &store.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+		old := rc.Record.BootRecord
 		if err := rc.Apply(c); err != nil {
+			return err
+		}
+		if err := authorizeRecordChange(by, old, rc.Record.BootRecord, c); err != nil {
 			return err
 		}
 		err = rc.Save(lifecycle.SetRecord, db.Detail{"change": c, "assigned_pi": rc.Record.AssignedImage, "rescue_until": rc.Record.RescueUntil})
@@ -120,6 +125,22 @@ func (s *Service) SetBootRecord(ctx context.Context, now time.Time, by api.Calle
 		return err
 	})
 	return b, err
+}
+
+// authorizeRecordChange checks the parts of c that decide what a NIC boots, or as which machine.
+// Repeating a current value needs no permission.
+func authorizeRecordChange(by api.Caller, old, next api.BootRecord, c api.BootChange) error {
+	switch {
+	case old.AssignedUUID != next.AssignedUUID:
+		return by.Require(api.ActIdentityChange, "assign a UUID to NIC "+old.MAC)
+	case !slices.Equal(old.KernelArgs, next.KernelArgs):
+		return by.Require(api.ActBootContent, "change the kernel arguments of NIC "+old.MAC)
+	case store.ImageRefOrZero(old.AssignedImage) != store.ImageRefOrZero(next.AssignedImage):
+		return by.Require(api.ActBootContent, "change the image of NIC "+old.MAC)
+	case c.Mode != nil && *c.Mode == api.RescueMode:
+		return by.Require(api.ActBootContent, "boot NIC "+old.MAC+" into rescue mode, which has a root shell")
+	}
+	return nil
 }
 
 // ExpireRescue ends a boot record's rescue mode if it is overdue.

@@ -118,6 +118,9 @@ func (s *Service) AddImage(ctx context.Context, now time.Time, by api.Caller, i 
 				return err
 			}
 		}
+		if err := authorizeImageName(t, i.Name); err != nil {
+			return err
+		}
 		manifest, err := json.Marshal(added)
 		if err != nil {
 			return err
@@ -132,6 +135,16 @@ func (s *Service) AddImage(ctx context.Context, now time.Time, by api.Caller, i 
 		return err
 	})
 	return added, err
+}
+
+// authorizeImageName reserves the reuse of a name for admins. An admin who selects an image by
+// name must get the one that was under that name before.
+func authorizeImageName(t *store.Tx, name string) error {
+	_, taken, err := store.FindImage(t, store.CurrentImageQuery, name)
+	if err != nil || !taken {
+		return err
+	}
+	return t.Caller.Require(api.ActBootContent, "replace image "+name+" instead of adding one under a new name")
 }
 
 // RemoveImage deletes every image with the given name. It fails if any of them is in

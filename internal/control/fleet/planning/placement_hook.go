@@ -38,6 +38,9 @@ const (
 	ActionHookFailed = "hook_failed"
 )
 
+// eventActionPrefix keeps the events that modules name apart from muster's own audit actions.
+const eventActionPrefix = "event_"
+
 // Backoff and attempt budget for hook calls. Retries span about ten hours.
 const (
 	HookLease         = store.WorkLease // unless it is renewed, another replica may then take the call
@@ -72,7 +75,7 @@ func (f *placementSync) triggerHooks(node string, p *api.BlueprintPlacement) err
 	}
 	for i, h := range m.OnExpunge {
 		if h.Event != "" {
-			if _, err := f.Audit(h.Event, "placement/"+p.ID, detail); err != nil {
+			if _, err := f.Audit(eventActionPrefix+h.Event, "placement/"+p.ID, detail); err != nil {
 				return err
 			}
 			continue

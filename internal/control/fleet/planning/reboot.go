@@ -81,6 +81,11 @@ func (s *Service) RebootNodes(ctx context.Context, now time.Time, by api.Caller,
 	if req.DeadlineSeconds < 0 || req.DeadlineSeconds > int(maxRebootDeadline/time.Second) {
 		return r, api.Invalid("deadline_seconds", "must be between 1 second and %v", maxRebootDeadline)
 	}
+	if req.Image != "" {
+		if err := by.Require(api.ActBootContent, "change the image that nodes boot"); err != nil {
+			return r, err
+		}
+	}
 	id, err := s.NewUUID(now.UnixMilli())
 	if err != nil {
 		return r, err

@@ -116,6 +116,11 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		case i < 0:
 			return c.refuse(r, "only the latest rollout of a desired module can be changed; select a version with muster module set-desired")
 		}
+		if c.event == lifecycle.UndoRollout && r.Image.Digest != "" {
+			if err := by.Require(api.ActBootContent, "return nodes to their previous image"); err != nil {
+				return err
+			}
+		}
 		if c.event == lifecycle.UndoRollout && r.Kind == api.RolloutModule {
 			if err := c.checkUndo(t, r); err != nil {
 				return err

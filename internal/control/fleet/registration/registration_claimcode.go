@@ -121,8 +121,15 @@ func saveNewRegistration(t *store.Tx, m *store.Machine, next lifecycle.State, w 
 		return reply, err
 	}
 	r := m.Registration
-	r.ApplySysinfo(info)
-	r.EnrollmentMethod, r.LastSeen, r.SourceAddress = api.EnrollByClaimCode, t.Now, t.Caller.Source
+	// Anyone can send a node's UUID, so the node's name, address and inventory stay as they are.
+	// The machine reports them again with its key, once it is approved.
+	if m.HasLiveNode() {
+		info = store.Sysinfo{}
+	} else {
+		r.ApplySysinfo(info)
+		r.SourceAddress = t.Caller.Source
+	}
+	r.EnrollmentMethod, r.LastSeen = api.EnrollByClaimCode, t.Now
 	r.ConsolePort, r.ConsolePin = q.ConsolePort, q.ConsolePin
 	r.UsedClaimHash, r.PollHash = nil, store.HashSecret(token)
 	d := db.Detail{"from": m.StoredState, "to": next.Registration, "hostname": r.Hostname, "serial": r.Serial, "macs": r.MACs}
@@ -378,6 +385,7 @@ func deliverAgentKey(t *store.Tx, m *store.Machine) (status api.RegisterStatus, 
 	if err != nil {
 		return status, err
 	}
+	m.Registration.SourceAddress = t.Caller.Source
 	seq, err := t.Audit(string(lifecycle.Deliver), store.RegistrationSubject(m.UUID), db.Detail{"api_key": m.Registration.BoundKeyID})
 	if err != nil {
 		return status, err
