@@ -108,8 +108,8 @@ func (b *backupJob) run(ctx context.Context, file string) (err error) {
 	return atomicfile.SyncDir(filepath.Dir(file))
 }
 
-// keepImageBlobs keeps an image that is removed during the backup from taking its blobs along.
-// An image that is added meanwhile has protected its own.
+// keepImageBlobs protects the blobs of every image from deletion, in case an image is removed
+// during the backup. The blobs of an image that is added meanwhile are protected by its upload.
 func (b *backupJob) keepImageBlobs(ctx context.Context) error {
 	var used map[string]string
 	if err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) (err error) {

@@ -1,6 +1,5 @@
-// Package control runs the control plane. It combines the database, the files in the
-// state directory (master key, image blobs) and the background loops into the
-// service behind the HTTP API.
+// Package control runs the control plane. It combines the database, the master key, the blob
+// storage and the background loops into the service behind the HTTP API.
 //
 // State transitions are decided by package lifecycle, and all database writes go
 // through package fleet. A secret that is issued once must never be logged, stored in the
@@ -330,10 +329,10 @@ func (c *Control) Kill() error {
 // URL returns the URL at which machines reach the control plane.
 func (c *Control) URL() string { return c.url }
 
-// CA returns the CA certificate in PEM format.
+// CA returns the trusted CA certificates in PEM format. There are several during a rotation.
 func (c *Control) CA() []byte { return c.authority.PEM() }
 
-// Fingerprint returns the hex SHA-256 fingerprint of the CA certificate.
+// Fingerprint returns the hex SHA-256 fingerprint of the CA that signed the server certificate.
 func (c *Control) Fingerprint() string { return c.authority.Fingerprint() }
 
 // As implements httpapi.Service. It returns a session that acts as caller. The session

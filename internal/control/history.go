@@ -28,7 +28,7 @@ type historyCache struct {
 	readsStarted atomic.Int64
 
 	mu    sync.Mutex
-	known map[[sha256.Size]byte]struct{} // signed checkpoints that are no new evidence
+	known map[[sha256.Size]byte]struct{} // hashes of signed checkpoints that need no further check
 }
 
 // A historyView is the result of one read.
@@ -134,8 +134,8 @@ func signedView(v *historyView, err error) (string, error) {
 }
 
 // ObserveCheckpoint implements httpapi.RecoveryGate. It enters recovery mode if the database
-// lacks a checkpoint that this installation signed. Anything else is ignored, so nobody can
-// trigger the mode with a lie.
+// lacks a checkpoint that this installation signed. Anything else is ignored, so a client
+// cannot force the mode with a forged checkpoint.
 func (c *Control) ObserveCheckpoint(ctx context.Context, signed, source string) error {
 	sum := sha256.Sum256([]byte(signed))
 	if c.history.isKnown(sum) {

@@ -30,9 +30,9 @@ const (
 	maxJournalBytes = 8 << 20 // about 20,000 entries
 )
 
-// localHistory is this replica's record, outside the database, of how far the audit log had
-// come and of its notable entries. It detects a database that went back while musterd was
-// stopped, and tells which revocations to repeat.
+// localHistory is this replica's record, outside the database, of the audit log's position
+// and of its notable entries. It detects a database that went back while musterd was
+// stopped, and supplies the revocations to repeat.
 type localHistory struct {
 	dir    string
 	saving sync.Mutex // serializes saveCheckpoint

@@ -406,7 +406,7 @@ func (s session) LinkCertificate(ctx context.Context, r api.CertificateRequest) 
 	if nodeID == "" {
 		return api.Certificate{}, api.Problemf(api.CodeConflict, "cannot issue a certificate to machine %s: it is not a node until its setup completes", s.by.ServerUUID)
 	}
-	if r.CA != "" && r.CA != s.authority.Digest() { // the agent may have heard of a rotation first
+	if r.CA != "" && r.CA != s.authority.Digest() { // another replica may have rotated the CA just now
 		if err := s.refreshAuthority(ctx); err != nil {
 			return api.Certificate{}, err
 		}

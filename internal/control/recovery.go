@@ -137,7 +137,7 @@ func (g *generationCache) raise(nodeID string, issued int64) {
 	}
 }
 
-func (g *generationCache) forget(nodeID string) {
+func (g *generationCache) remove(nodeID string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	delete(g.issued, nodeID)
@@ -170,7 +170,7 @@ func (c *Control) checkPollGeneration(ctx context.Context, by api.Caller, report
 		c.generations.set(by.NodeID, h.Issued)
 		return reported, refusal, nil
 	}
-	c.generations.forget(by.NodeID)
+	c.generations.remove(by.NodeID)
 	p := api.Problemf(api.CodeUnavailable, "this node keeps declaration %d, which the control plane's database may have lost; an admin must review it with muster recovery show", reported)
 	p.Type, p.RetryAfter = api.TypeHeld, recoveryRetrySeconds
 	if !h.Compared {

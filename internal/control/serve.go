@@ -172,7 +172,7 @@ func runOnce(ctx context.Context, cfg Config) error {
 }
 
 // runEveryTick calls work on every tick. It runs apart from runMaintenance because work
-// calls external services, which may be slow.
+// may wait for an external service or the disk.
 func (c *Control) runEveryTick(ctx context.Context, work func(context.Context) error, failed string) {
 	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()

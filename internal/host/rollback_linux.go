@@ -155,7 +155,7 @@ func (r *rollback) tryConnect(ctx context.Context) error {
 func (r *rollback) restoreProven(cause string) error {
 	if r.installed != r.last.Digest || r.proven != r.last.Restored {
 		b := agent.RolledBack{Digest: r.installed, Package: packageVersion(), Reason: cause, At: time.Now(), Restored: r.proven}
-		if strings.TrimSuffix(b.Package, "-1") == api.Build { // the executable was replaced by hand, so the package is not to blame
+		if strings.TrimSuffix(b.Package, "-1") == api.Build { // the executable was replaced manually, so the package is not to blame
 			b.Package = ""
 		}
 		if err := storeFile(filepath.Join(r.dir, rolledBackFile), b); err != nil {

@@ -24,8 +24,8 @@ import (
 // Every connection has an estimated cost in bytes and an owner. Until a request on it has
 // been authenticated, the owner is its source address, and all such connections share a
 // budget. Afterwards the owner is the caller, who has a budget of its own, so any number of
-// nodes can share an address. A newcomer is never refused: when a budget is exceeded, the
-// limiter closes the least recently used connection of the owner that holds the most.
+// nodes can share an address. A new connection is never refused: when a budget is exceeded,
+// the limiter closes the least recently used connection of the owner that holds the most.
 type ConnLimiter struct {
 	proxies []netip.Prefix
 	log     *slog.Logger
@@ -101,7 +101,7 @@ func (o *connOwner) oldest() *conn { return o.conns.Front().Value.(*conn) }
 
 // heaviest returns the owner that loses a connection. Owners above ordinaryCost come first.
 // Within each group it is the one whose cost, multiplied by the age of its oldest connection,
-// is highest. The age spares a newcomer when an attacker spreads thinly over many addresses.
+// is highest. The age spares a new connection when an attacker uses many addresses.
 func (p *connPool) heaviest(clock int64) (heaviest *connOwner) {
 	var most float64
 	for _, o := range p.owners {

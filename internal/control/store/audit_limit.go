@@ -44,8 +44,8 @@ func (t *Tx) AuditNotice(action, subject string, d db.Detail) error {
 	return err
 }
 
-// checkAuditBudget refuses a transaction in which every entry is over its budget. One that
-// is not suffices, so that one machine cannot block a booter's batch.
+// checkAuditBudget refuses a transaction in which every entry is over its budget. One entry
+// within its budget is enough to pass, so that one machine cannot block a booter's batch.
 func (t *Tx) checkAuditBudget() error {
 	entries := t.Audited()
 	if !t.auditLimit.enforced || len(entries) == 0 {

@@ -160,8 +160,8 @@ func (s *Store) sealWith(k *vaultKey, secret []byte, owner string) ([]byte, erro
 	return k.seal(nonce, secret, owner), nil
 }
 
-// checkUnreadableIsLost fails t if this process lacks a master key. Callers take a value that
-// does not decrypt for lost and replace it, which is right only if no replica can read it.
+// checkUnreadableIsLost fails t if this process lacks a master key. Callers treat a value that
+// does not decrypt as lost and replace it, which is right only if no replica can read it.
 func (t *Tx) checkUnreadableIsLost() error {
 	if !t.Store.Vault.sawUnreadable.Load() {
 		return nil

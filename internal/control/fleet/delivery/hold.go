@@ -90,8 +90,9 @@ type Hold struct {
 }
 
 // CheckHold compares the generation that a node's agent reports with the database. An agent that
-// is ahead has a declaration that the database lost, or lies; either way its node is held. With
-// mayRelease, a node that was held by a recovery is released once its declaration equals the database's.
+// is ahead has a declaration that the database lost, or reports a false generation; either way its
+// node is held. With mayRelease, a node that was held by a recovery is released once its
+// declaration equals the database's.
 func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, reported int64, mayRelease bool) (Hold, error) {
 	var h hold
 	unchanged := false
@@ -157,8 +158,8 @@ func (s *Service) updateHold(t *store.Tx, h hold, reported int64, mayRelease boo
 	return h, nil
 }
 
-// release ends a hold. A row that only the agent's word created stays until an admin has
-// accepted it, so that an agent cannot cause one event after another.
+// release ends a hold. A row that an agent's report created outside a recovery stays until an
+// admin has accepted it, so that an agent cannot cause one event after another.
 func release(t *store.Tx, h hold) (_ hold, err error) {
 	h.generation, h.digests = -1, nil
 	if h.restored || h.accepted {

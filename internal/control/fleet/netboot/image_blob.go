@@ -10,7 +10,7 @@ import (
 )
 
 // Blobs are stored outside the database, so no transaction covers both a manifest and its
-// blobs. A lease per blob orders those who need it and those who delete it.
+// blobs. A lease per blob keeps its deletion from racing with an upload or a backup.
 var (
 	expireBlobLeasesQuery = db.Define("blob-leases/expire", `DELETE FROM blob_leases WHERE expires_at <= $1`)
 	keepBlobQuery         = db.Define("blob-leases/keep", `
