@@ -50,6 +50,9 @@ func (s session) RotateCA(ctx context.Context) (api.CAStatus, error) {
 }
 
 func (s session) RetireCA(ctx context.Context, r api.RetireCARequest) (api.CAStatus, error) {
+	if err := s.checkNotRecovering(ctx); err != nil { // the database may have lost dependents
+		return api.CAStatus{}, err
+	}
 	return s.afterCAChange(ctx, s.store.RetireAuthorities(ctx, s.now(), s.by, r.Force))
 }
 

@@ -114,7 +114,7 @@ func (s session) RemoveImage(ctx context.Context, name string) error {
 	if err := s.store.RemoveImage(ctx, s.now(), s.by, name); err != nil {
 		return err
 	}
-	if err := s.collectBlobs(ctx); err != nil {
+	if err := s.unlessRecovering(s.collectBlobs)(ctx); err != nil { // in recovery mode, lost images may need them
 		s.log.Error("cannot delete unreferenced blobs; will retry when the next image is removed", "error", err)
 	}
 	return nil

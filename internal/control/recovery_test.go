@@ -160,6 +160,7 @@ func TestRestoreRevivesNoCredential(t *testing.T) {
 			p.wantUnavailable(p.tryKey(valid.Secret), api.TypeRecovery)
 			p.wantUnavailable(kept.pollBusy(p, 0, ""), api.TypeRecovery)
 			p.wantUnavailable(errorOf(kept.c.LinkKey(ctx)), api.TypeRecovery)
+			p.wantUnavailable(errorOf(p.admin.RetireCA(ctx, api.RetireCARequest{})), api.TypeRecovery)
 			if v := must(p, p.admin.VerifyAudit); v.OK {
 				p.Errorf("the audit log verifies: %+v", v)
 			}

@@ -70,7 +70,7 @@ groups:
           description: For the site certificate, renew the files of --tls-cert and --tls-key. musterd renews its server certificate itself, if it can write to its state directory.
 
       - alert: MusterDoctorCheckFailing
-        expr: muster_doctor_status{check=~"schema|disk-space|audit-log|server-clocks|images"} > 0
+        expr: muster_doctor_status{check=~"schema|disk-space|audit-log|server-clocks|images|backup"} > 0
         for: 15m
         labels:
           severity: warning
@@ -90,6 +90,14 @@ groups:
         annotations:
           summary: Module {{ $labels.module }} has fewer healthy placements than its minimum.
           description: Run "muster placement ls" to see which are unhealthy, and why.
+
+      - alert: MusterDatabaseWentBack
+        expr: max without (instance, severity) (muster_attention_items{kind=~"recovery_mode|nodes_held"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The database lost changes, and muster waits for an admin ({{ $labels.kind }}).'
+          description: Run "muster recovery show".
 
       - alert: MusterStorageAtRisk
         expr: max without (instance, severity) (muster_attention_items{kind=~"pool_unhealthy|disk_missing"}) > 0

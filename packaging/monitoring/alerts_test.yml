@@ -60,6 +60,7 @@ tests:
       - {series: 'muster_module_minimum_placements{instance="a",module="web"}', values: 2x40}
       - {series: 'muster_attention_items{instance="a",kind="disk_missing",severity="critical"}', values: 1x40}
       - {series: 'muster_attention_items{instance="b",kind="disk_missing",severity="critical"}', values: 1x40}
+      - {series: 'muster_attention_items{instance="a",kind="recovery_mode",severity="critical"}', values: 0x39 1}
       - {series: 'muster_attention_items{instance="a",kind="pool_unhealthy",severity="critical"}', values: 0x40}
       - {series: 'muster_attention_items{instance="a",kind="apply_failed",severity="warning"}', values: 3x40}
       - {series: 'muster_attention_items{instance="a",kind="awaiting_approval",severity="info"}', values: 9x40}
@@ -75,6 +76,7 @@ tests:
         eval_time: 40m
         exp_samples:
           - {value: 1, labels: '{alertname="MusterModuleBelowMinimum",severity="critical",module="etcd"}'}
+          - {value: 1, labels: '{alertname="MusterDatabaseWentBack",severity="critical",kind="recovery_mode"}'}
           - {value: 1, labels: '{alertname="MusterStorageAtRisk",severity="critical",kind="disk_missing"}'}
           - {value: 1, labels: '{alertname="MusterFleetNeedsAttention",severity="warning",kind="apply_failed"}'}
           - {value: 1, labels: '{alertname="MusterNodesDisconnected",severity="warning",state="disconnected"}'}
