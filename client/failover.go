@@ -51,7 +51,7 @@ func (c *Client) send(ctx context.Context, k call, body func() io.Reader, size i
 		if !notStarted(err) || isProblem && k.stream != nil || ctx.Err() != nil {
 			return nil, err
 		}
-		if first == nil || isProblem { // a replica's own explanation is the most useful
+		if first == nil || explanatory(err) > explanatory(first) {
 			first = err
 		}
 		if tried >= count {
@@ -62,6 +62,19 @@ func (c *Client) send(ctx context.Context, k call, body func() io.Reader, size i
 			return nil, first
 		}
 	}
+}
+
+// explanatory ranks the errors of several addresses: a replica's own explanation is the most
+// useful, and a failure to connect the least, because it would hide a certificate error.
+func explanatory(err error) int {
+	var op *net.OpError
+	switch {
+	case errors.As(err, new(*api.Problem)):
+		return 2
+	case errors.As(err, &op) && op.Op == "dial", errors.Is(err, errSilent):
+		return 0
+	}
+	return 1
 }
 
 // roundTrip performs one request. With canFailOver it gives up early on a replica that does

@@ -159,3 +159,17 @@ func TestAddressesAreLearnedAndSaved(t *testing.T) {
 		t.Error("a client that trusts every public CA follows advertised addresses")
 	}
 }
+
+func TestDeadReplicaDoesNotHideCertificateError(t *testing.T) {
+	t.Parallel()
+	untrusted := newTestReplica(t, respondOK)
+	c, err := NewWithAddresses(addressesOf(t, "https://127.0.0.1:1", untrusted.URL), "token", Trust{Fingerprint: strings.Repeat("ab", 32)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	c.Pause = func(context.Context, time.Duration) {}
+	if err := c.RevokeKey(t.Context(), "x"); err == nil || !strings.Contains(err.Error(), untrusted.URL) {
+		t.Errorf("got %v, want the error of %s", err, untrusted.URL)
+	}
+}

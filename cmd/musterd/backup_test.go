@@ -128,6 +128,9 @@ func TestBackupReportsWhatItCannotSave(t *testing.T) {
 	}
 	wantRun(t, 2, "recipient", "backup", "--dir", source, file)
 	fails("there is no muster database", "--dir", filepath.Join(work, "mistyped"))
+	unused := filepath.Join(t.TempDir(), "muster.db")
+	check(t, dbtest.CreateFile(t.Context(), unused))
+	fails("there is no muster database", "--store", unused)
 	fails("another master key", "--master-key-file", filepath.Join(newStateDir(t), "master.key"))
 	kernel := filepath.Join(source, "blobs", strings.TrimPrefix(kernelDigest, "sha256:"))
 	check(t, os.WriteFile(kernel, []byte("kernal"), 0o600))

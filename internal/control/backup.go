@@ -159,6 +159,9 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
 	if _, err := e.Get(db.HeadSeqQuery, nil, &b.Seq); err != nil {
 		return err
 	}
+	if b.Seq == 0 { // such as the file that a command without --store left beside a PostgreSQL replica
+		return db.ErrNoDatabase
+	}
 	used, err := store.ImageBlobs(e)
 	if err != nil {
 		return err

@@ -19,6 +19,9 @@ func (c *Control) checkBooters(ctx context.Context) (api.DoctorCheck, error) {
 	if err != nil || len(booters) == 0 {
 		return okCheck("none; only network boot needs one"), err
 	}
+	if c.checkNotRecovering(ctx) != nil {
+		return warningCheck("see muster recovery show", "unknown, because booters cannot report in recovery mode"), nil
+	}
 	needed, err := c.store.BootImages(ctx)
 	if err != nil {
 		return api.DoctorCheck{}, err

@@ -239,7 +239,9 @@ func (f *Fleet) checkBooters(l *itemList) {
 		b := &f.Booters[i]
 		booter := newSubject("booter "+b.Booter, api.RefBooter, b.Booter)
 		if state := f.booterStatus(b); state != BooterRunning {
-			l.add(api.AttentionBooterDown, booter, state+"; machines that depend on it cannot boot", "booter ls")
+			if !f.Recovering { // which refuses its reports
+				l.add(api.AttentionBooterDown, booter, state+"; machines that depend on it cannot boot", "booter ls")
+			}
 			continue
 		}
 		if problem := b.ClockProblem(); problem != "" {
