@@ -150,8 +150,9 @@ func TestDoctorFindsWhatHasAged(t *testing.T) {
 		p.wantCheck("node-certificates", `^warning: that of node `+h.node+` expires in 5 days`)
 
 		p.wantCheck("certificates", `^ok`)
-		p.advance(330 * day) // without a handshake, which would renew it
-		p.wantCheck("certificates", `^warning: the server certificate expires in \d+ days$`)
+		p.advance(330 * day)
+		p.ok(p.c.RefreshKeys(p.Context())) // renews the server certificate
+		p.wantCheck("certificates", `^ok: .*server 365 days`)
 		block, _ := pem.Decode(p.c.CA())
 		ca, err := x509.ParseCertificate(block.Bytes)
 		p.ok(err)

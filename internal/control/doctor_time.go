@@ -24,7 +24,7 @@ func (c *Control) checkCertificates(context.Context) (api.DoctorCheck, error) {
 	}
 	ca, server := c.authority.Expiry()
 	check("CA", ca, 180*day, "replace it with muster ca rotate") // every node must connect during a rotation
-	check("server", server, 30*day, "check that musterd can write to its state directory, where it renews the certificate")
+	check("server", server, 30*day, "musterd cannot renew it without the CA's key; finish the rotation with muster ca retire")
 	if c.siteCert != nil {
 		check("site", c.siteCert.Leaf().NotAfter, 14*day, "renew the files of --tls-cert and --tls-key")
 	}

@@ -109,7 +109,7 @@ func pagedLists(t testing.TB, s *Fleet) []pagedList {
 	}
 	nodes := one("nodes", "policy = 'in_service'", "node_id", set{"server_uuid": "id", "created_at": "at", "hostname": "id"})
 	registrations := one("registrations", "state = 'pending'", "server_uuid", set{"claim_hash": "NULL", "poll_hash": "NULL"})
-	audit := one("audit", "seq = 1", "subject", set{"seq": "i"})
+	audit := one("audit", "seq = 2", "subject", set{"seq": "i"})
 	tokens := func(ctx context.Context, f api.EnrollmentTokenFilter) (api.Page[api.EnrollmentToken], error) {
 		return s.EnrollmentTokens(ctx, startTime, f)
 	}
