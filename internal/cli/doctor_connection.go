@@ -44,7 +44,7 @@ func (a *app) probeAddresses(ctx context.Context, conn connection) ([]addressPro
 	var running sync.WaitGroup
 	defer running.Wait()
 	for i, address := range addresses {
-		f, err := a.dial(connection{url: address, ca: conn.ca, fingerprint: conn.fingerprint})
+		f, err := a.dial(connection{url: address, ca: conn.ca, caFile: conn.caFile, fingerprint: conn.fingerprint})
 		if err != nil {
 			return nil, err
 		}

@@ -246,6 +246,8 @@ func TestNodesKeepWhatTheDatabaseLost(t *testing.T) {
 			p.Errorf("a node whose declaration was repeated got %+v", a)
 		}
 		p.wantUnavailable(poll(rolledBack), api.TypeHeld)
+		p.wantUnavailable(rolledBack.pollBusy(p, 0, ""), api.TypeHeld) // as after enrolling again
+		p.wantUnavailable(poll(rolledBack), api.TypeHeld)
 		p.wantProblem(rolledBack.c.LinkReport(ctx, resource.Report{Generation: 3, Outcome: resource.OutcomeOK}), api.CodeConflict)
 		p.ok(accept(rolledBack))
 		if a := rolledBack.mustPoll(p, 3); a.Generation != 4 || a.Declaration.Resources[0].File.Content != "old" {

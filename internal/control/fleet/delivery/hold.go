@@ -130,7 +130,9 @@ func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, r
 }
 
 func (s *Service) updateHold(t *store.Tx, h hold, reported int64, mayRelease bool) (hold, error) {
-	if reported <= h.baseline {
+	// An agent forgets its declaration when it enrolls again, but its node still runs it.
+	forgot := h.restored && reported == 0 && (h.baseline > 0 || h.generation >= 0)
+	if reported <= h.baseline && !forgot {
 		return release(t, h)
 	}
 	if reported != h.generation {
