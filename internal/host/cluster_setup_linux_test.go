@@ -293,7 +293,7 @@ func (c *cluster) startReplicas() {
 	for i := range 3 {
 		m := c.addMember(fmt.Sprint("cp", i+1), 101+i)
 		c.replicas = append(c.replicas, m)
-		command := strings.NewReplacer(segment+"101", m.address, "/var/lib/muster", m.dir, "sslmode=verify-full", "sslmode=disable").Replace(c.example("MUSTER_STORE="))
+		command := strings.NewReplacer(segment+"101", m.address, "/var/lib/musterd", m.dir, "sslmode=verify-full", "sslmode=disable").Replace(c.example("MUSTER_STORE="))
 		command = strings.TrimSpace(strings.Replace(command, "\nmusterd ", "\nexec musterd ", 1)) + " " + strings.TrimSpace(c.example("--proxy-from"))
 		if i < 2 {
 			command += " --advertise " + m.url()
