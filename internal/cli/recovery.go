@@ -64,7 +64,7 @@ func (a *app) printRecovery(w io.Writer, r api.Recovery) {
 		for _, e := range r.LostChanges {
 			rows = append(rows, []string{e.At.UTC().Format(time.DateTime), sanitize(e.Actor), sanitize(e.Action), sanitize(e.Subject)})
 		}
-		fmt.Fprintln(w, "\nLost changes. The credentials that they revoked have been revoked again:")
+		fmt.Fprintln(w, "\nLost changes. The keys and passwords that they revoked have been revoked again:")
 		printTable(w, []string{"AT (UTC)", "ACTOR", "ACTION", "SUBJECT"}, rows)
 	}
 	if len(r.Held) > 0 {

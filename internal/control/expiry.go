@@ -47,6 +47,9 @@ func (c *Control) runMaintenance(ctx context.Context) {
 				c.log.Warn("cannot expire overdue state; will retry", "error", err)
 			}
 		case <-traces.C:
+			if c.checkNotRecovering(ctx) != nil {
+				continue
+			}
 			if err := c.store.ExpireTraces(ctx, c.now()); err != nil && ctx.Err() == nil {
 				c.log.Warn("cannot prune boot traces; will retry", "error", err)
 			}

@@ -21,8 +21,10 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// Files in the directory "history" of the state directory.
+// historyDir is the part of the state directory that holds these files.
 const (
+	historyDir = "history"
+
 	checkpointFile = "checkpoint"      // signed, and at most a tick old
 	journalFile    = "changes.jsonl"   // the audit entries that isNotable selects
 	oldJournalFile = "changes.1.jsonl" // its predecessor
@@ -64,7 +66,7 @@ func isNotable(e api.AuditEntry) bool {
 // openLocalHistory compares the state directory's record with the database, and enters recovery
 // mode if the database lacks part of it.
 func (c *Control) openLocalHistory(ctx context.Context) error {
-	l := &localHistory{dir: filepath.Join(c.cfg.Dir, "history")}
+	l := &localHistory{dir: filepath.Join(c.cfg.Dir, historyDir)}
 	if err := os.MkdirAll(l.dir, 0o700); err != nil {
 		return err
 	}

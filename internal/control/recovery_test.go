@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"filippo.io/age"
+
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
@@ -192,6 +194,26 @@ func TestRestoreRevivesNoCredential(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestRestoreKeepsSurvivingHistory(t *testing.T) {
+	t.Parallel()
+	p := newTestServer(t, "")
+	revoked, valid := p.createKey(), p.createKey()
+	identity, err := age.GenerateX25519Identity()
+	p.ok(err)
+	archive := filepath.Join(t.TempDir(), "muster.age")
+	p.ok(errorOf(control.Backup(t.Context(), control.Config{Dir: p.dir}, archive, []age.Recipient{identity.Recipient()})))
+	p.ok(p.admin.RevokeKey(t.Context(), revoked.ID))
+	p.whileStopped(func() {
+		old := p.dir
+		p.dir = t.TempDir()
+		p.ok(os.Rename(filepath.Join(old, "history"), filepath.Join(p.dir, "history")))
+		p.ok(errorOf(control.Restore(t.Context(), control.Config{Dir: p.dir}, archive, []age.Identity{identity})))
+	})
+	p.ok(p.admin.ResumeFromRecovery(t.Context()))
+	p.ok(p.tryKey(valid.Secret))
+	p.wantProblem(p.tryKey(revoked.Secret), api.CodeUnauthenticated)
 }
 
 // The state directory goes back with the database, so only the agents know.

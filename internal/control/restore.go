@@ -101,7 +101,7 @@ func (r *restoreJob) checkTarget(ctx context.Context) (err error) {
 		return err
 	}
 	for _, e := range entries {
-		if e.Name() != "lost+found" {
+		if e.Name() != "lost+found" && e.Name() != historyDir { // the history tells what was revoked since the backup
 			return fmt.Errorf("%s is not empty: it has %s; stop musterd and move the directory away, or use another --dir", r.cfg.Dir, e.Name())
 		}
 	}
