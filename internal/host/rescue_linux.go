@@ -33,7 +33,7 @@ type rescue struct {
 // runRescue runs a machine in rescue mode until ctx ends. The consoles come first, because
 // they must work without a network.
 func runRescue(ctx context.Context, e *env, args agent.Args, cmdline string) error {
-	r := &rescue{env: *e, args: args, identity: args.MAC}
+	r := &rescue{env: env{args: e.args, in: e.in, out: e.out, err: e.err, machine: e.machine, output: e.output}, args: args, identity: args.MAC}
 	r.status.Store("starting the network")
 	identifyErr := r.identify()
 	m := e.linuxMachine()
