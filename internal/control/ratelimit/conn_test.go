@@ -2,6 +2,7 @@ package ratelimit
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"io"
 	"log/slog"
@@ -230,7 +231,7 @@ func TestStalledRequestsEnd(t *testing.T) {
 
 func TestHTTP2Streams(t *testing.T) {
 	withPipeServer(t, func(t *testing.T, s *pipeServer) {
-		transport := &http.Transport{Protocols: s.http2, Dial: func(_, _ string) (net.Conn, error) { return s.dial("192.0.2.1"), nil }}
+		transport := &http.Transport{Protocols: s.http2, DialContext: func(context.Context, string, string) (net.Conn, error) { return s.dial("192.0.2.1"), nil }}
 		defer transport.CloseIdleConnections()
 		read := func(path string, after time.Duration) (string, error) {
 			resp, err := (&http.Client{Transport: transport}).Get("http://x" + path)

@@ -15,10 +15,8 @@ import (
 var (
 	registrationByClaimQuery     = db.Define("registrations/by-claim", `SELECT server_uuid, claim_hash FROM registrations WHERE claim_hash = $1`)
 	registrationByUsedClaimQuery = db.Define("registrations/by-used-claim", `SELECT server_uuid, claim_used FROM registrations WHERE claim_used = $1 LIMIT 1`)
-	claimCodeInUseQuery          = db.Define("registrations/claim-taken", `
-SELECT 1 FROM registrations WHERE claim_hash = $1 UNION ALL SELECT 1 FROM registrations WHERE claim_used = $1 LIMIT 1`)
-	registrationByPollQuery = db.Define("registrations/by-poll", `SELECT server_uuid, poll_hash FROM registrations WHERE poll_hash = $1`)
-	setSysinfoQuery         = db.Define("sysinfos/set", `
+	registrationByPollQuery      = db.Define("registrations/by-poll", `SELECT server_uuid, poll_hash FROM registrations WHERE poll_hash = $1`)
+	setSysinfoQuery              = db.Define("sysinfos/set", `
 INSERT INTO sysinfos (server_uuid, document) VALUES ($1, $2)
 ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document`)
 

@@ -196,6 +196,9 @@ func newClaimCode(t *store.Tx) (string, error) {
 		}
 		code := api.ClaimCode(n)
 		_, taken, err := findByClaimCode(t, registrationByClaimQuery, code)
+		if err == nil && !taken { // approving a code again must not approve another machine
+			_, taken, err = findByClaimCode(t, registrationByUsedClaimQuery, code)
+		}
 		if err != nil || !taken {
 			return code, err
 		}
