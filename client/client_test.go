@@ -175,6 +175,7 @@ func TestCallEndsWithContext(t *testing.T) {
 	c, _ := newTestClient(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		cancel()
 		<-r.Context().Done()
+		panic(http.ErrAbortHandler) // returning would send a response, which the client might still read
 	})
 	if _, err := api.All(ctx, c.Nodes, api.NodeFilter{}); !errors.Is(err, context.Canceled) {
 		t.Errorf("%v", err)
