@@ -70,7 +70,7 @@ groups:
           description: For the site certificate, renew the files of --tls-cert and --tls-key. musterd renews its server certificate itself, if it can write to its state directory.
 
       - alert: MusterDoctorCheckFailing
-        expr: muster_doctor_status{check=~"schema|disk-space|audit-log|server-clocks|images|backup"} > 0
+        expr: muster_doctor_status{check=~"schema|disk-space|audit-log|server-clocks|images"} > 0
         for: 15m
         labels:
           severity: warning
