@@ -71,20 +71,20 @@ func archiveFile(c *Control, a db.Archive) (path string) {
 
 func TestArchiveTakesOnlyOldEntries(t *testing.T) {
 	t.Parallel()
-	c, now := openControl(t)
+	c, clock := openControl(t)
 	ctx := t.Context()
-	addEntries(t, c, now.AddDate(50, 0, 0), 1) // from a wrong clock
-	old := addEntries(t, c, *now, maxArchiveEntries+20)
-	*now = now.Add(pastRetention)
-	addEntries(t, c, now.Add(-DefaultAuditRetention), 1)
+	addEntries(t, c, clock.now().AddDate(50, 0, 0), 1) // from a wrong clock
+	old := addEntries(t, c, clock.now(), maxArchiveEntries+20)
+	clock.advance(pastRetention)
+	addEntries(t, c, clock.now().Add(-DefaultAuditRetention), 1)
 	addEntries(t, c, time.Unix(0, 0), 1) // also from a wrong clock
-	addEntries(t, c, *now, 2*minLiveEntries)
+	addEntries(t, c, clock.now(), 2*minLiveEntries)
 	mustSucceed(t, c.ApplyRetention(ctx))
 	if a := archivedTo(t, c); a.First != maxArchiveEntries+1 || a.Last != old.Seq {
 		t.Fatalf("the second archive has entries %d to %d, want the rest up to %d", a.First, a.Last, old.Seq)
 	}
 
-	*now = now.Add(pastRetention)
+	clock.advance(pastRetention)
 	head := addEntries(t, c, time.Unix(0, 0), 1)
 	mustSucceed(t, c.ApplyRetention(ctx))
 	if a := archivedTo(t, c); a.Last != head.Seq-minLiveEntries {
@@ -132,11 +132,11 @@ func TestArchiveDeletesNothingUnverified(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c, now := openControl(t)
-			addEntries(t, c, *now, 150)
-			*now = now.Add(pastRetention)
+			c, clock := openControl(t)
+			addEntries(t, c, clock.now(), 150)
+			clock.advance(pastRetention)
 			mustSucceed(t, c.ApplyRetention(t.Context()))
-			addEntries(t, c, *now, 20)
+			addEntries(t, c, clock.now(), 20)
 			before := archivedTo(t, c)
 			spoil(t, c)
 			if err := c.ApplyRetention(t.Context()); err == nil || archivedTo(t, c) != before {
@@ -180,13 +180,13 @@ func TestVerifyCoversArchives(t *testing.T) {
 		}, "did not archive them", false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c, now := openControl(t)
+			c, clock := openControl(t)
 			ctx := t.Context()
-			early := addEntries(t, c, *now, 10)
+			early := addEntries(t, c, clock.now(), 10)
 			var archives []db.Archive
 			for range 2 {
-				addEntries(t, c, *now, 120)
-				*now = now.Add(pastRetention)
+				addEntries(t, c, clock.now(), 120)
+				clock.advance(pastRetention)
 				mustSucceed(t, c.ApplyRetention(ctx))
 				archives = append(archives, archivedTo(t, c))
 			}
@@ -208,19 +208,19 @@ func TestVerifyCoversArchives(t *testing.T) {
 // These come from entries that are archived, and are read again after a restart.
 func TestExcerptsOutliveTheArchive(t *testing.T) {
 	t.Parallel()
-	c, now := openControl(t)
+	c, clock := openControl(t)
 	ctx := t.Context()
-	mustSucceed(t, c.store.RecordBackup(ctx, *now, root, 1, 1), c.store.RecordBackup(ctx, now.Add(time.Hour), root, 2, 1))
-	addEntries(t, c, *now, 150)
+	mustSucceed(t, c.store.RecordBackup(ctx, clock.now(), root, 1, 1), c.store.RecordBackup(ctx, clock.now().Add(time.Hour), root, 2, 1))
+	addEntries(t, c, clock.now(), 150)
 	read := func() string {
-		state, stateErr := c.store.NewFleetReader().Read(ctx, *now)
+		state, stateErr := c.store.NewFleetReader().Read(ctx, clock.now())
 		backup, backupErr := c.store.LastBackup(ctx)
 		start, startErr := c.store.FirstStart(ctx, "admin")
 		mustSucceed(t, stateErr, backupErr, startErr)
 		return fmt.Sprint("planner seed ", state.Seed, ", last backup ", backup, ", first start ", start)
 	}
 	before := read()
-	*now = now.Add(pastRetention)
+	clock.advance(pastRetention)
 	mustSucceed(t, c.ApplyRetention(ctx))
 	if after := read(); after != before || archivedTo(t, c).Last == 0 {
 		t.Errorf("before: %s\nafter:  %s", before, after)
@@ -229,13 +229,13 @@ func TestExcerptsOutliveTheArchive(t *testing.T) {
 
 func TestWebhookFallsBehindTheArchive(t *testing.T) {
 	t.Parallel()
-	c, now := openControl(t)
+	c, clock := openControl(t)
 	ctx := t.Context()
-	_, err := c.store.AddWebhook(ctx, *now, root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/", Kinds: []string{"key"}})
+	_, err := c.store.AddWebhook(ctx, clock.now(), root, api.AddWebhookRequest{Name: "w", URL: "http://127.0.0.1:1/", Kinds: []string{"key"}})
 	newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
-	mustSucceed(t, err, c.store.QueueWebhookEvents(ctx, *now, "w"))
-	addEntries(t, c, *now, 150)
-	*now = now.Add(pastRetention)
+	mustSucceed(t, err, c.store.QueueWebhookEvents(ctx, clock.now(), "w"))
+	addEntries(t, c, clock.now(), 150)
+	clock.advance(pastRetention)
 	mustSucceed(t, c.ApplyRetention(ctx), c.deliverEvents(ctx, "w"))
 	if d, err := c.store.WebhookDelivery(ctx, "w", 1); err != nil || d.State != api.DeliveryFailed || !strings.Contains(d.Error, "has been archived") {
 		t.Errorf("%+v, %v", d, err)

@@ -67,11 +67,11 @@ func TestRefusalsAreNotChanges(t *testing.T) {
 
 func TestRefusalsOutlastDatabaseOutage(t *testing.T) {
 	t.Parallel()
-	c, now := openControl(t)
+	c, clock := openControl(t)
 	c.store.InjectFault(func(*sql.Conn, string) error { return errors.New("disk failure") })
 	for range 50 {
 		refuseAnonymous(c, "192.0.2.1")
-		*now = now.Add(time.Hour)
+		clock.advance(time.Hour)
 		if c.saveRefusals(t.Context(), c.refusals.TakeDue) == nil {
 			t.Fatal("the write succeeded")
 		}

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -28,16 +29,25 @@ func migratedDir(t *testing.T) string {
 	return dir
 }
 
-// openControl returns a control plane that does not serve, and its adjustable clock.
-func openControl(t *testing.T) (*Control, *time.Time) {
+// A testClock is set by a test and read by the control plane's goroutines.
+type testClock struct {
+	start   time.Time
+	elapsed atomic.Int64
+}
+
+func (c *testClock) now() time.Time          { return c.start.Add(time.Duration(c.elapsed.Load())) }
+func (c *testClock) advance(d time.Duration) { c.elapsed.Add(int64(d)) }
+
+// openControl returns a control plane that does not serve, and its clock.
+func openControl(t *testing.T) (*Control, *testClock) {
 	t.Helper()
-	now := time.Now()
-	c, err := Open(t.Context(), Config{Dir: migratedDir(t), Now: func() time.Time { return now }})
+	clock := &testClock{start: time.Now()}
+	c, err := Open(t.Context(), Config{Dir: migratedDir(t), Now: clock.now})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	return c, &now
+	return c, clock
 }
 
 var root = api.Caller{Operator: "ada", Role: api.Admin}
@@ -54,7 +64,7 @@ func newKey(t *testing.T, c *Control, n api.CreateKeyRequest) api.CreatedKey {
 // The request after a revocation fails, even if the key was cached or another process
 // revoked it.
 func TestRevocationIsImmediate(t *testing.T) {
-	c, now := openControl(t)
+	c, clock := openControl(t)
 	master, err := loadMasterKey(filepath.Join(c.cfg.Dir, "master.key"))
 	if err != nil {
 		t.Fatal(err)
@@ -67,8 +77,8 @@ func TestRevocationIsImmediate(t *testing.T) {
 	for name, revoke := range map[string]func(id string) error{
 		"here": func(id string) error { return c.As(root).RevokeKey(t.Context(), id) },
 		"there": func(id string) error {
-			err := other.RevokeKey(t.Context(), *now, root, id)
-			*now = now.Add(cacheLag) // the documented bound
+			err := other.RevokeKey(t.Context(), clock.now(), root, id)
+			clock.advance(cacheLag) // the documented bound
 			return err
 		},
 	} {
@@ -120,13 +130,13 @@ func TestRevokingEventsFlushCache(t *testing.T) {
 
 // An expired key is rejected within the documented bound.
 func TestExpiredKey(t *testing.T) {
-	c, now := openControl(t)
+	c, clock := openControl(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull, ExpiresIn: 60})
-	*now = now.Add(59 * time.Second)
+	clock.advance(59 * time.Second)
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
 		t.Fatal(err)
 	}
-	*now = now.Add(time.Second + cacheTTL)
+	clock.advance(time.Second + cacheTTL)
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); !api.IsCode(err, api.CodeUnauthenticated) {
 		t.Errorf("%v", err)
 	}
@@ -134,7 +144,7 @@ func TestExpiredKey(t *testing.T) {
 
 // The cache authenticates no caller while the database is unavailable.
 func TestAuthCacheFailsClosed(t *testing.T) {
-	c, now := openControl(t)
+	c, clock := openControl(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
 	for range 2 {
 		if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
@@ -142,7 +152,7 @@ func TestAuthCacheFailsClosed(t *testing.T) {
 		}
 	}
 	c.store.Close()
-	*now = now.Add(cacheLag)
+	clock.advance(cacheLag)
 	if caller, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err == nil {
 		t.Errorf("authenticated %v without a database", caller)
 	}
@@ -151,25 +161,25 @@ func TestAuthCacheFailsClosed(t *testing.T) {
 // A caller that arrived before a feed read shares that read, regardless of later
 // commits. A caller that arrived after it needs a new one.
 func TestAuthCacheSharesFeedReads(t *testing.T) {
-	c, now := openControl(t)
+	c, clock := openControl(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil {
 		t.Fatal(err)
 	}
 	readsAtArrival := c.keys.readsStarted.Load()
-	c.keys.refresh(t.Context(), *now)
+	c.keys.refresh(t.Context(), clock.now())
 	newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeBooter})
 	c.store.Close() // any further read fails
-	if !c.keys.catchUp(t.Context(), *now, readsAtArrival) {
+	if !c.keys.catchUp(t.Context(), clock.now(), readsAtArrival) {
 		t.Error("a caller that arrived before the feed read caused another read")
 	}
-	if c.keys.catchUp(t.Context(), *now, c.keys.readsStarted.Load()) {
+	if c.keys.catchUp(t.Context(), clock.now(), c.keys.readsStarted.Load()) {
 		t.Error("a caller that arrived after the feed read reused it")
 	}
 }
 
 func TestGuessesAreLimited(t *testing.T) {
-	c, now := openControl(t)
+	c, clock := openControl(t)
 	k := newKey(t, c, api.CreateKeyRequest{Scope: api.ScopeFull})
 	guess := k.Secret[:len(k.Secret)-12] + "AAAAAAAAAAAA"
 	var err error
@@ -185,7 +195,7 @@ func TestGuessesAreLimited(t *testing.T) {
 	if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, "192.0.2.66"); err != nil {
 		t.Errorf("valid key from the throttled address: %v", err)
 	}
-	*now = now.Add(time.Minute)
+	clock.advance(time.Minute)
 	if _, err = c.Authenticate(t.Context(), httpapi.Credentials{Bearer: guess}, "192.0.2.66"); !api.IsCode(err, api.CodeUnauthenticated) {
 		t.Errorf("a minute later: %v", err)
 	}

@@ -16,7 +16,7 @@ import (
 
 // A blob is deleted with the last image that references it, and not earlier.
 func TestBlobIsDeletedWithLastImage(t *testing.T) {
-	c, now := openControl(t)
+	c, clock := openControl(t)
 	s := c.As(root)
 	put := func(content string) api.ImageFile {
 		d := image.DigestOf([]byte(content))
@@ -59,7 +59,7 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 	remove("young")
 	wantBlobs("within a day", map[string]bool{"kernel": true, "old": true, "newer": true, "other": true, "young": true, "orphan": true})
 
-	*now = now.Add(25 * time.Hour)
+	clock.advance(25 * time.Hour)
 	if ok, err := s.HasBlob(t.Context(), orphan.Digest); !ok || err != nil {
 		t.Fatal(ok, err)
 	}
@@ -67,10 +67,10 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 	wantBlobs("a day later", map[string]bool{"kernel": true, "old": true, "newer": true, "other": false, "young": false, "orphan": true})
 
 	// After HasBlob returns true, the blob can be referenced for a day.
-	*now = now.Add(23 * time.Hour)
+	clock.advance(23 * time.Hour)
 	remove("no such image")
 	add(made("c", kernel, orphan))
-	*now = now.Add(25 * time.Hour)
+	clock.advance(25 * time.Hour)
 	remove("a")
 	wantBlobs("after removing two images", map[string]bool{"kernel": true, "old": false, "newer": false, "orphan": true})
 
@@ -83,7 +83,7 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 	add(made("b", kernel, other))
 	remove("b")
 	remove("c")
-	*now = now.Add(25 * time.Hour)
+	clock.advance(25 * time.Hour)
 	remove("no such image")
 	if left, err := c.blobs.Images.List(t.Context()); err != nil || len(left) != 0 {
 		t.Errorf("remaining blobs: %v %v", left, err)
@@ -93,13 +93,13 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 // An image added after collection has read the manifests keeps its blobs, because it
 // touched them.
 func TestCollectionKeepsTouchedBlobs(t *testing.T) {
-	c, now := openControl(t)
+	c, clock := openControl(t)
 	content := []byte("kernel")
 	d := image.DigestOf(content)
 	if err := c.As(root).PutBlob(t.Context(), d, int64(len(content)), iotest.OneByteReader(bytes.NewReader(content))); err != nil {
 		t.Fatal(err)
 	}
-	*now = now.Add(48 * time.Hour)
+	clock.advance(48 * time.Hour)
 	i := api.Image{Variants: []api.ImageVariant{{Files: []api.ImageFile{{Digest: d}}}}}
 	if missing, err := c.missingFiles(t.Context(), i); len(missing) != 0 || err != nil {
 		t.Fatal(missing, err)
@@ -114,12 +114,12 @@ func TestCollectionKeepsTouchedBlobs(t *testing.T) {
 
 // Nothing is collected if the manifests cannot be read.
 func TestCollectionNeedsManifests(t *testing.T) {
-	c, now := openControl(t)
+	c, clock := openControl(t)
 	file := filepath.Join(c.cfg.Dir, "blobs", image.DigestOf([]byte("x"))[len("sha256:"):])
 	if err := os.WriteFile(file, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	*now = now.Add(48 * time.Hour)
+	clock.advance(48 * time.Hour)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := c.collectBlobs(ctx); err == nil {

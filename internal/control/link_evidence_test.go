@@ -11,15 +11,15 @@ import (
 // An evidenceFixture is one node and two replicas that share a database and a clock.
 type evidenceFixture struct {
 	*testing.T
-	now  time.Time
+	*testClock
 	a, b *Control
 	node api.Caller
 }
 
 func newEvidenceFixture(t *testing.T) *evidenceFixture {
 	t.Parallel()
-	f := &evidenceFixture{T: t, now: time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)}
-	a, err := Open(t.Context(), Config{Dir: migratedDir(t), Now: func() time.Time { return f.now }})
+	f := &evidenceFixture{T: t, testClock: &testClock{start: time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)}}
+	a, err := Open(t.Context(), Config{Dir: migratedDir(t), Now: f.now})
 	f.ok(err)
 	t.Cleanup(func() { a.Close() })
 	f.a, f.b = a, &Control{cfg: a.cfg, now: a.now, store: a.store, opened: a.opened, presence: &presenceTracker{nodes: map[string]*nodePresence{}}}
@@ -37,7 +37,7 @@ func (f *evidenceFixture) ok(err error) {
 // poll begins a poll a second after the previous step.
 func (f *evidenceFixture) poll(c *Control, p api.LinkPoll) *Poll {
 	f.Helper()
-	f.now = f.now.Add(time.Second)
+	f.advance(time.Second)
 	q, err := c.BeginPoll(f.Context(), f.node, p)
 	f.ok(err)
 	f.asksForProbe(q)
@@ -57,8 +57,8 @@ func (f *evidenceFixture) expect(when string, linked bool, age time.Duration) {
 	for i, c := range []*Control{f.a, f.b} {
 		n, err := c.store.Node(f.Context(), f.node.NodeID)
 		f.ok(err)
-		c.presence.fillLink(f.now, &n.Node)
-		if got := evidenceAge(n.Link, f.now); n.Link.Linked != linked || got != age {
+		c.presence.fillLink(f.now(), &n.Node)
+		if got := evidenceAge(n.Link, f.now()); n.Link.Linked != linked || got != age {
 			f.Errorf("%s, replica %d: linked %v, age %v; want %v, %v", when, i, n.Link.Linked, got, linked, age)
 		}
 	}
@@ -89,9 +89,9 @@ func TestProbeGivesEvidence(t *testing.T) {
 	changed := f.a.store.Changed()
 	f.poll(f.a, api.LinkPoll{Capability: api.Capability, Probed: true})
 	<-changed // wakes the planner
-	f.now = f.now.Add(3 * time.Second)
+	f.advance(3 * time.Second)
 	f.expect("after a probe", true, 3*time.Second)
-	f.now = f.now.Add(-time.Minute)
+	f.advance(-time.Minute)
 	f.expect("after the clock was set back", true, noEvidence)
 }
 
@@ -119,12 +119,12 @@ func TestBrokenPollDisconnects(t *testing.T) {
 	_, err := f.a.As(f.node).LinkNext(closed, api.LinkPoll{Capability: api.Capability})
 	f.ok(err)
 	f.expect("after the poll broke", true, noEvidence)
-	f.now = f.now.Add(brokenLinkGrace)
+	f.advance(brokenLinkGrace)
 	f.expect("without another poll", false, noEvidence)
 
 	f.poll(f.b, api.LinkPoll{Capability: api.Capability, Busy: true}).End()
 	f.ok(f.b.SaveLinks(t.Context()))
-	f.now = f.now.Add(api.LinkBusyInterval)
+	f.advance(api.LinkBusyInterval)
 	f.expect("during a long apply", true, noEvidence)
 }
 
@@ -133,13 +133,13 @@ func TestAbandonedPollDoesNotDisconnect(t *testing.T) {
 	f := newEvidenceFixture(t)
 	abandoned := f.poll(f.a, api.LinkPoll{Capability: api.Capability})
 	f.poll(f.b, api.LinkPoll{Capability: api.Capability, Missed: true})
-	f.now = f.now.Add(time.Second)
+	f.advance(time.Second)
 	f.ok(abandoned.MarkBroken(t.Context()))
 	abandoned.End()
 	f.ok(f.a.SaveLinks(t.Context()))
-	f.now = f.now.Add(time.Second)
+	f.advance(time.Second)
 	f.ok(f.b.SaveLinks(t.Context()))
-	f.now = f.now.Add(2 * brokenLinkGrace)
+	f.advance(2 * brokenLinkGrace)
 	f.expect("while polling the other replica", true, noEvidence)
 }
 
@@ -151,9 +151,9 @@ func TestNextPlan(t *testing.T) {
 		due    bool
 	}{
 		{api.PlanReport{}, 0, false},
-		{api.PlanReport{RetryAt: f.now.Add(7 * time.Second)}, 7 * time.Second, true},
-		{api.PlanReport{RetryAt: f.now.Add(-time.Second), Probes: []string{"n"}}, 0, true},
-		{api.PlanReport{RetryAt: f.now.Add(time.Hour), Probes: []string{"n"}}, evidenceInterval, true},
+		{api.PlanReport{RetryAt: f.now().Add(7 * time.Second)}, 7 * time.Second, true},
+		{api.PlanReport{RetryAt: f.now().Add(-time.Second), Probes: []string{"n"}}, 0, true},
+		{api.PlanReport{RetryAt: f.now().Add(time.Hour), Probes: []string{"n"}}, evidenceInterval, true},
 		{api.PlanReport{Probes: []string{"n"}}, evidenceInterval, true},
 	} {
 		f.a.planning.setReport(c.report)

@@ -14,7 +14,7 @@ func TestLinkDeliversSSHKeys(t *testing.T) {
 	setKeys := func(keys []string) {
 		p := api.DefaultBootPolicy()
 		p.SSHKeys = keys
-		_, err := f.a.store.SetBootPolicy(t.Context(), f.now, api.Caller{Operator: "ada", Role: api.Admin}, p)
+		_, err := f.a.store.SetBootPolicy(t.Context(), f.now(), api.Caller{Operator: "ada", Role: api.Admin}, p)
 		f.ok(err)
 	}
 	check := func(digest string) (*[]string, bool) {

@@ -15,8 +15,8 @@ import (
 // node's link.
 func TestPlanSkipsIdleFleet(t *testing.T) {
 	t.Parallel()
-	now := time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
-	c, err := Open(t.Context(), Config{Budget: &api.Budget{}, Dir: migratedDir(t), Now: func() time.Time { return now }})
+	clock := &testClock{start: time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)}
+	c, err := Open(t.Context(), Config{Budget: &api.Budget{}, Dir: migratedDir(t), Now: clock.now})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +48,7 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 				return
 			}
 			wait, _ := c.NextPlan()
-			now = now.Add(wait)
+			clock.advance(wait)
 		}
 		t.Fatalf("planning never becomes idle: %+v", c.planning.report)
 	}
@@ -58,7 +58,7 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 		t.Fatal("a new fleet was not planned")
 	}
 	settle()
-	if _, at := c.LastPlan(); !at.Equal(now) {
+	if _, at := c.LastPlan(); !at.Equal(clock.now()) {
 		t.Errorf("last plan time = %v", at)
 	}
 	for _, step := range []struct {
@@ -73,7 +73,7 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 			}
 			poll.end()
 		}},
-		{"a node disconnects", func() { now = now.Add(2 * linkGrace) }},
+		{"a node disconnects", func() { clock.advance(2 * linkGrace) }},
 	} {
 		step.do()
 		if !replanned() {

@@ -26,9 +26,9 @@ func TestStatusIsCachedWhileNothingChanges(t *testing.T) {
 	// Every read below would wait forever if it needed the planner's lock.
 	f.a.planning.pass.Lock()
 	defer f.a.planning.pass.Unlock()
-	read := f.now
+	read := f.now()
 	f.status()
-	f.now = f.now.Add(currentFor / 2)
+	f.advance(currentFor / 2)
 	if s := f.status(); !s.AsOf.Equal(read) || !s.PlannedAt.IsZero() {
 		t.Errorf("as of %v, planned at %v; want the first read and no plan", s.AsOf, s.PlannedAt)
 	}
@@ -40,16 +40,16 @@ func TestStatusIsCachedWhileNothingChanges(t *testing.T) {
 	f.ok(err)
 
 	f.importMachine("LATER")
-	if s := f.status(); s.Machines["expected"] != 1 || !s.AsOf.Equal(f.now) {
+	if s := f.status(); s.Machines["expected"] != 1 || !s.AsOf.Equal(f.now()) {
 		t.Errorf("after an import: %+v", s)
 	}
 	f.a.planning.setReport(api.PlanReport{Refused: []api.PlanLine{{Text: "no room"}, {Text: planningStopped + "earlier"}}})
 	if s := f.status(); s.AttentionTotals["plan_refused"] != 1 {
 		t.Errorf("after a plan: %+v", s.Attention)
 	}
-	f.now = f.now.Add(-time.Hour)
-	if s := f.status(); !s.AsOf.Equal(f.now) {
-		t.Errorf("after the clock was set back: as of %v, want %v", s.AsOf, f.now)
+	f.advance(-time.Hour)
+	if s := f.status(); !s.AsOf.Equal(f.now()) {
+		t.Errorf("after the clock was set back: as of %v, want %v", s.AsOf, f.now())
 	}
 }
 
@@ -66,12 +66,12 @@ func TestStatusFollowsConnections(t *testing.T) {
 		poll, err := f.a.presence.beginPoll(f.a.now, f.node.NodeID, api.LinkPoll{Capability: api.Capability}, 0)
 		f.ok(err)
 		poll.end()
-		f.a.presence.markSaved(f.now, f.a.presence.unsavedNodes(f.now))
+		f.a.presence.markSaved(f.now(), f.a.presence.unsavedNodes(f.now()))
 	}
 	expect("at first", "disconnected")
 	connect()
 	expect("after a poll", "connected")
-	f.now = f.now.Add(2 * linkGrace)
+	f.advance(2 * linkGrace)
 	expect("after a silence", "disconnected")
 	connect()
 	expect("after another poll", "connected")
@@ -81,12 +81,12 @@ func TestStatusOfLargeFleet(t *testing.T) {
 	f := newEvidenceFixture(t)
 	cache, admin, ctx := f.a.status, f.a.As(root), t.Context()
 	cache.smallFleet, cache.refreshing = 0, true // the test runs the background refresh itself
-	read := f.now
+	read := f.now()
 	f.status()
 
 	// No build can run, and yet operators see their changes to a machine.
 	cache.building <- struct{}{}
-	f.now = f.now.Add(10 * time.Second)
+	f.advance(10 * time.Second)
 	brief, stop := context.WithTimeout(ctx, 20*time.Second)
 	defer stop()
 	if _, err := admin.MachineView(brief, "DELETED"); !api.IsCode(err, api.CodeNotFound) {
@@ -115,8 +115,8 @@ func TestStatusOfLargeFleet(t *testing.T) {
 		t.Errorf("a machine that is newer than the snapshot: %+v, %v", d, err)
 	}
 	f.importMachine("LATER2")
-	f.now = f.now.Add(maxStatusAge + time.Second)
-	if s := f.status(); s.Machines["expected"] != 2 || !s.AsOf.Equal(f.now) {
+	f.advance(maxStatusAge + time.Second)
+	if s := f.status(); s.Machines["expected"] != 2 || !s.AsOf.Equal(f.now()) {
 		t.Errorf("an old snapshot was served: %+v", s)
 	}
 
