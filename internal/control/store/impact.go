@@ -133,9 +133,10 @@ func (t *Tx) loadPlacementRules() (in *planner.Input, err error) {
 	}); err != nil {
 		return nil, err
 	}
-	nodes, err := FindLiveNodes(t)
-	for _, n := range nodes {
+	err = t.Each(liveNodesQuery, nil, func(scan func(...any) error) error {
+		n, err := ScanNode(scan)
 		in.Nodes = append(in.Nodes, planner.Node{ID: n.ID, Hostname: n.Hostname, Serial: n.Serial, Policy: n.Policy, State: n.State, Labels: n.Labels, Disks: disks[n.ID]})
-	}
+		return err
+	})
 	return in, err
 }

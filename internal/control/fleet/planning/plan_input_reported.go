@@ -120,7 +120,9 @@ func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
 				owned[i].Applied = nil
 			}
 		}
-		reported.Owned = owned
+		if reported.Owned = owned; cap(owned) > len(owned) {
+			reported.Owned = slices.Clone(owned)
+		}
 		return err
 	case store.HealthMirror:
 		reported.Health, reported.HealthAt = nil, db.FromMicros(reportedAt)
