@@ -10,11 +10,8 @@ import (
 	"testing"
 )
 
-// TestMain runs the operator subprocess if operatorEnv is set.
 func TestMain(m *testing.M) {
-	if os.Getenv(operatorEnv) != "" {
-		exitWith(runOperator())
-	}
+	runIfSubprocess()
 	os.Exit(m.Run())
 }
 

@@ -7,7 +7,8 @@
 //
 // It measures the time to enroll and connect all hosts, to deploy a module on every
 // node and to update it; the cost of an idle fleet; and recovery from a musterd crash
-// and from a fleet-wide power loss.
+// and from a fleet-wide power loss. Last it measures the floor: the same connections to a
+// server that does nothing else.
 //
 // By default one musterd uses SQLite. With -replicas, several share a private PostgreSQL
 // server and the hosts are spread evenly over them; their CPU time and memory are added up.
@@ -25,6 +26,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"os/signal"
 	"syscall"
 	"time"
@@ -42,9 +44,7 @@ type settings struct {
 }
 
 func main() {
-	if os.Getenv(operatorEnv) != "" {
-		exitWith(runOperator())
-	}
+	runIfSubprocess()
 	s := settings{samples: 11}
 	reads := flag.Bool("reads", false, "compare the latency of the status and the lists with that in a fleet of 100 hosts")
 	flag.IntVar(&s.hosts, "hosts", 5000, "number of simulated hosts")
@@ -64,6 +64,30 @@ func main() {
 	}
 	_, err := run(ctx, s)
 	exitWith(err)
+}
+
+// subprocess returns a command that runs this program with one more environment variable.
+func subprocess(variable string) (*exec.Cmd, error) {
+	program, err := os.Executable()
+	cmd := exec.Command(program)
+	cmd.Env, cmd.Stderr = append(os.Environ(), variable), os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return cmd, err
+}
+
+func stopSubprocess(cmd *exec.Cmd) {
+	_ = cmd.Process.Kill() // it may have exited already
+	_ = cmd.Wait()
+}
+
+// runIfSubprocess does not return if the environment selects a subprocess.
+func runIfSubprocess() {
+	if os.Getenv(operatorEnv) != "" {
+		exitWith(runOperator())
+	}
+	if os.Getenv(floorEnv) != "" {
+		exitWith(runFloor())
+	}
 }
 
 // exitWith prints err, if any, and exits.
@@ -103,7 +127,16 @@ func run(ctx context.Context, s settings) (result, error) {
 	if err := f.verifyFleet(); err != nil {
 		return f.result, err
 	}
-	return f.result, f.printFirstStatus()
+	if err := f.printFirstStatus(); err != nil {
+		return f.result, err
+	}
+	f.powerOff()
+	f.running.Wait()
+	floor, err := f.measureFloor()
+	if err == nil {
+		fmt.Printf("the return after a power loss takes %.2f times the CPU time of the floor\n", f.result.phases[len(f.result.phases)-1].cpuSeconds/floor.Seconds())
+	}
+	return f.result, err
 }
 
 // raiseFileLimit raises the open file limit of this process and musterd. Each host has

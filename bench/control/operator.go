@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"muster.internal/bench/plane"
@@ -37,14 +36,11 @@ type operatorConfig struct {
 	CA               []byte
 }
 
-func newOperator(m *plane.Musterd, node string) (*operator, error) {
-	program, err := os.Executable()
-	if err != nil {
+func newOperator(m *plane.Musterd, node string) (_ *operator, err error) {
+	o := new(operator)
+	if o.cmd, err = subprocess(operatorEnv + "=1"); err != nil {
 		return nil, err
 	}
-	o := &operator{cmd: exec.Command(program)}
-	o.cmd.Env, o.cmd.Stderr = append(os.Environ(), operatorEnv+"=1"), os.Stderr
-	o.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	in, err := o.cmd.StdinPipe()
 	if err != nil {
 		return nil, err
@@ -83,10 +79,7 @@ func (o *operator) collectStats() (wait time.Duration, failed int64, err error) 
 	return wait, failed, nil
 }
 
-func (o *operator) close() {
-	_ = o.cmd.Process.Kill() // it may have exited already
-	_ = o.cmd.Wait()
-}
+func (o *operator) close() { stopSubprocess(o.cmd) }
 
 // A latencyTracker measures the operator's requests.
 type latencyTracker struct {

@@ -56,11 +56,11 @@ func readFamilyCPU(root int) (sum time.Duration) {
 	return sum
 }
 
-func readUsage(m *plane.Musterd) (c usage, err error) {
-	if c.cpu, _, err = readCPU(m.Pid()); err != nil {
+func readProcessUsage(pid int) (c usage, err error) {
+	if c.cpu, _, err = readCPU(pid); err != nil {
 		return c, err
 	}
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", m.Pid()))
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return c, err
 	}
@@ -75,7 +75,15 @@ func readUsage(m *plane.Musterd) (c usage, err error) {
 		}
 	}
 	if c.resident == 0 {
-		return c, errors.New("musterd has exited")
+		return c, errors.New("the server has exited")
+	}
+	return c, nil
+}
+
+func readUsage(m *plane.Musterd) (usage, error) {
+	c, err := readProcessUsage(m.Pid())
+	if err != nil {
+		return c, err
 	}
 	files, err := filepath.Glob(filepath.Join(m.Dir, "*.db*"))
 	for _, f := range files {
