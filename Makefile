@@ -67,7 +67,7 @@ package: build ## build deb, rpm and Arch packages, tarballs and the SmartOS age
 	scripts/package $(VERSION)
 	@ls -l dist | awk 'NR>1 {printf "%-52s %5.1f MiB\n", $$NF, $$5/1048576}'
 
-packages: ## install the Debian packages that the tests need
+packages: ## install the programs that the tests need
 	scripts/packages
 
 bench: ## compare the booter with Kea, coredhcp, dnsmasq, atftpd and nginx; needs root (BENCH='-rounds 3')

@@ -22,8 +22,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/control/blob/blobtest"
 	"muster.internal/internal/sys/ctxtime"
-	"muster.internal/internal/testbed"
 )
 
 const (
@@ -43,7 +43,7 @@ func TestClusterForReal(t *testing.T) {
 	if os.Getenv("MUSTER_SLOW") == "" {
 		t.Skip("run it with make cluster")
 	}
-	testbed.Program(t, "weed")
+	blobtest.Weed(t)
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return

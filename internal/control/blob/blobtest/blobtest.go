@@ -49,13 +49,26 @@ func InMemory(t testing.TB) (location string, stop func()) {
 	return useServer(t, server.URL), server.Close
 }
 
-// SeaweedFS starts a real server. It skips the test unless MUSTER_SLOW is set and the
-// program weed is installed.
-func SeaweedFS(t testing.TB) (location string, stop func()) {
-	weed, err := exec.LookPath("weed")
-	if err != nil || os.Getenv("MUSTER_SLOW") == "" {
-		t.Skip("needs MUSTER_SLOW=1 and weed, from the conda-forge package seaweedfs")
+// Weed returns the path of SeaweedFS's program, from PATH or from where scripts/packages installs
+// it. It fails the test if there is none, because a skipped test looks like one that passed.
+func Weed(t testing.TB) string {
+	t.Helper()
+	path, err := exec.LookPath("weed")
+	if cache, _ := os.UserCacheDir(); err != nil && cache != "" {
+		path, err = exec.LookPath(filepath.Join(cache, "muster-test", "seaweedfs", "bin", "weed"))
 	}
+	if err != nil {
+		t.Fatal("needs weed (SeaweedFS); put it in PATH, or install micromamba and run scripts/packages")
+	}
+	return path
+}
+
+// SeaweedFS starts a real server. It skips the test unless MUSTER_SLOW is set.
+func SeaweedFS(t testing.TB) (location string, stop func()) {
+	if os.Getenv("MUSTER_SLOW") == "" {
+		t.Skip("starts SeaweedFS: set MUSTER_SLOW=1 to run it")
+	}
+	weed := Weed(t)
 	dir, s3Port := t.TempDir(), strconv.Itoa(testbed.Port())
 	location = useServer(t, "http://127.0.0.1:"+s3Port)
 	args := []string{"server", "-s3", "-dir=" + dir, "-ip=127.0.0.1", "-s3.port=" + s3Port, "-s3.port.iceberg=0", "-master.volumeSizeLimitMB=64", "-volume.max=30"}
