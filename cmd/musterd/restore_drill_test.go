@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -236,6 +237,9 @@ func TestRestoreDrill(t *testing.T) {
 	check(t, errors.Join(os.Rename(archives[0], d.path("muster.age")), os.RemoveAll(d.path("var/lib")), os.WriteFile(d.path("etc/muster/musterd.env"), nil, 0o600)))
 	d.follow("Restore", 0)
 	d.checkContents()
+	if got, err := d.admin.Diagnose(t.Context()); !slices.ContainsFunc(got.Checks, func(c api.DoctorCheck) bool { return c.Name == "backup" && c.Status == api.CheckOK }) {
+		t.Errorf("doctor does not know the restored backup: %+v, %v", got.Checks, err)
+	}
 	isHeld := func() bool {
 		r, err := d.admin.Recovery(t.Context())
 		return err == nil && len(r.Held) == 1 && r.Held[0].Compared

@@ -298,9 +298,13 @@ func (c connection) addresses() (*client.Addresses, error) {
 	if c.addressDir == "" || len(c.ca) == 0 {
 		return client.NewAddresses(c.url, nil, nil)
 	}
-	sum := sha256.Sum256(append([]byte(c.url+"\n"), c.ca...))
 	// A read-only home directory is no reason to disturb every command.
-	return addressfile.Open(filepath.Join(c.addressDir, hex.EncodeToString(sum[:8])+".json"), c.url, func(error) {})
+	return addressfile.Open(c.addressFile(), c.url, func(error) {})
+}
+
+func (c connection) addressFile() string {
+	sum := sha256.Sum256(append([]byte(c.url+"\n"), c.ca...))
+	return filepath.Join(c.addressDir, hex.EncodeToString(sum[:8])+".json")
 }
 
 // trust returns the configured CA, or the one that has replaced it.

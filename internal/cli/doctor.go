@@ -85,9 +85,6 @@ func (a *app) examine(ctx context.Context) (*examination, error) {
 		return nil, err
 	}
 	e := new(examination)
-	for _, p := range probes {
-		e.Checks = append(e.Checks, p.check)
-	}
 	if i := slices.IndexFunc(probes, func(p addressProbe) bool { return p.version != nil }); i < 0 {
 		e.stopped = api.CodeUnavailable
 	} else {
@@ -97,7 +94,13 @@ func (a *app) examine(ctx context.Context) (*examination, error) {
 		if err = expired; err == nil {
 			d, err = a.diagnose(ctx, conn)
 		}
+		if err == nil {
+			a.excuseStoppedReplicas(ctx, conn, probes)
+		}
 		a.addServerChecks(e, d, err)
+	}
+	for i, p := range probes {
+		e.Checks = slices.Insert(e.Checks, i, p.check)
 	}
 	return e, ctx.Err()
 }

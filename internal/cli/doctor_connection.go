@@ -12,6 +12,7 @@ import (
 	"net/http/httptrace"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -27,6 +28,8 @@ const probeTimeout = 20 * time.Second
 
 // An addressProbe is the result of calling one address without credentials.
 type addressProbe struct {
+	address string
+	absent  bool // no TCP connection could be opened
 	check   api.DoctorCheck
 	version *api.Version  // nil unless a control plane answered
 	skew    time.Duration // how far this computer's clock is ahead
@@ -61,6 +64,7 @@ func (a *app) probeAddress(ctx context.Context, f fleet, address string) (p addr
 		TLSHandshakeStart: func() { connected.Store(true) },
 		GotConn:           func(httptrace.GotConnInfo) { connected.Store(true) },
 	})
+	p.address = address
 	host := hostOf(address)
 	fail := func(message, next string) addressProbe {
 		p.check = api.DoctorCheck{Name: "connection", Status: api.CheckFailed, Message: host + ": " + message, Next: next}
@@ -68,6 +72,7 @@ func (a *app) probeAddress(ctx context.Context, f fleet, address string) (p addr
 	}
 	v, err := f.Version(ctx)
 	if u := new(client.Unreachable); errors.As(err, &u) {
+		p.absent = !connected.Load()
 		return fail(explainUnreachable(u.Err, connected.Load(), a.now()))
 	}
 	if api.IsCode(err, api.CodeUnavailable) || api.IsCode(err, api.CodeTooMany) {
@@ -85,6 +90,43 @@ func (a *app) probeAddress(ctx context.Context, f fleet, address string) (p addr
 	}
 	p.check = api.DoctorCheck{Name: "connection", Status: api.CheckOK, Message: host + ": reachable, trusted and ready"}
 	return p
+}
+
+// excuseStoppedReplicas turns the failure of an address into a warning if its replica was shut
+// down cleanly, or is no longer advertised. Without the list of replicas, the failures stand.
+func (a *app) excuseStoppedReplicas(ctx context.Context, conn connection, probes []addressProbe) {
+	if !slices.ContainsFunc(probes, func(p addressProbe) bool { return p.absent }) {
+		return
+	}
+	f, err := a.connectTo(ctx, conn)
+	if err != nil {
+		return
+	}
+	replicas, err := f.Replicas(ctx)
+	if err != nil {
+		return
+	}
+	stopped := map[string]bool{} // replicas behind a load balancer share an address
+	for _, r := range replicas {
+		others, shared := stopped[r.URL]
+		stopped[r.URL] = r.Status == api.ReplicaStopped && (others || !shared)
+	}
+	known, err := conn.addresses() // as updated by the response
+	if err != nil {
+		return
+	}
+	for i, p := range probes {
+		warn := func(message, next string) {
+			probes[i].check = api.DoctorCheck{Name: p.check.Name, Status: api.CheckWarning, Message: hostOf(p.address) + ": " + message, Next: next}
+		}
+		switch {
+		case !p.absent:
+		case stopped[p.address]:
+			warn("the replica was stopped", "start it again; if it was removed, delete it from any configured addresses, and muster forgets it a day after it stopped")
+		case !slices.Contains(known.All(), p.address):
+			warn("no replica has this address any more", "none; muster has now forgotten it")
+		}
+	}
 }
 
 // hostOf returns the host and port of a URL, without any password.

@@ -19,6 +19,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/sys/atomicfile"
 	"muster.internal/internal/testbed"
 )
 
@@ -78,6 +79,57 @@ func TestDoctorExitCodes(t *testing.T) {
 	if code := run(t.Context(), e, []string{"doctor"}); code != exitOK || !regexp.MustCompile(`warning +local-clock .* hours.* behind`).MatchString(out.String()) {
 		t.Errorf("with a wrong clock: exit code %d:\n%s", code, &out)
 	}
+}
+
+// A fleetWithReplicas lists other replicas than it has.
+type fleetWithReplicas struct {
+	fleet
+	replicas []api.Replica
+}
+
+func (f fleetWithReplicas) Replicas(context.Context) ([]api.Replica, error) { return f.replicas, nil }
+
+func TestDoctorWarnsOfStoppedReplica(t *testing.T) {
+	t.Parallel()
+	const down = "https://127.0.0.1:1"
+	f := newTestFleet(t, 0)
+	f.eventually("doctor", `ok +booters +1 running`)
+	for _, c := range []struct {
+		statuses []api.ReplicaStatus
+		code     int
+		want     string
+	}{
+		{[]api.ReplicaStatus{api.ReplicaStopped}, exitOK, `^warning +connection +127.0.0.1:1: the replica was stopped`},
+		{[]api.ReplicaStatus{api.ReplicaSilent}, exitFailed, `^failed +connection`},
+		{[]api.ReplicaStatus{api.ReplicaRunning, api.ReplicaStopped}, exitFailed, `^failed +connection`}, // a load balancer
+	} {
+		var replicas []api.Replica
+		for _, status := range c.statuses {
+			replicas = append(replicas, api.Replica{URL: down, Status: status})
+		}
+		var stdout, stderr strings.Builder
+		e := f.newEnv("")
+		e.stdout, e.stderr = &stdout, &stderr
+		e.dial = func(conn connection) (fleet, error) {
+			real, err := f.dial(conn)
+			return fleetWithReplicas{real, replicas}, err
+		}
+		if code := run(t.Context(), e, []string{"doctor", "--url", down + "," + f.dev.URL()}); code != c.code || !regexp.MustCompile(c.want).MatchString(stdout.String()) {
+			t.Errorf("%s: exit code %d:\n%s%s", c.statuses, code, &stdout, &stderr)
+		}
+	}
+
+	// The CLI has saved an address that is no longer advertised.
+	conn := connection{url: f.dev.URL(), addressDir: filepath.Join(f.dir, "config", "addresses")}
+	var err error
+	if conn.ca, err = os.ReadFile(f.vars["MUSTER_CA"]); err != nil {
+		t.Fatal(err)
+	}
+	saved, _ := json.Marshal(map[string]any{"configured": conn.url, "addresses": []string{conn.url, down}})
+	if err := atomicfile.Replace(conn.addressFile(), saved, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f.succeed("doctor", `warning +connection +127.0.0.1:1: no replica has this address`)
 }
 
 func TestDoctorNamesTheStepThatFails(t *testing.T) {

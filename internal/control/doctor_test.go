@@ -145,6 +145,8 @@ func TestDoctorFindsWhatHasAged(t *testing.T) {
 		p.wantCheck("backup", `^ok: .* 24 hours old`)
 		p.advance(19 * day)
 		p.wantCheck("backup", `^warning: .* 20 days old`)
+		p.ok(p.openStore().RecordRestoredBackup(p.Context(), p.clock(), api.SystemCaller, 1, 1, p.clock().Add(-3*day)))
+		p.wantCheck("backup", `^warning: .* 3 days old`) // a restore does not make it younger
 		p.wantCheck("node-certificates", `^ok`)
 		p.advance(5 * day)
 		p.wantCheck("node-certificates", `^warning: that of node `+h.node+` expires in 5 days`)

@@ -184,7 +184,7 @@ func (r *restoreJob) write(ctx context.Context) error {
 	return errors.Join(os.Remove(marker), atomicfile.SyncDir(r.cfg.Dir))
 }
 
-// enterRecovery migrates the database and puts it in recovery mode.
+// enterRecovery migrates the database, puts it in recovery mode and records the backup.
 func (r *restoreJob) enterRecovery(ctx context.Context) error {
 	s, err := openFleet(ctx, r.cfg, store.Options{Importing: true})
 	if err != nil {
@@ -192,5 +192,8 @@ func (r *restoreJob) enterRecovery(ctx context.Context) error {
 	}
 	cause := "musterd restore loaded the backup of " + r.CreatedAt.Format(time.RFC3339)
 	_, err = s.EnterRecovery(ctx, time.Now(), Local, recovery.Evidence{Cause: cause})
+	if err == nil && len(r.Missing) == 0 { // as in Backup, an incomplete archive does not count
+		err = s.RecordRestoredBackup(ctx, time.Now(), Local, r.Seq, r.Bytes, r.CreatedAt)
+	}
 	return errors.Join(err, s.Close())
 }

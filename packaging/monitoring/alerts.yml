@@ -99,6 +99,16 @@ groups:
           summary: 'The database lost changes, and muster waits for an admin ({{ $labels.kind }}).'
           description: Run "muster recovery show".
 
+      # The metric is 0 in an installation that has never run musterd backup, and may use other tools.
+      - alert: MusterBackupOld
+        expr: time() - (max without (instance) (muster_last_backup_timestamp_seconds) > 0) > 2 * 86400
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: The last backup of the control plane is {{ $value | humanizeDuration }} old.
+          description: Check the job that runs "musterd backup". A restore would lose every change since then.
+
       - alert: MusterStorageAtRisk
         expr: max without (instance, severity) (muster_attention_items{kind=~"pool_unhealthy|disk_missing"}) > 0
         for: 5m

@@ -113,6 +113,21 @@ tests:
           - {value: 1, labels: '{alertname="MusterDisruptionBudgetExhausted",severity="warning",job="full"}'}
           - {value: 1, labels: '{alertname="MusterPlanningStopped",severity="warning",job="stopped"}'}
 
+  - name: backups
+    interval: 5m
+    input_series:
+      - {series: 'muster_last_backup_timestamp_seconds{job="old",instance="a"}', values: 60x600}
+      - {series: 'muster_last_backup_timestamp_seconds{job="old",instance="b"}', values: 60x600}
+      - {series: 'muster_last_backup_timestamp_seconds{job="daily",instance="a"}', values: 60x287 86400x312}
+      - {series: 'muster_last_backup_timestamp_seconds{job="never",instance="a"}', values: 0x600}
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 47h
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 50h
+        exp_samples:
+          - {value: 1, labels: '{alertname="MusterBackupOld",severity="warning",job="old"}'}
+
   - name: booters
     interval: 1m
     input_series:

@@ -2,6 +2,7 @@ package store
 
 import (
 	"context"
+	"encoding/json"
 	"slices"
 	"time"
 
@@ -17,15 +18,29 @@ func (s *Store) RecordBackup(ctx context.Context, now time.Time, by api.Caller, 
 	})
 }
 
+// RecordRestoredBackup audits the backup that the database was restored from. The entry of
+// RecordBackup is written after the archive, so the archive lacks it.
+func (s *Store) RecordRestoredBackup(ctx context.Context, now time.Time, by api.Caller, seq, size int64, createdAt time.Time) error {
+	return s.Write(ctx, "recording the restored backup", now, by, func(t *Tx) error {
+		_, err := t.Audit("backup", "store", db.Detail{"seq": seq, "bytes": size, "created_at": createdAt.UTC().Format(time.RFC3339)})
+		return err
+	})
+}
+
 // LastBackup returns when "musterd backup" last succeeded, or the zero time if the audit log
 // records no backup.
 func (s *Store) LastBackup(ctx context.Context) (at time.Time, err error) {
 	err = s.Read(ctx, "reading the time of the last backup", func(r *db.ReadTx) error {
 		var micros int64
-		found, err := r.Get(db.LastAuditEntryQuery, []any{"store", "backup"}, &micros, new(string), new(string))
-		if found {
-			at = db.FromMicros(micros)
+		var text string
+		if found, err := r.Get(db.LastAuditEntryQuery, []any{"store", "backup"}, &micros, new(string), &text); !found {
+			return err
 		}
+		detail := struct {
+			CreatedAt time.Time `json:"created_at"`
+		}{db.FromMicros(micros)}
+		err := json.Unmarshal([]byte(text), &detail)
+		at = detail.CreatedAt
 		return err
 	})
 	return at, err
