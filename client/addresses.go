@@ -1,6 +1,7 @@
 package client
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/url"
@@ -15,6 +16,10 @@ import (
 // that its replicas advertise. Clients use one address until it fails, then the next. It is
 // safe for concurrent use, and clients that share it fail over together.
 type Addresses struct {
+	// OnFailover, unless it is nil, is called when an address responds after another has failed.
+	// An outage of all addresses therefore causes at most one call. Set it before the first request.
+	OnFailover func(Failover)
+
 	configured []string
 	save       func([]string)
 
@@ -22,6 +27,21 @@ type Addresses struct {
 	list       []string // the first is in use
 	saved      []string // the list when it was last saved
 	advertised string   // the last api.AddressesHeader
+	pending    Failover // the first failure since an address last responded
+}
+
+// A Failover is a move from one address to another.
+type Failover struct {
+	From, To string
+	Cause    error // why From was left
+}
+
+func (f Failover) String() string {
+	cause := f.Cause
+	if u := new(Unreachable); errors.As(cause, &u) {
+		cause = u.Err // without the address
+	}
+	return fmt.Sprintf("the control plane at %s failed (%v); now using %s", f.From, cause, f.To)
 }
 
 // NewAddresses returns the addresses in configured, which has the form
@@ -76,11 +96,27 @@ func (a *Addresses) current() (address string, count int, advertises bool) {
 }
 
 // markFailed moves on to the next address, unless a concurrent call already has.
-func (a *Addresses) markFailed(address string) {
+func (a *Addresses) markFailed(address string, cause error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.list[0] == address {
 		a.list = slices.Concat(a.list[1:], a.list[:1])
+		if a.pending.From == "" {
+			a.pending = Failover{From: address, Cause: cause}
+		}
+	}
+}
+
+// reportFailover calls OnFailover if the response from address completes one.
+func (a *Addresses) reportFailover(address string) {
+	var f Failover
+	a.mu.Lock()
+	if a.list[0] == address { // otherwise it is a late response from an address that was left
+		f, a.pending = a.pending, Failover{}
+	}
+	a.mu.Unlock()
+	if f.To = address; f.From != "" && f.From != f.To && a.OnFailover != nil {
+		a.OnFailover(f)
 	}
 }
 

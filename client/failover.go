@@ -44,7 +44,7 @@ func (c *Client) send(ctx context.Context, k call, body func() io.Reader, size i
 			}
 		}
 		if isOutage(err) && !errors.Is(ctx.Err(), context.Canceled) {
-			c.addresses.markFailed(address)
+			c.addresses.markFailed(address, err)
 		}
 		var p *api.Problem
 		isProblem := errors.As(err, &p)
@@ -131,7 +131,11 @@ func (c *Client) checkResponse(resp *http.Response, address string, k call) (err
 		defer resp.Body.Close()
 		err = decodeProblem(resp, k)
 	}
-	if c.learnsAddresses && !isOutage(err) {
+	if isOutage(err) {
+		return err
+	}
+	c.addresses.reportFailover(address)
+	if c.learnsAddresses {
 		c.addresses.markWorking(address, resp.Header.Get(api.AddressesHeader))
 	}
 	return err

@@ -160,6 +160,33 @@ func TestAddressesAreLearnedAndSaved(t *testing.T) {
 	}
 }
 
+func TestFailoverIsReportedOnce(t *testing.T) {
+	t.Parallel()
+	const dead = "https://127.0.0.1:1"
+	var down atomic.Bool
+	good := newTestReplica(t, func(w http.ResponseWriter, r *http.Request) {
+		if down.Load() {
+			writeProblem(w, 503, unavailableBody)
+			return
+		}
+		respondOK(w, r)
+	})
+	var got []string
+	a := addressesOf(t, dead, good.URL)
+	a.OnFailover = func(f Failover) { got = append(got, f.String()) }
+	c := clientOf(t, good, a)
+	c.Pause = func(context.Context, time.Duration) {}
+	for _, outage := range []bool{true, false, false, true, false} {
+		down.Store(outage)
+		if _, err := c.Version(t.Context()); (err != nil) != outage {
+			t.Fatalf("outage %v: %v", outage, err)
+		}
+	}
+	if want := "the control plane at " + dead + " failed (dial tcp 127.0.0.1:1: connect: connection refused); now using " + good.URL; !slices.Equal(got, []string{want}) {
+		t.Errorf("reported %q, want only %q", got, want)
+	}
+}
+
 func TestDeadReplicaDoesNotHideCertificateError(t *testing.T) {
 	t.Parallel()
 	untrusted := newTestReplica(t, respondOK)

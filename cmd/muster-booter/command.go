@@ -153,6 +153,9 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	if err != nil {
 		return cfg, err
 	}
+	addresses.OnFailover = func(f client.Failover) {
+		cfg.Log.Warn("failed over to another address of the control plane", "from", f.From, "to", f.To, "error", f.Cause)
+	}
 	control, err := client.NewWithAddresses(addresses, key, trust)
 	if err != nil {
 		return cfg, err

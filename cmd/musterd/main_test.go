@@ -52,6 +52,30 @@ func TestCommandLine(t *testing.T) {
 	}
 }
 
+// The directory of an installation whose database is elsewhere, as with PostgreSQL.
+func TestForgottenStoreCreatesNoDatabase(t *testing.T) {
+	t.Parallel()
+	dir := newStateDir(t)
+	files, err := filepath.Glob(filepath.Join(dir, "muster.db*"))
+	check(t, err)
+	for _, file := range files {
+		check(t, os.Remove(file))
+	}
+	recipient, _ := newBackupKey(t)
+	for _, command := range []string{
+		"key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key",
+		"backup --recipient " + recipient + " " + filepath.Join(t.TempDir(), "archive"), "--listen 127.0.0.1:0",
+	} {
+		wantRun(t, exitFailure, "--store", append(strings.Fields(command), "--dir", dir)...)
+		wantAbsent(t, filepath.Join(dir, "muster.db"))
+	}
+	mistyped := filepath.Join(t.TempDir(), "state")
+	for _, command := range []string{"reset-password admin", "adopt-master-key", "adopt-ca"} {
+		wantRun(t, exitFailure, "there is no muster database", append(strings.Fields(command), "--dir", mistyped)...)
+		wantAbsent(t, mistyped)
+	}
+}
+
 // TestServe starts and stops musterd as a service manager would.
 func TestServe(t *testing.T) {
 	dir := t.TempDir()

@@ -120,6 +120,8 @@ func (a *app) resolveConnectionFor(login bool) (connection, error) {
 		token:    getenv("MUSTER_KEY"),
 		context:  name,
 		savedURL: saved.URL,
+
+		onFailover: func(f client.Failover) { a.warn(a.stderr, "%s", sanitize(f.String())) },
 	}
 	if a.urlFlag == "" { // --url always asks the given replica first
 		c.addressDir = a.addressDir()
@@ -278,6 +280,7 @@ func dial(c connection) (fleet, error) {
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
+	addresses.OnFailover = c.onFailover
 	f, err := client.NewWithAddresses(addresses, c.token, c.trust())
 	if err != nil {
 		return nil, usagef("%v", err)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -71,13 +72,42 @@ func TestDoctorExitCodes(t *testing.T) {
 	f.expect(exitForbidden, "wrong\n", "doctor --key-file -", `failed +credentials`, "muster login")
 	f.expect(exitUsage, "", "doctor --url http://plain", "requires TLS")
 	// Failover must not hide an address that is down.
-	f.expect(exitFailed, "", "doctor --url https://127.0.0.1:1,"+f.dev.URL(), `failed +connection +127.0.0.1:1: `, `ok +connection`, `ok +database`, "1 check failed")
+	f.expect(exitFailed, "", "doctor --url https://127.0.0.1:1,"+f.dev.URL(), `failed +connection +127.0.0.1:1: `, `ok +connection`, `ok +database`, "1 check failed",
+		"warning: the control plane at https://127.0.0.1:1 failed .*; now using "+f.dev.URL())
 
 	var out strings.Builder
 	e := f.newEnv("")
 	e.stdout, e.stderr, e.now = &out, &out, func() time.Time { return time.Now().Add(-3 * time.Hour) }
 	if code := run(t.Context(), e, []string{"doctor"}); code != exitOK || !regexp.MustCompile(`warning +local-clock .* hours.* behind`).MatchString(out.String()) {
 		t.Errorf("with a wrong clock: exit code %d:\n%s", code, &out)
+	}
+}
+
+// The connection check must use the CA that the CLI has learned, like every other command.
+func TestDoctorTrustsTheLearnedCA(t *testing.T) {
+	t.Parallel()
+	f := newTestFleet(t, 0)
+	configured, err := os.ReadFile(f.vars["MUSTER_CA"])
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.succeed("ca rotate")
+	f.succeed("ca retire --force --yes")
+	f.succeed("ca show")
+
+	e := f.newEnv("")
+	e.stdout, e.stderr = io.Discard, io.Discard
+	dialed := 0
+	e.dial = func(conn connection) (fleet, error) {
+		// The server would also answer a client that has only the retired CA, so look at the trust.
+		if dialed++; len(conn.trust().Learned) == 0 || bytes.Contains(conn.trust().Learned, configured) {
+			t.Errorf("connection %d trusts the retired CA", dialed)
+		}
+		return f.dial(conn)
+	}
+	f.eventually("doctor", `ok +booters +1 running`)
+	if code := run(t.Context(), e, []string{"doctor"}); code != exitOK || dialed < 2 {
+		t.Errorf("exit code %d after %d connections", code, dialed)
 	}
 }
 

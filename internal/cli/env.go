@@ -12,6 +12,7 @@ import (
 	"golang.org/x/term"
 
 	"muster.internal/api"
+	"muster.internal/client"
 	"muster.internal/internal/control"
 )
 
@@ -104,6 +105,8 @@ type connection struct {
 	addressDir string
 	// caFile holds the CA that replaced ca in a rotation. It is empty if nothing can be saved.
 	caFile string
+	// onFailover reports a move to another address. It may be nil.
+	onFailover func(client.Failover)
 }
 
 func osEnv() env {

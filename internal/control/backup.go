@@ -159,7 +159,7 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
 	if _, err := e.Get(db.HeadSeqQuery, nil, &b.Seq); err != nil {
 		return err
 	}
-	if b.Seq == 0 { // such as the file that a command without --store left beside a PostgreSQL replica
+	if b.Seq == 0 { // such as the file that an older musterd without --store left beside a PostgreSQL replica
 		return db.ErrNoDatabase
 	}
 	used, err := store.ImageBlobs(e)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/client"
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/blob"
 	"muster.internal/internal/control/blob/blobtest"
@@ -102,6 +103,30 @@ func TestReplicasShareBucket(t *testing.T) {
 	if strings.Contains(log.String(), blobtest.SecretKey) {
 		t.Errorf("the log has the secret key: %s", log)
 	}
+}
+
+func TestNotReadyWithoutBucket(t *testing.T) {
+	location, stop := blobtest.InMemory(t)
+	p := newTestServer(t, "")
+	cfg := p.stopped()
+	cfg.Blobs, cfg.Listen = location, "127.0.0.1:0"
+	c, err := control.Open(t.Context(), cfg)
+	p.ok(err)
+	defer c.Close()
+	p.ok(c.Start())
+	anonymous, err := client.New(c.URL(), "", client.Trust{CA: c.CA()})
+	p.ok(err)
+	defer anonymous.Close()
+	p.ok(anonymous.Ready(t.Context()))
+
+	stop()
+	for deadline := time.Now().Add(time.Minute); err == nil && time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
+		err = anonymous.Ready(t.Context()) // a success is reused for a second
+	}
+	if !api.IsCode(err, api.CodeUnavailable) || !strings.Contains(err.Error(), "the image storage") {
+		t.Errorf("/readyz while S3 is down: %v", err)
+	}
+	must(p, anonymous.Version)
 }
 
 func TestReplicasWithoutBucketNameTheRemedy(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/store"
@@ -30,19 +31,28 @@ func (c Config) masterKeyFile() string {
 	return filepath.Join(c.Dir, MasterKeyName)
 }
 
+// expectsMasterKey reports whether the state directory belongs to a database that has recorded
+// its master key. The oldest databases have not, and their directories hold the CA's key.
+func (c Config) expectsMasterKey() bool {
+	_, certificateErr := os.Stat(filepath.Join(c.tlsDir(), pki.CertificateFile))
+	_, keyErr := os.Stat(filepath.Join(c.tlsDir(), pki.KeyFile))
+	return certificateErr == nil && keyErr != nil
+}
+
 // openFleet opens the database with the master key. It creates a key only in the state
 // directory, and only for a database that has none.
 func openFleet(ctx context.Context, cfg Config, o store.Options) (f *fleet.Fleet, err error) {
 	if err := checkRestored(cfg.Dir); err != nil && !o.Importing {
 		return nil, err
 	}
+	if db.IsMissingFile(cfg.storeURL()) && cfg.expectsMasterKey() { // opening would create the file
+		return nil, errUnusedDatabase(cfg.tlsDir())
+	}
 	path, created := cfg.masterKeyFile(), false
 	o.URL = cfg.storeURL()
 	o.LoadMasterKeys = func(databaseHasKey bool) ([][]byte, error) {
-		if _, err := os.Stat(filepath.Join(cfg.tlsDir(), pki.CertificateFile)); err == nil && !databaseHasKey {
-			if _, err := os.Stat(filepath.Join(cfg.tlsDir(), pki.KeyFile)); err != nil { // the oldest databases do not record their key
-				return nil, errUnusedDatabase(cfg.tlsDir())
-			}
+		if !databaseHasKey && cfg.expectsMasterKey() {
+			return nil, errUnusedDatabase(cfg.tlsDir())
 		}
 		switch keys, err := readMasterKeys(path); {
 		case !errors.Is(err, fs.ErrNotExist):

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/fleet"
 	"muster.internal/internal/control/store"
 )
@@ -54,10 +55,10 @@ func ResetPassword(ctx context.Context, cfg Config, name string) (password strin
 	return password, err
 }
 
-// CreateKey creates an API key directly in the database, creating the database if it
-// does not exist.
+// CreateKey creates an API key directly in the database. Before the first start, it creates
+// the database.
 func CreateKey(ctx context.Context, cfg Config, n api.CreateKeyRequest) (k api.CreatedKey, err error) {
-	err = withDatabase(ctx, cfg, func(s *fleet.Fleet) error {
+	err = withAnyDatabase(ctx, cfg, func(s *fleet.Fleet) error {
 		k, err = s.CreateKey(ctx, time.Now(), Local, n)
 		return err
 	})
@@ -68,6 +69,9 @@ func CreateKey(ctx context.Context, cfg Config, n api.CreateKeyRequest) (k api.C
 // needed. Use it when the original key is lost. The CA's key is lost with it, so it adds a new
 // CA, and reports whether it did.
 func AdoptMasterKey(ctx context.Context, cfg Config) (newCA bool, err error) {
+	if err := cfg.checkDatabaseExists(); err != nil {
+		return false, err
+	}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return false, err
 	}
@@ -81,9 +85,25 @@ func AdoptMasterKey(ctx context.Context, cfg Config) (newCA bool, err error) {
 		func(generation int64) (store.Authority, error) { return newStoredCA(generation, time.Now()) })
 }
 
-// withDatabase opens the database and calls f. It works whether or not a control plane
+// checkDatabaseExists keeps a command that lacks --store from creating an empty SQLite file.
+func (c Config) checkDatabaseExists() error {
+	if err := errors.Join(c.checkStoreKind(), checkRestored(c.Dir)); err != nil || !db.IsMissingFile(c.storeURL()) {
+		return err
+	}
+	return fmt.Errorf("%w at %s; use the same --dir and --store as the musterd service", db.ErrNoDatabase, c.storeURL())
+}
+
+// withDatabase opens an existing database and calls f. It works whether or not a control plane
 // is running.
 func withDatabase(ctx context.Context, cfg Config, f func(*fleet.Fleet) error) error {
+	if err := cfg.checkDatabaseExists(); err != nil {
+		return err
+	}
+	return withAnyDatabase(ctx, cfg, f)
+}
+
+// withAnyDatabase is like withDatabase, but creates the database of a new installation.
+func withAnyDatabase(ctx context.Context, cfg Config, f func(*fleet.Fleet) error) error {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return err
 	}

@@ -13,11 +13,16 @@ func addressFile(state string) string { return filepath.Join(state, "addresses")
 
 // learnAddresses returns the addresses for a running agent, and saves those that it learns.
 // Without a state directory it keeps them in memory.
-func (e *env) learnAddresses(state string, c setup.Credential) (*client.Addresses, error) {
+func (e *env) learnAddresses(state string, c setup.Credential) (addresses *client.Addresses, err error) {
 	if state == "" {
-		return client.NewAddresses(c.Addresses(), nil, nil)
+		addresses, err = client.NewAddresses(c.Addresses(), nil, nil)
+	} else {
+		addresses, err = addressfile.Open(addressFile(state), c.Addresses(), func(err error) { e.logf("%v", err) })
 	}
-	return addressfile.Open(addressFile(state), c.Addresses(), func(err error) { e.logf("%v", err) })
+	if err == nil {
+		addresses.OnFailover = func(f client.Failover) { e.logLimited(f.String()) }
+	}
+	return addresses, err
 }
 
 // newCommandClient returns a client for a command that runs beside the agent. It uses the

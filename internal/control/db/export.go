@@ -41,7 +41,7 @@ var ErrNoDatabase = errors.New("there is no muster database")
 // WithExport calls f with a snapshot of the database at url. It neither creates nor migrates
 // the database, and does not delay writers.
 func WithExport(ctx context.Context, url string, f func(*Export) error) error {
-	if missingFile(url) {
+	if IsMissingFile(url) {
 		return ErrNoDatabase
 	}
 	d, err := openPools(ctx, url, nil)
@@ -192,8 +192,8 @@ func CheckMigrations(applied []int64) (current bool, err error) {
 	return slices.Equal(applied, known), nil
 }
 
-// missingFile reports whether url names a SQLite file that does not exist.
-func missingFile(url string) bool {
+// IsMissingFile reports whether url names a SQLite file that does not exist.
+func IsMissingFile(url string) bool {
 	if strings.Contains(url, "://") || strings.HasPrefix(url, Memory) {
 		return false
 	}

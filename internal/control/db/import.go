@@ -21,7 +21,7 @@ const maxImportParameters = 400
 
 // CheckEmpty returns an error unless the database at url has no tables. It creates nothing.
 func CheckEmpty(ctx context.Context, url string) error {
-	if missingFile(url) {
+	if IsMissingFile(url) {
 		return nil
 	}
 	d, err := openPools(ctx, url, nil)
