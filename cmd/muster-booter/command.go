@@ -17,9 +17,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/addressfile"
 	"muster.internal/internal/booter"
-	"muster.internal/internal/cafile"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/proto/tftp"
 	"muster.internal/internal/sys/logrepeat"
 )
@@ -139,7 +138,7 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	} else if strings.ContainsAny(s.ca, "./") {
 		return cfg, fmt.Errorf("--ca: %w", err)
 	}
-	ca := cafile.Open(filepath.Join(s.dir, "ca.json"), trust, func(err error) { cfg.Log.Warn(err.Error()) })
+	ca := clientfile.OpenCA(filepath.Join(s.dir, "ca.json"), trust, func(err error) { cfg.Log.Warn(err.Error()) })
 	trust, cfg.SavedCA = ca.Trust, ca.Confirmation
 	key, err := readSecret("--key-file", s.keyFile)
 	if err != nil {
@@ -149,7 +148,7 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	if err != nil {
 		return cfg, err
 	}
-	addresses, err := addressfile.Open(filepath.Join(s.dir, "addresses"), s.control, func(err error) { cfg.Log.Warn(err.Error()) })
+	addresses, err := clientfile.OpenAddresses(filepath.Join(s.dir, "addresses"), s.control, func(err error) { cfg.Log.Warn(err.Error()) })
 	if err != nil {
 		return cfg, err
 	}

@@ -18,8 +18,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/addressfile"
-	"muster.internal/internal/cafile"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/control"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -302,7 +301,7 @@ func (c connection) addresses() (*client.Addresses, error) {
 		return client.NewAddresses(c.url, nil, nil)
 	}
 	// A read-only home directory is no reason to disturb every command.
-	return addressfile.Open(c.addressFile(), c.url, func(error) {})
+	return clientfile.OpenAddresses(c.addressFile(), c.url, func(error) {})
 }
 
 func (c connection) addressFile() string {
@@ -316,7 +315,7 @@ func (c connection) trust() client.Trust {
 	if c.caFile == "" || len(c.ca) == 0 {
 		return t
 	}
-	return cafile.Open(c.caFile, t, func(error) {}).Trust // the configured CA keeps working
+	return clientfile.OpenCA(c.caFile, t, func(error) {}).Trust // the configured CA keeps working
 }
 
 // redirectsContext reports whether saving c would change the address of a named

@@ -14,7 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/cafile"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/control"
 	"muster.internal/internal/proto/enrolltoken"
 )
@@ -87,8 +87,8 @@ func TestCARotation(t *testing.T) {
 
 		// A booter that pins the old fingerprint learns both CAs, and has them after a restart.
 		path := filepath.Join(p.TempDir(), "ca.json")
-		open := func() *cafile.File {
-			return cafile.Open(path, client.Trust{Fingerprint: oldFingerprint}, func(err error) { p.Error(err) })
+		open := func() *clientfile.CA {
+			return clientfile.OpenCA(path, client.Trust{Fingerprint: oldFingerprint}, func(err error) { p.Error(err) })
 		}
 		must(p, p.newClient("", open().Trust).Version)
 		p.ok(p.booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", Staged: []string{}, CA: open().Confirmation()}))

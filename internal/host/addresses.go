@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 
 	"muster.internal/client"
-	"muster.internal/internal/addressfile"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -17,7 +17,7 @@ func (e *env) learnAddresses(state string, c setup.Credential) (addresses *clien
 	if state == "" {
 		addresses, err = client.NewAddresses(c.Addresses(), nil, nil)
 	} else {
-		addresses, err = addressfile.Open(addressFile(state), c.Addresses(), func(err error) { e.logf("%v", err) })
+		addresses, err = clientfile.OpenAddresses(addressFile(state), c.Addresses(), func(err error) { e.logf("%v", err) })
 	}
 	if err == nil {
 		addresses.OnFailover = func(f client.Failover) { e.logLimited(f.String()) }
@@ -28,7 +28,7 @@ func (e *env) learnAddresses(state string, c setup.Credential) (addresses *clien
 // newCommandClient returns a client for a command that runs beside the agent. It uses the
 // addresses that the agent has learned.
 func newCommandClient(state string, c setup.Credential, t client.Trust) (*client.Client, error) {
-	addresses, err := addressfile.Open(addressFile(state), c.Addresses(), nil)
+	addresses, err := clientfile.OpenAddresses(addressFile(state), c.Addresses(), nil)
 	if err != nil {
 		return nil, err
 	}

@@ -1,4 +1,4 @@
-package addressfile
+package clientfile
 
 import (
 	"os"
@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestOpenUsesOnlyMatchingFile(t *testing.T) {
+func TestOpenAddressesUsesOnlyMatchingFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "addresses")
 	for text, want := range map[string][]string{
 		`{"configured":"https://a","addresses":["https://b","http://c"]}`: {"https://b", "https://a"},
@@ -17,7 +17,7 @@ func TestOpenUsesOnlyMatchingFile(t *testing.T) {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if a, err := Open(path, "https://a", nil); err != nil || !slices.Equal(a.All(), want) {
+		if a, err := OpenAddresses(path, "https://a", nil); err != nil || !slices.Equal(a.All(), want) {
 			t.Errorf("%s: got %v, %v; want %q", text, a, err, want)
 		}
 	}

@@ -1,0 +1,36 @@
+// Package clientfile saves what a client learns about its control plane, so that a restart does
+// not return it to an address that is gone or to a CA that was retired.
+//
+// A file that is damaged, or was written for another configuration, is ignored: an operator who
+// changes the configuration may mean another control plane.
+package clientfile
+
+import (
+	"encoding/json"
+	"os"
+
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// contents is the format of both files.
+type contents struct {
+	Configured string   `json:"configured"`
+	Addresses  []string `json:"addresses,omitempty"`
+	CA         string   `json:"ca,omitempty"`
+}
+
+// load returns the file's contents, which are empty unless it was saved for configured.
+func load(path, configured string) (saved contents) {
+	if b, err := os.ReadFile(path); err != nil || json.Unmarshal(b, &saved) != nil || saved.Configured != configured {
+		return contents{}
+	}
+	return saved
+}
+
+func save(path string, c contents) error {
+	b, err := json.Marshal(c)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Replace(path, append(b, '\n'), 0o600)
+}
