@@ -35,7 +35,7 @@ func (m Module) Redacted() Module {
 	hide := func(all []resource.Resource) []resource.Resource {
 		all = slices.Clone(all)
 		for i := range all {
-			all[i] = all[i].WithHiddenSecrets(hideValues)
+			all[i] = all[i].Redacted(hideValues)
 		}
 		return all
 	}

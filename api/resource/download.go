@@ -94,21 +94,6 @@ func (r Resource) withURL(address string) Resource {
 	return r
 }
 
-// WithRedactedURL returns r without the credentials in its URL. A hash of the whole URL
-// is appended as the fragment, so that two resources can still be compared.
-func (r Resource) WithRedactedURL() Resource {
-	address := r.DownloadURL()
-	if public := PublicURL(address); public != address && !isRedactedURL(address) {
-		return r.withURL(public + "#" + Hash(address))
-	}
-	return r
-}
-
-func isRedactedURL(address string) bool {
-	_, fragment, _ := strings.Cut(address, "#")
-	return isHash(fragment)
-}
-
 // PublicURL returns a URL without the parts that may hold credentials: the user name, the
 // password, the query and the fragment. It also accepts URLs with module variables.
 func PublicURL(address string) string {

@@ -92,7 +92,7 @@ func TestCodenameFact(t *testing.T) {
 func TestRedactedDownloads(t *testing.T) {
 	d := parseResources(t, `{file: {path: /a, url: "https://hunter2:hun@ter2@h/a@b", sha256: SUM}}, {archive: {path: /b, url: "https://h/b?token=hunter2", sha256: SUM}},
 		{file: {path: /c, secret: true, content_base64: hunter2A}}, {file: {path: /d, url: "https://h/d@1", sha256: SUM}}`)
-	text := mustJSON(t, d.Redacted().Redacted())
+	text := mustJSON(t, d.Redacted(AsHash).Redacted(AsHash))
 	if s := string(text); strings.Contains(s, "ter2") || !strings.Contains(s, `"https://h/a@b#sha256:`) || !strings.Contains(s, `"https://h/d@1"`) {
 		t.Error(s)
 	}

@@ -4,87 +4,159 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
+	"strings"
 )
 
-// Redacted returns a copy of d for display, with hashes in place of possible secrets so
-// that two declarations can still be compared. It covers the content and template of
-// secret files, the values those templates use, credentials in URLs, and container
-// environments. Unknown resources are reduced to their name.
-func (d Declaration) Redacted() Declaration {
+// A Redaction selects what replaces a possible secret.
+type Redaction int
+
+const (
+	// AsHidden replaces it with Hidden, for read-only callers.
+	AsHidden Redaction = iota
+	// AsHash replaces it with its hash, so that two declarations can still be compared. A hash
+	// also lets its reader test guesses.
+	AsHash
+)
+
+// Hidden is the placeholder of AsHidden.
+const Hidden = "(hidden)"
+
+// HiddenAdvice is the error for input that contains Hidden.
+const HiddenAdvice = Hidden + " is a placeholder from the output for a read-only caller; replace it with the real value"
+
+// Fields of mapSecrets that are redacted in their own way.
+const (
+	urlField      = "url"
+	checksumField = "file.sha256"
+)
+
+// mapSecrets returns a copy of r in which replace has replaced each possible secret: the content
+// of a secret file, a URL with credentials, and the values of a container's environment. It is
+// the only list of such fields. It skips those that are empty.
+func (r Resource) mapSecrets(replace func(field, text string) string) Resource {
+	visit := func(field, text string) string {
+		if text == "" {
+			return ""
+		}
+		return replace(field, text)
+	}
+	if r.IsSecret() {
+		f := *r.File
+		f.Content, f.Template = visit("file.content", f.Content), visit("file.template", f.Template)
+		f.ContentBase64, f.SHA256 = visit("file.content_base64", f.ContentBase64), visit(checksumField, f.SHA256)
+		r.File = &f
+	}
+	if address := r.DownloadURL(); PublicURL(address) != address {
+		r = r.withURL(visit(urlField, address))
+	}
+	if r.Container != nil && len(r.Container.Environment) > 0 {
+		c := *r.Container
+		c.Environment = maps.Clone(c.Environment)
+		for _, name := range slices.Sorted(maps.Keys(c.Environment)) {
+			c.Environment[name] = visit("container.environment: "+name, c.Environment[name])
+		}
+		r.Container = &c
+	}
+	return r
+}
+
+// redact returns the placeholder for the text of a field. Redacting that again changes nothing.
+// A URL keeps its public part, and gets the placeholder as its fragment.
+func (as Redaction) redact(field, text string) string {
+	switch {
+	case as == AsHash && (text == "" || field == checksumField || isHashPlaceholder(field, text)):
+		return text
+	case field == urlField:
+		return PublicURL(text) + "#" + as.redact("", text)
+	case as == AsHash:
+		return Hash(text)
+	}
+	return Hidden
+}
+
+func isHashPlaceholder(field, text string) bool {
+	if field == urlField {
+		_, text, _ = strings.Cut(text, "#")
+	}
+	return field != checksumField && isHash(text)
+}
+
+// Redacted returns a copy of d for display, without possible secrets. Unknown resources are
+// reduced to their name. AsHash covers the values that secret templates use. AsHidden covers all
+// values, because a module may use any of them in a secret.
+func (d Declaration) Redacted(as Redaction) Declaration {
 	secret := d.secretValues()
 	d.Resources, d.Values = slices.Clone(d.Resources), maps.Clone(d.Values)
-	for _, name := range secret {
-		d.Values[name] = redactText(d.Values[name])
+	for name, text := range d.Values {
+		if as == AsHidden || slices.Contains(secret, name) {
+			d.Values[name] = as.redact("", text)
+		}
 	}
-	for i := range d.Resources {
-		r := &d.Resources[i]
+	for i, r := range d.Resources {
 		if r.Unknown != nil { // any field could be a secret
 			u := *r.Unknown
 			u.Text, _ = json.Marshal(map[string]Ref{"unread": u.Ref})
 			r.Unknown = &u
 		}
-		if r.IsSecret() {
-			f := *r.File
-			f.Content, f.Template = redactText(f.Content), redactText(f.Template)
-			f.ContentBase64 = redactText(f.ContentBase64)
-			r.File = &f
-		}
-		*r = r.WithRedactedURL()
-		if r.Container != nil && len(r.Container.Environment) > 0 {
-			c := *r.Container
-			c.Environment = maps.Clone(c.Environment)
-			for name, v := range c.Environment {
-				c.Environment[name] = redactText(v)
-			}
-			r.Container = &c
-		}
+		d.Resources[i] = r.mapSecrets(as.redact)
 	}
 	return d
 }
 
-// Unredacted returns a copy of d in which the hashes from original.Redacted are replaced
+// onlyVariables matches a template without literal text.
+var onlyVariables = regexp.MustCompile(`^(\s|\{\{ *[a-z][\w.-]* *\}\})*$`)
+
+// Redacted applies AsHidden to a copy of a module's resource, but keeps a text that consists only
+// of variables. It calls onSecret with each possible secret, so that the caller can hide the
+// values of its variables.
+func (r Resource) Redacted(onSecret func(text string)) Resource {
+	return r.mapSecrets(func(field, text string) string {
+		if onSecret(text); onlyVariables.MatchString(text) {
+			return text
+		}
+		return AsHidden.redact(field, text)
+	})
+}
+
+// HasHiddenSecrets reports whether r was redacted with AsHidden.
+func (r Resource) HasHiddenSecrets() (found bool) {
+	r.mapSecrets(func(_, text string) string {
+		found = found || text == Hidden || strings.HasSuffix(text, "#"+Hidden)
+		return text
+	})
+	return found
+}
+
+// Unredacted returns a copy of d in which the hashes from original.Redacted(AsHash) are replaced
 // by the text that they stand for. A hash is replaced only in the field that it came from.
 func (d Declaration) Unredacted(original *Declaration) Declaration {
-	restore := func(text, was string) string {
-		if isHash(text) && text == Hash(was) {
-			return was
-		}
-		return text
-	}
 	d.Resources, d.Values = slices.Clone(d.Resources), maps.Clone(d.Values)
-	for i := range d.Resources {
-		r := &d.Resources[i]
-		if isRedactedURL(r.DownloadURL()) {
-			if was := original.Find(r.Ref()); was != nil {
-				if shown := was.WithRedactedURL(); shown.DownloadURL() == r.DownloadURL() {
-					*r = r.withURL(was.DownloadURL())
+	for i, r := range d.Resources {
+		var secrets map[string]string // of the original, by field
+		d.Resources[i] = r.mapSecrets(func(field, text string) string {
+			if secrets == nil {
+				secrets = map[string]string{}
+				if was := original.Find(r.Ref()); was != nil {
+					was.mapSecrets(func(field, text string) string { secrets[field] = text; return text })
 				}
 			}
-		}
-		if !r.IsSecret() && r.Container == nil {
-			continue
-		}
-		switch was := original.Find(r.Ref()); {
-		case was == nil:
-		case r.IsSecret() && was.IsSecret():
-			f := *r.File
-			f.Content, f.Template = restore(f.Content, was.File.Content), restore(f.Template, was.File.Template)
-			f.ContentBase64 = restore(f.ContentBase64, was.File.ContentBase64)
-			r.File = &f
-		case r.Container != nil && was.Container != nil:
-			c := *r.Container
-			c.Environment = maps.Clone(c.Environment)
-			for name, text := range c.Environment {
-				c.Environment[name] = restore(text, was.Container.Environment[name])
-			}
-			r.Container = &c
-		}
+			return restoreText(field, text, secrets[field])
+		})
 	}
 	for _, name := range d.secretValues() { // any other value would be shown from then on
-		d.Values[name] = restore(d.Values[name], original.Values[name])
+		d.Values[name] = restoreText("", d.Values[name], original.Values[name])
 	}
 	return d
+}
+
+// restoreText returns was if text is its hash, and otherwise text.
+func restoreText(field, text, was string) string {
+	if text == AsHash.redact(field, was) {
+		return was
+	}
+	return text
 }
 
 // secretValues returns the names of the values that secret templates use.
@@ -107,16 +179,8 @@ func (d *Declaration) secretValues() []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// redactText returns the hash of text, or text itself if it is empty or already a hash.
-func redactText(text string) string {
-	if text == "" || isHash(text) {
-		return text
-	}
-	return Hash(text)
-}
-
-// CheckNotRedacted returns an error if d came from Redacted or WithHiddenSecrets, because
-// applying it would write placeholders as contents.
+// CheckNotRedacted returns an error if d came from Redacted, because applying it would write
+// placeholders as contents.
 func (d *Declaration) CheckNotRedacted() error {
 	const advice = "is a hash from redacted output; replace it with the real value"
 	for i := range d.Resources {
@@ -124,19 +188,18 @@ func (d *Declaration) CheckNotRedacted() error {
 		if r.HasHiddenSecrets() {
 			return fmt.Errorf("%s: %s", d.describePosition(i), HiddenAdvice)
 		}
-		if r.IsSecret() && (isHash(r.File.Content) || isHash(r.File.Template) || isHash(r.File.ContentBase64)) {
-			return fmt.Errorf("%s: file.content %s", d.describePosition(i), advice)
-		}
-		if isRedactedURL(r.DownloadURL()) {
-			return fmt.Errorf("%s: the end of %s.url %s", d.describePosition(i), r.Kind(), advice)
-		}
-		if r.Container == nil {
-			continue
-		}
-		for _, name := range slices.Sorted(maps.Keys(r.Container.Environment)) {
-			if isHash(r.Container.Environment[name]) {
-				return fmt.Errorf("%s: container.environment: %s %s", d.describePosition(i), name, advice)
+		var hashed string
+		r.mapSecrets(func(field, text string) string {
+			if hashed == "" && isHashPlaceholder(field, text) {
+				hashed = field
 			}
+			return text
+		})
+		if hashed == urlField {
+			hashed = fmt.Sprintf("the end of %s.url", r.Kind())
+		}
+		if hashed != "" {
+			return fmt.Errorf("%s: %s %s", d.describePosition(i), hashed, advice)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Values)) {

@@ -77,7 +77,7 @@ func TestUnknownResourceValidation(t *testing.T) {
 	if got := fmt.Sprint(d.LocalOnly()); got != "[action:a]" {
 		t.Errorf("LocalOnly = %s", got)
 	}
-	if shown := string(mustJSON(t, d.Redacted())); strings.Contains(shown, "planted") || !strings.Contains(shown, "tenant:b") {
+	if shown := string(mustJSON(t, d.Redacted(AsHash))); strings.Contains(shown, "planted") || !strings.Contains(shown, "tenant:b") {
 		t.Errorf("redacted form is %s", shown)
 	}
 }

@@ -68,7 +68,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 				return err
 			}
 			was := valueOrZero(current.Own)
-			changes := explain.DeclarationChanges(was.Declaration.Redacted(), d.Redacted())
+			changes := explain.DeclarationChanges(was.Declaration.Redacted(resource.AsHash), d.Redacted(resource.AsHash))
 			if was.Reverted {
 				a.warn(a.stderr, "comparing with generation %d, which the agent reverted because it failed or was not confirmed; its remaining changes will be retried", was.Generation)
 			}

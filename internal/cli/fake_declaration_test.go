@@ -19,7 +19,7 @@ func (m *fakeFleet) Declare(ctx context.Context, id string, d resource.Declarati
 	if err := d.CheckRemote(); err != nil {
 		return api.NodeDeclaration{}, api.Invalid("resources", "%v", err)
 	}
-	d = d.Redacted()
+	d = d.Redacted(resource.AsHash)
 	was := m.declarations[id]
 	d.Generation = was.Generation
 	a, _ := json.Marshal(was.Declaration)

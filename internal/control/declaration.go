@@ -75,14 +75,14 @@ func (s session) Declare(ctx context.Context, nodeID string, d resource.Declarat
 func (s session) seesHashes() bool { return s.by.May(api.ActDeclare) }
 
 func (s session) redactDeclaration(n api.NodeDeclaration) api.NodeDeclaration {
-	redact := resource.Declaration.WithHiddenSecrets
+	as := resource.AsHidden
 	if s.seesHashes() {
-		redact = resource.Declaration.Redacted
+		as = resource.AsHash
 	}
-	n.Declaration = redact(n.Declaration)
+	n.Declaration = n.Declaration.Redacted(as)
 	if n.Own != nil {
 		own := *n.Own
-		own.Declaration = redact(own.Declaration)
+		own.Declaration = own.Declaration.Redacted(as)
 		n.Own = &own
 	}
 	return n

@@ -165,7 +165,7 @@ var declarationActions = []machineAction{{
 }}
 
 func declarationDiff(was, is resource.Declaration) (lines diff) {
-	for _, c := range explain.DeclarationChanges(was.Redacted(), is.Redacted()) {
+	for _, c := range explain.DeclarationChanges(was.Redacted(resource.AsHash), is.Redacted(resource.AsHash)) {
 		lines = append(lines, diffMarker(c.Change)+" "+cmp.Or(string(c.Ref), "(declaration)"))
 		for _, f := range c.Fields {
 			for line := range strings.Lines(f.Is) {

@@ -1,0 +1,51 @@
+package resource
+
+import (
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// A hash after "@" identifies an image.
+var (
+	anyHash   = regexp.MustCompile(`(^|[^@])sha256:[0-9a-f]{64}`)
+	stateHash = regexp.MustCompile(`((?:content|environment) is |and should be )sha256:[0-9a-f]{64}`)
+)
+
+func hideHashes(text string) string { return anyHash.ReplaceAllString(text, "${1}"+Hidden) }
+
+// HideStateHashes removes the hashes from the differences that an agent describes in a
+// reason. Reasons are repeated in rollouts, explanations and the audit log.
+func HideStateHashes(reason string) string {
+	if !strings.Contains(reason, "sha256:") {
+		return reason
+	}
+	return stateHash.ReplaceAllString(reason, "${1}"+Hidden)
+}
+
+// WithHiddenHashes returns a copy of r without the hashes of contents and environments.
+func (r Report) WithHiddenHashes() Report {
+	r.RevertReason, r.Lines = hideHashes(r.RevertReason), slices.Clone(r.Lines)
+	for i := range r.Lines {
+		l := &r.Lines[i]
+		l.Reason, l.Differences = hideHashes(l.Reason), slices.Clone(l.Differences)
+		for k, d := range l.Differences {
+			l.Differences[k] = Difference{d.Field, hideHashes(d.Is), hideHashes(d.Want)}
+		}
+	}
+	return r
+}
+
+// WithHiddenHashes returns a copy of o without the hashes of contents and environments, or
+// those derived from them.
+func (o Owned) WithHiddenHashes() Owned {
+	o.Applied, o.Found = maps.Clone(o.Applied), maps.Clone(o.Found)
+	for _, state := range []State{o.Applied, o.Found} {
+		for field, v := range state {
+			state[field] = hideHashes(v)
+		}
+	}
+	o.Drift, o.RestartDigest, o.ReloadDigest = "", "", ""
+	return o
+}
