@@ -92,10 +92,7 @@ func (a *app) examine(ctx context.Context) (*examination, error) {
 		e.checkThisComputer(probes[i].skew)
 		var d api.Diagnosis
 		if err = expired; err == nil {
-			d, err = a.diagnose(ctx, conn)
-		}
-		if err == nil {
-			a.excuseStoppedReplicas(ctx, conn, probes)
+			d, err = a.diagnose(ctx, conn, probes)
 		}
 		a.addServerChecks(e, d, err)
 	}
@@ -121,12 +118,17 @@ func (e *examination) checkThisComputer(skew time.Duration) {
 	}
 }
 
-func (a *app) diagnose(ctx context.Context, conn connection) (api.Diagnosis, error) {
+// diagnose returns the control plane's own checks, and revises probes with what it knows.
+func (a *app) diagnose(ctx context.Context, conn connection, probes []addressProbe) (api.Diagnosis, error) {
 	f, err := a.connectTo(ctx, conn)
 	if err != nil {
 		return api.Diagnosis{}, err
 	}
-	return f.Diagnose(ctx)
+	d, err := f.Diagnose(ctx)
+	if err == nil {
+		excuseStoppedReplicas(ctx, f, conn, probes)
+	}
+	return d, err
 }
 
 // addServerChecks adds the control plane's own checks, or err as the reason why it ran none.

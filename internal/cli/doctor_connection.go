@@ -94,12 +94,8 @@ func (a *app) probeAddress(ctx context.Context, f fleet, address string) (p addr
 
 // excuseStoppedReplicas turns the failure of an address into a warning if its replica was shut
 // down cleanly, or is no longer advertised. Without the list of replicas, the failures stand.
-func (a *app) excuseStoppedReplicas(ctx context.Context, conn connection, probes []addressProbe) {
+func excuseStoppedReplicas(ctx context.Context, f fleet, conn connection, probes []addressProbe) {
 	if !slices.ContainsFunc(probes, func(p addressProbe) bool { return p.absent }) {
-		return
-	}
-	f, err := a.connectTo(ctx, conn)
-	if err != nil {
 		return
 	}
 	replicas, err := f.Replicas(ctx)
@@ -122,9 +118,9 @@ func (a *app) excuseStoppedReplicas(ctx context.Context, conn connection, probes
 		switch {
 		case !p.absent:
 		case stopped[p.address]:
-			warn("the replica was stopped", "start it again; if it was removed, delete it from any configured addresses, and muster forgets it a day after it stopped")
+			warn("the replica was stopped", "start it again, or remove it from the configured addresses; muster forgets a learned one after a day")
 		case !slices.Contains(known.All(), p.address):
-			warn("no replica has this address any more", "none; muster has now forgotten it")
+			warn("no replica has this address any more", "run muster doctor again; the address is now forgotten")
 		}
 	}
 }
