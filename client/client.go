@@ -163,7 +163,7 @@ func unreachable(address string, err error) *Unreachable {
 // address.
 func (c *Client) interrupted(resp *http.Response, err error) error {
 	if !errors.Is(err, context.Canceled) {
-		c.addresses.markFailed(addressOf(resp))
+		c.addresses.markFailed(addressOf(resp), err)
 	}
 	return unreachable(addressOf(resp), err)
 }

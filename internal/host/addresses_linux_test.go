@@ -32,5 +32,9 @@ func TestAgentFollowsMovedControlPlane(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", "one"))
-	p.awaitReport(b.start(nil), id, 1, "")
+	r = b.start(nil)
+	p.awaitReport(r, id, 1, "")
+	if _, log := r.stop(); !strings.Contains(log, "; now using https://"+moved) {
+		t.Errorf("the agent did not log the failover:\n%s", log)
+	}
 }
