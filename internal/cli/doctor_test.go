@@ -87,6 +87,7 @@ func TestDoctorExitCodes(t *testing.T) {
 func TestDoctorTrustsTheLearnedCA(t *testing.T) {
 	t.Parallel()
 	f := newTestFleet(t, 0)
+	f.dial = dial // a reused client would not read the saved CA
 	configured, err := os.ReadFile(f.vars["MUSTER_CA"])
 	if err != nil {
 		t.Fatal(err)
@@ -159,6 +160,7 @@ func TestDoctorWarnsOfStoppedReplica(t *testing.T) {
 	if err := atomicfile.Replace(conn.addressFile(), saved, 0o600); err != nil {
 		t.Fatal(err)
 	}
+	f.dial = dial // a reused client would not read the file
 	f.succeed("doctor", `warning +connection +127.0.0.1:1: no replica has this address`)
 }
 
