@@ -226,7 +226,7 @@ func TestRestoreDrill(t *testing.T) {
 	d.env = append(d.env, "MUSTER_STORE="+d.postgres)
 	d.whileWriting(func() { d.follow("Back up", 0) })
 	d.env = d.env[:len(d.env)-1]
-	if page, err := d.admin.Audit(t.Context(), api.AuditFilter{Kind: "store.backup"}); len(page.Items) != 1 {
+	if page, err := d.admin.Audit(t.Context(), api.AuditFilter{Kind: "store.backup"}); len(page.Items) != 2 { // this one, and that of the move
 		t.Errorf("recorded backups: %+v, %v", page.Items, err)
 	}
 	d.declare(node, "first", "moved", "newer")
