@@ -24,7 +24,9 @@ func WebhookOrigin(address string) string {
 // Redacted returns a copy of m for read-only callers. It reduces webhook URLs to their scheme
 // and host, and hides possible secrets in resources and the values that those use.
 func (m Module) Redacted() Module {
-	m.Values = maps.Clone(m.Values)
+	values := m.Values
+	original := func(name string) (string, bool) { return values[strings.TrimPrefix(name, ValuePrefix)], true }
+	m.Values = maps.Clone(values)
 	hideValues := func(text string) {
 		for name, v := range m.Values {
 			if v != "" && strings.Contains(text, ValuePrefix+name) {
@@ -35,6 +37,10 @@ func (m Module) Redacted() Module {
 	hide := func(all []resource.Resource) []resource.Resource {
 		all = slices.Clone(all)
 		for i := range all {
+			address := all[i].DownloadURL()
+			if filled, _ := fillText(address, original, false); resource.PublicURL(filled) != filled {
+				hideValues(address) // the credentials may be in a value only
+			}
 			all[i] = all[i].Redacted(hideValues)
 		}
 		return all

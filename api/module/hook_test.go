@@ -18,3 +18,16 @@ func TestRedacted(t *testing.T) {
 		}
 	}
 }
+
+func TestRedactedHidesCredentialsInURLValues(t *testing.T) {
+	m, err := Parse("test", []byte(`{"module": "m", "version": 1, "place": {"each_node": true},
+		"values": {"link": "https://example.net/f?token=hunter2", "release": "1.2"}, "resources": [
+		{"archive": {"path": "/a", "url": "{{ values.link }}", "sha256": "{{ node.labels.sum }}"}},
+		{"archive": {"path": "/b", "url": "https://example.net/{{ values.release }}", "sha256": "{{ node.labels.sum }}"}}]}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := m.Redacted().Values; got["link"] != "(hidden)" || got["release"] != "1.2" {
+		t.Error(got)
+	}
+}

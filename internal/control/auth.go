@@ -51,7 +51,8 @@ func (c *Control) identifyCaller(ctx context.Context, now time.Time, creds httpa
 		return c.identifyByCertificate(ctx, now, creds.Certificate, source)
 	}
 	bearer := creds.Bearer
-	if caller, until, ok := c.keys.get(ctx, now, bearer); ok {
+	known := "bearer " + bearer // so that no token has the cache entry of a certificate, which is public
+	if caller, until, ok := c.keys.get(ctx, now, known); ok {
 		caller.Source = source
 		return caller, until, nil
 	}
@@ -66,7 +67,7 @@ func (c *Control) identifyCaller(ctx context.Context, now time.Time, creds httpa
 	mark := c.keys.mark()
 	caller, ends, err := c.store.AuthenticateUntil(ctx, now, bearer, source)
 	if err == nil && !caller.Expired { // not cached: a pending key's permissions change on first use
-		until = c.keys.put(now, mark, bearer, caller, ends)
+		until = c.keys.put(now, mark, known, caller, ends)
 	}
 	return caller, until, err
 }

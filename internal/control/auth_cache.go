@@ -120,7 +120,7 @@ var keyPreservingActions = func() map[string]bool {
 		delivery.ActionAgentRolledBack: true, delivery.ActionSetSecret: true, delivery.ActionRemoveSecret: true, store.ActionFirmwareWarning: true,
 		planning.ActionAddModule: true, planning.ActionSetDesiredModule: true, planning.ActionRemoveModule: true, planning.ActionSetTarget: true, planning.ActionPlanning: true,
 		fleet.ActionArchiveAudit: true, planning.ActionPruneBlueprints: true, planning.ActionDeclareFailed: true, planning.ActionHook: true, planning.ActionHookDone: true, planning.ActionHookFailed: true,
-		string(lifecycle.DecommissionDisk): true}
+		string(lifecycle.DecommissionDisk): true, "hardware_changed": true, "assign_uuid": true, "second_dhcp_server": true}
 	for _, action := range planning.RolloutActions {
 		m[action] = true
 	}
@@ -131,6 +131,8 @@ var keyPreservingActions = func() map[string]bool {
 		lifecycle.Sight, lifecycle.Admit, lifecycle.StartProbe, lifecycle.Dismiss, lifecycle.SetRecord, lifecycle.Enroll,
 		lifecycle.Announce, lifecycle.Survey, lifecycle.ApproveSetup, lifecycle.Take, lifecycle.SetupComplete,
 		lifecycle.Refresh, lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.Register, lifecycle.Approve, lifecycle.Deliver, lifecycle.AdoptDisk,
+		// Anonymous clients cause these, and each flush makes every waiting poll authenticate again.
+		lifecycle.Contest, lifecycle.ExpireConflict, lifecycle.ExpireCode, lifecycle.Lapse, lifecycle.ExpireRecord, lifecycle.ExpireProbe,
 	} {
 		m[string(e)] = true
 	}

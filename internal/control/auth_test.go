@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"path/filepath"
 	"reflect"
@@ -321,5 +322,23 @@ func TestAdvertisedURL(t *testing.T) {
 		if _, err := k.resolveURL(); err != nil || k.url != c.want {
 			t.Errorf("%+v: %s %v", c, k.url, err)
 		}
+	}
+}
+
+// After a flush, every waiting poll authenticates again.
+func TestAnonymousClientsCannotFlushCache(t *testing.T) {
+	c, _ := openControl(t)
+	c.keys.get(t.Context(), c.now(), "")
+	before := c.keys.mark()
+	const uuid = "4c4c4544-0000-4000-8000-000000000001"
+	for serial, conflict := range []bool{false, true} {
+		sysinfo := fmt.Appendf(nil, `{"UUID":%q,"Serial Number":"D-%d"}`, uuid, serial)
+		_, err := c.As(api.Caller{Source: "192.0.2.9"}).Register(t.Context(), api.RegisterRequest{ServerUUID: uuid, Sysinfo: sysinfo})
+		if api.IsCode(err, api.CodeConflict) != conflict {
+			t.Fatal(err)
+		}
+	}
+	if c.keys.refresh(t.Context(), c.now()); c.keys.mark() != before {
+		t.Error("a conflicting machine flushed the cache")
 	}
 }

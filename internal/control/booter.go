@@ -125,7 +125,7 @@ func (s session) Announce(ctx context.Context, a api.Announcement) (api.Announce
 	if err := checkPublicKey(a.PublicKey); err != nil {
 		return api.Announced{}, err
 	}
-	if err := store.ValidateLines("booter", a.Booter); err != nil {
+	if err := checkBooter(a.Booter); err != nil {
 		return api.Announced{}, err
 	}
 	if err := s.store.AuthorizeBooter(ctx, s.now(), s.by, a.Booter); err != nil {
@@ -178,7 +178,7 @@ func (s session) SessionChanged(ctx context.Context, serverUUID string, c api.Se
 	if err := checkText("reason", c.Reason); err != nil {
 		return err
 	}
-	if c.Lost != "" { // any booter may report a new connection, but only its own can lose one
+	if c.Lost != "" { // only its own booter can lose a connection
 		if err := s.store.AuthorizeMachineBooter(ctx, s.now(), s.by, uuid, c.Lost); err != nil {
 			return err
 		}

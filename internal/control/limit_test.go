@@ -38,6 +38,9 @@ func TestRepeatedChangesDoNotFillTheAuditLog(t *testing.T) {
 		{"node.apply_failed", false, func(i int) error {
 			return h.c.LinkReport(ctx, resource.Report{Generation: 1, Finished: p.clock(), Outcome: resource.OutcomeFailed, Lines: []resource.Line{{Ref: resource.Ref(fmt.Sprint("file:/", i%2)), Outcome: resource.OutcomeFailed}}})
 		}},
+		{"node.agent_rolled_back", false, func(int) error {
+			return h.c.LinkReport(ctx, resource.Report{Generation: 1, Finished: p.clock(), Outcome: resource.OutcomeOK, AgentRollback: &resource.AgentRollback{Reason: "again", At: p.clock()}})
+		}},
 		{"booter.second_dhcp_server", false, func(i int) error {
 			return p.booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{{Address: fmt.Sprint("10.77.0.", 8+i%2), Differs: 1}}})
 		}},

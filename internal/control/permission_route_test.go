@@ -282,8 +282,13 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 		}
 		return paths
 	}
-	changed, err := module.Parse("test", []byte(`{"module": "app", "version": 1, "place": {"replicas": 1}, "resources": [{"file": {"path": "/own/literal", "content": "x"}}]}`))
+	// The node's value is not a valid mode, and the error would quote it.
+	probe, err := module.Parse("test", []byte(`{"module": "probe", "version": 1, "place": {"each_node": true}, "values": {"token": "0644"},
+		"resources": [{"file": {"path": "/probe", "content": "x", "mode": "{{ values.token }}"}}]}`))
 	p.ok(err)
+	if preview, err := p.admin.Plan(ctx, api.WhatIf{AddModule: &probe}); err != nil || !strings.Contains(toJSON(p, preview), marker) {
+		t.Errorf("the probe does not reveal the value even to an admin: %v", err)
+	}
 	anyHash := regexp.MustCompile(`.{0,60}sha256:[0-9a-f]{64}`)
 	for name, bearer := range map[string]string{"viewer": login.Token, "read_only": p.newKeySecret(api.ScopeReadOnly), "audit_only": p.newKeySecret(api.ScopeAuditOnly),
 		"claims": p.newKeySecret(api.ScopeClaims), "metrics": p.newKeySecret(api.ScopeMetrics)} {
@@ -304,7 +309,7 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 			}
 		}
 		read(http.MethodPost, "/v1/plan", "/v1/plan", api.WhatIf{})
-		read(http.MethodPost, "/v1/plan", "/v1/plan", api.WhatIf{AddModule: &changed})
+		read(http.MethodPost, "/v1/plan", "/v1/plan", api.WhatIf{AddModule: &probe})
 		if name != "viewer" {
 			continue
 		}

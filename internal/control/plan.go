@@ -10,6 +10,13 @@ import (
 // Plan previews the planner's next steps, optionally assuming a hypothetical change.
 func (s session) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error) {
 	var d api.PlanPreview
+	// The module is rendered with the nodes' hidden values, which its errors would quote. It is
+	// also compared with the stored one, which would confirm a guess of a hidden part.
+	if w.AddModule != nil {
+		if err := s.by.Require(api.ActPlanChange, "preview a module, which can read the nodes' hidden values"); err != nil {
+			return d, err
+		}
+	}
 	in, undelivered, err := s.previewInput(ctx, w)
 	if err != nil {
 		return d, err

@@ -59,5 +59,18 @@ func TestTraces(t *testing.T) {
 		if n := len(traces("52:54:00:77:00:02")); n != 0 {
 			t.Error("old traces were not deleted")
 		}
+		for i := range 20 {
+			keep("b3", fmt.Sprintf("52:54:00:99:00:%02x", i), 50, "same time")
+		}
+		if err := s.TrimTraces(ctx, at(100), 10); err != nil {
+			t.Fatal(err)
+		}
+		left := 0
+		for i := range 20 {
+			left += len(traces(fmt.Sprintf("52:54:00:99:00:%02x", i)))
+		}
+		if left > 10 {
+			t.Errorf("%d traces with the same time outlast a limit of 10", left)
+		}
 	})
 }

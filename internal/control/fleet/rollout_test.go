@@ -300,3 +300,39 @@ func TestRollbackOfARebootIsListedBrieflyAndPrefetched(t *testing.T) {
 		}
 	})
 }
+
+// A key may stop a rollout that changes images, but only an admin may continue or reverse it.
+func TestKeyCannotSteerImageRollouts(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx, key, image := t.Context(), api.Caller{KeyID: "k", Scope: api.ScopeFull}, api.ImageRef{Name: "i", Digest: "sha256:1"}
+		for _, c := range []struct {
+			rollout  api.Rollout
+			reserved bool
+		}{
+			{api.Rollout{ID: "reboot", Nodes: []api.RolloutNode{{ID: "n1", Step: api.RebootPending}}}, false},
+			{api.Rollout{ID: "upgrade", Image: image, Nodes: []api.RolloutNode{{ID: "n2", Step: api.RebootPending, Image: image}}}, true},
+			{api.Rollout{ID: "rollback", RollbackOf: "upgrade", Nodes: []api.RolloutNode{{ID: "n2", Step: api.RebootPending, Image: image}}}, true},
+		} {
+			r := c.rollout
+			r.Kind, r.State, r.StartedAt, r.ProgressAt, r.Total = api.RolloutReboot, api.RolloutProgressing, startTime, startTime, 1
+			if err := s.ChangeRollouts(ctx, startTime, ada, func(_ *store.Tx, b *api.Blueprint) error {
+				b.Rollouts, b.Reason = append(b.Rollouts, r), "test"
+				return nil
+			}); err != nil {
+				t.Fatal(err)
+			}
+			must[api.Rollout](t)(s.PauseRollout(ctx, startTime, key, r.ID, api.RolloutRequest{}))
+			_, resumed := s.ResumeRollout(ctx, startTime, key, r.ID, api.ResumeRolloutRequest{})
+			_, undone := s.UndoRollout(ctx, startTime, key, r.ID, api.RolloutRequest{})
+			for _, err := range []error{resumed, undone} {
+				if c.reserved && !api.IsCode(err, api.CodeForbidden) || !c.reserved && err != nil {
+					t.Errorf("%s: %v", r.ID, err)
+				}
+			}
+			if c.reserved {
+				must[api.Rollout](t)(s.ResumeRollout(ctx, startTime, ada, r.ID, api.ResumeRolloutRequest{}))
+				must[api.Rollout](t)(s.UndoRollout(ctx, startTime, ada, r.ID, api.RolloutRequest{}))
+			}
+		}
+	})
+}

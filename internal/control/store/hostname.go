@@ -105,7 +105,7 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) error {
 		return err
 	}
 	// A machine is matched to its row only after its registration has been saved.
-	if x := owner.Expected; x != nil && x.ServerUUID == "" && inventory.MatchExpected(x.ExpectedRow, inventory.Evidence{Serial: r.Serial, MACs: r.MACs}).Outcome != inventory.New {
+	if x := owner.Expected; x != nil && x.ServerUUID == "" && !r.admitted && inventory.MatchExpected(x.ExpectedRow, inventory.Evidence{Serial: r.Serial, MACs: r.MACs}).Outcome != inventory.New {
 		return nil
 	}
 	for attempt := 0; current == ""; attempt++ {

@@ -19,7 +19,8 @@ var (
 
 // matchImported matches a registered machine against the imported rows. A match neither approves
 // the machine nor changes its registration; the imported values become the defaults at
-// approval. A partial match is recorded as an identity anomaly.
+// approval. A partial match is recorded as an identity anomaly. So is one that arises after
+// approval, because a node could otherwise choose its labels, and with them its modules and secrets.
 func (t *Tx) matchImported(machineID string, r *Registration) error {
 	xs, err := FindExpectedByEvidence(t, machineID)
 	if err != nil || len(xs) == 0 {
@@ -30,6 +31,10 @@ func (t *Tx) matchImported(machineID string, r *Registration) error {
 		return err
 	}
 	x, v, err := t.SelectExpected(xs, r, sh)
+	if v.Outcome == inventory.Same && r.admitted {
+		v = inventory.Verdict{Outcome: inventory.Conflict, Case: inventory.ImportDiffers,
+			Reason: fmt.Sprintf("it reported %s, which was imported for %s, only after it was approved", v.Reason, inventory.ExpectedName(x.ExpectedRow))}
+	}
 	switch {
 	case err != nil:
 		return err

@@ -82,6 +82,7 @@ type Registration struct {
 	SurveySession  string
 	AgentVersion   string
 	wasDisabled    bool // disabled since an operator last approved it
+	admitted       bool // it was a node, or its setup was approved, when the row was read
 	Seq            int64
 	StoredEvidence string // last stored hardware identifiers, for change detection
 }
@@ -157,7 +158,7 @@ func scanRegistration(scan func(...any) error) (*Registration, error) {
 			return nil, fmt.Errorf("registration %s: disk layout: %w", r.ServerUUID, err)
 		}
 	}
-	r.StoredEvidence = r.evidenceText()
+	r.StoredEvidence, r.admitted = r.evidenceText(), r.NodeID != "" || r.State == api.SettingUp
 	return r, nil
 }
 

@@ -127,7 +127,7 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 	}
 	if b := next.AgentRollback; b != nil && (prev.AgentRollback == nil || !prev.AgentRollback.At.Equal(b.At)) {
 		d := db.Detail{"version": b.Version, "reason": b.Reason, "running": next.Version}
-		if _, err := t.Audit(ActionAgentRolledBack, store.NodeSubject(t.Caller.NodeID), d); err != nil {
+		if err := t.AuditNotice(ActionAgentRolledBack, store.NodeSubject(t.Caller.NodeID), d); err != nil {
 			return err
 		}
 	}

@@ -10,9 +10,6 @@ import (
 )
 
 var (
-	booterKeyQuery = db.Define("booter-keys/get", `
-SELECT b.key_id FROM booter_keys b JOIN api_keys k ON k.id = b.key_id
-WHERE b.booter = $1 AND b.scope = $2 AND (k.expires_at IS NULL OR k.expires_at > $3)`)
 	bindBooterKeyQuery = db.Define("booter-keys/bind", `
 INSERT INTO booter_keys (booter, scope, key_id) VALUES ($1, $2, $3)
 ON CONFLICT (booter, scope) DO UPDATE SET key_id = excluded.key_id`)
@@ -32,9 +29,9 @@ func (s *Service) AuthorizeBooter(ctx context.Context, now time.Time, by api.Cal
 		return nil
 	}
 	var bound bool
-	check := func(from db.Querier) (err error) {
-		var owner string
-		if bound, err = from.Get(booterKeyQuery, []any{name, string(by.Scope), db.Micros(now)}, &owner); err != nil || !bound || owner == by.KeyID {
+	check := func(from db.Querier) error {
+		owner, err := store.FindBooterKey(from, name, by.Scope, now)
+		if bound = owner != ""; err != nil || !bound || owner == by.KeyID {
 			return err
 		}
 		return api.Problemf(api.CodeForbidden, "key %s cannot act as booter %s, which uses key %s; give each booter its own name or, if the key was replaced, run muster key revoke %[3]s", by.KeyID, name, owner)

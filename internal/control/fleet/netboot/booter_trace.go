@@ -112,12 +112,12 @@ func (s *Service) TrimTraces(ctx context.Context, now time.Time, maxCount int) e
 	return s.Write(ctx, "deleting old boot traces", now, api.SystemCaller, func(t *store.Tx) error {
 		limit := db.Micros(now.Add(-TraceRetention))
 		var cutoff int64
-		overLimit, err := t.Get(traceCutoffQuery, []any{maxCount - 1}, &cutoff)
+		overLimit, err := t.Get(traceCutoffQuery, []any{maxCount}, &cutoff)
 		if err != nil {
 			return err
 		}
 		if overLimit {
-			limit = max(limit, cutoff)
+			limit = max(limit, cutoff+1) // with its ties, because a booter chooses the times
 		}
 		var mac string
 		due, err := t.Get(anyOldTraceQuery, []any{limit}, &mac)

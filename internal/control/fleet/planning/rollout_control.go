@@ -116,8 +116,9 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		case i < 0:
 			return c.refuse(r, "only the latest rollout of a desired module can be changed; select a version with muster module set-desired")
 		}
-		if c.event == lifecycle.UndoRollout && r.Image.Digest != "" {
-			if err := by.Require(api.ActBootContent, "return nodes to their previous image"); err != nil {
+		// A rollback has no image of its own, but each of its nodes does.
+		if c.event != lifecycle.PauseRollout && slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Image.Digest != "" }) {
+			if err := by.Require(api.ActBootContent, c.verb+" a rollout that changes the image of nodes"); err != nil {
 				return err
 			}
 		}

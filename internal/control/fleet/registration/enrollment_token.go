@@ -193,7 +193,9 @@ func (s *Service) Enroll(ctx context.Context, now time.Time, by api.Caller, q ap
 	}
 	var rejection error
 	err = s.Write(ctx, "redeeming an enrollment token", now, by, func(t *store.Tx) error {
-		reply, rejection, err = enrollWithToken(t, uuid, q, secret, info)
+		if reply, rejection, err = enrollWithToken(t, uuid, q, secret, info); rejection != nil { // the token is not used up
+			t.LimitAudit()
+		}
 		return err
 	})
 	if err == nil {

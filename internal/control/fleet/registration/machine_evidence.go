@@ -13,38 +13,38 @@ import (
 
 const (
 	MaxConflictsPerMAC = 4  // maximum number of conflicting machines per boot NIC
-	maxEvidenceLookups = 64 // maximum NICs, and disks, per machine checked for conflicts
+	maxEvidenceLookups = 64 // maximum disks per machine checked for conflicts
 )
+
+var macHoldersQuery = db.DefineLookup("evidence/mac-holders", `
+SELECT m.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine_id
+WHERE e.kind = 'mac' AND e.value IN %s AND m.state = 'known'`)
 
 // findConflict returns the registered machine that already has NICs or disks reported
 // by an unregistered machine, or nil. Machines whose UUID is in the trailing arguments
 // are ignored.
 func findConflict(t *store.Tx, uuid string, sh *inventory.Shared, evidence inventory.Evidence, except ...string) (*store.Machine, inventory.Verdict, error) {
 	var holders []string
-	lookUp := func(kind, value string) error {
-		return t.Each(store.EvidenceHoldersQuery, []any{kind, value}, func(scan func(...any) error) error {
-			var u string
-			if err := scan(&u); err != nil {
-				return err
-			}
-			if !slices.Contains(holders, u) {
-				holders = append(holders, u)
-			}
-			return nil
-		})
+	addHolder := func(scan func(...any) error) error {
+		holders = append(holders, "")
+		return scan(&holders[len(holders)-1])
 	}
-	for kind, values := range map[string][]string{"mac": evidence.MACs, "disk": evidence.Disks, "uuid": evidence.Stamps} {
+	// Every NIC is checked, because a machine owns those that pass.
+	if err := t.EachBatch(macHoldersQuery, db.ColumnOf(evidence.MACs, func(mac string) string { return mac }), addHolder); err != nil {
+		return nil, inventory.Verdict{}, err
+	}
+	for kind, values := range map[string][]string{"disk": evidence.Disks, "uuid": evidence.Stamps} {
 		for _, v := range values[:min(len(values), maxEvidenceLookups)] {
 			if kind == "uuid" {
 				v = inventory.UUIDKey(v)
 			}
-			if err := lookUp(kind, v); err != nil {
+			if err := t.Each(store.EvidenceHoldersQuery, []any{kind, v}, addHolder); err != nil {
 				return nil, inventory.Verdict{}, err
 			}
 		}
 	}
 	slices.Sort(holders) // map iteration order is random
-	for _, h := range holders {
+	for _, h := range slices.Compact(holders) {
 		if api.SameUUID(h, uuid) || slices.Contains(except, h) {
 			continue
 		}
@@ -82,6 +82,13 @@ func recordConflict(t *store.Tx, m *store.Machine, uuid string, info store.Sysin
 	n, err := store.FindHardware(t, conflictByUUIDQuery, inventory.UUIDKey(uuid), mac)
 	if err != nil {
 		return err
+	}
+	// An operator accepts the serial number and NICs that were shown under an ID, so others get a new ID.
+	if n != nil && (n.Serial != info.Facts.Serial || !slices.Equal(n.MACs, info.Facts.MACs)) {
+		if err := t.DeleteHardware(n.ID); err != nil {
+			return err
+		}
+		n = nil
 	}
 	state := lifecycle.State{}
 	if n != nil {

@@ -30,6 +30,9 @@ func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, st *inventory.Impor
 		if err != nil || r == nil {
 			return err
 		}
+		if st.Old != nil && r.NodeID != "" && inventory.MatchExpected(st.Old.ExpectedRow, sh.EvidenceOf(r.Registration)).Outcome == inventory.Same {
+			continue // the node claimed the row after its approval; editing the row does not accept that
+		}
 		match, v, err := t.SelectExpected(xs, r, sh)
 		switch {
 		case err != nil:

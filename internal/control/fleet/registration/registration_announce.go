@@ -94,6 +94,9 @@ func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.
 	// receives anything from the existing machine's setup, and it must not be able to
 	// end that setup: otherwise two machines with one UUID could never be set up.
 	if f.SameMachine || a.MAC == m.Registration.AnnouncedMAC {
+		if err := t.AuthorizeSession(m); err != nil {
+			return reply, nil, err
+		}
 		if err := voidOnOtherConnection(t, m, api.SessionChange{Session: a.Session, MAC: a.MAC, Source: a.Source, PublicKey: a.PublicKey}, m.Registration.PreviousSessionEndReason(a)); err != nil {
 			return reply, nil, err
 		}
@@ -371,7 +374,10 @@ func (s *Service) SessionChanged(ctx context.Context, now time.Time, by api.Call
 		if err != nil || m.StoredState == lifecycle.NoRegistration {
 			return err
 		}
-		if c.Session != "" || c.Lost == "" {
+		if m.StoredState == api.SettingUp && (c.Session != "" || c.Lost == "") {
+			if err := t.AuthorizeSession(m); err != nil {
+				return err
+			}
 			endReason := ""
 			if m.Registration.SessionID == "" {
 				endReason = m.Registration.Bus.EndReason
