@@ -11,10 +11,12 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// Retention limits for boot traces, by age and count. The oldest are deleted first.
+// Retention limits for boot traces, by age, count and size. The oldest are deleted first.
 const (
 	TraceRetention = 14 * 24 * time.Hour
 	maxTraces      = 20_000
+	// maxTraceBytes has room for api.TraceSteps ordinary steps with their packets.
+	maxTraceBytes = 48 << 10
 )
 
 var (
@@ -59,7 +61,7 @@ func (s *Service) SaveTraces(ctx context.Context, now time.Time, by api.Caller, 
 		if v.At.After(now) {
 			v.At = now
 		}
-		document, err := json.Marshal(v)
+		document, err := encodeTrace(v)
 		if err != nil {
 			return err
 		}
@@ -73,6 +75,24 @@ func (s *Service) SaveTraces(ctx context.Context, now time.Time, by api.Caller, 
 		}
 		return nil
 	})
+}
+
+// encodeTrace leaves out the steps of other addresses, and then the oldest ones, until the trace
+// fits maxTraceBytes.
+func encodeTrace(v api.BootTrace) ([]byte, error) {
+	for {
+		document, err := json.Marshal(v)
+		switch {
+		case err != nil || len(document) <= maxTraceBytes:
+			return document, err
+		case len(v.Others) > 0:
+			v.Others = nil
+		case len(v.Steps) > 0:
+			v.Steps = v.Steps[(len(v.Steps)+3)/4:]
+		default:
+			return nil, api.Invalid("traces", "the trace of %s is larger than %d bytes", v.MAC, maxTraceBytes)
+		}
+	}
 }
 
 // Traces returns each booter's latest boot trace for a NIC.
