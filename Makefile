@@ -35,13 +35,15 @@ test: packages ## install the test dependencies, then run what CI runs
 	scripts/race
 	scripts/slow
 
-test-full: packages ## every test, including all VM tests, full matrices and fuzzing; takes hours and needs root
+test-full: ## every test, including all VM tests, full matrices and fuzzing; takes hours and needs root
+	scripts/packages --full
 	$(MAKE) --no-print-directory check
 	scripts/race --full
 	scripts/slow --full
 	scripts/soak $(SOAK)
 
-cluster: packages ## kill, pause and partition three replicas and their database during rollouts; needs root and weed (FAULTS=50 SEED=1)
+cluster: ## kill, pause and partition three replicas and their database during rollouts; needs root and weed (FAULTS=50 SEED=1)
+	scripts/packages --full
 	MUSTER_SLOW=1 MUSTER_FAULTS=$(FAULTS) MUSTER_SEED=$(SEED) scripts/slow TestClusterForReal
 
 firmware: ## provision a VM with each kind of firmware, and print the time to each stage; needs root

@@ -46,7 +46,7 @@ func TestPackagesScriptInstallsWeed(t *testing.T) {
 			t.Setenv("PATH", bin)
 			t.Setenv("HOME", t.TempDir())
 			t.Setenv("XDG_CACHE_HOME", "")
-			if out, err := exec.Command("../../../../scripts/packages").CombinedOutput(); err != nil || !strings.Contains(string(out), c.warning) {
+			if out, err := exec.Command("../../../../scripts/packages", "--full").CombinedOutput(); err != nil || !strings.Contains(string(out), c.warning) {
 				t.Fatalf("scripts/packages: %v: %s", err, out)
 			}
 			r := &fatalRecorder{TB: t}
