@@ -36,12 +36,8 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// The promises in docs/security.md. A flood of valid documents of the largest size makes musterd
-// store them, and the planner keep them.
-const (
-	maxGrowthMiB        = 100
-	maxLargestGrowthMiB = 250
-)
+// maxGrowthMiB is the promise in docs/security.md.
+const maxGrowthMiB = 100
 
 // A flood is an attack that workers repeat. The checks begin after the given number of
 // attempts, and the flood continues until they end.
@@ -101,17 +97,32 @@ var floods = []flood{
 			repeated(`{"generation":1,"lines":[`, "{}", "]}", 2_700_000), repeated(`{"generation":1,"lines":[`, "{}", "]}", 49_000), bytes.Repeat([]byte("["), 8<<20))
 	}},
 	{"largest node reports", false, 6, 9, func(s *floodSite) func(int) {
-		line := `{"ref":"file:/a","outcome":"failed","reason":"` + strings.Repeat("x", 360) + `"}`
-		return s.poster(s.nodeClients(3), "", "POST /v1/link/report",
-			repeated(`{"generation":1,"outcome":"failed","lines":[`, line, "]}", 20_000), repeated(`{"generation":2,"outcome":"failed","lines":[`, line, "]}", 20_000))
+		return s.storer("POST /v1/link/report", `{"outcome":"failed","lines":[`, `{"ref":"file:/a","outcome":"failed","reason":"`+strings.Repeat("x", 360)+`"}`, 20_000)
+	}},
+	{"largest names in reports", false, 6, 9, func(s *floodSite) func(int) {
+		return s.storer("POST /v1/link/report", `{"outcome":"failed","lines":[`, `{"ref":"file:/`+strings.Repeat("x", 170)+`","outcome":"failed"}`, 40_000)
+	}},
+	{"largest reason", false, 6, 9, func(s *floodSite) func(int) {
+		return s.storer("POST /v1/link/report", `{"outcome":"failed","lines":[`, `{"reason":"`+strings.Repeat("x", 8_300_000)+`"}`, 1)
 	}},
 	{"largest lists of resources", false, 6, 9, func(s *floodSite) func(int) {
-		return s.poster(s.nodeClients(3), "", "PUT /v1/link/owned", repeated(`{"owned":[`, `{"applied":{"a":"b"},"found":{"a":"b"}}`, "]}", 40_000))
+		return s.storer("PUT /v1/link/owned", `{"owned":[`, `{"applied":{"a":"x"},"found":{"a":"b"}}`, 40_000)
+	}},
+	{"largest names in lists", false, 6, 9, func(s *floodSite) func(int) {
+		return s.storer("PUT /v1/link/owned", `{"owned":[`, `{"ref":"file:/`+strings.Repeat("x", 130)+`"}`, 40_000)
+	}},
+	{"text that grows when escaped", false, 6, 9, func(s *floodSite) func(int) {
+		report := func(n int) []byte { return []byte(`{"lines":[{"reason":"` + strings.Repeat("<", n) + `"}]}`) }
+		return s.poster(s.nodeClients(3), "", "POST /v1/link/report", report(8_000_000), report(1_000_000))
 	}},
 	{"largest responses, unread", false, 8, 150, func(s *floodSite) func(int) {
-		pair := s.newNode()
-		s.poster(s.webClients(1, pair), "", "PUT /v1/link/owned", repeated(`{"owned":[`, `{"ref":"file:/`+strings.Repeat("x", 380)+`"}`, "]}", 20_000))(0)
-		return func(int) { s.hold(s.send(0, pair, "GET /v1/link/owned HTTP/1.1\r\nHost: x\r\n\r\n")) }
+		var pairs []*tls.Certificate
+		s.Cleanup(s.requireStored)
+		for i := range 3 {
+			pairs = append(pairs, s.newNode())
+			s.poster(s.webClients(1, pairs[i]), "", "PUT /v1/link/owned", repeated(`{"owned":[`, `{"ref":"file:/`+strings.Repeat("x", 340)+`"}`, "]}", 20_000))(0)
+		}
+		return func(i int) { s.hold(s.send(0, pairs[i%len(pairs)], "GET /v1/link/owned HTTP/1.1\r\nHost: x\r\n\r\n")) }
 	}},
 	{"booter JSON", false, 8, 40, func(s *floodSite) func(int) {
 		return s.poster(s.webClients(4, nil), s.newKey(api.ScopeBooter), "POST /v1/booter/traces",
@@ -120,7 +131,7 @@ var floods = []flood{
 	{"largest announcements", false, 4, 10, func(s *floodSite) func(int) {
 		key, clients := s.newKey(api.ScopeURenroll), s.webClients(2, nil)
 		return func(i int) {
-			id, sysinfo := newMachine(4_000_000)
+			id, sysinfo := newMachine(5_200_000)
 			body, _ := json.Marshal(api.Announcement{ServerUUID: id, MAC: fmt.Sprintf("52:54:00:00:%02x:%02x", i>>8&255, i&255), Session: strings.Repeat("a", 32), Source: "10.0.0.9", Booter: "b", Sysinfo: sysinfo})
 			s.poster(clients, key, "POST /v1/booter/announce", body)(i)
 		}
@@ -187,7 +198,7 @@ func TestFloods(t *testing.T) {
 			growth := s.memoryMiB("VmHWM") - before
 			t.Logf("%d attempts; responses %v; login %.1fs; enrollment %.1fs; memory +%d MiB",
 				finished.Load(), s.responses(), loggedIn.Sub(began).Seconds(), enrolled.Sub(loggedIn).Seconds(), growth)
-			if growth >= maxGrowthMiB && !strings.HasPrefix(f.name, "largest ") || growth >= maxLargestGrowthMiB {
+			if growth >= maxGrowthMiB {
 				t.Errorf("memory grew by %d MiB", growth)
 			}
 		})
@@ -403,6 +414,20 @@ func (s *floodSite) poster(clients []*http.Client, key, route string, bodies ...
 			}
 			time.Sleep(50 * time.Millisecond)
 		}
+	}
+}
+
+// storer returns an attack in which three nodes keep replacing a document that is a list of n
+// items. Two versions alternate, so that musterd has to store them.
+func (s *floodSite) storer(route, prefix, item string, n int) func(int) {
+	s.Cleanup(s.requireStored)
+	return s.poster(s.nodeClients(3), "", route, repeated(prefix, item, "]}", n), repeated(prefix, strings.Replace(item, "x", "y", 1), "]}", n))
+}
+
+// requireStored fails a flood whose documents were refused, because that costs less.
+func (s *floodSite) requireStored() {
+	if s.statuses[http.StatusNoContent] == 0 {
+		s.Errorf("musterd stored nothing: responses %v", s.responses())
 	}
 }
 

@@ -138,6 +138,7 @@ func (f httpBackend) Authenticate(_ context.Context, p httpapi.Credentials, _ st
 func (f httpBackend) As(api.Caller) httpapi.Session {
 	return struct {
 		*fakeFleet
+		httpapi.OwnedJSONService
 		api.BooterService
 		api.AgentService
 		api.LinkService

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"math/rand/v2"
 	"slices"
@@ -312,8 +313,8 @@ func (s session) LinkReport(ctx context.Context, r resource.Report) error {
 	if r.Lines, err = detachExcerpts(ctx, s, delivery.ReportExcerpts, r.Lines, reportExcerpt); err != nil {
 		return err
 	}
-	r.RevertReason, r.Lines = resource.HideStateHashes(r.RevertReason), slices.Clone(r.Lines)
-	for i := range r.Lines {
+	r.RevertReason = resource.HideStateHashes(r.RevertReason)
+	for i := range r.Lines { // detachExcerpts copied them
 		r.Lines[i].Reason = resource.HideStateHashes(r.Lines[i].Reason)
 	}
 	return s.store.SaveReport(ctx, s.now(), s.by, r)
@@ -340,13 +341,25 @@ func (s session) LinkHardware(ctx context.Context, h api.Hardware) error {
 }
 
 func (s session) SetLinkOwned(ctx context.Context, owned []resource.Owned) error {
+	list, err := json.Marshal(owned)
+	if err != nil {
+		return err
+	}
+	return s.SetLinkOwnedJSON(ctx, string(list), len(owned))
+}
+
+func (s session) SetLinkOwnedJSON(ctx context.Context, list string, count int) error {
 	if err := s.limitReports(); err != nil {
 		return err
 	}
-	if len(owned) > 2*resource.MaxResources {
+	if count > 2*resource.MaxResources {
 		return api.Invalid("owned", "an agent may own at most %d resources", 2*resource.MaxResources)
 	}
-	return s.store.SaveOwned(ctx, s.now(), s.by, owned)
+	return s.store.SaveOwnedJSON(ctx, s.now(), s.by, list)
+}
+
+func (s session) LinkOwnedJSON(ctx context.Context) (json.RawMessage, error) {
+	return s.store.OwnedJSON(ctx, s.by.NodeID)
 }
 
 func (s session) LinkOwned(ctx context.Context) ([]resource.Owned, error) {

@@ -78,7 +78,7 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 	declared, err := p.admin.Declaration(ctx, a.node)
 	f.ok(err)
 	ref := declared.Declaration.Resources[0].Ref()
-	f.ok(f.s.SaveOwned(ctx, p.now, api.Caller{NodeID: a.node}, []resource.Owned{{Ref: ref, Origin: resource.OriginAdopted, Since: p.now, Conflict: true}}))
+	f.ok(f.s.SaveOwnedJSON(ctx, p.now, api.Caller{NodeID: a.node}, `[{"ref":"`+string(ref)+`","origin":"adopted","conflict":true}]`))
 	_, err = p.admin.ResolveConflict(ctx, a.node, api.ConflictResolution{Ref: ref, Resolve: resource.ResolveTake})
 	if c := p.wantProblem(err, api.CodeConflict); !strings.Contains(c.Detail, "resolve: take next to adopt: true in the module") || !strings.Contains(c.Detail, "muster-host adopt resolve "+string(ref)+" take") {
 		t.Errorf("unexpected error: %v", c)

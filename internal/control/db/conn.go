@@ -1,9 +1,11 @@
 package db
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"slices"
 )
 
 // A conn is a connection reserved for writing. It prepares each statement once.
@@ -54,11 +56,22 @@ func (c *conn) exec(ctx context.Context, q *Query, args []any) (changed int64, e
 	if err != nil {
 		return 0, err
 	}
+	if !c.engine.isShared() && slices.ContainsFunc(args, isHugeValue) {
+		if err := c.execSimple(ctx, "PRAGMA "+smallCache); err != nil {
+			return 0, err
+		}
+		defer func() { err = cmp.Or(err, c.execSimple(ctx, "PRAGMA "+writerCache)) }()
+	}
 	r, err := st.ExecContext(ctx, args...)
 	if err != nil {
 		return 0, err
 	}
 	return r.RowsAffected()
+}
+
+func isHugeValue(arg any) bool {
+	text, _ := arg.(string)
+	return len(text) > hugeValue
 }
 
 func (c *conn) queryRows(ctx context.Context, q *Query, args []any) (*sql.Rows, error) {

@@ -107,8 +107,17 @@ func (e *sqlite) open(ctx context.Context, path string) (*sql.DB, *sql.DB, error
 		return nil, nil, err
 	}
 	e.uri = SQLiteURI(path)
-	return e.openPools(ctx, "journal_mode(WAL)", "synchronous(FULL)", "wal_autocheckpoint(4000)", "cache_size(-16000)")
+	return e.openPools(ctx, "journal_mode(WAL)", "synchronous(FULL)", "wal_autocheckpoint(4000)", writerCache)
 }
+
+// The writer's page cache takes twice its nominal size, because the allocator rounds each page
+// up. A statement that stores a huge value would fill it with pages that nobody reads again, so
+// it runs with the small cache.
+const (
+	writerCache = "cache_size(-16000)"
+	smallCache  = "cache_size(-1000)"
+	hugeValue   = 256 << 10 // bytes
+)
 
 // openMemory opens an in-memory database shared by all connections of this process.
 func (e *sqlite) openMemory(ctx context.Context, name string) (writer, reader *sql.DB, err error) {

@@ -1,6 +1,8 @@
 package fleet
 
 import (
+	"encoding/json"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -8,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/fleet/delivery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -41,7 +44,7 @@ func exerciseLink(t testing.TB, s *Fleet, node string) {
 	must[api.NodeDeclaration](t)(s.Declare(ctx, startTime, ada, node, testDeclaration(t, "hello")))
 	for _, err := range []error{
 		s.SaveReport(ctx, startTime, by, testReport(0, resource.OutcomeFailed, resource.Line{Ref: "file:/etc/motd", Outcome: resource.OutcomeFailed})),
-		s.SaveOwned(ctx, startTime, by, []resource.Owned{{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: startTime, Generation: 1}}),
+		s.SaveOwnedJSON(ctx, startTime, by, encodeOwned(resource.Owned{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: startTime, Generation: 1})),
 		s.SaveProfile(ctx, startTime, by, api.Profile{Facts: map[string]string{"os": "debian"}}),
 		errorOnly(s.SaveHealth(ctx, startTime, by, []api.PlacementHealth{{ID: "p1", Healthy: true, CaughtUp: true, Since: startTime}}, true)),
 		s.SaveLinks(ctx, startTime, []delivery.NodeSeen{{NodeID: node, At: startTime, Poll: api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}}}),
@@ -283,7 +286,7 @@ func TestMirrors(t *testing.T) {
 				owned[k] = resource.Owned{Ref: resource.NewRef(resource.KindFile, "/etc/"+strings.Repeat("f", k+1)), Origin: resource.OriginCreated, Since: startTime}
 			}
 			at := startTime.Add(time.Duration(i) * time.Minute)
-			if err := s.SaveOwned(ctx, at, by, owned); err != nil {
+			if err := s.SaveOwnedJSON(ctx, at, by, encodeOwned(owned...)); err != nil {
 				t.Fatal(err)
 			}
 			if err := s.SaveProfile(ctx, at, by, api.Profile{Facts: map[string]string{"os": strings.Repeat("x", len(owned))}}); err != nil {
@@ -294,6 +297,34 @@ func TestMirrors(t *testing.T) {
 			if len(o.Owned) != len(owned) || !o.MirroredAt.Equal(want) || !p.ProfiledAt.Equal(want) || len(p.Facts["os"]) != len(owned) {
 				t.Errorf("report %d: %+v %+v", i+1, o, p)
 			}
+		}
+	})
+}
+
+func TestHugeReportKeepsItsOutcomesInOutline(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		setUpSite(t, s)
+		setUpNode(t, s, machineNo(1), startTime)
+		node := must[api.Registration](t)(s.Registration(ctx, machineNo(1).uuid)).NodeID
+		reason := strings.Repeat("x", 1<<20)
+		report := resource.Report{Generation: 3, Outcome: resource.OutcomeFailed, Lines: []resource.Line{
+			{Ref: "file:/a", Outcome: resource.OutcomeFailed, Reason: reason}, {Ref: "file:/b", Outcome: resource.OutcomeChanged, Action: "removed"}}}
+		if err := s.SaveReport(ctx, startTime, api.Caller{NodeID: node}, report); err != nil {
+			t.Fatal(err)
+		}
+		if full := must[api.NodeReport](t)(s.NodeReport(ctx, node)); !reflect.DeepEqual(full.Report.Lines, report.Lines) {
+			t.Error("the stored report differs")
+		}
+		report.Lines[0].Reason = ""
+		if err := s.Read(ctx, "reading a report", func(r *db.ReadTx) error {
+			outline, err := store.FindReportOutline(r, node)
+			if outline.Report.Generation != 3 || !reflect.DeepEqual(outline.Report.Lines, report.Lines) {
+				t.Errorf("outline: %.50v", outline.Report)
+			}
+			return err
+		}); err != nil {
+			t.Fatal(err)
 		}
 	})
 }
@@ -353,4 +384,9 @@ func TestReportedNamesAreTruncated(t *testing.T) {
 	if len(names) != delivery.MaxEventRefs || names[1] != "file:/etc/motd" || names[0] != "file:/"+strings.Repeat("ä", 125)+"…" {
 		t.Errorf("%d names, the first %q", len(names), names[0])
 	}
+}
+
+func encodeOwned(all ...resource.Owned) string {
+	list, _ := json.Marshal(all)
+	return string(list)
 }

@@ -73,7 +73,7 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 			{"a report", func() error {
 				return s.SaveReport(ctx, startTime, host, resource.Report{Generation: 1, Outcome: resource.OutcomeOK})
 			}},
-			{"owned resources", func() error { return s.SaveOwned(ctx, startTime, host, []resource.Owned{{Ref: "file:/x"}}) }},
+			{"owned resources", func() error { return s.SaveOwnedJSON(ctx, startTime, host, `[{"ref":"file:/x"}]`) }},
 			{"health", func() error {
 				_, err := s.SaveHealth(ctx, startTime, host, []api.PlacementHealth{{ID: "p1", Healthy: true}}, true)
 				return err

@@ -55,6 +55,7 @@ type Session interface {
 	api.LinkService
 	api.OperatorService
 	api.SSOService
+	OwnedJSONService
 }
 
 // Credentials are the unverified credentials of a request: a token or API key, or the
@@ -134,7 +135,7 @@ func New(svc Service, o Options) *API {
 	cfg.OpenAPIPath, cfg.DocsPath, cfg.SchemasPath = "", "", ""
 	cfg.Components.Schemas = huma.NewMapRegistry("#/components/schemas/", schemaName)
 	cfg.RejectUnknownQueryParameters = true
-	strict := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: unmarshalBody}
+	strict := huma.Format{Marshal: marshalBody, Unmarshal: unmarshalBody}
 	cfg.Formats = map[string]huma.Format{"application/json": strict, "json": strict}
 	cfg.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
 		"bearer": {Type: "http", Scheme: "bearer", Description: "An operator's token or an API key"},
@@ -250,7 +251,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		a.advertiseAddresses(w.Header(), q.caller)
 		a.advertiseCA(w.Header())
 	}}
-	defer q.ticket.release()
+	defer q.ticket.finish()
 	var pattern string
 	defer func() {
 		if v := recover(); v != nil {

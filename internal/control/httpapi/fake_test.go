@@ -490,11 +490,23 @@ func (s session) LinkProfile(_ ctx, p api.Profile) error    { return s.f.recordC
 func (s session) SetLinkOwned(_ ctx, o []resource.Owned) error {
 	return s.f.recordCall("SetLinkOwned", o)
 }
+func (s session) SetLinkOwnedJSON(c ctx, list string, count int) error {
+	var o []resource.Owned
+	if err := json.Unmarshal([]byte(list), &o); err != nil || len(o) != count {
+		return fmt.Errorf("%d entries, announced as %d: %v", len(o), count, err)
+	}
+	return s.SetLinkOwned(c, o)
+}
 func (s session) SetLinkHealth(_ ctx, all []api.PlacementHealth) error {
 	return s.f.recordCall("SetLinkHealth", all)
 }
 func (s session) LinkOwned(ctx) ([]resource.Owned, error) {
 	return fakeResult[[]resource.Owned](s.f, "LinkOwned")
+}
+func (s session) LinkOwnedJSON(c ctx) (json.RawMessage, error) {
+	owned, err := s.LinkOwned(c)
+	list, _ := json.Marshal(owned)
+	return list, err
 }
 func (s session) LabelNode(_ ctx, id string, c api.LabelChange) (api.Node, error) {
 	return fakeResult[api.Node](s.f, "LabelNode", id, c)

@@ -133,7 +133,7 @@ func readBody(ctx huma.Context) ([]byte, error) {
 	if contentLength(ctx) == 0 {
 		return nil, nil
 	}
-	limit := ctx.Operation().MaxBodyBytes
+	limit := ctx.Operation().Metadata[limitsKey].(*routeLimits).body + 1
 	_ = ctx.SetReadDeadline(time.Now().Add(ratelimit.BodyTimeout)) // unsupported for requests from this process
 	body, err := io.ReadAll(io.LimitReader(ctx.BodyReader(), limit))
 	switch p, exceeded := err.(*api.Problem); {
@@ -142,7 +142,7 @@ func readBody(ctx huma.Context) ([]byte, error) {
 	case err != nil:
 		return nil, api.Invalid("body", "cannot read request body")
 	case int64(len(body)) == limit:
-		return nil, api.Problemf(api.CodeTooLarge, "%s", problemDetail(http.StatusRequestEntityTooLarge, ""))
+		return nil, tooLargeProblem()
 	}
 	return body, nil
 }

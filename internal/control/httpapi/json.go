@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -58,6 +59,14 @@ func unmarshalStrict(data []byte, v any) (err error) {
 	default:
 		if !utf8.Valid(data) {
 			return errors.New("must be UTF-8")
+		}
+		switch v := v.(type) {
+		case *ownedRequest:
+			return v.decode(data)
+		case *resource.Report:
+			if len(data) > bodyLimit { // growing the list would allocate five times its size
+				v.Lines = make([]resource.Line, 0, min(bytes.Count(data, []byte(`"ref"`)), maxValues))
+			}
 		}
 	}
 	if err := json.Unmarshal(data, v); err != nil {
@@ -246,6 +255,7 @@ func (p *strictParser) parseString() (s string, err error) {
 			switch whole := p.data[from:p.offset]; {
 			case !p.inSysinfo() && !utf8.Valid(whole):
 				err = markedError(strings.TrimSuffix(fieldPath(p.stack), "."), "must be UTF-8")
+			case p.inSysinfo() && len(p.stack) > 1 && len(whole) > largeBody: // it would not be retained
 			case plain || p.inSysinfo(): // the second call finds bad escapes in a sysinfo
 				s = string(whole[1 : len(whole)-1])
 			case json.Unmarshal(whole, &s) != nil:

@@ -3,6 +3,7 @@ package httpapi
 import (
 	"cmp"
 	"strings"
+	"unicode/utf8"
 
 	"muster.internal/api"
 )
@@ -15,6 +16,7 @@ type jsonShape struct{ bytes, values int }
 type shapeScanner struct {
 	jsonShape
 	objects int
+	growth  int // the most bytes that decoding and encoding its strings again can add
 	depth   int
 	members [maxDepth + 1]int32 // of the open list or object at each depth
 	counted bool                // the current member has been counted
@@ -75,6 +77,12 @@ func (s *shapeScanner) scan(data []byte, limit int) *api.Problem {
 func (s *shapeScanner) scanText(c byte) {
 	if c == '"' && !s.escaped {
 		s.inText, s.inKey = false, false
+	}
+	switch {
+	case c < ' ', c == '<', c == '>', c == '&':
+		s.growth += len(`\u0000`) - 1
+	case c >= utf8.RuneSelf: // if it is invalid, it becomes U+FFFD
+		s.growth += len("\ufffd") - 1
 	}
 	s.escaped = c == '\\' && !s.escaped
 	if s.inKey && s.keyLength < len(s.key) {

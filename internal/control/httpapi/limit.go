@@ -20,6 +20,8 @@ const (
 	ssoFinishLimit = 16 << 10
 	// mirrorLimit allows 400 bytes for each resource of the largest declaration.
 	mirrorLimit = 8 << 20
+	// ownedEntryLimit applies to one resource in a list of owned resources.
+	ownedEntryLimit = 1 << 20
 	// traceLimit exceeds the largest batch of boot traces. Each trace has up to 16 steps,
 	// each with a decision and two base64-encoded packets of 640 bytes.
 	traceLimit = 8 << 20
@@ -32,6 +34,7 @@ const (
 	maxDepth       = 64
 	hardwareValues = 100_000
 	mirrorValues   = 400_000 // twenty for each resource of the largest declaration
+	reportObjects  = 120_000 // an agent's report reaches mirrorValues first
 )
 
 // routeLimits are the limits of one route.
@@ -83,7 +86,7 @@ var limitsByRoute = map[string]routeLimits{
 	"link-certificate": {body: loginLimit, stores: "an audit entry, within the audit budget"},
 	"link-next":        {body: loginLimit, stores: storesNewest},
 	"link-key":         {stores: "one key, after a rekey command"},
-	"link-report":      {body: mirrorLimit, values: mirrorValues, queue: nodeQueue, stores: "two reports"},
+	"link-report":      {body: mirrorLimit, values: mirrorValues, objects: reportObjects, queue: nodeQueue, stores: "two reports"},
 	"link-profile":     {body: bodyLimit, queue: nodeQueue, stores: storesNewest},
 	"link-hardware":    {body: bodyLimit, values: hardwareValues, queue: nodeQueue, stores: "50 inventories, 1,024 former disks and 4,096 foreign workloads"},
 	"link-set-owned":   {body: mirrorLimit, values: mirrorValues, queue: nodeQueue, stores: storesNewest},
@@ -126,6 +129,10 @@ const (
 	largeBodyBudget, largeBodyShare = 16 << 20, 4 << 20
 	hugeBodyBudget, hugeBodyShare   = 2 * mirrorLimit, mirrorLimit
 )
+
+// hugeResponses limits the responses above bodyLimit that nodes have not finished reading. Each
+// node may have one.
+const hugeResponses = 2
 
 // Slots of the queues. Callers take turns.
 const (

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -30,9 +31,13 @@ func (o op) limits() routeLimits {
 	return l
 }
 
+// isMetered reports whether a JSON body is read through a meteredBody. A smaller one cannot
+// decode into much.
+func (l *routeLimits) isMetered() bool { return l.body > loginLimit }
+
 // admission holds the state of the limits in limit.go.
 type admission struct {
-	largeBodies, hugeBodies *ratelimit.Budget
+	largeBodies, hugeBodies, hugeResponses *ratelimit.Budget
 
 	anonymousDecodes, largeDecodes, hugeDecodes, nodes, expensive *ratelimit.Queue
 
@@ -43,6 +48,7 @@ func newAdmission() admission {
 	return admission{
 		largeBodies:      ratelimit.NewBudget(largeBodyBudget, largeBodyShare),
 		hugeBodies:       ratelimit.NewBudget(hugeBodyBudget, hugeBodyShare),
+		hugeResponses:    ratelimit.NewBudget(hugeResponses, 1),
 		anonymousDecodes: ratelimit.NewQueue(anonymousDecodeSlots, 1),
 		largeDecodes:     ratelimit.NewQueue(largeDecodeSlots, 1),
 		hugeDecodes:      ratelimit.NewQueue(hugeDecodeSlots, 1),
@@ -54,9 +60,11 @@ func newAdmission() admission {
 
 // A queueTicket records the queue slots that a request holds.
 type queueTicket struct {
-	key    string
-	queues [2]*ratelimit.Queue
-	held   int
+	key      string
+	queues   [2]*ratelimit.Queue
+	held     int
+	bytes    int               // of the document that the slots are held for
+	response *ratelimit.Budget // set by reserveResponse
 }
 
 func (t *queueTicket) acquire(ctx context.Context, q *ratelimit.Queue) *api.Problem {
@@ -71,9 +79,38 @@ func (t *queueTicket) acquire(ctx context.Context, q *ratelimit.Queue) *api.Prob
 // release frees the slots. It is called when the response begins, so that a client that
 // reads slowly holds none.
 func (t *queueTicket) release() {
+	ratelimit.Reclaim(t.bytes) // before the next request adds its copies
+	t.bytes = 0
 	for ; t.held > 0; t.held-- {
 		t.queues[t.held-1].Release(t.key)
 	}
+}
+
+// reclaimBody frees a huge body after it has been decoded, before its handler makes copies.
+func reclaimBody(ctx context.Context) {
+	if q, ok := ctx.Value(requestInfoKey{}).(*requestInfo); ok {
+		ratelimit.Reclaim(q.ticket.bytes)
+	}
+}
+
+// finish frees everything, once the response has been written.
+func (t *queueTicket) finish() {
+	if t.release(); t.response != nil {
+		t.response.Return(t.key, 1)
+	}
+}
+
+// reserveResponse reserves memory for a response to a node, until it has been written.
+func (a *API) reserveResponse(ctx context.Context, size int) error {
+	if size <= bodyLimit { // the node's share of connections covers it
+		return nil
+	}
+	t := &ctx.Value(requestInfoKey{}).(*requestInfo).ticket
+	if t.bytes = size; !a.admission.hugeResponses.Take(t.key, 1) {
+		return (*api.Problem)(unavailableProblem("too many large responses are in progress; retry shortly"))
+	}
+	t.response = a.admission.hugeResponses
+	return nil
 }
 
 func isAnonymous(c api.Caller) bool { return c.Operator == "" && c.KeyID == "" }
@@ -99,13 +136,17 @@ func (a *API) enforceLimits(ctx huma.Context, caller api.Caller) (release func()
 			return nil, p
 		}
 	case r.ContentLength > limits.body: // reject without reading
-		return nil, api.Problemf(api.CodeTooLarge, "%s", problemDetail(http.StatusRequestEntityTooLarge, ""))
-	case limits.body > loginLimit: // a smaller body cannot decode into much
-		r.Body = &meteredBody{ReadCloser: r.Body, limits: limits, header: w.Header(), complete: func(s jsonShape) *api.Problem {
+		return nil, tooLargeProblem()
+	case limits.isMetered():
+		r.Body = &meteredBody{ReadCloser: r.Body, limits: limits, length: r.ContentLength, header: w.Header(), complete: func(s jsonShape) *api.Problem {
 			return a.joinQueues(r.Context(), ticket, caller, limits.queue, s)
 		}}
 	}
 	return a.acquireSlot(ctx, caller, limits.body)
+}
+
+func tooLargeProblem() *api.Problem {
+	return api.Problemf(api.CodeTooLarge, "%s", problemDetail(http.StatusRequestEntityTooLarge, ""))
 }
 
 // joinQueues waits in the route's queue, and then in the one for bodies of this shape.
@@ -137,6 +178,9 @@ func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller,
 			return p
 		}
 	}
+	if decode != nil {
+		t.bytes = body.bytes
+	}
 	return nil
 }
 
@@ -145,20 +189,66 @@ func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller,
 type meteredBody struct {
 	io.ReadCloser
 	limits   *routeLimits
+	length   int64                        // as declared; negative if unknown
 	header   http.Header                  // of the response
 	complete func(jsonShape) *api.Problem // called once, at the end of the body
 	scanner  shapeScanner
 }
 
+// WriteTo collects a large body in parts, and fills huma's buffer once the body is complete and
+// its turn has come. Left to grow by doubling, that buffer would take up to four times what the
+// budgets count.
+func (b *meteredBody) WriteTo(w io.Writer) (int64, error) {
+	buffer, ok := w.(*bytes.Buffer)
+	if !ok || 0 <= b.length && b.length <= largeBody {
+		return io.Copy(w, struct{ io.Reader }{b})
+	}
+	var parts bodyParts
+	size, err := io.Copy(&parts, struct{ io.Reader }{b})
+	if err != nil {
+		return 0, err
+	}
+	buffer.Grow(int(size))
+	for _, part := range parts {
+		buffer.Write(part)
+	}
+	parts = nil
+	ratelimit.Reclaim(int(size))
+	return size, nil
+}
+
+// bodyParts is a buffer that grows without copying.
+type bodyParts [][]byte
+
+func (p *bodyParts) Write(data []byte) (int, error) {
+	const partSize = 32 << 10
+	for rest := data; len(rest) > 0; {
+		if len(*p) == 0 || len((*p)[len(*p)-1]) == partSize {
+			*p = append(*p, make([]byte, 0, partSize))
+		}
+		last := &(*p)[len(*p)-1]
+		n := min(len(rest), partSize-len(*last))
+		*last, rest = append(*last, rest[:n]...), rest[n:]
+	}
+	return len(data), nil
+}
+
 func (b *meteredBody) Read(data []byte) (int, error) {
 	n, err := b.ReadCloser.Read(data)
 	p := b.scanner.scan(data[:n], b.limits.values)
+	if p == nil && b.isTooLarge() {
+		p = tooLargeProblem()
+	}
 	if limit := b.limits.objects; p == nil && limit > 0 && b.scanner.objects > limit {
 		p = api.Invalid(b.scanner.field(), "contains more than %d objects", limit)
 	}
 	if complete := b.complete; p == nil && errors.Is(err, io.EOF) && complete != nil {
 		b.complete = nil
-		p = complete(b.scanner.jsonShape)
+		shape := b.scanner.jsonShape
+		if shape.bytes > largeBody { // a smaller one, such as log lines, must not queue behind reports
+			shape.bytes += b.scanner.growth
+		}
+		p = complete(shape)
 	}
 	if p == nil {
 		return n, err
@@ -167,6 +257,13 @@ func (b *meteredBody) Read(data []byte) (int, error) {
 		b.header.Set("Retry-After", strconv.Itoa(p.RetryAfter))
 	}
 	return 0, p
+}
+
+// isTooLarge applies the limit in bytes. For anonymous clients, nodes and booters it also applies
+// to the body as it would be stored, so that escaping cannot multiply a large one.
+func (b *meteredBody) isTooLarge() bool {
+	size, exposed := int64(b.scanner.bytes), b.limits.stores != ""
+	return size > b.limits.body || exposed && size+int64(b.scanner.growth) > max(b.limits.body, bodyLimit)
 }
 
 // acquireSlot enforces the concurrency limits on large bodies and long polls.

@@ -11,10 +11,6 @@ type healthList struct {
 	Health []api.PlacementHealth `json:"health" nullable:"false"`
 }
 
-type ownedList struct {
-	Owned []resource.Owned `json:"owned" nullable:"false"`
-}
-
 // registerLinkRoutes registers the routes that an agent calls with its node certificate.
 func (a *API) registerLinkRoutes() {
 	handleJSON(a, op{method: post, path: "/v1/link/certificate", id: "link-certificate", summary: "Issue or renew a node certificate", actions: anyOf(api.ActLinkCertificate)},
@@ -40,8 +36,8 @@ func (a *API) registerLinkRoutes() {
 			return s.LinkHardware(ctx, in.Body)
 		})
 	handleNoContent(a, op{method: put, path: "/v1/link/owned", id: "link-set-owned", summary: "Replace the stored list of resources that the agent manages", actions: anyOf(api.ActLink), lenient: true},
-		func(ctx context.Context, s Session, in *body[ownedList]) error {
-			return s.SetLinkOwned(ctx, in.Body.Owned)
+		func(ctx context.Context, s Session, in *body[ownedRequest]) error {
+			return s.SetLinkOwnedJSON(ctx, in.Body.list, in.Body.count)
 		})
 	handleNoContent(a, op{method: put, path: "/v1/link/health", id: "link-set-health", summary: "Replace the results of all placement health checks", actions: anyOf(api.ActLink), lenient: true},
 		func(ctx context.Context, s Session, in *body[healthList]) error {
@@ -56,8 +52,11 @@ func (a *API) registerLinkRoutes() {
 			return s.LinkLogs(ctx, in.Body)
 		})
 	handleJSON(a, op{method: get, path: "/v1/link/owned", id: "link-owned", summary: "Get the stored list of managed resources, to recover lost agent state", actions: anyOf(api.ActLink)},
-		func(ctx context.Context, s Session, _ *noInput) (ownedList, error) {
-			owned, err := s.LinkOwned(ctx)
-			return ownedList{owned}, err
+		func(ctx context.Context, s Session, _ *noInput) (ownedResponse, error) {
+			list, err := s.LinkOwnedJSON(ctx)
+			if err == nil {
+				err = a.reserveResponse(ctx, len(list))
+			}
+			return ownedResponse{list}, err
 		})
 }

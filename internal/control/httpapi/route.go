@@ -48,6 +48,9 @@ func (o op) humaOperation() huma.Operation {
 
 		SkipValidateBody: o.lenient,
 	}
+	if o.body == "" && limits.isMetered() {
+		h.MaxBodyBytes = -1 // a limit of huma's would hide meteredBody.WriteTo
+	}
 	if !mayAny(api.Caller{}, o.actions) {
 		h.Security = []map[string][]string{{"bearer": {}}}
 	}
@@ -85,6 +88,7 @@ func handleJSON[I, O any](a *API, o op, f func(ctx context.Context, s Session, i
 			ctx, end = a.whileTrusted(ctx)
 			defer end()
 		}
+		reclaimBody(ctx)
 		out, err := f(ctx, sessionOf(ctx), in)
 		if revoked := revocationCause(ctx); revoked != nil {
 			return nil, a.toProblem(ctx, revoked)
@@ -112,6 +116,7 @@ func handleList[F, T any](a *API, o op, list func(Session, context.Context, F) (
 func handleNoContent[I any](a *API, o op, f func(ctx context.Context, s Session, in *I) error) {
 	a.addRoute(o, false)
 	huma.Register(a.huma, o.humaOperation(), func(ctx context.Context, in *I) (*struct{}, error) {
+		reclaimBody(ctx)
 		return nil, a.responseError(ctx, f(ctx, sessionOf(ctx), in))
 	})
 }

@@ -1,13 +1,16 @@
 package store
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"time"
+	"unsafe"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/ratelimit"
 )
 
 var (
@@ -34,6 +37,12 @@ const (
 	LateReportWindow = 2 * time.Minute
 )
 
+// ReadOnlyBytes returns a document's bytes for decoding, without copying what may be several
+// megabytes. They must not be modified.
+func ReadOnlyBytes(document string) []byte {
+	return unsafe.Slice(unsafe.StringData(document), len(document))
+}
+
 // StoredReport is a row of the node_reports table.
 type StoredReport struct {
 	Found      bool
@@ -46,14 +55,52 @@ type StoredReport struct {
 
 // FindReport returns a node's stored apply report; the slot selects which one. Found is
 // false if there is none.
-func FindReport(from db.Querier, nodeID, slot string) (k StoredReport, err error) {
+func FindReport(from db.Querier, nodeID, slot string) (StoredReport, error) {
+	return findReport(from, nodeID, slot, func(document []byte, r *resource.Report) error { return json.Unmarshal(document, r) })
+}
+
+// maxDetailedReport is the size in bytes above which a report's outline has no reasons.
+const maxDetailedReport = 1 << 20
+
+// FindReportOutline returns a node's newest report for a caller that acts on its outcomes. The
+// lines of a very large report lack their reasons and differences, which take most of the memory.
+func FindReportOutline(from db.Querier, nodeID string) (StoredReport, error) {
+	return findReport(from, nodeID, NewestReportSlot, func(document []byte, r *resource.Report) error {
+		if len(document) <= maxDetailedReport {
+			return json.Unmarshal(document, r)
+		}
+		defer ratelimit.Reclaim(len(document))
+		outline := struct {
+			*resource.Report
+			Lines []lineOutline `json:"lines"`
+		}{r, make([]lineOutline, 0, bytes.Count(document, []byte(`{"ref":`)))}
+		err := json.Unmarshal(document, &outline)
+		r.Lines = make([]resource.Line, len(outline.Lines))
+		for i := range r.Lines {
+			r.Lines[i] = outline.Lines[i].Line
+		}
+		return err
+	})
+}
+
+type lineOutline struct {
+	resource.Line
+	Reason      skippedJSON `json:"reason"`
+	Differences skippedJSON `json:"differences"`
+}
+
+type skippedJSON struct{}
+
+func (*skippedJSON) UnmarshalJSON([]byte) error { return nil }
+
+func findReport(from db.Querier, nodeID, slot string, decode func([]byte, *resource.Report) error) (k StoredReport, err error) {
 	var finished, reported int64
 	var document string
 	if k.Found, err = from.Get(getReportQuery, []any{nodeID, slot}, &k.generation, &finished, &reported, &k.Digest, &document); err != nil || !k.Found {
 		return k, err
 	}
 	k.finished, k.ReportedAt = db.FromMicros(finished), db.FromMicros(reported)
-	if err := json.Unmarshal([]byte(document), &k.Report); err != nil {
+	if err := decode(ReadOnlyBytes(document), &k.Report); err != nil {
 		return k, fmt.Errorf("report of node %s: %w", nodeID, err)
 	}
 	return k, nil

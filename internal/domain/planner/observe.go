@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"slices"
 	"time"
@@ -17,7 +18,7 @@ import (
 type Observed struct {
 	CurrentGeneration int64               // the declaration generation that the agent has received
 	Report            *resource.Report    // nil if none has arrived
-	Owned             []resource.Owned    // resources that the agent manages; may be older than Report
+	Owned             []Owned             // resources that the agent manages; may be older than Report
 	Own               []resource.Resource // the node's own resources, which outlast any placement
 	Profile           inventory.Profile
 	Capacity          module.Capacity
@@ -30,10 +31,42 @@ type Observed struct {
 	HealthAt time.Time             // see Seen.HealthAt
 }
 
+// Owned is the part of a resource.Owned that the planner reads, and decodes from the same JSON.
+// The control plane keeps one in memory for every resource of every node.
+type Owned struct {
+	Ref      RefKey `json:"ref"`
+	Local    bool   `json:"local"`
+	Pending  bool   `json:"begun"`
+	Conflict bool   `json:"conflict"`
+	Applied  struct {
+		ID string `json:"id"` // resource.FieldID
+	} `json:"applied"`
+}
+
+// A RefKey stands for a resource.Ref of any length in at most maxRefKey bytes. It is the Ref, or
+// the beginning of a long one and its digest.
+type RefKey string
+
+const maxRefKey = 80
+
+func keyOf[T resource.Ref | []byte](ref T) RefKey {
+	if len(ref) < maxRefKey {
+		return RefKey(ref)
+	}
+	sum := sha256.Sum256([]byte(ref))
+	return RefKey(string(ref[:maxRefKey-len(sum)]) + string(sum[:]))
+}
+
+// UnmarshalText decodes a resource.Ref.
+func (k *RefKey) UnmarshalText(ref []byte) error {
+	*k = keyOf(ref)
+	return nil
+}
+
 // Observe returns the observed state of a node's part of a blueprint.
 func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 	s := &Seen{CurrentGeneration: h.CurrentGeneration, Age: h.Age, HealthAt: h.HealthAt, Profile: h.Profile, Capacity: h.Capacity}
-	o := observer{owned: make(map[resource.Ref]*resource.Owned, len(h.Owned)), lines: make(map[resource.Ref]*resource.Line, len(h.Owned)), health: map[string]*api.PlacementHealth{}}
+	o := observer{owned: make(map[RefKey]*Owned, len(h.Owned)), lines: make(map[resource.Ref]*resource.Line, len(h.Owned)), health: map[string]*api.PlacementHealth{}}
 	for i := range h.Health {
 		o.health[h.Health[i].ID] = &h.Health[i]
 		o.noteClock(h.Health[i].Since)
@@ -41,8 +74,8 @@ func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 	var mounted []string // disk IDs; a Ref has only the path
 	for i := range h.Owned {
 		own := &h.Owned[i]
-		if o.owned[own.Ref] = own; own.Ref.Kind() == resource.KindDisk {
-			mounted = append(mounted, own.Applied[resource.FieldID])
+		if o.owned[own.Ref] = own; resource.Ref(own.Ref).Kind() == resource.KindDisk {
+			mounted = append(mounted, own.Applied.ID)
 		}
 	}
 	if h.Report != nil {
@@ -80,7 +113,7 @@ func (o *observer) poolReason(refs []resource.Ref) string {
 
 // An observer compares an agent's reports with its declaration.
 type observer struct {
-	owned  map[resource.Ref]*resource.Owned
+	owned  map[RefKey]*Owned
 	lines  map[resource.Ref]*resource.Line
 	health map[string]*api.PlacementHealth
 	clock  time.Time // the latest time that the node has reported
@@ -105,7 +138,7 @@ func (o *observer) reconciledGeneration(r *resource.Report) int64 {
 // agent's list of owned resources and its last report, since either may be older.
 // Locally created resources do not count.
 func (o *observer) mayExist(ref resource.Ref) bool {
-	if own := o.owned[ref]; own != nil {
+	if own := o.owned[keyOf(ref)]; own != nil {
 		return !own.Local
 	}
 	l := o.lines[ref]
@@ -166,7 +199,7 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, now, besides []res
 		found = found || o.mayExist(ref)
 	}
 	for _, ref := range now {
-		own, l := o.owned[ref], o.lines[ref]
+		own, l := o.owned[keyOf(ref)], o.lines[ref]
 		found = found || own != nil || l != nil
 		seen.Failed = seen.Failed || l != nil && l.Outcome == resource.OutcomeFailed
 		reason := ""

@@ -1,6 +1,7 @@
 package planner_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -118,7 +119,7 @@ func TestObserve(t *testing.T) {
 						o.Ref, *set = resource.Ref(ref), true
 					}
 				}
-				h.Owned = append(h.Owned, o)
+				h.Owned = append(h.Owned, decodeOwned(t, o))
 			}
 			s := planner.Observe(observedFixture(t), "n", h)
 			if s.CurrentGeneration != c.wantHolds || s.Reconciled != c.reconciled {
@@ -146,15 +147,15 @@ func TestObserve(t *testing.T) {
 
 // A disk is in use while the agent owns it.
 func TestObserveDisks(t *testing.T) {
-	mounted := func(id, path string) resource.Owned {
+	mounted := func(id, path string) planner.Owned {
 		r := resource.Resource{Disk: &resource.DataDisk{ID: id, Path: path}}
 		is, err := r.DesiredState(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return resource.Owned{Ref: r.Ref(), Applied: is}
+		return decodeOwned(t, resource.Owned{Ref: r.Ref(), Applied: is})
 	}
-	s := planner.Observe(observedFixture(t), "n", planner.Observed{Disks: []string{"d1", "d2"}, Owned: []resource.Owned{mounted("d2", "/srv/a"), mounted("d3", "/srv/b")}})
+	s := planner.Observe(observedFixture(t), "n", planner.Observed{Disks: []string{"d1", "d2"}, Owned: []planner.Owned{mounted("d2", "/srv/a"), mounted("d3", "/srv/b")}})
 	want := []planner.SeenDisk{{ID: "d1"}, {ID: "d2", InUse: true}}
 	if !slices.Equal(s.Disks, want) {
 		t.Errorf("got %v, want %v", s.Disks, want)
@@ -209,7 +210,7 @@ hand_over:
 	p.Module, p.Name = "vm", "vm-1"
 	b := &api.Blueprint{Modules: []module.Module{m}, Nodes: []api.BlueprintNode{{ID: "n", Generation: 4, Placements: []api.BlueprintPlacement{p}}}}
 	for owned, want := range map[resource.Ref]int{"file:/vm/vm-1": 1, "file:/vm/vm-1.out": 1, "file:/vm/vm-1.in": 1, "file:/vm/vm-2": 0} {
-		s := planner.Observe(blueprint.NewRenderer(b), "n", planner.Observed{Report: &resource.Report{Generation: 4}, Owned: []resource.Owned{{Ref: owned}}})
+		s := planner.Observe(blueprint.NewRenderer(b), "n", planner.Observed{Report: &resource.Report{Generation: 4}, Owned: []planner.Owned{decodeOwned(t, resource.Owned{Ref: owned})}})
 		if len(s.Placements) != want {
 			t.Errorf("%s: %+v", owned, s.Placements)
 		}
@@ -226,5 +227,22 @@ func TestObservePool(t *testing.T) {
 	s := planner.Observe(blueprint.NewRenderer(&api.Blueprint{}), "n", h)
 	if len(s.Pooled) != 3 || s.Pooled["d3"] != "it is not plugged in" || s.Pooled["d1"] != "it stays in the pool" || !strings.Contains(s.Pooled["d2"], "has not confirmed") {
 		t.Errorf("%+v", s.Pooled)
+	}
+}
+
+// decodeOwned converts o as the control plane does.
+func decodeOwned(t *testing.T, o resource.Owned) (decoded planner.Owned) {
+	text, _ := json.Marshal(o)
+	if err := json.Unmarshal(text, &decoded); err != nil {
+		t.Fatal(err)
+	}
+	return decoded
+}
+
+func TestLongRefsHaveShortDistinctKeys(t *testing.T) {
+	long := resource.Ref("disk:/" + strings.Repeat("a", 4000))
+	a, b := decodeOwned(t, resource.Owned{Ref: long + "1"}).Ref, decodeOwned(t, resource.Owned{Ref: long + "2"}).Ref
+	if a == b || len(a) > 80 || resource.Ref(a).Kind() != resource.KindDisk {
+		t.Errorf("keys %q and %q", a, b)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/store"
 )
 
@@ -33,19 +34,10 @@ ON CONFLICT (node_id, kind) DO UPDATE SET reported_at = excluded.reported_at, di
 // outcome was not ok.
 const notableReportSlot = "notable"
 
-// reportDigest returns a report's digest, excluding its times and trigger, so that repeated
-// applies with the same result compare equal.
-func reportDigest(r resource.Report) ([]byte, error) {
-	r.Started, r.Finished, r.Trigger = time.Time{}, time.Time{}, ""
-	text, err := json.Marshal(r)
-	sum := sha256.Sum256(text)
-	return sum[:], err
-}
-
 // SaveReport stores an apply report from the caller's agent. A duplicate or overtaken
 // report changes nothing.
 func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, r resource.Report) error {
-	digest, err := reportDigest(r)
+	document, digest, err := encodeReport(r)
 	if err != nil {
 		return err
 	}
@@ -57,14 +49,10 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 	}); err != nil || store.ConstantTimeEqual(stored, digest) && !answersCommand {
 		return err
 	}
-	encoded, err := json.Marshal(r)
-	if err != nil {
-		return err
-	}
-	document := string(encoded)
+	ratelimit.Reclaim(len(document)) // the database makes copies of its own
 	return s.Write(ctx, "saving a report", now, by, func(t *store.Tx) error {
 		t.AllowOverAuditBudget() // its entries are notices, or answer an operator
-		prev, err := store.FindReport(t, by.NodeID, store.NewestReportSlot)
+		prev, err := store.FindReportOutline(t, by.NodeID)
 		if err != nil || prev.Found && store.ConstantTimeEqual(prev.Digest, digest) && !answersCommand {
 			return err
 		}
@@ -195,7 +183,11 @@ func (s *Service) saveMirror(ctx context.Context, now time.Time, by api.Caller, 
 	if err != nil {
 		return err
 	}
-	sum := sha256.Sum256(document)
+	return s.saveEncodedMirror(ctx, now, by, kind, string(document), onChange)
+}
+
+func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.Caller, kind, document string, onChange func(t *store.Tx, prev string) error) error {
+	sum := sha256.Sum256(store.ReadOnlyBytes(document))
 	var digest []byte
 	if err := s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
 		_, err := r.Get(mirrorDigestQuery, []any{by.NodeID, kind}, &digest)
@@ -203,6 +195,7 @@ func (s *Service) saveMirror(ctx context.Context, now time.Time, by api.Caller, 
 	}); err != nil || store.ConstantTimeEqual(digest, sum[:]) {
 		return err
 	}
+	ratelimit.Reclaim(len(document)) // the database makes copies of its own
 	return s.Write(ctx, "saving an agent's reported state", now, by, func(t *store.Tx) error {
 		if onChange != nil {
 			prev := "null"
@@ -213,7 +206,7 @@ func (s *Service) saveMirror(ctx context.Context, now time.Time, by api.Caller, 
 				return err
 			}
 		}
-		_, err := t.Exec(putMirrorQuery, by.NodeID, kind, db.Micros(t.Now), sum[:], string(document))
+		_, err := t.Exec(putMirrorQuery, by.NodeID, kind, db.Micros(t.Now), sum[:], document)
 		return err
 	})
 }
@@ -237,9 +230,20 @@ func (s *Service) readMirror(ctx context.Context, nodeID, kind string, v any) (a
 	return at, title, found, err
 }
 
-// SaveOwned stores the complete list of resources that the caller's agent manages.
-func (s *Service) SaveOwned(ctx context.Context, now time.Time, by api.Caller, owned []resource.Owned) error {
-	return s.saveMirror(ctx, now, by, store.OwnedMirror, owned, nil)
+// SaveOwnedJSON stores the complete list of resources that the caller's agent manages. list is
+// the encoding of a []resource.Owned.
+func (s *Service) SaveOwnedJSON(ctx context.Context, now time.Time, by api.Caller, list string) error {
+	return s.saveEncodedMirror(ctx, now, by, store.OwnedMirror, list, nil)
+}
+
+// OwnedJSON returns what SaveOwnedJSON stored for a node, or an empty list.
+func (s *Service) OwnedJSON(ctx context.Context, nodeID string) (json.RawMessage, error) {
+	list := []byte("[]")
+	err := s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
+		_, err := r.Get(store.MirrorQuery, []any{nodeID, store.OwnedMirror}, new(int64), new([]byte), &list)
+		return err
+	})
+	return list, err
 }
 
 // NodeOwned returns the resources that a node's agent manages. If the agent has never

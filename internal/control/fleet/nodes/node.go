@@ -139,7 +139,7 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 				return err
 			}
 			d.Commands = append(d.Commands, orders...)
-			report, err := store.FindReport(r, nodeID, store.NewestReportSlot)
+			report, err := store.FindReportOutline(r, nodeID)
 			if err != nil {
 				return err
 			}

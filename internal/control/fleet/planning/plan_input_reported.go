@@ -9,14 +9,16 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/planner"
 )
 
 // ReportedState holds the decoded reports of a node's agent.
 type ReportedState struct {
 	Report   *resource.Report // nil if there is no report
-	Owned    []resource.Owned
+	Owned    []planner.Owned
 	Profile  *api.Profile      // nil if the agent has never connected
 	System   inventory.Profile // decoded from Profile
 	Health   []api.PlacementHealth
@@ -100,7 +102,7 @@ func (f *FleetReader) loadReports(r *db.ReadTx, all []FleetNode, at map[string]i
 func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
 	reported := &f.cacheFor(node).reported
 	if kind == store.NewestReportSlot {
-		stored, err := store.FindReport(r, node, store.NewestReportSlot)
+		stored, err := store.FindReportOutline(r, node)
 		stored.Report.Lines = slices.Clone(stored.Report.Lines) // the decoder leaves spare capacity
 		reported.Report = new(stored.Report)
 		reported.noteReceived(stored.ReportedAt)
@@ -110,16 +112,12 @@ func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
 	if _, err := r.Get(store.MirrorQuery, []any{node, kind}, &reportedAt, new([]byte), &document); err != nil {
 		return err
 	}
+	defer ratelimit.Reclaim(len(document))
 	reported.noteReceived(db.FromMicros(reportedAt))
 	switch kind {
 	case store.OwnedMirror:
-		owned := make([]resource.Owned, 0, len(reported.Owned)) // the number rarely changes
-		err := json.Unmarshal([]byte(document), &owned)
-		for i := range owned { // states take most of the memory, and the planner reads only a disk's
-			if owned[i].Found = nil; owned[i].Ref.Kind() != resource.KindDisk {
-				owned[i].Applied = nil
-			}
-		}
+		owned := make([]planner.Owned, 0, len(reported.Owned)) // the number rarely changes
+		err := json.Unmarshal(store.ReadOnlyBytes(document), &owned)
 		if reported.Owned = owned; cap(owned) > len(owned) {
 			reported.Owned = slices.Clone(owned)
 		}
