@@ -88,24 +88,26 @@ func bareScan(nodes, count int) int {
 
 func collectGarbage() { runtime.GC() }
 
-// checkGoals prints whether each goal was met.
+// checkGoals prints whether each goal was met. Every goal is a ratio of two times from
+// this run, so that it does not depend on the speed of the machine.
 func checkGoals(all []result) error {
+	const scans = " times the bare scan"
 	missed := 0
 	check := func(is, most float64, unit, format string, args ...any) {
 		word := "met   "
 		if is > most {
 			word, missed = "missed", missed+1
 		}
-		fmt.Printf("%s  %s: %.2f%s, at most %g%s\n", word, fmt.Sprintf(format, args...), is, unit, most, unit)
+		fmt.Printf("%s  %s: %.3f%s, at most %g\n", word, fmt.Sprintf(format, args...), is, unit, most)
 	}
 	for _, r := range all {
 		switch r.nodes {
 		case 1000:
-			check(r.first*1e3, 100, " ms", "1,000 placed on 1,000")
+			check(r.first/r.bare, 10, scans, "1,000 placed on 1,000")
 		case 10_000:
-			check(r.first*1e3, 700, " ms", "10,000 placed on 10,000")
-			check(r.none*1e3, 10, " ms", "10,000 planned again, nothing changed")
-			check(r.expunged*1e3, 50, " ms", "10,000 planned again, one node expunged")
+			check(r.first/r.bare, 1, scans, "10,000 placed on 10,000")
+			check(r.none/r.bare, 0.05, scans, "10,000 planned again, nothing changed")
+			check(r.expunged/r.bare, 0.2, scans, "10,000 planned again, one node expunged")
 		}
 	}
 	whole := all[len(all)-1].first / all[0].first / (nLogN(all[len(all)-1].nodes) / nLogN(all[0].nodes))
