@@ -124,6 +124,24 @@ func TestArchitecture(t *testing.T) {
 	}
 }
 
+// The CLI for macOS and Windows leaves out the servers and the Kubernetes client. "make check"
+// would spend minutes compiling them for each system.
+func TestPortableCLIOmitsServers(t *testing.T) {
+	for _, goos := range []string{"darwin", "windows"} {
+		cmd := exec.Command("go", "list", "-deps", "./cmd/muster")
+		cmd.Env, cmd.Stderr = append(os.Environ(), "GOOS="+goos, "GOARCH=amd64", "CGO_ENABLED=0"), os.Stderr
+		out, err := cmd.Output()
+		if err != nil {
+			t.Fatalf("go list for %s: %v", goos, err)
+		}
+		for _, dep := range strings.Fields(string(out)) {
+			if matches(relativePath(dep), control+"/...", "internal/booter/...", "internal/host/...", "internal/sim/...", "internal/lab", "internal/cli/kubernetes") {
+				t.Errorf("cmd/muster for %s must not link %s; import it in a _linux.go file", goos, dep)
+			}
+		}
+	}
+}
+
 // listPackages returns the module's packages, as reported by go list.
 func listPackages() ([]pkg, error) {
 	cmd := exec.Command("go", "list", "-json=ImportPath,Dir,GoFiles,Imports,Deps", "./...")

@@ -1,22 +1,21 @@
 package cli
 
 import (
-	"log/slog"
-	"time"
-
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
-	"muster.internal/internal/cli/kubernetes"
 )
 
-// kubernetesInterval is how often muster's workload claims and the pods of draining
-// nodes are polled.
-const kubernetesInterval = 5 * time.Second
+// kubernetesOptions holds the flags of "muster claim kubernetes".
+type kubernetesOptions struct {
+	file, context, holder, label string
+	lease                        durationFlag
+}
 
+// claimKubernetes is a service for servers. It is left out of the builds for other systems,
+// where the Kubernetes client would be the largest dependency.
 func (a *app) claimKubernetes() *cobra.Command {
-	var file, context, holder, label string
-	lease := durationFlag(600)
+	o := kubernetesOptions{lease: 600}
 	c := &cobra.Command{
 		Use:   "kubernetes --kubeconfig FILE --holder HOLDER",
 		Short: "Make muster drain a Kubernetes cluster's nodes before it removes them",
@@ -44,25 +43,16 @@ create pods/eviction. Set MUSTER_KEY to an API key with scope claims.`,
   muster claim kubernetes --kubeconfig ~/.kube/config --kube-context lab --holder kubernetes/lab --for 2m`,
 		Args: exactArgs(),
 		RunE: a.withClient(func(c *cobra.Command, f fleet, _ []string) error {
-			if file == "" || holder == "" {
+			if o.file == "" || o.holder == "" {
 				return usagef("--kubeconfig and --holder are required")
 			}
-			k, err := kubernetes.Open(file, context)
-			if err != nil {
-				return err
-			}
-			var lines slog.Handler = slog.NewTextHandler(a.stderr, nil)
-			if a.output == "json" {
-				lines = slog.NewJSONHandler(a.stderr, nil)
-			}
-			agent := kubernetes.Agent{Cluster: k, Fleet: f, Holder: holder, Label: label, Lease: time.Duration(lease) * time.Second, Interval: kubernetesInterval, Log: slog.New(lines)}
-			return agent.Run(c.Context())
+			return a.runKubernetesAgent(c.Context(), f, o)
 		}),
 	}
-	c.Flags().StringVar(&file, "kubeconfig", "", "path to the kubeconfig file (required)")
-	c.Flags().StringVar(&context, "kube-context", "", "kubeconfig context (default: the current context)")
-	c.Flags().StringVar(&holder, "holder", "", "name of this cluster in workload claims, such as kubernetes/prod (required)")
-	c.Flags().StringVar(&label, "node-label", "muster.internal/node", "Kubernetes node label that identifies the machine")
-	durationVar(c.Flags(), &lease, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration of each workload claim, at most 24h")
-	return c
+	c.Flags().StringVar(&o.file, "kubeconfig", "", "path to the kubeconfig file (required)")
+	c.Flags().StringVar(&o.context, "kube-context", "", "kubeconfig context (default: the current context)")
+	c.Flags().StringVar(&o.holder, "holder", "", "name of this cluster in workload claims, such as kubernetes/prod (required)")
+	c.Flags().StringVar(&o.label, "node-label", "muster.internal/node", "Kubernetes node label that identifies the machine")
+	durationVar(c.Flags(), &o.lease, "for", api.MinClaimLease, api.MaxClaimLease, "lease duration of each workload claim, at most 24h")
+	return linuxOnly(c)
 }

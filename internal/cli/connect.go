@@ -19,7 +19,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/clientfile"
-	"muster.internal/internal/control"
 	"muster.internal/internal/sys/atomicfile"
 )
 
@@ -33,6 +32,12 @@ type session struct {
 	Operator  string    `json:"operator"`
 	Role      api.Role  `json:"role"`
 	ExpiresAt time.Time `json:"expires_at"` // by this computer's clock
+}
+
+// A localLogin is the content of a local control plane's first-login file.
+type localLogin struct {
+	File, URL, CA      string
+	Operator, Password string
 }
 
 // loadContext returns the login saved under name, or the zero session if there is none.
@@ -66,19 +71,6 @@ func (a *app) saveContext(name string, s session) error {
 		return err
 	}
 	return atomicfile.Replace(a.contextFile(name), append(b, '\n'), 0o600)
-}
-
-// firstLogin returns the initial credentials of the local control plane, or nil if
-// there are none.
-func (a *app) firstLogin() (*control.FirstLogin, error) {
-	if a.controlDir == "" {
-		return nil, nil
-	}
-	l, err := control.ReadFirstLogin(a.controlDir)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
-		return nil, nil
-	}
-	return &l, err
 }
 
 // resolveConnection determines the server and credentials. In order of precedence, it
@@ -229,12 +221,12 @@ func (a *app) loginLocal(ctx context.Context, c connection) (string, error) {
 	}
 	t, err := f.Login(ctx, api.Login{Name: c.first.Operator, Password: c.first.Password})
 	if api.IsCode(err, api.CodeUnauthenticated) {
-		return "", &hintError{err: err, hint: fmt.Sprintf("the password in %s is no longer valid; log in with a name and password: muster login --name NAME", control.FirstLoginFile(a.controlDir))}
+		return "", &hintError{err: err, hint: fmt.Sprintf("the password in %s is no longer valid; log in with a name and password: muster login --name NAME", c.first.File)}
 	}
 	if err != nil {
 		return "", err
 	}
-	fmt.Fprintf(a.stderr, "logged in as %s at %s using %s\n", t.Operator, c.url, control.FirstLoginFile(a.controlDir))
+	fmt.Fprintf(a.stderr, "logged in as %s at %s using %s\n", t.Operator, c.url, c.first.File)
 	if a.configDir == "" || c.context != defaultContext && c.savedURL != c.url {
 		return t.Token, nil
 	}

@@ -31,6 +31,9 @@ func validateContextName(name string) error {
 	if !validContextName.MatchString(name) {
 		return usagef("invalid context name %.70q: use letters, digits, '.', '_' and '-'", name)
 	}
+	if !filepath.IsLocal(name + ".json") { // such as NUL or COM1 on Windows
+		return usagef("invalid context name %q: this system reserves it for a device; choose another", name)
+	}
 	return nil
 }
 

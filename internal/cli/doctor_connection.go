@@ -16,7 +16,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"muster.internal/api"
@@ -145,7 +144,7 @@ func explainUnreachable(err error, connected bool, now time.Time) (message, next
 		return fmt.Sprintf("cannot resolve %s: %s", dns.Name, dns.Err), "check the name in --url or MUSTER_URL, and this computer's DNS servers"
 	case errors.As(err, &certificate) && len(certificate.UnverifiedCertificates) > 0:
 		return explainCertificate(certificate, now)
-	case errors.Is(err, syscall.ECONNREFUSED):
+	case errors.Is(err, errConnectionRefused):
 		return "the connection was refused", "check that musterd is running, and that its --listen address is not loopback unless you are on its host"
 	case !connected:
 		return "cannot open a TCP connection: " + err.Error(), "check routes, firewalls and HTTPS_PROXY"

@@ -13,7 +13,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control"
 )
 
 // env holds the CLI's external dependencies, so that tests can replace them.
@@ -98,7 +97,7 @@ type connection struct {
 	ca    []byte // PEM; nil means the system roots
 	// first is set for a local control plane that still has its first-login file, which
 	// holds the initial admin password.
-	first *control.FirstLogin
+	first *localLogin
 	// fingerprint identifies the CA when its certificate is not available.
 	fingerprint string
 	// addressDir holds the other addresses learned for url. If it is empty, none are saved.
@@ -119,10 +118,10 @@ func osEnv() env {
 		dial:   dial,
 		abs:    func(path string) string { return path },
 
-		controlDir: control.DefaultDir(),
+		controlDir: localControlDir(),
 	}
-	e.terminal = term.IsTerminal(int(os.Stdout.Fd())) && os.Getenv("TERM") != "dumb"
-	e.color = term.IsTerminal(int(os.Stdout.Fd())) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
+	e.terminal = term.IsTerminal(int(os.Stdout.Fd())) && os.Getenv("TERM") != "dumb" && enableEscapeSequences(os.Stdout)
+	e.color = e.terminal && os.Getenv("NO_COLOR") == ""
 	if dir, err := os.UserConfigDir(); err == nil {
 		e.configDir = filepath.Join(dir, "muster")
 	}

@@ -96,7 +96,7 @@ architecture requires the package qemu-user-static.`,
 	choiceVar(c, &o.Compress, "compress", "zstd", "compression format", "zstd", "gzip")
 	f.StringArrayVar(&o.Args, "arg", nil, "extra kernel argument (repeatable)")
 	f.StringVar(&o.Cache, "cache", "", "download cache directory (default: the user's cache directory)")
-	return c
+	return linuxOnly(c)
 }
 
 func (a *app) imageImport() *cobra.Command {

@@ -1,14 +1,20 @@
 package cli
 
-import (
-	"github.com/spf13/cobra"
+import "github.com/spf13/cobra"
 
-	"muster.internal/internal/lab"
-)
+// labOptions holds the flags of "muster lab".
+type labOptions struct {
+	Machines      int
+	Firmware, Dir string
+	Auto          bool
+}
+
+// labFirmware repeats lab.FirmwareChoices, because package lab builds only on Linux.
+var labFirmware = []string{"bios", "uefi", "uefi-http", "arm64", "arm64-http", "both", "all"}
 
 // labCmd runs real virtual machines. It affects only the installation that it creates.
 func (a *app) labCmd() *cobra.Command {
-	c := lab.Config{Out: a.stdout}
+	var c labOptions
 	cmd := &cobra.Command{
 		Use:   "lab",
 		Short: "Run a lab of virtual machines that boot from the network (requires root)",
@@ -28,14 +34,13 @@ outside the lab's directory and namespace is changed.`,
   make lab LAB='--machines 4 --firmware uefi'`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c.Dir = a.abs(c.Dir)
-			return lab.Run(cmd.Context(), c)
+			return a.runLab(cmd.Context(), c)
 		},
 	}
 	f := cmd.Flags()
 	numberVar(f, &c.Machines, "machines", 2, 1, 64, "number of virtual machines")
-	choiceVar(cmd, &c.Firmware, "firmware", "both", "firmware type", lab.FirmwareChoices()...)
+	choiceVar(cmd, &c.Firmware, "firmware", "both", "firmware type", labFirmware...)
 	f.StringVar(&c.Dir, "dir", "muster-lab", "directory for disks, consoles and logs; recreated on every run")
 	f.BoolVar(&c.Auto, "auto", false, "approve machines automatically")
-	return cmd
+	return linuxOnly(cmd)
 }

@@ -21,8 +21,10 @@ func (a *app) loginCmd() *cobra.Command {
 		Short: "Log in to a control plane",
 		Long: `Log in as an operator. The password is prompted for, or read from standard input if
 that is not a terminal. The token is saved with the server's URL and CA certificate as
-a context in ~/.config/muster, which only you can read. Use --context NAME to keep logins
-to several control planes, or --print to print the token instead of saving it.
+a context in a directory that only you can read: ~/.config/muster on Linux,
+~/Library/Application Support/muster on macOS, and %AppData%\muster on Windows.
+Use --context NAME to keep logins to several control planes, or --print to print the
+token instead of saving it.
 
 With --sso, log in through your site's identity provider instead: the command prints a
 URL and a code, and waits until you approve the login in a browser on any device.

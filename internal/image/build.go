@@ -1,7 +1,6 @@
 package image
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -19,7 +18,6 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"muster.internal/api"
-	"muster.internal/internal/sys/flock"
 )
 
 // Options describe the Linux image to build. The zero value builds an image for
@@ -152,25 +150,6 @@ func (o Options) fetchInputs(ctx context.Context, arch string, logf func(string,
 		v.rootfs, err = v.makeRoot(ctx, a, logf)
 	}
 	return v, err
-}
-
-// lockCache locks a cache directory, so that only one build at a time uses it.
-func lockCache(ctx context.Context, dir string, logf func(string, ...any)) (unlock func(), err error) {
-	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o644)
-	if err != nil {
-		return nil, err
-	}
-	l, err := flock.Take(f)
-	if errors.Is(err, flock.ErrHeld) {
-		logf("another build uses the package cache %s; waiting for it", dir)
-		if f, err = os.OpenFile(f.Name(), os.O_RDWR, 0); err == nil {
-			l, err = flock.Wait(ctx, f)
-		}
-	}
-	if err != nil {
-		return nil, cmp.Or(ctx.Err(), err)
-	}
-	return func() { l.Close() }, nil
 }
 
 func (o *Options) validateAndDefault() error {

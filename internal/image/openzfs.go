@@ -14,7 +14,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"muster.internal/api"
@@ -129,7 +128,7 @@ func (b openZFSBuild) modules(ctx context.Context) (string, error) {
 	if err := checkOpenZFS(staging, b.kernel); err != nil {
 		return "", fmt.Errorf("cannot use the compiled OpenZFS modules: %w; see %s", err, log)
 	}
-	syscall.Sync() // a power failure must not leave a complete name with incomplete files
+	syncFileSystems() // a power failure must not leave a complete name with incomplete files
 	return dir, os.Rename(staging, dir)
 }
 
@@ -173,8 +172,7 @@ func (b openZFSBuild) compile(ctx context.Context, out, logName string) error {
 	// Debian 13's headers depend on the kernel package; INITRD skips its initramfs.
 	c.Env = append(os.Environ(), "LC_ALL=C", "INITRD=No", "MUSTER_SCRIPT="+openZFSScript)
 	// mmdebstrap unmounts and removes its root only if its children end before it does.
-	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGTERM) }
+	cancelAsGroup(c)
 	c.WaitDelay = 2 * time.Minute
 	output, err := c.StdoutPipe()
 	if err != nil {

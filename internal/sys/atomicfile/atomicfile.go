@@ -11,9 +11,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
+	"runtime"
 	"syscall"
+
+	"github.com/rogpeppe/go-internal/robustio"
 )
 
 // Replace atomically creates or replaces a file. It creates missing parent directories
@@ -39,7 +40,8 @@ func replace(path string, content []byte, mode fs.FileMode) error {
 	if err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
 		return stripPath(err)
 	}
-	if err := os.Rename(f.Name(), path); err != nil {
+	// Windows refuses the rename while another process has the file open; robustio retries.
+	if err := robustio.Rename(f.Name(), path); err != nil {
 		return stripPath(err)
 	}
 	return SyncDir(dir)
@@ -59,24 +61,13 @@ func stripPath(err error) error {
 	return err
 }
 
-// Sweep removes the temporary files (names starting with a dot) that killed processes
-// left in dir. It keeps the files of running processes and ignores errors.
-func Sweep(dir string) {
-	left, _ := filepath.Glob(filepath.Join(dir, ".*"))
-	for _, name := range left {
-		if parts := strings.Split(name, "."); len(parts) > 2 {
-			pid, err := strconv.Atoi(parts[len(parts)-2])
-			if err == nil && pid > 0 && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) {
-				continue
-			}
-		}
-		_ = os.Remove(name)
-	}
-}
-
 // SyncDir makes file creations, renames and removals in dir durable. It succeeds on
-// FUSE file systems that do not support syncing directories.
+// FUSE file systems that do not support syncing directories, and does nothing on
+// Windows, which refuses to sync one.
 func SyncDir(dir string) error {
+	if runtime.GOOS == "windows" {
+		return nil
+	}
 	d, err := os.Open(dir)
 	if err != nil {
 		return err

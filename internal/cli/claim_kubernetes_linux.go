@@ -1,0 +1,26 @@
+package cli
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"muster.internal/internal/cli/kubernetes"
+)
+
+// kubernetesInterval is how often muster's workload claims and the pods of draining
+// nodes are polled.
+const kubernetesInterval = 5 * time.Second
+
+func (a *app) runKubernetesAgent(ctx context.Context, f fleet, o kubernetesOptions) error {
+	k, err := kubernetes.Open(o.file, o.context)
+	if err != nil {
+		return err
+	}
+	var lines slog.Handler = slog.NewTextHandler(a.stderr, nil)
+	if a.output == "json" {
+		lines = slog.NewJSONHandler(a.stderr, nil)
+	}
+	agent := kubernetes.Agent{Cluster: k, Fleet: f, Holder: o.holder, Label: o.label, Lease: time.Duration(o.lease) * time.Second, Interval: kubernetesInterval, Log: slog.New(lines)}
+	return agent.Run(ctx)
+}

@@ -1,0 +1,27 @@
+package cli
+
+import (
+	"fmt"
+	"runtime"
+
+	"github.com/spf13/cobra"
+)
+
+// linuxOnly marks a command that needs Linux. On other systems it keeps its help and its
+// flags, and fails when it is run.
+func linuxOnly(c *cobra.Command) *cobra.Command { return linuxOnlyOn(runtime.GOOS, c) }
+
+func linuxOnlyOn(goos string, c *cobra.Command) *cobra.Command {
+	if goos == "linux" {
+		return c
+	}
+	c.Short += " (needs Linux)"
+	c.Long += "\n\nThis command needs Linux."
+	c.RunE = func(c *cobra.Command, _ []string) error {
+		return &hintError{
+			err:  fmt.Errorf("%s needs Linux, and this program was built for %s", c.CommandPath(), goos),
+			hint: "run it on a Linux server or in a Linux virtual machine",
+		}
+	}
+	return c
+}

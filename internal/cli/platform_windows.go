@@ -1,0 +1,19 @@
+package cli
+
+import (
+	"os"
+
+	"golang.org/x/sys/windows"
+)
+
+// Windows never returns syscall.ECONNREFUSED.
+const errConnectionRefused = windows.WSAECONNREFUSED
+
+// enableEscapeSequences asks the console to interpret ANSI escape sequences, and reports
+// whether it does. By default it prints them as text.
+func enableEscapeSequences(console *os.File) bool {
+	var mode uint32
+	h := windows.Handle(console.Fd())
+	return windows.GetConsoleMode(h, &mode) == nil &&
+		windows.SetConsoleMode(h, mode|windows.ENABLE_PROCESSED_OUTPUT|windows.ENABLE_VIRTUAL_TERMINAL_PROCESSING) == nil
+}
