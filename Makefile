@@ -19,10 +19,12 @@ run: build ## start a simulated demo fleet, or N new machines; no root needed (N
 build: ## build the four static programs into bin/
 	go build $(FLAGS) -o bin/ ./cmd/...
 
-check: ## gofmt, vet, staticcheck and the tests on both databases; no root needed
+check: ## gofmt, vet, staticcheck, cross builds and the tests on both databases; no root needed
 	@bad=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$bad" || { echo "not gofmt-clean: $$bad"; exit 1; }
 	go vet ./...
 	GOOS=illumos GOARCH=amd64 go vet ./cmd/muster-host ./internal/host ./internal/host/illumos
+	GOOS=darwin GOARCH=arm64 go build -o /dev/null ./cmd/muster
+	GOOS=windows GOARCH=amd64 go build -o /dev/null ./cmd/muster
 	go tool staticcheck ./...
 	go mod verify >/dev/null
 	go test -vet=off -p $$(($$(nproc) + 2)) ./... # some packages mostly wait
@@ -64,9 +66,12 @@ generate: ## rewrite generated pages and golden files
 screenshots: ## retake the pictures of the console in docs/images; needs chromium and fonts-inter
 	go test -count=1 -v ./internal/control/console/browsertest -run TestScreenshots -screenshots $(CURDIR)/docs/images
 
-package: build ## build deb, rpm and Arch packages, tarballs and the SmartOS agent into dist/
+package: build ## build deb, rpm and Arch packages, tarballs, the CLI for macOS and Windows, the SmartOS agent and checksums into dist/
 	GOOS=illumos GOARCH=amd64 go build $(FLAGS) -o dist/muster-host-illumos ./cmd/muster-host
-	scripts/package $(VERSION)
+	GOOS=darwin GOARCH=arm64 go build $(FLAGS) -o bin/darwin-arm64/ ./cmd/muster
+	GOOS=darwin GOARCH=amd64 go build $(FLAGS) -o bin/darwin-amd64/ ./cmd/muster
+	GOOS=windows GOARCH=amd64 go build $(FLAGS) -o bin/windows-amd64/ ./cmd/muster
+	scripts/package $(VERSION) muster-host muster muster-bundle darwin-arm64 darwin-amd64 windows-amd64
 	@ls -l dist | awk 'NR>1 {printf "%-52s %5.1f MiB\n", $$NF, $$5/1048576}'
 
 packages: ## install the programs that the tests need
@@ -85,4 +90,4 @@ bench-plan: ## compare the planner with a plain scan, on 1,000 to 50,000 nodes (
 	scripts/bench-plan $(BENCH)
 
 sizes: build ## print the sizes of the binaries
-	@ls -l bin | awk 'NR>1 {printf "%-14s %5.1f MiB\n", $$NF, $$5/1048576}'
+	@ls -l bin | awk '/^-/ {printf "%-14s %5.1f MiB\n", $$NF, $$5/1048576}'

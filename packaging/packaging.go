@@ -8,3 +8,11 @@ import _ "embed"
 //
 //go:embed muster-host.service
 var HostUnit string
+
+// RollbackUnit and RollbackTimer check an update of muster-host. HostUnit starts them.
+var (
+	//go:embed muster-host-rollback.service
+	RollbackUnit string
+	//go:embed muster-host-rollback.timer
+	RollbackTimer string
+)

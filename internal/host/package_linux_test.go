@@ -161,7 +161,7 @@ func TestUnpackedForReal(t *testing.T) {
 		command := unpack(root)
 		must(t, exec.Command(command[0], command[1:]...))
 		if name == "tarball" {
-			program = "/muster-host-0.0.1/muster-host"
+			program = "/muster-host"
 		}
 		inside := func(in string, args ...string) string {
 			c := exec.Command("unshare", append([]string{"--net", "chroot", root, program}, args...)...)

@@ -31,6 +31,11 @@ last declaration, whether or not the control plane is reachable. It logs each ap
 that changed something or failed. Exit status 6: another agent is already using
 this state directory.
 `},
+	"install-service": {"install-service", `Runs this program as the service muster-host.service. Use it, as root, after
+unpacking the tarball; a package needs no such step. It writes the agent's units to
+/etc/systemd/system, then enables and starts the service. It is safe to run again,
+and does not restart a running agent.
+`},
 	"apply": {"apply FILE", `Applies a declaration in JSON or YAML ("-" for standard input) without a control
 plane. Resources that the file does not declare are left unchanged. New resources
 are recorded as local, and are kept until a declaration from the control plane
