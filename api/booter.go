@@ -96,6 +96,11 @@ type BooterStatus struct {
 	Staged   []string         `json:"staged"`            // manifest digests of the images that it can serve
 	Errors   []string         `json:"errors,omitempty"`
 	Counters map[string]int64 `json:"counters,omitempty"`
+	// OtherAddresses are the addresses at which it serves further networks.
+	OtherAddresses []string `json:"other_addresses,omitempty" maxItems:"4096"`
+	// Offline is set while it has no working interface and address, and so serves no
+	// machine. The first of Errors is the reason.
+	Offline bool `json:"offline,omitempty"`
 	// CA is the CAConfirmation of the certificates that the booter has saved.
 	CA string `json:"ca,omitempty" maxLength:"64"`
 	// Proxy is set if the site's DHCP server, not the booter, assigns addresses.
@@ -116,6 +121,17 @@ type BooterStatus struct {
 	// ClockSkewSeconds, which is like that of a NodeLink.
 	Time             time.Time `json:"time,omitzero"`
 	ClockSkewSeconds int64     `json:"clock_skew_seconds,omitempty"`
+}
+
+// MaxBooterErrors is the maximum length of BooterStatus.Errors.
+const MaxBooterErrors = 64
+
+// Addresses returns Address, if it is known, and OtherAddresses.
+func (b *BooterStatus) Addresses() []string {
+	if b.Address == "" {
+		return b.OtherAddresses
+	}
+	return append([]string{b.Address}, b.OtherAddresses...)
 }
 
 // An OtherDHCPServer is a DHCP server other than the booter that was seen on a boot

@@ -53,7 +53,7 @@ type FleetStatus struct {
 	// PlacementHealth counts them by HealthStatus.
 	Placements      map[string]int          `json:"placements"`
 	PlacementHealth map[string]int          `json:"placement_health"`
-	Booters         map[string]int          `json:"booters"` // running, silent or stopped
+	Booters         map[string]int          `json:"booters"` // running, offline, silent or stopped
 	Modules         map[string]ModuleStatus `json:"modules"` // desired modules, by name
 	Capacity        FleetCapacity           `json:"capacity"`
 

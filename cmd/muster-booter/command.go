@@ -20,6 +20,7 @@ import (
 	"muster.internal/internal/booter"
 	"muster.internal/internal/clientfile"
 	"muster.internal/internal/proto/tftp"
+	"muster.internal/internal/sys/flock"
 	"muster.internal/internal/sys/logrepeat"
 )
 
@@ -47,7 +48,11 @@ while the control plane is unreachable.
 
 It needs two keys from "muster key create": one with scope booter and one with
 scope ur_enroll. When started as root with --user, it binds its sockets and then
-switches to that user. With ports above 1023 it needs no privileges.`,
+switches to that user. With ports above 1023 it needs no privileges.
+
+It follows interfaces and addresses as they come and go, and gives each machine
+its own address in that machine's network. To run several booters on one server,
+give each its own --interface, --name and --dir.`,
 		Args: cobra.NoArgs, SilenceUsage: true, SilenceErrors: true, Version: api.Build,
 		RunE: func(c *cobra.Command, _ []string) error { return s.serve(c, stderr) },
 	}
@@ -58,7 +63,7 @@ switches to that user. With ports above 1023 it needs no privileges.`,
 	f.StringVar(&s.enrollKeyFile, "enroll-key-file", "", "`FILE` containing the API key with scope ur_enroll, used to relay new machines' announcements")
 	f.StringVar(&s.name, "name", "", "this booter's name (default: the host name)")
 	f.StringVar(&s.iface, "interface", "", "network `INTERFACE` that machines boot on (default: any)")
-	f.StringVar(&s.address, "address", "", "the booter's `ADDRESS` as machines see it (default: the interface's first address)")
+	f.StringVar(&s.address, "address", "", "the booter's `ADDRESS` for machines that reach it through a gateway (default: an address of the interface)")
 	f.IntVar(&s.dhcp, "dhcp-port", 67, "UDP `PORT` for DHCP; negative to disable")
 	f.IntVar(&s.tftp, "tftp-port", 69, "UDP `PORT` for TFTP; negative to disable")
 	f.IntVar(&s.http, "http-port", 80, "TCP `PORT` for HTTP; negative to disable")
@@ -93,18 +98,43 @@ func (s *settings) serve(c *cobra.Command, stderr io.Writer) error {
 	if err := makeDir(s.dir, who); err != nil {
 		return err
 	}
+	lock, err := lockDir(s.dir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
 	if cfg.BusPassword, err = s.busPassword(who); err != nil {
 		return err
+	}
+	var binder *bindThread
+	if who.name != "" && os.Geteuid() == 0 && !cfg.Address.IsLoopback() { // loopback sockets are never replaced
+		if binder, err = startBindThread(); err != nil {
+			return err
+		}
+		cfg.Privileged = binder.run
 	}
 	b, err := booter.Listen(cfg)
 	if err != nil {
 		return err
 	}
-	if err := who.dropPrivileges(); err != nil {
+	if err := who.dropPrivileges(binder); err != nil {
 		b.Close()
 		return err
 	}
 	return b.Run(c.Context())
+}
+
+// lockDir keeps two booters on one server from sharing an install journal.
+func lockDir(dir string) (*flock.Lock, error) {
+	f, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	lock, err := flock.Take(f)
+	if errors.Is(err, flock.ErrHeld) {
+		return nil, fmt.Errorf("another booter uses %s; give each booter on this server its own --dir, --name and --interface", dir)
+	}
+	return lock, err
 }
 
 func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {

@@ -1,12 +1,17 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
+	"fmt"
 	"net"
 	"net/netip"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -19,7 +24,8 @@ import (
 )
 
 // TestPacketSocketWorksAfterDroppingRoot checks that a machine without an address that
-// does not request a broadcast is answered at its hardware address.
+// does not request a broadcast is answered at its hardware address, on an interface that
+// was created again after the booter had dropped root.
 func TestPacketSocketWorksAfterDroppingRoot(t *testing.T) {
 	const mark = "MUSTER_TEST_NAMESPACE"
 	if os.Getenv(mark) == "" {
@@ -43,18 +49,46 @@ func TestPacketSocketWorksAfterDroppingRoot(t *testing.T) {
 		}
 		return
 	}
-	for _, c := range []string{"link set lo up", "link add seg0 type veth peer name seg1", "address add 10.77.0.1/24 dev seg0", "link set seg0 up", "link set seg1 up"} {
-		if out, err := exec.Command("ip", strings.Fields(c)...).CombinedOutput(); err != nil {
-			t.Fatalf("ip %s: %v: %s", c, err, out)
+	ip := func(commands ...string) {
+		for _, c := range commands {
+			if out, err := exec.Command("ip", strings.Fields(c)...).CombinedOutput(); err != nil {
+				t.Fatalf("ip %s: %v: %s", c, err, out)
+			}
 		}
 	}
+	create := []string{"link set lo up", "link add seg0 type veth peer name seg1", "address add 10.77.0.1/24 dev seg0", "link set seg0 up", "link set seg1 up"}
+	awaitLog := func(r *bufio.Reader, text string) (all string) {
+		for !strings.Contains(all, text) {
+			line, err := r.ReadString('\n')
+			if all += line; err != nil {
+				t.Fatalf("no %q in %s", text, all)
+			}
+		}
+		return all
+	}
+	ip(create...)
 	args := testFlags(t, "--user=nobody", "--interface=seg0", "--address=10.77.0.1", "--dhcp-port=67", "--tftp-port=-1", "--http-port=-1", "--bus-port=-1")
 	dir := strings.TrimPrefix(args[9], "--dir=")
 	seedCache(t, dir)
 	c, log := startBooter(t, args)
-	_, output := awaitServing(t, log)
+	output := awaitLog(log, "booter=b1 address=10.77.0.1")
 	if strings.Contains(output, "no packet socket") {
 		t.Fatal(output)
+	}
+	ip("link del seg0")
+	awaitLog(log, "interface seg0 does not exist")
+	ip(create...)
+	awaitLog(log, "network changed; serving")
+	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", c.Process.Pid))
+	var capable []string
+	for _, f := range threads {
+		status, _ := os.ReadFile(f)
+		if m := regexp.MustCompile(`CapPrm:\s+0*([1-9a-f]\w*)`).FindSubmatch(status); m != nil {
+			capable = append(capable, string(m[1]))
+		}
+	}
+	if !slices.Equal(capable, []string{"2400"}) {
+		t.Errorf("capabilities of threads: %v, want one with CAP_NET_BIND_SERVICE and CAP_NET_RAW", capable)
 	}
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, int(htons(unix.ETH_P_IP)))
 	if err != nil {

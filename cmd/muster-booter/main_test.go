@@ -178,6 +178,19 @@ func TestDropsPrivileges(t *testing.T) {
 	}
 }
 
+func TestSecondBooterNeedsOwnDirectory(t *testing.T) {
+	args := testFlags(t)
+	first, log := startBooter(t, args)
+	defer first.Wait()
+	defer first.Process.Kill()
+	awaitServing(t, log)
+	second, log := startBooter(t, args)
+	output, _ := io.ReadAll(log)
+	if err := second.Wait(); err == nil || !bytes.Contains(output, []byte("another booter uses")) {
+		t.Errorf("%v: %s", err, output)
+	}
+}
+
 func TestInvalidFlags(t *testing.T) {
 	for name, f := range map[string]func([]string) []string{
 		"no control plane":    func(a []string) []string { return a[1:] },

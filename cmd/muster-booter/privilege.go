@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"os/user"
+	"runtime"
 	"strconv"
 	"syscall"
 
@@ -73,8 +74,8 @@ func (who identity) chown(root *os.Root, name string) error {
 }
 
 // dropPrivileges permanently switches to the user, dropping root's groups and
-// capabilities. Bound sockets keep working.
-func (who identity) dropPrivileges() error {
+// capabilities, except for those of binder, which may be nil. Bound sockets keep working.
+func (who identity) dropPrivileges(binder *bindThread) error {
 	if who.name == "" {
 		return nil
 	}
@@ -95,6 +96,11 @@ func (who identity) dropPrivileges() error {
 	if err := syscall.Setresuid(who.uid, who.uid, who.uid); err != nil {
 		return fmt.Errorf("switching to user %s: %w", who.name, err)
 	}
+	if binder != nil {
+		if err := binder.limitCapabilities(); err != nil {
+			return fmt.Errorf("limiting capabilities: %w", err)
+		}
+	}
 	if _, _, errno := syscall.AllThreadsSyscall6(syscall.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0); errno != 0 && errno != syscall.ENOTSUP {
 		return fmt.Errorf("setting no_new_privs: %w", errno)
 	}
@@ -102,4 +108,47 @@ func (who identity) dropPrivileges() error {
 		return errors.New("cannot drop root privileges; refusing to serve")
 	}
 	return nil
+}
+
+// A bindThread is the one thread that can still bind sockets after the switch of user,
+// which the booter must do when an interface or address appears. Capabilities belong to a
+// thread, and a build with cgo cannot set them on all.
+type bindThread struct{ calls chan func() }
+
+func startBindThread() (*bindThread, error) {
+	t := &bindThread{make(chan func())}
+	go func() {
+		runtime.LockOSThread() // for good, so that no other goroutine gets the capabilities
+		for f := range t.calls {
+			f()
+		}
+	}()
+	var err error
+	if t.run(func() { err = unix.Prctl(unix.PR_SET_KEEPCAPS, 1, 0, 0, 0) }); err != nil {
+		return nil, fmt.Errorf("keeping the capability to bind sockets: %w", err)
+	}
+	return t, nil
+}
+
+// run calls f on the thread and waits for it.
+func (t *bindThread) run(f func()) {
+	done := make(chan struct{})
+	t.calls <- func() { defer close(done); f() }
+	<-done
+}
+
+// limitCapabilities drops all of the thread's capabilities but those to bind a low port
+// and, which needs CAP_NET_RAW before Linux 5.7, to bind to an interface.
+func (t *bindThread) limitCapabilities() (err error) {
+	t.run(func() {
+		header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
+		var sets [2]unix.CapUserData
+		if err = unix.Capget(&header, &sets[0]); err != nil {
+			return
+		}
+		keep := sets[0].Permitted & (1<<unix.CAP_NET_BIND_SERVICE | 1<<unix.CAP_NET_RAW)
+		sets = [2]unix.CapUserData{{Effective: keep, Permitted: keep}}
+		err = unix.Capset(&header, &sets[0])
+	})
+	return err
 }

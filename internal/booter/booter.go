@@ -43,11 +43,12 @@ type Config struct {
 	Dir string
 	// IPXE is the directory of boot loaders, laid out as in Debian's ipxe package.
 	IPXE string
-	// Interface is the network interface that machines boot on. Empty means any
-	// interface that has Address.
+	// Interface is the network interface that machines boot on. Empty means any. It need
+	// not exist yet.
 	Interface string
-	// Address is the booter's address as machines see it. It defaults to the first IPv4
-	// address of Interface.
+	// Address is the address for machines that reach the booter through a gateway. It
+	// defaults to an address of Interface. A machine whose network contains one of the
+	// booter's addresses is given that one.
 	Address netip.Addr
 	Ports   Ports
 	// MetricsListen is the HOST:PORT at which Prometheus metrics are served, without
@@ -65,16 +66,21 @@ type Config struct {
 	Log                  *slog.Logger
 	// Now returns the current time. It defaults to time.Now.
 	Now func() time.Time
+	// Privileged calls f with the privileges that binding a socket needs. It is for a
+	// process that drops them after Listen, and may be nil.
+	Privileged func(f func())
+
+	readLinks func() ([]link, error) // replaced in tests
 }
 
-// A Booter is a boot server whose sockets are bound.
+// A Booter is a boot server.
 type Booter struct {
 	checkpoint *credential.Checkpoint // nil until Run
 
 	cfg           Config
 	log           *slog.Logger
 	now           func() time.Time
-	site          boot.Site
+	site          boot.Site // at the first address; each machine is told its own with At
 	dir           *Directory
 	stage         *imageStager
 	loaders       *loaders
@@ -93,17 +99,22 @@ type Booter struct {
 	install       *installer                // nil until open
 	feedAnswered  atomic.Pointer[time.Time] // when the change feed last answered; at first, the time of startup
 
-	dhcp         *net.UDPConn // nil if DHCP is disabled
-	pxe          *net.UDPConn
-	packetSocket *packetSocket // nil if not needed or not permitted
-	tftp         *net.UDPConn
-	http         net.Listener
-	amqp         net.Listener
-	metrics      net.Listener
+	network        atomic.Pointer[hostNetwork]
+	refusals       refusals
+	ports          Ports                // constant after Listen
+	sockets        map[endpoint]*socket // used by Listen, and then only by followNetwork
+	loggedProblems []problem            // used only by followNetwork
+	warnPXE        sync.Once
+	packetSocket   *packetSocket // nil if not needed or not permitted
+	httpConns      *mergedListener
+	busConns       *mergedListener
+	http           net.Listener // httpConns, unless a test wraps it
+	metrics        net.Listener
 }
 
-// Listen binds the sockets, which may need privileges that Run does not. It touches no
-// files, so the process can switch user before calling Run.
+// Listen binds the sockets for the interfaces and addresses that exist; Run binds the
+// others when they appear. Listen touches no files, so the process can switch user before
+// calling Run.
 func Listen(cfg Config) (*Booter, error) {
 	b := &Booter{cfg: cfg, log: cfg.Log, now: cfg.Now, dir: newDirectory(), counters: &counters{}, statusChanged: make(chan struct{}, 1)}
 	if b.log == nil {
@@ -111,6 +122,12 @@ func Listen(cfg Config) (*Booter, error) {
 	}
 	if b.now == nil {
 		b.now = time.Now
+	}
+	if b.cfg.Privileged == nil {
+		b.cfg.Privileged = func(f func()) { f() }
+	}
+	if b.cfg.readLinks == nil {
+		b.cfg.readLinks = readLinks
 	}
 	if err := b.validateConfig(); err != nil {
 		return nil, err
@@ -122,7 +139,7 @@ func Listen(cfg Config) (*Booter, error) {
 	b.sharedAddress = b.cfg.Address.IsLoopback()
 	b.traces = newTraces(cfg.Name, cfg.Control, b.log, b.counters)
 	b.watch, b.otherServers = newWatch(), newOtherDHCPServers(b.log, b.counters, cfg.Proxy)
-	b.env = boot.Env{Server: b.cfg.Address, Proxy: cfg.Proxy, Staged: b.stage.lookup, HasLoader: b.loaders.has, Loop: b.watch.Loop}
+	b.env = boot.Env{Proxy: cfg.Proxy, Staged: b.stage.lookup, HasLoader: b.loaders.has, Loop: b.watch.Loop}
 	b.dir.proxy = cfg.Proxy
 	b.feedAnswered.Store(new(b.now()))
 	b.bus = newBus(busOptions{Booter: cfg.Name, User: cfg.BusUser, Password: cfg.BusPassword, Machines: b.dir, Control: cfg.Enroll, Log: b.log})
@@ -138,14 +155,10 @@ func (b *Booter) validateConfig() error {
 	if c.Name == "" || c.Dir == "" || c.Control == nil || c.Enroll == nil {
 		return errors.New("booter configuration needs a name, a directory, and control plane clients for the API keys of scope booter and ur_enroll")
 	}
-	if !c.Address.IsValid() {
-		a, err := firstAddress(c.Interface)
-		if err != nil {
-			return err
-		}
-		c.Address = a
+	if !c.Address.IsValid() && c.Interface == "" {
+		return errors.New("booter configuration needs an address or an interface")
 	}
-	if !c.Address.Is4() {
+	if c.Address.IsValid() && !c.Address.Is4() {
 		return fmt.Errorf("booter address %s is not an IPv4 address", c.Address)
 	}
 	if n := c.TFTPMaxBlkSize; n != 0 && (n < tftp.DefaultBlkSize || n > tftp.MaxBlkSize) {
@@ -172,97 +185,70 @@ func (b *Booter) loadState() (err error) {
 	return err
 }
 
-// bindSockets opens the socket of every enabled protocol. DHCP must receive broadcasts, so it
-// listens on all addresses of the interface, except on loopback, where requests arrive
-// through a relay.
+// bindSockets opens the first sockets. A port that cannot be bound now is an error,
+// because waiting is unlikely to help; a missing interface or address is not.
 func (b *Booter) bindSockets() (err error) {
 	c := &b.cfg
-	any := netip.IPv4Unspecified()
-	if c.Address.IsLoopback() {
-		any = c.Address
+	b.sockets, b.httpConns, b.busConns = map[endpoint]*socket{}, newMergedListener(), newMergedListener()
+	b.http, b.ports = b.httpConns, c.Ports.withPXE(c.Proxy)
+	b.network.Store(&hostNetwork{main: c.Address})
+	b.openPacketSocket()
+	links, err := c.readLinks()
+	if err != nil {
+		return fmt.Errorf("listing the network interfaces: %w", err)
 	}
-	if c.Ports.DHCP >= 0 {
-		if b.dhcp, err = listenUDP(netip.AddrPortFrom(any, uint16(c.Ports.DHCP)), c.Interface); err != nil {
-			return fmt.Errorf("listening for DHCP: %w", err)
+	n, err := b.syncSockets(links, nil)
+	if err != nil {
+		return err
+	}
+	b.network.Store(n)
+	for _, s := range []service{serviceDHCP, servicePXE, serviceTFTP, serviceHTTP, serviceBus} {
+		if *b.ports.of(s) != 0 {
+			continue
 		}
-	}
-	if c.Ports.TFTP >= 0 {
-		if b.tftp, err = listenUDP(netip.AddrPortFrom(c.Address, uint16(c.Ports.TFTP)), c.Interface); err != nil {
-			return fmt.Errorf("listening for TFTP: %w", err)
+		if s != servicePXE {
+			return fmt.Errorf("cannot choose a free port for %s: %s", s, n.problems[0].text)
 		}
+		b.ports.PXE = -1
 	}
-	if c.Ports.HTTP >= 0 {
-		if b.http, err = listenTCP(netip.AddrPortFrom(c.Address, uint16(c.Ports.HTTP)), c.Interface); err != nil {
-			return fmt.Errorf("listening for HTTP: %w", err)
-		}
-	}
-	if c.Ports.Bus >= 0 {
-		if b.amqp, err = listenTCP(netip.AddrPortFrom(c.Address, uint16(c.Ports.Bus)), c.Interface); err != nil {
-			return fmt.Errorf("listening for the boot bus: %w", err)
-		}
-	}
+	b.site.HTTP = netip.AddrPortFrom(n.main, uint16(max(0, b.ports.HTTP)))
+	b.site.Bus = netip.AddrPortFrom(n.main, uint16(max(0, b.ports.Bus)))
 	if c.MetricsListen != "" {
 		if b.metrics, err = net.Listen("tcp", c.MetricsListen); err != nil {
 			return fmt.Errorf("listening for metrics: %w", err)
 		}
 	}
-	if err := b.bindPXE(any); err != nil {
-		return err
-	}
-	p := b.Ports()
-	b.site.HTTP = netip.AddrPortFrom(c.Address, uint16(max(0, p.HTTP)))
-	b.site.Bus = netip.AddrPortFrom(c.Address, uint16(max(0, p.Bus)))
 	return nil
 }
 
-// bindPXE opens the PXE boot server port and the packet socket. A segment without
-// another DHCP server needs neither, so a failure is only logged, unless proxy mode
-// requires the port.
-func (b *Booter) bindPXE(any netip.Addr) (err error) {
-	c := &b.cfg
-	if b.dhcp == nil || c.Ports.PXE < 0 && !c.Proxy {
-		return nil
-	}
-	port := max(0, c.Ports.PXE)
-	if port == 0 && c.Ports.DHCP == dhcp.ServerPort {
-		port = dhcp.PXEPort
-	}
-	if b.pxe, err = listenUDP(netip.AddrPortFrom(any, uint16(port)), c.Interface); err != nil {
-		if c.Proxy {
-			return fmt.Errorf("listening for PXE boot server requests: %w", err)
-		}
-		b.log.Warn("cannot listen on the PXE boot server port; firmware that requires it will not boot", "error", err)
-	}
-	if c.Address.IsLoopback() {
-		return nil
-	}
-	if b.packetSocket, err = openPacketSocket(c.Interface); err != nil {
-		b.packetSocket = nil
-		b.log.Info("no packet socket; replies to machines without an address are broadcast, and other DHCP servers are detected only from client requests", "error", err)
-	}
-	return nil
-}
-
-// Ports returns the bound ports. A disabled protocol has a negative port.
-func (b *Booter) Ports() Ports {
-	p := Ports{-1, -1, -1, -1, -1}
-	if b.pxe != nil {
-		p.PXE = b.pxe.LocalAddr().(*net.UDPAddr).Port
-	}
-	if b.dhcp != nil {
-		p.DHCP = b.dhcp.LocalAddr().(*net.UDPAddr).Port
-	}
-	if b.tftp != nil {
-		p.TFTP = b.tftp.LocalAddr().(*net.UDPAddr).Port
-	}
-	if b.http != nil {
-		p.HTTP = b.http.Addr().(*net.TCPAddr).Port
-	}
-	if b.amqp != nil {
-		p.Bus = b.amqp.Addr().(*net.TCPAddr).Port
+// withPXE returns p with the defaults of the PXE port applied.
+func (p Ports) withPXE(proxy bool) Ports {
+	switch {
+	case p.DHCP < 0 || p.PXE < 0 && !proxy:
+		p.PXE = -1
+	case p.PXE <= 0 && p.DHCP == dhcp.ServerPort:
+		p.PXE = dhcp.PXEPort
+	default:
+		p.PXE = max(0, p.PXE)
 	}
 	return p
 }
+
+// openPacketSocket opens the packet socket. The booter works without one, so a failure is
+// only logged.
+func (b *Booter) openPacketSocket() {
+	if b.ports.PXE < 0 || b.cfg.Address.IsLoopback() {
+		return
+	}
+	var err error
+	if b.packetSocket, err = openPacketSocket(); err != nil {
+		b.log.Info("no packet socket; replies to machines without an address are broadcast, and other DHCP servers are detected only from client requests", "error", err)
+	}
+}
+
+// Ports returns the ports that the booter listens on. A disabled protocol has a negative
+// port.
+func (b *Booter) Ports() Ports { return b.ports }
 
 // Directory returns the booter's copy of the boot records and policy.
 func (b *Booter) Directory() *Directory { return b.dir }
@@ -276,16 +262,14 @@ func (b *Booter) Counters() map[string]int64 {
 
 // Close closes the sockets. Call it only if Run is not called.
 func (b *Booter) Close() {
-	for _, c := range []interface{ Close() error }{b.dhcp, b.pxe, b.tftp, b.http, b.amqp, b.metrics} {
-		switch c := c.(type) {
-		case *net.UDPConn:
-			if c != nil {
-				c.Close()
-			}
-		case nil:
-		default:
-			c.Close()
-		}
+	b.closeSockets()
+	b.closeFixedSockets()
+}
+
+// closeFixedSockets closes the sockets that do not depend on an interface.
+func (b *Booter) closeFixedSockets() {
+	if b.metrics != nil {
+		b.metrics.Close()
 	}
 	if b.packetSocket != nil {
 		b.packetSocket.close()
@@ -326,24 +310,18 @@ func (b *Booter) Run(ctx context.Context) error {
 	spawn("loaders", b.loaders.run)
 	spawn("sightings", b.sightings.run)
 	spawn("traces", b.traces.run)
+	serving := make(chan struct{})
+	work.Go(func() { b.followNetwork(ctx, spawn, sync.OnceFunc(func() { close(serving) })) })
+	<-serving
 	spawn("status", b.reportStatus)
-	if b.dhcp != nil {
-		spawn("DHCP", func(ctx context.Context) error { return b.serveDHCP(ctx, b.dhcp, false) })
-	}
-	if b.pxe != nil {
-		spawn("PXE boot server", func(ctx context.Context) error { return b.serveDHCP(ctx, b.pxe, true) })
-	}
 	if b.packetSocket != nil {
 		spawn("other DHCP servers", b.watchOtherServers)
 	}
-	if b.tftp != nil {
-		spawn("TFTP", b.serveTFTP)
-	}
-	if b.http != nil {
+	if b.ports.HTTP >= 0 {
 		spawn("HTTP", b.serveHTTP)
 	}
-	if b.amqp != nil {
-		spawn("boot bus", func(ctx context.Context) error { return b.bus.Serve(ctx, b.amqp) })
+	if b.ports.Bus >= 0 {
+		spawn("boot bus", func(ctx context.Context) error { return b.bus.Serve(ctx, b.busConns) })
 		spawn("installs", b.install.Run)
 	}
 	metricsAddr := "off"
@@ -351,11 +329,15 @@ func (b *Booter) Run(ctx context.Context) error {
 		metricsAddr = b.metrics.Addr().String()
 		spawn("metrics", b.serveMetrics)
 	}
-	p := b.Ports()
-	b.log.Info("serving", "booter", b.cfg.Name, "address", b.cfg.Address, "interface", cmp.Or(b.cfg.Interface, "any"),
+	p, n, state := b.ports, b.network.Load(), "serving"
+	if n.offline {
+		state = "waiting for the network"
+	}
+	address, _ := n.reported()
+	b.log.Info(state, "booter", b.cfg.Name, "address", address, "interface", cmp.Or(b.cfg.Interface, "any"),
 		"proxy", b.cfg.Proxy, "dhcp", p.DHCP, "pxe", p.PXE, "tftp", p.TFTP, "http", p.HTTP, "bus", p.Bus, "metrics", metricsAddr)
 	<-ctx.Done()
-	b.Close()
+	b.closeFixedSockets()
 	work.Wait()
 	b.reportShutdown()
 	b.log.Info("ended", "booter", b.cfg.Name, "counters", b.Counters())
@@ -367,9 +349,7 @@ func (b *Booter) Run(ctx context.Context) error {
 
 // decideFor makes the boot decision for a request of machine m, which is nil if it is
 // unknown. Every protocol goes through it.
-func (b *Booter) decideFor(q boot.Request, m *boot.Machine, pol *boot.Policy, now time.Time) (boot.Decision, *api.BootRecord) {
-	env := b.env
-	env.Now = now
+func (b *Booter) decideFor(q boot.Request, m *boot.Machine, pol *boot.Policy, env boot.Env) (boot.Decision, *api.BootRecord) {
 	if m == nil {
 		return boot.Decide(q, nil, pol, env), nil
 	}
@@ -383,24 +363,4 @@ func (b *Booter) decideFor(q boot.Request, m *boot.Machine, pol *boot.Policy, no
 		m = &own
 	}
 	return boot.Decide(q, m, pol, env), &m.BootRecord
-}
-
-func firstAddress(name string) (netip.Addr, error) {
-	if name == "" {
-		return netip.Addr{}, errors.New("booter configuration needs an address or an interface")
-	}
-	i, err := net.InterfaceByName(name)
-	if err != nil {
-		return netip.Addr{}, fmt.Errorf("interface %s: %w", name, err)
-	}
-	as, err := i.Addrs()
-	if err != nil {
-		return netip.Addr{}, fmt.Errorf("interface %s: %w", name, err)
-	}
-	for _, a := range as {
-		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().Is4() {
-			return p.Addr(), nil
-		}
-	}
-	return netip.Addr{}, fmt.Errorf("interface %s has no IPv4 address; assign one or specify the booter's address", name)
 }

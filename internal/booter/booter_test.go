@@ -294,11 +294,12 @@ func TestStaging(t *testing.T) {
 func TestListenValidatesConfig(t *testing.T) {
 	p := newFakePlane()
 	for name, f := range map[string]func(*Config){
-		"no name":         func(c *Config) { c.Name = "" },
-		"no control":      func(c *Config) { c.Control = nil },
-		"bus password":    func(c *Config) { c.BusPassword = "a:b" },
-		"no address":      func(c *Config) { c.Address, c.Interface = netip.Addr{}, "no-such-link" },
-		"foreign address": func(c *Config) { c.Address = parseAddr("192.0.2.1") },
+		"no name":                         func(c *Config) { c.Name = "" },
+		"no control":                      func(c *Config) { c.Control = nil },
+		"bus password":                    func(c *Config) { c.BusPassword = "a:b" },
+		"no address":                      func(c *Config) { c.Address = netip.Addr{} },
+		"any port of a missing interface": func(c *Config) { c.Address, c.Interface = netip.Addr{}, "no-such-link" },
+		"any port of a missing address":   func(c *Config) { c.Address = parseAddr("192.0.2.1") },
 	} {
 		cfg := loopbackConfig(t, p)
 		f(&cfg)

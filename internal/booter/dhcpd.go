@@ -20,27 +20,53 @@ import (
 // exchange does not allocate.
 type responder struct {
 	b     *Booter
-	atPXE bool      // serves the PXE boot server port
-	now   time.Time // arrival time of the current message
+	atPXE bool // serves the PXE boot server port
 	x     boot.Exchange
 	judge boot.Judge
+
+	// These describe the current message.
+	now time.Time
+	via arrival
 }
 
 func newResponder(b *Booter, atPXE bool) *responder {
 	r := &responder{b: b, atPXE: atPXE}
-	r.judge = func(q boot.Request) (boot.Decision, *api.BootRecord) {
-		m, pol := b.dir.machineAndPolicy(q.MAC)
-		return b.decideFor(q, m, pol, r.now)
-	}
+	r.judge = r.decide
 	return r
+}
+
+// decide chooses the booter's address for the current message, and decides the request.
+func (r *responder) decide(q boot.Request) (boot.Decision, *api.BootRecord) {
+	b, n := r.b, r.b.network.Load()
+	m, pol := b.dir.machineAndPolicy(q.MAC)
+	var network netip.Prefix
+	var routed bool
+	if !b.cfg.Proxy {
+		network, routed = m.Subnet(pol)
+	}
+	via := r.via
+	if !r.x.Packet.GIAddr.IsUnspecified() {
+		via.index = 0
+	}
+	env := b.env
+	server, reachable := n.serverFor(network, routed, via)
+	env.Server, env.Unreachable, env.Now = server, !reachable, r.now
+	d, rec := b.decideFor(q, m, pol, env)
+	switch {
+	case len(n.addresses) == 0 && d.Serve: // even a renewal needs a source address
+		d = d.Deny(boot.Unreachable)
+	case len(n.addresses) > 0 && d.Reason == boot.Unreachable && b.refusals.record(network, r.now):
+		trySignal(b.statusChanged)
+	}
+	return d, rec
 }
 
 // respond returns the reply to msg and its route. The reply is nil if the message is
 // ignored.
 func (r *responder) respond(msg []byte, src netip.AddrPort, index int) ([]byte, dhcp.Route) {
 	b, x := r.b, &r.x
-	r.now = b.now()
-	out, err := x.Answer(msg, r.atPXE, r.judge, b.site, b.cfg.Address)
+	r.now, r.via.index = b.now(), index
+	out, err := x.Answer(msg, r.atPXE, r.judge, b.site)
 	if err != nil {
 		r.reject(msg, err, src, index)
 		return nil, dhcp.Route{}
@@ -140,9 +166,10 @@ func (b *Booter) serveDHCP(ctx context.Context, conn *net.UDPConn, atPXE bool) e
 			return err
 		}
 		for _, d := range in[:n] {
-			index := incomingInterface(d.Control)
+			var index int
+			index, r.via.to = packetInfo(d.Control)
 			if out, route := r.respond(d.Payload, d.Remote, index); out != nil {
-				v.enqueue(out, route, r.x.Decision.MAC, index)
+				v.enqueue(out, route, r.x.Decision.MAC, r.x.Decision.Server, index)
 			}
 		}
 		v.flush()
@@ -151,11 +178,11 @@ func (b *Booter) serveDHCP(ctx context.Context, conn *net.UDPConn, atPXE bool) e
 
 // enqueue queues a reply for the next flush. A raw frame is sent immediately; if that
 // fails, the reply is broadcast, as RFC 2131 §4.1 allows when unicast is not possible.
-func (v *replySender) enqueue(out []byte, route dhcp.Route, m dhcp.MAC, index int) {
+func (v *replySender) enqueue(out []byte, route dhcp.Route, m dhcp.MAC, server netip.Addr, index int) {
 	b := v.b
 	if route.Frame {
 		if b.packetSocket != nil && index != 0 && !v.bound {
-			from := netip.AddrPortFrom(b.cfg.Address, v.port)
+			from := netip.AddrPortFrom(server, v.port)
 			err := b.packetSocket.send(index, m, from, route.To, out)
 			if err == nil {
 				b.counters.add(countFrames)
@@ -174,7 +201,7 @@ func (v *replySender) enqueue(out []byte, route dhcp.Route, m dhcp.MAC, index in
 		if route.To.Addr() != dhcp.Broadcast.Addr() {
 			index = 0 // let the routing table choose the interface for a relay
 		}
-		d.Control = sourceControlMessage(d.Control, b.cfg.Address, index)
+		d.Control = sourceControlMessage(d.Control, server, index)
 	}
 }
 

@@ -291,11 +291,14 @@ func TestPacketFilterPassesOnlyServerReplies(t *testing.T) {
 		return
 	}
 	w := newWire(t)
-	f, err := openPacketSocket("seg0")
+	f, err := openPacketSocket()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.close()
+	if err := f.bind(0); err != nil {
+		t.Fatal(err)
+	}
 	relay := mustMAC(t, wireMAC)
 	datagram := func(from string, op byte, mark string) []byte {
 		payload := append(make([]byte, 240), mark...)

@@ -98,7 +98,7 @@ func (b *Booter) observeClient(x *boot.Exchange, now time.Time) {
 	if b.cfg.Proxy {
 		b.dir.recordLease(q.MAC, q.Claimed)
 	}
-	if !q.ServerID.IsValid() || q.ServerID == b.cfg.Address || q.ServerID.IsUnspecified() {
+	if !q.ServerID.IsValid() || b.network.Load().owns(q.ServerID) || q.ServerID.IsUnspecified() {
 		return
 	}
 	if m := b.dir.lookup(q.MAC); m != nil && m.Address != "" {
@@ -136,7 +136,7 @@ func (b *Booter) observeReply(p *dhcp.Packet, msg []byte, from netip.Addr) {
 		server = from
 	}
 	m, ok := p.MAC()
-	if !ok || t != dhcp.Offer && t != dhcp.Ack && t != dhcpNAK || server == b.cfg.Address || server.IsUnspecified() {
+	if !ok || t != dhcp.Offer && t != dhcp.Ack && t != dhcpNAK || b.network.Load().owns(server) || server.IsUnspecified() {
 		return
 	}
 	// Another booter may learn of a machine first; its boot file name identifies it as

@@ -122,6 +122,7 @@ func TestCapturedFirmware(t *testing.T) {
 	cfg := loopbackConfig(t, p)
 	cfg.Ports = Ports{-1, -1, -1, -1, -1}
 	cfg.Address = netip.MustParseAddr("10.77.0.1") // the server address in the captures
+	cfg.readLinks = oneLink
 	b, err := Listen(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -264,11 +265,16 @@ func TestPacketPathDoesNotAllocate(t *testing.T) {
 	}
 }
 
+// oneLink stands in for the interfaces of a host that has 10.77.0.1.
+func oneLink() ([]link, error) {
+	return []link{{name: "seg0", index: 2, up: true, carrier: true, addrs: []netip.Addr{netip.MustParseAddr("10.77.0.1")}}}, nil
+}
+
 // newOfflineBooter returns a Booter without sockets.
 func newOfflineBooter(t testing.TB, p *fakePlane) *Booter {
 	t.Helper()
 	b, err := Listen(Config{Name: "b", Control: p, Enroll: p, Dir: t.TempDir(), Address: netip.MustParseAddr("10.77.0.1"),
-		Ports: Ports{DHCP: -1, TFTP: -1, HTTP: -1, Bus: -1}, BusUser: "guest", BusPassword: "s3cret"})
+		Ports: Ports{DHCP: -1, TFTP: -1, HTTP: -1, Bus: -1}, BusUser: "guest", BusPassword: "s3cret", readLinks: oneLink})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -402,7 +408,7 @@ func TestMalformedPacketsAreIgnored(t *testing.T) {
 // TestSendErrorDoesNotStopBatch checks that a reply that the kernel rejects is counted,
 // and that the rest of its batch is sent.
 func TestSendErrorDoesNotStopBatch(t *testing.T) {
-	near, err := listenUDP(netip.MustParseAddrPort("127.0.0.1:0"), "")
+	near, err := listenUDP(netip.MustParseAddrPort("127.0.0.1:0"), 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -421,9 +427,9 @@ func TestSendErrorDoesNotStopBatch(t *testing.T) {
 	v := &replySender{b: b, conn: fastConn, bound: true}
 	way := dhcp.Route{To: far.LocalAddr().(*net.UDPAddr).AddrPort()}
 	for range 2 { // buffers are reused
-		v.enqueue([]byte("one"), way, dhcp.MAC{2, 0, 0, 0, 0, 1}, 0)
-		v.enqueue(make([]byte, 1<<16), way, dhcp.MAC{2, 0, 0, 0, 0, 2}, 0)
-		v.enqueue([]byte("three"), way, dhcp.MAC{2, 0, 0, 0, 0, 3}, 0)
+		v.enqueue([]byte("one"), way, dhcp.MAC{2, 0, 0, 0, 0, 1}, netip.Addr{}, 0)
+		v.enqueue(make([]byte, 1<<16), way, dhcp.MAC{2, 0, 0, 0, 0, 2}, netip.Addr{}, 0)
+		v.enqueue([]byte("three"), way, dhcp.MAC{2, 0, 0, 0, 0, 3}, netip.Addr{}, 0)
 		v.flush()
 		in := make([]byte, 100)
 		far.SetReadDeadline(time.Now().Add(10 * time.Second))

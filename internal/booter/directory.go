@@ -155,6 +155,12 @@ func (d *Directory) machineAndPolicy(m dhcp.MAC) (*boot.Machine, *boot.Policy) {
 	return r, p
 }
 
+func (d *Directory) currentPolicy() *boot.Policy {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	return d.policy
+}
+
 // addressOf returns the address of the machine with MAC m and boot record r, or the zero
 // Addr if it is not known.
 func (d *Directory) addressOf(m dhcp.MAC, r *boot.Machine) netip.Addr {

@@ -224,12 +224,20 @@ func (b *Booter) reportShutdown() {
 // status returns the booter's status. The change feed position is read first, so the
 // status implies nothing about machines that were announced after that position.
 func (b *Booter) status() api.BooterStatus {
-	s := api.BooterStatus{Booter: b.cfg.Name, Address: b.cfg.Address.String(), Seq: b.dir.Seq(), Time: b.now().UTC(),
+	s := api.BooterStatus{Booter: b.cfg.Name, Seq: b.dir.Seq(), Time: b.now().UTC(),
 		Counters: b.Counters(), Proxy: b.cfg.Proxy, OtherServers: b.otherServers.list(), Loops: b.loopingMachines()}
 	if b.cfg.SavedCA != nil {
 		s.CA = b.cfg.SavedCA()
 	}
-	s.Staged, s.Errors = b.stage.status()
+	n := b.network.Load()
+	s.Address, s.OtherAddresses = n.reported()
+	s.Offline = n.offline
+	for _, p := range b.networkProblems(n) {
+		s.Errors = append(s.Errors, p.text)
+	}
+	staged, failed := b.stage.status()
+	s.Staged, s.Errors = staged, append(s.Errors, failed...)
+	s.Errors = s.Errors[:min(len(s.Errors), api.MaxBooterErrors)]
 	s.Run, s.Sessions = b.bus.Sessions()
 	return s
 }

@@ -58,7 +58,9 @@ func (q *fileRequest) decide(want boot.Stage) (boot.Decision, *api.BootRecord) {
 	if q.hasArch {
 		r.Arch, r.HasArch = q.arch, true
 	}
-	return q.b.decideFor(r, q.machine, q.policy, q.b.now())
+	env := q.b.env
+	env.Now = q.b.now()
+	return q.b.decideFor(r, q.machine, q.policy, env)
 }
 
 // decideLoader decides a request for a loader file. The content is empty if the loader is

@@ -143,7 +143,7 @@ func (s *segment) traceOf(mac string) api.BootTrace {
 	s.traces.mu.Lock()
 	defer s.traces.mu.Unlock()
 	if t := s.traces.machines[m]; t != nil {
-		return (&traces{links: interfaceNames{}}).toAPI(m, t.copyExchanges(), t.others)
+		return (&traces{}).toAPI(m, t.copyExchanges(), t.others)
 	}
 	return api.BootTrace{}
 }
@@ -237,7 +237,7 @@ func TestOtherHostsEvictNothing(t *testing.T) {
 	}
 
 	ts := &transfers{b: newOfflineBooter(t, newFakePlane()), max: 2, active: map[netip.AddrPort]*transfer{}}
-	ts.b.cfg.Address = netip.MustParseAddr("127.0.0.1")
+	ts.local = netip.MustParseAddr("127.0.0.1")
 	machine := netip.MustParseAddrPort(ownAddress + ":1")
 	ts.open(nil, machine, true)
 	for port := range uint16(5) {

@@ -98,6 +98,15 @@ func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// siteFor returns the booter's services at the address that r came to, which the client
+// evidently can reach.
+func (b *Booter) siteFor(r *http.Request) boot.Site {
+	if at, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr); ok {
+		return b.site.At(at.AddrPort().Addr().Unmap())
+	}
+	return b.site
+}
+
 // describePath returns a requested path for logs and traces, without the part that could
 // be a nonce.
 func describePath(path string) string {
@@ -177,7 +186,7 @@ func (b *Booter) serveStartScript(w http.ResponseWriter, r *http.Request, q *fil
 	d, _ := q.decide(boot.Start)
 	if authorize(w, q, "start.ipxe", &d, 0) {
 		b.counters.add(countStarts)
-		writeText(w, r, boot.StartScript(b.site, q.mac))
+		writeText(w, r, boot.StartScript(b.siteFor(r), q.mac))
 		q.finish(outcomeDone, "", 0)
 	}
 }
@@ -202,7 +211,7 @@ func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, q *fileRequ
 	if !authorize(w, q, "script.ipxe", &d, 0) {
 		return
 	}
-	s, err := boot.Render(d, rec, b.site, b.now(), b.bootSecrets(r, q.mac, &d, rec))
+	s, err := boot.Render(d, rec, b.siteFor(r), b.now(), b.bootSecrets(r, q.mac, &d, rec))
 	if err != nil {
 		q.finish(outcomeFailed, "", 0)
 		b.counters.add(countRenderErrors)

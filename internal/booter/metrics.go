@@ -24,6 +24,8 @@ var (
 	failedOps     = metrics.Counter("muster_booter_errors_total", "Failed operations of the booter itself.", "operation")
 
 	feedAge         = metrics.Gauge("muster_booter_feed_age_seconds", "Time since the control plane last answered on the change feed, or since startup if it never has. Up to 30 seconds is normal.")
+	networkUp       = metrics.Gauge("muster_booter_network_up", "1 if the booter has a working interface and address to serve machines at, and otherwise 0.")
+	networkProblems = metrics.Gauge("muster_booter_network_problems", "Problems that keep the booter from serving all or some machines, by cause. Its log and muster booter ls have the details.", "cause")
 	bootRecords     = metrics.Gauge("muster_booter_boot_records", "Boot records in the booter's memory.")
 	stagedImages    = metrics.Gauge("muster_booter_staged_images", "Images that the booter has downloaded and can serve.")
 	failedImages    = metrics.Gauge("muster_booter_failed_images", "Images that the booter needs and could not download.")
@@ -136,9 +138,26 @@ func (b *Booter) collectMetrics(s metrics.Scrape) {
 	s.Add(feedAge, b.now().Sub(*b.feedAnswered.Load()).Seconds())
 	s.Add(bootRecords, float64(b.dir.size()))
 	s.Add(stagedImages, float64(len(status.Staged)))
-	s.Add(failedImages, float64(len(status.Errors)))
+	_, failed := b.stage.status()
+	s.Add(failedImages, float64(len(failed)))
+	b.collectNetworkMetrics(s)
 	s.Add(busSessions, float64(len(status.Sessions)))
 	s.Add(loopingMachines, float64(len(status.Loops)))
+}
+
+func (b *Booter) collectNetworkMetrics(s metrics.Scrape) {
+	n, up := b.network.Load(), 1.0
+	if n.offline {
+		up = 0
+	}
+	s.Add(networkUp, up)
+	counts := map[cause]float64{}
+	for _, p := range b.networkProblems(n) {
+		counts[p.cause]++
+	}
+	for _, c := range causes {
+		s.Add(networkProblems, counts[c], string(c))
+	}
 }
 
 // MetricsAddr returns the address at which metrics are served, or nil if they are not.

@@ -2,8 +2,8 @@ package booter
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"os"
 
@@ -22,22 +22,13 @@ type packetSocket struct {
 	buf      []byte
 }
 
-// openPacketSocket opens a packet socket that receives DHCP server replies on device,
-// or on all interfaces if device is empty.
-func openPacketSocket(device string) (*packetSocket, error) {
-	index := 0
-	if device != "" {
-		i, err := net.InterfaceByName(device)
-		if err != nil {
-			return nil, err
-		}
-		index = i.Index
-	}
-	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0) // protocol 0 receives nothing until bound
+// openPacketSocket opens a packet socket, which receives nothing until it is bound.
+func openPacketSocket() (*packetSocket, error) {
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, fmt.Errorf("opening a packet socket: %w", err)
 	}
-	if err := filterServerReplies(fd, index); err != nil {
+	if err := filterServerReplies(fd); err != nil {
 		unix.Close(fd)
 		return nil, err
 	}
@@ -49,7 +40,7 @@ func openPacketSocket(device string) (*packetSocket, error) {
 // filterServerReplies makes fd receive only incoming, unfragmented replies from the
 // DHCP server port. Relays forward client requests from the same port; those are most
 // of the traffic, and must not wake the process.
-func filterServerReplies(fd, index int) error {
+func filterServerReplies(fd int) error {
 	ld, jump := uint16(unix.BPF_LD|unix.BPF_ABS), uint16(unix.BPF_JMP|unix.BPF_K)
 	code := []unix.SockFilter{ // offsets from the IPv4 header
 		{Code: ld | unix.BPF_B, K: 9},
@@ -70,10 +61,20 @@ func filterServerReplies(fd, index int) error {
 	if err := unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1); err != nil {
 		return fmt.Errorf("setting PACKET_IGNORE_OUTGOING: %w", err)
 	}
-	if err := unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: udp.NetworkOrder(unix.ETH_P_IP), Ifindex: index}); err != nil {
-		return fmt.Errorf("binding a packet socket: %w", err)
-	}
 	return nil
+}
+
+// bind makes the socket receive DHCP server replies on the interface with this index, or
+// on all interfaces if it is 0. It needs no privileges, and can be repeated.
+func (f *packetSocket) bind(index int) error {
+	raw, err := f.receiver.SyscallConn()
+	if err != nil {
+		return err
+	}
+	closed := raw.Control(func(fd uintptr) {
+		err = unix.Bind(int(fd), &unix.SockaddrLinklayer{Protocol: udp.NetworkOrder(unix.ETH_P_IP), Ifindex: index})
+	})
+	return errors.Join(closed, err)
 }
 
 // send sends a datagram to a hardware address. It is not safe for concurrent use.

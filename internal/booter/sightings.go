@@ -54,7 +54,7 @@ type sighted struct {
 
 func newSightings(booter string, control api.BooterService, dir *Directory, log *slog.Logger, t *counters) *sightings {
 	return &sightings{booter: booter, control: control, dir: dir, log: log, counters: t,
-		seen: map[dhcp.MAC]*sighted{}, links: interfaceNames{}, more: make(chan struct{}, 1)}
+		seen: map[dhcp.MAC]*sighted{}, more: make(chan struct{}, 1)}
 }
 
 // recordPacket records a DHCP request. known is whether the machine has a boot record.

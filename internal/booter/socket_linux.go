@@ -3,6 +3,7 @@ package booter
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"net"
 	"net/netip"
 	"syscall"
@@ -12,9 +13,9 @@ import (
 )
 
 // listenUDP opens a UDP socket that can broadcast and reports each datagram's incoming
-// interface. If device is not empty, the socket is bound to it.
-func listenUDP(at netip.AddrPort, device string) (*net.UDPConn, error) {
-	lc := net.ListenConfig{Control: socketControl(device, func(fd int) error {
+// interface. Unless index is 0, the socket is bound to that interface.
+func listenUDP(at netip.AddrPort, index int) (*net.UDPConn, error) {
+	lc := net.ListenConfig{Control: socketControl(index, func(fd int) error {
 		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BROADCAST, 1); err != nil {
 			return err
 		}
@@ -29,17 +30,17 @@ func listenUDP(at netip.AddrPort, device string) (*net.UDPConn, error) {
 	return u, nil
 }
 
-func listenTCP(at netip.AddrPort, device string) (net.Listener, error) {
-	lc := net.ListenConfig{Control: socketControl(device, func(int) error { return nil })}
+func listenTCP(at netip.AddrPort, index int) (net.Listener, error) {
+	lc := net.ListenConfig{Control: socketControl(index, func(int) error { return nil })}
 	return lc.Listen(context.Background(), "tcp4", at.String())
 }
 
-func socketControl(device string, set func(fd int) error) func(string, string, syscall.RawConn) error {
+func socketControl(index int, set func(fd int) error) func(string, string, syscall.RawConn) error {
 	return func(_, _ string, c syscall.RawConn) error {
 		var err error
 		if e := c.Control(func(fd uintptr) {
-			if device != "" {
-				if err = unix.BindToDevice(int(fd), device); err != nil {
+			if index != 0 {
+				if err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX, index); err != nil {
 					return
 				}
 			}
@@ -51,20 +52,31 @@ func socketControl(device string, set func(fd int) error) func(string, string, s
 	}
 }
 
-// incomingInterface returns the index of the interface that received a datagram, or 0
-// if unknown.
-func incomingInterface(oob []byte) int {
+// bindAdvice returns the next step after a failed bind, as a suffix for its error.
+func bindAdvice(err error) string {
+	switch {
+	case errors.Is(err, unix.EADDRINUSE):
+		return "; stop the program that uses the port (ss -lntup), or if it is another booter, give each its own --interface"
+	case errors.Is(err, unix.EACCES):
+		return "; start the booter as root with --user, or grant it CAP_NET_BIND_SERVICE"
+	}
+	return ""
+}
+
+// packetInfo returns the index of the interface that received a datagram, and the
+// datagram's destination. Both are zero if unknown.
+func packetInfo(oob []byte) (index int, to netip.Addr) {
 	for len(oob) > 0 {
 		h, data, rest, err := unix.ParseOneSocketControlMessage(oob)
 		if err != nil {
-			return 0
+			break
 		}
-		if h.Level == unix.IPPROTO_IP && h.Type == unix.IP_PKTINFO && len(data) >= 4 {
-			return int(binary.NativeEndian.Uint32(data))
+		if h.Level == unix.IPPROTO_IP && h.Type == unix.IP_PKTINFO && len(data) >= unix.SizeofInet4Pktinfo {
+			return int(binary.NativeEndian.Uint32(data)), netip.AddrFrom4([4]byte(data[8:]))
 		}
 		oob = rest
 	}
-	return 0
+	return 0, netip.Addr{}
 }
 
 // sourceControlMessage builds in buf a control message that sets the source address
@@ -96,21 +108,4 @@ func setSegmentSize(c *net.UDPConn, n int) error {
 		return err
 	}
 	return set
-}
-
-// interfaceNames caches interface names by index.
-type interfaceNames map[int]string
-
-func (n interfaceNames) name(index int) string {
-	if index == 0 {
-		return ""
-	}
-	name, ok := n[index]
-	if !ok {
-		if i, err := net.InterfaceByIndex(index); err == nil {
-			name = i.Name
-		}
-		n[index] = name
-	}
-	return name
 }

@@ -27,12 +27,12 @@ const (
 
 // serveTFTP accepts requests until the socket is closed. Each transfer has its own
 // connected socket, so the kernel drops packets from other sources.
-func (b *Booter) serveTFTP(ctx context.Context) error {
-	t := &transfers{b: b, max: maxTransfers, active: map[netip.AddrPort]*transfer{}}
+func (b *Booter) serveTFTP(ctx context.Context, conn *net.UDPConn) error {
+	t := &transfers{b: b, local: conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr(), max: maxTransfers, active: map[netip.AddrPort]*transfer{}}
 	defer t.work.Wait()
 	in, oob := make([]byte, 2048), make([]byte, 128)
 	for {
-		n, _, _, src, err := b.tftp.ReadMsgUDPAddrPort(in, oob)
+		n, _, _, src, err := conn.ReadMsgUDPAddrPort(in, oob)
 		if err != nil {
 			if ctx.Err() != nil {
 				return nil
@@ -43,7 +43,7 @@ func (b *Booter) serveTFTP(ctx context.Context) error {
 			return err
 		}
 		if code, text := t.handleRequest(ctx, in[:n], src); text != "" {
-			b.tftp.WriteToUDPAddrPort(tftp.AppendError(nil, code, text), src)
+			conn.WriteToUDPAddrPort(tftp.AppendError(nil, code, text), src)
 		}
 	}
 }
@@ -58,9 +58,10 @@ func retryRead(err error) bool {
 	return true
 }
 
-// transfers tracks the active TFTP transfers.
+// transfers tracks the active TFTP transfers at one address.
 type transfers struct {
 	b      *Booter
+	local  netip.Addr
 	max    int // limit on concurrent transfers
 	mu     sync.Mutex
 	active map[netip.AddrPort]*transfer
@@ -157,7 +158,7 @@ func (t *transfers) open(raw []byte, src netip.AddrPort, own bool) *transfer {
 		t.b.counters.add(countTransfersBusy)
 		t.evictIdlest()
 	}
-	conn, err := net.DialUDP("udp4", net.UDPAddrFromAddrPort(netip.AddrPortFrom(t.b.cfg.Address, 0)), net.UDPAddrFromAddrPort(src))
+	conn, err := net.DialUDP("udp4", net.UDPAddrFromAddrPort(netip.AddrPortFrom(t.local, 0)), net.UDPAddrFromAddrPort(src))
 	if err != nil {
 		t.b.log.Warn("cannot open a socket for a TFTP transfer", "to", src.String(), "error", err)
 		return nil

@@ -43,7 +43,7 @@ type traces struct {
 	queue    []*machineTrace // machines to report
 	more     chan struct{}
 
-	links interfaceNames // used only by run
+	links interfaceNames
 }
 
 // machineTrace is the trace of one machine. The least recently seen machine's trace is
@@ -85,7 +85,7 @@ type traceHandle struct {
 
 func newTraces(booter string, control api.BooterService, log *slog.Logger, t *counters) *traces {
 	return &traces{booter: booter, control: control, log: log, counters: t, machines: map[dhcp.MAC]*machineTrace{},
-		known: lruList{limit: maxKnownTraces}, unknown: lruList{limit: maxUnknownTraces}, more: make(chan struct{}, 1), links: interfaceNames{}}
+		known: lruList{limit: maxKnownTraces}, unknown: lruList{limit: maxUnknownTraces}, more: make(chan struct{}, 1)}
 }
 
 // recordPacket records a DHCP message and its reply, which is nil if the message was

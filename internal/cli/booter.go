@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -59,7 +60,7 @@ func (a *app) booterLs() *cobra.Command {
 				}
 				rows := make([][]string, len(bs))
 				for i, b := range bs {
-					rows[i] = []string{orDash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.SessionCount), a.formatBooterSeen(b), orDash(b.Address), yesNo(b.Proxy)}
+					rows[i] = []string{orDash(b.Booter), fmt.Sprint(b.Seq), fmt.Sprint(len(b.Staged)), fmt.Sprint(b.SessionCount), a.formatBooterSeen(b), orDash(strings.Join(b.Addresses(), ",")), yesNo(b.Proxy)}
 				}
 				a.printWideTable(w, []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN", "ADDRESS", "PROXY"}, 2, rows)
 				for _, b := range bs {
@@ -76,6 +77,9 @@ func (a *app) booterLs() *cobra.Command {
 func (a *app) formatBooterSeen(b api.BooterStatus) string {
 	if b.Stopped {
 		return "stopped " + a.relativeTime(b.LastSeen)
+	}
+	if b.Offline {
+		return a.relativeTime(b.LastSeen) + " (offline)"
 	}
 	return a.relativeTime(b.LastSeen)
 }

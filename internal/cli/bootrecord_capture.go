@@ -153,9 +153,7 @@ func (k *bootConfig) siteFor(r api.BootRecord) explain.Site {
 		s.Record = &r
 	}
 	for _, b := range k.booters {
-		if at, err := netip.ParseAddr(b.Address); err == nil {
-			s.Servers = append(s.Servers, at)
-		}
+		s.Servers = append(s.Servers, explain.Addresses(&b)...)
 	}
 	return s
 }
@@ -173,8 +171,8 @@ func (k *bootConfig) forBooter(s explain.Site, name string) explain.Site {
 			}
 			return nil
 		}
-		if at, err := netip.ParseAddr(b.Address); err == nil {
-			s.Servers = []netip.Addr{at}
+		if own := explain.Addresses(&b); len(own) > 0 {
+			s.Servers = own
 		}
 	}
 	return s

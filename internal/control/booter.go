@@ -78,7 +78,7 @@ func (s session) readFeed(ctx context.Context, after int64) (api.BooterFeed, err
 // Limits of a booter's status report.
 const (
 	maxReported = 1000
-	maxErrors   = 64
+	maxErrors   = api.MaxBooterErrors
 	maxSessions = 10_000
 )
 

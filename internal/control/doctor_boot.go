@@ -28,7 +28,12 @@ func (c *Control) checkBooters(ctx context.Context) (api.DoctorCheck, error) {
 	}
 	var findings []api.DoctorCheck
 	for _, b := range booters {
-		if state := status.OfBooter(&b, c.now(), store.BooterSilence); state != status.BooterRunning {
+		state := status.OfBooter(&b, c.now(), store.BooterSilence)
+		if state == status.BooterOffline {
+			findings = append(findings, failedCheck("read the reason with muster booter ls", "booter %s is offline", b.Booter))
+			continue
+		}
+		if state != status.BooterRunning {
 			findings = append(findings, failedCheck("start muster-booter and check its log, or remove it with muster booter rm", "booter %s is %s", b.Booter, state))
 			continue
 		}

@@ -23,7 +23,7 @@ var (
 	placementsGauge    = metrics.Gauge("muster_placements", "Placements that have not ended, by state.", "state")
 	placementHealth    = metrics.Gauge("muster_placement_health", "Placements that have not ended, by health.", "health")
 	rolloutsGauge      = metrics.Gauge("muster_rollouts", "Rollouts that have not ended, by state.", "state")
-	bootersGauge       = metrics.Gauge("muster_booters", "Booters by whether they report to the control plane.", "status")
+	bootersGauge       = metrics.Gauge("muster_booters", "Booters by whether they report to the control plane. An offline booter reports, but has no working interface or address.", "status")
 	attentionGauge     = metrics.Gauge("muster_attention_items", "Items in `muster status` that need a person, by kind.", "kind", "severity")
 
 	cpuCapacity    = metrics.Gauge("muster_capacity_cpus", "CPUs of the nodes: the total, and the parts reserved by reservoirs and allocated to placements.", "use")
@@ -66,7 +66,7 @@ func (c *Control) collectFleet(s metrics.Scrape) {
 	addCounts(s, placementsGauge, fleet.Placements, api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving)
 	addCounts(s, placementHealth, fleet.PlacementHealth, api.Healthy, api.HealthStarting, api.HealthStopped, api.Unhealthy, api.HealthUnknown)
 	addCounts(s, rolloutsGauge, fleet.RolloutTotals, api.RolloutProgressing, api.RolloutStalled, api.RolloutPaused, api.RolloutHalted)
-	addCounts(s, bootersGauge, fleet.Booters, "running", "silent", "stopped")
+	addCounts(s, bootersGauge, fleet.Booters, "running", "offline", "silent", "stopped")
 	for _, kind := range api.AttentionKinds {
 		s.Add(attentionGauge, float64(fleet.AttentionTotals[string(kind)]), string(kind), string(kind.Severity()))
 	}

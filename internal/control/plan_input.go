@@ -22,7 +22,7 @@ func planInput(state planning.FleetState, r *blueprint.Renderer, now time.Time) 
 		r = blueprint.NewRenderer(&api.Blueprint{})
 	}
 	for _, b := range state.Booters {
-		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Running: !b.Stopped && now.Sub(*b.LastSeen) < store.BooterSilence, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors})
+		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Offline: b.Offline, Running: !b.Stopped && now.Sub(*b.LastSeen) < store.BooterSilence, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors})
 	}
 	addresses := resolveAddresses(state.Nodes, state.Blueprint)
 	for i := range state.Nodes {

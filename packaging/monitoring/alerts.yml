@@ -184,6 +184,15 @@ groups:
           summary: Prometheus cannot scrape the booter on {{ $labels.instance }}.
           description: Machines on its network may be unable to boot. Check the muster-booter service.
 
+      - alert: MusterBooterNetworkProblem
+        expr: muster_booter_network_problems > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: The booter on {{ $labels.instance }} cannot serve a network ({{ $labels.cause }}).
+          description: Machines on that network cannot boot. Run "muster booter ls" to see the reason.
+
       - alert: MusterBooterFeedStale
         expr: muster_booter_feed_age_seconds > 120
         for: 5m

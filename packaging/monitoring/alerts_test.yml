@@ -135,6 +135,8 @@ tests:
       - {series: 'up{job="muster-booter",instance="good"}', values: 1x30}
       - {series: 'muster_booter_feed_age_seconds{instance="bad"}', values: 0+60x30}
       - {series: 'muster_booter_feed_age_seconds{instance="good"}', values: 30x30}
+      - {series: 'muster_booter_network_problems{instance="bad",cause="no_carrier"}', values: 1x30}
+      - {series: 'muster_booter_network_problems{instance="good",cause="no_carrier"}', values: 0x27 1x2}
       - {series: 'muster_booter_failed_images{instance="bad"}', values: 1x30}
       - {series: 'muster_booter_failed_images{instance="good"}', values: 0x30}
       - {series: 'muster_booter_ignored_requests_total{instance="bad",reason="loader_missing"}', values: 0+4x30}
@@ -149,6 +151,7 @@ tests:
         eval_time: 30m
         exp_samples:
           - {value: 1, labels: '{alertname="MusterBooterDown",severity="critical",job="muster-booter",instance="down"}'}
+          - {value: 1, labels: '{alertname="MusterBooterNetworkProblem",severity="critical",instance="bad",cause="no_carrier"}'}
           - {value: 1, labels: '{alertname="MusterBooterFeedStale",severity="warning",instance="bad"}'}
           - {value: 1, labels: '{alertname="MusterBooterImageDownloadFailing",severity="warning",instance="bad"}'}
           - {value: 1, labels: '{alertname="MusterBooterCannotServe",severity="warning",instance="bad",reason="loader_missing"}'}

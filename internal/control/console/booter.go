@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/status"
@@ -24,8 +25,8 @@ func bootersPage(r *request) (*page, error) {
 		if b.Proxy {
 			dhcp = "Proxy"
 		}
-		t.add(b.Booter, text(b.Booter), badge(state), mono(b.Address), text(dhcp), number(len(b.Staged)), number(b.SessionCount), at(orZero(b.LastSeen))).
-			withMenu(r.button("booter-rm", "name", b.Booter).disabledIf(state == "running", "The booter is running. Stop it first."))
+		t.add(b.Booter, text(b.Booter), badge(state), mono(strings.Join(b.Addresses(), " ")), text(dhcp), number(len(b.Staged)), number(b.SessionCount), at(orZero(b.LastSeen))).
+			withMenu(r.button("booter-rm", "name", b.Booter).disabledIf(state == status.BooterRunning || state == status.BooterOffline, "The booter is running. Stop it first."))
 		findings = append(findings, booterFindings(r, b)...)
 	}
 	if len(findings) > 0 {

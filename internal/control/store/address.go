@@ -158,8 +158,8 @@ func BooterAddresses(from db.Querier) ([]string, error) {
 			return err
 		}
 		var b api.BooterStatus
-		if err := json.Unmarshal([]byte(document), &b); err == nil && b.Address != "" {
-			all = append(all, b.Address)
+		if err := json.Unmarshal([]byte(document), &b); err == nil {
+			all = append(all, b.Addresses()...)
 		}
 		return nil
 	})

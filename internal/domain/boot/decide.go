@@ -87,6 +87,7 @@ type Decision struct {
 	Variant *api.ImageVariant
 	Named   *api.ImageRef // the image reference from the boot policy or boot record
 	Address netip.Prefix  // the reserved address and its prefix length
+	Server  netip.Addr    // Env.Server
 	Gateway netip.Addr
 	DNS     [3]netip.Addr
 	Lease   uint32 // seconds
@@ -116,7 +117,7 @@ func Decide(q Request, m *Machine, pol *Policy, env Env) Decision {
 }
 
 func decide(q *Request, m *Machine, pol *Policy, env *Env) Decision {
-	d := Decision{MAC: q.MAC, Stage: q.Want, Arch: q.Arch, HasArch: q.HasArch, Class: q.Class, Quirks: q.Quirks}
+	d := Decision{MAC: q.MAC, Server: env.Server, Stage: q.Want, Arch: q.Arch, HasArch: q.HasArch, Class: q.Class, Quirks: q.Quirks}
 	if m != nil {
 		d.State = m.State
 	}
@@ -340,6 +341,9 @@ func (d *Decision) chooseAddress(q *Request, m *Machine, pol *Policy, env *Env) 
 	d.Address = netip.PrefixFrom(m.address, n.bits)
 	if q.Type == dhcp.Request && !q.AtPXE && q.Claimed.IsValid() && q.Claimed != m.address {
 		return OtherAddress
+	}
+	if env.Unreachable && d.Stage != Address {
+		return Unreachable
 	}
 	return Served
 }

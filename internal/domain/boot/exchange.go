@@ -2,7 +2,6 @@ package boot
 
 import (
 	"errors"
-	"net/netip"
 
 	"muster.internal/api"
 	"muster.internal/internal/proto/dhcp"
@@ -31,8 +30,8 @@ type Judge func(Request) (Decision, *api.BootRecord)
 
 // Answer returns the reply to a datagram. A nil reply with a nil error means not to
 // answer; x.Decision has the reason. atPXE reports whether the datagram arrived on port
-// 4011.
-func (x *Exchange) Answer(msg []byte, atPXE bool, judge Judge, s Site, server netip.Addr) ([]byte, error) {
+// 4011. The reply names the services of s at the address that the decision gives.
+func (x *Exchange) Answer(msg []byte, atPXE bool, judge Judge, s Site) ([]byte, error) {
 	if err := x.Packet.Parse(msg); err != nil {
 		return nil, err
 	}
@@ -53,6 +52,6 @@ func (x *Exchange) Answer(msg []byte, atPXE bool, judge Judge, s Site, server ne
 	if x.buf == nil {
 		x.buf = make([]byte, 0, 512)
 	}
-	x.out = AppendOffer(x.out[:0], x.buf[:0], &x.Decision, &x.Packet, s, server)
+	x.out = AppendOffer(x.out[:0], x.buf[:0], &x.Decision, &x.Packet, s.At(x.Decision.Server), x.Decision.Server)
 	return x.out, nil
 }

@@ -37,6 +37,16 @@ func (m *Machine) Reserved() netip.Addr {
 	return m.address
 }
 
+// Subnet returns the network of the machine's reserved address, and whether the machine
+// has a gateway. The prefix is invalid if the address or its length is unknown. m may be nil.
+func (m *Machine) Subnet(pol *Policy) (subnet netip.Prefix, routed bool) {
+	if m == nil {
+		return netip.Prefix{}, false
+	}
+	n := m.effectiveNetwork(pol)
+	return netip.PrefixFrom(m.address, n.bits).Masked(), n.gateway.IsValid()
+}
+
 // Reserves reports whether a is the machine's reserved address. m may be nil.
 func (m *Machine) Reserves(a netip.Addr) bool {
 	return m != nil && a.IsValid() && a == m.address

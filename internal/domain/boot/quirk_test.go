@@ -163,7 +163,7 @@ func answerWith(t *testing.T, p *dhcp.Packet, specs ...string) (Decision, *dhcp.
 	var x Exchange
 	out, err := x.Answer(p.Append(nil), false, func(q Request) (Decision, *api.BootRecord) {
 		return Decide(q, NewMachine(rec(api.Enrolling)), pol, e), nil
-	}, Site{HTTP: netip.AddrPortFrom(server, 80)}, server)
+	}, Site{HTTP: netip.AddrPortFrom(server, 80)})
 	reply := new(dhcp.Packet)
 	if err == nil && out != nil {
 		err = reply.Parse(out)
@@ -253,7 +253,7 @@ func TestQuirksDoNotAllocate(t *testing.T) {
 	judge := func(q Request) (Decision, *api.BootRecord) { return Decide(q, m, pol, e), nil }
 	msg := discoverWith(map[byte]string{93: "\x00\x07", 77: "Acme"}).Append(nil)
 	var x Exchange
-	if n := testing.AllocsPerRun(100, func() { x.Answer(msg, false, judge, s, server) }); n != 0 || x.Decision.Loader != "acme.efi" {
+	if n := testing.AllocsPerRun(100, func() { x.Answer(msg, false, judge, s) }); n != 0 || x.Decision.Loader != "acme.efi" {
 		t.Errorf("%v allocations, loader %s", n, x.Decision.Loader)
 	}
 }

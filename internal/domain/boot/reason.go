@@ -58,6 +58,7 @@ const (
 	Malformed
 	NotEthernet
 	NoSuchFile
+	Unreachable
 	reasonCount
 )
 
@@ -125,6 +126,9 @@ var reasons = [reasonCount]struct {
 	NoNetwork: {"no_network", "", func(d *Decision) string {
 		return "has an address, but its admin network is not in the boot policy; add the network again, or set the record's networking"
 	}},
+	Unreachable: {"unreachable", "", func(d *Decision) string {
+		return "could not reach this booter, which has no address in the machine's network on this segment; give the booter one, or give the network a gateway; see muster booter ls"
+	}},
 	OtherAddress: {"other_address", RuleServer, func(d *Decision) string {
 		return "requested an address other than its reserved " + d.Address.Addr().String() + "; it will retry"
 	}},
@@ -185,7 +189,7 @@ func (d *Decision) loopHint() string {
 // can still be served.
 func (r Reason) affectsOnlyBoot() bool {
 	switch r {
-	case UnknownArch, NoArch, NoImage, BadStamp, NotStaged, NoVariant, BadArgs, LoaderMissing, Looping:
+	case UnknownArch, NoArch, NoImage, BadStamp, NotStaged, NoVariant, BadArgs, LoaderMissing, Looping, Unreachable:
 		return true
 	}
 	return false

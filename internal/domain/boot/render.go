@@ -38,6 +38,12 @@ func (s Site) Check() error {
 	return nil
 }
 
+// At returns s with its services at address a.
+func (s Site) At(a netip.Addr) Site {
+	s.HTTP, s.Bus = netip.AddrPortFrom(a, s.HTTP.Port()), netip.AddrPortFrom(a, s.Bus.Port())
+	return s
+}
+
 // URL returns the base URL of a machine's boot files.
 func (s Site) URL(m dhcp.MAC) string { return string(s.AppendURL(nil, m)) }
 

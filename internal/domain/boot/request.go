@@ -115,6 +115,8 @@ func (r *Request) isRenewal() bool {
 type Env struct {
 	Now    time.Time
 	Server netip.Addr // the booter's address as seen by the client
+	// Unreachable is set if the client would have no route to Server.
+	Unreachable bool
 	// Proxy is set if the site's DHCP server assigns addresses, so the booter offers
 	// none.
 	Proxy bool

@@ -47,7 +47,7 @@ func exchange(t *testing.T, raw []byte, atPXE bool) *dhcp.Packet {
 	out, err := x.Answer(raw, atPXE, func(q Request) (Decision, *api.BootRecord) {
 		r := rec(api.Enrolling)
 		return Decide(q, NewMachine(r), NewPolicy(policy()), e), r
-	}, Site{HTTP: netip.AddrPortFrom(server, 80)}, server)
+	}, Site{HTTP: netip.AddrPortFrom(server, 80)})
 	if err != nil || out == nil {
 		t.Fatalf("%v, %s", err, x.Decision.Why())
 	}

@@ -89,6 +89,9 @@ var adviceByReason = map[string]func(c *diagnosis){
 		c.advise("Reserve an address. The command fails if the network is full.", "muster boot enroll "+c.mac)
 		c.advise("Check the networks' address ranges.", "muster policy show")
 	},
+	boot.Unreachable.String(): func(c *diagnosis) {
+		c.advise("Read the booter's errors. Give it an address in the machine's network, or set that network's gateway.", "muster booter ls")
+	},
 	boot.NoNetwork.String(): func(c *diagnosis) {
 		c.advise(fmt.Sprintf("Its address %s belongs to network %q, which is no longer in the boot policy. Add the network again.", c.Record.Address, c.Record.Network), "muster policy show")
 		c.advise("Or set the address and prefix length on the record.", "muster boot set "+c.mac+" --address "+c.Record.Address+"/24")

@@ -147,7 +147,7 @@ func (c *diagnosis) choseOtherBooter(s *api.ExplainedStep) bool {
 		return false
 	}
 	chosen := p.Addr(dhcp.OptServerID)
-	return chosen.IsValid() && slices.ContainsFunc(c.Booters, func(b api.BooterStatus) bool { return parse4(b.Address) == chosen })
+	return chosen.IsValid() && slices.ContainsFunc(c.Booters, func(b api.BooterStatus) bool { return slices.Contains(Addresses(&b), chosen) })
 }
 
 // siteFor returns the current inputs to boot.Decide for the booter that saw request s.
@@ -161,7 +161,9 @@ func (c *diagnosis) siteFor(s *api.ExplainedStep) Site {
 	}
 	for i := range c.Booters {
 		if b := &c.Booters[i]; b.Booter == s.Booter {
-			site.Servers = append(site.Servers, parse4(b.Address))
+			site.Servers = Addresses(b)
+			// The booter reports an error for as long as it refuses the network.
+			site.Unreachable = s.Reason == boot.Unreachable.String() && len(b.Errors) > 0
 		}
 	}
 	return site

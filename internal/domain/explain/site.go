@@ -19,6 +19,8 @@ type Site struct {
 	Servers  []netip.Addr                   // booter addresses; the first is the default
 	Image    func(digest string) *api.Image // returns an image that the booter has downloaded, or nil
 	NoLoader map[string]bool                // loader files that are missing
+	// Unreachable is set if the machine has no route to the booter.
+	Unreachable bool
 }
 
 // Decide runs boot.Decide on a DHCP message. It returns false if the message is not a
@@ -41,7 +43,7 @@ func (s Site) Ask(q boot.Request) boot.Decision {
 	if slices.Contains(s.Servers, q.ServerID) {
 		server = q.ServerID
 	}
-	return boot.Decide(q, boot.NewMachine(s.Record), boot.NewPolicy(&s.Policy), boot.Env{Now: s.Now, Server: server, Staged: s.staged,
+	return boot.Decide(q, boot.NewMachine(s.Record), boot.NewPolicy(&s.Policy), boot.Env{Now: s.Now, Server: server, Unreachable: s.Unreachable, Staged: s.staged,
 		HasLoader: func(name string) bool { return !s.NoLoader[name] }})
 }
 
@@ -50,6 +52,16 @@ func (s Site) staged(digest string) *api.Image {
 		return nil
 	}
 	return s.Image(digest)
+}
+
+// Addresses returns the addresses at which a booter serves, its main one first.
+func Addresses(b *api.BooterStatus) (all []netip.Addr) {
+	for _, s := range b.Addresses() {
+		if a := parse4(s); a.IsValid() {
+			all = append(all, a)
+		}
+	}
+	return all
 }
 
 // Firmware describes the sender of a DHCP message.

@@ -26,9 +26,10 @@ const booterRecheck = 5 * time.Second
 type Booter struct {
 	Name    string
 	Running bool
+	Offline bool     // it is running, but cannot serve
 	Seq     int64    // change feed position that it has applied
 	Staged  []string // digests of the images that it can serve
-	Errors  []string // staging errors; each contains its image's digest
+	Errors  []string // a staging error contains its image's digest
 }
 
 // A Boot is a node's input to reboot rollouts.
@@ -369,6 +370,9 @@ func (b *reboot) booterBlocker(image api.ImageRef) string {
 	for _, booter := range b.in.Booters {
 		if !booter.Running {
 			continue
+		}
+		if booter.Offline {
+			return "booter " + booter.Name + " is offline; see muster booter ls, and repair or stop it"
 		}
 		if reason = ""; slices.Contains(booter.Staged, image.Digest) {
 			continue

@@ -163,6 +163,10 @@ func TestRebootWaitsForBooters(t *testing.T) {
 	u.booters = []planner.Booter{{Name: "b1", Running: true, Staged: both}, {Name: "b2", Running: true, Staged: both[:1]}, {Name: "stopped"}}
 	u.expect(api.RolloutProgressing, "pending pending")
 	u.expectReport("booter b2 has not staged image new yet")
+	u.booters[0].Offline = true
+	u.round()
+	u.expectReport("booter b1 is offline")
+	u.booters[0].Offline = false
 	u.booters[1].Errors = []string{"cannot stage image new (sha256:2): disk full"}
 	u.settle(30 * time.Minute)
 	u.expect(api.RolloutStalled, "pending pending")

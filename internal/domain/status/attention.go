@@ -184,12 +184,17 @@ func OfBooter(b *api.BooterStatus, now time.Time, silence time.Duration) string 
 		return "stopped"
 	case now.Sub(valueOrZero(b.LastSeen)) > silence:
 		return "silent"
+	case b.Offline:
+		return BooterOffline
 	}
 	return BooterRunning
 }
 
-// BooterRunning is the result of OfBooter for a booter that is reporting.
-const BooterRunning = "running"
+// The results of OfBooter for a booter that is reporting.
+const (
+	BooterRunning = "running"
+	BooterOffline = "offline" // see api.BooterStatus.Offline
+)
 
 // checkFleet returns the attention items that belong to no server.
 func (f *Fleet) checkFleet() []api.AttentionItem {
@@ -239,8 +244,12 @@ func (f *Fleet) checkBooters(l *itemList) {
 		b := &f.Booters[i]
 		booter := newSubject("booter "+b.Booter, api.RefBooter, b.Booter)
 		if state := f.booterStatus(b); state != BooterRunning {
+			text := state + "; machines that depend on it cannot boot"
+			if state == BooterOffline && len(b.Errors) > 0 {
+				text = state + ": " + b.Errors[0]
+			}
 			if !f.Recovering { // which refuses its reports
-				l.add(api.AttentionBooterDown, booter, state+"; machines that depend on it cannot boot", "booter ls")
+				l.add(api.AttentionBooterDown, booter, text, "booter ls")
 			}
 			continue
 		}

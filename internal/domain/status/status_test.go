@@ -82,6 +82,10 @@ func TestAttention(t *testing.T) {
 			f.Booters[0].LastSeen, f.Booters[0].Errors = new(now.Add(-time.Hour)), []string{"old"}
 		},
 			"booter_down|booter b1||booter b1: silent; machines that depend on it cannot boot|muster booter ls"},
+		{func(f *Fleet, _ *Records) {
+			f.Booters[0].Offline, f.Booters[0].Errors = true, []string{"interface b0 is down"}
+		},
+			"booter_down|booter b1||booter b1: offline: interface b0 is down|muster booter ls"},
 		{func(f *Fleet, _ *Records) { f.Booters[0].Errors = []string{"disk full"} }, "booter_error|booter b1||booter b1: disk full|muster booter ls"},
 		{func(f *Fleet, _ *Records) { f.Booters[0].Loops = []api.LoopingMachine{{MAC: macOf(1)}} },
 			"boot_loop|boot_record 52:54:00:00:00:01|m001-id|machine 52:54:00:00:00:01: stuck in a boot loop|muster boot explain 52:54:00:00:00:01"},

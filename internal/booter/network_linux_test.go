@@ -1,0 +1,315 @@
+package booter
+
+import (
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/sys/udp"
+)
+
+// ip runs ip(8) commands, separated by semicolons.
+func ip(t *testing.T, commands string) {
+	t.Helper()
+	for c := range strings.SplitSeq(commands, ";") {
+		if out, err := exec.Command("ip", strings.Fields(c)...).CombinedOutput(); err != nil {
+			t.Fatalf("ip %s: %v: %s", c, err, out)
+		}
+	}
+}
+
+// plug creates the booter's interface bN with the given addresses, and mN, its other end.
+func plug(t *testing.T, n int, addresses ...string) {
+	t.Helper()
+	ip(t, fmt.Sprintf("link add b%d type veth peer name m%[1]d; link set b%[1]d up; link set m%[1]d up", n))
+	for _, a := range addresses {
+		ip(t, fmt.Sprintf("address add %s dev b%d", a, n))
+	}
+}
+
+// twoRacks returns a control plane with networks 10.77.0.0/24 and 10.78.0.0/24, which have
+// no gateway. Machine N is in the network of interface bN.
+func twoRacks(t *testing.T) *fakePlane {
+	ip(t, "link set lo up")
+	p := newFakePlane()
+	ref := p.addImage("node-1", "kernel", "initrd")
+	for n := range 2 {
+		name := fmt.Sprint("rack", n)
+		p.policy.Networks = append(p.policy.Networks, api.AdminNetwork{Name: name, Prefix: fmt.Sprintf("10.%d.0.0/24", 77+n)})
+		p.set(api.BootRecord{MAC: mac(n), State: api.Enrolled, Mode: api.NormalMode, AssignedImage: ref, Network: name, Address: fmt.Sprintf("10.%d.0.101", 77+n)})
+	}
+	return p
+}
+
+func runOnInterface(t *testing.T, p *fakePlane, name, address string) (*Booter, *logBuffer) {
+	log := &logBuffer{t: t}
+	cfg := loopbackConfig(t, p)
+	cfg.Address, _ = netip.ParseAddr(address)
+	cfg.Interface, cfg.Log, cfg.MetricsListen = name, slog.New(slog.NewTextHandler(log, nil)), "127.0.0.1:0"
+	cfg.Ports = Ports{DHCP: 67, TFTP: 69, HTTP: 80, Bus: 5672}
+	b, _ := run(t, cfg)
+	return b, log
+}
+
+// discover broadcasts a DISCOVER of machine n's iPXE on mN, and returns the reply or nil.
+func discover(t *testing.T, n int) *receivedFrame {
+	t.Helper()
+	i, err := net.InterfaceByName(fmt.Sprint("m", n))
+	if err != nil {
+		t.Fatal(err)
+	}
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { go unix.Close(fd) }() // which takes tens of milliseconds
+	if err := unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: udp.NetworkOrder(unix.ETH_P_IP), Ifindex: i.Index}); err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 20_000}); err != nil {
+		t.Fatal(err)
+	}
+	f := &firmware{mac: mustMAC(t, mac(n)), arch: 7, ipxe: true}
+	q := f.message(dhcp.Discover)
+	q.Hops, q.GIAddr, q.XID = 0, netip.IPv4Unspecified(), 7
+	q.Delete(dhcp.OptRelayInfo)
+	w := &wire{t, fd}
+	w.sendUDP(f.mac, "0.0.0.0:68", "255.255.255.255:67", q.Append(nil))
+	return w.receive(q.XID, 100*time.Millisecond)
+}
+
+// expectServed waits until machine n is offered server, and checks the other services there.
+func expectServed(t *testing.T, b *Booter, n int, server string) {
+	t.Helper()
+	var offer *receivedFrame
+	waitFor(t, fmt.Sprintf("machine %d is offered %s", n, server), func() bool {
+		offer = discover(t, n)
+		return offer != nil && offer.p.SIAddr.String() == server
+	})
+	url := string(offer.p.File)
+	if offer.from.Addr().String() != server || offer.p.Addr(dhcp.OptServerID).String() != server || !strings.HasPrefix(url, "http://"+server+"/") {
+		t.Fatalf("the offer from %v names %v and %s, want %s", offer.from, offer.p.Addr(dhcp.OptServerID), url, server)
+	}
+	if start := httpGet(t, url, 200); !strings.Contains(start, "http://"+server+"/") {
+		t.Errorf("the start script does not name %s:\n%s", server, start)
+	}
+	if script := httpGet(t, strings.Replace(url, "start", "script", 1), 200); !strings.Contains(script, "http://"+server+"/") || !strings.Contains(script, server+":5672") {
+		t.Errorf("the boot script does not name %s:\n%s", server, script)
+	}
+	before := b.Counters()["bus_connections"]
+	bus, err := net.Dial("tcp", server+":5672")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer bus.Close()
+	waitFor(t, "the bus accepts the connection", func() bool { return b.Counters()["bus_connections"] > before })
+
+	c, err := net.ListenUDP("udp4", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	c.WriteToUDPAddrPort([]byte("\x00\x01"+strings.ReplaceAll(mac(n), ":", "-")+"/snponly.efi\x00octet\x00"), netip.MustParseAddrPort(server+":69"))
+	c.SetReadDeadline(time.Now().Add(20 * time.Second))
+	block := make([]byte, 600)
+	if size, from, err := c.ReadFromUDPAddrPort(block); err != nil || size != 516 || from.Addr().String() != server {
+		t.Errorf("TFTP: %d bytes from %v, %v", size, from, err)
+	}
+}
+
+func (p *fakePlane) lastStatus() api.BooterStatus {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.status
+}
+
+// expectProblem waits until the status at the control plane, the log and the metrics give
+// the reason.
+func expectProblem(t *testing.T, b *Booter, p *fakePlane, log *logBuffer, offline bool, c cause, text string) {
+	t.Helper()
+	waitFor(t, "the status says: "+text, func() bool {
+		s := p.lastStatus()
+		return s.Offline == offline && len(s.Errors) > 0 && strings.Contains(s.Errors[0], text)
+	})
+	up := scrapeValue(t, b, "muster_booter_network_up")
+	if n := scrapeValue(t, b, `muster_booter_network_problems{cause="`+string(c)+`"}`); n != 1 || (up == 0) != offline {
+		t.Errorf("%s: %v problems, up = %v", c, n, up)
+	}
+	waitFor(t, "the log gives the cause", func() bool { return strings.Contains(log.String(), "="+string(c)) })
+}
+
+func expectHealthy(t *testing.T, p *fakePlane, addresses ...string) {
+	t.Helper()
+	waitFor(t, fmt.Sprint("the status has no error and the addresses ", addresses), func() bool {
+		s := p.lastStatus()
+		return !s.Offline && len(s.Errors) == 0 && slices.Equal(s.Addresses(), addresses)
+	})
+}
+
+func TestFollowsInterface(t *testing.T) {
+	t.Parallel()
+	if !inNamespace(t) {
+		return
+	}
+	p := twoRacks(t)
+	b, log := runOnInterface(t, p, "b0", "")
+	expectProblem(t, b, p, log, true, causeNoInterface, "interface b0 does not exist")
+	plug(t, 0, "169.254.3.4/16")
+	expectProblem(t, b, p, log, true, causeNoAddress, "interface b0 has no usable IPv4 address")
+	ip(t, "address add 10.77.0.1/24 dev b0")
+	expectServed(t, b, 0, "10.77.0.1")
+
+	ip(t, "link del b0")
+	expectProblem(t, b, p, log, true, causeNoInterface, "interface b0 does not exist")
+	if got := b.status().Address; got != "10.77.0.1" {
+		t.Errorf("address = %q; the control plane could give the last one to a machine", got)
+	}
+	plug(t, 0, "10.77.0.1/24")
+	expectServed(t, b, 0, "10.77.0.1")
+	rogue := (&firmware{mac: mustMAC(t, mac(0))}).message(dhcp.Offer)
+	rogue.Op = dhcp.BootReply
+	m0, _ := net.InterfaceByName("m0")
+	sender, err := openPacketSocket()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer sender.close()
+	if err := sender.send(m0.Index, dhcp.MAC{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}, netip.MustParseAddrPort("10.77.0.9:67"), dhcp.Broadcast, rogue.Append(nil)); err != nil {
+		t.Fatal(err)
+	}
+	waitFor(t, "another DHCP server is noticed on the new interface", func() bool { return len(b.otherServers.list()) == 1 })
+
+	ip(t, "link set b0 down")
+	expectProblem(t, b, p, log, true, causeDown, "interface b0 is down")
+	ip(t, "link set m0 down; link set b0 up")
+	expectProblem(t, b, p, log, true, causeNoCarrier, "interface b0 has no carrier")
+	ip(t, "link set m0 up")
+
+	ip(t, "address flush dev b0; address add 10.77.0.2/24 dev b0")
+	expectServed(t, b, 0, "10.77.0.2")
+	expectHealthy(t, p, "10.77.0.2")
+}
+
+func TestReportsPortTakenAtNewAddress(t *testing.T) {
+	t.Parallel()
+	if !inNamespace(t) {
+		return
+	}
+	p := twoRacks(t)
+	other, err := net.Listen("tcp4", ":80")
+	if err != nil {
+		t.Fatal(err)
+	}
+	b, log := runOnInterface(t, p, "b0", "")
+	plug(t, 0, "10.77.0.1/24")
+	expectProblem(t, b, p, log, true, causeBind, "address already in use")
+	if offer := discover(t, 0); offer != nil {
+		t.Errorf("offered %v, where another program has the HTTP port", offer.p.SIAddr)
+	}
+	other.Close()
+	ip(t, "link set b0 mtu 1400") // spares the test the retry interval
+	expectServed(t, b, 0, "10.77.0.1")
+}
+
+func TestNamesAddressInMachinesNetwork(t *testing.T) {
+	t.Parallel()
+	if !inNamespace(t) {
+		return
+	}
+	p := twoRacks(t)
+	plug(t, 0, "169.254.3.4/16", "192.0.2.9/24", "10.77.0.1/24")
+	b, log := runOnInterface(t, p, "b0", "")
+	expectServed(t, b, 0, "10.77.0.1")
+	expectHealthy(t, p, "10.77.0.1", "192.0.2.9")
+
+	ip(t, "address del 10.77.0.1/24 dev b0")
+	expectHealthy(t, p, "192.0.2.9")
+	if offer := discover(t, 0); offer != nil {
+		t.Errorf("offered %v to a machine without a gateway", offer.p.SIAddr)
+	}
+	expectProblem(t, b, p, log, false, causeUnreachable, "machines of network 10.77.0.0/24 cannot reach this booter")
+
+	p.do(func() {
+		p.policy.Networks = []api.AdminNetwork{{Name: "rack0", Prefix: "10.77.0.0/24", Gateway: "10.77.0.254"}}
+	})
+	expectServed(t, b, 0, "192.0.2.9")
+	expectHealthy(t, p, "192.0.2.9")
+}
+
+func TestServesSeveralSegments(t *testing.T) {
+	t.Parallel()
+	if !inNamespace(t) {
+		return
+	}
+	p := twoRacks(t)
+	plug(t, 0, "10.77.0.1/24")
+	plug(t, 2, "192.0.2.9/24")
+	b, _ := runOnInterface(t, p, "", "10.77.0.1")
+	expectServed(t, b, 0, "10.77.0.1")
+	plug(t, 1, "10.78.0.1/24")
+	expectServed(t, b, 1, "10.78.0.1")
+	expectHealthy(t, p, "10.77.0.1", "10.78.0.1")
+	if c, err := net.Dial("tcp", "192.0.2.9:80"); err == nil {
+		c.Close()
+		t.Error("HTTP is served at an address outside the admin networks")
+	}
+	waitFor(t, "the new interface is named in a sighting", func() bool {
+		return slices.ContainsFunc(p.sightings(), func(s api.Sighting) bool { return s.MAC == mac(1) && s.Interface == "b1" })
+	})
+}
+
+func TestBootersShareServer(t *testing.T) {
+	t.Parallel()
+	if !inNamespace(t) {
+		return
+	}
+	plug(t, 0, "10.77.0.1/24")
+	first, _ := runOnInterface(t, twoRacks(t), "b0", "")
+	second, _ := runOnInterface(t, twoRacks(t), "b1", "")
+	plug(t, 1, "10.78.0.1/24")
+	expectServed(t, first, 0, "10.77.0.1")
+	expectServed(t, second, 1, "10.78.0.1")
+	for _, b := range []*Booter{first, second} {
+		if n := b.Counters()["http_scripts"]; n != 1 {
+			t.Errorf("the booter on %s served %d scripts, want 1", b.cfg.Interface, n)
+		}
+	}
+}
+
+func TestServerForRoutedMachine(t *testing.T) {
+	addr := netip.MustParseAddr
+	links := []link{{name: "b0", index: 2, up: true, carrier: true, addrs: []netip.Addr{addr("192.0.2.9"), addr("10.77.0.1")}},
+		{name: "b1", index: 3, up: true, carrier: true, addrs: []netip.Addr{addr("10.78.0.1")}}}
+	networks := []api.AdminNetwork{{Prefix: "10.77.0.0/24"}, {Prefix: "10.78.0.0/24"}}
+	remote := netip.MustParsePrefix("10.99.0.0/24")
+	for name, tt := range map[string]struct {
+		cfg       Config
+		network   netip.Prefix
+		routed    bool
+		via       arrival
+		want      string
+		reachable bool
+	}{
+		"the address that the relay used": {Config{Interface: "b0"}, remote, true, arrival{to: addr("192.0.2.9")}, "192.0.2.9", true},
+		"the configured address":          {Config{Address: addr("192.0.2.9")}, remote, true, arrival{to: addr("10.77.0.1")}, "192.0.2.9", true},
+		"no gateway":                      {Config{Interface: "b0"}, remote, false, arrival{}, "10.77.0.1", false},
+		"cabled to the wrong segment":     {Config{Address: addr("192.0.2.9")}, netip.MustParsePrefix("10.77.0.0/24"), false, arrival{index: 3}, "192.0.2.9", false},
+		"proxy mode on a second segment":  {Config{Address: addr("10.77.0.1")}, netip.Prefix{}, false, arrival{index: 3}, "10.78.0.1", true},
+	} {
+		n := planNetwork(&tt.cfg, links, networks)
+		n.finish(netip.Addr{})
+		if got, reachable := n.serverFor(tt.network, tt.routed, tt.via); got.String() != tt.want || reachable != tt.reachable {
+			t.Errorf("%s: %v, %v; want %s, %v", name, got, reachable, tt.want, tt.reachable)
+		}
+	}
+}
