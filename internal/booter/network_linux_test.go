@@ -127,12 +127,6 @@ func expectServed(t *testing.T, b *Booter, n int, server string) {
 	}
 }
 
-func (p *fakePlane) lastStatus() api.BooterStatus {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.status
-}
-
 // expectProblem waits until the status at the control plane, the log and the metrics give
 // the reason.
 func expectProblem(t *testing.T, b *Booter, p *fakePlane, log *logBuffer, offline bool, c cause, text string) {

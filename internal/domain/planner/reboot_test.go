@@ -164,7 +164,7 @@ func TestRebootWaitsForBooters(t *testing.T) {
 	u.expect(api.RolloutProgressing, "pending pending")
 	u.expectReport("booter b2 has not staged image new yet")
 	u.booters[0].Offline = true
-	u.round()
+	u.expect(api.RolloutProgressing, "pending pending")
 	u.expectReport("booter b1 is offline")
 	u.booters[0].Offline = false
 	u.booters[1].Errors = []string{"cannot stage image new (sha256:2): disk full"}
