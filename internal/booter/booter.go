@@ -330,7 +330,7 @@ func (b *Booter) Run(ctx context.Context) error {
 		spawn("metrics", b.serveMetrics)
 	}
 	p, n, state := b.ports, b.network.Load(), "serving"
-	if n.offline {
+	if len(n.addresses) == 0 {
 		state = "waiting for the network"
 	}
 	address, _ := n.reported()

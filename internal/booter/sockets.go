@@ -240,6 +240,7 @@ func (b *Booter) publishNetwork(n *hostNetwork, networks []api.AdminNetwork) {
 	moved := n.index != old.index || !slices.Equal(n.addresses, old.addresses)
 	if moved || !reflect.DeepEqual(networks, b.refusals.networks) {
 		b.refusals.reset(networks)
+		trySignal(b.statusChanged)
 	}
 	for _, p := range n.problems {
 		if !slices.Contains(b.loggedProblems, p) {

@@ -185,7 +185,7 @@ groups:
           description: Machines on its network may be unable to boot. Check the muster-booter service.
 
       - alert: MusterBooterNetworkProblem
-        expr: muster_booter_network_problems > 0
+        expr: muster_booter_network_problems{cause!="unreachable"} > 0
         for: 5m
         labels:
           severity: critical
@@ -212,7 +212,7 @@ groups:
           description: Run "muster booter ls" to see the error.
 
       - alert: MusterBooterCannotServe
-        expr: increase(muster_booter_ignored_requests_total{reason=~"no_image|not_staged|no_variant|no_address|no_network|loader_missing"}[10m]) > 0
+        expr: increase(muster_booter_ignored_requests_total{reason=~"no_image|not_staged|no_variant|no_address|no_network|unreachable|loader_missing"}[10m]) > 0
         for: 15m
         labels:
           severity: warning

@@ -120,6 +120,23 @@ func TestRandomOperationsKeepAddressesUnique(t *testing.T) {
 	})
 }
 
+func TestNoAddressOfABooterIsAssigned(t *testing.T) {
+	forEachEngine(t, func(t *testing.T, s *Fleet) {
+		ctx := t.Context()
+		setUpSite(t, s)
+		p := testPolicy()
+		p.Networks = []api.AdminNetwork{{Name: "wide", Prefix: "10.64.0.0/16", Start: "10.64.1.0", End: "10.64.255.0"}}
+		must[api.BootPolicy](t)(s.SetBootPolicy(ctx, startTime, ada, p))
+		if err := s.ReportBooter(ctx, startTime, booterCaller, api.BooterStatus{Booter: "b1", Address: "10.64.1.0", OtherAddresses: []string{"10.64.1.1"}}); err != nil {
+			t.Fatal(err)
+		}
+		got := must[[]api.BootRecord](t)(s.RecordSightings(ctx, startTime, booterCaller, "b1", []api.Sighting{{MAC: "52:54:01:00:00:01"}}))
+		if got[0].Address != "10.64.1.2" {
+			t.Errorf("address = %s, want 10.64.1.2", got[0].Address)
+		}
+	})
+}
+
 // TestTenThousandNICs checks that each of many NICs gets the lowest free address, and
 // none is assigned twice. Only the slow suite uses the full number.
 func TestTenThousandNICs(t *testing.T) {

@@ -44,7 +44,10 @@ func (m *Machine) Subnet(pol *Policy) (subnet netip.Prefix, routed bool) {
 		return netip.Prefix{}, false
 	}
 	n := m.effectiveNetwork(pol)
-	return netip.PrefixFrom(m.address, n.bits).Masked(), n.gateway.IsValid()
+	if subnet = netip.PrefixFrom(m.address, n.bits); subnet.IsValid() { // Masked would allocate an error
+		subnet = subnet.Masked()
+	}
+	return subnet, n.gateway.IsValid()
 }
 
 // Reserves reports whether a is the machine's reserved address. m may be nil.
